@@ -37,22 +37,22 @@ func authMutants() []mutant {
 		{
 			"the first of two Authorization headers is used",
 			one(parseFile, "n > 1 {", "n > 2 {"),
-			authTest("TestHeaders|TestLongHeader"),
+			authTest("TestBasicAuthorizationHeaderForms|TestOversizedHeaderIsRejected"),
 		},
 		{
 			"the user name length is not limited",
-			one(parseFile, "case len(c.User) > longestUser:", "case len(c.User) > 10*longestUser:"),
+			one(parseFile, "case len(c.User) > maxUserBytes:", "case len(c.User) > 10*maxUserBytes:"),
 			authTest("TestParseBounds"),
 		},
 		{
 			"clients can set identity headers",
 			one("internal/auth/stack.go", "		scope.Unsee(router.Identities...)\n", ""),
-			authTest("TestIdentitiesOfClients"),
+			authTest("TestClientIdentityHeadersAreRemoved"),
 		},
 		{
 			"paths are not normalized before auth rules match",
 			one("internal/auth/stack.go", "		scope.OnePath()\n", ""),
-			authTest("TestSpellingsOfPaths"),
+			authTest("TestEquivalentPathsCannotBypassAuth"),
 		},
 		{
 			"an upgrade to HTTP/2 is forwarded to the upstream",
@@ -62,87 +62,87 @@ func authMutants() []mutant {
 		{
 			"a panic in an auth backend accepts the login",
 			one("internal/auth/guard.go", "res = Result{Outcome: Unavailable, Reason: fmt.Sprintf(\"panic", "res = Result{Outcome: Accept, User: \"x\", Reason: fmt.Sprintf(\"panic"),
-			authTest("TestChains"),
+			authTest("TestActionChainOutcomes"),
 		},
 		{
 			"no decoy hash is computed for an unknown user",
-			one("internal/auth/htpasswd.go", "		v = table.decoy\n", ""),
-			authTest("TestDecoy"),
+			one("internal/auth/htpasswd.go", "		v = table.dummy\n", ""),
+			authTest("TestUnknownUserIsCheckedAgainstDummyHash"),
 		},
 		{
 			"a world-writable password file is accepted",
 			one("internal/auth/htpasswd.go", "info.Mode().Perm()&0o002 != 0:", "info.Mode().Perm()&0o100000 != 0:"),
-			authTest("TestMistakes"),
+			authTest("TestBasicRejectsInvalidArguments"),
 		},
 		{
 			"LDAP: a response to another message is accepted",
-			one("internal/auth/ldap/binder.go", " answer.Children[0].Value != b.last ||", ""),
-			suite{pkg: "./internal/auth/ldap", run: "TestOnlyItsOwnAnswerCounts"},
+			one("internal/auth/ldap/binder.go", " response.Children[0].Value != b.lastID ||", ""),
+			suite{pkg: "./internal/auth/ldap", run: "TestBindAcceptsOnlyMatchingSuccessResponse"},
 		},
 		{
 			"RADIUS: the Response Authenticator is not verified",
-			one(radiusFile, "subtle.ConstantTimeCompare(sum[:], b[authenticator:headLength]) != 1 {", "subtle.ConstantTimeCompare(sum[:], b[authenticator:headLength]) > 1 {"),
-			radiusTest("TestJudge"),
+			one(radiusFile, "subtle.ConstantTimeCompare(sum[:], b[authenticatorOffset:headerLen]) != 1 {", "subtle.ConstantTimeCompare(sum[:], b[authenticatorOffset:headerLen]) > 1 {"),
+			radiusTest("TestVerifyResponse"),
 		},
 		{
 			"RADIUS: the Message-Authenticator is not verified",
 			one(radiusFile, "	if !hmac.Equal(mac.Sum(nil), b[at:at+md5.Size]) {", "	if false {"),
-			radiusTest("TestJudge"),
+			radiusTest("TestVerifyResponse"),
 		},
 		{
 			"RADIUS: a reply without a Message-Authenticator is accepted",
 			one(radiusFile, "case !signed && needSigned && !q.status:", "case !signed && needSigned && q.status:"),
-			radiusTest("TestJudge"),
+			radiusTest("TestVerifyResponse"),
 		},
 		{
 			"RADIUS: a reply to another request is accepted",
 			one(radiusFile, "	if b[1] != q.wire[1] {", "	if false {"),
-			radiusTest("TestJudge"),
+			radiusTest("TestVerifyResponse"),
 		},
 		{
 			"LDAP: the user name is not escaped in the filter",
-			one(ldapFile, "goldap.EscapeFilter(typed) + \")\" + d.filter", "typed + \")\" + d.filter"),
+			one(ldapFile, "goldap.EscapeFilter(username) + \")\" + d.filter", "username + \")\" + d.filter"),
 			suite{pkg: "./internal/auth/ldap", run: "FuzzFilter"},
 		},
 		{
 			"LDAP: the entry's name need not match the login name exactly",
-			one(ldapFile, "if d.fold && strings.EqualFold(value, typed) {", "if strings.EqualFold(strings.TrimSpace(value), strings.TrimSpace(typed)) {"),
-			ldapTest("TestLogins"),
+			one(ldapFile, "if d.ignoreCase && strings.EqualFold(value, username) {", "if strings.EqualFold(strings.TrimSpace(value), strings.TrimSpace(username)) {"),
+			ldapTest("TestLoginsAgainstOpenLDAP"),
 		},
 		{
 			"LDAP: the first of two matching entries is used",
 			one(ldapFile, "case len(found.Entries) > 1:", "case len(found.Entries) > 2:"),
-			ldapTest("TestLogins"),
+			ldapTest("TestLoginsAgainstOpenLDAP"),
 		},
 		{
 			"LDAP with Kerberos: the server is not authenticated",
-			one("internal/auth/krb5/login.go", "err == nil && !l.done {", "err == nil && !l.done && l.begun && false {"),
-			suite{pkg: "./internal/auth/krb5", run: "TestLogin"},
+			one("internal/auth/krb5/login.go", "err == nil && !l.done {", "err == nil && !l.done && l.started && false {"),
+			suite{pkg: "./internal/auth/krb5", run: "TestLoginRequiresMutualAuthentication"},
 		},
 		{
 			"SPNEGO: a ticket for another service is accepted",
-			one(acceptFile, "	if !a.service.is(m.service) {", "	if false {"),
-			spnegoTest("TestRefuse"),
+			one(acceptFile, "	if !a.service.matches(m.service) {", "	if false {"),
+			spnegoTest("TestInvalidTokensAreRejected"),
 		},
 		{
 			"SPNEGO: clock skew is not checked",
 			one(acceptFile, "case off > a.skew || off < -a.skew:", "case false:"),
-			spnegoTest("TestRefuse"),
+			spnegoTest("TestInvalidTokensAreRejected"),
 		},
 		{
 			"SPNEGO: another client's authenticator is accepted",
-			one(acceptFile, "case proof.realm != g.realm || !slices.Equal(proof.name, g.name):", "case false:"),
-			spnegoTest("TestRefuse"),
+			one(acceptFile, "case authn.realm != g.realm || !slices.Equal(authn.name, g.name):", "case false:"),
+			spnegoTest("TestInvalidTokensAreRejected"),
 		},
 		{
 			"SPNEGO: a replayed token is accepted",
 			one(replaysFile, "	case !first:\n", "	case false:\n"),
-			spnegoTest("TestReplay"),
+			spnegoTest("TestReplayedTokenIsRejected"),
 		},
 		{
 			"SPNEGO: a token can be replayed on another node",
 			one(replaysFile, "if first && err == nil && b.shared != nil {", "if false {"),
-			spnegoTest("TestReplaysOfAllNodes"),
+			spnegoTest("TestReplayIsDetectedAcrossNodes"),
 		},
 		{
 			"SPNEGO: the shared replay cache accepts a known token",
@@ -152,27 +152,27 @@ func authMutants() []mutant {
 		{
 			"SPNEGO: the PAC signature is not verified",
 			one(pacFile, "	if !hmac.Equal(sum, signature) {", "	if !hmac.Equal(sum, signature) && false {"),
-			spnegoTest("TestGroups|TestEachByteOfAPAC"),
+			spnegoTest("TestPACGroupsRequireValidSignature|TestPACSignatureDetectsChangedBytes"),
 		},
 		{
 			"SPNEGO: another client's PAC is accepted",
 			one(pacFile, `client.Name != strings.Join(g.name, "/") ||`, `client.Name+strings.Join(g.name, "/") == "" ||`),
-			spnegoTest("TestGroups"),
+			spnegoTest("TestPACGroupsRequireValidSignature"),
 		},
 		{
 			"cookies: the signature is not verified",
 			one(cookieFile, "|| !hmac.Equal(", "|| parts[3] == \"\" && !hmac.Equal("),
-			authTest("TestCookies"),
+			authTest("TestSessionCookieValidation"),
 		},
 		{
 			"cookies: the login cookie is passed to applications",
 			one("internal/auth/stack.go", "			scope.OwnCookies()\n", ""),
-			authTest("TestNobodyElseSeesTheCookie"),
+			authTest("TestSessionCookieIsHiddenFromApplications"),
 		},
 		{
 			"cookies: the login cookie never expires",
 			one(cookieFile, "time.Now().Unix() >= end", "end < 0"),
-			authTest("TestCookies"),
+			authTest("TestSessionCookieValidation"),
 		},
 		{
 			"cookies: the key is derived from an empty cluster secret",
@@ -187,7 +187,7 @@ func authMutants() []mutant {
 		{
 			"repeated failed logins are not throttled",
 			one(guardFile, "	if h.wait <= 0 {\n		return Result{}, false\n	}", "	if true {\n		return Result{}, false\n	}"),
-			authTest("TestThrottle"),
+			authTest("TestThrottleBansAddressAndPair"),
 		},
 	}
 }

@@ -13,7 +13,7 @@ import (
 
 // Files, and servers behind us, take these paths for the same: a rule that guards one of them guards all. Without a rule
 // that asks who clients are, paths are as uWSGI has them.
-func TestSpellingsOfPaths(t *testing.T) {
+func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 	var cfg router.Config
 	ask := func(action, target string) (int, string) {
 		rules := []router.Rule{
@@ -22,7 +22,7 @@ func TestSpellingsOfPaths(t *testing.T) {
 			{Table: "route", Kind: router.Run, Action: "send:${PATH_INFO}", Where: "app.ini:3"},
 			{Table: "route", Kind: router.Run, Action: "break:200", Where: "app.ini:4"},
 		}
-		s, err := router.New(rules, cfg, router.Core().With(Basic(New(Config{}))), quiet)
+		s, err := router.New(rules, cfg, router.Core().With(Basic(New(Config{}))), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -81,7 +81,7 @@ func TestSpellingsOfPaths(t *testing.T) {
 
 // Some servers take parameters of a path away, and so do tests beside a login: neither a rule that asks nor one that lets
 // pass what is open to all can be passed by them. Servers and actions get them as they came.
-func TestParametersOfPaths(t *testing.T) {
+func TestPathParametersCannotBypassAuth(t *testing.T) {
 	s, err := router.Compile([]router.Rule{
 		{Table: "route", Kind: router.Match, Test: `\.css$`, Action: "goto:open", Where: "app.ini:1"},
 		{Table: "route", Kind: router.Match, Test: "^/staff/", Action: "basicauth:R,u:p", Where: "app.ini:2"},
@@ -90,7 +90,7 @@ func TestParametersOfPaths(t *testing.T) {
 		{Table: "route", Kind: router.Label, Test: "open", Where: "app.ini:5"},
 		{Table: "route", Kind: router.Run, Action: "send:${PATH_INFO} ${REST}", Where: "app.ini:6"},
 		{Table: "route", Kind: router.Run, Action: "break:200", Where: "app.ini:7"},
-	}, router.Core().With(Basic(New(Config{}))), quiet)
+	}, router.Core().With(Basic(New(Config{}))), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +132,7 @@ func TestFirstRuleDecides(t *testing.T) {
 		rules []router.Rule
 		want  int
 	}{{[]router.Rule{admins, staff, done}, 401}, {[]router.Rule{staff, admins, done}, 200}} {
-		s, err := router.Compile(tt.rules, router.Core().With(Basic(New(Config{}))), quiet)
+		s, err := router.Compile(tt.rules, router.Core().With(Basic(New(Config{}))), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -146,13 +146,13 @@ func TestFirstRuleDecides(t *testing.T) {
 }
 
 // A back end that is told where a login comes from may let a user in from one place only.
-func TestMemoryByClient(t *testing.T) {
+func TestCacheIsKeyedByClientAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, byClient := range []bool{true, false} {
-			b, _ := asking(t, Common{Cache: time.Minute, ByClient: byClient})
-			g := New(Config{}).guard("a", b)
+			b, _ := newCachedBackend(t, Common{Cache: time.Minute, CachePerClient: byClient})
+			g := New(Config{}).newAction("a", b)
 			for _, from := range []string{"10.0.0.1", "10.0.0.2", "10.0.0.1"} {
-				g.judge(t.Context(), Credentials{User: "u", Password: "right", Remote: from})
+				g.checkCredentials(t.Context(), Credentials{User: "u", Password: "right", Remote: from})
 			}
 			if want := map[bool]int{true: 2, false: 1}[byClient]; b.calls() != want {
 				t.Errorf("ByClient %t: %d were asked, want %d", byClient, b.calls(), want)

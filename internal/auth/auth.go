@@ -43,28 +43,28 @@ type Credentials struct {
 
 // Result is what a back end says of credentials.
 type Result struct {
-	Outcome Outcome
-	User    string            // for REMOTE_USER: as the back end spells it
-	Groups  []string          // for REMOTE_GROUPS, joined by commas
-	Vars    map[string]string // further variables of a request that is let in
-	Answer  string            // WWW-Authenticate of a request that is let in, or of Continue; "" sends none
-	Reason  string            // for the log only; never with a password in it
-	Known   bool              // of a Reject: there is such a user, and this is not the password
-	Until   time.Time         // an Accept is remembered no longer than this; zero: as long as the action says
+	Outcome         Outcome
+	User            string            // for REMOTE_USER: as the back end spells it
+	Groups          []string          // for REMOTE_GROUPS, joined by commas
+	Vars            map[string]string // further variables of a request that is let in
+	WWWAuthenticate string            // WWW-Authenticate of a request that is let in, or of Continue; "" sends none
+	Reason          string            // for the log only; never with a password in it
+	UserExists      bool              // of a Reject: there is such a user, and this is not the password
+	Until           time.Time         // an Accept is remembered no longer than this; zero: as long as the action says
 
-	from source // of the stack
-	held held   // of throttled
-	idle bool   // of a Reject: nobody looked at the credentials
-	busy bool   // of an Unavailable: there are too many logins, and the back end may be well
+	source     resultSource     // of the stack
+	throttle   throttleDecision // of throttled
+	unchecked  bool             // of a Reject: nobody looked at the credentials
+	overloaded bool             // of an Unavailable: there are too many logins, and the back end may be well
 }
 
-// source is where a Result comes from.
-type source uint8
+// resultSource is where a Result comes from.
+type resultSource uint8
 
 const (
-	fromBackEnd source = iota
-	fromMemory
-	fromStale // from memory, since the back end could not tell
+	fromBackend resultSource = iota
+	fromCache
+	fromStaleCache // from memory, since the back end could not tell
 )
 
 // Authenticator is a back end: a file, a directory, a ticket service. It serves many requests at once. It may
@@ -82,7 +82,7 @@ type Authenticator interface {
 	Authenticate(ctx context.Context, c Credentials) Result
 }
 
-// Build makes a back end of the arguments of a rule. It reports what is wrong with them; Keys and ReadCommon
+// Build makes a back end of the arguments of a rule. It reports what is wrong with them; Keys and ParseBackendOptions
 // read those that are KEY=VALUE.
 type Build func(args string, s *router.Scope) (Authenticator, error)
 

@@ -16,21 +16,21 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
+var discardLogger = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-func sshaOf(password, salt string) string {
+func sshaHash(password, salt string) string {
 	sum := sha1.Sum([]byte(password + salt))
 	return "{SSHA}" + base64.StdEncoding.EncodeToString(append(sum[:], salt...))
 }
 
-// site answers every request that the actions let through with its REMOTE_USER.
-func site(t testing.TB, menu router.Menu, actions ...string) *router.Router {
+// newTestRouter answers every request that the actions let through with its REMOTE_USER.
+func newTestRouter(t testing.TB, menu router.Menu, actions ...string) *router.Router {
 	t.Helper()
 	var rules []router.Rule
 	for _, action := range append(actions, "clearheaders:200 OK", "send:[${REMOTE_USER}]", "break:") {
 		rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:1"})
 	}
-	s, err := router.Compile(rules, router.Core().With(menu), quiet)
+	s, err := router.Compile(rules, router.Core().With(menu), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,30 +47,30 @@ func login(s *router.Router, headers ...string) *httptest.ResponseRecorder {
 	return w
 }
 
-func basic(user, password string) string {
+func basicHeader(user, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
 }
 
-func TestHeaders(t *testing.T) {
-	s := site(t, Basic(New(Config{})), "basicauth:R,user:pass:word")
+func TestBasicAuthorizationHeaderForms(t *testing.T) {
+	s := newTestRouter(t, Basic(New(Config{})), "basicauth:R,user:pass:word")
 	for header, want := range map[string]int{
-		"":                         401,
-		basic("user", "pass:word"): 200,
-		"basic " + basic("user", "pass:word")[6:]:                       200,
-		"Basic  " + basic("user", "pass:word")[6:]:                      200,
-		strings.TrimRight(basic("user", "pass:word"), "="):              200,
-		basic("user", "pass"):                                           401,
-		basic("User", "pass:word"):                                      401,
-		basic("user", "pass:word\x00"):                                  401,
-		basic("user", "pass:word\n"):                                    401,
-		basic("user", ""):                                               401,
-		basic("", "pass:word"):                                          401,
+		"":                               401,
+		basicHeader("user", "pass:word"): 200,
+		"basic " + basicHeader("user", "pass:word")[6:]:                 200,
+		"Basic  " + basicHeader("user", "pass:word")[6:]:                200,
+		strings.TrimRight(basicHeader("user", "pass:word"), "="):        200,
+		basicHeader("user", "pass"):                                     401,
+		basicHeader("User", "pass:word"):                                401,
+		basicHeader("user", "pass:word\x00"):                            401,
+		basicHeader("user", "pass:word\n"):                              401,
+		basicHeader("user", ""):                                         401,
+		basicHeader("", "pass:word"):                                    401,
 		"Basic " + base64.StdEncoding.EncodeToString([]byte("nocolon")): 401,
 		"Basic !!!!": 401,
 		"Basic ":     401,
 		"Basic":      401,
-		"Bearer " + basic("user", "pass:word")[6:]: 401,
-		"Digest username=user":                     401,
+		"Bearer " + basicHeader("user", "pass:word")[6:]: 401,
+		"Digest username=user":                           401,
 	} {
 		got := login(s, header)
 		if got.Code != want {
@@ -83,12 +83,12 @@ func TestHeaders(t *testing.T) {
 			t.Errorf("the 401 to %q has the head %v and the body %q", header, got.Header(), got.Body)
 		}
 	}
-	if got := login(s, basic("user", "pass:word"), basic("user", "pass:word")).Code; got != 400 {
+	if got := login(s, basicHeader("user", "pass:word"), basicHeader("user", "pass:word")).Code; got != 400 {
 		t.Errorf("two Authorization headers are answered %d, want 400", got)
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestBasicRejectsInvalidArguments(t *testing.T) {
 	const good = "R,/no/such/file;"
 	dir := t.TempDir()
 	open := filepath.Join(dir, "open")
@@ -114,7 +114,7 @@ func TestMistakes(t *testing.T) {
 	} {
 		for _, action := range []string{"basicauth", "basicauth-next"} {
 			rules := []router.Rule{{Table: "route", Kind: router.Run, Action: action + ":" + args, Where: "app.ini:7"}}
-			_, err := router.Compile(rules, router.Core().With(Basic(New(Config{}))), quiet)
+			_, err := router.Compile(rules, router.Core().With(Basic(New(Config{}))), discardLogger)
 			if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:7: route-run: "+action) {
 				t.Errorf("Compile(%s:%q) = %v, want app.ini:7: ...%s", action, args, err, want)
 			}
@@ -122,14 +122,14 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-func TestRealm(t *testing.T) {
-	got := login(site(t, Basic(New(Config{})), `basicauth:Area "51"\: x,`), basic("a", "b")).Header().Get("WWW-Authenticate")
+func TestChallengeEscapesRealm(t *testing.T) {
+	got := login(newTestRouter(t, Basic(New(Config{})), `basicauth:Area "51"\: x,`), basicHeader("a", "b")).Header().Get("WWW-Authenticate")
 	if want := `Basic realm="Area \"51\"\\: x"`; got != want {
 		t.Errorf("the challenge is %s, want %s", got, want)
 	}
 }
 
-func TestFile(t *testing.T) {
+func TestHtpasswdFileIsReloadedOnChange(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "htpasswd")
 	write := func(text string) {
 		t.Helper()
@@ -137,15 +137,15 @@ func TestFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := site(t, Basic(New(Config{})), "basicauth:R,"+path)
+	s := newTestRouter(t, Basic(New(Config{})), "basicauth:R,"+path)
 	check := func(user, password string, want int) {
 		t.Helper()
-		if got := login(s, basic(user, password)).Code; got != want {
+		if got := login(s, basicHeader(user, password)).Code; got != want {
 			t.Errorf("%s:%s is answered %d, want %d", user, password, got, want)
 		}
 	}
 	check("sha", "secret", 401) // there is no file
-	write("# users\n\ncrypt:abNANd1rDfiNc\nplain:secret\nnocolon\nsha:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=:more\nsha:" + sshaOf("other", "x") + "\r\nlast:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=")
+	write("# users\n\ncrypt:abNANd1rDfiNc\nplain:secret\nnocolon\nsha:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=:more\nsha:" + sshaHash("other", "x") + "\r\nlast:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=")
 	check("crypt", "secret", 200)
 	check("crypt", "wrong", 401)
 	check("plain", "secret", 401)
@@ -154,10 +154,10 @@ func TestFile(t *testing.T) {
 	check("last", "secret", 200)
 	check("nobody", "secret", 401)
 	check("# users", "", 401)
-	write("sha:" + sshaOf("changed", "x") + "\n")
+	write("sha:" + sshaHash("changed", "x") + "\n")
 	check("sha", "secret", 401)
 	check("sha", "changed", 200)
-	write("sha:" + sshaOf("changed", "y") + "\n") // as long as before, and at once
+	write("sha:" + sshaHash("changed", "y") + "\n") // as long as before, and at once
 	check("sha", "changed", 200)
 	os.Chmod(path, 0o666)
 	check("sha", "changed", 503)
@@ -167,43 +167,47 @@ func TestFile(t *testing.T) {
 	check("sha", "changed", 401)
 }
 
-// down is a back end that cannot tell.
-type down struct{ nobody }
+// unavailableBackend is a back end that cannot tell.
+type unavailableBackend struct{ denyAllBackend }
 
-func (down) Authenticate(context.Context, Credentials) Result {
+func (unavailableBackend) Authenticate(context.Context, Credentials) Result {
 	return Result{Outcome: Unavailable, Reason: "the server is down"}
 }
 
-// broken is a back end with a bug.
-type broken struct{ nobody }
+// panickingBackend is a back end with a bug.
+type panickingBackend struct{ denyAllBackend }
 
-func (broken) Authenticate(context.Context, Credentials) Result { panic("index out of range") }
+func (panickingBackend) Authenticate(context.Context, Credentials) Result {
+	panic("index out of range")
+}
 
-// directory lets everybody in, under another name.
-type directory struct{ nobody }
+// acceptAllBackend lets everybody in, under another name.
+type acceptAllBackend struct{ denyAllBackend }
 
-func (directory) Authenticate(_ context.Context, c Credentials) Result {
+func (acceptAllBackend) Authenticate(_ context.Context, c Credentials) Result {
 	return Result{Outcome: Accept, User: strings.ToLower(c.User), Groups: []string{"staff", "ops"}, Vars: map[string]string{"X": "y"}}
 }
 
-// closed knows everybody, and lets in nobody.
-type closed struct{ nobody }
+// forbiddingBackend knows everybody, and lets in nobody.
+type forbiddingBackend struct{ denyAllBackend }
 
-func (closed) Authenticate(context.Context, Credentials) Result { return Result{Outcome: Forbidden} }
-
-// ticket is a back end of another scheme.
-type ticket struct{}
-
-func (ticket) Scheme() string    { return "Negotiate" }
-func (ticket) Challenge() string { return "Negotiate" }
-func (ticket) Authenticate(_ context.Context, c Credentials) Result {
-	return Result{Outcome: Accept, User: string(c.Token), Answer: "Negotiate answer"}
+func (forbiddingBackend) Authenticate(context.Context, Credentials) Result {
+	return Result{Outcome: Forbidden}
 }
 
-func TestChains(t *testing.T) {
+// negotiateBackend is a back end of another scheme.
+type negotiateBackend struct{}
+
+func (negotiateBackend) Scheme() string    { return "Negotiate" }
+func (negotiateBackend) Challenge() string { return "Negotiate" }
+func (negotiateBackend) Authenticate(_ context.Context, c Credentials) Result {
+	return Result{Outcome: Accept, User: string(c.Token), WWWAuthenticate: "Negotiate answer"}
+}
+
+func TestActionChainOutcomes(t *testing.T) {
 	stack := New(Config{})
 	builds := map[string]Build{}
-	for name, a := range map[string]Authenticator{"down": down{}, "broken": broken{}, "directory": directory{}, "closed": closed{}, "ticket": ticket{}} {
+	for name, a := range map[string]Authenticator{"down": unavailableBackend{}, "broken": panickingBackend{}, "directory": acceptAllBackend{}, "closed": forbiddingBackend{}, "ticket": negotiateBackend{}} {
 		builds[name] = func(string, *router.Scope) (Authenticator, error) { return a, nil }
 	}
 	menu := Basic(stack).With(stack.Menu(builds))
@@ -213,30 +217,30 @@ func TestChains(t *testing.T) {
 		header  string
 		want    string
 	}{
-		{"right first", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basic("a", "1"), "200 [a]"},
-		{"right second", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basic("b", "2"), "200 [b]"},
-		{"wrong in both", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basic("c", "3"), "401 Unauthorized"},
+		{"right first", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basicHeader("a", "1"), "200 [a]"},
+		{"right second", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basicHeader("b", "2"), "200 [b]"},
+		{"wrong in both", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basicHeader("c", "3"), "401 Unauthorized"},
 		{"none presented", []string{"basicauth-next:R,a:1"}, "", "401 Unauthorized"},
-		{"next alone lets pass", []string{"basicauth-next:R,a:1"}, basic("c", "3"), "200 []"},
+		{"next alone lets pass", []string{"basicauth-next:R,a:1"}, basicHeader("c", "3"), "200 []"},
 		{"user known before", []string{"setuser:joe", "basicauth:R,a:1"}, "", "200 [joe]"},
 		{"an unset user is none", []string{"setuser:", "basicauth:R,a:1"}, "", "401 Unauthorized"},
-		{"down", []string{"down:"}, basic("a", "1"), "503 Service Unavailable"},
+		{"down", []string{"down:"}, basicHeader("a", "1"), "503 Service Unavailable"},
 		{"down, nobody asked", []string{"down:"}, "", "401 Unauthorized"},
-		{"down, but another knows", []string{"down-next:", "basicauth:R,a:1"}, basic("a", "1"), "200 [a]"},
-		{"down, and nobody else knows", []string{"down-next:", "basicauth:R,a:1"}, basic("c", "1"), "503 Service Unavailable"},
-		{"down, and nobody else takes these", []string{"down-next:", "ticket:"}, basic("a", "1"), "503 Service Unavailable"},
-		{"forbidden", []string{"closed:"}, basic("a", "1"), "403 Forbidden"},
-		{"forbidden, but another lets in", []string{"closed-next:", "basicauth:R,a:1"}, basic("a", "1"), "200 [a]"},
-		{"forbidden, and unknown to the other", []string{"closed-next:", "basicauth:R,a:1"}, basic("b", "1"), "403 Forbidden"},
-		{"forbidden and down", []string{"closed-next:", "down:"}, basic("b", "1"), "503 Service Unavailable"},
-		{"for the second", []string{"ticket-next:", "basicauth:R,a:1"}, basic("a", "1"), "200 [a]"},
-		{"for no one", []string{"ticket-next:", "ticket:"}, basic("a", "1"), "401 Unauthorized"},
-		{"broken", []string{"broken:"}, basic("a", "1"), "503 Service Unavailable"},
-		{"the back end's spelling", []string{"directory:"}, basic("ALICE", "1"), "200 [alice]"},
-		{"an empty password", []string{"directory:"}, basic("a", ""), "401 Unauthorized"},
-		{"further variables", []string{"directory:", "addvar:REMOTE_USER=${REMOTE_GROUPS} ${AUTH_TYPE} ${X}"}, basic("A", "1"), "200 [staff,ops Basic y]"},
+		{"down, but another knows", []string{"down-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
+		{"down, and nobody else knows", []string{"down-next:", "basicauth:R,a:1"}, basicHeader("c", "1"), "503 Service Unavailable"},
+		{"down, and nobody else takes these", []string{"down-next:", "ticket:"}, basicHeader("a", "1"), "503 Service Unavailable"},
+		{"forbidden", []string{"closed:"}, basicHeader("a", "1"), "403 Forbidden"},
+		{"forbidden, but another lets in", []string{"closed-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
+		{"forbidden, and unknown to the other", []string{"closed-next:", "basicauth:R,a:1"}, basicHeader("b", "1"), "403 Forbidden"},
+		{"forbidden and down", []string{"closed-next:", "down:"}, basicHeader("b", "1"), "503 Service Unavailable"},
+		{"for the second", []string{"ticket-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
+		{"for no one", []string{"ticket-next:", "ticket:"}, basicHeader("a", "1"), "401 Unauthorized"},
+		{"broken", []string{"broken:"}, basicHeader("a", "1"), "503 Service Unavailable"},
+		{"the back end's spelling", []string{"directory:"}, basicHeader("ALICE", "1"), "200 [alice]"},
+		{"an empty password", []string{"directory:"}, basicHeader("a", ""), "401 Unauthorized"},
+		{"further variables", []string{"directory:", "addvar:REMOTE_USER=${REMOTE_GROUPS} ${AUTH_TYPE} ${X}"}, basicHeader("A", "1"), "200 [staff,ops Basic y]"},
 	} {
-		got := login(site(t, menu, tt.actions...), tt.header)
+		got := login(newTestRouter(t, menu, tt.actions...), tt.header)
 		if text := fmt.Sprintf("%d %s", got.Code, got.Body); text != tt.want {
 			t.Errorf("%s: %s, want %s", tt.name, text, tt.want)
 		}
@@ -244,12 +248,12 @@ func TestChains(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	for _, seed := range []string{basic("user", "secret"), "negotiate YIIB", "Basic ====", "Basic", "basic dTo=", "Basic Og==", basic("u", "p\x00"), basic("u:", ":")} {
+	for _, seed := range []string{basicHeader("user", "secret"), "negotiate YIIB", "Basic ====", "Basic", "basic dTo=", "Basic Og==", basicHeader("u", "p\x00"), basicHeader("u:", ":")} {
 		f.Add(seed, "Basic")
 		f.Add(seed, "Negotiate")
 	}
 	f.Fuzz(func(t *testing.T, header, scheme string) {
-		c, ok := parse(header, scheme)
+		c, ok := parseAuthorization(header, scheme)
 		isBasic := strings.EqualFold(scheme, "Basic")
 		switch {
 		case !ok && (c.User != "" || c.Password != "" || len(c.Token) > 0):
@@ -261,7 +265,7 @@ func FuzzParse(f *testing.F) {
 		case ok && !isBasic && len(c.Token) == 0:
 			t.Errorf("parse(%q) gives no token", header)
 		}
-		if again, same := parse(basic(c.User, c.Password), "Basic"); ok && isBasic && (!same || again.User != c.User || again.Password != c.Password) {
+		if again, same := parseAuthorization(basicHeader(c.User, c.Password), "Basic"); ok && isBasic && (!same || again.User != c.User || again.Password != c.Password) {
 			t.Errorf("parse(%q) = %+v, and written anew it is %+v", header, c, again)
 		}
 	})
@@ -277,17 +281,17 @@ func passwordFile(t testing.TB, lines ...string) string {
 }
 
 // Whatever a password file holds, nobody comes in by a line that is not understood, and one bad line keeps out only its own.
-func FuzzUsers(f *testing.F) {
+func FuzzParseHtpasswd(f *testing.F) {
 	for _, seed := range []string{"u:{SHA}x\n", "u:!\nv:*\n", "u:\n", ":x\n", "u\n", "u:$2y$99$abc\n", "u:$6$99$abc\n", "u:abNANd1rDfiNc:more\r\n", "#u:x\n\n", "u:$y$\nu:{SSHA}YWJj"} {
 		f.Add(seed, "x")
 	}
-	good := "good:" + sshaOf("secret", "salt") + "\n"
+	good := "good:" + sshaHash("secret", "salt") + "\n"
 	f.Fuzz(func(t *testing.T, text, password string) {
-		if strings.Contains(text, "good") || strings.Contains(text, "rounds=") || strings.Contains(text, "$y$") || strings.Contains(text, "$argon2") || len(password) > longestPassword {
+		if strings.Contains(text, "good") || strings.Contains(text, "rounds=") || strings.Contains(text, "$y$") || strings.Contains(text, "$argon2") || len(password) > maxPasswordBytes {
 			return // those cost what they say, which newVerifier bounds
 		}
 		path := passwordFile(t, "")
-		table, err := readUsers(path, []byte(good+text), 4)
+		table, err := parseHtpasswd(path, []byte(good+text), 4)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -295,7 +299,7 @@ func FuzzUsers(f *testing.F) {
 			t.Errorf("beside %q the good user is kept out, or comes in with %q", text, password)
 		}
 		for name, v := range table.byName {
-			_, hash, _ := strings.Cut(lineOf(text, name), ":")
+			_, hash, _ := strings.Cut(firstLineForUser(text, name), ":")
 			if hash, _, _ = strings.Cut(hash, ":"); v.check != nil && len(hash) < 13 && name != "good" {
 				t.Errorf("%s can log in by %q", name, hash)
 			}
@@ -303,8 +307,8 @@ func FuzzUsers(f *testing.F) {
 	})
 }
 
-// lineOf is the first line of a user.
-func lineOf(text, name string) string {
+// firstLineForUser is the first line of a user.
+func firstLineForUser(text, name string) string {
 	for line := range strings.Lines(text) {
 		if line = strings.TrimRight(line, "\r\n"); strings.HasPrefix(line, name+":") {
 			return line

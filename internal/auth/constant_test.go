@@ -27,7 +27,7 @@ func TestSecretsAreComparedInConstantTime(t *testing.T) {
 				switch n := n.(type) {
 				case *ast.BinaryExpr:
 					if x, y := p.TypesInfo.Types[n.X], p.TypesInfo.Types[n.Y]; (n.Op == token.EQL || n.Op == token.NEQ) && x.Value == nil && y.Value == nil && !x.IsNil() && !y.IsNil() &&
-						(isBytes(x.Type) || isText(x.Type) && secret.MatchString(types.ExprString(n))) {
+						(isBytes(x.Type) || isText(x.Type) && secretNamePattern.MatchString(types.ExprString(n))) {
 						t.Errorf("%s: %s", p.Fset.Position(n.Pos()), types.ExprString(n))
 					}
 				case *ast.CallExpr:
@@ -49,8 +49,8 @@ func TestSecretsAreComparedInConstantTime(t *testing.T) {
 	}
 }
 
-// secret is what variables are called that hold one.
-var secret = regexp.MustCompile(`(?i)password|secret|digest|hash|mac\b`)
+// secretNamePattern is what variables are called that hold one.
+var secretNamePattern = regexp.MustCompile(`(?i)password|secret|digest|hash|mac\b`)
 
 func isBytes(t types.Type) bool {
 	switch t := t.Underlying().(type) {

@@ -13,13 +13,13 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// sessions lets in whoever presents a token, for ten hours at most, and wants clients to come again by cookies.
-type sessions struct {
+// cookieBackend lets in whoever presents a token, for ten hours at most, and wants clients to come again by cookies.
+type cookieBackend struct {
 	Common
-	ticket
+	negotiateBackend
 }
 
-func (s sessions) Authenticate(context.Context, Credentials) Result {
+func (s cookieBackend) Authenticate(context.Context, Credentials) Result {
 	return Result{Outcome: Accept, User: "alice", Groups: []string{"staff", "ops"}, Until: time.Now().Add(10 * time.Hour)}
 }
 
@@ -36,9 +36,9 @@ func newCookieNode(t *testing.T, key string, actions ...string) cookieNode {
 	}
 	menu := stack.Menu(map[string]Build{"sessions": func(args string, _ *router.Scope) (Authenticator, error) {
 		last, _ := time.ParseDuration(strings.SplitN(args, ",", 2)[0])
-		return sessions{Common: Common{Cookie: last}}, nil
+		return cookieBackend{Common: Common{Cookie: last}}, nil
 	}})
-	return cookieNode{t, site(t, Basic(stack).With(menu), append(actions, "addvar:REMOTE_USER=${REMOTE_USER} ${REMOTE_GROUPS} ${HTTP_COOKIE}")...)}
+	return cookieNode{t, newTestRouter(t, Basic(stack).With(menu), append(actions, "addvar:REMOTE_USER=${REMOTE_USER} ${REMOTE_GROUPS} ${HTTP_COOKIE}")...)}
 }
 
 // get gives the status and the body, and the cookie of the answer.
@@ -58,13 +58,13 @@ func (n cookieNode) get(from, cookie, authorization string) (answer, given strin
 	return fmt.Sprintf("%d %s", w.Code, w.Body), given, w
 }
 
-const here, aToken = "127.0.0.1", "Negotiate dG9rZW4="
+const localAddr, negotiateHeader = "127.0.0.1", "Negotiate dG9rZW4="
 
-func TestCookies(t *testing.T) {
+func TestSessionCookieValidation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const key, rule = "of the cluster", "sessions:1h,a"
 		n := newCookieNode(t, key, rule)
-		_, cookie, w := n.get(here, "", aToken)
+		_, cookie, w := n.get(localAddr, "", negotiateHeader)
 		if text := w.Header().Get("Set-Cookie"); !strings.HasPrefix(cookie, "__Host-cohort-") || !strings.HasSuffix(text, "; Path=/; Max-Age=3600; HttpOnly; Secure; SameSite=Strict") {
 			t.Fatalf("Set-Cookie: %s", text)
 		}
@@ -75,66 +75,66 @@ func TestCookies(t *testing.T) {
 			all[i] = text
 			return name + "=" + strings.Join(all, ".")
 		}
-		_, foreign, _ := newCookieNode(t, key, "sessions:1h,b").get(here, "", aToken)
+		_, foreign, _ := newCookieNode(t, key, "sessions:1h,b").get(localAddr, "", negotiateHeader)
 		const yes, no = "200 [alice staff,ops ]", "401 Unauthorized"
-		for what, tt := range map[string]struct {
+		for value, tt := range map[string]struct {
 			node          cookieNode
 			from, cookie  string
 			authorization string
 			want          string
 		}{
-			"again":                      {n, here, cookie, "", yes},
-			"on another node":            {newCookieNode(t, key, rule), here, cookie, "", yes},
-			"the -next form of the rule": {newCookieNode(t, key, "sessions-next:1h,a"), here, cookie, "", yes},
-			"without":                    {n, here, "", "", no},
-			"others are passed on":       {n, here, "a=1; " + cookie + "; b=2", "", "200 [alice staff,ops a=1; b=2]"},
-			"and not with a token":       {n, here, "a=1; " + cookie, aToken, "200 [alice staff,ops a=1]"},
-			"of somebody else's cluster": {newCookieNode(t, "another", rule), here, cookie, "", no},
-			"of a node that is alone":    {newCookieNode(t, "", rule), here, cookie, "", no},
-			"of another rule":            {n, here, foreign, "", no},
-			"under this rule's name":     {n, here, name + foreign[strings.Index(foreign, "="):], "", no},
+			"again":                      {n, localAddr, cookie, "", yes},
+			"on another node":            {newCookieNode(t, key, rule), localAddr, cookie, "", yes},
+			"the -next form of the rule": {newCookieNode(t, key, "sessions-next:1h,a"), localAddr, cookie, "", yes},
+			"without":                    {n, localAddr, "", "", no},
+			"others are passed on":       {n, localAddr, "a=1; " + cookie + "; b=2", "", "200 [alice staff,ops a=1; b=2]"},
+			"and not with a token":       {n, localAddr, "a=1; " + cookie, negotiateHeader, "200 [alice staff,ops a=1]"},
+			"of somebody else's cluster": {newCookieNode(t, "another", rule), localAddr, cookie, "", no},
+			"of a node that is alone":    {newCookieNode(t, "", rule), localAddr, cookie, "", no},
+			"of another rule":            {n, localAddr, foreign, "", no},
+			"under this rule's name":     {n, localAddr, name + foreign[strings.Index(foreign, "="):], "", no},
 			"from another address":       {n, "127.0.0.2", cookie, "", no},
-			"of a later end":             {n, here, forged(0, "zzzzzzz"), "", no},
-			"of another user":            {n, here, forged(1, encode("root")), "", no},
-			"with more groups":           {n, here, forged(2, encode("staff,ops,root")), "", no},
-			"with another seal":          {n, here, forged(3, encode(strings.Repeat("x", 32))), "", no},
-			"without a seal":             {n, here, name + "=" + strings.Join(parts[:3], "."), "", no},
-			"a password is asked for":    {n, here, cookie, basic("a", "b"), no},
-			"no rule wants cookies":      {newCookieNode(t, key, "sessions:0s"), here, cookie, "", no},
+			"of a later end":             {n, localAddr, forged(0, "zzzzzzz"), "", no},
+			"of another user":            {n, localAddr, forged(1, encodeBase64URL("root")), "", no},
+			"with more groups":           {n, localAddr, forged(2, encodeBase64URL("staff,ops,root")), "", no},
+			"with another seal":          {n, localAddr, forged(3, encodeBase64URL(strings.Repeat("x", 32))), "", no},
+			"without a seal":             {n, localAddr, name + "=" + strings.Join(parts[:3], "."), "", no},
+			"a password is asked for":    {n, localAddr, cookie, basicHeader("a", "b"), no},
+			"no rule wants cookies":      {newCookieNode(t, key, "sessions:0s"), localAddr, cookie, "", no},
 		} {
 			if got, _, _ := tt.node.get(tt.from, tt.cookie, tt.authorization); got != tt.want {
-				t.Errorf("%s: %s, want %s", what, got, tt.want)
+				t.Errorf("%s: %s, want %s", value, got, tt.want)
 			}
 		}
-		if _, given, w := n.get(here, cookie, ""); given != "" || w.Header().Get("Cache-Control") != "private" {
+		if _, given, w := n.get(localAddr, cookie, ""); given != "" || w.Header().Get("Cache-Control") != "private" {
 			t.Errorf("by a cookie: the answer has the head %v, want no other cookie, and no cache that keeps it for all", w.Header())
 		}
-		if _, given, _ := n.get("192.0.2.1", "", aToken); given != "" {
+		if _, given, _ := n.get("192.0.2.1", "", negotiateHeader); given != "" {
 			t.Errorf("over a network in the clear %s is given", given)
 		}
 		time.Sleep(time.Hour - time.Second)
-		if got, _, _ := n.get(here, cookie, ""); got != yes {
+		if got, _, _ := n.get(localAddr, cookie, ""); got != yes {
 			t.Errorf("shortly before the end: %s", got)
 		}
 		time.Sleep(time.Second)
-		if got, _, _ := n.get(here, cookie, ""); got != no {
+		if got, _, _ := n.get(localAddr, cookie, ""); got != no {
 			t.Errorf("at the end: %s, want %s", got, no)
 		}
 	})
 }
 
 // A browser sends the cookie to all paths of the host. What answers there does not get to see it.
-func TestNobodyElseSeesTheCookie(t *testing.T) {
+func TestSessionCookieIsHiddenFromApplications(t *testing.T) {
 	n := newCookieNode(t, "", "sessions:1h")
-	_, cookie, _ := n.get(here, "", aToken)
+	_, cookie, _ := n.get(localAddr, "", negotiateHeader)
 	stack := New(Config{})
 	menu := stack.Menu(map[string]Build{"sessions": func(string, *router.Scope) (Authenticator, error) {
-		return sessions{Common: Common{Cookie: time.Hour}}, nil
+		return cookieBackend{Common: Common{Cookie: time.Hour}}, nil
 	}})
 	s, err := router.Compile([]router.Rule{
 		{Table: "route", Kind: router.Match, Test: "^/private", Action: "sessions:1h", Where: "app.ini:1"},
 		{Table: "route", Kind: router.Run, Action: "send:[${HTTP_COOKIE}]", Where: "app.ini:2"},
-	}, router.Core().With(menu), quiet)
+	}, router.Core().With(menu), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,9 +146,9 @@ func TestNobodyElseSeesTheCookie(t *testing.T) {
 }
 
 // A cookie does not outlive what it was given for.
-func TestCookieUntil(t *testing.T) {
+func TestSessionCookieExpiresWithCredentials(t *testing.T) {
 	n := newCookieNode(t, "", "sessions:100h")
-	if _, _, w := n.get(here, "", aToken); !regexp.MustCompile(`Max-Age=3599\d(;|$)`).MatchString(w.Header().Get("Set-Cookie")) {
+	if _, _, w := n.get(localAddr, "", negotiateHeader); !regexp.MustCompile(`Max-Age=3599\d(;|$)`).MatchString(w.Header().Get("Set-Cookie")) {
 		t.Errorf("Set-Cookie: %s, want ten hours", w.Header().Get("Set-Cookie"))
 	}
 }

@@ -16,7 +16,7 @@ func desCrypt(password, salt string) string {
 			expand[i], expand[i+24] = expand[i+24], expand[i]
 		}
 	}
-	keys := desKeys(&key)
+	keys := desRoundKeys(&key)
 	for range 25 {
 		desEncrypt(&block, &keys, &expand)
 	}
@@ -34,7 +34,7 @@ func desCrypt(password, salt string) string {
 	return string(out)
 }
 
-func desKeys(key *[64]byte) (keys [16][48]byte) {
+func desRoundKeys(key *[64]byte) (keys [16][48]byte) {
 	var halves [56]byte
 	for i, from := range desChoice1 {
 		halves[i] = key[from]

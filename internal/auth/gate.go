@@ -7,22 +7,22 @@ import (
 
 var errBusy = errors.New("too many passwords are being checked")
 
-// gate lets so many work at once, and so many more wait for it. What guesses passwords must not stop everything
+// semaphore lets so many work at once, and so many more wait for it. What guesses passwords must not stop everything
 // else.
-type gate struct {
+type semaphore struct {
 	slots chan struct{} // one for each at work
-	line  chan struct{} // one for each that is at work or waits
+	queue chan struct{} // one for each that is at work or waits
 }
 
-func newGate(slots, queue int) *gate {
-	return &gate{make(chan struct{}, slots), make(chan struct{}, slots+queue)}
+func newSemaphore(slots, queue int) *semaphore {
+	return &semaphore{make(chan struct{}, slots), make(chan struct{}, slots+queue)}
 }
 
-// enter waits for a slot until ctx ends. With as many waiting as there may be it fails at once. After nil, leave
+// acquire waits for a slot until ctx ends. With as many waiting as there may be it fails at once. After nil, leave
 // must be called.
-func (g *gate) enter(ctx context.Context) error {
+func (g *semaphore) acquire(ctx context.Context) error {
 	select {
-	case g.line <- struct{}{}:
+	case g.queue <- struct{}{}:
 	default:
 		return errBusy
 	}
@@ -30,12 +30,12 @@ func (g *gate) enter(ctx context.Context) error {
 	case g.slots <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		<-g.line
+		<-g.queue
 		return ctx.Err()
 	}
 }
 
-func (g *gate) leave() {
+func (g *semaphore) release() {
 	<-g.slots
-	<-g.line
+	<-g.queue
 }

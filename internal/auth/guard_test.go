@@ -20,9 +20,9 @@ import (
 )
 
 // A 401 tells all that a client can answer: of this action and of those that come after it for this request.
-func TestChallenges(t *testing.T) {
+func TestUnauthorizedListsAllChallenges(t *testing.T) {
 	stack := New(Config{})
-	menu := Basic(stack).With(stack.Menu(map[string]Build{"ticket": func(string, *router.Scope) (Authenticator, error) { return ticket{}, nil }}))
+	menu := Basic(stack).With(stack.Menu(map[string]Build{"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil }}))
 	rules := func(options ...string) (all []router.Rule) {
 		for _, o := range options {
 			r := router.Rule{Table: "route", Where: "app.ini:1", Kind: router.Run, Action: o}
@@ -45,7 +45,7 @@ func TestChallenges(t *testing.T) {
 		{[]string{"basicauth-next:R,a:1", "^/(.*) => ticket:", "basicauth:S,b:2"}, []string{"Negotiate", `Basic realm="R"`}},
 		{[]string{"basicauth-next:R,a:1"}, []string{`Basic realm="R"`}},
 	} {
-		s, err := router.Compile(rules(tt.rules...), router.Core().With(menu), quiet)
+		s, err := router.Compile(rules(tt.rules...), router.Core().With(menu), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -55,43 +55,43 @@ func TestChallenges(t *testing.T) {
 	}
 }
 
-func TestAnswerOfTickets(t *testing.T) {
+func TestAcceptSendsFinalNegotiateToken(t *testing.T) {
 	stack := New(Config{})
-	s := site(t, stack.Menu(map[string]Build{"ticket": func(string, *router.Scope) (Authenticator, error) { return ticket{}, nil }}), "ticket:")
+	s := newTestRouter(t, stack.Menu(map[string]Build{"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil }}), "ticket:")
 	w := login(s, "Negotiate "+base64.StdEncoding.EncodeToString([]byte("alice")))
 	if w.Code != 200 || w.Body.String() != "[alice]" || w.Header().Get("WWW-Authenticate") != "Negotiate answer" {
 		t.Errorf("a ticket is answered %d %s with the head %v", w.Code, w.Body, w.Header())
 	}
 }
 
-// legs goes on with a client until its token is the last one, and breaks on one that is "broken".
-type legs struct {
-	ticket
+// multiLegBackend goes on with a client until its token is the last one, and breaks on one that is "broken".
+type multiLegBackend struct {
+	negotiateBackend
 	Common
 	conns *[]string
 }
 
-func (l legs) Authenticate(ctx context.Context, c Credentials) Result {
+func (l multiLegBackend) Authenticate(ctx context.Context, c Credentials) Result {
 	*l.conns = append(*l.conns, c.Conn)
 	switch string(c.Token) {
 	case "last":
-		return l.ticket.Authenticate(ctx, c)
+		return l.negotiateBackend.Authenticate(ctx, c)
 	case "broken":
 		panic("index out of range")
 	}
-	return Result{Outcome: Continue, User: "nobody yet", Answer: "Negotiate more"}
+	return Result{Outcome: Continue, User: "nobody yet", WWWAuthenticate: "Negotiate more"}
 }
 
 // A client that is to go on is answered 401 with the token alone, though another rule could take its place, and is
 // nobody until it has ended.
-func TestContinue(t *testing.T) {
+func TestContinueSendsOnlyItsToken(t *testing.T) {
 	var conns []string
 	stack := New(Config{})
 	menu := Basic(stack).With(stack.Menu(map[string]Build{"legs": func(string, *router.Scope) (Authenticator, error) {
-		return legs{Common: Common{PanicRejects: true}, conns: &conns}, nil
+		return multiLegBackend{Common: Common{PanicRejects: true}, conns: &conns}, nil
 	}}))
 	for _, action := range []string{"legs:", "legs-next:"} {
-		s := site(t, menu, action, "basicauth:R,a:1")
+		s := newTestRouter(t, menu, action, "basicauth:R,a:1")
 		for token, want := range map[string]int{"first": 401, "last": 200, "broken": 401} {
 			w := login(s, "Negotiate "+base64.StdEncoding.EncodeToString([]byte(token)))
 			if w.Code != want {
@@ -113,23 +113,23 @@ func TestContinue(t *testing.T) {
 	req := httptest.NewRequest("GET", "/", nil)
 	req.RemoteAddr = "@"
 	req.Header.Set("Authorization", "Negotiate bGFzdA==")
-	site(t, menu, "legs:").ServeHTTP(httptest.NewRecorder(), req)
+	newTestRouter(t, menu, "legs:").ServeHTTP(httptest.NewRecorder(), req)
 	if got := conns[len(conns)-1]; got != "" {
 		t.Errorf("of a unix socket the connection is %q", got)
 	}
 }
 
 // What tells a server who the client is must not come from the client, however it is spelt.
-func TestIdentitiesOfClients(t *testing.T) {
+func TestClientIdentityHeadersAreRemoved(t *testing.T) {
 	ask := func(menu router.Menu, action string) string {
-		s := site(t, menu, action, "addvar:X=${HTTP_REMOTE_USER}${HTTP_X_FORWARDED_USER}${HTTP_REMOTE_GROUPS}", "addvar:REMOTE_USER=${X}")
+		s := newTestRouter(t, menu, action, "addvar:X=${HTTP_REMOTE_USER}${HTTP_X_FORWARDED_USER}${HTTP_REMOTE_GROUPS}", "addvar:REMOTE_USER=${X}")
 		req := httptest.NewRequest("GET", "/", nil)
 		req.Header = http.Header{}
 		for _, name := range []string{"Remote-User", "REMOTE_USER", "remote_user", "X-Forwarded-User", "x_forwarded-USER", "Remote-Groups", "Remote_groups"} {
 			req.Header[name] = []string{"root"}
 			req.Header[http.CanonicalHeaderKey(name)] = []string{"root"}
 		}
-		req.Header.Set("Authorization", basic("u", "p"))
+		req.Header.Set("Authorization", basicHeader("u", "p"))
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, req)
 		if action == "basicauth:R,u:p" && len(req.Header) != 1 {
@@ -145,19 +145,19 @@ func TestIdentitiesOfClients(t *testing.T) {
 	}
 }
 
-func TestStrip(t *testing.T) {
-	path := passwordFile(t, "u:"+sshaOf("p", "x"))
-	for options, want := range map[string]string{"": "[" + basic("u", "p") + "]", ";strip=on": "[]"} {
-		got := login(site(t, Basic(New(Config{})), "basicauth:R,"+path+options, "addvar:REMOTE_USER=${HTTP_AUTHORIZATION}"), basic("u", "p")).Body.String()
+func TestStripRemovesAuthorizationHeader(t *testing.T) {
+	path := passwordFile(t, "u:"+sshaHash("p", "x"))
+	for options, want := range map[string]string{"": "[" + basicHeader("u", "p") + "]", ";strip=on": "[]"} {
+		got := login(newTestRouter(t, Basic(New(Config{})), "basicauth:R,"+path+options, "addvar:REMOTE_USER=${HTTP_AUTHORIZATION}"), basicHeader("u", "p")).Body.String()
 		if got != want {
 			t.Errorf("%q: what comes after sees %s, want %s", options, got, want)
 		}
 	}
 }
 
-func TestLongHeader(t *testing.T) {
-	s := site(t, Basic(New(Config{})), "basicauth:R,u:p")
-	for n, want := range map[int]int{longestHeader: 401, longestHeader + 1: 400} {
+func TestOversizedHeaderIsRejected(t *testing.T) {
+	s := newTestRouter(t, Basic(New(Config{})), "basicauth:R,u:p")
+	for n, want := range map[int]int{maxHeaderBytes: 401, maxHeaderBytes + 1: 400} {
 		header := "Basic " + strings.Repeat("A", n-len("Basic "))
 		if got := login(s, header).Code; got != want {
 			t.Errorf("a header of %d bytes is answered %d, want %d", n, got, want)
@@ -171,10 +171,10 @@ func TestParseBounds(t *testing.T) {
 		user, password string
 		want           bool
 	}{
-		{strings.Repeat("u", longestUser), "p", true},
-		{strings.Repeat("u", longestUser+1), "p", false},
-		{"u", strings.Repeat("p", longestPassword), true},
-		{"u", strings.Repeat("p", longestPassword+1), false},
+		{strings.Repeat("u", maxUserBytes), "p", true},
+		{strings.Repeat("u", maxUserBytes+1), "p", false},
+		{"u", strings.Repeat("p", maxPasswordBytes), true},
+		{"u", strings.Repeat("p", maxPasswordBytes+1), false},
 		{"u\x00", "p", false},
 		{"u\r", "p", false},
 		{"u\n", "p", false},
@@ -190,31 +190,31 @@ func TestParseBounds(t *testing.T) {
 		{"käse", "pässword", true},
 		{"u\xff", "p\xff", true}, // Latin-1: for files it will do
 	} {
-		c, ok := parse(basic(tt.user, tt.password), "Basic")
+		c, ok := parseAuthorization(basicHeader(tt.user, tt.password), "Basic")
 		if ok != tt.want || ok && (c.User != tt.user || c.Password != tt.password) {
 			t.Errorf("parse(%.20q:%.20q) = %v, want %v", tt.user, tt.password, ok, tt.want)
 		}
 	}
 }
 
-func TestSecure(t *testing.T) {
+func TestIsSecureTransport(t *testing.T) {
 	for addr, want := range map[string]bool{
 		"127.0.0.1:1": true, "[::1]:1": true, "[::ffff:127.0.0.1]:1": true, "@": true, "": true, "/run/x": true, "10.0.0.1:1": false, "[2001:db8::1]:1": false, "strange": false,
 	} {
-		if got := secure(&http.Request{RemoteAddr: addr}); got != want {
+		if got := isSecureTransport(&http.Request{RemoteAddr: addr}); got != want {
 			t.Errorf("secure(%q) = %v, want %v", addr, got, want)
 		}
 	}
-	if !secure(&http.Request{RemoteAddr: "10.0.0.1:1", TLS: &tls.ConnectionState{}}) {
+	if !isSecureTransport(&http.Request{RemoteAddr: "10.0.0.1:1", TLS: &tls.ConnectionState{}}) {
 		t.Error("TLS is not secure")
 	}
 }
 
 // The log tells of each login, and never of a password.
-func TestAudit(t *testing.T) {
+func TestLoginsAreLoggedWithoutPasswords(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
-	path := passwordFile(t, "u:"+sshaOf("hunter2", "x"))
+	path := passwordFile(t, "u:"+sshaHash("hunter2", "x"))
 	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "basicauth:R," + path, Where: "app.ini:1"}}
 	stack := New(Config{})
 	s, err := router.Compile(rules, router.Core().With(Basic(stack)), log)
@@ -222,9 +222,9 @@ func TestAudit(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 { // from memory it is not told again
-		login(s, basic("u", "hunter2"))
-		login(s, basic("u", "hunter3"))
-		login(s, basic("nobody", "hunter4"))
+		login(s, basicHeader("u", "hunter2"))
+		login(s, basicHeader("u", "hunter3"))
+		login(s, basicHeader("nobody", "hunter4"))
 	}
 	text := out.String()
 	for _, want := range []string{`msg=login outcome=accepted client=192.0.2.1 user=u action=basicauth challenge="Basic realm=\"R\"`, `outcome=rejected`, `why="wrong password"`, `why="unknown user"`} {
@@ -242,68 +242,68 @@ func TestAudit(t *testing.T) {
 }
 
 // Whoever is not in the file, or cannot log in, costs as much as most who can.
-func TestDecoy(t *testing.T) {
+func TestUnknownUserIsCheckedAgainstDummyHash(t *testing.T) {
 	text := "a:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\nb:$6$rounds=1000$s$X\nc:$6$rounds=2000$s$X\nd:$6$rounds=1000$s$X\ne:!\n"
-	table, err := readUsers(passwordFile(t), []byte(strings.ReplaceAll(text, "X", strings.Repeat("x", 86))), costliestBcrypt)
-	if err != nil || table.decoy.kind != "sha512 1000" {
-		t.Errorf("the decoy is %q, %v, want the kind that most have", table.decoy.kind, err)
+	table, err := parseHtpasswd(passwordFile(t), []byte(strings.ReplaceAll(text, "X", strings.Repeat("x", 86))), defaultMaxBcryptCost)
+	if err != nil || table.dummy.kind != "sha512 1000" {
+		t.Errorf("the decoy is %q, %v, want the kind that most have", table.dummy.kind, err)
 	}
-	asked := 0
-	v := verifier{check: func(string) bool { asked++; return true }, kind: "x"} // even right, it lets in nobody
+	calls := 0
+	v := passwordVerifier{check: func(string) bool { calls++; return true }, kind: "x"} // even right, it lets in nobody
 	path := passwordFile(t)
 	for _, user := range []string{"known", "unknown", "locked"} {
-		h := &htpasswd{file: router.Watch(path, func([]byte) (*users, error) {
-			return &users{byName: map[string]verifier{"known": v, "locked": {}}, decoy: v}, nil
-		}), hashes: newHashGate()}
-		asked = 0
+		h := &htpasswdBackend{file: router.Watch(path, func([]byte) (*userTable, error) {
+			return &userTable{byName: map[string]passwordVerifier{"known": v, "locked": {}}, dummy: v}, nil
+		}), hashSem: newHashSemaphore()}
+		calls = 0
 		res := h.Authenticate(t.Context(), Credentials{User: user, Password: "p"})
-		if (res.Outcome == Accept) != (user == "known") || asked != 1 {
-			t.Errorf("%s is %v, and %d hashes were made, want one", user, res.Outcome, asked)
+		if (res.Outcome == Accept) != (user == "known") || calls != 1 {
+			t.Errorf("%s is %v, and %d hashes were made, want one", user, res.Outcome, calls)
 		}
 	}
 }
 
 // Logins by a file are remembered for long, since a change of the file ends that.
-func TestCacheOfFiles(t *testing.T) {
+func TestHtpasswdCacheTTL(t *testing.T) {
 	for options, want := range map[string]time.Duration{"": 300 * time.Second, ";cache=7": 7 * time.Second, ";cache=0": 0, ";cache=500ms": time.Second / 2} {
-		a, err := buildBasic("R,"+passwordFile(t)+options, &router.Scope{}, newHashGate())
+		a, err := buildBasic("R,"+passwordFile(t)+options, &router.Scope{}, newHashSemaphore())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := a.(*htpasswd).Cache; got != want {
+		if got := a.(*htpasswdBackend).Cache; got != want {
 			t.Errorf("%q: remembered for %v, want %v", options, got, want)
 		}
 	}
 }
 
-func TestMaxCost(t *testing.T) {
+func TestMaxCostRejectsExpensiveBcryptHash(t *testing.T) {
 	hash, err := bcrypt.GenerateFromPassword([]byte("p"), 5)
 	if err != nil {
 		t.Fatal(err)
 	}
 	path := passwordFile(t, "u:"+string(hash))
 	for options, want := range map[string]int{"": 200, ";maxcost=5": 200, ";maxcost=4": 401} {
-		if got := login(site(t, Basic(New(Config{})), "basicauth:R,"+path+options), basic("u", "p")).Code; got != want {
+		if got := login(newTestRouter(t, Basic(New(Config{})), "basicauth:R,"+path+options), basicHeader("u", "p")).Code; got != want {
 			t.Errorf("%q: a cost of 5 is answered %d, want %d", options, got, want)
 		}
 	}
 }
 
-// ended is a back end with a server.
-type ended struct {
-	nobody
+// closableBackend is a back end with a server.
+type closableBackend struct {
+	denyAllBackend
 	err    error
 	closed *int
 }
 
-func (e ended) Probe(context.Context) error { return e.err }
-func (e ended) Close() error                { *e.closed++; return e.err }
+func (e closableBackend) Probe(context.Context) error { return e.err }
+func (e closableBackend) Close() error                { *e.closed++; return e.err }
 
 func TestProbeAndClose(t *testing.T) {
 	stack, closed, down := New(Config{}), 0, errors.New("it is down")
-	stack.guard("up", ended{nobody{"R"}, nil, &closed})
-	stack.guard("down", ended{nobody{"R"}, down, &closed})
-	stack.guard("other", nobody{"R"})
+	stack.newAction("up", closableBackend{denyAllBackend{"R"}, nil, &closed})
+	stack.newAction("down", closableBackend{denyAllBackend{"R"}, down, &closed})
+	stack.newAction("other", denyAllBackend{"R"})
 	if err := stack.Probe(t.Context()); !errors.Is(err, down) || !strings.HasPrefix(err.Error(), `down (Basic realm="R")`) {
 		t.Errorf("Probe = %v", err)
 	}
@@ -318,32 +318,32 @@ func BenchmarkLogin(b *testing.B) {
 		b.Fatal(err)
 	}
 	path := passwordFile(b, "u:"+string(hash))
-	h := &htpasswd{file: router.Watch(path, func(text []byte) (*users, error) { return readUsers(path, text, costliestBcrypt) }), hashes: newHashGate()}
+	h := &htpasswdBackend{file: router.Watch(path, func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, defaultMaxBcryptCost) }), hashSem: newHashSemaphore()}
 	c := Credentials{User: "u", Password: "secret", Remote: "10.0.0.1"}
-	for name, how := range map[string]Common{"bcrypt 10": {}, "remembered": {Cache: cacheOfFile}} {
+	for name, opts := range map[string]Common{"bcrypt 10": {}, "remembered": {Cache: htpasswdCacheTTL}} {
 		b.Run(name, func(b *testing.B) {
-			h.Common = how
+			h.Common = opts
 			limits, _ := ParseThrottle("ip=20/60,user=10/300,pair=5/300,scope=node")
-			g := New(Config{Throttle: limits}).guard("basicauth", h)
-			if got := g.judge(b.Context(), c); got.Outcome != Accept {
+			g := New(Config{Throttle: limits}).newAction("basicauth", h)
+			if got := g.checkCredentials(b.Context(), c); got.Outcome != Accept {
 				b.Fatal(got)
 			}
 			b.ReportAllocs()
 			for b.Loop() {
-				g.judge(b.Context(), c)
+				g.checkCredentials(b.Context(), c)
 			}
 		})
 	}
 }
 
-func BenchmarkMemory(b *testing.B) {
-	g := New(Config{}).guard("d", struct {
+func BenchmarkCredentialCache(b *testing.B) {
+	g := New(Config{}).newAction("d", struct {
 		Authenticator
 		Common
-	}{directory{}, Common{Cache: cacheOfFile}})
+	}{acceptAllBackend{}, Common{Cache: htpasswdCacheTTL}})
 	c := Credentials{User: "u", Password: "secret"}
 	b.ReportAllocs()
 	for b.Loop() {
-		g.judge(b.Context(), c)
+		g.checkCredentials(b.Context(), c)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// run calls a program that knows the hashes; it is part of every Debian.
-func run(t *testing.T, name string, args ...string) string {
+// runProgram calls a program that knows the hashes; it is part of every Debian.
+func runProgram(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	testenv.Program(t, name)
 	out, err := exec.Command(name, args...).Output()
@@ -24,37 +24,43 @@ func run(t *testing.T, name string, args ...string) string {
 }
 
 // Each hash is made by the C library or openssl, and must let in its own password and no other.
-func TestHashesOfOthers(t *testing.T) {
+func TestVerifierAcceptsLibcAndOpenSSLHashes(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for name, make := range map[string]func(password string) string{
-		"des":      func(p string) string { return run(t, "perl", "-e", "print crypt($ARGV[0], 'ab')", p) },
-		"des salt": func(p string) string { return run(t, "perl", "-e", "print crypt($ARGV[0], 'z/')", p) },
-		"md5":      func(p string) string { return run(t, "perl", "-e", "print crypt($ARGV[0], '$1$saltsalt$')", p) },
-		"sha256":   func(p string) string { return run(t, "perl", "-e", "print crypt($ARGV[0], '$5$saltsaltsalt$')", p) },
-		"sha512":   func(p string) string { return run(t, "perl", "-e", "print crypt($ARGV[0], '$6$rounds=1000$salt$')", p) },
+		"des":      func(p string) string { return runProgram(t, "perl", "-e", "print crypt($ARGV[0], 'ab')", p) },
+		"des salt": func(p string) string { return runProgram(t, "perl", "-e", "print crypt($ARGV[0], 'z/')", p) },
+		"md5":      func(p string) string { return runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$1$saltsalt$')", p) },
+		"sha256": func(p string) string {
+			return runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$5$saltsaltsalt$')", p)
+		},
+		"sha512": func(p string) string {
+			return runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$6$rounds=1000$salt$')", p)
+		},
 		"bcrypt": func(p string) string {
-			return run(t, "perl", "-e", "print crypt($ARGV[0], '$2b$04$abcdefghijklmnopqrstuu')", p)
+			return runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$2b$04$abcdefghijklmnopqrstuu')", p)
 		},
 		"bcrypt 2y": func(p string) string {
-			return run(t, "perl", "-e", "print crypt($ARGV[0], '$2y$04$abcdefghijklmnopqrstuu')", p)
+			return runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$2y$04$abcdefghijklmnopqrstuu')", p)
 		},
 		"yescrypt": func(p string) string {
-			return run(t, "perl", "-e", "print crypt($ARGV[0], '$y$j75$0123456789abcdef')", p)
+			return runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$y$j75$0123456789abcdef')", p)
 		},
-		"sha1": func(p string) string { return run(t, "perl", "-e", "print crypt($ARGV[0], '$sha1$1000$saltsalt$')", p) },
+		"sha1": func(p string) string {
+			return runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$sha1$1000$saltsalt$')", p)
+		},
 		"scrypt": func(p string) string {
-			return run(t, "perl", "-e", "print crypt($ARGV[0], '$7$9/..../....saltsalt')", p)
+			return runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$7$9/..../....saltsalt')", p)
 		},
-		"apr1":        func(p string) string { return run(t, "openssl", "passwd", "-apr1", p) },
-		"openssl 1":   func(p string) string { return run(t, "openssl", "passwd", "-1", p) },
-		"openssl 5":   func(p string) string { return run(t, "openssl", "passwd", "-5", p) },
-		"openssl 6":   func(p string) string { return run(t, "openssl", "passwd", "-6", p) },
+		"apr1":        func(p string) string { return runProgram(t, "openssl", "passwd", "-apr1", p) },
+		"openssl 1":   func(p string) string { return runProgram(t, "openssl", "passwd", "-1", p) },
+		"openssl 5":   func(p string) string { return runProgram(t, "openssl", "passwd", "-5", p) },
+		"openssl 6":   func(p string) string { return runProgram(t, "openssl", "passwd", "-6", p) },
 		"sha, salted": saltedForTest,
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, password := range []string{"secret", "a", "pass:word with blanks", "käse", randomText(random, 7), randomText(random, 8), randomText(random, 33), randomText(random, 70)} {
 				hash := make(password)
-				v, err := newVerifier(hash, costliestBcrypt)
+				v, err := newVerifier(hash, defaultMaxBcryptCost)
 				if err != nil {
 					t.Fatalf("newVerifier(%q) = %v", hash, err)
 				}
@@ -72,10 +78,10 @@ func TestHashesOfOthers(t *testing.T) {
 }
 
 // bcrypt looks at 72 bytes: a longer password is refused, or two would be one.
-func TestLongPasswords(t *testing.T) {
+func TestBcryptRejectsPasswordOver72Bytes(t *testing.T) {
 	long := strings.Repeat("a", 72)
-	hash := run(t, "perl", "-e", "print crypt($ARGV[0], '$2b$04$abcdefghijklmnopqrstuu')", long)
-	v, err := newVerifier(hash, costliestBcrypt)
+	hash := runProgram(t, "perl", "-e", "print crypt($ARGV[0], '$2b$04$abcdefghijklmnopqrstuu')", long)
+	v, err := newVerifier(hash, defaultMaxBcryptCost)
 	if err != nil {
 		t.Fatal(err)
 	}

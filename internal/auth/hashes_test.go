@@ -13,7 +13,7 @@ func saltedForTest(password string) string {
 			return known.hash
 		}
 	}
-	return sshaOf(password, "salt")
+	return sshaHash(password, "salt")
 }
 
 func randomText(random *rand.Rand, n int) string {
@@ -26,7 +26,7 @@ func randomText(random *rand.Rand, n int) string {
 }
 
 // What is no hash must not be a password, least of all itself.
-func TestHashesThatNobodyHas(t *testing.T) {
+func TestInvalidHashesMatchNoPassword(t *testing.T) {
 	for hash, want := range map[string]string{
 		"":                  "locked",
 		"!":                 "locked",
@@ -60,7 +60,7 @@ func TestHashesThatNobodyHas(t *testing.T) {
 		"$y$jFT$0123456789abcdef$x": "memory",
 		"$y$zzz$0123456789abcdef$x": "damaged",
 	} {
-		v, err := newVerifier(hash, costliestBcrypt)
+		v, err := newVerifier(hash, defaultMaxBcryptCost)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("newVerifier(%q) = %v, want ...%s", hash, err, want)
 		}
@@ -76,7 +76,7 @@ func TestHashesThatNobodyHas(t *testing.T) {
 
 // From the test vectors of the reference implementation of Argon2.
 func TestArgon2(t *testing.T) {
-	v, err := newVerifier("$argon2id$v=19$m=65536,t=2,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc", costliestBcrypt)
+	v, err := newVerifier("$argon2id$v=19$m=65536,t=2,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc", defaultMaxBcryptCost)
 	if err != nil || !v.check("password") || v.check("Password") {
 		t.Errorf("argon2id: %v, lets in password: %v, Password: %v", err, v.check("password"), v.check("Password"))
 	}
@@ -87,11 +87,11 @@ func FuzzHashes(f *testing.F) {
 		f.Add(seed, "secret")
 	}
 	f.Fuzz(func(t *testing.T, hash, password string) {
-		if len(password) > longestPassword || len(hash) > 200 || strings.Contains(hash, "rounds=") {
+		if len(password) > maxPasswordBytes || len(hash) > 200 || strings.Contains(hash, "rounds=") {
 			return
 		}
-		if v, err := newVerifier(hash, costliestBcrypt); err == nil && !v.slow && v.check(password) {
-			if other, err := newVerifier(hash, costliestBcrypt); err != nil || !other.check(password) {
+		if v, err := newVerifier(hash, defaultMaxBcryptCost); err == nil && !v.slow && v.check(password) {
+			if other, err := newVerifier(hash, defaultMaxBcryptCost); err != nil || !other.check(password) {
 				t.Errorf("%q lets in %q, and then not", hash, password)
 			}
 		}

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// Health is what logins have shown of one server. The log is told when that changes, and not at each login. A back
+// ServerHealth is what logins have shown of one server. The log is told when that changes, and not at each login. A back
 // end that has servers gives them by a method
 //
 //	Servers() []*Health
-type Health struct {
+type ServerHealth struct {
 	Address string // as the rule has it
 
 	mu      sync.Mutex
@@ -20,21 +20,21 @@ type Health struct {
 }
 
 // Fail says that the server is down, and why; or that it still is.
-func (h *Health) Fail(why error) {
+func (h *ServerHealth) Fail(cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	first := h.failure == nil
-	if h.failure = why; !first {
+	if h.failure = cause; !first {
 		return
 	}
 	h.since = time.Now()
 	if h.log != nil {
-		h.log.Warn("a login server is down", "why", why)
+		h.log.Warn("a login server is down", "why", cause)
 	}
 }
 
 // Recover says that the server answers.
-func (h *Health) Recover() {
+func (h *ServerHealth) Recover() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.failure == nil {
@@ -47,13 +47,13 @@ func (h *Health) Recover() {
 }
 
 // Failure is why the server is down; nil: as far as logins have shown it is not.
-func (h *Health) Failure() error {
+func (h *ServerHealth) Failure() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.failure
 }
 
-func (h *Health) tell(log *slog.Logger) {
+func (h *ServerHealth) setLogger(log *slog.Logger) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.log = log.With("server", h.Address)
@@ -66,16 +66,16 @@ type Server struct {
 	Since   time.Time // when that changed; zero: not since the start
 }
 
-// servers are those of a back end.
-func servers(a Authenticator) []*Health {
-	if b, ok := a.(interface{ Servers() []*Health }); ok {
+// backendServers are those of a back end.
+func backendServers(a Authenticator) []*ServerHealth {
+	if b, ok := a.(interface{ Servers() []*ServerHealth }); ok {
 		return b.Servers()
 	}
 	return nil
 }
 
-// with adds h, or what it knows better: rules with the same Label may have the same server, each with its own logins.
-func (h *Health) with(all []Server) []Server {
+// mergeInto adds h, or what it knows better: rules with the same Label may have the same server, each with its own logins.
+func (h *ServerHealth) mergeInto(all []Server) []Server {
 	h.mu.Lock()
 	now := Server{h.Address, h.failure, h.since}
 	h.mu.Unlock()

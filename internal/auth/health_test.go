@@ -10,23 +10,23 @@ import (
 	"time"
 )
 
-// withServers has servers.
-type withServers struct {
-	nobody
-	servers []*Health
+// backendWithServers has servers.
+type backendWithServers struct {
+	denyAllBackend
+	servers []*ServerHealth
 }
 
-func (a withServers) Servers() []*Health { return a.servers }
+func (a backendWithServers) Servers() []*ServerHealth { return a.servers }
 
 // The log tells of a server that goes down and comes back, once each, and the counters of how it is now.
-func TestHealth(t *testing.T) {
+func TestServerHealthChangesAreLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		stack := New(Config{Log: slog.New(slog.NewTextHandler(&out, nil))})
-		a, same, b := &Health{Address: "a:1"}, &Health{Address: "a:1"}, &Health{Address: "b:1"}
-		stack.guard("radius", withServers{nobody{"R"}, []*Health{a, b}})
-		stack.guard("radius", withServers{nobody{"R"}, []*Health{same}})
-		stack.guard("radius", withServers{nobody{"other"}, []*Health{{Address: "a:1"}}})
+		a, same, b := &ServerHealth{Address: "a:1"}, &ServerHealth{Address: "a:1"}, &ServerHealth{Address: "b:1"}
+		stack.newAction("radius", backendWithServers{denyAllBackend{"R"}, []*ServerHealth{a, b}})
+		stack.newAction("radius", backendWithServers{denyAllBackend{"R"}, []*ServerHealth{same}})
+		stack.newAction("radius", backendWithServers{denyAllBackend{"other"}, []*ServerHealth{{Address: "a:1"}}})
 		check := func(want string) {
 			t.Helper()
 			got := ""

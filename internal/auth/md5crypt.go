@@ -5,14 +5,14 @@ import (
 	"strings"
 )
 
-// md5Crypt is $1$SALT$HASH of FreeBSD and, with another beginning, $apr1$ of Apache: a thousand rounds of MD5.
-func md5Crypt(magic, text string) (verifier, error) {
+// newMD5CryptVerifier is $1$SALT$HASH of FreeBSD and, with another beginning, $apr1$ of Apache: a thousand rounds of MD5.
+func newMD5CryptVerifier(magic, text string) (passwordVerifier, error) {
 	salt, want, ok := strings.Cut(text, "$")
 	if !ok || len(want) != 22 {
-		return verifier{}, errDamaged
+		return passwordVerifier{}, errMalformedHash
 	}
 	salt = salt[:min(len(salt), 8)]
-	return verifier{kind: "md5", check: func(password string) bool { return equal(md5CryptHash(password, salt, magic), want) }}, nil
+	return passwordVerifier{kind: "md5", check: func(password string) bool { return constantTimeEqual(md5CryptHash(password, salt, magic), want) }}, nil
 }
 
 func md5CryptHash(password, salt, magic string) string {

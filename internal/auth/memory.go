@@ -7,121 +7,121 @@ import (
 	"time"
 )
 
-// mostRemember is how many credentials one action remembers.
-const mostRemember = 10_000
+// maxCacheEntries is how many credentials one action remembers.
+const maxCacheEntries = 10_000
 
-// memory is what one back end said a while ago, and what it is being asked now. It knows credentials by their
+// credentialCache is what one back end said a while ago, and what it is being asked now. It knows credentials by their
 // MAC alone: no password is kept. Equal credentials that come at once are one call.
-type memory struct {
-	keyed *keyed
-	how   Common
-	wait  *sync.WaitGroup // of the calls
+type credentialCache struct {
+	hasher *keyedHasher
+	opts   Common
+	wg     *sync.WaitGroup // of the calls
 
 	mu      sync.Mutex
-	kept    expiring[mac, kept]
-	flights map[mac]*flight
+	entries ttlMap[macSum, cachedResult]
+	calls   map[macSum]*inflightCall
 }
 
-// kept is an answer that counts without asking until fresh ends.
-type kept struct {
+// cachedResult is an answer that counts without asking until fresh ends.
+type cachedResult struct {
 	Result
-	fresh time.Time
+	freshUntil time.Time
 }
 
-// flight is a call that is under way. It ends when nobody waits for it any more.
-type flight struct {
-	stop    context.CancelFunc
+// inflightCall is a call that is under way. It ends when nobody waits for it any more.
+type inflightCall struct {
+	cancel  context.CancelFunc
 	done    chan struct{}
 	res     Result // once done is closed
-	waiting int    // under memory.mu
+	waiters int    // under memory.mu
 }
 
-func newMemory(k *keyed, how Common, wait *sync.WaitGroup) *memory {
-	return &memory{keyed: k, how: how, wait: wait, kept: newExpiring[mac, kept](mostRemember), flights: map[mac]*flight{}}
+func newCredentialCache(k *keyedHasher, opts Common, wait *sync.WaitGroup) *credentialCache {
+	return &credentialCache{hasher: k, opts: opts, wg: wait, entries: newTTLMap[macSum, cachedResult](maxCacheEntries), calls: map[macSum]*inflightCall{}}
 }
 
-// ask judges credentials that nothing is remembered of.
-type ask func(ctx context.Context, c Credentials) Result
+// authFunc judges credentials that nothing is remembered of.
+type authFunc func(ctx context.Context, c Credentials) Result
 
-// answer is what is remembered of the credentials, or what asking gives. Answers of another version are as
+// lookup is what is remembered of the credentials, or what asking gives. Answers of another version are as
 // good as forgotten.
-func (m *memory) answer(ctx context.Context, c Credentials, version uint64, asking ask) Result {
+func (m *credentialCache) lookup(ctx context.Context, c Credentials, version uint64, authenticate authFunc) Result {
 	key := m.key(c, version)
 	now := time.Now()
 	m.mu.Lock()
-	if k, ok := m.kept.get(key, now); ok && now.Before(k.fresh) {
+	if k, ok := m.entries.get(key, now); ok && now.Before(k.freshUntil) {
 		m.mu.Unlock()
-		k.from = fromMemory
+		k.source = fromCache
 		return k.Result
 	}
-	f := m.flights[key]
+	f := m.calls[key]
 	if f == nil {
-		f = m.takeOff(key, c, asking)
+		f = m.startCall(key, c, authenticate)
 	}
-	f.waiting++
+	f.waiters++
 	m.mu.Unlock()
 	select {
 	case <-f.done:
 		return f.res
 	case <-ctx.Done():
-		m.leave(key, f)
+		m.abandonCall(key, f)
 		return Result{Outcome: Unavailable, Reason: ctx.Err().Error()}
 	}
 }
 
-func (m *memory) key(c Credentials, version uint64) mac {
+func (m *credentialCache) key(c Credentials, version uint64) macSum {
 	var digits [20]byte
 	safe := ""
 	if c.Secure {
 		safe = "s" // a back end may refuse what came in the clear
 	}
 	client := ""
-	if m.how.ByClient {
+	if m.opts.CachePerClient {
 		client = c.Remote
 	}
-	return m.keyed.sum(c.User, c.Password, safe, client, string(strconv.AppendUint(digits[:0], version, 36)))
+	return m.hasher.sum(c.User, c.Password, safe, client, string(strconv.AppendUint(digits[:0], version, 36)))
 }
 
-// takeOff begins a call for all that wait for it: the end of one's request must not end that of the others.
-func (m *memory) takeOff(key mac, c Credentials, asking ask) *flight {
+// startCall begins a call for all that wait for it: the end of one's request must not end that of the others.
+func (m *credentialCache) startCall(key macSum, c Credentials, authenticate authFunc) *inflightCall {
 	ctx, stop := context.WithCancel(context.Background())
-	f := &flight{stop: stop, done: make(chan struct{})}
-	m.flights[key] = f
-	m.wait.Go(func() {
+	f := &inflightCall{cancel: stop, done: make(chan struct{})}
+	m.calls[key] = f
+	m.wg.Go(func() {
 		defer stop()
-		m.land(key, f, asking(ctx, c))
+		m.finishCall(key, f, authenticate(ctx, c))
 	})
 	return f
 }
 
-// land tells those who wait, and keeps what can be kept.
-func (m *memory) land(key mac, f *flight, res Result) {
+// finishCall tells those who wait, and keeps what can be kept.
+func (m *credentialCache) finishCall(key macSum, f *inflightCall, res Result) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.flights[key] == f {
-		delete(m.flights, key)
+	if m.calls[key] == f {
+		delete(m.calls, key)
 	}
-	f.res = m.keep(key, res)
+	f.res = m.store(key, res)
 	close(f.done)
 }
 
-// keep remembers res. What is said in its place when the back end cannot tell is an Accept not long ago.
-func (m *memory) keep(key mac, res Result) Result {
+// store remembers res. What is said in its place when the back end cannot tell is an Accept not long ago.
+func (m *credentialCache) store(key macSum, res Result) Result {
 	now := time.Now()
 	switch res.Outcome {
 	case Accept:
-		fresh := now.Add(m.how.Cache)
-		end := fresh.Add(m.how.StaleIfError)
+		fresh := now.Add(m.opts.Cache)
+		end := fresh.Add(m.opts.StaleIfError)
 		if !res.Until.IsZero() {
 			fresh, end = earlier(fresh, res.Until), earlier(end, res.Until)
 		}
-		m.kept.put(key, kept{res, fresh}, end)
+		m.entries.put(key, cachedResult{res, fresh}, end)
 	case Reject, Forbidden:
-		end := now.Add(m.how.Negative)
-		m.kept.put(key, kept{res, end}, end)
+		end := now.Add(m.opts.NegativeCache)
+		m.entries.put(key, cachedResult{res, end}, end)
 	case Unavailable:
-		if k, ok := m.kept.get(key, now); ok { // an Accept: no other is kept beyond its time
-			k.from = fromStale
+		if k, ok := m.entries.get(key, now); ok { // an Accept: no other is kept beyond its time
+			k.source = fromStaleCache
 			return k.Result
 		}
 	}
@@ -135,14 +135,14 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-func (m *memory) leave(key mac, f *flight) {
+func (m *credentialCache) abandonCall(key macSum, f *inflightCall) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if f.waiting--; f.waiting > 0 {
+	if f.waiters--; f.waiters > 0 {
 		return
 	}
-	f.stop()
-	if m.flights[key] == f {
-		delete(m.flights, key) // who comes now has nothing to expect of it
+	f.cancel()
+	if m.calls[key] == f {
+		delete(m.calls, key) // who comes now has nothing to expect of it
 	}
 }

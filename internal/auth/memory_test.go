@@ -11,27 +11,27 @@ import (
 	"time"
 )
 
-// asking is a back end with a stack around it, and a way to ask.
-func asking(t *testing.T, how Common) (*slowly, func(password string) Result) {
+// newCachedBackend is a back end with a stack around it, and a way to ask.
+func newCachedBackend(t *testing.T, opts Common) (*slowBackend, func(password string) Result) {
 	t.Helper()
-	b := &slowly{Common: how}
+	b := &slowBackend{Common: opts}
 	stack := New(Config{})
 	t.Cleanup(func() { stack.Close() })
-	g := stack.guard("slow", b)
+	g := stack.newAction("slow", b)
 	return b, func(password string) Result {
-		return g.judge(t.Context(), Credentials{User: "u", Password: password})
+		return g.checkCredentials(t.Context(), Credentials{User: "u", Password: password})
 	}
 }
 
 // A good login counts for a while, a bad one for a moment, and neither for another password.
-func TestMemory(t *testing.T) {
+func TestCacheExpiresPositiveAndNegativeResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, ask := asking(t, Common{Cache: time.Minute, Negative: 3 * time.Second})
+		b, ask := newCachedBackend(t, Common{Cache: time.Minute, NegativeCache: 3 * time.Second})
 		for _, tt := range []struct {
 			after    time.Duration
 			password string
 			want     Outcome
-			asked    int
+			calls    int
 		}{
 			{0, "right", Accept, 1},
 			{0, "right", Accept, 1},
@@ -42,17 +42,17 @@ func TestMemory(t *testing.T) {
 			{10 * time.Second, "right", Accept, 4},
 		} {
 			time.Sleep(tt.after)
-			if got := ask(tt.password); got.Outcome != tt.want || b.calls() != tt.asked {
-				t.Errorf("after %v %q is %v and %d were asked, want %v and %d", tt.after, tt.password, got.Outcome, b.calls(), tt.want, tt.asked)
+			if got := ask(tt.password); got.Outcome != tt.want || b.calls() != tt.calls {
+				t.Errorf("after %v %q is %v and %d were asked, want %v and %d", tt.after, tt.password, got.Outcome, b.calls(), tt.want, tt.calls)
 			}
 		}
 	})
 }
 
 // Until, which a back end says, ends before the action's time.
-func TestMemoryUntil(t *testing.T) {
+func TestCacheHonorsResultExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, ask := asking(t, Common{Cache: time.Hour, StaleIfError: time.Minute})
+		b, ask := newCachedBackend(t, Common{Cache: time.Hour, StaleIfError: time.Minute})
 		b.until = time.Now().Add(10 * time.Second)
 		ask("right")
 		time.Sleep(8 * time.Second)
@@ -71,7 +71,7 @@ func TestMemoryUntil(t *testing.T) {
 func TestStaleIfError(t *testing.T) {
 	for _, stale := range []time.Duration{0, 30 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
-			b, ask := asking(t, Common{Cache: time.Minute, StaleIfError: stale})
+			b, ask := newCachedBackend(t, Common{Cache: time.Minute, StaleIfError: stale})
 			ask("right")
 			b.unavailable = true
 			time.Sleep(70 * time.Second)
@@ -94,16 +94,16 @@ func TestStaleIfError(t *testing.T) {
 }
 
 // A password that was changed in the back end is forgotten as soon as it is refused.
-func TestMemoryForgets(t *testing.T) {
+func TestCacheDropsAcceptAfterReject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newMemory(newKeyed(randomKey()), Common{Cache: time.Minute, StaleIfError: time.Minute}, new(sync.WaitGroup))
+		k := newCredentialCache(newKeyedHasher(randomKey()), Common{Cache: time.Minute, StaleIfError: time.Minute}, new(sync.WaitGroup))
 		now := Accept
 		ask := func(context.Context, Credentials) Result { return Result{Outcome: now, User: "u"} }
-		k.answer(t.Context(), Credentials{User: "u", Password: "p"}, 0, ask)
+		k.lookup(t.Context(), Credentials{User: "u", Password: "p"}, 0, ask)
 		time.Sleep(time.Minute)
 		for _, tt := range []struct{ says, want Outcome }{{Unavailable, Accept}, {Reject, Reject}, {Unavailable, Unavailable}} {
 			now = tt.says
-			if got := k.answer(t.Context(), Credentials{User: "u", Password: "p"}, 0, ask); got.Outcome != tt.want {
+			if got := k.lookup(t.Context(), Credentials{User: "u", Password: "p"}, 0, ask); got.Outcome != tt.want {
 				t.Errorf("the back end says %v: %v, want %v", tt.says, got.Outcome, tt.want)
 			}
 		}
@@ -111,22 +111,22 @@ func TestMemoryForgets(t *testing.T) {
 }
 
 // Ten thousand equal logins at once are one call; a client that goes away takes nobody with it.
-func TestEqualLogins(t *testing.T) {
+func TestConcurrentIdenticalLoginsShareOneCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &slowly{Common: Common{Cache: time.Minute}}
+		b := &slowBackend{Common: Common{Cache: time.Minute}}
 		stack := New(Config{})
-		g := stack.guard("slow", b)
+		g := stack.newAction("slow", b)
 		first, leave := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if got := g.judge(first, Credentials{User: "u", Password: "right"}); got.Outcome != Unavailable {
+			if got := g.checkCredentials(first, Credentials{User: "u", Password: "right"}); got.Outcome != Unavailable {
 				t.Errorf("who left is told %v", got.Outcome)
 			}
 		})
 		synctest.Wait()
 		for range 10_000 {
 			wg.Go(func() {
-				if got := g.judge(t.Context(), Credentials{User: "u", Password: "right"}); got.Outcome != Accept {
+				if got := g.checkCredentials(t.Context(), Credentials{User: "u", Password: "right"}); got.Outcome != Accept {
 					t.Errorf("one of ten thousand is told %v: %s", got.Outcome, got.Reason)
 				}
 			})
@@ -144,24 +144,24 @@ func TestEqualLogins(t *testing.T) {
 }
 
 // When all clients have left, the call ends too.
-func TestAbandonedLogin(t *testing.T) {
+func TestCallIsCanceledWhenAllClientsLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stack := New(Config{})
-		g := stack.guard("slow", &slowly{Common: Common{Cache: time.Minute}})
+		g := stack.newAction("slow", &slowBackend{Common: Common{Cache: time.Minute}})
 		ctx, leave := context.WithTimeout(t.Context(), time.Millisecond)
 		defer leave()
-		begin := time.Now()
-		g.judge(ctx, Credentials{User: "u", Password: "right"})
-		if stack.Close(); time.Since(begin) > time.Millisecond {
-			t.Errorf("the call went on for %v", time.Since(begin))
+		start := time.Now()
+		g.checkCredentials(ctx, Credentials{User: "u", Password: "right"})
+		if stack.Close(); time.Since(start) > time.Millisecond {
+			t.Errorf("the call went on for %v", time.Since(start))
 		}
 	})
 }
 
 // Without a cache each login is a call of its own: a token that is good once must not be good twice.
-func TestNothingShared(t *testing.T) {
+func TestCallsAreNotSharedWithoutCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, ask := asking(t, Common{})
+		b, ask := newCachedBackend(t, Common{})
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() { ask("right") })
@@ -174,76 +174,76 @@ func TestNothingShared(t *testing.T) {
 }
 
 // Memory is bounded, short-lived entries make room first, and no password stays in it.
-func TestMemoryIsBounded(t *testing.T) {
+func TestCacheSizeIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newMemory(newKeyed(randomKey()), Common{Cache: time.Minute, Negative: time.Second}, new(sync.WaitGroup))
-		asked := 0
+		m := newCredentialCache(newKeyedHasher(randomKey()), Common{Cache: time.Minute, NegativeCache: time.Second}, new(sync.WaitGroup))
+		calls := 0
 		ask := func(_ context.Context, c Credentials) Result {
-			asked++
+			calls++
 			if c.User == "good" {
 				return Result{Outcome: Accept, User: c.User}
 			}
 			return Result{}
 		}
 		for i := range 100 {
-			m.answer(t.Context(), Credentials{User: "good", Password: fmt.Sprint(i)}, 0, ask)
+			m.lookup(t.Context(), Credentials{User: "good", Password: fmt.Sprint(i)}, 0, ask)
 		}
-		for i := range 2 * mostRemember {
-			m.answer(t.Context(), Credentials{User: "bad", Password: fmt.Sprint("hunter", i)}, 0, ask)
+		for i := range 2 * maxCacheEntries {
+			m.lookup(t.Context(), Credentials{User: "bad", Password: fmt.Sprint("hunter", i)}, 0, ask)
 		}
-		if n := m.kept.len(); n != mostRemember {
-			t.Errorf("%d are remembered, want %d", n, mostRemember)
+		if n := m.entries.len(); n != maxCacheEntries {
+			t.Errorf("%d are remembered, want %d", n, maxCacheEntries)
 		}
-		asked = 0
+		calls = 0
 		for i := range 100 {
-			m.answer(t.Context(), Credentials{User: "good", Password: fmt.Sprint(i)}, 0, ask)
+			m.lookup(t.Context(), Credentials{User: "good", Password: fmt.Sprint(i)}, 0, ask)
 		}
-		if asked > 2 { // eight picked of ten thousand are all good ones next to never
-			t.Errorf("a flood of bad logins made %d of 100 good ones forgotten", asked)
+		if calls > 2 { // eight picked of ten thousand are all good ones next to never
+			t.Errorf("a flood of bad logins made %d of 100 good ones forgotten", calls)
 		}
-		if text := fmt.Sprintf("%+v", m.kept.entries); strings.Contains(text, "hunter") {
+		if text := fmt.Sprintf("%+v", m.entries.entries); strings.Contains(text, "hunter") {
 			t.Error("a password is kept")
 		}
 	})
 }
 
-func TestKeyed(t *testing.T) {
-	k := newKeyed([]byte("key"))
-	seen := map[mac]string{}
+func TestKeyedHasherSeparatesInputs(t *testing.T) {
+	k := newKeyedHasher([]byte("key"))
+	seen := map[macSum]string{}
 	for _, parts := range [][]string{{"ab", "c"}, {"a", "bc"}, {"abc", ""}, {"", "abc"}, {"abc"}} {
 		sum := k.sum(parts...)
-		if other, twice := seen[sum]; twice || sum != k.sum(parts...) {
+		if other, duplicate := seen[sum]; duplicate || sum != k.sum(parts...) {
 			t.Errorf("%q has the sum of %s, or two", parts, other)
 		}
 		seen[sum] = fmt.Sprint(parts)
 	}
-	if newKeyed([]byte("other")).sum("abc") == k.sum("abc") {
+	if newKeyedHasher([]byte("other")).sum("abc") == k.sum("abc") {
 		t.Error("the key does not matter")
 	}
 }
 
-func TestGate(t *testing.T) {
+func TestSemaphoreLimitsConcurrencyAndQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &slowly{Common: Common{Slots: 2, Queue: 3, Timeout: 2500 * time.Millisecond}}
+		b := &slowBackend{Common: Common{MaxConcurrent: 2, MaxQueued: 3, Timeout: 2500 * time.Millisecond}}
 		stack := New(Config{})
-		g := stack.guard("slow", b)
+		g := stack.newAction("slow", b)
 		var mu sync.Mutex
-		told := map[string]int{}
+		outcomes := map[string]int{}
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() {
-				begin := time.Now()
-				res := g.judge(t.Context(), Credentials{User: "u", Password: "right"})
+				start := time.Now()
+				res := g.checkCredentials(t.Context(), Credentials{User: "u", Password: "right"})
 				mu.Lock()
 				defer mu.Unlock()
-				told[fmt.Sprintf("%v after %v", res.Outcome, time.Since(begin))]++
+				outcomes[fmt.Sprintf("%v after %v", res.Outcome, time.Since(start))]++
 			})
 		}
 		wg.Wait()
 		// Two have their turn, then two more, one more begins and runs out of time, and five find the queue full.
 		want := map[string]int{"accepted after 1s": 2, "accepted after 2s": 2, "unavailable after 2.5s": 1, "unavailable after 0s": 5}
-		if fmt.Sprint(told) != fmt.Sprint(want) || b.most != 2 {
-			t.Errorf("ten logins at once: %v, %d at a time, want %v, 2", told, b.most, want)
+		if fmt.Sprint(outcomes) != fmt.Sprint(want) || b.maxActive != 2 {
+			t.Errorf("ten logins at once: %v, %d at a time, want %v, 2", outcomes, b.maxActive, want)
 		}
 		if got := stack.Stats()[0]; got.Busy != 5 || got.Under != 0 || got.Asked != 5 {
 			t.Errorf("Stats = %+v", got)
@@ -252,20 +252,20 @@ func TestGate(t *testing.T) {
 }
 
 // Who waits at the gate in vain leaves its place in the line.
-func TestGateInVain(t *testing.T) {
-	g := newGate(1, 1)
-	if err := g.enter(t.Context()); err != nil {
+func TestSemaphoreFreesQueueSlotOnCancel(t *testing.T) {
+	g := newSemaphore(1, 1)
+	if err := g.acquire(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 3 {
-		if err := g.enter(ctx); !errors.Is(err, context.Canceled) {
+		if err := g.acquire(ctx); !errors.Is(err, context.Canceled) {
 			t.Errorf("enter = %v, want that it was cancelled", err)
 		}
 	}
-	g.leave()
-	if err := g.enter(t.Context()); err != nil {
+	g.release()
+	if err := g.acquire(t.Context()); err != nil {
 		t.Error(err)
 	}
 }

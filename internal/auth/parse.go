@@ -11,18 +11,18 @@ import (
 
 // Bounds of what a client may present, in bytes.
 const (
-	longestHeader   = 64 << 10
-	longestUser     = 253 // of RADIUS (RFC 2865, 5)
-	longestPassword = 1024
+	maxHeaderBytes   = 64 << 10
+	maxUserBytes     = 253 // of RADIUS (RFC 2865, 5)
+	maxPasswordBytes = 1024
 )
 
-// authorization is the one header of that name, or "". Of two, what is behind us might take the other.
-func authorization(r *router.Request) (string, error) {
+// authorizationHeader is the one header of that name, or "". Of two, what is behind us might take the other.
+func authorizationHeader(r *router.Request) (string, error) {
 	if n := len(r.HTTP.Header["Authorization"]); n > 1 {
 		return "", fmt.Errorf("there are %d Authorization headers", n)
 	}
 	header, _ := r.Var("HTTP_AUTHORIZATION")
-	if len(header) > longestHeader {
+	if len(header) > maxHeaderBytes {
 		return "", errors.New("the Authorization header is too long")
 	}
 	return header, nil
@@ -34,14 +34,14 @@ func hasScheme(header, scheme string) bool {
 	return strings.EqualFold(word, scheme)
 }
 
-// parse reads an Authorization header of the scheme. It is the one place where that is done, and refuses
+// parseAuthorization reads an Authorization header of the scheme. It is the one place where that is done, and refuses
 // whatever two back ends might read in two ways.
-func parse(header, scheme string) (c Credentials, ok bool) {
+func parseAuthorization(header, scheme string) (c Credentials, ok bool) {
 	word, rest, ok := strings.Cut(header, " ")
-	if !ok || len(header) > longestHeader || !strings.EqualFold(word, scheme) {
+	if !ok || len(header) > maxHeaderBytes || !strings.EqualFold(word, scheme) {
 		return c, false
 	}
-	token, ok := decode(strings.Trim(rest, " \t"))
+	token, ok := decodeBase64(strings.Trim(rest, " \t"))
 	if !ok {
 		return c, false
 	}
@@ -63,18 +63,18 @@ func (c Credentials) Check() error {
 		return errors.New("the user is empty")
 	case c.Password == "": // some directories take it for a login without a password, which succeeds
 		return errors.New("the password is empty")
-	case len(c.User) > longestUser:
-		return fmt.Errorf("the user has more than %d bytes", longestUser)
-	case len(c.Password) > longestPassword:
-		return fmt.Errorf("the password has more than %d bytes", longestPassword)
+	case len(c.User) > maxUserBytes:
+		return fmt.Errorf("the user has more than %d bytes", maxUserBytes)
+	case len(c.Password) > maxPasswordBytes:
+		return fmt.Errorf("the password has more than %d bytes", maxPasswordBytes)
 	case hasControl(c.User + c.Password):
 		return errors.New("the user or the password has a control byte in it")
 	}
 	return nil
 }
 
-// decode takes the padding as left out where it is: clients do so, and uWSGI accepts it.
-func decode(text string) ([]byte, bool) {
+// decodeBase64 takes the padding as left out where it is: clients do so, and uWSGI accepts it.
+func decodeBase64(text string) ([]byte, bool) {
 	token, err := base64.RawStdEncoding.Strict().DecodeString(strings.TrimRight(text, "="))
 	return token, err == nil && text != ""
 }

@@ -26,68 +26,68 @@ type Key [24]byte
 
 // What a Key is of, behind the MAC: a window by its number, or what is not of one.
 const (
-	banned int64 = math.MinInt64 // logins are turned away now
-	served int64 = 1 << 62       // with the window's number: a ban for what was counted in it has begun
+	banActiveSuffix int64 = math.MinInt64 // logins are turned away now
+	banIssuedSuffix int64 = 1 << 62       // with the window's number: a ban for what was counted in it has begun
 )
 
-func keyOf(m mac, what int64) (k Key) {
+func counterKey(m macSum, suffix int64) (k Key) {
 	copy(k[:16], m[:16])
-	binary.BigEndian.PutUint64(k[16:], uint64(what))
+	binary.BigEndian.PutUint64(k[16:], uint64(suffix))
 	return k
 }
 
-// lateness is how much longer than its window a count is kept: clocks differ, and news take their time.
-const lateness = 5 * time.Second
+// counterTTLMargin is how much longer than its window a count is kept: clocks differ, and news take their time.
+const counterTTLMargin = 5 * time.Second
 
-// shared is what a node has been told of one address, user or pair.
-type shared struct {
-	sum    int64         // failures on all nodes
-	split  int64         // by how much its own limit is divided
-	ban    time.Duration // how much longer a ban lasts that began on any node
-	served bool          // a ban for this window's failures has begun on some node
+// clusterCount is what a node has been told of one address, user or pair.
+type clusterCount struct {
+	sum       int64         // failures on all nodes
+	divisor   int64         // by how much its own limit is divided
+	ban       time.Duration // how much longer a ban lasts that began on any node
+	banIssued bool          // a ban for this window's failures has begun on some node
 }
 
-// banned says whether a ban accounts for the failures.
-func (s shared) banned() bool { return s.ban > 0 || s.served }
+// coveredByBan says whether a ban accounts for the failures.
+func (s clusterCount) coveredByBan() bool { return s.ban > 0 || s.banIssued }
 
-func (t *throttle) split() int64 {
+func (t *loginThrottle) divisor() int64 {
 	if t.shared == nil {
 		return 1
 	}
 	return max(t.shared.Split(), 1)
 }
 
-// share counts failures on all nodes, and says what all know.
-func (t *throttle) share(r *rule, key mac, w window, failures, split int64) shared {
-	known := shared{split: split}
+// syncWithCluster counts failures on all nodes, and says what all know.
+func (t *loginThrottle) syncWithCluster(r *throttleRule, key macSum, w fixedWindow, failures, divisor int64) clusterCount {
+	count := clusterCount{divisor: divisor}
 	if t.shared == nil {
-		return known
+		return count
 	}
-	name := keyOf(key, w.number)
+	name := counterKey(key, w.number)
 	for range failures {
-		t.shared.Add(name, time.Until(w.end)+lateness)
+		t.shared.Add(name, time.Until(w.end)+counterTTLMargin)
 	}
-	known.sum, _ = t.shared.Sum(name)
+	count.sum, _ = t.shared.Sum(name)
 	if !r.bans {
-		return known
+		return count
 	}
-	_, known.ban = t.shared.Sum(keyOf(key, banned))
-	if known.sum >= r.Failures {
-		n, _ := t.shared.Sum(keyOf(key, served+w.number))
-		known.served = n > 0
+	_, count.ban = t.shared.Sum(counterKey(key, banActiveSuffix))
+	if count.sum >= r.Failures {
+		n, _ := t.shared.Sum(counterKey(key, banIssuedSuffix+w.number))
+		count.banIssued = n > 0
 	}
-	return known
+	return count
 }
 
-// tellBan has the other nodes turn the client away too, and not begin anew when it has served its time.
-func (t *throttle) tellBan(key mac, w window, ban time.Duration, known shared) {
+// publishBan has the other nodes turn the client away too, and not begin anew when it has served its time.
+func (t *loginThrottle) publishBan(key macSum, w fixedWindow, ban time.Duration, known clusterCount) {
 	if t.shared == nil {
 		return
 	}
 	if known.ban == 0 {
-		t.shared.Add(keyOf(key, banned), ban)
+		t.shared.Add(counterKey(key, banActiveSuffix), ban)
 	}
-	if !known.served {
-		t.shared.Add(keyOf(key, served+w.number), time.Until(w.end)+lateness)
+	if !known.banIssued {
+		t.shared.Add(counterKey(key, banIssuedSuffix+w.number), time.Until(w.end)+counterTTLMargin)
 	}
 }

@@ -23,20 +23,20 @@ type Config struct {
 
 // Stack makes the actions of one node. What they remember and count is theirs together; Close ends it.
 type Stack struct {
-	keyed    *keyed // of the memories; its key never leaves the process
-	cookies  *keyed // of what clients keep
-	throttle *throttle
-	log      *slog.Logger
-	flights  sync.WaitGroup
+	cacheHasher  *keyedHasher // of the memories; its key never leaves the process
+	cookieHasher *keyedHasher // of what clients keep
+	throttle     *loginThrottle
+	log          *slog.Logger
+	calls        sync.WaitGroup
 
 	mu       sync.Mutex
-	backEnds []named
-	tallies  map[Label]*tally
+	backends []labeledBackend
+	counters map[Label]*actionCounters
 }
 
-type named struct {
+type labeledBackend struct {
 	label   Label
-	backEnd Authenticator
+	backend Authenticator
 }
 
 // New makes a Stack.
@@ -46,18 +46,18 @@ func New(cfg Config) *Stack {
 		log = slog.New(slog.DiscardHandler)
 	}
 	return &Stack{
-		log:      log,
-		keyed:    newKeyed(randomKey()),
-		cookies:  newKeyed(randomKey()),
-		throttle: newThrottle(cfg.Throttle),
-		tallies:  map[Label]*tally{},
+		log:          log,
+		cacheHasher:  newKeyedHasher(randomKey()),
+		cookieHasher: newKeyedHasher(randomKey()),
+		throttle:     newThrottle(cfg.Throttle),
+		counters:     map[Label]*actionCounters{},
 	}
 }
 
 // Share has failed logins counted on all nodes of a cluster, under names that key makes: it is the same on all of
 // them. It must be called before the first request. Without it this node counts alone.
 func (s *Stack) Share(key []byte, with Shared) {
-	s.throttle.keyed, s.throttle.shared = newKeyed(key), with
+	s.throttle.hasher, s.throttle.shared = newKeyedHasher(key), with
 }
 
 func randomKey() []byte {
@@ -84,67 +84,67 @@ func (s *Stack) Action(build Build, next bool) router.Builder {
 		if err != nil {
 			return nil, err
 		}
-		g := s.guard(scope.Action, a)
-		g.next, g.ahead, g.rule = next, scope.Ahead(), args
+		g := s.newAction(scope.Action, a)
+		g.next, g.laterRules, g.args = next, scope.Ahead(), args
 		scope.Offer(g)
 		scope.Unsee(router.Identities...)
 		scope.OnePath()
-		if g.how.Cookie > 0 {
+		if g.opts.Cookie > 0 {
 			scope.OwnCookies()
 		}
 		return g.run, nil
 	}
 }
 
-// guard puts the stack around a back end.
-func (s *Stack) guard(action string, a Authenticator) *guard {
-	g := &guard{Authenticator: a, action: action, stack: s, ahead: nothingAhead}
-	if c, ok := a.(interface{ common() Common }); ok {
-		g.how = c.common()
+// newAction puts the stack around a back end.
+func (s *Stack) newAction(action string, a Authenticator) *authAction {
+	g := &authAction{Authenticator: a, action: action, stack: s, laterRules: noLaterRules}
+	if c, ok := a.(interface{ backendOptions() Common }); ok {
+		g.opts = c.backendOptions()
 	}
-	if g.how.Cache > 0 {
-		g.memory = newMemory(s.keyed, g.how, &s.flights)
+	if g.opts.Cache > 0 {
+		g.cache = newCredentialCache(s.cacheHasher, g.opts, &s.calls)
 	}
-	if g.how.Slots > 0 {
-		g.gate = newGate(g.how.Slots, g.how.Queue)
+	if g.opts.MaxConcurrent > 0 {
+		g.sem = newSemaphore(g.opts.MaxConcurrent, g.opts.MaxQueued)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	label := g.label()
-	s.backEnds = append(s.backEnds, named{label, a})
-	for _, server := range servers(a) {
-		server.tell(s.log.With("action", label.Action, "challenge", label.Challenge))
+	s.backends = append(s.backends, labeledBackend{label, a})
+	for _, server := range backendServers(a) {
+		server.setLogger(s.log.With("action", label.Action, "challenge", label.Challenge))
 	}
-	if s.tallies[label] == nil {
-		s.tallies[label] = new(tally)
+	if s.counters[label] == nil {
+		s.counters[label] = new(actionCounters)
 	}
-	g.tally = s.tallies[label]
+	g.counters = s.counters[label]
 	return g
 }
 
 // Close ends every back end. No request may be under way.
 func (s *Stack) Close() error {
-	s.flights.Wait() // nobody waits for them, so they were told to end
+	s.calls.Wait() // nobody waits for them, so they were told to end
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs []error
-	for _, n := range s.backEnds {
-		if c, ok := n.backEnd.(interface{ Close() error }); ok {
+	for _, n := range s.backends {
+		if c, ok := n.backend.(interface{ Close() error }); ok {
 			errs = append(errs, c.Close())
 		}
 	}
-	s.backEnds = nil
+	s.backends = nil
 	return errors.Join(errs...)
 }
 
 // Probe asks every back end that can tell whether its server is there, and says which are not.
 func (s *Stack) Probe(ctx context.Context) error {
 	s.mu.Lock()
-	backEnds := slices.Clone(s.backEnds)
+	backends := slices.Clone(s.backends)
 	s.mu.Unlock()
 	var errs []error
-	for _, n := range backEnds {
-		if p, ok := n.backEnd.(interface{ Probe(context.Context) error }); ok {
+	for _, n := range backends {
+		if p, ok := n.backend.(interface{ Probe(context.Context) error }); ok {
 			if err := p.Probe(ctx); err != nil {
 				errs = append(errs, fmt.Errorf("%s (%s): %w", n.label.Action, n.label.Challenge, err))
 			}
@@ -176,14 +176,14 @@ type Stats struct {
 func (s *Stack) Stats() (all []Stats) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for label, t := range s.tallies {
+	for label, t := range s.counters {
 		stats := t.stats(label)
-		for _, n := range s.backEnds {
+		for _, n := range s.backends {
 			if n.label != label {
 				continue
 			}
-			for _, h := range servers(n.backEnd) {
-				stats.Servers = h.with(stats.Servers)
+			for _, h := range backendServers(n.backend) {
+				stats.Servers = h.mergeInto(stats.Servers)
 			}
 		}
 		all = append(all, stats)
@@ -197,32 +197,32 @@ func (s *Stack) Stats() (all []Stats) {
 // Throttled counts logins that were turned away.
 func (s *Stack) Throttled() ThrottleStats { return s.throttle.stats() }
 
-// tally is Stats while it is counted.
-type tally struct {
-	outcomes                       [throttled + 1]atomic.Uint64
-	remembered, stale, asked, busy atomic.Uint64
-	panics                         atomic.Uint64
-	under, took                    atomic.Int64
+// actionCounters is Stats while it is counted.
+type actionCounters struct {
+	outcomes                             [throttled + 1]atomic.Uint64
+	cacheHits, stale, backendCalls, busy atomic.Uint64
+	panics                               atomic.Uint64
+	inFlight, took                       atomic.Int64
 }
 
-func (t *tally) stats(label Label) Stats {
+func (t *actionCounters) stats(label Label) Stats {
 	return Stats{
 		Label:    label,
 		Accepted: t.outcomes[Accept].Load(), Rejected: t.outcomes[Reject].Load(), Forbidden: t.outcomes[Forbidden].Load(),
 		Unavailable: t.outcomes[Unavailable].Load(), Continued: t.outcomes[Continue].Load(),
 		Throttled: t.outcomes[throttled].Load(), Panics: t.panics.Load(),
-		Remembered: t.remembered.Load(), Stale: t.stale.Load(), Asked: t.asked.Load(), Busy: t.busy.Load(),
-		Under: t.under.Load(), Took: time.Duration(t.took.Load()),
+		Remembered: t.cacheHits.Load(), Stale: t.stale.Load(), Asked: t.backendCalls.Load(), Busy: t.busy.Load(),
+		Under: t.inFlight.Load(), Took: time.Duration(t.took.Load()),
 	}
 }
 
 // count counts one answer to a client.
-func (t *tally) count(res Result) {
+func (t *actionCounters) count(res Result) {
 	t.outcomes[res.Outcome].Add(1)
-	switch res.from {
-	case fromMemory:
-		t.remembered.Add(1)
-	case fromStale:
+	switch res.source {
+	case fromCache:
+		t.cacheHits.Add(1)
+	case fromStaleCache:
 		t.stale.Add(1)
 	}
 }

@@ -17,9 +17,9 @@ import (
 // Throttle says how many failed logins are borne. Those that succeed are not counted. The zero Throttle bears
 // all.
 type Throttle struct {
-	IP   Limit // from one address; of IPv6 from one /64, which is what one client has
-	User Limit // as one user, from wherever
-	Pair Limit // as one user from one address
+	IP   FailureLimit // from one address; of IPv6 from one /64, which is what one client has
+	User FailureLimit // as one user, from wherever
+	Pair FailureLimit // as one user from one address
 
 	// Ban is how long logins are turned away once the limit IP or Pair is reached. User alone bans nobody, or
 	// strangers could keep a user out: it lets a login through after a second, then two, and so on up to a minute.
@@ -27,10 +27,10 @@ type Throttle struct {
 	Cluster bool // failures on other nodes count too
 }
 
-// Limit is a number of failures within a time, counted in windows of that length; 0 is no limit.
-type Limit struct {
+// FailureLimit is a number of failures within a time, counted in windows of that length; 0 is no limit.
+type FailureLimit struct {
 	Failures int64
-	Within   time.Duration
+	Window   time.Duration
 }
 
 // DefaultThrottle is what is borne where nobody says other, as ParseThrottle reads it.
@@ -40,10 +40,10 @@ const DefaultThrottle = "ip=20/60,user=10/300,pair=5/300,ban=300,scope=cluster"
 const DefaultBan = 300 * time.Second
 
 const (
-	longestSlow   = time.Minute
-	longestWithin = 24 * time.Hour     // what is counted is kept in memory until then
-	mostTried     = 100_000            // addresses, users and pairs that are counted at once
-	longestAtHome = 7 * 24 * time.Hour // that a login says where a user is to be expected
+	maxUserDelay    = time.Minute
+	maxWindow       = 24 * time.Hour     // what is counted is kept in memory until then
+	maxTrackedKeys  = 100_000            // addresses, users and pairs that are counted at once
+	knownNetworkTTL = 7 * 24 * time.Hour // that a login says where a user is to be expected
 )
 
 // ParseThrottle reads "ip=20/60,user=10/300,pair=5/300,ban=300,scope=cluster": failures and seconds. What is
@@ -70,7 +70,7 @@ func ParseThrottle(text string) (Throttle, error) {
 		case "pair":
 			errs = append(errs, t.Pair.parse(item, value))
 		case "ban":
-			errs = append(errs, Seconds(map[string]string{key: value}, key, &t.Ban))
+			errs = append(errs, ParseDurationOption(map[string]string{key: value}, key, &t.Ban))
 		case "scope":
 			t.Cluster = value == "cluster"
 			if !t.Cluster && value != "node" {
@@ -87,13 +87,13 @@ func ParseThrottle(text string) (Throttle, error) {
 	if err := errors.Join(errs...); err != nil {
 		return t, err
 	}
-	return t, t.check()
+	return t, t.validate()
 }
 
-// check refuses what would throttle nothing, where off says so in one word.
-func (t Throttle) check() error {
+// validate refuses what would throttle nothing, where off says so in one word.
+func (t Throttle) validate() error {
 	switch {
-	case t.IP == Limit{} && t.User == Limit{} && t.Pair == Limit{}:
+	case t.IP == FailureLimit{} && t.User == FailureLimit{} && t.Pair == FailureLimit{}:
 		return errors.New("nothing is limited: write off, or some of ip=20/60,user=10/300,pair=5/300")
 	case t.Ban == 0:
 		return errors.New("ban=0: nobody would be turned away by ip= and pair=; leave them out instead")
@@ -101,107 +101,109 @@ func (t Throttle) check() error {
 	return nil
 }
 
-func (l *Limit) parse(item, value string) error {
+func (l *FailureLimit) parse(item, value string) error {
 	failures, seconds, _ := strings.Cut(value, "/")
 	n, err := strconv.ParseUint(failures, 10, 31)
 	s, secondsErr := strconv.ParseUint(seconds, 10, 31)
 	if err != nil || secondsErr != nil || n == 0 || s == 0 {
 		return fmt.Errorf("%s: it is FAILURES/SECONDS, such as 5/300", item)
 	}
-	if *l = (Limit{int64(n), time.Duration(s) * time.Second}); l.Within > longestWithin {
-		return fmt.Errorf("%s: failures are counted for %d seconds at most", item, longestWithin/time.Second)
+	if *l = (FailureLimit{int64(n), time.Duration(s) * time.Second}); l.Window > maxWindow {
+		return fmt.Errorf("%s: failures are counted for %d seconds at most", item, maxWindow/time.Second)
 	}
 	return nil
 }
 
-// throttle counts failures under MACs: no user's name stays in memory, or in what the nodes share. What this
+// loginThrottle counts failures under MACs: no user's name stays in memory, or in what the nodes share. What this
 // node has seen decides at once; what others saw is added as it comes.
-type throttle struct {
-	rules  []rule
-	keyed  *keyed
+type loginThrottle struct {
+	rules  []throttleRule
+	hasher *keyedHasher
 	shared Shared // nil: this node counts alone
 
-	mu    sync.Mutex
-	tried expiring[mac, tries]
-	homes expiring[mac, struct{}] // where users have logged in lately
+	mu            sync.Mutex
+	failures      ttlMap[macSum, failureRecord]
+	knownNetworks ttlMap[macSum, struct{}] // where users have logged in lately
 
-	turned [3]atomic.Uint64 // logins that were turned away, by rule; see ThrottleStats
-	bans   atomic.Uint64
+	throttled [3]atomic.Uint64 // logins that were turned away, by rule; see ThrottleStats
+	bans      atomic.Uint64
 }
 
-// rule is one limit.
-type rule struct {
-	Limit
-	number        int // in ThrottleStats
+// throttleRule is one limit.
+type throttleRule struct {
+	FailureLimit
+	index         int // in ThrottleStats
 	name          string
 	byNet, byUser bool
 	bans          bool                           // its penalty is a ban, which is that of all nodes
 	penalty       func(over int64) time.Duration // what reaching the limit costs, and over failures more
 }
 
-// tries is what is known of one address, user or pair.
-type tries struct {
-	window int64     // number of the window that is counted
-	count  int64     // failures in it, on this node
-	noted  int64     // failures in it, on this node or on all, that until accounts for
-	until  time.Time // nobody is asked before
+// failureRecord is what is known of one address, user or pair.
+type failureRecord struct {
+	window       int64     // number of the window that is counted
+	count        int64     // failures in it, on this node
+	penalized    int64     // failures in it, on this node or on all, that until accounts for
+	blockedUntil time.Time // nobody is asked before
 }
 
-func newThrottle(limits Throttle) *throttle {
-	t := &throttle{keyed: newKeyed(randomKey()), tried: newExpiring[mac, tries](mostTried), homes: newExpiring[mac, struct{}](mostTried)}
+func newThrottle(limits Throttle) *loginThrottle {
+	t := &loginThrottle{hasher: newKeyedHasher(randomKey()), failures: newTTLMap[macSum, failureRecord](maxTrackedKeys), knownNetworks: newTTLMap[macSum, struct{}](maxTrackedKeys)}
 	ban := func(int64) time.Duration { return limits.Ban }
-	for i, r := range []rule{
-		{Limit: limits.IP, name: "ip", byNet: true, bans: true, penalty: ban},
-		{Limit: limits.User, name: "user", byUser: true, penalty: slower},
-		{Limit: limits.Pair, name: "pair", byNet: true, byUser: true, bans: true, penalty: ban},
+	for i, r := range []throttleRule{
+		{FailureLimit: limits.IP, name: "ip", byNet: true, bans: true, penalty: ban},
+		{FailureLimit: limits.User, name: "user", byUser: true, penalty: exponentialDelay},
+		{FailureLimit: limits.Pair, name: "pair", byNet: true, byUser: true, bans: true, penalty: ban},
 	} {
-		if r.number = i; r.Failures > 0 {
+		if r.index = i; r.Failures > 0 {
 			t.rules = append(t.rules, r)
 		}
 	}
 	return t
 }
 
-func slower(over int64) time.Duration { return min(time.Second<<min(over, 6), longestSlow) }
+func exponentialDelay(over int64) time.Duration { return min(time.Second<<min(over, 6), maxUserDelay) }
 
-// client is who failures are counted for; what is empty is not told apart, and so not counted.
-type client struct {
-	net, user string
-	home      bool // the user has logged in from there lately: what others try as the user does not count for this one
+// throttleSubject is who failures are counted for; what is empty is not told apart, and so not counted.
+type throttleSubject struct {
+	net, user    string
+	knownNetwork bool // the user has logged in from there lately: what others try as the user does not count for this one
 }
 
-func clientOf(c Credentials) client { return client{net: networkOf(c.Remote), user: folded(c.User)} }
+func subjectOf(c Credentials) throttleSubject {
+	return throttleSubject{net: clientNetwork(c.Remote), user: normalizeUser(c.User)}
+}
 
-// home names the places where users have logged in.
-var home = rule{name: "home", byNet: true, byUser: true}
+// knownNetworkRule names the places where users have logged in.
+var knownNetworkRule = throttleRule{name: "home", byNet: true, byUser: true}
 
-// succeeded remembers where a user has logged in.
-func (t *throttle) succeeded(c Credentials) {
+// recordSuccess remembers where a user has logged in.
+func (t *loginThrottle) recordSuccess(c Credentials) {
 	if len(t.rules) == 0 {
 		return
 	}
-	if key, ok := home.mac(t.keyed, clientOf(c)); ok {
+	if key, ok := knownNetworkRule.keyFor(t.hasher, subjectOf(c)); ok {
 		now := time.Now()
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.homes.put(key, struct{}{}, now.Add(longestAtHome))
+		t.knownNetworks.put(key, struct{}{}, now.Add(knownNetworkTTL))
 	}
 }
 
-func (t *throttle) isAtHome(c client) bool {
-	key, ok := home.mac(t.keyed, c)
+func (t *loginThrottle) isKnownNetwork(c throttleSubject) bool {
+	key, ok := knownNetworkRule.keyFor(t.hasher, c)
 	if !ok {
 		return false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	_, ok = t.homes.get(key, time.Now())
+	_, ok = t.knownNetworks.get(key, time.Now())
 	return ok
 }
 
-// networkOf is what one client has: an address of IPv4, a /64 of IPv6. What comes from this machine comes by a
+// clientNetwork is what one client has: an address of IPv4, a /64 of IPv6. What comes from this machine comes by a
 // server in front, most likely, and one client's failures must not be those of all.
-func networkOf(remote string) string {
+func clientNetwork(remote string) string {
 	addr, err := netip.ParseAddr(remote)
 	switch {
 	case err != nil || addr.Unmap().IsLoopback():
@@ -215,15 +217,15 @@ func networkOf(remote string) string {
 	return net.String()
 }
 
-// folded is a name in the one spelling that it is counted under: a directory may take several.
-func folded(user string) string { return strings.ToLower(strings.TrimSpace(user)) }
+// normalizeUser is a name in the one spelling that it is counted under: a directory may take several.
+func normalizeUser(user string) string { return strings.ToLower(strings.TrimSpace(user)) }
 
-// mac is what a client is counted under by the rule.
-func (r *rule) mac(k *keyed, c client) (m mac, ok bool) {
+// keyFor is what a client is counted under by the rule.
+func (r *throttleRule) keyFor(k *keyedHasher, c throttleSubject) (m macSum, ok bool) {
 	if r.byNet && c.net == "" || r.byUser && c.user == "" {
 		return m, false
 	}
-	if !r.byNet && !c.home {
+	if !r.byNet && !c.knownNetwork {
 		c.net = ""
 	}
 	if !r.byUser {
@@ -232,46 +234,48 @@ func (r *rule) mac(k *keyed, c client) (m mac, ok bool) {
 	return k.sum(r.name, c.net, c.user), true
 }
 
-// held is what a login is turned away by.
-type held struct {
-	rule  *rule
-	wait  time.Duration // 0: it is not
-	began bool          // just now
+// throttleDecision is what a login is turned away by.
+type throttleDecision struct {
+	rule    *throttleRule
+	wait    time.Duration // 0: it is not
+	started bool          // just now
 }
 
 // check says whether a login must wait.
-func (t *throttle) check(c Credentials) held {
+func (t *loginThrottle) check(c Credentials) throttleDecision {
 	if len(t.rules) == 0 || t.shared == nil && t.empty() {
-		return held{}
+		return throttleDecision{}
 	}
-	return t.count(clientOf(c), 0)
+	return t.applyRules(subjectOf(c), 0)
 }
 
-// failed counts a failure, and says whether further logins must wait.
-func (t *throttle) failed(c Credentials) held { return t.count(clientOf(c), 1) }
+// recordFailure counts a failure, and says whether further logins must wait.
+func (t *loginThrottle) recordFailure(c Credentials) throttleDecision {
+	return t.applyRules(subjectOf(c), 1)
+}
 
-func (t *throttle) empty() bool {
+func (t *loginThrottle) empty() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.tried.len() == 0
+	return t.failures.len() == 0
 }
 
-// count counts failures by every rule, and gives the one that makes the client wait longest.
-func (t *throttle) count(c client, failures int64) (worst held) {
-	now, split := time.Now(), t.split()
-	c.home = t.isAtHome(c)
+// applyRules counts failures by every rule, and gives the one that makes the client wait longest.
+func (t *loginThrottle) applyRules(c throttleSubject, failures int64) (worst throttleDecision) {
+	now, divisor := time.Now(), t.divisor()
+	c.knownNetwork = t.isKnownNetwork(c)
 	for i := range t.rules {
 		r := &t.rules[i]
-		key, ok := r.mac(t.keyed, c)
+		key, ok := r.keyFor(t.hasher, c)
 		if !ok {
 			continue
 		}
-		w := windowOf(now, r.Within)
-		others := t.share(r, key, w, failures, split)
-		h := t.note(r, key, w, failures, others, now)
-		if h.began && r.bans {
+		w := windowAt(now, r.Window)
+		cluster := t.syncWithCluster(r, key, w, failures, divisor)
+		h := t.updateRecord(r, key, w, failures, cluster, now)
+		if h.started && r.bans {
 			t.bans.Add(1)
-			t.tellBan(key, w, h.wait, others)
+			t.publishBan(key, w, h.wait, cluster)
 		}
 		if h.wait > worst.wait {
 			worst = h
@@ -280,43 +284,43 @@ func (t *throttle) count(c client, failures int64) (worst held) {
 	return worst
 }
 
-// window is a time that failures are counted in. All nodes have the same, as far as their clocks agree.
-type window struct {
+// fixedWindow is a time that failures are counted in. All nodes have the same, as far as their clocks agree.
+type fixedWindow struct {
 	number int64
 	end    time.Time
 }
 
-func windowOf(now time.Time, length time.Duration) window {
+func windowAt(now time.Time, length time.Duration) fixedWindow {
 	n := now.UnixNano() / int64(length)
-	return window{n, time.Unix(0, (n+1)*int64(length))}
+	return fixedWindow{n, time.Unix(0, (n+1)*int64(length))}
 }
 
-// note adds what is new to what is known.
-func (t *throttle) note(r *rule, key mac, w window, failures int64, others shared, now time.Time) held {
+// updateRecord adds what is new to what is known.
+func (t *loginThrottle) updateRecord(r *throttleRule, key macSum, w fixedWindow, failures int64, cluster clusterCount, now time.Time) throttleDecision {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	known, ok := t.tried.get(key, now)
-	if !ok && failures == 0 && others.sum == 0 && others.ban == 0 {
-		return held{}
+	rec, ok := t.failures.get(key, now)
+	if !ok && failures == 0 && cluster.sum == 0 && cluster.ban == 0 {
+		return throttleDecision{}
 	}
-	if known.window != w.number {
-		known.window, known.count, known.noted = w.number, 0, 0
+	if rec.window != w.number {
+		rec.window, rec.count, rec.penalized = w.number, 0, 0
 	}
-	known.count += failures
-	all := max(known.count, others.sum)
-	over := max(known.count-max(r.Failures/others.split, 1), others.sum-r.Failures)
-	began := over >= 0 && all > known.noted && (failures > 0 || !others.banned())
+	rec.count += failures
+	all := max(rec.count, cluster.sum)
+	over := max(rec.count-max(r.Failures/cluster.divisor, 1), cluster.sum-r.Failures)
+	started := over >= 0 && all > rec.penalized && (failures > 0 || !cluster.coveredByBan())
 	if over >= 0 {
-		known.noted = max(known.noted, all)
+		rec.penalized = max(rec.penalized, all)
 	}
-	if others.ban > 0 {
-		known.until = later(known.until, now.Add(others.ban))
+	if cluster.ban > 0 {
+		rec.blockedUntil = later(rec.blockedUntil, now.Add(cluster.ban))
 	}
-	if began {
-		known.until = later(known.until, now.Add(r.penalty(over)))
+	if started {
+		rec.blockedUntil = later(rec.blockedUntil, now.Add(r.penalty(over)))
 	}
-	t.tried.put(key, known, later(w.end, known.until))
-	return held{r, known.until.Sub(now), began}
+	t.failures.put(key, rec, later(w.end, rec.blockedUntil))
+	return throttleDecision{r, rec.blockedUntil.Sub(now), started}
 }
 
 func later(a, b time.Time) time.Time {
@@ -332,6 +336,6 @@ type ThrottleStats struct {
 	Bans                uint64 // of addresses and pairs, that began here
 }
 
-func (t *throttle) stats() ThrottleStats {
-	return ThrottleStats{Address: t.turned[0].Load(), User: t.turned[1].Load(), Pair: t.turned[2].Load(), Bans: t.bans.Load()}
+func (t *loginThrottle) stats() ThrottleStats {
+	return ThrottleStats{Address: t.throttled[0].Load(), User: t.throttled[1].Load(), Pair: t.throttled[2].Load(), Bans: t.bans.Load()}
 }

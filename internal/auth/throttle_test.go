@@ -20,20 +20,20 @@ import (
 
 func TestParseThrottle(t *testing.T) {
 	got, err := ParseThrottle("ip=20/60,user=10/300,pair=5/300,ban=30,scope=node")
-	want := Throttle{Limit{20, time.Minute}, Limit{10, 5 * time.Minute}, Limit{5, 5 * time.Minute}, 30 * time.Second, false}
+	want := Throttle{FailureLimit{20, time.Minute}, FailureLimit{10, 5 * time.Minute}, FailureLimit{5, 5 * time.Minute}, 30 * time.Second, false}
 	if err != nil || got != want {
 		t.Errorf("ParseThrottle = %+v, %v, want %+v", got, err, want)
 	}
-	if got, err := ParseThrottle("ip=1/2"); err != nil || got.Ban != DefaultBan || !got.Cluster || got.Pair != (Limit{}) {
+	if got, err := ParseThrottle("ip=1/2"); err != nil || got.Ban != DefaultBan || !got.Cluster || got.Pair != (FailureLimit{}) {
 		t.Errorf("ParseThrottle(ip=1/2) = %+v, %v", got, err)
 	}
-	if got, err := ParseThrottle(DefaultThrottle); err != nil || got != (Throttle{Limit{20, time.Minute}, Limit{10, 5 * time.Minute}, Limit{5, 5 * time.Minute}, DefaultBan, true}) {
+	if got, err := ParseThrottle(DefaultThrottle); err != nil || got != (Throttle{FailureLimit{20, time.Minute}, FailureLimit{10, 5 * time.Minute}, FailureLimit{5, 5 * time.Minute}, DefaultBan, true}) {
 		t.Errorf("ParseThrottle(DefaultThrottle) = %+v, %v", got, err)
 	}
 	if got, err := ParseThrottle("off"); err != nil || got != (Throttle{}) {
 		t.Errorf("ParseThrottle(off) = %+v, %v", got, err)
 	}
-	if got, err := ParseThrottle("ip=1/86400, ban=1m"); err != nil || got.IP.Within != 24*time.Hour || got.Ban != time.Minute {
+	if got, err := ParseThrottle("ip=1/86400, ban=1m"); err != nil || got.IP.Window != 24*time.Hour || got.Ban != time.Minute {
 		t.Errorf("ParseThrottle with a blank = %+v, %v", got, err)
 	}
 	for text, want := range map[string]string{
@@ -47,17 +47,17 @@ func TestParseThrottle(t *testing.T) {
 	}
 }
 
-// from asks a site as a client at the address.
-func from(s *router.Router, addr, user, password string) *httptest.ResponseRecorder {
+// loginFrom asks a site as a client at the address.
+func loginFrom(s *router.Router, addr, user, password string) *httptest.ResponseRecorder {
 	req := httptest.NewRequest("GET", "/", nil)
 	req.RemoteAddr = addr
-	req.Header.Set("Authorization", basic(user, password))
+	req.Header.Set("Authorization", basicHeader(user, password))
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, req)
 	return w
 }
 
-func expect(t *testing.T, w *httptest.ResponseRecorder, want int, wait string) {
+func checkResponse(t *testing.T, w *httptest.ResponseRecorder, want int, wait string) {
 	t.Helper()
 	if got := w.Header().Get("Retry-After"); w.Code != want || got != wait {
 		t.Errorf("the answer is %d, Retry-After %q, want %d, %q", w.Code, got, want, wait)
@@ -65,61 +65,64 @@ func expect(t *testing.T, w *httptest.ResponseRecorder, want int, wait string) {
 }
 
 // The windows of a minute begin where the bubble's clock does.
-func TestThrottle(t *testing.T) {
+func TestThrottleBansAddressAndPair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		limits := Throttle{IP: Limit{4, time.Minute}, Pair: Limit{2, time.Minute}, Ban: 100 * time.Second}
-		s := site(t, Basic(New(Config{Throttle: limits})), "basicauth:R,u:right")
-		here, there := "10.0.0.1:5", "10.0.0.2:5"
+		limits := Throttle{IP: FailureLimit{4, time.Minute}, Pair: FailureLimit{2, time.Minute}, Ban: 100 * time.Second}
+		s := newTestRouter(t, Basic(New(Config{Throttle: limits})), "basicauth:R,u:right")
+		here, exists := "10.0.0.1:5", "10.0.0.2:5"
 		for range 100 {
-			expect(t, from(s, here, "u", "right"), 200, "") // what succeeds is not counted
+			checkResponse(t, loginFrom(s, here, "u", "right"), 200, "") // what succeeds is not counted
 		}
 		for _, user := range []string{"u", "nobody"} { // the same for both
-			expect(t, from(s, here, user, "wrong"), 401, "")
-			expect(t, from(s, here, user, "wrong"), 401, "")
-			expect(t, from(s, here, strings.ToUpper(user)+" ", "wrong"), 429, "100") // another spelling is no other user
+			checkResponse(t, loginFrom(s, here, user, "wrong"), 401, "")
+			checkResponse(t, loginFrom(s, here, user, "wrong"), 401, "")
+			checkResponse(t, loginFrom(s, here, strings.ToUpper(user)+" ", "wrong"), 429, "100") // another spelling is no other user
 		}
-		expect(t, from(s, here, "u", "right"), 429, "100")
-		expect(t, from(s, here, "somebody", "right"), 429, "100") // four failures from here
-		expect(t, from(s, there, "u", "right"), 200, "")
+		checkResponse(t, loginFrom(s, here, "u", "right"), 429, "100")
+		checkResponse(t, loginFrom(s, here, "somebody", "right"), 429, "100") // four failures from here
+		checkResponse(t, loginFrom(s, exists, "u", "right"), 200, "")
 		time.Sleep(99*time.Second + time.Millisecond)
-		expect(t, from(s, here, "u", "right"), 429, "1")
+		checkResponse(t, loginFrom(s, here, "u", "right"), 429, "1")
 		time.Sleep(time.Second)
-		expect(t, from(s, here, "u", "right"), 200, "")
+		checkResponse(t, loginFrom(s, here, "u", "right"), 200, "")
 	})
 }
 
 // A user alone is slowed, and never shut out.
-func TestThrottleOfUsers(t *testing.T) {
+func TestThrottleDelaysUserWithoutLockout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := site(t, Basic(New(Config{Throttle: Throttle{User: Limit{3, time.Hour}, Ban: time.Hour}})), "basicauth:R,u:right")
+		s := newTestRouter(t, Basic(New(Config{Throttle: Throttle{User: FailureLimit{3, time.Hour}, Ban: time.Hour}})), "basicauth:R,u:right")
 		n := 0
-		guess := func() *httptest.ResponseRecorder { n++; return from(s, fmt.Sprintf("10.0.0.%d:1", n), "u", "wrong") }
+		guess := func() *httptest.ResponseRecorder {
+			n++
+			return loginFrom(s, fmt.Sprintf("10.0.0.%d:1", n), "u", "wrong")
+		}
 		home := "10.2.0.1:1" // where the user has logged in before, whoever guesses meanwhile
-		expect(t, from(s, home, "u", "right"), 200, "")
+		checkResponse(t, loginFrom(s, home, "u", "right"), 200, "")
 		for range 3 {
-			expect(t, guess(), 401, "")
+			checkResponse(t, guess(), 401, "")
 		}
 		for _, wait := range []int{1, 2, 4, 8, 16, 32, 60, 60} {
-			expect(t, guess(), 429, fmt.Sprint(wait))
-			expect(t, from(s, home, "u", "right"), 200, "")
+			checkResponse(t, guess(), 429, fmt.Sprint(wait))
+			checkResponse(t, loginFrom(s, home, "u", "right"), 200, "")
 			time.Sleep(time.Duration(wait) * time.Second)
-			expect(t, guess(), 401, "")
+			checkResponse(t, guess(), 401, "")
 		}
 		time.Sleep(time.Minute)
-		expect(t, from(s, "10.1.0.1:1", "u", "right"), 200, "")
+		checkResponse(t, loginFrom(s, "10.1.0.1:1", "u", "right"), 200, "")
 		for range 3 {
-			expect(t, from(s, home, "u", "wrong"), 401, "")
+			checkResponse(t, loginFrom(s, home, "u", "wrong"), 401, "")
 		}
-		expect(t, from(s, home, "u", "right"), 429, "1") // for its own guesses
+		checkResponse(t, loginFrom(s, home, "u", "right"), 429, "1") // for its own guesses
 	})
 }
 
-func TestNetworks(t *testing.T) {
+func TestClientNetwork(t *testing.T) {
 	for addr, want := range map[string]string{
 		"10.0.0.1": "10.0.0.1", "::ffff:10.0.0.1": "10.0.0.1", "2001:db8:1:2:3::4": "2001:db8:1:2::/64", "fe80::1%eth0": "fe80::/64",
 		"unix:": "", "": "", "host": "", "127.0.0.1": "", "127.1.2.3": "", "::1": "", "::ffff:127.0.0.1": "",
 	} {
-		if got := networkOf(addr); got != want {
+		if got := clientNetwork(addr); got != want {
 			t.Errorf("networkOf(%q) = %q, want %q", addr, got, want)
 		}
 	}
@@ -127,78 +130,78 @@ func TestNetworks(t *testing.T) {
 
 // Whom a server on this machine speaks for cannot be told, unless a rule says: the failures of one are not those of
 // all.
-func TestThrottleBehindAServer(t *testing.T) {
+func TestThrottleBehindLocalReverseProxy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		menu := Basic(New(Config{Throttle: Throttle{IP: Limit{1, time.Hour}, Pair: Limit{1, time.Hour}, Ban: time.Hour}}))
-		s := site(t, menu, "setremoteaddr:${HTTP_X_FORWARDED_FOR}", "basicauth:R,u:right")
+		menu := Basic(New(Config{Throttle: Throttle{IP: FailureLimit{1, time.Hour}, Pair: FailureLimit{1, time.Hour}, Ban: time.Hour}}))
+		s := newTestRouter(t, menu, "setremoteaddr:${HTTP_X_FORWARDED_FOR}", "basicauth:R,u:right")
 		ask := func(client, password string) *httptest.ResponseRecorder {
 			req := httptest.NewRequest("GET", "/", nil)
 			req.RemoteAddr = "127.0.0.1:5"
 			req.Header.Set("X-Forwarded-For", client)
-			req.Header.Set("Authorization", basic("u", password))
+			req.Header.Set("Authorization", basicHeader("u", password))
 			w := httptest.NewRecorder()
 			s.ServeHTTP(w, req)
 			return w
 		}
-		expect(t, ask("127.0.0.1", "wrong"), 401, "")
-		expect(t, ask("127.0.0.1", "right"), 200, "")
-		expect(t, ask("10.0.0.1", "wrong"), 401, "")
-		expect(t, ask("10.0.0.1", "right"), 429, "3600")
-		expect(t, ask("10.0.0.2", "right"), 200, "")
+		checkResponse(t, ask("127.0.0.1", "wrong"), 401, "")
+		checkResponse(t, ask("127.0.0.1", "right"), 200, "")
+		checkResponse(t, ask("10.0.0.1", "wrong"), 401, "")
+		checkResponse(t, ask("10.0.0.1", "right"), 429, "3600")
+		checkResponse(t, ask("10.0.0.2", "right"), 200, "")
 	})
 }
 
 // Clients behind a unix socket have no address: the failures of one are not those of all.
 func TestThrottleWithoutAddress(t *testing.T) {
-	limits := Throttle{IP: Limit{1, time.Hour}, Pair: Limit{1, time.Hour}, Ban: time.Hour}
-	s := site(t, Basic(New(Config{Throttle: limits})), "basicauth:R,u:right")
-	expect(t, from(s, "@", "u", "wrong"), 401, "")
-	expect(t, from(s, "@", "u", "right"), 200, "")
+	limits := Throttle{IP: FailureLimit{1, time.Hour}, Pair: FailureLimit{1, time.Hour}, Ban: time.Hour}
+	s := newTestRouter(t, Basic(New(Config{Throttle: limits})), "basicauth:R,u:right")
+	checkResponse(t, loginFrom(s, "@", "u", "wrong"), 401, "")
+	checkResponse(t, loginFrom(s, "@", "u", "right"), 200, "")
 }
 
 func TestThrottleOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		path := passwordFile(t, "u:"+sshaOf("right", "x"))
-		menu := Basic(New(Config{Throttle: Throttle{IP: Limit{1, time.Hour}, Ban: time.Hour}}))
-		other := site(t, menu, "basicauth:R,u:right")
-		expect(t, from(other, "10.0.0.1:1", "u", "wrong"), 401, "")
-		expect(t, from(other, "10.0.0.1:1", "u", "right"), 429, "3600")
-		s := site(t, menu, "basicauth:R,"+path+";throttle=off")
+		path := passwordFile(t, "u:"+sshaHash("right", "x"))
+		menu := Basic(New(Config{Throttle: Throttle{IP: FailureLimit{1, time.Hour}, Ban: time.Hour}}))
+		other := newTestRouter(t, menu, "basicauth:R,u:right")
+		checkResponse(t, loginFrom(other, "10.0.0.1:1", "u", "wrong"), 401, "")
+		checkResponse(t, loginFrom(other, "10.0.0.1:1", "u", "right"), 429, "3600")
+		s := newTestRouter(t, menu, "basicauth:R,"+path+";throttle=off")
 		for range 3 {
-			expect(t, from(s, "10.0.0.1:1", "u", "wrong"), 401, "")
+			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
-		expect(t, from(s, "10.0.0.1:1", "u", "right"), 200, "")
-		chain := site(t, menu, "basicauth-next:R,a:1", "basicauth:R,"+path+";throttle=off")
+		checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
+		chain := newTestRouter(t, menu, "basicauth-next:R,a:1", "basicauth:R,"+path+";throttle=off")
 		for range 3 { // whom the second rule lets in has not failed at the first
-			expect(t, from(chain, "10.0.0.2:1", "u", "right"), 200, "")
+			checkResponse(t, loginFrom(chain, "10.0.0.2:1", "u", "right"), 200, "")
 		}
-		expect(t, from(chain, "10.0.0.2:1", "nobody", "wrong"), 401, "")
-		expect(t, from(chain, "10.0.0.2:1", "a", "1"), 429, "3600")
+		checkResponse(t, loginFrom(chain, "10.0.0.2:1", "nobody", "wrong"), 401, "")
+		checkResponse(t, loginFrom(chain, "10.0.0.2:1", "a", "1"), 429, "3600")
 	})
 }
 
 // Of a chain only the last refusal is a failure: the users of a second file are in no first one.
-func TestThrottleOfChains(t *testing.T) {
+func TestThrottleCountsOnlyLastRejectionInChain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		menu := Basic(New(Config{Throttle: Throttle{IP: Limit{2, time.Hour}, Ban: time.Hour}}))
-		s := site(t, menu, "basicauth-next:R,a:1", "basicauth:R,b:2")
+		menu := Basic(New(Config{Throttle: Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Hour}}))
+		s := newTestRouter(t, menu, "basicauth-next:R,a:1", "basicauth:R,b:2")
 		for range 5 {
-			expect(t, from(s, "10.0.0.1:1", "b", "2"), 200, "")
+			checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "2"), 200, "")
 		}
-		expect(t, from(s, "10.0.0.1:1", "b", "x"), 401, "")
-		expect(t, from(s, "10.0.0.1:1", "b", "x"), 401, "")
-		expect(t, from(s, "10.0.0.1:1", "b", "x"), 429, "3600")
-		alone := site(t, Basic(New(Config{Throttle: Throttle{IP: Limit{1, time.Hour}, Ban: time.Hour}})), "basicauth-next:R,a:1")
-		expect(t, from(alone, "10.0.0.1:1", "b", "x"), 200, "")
-		expect(t, from(alone, "10.0.0.1:1", "b", "x"), 429, "3600")
+		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 401, "")
+		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 401, "")
+		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 429, "3600")
+		alone := newTestRouter(t, Basic(New(Config{Throttle: Throttle{IP: FailureLimit{1, time.Hour}, Ban: time.Hour}})), "basicauth-next:R,a:1")
+		checkResponse(t, loginFrom(alone, "10.0.0.1:1", "b", "x"), 200, "")
+		checkResponse(t, loginFrom(alone, "10.0.0.1:1", "b", "x"), 429, "3600")
 	})
 }
 
 // While a back end cannot tell, its users are unknown to the others: that is no failure of theirs, but a wrong password of
 // a user whom another knows is one.
-func TestThrottleWhileABackEndIsDown(t *testing.T) {
+func TestThrottleDuringBackendOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		file := "basicauth:R," + passwordFile(t, "u:"+sshaOf("right", "x"))
+		file := "basicauth:R," + passwordFile(t, "u:"+sshaHash("right", "x"))
 		gone := "basicauth:R," + filepath.Join(t.TempDir(), "gone")
 		for _, tt := range []struct {
 			rules          []string
@@ -217,11 +220,11 @@ func TestThrottleWhileABackEndIsDown(t *testing.T) {
 			{[]string{gone}, "u", "right", []int{401, 401, 401}},                  // nobody looked at it
 			{[]string{"moody-next:", gone}, "u", "wrong", []int{401, 401, 429}},
 		} {
-			stack := New(Config{Throttle: Throttle{Pair: Limit{2, time.Hour}, Ban: time.Hour}})
-			menu := Basic(stack).With(stack.Menu(map[string]Build{"moody": func(string, *router.Scope) (Authenticator, error) { return moody{}, nil }}))
-			s := site(t, menu, tt.rules...)
+			stack := New(Config{Throttle: Throttle{Pair: FailureLimit{2, time.Hour}, Ban: time.Hour}})
+			menu := Basic(stack).With(stack.Menu(map[string]Build{"moody": func(string, *router.Scope) (Authenticator, error) { return scriptedBackend{}, nil }}))
+			s := newTestRouter(t, menu, tt.rules...)
 			for i, want := range tt.want {
-				if got := from(s, "10.0.0.1:1", tt.user, tt.password).Code; got != want {
+				if got := loginFrom(s, "10.0.0.1:1", tt.user, tt.password).Code; got != want {
 					t.Errorf("%q: login %d of %s:%s is answered %d, want %d", tt.rules, i+1, tt.user, tt.password, got, want)
 				}
 			}
@@ -229,8 +232,8 @@ func TestThrottleWhileABackEndIsDown(t *testing.T) {
 	})
 }
 
-// counters are a cluster's, all nodes agreeing at once.
-type counters struct {
+// fakeSharedCounters are a cluster's, all nodes agreeing at once.
+type fakeSharedCounters struct {
 	mu    sync.Mutex
 	items map[Key]counter
 	split int64
@@ -242,9 +245,11 @@ type counter struct {
 	end time.Time
 }
 
-func newCounters() *counters { return &counters{items: map[Key]counter{}, split: 1} }
+func newFakeSharedCounters() *fakeSharedCounters {
+	return &fakeSharedCounters{items: map[Key]counter{}, split: 1}
+}
 
-func (c *counters) Add(key Key, ttl time.Duration) {
+func (c *fakeSharedCounters) Add(key Key, ttl time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := c.items[key]
@@ -256,7 +261,7 @@ func (c *counters) Add(key Key, ttl time.Duration) {
 	c.added++
 }
 
-func (c *counters) Sum(key Key) (int64, time.Duration) {
+func (c *fakeSharedCounters) Sum(key Key) (int64, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := c.items[key]
@@ -266,77 +271,77 @@ func (c *counters) Sum(key Key) (int64, time.Duration) {
 	return 0, 0
 }
 
-func (c *counters) Split() int64 { return c.split }
+func (c *fakeSharedCounters) Split() int64 { return c.split }
 
-// cluster is three nodes that count together.
-func cluster(t *testing.T, limits Throttle) (nodes []*router.Router, told *counters) {
+// newTestCluster is three nodes that count together.
+func newTestCluster(t *testing.T, limits Throttle) (nodes []*router.Router, counters *fakeSharedCounters) {
 	t.Helper()
-	told = newCounters()
+	counters = newFakeSharedCounters()
 	limits.Cluster = true
 	for range 3 {
 		stack := New(Config{Throttle: limits})
-		stack.Share([]byte("of the cluster"), told)
-		nodes = append(nodes, site(t, Basic(stack), "basicauth:R,u:right"))
+		stack.Share([]byte("of the cluster"), counters)
+		nodes = append(nodes, newTestRouter(t, Basic(stack), "basicauth:R,u:right"))
 	}
-	return nodes, told
+	return nodes, counters
 }
 
-func TestThrottleOfClusters(t *testing.T) {
+func TestThrottleCountsAcrossNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes, told := cluster(t, Throttle{IP: Limit{6, time.Minute}, Ban: time.Minute})
+		nodes, counters := newTestCluster(t, Throttle{IP: FailureLimit{6, time.Minute}, Ban: time.Minute})
 		for i := range 6 {
-			expect(t, from(nodes[i%3], "10.0.0.1:1", "u", "wrong"), 401, "")
+			checkResponse(t, loginFrom(nodes[i%3], "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
 		for _, s := range nodes {
-			expect(t, from(s, "10.0.0.1:1", "u", "right"), 429, "60")
+			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 429, "60")
 		}
-		added := told.added
-		expect(t, from(nodes[0], "10.0.0.3:1", "u", "right"), 200, "")
-		if told.added != added {
+		added := counters.added
+		checkResponse(t, loginFrom(nodes[0], "10.0.0.3:1", "u", "right"), 200, "")
+		if counters.added != added {
 			t.Error("the nodes tell each other of a login that is good")
 		}
 		time.Sleep(time.Minute)
 		for _, s := range nodes {
-			expect(t, from(s, "10.0.0.1:1", "u", "right"), 200, "")
+			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
 		}
-		told.split = 3 // the nodes lost each other: each bears a third
-		expect(t, from(nodes[0], "10.0.0.2:1", "u", "wrong"), 401, "")
-		expect(t, from(nodes[0], "10.0.0.2:1", "u", "wrong"), 401, "")
-		expect(t, from(nodes[0], "10.0.0.2:1", "u", "wrong"), 429, "60")
+		counters.split = 3 // the nodes lost each other: each bears a third
+		checkResponse(t, loginFrom(nodes[0], "10.0.0.2:1", "u", "wrong"), 401, "")
+		checkResponse(t, loginFrom(nodes[0], "10.0.0.2:1", "u", "wrong"), 401, "")
+		checkResponse(t, loginFrom(nodes[0], "10.0.0.2:1", "u", "wrong"), 429, "60")
 	})
 }
 
 // A ban is that of all nodes, those too that hear of the client when its window is long over.
-func TestBanOfClusters(t *testing.T) {
+func TestBanAppliesOnAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes, _ := cluster(t, Throttle{IP: Limit{2, time.Minute}, Ban: 5 * time.Minute})
+		nodes, _ := newTestCluster(t, Throttle{IP: FailureLimit{2, time.Minute}, Ban: 5 * time.Minute})
 		for range 2 {
-			expect(t, from(nodes[0], "10.0.0.1:1", "u", "wrong"), 401, "")
+			checkResponse(t, loginFrom(nodes[0], "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
 		time.Sleep(2 * time.Minute)
-		expect(t, from(nodes[1], "10.0.0.1:1", "u", "right"), 429, "180")
+		checkResponse(t, loginFrom(nodes[1], "10.0.0.1:1", "u", "right"), 429, "180")
 		time.Sleep(3 * time.Minute)
 		for _, s := range nodes {
-			expect(t, from(s, "10.0.0.1:1", "u", "right"), 200, "")
+			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
 		}
 	})
 }
 
 // Who has waited for the end of a ban is let in everywhere, although the failures still count: one more is too many.
-func TestBanIsServedOnce(t *testing.T) {
+func TestExpiredBanDoesNotRestartOnOtherNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes, _ := cluster(t, Throttle{IP: Limit{2, time.Hour}, Ban: time.Minute})
+		nodes, _ := newTestCluster(t, Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Minute})
 		for range 2 {
-			expect(t, from(nodes[0], "10.0.0.1:1", "u", "wrong"), 401, "")
+			checkResponse(t, loginFrom(nodes[0], "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
-		expect(t, from(nodes[1], "10.0.0.1:1", "u", "right"), 429, "60")
+		checkResponse(t, loginFrom(nodes[1], "10.0.0.1:1", "u", "right"), 429, "60")
 		time.Sleep(time.Minute)
 		for _, s := range nodes {
-			expect(t, from(s, "10.0.0.1:1", "u", "right"), 200, "")
+			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
 		}
-		expect(t, from(nodes[2], "10.0.0.1:1", "u", "wrong"), 401, "")
+		checkResponse(t, loginFrom(nodes[2], "10.0.0.1:1", "u", "wrong"), 401, "")
 		for _, s := range nodes {
-			expect(t, from(s, "10.0.0.1:1", "u", "right"), 429, "60")
+			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 429, "60")
 		}
 	})
 }
@@ -345,19 +350,19 @@ func TestBanIsServedOnce(t *testing.T) {
 func TestBansAreLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		stack, told := New(Config{Throttle: Throttle{IP: Limit{2, time.Minute}, Ban: time.Minute, Cluster: true}}), newCounters()
-		stack.Share([]byte("key"), told)
+		stack, counters := New(Config{Throttle: Throttle{IP: FailureLimit{2, time.Minute}, Ban: time.Minute, Cluster: true}}), newFakeSharedCounters()
+		stack.Share([]byte("key"), counters)
 		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "basicauth:R,u:right", Where: "app.ini:1"}}
 		s, err := router.Compile(rules, router.Core().With(Basic(stack)), slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelWarn})))
 		if err != nil {
 			t.Fatal(err)
 		}
-		from(s, "10.0.0.1:1", "u", "wrong")
-		for key := range told.items { // another node
-			told.Add(key, time.Minute)
+		loginFrom(s, "10.0.0.1:1", "u", "wrong")
+		for key := range counters.items { // another node
+			counters.Add(key, time.Minute)
 		}
 		for range 2 {
-			expect(t, from(s, "10.0.0.1:1", "u", "right"), 429, "60")
+			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 429, "60")
 		}
 		if got := out.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, `msg="logins are turned away" rule=ip client=10.0.0.1 user=u for=1m0s`) {
 			t.Errorf("the log has %q", got)
@@ -366,22 +371,22 @@ func TestBansAreLogged(t *testing.T) {
 }
 
 // What the nodes tell each other is the same on all, and without the key nobody can find out what it is of.
-func TestKeys(t *testing.T) {
+func TestCounterKeysAreStableAndDistinct(t *testing.T) {
 	name := func(secret, net, user string) Key {
-		r := rule{name: "pair", byNet: true, byUser: true}
-		m, _ := r.mac(newKeyed([]byte(secret)), client{net: net, user: user})
-		return keyOf(m, 7)
+		r := throttleRule{name: "pair", byNet: true, byUser: true}
+		m, _ := r.keyFor(newKeyedHasher([]byte(secret)), throttleSubject{net: net, user: user})
+		return counterKey(m, 7)
 	}
 	own := name("secret", "10.0.0.1", "u")
 	if own != name("secret", "10.0.0.1", "u") {
 		t.Error("two nodes have two names for one client")
 	}
-	for what, other := range map[string]Key{
+	for value, other := range map[string]Key{
 		"secret": name("other", "10.0.0.1", "u"), "address": name("secret", "10.0.0.2", "u"), "user": name("secret", "10.0.0.1", "v"),
-		"border": name("secret", "10.0.0.1u", ""), "window": keyOf(mac(append(own[:16:16], make([]byte, 16)...)), 8),
+		"border": name("secret", "10.0.0.1u", ""), "window": counterKey(macSum(append(own[:16:16], make([]byte, 16)...)), 8),
 	} {
 		if own == other {
-			t.Errorf("another %s has the same name", what)
+			t.Errorf("another %s has the same name", value)
 		}
 	}
 }
@@ -389,11 +394,11 @@ func TestKeys(t *testing.T) {
 // BenchmarkThrottle is what a client costs that never failed.
 func BenchmarkThrottle(b *testing.B) {
 	limits, _ := ParseThrottle(DefaultThrottle)
-	for name, told := range map[string]Shared{"alone": nil, "cluster": newCounters()} {
+	for name, counters := range map[string]Shared{"alone": nil, "cluster": newFakeSharedCounters()} {
 		b.Run(name, func(b *testing.B) {
 			t := newThrottle(limits)
-			t.shared = told
-			t.failed(Credentials{User: "somebody", Remote: "10.0.0.2"}) // so that there is something to look at
+			t.shared = counters
+			t.recordFailure(Credentials{User: "somebody", Remote: "10.0.0.2"}) // so that there is something to look at
 			c := Credentials{User: "u", Remote: "10.0.0.1"}
 			b.ReportAllocs()
 			for b.Loop() {
@@ -404,18 +409,18 @@ func BenchmarkThrottle(b *testing.B) {
 }
 
 // Guesses that come at once wait at the gate, and those that are late find the limit reached.
-func TestThrottleOfBursts(t *testing.T) {
+func TestThrottleLimitsConcurrentGuesses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		stack := New(Config{Throttle: Throttle{IP: Limit{10, time.Hour}, Ban: time.Hour}})
-		b := &slowly{Common: Common{Slots: 2, Queue: 1000, Timeout: time.Hour}}
-		s := site(t, stack.Menu(map[string]Build{"slow": func(string, *router.Scope) (Authenticator, error) { return b, nil }}), "slow:")
+		stack := New(Config{Throttle: Throttle{IP: FailureLimit{10, time.Hour}, Ban: time.Hour}})
+		b := &slowBackend{Common: Common{MaxConcurrent: 2, MaxQueued: 1000, Timeout: time.Hour}}
+		s := newTestRouter(t, stack.Menu(map[string]Build{"slow": func(string, *router.Scope) (Authenticator, error) { return b, nil }}), "slow:")
 		var wg sync.WaitGroup
 		for i := range 500 {
-			wg.Go(func() { from(s, "10.0.0.1:1", "u", fmt.Sprint("guess ", i)) })
+			wg.Go(func() { loginFrom(s, "10.0.0.1:1", "u", fmt.Sprint("guess ", i)) })
 		}
 		wg.Wait()
-		if asked := b.calls(); asked > 10+2 {
-			t.Errorf("%d guesses of a burst were judged, want no more than the limit and the slots", asked)
+		if calls := b.calls(); calls > 10+2 {
+			t.Errorf("%d guesses of a burst were judged, want no more than the limit and the slots", calls)
 		}
 		if got := stack.Stats()[0]; got.Throttled+got.Rejected != 500 || got.Rejected != got.Asked {
 			t.Errorf("Stats = %+v", got)
@@ -424,26 +429,26 @@ func TestThrottleOfBursts(t *testing.T) {
 }
 
 // The same where the gate is that of slow hashes.
-func TestThrottleOfBurstsOfHashes(t *testing.T) {
+func TestThrottleLimitsConcurrentGuessesOnSlowHashes(t *testing.T) {
 	hash, err := bcrypt.GenerateFromPassword([]byte("right"), bcrypt.MinCost)
 	if err != nil {
 		t.Fatal(err)
 	}
 	path := passwordFile(t, "u:"+string(hash))
 	synctest.Test(t, func(t *testing.T) {
-		stack, hashes := New(Config{Throttle: Throttle{IP: Limit{5, time.Hour}, Ban: time.Hour}}), newGate(1, 200)
-		s := site(t, stack.Menu(map[string]Build{"file": func(string, *router.Scope) (Authenticator, error) {
-			return buildFile("R", path, &router.Scope{}, hashes)
+		stack, hashSem := New(Config{Throttle: Throttle{IP: FailureLimit{5, time.Hour}, Ban: time.Hour}}), newSemaphore(1, 200)
+		s := newTestRouter(t, stack.Menu(map[string]Build{"file": func(string, *router.Scope) (Authenticator, error) {
+			return buildHtpasswd("R", path, &router.Scope{}, hashSem)
 		}}), "file:")
-		if err := hashes.enter(t.Context()); err != nil {
+		if err := hashSem.acquire(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		var wg sync.WaitGroup
 		for i := range 200 {
-			wg.Go(func() { from(s, "10.0.0.1:1", "u", fmt.Sprint("guess ", i)) })
+			wg.Go(func() { loginFrom(s, "10.0.0.1:1", "u", fmt.Sprint("guess ", i)) })
 		}
 		synctest.Wait() // until all are in line
-		hashes.leave()
+		hashSem.release()
 		wg.Wait()
 		// A few more than the limit pass before the last failure is counted.
 		if got := stack.Stats()[0]; got.Rejected > 50 || got.Throttled+got.Rejected != 200 {
@@ -452,31 +457,31 @@ func TestThrottleOfBurstsOfHashes(t *testing.T) {
 	})
 }
 
-// slowly takes a second for each login. It knows the password "right".
-type slowly struct {
-	nobody
+// slowBackend takes a second for each login. It knows the password "right".
+type slowBackend struct {
+	denyAllBackend
 	Common
-	mu          sync.Mutex
-	asked       int
-	now, most   int
-	unavailable bool
-	until       time.Time
+	mu                sync.Mutex
+	numCalls          int
+	active, maxActive int
+	unavailable       bool
+	until             time.Time
 }
 
-func (s *slowly) calls() int { s.mu.Lock(); defer s.mu.Unlock(); return s.asked }
+func (s *slowBackend) calls() int { s.mu.Lock(); defer s.mu.Unlock(); return s.numCalls }
 
-func (s *slowly) enter(n int) {
+func (s *slowBackend) addActive(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.now += n
-	s.most = max(s.most, s.now)
+	s.active += n
+	s.maxActive = max(s.maxActive, s.active)
 }
 
-func (s *slowly) Authenticate(ctx context.Context, c Credentials) Result {
-	s.enter(1)
-	defer s.enter(-1)
+func (s *slowBackend) Authenticate(ctx context.Context, c Credentials) Result {
+	s.addActive(1)
+	defer s.addActive(-1)
 	s.mu.Lock()
-	s.asked++
+	s.numCalls++
 	down := s.unavailable
 	s.mu.Unlock()
 	select {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Trial is what one rule says of credentials.
-type Trial struct {
+// RuleResult is what one rule says of credentials.
+type RuleResult struct {
 	Where string // file:line of the rule
 	Label
 	Outcome string   // accepted, rejected, forbidden, unavailable or throttled; untried: the rule wants no password
@@ -24,14 +24,14 @@ type Trial struct {
 //
 // The back ends are asked, whatever is remembered, and nothing of it is remembered. The throttle turns away whom it
 // turns away, and counts no failure; servers may count one.
-func (s *Stack) Try(ctx context.Context, c Credentials, rules iter.Seq2[string, any]) (trials []Trial, status int) {
-	doubt, shut := false, false
-	for where, what := range rules {
-		g, ok := what.(*guard)
+func (s *Stack) Try(ctx context.Context, c Credentials, rules iter.Seq2[string, any]) (trials []RuleResult, status int) {
+	unavailable, forbidden := false, false
+	for where, value := range rules {
+		g, ok := value.(*authAction)
 		if !ok || g.stack != s {
 			continue
 		}
-		t, outcome := g.try(ctx, where, c)
+		t, outcome := g.dryRun(ctx, where, c)
 		trials = append(trials, t)
 		switch outcome {
 		case Accept:
@@ -39,12 +39,12 @@ func (s *Stack) Try(ctx context.Context, c Credentials, rules iter.Seq2[string, 
 		case throttled:
 			return trials, http.StatusTooManyRequests
 		}
-		doubt, shut = doubt || outcome == Unavailable, shut || outcome == Forbidden
+		unavailable, forbidden = unavailable || outcome == Unavailable, forbidden || outcome == Forbidden
 		switch {
 		case g.next:
-		case doubt:
+		case unavailable:
 			return trials, http.StatusServiceUnavailable
-		case shut:
+		case forbidden:
 			return trials, http.StatusForbidden
 		default:
 			return trials, http.StatusUnauthorized
@@ -53,29 +53,29 @@ func (s *Stack) Try(ctx context.Context, c Credentials, rules iter.Seq2[string, 
 	return trials, 0
 }
 
-func (g *guard) try(ctx context.Context, where string, c Credentials) (Trial, Outcome) {
-	t := Trial{Where: where, Label: g.label()}
+func (g *authAction) dryRun(ctx context.Context, where string, c Credentials) (RuleResult, Outcome) {
+	t := RuleResult{Where: where, Label: g.label()}
 	if g.Scheme() != "Basic" {
 		t.Outcome, t.Reason = "untried", "it wants no password, but what is called "+g.Scheme()
 		return t, Reject
 	}
 	start := time.Now()
-	res, held := g.held(c)
+	res, held := g.checkThrottle(c)
 	if !held {
-		res = g.enter(ctx, c)
+		res = g.callBackendWithLimits(ctx, c)
 	}
 	t.Outcome, t.Reason, t.User, t.Groups, t.Took = res.Outcome.String(), res.Reason, res.User, res.Groups, time.Since(start)
 	if res.Outcome == throttled {
-		t.Reason += "; the next one is let through in " + res.held.wait.Round(time.Second).String()
+		t.Reason += "; the next one is let through in " + res.throttle.wait.Round(time.Second).String()
 	}
 	return t, res.Outcome
 }
 
-func (g *guard) label() Label { return Label{g.action, g.Challenge()} }
+func (g *authAction) label() Label { return Label{g.action, g.Challenge()} }
 
 // LabelOf is the Label of what a rule Offers, if it is an action of this Stack.
-func (s *Stack) LabelOf(what any) (l Label, ok bool) {
-	g, ok := what.(*guard)
+func (s *Stack) LabelOf(value any) (l Label, ok bool) {
+	g, ok := value.(*authAction)
 	if !ok || g.stack != s {
 		return l, false
 	}

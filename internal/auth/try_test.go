@@ -12,20 +12,20 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// moody answers by the password.
-type moody struct {
-	nobody
+// scriptedBackend answers by the password.
+type scriptedBackend struct {
+	denyAllBackend
 	Common
 }
 
-func (moody) Authenticate(_ context.Context, c Credentials) Result {
+func (scriptedBackend) Authenticate(_ context.Context, c Credentials) Result {
 	switch c.Password {
 	case "right":
 		return Result{Outcome: Accept, User: "U", Groups: []string{"staff"}}
 	case "down":
 		return Result{Outcome: Unavailable, Reason: "it is down"}
 	case "busy":
-		return Result{Outcome: Unavailable, Reason: "too many", busy: true}
+		return Result{Outcome: Unavailable, Reason: "too many", overloaded: true}
 	case "out":
 		return Result{Outcome: Forbidden, User: "U", Reason: "in none of the groups"}
 	case "panic":
@@ -35,7 +35,7 @@ func (moody) Authenticate(_ context.Context, c Credentials) Result {
 }
 
 // What Try says of a chain is what a client is answered.
-func TestTry(t *testing.T) {
+func TestDryRunMatchesRealResponse(t *testing.T) {
 	for _, rules := range [][]string{
 		{"basicauth:R,u:right"},
 		{"basicauth-next:R,u:right"},
@@ -49,11 +49,13 @@ func TestTry(t *testing.T) {
 		for _, password := range []string{"right", "wrong", "other", "down", "out", "panic"} {
 			stack := New(Config{})
 			menu := Basic(stack).With(stack.Menu(map[string]Build{
-				"moody":  func(string, *router.Scope) (Authenticator, error) { return moody{nobody: nobody{"M"}}, nil },
-				"ticket": func(string, *router.Scope) (Authenticator, error) { return ticket{}, nil },
+				"moody": func(string, *router.Scope) (Authenticator, error) {
+					return scriptedBackend{denyAllBackend: denyAllBackend{"M"}}, nil
+				},
+				"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil },
 			}))
-			s := site(t, menu, rules...)
-			answer := login(s, basic("u", password))
+			s := newTestRouter(t, menu, rules...)
+			answer := login(s, basicHeader("u", password))
 			want, wantIn := answer.Code, answer.Code == 200 && answer.Body.String() != "[]"
 			trials, got := stack.Try(t.Context(), Credentials{User: "u", Password: password}, s.Offered(nil))
 			if got == 0 {
@@ -67,13 +69,15 @@ func TestTry(t *testing.T) {
 	}
 }
 
-func TestTryTellsWhy(t *testing.T) {
+func TestDryRunReportsReasons(t *testing.T) {
 	stack := New(Config{})
-	s := site(t, stack.Menu(map[string]Build{
-		"moody":  func(string, *router.Scope) (Authenticator, error) { return moody{nobody: nobody{"M"}}, nil },
-		"ticket": func(string, *router.Scope) (Authenticator, error) { return ticket{}, nil },
+	s := newTestRouter(t, stack.Menu(map[string]Build{
+		"moody": func(string, *router.Scope) (Authenticator, error) {
+			return scriptedBackend{denyAllBackend: denyAllBackend{"M"}}, nil
+		},
+		"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil },
 	}), "ticket-next:", "moody:")
-	for password, want := range map[string]Trial{
+	for password, want := range map[string]RuleResult{
 		"right": {Outcome: "accepted", User: "U"},
 		"wrong": {Outcome: "rejected", Reason: "wrong password"},
 		"down":  {Outcome: "unavailable", Reason: "it is down"},
@@ -100,11 +104,11 @@ func TestTryTellsWhy(t *testing.T) {
 }
 
 // A trial leaves nothing behind that a client could notice, and is turned away as a client would be.
-func TestTryLeavesNoTrace(t *testing.T) {
+func TestDryRunHasNoSideEffects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		stack := New(Config{Throttle: Throttle{IP: Limit{2, time.Hour}, Ban: time.Hour}})
-		b := &slowly{Common: Common{Cache: time.Hour, Negative: time.Hour}, nobody: nobody{"R"}}
-		s := site(t, stack.Menu(map[string]Build{"slow": func(string, *router.Scope) (Authenticator, error) { return b, nil }}), "slow:")
+		stack := New(Config{Throttle: Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Hour}})
+		b := &slowBackend{Common: Common{Cache: time.Hour, NegativeCache: time.Hour}, denyAllBackend: denyAllBackend{"R"}}
+		s := newTestRouter(t, stack.Menu(map[string]Build{"slow": func(string, *router.Scope) (Authenticator, error) { return b, nil }}), "slow:")
 		try := func(client, password string) (string, int) {
 			trials, status := stack.Try(t.Context(), Credentials{User: "u", Password: password, Remote: client}, s.Offered(httptest.NewRequest("GET", "/", nil)))
 			return trials[0].Outcome + trials[0].Reason, status
@@ -114,17 +118,17 @@ func TestTryLeavesNoTrace(t *testing.T) {
 				t.Errorf("a trial is %s, %d", got, status)
 			}
 		}
-		if asked := b.calls(); asked != 3 {
-			t.Errorf("the back end was asked %d times, want each time", asked)
+		if calls := b.calls(); calls != 3 {
+			t.Errorf("the back end was asked %d times, want each time", calls)
 		}
-		if from(s, "10.0.0.1:1", "u", "right"); b.calls() != 4 {
+		if loginFrom(s, "10.0.0.1:1", "u", "right"); b.calls() != 4 {
 			t.Error("a trial was counted, or its password remembered")
 		}
 		if got, _ := try("10.0.0.1", "right"); got != "accepted" || b.calls() != 5 {
 			t.Errorf("a trial is %s, %d calls, want that the back end is asked although it is remembered", got, b.calls())
 		}
 		for range 2 {
-			from(s, "10.0.0.1:1", "u", "wrong")
+			loginFrom(s, "10.0.0.1:1", "u", "wrong")
 		}
 		if got, status := try("10.0.0.1", "right"); got != "throttledtoo many failed logins, by the rule ip; the next one is let through in 1h0m0s" || status != 429 {
 			t.Errorf("a trial from an address with too many failures is %s, %d", got, status)

@@ -40,9 +40,9 @@ import (
 var enctypes = []int32{etypeID.AES256_CTS_HMAC_SHA384_192, etypeID.AES128_CTS_HMAC_SHA256_128, etypeID.AES256_CTS_HMAC_SHA1_96, etypeID.AES128_CTS_HMAC_SHA1_96}
 
 const (
-	longestReply = 1 << 20     // bytes that a KDC may answer
-	early        = time.Minute // a ticket is renewed so long before its end
-	nameType     = nametype.KRB_NT_PRINCIPAL
+	maxReplyBytes = 1 << 20     // bytes that a KDC may answer
+	renewBefore   = time.Minute // a ticket is renewed so long before its end
+	nameType      = nametype.KRB_NT_PRINCIPAL
 )
 
 // Client is one principal. It serves many logins at once.
@@ -59,27 +59,27 @@ type Client struct {
 // ticket is for one service.
 type ticket struct {
 	messages.Ticket
-	key types.EncryptionKey
-	end time.Time
+	key     types.EncryptionKey
+	expires time.Time
 }
 
 // New makes a Client for NAME or NAME@REALM, whose key is in the keytab. Where the KDCs are, krb5.conf says: that of
 // KRB5_CONFIG, or /etc/krb5.conf.
 func New(principal, path string) (*Client, error) {
-	where := cmp.Or(os.Getenv("KRB5_CONFIG"), "/etc/krb5.conf")
-	text, err := os.ReadFile(where)
+	confPath := cmp.Or(os.Getenv("KRB5_CONFIG"), "/etc/krb5.conf")
+	text, err := os.ReadFile(confPath)
 	if err != nil {
 		return nil, fmt.Errorf("where the KDCs are: %w", err)
 	}
 	conf, err := config.NewFromString(string(text))
 	var skipped config.UnsupportedDirective
 	if err != nil && !errors.As(err, &skipped) {
-		return nil, fmt.Errorf("%s: %w", where, err)
+		return nil, fmt.Errorf("%s: %w", confPath, err)
 	}
 	name, realm, _ := strings.Cut(principal, "@")
 	c := &Client{name: name, realm: cmp.Or(realm, conf.LibDefaults.DefaultRealm), keys: readKeytab(path), conf: conf, tickets: map[string]ticket{}}
 	if c.name == "" || c.realm == "" {
-		return nil, fmt.Errorf("%q is no NAME@REALM, and %s has no default_realm", principal, where)
+		return nil, fmt.Errorf("%q is no NAME@REALM, and %s has no default_realm", principal, confPath)
 	}
 	conf.LibDefaults.DefaultTGSEnctypeIDs = enctypes
 	conf.LibDefaults.RenewLifetime, conf.LibDefaults.Forwardable, conf.LibDefaults.Proxiable = 0, false, false
@@ -90,7 +90,7 @@ func New(principal, path string) (*Client, error) {
 // readKeytab reads it again when it changes.
 func readKeytab(path string) *router.Watched[*keytab.Keytab] {
 	return router.Watch(path, func(text []byte) (k *keytab.Keytab, err error) {
-		defer caught(&err)
+		defer recoverAsError(&err)
 		info, err := os.Stat(path)
 		switch {
 		case err != nil:
@@ -106,8 +106,8 @@ func readKeytab(path string) *router.Watched[*keytab.Keytab] {
 	})
 }
 
-// caught makes an error of a panic: gokrb5 does so at some of what is damaged.
-func caught(err *error) {
+// recoverAsError makes an error of a panic: gokrb5 does so at some of what is damaged.
+func recoverAsError(err *error) {
 	if p := recover(); p != nil {
 		*err = fmt.Errorf("what came is damaged: %v", p)
 	}
@@ -119,37 +119,37 @@ func (c *Client) credentials() (*credentials.Credentials, []int32, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	who := credentials.New(c.name, c.realm).WithKeytab(keys)
-	var has []int32
+	creds := credentials.New(c.name, c.realm).WithKeytab(keys)
+	var etypes []int32
 	for _, t := range enctypes {
-		if _, _, err := keys.GetEncryptionKey(who.CName(), c.realm, 0, t); err == nil {
-			has = append(has, t)
+		if _, _, err := keys.GetEncryptionKey(creds.CName(), c.realm, 0, t); err == nil {
+			etypes = append(etypes, t)
 		}
 	}
-	if len(has) == 0 {
+	if len(etypes) == 0 {
 		return nil, nil, fmt.Errorf("the keytab has no key of AES for %s@%s", c.name, c.realm)
 	}
-	return who, has, nil
+	return creds, etypes, nil
 }
 
-// ticket is one for the service, such as ldap/www.example.org: of before, as long as it counts.
-func (c *Client) ticket(ctx context.Context, service string) (t ticket, err error) {
-	defer caught(&err)
+// serviceTicket is one for the service, such as ldap/www.example.org: of before, as long as it counts.
+func (c *Client) serviceTicket(ctx context.Context, service string) (t ticket, err error) {
+	defer recoverAsError(&err)
 	c.mu.Lock()
 	t = c.tickets[service]
 	c.mu.Unlock()
-	if time.Until(t.end) > early {
+	if time.Until(t.expires) > renewBefore {
 		return t, nil
 	}
-	who, has, err := c.credentials()
+	creds, etypes, err := c.credentials()
 	if err != nil {
 		return t, err
 	}
-	first, err := c.first(ctx, who, has)
+	tgt, err := c.requestTGT(ctx, creds, etypes)
 	if err != nil {
 		return t, fmt.Errorf("log in to the KDC as %s@%s: %w", c.name, c.realm, err)
 	}
-	if t, err = c.further(ctx, who, first, service); err != nil {
+	if t, err = c.requestServiceTicket(ctx, creds, tgt, service); err != nil {
 		return t, fmt.Errorf("ask the KDC for a ticket for %s: %w", service, err)
 	}
 	c.mu.Lock()
@@ -158,21 +158,21 @@ func (c *Client) ticket(ctx context.Context, service string) (t ticket, err erro
 	return t, nil
 }
 
-// forget is for a ticket that the service refused: its key may be a new one.
-func (c *Client) forget(service string) {
+// evictTicket is for a ticket that the service refused: its key may be a new one.
+func (c *Client) evictTicket(service string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.tickets, service)
 }
 
-// first gets the ticket for which the KDC gives others. It proves at once that we have the key: RFC 4120, 5.2.7.2.
-func (c *Client) first(ctx context.Context, who *credentials.Credentials, has []int32) (t ticket, err error) {
-	req, err := messages.NewASReqForTGT(c.realm, c.conf, who.CName())
+// requestTGT gets the ticket for which the KDC gives others. It proves at once that we have the key: RFC 4120, 5.2.7.2.
+func (c *Client) requestTGT(ctx context.Context, creds *credentials.Credentials, etypes []int32) (t ticket, err error) {
+	req, err := messages.NewASReqForTGT(c.realm, c.conf, creds.CName())
 	if err != nil {
 		return t, err
 	}
-	req.ReqBody.EType = has
-	key, version, err := who.Keytab().GetEncryptionKey(who.CName(), c.realm, 0, has[0])
+	req.ReqBody.EType = etypes
+	key, version, err := creds.Keytab().GetEncryptionKey(creds.CName(), c.realm, 0, etypes[0])
 	if err != nil {
 		return t, err
 	}
@@ -197,16 +197,16 @@ func (c *Client) first(ctx context.Context, who *credentials.Credentials, has []
 	if err := c.exchange(ctx, text, &rep); err != nil {
 		return t, err
 	}
-	if _, err := rep.Verify(c.conf, who, req); err != nil {
+	if _, err := rep.Verify(c.conf, creds, req); err != nil {
 		return t, err
 	}
 	return ticket{rep.Ticket, rep.DecryptedEncPart.Key, rep.DecryptedEncPart.EndTime}, nil
 }
 
-// further gets a ticket for the service.
-func (c *Client) further(ctx context.Context, who *credentials.Credentials, first ticket, service string) (t ticket, err error) {
+// requestServiceTicket gets a ticket for the service.
+func (c *Client) requestServiceTicket(ctx context.Context, creds *credentials.Credentials, tgt ticket, service string) (t ticket, err error) {
 	name := types.NewPrincipalName(nametype.KRB_NT_SRV_HST, service)
-	req, err := messages.NewTGSReq(who.CName(), c.realm, c.conf, first.Ticket, first.key, name, false)
+	req, err := messages.NewTGSReq(creds.CName(), c.realm, c.conf, tgt.Ticket, tgt.key, name, false)
 	if err != nil {
 		return t, err
 	}
@@ -218,7 +218,7 @@ func (c *Client) further(ctx context.Context, who *credentials.Credentials, firs
 	if err := c.exchange(ctx, text, &rep); err != nil {
 		return t, err
 	}
-	if err := rep.DecryptEncPart(first.key); err != nil {
+	if err := rep.DecryptEncPart(tgt.key); err != nil {
 		return t, err
 	}
 	if _, err := rep.Verify(c.conf, req); err != nil {
@@ -232,13 +232,13 @@ func (c *Client) further(ctx context.Context, who *credentials.Credentials, firs
 
 // exchange asks the KDCs one after the other until one answers; an answer may be a refusal, which is an error.
 func (c *Client) exchange(ctx context.Context, request []byte, reply interface{ Unmarshal([]byte) error }) error {
-	addresses, err := c.kdcs(ctx)
+	addresses, err := c.kdcAddresses(ctx)
 	if err != nil {
 		return err
 	}
 	var failures []error
 	for i, address := range addresses {
-		text, err := send(ctx, address, len(addresses)-i, request)
+		text, err := sendToKDC(ctx, address, len(addresses)-i, request)
 		if err == nil {
 			return reply.Unmarshal(text)
 		}
@@ -247,8 +247,8 @@ func (c *Client) exchange(ctx context.Context, request []byte, reply interface{ 
 	return errors.Join(failures...)
 }
 
-// kdcs are the addresses that krb5.conf has, or the DNS where krb5.conf wants that.
-func (c *Client) kdcs(ctx context.Context) (all []string, err error) {
+// kdcAddresses are the addresses that krb5.conf has, or the DNS where krb5.conf wants that.
+func (c *Client) kdcAddresses(ctx context.Context) (all []string, err error) {
 	for _, r := range c.conf.Realms {
 		if r.Realm == c.realm {
 			all = append(all, r.KDC...)
@@ -267,8 +267,8 @@ func (c *Client) kdcs(ctx context.Context) (all []string, err error) {
 	return all, err
 }
 
-// send is one question over TCP: RFC 4120, 7.2.2. It takes a fair part of the time, with so many still to ask.
-func send(ctx context.Context, address string, left int, request []byte) ([]byte, error) {
+// sendToKDC is one question over TCP: RFC 4120, 7.2.2. It takes a fair part of the time, with so many still to ask.
+func sendToKDC(ctx context.Context, address string, left int, request []byte) ([]byte, error) {
 	if end, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, time.Until(end)/time.Duration(left))
@@ -289,7 +289,7 @@ func send(ctx context.Context, address string, left int, request []byte) ([]byte
 	if err := binary.Read(r, binary.BigEndian, &length); err != nil {
 		return nil, cmp.Or(ctx.Err(), err)
 	}
-	if length > longestReply {
+	if length > maxReplyBytes {
 		return nil, fmt.Errorf("an answer of %d bytes", length)
 	}
 	var reply bytes.Buffer

@@ -18,73 +18,73 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// Login is one login to a server. Its methods are what go-ldap calls a GSSAPIClient.
-type Login struct {
-	ticket ticket
-	proof  types.Authenticator
-	begun  bool
-	key    *types.EncryptionKey // of what follows, once the server has shown who it is
-	done   bool
+// SecContext is one login to a server. Its methods are what go-ldap calls a GSSAPIClient.
+type SecContext struct {
+	ticket        ticket
+	authenticator types.Authenticator
+	started       bool
+	key           *types.EncryptionKey // of what follows, once the server has shown who it is
+	done          bool
 }
 
 // Login has do log in to the service with a Login. It fails when the server lets in without having shown that it has
 // the service's key.
-func (c *Client) Login(ctx context.Context, service string, do func(*Login) error) error {
-	t, err := c.ticket(ctx, service)
+func (c *Client) Login(ctx context.Context, service string, do func(*SecContext) error) error {
+	t, err := c.serviceTicket(ctx, service)
 	if err != nil {
 		return err
 	}
-	l := &Login{ticket: t}
-	if l.proof, err = types.NewAuthenticator(c.realm, types.NewPrincipalName(nameType, c.name)); err != nil {
+	l := &SecContext{ticket: t}
+	if l.authenticator, err = types.NewAuthenticator(c.realm, types.NewPrincipalName(nameType, c.name)); err != nil {
 		return err
 	}
 	if err = do(l); err == nil && !l.done {
 		err = errors.New("the server lets in without having shown who it is")
 	}
 	if err != nil {
-		c.forget(service) // its key may be a new one
+		c.evictTicket(service) // its key may be a new one
 	}
 	return err
 }
 
-// mechanism is the number of Kerberos among the mechanisms: RFC 4121, 1.
-var mechanism = []byte{0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 0x01, 0x02, 0x02}
+// krb5OID is the number of Kerberos among the mechanisms: RFC 4121, 1.
+var krb5OID = []byte{0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 0x01, 0x02, 0x02}
 
 // Kinds of tokens: RFC 4121, 4.1.
 const (
-	request = 0x0100
-	reply   = 0x0200
+	tokenIDAPReq = 0x0100
+	tokenIDAPRep = 0x0200
 )
 
-// framed is the tag around a token: RFC 2743, 3.1.
-const framed = asn1.Tag(0x60)
+// gssTokenTag is the tag around a token: RFC 2743, 3.1.
+const gssTokenTag = asn1.Tag(0x60)
 
 // InitSecContext gives the token with the ticket, and then reads the server's answer to it.
-func (l *Login) InitSecContext(_ string, answer []byte) (token []byte, more bool, err error) {
-	defer caught(&err)
-	if l.begun {
-		return nil, false, l.read(answer)
+func (l *SecContext) InitSecContext(_ string, input []byte) (token []byte, more bool, err error) {
+	defer recoverAsError(&err)
+	if l.started {
+		return nil, false, l.verifyAPRep(input)
 	}
-	l.begun = true
-	token, err = l.request()
+	l.started = true
+	token, err = l.apReqToken()
 	return token, true, err
 }
 
 // InitSecContextWithOptions is InitSecContext.
-func (l *Login) InitSecContextWithOptions(service string, answer []byte, _ []int) ([]byte, bool, error) {
-	return l.InitSecContext(service, answer)
+func (l *SecContext) InitSecContextWithOptions(service string, input []byte, _ []int) ([]byte, bool, error) {
+	return l.InitSecContext(service, input)
 }
 
 // DeleteSecContext has nothing to do.
-func (l *Login) DeleteSecContext() error { return nil }
+func (l *SecContext) DeleteSecContext() error { return nil }
 
-// request is the token with the ticket. It wants the server to show who it is: RFC 4121, 4.1.1.
-func (l *Login) request() ([]byte, error) {
+// apReqToken is the token with the ticket. It wants the server to show who it is: RFC 4121, 4.1.1.
+func (l *SecContext) apReqToken() ([]byte, error) {
 	sum := binary.LittleEndian.AppendUint32(nil, 16)
 	sum = append(sum, make([]byte, 16)...) // bound to no channel
 	sum = binary.LittleEndian.AppendUint32(sum, gssapi.ContextFlagMutual|gssapi.ContextFlagInteg)
-	l.proof.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: sum}
-	req, err := messages.NewAPReq(l.ticket.Ticket, l.ticket.key, l.proof)
+	l.authenticator.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: sum}
+	req, err := messages.NewAPReq(l.ticket.Ticket, l.ticket.key, l.authenticator)
 	if err != nil {
 		return nil, err
 	}
@@ -94,20 +94,20 @@ func (l *Login) request() ([]byte, error) {
 		return nil, err
 	}
 	var b cryptobyte.Builder
-	b.AddASN1(framed, func(b *cryptobyte.Builder) {
-		b.AddBytes(mechanism)
-		b.AddUint16(request)
+	b.AddASN1(gssTokenTag, func(b *cryptobyte.Builder) {
+		b.AddBytes(krb5OID)
+		b.AddUint16(tokenIDAPReq)
 		b.AddBytes(text)
 	})
 	return b.Bytes()
 }
 
-// read takes the server's AP-REP: who has the service's key can say when we asked (RFC 4120, 3.2.5).
-func (l *Login) read(answer []byte) error {
-	token, inner := cryptobyte.String(answer), cryptobyte.String(nil)
+// verifyAPRep takes the server's AP-REP: who has the service's key can say when we asked (RFC 4120, 3.2.5).
+func (l *SecContext) verifyAPRep(input []byte) error {
+	token, inner := cryptobyte.String(input), cryptobyte.String(nil)
 	var oid []byte
 	var kind uint16
-	if !token.ReadASN1(&inner, framed) || !inner.ReadBytes(&oid, len(mechanism)) || string(oid) != string(mechanism) || !inner.ReadUint16(&kind) || kind != reply {
+	if !token.ReadASN1(&inner, gssTokenTag) || !inner.ReadBytes(&oid, len(krb5OID)) || string(oid) != string(krb5OID) || !inner.ReadUint16(&kind) || kind != tokenIDAPRep {
 		return errors.New("the server does not show who it is")
 	}
 	var rep messages.APRep
@@ -122,7 +122,7 @@ func (l *Login) read(answer []byte) error {
 	if err := part.Unmarshal(text); err != nil {
 		return err
 	}
-	if part.CTime.Unix() != l.proof.CTime.Unix() || part.Cusec != l.proof.Cusec {
+	if part.CTime.Unix() != l.authenticator.CTime.Unix() || part.Cusec != l.authenticator.Cusec {
 		return errors.New("the server's answer is to another login")
 	}
 	l.key = &l.ticket.key
@@ -132,12 +132,12 @@ func (l *Login) read(answer []byte) error {
 	return nil
 }
 
-// withoutLayer is the bit, and the choice, of no protection of what follows: RFC 4752, 3.3. TLS does that.
-const withoutLayer = 1
+// noSecurityLayer is the bit, and the choice, of no protection of what follows: RFC 4752, 3.3. TLS does that.
+const noSecurityLayer = 1
 
 // NegotiateSaslAuth answers which protection what follows has.
-func (l *Login) NegotiateSaslAuth(offer []byte, _ string) (choice []byte, err error) {
-	defer caught(&err)
+func (l *SecContext) NegotiateSaslAuth(offer []byte, _ string) (choice []byte, err error) {
+	defer recoverAsError(&err)
 	if l.key == nil {
 		return nil, errors.New("the server does not show who it is")
 	}
@@ -145,65 +145,65 @@ func (l *Login) NegotiateSaslAuth(offer []byte, _ string) (choice []byte, err er
 	switch {
 	case err != nil:
 		return nil, err
-	case len(layers) != 4 || layers[0]&withoutLayer == 0:
+	case len(layers) != 4 || layers[0]&noSecurityLayer == 0:
 		return nil, errors.New("the server wants SASL to protect the connection, which only TLS does here")
 	}
-	choice, err = l.wrap([]byte{withoutLayer, 0, 0, 0})
+	choice, err = l.wrap([]byte{noSecurityLayer, 0, 0, 0})
 	l.done = err == nil
 	return choice, err
 }
 
 // Of the header of a wrapped token: RFC 4121, 4.2.6.2.
 const (
-	headLength   = 16
-	fromAcceptor = 1
-	isSealed     = 2
-	withSubkey   = 4
+	wrapHeaderLen      = 16
+	flagSentByAcceptor = 1
+	flagSealed         = 2
+	flagAcceptorSubkey = 4
 )
 
 // unwrap reads what the server signed.
-func (l *Login) unwrap(token []byte) ([]byte, error) {
-	wrong := errors.New("the server's offer is damaged")
-	if len(token) <= headLength || token[0] != 5 || token[1] != 4 || token[2]&(fromAcceptor|isSealed) != fromAcceptor {
-		return nil, wrong
+func (l *SecContext) unwrap(token []byte) ([]byte, error) {
+	errMalformed := errors.New("the server's offer is damaged")
+	if len(token) <= wrapHeaderLen || token[0] != 5 || token[1] != 4 || token[2]&(flagSentByAcceptor|flagSealed) != flagSentByAcceptor {
+		return nil, errMalformed
 	}
-	sum, turned := int(binary.BigEndian.Uint16(token[4:])), int(binary.BigEndian.Uint16(token[6:]))
-	body := token[headLength:]
-	turned %= len(body)
-	body = append(append([]byte{}, body[turned:]...), body[:turned]...)
+	sum, rrc := int(binary.BigEndian.Uint16(token[4:])), int(binary.BigEndian.Uint16(token[6:]))
+	body := token[wrapHeaderLen:]
+	rrc %= len(body)
+	body = append(append([]byte{}, body[rrc:]...), body[:rrc]...)
 	if sum > len(body) {
-		return nil, wrong
+		return nil, errMalformed
 	}
 	text, got := body[:len(body)-sum], body[len(body)-sum:]
-	want, err := l.sum(text, token[:headLength], keyusage.GSSAPI_ACCEPTOR_SEAL)
+	want, err := l.checksum(text, token[:wrapHeaderLen], keyusage.GSSAPI_ACCEPTOR_SEAL)
 	if err != nil {
 		return nil, err
 	}
 	if subtle.ConstantTimeCompare(got, want) != 1 {
-		return nil, wrong
+		return nil, errMalformed
 	}
 	return text, nil
 }
 
 // wrap signs text for the server.
-func (l *Login) wrap(text []byte) ([]byte, error) {
-	head := []byte{5, 4, withSubkey, 0xff, 0, 0, 0, 0}
+func (l *SecContext) wrap(text []byte) ([]byte, error) {
+	header := []byte{5, 4, flagAcceptorSubkey, 0xff, 0, 0, 0, 0}
 	if l.key == &l.ticket.key {
-		head[2] = 0
+		header[2] = 0
 	}
-	head = binary.BigEndian.AppendUint64(head, uint64(l.proof.SeqNumber))
-	sum, err := l.sum(text, head, keyusage.GSSAPI_INITIATOR_SEAL)
-	binary.BigEndian.PutUint16(head[4:], uint16(len(sum)))
-	return append(append(head, text...), sum...), err
+	header = binary.BigEndian.AppendUint64(header, uint64(l.authenticator.SeqNumber))
+	sum, err := l.checksum(text, header, keyusage.GSSAPI_INITIATOR_SEAL)
+	binary.BigEndian.PutUint16(header[4:], uint16(len(sum)))
+	return append(append(header, text...), sum...), err
 }
 
-// sum signs a text and the header of its token, whose two lengths count as 0.
-func (l *Login) sum(text, head []byte, usage uint32) ([]byte, error) {
+// checksum signs a text and the header of its token, whose two lengths count as 0.
+func (l *SecContext) checksum(text, header []byte, usage uint32) ([]byte, error) {
 	e, err := crypto.GetEtype(l.key.KeyType)
 	if err != nil {
 		return nil, err
 	}
-	all := append(append([]byte{}, text...), head...)
+	all := append(append([]byte{}, text...), header...)
 	clear(all[len(text)+4 : len(text)+8])
 	return e.GetChecksumHash(l.key.KeyValue, all, usage)
 }

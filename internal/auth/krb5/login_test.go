@@ -27,29 +27,29 @@ func key(b byte) types.EncryptionKey {
 	return types.EncryptionKey{KeyType: etypeID.AES256_CTS_HMAC_SHA1_96, KeyValue: bytes.Repeat([]byte{b}, 32)}
 }
 
-// withTicket is a Client that has one for the service.
-func withTicket() *Client {
-	t := ticket{key: key(1), end: time.Now().Add(time.Hour)}
+// newClientWithTicket is a Client that has one for the service.
+func newClientWithTicket() *Client {
+	t := ticket{key: key(1), expires: time.Now().Add(time.Hour)}
 	t.Realm, t.SName = "TEST.LOCAL", types.NewPrincipalName(nameType, service)
 	return &Client{name: "proxy", realm: "TEST.LOCAL", tickets: map[string]ticket{service: t}}
 }
 
-// server is the other side of a Login, as far as it must be there for one.
-type server struct {
-	*Login
-	has  types.EncryptionKey // the key of the ticket, unless it is another server
-	late time.Duration
+// fakeAcceptor is the other side of a Login, as far as it must be there for one.
+type fakeAcceptor struct {
+	*SecContext
+	serviceKey types.EncryptionKey // the key of the ticket, unless it is another server
+	timeOffset time.Duration
 }
 
-// shows is the AP-REP.
-func (s server) shows(t testing.TB) []byte {
+// apRepToken is the AP-REP.
+func (s fakeAcceptor) apRepToken(t testing.TB) []byte {
 	t.Helper()
-	part := messages.EncAPRepPart{CTime: s.proof.CTime.Add(s.late).Truncate(time.Second), Cusec: s.proof.Cusec, Subkey: key(2)}
+	part := messages.EncAPRepPart{CTime: s.authenticator.CTime.Add(s.timeOffset).Truncate(time.Second), Cusec: s.authenticator.Cusec, Subkey: key(2)}
 	text, err := asn1.Marshal(part)
 	if err != nil {
 		t.Fatal(err)
 	}
-	sealed, err := crypto.GetEncryptedData(asn1tools.AddASNAppTag(text, asnAppTag.EncAPRepPart), s.has, keyusage.AP_REP_ENCPART, 0)
+	sealed, err := crypto.GetEncryptedData(asn1tools.AddASNAppTag(text, asnAppTag.EncAPRepPart), s.serviceKey, keyusage.AP_REP_ENCPART, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,86 +57,86 @@ func (s server) shows(t testing.TB) []byte {
 		t.Fatal(err)
 	}
 	var b cryptobyte.Builder
-	b.AddASN1(framed, func(b *cryptobyte.Builder) {
-		b.AddBytes(mechanism)
-		b.AddUint16(reply)
+	b.AddASN1(gssTokenTag, func(b *cryptobyte.Builder) {
+		b.AddBytes(krb5OID)
+		b.AddUint16(tokenIDAPRep)
 		b.AddBytes(asn1tools.AddASNAppTag(text, asnAppTag.APREP))
 	})
 	return b.BytesOrPanic()
 }
 
-// offers is its list of layers, turned as servers of Windows do it.
-func (s server) offers(t testing.TB, layers []byte, turned int) []byte {
+// securityLayerToken is its list of layers, turned as servers of Windows do it.
+func (s fakeAcceptor) securityLayerToken(t testing.TB, layers []byte, rrc int) []byte {
 	t.Helper()
-	head := []byte{5, 4, fromAcceptor | withSubkey, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7}
+	header := []byte{5, 4, flagSentByAcceptor | flagAcceptorSubkey, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7}
 	k := key(2)
-	sum, err := (&Login{key: &k}).sum(layers, head, keyusage.GSSAPI_ACCEPTOR_SEAL)
+	sum, err := (&SecContext{key: &k}).checksum(layers, header, keyusage.GSSAPI_ACCEPTOR_SEAL)
 	if err != nil {
 		t.Fatal(err)
 	}
 	body := append(bytes.Clone(layers), sum...)
-	turned %= len(body)
-	binary.BigEndian.PutUint16(head[4:], uint16(len(sum)))
-	binary.BigEndian.PutUint16(head[6:], uint16(turned))
-	return append(append(head, body[len(body)-turned:]...), body[:len(body)-turned]...)
+	rrc %= len(body)
+	binary.BigEndian.PutUint16(header[4:], uint16(len(sum)))
+	binary.BigEndian.PutUint16(header[6:], uint16(rrc))
+	return append(append(header, body[len(body)-rrc:]...), body[:len(body)-rrc]...)
 }
 
 // bind is what go-ldap does, with a server that sends these answers and then lets in.
-func bind(l *Login, answers ...func() []byte) error {
+func bind(l *SecContext, answers ...func() []byte) error {
 	_, _, err := l.InitSecContext("", nil)
-	for i, answer := range answers {
+	for i, input := range answers {
 		switch {
 		case err != nil:
 		case i == 0:
-			_, _, err = l.InitSecContext("", answer())
+			_, _, err = l.InitSecContext("", input())
 		default:
-			_, err = l.NegotiateSaslAuth(answer(), "")
+			_, err = l.NegotiateSaslAuth(input(), "")
 		}
 	}
 	return err
 }
 
 // Whoever has not the key of the service is no server of ours, whatever it says.
-func TestLogin(t *testing.T) {
+func TestLoginRequiresMutualAuthentication(t *testing.T) {
 	all := []byte{7, 0, 16, 0}
 	for name, tt := range map[string]struct {
-		bind func(s server) error
+		bind func(s fakeAcceptor) error
 		want string
 	}{
-		"a good server": {func(s server) error {
-			return bind(s.Login, func() []byte { return s.shows(t) }, func() []byte { return s.offers(t, all, 0) })
+		"a good server": {func(s fakeAcceptor) error {
+			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte { return s.securityLayerToken(t, all, 0) })
 		}, ""},
-		"one that turns what it signs": {func(s server) error {
-			return bind(s.Login, func() []byte { return s.shows(t) }, func() []byte { return s.offers(t, all, 28) })
+		"one that turns what it signs": {func(s fakeAcceptor) error {
+			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte { return s.securityLayerToken(t, all, 28) })
 		}, ""},
-		"one that lets in at once":          {func(s server) error { return bind(s.Login) }, "without having shown"},
-		"one that lets in without an offer": {func(s server) error { return bind(s.Login, func() []byte { return s.shows(t) }) }, "without having shown"},
-		"one that shows nothing":            {func(s server) error { return bind(s.Login, func() []byte { return nil }) }, "does not show"},
-		"one that goes on without having shown it": {func(s server) error {
+		"one that lets in at once":          {func(s fakeAcceptor) error { return bind(s.SecContext) }, "without having shown"},
+		"one that lets in without an offer": {func(s fakeAcceptor) error { return bind(s.SecContext, func() []byte { return s.apRepToken(t) }) }, "without having shown"},
+		"one that shows nothing":            {func(s fakeAcceptor) error { return bind(s.SecContext, func() []byte { return nil }) }, "does not show"},
+		"one that goes on without having shown it": {func(s fakeAcceptor) error {
 			_, _, _ = s.InitSecContext("", nil)
-			_, err := s.NegotiateSaslAuth(s.offers(t, all, 0), "")
+			_, err := s.NegotiateSaslAuth(s.securityLayerToken(t, all, 0), "")
 			return err
 		}, "does not show"},
-		"one without the key": {func(s server) error {
-			s.has = key(3)
-			return bind(s.Login, func() []byte { return s.shows(t) })
+		"one without the key": {func(s fakeAcceptor) error {
+			s.serviceKey = key(3)
+			return bind(s.SecContext, func() []byte { return s.apRepToken(t) })
 		}, "not the one that the ticket is for"},
-		"an answer to an earlier login": {func(s server) error {
-			s.late = -time.Minute
-			return bind(s.Login, func() []byte { return s.shows(t) })
+		"an answer to an earlier login": {func(s fakeAcceptor) error {
+			s.timeOffset = -time.Minute
+			return bind(s.SecContext, func() []byte { return s.apRepToken(t) })
 		}, "to another login"},
-		"one that must protect the connection": {func(s server) error {
-			return bind(s.Login, func() []byte { return s.shows(t) }, func() []byte { return s.offers(t, []byte{6, 0, 16, 0}, 0) })
+		"one that must protect the connection": {func(s fakeAcceptor) error {
+			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte { return s.securityLayerToken(t, []byte{6, 0, 16, 0}, 0) })
 		}, "only TLS does"},
-		"an offer that was changed": {func(s server) error {
-			return bind(s.Login, func() []byte { return s.shows(t) }, func() []byte {
-				offer := s.offers(t, all, 0)
-				offer[headLength] ^= 1
+		"an offer that was changed": {func(s fakeAcceptor) error {
+			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte {
+				offer := s.securityLayerToken(t, all, 0)
+				offer[wrapHeaderLen] ^= 1
 				return offer
 			})
 		}, "damaged"},
-		"our own token": {func(s server) error {
-			return bind(s.Login, func() []byte { return s.shows(t) }, func() []byte {
+		"our own token": {func(s fakeAcceptor) error {
+			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte {
 				own, err := s.wrap(all)
 				if err != nil {
 					t.Fatal(err)
@@ -146,8 +146,8 @@ func TestLogin(t *testing.T) {
 		}, "damaged"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := withTicket()
-			err := c.Login(context.Background(), service, func(l *Login) error { return tt.bind(server{Login: l, has: key(1)}) })
+			c := newClientWithTicket()
+			err := c.Login(context.Background(), service, func(l *SecContext) error { return tt.bind(fakeAcceptor{SecContext: l, serviceKey: key(1)}) })
 			if tt.want == "" && err != nil || tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)) {
 				t.Errorf("Login = %v, want ...%s", err, tt.want)
 			}
@@ -158,16 +158,16 @@ func TestLogin(t *testing.T) {
 	}
 }
 
-// FuzzAnswers has a server send anything: it never gets as far as a login.
-func FuzzAnswers(f *testing.F) {
-	_ = withTicket().Login(context.Background(), service, func(l *Login) error {
-		s := server{Login: l, has: key(1)}
-		f.Add(s.shows(f), s.offers(f, []byte{7, 0, 16, 0}, 28))
+// FuzzServerTokens has a server send anything: it never gets as far as a login.
+func FuzzServerTokens(f *testing.F) {
+	_ = newClientWithTicket().Login(context.Background(), service, func(l *SecContext) error {
+		s := fakeAcceptor{SecContext: l, serviceKey: key(1)}
+		f.Add(s.apRepToken(f), s.securityLayerToken(f, []byte{7, 0, 16, 0}, 28))
 		return nil
 	})
 	f.Add([]byte{}, []byte{5, 4, 1, 0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1})
 	f.Fuzz(func(t *testing.T, shown, offer []byte) {
-		err := withTicket().Login(context.Background(), service, func(l *Login) error {
+		err := newClientWithTicket().Login(context.Background(), service, func(l *SecContext) error {
 			err := bind(l, func() []byte { return shown })
 			own := key(2)
 			l.key = &own // as if that had been right

@@ -12,17 +12,17 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// account is who searches. Without a name and a mechanism that is nobody in particular.
-type account struct {
+// serviceAccount is who searches. Without a name and a mechanism that is nobody in particular.
+type serviceAccount struct {
 	name      string // a DN; for DIGEST-MD5 the name of a user, for GSSAPI a principal
 	password  func() (string, error)
 	kerberos  *krb5.Client
 	mechanism string // of SASL: external, digest-md5, gssapi or none
 }
 
-// greet logs the account in.
-func (a *account) greet(ctx context.Context, host string) func(*link) error {
-	return func(l *link) error {
+// bindFunc logs the account in.
+func (a *serviceAccount) bindFunc(ctx context.Context, host string) func(*searchConn) error {
+	return func(l *searchConn) error {
 		if err := a.bind(ctx, l, host); err != nil {
 			return fmt.Errorf("the login of the action itself (binddn=%s): %w", a.name, err)
 		}
@@ -30,12 +30,12 @@ func (a *account) greet(ctx context.Context, host string) func(*link) error {
 	}
 }
 
-func (a *account) bind(ctx context.Context, l *link, host string) error {
+func (a *serviceAccount) bind(ctx context.Context, l *searchConn, host string) error {
 	switch {
-	case a.mechanism == external:
+	case a.mechanism == saslExternal:
 		return l.ExternalBind()
-	case a.mechanism == gssapi:
-		return a.kerberos.Login(ctx, "ldap/"+host, func(g *krb5.Login) error { return l.GSSAPIBind(g, "", "") })
+	case a.mechanism == saslGSSAPI:
+		return a.kerberos.Login(ctx, "ldap/"+host, func(g *krb5.SecContext) error { return l.GSSAPIBind(g, "", "") })
 	case a.name == "":
 		return nil
 	}
@@ -43,7 +43,7 @@ func (a *account) bind(ctx context.Context, l *link, host string) error {
 	if err != nil {
 		return err
 	}
-	if a.mechanism == digestMD5 {
+	if a.mechanism == saslDigestMD5 {
 		return l.MD5Bind(host, a.name, password)
 	}
 	return l.Bind(a.name, password)
@@ -51,33 +51,33 @@ func (a *account) bind(ctx context.Context, l *link, host string) error {
 
 // Values of sasl=.
 const (
-	external  = "external"
-	digestMD5 = "digest-md5"
-	gssapi    = "gssapi"
+	saslExternal  = "external"
+	saslDigestMD5 = "digest-md5"
+	saslGSSAPI    = "gssapi"
 )
 
-// readAccount reads who searches.
-func readAccount(keys map[string]string, endpoints []endpoint, s *router.Scope) (*account, error) {
-	a := &account{name: keys["binddn"]}
-	if err := choice(keys, "sasl", &a.mechanism, map[string]string{"": "", external: external, digestMD5: digestMD5, gssapi: gssapi}); err != nil {
+// parseServiceAccount reads who searches.
+func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router.Scope) (*serviceAccount, error) {
+	a := &serviceAccount{name: keys["binddn"]}
+	if err := parseEnumOption(keys, "sasl", &a.mechanism, map[string]string{"": "", saslExternal: saslExternal, saslDigestMD5: saslDigestMD5, saslGSSAPI: saslGSSAPI}); err != nil {
 		return nil, err
 	}
-	password, err := readPassword(keys)
+	password, err := passwordSource(keys)
 	switch {
 	case err != nil:
 		return nil, err
-	case (a.mechanism == gssapi) != (keys["keytab"] != "") || a.mechanism == gssapi && (a.name == "" || password != nil):
+	case (a.mechanism == saslGSSAPI) != (keys["keytab"] != "") || a.mechanism == saslGSSAPI && (a.name == "" || password != nil):
 		return nil, errors.New("sasl=gssapi needs binddn=, here a principal such as web@EXAMPLE.ORG, and keytab=, and no password; keytab= is for nothing else")
-	case a.mechanism == gssapi:
+	case a.mechanism == saslGSSAPI:
 		a.kerberos, err = krb5.New(a.name, keys["keytab"])
 		return a, err
-	case a.mechanism == external && password != nil:
+	case a.mechanism == saslExternal && password != nil:
 		return nil, errors.New("sasl=external needs no password: leave bindpw= out")
-	case a.mechanism == external && slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.network == "tcp" && (e.tls == nil || e.tls.Certificates == nil) }):
+	case a.mechanism == saslExternal && slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.network == "tcp" && (e.tls == nil || e.tls.Certificates == nil) }):
 		return nil, errors.New("sasl=external needs cert= and key= and TLS, or ldapi://: the server must see who connects")
-	case a.mechanism == digestMD5 && (a.name == "" || password == nil):
+	case a.mechanism == saslDigestMD5 && (a.name == "" || password == nil):
 		return nil, errors.New("sasl=digest-md5 needs binddn=, here the name of a user, and bindpw= or bindpw_file=")
-	case a.mechanism != external && (a.name == "") != (password == nil): // as uWSGI has it
+	case a.mechanism != saslExternal && (a.name == "") != (password == nil): // as uWSGI has it
 		s.Notice("%s: binddn= and a password have an effect together only: the search is anonymous", s.Action)
 		a.name = ""
 	}
@@ -85,9 +85,9 @@ func readAccount(keys map[string]string, endpoints []endpoint, s *router.Scope) 
 	return a, nil
 }
 
-// readPassword gives the account's password each time it is needed, or nil when there is none. The file is read
+// passwordSource gives the account's password each time it is needed, or nil when there is none. The file is read
 // again when it changes.
-func readPassword(keys map[string]string) (func() (string, error), error) {
+func passwordSource(keys map[string]string) (func() (string, error), error) {
 	text, path := keys["bindpw"], keys["bindpw_file"]
 	switch {
 	case text != "" && path != "":

@@ -23,7 +23,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-var known = []string{
+var optionKeys = []string{
 	"url", "starttls", "ca", "cert", "key", "tls_min", "insecure", "insecure_skip_verify", "pool",
 	"binddn", "bindpw", "bindpw_file", "keytab", "sasl",
 	"basedn", "scope", "filter", "attr", "case", "user",
@@ -33,7 +33,7 @@ var known = []string{
 
 const (
 	defaultPool = 8
-	mostPool    = 64
+	maxPool     = 64
 	// Entries of the usual kinds of groups name their members by DN, those of posixGroup by user.
 	defaultGroupFilter = "(|(member={dn})(uniqueMember={dn})(memberUid={user}))"
 )
@@ -48,57 +48,57 @@ func New(args string, s *router.Scope) (auth.Authenticator, error) {
 	case strings.ContainsFunc(realm, unicode.IsControl):
 		return nil, errors.New("the realm has a control character in it")
 	}
-	keys, err := auth.Keys(rest, ';', known...)
+	keys, err := auth.ParseKeyValues(rest, ';', optionKeys...)
 	if err != nil {
 		return nil, err
 	}
 	if _, ok := keys["loglevel"]; ok {
 		s.Notice("%s: loglevel= has no effect: what is logged of logins is the same for all kinds of them", s.Action)
 	}
-	d := &directory{realm: realm}
-	d.Common, err = auth.ReadCommon(keys)
-	if err := errors.Join(err, d.readSearch(keys), d.readGroups(keys), d.readPool(keys, s)); err != nil {
+	d := &ldapBackend{realm: realm}
+	d.Common, err = auth.ParseBackendOptions(keys)
+	if err := errors.Join(err, d.parseSearchOptions(keys), d.parseGroupOptions(keys), d.parsePoolOptions(keys, s)); err != nil {
 		return nil, err
 	}
 	return d, nil
 }
 
-// attribute is an attribute's name with its options, or its number: RFC 4512, 2.5.
-var attribute = regexp.MustCompile(`^(?:[A-Za-z][A-Za-z0-9-]*|[0-9]+(?:\.[0-9]+)*)(?:;[A-Za-z0-9-]+)*$`)
+// attributePattern is an attribute's name with its options, or its number: RFC 4512, 2.5.
+var attributePattern = regexp.MustCompile(`^(?:[A-Za-z][A-Za-z0-9-]*|[0-9]+(?:\.[0-9]+)*)(?:;[A-Za-z0-9-]+)*$`)
 
-func (d *directory) readSearch(keys map[string]string) error {
+func (d *ldapBackend) parseSearchOptions(keys map[string]string) error {
 	d.base, d.filter, d.attr = keys["basedn"], cmp.Or(keys["filter"], "(objectClass=*)"), cmp.Or(keys["attr"], "uid")
-	var mistakes []error
+	var errs []error
 	if d.base == "" {
-		mistakes = append(mistakes, errors.New("it needs basedn=, the entry below which users are searched for"))
+		errs = append(errs, errors.New("it needs basedn=, the entry below which users are searched for"))
 	}
 	if _, err := goldap.ParseDN(d.base); err != nil {
-		mistakes = append(mistakes, fmt.Errorf("basedn=%s: %w", d.base, err))
+		errs = append(errs, fmt.Errorf("basedn=%s: %w", d.base, err))
 	}
 	if _, err := goldap.CompileFilter("(&" + d.filter + ")"); err != nil || !strings.HasPrefix(d.filter, "(") {
-		mistakes = append(mistakes, fmt.Errorf("filter=%s: it is a filter in parentheses, such as (objectClass=person)", d.filter))
+		errs = append(errs, fmt.Errorf("filter=%s: it is a filter in parentheses, such as (objectClass=person)", d.filter))
 	}
-	if !attribute.MatchString(d.attr) {
-		mistakes = append(mistakes, fmt.Errorf("attr=%s: it is the name of an attribute, such as uid", d.attr))
+	if !attributePattern.MatchString(d.attr) {
+		errs = append(errs, fmt.Errorf("attr=%s: it is the name of an attribute, such as uid", d.attr))
 	}
-	return errors.Join(append(mistakes,
-		choice(keys, "scope", &d.scope, map[string]int{"": goldap.ScopeWholeSubtree, "sub": goldap.ScopeWholeSubtree, "one": goldap.ScopeSingleLevel}),
-		choice(keys, "case", &d.fold, map[string]bool{"": false, "exact": false, "fold": true}),
-		choice(keys, "user", &d.asDN, map[string]bool{"": false, "attr": false, "dn": true}),
+	return errors.Join(append(errs,
+		parseEnumOption(keys, "scope", &d.scope, map[string]int{"": goldap.ScopeWholeSubtree, "sub": goldap.ScopeWholeSubtree, "one": goldap.ScopeSingleLevel}),
+		parseEnumOption(keys, "case", &d.ignoreCase, map[string]bool{"": false, "exact": false, "fold": true}),
+		parseEnumOption(keys, "user", &d.asDN, map[string]bool{"": false, "attr": false, "dn": true}),
 	)...)
 }
 
-func (d *directory) readGroups(keys map[string]string) error {
+func (d *ldapBackend) parseGroupOptions(keys map[string]string) error {
 	g := &d.groups
 	g.base, g.filter, g.attr = keys["groupdn"], cmp.Or(keys["groupfilter"], defaultGroupFilter), keys["groupattr"]
-	g.need = slices.DeleteFunc(strings.Split(keys["group"], "|"), func(name string) bool { return name == "" })
+	g.required = slices.DeleteFunc(strings.Split(keys["group"], "|"), func(name string) bool { return name == "" })
 	if g.base != "" {
 		g.attr = cmp.Or(g.attr, "cn")
 	}
 	if _, err := goldap.ParseDN(g.base); err != nil {
 		return fmt.Errorf("groupdn=%s: %w", g.base, err)
 	}
-	for _, name := range g.need {
+	for _, name := range g.required {
 		if !strings.Contains(name, ",") {
 			continue
 		}
@@ -106,64 +106,64 @@ func (d *directory) readGroups(keys map[string]string) error {
 		if err != nil {
 			return fmt.Errorf("group=%s: it is the name of a group or its DN, and | stands between several: %w", name, err)
 		}
-		g.needDN = append(g.needDN, dn)
+		g.requiredDNs = append(g.requiredDNs, dn)
 	}
-	if _, err := goldap.CompileFilter(g.filled("cn=a", "a")); err != nil {
+	if _, err := goldap.CompileFilter(g.expandFilter("cn=a", "a")); err != nil {
 		return fmt.Errorf("groupfilter=%s: it is a filter in parentheses, such as (member={dn}) or (memberUid={user})", g.filter)
 	}
 	switch {
-	case g.attr != "" && !attribute.MatchString(g.attr):
+	case g.attr != "" && !attributePattern.MatchString(g.attr):
 		return fmt.Errorf("groupattr=%s: it is the name of an attribute, such as cn", g.attr)
 	case g.base == "" && keys["groupfilter"] != "":
 		return errors.New("groupfilter= needs groupdn=, the entry below which groups are searched for")
-	case len(g.need) > 0 && g.attr == "":
+	case len(g.required) > 0 && g.attr == "":
 		return errors.New("group= needs groupdn=, the entry below which groups are searched for, or groupattr=memberOf")
 	}
 	return nil
 }
 
-func (d *directory) readPool(keys map[string]string, s *router.Scope) error {
+func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.Scope) error {
 	size, err := strconv.Atoi(cmp.Or(keys["pool"], strconv.Itoa(defaultPool)))
-	if err != nil || size < 1 || size > mostPool {
-		return fmt.Errorf("pool=%s: it is a number of pairs of connections from 1 to %d", keys["pool"], mostPool)
+	if err != nil || size < 1 || size > maxPool {
+		return fmt.Errorf("pool=%s: it is a number of pairs of connections from 1 to %d", keys["pool"], maxPool)
 	}
-	endpoints, err := readEndpoints(keys, s)
+	endpoints, err := parseEndpoints(keys, s)
 	if err != nil {
 		return err
 	}
-	a, err := readAccount(keys, endpoints, s)
+	a, err := parseServiceAccount(keys, endpoints, s)
 	if err != nil {
 		return err
 	}
-	d.pool = &pool{slots: make(chan struct{}, size)}
+	d.pool = &connPool{slots: make(chan struct{}, size)}
 	for _, e := range endpoints {
-		fair := min(patience, d.Timeout) / time.Duration(2*len(endpoints))
-		d.pool.servers = append(d.pool.servers, &server{endpoint: e, account: a, health: &auth.Health{Address: e.url}, fair: fair})
+		failAfter := min(serverTimeout, d.Timeout) / time.Duration(2*len(endpoints))
+		d.pool.servers = append(d.pool.servers, &ldapServer{endpoint: e, account: a, health: &auth.ServerHealth{Address: e.url}, failAfter: failAfter})
 	}
 	return nil
 }
 
-// readEndpoints reads url= and what protects the way there.
-func readEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error) {
-	var starttls, insecure, anybody bool
+// parseEndpoints reads url= and what protects the way there.
+func parseEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error) {
+	var starttls, insecure, skipVerify bool
 	if err := errors.Join(
-		auth.Switch(keys, "starttls", &starttls),
-		auth.Switch(keys, "insecure", &insecure),
-		auth.Switch(keys, "insecure_skip_verify", &anybody),
+		auth.ParseBoolOption(keys, "starttls", &starttls),
+		auth.ParseBoolOption(keys, "insecure", &insecure),
+		auth.ParseBoolOption(keys, "insecure_skip_verify", &skipVerify),
 	); err != nil {
 		return nil, err
 	}
-	secure, err := readTLS(keys)
+	secure, err := loadTLSConfig(keys)
 	if err != nil {
 		return nil, err
 	}
-	secure.InsecureSkipVerify = anybody
-	if anybody {
+	secure.InsecureSkipVerify = skipVerify
+	if skipVerify {
 		s.Notice("%s: insecure_skip_verify: passwords go to whoever answers in the directory's place", s.Action)
 	}
 	var all []endpoint
 	for _, text := range strings.FieldsFunc(keys["url"], func(r rune) bool { return r == '|' || r == ' ' }) {
-		e, scheme, err := readURL(text)
+		e, scheme, err := parseURL(text)
 		if err != nil {
 			return nil, err
 		}
@@ -171,11 +171,11 @@ func readEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error) 
 			e.tls = secure.Clone()
 			e.tls.ServerName = e.host
 		}
-		open := e.tls == nil && e.network == "tcp" && !loopback(e.host)
+		plaintext := e.tls == nil && e.network == "tcp" && !isLoopback(e.host)
 		switch {
-		case open && !insecure:
+		case plaintext && !insecure:
 			return nil, fmt.Errorf("url=%s: passwords would cross the network readable: write ldaps://, or starttls=on; or insecure=on where nobody listens", text)
-		case open:
+		case plaintext:
 			s.Notice("%s: insecure: passwords cross the network to %s readable", s.Action, e.host)
 		}
 		all = append(all, e)
@@ -189,9 +189,9 @@ func readEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error) 
 	return all, nil
 }
 
-// readURL reads one server's address.
-func readURL(text string) (e endpoint, scheme string, err error) {
-	wrong := fmt.Errorf("url=%s: it is ldaps://HOST, ldap://HOST or ldapi:///PATH, with a port behind HOST if need be", text)
+// parseURL reads one server's address.
+func parseURL(text string) (e endpoint, scheme string, err error) {
+	errInvalid := fmt.Errorf("url=%s: it is ldaps://HOST, ldap://HOST or ldapi:///PATH, with a port behind HOST if need be", text)
 	scheme, rest, _ := strings.Cut(text, "://")
 	scheme = strings.ToLower(scheme)
 	if scheme == "ldapi" {
@@ -200,30 +200,30 @@ func readURL(text string) (e endpoint, scheme string, err error) {
 			rest, err = url.PathUnescape(rest)
 		}
 		if err != nil || len(rest) < 2 {
-			return e, scheme, wrong
+			return e, scheme, errInvalid
 		}
-		own, err := os.Hostname() // by which libldap, too, calls the server in logins of SASL
-		return endpoint{url: text, network: "unix", address: rest, host: own}, scheme, err
+		hostname, err := os.Hostname() // by which libldap, too, calls the server in logins of SASL
+		return endpoint{url: text, network: "unix", address: rest, host: hostname}, scheme, err
 	}
 	port, ok := map[string]string{"ldap": goldap.DefaultLdapPort, "ldaps": goldap.DefaultLdapsPort}[scheme]
 	u, err := url.Parse(text)
 	if !ok || err != nil || u.Hostname() == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
-		return e, scheme, wrong
+		return e, scheme, errInvalid
 	}
 	address := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port))
 	return endpoint{url: text, network: "tcp", address: address, host: u.Hostname()}, scheme, nil
 }
 
-func loopback(host string) bool {
+func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
 	return strings.EqualFold(host, "localhost") || ip != nil && ip.IsLoopback()
 }
 
-// readTLS is how all servers of the action are checked. A certificate is checked whatever the process, its
+// loadTLSConfig is how all servers of the action are checked. A certificate is checked whatever the process, its
 // environment or another action says.
-func readTLS(keys map[string]string) (*tls.Config, error) {
+func loadTLSConfig(keys map[string]string) (*tls.Config, error) {
 	c := &tls.Config{}
-	if err := choice(keys, "tls_min", &c.MinVersion, map[string]uint16{"": tls.VersionTLS12, "1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}); err != nil {
+	if err := parseEnumOption(keys, "tls_min", &c.MinVersion, map[string]uint16{"": tls.VersionTLS12, "1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}); err != nil {
 		return nil, err
 	}
 	if path := keys["ca"]; path != "" {
@@ -238,16 +238,16 @@ func readTLS(keys map[string]string) (*tls.Config, error) {
 	if keys["cert"] == "" && keys["key"] == "" {
 		return c, nil
 	}
-	own, err := tls.LoadX509KeyPair(keys["cert"], keys["key"])
+	cert, err := tls.LoadX509KeyPair(keys["cert"], keys["key"])
 	if err != nil {
 		return nil, fmt.Errorf("cert= and key=: %w", err)
 	}
-	c.Certificates = []tls.Certificate{own}
+	c.Certificates = []tls.Certificate{cert}
 	return c, nil
 }
 
-// choice reads a key that is one of a few words into v; "" is what v is without the key.
-func choice[T any](keys map[string]string, key string, v *T, words map[string]T) error {
+// parseEnumOption reads a key that is one of a few words into v; "" is what v is without the key.
+func parseEnumOption[T any](keys map[string]string, key string, v *T, words map[string]T) error {
 	value, ok := words[keys[key]]
 	if !ok {
 		all := slices.DeleteFunc(slices.Sorted(maps.Keys(words)), func(word string) bool { return word == "" })

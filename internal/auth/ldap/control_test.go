@@ -14,23 +14,23 @@ import (
 )
 
 // OpenLDAP's own clients find the same entry, and come to the same by its password.
-func TestLdapsearchAgrees(t *testing.T) {
+func TestResultsMatchOpenLDAPClients(t *testing.T) {
 	ldapsearch, ldapwhoami := testenv.Program(t, "ldapsearch"), testenv.Program(t, "ldapwhoami")
 	s := newServer(t)
-	d := open(t, "url="+s.plain)
-	for _, who := range [][2]string{{"alice", "wonderland"}, {"alice", "looking-glass"}, {"nobody", "wonderland"}, {"we*ird(1)", "odd"}, {"jürgen", "straße"}} {
-		out, err := exec.Command(ldapsearch, "-x", "-LLL", "-o", "ldif-wrap=no", "-H", s.plain, "-D", proxy, "-w", "proxy;pw", "-b", users, "(uid="+goldap.EscapeFilter(who[0])+")", "1.1").CombinedOutput()
+	d := newTestBackend(t, "url="+s.plain)
+	for _, creds := range [][2]string{{"alice", "wonderland"}, {"alice", "looking-glass"}, {"nobody", "wonderland"}, {"we*ird(1)", "odd"}, {"jürgen", "straße"}} {
+		out, err := exec.Command(ldapsearch, "-x", "-LLL", "-o", "ldif-wrap=no", "-H", s.plain, "-D", proxy, "-w", "proxy;pw", "-b", users, "(uid="+goldap.EscapeFilter(creds[0])+")", "1.1").CombinedOutput()
 		if err != nil {
 			t.Fatalf("ldapsearch: %v\n%s", err, out)
 		}
 		found := strings.Contains(string(out), "dn:")
-		in := found && exec.Command(ldapwhoami, "-x", "-H", s.plain, "-D", "uid="+goldap.EscapeDN(who[0])+","+users, "-w", who[1]).Run() == nil
+		in := found && exec.Command(ldapwhoami, "-x", "-H", s.plain, "-D", "uid="+goldap.EscapeDN(creds[0])+","+users, "-w", creds[1]).Run() == nil
 		want := auth.Reject
 		if in {
 			want = auth.Accept
 		}
-		if got := login(t, d, who[0], who[1]); got.Outcome != want {
-			t.Errorf("%s with %s is %s here, because of %q; ldapsearch finds an entry: %t, and ldapwhoami comes in: %t", who[0], who[1], got.Outcome, got.Reason, found, in)
+		if got := login(t, d, creds[0], creds[1]); got.Outcome != want {
+			t.Errorf("%s with %s is %s here, because of %q; ldapsearch finds an entry: %t, and ldapwhoami comes in: %t", creds[0], creds[1], got.Outcome, got.Reason, found, in)
 		}
 	}
 }

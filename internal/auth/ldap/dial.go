@@ -10,8 +10,8 @@ import (
 	goldap "github.com/go-ldap/ldap/v3"
 )
 
-// patience is how long one server may take for what one login asks of it, connecting included.
-const patience = 5 * time.Second
+// serverTimeout is how long one server may take for what one login asks of it, connecting included.
+const serverTimeout = 5 * time.Second
 
 // seconds is how the protocol wants a time limit.
 func seconds(d time.Duration) int { return int(d / time.Second) }
@@ -26,41 +26,41 @@ type endpoint struct {
 	starttls bool        // it begins in the connection, and not with it
 }
 
-// link is a connection to a server. go-ldap waits for answers without end: whoever uses a link sees to it that
+// searchConn is a connection to a server. go-ldap waits for answers without end: whoever uses a link sees to it that
 // it is cut when the time is over, which ends every wait.
-type link struct {
+type searchConn struct {
 	*goldap.Conn
 	raw net.Conn
 }
 
-// cut ends the waiting of whoever uses the link. go-ldap's own time limit would have it start a goroutine for every message; it is set
+// abort ends the waiting of whoever uses the link. go-ldap's own time limit would have it start a goroutine for every message; it is set
 // only now, when its Close could wait for ever without one.
-func (l *link) cut() {
-	l.SetTimeout(patience)
+func (l *searchConn) abort() {
+	l.SetTimeout(serverTimeout)
 	l.raw.Close()
 }
 
 // close cuts first: go-ldap's own Close waits for what is being written.
-func (l *link) close() {
-	l.cut()
+func (l *searchConn) close() {
+	l.abort()
 	l.Conn.Close()
 }
 
-// open connects and lets greet say who is there. It ends with ctx.
-func (e *endpoint) open(ctx context.Context, greet func(*link) error) (*link, error) {
+// dialSearchConn connects and lets greet say who is there. It ends with ctx.
+func (e *endpoint) dialSearchConn(ctx context.Context, bind func(*searchConn) error) (*searchConn, error) {
 	conn, raw, err := e.dial(ctx)
 	if err != nil {
 		return nil, err
 	}
-	l := &link{goldap.NewConn(conn, conn != raw), raw}
+	l := &searchConn{goldap.NewConn(conn, conn != raw), raw}
 	l.Start()
-	err = within(ctx, l.cut, func() error {
+	err = abortOnCancel(ctx, l.abort, func() error {
 		if e.starttls {
 			if err := l.StartTLS(e.tls); err != nil {
 				return fmt.Errorf("StartTLS: %w", err)
 			}
 		}
-		return greet(l)
+		return bind(l)
 	})
 	if err != nil {
 		l.close()
@@ -69,9 +69,9 @@ func (e *endpoint) open(ctx context.Context, greet func(*link) error) (*link, er
 	return l, nil
 }
 
-// within cuts what do waits for when ctx ends.
-func within(ctx context.Context, cut func(), do func() error) error {
-	stop := context.AfterFunc(ctx, cut)
+// abortOnCancel cuts what do waits for when ctx ends.
+func abortOnCancel(ctx context.Context, abort func(), do func() error) error {
+	stop := context.AfterFunc(ctx, abort)
 	err := do()
 	if !stop() && err == nil {
 		return ctx.Err()

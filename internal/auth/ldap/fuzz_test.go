@@ -9,11 +9,11 @@ import (
 	goldap "github.com/go-ldap/ldap/v3"
 )
 
-// names are what was typed to become another filter, or another user.
-var names = []string{"alice", "*", "al*", "*)(uid=alice", "alice)(|(uid=*", `\2a`, `back\slash`, "we*ird(1)", "jürgen", "", "\x00", "a\x00b", " alice ", "(", ")", "&|!"}
+// hostileNames are what was typed to become another filter, or another user.
+var hostileNames = []string{"alice", "*", "al*", "*)(uid=alice", "alice)(|(uid=*", `\2a`, `back\slash`, "we*ird(1)", "jürgen", "", "\x00", "a\x00b", " alice ", "(", ")", "&|!"}
 
-// equality is the value that a filter like (&(uid=VALUE)(objectClass=*)) asks for, if it is of this form.
-func equality(t *testing.T, filter string) string {
+// equalityValue is the value that a filter like (&(uid=VALUE)(objectClass=*)) asks for, if it is of this form.
+func equalityValue(t *testing.T, filter string) string {
 	t.Helper()
 	p, err := goldap.CompileFilter(filter)
 	if err != nil {
@@ -36,23 +36,23 @@ func octets(p *ber.Packet) string { return p.Data.String() }
 
 // Whatever is typed, the directory is asked for exactly that name.
 func FuzzFilter(f *testing.F) {
-	for _, name := range names {
+	for _, name := range hostileNames {
 		f.Add(name)
 	}
-	d := &directory{attr: "uid", filter: "(objectClass=*)"}
-	f.Fuzz(func(t *testing.T, typed string) {
-		if !utf8.ValidString(typed) { // such names are refused before
+	d := &ldapBackend{attr: "uid", filter: "(objectClass=*)"}
+	f.Fuzz(func(t *testing.T, username string) {
+		if !utf8.ValidString(username) { // such names are refused before
 			return
 		}
-		if got := equality(t, d.filterFor(typed)); got != typed {
-			t.Errorf("%q was typed, and %q is asked for", typed, got)
+		if got := equalityValue(t, d.userFilter(username)); got != username {
+			t.Errorf("%q was typed, and %q is asked for", username, got)
 		}
 	})
 }
 
 // The same of the name and the DN in groupfilter.
 func FuzzGroupFilter(f *testing.F) {
-	for _, name := range names {
+	for _, name := range hostileNames {
 		f.Add(name, "uid="+name+",ou=people")
 	}
 	f.Fuzz(func(t *testing.T, user, dn string) {
@@ -60,8 +60,8 @@ func FuzzGroupFilter(f *testing.F) {
 			return
 		}
 		for with, want := range map[string]string{"{user}": user, "{dn}": dn} {
-			g := &groups{filter: "(&(uid=" + with + ")(objectClass=*))"}
-			if got := equality(t, g.filled(dn, user)); got != want {
+			g := &groupConfig{filter: "(&(uid=" + with + ")(objectClass=*))"}
+			if got := equalityValue(t, g.expandFilter(dn, user)); got != want {
 				t.Errorf("%s is %q, and %q is asked for", with, want, got)
 			}
 		}
@@ -75,7 +75,7 @@ func FuzzGroups(f *testing.F) {
 	f.Add("staff")
 	f.Add("cn=#0403,")
 	f.Fuzz(func(t *testing.T, value string) {
-		for _, name := range namesOf([]group{groupOf(value), {name: value}}) {
+		for _, name := range groupNames([]group{parseGroup(value), {name: value}}) {
 			if name == "" || strings.ContainsAny(name, ",\r\n\x00") {
 				t.Errorf("%q is the group %q", value, name)
 			}

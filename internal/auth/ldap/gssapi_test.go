@@ -28,10 +28,10 @@ func TestGSSAPI(t *testing.T) {
 			t.Setenv("KRB5_CONFIG", kdc.Path("krb5.conf"))
 			t.Setenv("KRB5_KTNAME", keys)
 			s := newServer(t, `authz-regexp "uid=([^,]*),.*cn=gssapi,cn=auth" "cn=$1,dc=example,dc=org"`)
-			before := now(t)
-			d := open(t, "url="+s.unix, testenv.Example(t, "auth.md", "sasl=gssapi", "web@EXAMPLE.ORG", "proxy@TEST.LOCAL", "/etc/cohort/web.keytab", own))
-			want(t, "a good login", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
-			want(t, "a bad login", login(t, d, "alice", "looking-glass"), auth.Reject, "")
+			before := currentUsage(t)
+			d := newTestBackend(t, "url="+s.unix, testenv.Example(t, "auth.md", "sasl=gssapi", "web@EXAMPLE.ORG", "proxy@TEST.LOCAL", "/etc/cohort/web.keytab", own))
+			checkResult(t, "a good login", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
+			checkResult(t, "a bad login", login(t, d, "alice", "looking-glass"), auth.Reject, "")
 
 			kdc.Run("", "kinit", "-k", "-t", own, "proxy")
 			if out := kdc.Run("", "ldapwhoami", "-Q", "-Y", "GSSAPI", "-H", "ldapi://"+strings.ReplaceAll(strings.TrimPrefix(s.unix, "ldapi://"), "/", "%2F")); strings.TrimSpace(out) != "dn:"+proxy {
@@ -40,14 +40,14 @@ func TestGSSAPI(t *testing.T) {
 
 			// Its ticket is good for new connections while no KDC is there.
 			kdc.Stop()
-			d.pool.servers[0].leaveOut(net.ErrClosed)
-			recovers(t, d, 20*time.Second)
-			other := open(t, "url="+s.unix, "sasl=gssapi", "binddn=proxy", "keytab="+own)
+			d.pool.servers[0].markDown(net.ErrClosed)
+			waitForRecovery(t, d, 20*time.Second)
+			other := newTestBackend(t, "url="+s.unix, "sasl=gssapi", "binddn=proxy", "keytab="+own)
 			if got := login(t, other, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "KDC") {
 				t.Errorf("without a KDC: %s, %q", got.Outcome, got.Reason)
 			}
 			kdc.Start()
-			recovers(t, other, 20*time.Second)
+			waitForRecovery(t, other, 20*time.Second)
 
 			// The server has a new key, and our ticket is sealed with the old one.
 			kdc.Admin("ktadd -k " + keys + ".new ldap/" + host)
@@ -56,14 +56,14 @@ func TestGSSAPI(t *testing.T) {
 			}
 			s.Kill()
 			s.start("/usr/sbin/slapd")
-			recovers(t, d, 20*time.Second)
+			waitForRecovery(t, d, 20*time.Second)
 			other.Close()
-			leavesNothing(t, d, before)
+			checkNoLeaks(t, d, before)
 		})
 	}
 }
 
-func TestGSSAPIMistakes(t *testing.T) {
+func TestGSSAPIRejectsInvalidArguments(t *testing.T) {
 	dir := t.TempDir()
 	conf, damaged, loose := filepath.Join(dir, "krb5.conf"), filepath.Join(dir, "damaged"), filepath.Join(dir, "loose")
 	os.WriteFile(conf, []byte("[libdefaults]\n"), 0o600)

@@ -12,28 +12,28 @@ import (
 )
 
 // Connections that a rush has left behind are closed, though single logins go on.
-func TestIdleConnections(t *testing.T) {
+func TestIdleConnectionsCloseUnderLightLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &server{health: &auth.Health{}}
+		s := &ldapServer{health: &auth.ServerHealth{}}
 		defer s.close()
 		for range 8 {
-			search, searched := net.Pipe()
-			user, asked := net.Pipe()
-			defer searched.Close()
-			defer asked.Close()
-			l := &link{goldap.NewConn(search, false), search}
+			search, searchPeer := net.Pipe()
+			user, userPeer := net.Pipe()
+			defer searchPeer.Close()
+			defer userPeer.Close()
+			l := &searchConn{goldap.NewConn(search, false), search}
 			l.Start()
-			s.keep(&pair{search: l, user: &binder{raw: user}})
+			s.putIdle(&connPair{search: l, user: &bindConn{raw: user}})
 		}
 		for range 24 {
 			time.Sleep(5 * time.Second)
-			p := s.take()
+			p := s.takeIdle()
 			if p == nil {
 				t.Fatal("no connection is left, though there are logins")
 			}
-			s.keep(p)
+			s.putIdle(p)
 		}
-		if n := len(s.waiting); n != 1 {
+		if n := len(s.idle); n != 1 {
 			t.Errorf("%d pairs of connections wait after two minutes of single logins, want one", n)
 		}
 	})

@@ -24,33 +24,33 @@ import (
 // Menu is what rules can name.
 func Menu(s *auth.Stack) router.Menu { return s.Menu(map[string]auth.Build{"ldapauth": New}) }
 
-// directory is one such action. It is safe for many logins at once.
-type directory struct {
+// ldapBackend is one such action. It is safe for many logins at once.
+type ldapBackend struct {
 	auth.Common
 	realm string
-	pool  *pool
+	pool  *connPool
 
-	base   string // below this entry
-	scope  int
-	filter string // all of these filters hold, too
-	attr   string // holds the name that is typed
-	fold   bool   // however its letters are cased
-	asDN   bool   // REMOTE_USER is the entry's DN
+	base       string // below this entry
+	scope      int
+	filter     string // all of these filters hold, too
+	attr       string // holds the name that is typed
+	ignoreCase bool   // however its letters are cased
+	asDN       bool   // REMOTE_USER is the entry's DN
 
-	groups groups
+	groups groupConfig
 }
 
-func (d *directory) Scheme() string    { return "Basic" }
-func (d *directory) Challenge() string { return auth.BasicChallenge(d.realm) }
+func (d *ldapBackend) Scheme() string    { return "Basic" }
+func (d *ldapBackend) Challenge() string { return auth.BasicChallenge(d.realm) }
 
 // Close closes the connections that wait for a login, and those of logins under way when these end.
-func (d *directory) Close() error {
+func (d *ldapBackend) Close() error {
 	d.pool.close()
 	return nil
 }
 
 // Servers are those of url=.
-func (d *directory) Servers() (all []*auth.Health) {
+func (d *ldapBackend) Servers() (all []*auth.ServerHealth) {
 	for _, s := range d.pool.servers {
 		all = append(all, s.health)
 	}
@@ -58,11 +58,11 @@ func (d *directory) Servers() (all []*auth.Health) {
 }
 
 // Probe reads the root entry of the first server that answers, as the action's own account.
-func (d *directory) Probe(ctx context.Context) error {
-	return d.pool.ask(ctx, func(p *pair) error {
-		root := goldap.NewSearchRequest("", goldap.ScopeBaseObject, goldap.NeverDerefAliases, 1, seconds(patience), false, "(objectClass=*)", []string{"1.1"}, nil)
+func (d *ldapBackend) Probe(ctx context.Context) error {
+	return d.pool.withConns(ctx, func(p *connPair) error {
+		root := goldap.NewSearchRequest("", goldap.ScopeBaseObject, goldap.NeverDerefAliases, 1, seconds(serverTimeout), false, "(objectClass=*)", []string{"1.1"}, nil)
 		_, err := p.search.Search(root)
-		if err != nil && !troubled(err) {
+		if err != nil && !isServerFailure(err) {
 			return nil // it answers: that is all that is asked
 		}
 		return err
@@ -70,15 +70,15 @@ func (d *directory) Probe(ctx context.Context) error {
 }
 
 // Authenticate is Unavailable when no server could tell, or the directory will not be asked in this way.
-func (d *directory) Authenticate(ctx context.Context, c auth.Credentials) (res auth.Result) {
+func (d *ldapBackend) Authenticate(ctx context.Context, c auth.Credentials) (res auth.Result) {
 	switch {
 	case c.User == "" || c.Password == "": // a bind without a password succeeds for everybody: RFC 4513, 5.1.2
 		return auth.Result{Reason: "an empty user or password"}
 	case !utf8.ValidString(c.User+c.Password) || strings.ContainsFunc(c.User+c.Password, unicode.IsControl):
 		return auth.Result{Reason: "the user or the password is no UTF-8, or has a control character in it"}
 	}
-	err := d.pool.ask(ctx, func(p *pair) (err error) {
-		res, err = d.judge(p, c)
+	err := d.pool.withConns(ctx, func(p *connPair) (err error) {
+		res, err = d.authenticateOn(p, c)
 		return err
 	})
 	if err != nil {
@@ -87,31 +87,31 @@ func (d *directory) Authenticate(ctx context.Context, c auth.Credentials) (res a
 	return res
 }
 
-// refused is a login that the directory has judged.
-type refused struct {
-	why   string
-	known bool // there is such a user
+// rejectionError is a login that the directory has judged.
+type rejectionError struct {
+	reason     string
+	userExists bool // there is such a user
 }
 
-func (r refused) Error() string { return r.why }
+func (r rejectionError) Error() string { return r.reason }
 
-// judge gives an error only when another server may know better.
-func (d *directory) judge(p *pair, c auth.Credentials) (auth.Result, error) {
-	res, err := d.login(p, c)
-	var no refused
+// authenticateOn gives an error only when another server may know better.
+func (d *ldapBackend) authenticateOn(p *connPair, c auth.Credentials) (auth.Result, error) {
+	res, err := d.searchAndBind(p, c)
+	var rejection rejectionError
 	switch {
 	case err == nil:
 		return res, nil
-	case errors.As(err, &no):
-		return auth.Result{Reason: no.why, Known: no.known}, nil
-	case troubled(err):
+	case errors.As(err, &rejection):
+		return auth.Result{Reason: rejection.reason, UserExists: rejection.userExists}, nil
+	case isServerFailure(err):
 		return auth.Result{}, err
 	}
 	return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}, nil
 }
 
-// troubled says whether err is about a server, or the way to it. Other errors are answers of the directory.
-func troubled(err error) bool {
+// isServerFailure says whether err is about a server, or the way to it. Other errors are answers of the directory.
+func isServerFailure(err error) bool {
 	var e *goldap.Error
 	if !errors.As(err, &e) {
 		return true
@@ -123,80 +123,80 @@ func troubled(err error) bool {
 	return e.ResultCode >= goldap.ErrorNetwork // from there on they are the client's
 }
 
-func (d *directory) login(p *pair, c auth.Credentials) (res auth.Result, err error) {
-	e, name, err := d.find(p.search, c.User)
+func (d *ldapBackend) searchAndBind(p *connPair, c auth.Credentials) (res auth.Result, err error) {
+	e, name, err := d.findUser(p.search, c.User)
 	if err != nil {
 		return res, err
 	}
-	if err := bind(p.user, e.DN, c.Password); err != nil {
+	if err := verifyPassword(p.user, e.DN, c.Password); err != nil {
 		return res, err
 	}
-	of, err := d.groups.of(p.search, e, name)
+	memberOf, err := d.groups.lookup(p.search, e, name)
 	if err != nil {
 		return res, err
 	}
-	res = auth.Result{Outcome: auth.Accept, User: name, Groups: namesOf(of)}
+	res = auth.Result{Outcome: auth.Accept, User: name, Groups: groupNames(memberOf)}
 	if d.asDN {
 		res.User = e.DN
 	}
-	if !d.groups.let(of) {
-		res.Outcome, res.Reason = auth.Forbidden, "in none of the groups "+strings.Join(d.groups.need, ", ")
+	if !d.groups.allows(memberOf) {
+		res.Outcome, res.Reason = auth.Forbidden, "in none of the groups "+strings.Join(d.groups.required, ", ")
 	}
 	return res, nil
 }
 
-// find gives the one entry that has the name, and how it spells it.
-func (d *directory) find(c *link, typed string) (e *goldap.Entry, name string, err error) {
+// findUser gives the one entry that has the name, and how it spells it.
+func (d *ldapBackend) findUser(c *searchConn, username string) (e *goldap.Entry, name string, err error) {
 	attributes := []string{d.attr}
 	if d.groups.base == "" && d.groups.attr != "" {
 		attributes = append(attributes, d.groups.attr)
 	}
-	found, err := c.Search(goldap.NewSearchRequest(d.base, d.scope, goldap.NeverDerefAliases, 2, seconds(patience), false, d.filterFor(typed), attributes, nil))
+	found, err := c.Search(goldap.NewSearchRequest(d.base, d.scope, goldap.NeverDerefAliases, 2, seconds(serverTimeout), false, d.userFilter(username), attributes, nil))
 	switch {
 	case goldap.IsErrorWithCode(err, goldap.LDAPResultSizeLimitExceeded):
-		return nil, "", refused{why: "more than one entry has this name"}
+		return nil, "", rejectionError{reason: "more than one entry has this name"}
 	case err != nil:
 		return nil, "", fmt.Errorf("search below %s: %w", d.base, err)
 	case len(found.Entries) == 0:
-		return nil, "", refused{why: "no entry has this name"}
+		return nil, "", rejectionError{reason: "no entry has this name"}
 	case len(found.Entries) > 1:
-		return nil, "", refused{why: "more than one entry has this name"}
+		return nil, "", rejectionError{reason: "more than one entry has this name"}
 	}
 	e = found.Entries[0]
-	name, ok := d.spelling(e, typed)
+	name, ok := d.canonicalName(e, username)
 	switch {
 	case !ok:
-		return nil, "", refused{why: "the entry's " + d.attr + " is not what was typed"}
+		return nil, "", rejectionError{reason: "the entry's " + d.attr + " is not what was typed"}
 	case e.DN == "": // a bind without a name may succeed whatever the password
-		return nil, "", refused{why: "the entry has no name to log in by"}
+		return nil, "", rejectionError{reason: "the entry has no name to log in by"}
 	case d.asDN && strings.ContainsFunc(e.DN, unicode.IsControl):
-		return nil, "", refused{why: "the entry's DN has a control character in it"}
+		return nil, "", rejectionError{reason: "the entry's DN has a control character in it"}
 	}
 	return e, name, nil
 }
 
-// filterFor asks for entries with the name: of what was typed nothing is part of the filter itself (RFC 4515, 3).
-func (d *directory) filterFor(typed string) string {
-	return "(&(" + d.attr + "=" + goldap.EscapeFilter(typed) + ")" + d.filter + ")"
+// userFilter asks for entries with the name: of what was typed nothing is part of the filter itself (RFC 4515, 3).
+func (d *ldapBackend) userFilter(username string) string {
+	return "(&(" + d.attr + "=" + goldap.EscapeFilter(username) + ")" + d.filter + ")"
 }
 
-// spelling is the value of attr that was typed, as the directory spells it. A directory finds an entry by more
+// canonicalName is the value of attr that was typed, as the directory spells it. A directory finds an entry by more
 // than its exact name: whoever logs in is one user, and not one for each way to write it.
-func (d *directory) spelling(e *goldap.Entry, typed string) (string, bool) {
+func (d *ldapBackend) canonicalName(e *goldap.Entry, username string) (string, bool) {
 	values := e.GetEqualFoldAttributeValues(d.attr)
-	if slices.Contains(values, typed) {
-		return typed, true
+	if slices.Contains(values, username) {
+		return username, true
 	}
 	for _, value := range values {
-		if d.fold && strings.EqualFold(value, typed) {
+		if d.ignoreCase && strings.EqualFold(value, username) {
 			return value, true
 		}
 	}
 	return "", false
 }
 
-// bind asks for the password to be judged. Result codes: RFC 4511, 4.1.9 and appendix A.
-func bind(c *binder, dn, password string) error {
+// verifyPassword asks for the password to be judged. Result codes: RFC 4511, 4.1.9 and appendix A.
+func verifyPassword(c *bindConn, dn, password string) error {
 	err := c.bind(dn, password)
 	if goldap.IsErrorAnyOf(err,
 		goldap.LDAPResultInvalidCredentials,
@@ -205,7 +205,7 @@ func bind(c *binder, dn, password string) error {
 		goldap.LDAPResultConstraintViolation, // locked, or expired
 		goldap.LDAPResultUnwillingToPerform,  // the same, of other servers
 		goldap.LDAPResultNoSuchObject) {
-		return refused{"the password is refused: " + err.Error(), true}
+		return rejectionError{"the password is refused: " + err.Error(), true}
 	}
 	if err != nil {
 		return fmt.Errorf("bind as %s: %w", dn, err)

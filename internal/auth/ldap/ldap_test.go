@@ -22,9 +22,9 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// open makes the action of arguments behind the realm. The account that searches is in them, unless they say
+// newTestBackend makes the action of arguments behind the realm. The account that searches is in them, unless they say
 // another.
-func open(t testing.TB, args ...string) *directory {
+func newTestBackend(t testing.TB, args ...string) *ldapBackend {
 	t.Helper()
 	text := strings.Join(args, ";")
 	if !strings.Contains(text, "basedn=") {
@@ -37,31 +37,31 @@ func open(t testing.TB, args ...string) *directory {
 	if err != nil {
 		t.Fatalf("New(%s): %v", text, err)
 	}
-	d := a.(*directory)
+	d := a.(*ldapBackend)
 	t.Cleanup(func() { d.Close() })
 	return d
 }
 
 // login is in time, or the test has failed.
-func login(t testing.TB, d *directory, user, password string) auth.Result {
+func login(t testing.TB, d *ldapBackend, user, password string) auth.Result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	return d.Authenticate(ctx, auth.Credentials{User: user, Password: password})
 }
 
-func want(t testing.TB, what string, got auth.Result, outcome auth.Outcome, user string) {
+func checkResult(t testing.TB, what string, got auth.Result, outcome auth.Outcome, user string) {
 	t.Helper()
 	if got.Outcome != outcome || got.User != user {
 		t.Errorf("%s: outcome %d, user %q, because of %q; want %d, %q", what, got.Outcome, got.User, got.Reason, outcome, user)
 	}
 }
 
-func TestLogins(t *testing.T) {
+func TestLoginsAgainstOpenLDAP(t *testing.T) {
 	s := newServer(t)
-	var asked atomic.Int32
-	elsewhere := listen(t, func(c net.Conn) { asked.Add(1) })
-	s.refer("ou=elsewhere,"+users, "ldap://"+elsewhere+"/"+users)
+	var conns atomic.Int32
+	elsewhere := listen(t, func(c net.Conn) { conns.Add(1) })
+	s.addReferral("ou=elsewhere,"+users, "ldap://"+elsewhere+"/"+users)
 	for name, way := range map[string][]string{
 		"ldap":          {"url=" + s.plain},
 		"StartTLS":      {"url=" + s.plain, "starttls=true", "ca=" + s.ca},
@@ -70,7 +70,7 @@ func TestLogins(t *testing.T) {
 		"ldapi encoded": {"url=ldapi://" + strings.ReplaceAll(strings.TrimPrefix(s.unix, "ldapi://"), "/", "%2F") + "/"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := open(t, append(way, "filter=(employeeType=active)")...)
+			d := newTestBackend(t, append(way, "filter=(employeeType=active)")...)
 			for _, tt := range []struct {
 				user, password string
 				want           auth.Outcome
@@ -109,9 +109,9 @@ func TestLogins(t *testing.T) {
 				if tt.want == auth.Accept {
 					user = tt.user
 				}
-				want(t, fmt.Sprintf("%.40q with %.40q", tt.user, tt.password), login(t, d, tt.user, tt.password), tt.want, user)
+				checkResult(t, fmt.Sprintf("%.40q with %.40q", tt.user, tt.password), login(t, d, tt.user, tt.password), tt.want, user)
 			}
-			if !login(t, d, "alice", "wrong").Known || login(t, d, "nobody", "wrong").Known {
+			if !login(t, d, "alice", "wrong").UserExists || login(t, d, "nobody", "wrong").UserExists {
 				t.Error("the directory knows alice, and not nobody; the result says otherwise")
 			}
 			if err := d.Probe(t.Context()); err != nil {
@@ -120,19 +120,19 @@ func TestLogins(t *testing.T) {
 		})
 	}
 	t.Run("a base elsewhere", func(t *testing.T) {
-		want(t, "alice", login(t, open(t, "url="+s.plain, "basedn=ou=elsewhere,"+users), "alice", "wonderland"), auth.Unavailable, "")
+		checkResult(t, "alice", login(t, newTestBackend(t, "url="+s.plain, "basedn=ou=elsewhere,"+users), "alice", "wonderland"), auth.Unavailable, "")
 	})
-	if n := asked.Load(); n > 0 {
+	if n := conns.Load(); n > 0 {
 		t.Errorf("%d referrals were followed", n)
 	}
-	t.Run("spelling", func(t *testing.T) { spelling(t, s) })
-	t.Run("groups", func(t *testing.T) { groupsOf(t, s) })
-	t.Run("accounts", func(t *testing.T) { accounts(t, s) })
-	t.Run("certificates", func(t *testing.T) { certificates(t, s) })
-	t.Run("rule", func(t *testing.T) { rule(t, s) })
+	t.Run("spelling", func(t *testing.T) { testNameMatching(t, s) })
+	t.Run("groups", func(t *testing.T) { testGroups(t, s) })
+	t.Run("accounts", func(t *testing.T) { testServiceAccounts(t, s) })
+	t.Run("certificates", func(t *testing.T) { testCertificates(t, s) })
+	t.Run("rule", func(t *testing.T) { testThroughRouter(t, s) })
 }
 
-func spelling(t *testing.T, s *slapd) {
+func testNameMatching(t *testing.T, s *slapd) {
 	for args, cases := range map[string]map[string]string{
 		"case=fold":         {"ALICE": "alice", "alice": "alice", "JÜRGEN": "jürgen", "alice ": "", "a*": ""},
 		"case=exact":        {"ALICE": "", "alice": "alice"},
@@ -147,8 +147,8 @@ func spelling(t *testing.T, s *slapd) {
 		"basedn=" + base:         {"alice": "alice"},
 		"basedn=ou=none," + base: {"alice": "?"},
 	} {
-		d := open(t, "url="+s.plain, args)
-		for typed, name := range cases {
+		d := newTestBackend(t, "url="+s.plain, args)
+		for username, name := range cases {
 			outcome := auth.Accept
 			switch name {
 			case "":
@@ -156,16 +156,16 @@ func spelling(t *testing.T, s *slapd) {
 			case "?":
 				outcome, name = auth.Unavailable, ""
 			}
-			password := map[string]string{"jürgen": "straße", "eve": "evepw"}[strings.ToLower(typed)]
+			password := map[string]string{"jürgen": "straße", "eve": "evepw"}[strings.ToLower(username)]
 			if password == "" {
 				password = "wonderland"
 			}
-			want(t, args+": "+typed, login(t, d, typed, password), outcome, name)
+			checkResult(t, args+": "+username, login(t, d, username, password), outcome, name)
 		}
 	}
 }
 
-func groupsOf(t *testing.T, s *slapd) {
+func testGroups(t *testing.T, s *slapd) {
 	for _, tt := range []struct {
 		args, user, password string
 		outcome              auth.Outcome
@@ -194,7 +194,7 @@ func groupsOf(t *testing.T, s *slapd) {
 		{"groupdn=" + base + ";group=cn=admins,ou=groups," + base, "bob", "builder", auth.Accept, "admins staff"},
 		{"groupdn=ou=none," + base, "alice", "wonderland", auth.Unavailable, ""},
 	} {
-		got := login(t, open(t, "url="+s.plain, tt.args), tt.user, tt.password)
+		got := login(t, newTestBackend(t, "url="+s.plain, tt.args), tt.user, tt.password)
 		slices.Sort(got.Groups)
 		if got.Outcome != tt.outcome || (tt.outcome == auth.Accept && strings.Join(got.Groups, " ") != tt.groups) {
 			t.Errorf("%s: %s gets %d and %q, because of %q; want %d and %q", tt.args, tt.user, got.Outcome, got.Groups, got.Reason, tt.outcome, tt.groups)
@@ -202,7 +202,7 @@ func groupsOf(t *testing.T, s *slapd) {
 	}
 }
 
-func accounts(t *testing.T, s *slapd) {
+func testServiceAccounts(t *testing.T, s *slapd) {
 	file := filepath.Join(t.TempDir(), "password")
 	os.WriteFile(file, []byte("proxy;pw\n"), 0o600)
 	for _, tt := range []struct {
@@ -218,7 +218,7 @@ func accounts(t *testing.T, s *slapd) {
 		{"url=" + s.plain + ";binddn=" + proxy + ";bindpw=wrong", auth.Unavailable},
 		{"url=" + s.plain + ";binddn=" + proxy, auth.Unavailable}, // anonymous, and may not see the base
 	} {
-		got := login(t, open(t, tt.args), "alice", "wonderland")
+		got := login(t, newTestBackend(t, tt.args), "alice", "wonderland")
 		if got.Outcome != tt.want {
 			t.Errorf("%s: outcome %d, because of %q; want %d", tt.args, got.Outcome, got.Reason, tt.want)
 		}
@@ -226,19 +226,19 @@ func accounts(t *testing.T, s *slapd) {
 			t.Errorf("%s: the reason has a password in it: %s", tt.args, got.Reason)
 		}
 	}
-	want(t, "anonymous search", login(t, open(t, "url="+s.plain, "basedn=ou=open,"+base, "binddn="), "olga", "openpw"), auth.Accept, "olga")
+	checkResult(t, "anonymous search", login(t, newTestBackend(t, "url="+s.plain, "basedn=ou=open,"+base, "binddn="), "olga", "openpw"), auth.Accept, "olga")
 
 	// A new password of the account counts from the next connection on.
-	d := open(t, "url="+s.plain, "binddn="+proxy, "bindpw_file="+file)
+	d := newTestBackend(t, "url="+s.plain, "binddn="+proxy, "bindpw_file="+file)
 	os.WriteFile(file, []byte("old"), 0o600)
-	want(t, "an old password", login(t, d, "alice", "wonderland"), auth.Unavailable, "")
+	checkResult(t, "an old password", login(t, d, "alice", "wonderland"), auth.Unavailable, "")
 	os.WriteFile(file, []byte("proxy;pw"), 0o600)
-	recovers(t, d, 20*time.Second)
+	waitForRecovery(t, d, 20*time.Second)
 }
 
-func certificates(t *testing.T, s *slapd) {
+func testCertificates(t *testing.T, s *slapd) {
 	t.Setenv("LDAPTLS_REQCERT", "never") // what turns libldap's checks off
-	another := newAuthority(t)
+	another := newTestCA(t)
 	for args, outcome := range map[string]auth.Outcome{
 		"url=" + s.tls:                                                          auth.Unavailable,
 		"url=" + s.tls + ";ca=" + another:                                       auth.Unavailable,
@@ -249,26 +249,26 @@ func certificates(t *testing.T, s *slapd) {
 		"url=" + s.othername + ";insecure_skip_verify=1":                        auth.Accept,
 		"url=" + s.tls + ";ca=" + s.ca:                                          auth.Accept,
 	} {
-		if got := login(t, open(t, args), "alice", "wonderland"); got.Outcome != outcome {
+		if got := login(t, newTestBackend(t, args), "alice", "wonderland"); got.Outcome != outcome {
 			t.Errorf("%s: outcome %d, because of %q; want %d", args, got.Outcome, got.Reason, outcome)
 		}
 	}
 }
 
-func newAuthority(t *testing.T) string {
+func newTestCA(t *testing.T) string {
 	s := &slapd{t: t, dir: t.TempDir()}
 	s.certificates("127.0.0.1")
 	return filepath.Join(s.dir, "ca.pem")
 }
 
 // A server that will not speak TLS, or wants it, is asked no password without it.
-func TestRefusedWithoutTLS(t *testing.T) {
+func TestServerRequiringTLSIsUnavailableWithoutIt(t *testing.T) {
 	s := newServer(t, "security simple_bind=128", "localSSF 128")
-	want(t, "plain", login(t, open(t, "url="+s.plain), "alice", "wonderland"), auth.Unavailable, "")
-	want(t, "StartTLS", login(t, open(t, "url="+s.plain, "starttls=on", "ca="+s.ca), "alice", "wonderland"), auth.Accept, "alice")
+	checkResult(t, "plain", login(t, newTestBackend(t, "url="+s.plain), "alice", "wonderland"), auth.Unavailable, "")
+	checkResult(t, "StartTLS", login(t, newTestBackend(t, "url="+s.plain, "starttls=on", "ca="+s.ca), "alice", "wonderland"), auth.Accept, "alice")
 }
 
-func rule(t *testing.T, s *slapd) {
+func testThroughRouter(t *testing.T, s *slapd) {
 	account := "url=" + s.plain + ";basedn=" + users + ";binddn=" + proxy + `;bindpw=proxy\;pw`
 	var rules []router.Rule
 	for _, action := range []string{"ldapauth-next:R," + account + ";filter=(employeeType=none)", `ldapauth:My "realm",` + account + ";groupattr=memberOf", "clearheaders:200 OK", "send:[${REMOTE_USER} ${REMOTE_GROUPS}]", "break:"} {
@@ -300,33 +300,33 @@ func rule(t *testing.T, s *slapd) {
 }
 
 // Credentials that can be no login are refused before anything is sent.
-func TestNothingSent(t *testing.T) {
-	var asked atomic.Int32
-	d := open(t, "url=ldap://"+listen(t, func(c net.Conn) { asked.Add(1) }))
+func TestInvalidCredentialsAreNotSent(t *testing.T) {
+	var conns atomic.Int32
+	d := newTestBackend(t, "url=ldap://"+listen(t, func(c net.Conn) { conns.Add(1) }))
 	for _, c := range [][2]string{{"alice", ""}, {"", "x"}, {"alice", "a\x00"}, {"a\nb", "x"}, {"\xff", "x"}, {"alice", "\xff"}} {
-		want(t, fmt.Sprintf("%q", c), login(t, d, c[0], c[1]), auth.Reject, "")
+		checkResult(t, fmt.Sprintf("%q", c), login(t, d, c[0], c[1]), auth.Reject, "")
 	}
-	if n := asked.Load(); n > 0 {
+	if n := conns.Load(); n > 0 {
 		t.Errorf("%d connections for credentials that can be no login", n)
 	}
 }
 
 // A rule by which passwords would cross the network in the clear is refused at the start, unless it says that it is meant so.
-func TestNoPasswordInTheClear(t *testing.T) {
+func TestPlaintextURLRequiresInsecureOption(t *testing.T) {
 	for args, allowed := range map[string]bool{
 		"url=ldap://ldap.example.org": false, "url=ldap://10.0.0.1": false, "url=ldap://[::2]": false, "url=ldaps://a|ldap://b": false,
 		"url=ldap://10.0.0.1;starttls=on": true, "url=ldaps://10.0.0.1": true, "url=ldap://127.0.0.1": true, "url=ldap://10.0.0.1;insecure=on": true,
 	} {
 		a, err := New("R,"+args+";basedn=dc=x", &router.Scope{Action: "ldapauth"})
 		if allowed && err == nil {
-			a.(*directory).Close()
+			a.(*ldapBackend).Close()
 		} else if allowed || err == nil || !strings.Contains(err.Error(), "passwords would cross the network readable") {
 			t.Errorf("New(%s) = %v, want it allowed: %v", args, err, allowed)
 		}
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestNewRejectsInvalidArguments(t *testing.T) {
 	dir := t.TempDir()
 	empty, loose := filepath.Join(dir, "empty"), filepath.Join(dir, "loose")
 	os.WriteFile(empty, nil, 0o600)
@@ -387,7 +387,7 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-func TestGoodArguments(t *testing.T) {
+func TestNewAcceptsValidArguments(t *testing.T) {
 	for _, args := range []string{
 		"R,url=ldap://127.0.0.1:3890;basedn=ou=p,dc=x;binddn=cn=proxy,dc=x;bindpw=pw;filter=(objectClass=posixAccount);attr=uid;loglevel=1",
 		"R,url=ldap://[::1];basedn=dc=x;filter=(a=b)(c=d)",

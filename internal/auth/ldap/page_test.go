@@ -14,7 +14,7 @@ import (
 )
 
 // The example of docs/auth.md, with a dead server before the real one. The page's authority is one that the system trusts.
-func TestPageExample(t *testing.T) {
+func TestDocsExample(t *testing.T) {
 	s := newServer(t)
 	file := filepath.Join(t.TempDir(), "ldap.secret")
 	if err := os.WriteFile(file, []byte("proxy;pw\n"), 0o600); err != nil {
@@ -27,8 +27,8 @@ func TestPageExample(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := a.(*directory)
+	d := a.(*ldapBackend)
 	t.Cleanup(func() { d.Close() })
-	want(t, "a good login", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
-	want(t, "a bad login", login(t, d, "alice", "looking-glass"), auth.Reject, "")
+	checkResult(t, "a good login", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
+	checkResult(t, "a bad login", login(t, d, "alice", "looking-glass"), auth.Reject, "")
 }

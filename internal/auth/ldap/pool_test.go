@@ -70,22 +70,22 @@ func poll(t testing.TB, what string, ok func() bool) (took time.Duration) {
 	return took
 }
 
-// recovers says how long it takes until alice can log in.
-func recovers(t testing.TB, d *directory, within time.Duration) {
+// waitForRecovery says how long it takes until alice can log in.
+func waitForRecovery(t testing.TB, d *ldapBackend, within time.Duration) {
 	t.Helper()
-	begin := time.Now()
+	start := time.Now()
 	poll(t, "a login", func() bool { return login(t, d, "alice", "wonderland").Outcome == auth.Accept })
-	if took := time.Since(begin); took > within {
+	if took := time.Since(start); took > within {
 		t.Errorf("logins are good again after %v, want at most %v", took, within)
 	}
 }
 
-// footprint is what must be as before when all is over.
-type footprint struct{ goroutines, descriptors int }
+// resourceUsage is what must be as before when all is over.
+type resourceUsage struct{ goroutines, descriptors int }
 
-func now(t testing.TB) footprint {
+func currentUsage(t testing.TB) resourceUsage {
 	t.Helper()
-	return footprint{runtime.NumGoroutine(), descriptors(t)}
+	return resourceUsage{runtime.NumGoroutine(), descriptors(t)}
 }
 
 func descriptors(t testing.TB) int {
@@ -97,13 +97,13 @@ func descriptors(t testing.TB) int {
 	return len(all)
 }
 
-// leavesNothing closes the action and waits until all that it started is gone.
-func leavesNothing(t testing.TB, d *directory, before footprint) {
+// checkNoLeaks closes the action and waits until all that it started is gone.
+func checkNoLeaks(t testing.TB, d *ldapBackend, before resourceUsage) {
 	t.Helper()
 	d.Close()
-	var after footprint
+	var after resourceUsage
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
-		if after = now(t); after.goroutines <= before.goroutines && after.descriptors <= before.descriptors {
+		if after = currentUsage(t); after.goroutines <= before.goroutines && after.descriptors <= before.descriptors {
 			return
 		}
 	}
@@ -111,32 +111,32 @@ func leavesNothing(t testing.TB, d *directory, before footprint) {
 	t.Errorf("%+v when all is over, want %+v as before:\n%s", after, before, stacks[:runtime.Stack(stacks, true)])
 }
 
-// load logs alice in all the time, from several sides at once, until stop is called.
-type load struct {
-	wg      sync.WaitGroup
-	over    atomic.Bool
-	good    atomic.Int64 // logins so far
-	failed  atomic.Int64 // that were Unavailable
-	refused atomic.Int64 // that were something else: never right
-	slowest atomic.Int64 // nanoseconds
+// loginLoad logs alice in all the time, from several sides at once, until stop is called.
+type loginLoad struct {
+	wg       sync.WaitGroup
+	stopped  atomic.Bool
+	accepted atomic.Int64 // logins so far
+	failed   atomic.Int64 // that were Unavailable
+	refused  atomic.Int64 // that were something else: never right
+	slowest  atomic.Int64 // nanoseconds
 }
 
-func startLoad(t testing.TB, d *directory) *load {
-	l := &load{}
+func startLoad(t testing.TB, d *ldapBackend) *loginLoad {
+	l := &loginLoad{}
 	for range 32 {
 		l.wg.Go(func() {
-			for !l.over.Load() {
-				begin := time.Now()
-				switch got := loginIn(t, d, d.Timeout); got.Outcome {
+			for !l.stopped.Load() {
+				start := time.Now()
+				switch got := loginWithTimeout(t, d, d.Timeout); got.Outcome {
 				case auth.Accept:
-					l.good.Add(1)
+					l.accepted.Add(1)
 				case auth.Unavailable:
 					l.failed.Add(1)
 					time.Sleep(time.Millisecond) // as a client does
 				default:
 					l.refused.Add(1)
 				}
-				for took := int64(time.Since(begin)); ; {
+				for took := int64(time.Since(start)); ; {
 					if slowest := l.slowest.Load(); took <= slowest || l.slowest.CompareAndSwap(slowest, took) {
 						break
 					}
@@ -147,115 +147,115 @@ func startLoad(t testing.TB, d *directory) *load {
 	return l
 }
 
-func (l *load) stop(t testing.TB) {
+func (l *loginLoad) stop(t testing.TB) {
 	t.Helper()
-	l.over.Store(true)
+	l.stopped.Store(true)
 	l.wg.Wait()
 	if n := l.refused.Load(); n > 0 {
 		t.Errorf("%d good logins were refused", n)
 	}
-	t.Logf("%d logins, %d unavailable, the slowest took %v", l.good.Load(), l.failed.Load(), time.Duration(l.slowest.Load()).Round(time.Millisecond))
+	t.Logf("%d logins, %d unavailable, the slowest took %v", l.accepted.Load(), l.failed.Load(), time.Duration(l.slowest.Load()).Round(time.Millisecond))
 }
 
-// more waits for n further logins, and tells how long.
-func (l *load) more(t testing.TB, n int64) time.Duration {
+// waitForLogins waits for n further logins, and tells how long.
+func (l *loginLoad) waitForLogins(t testing.TB, n int64) time.Duration {
 	t.Helper()
-	before := l.good.Load()
-	return poll(t, fmt.Sprintf("%d more logins", n), func() bool { return l.good.Load() >= before+n })
+	before := l.accepted.Load()
+	return poll(t, fmt.Sprintf("%d more logins", n), func() bool { return l.accepted.Load() >= before+n })
 }
 
-func TestFaults(t *testing.T) {
+func TestRecoveryFromServerFaults(t *testing.T) {
 	s := newServer(t)
 	t.Run("killed under load", func(t *testing.T) {
-		before := now(t)
-		d := open(t, "url="+s.plain)
+		before := currentUsage(t)
+		d := newTestBackend(t, "url="+s.plain)
 		l := startLoad(t, d)
-		l.more(t, 100)
+		l.waitForLogins(t, 100)
 		s.Kill()
 		poll(t, "logins that fail", func() bool { return l.failed.Load() > 100 })
 		s.start(testenv.Program(t, "slapd"))
-		if took := l.more(t, 100); took > 20*time.Second {
+		if took := l.waitForLogins(t, 100); took > 20*time.Second {
 			t.Errorf("logins are good again %v after the server is", took)
 		}
 		l.stop(t)
-		leavesNothing(t, d, before)
+		checkNoLeaks(t, d, before)
 	})
 	t.Run("stopped under load", func(t *testing.T) {
-		before := now(t)
-		d := open(t, "url="+s.plain, "timeout=1")
+		before := currentUsage(t)
+		d := newTestBackend(t, "url="+s.plain, "timeout=1")
 		l := startLoad(t, d)
-		l.more(t, 100)
+		l.waitForLogins(t, 100)
 		s.Signal(syscall.SIGSTOP)
 		poll(t, "logins that fail", func() bool { return l.failed.Load() > 100 })
 		s.Signal(syscall.SIGCONT)
-		if took := l.more(t, 100); took > 20*time.Second {
+		if took := l.waitForLogins(t, 100); took > 20*time.Second {
 			t.Errorf("logins are good again %v after the server is", took)
 		}
 		l.stop(t)
 		if slowest := time.Duration(l.slowest.Load()); slowest > d.Timeout+5*time.Second {
 			t.Errorf("a login took %v, want at most %v", slowest, d.Timeout)
 		}
-		leavesNothing(t, d, before)
+		checkNoLeaks(t, d, before)
 	})
 	t.Run("silent, with another in the list", func(t *testing.T) {
-		dead := open(t, "url=ldap://"+silent(t)+"|"+s.plain, "timeout=10")
-		want(t, "the first login", loginIn(t, dead, 10*time.Second), auth.Accept, "alice")
+		dead := newTestBackend(t, "url=ldap://"+silentServer(t)+"|"+s.plain, "timeout=10")
+		checkResult(t, "the first login", loginWithTimeout(t, dead, 10*time.Second), auth.Accept, "alice")
 		poll(t, "a login for which the first is left out", func() bool {
-			begin := time.Now()
-			want(t, "a login", loginIn(t, dead, 10*time.Second), auth.Accept, "alice")
-			return time.Since(begin) < 900*time.Millisecond
+			start := time.Now()
+			checkResult(t, "a login", loginWithTimeout(t, dead, 10*time.Second), auth.Accept, "alice")
+			return time.Since(start) < 900*time.Millisecond
 		})
 	})
 	t.Run("first closed, then back", func(t *testing.T) {
-		var cut atomic.Bool
-		d := open(t, "url=ldap://"+relayTo(t, s, func(net.Conn) int {
-			if cut.Load() {
-				return end
+		var abort atomic.Bool
+		d := newTestBackend(t, "url=ldap://"+relayTo(t, s, func(net.Conn) int {
+			if abort.Load() {
+				return relayClose
 			}
-			return pass
+			return relayForward
 		})+"|"+s.plain)
-		recovers(t, d, 20*time.Second)
-		cut.Store(true)
-		recovers(t, d, 20*time.Second)
+		waitForRecovery(t, d, 20*time.Second)
+		abort.Store(true)
+		waitForRecovery(t, d, 20*time.Second)
 		poll(t, "the first left out", func() bool {
 			login(t, d, "alice", "wonderland")
 			d.pool.servers[0].mu.Lock()
 			defer d.pool.servers[0].mu.Unlock()
 			return d.pool.servers[0].health.Failure() != nil
 		})
-		cut.Store(false)
+		abort.Store(false)
 		poll(t, "the first asked again", func() bool {
-			want(t, "alice", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
+			checkResult(t, "alice", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
 			d.pool.servers[0].mu.Lock()
 			defer d.pool.servers[0].mu.Unlock()
 			return d.pool.servers[0].health.Failure() == nil
 		})
 	})
-	t.Run("cut in the pool", func(t *testing.T) { cutInPool(t, s) })
-	t.Run("mute in the pool", func(t *testing.T) { muteInPool(t, s) })
-	t.Run("many at once", func(t *testing.T) { manyAtOnce(t, s) })
+	t.Run("cut in the pool", func(t *testing.T) { testIdleConnectionClosed(t, s) })
+	t.Run("mute in the pool", func(t *testing.T) { testIdleConnectionUnresponsive(t, s) })
+	t.Run("many at once", func(t *testing.T) { testLoginBurst(t, s) })
 }
 
-// loginIn is a login as the stack asks for it: with so much time.
-func loginIn(t testing.TB, d *directory, limit time.Duration) auth.Result {
+// loginWithTimeout is a login as the stack asks for it: with so much time.
+func loginWithTimeout(t testing.TB, d *ldapBackend, limit time.Duration) auth.Result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
 	return d.Authenticate(ctx, auth.Credentials{User: "alice", Password: "wonderland"})
 }
 
-// silent takes connections and says nothing.
-func silent(t testing.TB) string { return listen(t, func(c net.Conn) { io.Copy(io.Discard, c) }) }
+// silentServer takes connections and says nothing.
+func silentServer(t testing.TB) string { return listen(t, func(c net.Conn) { io.Copy(io.Discard, c) }) }
 
 // What becomes of the next bytes of a client.
 const (
-	pass = iota
-	swallow
-	end // with them the connection
+	relayForward = iota
+	relayDrop
+	relayClose // with them the connection
 )
 
 // relayTo passes on to the server, as fate says of each connection and its next bytes.
-func relayTo(t testing.TB, s *slapd, fate func(c net.Conn) int) string {
+func relayTo(t testing.TB, s *slapd, action func(c net.Conn) int) string {
 	return listen(t, func(c net.Conn) {
 		defer c.Close()
 		up, err := net.Dial("tcp", strings.TrimPrefix(s.plain, "ldap://"))
@@ -271,10 +271,10 @@ func relayTo(t testing.TB, s *slapd, fate func(c net.Conn) int) string {
 			if err != nil {
 				return
 			}
-			switch fate(c) {
-			case end:
+			switch action(c) {
+			case relayClose:
 				return
-			case pass:
+			case relayForward:
 				up.Write(b[:n])
 			}
 		}
@@ -282,19 +282,19 @@ func relayTo(t testing.TB, s *slapd, fate func(c net.Conn) int) string {
 }
 
 // A connection that ends while it waits, or when it is used again, costs a new one and no login.
-func cutInPool(t *testing.T, s *slapd) {
+func testIdleConnectionClosed(t *testing.T, s *slapd) {
 	var mu sync.Mutex
 	seen, doomed := map[net.Conn]bool{}, map[net.Conn]bool{}
-	d := open(t, "url=ldap://"+relayTo(t, s, func(c net.Conn) int {
+	d := newTestBackend(t, "url=ldap://"+relayTo(t, s, func(c net.Conn) int {
 		mu.Lock()
 		defer mu.Unlock()
 		if seen[c] = true; doomed[c] {
-			return end
+			return relayClose
 		}
-		return pass
+		return relayForward
 	}))
 	for i := range 10 {
-		want(t, "alice", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
+		checkResult(t, "alice", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
 		mu.Lock()
 		for c := range seen {
 			if doomed[c] = true; i%2 == 0 {
@@ -309,38 +309,38 @@ func cutInPool(t *testing.T, s *slapd) {
 }
 
 // A connection that has gone dead while it waited takes no longer than there is time.
-func muteInPool(t *testing.T, s *slapd) {
+func testIdleConnectionUnresponsive(t *testing.T, s *slapd) {
 	var mute atomic.Bool
-	d := open(t, "url=ldap://"+relayTo(t, s, func(net.Conn) int {
+	d := newTestBackend(t, "url=ldap://"+relayTo(t, s, func(net.Conn) int {
 		if mute.Load() {
-			return swallow
+			return relayDrop
 		}
-		return pass
+		return relayForward
 	}))
-	recovers(t, d, 20*time.Second)
+	waitForRecovery(t, d, 20*time.Second)
 	mute.Store(true)
-	begin := time.Now()
-	want(t, "alice", loginIn(t, d, 300*time.Millisecond), auth.Unavailable, "")
-	if took := time.Since(begin); took > 5*time.Second {
+	start := time.Now()
+	checkResult(t, "alice", loginWithTimeout(t, d, 300*time.Millisecond), auth.Unavailable, "")
+	if took := time.Since(start); took > 5*time.Second {
 		t.Errorf("a login with 300 ms took %v", took)
 	}
 }
 
 // A server that says nothing takes no longer than there is time, whatever it is silent at.
-func TestSilent(t *testing.T) {
+func TestUnresponsiveServerTimesOut(t *testing.T) {
 	for _, args := range []string{"url=ldap://", "starttls=on;url=ldap://", "url=ldaps://"} {
 		t.Run(args, func(t *testing.T) {
-			address := silent(t)
-			before := now(t)
-			d := open(t, args+address)
-			begin := time.Now()
-			want(t, "alice", loginIn(t, d, 300*time.Millisecond), auth.Unavailable, "")
-			if took := time.Since(begin); took > 5*time.Second {
+			address := silentServer(t)
+			before := currentUsage(t)
+			d := newTestBackend(t, args+address)
+			start := time.Now()
+			checkResult(t, "alice", loginWithTimeout(t, d, 300*time.Millisecond), auth.Unavailable, "")
+			if took := time.Since(start); took > 5*time.Second {
 				t.Errorf("a login with 300 ms took %v", took)
 			}
 			d.Close()
 			poll(t, "nothing left of it", func() bool {
-				after := now(t)
+				after := currentUsage(t)
 				return after.goroutines <= before.goroutines+2 && after.descriptors <= before.descriptors+2 // the other side
 			})
 		})
@@ -348,29 +348,29 @@ func TestSilent(t *testing.T) {
 }
 
 // Of many logins one at a time finds out whether a server is back; the others do not wait for it.
-func TestLeftOut(t *testing.T) {
-	var asked atomic.Int32
-	d := open(t, "timeout=500ms", "url=ldap://"+listen(t, func(c net.Conn) {
-		asked.Add(1)
+func TestDownServerIsProbedByOneLoginAtATime(t *testing.T) {
+	var conns atomic.Int32
+	d := newTestBackend(t, "timeout=500ms", "url=ldap://"+listen(t, func(c net.Conn) {
+		conns.Add(1)
 		io.Copy(io.Discard, c)
 	}))
-	want(t, "the first login", loginIn(t, d, d.Timeout), auth.Unavailable, "")
+	checkResult(t, "the first login", loginWithTimeout(t, d, d.Timeout), auth.Unavailable, "")
 	s := d.pool.servers[0]
-	poll(t, "time for another try", func() bool { return time.Now().After(s.next) })
+	poll(t, "time for another try", func() bool { return time.Now().After(s.retryAt) })
 	var wg sync.WaitGroup
 	for range 4 * defaultPool {
-		wg.Go(func() { want(t, "a login", loginIn(t, d, d.Timeout), auth.Unavailable, "") })
+		wg.Go(func() { checkResult(t, "a login", loginWithTimeout(t, d, d.Timeout), auth.Unavailable, "") })
 	}
 	wg.Wait()
-	if n := asked.Load(); n > 4 {
+	if n := conns.Load(); n > 4 {
 		t.Errorf("%d connections to a server that says nothing, want one for the login that failed and one for each next try", n)
 	}
 }
 
 // Who goes away, or has waited for a turn until there was no time left, says nothing of the server.
-func TestImpatient(t *testing.T) {
-	d := open(t, "url=ldap://"+silent(t))
-	want(t, "a login without time", loginIn(t, d, 50*time.Millisecond), auth.Unavailable, "")
+func TestCanceledLoginDoesNotMarkServerDown(t *testing.T) {
+	d := newTestBackend(t, "url=ldap://"+silentServer(t))
+	checkResult(t, "a login without time", loginWithTimeout(t, d, 50*time.Millisecond), auth.Unavailable, "")
 	blame := func() {
 		t.Helper()
 		if err := d.pool.servers[0].health.Failure(); err != nil {
@@ -378,21 +378,21 @@ func TestImpatient(t *testing.T) {
 		}
 	}
 	blame()
-	d = open(t, "timeout=10ms", "url=ldap://"+silent(t))
+	d = newTestBackend(t, "timeout=10ms", "url=ldap://"+silentServer(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(50*time.Millisecond, cancel)
-	want(t, "a client that goes away", d.Authenticate(ctx, auth.Credentials{User: "a", Password: "b"}), auth.Unavailable, "")
+	checkResult(t, "a client that goes away", d.Authenticate(ctx, auth.Credentials{User: "a", Password: "b"}), auth.Unavailable, "")
 	blame()
 }
 
 // Ten thousand logins at once wait for their turns, and take a few descriptors.
-func manyAtOnce(t *testing.T, s *slapd) {
-	before := now(t)
-	d := open(t, "url="+s.plain, "timeout=60")
+func testLoginBurst(t *testing.T, s *slapd) {
+	before := currentUsage(t)
+	d := newTestBackend(t, "url="+s.plain, "timeout=60")
 	var wg sync.WaitGroup
-	var done, most atomic.Int64
-	begin := time.Now()
-	for i := range many {
+	var done, peak atomic.Int64
+	start := time.Now()
+	for i := range loadUsers {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
@@ -401,14 +401,14 @@ func manyAtOnce(t *testing.T, s *slapd) {
 				t.Errorf("%s: outcome %d, user %q, because of %q", name, got.Outcome, got.User, got.Reason)
 			}
 			if done.Add(1)%50 == 0 {
-				most.Store(max(most.Load(), int64(descriptors(t))))
+				peak.Store(max(peak.Load(), int64(descriptors(t))))
 			}
 		})
 	}
 	wg.Wait()
-	t.Logf("%d logins at once took %v, with at most %d descriptors", many, time.Since(begin).Round(time.Millisecond), most.Load())
-	if n := most.Load(); n >= 200 || n == 0 {
+	t.Logf("%d logins at once took %v, with at most %d descriptors", loadUsers, time.Since(start).Round(time.Millisecond), peak.Load())
+	if n := peak.Load(); n >= 200 || n == 0 {
 		t.Errorf("%d descriptors, want less than 200", n)
 	}
-	leavesNothing(t, d, before)
+	checkNoLeaks(t, d, before)
 }

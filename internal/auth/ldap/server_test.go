@@ -42,11 +42,11 @@ type slapd struct {
 }
 
 const (
-	base   = "dc=example,dc=org"
-	users  = "ou=people," + base
-	proxy  = "cn=proxy," + base // the one account that may search
-	many   = 10_000             // users load-0 and so on, whose password is their name
-	longPW = 1024               // bytes of the password of the user longpw
+	base      = "dc=example,dc=org"
+	users     = "ou=people," + base
+	proxy     = "cn=proxy," + base // the one account that may search
+	loadUsers = 10_000             // users load-0 and so on, whose password is their name
+	longPW    = 1024               // bytes of the password of the user longpw
 )
 
 // newServer starts one. It permits all kinds of binds without a password, as some directories do.
@@ -172,7 +172,7 @@ func entries() string {
 	person("uid=olga,ou=open,"+base, "olga", "openpw", "active")
 	entry("uid=nopassword,"+users, "objectClass: inetOrgPerson", "uid: nopassword", "cn: nopassword", "sn: nopassword", "employeeType: active")
 	entry("cn=devs,ou=groups,"+base, "objectClass: posixGroup", "cn: devs", "gidNumber: 5000", "memberUid: alice")
-	for i := range many {
+	for i := range loadUsers {
 		name := fmt.Sprintf("load-%d", i)
 		person("uid="+name+","+users, name, name, "load")
 	}
@@ -215,8 +215,8 @@ func (s *slapd) addGroups() {
 	})
 }
 
-// refer adds an entry that says: ask there.
-func (s *slapd) refer(dn, url string) {
+// addReferral adds an entry that says: ask there.
+func (s *slapd) addReferral(dn, url string) {
 	s.t.Helper()
 	s.asRoot(func(c *goldap.Conn) error {
 		add := goldap.NewAddRequest(dn, []goldap.Control{goldap.NewControlManageDsaIT(true)})

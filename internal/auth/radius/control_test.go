@@ -13,19 +13,19 @@ import (
 )
 
 // FreeRADIUS's own client comes to the same as we do.
-func TestRadclientAgrees(t *testing.T) {
+func TestResultsMatchRadclient(t *testing.T) {
 	radclient := testenv.Program(t, "radclient")
 	f := startFreeRADIUS(t, false)
 	for _, proto := range []struct{ ours, theirs string }{{"pap", "User-Password"}, {"chap", "CHAP-Password"}, {"mschapv2", "MS-CHAP-Password"}} {
-		b := testBackend(t, rule(f.strict, "proto="+proto.ours))
-		for _, who := range [][2]string{{"alice", "wonderland"}, {"alice", "Wonderland"}, {"nobody", "wonderland"}, {"jürgen", "pässwörd"}, {"sixteen", "0123456789abcdef"}} {
+		b := testBackend(t, ruleArgs(f.strict, "proto="+proto.ours))
+		for _, creds := range [][2]string{{"alice", "wonderland"}, {"alice", "Wonderland"}, {"nobody", "wonderland"}, {"jürgen", "pässwörd"}, {"sixteen", "0123456789abcdef"}} {
 			cmd := exec.Command(radclient, "-r", "1", "-t", "20", f.strict, "auth", secret)
-			cmd.Stdin = strings.NewReader(fmt.Sprintf("User-Name = %q, %s = %q, Message-Authenticator = 0x00\n", who[0], proto.theirs, who[1]))
+			cmd.Stdin = strings.NewReader(fmt.Sprintf("User-Name = %q, %s = %q, Message-Authenticator = 0x00\n", creds[0], proto.theirs, creds[1]))
 			out, _ := cmd.CombinedOutput() // which fails when the login does
 			accepted, refused := strings.Contains(string(out), "Received Access-Accept"), strings.Contains(string(out), "Received Access-Reject")
-			got := login(b, who[0], who[1]).Outcome
+			got := login(b, creds[0], creds[1]).Outcome
 			if accepted == refused || accepted != (got == auth.Accept) || refused != (got == auth.Reject) {
-				t.Errorf("%s: %s with %s is %s here, and radclient says\n%s", proto.ours, who[0], who[1], got, out)
+				t.Errorf("%s: %s with %s is %s here, and radclient says\n%s", proto.ours, creds[0], creds[1], got, out)
 			}
 		}
 	}

@@ -22,34 +22,34 @@ import (
 
 const secret = "testing-secret-of-24-byte"
 
-var here = &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1}
+var localAddr = &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1}
 
-// attribute is one as it stands in a packet.
-func attribute(t codec.Type, value string) []byte {
+// rawAttribute is one as it stands in a packet.
+func rawAttribute(t codec.Type, value string) []byte {
 	return append([]byte{byte(t), byte(len(value) + 2)}, value...)
 }
 
 // respond is what a server that knows the secret answers to a request.
 func respond(request []byte, code codec.Code, signed bool, secret string, attributes ...[]byte) []byte {
-	b := slices.Concat([]byte{byte(code), request[1], 0, 0}, request[authenticator:headLength])
+	b := slices.Concat([]byte{byte(code), request[1], 0, 0}, request[authenticatorOffset:headerLen])
 	if signed {
-		b = append(b, attribute(rfc2869.MessageAuthenticator_Type, string(make([]byte, md5.Size)))...)
+		b = append(b, rawAttribute(rfc2869.MessageAuthenticator_Type, string(make([]byte, md5.Size)))...)
 	}
 	b = append(b, slices.Concat(attributes...)...)
 	binary.BigEndian.PutUint16(b[2:], uint16(len(b)))
 	if signed {
 		mac := hmac.New(md5.New, []byte(secret))
 		mac.Write(b)
-		copy(b[signature:], mac.Sum(nil))
+		copy(b[signatureOffset:], mac.Sum(nil))
 	}
 	return rehash(b, request, secret)
 }
 
 // signedTwice is an answer with two Message-Authenticators, of which the last is right.
 func signedTwice(request []byte) []byte {
-	zeros := attribute(rfc2869.MessageAuthenticator_Type, string(make([]byte, md5.Size)))
+	zeros := rawAttribute(rfc2869.MessageAuthenticator_Type, string(make([]byte, md5.Size)))
 	b := respond(request, codec.CodeAccessAccept, false, secret, zeros, zeros)
-	copy(b[authenticator:], request[authenticator:headLength])
+	copy(b[authenticatorOffset:], request[authenticatorOffset:headerLen])
 	mac := hmac.New(md5.New, []byte(secret))
 	mac.Write(b)
 	copy(b[len(b)-md5.Size:], mac.Sum(nil))
@@ -58,8 +58,8 @@ func signedTwice(request []byte) []byte {
 
 // rehash gives the answer b the right Response Authenticator, in place.
 func rehash(b, request []byte, secret string) []byte {
-	sum := md5.Sum(slices.Concat(b[:authenticator], request[authenticator:headLength], b[headLength:], []byte(secret)))
-	copy(b[authenticator:], sum[:])
+	sum := md5.Sum(slices.Concat(b[:authenticatorOffset], request[authenticatorOffset:headerLen], b[headerLen:], []byte(secret)))
+	copy(b[authenticatorOffset:], sum[:])
 	return b
 }
 
@@ -75,7 +75,7 @@ func testBackend(t testing.TB, args string) *Backend {
 
 func testRequest(t testing.TB, b *Backend) *request {
 	t.Helper()
-	q, err := b.login(auth.Credentials{User: "alice", Password: "wonderland", Remote: "192.0.2.1"}, 7, []byte(secret), here)
+	q, err := b.newAccessRequest(auth.Credentials{User: "alice", Password: "wonderland", Remote: "192.0.2.1"}, 7, []byte(secret), localAddr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,20 +83,20 @@ func testRequest(t testing.TB, b *Backend) *request {
 }
 
 // What is sent can be read by a server, and is signed before all else.
-func TestRequest(t *testing.T) {
+func TestAccessRequestEncoding(t *testing.T) {
 	b := testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret+",nas_port=9,nas_id=me,called=front")
 	q := testRequest(t, b)
-	if got := codec.Type(q.wire[headLength]); got != rfc2869.MessageAuthenticator_Type {
+	if got := codec.Type(q.wire[headerLen]); got != rfc2869.MessageAuthenticator_Type {
 		t.Errorf("the first attribute is %d, want Message-Authenticator", got)
 	}
 	zeroed := slices.Clone(q.wire)
-	copy(zeroed[signature:], make([]byte, md5.Size))
+	copy(zeroed[signatureOffset:], make([]byte, md5.Size))
 	mac := hmac.New(md5.New, []byte(secret))
 	mac.Write(zeroed)
-	if !hmac.Equal(mac.Sum(nil), q.wire[signature:signature+md5.Size]) {
+	if !hmac.Equal(mac.Sum(nil), q.wire[signatureOffset:signatureOffset+md5.Size]) {
 		t.Error("the Message-Authenticator is wrong")
 	}
-	attributes, err := codec.ParseAttributes(q.wire[headLength:])
+	attributes, err := codec.ParseAttributes(q.wire[headerLen:])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,77 +109,77 @@ func TestRequest(t *testing.T) {
 		}
 	}
 	hidden := attributes.Get(rfc2865.UserPassword_Type)
-	if password, err := codec.UserPassword(hidden, []byte(secret), q.wire[authenticator:headLength]); err != nil || string(password) != "wonderland" {
+	if password, err := codec.UserPassword(hidden, []byte(secret), q.wire[authenticatorOffset:headerLen]); err != nil || string(password) != "wonderland" {
 		t.Errorf("the password reads %q, %v", password, err)
 	}
-	six, err := newStatus(1, []byte(secret), &net.UDPAddr{IP: net.IPv6loopback})
+	six, err := newStatusRequest(1, []byte(secret), &net.UDPAddr{IP: net.IPv6loopback})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if attributes, err := codec.ParseAttributes(six.wire[headLength:]); err != nil || string(attributes.Get(rfc3162.NASIPv6Address_Type)) != string(net.IPv6loopback) {
+	if attributes, err := codec.ParseAttributes(six.wire[headerLen:]); err != nil || string(attributes.Get(rfc3162.NASIPv6Address_Type)) != string(net.IPv6loopback) {
 		t.Errorf("from an IPv6 address: %v, %v", attributes, err)
 	}
-	if again := testRequest(t, b); bytes.Equal(again.wire[authenticator:headLength], q.wire[authenticator:headLength]) {
+	if again := testRequest(t, b); bytes.Equal(again.wire[authenticatorOffset:headerLen], q.wire[authenticatorOffset:headerLen]) {
 		t.Error("two requests have the same Request Authenticator")
 	}
 }
 
-func TestJudge(t *testing.T) {
+func TestVerifyResponse(t *testing.T) {
 	q := testRequest(t, testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret))
-	group := attribute(rfc2865.Class_Type, "staff")
-	signature := attribute(rfc2869.MessageAuthenticator_Type, strings.Repeat("\x01", md5.Size))
+	group := rawAttribute(rfc2865.Class_Type, "staff")
+	signature := rawAttribute(rfc2869.MessageAuthenticator_Type, strings.Repeat("\x01", md5.Size))
 	answer := func(signed bool) []byte { return respond(q.wire, codec.CodeAccessAccept, signed, secret, group) }
 	for name, tt := range map[string]struct {
-		packet       []byte
-		need, anyway error // with needSigned, and without
+		packet                     []byte
+		wantRequired, wantOptional error // with requiresMessageAuthenticator, and without
 	}{
 		"signed":                  {answer(true), nil, nil},
 		"unsigned":                {answer(false), errUnsigned, nil},
 		"padding behind":          {append(answer(true), 0, 1, 2), nil, nil},
-		"nothing":                 {nil, errShort, errShort},
-		"cut":                     {answer(true)[:30], errShort, errShort},
-		"length below the head":   {rehash(append([]byte{2, 7, 0, 19}, make([]byte, 16)...), q.wire, secret), errShort, errShort},
-		"length beyond all":       {append([]byte{2, 7, 255, 255}, make([]byte, 70000)...), errShort, errShort},
-		"another identifier":      {rehash(func() []byte { b := answer(true); b[1]++; return b }(), q.wire, secret), errStray, errStray},
-		"another secret":          {respond(q.wire, codec.CodeAccessAccept, true, "other"), errForged, errForged},
-		"code changed":            {func() []byte { b := answer(true); b[0] = 3; return b }(), errForged, errForged},
-		"code changed and hashed": {rehash(func() []byte { b := answer(true); b[0] = 3; return b }(), q.wire, secret), errSignature, errSignature},
-		"signature changed":       {respond(q.wire, codec.CodeAccessAccept, false, secret, signature), errSignature, errSignature},
-		"two signatures":          {signedTwice(q.wire), errSignature, errSignature},
-		"short signature":         {respond(q.wire, codec.CodeAccessAccept, false, secret, attribute(rfc2869.MessageAuthenticator_Type, "x")), errSignature, errSignature},
+		"nothing":                 {nil, errTruncated, errTruncated},
+		"cut":                     {answer(true)[:30], errTruncated, errTruncated},
+		"length below the head":   {rehash(append([]byte{2, 7, 0, 19}, make([]byte, 16)...), q.wire, secret), errTruncated, errTruncated},
+		"length beyond all":       {append([]byte{2, 7, 255, 255}, make([]byte, 70000)...), errTruncated, errTruncated},
+		"another identifier":      {rehash(func() []byte { b := answer(true); b[1]++; return b }(), q.wire, secret), errUnknownID, errUnknownID},
+		"another secret":          {respond(q.wire, codec.CodeAccessAccept, true, "other"), errResponseAuthenticator, errResponseAuthenticator},
+		"code changed":            {func() []byte { b := answer(true); b[0] = 3; return b }(), errResponseAuthenticator, errResponseAuthenticator},
+		"code changed and hashed": {rehash(func() []byte { b := answer(true); b[0] = 3; return b }(), q.wire, secret), errMessageAuthenticator, errMessageAuthenticator},
+		"signature changed":       {respond(q.wire, codec.CodeAccessAccept, false, secret, signature), errMessageAuthenticator, errMessageAuthenticator},
+		"two signatures":          {signedTwice(q.wire), errMessageAuthenticator, errMessageAuthenticator},
+		"short signature":         {respond(q.wire, codec.CodeAccessAccept, false, secret, rawAttribute(rfc2869.MessageAuthenticator_Type, "x")), errMessageAuthenticator, errMessageAuthenticator},
 		"attribute of no length":  {respond(q.wire, codec.CodeAccessAccept, true, secret, []byte{25, 0}), errMalformed, errMalformed},
 		"attribute beyond":        {respond(q.wire, codec.CodeAccessAccept, true, secret, []byte{25, 9, 1}), errMalformed, errMalformed},
 		"another kind":            {respond(q.wire, 11, true, secret), nil, nil}, // Access-Challenge
-		"accounting":              {respond(q.wire, codec.CodeAccountingResponse, true, secret), errCode, errCode},
+		"accounting":              {respond(q.wire, codec.CodeAccountingResponse, true, secret), errUnexpectedCode, errUnexpectedCode},
 	} {
 		for _, c := range []struct {
-			need bool
-			want error
-		}{{true, tt.need}, {false, tt.anyway}} {
-			if _, err := q.judge(tt.packet, c.need); !errors.Is(err, c.want) {
-				t.Errorf("%s, signature needed %v: judge = %v, want %v", name, c.need, err, c.want)
+			wantRequired bool
+			want         error
+		}{{true, tt.wantRequired}, {false, tt.wantOptional}} {
+			if _, err := q.verifyResponse(tt.packet, c.wantRequired); !errors.Is(err, c.want) {
+				t.Errorf("%s, signature needed %v: judge = %v, want %v", name, c.wantRequired, err, c.want)
 			}
 		}
 	}
-	if a, err := q.judge(answer(true), true); err != nil || !a.signed || a.Code != codec.CodeAccessAccept || !slices.Equal(a.all(rfc2865.Class_Type), []string{"staff"}) {
+	if a, err := q.verifyResponse(answer(true), true); err != nil || !a.signed || a.Code != codec.CodeAccessAccept || !slices.Equal(a.values(rfc2865.Class_Type), []string{"staff"}) {
 		t.Errorf("judge = %+v, %v", a, err)
 	}
 }
 
 // No bit of an answer can be changed on the way.
-func TestEachBitCounts(t *testing.T) {
+func TestAnyFlippedBitInvalidatesResponse(t *testing.T) {
 	q := testRequest(t, testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret))
-	good := respond(q.wire, codec.CodeAccessReject, true, secret, attribute(rfc2865.Class_Type, "staff"))
+	good := respond(q.wire, codec.CodeAccessReject, true, secret, rawAttribute(rfc2865.Class_Type, "staff"))
 	for bit := range len(good) * 8 {
 		bad := slices.Clone(good)
 		bad[bit/8] ^= 1 << (bit % 8)
-		if _, err := q.judge(bad, true); err == nil {
+		if _, err := q.verifyResponse(bad, true); err == nil {
 			t.Errorf("an answer with bit %d of byte %d changed counts", bit%8, bit/8)
 		}
 	}
 }
 
-func TestUnfit(t *testing.T) {
+func TestProtocolRejectsUnsupportedCredentials(t *testing.T) {
 	long := func(n int) string { return strings.Repeat("x", n) }
 	for _, tt := range []struct {
 		proto, user, password string
@@ -199,24 +199,24 @@ func TestUnfit(t *testing.T) {
 		{"mschapv2", "alice", "\xff", false},
 		{"mschapv2", "alic\xff", "x", false},
 	} {
-		if why := protocols[tt.proto].unfit(tt.user, tt.password); (why == "") != tt.fit {
-			t.Errorf("%s of %.20q, %.20q is unfit because %q, want fit %v", tt.proto, tt.user, tt.password, why, tt.fit)
+		if reason := protocols[tt.proto].rejectReason(tt.user, tt.password); (reason == "") != tt.fit {
+			t.Errorf("%s of %.20q, %.20q is unfit because %q, want fit %v", tt.proto, tt.user, tt.password, reason, tt.fit)
 		}
 	}
 }
 
 // An accepted user's groups are text that nothing else can be mistaken for.
-func TestAccepted(t *testing.T) {
+func TestAcceptResultFiltersGroups(t *testing.T) {
 	b := testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret+",groups=class|filter-id")
 	q := testRequest(t, b)
-	a, err := q.judge(respond(q.wire, codec.CodeAccessAccept, true, secret,
-		attribute(rfc2865.FilterID_Type, "admins"), attribute(rfc2865.Class_Type, "staff"), attribute(rfc2865.Class_Type, "a,admins"),
-		attribute(rfc2865.Class_Type, "x\r\ny"), attribute(rfc2865.Class_Type, "\xff\xfe"), attribute(rfc2865.Class_Type, ""),
-		attribute(rfc2865.UserName_Type, "Alice"), attribute(rfc2865.SessionTimeout_Type, "\x00\x00\x00\x0a")), true)
+	a, err := q.verifyResponse(respond(q.wire, codec.CodeAccessAccept, true, secret,
+		rawAttribute(rfc2865.FilterID_Type, "admins"), rawAttribute(rfc2865.Class_Type, "staff"), rawAttribute(rfc2865.Class_Type, "a,admins"),
+		rawAttribute(rfc2865.Class_Type, "x\r\ny"), rawAttribute(rfc2865.Class_Type, "\xff\xfe"), rawAttribute(rfc2865.Class_Type, ""),
+		rawAttribute(rfc2865.UserName_Type, "Alice"), rawAttribute(rfc2865.SessionTimeout_Type, "\x00\x00\x00\x0a")), true)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := b.accepted("alice", a)
+	r := b.acceptResult("alice", a)
 	if r.Outcome != auth.Accept || r.User != "Alice" || !slices.Equal(r.Groups, []string{"staff", "admins"}) {
 		t.Errorf("accepted = %+v", r)
 	}
@@ -226,15 +226,15 @@ func TestAccepted(t *testing.T) {
 }
 
 // Whatever answers are made of, and whoever made them, nothing panics, and none counts that has no signature.
-func FuzzAnswer(f *testing.F) {
+func FuzzResponse(f *testing.F) {
 	b, _, err := newBackend("realm=R,server=127.0.0.1:1812,proto=mschapv2,groups=class|filter-id,secret=" + secret)
 	if err != nil {
 		f.Fatal(err)
 	}
 	q := testRequest(f, b)
-	f.Add(byte(2), true, true, attribute(rfc2865.Class_Type, "staff"))
-	f.Add(byte(2), true, false, attribute(rfc2865.VendorSpecific_Type, "\x00\x00\x01\x37\x1a\x2d\x01S=0123456789012345678901234567890123456789"))
-	f.Add(byte(11), true, true, attribute(rfc2865.State_Type, ""))
+	f.Add(byte(2), true, true, rawAttribute(rfc2865.Class_Type, "staff"))
+	f.Add(byte(2), true, false, rawAttribute(rfc2865.VendorSpecific_Type, "\x00\x00\x01\x37\x1a\x2d\x01S=0123456789012345678901234567890123456789"))
+	f.Add(byte(11), true, true, rawAttribute(rfc2865.State_Type, ""))
 	f.Add(byte(3), true, true, []byte{25, 1, 0})
 	f.Add(byte(2), false, false, q.wire)
 	f.Fuzz(func(t *testing.T, code byte, made, signed bool, data []byte) {
@@ -242,18 +242,18 @@ func FuzzAnswer(f *testing.F) {
 		if made {
 			packet = respond(q.wire, codec.Code(code), signed, secret, data)
 		}
-		a, err := q.judge(packet, true)
+		a, err := q.verifyResponse(packet, true)
 		if err != nil {
 			return
 		}
 		if !made || !signed {
 			t.Fatalf("the answer %x counts", packet)
 		}
-		if a.Code == codec.CodeAccessAccept && q.proven(a.Packet) == nil {
+		if a.Code == codec.CodeAccessAccept && q.verifyServer(a.Packet) == nil {
 			t.Fatalf("the answer %x proves a password", packet)
 		}
-		for _, group := range b.accepted("alice", a).Groups {
-			if !isName(group) || strings.Contains(group, ",") {
+		for _, group := range b.acceptResult("alice", a).Groups {
+			if !isValidName(group) || strings.Contains(group, ",") {
 				t.Fatalf("a group is %q", group)
 			}
 		}
@@ -261,20 +261,20 @@ func FuzzAnswer(f *testing.F) {
 }
 
 // The packets of a stream are found again, however they come, and a wrong length ends it.
-func FuzzFramed(f *testing.F) {
+func FuzzReadStreamPacket(f *testing.F) {
 	f.Add([]byte{2, 0, 0, 20})
 	f.Add(slices.Concat([]byte{2, 0, 0, 20}, make([]byte, 16), []byte{3, 1, 0, 21}, make([]byte, 17)))
 	f.Add([]byte{2, 0, 0, 19, 0})
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		r := bytes.NewReader(stream)
-		buf := make([]byte, mostLength)
+		buf := make([]byte, maxPacketLen)
 		for {
 			start := len(stream) - r.Len()
-			packet, err := framed(r, buf)
+			packet, err := readStreamPacket(r, buf)
 			if err != nil {
 				return
 			}
-			if len(packet) < headLength || !bytes.Equal(packet, stream[start:start+len(packet)]) {
+			if len(packet) < headerLen || !bytes.Equal(packet, stream[start:start+len(packet)]) {
 				t.Fatalf("at %d of %x is %x", start, stream, packet)
 			}
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // The example of docs/auth.md, with a dead server before the real one.
-func TestPageExample(t *testing.T) {
+func TestDocsExample(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	file := filepath.Join(t.TempDir(), "radius.secret")
 	if err := os.WriteFile(file, []byte(secret+"\n"), 0o600); err != nil {

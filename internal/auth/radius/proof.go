@@ -14,28 +14,28 @@ import (
 	"layeh.com/radius/vendors/microsoft"
 )
 
-// protocol is how a request proves that the user knows the password.
-type protocol struct {
-	longest int  // bytes of a password that it can carry
-	utf8    bool // it carries no password that is not valid UTF-8
-	// prove puts the proof into p. What it returns, if anything, checks the server's own.
-	prove func(p *codec.Packet, user, password string) (proven func(a *codec.Packet) error, err error)
+// authProtocol is how a request proves that the user knows the password.
+type authProtocol struct {
+	maxPasswordBytes int  // bytes of a password that it can carry
+	utf8             bool // it carries no password that is not valid UTF-8
+	// addCredentials puts the proof into p. What it returns, if anything, checks the server's own.
+	addCredentials func(p *codec.Packet, user, password string) (verifyServer func(a *codec.Packet) error, err error)
 }
 
-var protocols = map[string]protocol{
-	"pap":      {longest: 128, prove: pap},
-	"chap":     {longest: 1024, prove: chap},
-	"mschapv2": {longest: 256, utf8: true, prove: mschapv2},
+var protocols = map[string]authProtocol{
+	"pap":      {maxPasswordBytes: 128, addCredentials: addPAP},
+	"chap":     {maxPasswordBytes: 1024, addCredentials: addCHAP},
+	"mschapv2": {maxPasswordBytes: 256, utf8: true, addCredentials: addMSCHAPv2},
 }
 
-// unfit says why a login is refused before anything is sent; "" if it is not.
-func (o protocol) unfit(user, password string) string {
+// rejectReason says why a login is refused before anything is sent; "" if it is not.
+func (o authProtocol) rejectReason(user, password string) string {
 	switch {
 	case user == "" || password == "":
 		return "the user or the password is empty"
 	case len(user) > 253:
 		return "the user has more than 253 bytes"
-	case len(password) > o.longest:
+	case len(password) > o.maxPasswordBytes:
 		return "the password is longer than the protocol can carry"
 	case strings.ContainsFunc(user+password, func(c rune) bool { return c < ' ' || c == 0x7f }):
 		return "the user or the password has a control byte in it"
@@ -45,19 +45,19 @@ func (o protocol) unfit(user, password string) string {
 	return ""
 }
 
-// pap hides the password under the secret: RFC 2865, 5.2.
-func pap(p *codec.Packet, _, password string) (func(*codec.Packet) error, error) {
+// addPAP hides the password under the secret: RFC 2865, 5.2.
+func addPAP(p *codec.Packet, _, password string) (func(*codec.Packet) error, error) {
 	padded := make([]byte, (len(password)+15)/16*16) // the library reads 16 bytes of it, whatever its length
 	copy(padded, password)
 	hidden, err := codec.NewUserPassword(padded, p.Secret, p.Authenticator[:])
 	if err != nil {
 		return nil, err
 	}
-	return nil, add(p, rfc2865.UserPassword_Type, hidden)
+	return nil, addAttribute(p, rfc2865.UserPassword_Type, hidden)
 }
 
-// chap answers a challenge of our own: RFC 2865, 5.3 and 5.40. The server must have the password in clear text.
-func chap(p *codec.Packet, _, password string) (func(*codec.Packet) error, error) {
+// addCHAP answers a challenge of our own: RFC 2865, 5.3 and 5.40. The server must have the password in clear text.
+func addCHAP(p *codec.Packet, _, password string) (func(*codec.Packet) error, error) {
 	random := make([]byte, 17)
 	rand.Read(random) // it never fails
 	id, challenge := random[:1:1], random[1:]
@@ -66,14 +66,14 @@ func chap(p *codec.Packet, _, password string) (func(*codec.Packet) error, error
 	h.Write([]byte(password))
 	h.Write(challenge)
 	return nil, errors.Join(
-		add(p, rfc2865.CHAPPassword_Type, h.Sum(id)),
-		add(p, rfc2865.CHAPChallenge_Type, challenge))
+		addAttribute(p, rfc2865.CHAPPassword_Type, h.Sum(id)),
+		addAttribute(p, rfc2865.CHAPChallenge_Type, challenge))
 }
 
-var errUnproven = errors.New("the server accepts, and does not prove that it knows the password")
+var errServerNotAuthenticated = errors.New("the server accepts, and does not prove that it knows the password")
 
-// mschapv2 is RFC 2759 in the attributes of RFC 2548, 2.3. The server proves that it knows the password, too.
-func mschapv2(p *codec.Packet, user, password string) (func(*codec.Packet) error, error) {
+// addMSCHAPv2 is RFC 2759 in the attributes of RFC 2548, 2.3. The server proves that it knows the password, too.
+func addMSCHAPv2(p *codec.Packet, user, password string) (func(*codec.Packet) error, error) {
 	random := make([]byte, 33)
 	rand.Read(random) // it never fails
 	id, challenge, peer := random[0], random[1:17], random[17:]
@@ -92,12 +92,12 @@ func mschapv2(p *codec.Packet, user, password string) (func(*codec.Packet) error
 	response[0] = id
 	copy(response[2:], peer)
 	copy(response[26:], nt)
-	proven := func(a *codec.Packet) error {
+	verifyServer := func(a *codec.Packet) error {
 		success, err := microsoft.MSCHAP2Success_Lookup(a)
 		if err != nil || subtle.ConstantTimeCompare(success, append([]byte{id}, want...)) != 1 {
-			return errUnproven
+			return errServerNotAuthenticated
 		}
 		return nil
 	}
-	return proven, errors.Join(microsoft.MSCHAPChallenge_Add(p, challenge), microsoft.MSCHAP2Response_Add(p, response))
+	return verifyServer, errors.Join(microsoft.MSCHAPChallenge_Add(p, challenge), microsoft.MSCHAP2Response_Add(p, response))
 }

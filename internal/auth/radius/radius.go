@@ -33,8 +33,8 @@ func build(args string, s *router.Scope) (auth.Authenticator, error) {
 // many requests at once.
 type Backend struct {
 	auth.Common
-	settings
-	servers []*server
+	ruleOptions
+	servers []*radiusServer
 }
 
 // Scheme implements auth.Authenticator.
@@ -48,11 +48,11 @@ func (b *Backend) Challenge() string {
 // Authenticate implements auth.Authenticator. An Access-Challenge is a Reject: a browser cannot answer it. No
 // attribute of an answer is ever part of Reason.
 func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Result {
-	if why := b.protocol.unfit(c.User, c.Password); why != "" {
-		return auth.Result{Reason: why}
+	if reason := b.protocol.rejectReason(c.User, c.Password); reason != "" {
+		return auth.Result{Reason: reason}
 	}
-	q, a, err := b.ask(ctx, func(s *server) maker {
-		return func(id byte, local net.Addr) (*request, error) { return b.login(c, id, s.secret, local) }
+	q, a, err := b.sendWithFailover(ctx, func(s *radiusServer) requestBuilder {
+		return func(id byte, local net.Addr) (*request, error) { return b.newAccessRequest(c, id, s.secret, local) }
 	})
 	switch {
 	case err != nil:
@@ -62,40 +62,40 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	case a.Code != codec.CodeAccessAccept:
 		return auth.Result{Reason: "the server has a further question (Access-Challenge)"}
 	}
-	if q.proven != nil {
-		if err := q.proven(a.Packet); err != nil {
+	if q.verifyServer != nil {
+		if err := q.verifyServer(a.Packet); err != nil {
 			return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}
 		}
 	}
-	return b.accepted(c.User, a)
+	return b.acceptResult(c.User, a)
 }
 
-// login is the Access-Request.
-func (b *Backend) login(c auth.Credentials, id byte, secret []byte, local net.Addr) (*request, error) {
+// newAccessRequest is the Access-Request.
+func (b *Backend) newAccessRequest(c auth.Credentials, id byte, secret []byte, local net.Addr) (*request, error) {
 	p := newPacket(codec.CodeAccessRequest, id, secret)
-	if err := add(p, rfc2865.UserName_Type, []byte(c.User)); err != nil {
+	if err := addAttribute(p, rfc2865.UserName_Type, []byte(c.User)); err != nil {
 		return nil, err
 	}
-	proven, err := b.protocol.prove(p, c.User, c.Password)
+	verifyServer, err := b.protocol.addCredentials(p, c.User, c.Password)
 	if err != nil {
 		return nil, err
 	}
-	if err := b.describe(p, c.Remote, local); err != nil {
+	if err := b.addNASAttributes(p, c.Remote, local); err != nil {
 		return nil, err
 	}
 	wire, err := sign(p)
-	return &request{wire: wire, secret: secret, proven: proven}, err
+	return &request{wire: wire, secret: secret, verifyServer: verifyServer}, err
 }
 
-// accepted is what an Access-Accept says of the user.
-func (b *Backend) accepted(user string, a answer) auth.Result {
+// acceptResult is what an Access-Accept says of the user.
+func (b *Backend) acceptResult(user string, a response) auth.Result {
 	r := auth.Result{Outcome: auth.Accept, User: user}
-	if names := a.all(rfc2865.UserName_Type); len(names) == 1 && isName(names[0]) {
+	if names := a.values(rfc2865.UserName_Type); len(names) == 1 && isValidName(names[0]) {
 		r.User = names[0]
 	}
 	for _, t := range b.groups {
-		for _, group := range a.all(t) {
-			if isName(group) && !strings.Contains(group, ",") {
+		for _, group := range a.values(t) {
+			if isValidName(group) && !strings.Contains(group, ",") {
 				r.Groups = append(r.Groups, group)
 			}
 		}
@@ -106,23 +106,23 @@ func (b *Backend) accepted(user string, a answer) auth.Result {
 	return r
 }
 
-// ask asks the servers that are alive one after the other, each for its share of the time, or gives those that
+// sendWithFailover asks the servers that are alive one after the other, each for its share of the time, or gives those that
 // are dead their chance.
-func (b *Backend) ask(ctx context.Context, login func(*server) maker) (*request, answer, error) {
+func (b *Backend) sendWithFailover(ctx context.Context, login func(*radiusServer) requestBuilder) (*request, response, error) {
 	end := time.Now().Add(b.timeLeft(ctx))
-	servers, why := b.candidates(login)
+	servers, failures := b.candidates(login)
 	for i, s := range servers {
 		share := time.Until(end) / time.Duration(len(servers)-i)
-		c, a, err := s.ask(ctx, share, login(s))
+		c, a, err := s.roundTrip(ctx, share, login(s))
 		if err == nil {
 			return c.request, a, nil
 		}
-		why = append(why, fmt.Sprintf("%s: %v", s.addr, err))
+		failures = append(failures, fmt.Sprintf("%s: %v", s.addr, err))
 		if ctx.Err() != nil {
 			break
 		}
 	}
-	return nil, answer{}, fmt.Errorf("radius: %s", strings.Join(why, "; "))
+	return nil, response{}, fmt.Errorf("radius: %s", strings.Join(failures, "; "))
 }
 
 // timeLeft ends before ctx does, so that there is time to say why.
@@ -136,43 +136,43 @@ func (b *Backend) timeLeft(ctx context.Context) time.Duration {
 
 // candidates are the servers to ask: those that are alive, while dead ones have their chance beside; else the dead
 // ones whose chance this is. why is what keeps out the others.
-func (b *Backend) candidates(login func(*server) maker) (alive []*server, why []string) {
-	var chances []*server
+func (b *Backend) candidates(login func(*radiusServer) requestBuilder) (alive []*radiusServer, failures []string) {
+	var probes []*radiusServer
 	for _, s := range b.servers {
 		switch {
 		case s.alive():
 			alive = append(alive, s)
-		case s.chance(time.Now()):
-			chances = append(chances, s)
+		case s.probeDue(time.Now()):
+			probes = append(probes, s)
 		default:
-			why = append(why, fmt.Sprintf("%s: %v", s.addr, s.dying()))
+			failures = append(failures, fmt.Sprintf("%s: %v", s.addr, s.downError()))
 		}
 	}
 	if len(alive) == 0 {
-		return chances, why
+		return probes, failures
 	}
-	for _, s := range chances {
-		s.revive(login(s))
+	for _, s := range probes {
+		s.probeInBackground(login(s))
 	}
-	return alive, why
+	return alive, failures
 }
 
 // Probe says whether any of the servers is there: it asks those that know Status-Server, and believes of the
 // others what the last logins showed.
 func (b *Backend) Probe(ctx context.Context) error {
-	var why []string
+	var failures []string
 	for _, s := range b.servers {
 		err := s.probe(ctx, b.timeLeft(ctx))
 		if err == nil {
 			return nil
 		}
-		why = append(why, fmt.Sprintf("%s: %v", s.addr, err))
+		failures = append(failures, fmt.Sprintf("%s: %v", s.addr, err))
 	}
-	return fmt.Errorf("radius: %s", strings.Join(why, "; "))
+	return fmt.Errorf("radius: %s", strings.Join(failures, "; "))
 }
 
 // Servers are those of the rule, in its order.
-func (b *Backend) Servers() (all []*auth.Health) {
+func (b *Backend) Servers() (all []*auth.ServerHealth) {
 	for _, s := range b.servers {
 		all = append(all, s.health)
 	}

@@ -35,8 +35,8 @@ func login(b *Backend, user, password string) auth.Result {
 	return b.Authenticate(context.Background(), auth.Credentials{User: user, Password: password, Remote: "192.0.2.1"})
 }
 
-// rule is the arguments for a server, with more of them.
-func rule(server string, more ...string) string {
+// ruleArgs is the arguments for a server, with more of them.
+func ruleArgs(server string, more ...string) string {
 	return "realm=R,server=" + server + "," + strings.Join(append(more, "secret="+secret), ",")
 }
 
@@ -44,8 +44,8 @@ func TestEveryProtocol(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	for _, proto := range []string{"pap", "chap", "mschapv2"} {
 		for port, b := range map[string]*Backend{
-			"strict": testBackend(t, rule(f.strict, "proto="+proto, "groups=class|filter-id")),
-			"old":    testBackend(t, rule(f.old, "proto="+proto, "groups=class|filter-id", "message_authenticator=auto")),
+			"strict": testBackend(t, ruleArgs(f.strict, "proto="+proto, "groups=class|filter-id")),
+			"old":    testBackend(t, ruleArgs(f.old, "proto="+proto, "groups=class|filter-id", "message_authenticator=auto")),
 		} {
 			for _, tt := range []struct {
 				user, password string
@@ -84,9 +84,9 @@ func TestEveryProtocol(t *testing.T) {
 }
 
 // Through the whole stack a browser sees the right status.
-func TestMenu(t *testing.T) {
+func TestStatusCodesThroughRouter(t *testing.T) {
 	f := startFreeRADIUS(t, false)
-	nobody := testenv.Addr(t)
+	unusedAddr := testenv.Addr(t)
 	stack := auth.New(auth.Config{})
 	t.Cleanup(func() { stack.Close() })
 	for _, tt := range []struct {
@@ -94,9 +94,9 @@ func TestMenu(t *testing.T) {
 		status               int
 		body                 string
 	}{
-		{rule(f.strict, "groups=class"), "carol", "hunter2", 200, "[carol staff,ops]"},
-		{rule(f.strict), "carol", "hunter3", 401, "Unauthorized"},
-		{rule(nobody), "carol", "hunter2", 503, ""},
+		{ruleArgs(f.strict, "groups=class"), "carol", "hunter2", 200, "[carol staff,ops]"},
+		{ruleArgs(f.strict), "carol", "hunter3", 401, "Unauthorized"},
+		{ruleArgs(unusedAddr), "carol", "hunter2", 503, ""},
 	} {
 		var rules []router.Rule
 		for _, action := range []string{"radius:" + tt.args, "clearheaders:200 OK", "send:[${REMOTE_USER} ${REMOTE_GROUPS}]", "break:"} {
@@ -120,11 +120,11 @@ func TestMenu(t *testing.T) {
 }
 
 // The server is told where a login comes from, and may refuse it from elsewhere: it is asked for each client.
-func TestEachClientIsAskedFor(t *testing.T) {
+func TestCacheIsPerClientAddress(t *testing.T) {
 	r := startRelay(t, startFreeRADIUS(t, false).strict)
 	stack := auth.New(auth.Config{})
 	t.Cleanup(func() { stack.Close() })
-	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "radius:" + rule(r.addr, "retries=0"), Where: "app.ini:1"}, {Table: "route", Kind: router.Run, Action: "return:204", Where: "app.ini:2"}}
+	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "radius:" + ruleArgs(r.addr, "retries=0"), Where: "app.ini:1"}, {Table: "route", Kind: router.Run, Action: "return:204", Where: "app.ini:2"}}
 	site, err := router.Compile(rules, router.Core().With(Menu(stack)), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -135,13 +135,13 @@ func TestEachClientIsAskedFor(t *testing.T) {
 		req.SetBasicAuth("alice", "wonderland")
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, req)
-		if want := []int{1, 1, 2}[i]; w.Code != 204 || r.asked() != want {
-			t.Errorf("from %s: %d, and the server was asked %d times, want %d", from, w.Code, r.asked(), want)
+		if want := []int{1, 1, 2}[i]; w.Code != 204 || r.requestCount() != want {
+			t.Errorf("from %s: %d, and the server was asked %d times, want %d", from, w.Code, r.requestCount(), want)
 		}
 	}
 }
 
-func TestSettings(t *testing.T) {
+func TestArgumentValidation(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, text string, mode os.FileMode) string {
 		path := filepath.Join(dir, name)
@@ -192,7 +192,7 @@ func TestSettings(t *testing.T) {
 		}
 	}
 	for args, notices := range map[string]int{
-		rule("h:1"): 0,
+		ruleArgs("h:1"): 0,
 		`realm=a\,b,server=h:1|[::1]:2,secret=0123456789abcde,nas_address=::1,retries=0,timeout=500ms`: 1,
 		"realm=,server=h:1,secret_file=" + good:                                                        0,
 		"realm=R,server=h:1,transport=tls":                                                             0,
@@ -213,56 +213,56 @@ func TestSettings(t *testing.T) {
 
 // What a stranger between client and server can do never lets in who has the wrong password, and what does not
 // prove itself does not keep out who has the right one: the true answer comes behind.
-func TestForgeries(t *testing.T) {
+func TestForgedResponsesAreDiscarded(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.strict)
-	b := testBackend(t, rule(r.addr, "retries=0"))
-	accept := func(w *way) []byte { return respond(w.request, codec.CodeAccessAccept, true, secret) }
+	b := testBackend(t, ruleArgs(r.addr, "retries=0"))
+	accept := func(w *relaySession) []byte { return respond(w.request, codec.CodeAccessAccept, true, secret) }
 	for name, tt := range map[string]struct {
-		forge func(w *way, packet []byte) [][]byte
-		why   error // counted for each packet; nil: the kernel keeps it away
+		forge  func(w *relaySession, packet []byte) [][]byte
+		reason error // counted for each packet; nil: the kernel keeps it away
 	}{
-		"code flipped": {func(w *way, packet []byte) [][]byte {
+		"code flipped": {func(w *relaySession, packet []byte) [][]byte {
 			packet[0] = byte(codec.CodeAccessAccept)
 			return [][]byte{packet}
-		}, errForged},
-		"code flipped, and hashed again": {func(w *way, packet []byte) [][]byte {
+		}, errResponseAuthenticator},
+		"code flipped, and hashed again": {func(w *relaySession, packet []byte) [][]byte {
 			packet[0] = byte(codec.CodeAccessAccept)
 			return [][]byte{rehash(packet, w.request, secret)}
-		}, errSignature},
-		"hashed, and not signed": {func(w *way, packet []byte) [][]byte {
+		}, errMessageAuthenticator},
+		"hashed, and not signed": {func(w *relaySession, packet []byte) [][]byte {
 			return [][]byte{respond(w.request, codec.CodeAccessAccept, false, secret)}
 		}, errUnsigned},
-		"another secret": {func(w *way, packet []byte) [][]byte {
+		"another secret": {func(w *relaySession, packet []byte) [][]byte {
 			return [][]byte{respond(w.request, codec.CodeAccessAccept, true, "guessed")}
-		}, errForged},
-		"another identifier": {func(w *way, packet []byte) [][]byte {
+		}, errResponseAuthenticator},
+		"another identifier": {func(w *relaySession, packet []byte) [][]byte {
 			p := accept(w)
 			p[1]++
 			return [][]byte{rehash(p, w.request, secret)}
-		}, errStray},
-		"cut": {func(w *way, packet []byte) [][]byte {
+		}, errUnknownID},
+		"cut": {func(w *relaySession, packet []byte) [][]byte {
 			p := accept(w)
 			return [][]byte{p[:len(p)-1], p[:20], p[:1], {}}
 		}, nil},
-		"the request": {func(w *way, packet []byte) [][]byte { return [][]byte{w.request} }, errForged},
+		"the request": {func(w *relaySession, packet []byte) [][]byte { return [][]byte{w.request} }, errResponseAuthenticator},
 	} {
 		t.Run(name, func(t *testing.T) {
-			before := b.servers[0].discards(tt.why)
+			before := b.servers[0].discards(tt.reason)
 			packets := 0
-			r.onAnswer(func(w *way, packet []byte) {
+			r.onResponse(func(w *relaySession, packet []byte) {
 				for _, p := range tt.forge(w, slices.Clone(packet)) {
 					packets++
-					w.back(p)
+					w.sendToClient(p)
 				}
-				w.back(packet)
+				w.sendToClient(packet)
 			})
 			if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
 				t.Errorf("the wrong password gives %+v", got)
 			}
-			r.asked() // the relay is done
-			if got := b.servers[0].discards(tt.why) - before; tt.why != nil && got != packets {
-				t.Errorf("%d packets were passed over because %v, want %d", got, tt.why, packets)
+			r.requestCount() // the relay is done
+			if got := b.servers[0].discards(tt.reason) - before; tt.reason != nil && got != packets {
+				t.Errorf("%d packets were passed over because %v, want %d", got, tt.reason, packets)
 			}
 			if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 				t.Errorf("the right password gives %+v", got)
@@ -270,33 +270,33 @@ func TestForgeries(t *testing.T) {
 		})
 	}
 	t.Run("another port", func(t *testing.T) {
-		r.onAnswer(func(w *way, packet []byte) {
-			w.backFromElsewhere(accept(w))
-			w.back(packet)
+		r.onResponse(func(w *relaySession, packet []byte) {
+			w.sendFromOtherPort(accept(w))
+			w.sendToClient(packet)
 		})
 		if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
 			t.Errorf("the wrong password gives %+v", got)
 		}
-		r.onAnswer(func(w *way, packet []byte) { w.back(accept(w)) }) // the same packet, so that it is known to be good
+		r.onResponse(func(w *relaySession, packet []byte) { w.sendToClient(accept(w)) }) // the same packet, so that it is known to be good
 		if got := login(b, "alice", "wrong"); got.Outcome != auth.Accept {
 			t.Errorf("what should have convinced gives %+v", got)
 		}
 	})
 	t.Run("replayed", func(t *testing.T) {
 		var old []byte
-		r.onAnswer(func(w *way, packet []byte) {
+		r.onResponse(func(w *relaySession, packet []byte) {
 			old = packet
-			w.back(packet)
+			w.sendToClient(packet)
 		})
 		if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 			t.Fatalf("the right password gives %+v", got)
 		}
-		r.onAnswer(func(w *way, packet []byte) {
+		r.onResponse(func(w *relaySession, packet []byte) {
 			again := slices.Clone(old)
 			again[1] = packet[1]
-			w.back(old)
-			w.back(again)
-			w.back(packet)
+			w.sendToClient(old)
+			w.sendToClient(again)
+			w.sendToClient(packet)
 		})
 		if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
 			t.Errorf("an old answer lets in: %+v", got)
@@ -304,38 +304,40 @@ func TestForgeries(t *testing.T) {
 	})
 }
 
-func (s *server) discards(why error) int {
+func (s *radiusServer) discards(reason error) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.discarded[why]
+	return s.discarded[reason]
 }
 
 // What message_authenticator= says of servers that do not sign.
-func TestSigning(t *testing.T) {
+func TestMessageAuthenticatorPolicy(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.old)
-	reject := func(w *way, packet []byte) { // behind what the server says, so that nobody waits for what does not come
-		w.back(packet)
-		w.back(respond(w.request, codec.CodeAccessReject, true, secret))
+	reject := func(w *relaySession, packet []byte) { // behind what the server says, so that nobody waits for what does not come
+		w.sendToClient(packet)
+		w.sendToClient(respond(w.request, codec.CodeAccessReject, true, secret))
 	}
-	r.onAnswer(reject)
-	if got := login(testBackend(t, rule(r.addr)), "alice", "wonderland"); got.Outcome != auth.Reject {
+	r.onResponse(reject)
+	if got := login(testBackend(t, ruleArgs(r.addr)), "alice", "wonderland"); got.Outcome != auth.Reject {
 		t.Errorf("require: an unsigned answer gives %+v", got)
 	}
-	sticky := testBackend(t, rule(r.addr, "message_authenticator=auto"))
-	open := testBackend(t, rule(r.addr, "message_authenticator=optional"))
+	sticky := testBackend(t, ruleArgs(r.addr, "message_authenticator=auto"))
+	open := testBackend(t, ruleArgs(r.addr, "message_authenticator=optional"))
 	for _, b := range []*Backend{sticky, open} {
 		if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 			t.Errorf("auto and optional: an unsigned answer gives %+v", got)
 		}
 	}
-	r.onAnswer(func(w *way, packet []byte) { w.back(respond(w.request, codec.CodeAccessAccept, true, secret)) })
+	r.onResponse(func(w *relaySession, packet []byte) {
+		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, secret))
+	})
 	for _, b := range []*Backend{sticky, open} {
 		if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 			t.Errorf("a signed answer gives %+v", got)
 		}
 	}
-	r.onAnswer(reject)
+	r.onResponse(reject)
 	if got := login(sticky, "alice", "wonderland"); got.Outcome != auth.Reject {
 		t.Errorf("auto: an unsigned answer of a server that has signed gives %+v", got)
 	}
@@ -345,17 +347,19 @@ func TestSigning(t *testing.T) {
 }
 
 // A server that accepts and does not know the password is no better than none.
-func TestServerProvesThePassword(t *testing.T) {
+func TestMSCHAPv2RequiresServerAuthentication(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.strict)
-	b := testBackend(t, rule(r.addr, "proto=mschapv2"))
-	r.onAnswer(func(w *way, packet []byte) { w.back(respond(w.request, codec.CodeAccessAccept, true, secret)) })
+	b := testBackend(t, ruleArgs(r.addr, "proto=mschapv2"))
+	r.onResponse(func(w *relaySession, packet []byte) {
+		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, secret))
+	})
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "does not prove") {
 		t.Errorf("without a proof: %+v", got)
 	}
-	r.onAnswer(func(w *way, packet []byte) {
+	r.onResponse(func(w *relaySession, packet []byte) {
 		proof := "\x00\x00\x01\x37\x1a\x2d\x00S=" + strings.Repeat("0", 40)
-		w.back(respond(w.request, codec.CodeAccessAccept, true, secret, attribute(rfc2865.VendorSpecific_Type, proof)))
+		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, secret, rawAttribute(rfc2865.VendorSpecific_Type, proof)))
 	})
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "does not prove") {
 		t.Errorf("with a wrong proof: %+v", got)
@@ -363,43 +367,43 @@ func TestServerProvesThePassword(t *testing.T) {
 }
 
 // Packets get lost, come late, and come twice.
-func TestBadNetwork(t *testing.T) {
+func TestLoginSurvivesLossDelayAndDuplication(t *testing.T) {
 	f := startFreeRADIUS(t, false)
-	nth := func(n int, do func(w *way, packet []byte)) func(w *way, packet []byte) {
+	nth := func(n int, do func(w *relaySession, packet []byte)) func(w *relaySession, packet []byte) {
 		seen := 0
-		return func(w *way, packet []byte) {
+		return func(w *relaySession, packet []byte) {
 			if seen++; seen == n {
 				do(w, packet)
 			}
 		}
 	}
-	type hook = func(w *way, packet []byte)
+	type hook = func(w *relaySession, packet []byte)
 	var held []byte
 	for name, tt := range map[string]struct {
 		request, answer hook
 		requests        int
 	}{
-		"first request lost":       {nth(2, func(w *way, p []byte) { w.up.Write(p) }), nil, 2},
-		"two requests lost":        {nth(3, func(w *way, p []byte) { w.up.Write(p) }), nil, 3},
-		"first answer lost":        {nil, nth(2, func(w *way, p []byte) { w.back(p) }), 2},
-		"every request twice":      {func(w *way, p []byte) { w.up.Write(p); w.up.Write(p) }, nil, 1},
-		"every answer three times": {nil, func(w *way, p []byte) { w.back(p); w.back(p); w.back(p) }, 1},
-		"answer late": {func(w *way, p []byte) { // until the request is sent again, which the server never sees
+		"first request lost":       {nth(2, func(w *relaySession, p []byte) { w.up.Write(p) }), nil, 2},
+		"two requests lost":        {nth(3, func(w *relaySession, p []byte) { w.up.Write(p) }), nil, 3},
+		"first answer lost":        {nil, nth(2, func(w *relaySession, p []byte) { w.sendToClient(p) }), 2},
+		"every request twice":      {func(w *relaySession, p []byte) { w.up.Write(p); w.up.Write(p) }, nil, 1},
+		"every answer three times": {nil, func(w *relaySession, p []byte) { w.sendToClient(p); w.sendToClient(p); w.sendToClient(p) }, 1},
+		"answer late": {func(w *relaySession, p []byte) { // until the request is sent again, which the server never sees
 			if held != nil {
-				w.back(held)
+				w.sendToClient(held)
 				return
 			}
 			w.up.Write(p)
-		}, func(w *way, p []byte) { held = p }, 2},
+		}, func(w *relaySession, p []byte) { held = p }, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := startRelay(t, f.strict)
 			r.onRequest(tt.request)
-			r.onAnswer(tt.answer)
-			if got := login(testBackend(t, rule(r.addr, "timeout=20")), "alice", "wonderland"); got.Outcome != auth.Accept {
+			r.onResponse(tt.answer)
+			if got := login(testBackend(t, ruleArgs(r.addr, "timeout=20")), "alice", "wonderland"); got.Outcome != auth.Accept {
 				t.Errorf("%+v", got)
 			}
-			if got := r.asked(); got < tt.requests { // a slow machine has one more sent
+			if got := r.requestCount(); got < tt.requests { // a slow machine has one more sent
 				t.Errorf("%d requests were sent, want %d", got, tt.requests)
 			}
 		})
@@ -407,20 +411,20 @@ func TestBadNetwork(t *testing.T) {
 }
 
 // Who does not answer is told of, and costs the time of the rule once; the next ones are told at once.
-func TestNobodyAnswers(t *testing.T) {
+func TestUnresponsiveServerIsMarkedDown(t *testing.T) {
 	black := loopback(t)
-	b := testBackend(t, rule(black.LocalAddr().String(), "timeout=300ms", "retries=1"))
+	b := testBackend(t, ruleArgs(black.LocalAddr().String(), "timeout=300ms", "retries=1"))
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "no answer in") {
 		t.Fatalf("%+v", got)
 	}
 	s := b.servers[0]
-	s.chance(time.Now())
+	s.probeDue(time.Now())
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "taken for dead") {
 		t.Errorf("while it is dead: %+v", got)
 	}
 	// The client may go before.
 	ctx, cancel := context.WithCancel(context.Background())
-	other := testBackend(t, rule(black.LocalAddr().String()))
+	other := testBackend(t, ruleArgs(black.LocalAddr().String()))
 	cancel()
 	if got := other.Authenticate(ctx, auth.Credentials{User: "a", Password: "b"}); got.Outcome != auth.Unavailable {
 		t.Errorf("after the client left: %+v", got)
@@ -431,28 +435,30 @@ func TestNobodyAnswers(t *testing.T) {
 	// A wrong secret looks the same, but for what is said of it.
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.old)
-	r.onAnswer(func(w *way, packet []byte) { w.back(respond(w.request, codec.CodeAccessAccept, true, "other")) })
-	wrong := testBackend(t, rule(r.addr, "timeout=3"))
+	r.onResponse(func(w *relaySession, packet []byte) {
+		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, "other"))
+	})
+	wrong := testBackend(t, ruleArgs(r.addr, "timeout=3"))
 	if got := login(wrong, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "is the secret the same") {
 		t.Errorf("with answers by another secret: %+v", got)
 	}
 }
 
 // Health is a matter of what was heard, and when.
-func TestHealth(t *testing.T) {
+func TestServerHealthTransitions(t *testing.T) {
 	s := newServer("h:1")
-	c := &call{line: &line{}}
+	c := &pendingRequest{serverConn: &serverConn{}}
 	start := time.Now()
-	s.hear(false)
-	if s.silent(c, start, time.Millisecond); !s.alive() {
+	s.recordResponse(false)
+	if s.handleTimeout(c, start, time.Millisecond); !s.alive() {
 		t.Error("dead, though it answered another request meanwhile")
 	}
-	if s.silent(c, time.Now(), time.Hour); !s.alive() {
+	if s.handleTimeout(c, time.Now(), time.Hour); !s.alive() {
 		t.Error("dead, though nobody waited long")
 	}
-	s.heard = start.Add(-time.Minute)
-	down := s.whileAlive()
-	if s.silent(c, time.Now().Add(-time.Second), time.Second); s.alive() {
+	s.lastResponse = start.Add(-time.Minute)
+	down := s.downSignal()
+	if s.handleTimeout(c, time.Now().Add(-time.Second), time.Second); s.alive() {
 		t.Error("alive, though it was silent all the time")
 	}
 	select {
@@ -460,26 +466,26 @@ func TestHealth(t *testing.T) {
 	default:
 		t.Error("who waits is not told that it is dead")
 	}
-	if s.whileAlive() != nil {
+	if s.downSignal() != nil {
 		t.Error("who gives it a chance is told that it is dead")
 	}
 	now := time.Now()
-	if !s.chance(now) || s.chance(now.Add(tryEvery-1)) || !s.chance(now.Add(tryEvery)) {
+	if !s.probeDue(now) || s.probeDue(now.Add(probeInterval-1)) || !s.probeDue(now.Add(probeInterval)) {
 		t.Error("it has not one chance a second")
 	}
-	if s.hear(false); !s.alive() || s.chance(now.Add(time.Hour)) {
+	if s.recordResponse(false); !s.alive() || s.probeDue(now.Add(time.Hour)) {
 		t.Error("dead after an answer")
 	}
 }
 
-func TestWaits(t *testing.T) {
+func TestRetransmitTimeouts(t *testing.T) {
 	for range 100 {
 		for _, tt := range []struct {
 			within  time.Duration
 			resends int
 			first   time.Duration
 		}{{5 * time.Second, 2, 5 * time.Second / 7}, {time.Minute, 3, time.Second}, {time.Second, 0, time.Second}, {0, 2, 0}} {
-			all := waits(tt.within, tt.resends)
+			all := retransmitTimeouts(tt.within, tt.resends)
 			var sum time.Duration
 			for _, w := range all {
 				sum += w
@@ -494,16 +500,16 @@ func TestWaits(t *testing.T) {
 	}
 }
 
-// load logs in all the time, from several clients, and counts what comes of it.
-type load struct {
+// loginLoad logs in all the time, from several clients, and counts what comes of it.
+type loginLoad struct {
 	accepted, failed atomic.Int64
-	why              atomic.Value
+	lastFailure      atomic.Value
 	stop             chan struct{}
 	clients          sync.WaitGroup
 }
 
-func startLoad(b *Backend) *load {
-	l := &load{stop: make(chan struct{})}
+func startLoad(b *Backend) *loginLoad {
+	l := &loginLoad{stop: make(chan struct{})}
 	for range 8 {
 		l.clients.Go(func() {
 			for {
@@ -516,7 +522,7 @@ func startLoad(b *Backend) *load {
 					l.accepted.Add(1)
 				} else {
 					l.failed.Add(1)
-					l.why.Store(fmt.Sprintf("%v: %s", r.Outcome, r.Reason))
+					l.lastFailure.Store(fmt.Sprintf("%v: %s", r.Outcome, r.Reason))
 					time.Sleep(time.Millisecond) // what fails at once must not take the server's processor
 				}
 			}
@@ -525,15 +531,15 @@ func startLoad(b *Backend) *load {
 	return l
 }
 
-func (l *load) end() {
+func (l *loginLoad) stopAndWait() {
 	close(l.stop)
 	l.clients.Wait()
 }
 
-// until polls a real condition.
+// waitFor polls a real condition.
 //
 // What it tells as the time that it took leaves out when the machine stood still.
-func until(t *testing.T, what string, is func() bool) (took time.Duration) {
+func waitFor(t *testing.T, what string, is func() bool) (took time.Duration) {
 	t.Helper()
 	start := time.Now()
 	for last := start; !is(); {
@@ -564,7 +570,7 @@ func descriptors(t *testing.T) int {
 
 // A server that is killed or stopped in the middle of load is back within two seconds of its return, and nothing
 // stays behind.
-func TestServerDies(t *testing.T) {
+func TestRecoveryAfterServerFailure(t *testing.T) {
 	f := startFreeRADIUS(t, true)
 	kill := func() { f.Kill() } // f.Kill alone would be that of the process that runs now
 	stop, wake := func() { f.Signal(syscall.SIGSTOP) }, func() { f.Signal(syscall.SIGCONT) }
@@ -572,8 +578,8 @@ func TestServerDies(t *testing.T) {
 		die, live func()
 		args      string
 	}{
-		"killed":            {kill, f.start, rule(f.strict)},
-		"stopped":           {stop, wake, rule(f.strict)},
+		"killed":            {kill, f.start, ruleArgs(f.strict)},
+		"stopped":           {stop, wake, ruleArgs(f.strict)},
 		"killed, over TLS":  {kill, f.start, f.ruleOverTLS()},
 		"stopped, over TLS": {stop, wake, f.ruleOverTLS()},
 	} {
@@ -581,18 +587,18 @@ func TestServerDies(t *testing.T) {
 			goroutines, files := runtime.NumGoroutine(), descriptors(t)
 			b := testBackend(t, d.args+",timeout=1")
 			l := startLoad(b)
-			until(t, "logins", grows(&l.accepted))
+			waitFor(t, "logins", grows(&l.accepted))
 			d.die()
-			until(t, "a login that fails", grows(&l.failed))
-			until(t, "the server taken for dead", func() bool { return !b.servers[0].alive() })
+			waitFor(t, "a login that fails", grows(&l.failed))
+			waitFor(t, "the server taken for dead", func() bool { return !b.servers[0].alive() })
 			d.live()
-			if took := until(t, "logins", grows(&l.accepted)); took > 20*time.Second {
+			if took := waitFor(t, "logins", grows(&l.accepted)); took > 20*time.Second {
 				t.Errorf("logins work after %v", took)
 			}
-			until(t, "the server taken for alive", b.servers[0].alive)
-			l.end()
+			waitFor(t, "the server taken for alive", b.servers[0].alive)
+			l.stopAndWait()
 			b.Close()
-			until(t, "no goroutine too many", func() bool { return runtime.NumGoroutine() <= goroutines })
+			waitFor(t, "no goroutine too many", func() bool { return runtime.NumGoroutine() <= goroutines })
 			if got := descriptors(t); got > files {
 				t.Errorf("%d descriptors are open, before %d", got, files)
 			}
@@ -614,20 +620,20 @@ func TestFailover(t *testing.T) {
 		"stopped, with Status-Server": {func() { first.Signal(syscall.SIGSTOP) }, func() { first.Signal(syscall.SIGCONT) }, "on"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := testBackend(t, rule(first.strict+"|"+second.strict, "timeout=10", "status_server="+d.status))
+			b := testBackend(t, ruleArgs(first.strict+"|"+second.strict, "timeout=10", "status_server="+d.status))
 			l := startLoad(b)
-			until(t, "logins", grows(&l.accepted))
+			waitFor(t, "logins", grows(&l.accepted))
 			d.die()
-			until(t, "the server taken for dead", func() bool { return !b.servers[0].alive() })
-			until(t, "logins", grows(&l.accepted))
+			waitFor(t, "the server taken for dead", func() bool { return !b.servers[0].alive() })
+			waitFor(t, "logins", grows(&l.accepted))
 			d.live()
-			if took := until(t, "the server taken for alive", b.servers[0].alive); took > 20*time.Second {
+			if took := waitFor(t, "the server taken for alive", b.servers[0].alive); took > 20*time.Second {
 				t.Errorf("it is asked again after %v", took)
 			}
-			until(t, "logins", grows(&l.accepted))
-			l.end()
+			waitFor(t, "logins", grows(&l.accepted))
+			l.stopAndWait()
 			if n := l.failed.Load(); n > 0 {
-				t.Errorf("%d logins failed: %s", n, l.why.Load())
+				t.Errorf("%d logins failed: %s", n, l.lastFailure.Load())
 			}
 		})
 	}
@@ -635,26 +641,26 @@ func TestFailover(t *testing.T) {
 
 func TestProbe(t *testing.T) {
 	f := startFreeRADIUS(t, false)
-	nobody := testenv.Addr(t)
-	for _, server := range []string{f.old, f.strict, nobody + "|" + f.strict} {
-		if err := testBackend(t, rule(server, "status_server=on")).Probe(context.Background()); err != nil {
+	unusedAddr := testenv.Addr(t)
+	for _, server := range []string{f.old, f.strict, unusedAddr + "|" + f.strict} {
+		if err := testBackend(t, ruleArgs(server, "status_server=on")).Probe(context.Background()); err != nil {
 			t.Errorf("%s: %v", server, err)
 		}
 	}
-	if err := testBackend(t, rule(nobody, "status_server=on", "timeout=300ms")).Probe(context.Background()); err == nil {
+	if err := testBackend(t, ruleArgs(unusedAddr, "status_server=on", "timeout=300ms")).Probe(context.Background()); err == nil {
 		t.Error("nobody is there, and answers")
 	}
 }
 
 // Many logins at once share a few sockets.
-func TestTenThousandAtOnce(t *testing.T) {
+func TestConcurrentLoginsShareSockets(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	logins := 10000
 	if raceEnabled {
 		logins = 4000 // the race detector ends above 8128 goroutines
 	}
-	b := testBackend(t, rule(f.strict, "timeout=60"))
-	files, most := descriptors(t), 0
+	b := testBackend(t, ruleArgs(f.strict, "timeout=60"))
+	files, peak := descriptors(t), 0
 	var accepted atomic.Int64
 	var all sync.WaitGroup
 	start := make(chan struct{})
@@ -668,7 +674,7 @@ func TestTenThousandAtOnce(t *testing.T) {
 			}
 		})
 	}
-	began := time.Now()
+	startTime := time.Now()
 	close(start)
 	done := make(chan struct{})
 	go func() {
@@ -678,91 +684,91 @@ func TestTenThousandAtOnce(t *testing.T) {
 	for tick := time.NewTicker(10 * time.Millisecond); ; {
 		select {
 		case <-tick.C:
-			most = max(most, descriptors(t))
+			peak = max(peak, descriptors(t))
 			continue
 		case <-done:
 			tick.Stop()
 		}
 		break
 	}
-	t.Logf("%d logins in %v, %d descriptors more", logins, time.Since(began), most-files)
+	t.Logf("%d logins in %v, %d descriptors more", logins, time.Since(startTime), peak-files)
 	if got := accepted.Load(); got != int64(logins) {
 		t.Errorf("%d of %d were accepted", got, logins)
 	}
-	if most > files+16+2 {
-		t.Errorf("%d descriptors were open, before %d", most, files)
+	if peak > files+16+2 {
+		t.Errorf("%d descriptors were open, before %d", peak, files)
 	}
 }
 
 // A crowd goes to a server as fast as it answers: its socket would lose what it gets at once. One that takes its time gets the
 // rest nevertheless.
-func TestCrowd(t *testing.T) {
-	const logins = 2*mostRecent + 10
+func TestLoginBurstDoesNotOverflowServer(t *testing.T) {
+	const logins = 2*maxBurst + 10
 	synctest.Test(t, func(t *testing.T) {
-		var asked atomic.Int64
+		var received atomic.Int64
 		answer := make(chan struct{})
-		s := streams(t, func(far net.Conn) {
+		s := newStreamServer(t, func(peer net.Conn) {
 			var requests [][]byte
 			for range logins {
-				request, err := framed(far, make([]byte, mostLength))
+				request, err := readStreamPacket(peer, make([]byte, maxPacketLen))
 				if err != nil {
 					t.Error(err)
 					return
 				}
 				requests = append(requests, request)
-				asked.Add(1)
+				received.Add(1)
 			}
 			<-answer
 			for _, request := range requests {
-				far.Write(respond(request, codec.CodeAccessAccept, true, tlsSecret))
+				peer.Write(respond(request, codec.CodeAccessAccept, true, tlsSecret))
 			}
-			answers(far)
+			serveAccepts(peer)
 		})
 		var all sync.WaitGroup
-		crowd := func() {
+		burst := func() {
 			for range logins {
 				all.Go(func() {
-					if _, _, err := s.ask(t.Context(), 10*time.Second, s.statusRequest); err != nil {
+					if _, _, err := s.roundTrip(t.Context(), 10*time.Second, s.statusRequest); err != nil {
 						t.Error(err)
 					}
 				})
 			}
 		}
-		crowd()
-		for _, want := range []int64{mostRecent, 2 * mostRecent, logins} {
+		burst()
+		for _, want := range []int64{maxBurst, 2 * maxBurst, logins} {
 			synctest.Wait()
-			if got := asked.Load(); got != want {
+			if got := received.Load(); got != want {
 				t.Errorf("a server that says nothing has %d requests, want %d", got, want)
 			}
-			time.Sleep(recentFor)
+			time.Sleep(burstWindow)
 		}
 		close(answer)
 		all.Wait()
-		began := time.Now()
-		crowd()
+		startTime := time.Now()
+		burst()
 		all.Wait()
-		if took := time.Since(began); took > 0 {
+		if took := time.Since(startTime); took > 0 {
 			t.Errorf("a server that answers at once is kept waiting for %v", took)
 		}
 	})
 }
 
 // A socket that nobody needs is closed, and the next login opens another.
-func TestIdle(t *testing.T) {
+func TestIdleSocketIsClosed(t *testing.T) {
 	f := startFreeRADIUS(t, false)
-	b := testBackend(t, rule(f.strict))
+	b := testBackend(t, ruleArgs(f.strict))
 	s := b.servers[0]
 	for range 2 {
 		if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 			t.Fatalf("%+v", got)
 		}
 		s.mu.Lock()
-		s.lines[0].conn.SetReadDeadline(time.Now()) // as after a long time
+		s.conns[0].conn.SetReadDeadline(time.Now()) // as after a long time
 		s.mu.Unlock()
-		until(t, "the socket closed", func() bool {
+		waitFor(t, "the socket closed", func() bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			return len(s.lines) == 0
+			return len(s.conns) == 0
 		})
 	}
 }
@@ -793,7 +799,7 @@ func TestOverTLS(t *testing.T) {
 		t.Errorf("with the server dead: %+v", got)
 	}
 	f.start()
-	until(t, "logins", func() bool { return login(b, "alice", "wonderland").Outcome == auth.Accept })
+	waitFor(t, "logins", func() bool { return login(b, "alice", "wonderland").Outcome == auth.Accept })
 	for name, args := range map[string]string{
 		"another CA":     strings.Replace(args, "ca.pem", "stranger.pem", 1),
 		"no certificate": "realm=R,timeout=2,server=" + f.tls + ",transport=tls,ca=" + filepath.Join(f.dir, "ca.pem"),
@@ -805,22 +811,22 @@ func TestOverTLS(t *testing.T) {
 	}
 }
 
-// streams is a server whose connections are pipes. Each is used by the next of ends, the last by all that follow.
-func streams(t *testing.T, ends ...func(far net.Conn)) *server {
+// newStreamServer is a server whose connections are pipes. Each is used by the next of ends, the last by all that follow.
+func newStreamServer(t *testing.T, ends ...func(peer net.Conn)) *radiusServer {
 	s := newServer("h:1")
 	s.stream, s.secret = true, []byte(tlsSecret)
 	var all []net.Conn
 	var running sync.WaitGroup
 	s.dial = func(context.Context) (net.Conn, error) {
-		near, far := net.Pipe()
+		local, peer := net.Pipe()
 		end := ends[min(len(all), len(ends)-1)]
-		all = append(all, far)
-		running.Go(func() { end(far) })
-		return near, nil
+		all = append(all, peer)
+		running.Go(func() { end(peer) })
+		return local, nil
 	}
 	t.Cleanup(func() {
-		for _, far := range all {
-			far.Close()
+		for _, peer := range all {
+			peer.Close()
 		}
 		s.close()
 		running.Wait()
@@ -828,53 +834,53 @@ func streams(t *testing.T, ends ...func(far net.Conn)) *server {
 	return s
 }
 
-// answers is an end that does as a server should.
-func answers(far net.Conn) {
-	buf := make([]byte, mostLength)
+// serveAccepts is an end that does as a server should.
+func serveAccepts(peer net.Conn) {
+	buf := make([]byte, maxPacketLen)
 	for {
-		request, err := framed(far, buf)
+		request, err := readStreamPacket(peer, buf)
 		if err != nil {
 			return
 		}
-		far.Write(respond(request, codec.CodeAccessAccept, true, tlsSecret))
+		peer.Write(respond(request, codec.CodeAccessAccept, true, tlsSecret))
 	}
 }
 
 // A connection that leads nowhere is given up, with its server; the next one may lead somewhere.
-func TestSilentConnection(t *testing.T) {
-	s := streams(t, func(far net.Conn) { io.Copy(io.Discard, far) }, answers)
-	if _, _, err := s.ask(context.Background(), time.Second, s.statusRequest); err == nil || s.alive() {
+func TestUnresponsiveConnectionIsReplaced(t *testing.T) {
+	s := newStreamServer(t, func(peer net.Conn) { io.Copy(io.Discard, peer) }, serveAccepts)
+	if _, _, err := s.roundTrip(context.Background(), time.Second, s.statusRequest); err == nil || s.alive() {
 		t.Errorf("a silent connection answers: %v", err)
 	}
-	if _, _, err := s.ask(context.Background(), 10*time.Second, s.statusRequest); err != nil || !s.alive() {
+	if _, _, err := s.roundTrip(context.Background(), 10*time.Second, s.statusRequest); err != nil || !s.alive() {
 		t.Errorf("the next connection: %v", err)
 	}
 }
 
 // A connection that the server has closed costs no login; nor does one that ends before a request is on it.
-func TestClosedConnection(t *testing.T) {
-	s := streams(t, func(far net.Conn) {
-		framed(far, make([]byte, mostLength))
-		far.Close()
-	}, answers)
-	if _, _, err := s.ask(context.Background(), 10*time.Second, s.statusRequest); err != nil {
+func TestRequestIsRetriedOnClosedConnection(t *testing.T) {
+	s := newStreamServer(t, func(peer net.Conn) {
+		readStreamPacket(peer, make([]byte, maxPacketLen))
+		peer.Close()
+	}, serveAccepts)
+	if _, _, err := s.roundTrip(context.Background(), 10*time.Second, s.statusRequest); err != nil {
 		t.Errorf("the next connection is not asked: %v", err)
 	}
-	c := s.take()
-	s.cut(c.line, io.EOF)
-	if err := s.await(c); !errors.Is(err, errCut) {
+	c := s.takeFreeID()
+	s.closeConn(c.serverConn, io.EOF)
+	if err := s.markPending(c); !errors.Is(err, errConnClosed) {
 		t.Errorf("a request waits on a connection that has ended: %v", err)
 	}
 }
 
 // What is no packet ends a connection: nobody knows where the next one begins.
-func TestGarbledConnection(t *testing.T) {
-	s := streams(t, func(far net.Conn) {
-		framed(far, make([]byte, mostLength))
-		far.Write([]byte{2, 0, 0, 1})
-		io.Copy(io.Discard, far)
-	}, answers)
-	if _, _, err := s.ask(context.Background(), 10*time.Second, s.statusRequest); err != nil {
+func TestFramingErrorClosesConnection(t *testing.T) {
+	s := newStreamServer(t, func(peer net.Conn) {
+		readStreamPacket(peer, make([]byte, maxPacketLen))
+		peer.Write([]byte{2, 0, 0, 1})
+		io.Copy(io.Discard, peer)
+	}, serveAccepts)
+	if _, _, err := s.roundTrip(context.Background(), 10*time.Second, s.statusRequest); err != nil {
 		t.Errorf("the next connection is not asked: %v", err)
 	}
 }

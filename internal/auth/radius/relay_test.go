@@ -20,14 +20,14 @@ type relay struct {
 	running sync.WaitGroup
 
 	mu       sync.Mutex
-	ways     map[string]*way // by client address
-	request  func(w *way, packet []byte)
-	answer   func(w *way, packet []byte)
+	sessions map[string]*relaySession // by client address
+	request  func(w *relaySession, packet []byte)
+	response func(w *relaySession, packet []byte)
 	requests int
 }
 
-// way is what goes to and from one port of a client.
-type way struct {
+// relaySession is what goes to and from one port of a client.
+type relaySession struct {
 	*relay
 	client  *net.UDPAddr
 	up      *net.UDPConn
@@ -36,7 +36,7 @@ type way struct {
 
 func startRelay(t *testing.T, server string) *relay {
 	t.Helper()
-	r := &relay{t: t, ways: map[string]*way{}}
+	r := &relay{t: t, sessions: map[string]*relaySession{}}
 	var err error
 	if r.server, err = net.ResolveUDPAddr("udp", server); err != nil {
 		t.Fatal(err)
@@ -47,7 +47,7 @@ func startRelay(t *testing.T, server string) *relay {
 	t.Cleanup(func() {
 		r.front.Close()
 		r.mu.Lock()
-		for _, w := range r.ways {
+		for _, w := range r.sessions {
 			w.up.Close()
 		}
 		r.mu.Unlock()
@@ -66,22 +66,22 @@ func loopback(t testing.TB) *net.UDPConn {
 	return c
 }
 
-// onRequest and onAnswer say what is done with packets from now on; nil goes on with them as they are. They are
+// onRequest and onResponse say what is done with packets from now on; nil goes on with them as they are. They are
 // called one at a time.
-func (r *relay) onRequest(do func(w *way, packet []byte)) {
+func (r *relay) onRequest(do func(w *relaySession, packet []byte)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.request = do
 }
 
-func (r *relay) onAnswer(do func(w *way, packet []byte)) {
+func (r *relay) onResponse(do func(w *relaySession, packet []byte)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.answer = do
+	r.response = do
 }
 
-// asked is how many requests came.
-func (r *relay) asked() int {
+// requestCount is how many requests came.
+func (r *relay) requestCount() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.requests
@@ -96,15 +96,15 @@ func (r *relay) serve() {
 		}
 		packet := slices.Clone(buf[:n])
 		r.mu.Lock()
-		w := r.ways[client.String()]
+		w := r.sessions[client.String()]
 		if w == nil {
 			up, err := net.DialUDP("udp", nil, r.server)
 			if err != nil {
 				r.mu.Unlock()
 				return
 			}
-			w = &way{relay: r, client: client, up: up}
-			r.ways[client.String()] = w
+			w = &relaySession{relay: r, client: client, up: up}
+			r.sessions[client.String()] = w
 			r.running.Go(w.serve)
 		}
 		r.requests++
@@ -118,29 +118,29 @@ func (r *relay) serve() {
 	}
 }
 
-func (w *way) serve() {
+func (w *relaySession) serve() {
 	buf := make([]byte, 65536)
 	for {
 		n, err := w.up.Read(buf)
 		if err != nil {
-			if nobodyThere(err) {
+			if isUnreachable(err) {
 				continue
 			}
 			return
 		}
 		packet := slices.Clone(buf[:n])
 		w.mu.Lock()
-		if w.answer != nil {
-			w.answer(w, packet)
+		if w.response != nil {
+			w.response(w, packet)
 		} else {
-			w.back(packet)
+			w.sendToClient(packet)
 		}
 		w.mu.Unlock()
 	}
 }
 
-// back sends an answer to the client.
-func (w *way) back(packet []byte) { w.front.WriteToUDP(packet, w.client) }
+// sendToClient sends an answer to the client.
+func (w *relaySession) sendToClient(packet []byte) { w.front.WriteToUDP(packet, w.client) }
 
-// backFromElsewhere sends it from another port.
-func (w *way) backFromElsewhere(packet []byte) { w.other.WriteToUDP(packet, w.client) }
+// sendFromOtherPort sends it from another port.
+func (w *relaySession) sendFromOtherPort(packet []byte) { w.other.WriteToUDP(packet, w.client) }

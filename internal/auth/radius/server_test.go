@@ -173,7 +173,7 @@ func startFreeRADIUS(t testing.TB, withTLS bool) *freeradius {
 func (f *freeradius) configure() {
 	f.t.Helper()
 	ports := []int{testenv.Port(f.t), testenv.Port(f.t), testenv.Port(f.t)}
-	f.old, f.strict, f.tls = at(ports[0]), at(ports[1]), at(ports[2])
+	f.old, f.strict, f.tls = loopbackAddr(ports[0]), loopbackAddr(ports[1]), loopbackAddr(ports[2])
 	text := configuration
 	if f.withTLS {
 		text += testservers.RADIUSOverTLS
@@ -199,7 +199,7 @@ func (f *freeradius) ruleOverTLS() string {
 	return strings.ReplaceAll("realm=R,server="+f.tls+",transport=tls,ca=DIR/ca.pem,cert=DIR/client.pem,key=DIR/client.key", "DIR", f.dir)
 }
 
-func at(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
+func loopbackAddr(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 
 // start starts the server, and returns when it answers.
 func (f *freeradius) start() {

@@ -23,10 +23,10 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// settings are what a rule says, but for its servers.
-type settings struct {
+// ruleOptions are what a rule says, but for its servers.
+type ruleOptions struct {
 	realm    string
-	protocol protocol
+	protocol authProtocol
 	groups   []codec.Type // attributes whose values are groups
 	address  net.IP       // nil: where the request goes out
 	port     uint32
@@ -36,53 +36,53 @@ type settings struct {
 
 // Bounds and defaults of arguments.
 const (
-	shortSecret = 16 // bytes: below it the user is told
-	mostRetries = 10
-	retries     = 2
-	tlsSecret   = "radsec" // RFC 6614, 2.3
+	minSecretBytes = 16 // bytes: below it the user is told
+	maxRetries     = 10
+	defaultRetries = 2
+	tlsSecret      = "radsec" // RFC 6614, 2.3
 )
 
-var keys = []string{
+var optionKeys = []string{
 	"realm", "server", "secret", "secret_file", "proto", "message_authenticator", "retries", "nas_port", "nas_address", "nas_id",
 	"called", "groups", "transport", "ca", "cert", "key", "status_server",
 }
 
 // newBackend reads the arguments of a rule. Notices are what is not wrong with them, and should be known.
 func newBackend(args string) (b *Backend, notices []string, err error) {
-	said, err := auth.Keys(args, ',', keys...)
+	opts, err := auth.ParseKeyValues(args, ',', optionKeys...)
 	if err != nil {
 		return nil, nil, err
 	}
 	b = &Backend{}
-	if b.Common, err = auth.ReadCommon(said); err != nil {
+	if b.Common, err = auth.ParseBackendOptions(opts); err != nil {
 		return nil, nil, err
 	}
-	b.Slots = mostLines * identifiers
-	b.ByClient = true // Calling-Station-Id
+	b.MaxConcurrent = maxConns * idsPerConn
+	b.CachePerClient = true // Calling-Station-Id
 	model := newServer("")
-	secret, short, err := readSecret(said)
+	secret, short, err := loadSecret(opts)
 	model.secret = secret
-	err = errors.Join(err, b.settings.read(said), model.read(said))
+	err = errors.Join(err, b.ruleOptions.parse(opts), model.parseOptions(opts))
 	if err != nil {
 		return nil, nil, err
 	}
 	if short {
-		notices = append(notices, fmt.Sprintf("the secret has %d bytes: who listens can guess one under %d", len(secret), shortSecret))
+		notices = append(notices, fmt.Sprintf("the secret has %d bytes: who listens can guess one under %d", len(secret), minSecretBytes))
 	}
-	b.servers, err = readServers(said, model)
+	b.servers, err = parseServers(opts, model)
 	return b, notices, err
 }
 
-// readSecret reads secret= or secret_file=. Messages never have it in them.
-func readSecret(said map[string]string) (secret []byte, short bool, err error) {
-	text, direct := said["secret"]
-	path, file := said["secret_file"]
-	overTLS := said["transport"] == "tls"
+// loadSecret reads secret= or secret_file=. Messages never have it in them.
+func loadSecret(opts map[string]string) (secret []byte, short bool, err error) {
+	text, direct := opts["secret"]
+	path, file := opts["secret_file"]
+	overTLS := opts["transport"] == "tls"
 	switch {
 	case direct && file:
 		return nil, false, errors.New("secret= and secret_file= are both there: one is enough")
 	case file:
-		if secret, err = secretFile(path); err != nil {
+		if secret, err = readSecretFile(path); err != nil {
 			return nil, false, err
 		}
 	case direct:
@@ -95,10 +95,10 @@ func readSecret(said map[string]string) (secret []byte, short bool, err error) {
 	if len(secret) == 0 {
 		return nil, false, errors.New("the secret is empty: anybody could answer for the server")
 	}
-	return secret, len(secret) < shortSecret && !overTLS, nil
+	return secret, len(secret) < minSecretBytes && !overTLS, nil
 }
 
-func secretFile(path string) ([]byte, error) {
+func readSecretFile(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:
@@ -110,13 +110,13 @@ func secretFile(path string) ([]byte, error) {
 	return bytes.TrimRight(text, "\r\n"), err
 }
 
-func (o *settings) read(said map[string]string) error {
-	realm, ok := said["realm"]
-	o.realm, o.id, o.called = realm, said["nas_id"], said["called"]
-	proto := cmp.Or(said["proto"], "pap")
+func (o *ruleOptions) parse(opts map[string]string) error {
+	realm, ok := opts["realm"]
+	o.realm, o.id, o.called = realm, opts["nas_id"], opts["called"]
+	proto := cmp.Or(opts["proto"], "pap")
 	known := false
 	o.protocol, known = protocols[proto]
-	port, portErr := strconv.ParseUint(cmp.Or(said["nas_port"], "0"), 10, 32)
+	port, portErr := strconv.ParseUint(cmp.Or(opts["nas_port"], "0"), 10, 32)
 	o.port = uint32(port)
 	switch {
 	case !ok:
@@ -128,17 +128,17 @@ func (o *settings) read(said map[string]string) error {
 	case !known:
 		return fmt.Errorf("proto=%s: it is one of %s", proto, strings.Join(slices.Sorted(maps.Keys(protocols)), ", "))
 	case portErr != nil:
-		return fmt.Errorf("nas_port=%s: it is a number up to %d", said["nas_port"], uint32(1<<32-1))
+		return fmt.Errorf("nas_port=%s: it is a number up to %d", opts["nas_port"], uint32(1<<32-1))
 	}
-	if text := said["nas_address"]; text != "" {
+	if text := opts["nas_address"]; text != "" {
 		if o.address = net.ParseIP(text); o.address == nil {
 			return fmt.Errorf("nas_address=%s: it is an IP address", text)
 		}
 	}
-	return o.readGroups(said["groups"])
+	return o.parseGroups(opts["groups"])
 }
 
-func (o *settings) readGroups(text string) error {
+func (o *ruleOptions) parseGroups(text string) error {
 	if text == "" {
 		return nil
 	}
@@ -155,37 +155,37 @@ func (o *settings) readGroups(text string) error {
 	return nil
 }
 
-// read reads what all servers of the rule have in common.
-func (s *server) read(said map[string]string) error {
-	switch said["transport"] {
+// parseOptions reads what all servers of the rule have in common.
+func (s *radiusServer) parseOptions(opts map[string]string) error {
+	switch opts["transport"] {
 	case "", "udp":
 	case "tls":
-		s.stream, s.signing = true, optional // the connection tells who answers
+		s.stream, s.signing = true, signingOptional // the connection tells who answers
 	default:
-		return fmt.Errorf("transport=%s: it is udp or tls", said["transport"])
+		return fmt.Errorf("transport=%s: it is udp or tls", opts["transport"])
 	}
-	switch said["message_authenticator"] {
+	switch opts["message_authenticator"] {
 	case "":
 	case "require":
-		s.signing = require
+		s.signing = signingRequired
 	case "auto":
-		s.signing = auto
+		s.signing = signingAuto
 	case "optional":
-		s.signing = optional
+		s.signing = signingOptional
 	default:
-		return fmt.Errorf("message_authenticator=%s: it is require, auto or optional", said["message_authenticator"])
+		return fmt.Errorf("message_authenticator=%s: it is require, auto or optional", opts["message_authenticator"])
 	}
-	n, err := strconv.ParseUint(cmp.Or(said["retries"], strconv.Itoa(retries)), 10, 8)
-	if err != nil || n > mostRetries {
-		return fmt.Errorf("retries=%s: it is a number up to %d", said["retries"], mostRetries)
+	n, err := strconv.ParseUint(cmp.Or(opts["retries"], strconv.Itoa(defaultRetries)), 10, 8)
+	if err != nil || n > maxRetries {
+		return fmt.Errorf("retries=%s: it is a number up to %d", opts["retries"], maxRetries)
 	}
 	s.retries = int(n)
-	return auth.Switch(said, "status_server", &s.status)
+	return auth.ParseBoolOption(opts, "status_server", &s.useStatusServer)
 }
 
-// readServers makes a server like model of each address in server=.
-func readServers(said map[string]string, model *server) (all []*server, err error) {
-	credentials, err := readTLS(said, model.stream)
+// parseServers makes a server like model of each address in server=.
+func parseServers(opts map[string]string, model *radiusServer) (all []*radiusServer, err error) {
+	credentials, err := loadTLSConfig(opts, model.stream)
 	if err != nil {
 		return nil, err
 	}
@@ -193,19 +193,19 @@ func readServers(said map[string]string, model *server) (all []*server, err erro
 	if model.stream {
 		port = "2083"
 	}
-	if said["server"] == "" {
+	if opts["server"] == "" {
 		return nil, fmt.Errorf("it needs server=HOST:%s; more of them with | between", port)
 	}
-	for _, addr := range strings.Split(said["server"], "|") {
+	for _, addr := range strings.Split(opts["server"], "|") {
 		host, text, err := net.SplitHostPort(addr)
 		if number, numeric := strconv.ParseUint(text, 10, 16); err != nil || host == "" || numeric != nil || number == 0 {
 			return nil, fmt.Errorf("server=%s: it is HOST:PORT, such as HOST:%s", addr, port)
 		}
-		if slices.ContainsFunc(all, func(s *server) bool { return s.addr == addr }) {
+		if slices.ContainsFunc(all, func(s *radiusServer) bool { return s.addr == addr }) {
 			return nil, fmt.Errorf("server=: %s is there twice", addr)
 		}
 		s := newServer(addr)
-		s.secret, s.signing, s.retries, s.status, s.stream = model.secret, model.signing, model.retries, model.status, model.stream
+		s.secret, s.signing, s.retries, s.useStatusServer, s.stream = model.secret, model.signing, model.retries, model.useStatusServer, model.stream
 		s.dial = dialer(addr, host, credentials)
 		all = append(all, s)
 	}
@@ -221,15 +221,15 @@ func dialer(addr, host string, credentials *tls.Config) func(ctx context.Context
 			return d.DialContext(ctx, "udp", addr)
 		}
 	}
-	mine := credentials.Clone()
-	mine.ServerName = host
-	d := &tls.Dialer{Config: mine}
+	cfg := credentials.Clone()
+	cfg.ServerName = host
+	d := &tls.Dialer{Config: cfg}
 	return func(ctx context.Context) (net.Conn, error) { return d.DialContext(ctx, "tcp", addr) }
 }
 
-// readTLS reads ca=, cert= and key=. It is nil for UDP.
-func readTLS(said map[string]string, stream bool) (*tls.Config, error) {
-	ca, cert, key := said["ca"], said["cert"], said["key"]
+// loadTLSConfig reads ca=, cert= and key=. It is nil for UDP.
+func loadTLSConfig(opts map[string]string, stream bool) (*tls.Config, error) {
+	ca, cert, key := opts["ca"], opts["cert"], opts["key"]
 	switch {
 	case !stream && ca+cert+key != "":
 		return nil, errors.New("ca=, cert= and key= are for transport=tls")
@@ -259,26 +259,26 @@ func readTLS(said map[string]string, stream bool) (*tls.Config, error) {
 	return c, nil
 }
 
-// describe puts into p who asks, and for whom. Servers count failures by the client's address.
-func (o *settings) describe(p *codec.Packet, remote string, local net.Addr) error {
+// addNASAttributes puts into p who asks, and for whom. Servers count failures by the client's address.
+func (o *ruleOptions) addNASAttributes(p *codec.Packet, remote string, local net.Addr) error {
 	ip := o.address
 	if ip == nil {
-		ip = addrOf(local)
+		ip = ipFromAddr(local)
 	}
-	err := errors.Join(rfc2865.NASPort_Add(p, rfc2865.NASPort(o.port)), nasAddress(p, ip))
+	err := errors.Join(rfc2865.NASPort_Add(p, rfc2865.NASPort(o.port)), addNASAddress(p, ip))
 	for t, text := range map[codec.Type]string{
 		rfc2865.NASIdentifier_Type:    o.id,
 		rfc2865.CalledStationID_Type:  o.called,
 		rfc2865.CallingStationID_Type: remote,
 	} {
 		if text != "" {
-			err = errors.Join(err, add(p, t, []byte(text)))
+			err = errors.Join(err, addAttribute(p, t, []byte(text)))
 		}
 	}
 	return err
 }
 
-// isName says whether a value of an answer is text that can go into a variable.
-func isName(text string) bool {
+// isValidName says whether a value of an answer is text that can go into a variable.
+func isValidName(text string) bool {
 	return text != "" && utf8.ValidString(text) && !strings.ContainsFunc(text, unicode.IsControl)
 }

@@ -39,10 +39,10 @@ func serve(t testing.TB, actions ...string) string {
 	return strings.Replace(s.URL, "127.0.0.1", "localhost", 1)
 }
 
-// strict is a client that is content only when the server has shown what it must. Its arguments are an URL, the
+// strictClientScript is a client that is content only when the server has shown what it must. Its arguments are an URL, the
 // service, the mechanism of its tokens (for SPNEGO with those to negotiate, in this order, such as spnego+ntlm+krb5)
 // and the flags that it asks for.
-const strict = `
+const strictClientScript = `
 import base64, http.client, sys, urllib.parse
 import gssapi
 from gssapi.raw import RequirementFlag as F
@@ -91,11 +91,11 @@ func startKDC(t testing.TB, enctype string) *kdc {
 	return &kdc{testservers.StartKDC(t, enctype), t}
 }
 
-// strictly asks as the strict client, and gives what it says.
-func (k *kdc) strictly(url string, args ...string) string {
+// runStrictClient asks as the strict client, and gives what it says.
+func (k *kdc) runStrictClient(url string, args ...string) string {
 	k.t.Helper()
 	script := k.Path("strict.py")
-	for path, text := range map[string]string{script: strict, k.Path("ntlm"): "TEST:alice:wonderland\n"} {
+	for path, text := range map[string]string{script: strictClientScript, k.Path("ntlm"): "TEST:alice:wonderland\n"} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			k.t.Fatal(err)
 		}
@@ -112,8 +112,8 @@ func (k *kdc) curl(args ...string) string {
 }
 
 const (
-	alice      = "200 [alice@TEST.LOCAL Negotiate ]"
-	turnedAway = "401 Unauthorized"
+	alice        = "200 [alice@TEST.LOCAL Negotiate ]"
+	unauthorized = "401 Unauthorized"
 )
 
 // With each encryption type, and with each way to wrap a ticket, real clients get in, and are content.
@@ -136,39 +136,39 @@ func TestRealClients(t *testing.T) {
 			{"krb5", []string{"integrity"}, alice + " one-sided"},
 			{"spnego", []string{"mutual_authentication", "delegate_to_peer"}, alice + " mutual"},
 		} {
-			if got := k.strictly(url, append([]string{"HTTP@localhost", tt.mechs}, tt.flags...)...); got != tt.want {
+			if got := k.runStrictClient(url, append([]string{"HTTP@localhost", tt.mechs}, tt.flags...)...); got != tt.want {
 				t.Errorf("%s, %s with %q: the client says %s, want %s", enctype, tt.mechs, tt.flags, got, tt.want)
 			}
 		}
 	}
 }
 
-// watched counts how many PACs are looked at.
-type watched struct {
-	gokrb5
+// pacCountingCrypto counts how many PACs are looked at.
+type pacCountingCrypto struct {
+	gokrb5Crypto
 	pacs *atomic.Int32
 }
 
-func (w watched) checksum(k key, usage uint32, text []byte) ([]byte, error) {
+func (w pacCountingCrypto) checksum(k encryptionKey, usage uint32, text []byte) ([]byte, error) {
 	if usage == usagePAC {
 		w.pacs.Add(1)
 	}
-	return w.gokrb5.checksum(k, usage, text)
+	return w.gokrb5Crypto.checksum(k, usage, text)
 }
 
 // The KDC of MIT signs a PAC too, which tells of no groups.
 func TestRealPAC(t *testing.T) {
 	for _, enctype := range []string{aes256, "aes128-cts-hmac-sha1-96", "aes256-cts-hmac-sha384-192", "aes128-cts-hmac-sha256-128"} {
 		k := startKDC(t, enctype)
-		b, err := newBackend("HTTP@localhost,pac_groups=on,keytab="+k.Path("http.keytab"), NewMemory(), nil)
+		b, err := newBackend("HTTP@localhost,pac_groups=on,keytab="+k.Path("http.keytab"), NewLocalReplayCache(), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		pacs := new(atomic.Int32)
-		b.lib = watched{pacs: pacs}
+		b.crypto = pacCountingCrypto{pacs: pacs}
 		stack := auth.New(auth.Config{})
 		menu := stack.Menu(map[string]auth.Build{"spnego": func(string, *router.Scope) (auth.Authenticator, error) { return b, nil }})
-		s := httptest.NewServer(site(t, stack, menu, "spnego:"))
+		s := httptest.NewServer(newTestRouter(t, stack, menu, "spnego:"))
 		defer s.Close()
 		if got := k.curl(strings.Replace(s.URL, "127.0.0.1", "localhost", 1)); !strings.Contains(got, "[alice@TEST.LOCAL Negotiate ]") || pacs.Load() != 1 {
 			t.Errorf("%s: curl gets %s, and %d PACs were looked at, want alice by one", enctype, got, pacs.Load())
@@ -202,13 +202,13 @@ func TestRealNTLM(t *testing.T) {
 		flags string
 		want  string
 	}{
-		{"ntlm", "integrity", turnedAway + " not complete"},
-		{"spnego+ntlm", "integrity", turnedAway + " not complete"},
+		{"ntlm", "integrity", unauthorized + " not complete"},
+		{"spnego+ntlm", "integrity", unauthorized + " not complete"},
 		{"spnego+krb5+ntlm", "mutual_authentication", alice + " mutual"},
-		{"spnego+ntlm+krb5", "mutual_authentication", turnedAway + " " + alice + " mutual"},
-		{"spnego+ntlm+krb5", "integrity", turnedAway + " " + alice + " one-sided"},
+		{"spnego+ntlm+krb5", "mutual_authentication", unauthorized + " " + alice + " mutual"},
+		{"spnego+ntlm+krb5", "integrity", unauthorized + " " + alice + " one-sided"},
 	} {
-		if got := k.strictly(url, "HTTP@localhost", tt.mechs, tt.flags); got != tt.want {
+		if got := k.runStrictClient(url, "HTTP@localhost", tt.mechs, tt.flags); got != tt.want {
 			t.Errorf("%s with %s: the client says %s, want %s", tt.mechs, tt.flags, got, tt.want)
 		}
 	}
@@ -228,13 +228,13 @@ func TestRealRC4(t *testing.T) {
 	k := startKDC(t, aes256+" arcfour-hmac")
 	os.Remove(k.Path("http.keytab"))
 	k.Admin("ktadd -k " + k.Path("http.keytab") + " -e arcfour-hmac:normal HTTP/localhost")
-	_, err := newBackend("HTTP@localhost,keytab="+k.Path("http.keytab"), NewMemory(), nil)
+	_, err := newBackend("HTTP@localhost,keytab="+k.Path("http.keytab"), NewLocalReplayCache(), nil)
 	if err == nil || !strings.Contains(err.Error(), "rc4-hmac is too weak") {
 		t.Errorf("a keytab of RC4 gives %v", err)
 	}
 	url := serve(t, "spnego:HTTP@localhost,weak=rc4,keytab="+k.Path("http.keytab"))
 	for _, mechs := range []string{"spnego", "krb5"} {
-		if got := k.strictly(url, "HTTP@localhost", mechs, "mutual_authentication"); got != alice+" mutual" {
+		if got := k.runStrictClient(url, "HTTP@localhost", mechs, "mutual_authentication"); got != alice+" mutual" {
 			t.Errorf("weak=rc4, %s: the client says %s", mechs, got)
 		}
 	}
@@ -247,35 +247,35 @@ func TestWithoutKDC(t *testing.T) {
 	k.Run("", "kvno", "HTTP/localhost@TEST.LOCAL")
 	k.Stop()
 	for range 3 {
-		if got := k.strictly(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != alice+" mutual" {
+		if got := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != alice+" mutual" {
 			t.Errorf("without a KDC the client says %s", got)
 		}
 	}
 }
 
 // A ticket for another service is refused, though its key is in the same keytab.
-func TestRealOtherService(t *testing.T) {
+func TestRealTicketForOtherServiceIsRejected(t *testing.T) {
 	k := startKDC(t, aes256)
 	keytab := ",keytab=" + k.Path("http.keytab")
 	url := serve(t, "spnego:HTTP@localhost"+keytab)
-	for service, want := range map[string]string{"HTTP@localhost": alice + " mutual", "HTTP@127.0.0.1": turnedAway + " not complete"} {
-		if got := k.strictly(url, service, "spnego", "mutual_authentication"); got != want {
+	for service, want := range map[string]string{"HTTP@localhost": alice + " mutual", "HTTP@127.0.0.1": unauthorized + " not complete"} {
+		if got := k.runStrictClient(url, service, "spnego", "mutual_authentication"); got != want {
 			t.Errorf("with a ticket for %s the client says %s, want %s", service, got, want)
 		}
 	}
 	url = serve(t, "spnego:HTTP"+keytab)
-	if got := k.strictly(url, "HTTP@127.0.0.1", "spnego", "mutual_authentication"); got != alice+" mutual" {
+	if got := k.runStrictClient(url, "HTTP@127.0.0.1", "spnego", "mutual_authentication"); got != alice+" mutual" {
 		t.Errorf("where every host counts the client says %s", got)
 	}
 }
 
 // While the service's key changes nobody who has a ticket is kept out: ktadd leaves the old key in the keytab.
-func TestRotation(t *testing.T) {
+func TestKeyRotationKeepsTicketsValid(t *testing.T) {
 	k := startKDC(t, aes256)
 	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
 	check := func(when string) {
 		t.Helper()
-		if got := k.strictly(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != alice+" mutual" {
+		if got := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != alice+" mutual" {
 			t.Errorf("%s the client says %s", when, got)
 		}
 	}
@@ -287,7 +287,7 @@ func TestRotation(t *testing.T) {
 	check("with a ticket for the second key")
 	k.Admin("cpw -randkey HTTP/localhost")
 	k.Login("alice", "wonderland")
-	if got := k.strictly(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != turnedAway+" not complete" {
+	if got := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != unauthorized+" not complete" {
 		t.Errorf("with a key that is not in the keytab the client says %s", got)
 	}
 	k.Admin("ktadd -k " + k.Path("http.keytab") + " HTTP/localhost")
@@ -299,11 +299,11 @@ func TestRotation(t *testing.T) {
 func TestRealReplay(t *testing.T) {
 	k := startKDC(t, aes256)
 	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
-	said := k.curl("-v", url)
-	_, rest, _ := strings.Cut(said, "> Authorization: Negotiate ")
+	output := k.curl("-v", url)
+	_, rest, _ := strings.Cut(output, "> Authorization: Negotiate ")
 	token, _, _ := strings.Cut(rest, "\n")
-	if !strings.Contains(said, "200 OK") || len(token) < 100 {
-		t.Fatalf("curl says %s", said)
+	if !strings.Contains(output, "200 OK") || len(token) < 100 {
+		t.Fatalf("curl says %s", output)
 	}
 	again := k.Run("", "curl", "-sS", "-i", "-H", "Authorization: Negotiate "+strings.TrimSpace(token), url)
 	if !strings.Contains(again, " 401 ") || strings.Contains(again, "alice") {

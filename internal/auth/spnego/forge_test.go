@@ -31,41 +31,41 @@ const (
 	version  = 3 // of the service's key
 )
 
-// forged is a ticket and an authenticator before gokrb5 seals and encodes them: what a KDC and a client do. Tests
+// testToken is a ticket and an authenticator before gokrb5 seals and encodes them: what a KDC and a client do. Tests
 // change what they like.
-type forged struct {
+type testToken struct {
 	t testing.TB
 
-	service string // HTTP/localhost
-	realm   string // of the service
-	enctype int32
-	version int
-	key     krb.EncryptionKey // of the service; empty: that of the password
-	grant   messages.EncTicketPart
-	proof   krb.Authenticator
-	seal    krb.EncryptionKey // what the authenticator is sealed with; empty: the session key
-	options asn1.BitString
-	change  func(*messages.APReq) // before it is encoded
-	inner   oid                   // of the mechanism's token
-	kind    string                // of the message in it
+	service          string // HTTP/localhost
+	realm            string // of the service
+	enctype          int32
+	version          int
+	key              krb.EncryptionKey // of the service; empty: that of the password
+	ticket           messages.EncTicketPart
+	authenticator    krb.Authenticator
+	authenticatorKey krb.EncryptionKey // what the authenticator is sealed with; empty: the session key
+	options          asn1.BitString
+	change           func(*messages.APReq) // before it is encoded
+	inner            oid                   // of the mechanism's token
+	kind             string                // of the message in it
 }
 
-// forge is alice's, good in every respect but for the changes.
-func forge(t testing.TB, changes ...func(*forged)) *forged {
+// newTestToken is alice's, good in every respect but for the changes.
+func newTestToken(t testing.TB, changes ...func(*testToken)) *testToken {
 	t.Helper()
 	now := time.Now().UTC()
-	proof, err := krb.NewAuthenticator(realm, principal("alice"))
+	authn, err := krb.NewAuthenticator(realm, principal("alice"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	proof.Cksum = contextSum(flagMutual)
-	f := &forged{
+	authn.Cksum = gssChecksum(flagMutual)
+	f := &testToken{
 		t: t, service: "HTTP/localhost", realm: realm, enctype: 18, version: version, inner: oidKerberos, kind: "\x01\x00",
-		grant: messages.EncTicketPart{
+		ticket: messages.EncTicketPart{
 			Flags: krb.NewKrbFlags(), Key: randomKey(t, 18), CRealm: realm, CName: principal("alice"),
 			AuthTime: now.Add(-time.Minute), StartTime: now.Add(-time.Minute), EndTime: now.Add(time.Hour), RenewTill: now.Add(2 * time.Hour),
 		},
-		proof: proof, options: krb.NewKrbFlags(),
+		authenticator: authn, options: krb.NewKrbFlags(),
 	}
 	for _, change := range changes {
 		change(f)
@@ -73,8 +73,8 @@ func forge(t testing.TB, changes ...func(*forged)) *forged {
 	if f.key.KeyType == 0 {
 		f.key = passwordKey(t, f.service, f.realm, password, f.enctype)
 	}
-	if f.seal.KeyType == 0 {
-		f.seal = f.grant.Key
+	if f.authenticatorKey.KeyType == 0 {
+		f.authenticatorKey = f.ticket.Key
 	}
 	return f
 }
@@ -83,13 +83,13 @@ func principal(parts ...string) krb.PrincipalName {
 	return krb.PrincipalName{NameType: 1, NameString: parts}
 }
 
-// derived are keys that were made of passwords, which takes long on purpose.
-var derived sync.Map
+// derivedKeys are keys that were made of passwords, which takes long on purpose.
+var derivedKeys sync.Map
 
 func passwordKey(t testing.TB, service, realm, password string, enctype int32) krb.EncryptionKey {
 	t.Helper()
 	of := fmt.Sprint(service, realm, password, enctype)
-	if k, ok := derived.Load(of); ok {
+	if k, ok := derivedKeys.Load(of); ok {
 		return k.(krb.EncryptionKey)
 	}
 	name, _ := krb.ParseSPNString(service)
@@ -97,7 +97,7 @@ func passwordKey(t testing.TB, service, realm, password string, enctype int32) k
 	if err != nil {
 		t.Fatal(err)
 	}
-	derived.Store(of, k)
+	derivedKeys.Store(of, k)
 	return k
 }
 
@@ -108,8 +108,8 @@ func randomKey(t testing.TB, enctype int32) krb.EncryptionKey {
 	return k
 }
 
-// contextSum is the checksum of RFC 4121, 4.1.1.
-func contextSum(flags uint32) krb.Checksum {
+// gssChecksum is the checksum of RFC 4121, 4.1.1.
+func gssChecksum(flags uint32) krb.Checksum {
 	sum := make([]byte, 24)
 	binary.LittleEndian.PutUint32(sum, 16)
 	binary.LittleEndian.PutUint32(sum[20:], flags)
@@ -117,9 +117,9 @@ func contextSum(flags uint32) krb.Checksum {
 }
 
 // apReq is the message.
-func (f *forged) apReq() []byte {
+func (f *testToken) apReq() []byte {
 	f.t.Helper()
-	plain, err := asn1.Marshal(f.grant)
+	plain, err := asn1.Marshal(f.ticket)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -128,7 +128,7 @@ func (f *forged) apReq() []byte {
 		f.t.Fatal(err)
 	}
 	name, _ := krb.ParseSPNString(f.service)
-	m, err := messages.NewAPReq(messages.Ticket{TktVNO: 5, Realm: f.realm, SName: name, EncPart: box}, f.seal, f.proof)
+	m, err := messages.NewAPReq(messages.Ticket{TktVNO: 5, Realm: f.realm, SName: name, EncPart: box}, f.authenticatorKey, f.authenticator)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -144,9 +144,9 @@ func (f *forged) apReq() []byte {
 }
 
 // krb5 is the token of Kerberos alone.
-func (f *forged) krb5() []byte {
+func (f *testToken) krb5() []byte {
 	f.t.Helper()
-	token, err := wrap(f.inner, append([]byte(f.kind), f.apReq()...))
+	token, err := wrapGSSToken(f.inner, append([]byte(f.kind), f.apReq()...))
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -154,7 +154,7 @@ func (f *forged) krb5() []byte {
 }
 
 // spnego is the token of most clients.
-func (f *forged) spnego() []byte {
+func (f *testToken) spnego() []byte {
 	f.t.Helper()
 	return initToken(f.t, []oid{oidKerberos, oidNTLM}, f.krb5(), nil)
 }
@@ -168,10 +168,10 @@ func mechList(t testing.TB, mechs []oid) []byte {
 			b.AddASN1(der1.OBJECT_IDENTIFIER, func(b *cryptobyte.Builder) { b.AddBytes([]byte(m)) })
 		}
 	})
-	return built(t, &b)
+	return builderBytes(t, &b)
 }
 
-func built(t testing.TB, b *cryptobyte.Builder) []byte {
+func builderBytes(t testing.TB, b *cryptobyte.Builder) []byte {
 	t.Helper()
 	text, err := b.Bytes()
 	if err != nil {
@@ -185,14 +185,14 @@ func initToken(t testing.TB, mechs []oid, token, mic []byte) []byte {
 	t.Helper()
 	list := mechList(t, mechs)
 	var b cryptobyte.Builder
-	b.AddASN1(field(0), func(b *cryptobyte.Builder) {
+	b.AddASN1(contextTag(0), func(b *cryptobyte.Builder) {
 		b.AddASN1(der1.SEQUENCE, func(b *cryptobyte.Builder) {
-			b.AddASN1(field(0), func(b *cryptobyte.Builder) { b.AddBytes(list) })
+			b.AddASN1(contextTag(0), func(b *cryptobyte.Builder) { b.AddBytes(list) })
 			addOctets(b, 2, token)
 			addOctets(b, 3, mic)
 		})
 	})
-	text, err := wrap(oidSPNEGO, built(t, &b))
+	text, err := wrapGSSToken(oidSPNEGO, builderBytes(t, &b))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -201,48 +201,48 @@ func initToken(t testing.TB, mechs []oid, token, mic []byte) []byte {
 
 func addOctets(b *cryptobyte.Builder, n uint8, text []byte) {
 	if text != nil {
-		b.AddASN1(field(n), func(b *cryptobyte.Builder) { b.AddASN1OctetString(text) })
+		b.AddASN1(contextTag(n), func(b *cryptobyte.Builder) { b.AddASN1OctetString(text) })
 	}
 }
 
-// answer is a NegTokenResp as a client reads it.
-type answer struct {
+// negTokenResp is a NegTokenResp as a client reads it.
+type negTokenResp struct {
 	state      int
 	mech       oid
 	token, mic []byte
 }
 
-// readAnswer reads the header that a token was answered with.
-func readAnswer(t testing.TB, header string) (a answer) {
+// parseResponseHeader reads the header that a token was answered with.
+func parseResponseHeader(t testing.TB, header string) (a negTokenResp) {
 	t.Helper()
 	text, ok := strings.CutPrefix(header, "Negotiate ")
 	token, err := base64.StdEncoding.DecodeString(text)
 	if !ok || err != nil {
 		t.Fatalf("the answer is %q", header)
 	}
-	outer := newDER(token)
-	choice := outer.in(field(1))
-	outer.end()
-	s := choice.in(der1.SEQUENCE)
-	choice.end()
-	state := s.in(field(0))
+	outer := newDERReader(token)
+	choice := outer.element(contextTag(1))
+	outer.expectEnd()
+	s := choice.element(der1.SEQUENCE)
+	choice.expectEnd()
+	state := s.element(contextTag(0))
 	s.check(state.rest.ReadASN1Enum(&a.state))
-	if s.has(field(1)) {
-		mech := s.in(field(1))
-		a.mech = oid(mech.in(der1.OBJECT_IDENTIFIER).rest)
+	if s.has(contextTag(1)) {
+		mech := s.element(contextTag(1))
+		a.mech = oid(mech.element(der1.OBJECT_IDENTIFIER).rest)
 	}
-	a.token, a.mic = s.optional(2), s.optional(3)
-	s.end()
-	if !outer.good() {
+	a.token, a.mic = s.optionalOctetString(2), s.optionalOctetString(3)
+	s.expectEnd()
+	if !outer.ok() {
 		t.Fatalf("the answer is %x", token)
 	}
 	return a
 }
 
 // openAPRep reads, with gokrb5, the AP-REP in a token of the mechanism.
-func (f *forged) openAPRep(token []byte) (part messages.EncAPRepPart) {
+func (f *testToken) openAPRep(token []byte) (part messages.EncAPRepPart) {
 	f.t.Helper()
-	mech, inner, err := unwrap(token)
+	mech, inner, err := unwrapGSSToken(token)
 	if err != nil || mech != f.inner || len(inner) < 2 || string(inner[:2]) != "\x02\x00" {
 		f.t.Fatalf("the answer is %q %x, %v", mech, inner, err)
 	}
@@ -250,7 +250,7 @@ func (f *forged) openAPRep(token []byte) (part messages.EncAPRepPart) {
 	if err := m.Unmarshal(inner[2:]); err != nil {
 		f.t.Fatal(err)
 	}
-	plain, err := crypto.DecryptEncPart(m.EncPart, f.grant.Key, usageAnswer)
+	plain, err := crypto.DecryptEncPart(m.EncPart, f.ticket.Key, usageAPRep)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -260,24 +260,24 @@ func (f *forged) openAPRep(token []byte) (part messages.EncAPRepPart) {
 	return part
 }
 
-// entry is one key for a keytab.
-type entry struct {
+// testKeytabEntry is one key for a keytab.
+type testKeytabEntry struct {
 	service, realm, password string
 	version                  uint8
 	enctype                  int32
 }
 
-var good = entry{"HTTP/localhost", realm, password, version, 18}
+var validEntry = testKeytabEntry{"HTTP/localhost", realm, password, version, 18}
 
 // writeKeytab writes a keytab, with gokrb5, and gives its path.
-func writeKeytab(t testing.TB, entries ...entry) string {
+func writeKeytab(t testing.TB, entries ...testKeytabEntry) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "http.keytab")
 	replaceKeytab(t, path, entries...)
 	return path
 }
 
-func replaceKeytab(t testing.TB, path string, entries ...entry) {
+func replaceKeytab(t testing.TB, path string, entries ...testKeytabEntry) {
 	t.Helper()
 	kt := keytab.New()
 	for _, e := range entries {
@@ -297,20 +297,20 @@ func replaceKeytab(t testing.TB, path string, entries ...entry) {
 	}
 }
 
-// backend is one with the good keytab.
-func backend(t testing.TB, args string) *Backend {
+// newTestBackend is one with the good keytab.
+func newTestBackend(t testing.TB, args string) *Backend {
 	t.Helper()
-	b, err := newBackend(args+",keytab="+writeKeytab(t, good), NewMemory(), nil)
+	b, err := newBackend(args+",keytab="+writeKeytab(t, validEntry), NewLocalReplayCache(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return b
 }
 
-func present(t testing.TB, b *Backend, token []byte) auth.Result {
+func authenticate(t testing.TB, b *Backend, token []byte) auth.Result {
 	return b.Authenticate(t.Context(), auth.Credentials{Token: token, Remote: "192.0.2.1", Conn: "192.0.2.1:4711"})
 }
 
-func b64(header string) ([]byte, error) {
+func decodeNegotiateHeader(header string) ([]byte, error) {
 	return base64.StdEncoding.DecodeString(strings.TrimPrefix(header, "Negotiate "))
 }

@@ -12,11 +12,11 @@ import (
 // panicSeeds made gokrb5's own reader panic: a list without mechanisms, and ciphers shorter than their checksum.
 func panicSeeds(t testing.TB) [][]byte {
 	short := func(change func(*messages.APReq)) []byte {
-		return forge(t, func(f *forged) { f.change = change }).spnego()
+		return newTestToken(t, func(f *testToken) { f.change = change }).spnego()
 	}
 	return [][]byte{
 		initToken(t, nil, []byte("x"), nil),
-		initToken(t, nil, forge(t).krb5(), nil),
+		initToken(t, nil, newTestToken(t).krb5(), nil),
 		short(func(m *messages.APReq) { m.Ticket.EncPart.Cipher = []byte("short") }),
 		short(func(m *messages.APReq) { m.Ticket.EncPart.Cipher = nil }),
 		short(func(m *messages.APReq) { m.EncryptedAuthenticator.Cipher = []byte("short") }),
@@ -29,42 +29,42 @@ func FuzzToken(f *testing.F) {
 	for _, token := range panicSeeds(f) {
 		f.Add(token)
 	}
-	alice := forge(f)
+	alice := newTestToken(f)
 	for _, token := range [][]byte{
-		alice.spnego(), alice.krb5(), initToken(f, []oid{oidWindows, oidKerberos}, alice.krb5(), []byte("mic")),
-		initToken(f, []oid{oidNTLM, oidKerberos}, []byte("NTLMSSP\x00\x01"), nil), must(resp(1, oidKerberos, alice.krb5(), []byte("mic"))),
+		alice.spnego(), alice.krb5(), initToken(f, []oid{oidMSKerberos, oidKerberos}, alice.krb5(), []byte("mic")),
+		initToken(f, []oid{oidNTLM, oidKerberos}, []byte("NTLMSSP\x00\x01"), nil), must(marshalNegTokenResp(1, oidKerberos, alice.krb5(), []byte("mic"))),
 	} {
 		f.Add(token)
 	}
-	b := backend(f, "HTTP@localhost")
+	b := newTestBackend(f, "HTTP@localhost")
 	f.Fuzz(func(t *testing.T, token []byte) {
-		switch got := present(t, b, token); {
+		switch got := authenticate(t, b, token); {
 		case got.Outcome == auth.Accept && got.User != "alice@TEST.LOCAL":
 			t.Errorf("%x gives %+v", token, got)
-		case got.Outcome != auth.Accept && got.User != "", got.Outcome == auth.Reject && got.Answer != "", got.Outcome == auth.Unavailable:
+		case got.Outcome != auth.Accept && got.User != "", got.Outcome == auth.Reject && got.WWWAuthenticate != "", got.Outcome == auth.Unavailable:
 			t.Errorf("%x gives %+v", token, got)
 		}
 	})
 }
 
 // What stands inside of a seal comes from the KDC or from clients with a ticket, and is no more trusted.
-func FuzzSealed(f *testing.F) {
-	alice := forge(f)
-	key := key{18, alice.grant.Key.KeyValue}
+func FuzzDecryptedParts(f *testing.F) {
+	alice := newTestToken(f)
+	key := encryptionKey{18, alice.ticket.Key.KeyValue}
 	for _, s := range []struct {
 		usage uint32
-		what  func(apReq) sealed
+		what  func(apReq) encryptedData
 		key   []byte
 	}{
-		{usageTicket, func(m apReq) sealed { return m.ticket }, alice.key.KeyValue},
-		{usageAuthenticator, func(m apReq) sealed { return m.authenticator }, key.value},
+		{usageTicket, func(m apReq) encryptedData { return m.ticket }, alice.key.KeyValue},
+		{usageAuthenticator, func(m apReq) encryptedData { return m.authenticator }, key.value},
 	} {
 		m := must(parseAPReq(alice.apReq()))
 		key.value = s.key
-		f.Add(must(gokrb5{}.open(key, s.usage, s.what(m).cipher)))
+		f.Add(must(gokrb5Crypto{}.decrypt(key, s.usage, s.what(m).cipher)))
 	}
 	f.Fuzz(func(t *testing.T, plain []byte) {
-		if g, err := parseGrant(plain); err == nil && g.end.IsZero() {
+		if g, err := parseEncTicketPart(plain); err == nil && g.end.IsZero() {
 			t.Errorf("%x is a ticket without an end", plain)
 		}
 		if a, err := parseAuthenticator(plain); err == nil && (a.seconds.IsZero() || a.micros < 0 || a.micros >= 1e6) {
@@ -90,12 +90,12 @@ func FuzzKeytab(f *testing.F) {
 // Each byte of a token must be there, and each bit counts, but for 48 that nobody signs: 31 of the options, of
 // which only user to user would keep out, the type of the service's name, the version of the session key, and the
 // one by which Windows' name of Kerberos differs. None of them makes somebody else of the client.
-func TestMangled(t *testing.T) {
-	b := backend(t, "HTTP@localhost")
-	token := forge(t, func(f *forged) { f.proof.Cksum = contextSum(0) }).krb5()
+func TestTruncatedAndBitFlippedTokens(t *testing.T) {
+	b := newTestBackend(t, "HTTP@localhost")
+	token := newTestToken(t, func(f *testToken) { f.authenticator.Cksum = gssChecksum(0) }).krb5()
 	present := func(token []byte) auth.Result {
-		b.replays = NewMemory()
-		return present(t, b, token)
+		b.replays = NewLocalReplayCache()
+		return authenticate(t, b, token)
 	}
 	if got := present(token); got.Outcome != auth.Accept {
 		t.Fatal(got)

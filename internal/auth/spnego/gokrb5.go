@@ -2,36 +2,36 @@ package spnego
 
 import "github.com/jcmturner/gokrb5/v8/crypto"
 
-// sealer is what we take from a library of Kerberos: its encryption types (RFC 3961). Whoever calls it has checked
+// cryptoProvider is what we take from a library of Kerberos: its encryption types (RFC 3961). Whoever calls it has checked
 // with enctypes that it knows the type, that the key is as long as it must be, and that sealed bytes are not too
 // few.
-type sealer interface {
-	open(k key, usage uint32, sealed []byte) ([]byte, error) // fails unless it was sealed so
-	seal(k key, usage uint32, plain []byte) ([]byte, error)
-	checksum(k key, usage uint32, text []byte) ([]byte, error)
+type cryptoProvider interface {
+	decrypt(k encryptionKey, usage uint32, ciphertext []byte) ([]byte, error) // fails unless it was sealed so
+	encrypt(k encryptionKey, usage uint32, plain []byte) ([]byte, error)
+	checksum(k encryptionKey, usage uint32, text []byte) ([]byte, error)
 }
 
-// gokrb5 is github.com/jcmturner/gokrb5.
-type gokrb5 struct{}
+// gokrb5Crypto is github.com/jcmturner/gokrb5.
+type gokrb5Crypto struct{}
 
-func (gokrb5) open(k key, usage uint32, sealed []byte) ([]byte, error) {
+func (gokrb5Crypto) decrypt(k encryptionKey, usage uint32, ciphertext []byte) ([]byte, error) {
 	e, err := crypto.GetEtype(k.enctype)
 	if err != nil {
 		return nil, err
 	}
-	return e.DecryptMessage(k.value, sealed, usage)
+	return e.DecryptMessage(k.value, ciphertext, usage)
 }
 
-func (gokrb5) seal(k key, usage uint32, plain []byte) ([]byte, error) {
+func (gokrb5Crypto) encrypt(k encryptionKey, usage uint32, plain []byte) ([]byte, error) {
 	e, err := crypto.GetEtype(k.enctype)
 	if err != nil {
 		return nil, err
 	}
-	_, sealed, err := e.EncryptMessage(k.value, plain, usage)
-	return sealed, err
+	_, ciphertext, err := e.EncryptMessage(k.value, plain, usage)
+	return ciphertext, err
 }
 
-func (gokrb5) checksum(k key, usage uint32, text []byte) ([]byte, error) {
+func (gokrb5Crypto) checksum(k encryptionKey, usage uint32, text []byte) ([]byte, error) {
 	e, err := crypto.GetEtype(k.enctype)
 	if err != nil {
 		return nil, err

@@ -10,12 +10,12 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// keytabKey is one entry of a keytab.
-type keytabKey struct {
-	realm   string
-	name    []string
-	version uint32
-	key     key
+// keytabEntry is one entry of a keytab.
+type keytabEntry struct {
+	realm string
+	name  []string
+	kvno  uint32
+	key   encryptionKey
 }
 
 var errKeytab = errors.New("it is no keytab of version 2, or it is damaged")
@@ -23,7 +23,7 @@ var errKeytab = errors.New("it is no keytab of version 2, or it is damaged")
 // parseKeytab reads a keytab as MIT and Heimdal write it:
 // https://web.mit.edu/kerberos/krb5-devel/doc/formats/keytab_file_format.html. What is damaged gives an error
 // without anything of the file in it.
-func parseKeytab(text []byte) (all []keytabKey, err error) {
+func parseKeytab(text []byte) (all []keytabEntry, err error) {
 	file := cryptobyte.String(text)
 	var first, format uint8
 	if !file.ReadUint8(&first) || !file.ReadUint8(&format) || first != 5 || format != 2 {
@@ -46,7 +46,7 @@ func parseKeytab(text []byte) (all []keytabKey, err error) {
 		if !file.ReadBytes(&entry, size) {
 			return nil, errKeytab
 		}
-		k, ok := parseEntry(entry)
+		k, ok := parseKeytabEntry(entry)
 		if !ok {
 			return nil, errKeytab
 		}
@@ -55,7 +55,7 @@ func parseKeytab(text []byte) (all []keytabKey, err error) {
 	return all, nil
 }
 
-func parseEntry(entry cryptobyte.String) (k keytabKey, ok bool) {
+func parseKeytabEntry(entry cryptobyte.String) (k keytabEntry, ok bool) {
 	var components, enctype uint16
 	var nameType, stamp uint32
 	var short uint8
@@ -72,37 +72,37 @@ func parseEntry(entry cryptobyte.String) (k keytabKey, ok bool) {
 	}
 	ok = entry.ReadUint32(&nameType) && entry.ReadUint32(&stamp) && entry.ReadUint8(&short) &&
 		entry.ReadUint16(&enctype) && entry.ReadUint16LengthPrefixed(&value)
-	k.realm, k.version = string(realm), uint32(short)
-	k.key = key{int32(int16(enctype)), slices.Clone(value)}
+	k.realm, k.kvno = string(realm), uint32(short)
+	k.key = encryptionKey{int32(int16(enctype)), slices.Clone(value)}
 	var long uint32
 	if entry.ReadUint32(&long) && long != 0 { // not every writer has it
-		k.version = long
+		k.kvno = long
 	}
 	return k, ok
 }
 
-// service is whom tickets must be for.
-type service struct {
+// serviceName is whom tickets must be for.
+type serviceName struct {
 	name string // HTTP
 	host string // "": every host that the keytab has
 }
 
-func (s service) String() string {
+func (s serviceName) String() string {
 	if s.host == "" {
 		return s.name + "/any host"
 	}
 	return s.name + "/" + s.host
 }
 
-func (s service) is(name []string) bool {
+func (s serviceName) matches(name []string) bool {
 	return len(name) == 2 && name[0] == s.name && (s.host == "" || name[1] == s.host)
 }
 
-// ring is the keys that can open tickets for a service: those of a keytab that count.
-type ring []keytabKey
+// serviceKeys is the keys that can open tickets for a service: those of a keytab that count.
+type serviceKeys []keytabEntry
 
-// readRing takes out of a keytab what is for the service. It fails if there is nothing.
-func readRing(path string, text []byte, s service, w weakness) (ring, error) {
+// loadServiceKeys takes out of a keytab what is for the service. It fails if there is nothing.
+func loadServiceKeys(path string, text []byte, s serviceName, w allowedWeakEnctypes) (serviceKeys, error) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:
@@ -114,18 +114,18 @@ func readRing(path string, text []byte, s service, w weakness) (ring, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	var keys ring
-	var names, why []string
+	var keys serviceKeys
+	var names, reasons []string
 	for _, k := range all {
 		name := strings.Join(k.name, "/") + "@" + k.realm
 		if !slices.Contains(names, name) {
 			names = append(names, name)
 		}
-		if !s.is(k.name) {
+		if !s.matches(k.name) {
 			continue
 		}
-		if err := w.unfit(k.key); err != nil {
-			why = append(why, err.Error())
+		if err := w.checkKey(k.key); err != nil {
+			reasons = append(reasons, err.Error())
 			continue
 		}
 		keys = append(keys, k)
@@ -133,22 +133,22 @@ func readRing(path string, text []byte, s service, w weakness) (ring, error) {
 	switch {
 	case len(keys) > 0:
 		return keys, nil
-	case len(why) > 0:
-		return nil, fmt.Errorf("%s: no key for %s counts: %s", path, s, strings.Join(slices.Compact(why), "; "))
+	case len(reasons) > 0:
+		return nil, fmt.Errorf("%s: no key for %s counts: %s", path, s, strings.Join(slices.Compact(reasons), "; "))
 	}
 	return nil, fmt.Errorf("%s has no key for %s; it has keys for %q", path, s, names)
 }
 
 // find gives the keys that a ticket may be sealed with. Of the version only eight bits are compared: older
 // keytabs have no more.
-func (r ring) find(realm string, name []string, s sealed) (keys []key, err error) {
+func (r serviceKeys) find(realm string, name []string, s encryptedData) (keys []encryptionKey, err error) {
 	var other []uint32
 	for _, k := range r {
 		if k.realm != realm || !slices.Equal(k.name, name) || k.key.enctype != s.enctype {
 			continue
 		}
-		if s.version != 0 && uint8(k.version) != uint8(s.version) {
-			other = append(other, k.version)
+		if s.kvno != 0 && uint8(k.kvno) != uint8(s.kvno) {
+			other = append(other, k.kvno)
 			continue
 		}
 		keys = append(keys, k.key)
@@ -157,7 +157,7 @@ func (r ring) find(realm string, name []string, s sealed) (keys []key, err error
 	case len(keys) > 0:
 		return keys, nil
 	case len(other) > 0:
-		return nil, refused("the ticket is sealed with version %d of the key, and the keytab has %d", s.version, other)
+		return nil, rejectf("the ticket is sealed with version %d of the key, and the keytab has %d", s.kvno, other)
 	}
-	return nil, refused("the keytab has no key for %q in realm %q of %s", strings.Join(name, "/"), realm, enctypeName(s.enctype))
+	return nil, rejectf("the keytab has no key for %q in realm %q of %s", strings.Join(name, "/"), realm, enctypeName(s.enctype))
 }

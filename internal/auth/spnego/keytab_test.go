@@ -22,25 +22,25 @@ func rawEntry(short uint8, long []byte) []byte {
 }
 
 func TestParseKeytab(t *testing.T) {
-	head := []byte{5, 2}
+	header := []byte{5, 2}
 	hole := append([]byte{0xff, 0xff, 0xff, 0xfb}, "gone!"...)
-	one := keytabKey{realm: "R", name: []string{"HTTP", "h"}, version: 7, key: key{17, bytes.Repeat([]byte("k"), 16)}}
+	one := keytabEntry{realm: "R", name: []string{"HTTP", "h"}, kvno: 7, key: encryptionKey{17, bytes.Repeat([]byte("k"), 16)}}
 	long := one
-	long.version = 263
-	join := func(parts ...[]byte) []byte { return bytes.Join(append([][]byte{head}, parts...), nil) }
+	long.kvno = 263
+	join := func(parts ...[]byte) []byte { return bytes.Join(append([][]byte{header}, parts...), nil) }
 	for name, tt := range map[string]struct {
 		text []byte
-		want []keytabKey
+		want []keytabEntry
 		bad  bool
 	}{
-		"empty":                 {text: head},
-		"one":                   {text: join(rawEntry(7, nil)), want: []keytabKey{one}},
-		"a long version":        {text: join(rawEntry(7, []byte{0, 0, 1, 7})), want: []keytabKey{long}},
-		"a long version of 0":   {text: join(rawEntry(7, []byte{0, 0, 0, 0})), want: []keytabKey{one}},
-		"flags behind":          {text: join(rawEntry(7, []byte{0, 0, 1, 7, 0, 0, 0, 0})), want: []keytabKey{long}},
-		"a hole":                {text: join(hole, rawEntry(7, nil), hole), want: []keytabKey{one}},
-		"a hole to the end":     {text: join(rawEntry(7, nil), []byte{0xff, 0xff, 0, 0, 1}), want: []keytabKey{one}},
-		"one that is written":   {text: join(rawEntry(7, nil), []byte{0, 0, 0, 0}, rawEntry(8, nil)), want: []keytabKey{one}},
+		"empty":                 {text: header},
+		"one":                   {text: join(rawEntry(7, nil)), want: []keytabEntry{one}},
+		"a long version":        {text: join(rawEntry(7, []byte{0, 0, 1, 7})), want: []keytabEntry{long}},
+		"a long version of 0":   {text: join(rawEntry(7, []byte{0, 0, 0, 0})), want: []keytabEntry{one}},
+		"flags behind":          {text: join(rawEntry(7, []byte{0, 0, 1, 7, 0, 0, 0, 0})), want: []keytabEntry{long}},
+		"a hole":                {text: join(hole, rawEntry(7, nil), hole), want: []keytabEntry{one}},
+		"a hole to the end":     {text: join(rawEntry(7, nil), []byte{0xff, 0xff, 0, 0, 1}), want: []keytabEntry{one}},
+		"one that is written":   {text: join(rawEntry(7, nil), []byte{0, 0, 0, 0}, rawEntry(8, nil)), want: []keytabEntry{one}},
 		"nothing":               {bad: true},
 		"another format":        {text: []byte{5, 1}, bad: true},
 		"no keytab":             {text: []byte("# comment"), bad: true},
@@ -59,25 +59,25 @@ func TestParseKeytab(t *testing.T) {
 }
 
 // What is wrong with a keytab is said at the start, and nothing of its keys.
-func TestKeytabAtTheStart(t *testing.T) {
-	weak, other, short := good, good, good
+func TestKeytabIsValidatedAtStartup(t *testing.T) {
+	weak, other, short := validEntry, validEntry, validEntry
 	weak.enctype, other.service, short.service = 23, "HTTP/other", "HTTP"
 	for name, tt := range map[string]struct {
-		entries []entry
+		entries []testKeytabEntry
 		mode    os.FileMode
 		args    string
 		want    string
 	}{
-		"good":                    {entries: []entry{good}},
-		"read by its group":       {entries: []entry{good}, mode: 0o640},
-		"read by everybody":       {entries: []entry{good}, mode: 0o604, want: "can be read or written by everybody, who can then make tickets: chmod o-rw"},
-		"written by everybody":    {entries: []entry{good}, mode: 0o602, want: "can be read or written by everybody"},
-		"without the service":     {entries: []entry{other, short}, want: `has no key for HTTP/localhost; it has keys for ["HTTP/other@TEST.LOCAL" "HTTP@TEST.LOCAL"]`},
-		"any host":                {entries: []entry{other}, args: "HTTP"},
-		"without any host":        {entries: []entry{short}, args: "HTTP", want: "has no key for HTTP/any host"},
-		"with weak keys":          {entries: []entry{weak}, want: "no key for HTTP/localhost counts: rc4-hmac is too weak, and the rule has no weak=rc4"},
-		"with weak keys, allowed": {entries: []entry{weak}, args: "HTTP@localhost,weak=rc4"},
-		"of another service":      {entries: []entry{good}, args: "imap@localhost", want: "has no key for imap/localhost"},
+		"good":                    {entries: []testKeytabEntry{validEntry}},
+		"read by its group":       {entries: []testKeytabEntry{validEntry}, mode: 0o640},
+		"read by everybody":       {entries: []testKeytabEntry{validEntry}, mode: 0o604, want: "can be read or written by everybody, who can then make tickets: chmod o-rw"},
+		"written by everybody":    {entries: []testKeytabEntry{validEntry}, mode: 0o602, want: "can be read or written by everybody"},
+		"without the service":     {entries: []testKeytabEntry{other, short}, want: `has no key for HTTP/localhost; it has keys for ["HTTP/other@TEST.LOCAL" "HTTP@TEST.LOCAL"]`},
+		"any host":                {entries: []testKeytabEntry{other}, args: "HTTP"},
+		"without any host":        {entries: []testKeytabEntry{short}, args: "HTTP", want: "has no key for HTTP/any host"},
+		"with weak keys":          {entries: []testKeytabEntry{weak}, want: "no key for HTTP/localhost counts: rc4-hmac is too weak, and the rule has no weak=rc4"},
+		"with weak keys, allowed": {entries: []testKeytabEntry{weak}, args: "HTTP@localhost,weak=rc4"},
+		"of another service":      {entries: []testKeytabEntry{validEntry}, args: "imap@localhost", want: "has no key for imap/localhost"},
 	} {
 		path := writeKeytab(t, tt.entries...)
 		if tt.mode != 0 {
@@ -89,45 +89,45 @@ func TestKeytabAtTheStart(t *testing.T) {
 		if args == "" {
 			args = "HTTP@localhost"
 		}
-		_, err := newBackend(args+",keytab="+path, NewMemory(), nil)
+		_, err := newBackend(args+",keytab="+path, NewLocalReplayCache(), nil)
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %v, want %q", name, err, tt.want)
 		}
 	}
-	path := writeKeytab(t, good)
+	path := writeKeytab(t, validEntry)
 	text, _ := os.ReadFile(path)
 	os.WriteFile(path, text[:len(text)-3], 0o600)
-	if _, err := newBackend("HTTP@localhost,keytab="+path, NewMemory(), nil); !errors.Is(err, errKeytab) || bytes.Contains([]byte(err.Error()), text[30:40]) {
+	if _, err := newBackend("HTTP@localhost,keytab="+path, NewLocalReplayCache(), nil); !errors.Is(err, errKeytab) || bytes.Contains([]byte(err.Error()), text[30:40]) {
 		t.Errorf("a damaged keytab gives %v", err)
 	}
-	if _, err := newBackend("HTTP@localhost,keytab="+path+".gone", NewMemory(), nil); !errors.Is(err, os.ErrNotExist) {
+	if _, err := newBackend("HTTP@localhost,keytab="+path+".gone", NewLocalReplayCache(), nil); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("without a keytab it is %v", err)
 	}
 }
 
 // A new keytab counts at once. While there is none, or one that all can read, nobody can tell.
-func TestKeytabChanges(t *testing.T) {
-	path := writeKeytab(t, good)
-	b, err := newBackend("HTTP@localhost,keytab="+path, NewMemory(), nil)
+func TestKeytabIsReloadedOnChange(t *testing.T) {
+	path := writeKeytab(t, validEntry)
+	b, err := newBackend("HTTP@localhost,keytab="+path, NewLocalReplayCache(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	newer := good
+	newer := validEntry
 	newer.version, newer.password = version+1, "changed"
-	changed := func(f *forged) {
+	changed := func(f *testToken) {
 		f.version, f.key = version+1, passwordKey(t, f.service, f.realm, "changed", 18)
 	}
 	check := func(when string, old, renewed auth.Outcome) {
 		t.Helper()
-		if got := present(t, b, forge(t).spnego()); got.Outcome != old {
+		if got := authenticate(t, b, newTestToken(t).spnego()); got.Outcome != old {
 			t.Errorf("%s, a ticket for the old key is %v: %s, want %v", when, got.Outcome, got.Reason, old)
 		}
-		if got := present(t, b, forge(t, changed).spnego()); got.Outcome != renewed {
+		if got := authenticate(t, b, newTestToken(t, changed).spnego()); got.Outcome != renewed {
 			t.Errorf("%s, a ticket for the new key is %v: %s, want %v", when, got.Outcome, got.Reason, renewed)
 		}
 	}
 	check("at first", auth.Accept, auth.Reject)
-	replaceKeytab(t, path, good, newer)
+	replaceKeytab(t, path, validEntry, newer)
 	check("with both keys", auth.Accept, auth.Accept)
 	replaceKeytab(t, path, newer)
 	check("with the new key", auth.Reject, auth.Accept)
@@ -139,20 +139,20 @@ func TestKeytabChanges(t *testing.T) {
 	check("when it is damaged", auth.Unavailable, auth.Unavailable)
 	os.Remove(path)
 	check("without it", auth.Unavailable, auth.Unavailable)
-	replaceKeytab(t, path, good)
+	replaceKeytab(t, path, validEntry)
 	check("when it is back", auth.Accept, auth.Reject)
 }
 
 // Where every host counts, each has its own keys.
-func TestKeysOfHosts(t *testing.T) {
-	other := good
+func TestKeysAreMatchedPerHost(t *testing.T) {
+	other := validEntry
 	other.service = "HTTP/other"
-	b, err := newBackend("HTTP,keytab="+writeKeytab(t, good, other), NewMemory(), nil)
+	b, err := newBackend("HTTP,keytab="+writeKeytab(t, validEntry, other), NewLocalReplayCache(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for service, want := range map[string]auth.Outcome{"HTTP/localhost": auth.Accept, "HTTP/other": auth.Reject, "HTTP/third": auth.Reject} {
-		got := present(t, b, forge(t, func(f *forged) {
+		got := authenticate(t, b, newTestToken(t, func(f *testToken) {
 			f.service, f.key = service, passwordKey(t, "HTTP/localhost", realm, password, 18)
 		}).spnego())
 		if got.Outcome != want {
@@ -162,14 +162,14 @@ func TestKeysOfHosts(t *testing.T) {
 }
 
 // A service may have several keys of one version: all are tried.
-func TestKeysOfOneVersion(t *testing.T) {
-	other := good
+func TestAllKeysWithSameKVNOAreTried(t *testing.T) {
+	other := validEntry
 	other.password = "another"
-	b, err := newBackend("HTTP@localhost,keytab="+writeKeytab(t, other, good), NewMemory(), nil)
+	b, err := newBackend("HTTP@localhost,keytab="+writeKeytab(t, other, validEntry), NewLocalReplayCache(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := present(t, b, forge(t).spnego()); got.Outcome != auth.Accept {
+	if got := authenticate(t, b, newTestToken(t).spnego()); got.Outcome != auth.Accept {
 		t.Errorf("a ticket for the second key is %+v", got)
 	}
 }

@@ -6,50 +6,50 @@ import (
 	"time"
 )
 
-// lists are what clients offered that were told to use Kerberos, until their next token on the same connection.
+// mechListCache are what clients offered that were told to use Kerberos, until their next token on the same connection.
 // Losing one makes some clients begin again, no more; so there may be few, and strangers can push out each other's.
-type lists struct {
-	mu   sync.Mutex
-	kept map[string]list
+type mechListCache struct {
+	mu      sync.Mutex
+	entries map[string]mechListEntry
 }
 
-type list struct {
-	text []byte
-	end  time.Time
+type mechListEntry struct {
+	encoded []byte
+	expires time.Time
 }
 
 const (
-	mostLists   = 4096
-	longestList = 1024 // bytes; real ones have about 50
-	keepList    = time.Minute
+	maxMechLists     = 4096
+	maxMechListBytes = 1024 // bytes; real ones have about 50
+	mechListTTL      = time.Minute
 )
 
-func (l *lists) keep(conn string, text []byte, now time.Time) {
-	if conn == "" || len(text) > longestList {
+func (l *mechListCache) put(conn string, text []byte, now time.Time) {
+	if conn == "" || len(text) > maxMechListBytes {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.kept == nil {
-		l.kept = map[string]list{}
+	if l.entries == nil {
+		l.entries = map[string]mechListEntry{}
 	}
-	if _, there := l.kept[conn]; !there && len(l.kept) >= mostLists {
-		for other := range l.kept { // begins anywhere
-			delete(l.kept, other)
+	if _, exists := l.entries[conn]; !exists && len(l.entries) >= maxMechLists {
+		for other := range l.entries { // begins anywhere
+			delete(l.entries, other)
 			break
 		}
 	}
-	l.kept[conn] = list{slices.Clone(text), now.Add(keepList)}
+	l.entries[conn] = mechListEntry{slices.Clone(text), now.Add(mechListTTL)}
 }
 
 // take gives the list of a connection once; nil if there is none.
-func (l *lists) take(conn string, now time.Time) []byte {
+func (l *mechListCache) take(conn string, now time.Time) []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	k := l.kept[conn]
-	delete(l.kept, conn)
-	if !now.Before(k.end) {
+	k := l.entries[conn]
+	delete(l.entries, conn)
+	if !now.Before(k.expires) {
 		return nil
 	}
-	return k.text
+	return k.encoded
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // What a domain controller of Windows put into a ticket of testuser1, and the key of the service it was for.
-func windowsPAC(t testing.TB) (text []byte, with key) {
+func windowsPAC(t testing.TB) (text []byte, serviceKey encryptionKey) {
 	t.Helper()
 	text, err1 := hex.DecodeString(testdata.MarshaledPAC_AD_WIN2K_PAC)
 	keys, err2 := hex.DecodeString(testdata.KEYTAB_SYSHTTP_TEST_GOKRB5)
@@ -31,11 +31,11 @@ func windowsPAC(t testing.TB) (text []byte, with key) {
 			t.Fatal(err)
 		}
 	}
-	return text, key{k.KeyType, k.KeyValue}
+	return text, encryptionKey{k.KeyType, k.KeyValue}
 }
 
 // putKey makes the first key of a keytab another one.
-func putKey(t testing.TB, path string, k key) {
+func putKey(t testing.TB, path string, k encryptionKey) {
 	t.Helper()
 	kt, err := keytab.Load(path)
 	if err != nil {
@@ -51,8 +51,8 @@ func putKey(t testing.TB, path string, k key) {
 	}
 }
 
-// inTicket wraps a PAC as a KDC does: AD-IF-RELEVANT (RFC 4120, 5.2.6.1).
-func inTicket(t testing.TB, pac []byte) krb.AuthorizationData {
+// pacAuthzData wraps a PAC as a KDC does: AD-IF-RELEVANT (RFC 4120, 5.2.6.1).
+func pacAuthzData(t testing.TB, pac []byte) krb.AuthorizationData {
 	t.Helper()
 	inner, err := asn1.Marshal(krb.AuthorizationData{{ADType: 128, ADData: pac}})
 	if err != nil {
@@ -64,11 +64,11 @@ func inTicket(t testing.TB, pac []byte) krb.AuthorizationData {
 const domain = "S-1-5-21-3167651404-3865080224-2280184895"
 
 // REMOTE_GROUPS are those that a domain controller has signed for this client.
-func TestGroups(t *testing.T) {
-	text, with := windowsPAC(t)
-	path := writeKeytab(t, good)
-	putKey(t, path, with)
-	b, err := newBackend("HTTP@localhost,pac_groups=on,keytab="+path, NewMemory(), nil)
+func TestPACGroupsRequireValidSignature(t *testing.T) {
+	text, serviceKey := windowsPAC(t)
+	path := writeKeytab(t, validEntry)
+	putKey(t, path, serviceKey)
+	b, err := newBackend("HTTP@localhost,pac_groups=on,keytab="+path, NewLocalReplayCache(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,21 +79,21 @@ func TestGroups(t *testing.T) {
 		data krb.AuthorizationData
 		want string
 	}{
-		"of this client":   {"testuser1", inTicket(t, text), "accepted [513 1108 1109 1115 1116 1114 1111]"},
-		"of another":       {"alice", inTicket(t, text), `the PAC in the ticket is of another login, by "testuser1"`},
-		"changed":          {"testuser1", inTicket(t, changed), "the PAC in the ticket is signed with another key, or was changed"},
+		"of this client":   {"testuser1", pacAuthzData(t, text), "accepted [513 1108 1109 1115 1116 1114 1111]"},
+		"of another":       {"alice", pacAuthzData(t, text), `the PAC in the ticket is of another login, by "testuser1"`},
+		"changed":          {"testuser1", pacAuthzData(t, changed), "the PAC in the ticket is signed with another key, or was changed"},
 		"none":             {"testuser1", nil, "accepted []"},
 		"other data":       {"testuser1", krb.AuthorizationData{{ADType: 1, ADData: []byte{0x30, 0}}}, "accepted []"},
 		"damaged data":     {"testuser1", krb.AuthorizationData{{ADType: 1, ADData: []byte("x")}}, "the authorization data in the ticket is damaged"},
-		"one's own before": {"testuser1", append(inTicket(t, changed), inTicket(t, text)...), "the PAC in the ticket is signed with another key, or was changed"},
+		"one's own before": {"testuser1", append(pacAuthzData(t, changed), pacAuthzData(t, text)...), "the PAC in the ticket is signed with another key, or was changed"},
 	} {
-		f := forge(t, func(f *forged) {
-			f.key = krb.EncryptionKey{KeyType: with.enctype, KeyValue: with.value}
-			f.grant.CName, f.proof.CName = principal(tt.user), principal(tt.user)
-			f.grant.AuthTime = time.Date(2017, 5, 6, 15, 53, 11, 0, time.UTC)
-			f.grant.AuthorizationData = tt.data
+		f := newTestToken(t, func(f *testToken) {
+			f.key = krb.EncryptionKey{KeyType: serviceKey.enctype, KeyValue: serviceKey.value}
+			f.ticket.CName, f.authenticator.CName = principal(tt.user), principal(tt.user)
+			f.ticket.AuthTime = time.Date(2017, 5, 6, 15, 53, 11, 0, time.UTC)
+			f.ticket.AuthorizationData = tt.data
 		})
-		got := present(t, b, f.spnego())
+		got := authenticate(t, b, f.spnego())
 		text := got.Reason
 		if got.Outcome == auth.Accept {
 			text = strings.ReplaceAll(fmt.Sprint("accepted ", got.Groups), domain+"-", "")
@@ -105,29 +105,29 @@ func TestGroups(t *testing.T) {
 }
 
 // Whatever is changed in a PAC is noticed, but for the KDC's own signature, of which only the KDC has the key.
-func TestEachByteOfAPAC(t *testing.T) {
-	text, with := windowsPAC(t)
+func TestPACSignatureDetectsChangedBytes(t *testing.T) {
+	text, serviceKey := windowsPAC(t)
 	buffers, _ := splitPAC(text)
 	unseen := 0
 	for i := range text {
 		changed := bytes.Clone(text)
 		changed[i] ^= 0x55
-		if _, err := openPAC(gokrb5{}, with, changed); err == nil {
+		if _, err := verifyPAC(gokrb5Crypto{}, serviceKey, changed); err == nil {
 			unseen++
 		}
 	}
-	if want := len(buffers[pacKDC]) - 4; unseen > want || unseen == 0 {
+	if want := len(buffers[pacKDCChecksum]) - 4; unseen > want || unseen == 0 {
 		t.Errorf("%d bytes can be changed, want the %d of the KDC's signature at most", unseen, want)
 	}
 }
 
 // Whoever has a ticket has had anything put into it.
 func FuzzPAC(f *testing.F) {
-	text, with := windowsPAC(f)
+	text, serviceKey := windowsPAC(f)
 	f.Add(text)
 	f.Add(text[:8])
 	f.Fuzz(func(t *testing.T, changed []byte) {
-		buffers, err := openPAC(gokrb5{}, with, changed)
+		buffers, err := verifyPAC(gokrb5Crypto{}, serviceKey, changed)
 		if err == nil && len(buffers) > len(changed)/16 {
 			t.Errorf("%x has %d buffers", changed, len(buffers))
 		}

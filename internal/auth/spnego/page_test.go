@@ -10,10 +10,10 @@ import (
 )
 
 // The example of docs/auth.md, for a client that wants to know who it talks to.
-func TestPageExample(t *testing.T) {
+func TestDocsExample(t *testing.T) {
 	k := startKDC(t, aes256)
 	url := serve(t, testenv.Example(t, "auth.md", "spnego:", "www.example.org", "localhost", "/etc/cohort/http.keytab", k.Path("http.keytab")))
-	if got, want := k.strictly(url, "HTTP@localhost", "spnego", "mutual_authentication"), alice+" mutual"; got != want {
+	if got, want := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"), alice+" mutual"; got != want {
 		t.Errorf("the client says %s, want %s", got, want)
 	}
 	if got := k.curl(url); !strings.Contains(got, "200 OK") {

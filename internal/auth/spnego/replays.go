@@ -16,116 +16,116 @@ type Replays interface {
 	First(ctx context.Context, key [32]byte, until time.Time) (bool, error)
 }
 
-// errFull says that there are too many authenticators to remember.
-var errFull = errors.New("more tickets were shown within a few minutes than can be remembered")
+// errReplayCacheFull says that there are too many authenticators to remember.
+var errReplayCacheFull = errors.New("more tickets were shown within a few minutes than can be remembered")
 
 const (
-	shards     = 64
-	mostMarks  = 1 << 21 // in all shards; about 60 MB
-	generation = 30      // seconds
+	numShards        = 64
+	maxReplayEntries = 1 << 21 // in all shards; about 60 MB
+	bucketSeconds    = 30      // seconds
 
-	clusterMarks = 500_000 // that all nodes remember together, as node has it
-	ofOne        = 12      // one principal has a 12th of the room at most
+	maxClusterReplayEntries = 500_000 // that all nodes remember together, as node has it
+	principalQuotaDivisor   = 12      // one principal has a 12th of the room at most
 )
 
-// Memory is the Replays of one process. It knows about two million authenticators at most.
-type Memory struct {
-	shards [shards]shard
-	most   int // marks in a shard
-	owners owners
+// LocalReplayCache is the Replays of one process. It knows about two million authenticators at most.
+type LocalReplayCache struct {
+	shards      [numShards]replayShard
+	maxPerShard int // marks in a shard
+	usage       principalUsage
 }
 
-// mark is half of a key: whoever could make two of the same half would have broken the sealing of tickets.
-type mark [16]byte
+// replayKey is half of a key: whoever could make two of the same half would have broken the sealing of tickets.
+type replayKey [16]byte
 
-// shard holds its marks by the generation in which they end, so that old ones go all at once.
-type shard struct {
-	mu    sync.Mutex
-	swept int64 // the generation in which that was done last
-	marks map[int64]map[mark]struct{}
-	held  int
+// replayShard holds its marks by the generation in which they end, so that old ones go all at once.
+type replayShard struct {
+	mu         sync.Mutex
+	lastExpiry int64 // the generation in which that was done last
+	buckets    map[int64]map[replayKey]struct{}
+	size       int
 }
 
-// NewMemory makes a Memory.
-func NewMemory() *Memory { return newMemory(mostMarks) }
+// NewLocalReplayCache makes a Memory.
+func NewLocalReplayCache() *LocalReplayCache { return newLocalReplayCache(maxReplayEntries) }
 
-func newMemory(most int) *Memory {
-	m := &Memory{most: most / shards}
+func newLocalReplayCache(limit int) *LocalReplayCache {
+	m := &LocalReplayCache{maxPerShard: limit / numShards}
 	for i := range m.shards {
-		m.shards[i].marks = map[int64]map[mark]struct{}{}
+		m.shards[i].buckets = map[int64]map[replayKey]struct{}{}
 	}
 	return m
 }
 
 // First implements Replays. What is full lets in nobody new: to forget what still counts would let in somebody
 // twice.
-func (m *Memory) First(_ context.Context, key [32]byte, until time.Time) (bool, error) {
-	s := &m.shards[key[len(key)-1]%shards]
+func (m *LocalReplayCache) First(_ context.Context, key [32]byte, until time.Time) (bool, error) {
+	s := &m.shards[key[len(key)-1]%numShards]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sweep(time.Now().Unix() / generation)
-	ends := until.Unix()/generation + 1 // one more than need be: the caller's now is a little older than ours
-	marks, it := s.marks[ends], mark(key[:16])
-	if _, there := marks[it]; there {
+	s.expire(time.Now().Unix() / bucketSeconds)
+	bucket := until.Unix()/bucketSeconds + 1 // one more than need be: the caller's now is a little older than ours
+	entries, it := s.buckets[bucket], replayKey(key[:16])
+	if _, exists := entries[it]; exists {
 		return false, nil
 	}
-	if s.held >= m.most {
-		return false, errFull
+	if s.size >= m.maxPerShard {
+		return false, errReplayCacheFull
 	}
-	if marks == nil {
-		marks = map[mark]struct{}{}
-		s.marks[ends] = marks
+	if entries == nil {
+		entries = map[replayKey]struct{}{}
+		s.buckets[bucket] = entries
 	}
-	marks[it] = struct{}{}
-	s.held++
+	entries[it] = struct{}{}
+	s.size++
 	return true, nil
 }
 
-// sweep forgets the generations that ended before now.
-func (s *shard) sweep(now int64) {
-	if now == s.swept {
+// expire forgets the generations that ended before now.
+func (s *replayShard) expire(now int64) {
+	if now == s.lastExpiry {
 		return
 	}
-	s.swept = now
-	for ends, marks := range s.marks {
-		if ends < now {
-			s.held -= len(marks)
-			delete(s.marks, ends)
+	s.lastExpiry = now
+	for bucket, entries := range s.buckets {
+		if bucket < now {
+			s.size -= len(entries)
+			delete(s.buckets, bucket)
 		}
 	}
 }
 
-// owners counts the marks of a Memory by whose they are: who has an account can make hundreds in a second, and must not take
+// principalUsage counts the marks of a Memory by whose they are: who has an account can make hundreds in a second, and must not take
 // all the room. There are never more entries than marks.
-type owners struct {
-	mu    sync.Mutex
-	marks map[int64]map[string]int // by the generation in which they end
+type principalUsage struct {
+	mu      sync.Mutex
+	buckets map[int64]map[string]int // by the generation in which they end
 }
 
-// held is how many of a principal's marks still count.
-func (o *owners) held(who string) (n int) {
+// count is how many of a principal's marks still count.
+func (o *principalUsage) count(principal string) (n int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	now := time.Now().Unix() / generation
-	for ends, marks := range o.marks {
-		if ends < now {
-			delete(o.marks, ends)
+	now := time.Now().Unix() / bucketSeconds
+	for bucket, entries := range o.buckets {
+		if bucket < now {
+			delete(o.buckets, bucket)
 			continue
 		}
-		n += marks[who]
+		n += entries[principal]
 	}
 	return n
 }
 
-func (o *owners) add(who string, until time.Time) {
+func (o *principalUsage) add(principal string, until time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	ends := until.Unix()/generation + 1 // as in Memory
-	if o.marks == nil {
-		o.marks = map[int64]map[string]int{}
+	bucket := until.Unix()/bucketSeconds + 1 // as in Memory
+	if o.buckets == nil {
+		o.buckets = map[int64]map[string]int{}
 	}
-	if o.marks[ends] == nil {
-		o.marks[ends] = map[string]int{}
+	if o.buckets[bucket] == nil {
+		o.buckets[bucket] = map[string]int{}
 	}
-	o.marks[ends][who]++
+	o.buckets[bucket][principal]++
 }

@@ -15,9 +15,9 @@ import (
 )
 
 // A token counts once, however it is wrapped and whichever rule it comes to.
-func TestReplay(t *testing.T) {
-	replays := NewMemory()
-	keytab := ",keytab=" + writeKeytab(t, good)
+func TestReplayedTokenIsRejected(t *testing.T) {
+	replays := NewLocalReplayCache()
+	keytab := ",keytab=" + writeKeytab(t, validEntry)
 	one, err := newBackend("HTTP@localhost"+keytab, replays, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -26,36 +26,36 @@ func TestReplay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := forge(t)
+	f := newTestToken(t)
 	m := f.apReq() // one authenticator
-	bare := must(wrap(oidKerberos, append([]byte(f.kind), m...)))
-	if got := present(t, one, initToken(t, []oid{oidKerberos}, bare, nil)); got.Outcome != auth.Accept {
+	bare := must(wrapGSSToken(oidKerberos, append([]byte(f.kind), m...)))
+	if got := authenticate(t, one, initToken(t, []oid{oidKerberos}, bare, nil)); got.Outcome != auth.Accept {
 		t.Fatal(got)
 	}
 	for name, b := range map[string]*Backend{"the same rule": one, "another rule": two} {
-		for _, token := range [][]byte{bare, initToken(t, []oid{oidKerberos}, bare, nil), initToken(t, []oid{oidWindows}, bare, nil), must(resp(0, "", bare, nil))} {
-			if got := present(t, b, token); got.Outcome != auth.Reject || got.Answer != "" || !strings.Contains(got.Reason, "was here before: alice@TEST.LOCAL") {
+		for _, token := range [][]byte{bare, initToken(t, []oid{oidKerberos}, bare, nil), initToken(t, []oid{oidMSKerberos}, bare, nil), must(marshalNegTokenResp(0, "", bare, nil))} {
+			if got := authenticate(t, b, token); got.Outcome != auth.Reject || got.WWWAuthenticate != "" || !strings.Contains(got.Reason, "was here before: alice@TEST.LOCAL") {
 				t.Errorf("%s: the second time it is %+v", name, got)
 			}
 		}
 	}
-	if got := present(t, two, forge(t).spnego()); got.Outcome != auth.Accept {
+	if got := authenticate(t, two, newTestToken(t).spnego()); got.Outcome != auth.Accept {
 		t.Errorf("the next token is %+v", got)
 	}
 }
 
 // Of many that come with one token at once, one gets in.
-func TestReplayRace(t *testing.T) {
-	b := backend(t, "HTTP@localhost")
+func TestConcurrentReplayAcceptsOnlyOne(t *testing.T) {
+	b := newTestBackend(t, "HTTP@localhost")
 	for range 50 {
-		token := forge(t).spnego()
+		token := newTestToken(t).spnego()
 		var accepted atomic.Int32
 		var all sync.WaitGroup
 		begin := make(chan struct{})
 		for range 8 {
 			all.Go(func() {
 				<-begin
-				if present(t, b, token).Outcome == auth.Accept {
+				if authenticate(t, b, token).Outcome == auth.Accept {
 					accepted.Add(1)
 				}
 			})
@@ -69,10 +69,10 @@ func TestReplayRace(t *testing.T) {
 }
 
 // What is refused for another reason uses up nothing: the token may be for the next rule.
-func TestRefusedIsNoReplay(t *testing.T) {
-	replays := NewMemory()
-	keytab := ",keytab=" + writeKeytab(t, good)
-	token := forge(t).spnego()
+func TestRejectedTokenIsNotRecorded(t *testing.T) {
+	replays := NewLocalReplayCache()
+	keytab := ",keytab=" + writeKeytab(t, validEntry)
+	token := newTestToken(t).spnego()
 	for _, tt := range []struct {
 		args string
 		want auth.Outcome
@@ -81,62 +81,62 @@ func TestRefusedIsNoReplay(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := present(t, b, token); got.Outcome != tt.want {
+		if got := authenticate(t, b, token); got.Outcome != tt.want {
 			t.Errorf("%s: %+v", tt.args, got)
 		}
 	}
 }
 
-// unsure cannot tell.
-type unsure struct{}
+// failingReplayCache cannot tell.
+type failingReplayCache struct{}
 
-func (unsure) First(context.Context, [32]byte, time.Time) (bool, error) {
+func (failingReplayCache) First(context.Context, [32]byte, time.Time) (bool, error) {
 	return true, errors.New("no quorum")
 }
 
-func TestReplaysThatCannotTell(t *testing.T) {
-	b := backend(t, "HTTP@localhost")
-	b.replays = unsure{}
-	if got := present(t, b, forge(t).spnego()); got.Outcome != auth.Unavailable || got.Reason != "no quorum" {
+func TestReplayCacheErrorIsUnavailable(t *testing.T) {
+	b := newTestBackend(t, "HTTP@localhost")
+	b.replays = failingReplayCache{}
+	if got := authenticate(t, b, newTestToken(t).spnego()); got.Outcome != auth.Unavailable || got.Reason != "no quorum" {
 		t.Errorf("it is %+v, want unavailable", got)
 	}
 }
 
-func numbered(n uint64) (key [32]byte) {
+func numberedKey(n uint64) (key [32]byte) {
 	binary.BigEndian.PutUint64(key[8:], n)
 	key[31] = byte(n)
 	return key
 }
 
 // Marks are kept as long as they count, and not much longer.
-func TestMemoryForgets(t *testing.T) {
+func TestReplayEntriesExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, until := NewMemory(), time.Now().Add(longestSkew)
-		first := func() bool { return must(m.First(t.Context(), numbered(1), until)) }
+		m, until := NewLocalReplayCache(), time.Now().Add(maxClockSkew)
+		first := func() bool { return must(m.First(t.Context(), numberedKey(1), until)) }
 		if !first() || first() {
 			t.Fatal("the first time is the first, and the second is not")
 		}
-		time.Sleep(longestSkew)
+		time.Sleep(maxClockSkew)
 		if first() {
 			t.Error("it is forgotten when it still counts")
 		}
-		time.Sleep(2 * generation * time.Second)
-		s := &m.shards[numbered(1)[31]%shards]
-		must(m.First(t.Context(), numbered(1+shards), time.Now().Add(longestSkew)))
-		if s.held != 1 || len(s.marks) != 1 {
-			t.Errorf("%d marks of %d generations are kept, want the new one", s.held, len(s.marks))
+		time.Sleep(2 * bucketSeconds * time.Second)
+		s := &m.shards[numberedKey(1)[31]%numShards]
+		must(m.First(t.Context(), numberedKey(1+numShards), time.Now().Add(maxClockSkew)))
+		if s.size != 1 || len(s.buckets) != 1 {
+			t.Errorf("%d marks of %d generations are kept, want the new one", s.size, len(s.buckets))
 		}
 	})
 }
 
 // Who was let in at the last moment is remembered a little longer, wherever that falls into a generation.
-func TestMemoryAtTheLastMoment(t *testing.T) {
-	for offset := range time.Duration(generation) {
+func TestReplayEntryOutlivesItsDeadline(t *testing.T) {
+	for offset := range time.Duration(bucketSeconds) {
 		synctest.Test(t, func(t *testing.T) {
-			m, until := NewMemory(), time.Now().Add(offset*time.Second)
-			must(m.First(t.Context(), numbered(1), until))
+			m, until := NewLocalReplayCache(), time.Now().Add(offset*time.Second)
+			must(m.First(t.Context(), numberedKey(1), until))
 			time.Sleep(time.Until(until) + time.Second)
-			if must(m.First(t.Context(), numbered(1), until)) {
+			if must(m.First(t.Context(), numberedKey(1), until)) {
 				t.Errorf("what counts for %d s is forgotten a second later", offset)
 			}
 		})
@@ -144,26 +144,26 @@ func TestMemoryAtTheLastMoment(t *testing.T) {
 }
 
 // What is full forgets nothing: it lets in nobody new until there is room.
-func TestMemoryIsBounded(t *testing.T) {
+func TestFullReplayCacheRejectsNewTokens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newMemory(10 * shards)
-		until := time.Now().Add(longestSkew)
+		m := newLocalReplayCache(10 * numShards)
+		until := time.Now().Add(maxClockSkew)
 		for n := range uint64(10) {
-			if !must(m.First(t.Context(), numbered(n*shards), until)) {
+			if !must(m.First(t.Context(), numberedKey(n*numShards), until)) {
 				t.Fatalf("%d is not the first", n)
 			}
 		}
-		if first, err := m.First(t.Context(), numbered(10*shards), until); first || !errors.Is(err, errFull) {
+		if first, err := m.First(t.Context(), numberedKey(10*numShards), until); first || !errors.Is(err, errReplayCacheFull) {
 			t.Errorf("one more is %v, %v", first, err)
 		}
-		if first, err := m.First(t.Context(), numbered(3*shards), until); first || err != nil {
+		if first, err := m.First(t.Context(), numberedKey(3*numShards), until); first || err != nil {
 			t.Errorf("one that is there is %v, %v", first, err)
 		}
-		if first, err := m.First(t.Context(), numbered(1), until); !first || err != nil {
+		if first, err := m.First(t.Context(), numberedKey(1), until); !first || err != nil {
 			t.Errorf("another shard says %v, %v", first, err)
 		}
-		time.Sleep(longestSkew + 2*generation*time.Second)
-		if first, err := m.First(t.Context(), numbered(10*shards), time.Now().Add(longestSkew)); !first || err != nil {
+		time.Sleep(maxClockSkew + 2*bucketSeconds*time.Second)
+		if first, err := m.First(t.Context(), numberedKey(10*numShards), time.Now().Add(maxClockSkew)); !first || err != nil {
 			t.Errorf("later one more is %v, %v", first, err)
 		}
 	})
@@ -171,19 +171,19 @@ func TestMemoryIsBounded(t *testing.T) {
 
 // A token that was shown to one node counts on no other one. Where that cannot be known, nobody is let in unless the rule says
 // so, and a token that this node knows never is.
-func TestReplaysOfAllNodes(t *testing.T) {
-	shared, keytab := NewMemory(), ",keytab="+writeKeytab(t, good)
+func TestReplayIsDetectedAcrossNodes(t *testing.T) {
+	shared, keytab := NewLocalReplayCache(), ",keytab="+writeKeytab(t, validEntry)
 	node := func(args string, shared Replays) *Backend {
 		t.Helper()
-		b, err := newBackend("HTTP@localhost"+args+keytab, NewMemory(), shared)
+		b, err := newBackend("HTTP@localhost"+args+keytab, NewLocalReplayCache(), shared)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return b
 	}
 	one, two := node("", shared), node("", shared)
-	alone, lenient := node("", unsure{}), node(",unavailable=local", unsure{})
-	token := forge(t).spnego()
+	alone, lenient := node("", failingReplayCache{}), node(",unavailable=local", failingReplayCache{})
+	token := newTestToken(t).spnego()
 	for i, tt := range []struct {
 		b    *Backend
 		want auth.Outcome
@@ -196,36 +196,36 @@ func TestReplaysOfAllNodes(t *testing.T) {
 		{lenient, auth.Accept},
 		{lenient, auth.Reject},
 	} {
-		if got := present(t, tt.b, token); got.Outcome != tt.want {
+		if got := authenticate(t, tt.b, token); got.Outcome != tt.want {
 			t.Errorf("step %d: %+v, want %v", i, got, tt.want)
 		}
 	}
 }
 
-// table is a Replays with little room.
-type table struct {
-	seen map[[32]byte]bool
-	most int
+// smallReplayCache is a Replays with little room.
+type smallReplayCache struct {
+	seen  map[[32]byte]bool
+	limit int
 }
 
-func (r table) First(_ context.Context, key [32]byte, _ time.Time) (bool, error) {
-	if len(r.seen) >= r.most {
-		return false, errFull
+func (r smallReplayCache) First(_ context.Context, key [32]byte, _ time.Time) (bool, error) {
+	if len(r.seen) >= r.limit {
+		return false, errReplayCacheFull
 	}
 	r.seen[key] = true
 	return true, nil
 }
 
 // Who has an account cannot take the room of all others, by whichever rules.
-func TestOneDoesNotShutOutOthers(t *testing.T) {
-	all, own, keytab := table{map[[32]byte]bool{}, 20}, NewMemory(), ",keytab="+writeKeytab(t, good)
+func TestPrincipalQuotaProtectsOtherUsers(t *testing.T) {
+	all, local, keytab := smallReplayCache{map[[32]byte]bool{}, 20}, NewLocalReplayCache(), ",keytab="+writeKeytab(t, validEntry)
 	var rules []*Backend
 	for range 2 {
-		b := must(newBackend("HTTP@localhost"+keytab, own, all))
-		if b.share < 40*600 || b.share > clusterMarks/10 { // 40 a second for ten minutes are nothing bad
-			t.Errorf("one may have %d of %d", b.share, clusterMarks)
+		b := must(newBackend("HTTP@localhost"+keytab, local, all))
+		if b.principalQuota < 40*600 || b.principalQuota > maxClusterReplayEntries/10 { // 40 a second for ten minutes are nothing bad
+			t.Errorf("one may have %d of %d", b.principalQuota, maxClusterReplayEntries)
 		}
-		b.share = 5
+		b.principalQuota = 5
 		rules = append(rules, b)
 	}
 	for n := range 30 {
@@ -233,43 +233,43 @@ func TestOneDoesNotShutOutOthers(t *testing.T) {
 		if n >= 5 {
 			want = auth.Unavailable
 		}
-		if got := present(t, rules[n%2], forge(t).spnego()); got.Outcome != want {
+		if got := authenticate(t, rules[n%2], newTestToken(t).spnego()); got.Outcome != want {
 			t.Errorf("token %d of alice is %+v, want %v", n, got, want)
 		}
 	}
 	if len(all.seen) != 5 {
 		t.Errorf("%d tokens are remembered, want 5", len(all.seen))
 	}
-	bob := func(f *forged) { f.grant.CName, f.proof.CName = principal("bob"), principal("bob") }
-	token := forge(t, bob).spnego()
+	bob := func(f *testToken) { f.ticket.CName, f.authenticator.CName = principal("bob"), principal("bob") }
+	token := newTestToken(t, bob).spnego()
 	for n := range 10 { // somebody has listened
 		want := auth.Reject
 		if n == 0 {
 			want = auth.Accept
 		}
-		if got := present(t, rules[0], token); got.Outcome != want {
+		if got := authenticate(t, rules[0], token); got.Outcome != want {
 			t.Errorf("bob's token is %+v when it comes for the %d. time, want %v", got, n+1, want)
 		}
 	}
-	if got := present(t, rules[0], forge(t, bob).spnego()); got.Outcome != auth.Accept {
+	if got := authenticate(t, rules[0], newTestToken(t, bob).spnego()); got.Outcome != auth.Accept {
 		t.Errorf("bob's next token is %+v", got)
 	}
 }
 
 // What counts no more is nobody's.
-func TestOwnersForget(t *testing.T) {
+func TestPrincipalUsageExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var o owners
+		var o principalUsage
 		for range 3 {
-			o.add("alice", time.Now().Add(longestSkew))
+			o.add("alice", time.Now().Add(maxClockSkew))
 			time.Sleep(time.Minute)
 		}
-		if alice, bob := o.held("alice"), o.held("bob"); alice != 3 || bob != 0 {
+		if alice, bob := o.count("alice"), o.count("bob"); alice != 3 || bob != 0 {
 			t.Errorf("alice has %d and bob %d, want 3 and none", alice, bob)
 		}
-		time.Sleep(longestSkew)
-		if n := o.held("alice"); n != 0 || len(o.marks) != 0 {
-			t.Errorf("later alice has %d, and %d generations are kept", n, len(o.marks))
+		time.Sleep(maxClockSkew)
+		if n := o.count("alice"); n != 0 || len(o.buckets) != 0 {
+			t.Errorf("later alice has %d, and %d generations are kept", n, len(o.buckets))
 		}
 	})
 }

@@ -18,51 +18,51 @@ import (
 // defaultKeytab is where every Kerberos has it.
 const defaultKeytab = "/etc/krb5.keytab"
 
-var known = []string{"keytab", "realm", "strip_realm", "replay", "weak", "unavailable", "cookie", "pac_groups"}
+var optionKeys = []string{"keytab", "realm", "strip_realm", "replay", "weak", "unavailable", "cookie", "pac_groups"}
 
-// needless are keys of other back ends that have no meaning here.
-var needless = []string{"cache", "negative", "stale_if_error", "timeout"}
+// unsupportedKeys are keys of other back ends that have no meaning here.
+var unsupportedKeys = []string{"cache", "negative", "stale_if_error", "timeout"}
 
 // newBackend reads SERVICE@HOST,KEY=VALUE... and the keytab.
-func newBackend(args string, own *Memory, shared Replays) (*Backend, error) {
+func newBackend(args string, local *LocalReplayCache, shared Replays) (*Backend, error) {
 	name, rest, _ := strings.Cut(args, ",")
 	if strings.Contains(name, "=") {
 		name, rest = "", args
 	}
-	said, err := auth.Keys(rest, ',', known...)
+	opts, err := auth.ParseKeyValues(rest, ',', optionKeys...)
 	if err != nil {
 		return nil, err
 	}
 	b := &Backend{
-		Common:   auth.Common{Strip: true, ThrottleOff: true, PanicRejects: true},
-		acceptor: acceptor{lib: gokrb5{}, skew: longestSkew},
-		replays:  own,
-		shared:   shared,
-		owners:   &own.owners,
-		share:    mostMarks / ofOne,
-		turns:    make(chan struct{}, runtime.GOMAXPROCS(0)),
+		Common:         auth.Common{StripHeader: true, ThrottleOff: true, PanicRejects: true},
+		acceptor:       acceptor{crypto: gokrb5Crypto{}, skew: maxClockSkew},
+		replays:        local,
+		shared:         shared,
+		usage:          &local.usage,
+		principalQuota: maxReplayEntries / principalQuotaDivisor,
+		cpuSlots:       make(chan struct{}, runtime.GOMAXPROCS(0)),
 	}
 	if shared != nil {
-		b.share = clusterMarks / ofOne
+		b.principalQuota = maxClusterReplayEntries / principalQuotaDivisor
 	}
-	if b.service, err = readService(name); err != nil {
+	if b.service, err = parseServiceName(name); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(b.readCommon(said), b.read(said)); err != nil {
+	if err := errors.Join(b.parseCommonOptions(opts), b.parseOptions(opts)); err != nil {
 		return nil, err
 	}
-	path := keytabPath(said)
-	b.keytab = router.Watch(path, func(text []byte) (ring, error) { return readRing(path, text, b.service, b.weak) })
+	path := keytabPath(opts)
+	b.keytab = router.Watch(path, func(text []byte) (serviceKeys, error) { return loadServiceKeys(path, text, b.service, b.weak) })
 	if _, err := b.keytab.Value(); err != nil {
 		return nil, fmt.Errorf("keytab: %w", err)
 	}
 	return b, nil
 }
 
-// readService reads SERVICE or SERVICE@HOST; nothing is HTTP.
-func readService(text string) (service, error) {
+// parseServiceName reads SERVICE or SERVICE@HOST; nothing is HTTP.
+func parseServiceName(text string) (serviceName, error) {
 	name, host, at := strings.Cut(text, "@")
-	s := service{cmp.Or(name, "HTTP"), host}
+	s := serviceName{cmp.Or(name, "HTTP"), host}
 	switch {
 	case strings.Contains(text, "${"):
 		return s, fmt.Errorf("%q has a variable in it, which a client could write: leave out @HOST, then every host of the keytab counts", text)
@@ -72,43 +72,43 @@ func readService(text string) (service, error) {
 	return s, nil
 }
 
-// readCommon reads those keys that every back end has and that make sense here. Nobody can guess a ticket, and
+// parseCommonOptions reads those keys that every back end has and that make sense here. Nobody can guess a ticket, and
 // machines of Windows that have none present NTLM with each request: such failures are not counted unless asked for.
-func (b *Backend) readCommon(said map[string]string) error {
-	for _, key := range needless {
-		if _, ok := said[key]; ok {
+func (b *Backend) parseCommonOptions(opts map[string]string) error {
+	for _, key := range unsupportedKeys {
+		if _, ok := opts[key]; ok {
 			return fmt.Errorf("%s= has no meaning here: a ticket is looked at each time, and nothing is waited for", key)
 		}
 	}
 	throttled := false
-	err := errors.Join(auth.Switch(said, "strip", &b.Strip), auth.Switch(said, "throttle", &throttled))
+	err := errors.Join(auth.ParseBoolOption(opts, "strip", &b.StripHeader), auth.ParseBoolOption(opts, "throttle", &throttled))
 	b.ThrottleOff = !throttled
 	return err
 }
 
-func (b *Backend) read(said map[string]string) error {
-	b.realm = said["realm"]
+func (b *Backend) parseOptions(opts map[string]string) error {
+	b.realm = opts["realm"]
 	err := errors.Join(
-		auth.Switch(said, "strip_realm", &b.stripRealm),
-		auth.Seconds(said, "replay", &b.skew),
-		auth.Seconds(said, "cookie", &b.Cookie),
-		auth.Switch(said, "pac_groups", &b.groups),
-		b.readWeak(said),
-		b.readUnavailable(said),
+		auth.ParseBoolOption(opts, "strip_realm", &b.stripRealm),
+		auth.ParseDurationOption(opts, "replay", &b.skew),
+		auth.ParseDurationOption(opts, "cookie", &b.Cookie),
+		auth.ParseBoolOption(opts, "pac_groups", &b.pacGroups),
+		b.parseWeak(opts),
+		b.parseUnavailable(opts),
 	)
 	switch {
 	case err != nil:
 		return err
-	case b.skew < time.Second || b.skew > longestSkew:
-		return fmt.Errorf("replay=%s: it is how many seconds a token counts, from 1 to %d", said["replay"], longestSkew/time.Second)
+	case b.skew < time.Second || b.skew > maxClockSkew:
+		return fmt.Errorf("replay=%s: it is how many seconds a token counts, from 1 to %d", opts["replay"], maxClockSkew/time.Second)
 	case b.stripRealm && b.realm == "":
 		return errors.New("strip_realm= needs realm=: with several realms alice of one would be alice of another")
 	}
 	return nil
 }
 
-func (b *Backend) readWeak(said map[string]string) error {
-	text, ok := said["weak"]
+func (b *Backend) parseWeak(opts map[string]string) error {
+	text, ok := opts["weak"]
 	if !ok {
 		return nil
 	}
@@ -121,12 +121,12 @@ func (b *Backend) readWeak(said map[string]string) error {
 	return nil
 }
 
-// readUnavailable reads what holds where no majority of the nodes can say whether a token was there before.
-func (b *Backend) readUnavailable(said map[string]string) error {
-	switch text := said["unavailable"]; text {
+// parseUnavailable reads what holds where no majority of the nodes can say whether a token was there before.
+func (b *Backend) parseUnavailable(opts map[string]string) error {
+	switch text := opts["unavailable"]; text {
 	case "", "closed":
 	case "local":
-		b.open = true
+		b.localFallback = true
 	default:
 		return fmt.Errorf("unavailable=%s: it is closed, or local", text)
 	}
@@ -134,8 +134,8 @@ func (b *Backend) readUnavailable(said map[string]string) error {
 }
 
 // keytabPath is keytab=, or where Kerberos looks for it.
-func keytabPath(said map[string]string) string {
-	if path, ok := said["keytab"]; ok {
+func keytabPath(opts map[string]string) string {
+	if path, ok := opts["keytab"]; ok {
 		return path
 	}
 	return cmp.Or(strings.TrimPrefix(os.Getenv("KRB5_KTNAME"), "FILE:"), defaultKeytab)

@@ -9,33 +9,33 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-func TestSettings(t *testing.T) {
-	path := writeKeytab(t, good)
+func TestArgumentValidation(t *testing.T) {
+	path := writeKeytab(t, validEntry)
 	t.Setenv("KRB5_KTNAME", "FILE:"+path)
 	for _, tt := range []struct {
 		args string
 		want func(*Backend) bool
 	}{
 		{"", func(b *Backend) bool {
-			return b.service == service{"HTTP", ""} && b.skew == 5*time.Minute && b.realm == ""
+			return b.service == serviceName{"HTTP", ""} && b.skew == 5*time.Minute && b.realm == ""
 		}},
-		{"HTTP", func(b *Backend) bool { return b.service == service{"HTTP", ""} }},
-		{"HTTP@localhost", func(b *Backend) bool { return b.service == service{"HTTP", "localhost"} }},
-		{"keytab=" + path, func(b *Backend) bool { return b.service == service{"HTTP", ""} }},
+		{"HTTP", func(b *Backend) bool { return b.service == serviceName{"HTTP", ""} }},
+		{"HTTP@localhost", func(b *Backend) bool { return b.service == serviceName{"HTTP", "localhost"} }},
+		{"keytab=" + path, func(b *Backend) bool { return b.service == serviceName{"HTTP", ""} }},
 		{"HTTP@localhost,keytab=" + path, func(b *Backend) bool { return b.service.host == "localhost" }},
-		{",keytab=" + path, func(b *Backend) bool { return b.service == service{"HTTP", ""} }},
+		{",keytab=" + path, func(b *Backend) bool { return b.service == serviceName{"HTTP", ""} }},
 		{"HTTP,realm=R", func(b *Backend) bool { return b.realm == "R" && !b.stripRealm }},
 		{"HTTP,realm=R,strip_realm=1", func(b *Backend) bool { return b.realm == "R" && b.stripRealm }},
-		{"HTTP,strip_realm=0,cookie=0,pac_groups=off", func(b *Backend) bool { return !b.stripRealm && b.Cookie == 0 && !b.groups }},
-		{"HTTP,cookie=600,pac_groups=1", func(b *Backend) bool { return b.Cookie == 10*time.Minute && b.groups }},
+		{"HTTP,strip_realm=0,cookie=0,pac_groups=off", func(b *Backend) bool { return !b.stripRealm && b.Cookie == 0 && !b.pacGroups }},
+		{"HTTP,cookie=600,pac_groups=1", func(b *Backend) bool { return b.Cookie == 10*time.Minute && b.pacGroups }},
 		{"HTTP,replay=60", func(b *Backend) bool { return b.skew == time.Minute }},
 		{"HTTP,weak=rc4|des3", func(b *Backend) bool { return len(b.weak) == 2 }},
 		{"HTTP", func(b *Backend) bool {
-			return b.Strip && b.ThrottleOff && b.PanicRejects && b.Cache == 0 && b.Negative == 0
+			return b.StripHeader && b.ThrottleOff && b.PanicRejects && b.Cache == 0 && b.NegativeCache == 0
 		}},
-		{"HTTP,strip=off,throttle=on", func(b *Backend) bool { return !b.Strip && !b.ThrottleOff }},
+		{"HTTP,strip=off,throttle=on", func(b *Backend) bool { return !b.StripHeader && !b.ThrottleOff }},
 	} {
-		b, err := newBackend(tt.args, NewMemory(), nil)
+		b, err := newBackend(tt.args, NewLocalReplayCache(), nil)
 		if err != nil || !tt.want(b) {
 			t.Errorf("%q gives %+v, %v", tt.args, b, err)
 		}
@@ -69,7 +69,7 @@ func TestSettings(t *testing.T) {
 		"HTTP,keytab=":                     "keytab: ",
 		"HTTP@other":                       "no key for HTTP/other",
 	} {
-		if _, err := newBackend(args, NewMemory(), nil); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := newBackend(args, NewLocalReplayCache(), nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is accepted, or refused for another reason: %v, want %q", args, err, want)
 		}
 	}
@@ -77,7 +77,7 @@ func TestSettings(t *testing.T) {
 
 // Operators are told where tickets can be taken, and which can be made.
 func TestNotices(t *testing.T) {
-	path := writeKeytab(t, good)
+	path := writeKeytab(t, validEntry)
 	for _, tt := range []struct {
 		args  string
 		clear []string

@@ -14,8 +14,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// site compiles rules: those given, and one that says who the client is.
-func site(t *testing.T, stack *auth.Stack, menu router.Menu, actions ...string) *router.Router {
+// newTestRouter compiles rules: those given, and one that says who the client is.
+func newTestRouter(t *testing.T, stack *auth.Stack, menu router.Menu, actions ...string) *router.Router {
 	t.Helper()
 	t.Cleanup(func() { stack.Close() })
 	var rules []router.Rule
@@ -42,14 +42,14 @@ func get(s http.Handler, authorization string) *httptest.ResponseRecorder {
 func negotiate(token []byte) string { return "Negotiate " + base64.StdEncoding.EncodeToString(token) }
 
 // Through the whole stack: what a browser sees.
-func TestStack(t *testing.T) {
-	other := good
+func TestResponsesThroughRouter(t *testing.T) {
+	other := validEntry
 	other.service = "HTTP/other"
-	path := writeKeytab(t, good, other)
+	path := writeKeytab(t, validEntry, other)
 	stack := auth.New(auth.Config{})
 	menu := auth.Basic(stack).With(Menu(stack, nil, nil))
 	localhost, elsewhere := "HTTP@localhost,keytab="+path, "HTTP@other,keytab="+path
-	forOther := func(f *forged) { f.service = "HTTP/other" }
+	forOther := func(f *testToken) { f.service = "HTTP/other" }
 	for name, tt := range map[string]struct {
 		rules      []string
 		header     string
@@ -58,9 +58,9 @@ func TestStack(t *testing.T) {
 		challenges []string // nil: an answer to the token
 	}{
 		"no header":            {[]string{"spnego:" + localhost}, "", 401, "Unauthorized", []string{"Negotiate"}},
-		"a ticket":             {[]string{"spnego:" + localhost}, negotiate(forge(t).spnego()), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
-		"without padding":      {[]string{"spnego:" + localhost}, strings.TrimRight(negotiate(forge(t).spnego()), "="), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
-		"in lower case":        {[]string{"spnego:" + localhost}, strings.Replace(negotiate(forge(t).spnego()), "Neg", "neg", 1), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
+		"a ticket":             {[]string{"spnego:" + localhost}, negotiate(newTestToken(t).spnego()), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
+		"without padding":      {[]string{"spnego:" + localhost}, strings.TrimRight(negotiate(newTestToken(t).spnego()), "="), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
+		"in lower case":        {[]string{"spnego:" + localhost}, strings.Replace(negotiate(newTestToken(t).spnego()), "Neg", "neg", 1), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
 		"garbage":              {[]string{"spnego:" + localhost}, negotiate([]byte("garbage")), 401, "Unauthorized", []string{"Negotiate"}},
 		"no base64":            {[]string{"spnego:" + localhost}, "Negotiate !", 401, "Unauthorized", []string{"Negotiate"}},
 		"no token":             {[]string{"spnego:" + localhost}, "Negotiate ", 401, "Unauthorized", []string{"Negotiate"}},
@@ -70,12 +70,12 @@ func TestStack(t *testing.T) {
 		"NTLM first, and next": {[]string{"spnego-next:" + localhost, "basicauth:R,a:b"}, negotiate(initToken(t, []oid{oidNTLM, oidKerberos}, []byte("x"), nil)), 401, "Unauthorized", nil},
 		"both are asked for":   {[]string{"spnego-next:" + localhost, "basicauth:R,a:b"}, "", 401, "Unauthorized", []string{"Negotiate", `Basic realm="R"`}},
 		"a password instead":   {[]string{"spnego-next:" + localhost, "basicauth:R,a:b"}, "Basic YTpi", 200, "[a Basic Basic YTpi]", []string{}},
-		"the second service":   {[]string{"spnego-next:" + localhost, "spnego:" + elsewhere}, negotiate(forge(t, forOther).spnego()), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
-		"neither of them":      {[]string{"spnego-next:" + localhost, "spnego:" + localhost}, negotiate(forge(t, forOther).spnego()), 401, "Unauthorized", []string{"Negotiate"}},
-		"not this realm":       {[]string{"spnego:" + localhost + ",realm=OTHER"}, negotiate(forge(t).spnego()), 403, "Forbidden", []string{}},
-		"kept for later":       {[]string{"spnego:" + localhost + ",strip=off", "addvar:HTTP_AUTHORIZATION=there"}, negotiate(forge(t).spnego()), 200, "[alice@TEST.LOCAL Negotiate there]", nil},
+		"the second service":   {[]string{"spnego-next:" + localhost, "spnego:" + elsewhere}, negotiate(newTestToken(t, forOther).spnego()), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
+		"neither of them":      {[]string{"spnego-next:" + localhost, "spnego:" + localhost}, negotiate(newTestToken(t, forOther).spnego()), 401, "Unauthorized", []string{"Negotiate"}},
+		"not this realm":       {[]string{"spnego:" + localhost + ",realm=OTHER"}, negotiate(newTestToken(t).spnego()), 403, "Forbidden", []string{}},
+		"kept for later":       {[]string{"spnego:" + localhost + ",strip=off", "addvar:HTTP_AUTHORIZATION=there"}, negotiate(newTestToken(t).spnego()), 200, "[alice@TEST.LOCAL Negotiate there]", nil},
 	} {
-		w := get(site(t, stack, menu, tt.rules...), tt.header)
+		w := get(newTestRouter(t, stack, menu, tt.rules...), tt.header)
 		if w.Code != tt.status || w.Body.String() != tt.body {
 			t.Errorf("%s: %d %q, want %d %q", name, w.Code, w.Body, tt.status, tt.body)
 		}
@@ -84,7 +84,7 @@ func TestStack(t *testing.T) {
 			if len(got) != 1 {
 				t.Fatalf("%s: the answer is %q", name, got)
 			}
-			readAnswer(t, got[0])
+			parseResponseHeader(t, got[0])
 		} else if !slices.Equal(got, tt.challenges) {
 			t.Errorf("%s: the challenges are %q, want %q", name, got, tt.challenges)
 		}
@@ -92,35 +92,37 @@ func TestStack(t *testing.T) {
 }
 
 // The answer to a ticket comes with whatever the request comes to.
-func TestAnswerOnEveryStatus(t *testing.T) {
+func TestAPRepIsSentWithEveryStatus(t *testing.T) {
 	stack := auth.New(auth.Config{})
 	menu := Menu(stack, nil, nil)
-	rule := "spnego:HTTP@localhost,keytab=" + writeKeytab(t, good)
+	rule := "spnego:HTTP@localhost,keytab=" + writeKeytab(t, validEntry)
 	for action, status := range map[string]int{"redirect:/x": 302, "break:403 Forbidden": 403, "break:404 Not Found": 404, "last:": 404} {
-		f := forge(t)
-		w := get(site(t, stack, menu, rule, action), negotiate(f.spnego()))
+		f := newTestToken(t)
+		w := get(newTestRouter(t, stack, menu, rule, action), negotiate(f.spnego()))
 		if w.Code != status {
 			t.Errorf("%s is %d, want %d", action, w.Code, status)
 		}
-		f.openAPRep(readAnswer(t, w.Header().Get("WWW-Authenticate")).token)
+		f.openAPRep(parseResponseHeader(t, w.Header().Get("WWW-Authenticate")).token)
 	}
 }
 
-// explosive is a library that panics.
-type explosive struct{ gokrb5 }
+// panickingCrypto is a library that panics.
+type panickingCrypto struct{ gokrb5Crypto }
 
-func (explosive) open(key, uint32, []byte) ([]byte, error) { panic("slice bounds out of range") }
+func (panickingCrypto) decrypt(encryptionKey, uint32, []byte) ([]byte, error) {
+	panic("slice bounds out of range")
+}
 
 // A panic where a client's bytes are read is that client's failure, and counted.
-func TestPanic(t *testing.T) {
+func TestPanicRejectsTokenAndIsCounted(t *testing.T) {
 	stack := auth.New(auth.Config{})
 	menu := stack.Menu(map[string]auth.Build{"spnego": func(args string, _ *router.Scope) (auth.Authenticator, error) {
-		b, err := newBackend(args, NewMemory(), nil)
-		b.lib = explosive{}
+		b, err := newBackend(args, NewLocalReplayCache(), nil)
+		b.crypto = panickingCrypto{}
 		return b, err
 	}})
-	s := site(t, stack, menu, "spnego:HTTP@localhost,keytab="+writeKeytab(t, good))
-	if w := get(s, negotiate(forge(t).spnego())); w.Code != 401 {
+	s := newTestRouter(t, stack, menu, "spnego:HTTP@localhost,keytab="+writeKeytab(t, validEntry))
+	if w := get(s, negotiate(newTestToken(t).spnego())); w.Code != 401 {
 		t.Errorf("a panic is answered %d, want 401", w.Code)
 	}
 	if got := stack.Stats(); len(got) != 1 || got[0].Panics != 1 || got[0].Rejected != 1 {
