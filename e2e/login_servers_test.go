@@ -49,7 +49,7 @@ func TestAuthServerOutageIsReportedOnce(t *testing.T) {
 				}
 				return s.Auth[0].Servers[0]
 			}
-			was := countLogged("a login server is down") // the server may have been slow to start
+			was := countLogged("authentication server is down") // the server may have been slow to start
 
 			server.Kill()
 			for range 20 {
@@ -65,8 +65,8 @@ func TestAuthServerOutageIsReportedOnce(t *testing.T) {
 			if s := serverStatus(); s.Down != "" || s.Since.IsZero() {
 				t.Errorf("status of a recovered server = %+v", s)
 			}
-			waitUntil(t, "the recovery is logged", func() bool { return countLogged("a login server is back") > was })
-			if down, back := countLogged("a login server is down")-was, countLogged("a login server is back")-was; down != 1 || back != 1 {
+			waitUntil(t, "the recovery is logged", func() bool { return countLogged("authentication server recovered") > was })
+			if down, back := countLogged("authentication server is down")-was, countLogged("authentication server recovered")-was; down != 1 || back != 1 {
 				t.Errorf("logged %d outages and %d recoveries, want one of each", down, back)
 			}
 		})

@@ -11,8 +11,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Files, and servers behind us, take these paths for the same: a rule that guards one of them guards all. Without a rule
-// that asks who clients are, paths are as uWSGI has them.
+// File systems and upstreams treat these paths as equivalent, so a rule that protects one must protect them all.
+// Without an authentication rule, paths are handled as in uWSGI.
 func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 	var cfg router.Config
 	ask := func(action, target string) (int, string) {
@@ -36,17 +36,17 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 		"/a/b", "//a/b", "/a//b", "/%2fa/b", "/a/%2e/b", "/a/b/", "/a/b/%2e", "http://h//a/b", "/open//a/b", "/open/%252fa/b", "/open/x/%252e%252e/a/b",
 	} {
 		if code, _ := ask("basicauth:R,u:p", target); code != 401 {
-			t.Errorf("%s is answered %d, want 401", target, code)
+			t.Errorf("%s returned %d, want 401", target, code)
 		}
 	}
 	for _, target := range []string{
 		"/x/../a/b", "/a/b/../../x", "/x/%2e%2e/a/b", "/x/..%2fa/b", "/x//../a/b", "/a/b/.%2E", "/x/..;v=1/a/b", "/x/..\\a/b", "/x/%2e%2e%5ca/b", "http://h/x/../a/b",
 	} {
 		if code, _ := ask("basicauth:R,u:p", target); code != 400 {
-			t.Errorf("%s is answered %d, want 400", target, code)
+			t.Errorf("%s returned %d, want 400", target, code)
 		}
 		if code, _ := ask("addvar:A=B", target); (code == 400) != strings.Contains(target, "//../") {
-			t.Errorf("%s is answered %d without a login", target, code)
+			t.Errorf("%s returned %d without an authentication rule", target, code)
 		}
 	}
 	for target, want := range map[string][2]string{
@@ -57,12 +57,12 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 	} {
 		for i, action := range []string{"basicauth:R,u:p", "addvar:A=B"} {
 			if _, got := ask(action, target); got != want[i] {
-				t.Errorf("beside %s rules see %s as %q, want %q", action, target, got, want[i])
+				t.Errorf("with %s, rules see %s as %q, want %q", action, target, got, want[i])
 			}
 		}
 	}
-	for _, cfg.KeepSlashes = range []bool{false, true} { // to a test %2f is a slash, even if applications get it as it is
-		for target, want := range map[string][2]int{ // with slashes decoded, and kept
+	for _, cfg.KeepSlashes = range []bool{false, true} { // conditions see %2f as a slash even if applications receive it encoded
+		for target, want := range map[string][2]int{ // status with slashes decoded, and with slashes kept
 			"/%2fa/b":                              {401, 401},
 			"/a%2fb":                               {401, 401},
 			"/a%2F%2e%2Fb":                         {401, 401},
@@ -73,14 +73,14 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 			"/open/a/b%25252f..%25252f..%25252f/x": {400, 400},
 		} {
 			if code, _ := ask("basicauth:R,u:p", target); code != want[map[bool]int{true: 1}[cfg.KeepSlashes]] {
-				t.Errorf("%s is answered %d, want %v; slashes are kept: %v", target, code, want, cfg.KeepSlashes)
+				t.Errorf("%s returned %d, want %v; slashes are kept: %v", target, code, want, cfg.KeepSlashes)
 			}
 		}
 	}
 }
 
-// Some servers take parameters of a path away, and so do tests beside a login: neither a rule that asks nor one that lets
-// pass what is open to all can be passed by them. Servers and actions get them as they came.
+// Some servers strip path parameters, so conditions do too when there is an authentication rule. Parameters can then
+// neither bypass a protected path nor match a public one. Upstreams and actions receive the path unchanged.
 func TestPathParametersCannotBypassAuth(t *testing.T) {
 	s, err := router.Compile([]router.Rule{
 		{Table: "route", Kind: router.Match, Test: `\.css$`, Action: "goto:open", Where: "app.ini:1"},
@@ -98,7 +98,7 @@ func TestPathParametersCannotBypassAuth(t *testing.T) {
 		"/a;v=1/b":           "200 /a;v=1/b a;v=1/b",
 		"/;jsessionid=1":     "200 /;jsessionid=1 ;jsessionid=1",
 		"/a/x.css;v=1":       "200 /a/x.css;v=1 ",
-		"/staff;x":           "200 /staff;x staff;x", // as /staff is
+		"/staff;x":           "200 /staff;x staff;x", // same as /staff
 		"/staff/a;v=1":       "401 Unauthorized",
 		"/staff;x/x":         "401 Unauthorized",
 		"/staff%3bx/x":       "401 Unauthorized",
@@ -107,7 +107,7 @@ func TestPathParametersCannotBypassAuth(t *testing.T) {
 		"/;x/.;y//;/staff/x": "401 Unauthorized",
 		"/Bosses;x/x":        "401 Unauthorized",
 		"/staff/x;.css":      "401 Unauthorized",
-		"/staff/x;%2f.css":   "400 Bad Request", // which slash is one?
+		"/staff/x;%2f.css":   "400 Bad Request", // ambiguous path separator
 		"/staff/x;\\.css":    "400 Bad Request",
 		"/staff\\x":          "401 Unauthorized",
 		"/staff%5Cx":         "401 Unauthorized",
@@ -118,12 +118,12 @@ func TestPathParametersCannotBypassAuth(t *testing.T) {
 		w := httptest.NewRecorder()
 		s.ServeHTTP(w, req)
 		if got := fmt.Sprint(w.Code, " ", w.Body); got != want {
-			t.Errorf("%s is answered %q, want %q", target, got, want)
+			t.Errorf("%s returned %q, want %q", target, got, want)
 		}
 	}
 }
 
-// The first rule that lets a client in decides: docs/auth.md, Protecting paths.
+// The first rule that authenticates a client decides; see "Protecting paths" in docs/auth.md.
 func TestFirstRuleDecides(t *testing.T) {
 	staff := router.Rule{Table: "route", Kind: router.Match, Test: "^/staff", Action: "basicauth:Staff,bob:1", Where: "app.ini:2"}
 	admins := router.Rule{Table: "route", Kind: router.Match, Test: "^/staff/admin", Action: "basicauth:Admins,root:1", Where: "app.ini:1"}
@@ -140,12 +140,12 @@ func TestFirstRuleDecides(t *testing.T) {
 		req.SetBasicAuth("bob", "1")
 		w := httptest.NewRecorder()
 		if s.ServeHTTP(w, req); w.Code != tt.want {
-			t.Errorf("with %s first bob is answered %d at /staff/admin, want %d", tt.rules[0].Action, w.Code, tt.want)
+			t.Errorf("with %s first bob gets %d at /staff/admin, want %d", tt.rules[0].Action, w.Code, tt.want)
 		}
 	}
 }
 
-// A back end that is told where a login comes from may let a user in from one place only.
+// A backend that receives the client address may accept a user from one address only.
 func TestCacheIsKeyedByClientAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, byClient := range []bool{true, false} {
@@ -155,7 +155,7 @@ func TestCacheIsKeyedByClientAddress(t *testing.T) {
 				g.checkCredentials(t.Context(), Credentials{User: "u", Password: "right", Remote: from})
 			}
 			if want := map[bool]int{true: 2, false: 1}[byClient]; b.calls() != want {
-				t.Errorf("ByClient %t: %d were asked, want %d", byClient, b.calls(), want)
+				t.Errorf("ByClient %t: %d backend calls, want %d", byClient, b.calls(), want)
 			}
 		}
 	})

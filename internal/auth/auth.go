@@ -1,10 +1,10 @@
-// Package auth asks clients who they are: the actions basicauth: and basicauth-next:, and what all back ends
-// of authentication share.
+// Package auth implements HTTP authentication for routing rules: the basicauth: and basicauth-next: actions, and the
+// infrastructure that all authentication backends share.
 //
-// A back end is an Authenticator. Stack.Action makes of it the rule that reads the Authorization header, asks,
-// and answers or lets the request go on with REMOTE_USER. On the way stand, in this order: the parser, the
-// throttle, the memory of earlier answers, the gate, the deadline, and what catches a panic. Whatever fails
-// lets nobody in.
+// A backend implements Authenticator. Stack.Action wraps it in an action that reads the Authorization header, calls the
+// backend, and either writes an error response or passes the request on with REMOTE_USER set. Credentials go through
+// these stages in order: header parsing, the failed-login throttle, the result cache, the concurrency limit, the
+// timeout, and panic recovery. Every stage fails closed.
 package auth
 
 import (
@@ -15,78 +15,80 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Outcome is what a back end came to.
+// Outcome is the decision of an authentication backend.
 type Outcome uint8
 
 const (
-	Reject      Outcome = iota // these are no good credentials: 401, or the next rule
-	Accept                     // they are
-	Unavailable                // it cannot tell: the client is answered 503 and may try again
-	Forbidden                  // they are good, but this user may not come in here: 403
-	Continue                   // they are a beginning: 401 with Answer, to which the client has one of its own
+	Reject      Outcome = iota // the credentials are invalid: 401, or try the next rule
+	Accept                     // the credentials are valid
+	Unavailable                // the backend could not decide: 503, and the client may retry
+	Forbidden                  // the credentials are valid, but the user is not authorized: 403
+	Continue                   // the handshake needs another round trip: 401 with Result.WWWAuthenticate
 
-	throttled // nobody was asked: there were too many failures; 429, and no back end says it
+	throttled // too many failed logins: 429; set by the throttle, never by a backend
 )
 
 func (o Outcome) String() string {
 	return [...]string{"rejected", "accepted", "unavailable", "forbidden", "continued", "throttled"}[o]
 }
 
-// Credentials are what a client presented.
+// Credentials holds the parsed Authorization header of a request and details of the client connection.
 type Credentials struct {
-	User, Password string // of the scheme Basic; neither is empty nor has control bytes in it
-	Token          []byte // of any other scheme
-	Remote         string // the client's address, as REMOTE_ADDR
-	Conn           string // ADDRESS:PORT of the other end: the same for all requests of a connection; "" on unix sockets
-	Secure         bool   // nobody between could read them: they came by TLS, or from this machine
+	User, Password string // Basic scheme only; both are non-empty and free of control characters
+	Token          []byte // decoded token of any other scheme
+	Remote         string // client address, as in REMOTE_ADDR
+	Conn           string // peer ADDRESS:PORT, which identifies the connection; "" on Unix sockets
+	Secure         bool   // the request arrived over TLS or from the local host
 }
 
-// Result is what a back end says of credentials.
+// Result is a backend's decision on a set of credentials, with the identity of an accepted user.
 type Result struct {
 	Outcome         Outcome
-	User            string            // for REMOTE_USER: as the back end spells it
-	Groups          []string          // for REMOTE_GROUPS, joined by commas
-	Vars            map[string]string // further variables of a request that is let in
-	WWWAuthenticate string            // WWW-Authenticate of a request that is let in, or of Continue; "" sends none
-	Reason          string            // for the log only; never with a password in it
-	UserExists      bool              // of a Reject: there is such a user, and this is not the password
-	Until           time.Time         // an Accept is remembered no longer than this; zero: as long as the action says
+	User            string            // canonical user name, for REMOTE_USER
+	Groups          []string          // joined with commas to form REMOTE_GROUPS
+	Vars            map[string]string // additional request variables to set on Accept
+	WWWAuthenticate string            // response header value for Accept or Continue; "" sends none
+	Reason          string            // explanation for the log only; must not contain a password
+	UserExists      bool              // with Reject: the user exists and the password is wrong
+	Until           time.Time         // an Accept is not cached past this time; zero means the action's TTL applies
 
-	source     resultSource     // of the stack
-	throttle   throttleDecision // of throttled
-	unchecked  bool             // of a Reject: nobody looked at the credentials
-	overloaded bool             // of an Unavailable: there are too many logins, and the back end may be well
+	source     resultSource     // set by the credential cache
+	throttle   throttleDecision // set if Outcome is throttled
+	unchecked  bool             // with Reject: the credentials were never examined
+	overloaded bool             // with Unavailable: the login queue was full or too slow; the backend may be healthy
 }
 
-// resultSource is where a Result comes from.
+// resultSource indicates whether a Result came from the backend or from the cache.
 type resultSource uint8
 
 const (
 	fromBackend resultSource = iota
 	fromCache
-	fromStaleCache // from memory, since the back end could not tell
+	fromStaleCache // an expired cache entry, used because the backend was unavailable
 )
 
-// Authenticator is a back end: a file, a directory, a ticket service. It serves many requests at once. It may
-// embed a Common, which tells how it wants to be asked, and it may have two more methods:
+// Authenticator is an authentication backend, such as a password file, an LDAP directory or a Kerberos service.
+// Implementations must be safe for concurrent use. A backend may embed BackendOptions to configure caching and limits,
+// and may implement two optional methods:
 //
-//	Probe(ctx context.Context) error // is its server there?
-//	Close() error                    // it is asked no more
+//	Probe(ctx context.Context) error // checks that the backend's server is reachable
+//	Close() error                    // releases resources after the last call
 type Authenticator interface {
-	// Scheme is what the Authorization header begins with: Basic or Negotiate.
+	// Scheme returns the HTTP authentication scheme (RFC 9110, section 11.1): Basic or Negotiate.
 	Scheme() string
-	// Challenge is the WWW-Authenticate of a 401.
+	// Challenge returns the WWW-Authenticate value for a 401 response.
 	Challenge() string
-	// Authenticate judges credentials. It ends with ctx, and then says Unavailable. The ctx is not the
-	// request's: several clients with the same credentials may wait for one answer.
+	// Authenticate verifies the credentials. It returns Unavailable as soon as ctx is done. ctx need not be the
+	// request's context, because concurrent requests with the same credentials may share one call.
 	Authenticate(ctx context.Context, c Credentials) Result
 }
 
-// Build makes a back end of the arguments of a rule. It reports what is wrong with them; Keys and ParseBackendOptions
-// read those that are KEY=VALUE.
+// BackendFactory creates a backend from the arguments of a rule, or returns an error if they are invalid.
+// ParseKeyValues and ParseBackendOptions parse KEY=VALUE arguments.
 type Build func(args string, s *router.Scope) (Authenticator, error)
 
-// BasicChallenge is the WWW-Authenticate of a back end with the scheme Basic. The realm is a quoted-string (RFC 9110, 5.6.4).
+// BasicChallenge returns the WWW-Authenticate value for the Basic scheme, with realm encoded as a quoted-string (RFC
+// 9110, section 5.6.4).
 func BasicChallenge(realm string) string {
 	return `Basic realm="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(realm) + `"`
 }

@@ -23,7 +23,7 @@ func sshaHash(password, salt string) string {
 	return "{SSHA}" + base64.StdEncoding.EncodeToString(append(sum[:], salt...))
 }
 
-// newTestRouter answers every request that the actions let through with its REMOTE_USER.
+// newTestRouter returns a router that runs the actions and then responds with REMOTE_USER.
 func newTestRouter(t testing.TB, menu router.Menu, actions ...string) *router.Router {
 	t.Helper()
 	var rules []router.Rule
@@ -74,17 +74,17 @@ func TestBasicAuthorizationHeaderForms(t *testing.T) {
 	} {
 		got := login(s, header)
 		if got.Code != want {
-			t.Errorf("Authorization: %q is answered %d, want %d", header, got.Code, want)
+			t.Errorf("Authorization: %q returned %d, want %d", header, got.Code, want)
 		}
 		if want == 200 && got.Body.String() != "[user]" {
 			t.Errorf("Authorization: %q gives %s, want the user", header, got.Body)
 		}
 		if want == 401 && (got.Header().Get("WWW-Authenticate") != `Basic realm="R"` || got.Body.String() != "Unauthorized" || got.Header().Get("Content-Type") != "") {
-			t.Errorf("the 401 to %q has the head %v and the body %q", header, got.Header(), got.Body)
+			t.Errorf("the 401 to %q has headers %v and the body %q", header, got.Header(), got.Body)
 		}
 	}
 	if got := login(s, basicHeader("user", "pass:word"), basicHeader("user", "pass:word")).Code; got != 400 {
-		t.Errorf("two Authorization headers are answered %d, want 400", got)
+		t.Errorf("two Authorization headers returned %d, want 400", got)
 	}
 }
 
@@ -95,12 +95,12 @@ func TestBasicRejectsInvalidArguments(t *testing.T) {
 	os.WriteFile(open, []byte("a:x\n"), 0o644)
 	os.Chmod(open, 0o666)
 	for args, want := range map[string]string{
-		"R":                               "it needs REALM,USER:PASSWORD",
-		"":                                "it needs REALM,USER:PASSWORD",
+		"R":                               "expected REALM,USER:PASSWORD",
+		"":                                "expected REALM,USER:PASSWORD",
 		"R,user:":                         "is empty",
 		"R,:pass":                         "is empty",
-		"R\x01,user:pass":                 "control byte",
-		"R," + open:                       "can be written by everybody",
+		"R\x01,user:pass":                 "control character",
+		"R," + open:                       "is world-writable",
 		"R," + dir:                        "is a directory",
 		good + "cahce=1":                  "did you mean cache=?",
 		good + "cache=1;cache=2":          "twice",
@@ -109,7 +109,7 @@ func TestBasicRejectsInvalidArguments(t *testing.T) {
 		good + "timeout=0":                "above 0",
 		good + "throttle=maybe":           "on or off",
 		good + "stale_if_error=301":       "at most 300",
-		good + "stale_if_error=1;cache=0": "nothing to give",
+		good + "stale_if_error=1;cache=0": "cannot be used with cache=0",
 		good + "maxcost=3":                "from 4 to 31",
 	} {
 		for _, action := range []string{"basicauth", "basicauth-next"} {
@@ -141,23 +141,23 @@ func TestHtpasswdFileIsReloadedOnChange(t *testing.T) {
 	check := func(user, password string, want int) {
 		t.Helper()
 		if got := login(s, basicHeader(user, password)).Code; got != want {
-			t.Errorf("%s:%s is answered %d, want %d", user, password, got, want)
+			t.Errorf("%s:%s returned %d, want %d", user, password, got, want)
 		}
 	}
-	check("sha", "secret", 401) // there is no file
+	check("sha", "secret", 401) // the file does not exist yet
 	write("# users\n\ncrypt:abNANd1rDfiNc\nplain:secret\nnocolon\nsha:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=:more\nsha:" + sshaHash("other", "x") + "\r\nlast:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=")
 	check("crypt", "secret", 200)
 	check("crypt", "wrong", 401)
 	check("plain", "secret", 401)
-	check("sha", "secret", 200) // lines that are not understood keep out nobody else
-	check("sha", "other", 401)  // the first line counts
+	check("sha", "secret", 200) // invalid lines do not affect other users
+	check("sha", "other", 401)  // the first line for a user wins
 	check("last", "secret", 200)
 	check("nobody", "secret", 401)
 	check("# users", "", 401)
 	write("sha:" + sshaHash("changed", "x") + "\n")
 	check("sha", "secret", 401)
 	check("sha", "changed", 200)
-	write("sha:" + sshaHash("changed", "y") + "\n") // as long as before, and at once
+	write("sha:" + sshaHash("changed", "y") + "\n") // same size, written immediately afterwards
 	check("sha", "changed", 200)
 	os.Chmod(path, 0o666)
 	check("sha", "changed", 503)
@@ -167,35 +167,35 @@ func TestHtpasswdFileIsReloadedOnChange(t *testing.T) {
 	check("sha", "changed", 401)
 }
 
-// unavailableBackend is a back end that cannot tell.
+// unavailableBackend always returns Unavailable.
 type unavailableBackend struct{ denyAllBackend }
 
 func (unavailableBackend) Authenticate(context.Context, Credentials) Result {
 	return Result{Outcome: Unavailable, Reason: "the server is down"}
 }
 
-// panickingBackend is a back end with a bug.
+// panickingBackend always panics.
 type panickingBackend struct{ denyAllBackend }
 
 func (panickingBackend) Authenticate(context.Context, Credentials) Result {
 	panic("index out of range")
 }
 
-// acceptAllBackend lets everybody in, under another name.
+// acceptAllBackend accepts all credentials and lowercases the user name.
 type acceptAllBackend struct{ denyAllBackend }
 
 func (acceptAllBackend) Authenticate(_ context.Context, c Credentials) Result {
 	return Result{Outcome: Accept, User: strings.ToLower(c.User), Groups: []string{"staff", "ops"}, Vars: map[string]string{"X": "y"}}
 }
 
-// forbiddingBackend knows everybody, and lets in nobody.
+// forbiddingBackend always returns Forbidden.
 type forbiddingBackend struct{ denyAllBackend }
 
 func (forbiddingBackend) Authenticate(context.Context, Credentials) Result {
 	return Result{Outcome: Forbidden}
 }
 
-// negotiateBackend is a back end of another scheme.
+// negotiateBackend uses the Negotiate scheme and accepts the token as the user name.
 type negotiateBackend struct{}
 
 func (negotiateBackend) Scheme() string    { return "Negotiate" }
@@ -217,26 +217,26 @@ func TestActionChainOutcomes(t *testing.T) {
 		header  string
 		want    string
 	}{
-		{"right first", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basicHeader("a", "1"), "200 [a]"},
-		{"right second", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basicHeader("b", "2"), "200 [b]"},
+		{"first rule accepts", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basicHeader("a", "1"), "200 [a]"},
+		{"second rule accepts", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basicHeader("b", "2"), "200 [b]"},
 		{"wrong in both", []string{"basicauth-next:R,a:1", "basicauth:R,b:2"}, basicHeader("c", "3"), "401 Unauthorized"},
-		{"none presented", []string{"basicauth-next:R,a:1"}, "", "401 Unauthorized"},
-		{"next alone lets pass", []string{"basicauth-next:R,a:1"}, basicHeader("c", "3"), "200 []"},
-		{"user known before", []string{"setuser:joe", "basicauth:R,a:1"}, "", "200 [joe]"},
-		{"an unset user is none", []string{"setuser:", "basicauth:R,a:1"}, "", "401 Unauthorized"},
+		{"no credentials", []string{"basicauth-next:R,a:1"}, "", "401 Unauthorized"},
+		{"lone -next rule continues", []string{"basicauth-next:R,a:1"}, basicHeader("c", "3"), "200 []"},
+		{"user already set", []string{"setuser:joe", "basicauth:R,a:1"}, "", "200 [joe]"},
+		{"empty user is not authenticated", []string{"setuser:", "basicauth:R,a:1"}, "", "401 Unauthorized"},
 		{"down", []string{"down:"}, basicHeader("a", "1"), "503 Service Unavailable"},
-		{"down, nobody asked", []string{"down:"}, "", "401 Unauthorized"},
-		{"down, but another knows", []string{"down-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
-		{"down, and nobody else knows", []string{"down-next:", "basicauth:R,a:1"}, basicHeader("c", "1"), "503 Service Unavailable"},
-		{"down, and nobody else takes these", []string{"down-next:", "ticket:"}, basicHeader("a", "1"), "503 Service Unavailable"},
+		{"down, no credentials", []string{"down:"}, "", "401 Unauthorized"},
+		{"down, next rule accepts", []string{"down-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
+		{"down, next rule rejects", []string{"down-next:", "basicauth:R,a:1"}, basicHeader("c", "1"), "503 Service Unavailable"},
+		{"down, next rule has another scheme", []string{"down-next:", "ticket:"}, basicHeader("a", "1"), "503 Service Unavailable"},
 		{"forbidden", []string{"closed:"}, basicHeader("a", "1"), "403 Forbidden"},
-		{"forbidden, but another lets in", []string{"closed-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
-		{"forbidden, and unknown to the other", []string{"closed-next:", "basicauth:R,a:1"}, basicHeader("b", "1"), "403 Forbidden"},
+		{"forbidden, next rule accepts", []string{"closed-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
+		{"forbidden, next rule rejects", []string{"closed-next:", "basicauth:R,a:1"}, basicHeader("b", "1"), "403 Forbidden"},
 		{"forbidden and down", []string{"closed-next:", "down:"}, basicHeader("b", "1"), "503 Service Unavailable"},
-		{"for the second", []string{"ticket-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
-		{"for no one", []string{"ticket-next:", "ticket:"}, basicHeader("a", "1"), "401 Unauthorized"},
+		{"scheme of second rule", []string{"ticket-next:", "basicauth:R,a:1"}, basicHeader("a", "1"), "200 [a]"},
+		{"scheme of no rule", []string{"ticket-next:", "ticket:"}, basicHeader("a", "1"), "401 Unauthorized"},
 		{"broken", []string{"broken:"}, basicHeader("a", "1"), "503 Service Unavailable"},
-		{"the back end's spelling", []string{"directory:"}, basicHeader("ALICE", "1"), "200 [alice]"},
+		{"canonical user name", []string{"directory:"}, basicHeader("ALICE", "1"), "200 [alice]"},
 		{"an empty password", []string{"directory:"}, basicHeader("a", ""), "401 Unauthorized"},
 		{"further variables", []string{"directory:", "addvar:REMOTE_USER=${REMOTE_GROUPS} ${AUTH_TYPE} ${X}"}, basicHeader("A", "1"), "200 [staff,ops Basic y]"},
 	} {
@@ -257,16 +257,16 @@ func FuzzParse(f *testing.F) {
 		isBasic := strings.EqualFold(scheme, "Basic")
 		switch {
 		case !ok && (c.User != "" || c.Password != "" || len(c.Token) > 0):
-			t.Errorf("parse(%q) refuses and gives %+v", header, c)
+			t.Errorf("parse(%q) failed but returned %+v", header, c)
 		case ok && !hasScheme(header, scheme):
-			t.Errorf("parse(%q) takes it for %q", header, scheme)
+			t.Errorf("parse(%q) accepted it as scheme %q", header, scheme)
 		case ok && isBasic && (c.User == "" || c.Password == "" || len(c.User) > 253 || len(c.Password) > 1024 || strings.Contains(c.User, ":") || hasControl(c.User+c.Password)):
 			t.Errorf("parse(%q) = %+v", header, c)
 		case ok && !isBasic && len(c.Token) == 0:
-			t.Errorf("parse(%q) gives no token", header)
+			t.Errorf("parse(%q) returned no token", header)
 		}
 		if again, same := parseAuthorization(basicHeader(c.User, c.Password), "Basic"); ok && isBasic && (!same || again.User != c.User || again.Password != c.Password) {
-			t.Errorf("parse(%q) = %+v, and written anew it is %+v", header, c, again)
+			t.Errorf("parse(%q) = %+v, but after re-encoding it is %+v", header, c, again)
 		}
 	})
 }
@@ -280,7 +280,7 @@ func passwordFile(t testing.TB, lines ...string) string {
 	return path
 }
 
-// Whatever a password file holds, nobody comes in by a line that is not understood, and one bad line keeps out only its own.
+// For any file contents, an invalid line must neither allow a login nor lock out other users.
 func FuzzParseHtpasswd(f *testing.F) {
 	for _, seed := range []string{"u:{SHA}x\n", "u:!\nv:*\n", "u:\n", ":x\n", "u\n", "u:$2y$99$abc\n", "u:$6$99$abc\n", "u:abNANd1rDfiNc:more\r\n", "#u:x\n\n", "u:$y$\nu:{SSHA}YWJj"} {
 		f.Add(seed, "x")
@@ -288,7 +288,7 @@ func FuzzParseHtpasswd(f *testing.F) {
 	good := "good:" + sshaHash("secret", "salt") + "\n"
 	f.Fuzz(func(t *testing.T, text, password string) {
 		if strings.Contains(text, "good") || strings.Contains(text, "rounds=") || strings.Contains(text, "$y$") || strings.Contains(text, "$argon2") || len(password) > maxPasswordBytes {
-			return // those cost what they say, which newVerifier bounds
+			return // these hashes are slow; newVerifier limits their cost
 		}
 		path := passwordFile(t, "")
 		table, err := parseHtpasswd(path, []byte(good+text), 4)
@@ -296,18 +296,18 @@ func FuzzParseHtpasswd(f *testing.F) {
 			t.Fatal(err)
 		}
 		if v := table.byName["good"]; v.check == nil || !v.check("secret") || v.check(password) && password != "secret" {
-			t.Errorf("beside %q the good user is kept out, or comes in with %q", text, password)
+			t.Errorf("with lines %q, the valid user is locked out or is accepted with %q", text, password)
 		}
 		for name, v := range table.byName {
 			_, hash, _ := strings.Cut(firstLineForUser(text, name), ":")
 			if hash, _, _ = strings.Cut(hash, ":"); v.check != nil && len(hash) < 13 && name != "good" {
-				t.Errorf("%s can log in by %q", name, hash)
+				t.Errorf("%s can log in with hash %q", name, hash)
 			}
 		}
 	})
 }
 
-// firstLineForUser is the first line of a user.
+// firstLineForUser returns the first line of text for the given user.
 func firstLineForUser(text, name string) string {
 	for line := range strings.Lines(text) {
 		if line = strings.TrimRight(line, "\r\n"); strings.HasPrefix(line, name+":") {

@@ -16,42 +16,42 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Basic is what rules can name of passwords in the rules themselves and in files.
+// Basic returns the basicauth and basicauth-next actions, which check passwords given inline or in an htpasswd file.
 func Basic(s *Stack) router.Menu {
-	hashSem := newHashSemaphore() // one for all files: they share the processors
+	hashSem := newHashSemaphore() // shared by all files, because hashing is limited by CPU
 	return s.Menu(map[string]Build{"basicauth": func(args string, scope *router.Scope) (Authenticator, error) {
 		return buildBasic(args, scope, hashSem)
 	}})
 }
 
-// buildBasic is basicauth:REALM,USER:PASSWORD, basicauth:REALM,FILE[;KEY=VALUE...], or basicauth:REALM, which refuses
-// everybody. Neither part is expanded.
+// buildBasic creates the backend for basicauth:REALM,USER:PASSWORD or basicauth:REALM,FILE[;KEY=VALUE...]. With nothing
+// after the comma, the backend rejects all users. Variables in the arguments are not expanded.
 func buildBasic(args string, s *router.Scope, hashSem *semaphore) (Authenticator, error) {
 	realm, arg, ok := strings.Cut(args, ",")
 	switch {
 	case !ok:
-		return nil, errors.New("it needs REALM,USER:PASSWORD or REALM,FILE; REALM, alone refuses everybody")
+		return nil, errors.New("expected REALM,USER:PASSWORD or REALM,FILE (or REALM, alone to reject all users)")
 	case hasControl(realm):
-		return nil, errors.New("the realm has a control byte in it")
+		return nil, errors.New("realm contains a control character")
 	case arg == "":
 		return denyAllBackend{realm}, nil
 	}
 	user, password, inline := strings.Cut(arg, ":")
 	switch {
 	case inline && (user == "" || password == ""):
-		return nil, fmt.Errorf("the user or the password is empty, and nobody can log in that way; basicauth:%s, refuses everybody", realm)
+		return nil, fmt.Errorf("user name or password is empty; to reject all users, write basicauth:%s,", realm)
 	case inline:
 		return &singleUserBackend{denyAllBackend{realm}, user, digest(arg)}, nil
 	}
 	return buildHtpasswd(realm, arg, s, hashSem)
 }
 
-// htpasswdCacheTTL is how long a good login by a file is remembered: it costs no more than memory, since a change of
-// the file ends it.
+// htpasswdCacheTTL is the default time for which a successful htpasswd login is cached. A long TTL is safe because any
+// change to the file invalidates the cache.
 const htpasswdCacheTTL = 300 * time.Second
 
-// buildHtpasswd checks the file when the rules are compiled: what is wrong with it is told then, but for one that does
-// not exist yet.
+// buildHtpasswd creates an htpasswd backend. It loads the file at once so that errors are reported when the rules are
+// compiled. A file that does not exist yet causes only a notice.
 func buildHtpasswd(realm, arg string, s *router.Scope, hashSem *semaphore) (Authenticator, error) {
 	path, rest, _ := strings.Cut(arg, ";")
 	keys, err := ParseKeyValues(rest, ';', "maxcost")
@@ -65,7 +65,7 @@ func buildHtpasswd(realm, arg string, s *router.Scope, hashSem *semaphore) (Auth
 	if keys["cache"] == "" {
 		common.Cache = htpasswdCacheTTL
 	}
-	common.MaxConcurrent, common.MaxQueued = 0, 0 // only slow hashes wait
+	common.MaxConcurrent, common.MaxQueued = 0, 0 // only slow hashes are queued; see semaphoreFor
 	maxCost, err := parseMaxCost(keys)
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func buildHtpasswd(realm, arg string, s *router.Scope, hashSem *semaphore) (Auth
 	table, err := h.file.Value()
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		s.Notice("%s: there is no file %s: everybody is refused until there is one", s.Action, path)
+		s.Notice("%s: password file %s does not exist; all logins are rejected until it is created", s.Action, path)
 	case err != nil:
 		return nil, err
 	default:
@@ -86,7 +86,7 @@ func buildHtpasswd(realm, arg string, s *router.Scope, hashSem *semaphore) (Auth
 	return h, nil
 }
 
-// parseMaxCost reads the bound of bcrypt's cost.
+// parseMaxCost parses maxcost=, the highest bcrypt cost that is accepted.
 func parseMaxCost(keys map[string]string) (int, error) {
 	text, ok := keys["maxcost"]
 	if !ok {
@@ -94,21 +94,21 @@ func parseMaxCost(keys map[string]string) (int, error) {
 	}
 	n, err := strconv.Atoi(text)
 	if err != nil || n < bcrypt.MinCost || n > bcrypt.MaxCost {
-		return 0, fmt.Errorf("maxcost=%s: it is a cost of bcrypt, from %d to %d", text, bcrypt.MinCost, bcrypt.MaxCost)
+		return 0, fmt.Errorf("maxcost=%s: must be a bcrypt cost from %d to %d", text, bcrypt.MinCost, bcrypt.MaxCost)
 	}
 	return n, nil
 }
 
-// denyAllBackend is a realm that nobody belongs to.
+// denyAllBackend is a Basic backend that rejects all credentials. Other backends embed it for Scheme and Challenge.
 type denyAllBackend struct{ realm string }
 
 func (denyAllBackend) Scheme() string      { return "Basic" }
 func (n denyAllBackend) Challenge() string { return BasicChallenge(n.realm) }
 func (denyAllBackend) Authenticate(context.Context, Credentials) Result {
-	return Result{Reason: "the rule refuses everybody"}
+	return Result{Reason: "rule rejects all users"}
 }
 
-// singleUserBackend knows one user, whose password stands in the rule.
+// singleUserBackend accepts the one user name and password that are written in the rule.
 type singleUserBackend struct {
 	denyAllBackend
 	user string
@@ -123,5 +123,5 @@ func (u *singleUserBackend) Authenticate(_ context.Context, c Credentials) Resul
 	return Result{Reason: "wrong user or password", UserExists: subtle.ConstantTimeCompare([]byte(c.User), []byte(u.user)) == 1}
 }
 
-// digest makes texts of all lengths equally long, so that comparing them tells nothing of their lengths.
+// digest hashes text to a fixed length, so that a comparison does not leak the length of a secret.
 func digest(text string) [sha256.Size]byte { return sha256.Sum256([]byte(text)) }

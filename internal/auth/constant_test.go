@@ -10,8 +10,9 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// Who compares a password, or what is made of one, byte by byte tells by the time how much of a guess is right. No run shows
-// that reliably, so the source is read: in all back ends bytes are compared by crypto/subtle, hmac and bcrypt alone.
+// A byte-wise comparison of a password or a derived value leaks through its timing how much of a guess is correct. That
+// cannot be measured reliably, so this test inspects the source: all backends must compare bytes only with
+// crypto/subtle, hmac or bcrypt.
 func TestSecretsAreComparedInConstantTime(t *testing.T) {
 	all, err := packages.Load(&packages.Config{Mode: packages.LoadSyntax}, "./...")
 	if err != nil {
@@ -45,11 +46,11 @@ func TestSecretsAreComparedInConstantTime(t *testing.T) {
 		}
 	}
 	if constant < 8 {
-		t.Errorf("%d comparisons in constant time were found; there are more", constant)
+		t.Errorf("found only %d constant-time comparisons, want at least 8", constant)
 	}
 }
 
-// secretNamePattern is what variables are called that hold one.
+// secretNamePattern matches the names of variables that hold secrets.
 var secretNamePattern = regexp.MustCompile(`(?i)password|secret|digest|hash|mac\b`)
 
 func isBytes(t types.Type) bool {

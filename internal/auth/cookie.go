@@ -12,20 +12,22 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// maxCookieBytes is what browsers keep of one: RFC 6265, 6.1.
+// maxCookieBytes is the cookie size that all browsers must support (RFC 6265, section 6.1).
 const maxCookieBytes = 4096
 
-// KeepCookies has a login's cookie count on all nodes that have the key; it must be nobody else's. It must be called before
-// the first request. Without it a cookie counts where it was given.
+// SetCookieKey sets the secret key that signs session cookies, which makes them valid on every node with the same key.
+// It must be called before the first request. By default, a cookie is valid only on the node that issued it.
 func (s *Stack) KeepCookies(key []byte) { s.cookieHasher = newKeyedHasher(key) }
 
-// cookieName is another one for rules that differ, so that a browser keeps both.
+// cookieName derives the session cookie's name from the rule's arguments, so that the cookies of different rules do not
+// overwrite each other in the browser.
 func (g *authAction) cookieName() string {
 	sum := g.stack.cookieHasher.sum("name", g.args)
 	return router.OwnCookie + hex.EncodeToString(sum[:6])
 }
 
-// cookieMAC is what nobody else can write: that this rule has let in the user, at this address, and until when.
+// cookieMAC returns the HMAC that binds a session cookie to this rule, the client address, the expiry time, the user
+// and the groups.
 func (g *authAction) cookieMAC(client, end, user, groups string) string {
 	sum := g.stack.cookieHasher.sum("login", g.args, client, end, user, groups)
 	return encodeBase64URL(string(sum[:]))
@@ -33,8 +35,8 @@ func (g *authAction) cookieMAC(client, end, user, groups string) string {
 
 func encodeBase64URL(text string) string { return base64.RawURLEncoding.EncodeToString([]byte(text)) }
 
-// setCookie sends a cookie with the answer, if the client's next requests may come without credentials. Where somebody can listen
-// there is none: he could use it, too.
+// setCookie adds a session cookie to the response if the rule enables cookies. No cookie is issued over an insecure
+// connection, where an eavesdropper could reuse it.
 func (g *authAction) setCookie(r *router.Request, c Credentials, res Result) {
 	if g.opts.Cookie == 0 || !c.Secure {
 		return
@@ -54,7 +56,7 @@ func (g *authAction) setCookie(r *router.Request, c Credentials, res Result) {
 	}
 }
 
-// loginFromCookie gives the login that the client's cookie stands for.
+// loginFromCookie returns the login recorded in the request's session cookie, if there is a valid one.
 func (g *authAction) loginFromCookie(r *router.Request) (res Result, ok bool) {
 	if g.opts.Cookie == 0 {
 		return res, false
@@ -63,7 +65,8 @@ func (g *authAction) loginFromCookie(r *router.Request) (res Result, ok bool) {
 	return g.verifyCookie(r.Own(g.cookieName()), client)
 }
 
-// verifyCookie reads a cookie of the client at that address.
+// verifyCookie checks the MAC and expiry of a session cookie sent from the given client address, and returns the login
+// that it records.
 func (g *authAction) verifyCookie(value, client string) (res Result, ok bool) {
 	parts := strings.Split(value, ".")
 	if len(parts) != 4 {
@@ -80,7 +83,7 @@ func (g *authAction) verifyCookie(value, client string) (res Result, ok bool) {
 	}
 	res = Result{Outcome: Accept, User: string(user), source: fromCache}
 	if len(groups) > 0 {
-		res.Groups = []string{string(groups)} // joined as they are needed
+		res.Groups = []string{string(groups)} // already comma-separated, as REMOTE_GROUPS requires
 	}
 	return res, true
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// cookieBackend lets in whoever presents a token, for ten hours at most, and wants clients to come again by cookies.
+// cookieBackend accepts any token for at most ten hours. Tests use it with session cookies enabled.
 type cookieBackend struct {
 	Common
 	negotiateBackend
@@ -23,7 +23,7 @@ func (s cookieBackend) Authenticate(context.Context, Credentials) Result {
 	return Result{Outcome: Accept, User: "alice", Groups: []string{"staff", "ops"}, Until: time.Now().Add(10 * time.Hour)}
 }
 
-// cookieNode is one of those that have the key, "" for one that is alone.
+// cookieNode simulates a node with a cookie key. An empty key gives a standalone node.
 type cookieNode struct {
 	t     *testing.T
 	rules *router.Router
@@ -41,7 +41,7 @@ func newCookieNode(t *testing.T, key string, actions ...string) cookieNode {
 	return cookieNode{t, newTestRouter(t, Basic(stack).With(menu), append(actions, "addvar:REMOTE_USER=${REMOTE_USER} ${REMOTE_GROUPS} ${HTTP_COOKIE}")...)}
 }
 
-// get gives the status and the body, and the cookie of the answer.
+// get sends a request and returns the status and body, and the cookie that the response sets.
 func (n cookieNode) get(from, cookie, authorization string) (answer, given string, w *httptest.ResponseRecorder) {
 	n.t.Helper()
 	req := httptest.NewRequest("GET", "/", nil)
@@ -83,47 +83,47 @@ func TestSessionCookieValidation(t *testing.T) {
 			authorization string
 			want          string
 		}{
-			"again":                      {n, localAddr, cookie, "", yes},
-			"on another node":            {newCookieNode(t, key, rule), localAddr, cookie, "", yes},
-			"the -next form of the rule": {newCookieNode(t, key, "sessions-next:1h,a"), localAddr, cookie, "", yes},
-			"without":                    {n, localAddr, "", "", no},
-			"others are passed on":       {n, localAddr, "a=1; " + cookie + "; b=2", "", "200 [alice staff,ops a=1; b=2]"},
-			"and not with a token":       {n, localAddr, "a=1; " + cookie, negotiateHeader, "200 [alice staff,ops a=1]"},
-			"of somebody else's cluster": {newCookieNode(t, "another", rule), localAddr, cookie, "", no},
-			"of a node that is alone":    {newCookieNode(t, "", rule), localAddr, cookie, "", no},
-			"of another rule":            {n, localAddr, foreign, "", no},
-			"under this rule's name":     {n, localAddr, name + foreign[strings.Index(foreign, "="):], "", no},
-			"from another address":       {n, "127.0.0.2", cookie, "", no},
-			"of a later end":             {n, localAddr, forged(0, "zzzzzzz"), "", no},
-			"of another user":            {n, localAddr, forged(1, encodeBase64URL("root")), "", no},
-			"with more groups":           {n, localAddr, forged(2, encodeBase64URL("staff,ops,root")), "", no},
-			"with another seal":          {n, localAddr, forged(3, encodeBase64URL(strings.Repeat("x", 32))), "", no},
-			"without a seal":             {n, localAddr, name + "=" + strings.Join(parts[:3], "."), "", no},
-			"a password is asked for":    {n, localAddr, cookie, basicHeader("a", "b"), no},
-			"no rule wants cookies":      {newCookieNode(t, key, "sessions:0s"), localAddr, cookie, "", no},
+			"again":                                  {n, localAddr, cookie, "", yes},
+			"on another node":                        {newCookieNode(t, key, rule), localAddr, cookie, "", yes},
+			"the -next form of the rule":             {newCookieNode(t, key, "sessions-next:1h,a"), localAddr, cookie, "", yes},
+			"without":                                {n, localAddr, "", "", no},
+			"other cookies are forwarded":            {n, localAddr, "a=1; " + cookie + "; b=2", "", "200 [alice staff,ops a=1; b=2]"},
+			"cookie is removed when a token is sent": {n, localAddr, "a=1; " + cookie, negotiateHeader, "200 [alice staff,ops a=1]"},
+			"different cluster key":                  {newCookieNode(t, "another", rule), localAddr, cookie, "", no},
+			"standalone node":                        {newCookieNode(t, "", rule), localAddr, cookie, "", no},
+			"cookie of another rule":                 {n, localAddr, foreign, "", no},
+			"renamed cookie of another rule":         {n, localAddr, name + foreign[strings.Index(foreign, "="):], "", no},
+			"from another address":                   {n, "127.0.0.2", cookie, "", no},
+			"forged expiry":                          {n, localAddr, forged(0, "zzzzzzz"), "", no},
+			"forged user":                            {n, localAddr, forged(1, encodeBase64URL("root")), "", no},
+			"forged groups":                          {n, localAddr, forged(2, encodeBase64URL("staff,ops,root")), "", no},
+			"wrong MAC":                              {n, localAddr, forged(3, encodeBase64URL(strings.Repeat("x", 32))), "", no},
+			"missing MAC":                            {n, localAddr, name + "=" + strings.Join(parts[:3], "."), "", no},
+			"Authorization header takes precedence":  {n, localAddr, cookie, basicHeader("a", "b"), no},
+			"cookies disabled":                       {newCookieNode(t, key, "sessions:0s"), localAddr, cookie, "", no},
 		} {
 			if got, _, _ := tt.node.get(tt.from, tt.cookie, tt.authorization); got != tt.want {
 				t.Errorf("%s: %s, want %s", value, got, tt.want)
 			}
 		}
 		if _, given, w := n.get(localAddr, cookie, ""); given != "" || w.Header().Get("Cache-Control") != "private" {
-			t.Errorf("by a cookie: the answer has the head %v, want no other cookie, and no cache that keeps it for all", w.Header())
+			t.Errorf("cookie login: response headers are %v, want no new cookie and Cache-Control: private", w.Header())
 		}
 		if _, given, _ := n.get("192.0.2.1", "", negotiateHeader); given != "" {
-			t.Errorf("over a network in the clear %s is given", given)
+			t.Errorf("cookie %s was issued over an insecure connection", given)
 		}
 		time.Sleep(time.Hour - time.Second)
 		if got, _, _ := n.get(localAddr, cookie, ""); got != yes {
-			t.Errorf("shortly before the end: %s", got)
+			t.Errorf("just before expiry: %s", got)
 		}
 		time.Sleep(time.Second)
 		if got, _, _ := n.get(localAddr, cookie, ""); got != no {
-			t.Errorf("at the end: %s, want %s", got, no)
+			t.Errorf("at expiry: %s, want %s", got, no)
 		}
 	})
 }
 
-// A browser sends the cookie to all paths of the host. What answers there does not get to see it.
+// A browser sends the session cookie to every path on the host. The handlers of those paths must not see it.
 func TestSessionCookieIsHiddenFromApplications(t *testing.T) {
 	n := newCookieNode(t, "", "sessions:1h")
 	_, cookie, _ := n.get(localAddr, "", negotiateHeader)
@@ -141,11 +141,11 @@ func TestSessionCookieIsHiddenFromApplications(t *testing.T) {
 	req, w := httptest.NewRequest("GET", "/public", nil), httptest.NewRecorder()
 	req.Header["Cookie"] = []string{"a=1; " + cookie, "b=2"}
 	if s.ServeHTTP(w, req); w.Body.String() != "[a=1; b=2]" {
-		t.Errorf("an application elsewhere sees %s", w.Body)
+		t.Errorf("application on another path received cookies %s", w.Body)
 	}
 }
 
-// A cookie does not outlive what it was given for.
+// A session cookie must not outlive the credentials for which it was issued.
 func TestSessionCookieExpiresWithCredentials(t *testing.T) {
 	n := newCookieNode(t, "", "sessions:100h")
 	if _, _, w := n.get(localAddr, "", negotiateHeader); !regexp.MustCompile(`Max-Age=3599\d(;|$)`).MatchString(w.Header().Get("Set-Cookie")) {

@@ -1,17 +1,17 @@
 package auth
 
-// desCrypt is the traditional crypt(3): 25 rounds of DES, of the first eight bytes, with a salt of two. It is
-// here because password files that uWSGI accepts hold little else, and no library has it without C. Whoever
-// reads the file can find such passwords within hours.
+// desCrypt implements traditional crypt(3): 25 DES iterations keyed by the first eight bytes of the password, with a
+// two-character salt. It exists because most password files written for uWSGI use it and no pure Go library provides
+// it. An attacker who can read such hashes can crack them within hours.
 func desCrypt(password, salt string) string {
-	var key, block [64]byte // a byte for each bit, the first bit first
+	var key, block [64]byte // one byte per bit, most significant bit first
 	for i := range min(len(password), 8) {
-		for j := range 7 { // each byte gives seven bits; the eighth is the parity
+		for j := range 7 { // each character supplies seven key bits; the eighth is the parity bit
 			key[8*i+j] = password[i] >> (6 - j) & 1
 		}
 	}
 	expand := desExpand
-	for i := range 12 { // each bit of the salt exchanges two places
+	for i := range 12 { // each salt bit swaps two entries of the expansion table
 		if fromItoa64(salt[i/6])>>(i%6)&1 == 1 {
 			expand[i], expand[i+24] = expand[i+24], expand[i]
 		}
@@ -97,7 +97,7 @@ func unHex(c byte) byte {
 	return c - '0'
 }
 
-// itoa64 are the digits of crypt(3).
+// itoa64 is the base-64 alphabet of crypt(3).
 const itoa64 = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
 func fromItoa64(c byte) byte {
@@ -118,7 +118,7 @@ func isItoa64(text string) bool {
 	return true
 }
 
-// The tables of FIPS 46-3, counted from 0.
+// The DES tables from FIPS 46-3, with zero-based indexes.
 var (
 	desInitial = [64]byte{
 		57, 49, 41, 33, 25, 17, 9, 1, 59, 51, 43, 35, 27, 19, 11, 3,

@@ -2,7 +2,7 @@ package auth
 
 import "time"
 
-// ttlMap is a map of bounded size whose entries end by themselves. Who uses it locks it.
+// ttlMap is a size-limited map whose entries expire. It is not safe for concurrent use.
 type ttlMap[K comparable, V any] struct {
 	maxEntries int
 	entries    map[K]ttlEntry[V]
@@ -25,8 +25,8 @@ func (m *ttlMap[K, V]) get(key K, now time.Time) (value V, ok bool) {
 	return e.value, true
 }
 
-// put makes room where there is none, at the cost of the one of a few entries, picked at random, that ends
-// first: so a flood of short-lived entries throws out its like.
+// put stores a value until end. If the map is full, put samples a few entries at random and evicts the one that expires
+// first, so a flood of short-lived entries mostly evicts other short-lived entries.
 func (m *ttlMap[K, V]) put(key K, value V, end time.Time) {
 	if _, exists := m.entries[key]; !exists && len(m.entries) >= m.maxEntries {
 		m.evict()
@@ -39,7 +39,7 @@ func (m *ttlMap[K, V]) evict() {
 	var victim K
 	var first time.Time
 	n := 0
-	for key, e := range m.entries { // begins anywhere
+	for key, e := range m.entries { // map iteration starts at a random entry
 		if n == 0 || e.expires.Before(first) {
 			victim, first = key, e.expires
 		}

@@ -5,21 +5,21 @@ import (
 	"errors"
 )
 
-var errBusy = errors.New("too many passwords are being checked")
+var errBusy = errors.New("too many concurrent password checks")
 
-// semaphore lets so many work at once, and so many more wait for it. What guesses passwords must not stop everything
-// else.
+// semaphore limits the number of concurrent password checks and the number of callers that wait for one, so that a
+// brute-force attack cannot starve other requests.
 type semaphore struct {
-	slots chan struct{} // one for each at work
-	queue chan struct{} // one for each that is at work or waits
+	slots chan struct{} // one token per running caller
+	queue chan struct{} // one token per running or waiting caller
 }
 
 func newSemaphore(slots, queue int) *semaphore {
 	return &semaphore{make(chan struct{}, slots), make(chan struct{}, slots+queue)}
 }
 
-// acquire waits for a slot until ctx ends. With as many waiting as there may be it fails at once. After nil, leave
-// must be called.
+// acquire waits for a free slot until ctx is done. It returns errBusy at once if the queue is full. After a successful
+// acquire, the caller must call release.
 func (g *semaphore) acquire(ctx context.Context) error {
 	select {
 	case g.queue <- struct{}{}:

@@ -17,29 +17,33 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// retryAfter is what a client is told when a back end cannot tell.
+// retryAfter is the Retry-After value of the 503 response that is sent when a backend is unavailable.
 const retryAfter = 2 * time.Second
 
-// authAction is one action: a back end, and what stands around it.
+// authAction is the routing action of one authentication rule. It wraps a backend with throttling, caching, a
+// concurrency limit and counters.
 type authAction struct {
 	Authenticator
 	action     string
-	args       string // its arguments
+	args       string // the rule's arguments
 	opts       Common
 	next       bool
 	laterRules func(*router.Request) iter.Seq[any]
 
 	stack    *Stack
-	cache    *credentialCache // nil: nothing is remembered
-	sem      *semaphore       // nil: any number may enter
+	cache    *credentialCache // nil if caching is disabled
+	sem      *semaphore       // nil if concurrency is unlimited
 	counters *actionCounters
 }
 
 func noLaterRules(*router.Request) iter.Seq[any] { return func(func(any) bool) {} }
 
-// unavailableKey and shut are what a request remembers of actions that passed it on: that a back end could not tell, so
-// that a later 401 would be a lie, and that the credentials were good, but not for here. refusal is that they were
-// refused, and whether by one that knows the user. outage is a doubt that is no fault of whoever logs in.
+// Keys of the per-request state that a -next action leaves for later authentication actions:
+//
+//	unavailableKey  a backend could not decide, so the final response is 503 instead of 401
+//	outageKey       the same, and the cause was not login overload, which an attacker can provoke
+//	forbiddenKey    the credentials were valid, but the user was not authorized
+//	rejectedKey     a backend rejected the credentials; the value is true if the user exists there
 type (
 	unavailableKey struct{}
 	outageKey      struct{}
@@ -49,7 +53,7 @@ type (
 
 func (g *authAction) run(r *router.Request) router.Verdict {
 	if user, _ := r.Var("REMOTE_USER"); user != "" {
-		return router.Next // a rule before has done it
+		return router.Next // an earlier rule has authenticated the request
 	}
 	header, err := authorizationHeader(r)
 	if err != nil {
@@ -62,7 +66,7 @@ func (g *authAction) run(r *router.Request) router.Verdict {
 	}
 	if !hasScheme(header, g.Scheme()) {
 		if g.next && slices.ContainsFunc(g.laterActions(r), func(o *authAction) bool { return hasScheme(header, o.Scheme()) }) {
-			return router.Next // the header is for that one
+			return router.Next // a later action handles this scheme
 		}
 		return g.deny(r)
 	}
@@ -78,7 +82,7 @@ func (g *authAction) run(r *router.Request) router.Verdict {
 	return g.applyResult(r, c, g.login(r, c))
 }
 
-// applyResult does what the Result asks for.
+// applyResult allows the request, writes an error response, or defers to the next rule, according to res.
 func (g *authAction) applyResult(r *router.Request, c Credentials, res Result) router.Verdict {
 	switch {
 	case res.Outcome == Accept:
@@ -102,7 +106,8 @@ func (g *authAction) applyResult(r *router.Request, c Credentials, res Result) r
 	return router.Next
 }
 
-// deny answers a client that nothing lets in.
+// deny writes the response for a request that no action accepted: 503 if a backend was unavailable, 403 if the user was
+// not authorized, and 401 otherwise.
 func (g *authAction) deny(r *router.Request) router.Verdict {
 	if reason, ok := r.Remembered(unavailableKey{}).(string); ok {
 		return r.Fail(&router.Error{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: fmt.Errorf("%s: %s", g.action, reason)})
@@ -113,16 +118,16 @@ func (g *authAction) deny(r *router.Request) router.Verdict {
 	return respondUnauthorized(r, g.challenges(r))
 }
 
-// respondUnauthorized answers 401 in uWSGI's words.
+// respondUnauthorized writes a 401 response with the same reason phrase and body as uWSGI.
 func respondUnauthorized(r *router.Request, challenges []string) router.Verdict {
 	r.Head(http.StatusUnauthorized, "Authorization Required")
 	r.Header()["Www-Authenticate"] = challenges
-	r.WriteString("Unauthorized") // the client is gone; there is nobody to tell
+	r.WriteString("Unauthorized") // a write error only means that the client has disconnected
 	return router.Break
 }
 
-// challenges are those of all actions that a client can still answer, each once. Negotiate comes first: some
-// clients take the first that they know.
+// challenges returns the distinct WWW-Authenticate challenges of this action and of the later ones in its chain.
+// Negotiate is listed first, because some clients use the first scheme that they support.
 func (g *authAction) challenges(r *router.Request) []string {
 	all := []string{g.Challenge()}
 	for _, o := range g.laterActions(r) {
@@ -141,7 +146,8 @@ func challengePriority(challenge string) int {
 	return 1
 }
 
-// laterActions are the actions that a refused request comes to after this one: up to the first that ends it.
+// laterActions returns the authentication actions that a rejected request reaches after this one, up to and including
+// the first that is not a -next action.
 func (g *authAction) laterActions(r *router.Request) (all []*authAction) {
 	if !g.next {
 		return nil
@@ -159,7 +165,7 @@ func (g *authAction) laterActions(r *router.Request) (all []*authAction) {
 	return all
 }
 
-// login judges the credentials, counts a failure, and tells the log.
+// login checks the credentials, updates the throttle and the counters, and logs the attempt.
 func (g *authAction) login(r *router.Request, c Credentials) Result {
 	start := time.Now()
 	res := g.checkCredentials(r.Context(), c)
@@ -171,17 +177,19 @@ func (g *authAction) login(r *router.Request, c Credentials) Result {
 		h = g.stack.throttle.recordFailure(c)
 	}
 	if h.started {
-		r.Log().Warn("logins are turned away", "rule", h.rule.name, "client", c.Remote, "user", c.User, "for", h.wait)
+		r.Log().Warn("too many failed logins; throttling", "rule", h.rule.name, "client", c.Remote, "user", c.User, "duration", h.wait)
 	}
 	g.counters.count(res)
 	g.logLogin(r, c, res, time.Since(start))
 	return res
 }
 
-// countsAsFailure says whether credentials are a guess that is to be counted. Only the last action that judges them can tell, since
-// the users of a second directory are in no first one. So while one cannot tell, or has let them in elsewhere, only
-// the wrong password of a user whom another one knows is a guess. That too many logins come is no such doubt: whoever guesses sees
-// to it.
+// countsAsFailure reports whether the throttle should count this request as a failed login. Only the last action in a
+// chain can decide, because the users of a later backend are unknown to the earlier ones.
+//
+// If a backend in the chain was unavailable or returned Forbidden, the credentials may be valid, so only a wrong
+// password for a user that another backend knows is counted. Unavailability due to login overload does not get this
+// exemption, because an attacker can cause it.
 func (g *authAction) countsAsFailure(r *router.Request, res Result) bool {
 	if res.Outcome != Reject && res.Outcome != Unavailable {
 		return false
@@ -203,12 +211,12 @@ func (g *authAction) countsAsFailure(r *router.Request, res Result) bool {
 	return known || rejected && !inconclusive
 }
 
-// hasLaterActionForScheme says whether a later action judges the same credentials.
+// hasLaterActionForScheme reports whether a later action in the chain will check the same credentials.
 func (g *authAction) hasLaterActionForScheme(r *router.Request) bool {
 	return slices.ContainsFunc(g.laterActions(r), func(o *authAction) bool { return o.Scheme() == g.Scheme() })
 }
 
-// checkCredentials asks the throttle, the memory, and then the back end.
+// checkCredentials consults the throttle, then the credential cache, then the backend.
 func (g *authAction) checkCredentials(ctx context.Context, c Credentials) Result {
 	if res, held := g.checkThrottle(c); held {
 		return res
@@ -219,7 +227,7 @@ func (g *authAction) checkCredentials(ctx context.Context, c Credentials) Result
 	return g.cache.lookup(ctx, c, g.backendVersion(), g.callBackendWithLimits)
 }
 
-// checkThrottle says whether too many logins failed.
+// checkThrottle returns a throttled Result and true if the client or user has had too many failed logins.
 func (g *authAction) checkThrottle(c Credentials) (Result, bool) {
 	if g.opts.ThrottleOff {
 		return Result{}, false
@@ -229,10 +237,10 @@ func (g *authAction) checkThrottle(c Credentials) (Result, bool) {
 		return Result{}, false
 	}
 	g.stack.throttle.throttled[h.rule.index].Add(1)
-	return Result{Outcome: throttled, Reason: "too many failed logins, by the rule " + h.rule.name, throttle: h}, true
+	return Result{Outcome: throttled, Reason: "too many failed logins for limit " + h.rule.name, throttle: h}, true
 }
 
-// backendVersion changes when nothing that was remembered counts any more.
+// backendVersion returns a value that changes whenever the backend's cached results become invalid.
 func (g *authAction) backendVersion() uint64 {
 	if v, ok := g.Authenticator.(interface{ backendVersion() uint64 }); ok {
 		return v.backendVersion()
@@ -240,8 +248,9 @@ func (g *authAction) backendVersion() uint64 {
 	return 0
 }
 
-// callBackendWithLimits waits for a turn and asks the back end. Many guesses at once wait here: the throttle is asked again, so
-// that those that failed in the meantime count.
+// callBackendWithLimits calls the backend under the action's timeout and concurrency limit. It checks the throttle
+// again after waiting for a slot, so that a burst of queued guesses is stopped by the failures recorded in the
+// meantime.
 func (g *authAction) callBackendWithLimits(ctx context.Context, c Credentials) Result {
 	if g.opts.Timeout > 0 {
 		var cancel context.CancelFunc
@@ -268,7 +277,8 @@ func (g *authAction) callBackendWithLimits(ctx context.Context, c Credentials) R
 	return g.callBackend(ctx, c)
 }
 
-// semaphoreFor is where the credentials wait for their turn, or nil. A back end may know better than its Common.
+// semaphoreFor returns the semaphore that limits the check of these credentials, or nil. A backend can override the one
+// derived from its BackendOptions.
 func (g *authAction) semaphoreFor(c Credentials) *semaphore {
 	if a, ok := g.Authenticator.(interface{ semaphoreFor(Credentials) *semaphore }); ok {
 		return a.semaphoreFor(c)
@@ -276,8 +286,8 @@ func (g *authAction) semaphoreFor(c Credentials) *semaphore {
 	return g.sem
 }
 
-// callBackend turns a panic of a back end into Unavailable, or Reject where it is the client's doing: it reads bytes that
-// strangers sent.
+// callBackend calls Authenticate and recovers from panics, since backends parse untrusted input. A panic becomes
+// Unavailable, or Reject if the backend sets PanicRejects.
 func (g *authAction) callBackend(ctx context.Context, c Credentials) (res Result) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -288,14 +298,14 @@ func (g *authAction) callBackend(ctx context.Context, c Credentials) (res Result
 			}
 		}
 		if res.Outcome >= throttled || res.Outcome == Accept && res.User == "" {
-			res = Result{Outcome: Unavailable, Reason: "the back end lets in nobody in particular"}
+			res = Result{Outcome: Unavailable, Reason: "backend returned an invalid result (unknown outcome, or accept without a user name)"}
 		}
 	}()
 	return g.Authenticate(ctx, c)
 }
 
-// logLogin is the line that tells of a login. What is answered from memory, or not at all, is as frequent as
-// requests are, and is told for debugging only.
+// logLogin writes the audit log entry for a login attempt. Cached, throttled and Continue results can occur on every
+// request, so they are logged at debug level.
 func (g *authAction) logLogin(r *router.Request, c Credentials, res Result, took time.Duration) {
 	level := slog.LevelInfo
 	if res.source != fromBackend || res.Outcome == throttled || res.Outcome == Continue {
@@ -310,18 +320,18 @@ func (g *authAction) logLogin(r *router.Request, c Credentials, res Result, took
 		slog.String("action", g.action), slog.String("challenge", g.Challenge()), slog.Duration("took", took),
 	}
 	if res.Outcome == Accept && res.User != c.User {
-		attrs = append(attrs, slog.String("as", res.User))
+		attrs = append(attrs, slog.String("remote_user", res.User))
 	}
 	if res.Reason != "" {
-		attrs = append(attrs, slog.String("why", res.Reason))
+		attrs = append(attrs, slog.String("reason", res.Reason))
 	}
 	if res.source != fromBackend {
-		attrs = append(attrs, slog.Bool("remembered", true))
+		attrs = append(attrs, slog.Bool("cached", true))
 	}
 	r.Log().LogAttrs(ctx, level, "login", attrs...)
 }
 
-// allow lets the request go on as the user's.
+// allow passes the request to the next rule with REMOTE_USER and the related variables set.
 func (g *authAction) allow(r *router.Request, res Result) router.Verdict {
 	r.AddVar("REMOTE_USER", res.User)
 	r.AddVar("AUTH_TYPE", g.Scheme())
@@ -340,23 +350,23 @@ func (g *authAction) allow(r *router.Request, res Result) router.Verdict {
 	return router.Next
 }
 
-// allowByCookie lets in who has shown a cookie. Without an Authorization header caches on the way could keep the answer for everybody
-// (RFC 9111, 3.5), unless they are told.
+// allowByCookie allows a request that has a valid session cookie. It marks the response as private, because shared
+// caches may otherwise store the response to a request without an Authorization header (RFC 9111, section 3.5).
 func (g *authAction) allowByCookie(r *router.Request, res Result) router.Verdict {
 	g.counters.count(res)
 	r.AddHeader("Cache-Control", "private")
 	return g.allow(r, res)
 }
 
-// respondError answers a client that is not to try again with other credentials.
+// respondError writes an error response without a challenge, since other credentials would not help.
 func respondError(r *router.Request, status int, cause error) router.Verdict {
 	if cause != nil {
-		r.Log().Debug("request refused", "why", cause)
+		r.Log().Debug("rejected request with invalid Authorization header", "reason", cause)
 	}
 	return respondPlainText(r, status, "")
 }
 
-// respondThrottled answers a client that is to come again later. It is not told whether such a user exists.
+// respondThrottled writes a 429 response with Retry-After. The response does not reveal whether the user exists.
 func respondThrottled(r *router.Request, h throttleDecision) router.Verdict {
 	seconds := int64((h.wait + time.Second - 1) / time.Second)
 	return respondPlainText(r, http.StatusTooManyRequests, strconv.FormatInt(seconds, 10))
@@ -371,19 +381,19 @@ func respondPlainText(r *router.Request, status int, retryAfter string) router.V
 	if retryAfter != "" {
 		header.Set("Retry-After", retryAfter)
 	}
-	r.WriteString(text) // the client is gone; there is nobody to tell
+	r.WriteString(text) // a write error only means that the client has disconnected
 	return router.Break
 }
 
-// isSecureTransport says whether nobody between the client and this process could read the request. setremoteaddr: does not
-// change that.
+// isSecureTransport reports whether the request arrived over TLS, loopback or a Unix socket, and so was safe from
+// eavesdropping. The setremoteaddr: action does not affect it.
 func isSecureTransport(req *http.Request) bool {
 	if req.TLS != nil {
 		return true
 	}
 	addr, err := netip.ParseAddrPort(req.RemoteAddr)
 	if err != nil {
-		return req.RemoteAddr == "" || req.RemoteAddr[0] == '@' || req.RemoteAddr[0] == '/' // a unix socket
+		return req.RemoteAddr == "" || req.RemoteAddr[0] == '@' || req.RemoteAddr[0] == '/' // Unix socket
 	}
 	return addr.Addr().Unmap().IsLoopback()
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// A 401 tells all that a client can answer: of this action and of those that come after it for this request.
+// A 401 response lists the challenges of this action and of the later actions that match the request.
 func TestUnauthorizedListsAllChallenges(t *testing.T) {
 	stack := New(Config{})
 	menu := Basic(stack).With(stack.Menu(map[string]Build{"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil }}))
@@ -50,7 +50,7 @@ func TestUnauthorizedListsAllChallenges(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := login(s).Header()["Www-Authenticate"]; !slices.Equal(got, tt.want) {
-			t.Errorf("%q asks for %q, want %q", tt.rules, got, tt.want)
+			t.Errorf("%q: challenges are %q, want %q", tt.rules, got, tt.want)
 		}
 	}
 }
@@ -60,11 +60,11 @@ func TestAcceptSendsFinalNegotiateToken(t *testing.T) {
 	s := newTestRouter(t, stack.Menu(map[string]Build{"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil }}), "ticket:")
 	w := login(s, "Negotiate "+base64.StdEncoding.EncodeToString([]byte("alice")))
 	if w.Code != 200 || w.Body.String() != "[alice]" || w.Header().Get("WWW-Authenticate") != "Negotiate answer" {
-		t.Errorf("a ticket is answered %d %s with the head %v", w.Code, w.Body, w.Header())
+		t.Errorf("Negotiate login returned %d %s with headers %v", w.Code, w.Body, w.Header())
 	}
 }
 
-// multiLegBackend goes on with a client until its token is the last one, and breaks on one that is "broken".
+// multiLegBackend returns Continue until it receives the token "last", and panics on the token "broken".
 type multiLegBackend struct {
 	negotiateBackend
 	Common
@@ -82,8 +82,8 @@ func (l multiLegBackend) Authenticate(ctx context.Context, c Credentials) Result
 	return Result{Outcome: Continue, User: "nobody yet", WWWAuthenticate: "Negotiate more"}
 }
 
-// A client that is to go on is answered 401 with the token alone, though another rule could take its place, and is
-// nobody until it has ended.
+// Continue results in a 401 that carries only the backend's token, even if a later rule offers another scheme. The
+// client stays unauthenticated until the handshake completes.
 func TestContinueSendsOnlyItsToken(t *testing.T) {
 	var conns []string
 	stack := New(Config{})
@@ -95,10 +95,10 @@ func TestContinueSendsOnlyItsToken(t *testing.T) {
 		for token, want := range map[string]int{"first": 401, "last": 200, "broken": 401} {
 			w := login(s, "Negotiate "+base64.StdEncoding.EncodeToString([]byte(token)))
 			if w.Code != want {
-				t.Errorf("%s: the token %q is answered %d, want %d", action, token, w.Code, want)
+				t.Errorf("%s: the token %q returned %d, want %d", action, token, w.Code, want)
 			}
 			if got := w.Header()["Www-Authenticate"]; token == "first" && !slices.Equal(got, []string{"Negotiate more"}) {
-				t.Errorf("%s: the client is told %q", action, got)
+				t.Errorf("%s: challenges are %q", action, got)
 			}
 		}
 	}
@@ -115,11 +115,11 @@ func TestContinueSendsOnlyItsToken(t *testing.T) {
 	req.Header.Set("Authorization", "Negotiate bGFzdA==")
 	newTestRouter(t, menu, "legs:").ServeHTTP(httptest.NewRecorder(), req)
 	if got := conns[len(conns)-1]; got != "" {
-		t.Errorf("of a unix socket the connection is %q", got)
+		t.Errorf("Conn is %q on a Unix socket, want empty", got)
 	}
 }
 
-// What tells a server who the client is must not come from the client, however it is spelt.
+// Clients must not be able to set the headers that pass the user's identity to an upstream, in any spelling.
 func TestClientIdentityHeadersAreRemoved(t *testing.T) {
 	ask := func(menu router.Menu, action string) string {
 		s := newTestRouter(t, menu, action, "addvar:X=${HTTP_REMOTE_USER}${HTTP_X_FORWARDED_USER}${HTTP_REMOTE_GROUPS}", "addvar:REMOTE_USER=${X}")
@@ -138,10 +138,10 @@ func TestClientIdentityHeadersAreRemoved(t *testing.T) {
 		return w.Body.String()
 	}
 	if got := ask(Basic(New(Config{})), "basicauth:R,u:p"); got != "[]" {
-		t.Errorf("with a rule that asks who they are, clients say themselves that they are %s", got)
+		t.Errorf("client identity headers survived an authentication rule: %s", got)
 	}
 	if got := ask(Basic(New(Config{})), "addvar:A=B"); got != "[rootrootroot]" {
-		t.Errorf("without such a rule the headers are %s, want them as they are", got)
+		t.Errorf("without such a rule the headers are %s, want them unchanged", got)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestStripRemovesAuthorizationHeader(t *testing.T) {
 	for options, want := range map[string]string{"": "[" + basicHeader("u", "p") + "]", ";strip=on": "[]"} {
 		got := login(newTestRouter(t, Basic(New(Config{})), "basicauth:R,"+path+options, "addvar:REMOTE_USER=${HTTP_AUTHORIZATION}"), basicHeader("u", "p")).Body.String()
 		if got != want {
-			t.Errorf("%q: what comes after sees %s, want %s", options, got, want)
+			t.Errorf("%q: later rules see %s, want %s", options, got, want)
 		}
 	}
 }
@@ -160,12 +160,12 @@ func TestOversizedHeaderIsRejected(t *testing.T) {
 	for n, want := range map[int]int{maxHeaderBytes: 401, maxHeaderBytes + 1: 400} {
 		header := "Basic " + strings.Repeat("A", n-len("Basic "))
 		if got := login(s, header).Code; got != want {
-			t.Errorf("a header of %d bytes is answered %d, want %d", n, got, want)
+			t.Errorf("a header of %d bytes returned %d, want %d", n, got, want)
 		}
 	}
 }
 
-// Each bound is met and passed.
+// Each limit is tested at and just past its boundary.
 func TestParseBounds(t *testing.T) {
 	for _, tt := range []struct {
 		user, password string
@@ -188,7 +188,7 @@ func TestParseBounds(t *testing.T) {
 		{"u", "", false},
 		{"", "p", false},
 		{"käse", "pässword", true},
-		{"u\xff", "p\xff", true}, // Latin-1: for files it will do
+		{"u\xff", "p\xff", true}, // Latin-1 is valid for password files
 	} {
 		c, ok := parseAuthorization(basicHeader(tt.user, tt.password), "Basic")
 		if ok != tt.want || ok && (c.User != tt.user || c.Password != tt.password) {
@@ -210,7 +210,7 @@ func TestIsSecureTransport(t *testing.T) {
 	}
 }
 
-// The log tells of each login, and never of a password.
+// Every login is logged, and passwords never are.
 func TestLoginsAreLoggedWithoutPasswords(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
@@ -221,19 +221,19 @@ func TestLoginsAreLoggedWithoutPasswords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // from memory it is not told again
+	for range 2 { // cached results are not logged at info level
 		login(s, basicHeader("u", "hunter2"))
 		login(s, basicHeader("u", "hunter3"))
 		login(s, basicHeader("nobody", "hunter4"))
 	}
 	text := out.String()
-	for _, want := range []string{`msg=login outcome=accepted client=192.0.2.1 user=u action=basicauth challenge="Basic realm=\"R\"`, `outcome=rejected`, `why="wrong password"`, `why="unknown user"`} {
+	for _, want := range []string{`msg=login outcome=accepted client=192.0.2.1 user=u action=basicauth challenge="Basic realm=\"R\"`, `outcome=rejected`, `reason="wrong password"`, `reason="unknown user"`} {
 		if strings.Count(text, want) < 1 {
 			t.Errorf("the log has no %s:\n%s", want, text)
 		}
 	}
 	if strings.Contains(text, "hunter") || strings.Count(text, "msg=login") != 3 {
-		t.Errorf("the log tells a password, or not three logins:\n%s", text)
+		t.Errorf("log contains a password or does not have three logins:\n%s", text)
 	}
 	got := stack.Stats()
 	if len(got) != 1 || got[0].Action != "basicauth" || got[0].Accepted != 2 || got[0].Rejected != 4 || got[0].Remembered != 3 || got[0].Asked != 3 {
@@ -241,15 +241,15 @@ func TestLoginsAreLoggedWithoutPasswords(t *testing.T) {
 	}
 }
 
-// Whoever is not in the file, or cannot log in, costs as much as most who can.
+// Rejecting an unknown or locked user must take as long as checking a typical user.
 func TestUnknownUserIsCheckedAgainstDummyHash(t *testing.T) {
 	text := "a:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\nb:$6$rounds=1000$s$X\nc:$6$rounds=2000$s$X\nd:$6$rounds=1000$s$X\ne:!\n"
 	table, err := parseHtpasswd(passwordFile(t), []byte(strings.ReplaceAll(text, "X", strings.Repeat("x", 86))), defaultMaxBcryptCost)
 	if err != nil || table.dummy.kind != "sha512 1000" {
-		t.Errorf("the decoy is %q, %v, want the kind that most have", table.dummy.kind, err)
+		t.Errorf("dummy hash kind is %q, %v, want the most common kind", table.dummy.kind, err)
 	}
 	calls := 0
-	v := passwordVerifier{check: func(string) bool { calls++; return true }, kind: "x"} // even right, it lets in nobody
+	v := passwordVerifier{check: func(string) bool { calls++; return true }, kind: "x"} // even a matching dummy hash must not authenticate
 	path := passwordFile(t)
 	for _, user := range []string{"known", "unknown", "locked"} {
 		h := &htpasswdBackend{file: router.Watch(path, func([]byte) (*userTable, error) {
@@ -258,12 +258,12 @@ func TestUnknownUserIsCheckedAgainstDummyHash(t *testing.T) {
 		calls = 0
 		res := h.Authenticate(t.Context(), Credentials{User: user, Password: "p"})
 		if (res.Outcome == Accept) != (user == "known") || calls != 1 {
-			t.Errorf("%s is %v, and %d hashes were made, want one", user, res.Outcome, calls)
+			t.Errorf("%s is %v, and %d hashes were computed, want one", user, res.Outcome, calls)
 		}
 	}
 }
 
-// Logins by a file are remembered for long, since a change of the file ends that.
+// The default TTL for password files is long, because a change to the file invalidates the cache.
 func TestHtpasswdCacheTTL(t *testing.T) {
 	for options, want := range map[string]time.Duration{"": 300 * time.Second, ";cache=7": 7 * time.Second, ";cache=0": 0, ";cache=500ms": time.Second / 2} {
 		a, err := buildBasic("R,"+passwordFile(t)+options, &router.Scope{}, newHashSemaphore())
@@ -271,7 +271,7 @@ func TestHtpasswdCacheTTL(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := a.(*htpasswdBackend).Cache; got != want {
-			t.Errorf("%q: remembered for %v, want %v", options, got, want)
+			t.Errorf("%q: cache TTL is %v, want %v", options, got, want)
 		}
 	}
 }
@@ -284,12 +284,12 @@ func TestMaxCostRejectsExpensiveBcryptHash(t *testing.T) {
 	path := passwordFile(t, "u:"+string(hash))
 	for options, want := range map[string]int{"": 200, ";maxcost=5": 200, ";maxcost=4": 401} {
 		if got := login(newTestRouter(t, Basic(New(Config{})), "basicauth:R,"+path+options), basicHeader("u", "p")).Code; got != want {
-			t.Errorf("%q: a cost of 5 is answered %d, want %d", options, got, want)
+			t.Errorf("%q: a cost of 5 returned %d, want %d", options, got, want)
 		}
 	}
 }
 
-// closableBackend is a back end with a server.
+// closableBackend implements the optional Probe and Close methods.
 type closableBackend struct {
 	denyAllBackend
 	err    error
@@ -320,7 +320,7 @@ func BenchmarkLogin(b *testing.B) {
 	path := passwordFile(b, "u:"+string(hash))
 	h := &htpasswdBackend{file: router.Watch(path, func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, defaultMaxBcryptCost) }), hashSem: newHashSemaphore()}
 	c := Credentials{User: "u", Password: "secret", Remote: "10.0.0.1"}
-	for name, opts := range map[string]Common{"bcrypt 10": {}, "remembered": {Cache: htpasswdCacheTTL}} {
+	for name, opts := range map[string]Common{"bcrypt 10": {}, "cached": {Cache: htpasswdCacheTTL}} {
 		b.Run(name, func(b *testing.B) {
 			h.Common = opts
 			limits, _ := ParseThrottle("ip=20/60,user=10/300,pair=5/300,scope=node")

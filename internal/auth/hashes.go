@@ -20,27 +20,28 @@ import (
 	"golang.org/x/crypto/scrypt"
 )
 
-// passwordVerifier checks passwords against one hash.
+// passwordVerifier checks passwords against one stored hash.
 type passwordVerifier struct {
-	check func(password string) bool // nil: none is right
-	slow  bool                       // made to take long
-	kind  string                     // of two that are equal, one check takes as long as the other
+	check func(password string) bool // nil if no password matches
+	slow  bool                       // the algorithm is deliberately expensive
+	kind  string                     // algorithm and cost; verifiers of the same kind take the same time
 }
 
-// Bounds of what a hash may cost. A file that asks for more is a way to stop the node.
+// Limits on the cost of a hash. Without them, a password file could be used for denial of service.
 const (
 	defaultMaxBcryptCost   = 14
 	maxRounds              = 200_000
-	maxBcryptPasswordBytes = 72       // bcrypt sees no more, and calls two passwords equal that begin alike
-	maxHashMemory          = 64 << 20 // bytes that checking one password takes
-	maxPasses              = 16       // of Argon2 over its memory
+	maxBcryptPasswordBytes = 72       // bcrypt ignores further bytes, so longer passwords would match by prefix
+	maxHashMemory          = 64 << 20 // bytes per password check
+	maxPasses              = 16       // Argon2 iterations
 	desHashLength          = 13
 
 	kindDES = "des"
 )
 
-// newVerifier knows the hashes of htpasswd, mkpasswd and /etc/shadow by how they begin. What it does not know
-// matches no password: a hash must never be taken for a password in the clear. maxCost bounds that of bcrypt.
+// newVerifier returns a verifier for a hash from htpasswd, mkpasswd or /etc/shadow, whose algorithm it identifies by
+// prefix. An unrecognized value is an error and is never treated as a plaintext password. maxCost is the highest bcrypt
+// cost that is accepted.
 func newVerifier(hash string, maxCost int) (passwordVerifier, error) {
 	scheme, rest := "", ""
 	if text, ok := strings.CutPrefix(hash, "$"); ok {
@@ -70,21 +71,21 @@ func newVerifier(hash string, maxCost int) (passwordVerifier, error) {
 	case strings.HasPrefix(hash, "{SSHA}"):
 		return newSHA1Verifier(hash[len("{SSHA}"):], true)
 	case hash == "", strings.HasPrefix(hash, "!"), strings.HasPrefix(hash, "*"), hash == "x":
-		return passwordVerifier{}, errors.New("the account is locked")
+		return passwordVerifier{}, errors.New("account is locked")
 	case len(hash) == desHashLength && isItoa64(hash):
 		return passwordVerifier{kind: kindDES, check: func(password string) bool { return constantTimeEqual(desCrypt(password, hash[:2]), hash) }}, nil
 	}
-	return passwordVerifier{}, errors.New("the kind of hash is not known: bcrypt (htpasswd -B) is a good one")
+	return passwordVerifier{}, errors.New("unknown password hash format; use bcrypt (htpasswd -B)")
 }
 
-var errMalformedHash = errors.New("the hash is damaged")
+var errMalformedHash = errors.New("malformed password hash")
 
 func constantTimeEqual(a, b string) bool {
 	one, other := digest(a), digest(b)
 	return subtle.ConstantTimeCompare(one[:], other[:]) == 1
 }
 
-// newSHA1Verifier is {SHA} and {SSHA}: the digest, then the salt, in base64.
+// newSHA1Verifier parses {SHA} and {SSHA} hashes: the base64 encoding of a SHA-1 digest followed by the salt.
 func newSHA1Verifier(text string, salted bool) (passwordVerifier, error) {
 	raw, err := base64.StdEncoding.DecodeString(text)
 	if err != nil || len(raw) < sha1.Size || !salted && len(raw) != sha1.Size {
@@ -103,21 +104,21 @@ func newBcryptVerifier(hash string, maxCost int) (passwordVerifier, error) {
 	case err != nil:
 		return passwordVerifier{}, fmt.Errorf("%w: %w", errMalformedHash, err)
 	case cost > maxCost:
-		return passwordVerifier{}, fmt.Errorf("bcrypt's cost %d is above %d", cost, maxCost)
+		return passwordVerifier{}, fmt.Errorf("bcrypt cost %d is above %d (maxcost=)", cost, maxCost)
 	}
 	return passwordVerifier{slow: true, kind: fmt.Sprint("bcrypt ", cost), check: func(password string) bool {
 		return len(password) <= maxBcryptPasswordBytes && bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
 	}}, nil
 }
 
-// newSHACryptVerifier is $5$ and $6$: [rounds=N$]SALT$HASH.
+// newSHACryptVerifier parses SHA-crypt hashes ($5$ and $6$). text has the form [rounds=N$]SALT$HASH.
 func newSHACryptVerifier(name string, newHash func() hash.Hash, text string) (passwordVerifier, error) {
 	rounds := 5000
 	if digits, ok := strings.CutPrefix(text, "rounds="); ok {
 		digits, rest, _ := strings.Cut(digits, "$")
 		n, err := strconv.Atoi(digits)
 		if err != nil || n > maxRounds {
-			return passwordVerifier{}, fmt.Errorf("%q rounds are not from 1000 to %d", digits, maxRounds)
+			return passwordVerifier{}, fmt.Errorf("invalid number of rounds %q: must be from 1000 to %d", digits, maxRounds)
 		}
 		rounds, text = max(n, 1000), rest
 	}
@@ -131,15 +132,15 @@ func newSHACryptVerifier(name string, newHash func() hash.Hash, text string) (pa
 	}}, nil
 }
 
-// newSHA1CryptVerifier is $sha1$ROUNDS$SALT$HASH of NetBSD.
+// newSHA1CryptVerifier parses NetBSD's $sha1$ROUNDS$SALT$HASH format.
 func newSHA1CryptVerifier(text string) (passwordVerifier, error) {
 	parts := strings.Split(text, "$")
-	if len(parts) != 3 || len(parts[2]) != 28 { // 20 bytes, and the first one again
+	if len(parts) != 3 || len(parts[2]) != 28 { // encodes 21 bytes: the digest, then its first byte again
 		return passwordVerifier{}, errMalformedHash
 	}
 	rounds, err := strconv.ParseUint(parts[0], 10, 32)
 	if err != nil || rounds < 1 || rounds > maxRounds {
-		return passwordVerifier{}, fmt.Errorf("%q rounds are not from 1 to %d", parts[0], maxRounds)
+		return passwordVerifier{}, fmt.Errorf("invalid number of rounds %q: must be from 1 to %d", parts[0], maxRounds)
 	}
 	salt, want := parts[1], parts[2]
 	return passwordVerifier{slow: true, kind: fmt.Sprint("sha1 ", rounds), check: func(password string) bool {
@@ -147,7 +148,7 @@ func newSHA1CryptVerifier(text string) (passwordVerifier, error) {
 	}}, nil
 }
 
-// newYescryptVerifier is $y$PARAMETERS$SALT$HASH.
+// newYescryptVerifier parses yescrypt hashes of the form $y$PARAMETERS$SALT$HASH.
 func newYescryptVerifier(hash string) (passwordVerifier, error) {
 	parts := strings.Split(hash, "$")
 	if len(parts) != 5 {
@@ -166,9 +167,10 @@ func newYescryptVerifier(hash string) (passwordVerifier, error) {
 	}}, nil
 }
 
-var errHashTooExpensive = fmt.Errorf("it wants more than %d MB of memory, or more passes", maxHashMemory>>20)
+var errHashTooExpensive = fmt.Errorf("password hash needs more than %d MB of memory or too many passes", maxHashMemory>>20)
 
-// newScryptVerifier is $7$NRRRRRPPPPPSALT$HASH: the logarithm of N, and r and p in five digits each, the lowest first.
+// newScryptVerifier parses scrypt hashes of the form $7$NRRRRRPPPPPSALT$HASH: one digit for log2(N), then five digits
+// each for r and p, least significant first.
 func newScryptVerifier(text string) (passwordVerifier, error) {
 	setting, want, ok := strings.Cut(text, "$")
 	if !ok || len(setting) < 11 || len(want) != 43 || !isItoa64(setting[:11]) {
@@ -191,7 +193,7 @@ func newScryptVerifier(text string) (passwordVerifier, error) {
 	}}, nil
 }
 
-// newArgon2Verifier is $argon2id$v=19$m=KIB,t=PASSES,p=LANES$SALT$HASH, with base64 that is not padded.
+// newArgon2Verifier parses $argon2id$v=19$m=KIB,t=PASSES,p=LANES$SALT$HASH, where SALT and HASH are unpadded base64.
 func newArgon2Verifier(text string) (passwordVerifier, error) {
 	parts := strings.Split(text, "$")
 	if len(parts) != 4 || parts[0] != "v=19" {

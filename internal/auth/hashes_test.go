@@ -21,11 +21,11 @@ func randomText(random *rand.Rand, n int) string {
 	for i := range text {
 		text[i] = byte('!' + random.IntN('~'-'!'))
 	}
-	text[0] = 'r' // programs take what begins with - for an option
+	text[0] = 'r' // a leading "-" would be parsed as a command-line option
 	return string(text)
 }
 
-// What is no hash must not be a password, least of all itself.
+// An invalid hash must match no password, and in particular not its own text.
 func TestInvalidHashesMatchNoPassword(t *testing.T) {
 	for hash, want := range map[string]string{
 		"":                  "locked",
@@ -33,32 +33,32 @@ func TestInvalidHashesMatchNoPassword(t *testing.T) {
 		"!$6$salt$xyz":      "locked",
 		"*":                 "locked",
 		"x":                 "locked",
-		"secret":            "not known",
-		"ab:NANd1rDfiNc":    "not known",
-		"$7$CU..../....x$y": "damaged",
+		"secret":            "unknown password hash",
+		"ab:NANd1rDfiNc":    "unknown password hash",
+		"$7$CU..../....x$y": "malformed",
 		"$7$z/..../....salt$1234567890123456789012345678901234567890123": "memory",
 		"$7$9/../z/....salt$1234567890123456789012345678901234567890123": "memory",
-		"$gy$j75$salt$x": "not known",
+		"$gy$j75$salt$x": "unknown password hash",
 		"$sha1$300000$a$" + strings.Repeat("b", 28): "rounds",
-		"$sha1$10$a": "damaged",
+		"$sha1$10$a": "malformed",
 		"$argon2id$v=19$m=99999999,t=1,p=1$c29tZXNhbHQ$MTIzNDU2Nzg": "memory",
 		"$argon2id$v=19$m=64,t=99,p=1$c29tZXNhbHQ$MTIzNDU2Nzg":      "memory",
-		"$argon2id$v=16$m=64,t=1,p=1$c29tZXNhbHQ$MTIzNDU2Nzg":       "damaged",
-		"{SHA}":                         "damaged",
-		"{SHA}!!!!":                     "damaged",
-		"{SHA}5en6G6MezRroT3XKqkdPOmY/": "damaged",
-		"{SSHA}YWJj":                    "damaged",
-		"$1$salt":                       "damaged",
-		"$apr1$salt$short":              "damaged",
-		"$5$nosalt":                     "damaged",
-		"$6$salt$short":                 "damaged",
+		"$argon2id$v=16$m=64,t=1,p=1$c29tZXNhbHQ$MTIzNDU2Nzg":       "malformed",
+		"{SHA}":                         "malformed",
+		"{SHA}!!!!":                     "malformed",
+		"{SHA}5en6G6MezRroT3XKqkdPOmY/": "malformed",
+		"{SSHA}YWJj":                    "malformed",
+		"$1$salt":                       "malformed",
+		"$apr1$salt$short":              "malformed",
+		"$5$nosalt":                     "malformed",
+		"$6$salt$short":                 "malformed",
 		"$6$rounds=200001$a$b":          "rounds",
 		"$6$rounds=x$a$b":               "rounds",
-		"$2b$04$short":                  "damaged",
+		"$2b$04$short":                  "malformed",
 		"$2b$15$abcdefghijklmnopqrstuuabcdefghijklmnopqrstuuabcdefghijk": "above 14",
-		"$y$j75$salt":               "damaged",
+		"$y$j75$salt":               "malformed",
 		"$y$jFT$0123456789abcdef$x": "memory",
-		"$y$zzz$0123456789abcdef$x": "damaged",
+		"$y$zzz$0123456789abcdef$x": "malformed",
 	} {
 		v, err := newVerifier(hash, defaultMaxBcryptCost)
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -67,18 +67,18 @@ func TestInvalidHashesMatchNoPassword(t *testing.T) {
 		if v.check != nil {
 			for _, password := range []string{hash, "", "secret"} {
 				if v.check(password) {
-					t.Errorf("the hash %q lets in %q", hash, password)
+					t.Errorf("hash %q matches %q", hash, password)
 				}
 			}
 		}
 	}
 }
 
-// From the test vectors of the reference implementation of Argon2.
+// The hash is a test vector of the Argon2 reference implementation.
 func TestArgon2(t *testing.T) {
 	v, err := newVerifier("$argon2id$v=19$m=65536,t=2,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc", defaultMaxBcryptCost)
 	if err != nil || !v.check("password") || v.check("Password") {
-		t.Errorf("argon2id: %v, lets in password: %v, Password: %v", err, v.check("password"), v.check("Password"))
+		t.Errorf("argon2id: %v, matches password: %v, Password: %v", err, v.check("password"), v.check("Password"))
 	}
 }
 
@@ -92,7 +92,7 @@ func FuzzHashes(f *testing.F) {
 		}
 		if v, err := newVerifier(hash, defaultMaxBcryptCost); err == nil && !v.slow && v.check(password) {
 			if other, err := newVerifier(hash, defaultMaxBcryptCost); err != nil || !other.check(password) {
-				t.Errorf("%q lets in %q, and then not", hash, password)
+				t.Errorf("%q matches %q only on the first check", hash, password)
 			}
 		}
 	})

@@ -6,20 +6,20 @@ import (
 	"time"
 )
 
-// ServerHealth is what logins have shown of one server. The log is told when that changes, and not at each login. A back
-// end that has servers gives them by a method
+// ServerHealth records whether an authentication server is up, as observed during logins. It logs state changes, not
+// individual failures, and is safe for concurrent use. A backend exposes its servers by implementing
 //
-//	Servers() []*Health
+//	Servers() []*ServerHealth
 type ServerHealth struct {
-	Address string // as the rule has it
+	Address string // as written in the rule
 
 	mu      sync.Mutex
-	log     *slog.Logger // nil: nobody is told
+	log     *slog.Logger // nil disables logging
 	failure error
 	since   time.Time
 }
 
-// Fail says that the server is down, and why; or that it still is.
+// Fail marks the server as down and records the cause. Only the first of consecutive failures is logged.
 func (h *ServerHealth) Fail(cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -29,11 +29,11 @@ func (h *ServerHealth) Fail(cause error) {
 	}
 	h.since = time.Now()
 	if h.log != nil {
-		h.log.Warn("a login server is down", "why", cause)
+		h.log.Warn("authentication server is down", "err", cause)
 	}
 }
 
-// Recover says that the server answers.
+// Recover marks the server as up.
 func (h *ServerHealth) Recover() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -41,12 +41,12 @@ func (h *ServerHealth) Recover() {
 		return
 	}
 	if h.log != nil {
-		h.log.Info("a login server is back", "after", time.Since(h.since).Round(time.Millisecond))
+		h.log.Info("authentication server recovered", "downtime", time.Since(h.since).Round(time.Millisecond))
 	}
 	h.failure, h.since = nil, time.Now()
 }
 
-// Failure is why the server is down; nil: as far as logins have shown it is not.
+// Failure returns the error for which the server is marked down, or nil if it is considered up.
 func (h *ServerHealth) Failure() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -59,14 +59,14 @@ func (h *ServerHealth) setLogger(log *slog.Logger) {
 	h.log = log.With("server", h.Address)
 }
 
-// Server is one server of the rules with a Label, now.
+// ServerStatus is a snapshot of the health of one authentication server.
 type Server struct {
 	Address string
-	Failure error     // why it is down; nil: it is not
-	Since   time.Time // when that changed; zero: not since the start
+	Failure error     // why the server is down; nil if it is up
+	Since   time.Time // time of the last state change; zero if there has been none
 }
 
-// backendServers are those of a back end.
+// backendServers returns the health records of a backend's servers, or nil if it has none.
 func backendServers(a Authenticator) []*ServerHealth {
 	if b, ok := a.(interface{ Servers() []*ServerHealth }); ok {
 		return b.Servers()
@@ -74,7 +74,8 @@ func backendServers(a Authenticator) []*ServerHealth {
 	return nil
 }
 
-// mergeInto adds h, or what it knows better: rules with the same Label may have the same server, each with its own logins.
+// mergeInto adds the status of h to all. Rules with the same Label may track the same server independently; the most
+// recent state change wins.
 func (h *ServerHealth) mergeInto(all []Server) []Server {
 	h.mu.Lock()
 	now := Server{h.Address, h.failure, h.since}

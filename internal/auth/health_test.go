@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// backendWithServers has servers.
+// backendWithServers implements the optional Servers method.
 type backendWithServers struct {
 	denyAllBackend
 	servers []*ServerHealth
@@ -18,7 +18,7 @@ type backendWithServers struct {
 
 func (a backendWithServers) Servers() []*ServerHealth { return a.servers }
 
-// The log tells of a server that goes down and comes back, once each, and the counters of how it is now.
+// A server failure and its recovery are each logged once, and Stats reports the current state.
 func TestServerHealthChangesAreLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
@@ -51,11 +51,11 @@ func TestServerHealthChangesAreLoggedOnce(t *testing.T) {
 		a.Recover()
 		check("a:1;b:1;")
 		time.Sleep(time.Second)
-		same.Fail(errors.New("gone")) // who asked last knows best
+		same.Fail(errors.New("gone")) // the most recent state change wins
 		check("a:1 gone;b:1;")
-		want := `level=WARN msg="a login server is down" action=radius challenge="Basic realm=\"R\"" server=a:1 why=refused
-level=INFO msg="a login server is back" action=radius challenge="Basic realm=\"R\"" server=a:1 after=1m0s
-level=WARN msg="a login server is down" action=radius challenge="Basic realm=\"R\"" server=a:1 why=gone
+		want := `level=WARN msg="authentication server is down" action=radius challenge="Basic realm=\"R\"" server=a:1 err=refused
+level=INFO msg="authentication server recovered" action=radius challenge="Basic realm=\"R\"" server=a:1 downtime=1m0s
+level=WARN msg="authentication server is down" action=radius challenge="Basic realm=\"R\"" server=a:1 err=gone
 `
 		got := ""
 		for line := range strings.Lines(out.String()) {
@@ -63,7 +63,7 @@ level=WARN msg="a login server is down" action=radius challenge="Basic realm=\"R
 			got += line
 		}
 		if got != want {
-			t.Errorf("the log says\n%s\nwant\n%s", got, want)
+			t.Errorf("log output is\n%s\nwant\n%s", got, want)
 		}
 	})
 }

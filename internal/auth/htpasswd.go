@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// htpasswdBackend is a file of users, read again when it changes.
+// htpasswdBackend authenticates against an htpasswd file, which it reloads on change.
 type htpasswdBackend struct {
 	denyAllBackend
 	Common
@@ -23,13 +23,14 @@ type htpasswdBackend struct {
 	hashSem *semaphore
 }
 
-// newHashSemaphore lets as many slow hashes work at once as there are processors, and a few more wait.
+// newHashSemaphore returns a semaphore that runs one slow hash per CPU and queues four more per CPU.
 func newHashSemaphore() *semaphore {
 	busy := runtime.GOMAXPROCS(0)
 	return newSemaphore(busy, 4*busy)
 }
 
-// Authenticate implements Authenticator. Who is not there costs as long as who is.
+// Authenticate implements Authenticator. It computes a hash even for an unknown user, so that response time does not
+// reveal which users exist.
 func (h *htpasswdBackend) Authenticate(_ context.Context, c Credentials) Result {
 	table, err := h.file.Value()
 	switch {
@@ -45,14 +46,14 @@ func (h *htpasswdBackend) Authenticate(_ context.Context, c Credentials) Result 
 	case !known:
 		return Result{Reason: "unknown user"}
 	case !canLogIn:
-		return Result{Reason: "the account is locked, or its hash is not understood"}
+		return Result{Reason: "account is locked or has an unsupported password hash"}
 	case !matches:
 		return Result{Reason: "wrong password", UserExists: true}
 	}
 	return Result{Outcome: Accept, User: c.User}
 }
 
-// semaphoreFor has those wait for their turn whose hash is a slow one.
+// semaphoreFor returns the hashing semaphore if the user's hash is a slow one, and nil otherwise.
 func (h *htpasswdBackend) semaphoreFor(c Credentials) *semaphore {
 	table, err := h.file.Value()
 	if err != nil {
@@ -64,7 +65,7 @@ func (h *htpasswdBackend) semaphoreFor(c Credentials) *semaphore {
 	return nil
 }
 
-// backendVersion is that of the file's text: what was remembered of another one does not count.
+// backendVersion returns a hash of the file's contents. It is part of the cache key, so a change invalidates cached results.
 func (h *htpasswdBackend) backendVersion() uint64 {
 	table, err := h.file.Value()
 	if err != nil {
@@ -73,15 +74,16 @@ func (h *htpasswdBackend) backendVersion() uint64 {
 	return table.version
 }
 
-// userTable is one state of such a file.
+// userTable holds the parsed contents of an htpasswd file.
 type userTable struct {
 	version  uint64
 	byName   map[string]passwordVerifier
-	dummy    passwordVerifier // of the kind that most have, for a user that is not there
-	warnings []string         // what to tell of lines, with their numbers
+	dummy    passwordVerifier // checked for unknown users; of the most common kind in the file
+	warnings []string         // problems found in the file, with line numbers
 }
 
-// verifierForUser is what a user's password is held against. Who cannot log in has the decoy.
+// verifierForUser returns the user's verifier. For a user that is unknown or cannot log in, it returns the dummy
+// verifier and false.
 func verifierForUser(table *userTable, user string) (v passwordVerifier, canLogIn bool) {
 	v = table.byName[user]
 	if canLogIn = v.check != nil; !canLogIn {
@@ -90,15 +92,15 @@ func verifierForUser(table *userTable, user string) (v passwordVerifier, canLogI
 	return v, canLogIn
 }
 
-// parseHtpasswd reads lines of USER:HASH. Unlike in uWSGI a line that is not understood is passed over, and so
-// keeps out only its own user.
+// parseHtpasswd parses USER:HASH lines. Unlike uWSGI, it skips an invalid line, which therefore locks out only the user
+// on that line.
 func parseHtpasswd(path string, text []byte, maxCost int) (*userTable, error) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:
 		return nil, err
 	case info.Mode().Perm()&0o002 != 0:
-		return nil, fmt.Errorf("%s can be written by everybody: chmod o-w %s", path, path)
+		return nil, fmt.Errorf("password file %s is world-writable; run chmod o-w %s", path, path)
 	}
 	sum := sha256.Sum256(text)
 	table := &userTable{version: binary.BigEndian.Uint64(sum[:]), byName: map[string]passwordVerifier{}}
@@ -122,21 +124,21 @@ func parseHtpasswd(path string, text []byte, maxCost int) (*userTable, error) {
 		}
 	}
 	if weak := kinds[kindDES]; weak > 0 {
-		table.warnings = append(table.warnings, fmt.Sprintf("%d passwords are kept by DES, which guessing finds within hours: htpasswd -B makes better ones", weak))
+		table.warnings = append(table.warnings, fmt.Sprintf("%d passwords use DES crypt, which can be cracked within hours; rehash them with htpasswd -B", weak))
 	}
 	return table, nil
 }
 
-// addLine takes in one line. Of two lines for one user the first counts.
+// addLine parses one USER:HASH line into the table. If a user appears twice, the first line wins.
 func (t *userTable) addLine(line string, maxCost int) (passwordVerifier, error) {
 	name, hash, ok := strings.Cut(line, ":")
 	if !ok || name == "" {
-		return passwordVerifier{}, errors.New("it is not USER:HASH")
+		return passwordVerifier{}, errors.New("expected USER:HASH")
 	}
 	if _, duplicate := t.byName[name]; duplicate {
-		return passwordVerifier{}, fmt.Errorf("%s is there already, and the first line counts", name)
+		return passwordVerifier{}, fmt.Errorf("duplicate user %s; using the first entry", name)
 	}
-	hash, _, _ = strings.Cut(hash, ":") // what follows is for other programs
+	hash, _, _ = strings.Cut(hash, ":") // ignore extra fields, which other programs use
 	v, err := newVerifier(hash, maxCost)
 	if err != nil {
 		err = fmt.Errorf("%s cannot log in: %w", name, err)

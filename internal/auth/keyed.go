@@ -8,10 +8,11 @@ import (
 	"sync"
 )
 
-// keyedHasher makes names of secrets: whoever sees one learns nothing of what it is made of, for want of the key.
+// keyedHasher computes HMACs that serve as opaque identifiers for secrets. Without the key, an identifier reveals
+// nothing about its input. It is safe for concurrent use.
 type keyedHasher struct{ pool sync.Pool }
 
-// macSum is HMAC-SHA256 (RFC 2104).
+// macSum is an HMAC-SHA256 value (RFC 2104).
 type macSum [sha256.Size]byte
 
 type macState struct {
@@ -23,7 +24,8 @@ func newKeyedHasher(key []byte) *keyedHasher {
 	return &keyedHasher{sync.Pool{New: func() any { return &macState{hmac.New(sha256.New, key), make([]byte, 0, 512)} }}}
 }
 
-// sum tells any two lists of parts apart. Nothing of them stays behind.
+// sum returns the HMAC of parts. Each part is length-prefixed, so different lists never encode to the same input. The
+// buffer is zeroed afterwards so that no secret remains in it.
 func (k *keyedHasher) sum(parts ...string) (sum macSum) {
 	s := k.pool.Get().(*macState)
 	for _, part := range parts {
@@ -32,7 +34,7 @@ func (k *keyedHasher) sum(parts ...string) (sum macSum) {
 	}
 	s.hash.Reset()
 	s.hash.Write(s.buf)
-	copy(sum[:], s.hash.Sum(s.buf[:0])) // over the parts: the rest of them is cleared below
+	copy(sum[:], s.hash.Sum(s.buf[:0])) // reuses the input buffer, which is zeroed below
 	clear(s.buf[:cap(s.buf)])
 	s.buf = s.buf[:0]
 	k.pool.Put(s)

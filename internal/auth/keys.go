@@ -12,24 +12,24 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Common is how a back end wants to be asked, whatever it is. A back end embeds one; the zero Common
-// remembers nothing and shares no answer between requests, as single-use tokens need it.
+// BackendOptions configures the caching, throttling and limits that the Stack applies to a backend. A backend embeds
+// it. The zero value caches nothing and never shares a result between requests, as single-use tokens require.
 type Common struct {
-	Cache          time.Duration // an Accept is remembered so long; 0: asked each time
-	NegativeCache  time.Duration // a Reject or Forbidden is, while Cache is not 0; 0: asked each time
-	Cookie         time.Duration // so long a client may come again by a cookie, until Result.Until at most; Vars are not kept. 0: it shows credentials each time
-	StaleIfError   time.Duration // so long beyond Cache an Accept counts while the back end is Unavailable; at most 300 s
-	Timeout        time.Duration // of one answer, waiting for a turn included; 0: as long as the request lives
-	ThrottleOff    bool          // failed logins are not counted, and none is turned away
-	StripHeader    bool          // the Authorization header is taken from a request that is let in
-	CachePerClient bool          // an answer counts only for the address that it was given for: the back end is told of it
-	PanicRejects   bool          // a panic of the back end is a Reject: it only reads what the client sent
+	Cache          time.Duration // TTL of a cached Accept; 0 disables the cache
+	NegativeCache  time.Duration // TTL of a cached Reject or Forbidden; applies only if Cache is set
+	Cookie         time.Duration // session cookie lifetime, capped by Result.Until; 0 disables cookies; Vars are not stored
+	StaleIfError   time.Duration // time past Cache for which an Accept is used if the backend is Unavailable; at most 300 s
+	Timeout        time.Duration // limit for one call, including time in the queue; 0 means until the request is canceled
+	ThrottleOff    bool          // neither count failed logins nor throttle them
+	StripHeader    bool          // remove the Authorization header from accepted requests
+	CachePerClient bool          // key the cache by client address too, for backends whose decision depends on it
+	PanicRejects   bool          // treat a panic as Reject, for backends that only parse client input
 
-	MaxConcurrent int // calls at once; 0: any number
-	MaxQueued     int // calls that wait for a slot; one more is Unavailable at once
+	MaxConcurrent int // limit on concurrent backend calls; 0 means unlimited
+	MaxQueued     int // limit on waiting calls; further calls fail at once with Unavailable
 }
 
-// What ParseBackendOptions gives where the rule says nothing.
+// Defaults that ParseBackendOptions uses for options that the rule omits.
 const (
 	DefaultCache         = 60 * time.Second
 	DefaultNegativeCache = 3 * time.Second
@@ -42,11 +42,12 @@ const (
 
 func (c Common) backendOptions() Common { return c }
 
-// commonKeys are what ParseBackendOptions reads.
+// commonKeys lists the option keys that ParseBackendOptions handles.
 var commonKeys = []string{"cache", "negative", "stale_if_error", "timeout", "throttle", "strip"}
 
-// ParseKeyValues reads KEY=VALUE items that sep separates; a backslash takes the next byte as it is. A key that is
-// neither among known nor one of Common's, or that comes twice, is a mistake: a misspelt bound is none.
+// ParseKeyValues parses KEY=VALUE items separated by sep. A backslash escapes the next byte. A key must be in known or
+// be one of the common backend options. Unknown and duplicate keys are errors, so that a misspelled limit is not
+// silently ignored.
 func ParseKeyValues(args string, sep byte, known ...string) (map[string]string, error) {
 	keys := map[string]string{}
 	known = append(slices.Clone(known), commonKeys...)
@@ -59,18 +60,18 @@ func ParseKeyValues(args string, sep byte, known ...string) (map[string]string, 
 		_, duplicate := keys[key]
 		switch {
 		case !ok:
-			return nil, fmt.Errorf("%q has no =: it needs KEY=VALUE", truncateItem(item))
+			return nil, fmt.Errorf("invalid argument %q: expected KEY=VALUE", truncateItem(item))
 		case !slices.Contains(known, key):
 			return nil, unknownKeyError(key, known)
 		case duplicate:
-			return nil, fmt.Errorf("%s= is there twice", key)
+			return nil, fmt.Errorf("%s= is specified twice", key)
 		}
 		keys[key] = value
 	}
 	return keys, nil
 }
 
-// truncateItem is an item for a message: what has no key may be half a password.
+// truncateItem shortens an argument for an error message, because an item without a key may be part of a password.
 func truncateItem(item string) string {
 	if len(item) > 3 {
 		return item[:3] + "..."
@@ -80,12 +81,12 @@ func truncateItem(item string) string {
 
 func unknownKeyError(key string, known []string) error {
 	if near, ok := suggest.Nearest(key, known, 2); ok {
-		return fmt.Errorf("there is no key %s=; did you mean %s=?", key, near)
+		return fmt.Errorf("unknown key %s=; did you mean %s=?", key, near)
 	}
-	return fmt.Errorf("there is no key %s=; the keys are %s=", key, strings.Join(known, "= "))
+	return fmt.Errorf("unknown key %s=; valid keys are %s=", key, strings.Join(known, "= "))
 }
 
-// ParseBackendOptions reads the keys that every back end has, with the defaults of a server across the network.
+// ParseBackendOptions parses the options that all backends accept. Its defaults suit a server across the network.
 func ParseBackendOptions(keys map[string]string) (Common, error) {
 	c := Common{Cache: DefaultCache, NegativeCache: DefaultNegativeCache, Timeout: DefaultTimeout, MaxConcurrent: DefaultMaxConcurrent, MaxQueued: DefaultMaxQueued}
 	err := errors.Join(
@@ -102,16 +103,17 @@ func ParseBackendOptions(keys map[string]string) (Common, error) {
 	case err != nil:
 		return c, err
 	case c.Timeout == 0:
-		return c, errors.New("timeout=0: it is a number of seconds above 0")
+		return c, errors.New("timeout=0: must be a number of seconds above 0")
 	case c.StaleIfError > maxStaleIfError:
-		return c, fmt.Errorf("stale_if_error=%s: it is at most %d seconds", keys["stale_if_error"], maxStaleIfError/time.Second)
+		return c, fmt.Errorf("stale_if_error=%s: must be at most %d seconds", keys["stale_if_error"], maxStaleIfError/time.Second)
 	case c.StaleIfError > 0 && c.Cache == 0:
-		return c, errors.New("stale_if_error= has nothing to give while cache=0")
+		return c, errors.New("stale_if_error= cannot be used with cache=0")
 	}
 	return c, nil
 }
 
-// ParseDurationOption reads a key that is a number of seconds, or a time such as 500ms, into d. Without the key d stays.
+// ParseDurationOption parses keys[key] into d, as a number of seconds or a duration such as 500ms. It leaves d
+// unchanged if the key is absent.
 func ParseDurationOption(keys map[string]string, key string, d *time.Duration) error {
 	text, ok := keys[key]
 	if !ok {
@@ -124,13 +126,14 @@ func ParseDurationOption(keys map[string]string, key string, d *time.Duration) e
 		got, err = time.ParseDuration(text)
 	}
 	if err != nil || got < 0 || got > limit*time.Second {
-		return fmt.Errorf("%s=%s: it is a number of seconds, or a time such as 500ms", key, text)
+		return fmt.Errorf("%s=%s: must be a number of seconds or a duration such as 500ms", key, text)
 	}
 	*d = got
 	return nil
 }
 
-// ParseBoolOption reads a key that is on or off (or 1, true, yes; 0, false, no) into b. Without the key b stays.
+// ParseBoolOption parses keys[key] into b. It accepts on, 1, true and yes, or off, 0, false and no. It leaves b
+// unchanged if the key is absent.
 func ParseBoolOption(keys map[string]string, key string, b *bool) error {
 	switch text, ok := keys[key]; {
 	case !ok:
@@ -139,7 +142,7 @@ func ParseBoolOption(keys map[string]string, key string, b *bool) error {
 	case slices.Contains([]string{"off", "0", "false", "no"}, text):
 		*b = false
 	default:
-		return fmt.Errorf("%s=%s: it is on or off", key, text)
+		return fmt.Errorf("%s=%s: must be on or off", key, text)
 	}
 	return nil
 }

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// newMD5CryptVerifier is $1$SALT$HASH of FreeBSD and, with another beginning, $apr1$ of Apache: a thousand rounds of MD5.
+// newMD5CryptVerifier parses MD5-crypt hashes, which use 1000 rounds of MD5: FreeBSD's $1$SALT$HASH, and Apache's
+// $apr1$, which differs only in its prefix.
 func newMD5CryptVerifier(magic, text string) (passwordVerifier, error) {
 	salt, want, ok := strings.Cut(text, "$")
 	if !ok || len(want) != 22 {

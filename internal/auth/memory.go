@@ -7,44 +7,44 @@ import (
 	"time"
 )
 
-// maxCacheEntries is how many credentials one action remembers.
+// maxCacheEntries is the capacity of one action's credential cache.
 const maxCacheEntries = 10_000
 
-// credentialCache is what one back end said a while ago, and what it is being asked now. It knows credentials by their
-// MAC alone: no password is kept. Equal credentials that come at once are one call.
+// credentialCache caches the results of one backend and merges concurrent calls with identical credentials into one.
+// Entries are keyed by an HMAC of the credentials, so no password is stored.
 type credentialCache struct {
 	hasher *keyedHasher
 	opts   Common
-	wg     *sync.WaitGroup // of the calls
+	wg     *sync.WaitGroup // tracks running backend calls
 
 	mu      sync.Mutex
 	entries ttlMap[macSum, cachedResult]
 	calls   map[macSum]*inflightCall
 }
 
-// cachedResult is an answer that counts without asking until fresh ends.
+// cachedResult is a cache entry. It is used without calling the backend until freshUntil.
 type cachedResult struct {
 	Result
 	freshUntil time.Time
 }
 
-// inflightCall is a call that is under way. It ends when nobody waits for it any more.
+// inflightCall is a running backend call that several requests may wait for. It is canceled when the last one leaves.
 type inflightCall struct {
 	cancel  context.CancelFunc
 	done    chan struct{}
-	res     Result // once done is closed
-	waiters int    // under memory.mu
+	res     Result // valid once done is closed
+	waiters int    // guarded by credentialCache.mu
 }
 
 func newCredentialCache(k *keyedHasher, opts Common, wait *sync.WaitGroup) *credentialCache {
 	return &credentialCache{hasher: k, opts: opts, wg: wait, entries: newTTLMap[macSum, cachedResult](maxCacheEntries), calls: map[macSum]*inflightCall{}}
 }
 
-// authFunc judges credentials that nothing is remembered of.
+// authFunc verifies credentials on a cache miss.
 type authFunc func(ctx context.Context, c Credentials) Result
 
-// lookup is what is remembered of the credentials, or what asking gives. Answers of another version are as
-// good as forgotten.
+// lookup returns the cached result for the credentials, or calls authenticate on a miss. Entries stored under a
+// different backend version do not match.
 func (m *credentialCache) lookup(ctx context.Context, c Credentials, version uint64, authenticate authFunc) Result {
 	key := m.key(c, version)
 	now := time.Now()
@@ -73,7 +73,7 @@ func (m *credentialCache) key(c Credentials, version uint64) macSum {
 	var digits [20]byte
 	safe := ""
 	if c.Secure {
-		safe = "s" // a back end may refuse what came in the clear
+		safe = "s" // a backend may reject credentials that were sent unencrypted
 	}
 	client := ""
 	if m.opts.CachePerClient {
@@ -82,7 +82,8 @@ func (m *credentialCache) key(c Credentials, version uint64) macSum {
 	return m.hasher.sum(c.User, c.Password, safe, client, string(strconv.AppendUint(digits[:0], version, 36)))
 }
 
-// startCall begins a call for all that wait for it: the end of one's request must not end that of the others.
+// startCall starts a backend call with its own context, so that canceling one waiting request does not fail the others.
+// The caller must hold m.mu.
 func (m *credentialCache) startCall(key macSum, c Credentials, authenticate authFunc) *inflightCall {
 	ctx, stop := context.WithCancel(context.Background())
 	f := &inflightCall{cancel: stop, done: make(chan struct{})}
@@ -94,7 +95,7 @@ func (m *credentialCache) startCall(key macSum, c Credentials, authenticate auth
 	return f
 }
 
-// finishCall tells those who wait, and keeps what can be kept.
+// finishCall caches the result of a backend call and wakes the requests that wait for it.
 func (m *credentialCache) finishCall(key macSum, f *inflightCall, res Result) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -105,7 +106,8 @@ func (m *credentialCache) finishCall(key macSum, f *inflightCall, res Result) {
 	close(f.done)
 }
 
-// store remembers res. What is said in its place when the back end cannot tell is an Accept not long ago.
+// store caches res and returns the result to use. If the backend was unavailable, that is a stale Accept if one is
+// still cached (stale_if_error).
 func (m *credentialCache) store(key macSum, res Result) Result {
 	now := time.Now()
 	switch res.Outcome {
@@ -120,7 +122,7 @@ func (m *credentialCache) store(key macSum, res Result) Result {
 		end := now.Add(m.opts.NegativeCache)
 		m.entries.put(key, cachedResult{res, end}, end)
 	case Unavailable:
-		if k, ok := m.entries.get(key, now); ok { // an Accept: no other is kept beyond its time
+		if k, ok := m.entries.get(key, now); ok { // must be an Accept: only those are kept past freshUntil
 			k.source = fromStaleCache
 			return k.Result
 		}
@@ -143,6 +145,6 @@ func (m *credentialCache) abandonCall(key macSum, f *inflightCall) {
 	}
 	f.cancel()
 	if m.calls[key] == f {
-		delete(m.calls, key) // who comes now has nothing to expect of it
+		delete(m.calls, key) // new requests must not join a canceled call
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// newCachedBackend is a back end with a stack around it, and a way to ask.
+// newCachedBackend wraps a slowBackend in an action, and returns it with a function that checks a password.
 func newCachedBackend(t *testing.T, opts Common) (*slowBackend, func(password string) Result) {
 	t.Helper()
 	b := &slowBackend{Common: opts}
@@ -23,7 +23,7 @@ func newCachedBackend(t *testing.T, opts Common) (*slowBackend, func(password st
 	}
 }
 
-// A good login counts for a while, a bad one for a moment, and neither for another password.
+// Accepts and rejects are cached with separate TTLs, and neither applies to a different password.
 func TestCacheExpiresPositiveAndNegativeResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, ask := newCachedBackend(t, Common{Cache: time.Minute, NegativeCache: 3 * time.Second})
@@ -43,13 +43,13 @@ func TestCacheExpiresPositiveAndNegativeResults(t *testing.T) {
 		} {
 			time.Sleep(tt.after)
 			if got := ask(tt.password); got.Outcome != tt.want || b.calls() != tt.calls {
-				t.Errorf("after %v %q is %v and %d were asked, want %v and %d", tt.after, tt.password, got.Outcome, b.calls(), tt.want, tt.calls)
+				t.Errorf("after %v %q is %v with %d backend calls, want %v and %d", tt.after, tt.password, got.Outcome, b.calls(), tt.want, tt.calls)
 			}
 		}
 	})
 }
 
-// Until, which a back end says, ends before the action's time.
+// Result.Until takes precedence over a longer cache TTL.
 func TestCacheHonorsResultExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, ask := newCachedBackend(t, Common{Cache: time.Hour, StaleIfError: time.Minute})
@@ -57,17 +57,17 @@ func TestCacheHonorsResultExpiry(t *testing.T) {
 		ask("right")
 		time.Sleep(8 * time.Second)
 		if ask("right"); b.calls() != 1 {
-			t.Errorf("%d asked before Until, want 1", b.calls())
+			t.Errorf("%d backend calls before Until, want 1", b.calls())
 		}
 		time.Sleep(time.Second)
 		b.unavailable = true
 		if got := ask("right"); got.Outcome != Unavailable || b.calls() != 2 {
-			t.Errorf("after Until: %v, %d asked, want unavailable, 2", got.Outcome, b.calls())
+			t.Errorf("after Until: %v, %d backend calls, want unavailable, 2", got.Outcome, b.calls())
 		}
 	})
 }
 
-// While the back end cannot tell, a good login counts for a little longer, where the rule says so.
+// With stale_if_error, an expired Accept stays valid for a limited time while the backend is unavailable.
 func TestStaleIfError(t *testing.T) {
 	for _, stale := range []time.Duration{0, 30 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
@@ -93,7 +93,7 @@ func TestStaleIfError(t *testing.T) {
 	}
 }
 
-// A password that was changed in the back end is forgotten as soon as it is refused.
+// A Reject replaces a stale Accept, so a password that was changed stops working at once.
 func TestCacheDropsAcceptAfterReject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newCredentialCache(newKeyedHasher(randomKey()), Common{Cache: time.Minute, StaleIfError: time.Minute}, new(sync.WaitGroup))
@@ -104,13 +104,13 @@ func TestCacheDropsAcceptAfterReject(t *testing.T) {
 		for _, tt := range []struct{ says, want Outcome }{{Unavailable, Accept}, {Reject, Reject}, {Unavailable, Unavailable}} {
 			now = tt.says
 			if got := k.lookup(t.Context(), Credentials{User: "u", Password: "p"}, 0, ask); got.Outcome != tt.want {
-				t.Errorf("the back end says %v: %v, want %v", tt.says, got.Outcome, tt.want)
+				t.Errorf("backend returns %v: %v, want %v", tt.says, got.Outcome, tt.want)
 			}
 		}
 	})
 }
 
-// Ten thousand equal logins at once are one call; a client that goes away takes nobody with it.
+// Ten thousand concurrent identical logins make one backend call. Canceling one request does not affect the others.
 func TestConcurrentIdenticalLoginsShareOneCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &slowBackend{Common: Common{Cache: time.Minute}}
@@ -120,14 +120,14 @@ func TestConcurrentIdenticalLoginsShareOneCall(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			if got := g.checkCredentials(first, Credentials{User: "u", Password: "right"}); got.Outcome != Unavailable {
-				t.Errorf("who left is told %v", got.Outcome)
+				t.Errorf("canceled request got %v", got.Outcome)
 			}
 		})
 		synctest.Wait()
 		for range 10_000 {
 			wg.Go(func() {
 				if got := g.checkCredentials(t.Context(), Credentials{User: "u", Password: "right"}); got.Outcome != Accept {
-					t.Errorf("one of ten thousand is told %v: %s", got.Outcome, got.Reason)
+					t.Errorf("waiting request got %v: %s", got.Outcome, got.Reason)
 				}
 			})
 		}
@@ -143,7 +143,7 @@ func TestConcurrentIdenticalLoginsShareOneCall(t *testing.T) {
 	})
 }
 
-// When all clients have left, the call ends too.
+// The backend call is canceled when no request waits for it.
 func TestCallIsCanceledWhenAllClientsLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stack := New(Config{})
@@ -153,12 +153,12 @@ func TestCallIsCanceledWhenAllClientsLeave(t *testing.T) {
 		start := time.Now()
 		g.checkCredentials(ctx, Credentials{User: "u", Password: "right"})
 		if stack.Close(); time.Since(start) > time.Millisecond {
-			t.Errorf("the call went on for %v", time.Since(start))
+			t.Errorf("backend call kept running for %v", time.Since(start))
 		}
 	})
 }
 
-// Without a cache each login is a call of its own: a token that is good once must not be good twice.
+// Without a cache, every login calls the backend, so that a single-use token cannot be accepted twice.
 func TestCallsAreNotSharedWithoutCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, ask := newCachedBackend(t, Common{})
@@ -173,7 +173,7 @@ func TestCallsAreNotSharedWithoutCache(t *testing.T) {
 	})
 }
 
-// Memory is bounded, short-lived entries make room first, and no password stays in it.
+// The cache is bounded, evicts short-lived entries first, and stores no passwords.
 func TestCacheSizeIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newCredentialCache(newKeyedHasher(randomKey()), Common{Cache: time.Minute, NegativeCache: time.Second}, new(sync.WaitGroup))
@@ -192,17 +192,17 @@ func TestCacheSizeIsBounded(t *testing.T) {
 			m.lookup(t.Context(), Credentials{User: "bad", Password: fmt.Sprint("hunter", i)}, 0, ask)
 		}
 		if n := m.entries.len(); n != maxCacheEntries {
-			t.Errorf("%d are remembered, want %d", n, maxCacheEntries)
+			t.Errorf("cache has %d entries, want %d", n, maxCacheEntries)
 		}
 		calls = 0
 		for i := range 100 {
 			m.lookup(t.Context(), Credentials{User: "good", Password: fmt.Sprint(i)}, 0, ask)
 		}
-		if calls > 2 { // eight picked of ten thousand are all good ones next to never
-			t.Errorf("a flood of bad logins made %d of 100 good ones forgotten", calls)
+		if calls > 2 { // a sample of 8 from 10,000 entries almost never consists of accepts only
+			t.Errorf("a flood of failed logins evicted %d of 100 accepts", calls)
 		}
 		if text := fmt.Sprintf("%+v", m.entries.entries); strings.Contains(text, "hunter") {
-			t.Error("a password is kept")
+			t.Error("cache contains a password")
 		}
 	})
 }
@@ -213,12 +213,12 @@ func TestKeyedHasherSeparatesInputs(t *testing.T) {
 	for _, parts := range [][]string{{"ab", "c"}, {"a", "bc"}, {"abc", ""}, {"", "abc"}, {"abc"}} {
 		sum := k.sum(parts...)
 		if other, duplicate := seen[sum]; duplicate || sum != k.sum(parts...) {
-			t.Errorf("%q has the sum of %s, or two", parts, other)
+			t.Errorf("%q collides with %s, or its sum is not deterministic", parts, other)
 		}
 		seen[sum] = fmt.Sprint(parts)
 	}
 	if newKeyedHasher([]byte("other")).sum("abc") == k.sum("abc") {
-		t.Error("the key does not matter")
+		t.Error("sum does not depend on the key")
 	}
 }
 
@@ -240,7 +240,7 @@ func TestSemaphoreLimitsConcurrencyAndQueue(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		// Two have their turn, then two more, one more begins and runs out of time, and five find the queue full.
+		// Two calls run, then two more; the fifth times out while running, and five find the queue full.
 		want := map[string]int{"accepted after 1s": 2, "accepted after 2s": 2, "unavailable after 2.5s": 1, "unavailable after 0s": 5}
 		if fmt.Sprint(outcomes) != fmt.Sprint(want) || b.maxActive != 2 {
 			t.Errorf("ten logins at once: %v, %d at a time, want %v, 2", outcomes, b.maxActive, want)
@@ -251,7 +251,7 @@ func TestSemaphoreLimitsConcurrencyAndQueue(t *testing.T) {
 	})
 }
 
-// Who waits at the gate in vain leaves its place in the line.
+// A caller that is canceled while waiting frees its place in the queue.
 func TestSemaphoreFreesQueueSlotOnCancel(t *testing.T) {
 	g := newSemaphore(1, 1)
 	if err := g.acquire(t.Context()); err != nil {
@@ -261,7 +261,7 @@ func TestSemaphoreFreesQueueSlotOnCancel(t *testing.T) {
 	cancel()
 	for range 3 {
 		if err := g.acquire(ctx); !errors.Is(err, context.Canceled) {
-			t.Errorf("enter = %v, want that it was cancelled", err)
+			t.Errorf("acquire = %v, want context.Canceled", err)
 		}
 	}
 	g.release()

@@ -6,28 +6,27 @@ import (
 	"time"
 )
 
-// Shared is where the nodes of a cluster count failures together. Its methods serve many requests at once and
-// wait for nobody.
+// SharedCounters stores failed-login counters that all nodes of a cluster share. Its methods must be safe for
+// concurrent use and must not block.
 type Shared interface {
-	// Add counts one more under key, which is kept for ttl from the first one on. The other nodes learn of it
-	// later; when they cannot, it is lost.
+	// Add increments the counter for key, which expires ttl after its first increment. The increment is replicated
+	// asynchronously and is lost if replication fails.
 	Add(key Key, ttl time.Duration)
-	// Sum is what all nodes have counted under key, as far as this one knows by now, and how much longer that is
-	// kept.
+	// Sum returns the cluster-wide count for key, as currently known to this node, and the counter's remaining TTL.
 	Sum(key Key) (n int64, left time.Duration)
-	// Split is by how much limits are divided while the nodes cannot tell each other: the number of nodes that
-	// are known of. It is 1 while they can.
+	// Divisor returns the number by which each node divides its limits: 1 while counters are being replicated, and the
+	// number of known nodes otherwise.
 	Split() int64
 }
 
-// Key names what the nodes count together. It begins with half a MAC, so nobody without the cluster's key can
-// find out which client or user it is of.
+// CounterKey identifies a shared failed-login counter. Its first 16 bytes are a truncated HMAC, so the client address
+// and user name cannot be recovered without the cluster key.
 type Key [24]byte
 
-// What a Key is of, behind the MAC: a window by its number, or what is not of one.
+// The last 8 bytes of a CounterKey hold a window number or one of these special values.
 const (
-	banActiveSuffix int64 = math.MinInt64 // logins are turned away now
-	banIssuedSuffix int64 = 1 << 62       // with the window's number: a ban for what was counted in it has begun
+	banActiveSuffix int64 = math.MinInt64 // the counter exists while a ban is active
+	banIssuedSuffix int64 = 1 << 62       // plus a window number: a ban was issued for that window's failures
 )
 
 func counterKey(m macSum, suffix int64) (k Key) {
@@ -36,18 +35,18 @@ func counterKey(m macSum, suffix int64) (k Key) {
 	return k
 }
 
-// counterTTLMargin is how much longer than its window a count is kept: clocks differ, and news take their time.
+// counterTTLMargin is how long a shared counter outlives its window, to allow for clock skew and replication delay.
 const counterTTLMargin = 5 * time.Second
 
-// clusterCount is what a node has been told of one address, user or pair.
+// clusterCount is the cluster-wide throttle state of one address, user or address-user pair, as known to this node.
 type clusterCount struct {
 	sum       int64         // failures on all nodes
-	divisor   int64         // by how much its own limit is divided
-	ban       time.Duration // how much longer a ban lasts that began on any node
-	banIssued bool          // a ban for this window's failures has begun on some node
+	divisor   int64         // divides this node's local limit
+	ban       time.Duration // remaining time of a ban issued by any node
+	banIssued bool          // a node has already issued a ban for this window's failures
 }
 
-// coveredByBan says whether a ban accounts for the failures.
+// coveredByBan reports whether a current or earlier ban already accounts for the failures.
 func (s clusterCount) coveredByBan() bool { return s.ban > 0 || s.banIssued }
 
 func (t *loginThrottle) divisor() int64 {
@@ -57,7 +56,7 @@ func (t *loginThrottle) divisor() int64 {
 	return max(t.shared.Split(), 1)
 }
 
-// syncWithCluster counts failures on all nodes, and says what all know.
+// syncWithCluster adds failures to the shared counter and returns the cluster-wide state for key.
 func (t *loginThrottle) syncWithCluster(r *throttleRule, key macSum, w fixedWindow, failures, divisor int64) clusterCount {
 	count := clusterCount{divisor: divisor}
 	if t.shared == nil {
@@ -79,7 +78,8 @@ func (t *loginThrottle) syncWithCluster(r *throttleRule, key macSum, w fixedWind
 	return count
 }
 
-// publishBan has the other nodes turn the client away too, and not begin anew when it has served its time.
+// publishBan records a ban in the shared counters, so that other nodes enforce it too and do not issue a second ban for
+// the same failures after it expires.
 func (t *loginThrottle) publishBan(key macSum, w fixedWindow, ban time.Duration, known clusterCount) {
 	if t.shared == nil {
 		return

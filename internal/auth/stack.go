@@ -15,16 +15,17 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Config is what all actions of a node share.
+// Config holds the settings that all authentication actions of a node share.
 type Config struct {
 	Throttle Throttle
-	Log      *slog.Logger // is told of servers that go down and come back; nil: nobody is
+	Log      *slog.Logger // receives server health changes; nil disables logging
 }
 
-// Stack makes the actions of one node. What they remember and count is theirs together; Close ends it.
+// Stack creates the authentication actions of one node and owns their shared state: the login throttle, HMAC keys,
+// counters and backends. It is safe for concurrent use. Call Close to release the backends.
 type Stack struct {
-	cacheHasher  *keyedHasher // of the memories; its key never leaves the process
-	cookieHasher *keyedHasher // of what clients keep
+	cacheHasher  *keyedHasher // derives credential cache keys; its key never leaves the process
+	cookieHasher *keyedHasher // signs session cookies
 	throttle     *loginThrottle
 	log          *slog.Logger
 	calls        sync.WaitGroup
@@ -39,7 +40,7 @@ type labeledBackend struct {
 	backend Authenticator
 }
 
-// New makes a Stack.
+// New returns a Stack with random keys that counts failed logins on this node only.
 func New(cfg Config) *Stack {
 	log := cfg.Log
 	if log == nil {
@@ -54,19 +55,19 @@ func New(cfg Config) *Stack {
 	}
 }
 
-// Share has failed logins counted on all nodes of a cluster, under names that key makes: it is the same on all of
-// them. It must be called before the first request. Without it this node counts alone.
+// ShareFailures makes the Stack count failed logins across the cluster. key derives the counter keys and must be the
+// same on all nodes. ShareFailures must be called before the first request.
 func (s *Stack) Share(key []byte, with Shared) {
 	s.throttle.hasher, s.throttle.shared = newKeyedHasher(key), with
 }
 
 func randomKey() []byte {
 	key := make([]byte, 32)
-	rand.Read(key) // it never fails
+	rand.Read(key) // never returns an error
 	return key
 }
 
-// Menu is what rules can name of back ends: each under its name, and with -next behind it.
+// Registry returns a router registry with two actions for each backend: NAME and NAME-next.
 func (s *Stack) Menu(builds map[string]Build) router.Menu {
 	actions := map[string]router.Builder{}
 	for name, build := range builds {
@@ -76,8 +77,9 @@ func (s *Stack) Menu(builds map[string]Build) router.Menu {
 	return router.Menu{Actions: actions}
 }
 
-// Action makes a rule's action of a back end. With next, refused credentials go on to the next rule, which may
-// know them; a client that presented none is answered 401 all the same, as in uWSGI.
+// Action returns the builder of a routing action that authenticates with the backend from build. If next is true, a
+// request with rejected credentials continues to the next rule, which may accept them. A request without credentials
+// still gets a 401 response, as in uWSGI.
 func (s *Stack) Action(build Build, next bool) router.Builder {
 	return func(args string, scope *router.Scope) (router.Action, error) {
 		a, err := build(args, scope)
@@ -96,7 +98,7 @@ func (s *Stack) Action(build Build, next bool) router.Builder {
 	}
 }
 
-// newAction puts the stack around a back end.
+// newAction wraps a backend in an authAction and registers it for Stats, Probe and Close.
 func (s *Stack) newAction(action string, a Authenticator) *authAction {
 	g := &authAction{Authenticator: a, action: action, stack: s, laterRules: noLaterRules}
 	if c, ok := a.(interface{ backendOptions() Common }); ok {
@@ -122,9 +124,9 @@ func (s *Stack) newAction(action string, a Authenticator) *authAction {
 	return g
 }
 
-// Close ends every back end. No request may be under way.
+// Close closes all backends. No request may be in flight.
 func (s *Stack) Close() error {
-	s.calls.Wait() // nobody waits for them, so they were told to end
+	s.calls.Wait() // these calls have no waiters left, so they are already canceled
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs []error
@@ -137,7 +139,7 @@ func (s *Stack) Close() error {
 	return errors.Join(errs...)
 }
 
-// Probe asks every back end that can tell whether its server is there, and says which are not.
+// Probe checks the servers of all backends that implement Probe and returns the joined errors.
 func (s *Stack) Probe(ctx context.Context) error {
 	s.mu.Lock()
 	backends := slices.Clone(s.backends)
@@ -153,26 +155,27 @@ func (s *Stack) Probe(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// Label tells actions apart: rules with the same name and challenge are counted together.
+// Label identifies an authentication action in statistics. Rules with the same action name and challenge share
+// counters.
 type Label struct{ Action, Challenge string }
 
-// Stats counts since the start what was said of credentials.
+// Stats holds the login counters of one Label since the Stack was created.
 type Stats struct {
 	Label
-	Accepted, Rejected, Forbidden, Unavailable, Continued, Throttled uint64 // by what the client was told
+	Accepted, Rejected, Forbidden, Unavailable, Continued, Throttled uint64 // login attempts by outcome
 
-	Remembered uint64        // of these, answered from memory
-	Stale      uint64        // of these, because the back end could not tell
-	Asked      uint64        // calls of the back end
-	Busy       uint64        // calls that found the queue full
+	Remembered uint64        // attempts decided by the credential cache or a session cookie
+	Stale      uint64        // attempts accepted from a stale cache entry because the backend was unavailable
+	Asked      uint64        // calls to the backend
+	Busy       uint64        // calls rejected because the queue was full
 	Panics     uint64        // calls that panicked
-	Under      int64         // calls now, waiting ones included
-	Took       time.Duration // all calls together
+	Under      int64         // calls now running or queued
+	Took       time.Duration // total duration of all calls
 
-	Servers []Server // that are asked
+	Servers []Server // health of the backends' servers
 }
 
-// Stats are the counters now, sorted by name.
+// Stats returns a snapshot of the counters, sorted by action and challenge.
 func (s *Stack) Stats() (all []Stats) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -194,10 +197,10 @@ func (s *Stack) Stats() (all []Stats) {
 	return all
 }
 
-// Throttled counts logins that were turned away.
+// Throttled returns the counters of the failed-login throttle.
 func (s *Stack) Throttled() ThrottleStats { return s.throttle.stats() }
 
-// actionCounters is Stats while it is counted.
+// actionCounters holds the atomic counters behind Stats.
 type actionCounters struct {
 	outcomes                             [throttled + 1]atomic.Uint64
 	cacheHits, stale, backendCalls, busy atomic.Uint64
@@ -216,7 +219,7 @@ func (t *actionCounters) stats(label Label) Stats {
 	}
 }
 
-// count counts one answer to a client.
+// count records the result of one login attempt.
 func (t *actionCounters) count(res Result) {
 	t.outcomes[res.Outcome].Add(1)
 	switch res.source {

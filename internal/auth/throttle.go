@@ -14,40 +14,42 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Throttle says how many failed logins are borne. Those that succeed are not counted. The zero Throttle bears
-// all.
+// ThrottleConfig sets the rate limits for failed logins. Successful logins are not counted. The zero value sets no
+// limits.
 type Throttle struct {
-	IP   FailureLimit // from one address; of IPv6 from one /64, which is what one client has
-	User FailureLimit // as one user, from wherever
-	Pair FailureLimit // as one user from one address
+	IP   FailureLimit // per client address, or per /64 for IPv6, which one client typically controls
+	User FailureLimit // per user name, from any address
+	Pair FailureLimit // per combination of user name and address
 
-	// Ban is how long logins are turned away once the limit IP or Pair is reached. User alone bans nobody, or
-	// strangers could keep a user out: it lets a login through after a second, then two, and so on up to a minute.
+	// Ban is how long logins are rejected once the IP or Pair limit is reached. The User limit never causes a ban,
+	// because an attacker could then lock a user out. Instead, it delays the next attempt by one second, doubling up to
+	// one minute.
 	Ban     time.Duration
-	Cluster bool // failures on other nodes count too
+	Cluster bool // count failures on all nodes together
 }
 
-// FailureLimit is a number of failures within a time, counted in windows of that length; 0 is no limit.
+// FailureLimit is the number of failed logins allowed per fixed time window. Zero Failures means no limit.
 type FailureLimit struct {
 	Failures int64
 	Window   time.Duration
 }
 
-// DefaultThrottle is what is borne where nobody says other, as ParseThrottle reads it.
+// DefaultThrottle is the default throttle configuration, in the syntax of ParseThrottle.
 const DefaultThrottle = "ip=20/60,user=10/300,pair=5/300,ban=300,scope=cluster"
 
-// DefaultBan is the Ban of a Throttle that says none.
+// DefaultBan is the ban duration that ParseThrottle uses if ban= is omitted.
 const DefaultBan = 300 * time.Second
 
 const (
 	maxUserDelay    = time.Minute
-	maxWindow       = 24 * time.Hour     // what is counted is kept in memory until then
-	maxTrackedKeys  = 100_000            // addresses, users and pairs that are counted at once
-	knownNetworkTTL = 7 * 24 * time.Hour // that a login says where a user is to be expected
+	maxWindow       = 24 * time.Hour     // counters stay in memory for a whole window
+	maxTrackedKeys  = 100_000            // addresses, users and pairs tracked at one time
+	knownNetworkTTL = 7 * 24 * time.Hour // how long a successful login marks its network as known for the user
 )
 
-// ParseThrottle reads "ip=20/60,user=10/300,pair=5/300,ban=300,scope=cluster": failures and seconds. What is
-// left out is not limited; scope is node or cluster, and cluster when left out; "off" is no limit at all.
+// ParseThrottle parses a throttle configuration such as "ip=20/60,user=10/300,pair=5/300,ban=300,scope=cluster". Each
+// limit is FAILURES/SECONDS, and an omitted limit is not enforced. scope is node or cluster (the default). The value
+// "off" disables throttling.
 func ParseThrottle(text string) (Throttle, error) {
 	t := Throttle{Ban: DefaultBan, Cluster: true}
 	if text == "off" {
@@ -59,7 +61,7 @@ func ParseThrottle(text string) (Throttle, error) {
 	for _, item := range router.Items(text, ',') {
 		key, value, _ := strings.Cut(strings.TrimSpace(item), "=")
 		if seen[key] {
-			errs = append(errs, fmt.Errorf("%s= is there twice", key))
+			errs = append(errs, fmt.Errorf("%s= is specified twice", key))
 		}
 		seen[key] = true
 		switch key {
@@ -74,14 +76,14 @@ func ParseThrottle(text string) (Throttle, error) {
 		case "scope":
 			t.Cluster = value == "cluster"
 			if !t.Cluster && value != "node" {
-				errs = append(errs, fmt.Errorf("%s: it is node or cluster", item))
+				errs = append(errs, fmt.Errorf("%s: must be node or cluster", item))
 			}
 		default:
 			near, ok := suggest.Nearest(key, known, 2)
 			if !ok {
 				near = strings.Join(known, "=, ")
 			}
-			errs = append(errs, fmt.Errorf("there is no key %s=; did you mean %s=?", key, near))
+			errs = append(errs, fmt.Errorf("unknown key %s=; did you mean %s=?", key, near))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
@@ -90,13 +92,13 @@ func ParseThrottle(text string) (Throttle, error) {
 	return t, t.validate()
 }
 
-// validate refuses what would throttle nothing, where off says so in one word.
+// validate rejects a configuration that would throttle nothing. That must be requested explicitly with "off".
 func (t Throttle) validate() error {
 	switch {
 	case t.IP == FailureLimit{} && t.User == FailureLimit{} && t.Pair == FailureLimit{}:
-		return errors.New("nothing is limited: write off, or some of ip=20/60,user=10/300,pair=5/300")
+		return errors.New("no limit is set; use off, or at least one of ip=20/60,user=10/300,pair=5/300")
 	case t.Ban == 0:
-		return errors.New("ban=0: nobody would be turned away by ip= and pair=; leave them out instead")
+		return errors.New("ban=0 would disable the ip= and pair= limits; omit them instead")
 	}
 	return nil
 }
@@ -106,45 +108,46 @@ func (l *FailureLimit) parse(item, value string) error {
 	n, err := strconv.ParseUint(failures, 10, 31)
 	s, secondsErr := strconv.ParseUint(seconds, 10, 31)
 	if err != nil || secondsErr != nil || n == 0 || s == 0 {
-		return fmt.Errorf("%s: it is FAILURES/SECONDS, such as 5/300", item)
+		return fmt.Errorf("%s: must be FAILURES/SECONDS, such as 5/300", item)
 	}
 	if *l = (FailureLimit{int64(n), time.Duration(s) * time.Second}); l.Window > maxWindow {
-		return fmt.Errorf("%s: failures are counted for %d seconds at most", item, maxWindow/time.Second)
+		return fmt.Errorf("%s: the window must be at most %d seconds", item, maxWindow/time.Second)
 	}
 	return nil
 }
 
-// loginThrottle counts failures under MACs: no user's name stays in memory, or in what the nodes share. What this
-// node has seen decides at once; what others saw is added as it comes.
+// loginThrottle rate-limits failed logins by address, by user and by both. Counters are keyed by HMAC, so user names
+// are neither kept in memory nor replicated. Local failures take effect at once; those of other nodes do when they have
+// been replicated.
 type loginThrottle struct {
 	rules  []throttleRule
 	hasher *keyedHasher
-	shared Shared // nil: this node counts alone
+	shared Shared // nil if failures are counted on this node only
 
 	mu            sync.Mutex
 	failures      ttlMap[macSum, failureRecord]
-	knownNetworks ttlMap[macSum, struct{}] // where users have logged in lately
+	knownNetworks ttlMap[macSum, struct{}] // user and network pairs with a recent successful login
 
-	throttled [3]atomic.Uint64 // logins that were turned away, by rule; see ThrottleStats
+	throttled [3]atomic.Uint64 // throttled logins per rule; see ThrottleStats
 	bans      atomic.Uint64
 }
 
-// throttleRule is one limit.
+// throttleRule is one of the throttle's limits (ip, user or pair) with its penalty.
 type throttleRule struct {
 	FailureLimit
-	index         int // in ThrottleStats
+	index         int // into loginThrottle.throttled
 	name          string
 	byNet, byUser bool
-	bans          bool                           // its penalty is a ban, which is that of all nodes
-	penalty       func(over int64) time.Duration // what reaching the limit costs, and over failures more
+	bans          bool                           // the penalty is a cluster-wide ban
+	penalty       func(over int64) time.Duration // time to block when the count exceeds the limit by over
 }
 
-// failureRecord is what is known of one address, user or pair.
+// failureRecord is the local throttle state of one address, user or address-user pair.
 type failureRecord struct {
-	window       int64     // number of the window that is counted
-	count        int64     // failures in it, on this node
-	penalized    int64     // failures in it, on this node or on all, that until accounts for
-	blockedUntil time.Time // nobody is asked before
+	window       int64     // number of the current window
+	count        int64     // failures in the window on this node
+	penalized    int64     // failures in the window, local or cluster-wide, that blockedUntil already reflects
+	blockedUntil time.Time // logins are rejected until this time
 }
 
 func newThrottle(limits Throttle) *loginThrottle {
@@ -164,20 +167,21 @@ func newThrottle(limits Throttle) *loginThrottle {
 
 func exponentialDelay(over int64) time.Duration { return min(time.Second<<min(over, 6), maxUserDelay) }
 
-// throttleSubject is who failures are counted for; what is empty is not told apart, and so not counted.
+// throttleSubject is the network and user name that failures are attributed to. A rule does not apply if a field that
+// it needs is empty.
 type throttleSubject struct {
 	net, user    string
-	knownNetwork bool // the user has logged in from there lately: what others try as the user does not count for this one
+	knownNetwork bool // the user recently logged in from net, so failures from other networks do not delay this client
 }
 
 func subjectOf(c Credentials) throttleSubject {
 	return throttleSubject{net: clientNetwork(c.Remote), user: normalizeUser(c.User)}
 }
 
-// knownNetworkRule names the places where users have logged in.
+// knownNetworkRule derives the keys of loginThrottle.knownNetworks. It sets no limit.
 var knownNetworkRule = throttleRule{name: "home", byNet: true, byUser: true}
 
-// recordSuccess remembers where a user has logged in.
+// recordSuccess marks the client's network as known for the user.
 func (t *loginThrottle) recordSuccess(c Credentials) {
 	if len(t.rules) == 0 {
 		return
@@ -201,26 +205,26 @@ func (t *loginThrottle) isKnownNetwork(c throttleSubject) bool {
 	return ok
 }
 
-// clientNetwork is what one client has: an address of IPv4, a /64 of IPv6. What comes from this machine comes by a
-// server in front, most likely, and one client's failures must not be those of all.
+// clientNetwork returns the network that identifies a client: its IPv4 address or its IPv6 /64. It returns "" for
+// loopback addresses, which probably belong to a reverse proxy, so that one client's failures do not ban all clients.
 func clientNetwork(remote string) string {
 	addr, err := netip.ParseAddr(remote)
 	switch {
 	case err != nil || addr.Unmap().IsLoopback():
 		return ""
 	case addr.Is4():
-		return remote // there is one way to write it
+		return remote // an IPv4 address has only one textual form
 	case addr.Is4In6():
 		return addr.Unmap().String()
 	}
-	net, _ := addr.Prefix(64) // it never fails for IPv6
+	net, _ := addr.Prefix(64) // cannot fail for an IPv6 address
 	return net.String()
 }
 
-// normalizeUser is a name in the one spelling that it is counted under: a directory may take several.
+// normalizeUser trims and lowercases a user name, because a directory may accept several spellings of one name.
 func normalizeUser(user string) string { return strings.ToLower(strings.TrimSpace(user)) }
 
-// keyFor is what a client is counted under by the rule.
+// keyFor returns the key under which the rule counts the subject's failures, or false if the rule does not apply.
 func (r *throttleRule) keyFor(k *keyedHasher, c throttleSubject) (m macSum, ok bool) {
 	if r.byNet && c.net == "" || r.byUser && c.user == "" {
 		return m, false
@@ -234,14 +238,14 @@ func (r *throttleRule) keyFor(k *keyedHasher, c throttleSubject) (m macSum, ok b
 	return k.sum(r.name, c.net, c.user), true
 }
 
-// throttleDecision is what a login is turned away by.
+// throttleDecision says how long a login is blocked and by which rule.
 type throttleDecision struct {
 	rule    *throttleRule
-	wait    time.Duration // 0: it is not
-	started bool          // just now
+	wait    time.Duration // 0 if the login is allowed
+	started bool          // this call started the penalty
 }
 
-// check says whether a login must wait.
+// check returns the throttle's decision for a login attempt without counting it.
 func (t *loginThrottle) check(c Credentials) throttleDecision {
 	if len(t.rules) == 0 || t.shared == nil && t.empty() {
 		return throttleDecision{}
@@ -249,7 +253,7 @@ func (t *loginThrottle) check(c Credentials) throttleDecision {
 	return t.applyRules(subjectOf(c), 0)
 }
 
-// recordFailure counts a failure, and says whether further logins must wait.
+// recordFailure counts a failed login and returns the decision for further attempts.
 func (t *loginThrottle) recordFailure(c Credentials) throttleDecision {
 	return t.applyRules(subjectOf(c), 1)
 }
@@ -260,7 +264,7 @@ func (t *loginThrottle) empty() bool {
 	return t.failures.len() == 0
 }
 
-// applyRules counts failures by every rule, and gives the one that makes the client wait longest.
+// applyRules adds failures to the counter of every rule and returns the decision with the longest wait.
 func (t *loginThrottle) applyRules(c throttleSubject, failures int64) (worst throttleDecision) {
 	now, divisor := time.Now(), t.divisor()
 	c.knownNetwork = t.isKnownNetwork(c)
@@ -284,7 +288,8 @@ func (t *loginThrottle) applyRules(c throttleSubject, failures int64) (worst thr
 	return worst
 }
 
-// fixedWindow is a time that failures are counted in. All nodes have the same, as far as their clocks agree.
+// fixedWindow is a rate-limiting interval. Windows are aligned to the Unix epoch, so all nodes use the same ones, up to
+// clock skew.
 type fixedWindow struct {
 	number int64
 	end    time.Time
@@ -295,7 +300,8 @@ func windowAt(now time.Time, length time.Duration) fixedWindow {
 	return fixedWindow{n, time.Unix(0, (n+1)*int64(length))}
 }
 
-// updateRecord adds what is new to what is known.
+// updateRecord merges new failures and the cluster's state into the local record for key, starts a penalty if the limit
+// is reached, and returns the resulting decision.
 func (t *loginThrottle) updateRecord(r *throttleRule, key macSum, w fixedWindow, failures int64, cluster clusterCount, now time.Time) throttleDecision {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -330,10 +336,10 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-// ThrottleStats counts since the start the logins that were turned away, by what they had too many failures of.
+// ThrottleStats counts throttled logins since startup, by the limit that blocked them.
 type ThrottleStats struct {
 	Address, User, Pair uint64
-	Bans                uint64 // of addresses and pairs, that began here
+	Bans                uint64 // bans of addresses and pairs that this node issued
 }
 
 func (t *loginThrottle) stats() ThrottleStats {

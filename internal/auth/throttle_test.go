@@ -37,8 +37,8 @@ func TestParseThrottle(t *testing.T) {
 		t.Errorf("ParseThrottle with a blank = %+v, %v", got, err)
 	}
 	for text, want := range map[string]string{
-		"ip=1/86401": "for 86400 seconds at most", "ban=5": "nothing is limited", "ip=1/2,ban=0": "leave them out", "ip=1/2,ip=3/4": "twice", "off,ip=1/2": "no key off=",
-		"": "there is no key", "ip=20": "FAILURES/SECONDS", "ip=0/60": "FAILURES/SECONDS", "ip=5/0": "FAILURES/SECONDS", "ip=-1/60": "FAILURES/SECONDS",
+		"ip=1/86401": "at most 86400 seconds", "ban=5": "no limit is set", "ip=1/2,ban=0": "omit them", "ip=1/2,ip=3/4": "twice", "off,ip=1/2": "unknown key off=",
+		"": "unknown key", "ip=20": "FAILURES/SECONDS", "ip=0/60": "FAILURES/SECONDS", "ip=5/0": "FAILURES/SECONDS", "ip=-1/60": "FAILURES/SECONDS",
 		"ban=x": "number of seconds", "scope=all": "node or cluster", "usr=1/2": "did you mean user=?",
 	} {
 		if _, err := ParseThrottle(text); err == nil || !strings.Contains(err.Error(), want) {
@@ -47,7 +47,7 @@ func TestParseThrottle(t *testing.T) {
 	}
 }
 
-// loginFrom asks a site as a client at the address.
+// loginFrom sends a Basic login from the given client address.
 func loginFrom(s *router.Router, addr, user, password string) *httptest.ResponseRecorder {
 	req := httptest.NewRequest("GET", "/", nil)
 	req.RemoteAddr = addr
@@ -60,26 +60,26 @@ func loginFrom(s *router.Router, addr, user, password string) *httptest.Response
 func checkResponse(t *testing.T, w *httptest.ResponseRecorder, want int, wait string) {
 	t.Helper()
 	if got := w.Header().Get("Retry-After"); w.Code != want || got != wait {
-		t.Errorf("the answer is %d, Retry-After %q, want %d, %q", w.Code, got, want, wait)
+		t.Errorf("status is %d, Retry-After %q, want %d, %q", w.Code, got, want, wait)
 	}
 }
 
-// The windows of a minute begin where the bubble's clock does.
+// The synctest clock starts at the beginning of a one-minute window.
 func TestThrottleBansAddressAndPair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		limits := Throttle{IP: FailureLimit{4, time.Minute}, Pair: FailureLimit{2, time.Minute}, Ban: 100 * time.Second}
 		s := newTestRouter(t, Basic(New(Config{Throttle: limits})), "basicauth:R,u:right")
 		here, exists := "10.0.0.1:5", "10.0.0.2:5"
 		for range 100 {
-			checkResponse(t, loginFrom(s, here, "u", "right"), 200, "") // what succeeds is not counted
+			checkResponse(t, loginFrom(s, here, "u", "right"), 200, "") // successful logins are not counted
 		}
-		for _, user := range []string{"u", "nobody"} { // the same for both
+		for _, user := range []string{"u", "nobody"} { // known and unknown users are treated alike
 			checkResponse(t, loginFrom(s, here, user, "wrong"), 401, "")
 			checkResponse(t, loginFrom(s, here, user, "wrong"), 401, "")
-			checkResponse(t, loginFrom(s, here, strings.ToUpper(user)+" ", "wrong"), 429, "100") // another spelling is no other user
+			checkResponse(t, loginFrom(s, here, strings.ToUpper(user)+" ", "wrong"), 429, "100") // a different spelling counts as the same user
 		}
 		checkResponse(t, loginFrom(s, here, "u", "right"), 429, "100")
-		checkResponse(t, loginFrom(s, here, "somebody", "right"), 429, "100") // four failures from here
+		checkResponse(t, loginFrom(s, here, "somebody", "right"), 429, "100") // this address has had four failures
 		checkResponse(t, loginFrom(s, exists, "u", "right"), 200, "")
 		time.Sleep(99*time.Second + time.Millisecond)
 		checkResponse(t, loginFrom(s, here, "u", "right"), 429, "1")
@@ -88,7 +88,7 @@ func TestThrottleBansAddressAndPair(t *testing.T) {
 	})
 }
 
-// A user alone is slowed, and never shut out.
+// The per-user limit delays logins but never locks the user out.
 func TestThrottleDelaysUserWithoutLockout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newTestRouter(t, Basic(New(Config{Throttle: Throttle{User: FailureLimit{3, time.Hour}, Ban: time.Hour}})), "basicauth:R,u:right")
@@ -97,7 +97,7 @@ func TestThrottleDelaysUserWithoutLockout(t *testing.T) {
 			n++
 			return loginFrom(s, fmt.Sprintf("10.0.0.%d:1", n), "u", "wrong")
 		}
-		home := "10.2.0.1:1" // where the user has logged in before, whoever guesses meanwhile
+		home := "10.2.0.1:1" // a known network of the user, unaffected by guesses from elsewhere
 		checkResponse(t, loginFrom(s, home, "u", "right"), 200, "")
 		for range 3 {
 			checkResponse(t, guess(), 401, "")
@@ -113,7 +113,7 @@ func TestThrottleDelaysUserWithoutLockout(t *testing.T) {
 		for range 3 {
 			checkResponse(t, loginFrom(s, home, "u", "wrong"), 401, "")
 		}
-		checkResponse(t, loginFrom(s, home, "u", "right"), 429, "1") // for its own guesses
+		checkResponse(t, loginFrom(s, home, "u", "right"), 429, "1") // failures from the known network itself do count
 	})
 }
 
@@ -128,8 +128,8 @@ func TestClientNetwork(t *testing.T) {
 	}
 }
 
-// Whom a server on this machine speaks for cannot be told, unless a rule says: the failures of one are not those of
-// all.
+// Behind a local reverse proxy, the client address is unknown unless a rule sets it. One client's failures must not ban
+// all clients.
 func TestThrottleBehindLocalReverseProxy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		menu := Basic(New(Config{Throttle: Throttle{IP: FailureLimit{1, time.Hour}, Pair: FailureLimit{1, time.Hour}, Ban: time.Hour}}))
@@ -151,7 +151,7 @@ func TestThrottleBehindLocalReverseProxy(t *testing.T) {
 	})
 }
 
-// Clients behind a unix socket have no address: the failures of one are not those of all.
+// Clients on a Unix socket have no address. One client's failures must not ban all clients.
 func TestThrottleWithoutAddress(t *testing.T) {
 	limits := Throttle{IP: FailureLimit{1, time.Hour}, Pair: FailureLimit{1, time.Hour}, Ban: time.Hour}
 	s := newTestRouter(t, Basic(New(Config{Throttle: limits})), "basicauth:R,u:right")
@@ -172,7 +172,7 @@ func TestThrottleOff(t *testing.T) {
 		}
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
 		chain := newTestRouter(t, menu, "basicauth-next:R,a:1", "basicauth:R,"+path+";throttle=off")
-		for range 3 { // whom the second rule lets in has not failed at the first
+		for range 3 { // a login that the second rule accepts is not a failure of the first
 			checkResponse(t, loginFrom(chain, "10.0.0.2:1", "u", "right"), 200, "")
 		}
 		checkResponse(t, loginFrom(chain, "10.0.0.2:1", "nobody", "wrong"), 401, "")
@@ -180,7 +180,7 @@ func TestThrottleOff(t *testing.T) {
 	})
 }
 
-// Of a chain only the last refusal is a failure: the users of a second file are in no first one.
+// In a chain, only the last rejection counts as a failure, because users of the second file are not in the first.
 func TestThrottleCountsOnlyLastRejectionInChain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		menu := Basic(New(Config{Throttle: Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Hour}}))
@@ -197,8 +197,8 @@ func TestThrottleCountsOnlyLastRejectionInChain(t *testing.T) {
 	})
 }
 
-// While a back end cannot tell, its users are unknown to the others: that is no failure of theirs, but a wrong password of
-// a user whom another knows is one.
+// While a backend is down, the other backends reject its users as unknown, which must not count as a failure. A wrong
+// password for a user that another backend knows does count.
 func TestThrottleDuringBackendOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		file := "basicauth:R," + passwordFile(t, "u:"+sshaHash("right", "x"))
@@ -209,15 +209,15 @@ func TestThrottleDuringBackendOutage(t *testing.T) {
 			want           []int
 		}{
 			{[]string{"moody-next:", "basicauth:R,u:right"}, "alice", "down", []int{503, 503, 503, 503, 503}},
-			{[]string{"moody-next:", file}, "alice", "busy", []int{503, 503, 429}}, // as guesses make it
+			{[]string{"moody-next:", file}, "alice", "busy", []int{503, 503, 429}}, // an attacker can cause overload
 			{[]string{"moody-next:", file}, "alice", "down", []int{503, 503, 503, 503, 503}},
 			{[]string{"moody-next:", file}, "u", "down", []int{503, 503, 429}},
 			{[]string{"basicauth-next:R,u:right", "moody:"}, "u", "down", []int{503, 503, 429}},
 			{[]string{"basicauth-next:R,u:right", "moody:"}, "alice", "down", []int{503, 503, 503}},
 			{[]string{"basicauth-next:R,u:right", "moody-next:", file}, "u", "down", []int{503, 503, 429}},
 			{[]string{"basicauth-next:R,u:right", "moody:"}, "u", "wrong", []int{401, 401, 429}},
-			{[]string{"moody-next:", file}, "alice", "out", []int{403, 403, 403}}, // good, but not for here
-			{[]string{gone}, "u", "right", []int{401, 401, 401}},                  // nobody looked at it
+			{[]string{"moody-next:", file}, "alice", "out", []int{403, 403, 403}}, // valid but not authorized
+			{[]string{gone}, "u", "right", []int{401, 401, 401}},                  // the credentials were never checked
 			{[]string{"moody-next:", gone}, "u", "wrong", []int{401, 401, 429}},
 		} {
 			stack := New(Config{Throttle: Throttle{Pair: FailureLimit{2, time.Hour}, Ban: time.Hour}})
@@ -225,14 +225,14 @@ func TestThrottleDuringBackendOutage(t *testing.T) {
 			s := newTestRouter(t, menu, tt.rules...)
 			for i, want := range tt.want {
 				if got := loginFrom(s, "10.0.0.1:1", tt.user, tt.password).Code; got != want {
-					t.Errorf("%q: login %d of %s:%s is answered %d, want %d", tt.rules, i+1, tt.user, tt.password, got, want)
+					t.Errorf("%q: login %d of %s:%s returned %d, want %d", tt.rules, i+1, tt.user, tt.password, got, want)
 				}
 			}
 		}
 	})
 }
 
-// fakeSharedCounters are a cluster's, all nodes agreeing at once.
+// fakeSharedCounters implements SharedCounters in memory, with immediate replication.
 type fakeSharedCounters struct {
 	mu    sync.Mutex
 	items map[Key]counter
@@ -273,7 +273,7 @@ func (c *fakeSharedCounters) Sum(key Key) (int64, time.Duration) {
 
 func (c *fakeSharedCounters) Split() int64 { return c.split }
 
-// newTestCluster is three nodes that count together.
+// newTestCluster returns three routers that share failure counters.
 func newTestCluster(t *testing.T, limits Throttle) (nodes []*router.Router, counters *fakeSharedCounters) {
 	t.Helper()
 	counters = newFakeSharedCounters()
@@ -298,20 +298,20 @@ func TestThrottleCountsAcrossNodes(t *testing.T) {
 		added := counters.added
 		checkResponse(t, loginFrom(nodes[0], "10.0.0.3:1", "u", "right"), 200, "")
 		if counters.added != added {
-			t.Error("the nodes tell each other of a login that is good")
+			t.Error("a successful login incremented a shared counter")
 		}
 		time.Sleep(time.Minute)
 		for _, s := range nodes {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
 		}
-		counters.split = 3 // the nodes lost each other: each bears a third
+		counters.split = 3 // partitioned: each node allows a third of the limit
 		checkResponse(t, loginFrom(nodes[0], "10.0.0.2:1", "u", "wrong"), 401, "")
 		checkResponse(t, loginFrom(nodes[0], "10.0.0.2:1", "u", "wrong"), 401, "")
 		checkResponse(t, loginFrom(nodes[0], "10.0.0.2:1", "u", "wrong"), 429, "60")
 	})
 }
 
-// A ban is that of all nodes, those too that hear of the client when its window is long over.
+// A ban applies on all nodes, including those that first see the client after the window has ended.
 func TestBanAppliesOnAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes, _ := newTestCluster(t, Throttle{IP: FailureLimit{2, time.Minute}, Ban: 5 * time.Minute})
@@ -327,7 +327,8 @@ func TestBanAppliesOnAllNodes(t *testing.T) {
 	})
 }
 
-// Who has waited for the end of a ban is let in everywhere, although the failures still count: one more is too many.
+// After a ban expires, every node accepts the client although its failures are still in the window. One more failure
+// starts a new ban.
 func TestExpiredBanDoesNotRestartOnOtherNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes, _ := newTestCluster(t, Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Minute})
@@ -346,7 +347,7 @@ func TestExpiredBanDoesNotRestartOnOtherNodes(t *testing.T) {
 	})
 }
 
-// The log tells of a ban on the node where it begins, be it by what others saw.
+// A ban is logged by the node that issues it, even if failures on other nodes triggered it.
 func TestBansAreLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
@@ -358,19 +359,19 @@ func TestBansAreLogged(t *testing.T) {
 			t.Fatal(err)
 		}
 		loginFrom(s, "10.0.0.1:1", "u", "wrong")
-		for key := range counters.items { // another node
+		for key := range counters.items { // simulate a failure on another node
 			counters.Add(key, time.Minute)
 		}
 		for range 2 {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 429, "60")
 		}
-		if got := out.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, `msg="logins are turned away" rule=ip client=10.0.0.1 user=u for=1m0s`) {
+		if got := out.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, `msg="too many failed logins; throttling" rule=ip client=10.0.0.1 user=u duration=1m0s`) {
 			t.Errorf("the log has %q", got)
 		}
 	})
 }
 
-// What the nodes tell each other is the same on all, and without the key nobody can find out what it is of.
+// Counter keys are the same on all nodes, and depend on the cluster key and on every input.
 func TestCounterKeysAreStableAndDistinct(t *testing.T) {
 	name := func(secret, net, user string) Key {
 		r := throttleRule{name: "pair", byNet: true, byUser: true}
@@ -379,26 +380,26 @@ func TestCounterKeysAreStableAndDistinct(t *testing.T) {
 	}
 	own := name("secret", "10.0.0.1", "u")
 	if own != name("secret", "10.0.0.1", "u") {
-		t.Error("two nodes have two names for one client")
+		t.Error("two nodes derive different keys for one client")
 	}
 	for value, other := range map[string]Key{
 		"secret": name("other", "10.0.0.1", "u"), "address": name("secret", "10.0.0.2", "u"), "user": name("secret", "10.0.0.1", "v"),
 		"border": name("secret", "10.0.0.1u", ""), "window": counterKey(macSum(append(own[:16:16], make([]byte, 16)...)), 8),
 	} {
 		if own == other {
-			t.Errorf("another %s has the same name", value)
+			t.Errorf("a different %s yields the same key", value)
 		}
 	}
 }
 
-// BenchmarkThrottle is what a client costs that never failed.
+// BenchmarkThrottle measures the throttle's overhead for a client without failures.
 func BenchmarkThrottle(b *testing.B) {
 	limits, _ := ParseThrottle(DefaultThrottle)
 	for name, counters := range map[string]Shared{"alone": nil, "cluster": newFakeSharedCounters()} {
 		b.Run(name, func(b *testing.B) {
 			t := newThrottle(limits)
 			t.shared = counters
-			t.recordFailure(Credentials{User: "somebody", Remote: "10.0.0.2"}) // so that there is something to look at
+			t.recordFailure(Credentials{User: "somebody", Remote: "10.0.0.2"}) // defeat the fast path for an empty throttle
 			c := Credentials{User: "u", Remote: "10.0.0.1"}
 			b.ReportAllocs()
 			for b.Loop() {
@@ -408,7 +409,7 @@ func BenchmarkThrottle(b *testing.B) {
 	}
 }
 
-// Guesses that come at once wait at the gate, and those that are late find the limit reached.
+// Concurrent guesses queue at the semaphore, and the later ones are throttled when they reach the front.
 func TestThrottleLimitsConcurrentGuesses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stack := New(Config{Throttle: Throttle{IP: FailureLimit{10, time.Hour}, Ban: time.Hour}})
@@ -420,7 +421,7 @@ func TestThrottleLimitsConcurrentGuesses(t *testing.T) {
 		}
 		wg.Wait()
 		if calls := b.calls(); calls > 10+2 {
-			t.Errorf("%d guesses of a burst were judged, want no more than the limit and the slots", calls)
+			t.Errorf("%d guesses of a burst reached the backend, want no more than the limit and the slots", calls)
 		}
 		if got := stack.Stats()[0]; got.Throttled+got.Rejected != 500 || got.Rejected != got.Asked {
 			t.Errorf("Stats = %+v", got)
@@ -428,7 +429,7 @@ func TestThrottleLimitsConcurrentGuesses(t *testing.T) {
 	})
 }
 
-// The same where the gate is that of slow hashes.
+// A burst of guesses is also throttled when it queues at the semaphore for slow hashes.
 func TestThrottleLimitsConcurrentGuessesOnSlowHashes(t *testing.T) {
 	hash, err := bcrypt.GenerateFromPassword([]byte("right"), bcrypt.MinCost)
 	if err != nil {
@@ -447,17 +448,17 @@ func TestThrottleLimitsConcurrentGuessesOnSlowHashes(t *testing.T) {
 		for i := range 200 {
 			wg.Go(func() { loginFrom(s, "10.0.0.1:1", "u", fmt.Sprint("guess ", i)) })
 		}
-		synctest.Wait() // until all are in line
+		synctest.Wait() // until all logins are queued
 		hashSem.release()
 		wg.Wait()
-		// A few more than the limit pass before the last failure is counted.
+		// A few more than the limit get through before the last failure is counted.
 		if got := stack.Stats()[0]; got.Rejected > 50 || got.Throttled+got.Rejected != 200 {
-			t.Errorf("%d guesses of a burst were judged and %d turned away, want little more than 5, and the rest", got.Rejected, got.Throttled)
+			t.Errorf("%d guesses of a burst reached the backend and %d were throttled, want little more than 5, and the rest", got.Rejected, got.Throttled)
 		}
 	})
 }
 
-// slowBackend takes a second for each login. It knows the password "right".
+// slowBackend takes one second per login and accepts the password "right".
 type slowBackend struct {
 	denyAllBackend
 	Common

@@ -7,23 +7,24 @@ import (
 	"time"
 )
 
-// RuleResult is what one rule says of credentials.
+// RuleResult is the decision of one authentication rule in a Stack.DryRun.
 type RuleResult struct {
 	Where string // file:line of the rule
 	Label
-	Outcome string   // accepted, rejected, forbidden, unavailable or throttled; untried: the rule wants no password
-	User    string   // accepted, forbidden: as the back end spells it
-	Groups  []string // of the user
-	Reason  string   // why not, for those who run the node
+	Outcome string   // accepted, rejected, forbidden, unavailable or throttled; untried if the rule takes no password
+	User    string   // canonical user name, if accepted or forbidden
+	Groups  []string // the user's groups
+	Reason  string   // why the login failed, for operators
 	Took    time.Duration
 }
 
-// Try has the rules of this Stack among those given judge a user and a password that Credentials.Check lets pass:
-// one after the other, as a request that comes by them would be judged. status is what a client would be answered,
-// or 0: then it would go on, as nobody unless the last Outcome is accepted.
+// DryRun tests a user name and password against those of the given rules that belong to this Stack, in the order in
+// which a request would reach them. The credentials must pass Credentials.Check. status is the HTTP status that a
+// client would receive, or 0 if the request would continue; it continues unauthenticated unless the last Outcome is
+// "accepted".
 //
-// The back ends are asked, whatever is remembered, and nothing of it is remembered. The throttle turns away whom it
-// turns away, and counts no failure; servers may count one.
+// DryRun neither reads nor fills the credential cache. It obeys the throttle but does not count failures, although an
+// LDAP or RADIUS server may count them.
 func (s *Stack) Try(ctx context.Context, c Credentials, rules iter.Seq2[string, any]) (trials []RuleResult, status int) {
 	unavailable, forbidden := false, false
 	for where, value := range rules {
@@ -56,7 +57,7 @@ func (s *Stack) Try(ctx context.Context, c Credentials, rules iter.Seq2[string, 
 func (g *authAction) dryRun(ctx context.Context, where string, c Credentials) (RuleResult, Outcome) {
 	t := RuleResult{Where: where, Label: g.label()}
 	if g.Scheme() != "Basic" {
-		t.Outcome, t.Reason = "untried", "it wants no password, but what is called "+g.Scheme()
+		t.Outcome, t.Reason = "untried", "rule does not accept passwords; its scheme is "+g.Scheme()
 		return t, Reject
 	}
 	start := time.Now()
@@ -66,14 +67,14 @@ func (g *authAction) dryRun(ctx context.Context, where string, c Credentials) (R
 	}
 	t.Outcome, t.Reason, t.User, t.Groups, t.Took = res.Outcome.String(), res.Reason, res.User, res.Groups, time.Since(start)
 	if res.Outcome == throttled {
-		t.Reason += "; the next one is let through in " + res.throttle.wait.Round(time.Second).String()
+		t.Reason += "; retry in " + res.throttle.wait.Round(time.Second).String()
 	}
 	return t, res.Outcome
 }
 
 func (g *authAction) label() Label { return Label{g.action, g.Challenge()} }
 
-// LabelOf is the Label of what a rule Offers, if it is an action of this Stack.
+// LabelOf returns the Label of a value that a rule offered to the router, if that value is an action of this Stack.
 func (s *Stack) LabelOf(value any) (l Label, ok bool) {
 	g, ok := value.(*authAction)
 	if !ok || g.stack != s {

@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// scriptedBackend answers by the password.
+// scriptedBackend chooses its outcome according to the password.
 type scriptedBackend struct {
 	denyAllBackend
 	Common
@@ -34,7 +34,7 @@ func (scriptedBackend) Authenticate(_ context.Context, c Credentials) Result {
 	return Result{Reason: "wrong password"}
 }
 
-// What Try says of a chain is what a client is answered.
+// The status that DryRun reports for a chain equals the status that a real client receives.
 func TestDryRunMatchesRealResponse(t *testing.T) {
 	for _, rules := range [][]string{
 		{"basicauth:R,u:right"},
@@ -63,7 +63,7 @@ func TestDryRunMatchesRealResponse(t *testing.T) {
 			}
 			last := trials[len(trials)-1]
 			if in := last.Outcome == "accepted"; got != want || in != wantIn {
-				t.Errorf("Try by %q of %s = %+v, %d; a client is answered %d %s", rules, password, trials, got, want, answer.Body)
+				t.Errorf("DryRun by %q of %s = %+v, %d; a real client gets %d %s", rules, password, trials, got, want, answer.Body)
 			}
 		}
 	}
@@ -86,12 +86,12 @@ func TestDryRunReportsReasons(t *testing.T) {
 	} {
 		trials, _ := stack.Try(t.Context(), Credentials{User: "u", Password: password}, s.Offered(nil))
 		if len(trials) != 2 || trials[0].Outcome != "untried" || trials[0].Action != "ticket-next" || trials[0].Where != "app.ini:1" {
-			t.Fatalf("Try = %+v", trials)
+			t.Fatalf("DryRun = %+v", trials)
 		}
 		got := trials[1]
 		got.Reason, _, _ = strings.Cut(got.Reason, "\n")
 		if got.Outcome != want.Outcome || got.User != want.User || got.Reason != want.Reason || got.Label != (Label{"moody", `Basic realm="M"`}) {
-			t.Errorf("Try of %s = %+v, want %+v", password, got, want)
+			t.Errorf("DryRun of %s = %+v, want %+v", password, got, want)
 		}
 	}
 	other := New(Config{})
@@ -99,11 +99,11 @@ func TestDryRunReportsReasons(t *testing.T) {
 		t.Errorf("rules of another stack are tried: %+v, %d", trials, status)
 	}
 	if _, ok := other.LabelOf(any(nil)); ok {
-		t.Error("nothing has a label")
+		t.Error("LabelOf(nil) returned a label")
 	}
 }
 
-// A trial leaves nothing behind that a client could notice, and is turned away as a client would be.
+// A dry run changes neither the cache nor the throttle, but is throttled like a real login.
 func TestDryRunHasNoSideEffects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stack := New(Config{Throttle: Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Hour}})
@@ -115,26 +115,26 @@ func TestDryRunHasNoSideEffects(t *testing.T) {
 		}
 		for range 3 {
 			if got, status := try("10.0.0.1", "wrong"); got != "rejectedwrong password" || status != http.StatusUnauthorized {
-				t.Errorf("a trial is %s, %d", got, status)
+				t.Errorf("a dry run is %s, %d", got, status)
 			}
 		}
 		if calls := b.calls(); calls != 3 {
-			t.Errorf("the back end was asked %d times, want each time", calls)
+			t.Errorf("backend was called %d times, want 3", calls)
 		}
 		if loginFrom(s, "10.0.0.1:1", "u", "right"); b.calls() != 4 {
-			t.Error("a trial was counted, or its password remembered")
+			t.Error("a dry run was counted as a failure or was cached")
 		}
 		if got, _ := try("10.0.0.1", "right"); got != "accepted" || b.calls() != 5 {
-			t.Errorf("a trial is %s, %d calls, want that the back end is asked although it is remembered", got, b.calls())
+			t.Errorf("a dry run is %s, %d calls, want a backend call despite the cached result", got, b.calls())
 		}
 		for range 2 {
 			loginFrom(s, "10.0.0.1:1", "u", "wrong")
 		}
-		if got, status := try("10.0.0.1", "right"); got != "throttledtoo many failed logins, by the rule ip; the next one is let through in 1h0m0s" || status != 429 {
-			t.Errorf("a trial from an address with too many failures is %s, %d", got, status)
+		if got, status := try("10.0.0.1", "right"); got != "throttledtoo many failed logins for limit ip; retry in 1h0m0s" || status != 429 {
+			t.Errorf("a dry run from an address with too many failures is %s, %d", got, status)
 		}
 		if got, status := try("", "right"); got != "accepted" || status != 0 {
-			t.Errorf("a trial without an address is %s, %d", got, status)
+			t.Errorf("a dry run without an address is %s, %d", got, status)
 		}
 		if got := stack.Throttled(); got != (ThrottleStats{Address: 1, Bans: 1}) {
 			t.Errorf("Throttled = %+v", got)

@@ -1,9 +1,9 @@
-// Package krb5 lets this process log in to servers as a principal whose key is in a keytab, without any
-// library of Kerberos on the machine.
+// Package krb5 is a Kerberos client that authenticates this process to servers with a key from a keytab. It needs no
+// system Kerberos library.
 //
-// A Client asks a KDC for tickets (RFC 4120), over TCP. A Login presents one to a server by the SASL mechanism
-// GSSAPI (RFC 4752), and finds out whether the server is the one that the ticket is for. gokrb5 has the messages and
-// the ciphers; its own client is not used, since it cannot be told to give up.
+// A Client obtains tickets from a KDC over TCP (RFC 4120). A SecContext presents a ticket to a server with the SASL
+// GSSAPI mechanism (RFC 4752) and authenticates the server in turn. gokrb5 provides the message formats and ciphers;
+// its client is not used because it cannot be canceled.
 package krb5
 
 import (
@@ -36,16 +36,16 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// enctypes are those whose tokens are made as RFC 4121 says, the best first.
+// enctypes lists the supported encryption types, strongest first. All of them use the token formats of RFC 4121.
 var enctypes = []int32{etypeID.AES256_CTS_HMAC_SHA384_192, etypeID.AES128_CTS_HMAC_SHA256_128, etypeID.AES256_CTS_HMAC_SHA1_96, etypeID.AES128_CTS_HMAC_SHA1_96}
 
 const (
-	maxReplyBytes = 1 << 20     // bytes that a KDC may answer
-	renewBefore   = time.Minute // a ticket is renewed so long before its end
+	maxReplyBytes = 1 << 20     // size limit for a KDC reply
+	renewBefore   = time.Minute // a ticket is replaced this long before it expires
 	nameType      = nametype.KRB_NT_PRINCIPAL
 )
 
-// Client is one principal. It serves many logins at once.
+// Client obtains and caches Kerberos service tickets for one principal. It is safe for concurrent use.
 type Client struct {
 	name  string
 	realm string
@@ -53,23 +53,23 @@ type Client struct {
 	conf  *config.Config
 
 	mu      sync.Mutex
-	tickets map[string]ticket // by the name of the service
+	tickets map[string]ticket // keyed by service name
 }
 
-// ticket is for one service.
+// ticket is a Kerberos ticket with its session key and expiry time.
 type ticket struct {
 	messages.Ticket
 	key     types.EncryptionKey
 	expires time.Time
 }
 
-// New makes a Client for NAME or NAME@REALM, whose key is in the keytab. Where the KDCs are, krb5.conf says: that of
-// KRB5_CONFIG, or /etc/krb5.conf.
+// New returns a Client for the principal NAME or NAME@REALM, whose key is in the keytab at path. It reads the KDC
+// addresses from the file named by $KRB5_CONFIG, or from /etc/krb5.conf.
 func New(principal, path string) (*Client, error) {
 	confPath := cmp.Or(os.Getenv("KRB5_CONFIG"), "/etc/krb5.conf")
 	text, err := os.ReadFile(confPath)
 	if err != nil {
-		return nil, fmt.Errorf("where the KDCs are: %w", err)
+		return nil, fmt.Errorf("read Kerberos configuration: %w", err)
 	}
 	conf, err := config.NewFromString(string(text))
 	var skipped config.UnsupportedDirective
@@ -79,7 +79,7 @@ func New(principal, path string) (*Client, error) {
 	name, realm, _ := strings.Cut(principal, "@")
 	c := &Client{name: name, realm: cmp.Or(realm, conf.LibDefaults.DefaultRealm), keys: readKeytab(path), conf: conf, tickets: map[string]ticket{}}
 	if c.name == "" || c.realm == "" {
-		return nil, fmt.Errorf("%q is no NAME@REALM, and %s has no default_realm", principal, confPath)
+		return nil, fmt.Errorf("principal %q is not of the form NAME@REALM, and %s has no default_realm", principal, confPath)
 	}
 	conf.LibDefaults.DefaultTGSEnctypeIDs = enctypes
 	conf.LibDefaults.RenewLifetime, conf.LibDefaults.Forwardable, conf.LibDefaults.Proxiable = 0, false, false
@@ -87,7 +87,7 @@ func New(principal, path string) (*Client, error) {
 	return c, err
 }
 
-// readKeytab reads it again when it changes.
+// readKeytab returns a keytab that is reloaded when the file changes.
 func readKeytab(path string) *router.Watched[*keytab.Keytab] {
 	return router.Watch(path, func(text []byte) (k *keytab.Keytab, err error) {
 		defer recoverAsError(&err)
@@ -96,24 +96,24 @@ func readKeytab(path string) *router.Watched[*keytab.Keytab] {
 		case err != nil:
 			return nil, err
 		case info.Mode().Perm()&0o006 != 0:
-			return nil, fmt.Errorf("%s can be read or written by everybody, who can then log in with it: chmod o-rw %s", path, path)
+			return nil, fmt.Errorf("keytab %s is world-readable or world-writable, so any local user can log in with it; run chmod o-rw %s", path, path)
 		}
 		k = keytab.New()
-		if k.Unmarshal(text) != nil { // its message has the keys in it
-			return nil, fmt.Errorf("%s is no keytab, or it is damaged", path)
+		if k.Unmarshal(text) != nil { // drop the library's error, which contains key material
+			return nil, fmt.Errorf("%s is not a valid keytab", path)
 		}
 		return k, nil
 	})
 }
 
-// recoverAsError makes an error of a panic: gokrb5 does so at some of what is damaged.
+// recoverAsError converts a panic to an error. It is deferred around gokrb5 calls, which panic on some malformed input.
 func recoverAsError(err *error) {
 	if p := recover(); p != nil {
-		*err = fmt.Errorf("what came is damaged: %v", p)
+		*err = fmt.Errorf("malformed Kerberos data: %v", p)
 	}
 }
 
-// credentials are the principal's, and the types of its keys that count.
+// credentials returns the principal's credentials and the supported encryption types for which the keytab has keys.
 func (c *Client) credentials() (*credentials.Credentials, []int32, error) {
 	keys, err := c.keys.Value()
 	if err != nil {
@@ -127,12 +127,13 @@ func (c *Client) credentials() (*credentials.Credentials, []int32, error) {
 		}
 	}
 	if len(etypes) == 0 {
-		return nil, nil, fmt.Errorf("the keytab has no key of AES for %s@%s", c.name, c.realm)
+		return nil, nil, fmt.Errorf("keytab has no AES key for %s@%s", c.name, c.realm)
 	}
 	return creds, etypes, nil
 }
 
-// serviceTicket is one for the service, such as ldap/www.example.org: of before, as long as it counts.
+// serviceTicket returns a ticket for a service such as ldap/www.example.org, from the cache unless it is about to
+// expire.
 func (c *Client) serviceTicket(ctx context.Context, service string) (t ticket, err error) {
 	defer recoverAsError(&err)
 	c.mu.Lock()
@@ -150,7 +151,7 @@ func (c *Client) serviceTicket(ctx context.Context, service string) (t ticket, e
 		return t, fmt.Errorf("log in to the KDC as %s@%s: %w", c.name, c.realm, err)
 	}
 	if t, err = c.requestServiceTicket(ctx, creds, tgt, service); err != nil {
-		return t, fmt.Errorf("ask the KDC for a ticket for %s: %w", service, err)
+		return t, fmt.Errorf("request a ticket for %s from the KDC: %w", service, err)
 	}
 	c.mu.Lock()
 	c.tickets[service] = t
@@ -158,14 +159,15 @@ func (c *Client) serviceTicket(ctx context.Context, service string) (t ticket, e
 	return t, nil
 }
 
-// evictTicket is for a ticket that the service refused: its key may be a new one.
+// evictTicket removes a cached ticket after the service rejected it, since the service's key may have changed.
 func (c *Client) evictTicket(service string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.tickets, service)
 }
 
-// requestTGT gets the ticket for which the KDC gives others. It proves at once that we have the key: RFC 4120, 5.2.7.2.
+// requestTGT obtains a ticket-granting ticket with an AS exchange. The first request already includes
+// encrypted-timestamp pre-authentication (RFC 4120, section 5.2.7.2).
 func (c *Client) requestTGT(ctx context.Context, creds *credentials.Credentials, etypes []int32) (t ticket, err error) {
 	req, err := messages.NewASReqForTGT(c.realm, c.conf, creds.CName())
 	if err != nil {
@@ -203,7 +205,7 @@ func (c *Client) requestTGT(ctx context.Context, creds *credentials.Credentials,
 	return ticket{rep.Ticket, rep.DecryptedEncPart.Key, rep.DecryptedEncPart.EndTime}, nil
 }
 
-// requestServiceTicket gets a ticket for the service.
+// requestServiceTicket obtains a ticket for service with a TGS exchange.
 func (c *Client) requestServiceTicket(ctx context.Context, creds *credentials.Credentials, tgt ticket, service string) (t ticket, err error) {
 	name := types.NewPrincipalName(nametype.KRB_NT_SRV_HST, service)
 	req, err := messages.NewTGSReq(creds.CName(), c.realm, c.conf, tgt.Ticket, tgt.key, name, false)
@@ -225,12 +227,12 @@ func (c *Client) requestServiceTicket(ctx context.Context, creds *credentials.Cr
 		return t, err
 	}
 	if got := rep.DecryptedEncPart.SName; !slices.Equal(got.NameString, name.NameString) {
-		return t, fmt.Errorf("the KDC gives one for %s: a server in another realm is not supported", got.PrincipalNameString())
+		return t, fmt.Errorf("KDC issued a ticket for %s instead; cross-realm referrals are not supported", got.PrincipalNameString())
 	}
 	return ticket{rep.Ticket, rep.DecryptedEncPart.Key, rep.DecryptedEncPart.EndTime}, nil
 }
 
-// exchange asks the KDCs one after the other until one answers; an answer may be a refusal, which is an error.
+// exchange sends a request to each KDC in turn until one replies. A KRB-ERROR reply is returned as an error.
 func (c *Client) exchange(ctx context.Context, request []byte, reply interface{ Unmarshal([]byte) error }) error {
 	addresses, err := c.kdcAddresses(ctx)
 	if err != nil {
@@ -247,7 +249,8 @@ func (c *Client) exchange(ctx context.Context, request []byte, reply interface{ 
 	return errors.Join(failures...)
 }
 
-// kdcAddresses are the addresses that krb5.conf has, or the DNS where krb5.conf wants that.
+// kdcAddresses returns the realm's KDCs from krb5.conf, or from DNS SRV records if it lists none and enables DNS
+// lookup.
 func (c *Client) kdcAddresses(ctx context.Context) (all []string, err error) {
 	for _, r := range c.conf.Realms {
 		if r.Realm == c.realm {
@@ -267,7 +270,8 @@ func (c *Client) kdcAddresses(ctx context.Context) (all []string, err error) {
 	return all, err
 }
 
-// sendToKDC is one question over TCP: RFC 4120, 7.2.2. It takes a fair part of the time, with so many still to ask.
+// sendToKDC performs one request over TCP (RFC 4120, section 7.2.2). It divides the time until the deadline by left,
+// the number of KDCs still to try.
 func sendToKDC(ctx context.Context, address string, left int, request []byte) ([]byte, error) {
 	if end, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -290,7 +294,7 @@ func sendToKDC(ctx context.Context, address string, left int, request []byte) ([
 		return nil, cmp.Or(ctx.Err(), err)
 	}
 	if length > maxReplyBytes {
-		return nil, fmt.Errorf("an answer of %d bytes", length)
+		return nil, fmt.Errorf("KDC reply is too large (%d bytes)", length)
 	}
 	var reply bytes.Buffer
 	if _, err := io.CopyN(&reply, r, int64(length)); err != nil {

@@ -18,17 +18,18 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// SecContext is one login to a server. Its methods are what go-ldap calls a GSSAPIClient.
+// SecContext is the initiator's GSS-API security context for one SASL bind. It implements go-ldap's GSSAPIClient
+// interface.
 type SecContext struct {
 	ticket        ticket
 	authenticator types.Authenticator
 	started       bool
-	key           *types.EncryptionKey // of what follows, once the server has shown who it is
+	key           *types.EncryptionKey // key for Wrap tokens; set once the server has authenticated itself
 	done          bool
 }
 
-// Login has do log in to the service with a Login. It fails when the server lets in without having shown that it has
-// the service's key.
+// Login obtains a ticket for service and calls do to perform the bind with a new SecContext. It fails if the server
+// accepts the bind without completing mutual authentication.
 func (c *Client) Login(ctx context.Context, service string, do func(*SecContext) error) error {
 	t, err := c.serviceTicket(ctx, service)
 	if err != nil {
@@ -39,27 +40,27 @@ func (c *Client) Login(ctx context.Context, service string, do func(*SecContext)
 		return err
 	}
 	if err = do(l); err == nil && !l.done {
-		err = errors.New("the server lets in without having shown who it is")
+		err = errors.New("server accepted the bind without completing mutual authentication")
 	}
 	if err != nil {
-		c.evictTicket(service) // its key may be a new one
+		c.evictTicket(service) // the service's key may have changed
 	}
 	return err
 }
 
-// krb5OID is the number of Kerberos among the mechanisms: RFC 4121, 1.
+// krb5OID is the DER-encoded OID of the Kerberos V5 GSS-API mechanism (RFC 4121, section 1).
 var krb5OID = []byte{0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 0x01, 0x02, 0x02}
 
-// Kinds of tokens: RFC 4121, 4.1.
+// TOK_ID values of context establishment tokens (RFC 4121, section 4.1).
 const (
 	tokenIDAPReq = 0x0100
 	tokenIDAPRep = 0x0200
 )
 
-// gssTokenTag is the tag around a token: RFC 2743, 3.1.
+// gssTokenTag is the ASN.1 tag that frames a GSS-API context token (RFC 2743, section 3.1).
 const gssTokenTag = asn1.Tag(0x60)
 
-// InitSecContext gives the token with the ticket, and then reads the server's answer to it.
+// InitSecContext returns the AP-REQ token on the first call, and verifies the server's AP-REP token on the second.
 func (l *SecContext) InitSecContext(_ string, input []byte) (token []byte, more bool, err error) {
 	defer recoverAsError(&err)
 	if l.started {
@@ -70,18 +71,18 @@ func (l *SecContext) InitSecContext(_ string, input []byte) (token []byte, more 
 	return token, true, err
 }
 
-// InitSecContextWithOptions is InitSecContext.
+// InitSecContextWithOptions calls InitSecContext and ignores the options.
 func (l *SecContext) InitSecContextWithOptions(service string, input []byte, _ []int) ([]byte, bool, error) {
 	return l.InitSecContext(service, input)
 }
 
-// DeleteSecContext has nothing to do.
+// DeleteSecContext does nothing; a SecContext holds no resources.
 func (l *SecContext) DeleteSecContext() error { return nil }
 
-// apReqToken is the token with the ticket. It wants the server to show who it is: RFC 4121, 4.1.1.
+// apReqToken builds the initial context token, an AP-REQ that requests mutual authentication (RFC 4121, section 4.1.1).
 func (l *SecContext) apReqToken() ([]byte, error) {
 	sum := binary.LittleEndian.AppendUint32(nil, 16)
-	sum = append(sum, make([]byte, 16)...) // bound to no channel
+	sum = append(sum, make([]byte, 16)...) // no channel bindings
 	sum = binary.LittleEndian.AppendUint32(sum, gssapi.ContextFlagMutual|gssapi.ContextFlagInteg)
 	l.authenticator.Cksum = types.Checksum{CksumType: chksumtype.GSSAPI, Checksum: sum}
 	req, err := messages.NewAPReq(l.ticket.Ticket, l.ticket.key, l.authenticator)
@@ -102,13 +103,14 @@ func (l *SecContext) apReqToken() ([]byte, error) {
 	return b.Bytes()
 }
 
-// verifyAPRep takes the server's AP-REP: who has the service's key can say when we asked (RFC 4120, 3.2.5).
+// verifyAPRep authenticates the server. Only a holder of the service key can return the authenticator's timestamp in an
+// AP-REP (RFC 4120, section 3.2.5).
 func (l *SecContext) verifyAPRep(input []byte) error {
 	token, inner := cryptobyte.String(input), cryptobyte.String(nil)
 	var oid []byte
 	var kind uint16
 	if !token.ReadASN1(&inner, gssTokenTag) || !inner.ReadBytes(&oid, len(krb5OID)) || string(oid) != string(krb5OID) || !inner.ReadUint16(&kind) || kind != tokenIDAPRep {
-		return errors.New("the server does not show who it is")
+		return errors.New("mutual authentication failed: server sent no AP-REP")
 	}
 	var rep messages.APRep
 	if err := rep.Unmarshal(inner); err != nil {
@@ -116,14 +118,14 @@ func (l *SecContext) verifyAPRep(input []byte) error {
 	}
 	text, err := crypto.DecryptEncPart(rep.EncPart, l.ticket.key, keyusage.AP_REP_ENCPART)
 	if err != nil {
-		return fmt.Errorf("the server is not the one that the ticket is for: %w", err)
+		return fmt.Errorf("mutual authentication failed: cannot decrypt AP-REP: %w", err)
 	}
 	var part messages.EncAPRepPart
 	if err := part.Unmarshal(text); err != nil {
 		return err
 	}
 	if part.CTime.Unix() != l.authenticator.CTime.Unix() || part.Cusec != l.authenticator.Cusec {
-		return errors.New("the server's answer is to another login")
+		return errors.New("mutual authentication failed: AP-REP timestamp does not match the request")
 	}
 	l.key = &l.ticket.key
 	if len(part.Subkey.KeyValue) > 0 {
@@ -132,28 +134,29 @@ func (l *SecContext) verifyAPRep(input []byte) error {
 	return nil
 }
 
-// noSecurityLayer is the bit, and the choice, of no protection of what follows: RFC 4752, 3.3. TLS does that.
+// noSecurityLayer is the SASL bit for "no security layer" (RFC 4752, section 3.3). The client always selects it and
+// relies on TLS instead.
 const noSecurityLayer = 1
 
-// NegotiateSaslAuth answers which protection what follows has.
+// NegotiateSaslAuth verifies the server's offer of SASL security layers and returns a token that selects none.
 func (l *SecContext) NegotiateSaslAuth(offer []byte, _ string) (choice []byte, err error) {
 	defer recoverAsError(&err)
 	if l.key == nil {
-		return nil, errors.New("the server does not show who it is")
+		return nil, errors.New("mutual authentication failed: server sent no AP-REP")
 	}
 	layers, err := l.unwrap(offer)
 	switch {
 	case err != nil:
 		return nil, err
 	case len(layers) != 4 || layers[0]&noSecurityLayer == 0:
-		return nil, errors.New("the server wants SASL to protect the connection, which only TLS does here")
+		return nil, errors.New("server requires a SASL security layer, which is not supported; use TLS instead")
 	}
 	choice, err = l.wrap([]byte{noSecurityLayer, 0, 0, 0})
 	l.done = err == nil
 	return choice, err
 }
 
-// Of the header of a wrapped token: RFC 4121, 4.2.6.2.
+// Length and flags of a Wrap token's header (RFC 4121, section 4.2.6.2).
 const (
 	wrapHeaderLen      = 16
 	flagSentByAcceptor = 1
@@ -161,9 +164,9 @@ const (
 	flagAcceptorSubkey = 4
 )
 
-// unwrap reads what the server signed.
+// unwrap verifies an integrity-protected Wrap token from the server and returns its payload.
 func (l *SecContext) unwrap(token []byte) ([]byte, error) {
-	errMalformed := errors.New("the server's offer is damaged")
+	errMalformed := errors.New("malformed SASL security layer token from server")
 	if len(token) <= wrapHeaderLen || token[0] != 5 || token[1] != 4 || token[2]&(flagSentByAcceptor|flagSealed) != flagSentByAcceptor {
 		return nil, errMalformed
 	}
@@ -185,7 +188,7 @@ func (l *SecContext) unwrap(token []byte) ([]byte, error) {
 	return text, nil
 }
 
-// wrap signs text for the server.
+// wrap returns text in an integrity-protected Wrap token.
 func (l *SecContext) wrap(text []byte) ([]byte, error) {
 	header := []byte{5, 4, flagAcceptorSubkey, 0xff, 0, 0, 0, 0}
 	if l.key == &l.ticket.key {
@@ -197,7 +200,7 @@ func (l *SecContext) wrap(text []byte) ([]byte, error) {
 	return append(append(header, text...), sum...), err
 }
 
-// checksum signs a text and the header of its token, whose two lengths count as 0.
+// checksum computes the checksum of a Wrap token over its payload and header, with the EC and RRC fields zeroed.
 func (l *SecContext) checksum(text, header []byte, usage uint32) ([]byte, error) {
 	e, err := crypto.GetEtype(l.key.KeyType)
 	if err != nil {

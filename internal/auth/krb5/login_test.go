@@ -27,21 +27,21 @@ func key(b byte) types.EncryptionKey {
 	return types.EncryptionKey{KeyType: etypeID.AES256_CTS_HMAC_SHA1_96, KeyValue: bytes.Repeat([]byte{b}, 32)}
 }
 
-// newClientWithTicket is a Client that has one for the service.
+// newClientWithTicket returns a Client with a cached ticket for service.
 func newClientWithTicket() *Client {
 	t := ticket{key: key(1), expires: time.Now().Add(time.Hour)}
 	t.Realm, t.SName = "TEST.LOCAL", types.NewPrincipalName(nameType, service)
 	return &Client{name: "proxy", realm: "TEST.LOCAL", tickets: map[string]ticket{service: t}}
 }
 
-// fakeAcceptor is the other side of a Login, as far as it must be there for one.
+// fakeAcceptor builds the server's tokens for a SecContext.
 type fakeAcceptor struct {
 	*SecContext
-	serviceKey types.EncryptionKey // the key of the ticket, unless it is another server
+	serviceKey types.EncryptionKey // the ticket's session key, unless the server is an impostor
 	timeOffset time.Duration
 }
 
-// apRepToken is the AP-REP.
+// apRepToken returns the server's AP-REP token.
 func (s fakeAcceptor) apRepToken(t testing.TB) []byte {
 	t.Helper()
 	part := messages.EncAPRepPart{CTime: s.authenticator.CTime.Add(s.timeOffset).Truncate(time.Second), Cusec: s.authenticator.Cusec, Subkey: key(2)}
@@ -65,7 +65,7 @@ func (s fakeAcceptor) apRepToken(t testing.TB) []byte {
 	return b.BytesOrPanic()
 }
 
-// securityLayerToken is its list of layers, turned as servers of Windows do it.
+// securityLayerToken returns the server's offer of security layers, rotated by rrc bytes as Windows servers do.
 func (s fakeAcceptor) securityLayerToken(t testing.TB, layers []byte, rrc int) []byte {
 	t.Helper()
 	header := []byte{5, 4, flagSentByAcceptor | flagAcceptorSubkey, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7}
@@ -81,7 +81,7 @@ func (s fakeAcceptor) securityLayerToken(t testing.TB, layers []byte, rrc int) [
 	return append(append(header, body[len(body)-rrc:]...), body[:len(body)-rrc]...)
 }
 
-// bind is what go-ldap does, with a server that sends these answers and then lets in.
+// bind drives a SecContext as go-ldap does, against a server that sends the given tokens and then reports success.
 func bind(l *SecContext, answers ...func() []byte) error {
 	_, _, err := l.InitSecContext("", nil)
 	for i, input := range answers {
@@ -96,7 +96,7 @@ func bind(l *SecContext, answers ...func() []byte) error {
 	return err
 }
 
-// Whoever has not the key of the service is no server of ours, whatever it says.
+// A login fails unless the server proves that it has the service key, even if it reports success.
 func TestLoginRequiresMutualAuthentication(t *testing.T) {
 	all := []byte{7, 0, 16, 0}
 	for name, tt := range map[string]struct {
@@ -106,36 +106,36 @@ func TestLoginRequiresMutualAuthentication(t *testing.T) {
 		"a good server": {func(s fakeAcceptor) error {
 			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte { return s.securityLayerToken(t, all, 0) })
 		}, ""},
-		"one that turns what it signs": {func(s fakeAcceptor) error {
+		"rotated Wrap token": {func(s fakeAcceptor) error {
 			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte { return s.securityLayerToken(t, all, 28) })
 		}, ""},
-		"one that lets in at once":          {func(s fakeAcceptor) error { return bind(s.SecContext) }, "without having shown"},
-		"one that lets in without an offer": {func(s fakeAcceptor) error { return bind(s.SecContext, func() []byte { return s.apRepToken(t) }) }, "without having shown"},
-		"one that shows nothing":            {func(s fakeAcceptor) error { return bind(s.SecContext, func() []byte { return nil }) }, "does not show"},
-		"one that goes on without having shown it": {func(s fakeAcceptor) error {
+		"success without AP-REP":               {func(s fakeAcceptor) error { return bind(s.SecContext) }, "without completing mutual authentication"},
+		"success without security layer offer": {func(s fakeAcceptor) error { return bind(s.SecContext, func() []byte { return s.apRepToken(t) }) }, "without completing mutual authentication"},
+		"empty AP-REP":                         {func(s fakeAcceptor) error { return bind(s.SecContext, func() []byte { return nil }) }, "sent no AP-REP"},
+		"offer before AP-REP": {func(s fakeAcceptor) error {
 			_, _, _ = s.InitSecContext("", nil)
 			_, err := s.NegotiateSaslAuth(s.securityLayerToken(t, all, 0), "")
 			return err
-		}, "does not show"},
-		"one without the key": {func(s fakeAcceptor) error {
+		}, "sent no AP-REP"},
+		"server without the key": {func(s fakeAcceptor) error {
 			s.serviceKey = key(3)
 			return bind(s.SecContext, func() []byte { return s.apRepToken(t) })
-		}, "not the one that the ticket is for"},
-		"an answer to an earlier login": {func(s fakeAcceptor) error {
+		}, "cannot decrypt AP-REP"},
+		"replayed AP-REP": {func(s fakeAcceptor) error {
 			s.timeOffset = -time.Minute
 			return bind(s.SecContext, func() []byte { return s.apRepToken(t) })
-		}, "to another login"},
-		"one that must protect the connection": {func(s fakeAcceptor) error {
+		}, "does not match the request"},
+		"security layer required": {func(s fakeAcceptor) error {
 			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte { return s.securityLayerToken(t, []byte{6, 0, 16, 0}, 0) })
-		}, "only TLS does"},
-		"an offer that was changed": {func(s fakeAcceptor) error {
+		}, "use TLS instead"},
+		"tampered offer": {func(s fakeAcceptor) error {
 			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte {
 				offer := s.securityLayerToken(t, all, 0)
 				offer[wrapHeaderLen] ^= 1
 				return offer
 			})
-		}, "damaged"},
-		"our own token": {func(s fakeAcceptor) error {
+		}, "malformed"},
+		"reflected token": {func(s fakeAcceptor) error {
 			return bind(s.SecContext, func() []byte { return s.apRepToken(t) }, func() []byte {
 				own, err := s.wrap(all)
 				if err != nil {
@@ -143,7 +143,7 @@ func TestLoginRequiresMutualAuthentication(t *testing.T) {
 				}
 				return own
 			})
-		}, "damaged"},
+		}, "malformed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newClientWithTicket()
@@ -158,7 +158,7 @@ func TestLoginRequiresMutualAuthentication(t *testing.T) {
 	}
 }
 
-// FuzzServerTokens has a server send anything: it never gets as far as a login.
+// FuzzServerTokens checks that arbitrary server tokens never complete a login.
 func FuzzServerTokens(f *testing.F) {
 	_ = newClientWithTicket().Login(context.Background(), service, func(l *SecContext) error {
 		s := fakeAcceptor{SecContext: l, serviceKey: key(1)}
@@ -170,10 +170,10 @@ func FuzzServerTokens(f *testing.F) {
 		err := newClientWithTicket().Login(context.Background(), service, func(l *SecContext) error {
 			err := bind(l, func() []byte { return shown })
 			own := key(2)
-			l.key = &own // as if that had been right
+			l.key = &own // continue as if the AP-REP had been valid
 			if _, err := l.NegotiateSaslAuth(offer, ""); err == nil {
 				if text, _ := l.unwrap(offer); string(text) != "\x07\x00\x10\x00" {
-					t.Errorf("the offer %x counts, for %x", offer, text)
+					t.Errorf("offer %x was accepted with payload %x", offer, text)
 				}
 			}
 			return err
@@ -184,7 +184,7 @@ func FuzzServerTokens(f *testing.F) {
 	})
 }
 
-// FuzzKeytab reads damaged ones.
+// FuzzKeytab checks that a malformed keytab causes no panic and that errors do not leak its contents.
 func FuzzKeytab(f *testing.F) {
 	f.Add([]byte("\x05\x02\x00\x00\x00\x05abcde"))
 	f.Add([]byte("\x05\x01\xff\xff\xff\xf0"))
@@ -194,7 +194,7 @@ func FuzzKeytab(f *testing.F) {
 			t.Fatal(err)
 		}
 		if _, err := readKeytab(path).Value(); err != nil && strings.Contains(err.Error(), "abcde") {
-			t.Errorf("the error has the file in it: %v", err)
+			t.Errorf("error contains keytab contents: %v", err)
 		}
 	})
 }

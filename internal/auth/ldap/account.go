@@ -12,19 +12,20 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// serviceAccount is who searches. Without a name and a mechanism that is nobody in particular.
+// serviceAccount is the identity that binds to the directory to search for users. Without a name or SASL mechanism,
+// searches are anonymous.
 type serviceAccount struct {
-	name      string // a DN; for DIGEST-MD5 the name of a user, for GSSAPI a principal
+	name      string // bind DN; a user name for DIGEST-MD5, a principal for GSSAPI
 	password  func() (string, error)
 	kerberos  *krb5.Client
-	mechanism string // of SASL: external, digest-md5, gssapi or none
+	mechanism string // SASL mechanism: external, digest-md5 or gssapi; "" for a simple bind
 }
 
-// bindFunc logs the account in.
+// bindFunc returns a function that binds a new connection as the service account.
 func (a *serviceAccount) bindFunc(ctx context.Context, host string) func(*searchConn) error {
 	return func(l *searchConn) error {
 		if err := a.bind(ctx, l, host); err != nil {
-			return fmt.Errorf("the login of the action itself (binddn=%s): %w", a.name, err)
+			return fmt.Errorf("bind as service account (binddn=%s): %w", a.name, err)
 		}
 		return nil
 	}
@@ -49,14 +50,14 @@ func (a *serviceAccount) bind(ctx context.Context, l *searchConn, host string) e
 	return l.Bind(a.name, password)
 }
 
-// Values of sasl=.
+// Values of the sasl= option.
 const (
 	saslExternal  = "external"
 	saslDigestMD5 = "digest-md5"
 	saslGSSAPI    = "gssapi"
 )
 
-// parseServiceAccount reads who searches.
+// parseServiceAccount parses the binddn=, sasl=, keytab= and password options.
 func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router.Scope) (*serviceAccount, error) {
 	a := &serviceAccount{name: keys["binddn"]}
 	if err := parseEnumOption(keys, "sasl", &a.mechanism, map[string]string{"": "", saslExternal: saslExternal, saslDigestMD5: saslDigestMD5, saslGSSAPI: saslGSSAPI}); err != nil {
@@ -67,31 +68,31 @@ func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router
 	case err != nil:
 		return nil, err
 	case (a.mechanism == saslGSSAPI) != (keys["keytab"] != "") || a.mechanism == saslGSSAPI && (a.name == "" || password != nil):
-		return nil, errors.New("sasl=gssapi needs binddn=, here a principal such as web@EXAMPLE.ORG, and keytab=, and no password; keytab= is for nothing else")
+		return nil, errors.New("sasl=gssapi requires binddn= (a principal such as web@EXAMPLE.ORG) and keytab=, and takes no password; keytab= requires sasl=gssapi")
 	case a.mechanism == saslGSSAPI:
 		a.kerberos, err = krb5.New(a.name, keys["keytab"])
 		return a, err
 	case a.mechanism == saslExternal && password != nil:
-		return nil, errors.New("sasl=external needs no password: leave bindpw= out")
+		return nil, errors.New("sasl=external takes no password; remove bindpw=")
 	case a.mechanism == saslExternal && slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.network == "tcp" && (e.tls == nil || e.tls.Certificates == nil) }):
-		return nil, errors.New("sasl=external needs cert= and key= and TLS, or ldapi://: the server must see who connects")
+		return nil, errors.New("sasl=external requires cert= and key= and TLS, or ldapi://, so that the server can identify the client")
 	case a.mechanism == saslDigestMD5 && (a.name == "" || password == nil):
-		return nil, errors.New("sasl=digest-md5 needs binddn=, here the name of a user, and bindpw= or bindpw_file=")
-	case a.mechanism != saslExternal && (a.name == "") != (password == nil): // as uWSGI has it
-		s.Notice("%s: binddn= and a password have an effect together only: the search is anonymous", s.Action)
+		return nil, errors.New("sasl=digest-md5 requires binddn= (a user name) and bindpw= or bindpw_file=")
+	case a.mechanism != saslExternal && (a.name == "") != (password == nil): // same behavior as uWSGI
+		s.Notice("%s: binddn= and a password must be set together; searching anonymously", s.Action)
 		a.name = ""
 	}
 	a.password = password
 	return a, nil
 }
 
-// passwordSource gives the account's password each time it is needed, or nil when there is none. The file is read
-// again when it changes.
+// passwordSource returns a function that yields the service account's current password, or nil if none is configured.
+// bindpw_file is reloaded when it changes.
 func passwordSource(keys map[string]string) (func() (string, error), error) {
 	text, path := keys["bindpw"], keys["bindpw_file"]
 	switch {
 	case text != "" && path != "":
-		return nil, errors.New("bindpw= and bindpw_file= exclude each other")
+		return nil, errors.New("bindpw= and bindpw_file= are mutually exclusive")
 	case text != "":
 		return func() (string, error) { return text, nil }, nil
 	case path == "":
@@ -103,9 +104,9 @@ func passwordSource(keys map[string]string) (func() (string, error), error) {
 		case err != nil:
 			return "", err
 		case info.Mode().Perm()&0o002 != 0:
-			return "", fmt.Errorf("bindpw_file=%s: everybody can write to it: chmod o-w %s", path, path)
+			return "", fmt.Errorf("bindpw_file=%s is world-writable; run chmod o-w %s", path, path)
 		case password == "":
-			return "", fmt.Errorf("bindpw_file=%s: it is empty", path)
+			return "", fmt.Errorf("bindpw_file=%s: file is empty", path)
 		default:
 			return password, nil
 		}

@@ -34,26 +34,26 @@ var optionKeys = []string{
 const (
 	defaultPool = 8
 	maxPool     = 64
-	// Entries of the usual kinds of groups name their members by DN, those of posixGroup by user.
+	// defaultGroupFilter matches groups that list members by DN, and posixGroup entries, which list them by user name.
 	defaultGroupFilter = "(|(member={dn})(uniqueMember={dn})(memberUid={user}))"
 )
 
-// New reads REALM,KEY=VALUE;KEY=VALUE: the arguments of uWSGI's ldapauth, and more. Nothing in them is expanded,
-// and nobody is connected to yet.
+// New creates an LDAP backend from REALM,KEY=VALUE;KEY=VALUE, a superset of the arguments of uWSGI's ldapauth. It does
+// not expand variables and does not connect to a server.
 func New(args string, s *router.Scope) (auth.Authenticator, error) {
 	realm, rest, ok := strings.Cut(args, ",")
 	switch {
 	case !ok:
-		return nil, errors.New("it needs REALM,url=ldaps://HOST;basedn=DN")
+		return nil, errors.New("expected REALM,url=ldaps://HOST;basedn=DN")
 	case strings.ContainsFunc(realm, unicode.IsControl):
-		return nil, errors.New("the realm has a control character in it")
+		return nil, errors.New("realm contains a control character")
 	}
 	keys, err := auth.ParseKeyValues(rest, ';', optionKeys...)
 	if err != nil {
 		return nil, err
 	}
 	if _, ok := keys["loglevel"]; ok {
-		s.Notice("%s: loglevel= has no effect: what is logged of logins is the same for all kinds of them", s.Action)
+		s.Notice("%s: loglevel= is ignored; all authentication backends log logins in the same way", s.Action)
 	}
 	d := &ldapBackend{realm: realm}
 	d.Common, err = auth.ParseBackendOptions(keys)
@@ -63,23 +63,23 @@ func New(args string, s *router.Scope) (auth.Authenticator, error) {
 	return d, nil
 }
 
-// attributePattern is an attribute's name with its options, or its number: RFC 4512, 2.5.
+// attributePattern matches an attribute description: a name or OID with optional options (RFC 4512, section 2.5).
 var attributePattern = regexp.MustCompile(`^(?:[A-Za-z][A-Za-z0-9-]*|[0-9]+(?:\.[0-9]+)*)(?:;[A-Za-z0-9-]+)*$`)
 
 func (d *ldapBackend) parseSearchOptions(keys map[string]string) error {
 	d.base, d.filter, d.attr = keys["basedn"], cmp.Or(keys["filter"], "(objectClass=*)"), cmp.Or(keys["attr"], "uid")
 	var errs []error
 	if d.base == "" {
-		errs = append(errs, errors.New("it needs basedn=, the entry below which users are searched for"))
+		errs = append(errs, errors.New("missing basedn=, the base DN for user searches"))
 	}
 	if _, err := goldap.ParseDN(d.base); err != nil {
 		errs = append(errs, fmt.Errorf("basedn=%s: %w", d.base, err))
 	}
 	if _, err := goldap.CompileFilter("(&" + d.filter + ")"); err != nil || !strings.HasPrefix(d.filter, "(") {
-		errs = append(errs, fmt.Errorf("filter=%s: it is a filter in parentheses, such as (objectClass=person)", d.filter))
+		errs = append(errs, fmt.Errorf("filter=%s: must be a filter in parentheses, such as (objectClass=person)", d.filter))
 	}
 	if !attributePattern.MatchString(d.attr) {
-		errs = append(errs, fmt.Errorf("attr=%s: it is the name of an attribute, such as uid", d.attr))
+		errs = append(errs, fmt.Errorf("attr=%s: must be an attribute name, such as uid", d.attr))
 	}
 	return errors.Join(append(errs,
 		parseEnumOption(keys, "scope", &d.scope, map[string]int{"": goldap.ScopeWholeSubtree, "sub": goldap.ScopeWholeSubtree, "one": goldap.ScopeSingleLevel}),
@@ -104,20 +104,20 @@ func (d *ldapBackend) parseGroupOptions(keys map[string]string) error {
 		}
 		dn, err := goldap.ParseDN(name)
 		if err != nil {
-			return fmt.Errorf("group=%s: it is the name of a group or its DN, and | stands between several: %w", name, err)
+			return fmt.Errorf("group=%s: must be group names or DNs separated by |: %w", name, err)
 		}
 		g.requiredDNs = append(g.requiredDNs, dn)
 	}
 	if _, err := goldap.CompileFilter(g.expandFilter("cn=a", "a")); err != nil {
-		return fmt.Errorf("groupfilter=%s: it is a filter in parentheses, such as (member={dn}) or (memberUid={user})", g.filter)
+		return fmt.Errorf("groupfilter=%s: must be a filter in parentheses, such as (member={dn}) or (memberUid={user})", g.filter)
 	}
 	switch {
 	case g.attr != "" && !attributePattern.MatchString(g.attr):
-		return fmt.Errorf("groupattr=%s: it is the name of an attribute, such as cn", g.attr)
+		return fmt.Errorf("groupattr=%s: must be an attribute name, such as cn", g.attr)
 	case g.base == "" && keys["groupfilter"] != "":
-		return errors.New("groupfilter= needs groupdn=, the entry below which groups are searched for")
+		return errors.New("groupfilter= requires groupdn=, the base DN for group searches")
 	case len(g.required) > 0 && g.attr == "":
-		return errors.New("group= needs groupdn=, the entry below which groups are searched for, or groupattr=memberOf")
+		return errors.New("group= requires groupdn=, the base DN for group searches, or groupattr=memberOf")
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func (d *ldapBackend) parseGroupOptions(keys map[string]string) error {
 func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.Scope) error {
 	size, err := strconv.Atoi(cmp.Or(keys["pool"], strconv.Itoa(defaultPool)))
 	if err != nil || size < 1 || size > maxPool {
-		return fmt.Errorf("pool=%s: it is a number of pairs of connections from 1 to %d", keys["pool"], maxPool)
+		return fmt.Errorf("pool=%s: must be a number of connection pairs from 1 to %d", keys["pool"], maxPool)
 	}
 	endpoints, err := parseEndpoints(keys, s)
 	if err != nil {
@@ -143,7 +143,8 @@ func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.Scope) 
 	return nil
 }
 
-// parseEndpoints reads url= and what protects the way there.
+// parseEndpoints parses url= and the TLS options. It rejects plaintext connections to remote hosts unless insecure= is
+// set.
 func parseEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error) {
 	var starttls, insecure, skipVerify bool
 	if err := errors.Join(
@@ -159,7 +160,7 @@ func parseEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error)
 	}
 	secure.InsecureSkipVerify = skipVerify
 	if skipVerify {
-		s.Notice("%s: insecure_skip_verify: passwords go to whoever answers in the directory's place", s.Action)
+		s.Notice("%s: insecure_skip_verify disables certificate verification; an attacker who impersonates the LDAP server receives passwords", s.Action)
 	}
 	var all []endpoint
 	for _, text := range strings.FieldsFunc(keys["url"], func(r rune) bool { return r == '|' || r == ' ' }) {
@@ -174,35 +175,35 @@ func parseEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error)
 		plaintext := e.tls == nil && e.network == "tcp" && !isLoopback(e.host)
 		switch {
 		case plaintext && !insecure:
-			return nil, fmt.Errorf("url=%s: passwords would cross the network readable: write ldaps://, or starttls=on; or insecure=on where nobody listens", text)
+			return nil, fmt.Errorf("url=%s: passwords would be sent unencrypted; use ldaps:// or starttls=on, or set insecure=on if the network is trusted", text)
 		case plaintext:
-			s.Notice("%s: insecure: passwords cross the network to %s readable", s.Action, e.host)
+			s.Notice("%s: insecure: passwords are sent unencrypted to %s", s.Action, e.host)
 		}
 		all = append(all, e)
 	}
 	switch {
 	case len(all) == 0:
-		return nil, errors.New("it needs url=ldaps://HOST, or more of them with | between")
+		return nil, errors.New("missing url=ldaps://HOST; separate multiple URLs with |")
 	case starttls && !slices.ContainsFunc(all, func(e endpoint) bool { return e.starttls }):
-		return nil, errors.New("starttls=on is for ldap://, and no url= begins so: leave it out")
+		return nil, errors.New("starttls=on requires an ldap:// URL, and url= has none; remove it")
 	}
 	return all, nil
 }
 
-// parseURL reads one server's address.
+// parseURL parses an ldap://, ldaps:// or ldapi:// server URL.
 func parseURL(text string) (e endpoint, scheme string, err error) {
-	errInvalid := fmt.Errorf("url=%s: it is ldaps://HOST, ldap://HOST or ldapi:///PATH, with a port behind HOST if need be", text)
+	errInvalid := fmt.Errorf("url=%s: must be ldaps://HOST[:PORT], ldap://HOST[:PORT] or ldapi:///PATH", text)
 	scheme, rest, _ := strings.Cut(text, "://")
 	scheme = strings.ToLower(scheme)
 	if scheme == "ldapi" {
-		if !strings.HasPrefix(rest, "/") { // libldap's way: the path is the host, its slashes are %2F
+		if !strings.HasPrefix(rest, "/") { // libldap syntax: the socket path is the host, with slashes as %2F
 			rest, _, _ = strings.Cut(rest, "/")
 			rest, err = url.PathUnescape(rest)
 		}
 		if err != nil || len(rest) < 2 {
 			return e, scheme, errInvalid
 		}
-		hostname, err := os.Hostname() // by which libldap, too, calls the server in logins of SASL
+		hostname, err := os.Hostname() // libldap also uses the local host name for SASL over ldapi
 		return endpoint{url: text, network: "unix", address: rest, host: hostname}, scheme, err
 	}
 	port, ok := map[string]string{"ldap": goldap.DefaultLdapPort, "ldaps": goldap.DefaultLdapsPort}[scheme]
@@ -219,8 +220,8 @@ func isLoopback(host string) bool {
 	return strings.EqualFold(host, "localhost") || ip != nil && ip.IsLoopback()
 }
 
-// loadTLSConfig is how all servers of the action are checked. A certificate is checked whatever the process, its
-// environment or another action says.
+// loadTLSConfig builds the TLS configuration for all servers of a rule. Unlike in libldap, no process-wide setting,
+// environment variable or other rule can disable certificate verification.
 func loadTLSConfig(keys map[string]string) (*tls.Config, error) {
 	c := &tls.Config{}
 	if err := parseEnumOption(keys, "tls_min", &c.MinVersion, map[string]uint16{"": tls.VersionTLS12, "1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}); err != nil {
@@ -232,7 +233,7 @@ func loadTLSConfig(keys map[string]string) (*tls.Config, error) {
 			return nil, fmt.Errorf("ca=: %w", err)
 		}
 		if c.RootCAs = x509.NewCertPool(); !c.RootCAs.AppendCertsFromPEM(text) {
-			return nil, fmt.Errorf("ca=%s: there is no PEM certificate in it", path)
+			return nil, fmt.Errorf("ca=%s: file contains no PEM certificate", path)
 		}
 	}
 	if keys["cert"] == "" && keys["key"] == "" {
@@ -246,12 +247,12 @@ func loadTLSConfig(keys map[string]string) (*tls.Config, error) {
 	return c, nil
 }
 
-// parseEnumOption reads a key that is one of a few words into v; "" is what v is without the key.
+// parseEnumOption looks up the value of an option in words and stores the result in v. words[""] is the default.
 func parseEnumOption[T any](keys map[string]string, key string, v *T, words map[string]T) error {
 	value, ok := words[keys[key]]
 	if !ok {
 		all := slices.DeleteFunc(slices.Sorted(maps.Keys(words)), func(word string) bool { return word == "" })
-		return fmt.Errorf("%s=%s: it is %s", key, keys[key], strings.Join(all, " or "))
+		return fmt.Errorf("%s=%s: must be %s", key, keys[key], strings.Join(all, " or "))
 	}
 	*v = value
 	return nil

@@ -12,16 +12,17 @@ import (
 	goldap "github.com/go-ldap/ldap/v3"
 )
 
-// bindConn is a connection on which users log in, one after the other. go-ldap hands each message through several goroutines, so that
-// many can ask on one connection; here nobody else does, and who asks writes and reads. Messages: RFC 4511, 4.1 and 4.2.
+// bindConn is a minimal synchronous LDAP client that verifies user passwords with simple binds, one at a time (RFC
+// 4511, sections 4.1 and 4.2). It avoids go-ldap, which passes every message through several goroutines to multiplex a
+// connection; a bindConn has only one caller.
 type bindConn struct {
 	raw    net.Conn
-	conn   net.Conn // raw, or TLS on it
+	conn   net.Conn // raw, or a TLS connection over it
 	in     *bufio.Reader
-	lastID int64 // the number of the last message
+	lastID int64 // messageID of the last request
 }
 
-// dialBindConn connects. It ends with ctx.
+// dialBindConn opens a bindConn, with StartTLS if configured. It fails when ctx is done.
 func (e *endpoint) dialBindConn(ctx context.Context) (*bindConn, error) {
 	conn, raw, err := e.dial(ctx)
 	if err != nil {
@@ -40,7 +41,8 @@ func (e *endpoint) dialBindConn(ctx context.Context) (*bindConn, error) {
 
 func (b *bindConn) abort() { b.raw.Close() }
 
-// startTLS is RFC 4511, 4.14. What a server has sent before the handshake may be somebody else's.
+// startTLS performs the StartTLS operation (RFC 4511, section 4.14). Extra data before the handshake is an error,
+// because an attacker could have injected it.
 func (b *bindConn) startTLS(ctx context.Context, cfg *tls.Config) error {
 	request := ber.Encode(ber.ClassApplication, ber.TypeConstructed, goldap.ApplicationExtendedRequest, nil, "")
 	request.AppendChild(ber.NewString(ber.ClassContext, ber.TypePrimitive, 0, "1.3.6.1.4.1.1466.20037", ""))
@@ -48,7 +50,7 @@ func (b *bindConn) startTLS(ctx context.Context, cfg *tls.Config) error {
 		return fmt.Errorf("StartTLS: %w", err)
 	}
 	if b.in.Buffered() > 0 {
-		return errors.New("StartTLS: the server went on in the clear")
+		return errors.New("StartTLS: server sent unexpected plaintext data before the handshake")
 	}
 	secure := tls.Client(b.raw, cfg)
 	if err := secure.HandshakeContext(ctx); err != nil {
@@ -59,10 +61,10 @@ func (b *bindConn) startTLS(ctx context.Context, cfg *tls.Config) error {
 	return nil
 }
 
-// bind says whether the password is the entry's: nil, or what the directory says, as a *goldap.Error.
+// bind performs a simple bind as dn. It returns nil if the password is correct, and a *goldap.Error otherwise.
 func (b *bindConn) bind(dn, password string) error {
 	if dn == "" || password == "" {
-		return goldap.NewError(goldap.ErrorEmptyPassword, errors.New("a bind without a name or a password succeeds for everybody"))
+		return goldap.NewError(goldap.ErrorEmptyPassword, errors.New("refusing to bind with an empty DN or password, which would succeed unauthenticated"))
 	}
 	request := ber.Encode(ber.ClassApplication, ber.TypeConstructed, goldap.ApplicationBindRequest, nil, "")
 	request.AppendChild(ber.NewInteger(ber.ClassUniversal, ber.TypePrimitive, ber.TagInteger, 3, ""))
@@ -71,7 +73,8 @@ func (b *bindConn) bind(dn, password string) error {
 	return b.roundTrip(request, goldap.ApplicationBindResponse)
 }
 
-// roundTrip sends an operation and reads its result. Only an answer of the right kind to this very message can be a good one.
+// roundTrip sends one operation and returns its result. It succeeds only if the response has the request's messageID
+// and the expected type.
 func (b *bindConn) roundTrip(operation *ber.Packet, kind ber.Tag) error {
 	b.lastID++
 	message := ber.NewSequence("")
@@ -85,12 +88,13 @@ func (b *bindConn) roundTrip(operation *ber.Packet, kind ber.Tag) error {
 		return goldap.NewError(goldap.ErrorNetwork, err)
 	}
 	if len(response.Children) < 2 || response.Children[0].Value != b.lastID || response.Children[1].ClassType != ber.ClassApplication || response.Children[1].Tag != kind {
-		return goldap.NewError(goldap.ErrorUnexpectedResponse, errors.New("the server answers something else than it was asked"))
+		return goldap.NewError(goldap.ErrorUnexpectedResponse, errors.New("LDAP response does not match the request"))
 	}
 	return goldap.GetLDAPError(response)
 }
 
-// maxMessageBytes is how long one message of a server may be. The library would make room for 2 GiB where one says that so much comes.
+// maxMessageBytes limits the size of an LDAP message from a server. By default, the BER library allocates whatever
+// length a message declares, up to 2 GiB.
 const maxMessageBytes = 1 << 20
 
 func init() { ber.MaxPacketLengthBytes = maxMessageBytes }

@@ -10,21 +10,21 @@ import (
 	goldap "github.com/go-ldap/ldap/v3"
 )
 
-// writeOnlyConn is a server that says what it is told to, whatever it hears.
+// writeOnlyConn is a net.Conn that records writes. Tests supply the server's responses separately.
 type writeOnlyConn struct {
 	net.Conn
 	bytes.Buffer
 }
 
 func (h *writeOnlyConn) Write(p []byte) (int, error) { return h.Buffer.Write(p) }
-func (h *writeOnlyConn) Read([]byte) (int, error)    { panic("only its answers are read") }
+func (h *writeOnlyConn) Read([]byte) (int, error)    { panic("unexpected read from writeOnlyConn") }
 
 func bindWithResponse(response []byte) error {
 	b := &bindConn{conn: &writeOnlyConn{}, in: bufio.NewReader(bytes.NewReader(response))}
 	return b.bind("uid=alice", "secret")
 }
 
-// ldapResult is an answer as a directory gives it.
+// ldapResult encodes an LDAP response message with the given messageID, type and result code.
 func ldapResult(id int64, kind ber.Tag, code int) []byte {
 	message := ber.NewSequence("")
 	message.AppendChild(ber.NewInteger(ber.ClassUniversal, ber.TypePrimitive, ber.TagInteger, id, ""))
@@ -36,24 +36,24 @@ func ldapResult(id int64, kind ber.Tag, code int) []byte {
 	return message.Bytes()
 }
 
-// Only "success" to this very question lets anybody in.
+// Only a successful BindResponse with the request's messageID authenticates the user.
 func TestBindAcceptsOnlyMatchingSuccessResponse(t *testing.T) {
 	good := ldapResult(1, goldap.ApplicationBindResponse, goldap.LDAPResultSuccess)
 	if err := bindWithResponse(good); err != nil {
-		t.Errorf("a good answer = %v", err)
+		t.Errorf("bind with a successful response = %v", err)
 	}
 	for name, tt := range map[string]struct {
 		response []byte
 		want     uint16
 	}{
-		"a wrong password":            {ldapResult(1, goldap.ApplicationBindResponse, goldap.LDAPResultInvalidCredentials), goldap.LDAPResultInvalidCredentials},
-		"half of a bind of two steps": {ldapResult(1, goldap.ApplicationBindResponse, goldap.LDAPResultSaslBindInProgress), goldap.LDAPResultSaslBindInProgress},
-		"to an earlier question":      {ldapResult(0, goldap.ApplicationBindResponse, goldap.LDAPResultSuccess), goldap.ErrorUnexpectedResponse},
-		"to a later one":              {ldapResult(2, goldap.ApplicationBindResponse, goldap.LDAPResultSuccess), goldap.ErrorUnexpectedResponse},
-		"to a search":                 {ldapResult(1, goldap.ApplicationSearchResultDone, goldap.LDAPResultSuccess), goldap.ErrorUnexpectedResponse},
-		"a part of it":                {good[:len(good)-1], goldap.ErrorNetwork},
-		"nothing":                     {nil, goldap.ErrorNetwork},
-		"two gigabytes, it says":      {[]byte("\x30\x84\x7f\xff\xff\xff"), goldap.ErrorNetwork},
+		"a wrong password":         {ldapResult(1, goldap.ApplicationBindResponse, goldap.LDAPResultInvalidCredentials), goldap.LDAPResultInvalidCredentials},
+		"SASL bind in progress":    {ldapResult(1, goldap.ApplicationBindResponse, goldap.LDAPResultSaslBindInProgress), goldap.LDAPResultSaslBindInProgress},
+		"earlier messageID":        {ldapResult(0, goldap.ApplicationBindResponse, goldap.LDAPResultSuccess), goldap.ErrorUnexpectedResponse},
+		"later messageID":          {ldapResult(2, goldap.ApplicationBindResponse, goldap.LDAPResultSuccess), goldap.ErrorUnexpectedResponse},
+		"search response":          {ldapResult(1, goldap.ApplicationSearchResultDone, goldap.LDAPResultSuccess), goldap.ErrorUnexpectedResponse},
+		"truncated response":       {good[:len(good)-1], goldap.ErrorNetwork},
+		"nothing":                  {nil, goldap.ErrorNetwork},
+		"declared length of 2 GiB": {[]byte("\x30\x84\x7f\xff\xff\xff"), goldap.ErrorNetwork},
 	} {
 		if err := bindWithResponse(tt.response); !goldap.IsErrorWithCode(err, tt.want) {
 			t.Errorf("%s = %v, want code %d", name, err, tt.want)
@@ -67,7 +67,7 @@ func TestBindAcceptsOnlyMatchingSuccessResponse(t *testing.T) {
 	}
 }
 
-// FuzzBind has a server answer anything: what lets in begins with the one good answer.
+// FuzzBind checks that a bind succeeds only if the server's data starts with a matching, successful BindResponse.
 func FuzzBind(f *testing.F) {
 	f.Add(ldapResult(1, goldap.ApplicationBindResponse, goldap.LDAPResultSuccess))
 	f.Add(ldapResult(1, goldap.ApplicationBindResponse, goldap.LDAPResultInvalidCredentials))
@@ -78,7 +78,7 @@ func FuzzBind(f *testing.F) {
 		}
 		p, err := ber.DecodePacketErr(response)
 		if err != nil || p.Children[0].Value != int64(1) || p.Children[1].Tag != goldap.ApplicationBindResponse || p.Children[1].Children[0].Value != int64(0) {
-			t.Errorf("%x lets in", response)
+			t.Errorf("response %x was accepted", response)
 		}
 	})
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// OpenLDAP's own clients find the same entry, and come to the same by its password.
+// OpenLDAP's ldapsearch and ldapwhoami must reach the same result as the backend.
 func TestResultsMatchOpenLDAPClients(t *testing.T) {
 	ldapsearch, ldapwhoami := testenv.Program(t, "ldapsearch"), testenv.Program(t, "ldapwhoami")
 	s := newServer(t)
@@ -30,7 +30,7 @@ func TestResultsMatchOpenLDAPClients(t *testing.T) {
 			want = auth.Accept
 		}
 		if got := login(t, d, creds[0], creds[1]); got.Outcome != want {
-			t.Errorf("%s with %s is %s here, because of %q; ldapsearch finds an entry: %t, and ldapwhoami comes in: %t", creds[0], creds[1], got.Outcome, got.Reason, found, in)
+			t.Errorf("%s with %s is %s (reason %q); ldapsearch found an entry: %t, ldapwhoami succeeded: %t", creds[0], creds[1], got.Outcome, got.Reason, found, in)
 		}
 	}
 }

@@ -10,43 +10,43 @@ import (
 	goldap "github.com/go-ldap/ldap/v3"
 )
 
-// serverTimeout is how long one server may take for what one login asks of it, connecting included.
+// serverTimeout is the longest time that one server may take for one login, including connecting.
 const serverTimeout = 5 * time.Second
 
-// seconds is how the protocol wants a time limit.
+// seconds converts d to whole seconds, the unit of a search request's timeLimit.
 func seconds(d time.Duration) int { return int(d / time.Second) }
 
-// endpoint is how a server is reached.
+// endpoint holds the address and TLS settings of one LDAP server.
 type endpoint struct {
-	url      string // as the rule has it
-	network  string // tcp or unix
+	url      string // as written in the rule
+	network  string // "tcp" or "unix"
 	address  string
 	host     string
-	tls      *tls.Config // nil: none
-	starttls bool        // it begins in the connection, and not with it
+	tls      *tls.Config // nil if the connection is unencrypted
+	starttls bool        // negotiate TLS with StartTLS instead of at connect time
 }
 
-// searchConn is a connection to a server. go-ldap waits for answers without end: whoever uses a link sees to it that
-// it is cut when the time is over, which ends every wait.
+// searchConn is a go-ldap connection that is used for searches. go-ldap waits for responses indefinitely, so the caller
+// must call abort at its deadline, which unblocks all pending operations.
 type searchConn struct {
 	*goldap.Conn
 	raw net.Conn
 }
 
-// abort ends the waiting of whoever uses the link. go-ldap's own time limit would have it start a goroutine for every message; it is set
-// only now, when its Close could wait for ever without one.
+// abort closes the socket to unblock pending operations. It also sets go-ldap's timeout, without which Close could
+// block forever. The timeout is not set earlier because it costs a goroutine per message.
 func (l *searchConn) abort() {
 	l.SetTimeout(serverTimeout)
 	l.raw.Close()
 }
 
-// close cuts first: go-ldap's own Close waits for what is being written.
+// close aborts the connection before closing it, because go-ldap's Close waits for pending writes.
 func (l *searchConn) close() {
 	l.abort()
 	l.Conn.Close()
 }
 
-// dialSearchConn connects and lets greet say who is there. It ends with ctx.
+// dialSearchConn opens a searchConn and authenticates it with bind. It fails when ctx is done.
 func (e *endpoint) dialSearchConn(ctx context.Context, bind func(*searchConn) error) (*searchConn, error) {
 	conn, raw, err := e.dial(ctx)
 	if err != nil {
@@ -69,7 +69,7 @@ func (e *endpoint) dialSearchConn(ctx context.Context, bind func(*searchConn) er
 	return l, nil
 }
 
-// abortOnCancel cuts what do waits for when ctx ends.
+// abortOnCancel runs do, and calls abort to unblock it if ctx is done first.
 func abortOnCancel(ctx context.Context, abort func(), do func() error) error {
 	stop := context.AfterFunc(ctx, abort)
 	err := do()
@@ -79,7 +79,7 @@ func abortOnCancel(ctx context.Context, abort func(), do func() error) error {
 	return err
 }
 
-// dial gives the connection and what is below its TLS: the same, where TLS does not begin at once.
+// dial connects to the server and returns the connection and its underlying socket. They differ only for ldaps://.
 func (e *endpoint) dial(ctx context.Context) (conn, raw net.Conn, err error) {
 	var d net.Dialer
 	raw, err = d.DialContext(ctx, e.network, e.address)

@@ -9,10 +9,11 @@ import (
 	goldap "github.com/go-ldap/ldap/v3"
 )
 
-// hostileNames are what was typed to become another filter, or another user.
+// hostileNames are user names that attempt LDAP filter injection or impersonation.
 var hostileNames = []string{"alice", "*", "al*", "*)(uid=alice", "alice)(|(uid=*", `\2a`, `back\slash`, "we*ird(1)", "jürgen", "", "\x00", "a\x00b", " alice ", "(", ")", "&|!"}
 
-// equalityValue is the value that a filter like (&(uid=VALUE)(objectClass=*)) asks for, if it is of this form.
+// equalityValue returns VALUE from a filter of the form (&(uid=VALUE)(objectClass=*)). It fails the test for any other
+// form.
 func equalityValue(t *testing.T, filter string) string {
 	t.Helper()
 	p, err := goldap.CompileFilter(filter)
@@ -20,11 +21,11 @@ func equalityValue(t *testing.T, filter string) string {
 		t.Fatalf("the filter %q: %v", filter, err)
 	}
 	if p.Tag != goldap.FilterAnd || len(p.Children) != 2 {
-		t.Fatalf("the filter %q became another: %d conditions", filter, len(p.Children))
+		t.Fatalf("the filter %q changed structure: %d conditions", filter, len(p.Children))
 	}
 	first, second := p.Children[0], p.Children[1]
 	if first.Tag != goldap.FilterEqualityMatch || len(first.Children) != 2 || octets(first.Children[0]) != "uid" {
-		t.Fatalf("the filter %q asks for something else than a name", filter)
+		t.Fatalf("the filter %q is not an equality match on uid", filter)
 	}
 	if second.Tag != goldap.FilterPresent {
 		t.Fatalf("the filter %q lost its second condition", filter)
@@ -34,23 +35,23 @@ func equalityValue(t *testing.T, filter string) string {
 
 func octets(p *ber.Packet) string { return p.Data.String() }
 
-// Whatever is typed, the directory is asked for exactly that name.
+// For any user name, the search filter must match exactly that name.
 func FuzzFilter(f *testing.F) {
 	for _, name := range hostileNames {
 		f.Add(name)
 	}
 	d := &ldapBackend{attr: "uid", filter: "(objectClass=*)"}
 	f.Fuzz(func(t *testing.T, username string) {
-		if !utf8.ValidString(username) { // such names are refused before
+		if !utf8.ValidString(username) { // Authenticate rejects such names earlier
 			return
 		}
 		if got := equalityValue(t, d.userFilter(username)); got != username {
-			t.Errorf("%q was typed, and %q is asked for", username, got)
+			t.Errorf("user name is %q, but the filter matches %q", username, got)
 		}
 	})
 }
 
-// The same of the name and the DN in groupfilter.
+// The user name and DN must also be escaped in groupfilter=.
 func FuzzGroupFilter(f *testing.F) {
 	for _, name := range hostileNames {
 		f.Add(name, "uid="+name+",ou=people")
@@ -62,13 +63,13 @@ func FuzzGroupFilter(f *testing.F) {
 		for with, want := range map[string]string{"{user}": user, "{dn}": dn} {
 			g := &groupConfig{filter: "(&(uid=" + with + ")(objectClass=*))"}
 			if got := equalityValue(t, g.expandFilter(dn, user)); got != want {
-				t.Errorf("%s is %q, and %q is asked for", with, want, got)
+				t.Errorf("%s is %q, but the filter matches %q", with, want, got)
 			}
 		}
 	})
 }
 
-// What a directory says of groups never becomes two of them, or another line.
+// A group value from the directory must never yield a name with a comma or a line break.
 func FuzzGroups(f *testing.F) {
 	f.Add("cn=staff,ou=groups,dc=example")
 	f.Add("cn=x\\,admins,ou=groups")

@@ -9,27 +9,27 @@ import (
 	goldap "github.com/go-ldap/ldap/v3"
 )
 
-// maxGroups is how many groups of one user are read. A user with more cannot log in: half of them would be
-// taken for all.
+// maxGroups limits the number of groups that are read for one user. A user with more cannot log in, because a partial
+// list would be mistaken for the complete one.
 const maxGroups = 1000
 
-// groupConfig says where the groups of a user stand: in entries of their own below base, or, without a base, in the
-// attribute attr of the user's entry. Without either there are none.
+// groupConfig describes how to find a user's groups and which ones are required. Groups are the entries below base, or,
+// if base is empty, the values of attr in the user's entry. If both are empty, users have no groups.
 type groupConfig struct {
 	base        string
-	filter      string       // which of them are the user's: {dn} and {user} stand for who that is
-	attr        string       // holds a group's name
-	required    []string     // as group= has them: names, and with a comma DNs
-	requiredDNs []*goldap.DN // those
+	filter      string       // selects the user's groups; {dn} and {user} are placeholders
+	attr        string       // attribute that holds the group name
+	required    []string     // values of group=; one that contains a comma is a DN
+	requiredDNs []*goldap.DN // the DNs in required, parsed
 }
 
-// group is one that a user is in.
+// group is an LDAP group that a user belongs to.
 type group struct {
 	name string
-	dn   *goldap.DN // nil: it has none
+	dn   *goldap.DN // nil if the group is known by name only
 }
 
-// lookup gives the user's groups, in the directory's order.
+// lookup returns the user's groups in the order in which the directory lists them.
 func (g *groupConfig) lookup(c *searchConn, user *goldap.Entry, name string) (all []group, err error) {
 	if g.base == "" {
 		for _, value := range user.GetEqualFoldAttributeValues(g.attr) {
@@ -44,7 +44,7 @@ func (g *groupConfig) lookup(c *searchConn, user *goldap.Entry, name string) (al
 	}
 	for _, e := range found.Entries {
 		one := parseGroup(e.DN)
-		one.name = e.GetEqualFoldAttributeValue(g.attr) // further ones are other names of the same group
+		one.name = e.GetEqualFoldAttributeValue(g.attr) // further values are aliases of the same group
 		all = append(all, one)
 	}
 	return all, nil
@@ -54,7 +54,8 @@ func (g *groupConfig) expandFilter(dn, user string) string {
 	return strings.NewReplacer("{dn}", goldap.EscapeFilter(dn), "{user}", goldap.EscapeFilter(user)).Replace(g.filter)
 }
 
-// parseGroup reads a value of a user's entry: a DN, as memberOf has them, stands for the value it begins with.
+// parseGroup converts an attribute value to a group. If the value is a DN, as with memberOf, the name is the value of
+// its first RDN.
 func parseGroup(value string) group {
 	if dn, err := goldap.ParseDN(value); err == nil && len(dn.RDNs) > 0 {
 		return group{dn.RDNs[0].Attributes[0].Value, dn}
@@ -62,8 +63,8 @@ func parseGroup(value string) group {
 	return group{name: value}
 }
 
-// groupNames are for REMOTE_GROUPS. One with a comma would look like two there, and one with a control character like the
-// end of a line: neither is a name of anything.
+// groupNames returns the names for REMOTE_GROUPS. It omits names with a comma, which would read as two groups, and
+// names with control characters, which could inject a line break.
 func groupNames(groups []group) (all []string) {
 	for _, g := range groups {
 		if g.name != "" && !strings.Contains(g.name, ",") && !strings.ContainsFunc(g.name, unicode.IsControl) {
@@ -73,7 +74,7 @@ func groupNames(groups []group) (all []string) {
 	return all
 }
 
-// allows says whether a user of these groups may come in.
+// allows reports whether a member of the given groups satisfies group=.
 func (g *groupConfig) allows(memberOf []group) bool {
 	return len(g.required) == 0 ||
 		slices.ContainsFunc(groupNames(memberOf), func(name string) bool { return slices.Contains(g.required, name) }) ||

@@ -16,12 +16,11 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// The account that searches logs in with a ticket: a real KDC gives it, and a real slapd takes it. Its users log in with
-// passwords as ever.
+// The service account binds to a real slapd with a ticket from a real KDC. Users still log in with passwords.
 func TestGSSAPI(t *testing.T) {
 	for _, enctype := range []string{"aes256-cts-hmac-sha1-96", "aes128-cts-hmac-sha256-128"} {
 		t.Run(enctype, func(t *testing.T) {
-			host, _ := os.Hostname() // as the server's configuration has it
+			host, _ := os.Hostname() // must match sasl-host in the server's configuration
 			kdc := testservers.StartKDC(t, enctype)
 			keys, own := kdc.Path("ldap.keytab"), kdc.Path("proxy.keytab")
 			kdc.Admin("addprinc -randkey ldap/"+host, "ktadd -k "+keys+" ldap/"+host, "addprinc -randkey proxy", "ktadd -k "+own+" proxy")
@@ -35,10 +34,10 @@ func TestGSSAPI(t *testing.T) {
 
 			kdc.Run("", "kinit", "-k", "-t", own, "proxy")
 			if out := kdc.Run("", "ldapwhoami", "-Q", "-Y", "GSSAPI", "-H", "ldapi://"+strings.ReplaceAll(strings.TrimPrefix(s.unix, "ldapi://"), "/", "%2F")); strings.TrimSpace(out) != "dn:"+proxy {
-				t.Errorf("with the same keytab ldapwhoami says %q", out)
+				t.Errorf("with the same keytab ldapwhoami printed %q", out)
 			}
 
-			// Its ticket is good for new connections while no KDC is there.
+			// The cached ticket still works for new connections while the KDC is down.
 			kdc.Stop()
 			d.pool.servers[0].markDown(net.ErrClosed)
 			waitForRecovery(t, d, 20*time.Second)
@@ -49,7 +48,7 @@ func TestGSSAPI(t *testing.T) {
 			kdc.Start()
 			waitForRecovery(t, other, 20*time.Second)
 
-			// The server has a new key, and our ticket is sealed with the old one.
+			// Rotate the server's key, so that the cached ticket is encrypted with an obsolete one.
 			kdc.Admin("ktadd -k " + keys + ".new ldap/" + host)
 			if err := os.Rename(keys+".new", keys); err != nil {
 				t.Fatal(err)
@@ -72,12 +71,12 @@ func TestGSSAPIRejectsInvalidArguments(t *testing.T) {
 	os.Chmod(loose, 0o604)
 	t.Setenv("KRB5_CONFIG", conf)
 	for args, want := range map[string]string{
-		"sasl=gssapi":            "sasl=gssapi needs binddn=",
-		"sasl=gssapi;binddn=a@B": "needs binddn=, here a principal such as web@EXAMPLE.ORG, and keytab=",
-		"sasl=gssapi;binddn=a@B;bindpw=c;keytab=" + damaged: "and no password",
-		"keytab=" + damaged:                              "keytab= is for nothing else",
+		"sasl=gssapi":            "sasl=gssapi requires binddn=",
+		"sasl=gssapi;binddn=a@B": "requires binddn= (a principal such as web@EXAMPLE.ORG) and keytab=",
+		"sasl=gssapi;binddn=a@B;bindpw=c;keytab=" + damaged: "takes no password",
+		"keytab=" + damaged:                              "keytab= requires sasl=gssapi",
 		"sasl=gssapi;binddn=a;keytab=" + damaged:         "has no default_realm",
-		"sasl=gssapi;binddn=a@B;keytab=" + damaged:       "it is damaged",
+		"sasl=gssapi;binddn=a@B;keytab=" + damaged:       "not a valid keytab",
 		"sasl=gssapi;binddn=a@B;keytab=" + loose:         "chmod o-rw",
 		"sasl=gssapi;binddn=a@B;keytab=" + dir + "/none": "no such file",
 	} {

@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// Connections that a rush has left behind are closed, though single logins go on.
+// Connections left over from a burst are closed even while occasional logins continue.
 func TestIdleConnectionsCloseUnderLightLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &ldapServer{health: &auth.ServerHealth{}}
@@ -29,12 +29,12 @@ func TestIdleConnectionsCloseUnderLightLoad(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			p := s.takeIdle()
 			if p == nil {
-				t.Fatal("no connection is left, though there are logins")
+				t.Fatal("no idle connection is left despite regular logins")
 			}
 			s.putIdle(p)
 		}
 		if n := len(s.idle); n != 1 {
-			t.Errorf("%d pairs of connections wait after two minutes of single logins, want one", n)
+			t.Errorf("%d connection pairs are idle after two minutes of single logins, want one", n)
 		}
 	})
 }

@@ -1,9 +1,9 @@
-// Package ldap asks a directory whether a password is right: the actions ldapauth: and ldapauth-next:.
+// Package ldap verifies passwords against an LDAP directory. It implements the ldapauth: and ldapauth-next: actions.
 //
-// A login is two questions (uWSGI: plugins/ldap). A search finds the one entry whose attribute is the name that
-// was typed; a bind as this entry, with the password, says whether it is its user. Each action has a few pairs of
-// connections for them, made when they are needed and used again, and a list of servers: one that fails is left
-// out for a moment, and asked again. Referrals are never followed, so passwords go to listed servers only.
+// A login takes two operations, as in uWSGI's plugins/ldap. A search finds the one entry whose attribute equals the
+// user name, and a bind as that entry verifies the password. Each action has a small pool of connection pairs, which
+// are opened on demand and reused, and a list of servers. A server that fails is skipped briefly and then retried.
+// Referrals are never followed, so passwords are sent only to the listed servers.
 package ldap
 
 import (
@@ -21,21 +21,21 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Menu is what rules can name.
+// Registry returns the ldapauth and ldapauth-next actions.
 func Menu(s *auth.Stack) router.Menu { return s.Menu(map[string]auth.Build{"ldapauth": New}) }
 
-// ldapBackend is one such action. It is safe for many logins at once.
+// ldapBackend is the auth.Authenticator of one ldapauth rule. It is safe for concurrent use.
 type ldapBackend struct {
 	auth.Common
 	realm string
 	pool  *connPool
 
-	base       string // below this entry
+	base       string // base DN for user searches
 	scope      int
-	filter     string // all of these filters hold, too
-	attr       string // holds the name that is typed
-	ignoreCase bool   // however its letters are cased
-	asDN       bool   // REMOTE_USER is the entry's DN
+	filter     string // additional filter that the user's entry must match
+	attr       string // attribute that holds the user name
+	ignoreCase bool   // match the user name case-insensitively
+	asDN       bool   // set REMOTE_USER to the entry's DN
 
 	groups groupConfig
 }
@@ -43,13 +43,13 @@ type ldapBackend struct {
 func (d *ldapBackend) Scheme() string    { return "Basic" }
 func (d *ldapBackend) Challenge() string { return auth.BasicChallenge(d.realm) }
 
-// Close closes the connections that wait for a login, and those of logins under way when these end.
+// Close closes idle connections. Connections that are in use are closed when their logins finish.
 func (d *ldapBackend) Close() error {
 	d.pool.close()
 	return nil
 }
 
-// Servers are those of url=.
+// Servers returns the health of each server in url=.
 func (d *ldapBackend) Servers() (all []*auth.ServerHealth) {
 	for _, s := range d.pool.servers {
 		all = append(all, s.health)
@@ -57,25 +57,26 @@ func (d *ldapBackend) Servers() (all []*auth.ServerHealth) {
 	return all
 }
 
-// Probe reads the root entry of the first server that answers, as the action's own account.
+// Probe checks that a server is reachable by reading its root DSE as the service account.
 func (d *ldapBackend) Probe(ctx context.Context) error {
 	return d.pool.withConns(ctx, func(p *connPair) error {
 		root := goldap.NewSearchRequest("", goldap.ScopeBaseObject, goldap.NeverDerefAliases, 1, seconds(serverTimeout), false, "(objectClass=*)", []string{"1.1"}, nil)
 		_, err := p.search.Search(root)
 		if err != nil && !isServerFailure(err) {
-			return nil // it answers: that is all that is asked
+			return nil // an LDAP error result still proves that the server is up
 		}
 		return err
 	})
 }
 
-// Authenticate is Unavailable when no server could tell, or the directory will not be asked in this way.
+// Authenticate implements auth.Authenticator. It returns Unavailable if no server responds, or if the directory refuses
+// an operation for a reason other than invalid user credentials.
 func (d *ldapBackend) Authenticate(ctx context.Context, c auth.Credentials) (res auth.Result) {
 	switch {
-	case c.User == "" || c.Password == "": // a bind without a password succeeds for everybody: RFC 4513, 5.1.2
-		return auth.Result{Reason: "an empty user or password"}
+	case c.User == "" || c.Password == "": // a bind with an empty password succeeds unauthenticated (RFC 4513, section 5.1.2)
+		return auth.Result{Reason: "user name or password is empty"}
 	case !utf8.ValidString(c.User+c.Password) || strings.ContainsFunc(c.User+c.Password, unicode.IsControl):
-		return auth.Result{Reason: "the user or the password is no UTF-8, or has a control character in it"}
+		return auth.Result{Reason: "user name or password is invalid UTF-8 or contains a control character"}
 	}
 	err := d.pool.withConns(ctx, func(p *connPair) (err error) {
 		res, err = d.authenticateOn(p, c)
@@ -87,15 +88,15 @@ func (d *ldapBackend) Authenticate(ctx context.Context, c auth.Credentials) (res
 	return res
 }
 
-// rejectionError is a login that the directory has judged.
+// rejectionError reports that the directory definitively rejected a login.
 type rejectionError struct {
 	reason     string
-	userExists bool // there is such a user
+	userExists bool // the user's entry was found
 }
 
 func (r rejectionError) Error() string { return r.reason }
 
-// authenticateOn gives an error only when another server may know better.
+// authenticateOn performs a login on one connection pair. It returns an error only if another server should be tried.
 func (d *ldapBackend) authenticateOn(p *connPair, c auth.Credentials) (auth.Result, error) {
 	res, err := d.searchAndBind(p, c)
 	var rejection rejectionError
@@ -110,7 +111,8 @@ func (d *ldapBackend) authenticateOn(p *connPair, c auth.Credentials) (auth.Resu
 	return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}, nil
 }
 
-// isServerFailure says whether err is about a server, or the way to it. Other errors are answers of the directory.
+// isServerFailure reports whether err indicates a network failure or an unavailable server, as opposed to a regular
+// LDAP result.
 func isServerFailure(err error) bool {
 	var e *goldap.Error
 	if !errors.As(err, &e) {
@@ -120,7 +122,7 @@ func isServerFailure(err error) bool {
 	case goldap.LDAPResultBusy, goldap.LDAPResultUnavailable:
 		return true
 	}
-	return e.ResultCode >= goldap.ErrorNetwork // from there on they are the client's
+	return e.ResultCode >= goldap.ErrorNetwork // go-ldap uses codes from ErrorNetwork upward for client-side errors
 }
 
 func (d *ldapBackend) searchAndBind(p *connPair, c auth.Credentials) (res auth.Result, err error) {
@@ -140,12 +142,12 @@ func (d *ldapBackend) searchAndBind(p *connPair, c auth.Credentials) (res auth.R
 		res.User = e.DN
 	}
 	if !d.groups.allows(memberOf) {
-		res.Outcome, res.Reason = auth.Forbidden, "in none of the groups "+strings.Join(d.groups.required, ", ")
+		res.Outcome, res.Reason = auth.Forbidden, "user is in none of the required groups: "+strings.Join(d.groups.required, ", ")
 	}
 	return res, nil
 }
 
-// findUser gives the one entry that has the name, and how it spells it.
+// findUser returns the single entry that matches the user name, and the name as the directory spells it.
 func (d *ldapBackend) findUser(c *searchConn, username string) (e *goldap.Entry, name string, err error) {
 	attributes := []string{d.attr}
 	if d.groups.base == "" && d.groups.attr != "" {
@@ -154,34 +156,34 @@ func (d *ldapBackend) findUser(c *searchConn, username string) (e *goldap.Entry,
 	found, err := c.Search(goldap.NewSearchRequest(d.base, d.scope, goldap.NeverDerefAliases, 2, seconds(serverTimeout), false, d.userFilter(username), attributes, nil))
 	switch {
 	case goldap.IsErrorWithCode(err, goldap.LDAPResultSizeLimitExceeded):
-		return nil, "", rejectionError{reason: "more than one entry has this name"}
+		return nil, "", rejectionError{reason: "multiple LDAP entries match the user name"}
 	case err != nil:
 		return nil, "", fmt.Errorf("search below %s: %w", d.base, err)
 	case len(found.Entries) == 0:
-		return nil, "", rejectionError{reason: "no entry has this name"}
+		return nil, "", rejectionError{reason: "no LDAP entry matches the user name"}
 	case len(found.Entries) > 1:
-		return nil, "", rejectionError{reason: "more than one entry has this name"}
+		return nil, "", rejectionError{reason: "multiple LDAP entries match the user name"}
 	}
 	e = found.Entries[0]
 	name, ok := d.canonicalName(e, username)
 	switch {
 	case !ok:
-		return nil, "", rejectionError{reason: "the entry's " + d.attr + " is not what was typed"}
-	case e.DN == "": // a bind without a name may succeed whatever the password
-		return nil, "", rejectionError{reason: "the entry has no name to log in by"}
+		return nil, "", rejectionError{reason: "LDAP attribute " + d.attr + " does not exactly match the user name"}
+	case e.DN == "": // a bind with an empty DN may succeed with any password
+		return nil, "", rejectionError{reason: "LDAP entry has an empty DN"}
 	case d.asDN && strings.ContainsFunc(e.DN, unicode.IsControl):
-		return nil, "", rejectionError{reason: "the entry's DN has a control character in it"}
+		return nil, "", rejectionError{reason: "DN of the LDAP entry contains a control character"}
 	}
 	return e, name, nil
 }
 
-// userFilter asks for entries with the name: of what was typed nothing is part of the filter itself (RFC 4515, 3).
+// userFilter returns the search filter for a user name, which it escapes to prevent injection (RFC 4515, section 3).
 func (d *ldapBackend) userFilter(username string) string {
 	return "(&(" + d.attr + "=" + goldap.EscapeFilter(username) + ")" + d.filter + ")"
 }
 
-// canonicalName is the value of attr that was typed, as the directory spells it. A directory finds an entry by more
-// than its exact name: whoever logs in is one user, and not one for each way to write it.
+// canonicalName returns the entry's attribute value that equals the user name. Directories match names loosely, so
+// without this check one user could log in under several spellings.
 func (d *ldapBackend) canonicalName(e *goldap.Entry, username string) (string, bool) {
 	values := e.GetEqualFoldAttributeValues(d.attr)
 	if slices.Contains(values, username) {
@@ -195,17 +197,18 @@ func (d *ldapBackend) canonicalName(e *goldap.Entry, username string) (string, b
 	return "", false
 }
 
-// verifyPassword asks for the password to be judged. Result codes: RFC 4511, 4.1.9 and appendix A.
+// verifyPassword binds as dn and converts the result codes that mean a failed login (RFC 4511, section 4.1.9 and
+// appendix A) to a rejectionError.
 func verifyPassword(c *bindConn, dn, password string) error {
 	err := c.bind(dn, password)
 	if goldap.IsErrorAnyOf(err,
 		goldap.LDAPResultInvalidCredentials,
 		goldap.LDAPResultInappropriateAuthentication, // the entry has no password
 		goldap.LDAPResultInsufficientAccessRights,
-		goldap.LDAPResultConstraintViolation, // locked, or expired
-		goldap.LDAPResultUnwillingToPerform,  // the same, of other servers
+		goldap.LDAPResultConstraintViolation, // account locked or expired
+		goldap.LDAPResultUnwillingToPerform,  // the same, on other server products
 		goldap.LDAPResultNoSuchObject) {
-		return rejectionError{"the password is refused: " + err.Error(), true}
+		return rejectionError{"LDAP bind rejected: " + err.Error(), true}
 	}
 	if err != nil {
 		return fmt.Errorf("bind as %s: %w", dn, err)

@@ -22,8 +22,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// newTestBackend makes the action of arguments behind the realm. The account that searches is in them, unless they say
-// another.
+// newTestBackend creates a backend from the arguments after the realm. It adds the test's base DN and service account
+// unless args set them.
 func newTestBackend(t testing.TB, args ...string) *ldapBackend {
 	t.Helper()
 	text := strings.Join(args, ";")
@@ -42,7 +42,7 @@ func newTestBackend(t testing.TB, args ...string) *ldapBackend {
 	return d
 }
 
-// login is in time, or the test has failed.
+// login authenticates with a 20-second timeout.
 func login(t testing.TB, d *ldapBackend, user, password string) auth.Result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -53,7 +53,7 @@ func login(t testing.TB, d *ldapBackend, user, password string) auth.Result {
 func checkResult(t testing.TB, what string, got auth.Result, outcome auth.Outcome, user string) {
 	t.Helper()
 	if got.Outcome != outcome || got.User != user {
-		t.Errorf("%s: outcome %d, user %q, because of %q; want %d, %q", what, got.Outcome, got.User, got.Reason, outcome, user)
+		t.Errorf("%s: outcome %d, user %q, reason %q; want %d, %q", what, got.Outcome, got.User, got.Reason, outcome, user)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestLoginsAgainstOpenLDAP(t *testing.T) {
 			}{
 				{"alice", "wonderland", auth.Accept},
 				{"alice", "wrong", auth.Reject},
-				{"alice", "", auth.Reject}, // the server would bind
+				{"alice", "", auth.Reject}, // the server would accept this bind
 				{"alice", "wonderland\x00", auth.Reject},
 				{"alice\x00", "wonderland", auth.Reject},
 				{"", "wonderland", auth.Reject},
@@ -99,11 +99,11 @@ func TestLoginsAgainstOpenLDAP(t *testing.T) {
 				{"longpw", strings.Repeat("p", longPW), auth.Accept},
 				{"longpw", strings.Repeat("p", longPW-1), auth.Reject},
 				{strings.Repeat("x", 253), "wonderland", auth.Reject},
-				{"eve", "evepw", auth.Reject},        // there are two
-				{"dave", "locked", auth.Reject},      // the filter leaves him out
-				{"hidden", "secret", auth.Reject},    // the account may not read the name
-				{"nopassword", "x", auth.Reject},     // has none
-				{"alice", "wonderland", auth.Accept}, // after all of these
+				{"eve", "evepw", auth.Reject},        // two entries match
+				{"dave", "locked", auth.Reject},      // excluded by the filter
+				{"hidden", "secret", auth.Reject},    // the service account may not read uid
+				{"nopassword", "x", auth.Reject},     // the entry has no password
+				{"alice", "wonderland", auth.Accept}, // the connections still work afterwards
 			} {
 				user := ""
 				if tt.want == auth.Accept {
@@ -112,14 +112,14 @@ func TestLoginsAgainstOpenLDAP(t *testing.T) {
 				checkResult(t, fmt.Sprintf("%.40q with %.40q", tt.user, tt.password), login(t, d, tt.user, tt.password), tt.want, user)
 			}
 			if !login(t, d, "alice", "wrong").UserExists || login(t, d, "nobody", "wrong").UserExists {
-				t.Error("the directory knows alice, and not nobody; the result says otherwise")
+				t.Error("UserExists must be true for alice and false for an unknown user")
 			}
 			if err := d.Probe(t.Context()); err != nil {
 				t.Errorf("Probe = %v", err)
 			}
 		})
 	}
-	t.Run("a base elsewhere", func(t *testing.T) {
+	t.Run("base DN is a referral", func(t *testing.T) {
 		checkResult(t, "alice", login(t, newTestBackend(t, "url="+s.plain, "basedn=ou=elsewhere,"+users), "alice", "wonderland"), auth.Unavailable, "")
 	})
 	if n := conns.Load(); n > 0 {
@@ -142,7 +142,7 @@ func testNameMatching(t *testing.T, s *slapd) {
 		"attr=CN":           {"alice": "alice"},
 		"attr=mail":         {"alice": ""},
 		"scope=one;filter=(&(objectClass=person)(!(uid=alice)))": {"alice": "", "eve": "eve"},
-		// What a list would take for its own is behind a backslash, and so is a backslash.
+		// In an argument list, separators and backslashes are escaped with a backslash.
 		`filter=(uid=al\\69ce)`:  {"alice": "alice"},
 		"basedn=" + base:         {"alice": "alice"},
 		"basedn=ou=none," + base: {"alice": "?"},
@@ -197,7 +197,7 @@ func testGroups(t *testing.T, s *slapd) {
 		got := login(t, newTestBackend(t, "url="+s.plain, tt.args), tt.user, tt.password)
 		slices.Sort(got.Groups)
 		if got.Outcome != tt.outcome || (tt.outcome == auth.Accept && strings.Join(got.Groups, " ") != tt.groups) {
-			t.Errorf("%s: %s gets %d and %q, because of %q; want %d and %q", tt.args, tt.user, got.Outcome, got.Groups, got.Reason, tt.outcome, tt.groups)
+			t.Errorf("%s: %s gets %d and %q, reason %q; want %d and %q", tt.args, tt.user, got.Outcome, got.Groups, got.Reason, tt.outcome, tt.groups)
 		}
 	}
 }
@@ -216,19 +216,19 @@ func testServiceAccounts(t *testing.T, s *slapd) {
 		{"url=" + s.plain + `;sasl=digest-md5;binddn=proxy;bindpw=wrong`, auth.Unavailable},
 		{"url=" + s.plain + ";binddn=" + proxy + ";bindpw_file=" + file, auth.Accept},
 		{"url=" + s.plain + ";binddn=" + proxy + ";bindpw=wrong", auth.Unavailable},
-		{"url=" + s.plain + ";binddn=" + proxy, auth.Unavailable}, // anonymous, and may not see the base
+		{"url=" + s.plain + ";binddn=" + proxy, auth.Unavailable}, // anonymous, and not allowed to read the base DN
 	} {
 		got := login(t, newTestBackend(t, tt.args), "alice", "wonderland")
 		if got.Outcome != tt.want {
-			t.Errorf("%s: outcome %d, because of %q; want %d", tt.args, got.Outcome, got.Reason, tt.want)
+			t.Errorf("%s: outcome %d, reason %q; want %d", tt.args, got.Outcome, got.Reason, tt.want)
 		}
 		if strings.Contains(got.Reason, "proxy;pw") || strings.Contains(got.Reason, "wonderland") {
-			t.Errorf("%s: the reason has a password in it: %s", tt.args, got.Reason)
+			t.Errorf("%s: reason contains a password: %s", tt.args, got.Reason)
 		}
 	}
 	checkResult(t, "anonymous search", login(t, newTestBackend(t, "url="+s.plain, "basedn=ou=open,"+base, "binddn="), "olga", "openpw"), auth.Accept, "olga")
 
-	// A new password of the account counts from the next connection on.
+	// A changed service account password takes effect on the next connection.
 	d := newTestBackend(t, "url="+s.plain, "binddn="+proxy, "bindpw_file="+file)
 	os.WriteFile(file, []byte("old"), 0o600)
 	checkResult(t, "an old password", login(t, d, "alice", "wonderland"), auth.Unavailable, "")
@@ -237,7 +237,7 @@ func testServiceAccounts(t *testing.T, s *slapd) {
 }
 
 func testCertificates(t *testing.T, s *slapd) {
-	t.Setenv("LDAPTLS_REQCERT", "never") // what turns libldap's checks off
+	t.Setenv("LDAPTLS_REQCERT", "never") // would disable certificate verification in libldap
 	another := newTestCA(t)
 	for args, outcome := range map[string]auth.Outcome{
 		"url=" + s.tls:                                                          auth.Unavailable,
@@ -245,12 +245,12 @@ func testCertificates(t *testing.T, s *slapd) {
 		"url=" + s.othername + ";ca=" + s.ca:                                    auth.Unavailable,
 		"url=" + s.plain + ";starttls=on":                                       auth.Unavailable,
 		"url=" + s.plain + ";starttls=on;ca=" + another:                         auth.Unavailable,
-		"url=" + strings.Replace(s.plain, "ldap:", "ldaps:", 1) + ";ca=" + s.ca: auth.Unavailable, // speaks no TLS
+		"url=" + strings.Replace(s.plain, "ldap:", "ldaps:", 1) + ";ca=" + s.ca: auth.Unavailable, // this port does not speak TLS
 		"url=" + s.othername + ";insecure_skip_verify=1":                        auth.Accept,
 		"url=" + s.tls + ";ca=" + s.ca:                                          auth.Accept,
 	} {
 		if got := login(t, newTestBackend(t, args), "alice", "wonderland"); got.Outcome != outcome {
-			t.Errorf("%s: outcome %d, because of %q; want %d", args, got.Outcome, got.Reason, outcome)
+			t.Errorf("%s: outcome %d, reason %q; want %d", args, got.Outcome, got.Reason, outcome)
 		}
 	}
 }
@@ -261,7 +261,7 @@ func newTestCA(t *testing.T) string {
 	return filepath.Join(s.dir, "ca.pem")
 }
 
-// A server that will not speak TLS, or wants it, is asked no password without it.
+// If the server requires TLS for binds, logins are unavailable without TLS and succeed with StartTLS.
 func TestServerRequiringTLSIsUnavailableWithoutIt(t *testing.T) {
 	s := newServer(t, "security simple_bind=128", "localSSF 128")
 	checkResult(t, "plain", login(t, newTestBackend(t, "url="+s.plain), "alice", "wonderland"), auth.Unavailable, "")
@@ -291,7 +291,7 @@ func testThroughRouter(t *testing.T, s *slapd) {
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, r)
 		if got := fmt.Sprintf("%d %s", w.Code, w.Body); got != want && got != strings.Replace(want, "staff,admins", "admins,staff", 1) {
-			t.Errorf("%s is answered %s, want %s", credentials, got, want)
+			t.Errorf("%s returned %s, want %s", credentials, got, want)
 		}
 		if got := w.Header().Values("WWW-Authenticate"); w.Code == 401 && !slices.Contains(got, `Basic realm="My \"realm\""`) {
 			t.Errorf("%s is challenged with %q", credentials, got)
@@ -299,7 +299,7 @@ func testThroughRouter(t *testing.T, s *slapd) {
 	}
 }
 
-// Credentials that can be no login are refused before anything is sent.
+// Invalid credentials are rejected without contacting the server.
 func TestInvalidCredentialsAreNotSent(t *testing.T) {
 	var conns atomic.Int32
 	d := newTestBackend(t, "url=ldap://"+listen(t, func(c net.Conn) { conns.Add(1) }))
@@ -307,11 +307,11 @@ func TestInvalidCredentialsAreNotSent(t *testing.T) {
 		checkResult(t, fmt.Sprintf("%q", c), login(t, d, c[0], c[1]), auth.Reject, "")
 	}
 	if n := conns.Load(); n > 0 {
-		t.Errorf("%d connections for credentials that can be no login", n)
+		t.Errorf("%d connections were opened for invalid credentials", n)
 	}
 }
 
-// A rule by which passwords would cross the network in the clear is refused at the start, unless it says that it is meant so.
+// A rule that would send passwords unencrypted is a configuration error unless it sets insecure=on.
 func TestPlaintextURLRequiresInsecureOption(t *testing.T) {
 	for args, allowed := range map[string]bool{
 		"url=ldap://ldap.example.org": false, "url=ldap://10.0.0.1": false, "url=ldap://[::2]": false, "url=ldaps://a|ldap://b": false,
@@ -320,7 +320,7 @@ func TestPlaintextURLRequiresInsecureOption(t *testing.T) {
 		a, err := New("R,"+args+";basedn=dc=x", &router.Scope{Action: "ldapauth"})
 		if allowed && err == nil {
 			a.(*ldapBackend).Close()
-		} else if allowed || err == nil || !strings.Contains(err.Error(), "passwords would cross the network readable") {
+		} else if allowed || err == nil || !strings.Contains(err.Error(), "passwords would be sent unencrypted") {
 			t.Errorf("New(%s) = %v, want it allowed: %v", args, err, allowed)
 		}
 	}
@@ -334,10 +334,10 @@ func TestNewRejectsInvalidArguments(t *testing.T) {
 	os.Chmod(loose, 0o666)
 	const good = "R,url=ldap://localhost;basedn=dc=x"
 	for args, want := range map[string]string{
-		"R":                                                   "it needs REALM,url=",
+		"R":                                                   "expected REALM,url=",
 		"R\x01,url=ldap://localhost":                          "control character",
-		"R,basedn=dc=x":                                       "it needs url=",
-		"R,url=ldap://localhost":                              "it needs basedn=",
+		"R,basedn=dc=x":                                       "missing url=",
+		"R,url=ldap://localhost":                              "missing basedn=",
 		"R,ulr=ldap://localhost":                              "did you mean url=?",
 		"R,ldap://localhost":                                  "KEY=VALUE",
 		"R,url=http://localhost;basedn=dc=x":                  "ldaps://HOST",
@@ -348,37 +348,37 @@ func TestNewRejectsInvalidArguments(t *testing.T) {
 		"R,url=ldapi://%2;basedn=dc=x":                        "ldaps://HOST",
 		"R,url=ldap://localhost/dc=x;basedn=dc=x":             "ldaps://HOST",
 		"R,url=ldap://u:p@localhost;basedn=dc=x":              "ldaps://HOST",
-		"R,url=ldaps://a;basedn=dc=x;starttls=on":             "starttls=on is for ldap://",
+		"R,url=ldaps://a;basedn=dc=x;starttls=on":             "starttls=on requires an ldap:// URL",
 		"R,url=ldap://localhost;basedn=x":                     "basedn=x",
 		good + ";filter=objectClass=*":                        "a filter in parentheses",
 		good + ";filter=(a=b":                                 "a filter in parentheses",
 		good + ";filter=(a=b))(|(c=d)":                        "a filter in parentheses",
-		good + ";attr=u)(id":                                  "the name of an attribute",
-		good + ";scope=base":                                  "scope=base: it is one or sub",
-		good + ";case=lower":                                  "case=lower: it is exact or fold",
-		good + ";user=mail":                                   "user=mail: it is attr or dn",
-		good + ";tls_min=1.1":                                 "tls_min=1.1: it is 1.2 or 1.3",
+		good + ";attr=u)(id":                                  "must be an attribute name",
+		good + ";scope=base":                                  "scope=base: must be one or sub",
+		good + ";case=lower":                                  "case=lower: must be exact or fold",
+		good + ";user=mail":                                   "user=mail: must be attr or dn",
+		good + ";tls_min=1.1":                                 "tls_min=1.1: must be 1.2 or 1.3",
 		good + ";pool=0":                                      "from 1 to 64",
 		good + ";pool=many":                                   "from 1 to 64",
 		good + ";timeout=soon":                                "timeout=soon",
-		good + ";starttls=maybe":                              "starttls=maybe: it is on or off",
+		good + ";starttls=maybe":                              "starttls=maybe: must be on or off",
 		good + ";ca=" + dir + "/none":                         "no such file",
 		good + ";ca=" + empty:                                 "no PEM certificate",
 		good + ";cert=" + empty:                               "cert= and key=",
-		good + ";bindpw=a;bindpw_file=b":                      "exclude each other",
+		good + ";bindpw=a;bindpw_file=b":                      "mutually exclusive",
 		good + ";binddn=cn=a;bindpw_file=" + dir + "/none":    "no such file",
-		good + ";binddn=cn=a;bindpw_file=" + empty:            "it is empty",
+		good + ";binddn=cn=a;bindpw_file=" + empty:            "file is empty",
 		good + ";binddn=cn=a;bindpw_file=" + loose:            "chmod o-w",
-		good + ";sasl=plain":                                  "sasl=plain: it is digest-md5 or external or gssapi",
+		good + ";sasl=plain":                                  "sasl=plain: must be digest-md5 or external or gssapi",
 		good + ";sasl=external":                               "cert= and key= and TLS, or ldapi://",
-		good + ";sasl=digest-md5":                             "needs binddn=",
-		"R,url=ldapi:///s;basedn=dc=x;sasl=external;bindpw=x": "leave bindpw= out",
+		good + ";sasl=digest-md5":                             "requires binddn=",
+		"R,url=ldapi:///s;basedn=dc=x;sasl=external;bindpw=x": "remove bindpw=",
 		good + ";groupdn=x":                                   "groupdn=x",
 		good + ";groupdn=ou=g;groupfilter=(member=":           "a filter in parentheses",
-		good + ";groupfilter=(member={dn})":                   "needs groupdn=",
-		good + ";groupattr=a b":                               "the name of an attribute",
-		good + ";group=staff":                                 "needs groupdn=",
-		good + ";groupattr=memberOf;group=staff,admins":       "| stands between several",
+		good + ";groupfilter=(member={dn})":                   "requires groupdn=",
+		good + ";groupattr=a b":                               "must be an attribute name",
+		good + ";group=staff":                                 "requires groupdn=",
+		good + ";groupattr=memberOf;group=staff,admins":       "separated by |",
 	} {
 		_, err := New(args, &router.Scope{Action: "ldapauth"})
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -13,7 +13,8 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// The example of docs/auth.md, with a dead server before the real one. The page's authority is one that the system trusts.
+// Runs the example from docs/auth.md with an unreachable first server. The example relies on the system's CAs, so the
+// test adds ca=.
 func TestDocsExample(t *testing.T) {
 	s := newServer(t)
 	file := filepath.Join(t.TempDir(), "ldap.secret")

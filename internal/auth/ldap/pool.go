@@ -12,24 +12,24 @@ import (
 )
 
 const (
-	retryDelay  = 500 * time.Millisecond // a server that failed is left out for
-	idleTimeout = time.Minute            // a pair of connections waits for the next login
+	retryDelay  = 500 * time.Millisecond // how long a failed server is skipped
+	idleTimeout = time.Minute            // how long an unused connection pair stays reusable
 )
 
-// connPool gives each login a pair of connections to the first server that is well.
+// connPool limits concurrent logins and gives each a connection pair to the first healthy server.
 type connPool struct {
 	servers []*ldapServer
-	slots   chan struct{} // one for each pair in use
+	slots   chan struct{} // one token per pair in use
 }
 
-// withConns calls do with a pair, and with one to the next server when that fails. do returns an error only for what
-// another server may do better; it is called again, then.
+// withConns calls do with a connection pair, and fails over to the next server if do returns an error. do must return
+// an error only if another server might succeed.
 func (p *connPool) withConns(ctx context.Context, do func(*connPair) error) error {
 	select {
 	case p.slots <- struct{}{}:
 		defer func() { <-p.slots }()
 	case <-ctx.Done():
-		return fmt.Errorf("all %d pairs of connections are in use: %w", cap(p.slots), ctx.Err())
+		return fmt.Errorf("all %d LDAP connection pairs are in use: %w", cap(p.slots), ctx.Err())
 	}
 	var failures []string
 	for i, s := range p.servers {
@@ -45,7 +45,7 @@ func (p *connPool) withConns(ctx context.Context, do func(*connPair) error) erro
 	return errors.New(strings.Join(failures, "; "))
 }
 
-// timeoutPerServer is how long one of so many servers may take, so that the others can still be asked.
+// timeoutPerServer divides the time until the deadline among the remaining servers, so that failover is still possible.
 func timeoutPerServer(ctx context.Context, servers int) time.Duration {
 	if deadline, ok := ctx.Deadline(); ok {
 		return min(serverTimeout, time.Until(deadline)/time.Duration(servers))
@@ -59,10 +59,11 @@ func (p *connPool) close() {
 	}
 }
 
-// connPair is what one login needs at a time. There are two connections because a bind changes who a connection is.
+// connPair holds the two connections that one login uses. Two are needed because a bind changes the identity of its
+// connection.
 type connPair struct {
-	search    *searchConn // is the action's account
-	user      *bindConn   // is whoever logged in last
+	search    *searchConn // bound as the service account
+	user      *bindConn   // bound as the user that last logged in
 	idleSince time.Time
 }
 
@@ -80,22 +81,23 @@ func (p *connPair) close() {
 	p.user.abort()
 }
 
-// ldapServer is one of the list, and what is known of its health.
+// ldapServer holds the endpoint, health state and idle connections of one LDAP server.
 type ldapServer struct {
 	endpoint
 	account   *serviceAccount
-	health    *auth.ServerHealth // it is left out while there is a failure; changes under mu
-	failAfter time.Duration      // what takes longer than this without an answer has failed
+	health    *auth.ServerHealth // the server is skipped while it has a failure; updated under mu
+	failAfter time.Duration      // a timeout marks the server down only if the attempt lasted this long
 
 	mu      sync.Mutex
 	idle    []*connPair
-	retryAt time.Time // when a login may find out whether it is back
-	probing bool      // one does
+	retryAt time.Time // earliest time at which a login may probe a failed server
+	probing bool      // a login is probing the server
 	closed  bool
 }
 
-// admit says why the server is left out now. Of the logins that come while it is, one at a time is sent there: it
-// finds out whether the server is back, and the others need not wait for that. tries is true for that one, which leaves again.
+// admit returns an error if the server is marked down and must be skipped. Like a half-open circuit breaker, it lets
+// one login at a time through as a probe, so that the others need not wait. isProbe is true for that login, which must
+// call endProbe.
 func (s *ldapServer) admit() (isProbe bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -104,7 +106,7 @@ func (s *ldapServer) admit() (isProbe bool, err error) {
 	case failure == nil:
 		return false, nil
 	case s.probing || time.Now().Before(s.retryAt):
-		return false, fmt.Errorf("left out for a moment, because of: %w", failure)
+		return false, fmt.Errorf("server skipped after a recent failure: %w", failure)
 	}
 	s.probing = true
 	return true, nil
@@ -116,7 +118,7 @@ func (s *ldapServer) endProbe() {
 	s.probing = false
 }
 
-// attempt ends within limit, and remembers what it tells of the server.
+// attempt runs do on this server within limit and updates the server's health from the result.
 func (s *ldapServer) attempt(ctx context.Context, limit time.Duration, do func(*connPair) error) error {
 	isProbe, err := s.admit()
 	if err != nil {
@@ -134,21 +136,21 @@ func (s *ldapServer) attempt(ctx context.Context, limit time.Duration, do func(*
 		s.markUp()
 		return nil
 	case errors.Is(ctx.Err(), context.Canceled):
-		return ctx.Err() // nobody wants to know any more: no fault of the server
+		return ctx.Err() // the caller canceled; this is not a server failure
 	case attempt.Err() == nil:
 		s.markDown(err)
 		return err
 	}
 	took := time.Since(start)
-	err = fmt.Errorf("no answer within %v", took.Round(time.Millisecond))
-	if took >= s.failAfter { // a login that waited long for its turn leaves too little
+	err = fmt.Errorf("no response within %v", took.Round(time.Millisecond))
+	if took >= s.failAfter { // a login that queued for long may have left the server too little time
 		s.markDown(err)
 	}
 	return err
 }
 
-// runOnPair takes a pair that waits. If that is cut it makes a new one, once: servers close connections when they
-// like.
+// runOnPair runs do on an idle connection pair if there is one. If that fails, it retries once on a new pair, because
+// servers may close idle connections at any time.
 func (s *ldapServer) runOnPair(ctx context.Context, do func(*connPair) error) error {
 	if p := s.takeIdle(); p != nil {
 		if err := s.use(ctx, p, do); err == nil || ctx.Err() != nil {
@@ -175,11 +177,11 @@ func (s *ldapServer) connect(ctx context.Context) (*connPair, error) {
 	return &connPair{search: search, user: user}, nil
 }
 
-// use cuts the pair when ctx ends, and keeps it when all went well.
+// use runs do on p and aborts p if ctx is done first. It returns p to the idle list on success and closes it otherwise.
 func (s *ldapServer) use(ctx context.Context, p *connPair, do func(*connPair) error) (err error) {
 	stop := context.AfterFunc(ctx, p.abort)
 	ok := false
-	defer func() { // do may panic at what a server sends
+	defer func() { // deferred because do may panic on malformed server data
 		if stop() && ok {
 			s.putIdle(p)
 		} else {
@@ -209,7 +211,8 @@ func (s *ldapServer) takeIdle() *connPair {
 	}
 }
 
-// putIdle closes the oldest pair that waits if it has done so for too long: take comes to the newest only.
+// putIdle returns p to the idle list. It also closes the oldest idle pair if that has expired, because takeIdle works
+// from the newest end and may never reach it.
 func (s *ldapServer) putIdle(p *connPair) {
 	p.idleSince = time.Now()
 	s.mu.Lock()
@@ -234,7 +237,7 @@ func (s *ldapServer) markUp() {
 	s.health.Recover()
 }
 
-// markDown closes what waits, too: it is as old as what failed.
+// markDown records a server failure and closes the idle connections, which are probably broken too.
 func (s *ldapServer) markDown(err error) {
 	s.mu.Lock()
 	old := s.idle

@@ -20,7 +20,8 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// listen calls each with every connection, and closes them all when the test ends. It gives its address.
+// listen starts a TCP server that calls each for every connection, and returns its address. All connections are closed
+// when the test ends.
 func listen(t testing.TB, each func(c net.Conn)) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -54,33 +55,33 @@ func listen(t testing.TB, each func(c net.Conn)) string {
 	return l.Addr().String()
 }
 
-// poll waits until ok, and not for ever.
+// poll waits up to a minute for ok to return true, and returns the elapsed time.
 func poll(t testing.TB, what string, ok func() bool) (took time.Duration) {
 	t.Helper()
 	start := time.Now()
 	for last := start; !ok(); {
 		time.Sleep(5 * time.Millisecond)
 		now := time.Now()
-		took += min(now.Sub(last), 50*time.Millisecond) // the rest of it the machine stood still
+		took += min(now.Sub(last), 50*time.Millisecond) // exclude pauses of the test machine
 		last = now
 		if now.Sub(start) > time.Minute {
-			t.Fatalf("still not after a minute: %s", what)
+			t.Fatalf("timed out after a minute waiting for %s", what)
 		}
 	}
 	return took
 }
 
-// waitForRecovery says how long it takes until alice can log in.
+// waitForRecovery waits until alice can log in, and fails the test if that takes longer than within.
 func waitForRecovery(t testing.TB, d *ldapBackend, within time.Duration) {
 	t.Helper()
 	start := time.Now()
 	poll(t, "a login", func() bool { return login(t, d, "alice", "wonderland").Outcome == auth.Accept })
 	if took := time.Since(start); took > within {
-		t.Errorf("logins are good again after %v, want at most %v", took, within)
+		t.Errorf("logins recovered after %v, want at most %v", took, within)
 	}
 }
 
-// resourceUsage is what must be as before when all is over.
+// resourceUsage counts goroutines and file descriptors, for leak checks.
 type resourceUsage struct{ goroutines, descriptors int }
 
 func currentUsage(t testing.TB) resourceUsage {
@@ -97,7 +98,7 @@ func descriptors(t testing.TB) int {
 	return len(all)
 }
 
-// checkNoLeaks closes the action and waits until all that it started is gone.
+// checkNoLeaks closes the backend and waits until its goroutines and file descriptors are released.
 func checkNoLeaks(t testing.TB, d *ldapBackend, before resourceUsage) {
 	t.Helper()
 	d.Close()
@@ -108,16 +109,16 @@ func checkNoLeaks(t testing.TB, d *ldapBackend, before resourceUsage) {
 		}
 	}
 	stacks := make([]byte, 1<<16)
-	t.Errorf("%+v when all is over, want %+v as before:\n%s", after, before, stacks[:runtime.Stack(stacks, true)])
+	t.Errorf("%+v after Close, want %+v as before:\n%s", after, before, stacks[:runtime.Stack(stacks, true)])
 }
 
-// loginLoad logs alice in all the time, from several sides at once, until stop is called.
+// loginLoad logs in as alice continuously from several goroutines until stop is called.
 type loginLoad struct {
 	wg       sync.WaitGroup
 	stopped  atomic.Bool
-	accepted atomic.Int64 // logins so far
-	failed   atomic.Int64 // that were Unavailable
-	refused  atomic.Int64 // that were something else: never right
+	accepted atomic.Int64 // successful logins
+	failed   atomic.Int64 // Unavailable results
+	refused  atomic.Int64 // any other result, which is a bug
 	slowest  atomic.Int64 // nanoseconds
 }
 
@@ -132,7 +133,7 @@ func startLoad(t testing.TB, d *ldapBackend) *loginLoad {
 					l.accepted.Add(1)
 				case auth.Unavailable:
 					l.failed.Add(1)
-					time.Sleep(time.Millisecond) // as a client does
+					time.Sleep(time.Millisecond) // back off like a real client
 				default:
 					l.refused.Add(1)
 				}
@@ -152,12 +153,12 @@ func (l *loginLoad) stop(t testing.TB) {
 	l.stopped.Store(true)
 	l.wg.Wait()
 	if n := l.refused.Load(); n > 0 {
-		t.Errorf("%d good logins were refused", n)
+		t.Errorf("%d valid logins were rejected", n)
 	}
 	t.Logf("%d logins, %d unavailable, the slowest took %v", l.accepted.Load(), l.failed.Load(), time.Duration(l.slowest.Load()).Round(time.Millisecond))
 }
 
-// waitForLogins waits for n further logins, and tells how long.
+// waitForLogins waits for n more successful logins and returns the elapsed time.
 func (l *loginLoad) waitForLogins(t testing.TB, n int64) time.Duration {
 	t.Helper()
 	before := l.accepted.Load()
@@ -175,7 +176,7 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 		poll(t, "logins that fail", func() bool { return l.failed.Load() > 100 })
 		s.start(testenv.Program(t, "slapd"))
 		if took := l.waitForLogins(t, 100); took > 20*time.Second {
-			t.Errorf("logins are good again %v after the server is", took)
+			t.Errorf("logins recovered %v after the server did", took)
 		}
 		l.stop(t)
 		checkNoLeaks(t, d, before)
@@ -189,7 +190,7 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 		poll(t, "logins that fail", func() bool { return l.failed.Load() > 100 })
 		s.Signal(syscall.SIGCONT)
 		if took := l.waitForLogins(t, 100); took > 20*time.Second {
-			t.Errorf("logins are good again %v after the server is", took)
+			t.Errorf("logins recovered %v after the server did", took)
 		}
 		l.stop(t)
 		if slowest := time.Duration(l.slowest.Load()); slowest > d.Timeout+5*time.Second {
@@ -197,16 +198,16 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 		}
 		checkNoLeaks(t, d, before)
 	})
-	t.Run("silent, with another in the list", func(t *testing.T) {
+	t.Run("failover from unresponsive server", func(t *testing.T) {
 		dead := newTestBackend(t, "url=ldap://"+silentServer(t)+"|"+s.plain, "timeout=10")
 		checkResult(t, "the first login", loginWithTimeout(t, dead, 10*time.Second), auth.Accept, "alice")
-		poll(t, "a login for which the first is left out", func() bool {
+		poll(t, "a login that skips the first server", func() bool {
 			start := time.Now()
 			checkResult(t, "a login", loginWithTimeout(t, dead, 10*time.Second), auth.Accept, "alice")
 			return time.Since(start) < 900*time.Millisecond
 		})
 	})
-	t.Run("first closed, then back", func(t *testing.T) {
+	t.Run("first server fails and recovers", func(t *testing.T) {
 		var abort atomic.Bool
 		d := newTestBackend(t, "url=ldap://"+relayTo(t, s, func(net.Conn) int {
 			if abort.Load() {
@@ -217,26 +218,26 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 		waitForRecovery(t, d, 20*time.Second)
 		abort.Store(true)
 		waitForRecovery(t, d, 20*time.Second)
-		poll(t, "the first left out", func() bool {
+		poll(t, "the first server to be marked down", func() bool {
 			login(t, d, "alice", "wonderland")
 			d.pool.servers[0].mu.Lock()
 			defer d.pool.servers[0].mu.Unlock()
 			return d.pool.servers[0].health.Failure() != nil
 		})
 		abort.Store(false)
-		poll(t, "the first asked again", func() bool {
+		poll(t, "the first server to be marked up", func() bool {
 			checkResult(t, "alice", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
 			d.pool.servers[0].mu.Lock()
 			defer d.pool.servers[0].mu.Unlock()
 			return d.pool.servers[0].health.Failure() == nil
 		})
 	})
-	t.Run("cut in the pool", func(t *testing.T) { testIdleConnectionClosed(t, s) })
-	t.Run("mute in the pool", func(t *testing.T) { testIdleConnectionUnresponsive(t, s) })
-	t.Run("many at once", func(t *testing.T) { testLoginBurst(t, s) })
+	t.Run("idle connection closed", func(t *testing.T) { testIdleConnectionClosed(t, s) })
+	t.Run("idle connection unresponsive", func(t *testing.T) { testIdleConnectionUnresponsive(t, s) })
+	t.Run("login burst", func(t *testing.T) { testLoginBurst(t, s) })
 }
 
-// loginWithTimeout is a login as the stack asks for it: with so much time.
+// loginWithTimeout logs in as alice under a deadline, as auth.Stack would.
 func loginWithTimeout(t testing.TB, d *ldapBackend, limit time.Duration) auth.Result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
@@ -244,17 +245,17 @@ func loginWithTimeout(t testing.TB, d *ldapBackend, limit time.Duration) auth.Re
 	return d.Authenticate(ctx, auth.Credentials{User: "alice", Password: "wonderland"})
 }
 
-// silentServer takes connections and says nothing.
+// silentServer starts a server that accepts connections and never responds.
 func silentServer(t testing.TB) string { return listen(t, func(c net.Conn) { io.Copy(io.Discard, c) }) }
 
-// What becomes of the next bytes of a client.
+// Actions that the relay can take on data from a client.
 const (
 	relayForward = iota
 	relayDrop
-	relayClose // with them the connection
+	relayClose // drop the data and close the connection
 )
 
-// relayTo passes on to the server, as fate says of each connection and its next bytes.
+// relayTo starts a TCP relay to the server. action decides what happens to each chunk of client data.
 func relayTo(t testing.TB, s *slapd, action func(c net.Conn) int) string {
 	return listen(t, func(c net.Conn) {
 		defer c.Close()
@@ -281,7 +282,7 @@ func relayTo(t testing.TB, s *slapd, action func(c net.Conn) int) string {
 	})
 }
 
-// A connection that ends while it waits, or when it is used again, costs a new one and no login.
+// If a pooled connection is closed while idle or on reuse, the login succeeds on a new connection.
 func testIdleConnectionClosed(t *testing.T, s *slapd) {
 	var mu sync.Mutex
 	seen, doomed := map[net.Conn]bool{}, map[net.Conn]bool{}
@@ -304,11 +305,11 @@ func testIdleConnectionClosed(t *testing.T, s *slapd) {
 		mu.Unlock()
 	}
 	if len(seen) != 20 {
-		t.Errorf("%d connections for 10 logins, each with its pair cut, want 20", len(seen))
+		t.Errorf("%d connections for 10 logins, each with its pair closed, want 20", len(seen))
 	}
 }
 
-// A connection that has gone dead while it waited takes no longer than there is time.
+// A login on a pooled connection that has become unresponsive still meets its deadline.
 func testIdleConnectionUnresponsive(t *testing.T, s *slapd) {
 	var mute atomic.Bool
 	d := newTestBackend(t, "url=ldap://"+relayTo(t, s, func(net.Conn) int {
@@ -326,7 +327,7 @@ func testIdleConnectionUnresponsive(t *testing.T, s *slapd) {
 	}
 }
 
-// A server that says nothing takes no longer than there is time, whatever it is silent at.
+// A login meets its deadline whether the server hangs in LDAP, StartTLS or the TLS handshake.
 func TestUnresponsiveServerTimesOut(t *testing.T) {
 	for _, args := range []string{"url=ldap://", "starttls=on;url=ldap://", "url=ldaps://"} {
 		t.Run(args, func(t *testing.T) {
@@ -339,15 +340,15 @@ func TestUnresponsiveServerTimesOut(t *testing.T) {
 				t.Errorf("a login with 300 ms took %v", took)
 			}
 			d.Close()
-			poll(t, "nothing left of it", func() bool {
+			poll(t, "resources to be released", func() bool {
 				after := currentUsage(t)
-				return after.goroutines <= before.goroutines+2 && after.descriptors <= before.descriptors+2 // the other side
+				return after.goroutines <= before.goroutines+2 && after.descriptors <= before.descriptors+2 // allow for the server's side
 			})
 		})
 	}
 }
 
-// Of many logins one at a time finds out whether a server is back; the others do not wait for it.
+// Only one login at a time probes a server that is down; the others fail without waiting.
 func TestDownServerIsProbedByOneLoginAtATime(t *testing.T) {
 	var conns atomic.Int32
 	d := newTestBackend(t, "timeout=500ms", "url=ldap://"+listen(t, func(c net.Conn) {
@@ -363,29 +364,29 @@ func TestDownServerIsProbedByOneLoginAtATime(t *testing.T) {
 	}
 	wg.Wait()
 	if n := conns.Load(); n > 4 {
-		t.Errorf("%d connections to a server that says nothing, want one for the login that failed and one for each next try", n)
+		t.Errorf("%d connections to an unresponsive server, want one for the login that failed and one for each next try", n)
 	}
 }
 
-// Who goes away, or has waited for a turn until there was no time left, says nothing of the server.
+// A canceled login, or one that had almost no time left, does not mark the server down.
 func TestCanceledLoginDoesNotMarkServerDown(t *testing.T) {
 	d := newTestBackend(t, "url=ldap://"+silentServer(t))
 	checkResult(t, "a login without time", loginWithTimeout(t, d, 50*time.Millisecond), auth.Unavailable, "")
 	blame := func() {
 		t.Helper()
 		if err := d.pool.servers[0].health.Failure(); err != nil {
-			t.Errorf("the server is left out because of %v", err)
+			t.Errorf("server was marked down: %v", err)
 		}
 	}
 	blame()
 	d = newTestBackend(t, "timeout=10ms", "url=ldap://"+silentServer(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(50*time.Millisecond, cancel)
-	checkResult(t, "a client that goes away", d.Authenticate(ctx, auth.Credentials{User: "a", Password: "b"}), auth.Unavailable, "")
+	checkResult(t, "a canceled login", d.Authenticate(ctx, auth.Credentials{User: "a", Password: "b"}), auth.Unavailable, "")
 	blame()
 }
 
-// Ten thousand logins at once wait for their turns, and take a few descriptors.
+// Ten thousand concurrent logins queue for the pool and use only a few file descriptors.
 func testLoginBurst(t *testing.T, s *slapd) {
 	before := currentUsage(t)
 	d := newTestBackend(t, "url="+s.plain, "timeout=60")
@@ -398,7 +399,7 @@ func testLoginBurst(t *testing.T, s *slapd) {
 			defer cancel()
 			name := fmt.Sprintf("load-%d", i)
 			if got := d.Authenticate(ctx, auth.Credentials{User: name, Password: name}); got.Outcome != auth.Accept || got.User != name {
-				t.Errorf("%s: outcome %d, user %q, because of %q", name, got.Outcome, got.User, got.Reason)
+				t.Errorf("%s: outcome %d, user %q, reason %q", name, got.Outcome, got.User, got.Reason)
 			}
 			if done.Add(1)%50 == 0 {
 				peak.Store(max(peak.Load(), int64(descriptors(t))))

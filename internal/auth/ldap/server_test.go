@@ -28,38 +28,38 @@ import (
 	"github.com/cohortd/cohort/internal/testservers"
 )
 
-// slapd is OpenLDAP's server, made from nothing: its certificates, its configuration and its entries are in a
-// folder of its own, and it listens on an address of its own.
+// slapd is an OpenLDAP test server with its own address and a temporary directory for its certificates, configuration
+// and entries.
 type slapd struct {
 	*testservers.Process
 	t   testing.TB
 	dir string
 
 	plain, tls, unix string // URLs
-	othername        string // with TLS too, at an address that the certificate does not have
-	ca               string // file of the authority
-	cert, key        string // files of a client that is the searching account
+	othername        string // ldaps URL whose address is not in the certificate
+	ca               string // path of the CA certificate
+	cert, key        string // paths of the service account's client certificate and key
 }
 
 const (
 	base      = "dc=example,dc=org"
 	users     = "ou=people," + base
-	proxy     = "cn=proxy," + base // the one account that may search
-	loadUsers = 10_000             // users load-0 and so on, whose password is their name
-	longPW    = 1024               // bytes of the password of the user longpw
+	proxy     = "cn=proxy," + base // the only account that may search
+	loadUsers = 10_000             // users load-0, load-1, ...; each password equals the name
+	longPW    = 1024               // password length of the user longpw, in bytes
 )
 
-// newServer starts one. It permits all kinds of binds without a password, as some directories do.
+// newServer starts a slapd. Like some real directories, it allows all kinds of unauthenticated binds.
 func newServer(t testing.TB, more ...string) *slapd {
 	t.Helper()
 	program := testenv.Program(t, "slapd")
 	testenv.Program(t, "slapadd")
-	dir, err := os.MkdirTemp("", "slapd") // the path of a socket must be short
+	dir, err := os.MkdirTemp("", "slapd") // Unix socket paths must be short
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	// An address nobody else has: so the ports are free, whatever else runs here.
+	// Use a random loopback address, so that the fixed ports do not conflict with other tests.
 	a, b, c := 1+mathrand.IntN(250), mathrand.IntN(250), 1+mathrand.IntN(250)
 	ip, other := fmt.Sprintf("127.%d.%d.%d", a, b, c), fmt.Sprintf("127.%d.%d.%d", a, b, c+1)
 	s := &slapd{
@@ -88,7 +88,7 @@ func (s *slapd) write(name, text string) {
 	}
 }
 
-// start runs the server, again after Kill, and waits until it answers.
+// start starts or restarts the server and waits until it responds.
 func (s *slapd) start(program string) {
 	s.t.Helper()
 	socket := strings.ReplaceAll(strings.TrimPrefix(s.unix, "ldapi://"), "/", "%2F")
@@ -160,7 +160,7 @@ func entries() string {
 		name, _, _ := strings.Cut(ou[len("ou="):], ",")
 		entry(ou, "objectClass: organizationalUnit", "ou: "+name)
 	}
-	// DIGEST-MD5 needs a password that can be read.
+	// DIGEST-MD5 requires a password that is stored in plaintext.
 	entry(proxy, "objectClass: organizationalRole", "objectClass: simpleSecurityObject", "cn: proxy", "userPassword: proxy;pw")
 	for _, u := range []string{"alice:wonderland", "bob:builder", "carol:singer", "jürgen:straße", "we*ird(1):odd", `back\slash:odd`, "hidden:secret", "longpw:" + strings.Repeat("p", longPW)} {
 		name, password, _ := strings.Cut(u, ":")
@@ -186,7 +186,7 @@ func ssha(password string) string {
 	return "{SSHA}" + base64.StdEncoding.EncodeToString(append(sum[:], salt...))
 }
 
-// addGroups adds them to the running server: only then does it fill memberOf.
+// addGroups adds the groups to the running server, because slapadd does not populate memberOf.
 func (s *slapd) addGroups() {
 	s.t.Helper()
 	s.asRoot(func(c *goldap.Conn) error {
@@ -215,7 +215,7 @@ func (s *slapd) addGroups() {
 	})
 }
 
-// addReferral adds an entry that says: ask there.
+// addReferral adds an entry that refers clients to url.
 func (s *slapd) addReferral(dn, url string) {
 	s.t.Helper()
 	s.asRoot(func(c *goldap.Conn) error {
@@ -241,7 +241,7 @@ func (s *slapd) asRoot(do func(*goldap.Conn) error) {
 	}
 }
 
-// certificates makes an authority, and of it a certificate for the server at ip and one for a client.
+// certificates creates a CA, a server certificate for ip, and a client certificate.
 func (s *slapd) certificates(ip string) {
 	s.t.Helper()
 	authority := &x509.Certificate{
@@ -260,7 +260,7 @@ func (s *slapd) certificates(ip string) {
 	}
 }
 
-// sign writes NAME.pem and NAME.key; without a signer the certificate signs itself.
+// sign writes NAME.pem and NAME.key. If signer is nil, the certificate is self-signed.
 func (s *slapd) sign(what, by *x509.Certificate, signer *ecdsa.PrivateKey, name string) *ecdsa.PrivateKey {
 	s.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

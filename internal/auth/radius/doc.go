@@ -1,21 +1,21 @@
-// Package radius asks RADIUS servers who a client is: the actions radius: and radius-next:.
+// Package radius verifies passwords against RADIUS servers. It implements the radius: and radius-next: actions.
 //
 //	route = ^/staff radius:realm=Staff,server=10.0.0.1:1812|10.0.0.2:1812,secret_file=/etc/cohort/radius.secret
 //
-// A Backend keeps up to 16 sockets to each of its servers, shared by all logins: up to 256 wait on one for their
-// answers, the rest for a place. Of these at most 64 were sent in the last 50 ms: a crowd goes to a server as fast as
-// it answers. A socket that nobody needs is closed after a while.
+// A Backend opens up to 16 sockets per server, which all logins share. Each socket carries up to 256 outstanding
+// requests, and further logins queue. At most 64 outstanding requests may have been sent in the last 50 ms, which paces
+// a burst of logins to the rate at which the server responds. Idle sockets are closed.
 //
-// Every request is signed with a Message-Authenticator before all else, and an answer counts only if it comes from the
-// server's address to the port and with the identifier of the request, has the right Response Authenticator (RFC 2865,
-// 3) and, unless the rule says otherwise, the right Message-Authenticator (RFC 3579, 3.2). Whatever is not such an
-// answer is passed over, and the true one waited for. Whatever fails lets nobody in.
+// Every request has a Message-Authenticator as its first attribute. A response is accepted only if it comes from the
+// server's address, matches the port and Identifier of the request, and has a valid Response Authenticator (RFC 2865,
+// section 3) and, unless the rule waives it, a valid Message-Authenticator (RFC 3579, section 3.2). Other packets are
+// discarded while the request keeps waiting. All errors fail closed.
 //
-// A server is dead when nobody listens there, or when it let a request go without an answer and answered no other
-// one meanwhile. Then the next of the list is asked, and once a second, while there are logins, one request finds
-// out whether it is back: a Status-Server (RFC 5997) with status_server=on, else a copy of a login. With no server
-// left, logins are answered 503 at once, but for the one of each second.
+// A server is marked down if it is unreachable, or if a request times out and the server has responded to no other
+// request in that time. Logins then fail over to the next server. While there are logins, the failed server is probed
+// once per second: with Status-Server (RFC 5997) if status_server=on, and otherwise with a copy of a login. If all
+// servers are down, logins fail at once with 503, except for the one per second that serves as the probe.
 //
-// layeh.com/radius is used for packets and attributes only. Its own exchange needs a socket for each request,
-// compares no identifier, and looks at no Message-Authenticator.
+// layeh.com/radius is used only to encode packets and attributes. Its client needs a socket per request and checks
+// neither the Identifier nor the Message-Authenticator.
 package radius

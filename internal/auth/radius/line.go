@@ -14,29 +14,29 @@ import (
 )
 
 const (
-	maxConns    = 16  // sockets or connections to one server
-	idsPerConn  = 256 // requests that wait at once on each
+	maxConns    = 16  // sockets or TLS connections per server
+	idsPerConn  = 256 // the 8-bit Identifier limits the outstanding requests per connection
 	idleTimeout = 90 * time.Second
 )
 
-// serverConn is a socket or a connection to a server, with a random port of its own. All but conn and next belong to
-// the server's mutex.
+// serverConn is a UDP socket or TLS connection to a RADIUS server, with its own random source port and Identifier
+// space. All fields except conn and readPacket are guarded by radiusServer.mu.
 type serverConn struct {
 	conn       net.Conn
-	readPacket func() ([]byte, error) // the next packet; it is overwritten by the one after
+	readPacket func() ([]byte, error) // the returned slice is valid until the next call
 	pending    [idsPerConn]*pendingRequest
-	freeIDs    []byte // identifiers, the one longest unused first: an answer that is late finds nobody
+	freeIDs    []byte // least recently used first, so that a late response matches no request
 	closed     bool
 }
 
-// pendingRequest is one request and who waits for its answer.
+// pendingRequest is a RADIUS request that holds an Identifier on a connection and awaits its response.
 type pendingRequest struct {
 	*serverConn
 	id             byte
 	request        *request
-	done           chan exchangeResult // has room for one
-	discarded      int                 // packets that were no answers
-	lastDiscardErr error               // what was wrong with the last of them
+	done           chan exchangeResult // has capacity 1
+	discarded      int                 // number of invalid responses received
+	lastDiscardErr error               // why the last invalid response was discarded
 }
 
 type exchangeResult struct {
@@ -44,7 +44,7 @@ type exchangeResult struct {
 	err error
 }
 
-// finish tells who waits. Only the first call of it counts.
+// finish delivers the result to the waiting caller. Only the first call has an effect.
 func (c *pendingRequest) finish(o exchangeResult) {
 	select {
 	case c.done <- o:
@@ -59,7 +59,7 @@ func newServerConn(conn net.Conn, stream bool) *serverConn {
 	}
 	buf := make([]byte, maxPacketLen)
 	l.readPacket = func() ([]byte, error) {
-		n, err := conn.Read(buf) // a longer datagram is cut, which its length tells
+		n, err := conn.Read(buf) // an oversized datagram is truncated, which the Length field reveals
 		return buf[:n], err
 	}
 	if stream {
@@ -69,7 +69,7 @@ func newServerConn(conn net.Conn, stream bool) *serverConn {
 	return l
 }
 
-// readStreamPacket reads a packet of a stream: RFC 6613, 2.6.
+// readStreamPacket reads one RADIUS packet from a byte stream, framed by its Length field (RFC 6613, section 2.6).
 func readStreamPacket(r io.Reader, buf []byte) ([]byte, error) {
 	if _, err := io.ReadFull(r, buf[:authenticatorOffset]); err != nil {
 		return nil, err
@@ -82,16 +82,16 @@ func readStreamPacket(r io.Reader, buf []byte) ([]byte, error) {
 	return buf[:length], err
 }
 
-// extendIdleDeadline puts off the end of a line that is not used. An error means that it has ended already, which who waits
-// for its packets sees.
+// extendIdleDeadline resets the connection's idle timeout. The error is ignored: it means that the connection is
+// closed, which readLoop detects.
 func (l *serverConn) extendIdleDeadline() { l.conn.SetReadDeadline(time.Now().Add(idleTimeout)) }
 
-// isUnreachable says whether the network told that a datagram found no server.
+// isUnreachable reports whether err means that the port, host or network of a datagram's destination is unreachable.
 func isUnreachable(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// readLoop gives the packets of l to those who wait for them, until l ends.
+// readLoop delivers the packets from l to their pending requests until l is closed or idle.
 func (s *radiusServer) readLoop(l *serverConn) {
 	for {
 		packet, err := l.readPacket()
@@ -109,8 +109,8 @@ func (s *radiusServer) readLoop(l *serverConn) {
 	}
 }
 
-// deliver gives a packet to the request it answers. One that answers none counts, and nothing else: who sent
-// it may not have been the server.
+// deliver verifies a response and passes it to the matching request. An invalid packet is only counted, because it may
+// be spoofed.
 func (s *radiusServer) deliver(l *serverConn, packet []byte) {
 	var c *pendingRequest
 	if len(packet) >= headerLen {
@@ -140,7 +140,7 @@ func (s *radiusServer) discard(c *pendingRequest, err error) {
 	}
 }
 
-// handleUnreachable ends what waits on l: nobody listens there.
+// handleUnreachable marks the server down and fails all pending requests on l.
 func (s *radiusServer) handleUnreachable(l *serverConn, err error) {
 	s.markDown(err)
 	s.mu.Lock()
@@ -156,10 +156,11 @@ func (l *serverConn) failPending(err error) {
 	}
 }
 
-// errConnClosed says that a line ended before the answer came. Another may have it.
-var errConnClosed = errors.New("the connection ended")
+// errConnClosed reports that a connection was closed before the response arrived. The request can be retried on another
+// connection.
+var errConnClosed = errors.New("connection closed before a response arrived")
 
-// closeConn takes l out of use.
+// closeConn closes l, removes it from the server and fails its pending requests.
 func (s *radiusServer) closeConn(l *serverConn, err error) {
 	l.conn.Close()
 	s.mu.Lock()

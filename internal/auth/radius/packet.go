@@ -15,53 +15,55 @@ import (
 	"layeh.com/radius/rfc3162"
 )
 
-// signingPolicy is what an answer without a Message-Authenticator is worth (RFC 3579, 3.2). One that has it must have
-// the right one in any case. Without it a stranger between the two can turn a Reject into an Accept: CVE-2024-3596.
+// signingPolicy determines whether a response without a Message-Authenticator (RFC 3579, section 3.2) is accepted. If
+// the attribute is present, it must always be valid. Without it, an on-path attacker can turn an Access-Reject into an
+// Access-Accept (CVE-2024-3596).
 type signingPolicy uint8
 
 const (
-	signingRequired signingPolicy = iota // nothing
-	signingAuto                          // as much as another, until the server has sent one that has it
-	signingOptional                      // as much as another
+	signingRequired signingPolicy = iota // discard unsigned responses
+	signingAuto                          // accept them until the server has sent a signed response
+	signingOptional                      // always accept them
 )
 
-// The parts of a packet: RFC 2865, 3.
+// Sizes and offsets in a RADIUS packet, in bytes (RFC 2865, section 3).
 const (
 	headerLen           = 20
 	maxPacketLen        = codec.MaxPacketLength
-	authenticatorOffset = 4 // where its 16 bytes begin
+	authenticatorOffset = 4 // the Authenticator field is 16 bytes long
 	signatureOffset     = headerLen + 2
 )
 
-// What is wrong with packets that are no answers. Nobody is told but the log: the true answer may still come.
+// Reasons for discarding a received packet. They are only logged and do not fail the request, because the genuine
+// response may still arrive.
 var (
-	errTruncated             = errors.New("it is cut short")
-	errMalformed             = errors.New("its attributes are malformed")
-	errUnknownID             = errors.New("it answers no request that waits")
-	errResponseAuthenticator = errors.New("its Response Authenticator is wrong: is the secret the same on both sides?")
-	errMessageAuthenticator  = errors.New("its Message-Authenticator is wrong: is the secret the same on both sides?")
-	errUnsigned              = errors.New("it has no Message-Authenticator: let the server send one, or say message_authenticator=auto")
-	errUnexpectedCode        = errors.New("it is of a kind that no request asks for")
+	errTruncated             = errors.New("packet is truncated")
+	errMalformed             = errors.New("packet has malformed attributes")
+	errUnknownID             = errors.New("packet matches no pending request")
+	errResponseAuthenticator = errors.New("invalid Response Authenticator; check that the shared secret matches the server's")
+	errMessageAuthenticator  = errors.New("invalid Message-Authenticator; check that the shared secret matches the server's")
+	errUnsigned              = errors.New("response has no Message-Authenticator; enable it on the server or set message_authenticator=auto")
+	errUnexpectedCode        = errors.New("unexpected RADIUS packet code")
 )
 
-// request is a packet that waits for its answer.
+// request is an encoded RADIUS request with the state that is needed to verify its response.
 type request struct {
-	wire         []byte // what is sent, each time
+	wire         []byte // encoded packet, identical for every retransmission
 	secret       []byte
-	status       bool                        // Status-Server: the answer says nothing but that the server is there
-	verifyServer func(a *codec.Packet) error // whether an Access-Accept shows that the server knows the password; nil: no matter
+	status       bool                        // a Status-Server request, whose response shows only that the server is up
+	verifyServer func(a *codec.Packet) error // checks that an Access-Accept proves knowledge of the password; may be nil
 }
 
-// newPacket begins a request. Its Message-Authenticator comes first: what follows it cannot be chosen to make two
-// packets of the same MD5.
+// newPacket creates a request with a placeholder Message-Authenticator. The attribute comes first, so that an attacker
+// cannot choose the later attributes to produce an MD5 collision.
 func newPacket(code codec.Code, id byte, secret []byte) *codec.Packet {
-	p := codec.New(code, secret) // with a Request Authenticator of the system's random source
+	p := codec.New(code, secret) // takes the Request Authenticator from crypto/rand
 	p.Identifier = id
 	p.Add(rfc2869.MessageAuthenticator_Type, make(codec.Attribute, md5.Size))
 	return p
 }
 
-// sign encodes the request p.
+// sign encodes the request p and fills in its Message-Authenticator.
 func sign(p *codec.Packet) ([]byte, error) {
 	wire, err := p.Encode()
 	if err != nil {
@@ -73,7 +75,7 @@ func sign(p *codec.Packet) ([]byte, error) {
 	return wire, nil
 }
 
-// newStatusRequest asks a server whether it is there: RFC 5997.
+// newStatusRequest creates a Status-Server request (RFC 5997), which checks that a server is up.
 func newStatusRequest(id byte, secret []byte, local net.Addr) (*request, error) {
 	p := newPacket(codec.CodeStatusServer, id, secret)
 	if err := addNASAddress(p, ipFromAddr(local)); err != nil {
@@ -83,7 +85,8 @@ func newStatusRequest(id byte, secret []byte, local net.Addr) (*request, error) 
 	return &request{wire: wire, secret: secret, status: true}, err
 }
 
-// addNASAddress says who asks. RFC 2865 wants it, or a NAS-Identifier, in each request.
+// addNASAddress adds NAS-IP-Address or NAS-IPv6-Address to p. RFC 2865 requires an address or a NAS-Identifier in every
+// request.
 func addNASAddress(p *codec.Packet, ip net.IP) error {
 	if ip.To4() != nil {
 		return rfc2865.NASIPAddress_Add(p, ip)
@@ -101,14 +104,14 @@ func ipFromAddr(a net.Addr) net.IP {
 	return net.IPv4zero
 }
 
-// response is a packet that was proven to be the answer to a request.
+// response is a RADIUS packet that has been verified as the response to a request.
 type response struct {
 	*codec.Packet
-	signed bool // it had a Message-Authenticator
+	signed bool // the packet had a valid Message-Authenticator
 }
 
-// verifyResponse reads an answer to q. It takes none that somebody without the secret could have made; with requiresMessageAuthenticator
-// also none without a Message-Authenticator.
+// verifyResponse parses b and checks that it is a response to q from a server that has the shared secret. If needSigned
+// is true, it also requires a Message-Authenticator.
 func (q *request) verifyResponse(b []byte, needSigned bool) (response, error) {
 	if len(b) < headerLen {
 		return response{}, errTruncated
@@ -117,7 +120,7 @@ func (q *request) verifyResponse(b []byte, needSigned bool) (response, error) {
 	if length < headerLen || length > maxPacketLen || length > len(b) {
 		return response{}, errTruncated
 	}
-	b = b[:length] // what comes behind is padding, and in no digest
+	b = b[:length] // bytes past Length are padding, which no digest covers
 	if b[1] != q.wire[1] {
 		return response{}, errUnknownID
 	}
@@ -143,7 +146,7 @@ func (q *request) verifyResponse(b []byte, needSigned bool) (response, error) {
 	return response{}, errUnexpectedCode
 }
 
-// responseAuthenticator is what the Response Authenticator of the answer b must be: RFC 2865, 3.
+// responseAuthenticator computes the expected Response Authenticator of the response b (RFC 2865, section 3).
 func (q *request) responseAuthenticator(b []byte) (sum [md5.Size]byte) {
 	h := md5.New()
 	h.Write(b[:authenticatorOffset])
@@ -154,8 +157,8 @@ func (q *request) responseAuthenticator(b []byte) (sum [md5.Size]byte) {
 	return sum
 }
 
-// verifyMessageAuthenticator says whether the answer b has a Message-Authenticator. It is an error if that is wrong, or there are
-// two. The attributes of b are well formed.
+// verifyMessageAuthenticator reports whether the response b has a Message-Authenticator. It returns an error if the
+// attribute is invalid or occurs twice. The attributes of b must be well formed.
 func (q *request) verifyMessageAuthenticator(b []byte) (bool, error) {
 	at := 0
 	for i := headerLen; i < len(b); i += int(b[i+1]) {
@@ -182,7 +185,7 @@ func (q *request) verifyMessageAuthenticator(b []byte) (bool, error) {
 	return true, nil
 }
 
-// values are the values of the attributes of one type, in their order.
+// values returns the values of all attributes of type t, in packet order.
 func (a response) values(t codec.Type) (values []string) {
 	for _, avp := range a.Attributes {
 		if avp.Type == t {
@@ -192,7 +195,7 @@ func (a response) values(t codec.Type) (values []string) {
 	return values
 }
 
-// addAttribute puts an attribute into p. The library would leave out one that is too long without a word.
+// addAttribute adds an attribute to p, or returns an error if it is too long. The library would drop it silently.
 func addAttribute(p *codec.Packet, t codec.Type, value []byte) error {
 	attribute, err := codec.NewBytes(value)
 	if err != nil {

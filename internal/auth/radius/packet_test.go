@@ -24,12 +24,12 @@ const secret = "testing-secret-of-24-byte"
 
 var localAddr = &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1}
 
-// rawAttribute is one as it stands in a packet.
+// rawAttribute encodes an attribute in wire format.
 func rawAttribute(t codec.Type, value string) []byte {
 	return append([]byte{byte(t), byte(len(value) + 2)}, value...)
 }
 
-// respond is what a server that knows the secret answers to a request.
+// respond builds the response that a server with the given shared secret would send to request.
 func respond(request []byte, code codec.Code, signed bool, secret string, attributes ...[]byte) []byte {
 	b := slices.Concat([]byte{byte(code), request[1], 0, 0}, request[authenticatorOffset:headerLen])
 	if signed {
@@ -45,7 +45,7 @@ func respond(request []byte, code codec.Code, signed bool, secret string, attrib
 	return rehash(b, request, secret)
 }
 
-// signedTwice is an answer with two Message-Authenticators, of which the last is right.
+// signedTwice builds a response with two Message-Authenticators, of which the second is valid.
 func signedTwice(request []byte) []byte {
 	zeros := rawAttribute(rfc2869.MessageAuthenticator_Type, string(make([]byte, md5.Size)))
 	b := respond(request, codec.CodeAccessAccept, false, secret, zeros, zeros)
@@ -56,7 +56,7 @@ func signedTwice(request []byte) []byte {
 	return rehash(b, request, secret)
 }
 
-// rehash gives the answer b the right Response Authenticator, in place.
+// rehash recomputes the Response Authenticator of b in place.
 func rehash(b, request []byte, secret string) []byte {
 	sum := md5.Sum(slices.Concat(b[:authenticatorOffset], request[authenticatorOffset:headerLen], b[headerLen:], []byte(secret)))
 	copy(b[authenticatorOffset:], sum[:])
@@ -82,7 +82,7 @@ func testRequest(t testing.TB, b *Backend) *request {
 	return q
 }
 
-// What is sent can be read by a server, and is signed before all else.
+// An Access-Request has the expected attributes, and a valid Message-Authenticator as the first one.
 func TestAccessRequestEncoding(t *testing.T) {
 	b := testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret+",nas_port=9,nas_id=me,called=front")
 	q := testRequest(t, b)
@@ -131,42 +131,42 @@ func TestVerifyResponse(t *testing.T) {
 	answer := func(signed bool) []byte { return respond(q.wire, codec.CodeAccessAccept, signed, secret, group) }
 	for name, tt := range map[string]struct {
 		packet                     []byte
-		wantRequired, wantOptional error // with requiresMessageAuthenticator, and without
+		wantRequired, wantOptional error // with and without needSigned
 	}{
-		"signed":                  {answer(true), nil, nil},
-		"unsigned":                {answer(false), errUnsigned, nil},
-		"padding behind":          {append(answer(true), 0, 1, 2), nil, nil},
-		"nothing":                 {nil, errTruncated, errTruncated},
-		"cut":                     {answer(true)[:30], errTruncated, errTruncated},
-		"length below the head":   {rehash(append([]byte{2, 7, 0, 19}, make([]byte, 16)...), q.wire, secret), errTruncated, errTruncated},
-		"length beyond all":       {append([]byte{2, 7, 255, 255}, make([]byte, 70000)...), errTruncated, errTruncated},
-		"another identifier":      {rehash(func() []byte { b := answer(true); b[1]++; return b }(), q.wire, secret), errUnknownID, errUnknownID},
-		"another secret":          {respond(q.wire, codec.CodeAccessAccept, true, "other"), errResponseAuthenticator, errResponseAuthenticator},
-		"code changed":            {func() []byte { b := answer(true); b[0] = 3; return b }(), errResponseAuthenticator, errResponseAuthenticator},
-		"code changed and hashed": {rehash(func() []byte { b := answer(true); b[0] = 3; return b }(), q.wire, secret), errMessageAuthenticator, errMessageAuthenticator},
-		"signature changed":       {respond(q.wire, codec.CodeAccessAccept, false, secret, signature), errMessageAuthenticator, errMessageAuthenticator},
-		"two signatures":          {signedTwice(q.wire), errMessageAuthenticator, errMessageAuthenticator},
-		"short signature":         {respond(q.wire, codec.CodeAccessAccept, false, secret, rawAttribute(rfc2869.MessageAuthenticator_Type, "x")), errMessageAuthenticator, errMessageAuthenticator},
-		"attribute of no length":  {respond(q.wire, codec.CodeAccessAccept, true, secret, []byte{25, 0}), errMalformed, errMalformed},
-		"attribute beyond":        {respond(q.wire, codec.CodeAccessAccept, true, secret, []byte{25, 9, 1}), errMalformed, errMalformed},
-		"another kind":            {respond(q.wire, 11, true, secret), nil, nil}, // Access-Challenge
-		"accounting":              {respond(q.wire, codec.CodeAccountingResponse, true, secret), errUnexpectedCode, errUnexpectedCode},
+		"signed":                       {answer(true), nil, nil},
+		"unsigned":                     {answer(false), errUnsigned, nil},
+		"trailing padding":             {append(answer(true), 0, 1, 2), nil, nil},
+		"nothing":                      {nil, errTruncated, errTruncated},
+		"truncated":                    {answer(true)[:30], errTruncated, errTruncated},
+		"length shorter than header":   {rehash(append([]byte{2, 7, 0, 19}, make([]byte, 16)...), q.wire, secret), errTruncated, errTruncated},
+		"length over maximum":          {append([]byte{2, 7, 255, 255}, make([]byte, 70000)...), errTruncated, errTruncated},
+		"another identifier":           {rehash(func() []byte { b := answer(true); b[1]++; return b }(), q.wire, secret), errUnknownID, errUnknownID},
+		"another secret":               {respond(q.wire, codec.CodeAccessAccept, true, "other"), errResponseAuthenticator, errResponseAuthenticator},
+		"code changed":                 {func() []byte { b := answer(true); b[0] = 3; return b }(), errResponseAuthenticator, errResponseAuthenticator},
+		"code changed and hashed":      {rehash(func() []byte { b := answer(true); b[0] = 3; return b }(), q.wire, secret), errMessageAuthenticator, errMessageAuthenticator},
+		"signature changed":            {respond(q.wire, codec.CodeAccessAccept, false, secret, signature), errMessageAuthenticator, errMessageAuthenticator},
+		"two signatures":               {signedTwice(q.wire), errMessageAuthenticator, errMessageAuthenticator},
+		"short signature":              {respond(q.wire, codec.CodeAccessAccept, false, secret, rawAttribute(rfc2869.MessageAuthenticator_Type, "x")), errMessageAuthenticator, errMessageAuthenticator},
+		"attribute of no length":       {respond(q.wire, codec.CodeAccessAccept, true, secret, []byte{25, 0}), errMalformed, errMalformed},
+		"attribute past end of packet": {respond(q.wire, codec.CodeAccessAccept, true, secret, []byte{25, 9, 1}), errMalformed, errMalformed},
+		"challenge":                    {respond(q.wire, 11, true, secret), nil, nil}, // Access-Challenge
+		"accounting":                   {respond(q.wire, codec.CodeAccountingResponse, true, secret), errUnexpectedCode, errUnexpectedCode},
 	} {
 		for _, c := range []struct {
 			wantRequired bool
 			want         error
 		}{{true, tt.wantRequired}, {false, tt.wantOptional}} {
 			if _, err := q.verifyResponse(tt.packet, c.wantRequired); !errors.Is(err, c.want) {
-				t.Errorf("%s, signature needed %v: judge = %v, want %v", name, c.wantRequired, err, c.want)
+				t.Errorf("%s, signature needed %v: verifyResponse = %v, want %v", name, c.wantRequired, err, c.want)
 			}
 		}
 	}
 	if a, err := q.verifyResponse(answer(true), true); err != nil || !a.signed || a.Code != codec.CodeAccessAccept || !slices.Equal(a.values(rfc2865.Class_Type), []string{"staff"}) {
-		t.Errorf("judge = %+v, %v", a, err)
+		t.Errorf("verifyResponse = %+v, %v", a, err)
 	}
 }
 
-// No bit of an answer can be changed on the way.
+// Flipping any single bit of a signed response makes it invalid.
 func TestAnyFlippedBitInvalidatesResponse(t *testing.T) {
 	q := testRequest(t, testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret))
 	good := respond(q.wire, codec.CodeAccessReject, true, secret, rawAttribute(rfc2865.Class_Type, "staff"))
@@ -174,7 +174,7 @@ func TestAnyFlippedBitInvalidatesResponse(t *testing.T) {
 		bad := slices.Clone(good)
 		bad[bit/8] ^= 1 << (bit % 8)
 		if _, err := q.verifyResponse(bad, true); err == nil {
-			t.Errorf("an answer with bit %d of byte %d changed counts", bit%8, bit/8)
+			t.Errorf("response with bit %d of byte %d flipped was accepted", bit%8, bit/8)
 		}
 	}
 }
@@ -200,12 +200,12 @@ func TestProtocolRejectsUnsupportedCredentials(t *testing.T) {
 		{"mschapv2", "alic\xff", "x", false},
 	} {
 		if reason := protocols[tt.proto].rejectReason(tt.user, tt.password); (reason == "") != tt.fit {
-			t.Errorf("%s of %.20q, %.20q is unfit because %q, want fit %v", tt.proto, tt.user, tt.password, reason, tt.fit)
+			t.Errorf("%s of %.20q, %.20q has reject reason %q, want accepted: %v", tt.proto, tt.user, tt.password, reason, tt.fit)
 		}
 	}
 }
 
-// An accepted user's groups are text that nothing else can be mistaken for.
+// Group names that are empty, are not UTF-8, or contain a comma or control character are dropped.
 func TestAcceptResultFiltersGroups(t *testing.T) {
 	b := testBackend(t, "realm=R,server=127.0.0.1:1812,secret="+secret+",groups=class|filter-id")
 	q := testRequest(t, b)
@@ -221,11 +221,11 @@ func TestAcceptResultFiltersGroups(t *testing.T) {
 		t.Errorf("accepted = %+v", r)
 	}
 	if left := time.Until(r.Until); left <= 9*time.Second || left > 10*time.Second {
-		t.Errorf("it is remembered for %v, want 10s", left)
+		t.Errorf("result expires in %v, want 10s", left)
 	}
 }
 
-// Whatever answers are made of, and whoever made them, nothing panics, and none counts that has no signature.
+// No response may cause a panic, and an unsigned response must never be accepted.
 func FuzzResponse(f *testing.F) {
 	b, _, err := newBackend("realm=R,server=127.0.0.1:1812,proto=mschapv2,groups=class|filter-id,secret=" + secret)
 	if err != nil {
@@ -247,10 +247,10 @@ func FuzzResponse(f *testing.F) {
 			return
 		}
 		if !made || !signed {
-			t.Fatalf("the answer %x counts", packet)
+			t.Fatalf("unsigned response %x was accepted", packet)
 		}
 		if a.Code == codec.CodeAccessAccept && q.verifyServer(a.Packet) == nil {
-			t.Fatalf("the answer %x proves a password", packet)
+			t.Fatalf("response %x passed MS-CHAPv2 server authentication", packet)
 		}
 		for _, group := range b.acceptResult("alice", a).Groups {
 			if !isValidName(group) || strings.Contains(group, ",") {
@@ -260,7 +260,7 @@ func FuzzResponse(f *testing.F) {
 	})
 }
 
-// The packets of a stream are found again, however they come, and a wrong length ends it.
+// Packets are extracted from a stream unchanged, and an invalid Length stops the reader.
 func FuzzReadStreamPacket(f *testing.F) {
 	f.Add([]byte{2, 0, 0, 20})
 	f.Add(slices.Concat([]byte{2, 0, 0, 20}, make([]byte, 16), []byte{3, 1, 0, 21}, make([]byte, 17)))

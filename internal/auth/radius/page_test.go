@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// The example of docs/auth.md, with a dead server before the real one.
+// Runs the example from docs/auth.md with an unreachable first server.
 func TestDocsExample(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	file := filepath.Join(t.TempDir(), "radius.secret")

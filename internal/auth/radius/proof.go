@@ -14,11 +14,12 @@ import (
 	"layeh.com/radius/vendors/microsoft"
 )
 
-// authProtocol is how a request proves that the user knows the password.
+// authProtocol describes how a password is conveyed in an Access-Request: PAP, CHAP or MS-CHAPv2.
 type authProtocol struct {
-	maxPasswordBytes int  // bytes of a password that it can carry
-	utf8             bool // it carries no password that is not valid UTF-8
-	// addCredentials puts the proof into p. What it returns, if anything, checks the server's own.
+	maxPasswordBytes int  // longest password that the protocol supports
+	utf8             bool // credentials must be valid UTF-8
+	// addCredentials adds the password attributes to p. If the protocol authenticates the server too, it returns a
+	// function that verifies the Access-Accept.
 	addCredentials func(p *codec.Packet, user, password string) (verifyServer func(a *codec.Packet) error, err error)
 }
 
@@ -28,26 +29,26 @@ var protocols = map[string]authProtocol{
 	"mschapv2": {maxPasswordBytes: 256, utf8: true, addCredentials: addMSCHAPv2},
 }
 
-// rejectReason says why a login is refused before anything is sent; "" if it is not.
+// rejectReason returns why the protocol cannot carry these credentials, or "" if it can.
 func (o authProtocol) rejectReason(user, password string) string {
 	switch {
 	case user == "" || password == "":
-		return "the user or the password is empty"
+		return "user name or password is empty"
 	case len(user) > 253:
-		return "the user has more than 253 bytes"
+		return "user name is longer than 253 bytes"
 	case len(password) > o.maxPasswordBytes:
-		return "the password is longer than the protocol can carry"
+		return "password is too long for the configured RADIUS protocol"
 	case strings.ContainsFunc(user+password, func(c rune) bool { return c < ' ' || c == 0x7f }):
-		return "the user or the password has a control byte in it"
+		return "user name or password contains a control character"
 	case o.utf8 && !(utf8.ValidString(user) && utf8.ValidString(password)):
-		return "the user or the password is not UTF-8"
+		return "user name or password is invalid UTF-8"
 	}
 	return ""
 }
 
-// addPAP hides the password under the secret: RFC 2865, 5.2.
+// addPAP adds a User-Password attribute, hidden with the shared secret (RFC 2865, section 5.2).
 func addPAP(p *codec.Packet, _, password string) (func(*codec.Packet) error, error) {
-	padded := make([]byte, (len(password)+15)/16*16) // the library reads 16 bytes of it, whatever its length
+	padded := make([]byte, (len(password)+15)/16*16) // the library reads 16 bytes even from a shorter password
 	copy(padded, password)
 	hidden, err := codec.NewUserPassword(padded, p.Secret, p.Authenticator[:])
 	if err != nil {
@@ -56,10 +57,11 @@ func addPAP(p *codec.Packet, _, password string) (func(*codec.Packet) error, err
 	return nil, addAttribute(p, rfc2865.UserPassword_Type, hidden)
 }
 
-// addCHAP answers a challenge of our own: RFC 2865, 5.3 and 5.40. The server must have the password in clear text.
+// addCHAP adds a random CHAP-Challenge and the matching CHAP-Password (RFC 2865, sections 5.3 and 5.40). The server
+// must store the password in plaintext.
 func addCHAP(p *codec.Packet, _, password string) (func(*codec.Packet) error, error) {
 	random := make([]byte, 17)
-	rand.Read(random) // it never fails
+	rand.Read(random) // never returns an error
 	id, challenge := random[:1:1], random[1:]
 	h := md5.New()
 	h.Write(id)
@@ -70,15 +72,16 @@ func addCHAP(p *codec.Packet, _, password string) (func(*codec.Packet) error, er
 		addAttribute(p, rfc2865.CHAPChallenge_Type, challenge))
 }
 
-var errServerNotAuthenticated = errors.New("the server accepts, and does not prove that it knows the password")
+var errServerNotAuthenticated = errors.New("RADIUS server sent Access-Accept without a valid MS-CHAP2-Success attribute")
 
-// addMSCHAPv2 is RFC 2759 in the attributes of RFC 2548, 2.3. The server proves that it knows the password, too.
+// addMSCHAPv2 adds MS-CHAPv2 credentials (RFC 2759), encoded as in RFC 2548, section 2.3. The returned function
+// verifies that the server also knows the password.
 func addMSCHAPv2(p *codec.Packet, user, password string) (func(*codec.Packet) error, error) {
 	random := make([]byte, 33)
-	rand.Read(random) // it never fails
+	rand.Read(random) // never returns an error
 	id, challenge, peer := random[0], random[1:17], random[17:]
 	if _, bare, ok := strings.Cut(user, `\`); ok {
-		user = bare // the digests are of the name without its domain: RFC 2759, 4
+		user = bare // the challenge hash uses the user name without its domain (RFC 2759, section 4)
 	}
 	nt, err := rfc2759.GenerateNTResponse(challenge, peer, []byte(user), []byte(password))
 	if err != nil {

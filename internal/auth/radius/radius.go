@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Menu is what rules can name.
+// Registry returns the radius and radius-next actions.
 func Menu(s *auth.Stack) router.Menu { return s.Menu(map[string]auth.Build{"radius": build}) }
 
 func build(args string, s *router.Scope) (auth.Authenticator, error) {
@@ -29,8 +29,8 @@ func build(args string, s *router.Scope) (auth.Authenticator, error) {
 	return b, nil
 }
 
-// Backend is the servers of one rule, which know the same users: the first one that is alive is asked. It serves
-// many requests at once.
+// Backend is the auth.Authenticator of one radius rule. Its servers must all know the same users; a login goes to the
+// first one that is up. Backend is safe for concurrent use.
 type Backend struct {
 	auth.Common
 	ruleOptions
@@ -45,8 +45,8 @@ func (b *Backend) Challenge() string {
 	return auth.BasicChallenge(b.realm)
 }
 
-// Authenticate implements auth.Authenticator. An Access-Challenge is a Reject: a browser cannot answer it. No
-// attribute of an answer is ever part of Reason.
+// Authenticate implements auth.Authenticator. It treats an Access-Challenge as a Reject, because a browser cannot
+// respond to one. Reason never contains attributes of the response.
 func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Result {
 	if reason := b.protocol.rejectReason(c.User, c.Password); reason != "" {
 		return auth.Result{Reason: reason}
@@ -58,9 +58,9 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	case err != nil:
 		return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}
 	case a.Code == codec.CodeAccessReject:
-		return auth.Result{Reason: "the server refuses"}
+		return auth.Result{Reason: "RADIUS server sent Access-Reject"}
 	case a.Code != codec.CodeAccessAccept:
-		return auth.Result{Reason: "the server has a further question (Access-Challenge)"}
+		return auth.Result{Reason: "RADIUS server sent Access-Challenge, which is not supported"}
 	}
 	if q.verifyServer != nil {
 		if err := q.verifyServer(a.Packet); err != nil {
@@ -70,7 +70,7 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	return b.acceptResult(c.User, a)
 }
 
-// newAccessRequest is the Access-Request.
+// newAccessRequest builds the signed Access-Request for a login.
 func (b *Backend) newAccessRequest(c auth.Credentials, id byte, secret []byte, local net.Addr) (*request, error) {
 	p := newPacket(codec.CodeAccessRequest, id, secret)
 	if err := addAttribute(p, rfc2865.UserName_Type, []byte(c.User)); err != nil {
@@ -87,7 +87,7 @@ func (b *Backend) newAccessRequest(c auth.Credentials, id byte, secret []byte, l
 	return &request{wire: wire, secret: secret, verifyServer: verifyServer}, err
 }
 
-// acceptResult is what an Access-Accept says of the user.
+// acceptResult converts an Access-Accept to a Result, with the user name, groups and Session-Timeout that it contains.
 func (b *Backend) acceptResult(user string, a response) auth.Result {
 	r := auth.Result{Outcome: auth.Accept, User: user}
 	if names := a.values(rfc2865.UserName_Type); len(names) == 1 && isValidName(names[0]) {
@@ -106,8 +106,8 @@ func (b *Backend) acceptResult(user string, a response) auth.Result {
 	return r
 }
 
-// sendWithFailover asks the servers that are alive one after the other, each for its share of the time, or gives those that
-// are dead their chance.
+// sendWithFailover sends a request to each candidate server in turn until one responds. Each server gets an equal share
+// of the remaining time.
 func (b *Backend) sendWithFailover(ctx context.Context, login func(*radiusServer) requestBuilder) (*request, response, error) {
 	end := time.Now().Add(b.timeLeft(ctx))
 	servers, failures := b.candidates(login)
@@ -125,7 +125,8 @@ func (b *Backend) sendWithFailover(ctx context.Context, login func(*radiusServer
 	return nil, response{}, fmt.Errorf("radius: %s", strings.Join(failures, "; "))
 }
 
-// timeLeft ends before ctx does, so that there is time to say why.
+// timeLeft returns the time available for a request. It is slightly shorter than the deadline of ctx, so that the
+// caller can still report the specific error.
 func (b *Backend) timeLeft(ctx context.Context) time.Duration {
 	left := b.Timeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -134,8 +135,9 @@ func (b *Backend) timeLeft(ctx context.Context) time.Duration {
 	return left * 19 / 20
 }
 
-// candidates are the servers to ask: those that are alive, while dead ones have their chance beside; else the dead
-// ones whose chance this is. why is what keeps out the others.
+// candidates returns the servers to try, and an error message for each one that is skipped. If any server is up, it
+// returns those that are, and probes failed servers in the background. Otherwise it returns the failed servers that are
+// due for a probe.
 func (b *Backend) candidates(login func(*radiusServer) requestBuilder) (alive []*radiusServer, failures []string) {
 	var probes []*radiusServer
 	for _, s := range b.servers {
@@ -157,8 +159,8 @@ func (b *Backend) candidates(login func(*radiusServer) requestBuilder) (alive []
 	return alive, failures
 }
 
-// Probe says whether any of the servers is there: it asks those that know Status-Server, and believes of the
-// others what the last logins showed.
+// Probe returns nil if at least one server is up. With status_server=on it sends Status-Server requests; otherwise it
+// relies on the state observed during recent logins.
 func (b *Backend) Probe(ctx context.Context) error {
 	var failures []string
 	for _, s := range b.servers {
@@ -171,7 +173,7 @@ func (b *Backend) Probe(ctx context.Context) error {
 	return fmt.Errorf("radius: %s", strings.Join(failures, "; "))
 }
 
-// Servers are those of the rule, in its order.
+// Servers returns the health of each server, in the order of the rule.
 func (b *Backend) Servers() (all []*auth.ServerHealth) {
 	for _, s := range b.servers {
 		all = append(all, s.health)
@@ -179,7 +181,7 @@ func (b *Backend) Servers() (all []*auth.ServerHealth) {
 	return all
 }
 
-// Close ends what is asked, and returns when it has ended.
+// Close aborts all pending requests, closes the sockets and waits for background goroutines to exit.
 func (b *Backend) Close() error {
 	var all sync.WaitGroup
 	for _, s := range b.servers {

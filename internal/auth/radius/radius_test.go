@@ -35,7 +35,7 @@ func login(b *Backend, user, password string) auth.Result {
 	return b.Authenticate(context.Background(), auth.Credentials{User: user, Password: password, Remote: "192.0.2.1"})
 }
 
-// ruleArgs is the arguments for a server, with more of them.
+// ruleArgs returns the arguments of a radius rule for server, with the test secret and any further options.
 func ruleArgs(server string, more ...string) string {
 	return "realm=R,server=" + server + "," + strings.Join(append(more, "secret="+secret), ",")
 }
@@ -83,7 +83,7 @@ func TestEveryProtocol(t *testing.T) {
 	}
 }
 
-// Through the whole stack a browser sees the right status.
+// Accept, Reject and Unavailable reach the HTTP client as 200, 401 and 503.
 func TestStatusCodesThroughRouter(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	unusedAddr := testenv.Addr(t)
@@ -111,7 +111,7 @@ func TestStatusCodesThroughRouter(t *testing.T) {
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, req)
 		if w.Code != tt.status || tt.body != "" && w.Body.String() != tt.body {
-			t.Errorf("%s is answered %d %q, want %d %q", tt.user, w.Code, w.Body, tt.status, tt.body)
+			t.Errorf("%s returned %d %q, want %d %q", tt.user, w.Code, w.Body, tt.status, tt.body)
 		}
 		if want := map[bool]string{true: `Basic realm="R"`}[tt.status == 401]; w.Header().Get("WWW-Authenticate") != want {
 			t.Errorf("%d comes with the challenge %q, want %q", w.Code, w.Header().Get("WWW-Authenticate"), want)
@@ -119,7 +119,7 @@ func TestStatusCodesThroughRouter(t *testing.T) {
 	}
 }
 
-// The server is told where a login comes from, and may refuse it from elsewhere: it is asked for each client.
+// The server receives the client address and may decide based on it, so results are cached per address.
 func TestCacheIsPerClientAddress(t *testing.T) {
 	r := startRelay(t, startFreeRADIUS(t, false).strict)
 	stack := auth.New(auth.Config{})
@@ -136,7 +136,7 @@ func TestCacheIsPerClientAddress(t *testing.T) {
 		w := httptest.NewRecorder()
 		site.ServeHTTP(w, req)
 		if want := []int{1, 1, 2}[i]; w.Code != 204 || r.requestCount() != want {
-			t.Errorf("from %s: %d, and the server was asked %d times, want %d", from, w.Code, r.requestCount(), want)
+			t.Errorf("from %s: %d, and the server received %d requests, want %d", from, w.Code, r.requestCount(), want)
 		}
 	}
 }
@@ -153,42 +153,42 @@ func TestArgumentValidation(t *testing.T) {
 	}
 	good := file("good", secret+"\n", 0o600)
 	for args, want := range map[string]string{
-		"server=h:1,secret=" + secret:                                    "it needs realm=",
-		"realm=R,secret=" + secret:                                       "it needs server=HOST:1812",
-		"realm=R,transport=tls":                                          "it needs server=HOST:2083",
-		"realm=R,server=h:1":                                             "it needs secret=",
-		"realm=R,server=h:1,secret=":                                     "the secret is empty",
-		"realm=R,server=h:1,secret_file=" + file("empty", "\n", 0o600):   "the secret is empty",
-		"realm=R,server=h:1,secret_file=" + file("open", secret, 0o666):  "can be written by everybody",
+		"server=h:1,secret=" + secret:                                    "missing realm=",
+		"realm=R,secret=" + secret:                                       "missing server=HOST:1812",
+		"realm=R,transport=tls":                                          "missing server=HOST:2083",
+		"realm=R,server=h:1":                                             "missing secret=",
+		"realm=R,server=h:1,secret=":                                     "shared secret is empty",
+		"realm=R,server=h:1,secret_file=" + file("empty", "\n", 0o600):   "shared secret is empty",
+		"realm=R,server=h:1,secret_file=" + file("open", secret, 0o666):  "is world-writable",
 		"realm=R,server=h:1,secret_file=" + dir + "/none":                "no such file",
-		"realm=R,server=h:1,secret=x,secret_file=" + good:                "one is enough",
-		"realm=R,server=h,secret=" + secret:                              "server=h: it is HOST:PORT, such as HOST:1812",
-		"realm=R,server=h:0,secret=" + secret:                            "it is HOST:PORT",
-		"realm=R,server=h:1|,secret=" + secret:                           "it is HOST:PORT",
-		"realm=R,server=h:1|h:1,secret=" + secret:                        "h:1 is there twice",
-		"realm=R,server=h:radius,secret=" + secret:                       "it is HOST:PORT",
+		"realm=R,server=h:1,secret=x,secret_file=" + good:                "mutually exclusive",
+		"realm=R,server=h,secret=" + secret:                              "server=h: must be HOST:PORT, such as HOST:1812",
+		"realm=R,server=h:0,secret=" + secret:                            "must be HOST:PORT",
+		"realm=R,server=h:1|,secret=" + secret:                           "must be HOST:PORT",
+		"realm=R,server=h:1|h:1,secret=" + secret:                        "h:1 is specified twice",
+		"realm=R,server=h:radius,secret=" + secret:                       "must be HOST:PORT",
 		"realm=R,server=h:1,sekret=" + secret:                            "did you mean secret=?",
-		"realm=R,server=h:1,proto=eap,secret=" + secret:                  "it is one of chap, mschapv2, pap",
-		"realm=R,server=h:1,message_authenticator=no,secret=" + secret:   "it is require, auto or optional",
-		"realm=R,server=h:1,retries=11,secret=" + secret:                 "it is a number up to 10",
+		"realm=R,server=h:1,proto=eap,secret=" + secret:                  "must be one of chap, mschapv2, pap",
+		"realm=R,server=h:1,message_authenticator=no,secret=" + secret:   "must be require, auto or optional",
+		"realm=R,server=h:1,retries=11,secret=" + secret:                 "must be a number up to 10",
 		"realm=R,server=h:1,timeout=0,secret=" + secret:                  "timeout=0",
-		"realm=R,server=h:1,nas_port=-1,secret=" + secret:                "nas_port=-1: it is a number",
-		"realm=R,server=h:1,nas_address=host,secret=" + secret:           "it is an IP address",
-		"realm=R,server=h:1,groups=role,secret=" + secret:                "it is class, filter-id",
-		"realm=R,server=h:1,transport=tcp,secret=" + secret:              "it is udp or tls",
-		"realm=R,server=h:1,ca=/x,secret=" + secret:                      "are for transport=tls",
-		"realm=R,server=h:1,transport=tls,cert=/x":                       "belong together",
-		"realm=R,server=h:1,transport=tls,ca=" + good:                    "there is no certificate in it",
+		"realm=R,server=h:1,nas_port=-1,secret=" + secret:                "nas_port=-1: must be a number",
+		"realm=R,server=h:1,nas_address=host,secret=" + secret:           "must be an IP address",
+		"realm=R,server=h:1,groups=role,secret=" + secret:                "must be class, filter-id",
+		"realm=R,server=h:1,transport=tcp,secret=" + secret:              "must be udp or tls",
+		"realm=R,server=h:1,ca=/x,secret=" + secret:                      "require transport=tls",
+		"realm=R,server=h:1,transport=tls,cert=/x":                       "must be set together",
+		"realm=R,server=h:1,transport=tls,ca=" + good:                    "contains no PEM certificate",
 		"realm=R,server=h:1,transport=tls,cert=" + good + ",key=" + good: "cert= and key=",
-		"realm=R\x01,server=h:1,secret=" + secret:                        "control byte",
-		"realm=R,server=h:1,status_server=maybe,secret=" + secret:        "it is on or off",
+		"realm=R\x01,server=h:1,secret=" + secret:                        "control character",
+		"realm=R,server=h:1,status_server=maybe,secret=" + secret:        "must be on or off",
 	} {
 		_, _, err := newBackend(args)
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q is answered %v, want ...%s", args, err, want)
+			t.Errorf("%q returned %v, want ...%s", args, err, want)
 		}
 		if err != nil && strings.Contains(err.Error(), secret) {
-			t.Errorf("%q: the message has the secret in it: %v", args, err)
+			t.Errorf("%q: error contains the secret: %v", args, err)
 		}
 	}
 	for args, notices := range map[string]int{
@@ -211,8 +211,8 @@ func TestArgumentValidation(t *testing.T) {
 	}
 }
 
-// What a stranger between client and server can do never lets in who has the wrong password, and what does not
-// prove itself does not keep out who has the right one: the true answer comes behind.
+// An on-path attacker cannot get a wrong password accepted. Nor can forged packets block a correct password, because
+// the genuine response still arrives after them.
 func TestForgedResponsesAreDiscarded(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.strict)
@@ -220,7 +220,7 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 	accept := func(w *relaySession) []byte { return respond(w.request, codec.CodeAccessAccept, true, secret) }
 	for name, tt := range map[string]struct {
 		forge  func(w *relaySession, packet []byte) [][]byte
-		reason error // counted for each packet; nil: the kernel keeps it away
+		reason error // expected discard reason for each packet; nil skips the check
 	}{
 		"code flipped": {func(w *relaySession, packet []byte) [][]byte {
 			packet[0] = byte(codec.CodeAccessAccept)
@@ -241,11 +241,11 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 			p[1]++
 			return [][]byte{rehash(p, w.request, secret)}
 		}, errUnknownID},
-		"cut": {func(w *relaySession, packet []byte) [][]byte {
+		"truncated": {func(w *relaySession, packet []byte) [][]byte {
 			p := accept(w)
 			return [][]byte{p[:len(p)-1], p[:20], p[:1], {}}
 		}, nil},
-		"the request": {func(w *relaySession, packet []byte) [][]byte { return [][]byte{w.request} }, errResponseAuthenticator},
+		"reflected request": {func(w *relaySession, packet []byte) [][]byte { return [][]byte{w.request} }, errResponseAuthenticator},
 	} {
 		t.Run(name, func(t *testing.T) {
 			before := b.servers[0].discards(tt.reason)
@@ -260,9 +260,9 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 			if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
 				t.Errorf("the wrong password gives %+v", got)
 			}
-			r.requestCount() // the relay is done
+			r.requestCount() // synchronize with the relay
 			if got := b.servers[0].discards(tt.reason) - before; tt.reason != nil && got != packets {
-				t.Errorf("%d packets were passed over because %v, want %d", got, tt.reason, packets)
+				t.Errorf("%d packets were discarded with %v, want %d", got, tt.reason, packets)
 			}
 			if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 				t.Errorf("the right password gives %+v", got)
@@ -277,9 +277,9 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 		if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
 			t.Errorf("the wrong password gives %+v", got)
 		}
-		r.onResponse(func(w *relaySession, packet []byte) { w.sendToClient(accept(w)) }) // the same packet, so that it is known to be good
+		r.onResponse(func(w *relaySession, packet []byte) { w.sendToClient(accept(w)) }) // control: the same packet is accepted from the right port
 		if got := login(b, "alice", "wrong"); got.Outcome != auth.Accept {
-			t.Errorf("what should have convinced gives %+v", got)
+			t.Errorf("the same packet from the right port gives %+v", got)
 		}
 	})
 	t.Run("replayed", func(t *testing.T) {
@@ -299,7 +299,7 @@ func TestForgedResponsesAreDiscarded(t *testing.T) {
 			w.sendToClient(packet)
 		})
 		if got := login(b, "alice", "wrong"); got.Outcome != auth.Reject {
-			t.Errorf("an old answer lets in: %+v", got)
+			t.Errorf("a replayed response was accepted: %+v", got)
 		}
 	})
 }
@@ -310,23 +310,23 @@ func (s *radiusServer) discards(reason error) int {
 	return s.discarded[reason]
 }
 
-// What message_authenticator= says of servers that do not sign.
+// The message_authenticator= option determines whether unsigned responses are accepted.
 func TestMessageAuthenticatorPolicy(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.old)
-	reject := func(w *relaySession, packet []byte) { // behind what the server says, so that nobody waits for what does not come
+	reject := func(w *relaySession, packet []byte) { // follow up with a signed reject, so that the test need not wait for a timeout
 		w.sendToClient(packet)
 		w.sendToClient(respond(w.request, codec.CodeAccessReject, true, secret))
 	}
 	r.onResponse(reject)
 	if got := login(testBackend(t, ruleArgs(r.addr)), "alice", "wonderland"); got.Outcome != auth.Reject {
-		t.Errorf("require: an unsigned answer gives %+v", got)
+		t.Errorf("require: an unsigned response gives %+v", got)
 	}
 	sticky := testBackend(t, ruleArgs(r.addr, "message_authenticator=auto"))
 	open := testBackend(t, ruleArgs(r.addr, "message_authenticator=optional"))
 	for _, b := range []*Backend{sticky, open} {
 		if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
-			t.Errorf("auto and optional: an unsigned answer gives %+v", got)
+			t.Errorf("auto and optional: an unsigned response gives %+v", got)
 		}
 	}
 	r.onResponse(func(w *relaySession, packet []byte) {
@@ -334,19 +334,19 @@ func TestMessageAuthenticatorPolicy(t *testing.T) {
 	})
 	for _, b := range []*Backend{sticky, open} {
 		if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
-			t.Errorf("a signed answer gives %+v", got)
+			t.Errorf("a signed response gives %+v", got)
 		}
 	}
 	r.onResponse(reject)
 	if got := login(sticky, "alice", "wonderland"); got.Outcome != auth.Reject {
-		t.Errorf("auto: an unsigned answer of a server that has signed gives %+v", got)
+		t.Errorf("auto: an unsigned response of a server that has signed gives %+v", got)
 	}
 	if got := login(open, "alice", "wonderland"); got.Outcome != auth.Accept {
-		t.Errorf("optional: an unsigned answer of a server that has signed gives %+v", got)
+		t.Errorf("optional: an unsigned response of a server that has signed gives %+v", got)
 	}
 }
 
-// A server that accepts and does not know the password is no better than none.
+// An Access-Accept without a valid MS-CHAP2-Success makes the login Unavailable.
 func TestMSCHAPv2RequiresServerAuthentication(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.strict)
@@ -354,19 +354,19 @@ func TestMSCHAPv2RequiresServerAuthentication(t *testing.T) {
 	r.onResponse(func(w *relaySession, packet []byte) {
 		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, secret))
 	})
-	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "does not prove") {
+	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "valid MS-CHAP2-Success") {
 		t.Errorf("without a proof: %+v", got)
 	}
 	r.onResponse(func(w *relaySession, packet []byte) {
 		proof := "\x00\x00\x01\x37\x1a\x2d\x00S=" + strings.Repeat("0", 40)
 		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, secret, rawAttribute(rfc2865.VendorSpecific_Type, proof)))
 	})
-	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "does not prove") {
+	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "valid MS-CHAP2-Success") {
 		t.Errorf("with a wrong proof: %+v", got)
 	}
 }
 
-// Packets get lost, come late, and come twice.
+// Logins succeed although packets are lost, delayed or duplicated.
 func TestLoginSurvivesLossDelayAndDuplication(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	nth := func(n int, do func(w *relaySession, packet []byte)) func(w *relaySession, packet []byte) {
@@ -383,12 +383,12 @@ func TestLoginSurvivesLossDelayAndDuplication(t *testing.T) {
 		request, answer hook
 		requests        int
 	}{
-		"first request lost":       {nth(2, func(w *relaySession, p []byte) { w.up.Write(p) }), nil, 2},
-		"two requests lost":        {nth(3, func(w *relaySession, p []byte) { w.up.Write(p) }), nil, 3},
-		"first answer lost":        {nil, nth(2, func(w *relaySession, p []byte) { w.sendToClient(p) }), 2},
-		"every request twice":      {func(w *relaySession, p []byte) { w.up.Write(p); w.up.Write(p) }, nil, 1},
-		"every answer three times": {nil, func(w *relaySession, p []byte) { w.sendToClient(p); w.sendToClient(p); w.sendToClient(p) }, 1},
-		"answer late": {func(w *relaySession, p []byte) { // until the request is sent again, which the server never sees
+		"first request lost":         {nth(2, func(w *relaySession, p []byte) { w.up.Write(p) }), nil, 2},
+		"two requests lost":          {nth(3, func(w *relaySession, p []byte) { w.up.Write(p) }), nil, 3},
+		"first response lost":        {nil, nth(2, func(w *relaySession, p []byte) { w.sendToClient(p) }), 2},
+		"every request twice":        {func(w *relaySession, p []byte) { w.up.Write(p); w.up.Write(p) }, nil, 1},
+		"every response three times": {nil, func(w *relaySession, p []byte) { w.sendToClient(p); w.sendToClient(p); w.sendToClient(p) }, 1},
+		"response delayed": {func(w *relaySession, p []byte) { // delivered on the retransmission, which the server never receives
 			if held != nil {
 				w.sendToClient(held)
 				return
@@ -403,26 +403,26 @@ func TestLoginSurvivesLossDelayAndDuplication(t *testing.T) {
 			if got := login(testBackend(t, ruleArgs(r.addr, "timeout=20")), "alice", "wonderland"); got.Outcome != auth.Accept {
 				t.Errorf("%+v", got)
 			}
-			if got := r.requestCount(); got < tt.requests { // a slow machine has one more sent
+			if got := r.requestCount(); got < tt.requests { // a slow machine may retransmit once more
 				t.Errorf("%d requests were sent, want %d", got, tt.requests)
 			}
 		})
 	}
 }
 
-// Who does not answer is told of, and costs the time of the rule once; the next ones are told at once.
+// The first login to an unresponsive server waits for the timeout. Later logins fail at once.
 func TestUnresponsiveServerIsMarkedDown(t *testing.T) {
 	black := loopback(t)
 	b := testBackend(t, ruleArgs(black.LocalAddr().String(), "timeout=300ms", "retries=1"))
-	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "no answer in") {
+	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "no response within") {
 		t.Fatalf("%+v", got)
 	}
 	s := b.servers[0]
 	s.probeDue(time.Now())
-	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "taken for dead") {
-		t.Errorf("while it is dead: %+v", got)
+	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "is marked down") {
+		t.Errorf("while the server is down: %+v", got)
 	}
-	// The client may go before.
+	// A canceled login does not mark the server down.
 	ctx, cancel := context.WithCancel(context.Background())
 	other := testBackend(t, ruleArgs(black.LocalAddr().String()))
 	cancel()
@@ -430,51 +430,51 @@ func TestUnresponsiveServerIsMarkedDown(t *testing.T) {
 		t.Errorf("after the client left: %+v", got)
 	}
 	if !other.servers[0].alive() {
-		t.Error("a client that leaves makes the server dead")
+		t.Error("a canceled login marked the server down")
 	}
-	// A wrong secret looks the same, but for what is said of it.
+	// A wrong shared secret also causes a timeout, but the error names the likely cause.
 	f := startFreeRADIUS(t, false)
 	r := startRelay(t, f.old)
 	r.onResponse(func(w *relaySession, packet []byte) {
 		w.sendToClient(respond(w.request, codec.CodeAccessAccept, true, "other"))
 	})
 	wrong := testBackend(t, ruleArgs(r.addr, "timeout=3"))
-	if got := login(wrong, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "is the secret the same") {
-		t.Errorf("with answers by another secret: %+v", got)
+	if got := login(wrong, "alice", "wonderland"); got.Outcome != auth.Unavailable || !strings.Contains(got.Reason, "check that the shared secret") {
+		t.Errorf("with responses signed with another secret: %+v", got)
 	}
 }
 
-// Health is a matter of what was heard, and when.
+// A server's health depends on when it last responded.
 func TestServerHealthTransitions(t *testing.T) {
 	s := newServer("h:1")
 	c := &pendingRequest{serverConn: &serverConn{}}
 	start := time.Now()
 	s.recordResponse(false)
 	if s.handleTimeout(c, start, time.Millisecond); !s.alive() {
-		t.Error("dead, though it answered another request meanwhile")
+		t.Error("marked down although it responded to another request")
 	}
 	if s.handleTimeout(c, time.Now(), time.Hour); !s.alive() {
-		t.Error("dead, though nobody waited long")
+		t.Error("marked down after only a short wait")
 	}
 	s.lastResponse = start.Add(-time.Minute)
 	down := s.downSignal()
 	if s.handleTimeout(c, time.Now().Add(-time.Second), time.Second); s.alive() {
-		t.Error("alive, though it was silent all the time")
+		t.Error("still up although it never responded")
 	}
 	select {
 	case <-down:
 	default:
-		t.Error("who waits is not told that it is dead")
+		t.Error("pending requests were not notified of the failure")
 	}
 	if s.downSignal() != nil {
-		t.Error("who gives it a chance is told that it is dead")
+		t.Error("a probe would be aborted because the server is down")
 	}
 	now := time.Now()
 	if !s.probeDue(now) || s.probeDue(now.Add(probeInterval-1)) || !s.probeDue(now.Add(probeInterval)) {
-		t.Error("it has not one chance a second")
+		t.Error("probes are not due exactly once per second")
 	}
 	if s.recordResponse(false); !s.alive() || s.probeDue(now.Add(time.Hour)) {
-		t.Error("dead after an answer")
+		t.Error("still down after a response")
 	}
 }
 
@@ -491,16 +491,16 @@ func TestRetransmitTimeouts(t *testing.T) {
 				sum += w
 			}
 			if len(all) != tt.resends+1 || sum != tt.within {
-				t.Fatalf("waits(%v, %d) = %v, %v in all", tt.within, tt.resends, all, sum)
+				t.Fatalf("retransmitTimeouts(%v, %d) = %v, %v in all", tt.within, tt.resends, all, sum)
 			}
 			if off := (all[0] - tt.first).Abs(); off > tt.first/10+1 {
-				t.Fatalf("waits(%v, %d) = %v, want the first near %v", tt.within, tt.resends, all, tt.first)
+				t.Fatalf("retransmitTimeouts(%v, %d) = %v, want the first near %v", tt.within, tt.resends, all, tt.first)
 			}
 		}
 	}
 }
 
-// loginLoad logs in all the time, from several clients, and counts what comes of it.
+// loginLoad logs in continuously from several goroutines and counts the results.
 type loginLoad struct {
 	accepted, failed atomic.Int64
 	lastFailure      atomic.Value
@@ -523,7 +523,7 @@ func startLoad(b *Backend) *loginLoad {
 				} else {
 					l.failed.Add(1)
 					l.lastFailure.Store(fmt.Sprintf("%v: %s", r.Outcome, r.Reason))
-					time.Sleep(time.Millisecond) // what fails at once must not take the server's processor
+					time.Sleep(time.Millisecond) // back off, so that immediate failures do not starve the server of CPU
 				}
 			}
 		})
@@ -536,9 +536,7 @@ func (l *loginLoad) stopAndWait() {
 	l.clients.Wait()
 }
 
-// waitFor polls a real condition.
-//
-// What it tells as the time that it took leaves out when the machine stood still.
+// waitFor polls a condition for up to a minute and returns the elapsed time, excluding pauses of the test machine.
 func waitFor(t *testing.T, what string, is func() bool) (took time.Duration) {
 	t.Helper()
 	start := time.Now()
@@ -548,7 +546,7 @@ func waitFor(t *testing.T, what string, is func() bool) (took time.Duration) {
 		took += min(now.Sub(last), 50*time.Millisecond)
 		last = now
 		if now.Sub(start) > time.Minute {
-			t.Fatalf("after a minute not yet: %s", what)
+			t.Fatalf("timed out after a minute waiting for %s", what)
 		}
 	}
 	return took
@@ -568,11 +566,11 @@ func descriptors(t *testing.T) int {
 	return len(all)
 }
 
-// A server that is killed or stopped in the middle of load is back within two seconds of its return, and nothing
-// stays behind.
+// If a server is killed or stopped under load, logins recover soon after it returns, and no goroutine or file
+// descriptor leaks.
 func TestRecoveryAfterServerFailure(t *testing.T) {
 	f := startFreeRADIUS(t, true)
-	kill := func() { f.Kill() } // f.Kill alone would be that of the process that runs now
+	kill := func() { f.Kill() } // the method value f.Kill would stay bound to the current process
 	stop, wake := func() { f.Signal(syscall.SIGSTOP) }, func() { f.Signal(syscall.SIGCONT) }
 	for name, d := range map[string]struct {
 		die, live func()
@@ -590,15 +588,15 @@ func TestRecoveryAfterServerFailure(t *testing.T) {
 			waitFor(t, "logins", grows(&l.accepted))
 			d.die()
 			waitFor(t, "a login that fails", grows(&l.failed))
-			waitFor(t, "the server taken for dead", func() bool { return !b.servers[0].alive() })
+			waitFor(t, "the server to be marked down", func() bool { return !b.servers[0].alive() })
 			d.live()
 			if took := waitFor(t, "logins", grows(&l.accepted)); took > 20*time.Second {
 				t.Errorf("logins work after %v", took)
 			}
-			waitFor(t, "the server taken for alive", b.servers[0].alive)
+			waitFor(t, "the server to be marked up", b.servers[0].alive)
 			l.stopAndWait()
 			b.Close()
-			waitFor(t, "no goroutine too many", func() bool { return runtime.NumGoroutine() <= goroutines })
+			waitFor(t, "goroutines to exit", func() bool { return runtime.NumGoroutine() <= goroutines })
 			if got := descriptors(t); got > files {
 				t.Errorf("%d descriptors are open, before %d", got, files)
 			}
@@ -606,11 +604,11 @@ func TestRecoveryAfterServerFailure(t *testing.T) {
 	}
 }
 
-// While one of two servers is away the other one serves, and no login fails; the first is asked again when it is
-// back.
+// While the first of two servers is down, the second takes over and no login fails. The first is used again when it
+// recovers.
 func TestFailover(t *testing.T) {
 	first, second := startFreeRADIUS(t, false), startFreeRADIUS(t, false)
-	kill := func() { first.Kill() } // first.Kill alone would be that of the process that runs now
+	kill := func() { first.Kill() } // the method value first.Kill would stay bound to the current process
 	for name, d := range map[string]struct {
 		die, live func()
 		status    string
@@ -624,11 +622,11 @@ func TestFailover(t *testing.T) {
 			l := startLoad(b)
 			waitFor(t, "logins", grows(&l.accepted))
 			d.die()
-			waitFor(t, "the server taken for dead", func() bool { return !b.servers[0].alive() })
+			waitFor(t, "the server to be marked down", func() bool { return !b.servers[0].alive() })
 			waitFor(t, "logins", grows(&l.accepted))
 			d.live()
-			if took := waitFor(t, "the server taken for alive", b.servers[0].alive); took > 20*time.Second {
-				t.Errorf("it is asked again after %v", took)
+			if took := waitFor(t, "the server to be marked up", b.servers[0].alive); took > 20*time.Second {
+				t.Errorf("server was marked up after %v", took)
 			}
 			waitFor(t, "logins", grows(&l.accepted))
 			l.stopAndWait()
@@ -648,16 +646,16 @@ func TestProbe(t *testing.T) {
 		}
 	}
 	if err := testBackend(t, ruleArgs(unusedAddr, "status_server=on", "timeout=300ms")).Probe(context.Background()); err == nil {
-		t.Error("nobody is there, and answers")
+		t.Error("Probe succeeded without a server")
 	}
 }
 
-// Many logins at once share a few sockets.
+// Ten thousand concurrent logins share at most 16 sockets.
 func TestConcurrentLoginsShareSockets(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	logins := 10000
 	if raceEnabled {
-		logins = 4000 // the race detector ends above 8128 goroutines
+		logins = 4000 // the race detector supports at most 8128 goroutines
 	}
 	b := testBackend(t, ruleArgs(f.strict, "timeout=60"))
 	files, peak := descriptors(t), 0
@@ -700,8 +698,8 @@ func TestConcurrentLoginsShareSockets(t *testing.T) {
 	}
 }
 
-// A crowd goes to a server as fast as it answers: its socket would lose what it gets at once. One that takes its time gets the
-// rest nevertheless.
+// A burst of logins is paced to the server's response rate, so that its socket buffer does not overflow. A slow server
+// still receives all requests, one batch per burstWindow.
 func TestLoginBurstDoesNotOverflowServer(t *testing.T) {
 	const logins = 2*maxBurst + 10
 	synctest.Test(t, func(t *testing.T) {
@@ -738,7 +736,7 @@ func TestLoginBurstDoesNotOverflowServer(t *testing.T) {
 		for _, want := range []int64{maxBurst, 2 * maxBurst, logins} {
 			synctest.Wait()
 			if got := received.Load(); got != want {
-				t.Errorf("a server that says nothing has %d requests, want %d", got, want)
+				t.Errorf("unresponsive server received %d requests, want %d", got, want)
 			}
 			time.Sleep(burstWindow)
 		}
@@ -748,12 +746,12 @@ func TestLoginBurstDoesNotOverflowServer(t *testing.T) {
 		burst()
 		all.Wait()
 		if took := time.Since(startTime); took > 0 {
-			t.Errorf("a server that answers at once is kept waiting for %v", took)
+			t.Errorf("requests to a fast server were delayed by %v", took)
 		}
 	})
 }
 
-// A socket that nobody needs is closed, and the next login opens another.
+// An idle socket is closed, and the next login opens a new one.
 func TestIdleSocketIsClosed(t *testing.T) {
 	f := startFreeRADIUS(t, false)
 	b := testBackend(t, ruleArgs(f.strict))
@@ -763,7 +761,7 @@ func TestIdleSocketIsClosed(t *testing.T) {
 			t.Fatalf("%+v", got)
 		}
 		s.mu.Lock()
-		s.conns[0].conn.SetReadDeadline(time.Now()) // as after a long time
+		s.conns[0].conn.SetReadDeadline(time.Now()) // simulate the idle timeout
 		s.mu.Unlock()
 		waitFor(t, "the socket closed", func() bool {
 			s.mu.Lock()
@@ -786,7 +784,7 @@ func TestOverTLS(t *testing.T) {
 		t.Error(err)
 	}
 	var many sync.WaitGroup
-	for range 300 { // more than one connection has identifiers for
+	for range 300 { // more than the 256 Identifiers of one connection
 		many.Go(func() {
 			if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept {
 				t.Errorf("%+v", got)
@@ -811,7 +809,8 @@ func TestOverTLS(t *testing.T) {
 	}
 }
 
-// newStreamServer is a server whose connections are pipes. Each is used by the next of ends, the last by all that follow.
+// newStreamServer returns a radiusServer whose connections are in-memory pipes. Each new connection is served by the
+// next function in ends; the last function serves all further ones.
 func newStreamServer(t *testing.T, ends ...func(peer net.Conn)) *radiusServer {
 	s := newServer("h:1")
 	s.stream, s.secret = true, []byte(tlsSecret)
@@ -834,7 +833,7 @@ func newStreamServer(t *testing.T, ends ...func(peer net.Conn)) *radiusServer {
 	return s
 }
 
-// serveAccepts is an end that does as a server should.
+// serveAccepts responds to every request on the connection with an Access-Accept.
 func serveAccepts(peer net.Conn) {
 	buf := make([]byte, maxPacketLen)
 	for {
@@ -846,34 +845,34 @@ func serveAccepts(peer net.Conn) {
 	}
 }
 
-// A connection that leads nowhere is given up, with its server; the next one may lead somewhere.
+// An unresponsive connection is closed and its server is marked down. The next request uses a new connection.
 func TestUnresponsiveConnectionIsReplaced(t *testing.T) {
 	s := newStreamServer(t, func(peer net.Conn) { io.Copy(io.Discard, peer) }, serveAccepts)
 	if _, _, err := s.roundTrip(context.Background(), time.Second, s.statusRequest); err == nil || s.alive() {
-		t.Errorf("a silent connection answers: %v", err)
+		t.Errorf("request on an unresponsive connection did not mark the server down: %v", err)
 	}
 	if _, _, err := s.roundTrip(context.Background(), 10*time.Second, s.statusRequest); err != nil || !s.alive() {
 		t.Errorf("the next connection: %v", err)
 	}
 }
 
-// A connection that the server has closed costs no login; nor does one that ends before a request is on it.
+// A request is retried if the server closes the connection, and is never left pending on a closed one.
 func TestRequestIsRetriedOnClosedConnection(t *testing.T) {
 	s := newStreamServer(t, func(peer net.Conn) {
 		readStreamPacket(peer, make([]byte, maxPacketLen))
 		peer.Close()
 	}, serveAccepts)
 	if _, _, err := s.roundTrip(context.Background(), 10*time.Second, s.statusRequest); err != nil {
-		t.Errorf("the next connection is not asked: %v", err)
+		t.Errorf("request was not retried on a new connection: %v", err)
 	}
 	c := s.takeFreeID()
 	s.closeConn(c.serverConn, io.EOF)
 	if err := s.markPending(c); !errors.Is(err, errConnClosed) {
-		t.Errorf("a request waits on a connection that has ended: %v", err)
+		t.Errorf("request is pending on a closed connection: %v", err)
 	}
 }
 
-// What is no packet ends a connection: nobody knows where the next one begins.
+// A framing error closes the connection, because the start of the next packet is unknown.
 func TestFramingErrorClosesConnection(t *testing.T) {
 	s := newStreamServer(t, func(peer net.Conn) {
 		readStreamPacket(peer, make([]byte, maxPacketLen))
@@ -881,6 +880,6 @@ func TestFramingErrorClosesConnection(t *testing.T) {
 		io.Copy(io.Discard, peer)
 	}, serveAccepts)
 	if _, _, err := s.roundTrip(context.Background(), 10*time.Second, s.statusRequest); err != nil {
-		t.Errorf("the next connection is not asked: %v", err)
+		t.Errorf("request was not retried on a new connection: %v", err)
 	}
 }

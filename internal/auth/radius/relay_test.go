@@ -9,29 +9,29 @@ import (
 	"testing"
 )
 
-// relay stands between client and server, and does with their packets what an attacker or a bad network would.
-// It goes on with true packets until it is told otherwise.
+// relay is a UDP proxy between client and server that simulates an attacker or an unreliable network. By default it
+// forwards packets unchanged.
 type relay struct {
 	t       *testing.T
-	front   *net.UDPConn // where clients send to
-	other   *net.UDPConn // has another port
+	front   *net.UDPConn // receives the clients' packets
+	other   *net.UDPConn // sends packets from a different port
 	server  *net.UDPAddr
 	addr    string
 	running sync.WaitGroup
 
 	mu       sync.Mutex
-	sessions map[string]*relaySession // by client address
+	sessions map[string]*relaySession // keyed by client address
 	request  func(w *relaySession, packet []byte)
 	response func(w *relaySession, packet []byte)
 	requests int
 }
 
-// relaySession is what goes to and from one port of a client.
+// relaySession holds the relay's state for one client port.
 type relaySession struct {
 	*relay
 	client  *net.UDPAddr
 	up      *net.UDPConn
-	request []byte // the last
+	request []byte // most recent request
 }
 
 func startRelay(t *testing.T, server string) *relay {
@@ -66,8 +66,8 @@ func loopback(t testing.TB) *net.UDPConn {
 	return c
 }
 
-// onRequest and onResponse say what is done with packets from now on; nil goes on with them as they are. They are
-// called one at a time.
+// onRequest and onResponse set the handler for further packets; nil forwards them unchanged. Handlers are never called
+// concurrently.
 func (r *relay) onRequest(do func(w *relaySession, packet []byte)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -80,7 +80,7 @@ func (r *relay) onResponse(do func(w *relaySession, packet []byte)) {
 	r.response = do
 }
 
-// requestCount is how many requests came.
+// requestCount returns the number of requests that the relay has received.
 func (r *relay) requestCount() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -139,8 +139,8 @@ func (w *relaySession) serve() {
 	}
 }
 
-// sendToClient sends an answer to the client.
+// sendToClient sends a packet to the client.
 func (w *relaySession) sendToClient(packet []byte) { w.front.WriteToUDP(packet, w.client) }
 
-// sendFromOtherPort sends it from another port.
+// sendFromOtherPort sends a packet to the client from the wrong source port.
 func (w *relaySession) sendFromOtherPort(packet []byte) { w.other.WriteToUDP(packet, w.client) }

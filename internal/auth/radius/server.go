@@ -13,40 +13,39 @@ import (
 )
 
 const (
-	initialRetransmitTimeout = time.Second // for an answer, before the request is sent again
-	probeInterval            = time.Second // a dead server is given a chance
-	probeTimeout             = time.Second // how long it has then, beside a login that another server answers
-	silenceDivisor           = 2           // a server must have been silent for this part of a request's time to be dead
+	initialRetransmitTimeout = time.Second // longest wait before the first retransmission
+	probeInterval            = time.Second // between probes of a server that is down
+	probeTimeout             = time.Second // for a background probe, while another server handles the login
+	silenceDivisor           = 2           // a server is marked down only after silence for timeout/silenceDivisor
 
-	maxBurst    = 64                    // unanswered requests that a server has just got: its socket holds few more
-	burstWindow = 50 * time.Millisecond // after which a request is not new to it any more
+	maxBurst    = 64                    // unanswered requests per burstWindow; a server's socket buffer holds few more
+	burstWindow = 50 * time.Millisecond // how long an unanswered request counts toward maxBurst
 )
 
-// radiusServer is one RADIUS server: its lines, and whether it is alive.
+// radiusServer holds the connections and health state of one RADIUS server.
 //
-// It is dead from the moment that nobody listens there, or that it let a request go without an answer and
-// answered no other one meanwhile; requests that wait for it then move on. Each second one request is a chance
-// for it to be alive again.
+// The server is marked down if it is unreachable, or if a request times out and the server has responded to no other
+// request in that time. Its pending requests then fail over. While it is down, one request per second probes it.
 type radiusServer struct {
 	addr            string
-	health          *auth.ServerHealth // dead while there is a failure; changes under mu
+	health          *auth.ServerHealth // the server is down while this has a failure; updated under mu
 	dial            func(ctx context.Context) (net.Conn, error)
-	stream          bool // what is sent arrives, or the line ends: nothing is sent twice
+	stream          bool // the transport is reliable (TLS), so requests are not retransmitted
 	secret          []byte
 	signing         signingPolicy
-	retries         int  // times that a request is sent again
-	useStatusServer bool // it answers Status-Server, and is asked that way whether it is back
+	retries         int  // retransmissions per request
+	useStatusServer bool // probe with Status-Server requests
 
-	slots   chan struct{} // one for each request on its way
-	burst   chan struct{} // one for each that was sent just now and is not answered yet
-	dialing chan struct{} // one for who opens a line
+	slots   chan struct{} // one token per outstanding request
+	burst   chan struct{} // one token per unanswered request sent within burstWindow
+	dialing chan struct{} // held while a new connection is being opened
 
 	mu           sync.Mutex
 	conns        []*serverConn
-	down         chan struct{} // closed while the server is dead
-	lastResponse time.Time     // the last answer
-	lastProbe    time.Time     // the last chance
-	hasSigned    bool          // it has sent a Message-Authenticator once
+	down         chan struct{} // closed while the server is down
+	lastResponse time.Time     // time of the last valid response
+	lastProbe    time.Time     // start of the last probe
+	hasSigned    bool          // the server has sent a Message-Authenticator at least once
 	discarded    map[error]int
 	closed       bool
 
@@ -68,20 +67,20 @@ func newServer(addr string) *radiusServer {
 }
 
 var (
-	errClosed = errors.New("it is asked no more")
-	errBusy   = errors.New("too many requests wait for it")
+	errClosed = errors.New("RADIUS client is closed")
+	errBusy   = errors.New("too many pending requests for this server")
 )
 
-// requestBuilder makes the request that goes under an identifier from a local address.
+// requestBuilder builds a request for the given Identifier and local socket address.
 type requestBuilder func(id byte, local net.Addr) (*request, error)
 
-// roundTrip sends a request and gives the answer, or why there is none after the time it has.
+// roundTrip sends a request and returns its response, or an error if none arrives within timeout.
 func (s *radiusServer) roundTrip(ctx context.Context, timeout time.Duration, build requestBuilder) (*pendingRequest, response, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	start := time.Now()
 	c, a, err := s.exchange(ctx, build)
-	if errors.Is(err, errConnClosed) { // it may have been idle too long for the server; the next one is new
+	if errors.Is(err, errConnClosed) { // the server may have closed an idle connection; retry on a new one
 		c, a, err = s.exchange(ctx, build)
 	}
 	if c != nil && errors.Is(err, context.DeadlineExceeded) {
@@ -90,7 +89,8 @@ func (s *radiusServer) roundTrip(ctx context.Context, timeout time.Duration, bui
 	return c, a, err
 }
 
-// exchange is one request on one line, until the deadline of ctx. The call is nil when nothing was sent.
+// exchange sends one request on one connection and retransmits it until the deadline of ctx. The returned
+// pendingRequest is nil if nothing was sent.
 func (s *radiusServer) exchange(ctx context.Context, build requestBuilder) (*pendingRequest, response, error) {
 	down := s.downSignal()
 	release, err := s.admit(ctx, down)
@@ -135,8 +135,8 @@ func (s *radiusServer) retransmissions() int {
 	return s.retries
 }
 
-// retransmitTimeouts are the times between sending a request and sending it again, and at last giving up: each twice as long
-// as the one before, the first at most a second, give or take a tenth, so that not all come at once.
+// retransmitTimeouts returns how long to wait after each transmission of a request. The waits start at no more than one
+// second and double each time, with 10% jitter to avoid synchronized retries. The last one takes the rest of timeout.
 func retransmitTimeouts(timeout time.Duration, retries int) []time.Duration {
 	all := make([]time.Duration, 0, retries+1)
 	timeout = max(timeout, 0)
@@ -150,9 +150,10 @@ func retransmitTimeouts(timeout time.Duration, retries int) []time.Duration {
 	return append(all, timeout)
 }
 
-// admit waits until the server can take one more request. A crowd is let in as fast as it is answered: sent at once, most of it
-// would be lost at the server's socket, and all the answers that come together would hold up whatever else this node does.
-// Where each answer takes long, as with a question to the user's telephone, many still wait at a time.
+// admit waits until the server can take another request, and returns a function that releases the slot. It paces bursts
+// to the server's response rate: sent all at once, most requests would overflow the server's socket buffer, and the
+// burst of responses would delay this node's other work. A request counts toward the burst only for burstWindow, so
+// many can be outstanding when responses are slow, as with a confirmation on the user's phone.
 func (s *radiusServer) admit(ctx context.Context, down <-chan struct{}) (release func(), err error) {
 	if err := s.acquire(ctx, down, s.slots); err != nil {
 		return nil, err
@@ -170,7 +171,7 @@ func (s *radiusServer) admit(ctx context.Context, down <-chan struct{}) (release
 	}, nil
 }
 
-// register gives a request its place on a line.
+// register allocates an Identifier on a connection, builds the request and marks it as pending.
 func (s *radiusServer) register(ctx context.Context, down <-chan struct{}, build requestBuilder) (*pendingRequest, error) {
 	c, err := s.allocateID(ctx, down)
 	if err != nil {
@@ -186,7 +187,7 @@ func (s *radiusServer) register(ctx context.Context, down <-chan struct{}, build
 	return c, nil
 }
 
-// acquire waits until there is room for one more.
+// acquire takes a token from sem. It fails if the server goes down or is closed, or if ctx is done.
 func (s *radiusServer) acquire(ctx context.Context, down <-chan struct{}, sem chan<- struct{}) error {
 	select {
 	case sem <- struct{}{}:
@@ -200,7 +201,7 @@ func (s *radiusServer) acquire(ctx context.Context, down <-chan struct{}, sem ch
 	}
 }
 
-// allocateID takes an identifier, of a new line if it must.
+// allocateID reserves an Identifier, opening a new connection if none is free.
 func (s *radiusServer) allocateID(ctx context.Context, down <-chan struct{}) (*pendingRequest, error) {
 	for {
 		if c := s.takeFreeID(); c != nil {
@@ -209,7 +210,7 @@ func (s *radiusServer) allocateID(ctx context.Context, down <-chan struct{}) (*p
 		if err := s.acquire(ctx, down, s.dialing); err != nil {
 			return nil, err
 		}
-		c := s.takeFreeID() // who dialled before may have opened one
+		c := s.takeFreeID() // another goroutine may just have opened a connection
 		var err error
 		if c == nil {
 			err = s.addConn(ctx)
@@ -221,7 +222,7 @@ func (s *radiusServer) allocateID(ctx context.Context, down <-chan struct{}) (*p
 	}
 }
 
-// takeFreeID takes a free identifier of any line; nil if there is none.
+// takeFreeID reserves an Identifier on any open connection. It returns nil if none is free.
 func (s *radiusServer) takeFreeID() *pendingRequest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -241,11 +242,11 @@ func (s *radiusServer) takeFreeID() *pendingRequest {
 	return nil
 }
 
-// addConn opens a line.
+// addConn opens a new connection to the server and starts its readLoop.
 func (s *radiusServer) addConn(ctx context.Context) error {
 	conn, err := s.dial(ctx)
 	if err != nil {
-		if !errors.Is(err, context.Canceled) { // that is the client's doing
+		if !errors.Is(err, context.Canceled) { // cancellation by the client is not a server failure
 			s.markDown(err)
 		}
 		return err
@@ -263,7 +264,7 @@ func (s *radiusServer) addConn(ctx context.Context) error {
 	return nil
 }
 
-// markPending lets answers to c find it.
+// markPending registers c so that readLoop can deliver its response. It fails if the connection is closed.
 func (s *radiusServer) markPending(c *pendingRequest) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -274,7 +275,7 @@ func (s *radiusServer) markPending(c *pendingRequest) error {
 	return nil
 }
 
-// release gives back what open took.
+// release unregisters c and frees its Identifier.
 func (s *radiusServer) release(c *pendingRequest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -282,8 +283,8 @@ func (s *radiusServer) release(c *pendingRequest) {
 	c.freeIDs = append(c.freeIDs, c.id)
 }
 
-// send puts the request on its way. What the network says of an earlier datagram comes with the next: that one
-// was not sent.
+// send writes the request to its connection. On a UDP socket, a write may fail with the ICMP error of an earlier
+// datagram without sending anything, so such a write is retried once.
 func (s *radiusServer) send(ctx context.Context, c *pendingRequest) error {
 	c.extendIdleDeadline()
 	if deadline, ok := ctx.Deadline(); ok && s.stream {
@@ -305,7 +306,7 @@ func (s *radiusServer) send(ctx context.Context, c *pendingRequest) error {
 	return err
 }
 
-// goBackground does something beside what is asked; close waits for it.
+// goBackground runs do in a goroutine that close waits for. It does nothing if the server is closed.
 func (s *radiusServer) goBackground(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -314,7 +315,7 @@ func (s *radiusServer) goBackground(do func()) {
 	}
 }
 
-// close ends everything, and returns when it has ended.
+// close aborts pending requests, closes all connections and waits for the server's goroutines to exit.
 func (s *radiusServer) close() {
 	s.mu.Lock()
 	if s.closed {
@@ -330,7 +331,8 @@ func (s *radiusServer) close() {
 	s.wg.Wait()
 }
 
-// downSignal is closed when the server dies. It never is if it is dead: then this is its chance.
+// downSignal returns a channel that is closed when the server is marked down. If the server is already down, it returns
+// nil, because the request is then a probe and must not be aborted.
 func (s *radiusServer) downSignal() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -340,16 +342,16 @@ func (s *radiusServer) downSignal() <-chan struct{} {
 	return s.down
 }
 
-// downError is why the server is dead.
+// downError returns the error for a request that failed because the server is marked down.
 func (s *radiusServer) downError() error {
 	cause := s.health.Failure()
-	if cause == nil { // it is back already
-		return errors.New("it was taken for dead")
+	if cause == nil { // the server has recovered in the meantime
+		return errors.New("server was marked down during the request")
 	}
-	return fmt.Errorf("it is taken for dead: %w", cause)
+	return fmt.Errorf("server is marked down: %w", cause)
 }
 
-// markDown says that the server is dead.
+// markDown marks the server as down and aborts its pending requests.
 func (s *radiusServer) markDown(cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -360,7 +362,7 @@ func (s *radiusServer) markDown(cause error) {
 	s.health.Fail(cause)
 }
 
-// recordResponse says that the server is alive.
+// recordResponse records a valid response and marks the server as up.
 func (s *radiusServer) recordResponse(signed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -372,12 +374,13 @@ func (s *radiusServer) recordResponse(signed bool) {
 	}
 }
 
-// handleTimeout is what becomes of a server that did not answer c.
+// handleTimeout returns the error for a request that timed out. It marks the server down if the request waited long
+// enough and no other response arrived in that time.
 func (s *radiusServer) handleTimeout(c *pendingRequest, since time.Time, timeout time.Duration) error {
 	s.mu.Lock()
-	err := fmt.Errorf("no answer in %v", timeout.Round(time.Millisecond))
+	err := fmt.Errorf("no response within %v", timeout.Round(time.Millisecond))
 	if c.discarded > 0 {
-		err = fmt.Errorf("%w; %d packets were refused, the last because %w", err, c.discarded, c.lastDiscardErr)
+		err = fmt.Errorf("%w; discarded %d invalid packets, the last one with: %w", err, c.discarded, c.lastDiscardErr)
 	}
 	lastResponse := s.lastResponse
 	s.mu.Unlock()
@@ -385,13 +388,13 @@ func (s *radiusServer) handleTimeout(c *pendingRequest, since time.Time, timeout
 		return err
 	}
 	s.markDown(err)
-	if s.stream { // it may lead nowhere
+	if s.stream { // the connection may be half-open
 		s.closeConn(c.serverConn, err)
 	}
 	return err
 }
 
-// probeDue says whether a dead server may be asked now; an alive one needs none.
+// probeDue reports whether the server is down and due for a probe, and if so, records that one is starting.
 func (s *radiusServer) probeDue(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -404,15 +407,15 @@ func (s *radiusServer) probeDue(now time.Time) bool {
 
 func (s *radiusServer) alive() bool { return s.health.Failure() == nil }
 
-// requiresMessageAuthenticator says whether an answer must have a Message-Authenticator.
+// requiresMessageAuthenticator reports whether unsigned responses must be discarded.
 func (s *radiusServer) requiresMessageAuthenticator() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.signing == signingRequired || s.signing == signingAuto && s.hasSigned
 }
 
-// probeInBackground gives a dead server its chance, beside a login that another one answers. An answer, whatever it says,
-// makes it alive.
+// probeInBackground probes a server that is down while another server handles the login. Any valid response, even a
+// reject, marks the server as up.
 func (s *radiusServer) probeInBackground(login requestBuilder) {
 	if s.useStatusServer {
 		login = s.statusRequest
@@ -431,7 +434,7 @@ func (s *radiusServer) probe(ctx context.Context, timeout time.Duration) error {
 	return s.downError()
 }
 
-// statusRequest is a maker.
+// statusRequest is the requestBuilder for Status-Server requests.
 func (s *radiusServer) statusRequest(id byte, local net.Addr) (*request, error) {
 	return newStatusRequest(id, s.secret, local)
 }

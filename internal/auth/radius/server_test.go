@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/internal/testservers"
 )
 
-// users are what the server knows. What stands behind the password goes into its answer.
+// users is the FreeRADIUS users file. The attributes after each password are sent in the response.
 const users = `alice	Cleartext-Password := "wonderland"
 	Reply-Message = "hello alice"
 carol	Cleartext-Password := "hunter2"
@@ -32,7 +32,8 @@ wordy	Cleartext-Password := "wordy"
 DEFAULT	Auth-Type := Reject
 `
 
-// configuration has a port for clients of before 2024, which signs no answer, and a strict one, which signs all.
+// configuration is the FreeRADIUS configuration. The "old" port signs no responses, as was common before 2024; the
+// "strict" port signs all of them.
 const configuration = `name = radiusd
 prefix = DIR
 logdir = DIR
@@ -150,7 +151,7 @@ server default {
 }
 `
 
-// freeradius is the real server, with a configuration of its own.
+// freeradius is a FreeRADIUS test server with its own configuration.
 type freeradius struct {
 	*testservers.Process
 	t                testing.TB
@@ -160,7 +161,7 @@ type freeradius struct {
 	old, strict, tls string // addresses
 }
 
-// startFreeRADIUS starts it from nothing.
+// startFreeRADIUS configures and starts a server in a temporary directory.
 func startFreeRADIUS(t testing.TB, withTLS bool) *freeradius {
 	t.Helper()
 	f := &freeradius{t: t, withTLS: withTLS, program: testenv.Program(t, "freeradius", "radiusd")}
@@ -194,14 +195,14 @@ func (f *freeradius) configure() {
 	}
 }
 
-// ruleOverTLS are the arguments of a rule that asks it over TLS.
+// ruleOverTLS returns the arguments of a rule that connects to the server over TLS.
 func (f *freeradius) ruleOverTLS() string {
 	return strings.ReplaceAll("realm=R,server="+f.tls+",transport=tls,ca=DIR/ca.pem,cert=DIR/client.pem,key=DIR/client.key", "DIR", f.dir)
 }
 
 func loopbackAddr(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 
-// start starts the server, and returns when it answers.
+// start starts the server and waits until it is ready.
 func (f *freeradius) start() {
 	f.t.Helper()
 	log := filepath.Join(f.dir, "log")

@@ -23,23 +23,23 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// ruleOptions are what a rule says, but for its servers.
+// ruleOptions holds the options of a radius rule that are not specific to its servers.
 type ruleOptions struct {
 	realm    string
 	protocol authProtocol
-	groups   []codec.Type // attributes whose values are groups
-	address  net.IP       // nil: where the request goes out
+	groups   []codec.Type // response attributes whose values become groups
+	address  net.IP       // NAS-IP-Address; nil means the socket's local address
 	port     uint32
-	id       string // "": none
-	called   string // "": none
+	id       string // NAS-Identifier; omitted if empty
+	called   string // Called-Station-Id; omitted if empty
 }
 
-// Bounds and defaults of arguments.
+// Limits and defaults for rule options.
 const (
-	minSecretBytes = 16 // bytes: below it the user is told
+	minSecretBytes = 16 // a shorter shared secret causes a notice
 	maxRetries     = 10
 	defaultRetries = 2
-	tlsSecret      = "radsec" // RFC 6614, 2.3
+	tlsSecret      = "radsec" // RFC 6614, section 2.3
 )
 
 var optionKeys = []string{
@@ -47,7 +47,7 @@ var optionKeys = []string{
 	"called", "groups", "transport", "ca", "cert", "key", "status_server",
 }
 
-// newBackend reads the arguments of a rule. Notices are what is not wrong with them, and should be known.
+// newBackend creates a Backend from the arguments of a rule. notices are warnings about valid but risky settings.
 func newBackend(args string) (b *Backend, notices []string, err error) {
 	opts, err := auth.ParseKeyValues(args, ',', optionKeys...)
 	if err != nil {
@@ -58,7 +58,7 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 		return nil, nil, err
 	}
 	b.MaxConcurrent = maxConns * idsPerConn
-	b.CachePerClient = true // Calling-Station-Id
+	b.CachePerClient = true // the server may decide based on Calling-Station-Id
 	model := newServer("")
 	secret, short, err := loadSecret(opts)
 	model.secret = secret
@@ -67,20 +67,20 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 		return nil, nil, err
 	}
 	if short {
-		notices = append(notices, fmt.Sprintf("the secret has %d bytes: who listens can guess one under %d", len(secret), minSecretBytes))
+		notices = append(notices, fmt.Sprintf("shared secret has only %d bytes; an eavesdropper can brute-force a secret shorter than %d", len(secret), minSecretBytes))
 	}
 	b.servers, err = parseServers(opts, model)
 	return b, notices, err
 }
 
-// loadSecret reads secret= or secret_file=. Messages never have it in them.
+// loadSecret returns the shared secret from secret= or secret_file=. Errors never contain the secret.
 func loadSecret(opts map[string]string) (secret []byte, short bool, err error) {
 	text, direct := opts["secret"]
 	path, file := opts["secret_file"]
 	overTLS := opts["transport"] == "tls"
 	switch {
 	case direct && file:
-		return nil, false, errors.New("secret= and secret_file= are both there: one is enough")
+		return nil, false, errors.New("secret= and secret_file= are mutually exclusive")
 	case file:
 		if secret, err = readSecretFile(path); err != nil {
 			return nil, false, err
@@ -90,10 +90,10 @@ func loadSecret(opts map[string]string) (secret []byte, short bool, err error) {
 	case overTLS:
 		secret = []byte(tlsSecret)
 	default:
-		return nil, false, errors.New("it needs secret= or secret_file=: what the server has for this client")
+		return nil, false, errors.New("missing secret= or secret_file=, the shared secret that the RADIUS server has for this client")
 	}
 	if len(secret) == 0 {
-		return nil, false, errors.New("the secret is empty: anybody could answer for the server")
+		return nil, false, errors.New("shared secret is empty, which would let an attacker forge responses")
 	}
 	return secret, len(secret) < minSecretBytes && !overTLS, nil
 }
@@ -104,7 +104,7 @@ func readSecretFile(path string) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("secret_file: %w", err)
 	case info.Mode().Perm()&0o002 != 0:
-		return nil, fmt.Errorf("secret_file=%s can be written by everybody: chmod o-w %s", path, path)
+		return nil, fmt.Errorf("secret_file=%s is world-writable; run chmod o-w %s", path, path)
 	}
 	text, err := os.ReadFile(path)
 	return bytes.TrimRight(text, "\r\n"), err
@@ -120,19 +120,19 @@ func (o *ruleOptions) parse(opts map[string]string) error {
 	o.port = uint32(port)
 	switch {
 	case !ok:
-		return errors.New("it needs realm=: what the client shows its user")
+		return errors.New("missing realm=, the name that browsers show in the login prompt")
 	case strings.ContainsFunc(realm+o.id+o.called, unicode.IsControl):
-		return errors.New("realm=, nas_id= or called= has a control byte in it")
+		return errors.New("realm=, nas_id= or called= contains a control character")
 	case len(o.id) > 253 || len(o.called) > 253:
-		return errors.New("nas_id= or called= has more than 253 bytes")
+		return errors.New("nas_id= or called= is longer than 253 bytes")
 	case !known:
-		return fmt.Errorf("proto=%s: it is one of %s", proto, strings.Join(slices.Sorted(maps.Keys(protocols)), ", "))
+		return fmt.Errorf("proto=%s: must be one of %s", proto, strings.Join(slices.Sorted(maps.Keys(protocols)), ", "))
 	case portErr != nil:
-		return fmt.Errorf("nas_port=%s: it is a number up to %d", opts["nas_port"], uint32(1<<32-1))
+		return fmt.Errorf("nas_port=%s: must be a number up to %d", opts["nas_port"], uint32(1<<32-1))
 	}
 	if text := opts["nas_address"]; text != "" {
 		if o.address = net.ParseIP(text); o.address == nil {
-			return fmt.Errorf("nas_address=%s: it is an IP address", text)
+			return fmt.Errorf("nas_address=%s: must be an IP address", text)
 		}
 	}
 	return o.parseGroups(opts["groups"])
@@ -149,20 +149,20 @@ func (o *ruleOptions) parseGroups(text string) error {
 		case "filter-id":
 			o.groups = append(o.groups, rfc2865.FilterID_Type)
 		default:
-			return fmt.Errorf("groups=%s: it is class, filter-id, or class|filter-id", text)
+			return fmt.Errorf("groups=%s: must be class, filter-id, or class|filter-id", text)
 		}
 	}
 	return nil
 }
 
-// parseOptions reads what all servers of the rule have in common.
+// parseOptions parses the options that apply to all servers of the rule.
 func (s *radiusServer) parseOptions(opts map[string]string) error {
 	switch opts["transport"] {
 	case "", "udp":
 	case "tls":
-		s.stream, s.signing = true, signingOptional // the connection tells who answers
+		s.stream, s.signing = true, signingOptional // TLS already authenticates the server
 	default:
-		return fmt.Errorf("transport=%s: it is udp or tls", opts["transport"])
+		return fmt.Errorf("transport=%s: must be udp or tls", opts["transport"])
 	}
 	switch opts["message_authenticator"] {
 	case "":
@@ -173,17 +173,17 @@ func (s *radiusServer) parseOptions(opts map[string]string) error {
 	case "optional":
 		s.signing = signingOptional
 	default:
-		return fmt.Errorf("message_authenticator=%s: it is require, auto or optional", opts["message_authenticator"])
+		return fmt.Errorf("message_authenticator=%s: must be require, auto or optional", opts["message_authenticator"])
 	}
 	n, err := strconv.ParseUint(cmp.Or(opts["retries"], strconv.Itoa(defaultRetries)), 10, 8)
 	if err != nil || n > maxRetries {
-		return fmt.Errorf("retries=%s: it is a number up to %d", opts["retries"], maxRetries)
+		return fmt.Errorf("retries=%s: must be a number up to %d", opts["retries"], maxRetries)
 	}
 	s.retries = int(n)
 	return auth.ParseBoolOption(opts, "status_server", &s.useStatusServer)
 }
 
-// parseServers makes a server like model of each address in server=.
+// parseServers returns a server for each address in server=, with the settings of model.
 func parseServers(opts map[string]string, model *radiusServer) (all []*radiusServer, err error) {
 	credentials, err := loadTLSConfig(opts, model.stream)
 	if err != nil {
@@ -194,15 +194,15 @@ func parseServers(opts map[string]string, model *radiusServer) (all []*radiusSer
 		port = "2083"
 	}
 	if opts["server"] == "" {
-		return nil, fmt.Errorf("it needs server=HOST:%s; more of them with | between", port)
+		return nil, fmt.Errorf("missing server=HOST:%s; separate multiple servers with |", port)
 	}
 	for _, addr := range strings.Split(opts["server"], "|") {
 		host, text, err := net.SplitHostPort(addr)
 		if number, numeric := strconv.ParseUint(text, 10, 16); err != nil || host == "" || numeric != nil || number == 0 {
-			return nil, fmt.Errorf("server=%s: it is HOST:PORT, such as HOST:%s", addr, port)
+			return nil, fmt.Errorf("server=%s: must be HOST:PORT, such as HOST:%s", addr, port)
 		}
 		if slices.ContainsFunc(all, func(s *radiusServer) bool { return s.addr == addr }) {
-			return nil, fmt.Errorf("server=: %s is there twice", addr)
+			return nil, fmt.Errorf("server=: %s is specified twice", addr)
 		}
 		s := newServer(addr)
 		s.secret, s.signing, s.retries, s.useStatusServer, s.stream = model.secret, model.signing, model.retries, model.useStatusServer, model.stream
@@ -212,8 +212,8 @@ func parseServers(opts map[string]string, model *radiusServer) (all []*radiusSer
 	return all, nil
 }
 
-// dialer opens sockets that take datagrams from that address only, or connections where there are credentials.
-// Names are looked up each time: who moved is found.
+// dialer returns a function that opens a connected UDP socket, which receives datagrams only from addr, or a TLS
+// connection if credentials is not nil. It resolves the host name on every dial, so that address changes take effect.
 func dialer(addr, host string, credentials *tls.Config) func(ctx context.Context) (net.Conn, error) {
 	if credentials == nil {
 		return func(ctx context.Context) (net.Conn, error) {
@@ -227,16 +227,16 @@ func dialer(addr, host string, credentials *tls.Config) func(ctx context.Context
 	return func(ctx context.Context) (net.Conn, error) { return d.DialContext(ctx, "tcp", addr) }
 }
 
-// loadTLSConfig reads ca=, cert= and key=. It is nil for UDP.
+// loadTLSConfig builds the TLS configuration from ca=, cert= and key=. It returns nil for UDP.
 func loadTLSConfig(opts map[string]string, stream bool) (*tls.Config, error) {
 	ca, cert, key := opts["ca"], opts["cert"], opts["key"]
 	switch {
 	case !stream && ca+cert+key != "":
-		return nil, errors.New("ca=, cert= and key= are for transport=tls")
+		return nil, errors.New("ca=, cert= and key= require transport=tls")
 	case !stream:
 		return nil, nil
 	case (cert == "") != (key == ""):
-		return nil, errors.New("cert= and key= belong together: the certificate this client shows, and its key")
+		return nil, errors.New("cert= and key= must be set together (the TLS client certificate and its private key)")
 	}
 	c := &tls.Config{MinVersion: tls.VersionTLS12}
 	if ca != "" {
@@ -246,7 +246,7 @@ func loadTLSConfig(opts map[string]string, stream bool) (*tls.Config, error) {
 		}
 		c.RootCAs = x509.NewCertPool()
 		if !c.RootCAs.AppendCertsFromPEM(text) {
-			return nil, fmt.Errorf("ca=%s: there is no certificate in it", ca)
+			return nil, fmt.Errorf("ca=%s: file contains no PEM certificate", ca)
 		}
 	}
 	if cert != "" {
@@ -259,7 +259,8 @@ func loadTLSConfig(opts map[string]string, stream bool) (*tls.Config, error) {
 	return c, nil
 }
 
-// addNASAttributes puts into p who asks, and for whom. Servers count failures by the client's address.
+// addNASAttributes adds the attributes that identify this node (the NAS) and the HTTP client. Servers use the client
+// address to count failed logins.
 func (o *ruleOptions) addNASAttributes(p *codec.Packet, remote string, local net.Addr) error {
 	ip := o.address
 	if ip == nil {
@@ -278,7 +279,8 @@ func (o *ruleOptions) addNASAttributes(p *codec.Packet, remote string, local net
 	return err
 }
 
-// isValidName says whether a value of an answer is text that can go into a variable.
+// isValidName reports whether an attribute value is safe to use in a request variable: non-empty UTF-8 without control
+// characters.
 func isValidName(text string) bool {
 	return text != "" && utf8.ValidString(text) && !strings.ContainsFunc(text, unicode.IsControl)
 }

@@ -12,46 +12,46 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// What a good ticket comes to, however it is wrapped.
+// A valid ticket is accepted in every supported wrapping and variation.
 func TestValidTokensAreAccepted(t *testing.T) {
 	for name, tt := range map[string]struct {
 		args   string
 		change func(*testToken)
 		wrap   func(*testToken) []byte
-		user   string // "": alice@TEST.LOCAL
+		user   string // defaults to alice@TEST.LOCAL
 	}{
-		"as most clients do": {},
-		"Kerberos alone":     {wrap: (*testToken).krb5},
-		"the name of Windows": {wrap: func(f *testToken) []byte {
+		"typical SPNEGO token": {},
+		"raw Kerberos token":   {wrap: (*testToken).krb5},
+		"Microsoft OID": {wrap: func(f *testToken) []byte {
 			return initToken(t, []oid{oidMSKerberos, oidKerberos, oidNTLM}, f.krb5(), nil)
 		}},
-		"that name inside":      {change: func(f *testToken) { f.inner = oidMSKerberos }},
-		"without mutual":        {change: func(f *testToken) { f.authenticator.Cksum = gssChecksum(0) }},
-		"mutual by the options": {change: func(f *testToken) { f.authenticator.Cksum = gssChecksum(0); krb.SetFlag(&f.options, optionMutual) }},
+		"Microsoft OID in inner token": {change: func(f *testToken) { f.inner = oidMSKerberos }},
+		"without mutual":               {change: func(f *testToken) { f.authenticator.Cksum = gssChecksum(0) }},
+		"mutual by the options":        {change: func(f *testToken) { f.authenticator.Cksum = gssChecksum(0); krb.SetFlag(&f.options, optionMutual) }},
 		"a delegated ticket": {change: func(f *testToken) {
 			f.authenticator.Cksum.Checksum = append(f.authenticator.Cksum.Checksum, 1, 0, 0, 0)
 		}},
-		"an answer to Continue":  {wrap: func(f *testToken) []byte { return must(marshalNegTokenResp(1, "", f.krb5(), nil)) }},
-		"any host of the keytab": {args: "HTTP"},
-		"no name at all":         {args: ""},
-		"no version of the key":  {change: func(f *testToken) { f.version = 0 }},
-		"a version of 32 bits":   {change: func(f *testToken) { f.version = version + 256 }},
-		"no starttime":           {change: func(f *testToken) { f.ticket.StartTime = time.Time{} }},
-		"no renewal":             {change: func(f *testToken) { f.ticket.RenewTill = time.Time{} }},
-		"nearly over":            {change: func(f *testToken) { f.ticket.EndTime = time.Now().UTC().Add(-maxClockSkew + 10*time.Second) }},
-		"hardly begun":           {change: func(f *testToken) { f.ticket.StartTime = time.Now().UTC().Add(maxClockSkew - 10*time.Second) }},
-		"a clock that is late":   {change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(-maxClockSkew + 10*time.Second) }},
-		"a clock that is early":  {change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(maxClockSkew - 10*time.Second) }},
-		"a subkey":               {change: func(f *testToken) { f.authenticator.SubKey = randomKey(t, 17) }},
-		"no sequence number":     {change: func(f *testToken) { f.authenticator.SeqNumber = 0 }},
-		"one with a sign":        {change: func(f *testToken) { f.authenticator.SeqNumber = -5 }},
-		"aes128":                 {change: func(f *testToken) { f.ticket.Key = randomKey(t, 17) }},
-		"aes128 with SHA-2":      {change: func(f *testToken) { f.ticket.Key = randomKey(t, 19) }},
-		"aes256 with SHA-2":      {change: func(f *testToken) { f.ticket.Key = randomKey(t, 20) }},
+		"NegTokenResp":              {wrap: func(f *testToken) []byte { return must(marshalNegTokenResp(1, "", f.krb5(), nil)) }},
+		"any host of the keytab":    {args: "HTTP"},
+		"no name at all":            {args: ""},
+		"no kvno":                   {change: func(f *testToken) { f.version = 0 }},
+		"32-bit kvno":               {change: func(f *testToken) { f.version = version + 256 }},
+		"no starttime":              {change: func(f *testToken) { f.ticket.StartTime = time.Time{} }},
+		"no renewal":                {change: func(f *testToken) { f.ticket.RenewTill = time.Time{} }},
+		"expired within clock skew": {change: func(f *testToken) { f.ticket.EndTime = time.Now().UTC().Add(-maxClockSkew + 10*time.Second) }},
+		"starts within clock skew":  {change: func(f *testToken) { f.ticket.StartTime = time.Now().UTC().Add(maxClockSkew - 10*time.Second) }},
+		"a clock that is late":      {change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(-maxClockSkew + 10*time.Second) }},
+		"a clock that is early":     {change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(maxClockSkew - 10*time.Second) }},
+		"a subkey":                  {change: func(f *testToken) { f.authenticator.SubKey = randomKey(t, 17) }},
+		"no sequence number":        {change: func(f *testToken) { f.authenticator.SeqNumber = 0 }},
+		"negative sequence number":  {change: func(f *testToken) { f.authenticator.SeqNumber = -5 }},
+		"aes128":                    {change: func(f *testToken) { f.ticket.Key = randomKey(t, 17) }},
+		"aes128 with SHA-2":         {change: func(f *testToken) { f.ticket.Key = randomKey(t, 19) }},
+		"aes256 with SHA-2":         {change: func(f *testToken) { f.ticket.Key = randomKey(t, 20) }},
 		"its own address": {change: func(f *testToken) {
 			f.ticket.CAddr = krb.HostAddresses{{AddrType: 2, Address: []byte{10, 0, 0, 1}}, {AddrType: 2, Address: []byte{192, 0, 2, 1}}}
 		}},
-		"of no importance": {change: func(f *testToken) {
+		"AD-IF-RELEVANT data": {change: func(f *testToken) {
 			f.ticket.AuthorizationData = authzDataOfType(1)
 			f.authenticator.AuthorizationData = authzDataOfType(1)
 		}},
@@ -59,12 +59,12 @@ func TestValidTokensAreAccepted(t *testing.T) {
 			f.ticket.Transited = transited
 			krb.SetFlag(&f.ticket.Flags, flagTransitedPolicyChecked)
 		}},
-		"another realm":     {change: withClient("OTHER.LOCAL", "alice"), user: "alice@OTHER.LOCAL"},
-		"its realm":         {args: "HTTP@localhost,realm=OTHER.LOCAL", change: withClient("OTHER.LOCAL", "alice"), user: "alice@OTHER.LOCAL"},
-		"without its realm": {args: "HTTP@localhost,realm=TEST.LOCAL,strip_realm=1", user: "alice"},
-		"two parts":         {change: withClient(realm, "alice", "admin"), user: "alice/admin@TEST.LOCAL"},
-		"separators in it":  {change: withClient(realm, `a/b@c\d`), user: `a\/b\@c\\d@TEST.LOCAL`},
-		"beyond ASCII":      {change: withClient(realm, "jürgen"), user: "jürgen@TEST.LOCAL"},
+		"another realm":    {change: withClient("OTHER.LOCAL", "alice"), user: "alice@OTHER.LOCAL"},
+		"required realm":   {args: "HTTP@localhost,realm=OTHER.LOCAL", change: withClient("OTHER.LOCAL", "alice"), user: "alice@OTHER.LOCAL"},
+		"realm stripped":   {args: "HTTP@localhost,realm=TEST.LOCAL,strip_realm=1", user: "alice"},
+		"two parts":        {change: withClient(realm, "alice", "admin"), user: "alice/admin@TEST.LOCAL"},
+		"separators in it": {change: withClient(realm, `a/b@c\d`), user: `a\/b\@c\\d@TEST.LOCAL`},
+		"beyond ASCII":     {change: withClient(realm, "jürgen"), user: "jürgen@TEST.LOCAL"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newTestToken(t)
@@ -85,7 +85,7 @@ func TestValidTokensAreAccepted(t *testing.T) {
 				want = "alice@TEST.LOCAL"
 			}
 			if got.Outcome != auth.Accept || got.User != want || got.Reason != "" {
-				t.Errorf("it is %v, %q: %s; want %q accepted", got.Outcome, got.User, got.Reason, want)
+				t.Errorf("result is %v, %q: %s; want %q accepted", got.Outcome, got.User, got.Reason, want)
 			}
 		})
 	}
@@ -98,7 +98,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// withClient makes the ticket another client's.
+// withClient sets the client principal in the ticket and the authenticator.
 func withClient(realm string, parts ...string) func(*testToken) {
 	return func(f *testToken) {
 		f.ticket.CRealm, f.ticket.CName = realm, principal(parts...)
@@ -112,8 +112,8 @@ func authzDataOfType(kind int32) krb.AuthorizationData {
 
 var transited = messages.TransitedEncoding{TRType: 1, Contents: []byte("MIDDLE.LOCAL")}
 
-// Whatever is wrong with a ticket, or with what is around it, keeps out: each is refused for its own reason, so
-// that no check stands in for another one.
+// Every defect in a ticket or its wrapping causes a rejection. The test checks each reason, so that one check cannot
+// mask the absence of another.
 func TestInvalidTokensAreRejected(t *testing.T) {
 	for name, tt := range map[string]struct {
 		args   string
@@ -122,26 +122,26 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 		want   auth.Outcome
 		reason string
 	}{
-		"NTLM":                {wrap: literalToken("NTLMSSP\x00\x01\x00\x00\x00"), reason: "the client has no ticket"},
-		"NTLM in SPNEGO":      {wrap: func(*testToken) []byte { return initToken(t, []oid{oidNTLM}, []byte("NTLMSSP\x00\x01"), nil) }, reason: "the client has no ticket"},
-		"NTLM as Kerberos":    {wrap: func(*testToken) []byte { return initToken(t, []oid{oidKerberos}, []byte("NTLMSSP\x00\x03"), nil) }, reason: "the client has no ticket"},
-		"NTLM as an answer":   {wrap: func(*testToken) []byte { return must(marshalNegTokenResp(1, "", []byte("NTLMSSP\x00\x03"), nil)) }, reason: "the client has no ticket"},
-		"NegoEx":              {wrap: func(f *testToken) []byte { return initToken(t, []oid{oidNegoEx}, f.krb5(), nil) }, reason: "NegoEx"},
-		"IAKERB":              {change: func(f *testToken) { f.inner = oidIAKERB }, wrap: (*testToken).krb5, reason: "IAKERB"},
-		"IAKERB inside":       {change: func(f *testToken) { f.inner = oidIAKERB }, reason: "IAKERB"},
-		"user to user inside": {change: func(f *testToken) { f.inner = oidUserUser }, reason: "user to user"},
-		"SPNEGO in SPNEGO":    {wrap: func(f *testToken) []byte { return initToken(t, []oid{oidKerberos}, f.spnego(), nil) }, reason: "SPNEGO"},
-		"no mechanism":        {wrap: func(f *testToken) []byte { return initToken(t, nil, f.krb5(), nil) }, reason: "damaged"},
-		"an AP-REP":           {change: func(f *testToken) { f.kind = "\x02\x00" }, reason: "no AP-REQ"},
-		"a KRB-ERROR":         {change: func(f *testToken) { f.kind = "\x03\x00" }, reason: "no AP-REQ"},
-		"an empty answer":     {wrap: func(*testToken) []byte { return must(marshalNegTokenResp(1, "", nil, nil)) }, reason: "not asked"},
-		"an answer of NTLM":   {wrap: func(f *testToken) []byte { return must(marshalNegTokenResp(1, oidNTLM, f.krb5(), nil)) }, reason: "damaged"},
-		"nothing":             {wrap: literalToken(""), reason: "damaged"},
-		"garbage":             {wrap: literalToken("garbage"), reason: "damaged"},
-		"bytes behind it":     {wrap: func(f *testToken) []byte { return append(f.spnego(), 0) }, reason: "damaged"},
-		"bytes behind AP-REQ": {wrap: func(f *testToken) []byte {
+		"NTLM":                      {wrap: literalToken("NTLMSSP\x00\x01\x00\x00\x00"), reason: "the client has no ticket"},
+		"NTLM in SPNEGO":            {wrap: func(*testToken) []byte { return initToken(t, []oid{oidNTLM}, []byte("NTLMSSP\x00\x01"), nil) }, reason: "the client has no ticket"},
+		"NTLM as Kerberos":          {wrap: func(*testToken) []byte { return initToken(t, []oid{oidKerberos}, []byte("NTLMSSP\x00\x03"), nil) }, reason: "the client has no ticket"},
+		"NTLM in NegTokenResp":      {wrap: func(*testToken) []byte { return must(marshalNegTokenResp(1, "", []byte("NTLMSSP\x00\x03"), nil)) }, reason: "the client has no ticket"},
+		"NegoEx":                    {wrap: func(f *testToken) []byte { return initToken(t, []oid{oidNegoEx}, f.krb5(), nil) }, reason: "NegoEx"},
+		"IAKERB":                    {change: func(f *testToken) { f.inner = oidIAKERB }, wrap: (*testToken).krb5, reason: "IAKERB"},
+		"IAKERB inside":             {change: func(f *testToken) { f.inner = oidIAKERB }, reason: "IAKERB"},
+		"user to user inside":       {change: func(f *testToken) { f.inner = oidUserUser }, reason: "user-to-user"},
+		"SPNEGO in SPNEGO":          {wrap: func(f *testToken) []byte { return initToken(t, []oid{oidKerberos}, f.spnego(), nil) }, reason: "SPNEGO"},
+		"no mechanism":              {wrap: func(f *testToken) []byte { return initToken(t, nil, f.krb5(), nil) }, reason: "malformed"},
+		"an AP-REP":                 {change: func(f *testToken) { f.kind = "\x02\x00" }, reason: "not an AP-REQ"},
+		"a KRB-ERROR":               {change: func(f *testToken) { f.kind = "\x03\x00" }, reason: "not an AP-REQ"},
+		"empty NegTokenResp":        {wrap: func(*testToken) []byte { return must(marshalNegTokenResp(1, "", nil, nil)) }, reason: "unexpected NegTokenResp"},
+		"NegTokenResp selects NTLM": {wrap: func(f *testToken) []byte { return must(marshalNegTokenResp(1, oidNTLM, f.krb5(), nil)) }, reason: "malformed"},
+		"nothing":                   {wrap: literalToken(""), reason: "malformed"},
+		"garbage":                   {wrap: literalToken("garbage"), reason: "malformed"},
+		"trailing bytes":            {wrap: func(f *testToken) []byte { return append(f.spnego(), 0) }, reason: "malformed"},
+		"trailing bytes after AP-REQ": {wrap: func(f *testToken) []byte {
 			return must(wrapGSSToken(oidKerberos, append(append([]byte(f.kind), f.apReq()...), 5, 0)))
-		}, reason: "damaged"},
+		}, reason: "malformed"},
 
 		"another service": {change: func(f *testToken) { f.service = "HTTP/other" }, reason: `is for "HTTP/other"`},
 		"another service by name": {change: func(f *testToken) {
@@ -149,14 +149,14 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 		}, reason: `is for "HTTP/other"`},
 		"another kind of service": {args: "HTTP", change: func(f *testToken) { f.service = "host/localhost" }, reason: `is for "host/localhost"`},
 		"a name of one part":      {args: "HTTP", change: func(f *testToken) { f.service = "HTTP" }, reason: `is for "HTTP"`},
-		"the name alone":          {change: func(f *testToken) { f.key = passwordKey(t, "HTTP/other", realm, password, 18) }, reason: "sealed with another key"},
-		"another key":             {change: func(f *testToken) { f.key = passwordKey(t, f.service, realm, "stale", 18) }, reason: "ticket is sealed with another key"},
+		"key of another service":  {change: func(f *testToken) { f.key = passwordKey(t, "HTTP/other", realm, password, 18) }, reason: "wrong key"},
+		"another key":             {change: func(f *testToken) { f.key = passwordKey(t, f.service, realm, "stale", 18) }, reason: "cannot decrypt ticket: wrong key"},
 		"another realm's service": {change: func(f *testToken) { f.realm = "OTHER.LOCAL" }, reason: `in realm "OTHER.LOCAL"`},
-		"another version":         {change: func(f *testToken) { f.version = 4 }, reason: "sealed with version 4 of the key, and the keytab has [3]"},
+		"another version":         {change: func(f *testToken) { f.version = 4 }, reason: "key version (kvno) 4, but the keytab has [3]"},
 		"an enctype without key":  {change: func(f *testToken) { f.enctype = 17 }, reason: "no key"},
 		"rc4":                     {change: func(f *testToken) { f.enctype = 23 }, reason: "rc4-hmac is too weak"},
 		"des3":                    {change: func(f *testToken) { f.enctype = 16 }, reason: "des3-cbc-sha1 is too weak"},
-		"des":                     {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.Ticket.EncPart.EType = 3 } }, reason: "encryption type 3 is not known"},
+		"des":                     {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.Ticket.EncPart.EType = 3 } }, reason: "encryption type 3 is not supported"},
 		"an rc4 session":          {change: func(f *testToken) { f.ticket.Key = randomKey(t, 23) }, reason: "rc4-hmac is too weak"},
 		"an rc4 subkey":           {change: func(f *testToken) { f.authenticator.SubKey = randomKey(t, 23) }, reason: "rc4-hmac is too weak"},
 		"a short session key": {change: func(f *testToken) {
@@ -168,48 +168,48 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 		"a short authenticator": {change: func(f *testToken) {
 			f.change = func(m *messages.APReq) { m.EncryptedAuthenticator.Cipher = make([]byte, 28) }
 		}, reason: "authenticator is too short"},
-		"an enctype that lies":    {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.EncryptedAuthenticator.EType = 17 } }, reason: "its key is of"},
-		"a bit of the ticket":     {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.Ticket.EncPart.Cipher[40] ^= 1 } }, reason: "ticket is sealed with another key, or was changed"},
-		"a bit of the proof":      {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.EncryptedAuthenticator.Cipher[40] ^= 1 } }, reason: "authenticator is sealed with another key, or was changed"},
-		"another session":         {change: func(f *testToken) { f.authenticatorKey = randomKey(t, 18) }, reason: "authenticator is sealed with another key"},
-		"user to user":            {change: func(f *testToken) { krb.SetFlag(&f.options, optionUseSessionKey) }, reason: "for a user"},
-		"version 4":               {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.PVNO = 4 } }, reason: "damaged"},
-		"another message":         {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.MsgType = 12 } }, reason: "damaged"},
-		"a ticket of version 4":   {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.Ticket.TktVNO = 4 } }, reason: "damaged"},
-		"a proof of version 4":    {change: func(f *testToken) { f.authenticator.AVNO = 4 }, reason: "authenticator is damaged"},
-		"too many microseconds":   {change: func(f *testToken) { f.authenticator.Cusec = 1000000 }, reason: "authenticator is damaged"},
-		"microseconds below zero": {change: func(f *testToken) { f.authenticator.Cusec = -1 }, reason: "authenticator is damaged"},
+		"mismatched enctype":            {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.EncryptedAuthenticator.EType = 17 } }, reason: "but the key type is"},
+		"flipped bit in ticket":         {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.Ticket.EncPart.Cipher[40] ^= 1 } }, reason: "cannot decrypt ticket: wrong key or modified data"},
+		"flipped bit in authenticator":  {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.EncryptedAuthenticator.Cipher[40] ^= 1 } }, reason: "cannot decrypt authenticator: wrong key or modified data"},
+		"another session":               {change: func(f *testToken) { f.authenticatorKey = randomKey(t, 18) }, reason: "cannot decrypt authenticator: wrong key"},
+		"user to user":                  {change: func(f *testToken) { krb.SetFlag(&f.options, optionUseSessionKey) }, reason: "user-to-user tickets"},
+		"version 4":                     {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.PVNO = 4 } }, reason: "malformed"},
+		"another message":               {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.MsgType = 12 } }, reason: "malformed"},
+		"a ticket of version 4":         {change: func(f *testToken) { f.change = func(m *messages.APReq) { m.Ticket.TktVNO = 4 } }, reason: "malformed"},
+		"an authenticator of version 4": {change: func(f *testToken) { f.authenticator.AVNO = 4 }, reason: "authenticator is malformed"},
+		"too many microseconds":         {change: func(f *testToken) { f.authenticator.Cusec = 1000000 }, reason: "authenticator is malformed"},
+		"microseconds below zero":       {change: func(f *testToken) { f.authenticator.Cusec = -1 }, reason: "authenticator is malformed"},
 
 		"not valid yet": {change: func(f *testToken) { krb.SetFlag(&f.ticket.Flags, flagInvalid) }, reason: "not valid yet"},
-		"not begun":     {change: func(f *testToken) { f.ticket.StartTime = time.Now().UTC().Add(maxClockSkew + 10*time.Second) }, reason: "the ticket begins"},
+		"not begun":     {change: func(f *testToken) { f.ticket.StartTime = time.Now().UTC().Add(maxClockSkew + 10*time.Second) }, reason: "not valid before"},
 		"not begun by authtime": {change: func(f *testToken) {
 			f.ticket.StartTime, f.ticket.AuthTime = time.Time{}, time.Now().UTC().Add(maxClockSkew+10*time.Second)
-		}, reason: "the ticket begins"},
-		"over":                   {change: func(f *testToken) { f.ticket.EndTime = time.Now().UTC().Add(-maxClockSkew - 10*time.Second) }, reason: "the ticket ended"},
-		"a late clock":           {change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(-maxClockSkew - 10*time.Second) }, reason: "off by -5m1"},
-		"an early clock":         {change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(maxClockSkew + 15*time.Second) }, reason: "off by 5m1"},
-		"late by replay=":        {args: "HTTP@localhost,replay=60", change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(-70 * time.Second) }, reason: "off by -1m1"},
-		"another address":        {change: func(f *testToken) { f.ticket.CAddr = krb.HostAddresses{{AddrType: 2, Address: []byte{192, 0, 2, 2}}} }, reason: "other addresses"},
-		"an address of no kind":  {change: func(f *testToken) { f.ticket.CAddr = krb.HostAddresses{{AddrType: 20, Address: []byte{192, 0, 2, 1}}} }, reason: "other addresses"},
-		"an unknown restriction": {change: func(f *testToken) { f.ticket.AuthorizationData = authzDataOfType(77) }, reason: "type 77"},
-		"one in the proof":       {change: func(f *testToken) { f.authenticator.AuthorizationData = authzDataOfType(78) }, reason: "type 78"},
-		"through unknown realms": {change: func(f *testToken) { f.ticket.Transited = transited }, reason: "other realms"},
-		"anonymous":              {change: func(f *testToken) { krb.SetFlag(&f.ticket.Flags, flagAnonymous) }, reason: "whose it is"},
-		"anonymous by name":      {change: withClient(realm, "WELLKNOWN", "ANONYMOUS"), reason: "whose it is"},
-		"anonymous by realm":     {change: withClient("WELLKNOWN:ANONYMOUS", "alice"), reason: "whose it is"},
-		"a name of no parts":     {change: withClient(realm), reason: "is none"},
-		"an empty part":          {change: withClient(realm, "alice", ""), reason: "is none"},
-		"an end of line":         {change: withClient(realm, "alice\nroot"), reason: "is none"},
-		"no UTF-8":               {change: withClient(realm, "alice\xff"), reason: "is none"},
-		"no realm":               {change: withClient("", "alice"), reason: "is none"},
-		"a zero in the realm":    {change: withClient("TEST\x00LOCAL", "alice"), reason: "is none"},
-		"another's proof":        {change: func(f *testToken) { f.authenticator.CName = principal("bob") }, reason: "another client's"},
-		"another realm's proof":  {change: func(f *testToken) { f.authenticator.CRealm = "OTHER.LOCAL" }, reason: "another client's"},
-		"no checksum":            {change: func(f *testToken) { f.authenticator.Cksum = krb.Checksum{} }, reason: "not made for this protocol"},
-		"another checksum":       {change: func(f *testToken) { f.authenticator.Cksum.CksumType = 16 }, reason: "not made for this protocol"},
-		"a short checksum":       {change: func(f *testToken) { f.authenticator.Cksum.Checksum = f.authenticator.Cksum.Checksum[:23] }, reason: "not made for this protocol"},
-		"a damaged checksum":     {change: func(f *testToken) { f.authenticator.Cksum.Checksum[0] = 17 }, reason: "not made for this protocol"},
-		"a third leg":            {change: func(f *testToken) { f.authenticator.Cksum = gssChecksum(flagDCEStyle | flagMutual) }, reason: "third leg"},
+		}, reason: "not valid before"},
+		"expired":                              {change: func(f *testToken) { f.ticket.EndTime = time.Now().UTC().Add(-maxClockSkew - 10*time.Second) }, reason: "ticket expired"},
+		"a late clock":                         {change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(-maxClockSkew - 10*time.Second) }, reason: "off by -5m1"},
+		"an early clock":                       {change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(maxClockSkew + 15*time.Second) }, reason: "off by 5m1"},
+		"late by replay=":                      {args: "HTTP@localhost,replay=60", change: func(f *testToken) { f.authenticator.CTime = f.authenticator.CTime.Add(-70 * time.Second) }, reason: "off by -1m1"},
+		"another address":                      {change: func(f *testToken) { f.ticket.CAddr = krb.HostAddresses{{AddrType: 2, Address: []byte{192, 0, 2, 2}}} }, reason: "other addresses"},
+		"unknown address type":                 {change: func(f *testToken) { f.ticket.CAddr = krb.HostAddresses{{AddrType: 20, Address: []byte{192, 0, 2, 1}}} }, reason: "other addresses"},
+		"unknown authorization data in ticket": {change: func(f *testToken) { f.ticket.AuthorizationData = authzDataOfType(77) }, reason: "type 77"},
+		"unknown authorization data in authenticator": {change: func(f *testToken) { f.authenticator.AuthorizationData = authzDataOfType(78) }, reason: "type 78"},
+		"through unknown realms":                      {change: func(f *testToken) { f.ticket.Transited = transited }, reason: "other realms"},
+		"anonymous":                                   {change: func(f *testToken) { krb.SetFlag(&f.ticket.Flags, flagAnonymous) }, reason: "anonymous tickets"},
+		"anonymous by name":                           {change: withClient(realm, "WELLKNOWN", "ANONYMOUS"), reason: "anonymous tickets"},
+		"anonymous by realm":                          {change: withClient("WELLKNOWN:ANONYMOUS", "alice"), reason: "anonymous tickets"},
+		"a name of no parts":                          {change: withClient(realm), reason: "invalid client principal"},
+		"an empty part":                               {change: withClient(realm, "alice", ""), reason: "invalid client principal"},
+		"an end of line":                              {change: withClient(realm, "alice\nroot"), reason: "invalid client principal"},
+		"no UTF-8":                                    {change: withClient(realm, "alice\xff"), reason: "invalid client principal"},
+		"no realm":                                    {change: withClient("", "alice"), reason: "invalid client principal"},
+		"a zero in the realm":                         {change: withClient("TEST\x00LOCAL", "alice"), reason: "invalid client principal"},
+		"authenticator of another client":             {change: func(f *testToken) { f.authenticator.CName = principal("bob") }, reason: "different clients"},
+		"authenticator from another realm":            {change: func(f *testToken) { f.authenticator.CRealm = "OTHER.LOCAL" }, reason: "different clients"},
+		"no checksum":                                 {change: func(f *testToken) { f.authenticator.Cksum = krb.Checksum{} }, reason: "no valid GSS-API checksum"},
+		"another checksum":                            {change: func(f *testToken) { f.authenticator.Cksum.CksumType = 16 }, reason: "no valid GSS-API checksum"},
+		"a short checksum":                            {change: func(f *testToken) { f.authenticator.Cksum.Checksum = f.authenticator.Cksum.Checksum[:23] }, reason: "no valid GSS-API checksum"},
+		"a damaged checksum":                          {change: func(f *testToken) { f.authenticator.Cksum.Checksum[0] = 17 }, reason: "no valid GSS-API checksum"},
+		"a third leg":                                 {change: func(f *testToken) { f.authenticator.Cksum = gssChecksum(flagDCEStyle | flagMutual) }, reason: "third leg"},
 
 		"not the realm of the rule": {args: "HTTP@localhost,realm=OTHER.LOCAL", want: auth.Forbidden, reason: "another realm: alice@TEST.LOCAL"},
 		"a realm in other case":     {args: "HTTP@localhost,realm=test.local", want: auth.Forbidden, reason: "another realm"},
@@ -229,13 +229,13 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 			}
 			got := authenticate(t, newTestBackend(t, args), token())
 			if got.Outcome != tt.want || !strings.Contains(got.Reason, tt.reason) || got.User != "" || got.WWWAuthenticate != "" {
-				t.Errorf("it is %v, %q %q: %s; want %v: %s", got.Outcome, got.User, got.WWWAuthenticate, got.Reason, tt.want, tt.reason)
+				t.Errorf("result is %v, %q %q: %s; want %v: %s", got.Outcome, got.User, got.WWWAuthenticate, got.Reason, tt.want, tt.reason)
 			}
 		})
 	}
 }
 
-// What strangers put into names does not fill the log.
+// Long names in untrusted input must not flood the log.
 func TestReasonsAreShort(t *testing.T) {
 	long := func(f *testToken) { f.service = "HTTP/" + strings.Repeat("ü", 20000) }
 	if got := authenticate(t, newTestBackend(t, "HTTP@localhost"), newTestToken(t, long).spnego()); len(got.Reason) > 310 || !utf8.ValidString(got.Reason) {

@@ -13,12 +13,12 @@ import (
 	"unicode/utf8"
 )
 
-// rejectionError is what is wrong with a token: for the log, without anything secret.
+// rejectionError explains why a token was rejected. It is meant for the log and contains no secrets.
 type rejectionError string
 
 func (r rejectionError) Error() string { return string(r) }
 
-// rejectf makes a refusal, and cuts off what strangers put into it to fill the log.
+// rejectf formats a rejectionError. It truncates the text, so that untrusted input cannot flood the log.
 func rejectf(format string, args ...any) error {
 	const limit = 300
 	text := fmt.Sprintf(format, args...)
@@ -28,39 +28,40 @@ func rejectf(format string, args ...any) error {
 	return rejectionError(text)
 }
 
-// maxClockSkew is how far a client's clock may be off: RFC 4120, 5.5.1 and 10.
+// maxClockSkew is the largest accepted difference between the client's clock and the local one (RFC 4120, sections
+// 5.5.1 and 10).
 const maxClockSkew = 5 * time.Minute
 
-// acceptor judges AP-REQs for one service. It remembers nothing of them.
+// acceptor validates Kerberos AP-REQ messages for one service, as a GSS-API acceptor. It keeps no state between calls.
 type acceptor struct {
 	crypto    cryptoProvider
 	service   serviceName
 	weak      allowedWeakEnctypes
 	skew      time.Duration
-	pacGroups bool // those of the client are looked for
+	pacGroups bool // extract the client's groups from the PAC
 }
 
-// securityContext is who made an AP-REQ, and what it takes to answer.
+// securityContext holds the identity of an authenticated Kerberos client and the keys needed to respond to it.
 type securityContext struct {
 	realm         string
 	name          []string
-	groups        []string      // as the KDC says, if it is asked for them
-	expires       time.Time     // the end of the ticket
-	sessionKey    encryptionKey // of the ticket
-	micKey        encryptionKey // of MICs
+	groups        []string      // group SIDs from the PAC, if pac_groups is on
+	expires       time.Time     // end time of the ticket
+	sessionKey    encryptionKey // from the ticket
+	micKey        encryptionKey // the client's subkey if it sent one, otherwise sessionKey
 	authenticator authenticator
 	mutual        bool
-	sequence      uint32 // of our first message
+	sequence      uint32 // the acceptor's initial sequence number
 }
 
-// accept judges an AP-REQ that came at now from the address. Whatever is wrong is a refusal. Whether it came
-// before is for others to find out.
+// accept validates an AP-REQ that was received from the given address at time now. An invalid one yields a
+// rejectionError. Replay detection is left to the caller.
 func (a *acceptor) accept(keys serviceKeys, m apReq, from netip.Addr, now time.Time) (*securityContext, error) {
 	if m.options.At(optionUseSessionKey) == 1 {
-		return nil, rejectf("the ticket is for a user, and not for a service")
+		return nil, rejectf("user-to-user tickets are not supported")
 	}
 	if !a.service.matches(m.service) {
-		return nil, rejectf("the ticket is for %q, and not for %s", strings.Join(m.service, "/"), a.service)
+		return nil, rejectf("ticket is for %q, expected %s", strings.Join(m.service, "/"), a.service)
 	}
 	g, serviceKey, err := a.decryptTicket(keys, m)
 	if err != nil {
@@ -92,7 +93,7 @@ func (a *acceptor) accept(keys serviceKeys, m apReq, from netip.Addr, now time.T
 	return p, nil
 }
 
-// decryptTicket also gives the key that the ticket is sealed with.
+// decryptTicket decrypts and parses the ticket in m. It also returns the service key that decrypted it.
 func (a *acceptor) decryptTicket(keys serviceKeys, m apReq) (g encTicketPart, serviceKey encryptionKey, err error) {
 	if err := a.weak.checkEnctype(m.ticket.enctype); err != nil {
 		return g, serviceKey, err
@@ -116,35 +117,36 @@ func (a *acceptor) decryptTicket(keys serviceKeys, m apReq) (g encTicketPart, se
 	return g, serviceKey, a.weak.checkKey(g.sessionKey)
 }
 
-// validate says what speaks against the ticket.
+// validate checks the ticket's flags, validity period, addresses, client name and authorization data.
 func (g *encTicketPart) validate(from netip.Addr, now time.Time, skew time.Duration) error {
 	switch {
 	case g.flags.At(flagInvalid) == 1:
-		return rejectf("the ticket is not valid yet")
+		return rejectf("ticket is not valid yet (INVALID flag is set)")
 	case g.start.After(now.Add(skew)):
-		return rejectf("the ticket begins at %v", g.start)
+		return rejectf("ticket is not valid before %v", g.start)
 	case g.end.Before(now.Add(-skew)):
-		return rejectf("the ticket ended at %v", g.end)
+		return rejectf("ticket expired at %v", g.end)
 	case len(g.addresses) > 0 && !slices.ContainsFunc(g.addresses, func(a typedValue) bool { return a.isAddress(from) }):
-		return rejectf("the ticket is for clients at other addresses")
+		return rejectf("ticket is restricted to other addresses")
 	case len(g.transited) > 0 && g.flags.At(flagTransitedPolicyChecked) == 0:
-		return rejectf("the ticket came through other realms, and the KDC did not check which")
+		return rejectf("ticket transited other realms, and the KDC did not check the path")
 	case g.flags.At(flagAnonymous) == 1 || isAnonymous(g.realm, g.name):
-		return rejectf("the ticket does not say whose it is")
+		return rejectf("anonymous tickets are not accepted")
 	case !isValidPrincipal(g.realm, g.name):
-		return rejectf("the client's name %q in realm %q is none", g.name, g.realm)
+		return rejectf("invalid client principal %q in realm %q", g.name, g.realm)
 	}
 	return checkAuthorizationData(g.authzData)
 }
 
-// isAddress says whether the pair is that address: RFC 4120, 7.5.3.
+// isAddress reports whether a is a HostAddress equal to from (RFC 4120, section 7.5.3).
 func (a typedValue) isAddress(from netip.Addr) bool {
 	addr, ok := netip.AddrFromSlice(a.value)
 	known := a.kind == 2 && addr.Is4() || a.kind == 24 && addr.Is6()
 	return ok && known && addr.Unmap() == from.Unmap()
 }
 
-// isValidPrincipal says whether a name can stand in a variable.
+// isValidPrincipal reports whether a principal is safe to use in a request variable: every component must be non-empty
+// UTF-8 without control characters.
 func isValidPrincipal(realm string, name []string) bool {
 	for _, text := range append([]string{realm}, name...) {
 		if text == "" || !utf8.ValidString(text) || strings.ContainsFunc(text, unicode.IsControl) {
@@ -154,13 +156,13 @@ func isValidPrincipal(realm string, name []string) bool {
 	return len(name) > 0
 }
 
-// checkAuthorizationData says that a ticket may be restricted in a way that is not known here. Those who do not need
-// to be understood are inside of AD-IF-RELEVANT: RFC 4120, 5.2.6.
+// checkAuthorizationData rejects all authorization data except AD-IF-RELEVANT. Other types may restrict the ticket in
+// ways that this package does not enforce (RFC 4120, section 5.2.6).
 func checkAuthorizationData(all []typedValue) error {
 	const ifRelevant = 1
 	for _, r := range all {
 		if r.kind != ifRelevant {
-			return rejectf("the ticket is restricted in a way that is not known here (authorization data of type %d)", r.kind)
+			return rejectf("token has unsupported authorization data of type %d", r.kind)
 		}
 	}
 	return nil
@@ -177,9 +179,9 @@ func (a *acceptor) decryptAuthenticator(m apReq, g encTicketPart, now time.Time)
 	off := now.Sub(authn.clientTime())
 	switch {
 	case authn.realm != g.realm || !slices.Equal(authn.name, g.name):
-		return authn, rejectf("the authenticator is another client's")
+		return authn, rejectf("authenticator and ticket name different clients")
 	case off > a.skew || off < -a.skew:
-		return authn, rejectf("the client's clock is off by %v", -off.Round(time.Second))
+		return authn, rejectf("clock skew too great: client clock is off by %v", -off.Round(time.Second))
 	}
 	if authn.subkey != nil {
 		if err := a.weak.checkKey(*authn.subkey); err != nil {
@@ -189,34 +191,36 @@ func (a *acceptor) decryptAuthenticator(m apReq, g encTicketPart, now time.Time)
 	return authn, checkAuthorizationData(authn.authzData)
 }
 
-// Flags of a context: RFC 4121, 4.1.1.1 and RFC 4757, 7.1.
+// GSS-API context flags (RFC 4121, section 4.1.1.1, and RFC 4757, section 7.1).
 const (
 	flagMutual   = 2
-	flagDCEStyle = 0x1000 // the client is in only after a third leg
+	flagDCEStyle = 0x1000 // authentication completes only after a third leg
 )
 
-// contextFlags reads the checksum of RFC 4121, 4.1.1. Bindings to a channel are not looked at: there may be a
-// proxy between. Without such a checksum the AP-REQ was made for another protocol.
+// contextFlags returns the GSS-API flags from the authenticator checksum (RFC 4121, section 4.1.1). An AP-REQ without
+// this checksum was made for another protocol and is rejected. Channel bindings are ignored, because the client may
+// connect through a proxy.
 func (a *authenticator) contextFlags() (uint32, error) {
 	const kind, bindings = 0x8003, 16
 	if a.checksumType != kind || len(a.checksum) < 24 || binary.LittleEndian.Uint32(a.checksum) != bindings {
-		return 0, rejectf("the authenticator was not made for this protocol")
+		return 0, rejectf("authenticator has no valid GSS-API checksum")
 	}
 	flags := binary.LittleEndian.Uint32(a.checksum[20:])
 	if flags&flagDCEStyle != 0 {
-		return 0, rejectf("the client wants a third leg, which HTTP has not")
+		return 0, rejectf("client requested DCE-style authentication, whose third leg HTTP does not support")
 	}
 	return flags, nil
 }
 
-// randomSequence has the highest bits clear: some clients take it for a number with a sign.
+// randomSequence returns a random initial sequence number. The top two bits are clear because some clients parse it as
+// a signed integer.
 func randomSequence() uint32 {
 	var text [4]byte
-	rand.Read(text[:]) // it never fails
+	rand.Read(text[:]) // never returns an error
 	return binary.BigEndian.Uint32(text[:]) >> 2
 }
 
-// responseToken is the token that answers an offer whose client is let in; nil where there is nothing to say.
+// responseToken returns the final token for an authenticated client, or nil if none is needed.
 func (a *acceptor) responseToken(o clientToken, p *securityContext) (token []byte, err error) {
 	if p.mutual {
 		if token, err = a.apRepToken(o, p); err != nil {
@@ -232,12 +236,12 @@ func (a *acceptor) responseToken(o clientToken, p *securityContext) (token []byt
 	}
 	mech := o.mech
 	if o.continuation {
-		mech = "" // only the first reply names it
+		mech = "" // supportedMech appears only in the first response
 	}
 	return marshalNegTokenResp(acceptCompleted, mech, token, mic)
 }
 
-// apRepToken is the AP-REP as a token of the mechanism: RFC 4121, 4.1.
+// apRepToken returns the AP-REP, wrapped as a Kerberos GSS-API token (RFC 4121, section 4.1).
 func (a *acceptor) apRepToken(o clientToken, p *securityContext) ([]byte, error) {
 	m, err := marshalAPRep(a.crypto, p.sessionKey, p.authenticator, p.sequence)
 	if err != nil {
@@ -250,16 +254,16 @@ func (a *acceptor) apRepToken(o clientToken, p *securityContext) ([]byte, error)
 	return wrapGSSToken(mech, append([]byte{2, 0}, m...))
 }
 
-// apReq is the AP-REQ in the token of the mechanism: RFC 4121, 4.1.
+// apReq extracts the AP-REQ from the Kerberos GSS-API token (RFC 4121, section 4.1).
 func (o clientToken) apReq() (apReq, error) {
 	mech, inner, err := unwrapGSSToken(o.token)
 	switch {
 	case err != nil:
 		return apReq{}, err
 	case !mech.isKerberos():
-		return apReq{}, rejectf("the token is of %s", mech)
+		return apReq{}, rejectf("unsupported GSS-API mechanism: %s", mech)
 	case !bytes.HasPrefix(inner, []byte{1, 0}):
-		return apReq{}, rejectf("the token inside is no AP-REQ")
+		return apReq{}, rejectf("Kerberos token is not an AP-REQ")
 	}
 	return parseAPReq(inner[2:])
 }

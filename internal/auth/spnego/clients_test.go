@@ -21,7 +21,8 @@ import (
 
 const aes256 = "aes256-cts-hmac-sha1-96"
 
-// serve serves rules: those given, and one that says who the client is. It gives http://localhost:PORT.
+// serve starts an HTTP server that runs the actions and then echoes the client's identity. It returns
+// http://localhost:PORT.
 func serve(t testing.TB, actions ...string) string {
 	t.Helper()
 	stack := auth.New(auth.Config{})
@@ -39,9 +40,9 @@ func serve(t testing.TB, actions ...string) string {
 	return strings.Replace(s.URL, "127.0.0.1", "localhost", 1)
 }
 
-// strictClientScript is a client that is content only when the server has shown what it must. Its arguments are an URL, the
-// service, the mechanism of its tokens (for SPNEGO with those to negotiate, in this order, such as spnego+ntlm+krb5)
-// and the flags that it asks for.
+// strictClientScript is a Python GSS-API client that reports success only if the security context completes. Its
+// arguments are the URL, the service, the mechanism (for SPNEGO followed by the mechanisms to negotiate in order, such
+// as spnego+ntlm+krb5), and the requested flags.
 const strictClientScript = `
 import base64, http.client, sys, urllib.parse
 import gssapi
@@ -73,14 +74,14 @@ print("not complete" if not ctx.complete else "mutual" if F.mutual_authenticatio
 
 func python(t testing.TB) string {
 	t.Helper()
-	const program = "/usr/bin/python3" // for which Debian has gssapi
+	const program = "/usr/bin/python3" // Debian installs the gssapi module for this interpreter
 	if exec.Command(program, "-c", "import gssapi").Run() != nil {
 		testenv.Missing(t, "not installed: python3-gssapi; make tools installs it")
 	}
 	return program
 }
 
-// kdc is a real one, with clients of its users.
+// kdc is a real KDC with helpers that run clients against it.
 type kdc struct {
 	*testservers.KDC
 	t testing.TB
@@ -91,7 +92,7 @@ func startKDC(t testing.TB, enctype string) *kdc {
 	return &kdc{testservers.StartKDC(t, enctype), t}
 }
 
-// runStrictClient asks as the strict client, and gives what it says.
+// runStrictClient runs strictClientScript and returns its output.
 func (k *kdc) runStrictClient(url string, args ...string) string {
 	k.t.Helper()
 	script := k.Path("strict.py")
@@ -102,7 +103,7 @@ func (k *kdc) runStrictClient(url string, args ...string) string {
 	}
 	cmd := exec.Command(python(k.t), append([]string{script, url}, args...)...)
 	cmd.Env = append(k.Env, "NTLM_USER_FILE="+k.Path("ntlm"))
-	out, _ := cmd.CombinedOutput() // the test sees what it says
+	out, _ := cmd.CombinedOutput() // errors appear in the output, which the test checks
 	return strings.Join(strings.Fields(string(out)), " ")
 }
 
@@ -116,7 +117,7 @@ const (
 	unauthorized = "401 Unauthorized"
 )
 
-// With each encryption type, and with each way to wrap a ticket, real clients get in, and are content.
+// Real clients authenticate and complete the handshake with every encryption type and token format.
 func TestRealClients(t *testing.T) {
 	for _, enctype := range []string{aes256, "aes128-cts-hmac-sha1-96", "aes256-cts-hmac-sha384-192", "aes128-cts-hmac-sha256-128"} {
 		k := startKDC(t, enctype)
@@ -137,13 +138,13 @@ func TestRealClients(t *testing.T) {
 			{"spnego", []string{"mutual_authentication", "delegate_to_peer"}, alice + " mutual"},
 		} {
 			if got := k.runStrictClient(url, append([]string{"HTTP@localhost", tt.mechs}, tt.flags...)...); got != tt.want {
-				t.Errorf("%s, %s with %q: the client says %s, want %s", enctype, tt.mechs, tt.flags, got, tt.want)
+				t.Errorf("%s, %s with %q: the client printed %s, want %s", enctype, tt.mechs, tt.flags, got, tt.want)
 			}
 		}
 	}
 }
 
-// pacCountingCrypto counts how many PACs are looked at.
+// pacCountingCrypto counts PAC signature checks.
 type pacCountingCrypto struct {
 	gokrb5Crypto
 	pacs *atomic.Int32
@@ -156,7 +157,7 @@ func (w pacCountingCrypto) checksum(k encryptionKey, usage uint32, text []byte) 
 	return w.gokrb5Crypto.checksum(k, usage, text)
 }
 
-// The KDC of MIT signs a PAC too, which tells of no groups.
+// The MIT KDC also issues a signed PAC, but without groups.
 func TestRealPAC(t *testing.T) {
 	for _, enctype := range []string{aes256, "aes128-cts-hmac-sha1-96", "aes256-cts-hmac-sha384-192", "aes128-cts-hmac-sha256-128"} {
 		k := startKDC(t, enctype)
@@ -171,12 +172,12 @@ func TestRealPAC(t *testing.T) {
 		s := httptest.NewServer(newTestRouter(t, stack, menu, "spnego:"))
 		defer s.Close()
 		if got := k.curl(strings.Replace(s.URL, "127.0.0.1", "localhost", 1)); !strings.Contains(got, "[alice@TEST.LOCAL Negotiate ]") || pacs.Load() != 1 {
-			t.Errorf("%s: curl gets %s, and %d PACs were looked at, want alice by one", enctype, got, pacs.Load())
+			t.Errorf("%s: curl gets %s, and %d PACs were verified, want alice and 1 PAC", enctype, got, pacs.Load())
 		}
 	}
 }
 
-// Once in, a browser needs no ticket any more. This machine is as good as TLS.
+// After a login, the session cookie works without a ticket. Loopback counts as a secure transport.
 func TestRealCookie(t *testing.T) {
 	k := startKDC(t, aes256)
 	url := serve(t, "spnego:HTTP@localhost,cookie=600,keytab="+k.Path("http.keytab"))
@@ -191,8 +192,8 @@ func TestRealCookie(t *testing.T) {
 	}
 }
 
-// What a real client of NTLM sends is refused; one that would rather have NTLM is led to Kerberos, and believes
-// that nobody changed its list.
+// A real NTLM client is rejected. A client that prefers NTLM but also offers Kerberos is switched to Kerberos and
+// accepts the mechListMIC.
 func TestRealNTLM(t *testing.T) {
 	k := startKDC(t, aes256)
 	needNTLM(t)
@@ -209,7 +210,7 @@ func TestRealNTLM(t *testing.T) {
 		{"spnego+ntlm+krb5", "integrity", unauthorized + " " + alice + " one-sided"},
 	} {
 		if got := k.runStrictClient(url, "HTTP@localhost", tt.mechs, tt.flags); got != tt.want {
-			t.Errorf("%s with %s: the client says %s, want %s", tt.mechs, tt.flags, got, tt.want)
+			t.Errorf("%s with %s: the client printed %s, want %s", tt.mechs, tt.flags, got, tt.want)
 		}
 	}
 }
@@ -223,7 +224,7 @@ func needNTLM(t *testing.T) {
 	}
 }
 
-// Keys of RC4 count where the rule says so.
+// RC4 keys are accepted only with weak=rc4.
 func TestRealRC4(t *testing.T) {
 	k := startKDC(t, aes256+" arcfour-hmac")
 	os.Remove(k.Path("http.keytab"))
@@ -235,12 +236,12 @@ func TestRealRC4(t *testing.T) {
 	url := serve(t, "spnego:HTTP@localhost,weak=rc4,keytab="+k.Path("http.keytab"))
 	for _, mechs := range []string{"spnego", "krb5"} {
 		if got := k.runStrictClient(url, "HTTP@localhost", mechs, "mutual_authentication"); got != alice+" mutual" {
-			t.Errorf("weak=rc4, %s: the client says %s", mechs, got)
+			t.Errorf("weak=rc4, %s: the client printed %s", mechs, got)
 		}
 	}
 }
 
-// Whoever has a ticket gets in while there is no KDC: it is never asked.
+// A client with a cached ticket can log in while the KDC is down, because the server never contacts it.
 func TestWithoutKDC(t *testing.T) {
 	k := startKDC(t, aes256)
 	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
@@ -248,35 +249,35 @@ func TestWithoutKDC(t *testing.T) {
 	k.Stop()
 	for range 3 {
 		if got := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != alice+" mutual" {
-			t.Errorf("without a KDC the client says %s", got)
+			t.Errorf("without a KDC the client printed %s", got)
 		}
 	}
 }
 
-// A ticket for another service is refused, though its key is in the same keytab.
+// A ticket for another service is rejected even though its key is in the same keytab.
 func TestRealTicketForOtherServiceIsRejected(t *testing.T) {
 	k := startKDC(t, aes256)
 	keytab := ",keytab=" + k.Path("http.keytab")
 	url := serve(t, "spnego:HTTP@localhost"+keytab)
 	for service, want := range map[string]string{"HTTP@localhost": alice + " mutual", "HTTP@127.0.0.1": unauthorized + " not complete"} {
 		if got := k.runStrictClient(url, service, "spnego", "mutual_authentication"); got != want {
-			t.Errorf("with a ticket for %s the client says %s, want %s", service, got, want)
+			t.Errorf("with a ticket for %s the client printed %s, want %s", service, got, want)
 		}
 	}
 	url = serve(t, "spnego:HTTP"+keytab)
 	if got := k.runStrictClient(url, "HTTP@127.0.0.1", "spnego", "mutual_authentication"); got != alice+" mutual" {
-		t.Errorf("where every host counts the client says %s", got)
+		t.Errorf("with any host allowed, the client printed %s", got)
 	}
 }
 
-// While the service's key changes nobody who has a ticket is kept out: ktadd leaves the old key in the keytab.
+// Existing tickets stay valid during a key rotation, because ktadd leaves the old key in the keytab.
 func TestKeyRotationKeepsTicketsValid(t *testing.T) {
 	k := startKDC(t, aes256)
 	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
 	check := func(when string) {
 		t.Helper()
 		if got := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != alice+" mutual" {
-			t.Errorf("%s the client says %s", when, got)
+			t.Errorf("%s the client printed %s", when, got)
 		}
 	}
 	check("with the first key")
@@ -288,14 +289,14 @@ func TestKeyRotationKeepsTicketsValid(t *testing.T) {
 	k.Admin("cpw -randkey HTTP/localhost")
 	k.Login("alice", "wonderland")
 	if got := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"); got != unauthorized+" not complete" {
-		t.Errorf("with a key that is not in the keytab the client says %s", got)
+		t.Errorf("with a key that is not in the keytab the client printed %s", got)
 	}
 	k.Admin("ktadd -k " + k.Path("http.keytab") + " HTTP/localhost")
 	k.Login("alice", "wonderland")
 	check("with the fourth key")
 }
 
-// What curl sends counts once.
+// A token captured from curl cannot be replayed.
 func TestRealReplay(t *testing.T) {
 	k := startKDC(t, aes256)
 	url := serve(t, "spnego:HTTP@localhost,keytab="+k.Path("http.keytab"))
@@ -303,11 +304,11 @@ func TestRealReplay(t *testing.T) {
 	_, rest, _ := strings.Cut(output, "> Authorization: Negotiate ")
 	token, _, _ := strings.Cut(rest, "\n")
 	if !strings.Contains(output, "200 OK") || len(token) < 100 {
-		t.Fatalf("curl says %s", output)
+		t.Fatalf("curl printed %s", output)
 	}
 	again := k.Run("", "curl", "-sS", "-i", "-H", "Authorization: Negotiate "+strings.TrimSpace(token), url)
 	if !strings.Contains(again, " 401 ") || strings.Contains(again, "alice") {
-		t.Errorf("the second time it is answered %s", again)
+		t.Errorf("replayed token got %s", again)
 	}
 	if got := k.curl(url); !strings.Contains(got, "200 OK") {
 		t.Errorf("the next time curl gets %s", got)

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// derReader reads the elements of DER (X.690) one after the other. After the first mistake all that it gives is empty,
-// and that of everything read out of it; good says at the end whether there was one.
+// derReader reads consecutive DER elements (X.690). Errors are sticky and shared with nested readers: after the first
+// one, reads return empty values, so callers need to check ok only once at the end.
 type derReader struct {
 	rest   cryptobyte.String
 	failed *bool
@@ -17,17 +17,17 @@ type derReader struct {
 
 func newDERReader(text []byte) *derReader { return &derReader{text, new(bool)} }
 
-// ok says whether nothing was wrong so far.
+// ok reports whether no parse error has occurred.
 func (d *derReader) ok() bool { return !*d.failed }
 
-// check takes note of a mistake.
+// check records a parse error if ok is false.
 func (d *derReader) check(ok bool) {
 	if !ok {
 		*d.failed, d.rest = true, nil
 	}
 }
 
-// element is what is in the next element, which has that tag.
+// element consumes the next element, which must have the given tag, and returns a reader for its contents.
 func (d *derReader) element(tag asn1.Tag) *derReader {
 	inner := &derReader{failed: d.failed}
 	d.check(d.rest.ReadASN1(&inner.rest, tag))
@@ -37,17 +37,18 @@ func (d *derReader) element(tag asn1.Tag) *derReader {
 	return inner
 }
 
-// has says whether an element with that tag is next.
+// has reports whether the next element has the given tag.
 func (d *derReader) has(tag asn1.Tag) bool { return d.rest.PeekASN1Tag(tag) }
 
-// expectEnd says that there must be nothing more.
+// expectEnd records a parse error if unread data remains.
 func (d *derReader) expectEnd() { d.check(d.rest.Empty()) }
 
-// contextTag n of a SEQUENCE, and application n.
+// contextTag and applicationTag return the constructed ASN.1 tags [n] and [APPLICATION n].
 func contextTag(n uint8) asn1.Tag     { return asn1.Tag(n).ContextSpecific().Constructed() }
 func applicationTag(n uint8) asn1.Tag { return asn1.Tag(0x40 | n).Constructed() }
 
-// integer is field n: an INTEGER. RFC 4120, 5.2.4 has them all in 32 bits; some write a UInt32 as if it had a sign.
+// integer reads field [n] as a 32-bit INTEGER (RFC 4120, section 5.2.4). It accepts both the signed and the unsigned
+// range, because some implementations encode a UInt32 as signed.
 func (d *derReader) integer(n uint8) (value int64) {
 	f := d.element(contextTag(n))
 	f.check(f.rest.ReadASN1Integer(&value) && value >= -1<<31 && value < 1<<32)
@@ -55,7 +56,7 @@ func (d *derReader) integer(n uint8) (value int64) {
 	return value
 }
 
-// octetString is field n: an OCTET STRING.
+// octetString reads field [n] as an OCTET STRING.
 func (d *derReader) octetString(n uint8) []byte {
 	f := d.element(contextTag(n))
 	value := f.element(asn1.OCTET_STRING)
@@ -63,7 +64,7 @@ func (d *derReader) octetString(n uint8) []byte {
 	return value.rest
 }
 
-// optionalOctetString is field n, an OCTET STRING, or nil where it is left out.
+// optionalOctetString reads field [n] as an OCTET STRING, or returns nil if the field is absent.
 func (d *derReader) optionalOctetString(n uint8) []byte {
 	if !d.has(contextTag(n)) {
 		return nil
@@ -71,7 +72,7 @@ func (d *derReader) optionalOctetString(n uint8) []byte {
 	return d.octetString(n)
 }
 
-// kerberosString is field n: a KerberosString (RFC 4120, 5.2.1).
+// kerberosString reads field [n] as a KerberosString (RFC 4120, section 5.2.1).
 func (d *derReader) kerberosString(n uint8) string {
 	f := d.element(contextTag(n))
 	value := f.element(asn1.GeneralString)
@@ -79,7 +80,7 @@ func (d *derReader) kerberosString(n uint8) string {
 	return string(value.rest)
 }
 
-// time is field n: a KerberosTime, without fractions and in UTC (RFC 4120, 5.2.3).
+// time reads field [n] as a KerberosTime, which is in UTC and has no fractional seconds (RFC 4120, section 5.2.3).
 func (d *derReader) time(n uint8) (value time.Time) {
 	f := d.element(contextTag(n))
 	f.check(len(f.rest) == len("..YYYYMMDDHHMMSSZ") && f.rest.ReadASN1GeneralizedTime(&value) && !value.IsZero())
@@ -87,7 +88,7 @@ func (d *derReader) time(n uint8) (value time.Time) {
 	return value
 }
 
-// flags is field n: KerberosFlags, which have 32 bits or more (RFC 4120, 5.2.8).
+// flags reads field [n] as KerberosFlags, a bit string of at least 32 bits (RFC 4120, section 5.2.8).
 func (d *derReader) flags(n uint8) (value encodingasn1.BitString) {
 	f := d.element(contextTag(n))
 	f.check(f.rest.ReadASN1BitString(&value) && value.BitLength >= 32)

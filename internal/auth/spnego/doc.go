@@ -1,16 +1,17 @@
-// Package spnego lets in whoever has a Kerberos ticket: the actions spnego: and spnego-next:.
+// Package spnego authenticates HTTP clients with Kerberos tickets. It implements the spnego: and spnego-next: actions.
 //
 //	route = ^/staff spnego:HTTP@www.example.org,keytab=/etc/cohort/http.keytab
 //
-// A client that is answered 401 with "WWW-Authenticate: Negotiate" asks its KDC for a ticket and comes back with
-// a token (RFC 4559): SPNEGO (RFC 4178) around a Kerberos AP-REQ (RFC 4121, 4.1), or the AP-REQ alone. The ticket
-// in it is sealed with a key that is in the keytab, so that no KDC is asked, and nothing is waited for. Where the
-// client wants to know who it talks to, the answer has an AP-REP.
+// A client that receives a 401 with "WWW-Authenticate: Negotiate" obtains a ticket from its KDC and retries with a
+// token (RFC 4559). The token is a Kerberos AP-REQ (RFC 4121, section 4.1), usually wrapped in SPNEGO (RFC 4178). The
+// ticket is decrypted with a key from the keytab, so the server never contacts the KDC. If the client requests mutual
+// authentication, the response carries an AP-REP.
 //
-// Kerberos ends in one leg. A client that likes another mechanism better, and knows Kerberos too, is told to use it
-// (Continue). Its next token stands for itself, on whichever connection; but the client will not believe that
-// nobody changed what it offered unless that is signed, and so its offer is kept for a minute, by its connection.
+// Kerberos completes in one round trip. A client that prefers another mechanism but also offers Kerberos is asked to use
+// Kerberos (auth.Continue). Its next token is self-contained and may arrive on any connection. However, the client then
+// expects a mechListMIC as protection against a downgrade, so its mechanism list is cached per connection for one
+// minute.
 //
-// What strangers send is read here, as strict DER; gokrb5 opens and seals, nothing else, and is behind the
-// interface sealer. Nobody is anybody before everything has been checked: see acceptor.accept.
+// This package parses all untrusted input itself, as strict DER. gokrb5 is used only for cryptography, behind the
+// cryptoProvider interface. No identity is trusted until all checks have passed; see acceptor.accept.
 package spnego

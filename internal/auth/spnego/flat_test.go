@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// Logins leave nothing behind that outlives the time in which their tokens count.
+// Logins retain no memory after their tokens have expired.
 func TestLoginsDoNotLeakMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		replays := NewLocalReplayCache()
@@ -28,17 +28,17 @@ func TestLoginsDoNotLeakMemory(t *testing.T) {
 				if got := authenticate(t, b, f.spnego()); got.Outcome != auth.Accept {
 					t.Fatalf("%+v", got)
 				}
-				time.Sleep(time.Second) // virtual
+				time.Sleep(time.Second) // virtual time
 			}
 		}
 		login(2 * int(maxClockSkew/time.Second))
 		before, entries := heapAlloc(), replayEntryCount(replays)
 		login(negotiations)
 		if grown := int64(heapAlloc()) - int64(before); grown > 1<<20 {
-			t.Errorf("%d logins leave %d KiB behind", negotiations, grown>>10)
+			t.Errorf("%d logins grew the heap by %d KiB", negotiations, grown>>10)
 		}
 		if now := replayEntryCount(replays); now > entries*3/2 {
-			t.Errorf("%d authenticators are remembered, and before it were %d", now, entries)
+			t.Errorf("replay cache has %d entries, up from %d", now, entries)
 		}
 	})
 }
@@ -76,7 +76,7 @@ func BenchmarkNegotiate(b *testing.B) {
 	}
 }
 
-// noReplayCache lets the same token in again, for the sake of speed.
+// noReplayCache reports every token as new, so that benchmarks can reuse one.
 type noReplayCache struct{}
 
 func (noReplayCache) First(context.Context, [32]byte, time.Time) (bool, error) { return true, nil }

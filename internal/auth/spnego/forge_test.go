@@ -28,29 +28,29 @@ import (
 const (
 	realm    = "TEST.LOCAL"
 	password = "of the service"
-	version  = 3 // of the service's key
+	version  = 3 // kvno of the service key
 )
 
-// testToken is a ticket and an authenticator before gokrb5 seals and encodes them: what a KDC and a client do. Tests
-// change what they like.
+// testToken holds a ticket and an authenticator before they are encrypted and encoded, so that tests can modify them.
+// Its methods use gokrb5 to do the work of the KDC and the client.
 type testToken struct {
 	t testing.TB
 
-	service          string // HTTP/localhost
-	realm            string // of the service
+	service          string // for example, HTTP/localhost
+	realm            string // the service's realm
 	enctype          int32
 	version          int
-	key              krb.EncryptionKey // of the service; empty: that of the password
+	key              krb.EncryptionKey // service key; derived from password if empty
 	ticket           messages.EncTicketPart
 	authenticator    krb.Authenticator
-	authenticatorKey krb.EncryptionKey // what the authenticator is sealed with; empty: the session key
+	authenticatorKey krb.EncryptionKey // encrypts the authenticator; the session key if empty
 	options          asn1.BitString
-	change           func(*messages.APReq) // before it is encoded
-	inner            oid                   // of the mechanism's token
-	kind             string                // of the message in it
+	change           func(*messages.APReq) // applied before encoding
+	inner            oid                   // mechanism OID of the inner token
+	kind             string                // TOK_ID of the inner token
 }
 
-// newTestToken is alice's, good in every respect but for the changes.
+// newTestToken returns a valid token for alice with the given changes applied.
 func newTestToken(t testing.TB, changes ...func(*testToken)) *testToken {
 	t.Helper()
 	now := time.Now().UTC()
@@ -83,7 +83,7 @@ func principal(parts ...string) krb.PrincipalName {
 	return krb.PrincipalName{NameType: 1, NameString: parts}
 }
 
-// derivedKeys are keys that were made of passwords, which takes long on purpose.
+// derivedKeys caches keys derived from passwords, because the derivation is deliberately slow.
 var derivedKeys sync.Map
 
 func passwordKey(t testing.TB, service, realm, password string, enctype int32) krb.EncryptionKey {
@@ -108,7 +108,7 @@ func randomKey(t testing.TB, enctype int32) krb.EncryptionKey {
 	return k
 }
 
-// gssChecksum is the checksum of RFC 4121, 4.1.1.
+// gssChecksum returns an authenticator checksum with the given GSS-API flags (RFC 4121, section 4.1.1).
 func gssChecksum(flags uint32) krb.Checksum {
 	sum := make([]byte, 24)
 	binary.LittleEndian.PutUint32(sum, 16)
@@ -116,7 +116,7 @@ func gssChecksum(flags uint32) krb.Checksum {
 	return krb.Checksum{CksumType: 0x8003, Checksum: sum}
 }
 
-// apReq is the message.
+// apReq returns the encoded AP-REQ.
 func (f *testToken) apReq() []byte {
 	f.t.Helper()
 	plain, err := asn1.Marshal(f.ticket)
@@ -143,7 +143,7 @@ func (f *testToken) apReq() []byte {
 	return text
 }
 
-// krb5 is the token of Kerberos alone.
+// krb5 returns the raw Kerberos token, without SPNEGO.
 func (f *testToken) krb5() []byte {
 	f.t.Helper()
 	token, err := wrapGSSToken(f.inner, append([]byte(f.kind), f.apReq()...))
@@ -153,13 +153,13 @@ func (f *testToken) krb5() []byte {
 	return token
 }
 
-// spnego is the token of most clients.
+// spnego returns the token in a NegTokenInit, as most clients send it.
 func (f *testToken) spnego() []byte {
 	f.t.Helper()
 	return initToken(f.t, []oid{oidKerberos, oidNTLM}, f.krb5(), nil)
 }
 
-// mechList is mechTypes.
+// mechList encodes a SPNEGO MechTypeList.
 func mechList(t testing.TB, mechs []oid) []byte {
 	t.Helper()
 	var b cryptobyte.Builder
@@ -180,7 +180,7 @@ func builderBytes(t testing.TB, b *cryptobyte.Builder) []byte {
 	return text
 }
 
-// initToken is a NegTokenInit; what is nil is left out.
+// initToken encodes a NegTokenInit. It omits a nil token or mic.
 func initToken(t testing.TB, mechs []oid, token, mic []byte) []byte {
 	t.Helper()
 	list := mechList(t, mechs)
@@ -205,20 +205,20 @@ func addOctets(b *cryptobyte.Builder, n uint8, text []byte) {
 	}
 }
 
-// negTokenResp is a NegTokenResp as a client reads it.
+// negTokenResp is a server's NegTokenResp as a client parses it.
 type negTokenResp struct {
 	state      int
 	mech       oid
 	token, mic []byte
 }
 
-// parseResponseHeader reads the header that a token was answered with.
+// parseResponseHeader parses the NegTokenResp in a WWW-Authenticate header.
 func parseResponseHeader(t testing.TB, header string) (a negTokenResp) {
 	t.Helper()
 	text, ok := strings.CutPrefix(header, "Negotiate ")
 	token, err := base64.StdEncoding.DecodeString(text)
 	if !ok || err != nil {
-		t.Fatalf("the answer is %q", header)
+		t.Fatalf("the response is %q", header)
 	}
 	outer := newDERReader(token)
 	choice := outer.element(contextTag(1))
@@ -234,17 +234,17 @@ func parseResponseHeader(t testing.TB, header string) (a negTokenResp) {
 	a.token, a.mic = s.optionalOctetString(2), s.optionalOctetString(3)
 	s.expectEnd()
 	if !outer.ok() {
-		t.Fatalf("the answer is %x", token)
+		t.Fatalf("the response is %x", token)
 	}
 	return a
 }
 
-// openAPRep reads, with gokrb5, the AP-REP in a token of the mechanism.
+// openAPRep decrypts the AP-REP in a Kerberos token with gokrb5.
 func (f *testToken) openAPRep(token []byte) (part messages.EncAPRepPart) {
 	f.t.Helper()
 	mech, inner, err := unwrapGSSToken(token)
 	if err != nil || mech != f.inner || len(inner) < 2 || string(inner[:2]) != "\x02\x00" {
-		f.t.Fatalf("the answer is %q %x, %v", mech, inner, err)
+		f.t.Fatalf("the response is %q %x, %v", mech, inner, err)
 	}
 	var m messages.APRep
 	if err := m.Unmarshal(inner[2:]); err != nil {
@@ -260,7 +260,7 @@ func (f *testToken) openAPRep(token []byte) (part messages.EncAPRepPart) {
 	return part
 }
 
-// testKeytabEntry is one key for a keytab.
+// testKeytabEntry describes a key to write to a test keytab.
 type testKeytabEntry struct {
 	service, realm, password string
 	version                  uint8
@@ -269,7 +269,7 @@ type testKeytabEntry struct {
 
 var validEntry = testKeytabEntry{"HTTP/localhost", realm, password, version, 18}
 
-// writeKeytab writes a keytab, with gokrb5, and gives its path.
+// writeKeytab writes a keytab with gokrb5 and returns its path.
 func writeKeytab(t testing.TB, entries ...testKeytabEntry) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "http.keytab")
@@ -297,7 +297,7 @@ func replaceKeytab(t testing.TB, path string, entries ...testKeytabEntry) {
 	}
 }
 
-// newTestBackend is one with the good keytab.
+// newTestBackend returns a Backend whose keytab contains validEntry.
 func newTestBackend(t testing.TB, args string) *Backend {
 	t.Helper()
 	b, err := newBackend(args+",keytab="+writeKeytab(t, validEntry), NewLocalReplayCache(), nil)

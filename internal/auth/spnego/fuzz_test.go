@@ -9,7 +9,8 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// panicSeeds made gokrb5's own reader panic: a list without mechanisms, and ciphers shorter than their checksum.
+// panicSeeds returns tokens that made gokrb5's parser panic: an empty mechanism list, and ciphertexts shorter than
+// their checksum.
 func panicSeeds(t testing.TB) [][]byte {
 	short := func(change func(*messages.APReq)) []byte {
 		return newTestToken(t, func(f *testToken) { f.change = change }).spnego()
@@ -24,7 +25,7 @@ func panicSeeds(t testing.TB) [][]byte {
 	}
 }
 
-// Whatever a stranger sends, nothing panics, and nobody becomes anybody but who the ticket says.
+// No token may cause a panic or authenticate a user other than the one in the ticket.
 func FuzzToken(f *testing.F) {
 	for _, token := range panicSeeds(f) {
 		f.Add(token)
@@ -47,7 +48,7 @@ func FuzzToken(f *testing.F) {
 	})
 }
 
-// What stands inside of a seal comes from the KDC or from clients with a ticket, and is no more trusted.
+// Decrypted data comes from the KDC or from a client with a ticket, and is parsed as untrusted input too.
 func FuzzDecryptedParts(f *testing.F) {
 	alice := newTestToken(f)
 	key := encryptionKey{18, alice.ticket.Key.KeyValue}
@@ -65,10 +66,10 @@ func FuzzDecryptedParts(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, plain []byte) {
 		if g, err := parseEncTicketPart(plain); err == nil && g.end.IsZero() {
-			t.Errorf("%x is a ticket without an end", plain)
+			t.Errorf("%x parsed as a ticket without an end time", plain)
 		}
 		if a, err := parseAuthenticator(plain); err == nil && (a.seconds.IsZero() || a.micros < 0 || a.micros >= 1e6) {
-			t.Errorf("%x is made at no time: %+v", plain, a)
+			t.Errorf("%x parsed with an invalid timestamp: %+v", plain, a)
 		}
 	})
 }
@@ -87,9 +88,9 @@ func FuzzKeytab(f *testing.F) {
 	})
 }
 
-// Each byte of a token must be there, and each bit counts, but for 48 that nobody signs: 31 of the options, of
-// which only user to user would keep out, the type of the service's name, the version of the session key, and the
-// one by which Windows' name of Kerberos differs. None of them makes somebody else of the client.
+// Every truncation and every bit flip invalidates a token, except in 48 bits that are not integrity-protected: 31 bits
+// of the options (all but use-session-key), the service's name type, the session key's kvno, and the bit that
+// distinguishes the Microsoft Kerberos OID. None of them changes the client's identity.
 func TestTruncatedAndBitFlippedTokens(t *testing.T) {
 	b := newTestBackend(t, "HTTP@localhost")
 	token := newTestToken(t, func(f *testToken) { f.authenticator.Cksum = gssChecksum(0) }).krb5()
@@ -115,7 +116,7 @@ func TestTruncatedAndBitFlippedTokens(t *testing.T) {
 				unsigned++
 			}
 			if got.Outcome == auth.Unavailable || got.Outcome == auth.Accept && got.User != "alice@TEST.LOCAL" {
-				t.Errorf("bit %d of byte %d of %x changed, it is %+v", bit, i, token, got)
+				t.Errorf("bit %d of byte %d of %x flipped: result is %+v", bit, i, token, got)
 			}
 		}
 	}

@@ -2,16 +2,16 @@ package spnego
 
 import "github.com/jcmturner/gokrb5/v8/crypto"
 
-// cryptoProvider is what we take from a library of Kerberos: its encryption types (RFC 3961). Whoever calls it has checked
-// with enctypes that it knows the type, that the key is as long as it must be, and that sealed bytes are not too
-// few.
+// cryptoProvider implements the Kerberos encryption and checksum operations (RFC 3961). Callers must first check
+// against enctypes that the encryption type is supported, the key has the right length, and the ciphertext is long
+// enough.
 type cryptoProvider interface {
-	decrypt(k encryptionKey, usage uint32, ciphertext []byte) ([]byte, error) // fails unless it was sealed so
+	decrypt(k encryptionKey, usage uint32, ciphertext []byte) ([]byte, error) // fails if the integrity check does
 	encrypt(k encryptionKey, usage uint32, plain []byte) ([]byte, error)
 	checksum(k encryptionKey, usage uint32, text []byte) ([]byte, error)
 }
 
-// gokrb5Crypto is github.com/jcmturner/gokrb5.
+// gokrb5Crypto implements cryptoProvider with github.com/jcmturner/gokrb5.
 type gokrb5Crypto struct{}
 
 func (gokrb5Crypto) decrypt(k encryptionKey, usage uint32, ciphertext []byte) ([]byte, error) {

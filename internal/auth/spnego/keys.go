@@ -5,21 +5,21 @@ import (
 	"slices"
 )
 
-// encryptionKey is a secret of an encryption type.
+// encryptionKey is a Kerberos key with its encryption type.
 type encryptionKey struct {
 	enctype int32
 	value   []byte
 }
 
-// enctypeInfo is what there is to know of an encryption type before a key of it is used.
+// enctypeInfo describes a Kerberos encryption type, for validating keys and ciphertexts before use.
 type enctypeInfo struct {
 	name     string
-	weak     string // what weak= calls it; "": it is a good one
-	length   int    // of keys, in bytes
-	overhead int    // what sealing adds at least, in bytes: confounder and checksum
+	weak     string // value of weak= that enables it; "" if the type is strong
+	length   int    // key length in bytes
+	overhead int    // minimum bytes that encryption adds: confounder and checksum
 }
 
-// enctypes are those that count at all: RFC 3962, RFC 8009, RFC 4757, RFC 3961. DES alone is none of them.
+// enctypes lists the supported encryption types (RFC 3961, RFC 3962, RFC 4757, RFC 8009). Single DES is not supported.
 var enctypes = map[int32]enctypeInfo{
 	16: {"des3-cbc-sha1", "des3", 24, 8 + 20},
 	17: {"aes128-cts-hmac-sha1-96", "", 16, 16 + 12},
@@ -36,55 +36,55 @@ func enctypeName(id int32) string {
 	return fmt.Sprintf("encryption type %d", id)
 }
 
-// allowedWeakEnctypes is which weak encryption types count all the same.
+// allowedWeakEnctypes lists the weak encryption types that a rule enables with weak=.
 type allowedWeakEnctypes []string
 
-// checkEnctype says why a key of the type does not count.
+// checkEnctype returns an error if the encryption type is unsupported, or is weak and not enabled.
 func (w allowedWeakEnctypes) checkEnctype(id int32) error {
 	e, ok := enctypes[id]
 	switch {
 	case !ok:
-		return rejectf("%s is not known here", enctypeName(id))
+		return rejectf("%s is not supported", enctypeName(id))
 	case e.weak != "" && !slices.Contains(w, e.weak):
-		return rejectf("%s is too weak, and the rule has no weak=%s", e.name, e.weak)
+		return rejectf("%s is too weak; set weak=%s to allow it", e.name, e.weak)
 	}
 	return nil
 }
 
-// checkKey says why a key cannot be used.
+// checkKey returns an error if the key has a disallowed encryption type or the wrong length.
 func (w allowedWeakEnctypes) checkKey(k encryptionKey) error {
 	if err := w.checkEnctype(k.enctype); err != nil {
 		return err
 	}
 	if len(k.value) != enctypes[k.enctype].length {
-		return rejectf("a key of %s has %d bytes", enctypeName(k.enctype), len(k.value))
+		return rejectf("invalid key length: %s key has %d bytes", enctypeName(k.enctype), len(k.value))
 	}
 	return nil
 }
 
-// encryptedData is EncryptedData (RFC 4120, 5.2.9).
+// encryptedData is a Kerberos EncryptedData structure (RFC 4120, section 5.2.9).
 type encryptedData struct {
 	enctype int32
-	kvno    int64 // of the key; 0: not said
+	kvno    int64 // key version number; 0 if absent
 	cipher  []byte
 }
 
-// decrypt gives what is in it, or an error that says what it was.
+// decrypt returns the plaintext. what names the structure in error messages.
 func (s encryptedData) decrypt(provider cryptoProvider, k encryptionKey, usage uint32, what string) ([]byte, error) {
 	switch {
 	case s.enctype != k.enctype:
-		return nil, rejectf("the %s is sealed with %s, and its key is of %s", what, enctypeName(s.enctype), enctypeName(k.enctype))
+		return nil, rejectf("%s is encrypted with %s, but the key type is %s", what, enctypeName(s.enctype), enctypeName(k.enctype))
 	case len(s.cipher) <= enctypes[k.enctype].overhead:
-		return nil, rejectf("the %s is too short", what)
+		return nil, rejectf("encrypted %s is too short", what)
 	}
 	plain, err := provider.decrypt(k, usage, s.cipher)
 	if err != nil {
-		return nil, rejectf("the %s is sealed with another key, or was changed", what)
+		return nil, rejectf("cannot decrypt %s: wrong key or modified data", what)
 	}
 	return plain, nil
 }
 
-// Key usage numbers: RFC 4120, 7.5.1, RFC 4121, 2, and MS-PAC, 2.8.
+// Key usage numbers (RFC 4120, section 7.5.1; RFC 4121, section 2; MS-PAC, section 2.8).
 const (
 	usageTicket        = 2
 	usageAuthenticator = 11

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// keytabEntry is one entry of a keytab.
+// keytabEntry is one key in a keytab, with its principal and key version number.
 type keytabEntry struct {
 	realm string
 	name  []string
@@ -18,11 +18,10 @@ type keytabEntry struct {
 	key   encryptionKey
 }
 
-var errKeytab = errors.New("it is no keytab of version 2, or it is damaged")
+var errKeytab = errors.New("not a valid version 2 keytab")
 
-// parseKeytab reads a keytab as MIT and Heimdal write it:
-// https://web.mit.edu/kerberos/krb5-devel/doc/formats/keytab_file_format.html. What is damaged gives an error
-// without anything of the file in it.
+// parseKeytab parses a keytab in the format of MIT Kerberos and Heimdal:
+// https://web.mit.edu/kerberos/krb5-devel/doc/formats/keytab_file_format.html. Errors never include file contents.
 func parseKeytab(text []byte) (all []keytabEntry, err error) {
 	file := cryptobyte.String(text)
 	var first, format uint8
@@ -36,9 +35,9 @@ func parseKeytab(text []byte) (all []keytabEntry, err error) {
 		}
 		size := int(int32(length))
 		switch {
-		case size == 0: // an entry that is being written: what follows does not count yet
+		case size == 0: // an entry is still being written; ignore the rest
 			return all, nil
-		case size < 0: // a hole, where an entry was taken out
+		case size < 0: // a hole left by a deleted entry
 			file.Skip(min(-size, len(file)))
 			continue
 		}
@@ -75,16 +74,16 @@ func parseKeytabEntry(entry cryptobyte.String) (k keytabEntry, ok bool) {
 	k.realm, k.kvno = string(realm), uint32(short)
 	k.key = encryptionKey{int32(int16(enctype)), slices.Clone(value)}
 	var long uint32
-	if entry.ReadUint32(&long) && long != 0 { // not every writer has it
+	if entry.ReadUint32(&long) && long != 0 { // the 32-bit kvno is optional
 		k.kvno = long
 	}
 	return k, ok
 }
 
-// serviceName is whom tickets must be for.
+// serviceName is the service principal for which tickets are accepted.
 type serviceName struct {
-	name string // HTTP
-	host string // "": every host that the keytab has
+	name string // for example, HTTP
+	host string // "" matches every host in the keytab
 }
 
 func (s serviceName) String() string {
@@ -98,17 +97,17 @@ func (s serviceName) matches(name []string) bool {
 	return len(name) == 2 && name[0] == s.name && (s.host == "" || name[1] == s.host)
 }
 
-// serviceKeys is the keys that can open tickets for a service: those of a keytab that count.
+// serviceKeys holds the keytab entries that match the service and have an allowed encryption type.
 type serviceKeys []keytabEntry
 
-// loadServiceKeys takes out of a keytab what is for the service. It fails if there is nothing.
+// loadServiceKeys parses a keytab and returns the usable keys for the service. It fails if there are none.
 func loadServiceKeys(path string, text []byte, s serviceName, w allowedWeakEnctypes) (serviceKeys, error) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:
 		return nil, err
 	case info.Mode().Perm()&0o006 != 0:
-		return nil, fmt.Errorf("%s can be read or written by everybody, who can then make tickets: chmod o-rw %s", path, path)
+		return nil, fmt.Errorf("%s is world-readable or world-writable, so any local user can forge tickets; run chmod o-rw %s", path, path)
 	}
 	all, err := parseKeytab(text)
 	if err != nil {
@@ -134,13 +133,13 @@ func loadServiceKeys(path string, text []byte, s serviceName, w allowedWeakEncty
 	case len(keys) > 0:
 		return keys, nil
 	case len(reasons) > 0:
-		return nil, fmt.Errorf("%s: no key for %s counts: %s", path, s, strings.Join(slices.Compact(reasons), "; "))
+		return nil, fmt.Errorf("%s: no usable key for %s: %s", path, s, strings.Join(slices.Compact(reasons), "; "))
 	}
 	return nil, fmt.Errorf("%s has no key for %s; it has keys for %q", path, s, names)
 }
 
-// find gives the keys that a ticket may be sealed with. Of the version only eight bits are compared: older
-// keytabs have no more.
+// find returns the keys that may decrypt a ticket. It compares only the low 8 bits of the kvno, because older keytabs
+// store no more.
 func (r serviceKeys) find(realm string, name []string, s encryptedData) (keys []encryptionKey, err error) {
 	var other []uint32
 	for _, k := range r {
@@ -157,7 +156,7 @@ func (r serviceKeys) find(realm string, name []string, s encryptedData) (keys []
 	case len(keys) > 0:
 		return keys, nil
 	case len(other) > 0:
-		return nil, rejectf("the ticket is sealed with version %d of the key, and the keytab has %d", s.kvno, other)
+		return nil, rejectf("ticket is encrypted with key version (kvno) %d, but the keytab has %d", s.kvno, other)
 	}
-	return nil, rejectf("the keytab has no key for %q in realm %q of %s", strings.Join(name, "/"), realm, enctypeName(s.enctype))
+	return nil, rejectf("keytab has no key for %q in realm %q with enctype %s", strings.Join(name, "/"), realm, enctypeName(s.enctype))
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// rawEntry is an entry as bytes, with or without the long version.
+// rawEntry encodes a keytab entry, with or without the 32-bit kvno.
 func rawEntry(short uint8, long []byte) []byte {
 	entry := []byte("\x00\x02\x00\x01R\x00\x04HTTP\x00\x01h\x00\x00\x00\x01\x00\x00\x00\x00")
 	entry = append(entry, short)
@@ -33,23 +33,23 @@ func TestParseKeytab(t *testing.T) {
 		want []keytabEntry
 		bad  bool
 	}{
-		"empty":                 {text: header},
-		"one":                   {text: join(rawEntry(7, nil)), want: []keytabEntry{one}},
-		"a long version":        {text: join(rawEntry(7, []byte{0, 0, 1, 7})), want: []keytabEntry{long}},
-		"a long version of 0":   {text: join(rawEntry(7, []byte{0, 0, 0, 0})), want: []keytabEntry{one}},
-		"flags behind":          {text: join(rawEntry(7, []byte{0, 0, 1, 7, 0, 0, 0, 0})), want: []keytabEntry{long}},
-		"a hole":                {text: join(hole, rawEntry(7, nil), hole), want: []keytabEntry{one}},
-		"a hole to the end":     {text: join(rawEntry(7, nil), []byte{0xff, 0xff, 0, 0, 1}), want: []keytabEntry{one}},
-		"one that is written":   {text: join(rawEntry(7, nil), []byte{0, 0, 0, 0}, rawEntry(8, nil)), want: []keytabEntry{one}},
-		"nothing":               {bad: true},
-		"another format":        {text: []byte{5, 1}, bad: true},
-		"no keytab":             {text: []byte("# comment"), bad: true},
-		"a length cut":          {text: join([]byte{0, 0}), bad: true},
-		"an entry cut":          {text: join(rawEntry(7, nil)[:30]), bad: true},
-		"a key cut":             {text: join([]byte{0, 0, 0, 4, 0, 2, 0, 9}), bad: true},
-		"a name cut":            {text: join([]byte{0, 0, 0, 5, 0, 9, 0, 1, 'R'}), bad: true},
-		"a length beyond":       {text: join([]byte{0x7f, 0xff, 0xff, 0xff}), bad: true},
-		"the smallest of holes": {text: join([]byte{0x80, 0, 0, 0}, rawEntry(7, nil))},
+		"empty":                   {text: header},
+		"one":                     {text: join(rawEntry(7, nil)), want: []keytabEntry{one}},
+		"a long version":          {text: join(rawEntry(7, []byte{0, 0, 1, 7})), want: []keytabEntry{long}},
+		"a long version of 0":     {text: join(rawEntry(7, []byte{0, 0, 0, 0})), want: []keytabEntry{one}},
+		"trailing flags":          {text: join(rawEntry(7, []byte{0, 0, 1, 7, 0, 0, 0, 0})), want: []keytabEntry{long}},
+		"a hole":                  {text: join(hole, rawEntry(7, nil), hole), want: []keytabEntry{one}},
+		"a hole to the end":       {text: join(rawEntry(7, nil), []byte{0xff, 0xff, 0, 0, 1}), want: []keytabEntry{one}},
+		"entry being written":     {text: join(rawEntry(7, nil), []byte{0, 0, 0, 0}, rawEntry(8, nil)), want: []keytabEntry{one}},
+		"nothing":                 {bad: true},
+		"another format":          {text: []byte{5, 1}, bad: true},
+		"no keytab":               {text: []byte("# comment"), bad: true},
+		"a length truncated":      {text: join([]byte{0, 0}), bad: true},
+		"an entry truncated":      {text: join(rawEntry(7, nil)[:30]), bad: true},
+		"a key truncated":         {text: join([]byte{0, 0, 0, 4, 0, 2, 0, 9}), bad: true},
+		"a name truncated":        {text: join([]byte{0, 0, 0, 5, 0, 9, 0, 1, 'R'}), bad: true},
+		"length past end of file": {text: join([]byte{0x7f, 0xff, 0xff, 0xff}), bad: true},
+		"the smallest of holes":   {text: join([]byte{0x80, 0, 0, 0}, rawEntry(7, nil))},
 	} {
 		got, err := parseKeytab(tt.text)
 		if !reflect.DeepEqual(got, tt.want) || (err != nil) != tt.bad {
@@ -58,7 +58,7 @@ func TestParseKeytab(t *testing.T) {
 	}
 }
 
-// What is wrong with a keytab is said at the start, and nothing of its keys.
+// Keytab problems are reported at startup, and the errors contain no key material.
 func TestKeytabIsValidatedAtStartup(t *testing.T) {
 	weak, other, short := validEntry, validEntry, validEntry
 	weak.enctype, other.service, short.service = 23, "HTTP/other", "HTTP"
@@ -70,12 +70,12 @@ func TestKeytabIsValidatedAtStartup(t *testing.T) {
 	}{
 		"good":                    {entries: []testKeytabEntry{validEntry}},
 		"read by its group":       {entries: []testKeytabEntry{validEntry}, mode: 0o640},
-		"read by everybody":       {entries: []testKeytabEntry{validEntry}, mode: 0o604, want: "can be read or written by everybody, who can then make tickets: chmod o-rw"},
-		"written by everybody":    {entries: []testKeytabEntry{validEntry}, mode: 0o602, want: "can be read or written by everybody"},
+		"world-readable":          {entries: []testKeytabEntry{validEntry}, mode: 0o604, want: "is world-readable or world-writable, so any local user can forge tickets; run chmod o-rw"},
+		"world-writable":          {entries: []testKeytabEntry{validEntry}, mode: 0o602, want: "is world-readable or world-writable"},
 		"without the service":     {entries: []testKeytabEntry{other, short}, want: `has no key for HTTP/localhost; it has keys for ["HTTP/other@TEST.LOCAL" "HTTP@TEST.LOCAL"]`},
 		"any host":                {entries: []testKeytabEntry{other}, args: "HTTP"},
 		"without any host":        {entries: []testKeytabEntry{short}, args: "HTTP", want: "has no key for HTTP/any host"},
-		"with weak keys":          {entries: []testKeytabEntry{weak}, want: "no key for HTTP/localhost counts: rc4-hmac is too weak, and the rule has no weak=rc4"},
+		"with weak keys":          {entries: []testKeytabEntry{weak}, want: "no usable key for HTTP/localhost: rc4-hmac is too weak; set weak=rc4 to allow it"},
 		"with weak keys, allowed": {entries: []testKeytabEntry{weak}, args: "HTTP@localhost,weak=rc4"},
 		"of another service":      {entries: []testKeytabEntry{validEntry}, args: "imap@localhost", want: "has no key for imap/localhost"},
 	} {
@@ -105,7 +105,7 @@ func TestKeytabIsValidatedAtStartup(t *testing.T) {
 	}
 }
 
-// A new keytab counts at once. While there is none, or one that all can read, nobody can tell.
+// A new keytab takes effect at once. Logins are Unavailable while the keytab is missing, malformed or world-readable.
 func TestKeytabIsReloadedOnChange(t *testing.T) {
 	path := writeKeytab(t, validEntry)
 	b, err := newBackend("HTTP@localhost,keytab="+path, NewLocalReplayCache(), nil)
@@ -132,9 +132,9 @@ func TestKeytabIsReloadedOnChange(t *testing.T) {
 	replaceKeytab(t, path, newer)
 	check("with the new key", auth.Reject, auth.Accept)
 	os.Chmod(path, 0o644)
-	check("when all can read it", auth.Unavailable, auth.Unavailable)
+	check("when world-readable", auth.Unavailable, auth.Unavailable)
 	os.Chmod(path, 0o600)
-	check("when they cannot", auth.Reject, auth.Accept)
+	check("when private again", auth.Reject, auth.Accept)
 	os.WriteFile(path, []byte("damaged"), 0o600)
 	check("when it is damaged", auth.Unavailable, auth.Unavailable)
 	os.Remove(path)
@@ -143,7 +143,7 @@ func TestKeytabIsReloadedOnChange(t *testing.T) {
 	check("when it is back", auth.Accept, auth.Reject)
 }
 
-// Where every host counts, each has its own keys.
+// If the rule accepts any host, a ticket must still be encrypted with the key of the host that it names.
 func TestKeysAreMatchedPerHost(t *testing.T) {
 	other := validEntry
 	other.service = "HTTP/other"
@@ -156,12 +156,12 @@ func TestKeysAreMatchedPerHost(t *testing.T) {
 			f.service, f.key = service, passwordKey(t, "HTTP/localhost", realm, password, 18)
 		}).spnego())
 		if got.Outcome != want {
-			t.Errorf("a ticket that says it is for %s, with the key of localhost, is %+v", service, got)
+			t.Errorf("a ticket that names %s, with the key of localhost, is %+v", service, got)
 		}
 	}
 }
 
-// A service may have several keys of one version: all are tried.
+// A service may have several keys with the same kvno, and all of them are tried.
 func TestAllKeysWithSameKVNOAreTried(t *testing.T) {
 	other := validEntry
 	other.password = "another"

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// mechListCache are what clients offered that were told to use Kerberos, until their next token on the same connection.
-// Losing one makes some clients begin again, no more; so there may be few, and strangers can push out each other's.
+// mechListCache stores, per connection, the SPNEGO mechanism list of a client that was asked to use Kerberos, until its
+// next token arrives. Losing an entry only makes some clients restart the negotiation, so the cache is small and
+// unauthenticated clients may evict each other's entries.
 type mechListCache struct {
 	mu      sync.Mutex
 	entries map[string]mechListEntry
@@ -20,7 +21,7 @@ type mechListEntry struct {
 
 const (
 	maxMechLists     = 4096
-	maxMechListBytes = 1024 // bytes; real ones have about 50
+	maxMechListBytes = 1024 // real lists have about 50 bytes
 	mechListTTL      = time.Minute
 )
 
@@ -34,7 +35,7 @@ func (l *mechListCache) put(conn string, text []byte, now time.Time) {
 		l.entries = map[string]mechListEntry{}
 	}
 	if _, exists := l.entries[conn]; !exists && len(l.entries) >= maxMechLists {
-		for other := range l.entries { // begins anywhere
+		for other := range l.entries { // evict a random entry
 			delete(l.entries, other)
 			break
 		}
@@ -42,7 +43,7 @@ func (l *mechListCache) put(conn string, text []byte, now time.Time) {
 	l.entries[conn] = mechListEntry{slices.Clone(text), now.Add(mechListTTL)}
 }
 
-// take gives the list of a connection once; nil if there is none.
+// take removes and returns the mechanism list of a connection. It returns nil if there is none or it has expired.
 func (l *mechListCache) take(conn string, now time.Time) []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()

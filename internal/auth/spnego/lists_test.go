@@ -21,12 +21,12 @@ func TestMechListCache(t *testing.T) {
 		}
 	}
 	if got := l.take("b", now.Add(mechListTTL)); got != nil {
-		t.Errorf("after a minute there is still %q", got)
+		t.Errorf("after a minute entry %q has not expired", got)
 	}
 	for i := range 2 * maxMechLists {
 		l.put(fmt.Sprint(i), []byte("x"), now)
 	}
 	if len(l.entries) != maxMechLists || l.take(fmt.Sprint(2*maxMechLists-1), now) == nil {
-		t.Errorf("%d are kept, want %d with the newest one", len(l.entries), maxMechLists)
+		t.Errorf("cache has %d entries, want %d including the newest", len(l.entries), maxMechLists)
 	}
 }

@@ -10,27 +10,27 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// errDER says that something is no DER, or not of the form that its place asks for.
-var errDER = rejectf("the token is damaged, or is none")
+// errDER reports input that is not valid DER or does not have the expected structure.
+var errDER = rejectf("malformed Negotiate token")
 
-const protocolVersion = 5 // of every message and ticket
+const protocolVersion = 5 // pvno of all Kerberos messages and tickets
 
-// apReq is an AP-REQ (RFC 4120, 5.5.1) with its ticket (5.3).
+// apReq is a parsed AP-REQ (RFC 4120, section 5.5.1), including its Ticket (section 5.3).
 type apReq struct {
 	options       encodingasn1.BitString
-	realm         string // of the service
+	realm         string // the service's realm
 	service       []string
 	ticket        encryptedData
 	authenticator encryptedData
 }
 
-// Bits of ap-options, and of the flags of a ticket.
+// Bit numbers in APOptions and TicketFlags.
 const (
 	optionUseSessionKey        = 1
 	optionMutual               = 2
 	flagInvalid                = 7
 	flagTransitedPolicyChecked = 12
-	flagAnonymous              = 16 // RFC 8062, 3
+	flagAnonymous              = 16 // RFC 8062, section 3
 )
 
 func parseAPReq(text []byte) (m apReq, err error) {
@@ -62,7 +62,7 @@ func (m *apReq) parseTicket(d *derReader) {
 	s.expectEnd()
 }
 
-// encryptedData is field n: EncryptedData (RFC 4120, 5.2.9).
+// encryptedData reads field [n] as EncryptedData (RFC 4120, section 5.2.9).
 func (d *derReader) encryptedData(n uint8) (e encryptedData) {
 	f := d.element(contextTag(n))
 	s := f.element(asn1.SEQUENCE)
@@ -76,7 +76,8 @@ func (d *derReader) encryptedData(n uint8) (e encryptedData) {
 	return e
 }
 
-// principalName is field n: the parts of a PrincipalName (RFC 4120, 5.2.2). Its type means nothing when names are compared.
+// principalName reads field [n] as a PrincipalName (RFC 4120, section 5.2.2) and returns its components. The name type
+// is ignored, since it is irrelevant when names are compared.
 func (d *derReader) principalName(n uint8) (parts []string) {
 	f := d.element(contextTag(n))
 	s := f.element(asn1.SEQUENCE)
@@ -93,7 +94,7 @@ func (d *derReader) principalName(n uint8) (parts []string) {
 	return parts
 }
 
-// key is field n: an EncryptionKey (RFC 4120, 5.2.9).
+// key reads field [n] as an EncryptionKey (RFC 4120, section 5.2.9).
 func (d *derReader) key(n uint8) (k encryptionKey) {
 	f := d.element(contextTag(n))
 	s := f.element(asn1.SEQUENCE)
@@ -103,7 +104,7 @@ func (d *derReader) key(n uint8) (k encryptionKey) {
 	return k
 }
 
-// optionalTypedValues is field n, a list of a number and bytes each, or nothing where it is left out.
+// optionalTypedValues reads field [n] as AuthorizationData or HostAddresses, or returns nil if the field is absent.
 func (d *derReader) optionalTypedValues(n uint8) (all []typedValue) {
 	if !d.has(contextTag(n)) {
 		return nil
@@ -111,7 +112,7 @@ func (d *derReader) optionalTypedValues(n uint8) (all []typedValue) {
 	return d.element(contextTag(n)).typedValues()
 }
 
-// typedValues is all that there is.
+// typedValues reads the remaining input as a SEQUENCE OF type and value pairs.
 func (d *derReader) typedValues() (all []typedValue) {
 	list := d.element(asn1.SEQUENCE)
 	d.expectEnd()
@@ -123,26 +124,26 @@ func (d *derReader) typedValues() (all []typedValue) {
 	return all
 }
 
-// typedValue is an element of AuthorizationData, or a HostAddress (RFC 4120, 5.2.6 and 5.2.5).
+// typedValue is an element of AuthorizationData or a HostAddress (RFC 4120, sections 5.2.6 and 5.2.5).
 type typedValue struct {
 	kind  int64
 	value []byte
 }
 
-// encTicketPart is what the KDC says in a ticket: EncTicketPart (RFC 4120, 5.3).
+// encTicketPart is the decrypted part of a Kerberos ticket (RFC 4120, section 5.3).
 type encTicketPart struct {
 	flags      encodingasn1.BitString
 	sessionKey encryptionKey
 	realm      string
 	name       []string
 	transited  []byte
-	authTime   time.Time // when the client showed who it is
+	authTime   time.Time // time of the client's initial authentication
 	start, end time.Time
 	addresses  []typedValue
 	authzData  []typedValue
 }
 
-// parseEncTicketPart takes bytes behind the message for padding, which some encryption types need.
+// parseEncTicketPart parses a decrypted ticket. It ignores trailing bytes, because some encryption types add padding.
 func parseEncTicketPart(plain []byte) (g encTicketPart, err error) {
 	outer := newDERReader(plain)
 	app := outer.element(applicationTag(3))
@@ -163,12 +164,12 @@ func parseEncTicketPart(plain []byte) (g encTicketPart, err error) {
 	g.authzData = s.optionalTypedValues(10)
 	s.expectEnd()
 	if !outer.ok() {
-		return encTicketPart{}, rejectf("what is in the ticket is damaged")
+		return encTicketPart{}, rejectf("decrypted ticket is malformed")
 	}
 	return g, nil
 }
 
-// transited is field n: the realms between that of the client and ours.
+// transited reads field [n] as a TransitedEncoding and returns the intermediate realms of a cross-realm ticket.
 func (d *derReader) transited(n uint8) []byte {
 	f := d.element(contextTag(n))
 	s := f.element(asn1.SEQUENCE)
@@ -179,11 +180,12 @@ func (d *derReader) transited(n uint8) []byte {
 	return realms
 }
 
-// authenticator is how the client shows that the ticket is its own (RFC 4120, 5.5.1).
+// authenticator is the part of an AP-REQ that proves that the client holds the ticket's session key (RFC 4120, section
+// 5.5.1).
 type authenticator struct {
 	realm        string
 	name         []string
-	checksumType int64 // 0: there is no checksum
+	checksumType int64 // 0 if there is no checksum
 	checksum     []byte
 	seconds      time.Time
 	micros       int64
@@ -192,7 +194,7 @@ type authenticator struct {
 	authzData    []typedValue
 }
 
-// clientTime is the client's time.
+// clientTime returns the authenticator's timestamp, from its ctime and cusec fields.
 func (a authenticator) clientTime() time.Time {
 	return a.seconds.Add(time.Duration(a.micros) * time.Microsecond)
 }
@@ -223,13 +225,13 @@ func parseAuthenticator(plain []byte) (a authenticator, err error) {
 	a.authzData = s.optionalTypedValues(8)
 	s.expectEnd()
 	if !outer.ok() {
-		return authenticator{}, rejectf("the authenticator is damaged")
+		return authenticator{}, rejectf("decrypted authenticator is malformed")
 	}
 	return a, nil
 }
 
-// marshalAPRep makes an AP-REP (RFC 4120, 5.5.2), which repeats the client's time: only who could open the ticket knows
-// it. No subkey of ours is in it, so the client's counts.
+// marshalAPRep builds an AP-REP (RFC 4120, section 5.5.2). It echoes the client's timestamp, which proves that the
+// server could decrypt the ticket. It has no acceptor subkey, so the client's subkey stays in effect.
 func marshalAPRep(provider cryptoProvider, session encryptionKey, a authenticator, sequence uint32) ([]byte, error) {
 	var part cryptobyte.Builder
 	part.AddASN1(applicationTag(27), func(b *cryptobyte.Builder) {
@@ -263,7 +265,7 @@ func marshalAPRep(provider cryptoProvider, session encryptionKey, a authenticato
 	return m.Bytes()
 }
 
-// isAnonymous says whether a name is that of nobody in particular: RFC 8062, 3.
+// isAnonymous reports whether a principal is the anonymous principal or in the anonymous realm (RFC 8062, section 3).
 func isAnonymous(realm string, name []string) bool {
 	return realm == "WELLKNOWN:ANONYMOUS" || slices.Equal(name, []string{"WELLKNOWN", "ANONYMOUS"})
 }

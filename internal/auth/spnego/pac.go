@@ -9,16 +9,17 @@ import (
 	"github.com/jcmturner/gokrb5/v8/pac"
 )
 
-// Buffers of a PAC: MS-PAC, 2.4.
+// Buffer types in a Privilege Attribute Certificate, or PAC (MS-PAC, section 2.4).
 const (
-	pacLogonInfo      = 1 // the user and the groups
-	pacServerChecksum = 6 // signed with the service's key
-	pacKDCChecksum    = 7 // signed with the KDC's
+	pacLogonInfo      = 1 // the user and their groups
+	pacServerChecksum = 6 // signature made with the service key
+	pacKDCChecksum    = 7 // signature made with the KDC key
 	pacClientInfo     = 10
 )
 
-// groupSIDs are the SIDs of the client's groups, which the KDCs of Active Directory and Samba put into a ticket; those
-// of others leave them out. A client can have anything put there: what counts is signed, and says that it is of this client.
+// groupSIDs returns the SIDs of the client's groups from the ticket's PAC. Active Directory and Samba include them;
+// other KDCs do not. A client can have arbitrary authorization data added to its ticket, so the PAC must have a valid
+// signature and name this client.
 func (g *encTicketPart) groupSIDs(provider cryptoProvider, serviceKey encryptionKey) ([]string, error) {
 	text, err := g.findPAC()
 	if text == nil || err != nil {
@@ -30,29 +31,30 @@ func (g *encTicketPart) groupSIDs(provider cryptoProvider, serviceKey encryption
 	}
 	var client pac.ClientInfo
 	if err := client.Unmarshal(buffers[pacClientInfo]); err != nil {
-		return nil, rejectf("the PAC in the ticket does not say whose it is")
+		return nil, rejectf("ticket PAC has no valid client information")
 	}
 	if client.Name != strings.Join(g.name, "/") || !client.ClientID.Time().Equal(g.authTime) {
-		return nil, rejectf("the PAC in the ticket is of another login, by %q", client.Name)
+		return nil, rejectf("ticket PAC belongs to a different login (client %q)", client.Name)
 	}
 	if buffers[pacLogonInfo] == nil {
 		return nil, nil
 	}
 	var logon pac.KerbValidationInfo
 	if err := logon.Unmarshal(buffers[pacLogonInfo]); err != nil {
-		return nil, rejectf("the groups in the ticket cannot be read: %v", err)
+		return nil, rejectf("cannot parse groups in ticket PAC: %v", err)
 	}
 	return logon.GetGroupMembershipSIDs(), nil
 }
 
-// findPAC is the first one in the ticket, or nil. What a ticket is restricted by is all AD-IF-RELEVANT: checkAuthorizationData.
+// findPAC returns the first PAC in the ticket, or nil. checkAuthorizationData has already ensured that all top-level
+// elements are AD-IF-RELEVANT.
 func (g *encTicketPart) findPAC() ([]byte, error) {
 	const winPAC = 128
 	for _, r := range g.authzData {
 		d := newDERReader(r.value)
 		inside := d.typedValues()
 		if !d.ok() {
-			return nil, rejectf("the authorization data in the ticket is damaged")
+			return nil, rejectf("ticket has malformed authorization data")
 		}
 		if i := slices.IndexFunc(inside, func(p typedValue) bool { return p.kind == winPAC }); i >= 0 {
 			return inside[i].value, nil
@@ -61,28 +63,29 @@ func (g *encTicketPart) findPAC() ([]byte, error) {
 	return nil, nil
 }
 
-// verifyPAC gives the buffers of a PAC that is signed with the key: MS-PAC, 2.8.
+// verifyPAC checks the server signature of a PAC (MS-PAC, section 2.8) and returns its buffers by type.
 func verifyPAC(provider cryptoProvider, serviceKey encryptionKey, text []byte) (map[uint32][]byte, error) {
 	text = slices.Clone(text)
 	buffers, ok := splitPAC(text)
 	if !ok {
-		return nil, rejectf("the PAC in the ticket is damaged")
+		return nil, rejectf("ticket PAC is malformed")
 	}
 	signature := extractSignature(buffers[pacServerChecksum])
 	if signature == nil || extractSignature(buffers[pacKDCChecksum]) == nil {
-		return nil, rejectf("the PAC in the ticket is not signed")
+		return nil, rejectf("ticket PAC is not signed")
 	}
 	sum, err := provider.checksum(serviceKey, usagePAC, text)
 	if err != nil {
 		return nil, err
 	}
 	if !hmac.Equal(sum, signature) {
-		return nil, rejectf("the PAC in the ticket is signed with another key, or was changed")
+		return nil, rejectf("ticket PAC has an invalid signature: wrong key or modified data")
 	}
 	return buffers, nil
 }
 
-// splitPAC gives the buffers by their type: MS-PAC, 2.3. They are parts of text. Of two of one type the first counts.
+// splitPAC returns the buffers of a PAC by type (MS-PAC, section 2.3). They alias text. If a type occurs twice, the
+// first buffer wins.
 func splitPAC(text []byte) (map[uint32][]byte, bool) {
 	const header, entry = 8, 16
 	if len(text) < header {
@@ -105,13 +108,14 @@ func splitPAC(text []byte) (map[uint32][]byte, bool) {
 	return buffers, true
 }
 
-// extractSignature cuts the signature out of its buffer: PACs are signed with zeros in its place. It gives nil where there is none.
+// extractSignature returns the signature in a PAC buffer, or nil if there is none. It zeroes the signature in place,
+// because a PAC is signed with these fields set to zero.
 func extractSignature(buffer []byte) []byte {
 	const header = 4
 	if len(buffer) < header {
 		return nil
 	}
-	// By the types of checksums: RFC 3961, RFC 3962, RFC 8009, and RFC 4757, whose number is negative.
+	// Signature length by checksum type, from RFC 3961, RFC 3962, RFC 8009 and RFC 4757 (the negative type).
 	n := map[int32]int{12: 20, 15: 12, 16: 12, 19: 16, 20: 24, -138: 16}[int32(binary.LittleEndian.Uint32(buffer))]
 	if n == 0 || len(buffer) < header+n {
 		return nil

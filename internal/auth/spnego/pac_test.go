@@ -17,7 +17,7 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// What a domain controller of Windows put into a ticket of testuser1, and the key of the service it was for.
+// windowsPAC returns a PAC that a Windows domain controller issued for testuser1, and the key of its service.
 func windowsPAC(t testing.TB) (text []byte, serviceKey encryptionKey) {
 	t.Helper()
 	text, err1 := hex.DecodeString(testdata.MarshaledPAC_AD_WIN2K_PAC)
@@ -34,7 +34,7 @@ func windowsPAC(t testing.TB) (text []byte, serviceKey encryptionKey) {
 	return text, encryptionKey{k.KeyType, k.KeyValue}
 }
 
-// putKey makes the first key of a keytab another one.
+// putKey replaces the first key in a keytab.
 func putKey(t testing.TB, path string, k encryptionKey) {
 	t.Helper()
 	kt, err := keytab.Load(path)
@@ -51,7 +51,7 @@ func putKey(t testing.TB, path string, k encryptionKey) {
 	}
 }
 
-// pacAuthzData wraps a PAC as a KDC does: AD-IF-RELEVANT (RFC 4120, 5.2.6.1).
+// pacAuthzData wraps a PAC in AD-IF-RELEVANT, as a KDC does (RFC 4120, section 5.2.6.1).
 func pacAuthzData(t testing.TB, pac []byte) krb.AuthorizationData {
 	t.Helper()
 	inner, err := asn1.Marshal(krb.AuthorizationData{{ADType: 128, ADData: pac}})
@@ -63,7 +63,7 @@ func pacAuthzData(t testing.TB, pac []byte) krb.AuthorizationData {
 
 const domain = "S-1-5-21-3167651404-3865080224-2280184895"
 
-// REMOTE_GROUPS are those that a domain controller has signed for this client.
+// REMOTE_GROUPS contains only groups that a domain controller has signed for this client.
 func TestPACGroupsRequireValidSignature(t *testing.T) {
 	text, serviceKey := windowsPAC(t)
 	path := writeKeytab(t, validEntry)
@@ -80,12 +80,12 @@ func TestPACGroupsRequireValidSignature(t *testing.T) {
 		want string
 	}{
 		"of this client":   {"testuser1", pacAuthzData(t, text), "accepted [513 1108 1109 1115 1116 1114 1111]"},
-		"of another":       {"alice", pacAuthzData(t, text), `the PAC in the ticket is of another login, by "testuser1"`},
-		"changed":          {"testuser1", pacAuthzData(t, changed), "the PAC in the ticket is signed with another key, or was changed"},
+		"of another":       {"alice", pacAuthzData(t, text), `ticket PAC belongs to a different login (client "testuser1")`},
+		"changed":          {"testuser1", pacAuthzData(t, changed), "ticket PAC has an invalid signature: wrong key or modified data"},
 		"none":             {"testuser1", nil, "accepted []"},
 		"other data":       {"testuser1", krb.AuthorizationData{{ADType: 1, ADData: []byte{0x30, 0}}}, "accepted []"},
-		"damaged data":     {"testuser1", krb.AuthorizationData{{ADType: 1, ADData: []byte("x")}}, "the authorization data in the ticket is damaged"},
-		"one's own before": {"testuser1", append(pacAuthzData(t, changed), pacAuthzData(t, text)...), "the PAC in the ticket is signed with another key, or was changed"},
+		"damaged data":     {"testuser1", krb.AuthorizationData{{ADType: 1, ADData: []byte("x")}}, "ticket has malformed authorization data"},
+		"forged PAC first": {"testuser1", append(pacAuthzData(t, changed), pacAuthzData(t, text)...), "ticket PAC has an invalid signature: wrong key or modified data"},
 	} {
 		f := newTestToken(t, func(f *testToken) {
 			f.key = krb.EncryptionKey{KeyType: serviceKey.enctype, KeyValue: serviceKey.value}
@@ -104,7 +104,7 @@ func TestPACGroupsRequireValidSignature(t *testing.T) {
 	}
 }
 
-// Whatever is changed in a PAC is noticed, but for the KDC's own signature, of which only the KDC has the key.
+// A change to any byte of a PAC is detected, except in the KDC signature, which only the KDC can verify.
 func TestPACSignatureDetectsChangedBytes(t *testing.T) {
 	text, serviceKey := windowsPAC(t)
 	buffers, _ := splitPAC(text)
@@ -121,7 +121,7 @@ func TestPACSignatureDetectsChangedBytes(t *testing.T) {
 	}
 }
 
-// Whoever has a ticket has had anything put into it.
+// A client can have arbitrary data added to its ticket, so the PAC parser must handle any input.
 func FuzzPAC(f *testing.F) {
 	text, serviceKey := windowsPAC(f)
 	f.Add(text)

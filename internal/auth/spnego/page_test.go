@@ -9,12 +9,12 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// The example of docs/auth.md, for a client that wants to know who it talks to.
+// Runs the example from docs/auth.md with a client that requests mutual authentication.
 func TestDocsExample(t *testing.T) {
 	k := startKDC(t, aes256)
 	url := serve(t, testenv.Example(t, "auth.md", "spnego:", "www.example.org", "localhost", "/etc/cohort/http.keytab", k.Path("http.keytab")))
 	if got, want := k.runStrictClient(url, "HTTP@localhost", "spnego", "mutual_authentication"), alice+" mutual"; got != want {
-		t.Errorf("the client says %s, want %s", got, want)
+		t.Errorf("the client printed %s, want %s", got, want)
 	}
 	if got := k.curl(url); !strings.Contains(got, "200 OK") {
 		t.Errorf("curl gets %s", got)

@@ -2,4 +2,4 @@
 
 package spnego
 
-const negotiations = 1000 // each takes ten times as long
+const negotiations = 1000 // the race detector makes each one ten times slower

@@ -7,46 +7,48 @@ import (
 	"time"
 )
 
-// Replays remembers which authenticators were there, so that none counts twice. Its methods serve many requests
-// at once.
+// ReplayCache records Kerberos authenticators so that each is accepted only once. Implementations must be safe for
+// concurrent use.
 type Replays interface {
-	// First says whether nobody asked this of the key before; of several that ask at once, it is true for one.
-	// The key is the SHA-256 of an authenticator, and until is when that ends to count: always the same for the
-	// same key. An error means that it cannot tell, and then nobody is let in.
+	// AddIfAbsent records key and reports whether it is new. Of several concurrent calls with the same key, exactly one
+	// returns true. key is the SHA-256 of an authenticator, and until is its expiry time, which is always the same for
+	// a given key. After an error, the caller must not assume that the key is new.
 	First(ctx context.Context, key [32]byte, until time.Time) (bool, error)
 }
 
-// errReplayCacheFull says that there are too many authenticators to remember.
-var errReplayCacheFull = errors.New("more tickets were shown within a few minutes than can be remembered")
+// errReplayCacheFull reports that the replay cache has reached its capacity.
+var errReplayCacheFull = errors.New("Kerberos replay cache is full")
 
 const (
 	numShards        = 64
-	maxReplayEntries = 1 << 21 // in all shards; about 60 MB
-	bucketSeconds    = 30      // seconds
+	maxReplayEntries = 1 << 21 // across all shards; about 60 MB
+	bucketSeconds    = 30      // entries are grouped by expiry time into buckets of this width
 
-	maxClusterReplayEntries = 500_000 // that all nodes remember together, as node has it
-	principalQuotaDivisor   = 12      // one principal has a 12th of the room at most
+	maxClusterReplayEntries = 500_000 // capacity of the cluster-wide replay cache; must match package cachesvc
+	principalQuotaDivisor   = 12      // one principal may fill at most 1/12 of a cache
 )
 
-// LocalReplayCache is the Replays of one process. It knows about two million authenticators at most.
+// LocalReplayCache is an in-memory ReplayCache for one process. It holds up to about two million authenticators.
 type LocalReplayCache struct {
 	shards      [numShards]replayShard
-	maxPerShard int // marks in a shard
+	maxPerShard int // capacity of each shard
 	usage       principalUsage
 }
 
-// replayKey is half of a key: whoever could make two of the same half would have broken the sealing of tickets.
+// replayKey is an authenticator's SHA-256, truncated to 128 bits. Producing a collision would require breaking the
+// ticket encryption.
 type replayKey [16]byte
 
-// replayShard holds its marks by the generation in which they end, so that old ones go all at once.
+// replayShard is one partition of a LocalReplayCache. It groups entries by expiry bucket, so that a whole bucket can be
+// dropped at once.
 type replayShard struct {
 	mu         sync.Mutex
-	lastExpiry int64 // the generation in which that was done last
+	lastExpiry int64 // the bucket in which expire last ran
 	buckets    map[int64]map[replayKey]struct{}
 	size       int
 }
 
-// NewLocalReplayCache makes a Memory.
+// NewLocalReplayCache returns an empty LocalReplayCache.
 func NewLocalReplayCache() *LocalReplayCache { return newLocalReplayCache(maxReplayEntries) }
 
 func newLocalReplayCache(limit int) *LocalReplayCache {
@@ -57,14 +59,14 @@ func newLocalReplayCache(limit int) *LocalReplayCache {
 	return m
 }
 
-// First implements Replays. What is full lets in nobody new: to forget what still counts would let in somebody
-// twice.
+// AddIfAbsent implements ReplayCache. A full cache rejects new keys with an error, because evicting an unexpired entry
+// would allow a replay.
 func (m *LocalReplayCache) First(_ context.Context, key [32]byte, until time.Time) (bool, error) {
 	s := &m.shards[key[len(key)-1]%numShards]
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.expire(time.Now().Unix() / bucketSeconds)
-	bucket := until.Unix()/bucketSeconds + 1 // one more than need be: the caller's now is a little older than ours
+	bucket := until.Unix()/bucketSeconds + 1 // one extra bucket, because the caller read the clock slightly earlier
 	entries, it := s.buckets[bucket], replayKey(key[:16])
 	if _, exists := entries[it]; exists {
 		return false, nil
@@ -81,7 +83,7 @@ func (m *LocalReplayCache) First(_ context.Context, key [32]byte, until time.Tim
 	return true, nil
 }
 
-// expire forgets the generations that ended before now.
+// expire drops the buckets before now, which is a bucket number.
 func (s *replayShard) expire(now int64) {
 	if now == s.lastExpiry {
 		return
@@ -95,14 +97,14 @@ func (s *replayShard) expire(now int64) {
 	}
 }
 
-// principalUsage counts the marks of a Memory by whose they are: who has an account can make hundreds in a second, and must not take
-// all the room. There are never more entries than marks.
+// principalUsage counts replay cache entries per principal, to enforce a quota: one account can create hundreds of
+// authenticators per second and must not fill the cache. It never has more entries than the cache itself.
 type principalUsage struct {
 	mu      sync.Mutex
-	buckets map[int64]map[string]int // by the generation in which they end
+	buckets map[int64]map[string]int // counts by expiry bucket and principal
 }
 
-// count is how many of a principal's marks still count.
+// count returns the number of unexpired replay cache entries of a principal.
 func (o *principalUsage) count(principal string) (n int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -120,7 +122,7 @@ func (o *principalUsage) count(principal string) (n int) {
 func (o *principalUsage) add(principal string, until time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	bucket := until.Unix()/bucketSeconds + 1 // as in Memory
+	bucket := until.Unix()/bucketSeconds + 1 // same bucket as in LocalReplayCache
 	if o.buckets == nil {
 		o.buckets = map[int64]map[string]int{}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// A token counts once, however it is wrapped and whichever rule it comes to.
+// A token is accepted only once, regardless of its wrapping and of the rule that receives it.
 func TestReplayedTokenIsRejected(t *testing.T) {
 	replays := NewLocalReplayCache()
 	keytab := ",keytab=" + writeKeytab(t, validEntry)
@@ -27,15 +27,15 @@ func TestReplayedTokenIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	f := newTestToken(t)
-	m := f.apReq() // one authenticator
+	m := f.apReq() // all tokens below share this authenticator
 	bare := must(wrapGSSToken(oidKerberos, append([]byte(f.kind), m...)))
 	if got := authenticate(t, one, initToken(t, []oid{oidKerberos}, bare, nil)); got.Outcome != auth.Accept {
 		t.Fatal(got)
 	}
 	for name, b := range map[string]*Backend{"the same rule": one, "another rule": two} {
 		for _, token := range [][]byte{bare, initToken(t, []oid{oidKerberos}, bare, nil), initToken(t, []oid{oidMSKerberos}, bare, nil), must(marshalNegTokenResp(0, "", bare, nil))} {
-			if got := authenticate(t, b, token); got.Outcome != auth.Reject || got.WWWAuthenticate != "" || !strings.Contains(got.Reason, "was here before: alice@TEST.LOCAL") {
-				t.Errorf("%s: the second time it is %+v", name, got)
+			if got := authenticate(t, b, token); got.Outcome != auth.Reject || got.WWWAuthenticate != "" || !strings.Contains(got.Reason, "replayed Kerberos token: alice@TEST.LOCAL") {
+				t.Errorf("%s: replayed token gives %+v", name, got)
 			}
 		}
 	}
@@ -44,7 +44,7 @@ func TestReplayedTokenIsRejected(t *testing.T) {
 	}
 }
 
-// Of many that come with one token at once, one gets in.
+// Of several concurrent requests with the same token, exactly one is accepted.
 func TestConcurrentReplayAcceptsOnlyOne(t *testing.T) {
 	b := newTestBackend(t, "HTTP@localhost")
 	for range 50 {
@@ -63,12 +63,12 @@ func TestConcurrentReplayAcceptsOnlyOne(t *testing.T) {
 		close(begin)
 		all.Wait()
 		if accepted.Load() != 1 {
-			t.Fatalf("%d of 8 with one token got in", accepted.Load())
+			t.Fatalf("%d of 8 requests with the same token were accepted", accepted.Load())
 		}
 	}
 }
 
-// What is refused for another reason uses up nothing: the token may be for the next rule.
+// A token that is refused for another reason is not recorded, because the next rule may accept it.
 func TestRejectedTokenIsNotRecorded(t *testing.T) {
 	replays := NewLocalReplayCache()
 	keytab := ",keytab=" + writeKeytab(t, validEntry)
@@ -87,7 +87,7 @@ func TestRejectedTokenIsNotRecorded(t *testing.T) {
 	}
 }
 
-// failingReplayCache cannot tell.
+// failingReplayCache always returns an error.
 type failingReplayCache struct{}
 
 func (failingReplayCache) First(context.Context, [32]byte, time.Time) (bool, error) {
@@ -98,7 +98,7 @@ func TestReplayCacheErrorIsUnavailable(t *testing.T) {
 	b := newTestBackend(t, "HTTP@localhost")
 	b.replays = failingReplayCache{}
 	if got := authenticate(t, b, newTestToken(t).spnego()); got.Outcome != auth.Unavailable || got.Reason != "no quorum" {
-		t.Errorf("it is %+v, want unavailable", got)
+		t.Errorf("result is %+v, want unavailable", got)
 	}
 }
 
@@ -108,28 +108,28 @@ func numberedKey(n uint64) (key [32]byte) {
 	return key
 }
 
-// Marks are kept as long as they count, and not much longer.
+// Replay cache entries are kept while their tokens are valid, and are dropped soon afterwards.
 func TestReplayEntriesExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, until := NewLocalReplayCache(), time.Now().Add(maxClockSkew)
 		first := func() bool { return must(m.First(t.Context(), numberedKey(1), until)) }
 		if !first() || first() {
-			t.Fatal("the first time is the first, and the second is not")
+			t.Fatal("want a new key on the first call and a replay on the second")
 		}
 		time.Sleep(maxClockSkew)
 		if first() {
-			t.Error("it is forgotten when it still counts")
+			t.Error("entry was dropped before it expired")
 		}
 		time.Sleep(2 * bucketSeconds * time.Second)
 		s := &m.shards[numberedKey(1)[31]%numShards]
 		must(m.First(t.Context(), numberedKey(1+numShards), time.Now().Add(maxClockSkew)))
 		if s.size != 1 || len(s.buckets) != 1 {
-			t.Errorf("%d marks of %d generations are kept, want the new one", s.size, len(s.buckets))
+			t.Errorf("%d entries in %d buckets remain, want the new one", s.size, len(s.buckets))
 		}
 	})
 }
 
-// Who was let in at the last moment is remembered a little longer, wherever that falls into a generation.
+// An entry outlives its expiry time by at least a second, wherever that time falls within a bucket.
 func TestReplayEntryOutlivesItsDeadline(t *testing.T) {
 	for offset := range time.Duration(bucketSeconds) {
 		synctest.Test(t, func(t *testing.T) {
@@ -137,40 +137,40 @@ func TestReplayEntryOutlivesItsDeadline(t *testing.T) {
 			must(m.First(t.Context(), numberedKey(1), until))
 			time.Sleep(time.Until(until) + time.Second)
 			if must(m.First(t.Context(), numberedKey(1), until)) {
-				t.Errorf("what counts for %d s is forgotten a second later", offset)
+				t.Errorf("entry valid for %d s was dropped one second after its expiry", offset)
 			}
 		})
 	}
 }
 
-// What is full forgets nothing: it lets in nobody new until there is room.
+// A full cache evicts nothing. It rejects new tokens until entries expire.
 func TestFullReplayCacheRejectsNewTokens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newLocalReplayCache(10 * numShards)
 		until := time.Now().Add(maxClockSkew)
 		for n := range uint64(10) {
 			if !must(m.First(t.Context(), numberedKey(n*numShards), until)) {
-				t.Fatalf("%d is not the first", n)
+				t.Fatalf("key %d was reported as a replay", n)
 			}
 		}
 		if first, err := m.First(t.Context(), numberedKey(10*numShards), until); first || !errors.Is(err, errReplayCacheFull) {
-			t.Errorf("one more is %v, %v", first, err)
+			t.Errorf("adding a new key returned %v, %v", first, err)
 		}
 		if first, err := m.First(t.Context(), numberedKey(3*numShards), until); first || err != nil {
-			t.Errorf("one that is there is %v, %v", first, err)
+			t.Errorf("adding an existing key returned %v, %v", first, err)
 		}
 		if first, err := m.First(t.Context(), numberedKey(1), until); !first || err != nil {
-			t.Errorf("another shard says %v, %v", first, err)
+			t.Errorf("adding to another shard returned %v, %v", first, err)
 		}
 		time.Sleep(maxClockSkew + 2*bucketSeconds*time.Second)
 		if first, err := m.First(t.Context(), numberedKey(10*numShards), time.Now().Add(maxClockSkew)); !first || err != nil {
-			t.Errorf("later one more is %v, %v", first, err)
+			t.Errorf("later adding a new key returned %v, %v", first, err)
 		}
 	})
 }
 
-// A token that was shown to one node counts on no other one. Where that cannot be known, nobody is let in unless the rule says
-// so, and a token that this node knows never is.
+// A token that one node accepted is rejected by the others. If the shared cache is unavailable, logins fail unless the
+// rule sets unavailable=local, and the local cache still rejects replays.
 func TestReplayIsDetectedAcrossNodes(t *testing.T) {
 	shared, keytab := NewLocalReplayCache(), ",keytab="+writeKeytab(t, validEntry)
 	node := func(args string, shared Replays) *Backend {
@@ -202,7 +202,7 @@ func TestReplayIsDetectedAcrossNodes(t *testing.T) {
 	}
 }
 
-// smallReplayCache is a Replays with little room.
+// smallReplayCache is a ReplayCache with a small capacity.
 type smallReplayCache struct {
 	seen  map[[32]byte]bool
 	limit int
@@ -216,14 +216,14 @@ func (r smallReplayCache) First(_ context.Context, key [32]byte, _ time.Time) (b
 	return true, nil
 }
 
-// Who has an account cannot take the room of all others, by whichever rules.
+// One principal cannot fill the replay cache, even through several rules.
 func TestPrincipalQuotaProtectsOtherUsers(t *testing.T) {
 	all, local, keytab := smallReplayCache{map[[32]byte]bool{}, 20}, NewLocalReplayCache(), ",keytab="+writeKeytab(t, validEntry)
 	var rules []*Backend
 	for range 2 {
 		b := must(newBackend("HTTP@localhost"+keytab, local, all))
-		if b.principalQuota < 40*600 || b.principalQuota > maxClusterReplayEntries/10 { // 40 a second for ten minutes are nothing bad
-			t.Errorf("one may have %d of %d", b.principalQuota, maxClusterReplayEntries)
+		if b.principalQuota < 40*600 || b.principalQuota > maxClusterReplayEntries/10 { // 40 logins per second for ten minutes must fit
+			t.Errorf("per-principal quota is %d of %d", b.principalQuota, maxClusterReplayEntries)
 		}
 		b.principalQuota = 5
 		rules = append(rules, b)
@@ -238,17 +238,17 @@ func TestPrincipalQuotaProtectsOtherUsers(t *testing.T) {
 		}
 	}
 	if len(all.seen) != 5 {
-		t.Errorf("%d tokens are remembered, want 5", len(all.seen))
+		t.Errorf("%d tokens are recorded, want 5", len(all.seen))
 	}
 	bob := func(f *testToken) { f.ticket.CName, f.authenticator.CName = principal("bob"), principal("bob") }
 	token := newTestToken(t, bob).spnego()
-	for n := range 10 { // somebody has listened
+	for n := range 10 { // an eavesdropper replays the token
 		want := auth.Reject
 		if n == 0 {
 			want = auth.Accept
 		}
 		if got := authenticate(t, rules[0], token); got.Outcome != want {
-			t.Errorf("bob's token is %+v when it comes for the %d. time, want %v", got, n+1, want)
+			t.Errorf("bob's token is %+v on attempt %d, want %v", got, n+1, want)
 		}
 	}
 	if got := authenticate(t, rules[0], newTestToken(t, bob).spnego()); got.Outcome != auth.Accept {
@@ -256,7 +256,7 @@ func TestPrincipalQuotaProtectsOtherUsers(t *testing.T) {
 	}
 }
 
-// What counts no more is nobody's.
+// Expired entries no longer count toward a principal's quota.
 func TestPrincipalUsageExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var o principalUsage
@@ -269,7 +269,7 @@ func TestPrincipalUsageExpires(t *testing.T) {
 		}
 		time.Sleep(maxClockSkew)
 		if n := o.count("alice"); n != 0 || len(o.buckets) != 0 {
-			t.Errorf("later alice has %d, and %d generations are kept", n, len(o.buckets))
+			t.Errorf("later alice has %d, and %d buckets remain", n, len(o.buckets))
 		}
 	})
 }

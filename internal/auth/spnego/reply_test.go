@@ -11,27 +11,27 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 )
 
-// The client's time comes back sealed with the session key: gokrb5 opens it.
+// The AP-REP returns the client's timestamp encrypted with the session key, as verified with gokrb5.
 func TestMutualAuthenticationReturnsAPRep(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(*testToken)
 		mechs  []oid
 	}{
-		"Kerberos":         {func(*testToken) {}, []oid{oidKerberos}},
-		"that of Windows":  {func(*testToken) {}, []oid{oidMSKerberos, oidKerberos}},
-		"and inside":       {func(f *testToken) { f.inner = oidMSKerberos }, []oid{oidMSKerberos}},
-		"with a subkey":    {func(f *testToken) { f.authenticator.SubKey = randomKey(t, 17) }, []oid{oidKerberos}},
-		"aes128, SHA-1":    {func(f *testToken) { f.ticket.Key = randomKey(t, 17) }, []oid{oidKerberos}},
-		"aes128, SHA-2":    {func(f *testToken) { f.ticket.Key = randomKey(t, 19) }, []oid{oidKerberos}},
-		"aes256, SHA-2":    {func(f *testToken) { f.ticket.Key = randomKey(t, 20) }, []oid{oidKerberos}},
-		"by the options":   {func(f *testToken) { f.authenticator.Cksum = gssChecksum(0); krb.SetFlag(&f.options, optionMutual) }, []oid{oidKerberos}},
-		"0 microseconds":   {func(f *testToken) { f.authenticator.Cusec = 0 }, []oid{oidKerberos}},
-		"128 microseconds": {func(f *testToken) { f.authenticator.Cusec = 128 }, []oid{oidKerberos}},
+		"Kerberos":                     {func(*testToken) {}, []oid{oidKerberos}},
+		"Microsoft OID":                {func(*testToken) {}, []oid{oidMSKerberos, oidKerberos}},
+		"Microsoft OID in inner token": {func(f *testToken) { f.inner = oidMSKerberos }, []oid{oidMSKerberos}},
+		"with a subkey":                {func(f *testToken) { f.authenticator.SubKey = randomKey(t, 17) }, []oid{oidKerberos}},
+		"aes128, SHA-1":                {func(f *testToken) { f.ticket.Key = randomKey(t, 17) }, []oid{oidKerberos}},
+		"aes128, SHA-2":                {func(f *testToken) { f.ticket.Key = randomKey(t, 19) }, []oid{oidKerberos}},
+		"aes256, SHA-2":                {func(f *testToken) { f.ticket.Key = randomKey(t, 20) }, []oid{oidKerberos}},
+		"by the options":               {func(f *testToken) { f.authenticator.Cksum = gssChecksum(0); krb.SetFlag(&f.options, optionMutual) }, []oid{oidKerberos}},
+		"0 microseconds":               {func(f *testToken) { f.authenticator.Cusec = 0 }, []oid{oidKerberos}},
+		"128 microseconds":             {func(f *testToken) { f.authenticator.Cusec = 128 }, []oid{oidKerberos}},
 	} {
 		f := newTestToken(t, tt.change)
 		a := parseResponseHeader(t, authenticate(t, newTestBackend(t, "HTTP@localhost"), initToken(t, tt.mechs, f.krb5(), nil)).WWWAuthenticate)
 		if a.state != 0 || a.mech != tt.mechs[0] || a.mic != nil {
-			t.Errorf("%s: the answer is %+v", name, a)
+			t.Errorf("%s: the response is %+v", name, a)
 		}
 		part := f.openAPRep(a.token)
 		if !part.CTime.Equal(f.authenticator.CTime.Truncate(1e9)) || part.Cusec != f.authenticator.Cusec || part.SequenceNumber <= 0 || len(part.Subkey.KeyValue) > 0 {
@@ -40,29 +40,29 @@ func TestMutualAuthenticationReturnsAPRep(t *testing.T) {
 	}
 }
 
-// Whoever is not asked for proof gives none, and a second token is answered without the mechanism.
+// No AP-REP is sent unless mutual authentication is requested, and the response to a second token omits supportedMech.
 func TestResponseTokenForms(t *testing.T) {
 	onesided := func(f *testToken) { f.authenticator.Cksum = gssChecksum(0) }
 	b := newTestBackend(t, "HTTP@localhost")
 	f := newTestToken(t)
 	bare := authenticate(t, b, f.krb5()).WWWAuthenticate
 	if token := must(decodeNegotiateHeader(bare)); f.openAPRep(token).Cusec != f.authenticator.Cusec {
-		t.Errorf("Kerberos alone is answered %q", bare)
+		t.Errorf("a raw Kerberos token returned %q", bare)
 	}
 	if got := authenticate(t, b, newTestToken(t, onesided).krb5()); got.Outcome != auth.Accept || got.WWWAuthenticate != "" {
-		t.Errorf("without mutual, Kerberos alone is answered %+v", got)
+		t.Errorf("without mutual, a raw Kerberos token returned %+v", got)
 	}
 	if a := parseResponseHeader(t, authenticate(t, b, newTestToken(t, onesided).spnego()).WWWAuthenticate); a.state != 0 || a.mech != oidKerberos || a.token != nil {
-		t.Errorf("without mutual the answer is %+v", a)
+		t.Errorf("without mutual the response is %+v", a)
 	}
 	f = newTestToken(t)
 	a := parseResponseHeader(t, authenticate(t, b, must(marshalNegTokenResp(1, "", f.krb5(), nil))).WWWAuthenticate)
 	if f.openAPRep(a.token); a.state != 0 || a.mech != "" || a.mic != nil {
-		t.Errorf("the second token is answered %+v", a)
+		t.Errorf("the second token returned %+v", a)
 	}
 }
 
-// A client that likes another mechanism better is asked for Kerberos, and nobody is let in.
+// A client that prefers another mechanism or sends no token is asked for a Kerberos token and stays unauthenticated.
 func TestKerberosTokenIsRequestedWhenMissing(t *testing.T) {
 	for name, tt := range map[string]struct {
 		mechs []oid
@@ -81,12 +81,12 @@ func TestKerberosTokenIsRequestedWhenMissing(t *testing.T) {
 			t.Fatalf("%s: %+v", name, got)
 		}
 		if a := parseResponseHeader(t, got.WWWAuthenticate); a.state != tt.state || a.mech != tt.mech || a.token != nil || a.mic != nil {
-			t.Errorf("%s: the answer is %+v, want %d and %v", name, a, tt.state, tt.mech)
+			t.Errorf("%s: the response is %+v, want %d and %v", name, a, tt.state, tt.mech)
 		}
 	}
 }
 
-// clientMIC is the client's MIC of a list of mechanisms, made by gokrb5.
+// clientMIC computes the client's mechListMIC with gokrb5.
 func clientMIC(t *testing.T, list []byte, k krb.EncryptionKey, sequence uint64) []byte {
 	t.Helper()
 	mic := gssapi.MICToken{SndSeqNum: sequence, Payload: list}
@@ -96,7 +96,7 @@ func clientMIC(t *testing.T, list []byte, k krb.EncryptionKey, sequence uint64) 
 	return must(mic.Marshal())
 }
 
-// checkAcceptorMIC checks our MIC with gokrb5.
+// checkAcceptorMIC verifies the server's mechListMIC with gokrb5.
 func checkAcceptorMIC(t *testing.T, mic, list []byte, k krb.EncryptionKey, sequence uint64) {
 	t.Helper()
 	var m gssapi.MICToken
@@ -109,7 +109,7 @@ func checkAcceptorMIC(t *testing.T, mic, list []byte, k krb.EncryptionKey, seque
 	}
 }
 
-// A MIC that a client sends must be right, and is answered with one.
+// A mechListMIC from the client must be valid, and the response then contains one too.
 func TestMechListMICIsVerifiedAndReturned(t *testing.T) {
 	mechs := []oid{oidKerberos, oidNTLM}
 	list := mechList(t, mechs)
@@ -122,11 +122,11 @@ func TestMechListMICIsVerifiedAndReturned(t *testing.T) {
 		"right":               {},
 		"right with a subkey": {subkey: true},
 		"right and mutual":    {mutual: flagMutual},
-		"another list":        {change: func(mic []byte) []byte { mic[len(mic)-1] ^= 1; return mic }, reason: "was changed on the way"},
-		"another number":      {change: func(mic []byte) []byte { mic[15] ^= 1; return mic }, reason: "was changed on the way"},
-		"ours":                {change: func(mic []byte) []byte { mic[2] = 1; return mic }, reason: "was changed on the way"},
-		"too short":           {change: func(mic []byte) []byte { return mic[:16] }, reason: "was changed on the way"},
-		"empty":               {change: func(mic []byte) []byte { return mic[:0] }, reason: "was changed on the way"},
+		"another list":        {change: func(mic []byte) []byte { mic[len(mic)-1] ^= 1; return mic }, reason: "modified in transit"},
+		"another number":      {change: func(mic []byte) []byte { mic[15] ^= 1; return mic }, reason: "modified in transit"},
+		"acceptor flag":       {change: func(mic []byte) []byte { mic[2] = 1; return mic }, reason: "modified in transit"},
+		"too short":           {change: func(mic []byte) []byte { return mic[:16] }, reason: "modified in transit"},
+		"empty":               {change: func(mic []byte) []byte { return mic[:0] }, reason: "modified in transit"},
 	} {
 		f := newTestToken(t, func(f *testToken) { f.authenticator.Cksum = gssChecksum(tt.mutual) })
 		k := f.ticket.Key
@@ -153,23 +153,24 @@ func TestMechListMICIsVerifiedAndReturned(t *testing.T) {
 	}
 }
 
-// Who was told to use Kerberos gets a MIC of what it offered before on the connection: RFC 4178, 5.
+// A client that was asked to use Kerberos receives a MIC of the mechanism list that it sent earlier on the same
+// connection (RFC 4178, section 5).
 func TestMechListMICOnSecondLeg(t *testing.T) {
 	mechs := []oid{oidNTLM, oidKerberos}
 	list := mechList(t, mechs)
 	for name, tt := range map[string]struct {
-		other    bool // the second token comes over another connection
-		onesided bool // the client sends its MIC at once
+		other    bool // the second token arrives on a different connection
+		onesided bool // the client sends its MIC with the second token
 		damaged  bool
 		signed   bool
 		reason   string
 	}{
-		"mutual":                  {signed: true},
-		"signed":                  {onesided: true, signed: true},
-		"wrongly signed":          {onesided: true, damaged: true, reason: "was changed on the way"},
-		"another connection":      {other: true},
-		"signed on another":       {onesided: true, other: true, reason: "not known any more"},
-		"wrongly there and there": {onesided: true, other: true, damaged: true, reason: "not known any more"},
+		"mutual":                               {signed: true},
+		"signed":                               {onesided: true, signed: true},
+		"wrongly signed":                       {onesided: true, damaged: true, reason: "modified in transit"},
+		"another connection":                   {other: true},
+		"signed on another":                    {onesided: true, other: true, reason: "no mechanism list is cached"},
+		"wrongly signed on another connection": {onesided: true, other: true, damaged: true, reason: "no mechanism list is cached"},
 	} {
 		b := newTestBackend(t, "HTTP@localhost")
 		if got := authenticate(t, b, initToken(t, mechs, []byte("NTLMSSP\x00\x01"), nil)); got.Outcome != auth.Continue {
@@ -197,7 +198,7 @@ func TestMechListMICOnSecondLeg(t *testing.T) {
 		}
 		switch a := parseResponseHeader(t, got.WWWAuthenticate); {
 		case (a.mic != nil) != tt.signed:
-			t.Errorf("%s: the answer is %+v", name, a)
+			t.Errorf("%s: the response is %+v", name, a)
 		case tt.signed && tt.onesided:
 			checkAcceptorMIC(t, a.mic, list, f.ticket.Key, uint64(f.authenticator.SeqNumber))
 		case tt.signed:
@@ -206,7 +207,7 @@ func TestMechListMICOnSecondLeg(t *testing.T) {
 	}
 }
 
-// Weak keys count where the rule says so, and only those; a MIC of theirs is not known.
+// Only the weak encryption types that weak= names are accepted, and MICs are not supported with them.
 func TestWeakEnctypesRequireOption(t *testing.T) {
 	rc4 := func(f *testToken) { f.enctype, f.ticket.Key = 23, randomKey(t, 23) }
 	des3 := func(f *testToken) { f.enctype, f.ticket.Key = 16, randomKey(t, 16) }
@@ -242,7 +243,7 @@ func TestWeakEnctypesRequireOption(t *testing.T) {
 		}
 		mechs := []oid{oidKerberos}
 		mic := bytes.Repeat([]byte{4}, 32)
-		if got := authenticate(t, b, initToken(t, mechs, newTestToken(t, tt.change).krb5(), mic)); got.Outcome != auth.Reject || !strings.Contains(got.Reason, "no MIC") {
+		if got := authenticate(t, b, initToken(t, mechs, newTestToken(t, tt.change).krb5(), mic)); got.Outcome != auth.Reject || !strings.Contains(got.Reason, "MIC is not supported") {
 			t.Errorf("weak=%s: a MIC gives %+v", tt.weak, got)
 		}
 		authenticate(t, b, initToken(t, []oid{oidNTLM, oidKerberos}, nil, nil))

@@ -15,15 +15,15 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// defaultKeytab is where every Kerberos has it.
+// defaultKeytab is the standard keytab path of all Kerberos implementations.
 const defaultKeytab = "/etc/krb5.keytab"
 
 var optionKeys = []string{"keytab", "realm", "strip_realm", "replay", "weak", "unavailable", "cookie", "pac_groups"}
 
-// unsupportedKeys are keys of other back ends that have no meaning here.
+// unsupportedKeys lists the common backend options that do not apply to spnego.
 var unsupportedKeys = []string{"cache", "negative", "stale_if_error", "timeout"}
 
-// newBackend reads SERVICE@HOST,KEY=VALUE... and the keytab.
+// newBackend creates a Backend from SERVICE@HOST,KEY=VALUE... and loads its keytab.
 func newBackend(args string, local *LocalReplayCache, shared Replays) (*Backend, error) {
 	name, rest, _ := strings.Cut(args, ",")
 	if strings.Contains(name, "=") {
@@ -59,25 +59,25 @@ func newBackend(args string, local *LocalReplayCache, shared Replays) (*Backend,
 	return b, nil
 }
 
-// parseServiceName reads SERVICE or SERVICE@HOST; nothing is HTTP.
+// parseServiceName parses SERVICE or SERVICE@HOST. An empty string means HTTP.
 func parseServiceName(text string) (serviceName, error) {
 	name, host, at := strings.Cut(text, "@")
 	s := serviceName{cmp.Or(name, "HTTP"), host}
 	switch {
 	case strings.Contains(text, "${"):
-		return s, fmt.Errorf("%q has a variable in it, which a client could write: leave out @HOST, then every host of the keytab counts", text)
+		return s, fmt.Errorf("service name %q contains a variable, which a client could control; omit @HOST to accept every host in the keytab", text)
 	case at && (name == "" || host == ""), strings.ContainsAny(text, "/ "), strings.Contains(host, "@"), strings.ContainsFunc(text, unicode.IsControl):
-		return s, fmt.Errorf("%q is no SERVICE@HOST, such as HTTP@www.example.org", text)
+		return s, fmt.Errorf("invalid service name %q: expected SERVICE@HOST, such as HTTP@www.example.org", text)
 	}
 	return s, nil
 }
 
-// parseCommonOptions reads those keys that every back end has and that make sense here. Nobody can guess a ticket, and
-// machines of Windows that have none present NTLM with each request: such failures are not counted unless asked for.
+// parseCommonOptions parses the common backend options that apply to spnego. Throttling is off by default, because
+// tickets cannot be guessed and Windows clients without a ticket send an NTLM token with every request.
 func (b *Backend) parseCommonOptions(opts map[string]string) error {
 	for _, key := range unsupportedKeys {
 		if _, ok := opts[key]; ok {
-			return fmt.Errorf("%s= has no meaning here: a ticket is looked at each time, and nothing is waited for", key)
+			return fmt.Errorf("%s= does not apply to spnego, which verifies every ticket locally and caches no results", key)
 		}
 	}
 	throttled := false
@@ -100,9 +100,9 @@ func (b *Backend) parseOptions(opts map[string]string) error {
 	case err != nil:
 		return err
 	case b.skew < time.Second || b.skew > maxClockSkew:
-		return fmt.Errorf("replay=%s: it is how many seconds a token counts, from 1 to %d", opts["replay"], maxClockSkew/time.Second)
+		return fmt.Errorf("replay=%s: must be the token lifetime in seconds, from 1 to %d", opts["replay"], maxClockSkew/time.Second)
 	case b.stripRealm && b.realm == "":
-		return errors.New("strip_realm= needs realm=: with several realms alice of one would be alice of another")
+		return errors.New("strip_realm= requires realm=; otherwise users with the same name in different realms would be indistinguishable")
 	}
 	return nil
 }
@@ -114,26 +114,26 @@ func (b *Backend) parseWeak(opts map[string]string) error {
 	}
 	for _, name := range strings.Split(text, "|") {
 		if !slices.Contains([]string{"rc4", "des3"}, name) {
-			return fmt.Errorf("weak=%s: it is rc4, des3, or rc4|des3; DES alone never counts", text)
+			return fmt.Errorf("weak=%s: must be rc4, des3 or rc4|des3; single DES is not supported", text)
 		}
 		b.weak = append(b.weak, name)
 	}
 	return nil
 }
 
-// parseUnavailable reads what holds where no majority of the nodes can say whether a token was there before.
+// parseUnavailable parses unavailable=, which selects the behavior when the cluster-wide replay cache has no quorum.
 func (b *Backend) parseUnavailable(opts map[string]string) error {
 	switch text := opts["unavailable"]; text {
 	case "", "closed":
 	case "local":
 		b.localFallback = true
 	default:
-		return fmt.Errorf("unavailable=%s: it is closed, or local", text)
+		return fmt.Errorf("unavailable=%s: must be closed or local", text)
 	}
 	return nil
 }
 
-// keytabPath is keytab=, or where Kerberos looks for it.
+// keytabPath returns the value of keytab=, or else $KRB5_KTNAME, or else the default path.
 func keytabPath(opts map[string]string) string {
 	if path, ok := opts["keytab"]; ok {
 		return path

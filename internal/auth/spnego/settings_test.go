@@ -41,31 +41,31 @@ func TestArgumentValidation(t *testing.T) {
 		}
 	}
 	for args, want := range map[string]string{
-		"HTTP@":                            "no SERVICE@HOST",
-		"@localhost":                       "no SERVICE@HOST",
-		"HTTP@a@b":                         "no SERVICE@HOST",
-		"HTTP/localhost":                   "no SERVICE@HOST",
-		"HTTP@local host":                  "no SERVICE@HOST",
-		"HTTP@${HTTP_HOST}":                "has a variable in it",
+		"HTTP@":                            "expected SERVICE@HOST",
+		"@localhost":                       "expected SERVICE@HOST",
+		"HTTP@a@b":                         "expected SERVICE@HOST",
+		"HTTP/localhost":                   "expected SERVICE@HOST",
+		"HTTP@local host":                  "expected SERVICE@HOST",
+		"HTTP@${HTTP_HOST}":                "contains a variable",
 		"HTTP,relm=R":                      "did you mean realm=?",
-		"HTTP,color=red":                   "there is no key color=",
-		"HTTP,realm":                       "needs KEY=VALUE",
-		"HTTP,strip_realm=1":               "needs realm=",
-		"HTTP,strip_realm=R":               "it is on or off",
+		"HTTP,color=red":                   "unknown key color=",
+		"HTTP,realm":                       "expected KEY=VALUE",
+		"HTTP,strip_realm=1":               "requires realm=",
+		"HTTP,strip_realm=R":               "must be on or off",
 		"HTTP,replay=0":                    "from 1 to 300",
 		"HTTP,replay=301":                  "from 1 to 300",
-		"HTTP,replay=off":                  "it is a number of seconds",
-		"HTTP,weak=des":                    "DES alone never counts",
-		"HTTP,weak=":                       "it is rc4, des3",
-		"HTTP,cookie=on":                   "cookie=on: it is a number of seconds",
-		"HTTP,pac_groups=S-1":              "it is on or off",
-		"HTTP,cache=60":                    "has no meaning here",
-		"HTTP,negative=0":                  "has no meaning here",
-		"HTTP,stale_if_error=1":            "has no meaning here",
-		"HTTP,timeout=5":                   "has no meaning here",
-		"HTTP,strip=perhaps":               "it is on or off",
-		"HTTP,keytab=" + path + ",keytab=": "is there twice",
-		"HTTP,unavailable=open":            "it is closed, or local",
+		"HTTP,replay=off":                  "must be a number of seconds",
+		"HTTP,weak=des":                    "single DES is not supported",
+		"HTTP,weak=":                       "must be rc4, des3",
+		"HTTP,cookie=on":                   "cookie=on: must be a number of seconds",
+		"HTTP,pac_groups=S-1":              "must be on or off",
+		"HTTP,cache=60":                    "does not apply to spnego",
+		"HTTP,negative=0":                  "does not apply to spnego",
+		"HTTP,stale_if_error=1":            "does not apply to spnego",
+		"HTTP,timeout=5":                   "does not apply to spnego",
+		"HTTP,strip=perhaps":               "must be on or off",
+		"HTTP,keytab=" + path + ",keytab=": "is specified twice",
+		"HTTP,unavailable=open":            "must be closed or local",
 		"HTTP,keytab=":                     "keytab: ",
 		"HTTP@other":                       "no key for HTTP/other",
 	} {
@@ -75,7 +75,7 @@ func TestArgumentValidation(t *testing.T) {
 	}
 }
 
-// Operators are told where tickets can be taken, and which can be made.
+// Plaintext listeners and weak encryption types each cause a notice.
 func TestNotices(t *testing.T) {
 	path := writeKeytab(t, validEntry)
 	for _, tt := range []struct {
@@ -85,7 +85,7 @@ func TestNotices(t *testing.T) {
 	}{
 		{"HTTP", nil, nil},
 		{"HTTP", []string{":8080", "10.0.0.1:80"}, []string{"spnego: :8080, 10.0.0.1:80 is HTTP without TLS"}},
-		{"HTTP,weak=rc4", nil, []string{"weak=rc4: who has such a ticket"}},
+		{"HTTP,weak=rc4", nil, []string{"weak=rc4: a client with such a ticket"}},
 	} {
 		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "spnego:" + tt.args + ",keytab=" + path, Where: "app.ini:1"}}
 		s, err := router.Compile(rules, router.Core().With(Menu(auth.New(auth.Config{}), nil, tt.clear)), nil)

@@ -13,8 +13,9 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Menu is what rules can name. shared remembers replays for all nodes; nil: this node is alone. plaintextAddrs are the addresses where clients of other machines come in by HTTP
-// without TLS: whoever listens there can take a client's token, and come with it first.
+// Registry returns the spnego and spnego-next actions. shared is the cluster-wide replay cache, or nil on a standalone
+// node. plaintextAddrs lists the listeners that serve remote clients without TLS. They cause a notice, because an
+// eavesdropper could capture a token and present it first.
 func Menu(s *auth.Stack, shared Replays, plaintextAddrs []string) router.Menu {
 	local := NewLocalReplayCache()
 	return s.Menu(map[string]auth.Build{"spnego": func(args string, scope *router.Scope) (auth.Authenticator, error) {
@@ -23,32 +24,33 @@ func Menu(s *auth.Stack, shared Replays, plaintextAddrs []string) router.Menu {
 			return nil, err
 		}
 		if len(plaintextAddrs) > 0 {
-			scope.Notice("%s: %s is HTTP without TLS: who listens there can take a client's ticket and use it; https-socket, or a proxy that speaks TLS, keeps it", scope.Action, strings.Join(plaintextAddrs, ", "))
+			scope.Notice("%s: %s is HTTP without TLS, so an eavesdropper can steal and use a client's Kerberos token; use https-socket or a TLS-terminating proxy", scope.Action, strings.Join(plaintextAddrs, ", "))
 		}
 		if len(b.weak) > 0 {
-			scope.Notice("%s: weak=%s: who has such a ticket can guess the key of this service", scope.Action, strings.Join(b.weak, "|"))
+			scope.Notice("%s: weak=%s: a client with such a ticket can brute-force the service key", scope.Action, strings.Join(b.weak, "|"))
 		}
 		return b, nil
 	}})
 }
 
-// Backend is one service and its keytab. It serves many requests at once.
+// Backend is the auth.Authenticator of one spnego rule: a service principal and its keytab. It is safe for concurrent
+// use.
 type Backend struct {
 	auth.Common
 	acceptor
-	realm          string // of clients; "": any that the KDC vouches for
-	stripRealm     bool   // REMOTE_USER has none
+	realm          string // required client realm; "" accepts any that the KDC trusts
+	stripRealm     bool   // omit the realm from REMOTE_USER
 	keytab         *router.Watched[serviceKeys]
-	replays        Replays         // of this node
-	shared         Replays         // of all nodes; nil: there are no others
-	usage          *principalUsage // of what is in replays
-	principalQuota int             // of one owner
-	localFallback  bool            // where the other nodes cannot be asked, this one's own are enough
+	replays        Replays         // local to this node
+	shared         Replays         // cluster-wide; nil on a standalone node
+	usage          *principalUsage // entries in replays per principal
+	principalQuota int             // limit on replay cache entries per principal
+	localFallback  bool            // rely on the local replay cache if the shared one is unavailable
 	mechLists      mechListCache
-	cpuSlots       chan struct{} // one for each token that is looked into
+	cpuSlots       chan struct{} // one token per running verification
 }
 
-// scheme is what a header begins with: RFC 4559, 4.
+// scheme is the HTTP authentication scheme of SPNEGO (RFC 4559, section 4).
 const scheme = "Negotiate"
 
 // Scheme implements auth.Authenticator.
@@ -57,7 +59,7 @@ func (b *Backend) Scheme() string { return scheme }
 // Challenge implements auth.Authenticator.
 func (b *Backend) Challenge() string { return scheme }
 
-// Authenticate implements auth.Authenticator. Nothing of a token is ever part of Reason.
+// Authenticate implements auth.Authenticator. Reason never contains the token.
 func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Result {
 	o, err := parseClientToken(c.Token)
 	if err != nil {
@@ -76,7 +78,8 @@ func (b *Backend) Authenticate(ctx context.Context, c auth.Credentials) auth.Res
 	return b.authenticateToken(ctx, c, o, keys)
 }
 
-// requestKerberosToken asks for a token of Kerberos.
+// requestKerberosToken returns a Continue result that selects Kerberos, for a client that has not sent a Kerberos token
+// yet.
 func (b *Backend) requestKerberosToken(c auth.Credentials, o clientToken) auth.Result {
 	state := acceptIncomplete
 	if o.notPreferred {
@@ -87,7 +90,7 @@ func (b *Backend) requestKerberosToken(c auth.Credentials, o clientToken) auth.R
 	if err != nil {
 		return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}
 	}
-	return auth.Result{Outcome: auth.Continue, WWWAuthenticate: negotiateHeader(token), Reason: "the client is asked for a token of Kerberos"}
+	return auth.Result{Outcome: auth.Continue, WWWAuthenticate: negotiateHeader(token), Reason: "requesting a Kerberos token from the client"}
 }
 
 func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, o clientToken, keys serviceKeys) auth.Result {
@@ -102,7 +105,7 @@ func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, o c
 	case err != nil:
 		return auth.Result{Reason: err.Error()}
 	case b.realm != "" && p.realm != b.realm:
-		return auth.Result{Outcome: auth.Forbidden, Reason: "the client is of another realm: " + p.String()}
+		return auth.Result{Outcome: auth.Forbidden, Reason: "client is in another realm: " + p.String()}
 	}
 	if res, ok := b.checkReplay(ctx, m, p); !ok {
 		return res
@@ -110,8 +113,8 @@ func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, o c
 	return auth.Result{Outcome: auth.Accept, User: b.remoteUser(p), Groups: p.groups, WWWAuthenticate: negotiateHeader(response), Until: p.expires}
 }
 
-// verifyToken has what needs a processor done in one turn: a crowd of tokens must not keep all of them from other requests. The
-// answer is for a client whose token was not here before.
+// verifyToken performs the CPU-intensive validation of a token while holding one of cpuSlots, so that a burst of tokens
+// cannot starve other requests. The caller may send the response only after the replay check has passed.
 func (b *Backend) verifyToken(ctx context.Context, keys serviceKeys, m apReq, o clientToken, remote string) (p *securityContext, response []byte, err error) {
 	select {
 	case b.cpuSlots <- struct{}{}:
@@ -119,8 +122,8 @@ func (b *Backend) verifyToken(ctx context.Context, keys serviceKeys, m apReq, o 
 	case <-ctx.Done():
 		return nil, nil, ctx.Err()
 	}
-	runtime.Gosched()                  // who is handed the turn is run at once, before all that came from the network meanwhile
-	from, _ := netip.ParseAddr(remote) // of a unix socket none
+	runtime.Gosched()                  // yield: a goroutine that is handed a slot runs next, ahead of newly arrived requests
+	from, _ := netip.ParseAddr(remote) // the zero Addr on a Unix socket
 	if p, err = b.accept(keys, m, from, time.Now()); err != nil {
 		return nil, nil, err
 	}
@@ -131,16 +134,17 @@ func (b *Backend) verifyToken(ctx context.Context, keys serviceKeys, m apReq, o 
 	return p, response, err
 }
 
-// checkReplay says whether the authenticator was not here before, nor at another node.
+// checkReplay records the authenticator in the local and cluster-wide replay caches. If it is a replay or cannot be
+// recorded, checkReplay returns the failure Result and false.
 func (b *Backend) checkReplay(ctx context.Context, m apReq, p *securityContext) (auth.Result, bool) {
 	principal := p.String()
 	if b.usage.count(principal) >= b.principalQuota {
-		return auth.Result{Outcome: auth.Unavailable, Reason: "too many tokens were shown within a few minutes by " + principal}, false
+		return auth.Result{Outcome: auth.Unavailable, Reason: "replay cache quota exceeded: too many recent tokens from " + principal}, false
 	}
-	// The rules of a node may differ in replay=, and share what is remembered.
+	// Use maxClockSkew for the expiry, because rules with different replay= values share the cache.
 	key, until := sha256.Sum256(m.authenticator.cipher), p.authenticator.clientTime().Add(maxClockSkew)
 	first, err := b.replays.First(ctx, key, until)
-	if first && err == nil { // others may show it again: that is not the owner's doing
+	if first && err == nil { // replays are not charged to the principal, since an eavesdropper can send them
 		b.usage.add(principal, until)
 	}
 	if first && err == nil && b.shared != nil {
@@ -152,7 +156,7 @@ func (b *Backend) checkReplay(ctx context.Context, m apReq, p *securityContext) 
 	case err != nil:
 		return auth.Result{Outcome: auth.Unavailable, Reason: err.Error()}, false
 	case !first:
-		return auth.Result{Reason: "the token was here before: " + principal}, false
+		return auth.Result{Reason: "replayed Kerberos token: " + principal}, false
 	}
 	return auth.Result{}, true
 }
@@ -164,7 +168,7 @@ func negotiateHeader(token []byte) string {
 	return scheme + " " + base64.StdEncoding.EncodeToString(token)
 }
 
-// remoteUser is REMOTE_USER: the whole name as in uWSGI.
+// remoteUser returns the value of REMOTE_USER: the full principal name, as in uWSGI, unless strip_realm is set.
 func (b *Backend) remoteUser(p *securityContext) string {
 	if b.stripRealm {
 		return p.nameWithoutRealm()
@@ -172,7 +176,7 @@ func (b *Backend) remoteUser(p *securityContext) string {
 	return p.String()
 }
 
-// principalEscaper tells a separator from the same byte in a name, as every Kerberos writes names.
+// principalEscaper escapes separator characters in the components of a principal name, in standard Kerberos syntax.
 var principalEscaper = strings.NewReplacer(`\`, `\\`, `/`, `\/`, `@`, `\@`)
 
 func (p *securityContext) nameWithoutRealm() string {
@@ -183,7 +187,7 @@ func (p *securityContext) nameWithoutRealm() string {
 	return strings.Join(parts, "/")
 }
 
-// String is the name of the principal.
+// String returns the client's principal name in the form NAME@REALM.
 func (p *securityContext) String() string {
 	return p.nameWithoutRealm() + "@" + principalEscaper.Replace(p.realm)
 }

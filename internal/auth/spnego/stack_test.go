@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// newTestRouter compiles rules: those given, and one that says who the client is.
+// newTestRouter returns a router that runs the actions and then echoes the client's identity.
 func newTestRouter(t *testing.T, stack *auth.Stack, menu router.Menu, actions ...string) *router.Router {
 	t.Helper()
 	t.Cleanup(func() { stack.Close() })
@@ -41,7 +41,7 @@ func get(s http.Handler, authorization string) *httptest.ResponseRecorder {
 
 func negotiate(token []byte) string { return "Negotiate " + base64.StdEncoding.EncodeToString(token) }
 
-// Through the whole stack: what a browser sees.
+// Checks the status, body and challenges that an HTTP client receives for each kind of token.
 func TestResponsesThroughRouter(t *testing.T) {
 	other := validEntry
 	other.service = "HTTP/other"
@@ -55,7 +55,7 @@ func TestResponsesThroughRouter(t *testing.T) {
 		header     string
 		status     int
 		body       string
-		challenges []string // nil: an answer to the token
+		challenges []string // nil means that a response token is expected
 	}{
 		"no header":            {[]string{"spnego:" + localhost}, "", 401, "Unauthorized", []string{"Negotiate"}},
 		"a ticket":             {[]string{"spnego:" + localhost}, negotiate(newTestToken(t).spnego()), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
@@ -68,12 +68,12 @@ func TestResponsesThroughRouter(t *testing.T) {
 		"raw NTLM":             {[]string{"spnego:" + localhost}, "NTLM TlRMTVNTUAAB", 401, "Unauthorized", []string{"Negotiate"}},
 		"NTLM first":           {[]string{"spnego:" + localhost}, negotiate(initToken(t, []oid{oidNTLM, oidKerberos}, []byte("x"), nil)), 401, "Unauthorized", nil},
 		"NTLM first, and next": {[]string{"spnego-next:" + localhost, "basicauth:R,a:b"}, negotiate(initToken(t, []oid{oidNTLM, oidKerberos}, []byte("x"), nil)), 401, "Unauthorized", nil},
-		"both are asked for":   {[]string{"spnego-next:" + localhost, "basicauth:R,a:b"}, "", 401, "Unauthorized", []string{"Negotiate", `Basic realm="R"`}},
+		"both challenges":      {[]string{"spnego-next:" + localhost, "basicauth:R,a:b"}, "", 401, "Unauthorized", []string{"Negotiate", `Basic realm="R"`}},
 		"a password instead":   {[]string{"spnego-next:" + localhost, "basicauth:R,a:b"}, "Basic YTpi", 200, "[a Basic Basic YTpi]", []string{}},
 		"the second service":   {[]string{"spnego-next:" + localhost, "spnego:" + elsewhere}, negotiate(newTestToken(t, forOther).spnego()), 200, "[alice@TEST.LOCAL Negotiate ]", nil},
 		"neither of them":      {[]string{"spnego-next:" + localhost, "spnego:" + localhost}, negotiate(newTestToken(t, forOther).spnego()), 401, "Unauthorized", []string{"Negotiate"}},
 		"not this realm":       {[]string{"spnego:" + localhost + ",realm=OTHER"}, negotiate(newTestToken(t).spnego()), 403, "Forbidden", []string{}},
-		"kept for later":       {[]string{"spnego:" + localhost + ",strip=off", "addvar:HTTP_AUTHORIZATION=there"}, negotiate(newTestToken(t).spnego()), 200, "[alice@TEST.LOCAL Negotiate there]", nil},
+		"header not stripped":  {[]string{"spnego:" + localhost + ",strip=off", "addvar:HTTP_AUTHORIZATION=there"}, negotiate(newTestToken(t).spnego()), 200, "[alice@TEST.LOCAL Negotiate there]", nil},
 	} {
 		w := get(newTestRouter(t, stack, menu, tt.rules...), tt.header)
 		if w.Code != tt.status || w.Body.String() != tt.body {
@@ -82,7 +82,7 @@ func TestResponsesThroughRouter(t *testing.T) {
 		got := w.Header()["Www-Authenticate"]
 		if tt.challenges == nil {
 			if len(got) != 1 {
-				t.Fatalf("%s: the answer is %q", name, got)
+				t.Fatalf("%s: the response is %q", name, got)
 			}
 			parseResponseHeader(t, got[0])
 		} else if !slices.Equal(got, tt.challenges) {
@@ -91,7 +91,7 @@ func TestResponsesThroughRouter(t *testing.T) {
 	}
 }
 
-// The answer to a ticket comes with whatever the request comes to.
+// The response token is sent whatever the final status of the request.
 func TestAPRepIsSentWithEveryStatus(t *testing.T) {
 	stack := auth.New(auth.Config{})
 	menu := Menu(stack, nil, nil)
@@ -106,14 +106,14 @@ func TestAPRepIsSentWithEveryStatus(t *testing.T) {
 	}
 }
 
-// panickingCrypto is a library that panics.
+// panickingCrypto is a cryptoProvider that panics on decryption.
 type panickingCrypto struct{ gokrb5Crypto }
 
 func (panickingCrypto) decrypt(encryptionKey, uint32, []byte) ([]byte, error) {
 	panic("slice bounds out of range")
 }
 
-// A panic where a client's bytes are read is that client's failure, and counted.
+// A panic while parsing client input rejects that login and is counted.
 func TestPanicRejectsTokenAndIsCounted(t *testing.T) {
 	stack := auth.New(auth.Config{})
 	menu := stack.Menu(map[string]auth.Build{"spnego": func(args string, _ *router.Scope) (auth.Authenticator, error) {
@@ -123,7 +123,7 @@ func TestPanicRejectsTokenAndIsCounted(t *testing.T) {
 	}})
 	s := newTestRouter(t, stack, menu, "spnego:HTTP@localhost,keytab="+writeKeytab(t, validEntry))
 	if w := get(s, negotiate(newTestToken(t).spnego())); w.Code != 401 {
-		t.Errorf("a panic is answered %d, want 401", w.Code)
+		t.Errorf("a panic returned %d, want 401", w.Code)
 	}
 	if got := stack.Stats(); len(got) != 1 || got[0].Panics != 1 || got[0].Rejected != 1 {
 		t.Errorf("Stats = %+v, want one panic and one rejected", got)

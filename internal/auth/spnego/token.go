@@ -7,10 +7,10 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// oid is what is in an OBJECT IDENTIFIER.
+// oid holds the DER contents of an OBJECT IDENTIFIER.
 type oid string
 
-// Mechanisms. Windows has a second identifier for the same Kerberos ([MS-SPNG], 1.9).
+// GSS-API mechanism OIDs. Windows uses a second OID for Kerberos (MS-SPNG, section 1.9).
 const (
 	oidSPNEGO     oid = "\x2b\x06\x01\x05\x05\x02"                 // 1.3.6.1.5.5.2
 	oidKerberos   oid = "\x2a\x86\x48\x86\xf7\x12\x01\x02\x02"     // 1.2.840.113554.1.2.2
@@ -34,14 +34,14 @@ func (o oid) String() string {
 	case oidIAKERB:
 		return "IAKERB"
 	case oidUserUser:
-		return "Kerberos from user to user"
+		return "user-to-user Kerberos"
 	case oidSPNEGO:
 		return "SPNEGO"
 	}
 	return "an unknown mechanism"
 }
 
-// unwrapGSSToken takes apart the first token of any mechanism: RFC 2743, 3.1.
+// unwrapGSSToken splits an initial context token into its mechanism OID and inner token (RFC 2743, section 3.1).
 func unwrapGSSToken(token []byte) (mech oid, inner []byte, err error) {
 	outer := newDERReader(token)
 	app := outer.element(applicationTag(0))
@@ -64,19 +64,19 @@ func wrapGSSToken(mech oid, inner []byte) ([]byte, error) {
 
 var ntlmSignature = []byte("NTLMSSP\x00")
 
-// clientToken is what a client's token comes to.
+// clientToken is a parsed Negotiate token: a SPNEGO NegTokenInit or NegTokenResp, or a raw Kerberos token.
 type clientToken struct {
-	rawKerberos  bool   // Kerberos alone, without SPNEGO around it
-	continuation bool   // a NegTokenResp: the mechanism was agreed on before
-	notPreferred bool   // the client likes another mechanism better
-	mech         oid    // Kerberos, as the client calls it
-	mechList     []byte // mechTypes, which MICs cover
-	token        []byte // of mech; nil: it is still to come
-	mic          []byte // nil: there is none
+	rawKerberos  bool   // the token has no SPNEGO wrapper
+	continuation bool   // a NegTokenResp: the mechanism was selected in an earlier round trip
+	notPreferred bool   // Kerberos is not the client's first choice
+	mech         oid    // the Kerberos OID that the client used
+	mechList     []byte // encoded mechTypes, the input of the mechListMIC
+	token        []byte // mechanism token; nil if the client has not sent one yet
+	mic          []byte // mechListMIC; nil if absent
 }
 
-// parseClientToken reads the token of an Authorization header. Whether the token in it is of Kerberos is for request to
-// find out.
+// parseClientToken parses the token from an Authorization header. It does not check that the inner token is a Kerberos
+// token; clientToken.apReq does.
 func parseClientToken(text []byte) (clientToken, error) {
 	switch {
 	case bytes.HasPrefix(text, ntlmSignature):
@@ -94,9 +94,10 @@ func parseClientToken(text []byte) (clientToken, error) {
 	return clientToken{rawKerberos: true, mech: mech, token: text}, nil
 }
 
-var errNTLM = rejectf("the token is of NTLM: the client has no ticket, perhaps since it asked for another name than the rule has")
+var errNTLM = rejectf("received an NTLM token: the client has no ticket, possibly because it used a different host name than the rule")
 
-// parseNegTokenInit reads a NegTokenInit (RFC 4178, 4.2.1). Fields that a later version may have behind are passed over.
+// parseNegTokenInit parses a NegTokenInit (RFC 4178, section 4.2.1). It skips unknown trailing fields for forward
+// compatibility.
 func parseNegTokenInit(text []byte) (o clientToken, err error) {
 	outer := newDERReader(text)
 	choice := outer.element(contextTag(0))
@@ -113,7 +114,7 @@ func parseNegTokenInit(text []byte) (o clientToken, err error) {
 		mechs = append(mechs, oid(id.rest))
 	}
 	if s.has(contextTag(1)) {
-		flags := s.element(contextTag(1)) // they are to be ignored
+		flags := s.element(contextTag(1)) // reqFlags, which the acceptor must ignore
 		flags.element(asn1.BIT_STRING)
 		flags.expectEnd()
 	}
@@ -126,7 +127,8 @@ func parseNegTokenInit(text []byte) (o clientToken, err error) {
 	return o.selectMechanism(mechs)
 }
 
-// selectMechanism takes the Kerberos that the client likes best. A token that came along is of its first mechanism.
+// selectMechanism selects the first Kerberos OID in the client's list. If that is not the first entry, the optimistic
+// token belongs to another mechanism and is dropped.
 func (o clientToken) selectMechanism(mechs []oid) (clientToken, error) {
 	for i, mech := range mechs {
 		if !mech.isKerberos() {
@@ -144,10 +146,10 @@ func (o clientToken) selectMechanism(mechs []oid) (clientToken, error) {
 	if mechs[0] == oidNTLM {
 		return clientToken{}, errNTLM
 	}
-	return clientToken{}, rejectf("the client does not offer Kerberos, but %s", mechs[0])
+	return clientToken{}, rejectf("client offers %s but not Kerberos", mechs[0])
 }
 
-// skipRest passes over well-formed elements.
+// skipRest consumes the remaining elements, which must be well formed.
 func (d *derReader) skipRest() {
 	for !d.rest.Empty() {
 		var element cryptobyte.String
@@ -156,7 +158,7 @@ func (d *derReader) skipRest() {
 	}
 }
 
-// parseNegTokenResp reads the NegTokenResp (RFC 4178, 4.2.2) of a client that was told to use Kerberos.
+// parseNegTokenResp parses the NegTokenResp (RFC 4178, section 4.2.2) from a client that was asked to use Kerberos.
 func parseNegTokenResp(text []byte) (o clientToken, err error) {
 	outer := newDERReader(text)
 	choice := outer.element(contextTag(1))
@@ -182,12 +184,12 @@ func parseNegTokenResp(text []byte) (o clientToken, err error) {
 	case bytes.HasPrefix(o.token, ntlmSignature):
 		return clientToken{}, errNTLM
 	case o.token == nil:
-		return clientToken{}, rejectf("the token answers a question that was not asked")
+		return clientToken{}, rejectf("unexpected NegTokenResp without a mechanism token")
 	}
 	return o, nil
 }
 
-// negState of a NegTokenResp.
+// negState is the negotiation state in a NegTokenResp (RFC 4178, section 4.2.2).
 type negState uint8
 
 const (
@@ -196,7 +198,7 @@ const (
 	requestMIC       negState = 3
 )
 
-// marshalNegTokenResp makes a NegTokenResp. What is nil, or no mechanism, is left out.
+// marshalNegTokenResp encodes a NegTokenResp. It omits an empty mech and a nil token or mic.
 func marshalNegTokenResp(state negState, mech oid, token, mic []byte) ([]byte, error) {
 	var b cryptobyte.Builder
 	b.AddASN1(contextTag(1), func(b *cryptobyte.Builder) {
