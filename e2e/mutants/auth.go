@@ -2,7 +2,7 @@ package main
 
 const (
 	parseFile   = "internal/auth/parse.go"
-	guardFile   = "internal/auth/guard.go"
+	guardFile   = "internal/auth/action.go"
 	sharedFile  = "internal/cachesvc/replays.go"
 	radiusFile  = "internal/auth/radius/packet.go"
 	ldapFile    = "internal/auth/ldap/ldap.go"
@@ -61,7 +61,7 @@ func authMutants() []mutant {
 		},
 		{
 			"a panic in an auth backend accepts the login",
-			one("internal/auth/guard.go", "res = Result{Outcome: Unavailable, Reason: fmt.Sprintf(\"panic", "res = Result{Outcome: Accept, User: \"x\", Reason: fmt.Sprintf(\"panic"),
+			one("internal/auth/action.go", "res = Result{Outcome: Unavailable, Reason: fmt.Sprintf(\"panic", "res = Result{Outcome: Accept, User: \"x\", Reason: fmt.Sprintf(\"panic"),
 			authTest("TestActionChainOutcomes"),
 		},
 		{
@@ -76,7 +76,7 @@ func authMutants() []mutant {
 		},
 		{
 			"LDAP: a response to another message is accepted",
-			one("internal/auth/ldap/binder.go", " response.Children[0].Value != b.lastID ||", ""),
+			one("internal/auth/ldap/bindconn.go", " response.Children[0].Value != b.lastID ||", ""),
 			suite{pkg: "./internal/auth/ldap", run: "TestBindAcceptsOnlyMatchingSuccessResponse"},
 		},
 		{
@@ -116,7 +116,7 @@ func authMutants() []mutant {
 		},
 		{
 			"LDAP with Kerberos: the server is not authenticated",
-			one("internal/auth/krb5/login.go", "err == nil && !l.done {", "err == nil && !l.done && l.started && false {"),
+			one("internal/auth/krb5/seccontext.go", "err == nil && !l.done {", "err == nil && !l.done && l.started && false {"),
 			suite{pkg: "./internal/auth/krb5", run: "TestLoginRequiresMutualAuthentication"},
 		},
 		{
