@@ -84,11 +84,11 @@ func (c *Cache) math(ctx context.Context, verb, key string, by int64, expires ti
 	return *a.Number, nil
 }
 
-func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, error) {
+func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheResponse, error) {
 	r.Cache = c.name
 	running := c.node.running.Load()
 	if running == nil {
-		return api.CacheAnswer{}, fmt.Errorf("%s %s: %w: the node is not running yet", r.Verb, r.Key, ErrNoQuorum)
+		return api.CacheResponse{}, fmt.Errorf("%s %s: %w: the node is not running yet", r.Verb, r.Key, ErrNoQuorum)
 	}
 	a, err := running.Cache(ctx, r)
 	var apiErr *api.Error
@@ -96,7 +96,7 @@ func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, er
 		err = fmt.Errorf("%w: %w", ErrNoQuorum, err)
 	}
 	if err != nil {
-		return api.CacheAnswer{}, fmt.Errorf("%s %s: %w", r.Verb, r.Key, err)
+		return api.CacheResponse{}, fmt.Errorf("%s %s: %w", r.Verb, r.Key, err)
 	}
 	return a, nil
 }

@@ -84,7 +84,7 @@ func New(args ...string) (*Node, error) {
 	n := &Node{cfg: cfg, ready: make(chan struct{})}
 	n.deps.Process = process
 	n.deps.Embedding.Handlers = map[string]http.Handler{}
-	n.deps.Embedding.Actions = map[string]router.Builder{}
+	n.deps.Embedding.Actions = map[string]router.ActionBuilder{}
 	return n, nil
 }
 
@@ -101,7 +101,7 @@ func (n *Node) Handle(prefix string, h http.Handler) { n.deps.Embedding.Handlers
 // [Node.Run] calls build once for each such rule, with its ARGS, before it serves requests. If build fails, Run returns
 // the error together with the rule's location. The action that build returns is called concurrently, once for each
 // request that matches the rule. Run also fails if name is that of a built-in action.
-func (n *Node) RegisterAction(name string, build router.Builder) {
+func (n *Node) RegisterAction(name string, build router.ActionBuilder) {
 	n.deps.Embedding.Actions[name] = build
 }
 

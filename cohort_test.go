@@ -195,7 +195,7 @@ func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memne
 // noopStarter starts empty workloads, for a legion without daemons or hooks.
 type noopStarter struct{}
 
-func (noopStarter) Start(legion.Charge) (legion.Ward, error) {
+func (noopStarter) Start(legion.WorkloadSpec) (legion.Workload, error) {
 	return &noopWorkload{gone: make(chan struct{})}, nil
 }
 
@@ -204,14 +204,14 @@ type noopWorkload struct {
 	gone chan struct{}
 }
 
-func (w *noopWorkload) finish()                 { w.once.Do(func() { close(w.gone) }) }
-func (w *noopWorkload) Extend(clock.Reading)    {}
-func (w *noopWorkload) Stop(time.Duration)      { w.finish() }
-func (w *noopWorkload) Abort()                  { w.finish() }
-func (w *noopWorkload) Kill()                   { w.finish() }
-func (w *noopWorkload) Ended() <-chan struct{}  { return w.gone }
-func (w *noopWorkload) Down() <-chan struct{}   { return w.gone }
-func (w *noopWorkload) Outcome() legion.Outcome { return legion.Outcome{Undone: true} }
+func (w *noopWorkload) finish()                         { w.once.Do(func() { close(w.gone) }) }
+func (w *noopWorkload) Extend(clock.Reading)            {}
+func (w *noopWorkload) Stop(time.Duration)              { w.finish() }
+func (w *noopWorkload) Abort()                          { w.finish() }
+func (w *noopWorkload) Kill()                           { w.finish() }
+func (w *noopWorkload) Ended() <-chan struct{}          { return w.gone }
+func (w *noopWorkload) Down() <-chan struct{}           { return w.gone }
+func (w *noopWorkload) Outcome() legion.WorkloadOutcome { return legion.WorkloadOutcome{Undone: true} }
 
 // Concurrent increments on three nodes return each value exactly once, without gaps.
 func TestIncIsLinearizableAcrossNodes(t *testing.T) {
@@ -369,14 +369,14 @@ func TestRegisteredActionRunsInRules(t *testing.T) {
 	register := func(name string) func(*Node) {
 		return func(n *Node) {
 			n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Buyer")) }))
-			n.RegisterAction(name, func(args string, s *router.Scope) (router.Action, error) {
+			n.RegisterAction(name, func(args string, s *router.RuleScope) (router.Action, error) {
 				if args == "" {
 					return nil, errors.New("missing buyer name")
 				}
-				buyer := s.Text(args)
+				buyer := s.ParseTemplate(args)
 				return func(r *router.Request) router.Verdict {
 					if buyer.Expand(r) == "mallory" {
-						return r.Fail(&router.Error{Status: http.StatusForbidden, Err: errors.New("not mallory")})
+						return r.Fail(&router.StatusError{Status: http.StatusForbidden, Err: errors.New("not mallory")})
 					}
 					r.AddVar("HTTP_BUYER", buyer.Expand(r))
 					return router.Next

@@ -57,14 +57,14 @@ func ExampleMain() {
 // This example adds an action for rules such as "route = ^/shop hours:9-17".
 func ExampleNode_RegisterAction() {
 	cohort.Main(func(node *cohort.Node) {
-		node.RegisterAction("hours", func(args string, _ *router.Scope) (router.Action, error) {
+		node.RegisterAction("hours", func(args string, _ *router.RuleScope) (router.Action, error) {
 			var from, to int
 			if _, err := fmt.Sscanf(args, "%d-%d", &from, &to); err != nil {
 				return nil, fmt.Errorf("%q is not FROM-TO: %w", args, err)
 			}
 			return func(r *router.Request) router.Verdict {
 				if h := time.Now().Hour(); h < from || h >= to {
-					return r.Fail(&router.Error{Status: http.StatusServiceUnavailable, Err: errors.New("closed")})
+					return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, Err: errors.New("closed")})
 				}
 				return router.Next
 			}, nil

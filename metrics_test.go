@@ -17,7 +17,7 @@ func TestUpstreamMetricsCountProxiedRequests(t *testing.T) {
 	t.Run("node", func(t *testing.T) {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) }))
 		defer server.Close()
-		good, dead, metrics := strings.TrimPrefix(server.URL, "http://"), testenv.Addr(t), testenv.Addr(t)
+		good, dead, metrics := strings.TrimPrefix(server.URL, "http://"), testenv.FreeAddr(t), testenv.FreeAddr(t)
 		client := startNode(t, fmt.Sprintf("http-metrics = %s\nhttp-to = http:%s\nhttp-to = http:%s\n", metrics, good, dead), func(*Node) {})
 		res, err := client.Post("http://x/", "text/plain", strings.NewReader("hello")) // round-robin tries the dead upstream first
 		if err != nil {

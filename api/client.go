@@ -57,8 +57,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 
 // Cache performs one cache operation. After an error of kind [NoQuorum] or [Unreachable], a write may still have been
 // applied.
-func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheAnswer, error) {
-	var a CacheAnswer
+func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheResponse, error) {
+	var a CacheResponse
 	if err := checkUTF8(r.Key, r.Cache); err != nil {
 		return a, err
 	}
@@ -99,28 +99,28 @@ func (c *Client) Forget(ctx context.Context, node string) error {
 
 // CronHistory returns the recent runs of a cron job, newest first. For a legion's job, it includes runs on the other
 // reachable nodes.
-func (c *Client) CronRuns(ctx context.Context, job string) ([]CronRun, error) {
+func (c *Client) CronHistory(ctx context.Context, job string) ([]CronRun, error) {
 	var runs []CronRun
 	return runs, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
 }
 
 // StartCronJob starts a cron job now and returns without waiting for it. Poll [Client.CronHistory] for the result.
-func (c *Client) CronRun(ctx context.Context, job string) (CronRun, error) {
+func (c *Client) StartCronJob(ctx context.Context, job string) (CronRun, error) {
 	var run CronRun
 	return run, c.do(ctx, defaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
 }
 
 // Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary
 // and configuration, which may take up to a minute. Poll [Client.Status] for completion.
-func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (Upgrading, error) {
-	var u Upgrading
+func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeResponse, error) {
+	var u UpgradeResponse
 	return u, c.do(ctx, handoverTimeout, http.MethodPost, "/v1/upgrade", r, &u)
 }
 
 // TestAuth tests credentials against the node's authentication rules, waiting up to 30 seconds. A rejected login is not
 // an error; see the response.
-func (c *Client) AuthTest(ctx context.Context, r AuthTest) (AuthTested, error) {
-	var t AuthTested
+func (c *Client) TestAuth(ctx context.Context, r AuthTestRequest) (AuthTestResponse, error) {
+	var t AuthTestResponse
 	if err := checkUTF8(r.Route, r.User); err != nil {
 		return t, err
 	}
@@ -210,7 +210,7 @@ func (c *Client) send(ctx context.Context, method, path string, body any) (*http
 		return nil, c.unreachable(ctx, err)
 	}
 	e := &Error{}
-	if err := json.Unmarshal(data, e); err != nil || e.Text == "" || e.Kind == "" {
+	if err := json.Unmarshal(data, e); err != nil || e.Message == "" || e.Kind == "" {
 		return nil, &Error{Failed, "unexpected response from node: " + resp.Status}
 	}
 	return nil, e

@@ -33,11 +33,11 @@ func FuzzRequest(f *testing.F) {
 			return
 		}
 		n := &fakeNode{}
-		n.cache = func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
+		n.cache = func(_ context.Context, r CacheRequest) (CacheResponse, error) {
 			if method != http.MethodPost || !strings.Contains(req.URL.Path, "cache") {
 				t.Errorf("%s %s called Cache with %+v", method, target, r)
 			}
-			return CacheAnswer{}, &Error{NotFound, "no cache"}
+			return CacheResponse{}, &Error{NotFound, "no cache"}
 		}
 		w := httptest.NewRecorder()
 		Handler(n).ServeHTTP(w, req)
@@ -74,7 +74,7 @@ func FuzzReply(f *testing.F) {
 		})
 		s, err := c.Status(t.Context())
 		var e *Error
-		if err != nil && (!errors.As(err, &e) || e.Text == "" || e.Kind == "") {
+		if err != nil && (!errors.As(err, &e) || e.Message == "" || e.Kind == "") {
 			t.Errorf("Status of %d %q = %v, want an Error with kind and text", status, body, err)
 		}
 		if err == nil && status != http.StatusOK {

@@ -84,25 +84,25 @@ func handleDrain(ctx context.Context, r *http.Request, n Node) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Drained{!off}, n.Drain(ctx, !off)
+	return DrainResponse{!off}, n.Drain(ctx, !off)
 }
 
 func handleStepDown(ctx context.Context, r *http.Request, n Node) (any, error) {
 	name := r.PathValue("name")
-	return SteppedDown{name}, n.StepDown(ctx, name)
+	return StepDownResponse{name}, n.StepDown(ctx, name)
 }
 
 func handleForget(ctx context.Context, r *http.Request, n Node) (any, error) {
 	name := r.PathValue("name")
-	return Forgotten{name}, n.Forget(ctx, name)
+	return ForgetResponse{name}, n.Forget(ctx, name)
 }
 
 func handleCronHistory(ctx context.Context, r *http.Request, n Node) (any, error) {
-	return n.CronRuns(ctx, r.PathValue("name"))
+	return n.CronHistory(ctx, r.PathValue("name"))
 }
 
 func handleStartCronJob(ctx context.Context, r *http.Request, n Node) (any, error) {
-	return n.CronRun(ctx, r.PathValue("name"))
+	return n.StartCronJob(ctx, r.PathValue("name"))
 }
 
 func handleUpgrade(ctx context.Context, r *http.Request, n Node) (any, error) {
@@ -138,11 +138,11 @@ func boolParam(r *http.Request, name string) (bool, error) {
 }
 
 func handleAuthTest(ctx context.Context, r *http.Request, n Node) (any, error) {
-	var req AuthTest
+	var req AuthTestRequest
 	if err := decode(r.Body, &req); err != nil {
 		return nil, err
 	}
-	return n.AuthTest(ctx, req)
+	return n.TestAuth(ctx, req)
 }
 
 func handleRaiseAlarm(ctx context.Context, r *http.Request, n Node) (any, error) {
@@ -151,12 +151,12 @@ func handleRaiseAlarm(ctx context.Context, r *http.Request, n Node) (any, error)
 		return nil, err
 	}
 	name := r.PathValue("name")
-	return Alarmed{name}, n.RaiseAlarm(ctx, name, req.Text)
+	return AlarmResponse{name}, n.RaiseAlarm(ctx, name, req.Text)
 }
 
 func handleAlarmTest(ctx context.Context, r *http.Request, n Node) (any, error) {
 	name := r.PathValue("name")
-	return Alarmed{name}, n.TestAlarm(ctx, name)
+	return AlarmResponse{name}, n.TestAlarm(ctx, name)
 }
 
 // decode parses a request body that must contain exactly one JSON value. Unknown fields are rejected: if a misspelled
@@ -208,7 +208,7 @@ func Handler(n Node) http.Handler {
 			writeJSON(w, http.StatusMethodNotAllowed, &Error{BadRequest, fmt.Sprintf("%s requires method %s, not %s", r.URL.Path, rt.method, r.Method)})
 		})
 	}
-	monitoring := n.Pages()
+	monitoring := n.MonitoringHandler()
 	for _, path := range []string{"/metrics", "/livez", "/readyz"} {
 		mux.Handle(path, monitoring)
 	}
@@ -292,5 +292,5 @@ func writeError(w http.ResponseWriter, err error) {
 	default:
 		e = &Error{Failed, err.Error()}
 	}
-	writeJSON(w, e.Kind.Status(), e)
+	writeJSON(w, e.Kind.HTTPStatus(), e)
 }

@@ -21,7 +21,7 @@ type fakeNode struct {
 	mu       sync.Mutex
 	number   int64
 	draining bool
-	cache    func(ctx context.Context, r CacheRequest) (CacheAnswer, error)
+	cache    func(ctx context.Context, r CacheRequest) (CacheResponse, error)
 	stepDown func(ctx context.Context, legion string) error
 }
 
@@ -31,7 +31,7 @@ func (f *fakeNode) Status() Status {
 	return Status{Node: "n1", Draining: f.draining, Uptime: 90 * time.Second}
 }
 
-func (f *fakeNode) Cache(ctx context.Context, r CacheRequest) (CacheAnswer, error) {
+func (f *fakeNode) Cache(ctx context.Context, r CacheRequest) (CacheResponse, error) {
 	if f.cache != nil {
 		return f.cache(ctx, r)
 	}
@@ -39,7 +39,7 @@ func (f *fakeNode) Cache(ctx context.Context, r CacheRequest) (CacheAnswer, erro
 	defer f.mu.Unlock()
 	f.number++
 	n := f.number
-	return CacheAnswer{Found: true, Number: &n}, nil
+	return CacheResponse{Found: true, Number: &n}, nil
 }
 
 func (f *fakeNode) Drain(_ context.Context, on bool) error {
@@ -49,11 +49,11 @@ func (f *fakeNode) Drain(_ context.Context, on bool) error {
 	return nil
 }
 
-func (f *fakeNode) Upgrade(_ context.Context, r UpgradeRequest) (Upgrading, error) {
+func (f *fakeNode) Upgrade(_ context.Context, r UpgradeRequest) (UpgradeResponse, error) {
 	if r.Binary == "/not/ours" {
-		return Upgrading{}, &Error{Conflict, "nothing was changed"}
+		return UpgradeResponse{}, &Error{Conflict, "nothing was changed"}
 	}
-	return Upgrading{Node: "n1", From: "1", To: "2", Binary: r.Binary}, nil
+	return UpgradeResponse{Node: "n1", From: "1", To: "2", Binary: r.Binary}, nil
 }
 
 func (f *fakeNode) Backup(_ context.Context, stale bool) (int64, io.ReadCloser, error) {
@@ -63,11 +63,11 @@ func (f *fakeNode) Backup(_ context.Context, stale bool) (int64, io.ReadCloser, 
 	return 8, io.NopCloser(strings.NewReader("a backup")), nil
 }
 
-func (f *fakeNode) AuthTest(_ context.Context, r AuthTest) (AuthTested, error) {
-	return AuthTested{LetIn: string(r.Password) == "right\xff", Rules: []AuthRule{}}, nil
+func (f *fakeNode) TestAuth(_ context.Context, r AuthTestRequest) (AuthTestResponse, error) {
+	return AuthTestResponse{Allowed: string(r.Password) == "right\xff", Rules: []AuthRuleResult{}}, nil
 }
 
-func (f *fakeNode) Pages() http.Handler {
+func (f *fakeNode) MonitoringHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, "page "+r.URL.Path) })
 }
 
@@ -85,11 +85,11 @@ func (f *fakeNode) TestAlarm(_ context.Context, name string) error {
 	return nil
 }
 
-func (f *fakeNode) CronRuns(_ context.Context, job string) ([]CronRun, error) {
-	return []CronRun{{Node: job, Good: true}}, nil
+func (f *fakeNode) CronHistory(_ context.Context, job string) ([]CronRun, error) {
+	return []CronRun{{Node: job, Success: true}}, nil
 }
 
-func (f *fakeNode) CronRun(_ context.Context, job string) (CronRun, error) {
+func (f *fakeNode) StartCronJob(_ context.Context, job string) (CronRun, error) {
 	return CronRun{}, &Error{Conflict, job + " is still running"}
 }
 
@@ -121,7 +121,7 @@ func TestHandlerMapsErrorsToKindsAndStatuses(t *testing.T) {
 	for name, tt := range map[string]struct {
 		err    error
 		status int
-		kind   Kind
+		kind   ErrorKind
 		text   string
 	}{
 		"bad request":                {&Error{BadRequest, "no verb"}, 400, BadRequest, "no verb"},
@@ -136,13 +136,13 @@ func TestHandlerMapsErrorsToKindsAndStatuses(t *testing.T) {
 		"unknown kind":               {&Error{"moved", "resource moved"}, 500, "moved", "resource moved"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := &fakeNode{cache: func(context.Context, CacheRequest) (CacheAnswer, error) { return CacheAnswer{}, tt.err }}
+			n := &fakeNode{cache: func(context.Context, CacheRequest) (CacheResponse, error) { return CacheResponse{}, tt.err }}
 			w := doRequest(n, http.MethodPost, "/v1/cache", strings.NewReader(`{"verb":"get","key":"a"}`))
 			var e Error
 			if err := json.Unmarshal(w.Body.Bytes(), &e); err != nil {
 				t.Fatalf("response %q: %v", w.Body, err)
 			}
-			if w.Code != tt.status || e.Kind != tt.kind || !strings.Contains(e.Text, tt.text) {
+			if w.Code != tt.status || e.Kind != tt.kind || !strings.Contains(e.Message, tt.text) {
 				t.Errorf("response to %v = %d %+v, want %d %s %q", tt.err, w.Code, e, tt.status, tt.kind, tt.text)
 			}
 		})
@@ -150,7 +150,7 @@ func TestHandlerMapsErrorsToKindsAndStatuses(t *testing.T) {
 }
 
 func TestErrorKindExitCodes(t *testing.T) {
-	for kind, want := range map[Kind]int{Failed: 1, BadRequest: 2, NotFound: 1, Conflict: 1, Unreachable: 3, NoQuorum: 4, "moved": 1} {
+	for kind, want := range map[ErrorKind]int{Failed: 1, BadRequest: 2, NotFound: 1, Conflict: 1, Unreachable: 3, NoQuorum: 4, "moved": 1} {
 		if got := kind.ExitCode(); got != want {
 			t.Errorf("%s.ExitCode() = %d, want %d", kind, got, want)
 		}
@@ -186,17 +186,17 @@ func TestHandlerRejectsInvalidRequests(t *testing.T) {
 		"no path at all":          {"GET", "/", "", 404, "no such endpoint: /"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := &fakeNode{cache: func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
+			n := &fakeNode{cache: func(_ context.Context, r CacheRequest) (CacheResponse, error) {
 				t.Errorf("Cache was called with %+v", r)
-				return CacheAnswer{}, nil
+				return CacheResponse{}, nil
 			}}
 			w := doRequest(n, tt.method, tt.path, strings.NewReader(tt.body))
 			var e Error
 			if err := json.Unmarshal(w.Body.Bytes(), &e); err != nil {
 				t.Fatalf("response %q: %v", w.Body, err)
 			}
-			if w.Code != tt.status || !strings.Contains(e.Text, tt.text) {
-				t.Errorf("%s %s = %d %q, want %d with %q", tt.method, tt.path, w.Code, e.Text, tt.status, tt.text)
+			if w.Code != tt.status || !strings.Contains(e.Message, tt.text) {
+				t.Errorf("%s %s = %d %q, want %d with %q", tt.method, tt.path, w.Code, e.Message, tt.status, tt.text)
 			}
 		})
 	}
@@ -205,9 +205,9 @@ func TestHandlerRejectsInvalidRequests(t *testing.T) {
 func TestHandlerAcceptsLargestCacheValue(t *testing.T) {
 	value := bytes.Repeat([]byte{0xff}, 1<<20) // the maximum cache blocksize
 	var got CacheRequest
-	n := &fakeNode{cache: func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
+	n := &fakeNode{cache: func(_ context.Context, r CacheRequest) (CacheResponse, error) {
 		got = r
-		return CacheAnswer{Found: true}, nil
+		return CacheResponse{Found: true}, nil
 	}}
 	key := strings.Repeat("k", 4096)
 	body := fmt.Sprintf(`{"verb":"set","key":%q,"value":%q}`, key, base64.StdEncoding.EncodeToString(value))
@@ -226,9 +226,9 @@ func TestHandlerSetsDeadlinePerEndpoint(t *testing.T) {
 		left = time.Until(at)
 	}
 	n := &fakeNode{
-		cache: func(ctx context.Context, _ CacheRequest) (CacheAnswer, error) {
+		cache: func(ctx context.Context, _ CacheRequest) (CacheResponse, error) {
 			note(ctx)
-			return CacheAnswer{}, nil
+			return CacheResponse{}, nil
 		},
 		stepDown: func(ctx context.Context, _ string) error {
 			note(ctx)

@@ -42,7 +42,7 @@ func Listen(dir string) (net.Listener, error) {
 // ExportListener returns a duplicate of the listener's file descriptor, for the new binary to inherit in an in-place
 // upgrade. Closing l then no longer removes the socket, so clients that connect during the upgrade wait instead of
 // being refused. It panics unless l came from [Listen] or [ResumeListener].
-func Keep(l net.Listener) (*os.File, error) {
+func ExportListener(l net.Listener) (*os.File, error) {
 	listener := l.(*peerCredListener)
 	f, err := listener.File()
 	if err != nil {
@@ -54,7 +54,7 @@ func Keep(l net.Listener) (*os.File, error) {
 
 // ResumeListener is like [Listen], but uses a socket that the previous binary exported with [ExportListener]. It
 // duplicates the descriptor and always closes socket.
-func Resume(dir string, socket *os.File) (net.Listener, error) {
+func ResumeListener(dir string, socket *os.File) (net.Listener, error) {
 	defer socket.Close()
 	l, err := net.FileListener(socket)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 // The listener rejects another user even if the socket's mode allows everyone. The test needs root.
 func TestListenerRejectsOtherUsers(t *testing.T) {
 	if os.Geteuid() != 0 {
-		testenv.Missing(t, "switching users requires root")
+		testenv.SkipOrFail(t, "switching users requires root")
 	}
 	base, err := os.MkdirTemp("/tmp", "api-")
 	if err != nil {

@@ -47,7 +47,7 @@ func serveIn(t *testing.T, dir string, n Node) (stop func() error) {
 	return stop
 }
 
-func kindOf(err error) Kind {
+func kindOf(err error) ErrorKind {
 	var e *Error
 	if errors.As(err, &e) {
 		return e.Kind
@@ -62,7 +62,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	kept, err := Keep(l)
+	kept, err := ExportListener(l)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if _, err := waiting.Write([]byte("GET /v1/status HTTP/1.0\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
-	next, err := Resume(dir, kept)
+	next, err := ResumeListener(dir, kept)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Resume(dir, null); err == nil {
+	if _, err := ResumeListener(dir, null); err == nil {
 		t.Error("ResumeListener accepted a file that is not a socket")
 	}
 }
@@ -123,13 +123,13 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	if s, err := c.Status(ctx); err != nil || s.Draining {
 		t.Errorf("Status() after canceling the drain = %+v, %v", s, err)
 	}
-	if u, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/new"}); err != nil || u != (Upgrading{"n1", "1", "2", "/new"}) {
+	if u, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/new"}); err != nil || u != (UpgradeResponse{"n1", "1", "2", "/new"}) {
 		t.Errorf("Upgrade() = %+v, %v", u, err)
 	}
-	if a, err := c.AuthTest(ctx, AuthTest{Route: "/", User: "u", Password: []byte("right\xff")}); err != nil || !a.LetIn {
+	if a, err := c.TestAuth(ctx, AuthTestRequest{Route: "/", User: "u", Password: []byte("right\xff")}); err != nil || !a.Allowed {
 		t.Errorf("AuthTest() = %+v, %v; the password was altered in transit", a, err)
 	}
-	if _, err := c.AuthTest(ctx, AuthTest{Route: "/", User: "\xff"}); kindOf(err) != BadRequest {
+	if _, err := c.TestAuth(ctx, AuthTestRequest{Route: "/", User: "\xff"}); kindOf(err) != BadRequest {
 		t.Errorf("AuthTest() with a non-UTF-8 user = %v, want a bad request", err)
 	}
 	if err := c.RaiseAlarm(ctx, "ops", "disk full"); err != nil {
@@ -155,11 +155,11 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	}
 	amount := int64(-9223372036854775808)
 	want := CacheRequest{Verb: "inc", Cache: "c", Key: "ключ\x00\n", Amount: &amount, Expires: time.Second, Local: true}
-	n.cache = func(_ context.Context, r CacheRequest) (CacheAnswer, error) {
+	n.cache = func(_ context.Context, r CacheRequest) (CacheResponse, error) {
 		if r.Verb != want.Verb || r.Cache != want.Cache || r.Key != want.Key || *r.Amount != amount || r.Expires != want.Expires || !r.Local {
 			t.Errorf("the node received %+v, want %+v", r, want)
 		}
-		return CacheAnswer{Found: true, Value: []byte("\x00\xff"), Number: r.Amount}, nil
+		return CacheResponse{Found: true, Value: []byte("\x00\xff"), Number: r.Amount}, nil
 	}
 	if a, err := c.Cache(ctx, want); err != nil || !a.Found || *a.Number != amount || string(a.Value) != "\x00\xff" {
 		t.Errorf("Cache(%+v) = %+v, %v", want, a, err)
@@ -301,11 +301,11 @@ func getStatusRaw(path string) (string, error) {
 
 func TestServeWaitsForRequests(t *testing.T) {
 	started, finished := make(chan struct{}), false
-	n := &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheAnswer, error) {
+	n := &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheResponse, error) {
 		close(started)
 		<-ctx.Done() // shutdown cancels a request that takes too long
 		finished = true
-		return CacheAnswer{}, ctx.Err()
+		return CacheResponse{}, ctx.Err()
 	}}
 	dir, stop := serve(t, n)
 	result := make(chan error, 1)
@@ -337,9 +337,9 @@ func TestServeReturnsListenerError(t *testing.T) {
 }
 
 func TestClientReportsCanceledContextAsUnreachable(t *testing.T) {
-	dir, _ := serve(t, &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheAnswer, error) {
+	dir, _ := serve(t, &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheResponse, error) {
 		<-ctx.Done()
-		return CacheAnswer{}, ctx.Err()
+		return CacheResponse{}, ctx.Err()
 	}})
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -352,7 +352,7 @@ func TestClientReportsCanceledContextAsUnreachable(t *testing.T) {
 func TestClientHandlesMalformedResponses(t *testing.T) {
 	for name, tt := range map[string]struct {
 		response string
-		want     Kind
+		want     ErrorKind
 	}{
 		"closes at once":        {"", Unreachable},
 		"not HTTP":              {"hello\r\n\r\n", Unreachable},

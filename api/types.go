@@ -31,7 +31,7 @@ type Node interface {
 	// Status returns the node's current view of itself and of the cluster.
 	Status() Status
 	// Cache performs one cache operation. Without a quorum, it returns an error of kind NoQuorum before ctx expires.
-	Cache(ctx context.Context, r CacheRequest) (CacheAnswer, error)
+	Cache(ctx context.Context, r CacheRequest) (CacheResponse, error)
 	// Drain, if on is true, hands over all of the node's leadership roles and makes it ineligible for new ones. If on
 	// is false, it makes the node eligible again.
 	Drain(ctx context.Context, on bool) error
@@ -42,86 +42,86 @@ type Node interface {
 	Forget(ctx context.Context, node string) error
 	// Upgrade replaces the node's binary in place, in the same process. If it returns nil, the current binary has begun
 	// to stop. Otherwise nothing has changed.
-	Upgrade(ctx context.Context, r UpgradeRequest) (Upgrading, error)
+	Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeResponse, error)
 	// Backup returns a tar archive of the cluster's committed state and its size in bytes. The caller must close r. If
 	// stale is true, it returns this node's copy of the state and needs no quorum.
 	Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error)
 	// TestAuth tests credentials against the node's authentication rules.
-	AuthTest(ctx context.Context, r AuthTest) (AuthTested, error)
+	TestAuth(ctx context.Context, r AuthTestRequest) (AuthTestResponse, error)
 	// MonitoringHandler returns the handler for /metrics, /livez and /readyz.
-	Pages() http.Handler
+	MonitoringHandler() http.Handler
 	// RaiseAlarm raises the named alarm with the given text. It does not wait for delivery.
 	RaiseAlarm(ctx context.Context, name, text string) error
 	// TestAlarm sends a test message through the named alarm and waits until delivery succeeds or fails.
 	TestAlarm(ctx context.Context, name string) error
 	// CronHistory returns the recent runs of a cron job, newest first.
-	CronRuns(ctx context.Context, job string) ([]CronRun, error)
+	CronHistory(ctx context.Context, job string) ([]CronRun, error)
 	// StartCronJob starts a cron job regardless of its schedule. It does not wait for the job to finish.
-	CronRun(ctx context.Context, job string) (CronRun, error)
+	StartCronJob(ctx context.Context, job string) (CronRun, error)
 }
 
 // Status is one node's view of itself and of the cluster. It is the response of GET /v1/status.
 type Status struct {
-	Node     string        `json:"node"` // node name
-	ID       string        `json:"id"`   // generated at the first start and stored in the data directory
-	PID      int           `json:"pid,omitempty"`
-	Version  string        `json:"version"`
-	Boot     uint32        `json:"boot"` // number of times this node has started; upgrades do not count
-	Uptime   time.Duration `json:"uptime_ns"`
-	Cluster  string        `json:"cluster"`                    // cluster ID; empty before the cluster is bootstrapped
-	Waiting  string        `json:"bootstrap_status,omitempty"` // what bootstrap is waiting for; empty once there is a cluster
-	Unjoined []Unjoined    `json:"join_failures,omitempty"`
-	Address  string        `json:"address,omitempty"` // cluster address at which other nodes reach this one
-	HTTP     []string      `json:"http_addresses"`    // addresses of the HTTP listeners
-	Draining bool          `json:"draining"`
-	Upgrade  *Upgrade      `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
-	Members  []Member      `json:"members"`
-	Groups   []Group       `json:"raft_groups"`
-	Legions  []Legion      `json:"legions"`
-	Daemons  []Daemon      `json:"daemons"`
-	Crons    []Cron        `json:"crons"`
-	Caches   []Cache       `json:"caches"`
-	Servers  []Subscribed  `json:"subscriptions,omitempty"`
-	Auth     []Auth        `json:"auth"`
-	Alarms   []Alarm       `json:"alarms"`
-	Counters []Counter     `json:"counters"`
+	Node            string         `json:"node"` // node name
+	ID              string         `json:"id"`   // generated at the first start and stored in the data directory
+	PID             int            `json:"pid,omitempty"`
+	Version         string         `json:"version"`
+	Incarnation     uint32         `json:"boot"` // number of times this node has started; upgrades do not count
+	Uptime          time.Duration  `json:"uptime_ns"`
+	Cluster         string         `json:"cluster"`                    // cluster ID; empty before the cluster is bootstrapped
+	BootstrapStatus string         `json:"bootstrap_status,omitempty"` // what bootstrap is waiting for; empty once there is a cluster
+	JoinFailures    []JoinFailure  `json:"join_failures,omitempty"`
+	Address         string         `json:"address,omitempty"` // cluster address at which other nodes reach this one
+	HTTPAddresses   []string       `json:"http_addresses"`    // addresses of the HTTP listeners
+	Draining        bool           `json:"draining"`
+	Upgrade         *UpgradeStatus `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
+	Members         []Member       `json:"members"`
+	RaftGroups      []RaftGroup    `json:"raft_groups"`
+	Legions         []Legion       `json:"legions"`
+	Daemons         []Daemon       `json:"daemons"`
+	Crons           []CronJob      `json:"crons"`
+	Caches          []Cache        `json:"caches"`
+	Subscriptions   []Subscription `json:"subscriptions,omitempty"`
+	Auth            []AuthStats    `json:"auth"`
+	Alarms          []Alarm        `json:"alarms"`
+	Counters        []Counter      `json:"counters"`
 }
 
 // Subscription is an upstream server that has registered, through uWSGI's subscription protocol, to receive the
 // requests for a host.
-type Subscribed struct {
+type Subscription struct {
 	Host    string `json:"host"`
 	Address string `json:"address"`
 	Weight  int    `json:"weight"`
 }
 
 // JoinFailure is a seed address at which the node's latest attempt to join the cluster failed.
-type Unjoined struct {
+type JoinFailure struct {
 	Address string `json:"address"`
-	Why     string `json:"error"`
+	Error   string `json:"error"`
 }
 
 // Member is a cluster member, as seen by the queried node.
 type Member struct {
-	Name    string `json:"name"`
-	ID      string `json:"id"`
-	Address string `json:"address"` // cluster address; empty in a single-node cluster
-	Alive   bool   `json:"alive"`
-	Self    bool   `json:"self"` // whether this is the queried node
-	Role    string `json:"role"` // "voter", "client" (a permanent non-voter) or "joining"
-	Boot    uint32 `json:"boot"`
+	Name        string `json:"name"`
+	ID          string `json:"id"`
+	Address     string `json:"address"` // cluster address; empty in a single-node cluster
+	Alive       bool   `json:"alive"`
+	Self        bool   `json:"self"` // whether this is the queried node
+	Role        string `json:"role"` // "voter", "client" (a permanent non-voter) or "joining"
+	Incarnation uint32 `json:"boot"`
 }
 
 // RaftGroup is the state of a Raft group, as seen by the queried node.
-type Group struct {
-	Name    string   `json:"name"`   // "control" replicates lord leases; "cache" replicates caches
-	Leader  string   `json:"leader"` // node name; empty if there is no leader, so nothing can commit
-	Term    uint64   `json:"term"`
-	Applied uint64   `json:"applied_index"` // index of the last log entry applied on this node
-	Voters  []string `json:"voters"`        // node names
-	Others  []string `json:"non_voters"`    // names of the nodes that replicate the log but do not vote
-	Ops     uint64   `json:"ops"`           // operations submitted through this node since it started
-	Batches uint64   `json:"batches"`       // batches in which those operations were sent to the leader
+type RaftGroup struct {
+	Name         string   `json:"name"`   // "control" replicates lord leases; "cache" replicates caches
+	Leader       string   `json:"leader"` // node name; empty if there is no leader, so nothing can commit
+	Term         uint64   `json:"term"`
+	AppliedIndex uint64   `json:"applied_index"` // index of the last log entry applied on this node
+	Voters       []string `json:"voters"`        // node names
+	NonVoters    []string `json:"non_voters"`    // names of the nodes that replicate the log but do not vote
+	Ops          uint64   `json:"ops"`           // operations submitted through this node since it started
+	Batches      uint64   `json:"batches"`       // batches in which those operations were sent to the leader
 }
 
 // Legion is the state of an election group, as seen by the queried node.
@@ -160,22 +160,22 @@ type Daemon struct {
 	Isolated bool      `json:"isolated,omitempty"` // runs in a PID namespace, which dies with the watchdog process (guardian)
 	Since    time.Time `json:"since"`              // when it entered State
 	Restarts int       `json:"restarts"`
-	Exit     string    `json:"last_exit,omitempty"` // such as "exit status 1" or "signal: killed"
-	Lines    []string  `json:"output,omitempty"`    // most recent lines of output
+	LastExit string    `json:"last_exit,omitempty"` // such as "exit status 1" or "signal: killed"
+	Output   []string  `json:"output,omitempty"`    // most recent lines of output
 }
 
 // CronJob is a scheduled job and its state on the queried node.
-type Cron struct {
+type CronJob struct {
 	Name     string    `json:"name"`
 	Schedule string    `json:"schedule"`  // as written in the configuration
-	Zone     string    `json:"time_zone"` // time zone of the schedule; "Local" is the machine's
+	TimeZone string    `json:"time_zone"` // time zone of the schedule; "Local" is the machine's
 	Fields   []int     `json:"fields"`    // minute, hour, day, month, weekday in uWSGI's notation: -N is every N; -1 is any, or not expressible
 	Command  string    `json:"command"`
 	Legion   string    `json:"legion,omitempty"` // if set, the job runs only on this legion's lord
 	Unique   bool      `json:"unique"`           // a run is skipped while the previous one is in progress
-	Next     time.Time `json:"next_run,omitzero"`
-	Going    int       `json:"running"`            // number of runs in progress on this node
-	Last     *CronRun  `json:"last_run,omitempty"` // latest run on this node; nil if none
+	NextRun  time.Time `json:"next_run,omitzero"`
+	Running  int       `json:"running"`            // number of runs in progress on this node
+	LastRun  *CronRun  `json:"last_run,omitempty"` // latest run on this node; nil if none
 }
 
 // CronRun is one run of a cron job. Nodes also send it to each other, so its JSON keys are part of the cluster
@@ -183,26 +183,26 @@ type Cron struct {
 type CronRun struct {
 	Node      string        `json:"node"`
 	Scheduled time.Time     `json:"scheduled,omitzero"` // scheduled time; zero for a manual run
-	Began     time.Time     `json:"began"`
-	Ended     bool          `json:"ended"`
-	Took      time.Duration `json:"took_ns"`
-	Good      bool          `json:"good"` // the run has finished and succeeded
-	Code      int           `json:"code"` // exit code of the command
-	Why       string        `json:"why,omitempty"`
-	Lines     []string      `json:"lines,omitempty"` // most recent lines of output
+	Started   time.Time     `json:"began"`
+	Finished  bool          `json:"ended"`
+	Duration  time.Duration `json:"took_ns"`
+	Success   bool          `json:"good"` // the run has finished and succeeded
+	ExitCode  int           `json:"code"` // exit code of the command
+	Error     string        `json:"why,omitempty"`
+	Output    []string      `json:"lines,omitempty"` // most recent lines of output
 }
 
 // Cache is the size of a cache, according to the queried node's copy.
 type Cache struct {
-	Name  string `json:"name"`
-	Scope string `json:"scope"` // "cluster" (replicated) or "node" (local)
-	Items int    `json:"items"`
-	Limit int    `json:"max_items"`
+	Name     string `json:"name"`
+	Scope    string `json:"scope"` // "cluster" (replicated) or "node" (local)
+	Items    int    `json:"items"`
+	MaxItems int    `json:"max_items"`
 }
 
 // AuthStats counts the outcomes of authentication rules since the node started. Rules with the same action and
 // challenge are counted together.
-type Auth struct {
+type AuthStats struct {
 	Action    string   `json:"action"`
 	Challenge string   `json:"challenge"` // WWW-Authenticate header of a 401 response
 	Rules     []string `json:"rules"`     // location of each rule, as "file:line"
@@ -214,13 +214,13 @@ type Auth struct {
 	Continued   uint64 `json:"continued"`   // a multi-step exchange continues: 401 with a token
 	Throttled   uint64 `json:"throttled"`   // too many failed logins: 429
 
-	Remembered uint64        `json:"cache_hits"`         // outcomes served from the credential cache
-	Stale      uint64        `json:"stale_hits"`         // of those, expired entries used because the backend was unavailable
-	Asked      uint64        `json:"backend_calls"`      // calls to the authentication backend
-	Busy       uint64        `json:"backend_calls_shed"` // calls not made because too many were in flight
-	Panics     uint64        `json:"panics"`             // calls that panicked; the log has the details
-	UnderWay   int64         `json:"in_flight"`          // current calls, including queued ones
-	Took       time.Duration `json:"backend_time_ns"`    // total duration of all calls
+	CacheHits        uint64        `json:"cache_hits"`         // outcomes served from the credential cache
+	StaleHits        uint64        `json:"stale_hits"`         // of those, expired entries used because the backend was unavailable
+	BackendCalls     uint64        `json:"backend_calls"`      // calls to the authentication backend
+	BackendCallsShed uint64        `json:"backend_calls_shed"` // calls not made because too many were in flight
+	Panics           uint64        `json:"panics"`             // calls that panicked; the log has the details
+	InFlight         int64         `json:"in_flight"`          // current calls, including queued ones
+	BackendTime      time.Duration `json:"backend_time_ns"`    // total duration of all calls
 
 	Servers []AuthServer `json:"servers,omitempty"` // remote servers that the rules use
 }
@@ -228,16 +228,16 @@ type Auth struct {
 // AuthServer is the health of a remote authentication server (LDAP or RADIUS), as observed during logins.
 type AuthServer struct {
 	Address string    `json:"address"`
-	Down    string    `json:"error,omitempty"` // why the server is down; empty if it is up
+	Error   string    `json:"error,omitempty"` // why the server is down; empty if it is up
 	Since   time.Time `json:"since,omitzero"`  // when it last went up or down
 }
 
 // Alarm is a notification channel, with its delivery counts since the node started.
 type Alarm struct {
-	Name   string   `json:"name"`
-	Action string   `json:"action"`
-	To     string   `json:"destination,omitempty"` // host that receives the messages, if any
-	On     []string `json:"events"`                // kinds of events that raise the alarm
+	Name        string   `json:"name"`
+	Action      string   `json:"action"`
+	Destination string   `json:"destination,omitempty"` // host that receives the messages, if any
+	Events      []string `json:"events"`                // kinds of events that raise the alarm
 
 	Raised    uint64 `json:"raised"`
 	Delivered uint64 `json:"delivered"` // messages delivered; one message can summarize many events
@@ -252,7 +252,7 @@ type AlarmRequest struct {
 }
 
 // AlarmResponse names the alarm that was raised or tested.
-type Alarmed struct {
+type AlarmResponse struct {
 	Alarm string `json:"alarm"`
 }
 
@@ -282,24 +282,24 @@ type CacheRequest struct {
 }
 
 // CacheResponse is the result of a [CacheRequest]. For get and exists, a missing key is not an error: Found is false.
-type CacheAnswer struct {
+type CacheResponse struct {
 	Found  bool   `json:"found"`
 	Value  []byte `json:"value,omitempty"`  // base64 in JSON; decimal digits if the item is a number
 	Number *int64 `json:"number,omitempty"` // set if get finds a number, and by num and arithmetic
 }
 
 // DrainResponse is the response of POST /v1/drain. Draining is true after a drain and false after it is canceled.
-type Drained struct {
+type DrainResponse struct {
 	Draining bool `json:"draining"`
 }
 
 // StepDownResponse names the legion that was handed over.
-type SteppedDown struct {
+type StepDownResponse struct {
 	Legion string `json:"legion"`
 }
 
 // ForgetResponse names the node that was removed from the Raft groups.
-type Forgotten struct {
+type ForgetResponse struct {
 	Node string `json:"node"`
 }
 
@@ -311,7 +311,7 @@ type UpgradeRequest struct {
 
 // UpgradeResponse describes an upgrade that has been accepted and is about to start. The Upgrade field of [Status]
 // reports when it is complete.
-type Upgrading struct {
+type UpgradeResponse struct {
 	Node   string `json:"node"`
 	From   string `json:"from"` // From and To are the old and the new version
 	To     string `json:"to"`
@@ -322,7 +322,7 @@ type Upgrading struct {
 //
 // If Route is a path or an HTTP URL, the test uses the rules whose conditions match such a request, ignoring any
 // rewriting by earlier rules. Otherwise Route selects one rule by its location ("file:line"), action or realm.
-type AuthTest struct {
+type AuthTestRequest struct {
 	Route    string `json:"route"`
 	User     string `json:"user"`
 	Password []byte `json:"password"`         // base64 in JSON; never logged or stored
@@ -330,14 +330,14 @@ type AuthTest struct {
 }
 
 // AuthTestResponse is the result of an [AuthTestRequest].
-type AuthTested struct {
-	LetIn  bool       `json:"allowed"`
-	Status int        `json:"status,omitempty"` // HTTP status for a denied client; 0 if the request would continue
-	Rules  []AuthRule `json:"rules"`            // in evaluation order
+type AuthTestResponse struct {
+	Allowed bool             `json:"allowed"`
+	Status  int              `json:"status,omitempty"` // HTTP status for a denied client; 0 if the request would continue
+	Rules   []AuthRuleResult `json:"rules"`            // in evaluation order
 }
 
 // AuthRuleResult is the outcome of one rule in an authentication test.
-type AuthRule struct {
+type AuthRuleResult struct {
 	Rule      string        `json:"rule"` // location, as "file:line"
 	Action    string        `json:"action"`
 	Challenge string        `json:"challenge"`
@@ -345,11 +345,11 @@ type AuthRule struct {
 	User      string        `json:"user,omitempty"`
 	Groups    []string      `json:"groups,omitempty"`
 	Reason    string        `json:"reason,omitempty"`
-	Took      time.Duration `json:"duration_ns"`
+	Duration  time.Duration `json:"duration_ns"`
 }
 
 // UpgradeStatus describes the node's latest in-place upgrade or reload.
-type Upgrade struct {
+type UpgradeStatus struct {
 	Count   int           `json:"count"`             // number of upgrades and reloads in this incarnation
 	From    string        `json:"from"`              // version of the previous binary
 	Ready   bool          `json:"ready"`             // all components have restarted
@@ -359,20 +359,20 @@ type Upgrade struct {
 
 // ErrorKind is the machine-readable category of an [Error]. Later versions may add kinds; treat an unknown kind like
 // [Failed].
-type Kind string
+type ErrorKind string
 
 // The error kinds, with their HTTP status and the exit code of the cohort command.
 const (
-	Failed      Kind = "failed"      // 500, exit 1: any other error
-	BadRequest  Kind = "bad-request" // 400, exit 2: the request is invalid, so a retry cannot succeed
-	NotFound    Kind = "not-found"   // 404, exit 1: no such item, cache, legion or path
-	Conflict    Kind = "conflict"    // 409, exit 1: the current state does not allow the operation
-	Unreachable Kind = "unreachable" // exit 3: the node did not respond; produced only by Client
-	NoQuorum    Kind = "no-quorum"   // 503, exit 4: a retry may succeed, but the operation may have been applied
+	Failed      ErrorKind = "failed"      // 500, exit 1: any other error
+	BadRequest  ErrorKind = "bad-request" // 400, exit 2: the request is invalid, so a retry cannot succeed
+	NotFound    ErrorKind = "not-found"   // 404, exit 1: no such item, cache, legion or path
+	Conflict    ErrorKind = "conflict"    // 409, exit 1: the current state does not allow the operation
+	Unreachable ErrorKind = "unreachable" // exit 3: the node did not respond; produced only by Client
+	NoQuorum    ErrorKind = "no-quorum"   // 503, exit 4: a retry may succeed, but the operation may have been applied
 )
 
 // HTTPStatus returns the status code with which the server reports errors of kind k.
-func (k Kind) Status() int {
+func (k ErrorKind) HTTPStatus() int {
 	switch k {
 	case BadRequest:
 		return http.StatusBadRequest
@@ -388,7 +388,7 @@ func (k Kind) Status() int {
 }
 
 // ExitCode returns the exit code with which the cohort command reports errors of kind k.
-func (k Kind) ExitCode() int {
+func (k ErrorKind) ExitCode() int {
 	switch k {
 	case BadRequest:
 		return 2
@@ -404,9 +404,9 @@ func (k Kind) ExitCode() int {
 // Error is an API error, and the JSON body of every error response. Programs should act on Kind. Message is for people;
 // it suggests a fix where there is one, and its wording may change.
 type Error struct {
-	Kind Kind   `json:"kind"`
-	Text string `json:"error"`
+	Kind    ErrorKind `json:"kind"`
+	Message string    `json:"error"`
 }
 
 // Error returns the message.
-func (e *Error) Error() string { return e.Text }
+func (e *Error) Error() string { return e.Message }

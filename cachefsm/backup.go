@@ -31,12 +31,12 @@ func (g *Group) Backup(ctx context.Context, w io.Writer, linearizable bool) (ind
 func (g *Group) catchUpLocally(ctx context.Context) error {
 	for {
 		seq := g.seq.Add(1)
-		body := op.Bytes(make([]byte, headerReserve, headerReserve+4), "")
+		body := op.AppendBytes(make([]byte, headerReserve, headerReserve+4), "")
 		_, err := g.sendSingleOp(ctx, "", prependHeader(body, g.client, seq, 1))
 		if err == nil {
 			return g.waitApplied(ctx, seq)
 		}
-		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrUnknown) {
+		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrOutcomeUnknown) {
 			return err
 		}
 		select {

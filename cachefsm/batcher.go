@@ -76,9 +76,9 @@ func (g *Group) wrapWaitError(err error, sent bool) error {
 	noLeader := g.Leader() == ""
 	switch {
 	case sent && noLeader:
-		return fmt.Errorf("%w (%w): %w", ErrUnknown, ErrNoLeader, err)
+		return fmt.Errorf("%w (%w): %w", ErrOutcomeUnknown, ErrNoLeader, err)
 	case sent:
-		return fmt.Errorf("%w: %w", ErrUnknown, err)
+		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 	case noLeader:
 		return fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
@@ -97,7 +97,7 @@ func (l *batcher) run(ctx context.Context) {
 			l.inFlight = l.q.take()
 		}
 		if l.inFlight != nil && (l.isAbandoned() || l.retryExpired()) {
-			l.complete(nil, ErrUnknown) // all callers left, or a retry would no longer be deduplicated
+			l.complete(nil, ErrOutcomeUnknown) // all callers left, or a retry would no longer be deduplicated
 			continue
 		}
 		if v.leader != l.g.o.ID {
@@ -118,7 +118,7 @@ func (l *batcher) run(ctx context.Context) {
 
 func (l *batcher) stop() {
 	if l.inFlight != nil {
-		l.complete(nil, fmt.Errorf("%w: %w", ErrUnknown, ErrClosed))
+		l.complete(nil, fmt.Errorf("%w: %w", ErrOutcomeUnknown, ErrClosed))
 	}
 	l.q.close(ErrClosed)
 }
@@ -178,7 +178,7 @@ func (l *batcher) pack() {
 // prependHeader writes the flag byte and chunk header into the space reserved before the ops in body, and returns the
 // payload.
 func prependHeader(body []byte, client string, first uint64, count int) []byte {
-	head := op.ChunkHead(make([]byte, 1, headerReserve), client, first, count)
+	head := op.AppendChunkHeader(make([]byte, 1, headerReserve), client, first, count)
 	b := body[headerReserve-len(head):]
 	copy(b, head)
 	return b
@@ -203,7 +203,7 @@ func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 	var own []byte
 	if l.inFlight != nil {
 		if l.pack(); l.count == 0 {
-			l.complete(nil, ErrUnknown)
+			l.complete(nil, ErrOutcomeUnknown)
 			return
 		}
 		own = l.chunk[1:]
@@ -221,7 +221,7 @@ func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 		l.g.log.Debug("batch failed on the leader; retrying", "err", err)
 		l.backOff(ctx, v)
 	case l.inFlight != nil && len(results) != l.count:
-		l.complete(nil, fmt.Errorf("%w: %d results for %d ops", ErrUnknown, len(results), l.count))
+		l.complete(nil, fmt.Errorf("%w: %d results for %d ops", ErrOutcomeUnknown, len(results), l.count))
 	case l.inFlight != nil:
 		l.acceptResults(results)
 	}
@@ -230,7 +230,7 @@ func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 // forwardToLeader sends the batch in flight to the leader and handles the reply.
 func (l *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 	if l.pack(); l.count == 0 {
-		l.complete(nil, ErrUnknown)
+		l.complete(nil, ErrOutcomeUnknown)
 		return
 	}
 	to := v.leader
@@ -241,7 +241,7 @@ func (l *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 	l.forwarded.Add(1)
 	attempt, cancel := context.WithTimeout(ctx, 4*l.g.o.Timeout)
 	stop := cancelOn(attempt, cancel, v.changed, l.inFlight.abandoned)
-	b, err := l.g.o.Links.Call(attempt, to, l.kind, l.chunk)
+	b, err := l.g.o.RPC.Call(attempt, to, l.kind, l.chunk)
 	stop()
 	var a forwardReply
 	if err == nil {
@@ -274,7 +274,7 @@ func (l *batcher) acceptResults(results []op.Result) {
 	body := make([]byte, headerReserve, headerReserve+len(l.chunk))
 	for i := 0; i < l.count; i++ {
 		if o, ok := c.Next(); ok && i >= len(results) {
-			body = op.Bytes(body, o)
+			body = op.AppendBytes(body, o)
 		}
 	}
 	l.count -= len(results)
@@ -316,7 +316,7 @@ func (l *batcher) handle(ctx context.Context, payload []byte) ([]byte, error) {
 		if payload[0] == flagRelay && v.leader != "" {
 			relayed := slices.Clone(payload)
 			relayed[0] = 0
-			return l.g.o.Links.Call(ctx, v.leader, l.kind, relayed)
+			return l.g.o.RPC.Call(ctx, v.leader, l.kind, relayed)
 		}
 		return forwardReply{status: statusNotLeader, leader: v.leader}.encode(0), nil
 	}

@@ -173,8 +173,8 @@ func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 		t := &tcpTransport{ln, registry, id}
 		registry.addrs[id] = ln.Addr().String()
 		g, err := Open(Options{
-			Name: "cache", ID: id, Boot: 1, Dir: filepath.Join(b.TempDir(), id), WAL: wal, Timeout: 2 * time.Second,
-			Table: cache.New(), Streams: t, Links: t, Kinds: kinds,
+			Name: "cache", ID: id, Incarnation: 1, Dir: filepath.Join(b.TempDir(), id), WAL: wal, Timeout: 2 * time.Second,
+			StateMachine: cache.New(), Streams: t, RPC: t, Kinds: kinds,
 		})
 		if err != nil {
 			b.Fatal(err)
@@ -333,7 +333,7 @@ func BenchmarkLinearizableReads(b *testing.B) {
 
 // BenchmarkDo measures the overhead of the batcher in an in-memory single-node cluster.
 func BenchmarkDo(b *testing.B) {
-	g, err := Open(Options{Name: "cache", ID: "n1", Table: cache.New()})
+	g, err := Open(Options{Name: "cache", ID: "n1", StateMachine: cache.New()})
 	if err != nil {
 		b.Fatal(err)
 	}

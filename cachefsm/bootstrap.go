@@ -8,18 +8,18 @@ import (
 )
 
 // BootstrapCandidate is the gossiped state of a node that could take part in bootstrapping a cluster.
-type Candidate struct {
-	ID        string
-	Expect    int    // number of nodes required to bootstrap (cluster-expect)
-	Fresh     bool   // the node has no raft state
-	ClusterID string // cluster that the node belongs to; empty if none
-	Client    bool   // the node never becomes a voter
-	Sees      string // MemberDigest of the nodes that this node can see
+type BootstrapCandidate struct {
+	ID           string
+	Expect       int    // number of nodes required to bootstrap (cluster-expect)
+	NoState      bool   // the node has no raft state
+	ClusterID    string // cluster that the node belongs to; empty if none
+	Client       bool   // the node never becomes a voter
+	MemberDigest string // MemberDigest of the nodes that this node can see
 }
 
 // MemberDigest returns a short hash of a set of node IDs, regardless of their order. Nodes compare digests to check
 // that they see the same members.
-func MemberSet(ids []string) string {
+func MemberDigest(ids []string) string {
 	sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(ids)), "\n")))
 	return hex.EncodeToString(sum[:8])
 }
@@ -28,18 +28,18 @@ func MemberSet(ids []string) string {
 //
 // At most one node may ever bootstrap. It is the node with the lowest ID, and only when at least expect candidates are
 // present, they all expect the same number and see the same members, and no node has raft state or a cluster ID.
-func ShouldBootstrap(self Candidate, all []Candidate, expect int) (voters []string, ok bool) {
+func ShouldBootstrap(self BootstrapCandidate, all []BootstrapCandidate, expect int) (voters []string, ok bool) {
 	if expect < 1 || self.Client {
 		return nil, false
 	}
 	for _, c := range all {
-		if c.ClusterID != "" || !c.Fresh {
+		if c.ClusterID != "" || !c.NoState {
 			return nil, false
 		}
 		if c.Client {
 			continue
 		}
-		if c.Expect != expect || c.Sees != self.Sees {
+		if c.Expect != expect || c.MemberDigest != self.MemberDigest {
 			return nil, false
 		}
 		voters = append(voters, c.ID)

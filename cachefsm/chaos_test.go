@@ -61,13 +61,13 @@ func (d *stallableDisk) setStalled(stalled bool) {
 
 // restoreCounter is a state machine that counts snapshot restores, both at startup and while running.
 type restoreCounter struct {
-	*cache.Table
+	*cache.StateMachine
 	count *atomic.Int64
 }
 
 func (r restoreCounter) Restore(from io.Reader) (func(), error) {
 	r.count.Add(1)
-	return r.Table.Restore(from)
+	return r.StateMachine.Restore(from)
 }
 
 // chaosCluster is a three-node cluster whose nodes can be frozen, slowed, killed and restarted with their disks.
@@ -89,7 +89,7 @@ func newChaosCluster(t *testing.T, seed uint64) *chaosCluster {
 	f.testCluster = startCluster(t, 3, func(o *Options) {
 		d := f.disks[o.ID]
 		o.SnapshotEvery = 40
-		o.Table = restoreCounter{o.Table.(*cache.Table), &f.running}
+		o.StateMachine = restoreCounter{o.StateMachine.(*cache.StateMachine), &f.running}
 		o.faults = func(disk *raftStorage) { disk.logs, disk.stable, disk.snapshots = d, d, d.snapshots }
 	})
 	for id, m := range f.nodes {

@@ -14,7 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 )
 
-var kinds = Kinds{Apply: 1, Read: 2, Term: 3, Forget: 4}
+var kinds = FrameKinds{Apply: 1, Read: 2, Term: 3, Forget: 4}
 
 // bubbleClock is a boot clock that follows the virtual time of a synctest bubble.
 type bubbleClock struct{ start time.Time }
@@ -37,7 +37,7 @@ type testNode struct {
 	id     string
 	g      *Group
 	h      *testHost
-	tab    *cache.Table
+	tab    *cache.StateMachine
 	cancel context.CancelFunc
 	done   chan error
 	err    error
@@ -72,7 +72,7 @@ func (r *testCluster) start(id string) *testNode {
 	r.boot++
 	m := &testNode{id: id, h: r.w.host(id), tab: cache.New(), done: make(chan error, 1)}
 	o := Options{
-		Name: "cache", ID: id, Boot: r.boot, Timeout: time.Second, Table: m.tab, Streams: m.h, Links: m.h, Kinds: kinds,
+		Name: "cache", ID: id, Incarnation: r.boot, Timeout: time.Second, StateMachine: m.tab, Streams: m.h, RPC: m.h, Kinds: kinds,
 		Clock: bubbleClock{time.Now()}, WallStart: func() time.Time { return time.Unix(1_700_000_000, 0) },
 	}
 	if r.configure != nil {
@@ -241,7 +241,7 @@ func (c *counterResults) record(res op.Result, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case errors.Is(err, ErrUnknown):
+	case errors.Is(err, ErrOutcomeUnknown):
 		c.unknown++
 	case err != nil:
 		c.refused++

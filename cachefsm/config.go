@@ -9,7 +9,7 @@ import (
 // Config holds the configuration options of the control and cache raft groups.
 type Config struct {
 	WAL            bool          // store the log in raft-wal instead of bolt (raft-log = wal)
-	Reap           time.Duration // how long a dead voter stays a member; default 24 h
+	ReapAfter      time.Duration // how long a dead voter stays a member; default 24 h
 	ControlTimeout time.Duration // heartbeat, election and leader lease timeout of the control group; default 500 ms
 	CacheTimeout   time.Duration // the same timeouts for the cache group; default 1 s
 }
@@ -30,8 +30,8 @@ func (c Config) Check() error {
 			errs = append(errs, fmt.Errorf("%s = %v: must be between %v and %v", name, d, minTimeout, maxTimeout))
 		}
 	}
-	if c.Reap != 0 && c.Reap < minReap {
-		errs = append(errs, fmt.Errorf("cluster-reap = %v: a restarting node would be removed from the voters; use %v or more", c.Reap, minReap))
+	if c.ReapAfter != 0 && c.ReapAfter < minReap {
+		errs = append(errs, fmt.Errorf("cluster-reap = %v: a restarting node would be removed from the voters; use %v or more", c.ReapAfter, minReap))
 	}
 	return errors.Join(errs...)
 }

@@ -30,12 +30,12 @@ func (g *Group) appendEntry(_ context.Context, v *leaderView, own []byte, forwar
 	for _, f := range forwarded {
 		size += len(f.chunk) + 4
 	}
-	e := op.EntryHead(make([]byte, 0, size), g.stamp(v))
+	e := op.AppendEntryHeader(make([]byte, 0, size), g.stamp(v))
 	if own != nil {
-		e = op.Bytes(e, own)
+		e = op.AppendBytes(e, own)
 	}
 	for _, f := range forwarded {
-		e = op.Bytes(e, f.chunk)
+		e = op.AppendBytes(e, f.chunk)
 	}
 	future := g.raft.Apply(e, g.o.Timeout)
 	err := future.Error()

@@ -11,7 +11,7 @@ import (
 )
 
 func ExampleOpen() {
-	g, err := cachefsm.Open(cachefsm.Options{Name: "cache", ID: "n1", Table: cache.New(), Timeout: 50 * time.Millisecond})
+	g, err := cachefsm.Open(cachefsm.Options{Name: "cache", ID: "n1", StateMachine: cache.New(), Timeout: 50 * time.Millisecond})
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -35,13 +35,13 @@ func ExampleOpen() {
 }
 
 func ExampleNextChange() {
-	members := []cachefsm.Server{
+	members := []cachefsm.ServerState{
 		{ID: "a", Name: "web1", Voter: true, Alive: true},
 		{ID: "b", Name: "web2", Voter: true, Alive: true},
 		{ID: "c", Name: "web3", Voter: true},                 // its disk was wiped ...
 		{ID: "d", Name: "web3", Alive: true, CaughtUp: true}, // ... and it rejoined with a new ID
 	}
 	c, _ := cachefsm.NextChange("a", members, nil, 24*time.Hour)
-	fmt.Println(c.Kind, c.ID+":", c.Why)
+	fmt.Println(c.Kind, c.ID+":", c.Reason)
 	// Output: remove c: node web3 rejoined as d
 }

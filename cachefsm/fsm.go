@@ -15,7 +15,7 @@ import (
 
 // StateMachine is a deterministic state machine that a Group replicates. Its state must depend only on the ops and
 // timestamps that were applied.
-type Table interface {
+type StateMachine interface {
 	// Apply applies one op. at is the timestamp of its log entry and never decreases.
 	Apply(index uint64, at time.Duration, op []byte) op.Result
 	// Advance is called for each log entry, before its ops. It removes whatever has expired by at.
@@ -35,7 +35,7 @@ type Table interface {
 // fsm implements raft.FSM. It wraps a StateMachine with the client sessions that deduplicate retried ops.
 type fsm struct {
 	mu       sync.RWMutex
-	state    Table
+	state    StateMachine
 	sessions sessionTable
 	at       time.Duration
 	cluster  string // cluster ID, once committed
@@ -46,7 +46,7 @@ type fsm struct {
 	appliedCh chan struct{} // closed after the next entry is applied; nil if there are no waiters
 }
 
-func newFSM(t Table) *fsm {
+func newFSM(t StateMachine) *fsm {
 	return &fsm{state: t, sessions: sessionTable{all: map[string]*clientSession{}}}
 }
 
@@ -72,7 +72,7 @@ func (m *fsm) Apply(l *raft.Log) any {
 	out := &applyResult{}
 	m.mu.Lock()
 	if e, ok := op.ParseEntry(l.Data); ok {
-		m.at = max(m.at, e.Stamp)
+		m.at = max(m.at, e.Timestamp)
 		m.state.Advance(m.at)
 		for b, ok := e.Next(); ok; b, ok = e.Next() {
 			m.applyChunk(out, l.Index, b)
@@ -210,8 +210,8 @@ func (m *fsm) Snapshot() (raft.FSMSnapshot, error) { return m.capture(), nil }
 func (m *fsm) capture() *fsmSnapshot {
 	m.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
 	defer m.mu.Unlock()
-	head := op.Bytes([]byte{snapshotVersion}, m.cluster)
-	return &fsmSnapshot{op.Uvarint(head, uint64(m.at)), m.sessions.snapshot(), m.state.Snapshot()}
+	head := op.AppendBytes([]byte{snapshotVersion}, m.cluster)
+	return &fsmSnapshot{op.AppendUvarint(head, uint64(m.at)), m.sessions.snapshot(), m.state.Snapshot()}
 }
 
 // write encodes the snapshot to w. It may run concurrently with Apply.

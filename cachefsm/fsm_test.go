@@ -18,17 +18,17 @@ import (
 )
 
 func chunkOf(client string, first uint64, ops ...[]byte) []byte {
-	b := op.ChunkHead(nil, client, first, len(ops))
+	b := op.AppendChunkHeader(nil, client, first, len(ops))
 	for _, o := range ops {
-		b = op.Bytes(b, o)
+		b = op.AppendBytes(b, o)
 	}
 	return b
 }
 
 func entryOf(at time.Duration, chunks ...[]byte) []byte {
-	b := op.EntryHead(nil, at)
+	b := op.AppendEntryHeader(nil, at)
 	for _, c := range chunks {
-		b = op.Bytes(b, c)
+		b = op.AppendBytes(b, c)
 	}
 	return b
 }
@@ -91,7 +91,7 @@ func TestSessionsAreBounded(t *testing.T) {
 }
 
 // largeResultFSM is a state machine whose results are too large to cache.
-type largeResultFSM struct{ Table }
+type largeResultFSM struct{ StateMachine }
 
 func (largeResultFSM) Apply(uint64, time.Duration, []byte) op.Result {
 	return op.Result{Bytes: make([]byte, maxCachedResultSize+1)}
@@ -240,7 +240,7 @@ func TestLocalStoreAppliesOpsAndExpiresItems(t *testing.T) { synctest.Test(t, te
 
 func testLocal(t *testing.T) {
 	c := &manualClock{}
-	l := NewLocal(cache.New(), c)
+	l := NewLocalStore(cache.New(), c)
 	must := func(r op.Result, err error) op.Result {
 		t.Helper()
 		if err != nil {
@@ -276,8 +276,8 @@ func TestFSMClockNeverGoesBack(t *testing.T) {
 	if m.at != time.Minute {
 		t.Errorf("after stamps of 1m and 1s the time is %v", m.at)
 	}
-	if r := m.read(cache.Get("c", "other")); r.Left != 10*time.Second {
-		t.Errorf("an item made under the older stamp lives for %v, want 10s", r.Left)
+	if r := m.read(cache.Get("c", "other")); r.TTL != 10*time.Second {
+		t.Errorf("an item made under the older stamp lives for %v, want 10s", r.TTL)
 	}
 }
 

@@ -33,7 +33,7 @@ func FuzzHandle(f *testing.F) {
 	f.Add([]byte("\x00\x01\x00\x30\x00"), true) // regression: a chunk with no client and no ops got a result
 	f.Fuzz(func(t *testing.T, payload []byte, leads bool) {
 		passed := &relayRecorder{}
-		g := &Group{o: Options{ID: "n1", Links: passed}, fsm: newCacheFSM()}
+		g := &Group{o: Options{ID: "n1", RPC: passed}, fsm: newCacheFSM()}
 		g.view.Store(&leaderView{leader: map[bool]string{true: "n1", false: "n3"}[leads], changed: make(chan struct{})})
 		l := &batcher{g: g, q: newBatchQueue(100, 1<<20), kind: kinds.Apply}
 		done := make(chan []byte, 1)
@@ -70,7 +70,7 @@ func FuzzHandle(f *testing.F) {
 // Replies may come from other versions. Any reply that decodes must survive a round trip.
 func FuzzTermReply(f *testing.F) {
 	write := func(a termReply) []byte {
-		return op.Uvarint(op.Uvarint(op.Uvarint([]byte{op.Version}, a.term), a.applied), a.last)
+		return op.AppendUvarint(op.AppendUvarint(op.AppendUvarint([]byte{op.Version}, a.term), a.applied), a.last)
 	}
 	f.Add(write(termReply{3, 1 << 40, 7}))
 	f.Add([]byte{op.Version, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0})
@@ -86,7 +86,7 @@ func FuzzTermReply(f *testing.F) {
 }
 
 func FuzzForwardReply(f *testing.F) {
-	f.Add(forwardReply{results: []op.Result{{Num: 1}, {Code: op.Full}, {Bytes: []byte("v"), Left: 9}}}.encode(100))
+	f.Add(forwardReply{results: []op.Result{{Num: 1}, {Code: op.Full}, {Bytes: []byte("v"), TTL: 9}}}.encode(100))
 	f.Add(forwardReply{status: statusNotLeader, leader: "x"}.encode(0))
 	f.Add(forwardReply{status: statusUnknown}.encode(0))
 	f.Fuzz(func(t *testing.T, b []byte) {

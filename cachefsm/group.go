@@ -30,42 +30,42 @@ import (
 )
 
 // RPCClient sends a request frame to another node and returns the reply.
-type Links interface {
+type RPCClient interface {
 	Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error)
 }
 
 // StreamLayer provides the connections for raft's transport. Addresses are node IDs; Dial looks up the node's current
 // network address.
-type Streams interface {
+type StreamLayer interface {
 	net.Listener
 	Dial(id string, timeout time.Duration) (net.Conn, error)
 }
 
 // FrameKinds holds the frame kinds that other nodes use to call this group's Handle methods.
-type Kinds struct{ Apply, Read, Term, Forget uint8 }
+type FrameKinds struct{ Apply, Read, Term, Forget uint8 }
 
 // Options configures a Group.
 type Options struct {
-	Name    string        // name in logs and errors: control or cache
-	ID      string        // ID of this node
-	Boot    uint64        // unique for each start of this ID, unless Seq continues from an earlier Group
-	Seq     uint64        // Sequence of the previous Group of this incarnation; 0 for the first
-	Dir     string        // directory for the log and snapshots; empty keeps them in memory, for tests
-	WAL     bool          // store the log in raft-wal instead of bolt
-	Timeout time.Duration // heartbeat, election and leader lease timeout; default 1 s, at most 100 ms in a single-node cluster
-	Table   Table
+	Name         string        // name in logs and errors: control or cache
+	ID           string        // ID of this node
+	Incarnation  uint64        // unique for each start of this ID, unless Seq continues from an earlier Group
+	Seq          uint64        // Sequence of the previous Group of this incarnation; 0 for the first
+	Dir          string        // directory for the log and snapshots; empty keeps them in memory, for tests
+	WAL          bool          // store the log in raft-wal instead of bolt
+	Timeout      time.Duration // heartbeat, election and leader lease timeout; default 1 s, at most 100 ms in a single-node cluster
+	StateMachine StateMachine
 
-	Streams Streams // nil in a single-node cluster
-	Links   Links   // nil in a single-node cluster
-	Kinds   Kinds
-	Peers   Peers         // source of potential members; nil disables automatic membership changes
-	Reap    time.Duration // how long a dead voter stays a member; default 24 h
+	Streams   StreamLayer // nil in a single-node cluster
+	RPC       RPCClient   // nil in a single-node cluster
+	Kinds     FrameKinds
+	Peers     PeerSource    // source of potential members; nil disables automatic membership changes
+	ReapAfter time.Duration // how long a dead voter stays a member; default 24 h
 
-	Clock     clock.Clock            // default: the system clock
-	WallStart func() time.Time       // seeds the state machine's clock, once per cluster; default time.Now
-	Log       *slog.Logger           // nil discards logs
-	Called    func(id string) string // maps a node ID to its display name; default: the ID
-	Ending    func() bool            // reports that this node is shutting down, to suppress the no-leader warning; may be nil
+	Clock        clock.Clock            // default: the system clock
+	WallStart    func() time.Time       // seeds the state machine's clock, once per cluster; default time.Now
+	Log          *slog.Logger           // nil discards logs
+	NodeName     func(id string) string // maps a node ID to its display name; default: the ID
+	ShuttingDown func() bool            // reports that this node is shutting down, to suppress the no-leader warning; may be nil
 
 	BatchOps      int // maximum ops per batch; default 4096
 	BatchBytes    int // maximum bytes per batch; default 256 KiB
@@ -83,7 +83,7 @@ func (o *Options) setDefaults() {
 	if o.Streams == nil {
 		o.Timeout = min(o.Timeout, singleNodeTimeout)
 	}
-	setDefault(&o.Reap, 24*time.Hour)
+	setDefault(&o.ReapAfter, 24*time.Hour)
 	setDefault(&o.BatchOps, 4096)
 	setDefault(&o.BatchBytes, 256<<10)
 	setDefault(&o.SnapshotEvery, 2048)
@@ -97,11 +97,11 @@ func (o *Options) setDefaults() {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	if o.Called == nil {
-		o.Called = func(id string) string { return id }
+	if o.NodeName == nil {
+		o.NodeName = func(id string) string { return id }
 	}
-	if o.Ending == nil {
-		o.Ending = func() bool { return false }
+	if o.ShuttingDown == nil {
+		o.ShuttingDown = func() bool { return false }
 	}
 }
 
@@ -142,9 +142,9 @@ type Group struct {
 // The caller must call Run or Close.
 func Open(o Options) (*Group, error) {
 	o.setDefaults()
-	g := &Group{o: o, log: o.Log.With("group", o.Name), fsm: newFSM(o.Table), observed: make(chan struct{}, 1)}
+	g := &Group{o: o, log: o.Log.With("group", o.Name), fsm: newFSM(o.StateMachine), observed: make(chan struct{}, 1)}
 	g.seq.Store(o.Seq)
-	g.client = string(binary.BigEndian.AppendUint64([]byte(o.ID), o.Boot))
+	g.client = string(binary.BigEndian.AppendUint64([]byte(o.ID), o.Incarnation))
 	g.view.Store(&leaderView{changed: make(chan struct{})})
 	g.writes = &batcher{
 		g: g, q: newBatchQueue(o.BatchOps, o.BatchBytes), kind: o.Kinds.Apply, execute: g.appendEntry, tickDue: g.tickDue,
@@ -229,7 +229,7 @@ func (g *Group) transferBeforeShutdown() {
 func (g *Group) Do(ctx context.Context, o []byte) (op.Result, error) {
 	r, err := g.writes.do(ctx, o)
 	if err == nil && r.Code == op.Stale {
-		return op.Result{}, fmt.Errorf("%w: the result of the retried op is no longer cached", ErrUnknown)
+		return op.Result{}, fmt.Errorf("%w: the result of the retried op is no longer cached", ErrOutcomeUnknown)
 	}
 	return r, err
 }
@@ -241,15 +241,15 @@ func (g *Group) DoVia(ctx context.Context, via string, o []byte) (op.Result, err
 	if len(o) > op.MaxOp {
 		return op.Result{Code: op.TooBig}, nil
 	}
-	body := op.Bytes(make([]byte, headerReserve, headerReserve+len(o)+4), o)
+	body := op.AppendBytes(make([]byte, headerReserve, headerReserve+len(o)+4), o)
 	return g.sendSingleOp(ctx, via, prependHeader(body, g.client, g.seq.Add(1), 1))
 }
 
 // ProposeClusterID proposes a cluster ID and returns the committed one, which is the first ever proposed. It retries
 // until ctx is done.
-func (g *Group) Identify(ctx context.Context, proposal string) (string, error) {
+func (g *Group) ProposeClusterID(ctx context.Context, proposal string) (string, error) {
 	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
-		body := op.Bytes(make([]byte, headerReserve, headerReserve+len(proposal)+4), proposal)
+		body := op.AppendBytes(make([]byte, headerReserve, headerReserve+len(proposal)+4), proposal)
 		r, err := g.sendSingleOp(ctx, "", prependHeader(body, "", 1, 1))
 		if err == nil && r.Code != op.OK {
 			return "", fmt.Errorf("cachefsm: propose cluster ID %q: %v", proposal, r.Code)
@@ -285,10 +285,10 @@ func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (o
 		return op.Result{}, ErrNoLeader
 	case to == g.o.ID:
 		b, err = g.writes.handle(ctx, payload)
-	case g.o.Links == nil:
+	case g.o.RPC == nil:
 		return op.Result{}, fmt.Errorf("%w: node %s is not reachable from a single-node cluster", ErrNoLeader, to)
 	default:
-		b, err = g.o.Links.Call(ctx, to, g.o.Kinds.Apply, payload)
+		b, err = g.o.RPC.Call(ctx, to, g.o.Kinds.Apply, payload)
 	}
 	if err != nil {
 		return op.Result{}, g.wrapWaitError(err, true)
@@ -296,11 +296,11 @@ func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (o
 	a, err := parseForwardReply(b, 1)
 	switch {
 	case err != nil:
-		return op.Result{}, fmt.Errorf("%w: %w", ErrUnknown, err)
+		return op.Result{}, fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 	case a.status == statusNotLeader:
 		return op.Result{}, fmt.Errorf("%w: node %s is not the leader", ErrNoLeader, to)
 	case a.status != statusOK || a.results[0].Code == op.Stale:
-		return op.Result{}, ErrUnknown
+		return op.Result{}, ErrOutcomeUnknown
 	}
 	return a.results[0], nil
 }

@@ -144,7 +144,7 @@ func TestRetryIsDeduplicatedAfterSnapshotInstall(t *testing.T) {
 		var installed atomic.Int64
 		r := startCluster(t, 3, func(o *Options) {
 			if o.SnapshotEvery = 40; o.ID == "n3" {
-				o.Table = restoreCounter{o.Table.(*cache.Table), &installed}
+				o.StateMachine = restoreCounter{o.StateMachine.(*cache.StateMachine), &installed}
 			}
 		})
 		r.transfer("n1")
@@ -225,7 +225,7 @@ func TestNoRetryAfterLongSuspend(t *testing.T) {
 					r.w.heal()
 				}
 				caller.Wait()
-				if !errors.Is(err, ErrUnknown) {
+				if !errors.Is(err, ErrOutcomeUnknown) {
 					t.Errorf("Do = %v, want ErrOutcomeUnknown", err)
 				}
 				if res := r.read(f.id, cache.Get("c", "k"), true); res.Num != 1 {
@@ -293,7 +293,7 @@ func TestMinorityHasNoLeader(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		_, err := f.g.Do(ctx, inc("never"))
 		cancel()
-		if errors.Is(err, ErrUnknown) || !errors.Is(err, ErrNoLeader) {
+		if errors.Is(err, ErrOutcomeUnknown) || !errors.Is(err, ErrNoLeader) {
 			t.Errorf("Do without a leader = %v; want ErrNoLeader with a known outcome", err)
 		}
 		r.w.heal()
@@ -313,7 +313,7 @@ func TestDoReportsUnknownOutcomeWhenLeaderLosesQuorum(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 		defer cancel()
 		_, err := leader.g.Do(ctx, inc("k"))
-		if !errors.Is(err, ErrNoLeader) || !errors.Is(err, ErrUnknown) {
+		if !errors.Is(err, ErrNoLeader) || !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("Do = %v; want ErrNoLeader, and ErrOutcomeUnknown because it is in the log", err)
 		}
 		r.w.heal()
@@ -346,7 +346,7 @@ func TestFirstClusterIDProposalWins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := startCluster(t, 3, nil)
 		for _, id := range []string{"n2", "n1", "n3"} {
-			got, err := r.nodes[id].g.Identify(r.ctx(time.Second), "by-"+id)
+			got, err := r.nodes[id].g.ProposeClusterID(r.ctx(time.Second), "by-"+id)
 			if err != nil || got != "by-n2" {
 				t.Errorf("ProposeClusterID on %s = %q, %v; want the first proposal", id, got, err)
 			}
@@ -440,11 +440,11 @@ func TestDoReturnsErrClosedOnShutdown(t *testing.T) {
 }
 
 // slowSnapshotFSM is a state machine whose Snapshot blocks Apply for a second.
-type slowSnapshotFSM struct{ *cache.Table }
+type slowSnapshotFSM struct{ *cache.StateMachine }
 
 func (s slowSnapshotFSM) Snapshot() func(io.Writer) error {
 	time.Sleep(time.Second)
-	return s.Table.Snapshot()
+	return s.StateMachine.Snapshot()
 }
 
 // A leader shuts down while a committed entry is not yet applied. About half of the time, raft alone would never
@@ -457,7 +457,7 @@ func TestShutdownWaitsForCommittedChange(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				for range 20 {
-					r := startCluster(t, 1, func(o *Options) { o.Table = slowSnapshotFSM{o.Table.(*cache.Table)} })
+					r := startCluster(t, 1, func(o *Options) { o.StateMachine = slowSnapshotFSM{o.StateMachine.(*cache.StateMachine)} })
 					g := r.nodes["n1"].g
 					g.raft.Snapshot()
 					time.Sleep(time.Millisecond)

@@ -136,7 +136,7 @@ func runOp(t *testing.T, m *testNode, in opInput, fresh bool) (out opOutput, hap
 		res, err = m.g.Do(ctx, cache.Math("c", in.key, cache.Inc, in.arg, 0))
 	}
 	if err != nil {
-		return opOutput{unknown: true}, errors.Is(err, ErrUnknown)
+		return opOutput{unknown: true}, errors.Is(err, ErrOutcomeUnknown)
 	}
 	return opOutput{value: res.Num, missing: res.Code == op.NotFound}, true
 }

@@ -29,7 +29,7 @@ func (g *Group) watchLeader(ctx context.Context) {
 		switch {
 		case g.Leader() != "" || !g.isMember():
 			lastHadLeader, warned = time.Now(), false
-		case !warned && !g.o.Ending() && time.Since(lastHadLeader) > 4*g.o.Timeout: // a normal election has finished by then
+		case !warned && !g.o.ShuttingDown() && time.Since(lastHadLeader) > 4*g.o.Timeout: // a normal election has finished by then
 			warned = true
 			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other", "term", g.view.Load().term)
 		}
@@ -83,7 +83,7 @@ func (g *Group) publish(v leaderView) {
 	old := g.view.Swap(&v)
 	close(old.changed)
 	if v.leader != "" && v.leader != old.leader {
-		g.log.Info("raft leader changed", "leader", g.o.Called(v.leader), "term", v.term)
+		g.log.Info("raft leader changed", "leader", g.o.NodeName(v.leader), "term", v.term)
 	}
 }
 

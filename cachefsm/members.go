@@ -21,7 +21,7 @@ type Peer struct {
 }
 
 // PeerSource lists the known nodes. Changed returns a channel that is closed when the list next changes.
-type Peers interface {
+type PeerSource interface {
 	Peers() []Peer
 	Changed() <-chan struct{}
 }
@@ -31,14 +31,14 @@ type Peers interface {
 const maxVoters = 7
 
 // ServerState is the leader's view of one member of the raft configuration.
-type Server struct {
+type ServerState struct {
 	ID       string
 	Name     string // node name stored in the raft configuration
 	Voter    bool
 	Alive    bool
 	Client   bool
 	CaughtUp bool          // its applied index is close to the leader's
-	Away     time.Duration // if not alive: for how long, as far as this leader knows
+	DeadFor  time.Duration // if not alive: for how long, as far as this leader knows
 }
 
 // ChangeKind is the type of a membership change.
@@ -58,11 +58,11 @@ func (k ChangeKind) String() string {
 }
 
 // MembershipChange is one change to the raft configuration, with the reason for the log.
-type Change struct {
-	Kind ChangeKind
-	ID   string
-	Name string // name of the node that is added or renamed
-	Why  string
+type MembershipChange struct {
+	Kind   ChangeKind
+	ID     string
+	Name   string // name of the node that is added or renamed
+	Reason string
 }
 
 // NextChange returns the next membership change that the leader should make, if there is one. In order of priority:
@@ -76,30 +76,30 @@ type Change struct {
 //   - a member that has been dead for reap is removed; a voter stays longer if fewer than three would remain.
 //
 // No change may leave the live voters without a quorum.
-func NextChange(self string, servers []Server, peers []Peer, reap time.Duration) (Change, bool) {
+func NextChange(self string, servers []ServerState, peers []Peer, reap time.Duration) (MembershipChange, bool) {
 	s := slices.Clone(servers)
-	slices.SortFunc(s, func(a, b Server) int { return strings.Compare(a.ID, b.ID) })
-	for _, rule := range []func() (Change, bool){
-		func() (Change, bool) { return addNewPeer(s, peers) },
-		func() (Change, bool) { return rename(s, peers) },
-		func() (Change, bool) { return replaceDead(s) },
-		func() (Change, bool) { return promoteCaughtUp(s) },
-		func() (Change, bool) { return demoteClient(self, s) },
-		func() (Change, bool) { return reapDead(s, reap) },
+	slices.SortFunc(s, func(a, b ServerState) int { return strings.Compare(a.ID, b.ID) })
+	for _, rule := range []func() (MembershipChange, bool){
+		func() (MembershipChange, bool) { return addNewPeer(s, peers) },
+		func() (MembershipChange, bool) { return rename(s, peers) },
+		func() (MembershipChange, bool) { return replaceDead(s) },
+		func() (MembershipChange, bool) { return promoteCaughtUp(s) },
+		func() (MembershipChange, bool) { return demoteClient(self, s) },
+		func() (MembershipChange, bool) { return reapDead(s, reap) },
 	} {
 		if c, ok := rule(); ok {
 			return c, true
 		}
 	}
-	return Change{}, false
+	return MembershipChange{}, false
 }
 
-func addNewPeer(servers []Server, peers []Peer) (Change, bool) {
-	var c Change
+func addNewPeer(servers []ServerState, peers []Peer) (MembershipChange, bool) {
+	var c MembershipChange
 	for _, p := range peers {
-		member := slices.ContainsFunc(servers, func(s Server) bool { return s.ID == p.ID })
+		member := slices.ContainsFunc(servers, func(s ServerState) bool { return s.ID == p.ID })
 		if p.Alive && !member && (c.ID == "" || p.ID < c.ID) {
-			c = Change{AddNonvoter, p.ID, p.Name, "new node " + p.Name}
+			c = MembershipChange{AddNonvoter, p.ID, p.Name, "new node " + p.Name}
 		}
 	}
 	return c, c.ID != ""
@@ -107,32 +107,32 @@ func addNewPeer(servers []Server, peers []Peer) (Change, bool) {
 
 // rename keeps the node names in the raft configuration current. They are persisted on every node, so a dead voter can
 // be matched to its replacement even after the whole cluster restarts.
-func rename(servers []Server, peers []Peer) (Change, bool) {
+func rename(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	for _, s := range servers {
 		for _, p := range peers {
 			if p.ID == s.ID && p.Alive && p.Name != "" && p.Name != s.Name {
-				return Change{Rename, s.ID, p.Name, "node renamed to " + p.Name}, true
+				return MembershipChange{Rename, s.ID, p.Name, "node renamed to " + p.Name}, true
 			}
 		}
 	}
-	return Change{}, false
+	return MembershipChange{}, false
 }
 
-func replaceDead(servers []Server) (Change, bool) {
+func replaceDead(servers []ServerState) (MembershipChange, bool) {
 	for _, old := range servers {
 		if old.Alive || old.Name == "" {
 			continue
 		}
 		for _, s := range servers {
 			if s.Alive && s.Name == old.Name && (!old.Voter || s.CaughtUp && keepsQuorum(servers, -1, 0)) {
-				return Change{Remove, old.ID, "", "node " + old.Name + " rejoined as " + s.ID}, true
+				return MembershipChange{Remove, old.ID, "", "node " + old.Name + " rejoined as " + s.ID}, true
 			}
 		}
 	}
-	return Change{}, false
+	return MembershipChange{}, false
 }
 
-func promoteCaughtUp(servers []Server) (Change, bool) {
+func promoteCaughtUp(servers []ServerState) (MembershipChange, bool) {
 	ready := 0
 	for _, s := range servers {
 		if !s.Voter && !s.Client && s.Alive && s.CaughtUp {
@@ -141,40 +141,40 @@ func promoteCaughtUp(servers []Server) (Change, bool) {
 	}
 	// Six voters tolerate no more failures than five, and a partition can split them evenly.
 	if voters, _ := countVoters(servers); voters >= maxVoters || voters == maxVoters-2 && ready < 2 {
-		return Change{}, false
+		return MembershipChange{}, false
 	}
 	for _, s := range servers {
 		if !s.Voter && !s.Client && s.Alive && s.CaughtUp && keepsQuorum(servers, 1, 1) {
-			return Change{Promote, s.ID, s.Name, "caught up"}, true
+			return MembershipChange{Promote, s.ID, s.Name, "caught up"}, true
 		}
 	}
-	return Change{}, false
+	return MembershipChange{}, false
 }
 
-func demoteClient(self string, servers []Server) (Change, bool) {
+func demoteClient(self string, servers []ServerState) (MembershipChange, bool) {
 	for _, s := range servers {
 		if s.Voter && s.Client && s.Alive && s.ID != self && keepsQuorum(servers, -1, -1) {
-			return Change{Demote, s.ID, "", "role changed to client"}, true
+			return MembershipChange{Demote, s.ID, "", "role changed to client"}, true
 		}
 	}
-	return Change{}, false
+	return MembershipChange{}, false
 }
 
-func reapDead(servers []Server, reap time.Duration) (Change, bool) {
+func reapDead(servers []ServerState, reap time.Duration) (MembershipChange, bool) {
 	voters, _ := countVoters(servers)
-	spare := slices.ContainsFunc(servers, func(s Server) bool { return !s.Voter && !s.Client && s.Alive && s.CaughtUp })
+	spare := slices.ContainsFunc(servers, func(s ServerState) bool { return !s.Voter && !s.Client && s.Alive && s.CaughtUp })
 	for _, s := range servers {
-		if s.Alive || s.Away < reap {
+		if s.Alive || s.DeadFor < reap {
 			continue
 		}
 		if !s.Voter || (voters > 3 || spare) && keepsQuorum(servers, -1, 0) {
-			return Change{Remove, s.ID, "", fmt.Sprintf("dead for %v", s.Away.Round(time.Second))}, true
+			return MembershipChange{Remove, s.ID, "", fmt.Sprintf("dead for %v", s.DeadFor.Round(time.Second))}, true
 		}
 	}
-	return Change{}, false
+	return MembershipChange{}, false
 }
 
-func countVoters(servers []Server) (voters, alive int) {
+func countVoters(servers []ServerState) (voters, alive int) {
 	for _, s := range servers {
 		if s.Voter {
 			voters++
@@ -188,7 +188,7 @@ func countVoters(servers []Server) (voters, alive int) {
 
 // keepsQuorum reports whether the live voters are still a majority after adding voters to the number of voters and
 // alive to the number of live voters.
-func keepsQuorum(servers []Server, voters, alive int) bool {
+func keepsQuorum(servers []ServerState, voters, alive int) bool {
 	v, a := countVoters(servers)
 	v, a = v+voters, a+alive
 	return v > 0 && a >= v/2+1
@@ -232,7 +232,7 @@ func (g *Group) reconcile(ctx context.Context) {
 const reapGracePeriod = 30 * time.Second
 
 func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, leaderFor time.Duration) error {
-	reap := g.o.Reap
+	reap := g.o.ReapAfter
 	if leaderFor < reapGracePeriod {
 		reap = math.MaxInt64
 	}
@@ -255,21 +255,21 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	if err := f.Error(); err != nil {
 		return fmt.Errorf("%v %s: %w", c.Kind, c.ID, err)
 	}
-	g.log.Info("raft membership changed", "change", c.Kind.String(), "member", g.o.Called(c.ID), "reason", c.Why)
+	g.log.Info("raft membership changed", "change", c.Kind.String(), "member", g.o.NodeName(c.ID), "reason", c.Reason)
 	return nil
 }
 
 // Forget permanently removes a dead member, forwarding the request to the leader if necessary. It fails if the member
 // is alive or if the remaining live voters would not be a quorum, and returns ErrNoLeader if no leader is known.
 func (g *Group) Forget(ctx context.Context, id string) error {
-	if _, leads := g.Leading(); leads || g.o.Links == nil {
+	if _, leads := g.Leading(); leads || g.o.RPC == nil {
 		return g.forget(ctx, id)
 	}
 	leader := g.Leader()
 	if leader == "" {
 		return ErrNoLeader
 	}
-	_, err := g.o.Links.Call(ctx, leader, g.o.Kinds.Forget, []byte(id))
+	_, err := g.o.RPC.Call(ctx, leader, g.o.Kinds.Forget, []byte(id))
 	return err
 }
 
@@ -280,7 +280,7 @@ func (g *Group) HandleForget(ctx context.Context, _ string, payload []byte) ([]b
 
 func (g *Group) forget(ctx context.Context, id string) error {
 	servers := g.servers(ctx, map[string]time.Time{})
-	i := slices.IndexFunc(servers, func(s Server) bool { return s.ID == id })
+	i := slices.IndexFunc(servers, func(s ServerState) bool { return s.ID == id })
 	switch {
 	case i < 0:
 		return nil
@@ -331,16 +331,16 @@ func (g *Group) updateLastSeen(seen map[string]time.Time) {
 }
 
 // servers combines the raft configuration with the liveness reported by gossip.
-func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server {
+func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []ServerState {
 	known := g.peersByID()
 	members := g.raft.GetConfiguration().Configuration().Servers
-	servers := make([]Server, 0, len(members))
+	servers := make([]ServerState, 0, len(members))
 	for _, m := range members {
 		id := string(m.ID)
 		p := known[id]
-		s := Server{ID: id, Name: nameFromAddress(m.Address), Voter: m.Suffrage == raft.Voter, Alive: p.Alive, Client: p.Client}
+		s := ServerState{ID: id, Name: nameFromAddress(m.Address), Voter: m.Suffrage == raft.Voter, Alive: p.Alive, Client: p.Client}
 		if at, ok := seen[id]; ok {
-			s.Away = time.Since(at)
+			s.DeadFor = time.Since(at)
 		}
 		// A voter had caught up before it was promoted.
 		s.CaughtUp = s.Alive && (s.Voter || !s.Client && g.caughtUp(ctx, id))

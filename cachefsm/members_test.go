@@ -16,15 +16,17 @@ import (
 
 const day = 24 * time.Hour
 
-func voter(id string) Server    { return Server{ID: id, Name: "host-" + id, Voter: true, Alive: true} }
-func nonvoter(id string) Server { return Server{ID: id, Name: "host-" + id, Alive: true} }
+func voter(id string) ServerState {
+	return ServerState{ID: id, Name: "host-" + id, Voter: true, Alive: true}
+}
+func nonvoter(id string) ServerState { return ServerState{ID: id, Name: "host-" + id, Alive: true} }
 
-func (s Server) ready() Server               { s.CaughtUp = true; return s }
-func (s Server) client() Server              { s.Client = true; return s }
-func (s Server) named(n string) Server       { s.Name = n; return s }
-func (s Server) dead(d time.Duration) Server { s.Alive, s.Away = false, d; return s }
+func (s ServerState) ready() ServerState               { s.CaughtUp = true; return s }
+func (s ServerState) client() ServerState              { s.Client = true; return s }
+func (s ServerState) named(n string) ServerState       { s.Name = n; return s }
+func (s ServerState) dead(d time.Duration) ServerState { s.Alive, s.DeadFor = false, d; return s }
 
-func peersOf(servers []Server) (peers []Peer) {
+func peersOf(servers []ServerState) (peers []Peer) {
 	for _, s := range servers {
 		peers = append(peers, Peer{s.ID, s.Name, s.Alive, s.Client})
 	}
@@ -32,12 +34,14 @@ func peersOf(servers []Server) (peers []Peer) {
 }
 
 func TestNextChange(t *testing.T) {
-	three := []Server{voter("a"), voter("b"), voter("c")}
+	three := []ServerState{voter("a"), voter("b"), voter("c")}
 	five := append(slices.Clone(three), voter("d"), voter("e"))
 	seven := append(slices.Clone(five), voter("f"), voter("g"))
-	with := func(base []Server, more ...Server) []Server { return append(slices.Clone(base), more...) }
+	with := func(base []ServerState, more ...ServerState) []ServerState {
+		return append(slices.Clone(base), more...)
+	}
 	for name, tt := range map[string]struct {
-		servers []Server
+		servers []ServerState
 		more    []Peer
 		want    string
 	}{
@@ -67,9 +71,9 @@ func TestNextChange(t *testing.T) {
 		"same name, but the old one is alive":   {with(three, nonvoter("x").named("host-c")), nil, ""},
 		"nonvoter's old ID is removed at once":  {with(three, nonvoter("x").dead(0), nonvoter("y").named("host-x")), nil, "remove x"},
 		"a voter that became a client":          {with(three[:2], voter("c").client()), nil, "demote c"},
-		"no demotion that costs the majority":   {[]Server{voter("a"), voter("b").client(), voter("c").dead(0)}, nil, ""},
-		"the leader does not demote itself":     {[]Server{voter("a").client(), voter("b"), voter("c")}, nil, ""},
-		"one node becomes two":                  {[]Server{voter("a"), nonvoter("x").ready()}, nil, "promote x"},
+		"no demotion that costs the majority":   {[]ServerState{voter("a"), voter("b").client(), voter("c").dead(0)}, nil, ""},
+		"the leader does not demote itself":     {[]ServerState{voter("a").client(), voter("b"), voter("c")}, nil, ""},
+		"one node becomes two":                  {[]ServerState{voter("a"), nonvoter("x").ready()}, nil, "promote x"},
 		"dead voters are removed one by one":    {with(five[:3], voter("d").dead(day), voter("e").dead(day)), nil, "remove d"},
 		"new nodes come before everything else": {with(five[:4], voter("e").dead(day)), []Peer{{ID: "x", Alive: true}}, "add x"},
 		"empty names never match":               {with(three[:2], voter("c").named("").dead(0), nonvoter("x").named("").ready().client()), nil, ""},
@@ -87,13 +91,13 @@ func TestNextChange(t *testing.T) {
 // From any state, successive changes never lose an existing quorum, never exceed seven voters, and terminate.
 func TestNextChangeIsSafe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var servers []Server
+		var servers []ServerState
 		for i := range rapid.IntRange(1, 9).Draw(t, "servers") {
-			servers = append(servers, Server{
+			servers = append(servers, ServerState{
 				ID: fmt.Sprint(i), Name: fmt.Sprint(rapid.IntRange(0, 9).Draw(t, "name")),
 				Voter: i == 0 || i < 5 && rapid.Bool().Draw(t, "voter"), Alive: i == 0 || rapid.Bool().Draw(t, "alive"),
 				Client: rapid.Bool().Draw(t, "client"), CaughtUp: rapid.Bool().Draw(t, "ready"),
-				Away: time.Duration(rapid.IntRange(0, 2).Draw(t, "away")) * day,
+				DeadFor: time.Duration(rapid.IntRange(0, 2).Draw(t, "away")) * day,
 			})
 		}
 		peers := peersOf(servers)
@@ -112,17 +116,17 @@ func TestNextChangeIsSafe(t *testing.T) {
 			servers = applyChange(servers, c)
 			v, alive := countVoters(servers)
 			if alive < v/2+1 || v > maxVoters || v == 0 {
-				t.Fatalf("after %v %s (%s): %d of %d voters alive", c.Kind, c.ID, c.Why, alive, v)
+				t.Fatalf("after %v %s (%s): %d of %d voters alive", c.Kind, c.ID, c.Reason, alive, v)
 			}
 		}
 	})
 }
 
-func applyChange(servers []Server, c Change) []Server {
-	i := slices.IndexFunc(servers, func(s Server) bool { return s.ID == c.ID })
+func applyChange(servers []ServerState, c MembershipChange) []ServerState {
+	i := slices.IndexFunc(servers, func(s ServerState) bool { return s.ID == c.ID })
 	switch c.Kind {
 	case AddNonvoter:
-		return append(servers, Server{ID: c.ID, Name: c.Name, Alive: true})
+		return append(servers, ServerState{ID: c.ID, Name: c.Name, Alive: true})
 	case Rename:
 		servers[i].Name = c.Name
 	case Promote:
@@ -136,33 +140,35 @@ func applyChange(servers []Server, c Change) []Server {
 }
 
 func TestShouldBootstrap(t *testing.T) {
-	sees := MemberSet([]string{"b", "a", "c"})
-	fresh := func(id string) Candidate { return Candidate{ID: id, Expect: 3, Fresh: true, Sees: sees} }
-	change := func(c Candidate, f func(*Candidate)) Candidate { f(&c); return c }
+	sees := MemberDigest([]string{"b", "a", "c"})
+	fresh := func(id string) BootstrapCandidate {
+		return BootstrapCandidate{ID: id, Expect: 3, NoState: true, MemberDigest: sees}
+	}
+	change := func(c BootstrapCandidate, f func(*BootstrapCandidate)) BootstrapCandidate { f(&c); return c }
 	a, b, c := fresh("a"), fresh("b"), fresh("c")
-	client := Candidate{ID: "0", Fresh: true, Client: true}
+	client := BootstrapCandidate{ID: "0", NoState: true, Client: true}
 	for name, tt := range map[string]struct {
-		self   Candidate
-		all    []Candidate
+		self   BootstrapCandidate
+		all    []BootstrapCandidate
 		expect int
 		want   []string
 	}{
-		"three of three":                {a, []Candidate{c, a, b}, 3, []string{"a", "b", "c"}},
-		"not the lowest":                {b, []Candidate{a, b, c}, 3, nil},
-		"one is missing":                {a, []Candidate{a, b}, 3, nil},
-		"one expects another number":    {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Expect = 4 })}, 3, nil},
-		"one sees other nodes":          {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Sees = MemberSet([]string{"c"}) })}, 3, nil},
-		"one has state":                 {a, []Candidate{a, b, change(c, func(c *Candidate) { c.Fresh = false })}, 3, nil},
-		"one belongs to a cluster":      {a, []Candidate{a, b, change(c, func(c *Candidate) { c.ClusterID = "x" })}, 3, nil},
-		"a client belongs to a cluster": {a, []Candidate{a, b, c, change(client, func(c *Candidate) { c.ClusterID = "x" })}, 3, nil},
-		"clients do not count":          {a, []Candidate{client, a, b, c}, 3, []string{"a", "b", "c"}},
-		"a client never bootstraps":     {client, []Candidate{client}, 1, nil},
-		"more than expected":            {a, []Candidate{a, b, c, fresh("d")}, 3, []string{"a", "b", "c", "d"}},
-		"alone":                         {change(a, func(c *Candidate) { c.Expect = 1 }), []Candidate{change(a, func(c *Candidate) { c.Expect = 1 })}, 1, []string{"a"}},
-		"nothing is expected":           {a, []Candidate{a, b, c}, 0, nil},
-		"duplicates count once":         {a, []Candidate{a, a, b}, 3, nil},
-		"five of six vote":              {a, []Candidate{a, b, c, fresh("d"), fresh("e"), fresh("f")}, 3, []string{"a", "b", "c", "d", "e"}},
-		"at most seven vote":            {a, []Candidate{a, b, c, fresh("d"), fresh("e"), fresh("f"), fresh("g"), fresh("h")}, 3, []string{"a", "b", "c", "d", "e", "f", "g"}},
+		"three of three":                {a, []BootstrapCandidate{c, a, b}, 3, []string{"a", "b", "c"}},
+		"not the lowest":                {b, []BootstrapCandidate{a, b, c}, 3, nil},
+		"one is missing":                {a, []BootstrapCandidate{a, b}, 3, nil},
+		"one expects another number":    {a, []BootstrapCandidate{a, b, change(c, func(c *BootstrapCandidate) { c.Expect = 4 })}, 3, nil},
+		"one sees other nodes":          {a, []BootstrapCandidate{a, b, change(c, func(c *BootstrapCandidate) { c.MemberDigest = MemberDigest([]string{"c"}) })}, 3, nil},
+		"one has state":                 {a, []BootstrapCandidate{a, b, change(c, func(c *BootstrapCandidate) { c.NoState = false })}, 3, nil},
+		"one belongs to a cluster":      {a, []BootstrapCandidate{a, b, change(c, func(c *BootstrapCandidate) { c.ClusterID = "x" })}, 3, nil},
+		"a client belongs to a cluster": {a, []BootstrapCandidate{a, b, c, change(client, func(c *BootstrapCandidate) { c.ClusterID = "x" })}, 3, nil},
+		"clients do not count":          {a, []BootstrapCandidate{client, a, b, c}, 3, []string{"a", "b", "c"}},
+		"a client never bootstraps":     {client, []BootstrapCandidate{client}, 1, nil},
+		"more than expected":            {a, []BootstrapCandidate{a, b, c, fresh("d")}, 3, []string{"a", "b", "c", "d"}},
+		"alone":                         {change(a, func(c *BootstrapCandidate) { c.Expect = 1 }), []BootstrapCandidate{change(a, func(c *BootstrapCandidate) { c.Expect = 1 })}, 1, []string{"a"}},
+		"nothing is expected":           {a, []BootstrapCandidate{a, b, c}, 0, nil},
+		"duplicates count once":         {a, []BootstrapCandidate{a, a, b}, 3, nil},
+		"five of six vote":              {a, []BootstrapCandidate{a, b, c, fresh("d"), fresh("e"), fresh("f")}, 3, []string{"a", "b", "c", "d", "e"}},
+		"at most seven vote":            {a, []BootstrapCandidate{a, b, c, fresh("d"), fresh("e"), fresh("f"), fresh("g"), fresh("h")}, 3, []string{"a", "b", "c", "d", "e", "f", "g"}},
 	} {
 		got, ok := ShouldBootstrap(tt.self, tt.all, tt.expect)
 		if !cmp.Equal(got, tt.want) || ok != (tt.want != nil) {

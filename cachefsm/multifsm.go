@@ -9,7 +9,7 @@ import (
 
 // multiFSM runs two state machines in one raft group.
 type multiFSM struct {
-	first, second Table
+	first, second StateMachine
 	from          byte
 }
 
@@ -18,9 +18,11 @@ type multiFSM struct {
 //
 // In a snapshot, second follows first. A snapshot written before second existed can therefore be restored, and a
 // version that does not know second can restore first. first.Restore must not read past the end of its own data.
-func Join(first Table, from byte, second Table) Table { return &multiFSM{first, second, from} }
+func Combine(first StateMachine, from byte, second StateMachine) StateMachine {
+	return &multiFSM{first, second, from}
+}
 
-func (c *multiFSM) route(o []byte) Table {
+func (c *multiFSM) route(o []byte) StateMachine {
 	if len(o) > 0 && o[0] >= c.from {
 		return c.second
 	}

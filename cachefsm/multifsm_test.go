@@ -16,7 +16,7 @@ func TestCombinedStateMachineSnapshotsAreCompatible(t *testing.T) {
 	one.apply(2, time.Minute, chunkOf("a", 1, inc("k")))
 	old := snapshotOf(t, one)
 	locks := davlock.New()
-	two := newFSM(Join(cache.New(), davlock.FirstKind, locks))
+	two := newFSM(Combine(cache.New(), davlock.FirstKind, locks))
 	if err := two.restore(bytes.NewReader(old)); err != nil {
 		t.Fatalf("restore of a snapshot without locks: %v", err)
 	}

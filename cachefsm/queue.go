@@ -120,7 +120,7 @@ func (q *batchQueue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 		}
 		return nil, 0, q.taken, nil
 	}
-	b.body = op.Bytes(b.body, o)
+	b.body = op.AppendBytes(b.body, o)
 	b.ops++
 	return b, b.ops - 1, nil, nil
 }
@@ -173,10 +173,10 @@ func (q *batchQueue) markSent(b *batch) (body []byte, count int) {
 		return b.body, b.ops
 	}
 	body = make([]byte, headerReserve, len(b.body))
-	r := op.Read(b.body[headerReserve:])
+	r := op.NewReader(b.body[headerReserve:])
 	for i := range b.ops {
 		if o := r.Bytes(); !b.withdrawn[i] {
-			body = op.Bytes(body, o)
+			body = op.AppendBytes(body, o)
 			count++
 		}
 	}

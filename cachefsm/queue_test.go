@@ -23,7 +23,7 @@ func mustJoin(t *testing.T, q *batchQueue, o string) (*batch, int) {
 }
 
 func opsIn(body []byte) (ops []string) {
-	for r := op.Read(body[headerReserve:]); r.Len() > 0; {
+	for r := op.NewReader(body[headerReserve:]); r.Len() > 0; {
 		ops = append(ops, string(r.Bytes()))
 	}
 	return ops
@@ -220,7 +220,7 @@ func TestDeadlineWithoutLeaderWithdrawsOnlyExpiredOps(t *testing.T) {
 			if i%2 == 0 && (e.err != nil || e.res.Num != 1) {
 				t.Errorf("caller with a long deadline got %+v, %v", e.res, e.err)
 			}
-			if i%2 == 1 && (!errors.Is(e.err, ErrNoLeader) || errors.Is(e.err, ErrUnknown)) {
+			if i%2 == 1 && (!errors.Is(e.err, ErrNoLeader) || errors.Is(e.err, ErrOutcomeUnknown)) {
 				t.Errorf("caller with a short deadline got %+v, %v; want ErrNoLeader with a known outcome", e.res, e.err)
 			}
 		}

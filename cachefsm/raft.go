@@ -131,7 +131,7 @@ func (g *Group) closeTransport() {
 func (g *Group) Bootstrap(voters []string) error {
 	var c raft.Configuration
 	for _, id := range voters {
-		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: serverAddress(id, g.o.Called(id))})
+		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id), Address: serverAddress(id, g.o.NodeName(id))})
 	}
 	result := make(chan error, 1)
 	go func() { result <- g.raft.BootstrapCluster(c).Error() }()
@@ -163,10 +163,10 @@ func nameFromAddress(a raft.ServerAddress) string {
 }
 
 // isMember reports whether this node is in the raft configuration.
-func (g *Group) isMember() bool { return g.Name(g.o.ID) != "" }
+func (g *Group) isMember() bool { return g.MemberName(g.o.ID) != "" }
 
 // MemberName returns the last known name of the member id, or "" if it is not a member.
-func (g *Group) Name(id string) string {
+func (g *Group) MemberName(id string) string {
 	for _, s := range g.raft.GetConfiguration().Configuration().Servers {
 		if string(s.ID) == id {
 			return nameFromAddress(s.Address)
@@ -228,7 +228,7 @@ func (d *raftStorage) open(dir string, useWAL bool, logger *raftLogger) error {
 	if err := d.repairAfterCrash(); err != nil {
 		return fmt.Errorf("repair raft state in %s after a crash: %w", dir, err)
 	}
-	return atomicfile.Dir(dir)
+	return atomicfile.SyncDir(dir)
 }
 
 // removePartialSnapshots removes the unfinished snapshot id, or all unfinished snapshots if id is "". raft ignores them

@@ -71,7 +71,7 @@ func (g *Group) verifyLeadership(ctx context.Context, v *leaderView) bool {
 // isStandaloneLeader reports whether this node leads a single-node cluster, where no other node can have acknowledged a
 // write.
 func (g *Group) isStandaloneLeader() bool {
-	if g.o.Links == nil {
+	if g.o.RPC == nil {
 		v := g.view.Load()
 		return v.leading
 	}
@@ -83,7 +83,7 @@ func (g *Group) isStandaloneLeader() bool {
 type termReply struct{ term, applied, last uint64 }
 
 func (g *Group) queryTerm(ctx context.Context, id string) (termReply, error) {
-	b, err := g.o.Links.Call(ctx, id, g.o.Kinds.Term, []byte{op.Version})
+	b, err := g.o.RPC.Call(ctx, id, g.o.Kinds.Term, []byte{op.Version})
 	if err != nil {
 		return termReply{}, err
 	}
@@ -91,7 +91,7 @@ func (g *Group) queryTerm(ctx context.Context, id string) (termReply, error) {
 }
 
 func parseTermReply(b []byte) (termReply, error) {
-	r := op.Read(b)
+	r := op.NewReader(b)
 	v := r.Byte()
 	a := termReply{r.Uvarint(), r.Uvarint(), r.Uvarint()}
 	if v != op.Version || !r.Done() {
@@ -109,6 +109,6 @@ func (g *Group) HandleTerm(_ context.Context, _ string, payload []byte) ([]byte,
 	if g.disk.isFailed() {
 		return nil, ErrClosed
 	}
-	b := op.Uvarint([]byte{op.Version}, g.raft.CurrentTerm())
-	return op.Uvarint(op.Uvarint(b, g.raft.AppliedIndex()), g.raft.LastIndex()), nil
+	b := op.AppendUvarint([]byte{op.Version}, g.raft.CurrentTerm())
+	return op.AppendUvarint(op.AppendUvarint(b, g.raft.AppliedIndex()), g.raft.LastIndex()), nil
 }

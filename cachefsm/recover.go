@@ -14,23 +14,23 @@ import (
 )
 
 // OfflineGroup gives access to the stored state of a raft group that is not running.
-type Files struct {
+type OfflineGroup struct {
 	o Options
 	d *raftStorage
 }
 
 // LogPosition describes the end of a group's stored log. Among surviving nodes, the one with the highest term, and then
 // the highest index, has every write that was acknowledged while it was reachable.
-type Standing struct {
-	Index  uint64   `json:"index"`      // index of the last entry, committed or not
-	Term   uint64   `json:"term"`       // term of the last entry
-	Voters []string `json:"voters"`     // names of the voters
-	Others []string `json:"non_voters"` // names of the nonvoters
+type LogPosition struct {
+	Index     uint64   `json:"index"`      // index of the last entry, committed or not
+	Term      uint64   `json:"term"`       // term of the last entry
+	Voters    []string `json:"voters"`     // names of the voters
+	Nonvoters []string `json:"non_voters"` // names of the nonvoters
 }
 
 // OpenOffline opens the stores in o.Dir and detects the log backend. It uses only the options Name, ID, Dir,
 // StateMachine and Log.
-func OpenFiles(o Options) (*Files, error) {
+func OpenOffline(o Options) (*OfflineGroup, error) {
 	o.setDefaults()
 	if _, err := os.Stat(filepath.Join(o.Dir, "term.db")); err != nil {
 		return nil, fmt.Errorf("no raft state in %s: %w", o.Dir, err)
@@ -41,16 +41,16 @@ func OpenFiles(o Options) (*Files, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open raft state of group %s: %w", o.Name, err)
 	}
-	return &Files{o, d}, nil
+	return &OfflineGroup{o, d}, nil
 }
 
 // Close closes the stores.
-func (f *Files) Close() error { return f.d.close() }
+func (f *OfflineGroup) Close() error { return f.d.close() }
 
 // LogPosition returns the last log position and the membership. It modifies nothing.
-func (f *Files) Standing() (Standing, error) {
+func (f *OfflineGroup) LogPosition() (LogPosition, error) {
 	s, c, err := f.readPosition()
-	s.Voters, s.Others = []string{}, []string{}
+	s.Voters, s.Nonvoters = []string{}, []string{}
 	if err != nil {
 		return s, fmt.Errorf("read group %s: %w", f.o.Name, err)
 	}
@@ -62,16 +62,16 @@ func (f *Files) Standing() (Standing, error) {
 		if m.Suffrage == raft.Voter {
 			s.Voters = append(s.Voters, nodeName)
 		} else {
-			s.Others = append(s.Others, nodeName)
+			s.Nonvoters = append(s.Nonvoters, nodeName)
 		}
 	}
 	slices.Sort(s.Voters)
-	slices.Sort(s.Others)
+	slices.Sort(s.Nonvoters)
 	return s, nil
 }
 
 // readPosition finds the last entry and the last configuration in the newest snapshot and the log that follows it.
-func (f *Files) readPosition() (s Standing, c raft.Configuration, err error) {
+func (f *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err error) {
 	snapshots, err := f.d.snapshots.List()
 	if err != nil {
 		return s, c, err
@@ -102,7 +102,7 @@ func (f *Files) readPosition() (s Standing, c raft.Configuration, err error) {
 // Recover makes this node the only member of the group, after a majority of the voters was permanently lost. All stored
 // entries are applied, even uncommitted ones. If cluster is not empty, it becomes the new cluster ID. If first is not
 // empty, that op is applied before any new one. Recover is atomic and may be repeated.
-func (f *Files) Recover(cluster string, first []byte) error {
+func (f *OfflineGroup) Recover(cluster string, first []byte) error {
 	err := f.recover(cluster, first)
 	if err != nil {
 		return fmt.Errorf("recover group %s: %w", f.o.Name, err)
@@ -110,7 +110,7 @@ func (f *Files) Recover(cluster string, first []byte) error {
 	return nil
 }
 
-func (f *Files) recover(cluster string, first []byte) error {
+func (f *OfflineGroup) recover(cluster string, first []byte) error {
 	s, c, err := f.readPosition()
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func (f *Files) recover(cluster string, first []byte) error {
 			nodeName = nameFromAddress(m.Address)
 		}
 	}
-	m := &recoveryFSM{newFSM(f.o.Table), s.Index, cluster, first}
+	m := &recoveryFSM{newFSM(f.o.StateMachine), s.Index, cluster, first}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(f.o.ID))
 	return raft.RecoverCluster(raftConfig(&f.o, newRaftLogger(f.o.Log)), m, f.d.logs, f.d.stable, f.d.snapshots, trans, singleVoterConfig(f.o.ID, nodeName))
 }
@@ -165,7 +165,7 @@ func Restore(o Options, backup io.Reader, index uint64, cluster string, first []
 }
 
 func restore(o *Options, backup io.Reader, index uint64, cluster string, first []byte) error {
-	m := &recoveryFSM{newFSM(o.Table), max(index, 1), cluster, first}
+	m := &recoveryFSM{newFSM(o.StateMachine), max(index, 1), cluster, first}
 	if err := m.restore(backup); err != nil {
 		return err
 	}
@@ -192,5 +192,5 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 	if err := snapshot.Persist(sink); err != nil {
 		return err
 	}
-	return atomicfile.Dir(o.Dir)
+	return atomicfile.SyncDir(o.Dir)
 }

@@ -17,16 +17,16 @@ import (
 func onDisk(dir string, wal bool, snapshotEvery int) func(*Options) {
 	return func(o *Options) {
 		o.Dir, o.WAL, o.SnapshotEvery = filepath.Join(dir, o.ID), wal, snapshotEvery
-		o.Called = func(id string) string { return "node-" + id }
+		o.NodeName = func(id string) string { return "node-" + id }
 	}
 }
 
 // openOffline opens the stored state of a stopped node.
-func (r *testCluster) openOffline(id string) *Files {
+func (r *testCluster) openOffline(id string) *OfflineGroup {
 	r.t.Helper()
-	o := Options{Name: "cache", ID: id, Table: cache.New()}
+	o := Options{Name: "cache", ID: id, StateMachine: cache.New()}
 	r.configure(&o)
-	f, err := OpenFiles(o)
+	f, err := OpenOffline(o)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func TestRecoverKeepsAcknowledgedWrites(t *testing.T) {
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
 				r := startCluster(t, 3, onDisk(dir, tt.wal, tt.snapshotEvery))
-				if _, err := r.nodes["n1"].g.Identify(t.Context(), "before"); err != nil {
+				if _, err := r.nodes["n1"].g.ProposeClusterID(t.Context(), "before"); err != nil {
 					t.Fatal(err)
 				}
 				for range 100 {
@@ -65,14 +65,14 @@ func TestRecoverKeepsAcknowledgedWrites(t *testing.T) {
 				for range tt.times {
 					time.Sleep(10 * time.Millisecond) // snapshot names include the time
 					f := r.openOffline("n3")
-					s, err := f.Standing()
+					s, err := f.LogPosition()
 					if err != nil || !slices.Equal(s.Voters, []string{"node-n1", "node-n2", "node-n3"}) && !slices.Equal(s.Voters, []string{"node-n3"}) {
 						t.Errorf("LogPosition = %+v, %v", s, err)
 					}
 					if err := f.Recover("after", cache.Define(cache.Spec{Name: "first", Items: 1})); err != nil {
 						t.Fatal(err)
 					}
-					if again, err := f.Standing(); err != nil || again.Index != s.Index || again.Term != s.Term || !slices.Equal(again.Voters, []string{"node-n3"}) {
+					if again, err := f.LogPosition(); err != nil || again.Index != s.Index || again.Term != s.Term || !slices.Equal(again.Voters, []string{"node-n3"}) {
 						t.Errorf("LogPosition = %+v, %v, and was %+v", again, err, s)
 					}
 					if err := f.Close(); err != nil {
@@ -105,20 +105,20 @@ func TestRecoverKeepsAcknowledgedWrites(t *testing.T) {
 }
 
 func TestRecoverFailsWithoutState(t *testing.T) {
-	if _, err := OpenFiles(Options{Name: "cache", ID: "n1", Dir: t.TempDir(), Table: cache.New()}); err == nil {
+	if _, err := OpenOffline(Options{Name: "cache", ID: "n1", Dir: t.TempDir(), StateMachine: cache.New()}); err == nil {
 		t.Error("an empty directory was opened")
 	}
-	g, err := Open(Options{Name: "cache", ID: "n1", Dir: filepath.Join(t.TempDir(), "x"), Table: cache.New()})
+	g, err := Open(Options{Name: "cache", ID: "n1", Dir: filepath.Join(t.TempDir(), "x"), StateMachine: cache.New()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := OpenFiles(g.o); err == nil {
+	if _, err := OpenOffline(g.o); err == nil {
 		t.Error("the stores of a running group were opened")
 	}
 	if err := g.Close(); err != nil {
 		t.Fatal(err)
 	}
-	f, err := OpenFiles(g.o)
+	f, err := OpenOffline(g.o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +147,7 @@ func TestBackupAndRestore(t *testing.T) {
 		}
 		r.stop()
 		for round := range 2 {
-			o := Options{Name: "cache", ID: fmt.Sprintf("n%d", 7+round), Table: cache.New()}
+			o := Options{Name: "cache", ID: fmt.Sprintf("n%d", 7+round), StateMachine: cache.New()}
 			r.configure(&o)
 			if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err != nil {
 				t.Fatal(err)
@@ -169,7 +169,7 @@ func TestBackupAndRestore(t *testing.T) {
 			}
 			r.kill(o.ID)
 		}
-		o := Options{Name: "cache", ID: "n9", Table: cache.New()}
+		o := Options{Name: "cache", ID: "n9", StateMachine: cache.New()}
 		r.configure(&o)
 		if err := Restore(o, bytes.NewReader(b.Bytes()[:b.Len()/2]), index, "after", nil); err == nil {
 			t.Error("half a backup was restored")

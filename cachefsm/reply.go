@@ -11,7 +11,7 @@ import (
 var ErrNoLeader = errors.New("cachefsm: no leader")
 
 // ErrOutcomeUnknown is returned when an op was sent but no result came back. The op may or may not have been applied.
-var ErrUnknown = errors.New("cachefsm: outcome unknown")
+var ErrOutcomeUnknown = errors.New("cachefsm: outcome unknown")
 
 // ErrClosed is returned when the group has shut down or has not started.
 var ErrClosed = errors.New("cachefsm: group is not running")
@@ -37,7 +37,7 @@ func (a forwardReply) encode(limit int) []byte {
 		b, _ := op.AppendResults([]byte{statusOK}, a.results, limit)
 		return b
 	case statusNotLeader:
-		return op.Bytes([]byte{statusNotLeader}, a.leader)
+		return op.AppendBytes([]byte{statusNotLeader}, a.leader)
 	}
 	return []byte{a.status}
 }
@@ -57,7 +57,7 @@ func parseForwardReply(b []byte, count int) (a forwardReply, err error) {
 			return a, errors.New("malformed reply")
 		}
 	case statusNotLeader:
-		r := op.Read(b[1:])
+		r := op.NewReader(b[1:])
 		if a.leader = string(r.Bytes()); !r.Done() {
 			return a, errors.New("malformed reply")
 		}

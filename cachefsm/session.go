@@ -119,7 +119,7 @@ func (t *sessionTable) snapshot() func(b []byte) []byte {
 		list = append(list, *s)
 	}
 	return func(b []byte) []byte {
-		b = op.Uvarint(b, uint64(len(list)))
+		b = op.AppendUvarint(b, uint64(len(list)))
 		for i := range list {
 			b = appendSession(b, &list[i])
 		}
@@ -128,8 +128,8 @@ func (t *sessionTable) snapshot() func(b []byte) []byte {
 }
 
 func appendSession(b []byte, s *clientSession) []byte {
-	b = op.Bytes(b, s.client)
-	b = op.Uvarint(op.Uvarint(b, s.highestSeq), uint64(s.lastUsed))
+	b = op.AppendBytes(b, s.client)
+	b = op.AppendUvarint(op.AppendUvarint(b, s.highestSeq), uint64(s.lastUsed))
 	var kept []cachedResult
 	for _, l := range s.pages {
 		for i := range l.filled() {
@@ -138,9 +138,9 @@ func appendSession(b []byte, s *clientSession) []byte {
 			}
 		}
 	}
-	b = op.Uvarint(b, uint64(len(kept)))
+	b = op.AppendUvarint(b, uint64(len(kept)))
 	for i := range kept {
-		b = op.Bytes(op.Uvarint(b, kept[i].seq), op.AppendResult(nil, kept[i].result))
+		b = op.AppendBytes(op.AppendUvarint(b, kept[i].seq), op.AppendResult(nil, kept[i].result))
 	}
 	return b
 }
@@ -165,7 +165,7 @@ func readSessions(s *op.Stream) sessionTable {
 		one := &clientSession{client: s.String(maxClientIDLen), highestSeq: s.Uvarint(), lastUsed: readTime(s)}
 		for k := s.Count(dedupWindow); k > 0 && s.Err() == nil; k-- {
 			seq := s.Uvarint()
-			r := op.Read(s.Bytes(maxCachedResultSize + 64))
+			r := op.NewReader(s.Bytes(maxCachedResultSize + 64))
 			result := r.Result()
 			if !r.Done() || seq == 0 || seq > one.highestSeq || seq+dedupWindow <= one.highestSeq {
 				s.Fail(op.ErrCorrupt)

@@ -4,12 +4,12 @@ import "time"
 
 // Stats holds a group's raft status and counters.
 type Stats struct {
-	Leader  string
-	Term    uint64
-	Leading bool
-	State   string // Follower, Candidate, Leader or Shutdown
-	Voters  []string
-	Others  []string
+	Leader    string
+	Term      uint64
+	Leading   bool
+	State     string // Follower, Candidate, Leader or Shutdown
+	Voters    []string
+	Nonvoters []string
 
 	Applied     uint64        // index of the last entry applied on this node
 	Committed   uint64        // index of the last entry known to be committed
@@ -37,7 +37,7 @@ func (g *Group) Stats() Stats {
 		Reads:     g.reads.ops.Load(), ReadRounds: g.readRounds.Load(), Ticks: g.ticks.Load(), LateHeartbeats: g.lateHeartbeats.Load(),
 	}
 	s.Term, s.Leading = g.Leading()
-	s.Voters, s.Others = g.Members()
+	s.Voters, s.Nonvoters = g.Members()
 	if s.Batches > 0 {
 		s.OpsPerBatch = float64(s.Ops) / float64(s.Batches)
 	}

@@ -168,7 +168,7 @@ func TestGroupRecoversStateAfterRestart(t *testing.T) {
 		t.Run(fmt.Sprintf("wal=%v", wal), func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "cache")
 			open := func(boot uint64) (*Group, func()) {
-				g, err := Open(Options{Name: "cache", ID: "n1", Boot: boot, Dir: dir, WAL: wal, Timeout: 100 * time.Millisecond, Table: cache.New(), SnapshotEvery: 50})
+				g, err := Open(Options{Name: "cache", ID: "n1", Incarnation: boot, Dir: dir, WAL: wal, Timeout: 100 * time.Millisecond, StateMachine: cache.New(), SnapshotEvery: 50})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -212,7 +212,7 @@ func TestGroupRecoversStateAfterRestart(t *testing.T) {
 				}
 				stop()
 			}
-			other, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, WAL: !wal, Table: cache.New()})
+			other, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, WAL: !wal, StateMachine: cache.New()})
 			if err == nil {
 				other.Close()
 			}
@@ -225,11 +225,11 @@ func TestGroupRecoversStateAfterRestart(t *testing.T) {
 
 func TestOpenFailsWhenDirectoryIsInUse(t *testing.T) {
 	dir := t.TempDir()
-	g, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, Table: cache.New()})
+	g, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, StateMachine: cache.New()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, Table: cache.New()}); err == nil {
+	if _, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, StateMachine: cache.New()}); err == nil {
 		t.Error("the same directory was opened twice")
 	}
 	if err := g.Close(); err != nil {

@@ -14,7 +14,7 @@ import (
 // long a dial may take, and closes all connections on shutdown so that no raft goroutine stays blocked in a read.
 type raftStreamLayer struct {
 	id      string
-	streams Streams
+	streams StreamLayer
 	timeout time.Duration
 	in      chan net.Conn
 	closed  chan struct{}
@@ -24,7 +24,7 @@ type raftStreamLayer struct {
 	conns map[*trackedConn]struct{} // nil after Close
 }
 
-func newRaftStreamLayer(id string, s Streams, timeout time.Duration) *raftStreamLayer {
+func newRaftStreamLayer(id string, s StreamLayer, timeout time.Duration) *raftStreamLayer {
 	l := &raftStreamLayer{
 		id: id, streams: s, timeout: timeout, in: make(chan net.Conn), closed: make(chan struct{}),
 		conns: map[*trackedConn]struct{}{},

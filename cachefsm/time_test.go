@@ -106,7 +106,7 @@ func TestApplyIgnoresLocalClock(t *testing.T) {
 			for n := range 500 {
 				at := time.Duration(n) * 50 * time.Millisecond
 				life := time.Duration(n%90) * time.Second
-				m.apply(uint64(n+2), at, chunkOf("a", uint64(n+1), cache.Math("c", fmt.Sprint(n%120), cache.Kind(n%4), int64(n), life)))
+				m.apply(uint64(n+2), at, chunkOf("a", uint64(n+1), cache.Math("c", fmt.Sprint(n%120), cache.MathOp(n%4), int64(n), life)))
 			}
 			states[i] = snapshotOf(t, m)
 			time.Sleep(time.Hour)

@@ -40,11 +40,11 @@ import (
 
 // ExitCounts counts a daemon's exits by cause: exit code 0, another exit code, or a signal. The counts restart at zero
 // after an upgrade.
-type Exits struct{ Good, Failed, Killed uint64 }
+type ExitCounts struct{ Succeeded, Failed, Killed uint64 }
 
 // record counts the exits that happened between two status reports. Each restart implies one exit, and so does a state
 // in which the daemon is no longer running.
-func (e *Exits) record(before, after Status) {
+func (e *ExitCounts) record(before, after Status) {
 	exitCount := func(s Status) int {
 		if s.LastExit != "" && (s.State == Backoff || s.State == Stopped || s.State == Failed) {
 			return s.Restarts + 1
@@ -54,7 +54,7 @@ func (e *Exits) record(before, after Status) {
 	n := uint64(max(exitCount(after)-exitCount(before), 0))
 	switch {
 	case after.LastExit == protocol.ExitSuccess:
-		e.Good += n
+		e.Succeeded += n
 	case strings.HasPrefix(after.LastExit, protocol.ExitSignalPrefix):
 		e.Killed += n
 	default:
@@ -72,7 +72,7 @@ type Status struct {
 	Isolated      bool      // runs in a PID namespace, where it sees a different PID
 	Since         time.Time // when the daemon entered State
 	Restarts      int
-	Exits         Exits
+	Exits         ExitCounts
 	LastExit      string   // for example "exit status 1" or "signal: killed"
 	LastLines     []string // most recent lines of output
 }

@@ -36,7 +36,7 @@ func TestLineRingKeepsLastLines(t *testing.T) {
 
 // Each exit is counted once, even if the daemon was restarted between two reports.
 func TestExitCountsRecordEachExitOnce(t *testing.T) {
-	var e Exits
+	var e ExitCounts
 	last := Status{State: Starting}
 	for _, now := range []Status{
 		{State: Running},
@@ -50,14 +50,14 @@ func TestExitCountsRecordEachExitOnce(t *testing.T) {
 		e.record(last, now)
 		last = now
 	}
-	if want := (Exits{Good: 1, Failed: 1, Killed: 2}); e != want {
+	if want := (ExitCounts{Succeeded: 1, Failed: 1, Killed: 2}); e != want {
 		t.Errorf("exit counts = %+v, want %+v", e, want)
 	}
 }
 
 func TestShellQuote(t *testing.T) {
 	for word, want := range map[string]string{"/tmp/a-b_c.1": "/tmp/a-b_c.1", "a b": "'a b'", "it's": `'it'\''s'`, "": "''", "$x": "'$x'", "%": "'%'"} {
-		if got := Quote(word); got != want {
+		if got := ShellQuote(word); got != want {
 			t.Errorf("ShellQuote(%q) = %s, want %s", word, got, want)
 		}
 	}

@@ -20,7 +20,7 @@ func Example() {
 		log.Error("failed to clean up after the previous run", "err", err)
 		return
 	}
-	guardian, err := daemons.Start(daemons.Charge{
+	guardian, err := daemons.Start(daemons.Spec{
 		Legion: "blue", Epoch: 7, Node: "n1",
 		Daemons:   []daemons.Daemon{{Name: "memcached", Command: "memcached -p 11211"}},
 		LordHooks: []string{"ip address add 192.0.2.1/24 dev eth0"}, UnlordHooks: []string{"ip address del 192.0.2.1/24 dev eth0"},

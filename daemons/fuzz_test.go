@@ -45,7 +45,7 @@ func FuzzStateFile(f *testing.F) {
 }
 
 func FuzzParseHandoffState(f *testing.F) {
-	c := Charge{Legion: "blue", Epoch: 7, Daemons: []Daemon{{Name: "d", Command: "sleep 1"}}, Env: []string{"A=b"}}
+	c := Spec{Legion: "blue", Epoch: 7, Daemons: []Daemon{{Name: "d", Command: "sleep 1"}}, Env: []string{"A=b"}}
 	g := newHandle(c, startOptions{}, slog.New(slog.DiscardHandler))
 	g.bufferLine(protocol.Message{Kind: protocol.KindLine, Source: "d", Text: "a line"})
 	g.handoff.unparsed, g.handoff.unsent = []byte("rest"), []byte("unsent")
@@ -54,7 +54,7 @@ func FuzzParseHandoffState(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Add(state)
-	g.spec.Daemons[0].Manner = Manner{Dir: "/x", As: &syscall.Credential{Uid: 1}}
+	g.spec.Daemons[0].ProcAttr = ProcAttr{Dir: "/x", Credential: &syscall.Credential{Uid: 1}}
 	if state, err = g.encodeHandoffState(); err != nil {
 		f.Fatal(err)
 	}

@@ -65,7 +65,7 @@ func TestGracefulStopSignalsDaemonsAndRunsHooksOnce(t *testing.T) {
 		if got := strings.Join(f.lines("stopped"), " "); got != "blue:7:n1:" {
 			t.Errorf("the daemon with a signal of its own wrote %q, want legion, epoch and node, and no token", got)
 		}
-		if got := g.Outcome(); got != (End{Undone: true}) {
+		if got := g.Outcome(); got != (GuardianResult{Undone: true}) {
 			t.Errorf("Outcome = %+v", got)
 		}
 		for _, s := range g.Status() {
@@ -91,7 +91,7 @@ func TestSlowStopCompletesWhileLeaseIsRenewed(t *testing.T) {
 }
 
 // slowStopSpec returns a Spec whose daemon needs more than one lease to stop.
-func (f *fixture) slowStopSpec() Charge {
+func (f *fixture) slowStopSpec() Spec {
 	c := f.leasedSpec(fmt.Sprintf("trap 'sleep 8.5; echo clean >> %s; exit' TERM; echo up >> %s; while :; do sleep 0.05; done", f.path("clean"), f.path("up")))
 	c.Timing.StopGrace = longTimeout
 	c.Daemons[0].StopGrace = longTimeout
@@ -107,8 +107,8 @@ func TestSlowStopIsKilledWithoutRenewals(t *testing.T) {
 	since := awaitRenewed(t, g, "up", func() bool { return len(f.lines("up")) == 1 })
 	g.Stop(0)
 	awaitClosed(t, "down", g.Down(), longTimeout)
-	if now := (clock.System{}).Now(); now.Longest(since) >= testTiming.Lease || len(f.lines("clean")) > 0 || len(f.liveProcesses()) > 0 {
-		t.Errorf("down %v after the renewal, %d live", now.Longest(since), len(f.liveProcesses()))
+	if now := (clock.System{}).Now(); now.MaxSince(since) >= testTiming.Lease || len(f.lines("clean")) > 0 || len(f.liveProcesses()) > 0 {
+		t.Errorf("down %v after the renewal, %d live", now.MaxSince(since), len(f.liveProcesses()))
 	}
 }
 
@@ -123,7 +123,7 @@ func TestGuardianStopsGracefullyOnSIGTERM(t *testing.T) {
 	g.process.Signal(unix.SIGHUP) // ignored
 	g.process.Signal(unix.SIGTERM)
 	awaitClosed(t, "down", g.Down(), longTimeout)
-	if got := g.Outcome(); got != (End{Undone: true}) || g.Reason() != "stop" || len(f.lines("undone")) != 1 {
+	if got := g.Outcome(); got != (GuardianResult{Undone: true}) || g.Reason() != "stop" || len(f.lines("undone")) != 1 {
 		t.Errorf("Outcome = %+v, reason %q, undone %d times", got, g.Reason(), len(f.lines("undone")))
 	}
 }
@@ -342,7 +342,7 @@ func TestFailedLordHookRunsUnlordHooksAndNoDaemon(t *testing.T) {
 			g := f.startGuardian(c, startOptions{}, testLog(t))
 			awaitClosed(t, "ended", g.Ended(), longTimeout)
 			awaitClosed(t, "down", g.Down(), longTimeout)
-			if got := g.Outcome(); got != (End{HookFailed: true, Undone: true}) {
+			if got := g.Outcome(); got != (GuardianResult{HookFailed: true, Undone: true}) {
 				t.Errorf("Outcome = %+v, want a failed hook, undone", got)
 			}
 			if got := strings.Join(f.lines("hooks"), " "); got != "undone" {
@@ -403,8 +403,8 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		since := awaitRenewed(t, g, "heartbeats", func() bool { return p.last(t) > 0 })
 		awaitClosed(t, "ended", g.Ended(), longTimeout)
 		end := since.Boot + testTiming.Lease
-		if now := (clock.System{}).Now(); now.Longest(since) < testTiming.Lease-testTiming.Soft {
-			t.Errorf("ended %v after the renewal, before the soft deadline", now.Longest(since))
+		if now := (clock.System{}).Now(); now.MaxSince(since) < testTiming.Lease-testTiming.Soft {
+			t.Errorf("ended %v after the renewal, before the soft deadline", now.MaxSince(since))
 		}
 		stop := make(chan struct{})
 		renewed := make(chan struct{})
@@ -574,14 +574,14 @@ func TestNoDaemonStartsAfterLeaseExpiry(t *testing.T) {
 
 func TestStartRejectsInvalidSpec(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(c *Charge){
-		"empty command":       func(c *Charge) { c.Daemons[0].Command = " " },
-		"NUL in a hook":       func(c *Charge) { c.LordHooks = []string{"a\x00b"} },
-		"inconsistent timing": func(c *Charge) { c.Timing.Soft = c.Timing.Lease },
-		"long ticket":         func(c *Charge) { c.Ticket = make([]byte, 1<<16) },
-		"too many daemons":    func(c *Charge) { c.Daemons = make([]Daemon, protocol.MaxDaemons+1) },
-		"state directory":     func(c *Charge) { c.StateDir = "/dev/null/x" },
-		"environment":         func(c *Charge) { c.Env = []string{strings.Repeat("x", protocol.MaxFrameSize)} },
+	for name, change := range map[string]func(c *Spec){
+		"empty command":       func(c *Spec) { c.Daemons[0].Command = " " },
+		"NUL in a hook":       func(c *Spec) { c.LordHooks = []string{"a\x00b"} },
+		"inconsistent timing": func(c *Spec) { c.Timing.Soft = c.Timing.Lease },
+		"long ticket":         func(c *Spec) { c.Ticket = make([]byte, 1<<16) },
+		"too many daemons":    func(c *Spec) { c.Daemons = make([]Daemon, protocol.MaxDaemons+1) },
+		"state directory":     func(c *Spec) { c.StateDir = "/dev/null/x" },
+		"environment":         func(c *Spec) { c.Env = []string{strings.Repeat("x", protocol.MaxFrameSize)} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -600,7 +600,7 @@ func TestStartRejectsInvalidSpec(t *testing.T) {
 }
 
 func TestGuardianMemoryStaysSmall(t *testing.T) {
-	testenv.Program(t, "go")
+	testenv.RequireProgram(t, "go")
 	bin := t.TempDir() + "/tiny"
 	if out, err := exec.Command("go", "build", "-o", bin, "./testdata/tiny").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -671,7 +671,7 @@ func TestNodeKillsPausedGuardian(t *testing.T) {
 	g.process.Signal(unix.SIGSTOP)
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	if !strings.Contains(log.String(), "killing guardian and all its processes") {
-		t.Errorf("the guardian died %v after the last renewal, and the node had not killed it:\n%s", clock.System{}.Now().Longest(last), log.String())
+		t.Errorf("the guardian died %v after the last renewal, and the node had not killed it:\n%s", clock.System{}.Now().MaxSince(last), log.String())
 	}
 	if left := f.liveProcesses(); len(left) != 0 {
 		t.Errorf("%d processes are still alive", len(left))

@@ -17,7 +17,7 @@ import (
 // Guardian is the node's handle on a guardian process. Its methods are safe for concurrent use, and none of them waits
 // for the guardian to respond. All goroutines of the handle have finished when Down is closed.
 type Guardian struct {
-	spec               Charge
+	spec               Spec
 	opt                startOptions
 	log                *slog.Logger
 	clock              clock.Clock
@@ -41,10 +41,10 @@ type Guardian struct {
 	unsent       []protocol.Message
 	status       []Status
 	output       map[string]*lineRing
-	jobs         map[uint64]chan Outcome // pending results by job ID; nil once no more results can arrive
+	jobs         map[uint64]chan JobResult // pending results by job ID; nil once no more results can arrive
 	changed      chan struct{}
 	reason       deadline.Reason
-	result       End
+	result       GuardianResult
 	reportedDown bool
 	killNow      bool
 	stopDeadline time.Time // when a graceful stop is escalated to Kill
@@ -103,7 +103,7 @@ func (g *Guardian) Ended() <-chan struct{} { return g.ended }
 func (g *Guardian) Down() <-chan struct{} { return g.down }
 
 // Outcome returns the result of the shutdown. It is valid once Down is closed.
-func (g *Guardian) Outcome() End {
+func (g *Guardian) Outcome() GuardianResult {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.result

@@ -23,9 +23,9 @@ import (
 // Handoff carries a guardian from the previous binary to the new one during an in-place upgrade. The node keeps its PID
 // across exec, so the guardian remains its child and is unaffected.
 type Handoff struct {
-	State   []byte   // opaque input for Adopt; secret, because it contains the release ticket
-	Control *os.File // control socket; when its last copy is closed, the guardian assumes that the node died
-	Jobs    bool     // false for older guardians, which treat a job message as a protocol error
+	State        []byte   // opaque input for Adopt; secret, because it contains the release ticket
+	Control      *os.File // control socket; when its last copy is closed, the guardian assumes that the node died
+	SupportsJobs bool     // false for older guardians, which treat a job message as a protocol error
 }
 
 var (
@@ -50,7 +50,7 @@ var longAgo = time.Unix(1, 0)
 // Detach gives up this handle so that the new binary can adopt the guardian after an upgrade. The guardian is not
 // notified, and neither Ended nor Down is closed. If the guardian is already shutting down, Detach returns an error and
 // changes nothing.
-func (g *Guardian) Leave() (*Handoff, error) {
+func (g *Guardian) Detach() (*Handoff, error) {
 	p := &g.handoff
 	g.mu.Lock()
 	ending := g.reason != 0 || !g.stopDeadline.IsZero() || g.killNow
@@ -173,7 +173,7 @@ func (g *Guardian) encodeHandoffState() ([]byte, error) {
 	for _, s := range g.status {
 		e.lines = append(e.lines, g.lastLines(s.Name, protocol.TailLines))
 	}
-	c := protocol.Codec{Buf: []byte{protocol.Version}, OmitProcAttr: !slices.ContainsFunc(g.spec.Daemons, func(d Daemon) bool { return !d.Manner.IsZero() })}
+	c := protocol.Codec{Buf: []byte{protocol.Version}, OmitProcAttr: !slices.ContainsFunc(g.spec.Daemons, func(d Daemon) bool { return !d.ProcAttr.IsZero() })}
 	if !c.OmitProcAttr {
 		c.Buf[0] = procAttrStateVersion
 	}
@@ -214,7 +214,7 @@ func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 	if err != nil {
 		return nil, fmt.Errorf("adopt guardian %d: %w", e.pid, err)
 	}
-	g.handoff.conn, g.supportsJobs = conn, h.Jobs
+	g.handoff.conn, g.supportsJobs = conn, h.SupportsJobs
 	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // may still have been unsent
 	go g.run(conn, e.unsent)                                                                 // closes down once everything has exited
 	return g, nil
@@ -272,7 +272,7 @@ func (g *Guardian) Legion() string { return g.spec.Legion }
 func (g *Guardian) Epoch() uint64 { return g.spec.Epoch }
 
 // MatchesSpec reports whether the guardian runs the same daemons and hooks as c.
-func (g *Guardian) Runs(c Charge) bool {
+func (g *Guardian) MatchesSpec(c Spec) bool {
 	if normalizeSpec(&c) != nil {
 		return false
 	}
@@ -280,8 +280,8 @@ func (g *Guardian) Runs(c Charge) bool {
 }
 
 // configFingerprint encodes the fields of c that come from the configuration file, for comparison.
-func configFingerprint(c *Charge) []byte {
-	o := protocol.Assignment{Spec: Charge{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout}}
+func configFingerprint(c *Spec) []byte {
+	o := protocol.Assignment{Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout}}
 	w := protocol.Codec{}
 	o.Transcode(&w)
 	return w.Buf
@@ -289,11 +289,11 @@ func configFingerprint(c *Charge) []byte {
 
 // InheritedChildren returns the PIDs of this process's children. Called before any child is started, it lists those
 // that the previous binary left at an in-place upgrade.
-func Inherited() []int { return proc.Children(os.Getpid()) }
+func InheritedChildren() []int { return proc.Children(os.Getpid()) }
 
 // ReapChildren waits for the given child processes to exit and reaps them. No other code may wait for them. It returns
 // when all are reaped or ctx is canceled.
-func Bury(ctx context.Context, children []int) {
+func ReapChildren(ctx context.Context, children []int) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for len(children) > 0 {

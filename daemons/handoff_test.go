@@ -29,7 +29,7 @@ type handoffChain struct {
 	log *slog.Logger
 }
 
-func (f *fixture) startHandoffChain(c Charge, opt startOptions) *handoffChain {
+func (f *fixture) startHandoffChain(c Spec, opt startOptions) *handoffChain {
 	f.t.Helper()
 	r := &handoffChain{f: f, log: testLog(f.t)}
 	var err error
@@ -46,7 +46,7 @@ func (f *fixture) startHandoffChain(c Charge, opt startOptions) *handoffChain {
 // detach does what the previous binary does in an upgrade.
 func (r *handoffChain) detach() *Handoff {
 	r.f.t.Helper()
-	h, err := r.Leave()
+	h, err := r.Detach()
 	if err != nil {
 		r.f.t.Fatal(err)
 	}
@@ -116,7 +116,7 @@ func TestGuardianSurvivesRepeatedUpgrades(t *testing.T) {
 		}
 		r.Stop(0)
 		awaitRenewed(t, r.Guardian, "down", func() bool { return isClosed(r.Down()) })
-		if got := r.Outcome(); got != (End{Undone: true}) || r.Reason() != "stop" || len(f.lines("undone")) != 1 {
+		if got := r.Outcome(); got != (GuardianResult{Undone: true}) || r.Reason() != "stop" || len(f.lines("undone")) != 1 {
 			t.Errorf("Outcome = %+v, %q, undone %d times; want one graceful stop", got, r.Reason(), len(f.lines("undone")))
 		}
 		if left, _ := filepath.Glob(filepath.Join(c.StateDir, "*")); len(left) != 0 {
@@ -137,7 +137,7 @@ func TestUnadoptedGuardianShutsDown(t *testing.T) {
 	h := r.detach()
 	children := []int{r.PID()}
 	h.Control.Close()
-	Bury(t.Context(), children) // no handle is left to reap it
+	ReapChildren(t.Context(), children) // no handle is left to reap it
 	f.awaitNone(0)
 	if len(f.lines("undone")) != 1 {
 		t.Errorf("undone %d times, want once", len(f.lines("undone")))
@@ -160,7 +160,7 @@ func TestAdoptCleansUpGuardianKilledDuringUpgrade(t *testing.T) {
 	r.adopt(h)
 	awaitClosed(t, "ended", r.Ended(), longTimeout)
 	awaitClosed(t, "down", r.Down(), longTimeout)
-	if n := len(f.liveProcesses()); n != 0 || r.Reason() != "guardian lost" || r.Outcome() != (End{Undone: true}) || len(f.lines("undone")) != 1 {
+	if n := len(f.liveProcesses()); n != 0 || r.Reason() != "guardian lost" || r.Outcome() != (GuardianResult{Undone: true}) || len(f.lines("undone")) != 1 {
 		t.Errorf("%d alive, reason %q, outcome %+v, undone %v; want all killed and undone", n, r.Reason(), r.Outcome(), f.lines("undone"))
 	}
 }
@@ -204,11 +204,11 @@ func TestStoppingGuardianCannotBeDetached(t *testing.T) {
 	g := f.startGuardian(f.spec("trap 'sleep 0.5; exit' TERM; while :; do sleep 0.05; done"), startOptions{}, testLog(t))
 	f.awaitRunning("while", 1)
 	g.Stop(0)
-	if h, err := g.Leave(); err == nil {
+	if h, err := g.Detach(); err == nil {
 		t.Errorf("Detach of a stopping guardian = %v, want an error", h)
 	}
 	awaitClosed(t, "down", g.Down(), longTimeout)
-	if _, err := g.Leave(); err == nil {
+	if _, err := g.Detach(); err == nil {
 		t.Error("Detach succeeded after the guardian exited")
 	}
 }
@@ -318,7 +318,7 @@ func TestSupervisorKeepsUnchangedDaemonsAcrossUpgrade(t *testing.T) {
 	stays, changes, goes := Daemon{Name: "stays", Command: "sleep 1000"}, Daemon{Name: "changes", Command: "sleep 1000"}, Daemon{Name: "goes", Command: "sleep 1000"}
 	first, stop := run(nil, stays, changes, goes)
 	before := pids(first)
-	first.Keep()
+	first.PrepareHandoff()
 	stop()
 	var guardians []*Guardian
 	for _, h := range first.Handoffs() {
@@ -359,8 +359,8 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 	s := NewSupervisor(all, "n1", 1, f.path("state"), "", testLog(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	s.Turns(func(_ context.Context, d Daemon, stop func()) error {
-		s.Keep()
+	s.SetRestartWrapper(func(_ context.Context, d Daemon, stop func()) error {
+		s.PrepareHandoff()
 		cancel()
 		await(t, "both guardians detached", longTimeout, func() bool { return len(s.Handoffs()) == 2 })
 		stop()
@@ -371,7 +371,7 @@ func TestSupervisorDetachesDuringRollingRestart(t *testing.T) {
 	await(t, "both run", longTimeout, func() bool {
 		return len(s.Status()) == 2 && !slices.ContainsFunc(s.Status(), func(d Status) bool { return d.State != Running })
 	})
-	if err := s.Exchange(ctx, "a"); !errors.Is(err, context.Canceled) {
+	if err := s.RollingRestart(ctx, "a"); !errors.Is(err, context.Canceled) {
 		t.Errorf("RollingRestart = %v, want context.Canceled", err)
 	}
 	if err := <-done; err != nil {

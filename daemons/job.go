@@ -17,12 +17,12 @@ var (
 	// ErrNotLord means that a legion's job did not run, or was stopped, because this node is not the lord.
 	ErrNotLord = errors.New("daemons: this node is not the legion's lord")
 	// ErrDeferredToNextLord wraps ErrNotLord for a job that never started, so the next lord may run it.
-	ErrNextLord = fmt.Errorf("%w, so the job was not started", ErrNotLord)
+	ErrDeferredToNextLord = fmt.Errorf("%w, so the job was not started", ErrNotLord)
 	// ErrUpgrading means that a job was not started because an in-place upgrade is in progress. The new binary may run
 	// it.
-	ErrNotBegun = errors.New("daemons: job not started because the node is upgrading or reloading")
+	ErrUpgrading = errors.New("daemons: job not started because the node is upgrading or reloading")
 	// ErrStillRunning means that a job continues across an in-place upgrade. The new binary logs its result.
-	ErrGoesOn = errors.New("daemons: job is still running while the node upgrades or reloads")
+	ErrStillRunning = errors.New("daemons: job is still running while the node upgrades or reloads")
 
 	errJobInterrupted  = errors.New("daemons: job was interrupted")
 	errGuardianGone    = errors.New("daemons: the job's guardian exited before reporting a result")
@@ -32,8 +32,8 @@ var (
 
 // JobRunner runs one-off commands. A legion's job runs under the guardian of the current epoch, so it is stopped with
 // the lease and before the next lord starts. Every other job gets its own guardian. Run is safe for concurrent use.
-type Runner struct {
-	spec         Charge
+type JobRunner struct {
+	spec         Spec
 	binary       string
 	lordGuardian func(legion string) *Guardian
 	log          *slog.Logger
@@ -48,22 +48,22 @@ type Runner struct {
 // NewJobRunner returns a JobRunner. It takes the node name, incarnation, state directory, environment and stop grace
 // from c. lordGuardian must return the guardian of a legion's current epoch, or nil if this node is not that legion's
 // lord.
-func NewRunner(c Charge, binary string, lordGuardian func(legion string) *Guardian, log *slog.Logger) *Runner {
-	own := Charge{
-		Node: c.Node, Boot: c.Boot, StateDir: c.StateDir, Env: c.Env, Forever: true,
+func NewJobRunner(c Spec, binary string, lordGuardian func(legion string) *Guardian, log *slog.Logger) *JobRunner {
+	own := Spec{
+		Node: c.Node, Incarnation: c.Incarnation, StateDir: c.StateDir, Env: c.Env, Forever: true,
 		Timing: Timing{Grace: nodeDeathGrace, StopGrace: c.Timing.StopGrace},
 	}
-	return &Runner{spec: own, binary: binary, lordGuardian: lordGuardian, log: log}
+	return &JobRunner{spec: own, binary: binary, lordGuardian: lordGuardian, log: log}
 }
 
 // Run runs j and returns once all of its processes have exited. If ctx is canceled, the job gets SIGTERM, and SIGKILL
 // after the stop grace.
-func (r *Runner) Run(ctx context.Context, j Job) Outcome {
+func (r *JobRunner) Run(ctx context.Context, j Job) JobResult {
 	if r.detachOnExit.Load() {
-		return notStarted(ErrNotBegun)
+		return notStarted(ErrUpgrading)
 	}
 	if j.Legion != "" && ctx.Err() != nil {
-		return notStarted(ErrNextLord)
+		return notStarted(ErrDeferredToNextLord)
 	}
 	if err := errors.Join(ctx.Err(), validateJob(&j)); err != nil {
 		return notStarted(err)
@@ -76,17 +76,17 @@ func (r *Runner) Run(ctx context.Context, j Job) Outcome {
 		return notStarted(err)
 	}
 	o := r.runUnder(ctx, g, j)
-	if !errors.Is(o.Err, ErrGoesOn) {
+	if !errors.Is(o.Err, ErrStillRunning) {
 		<-g.Down()
 	}
 	return o
 }
 
-func (r *Runner) runAsLord(ctx context.Context, j Job) Outcome {
+func (r *JobRunner) runAsLord(ctx context.Context, j Job) JobResult {
 	g := r.lordGuardian(j.Legion)
 	switch {
 	case g == nil:
-		return notStarted(ErrNextLord)
+		return notStarted(ErrDeferredToNextLord)
 	case !g.supportsJobs:
 		return notStarted(errJobsUnsupported)
 	}
@@ -98,7 +98,7 @@ func (r *Runner) runAsLord(ctx context.Context, j Job) Outcome {
 }
 
 // runUnder submits j to the guardian g and waits for the result.
-func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
+func (r *JobRunner) runUnder(ctx context.Context, g *Guardian, j Job) JobResult {
 	id := rand.Uint64() // random, to avoid the IDs of jobs that the previous binary started
 	result := g.submitJob(id, j)
 	select {
@@ -107,7 +107,7 @@ func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
 	case <-ctx.Done():
 	}
 	if r.detachOnExit.Load() && (j.Legion != "" || r.detach(g)) {
-		return Outcome{Code: -1, Err: ErrGoesOn}
+		return JobResult{Code: -1, Err: ErrStillRunning}
 	}
 	if j.Legion == "" {
 		g.Stop(0) // also kills a paused guardian; for a legion's guardian the lease does that
@@ -121,7 +121,7 @@ func (r *Runner) runUnder(ctx context.Context, g *Guardian, j Job) Outcome {
 	return o
 }
 
-func notStarted(err error) Outcome { return Outcome{Code: -1, Err: err} }
+func notStarted(err error) JobResult { return JobResult{Code: -1, Err: err} }
 
 // validateJob rejects a job that cannot be sent to a guardian or executed.
 func validateJob(j *Job) error {
@@ -133,15 +133,15 @@ func validateJob(j *Job) error {
 }
 
 // Adopt takes ownership of a job's guardian that the previous binary started. Call it before Serve.
-func (r *Runner) Adopt(g *Guardian) { r.adopted = append(r.adopted, g) }
+func (r *JobRunner) Adopt(g *Guardian) { r.adopted = append(r.adopted, g) }
 
 // PrepareHandoff prepares for an in-place upgrade: no new job is started, and running jobs continue when their contexts
 // are canceled. Handoffs then returns their guardians. A legion's jobs are handed off with the legion's guardian.
-func (r *Runner) Keep() { r.detachOnExit.Store(true) }
+func (r *JobRunner) PrepareHandoff() { r.detachOnExit.Store(true) }
 
 // Handoffs returns the detached guardians. The list is complete once Serve and all calls of Run have returned after
 // PrepareHandoff.
-func (r *Runner) Handoffs() []*Handoff {
+func (r *JobRunner) Handoffs() []*Handoff {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.handoffs
@@ -149,7 +149,7 @@ func (r *Runner) Handoffs() []*Handoff {
 
 // Serve blocks until ctx is canceled. It then stops the adopted jobs, or detaches them after PrepareHandoff. Other jobs
 // are controlled by the context passed to Run.
-func (r *Runner) Serve(ctx context.Context, ready func()) error {
+func (r *JobRunner) Serve(ctx context.Context, ready func()) error {
 	ready()
 	<-ctx.Done()
 	var stopped []*Guardian
@@ -166,8 +166,8 @@ func (r *Runner) Serve(ctx context.Context, ready func()) error {
 }
 
 // detach detaches g and records its handoff. It returns false if g is already shutting down.
-func (r *Runner) detach(g *Guardian) bool {
-	h, err := g.Leave()
+func (r *JobRunner) detach(g *Guardian) bool {
+	h, err := g.Detach()
 	if err != nil {
 		return false
 	}
@@ -178,11 +178,11 @@ func (r *Runner) detach(g *Guardian) bool {
 }
 
 // SupportsJobs reports whether the guardian can run jobs. One that an older binary started may not.
-func (g *Guardian) TakesJobs() bool { return g.supportsJobs }
+func (g *Guardian) SupportsJobs() bool { return g.supportsJobs }
 
 // submitJob sends a job to the guardian. The returned channel receives exactly one result.
-func (g *Guardian) submitJob(id uint64, j Job) <-chan Outcome {
-	result := make(chan Outcome, 1)
+func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
+	result := make(chan JobResult, 1)
 	g.mu.Lock()
 	accepting := g.jobs != nil
 	if accepting {
@@ -190,7 +190,7 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan Outcome {
 	}
 	g.mu.Unlock()
 	if !accepting && j.Legion != "" {
-		result <- notStarted(ErrNextLord)
+		result <- notStarted(ErrDeferredToNextLord)
 		return result
 	}
 	if !accepting {
@@ -213,12 +213,12 @@ func (g *Guardian) deliverJobResult(m protocol.Message) {
 	case protocol.JobInterrupted:
 		o.Err = errJobInterrupted
 	case protocol.JobNotStarted:
-		o.Err = ErrNextLord
+		o.Err = ErrDeferredToNextLord
 	default:
 		o.Err = errors.New("daemons: " + m.Text)
 	}
 	if result == nil {
-		g.log.Info("command started before the upgrade or reload has exited", "command", m.Source, "result", o.String(), "duration", o.Took)
+		g.log.Info("command started before the upgrade or reload has exited", "command", m.Source, "result", o.String(), "duration", o.Duration)
 		return
 	}
 	result <- o
@@ -231,6 +231,6 @@ func (g *Guardian) failPendingJobs(err error) {
 	g.jobs = nil
 	g.mu.Unlock()
 	for _, result := range jobs {
-		result <- Outcome{Code: -1, Err: err}
+		result <- JobResult{Code: -1, Err: err}
 	}
 }

@@ -24,29 +24,29 @@ import (
 const ignoreSIGTERM = "trap '' TERM; while :; do sleep 0.05; done"
 
 // runner returns a job runner that runs legion jobs under the guardian lord.
-func (f *fixture) runner(lord *Guardian) *Runner {
-	return NewRunner(f.spec(), "", func(string) *Guardian { return lord }, testLog(f.t))
+func (f *fixture) runner(lord *Guardian) *JobRunner {
+	return NewJobRunner(f.spec(), "", func(string) *Guardian { return lord }, testLog(f.t))
 }
 
 func TestJobResults(t *testing.T) {
 	for name, tt := range map[string]struct {
 		job  Job
-		want Outcome
+		want JobResult
 	}{
 		"output and environment": {
 			Job{Command: "echo $COHORT_NODE $WHAT; echo second >&2", Env: []string{"WHAT=a b"}},
-			Outcome{Tail: []string{"n1 a b", "second"}},
+			JobResult{Tail: []string{"n1 a b", "second"}},
 		},
 		"more output than is kept": {
 			Job{Command: "seq 1 100000"},
-			Outcome{Tail: strings.Fields("99981 99982 99983 99984 99985 99986 99987 99988 99989 99990 99991 99992 99993 99994 99995 99996 99997 99998 99999 100000")},
+			JobResult{Tail: strings.Fields("99981 99982 99983 99984 99985 99986 99987 99988 99989 99990 99991 99992 99993 99994 99995 99996 99997 99998 99999 100000")},
 		},
-		"a failure":         {Job{Command: "exit 3"}, Outcome{Code: 3}},
-		"a signal":          {Job{Command: "kill -USR1 $$"}, Outcome{Code: -1, Signal: unix.SIGUSR1}},
-		"no such program":   {Job{Command: "/nowhere/at/all 2>/dev/null"}, Outcome{Code: 127}},
-		"timeout":           {Job{Command: "exec sleep 1000", Limit: 50 * time.Millisecond}, Outcome{Code: -1, Signal: unix.SIGTERM, Limited: true}},
-		"ignores SIGTERM":   {Job{Command: ignoreSIGTERM, Limit: 2 * time.Second}, Outcome{Code: -1, Signal: unix.SIGKILL, Limited: true}},
-		"no command at all": {Job{Command: " "}, Outcome{Code: -1, Err: errInvalidCommand}},
+		"a failure":         {Job{Command: "exit 3"}, JobResult{Code: 3}},
+		"a signal":          {Job{Command: "kill -USR1 $$"}, JobResult{Code: -1, Signal: unix.SIGUSR1}},
+		"no such program":   {Job{Command: "/nowhere/at/all 2>/dev/null"}, JobResult{Code: 127}},
+		"timeout":           {Job{Command: "exec sleep 1000", Timeout: 50 * time.Millisecond}, JobResult{Code: -1, Signal: unix.SIGTERM, TimedOut: true}},
+		"ignores SIGTERM":   {Job{Command: ignoreSIGTERM, Timeout: 2 * time.Second}, JobResult{Code: -1, Signal: unix.SIGKILL, TimedOut: true}},
+		"no command at all": {Job{Command: " "}, JobResult{Code: -1, Err: errInvalidCommand}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -56,7 +56,7 @@ func TestJobResults(t *testing.T) {
 			if left := f.liveProcesses(); len(left) > 0 {
 				t.Errorf("%d processes are still alive", len(left))
 			}
-			if (got.Err != nil) != (tt.want.Err != nil) || got.Code != tt.want.Code || got.Signal != tt.want.Signal || got.Limited != tt.want.Limited {
+			if (got.Err != nil) != (tt.want.Err != nil) || got.Code != tt.want.Code || got.Signal != tt.want.Signal || got.TimedOut != tt.want.TimedOut {
 				t.Errorf("Run(%+v) = %+v, want %+v", tt.job, got, tt.want)
 			}
 			slices.Sort(got.Tail) // the order of stdout and stderr is undefined
@@ -94,7 +94,7 @@ func TestJobStopsWhenContextIsCanceled(t *testing.T) {
 	f := newFixture(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var o Outcome
+	var o JobResult
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		o = f.runner(nil).Run(ctx, Job{Name: "once", Command: "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"})
@@ -113,7 +113,7 @@ func TestJobIsKilledWhenItsGuardianIsPaused(t *testing.T) {
 	r := f.runner(nil)
 	r.spec.Timing.StopGrace = 100 * time.Millisecond
 	ctx, cancel := context.WithCancel(t.Context())
-	var o Outcome
+	var o JobResult
 	var wg sync.WaitGroup
 	wg.Go(func() { o = r.Run(ctx, Job{Name: "once", Command: "exec sleep 1000"}) })
 	f.awaitRunning("sleep 1000", 1)
@@ -132,7 +132,7 @@ func TestJobIsDeferredWhenLordHookFails(t *testing.T) {
 	c := f.spec("sleep 1000")
 	c.Legion, c.LordHooks = "blue", []string{"sleep 3; false"}
 	o := f.runner(f.startGuardian(c, startOptions{}, testLog(t))).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "echo >> " + f.path("ran")})
-	if !errors.Is(o.Err, ErrNextLord) || len(f.lines("ran")) > 0 {
+	if !errors.Is(o.Err, ErrDeferredToNextLord) || len(f.lines("ran")) > 0 {
 		t.Errorf("Run = %+v, want ErrDeferredToNextLord; job ran %d times", o, len(f.lines("ran")))
 	}
 }
@@ -165,15 +165,15 @@ func TestLegionJobRunsAfterHooksAndWithinLease(t *testing.T) {
 		c.LordHooks = []string{"sleep 0.3; echo hook >> " + f.path("order")}
 		g := f.startGuardian(c, opt, testLog(t))
 		r := f.runner(g)
-		var o Outcome
+		var o JobResult
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			o = r.Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "echo $COHORT_LEGION:$COHORT_EPOCH >> " + f.path("order") + "; trap '' TERM; " + p.command() + "; true"})
 		})
 		last := awaitRenewed(t, g, "heartbeats", func() bool { return p.last(t) > 0 })
 		wg.Wait()
-		if now := (clock.System{}).Now(); now.Longest(last) >= testTiming.Lease || p.last(t) >= last.Boot+testTiming.Lease {
-			t.Errorf("job was alive %v after the last renewal, lease is %v", now.Longest(last), testTiming.Lease)
+		if now := (clock.System{}).Now(); now.MaxSince(last) >= testTiming.Lease || p.last(t) >= last.Boot+testTiming.Lease {
+			t.Errorf("job was alive %v after the last renewal, lease is %v", now.MaxSince(last), testTiming.Lease)
 		}
 		if !errors.Is(o.Err, ErrNotLord) {
 			t.Errorf("Run = %+v, want ErrNotLord", o)
@@ -236,19 +236,19 @@ func TestJobSurvivesUpgrade(t *testing.T) {
 	r := f.runner(nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var o Outcome
+	var o JobResult
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		o = r.Run(ctx, Job{Name: "once", Command: "echo up >> " + f.path("up") + "; until test -e " + f.path("go") + "; do sleep 0.01; done; exit 4"})
 	})
 	await(t, "up", longTimeout, func() bool { return len(f.lines("up")) == 1 })
-	r.Keep()
+	r.PrepareHandoff()
 	cancel()
 	wg.Wait()
-	if !errors.Is(o.Err, ErrGoesOn) || len(r.Handoffs()) != 1 {
+	if !errors.Is(o.Err, ErrStillRunning) || len(r.Handoffs()) != 1 {
 		t.Fatalf("Run = %+v with %d handoffs, want ErrStillRunning and one handoff", o, len(r.Handoffs()))
 	}
-	if o := r.Run(t.Context(), Job{Name: "once", Command: "true"}); !errors.Is(o.Err, ErrNotBegun) {
+	if o := r.Run(t.Context(), Job{Name: "once", Command: "true"}); !errors.Is(o.Err, ErrUpgrading) {
 		t.Errorf("later Run = %+v, want ErrUpgrading", o)
 	}
 	var logged strings.Builder
@@ -283,7 +283,7 @@ func TestAdoptedJobStopsAtShutdown(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() { r.Run(ctx, Job{Name: "once", Command: ignoreSIGTERM}) })
 	f.awaitRunning("trap", 1)
-	r.Keep()
+	r.PrepareHandoff()
 	cancel()
 	wg.Wait()
 	g, err := Adopt(*r.Handoffs()[0], "", testLog(t))
@@ -309,7 +309,7 @@ func TestJobIsRejectedByGuardianWithoutJobSupport(t *testing.T) {
 	relay := f.startHandoffChain(c, startOptions{})
 	relay.awaitRunning()
 	h := relay.detach()
-	h.Jobs = false
+	h.SupportsJobs = false
 	relay.adopt(h)
 	if o := f.runner(relay.Guardian).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "true"}); !errors.Is(o.Err, errJobsUnsupported) {
 		t.Errorf("Run = %+v, want errJobsUnsupported", o)

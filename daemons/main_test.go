@@ -132,17 +132,17 @@ func newFixture(t *testing.T) *fixture {
 }
 
 // spec returns a Spec without a lease that runs commands as daemons d0, d1 and so on.
-func (f *fixture) spec(commands ...string) Charge {
-	c := Charge{Node: "n1", Forever: true, StateDir: filepath.Join(f.dir, "state"), Env: append(os.Environ(), f.envMarker), Timing: testTiming}
+func (f *fixture) spec(commands ...string) Spec {
+	c := Spec{Node: "n1", Forever: true, StateDir: filepath.Join(f.dir, "state"), Env: append(os.Environ(), f.envMarker), Timing: testTiming}
 	for i, command := range commands {
 		c.Daemons = append(c.Daemons, Daemon{Name: fmt.Sprintf("d%d", i), Command: command})
 	}
 	return c
 }
 
-func (f *fixture) leasedSpec(commands ...string) Charge {
+func (f *fixture) leasedSpec(commands ...string) Spec {
 	c := f.spec(commands...)
-	c.Legion, c.Epoch, c.Boot, c.Forever, c.Since = "blue", 7, 42, false, clock.System{}.Now()
+	c.Legion, c.Epoch, c.Incarnation, c.Forever, c.Since = "blue", 7, 42, false, clock.System{}.Now()
 	return c
 }
 
@@ -257,7 +257,7 @@ func awaitClosed(t *testing.T, what string, c <-chan struct{}, limit time.Durati
 }
 
 // startGuardian starts a guardian with the test process as its node.
-func (f *fixture) startGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
+func (f *fixture) startGuardian(c Spec, opt startOptions, log *slog.Logger) *Guardian {
 	f.t.Helper()
 	g, err := start(c, opt, log)
 	if err != nil {
@@ -312,7 +312,7 @@ func withAndWithoutCgroup(t *testing.T, test func(t *testing.T, opt startOptions
 
 // nodeConfig is the input that a test sends to nodeMain.
 type nodeConfig struct {
-	Spec     Charge
+	Spec     Spec
 	NoCgroup bool
 	Renew    time.Duration // renewal interval; 0 means never
 	Job      *Job          // run after the guardian has started
@@ -351,7 +351,7 @@ func nodeMain() {
 		fmt.Println("ended", g.Reason())
 	})
 	if o.Job != nil {
-		r := NewRunner(o.Spec, "", func(string) *Guardian { return g }, slog.New(slog.DiscardHandler))
+		r := NewJobRunner(o.Spec, "", func(string) *Guardian { return g }, slog.New(slog.DiscardHandler))
 		wg.Go(func() { fmt.Println("job", r.Run(context.Background(), *o.Job)) })
 	}
 	go func() {
@@ -382,7 +382,7 @@ type nodeProcess struct {
 	events   chan string
 }
 
-func (f *fixture) startNode(c Charge, noCgroup bool, renew time.Duration) *nodeProcess {
+func (f *fixture) startNode(c Spec, noCgroup bool, renew time.Duration) *nodeProcess {
 	f.t.Helper()
 	return f.startNodeWith(nodeConfig{Spec: c, NoCgroup: noCgroup, Renew: renew})
 }

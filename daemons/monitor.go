@@ -40,7 +40,7 @@ func (g *Guardian) run(conn *net.UnixConn, first []byte) {
 		g.failPendingJobs(errGuardianGone)
 		close(g.down)
 	default:
-		g.failPendingJobs(ErrGoesOn)
+		g.failPendingJobs(ErrStillRunning)
 		close(g.handoff.detached)
 	}
 }
@@ -270,9 +270,9 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 		next = time.Until(g.stopDeadline)
 	}
 	if now := g.clock.Now(); !g.spec.Forever {
-		left := g.deadline.ToKill(now)
+		left := g.deadline.UntilKill(now)
 		kill = left <= 0
-		next = min(next, deadline.Nap(left, g.deadline.Over(now)))
+		next = min(next, deadline.TimerInterval(left, g.deadline.SoftExpired(now)))
 	}
 	return next, kill || !g.stopDeadline.IsZero() && time.Until(g.stopDeadline) <= 0
 }
@@ -290,7 +290,7 @@ func (g *Guardian) cleanUp() {
 	}
 	g.mu.Unlock()
 	if !reportedDown {
-		g.markShuttingDown(deadline.Lost)
+		g.markShuttingDown(deadline.GuardianLost)
 		g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
 		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // cannot fail without a context deadline
 		g.recoverLost()
@@ -318,11 +318,11 @@ func (g *Guardian) recoverLost() {
 	g.notifyChanged()
 	g.mu.Unlock()
 	g.opt.stateFile = g.stateFile
-	if !cleanedUp && !g.opt.unlordOnly && (d.Forever || d.ToKill(g.clock.Now()) > deadline.StartMargin) {
+	if !cleanedUp && !g.opt.unlordOnly && (d.Forever || d.UntilKill(g.clock.Now()) > deadline.StartMargin) {
 		cleanedUp = runUnlordHooks(g.spec, d.Since, g.opt, g.log)
 	}
 	g.mu.Lock()
-	g.result = End{Undone: cleanedUp}
+	g.result = GuardianResult{Undone: cleanedUp}
 	g.mu.Unlock()
 }
 
@@ -333,7 +333,7 @@ func (g *Guardian) runLateUnlordHooks() {
 	g.mu.Lock()
 	c, d, cleanedUp := g.spec, g.deadline, g.result.Undone
 	g.mu.Unlock()
-	if cleanedUp || g.opt.unlordOnly || c.Forever || d.ToKill(g.clock.Now()) > deadline.StartMargin {
+	if cleanedUp || g.opt.unlordOnly || c.Forever || d.UntilKill(g.clock.Now()) > deadline.StartMargin {
 		return
 	}
 	g.log.Warn("running unlord hooks after the lease expired")
@@ -347,7 +347,7 @@ func (g *Guardian) runLateUnlordHooks() {
 
 // runUnlordHooks runs the unlord hooks of c under a new guardian and reports whether all succeeded. The new guardian's
 // state file replaces the old one, so a crash meanwhile leaves one state file and not two.
-func runUnlordHooks(c Charge, since clock.Reading, opt startOptions, log *slog.Logger) bool {
+func runUnlordHooks(c Spec, since clock.Reading, opt startOptions, log *slog.Logger) bool {
 	c.Daemons, c.LordHooks, c.Ticket, c.Since = nil, nil, nil, since
 	opt.unlordOnly = true
 	g, err := start(c, opt, log)

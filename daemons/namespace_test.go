@@ -24,7 +24,7 @@ import (
 func requirePIDNamespaces(t *testing.T) {
 	t.Helper()
 	if err := guardian.ProbePIDNamespace("/proc/self/exe"); err != nil {
-		testenv.Missing(t, fmt.Sprintf("cannot create a PID namespace: %v", err))
+		testenv.SkipOrFail(t, fmt.Sprintf("cannot create a PID namespace: %v", err))
 	}
 }
 
@@ -64,7 +64,7 @@ func findInit(t *testing.T, guardian int) (p proc.Process, found bool) {
 }
 
 // withIsolation sets the isolation mode of all daemons in c.
-func withIsolation(c Charge, how Isolation) Charge {
+func withIsolation(c Spec, how Isolation) Spec {
 	for i := range c.Daemons {
 		c.Daemons[i].Isolate = how
 	}

@@ -29,11 +29,11 @@ func TestDaemonsExitWhenNodeIsKilled(t *testing.T) {
 			return "sleep 1000; true", "sleep 1000"
 		},
 		"other credentials": func(t *testing.T) (string, string) {
-			testenv.Program(t, "memcached")
+			testenv.RequireProgram(t, "memcached")
 			if os.Getuid() != 0 {
-				testenv.Missing(t, "changing user requires root")
+				testenv.SkipOrFail(t, "changing user requires root")
 			}
-			port := fmt.Sprintf("-p %d", testenv.Port(t))
+			port := fmt.Sprintf("-p %d", testenv.FreePort(t))
 			return "exec memcached -u nobody -l 127.0.0.1 " + port, port
 		},
 		"double fork, own session, pipe held": func(*testing.T) (string, string) {
@@ -252,7 +252,7 @@ func TestSweepCleansUpAfterNodeAndGuardianAreKilled(t *testing.T) {
 		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d processes are still alive after the sweep", len(left))
 		}
-		want := Swept{Legion: "blue", Epoch: 7, Boot: 42, Undone: true}
+		want := SweptEpoch{Legion: "blue", Epoch: 7, Incarnation: 42, Undone: true}
 		if err != nil || len(got) != 1 || got[0] != want {
 			t.Errorf("Sweep = %+v, %v; want %+v", got, err, want)
 		}

@@ -26,7 +26,7 @@ const orphanReapInterval = 10 * time.Second
 // It skips children that package os started and that have not been waited for, and children in this process's own
 // process group, which a C library may have started. It must not run while guardians are detached for an upgrade,
 // because no pidfd protects them then.
-func BuryOrphans(ctx context.Context) (stop func()) { return reapOrphansEvery(ctx, orphanReapInterval) }
+func ReapOrphans(ctx context.Context) (stop func()) { return reapOrphansEvery(ctx, orphanReapInterval) }
 
 func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -37,7 +37,7 @@ func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 		for {
 			select {
 			case <-tick.C:
-				Bury(ctx, zombieOrphans())
+				ReapChildren(ctx, zombieOrphans())
 			case <-ctx.Done():
 				return
 			}

@@ -18,10 +18,10 @@ import (
 )
 
 func TestPidfileDaemonMemcachedIsRestarted(t *testing.T) {
-	testenv.Program(t, "memcached")
+	testenv.RequireProgram(t, "memcached")
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
-		port := testenv.Port(t)
+		port := testenv.FreePort(t)
 		command := fmt.Sprintf("memcached -d -l 127.0.0.1 -p %d -P %s", port, f.path("pid"))
 		if os.Getuid() == 0 {
 			command += " -u root"

@@ -23,7 +23,7 @@ import (
 // changing credentials clears the parent-death signal.
 func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 	if os.Geteuid() != 0 {
-		testenv.Missing(t, "starting a program as another user requires root")
+		testenv.SkipOrFail(t, "starting a program as another user requires root")
 	}
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		nobody, err := user.Lookup("nobody")
@@ -33,8 +33,8 @@ func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 		uid, _ := strconv.ParseUint(nobody.Uid, 10, 32)
 		f := newFixture(t)
 		c := f.spec("id -u; id -G; pwd; echo $COLOUR; exec sleep 1000", "sleep 1000")
-		c.Daemons[0].Manner = Manner{Dir: "/usr", Env: []string{"COLOUR=blue", "X="}, As: &syscall.Credential{Uid: uint32(uid), Gid: 12, Groups: []uint32{34, 56}}}
-		c.Daemons[1].Manner = Manner{Dir: "/does/not/exist"}
+		c.Daemons[0].ProcAttr = ProcAttr{Dir: "/usr", Env: []string{"COLOUR=blue", "X="}, Credential: &syscall.Credential{Uid: uint32(uid), Gid: 12, Groups: []uint32{34, 56}}}
+		c.Daemons[1].ProcAttr = ProcAttr{Dir: "/does/not/exist"}
 		g := f.startGuardian(c, opt, testLog(t))
 		await(t, "the daemon's identity output", longTimeout, func() bool { return len(g.Lines("d0", 10)) == 4 })
 		if got := strings.Join(g.Lines("d0", 10), ", "); got != nobody.Uid+", 12 34 56, /usr, blue" {
@@ -55,8 +55,8 @@ func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 
 // A handoff state without ProcAttr uses the format of older binaries. One with ProcAttr has its own version byte.
 func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
-	for _, m := range []Manner{{}, {Dir: "/x"}, {Env: []string{"A=b"}}, {As: &syscall.Credential{Uid: 1, Gid: 2, Groups: []uint32{3}}}} {
-		g := newHandle(Charge{Daemons: []Daemon{{Name: "a", Command: "b", Manner: m}}}, startOptions{}, testLog(t))
+	for _, m := range []ProcAttr{{}, {Dir: "/x"}, {Env: []string{"A=b"}}, {Credential: &syscall.Credential{Uid: 1, Gid: 2, Groups: []uint32{3}}}} {
+		g := newHandle(Spec{Daemons: []Daemon{{Name: "a", Command: "b", ProcAttr: m}}}, startOptions{}, testLog(t))
 		b, err := g.encodeHandoffState()
 		if err != nil {
 			t.Fatal(err)
@@ -70,7 +70,7 @@ func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
 			t.Errorf("a state with %+v begins with %d, want %d (%v)", m, b[0], want, err)
 			continue
 		}
-		if diff := cmp.Diff(m, e.assignment.Spec.Daemons[0].Manner); diff != "" {
+		if diff := cmp.Diff(m, e.assignment.Spec.Daemons[0].ProcAttr); diff != "" {
 			t.Errorf("-want +got\n%s", diff)
 		}
 	}
@@ -79,13 +79,13 @@ func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
 // Without CAP_KILL, a daemon of another user cannot be signaled. It is either killed through its cgroup or not started.
 func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 	if os.Getuid() != 0 {
-		testenv.Missing(t, "changing user requires root")
+		testenv.SkipOrFail(t, "changing user requires root")
 	}
 	withAndWithoutCgroup(t, func(t *testing.T, opt startOptions) {
 		f := newFixture(t)
 		c := withIsolation(f.spec("exec sleep 1000"), IsolateOff) // a PID namespace could kill it
 		c.Legion, c.Epoch = "web", 1                              // a singleton must not overlap with the next lord's
-		c.Daemons[0].Manner.As = &syscall.Credential{Uid: 65534, Gid: 65534}
+		c.Daemons[0].ProcAttr.Credential = &syscall.Credential{Uid: 65534, Gid: 65534}
 		var g *Guardian
 		var err error
 		withoutCapability(t, unix.CAP_KILL, func() { g, err = start(c, opt, testLog(t)) })
@@ -114,10 +114,10 @@ func TestDaemonOfOtherUserNeedsCapKillOrCgroup(t *testing.T) {
 func TestSupervisorReportsExitOfRequiredDaemon(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	all := []Daemon{{Name: "good", Command: "sleep 1000"}, {Name: "bad", Command: "exit 3"}, {Name: "vital", Command: "sleep 1000", Vital: true, Group: "vital"}}
+	all := []Daemon{{Name: "good", Command: "sleep 1000"}, {Name: "bad", Command: "exit 3"}, {Name: "vital", Command: "sleep 1000", Required: true, Group: "vital"}}
 	s := NewSupervisor(all, "n1", 1, f.path("state"), "", testLog(t))
 	lost := make(chan Status, 9)
-	s.Lost(func(d Status) { lost <- d })
+	s.OnRequiredExit(func(d Status) { lost <- d })
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan struct{})
 	go func() {
@@ -133,7 +133,7 @@ func TestSupervisorReportsExitOfRequiredDaemon(t *testing.T) {
 	await(t, "all up", longTimeout, func() bool {
 		return len(s.Status()) == 3 && !slices.ContainsFunc(s.Status(), func(d Status) bool { return d.Name != "bad" && d.State != Running })
 	})
-	if err := s.Exchange(t.Context(), "vital"); err != nil {
+	if err := s.RollingRestart(t.Context(), "vital"); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "a new process", longTimeout, func() bool { return s.Status()[2].State == Running })

@@ -9,12 +9,12 @@ import (
 // SetRestartWrapper sets a function that is called for each daemon of a rolling restart. wrapper must call stop, which
 // returns once the old process has exited; the Supervisor then starts a new one. wrapper should return when the new
 // process is ready. If it returns an error, the rest of the group is not restarted. Call SetRestartWrapper before Run.
-func (s *Supervisor) Turns(wrapper func(ctx context.Context, d Daemon, stop func()) error) {
+func (s *Supervisor) SetRestartWrapper(wrapper func(ctx context.Context, d Daemon, stop func()) error) {
 	s.restartWrapper = wrapper
 }
 
 // RollingRestart restarts the daemons of a group one at a time. Concurrent rolling restarts are serialized.
-func (s *Supervisor) Exchange(ctx context.Context, group string) error {
+func (s *Supervisor) RollingRestart(ctx context.Context, group string) error {
 	var indexes []int
 	for i, d := range s.daemons {
 		if d.Group == group {

@@ -35,11 +35,11 @@ type startOptions struct {
 // Start starts a guardian process that runs c, and returns the handle on it. binary is the executable to run as the
 // guardian; empty means the current one. Each line of program output is logged as "daemon output" with the attributes
 // daemon, stream and line.
-func Start(c Charge, binary string, log *slog.Logger) (*Guardian, error) {
+func Start(c Spec, binary string, log *slog.Logger) (*Guardian, error) {
 	return start(c, startOptions{binary: binary}, log)
 }
 
-func start(c Charge, opt startOptions, log *slog.Logger) (*Guardian, error) {
+func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	binary := cmp.Or(opt.binary, "/proc/self/exe")
 	if err := errors.Join(normalizeSpec(&c), checkIsolation(&c, binary)); err != nil {
 		return nil, fmt.Errorf("start guardian: %w", err)
@@ -74,7 +74,7 @@ func start(c Charge, opt startOptions, log *slog.Logger) (*Guardian, error) {
 }
 
 // normalizeSpec fills in the defaults of c and validates what the guardian relies on.
-func normalizeSpec(c *Charge) error {
+func normalizeSpec(c *Spec) error {
 	c.Timing.Grace = cmp.Or(c.Timing.Grace, protocol.DefaultGrace)
 	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, protocol.DefaultStopGrace)
 	c.HookTimeout = cmp.Or(c.HookTimeout, protocol.DefaultHookTimeout)
@@ -106,7 +106,7 @@ func normalizeSpec(c *Charge) error {
 	return nil
 }
 
-func daemonCommands(c *Charge) []string {
+func daemonCommands(c *Spec) []string {
 	var out []string
 	for _, d := range c.Daemons {
 		out = append(out, d.Command)
@@ -114,7 +114,7 @@ func daemonCommands(c *Charge) []string {
 	return out
 }
 
-func newGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
+func newGuardian(c Spec, opt startOptions, log *slog.Logger) *Guardian {
 	g := newHandle(c, opt, log)
 	g.token = newToken()
 	if !opt.noCgroup {
@@ -131,12 +131,12 @@ func newGuardian(c Charge, opt startOptions, log *slog.Logger) *Guardian {
 }
 
 // newHandle returns a Guardian that is not yet connected to a process.
-func newHandle(c Charge, opt startOptions, log *slog.Logger) *Guardian {
+func newHandle(c Spec, opt startOptions, log *slog.Logger) *Guardian {
 	g := &Guardian{
 		spec: c, opt: opt, log: log, clock: clock.System{},
 		deadline:  deadline.Deadline{Timing: c.Timing, Since: c.Since, Forever: c.Forever},
 		output:    map[string]*lineRing{},
-		jobs:      map[uint64]chan Outcome{},
+		jobs:      map[uint64]chan JobResult{},
 		changed:   make(chan struct{}),
 		sendReady: make(chan struct{}, 1),
 		rearm:     make(chan struct{}, 1),
@@ -205,7 +205,7 @@ func (g *Guardian) checkCanKill() error {
 		return nil // the daemon is killed with its PID namespace
 	}
 	for _, d := range g.spec.Daemons {
-		credential := d.Manner.As
+		credential := d.ProcAttr.Credential
 		if credential == nil || int(credential.Uid) == os.Geteuid() {
 			continue
 		}
@@ -246,7 +246,7 @@ func (g *Guardian) writeStateFile() error {
 	c := &g.spec
 	n := stateFile{
 		Token: g.token, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
-		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Incarnation: c.Boot, Cgroup: g.cgroup,
+		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Incarnation: c.Incarnation, Cgroup: g.cgroup,
 		UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		ShutdownTimeout: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,
 	}
@@ -272,14 +272,14 @@ func (g *Guardian) removeCgroupAndStateFile() error {
 func CheckIsolation(all []Daemon) error {
 	for _, d := range all {
 		if d.Legion == "" && d.Isolate == IsolateOn {
-			return checkIsolation(&Charge{Daemons: []Daemon{d}}, "/proc/self/exe")
+			return checkIsolation(&Spec{Daemons: []Daemon{d}}, "/proc/self/exe")
 		}
 	}
 	return nil
 }
 
 // checkIsolation returns an error if c requires a PID namespace and cannot get one.
-func checkIsolation(c *Charge, binary string) error {
+func checkIsolation(c *Spec, binary string) error {
 	mode, err := c.Isolation()
 	if err == nil && mode == IsolateOn {
 		err = guardian.ProbePIDNamespace(binary)

@@ -19,7 +19,7 @@ func TestStateFileIsSyncedOnlyWithUnlordHooks(t *testing.T) {
 		dir := t.TempDir()
 		path := filepath.Join(dir, "x"+stateFileSuffix)
 		n := stateFile{Token: newToken(), UnlordHooks: hooks}
-		events := testenv.Told(t, dir)
+		events := testenv.WatchDir(t, dir)
 		if err := n.write(path); err != nil {
 			t.Fatal(err)
 		}

@@ -66,7 +66,7 @@ func (s *Supervisor) Adopt(guardians []*Guardian) { s.upgraded, s.adopted = true
 
 // PrepareHandoff makes Run detach the guardians instead of stopping them when its context is canceled, so that the new
 // binary can adopt them. See Handoffs.
-func (s *Supervisor) Keep() { s.detachOnExit.Store(true) }
+func (s *Supervisor) PrepareHandoff() { s.detachOnExit.Store(true) }
 
 // Handoffs returns the detached guardians. The list is complete once Run has returned after PrepareHandoff.
 func (s *Supervisor) Handoffs() []*Handoff {
@@ -109,7 +109,7 @@ func (s *Supervisor) assignAdopted() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.adopted = slices.DeleteFunc(s.adopted, func(g *Guardian) bool {
-		i := slices.IndexFunc(s.daemons, func(d Daemon) bool { return g.Runs(s.specFor(d)) })
+		i := slices.IndexFunc(s.daemons, func(d Daemon) bool { return g.MatchesSpec(s.specFor(d)) })
 		if i < 0 || s.guardians[i] != nil {
 			return false
 		}
@@ -160,7 +160,7 @@ func (s *Supervisor) ensureGuardian(i int) (*Guardian, error) {
 
 // detach detaches g and records its handoff. It returns false if g is already shutting down.
 func (s *Supervisor) detach(g *Guardian) bool {
-	h, err := g.Leave()
+	h, err := g.Detach()
 	if err != nil {
 		s.log.Warn("cannot keep daemon running across the upgrade", "err", err)
 		return false
@@ -226,10 +226,10 @@ func (s *Supervisor) watchStatus(ctx context.Context, i int, g *Guardian) {
 }
 
 // OnRequiredExit sets the function that is called when a required daemon exits unexpectedly. Call it before Run.
-func (s *Supervisor) Lost(callback func(Status)) { s.onRequiredExit = callback }
+func (s *Supervisor) OnRequiredExit(callback func(Status)) { s.onRequiredExit = callback }
 
 func (s *Supervisor) checkRequired(i int, g *Guardian) {
-	if !s.daemons[i].Vital || s.onRequiredExit == nil {
+	if !s.daemons[i].Required || s.onRequiredExit == nil {
 		return
 	}
 	if status := g.Status()[0]; status.State == Backoff || status.State == Failed || status.Restarts > g.restartsAtAdoption {
@@ -237,9 +237,9 @@ func (s *Supervisor) checkRequired(i int, g *Guardian) {
 	}
 }
 
-func (s *Supervisor) specFor(d Daemon) Charge {
-	return Charge{
-		Node: s.node, Boot: s.incarnation, Daemons: []Daemon{d}, Forever: true, StateDir: s.stateDir,
+func (s *Supervisor) specFor(d Daemon) Spec {
+	return Spec{
+		Node: s.node, Incarnation: s.incarnation, Daemons: []Daemon{d}, Forever: true, StateDir: s.stateDir,
 		Timing: Timing{Grace: nodeDeathGrace, StopGrace: d.StopGrace},
 	}
 }

@@ -22,11 +22,11 @@ const sweepMargin = 500 * time.Millisecond
 const maxConcurrentUnlordHooks = 4
 
 // SweptEpoch identifies an epoch from a previous run of this node whose processes have all exited.
-type Swept struct {
-	Legion string
-	Epoch  uint64
-	Boot   uint64
-	Undone bool // false if an unlord hook failed; it is retried at the next start
+type SweptEpoch struct {
+	Legion      string
+	Epoch       uint64
+	Incarnation uint64
+	Undone      bool // false if an unlord hook failed; it is retried at the next start
 }
 
 // Sweep kills the processes that guardians of previous runs of this node left behind, and waits until they have exited.
@@ -35,11 +35,11 @@ type Swept struct {
 //
 // The data directory must be locked, which guarantees that every state file in stateDir belongs to a dead node or to
 // the current incarnation. Files of the given incarnation are skipped; pass 0 if there is none.
-func Sweep(ctx context.Context, stateDir string, incarnation uint64, binary string, log *slog.Logger) ([]Swept, error) {
+func Sweep(ctx context.Context, stateDir string, incarnation uint64, binary string, log *slog.Logger) ([]SweptEpoch, error) {
 	return sweep(ctx, stateDir, incarnation, startOptions{binary: binary}, log)
 }
 
-func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOptions, log *slog.Logger) ([]Swept, error) {
+func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOptions, log *slog.Logger) ([]SweptEpoch, error) {
 	paths, err := listStateFiles(stateDir)
 	if err != nil {
 		return nil, fmt.Errorf("sweep: %w", err)
@@ -61,7 +61,7 @@ func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOp
 	}
 	wg.Wait()
 	var (
-		out  []Swept
+		out  []SweptEpoch
 		errs []error
 	)
 	for _, l := range all {
@@ -69,7 +69,7 @@ func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOp
 		case l.err != nil:
 			errs = append(errs, fmt.Errorf("sweep: %w", l.err))
 		case l.state != nil:
-			out = append(out, l.Swept)
+			out = append(out, l.SweptEpoch)
 		}
 	}
 	return out, errors.Join(errs...)
@@ -77,7 +77,7 @@ func sweep(ctx context.Context, stateDir string, incarnation uint64, opt startOp
 
 // sweepEntry is one state file found by Sweep, with the result of cleaning up after it.
 type sweepEntry struct {
-	Swept
+	SweptEpoch
 	path  string
 	state *stateFile // nil if the file is unusable or belongs to the current incarnation
 	err   error
@@ -96,7 +96,7 @@ func (l *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
 	case n.Incarnation == incarnation:
 		return nil
 	}
-	l.state, l.Swept = n, Swept{Legion: n.Legion, Epoch: n.Epoch, Boot: n.Incarnation}
+	l.state, l.SweptEpoch = n, SweptEpoch{Legion: n.Legion, Epoch: n.Epoch, Incarnation: n.Incarnation}
 	return nil
 }
 
@@ -166,8 +166,8 @@ func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, lo
 func (l *sweepEntry) runUnlordHooks(opt startOptions, log *slog.Logger) bool {
 	n := l.state
 	if len(n.UnlordHooks) > 0 {
-		c := Charge{
-			Legion: n.Legion, Epoch: n.Epoch, Node: n.Node, Boot: n.Incarnation,
+		c := Spec{
+			Legion: n.Legion, Epoch: n.Epoch, Node: n.Node, Incarnation: n.Incarnation,
 			UnlordHooks: n.UnlordHooks, HookTimeout: n.HookTimeout, Forever: true,
 		}
 		opt.stateFile = l.path

@@ -33,7 +33,7 @@ func TestSweepRunsIdenticalUnlordHooksOnce(t *testing.T) {
 		t.Errorf("Sweep = %d epochs, %v; want 53", len(got), err)
 	}
 	for _, s := range got {
-		if s.Undone != (s.Legion == "blue") || s.Epoch == 0 || s.Boot != 42 {
+		if s.Undone != (s.Legion == "blue") || s.Epoch == 0 || s.Incarnation != 42 {
 			t.Errorf("Sweep returned %+v; want Undone for blue only", s)
 		}
 	}

@@ -10,23 +10,23 @@ import (
 // Types that the node and the guardian process share. Package protocol documents their fields.
 type (
 	// Spec describes what one guardian runs: the daemons, hooks and lease of one epoch.
-	Charge = protocol.Charge
+	Spec = protocol.Spec
 	// Timing holds the durations of one lease. A guardian uses those of its grant, never those of the configuration file.
 	Timing = protocol.Timing
 	// Daemon describes an external program that a guardian keeps running.
 	Daemon = protocol.Daemon
 	// ProcAttr holds the working directory, extra environment and credentials of a daemon.
-	Manner = protocol.Manner
+	ProcAttr = protocol.ProcAttr
 	// Isolation selects whether daemons run in their own PID namespace.
 	Isolation = protocol.Isolation
 	// State is the lifecycle state of a daemon.
 	State = protocol.State
 	// GuardianResult reports whether the hooks succeeded, after a guardian has shut down.
-	End = protocol.End
+	GuardianResult = protocol.GuardianResult
 	// Job describes a command that runs once.
 	Job = protocol.Job
 	// JobResult reports how a Job exited.
-	Outcome = protocol.Outcome
+	JobResult = protocol.JobResult
 )
 
 // Values of Isolation.

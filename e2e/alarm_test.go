@@ -46,7 +46,7 @@ func TestAirbrakeExampleReportsErrorOnce(t *testing.T) {
 	}))
 	defer tracker.Close()
 
-	c := newTestCluster(t, 1, exampleConfig(t, "airbrake.ini", "http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8000", testenv.Addr(t)), nil)
+	c := newTestCluster(t, 1, exampleConfig(t, "airbrake.ini", "http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8000", testenv.FreeAddr(t)), nil)
 	c.startAll()
 	c.awaitReady()
 	const times = 5

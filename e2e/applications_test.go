@@ -27,7 +27,7 @@ func TestHelloExampleServesAndStops(t *testing.T) {
 	if output, err := exec.Command("go", "build", "-o", dir+"/hello", "../examples/hello").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, output)
 	}
-	addr, log := testenv.Addr(t), &logBuffer{}
+	addr, log := testenv.FreeAddr(t), &logBuffer{}
 	cmd := exec.Command(dir+"/hello", "--http-socket", addr)
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = dir, log, log, time.Second
 	if err := cmd.Start(); err != nil {
@@ -58,7 +58,7 @@ func TestShopExampleEmbedsNode(t *testing.T) {
 	if output, err := exec.Command("go", "build", "-o", shop, "../examples/shop").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, output)
 	}
-	addr, log := testenv.Addr(t), &logBuffer{}
+	addr, log := testenv.FreeAddr(t), &logBuffer{}
 	ini, err := filepath.Abs("../examples/shop/shop.ini")
 	if err != nil {
 		t.Fatal(err)
@@ -118,8 +118,8 @@ func waitFor(t *testing.T, log *logBuffer, what string, cond func() bool) {
 // while an application restarts waits and then succeeds.
 func TestManagedAppsHoldRequestsDuringRestart(t *testing.T) {
 	t.Parallel()
-	testenv.Program(t, "uwsgi")
-	testenv.Program(t, "python3")
+	testenv.RequireProgram(t, "uwsgi")
+	testenv.RequireProgram(t, "python3")
 	c := newTestCluster(t, 1, `[uwsgi]
 cache2 = name=c,items=10
 app = name=own,cmd=python3 hello.py,mount=/hello
@@ -195,7 +195,7 @@ server(os.environ["COHORT_SOCKET"], App).serve_forever()
 // fail while one worker is killed, while a touch file replaces both, or while a reload changes their command.
 func TestAppWorkersAreReplacedWithoutFailedRequests(t *testing.T) {
 	t.Parallel()
-	testenv.Program(t, "python3")
+	testenv.RequireProgram(t, "python3")
 	const ini = `[uwsgi]
 app = name=slow,cmd=python3 slow.py VERSION,ready=/,instances=2,touch=release
 disable-logging = true
@@ -266,7 +266,7 @@ while True:
 // message which crashes one mule is not redelivered to another.
 func TestMuleFarmDeliversEachMessageOnce(t *testing.T) {
 	t.Parallel()
-	testenv.Program(t, "python3")
+	testenv.RequireProgram(t, "python3")
 	c := newTestCluster(t, 1, `[uwsgi]
 mule = name=farm,cmd=python3 mule.py,instances=3,queue=1000
 route = ^/(\w+)$ mule:farm $1
@@ -365,11 +365,11 @@ http.server.HTTPServer(("127.0.0.1", 3000), Tracker).handle_request()' 2>/dev/nu
 
 // TestExampleFilesRunUnmodified runs each example in its own network namespace, because the examples use fixed ports.
 func TestExampleFilesRunUnmodified(t *testing.T) {
-	testenv.Program(t, "memcached")
-	testenv.Program(t, "curl")
-	testenv.Program(t, "python3")
+	testenv.RequireProgram(t, "memcached")
+	testenv.RequireProgram(t, "curl")
+	testenv.RequireProgram(t, "python3")
 	if output, err := exec.Command("unshare", "--net", "ip", "link", "set", "lo", "up").CombinedOutput(); err != nil {
-		testenv.Missing(t, "cannot create a network namespace: "+string(output))
+		testenv.SkipOrFail(t, "cannot create a network namespace: "+string(output))
 	}
 	examples, err := filepath.Abs("../examples")
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 // counters numeric.
 func TestCacheSyncImportsFromUWSGIOnce(t *testing.T) {
 	t.Parallel()
-	program := testenv.Program(t, "uwsgi")
-	socket, web, dead := testenv.Addr(t), testenv.Addr(t), testenv.Addr(t)
+	program := testenv.RequireProgram(t, "uwsgi")
+	socket, web, dead := testenv.FreeAddr(t), testenv.FreeAddr(t), testenv.FreeAddr(t)
 	log := &logBuffer{}
 	peer := exec.Command(program, "--socket", socket, "--http-socket", web, "--master", "--die-on-term", "--plugin", "cache,router_cache",
 		"--cache2", "name=c,items=100", "--add-cache-item", "c hello=world", "--route", "^/inc cacheinc:key=n,name=c,expires=1000", "--route", "^/inc break:200 OK")

@@ -18,7 +18,7 @@ import (
 // one. Against uWSGI the client discovered every directory and could not store a card twice.
 func TestUWSGICardDAVConfigWorksWithVdirsyncer(t *testing.T) {
 	t.Parallel()
-	vdirsyncer := testenv.Program(t, "vdirsyncer")
+	vdirsyncer := testenv.RequireProgram(t, "vdirsyncer")
 	dir, work := t.TempDir(), t.TempDir()
 	c := newTestCluster(t, 1, fmt.Sprintf(`[uwsgi]
 plugin = webdav

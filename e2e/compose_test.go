@@ -33,7 +33,7 @@ func TestComposeLimitAndFailover(t *testing.T) { composeUpAndKillLord(t) }
 func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
 	c := &composeProject{t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), http: map[string]string{}}
 	for _, n := range allNodes {
-		c.http[n] = strconv.Itoa(testenv.Port(t))
+		c.http[n] = strconv.Itoa(testenv.FreePort(t))
 	}
 	t.Cleanup(func() {
 		if t.Failed() {

@@ -290,6 +290,6 @@ func (f *faultCluster) stopAndVerify(paused bool, resumeGrace time.Duration, exc
 }
 
 // cacheOp runs one cache operation on a node.
-func (f *faultCluster) cacheOp(p *nodeProcess, verb, key string) (api.CacheAnswer, error) {
+func (f *faultCluster) cacheOp(p *nodeProcess, verb, key string) (api.CacheResponse, error) {
 	return p.cache(api.CacheRequest{Verb: verb, Key: key})
 }

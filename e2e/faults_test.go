@@ -274,7 +274,7 @@ func degradeAllLinks(x linkFault) func(f *faultCluster) func() {
 // offsetBootClocks runs n2 and n3 in time namespaces, so that each node's monotonic and boot clocks have a different
 // origin, as on separate machines.
 func offsetBootClocks(f *faultCluster) {
-	testenv.Program(f.t, "unshare")
+	testenv.RequireProgram(f.t, "unshare")
 	for i, p := range f.nodes[1:] {
 		p.wrapper = []string{"unshare", "-T", "--boottime", strconv.Itoa((i + 1) * 86400), "--monotonic", strconv.Itoa((i + 1) * 40000)}
 	}
@@ -293,13 +293,13 @@ func (f *faultCluster) putLordInCgroup(kind string) {
 		}
 		group := filepath.Join(m[1], fmt.Sprintf("e2e-%d-%d", os.Getpid(), time.Now().UnixNano()))
 		if err := os.Mkdir(group, 0o755); err != nil {
-			testenv.Missing(f.t, fmt.Sprintf("cannot create a cgroup: %v", err))
+			testenv.SkipOrFail(f.t, fmt.Sprintf("cannot create a cgroup: %v", err))
 		}
 		f.t.Cleanup(func() { removeCgroup(group) })
 		f.nodes[0].cgroup = group
 		return
 	}
-	testenv.Missing(f.t, "no "+kind+" hierarchy is mounted here")
+	testenv.SkipOrFail(f.t, "no "+kind+" hierarchy is mounted here")
 }
 
 // removeCgroup removes a cgroup and its descendants.

@@ -93,8 +93,8 @@ func isAllowed(status int) bool { return status == http.StatusOK }
 // startUWSGI runs a real uWSGI with the routing and cache lines of ini, and returns its address.
 func startUWSGI(t *testing.T, ini string) string {
 	t.Helper()
-	path := testenv.Program(t, "uwsgi")
-	addr := testenv.Addr(t)
+	path := testenv.RequireProgram(t, "uwsgi")
+	addr := testenv.FreeAddr(t)
 	dir := t.TempDir()
 	var lines []string
 	for _, line := range strings.Split(ini, "\n") {

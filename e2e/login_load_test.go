@@ -216,7 +216,7 @@ func (w latencySummary) String() string {
 // measureLatencyDuring requests /free sequentially from a curl process while do runs. Every request must succeed.
 func (v *loginClient) measureLatencyDuring(do func()) latencySummary {
 	v.t.Helper()
-	cmd := exec.Command(testenv.Program(v.t, "curl"), "-s", "-o", "/dev/null", "-w", "%{stderr}%{http_code} %{time_total}\\n", "http://"+v.addr+"/free?[1-10000000]")
+	cmd := exec.Command(testenv.RequireProgram(v.t, "curl"), "-s", "-o", "/dev/null", "-w", "%{stderr}%{http_code} %{time_total}\\n", "http://"+v.addr+"/free?[1-10000000]")
 	var out bytes.Buffer
 	cmd.Stderr = &out // curl does not buffer stderr
 	if err := cmd.Start(); err != nil {

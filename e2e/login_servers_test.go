@@ -26,8 +26,8 @@ func TestAuthServerOutageIsReportedOnce(t *testing.T) {
 		"ldapauth":        {"slapd", "ldapauth:R,url=ldap://%s;basedn=" + testservers.Base + ";binddn=" + testservers.Root + ";bindpw=" + testservers.RootPassword + ";cache=0", testservers.OpenLDAP},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.Program(t, tt.program)
-			dir, addr := t.TempDir(), testenv.Addr(t)
+			testenv.RequireProgram(t, tt.program)
+			dir, addr := t.TempDir(), testenv.FreeAddr(t)
 			cmd, err := tt.prepare(dir, addr)
 			if err != nil {
 				t.Fatal(err)
@@ -57,12 +57,12 @@ func TestAuthServerOutageIsReportedOnce(t *testing.T) {
 					t.Errorf("login with the server down: status %d, want 503", got)
 				}
 			}
-			if s := serverStatus(); s.Down == "" || s.Since.IsZero() {
+			if s := serverStatus(); s.Error == "" || s.Since.IsZero() {
 				t.Errorf("status of a stopped server = %+v", s)
 			}
 			testservers.Run(t, restart, nil)
 			waitUntil(t, "a login succeeds again", func() bool { return login() == http.StatusOK })
-			if s := serverStatus(); s.Down != "" || s.Since.IsZero() {
+			if s := serverStatus(); s.Error != "" || s.Since.IsZero() {
 				t.Errorf("status of a recovered server = %+v", s)
 			}
 			waitUntil(t, "the recovery is logged", func() bool { return countLogged("authentication server recovered") > was })

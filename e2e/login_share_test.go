@@ -19,8 +19,8 @@ import (
 // startAuthServer starts a third-party server for the duration of the test and returns its address.
 func startAuthServer(t *testing.T, program string, prepare func(dir, addr string) (*exec.Cmd, error)) (addr string) {
 	t.Helper()
-	testenv.Program(t, program)
-	dir, addr := t.TempDir(), testenv.Addr(t)
+	testenv.RequireProgram(t, program)
+	dir, addr := t.TempDir(), testenv.FreeAddr(t)
 	cmd, err := prepare(dir, addr)
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func TestAuthExamplesProtectShare(t *testing.T) {
 // curlRequester returns a function that sends a request with curl and returns its status. The first argument of that
 // function selects the credentials: "good", "bad" or "none".
 func curlRequester(t *testing.T, scheme string, kdc *testservers.KDC, url string) func(creds, method, path, body string) int {
-	testenv.Program(t, "curl")
+	testenv.RequireProgram(t, "curl")
 	return func(creds, method, path, body string) (status int) {
 		t.Helper()
 		args := []string{"-sS", "-o", "/dev/null", "-w", "%{http_code}", "-X", method, url + path, "-H", "Depth: 0"}

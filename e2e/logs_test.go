@@ -37,8 +37,8 @@ log-req-encoder = format:ones <${msg}> ${msgnl}
 // TestRequestLogsMatchUWSGI checks that the same options produce the same request log lines as in uWSGI.
 func TestRequestLogsMatchUWSGI(t *testing.T) {
 	t.Parallel()
-	program := testenv.Program(t, "uwsgi")
-	dir, web := t.TempDir(), testenv.Addr(t)
+	program := testenv.RequireProgram(t, "uwsgi")
+	dir, web := t.TempDir(), testenv.FreeAddr(t)
 	c := newTestCluster(t, 1, requestLogConfig, nil)
 	writeFile(t, filepath.Join(dir, "uwsgi.ini"), requestLogConfig)
 	for _, dir := range []string{dir, c.dir} { // use CGI, because uWSGI does not log requests that a routing rule handles

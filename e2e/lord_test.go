@@ -20,11 +20,11 @@ import (
 // startLegionExample runs examples/legion.ini on three nodes with valor 30, 20 and 10. All nodes use the same memcached
 // ports and pidfile, so a second copy could not start unnoticed.
 func startLegionExample(t *testing.T) *testCluster {
-	testenv.Program(t, "memcached")
+	testenv.RequireProgram(t, "memcached")
 	dir := t.TempDir()
 	ini := exampleConfig(t, "legion.ini",
 		"\nlegion = legion1 100 bf-cbc:abc", "",
-		"/tmp/cohort-legion1-memcached.pid", dir+"/memcached.pid", "11311", strconv.Itoa(testenv.Port(t)), "11312", strconv.Itoa(testenv.Port(t)))
+		"/tmp/cohort-legion1-memcached.pid", dir+"/memcached.pid", "11311", strconv.Itoa(testenv.FreePort(t)), "11312", strconv.Itoa(testenv.FreePort(t)))
 	c := newTestCluster(t, 3, ini, func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("legion1 %d bf-cbc:abc", 30-10*i), "--legion-preempt-delay", "legion1 0"}
 	})
@@ -245,13 +245,13 @@ func TestClusterRestartKeepsState(t *testing.T) {
 		p.stop()
 	}
 	for _, p := range c.nodes {
-		p.gossip, p.http = testenv.Addr(t), testenv.Addr(t)
+		p.gossip, p.http = testenv.FreeAddr(t), testenv.FreeAddr(t)
 	}
 	c.startAll()
 	c.awaitReady()
 	for _, p := range c.nodes {
-		if s, err := p.status(); err != nil || s.ID != ids[p.name] || s.Boot != 2 {
-			t.Errorf("%s has ID %s and incarnation %d (%v), want %s and incarnation 2", p.name, s.ID, s.Boot, err, ids[p.name])
+		if s, err := p.status(); err != nil || s.ID != ids[p.name] || s.Incarnation != 2 {
+			t.Errorf("%s has ID %s and incarnation %d (%v), want %s and incarnation 2", p.name, s.ID, s.Incarnation, err, ids[p.name])
 		}
 	}
 	c.wantVisits(30)
@@ -271,8 +271,8 @@ func TestClusterRestartKeepsState(t *testing.T) {
 		if err != nil {
 			return false
 		}
-		for _, g := range s.Groups {
-			if len(g.Voters) != 3 || len(g.Others) != 0 || !slices.Contains(g.Voters, lost.name) {
+		for _, g := range s.RaftGroups {
+			if len(g.Voters) != 3 || len(g.NonVoters) != 0 || !slices.Contains(g.Voters, lost.name) {
 				return false
 			}
 		}

@@ -90,7 +90,7 @@ func requireDevice(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
-		testenv.Missing(t, fmt.Sprintf("%v; in a container: docker run --cap-add NET_ADMIN --cap-add SYS_ADMIN --device %s", err, path))
+		testenv.SkipOrFail(t, fmt.Sprintf("%v; in a container: docker run --cap-add NET_ADMIN --cap-add SYS_ADMIN --device %s", err, path))
 	}
 	f.Close()
 }

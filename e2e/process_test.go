@@ -92,7 +92,7 @@ func newTestCluster(t *testing.T, n int, ini string, extra func(i int) []string)
 	for i := range n {
 		p := &nodeProcess{name: fmt.Sprintf("n%d", i+1), cluster: c}
 		p.data = filepath.Join(memory, p.name)
-		p.gossip, p.http = testenv.Addr(t), testenv.Addr(t)
+		p.gossip, p.http = testenv.FreeAddr(t), testenv.FreeAddr(t)
 		if extra != nil {
 			p.args = extra(i)
 		}
@@ -215,7 +215,7 @@ func (p *nodeProcess) status() (api.Status, error) {
 	return api.NewClient(p.data).Status(ctx)
 }
 
-func (p *nodeProcess) cache(r api.CacheRequest) (api.CacheAnswer, error) {
+func (p *nodeProcess) cache(r api.CacheRequest) (api.CacheResponse, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	return api.NewClient(p.data).Cache(ctx, r)
@@ -256,10 +256,10 @@ func (c *testCluster) awaitReady() {
 				continue
 			}
 			s, err := p.status()
-			if err != nil || len(s.Members) < len(c.nodes) || len(s.Groups) != 2 {
+			if err != nil || len(s.Members) < len(c.nodes) || len(s.RaftGroups) != 2 {
 				return false
 			}
-			for _, g := range s.Groups {
+			for _, g := range s.RaftGroups {
 				if g.Leader == "" {
 					return false
 				}
@@ -316,7 +316,7 @@ func (c *testCluster) leader(group string) *nodeProcess {
 		if err != nil {
 			continue
 		}
-		for _, g := range s.Groups {
+		for _, g := range s.RaftGroups {
 			if g.Name != group {
 				continue
 			}

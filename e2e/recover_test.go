@@ -51,7 +51,7 @@ func (c *testCluster) checkRebuildFrom(first *nodeProcess, epoch uint64, others 
 	started := time.Now()
 	first.start()
 	c.waitLord()
-	if took, least := time.Since(started), lord.Defaults().Wait(); took < least {
+	if took, least := time.Since(started), lord.Defaults().ExpiryWait(); took < least {
 		c.t.Errorf("%s became lord %v after it started, want at least %v", first.name, took, least)
 	}
 	for _, p := range others {
@@ -63,7 +63,7 @@ func (c *testCluster) checkRebuildFrom(first *nodeProcess, epoch uint64, others 
 	c.awaitReady()
 	waitUntil(c.t, "three voters", func() bool {
 		s, err := first.status()
-		return err == nil && len(s.Groups) == 2 && len(s.Groups[0].Voters) == 3 && len(s.Groups[1].Voters) == 3
+		return err == nil && len(s.RaftGroups) == 2 && len(s.RaftGroups[0].Voters) == 3 && len(s.RaftGroups[1].Voters) == 3
 	})
 	waitUntil(c.t, "n1 is lord", func() bool { return c.lord() == c.nodes[0] })
 	if now := c.epoch(c.nodes[0]); now <= epoch {
@@ -107,7 +107,7 @@ func TestStaleNodeIsRejectedAfterRecovery(t *testing.T) {
 			return strings.Contains(p.log.String(), "after a recovery, every node except the recovered one")
 		})
 	}
-	if s, err := n1.status(); err != nil || s.Legions[0].IsLord || s.Groups[0].Leader != "" {
+	if s, err := n1.status(); err != nil || s.Legions[0].IsLord || s.RaftGroups[0].Leader != "" {
 		t.Errorf("the old node's status is %+v, %v; want no lord and no leader", s, err)
 	}
 	if _, err := n3.cache(api.CacheRequest{Verb: "inc", Key: "visits"}); err != nil {
@@ -151,7 +151,7 @@ func TestRestoreFromBackup(t *testing.T) {
 // belong to that user.
 func TestRecoverAsRootKeepsFileOwner(t *testing.T) {
 	if os.Geteuid() != 0 {
-		testenv.Missing(t, "changing file ownership requires root")
+		testenv.SkipOrFail(t, "changing file ownership requires root")
 		return
 	}
 	const otherUID = 65534

@@ -107,7 +107,7 @@ func TestReloadUnderLoadLosesNothing(t *testing.T) {
 // TestWrkSeesNoErrorsDuringReloadAndUpgrade runs wrk across reloads and upgrades. wrk is a strict client: it keeps
 // connections open, sends the next request immediately and never retries.
 func TestWrkSeesNoErrorsDuringReloadAndUpgrade(t *testing.T) {
-	wrk := testenv.Program(t, "wrk")
+	wrk := testenv.RequireProgram(t, "wrk")
 	c := startUpgradeCluster(t, 1)
 	n := c.nodes[0]
 	writeFile(t, c.file, upgradeIni+"disable-logging = true\n")

@@ -168,7 +168,7 @@ func (f *faultCluster) members() [3]memberState {
 	for _, m := range s.Members {
 		for i, p := range f.nodes {
 			if m.Name == p.name && m.Alive {
-				out[i] = memberState{m.Name, m.ID, m.Role, m.Alive, m.Boot}
+				out[i] = memberState{m.Name, m.ID, m.Role, m.Alive, m.Incarnation}
 			}
 		}
 	}

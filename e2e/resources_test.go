@@ -52,7 +52,7 @@ func (f *faultCluster) startIncrements(nodes ...*nodeProcess) (stop func() *incr
 	}
 }
 
-func (t *incrementTally) record(a api.CacheAnswer, err error) {
+func (t *incrementTally) record(a api.CacheResponse, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var known *api.Error
@@ -137,7 +137,7 @@ func (f *faultCluster) mountSmallDisk(p *nodeProcess, size int) {
 		f.t.Fatal(err)
 	}
 	if err := unix.Mount("e2e", p.data, "tmpfs", 0, "size="+strconv.Itoa(size)+",mode=700"); err != nil {
-		testenv.Missing(f.t, "cannot mount a tmpfs (requires root and CAP_SYS_ADMIN): "+err.Error())
+		testenv.SkipOrFail(f.t, "cannot mount a tmpfs (requires root and CAP_SYS_ADMIN): "+err.Error())
 	}
 	f.t.Cleanup(func() {
 		f.killProcesses()

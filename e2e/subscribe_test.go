@@ -30,7 +30,7 @@ func startUWSGIApp(t *testing.T, log *logBuffer, name string, args ...string) (s
 	if err := os.WriteFile(filepath.Join(dir, "app.sh"), fmt.Appendf(nil, "#!/bin/sh\nprintf 'Status: 200 OK\\r\\n\\r\\n%s'\n", name), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(testenv.Program(t, "uwsgi"), append([]string{"--plugin", "cgi", "--cgi", "app.sh", "--master", "--die-on-term", "--socket", testenv.Addr(t)}, args...)...)
+	cmd := exec.Command(testenv.RequireProgram(t, "uwsgi"), append([]string{"--plugin", "cgi", "--cgi", "app.sh", "--master", "--die-on-term", "--socket", testenv.FreeAddr(t)}, args...)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // no Pdeathsig: it fires when the parent thread exits, and some tests terminate threads
 	if err := cmd.Start(); err != nil {
@@ -78,7 +78,7 @@ func getForHost(addr, host string) string {
 // host. No request may fail while subscribers are killed or stopped, or while the node reloads.
 func TestUWSGISubscribersShareRequests(t *testing.T) {
 	t.Parallel()
-	router, log := testenv.Addr(t), &logBuffer{}
+	router, log := testenv.FreeAddr(t), &logBuffer{}
 	c := newTestCluster(t, 1, "[uwsgi]\nhttp-subscription-server = "+router+"\nhttp-subscription-fallback-key = shop.org\n", nil)
 	c.startAll()
 	n := c.nodes[0]
@@ -141,7 +141,7 @@ func TestUWSGISubscribersShareRequests(t *testing.T) {
 // requests.
 func TestUnsignedSubscriptionIsRejected(t *testing.T) {
 	t.Parallel()
-	router, log, dir := testenv.Addr(t), &logBuffer{}, t.TempDir()
+	router, log, dir := testenv.FreeAddr(t), &logBuffer{}, t.TempDir()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
@@ -171,8 +171,8 @@ func TestUnsignedSubscriptionIsRejected(t *testing.T) {
 // TestNodeSubscribesToUWSGIRouter checks that a node subscribes to a real uWSGI router and unsubscribes on shutdown.
 func TestNodeSubscribesToUWSGIRouter(t *testing.T) {
 	t.Parallel()
-	web, router, log := testenv.Addr(t), testenv.Addr(t), &logBuffer{}
-	peer := exec.Command(testenv.Program(t, "uwsgi"), "--plugin", "http", "--http", web, "--http-subscription-server", router, "--master", "--die-on-term")
+	web, router, log := testenv.FreeAddr(t), testenv.FreeAddr(t), &logBuffer{}
+	peer := exec.Command(testenv.RequireProgram(t, "uwsgi"), "--plugin", "http", "--http", web, "--http-subscription-server", router, "--master", "--die-on-term")
 	peer.Stdout, peer.Stderr = log, log
 	peer.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := peer.Start(); err != nil {
@@ -181,7 +181,7 @@ func TestNodeSubscribesToUWSGIRouter(t *testing.T) {
 	defer func() { syscall.Kill(-peer.Process.Pid, syscall.SIGKILL); peer.Wait() }()
 	waitFor(t, log, "uWSGI listens", func() bool { return strings.Contains(log.tail(1<<20), "spawned uWSGI http 1") })
 
-	ini := "[uwsgi]\nsocket = " + testenv.Addr(t) + "\nsubscribe-to = " + router + ":shop.org\nroute-run = addheader:Content-Length: 4\nroute-run = send:node\nroute-run = break:\n"
+	ini := "[uwsgi]\nsocket = " + testenv.FreeAddr(t) + "\nsubscribe-to = " + router + ":shop.org\nroute-run = addheader:Content-Length: 4\nroute-run = send:node\nroute-run = break:\n"
 	c := newTestCluster(t, 1, ini, nil)
 	c.nodes[0].http = "" // --http-socket would override the socket option
 	c.startAll()

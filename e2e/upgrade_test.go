@@ -154,9 +154,9 @@ func checkPreserved(before, after api.Status) error {
 		return all
 	}
 	a, b := before.Legions[0], after.Legions[0]
-	if a.Epoch != b.Epoch || a.Lord != b.Lord || before.PID != after.PID || before.Boot != after.Boot || !slices.Equal(pids(before), pids(after)) {
+	if a.Epoch != b.Epoch || a.Lord != b.Lord || before.PID != after.PID || before.Incarnation != after.Incarnation || !slices.Equal(pids(before), pids(after)) {
 		return fmt.Errorf("epoch %d of %s, pid %d, incarnation %d, daemons %q; want epoch %d of %s, pid %d, incarnation %d, daemons %q",
-			b.Epoch, b.Lord, after.PID, after.Boot, pids(after), a.Epoch, a.Lord, before.PID, before.Boot, pids(before))
+			b.Epoch, b.Lord, after.PID, after.Incarnation, pids(after), a.Epoch, a.Lord, before.PID, before.Incarnation, pids(before))
 	}
 	return nil
 }
@@ -391,8 +391,8 @@ func TestUpgradeWithCorruptHandoffRestarts(t *testing.T) {
 				t.Errorf("%s: the status still shows %s of the previous incarnation, pid %d", mode, d.Name, d.PID)
 			}
 		}
-		if err != nil || after.Boot != before.Boot+1 || after.Upgrade != nil {
-			t.Errorf("%s: incarnation %d, upgrade %+v (%v); want incarnation %d and no upgrade", mode, after.Boot, after.Upgrade, err, before.Boot+1)
+		if err != nil || after.Incarnation != before.Incarnation+1 || after.Upgrade != nil {
+			t.Errorf("%s: incarnation %d, upgrade %+v (%v); want incarnation %d and no upgrade", mode, after.Incarnation, after.Upgrade, err, before.Incarnation+1)
 		}
 		for _, d := range before.Daemons {
 			if syscall.Kill(d.PID, 0) == nil {

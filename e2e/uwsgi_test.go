@@ -90,7 +90,7 @@ var commandFormsSetup = clusterSetup{
 		"legion-attach-daemon = l exec setpriv --reuid=65534 --clear-groups BEATD other\n",
 	want: map[string]int{"plain": 1, "first": 1, "second": 1, "other": 1},
 	beforeStart: func(f *faultCluster) {
-		testenv.Program(f.t, "setpriv")
+		testenv.RequireProgram(f.t, "setpriv")
 		for _, path := range []string{f.checker.path, f.dir, filepath.Dir(f.dir), filepath.Dir(beatd)} {
 			if err := os.Chmod(path, 0o777); err != nil {
 				f.t.Fatal(err)

@@ -110,7 +110,7 @@ func useSeparateWallClocks(f *faultCluster) {
 		if err := os.WriteFile(p.binary, binary, 0o700); err != nil {
 			f.t.Fatal(err)
 		}
-		p.http = testenv.Addr(f.t)
+		p.http = testenv.FreeAddr(f.t)
 		p.setClockOffset(0)
 	}
 }

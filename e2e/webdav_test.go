@@ -114,7 +114,7 @@ http-socket-modifier1 = 35
 
 // runLitmus runs all five litmus suites (104 tests). A failure, skipped test or warning fails the test.
 func runLitmus(t *testing.T, url string, login ...string) {
-	cmd := exec.Command(testenv.Program(t, "litmus"), append([]string{url}, login...)...)
+	cmd := exec.Command(testenv.RequireProgram(t, "litmus"), append([]string{url}, login...)...)
 	cmd.Dir = t.TempDir()
 	output, err := cmd.CombinedOutput()
 	passed := strings.Count(string(output), " pass\n")

@@ -25,15 +25,15 @@ func (l *Legion) executeActions(actions []holderAction) {
 		case doStart:
 			l.startWorkload(a, h.timing)
 		case doExtend:
-			l.withWorkload(func(w Ward) { w.Extend(a.leaseStart) })
+			l.withWorkload(func(w Workload) { w.Extend(a.leaseStart) })
 			l.logRenewalGap()
 		case doStop:
-			l.withWorkload(func(w Ward) { w.Stop(h.timing.StopGrace) })
+			l.withWorkload(func(w Workload) { w.Stop(h.timing.StopGrace) })
 		case doAbort:
-			l.withWorkload(Ward.Abort)
+			l.withWorkload(Workload.Abort)
 		case doKill:
 			l.log.Warn("lease is about to expire; killing the lord's daemons and hooks", "epoch", a.epoch)
-			l.withWorkload(Ward.Kill)
+			l.withWorkload(Workload.Kill)
 		case doRelease:
 			l.sendRelease(a)
 		case doBecomeLord:
@@ -50,12 +50,12 @@ func (l *Legion) executeActions(actions []holderAction) {
 // logRenewalGap logs, once after an in-place upgrade, how long the lease went without a confirmed renewal.
 func (l *Legion) logRenewalGap() {
 	if r := &l.run; r.renewalGapStart != nil {
-		l.log.Info("lease renewed after upgrade", "epoch", r.holder.epoch, "since_last", l.deps.Clock.Now().Longest(*r.renewalGapStart))
+		l.log.Info("lease renewed after upgrade", "epoch", r.holder.epoch, "since_last", l.deps.Clock.Now().MaxSince(*r.renewalGapStart))
 		r.renewalGapStart = nil
 	}
 }
 
-func (l *Legion) withWorkload(do func(Ward)) {
+func (l *Legion) withWorkload(do func(Workload)) {
 	if l.run.workload != nil {
 		do(l.run.workload)
 	}
@@ -82,7 +82,7 @@ func (l *Legion) loseLordship(epoch uint64, reason string) {
 
 // sendRenewal proposes a lease renewal in the background and passes the reply to the holder. The renewed lease counts
 // from the time at which the holder decided to send it, which is before the actual send.
-func (l *Legion) sendRenewal(a holderAction, n lord.Numbers) {
+func (l *Legion) sendRenewal(a holderAction, n lord.LeaseTiming) {
 	r := &l.run
 	cmd := lord.Renew(l.deps.ID, a.incarnation, lord.Renewal{Legion: l.cfg.Name, Epoch: a.epoch, Seq: a.seq})
 	via := l.renewalRoute(a.attempt)
@@ -98,7 +98,7 @@ func (l *Legion) sendRenewal(a holderAction, n lord.Numbers) {
 			return
 		}
 		code := res.Code
-		if codes := lord.Answers(res); len(codes) == 1 {
+		if codes := lord.RenewCodes(res); len(codes) == 1 {
 			code = codes[0]
 		}
 		l.post(func(now clock.Reading) { l.executeActions(r.holder.onRenewalReply(now, a.epoch, a.seq, code)) })
@@ -138,7 +138,7 @@ func (l *Legion) sendRelease(a holderAction) {
 		if res.Code == op.OK || res.Code == op.Refused {
 			l.log.Debug("lease released", "epoch", a.epoch, "reason", a.reason, "code", res.Code)
 			l.post(func(clock.Reading) {
-				if a.incarnation == l.deps.Boot {
+				if a.incarnation == l.deps.Incarnation {
 					r.holder.onReleased(a.epoch)
 				}
 			})
@@ -147,14 +147,14 @@ func (l *Legion) sendRelease(a holderAction) {
 }
 
 // startWorkload starts the hooks and daemons of an epoch in the background and watches them until they have exited.
-func (l *Legion) startWorkload(a holderAction, n lord.Numbers) {
+func (l *Legion) startWorkload(a holderAction, n lord.LeaseTiming) {
 	r := &l.run
-	ticket, err := NewTicket(l.cfg.Name, l.deps.ID, l.deps.Boot, a.epoch).Seal(l.deps.TicketKey)
+	ticket, err := NewTicket(l.cfg.Name, l.deps.ID, l.deps.Incarnation, a.epoch).Seal(l.deps.TicketKey)
 	if err != nil {
 		l.log.Error("failed to create release ticket; failover after a crash will wait for lease expiry", "err", err) // only slows down failover if this process dies
 	}
-	c := Charge{
-		Legion: l.cfg.Name, Node: l.deps.ID, Epoch: a.epoch, Numbers: n, Since: a.leaseStart,
+	c := WorkloadSpec{
+		Legion: l.cfg.Name, Node: l.deps.ID, Epoch: a.epoch, Timing: n, Since: a.leaseStart,
 		LordHooks: l.cfg.Lord, UnlordHooks: l.cfg.Unlord, HookTimeout: l.cfg.HookTimeout, Ticket: ticket,
 	}
 	r.wg.Go(func() {
@@ -173,15 +173,15 @@ func (l *Legion) startWorkload(a holderAction, n lord.Numbers) {
 	})
 }
 
-func (l *Legion) newWorkload(c Charge) (Ward, error) {
-	if l.deps.Guard == nil {
+func (l *Legion) newWorkload(c WorkloadSpec) (Workload, error) {
+	if l.deps.Starter == nil {
 		return newNoopWorkload(), nil
 	}
-	return l.deps.Guard.Start(c)
+	return l.deps.Starter.Start(c)
 }
 
 // watchWorkload notifies the holder when the workload begins to stop, and again when all its processes are reaped.
-func (l *Legion) watchWorkload(epoch uint64, w Ward) {
+func (l *Legion) watchWorkload(epoch uint64, w Workload) {
 	r := &l.run
 	select {
 	case <-w.Ended():

@@ -9,21 +9,21 @@ import (
 )
 
 // RaftTimeouts holds the timeouts of the control group, the raft group that commits leases.
-type Raft struct{ Heartbeat, Election, LeaderLease time.Duration }
+type RaftTimeouts struct{ Heartbeat, Election, LeaderLease time.Duration }
 
 // ReelectionTime estimates how long raft needs to replace a lost leader: in 99 % of cases a new leader has committed an
 // entry by then. docs/lease.md calls this time E.
-func (r Raft) Reelection() time.Duration { return 3 * max(r.Heartbeat, r.Election) }
+func (r RaftTimeouts) ReelectionTime() time.Duration { return 3 * max(r.Heartbeat, r.Election) }
 
 // Default returns a Config with the default quorum, timeouts and lease timing.
 func Default() Config {
 	return Config{
-		Quorum:       1,
-		HookTimeout:  30 * time.Second,
-		LordError:    3 * time.Second,
-		PreemptDelay: 10 * time.Second,
-		Announce:     time.Second,
-		Numbers:      lord.Defaults(),
+		Quorum:           1,
+		HookTimeout:      30 * time.Second,
+		LordErrorBackoff: 3 * time.Second,
+		PreemptDelay:     10 * time.Second,
+		AnnounceInterval: time.Second,
+		Timing:           lord.Defaults(),
 	}
 }
 
@@ -37,13 +37,13 @@ func (c Config) WithDefaults() Config {
 	if c.HookTimeout == 0 {
 		c.HookTimeout = d.HookTimeout
 	}
-	if c.LordError == 0 {
-		c.LordError = d.LordError
+	if c.LordErrorBackoff == 0 {
+		c.LordErrorBackoff = d.LordErrorBackoff
 	}
-	if c.Announce == 0 {
-		c.Announce = d.Announce
+	if c.AnnounceInterval == 0 {
+		c.AnnounceInterval = d.AnnounceInterval
 	}
-	c.Numbers = c.Numbers.WithDefaults()
+	c.Timing = c.Timing.WithDefaults()
 	return c
 }
 
@@ -54,9 +54,9 @@ const (
 
 // Check validates the configuration and returns all errors joined. Besides invalid fields, it rejects lease timing that
 // could allow two lords at once, or that would lose the lease needlessly given the raft timeouts.
-func (c Config) Check(raft Raft) error {
+func (c Config) Check(raft RaftTimeouts) error {
 	c = c.WithDefaults()
-	return errors.Join(c.checkFields(), checkTiming(c.Numbers, raft))
+	return errors.Join(c.checkFields(), checkTiming(c.Timing, raft))
 }
 
 func (c Config) checkFields() error {
@@ -71,21 +71,21 @@ func (c Config) checkFields() error {
 	must(c.Valor >= 0 && c.Valor <= maxValor, "valor %d is not between 0 and %d", c.Valor, maxValor)
 	must(c.Quorum >= 0, "quorum %d is negative", c.Quorum)
 	must(len(c.Scroll) <= maxScroll, "scroll is %d bytes long; the maximum is %d", len(c.Scroll), maxScroll)
-	must(c.Announce >= 100*time.Millisecond && c.Announce <= time.Minute, "announce interval %v is not between 100ms and 1m", c.Announce)
+	must(c.AnnounceInterval >= 100*time.Millisecond && c.AnnounceInterval <= time.Minute, "announce interval %v is not between 100ms and 1m", c.AnnounceInterval)
 	must(c.HookTimeout > 0, "hook timeout %v must be positive", c.HookTimeout)
-	must(c.LordError > 0, "suspension after a failed lord hook (%v) must be positive", c.LordError)
+	must(c.LordErrorBackoff > 0, "suspension after a failed lord hook (%v) must be positive", c.LordErrorBackoff)
 	must(c.PreemptDelay >= 0, "preempt delay %v is negative", c.PreemptDelay)
 	return errors.Join(errs...)
 }
 
-func checkTiming(n lord.Numbers, raft Raft) error {
+func checkTiming(n lord.LeaseTiming, raft RaftTimeouts) error {
 	var errs []error
 	must := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf("lease: "+format, args...))
 		}
 	}
-	reelection := raft.Reelection()
+	reelection := raft.ReelectionTime()
 	must(n.Rho > 0 && n.Rho <= 0.1, "clock rate error %g is not between 0 and 0.1", n.Rho)
 	must(n.Stall+n.Reap <= n.Kill,
 		"stall %v + reap %v must be at most kill %v: otherwise daemons could outlive the lease", n.Stall, n.Reap, n.Kill)

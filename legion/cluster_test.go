@@ -43,9 +43,9 @@ type testNode struct {
 	id              string
 	cfg             Config
 	legion          *Legion
-	tickets         *Tickets
+	tickets         *TicketHandler
 	clock           *testClock
-	fsm             *lord.Table
+	fsm             *lord.StateMachine
 	starter         *fakeStarter
 	counter         uint64
 	incarnation     uint64
@@ -166,8 +166,8 @@ func (n *testNode) start() {
 // startBinary creates and runs a Legion for the node's current incarnation.
 func (n *testNode) startBinary(change func(*Deps)) {
 	d := Deps{
-		ID: n.id, Name: n.id[:1], Boot: n.incarnation, Clock: n.clock, Control: n.control(), State: n.state,
-		Gossip: n.control(), Peers: (*fakePeers)(n), Guard: n.starter, TicketKey: ticketKey, Swept: func() bool { return true }, Log: n.log(),
+		ID: n.id, Name: n.id[:1], Incarnation: n.incarnation, Clock: n.clock, Control: n.control(), State: n.state,
+		Gossip: n.control(), Peers: (*fakePeers)(n), Starter: n.starter, TicketKey: ticketKey, Swept: func() bool { return true }, Log: n.log(),
 		Hook: n.runHook, Fetch: n.fetch,
 	}
 	change(&d)
@@ -178,7 +178,7 @@ func (n *testNode) startBinary(change func(*Deps)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	n.w.mu.Lock()
 	n.legion, n.cancel, n.done, n.dead, n.deathUndetected = l, cancel, make(chan struct{}), false, false
-	n.tickets = &Tickets{
+	n.tickets = &TicketHandler{
 		Keys: [][]byte{ticketKey}, Control: n.control(), State: n.state, Leader: n.w.group.leaderKnown,
 		Rank: n.rank, Peers: (*fakePeers)(n), Campaign: func() error { return n.w.group.campaign(n.id) }, Log: n.log(),
 	}
@@ -319,7 +319,7 @@ func (p *fakePeers) Peers() []Peer {
 	var out []Peer
 	for _, o := range n.w.nodes {
 		alive := !o.dead || o.deathUndetected
-		out = append(out, Peer{ID: o.id, Name: o.id[:1], Boot: o.incarnation, Alive: alive, Voter: !o.client})
+		out = append(out, Peer{ID: o.id, Name: o.id[:1], Incarnation: o.incarnation, Alive: alive, Voter: !o.client})
 	}
 	slices.SortFunc(out, func(a, b Peer) int { return strings.Compare(a.ID, b.ID) })
 	return out

@@ -21,10 +21,10 @@ type Config struct {
 	Lord, Unlord                             []string      // hook commands run by the guardian
 	Setup, Join, Death, NodeJoined, NodeLeft []string      // hook commands run by the main process
 	HookTimeout                              time.Duration // timeout of each hook; default 30 s
-	LordError                                time.Duration // legion-death-on-lord-error: first suspension after a failed lord hook; default 3 s
+	LordErrorBackoff                         time.Duration // legion-death-on-lord-error: first suspension after a failed lord hook; default 3 s
 	PreemptDelay                             time.Duration // how long a member with higher valor must be eligible before it takes over; default 10 s
 	NoPreempt                                bool
-	Announce                                 time.Duration // time between announcements; default 1 s
-	Numbers                                  lord.Numbers
+	AnnounceInterval                         time.Duration // time between announcements; default 1 s
+	Timing                                   lord.LeaseTiming
 	Where                                    string // file:line of the definition, for error messages
 }

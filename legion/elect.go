@@ -14,7 +14,7 @@ func (b exclusions) eligible(m Member) bool {
 		return false
 	}
 	incarnation, ok := b.dead[m.ID]
-	return !ok || incarnation != m.Boot
+	return !ok || incarnation != m.Incarnation
 }
 
 // elect returns the best candidate for lord and its number of votes. The best candidate is the eligible member with the
@@ -44,8 +44,8 @@ func elect(members []Member, self string, b exclusions) (best string, votes int)
 
 // outranks reports whether a is a better candidate for lord than b.
 func outranks(a, b Member) bool {
-	if a.Stepped != b.Stepped {
-		return b.Stepped
+	if a.SteppedDown != b.SteppedDown {
+		return b.SteppedDown
 	}
 	if a.Valor != b.Valor {
 		return a.Valor > b.Valor

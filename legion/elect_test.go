@@ -4,7 +4,7 @@ import "testing"
 
 func TestElectPicksBestEligibleMember(t *testing.T) {
 	m := func(id string, valor int64, change ...func(*Member)) Member {
-		x := Member{ID: id, Boot: 1, Valor: valor, Vote: "c", Alive: true, Fresh: true}
+		x := Member{ID: id, Incarnation: 1, Valor: valor, Vote: "c", Alive: true, Fresh: true}
 		for _, f := range change {
 			f(&x)
 		}
@@ -12,7 +12,7 @@ func TestElectPicksBestEligibleMember(t *testing.T) {
 	}
 	vote := func(v string) func(*Member) { return func(m *Member) { m.Vote = v } }
 	drain := func(m *Member) { m.Draining = true }
-	step := func(m *Member) { m.Stepped = true }
+	step := func(m *Member) { m.SteppedDown = true }
 	stale := func(m *Member) { m.Fresh = false }
 	gone := func(m *Member) { m.Alive = false }
 	suspended := func(m *Member) { m.Suspended = true }

@@ -26,7 +26,7 @@ type fakeStarter struct {
 
 type fakeWorkload struct {
 	starter *fakeStarter
-	spec    Charge
+	spec    WorkloadSpec
 
 	mu      sync.Mutex
 	since   clock.Reading
@@ -35,7 +35,7 @@ type fakeWorkload struct {
 	final   bool // the workload has irreversibly begun to stop
 	killed  bool
 	running int
-	outcome Outcome
+	outcome WorkloadOutcome
 	tickets int
 
 	poke                chan struct{}
@@ -46,7 +46,7 @@ type fakeWorkload struct {
 
 var errStartFailed = errors.New("cannot fork")
 
-func (g *fakeStarter) Start(c Charge) (Ward, error) {
+func (g *fakeStarter) Start(c WorkloadSpec) (Workload, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.dead {
@@ -61,7 +61,7 @@ func (g *fakeStarter) Start(c Charge) (Ward, error) {
 	}
 	w := &fakeWorkload{
 		starter: g, spec: c, since: c.Since, poke: make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
-		allGone: make(chan struct{}), outcome: Outcome{Undone: true},
+		allGone: make(chan struct{}), outcome: WorkloadOutcome{Undone: true},
 	}
 	g.workloads = append(g.workloads, w)
 	w.spawn(exitDelays)
@@ -75,7 +75,7 @@ func (g *fakeStarter) Start(c Charge) (Ward, error) {
 
 // left returns the remaining lease time on the clock of the guardian's machine.
 func (w *fakeWorkload) left() time.Duration {
-	return w.spec.Numbers.Lease - w.starter.node.clock.Now().Longest(w.since)
+	return w.spec.Timing.Lease - w.starter.node.clock.Now().MaxSince(w.since)
 }
 
 func (w *fakeWorkload) spawn(exitDelays []time.Duration) {
@@ -140,10 +140,10 @@ func (w *fakeWorkload) guardian() {
 		w.mu.Lock()
 		left := w.left()
 		w.mu.Unlock()
-		if left <= w.spec.Numbers.Kill {
+		if left <= w.spec.Timing.Kill {
 			w.kill()
 		}
-		if left <= w.spec.Numbers.Soft {
+		if left <= w.spec.Timing.Soft {
 			w.beginStop()
 		}
 	}
@@ -167,7 +167,7 @@ func (w *fakeWorkload) beginStop() {
 	w.endedOnce.Do(func() { close(w.ended) })
 	w.starter.node.w.runs.Go(func() {
 		select {
-		case <-time.After(w.spec.Numbers.Soft - w.spec.Numbers.Kill):
+		case <-time.After(w.spec.Timing.Soft - w.spec.Timing.Kill):
 			w.kill()
 		case <-w.allGone:
 		}
@@ -204,7 +204,7 @@ func (w *fakeWorkload) sendTicket() {
 	w.tickets++
 	w.mu.Unlock()
 	world := w.starter.node.w
-	end := time.Now().Add(w.spec.Numbers.Wait())
+	end := time.Now().Add(w.spec.Timing.ExpiryWait())
 	for time.Now().Before(end) {
 		replies := make(chan byte, 8)
 		sent := 0
@@ -273,7 +273,7 @@ func (w *fakeWorkload) abort() {
 	w.mu.Unlock()
 	w.starter.node.w.runs.Go(func() {
 		select {
-		case <-time.After(w.spec.Numbers.Grace):
+		case <-time.After(w.spec.Timing.Grace):
 			w.kill()
 		case <-w.allGone:
 		}
@@ -289,7 +289,7 @@ func (w *fakeWorkload) Kill() {
 
 func (w *fakeWorkload) Ended() <-chan struct{} { return w.ended }
 func (w *fakeWorkload) Down() <-chan struct{}  { return w.down }
-func (w *fakeWorkload) Outcome() Outcome {
+func (w *fakeWorkload) Outcome() WorkloadOutcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.outcome

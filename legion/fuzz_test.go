@@ -110,11 +110,11 @@ func FuzzTicket(f *testing.F) {
 	f.Add("", "", uint64(1), uint64(1), []byte{ticketVersion, 4, 'b'})
 	f.Fuzz(func(t *testing.T, legion, node string, incarnation, epoch uint64, other []byte) {
 		control := &refusingControl{}
-		tickets := &Tickets{
+		tickets := &TicketHandler{
 			Keys: [][]byte{[]byte("another key"), key}, Control: control, State: func(string) lord.State { return lord.State{} },
 			Leader: func() string { return "" }, Rank: func() int { return 0 }, Peers: noPeers{}, Log: slog.New(slog.DiscardHandler),
 		}
-		sealed, err := Ticket{Legion: legion, Node: node, Boot: incarnation, Epoch: epoch}.Seal(key)
+		sealed, err := ReleaseTicket{Legion: legion, Node: node, Incarnation: incarnation, Epoch: epoch}.Seal(key)
 		if (err == nil) != (len(legion) < 256 && len(node) < 256) {
 			t.Fatalf("Seal of names of %d and %d bytes: %v", len(legion), len(node), err)
 		}
@@ -127,7 +127,7 @@ func FuzzTicket(f *testing.F) {
 			return
 		}
 		opened, err := OpenTicket(sealed, tickets.Keys...)
-		if err != nil || opened != (Ticket{Legion: legion, Node: node, Boot: incarnation, Epoch: epoch}) {
+		if err != nil || opened != (ReleaseTicket{Legion: legion, Node: node, Incarnation: incarnation, Epoch: epoch}) {
 			t.Fatalf("OpenTicket = %+v, %v; want %q %q %d %d", opened, err, legion, node, incarnation, epoch)
 		}
 		tickets.Handle(sealed)

@@ -13,8 +13,8 @@ type grantPolicy struct {
 	preemptDelay     time.Duration // how long a member with higher valor must be eligible before it takes over
 	noPreempt        bool
 	announceInterval time.Duration
-	baseSuspension   time.Duration // suspension after the first failed lord hook
-	timing           lord.Numbers  // used for the next grant
+	baseSuspension   time.Duration    // suspension after the first failed lord hook
+	timing           lord.LeaseTiming // used for the next grant
 }
 
 const (
@@ -76,7 +76,7 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 	switch {
 	case !g.started:
 		g.started, g.startedAt = true, now
-	case now.Longest(g.observedAt) > maxObservationGap:
+	case now.MaxSince(g.observedAt) > maxObservationGap:
 		clear(g.eligibleSince)
 	}
 	g.observedAt = now
@@ -111,12 +111,12 @@ func (g *granter) trackState(now clock.Reading, s lord.State) {
 	if s.EraIndex != g.era || !g.stateSeen {
 		g.era, g.eraAt = s.EraIndex, now
 	}
-	if g.stateSeen && s.VacIndex != g.vacancy && (s.Reason == lord.Missed || s.Reason == lord.Declined) {
+	if g.stateSeen && s.VacancyIndex != g.vacancy && (s.Reason == lord.Missed || s.Reason == lord.Declined) {
 		g.missed[s.Holder] = now
 	}
-	g.vacancy = s.VacIndex
+	g.vacancy = s.VacancyIndex
 	for id, at := range g.missed {
-		if now.Shortest(at) >= missedOfferBackoff {
+		if now.MinSince(at) >= missedOfferBackoff {
 			delete(g.missed, id)
 		}
 	}
@@ -141,7 +141,7 @@ func (g *granter) computeExclusions(now clock.Reading, s lord.State) exclusions 
 		if s.Phase != lord.Vacant && s.Holder == id {
 			continue
 		}
-		if now.Shortest(f.at) < g.suspension(f.count) {
+		if now.MinSince(f.at) < g.suspension(f.count) {
 			b.suspended[id] = true
 		}
 	}
@@ -183,14 +183,14 @@ type proposal struct {
 
 // decide returns the lease command, if any, that is due now. Only the proposing node calls it.
 func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
-	waited := now.Shortest(g.renewedAt)
-	expired := s.Holder != lord.External && waited > s.Numbers.Wait()
+	waited := now.MinSince(g.renewedAt)
+	expired := s.Holder != lord.External && waited > s.Timing.ExpiryWait()
 	switch s.Phase {
 	case lord.Vacant:
 		return g.grant(now, s)
 	case lord.Offered:
 		// No renewal was committed, so the holder cannot be lord and there is no need to wait for lease expiry (R27).
-		if waited >= s.Numbers.Offer {
+		if waited >= s.Timing.Offer {
 			return g.expire(s, "offer not accepted in time"), true
 		}
 	case lord.Held:
@@ -202,7 +202,7 @@ func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
 		if expired {
 			return g.expire(s, "lease expired"), true
 		}
-		if now.Shortest(g.handoverAt) > s.Numbers.StopGrace+revokeMargin {
+		if now.MinSince(g.handoverAt) > s.Timing.StopGrace+revokeMargin {
 			return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, "holder did not stop in time"}, true
 		}
 	case lord.Revoked:
@@ -222,7 +222,7 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 		return proposal{}, false
 	}
 	m, _ := findMember(g.members, g.candidate)
-	return proposal{lord.Grant(s.Legion, m.ID, m.Boot, s.VacIndex, g.timing), "grant", m.ID, "best candidate"}, true
+	return proposal{lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, g.timing), "grant", m.ID, "best candidate"}, true
 }
 
 // candidateStable reports whether the candidate may be granted the lease. Normally it must have been the best for one
@@ -232,23 +232,23 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 func (g *granter) candidateStable(now clock.Reading, s lord.State) bool {
 	switch s.Reason {
 	case lord.NoReason, lord.Expired:
-		return now.Shortest(g.candidateSince) >= g.announceInterval
+		return now.MinSince(g.candidateSince) >= g.announceInterval
 	default:
-		return now.Shortest(g.startedAt) >= g.announceInterval
+		return now.MinSince(g.startedAt) >= g.announceInterval
 	}
 }
 
 // inEraWait reports whether grants must wait after a log recovery, because a lord elected in the lost entries may still
 // hold a valid lease (R28). A grant in the current era proves that the wait is over.
 func (g *granter) inEraWait(now clock.Reading, s lord.State) bool {
-	if s.EraIndex == 0 || (s.Epoch != 0 && s.VacIndex > s.EraIndex && lord.EraOf(s.Epoch) == s.Era) {
+	if s.EraIndex == 0 || (s.Epoch != 0 && s.VacancyIndex > s.EraIndex && lord.EraOf(s.Epoch) == s.Era) {
 		return false
 	}
-	wait := g.timing.Wait()
+	wait := g.timing.ExpiryWait()
 	if s.Epoch != 0 {
-		wait = max(wait, s.Numbers.Wait())
+		wait = max(wait, s.Timing.ExpiryWait())
 	}
-	return now.Shortest(g.eraAt) <= wait
+	return now.MinSince(g.eraAt) <= wait
 }
 
 // decideHandover returns a Handover proposal if the current holder should give up the lease.
@@ -260,11 +260,11 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		return proposal{lord.Handover(s.Legion, s.Epoch, to), "handover", to, reason}, true
 	}
 	holder, ok := findMember(g.members, s.Holder)
-	if !ok || holder.Boot != s.Boot {
+	if !ok || holder.Incarnation != s.Incarnation {
 		return proposal{}, false // the holder sends no announcements but still renews; only expiry replaces it
 	}
 	switch {
-	case g.belowQuorum && now.Shortest(g.belowQuorumSince) > s.Numbers.Lease:
+	case g.belowQuorum && now.MinSince(g.belowQuorumSince) > s.Timing.Lease:
 		return handover("", "votes below quorum")
 	case holder.Draining:
 		return handover(g.candidate, "draining")
@@ -272,7 +272,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		return handover(g.candidate, "became an arbiter")
 	case g.candidate == "" || g.candidate == s.Holder:
 		return proposal{}, false
-	case holder.Stepped:
+	case holder.SteppedDown:
 		return handover(g.candidate, "stepped down")
 	case g.noPreempt:
 		return proposal{}, false
@@ -282,7 +282,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	// A node that has just started may not have caught up with the log. It would miss the offer, and the current lord
 	// would have stopped needlessly.
 	follows := best.Epoch >= s.Epoch
-	if best.Valor > holder.Valor && follows && ok && now.Shortest(since) >= g.preemptDelay {
+	if best.Valor > holder.Valor && follows && ok && now.MinSince(since) >= g.preemptDelay {
 		return handover(g.candidate, "higher valor")
 	}
 	return proposal{}, false

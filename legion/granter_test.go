@@ -21,12 +21,12 @@ func testPolicy() grantPolicy {
 }
 
 func liveMember(id string, valor int64) Member {
-	return Member{ID: id, Boot: 1 << 32, Valor: valor, Vote: "c", Epoch: 7, Alive: true, Fresh: true}
+	return Member{ID: id, Incarnation: 1 << 32, Valor: valor, Vote: "c", Epoch: 7, Alive: true, Fresh: true}
 }
 
 func heldBy(id string, phase lord.Phase) lord.State {
 	return lord.State{
-		Legion: "blue", Phase: phase, Epoch: 7, Holder: id, Boot: 1 << 32, Numbers: lord.Defaults(), RenewIndex: 9, RenewSeq: 2,
+		Legion: "blue", Phase: phase, Epoch: 7, Holder: id, Incarnation: 1 << 32, Timing: lord.Defaults(), RenewIndex: 9, RenewSeq: 2,
 	}
 }
 
@@ -39,13 +39,13 @@ func TestGranterDecisions(t *testing.T) {
 		return out
 	}
 	n := lord.Defaults()
-	vacant := lord.State{Legion: "blue", VacIndex: 3}
+	vacant := lord.State{Legion: "blue", VacancyIndex: 3}
 	after := func(r lord.Reason) lord.State {
 		s := heldBy("c", lord.Vacant)
-		s.VacIndex, s.Reason = 12, r
+		s.VacancyIndex, s.Reason = 12, r
 		return s
 	}
-	w := n.Wait()
+	w := n.ExpiryWait()
 	for name, tt := range map[string]struct {
 		s       lord.State
 		members []Member
@@ -128,10 +128,10 @@ func TestGranterDecisions(t *testing.T) {
 			heldBy("c", lord.Held), with(func(m *Member) { m.Draining = true; m.Vote = "b" }),
 			func(r *grantPolicy) { r.noPreempt = true }, 0, lord.Handover("blue", 7, "b"),
 		},
-		"stepped down": {heldBy("c", lord.Held), with(func(m *Member) { m.Stepped = true }), nil, 0, lord.Handover("blue", 7, "b")},
+		"stepped down": {heldBy("c", lord.Held), with(func(m *Member) { m.SteppedDown = true }), nil, 0, lord.Handover("blue", 7, "b")},
 		"stepped down alone": {
 			heldBy("c", lord.Held),
-			[]Member{{ID: "c", Boot: 1 << 32, Valor: 3, Stepped: true, Alive: true, Fresh: true}},
+			[]Member{{ID: "c", Incarnation: 1 << 32, Valor: 3, SteppedDown: true, Alive: true, Fresh: true}},
 			nil, time.Second, nil,
 		},
 		"became an arbiter": {heldBy("c", lord.Held), with(func(m *Member) { m.Valor = 0 }), nil, 0, lord.Handover("blue", 7, "b")},
@@ -147,10 +147,10 @@ func TestGranterDecisions(t *testing.T) {
 			func(r *grantPolicy) { r.quorum = 4 }, n.Lease, nil,
 		},
 		"R28 a new era grants nothing for W": {
-			lord.State{Legion: "blue", VacIndex: 2, Era: 5, EraIndex: 2}, three, nil, w, nil,
+			lord.State{Legion: "blue", VacancyIndex: 2, Era: 5, EraIndex: 2}, three, nil, w, nil,
 		},
 		"R28 a new era grants after W": {
-			lord.State{Legion: "blue", VacIndex: 2, Era: 5, EraIndex: 2}, three, nil, w + 1, lord.Grant("blue", "c", 1<<32, 2, n),
+			lord.State{Legion: "blue", VacancyIndex: 2, Era: 5, EraIndex: 2}, three, nil, w + 1, lord.Grant("blue", "c", 1<<32, 2, n),
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -199,7 +199,7 @@ func TestPreemptDelayRestartsAfterPause(t *testing.T) {
 func TestRevokeAfterStopGrace(t *testing.T) {
 	g := newGranter(testPolicy())
 	s := heldBy("c", lord.Releasing)
-	limit := s.Numbers.StopGrace + revokeMargin
+	limit := s.Timing.StopGrace + revokeMargin
 	var when time.Duration
 	for step := time.Duration(0); when == 0 && step < time.Minute; step += 100 * time.Millisecond {
 		s.RenewIndex++ // the holder keeps renewing while it stops
@@ -219,7 +219,7 @@ func TestRevokeAfterStopGrace(t *testing.T) {
 // R6: a granter times a lease from when it first saw the renewal applied, also after a restart.
 func TestGranterCountsFromObservedRenewal(t *testing.T) {
 	s := heldBy("c", lord.Held)
-	w := s.Numbers.Wait()
+	w := s.Timing.ExpiryWait()
 	old, young := newGranter(testPolicy()), newGranter(testPolicy())
 	old.observe(readingAt(0), s, nil, "a")
 	young.observe(readingAt(3*time.Second), s, nil, "b")
@@ -258,7 +258,7 @@ func TestMissedOfferExcludesNodeTemporarily(t *testing.T) {
 	members := []Member{liveMember("b", 20), liveMember("c", 30)}
 	g.observe(readingAt(0), heldBy("c", lord.Offered), members, "b")
 	s := heldBy("c", lord.Vacant)
-	s.VacIndex, s.Reason = 12, lord.Missed
+	s.VacancyIndex, s.Reason = 12, lord.Missed
 	for _, tt := range []struct {
 		now  time.Duration
 		want string

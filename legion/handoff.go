@@ -15,21 +15,21 @@ const handoffTimeout = 2 * time.Second
 // Handoff is the state that a legion passes to the new binary in an in-place upgrade. The new binary continues as the
 // same incarnation (R29).
 type Handoff struct {
-	Sequence  uint64        `json:"Sequence"` // of the last announcement; peers accept only higher numbers
-	Over      uint64        `json:"Over"`     // this node is done with epochs up to this one, whatever the replicated state shows
-	Epoch     uint64        `json:"Epoch"`    // epoch in which this node is lord; 0 if it is not lord
-	Numbers   lord.Numbers  `json:"Numbers"`  // lease timing of Epoch
-	Seq       uint64        `json:"Seq"`      // sequence number of the last renewal sent
-	Since     clock.Reading `json:"Since"`    // the lease expires Timing.Lease after this time
-	Stepped   bool          `json:"Stepped"`  // the node stepped down at SteppedDownAt
-	SteppedAt clock.Reading `json:"SteppedAt"`
-	Joined    bool          `json:"Joined"`  // the join hooks have run
-	Present   []string      `json:"Present"` // IDs of the members whose node-joined hooks have run
-	Heard     []Heard       `json:"Heard"`   // latest announcement of each other node
+	AnnounceSeq   uint64                 `json:"Sequence"` // of the last announcement; peers accept only higher numbers
+	EndedEpoch    uint64                 `json:"Over"`     // this node is done with epochs up to this one, whatever the replicated state shows
+	Epoch         uint64                 `json:"Epoch"`    // epoch in which this node is lord; 0 if it is not lord
+	Timing        lord.LeaseTiming       `json:"Numbers"`  // lease timing of Epoch
+	RenewSeq      uint64                 `json:"Seq"`      // sequence number of the last renewal sent
+	LeaseStart    clock.Reading          `json:"Since"`    // the lease expires Timing.Lease after this time
+	SteppedDown   bool                   `json:"Stepped"`  // the node stepped down at SteppedDownAt
+	SteppedDownAt clock.Reading          `json:"SteppedAt"`
+	Joined        bool                   `json:"Joined"`  // the join hooks have run
+	Present       []string               `json:"Present"` // IDs of the members whose node-joined hooks have run
+	Announcements []ReceivedAnnouncement `json:"Heard"`   // latest announcement of each other node
 }
 
 // ReceivedAnnouncement is a sealed announcement with the time at which this node received it.
-type Heard struct {
+type ReceivedAnnouncement struct {
 	At     clock.Reading `json:"At"`
 	Sealed []byte        `json:"Sealed"`
 }
@@ -37,14 +37,14 @@ type Heard struct {
 // PrepareHandoff makes Run keep the lease and the workload when it returns, for an in-place upgrade. Run then releases
 // nothing, does not announce that the node is leaving, and saves its state for [Legion.Handoff]. It first waits for
 // work that cannot be handed off; if that takes more than two seconds, it shuts down normally.
-func (l *Legion) Keep() { l.handoffRequested.Store(true) }
+func (l *Legion) PrepareHandoff() { l.handoffRequested.Store(true) }
 
 // Handoff returns the state for the new binary. It is nil until Run has returned after PrepareHandoff. Its Epoch is 0
 // if the node was not lord or could not keep the lease.
 func (l *Legion) Handoff() *Handoff { return l.handoff.Load() }
 
 // HandoffBlocker describes the work in progress that prevents an in-place upgrade. It returns "" if there is none.
-func (v *View) Busy() string { return v.handoffBlocker }
+func (v *View) HandoffBlocker() string { return v.handoffBlocker }
 
 // handoffBlocker computes the current value of View.HandoffBlocker.
 func (l *Legion) handoffBlocker(now clock.Reading) string {
@@ -62,23 +62,23 @@ func (l *Legion) saveHandoff() {
 	r, out := &l.run, l.run.holder.handoff()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out.Sequence, out.Stepped, out.SteppedAt, out.Joined = l.sealer.seq, l.steppedDown, l.steppedDownAt, r.joined
+	out.AnnounceSeq, out.SteppedDown, out.SteppedDownAt, out.Joined = l.sealer.seq, l.steppedDown, l.steppedDownAt, r.joined
 	for id := range r.present {
 		out.Present = append(out.Present, id)
 	}
 	slices.Sort(out.Present)
 	for _, n := range l.memberSet.latest {
-		out.Heard = append(out.Heard, Heard{n.receivedAt, n.sealed})
+		out.Announcements = append(out.Announcements, ReceivedAnnouncement{n.receivedAt, n.sealed})
 	}
-	slices.SortFunc(out.Heard, func(a, b Heard) int { return slices.Compare(a.Sealed, b.Sealed) })
+	slices.SortFunc(out.Announcements, func(a, b ReceivedAnnouncement) int { return slices.Compare(a.Sealed, b.Sealed) })
 	l.handoff.Store(out)
 }
 
 // restoreMembers loads the announcement state that the previous binary saved. It is called before Run.
 func (l *Legion) restoreMembers(from *Handoff) {
-	l.sealer.seq = from.Sequence
-	l.steppedDown, l.steppedDownAt = from.Stepped, from.SteppedAt
-	for _, h := range from.Heard {
+	l.sealer.seq = from.AnnounceSeq
+	l.steppedDown, l.steppedDownAt = from.SteppedDown, from.SteppedDownAt
+	for _, h := range from.Announcements {
 		l.memberSet.merge(h.Sealed, h.At) // skips announcements that the current secrets cannot open
 	}
 }
@@ -93,7 +93,7 @@ func (l *Legion) resume(from *Handoff) {
 	now := l.deps.Clock.Now()
 	actions := r.holder.resume(now, from)
 	if from.Epoch != 0 {
-		if r.workload = l.deps.Ward; r.workload == nil {
+		if r.workload = l.deps.Workload; r.workload == nil {
 			r.workload = newNoopWorkload()
 		}
 		workload := r.workload
@@ -101,12 +101,12 @@ func (l *Legion) resume(from *Handoff) {
 		l.startLordContext(from.Epoch)
 		l.log.Info("still lord after upgrade", "epoch", from.Epoch, "valid_for", max(r.holder.lease().validFor(now), 0))
 	}
-	if from.Epoch != 0 && l.deps.Retire && r.holder.phase == phaseLord {
+	if from.Epoch != 0 && l.deps.WorkloadChanged && r.holder.phase == phaseLord {
 		actions = r.holder.stopGracefully(lord.Planned, "daemon or hook configuration changed", actions)
 	}
 	l.executeActions(actions)
 	if r.holder.phase == phaseLord {
-		r.renewalGapStart = &from.Since
+		r.renewalGapStart = &from.LeaseStart
 	}
 }
 
@@ -114,21 +114,21 @@ func (l *Legion) resume(from *Handoff) {
 // not handed off and ends with this binary.
 func (h *holder) handoff() *Handoff {
 	if h.phase == phaseLord && h.workload == workloadUp {
-		return &Handoff{Over: h.endedEpoch, Epoch: h.epoch, Numbers: h.timing, Seq: h.seq, Since: h.leaseStart}
+		return &Handoff{EndedEpoch: h.endedEpoch, Epoch: h.epoch, Timing: h.timing, RenewSeq: h.seq, LeaseStart: h.leaseStart}
 	}
-	return &Handoff{Over: max(h.endedEpoch, h.epoch)}
+	return &Handoff{EndedEpoch: max(h.endedEpoch, h.epoch)}
 }
 
 // resume continues the epoch in which this node was lord before an upgrade. The lease counts from the last confirmed
 // renewal, and the next renewal is due immediately.
 func (h *holder) resume(now clock.Reading, from *Handoff) []holderAction {
-	h.endedEpoch = from.Over
+	h.endedEpoch = from.EndedEpoch
 	if from.Epoch == 0 {
 		return nil
 	}
-	h.phase, h.epoch, h.timing, h.workload = phaseLord, from.Epoch, from.Numbers, workloadUp
+	h.phase, h.epoch, h.timing, h.workload = phaseLord, from.Epoch, from.Timing, workloadUp
 	// Replies to the previous binary's renewals are lost, so treat none of them as pending.
-	h.renewing, h.seq, h.confirmed, h.leaseStart = true, from.Seq, from.Seq, from.Since
+	h.renewing, h.seq, h.confirmed, h.leaseStart = true, from.RenewSeq, from.RenewSeq, from.LeaseStart
 	return h.checkDeadlines(now, []holderAction{{kind: doExtend, epoch: h.epoch, leaseStart: h.leaseStart}})
 }
 

@@ -14,7 +14,7 @@ import (
 // upgrade simulates an in-place upgrade in which no binary runs for the duration gap.
 func (n *testNode) upgrade(gap time.Duration, change ...func(*Deps)) {
 	n.w.t.Helper()
-	n.legion.Keep()
+	n.legion.PrepareHandoff()
 	n.cancel()
 	<-n.done
 	from := n.legion.Handoff()
@@ -25,7 +25,7 @@ func (n *testNode) upgrade(gap time.Duration, change ...func(*Deps)) {
 		d.Resume = from
 		if from.Epoch != 0 {
 			all := n.starter.started()
-			d.Ward = all[len(all)-1]
+			d.Workload = all[len(all)-1]
 		}
 		for _, f := range change {
 			f(d)
@@ -48,7 +48,7 @@ func (w *testCluster) wantEpochKept(n *testNode, epoch uint64, workloads int) {
 		if v.Lord != n.id || v.Epoch != epoch {
 			w.t.Errorf("%s sees lord %q in epoch %d, want %s in %d", o.id[:1], v.Lord, v.Epoch, n.id, epoch)
 		}
-		if m, _ := v.Member(n.id); !m.live() || o != n && o.clock.Now().Longest(m.Heard) > 1200*time.Millisecond {
+		if m, _ := v.Member(n.id); !m.live() || o != n && o.clock.Now().MaxSince(m.LastSeen) > 1200*time.Millisecond {
 			w.t.Errorf("%s sees %s as %+v, want it live with an announcement in the last interval", o.id[:1], n.id[:1], m)
 		}
 	}
@@ -76,8 +76,8 @@ func TestUpgradeKeepsLordship(t *testing.T) { // R29
 				}
 				w.wantStableLord(c, time.Minute)
 				w.wantEpochKept(c, epoch, 1)
-				if got := b.legion.Stats(); got.LordChanges != changes || got.Refused.OldBoot > 0 || got.Refused.BadSeal > 0 {
-					t.Errorf("another node saw %d lord changes and refused %+v, want none", got.LordChanges-changes, got.Refused)
+				if got := b.legion.Stats(); got.LordChanges != changes || got.Rejected.OldIncarnation > 0 || got.Rejected.BadMAC > 0 {
+					t.Errorf("another node saw %d lord changes and refused %+v, want none", got.LordChanges-changes, got.Rejected)
 				}
 				c.kill() // the guardian still sends its ticket after the upgrades
 				w.wantLord(b, time.Second)
@@ -110,11 +110,11 @@ func TestUpgradeDoesNotResumeStoppingEpoch(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		c.legion.Drain(true)
 		time.Sleep(time.Second)
-		if reason := c.legion.View().Busy(); reason != "the lord is releasing its lease" {
+		if reason := c.legion.View().HandoffBlocker(); reason != "the lord is releasing its lease" {
 			t.Errorf("Busy = %q while the lease is being released", reason)
 		}
 		c.upgrade(100*time.Millisecond, func(d *Deps) {
-			if d.Resume.Epoch != 0 || d.Resume.Over == 0 {
+			if d.Resume.Epoch != 0 || d.Resume.EndedEpoch == 0 {
 				t.Errorf("Handoff %+v, want one without an epoch", d.Resume)
 			}
 		})
@@ -143,7 +143,7 @@ func TestUpgradeWithChangedWorkloadStartsNewEpoch(t *testing.T) {
 		w, _, _, c := newThreeNodes(t)
 		w.wantLord(c, 3*time.Second)
 		epoch := c.fsm.State("blue").Epoch
-		c.upgrade(100*time.Millisecond, func(d *Deps) { d.Retire = true })
+		c.upgrade(100*time.Millisecond, func(d *Deps) { d.WorkloadChanged = true })
 		time.Sleep(time.Second)
 		w.wantLord(c, 2*time.Second)
 		if got := c.fsm.State("blue").Epoch; got <= epoch || len(c.starter.started()) != 2 {
@@ -201,11 +201,11 @@ func TestRunningHookBlocksHandoff(t *testing.T) {
 		}
 		a.start()
 		w.wantLord(a, 4*time.Second)
-		if reason := a.legion.View().Busy(); reason != "a hook is running" {
+		if reason := a.legion.View().HandoffBlocker(); reason != "a hook is running" {
 			t.Errorf("Busy = %q, want a hook", reason)
 		}
 		time.Sleep(5 * time.Second)
-		if reason := a.legion.View().Busy(); reason != "" {
+		if reason := a.legion.View().HandoffBlocker(); reason != "" {
 			t.Errorf("Busy = %q after the hook", reason)
 		}
 	})

@@ -60,7 +60,7 @@ type holder struct {
 	endedEpoch            uint64 // this node is done with epochs up to this one
 	phase                 holderPhase
 	epoch                 uint64
-	timing                lord.Numbers
+	timing                lord.LeaseTiming
 
 	renewing   bool
 	seq        uint64           // sequence number of the last renewal sent
@@ -161,11 +161,11 @@ func (h *holder) handleOffer(now clock.Reading, s lord.State, w nodeIntent, out 
 	if s.Phase == lord.Vacant || s.Holder != h.node || s.Epoch <= h.endedEpoch {
 		return out
 	}
-	if s.Boot != h.incarnation {
+	if s.Incarnation != h.incarnation {
 		// Release only for earlier incarnations. The upper 32 bits count the node's starts (R30, R31).
-		if h.swept && s.Boot>>32 < h.incarnation>>32 && s.Boot>>32 >= h.firstLocalIncarnation && (h.staleEpoch != s.Epoch || now.Longest(h.staleReleaseAt) >= releaseRetry) {
+		if h.swept && s.Incarnation>>32 < h.incarnation>>32 && s.Incarnation>>32 >= h.firstLocalIncarnation && (h.staleEpoch != s.Epoch || now.MaxSince(h.staleReleaseAt) >= releaseRetry) {
 			h.staleEpoch, h.staleReleaseAt = s.Epoch, now
-			out = append(out, holderAction{kind: doRelease, epoch: s.Epoch, incarnation: s.Boot, reason: lord.Dead})
+			out = append(out, holderAction{kind: doRelease, epoch: s.Epoch, incarnation: s.Incarnation, reason: lord.Dead})
 		}
 		return out
 	}
@@ -174,7 +174,7 @@ func (h *holder) handleOffer(now clock.Reading, s lord.State, w nodeIntent, out 
 	}
 	*h = holder{
 		legion: h.legion, node: h.node, incarnation: h.incarnation, swept: h.swept, firstLocalIncarnation: h.firstLocalIncarnation, endedEpoch: h.endedEpoch,
-		phase: phaseAccepting, epoch: s.Epoch, timing: s.Numbers, renewing: true,
+		phase: phaseAccepting, epoch: s.Epoch, timing: s.Timing, renewing: true,
 	}
 	if w.decline {
 		return h.stopGracefully(lord.Declined, "offer declined", out)
@@ -273,7 +273,7 @@ func (h *holder) onWorkloadStopping(now clock.Reading, epoch uint64) []holderAct
 }
 
 // onWorkloadDown handles the report that all processes of the epoch have been reaped.
-func (h *holder) onWorkloadDown(now clock.Reading, epoch uint64, o Outcome) []holderAction {
+func (h *holder) onWorkloadDown(now clock.Reading, epoch uint64, o WorkloadOutcome) []holderAction {
 	out := h.checkDeadlines(now, nil)
 	if epoch != h.epoch || h.workload == noWorkload {
 		return out
@@ -306,10 +306,10 @@ func (h *holder) awaitingExpiry() bool {
 
 // release requests a Release once the workload is down, and repeats it until it is committed.
 func (h *holder) release(now clock.Reading, out []holderAction) []holderAction {
-	if h.phase != phaseStopping || h.workload != noWorkload || h.awaitingExpiry() && now.Shortest(h.leaseStart) < h.timing.Lease {
+	if h.phase != phaseStopping || h.workload != noWorkload || h.awaitingExpiry() && now.MinSince(h.leaseStart) < h.timing.Lease {
 		return out
 	}
-	if h.releaseSent && now.Longest(h.lastReleaseAt) < releaseRetry {
+	if h.releaseSent && now.MaxSince(h.lastReleaseAt) < releaseRetry {
 		return out
 	}
 	if !h.releaseSent {
@@ -334,7 +334,7 @@ func (h *holder) releasePendingFor(now clock.Reading) time.Duration {
 	if h.phase != phaseStopping || h.workload != noWorkload || !h.releaseSent {
 		return 0
 	}
-	return now.Longest(h.firstReleaseAt)
+	return now.MaxSince(h.firstReleaseAt)
 }
 
 // nextWakeup returns the time until step must be called again if no event occurs, at most maxWait.
@@ -343,9 +343,9 @@ func (h *holder) nextWakeup(now clock.Reading, maxWait time.Duration) time.Durat
 	sooner := func(d time.Duration) { wait = min(wait, max(d, 0)) }
 	if h.renewing {
 		if h.confirmed >= h.roundSeq {
-			sooner(h.timing.Renew - now.Longest(h.roundAt))
+			sooner(h.timing.Renew - now.MaxSince(h.roundAt))
 		} else {
-			sooner(h.retryInterval(now) - now.Longest(h.sentAt))
+			sooner(h.retryInterval(now) - now.MaxSince(h.sentAt))
 		}
 	}
 	if h.confirmed > 0 {
@@ -358,10 +358,10 @@ func (h *holder) nextWakeup(now clock.Reading, maxWait time.Duration) time.Durat
 		}
 	}
 	if h.phase == phaseStopping && h.workload == noWorkload && h.releaseSent {
-		sooner(releaseRetry - now.Longest(h.lastReleaseAt))
+		sooner(releaseRetry - now.MaxSince(h.lastReleaseAt))
 	}
 	if h.awaitingExpiry() && !h.releaseSent { // release before the granter expires the epoch and elects this node again
-		sooner(h.timing.Lease - now.Shortest(h.leaseStart))
+		sooner(h.timing.Lease - now.MinSince(h.leaseStart))
 	}
 	return wait
 }

@@ -21,7 +21,7 @@ type holderScript struct {
 
 func newHolderScript(t *testing.T) *holderScript {
 	return &holderScript{t: t, h: newHolder("blue", "c", testIncarnation, true), s: lord.State{
-		Legion: "blue", Phase: lord.Offered, Epoch: 7, Holder: "c", Boot: testIncarnation, Numbers: lord.Defaults(), RenewIndex: 7,
+		Legion: "blue", Phase: lord.Offered, Epoch: 7, Holder: "c", Incarnation: testIncarnation, Timing: lord.Defaults(), RenewIndex: 7,
 	}}
 }
 
@@ -151,7 +151,7 @@ func TestHolderAbortsAtSoftDeadline(t *testing.T) { // R11, R13
 	p.want(p.step(3999 * time.Millisecond))
 	p.want(p.step(4*time.Second), doKill) // at D - K the main process kills the workload
 	p.want(p.step(4100 * time.Millisecond))
-	p.want(p.record(p.h.onWorkloadDown(readingAt(4150*time.Millisecond), 7, Outcome{Undone: true})))
+	p.want(p.record(p.h.onWorkloadDown(readingAt(4150*time.Millisecond), 7, WorkloadOutcome{Undone: true})))
 	out := p.step(4151 * time.Millisecond)
 	p.want(out, doRelease)
 	if out[0].reason != lord.Lost || out[0].epoch != 7 || out[0].incarnation != testIncarnation {
@@ -210,7 +210,7 @@ func TestGracefulStopRenewsUntilWorkloadIsDown(t *testing.T) { // R15
 		t.Error("lord while stopping")
 	}
 	p.want(p.step(500*time.Millisecond), doRenew)
-	p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{Undone: true}))
+	p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, WorkloadOutcome{Undone: true}))
 	out = p.step(601 * time.Millisecond)
 	p.want(out, doRelease)
 	if hasAction(out, doRenew) || out[0].reason != lord.Planned {
@@ -229,7 +229,7 @@ func TestFailedUnlordHookPreventsRelease(t *testing.T) { // R16
 	p := newHolderScript(t)
 	p.becomeLord()
 	p.record(p.h.step(readingAt(300*time.Millisecond), p.s, nodeIntent{decline: true, quit: true}))
-	p.want(p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{})), doAlarm)
+	p.want(p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, WorkloadOutcome{})), doAlarm)
 	for d := 700 * time.Millisecond; d < 10*time.Second; d += 100 * time.Millisecond {
 		p.want(p.step(d))
 	}
@@ -239,7 +239,7 @@ func TestHookFailureIsReportedAfterLeaseExpiry(t *testing.T) {
 	p := newHolderScript(t)
 	p.becomeLord()
 	p.record(p.h.onWorkloadStopping(readingAt(300*time.Millisecond), 7))
-	p.want(p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{HookFailed: true})), doAlarm)
+	p.want(p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, WorkloadOutcome{HookFailed: true})), doAlarm)
 	if p.h.busy() || p.h.handoffBlocker(readingAt(601*time.Millisecond)) != "" {
 		t.Error("the holder blocks shutdown or handoff while it only waits for expiry")
 	}
@@ -259,7 +259,7 @@ func TestHolderReleasesAfterGuardianExits(t *testing.T) { // R20
 	p.becomeLord()
 	p.want(p.record(p.h.onWorkloadStopping(readingAt(300*time.Millisecond), 7)), doLoseLordship, doAbort)
 	p.want(p.step(500 * time.Millisecond)) // no renewals
-	p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, Outcome{HookFailed: true, Undone: true}))
+	p.record(p.h.onWorkloadDown(readingAt(600*time.Millisecond), 7, WorkloadOutcome{HookFailed: true, Undone: true}))
 	out := p.step(601 * time.Millisecond)
 	p.want(out, doRelease)
 	if out[0].reason != lord.Failed {
@@ -292,10 +292,10 @@ func TestHolderDoesNotReleaseWhileGuardianStarts(t *testing.T) {
 
 func TestOldIncarnationEpochIsReleasedNotRenewed(t *testing.T) { // R30, R31
 	p := newHolderScript(t)
-	p.s.Phase, p.s.Boot = lord.Held, 4<<32|9
+	p.s.Phase, p.s.Incarnation = lord.Held, 4<<32|9
 	out := p.step(0)
 	p.want(out, doRelease)
-	if len(out) != 1 || out[0].incarnation != p.s.Boot || out[0].reason != lord.Dead {
+	if len(out) != 1 || out[0].incarnation != p.s.Incarnation || out[0].reason != lord.Dead {
 		t.Errorf("%+v, want one release of the old incarnation", out)
 	}
 	p.want(p.step(100 * time.Millisecond))
@@ -306,7 +306,7 @@ func TestOldIncarnationEpochIsReleasedNotRenewed(t *testing.T) { // R30, R31
 	p.h.swept, p.h.firstLocalIncarnation = true, 5 // on a cloned node, that incarnation may still run elsewhere
 	p.want(p.step(1500 * time.Millisecond))
 	p.h.firstLocalIncarnation = 4
-	p.s.Boot = 6<<32 | 9 // a later incarnation must not be released
+	p.s.Incarnation = 6<<32 | 9 // a later incarnation must not be released
 	p.want(p.step(2 * time.Second))
 }
 

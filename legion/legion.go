@@ -31,7 +31,7 @@ import (
 )
 
 // ControlGroup is the raft group that commits lease commands.
-type Control interface {
+type ControlGroup interface {
 	// Do proposes cmd and returns its result once it is applied. via is the ID of a voter that forwards the command; ""
 	// sends it directly to the known leader. Do returns when ctx is done at the latest.
 	Do(ctx context.Context, cmd []byte, via string) (op.Result, error)
@@ -50,23 +50,23 @@ type Gossip interface {
 
 // Peer is a node of the cluster.
 type Peer struct {
-	ID, Name string
-	Boot     uint64
-	Alive    bool
-	Voter    bool // votes in the control group
+	ID, Name    string
+	Incarnation uint64
+	Alive       bool
+	Voter       bool // votes in the control group
 }
 
 // PeerSource lists the nodes of the cluster. The list may or may not include this node.
-type Peers interface {
+type PeerSource interface {
 	Peers() []Peer
 	Changed() <-chan struct{} // returns a channel that is closed at the next change
 }
 
 // WorkloadSpec describes what a guardian runs for one epoch, and under which lease.
-type Charge struct {
+type WorkloadSpec struct {
 	Legion, Node           string
 	Epoch                  uint64
-	Numbers                lord.Numbers
+	Timing                 lord.LeaseTiming
 	Since                  clock.Reading // the lease expires at Since + Timing.Lease
 	LordHooks, UnlordHooks []string
 	HookTimeout            time.Duration
@@ -75,43 +75,43 @@ type Charge struct {
 
 // WorkloadStarter starts the hooks and daemons of one epoch under a guardian, a separate process that kills them before
 // the lease expires.
-type Guard interface {
-	Start(c Charge) (Ward, error)
+type WorkloadStarter interface {
+	Start(c WorkloadSpec) (Workload, error)
 }
 
 // Workload controls the hooks and daemons that the lord runs in one epoch. No method blocks.
-type Ward interface {
+type Workload interface {
 	Extend(since clock.Reading) // moves the deadline after a confirmed renewal; the lease counts from since
 	Stop(grace time.Duration)   // stops gracefully: unlord hooks, SIGTERM, SIGKILL after grace
 	Abort()                     // sends SIGTERM, then SIGKILL after crash-grace or at the kill time
 	Kill()                      // sends SIGKILL to all processes now
 	Ended() <-chan struct{}     // closed when the workload irreversibly begins to stop, for any reason
 	Down() <-chan struct{}      // closed when all processes are reaped
-	Outcome() Outcome           // valid after Down is closed
+	Outcome() WorkloadOutcome   // valid after Down is closed
 }
 
 // WorkloadOutcome reports whether the hooks of a stopped workload succeeded.
-type Outcome struct {
+type WorkloadOutcome struct {
 	HookFailed bool // a lord hook failed, so another node should be elected
 	Undone     bool // every lord hook that ran was undone, so the next lord may start
 }
 
 // Deps holds the dependencies that a Legion needs from the rest of the node.
 type Deps struct {
-	ID, Name  string // the node's UUID and human-readable name
-	Boot      uint64 // identifies this start of the node: start counter << 32 | random
-	Clock     clock.Clock
-	Control   Control
-	State     func(legion string) lord.State
-	Gossip    Gossip
-	Peers     Peers
-	Guard     Guard  // nil if the lord runs no daemons or hooks
-	TicketKey []byte // authenticates release tickets; derived from the cluster secret
+	ID, Name    string // the node's UUID and human-readable name
+	Incarnation uint64 // identifies this start of the node: start counter << 32 | random
+	Clock       clock.Clock
+	Control     ControlGroup
+	State       func(legion string) lord.State
+	Gossip      Gossip
+	Peers       PeerSource
+	Starter     WorkloadStarter // nil if the lord runs no daemons or hooks
+	TicketKey   []byte          // authenticates release tickets; derived from the cluster secret
 	// Swept reports whether all processes of this node's earlier incarnations are gone and their hooks undone. Run
 	// calls it once at startup. If it returns true, a lease that such an incarnation still holds is released
 	// immediately (R31); otherwise the lease must expire.
-	Swept func() bool
-	Since uint32 // start counter of the first incarnation that ran on this machine
+	Swept                 func() bool
+	FirstLocalIncarnation uint32 // start counter of the first incarnation that ran on this machine
 	// Fetch requests a long scroll from another node's HandleScroll. If it is nil, long scrolls are not fetched.
 	Fetch func(ctx context.Context, node string, request []byte) ([]byte, error)
 	// Hook runs one node hook command and waits for it, killing it when ctx is done. No process that it starts may
@@ -120,10 +120,10 @@ type Deps struct {
 	// Resume is the state from the previous binary after an in-place upgrade, otherwise nil. Workload is the running
 	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
 	// has different daemons or hooks; the resumed epoch is then stopped gracefully.
-	Resume *Handoff
-	Ward   Ward
-	Retire bool
-	Log    *slog.Logger
+	Resume          *Handoff
+	Workload        Workload
+	WorkloadChanged bool
+	Log             *slog.Logger
 }
 
 // Legion is this node's membership in one legion. Create it with New.
@@ -164,7 +164,7 @@ type loopState struct {
 	wg               sync.WaitGroup
 	holder           *holder
 	granter          *granter
-	workload         Ward
+	workload         Workload
 	shuttingDown     bool
 	handingOff       bool           // exiting for an upgrade, keeping the lease and the workload
 	renewalGapStart  *clock.Reading // the previous binary's last renewal, until a new one is confirmed
@@ -208,7 +208,7 @@ func New(cfg Config, deps Deps) (*Legion, error) {
 	}
 	l := &Legion{
 		cfg: cfg, deps: deps, id: id, log: deps.Log.With("legion", cfg.Name), legionID: keys[0].id,
-		memberSet: newMemberSet(id, keys...), sealer: newSealer(keys[0], id, deps.Boot),
+		memberSet: newMemberSet(id, keys...), sealer: newSealer(keys[0], id, deps.Incarnation),
 		valor: cfg.Valor, changed: make(chan struct{}), wakeCh: make(chan struct{}, 1),
 	}
 	l.hooks = newHookQueue(cfg.HookTimeout, deps.Hook, l.hookFailed)
@@ -250,7 +250,7 @@ func (l *Legion) State() [][]byte {
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := l.memberSet.freshAnnouncements(now, l.cfg.Announce)
+	out := l.memberSet.freshAnnouncements(now, l.cfg.AnnounceInterval)
 	if l.ownAnnouncement != nil {
 		out = append(out, l.ownAnnouncement)
 	}
@@ -273,7 +273,7 @@ func (l *Legion) Lordship() (ctx context.Context, epoch uint64, ok bool) {
 
 // LordSince returns when this node became lord, or when this binary resumed the lease after an upgrade. It returns the
 // zero time if the node is not lord.
-func (l *Legion) Since() time.Time {
+func (l *Legion) LordSince() time.Time {
 	if _, _, ok := l.Lordship(); !ok {
 		return time.Time{}
 	}
@@ -293,7 +293,7 @@ var (
 	// ErrNotLord is returned when an operation requires this node to be lord and it is not.
 	ErrNotLord = errors.New("legion: not the lord")
 	// ErrNoSuccessor is returned by StepDown when no other member is eligible to become lord.
-	ErrNoHeir = errors.New("legion: no other member is eligible to become lord")
+	ErrNoSuccessor = errors.New("legion: no other member is eligible to become lord")
 )
 
 // Drain turns draining on or off. A draining node gives up the lease and declines offers.
@@ -332,7 +332,7 @@ func (l *Legion) StepDown(ctx context.Context) error {
 		return ErrNotLord
 	}
 	if v.successor == "" {
-		return ErrNoHeir
+		return ErrNoSuccessor
 	}
 	now := l.deps.Clock.Now()
 	l.mu.Lock()

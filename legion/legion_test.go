@@ -26,7 +26,7 @@ func TestNoLordBelowQuorum(t *testing.T) {
 		w, a, b, c := newThreeNodes(t, func(c *Config) { c.Quorum = 3 })
 		w.wantLord(c, 5*time.Second)
 		a.stop() // the legion loses its quorum, but raft keeps a majority
-		time.Sleep(c.cfg.Numbers.Lease + 3*time.Second)
+		time.Sleep(c.cfg.Timing.Lease + 3*time.Second)
 		w.wantNoLord(20*time.Second, b, c)
 		a.start()
 		w.wantLord(c, 5*time.Second)
@@ -148,8 +148,8 @@ func TestStepDownFailsWithoutSuccessor(t *testing.T) {
 		a := w.add(nodeA, 10)
 		w.add(nodeB, 0)
 		w.wantLord(a, 3*time.Second)
-		if err := a.legion.StepDown(t.Context()); !errors.Is(err, ErrNoHeir) {
-			t.Errorf("StepDown = %v, want %v", err, ErrNoHeir)
+		if err := a.legion.StepDown(t.Context()); !errors.Is(err, ErrNoSuccessor) {
+			t.Errorf("StepDown = %v, want %v", err, ErrNoSuccessor)
 		}
 		w.wantStableLord(a, 5*time.Second)
 	})
@@ -191,7 +191,7 @@ func TestFailedUnlordHookDelaysFailoverUntilExpiry(t *testing.T) {
 		start := time.Now()
 		c.legion.Drain(true)
 		w.wantLord(b, 8*time.Second)
-		n := c.cfg.Numbers
+		n := c.cfg.Timing
 		if d := time.Since(start); d < n.Lease-n.Renew {
 			t.Errorf("next lord after %v, before the lease could expire", d)
 		}
@@ -212,7 +212,7 @@ func TestNodeIsSuspendedWhenBothHooksFail(t *testing.T) {
 		}
 		start := time.Now()
 		w.wantLord(b, 8*time.Second)
-		if d := time.Since(start); d < c.cfg.Numbers.Lease-c.cfg.Numbers.Renew {
+		if d := time.Since(start); d < c.cfg.Timing.Lease-c.cfg.Timing.Renew {
 			t.Errorf("next lord after %v, before the lease could expire", d)
 		}
 		if n := b.fsm.State("blue").Suspended[c.id]; n != 1 {
@@ -243,7 +243,7 @@ func TestNodeWithWrongSecretIsNotMember(t *testing.T) {
 		if n := len(a.legion.View().Members); n != 1 {
 			t.Errorf("%d members, want 1", n)
 		}
-		if a.legion.Stats().Refused.Foreign == 0 {
+		if a.legion.Stats().Rejected.Foreign == 0 {
 			t.Error("no announcement was counted as refused")
 		}
 		b := w.add(nodeB, 5, two)
@@ -289,14 +289,14 @@ func TestNewEraDelaysGrantByExpiryWait(t *testing.T) {
 		w.wantLord(c, 3*time.Second)
 		before := c.fsm.State("blue")
 		start := time.Now()
-		w.inject(lord.Era(1234))
+		w.inject(lord.NewEra(1234))
 		time.Sleep(100 * time.Millisecond)
 		if c.legion.IsLord() {
 			t.Error("still lord in a new era")
 		}
 		w.wantLord(c, 10*time.Second)
-		if d := time.Since(start); d < before.Numbers.Wait() {
-			t.Errorf("granted %v after the new era began, want W = %v at least", d, before.Numbers.Wait())
+		if d := time.Since(start); d < before.Timing.ExpiryWait() {
+			t.Errorf("granted %v after the new era began, want W = %v at least", d, before.Timing.ExpiryWait())
 		}
 		if s := c.fsm.State("blue"); s.Epoch <= before.Epoch || lord.EraOf(s.Epoch) != 1234 {
 			t.Errorf("epoch %x after %x, want one of era 1234", s.Epoch, before.Epoch)
@@ -319,7 +319,7 @@ func TestLordshipContextIsCanceledAtSoftDeadline(t *testing.T) {
 		w.isolate(c)
 		start := time.Now()
 		<-ctx.Done()
-		n := c.cfg.Numbers
+		n := c.cfg.Timing
 		if d := time.Since(start); d > n.Lease-n.Soft+10*time.Millisecond {
 			t.Errorf("the context was canceled after %v, want %v at most", d, n.Lease-n.Soft)
 		}

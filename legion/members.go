@@ -10,20 +10,20 @@ import (
 
 // Member is this node's view of one member of a legion.
 type Member struct {
-	ID, Name  string
-	Boot      uint64
-	Valor     int64
-	Draining  bool // gives up the lease and accepts no offer
-	Suspended bool // its lord hook failed recently
-	Stepped   bool // elected only if no other member is eligible
-	Lord      bool // reports that it is lord
-	Vote      string
-	Epoch     uint64 // latest epoch known to the member
-	ViewHash  uint64 // digest of the member's own member list
-	Scroll    string
-	Alive     bool          // reachable according to cluster membership
-	Fresh     bool          // its last announcement is at most three intervals old
-	Heard     clock.Reading // when that announcement arrived, on this node's clock
+	ID, Name    string
+	Incarnation uint64
+	Valor       int64
+	Draining    bool // gives up the lease and accepts no offer
+	Suspended   bool // its lord hook failed recently
+	SteppedDown bool // elected only if no other member is eligible
+	Lord        bool // reports that it is lord
+	Vote        string
+	Epoch       uint64 // latest epoch known to the member
+	ViewHash    uint64 // digest of the member's own member list
+	Scroll      string
+	Alive       bool          // reachable according to cluster membership
+	Fresh       bool          // its last announcement is at most three intervals old
+	LastSeen    clock.Reading // when that announcement arrived, on this node's clock
 }
 
 // Arbiter reports whether the member has valor 0, which means that it votes but never becomes lord.
@@ -50,16 +50,16 @@ type memberSet struct {
 	self     nodeUUID
 	latest   map[nodeUUID]*latestAnnouncement
 	scrolls  map[[16]byte]string // fetched long scrolls, by digest
-	rejected Refused
+	rejected RejectCounts
 }
 
 // RejectCounts counts rejected announcements by reason.
-type Refused struct {
-	Foreign   uint64 // for another legion, or sealed with an unknown secret
-	Malformed uint64
-	BadSeal   uint64
-	OldBoot   uint64 // replayed from an earlier incarnation of the sender
-	OldNews   uint64 // already seen; grows in a healthy cluster, because gossip delivers copies
+type RejectCounts struct {
+	Foreign        uint64 // for another legion, or sealed with an unknown secret
+	Malformed      uint64
+	BadMAC         uint64
+	OldIncarnation uint64 // replayed from an earlier incarnation of the sender
+	Duplicate      uint64 // already seen; grows in a healthy cluster, because gossip delivers copies
 }
 
 func newMemberSet(self nodeUUID, secrets ...legionKeys) *memberSet {
@@ -78,11 +78,11 @@ func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 	case openMalformed:
 		r.rejected.Malformed++
 	case openBadMAC:
-		r.rejected.BadSeal++
+		r.rejected.BadMAC++
 	case openOldIncarnation:
-		r.rejected.OldBoot++
+		r.rejected.OldIncarnation++
 	case openDuplicate:
-		r.rejected.OldNews++
+		r.rejected.Duplicate++
 	}
 	if status != openOK {
 		return o.node, false
@@ -101,7 +101,7 @@ func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 func (r *memberSet) freshAnnouncements(now clock.Reading, interval time.Duration) [][]byte {
 	var out [][]byte
 	for _, n := range r.latest {
-		if now.Longest(n.receivedAt) <= staleAfterIntervals*interval {
+		if now.MaxSince(n.receivedAt) <= staleAfterIntervals*interval {
 			out = append(out, n.sealed)
 		}
 	}
@@ -122,8 +122,8 @@ func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []P
 			continue
 		}
 		m := n.peerMember(p)
-		m.Fresh = p.Boot == n.incarnation && now.Longest(n.receivedAt) <= staleAfterIntervals*interval
-		m.Heard = n.receivedAt
+		m.Fresh = p.Incarnation == n.incarnation && now.MaxSince(n.receivedAt) <= staleAfterIntervals*interval
+		m.LastSeen = n.receivedAt
 		if n.scrollLen > maxInlineScroll {
 			m.Scroll = r.scrolls[n.scrollDigest]
 		}
@@ -141,9 +141,9 @@ func (n *latestAnnouncement) peerMember(p Peer) Member {
 
 func (a announcement) toMember(id string, incarnation uint64) Member {
 	return Member{
-		ID: id, Boot: incarnation, Valor: int64(a.valor),
+		ID: id, Incarnation: incarnation, Valor: int64(a.valor),
 		Draining: a.flags&flagDraining != 0, Suspended: a.flags&flagSuspended != 0,
-		Stepped: a.flags&flagSteppedDown != 0, Lord: a.flags&flagLord != 0,
+		SteppedDown: a.flags&flagSteppedDown != 0, Lord: a.flags&flagLord != 0,
 		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
 	}
 }
@@ -169,7 +169,7 @@ func (r *memberSet) missingScrolls(now clock.Reading, interval time.Duration) ma
 			continue
 		}
 		used[n.scrollDigest] = true
-		if _, ok := r.scrolls[n.scrollDigest]; !ok && now.Longest(n.receivedAt) <= staleAfterIntervals*interval {
+		if _, ok := r.scrolls[n.scrollDigest]; !ok && now.MaxSince(n.receivedAt) <= staleAfterIntervals*interval {
 			out[n.scrollDigest] = id.String()
 		}
 	}

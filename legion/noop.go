@@ -17,10 +17,10 @@ func newNoopWorkload() *noopWorkload { return &noopWorkload{done: make(chan stru
 
 func (w *noopWorkload) finish() { w.once.Do(func() { close(w.done) }) }
 
-func (w *noopWorkload) Extend(clock.Reading)   {}
-func (w *noopWorkload) Stop(time.Duration)     { w.finish() }
-func (w *noopWorkload) Abort()                 { w.finish() }
-func (w *noopWorkload) Kill()                  { w.finish() }
-func (w *noopWorkload) Ended() <-chan struct{} { return w.done }
-func (w *noopWorkload) Down() <-chan struct{}  { return w.done }
-func (w *noopWorkload) Outcome() Outcome       { return Outcome{Undone: true} }
+func (w *noopWorkload) Extend(clock.Reading)     {}
+func (w *noopWorkload) Stop(time.Duration)       { w.finish() }
+func (w *noopWorkload) Abort()                   { w.finish() }
+func (w *noopWorkload) Kill()                    { w.finish() }
+func (w *noopWorkload) Ended() <-chan struct{}   { return w.done }
+func (w *noopWorkload) Down() <-chan struct{}    { return w.done }
+func (w *noopWorkload) Outcome() WorkloadOutcome { return WorkloadOutcome{Undone: true} }

@@ -16,7 +16,7 @@ func (v *View) ShouldPropose(self string, isLeader bool, leader Peer) bool {
 		m, known := v.Member(v.Lord)
 		return known && (m.Fresh || !m.Alive) || v.Lord == "" || v.Quorate()
 	}
-	if m, ok := v.Member(leader.ID); !leader.Alive || ok && m.Boot == leader.Boot && m.Fresh {
+	if m, ok := v.Member(leader.ID); !leader.Alive || ok && m.Incarnation == leader.Incarnation && m.Fresh {
 		return false
 	}
 	if !v.Quorate() {

@@ -16,14 +16,14 @@ type pendingRenewal struct {
 
 // leaseLeft returns the time until the lease expires, measured on the faster clock (R5).
 func (h *holder) leaseLeft(now clock.Reading) time.Duration {
-	return h.timing.Lease - now.Longest(h.leaseStart)
+	return h.timing.Lease - now.MaxSince(h.leaseStart)
 }
 
 // lease is an immutable snapshot of the lease that this node holds. IsLord compares it with the clock (R10).
 type lease struct {
 	epoch  uint64
 	start  clock.Reading
-	timing lord.Numbers
+	timing lord.LeaseTiming
 }
 
 // validFor returns the time until the soft deadline, when this node stops being lord. A result of zero or less means
@@ -32,7 +32,7 @@ func (l *lease) validFor(now clock.Reading) time.Duration {
 	if l == nil {
 		return 0
 	}
-	return l.timing.Lease - l.timing.Soft - now.Longest(l.start)
+	return l.timing.Lease - l.timing.Soft - now.MaxSince(l.start)
 }
 
 // lease returns a snapshot of the held lease, or nil if the holder is not in phaseLord.
@@ -51,16 +51,16 @@ func (h *holder) renew(now clock.Reading, out []holderAction) []holderAction {
 	}
 	answered := h.roundSeq > 0 && h.confirmed >= h.roundSeq
 	switch {
-	case h.roundSeq == 0, answered && now.Longest(h.roundAt) >= h.timing.Renew:
+	case h.roundSeq == 0, answered && now.MaxSince(h.roundAt) >= h.timing.Renew:
 		h.roundSeq, h.roundAt, h.attempt = h.seq+1, now, 0
-	case !answered && now.Longest(h.sentAt) >= h.retryInterval(now):
+	case !answered && now.MaxSince(h.sentAt) >= h.retryInterval(now):
 		h.attempt++
 	default:
 		return out
 	}
 	h.seq++
 	h.sentAt = now
-	for len(h.pending) > 0 && now.Longest(h.pending[0].at) >= h.timing.Lease {
+	for len(h.pending) > 0 && now.MaxSince(h.pending[0].at) >= h.timing.Lease {
 		h.pending = h.pending[1:] // too old for its confirmation to extend the lease
 	}
 	h.pending = append(h.pending, pendingRenewal{h.seq, now})
@@ -70,7 +70,7 @@ func (h *holder) renew(now clock.Reading, out []holderAction) []holderAction {
 // retryInterval returns how soon an unconfirmed renewal is retried. After a whole lease duration without a
 // confirmation, retries slow down to the renewal interval.
 func (h *holder) retryInterval(now clock.Reading) time.Duration {
-	if now.Longest(h.roundAt) >= h.timing.Lease {
+	if now.MaxSince(h.roundAt) >= h.timing.Lease {
 		return h.timing.Renew
 	}
 	return h.timing.Retry

@@ -32,11 +32,11 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r := &l.run
 	r.workCtx = work
 	r.abandoned = make(chan struct{})
-	r.holder = newHolder(l.cfg.Name, l.deps.ID, l.deps.Boot, l.deps.Swept())
-	r.holder.firstLocalIncarnation = uint64(l.deps.Since)
+	r.holder = newHolder(l.cfg.Name, l.deps.ID, l.deps.Incarnation, l.deps.Swept())
+	r.holder.firstLocalIncarnation = uint64(l.deps.FirstLocalIncarnation)
 	r.granter = newGranter(grantPolicy{
 		quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, noPreempt: l.cfg.NoPreempt,
-		announceInterval: l.cfg.Announce, baseSuspension: l.cfg.LordError, timing: l.cfg.Numbers,
+		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing,
 	})
 	r.present = map[string]string{}
 	r.wg.Go(func() { l.hooks.serve(context.WithoutCancel(ctx)) })
@@ -72,7 +72,7 @@ func (l *Legion) loop(ctx context.Context) error {
 			if l.handoffBlocker(now) == "" {
 				return nil
 			}
-			if now.Longest(since) > handoffTimeout {
+			if now.MaxSince(since) > handoffTimeout {
 				l.log.Warn("cannot keep the lease across the upgrade; stopping normally", "reason", l.handoffBlocker(now))
 				l.run.handingOff, l.run.shuttingDown, since = false, true, now
 			}
@@ -82,7 +82,7 @@ func (l *Legion) loop(ctx context.Context) error {
 				l.announceLeaving(now)
 				return nil
 			}
-			if now.Longest(since) > l.shutdownTimeout() {
+			if now.MaxSince(since) > l.shutdownTimeout() {
 				l.announceLeaving(now)
 				return errWorkloadStuck
 			}
@@ -112,7 +112,7 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 		r.released, r.releasedAt = true, now
 	}
 	v := l.View()
-	return !l.deps.Control.Leading() || v.successor == "" || v.Phase != lord.Vacant || now.Longest(l.run.releasedAt) > shutdownReleaseTimeout
+	return !l.deps.Control.Leading() || v.successor == "" || v.Phase != lord.Vacant || now.MaxSince(l.run.releasedAt) > shutdownReleaseTimeout
 }
 
 // shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease and
@@ -153,17 +153,17 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 	peers := l.deps.Peers.Peers()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.steppedDown && now.Longest(l.steppedDownAt) >= stepDownCooldown {
+	if l.steppedDown && now.MaxSince(l.steppedDownAt) >= stepDownCooldown {
 		l.steppedDown = false
 	}
 	draining := l.draining || l.run.shuttingDown
-	w := nodeIntent{decline: draining || l.run.handingOff, quit: l.run.shuttingDown || l.draining && now.Longest(l.drainingSince) >= drainTimeout}
+	w := nodeIntent{decline: draining || l.run.handingOff, quit: l.run.shuttingDown || l.draining && now.MaxSince(l.drainingSince) >= drainTimeout}
 	self := Member{
-		ID: l.deps.ID, Name: l.deps.Name, Boot: l.deps.Boot, Valor: l.valor, Draining: draining, Stepped: l.steppedDown,
+		ID: l.deps.ID, Name: l.deps.Name, Incarnation: l.deps.Incarnation, Valor: l.valor, Draining: draining, SteppedDown: l.steppedDown,
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.phase == phaseLord,
-		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, Heard: now,
+		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
 	}
-	members := append(l.memberSet.members(now, l.cfg.Announce, peers), self)
+	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
 	sortMembers(members)
 	return members, w
 }
@@ -178,7 +178,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 		scrollLen: uint32(len(self.Scroll)), scrollDigest: hashScroll(self.Scroll),
 	}
 	for f, on := range map[announcementFlags]bool{
-		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.Stepped, flagLord: self.Lord,
+		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.SteppedDown, flagLord: self.Lord,
 	} {
 		if on {
 			a.flags |= f
@@ -188,16 +188,16 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 	if len(self.Scroll) <= maxInlineScroll {
 		a.scroll = []byte(self.Scroll)
 	}
-	ago := now.Longest(r.announcedAt)
-	if !r.announced || ago >= l.cfg.Announce || l.announcementChanged(a) && ago >= minAnnounceGap {
+	ago := now.MaxSince(r.announcedAt)
+	if !r.announced || ago >= l.cfg.AnnounceInterval || l.announcementChanged(a) && ago >= minAnnounceGap {
 		a.leaseLeft = l.lease.Load().validFor(now)
 		l.announce(now, a)
-		return l.cfg.Announce
+		return l.cfg.AnnounceInterval
 	}
 	if l.announcementChanged(a) {
 		return minAnnounceGap - ago
 	}
-	return l.cfg.Announce - ago
+	return l.cfg.AnnounceInterval - ago
 }
 
 // announcementChanged reports whether a differs from the last announcement sent. It ignores the remaining lease time
@@ -236,7 +236,7 @@ func (l *Legion) announceLeaving(now clock.Reading) {
 // proposal is in flight.
 func (l *Legion) propose(now clock.Reading, s lord.State) {
 	r := &l.run
-	if r.proposing || !l.deps.Control.Leading() || r.proposalFailed && now.Longest(r.proposalFailedAt) < proposeRetry {
+	if r.proposing || !l.deps.Control.Leading() || r.proposalFailed && now.MaxSince(r.proposalFailedAt) < proposeRetry {
 		return
 	}
 	p, ok := r.granter.decide(now, s)

@@ -29,7 +29,7 @@ func newIdleLegion(t *testing.T, c clock.Clock, state func(string) lord.State) *
 	cfg := Default()
 	cfg.Name, cfg.Secret, cfg.Valor = "blue", "a secret of the legion", 10
 	l, err := New(cfg, Deps{
-		ID: nodeA, Name: "a", Boot: testIncarnation, Clock: c, Control: &refusingControl{}, State: state, Gossip: noGossip{}, Peers: noPeers{},
+		ID: nodeA, Name: "a", Incarnation: testIncarnation, Clock: c, Control: &refusingControl{}, State: state, Gossip: noGossip{}, Peers: noPeers{},
 		Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -94,7 +94,7 @@ func TestReconcileReadsClockAfterState(t *testing.T) {
 	l := newIdleLegion(t, c, func(string) lord.State {
 		c.add(20 * time.Second) // a pause during the state read
 		seen = c.now.Mono
-		return lord.State{Legion: "blue", Phase: lord.Held, Epoch: 7, Holder: nodeB, Boot: testIncarnation, Numbers: lord.Defaults(), RenewIndex: 9}
+		return lord.State{Legion: "blue", Phase: lord.Held, Epoch: 7, Holder: nodeB, Incarnation: testIncarnation, Timing: lord.Defaults(), RenewIndex: 9}
 	})
 	l.run.holder, l.run.granter = newHolder("blue", nodeA, testIncarnation, true), newGranter(grantPolicy{quorum: 1, announceInterval: time.Second, timing: lord.Defaults()})
 	l.reconcile()
@@ -105,7 +105,7 @@ func TestReconcileReadsClockAfterState(t *testing.T) {
 
 // An ineligible member is not elected, even if it is the only member.
 func TestElectNeverPicksIneligibleMember(t *testing.T) {
-	member := Member{ID: nodeA, Boot: 9, Valor: 10, Alive: true, Fresh: true}
+	member := Member{ID: nodeA, Incarnation: 9, Valor: 10, Alive: true, Fresh: true}
 	if best, _ := elect([]Member{member}, "", exclusions{}); best != nodeA {
 		t.Fatalf("elect = %q, want %q", best, nodeA)
 	}

@@ -33,7 +33,7 @@ func TestTicketIsSentOnceAfterLastDaemonExits(t *testing.T) {
 		start := time.Now()
 		c.kill()
 		w.wantLord(b, 900*time.Millisecond)
-		if d := time.Since(start); d < c.cfg.Numbers.Grace {
+		if d := time.Since(start); d < c.cfg.Timing.Grace {
 			t.Errorf("next lord after %v, before the second daemon was killed", d)
 		}
 		time.Sleep(3 * time.Second)
@@ -92,7 +92,7 @@ func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 		w.wantStableLord(c, 5*time.Second)
 
 		now := c.fsm.State("blue")
-		for name, forged := range map[string]Ticket{
+		for name, forged := range map[string]ReleaseTicket{
 			"earlier incarnation": NewTicket("blue", c.id, c.incarnation-1<<32, now.Epoch),
 			"earlier epoch":       NewTicket("blue", c.id, c.incarnation, epoch),
 			"future epoch":        NewTicket("blue", c.id, c.incarnation, now.Epoch+5),
@@ -109,10 +109,10 @@ func TestStaleAndForgedTicketsHaveNoEffect(t *testing.T) {
 			}
 		}
 		right := NewTicket("blue", c.id, c.incarnation, now.Epoch)
-		a.tickets.Linked = func(node string, incarnation uint64) bool { return node == c.id && incarnation == c.incarnation }
+		a.tickets.Connected = func(node string, incarnation uint64) bool { return node == c.id && incarnation == c.incarnation }
 		stolen, _ := right.Seal(ticketKey)
-		if got := a.tickets.Handle(stolen)[0]; got != TicketLater {
-			t.Errorf("ticket of a connected incarnation: %c, want %c", got, TicketLater)
+		if got := a.tickets.Handle(stolen)[0]; got != TicketRetry {
+			t.Errorf("ticket of a connected incarnation: %c, want %c", got, TicketRetry)
 		}
 		sealed, _ := right.Seal([]byte("another cluster's key"))
 		if got := a.tickets.Handle(sealed)[0]; got != TicketRefused {
@@ -182,8 +182,8 @@ func TestStaleCommandsOfDeposedLeaderAreRefused(t *testing.T) {
 			t.Errorf("Expire of an older renewal: %+v, want refused", r)
 		}
 		for name, cmd := range map[string][]byte{
-			"grant of the first vacancy": lord.Grant("blue", b.id, b.incarnation, 0, b.cfg.Numbers),
-			"grant of a later vacancy":   lord.Grant("blue", b.id, b.incarnation, seen.RenewIndex, b.cfg.Numbers),
+			"grant of the first vacancy": lord.Grant("blue", b.id, b.incarnation, 0, b.cfg.Timing),
+			"grant of a later vacancy":   lord.Grant("blue", b.id, b.incarnation, seen.RenewIndex, b.cfg.Timing),
 			"handover of another epoch":  lord.Handover("blue", seen.Epoch+1, b.id),
 			"revoke without handover":    lord.Revoke("blue", seen.Epoch),
 		} {
@@ -200,13 +200,13 @@ func TestLeaseTimingComesFromGrant(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
 		long := func(c *Config) {
-			c.Numbers.Lease, c.Numbers.Soft, c.Numbers.Rho, c.PreemptDelay = 12*time.Second, 3*time.Second, 0.05, time.Second
+			c.Timing.Lease, c.Timing.Soft, c.Timing.Rho, c.PreemptDelay = 12*time.Second, 3*time.Second, 0.05, time.Second
 		}
-		slow := func(c *Config) { c.Numbers.Renew, c.PreemptDelay = 800*time.Millisecond, time.Second }
+		slow := func(c *Config) { c.Timing.Renew, c.PreemptDelay = 800*time.Millisecond, time.Second }
 		a, b, c := w.add(nodeA, 10, long), w.add(nodeB, 20), w.add(nodeC, 30, slow)
 		w.wantLord(c, 3*time.Second)
-		if got := c.starter.started()[0].spec.Numbers; got != a.cfg.Numbers {
-			t.Errorf("the workload was started with %+v, want the granter's %+v", got, a.cfg.Numbers)
+		if got := c.starter.started()[0].spec.Timing; got != a.cfg.Timing {
+			t.Errorf("the workload was started with %+v, want the granter's %+v", got, a.cfg.Timing)
 		}
 		w.group.transfer(b) // b is configured with a 5 s lease, but the grant has 12 s
 		start := time.Now()
@@ -270,7 +270,7 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		for w.epochAlive(epoch) {
 			time.Sleep(5 * time.Millisecond)
 		}
-		n := c.cfg.Numbers
+		n := c.cfg.Timing
 		if d := time.Since(lost); d > n.Soft-n.Kill+50*time.Millisecond {
 			t.Errorf("killed %v after the soft deadline, want %v", d, n.Soft-n.Kill)
 		}
@@ -311,7 +311,7 @@ func TestHandoverWaitsForDaemonExit(t *testing.T) {
 		for w.epochAlive(epoch) {
 			time.Sleep(20 * time.Millisecond)
 		}
-		n := c.cfg.Numbers
+		n := c.cfg.Timing
 		if d := time.Since(start); d < n.StopGrace || d > n.StopGrace+revokeMargin+n.Lease {
 			t.Errorf("killed after %v, want it revoked at %v and killed within a lease", d, n.StopGrace+revokeMargin)
 		}
@@ -393,7 +393,7 @@ func TestLeaderChangesKeepEpoch(t *testing.T) {
 		reinstallSnapshot(t, b)
 		w.group.transfer(b)
 		w.wantLord(b, 9*time.Second)
-		if d := time.Since(start); d < c.cfg.Numbers.Lease-c.cfg.Numbers.Renew {
+		if d := time.Since(start); d < c.cfg.Timing.Lease-c.cfg.Timing.Renew {
 			t.Errorf("next lord after %v", d)
 		}
 	})

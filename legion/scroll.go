@@ -32,11 +32,11 @@ func (l *Legion) HandleScroll(request []byte) (scroll []byte, ok bool) {
 // fetchScrolls starts a background request for one long scroll that this node has not cached yet.
 func (l *Legion) fetchScrolls(now clock.Reading) {
 	r := &l.run
-	if l.deps.Fetch == nil || r.fetching || now.Longest(r.fetchedAt) < scrollFetchInterval {
+	if l.deps.Fetch == nil || r.fetching || now.MaxSince(r.fetchedAt) < scrollFetchInterval {
 		return
 	}
 	l.mu.Lock()
-	missing := l.memberSet.missingScrolls(now, l.cfg.Announce)
+	missing := l.memberSet.missingScrolls(now, l.cfg.AnnounceInterval)
 	l.mu.Unlock()
 	r.fetchedAt = now
 	for want, node := range missing {

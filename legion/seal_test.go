@@ -45,7 +45,7 @@ func TestSealedWireFormatIsStable(t *testing.T) {
 			t.Errorf("announcement %d:\n got %s\nwant %s", i+1, got[i], want[i])
 		}
 	}
-	ticket := Ticket{Legion: "blue", Node: nodeA, Boot: 3<<32 | 0xdeadbeef, Epoch: 77, Random: [32]byte{1, 2, 3}}
+	ticket := ReleaseTicket{Legion: "blue", Node: nodeA, Incarnation: 3<<32 | 0xdeadbeef, Epoch: 77, Random: [32]byte{1, 2, 3}}
 	b, err := ticket.Seal([]byte("0123456789abcdef0123456789abcdef"))
 	if err != nil {
 		t.Fatal(err)
@@ -223,7 +223,7 @@ func FuzzOpener(f *testing.F) {
 
 func FuzzOpenTicket(f *testing.F) {
 	key := []byte("one key")
-	good, _ := Ticket{Legion: "blue", Node: nodeA, Boot: 1, Epoch: 2}.Seal(key)
+	good, _ := ReleaseTicket{Legion: "blue", Node: nodeA, Incarnation: 1, Epoch: 2}.Seal(key)
 	f.Add(good)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if _, err := OpenTicket(b, key); err == nil && !bytes.Equal(b, good) {

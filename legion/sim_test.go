@@ -29,8 +29,8 @@ const (
 type simSetup struct {
 	nodes    int // number of voters
 	legions  int
-	timing   lord.Numbers
-	raft     Raft
+	timing   lord.LeaseTiming
+	raft     RaftTimeouts
 	reap     time.Duration // maximum time from SIGKILL until a process is reaped
 	slew     float64       // rate error beyond rho, applied to both the boot and the monotonic clock
 	slow     bool          // messages and commits take up to half a second
@@ -39,7 +39,7 @@ type simSetup struct {
 }
 
 // simTiming returns the default lease timing with a short stop-grace, so that a run contains many handovers.
-func simTiming() lord.Numbers {
+func simTiming() lord.LeaseTiming {
 	n := lord.Defaults()
 	n.StopGrace = 2 * time.Second
 	return n
@@ -50,7 +50,7 @@ func simTiming() lord.Numbers {
 func faultySetup(seed uint64, nodes int) simSetup {
 	t := time.Duration(300+70*(seed%6)) * time.Millisecond
 	return simSetup{
-		nodes: nodes, legions: 1 + int(seed%8)/7, timing: simTiming(), raft: Raft{t, t, t}, reap: lord.Defaults().Reap,
+		nodes: nodes, legions: 1 + int(seed%8)/7, timing: simTiming(), raft: RaftTimeouts{t, t, t}, reap: lord.Defaults().Reap,
 	}
 }
 
@@ -288,7 +288,7 @@ func (s *simulator) recoveryTime() (d time.Duration) {
 // checkLiveness checks the invariants at the end of a run: the lord and its daemons recovered in time (I7), the lord
 // did not change afterwards (I6), and the best node is lord (I5).
 func (s *simulator) checkLiveness() {
-	limit := s.timing.Wait() + simMaxElection + time.Second
+	limit := s.timing.ExpiryWait() + simMaxElection + time.Second
 	for i, c := range s.legionStates {
 		switch from := max(simFaultPeriod, c.lateRenewalAt); {
 		case c.recoveredAt == 0:
@@ -374,12 +374,12 @@ const (
 
 // commandLegion returns the legion name in any command except Renew.
 func commandLegion(cmd []byte) string {
-	r := op.Read(cmd[2:])
+	r := op.NewReader(cmd[2:])
 	return string(r.Bytes())
 }
 
 func parseRenew(cmd []byte) (node, legion string, epoch uint64) {
-	r := op.Read(cmd[2:])
+	r := op.NewReader(cmd[2:])
 	node = string(r.Bytes())
 	r.Uvarint()
 	r.Uvarint()

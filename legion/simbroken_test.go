@@ -44,11 +44,11 @@ type brokenRuleSet struct {
 }
 
 // rewriteCommand modifies a command before it is committed, to bypass the preconditions that are disabled.
-func (b *brokenRuleSet) rewriteCommand(all []*simNode, t *lord.Table, cmd []byte) []byte {
+func (b *brokenRuleSet) rewriteCommand(all []*simNode, t *lord.StateMachine, cmd []byte) []byte {
 	if *b == (brokenRuleSet{}) || cmd[1] == kindRenew {
 		return cmd
 	}
-	r := op.Read(cmd[2:])
+	r := op.NewReader(cmd[2:])
 	name := string(r.Bytes())
 	s := t.State(name)
 	switch kind := cmd[1]; {
@@ -63,11 +63,11 @@ func (b *brokenRuleSet) rewriteCommand(all []*simNode, t *lord.Table, cmd []byte
 		return lord.Expire(name, s.Epoch, s.RenewIndex)
 	case kind == kindGrant && b.uncheckedGrant:
 		node, incarnation := string(r.Bytes()), r.Uvarint()
-		return lord.Grant(name, node, incarnation, s.VacIndex, simTiming())
+		return lord.Grant(name, node, incarnation, s.VacancyIndex, simTiming())
 	case kind == kindRelease:
 		epoch, incarnation, reason := r.Uvarint(), r.Uvarint(), lord.Reason(r.Byte())
-		if b.uncheckedRelease && uint32(incarnation) == uint32(s.Boot) {
-			epoch, incarnation = s.Epoch, s.Boot
+		if b.uncheckedRelease && uint32(incarnation) == uint32(s.Incarnation) {
+			epoch, incarnation = s.Epoch, s.Incarnation
 		}
 		if b.noDeadMark && reason == lord.Dead {
 			reason = lord.Lost
@@ -94,7 +94,7 @@ func (b *brokenRuleSet) deliverReply(n *simNode, do func()) {
 // holderState returns the lease state as the holder sees it under the broken rules.
 func (b *brokenRuleSet) holderState(s lord.State) lord.State {
 	if b.localTiming {
-		s.Numbers.Lease = 10 * time.Second
+		s.Timing.Lease = 10 * time.Second
 	}
 	return s
 }
@@ -102,7 +102,7 @@ func (b *brokenRuleSet) holderState(s lord.State) lord.State {
 // granterState returns the lease state as the granter sees it under the broken rules.
 func (b *brokenRuleSet) granterState(s lord.State) lord.State {
 	if b.shortWait {
-		s.Numbers.Lease /= 2
+		s.Timing.Lease /= 2
 	}
 	return s
 }

@@ -15,7 +15,7 @@ import (
 func TestFailoverTimeIsBounded(t *testing.T) {
 	runs := max(40, *simSeeds/50)
 	for _, timeout := range []time.Duration{sec, sec / 2, 3 * sec / 10} {
-		raft := Raft{timeout, timeout, timeout}
+		raft := RaftTimeouts{timeout, timeout, timeout}
 		for _, tt := range []struct {
 			name    string
 			leads   bool
@@ -24,8 +24,8 @@ func TestFailoverTimeIsBounded(t *testing.T) {
 		}{
 			{"main killed, leader elsewhere", false, false, 2 * sec},
 			{"main killed, lord is leader", true, false, 2 * sec},
-			{"machine lost, leader elsewhere", false, true, lord.Defaults().Wait() + sec},
-			{"machine lost, lord is leader", true, true, lord.Defaults().Wait() + raft.Reelection() + sec},
+			{"machine lost, leader elsewhere", false, true, lord.Defaults().ExpiryWait() + sec},
+			{"machine lost, lord is leader", true, true, lord.Defaults().ExpiryWait() + raft.ReelectionTime() + sec},
 		} {
 			all := parallel(runs, func(seed uint64) time.Duration { return measureFailover(t, seed, raft, tt.leads, tt.machine) })
 			slices.Sort(all)
@@ -40,7 +40,7 @@ func TestFailoverTimeIsBounded(t *testing.T) {
 
 // measureFailover kills the lord's main process or crashes its machine, and returns the time until the daemons run
 // again.
-func measureFailover(t *testing.T, seed uint64, raft Raft, leads, machine bool) time.Duration {
+func measureFailover(t *testing.T, seed uint64, raft RaftTimeouts, leads, machine bool) time.Duration {
 	s := newSim(t, seed, simSetup{nodes: 3, legions: 1, noFaults: true, timing: lord.Defaults(), raft: raft, reap: lord.Defaults().Reap})
 	c := s.legionStates[0]
 	s.end = s.between(20*sec, 30*sec)

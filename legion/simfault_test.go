@@ -276,7 +276,7 @@ func (n *simNode) handOff(away time.Duration) {
 	for _, p := range n.legions {
 		from := p.holder.handoff()
 		if s.broken.resetRenewSeq {
-			from.Seq = 0
+			from.RenewSeq = 0
 		}
 		handoffs = append(handoffs, from)
 	}

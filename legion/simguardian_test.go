@@ -22,7 +22,7 @@ type simGuardian struct {
 	generation  int // simNode.generation of the main process that owns it
 	epoch       uint64
 	incarnation uint64
-	leaseTiming lord.Numbers
+	leaseTiming lord.LeaseTiming
 
 	phase         simPhase
 	reason        deadline.Reason
@@ -151,14 +151,14 @@ func (w *simGuardian) tick() {
 
 // arm sets the wakeup timer on the boot clock, as the real guardian does.
 func (w *simGuardian) arm(now clock.Reading) {
-	left := w.ToKill(now)
+	left := w.UntilKill(now)
 	if w.phase < simStopping {
-		left = w.Left(now) - w.Timing.Soft
+		left = w.Remaining(now) - w.Timing.Soft
 	}
 	if left <= 0 {
 		left = 10 * time.Millisecond
 	}
-	next := deadline.Nap(left, w.Over(now) || w.phase >= simStopping)
+	next := deadline.TimerInterval(left, w.SoftExpired(now) || w.phase >= simStopping)
 	if w.phase == simStopping && w.killAt > now.Boot {
 		next = min(next, w.killAt-now.Boot)
 	}
@@ -173,14 +173,14 @@ func (w *simGuardian) extendDeadline(since clock.Reading) {
 }
 
 func (w *simGuardian) step(now clock.Reading) {
-	if w.Over(now) {
+	if w.SoftExpired(now) {
 		w.noTicket = w.noTicket || !w.eof
-		if w.reason != deadline.Passed {
-			w.beginStop(deadline.Passed, 0)
+		if w.reason != deadline.Expired {
+			w.beginStop(deadline.Expired, 0)
 		}
 	}
-	if w.eof && w.reason != deadline.Orphan && w.reason != deadline.Passed {
-		w.beginStop(deadline.Orphan, 0)
+	if w.eof && w.reason != deadline.NodeDied && w.reason != deadline.Expired {
+		w.beginStop(deadline.NodeDied, 0)
 	}
 	switch w.phase {
 	case simHooks:
@@ -224,7 +224,7 @@ func (w *simGuardian) stepHooks(now clock.Reading) {
 			w.later(time.Millisecond, 20*time.Millisecond, func() { w.hookExited = true; w.tick() })
 		}, func() { w.hookStarted = false })
 	case w.hookExited && w.hookFails:
-		w.beginStop(deadline.Hook, 0)
+		w.beginStop(deadline.HookFailed, 0)
 	case w.hookExited:
 		w.phase = simServe
 		w.stepServe(now)
@@ -392,7 +392,7 @@ func (w *simGuardian) finish(undone bool) {
 		w.sendTicket()
 	}
 	if !w.eof {
-		o := Outcome{HookFailed: w.hookFails, Undone: undone}
+		o := WorkloadOutcome{HookFailed: w.hookFails, Undone: undone}
 		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadDown(w.n.readClock(), w.epoch, o) })
 	}
 }
@@ -427,11 +427,11 @@ func (w *simGuardian) cleanUpAfterGuardian() {
 	}
 	w.phase = simDown
 	now := w.n.readClock()
-	undone := !w.hookStarted || !w.undoFails && w.ToKill(now) > deadline.StartMargin
+	undone := !w.hookStarted || !w.undoFails && w.UntilKill(now) > deadline.StartMargin
 	w.later(5*time.Millisecond, 50*time.Millisecond, func() {
 		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStopping(w.n.readClock(), w.epoch) })
 		w.sendToMain(func(h *holder) []holderAction {
-			return h.onWorkloadDown(w.n.readClock(), w.epoch, Outcome{Undone: undone})
+			return h.onWorkloadDown(w.n.readClock(), w.epoch, WorkloadOutcome{Undone: undone})
 		})
 	})
 }
@@ -476,6 +476,6 @@ func (w *simGuardian) crash() {
 }
 
 // timingOf converts the lease timing of a grant to guardian deadlines, as package node does.
-func timingOf(n lord.Numbers) deadline.Timing {
-	return deadline.Timing{Lease: n.Lease, Soft: n.Soft, Kill: n.Kill, Grace: n.Grace, StopGrace: n.StopGrace, Wait: n.Wait()}
+func timingOf(n lord.LeaseTiming) deadline.Timing {
+	return deadline.Timing{Lease: n.Lease, Soft: n.Soft, Kill: n.Kill, Grace: n.Grace, StopGrace: n.StopGrace, Wait: n.ExpiryWait()}
 }

@@ -276,7 +276,7 @@ func (l *simLog) recover() {
 	l.stepDown()
 	l.entries = slices.Clone(l.entries[:keep])
 	if !s.broken.noEra {
-		l.entries = append(l.entries, simEntry{cmd: lord.Era(1000)})
+		l.entries = append(l.entries, simEntry{cmd: lord.NewEra(1000)})
 	}
 	l.uncommitted = nil
 	l.generation++

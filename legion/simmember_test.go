@@ -100,11 +100,11 @@ func (p *simMember) reconcile() {
 func (p *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
 	n := p.n
 	p.put(Member{
-		ID: n.id, Boot: n.incarnation, Valor: p.valor, Draining: n.draining || n.shuttingDown, Lord: p.holder.phase == phaseLord,
-		Vote: p.granter.best, Epoch: st.Epoch, Alive: true, Heard: now,
+		ID: n.id, Incarnation: n.incarnation, Valor: p.valor, Draining: n.draining || n.shuttingDown, Lord: p.holder.phase == phaseLord,
+		Vote: p.granter.best, Epoch: st.Epoch, Alive: true, LastSeen: now,
 	})
 	for i := range p.members {
-		p.members[i].Fresh = now.Longest(p.members[i].Heard) <= staleAfterIntervals*time.Second
+		p.members[i].Fresh = now.MaxSince(p.members[i].LastSeen) <= staleAfterIntervals*time.Second
 	}
 	return p.members
 }
@@ -124,7 +124,7 @@ func (p *simMember) put(m Member) {
 func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	n, s := p.n, p.s
 	current := simAnnouncement{p.valor, n.draining || n.shuttingDown, p.holder.phase == phaseLord, p.granter.best, st.Epoch}
-	ago := now.Longest(p.announcedAt)
+	ago := now.MaxSince(p.announcedAt)
 	if ago < time.Second && (current == p.lastAnnouncement || ago < minAnnounceGap) {
 		return
 	}
@@ -132,7 +132,7 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	p.sequence++
 	seq := p.sequence
 	m := Member{
-		ID: n.id, Boot: n.incarnation, Valor: current.valor, Draining: current.draining, Lord: current.lord, Vote: current.vote, Epoch: current.epoch, Alive: true,
+		ID: n.id, Incarnation: n.incarnation, Valor: current.valor, Draining: current.draining, Lord: current.lord, Vote: current.vote, Epoch: current.epoch, Alive: true,
 	}
 	for _, o := range s.all {
 		if o == n || !s.reachable(n, o) {
@@ -143,7 +143,7 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 			o.onMain(func() {
 				if seq > to.latestSeq[n.n] {
 					to.latestSeq[n.n] = seq
-					m.Heard = o.readClock()
+					m.LastSeen = o.readClock()
 					to.put(m)
 				}
 			})
@@ -225,7 +225,7 @@ func (p *simMember) renew(a holderAction) {
 				if s.broken.replyConfirmsNewest {
 					seq = h.seq
 				}
-				p.executeActions(h.onRenewalReply(n.readClock(), a.epoch, seq, lord.Answers(r)[0]))
+				p.executeActions(h.onRenewalReply(n.readClock(), a.epoch, seq, lord.RenewCodes(r)[0]))
 				p.wakeNow()
 			}
 		})

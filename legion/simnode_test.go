@@ -36,7 +36,7 @@ type simNode struct {
 	deferred                 []func()
 	pipeBuffer               []func() // messages from guardians that arrive during an upgrade
 
-	fsm           *lord.Table
+	fsm           *lord.StateMachine
 	applied       int
 	logGeneration int // the simLog.generation that applied refers to
 	lateUntil     time.Duration

@@ -12,7 +12,7 @@ import (
 func (w *simGuardian) sendTicket() {
 	for _, v := range w.s.all {
 		if !w.s.broken.noTicket {
-			w.sendTicketTo(v, w.s.now+w.leaseTiming.Wait())
+			w.sendTicketTo(v, w.s.now+w.leaseTiming.ExpiryWait())
 		}
 	}
 }

@@ -85,7 +85,7 @@ func (n *simNode) hang(d time.Duration) {
 func (r *stabilityRow) setup() simSetup {
 	n := lord.Defaults()
 	n.Lease, n.Renew, n.Retry, n.Soft, n.Kill = r.lease, r.renew, r.retry, r.soft, r.kill
-	return simSetup{nodes: 3, legions: 1, noFaults: true, timing: n, raft: Raft{r.raft, r.raft, r.leaderLease}, reap: n.Reap}
+	return simSetup{nodes: 3, legions: 1, noFaults: true, timing: n, raft: RaftTimeouts{r.raft, r.raft, r.leaderLease}, reap: n.Reap}
 }
 
 // losses counts unplanned lease losses over the given number of one-hour runs.

@@ -11,10 +11,10 @@ import (
 
 // ReleaseTicket authorizes a guardian to release the lease of one epoch after its node's main process has died (R23).
 // It authorizes nothing else.
-type Ticket struct {
-	Legion, Node string
-	Boot, Epoch  uint64
-	Random       [32]byte
+type ReleaseTicket struct {
+	Legion, Node       string
+	Incarnation, Epoch uint64
+	Random             [32]byte
 }
 
 // Wire format of a sealed ticket. Sizes are in bytes and integers are big-endian:
@@ -33,30 +33,30 @@ var (
 )
 
 // NewTicket returns a release ticket with a fresh random nonce.
-func NewTicket(legion, node string, incarnation, epoch uint64) Ticket {
-	t := Ticket{Legion: legion, Node: node, Boot: incarnation, Epoch: epoch}
+func NewTicket(legion, node string, incarnation, epoch uint64) ReleaseTicket {
+	t := ReleaseTicket{Legion: legion, Node: node, Incarnation: incarnation, Epoch: epoch}
 	rand.Read(t.Random[:]) //nolint:errcheck // never fails
 	return t
 }
 
 // Seal encodes the ticket and appends a MAC. key is derived from the cluster secret. Seal fails if the legion name or
 // the node ID is longer than 255 bytes.
-func (t Ticket) Seal(key []byte) ([]byte, error) {
+func (t ReleaseTicket) Seal(key []byte) ([]byte, error) {
 	if len(t.Legion) > 255 || len(t.Node) > 255 {
 		return nil, errNameTooLong
 	}
 	b := []byte{ticketVersion, byte(len(t.Legion))}
 	b = append(append(b, t.Legion...), byte(len(t.Node)))
 	b = append(b, t.Node...)
-	b = binary.BigEndian.AppendUint64(b, t.Boot)
+	b = binary.BigEndian.AppendUint64(b, t.Incarnation)
 	b = binary.BigEndian.AppendUint64(b, t.Epoch)
 	b = append(b, t.Random[:]...)
 	return append(b, t.mac(key, b)...), nil
 }
 
 // mac returns the HMAC of b under a key derived for the ticket's node and incarnation.
-func (t Ticket) mac(key, b []byte) []byte {
-	info := binary.BigEndian.AppendUint64([]byte(infoTicket+t.Node), t.Boot)
+func (t ReleaseTicket) mac(key, b []byte) []byte {
+	info := binary.BigEndian.AppendUint64([]byte(infoTicket+t.Node), t.Incarnation)
 	k, err := hkdf.Key(sha256.New, key, nil, string(info), sha256.Size)
 	if err != nil {
 		panic("legion: " + err.Error())
@@ -68,24 +68,24 @@ func (t Ticket) mac(key, b []byte) []byte {
 
 // OpenTicket decodes a sealed ticket. It returns an error if the ticket is malformed or none of the keys authenticates
 // it.
-func OpenTicket(sealed []byte, keys ...[]byte) (Ticket, error) {
+func OpenTicket(sealed []byte, keys ...[]byte) (ReleaseTicket, error) {
 	if len(sealed) < ticketMACSize || len(sealed) > maxTicketSize {
-		return Ticket{}, errInvalidTicket
+		return ReleaseTicket{}, errInvalidTicket
 	}
 	body, mac := sealed[:len(sealed)-ticketMACSize], sealed[len(sealed)-ticketMACSize:]
 	t, ok := parseTicket(body)
 	if !ok {
-		return Ticket{}, errInvalidTicket
+		return ReleaseTicket{}, errInvalidTicket
 	}
 	for _, key := range keys {
 		if hmac.Equal(t.mac(key, body), mac) {
 			return t, nil
 		}
 	}
-	return Ticket{}, errInvalidTicket
+	return ReleaseTicket{}, errInvalidTicket
 }
 
-func parseTicket(b []byte) (t Ticket, ok bool) {
+func parseTicket(b []byte) (t ReleaseTicket, ok bool) {
 	text := func() string {
 		if len(b) == 0 || len(b) < 1+int(b[0]) {
 			b = nil
@@ -105,7 +105,7 @@ func parseTicket(b []byte) (t Ticket, ok bool) {
 	if len(b) != 8+8+len(t.Random) {
 		return t, false
 	}
-	t.Boot, t.Epoch = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])
+	t.Incarnation, t.Epoch = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])
 	copy(t.Random[:], b[16:])
 	return t, true
 }

@@ -16,7 +16,7 @@ import (
 const (
 	TicketApplied = 'A' // the epoch has ended
 	TicketRefused = 'R' // bad MAC, or wrong epoch or incarnation; another voter may still accept it
-	TicketLater   = 'L' // the release cannot be committed now
+	TicketRetry   = 'L' // the release cannot be committed now
 )
 
 const (
@@ -27,19 +27,19 @@ const (
 
 // TicketHandler runs on a voter and turns release tickets into Release commands. It serves all legions, including those
 // that this node is not a member of. It is safe for concurrent use.
-type Tickets struct {
-	Keys     [][]byte // derived from the cluster secret; two during secret rotation
-	Control  Control
-	State    func(legion string) lord.State
-	Leader   func() string // returns the ID of the last known control group leader
-	Rank     func() int    // returns this voter's position among the voters, from 0
-	Peers    Peers
-	Linked   func(node string, incarnation uint64) bool // reports a live connection to that incarnation; may be nil
-	Campaign func() error                               // starts a raft election without waiting for the election timeout
-	Log      *slog.Logger
+type TicketHandler struct {
+	Keys      [][]byte // derived from the cluster secret; two during secret rotation
+	Control   ControlGroup
+	State     func(legion string) lord.State
+	Leader    func() string // returns the ID of the last known control group leader
+	Rank      func() int    // returns this voter's position among the voters, from 0
+	Peers     PeerSource
+	Connected func(node string, incarnation uint64) bool // reports a live connection to that incarnation; may be nil
+	Campaign  func() error                               // starts a raft election without waiting for the election timeout
+	Log       *slog.Logger
 
 	mu      sync.Mutex
-	pending map[Ticket]*pendingTicket
+	pending map[ReleaseTicket]*pendingTicket
 
 	applied, refused atomic.Uint64
 }
@@ -53,13 +53,13 @@ type pendingTicket struct {
 type TicketStats struct{ Applied, Refused uint64 }
 
 // Stats returns the current counters.
-func (t *Tickets) Stats() TicketStats {
+func (t *TicketHandler) Stats() TicketStats {
 	return TicketStats{t.applied.Load(), t.refused.Load()}
 }
 
 // Handle processes one sealed ticket and returns a one-byte reply within about two seconds. A duplicate that arrives in
 // the meantime waits for the same reply.
-func (t *Tickets) Handle(payload []byte) []byte {
+func (t *TicketHandler) Handle(payload []byte) []byte {
 	k, err := OpenTicket(payload, t.Keys...)
 	if err != nil {
 		t.refused.Add(1)
@@ -68,22 +68,22 @@ func (t *Tickets) Handle(payload []byte) []byte {
 	if t.epochEnded(k) {
 		return []byte{TicketApplied} // no need to propose the Release again
 	}
-	if t.Linked != nil && t.Linked(k.Node, k.Boot) {
+	if t.Connected != nil && t.Connected(k.Node, k.Incarnation) {
 		// The ticket claims that this incarnation is dead, but this node is still connected to it. Do not release the
 		// lease, so that a stolen ticket cannot depose a live lord.
-		return []byte{TicketLater}
+		return []byte{TicketRetry}
 	}
 	t.mu.Lock()
 	p, ok := t.pending[k]
 	if !ok && len(t.pending) >= maxPendingTickets {
 		t.mu.Unlock()
-		return []byte{TicketLater}
+		return []byte{TicketRetry}
 	}
 	if !ok {
 		if t.pending == nil {
-			t.pending = map[Ticket]*pendingTicket{}
+			t.pending = map[ReleaseTicket]*pendingTicket{}
 		}
-		p = &pendingTicket{done: make(chan struct{}), reply: TicketLater}
+		p = &pendingTicket{done: make(chan struct{}), reply: TicketRetry}
 		t.pending[k] = p
 	}
 	t.mu.Unlock()
@@ -99,17 +99,17 @@ func (t *Tickets) Handle(payload []byte) []byte {
 	return []byte{p.reply}
 }
 
-func (t *Tickets) propose(k Ticket) byte {
+func (t *TicketHandler) propose(k ReleaseTicket) byte {
 	ctx, cancel := context.WithTimeout(context.Background(), ticketTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { t.campaignIfLeaderDead(ctx, k) })
-	r, err := t.Control.Do(ctx, lord.Release(k.Legion, k.Epoch, k.Boot, lord.Dead), "")
+	r, err := t.Control.Do(ctx, lord.Release(k.Legion, k.Epoch, k.Incarnation, lord.Dead), "")
 	cancel()
 	switch {
 	case err != nil:
-		return TicketLater
+		return TicketRetry
 	case r.Code == op.OK:
 		t.applied.Add(1)
 		t.Log.Info("release ticket applied", "legion", k.Legion, "holder", t.nodeName(k.Node), "epoch", k.Epoch)
@@ -120,25 +120,25 @@ func (t *Tickets) propose(k Ticket) byte {
 		t.refused.Add(1)
 		return TicketRefused
 	}
-	return TicketLater
+	return TicketRetry
 }
 
 // epochEnded reports whether the ticket's epoch has already ended in the replicated state.
-func (t *Tickets) epochEnded(k Ticket) bool {
+func (t *TicketHandler) epochEnded(k ReleaseTicket) bool {
 	s := t.State(k.Legion)
 	return s.Epoch > k.Epoch || s.Epoch == k.Epoch && s.Phase == lord.Vacant
 }
 
 // campaignIfLeaderDead starts a raft election without waiting for the timeout if the ticket proves that the current
 // leader is dead (R32). Voters stagger their attempts by rank to avoid a split vote.
-func (t *Tickets) campaignIfLeaderDead(ctx context.Context, k Ticket) {
+func (t *TicketHandler) campaignIfLeaderDead(ctx context.Context, k ReleaseTicket) {
 	leads := func() bool {
 		if t.Campaign == nil || t.Leader() != k.Node {
 			return false
 		}
 		peers := t.Peers.Peers()
 		i := slices.IndexFunc(peers, func(p Peer) bool { return p.ID == k.Node })
-		return i < 0 || peers[i].Boot == k.Boot
+		return i < 0 || peers[i].Incarnation == k.Incarnation
 	}
 	if !leads() {
 		return
@@ -158,7 +158,7 @@ func (t *Tickets) campaignIfLeaderDead(ctx context.Context, k Ticket) {
 }
 
 // nodeName returns the human-readable name of a node, or its ID if the name is unknown.
-func (t *Tickets) nodeName(id string) string {
+func (t *TicketHandler) nodeName(id string) string {
 	for _, p := range t.Peers.Peers() {
 		if p.ID == id && p.Name != "" {
 			return p.Name

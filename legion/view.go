@@ -44,7 +44,7 @@ func (v *View) equivalent(o *View) bool {
 	return v.Best == o.Best && v.Votes == o.Votes && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&
 		v.Scroll == o.Scroll && v.successor == o.successor && v.handoffBlocker == o.handoffBlocker && (v.lease == nil) == (o.lease == nil) &&
 		slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
-			a.Heard, b.Heard = clock.Reading{}, clock.Reading{}
+			a.LastSeen, b.LastSeen = clock.Reading{}, clock.Reading{}
 			return a == b
 		})
 }
@@ -135,8 +135,8 @@ type counters struct {
 
 // Stats holds a legion's event counters since this binary started.
 type Stats struct {
-	Announced, Heard             uint64 // announcements sent, and accepted from other nodes
-	Refused                      Refused
+	Announced, Received          uint64 // announcements sent, and accepted from other nodes
+	Rejected                     RejectCounts
 	Renewals, RenewalsUnanswered uint64
 	Gained, Lost                 uint64 // times this node became lord, and stopped being lord
 	LordChanges                  uint64 // as observed by this node
@@ -153,7 +153,7 @@ func (l *Legion) Stats() Stats {
 	refused := l.memberSet.rejected
 	l.mu.Unlock()
 	return Stats{
-		Announced: c.announced.Load(), Heard: c.received.Load(), Refused: refused,
+		Announced: c.announced.Load(), Received: c.received.Load(), Rejected: refused,
 		Renewals: c.renewals.Load(), RenewalsUnanswered: c.renewalsUnanswered.Load(),
 		Gained: c.gained.Load(), Lost: c.lost.Load(), LordChanges: c.changes.Load(), Alarms: c.alarms.Load(),
 		HooksFailed: c.hooksFailed.Load(), Grants: c.grants.Load(), Expires: c.expires.Load(),

@@ -25,7 +25,7 @@ type adminServer struct {
 
 func (s *adminServer) run(ctx context.Context, ready func()) (err error) {
 	if s.inherited != nil {
-		s.listener, err = api.Resume(s.dir, s.inherited)
+		s.listener, err = api.ResumeListener(s.dir, s.inherited)
 	} else {
 		s.listener, err = api.Listen(s.dir)
 	}
@@ -47,7 +47,7 @@ func (s *adminServer) dupFiles(h *upgrade.Handoff) error {
 	if s.listener == nil {
 		return nil
 	}
-	f, err := api.Keep(s.listener)
+	f, err := api.ExportListener(s.listener)
 	if err != nil {
 		return err
 	}
@@ -67,11 +67,11 @@ func (n *Node) Admin() api.Node { return adminAPI{n} }
 
 // StatusViaSocket fetches the node's status through its admin socket, as an external client would. It serves as a
 // liveness check.
-func (n *Node) Ask(ctx context.Context) (api.Status, error) {
+func (n *Node) StatusViaSocket(ctx context.Context) (api.Status, error) {
 	return api.NewClient(n.cfg.Data).Status(ctx)
 }
 
-func (a adminAPI) Cache(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, error) {
+func (a adminAPI) Cache(ctx context.Context, r api.CacheRequest) (api.CacheResponse, error) {
 	return a.n.caches.Do(ctx, r)
 }
 
@@ -88,7 +88,7 @@ func (a adminAPI) Drain(ctx context.Context, on bool) error {
 	}
 	for _, l := range n.legions {
 		if err := waitUntilNotLord(ctx, l); err != nil {
-			return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("legion %s was not handed over in time; the drain continues: %v", l.Name(), err)}
+			return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("legion %s was not handed over in time; the drain continues: %v", l.Name(), err)}
 		}
 	}
 	a.transferLeadership(ctx)
@@ -102,7 +102,7 @@ func (a adminAPI) Forget(ctx context.Context, node string) error {
 	for _, g := range []*cachefsm.Group{a.n.control, a.n.cache} {
 		voters, others := g.Members()
 		for _, id := range append(voters, others...) {
-			if id != node && g.Name(id) != node {
+			if id != node && g.MemberName(id) != node {
 				continue
 			}
 			if _, ok := alive[id]; ok || id == a.n.id.ID {
@@ -121,7 +121,7 @@ func (a adminAPI) Forget(ctx context.Context, node string) error {
 	case isAlive:
 		return forgetError(node, errors.New("the node is still alive"))
 	}
-	return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("node %s is not a member of the cluster", node)}
+	return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("node %s is not a member of the cluster", node)}
 }
 
 func forgetError(node string, err error) error {
@@ -129,7 +129,7 @@ func forgetError(node string, err error) error {
 	if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
 		kind = api.NoQuorum
 	}
-	return &api.Error{Kind: kind, Text: fmt.Sprintf("cannot forget node %s: %v", node, err)}
+	return &api.Error{Kind: kind, Message: fmt.Sprintf("cannot forget node %s: %v", node, err)}
 }
 
 func waitUntilNotLord(ctx context.Context, l *legion.Legion) error {
@@ -167,14 +167,14 @@ func (a adminAPI) transferLeadership(ctx context.Context) {
 func (a adminAPI) StepDown(ctx context.Context, name string) error {
 	l := a.n.legion(name)
 	if l == nil {
-		return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("legion %q is not configured on this node", name)}
+		return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("legion %q is not configured on this node", name)}
 	}
 	err := l.StepDown(ctx)
 	switch {
 	case errors.Is(err, legion.ErrNotLord):
-		return &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("this node is not lord of %s; run the command on the current lord", name)}
-	case errors.Is(err, legion.ErrNoHeir):
-		return &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("no other member can become lord of %s; run `cohort legion` to list the members", name)}
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("this node is not lord of %s; run the command on the current lord", name)}
+	case errors.Is(err, legion.ErrNoSuccessor):
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("no other member can become lord of %s; run `cohort legion` to list the members", name)}
 	}
 	return err
 }

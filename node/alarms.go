@@ -20,10 +20,10 @@ import (
 
 // alarmService connects the alarm system to the routing rules, the admin API and the alarm-fd descriptors.
 type alarmService struct {
-	*alarm.System
+	*alarm.Manager
 	cfg       alarm.Config
 	upgrading func() bool
-	files     []alarm.File // usable alarm-fd descriptors
+	files     []alarm.FDSource // usable alarm-fd descriptors
 
 	// log is the node's logger. Its records pass through the alarm system, so that log lines can raise alarms. The alarm
 	// system itself logs to the underlying handler, which prevents loops.
@@ -36,8 +36,8 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 		secrets = append(secrets, l.Secret, l.OldSecret)
 	}
 	system := alarm.New(cfg.Alarm, alarm.Deps{Log: deps.Log.With("node", cfg.Node, "component", "alarms"), Node: cfg.Node, Version: deps.Version, Secrets: secrets})
-	log := slog.New(system.Listen(deps.Log.Handler())).With("node", cfg.Node)
-	return &alarmService{System: system, cfg: cfg.Alarm, upgrading: upgrading, log: log}
+	log := slog.New(system.WrapLogHandler(deps.Log.Handler())).With("node", cfg.Node)
+	return &alarmService{Manager: system, cfg: cfg.Alarm, upgrading: upgrading, log: log}
 }
 
 const (
@@ -58,48 +58,48 @@ func (a *alarmService) run(ctx context.Context, ready func()) error {
 }
 
 // registry provides the alarm: routing action and, if any alarm is configured, the callback for failed requests.
-func (a *alarmService) registry() router.Menu {
-	m := router.Menu{Actions: map[string]router.Builder{"alarm": a.alarmAction}}
+func (a *alarmService) registry() router.Registry {
+	m := router.Registry{Actions: map[string]router.ActionBuilder{"alarm": a.alarmAction}}
 	if len(a.cfg.Alarms) > 0 {
-		m.Troubled = a.reportRequestError
+		m.OnError = a.reportRequestError
 	}
 	return m
 }
 
 // alarmAction builds the routing action "alarm:NAME MESSAGE". As in uWSGI, both arguments may contain variables.
-func (a *alarmService) alarmAction(args string, s *router.Scope) (router.Action, error) {
+func (a *alarmService) alarmAction(args string, s *router.RuleScope) (router.Action, error) {
 	h, err := alarm.ParseHook(args)
 	if err == nil && !strings.Contains(h.Alarm, "$") {
-		err = a.Known(h.Alarm)
+		err = a.CheckName(h.Alarm)
 	}
 	if err != nil {
 		return nil, err
 	}
-	name, text := s.Text(h.Alarm), s.Text(h.Text)
+	name, text := s.ParseTemplate(h.Alarm), s.ParseTemplate(h.Text)
 	return func(r *router.Request) router.Verdict {
-		e := report.Event{Kind: "rule", Text: text.Expand(r), Own: true, Request: requestReport(r)}
+		e := report.Event{Kind: "rule", Text: text.Expand(r), Verbatim: true, Request: requestReport(r)}
 		if err := a.Raise(name.Expand(r), e); err != nil {
-			r.Log().Warn("failed to raise alarm", "err", err)
+			r.Logger().Warn("failed to raise alarm", "err", err)
 		}
 		return router.Next
 	}, nil
 }
 
 // reportRequestError publishes an alarm event for a request that ended in a 5xx status, a panic or a timeout.
-func (a *alarmService) reportRequestError(r *router.Request, t router.Trouble) {
-	e := report.Event{Kind: alarm.ServerError, Where: t.Where, Request: requestReport(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
+func (a *alarmService) reportRequestError(r *router.Request, t router.RequestError) {
+	e := report.Event{Kind: alarm.ServerError, Location: t.Where, Request: requestReport(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
 	switch {
 	case t.Panic:
 		e.Kind, e.Text = alarm.Panic, t.Err.Error()
 		for _, f := range t.Stack {
 			e.Stack = append(e.Stack, report.Frame{Function: f.Function, File: f.File, Line: f.Line})
 		}
-	case t.Late:
+	case t.TimedOut:
 		e.Kind, e.Text = alarm.Deadline, fmt.Sprintf("request timed out: %v", t.Err)
 	case t.Err != nil:
 		e.Text += ": " + t.Err.Error()
 	}
-	e.Key = alarm.Key(e.Kind, e.Where, e.Text)
+	e.Key = alarm.DedupKey(e.Kind, e.Location, e.Text)
 	a.Publish(e)
 }
 
@@ -127,7 +127,7 @@ func (a *alarmService) status() []api.Alarm {
 	out := []api.Alarm{}
 	for _, s := range a.Status() {
 		out = append(out, api.Alarm{
-			Name: s.Name, Action: s.Action, To: s.To, On: append([]string{}, s.On...),
+			Name: s.Name, Action: s.Action, Destination: s.Destination, Events: append([]string{}, s.Events...),
 			Raised: s.Stats.Raised, Delivered: s.Stats.Delivered, Repeated: s.Stats.Repeated, Dropped: s.Stats.Dropped, Failed: s.Stats.Failed,
 		})
 	}
@@ -137,7 +137,7 @@ func (a *alarmService) status() []api.Alarm {
 // RaiseAlarm raises the named alarm on behalf of an admin API client.
 func (a adminAPI) RaiseAlarm(_ context.Context, name, text string) error {
 	if strings.TrimSpace(text) == "" {
-		return &api.Error{Kind: api.BadRequest, Text: "the alarm text is empty"}
+		return &api.Error{Kind: api.BadRequest, Message: "the alarm text is empty"}
 	}
 	return alarmError(a.n.alarms.Raise(name, report.Event{Kind: "api", Text: text}))
 }
@@ -152,15 +152,15 @@ func alarmError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, alarm.ErrUnknown):
-		return &api.Error{Kind: api.NotFound, Text: err.Error()}
+		return &api.Error{Kind: api.NotFound, Message: err.Error()}
 	}
-	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("alarm was not delivered: %v", err)}
+	return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("alarm was not delivered: %v", err)}
 }
 
 // resume takes ownership of the alarm-fd descriptors, which stay open across upgrades. An unusable descriptor is an
 // error on a cold start. After an upgrade it is only logged, so that it cannot stop a running node.
 func (a *alarmService) resume(h *upgrade.Handoff) error {
-	for _, f := range a.cfg.Files {
+	for _, f := range a.cfg.FDSources {
 		if err := a.openFD(f, h); err != nil {
 			return err
 		}
@@ -168,7 +168,7 @@ func (a *alarmService) resume(h *upgrade.Handoff) error {
 	return nil
 }
 
-func (a *alarmService) openFD(f alarm.File, h *upgrade.Handoff) error {
+func (a *alarmService) openFD(f alarm.FDSource, h *upgrade.Handoff) error {
 	if !h.HasAlarmFile(f.FD) {
 		err := f.Check()
 		switch {
@@ -179,7 +179,7 @@ func (a *alarmService) openFD(f alarm.File, h *upgrade.Handoff) error {
 			return nil
 		}
 	}
-	f.Take()
+	f.SetCloseOnExec()
 	a.files = append(a.files, f)
 	return nil
 }
@@ -189,7 +189,7 @@ func (a *alarmService) watchFDs(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	for _, f := range a.files {
 		wg.Go(func() {
-			if err := a.Wait(ctx, f); err != nil {
+			if err := a.WatchFD(ctx, f); err != nil {
 				a.log.Warn("stopped reading alarm-fd", "alarm", f.Alarm, "fd", f.FD, "err", err)
 			}
 		})

@@ -44,7 +44,7 @@ func withAlarm(t *testing.T, c *config.Config, name, kinds string) {
 	t.Helper()
 	s, err := alarm.Parse(name + " log")
 	if err == nil {
-		s.On, err = alarm.ParseKinds(kinds)
+		s.Events, err = alarm.ParseKinds(kinds)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		w.rules = func(c *config.Config) {
 			withAlarm(t, c, "ops", "all")
-			c.Alarm.Hooks = []alarm.Hook{{Legion: "blue", Kind: "lord", Alarm: "ops", Text: "long live the lord"}}
+			c.Alarm.Hooks = []alarm.LegionHook{{Legion: "blue", Kind: "lord", Alarm: "ops", Text: "long live the lord"}}
 		}
 		all := w.startReady(3)
 		time.Sleep(5 * time.Second)
@@ -116,11 +116,11 @@ func TestAlarmsFromRequestsRulesAndLogLines(t *testing.T) {
 		w.rules = func(c *config.Config) {
 			withAlarm(t, c, "errors", "errors,unlord")
 			withAlarm(t, c, "quiet", "none")
-			c.Alarm.Lines = []alarm.Line{{Alarms: []string{"quiet"}, Pattern: regexp.MustCompile("this node is lord")}} // matches the text of the lord alarm too
+			c.Alarm.LogRules = []alarm.LogRule{{Alarms: []string{"quiet"}, Pattern: regexp.MustCompile("this node is lord")}} // matches the text of the lord alarm too
 			c.Rules = []router.Rule{
-				{Table: "route", Test: "^/4xx", Action: "return:404", Where: "page.ini:1"},
-				{Table: "route", Test: "^/5xx", Action: "return:503", Where: "page.ini:2"},
-				{Table: "route", Test: "^/says", Action: "alarm:quiet request for ${PATH_INFO}", Where: "page.ini:3"},
+				{Chain: "route", Test: "^/4xx", Action: "return:404", Where: "page.ini:1"},
+				{Chain: "route", Test: "^/5xx", Action: "return:503", Where: "page.ini:2"},
+				{Chain: "route", Test: "^/says", Action: "alarm:quiet request for ${PATH_INFO}", Where: "page.ini:3"},
 			}
 		}
 		node := w.startReady(1)[0]

@@ -11,7 +11,7 @@ import (
 func (n *Node) replaceWorker(ctx context.Context, d daemons.Daemon, stop func()) error {
 	if app, socket := n.appOf(d.Name); socket != "" {
 		n.log.Info("replacing application worker", "app", app, "daemon", d.Name)
-		return n.handlers.Exchange(ctx, socket, stop)
+		return n.handlers.ReplaceWorker(ctx, socket, stop)
 	}
 	stop()
 	return nil

@@ -101,7 +101,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 		},
 		"with everything": {
 			config.Config{
-				Legions: []legion.Config{blue}, Gateway: gateway.Config{Listen: []gateway.Listen{{Addr: "127.0.0.1:0"}}},
+				Legions: []legion.Config{blue}, Gateway: gateway.Config{Listen: []gateway.ListenerConfig{{Addr: "127.0.0.1:0"}}},
 				Daemons: []daemons.Daemon{{Name: "own", Command: "sleep 1000"}, {Name: "lord's", Command: "sleep 1000", Legion: "blue"}},
 			},
 			Deps{},

@@ -19,7 +19,7 @@ import (
 )
 
 // acceptAllAuthenticator authenticates every request as root.
-type acceptAllAuthenticator struct{ auth.Common }
+type acceptAllAuthenticator struct{ auth.BackendOptions }
 
 func (acceptAllAuthenticator) Scheme() string    { return "Negotiate" }
 func (acceptAllAuthenticator) Challenge() string { return "Negotiate" }
@@ -31,12 +31,12 @@ func (acceptAllAuthenticator) Authenticate(context.Context, auth.Credentials) au
 func cookieOf(t *testing.T, key []byte, rule string) string {
 	t.Helper()
 	stack := auth.New(auth.Config{})
-	stack.KeepCookies(key)
-	registry := stack.Menu(map[string]auth.Build{"spnego": func(string, *router.Scope) (auth.Authenticator, error) {
-		return acceptAllAuthenticator{auth.Common{Cookie: time.Minute}}, nil
+	stack.SetCookieKey(key)
+	registry := stack.Registry(map[string]auth.BackendFactory{"spnego": func(string, *router.RuleScope) (auth.Authenticator, error) {
+		return acceptAllAuthenticator{auth.BackendOptions{Cookie: time.Minute}}, nil
 	}})
-	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: rule, Where: "cookies_test.go"}}
-	r, err := router.Compile(rules, router.Core().With(registry), slog.New(slog.NewTextHandler(io.Discard, nil)))
+	rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: rule, Where: "cookies_test.go"}}
+	r, err := router.Compile(rules, router.Builtins().With(registry), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestLoginCookieIsValidOnNodesWithSecret(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.rules = func(c *config.Config) {
 			for _, action := range []string{rule, "return:200"} {
-				c.Rules = append(c.Rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "cookies_test.go"})
+				c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "cookies_test.go"})
 			}
 		}
 		all := w.start(3, func(b *simMachine) {

@@ -117,7 +117,7 @@ func (t *counterHistory) call(b *simMachine, key string) {
 		t.unanswered++ // a dead process cannot deliver its result
 	case err == nil:
 		t.acks = append(t.acks, incrementAck{value, asked, time.Now(), b.name})
-	case errors.Is(err, cachefsm.ErrUnknown):
+	case errors.Is(err, cachefsm.ErrOutcomeUnknown):
 		t.unknown++
 	default:
 		t.refused++

@@ -55,12 +55,12 @@ func (a adminAPI) counters() []api.Counter {
 func legionCounters(s legion.Stats) map[string]uint64 {
 	return map[string]uint64{
 		"announced":           s.Announced,
-		"heard":               s.Heard,
-		"refused.foreign":     s.Refused.Foreign,
-		"refused.malformed":   s.Refused.Malformed,
-		"refused.bad_seal":    s.Refused.BadSeal,
-		"refused.old_boot":    s.Refused.OldBoot,
-		"refused.old_news":    s.Refused.OldNews,
+		"heard":               s.Received,
+		"refused.foreign":     s.Rejected.Foreign,
+		"refused.malformed":   s.Rejected.Malformed,
+		"refused.bad_seal":    s.Rejected.BadMAC,
+		"refused.old_boot":    s.Rejected.OldIncarnation,
+		"refused.old_news":    s.Rejected.Duplicate,
 		"renewals":            s.Renewals,
 		"renewals_unanswered": s.RenewalsUnanswered,
 		"gained":              s.Gained,
@@ -102,8 +102,8 @@ func routerCounters(s router.Stats) map[string]uint64 {
 	return map[string]uint64{
 		"requests":  s.Requests,
 		"failures":  s.Failures,
-		"overdue":   s.Overdue,
-		"cut_short": s.CutShort,
+		"overdue":   s.Timeouts,
+		"cut_short": s.Truncated,
 	}
 }
 
@@ -116,9 +116,9 @@ func gatewayCounters(s gateway.Stats) map[string]uint64 {
 func backendCounters(s proxy.RetryStats) map[string]uint64 {
 	return map[string]uint64{
 		"retried":   s.Retried,
-		"unreached": s.Unreached,
-		"late":      s.Late,
-		"broken":    s.Broken,
+		"unreached": s.ConnectFailures,
+		"late":      s.Timeouts,
+		"broken":    s.BadResponses,
 	}
 }
 
@@ -142,8 +142,8 @@ func loginFailureCounters(s cachesvc.LoginFailureStats) map[string]uint64 {
 func lockCounters(s lock.ClusterStats) map[string]uint64 {
 	return map[string]uint64{
 		"locks": s.Locks,
-		"asked": s.Asked,
-		"lost":  s.Lost,
+		"asked": s.LeasesRequested,
+		"lost":  s.LeasesLost,
 	}
 }
 
@@ -175,6 +175,6 @@ func clusterCounters(s cluster.Stats) map[string]uint64 {
 		"dials":             s.Dials,
 		"dials_failed":      s.DialsFailed,
 		"gossip_in":         s.GossipIn,
-		"gossip_news":       s.GossipNews,
+		"gossip_news":       s.GossipNew,
 	}
 }

@@ -28,7 +28,7 @@ type cronService struct {
 // resume builds the scheduler for the configured cron jobs.
 func (cs *cronService) resume(*upgrade.Handoff) error {
 	n := cs.n
-	d := cron.Deps{Node: n.cfg.Node, Run: n.deps.RunJob, Lords: cronCoordinator{n}, Log: n.log.With("component", "cron")}
+	d := cron.Deps{Node: n.cfg.Node, Run: n.deps.RunJob, Coordinator: cronCoordinator{n}, Log: n.log.With("component", "cron")}
 	if d.Run == nil {
 		d.Run = cs.runJob
 	}
@@ -42,7 +42,7 @@ func (cs *cronService) resume(*upgrade.Handoff) error {
 	return nil
 }
 
-func (cs *cronService) keep() { cs.scheduler.Keep() }
+func (cs *cronService) keep() { cs.scheduler.StopScheduling() }
 
 // export has nothing to do: the run history is stored in the data directory.
 func (cs *cronService) export(*upgrade.Handoff) error { return nil }
@@ -50,15 +50,15 @@ func (cs *cronService) export(*upgrade.Handoff) error { return nil }
 // errJobHandedOver is recorded in the history for a job that was still running when the node was upgraded.
 var errJobHandedOver = errors.New("still running when the node was upgraded or reloaded; see the log for its result")
 
-func (cs *cronService) runJob(ctx context.Context, o cron.Order) cron.Outcome {
+func (cs *cronService) runJob(ctx context.Context, o cron.RunRequest) cron.RunResult {
 	out := cs.n.jobs.runner.Run(ctx, daemons.Job(o))
 	switch {
-	case errors.Is(out.Err, daemons.ErrGoesOn):
+	case errors.Is(out.Err, daemons.ErrStillRunning):
 		out.Err = errJobHandedOver
-	case errors.Is(out.Err, daemons.ErrNotBegun), errors.Is(out.Err, daemons.ErrNextLord):
-		out.Err = fmt.Errorf("%w: %w", cron.ErrNotBegun, out.Err)
+	case errors.Is(out.Err, daemons.ErrUpgrading), errors.Is(out.Err, daemons.ErrDeferredToNextLord):
+		out.Err = fmt.Errorf("%w: %w", cron.ErrNotStarted, out.Err)
 	}
-	return cron.Outcome(out)
+	return cron.RunResult(out)
 }
 
 // cronCoordinator gives the cron scheduler access to the legions and the control group, so that each scheduled run of a
@@ -75,19 +75,19 @@ func (l cronCoordinator) Lordship(name string) (context.Context, uint64, bool) {
 	return legion.Lordship()
 }
 
-func (l cronCoordinator) Last(legion, job string, until time.Time) time.Time {
-	return l.n.leases.LastFire(legion, job, until)
+func (l cronCoordinator) LastClaim(legion, job string, until time.Time) time.Time {
+	return l.n.leases.LastClaim(legion, job, until)
 }
 
 // cronProtocol is the first cluster protocol version that replicates cron runs. Older nodes would ignore these log
 // entries, and their state would diverge.
 const cronProtocol = 2
 
-func (l cronCoordinator) Allow(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error) {
+func (l cronCoordinator) Claim(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error) {
 	if name := l.n.crons.outdatedNode(); name != "" {
 		return false, fmt.Errorf("node %s runs a version without legion cron jobs; jobs are suspended until it is upgraded", name)
 	}
-	r, err := l.n.control.Do(ctx, lord.Fire(legion, epoch, l.n.id.Boot(), job, at))
+	r, err := l.n.control.Do(ctx, lord.ClaimRun(legion, epoch, l.n.id.Incarnation(), job, at))
 	switch {
 	case err != nil:
 		return false, err
@@ -114,44 +114,44 @@ func (cs *cronService) outdatedNode() string {
 // withdrawn claims once per second.
 const unclaimTimeout = 2 * time.Second
 
-func (l cronCoordinator) TakeBack(legion string, epoch uint64, job string, at time.Time) {
+func (l cronCoordinator) Unclaim(legion string, epoch uint64, job string, at time.Time) {
 	ctx, cancel := context.WithTimeout(context.Background(), unclaimTimeout)
 	defer cancel()
-	if _, err := l.n.control.Do(ctx, lord.TakeBack(legion, epoch, job, at)); err != nil {
+	if _, err := l.n.control.Do(ctx, lord.UnclaimRun(legion, epoch, job, at)); err != nil {
 		l.n.log.Warn("failed to withdraw the claim on a cron run that did not start; the run is skipped", "legion", legion, "job", job, "scheduled", at, "err", err)
 	}
 }
 
-func (cs *cronService) status() []api.Cron {
-	out := []api.Cron{}
+func (cs *cronService) status() []api.CronJob {
+	out := []api.CronJob{}
 	for _, s := range cs.scheduler.Status() {
-		fields := s.Schedule.Numbers()
-		c := api.Cron{
-			Name: s.Name, Schedule: s.Schedule.String(), Zone: s.Zone.String(), Fields: fields[:], Command: s.Command,
-			Legion: s.Legion, Unique: s.Unique, Next: s.Next, Going: s.Going,
+		fields := s.Schedule.UWSGIFields()
+		c := api.CronJob{
+			Name: s.Name, Schedule: s.Schedule.String(), TimeZone: s.Zone.String(), Fields: fields[:], Command: s.Command,
+			Legion: s.Legion, Unique: s.Unique, NextRun: s.Next, Running: s.Running,
 		}
 		if len(s.Runs) > 0 {
 			last := cronRun(s.Runs[0])
-			c.Last = &last
+			c.LastRun = &last
 		}
 		out = append(out, c)
 	}
 	return out
 }
 
-func cronRun(r cron.Run) api.CronRun {
+func cronRun(r cron.RunRecord) api.CronRun {
 	return api.CronRun{
-		Node: r.Node, Scheduled: r.Scheduled, Began: r.Began, Ended: r.Ended, Took: r.Took, Good: r.Good(), Code: r.Code,
-		Why: r.Why(), Lines: r.Lines,
+		Node: r.Node, Scheduled: r.Scheduled, Started: r.Started, Finished: r.Finished, Duration: r.Duration, Success: r.Succeeded(), ExitCode: r.Code,
+		Error: r.FailureReason(), Output: r.Lines,
 	}
 }
 
-// maxCronRuns is the maximum number of runs that CronRuns returns.
+// maxCronRuns is the maximum number of runs that CronHistory returns.
 const maxCronRuns = 20
 
-// CronRuns returns the most recent runs of a job, newest first. A legion's job may have run on any former lord, so all
+// CronHistory returns the most recent runs of a job, newest first. A legion's job may have run on any former lord, so all
 // live nodes are queried.
-func (a adminAPI) CronRuns(ctx context.Context, name string) ([]api.CronRun, error) {
+func (a adminAPI) CronHistory(ctx context.Context, name string) ([]api.CronRun, error) {
 	n := a.n
 	i := slices.IndexFunc(n.cfg.Crons, func(j cron.Job) bool { return j.Name == name })
 	if i < 0 {
@@ -162,12 +162,12 @@ func (a adminAPI) CronRuns(ctx context.Context, name string) ([]api.CronRun, err
 	if job.Legion != "" && n.cluster != nil {
 		runs = append(runs, n.crons.remoteRuns(ctx, job.Key())...)
 	}
-	slices.SortStableFunc(runs, func(a, b api.CronRun) int { return b.Began.Compare(a.Began) })
+	slices.SortStableFunc(runs, func(a, b api.CronRun) int { return b.Started.Compare(a.Started) })
 	return runs[:min(len(runs), maxCronRuns)], nil
 }
 
 func jobNotFound(name string) error {
-	return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("job %q is not configured on this node; run `cohort cron` to list the jobs", name)}
+	return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("job %q is not configured on this node; run `cohort cron` to list the jobs", name)}
 }
 
 // localRuns returns this node's history of the job with the given key.
@@ -220,9 +220,9 @@ func (cs *cronService) remoteRuns(ctx context.Context, key string) (runs []api.C
 	return runs
 }
 
-// CronRun starts the named job immediately.
-func (a adminAPI) CronRun(_ context.Context, name string) (api.CronRun, error) {
-	run, err := a.n.crons.scheduler.Begin(name)
+// StartCronJob starts the named job immediately.
+func (a adminAPI) StartCronJob(_ context.Context, name string) (api.CronRun, error) {
+	run, err := a.n.crons.scheduler.RunNow(name)
 	switch {
 	case errors.Is(err, cron.ErrNoJob):
 		return api.CronRun{}, jobNotFound(name)
@@ -230,9 +230,9 @@ func (a adminAPI) CronRun(_ context.Context, name string) (api.CronRun, error) {
 		i := slices.IndexFunc(a.n.cfg.Crons, func(j cron.Job) bool { return j.Name == name })
 		legion := a.n.cfg.Crons[i].Legion
 		lordName := cmp.Or(a.n.nodeName(a.n.legion(legion).View().Lord), "none")
-		return api.CronRun{}, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("job %s runs only on the lord of %s; the current lord is %s", name, legion, lordName)}
+		return api.CronRun{}, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("job %s runs only on the lord of %s; the current lord is %s", name, legion, lordName)}
 	case errors.Is(err, cron.ErrBusy):
-		return api.CronRun{}, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("%s: %v", name, err)}
+		return api.CronRun{}, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("%s: %v", name, err)}
 	case err != nil:
 		return api.CronRun{}, err
 	}

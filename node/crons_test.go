@@ -43,7 +43,7 @@ func (w *simCluster) withJobs(lines ...string) *jobRecorder {
 	return e
 }
 
-func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.Order) cron.Outcome {
+func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.RunRequest) cron.RunResult {
 	scheduled := ""
 	for _, v := range o.Env {
 		if text, ok := strings.CutPrefix(v, "COHORT_SCHEDULED="); ok {
@@ -59,9 +59,9 @@ func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.Order) cron
 	start := time.Now()
 	select {
 	case <-time.After(e.duration):
-		return cron.Outcome{Took: e.duration, Tail: []string{"output of " + b.name}}
+		return cron.RunResult{Duration: e.duration, Tail: []string{"output of " + b.name}}
 	case <-ctx.Done():
-		return cron.Outcome{Signal: syscall.SIGTERM, Took: time.Since(start)}
+		return cron.RunResult{Signal: syscall.SIGTERM, Duration: time.Since(start)}
 	}
 }
 
@@ -151,22 +151,22 @@ func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
 		w.wantLord(5*time.Second, all[0])
 		time.Sleep(6 * time.Second)
 		for _, b := range all {
-			runs, err := adminAPI{b.running()}.CronRuns(w.t.Context(), "job0")
-			if err != nil || len(runs) < 2 || runs[0].Node != "n1" || runs[len(runs)-1].Node != "n3" || !runs[0].Good || !slices.Equal(runs[0].Lines, []string{"output of n1"}) {
+			runs, err := adminAPI{b.running()}.CronHistory(w.t.Context(), "job0")
+			if err != nil || len(runs) < 2 || runs[0].Node != "n1" || runs[len(runs)-1].Node != "n3" || !runs[0].Success || !slices.Equal(runs[0].Output, []string{"output of n1"}) {
 				w.t.Errorf("%s: CronRuns = %+v, %v; want the runs of n1 before those of n3", b.name, runs, err)
 			}
 		}
 		var failed *api.Error
-		if _, err := (adminAPI{all[1].running()}).CronRun(w.t.Context(), "job0"); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Text, "current lord is n1") {
+		if _, err := (adminAPI{all[1].running()}).StartCronJob(w.t.Context(), "job0"); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Message, "current lord is n1") {
 			w.t.Errorf("CronRun on a non-lord = %v, want Conflict", err)
 		}
-		if _, err := (adminAPI{all[0].running()}).CronRun(w.t.Context(), "job0"); err != nil {
+		if _, err := (adminAPI{all[0].running()}).StartCronJob(w.t.Context(), "job0"); err != nil {
 			w.t.Errorf("CronRun on the lord: %v", err)
 		}
-		if _, err := (adminAPI{all[0].running()}).CronRuns(w.t.Context(), "nosuch"); !errors.As(err, &failed) || failed.Kind != api.NotFound {
+		if _, err := (adminAPI{all[0].running()}).CronHistory(w.t.Context(), "nosuch"); !errors.As(err, &failed) || failed.Kind != api.NotFound {
 			w.t.Errorf("CronRuns of an unknown job = %v, want NotFound", err)
 		}
-		if s := (adminAPI{all[0].running()}).Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].Last == nil || s[0].Next.IsZero() {
+		if s := (adminAPI{all[0].running()}).Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].LastRun == nil || s[0].NextRun.IsZero() {
 			w.t.Errorf("status: %+v", s)
 		}
 		e.mu.Lock()

@@ -14,14 +14,14 @@ func (n *Node) openLockService() {
 	if n.cluster == nil {
 		return
 	}
-	n.locks.Join(lock.ClusterDeps{Group: n.cache, Table: n.lockState, Call: n.callLockService, Clock: n.deps.Clock, Log: n.log.With("component", "webdav")})
-	n.cluster.Handle(lockFrame, n.locks.Answer)
+	n.locks.SetDeps(lock.ClusterDeps{Group: n.cache, Table: n.lockState, Call: n.callLockService, Clock: n.deps.Clock, Log: n.log.With("component", "webdav")})
+	n.cluster.Handle(lockFrame, n.locks.HandleRPC)
 }
 
 func (n *Node) callLockService(ctx context.Context, to string, request []byte) ([]byte, error) {
 	b, err := n.cluster.Call(ctx, to, lockFrame, request)
 	if errors.Is(err, cluster.ErrNoHandler) {
-		return nil, lock.ErrOutdated
+		return nil, lock.ErrPeerOutdated
 	}
 	return b, err
 }

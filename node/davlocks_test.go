@@ -27,8 +27,8 @@ import (
 func enableWebDAV(w *simCluster) {
 	dir := w.t.TempDir()
 	w.rules = func(c *config.Config) {
-		c.WebDAV = webdav.Config{Mounts: []webdav.Mount{{Prefix: "/", Dir: dir, Where: "davlocks_test.go"}}, Sync: "none"}
-		c.Rules = append(c.Rules, router.Rule{Table: "route", Kind: router.Run, Action: "setmodifier1:35", Where: "davlocks_test.go"})
+		c.WebDAV = webdav.Config{Mounts: []webdav.Mount{{Prefix: "/", Dir: dir, Pos: "davlocks_test.go"}}, Sync: "none"}
+		c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "setmodifier1:35", Where: "davlocks_test.go"})
 	}
 }
 
@@ -167,8 +167,8 @@ func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
 					holder = w.others(holder)[0]
 				}
 				var lost atomic.Int64
-				targets := []lock.Target{{Path: "//f", Need: lock.NeedWrite}}
-				release, _, err := holder.running().locks.Hold(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(int64(w.now())) }})
+				targets := []lock.Target{{Path: "//f", Access: lock.AccessWrite}}
+				release, _, err := holder.running().locks.Acquire(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(int64(w.now())) }})
 				if err != nil {
 					w.t.Fatal(err)
 				}
@@ -177,7 +177,7 @@ func TestWriteLeaseIsLostBeforeItIsReassigned(t *testing.T) {
 					w.t.Fatal("write lease lost without any fault")
 				}
 				w.net.Isolate(holder.name)
-				next, _, err := w.others(holder)[0].running().locks.Hold(w.t.Context(), lock.Claim{Targets: targets})
+				next, _, err := w.others(holder)[0].running().locks.Acquire(w.t.Context(), lock.Claim{Targets: targets})
 				if got := w.now(); err != nil || lost.Load() == 0 || int64(got) < lost.Load() {
 					w.t.Errorf("lease reassigned at %v, %v; lost at %v", got, err, time.Duration(lost.Load()))
 				}
@@ -199,14 +199,14 @@ func TestDelayedLockIsFencedOff(t *testing.T) {
 		rest := w.others(w.lockLeader())
 		slow := rest[0].running().locks
 		late := lock.Lock{Token: "late", Path: "//f", TTL: time.Hour}
-		done, _, err := slow.Hold(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path}}})
+		done, _, err := slow.Acquire(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path}}})
 		if err != nil {
 			w.t.Fatal(err)
 		}
 		w.net.Isolate(rest[0].name)
 		granted := make(chan error)
 		go func() { _, err := slow.Create(w.t.Context(), late); granted <- err }()
-		release, blocked, err := rest[1].running().locks.Hold(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path, Need: lock.NeedWrite}}})
+		release, blocked, err := rest[1].running().locks.Acquire(w.t.Context(), lock.Claim{Targets: []lock.Target{{Path: late.Path, Access: lock.AccessWrite}}})
 		if err != nil || len(blocked) > 0 {
 			w.t.Fatalf("%v, %v", blocked, err)
 		}
@@ -231,15 +231,15 @@ func TestWriteLeaseSurvivesLeaderFailure(t *testing.T) {
 		led := w.lockLeader()
 		rest := w.others(led)
 		var lost atomic.Bool
-		targets := []lock.Target{{Path: "//f", Need: lock.NeedWrite}}
-		release, _, err := rest[0].running().locks.Hold(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(true) }})
+		targets := []lock.Target{{Path: "//f", Access: lock.AccessWrite}}
+		release, _, err := rest[0].running().locks.Acquire(w.t.Context(), lock.Claim{Targets: targets, Lost: func() { lost.Store(true) }})
 		if err != nil {
 			w.t.Fatal(err)
 		}
 		led.kill()
 		ctx, cancel := context.WithTimeout(w.t.Context(), 20*time.Second)
 		defer cancel()
-		if _, _, err := rest[1].running().locks.Hold(ctx, lock.Claim{Targets: targets}); !errors.Is(err, context.DeadlineExceeded) || lost.Load() {
+		if _, _, err := rest[1].running().locks.Acquire(ctx, lock.Claim{Targets: targets}); !errors.Is(err, context.DeadlineExceeded) || lost.Load() {
 			w.t.Fatalf("write lease granted twice: %v, lost %v", err, lost.Load())
 		}
 		release()

@@ -16,7 +16,7 @@ import (
 // Embedding holds the extensions that a host application adds to the node that it embeds.
 type Embedding struct {
 	Handlers map[string]http.Handler // by path prefix
-	Actions  map[string]router.Builder
+	Actions  map[string]router.ActionBuilder
 	Lords    []LordFunc
 	Mules    []MuleFunc
 	OnExit   []func(context.Context) // called in order, after the last response has been sent
@@ -43,13 +43,13 @@ func (n *Node) validateEmbedding() error {
 
 // withActions adds the routing actions of the host application to registry. It rejects the name of a built-in action,
 // because overriding one would silently change the meaning of existing rules.
-func (n *Node) withActions(registry router.Menu) (router.Menu, error) {
+func (n *Node) withActions(registry router.Registry) (router.Registry, error) {
 	for name := range n.deps.Embedding.Actions {
 		if registry.Actions[name] != nil {
 			return registry, fmt.Errorf("cannot register action %q: a built-in action has that name", name)
 		}
 	}
-	return registry.With(router.Menu{Actions: n.deps.Embedding.Actions}), nil
+	return registry.With(router.Registry{Actions: n.deps.Embedding.Actions}), nil
 }
 
 // withHandlers adds the HTTP handlers of the host application to the gateway configuration.
@@ -59,9 +59,9 @@ func (n *Node) withHandlers(cfg gateway.Config) gateway.Config {
 }
 
 // Cache performs one cache operation for the host application. Before Run it fails with an api.NoQuorum error.
-func (n *Node) Cache(ctx context.Context, r api.CacheRequest) (api.CacheAnswer, error) {
+func (n *Node) Cache(ctx context.Context, r api.CacheRequest) (api.CacheResponse, error) {
 	if !n.opened.Load() {
-		return api.CacheAnswer{}, &api.Error{Kind: api.NoQuorum, Text: "the node is not running yet"}
+		return api.CacheResponse{}, &api.Error{Kind: api.NoQuorum, Message: "the node is not running yet"}
 	}
 	return n.caches.Do(ctx, r)
 }

@@ -100,7 +100,7 @@ const sigtermDelay = 50 * time.Millisecond
 // independently of the node.
 type fakeGuardian struct {
 	g       *fakeStarter
-	c       legion.Charge
+	c       legion.WorkloadSpec
 	started time.Duration
 
 	mu      sync.Mutex
@@ -118,7 +118,7 @@ type fakeGuardian struct {
 
 var errDead = errors.New("the process is dead")
 
-func (g *fakeStarter) Start(c legion.Charge) (legion.Ward, error) {
+func (g *fakeStarter) Start(c legion.WorkloadSpec) (legion.Workload, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.before != nil {
@@ -151,7 +151,7 @@ func (g *fakeStarter) Leave(legion string, epoch uint64) (*daemons.Handoff, erro
 	return nil, errDead
 }
 
-func (g *fakeStarter) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
+func (g *fakeStarter) Adopt(h daemons.Handoff) (legion.Workload, string, uint64, error) {
 	for _, d := range g.guardians {
 		if string(h.State) == fmt.Sprintf("%s %d", d.c.Legion, d.c.Epoch) {
 			return d, d.c.Legion, d.c.Epoch, nil
@@ -183,8 +183,8 @@ func (d *fakeGuardian) run() {
 func (d *fakeGuardian) step() (gone bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	n := d.c.Numbers
-	left := n.Lease - d.g.b.clock.Now().Longest(d.since)
+	n := d.c.Timing
+	left := n.Lease - d.g.b.clock.Now().MaxSince(d.since)
 	if left <= n.Soft && !d.final {
 		d.finish(n.Soft - n.Kill)
 	}
@@ -232,17 +232,18 @@ func (d *fakeGuardian) Extend(since clock.Reading) {
 	})
 }
 func (d *fakeGuardian) Stop(grace time.Duration) { d.ifConnected(func() { d.term(grace) }) }
-func (d *fakeGuardian) Abort()                   { d.ifConnected(func() { d.finish(d.c.Numbers.Grace) }) }
-func (d *fakeGuardian) Kill()                    { d.ifConnected(func() { d.killed = true }) }
-func (d *fakeGuardian) Ended() <-chan struct{}   { return d.ended }
-func (d *fakeGuardian) Down() <-chan struct{}    { return d.down }
-func (d *fakeGuardian) Outcome() legion.Outcome  { return legion.Outcome{Undone: true} }
+func (d *fakeGuardian) Abort() { d.ifConnected(func() { d.finish(d.c.Timing.Grace) }) }
+
+func (d *fakeGuardian) Kill()                           { d.ifConnected(func() { d.killed = true }) }
+func (d *fakeGuardian) Ended() <-chan struct{}          { return d.ended }
+func (d *fakeGuardian) Down() <-chan struct{}           { return d.down }
+func (d *fakeGuardian) Outcome() legion.WorkloadOutcome { return legion.WorkloadOutcome{Undone: true} }
 
 // orphan simulates the death of the node process: each guardian stops its daemons and then delivers its release ticket.
 func (g *fakeStarter) orphan(from *memnet.Host, voters []string) {
 	g.each(func(d *fakeGuardian) {
-		d.release = func() { deliverTicket(from, voters, d.c.Ticket, d.c.Numbers.Wait()) }
-		d.finish(d.c.Numbers.Grace)
+		d.release = func() { deliverTicket(from, voters, d.c.Ticket, d.c.Timing.ExpiryWait()) }
+		d.finish(d.c.Timing.Grace)
 	})
 }
 

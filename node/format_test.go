@@ -13,8 +13,8 @@ import (
 func TestCronRunsFrameFormatMatchesGolden(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	testenv.GoldenJSON(t, "cron-runs", []api.CronRun{{
-		Node: "node-a", Scheduled: at, Began: at.Add(time.Minute), Ended: true, Took: time.Second,
-		Good: true, Code: 1, Why: "failed", Lines: []string{"output"},
+		Node: "node-a", Scheduled: at, Started: at.Add(time.Minute), Finished: true, Duration: time.Second,
+		Success: true, ExitCode: 1, Error: "failed", Output: []string{"output"},
 	}})
 }
 

@@ -24,7 +24,7 @@ func newGuardianSet(n *Node) *guardianSet {
 }
 
 // Start starts the guardian of one epoch.
-func (g *guardianSet) Start(c legion.Charge) (legion.Ward, error) {
+func (g *guardianSet) Start(c legion.WorkloadSpec) (legion.Workload, error) {
 	n := g.node
 	charge := g.spec(c)
 	guardian, err := daemons.Start(charge, n.deps.Binary, n.log.With("legion", c.Legion, "epoch", c.Epoch))
@@ -35,14 +35,14 @@ func (g *guardianSet) Start(c legion.Charge) (legion.Ward, error) {
 	return guardianWorkload{guardian}, nil
 }
 
-func (g *guardianSet) spec(c legion.Charge) daemons.Charge {
+func (g *guardianSet) spec(c legion.WorkloadSpec) daemons.Spec {
 	n := g.node
-	charge := daemons.Charge{
-		Legion: c.Legion, Epoch: c.Epoch, Node: n.cfg.Node, Boot: n.id.Boot(), Since: c.Since,
+	charge := daemons.Spec{
+		Legion: c.Legion, Epoch: c.Epoch, Node: n.cfg.Node, Incarnation: n.id.Incarnation(), Since: c.Since,
 		LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		Timing: daemons.Timing{
-			Lease: c.Numbers.Lease, Soft: c.Numbers.Soft, Kill: c.Numbers.Kill, Grace: c.Numbers.Grace,
-			StopGrace: c.Numbers.StopGrace, Wait: c.Numbers.Wait(),
+			Lease: c.Timing.Lease, Soft: c.Timing.Soft, Kill: c.Timing.Kill, Grace: c.Timing.Grace,
+			StopGrace: c.Timing.StopGrace, Wait: c.Timing.ExpiryWait(),
 		},
 		Ticket: c.Ticket, Voters: n.voterAddresses(), StateDir: n.guardianDir(),
 	}
@@ -67,7 +67,7 @@ func (g *guardianSet) Leave(legion string, epoch uint64) (*daemons.Handoff, erro
 		if guardian.Legion() != legion || guardian.Epoch() != epoch {
 			continue
 		}
-		h, err := guardian.Leave()
+		h, err := guardian.Detach()
 		if err != nil {
 			<-guardian.Down()
 			return nil, err
@@ -82,7 +82,7 @@ func (g *guardianSet) Leave(legion string, epoch uint64) (*daemons.Handoff, erro
 
 // Adopt attaches to a guardian that the previous binary detached, and returns its workload, legion and epoch. A
 // guardian that belongs to no legion is set aside for the supervisor, and all results are zero.
-func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, error) {
+func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Workload, string, uint64, error) {
 	n := g.node
 	guardian, err := daemons.Adopt(h, n.deps.Binary, n.log)
 	if err != nil {
@@ -99,8 +99,8 @@ func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Ward, string, uint64, err
 // matchesConfig reports whether an adopted workload runs the daemons and hooks that cfg now specifies.
 func (g *guardianSet) matchesConfig(w guardianWorkload, cfg legion.Config) bool {
 	cfg = cfg.WithDefaults()
-	return w.Runs(g.spec(legion.Charge{
-		Legion: cfg.Name, Numbers: cfg.Numbers, LordHooks: cfg.Lord, UnlordHooks: cfg.Unlord, HookTimeout: cfg.HookTimeout,
+	return w.MatchesSpec(g.spec(legion.WorkloadSpec{
+		Legion: cfg.Name, Timing: cfg.Timing, LordHooks: cfg.Lord, UnlordHooks: cfg.Unlord, HookTimeout: cfg.HookTimeout,
 	}))
 }
 
@@ -131,7 +131,7 @@ func (g *guardianSet) all() []*daemons.Guardian {
 // guardianWorkload adapts a daemons.Guardian to legion.Workload.
 type guardianWorkload struct{ *daemons.Guardian }
 
-func (w guardianWorkload) Outcome() legion.Outcome {
+func (w guardianWorkload) Outcome() legion.WorkloadOutcome {
 	o := w.Guardian.Outcome()
-	return legion.Outcome{HookFailed: o.HookFailed, Undone: o.Undone}
+	return legion.WorkloadOutcome{HookFailed: o.HookFailed, Undone: o.Undone}
 }

@@ -76,8 +76,8 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 	n, h := u.n, u.handoff
 	u.handoff = nil
 	h.Version, h.Count, h.Node = n.deps.Version, u.count+1, n.cfg.Node
-	h.Started, h.StopBegan, h.Draining, h.Ending = n.started, u.stopBegan, n.draining.Load(), n.requiredDaemonExited.Load()
-	h.SetNext(next, n.cfg.Texts)
+	h.Started, h.StopBegan, h.Draining, h.ExitRequested = n.started, u.stopBegan, n.draining.Load(), n.requiredDaemonExited.Load()
+	h.SetNext(next, n.cfg.FileContents)
 	for _, c := range n.statefulComponents() {
 		if err := c.export(h); err != nil {
 			h.Close()
@@ -93,7 +93,7 @@ func exportGuardians(list *[]upgrade.Guardian, guardians []*daemons.Handoff) err
 	var errs []error
 	for _, g := range guardians {
 		fd, err := upgrade.TransferFile(g.Control)
-		*list = append(*list, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.Jobs})
+		*list = append(*list, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.SupportsJobs})
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
@@ -108,7 +108,7 @@ func (s identityState) resume(h *upgrade.Handoff) (err error) {
 	if n.keys = n.deps.Keys; n.keys != nil {
 		return nil
 	}
-	var known []cluster.Root
+	var known []cluster.RootKey
 	if h != nil {
 		known = h.Keys
 	}
@@ -125,7 +125,7 @@ func (s identityState) dupFiles(h *upgrade.Handoff) (err error) {
 }
 
 func (s identityState) export(h *upgrade.Handoff) error {
-	h.ID, h.Boot, h.Keys = s.n.id.ID, s.n.id.Boot(), s.n.keys.Roots()
+	h.ID, h.Incarnation, h.Keys = s.n.id.ID, s.n.id.Incarnation(), s.n.keys.Roots()
 	return nil
 }
 
@@ -158,7 +158,7 @@ func (s clusterState) dupFiles(h *upgrade.Handoff) error {
 
 func (s clusterState) keep() {
 	if s.n.cluster != nil {
-		s.n.cluster.Keep()
+		s.n.cluster.SkipLeave()
 	}
 }
 
@@ -195,12 +195,12 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 	if !hasOwn && len(n.upgrader.adoptedDaemons) == 0 {
 		return nil
 	}
-	n.supervisor = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Boot(), n.guardianDir(), n.deps.Binary, n.log)
+	n.supervisor = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Incarnation(), n.guardianDir(), n.deps.Binary, n.log)
 	if h != nil {
 		n.supervisor.Adopt(n.upgrader.adoptedDaemons)
 	}
-	n.supervisor.Turns(n.replaceWorker)
-	n.supervisor.Lost(func(d daemons.Status) {
+	n.supervisor.SetRestartWrapper(n.replaceWorker)
+	n.supervisor.OnRequiredExit(func(d daemons.Status) {
 		n.log.Error("required daemon exited; shutting down", "daemon", d.Name, "exit", d.LastExit)
 		n.requiredDaemonExited.Store(true) // if an upgrade is in progress, the new binary must shut down too
 		n.shutdown()
@@ -210,7 +210,7 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 
 func (s supervisorState) keep() {
 	if s.n.supervisor != nil {
-		s.n.supervisor.Keep()
+		s.n.supervisor.PrepareHandoff()
 	}
 }
 
@@ -226,13 +226,13 @@ type gatewayState struct{ n *Node }
 
 func (s gatewayState) resume(h *upgrade.Handoff) error {
 	if h != nil {
-		s.n.gateway.Adopt(h.TakeSockets())
-		s.n.handlers.Resume(h.Subscribed)
+		s.n.gateway.AdoptSockets(h.TakeSockets())
+		s.n.handlers.RestoreSubscribers(h.Subscribed)
 	}
 	return nil
 }
 
-func (s gatewayState) keep() { s.n.gateway.Keep() }
+func (s gatewayState) keep() { s.n.gateway.KeepSockets() }
 
 func (s gatewayState) export(h *upgrade.Handoff) error {
 	h.HTTP = map[string]int{}
@@ -243,7 +243,7 @@ func (s gatewayState) export(h *upgrade.Handoff) error {
 		}
 		h.HTTP[addr] = fd
 	}
-	h.Subscribed = s.n.handlers.Subscribed()
+	h.Subscribed = s.n.handlers.Subscribers()
 	return nil
 }
 
@@ -254,7 +254,7 @@ func (s legionState) resume(h *upgrade.Handoff) error { return s.n.openLegions(h
 
 func (s legionState) keep() {
 	for _, l := range s.n.legions {
-		l.Keep()
+		l.PrepareHandoff()
 	}
 }
 
@@ -266,7 +266,7 @@ func (s legionState) export(h *upgrade.Handoff) error {
 	// remain valid for this incarnation.
 	if previous := n.upgrader.resumed; previous != nil {
 		for name, was := range previous.Legions {
-			h.Legions[name] = &legion.Handoff{Sequence: was.Sequence, Over: max(was.Over, was.Epoch)}
+			h.Legions[name] = &legion.Handoff{AnnounceSeq: was.AnnounceSeq, EndedEpoch: max(was.EndedEpoch, was.Epoch)}
 		}
 	}
 	var guardians []*daemons.Handoff
@@ -282,7 +282,7 @@ func (s legionState) export(h *upgrade.Handoff) error {
 		g, err := n.upgrader.transferer.Leave(l.Name(), state.Epoch)
 		if err != nil {
 			n.log.Warn("failed to hand over lordship to the new binary", "legion", l.Name(), "epoch", state.Epoch, "err", err)
-			state.Over, state.Epoch = state.Epoch, 0
+			state.EndedEpoch, state.Epoch = state.Epoch, 0
 			continue
 		}
 		guardians = append(guardians, g)

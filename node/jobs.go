@@ -17,23 +17,23 @@ import (
 // jobService runs one-shot commands under guardians: cron jobs, touch commands, lifecycle hooks and legion hooks.
 type jobService struct {
 	n           *Node
-	runner      *daemons.Runner // jobs that keep running across an upgrade
-	legionHooks *daemons.Runner // hooks of legion members, which an upgrade waits for
-	watcher     *touch.Watcher  // runs commands when files are touched; nil if none is configured
+	runner      *daemons.JobRunner // jobs that keep running across an upgrade
+	legionHooks *daemons.JobRunner // hooks of legion members, which an upgrade waits for
+	watcher     *touch.Watcher     // runs commands when files are touched; nil if none is configured
 }
 
 // resume builds the job runners and the file watcher, and attaches the jobs that the previous binary left running.
 func (js *jobService) resume(h *upgrade.Handoff) error {
 	n := js.n
-	common := daemons.Charge{
-		Node: n.cfg.Node, Boot: n.id.Boot(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: n.cfg.StopGrace},
+	common := daemons.Spec{
+		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: n.cfg.StopGrace},
 	}
-	js.runner = daemons.NewRunner(common, n.deps.Binary, js.awaitLordGuardian, n.log)
+	js.runner = daemons.NewJobRunner(common, n.deps.Binary, js.awaitLordGuardian, n.log)
 	for _, g := range n.upgrader.adoptedJobs {
 		js.runner.Adopt(g)
 	}
 	common.Timing.StopGrace = time.Second // a hook is stopped only after its timeout has expired
-	js.legionHooks = daemons.NewRunner(common, n.deps.Binary, js.lordGuardian, n.log)
+	js.legionHooks = daemons.NewJobRunner(common, n.deps.Binary, js.lordGuardian, n.log)
 	if len(n.cfg.Touch.Files) == 0 {
 		return nil
 	}
@@ -45,7 +45,7 @@ func (js *jobService) resume(h *upgrade.Handoff) error {
 	return nil
 }
 
-func (js *jobService) keep() { js.runner.Keep() }
+func (js *jobService) keep() { js.runner.PrepareHandoff() }
 
 func (js *jobService) export(h *upgrade.Handoff) error {
 	exportStamps(h, js.watcher)
@@ -116,18 +116,18 @@ func (js *jobService) runStartAndExitHooks(ctx context.Context, ready func()) er
 	n := js.n
 	do := js.hookRunner()
 	if n.upgrader.resumed == nil {
-		if err := do.Do(ctx, n.cfg.Phases.PreApp); err != nil {
+		if err := do.Run(ctx, n.cfg.Hooks.PreApp); err != nil {
 			return err
 		}
 	}
 	ready()
 	<-ctx.Done()
-	if n.upgrader.pending() || n.cfg.Phases.SkipExit {
+	if n.upgrader.pending() || n.cfg.Hooks.SkipExit {
 		return nil
 	}
-	do.Limit = n.cfg.Phases.ExitLimit
-	for _, s := range n.cfg.Phases.Exit {
-		if err := do.Do(context.WithoutCancel(ctx), []hooks.Step{s}); err != nil {
+	do.Timeout = n.cfg.Hooks.ExitTimeout
+	for _, s := range n.cfg.Hooks.Exit {
+		if err := do.Run(context.WithoutCancel(ctx), []hooks.Step{s}); err != nil {
 			n.log.Warn("exit hook failed", "err", err)
 		}
 	}
@@ -137,7 +137,7 @@ func (js *jobService) runStartAndExitHooks(ctx context.Context, ready func()) er
 // hookComponent returns a component that runs steps and becomes ready when they have succeeded.
 func (js *jobService) hookComponent(steps []hooks.Step) func(ctx context.Context, ready func()) error {
 	return func(ctx context.Context, ready func()) error {
-		if err := js.hookRunner().Do(ctx, steps); err != nil {
+		if err := js.hookRunner().Run(ctx, steps); err != nil {
 			return err
 		}
 		ready()
@@ -147,9 +147,9 @@ func (js *jobService) hookComponent(steps []hooks.Step) func(ctx context.Context
 }
 
 // hookRunner returns a runner for lifecycle hooks that uses the node's job runner and alarms.
-func (js *jobService) hookRunner() hooks.Doer {
+func (js *jobService) hookRunner() hooks.Runner {
 	n := js.n
-	return hooks.Doer{Run: js.runner.Run, Log: n.log, Patience: n.cfg.Phases.Patience, Alarm: func(name, text string) error {
+	return hooks.Runner{RunJob: js.runner.Run, Log: n.log, WaitTimeout: n.cfg.Hooks.WaitTimeout, Alarm: func(name, text string) error {
 		return n.alarms.Raise(name, report.Event{Kind: "hook", Text: text})
 	}}
 }

@@ -24,12 +24,12 @@ const sharedLimitSize = 400
 
 func sharedLimit(c *config.Config) {
 	for _, r := range []router.Rule{
-		{Kind: router.Run, Action: "cacheinc:key=shared,expires=3600,var=N,deadline=120s"},
-		{Kind: router.Run, Action: "addheader:X-N: ${N}"},
-		{Kind: router.If, Test: fmt.Sprintf(">:${N};%d", sharedLimitSize), Action: "break:429"},
-		{Kind: router.Run, Action: "return:200"},
+		{Kind: router.KindRun, Action: "cacheinc:key=shared,expires=3600,var=N,deadline=120s"},
+		{Kind: router.KindRun, Action: "addheader:X-N: ${N}"},
+		{Kind: router.KindIf, Test: fmt.Sprintf(">:${N};%d", sharedLimitSize), Action: "break:429"},
+		{Kind: router.KindRun, Action: "return:200"},
 	} {
-		r.Table, r.Where = "route", "fire_test.go"
+		r.Chain, r.Where = "route", "fire_test.go"
 		c.Rules = append(c.Rules, r)
 	}
 }

@@ -19,11 +19,11 @@ import (
 func oneStepLimit(limit, seconds int) func(*config.Config) {
 	return func(c *config.Config) {
 		for _, r := range []router.Rule{
-			{Kind: router.Match, Test: `^/(\w*)`, Action: fmt.Sprintf("cacheinc:key=limit-$1,expires=%d,var=N", seconds)},
-			{Kind: router.If, Test: fmt.Sprintf(">:${N};%d", limit), Action: "break:503"},
-			{Kind: router.Run, Action: "return:200"},
+			{Kind: router.KindMatch, Test: `^/(\w*)`, Action: fmt.Sprintf("cacheinc:key=limit-$1,expires=%d,var=N", seconds)},
+			{Kind: router.KindIf, Test: fmt.Sprintf(">:${N};%d", limit), Action: "break:503"},
+			{Kind: router.KindRun, Action: "return:200"},
 		} {
-			r.Table, r.Where = "route", "limit_test.go"
+			r.Chain, r.Where = "route", "limit_test.go"
 			c.Rules = append(c.Rules, r)
 		}
 	}

@@ -12,17 +12,17 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// AuthTest uses the rules that a request for the given route would reach.
+// TestAuth uses the rules that a request for the given route would reach.
 func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 	cfg := &config.Config{Node: "n1", Data: t.TempDir()}
 	for i, rule := range []router.Rule{
-		{Kind: router.Match, Test: "^/a", Action: "basicauth-next:A,u:1"},
-		{Kind: router.Match, Subject: "host", Test: "^www$", Action: "basicauth-next:W,u:1"},
-		{Kind: router.Match, Subject: "remote-addr", Test: `^10\.`, Action: "basicauth-next:T,u:1"},
-		{Kind: router.If, Test: "equal:${HTTPS};on", Action: "basicauth-next:S,u:1"},
-		{Kind: router.Match, Subject: "qs", Test: "^x=1$", Action: "basicauth-next:Q,u:1"},
+		{Kind: router.KindMatch, Test: "^/a", Action: "basicauth-next:A,u:1"},
+		{Kind: router.KindMatch, Subject: "host", Test: "^www$", Action: "basicauth-next:W,u:1"},
+		{Kind: router.KindMatch, Subject: "remote-addr", Test: `^10\.`, Action: "basicauth-next:T,u:1"},
+		{Kind: router.KindIf, Test: "equal:${HTTPS};on", Action: "basicauth-next:S,u:1"},
+		{Kind: router.KindMatch, Subject: "qs", Test: "^x=1$", Action: "basicauth-next:Q,u:1"},
 	} {
-		rule.Table, rule.Where = "route", fmt.Sprintf("a.ini:%d", i+1)
+		rule.Chain, rule.Where = "route", fmt.Sprintf("a.ini:%d", i+1)
 		cfg.Rules = append(cfg.Rules, rule)
 	}
 	n, err := New(cfg, Deps{})
@@ -31,7 +31,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		route, client, want string
-		kind                api.Kind
+		kind                api.ErrorKind
 	}{
 		{"/a/b", "", "A", ""},
 		{"/a?x=1", "", "AQ", ""},
@@ -48,7 +48,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 		{"http://[/", "", "", api.BadRequest},
 		{"/a", "somewhere", "", api.BadRequest},
 	} {
-		resp, err := (adminAPI{n}).AuthTest(context.Background(), api.AuthTest{Route: tt.route, User: "u", Password: []byte("2"), Client: tt.client})
+		resp, err := (adminAPI{n}).TestAuth(context.Background(), api.AuthTestRequest{Route: tt.route, User: "u", Password: []byte("2"), Client: tt.client})
 		got := ""
 		for _, r := range resp.Rules {
 			got += strings.Trim(strings.TrimPrefix(r.Challenge, "Basic realm="), `"`)
@@ -58,7 +58,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 		if got != tt.want || (err == nil) != (tt.kind == "") || err != nil && (apiErr == nil || apiErr.Kind != tt.kind) {
 			t.Errorf("AuthTest of %q from %q used rules %q, %v; want %q, %q", tt.route, tt.client, got, err, tt.want, tt.kind)
 		}
-		if err == nil && (resp.LetIn || resp.Status != 0) {
+		if err == nil && (resp.Allowed || resp.Status != 0) {
 			t.Errorf("AuthTest of %q = %+v, want the request to continue unauthenticated", tt.route, resp)
 		}
 	}

@@ -79,7 +79,7 @@ func (b *simMachine) startBinary(from *upgrade.Handoff) {
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: testKeys(), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
 	}
 	if b.w.job != nil {
-		deps.RunJob = func(ctx context.Context, o cron.Order) cron.Outcome { return b.w.job(b, ctx, o) }
+		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return b.w.job(b, ctx, o) }
 	}
 	if deps.Memory {
 		deps.ID = cluster.NewIdentity(b.id, b.counter)

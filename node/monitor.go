@@ -15,7 +15,7 @@ type monitorSource struct{ n *Node }
 
 // newMonitor returns the component that raises alarms for changes of the node's state.
 func newMonitor(n *Node) *monitor.Monitor {
-	return &monitor.Monitor{Config: n.cfg.Alarm, Source: monitorSource{n}, Alarms: n.alarms.System, Resumed: n.upgrader.resumed != nil, Log: n.log}
+	return &monitor.Monitor{Config: n.cfg.Alarm, Source: monitorSource{n}, Alarms: n.alarms.Manager, Resumed: n.upgrader.resumed != nil, Log: n.log}
 }
 
 // Upgrading implements monitor.Source.
@@ -26,10 +26,10 @@ func (src monitorSource) Snapshot() monitor.Snapshot {
 	n := src.n
 	s := monitor.Snapshot{
 		HasLeader: map[string]bool{"control": n.control.Leader() != "", "cache": n.cache.Leader() != ""},
-		Nodes:     map[string]string{}, Legions: map[string]monitor.LegionSnapshot{}, FullQueues: map[string]gateway.Queue{}, DownUpstreams: map[string]bool{},
+		Nodes:     map[string]string{}, Legions: map[string]monitor.LegionSnapshot{}, FullQueues: map[string]gateway.AcceptQueue{}, DownUpstreams: map[string]bool{},
 	}
-	for i, q := range n.gateway.Queues() {
-		if q.Most > 0 && q.Waiting >= q.Most {
+	for i, q := range n.gateway.AcceptQueues() {
+		if q.Max > 0 && q.Waiting >= q.Max {
 			s.FullQueues[n.cfg.Gateway.Listen[i].Addr] = q
 		}
 	}
@@ -58,15 +58,15 @@ func (src monitorSource) Snapshot() monitor.Snapshot {
 }
 
 // CheckThresholds implements monitor.Source. A shared metric is checked on one node only, so that it raises one alarm.
-func (src monitorSource) CheckThresholds(now time.Time, t *alarm.Thresholds) {
+func (src monitorSource) CheckThresholds(now time.Time, t *alarm.ThresholdMonitor) {
 	n := src.n
-	if len(t.All) == 0 {
+	if len(t.Thresholds) == 0 {
 		return
 	}
 	snapshot := n.stats.snapshot()
-	values := snapshot.Numbers()
+	values := snapshot.MetricValues()
 	for _, m := range snapshot.Metrics {
-		if !m.Told {
+		if !m.Exported {
 			delete(values, m.Name)
 		}
 	}
@@ -77,7 +77,7 @@ func (src monitorSource) CheckThresholds(now time.Time, t *alarm.Thresholds) {
 	raise := func(name string, e report.Event) {
 		n.alarms.Raise(name, e) //nolint:errcheck // the name was validated with the configuration
 	}
-	t.Look(now, value, raise, func(metric string, to int64) {
+	t.Check(now, value, raise, func(metric string, to int64) {
 		if m, ok := n.router.Metrics().Metric(metric); ok {
 			m.Change(router.MetricSet, to)
 		}

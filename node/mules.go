@@ -49,7 +49,7 @@ func newMuleService(processes []config.Mule, funcs []MuleFunc, upgrading func() 
 		if ms.queues[m.Name] != nil {
 			return nil, fmt.Errorf("mule %q is defined twice; a mule is either one configured command or one Work function", m.Name)
 		}
-		ms.queues[m.Name] = mule.New(config.MostMessages)
+		ms.queues[m.Name] = mule.New(config.DefaultMuleQueueLen)
 	}
 	return ms, nil
 }
@@ -112,7 +112,7 @@ func (ms *muleService) run(ctx context.Context, ready func()) error {
 		wg.Go(func() { ms.queues[name].Deliver(work, l) })
 	}
 	for _, m := range ms.funcs {
-		wg.Go(func() { ms.queues[m.Name].Work(work, m.Workers, m.Run, ms.log.With("mule", m.Name)) })
+		wg.Go(func() { ms.queues[m.Name].RunWorkers(work, m.Workers, m.Run, ms.log.With("mule", m.Name)) })
 	}
 	ready()
 	<-ctx.Done()
@@ -120,7 +120,7 @@ func (ms *muleService) run(ctx context.Context, ready func()) error {
 		last, cancel := context.WithTimeout(work, callbackTimeout)
 		defer cancel()
 		for name, q := range ms.queues {
-			if left := q.Settle(last); left > 0 {
+			if left := q.WaitIdle(last); left > 0 {
 				ms.log.Error("mule messages dropped at shutdown", "mule", name, "messages", left)
 			}
 		}
@@ -158,7 +158,7 @@ func (ms *muleService) export(h *upgrade.Handoff) error {
 	size := 0
 	for name, q := range ms.queues {
 		lost := 0
-		for _, m := range q.Rest() {
+		for _, m := range q.TakeRemaining() {
 			if size+len(m) > maxHandoffMessageBytes {
 				lost++
 				continue
@@ -191,7 +191,7 @@ func (ms *muleService) send(name string, message []byte) error {
 }
 
 // muleAction builds the routing action "mule:NAME MESSAGE". Like a full cache, a full queue results in status 503.
-func (ms *muleService) muleAction(args string, s *router.Scope) (router.Action, error) {
+func (ms *muleService) muleAction(args string, s *router.RuleScope) (router.Action, error) {
 	name, message, _ := strings.Cut(args, " ")
 	if message == "" {
 		return nil, errors.New("expected NAME MESSAGE")
@@ -199,11 +199,11 @@ func (ms *muleService) muleAction(args string, s *router.Scope) (router.Action, 
 	if ms.queues[name] == nil {
 		return nil, fmt.Errorf("unknown mule %q", name)
 	}
-	text := s.Text(message)
+	text := s.ParseTemplate(message)
 	return func(r *router.Request) router.Verdict {
 		err := ms.send(name, []byte(text.Expand(r)))
 		if errors.Is(err, mule.ErrFull) {
-			err = &router.Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err}
+			err = &router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err}
 		}
 		if err != nil {
 			return r.Fail(fmt.Errorf("mule %s: %w", name, err))

@@ -46,18 +46,18 @@ import (
 type Deps struct {
 	Log             *slog.Logger
 	Version         string
-	Network         cluster.Network   // nil: the host's network, plus the admin socket
-	Clock           clock.Clock       // nil: the kernel's clocks
-	Keys            *cluster.Keys     // nil: derived from the cluster secret, which is slow
-	WorkloadStarter legion.Guard      // nil: guardian processes
-	RunJob          cronRunFunc       // nil: cron jobs run as processes
-	Binary          string            // executable of the guardians; empty: this binary
-	ID              *cluster.Identity // nil: read from the data directory
-	Memory          bool              // keep no state on disk; for tests
-	Args            []string          // arguments of `cohort run`; required for upgrades and reloads
-	Handoff         *upgrade.Handoff  // result of upgrade.Inherit; nil on a cold start
-	Process         procsetup.State   // result of procsetup.Apply, if it was called
-	Embedding       Embedding         // extensions of the host application, if any
+	Network         cluster.Network        // nil: the host's network, plus the admin socket
+	Clock           clock.Clock            // nil: the kernel's clocks
+	Keys            *cluster.Keys          // nil: derived from the cluster secret, which is slow
+	WorkloadStarter legion.WorkloadStarter // nil: guardian processes
+	RunJob          cronRunFunc            // nil: cron jobs run as processes
+	Binary          string                 // executable of the guardians; empty: this binary
+	ID              *cluster.Identity      // nil: read from the data directory
+	Memory          bool                   // keep no state on disk; for tests
+	Args            []string               // arguments of `cohort run`; required for upgrades and reloads
+	Handoff         *upgrade.Handoff       // result of upgrade.Inherit; nil on a cold start
+	Process         procsetup.State        // result of procsetup.Apply, if it was called
+	Embedding       Embedding              // extensions of the host application, if any
 
 	Requests io.Writer    // request log; nil: requests are written to Log
 	Reopen   func() error // reopens the log files; nil if there are none
@@ -65,10 +65,10 @@ type Deps struct {
 }
 
 // cronRunFunc runs one cron command and waits for it to exit.
-type cronRunFunc = func(context.Context, cron.Order) cron.Outcome
+type cronRunFunc = func(context.Context, cron.RunRequest) cron.RunResult
 
 // Exit is the error that Run returns when a hook has stopped the node. Its value is the exit code for the process.
-type Exit = hooks.Exit
+type Exit = hooks.ExitError
 
 // Node is one member of a cluster, or a standalone server. It does nothing until Run is called.
 type Node struct {
@@ -84,15 +84,15 @@ type Node struct {
 	bootstrap     *bootstrap.Bootstrapper
 	control       *cachefsm.Group // raft group for leases
 	cache         *cachefsm.Group // raft group for caches and WebDAV locks
-	leases        *lord.Table
-	lockState     *davlock.Table
+	leases        *lord.StateMachine
+	lockState     *davlock.StateMachine
 	caches        *cachesvc.Service
 	sharedMetrics *cachesvc.SharedMetrics // nil if no metric is shared
 	loginFailures *cachesvc.LoginFailures // nil if failed logins are counted per node
 
 	// Leader election and processes.
 	legions        []*legion.Legion
-	tickets        *legion.Tickets
+	tickets        *legion.TicketHandler
 	guardians      *guardianSet
 	supervisor     *daemons.Supervisor // runs the daemons that belong to no legion; nil if there are none
 	uncleanLegions []string            // legions whose lord hooks from the previous run could not be undone by the sweep
@@ -104,7 +104,7 @@ type Node struct {
 	// Request handling.
 	gateway  *gateway.Gateway
 	router   *router.Router
-	handlers *gateway.Origins
+	handlers *gateway.Handlers
 	auth     *auth.Stack    // state shared by all authentication rules
 	shares   *webdav.Server // nil if no WebDAV share is configured
 	locks    *lock.Cluster  // WebDAV lock service; nil for a standalone node
@@ -148,11 +148,11 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 		return nil, err
 	}
 	var err error
-	if n.handlers, err = gateway.NewOrigins(n.withHandlers(cfg.Gateway), n.log.With("component", "gateway")); err != nil {
+	if n.handlers, err = gateway.NewHandlers(n.withHandlers(cfg.Gateway), n.log.With("component", "gateway")); err != nil {
 		return nil, err
 	}
 	if cfg.Cluster.Bind != "" {
-		n.locks = lock.NewCluster(cfg.WebDAV.LocksHere())
+		n.locks = lock.NewCluster(cfg.WebDAV.LocalLockCheck())
 	}
 	if err = n.openShares(); err != nil {
 		return nil, err
@@ -167,7 +167,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 		n.log.Info("notice", "text", text)
 	}
 	n.gateway = gateway.New(cfg.Gateway, n.router, n.log.With("component", "gateway"))
-	n.gateway.Adopt(deps.Process.Sockets())
+	n.gateway.AdoptSockets(deps.Process.Sockets())
 	n.stats.observeRequests()
 	return n, nil
 }
@@ -182,8 +182,8 @@ func Check(cfg *config.Config) (notices []string, err error) {
 	return n.router.Notices(), nil
 }
 
-// HTTP returns the configured listen addresses of the gateway.
-func (n *Node) HTTP() []string {
+// ListenAddrs returns the configured listen addresses of the gateway.
+func (n *Node) ListenAddrs() []string {
 	out := []string{}
 	for _, l := range n.cfg.Gateway.Listen {
 		out = append(out, l.Addr)
@@ -215,14 +215,14 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 	defer n.shutdown()
 	defer context.AfterFunc(ctx, func() { n.stopping.Store(true) })()
 	if n.deps.WorkloadStarter == nil { // only real guardians make this process a subreaper
-		defer daemons.BuryOrphans(ctx)()
+		defer daemons.ReapOrphans(ctx)()
 	}
 	err := runComponents(ctx, n.log, n.components(), func() {
 		n.up.Store(true)
 		up()
 		if n.upgrader.resumed != nil {
 			n.upgrader.reportResumed()
-			if n.upgrader.resumed.Ending {
+			if n.upgrader.resumed.ExitRequested {
 				n.shutdown()
 			}
 		}
@@ -274,7 +274,7 @@ func (n *Node) open() (err error) {
 	n.openLockService()
 	n.shareLoginFailures()
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
-		n.auth.KeepCookies(n.keys.Derive("login cookies"))
+		n.auth.SetCookieKey(n.keys.Derive("login cookies"))
 	}
 	return nil
 }
@@ -321,12 +321,12 @@ func (n *Node) components() (components []component) {
 		}
 	}
 	first := n.upgrader.resumed == nil // cold start
-	alarms, phases := len(n.cfg.Alarm.Alarms) > 0, n.cfg.Phases
+	alarms, phases := len(n.cfg.Alarm.Alarms) > 0, n.cfg.Hooks
 
 	add(n.deps.Network == nil, "admin socket", n.adminServer.run)
 	add(n.cfg.Stats.Addr != "", "stats", n.upgrader.withRetry(n.stats.serveStats))
-	add(n.cfg.Stats.Pages != "", "metrics", n.upgrader.withRetry(n.stats.serveMetrics))
-	add(n.cfg.Stats.Pushes(), "pushers", n.stats.pushStats)
+	add(n.cfg.Stats.MetricsAddr != "", "metrics", n.upgrader.withRetry(n.stats.serveMetrics))
+	add(n.cfg.Stats.HasPushTargets(), "pushers", n.stats.pushStats)
 	add(alarms, "alarms", n.alarms.run)
 	add(n.cluster != nil, "cluster", n.cluster.Run)
 	add(true, "control group", n.control.Run)
@@ -345,8 +345,8 @@ func (n *Node) components() (components []component) {
 	}
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
 	add(true, "balance", n.balanceLeadership)
-	add(len(n.cfg.Apps) > 0, "applications", n.handlers.Attend)
-	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.Listen))
+	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)
+	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.ListenForSubscriptions))
 	add(n.supervisor != nil, "daemons", n.supervisor.Run)
 	add(true, "commands", n.jobs.runner.Serve)
 	add(len(n.cfg.Crons) > 0, "cron", n.crons.scheduler.Run)
@@ -357,7 +357,7 @@ func (n *Node) components() (components []component) {
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)
-	add(len(n.cfg.Pages.Presets) > 0, "cache preload", n.preloadCaches)
+	add(len(n.cfg.CacheActions.Presets) > 0, "cache preload", n.preloadCaches)
 	add(n.shares != nil, "webdav", n.maintainShares)
 	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.hookComponent(phases.PostApp))
 	add(len(n.mules.queues) > 0, "mules", n.mules.run)
@@ -387,8 +387,8 @@ func (n *Node) announceSubscriptions(ctx context.Context, ready func()) error {
 func (n *Node) sweep(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { daemons.Bury(ctx, n.upgrader.orphanPIDs) })
-	swept, err := daemons.Sweep(ctx, n.guardianDir(), n.id.Boot(), n.deps.Binary, n.log)
+	wg.Go(func() { daemons.ReapChildren(ctx, n.upgrader.orphanPIDs) })
+	swept, err := daemons.Sweep(ctx, n.guardianDir(), n.id.Incarnation(), n.deps.Binary, n.log)
 	if err != nil {
 		return fmt.Errorf("clean up after previous run: %w", err)
 	}

@@ -16,7 +16,7 @@ func softDeadline() time.Duration {
 const electionBound = 3 * defaultControlTimeout
 
 // failoverBound is the maximum time until another node is lord after the lord has become unreachable.
-func failoverBound() time.Duration { return lord.Defaults().Wait() + electionBound + time.Second }
+func failoverBound() time.Duration { return lord.Defaults().ExpiryWait() + electionBound + time.Second }
 
 // leaderPlacements put the control group's leader on the lord or on another node before a fault is injected.
 var leaderPlacements = map[string]func(w *simCluster, current *simMachine){

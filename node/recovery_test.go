@@ -57,7 +57,7 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 		}
 		all[0].start()
 		w.wantLord(20*time.Second, all[0]) // watchLords checks that there are never two
-		if took, lower := time.Since(start), lord.Defaults().Wait(); took < lower {
+		if took, lower := time.Since(start), lord.Defaults().ExpiryWait(); took < lower {
 			w.t.Errorf("the survivor became lord after %v, want %v at least", took, lower)
 		}
 		if now := all[0].epoch(); now <= epoch {

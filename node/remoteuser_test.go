@@ -48,7 +48,7 @@ func TestUpstreamReceivesAuthenticatedUser(t *testing.T) {
 			}()
 			cfg := &config.Config{Node: "n1", Data: t.TempDir()}
 			for _, do := range []string{"basicauth:R,alice:wonderland", "addvar:REMOTE_GROUPS=staff", strings.Replace(action, "%", l.Addr().String(), 1)} {
-				cfg.Rules = append(cfg.Rules, router.Rule{Table: "route", Kind: router.Run, Action: do, Where: "a.ini:1"})
+				cfg.Rules = append(cfg.Rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: do, Where: "a.ini:1"})
 			}
 			n, err := New(cfg, Deps{})
 			if err != nil {

@@ -18,7 +18,7 @@ func TestNodeRenameIsReplicated(t *testing.T) {
 		all[0].start()
 		w.eventually(20*time.Second, "the log has the new name", func() bool {
 			for _, b := range all {
-				if n := b.running(); n.control.Name(all[0].id) != "other" || n.cache.Name(all[0].id) != "other" {
+				if n := b.running(); n.control.MemberName(all[0].id) != "other" || n.cache.MemberName(all[0].id) != "other" {
 					return false
 				}
 			}

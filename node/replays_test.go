@@ -18,7 +18,7 @@ func TestKerberosTokenIsAcceptedOnceClusterWide(t *testing.T) {
 		all := w.startReady(3, withDisk)
 		counts := 5 * time.Minute
 		asks := func(b *simMachine, i int) (bool, error) {
-			return b.running().sharedReplays().First(w.t.Context(), token(i), time.Now().Add(counts))
+			return b.running().sharedReplays().AddIfAbsent(w.t.Context(), token(i), time.Now().Add(counts))
 		}
 		for i := range 20 {
 			var firsts atomic.Int32

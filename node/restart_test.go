@@ -54,7 +54,7 @@ func TestStateSurvivesFullRestartOnNewAddresses(t *testing.T) {
 					if got := all[0].running().control.ClusterID(); got != clusterID {
 						w.t.Errorf("cluster %q, want %q as before", got, clusterID)
 					}
-					if got := all[2].running().id.Counter; got != uint32(round+2) {
+					if got := all[2].running().id.StartCount; got != uint32(round+2) {
 						w.t.Errorf("incarnation %d, want %d", got, round+2)
 					}
 					if now := all[2].epoch(); now <= epoch {
@@ -75,7 +75,7 @@ func TestNodeWithEmptyDiskRejoinsWithNewID(t *testing.T) {
 		stop := w.flood(16, "n", all...)
 		time.Sleep(3 * time.Second)
 		for _, b := range []*simMachine{all[1], all[0], all[2]} { // in the end, none of the original disks remains
-			old, boots := b.id, b.running().id.Counter
+			old, boots := b.id, b.running().id.StartCount
 			b.kill()
 			<-b.done
 			withDisk(b)
@@ -229,7 +229,7 @@ func TestForgetRemovesDeadVoter(t *testing.T) {
 	})
 }
 
-func kindOf(err error) api.Kind {
+func kindOf(err error) api.ErrorKind {
 	var e *api.Error
 	errors.As(err, &e)
 	if e == nil {

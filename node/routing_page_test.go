@@ -105,7 +105,7 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 				defer regexp2.StopTimeoutClock() // an example's pattern may have started it
 				w.expect = 1
 				w.rules = func(c *config.Config) {
-					c.Rules, c.Router, c.Pages, c.Gateway = page.Rules, page.Router, page.Pages, page.Gateway
+					c.Rules, c.Router, c.CacheActions, c.Gateway = page.Rules, page.Router, page.CacheActions, page.Gateway
 					c.Gateway.Listen = nil
 					c.Caches = append(page.Caches, c.Caches...)
 				}

@@ -16,20 +16,20 @@ func (n *Node) compileRules() (*router.Router, error) {
 		return nil, err
 	}
 	specs := n.caches.RuleSpecs()
-	if check := n.cfg.Pages.Check; check != nil {
+	if check := n.cfg.CacheActions.Check; check != nil {
 		handler := registry.Handler
 		if handler == nil {
 			handler = router.NotFound
 		}
-		registry.Handler, _ = routercache.Check(n.caches, specs, registry.Types, check.Cache, handler) // CheckWith reports the error below
+		registry.Handler, _ = routercache.NewHandler(n.caches, specs, registry.MIMETypes, check.Cache, handler) // CheckWith reports the error below
 	}
 	cfg := n.cfg.Router
-	cfg.Lines = n.deps.Requests
+	cfg.AccessLog = n.deps.Requests
 	if n.sharedMetrics = cachesvc.NewSharedMetrics(cfg.Metrics, n.log); n.sharedMetrics != nil {
-		cfg.Shared = n.sharedMetrics
+		cfg.SharedMetrics = n.sharedMetrics
 	}
 	t, err := router.New(n.cfg.Rules, cfg, registry, n.log.With("component", "rules"))
-	return t, errors.Join(n.cfg.Pages.CheckWith(specs), err)
+	return t, errors.Join(n.cfg.CacheActions.Validate(specs), err)
 }
 
 // importCaches copies the cache-sync caches from their uWSGI servers. Start-up waits for the import, except after an
@@ -46,5 +46,5 @@ func (n *Node) importCaches(ctx context.Context, ready func()) error {
 
 // preloadCaches stores the items that the configuration presets.
 func (n *Node) preloadCaches(ctx context.Context, ready func()) error {
-	return n.caches.Preload(ctx, ready, func(ctx context.Context) error { return n.cfg.Pages.Load(ctx, n.caches) })
+	return n.caches.Preload(ctx, ready, func(ctx context.Context) error { return n.cfg.CacheActions.Load(ctx, n.caches) })
 }

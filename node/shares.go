@@ -16,7 +16,7 @@ func (n *Node) openShares() (err error) {
 	if len(n.cfg.WebDAV.Mounts) == 0 {
 		return nil
 	}
-	d := webdav.Deps{Locks: n.lockManager, Alike: n.locks != nil, Kind: n.handlers.Kind, Log: n.log.With("component", "webdav")}
+	d := webdav.Deps{Locks: n.lockManager, Clustered: n.locks != nil, ContentType: n.handlers.ContentType, Log: n.log.With("component", "webdav")}
 	n.shares, err = webdav.New(n.cfg.WebDAV, d)
 	if err == nil {
 		n.handlers.Handle(gateway.ModifierWebDAV, n.serveShare)
@@ -46,7 +46,7 @@ func (n *Node) maintainShares(ctx context.Context, ready func()) error {
 			case <-ctx.Done():
 			}
 		})
-		n.shares.Count(ctx)
+		n.shares.RunMaintenance(ctx)
 		sweep.Wait()
 	})
 	return nil

@@ -56,7 +56,7 @@ type simCluster struct {
 	opTimeout  time.Duration // timeout of one increment
 	legion     legion.Config
 	rules      func(*config.Config)
-	job        func(b *simMachine, ctx context.Context, o cron.Order) cron.Outcome // replaces cron job execution
+	job        func(b *simMachine, ctx context.Context, o cron.RunRequest) cron.RunResult // replaces cron job execution
 }
 
 // runSim runs f in parallel with other tests, with an empty cluster in virtual time.
@@ -304,11 +304,11 @@ func (w *simCluster) state() string {
 		v, table := b.blue().View(), n.leases.State("blue")
 		fmt.Fprintf(&s, "%s %s: lord %t, epoch %d %v by %s, best %s with %d of %d votes, cluster %q\n", b.name, b.id, b.isLord(),
 			table.Epoch, table.Phase, table.Holder, v.Best, v.Votes, v.Quorum, n.control.ClusterID())
-		for _, g := range []api.Group{adminAPI{n}.groupStatus(n.control, "control"), adminAPI{n}.groupStatus(n.cache, "cache")} {
-			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "none"), g.Term, g.Applied, g.Voters, g.Others)
+		for _, g := range []api.RaftGroup{adminAPI{n}.groupStatus(n.control, "control"), adminAPI{n}.groupStatus(n.cache, "cache")} {
+			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "none"), g.Term, g.AppliedIndex, g.Voters, g.NonVoters)
 		}
 		for _, m := range n.cluster.Members() {
-			fmt.Fprintf(&s, "    knows %s %s at %s, alive %t, fresh %t\n", m.Name, m.ID, m.Addr, m.Alive, m.Meta.Fresh)
+			fmt.Fprintf(&s, "    knows %s %s at %s, alive %t, fresh %t\n", m.Name, m.ID, m.Addr, m.Alive, m.Meta.NoState)
 		}
 	}
 	return s.String()

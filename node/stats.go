@@ -29,15 +29,15 @@ import (
 type statsService struct {
 	n *Node
 
-	requests        *stats.Requests
-	commitLatency   stats.Waits             // commit latency of writes to replicated caches
-	upstreamLatency map[string]*stats.Waits // response latency of the configured upstreams, by address
-	routes          []string                // names used by countas: rules
+	requests        *stats.RequestRecorder
+	commitLatency   stats.LatencyRecorder             // commit latency of writes to replicated caches
+	upstreamLatency map[string]*stats.LatencyRecorder // response latency of the configured upstreams, by address
+	routes          []string                          // names used by countas: rules
 }
 
-// requestObserver records the start and end of each request in the request statistics. It implements router.Watcher.
+// requestObserver records the start and end of each request in the request statistics. It implements router.Observer.
 type requestObserver struct {
-	requests *stats.Requests
+	requests *stats.RequestRecorder
 	gateway  *gateway.Gateway
 	vars     bool // publish the variables of in-flight requests
 }
@@ -49,32 +49,32 @@ func (ss *statsService) observeRequests() {
 	for _, l := range n.cfg.Gateway.Listen {
 		listeners = append(listeners, l.Addr)
 	}
-	ss.requests = stats.NewRequests(listeners, ss.routes)
-	ss.upstreamLatency = map[string]*stats.Waits{}
-	n.handlers.Timed(func(addr string) func(time.Duration) {
-		ss.upstreamLatency[addr] = new(stats.Waits)
+	ss.requests = stats.NewRequestRecorder(listeners, ss.routes)
+	ss.upstreamLatency = map[string]*stats.LatencyRecorder{}
+	n.handlers.ObserveLatency(func(addr string) func(time.Duration) {
+		ss.upstreamLatency[addr] = new(stats.LatencyRecorder)
 		return ss.upstreamLatency[addr].Add
 	})
-	n.router.Watch(&requestObserver{ss.requests, n.gateway, n.cfg.Stats.Vars})
+	n.router.SetObserver(&requestObserver{ss.requests, n.gateway, n.cfg.Stats.Vars})
 }
 
-// Begin implements router.Watcher.
-func (w *requestObserver) Begin(r *router.Request) {
-	r.Place = w.requests.Begin(r.Place&slotMask, r.Started())
+// RequestStarted implements router.Observer.
+func (w *requestObserver) RequestStarted(r *router.Request) {
+	r.ObserverSlot = w.requests.Begin(r.ObserverSlot&slotMask, r.StartTime())
 	if w.vars {
-		w.requests.Show(r.Place, stats.Redact(r.Vars()))
+		w.requests.SetVars(r.ObserverSlot, stats.RedactVars(r.Vars()))
 	}
 }
 
-// End implements router.Watcher.
-func (w *requestObserver) End(r *router.Request) {
+// RequestFinished implements router.Observer.
+func (w *requestObserver) RequestFinished(r *router.Request) {
 	now := time.Now()
-	place, route := r.Place&slotMask, r.Place>>slotBits
-	w.requests.End(place, now, stats.Answer{
+	place, route := r.ObserverSlot&slotMask, r.ObserverSlot>>slotBits
+	w.requests.End(place, now, stats.RequestResult{
 		Route:    route,
-		Listener: w.gateway.CameIn(r.Context()), Method: r.HTTP.Method, Status: r.Status(), Size: r.Size(), Took: now.Sub(r.Started()),
-		File: r.By == router.ByFile, Rule: r.By == router.ByRules, Unread: r.Status() == http.StatusRequestTimeout, Unfinished: r.Gone(),
-		Unaccounted: !r.Counted(),
+		Listener: w.gateway.ListenerIndex(r.Context()), Method: r.HTTP.Method, Status: r.Status(), Size: r.BytesWritten(), Duration: now.Sub(r.StartTime()),
+		FromFile: r.Source == router.SourceFile, FromRule: r.Source == router.SourceRules, ReadError: r.Status() == http.StatusRequestTimeout, WriteError: r.ClientGone(),
+		Uncounted: !r.CountsInStats(),
 	})
 }
 
@@ -90,7 +90,7 @@ const maxRouteNames = 200
 
 // countAs builds the routing action "countas:NAME". Each name is a metric label, so it must be a constant that clients
 // cannot influence.
-func (ss *statsService) countAs(name string, _ *router.Scope) (router.Action, error) {
+func (ss *statsService) countAs(name string, _ *router.RuleScope) (router.Action, error) {
 	switch {
 	case name == "" || len(name) > 100 || strings.ContainsAny(name, "$ "):
 		return nil, errors.New("expected a NAME of 1 to 100 bytes, without spaces or variables")
@@ -102,7 +102,7 @@ func (ss *statsService) countAs(name string, _ *router.Scope) (router.Action, er
 	}
 	number := slices.Index(ss.routes, name) + 1
 	return func(r *router.Request) router.Verdict {
-		r.Place = r.Place&slotMask | number<<slotBits
+		r.ObserverSlot = r.ObserverSlot&slotMask | number<<slotBits
 		return router.Next
 	}, nil
 }
@@ -123,7 +123,7 @@ func (n *Node) notReadyReason() string {
 // timedStore wraps a cache store and records the latency of successful writes.
 type timedStore struct {
 	cachesvc.Store
-	latency *stats.Waits
+	latency *stats.LatencyRecorder
 }
 
 // Do implements cachesvc.Store.
@@ -138,17 +138,17 @@ func (t timedStore) Do(ctx context.Context, o []byte) (op.Result, error) {
 
 // httpHandler returns the handler for /metrics, /livez and /readyz.
 func (ss *statsService) httpHandler() http.Handler {
-	return stats.Pages(ss.snapshot, ss.n.notReadyReason)
+	return stats.MonitoringHandler(ss.snapshot, ss.n.notReadyReason)
 }
 
-// Pages implements api.Node.
-func (a adminAPI) Pages() http.Handler { return a.n.stats.httpHandler() }
+// MonitoringHandler implements api.Node.
+func (a adminAPI) MonitoringHandler() http.Handler { return a.n.stats.httpHandler() }
 
 // registry provides the routing actions health: and countas:. health: serves readiness probes on the client listeners;
 // these are not counted as requests.
-func (ss *statsService) registry() router.Menu {
-	return router.Menu{Actions: map[string]router.Builder{
-		"health":  router.Health(func() bool { return ss.n.notReadyReason() == "" }),
+func (ss *statsService) registry() router.Registry {
+	return router.Registry{Actions: map[string]router.ActionBuilder{
+		"health":  router.HealthAction(func() bool { return ss.n.notReadyReason() == "" }),
 		"countas": ss.countAs,
 	}}
 }
@@ -167,12 +167,12 @@ func (ss *statsService) serveStats(ctx context.Context, ready func()) error {
 // serveMetrics serves httpHandler on the http-metrics address.
 func (ss *statsService) serveMetrics(ctx context.Context, ready func()) error {
 	n := ss.n
-	l, err := ss.listen(ctx, "metrics", n.cfg.Stats.Pages, n.cfg.Stats.PagesWhere)
+	l, err := ss.listen(ctx, "metrics", n.cfg.Stats.MetricsAddr, n.cfg.Stats.MetricsWhere)
 	if err != nil {
 		return err
 	}
 	ready()
-	return stats.ServePages(ctx, l, ss.httpHandler(), n.log.With("component", "metrics"))
+	return stats.ServeMonitoring(ctx, l, ss.httpHandler(), n.log.With("component", "metrics"))
 }
 
 // pushStats sends statistics to the stats-push and carbon targets.
@@ -184,7 +184,7 @@ func (ss *statsService) pushStats(ctx context.Context, ready func()) error {
 }
 
 func (ss *statsService) listen(ctx context.Context, part, addr, where string) (net.Listener, error) {
-	l, err := ss.n.cfg.Gateway.Open(ctx, gateway.Listen{Addr: addr, Where: where})
+	l, err := ss.n.cfg.Gateway.OpenListener(ctx, gateway.ListenerConfig{Addr: addr, Where: where})
 	if err == nil {
 		ss.n.log.Info("listening", "component", part, "addr", l.Addr().String())
 	}
@@ -192,48 +192,48 @@ func (ss *statsService) listen(ctx context.Context, part, addr, where string) (n
 }
 
 // snapshot returns the node's current statistics. It reads only local state and never waits for other nodes.
-func (ss *statsService) snapshot() stats.Node {
+func (ss *statsService) snapshot() stats.Snapshot {
 	n := ss.n
 	status := adminAPI{n}.Status()
 	dir, _ := os.Getwd() // empty if the directory was removed
 	requests, clients, upstreams := n.router.Stats(), n.gateway.Stats(), n.handlers.Stats()
-	t := stats.Node{
-		Version: n.deps.Version, Ready: n.notReadyReason() == "", Began: time.Now().Add(-status.Uptime), Programs: n.upgrader.count + 1, Dir: dir,
-		Mapped: router.Memory(0), Resident: router.Memory(1), Load: ss.requests.Load(), Refused: clients.Refused, Overdue: requests.Overdue, CutShort: requests.CutShort,
-		Open: int(clients.Connections), Retried: stats.Retries{Unreached: upstreams.Unreached, Late: upstreams.Late, Broken: upstreams.Broken}, Sockets: ss.socketStats(), Caches: ss.cacheStats(),
-		Groups: ss.groupStats(status.Groups), Logins: loginStats(status.Auth), Metrics: ss.customMetrics(),
+	t := stats.Snapshot{
+		Version: n.deps.Version, Ready: n.notReadyReason() == "", Started: time.Now().Add(-status.Uptime), Generation: n.upgrader.count + 1, Dir: dir,
+		VirtualBytes: router.ProcessMemory(0), ResidentBytes: router.ProcessMemory(1), Requests: ss.requests.Stats(), Rejected: clients.Refused, DeadlineExceeded: requests.Timeouts, DeadlineExceededMidResponse: requests.Truncated,
+		Connections: int(clients.Connections), Retries: stats.RetryCounts{ConnectError: upstreams.ConnectFailures, Timeout: upstreams.Timeouts, BadResponse: upstreams.BadResponses}, Sockets: ss.socketStats(), Caches: ss.cacheStats(),
+		RaftGroups: ss.groupStats(status.RaftGroups), Logins: loginStats(status.Auth), Metrics: ss.customMetrics(),
 	}
-	redact := report.NewFilter().Text // the stats server is unauthenticated, so hide passwords in commands
+	redact := report.NewRedactor().Text // the stats server is unauthenticated, so hide passwords in commands
 	for _, d := range n.allDaemons() {
 		entry := daemonStats(d, time.Now())
 		entry.Ready = n.daemonReady(d)
 		entry.Command = redact(entry.Command)
-		entry.Resident, entry.CPU = daemons.Usage(d.PID)
+		entry.ResidentBytes, entry.CPU = daemons.Usage(d.PID)
 		t.Daemons = append(t.Daemons, entry)
 	}
-	if lost := n.cfg.Logs.Files.Lost; lost != nil {
-		t.Unlogged = lost.Load()
+	if lost := n.cfg.Logs.Files.Dropped; lost != nil {
+		t.DroppedLogLines = lost.Load()
 	}
 	for i := range status.Daemons {
-		status.Daemons[i].Lines = nil // daemon output may contain secrets
+		status.Daemons[i].Output = nil // daemon output may contain secrets
 		status.Daemons[i].Command = redact(status.Daemons[i].Command)
 	}
 	jobs := n.crons.scheduler.Status()
 	for i, c := range status.Crons {
 		c.Command = redact(c.Command)
 		status.Crons[i].Command = c.Command
-		entry := stats.Cron{
-			Fields: c.Fields, Command: c.Command, Legion: c.Legion, Unique: c.Unique, Running: c.Going > 0,
-			Name: c.Name, Good: jobs[i].Good, Failed: jobs[i].Failed, Missed: jobs[i].Missed,
+		entry := stats.CronJob{
+			Fields: c.Fields, Command: c.Command, Legion: c.Legion, Unique: c.Unique, Running: c.Running > 0,
+			Name: c.Name, Succeeded: jobs[i].Succeeded, Failed: jobs[i].Failed, Missed: jobs[i].Missed,
 		}
-		if last := slices.IndexFunc(jobs[i].Runs, func(r cron.Run) bool { return r.Ended }); last >= 0 {
-			entry.Took = jobs[i].Runs[last].Took
+		if last := slices.IndexFunc(jobs[i].Runs, func(r cron.RunRecord) bool { return r.Finished }); last >= 0 {
+			entry.LastDuration = jobs[i].Runs[last].Duration
 		}
-		if c.Last != nil {
-			entry.Began = c.Last.Began
-			last := *c.Last
-			last.Lines = nil
-			status.Crons[i].Last = &last
+		if c.LastRun != nil {
+			entry.LastStarted = c.LastRun.Started
+			last := *c.LastRun
+			last.Output = nil
+			status.Crons[i].LastRun = &last
 		}
 		t.Crons = append(t.Crons, entry)
 	}
@@ -244,10 +244,10 @@ func (ss *statsService) snapshot() stats.Node {
 		t.Legions = append(t.Legions, ss.legionStats(l))
 	}
 	for _, u := range n.handlers.Upstreams() {
-		t.Upstreams = append(t.Upstreams, stats.Upstream{Address: u.Address, Up: u.Up, Answered: u.Answered, Failed: u.Failed, Took: ss.upstreamLatency[u.Address].Times()})
+		t.Upstreams = append(t.Upstreams, stats.Upstream{Address: u.Address, Up: u.Up, Succeeded: u.Responses, Failed: u.Failed, Latency: ss.upstreamLatency[u.Address].Histogram()})
 	}
 	for _, c := range status.Counters {
-		t.Events = append(t.Events, stats.Event{Name: c.Name, Count: c.Value})
+		t.Events = append(t.Events, stats.EventCount{Name: c.Name, Count: c.Value})
 	}
 	t.Cohort = status
 	return t
@@ -257,22 +257,22 @@ func (ss *statsService) snapshot() stats.Node {
 func daemonStats(d daemons.Status, now time.Time) stats.Daemon {
 	out := stats.Daemon{
 		Name: d.Name, Legion: d.Legion, Command: d.Command, PID: d.PID, Running: d.State == daemons.Running, Restarts: d.Restarts,
-		Good: d.Exits.Good, Failed: d.Exits.Failed, Killed: d.Exits.Killed,
+		Succeeded: d.Exits.Succeeded, Failed: d.Exits.Failed, Killed: d.Exits.Killed,
 	}
 	if d.State == daemons.Backoff {
-		out.Rested = max(now.Sub(d.Since), time.Millisecond)
+		out.Backoff = max(now.Sub(d.Since), time.Millisecond)
 	}
 	return out
 }
 
 func (ss *statsService) socketStats() (all []stats.Socket) {
 	n := ss.n
-	queues, received := n.gateway.Queues(), n.gateway.Received()
+	queues, received := n.gateway.AcceptQueues(), n.gateway.BytesReceived()
 	for i, l := range n.cfg.Gateway.Listen {
-		s := stats.Socket{Name: l.Addr, Protocol: "http", Waiting: queues[i].Waiting, Most: queues[i].Most, Received: received[i]}
+		s := stats.Socket{Name: l.Addr, Protocol: "http", QueueLen: queues[i].Waiting, MaxQueueLen: queues[i].Max, ReceivedBytes: received[i]}
 		switch {
-		case l.Front != "":
-			s.Protocol = string(l.Front)
+		case l.Protocol != "":
+			s.Protocol = string(l.Protocol)
 		case l.TLS != nil:
 			s.Protocol = "https"
 		}
@@ -284,20 +284,20 @@ func (ss *statsService) socketStats() (all []stats.Socket) {
 func (ss *statsService) cacheStats() (all []stats.Cache) {
 	for i, scope := range ss.n.caches.Infos() {
 		s := i.Spec
-		entry := stats.Cache{Name: s.Name, Shared: scope == "cluster", Items: i.Items, Bytes: i.Bytes, Most: s.Items, Key: s.KeySize, Block: s.BlockSize}
+		entry := stats.Cache{Name: s.Name, Shared: scope == "cluster", Items: i.Items, Bytes: i.Bytes, MaxItems: s.Items, KeySize: s.KeySize, BlockSize: s.BlockSize}
 		u := ss.n.caches.Usage(s.Name)
-		entry.Hits, entry.Misses, entry.Full, entry.Changes, entry.Changed = u.Hits, u.Misses, u.Full, u.Changes, u.Changed
+		entry.Hits, entry.Misses, entry.Full, entry.Writes, entry.LastWrite = u.Hits, u.Misses, u.Full, u.Changes, u.Changed
 		all = append(all, entry)
 	}
 	slices.SortFunc(all, func(a, b stats.Cache) int { return cmp.Compare(a.Name, b.Name) })
 	return all
 }
 
-func (ss *statsService) groupStats(status []api.Group) (all []stats.Group) {
+func (ss *statsService) groupStats(status []api.RaftGroup) (all []stats.RaftGroup) {
 	for _, g := range status {
-		entry := stats.Group{Name: g.Name, Leads: g.Leader == ss.n.cfg.Node, Led: g.Leader != "", Applied: g.Applied, Peers: len(g.Voters) + len(g.Others)}
+		entry := stats.RaftGroup{Name: g.Name, IsLeader: g.Leader == ss.n.cfg.Node, HasLeader: g.Leader != "", Applied: g.AppliedIndex, Peers: len(g.Voters) + len(g.NonVoters)}
 		if g.Name == "cache" {
-			entry.Agreed = ss.commitLatency.Times()
+			entry.CommitLatency = ss.commitLatency.Histogram()
 		}
 		all = append(all, entry)
 	}
@@ -306,9 +306,9 @@ func (ss *statsService) groupStats(status []api.Group) (all []stats.Group) {
 
 // loginStats returns one counter per authentication rule and result. Package stats sums the rules that use the same
 // action.
-func loginStats(status []api.Auth) (all []stats.Login) {
+func loginStats(status []api.AuthStats) (all []stats.LoginCount) {
 	for _, a := range status {
-		for _, r := range []stats.Login{
+		for _, r := range []stats.LoginCount{
 			{Result: "accepted", Count: a.Accepted},
 			{Result: "rejected", Count: a.Rejected},
 			{Result: "forbidden", Count: a.Forbidden},
@@ -323,12 +323,12 @@ func loginStats(status []api.Auth) (all []stats.Login) {
 	return all
 }
 
-func (ss *statsService) customMetrics() (all []stats.Metric) {
+func (ss *statsService) customMetrics() (all []stats.CustomMetric) {
 	_, leads := ss.n.cache.Leading()
 	metrics := ss.n.router.Metrics()
 	for _, name := range metrics.Names() {
 		m, _ := metrics.Metric(name)
-		all = append(all, stats.Metric{Name: name, Value: m.Value(), Shared: m.Shared(), Told: !m.Shared() || leads})
+		all = append(all, stats.CustomMetric{Name: name, Value: m.Value(), Shared: m.Shared(), Exported: !m.Shared() || leads})
 	}
 	return all
 }
@@ -338,12 +338,12 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 	n := ss.n
 	v, now, wall, s := l.View(), n.deps.Clock.Now(), time.Now(), l.Stats()
 	t := stats.Legion{
-		Name: l.Name(), Address: n.advertisedAddr(), ID: v.Self, View: uint32(v.Hash()), Quorum: v.Quorum, Lord: v.Lord, Rules: l.IsLord(), Since: l.Since(), Term: v.Epoch, Elections: s.LordChanges,
-		Packets: []stats.Packets{
-			{Way: "out", Result: "sent", Count: s.Announced},
-			{Way: "in", Result: "accepted", Count: s.Heard},
-			{Way: "in", Result: "duplicate", Count: s.Refused.OldNews},
-			{Way: "in", Result: "rejected", Count: s.Refused.Foreign + s.Refused.Malformed + s.Refused.BadSeal + s.Refused.OldBoot},
+		Name: l.Name(), Address: n.advertisedAddr(), ID: v.Self, ViewHash: uint32(v.Hash()), Quorum: v.Quorum, Lord: v.Lord, IsLord: l.IsLord(), LordSince: l.LordSince(), Epoch: v.Epoch, LordChanges: s.LordChanges,
+		Packets: []stats.PacketCount{
+			{Direction: "out", Result: "sent", Count: s.Announced},
+			{Direction: "in", Result: "accepted", Count: s.Received},
+			{Direction: "in", Result: "duplicate", Count: s.Rejected.Duplicate},
+			{Direction: "in", Result: "rejected", Count: s.Rejected.Foreign + s.Rejected.Malformed + s.Rejected.BadMAC + s.Rejected.OldIncarnation},
 		},
 	}
 	if lord, ok := v.Member(v.Lord); ok {
@@ -356,7 +356,7 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 			continue
 		}
 		t.Members = append(t.Members, stats.Member{
-			Name: n.nodeName(m.ID), ID: m.ID, Address: alive[m.ID].Addr, Valor: m.Valor, View: uint32(m.ViewHash), Heard: wall.Add(m.Heard.Boot - now.Boot), Live: m.Alive && m.Fresh,
+			Name: n.nodeName(m.ID), ID: m.ID, Address: alive[m.ID].Addr, Valor: m.Valor, ViewHash: uint32(m.ViewHash), LastSeen: wall.Add(m.LastSeen.Boot - now.Boot), Alive: m.Alive && m.Fresh,
 		})
 	}
 	return t

@@ -42,9 +42,9 @@ func metric(b *simMachine, begins string) string {
 
 func rulesFromActions(actions ...string) (rules []router.Rule) {
 	for i, action := range actions {
-		rule := router.Rule{Table: "route", Kind: router.Run, Action: action, Where: fmt.Sprintf("a.ini:%d", i+1)}
+		rule := router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: fmt.Sprintf("a.ini:%d", i+1)}
 		if path, rest, ok := strings.Cut(action, " "); ok {
-			rule.Kind, rule.Test, rule.Action = router.Match, path, rest
+			rule.Kind, rule.Test, rule.Action = router.KindMatch, path, rest
 		}
 		rules = append(rules, rule)
 	}
@@ -100,8 +100,8 @@ func TestHealthProbesAreNotCountedOrLogged(t *testing.T) {
 		if got := metric(b, "cohort_http_requests_total"); got != want {
 			w.t.Errorf("after 1,000 probes:\n%s, want\n%s", got, want)
 		}
-		load := b.running().stats.requests.Load()
-		if load.Sent != 6 || load.Total.Requests != 3 || load.Running != 0 || b.running().router.Stats().Requests != 3 {
+		load := b.running().stats.requests.Stats()
+		if load.SentBytes != 6 || load.Total.Requests != 3 || load.InFlight != 0 || b.running().router.Stats().Requests != 3 {
 			w.t.Errorf("request totals = %+v, want 3 requests", load.Total)
 		}
 		if got := strings.Count(lines.String(), "served "); got != 3 {
@@ -285,7 +285,7 @@ func TestMetricsTrackRoutesJobsAndAlarms(t *testing.T) {
 		var lost atomic.Uint64
 		w.rules = func(c *config.Config) {
 			withJobs(c)
-			c.Logs.Files.Lost = &lost
+			c.Logs.Files.Dropped = &lost
 			c.Rules = rulesFromActions("^/shop countas:shop", "^/shop/dear return:503", "^/other countas:other", "return:200")
 			withAlarm(w.t, c, "ops", "panic")
 		}
@@ -332,7 +332,7 @@ cohort_route_request_duration_seconds_count{route="shop"} 3`,
 func TestDaemonStatsReportBackoffTime(t *testing.T) {
 	now := time.Now()
 	for state, want := range map[daemons.State]time.Duration{daemons.Backoff: 3 * time.Second, daemons.Running: 0, daemons.Stopped: 0} {
-		if got := daemonStats(daemons.Status{State: state, Since: now.Add(-3 * time.Second)}, now).Rested; got != want {
+		if got := daemonStats(daemons.Status{State: state, Since: now.Add(-3 * time.Second)}, now).Backoff; got != want {
 			t.Errorf("backoff time of a daemon in state %s for 3s = %v, want %v", state, got, want)
 		}
 	}

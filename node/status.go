@@ -19,13 +19,13 @@ import (
 func (a adminAPI) Status() api.Status {
 	n := a.n
 	s := api.Status{
-		Node: n.cfg.Node, ID: n.id.ID, Version: n.deps.Version, Boot: n.id.Counter, PID: os.Getpid(), Uptime: n.deps.Clock.Now().Boot - n.started.Boot, Upgrade: n.upgrader.status(),
-		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), Waiting: n.bootstrap.WaitReason(), Unjoined: a.joinFailures(), Address: n.advertisedAddr(), HTTP: n.HTTP(), Draining: n.draining.Load(),
-		Members: a.members(), Groups: []api.Group{a.groupStatus(n.control, "control"), a.groupStatus(n.cache, "cache")},
+		Node: n.cfg.Node, ID: n.id.ID, Version: n.deps.Version, Incarnation: n.id.StartCount, PID: os.Getpid(), Uptime: n.deps.Clock.Now().Boot - n.started.Boot, Upgrade: n.upgrader.status(),
+		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), BootstrapStatus: n.bootstrap.WaitReason(), JoinFailures: a.joinFailures(), Address: n.advertisedAddr(), HTTPAddresses: n.ListenAddrs(), Draining: n.draining.Load(),
+		Members: a.members(), RaftGroups: []api.RaftGroup{a.groupStatus(n.control, "control"), a.groupStatus(n.cache, "cache")},
 		Legions: []api.Legion{}, Daemons: []api.Daemon{}, Crons: n.crons.status(), Caches: a.cacheStatus(), Auth: a.authStatus(), Alarms: n.alarms.status(), Counters: a.counters(),
 	}
-	for _, server := range n.handlers.Subscribed() {
-		s.Servers = append(s.Servers, api.Subscribed{Host: server.Host, Address: server.Address, Weight: server.Weight})
+	for _, server := range n.handlers.Subscribers() {
+		s.Subscriptions = append(s.Subscriptions, api.Subscription{Host: server.Host, Address: server.Address, Weight: server.Weight})
 	}
 	for _, l := range n.legions {
 		s.Legions = append(s.Legions, a.legionStatus(l))
@@ -47,21 +47,21 @@ func (n *Node) allDaemons() (all []daemons.Status) {
 }
 
 // joinFailures returns the cluster-join addresses that could not be joined, each with a reason for the operator.
-func (a adminAPI) joinFailures() []api.Unjoined {
+func (a adminAPI) joinFailures() []api.JoinFailure {
 	if a.n.cluster == nil {
 		return nil
 	}
-	var out []api.Unjoined
-	for _, u := range a.n.cluster.Unjoined() {
+	var out []api.JoinFailure
+	for _, u := range a.n.cluster.JoinFailures() {
 		reason := u.Err.Error()
 		var dial *net.OpError
 		switch {
-		case errors.Is(u.Err, cluster.ErrSecret):
+		case errors.Is(u.Err, cluster.ErrSecretMismatch):
 			reason = "the peer has a different cluster-secret or cluster-name"
 		case errors.As(u.Err, &dial):
 			reason = dial.Err.Error() // the full error repeats the address
 		}
-		out = append(out, api.Unjoined{Address: u.Addr, Why: reason})
+		out = append(out, api.JoinFailure{Address: u.Addr, Error: reason})
 	}
 	return out
 }
@@ -78,24 +78,24 @@ func (a adminAPI) members() []api.Member {
 		case client:
 			role = "client"
 		}
-		out = append(out, api.Member{Name: name, ID: id, Address: addr, Alive: alive, Self: id == n.id.ID, Role: role, Boot: uint32(boot >> 32)})
+		out = append(out, api.Member{Name: name, ID: id, Address: addr, Alive: alive, Self: id == n.id.ID, Role: role, Incarnation: uint32(boot >> 32)})
 	}
 	if n.cluster == nil {
-		add(n.id.ID, n.cfg.Node, "", true, false, n.id.Boot())
+		add(n.id.ID, n.cfg.Node, "", true, false, n.id.Incarnation())
 		return out
 	}
 	for _, m := range n.cluster.Members() {
-		add(m.ID, m.Name, m.Addr, m.Alive, m.Meta.Client, m.Boot)
+		add(m.ID, m.Name, m.Addr, m.Alive, m.Meta.Client, m.Incarnation)
 	}
 	slices.SortFunc(out, func(a, b api.Member) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
 	return out
 }
 
-func (a adminAPI) groupStatus(g *cachefsm.Group, name string) api.Group {
+func (a adminAPI) groupStatus(g *cachefsm.Group, name string) api.RaftGroup {
 	n := a.n
 	st := g.Stats()
 	voters, others := g.Members()
-	out := api.Group{Name: name, Term: st.Term, Applied: st.Applied, Ops: st.Ops, Batches: st.Batches, Voters: n.nodeNames(voters), Others: n.nodeNames(others)}
+	out := api.RaftGroup{Name: name, Term: st.Term, AppliedIndex: st.Applied, Ops: st.Ops, Batches: st.Batches, Voters: n.nodeNames(voters), NonVoters: n.nodeNames(others)}
 	if leader := g.Leader(); leader != "" {
 		out.Leader = n.nodeName(leader)
 	}
@@ -165,7 +165,7 @@ func daemonStatus(all []daemons.Status) []api.Daemon {
 	for _, d := range all {
 		out = append(out, api.Daemon{
 			Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, Command: d.Command, State: d.State.String(), PID: d.PID, Isolated: d.Isolated,
-			Since: d.Since, Restarts: d.Restarts, Exit: d.LastExit, Lines: d.LastLines,
+			Since: d.Since, Restarts: d.Restarts, LastExit: d.LastExit, Output: d.LastLines,
 		})
 	}
 	return out
@@ -175,7 +175,7 @@ func daemonStatus(all []daemons.Status) []api.Daemon {
 func (a adminAPI) cacheStatus() []api.Cache {
 	out := []api.Cache{}
 	for i, scope := range a.n.caches.Infos() {
-		out = append(out, api.Cache{Name: i.Spec.Name, Scope: scope, Items: i.Items, Limit: i.Spec.Items})
+		out = append(out, api.Cache{Name: i.Spec.Name, Scope: scope, Items: i.Items, MaxItems: i.Spec.Items})
 	}
 	slices.SortFunc(out, func(a, b api.Cache) int { return cmp.Compare(a.Name, b.Name) })
 	return out

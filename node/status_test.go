@@ -18,9 +18,9 @@ func TestStatusOfSoleRestartedNodeListsJoinFailures(t *testing.T) {
 		inParallel(all, (*simMachine).kill)
 		inParallel(all, func(b *simMachine) { <-b.done })
 		all[0].start()
-		w.eventually(20*time.Second, "n1 reports two join failures", func() bool { return len(all[0].running().Admin().Status().Unjoined) == 2 })
+		w.eventually(20*time.Second, "n1 reports two join failures", func() bool { return len(all[0].running().Admin().Status().JoinFailures) == 2 })
 		s := all[0].running().Admin().Status()
-		if s.Cluster != id || s.Waiting != "" || s.Groups[0].Leader != "" {
+		if s.Cluster != id || s.BootstrapStatus != "" || s.RaftGroups[0].Leader != "" {
 			t.Errorf("Status = %+v, want cluster %s without a leader", s, id)
 		}
 	})

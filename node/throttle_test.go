@@ -22,7 +22,7 @@ func withBasicAuth(throttle string) func(*config.Config) {
 		}
 		c.Throttle = t
 		for _, action := range []string{"basicauth:R,u:right", "return:200"} {
-			c.Rules = append(c.Rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "failures_test.go"})
+			c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "failures_test.go"})
 		}
 	}
 }
@@ -116,7 +116,7 @@ func TestLoginBanExpiresOnTimeDuringPartition(t *testing.T) {
 			w.wantLogin(b, "10.9.0.1", 429)
 		}
 		time.Sleep(14 * time.Second)
-		if split := all[2].running().loginFailures.Split(); split != 3 {
+		if split := all[2].running().loginFailures.Divisor(); split != 3 {
 			w.t.Errorf("Split on partitioned n3 = %d, want 3", split)
 		}
 		for _, b := range all {
@@ -130,14 +130,14 @@ func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
 		w.rules = withBasicAuth("ip=20/20,ban=300")
 		all := w.startReady(3)
 		w.net.Isolate("n3")
-		w.eventually(10*time.Second, "n3 detects the partition", func() bool { return all[2].running().loginFailures.Split() == 3 })
+		w.eventually(10*time.Second, "n3 detects the partition", func() bool { return all[2].running().loginFailures.Divisor() == 3 })
 		awaitNewWindow(20 * time.Second)
 		w.failLogins(6, "10.9.0.1", all[2])
 		w.wantLogin(all[2], "10.9.0.1", 429)
 		w.failLogins(10, "10.9.0.1", all[:2]...)
 		time.Sleep(replicationDelay)
 		for _, b := range all[:2] { // the majority allows the full 20
-			if split := b.running().loginFailures.Split(); split != 1 {
+			if split := b.running().loginFailures.Divisor(); split != 1 {
 				w.t.Errorf("Split on %s = %d, want 1", b.name, split)
 			}
 			w.wantLogin(b, "10.9.0.1", 200)
@@ -146,7 +146,7 @@ func TestMinorityDividesLoginLimitByClusterSize(t *testing.T) {
 		w.net.Heal()
 		w.eventually(10*time.Second, "n1 has the failures from n3", func() bool { return all[0].login("10.9.0.1", "u", "right") == 429 })
 		for _, b := range all {
-			w.eventually(10*time.Second, b.name+" has a quorum", func() bool { return b.running().loginFailures.Split() == 1 })
+			w.eventually(10*time.Second, b.name+" has a quorum", func() bool { return b.running().loginFailures.Divisor() == 1 })
 		}
 		// n1 can apply the entry before n3 receives the acknowledgement.
 		w.eventually(10*time.Second, "n3's failures are acknowledged", func() bool { return all[2].running().loginFailures.Stats().Committed > 0 })

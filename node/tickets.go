@@ -12,13 +12,13 @@ import (
 // openTickets builds the handler for release tickets. It accepts tickets for all legions, including those that this
 // node is not a member of.
 func (n *Node) openTickets() {
-	n.tickets = &legion.Tickets{
+	n.tickets = &legion.TicketHandler{
 		Keys:    n.ticketKeys(),
 		Control: legionControl{n.control, n, ""}, State: n.leases.State, Leader: n.control.Leader, Rank: n.voterRank,
 		Peers: legionPeers{n}, Campaign: n.control.Campaign, Log: n.log,
 	}
 	if n.cluster != nil {
-		n.tickets.Linked = n.cluster.Linked
+		n.tickets.Connected = n.cluster.Linked
 	}
 }
 
@@ -48,8 +48,8 @@ func (n *Node) handleScrollRequest(_ context.Context, _ string, request []byte) 
 }
 
 // legionConditions provides the routing condition "lord:NAME", which checks the lease on every evaluation.
-func (n *Node) legionConditions() router.Menu {
-	return router.Menu{Conditions: map[string]router.ConditionBuilder{"lord": router.Lord(func(name string) bool {
+func (n *Node) legionConditions() router.Registry {
+	return router.Registry{Conditions: map[string]router.ConditionBuilder{"lord": router.LordCondition(func(name string) bool {
 		l := n.legion(name)
 		return l != nil && l.IsLord()
 	})}}

@@ -38,14 +38,14 @@ func (ts *touchService) resume(h *upgrade.Handoff) error {
 	}
 	// These names are part of the keys in upgrade.Handoff.Touched, so they must not change.
 	add("cohort reload", ts.reload, n.cfg.Process.TouchReload...)
-	add("open logs anew", logAction(n.deps.Reopen), n.cfg.Logs.Touch...)
-	add("put logs aside", logAction(n.deps.Rotate), n.cfg.Logs.Rotate...)
+	add("open logs anew", logAction(n.deps.Reopen), n.cfg.Logs.TouchReopen...)
+	add("put logs aside", logAction(n.deps.Rotate), n.cfg.Logs.TouchRotate...)
 	add("stop the node", ts.stopNode, n.cfg.Process.TouchStop...)
 	for path := range ts.sharedFiles() {
 		add("tell all nodes of "+path, ts.broadcastAction(path), path)
 	}
-	for _, t := range n.cfg.Phases.Touch {
-		add(t.Step.Where+" "+t.Step.Do+":"+t.Step.Args, ts.hookAction(t.Step), t.File)
+	for _, t := range n.cfg.Hooks.Touch {
+		add(t.Step.Pos+" "+t.Step.Handler+":"+t.Step.Args, ts.hookAction(t.Step), t.File)
 	}
 	for _, app := range n.cfg.Apps {
 		if app.Touch != "" {
@@ -64,10 +64,10 @@ func (ts *touchService) resume(h *upgrade.Handoff) error {
 	if h != nil {
 		known = h.Touched
 	}
-	dispatch := func(ctx context.Context, j daemons.Job) daemons.Outcome {
+	dispatch := func(ctx context.Context, j daemons.Job) daemons.JobResult {
 		start := time.Now()
 		err := actions[j.Command](ctx, j.Env)
-		return daemons.Outcome{Err: err, Took: time.Since(start)}
+		return daemons.JobResult{Err: err, Duration: time.Since(start)}
 	}
 	ts.watcher = touch.New(cfg, dispatch, known, n.log.With("component", "touch"))
 	return nil
@@ -85,7 +85,7 @@ func exportStamps(h *upgrade.Handoff, w *touch.Watcher) {
 		h.Touched = map[string]touch.Stamp{}
 	}
 	if w != nil {
-		maps.Copy(h.Touched, w.Known())
+		maps.Copy(h.Touched, w.Stamps())
 	}
 }
 
@@ -102,7 +102,7 @@ func logAction(do func() error) touchAction {
 
 func (ts *touchService) stopNode(context.Context, []string) error {
 	if ts.n.upgrader.pending() {
-		return daemons.ErrNotBegun // the new binary sees the touch and stops
+		return daemons.ErrUpgrading // the new binary sees the touch and stops
 	}
 	ts.n.shutdown()
 	return nil
@@ -111,9 +111,9 @@ func (ts *touchService) stopNode(context.Context, []string) error {
 // restartAction returns an action that restarts the workers of an application one at a time.
 func (ts *touchService) restartAction(app string) touchAction {
 	return func(ctx context.Context, _ []string) error {
-		err := ts.n.supervisor.Exchange(ctx, app)
+		err := ts.n.supervisor.RollingRestart(ctx, app)
 		if ctx.Err() != nil {
-			return daemons.ErrNotBegun // the new binary repeats the restart
+			return daemons.ErrUpgrading // the new binary repeats the restart
 		}
 		return err
 	}
@@ -125,10 +125,10 @@ func (ts *touchService) hookAction(s hooks.Step) touchAction {
 	return func(ctx context.Context, env []string) error {
 		do := n.jobs.hookRunner()
 		do.Env = env
-		err := do.Do(ctx, []hooks.Step{s})
+		err := do.Run(ctx, []hooks.Step{s})
 		if end := Exit(0); errors.As(err, &end) {
 			if n.upgrader.pending() {
-				return daemons.ErrNotBegun // the new binary sees the touch and exits
+				return daemons.ErrUpgrading // the new binary sees the touch and exits
 			}
 			n.exit.Store(&end)
 			n.shutdown()
@@ -152,7 +152,7 @@ func (ts *touchService) broadcastAction(path string) touchAction {
 	return func(ctx context.Context, _ []string) error {
 		err := cachesvc.NewTouchCounts(ts.n.cache).Add(ctx, path)
 		if err != nil && ctx.Err() != nil {
-			return errors.Join(daemons.ErrNotBegun, err)
+			return errors.Join(daemons.ErrUpgrading, err)
 		}
 		return err
 	}
@@ -165,5 +165,5 @@ func (ts *touchService) runClusterTouches(ctx context.Context, ready func()) err
 	if !n.deps.Memory {
 		notes = filepath.Join(n.cfg.Data, "touched.json")
 	}
-	return touch.NewShared(n.cfg.Touch, n.jobs.runner.Run, cachesvc.NewTouchCounts(n.cache), notes, n.log.With("component", "touch")).Run(ctx, ready)
+	return touch.NewClusterRunner(n.cfg.Touch, n.jobs.runner.Run, cachesvc.NewTouchCounts(n.cache), notes, n.log.With("component", "touch")).Run(ctx, ready)
 }

@@ -21,14 +21,14 @@ func TestClusterTouchRunsOnceOnEveryNode(t *testing.T) {
 		ctx, cancel := context.WithCancel(w.t.Context())
 		var components sync.WaitGroup
 		for i, b := range boxes {
-			run := func(context.Context, daemons.Job) daemons.Outcome {
+			run := func(context.Context, daemons.Job) daemons.JobResult {
 				mu.Lock()
 				defer mu.Unlock()
 				ran[i]++
-				return daemons.Outcome{Took: time.Millisecond}
+				return daemons.JobResult{Duration: time.Millisecond}
 			}
 			cfg := touch.Config{Shared: []touch.File{{Path: "deploy", Command: "x"}}}
-			s := touch.NewShared(cfg, run, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
+			s := touch.NewClusterRunner(cfg, run, cachesvc.NewTouchCounts(b.running().cache), "", slog.New(slog.DiscardHandler))
 			components.Go(func() { s.Run(ctx, func() {}) }) //nolint:errcheck // always nil
 		}
 		want := func(when string, want ...int) {

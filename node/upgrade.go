@@ -27,9 +27,9 @@ const idleTimeout = 15 * time.Second
 // workloadTransferer is a legion.WorkloadStarter whose workloads can be handed over to a new binary: the old binary
 // calls Leave, and the new one Adopt.
 type workloadTransferer interface {
-	legion.Guard
+	legion.WorkloadStarter
 	Leave(legion string, epoch uint64) (*daemons.Handoff, error)
-	Adopt(h daemons.Handoff) (ward legion.Ward, legion string, epoch uint64, err error)
+	Adopt(h daemons.Handoff) (ward legion.Workload, legion string, epoch uint64, err error)
 }
 
 // upgrader orchestrates in-place upgrades and reloads. It holds the state of both directions: the handoff that this binary
@@ -53,19 +53,19 @@ type upgrader struct {
 	adoptedJobs    []*daemons.Guardian // guardians of jobs that belong to no legion
 	stoppingEpochs atomic.Int32        // adopted epochs of removed legions that are still stopping
 	orphanPIDs     []int               // pids of inherited guardians that could not be adopted; they must be reaped
-	lastStatus     atomic.Pointer[api.Upgrade]
+	lastStatus     atomic.Pointer[api.UpgradeStatus]
 }
 
 // pending reports whether the node is stopping for an upgrade rather than for good.
 func (u *upgrader) pending() bool { return u.next.Load() != nil }
 
-var errUpgrading = &api.Error{Kind: api.Conflict, Text: "an upgrade is already in progress"}
+var errUpgrading = &api.Error{Kind: api.Conflict, Message: "an upgrade is already in progress"}
 
 // Reload re-reads the configuration by upgrading the node to its own binary. It first waits for any upgrade in
 // progress, which may have read the configuration too early. It also waits for daemons that an earlier reload is still
 // stopping, which can take longer than idleTimeout.
 //
-// Reload returns daemons.ErrNotBegun if ctx is done or another upgrade commits first. The new binary must then repeat
+// Reload returns daemons.ErrUpgrading if ctx is done or another upgrade commits first. The new binary must then repeat
 // the reload.
 func (n *Node) Reload(ctx context.Context) error {
 	for !n.upgrader.pending() {
@@ -77,23 +77,23 @@ func (n *Node) Reload(ctx context.Context) error {
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
-			return daemons.ErrNotBegun
+			return daemons.ErrUpgrading
 		}
 	}
-	return daemons.ErrNotBegun
+	return daemons.ErrUpgrading
 }
 
 // Upgrade replaces the node's binary in place. If it returns an error, the node continues unchanged. Otherwise Run is
 // about to return the handoff.
-func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrading, error) {
+func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.UpgradeResponse, error) {
 	n := a.n
 	if !n.upgrader.inProgress.TryLock() {
-		return api.Upgrading{}, errUpgrading
+		return api.UpgradeResponse{}, errUpgrading
 	}
 	next, to, err := n.upgrader.prepare(ctx, r)
 	if err != nil {
 		n.upgrader.inProgress.Unlock()
-		return api.Upgrading{}, &api.Error{Kind: api.Conflict, Text: fmt.Sprintf("nothing was changed: %v", err)}
+		return api.UpgradeResponse{}, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("nothing was changed: %v", err)}
 	}
 	if r.Reload {
 		n.log.Info("reloading configuration")
@@ -103,7 +103,7 @@ func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrad
 	n.upgrader.stopBegan = n.deps.Clock.Now()
 	n.upgrader.next.Store(next)
 	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
-	return api.Upgrading{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
+	return api.UpgradeResponse{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
 }
 
 // prepare performs every step of an upgrade that can fail while the node is still running: it probes the new binary,
@@ -170,7 +170,7 @@ func (u *upgrader) busyReason() string {
 		return reason
 	}
 	for _, l := range n.legions {
-		if reason := l.View().Busy(); reason != "" {
+		if reason := l.View().HandoffBlocker(); reason != "" {
 			return fmt.Sprintf("legion %s: %s", l.Name(), reason)
 		}
 	}
@@ -214,13 +214,13 @@ func (u *upgrader) resume(h *upgrade.Handoff) error {
 	u.resumed, u.count, u.n.started = h, h.Count, h.Started
 	u.n.draining.Store(h.Draining)
 	u.stoppingEpochs.Store(int32(len(u.removedLegions())))
-	u.lastStatus.Store(&api.Upgrade{Count: h.Count, From: h.Version})
+	u.lastStatus.Store(&api.UpgradeStatus{Count: h.Count, From: h.Version})
 	return nil
 }
 
 func (u *upgrader) resumeIdentity(h *upgrade.Handoff) error {
 	lock := upgrade.TakeFile(&h.Lock, "lock")
-	id, err := cluster.ResumeIdentity(u.n.cfg.Data, lock, h.ID, h.Boot)
+	id, err := cluster.ResumeIdentity(u.n.cfg.Data, lock, h.ID, h.Incarnation)
 	if err != nil {
 		lock.Close() //nolint:errcheck // lock may be nil
 		return err
@@ -239,7 +239,7 @@ func (u *upgrader) releaseAdopted() {
 		}
 	}
 	for _, own := range slices.Concat(u.adoptedDaemons, u.adoptedJobs) {
-		if g, err := own.Leave(); err == nil {
+		if g, err := own.Detach(); err == nil {
 			all = append(all, g)
 		}
 	}
@@ -248,12 +248,12 @@ func (u *upgrader) releaseAdopted() {
 			g.Control.Close()
 		}
 	}
-	u.adopted, u.adoptedDaemons, u.adoptedJobs, u.orphanPIDs = nil, nil, nil, daemons.Inherited()
+	u.adopted, u.adoptedDaemons, u.adoptedJobs, u.orphanPIDs = nil, nil, nil, daemons.InheritedChildren()
 }
 
 // adoptedWorkload is the running workload of one epoch, inherited from the previous binary.
 type adoptedWorkload struct {
-	legion.Ward
+	legion.Workload
 	legion string
 	epoch  uint64
 }
@@ -285,10 +285,10 @@ func (u *upgrader) adoptGuardians(h *upgrade.Handoff) error {
 }
 
 // adoptedFor returns the inherited workload of the named legion, or nil.
-func (u *upgrader) adoptedFor(name string) legion.Ward {
+func (u *upgrader) adoptedFor(name string) legion.Workload {
 	for _, w := range u.adopted {
 		if w.legion == name {
-			return w.Ward
+			return w.Workload
 		}
 	}
 	return nil
@@ -322,7 +322,7 @@ func (u *upgrader) stopRemovedLegions(ctx context.Context, ready func()) error {
 }
 
 func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) {
-	cmd := lord.Release(name, epoch, u.n.id.Boot(), lord.Planned)
+	cmd := lord.Release(name, epoch, u.n.id.Incarnation(), lord.Planned)
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // the lease has expired by then
 	defer cancel()
 	for ctx.Err() == nil {
@@ -338,7 +338,7 @@ func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) 
 
 // status returns the result of the last upgrade, or nil if there was none. Its Ready field is true only once the node
 // is idle and both raft groups have a leader again.
-func (u *upgrader) status() *api.Upgrade {
+func (u *upgrader) status() *api.UpgradeStatus {
 	last := u.lastStatus.Load()
 	if last == nil || !last.Ready || u.busyReason() == "" && u.n.control.Leader() != "" && u.n.cache.Leader() != "" {
 		return last
@@ -356,9 +356,9 @@ func (u *upgrader) reportResumed() {
 		n.log.Error("failed to execute new binary; continuing with the previous one", "err", h.ExecError)
 	}
 	now := n.deps.Clock.Now()
-	u.lastStatus.Store(&api.Upgrade{Count: h.Count, From: h.Version, Gap: now.Longest(h.StopBegan), Ready: true, Changed: u.changedLegions})
-	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.Longest(h.StopBegan), "stopping", h.StopFinished.Longest(h.StopBegan),
-		"starting", now.Longest(h.StopFinished), "legions", len(u.adopted)-len(u.removedLegions()), "daemons", len(h.Guardians))
+	u.lastStatus.Store(&api.UpgradeStatus{Count: h.Count, From: h.Version, Gap: now.MaxSince(h.StopBegan), Ready: true, Changed: u.changedLegions})
+	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.MaxSince(h.StopBegan), "stopping", h.StopFinished.MaxSince(h.StopBegan),
+		"starting", now.MaxSince(h.StopFinished), "legions", len(u.adopted)-len(u.removedLegions()), "daemons", len(h.Guardians))
 }
 
 // adoptJobs attaches to the guardians of running jobs that belong to no legion.

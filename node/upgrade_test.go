@@ -153,7 +153,7 @@ func TestReloadWaitsForStoppingDaemons(t *testing.T) {
 // one starts.
 func TestInconsistentHandoffCausesColdStart(t *testing.T) {
 	for name, spoil := range map[string]func(h *upgrade.Handoff){
-		"wrong incarnation":       func(h *upgrade.Handoff) { h.Boot += 1 << 32 },
+		"wrong incarnation":       func(h *upgrade.Handoff) { h.Incarnation += 1 << 32 },
 		"another node":            func(h *upgrade.Handoff) { h.ID = "00000000-0000-4000-8000-000000000009" },
 		"no lock":                 func(h *upgrade.Handoff) { upgrade.TakeFile(&h.Lock, "").Close() },
 		"guardian without epoch":  func(h *upgrade.Handoff) { h.Legions["blue"].Epoch = 0 },
@@ -173,7 +173,7 @@ func TestInconsistentHandoffCausesColdStart(t *testing.T) {
 				n.shutdown()
 				<-lord.done
 				h := lord.err.(*upgrade.Handoff)
-				boot := h.Boot
+				boot := h.Incarnation
 				spoil(h)
 				voters := n.voterAddresses()
 				lord.markDead()
@@ -187,8 +187,8 @@ func TestInconsistentHandoffCausesColdStart(t *testing.T) {
 				lord.starter.guardians = old.guardians
 				lord.startBinary(h)
 				lord.starter.guardians = nil
-				if now := lord.running().id; now.Counter != uint32(boot>>32)+1 {
-					t.Errorf("incarnation %d after %d, want the next", now.Counter, boot>>32)
+				if now := lord.running().id; now.StartCount != uint32(boot>>32)+1 {
+					t.Errorf("incarnation %d after %d, want the next", now.StartCount, boot>>32)
 				}
 				w.wantLord(20*time.Second, lord)
 			})

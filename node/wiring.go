@@ -52,11 +52,11 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 	meta := cluster.Meta{Client: n.cfg.Cluster.Client, Draining: n.draining.Load(), Expect: n.cfg.Cluster.Expect, ClusterID: n.id.ClusterID, Protocol: protocol}
 	network := n.deps.Network
 	if h != nil && h.TCP != 0 {
-		network = cluster.Inherit(upgrade.TakeFile(&h.TCP, "cluster"), upgrade.TakeFile(&h.UDP, "cluster"))
+		network = cluster.InheritedNetwork(upgrade.TakeFile(&h.TCP, "cluster"), upgrade.TakeFile(&h.UDP, "cluster"))
 	}
 	cfg := n.cfg.Cluster
 	if h != nil {
-		cfg.Known = h.Self
+		cfg.InheritedAddr = h.Self
 	}
 	c, err := cluster.Open(cfg, n.id, n.keys, meta, network, n.log.With("component", "cluster"))
 	if err != nil {
@@ -67,7 +67,7 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 		c.Resume(h.Peers)
 	}
 	c.SetGossip(legionGossip{n})
-	c.SetEnding(n.stopping.Load)
+	c.SetShuttingDown(n.stopping.Load)
 	c.HandlePlain(n.handleTicket)
 	return nil
 }
@@ -91,7 +91,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 		n.sharedMetrics.SetGroup(n.cache)
 	}
 	if n.cluster != nil {
-		n.cluster.SetStands(func() bool {
+		n.cluster.SetIsSoleVoter(func() bool {
 			voters, _ := n.control.Members()
 			return len(voters) == 1 && voters[0] == n.id.ID
 		})
@@ -104,17 +104,17 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	return nil
 }
 
-func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table cachefsm.Table, stream byte, frames cluster.FrameKind) (*cachefsm.Group, error) {
+func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table cachefsm.StateMachine, stream byte, frames cluster.FrameKind) (*cachefsm.Group, error) {
 	o := cachefsm.Options{
-		Name: name, ID: n.id.ID, Boot: n.id.Boot(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, Table: table, Clock: n.deps.Clock,
-		Kinds: cachefsm.Kinds{Apply: uint8(frames), Read: uint8(frames) + 1, Term: uint8(frames) + 2, Forget: uint8(frames) + 3},
-		Log:   n.log, Called: n.nodeName, Ending: n.stopping.Load, Reap: n.cfg.Raft.Reap,
+		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
+		Kinds: cachefsm.FrameKinds{Apply: uint8(frames), Read: uint8(frames) + 1, Term: uint8(frames) + 2, Forget: uint8(frames) + 3},
+		Log:   n.log, NodeName: n.nodeName, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
 	}
 	if !n.deps.Memory {
 		o.Dir = filepath.Join(n.cfg.Data, name)
 	}
 	if n.cluster != nil {
-		o.Streams, o.Links, o.Peers = n.cluster.Streams(stream), raftTransport{n.cluster}, raftPeers{n}
+		o.Streams, o.RPC, o.Peers = n.cluster.Streams(stream), raftTransport{n.cluster}, raftPeers{n}
 	}
 	g, err := cachefsm.Open(o)
 	if err != nil {
@@ -164,7 +164,7 @@ func (p legionPeers) Peers() []legion.Peer {
 	voters, _ := n.control.Members()
 	var out []legion.Peer
 	for id, m := range n.aliveMembers() {
-		out = append(out, legion.Peer{ID: id, Name: m.Name, Boot: m.Boot, Alive: true, Voter: slices.Contains(voters, id)})
+		out = append(out, legion.Peer{ID: id, Name: m.Name, Incarnation: m.Incarnation, Alive: true, Voter: slices.Contains(voters, id)})
 	}
 	slices.SortFunc(out, func(a, b legion.Peer) int { return cmp.Compare(a.ID, b.ID) })
 	return out
@@ -174,7 +174,7 @@ func (p legionPeers) Peers() []legion.Peer {
 func (n *Node) aliveMembers() map[string]cluster.Member {
 	out := map[string]cluster.Member{}
 	if n.cluster == nil {
-		out[n.id.ID] = cluster.Member{ID: n.id.ID, Name: n.cfg.Node, Boot: n.id.Boot(), Alive: true}
+		out[n.id.ID] = cluster.Member{ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation(), Alive: true}
 		return out
 	}
 	for _, m := range n.cluster.Members() {
@@ -198,7 +198,7 @@ func (n *Node) nodeName(id string) string {
 		}
 	}
 	if n.control != nil {
-		return cmp.Or(n.control.Name(id), id)
+		return cmp.Or(n.control.MemberName(id), id)
 	}
 	return id
 }
@@ -246,7 +246,7 @@ func (c legionControl) Leading() bool {
 	v, leader := l.View(), legion.Peer{ID: c.Leader()}
 	if !leads {
 		m, alive := c.node.aliveMembers()[leader.ID]
-		leader.Boot, leader.Alive = m.Boot, alive
+		leader.Incarnation, leader.Alive = m.Incarnation, alive
 	}
 	return v.ShouldPropose(c.node.id.ID, leads, leader)
 }
@@ -269,19 +269,19 @@ func (n *Node) legion(name string) *legion.Legion {
 }
 
 func (n *Node) openLegions(h *upgrade.Handoff) error {
-	var guard legion.Guard = n.guardians
+	var guard legion.WorkloadStarter = n.guardians
 	if n.deps.WorkloadStarter != nil {
 		guard = n.deps.WorkloadStarter
 	}
 	for _, cfg := range n.cfg.Legions {
 		d := legion.Deps{
-			ID: n.id.ID, Name: n.cfg.Node, Boot: n.id.Boot(), Clock: n.deps.Clock,
-			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: legionPeers{n}, Guard: guard,
+			ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation(), Clock: n.deps.Clock,
+			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: legionPeers{n}, Starter: guard,
 			TicketKey: n.keys.Derive(ticketKeyLabel), Log: n.log,
 			// On a cold start, the sweep finishes before any legion runs.
-			Swept: func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
-			Since: n.id.Since,
-			Hook:  n.jobs.runLegionHook,
+			Swept:                 func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
+			FirstLocalIncarnation: n.id.FirstLocalStart,
+			Hook:                  n.jobs.runLegionHook,
 		}
 		if n.cluster != nil {
 			d.Gossip = n.cluster
@@ -290,10 +290,10 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			}
 		}
 		if h != nil && h.Legions[cfg.Name] != nil {
-			d.Resume, d.Ward = h.Legions[cfg.Name], n.upgrader.adoptedFor(cfg.Name)
-			if w, ok := d.Ward.(guardianWorkload); ok {
-				d.Retire = !n.guardians.matchesConfig(w, cfg) || n.jobs.hasJobs(cfg.Name) && !w.TakesJobs()
-				if d.Retire {
+			d.Resume, d.Workload = h.Legions[cfg.Name], n.upgrader.adoptedFor(cfg.Name)
+			if w, ok := d.Workload.(guardianWorkload); ok {
+				d.WorkloadChanged = !n.guardians.matchesConfig(w, cfg) || n.jobs.hasJobs(cfg.Name) && !w.SupportsJobs()
+				if d.WorkloadChanged {
 					n.upgrader.changedLegions = append(n.upgrader.changedLegions, cfg.Name)
 				}
 			}
@@ -330,20 +330,20 @@ func (n *Node) voterAddresses() []string {
 }
 
 // registry returns all built-in actions, conditions and variables that routing rules can use.
-func (n *Node) registry() router.Menu {
-	return router.Core().
-		With(routercache.Menu(n.caches, n.caches.RuleSpecs())).
+func (n *Node) registry() router.Registry {
+	return router.Builtins().
+		With(routercache.Registry(n.caches, n.caches.RuleSpecs())).
 		With(auth.Basic(n.auth)).
-		With(radius.Menu(n.auth)).
-		With(ldap.Menu(n.auth)).
-		With(spnego.Menu(n.auth, n.sharedReplays(), n.plaintextAddrs())).
-		With(remote.Menu()).
-		With(transform.Menu(n.cfg.Gateway.Transformation)).
-		With(n.handlers.Menu()).
+		With(radius.Registry(n.auth)).
+		With(ldap.Registry(n.auth)).
+		With(spnego.Registry(n.auth, n.sharedReplays(), n.plaintextAddrs())).
+		With(remote.Registry()).
+		With(transform.Registry(n.cfg.Gateway.MaxTransformBytes)).
+		With(n.handlers.Registry()).
 		With(n.legionConditions()).
 		With(n.stats.registry()).
 		With(n.alarms.registry()).
-		With(router.Menu{Actions: map[string]router.Builder{"mule": n.mules.muleAction}})
+		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.muleAction}})
 }
 
 // plaintextAddrs returns the listen addresses on which requests from other machines are served without TLS.
@@ -370,4 +370,4 @@ func (n *Node) advertisedAddr() string {
 	return n.cluster.Self().Addr
 }
 
-var _ net.Listener = (*cluster.Streams)(nil)
+var _ net.Listener = (*cluster.StreamLayer)(nil)

@@ -11,7 +11,7 @@ import (
 // Only non-TLS listeners that other machines can reach are exposed to eavesdropping.
 func TestPlaintextAddrsExcludeTLSAndLoopback(t *testing.T) {
 	cfg := &config.Config{}
-	cfg.Gateway.Listen = []gateway.Listen{
+	cfg.Gateway.Listen = []gateway.ListenerConfig{
 		{Addr: ":8080"},
 		{Addr: "10.0.0.1:80"},
 		{Addr: "www.example.org:80"},

@@ -5,7 +5,7 @@ import "strings"
 // EncodingQuality returns the q-value that an Accept-Encoding header assigns to a content coding, in thousandths; 0
 // means not acceptable (RFC 9110, section 12.5.3). present reports whether the request has the header. If it does not,
 // every coding is acceptable.
-func Quality(header string, present bool, coding string) int {
+func EncodingQuality(header string, present bool, coding string) int {
 	if !present {
 		return 1000
 	}

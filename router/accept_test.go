@@ -26,11 +26,11 @@ func TestEncodingQuality(t *testing.T) {
 		{"*;q=0", "identity", 0},
 		{"gzipx", "gzip", 0},
 	} {
-		if got := Quality(tt.header, true, tt.coding); got != tt.want {
+		if got := EncodingQuality(tt.header, true, tt.coding); got != tt.want {
 			t.Errorf("Quality(%q, %s) = %d, want %d", tt.header, tt.coding, got, tt.want)
 		}
 	}
-	if got := Quality("", false, "gzip"); got != 1000 {
+	if got := EncodingQuality("", false, "gzip"); got != 1000 {
 		t.Errorf("Quality without a header = %d, want 1000", got)
 	}
 }
@@ -41,7 +41,7 @@ func FuzzQuality(f *testing.F) {
 		if strings.ContainsFunc(header+coding, func(c rune) bool { return c > unicode.MaxASCII }) {
 			return // some Unicode letters have two lower-case forms that compare equal
 		}
-		q := Quality(header, true, coding)
+		q := EncodingQuality(header, true, coding)
 		if q < 0 || q > 1000 {
 			t.Errorf("Quality(%q, %q) = %d", header, coding, q)
 		}

@@ -44,10 +44,10 @@ const DefaultLogFormat = "[pid: %(pid)|app: -|req: -/-] %(addr) (%(user)) {%(var
 	"generated %(rsize) bytes in %(msecs) msecs (%(proto) %(status)) %(headers) headers in %(hsize) bytes (%(switches) switches on core %(core))"
 
 // matches reports whether the request should be written to the access log.
-func (o LogOnly) matches(r *Request) bool {
+func (o LogFilter) matches(r *Request) bool {
 	status := r.Status()
-	return !o.Quiet || o.Refused && status >= 400 && status < 500 || o.Failed && status >= 500 ||
-		o.Empty && r.size == 0 || o.Big > 0 && r.size >= o.Big || o.SlowerThan > 0 && time.Since(r.started) >= o.SlowerThan
+	return !o.Disabled || o.Status4xx && status >= 400 && status < 500 || o.Status5xx && status >= 500 ||
+		o.EmptyBody && r.size == 0 || o.MinBodyBytes > 0 && r.size >= o.MinBodyBytes || o.SlowerThan > 0 && time.Since(r.started) >= o.SlowerThan
 }
 
 func (l accessLogFormat) format(r *Request) string {
@@ -58,14 +58,14 @@ func (l accessLogFormat) format(r *Request) string {
 		if part.field != nil {
 			text = part.field(r, took)
 		}
-		out.WriteString(OneLine(text))
+		out.WriteString(SanitizeLine(text))
 	}
 	return out.String()
 }
 
 // SanitizeLine replaces ASCII control characters in text with spaces. This prevents injection of log lines, HTTP
 // headers and terminal escape sequences.
-func OneLine(text string) string {
+func SanitizeLine(text string) string {
 	control := func(c byte) bool { return c < ' ' || c == 0x7f }
 	clean := []byte(nil)
 	for i := range len(text) {
@@ -118,10 +118,10 @@ var logFields = map[string]func(r *Request, took time.Duration) string{
 	"wid":      func(*Request, time.Duration) string { return "1" },
 	"switches": func(*Request, time.Duration) string { return "0" },
 	"core":     func(*Request, time.Duration) string { return "0" },
-	"vsz":      func(*Request, time.Duration) string { return strconv.Itoa(Memory(0)) },
-	"rss":      func(*Request, time.Duration) string { return strconv.Itoa(Memory(1)) },
-	"vszM":     func(*Request, time.Duration) string { return strconv.Itoa(Memory(0) >> 20) },
-	"rssM":     func(*Request, time.Duration) string { return strconv.Itoa(Memory(1) >> 20) },
+	"vsz":      func(*Request, time.Duration) string { return strconv.Itoa(ProcessMemory(0)) },
+	"rss":      func(*Request, time.Duration) string { return strconv.Itoa(ProcessMemory(1)) },
+	"vszM":     func(*Request, time.Duration) string { return strconv.Itoa(ProcessMemory(0) >> 20) },
+	"rssM":     func(*Request, time.Duration) string { return strconv.Itoa(ProcessMemory(1) >> 20) },
 	"rerr":     func(r *Request, _ time.Duration) string { return errorCount(r.status == http.StatusRequestTimeout) },
 	"werr":     func(r *Request, _ time.Duration) string { return errorCount(r.clientGone) },
 	"ioerr": func(r *Request, _ time.Duration) string {
@@ -144,7 +144,7 @@ func headerSize(header http.Header) int {
 
 // ProcessMemory returns a field of /proc/self/statm in bytes: field 0 is the virtual size of this process and field 1
 // its resident set size. It returns 0 if the file cannot be read.
-func Memory(field int) int {
+func ProcessMemory(field int) int {
 	text, _ := os.ReadFile("/proc/self/statm") // on error the result is 0
 	fields := strings.Fields(string(text))
 	if len(fields) <= field {
@@ -164,7 +164,7 @@ func errorCount(failed bool) string {
 
 // clientAddr returns the client address for the access log, preferring X-Forwarded-For if log-x-forwarded-for is set.
 func clientAddr(r *Request, _ time.Duration) string {
-	if r.router.logFilter.Forwarded {
+	if r.router.logFilter.UseForwardedFor {
 		if addr, _ := r.Var("HTTP_X_FORWARDED_FOR"); addr != "" {
 			return addr
 		}

@@ -20,7 +20,7 @@ func TestLogFormat(t *testing.T) {
 		var log strings.Builder
 		rt, err := New(parseRules(t, "route-run = logvar:item=old", "route-run = logvar:item=x-y", "route-run = setuser:joe", "route-run = addvar:MINE=mine",
 			"route-run = logvar:evil=${HTTP_EVIL}", "route-run = setmodifier1:9"),
-			Config{LogFormat: format, Metrics: []MetricSpec{{Name: "hits", Initial: 7}}}, Core(), slog.New(slog.NewTextHandler(&log, nil)))
+			Config{LogFormat: format, Metrics: []MetricSpec{{Name: "hits", Initial: 7}}}, Builtins(), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -32,7 +32,7 @@ func TestLogFormat(t *testing.T) {
 			t.Errorf("log-format %s writes %s, want %s", format, log.String(), want)
 		}
 	}
-	_, err := New(nil, Config{LogFormat: "%(uri", LogWhere: "app.ini:4"}, Core(), discardLogger)
+	_, err := New(nil, Config{LogFormat: "%(uri", LogWhere: "app.ini:4"}, Builtins(), discardLogger)
 	if err == nil || err.Error() != "app.ini:4: log-format: missing ) after %(uri" {
 		t.Errorf("New = %v, want the format to be refused", err)
 	}
@@ -49,9 +49,9 @@ func TestLogFormat(t *testing.T) {
 
 // X-Forwarded-For is logged as the client address only with log-x-forwarded-for.
 func TestAccessLogUsesForwardedForOnlyIfEnabled(t *testing.T) {
-	for only, want := range map[LogOnly]string{{}: "line=192.0.2.1", {Forwarded: true}: "line=198.51.100.7"} {
+	for only, want := range map[LogFilter]string{{}: "line=192.0.2.1", {UseForwardedFor: true}: "line=198.51.100.7"} {
 		var log strings.Builder
-		rt, err := New(nil, Config{LogFormat: "%(addr)", LogOnly: only}, Core(), slog.New(slog.NewTextHandler(&log, nil)))
+		rt, err := New(nil, Config{LogFormat: "%(addr)", LogFilter: only}, Builtins(), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -69,7 +69,7 @@ func TestAccessLogUsesForwardedForOnlyIfEnabled(t *testing.T) {
 
 func TestDoNotLog(t *testing.T) {
 	var log strings.Builder
-	rt, err := New(parseRules(t, "route = ^/quiet donotlog:"), Config{LogFormat: "%(uri)"}, Core(), slog.New(slog.NewTextHandler(&log, nil)))
+	rt, err := New(parseRules(t, "route = ^/quiet donotlog:"), Config{LogFormat: "%(uri)"}, Builtins(), slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,20 +83,20 @@ func TestDoNotLog(t *testing.T) {
 // Tests disable-logging and the options that re-enable logging for some requests.
 func TestLogFilterSelectsRequests(t *testing.T) {
 	for name, tt := range map[string]struct {
-		only LogOnly
+		only LogFilter
 		want string // which of the statuses 200, 404 and 500 are logged
 	}{
-		"everything": {LogOnly{}, "200 404 500"},
-		"nothing":    {LogOnly{Quiet: true}, ""},
-		"log-4xx":    {LogOnly{Quiet: true, Refused: true}, "404"},
-		"log-5xx":    {LogOnly{Quiet: true, Failed: true}, "500"},
-		"log-slow":   {LogOnly{Quiet: true, SlowerThan: 1}, "200 404 500"},
-		"not slow":   {LogOnly{Quiet: true, SlowerThan: 1 << 40}, ""},
-		"log-big":    {LogOnly{Quiet: true, Big: 9}, "404 500"}, // "OK" is shorter
-		"log-zero":   {LogOnly{Quiet: true, Empty: true}, ""},
+		"everything": {LogFilter{}, "200 404 500"},
+		"nothing":    {LogFilter{Disabled: true}, ""},
+		"log-4xx":    {LogFilter{Disabled: true, Status4xx: true}, "404"},
+		"log-5xx":    {LogFilter{Disabled: true, Status5xx: true}, "500"},
+		"log-slow":   {LogFilter{Disabled: true, SlowerThan: 1}, "200 404 500"},
+		"not slow":   {LogFilter{Disabled: true, SlowerThan: 1 << 40}, ""},
+		"log-big":    {LogFilter{Disabled: true, MinBodyBytes: 9}, "404 500"}, // "OK" is shorter
+		"log-zero":   {LogFilter{Disabled: true, EmptyBody: true}, ""},
 	} {
 		var log strings.Builder
-		rt, err := New(parseRules(t, "route = ^/200 return:200", "route = ^/404 return:404", "route = ^/500 return:500"), Config{LogFormat: "<%(status)>", LogOnly: tt.only}, Core(), slog.New(slog.NewTextHandler(&log, nil)))
+		rt, err := New(parseRules(t, "route = ^/200 return:200", "route = ^/404 return:404", "route = ^/500 return:500"), Config{LogFormat: "<%(status)>", LogFilter: tt.only}, Builtins(), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -116,7 +116,7 @@ func TestLogFilterSelectsRequests(t *testing.T) {
 // The default format can be read by parsers of uWSGI's access log.
 func TestDefaultLogFormat(t *testing.T) {
 	var log strings.Builder
-	rt, err := New(parseRules(t, "route-run = return:200"), Config{LogFormat: DefaultLogFormat}, Core(), slog.New(slog.NewTextHandler(&log, nil)))
+	rt, err := New(parseRules(t, "route-run = return:200"), Config{LogFormat: DefaultLogFormat}, Builtins(), slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ func TestChdirAffectsOnlyOneRequest(t *testing.T) {
 		os.WriteFile(filepath.Join(dir, name), nil, 0o644)
 	}
 	before, _ := os.Getwd()
-	rt := mustCompile(t, Core(),
+	rt := mustCompile(t, Builtins(),
 		"route = ^/d/(\\w+) chdir:"+dir+"/$1",
 		"route = /(deep)$ chdir:$1",
 		"route-if = isfile:marker addheader:X-M: marker",
@@ -45,7 +45,7 @@ func TestChdirAffectsOnlyOneRequest(t *testing.T) {
 func TestHarakiriSetsRequestTimeout(t *testing.T) {
 	for action, want := range map[string]time.Duration{"harakiri:3": 3 * time.Second, "harakiri:${qs[s]}": 7 * time.Second, "harakiri:0": 0, "harakiri:${NOPE}": 0} {
 		synctest.Test(t, func(t *testing.T) {
-			registry := Core()
+			registry := Builtins()
 			var took time.Duration
 			registry.Handler = func(r *Request) {
 				begin := time.Now()
@@ -68,7 +68,7 @@ func TestHarakiriSetsRequestTimeout(t *testing.T) {
 }
 
 func TestModifiers(t *testing.T) {
-	registry := Core()
+	registry := Builtins()
 	var got string
 	registry.Handler = func(r *Request) { got = fmt.Sprint(r.Modifier1, r.Modifier2) }
 	rt := mustCompile(t, registry, "route = ^/cgi setmodifier1:9", "route = ^/cgi setmodifier2:255")
@@ -96,7 +96,7 @@ func TestCompileRejectsUnsupportedActions(t *testing.T) {
 		"route-run = metricinc:nosuch":                `unknown metric "nosuch"`,
 		"route-run = metricinc:":                      "missing the name of a metric",
 	} {
-		_, err := Compile(parseRules(t, line), Core(), discardLogger)
+		_, err := Compile(parseRules(t, line), Builtins(), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile(%q) = %v, want ...%s", line, err, want)
 		}
@@ -104,7 +104,7 @@ func TestCompileRejectsUnsupportedActions(t *testing.T) {
 }
 
 func TestNoopActionsProduceNotices(t *testing.T) {
-	rt := mustCompile(t, Core(), "route-run = signal:17", "route-run = setprocname:x", "route-run = log:${metric[none]}", "route-run = return:200")
+	rt := mustCompile(t, Builtins(), "route-run = signal:17", "route-run = setprocname:x", "route-run = log:${metric[none]}", "route-run = return:200")
 	if n := len(rt.Notices()); n != 3 || get(rt, "/").Code != 200 {
 		t.Errorf("Notices() = %q, want one for each of three", rt.Notices())
 	}
@@ -115,7 +115,7 @@ func TestMetrics(t *testing.T) {
 		"route = ^/inc$ metricinc:m1", "route = ^/inc/(\\d+) metricinc:m1,$1", "route = ^/dec metricdec:m1,2", "route = ^/mul metricmul:m1,3",
 		"route = ^/div metricdiv:m1,${qs[d]}", "route = ^/set metricset:m1,${qs[v]}", "route = ^/any/(\\w+) metricinc:$1",
 		"route-run = clearheaders:200 OK", "route-run = send:${metric[m1]} ${metric[m2]} ${metric[none]}", "route-run = break:",
-	), Config{Metrics: []MetricSpec{{Name: "m1", Initial: 10}, {Name: "m2"}}}, Core(), discardLogger)
+	), Config{Metrics: []MetricSpec{{Name: "m1", Initial: 10}, {Name: "m2"}}}, Builtins(), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +140,7 @@ func TestMetrics(t *testing.T) {
 // Concurrent requests lose no increments.
 func TestConcurrentMetricUpdatesAreNotLost(t *testing.T) {
 	metrics := NewMetrics([]MetricSpec{{Name: "m"}}, nil)
-	rt := mustCompile(t, Core().With(MetricMenu(metrics)), "route-run = metricinc:m", "route-run = metricmul:m,1", "route-run = return:200")
+	rt := mustCompile(t, Builtins().With(MetricRegistry(metrics)), "route-run = metricinc:m", "route-run = metricmul:m,1", "route-run = return:200")
 	var wg sync.WaitGroup
 	for range 64 {
 		wg.Go(func() {
@@ -157,20 +157,20 @@ func TestConcurrentMetricUpdatesAreNotLost(t *testing.T) {
 
 // Header options apply to every response.
 func TestHeaderOptionsApplyToEveryResponse(t *testing.T) {
-	registry := Core()
+	registry := Builtins()
 	registry.Handler = func(r *Request) {
 		r.Header()["X-Two"] = []string{"a", "b"}
 		r.Header().Set("X-Drop", "1")
 		r.Header().Set("X-Pull", "pulled")
 		r.WriteString("body")
 	}
-	cfg := Config{Head: []HeadOption{
-		{Kind: AddHeader, Name: "x-always", Value: "yes"},
-		{Kind: AddHeader, Name: "X-Drop", Value: "2"},
-		{Kind: DropHeader, Name: "x-drop"},
-		{Kind: CollectHeader, Name: "x-two", Value: "TWO"},
-		{Kind: CollectHeader, Name: "X-None", Value: "NONE"},
-		{Kind: PullHeader, Name: "x-pull", Value: "PULL"},
+	cfg := Config{Headers: []HeaderOption{
+		{Op: AddHeader, Name: "x-always", Value: "yes"},
+		{Op: AddHeader, Name: "X-Drop", Value: "2"},
+		{Op: DropHeader, Name: "x-drop"},
+		{Op: CollectHeader, Name: "x-two", Value: "TWO"},
+		{Op: CollectHeader, Name: "X-None", Value: "NONE"},
+		{Op: PullHeader, Name: "x-pull", Value: "PULL"},
 	}}
 	rt, err := New(parseRules(t, "response-route-run = addheader:X-Seen: <${TWO}> <${NONE}> <${PULL}>", "final-route-run = log:${PULL}"), cfg, registry, discardLogger)
 	if err != nil {
@@ -182,8 +182,8 @@ func TestHeaderOptionsApplyToEveryResponse(t *testing.T) {
 			t.Errorf("unexpected headers %v", got)
 		}
 	}
-	for _, o := range []HeadOption{{Kind: AddHeader, Name: "no name", Where: "app.ini:3"}, {Kind: PullHeader, Name: "X-A", Where: "app.ini:3"}} {
-		if _, err := New(nil, Config{Head: []HeadOption{o}}, registry, discardLogger); err == nil || !strings.HasPrefix(err.Error(), "app.ini:3: ") {
+	for _, o := range []HeaderOption{{Op: AddHeader, Name: "no name", Where: "app.ini:3"}, {Op: PullHeader, Name: "X-A", Where: "app.ini:3"}} {
+		if _, err := New(nil, Config{Headers: []HeaderOption{o}}, registry, discardLogger); err == nil || !strings.HasPrefix(err.Error(), "app.ini:3: ") {
 			t.Errorf("New with %+v = %v, want an error at app.ini:3", o, err)
 		}
 	}

@@ -60,7 +60,7 @@ func (n *discardWriter) WriteString(s string) (int, error) { return len(s), nil 
 // A rule that does not match does not allocate.
 func TestNonMatchingRulesDoNotAllocate(t *testing.T) {
 	allocs := func(lines ...string) float64 {
-		rt := mustCompile(t, Core(), lines...)
+		rt := mustCompile(t, Builtins(), lines...)
 		req, w := sampleRequest(), &discardWriter{http.Header{}}
 		return testing.AllocsPerRun(200, func() { rt.ServeHTTP(w, req) })
 	}
@@ -101,7 +101,7 @@ func BenchmarkRules(b *testing.B) {
 
 // benchRules measures the time per request.
 func benchRules(b *testing.B, lines []string) {
-	rt := mustCompile(b, Core(), lines...)
+	rt := mustCompile(b, Builtins(), lines...)
 	req, w := sampleRequest(), &discardWriter{http.Header{}}
 	b.ReportAllocs()
 	for b.Loop() {

@@ -12,28 +12,28 @@ import (
 // ParseArgs parses action arguments of the form "key=value,key=value", like uWSGI's core/utils.c. A backslash escapes
 // the next byte, and only the first "=" of an item separates key and value. A key that is not in known is an error if
 // it appears to be a misspelling of a known key; otherwise it is ignored with a notice.
-func (s *Scope) Keys(args string, known ...string) (map[string]string, error) {
+func (s *RuleScope) ParseArgs(args string, known ...string) (map[string]string, error) {
 	keys := map[string]string{}
-	for _, item := range Items(args, ',') {
+	for _, item := range SplitEscaped(args, ',') {
 		key, value, ok := strings.Cut(item, "=")
 		near, misspelt := suggest.Nearest(key, known, 2)
 		switch {
 		case item == "":
 		case !ok:
-			s.Notice("%s: ignoring %q: expected key=value", s.Action, item)
+			s.Noticef("%s: ignoring %q: expected key=value", s.Name, item)
 		case slices.Contains(known, key):
 			keys[key] = value
 		case misspelt && len(key) >= 6: // short keys resemble each other by accident
 			return nil, fmt.Errorf("unknown key %s=; did you mean %s=?", key, near)
 		default:
-			s.Notice("%s: ignoring unknown key %s=", s.Action, key)
+			s.Noticef("%s: ignoring unknown key %s=", s.Name, key)
 		}
 	}
 	return keys, nil
 }
 
 // SplitEscaped splits args at each sep that is not escaped with a backslash, and removes the escaping backslashes.
-func Items(args string, sep byte) (items []string) {
+func SplitEscaped(args string, sep byte) (items []string) {
 	var item strings.Builder
 	for i := 0; i < len(args); i++ {
 		switch {
@@ -52,7 +52,7 @@ func Items(args string, sep byte) (items []string) {
 
 // ParseLeadingInt parses the decimal integer at the start of text, like strtol(3): optional white space, an optional
 // sign, and digits. It returns 0 if there are no digits, and clamps values to the int64 range.
-func Number(text string) int64 {
+func ParseLeadingInt(text string) int64 {
 	text = strings.TrimLeft(text, " \t\n\v\f\r")
 	end := 0
 	if end < len(text) && (text[end] == '-' || text[end] == '+') {

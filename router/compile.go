@@ -35,12 +35,12 @@ func (t *ruleChains) byName(table string) *ruleChain {
 }
 
 // compileRules compiles rules into a Router. Rules of the four chains may be interleaved.
-func compileRules(rules []Rule, registry Menu, log *slog.Logger) (*Router, error) {
+func compileRules(rules []Rule, registry Registry, log *slog.Logger) (*Router, error) {
 	host, err := os.Hostname()
 	if err != nil {
 		host = "localhost" // only used for SERVER_NAME
 	}
-	rt := &Router{log: log, host: host, handler: registry.Handler, modifier1: registry.Modifier1, modifier2: registry.Modifier2, onError: registry.Troubled}
+	rt := &Router{log: log, host: host, handler: registry.Handler, modifier1: registry.Modifier1, modifier2: registry.Modifier2, onError: registry.OnError}
 	if rt.handler == nil {
 		rt.handler = NotFound
 	}
@@ -51,8 +51,8 @@ func compileRules(rules []Rule, registry Menu, log *slog.Logger) (*Router, error
 		errs = append(errs, rt.compileChain(table, rules, &registry)...)
 	}
 	for _, rule := range rules {
-		if rt.byName(rule.Table) == nil {
-			errs = append(errs, fmt.Errorf("%s: unknown rule chain %q", rule.Where, rule.Table))
+		if rt.byName(rule.Chain) == nil {
+			errs = append(errs, fmt.Errorf("%s: unknown rule chain %q", rule.Where, rule.Chain))
 		}
 	}
 	slices.Sort(rt.strippedHeaders)
@@ -63,22 +63,22 @@ func compileRules(rules []Rule, registry Menu, log *slog.Logger) (*Router, error
 	return rt, nil
 }
 
-func (rt *Router) compileChain(name string, rules []Rule, registry *Menu) (errs []error) {
+func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (errs []error) {
 	c := rt.byName(name)
 	c.labels = map[string]int{}
 	var chainRules []Rule
 	for _, rule := range rules {
-		if rule.Table != name {
+		if rule.Chain != name {
 			continue
 		}
 		// If a label is defined twice, the first definition wins, as in uWSGI's core/routing.c.
-		if _, twice := c.labels[rule.Test]; rule.Kind == Label && !twice {
+		if _, twice := c.labels[rule.Test]; rule.Kind == KindLabel && !twice {
 			c.labels[rule.Test] = len(chainRules)
 		}
 		chainRules = append(chainRules, rule)
 	}
 	for i, rule := range chainRules {
-		s := &Scope{registry: registry, chain: c, index: i, count: len(chainRules)}
+		s := &RuleScope{registry: registry, chain: c, index: i, count: len(chainRules)}
 		run, err := s.compile(rule)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), err))
@@ -100,10 +100,10 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Menu) (errs 
 // A RuleScope is the compile-time context of one rule, passed to its builders. It parses arguments and templates,
 // collects warnings and errors, and lets the rule request router-wide behavior. It is valid only until the builder
 // returns.
-type Scope struct {
-	Action string // name of the action or condition being built, as written in the rule
+type RuleScope struct {
+	Name string // name of the action or condition being built, as written in the rule
 
-	registry        *Menu
+	registry        *Registry
 	chain           *ruleChain
 	index           int
 	count           int
@@ -119,19 +119,19 @@ type Scope struct {
 }
 
 // Noticef records a warning about the rule, which still compiles. See [Router.Notices].
-func (s *Scope) Notice(format string, args ...any) {
+func (s *RuleScope) Noticef(format string, args ...any) {
 	s.notices = append(s.notices, fmt.Sprintf(format, args...))
 }
 
 // AddError records a configuration error for the rule, which makes compilation fail. It is intended for a [VarBuilder],
 // which cannot return an error.
-func (s *Scope) Mistake(err error) { s.errs = append(s.errs, err) }
+func (s *RuleScope) AddError(err error) { s.errs = append(s.errs, err) }
 
 // MIMETypes returns the registry's content types by file extension.
-func (s *Scope) Types() Types { return s.registry.Types }
+func (s *RuleScope) MIMETypes() MIMETypes { return s.registry.MIMETypes }
 
-func (s *Scope) compile(rule Rule) (Action, error) {
-	if rule.Kind == Label {
+func (s *RuleScope) compile(rule Rule) (Action, error) {
+	if rule.Kind == KindLabel {
 		if rule.Action != "" {
 			return nil, fmt.Errorf("a label cannot have an action")
 		}
@@ -143,7 +143,7 @@ func (s *Scope) compile(rule Rule) (Action, error) {
 	if err := errors.Join(append(s.errs, testErr, actErr)...); err != nil {
 		return nil, err
 	}
-	want := rule.Kind != IfNot
+	want := rule.Kind != KindIfNot
 	s.passes = passesTest(test, want)
 	if test == nil {
 		return act, nil
@@ -160,19 +160,19 @@ func (s *Scope) compile(rule Rule) (Action, error) {
 	}, nil
 }
 
-func (s *Scope) buildTest(rule Rule) (Condition, error) {
+func (s *RuleScope) buildTest(rule Rule) (Condition, error) {
 	switch rule.Kind {
-	case Match:
+	case KindMatch:
 		return s.buildMatch(rule)
-	case If, IfNot:
+	case KindIf, KindIfNot:
 		return s.buildCondition(rule.Test)
-	case Status:
+	case KindStatus:
 		return statusCondition(rule)
 	}
 	return nil, nil
 }
 
-func (s *Scope) buildAction(text string) (Action, error) {
+func (s *RuleScope) buildAction(text string) (Action, error) {
 	name, args, ok := strings.Cut(text, ":")
 	if text == "" {
 		return nil, fmt.Errorf("missing action: expected the test, a space, and then the action")
@@ -186,7 +186,7 @@ func (s *Scope) buildAction(text string) (Action, error) {
 	case builder == nil:
 		return nil, fmt.Errorf("unknown action %q%s", name, didYouMean(name, s.registry.Actions))
 	}
-	s.Action = name
+	s.Name = name
 	act, err := builder(args, s)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
@@ -194,7 +194,7 @@ func (s *Scope) buildAction(text string) (Action, error) {
 	return act, nil
 }
 
-func (s *Scope) buildCondition(text string) (Condition, error) {
+func (s *RuleScope) buildCondition(text string) (Condition, error) {
 	name, args, ok := strings.Cut(text, ":")
 	builder := s.registry.Conditions[name]
 	switch {
@@ -203,7 +203,7 @@ func (s *Scope) buildCondition(text string) (Condition, error) {
 	case builder == nil:
 		return nil, fmt.Errorf("unknown condition %q%s", name, didYouMean(name, s.registry.Conditions))
 	}
-	s.Action, s.inCondition = name, true
+	s.Name, s.inCondition = name, true
 	is, err := builder(args, s)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
@@ -225,7 +225,7 @@ var subjects = map[string]string{
 
 // buildMatch returns a Condition that matches a request variable against the rule's regular expression. An unset
 // variable never matches, even if the expression matches the empty string.
-func (s *Scope) buildMatch(rule Rule) (Condition, error) {
+func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 	name, ok := subjects[rule.Subject]
 	if !ok {
 		return nil, fmt.Errorf("unknown request field%s", didYouMean(rule.Subject, subjects))
@@ -266,7 +266,7 @@ func (r *Request) matchPath(x *pcre.Regexp, text string, groups bool) (bool, err
 }
 
 func statusCondition(rule Rule) (Condition, error) {
-	if rule.Table == "route" {
+	if rule.Chain == "route" {
 		return nil, fmt.Errorf("route rules run before the response status is known; use error-route-status, response-route-status or final-route-status")
 	}
 	want, err := strconv.Atoi(strings.TrimSpace(rule.Test))

@@ -14,19 +14,19 @@ import (
 
 // splitOperands splits a condition's arguments at the first semicolon. Without a semicolon the condition is always
 // false, as in uWSGI.
-func splitOperands(args string, s *Scope) (a, b Text, ok bool) {
+func splitOperands(args string, s *RuleScope) (a, b Template, ok bool) {
 	left, right, ok := strings.Cut(args, ";")
 	if !ok {
-		s.Notice("%s: %q has no semicolon, so the condition is always false", s.Action, args)
-		return Text{}, Text{}, false
+		s.Noticef("%s: %q has no semicolon, so the condition is always false", s.Name, args)
+		return Template{}, Template{}, false
 	}
-	return s.Text(left), s.Text(right), true
+	return s.ParseTemplate(left), s.ParseTemplate(right), true
 }
 
 func never(*Request) (bool, error) { return false, nil }
 
 func compareText(predicate func(a, b string) bool) ConditionBuilder {
-	return func(args string, s *Scope) (Condition, error) {
+	return func(args string, s *RuleScope) (Condition, error) {
 		a, b, ok := splitOperands(args, s)
 		if !ok {
 			return never, nil
@@ -40,7 +40,7 @@ func compareText(predicate func(a, b string) bool) ConditionBuilder {
 }
 
 func compareNumbers(predicate func(a, b int64) bool) ConditionBuilder {
-	return func(args string, s *Scope) (Condition, error) {
+	return func(args string, s *RuleScope) (Condition, error) {
 		a, b, ok := splitOperands(args, s)
 		if !ok {
 			return never, nil
@@ -48,7 +48,7 @@ func compareNumbers(predicate func(a, b int64) bool) ConditionBuilder {
 		return func(r *Request) (bool, error) {
 			left, _ := a.expandBorrowed(r)
 			right, _ := b.expandBorrowed(r)
-			return predicate(Number(left), Number(right)), nil
+			return predicate(ParseLeadingInt(left), ParseLeadingInt(right)), nil
 		}, nil
 	}
 }
@@ -59,8 +59,8 @@ func endsWith(a, b string) bool   { return strings.HasSuffix(a, b) }
 // contains reports whether a contains b. As in uWSGI, it is false if b is empty.
 func contains(a, b string) bool { return b != "" && strings.Contains(a, b) }
 
-func isEmpty(args string, s *Scope) (Condition, error) {
-	text := s.Text(args)
+func isEmpty(args string, s *RuleScope) (Condition, error) {
+	text := s.ParseTemplate(args)
 	return func(r *Request) (bool, error) {
 		value, _ := text.expandBorrowed(r)
 		return value == "", nil
@@ -69,7 +69,7 @@ func isEmpty(args string, s *Scope) (Condition, error) {
 
 // regexpCondition builds regexp:TEXT;PATTERN. A constant pattern is compiled once. A pattern with variables is compiled
 // per request, and the most recent one is cached.
-func regexpCondition(args string, s *Scope) (Condition, error) {
+func regexpCondition(args string, s *RuleScope) (Condition, error) {
 	text, pattern, ok := splitOperands(args, s)
 	if !ok {
 		return never, nil
@@ -119,7 +119,7 @@ var (
 
 // inNetwork builds ipv4in: and ipv6in:, which take ADDRESS;NETWORK[/LENGTH]. An invalid address is in no network. An
 // invalid network is an error, because treating it as false would disable a deny rule.
-func (f ipFamily) inNetwork(args string, s *Scope) (Condition, error) {
+func (f ipFamily) inNetwork(args string, s *RuleScope) (Condition, error) {
 	address, text, ok := splitOperands(args, s)
 	if !ok {
 		return never, nil
@@ -162,11 +162,11 @@ func (f ipFamily) network(text string) (netip.Prefix, error) {
 }
 
 func fileCondition(predicate func(path string) bool) ConditionBuilder {
-	return func(args string, s *Scope) (Condition, error) {
-		path := s.Text(args)
+	return func(args string, s *RuleScope) (Condition, error) {
+		path := s.ParseTemplate(args)
 		return func(r *Request) (bool, error) {
 			name, _ := path.expandBorrowed(r)
-			return predicate(r.Path(name)), nil
+			return predicate(r.ResolvePath(name)), nil
 		}, nil
 	}
 }
@@ -196,9 +196,9 @@ func isExec(path string) bool { return unix.Access(path, unix.X_OK) == nil }
 
 // LordCondition returns the builder of the lord:LEGION condition, which is true while this node is the lord (elected
 // leader) of the legion. isLord is called concurrently.
-func Lord(isLord func(legion string) bool) ConditionBuilder {
-	return func(args string, s *Scope) (Condition, error) {
-		legion := s.Text(args)
+func LordCondition(isLord func(legion string) bool) ConditionBuilder {
+	return func(args string, s *RuleScope) (Condition, error) {
+		legion := s.ParseTemplate(args)
 		return func(r *Request) (bool, error) { return isLord(legion.Expand(r)), nil }, nil
 	}
 }

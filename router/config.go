@@ -13,50 +13,50 @@ import (
 
 // Config holds the router's settings other than the rules. The zero value is valid.
 type Config struct {
-	Head      []HeadOption
-	LogFormat string // access log format (log-format); if empty, requests are logged at debug level only
-	LogWhere  string // file:line of LogFormat
-	LogOnly   LogOnly
-	Lines     io.Writer // receives each access log line in a single Write; if nil, lines go to the logger
-	Metrics   []MetricSpec
-	Shared    SharedMetrics // stores cluster-wide metrics; if nil, all metrics are local to this node
-	Harakiri  time.Duration // default request timeout, which rules can override; 0 means no timeout
-	List      bool          // log the names of all actions, conditions and variables at startup
-	Pages     []ErrorPage
-	Backtrace int // max stack frames recorded for a panic; 0 disables stack traces
+	Headers        []HeaderOption
+	LogFormat      string // access log format (log-format); if empty, requests are logged at debug level only
+	LogWhere       string // file:line of LogFormat
+	LogFilter      LogFilter
+	AccessLog      io.Writer // receives each access log line in a single Write; if nil, lines go to the logger
+	Metrics        []MetricSpec
+	SharedMetrics  SharedMetrics // stores cluster-wide metrics; if nil, all metrics are local to this node
+	Harakiri       time.Duration // default request timeout, which rules can override; 0 means no timeout
+	LogRegistry    bool          // log the names of all actions, conditions and variables at startup
+	ErrorPages     []ErrorPage
+	BacktraceDepth int // max stack frames recorded for a panic; 0 disables stack traces
 
-	ServerName  bool // take SERVER_NAME from the Host header instead of the machine's host name
-	KeepSlashes bool // do not decode %2f in PATH_INFO
-	ExportCert  bool // provide the client certificate to rules and upstreams as HTTPS_CC
+	ServerNameFromHost bool // take SERVER_NAME from the Host header instead of the machine's host name
+	KeepEncodedSlashes bool // do not decode %2f in PATH_INFO
+	ExportCert         bool // provide the client certificate to rules and upstreams as HTTPS_CC
 
-	Vars [][2]string // name-value pairs set on every request, except those that have ForwardedVars
+	DefaultVars [][2]string // name-value pairs set on every request, except those that have ForwardedVars
 }
 
 // LogFilter selects the requests that are written to the access log. The zero value logs all requests.
-type LogOnly struct {
-	Quiet      bool          // disable-logging: log only the requests selected by the fields below
-	Refused    bool          // log-4xx
-	Failed     bool          // log-5xx
-	SlowerThan time.Duration // log-slow: minimum duration; 0 disables it
-	Empty      bool          // log-zero
-	Big        int64         // log-big: minimum response body size in bytes; 0 disables it
+type LogFilter struct {
+	Disabled     bool          // disable-logging: log only the requests selected by the fields below
+	Status4xx    bool          // log-4xx
+	Status5xx    bool          // log-5xx
+	SlowerThan   time.Duration // log-slow: minimum duration; 0 disables it
+	EmptyBody    bool          // log-zero
+	MinBodyBytes int64         // log-big: minimum response body size in bytes; 0 disables it
 
-	Forwarded bool // log-x-forwarded-for: log the X-Forwarded-For header as the client address
+	UseForwardedFor bool // log-x-forwarded-for: log the X-Forwarded-For header as the client address
 }
 
 // HeaderOption is an operation applied to the headers of every response.
-type HeadOption struct {
-	Kind  HeadKind
+type HeaderOption struct {
+	Op    HeaderOp
 	Name  string // header name
 	Value string // the header value for AddHeader; the variable name for CollectHeader and PullHeader
 	Where string // file:line, for messages
 }
 
 // HeaderOp is the operation that a HeaderOption performs.
-type HeadKind int
+type HeaderOp int
 
 const (
-	AddHeader     HeadKind = iota // add-header: append the header after all others
+	AddHeader     HeaderOp = iota // add-header: append the header after all others
 	DropHeader                    // rem-header: remove the header if it was set through Request.Header
 	CollectHeader                 // collect-header: copy the header into a variable before the response rules run
 	PullHeader                    // pull-header: like CollectHeader, then remove the header
@@ -65,11 +65,11 @@ const (
 // Check validates c and returns all configuration errors, joined.
 func (c Config) Check() error {
 	var errs []error
-	for _, o := range c.Head {
+	for _, o := range c.Headers {
 		if !isToken(o.Name) {
 			errs = append(errs, fmt.Errorf("%s: %q is not a header name", o.Where, o.Name))
 		}
-		if (o.Kind == CollectHeader || o.Kind == PullHeader) && o.Value == "" {
+		if (o.Op == CollectHeader || o.Op == PullHeader) && o.Value == "" {
 			errs = append(errs, fmt.Errorf("%s: expected HEADER VARIABLE", o.Where))
 		}
 	}
@@ -90,15 +90,15 @@ type collectedHeader struct {
 }
 
 func (c Config) groupHeaderOptions() (h headerOptions) {
-	for _, o := range c.Head {
+	for _, o := range c.Headers {
 		header := textproto.CanonicalMIMEHeaderKey(o.Name)
-		switch o.Kind {
+		switch o.Op {
 		case AddHeader:
 			h.added = append(h.added, variable{header, o.Value})
 		case DropHeader:
 			h.dropped = append(h.dropped, header)
 		default:
-			h.collect = append(h.collect, collectedHeader{header, o.Value, o.Kind == PullHeader})
+			h.collect = append(h.collect, collectedHeader{header, o.Value, o.Op == PullHeader})
 		}
 	}
 	return h
@@ -121,10 +121,10 @@ func (r *Request) collectHeaders() {
 
 // New compiles rules into a Router, looking up their actions, conditions and variables in the registry. It returns all
 // configuration errors joined, each prefixed with its file:line.
-func New(rules []Rule, cfg Config, registry Menu, log *slog.Logger) (*Router, error) {
-	metrics := NewMetrics(cfg.Metrics, cfg.Shared)
+func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router, error) {
+	metrics := NewMetrics(cfg.Metrics, cfg.SharedMetrics)
 	if len(cfg.Metrics) > 0 {
-		registry = registry.With(MetricMenu(metrics))
+		registry = registry.With(MetricRegistry(metrics))
 	}
 	rt, err := compileRules(rules, registry, log)
 	err = errors.Join(err, cfg.Check())
@@ -135,15 +135,15 @@ func New(rules []Rule, cfg Config, registry Menu, log *slog.Logger) (*Router, er
 	if err != nil {
 		return nil, err
 	}
-	rt.serverNameFromHost = cfg.ServerName
-	rt.headerOptions, rt.logFormat, rt.logFilter, rt.accessLog, rt.keepSlashes = cfg.groupHeaderOptions(), line, cfg.LogOnly, cfg.Lines, cfg.KeepSlashes
-	rt.metrics, rt.errorPages = metrics, cfg.Pages
-	for _, p := range cfg.Pages {
+	rt.serverNameFromHost = cfg.ServerNameFromHost
+	rt.headerOptions, rt.logFormat, rt.logFilter, rt.accessLog, rt.keepSlashes = cfg.groupHeaderOptions(), line, cfg.LogFilter, cfg.AccessLog, cfg.KeepEncodedSlashes
+	rt.metrics, rt.errorPages = metrics, cfg.ErrorPages
+	for _, p := range cfg.ErrorPages {
 		p.noticeIfMissing(rt)
 	}
-	rt.vars = cfg.Vars
-	rt.exportCert, rt.harakiri, rt.backtraceDepth = cfg.ExportCert, cfg.Harakiri, cfg.Backtrace
-	if cfg.List {
+	rt.vars = cfg.DefaultVars
+	rt.exportCert, rt.harakiri, rt.backtraceDepth = cfg.ExportCert, cfg.Harakiri, cfg.BacktraceDepth
+	if cfg.LogRegistry {
 		actions, conditions, vars := registry.Names()
 		log.Info("available routing actions, conditions and variables", "actions", strings.Join(actions, " "), "conditions", strings.Join(conditions, " "), "variables", strings.Join(vars, " "))
 	}
@@ -151,12 +151,12 @@ func New(rules []Rule, cfg Config, registry Menu, log *slog.Logger) (*Router, er
 }
 
 // Compile is like New with a default Config.
-func Compile(rules []Rule, registry Menu, log *slog.Logger) (*Router, error) {
-	return New(rules, Config{Backtrace: DefaultBacktrace}, registry, log)
+func Compile(rules []Rule, registry Registry, log *slog.Logger) (*Router, error) {
+	return New(rules, Config{BacktraceDepth: DefaultBacktraceDepth}, registry, log)
 }
 
 // Names returns the sorted names of the registered actions, conditions and variables.
-func (reg Menu) Names() (actions, conditions, vars []string) {
+func (reg Registry) Names() (actions, conditions, vars []string) {
 	return sorted(reg.Actions), sorted(reg.Conditions), sorted(reg.Vars)
 }
 

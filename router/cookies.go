@@ -9,28 +9,28 @@ import (
 // InternalCookiePrefix is the name prefix of the cookies that the gateway itself sets. Because of "__Host-", browsers
 // accept them only from the same host over TLS (RFC 6265bis, section 4.1.3.2), and send them with every request to that
 // host.
-const OwnCookie = "__Host-cohort-"
+const InternalCookiePrefix = "__Host-cohort-"
 
 // ReserveInternalCookies makes the router remove cookies with [InternalCookiePrefix] from every request before any rule
 // or handler runs, even if this rule does not match. They remain available through [Request.InternalCookie].
-func (s *Scope) OwnCookies() { s.internalCookies = true }
+func (s *RuleScope) ReserveInternalCookies() { s.internalCookies = true }
 
 // InternalCookie returns the value of the named gateway cookie. It returns "" if the request has no such cookie or no
 // rule called [RuleScope.ReserveInternalCookies].
-func (r *Request) Own(name string) string { return lookupPair(r.cookies, ';', name) }
+func (r *Request) InternalCookie(name string) string { return lookupPair(r.cookies, ';', name) }
 
 func (rt *Router) extractInternalCookies(header http.Header) string {
 	if !rt.internalCookies {
 		return ""
 	}
 	lines := header["Cookie"]
-	if !slices.ContainsFunc(lines, func(line string) bool { return strings.Contains(line, OwnCookie) }) {
+	if !slices.ContainsFunc(lines, func(line string) bool { return strings.Contains(line, InternalCookiePrefix) }) {
 		return ""
 	}
 	var internal, others []string
 	for _, line := range lines {
 		for cookie := range strings.SplitSeq(line, ";") {
-			if cookie = strings.TrimSpace(cookie); strings.HasPrefix(cookie, OwnCookie) {
+			if cookie = strings.TrimSpace(cookie); strings.HasPrefix(cookie, InternalCookiePrefix) {
 				internal = append(internal, cookie)
 			} else if cookie != "" {
 				others = append(others, cookie)

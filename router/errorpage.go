@@ -31,14 +31,14 @@ func (r *Request) writeErrorPage(status int) {
 		if p.Status != min(status, http.StatusInternalServerError) {
 			continue
 		}
-		if file, err := os.Open(r.Path(p.File)); err == nil {
+		if file, err := os.Open(r.ResolvePath(p.File)); err == nil {
 			defer file.Close()
 			if r.writePageFile(file) {
 				return
 			}
 		}
 	}
-	r.writePlainText(Phrase(status))
+	r.writePlainText(ReasonPhrase(status))
 }
 
 func (r *Request) writePageFile(file *os.File) bool {

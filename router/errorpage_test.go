@@ -13,17 +13,17 @@ func TestErrorPages(t *testing.T) {
 	var cfg Config
 	for status, name := range map[int]string{403: "forbidden", 404: "lost", 500: "broken"} {
 		file := filepath.Join(dir, name)
-		cfg.Pages = append(cfg.Pages, ErrorPage{status, file + ".none", "app.ini:1"}, ErrorPage{status, dir, "app.ini:2"}, ErrorPage{status, file, "app.ini:3"})
+		cfg.ErrorPages = append(cfg.ErrorPages, ErrorPage{status, file + ".none", "app.ini:1"}, ErrorPage{status, dir, "app.ini:2"}, ErrorPage{status, file, "app.ini:3"})
 		if err := os.WriteFile(file, []byte("<p>"+name), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	registry := Core()
-	registry.Actions["fail"] = func(args string, _ *Scope) (Action, error) {
+	registry := Builtins()
+	registry.Actions["fail"] = func(args string, _ *RuleScope) (Action, error) {
 		return func(r *Request) Verdict { return r.Fail(errors.New("no")) }, nil
 	}
-	registry.Actions["down"] = func(args string, _ *Scope) (Action, error) {
-		return func(r *Request) Verdict { return r.Fail(&Error{Status: 503, Err: errors.New("no")}) }, nil
+	registry.Actions["down"] = func(args string, _ *RuleScope) (Action, error) {
+		return func(r *Request) Verdict { return r.Fail(&StatusError{Status: 503, Err: errors.New("no")}) }, nil
 	}
 	rt, err := New(parseRules(t, "route = ^/break break:", "route = ^/fail fail:", "route = ^/down down:", "route = ^/return return:404"), cfg, registry, discardLogger)
 	if err != nil {

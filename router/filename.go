@@ -9,17 +9,17 @@ import (
 // function prevents path traversal: it returns a 404 [StatusError] if the result contains NUL, or a ".." segment when
 // the template itself has none. An empty result is also an error. Relative names are resolved with
 // [Request.ResolvePath].
-func (s *Scope) FileName(text string) func(r *Request) (string, error) {
-	t, allowDotDot := s.Text(text), hasDotDot(text)
+func (s *RuleScope) ParsePathTemplate(text string) func(r *Request) (string, error) {
+	t, allowDotDot := s.ParseTemplate(text), hasDotDot(text)
 	return func(r *Request) (string, error) {
 		name := t.Expand(r)
 		switch {
 		case name == "":
 			return "", fmt.Errorf("file name is empty")
 		case strings.IndexByte(name, 0) >= 0, !allowDotDot && hasDotDot(name):
-			return "", &Error{Status: 404, Err: fmt.Errorf("security: rejected path traversal in file name %q", name)}
+			return "", &StatusError{Status: 404, Err: fmt.Errorf("security: rejected path traversal in file name %q", name)}
 		}
-		return r.Path(name), nil
+		return r.ResolvePath(name), nil
 	}
 }
 
@@ -36,4 +36,4 @@ func hasDotDot(path string) bool {
 }
 
 // OriginalPath returns PATH_INFO as it was before any rule changed it. Static files are looked up by this path.
-func (r *Request) Asked() string { return r.pathInfo() }
+func (r *Request) OriginalPath() string { return r.pathInfo() }

@@ -32,16 +32,16 @@ type Discarder interface{ Discard() }
 
 // AddFilter appends a filter to the response. It calls build with the output that the new filter must write to. Filters
 // run in the order in which they were added. AddFilter does nothing if output is being discarded.
-func (r *Request) AddFilter(build func(out *Outlet) Filter) {
+func (r *Request) AddFilter(build func(out *FilterOutput) Filter) {
 	if r.discardOutput {
 		return
 	}
-	r.filters = append(r.filters, build(&Outlet{r, len(r.filters) + 1}))
+	r.filters = append(r.filters, build(&FilterOutput{r, len(r.filters) + 1}))
 }
 
 // BypassFilters removes all filters from the response. Static files are sent this way, as in uWSGI. It runs the
 // response rules first, so call it after setting the headers.
-func (r *Request) Unfiltered() {
+func (r *Request) BypassFilters() {
 	if !r.discardOutput {
 		r.runResponseRules()
 	}
@@ -52,16 +52,16 @@ func (r *Request) Unfiltered() {
 
 // FilterOutput is the destination of a Filter: the next filter or, for the last filter, the client. It also gives the
 // filter access to the response status and headers.
-type Outlet struct {
+type FilterOutput struct {
 	request *Request
 	next    int
 }
 
 // Request returns the request whose response is being filtered.
-func (o *Outlet) Request() *Request { return o.request }
+func (o *FilterOutput) Request() *Request { return o.request }
 
 // Write passes a chunk of the body to the next filter or to the client.
-func (o *Outlet) Write(p []byte) (int, error) {
+func (o *FilterOutput) Write(p []byte) (int, error) {
 	if o.next < len(o.request.filters) {
 		return o.request.filters[o.next].Write(p)
 	}
@@ -69,7 +69,7 @@ func (o *Outlet) Write(p []byte) (int, error) {
 }
 
 // Flush flushes the next filter or the client connection.
-func (o *Outlet) Flush() error {
+func (o *FilterOutput) Flush() error {
 	if o.next < len(o.request.filters) {
 		return o.request.filters[o.next].Flush()
 	}
@@ -78,20 +78,20 @@ func (o *Outlet) Flush() error {
 }
 
 // Header returns the response headers. Changes take effect only while HeadersMutable returns true.
-func (o *Outlet) Header() http.Header { return o.request.w.Header() }
+func (o *FilterOutput) Header() http.Header { return o.request.w.Header() }
 
 // HeadersMutable reports whether the response headers are still unsent and can be changed.
-func (o *Outlet) HeadOpen() bool { return !o.request.headersSent }
+func (o *FilterOutput) HeadersMutable() bool { return !o.request.headersSent }
 
 // Status returns the response status.
-func (o *Outlet) Status() int { return o.request.Status() }
+func (o *FilterOutput) Status() int { return o.request.Status() }
 
 // ClientGone reports whether a write to the client has failed, so that it did not receive the complete response.
-func (o *Outlet) Lost() bool { return o.request.clientGone }
+func (o *FilterOutput) ClientGone() bool { return o.request.clientGone }
 
 // ForceContentLength sets the Content-Length header, even if delheader: removes it. A negative length cancels an
 // earlier call.
-func (o *Outlet) ForceLength(length int64) { o.request.length = length }
+func (o *FilterOutput) ForceContentLength(length int64) { o.request.length = length }
 
 // writeToFilter writes a chunk of the body to the filter at the given index.
 func (r *Request) writeToFilter(at int, p []byte) (int, error) {
@@ -145,13 +145,13 @@ func (s *responseState) dropFilters() {
 // CaptureBody adds a filter that passes the response body through unchanged and calls keep with a copy when the body is
 // complete. keep is not called if the body exceeds limit bytes or the client disconnected. An error from keep aborts
 // the response.
-func (r *Request) Collect(limit int, keep func(body []byte) error) {
-	r.AddFilter(func(out *Outlet) Filter { return &captureFilter{out: out, limit: limit, keep: keep} })
+func (r *Request) CaptureBody(limit int, keep func(body []byte) error) {
+	r.AddFilter(func(out *FilterOutput) Filter { return &captureFilter{out: out, limit: limit, keep: keep} })
 }
 
 // captureFilter is the Filter behind Request.CaptureBody.
 type captureFilter struct {
-	out       *Outlet
+	out       *FilterOutput
 	limit     int
 	keep      func(body []byte) error
 	body      bytes.Buffer
@@ -172,7 +172,7 @@ func (c *captureFilter) Write(p []byte) (int, error) {
 func (c *captureFilter) Flush() error { return c.out.Flush() }
 
 func (c *captureFilter) Close() error {
-	if c.overLimit || c.out.Lost() {
+	if c.overLimit || c.out.ClientGone() {
 		return nil
 	}
 	return c.keep(c.body.Bytes())
@@ -180,10 +180,10 @@ func (c *captureFilter) Close() error {
 
 // TrackEncoding adds a filter that records the body's Content-Encoding at the current position in the filter chain,
 // before later filters can change the header. The returned function reports the encoding once the body has started.
-func (r *Request) Coding() func() string {
+func (r *Request) TrackEncoding() func() string {
 	c := new(encodingTracker)
-	r.AddFilter(func(out *Outlet) Filter {
-		c.Outlet = out
+	r.AddFilter(func(out *FilterOutput) Filter {
+		c.FilterOutput = out
 		return c
 	})
 	return func() string { return c.name }
@@ -191,16 +191,16 @@ func (r *Request) Coding() func() string {
 
 // encodingTracker is the Filter behind Request.TrackEncoding.
 type encodingTracker struct {
-	*Outlet
+	*FilterOutput
 	name    string
 	started bool
 }
 
-func (c *encodingTracker) begin() *Outlet {
+func (c *encodingTracker) begin() *FilterOutput {
 	if !c.started {
 		c.started, c.name = true, c.Header().Get("Content-Encoding")
 	}
-	return c.Outlet
+	return c.FilterOutput
 }
 
 func (c *encodingTracker) Write(p []byte) (int, error) { return c.begin().Write(p) }
@@ -209,7 +209,7 @@ func (c *encodingTracker) Close() error                { return nil }
 
 // A BufferBudget limits the memory used to buffer response bodies; see [Request.BufferBody]. It is shared by concurrent
 // requests, so that slow clients cannot exhaust memory. It is safe for concurrent use.
-type Room struct {
+type BufferBudget struct {
 	perBody int   // max bytes buffered for one response
 	total   int64 // max bytes buffered for all responses together
 	used    atomic.Int64
@@ -217,11 +217,11 @@ type Room struct {
 
 // NewBufferBudget returns a budget of perBody bytes for each response and total bytes for all responses together. total
 // is raised to perBody if it is smaller.
-func NewRoom(perBody, total int) *Room {
-	return &Room{perBody: perBody, total: int64(max(perBody, total))}
+func NewBufferBudget(perBody, total int) *BufferBudget {
+	return &BufferBudget{perBody: perBody, total: int64(max(perBody, total))}
 }
 
-func (b *Room) reserve(n int) bool {
+func (b *BufferBudget) reserve(n int) bool {
 	if b.used.Add(int64(n)) <= b.total {
 		return true
 	}
@@ -230,7 +230,7 @@ func (b *Room) reserve(n int) bool {
 }
 
 // errBudgetExhausted means that other responses have used up a BufferBudget.
-var errBudgetExhausted = &Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: errors.New("response buffer limit reached: too much data is buffered for slow clients")}
+var errBudgetExhausted = &StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: errors.New("response buffer limit reached: too much data is buffered for slow clients")}
 
 // BufferBody adds a filter that buffers the entire response body, which also delays the headers. When the body is
 // complete, the filter calls done, which must write the result to out.
@@ -238,17 +238,17 @@ var errBudgetExhausted = &Error{Status: http.StatusServiceUnavailable, RetryAfte
 // If the body does not fit in the budget and errTooLarge is nil, the body is streamed through unchanged and done is not
 // called. If errTooLarge is not nil, the response fails instead: with errTooLarge if the body exceeds the per-response
 // limit, or with status 503 if other responses have used up the budget.
-func (r *Request) Hold(budget *Room, done func(out *Outlet, body []byte) error, errTooLarge error) {
-	r.AddFilter(func(out *Outlet) Filter {
+func (r *Request) BufferBody(budget *BufferBudget, done func(out *FilterOutput, body []byte) error, errTooLarge error) {
+	r.AddFilter(func(out *FilterOutput) Filter {
 		return &bufferFilter{out: out, budget: budget, done: done, errTooLarge: errTooLarge}
 	})
 }
 
 // bufferFilter is the Filter behind Request.BufferBody.
 type bufferFilter struct {
-	out         *Outlet
-	budget      *Room
-	done        func(out *Outlet, body []byte) error
+	out         *FilterOutput
+	budget      *BufferBudget
+	done        func(out *FilterOutput, body []byte) error
 	errTooLarge error
 	body        bytes.Buffer
 	streaming   bool
@@ -299,16 +299,16 @@ func (h *bufferFilter) Discard() {
 // RuntimeTemplate supports templates whose source is not known at compile time, such as a response body. Call the
 // returned function while the rule runs, to save the rule's capture groups. It returns expand, which can be called
 // later in the same request to parse and expand a template with those groups.
-func (s *Scope) Template() func(*Request) (expand func(text string) string) {
+func (s *RuleScope) RuntimeTemplate() func(*Request) (expand func(text string) string) {
 	s.groups = true
 	registry := s.registry
 	return func(r *Request) func(string) string {
 		saved := regexpMatch{subject: strings.Clone(r.match.subject), at: slices.Clone(r.match.at)}
 		return func(text string) string {
-			own := Scope{registry: registry}
+			own := RuleScope{registry: registry}
 			outer := r.match
 			r.match = saved
-			expanded := own.Text(text).Expand(r)
+			expanded := own.ParseTemplate(text).Expand(r)
 			r.match = outer
 			return expanded
 		}
@@ -316,6 +316,6 @@ func (s *Scope) Template() func(*Request) (expand func(text string) string) {
 }
 
 // LogError counts and logs an error without changing the response. Logging is rate-limited, as for Fail.
-func (r *Request) Note(err error) { r.router.recordFailure(r, err) }
+func (r *Request) LogError(err error) { r.router.recordFailure(r, err) }
 
 var _ io.ReaderFrom = (*Request)(nil)

@@ -15,7 +15,7 @@ import (
 
 // markerFilter appends its mark to each chunk and to the end of the body.
 type markerFilter struct {
-	out  *Outlet
+	out  *FilterOutput
 	mark string
 	log  *[]string
 }
@@ -32,11 +32,11 @@ func (m *markerFilter) Close() error {
 func routerWithMarkers(t *testing.T, handler func(*Request), rules ...string) (rt *Router, discarded *[]string) {
 	t.Helper()
 	discarded = &[]string{}
-	registry := Core()
+	registry := Builtins()
 	registry.Handler = handler
-	registry.Actions["mark"] = func(args string, _ *Scope) (Action, error) {
+	registry.Actions["mark"] = func(args string, _ *RuleScope) (Action, error) {
 		return func(r *Request) Verdict {
-			r.AddFilter(func(out *Outlet) Filter { return &markerFilter{out, args, discarded} })
+			r.AddFilter(func(out *FilterOutput) Filter { return &markerFilter{out, args, discarded} })
 			return Next
 		}, nil
 	}
@@ -44,7 +44,7 @@ func routerWithMarkers(t *testing.T, handler func(*Request), rules ...string) (r
 }
 
 func TestFilters(t *testing.T) {
-	header := func(r *Request) { r.Head(200, "") }
+	header := func(r *Request) { r.StartResponse(200, "") }
 	lost := errors.New("lost")
 	for name, tt := range map[string]struct {
 		handler   func(*Request)
@@ -56,37 +56,40 @@ func TestFilters(t *testing.T) {
 		"filter added mid-body": {func(r *Request) {
 			header(r)
 			io.WriteString(r, "x")
-			r.Collect(9, func([]byte) error { return nil })
+			r.CaptureBody(9, func([]byte) error { return nil })
 			io.WriteString(r, "y")
 		}, "200 xabyab.ab.b", ""},
-		"bypassed":      {func(r *Request) { header(r); r.Unfiltered(); io.WriteString(r, "x") }, "200 x", "a b"},
-		"whole":         {func(r *Request) { header(r); r.Whole([]byte("x")) }, "200 x", "a b"},
+		"bypassed":      {func(r *Request) { header(r); r.BypassFilters(); io.WriteString(r, "x") }, "200 x", "a b"},
+		"whole":         {func(r *Request) { header(r); r.WriteFullBody([]byte("x")) }, "200 x", "a b"},
 		"from a reader": {func(r *Request) { header(r); r.ReadFrom(strings.NewReader("x")) }, "200 xab.ab.b", ""},
 		"aborted while buffering": {func(r *Request) {
-			r.Hold(NewRoom(99, 99), writeBracketed, nil)
+			r.BufferBody(NewBufferBudget(99, 99), writeBracketed, nil)
 			header(r)
 			io.WriteString(r, "x")
 			r.Abort(lost)
 		}, "500 Internal Server Error", "a b"},
 		"held": {func(r *Request) {
-			r.Hold(NewRoom(99, 99), writeBracketed, nil)
+			r.BufferBody(NewBufferBudget(99, 99), writeBracketed, nil)
 			header(r)
 			io.WriteString(r, "x")
 			r.Flush()
 		}, "200 [xab.ab.b]", ""},
 		"buffer limit exceeded, streamed": {func(r *Request) {
-			r.Hold(NewRoom(4, 4), writeBracketed, nil)
+			r.BufferBody(NewBufferBudget(4, 4), writeBracketed, nil)
 			header(r)
 			io.WriteString(r, "x")
 			io.WriteString(r, "y")
 		}, "200 xabyab.ab.b", ""},
 		"buffer limit exceeded, rejected": {func(r *Request) {
-			r.Hold(NewRoom(4, 4), writeBracketed, lost)
+			r.BufferBody(NewBufferBudget(4, 4), writeBracketed, lost)
 			header(r)
 			io.WriteString(r, "x")
 			io.WriteString(r, "y")
 		}, "500 Internal Server Error", "a b"},
-		"a filter fails late": {func(r *Request) { r.Hold(NewRoom(9, 9), func(*Outlet, []byte) error { return lost }, nil); header(r) }, "500 Internal Server Error", "a b"},
+		"a filter fails late": {func(r *Request) {
+			r.BufferBody(NewBufferBudget(9, 9), func(*FilterOutput, []byte) error { return lost }, nil)
+			header(r)
+		}, "500 Internal Server Error", "a b"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			rt, discarded := routerWithMarkers(t, tt.handler)
@@ -112,15 +115,15 @@ func (s blockedWriter) Write(p []byte) (int, error) {
 // Responses buffered for slow clients stay within the shared budget.
 func TestBufferBudgetBoundsSlowClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		room, reads := NewRoom(100, 250), make(chan struct{})
-		registry := Core()
+		room, reads := NewBufferBudget(100, 250), make(chan struct{})
+		registry := Builtins()
 		registry.Handler = func(r *Request) {
 			var over error
 			if r.HTTP.URL.Path == "/refuse" {
 				over = errors.New("too long")
 			}
-			r.Hold(room, writeBracketed, over)
-			r.Head(200, "")
+			r.BufferBody(room, writeBracketed, over)
+			r.StartResponse(200, "")
 			io.WriteString(r, strings.Repeat("x", 90))
 		}
 		rt := mustCompile(t, registry)
@@ -163,11 +166,11 @@ func (disconnectedWriter) Write([]byte) (int, error) { return 0, errors.New("cli
 
 // The budget is released when a client disconnects.
 func TestBufferBudgetIsReleasedOnDisconnect(t *testing.T) {
-	room := NewRoom(100, 250)
-	registry := Core()
+	room := NewBufferBudget(100, 250)
+	registry := Builtins()
 	registry.Handler = func(r *Request) {
-		r.Hold(room, writeBracketed, nil)
-		r.Head(200, "")
+		r.BufferBody(room, writeBracketed, nil)
+		r.StartResponse(200, "")
 		io.WriteString(r, strings.Repeat("x", 90))
 		io.WriteString(r, strings.Repeat("x", 90))
 	}
@@ -177,7 +180,7 @@ func TestBufferBudgetIsReleasedOnDisconnect(t *testing.T) {
 	}
 }
 
-func writeBracketed(out *Outlet, body []byte) error {
+func writeBracketed(out *FilterOutput, body []byte) error {
 	_, err := fmt.Fprintf(out, "[%s]", body)
 	return err
 }
@@ -185,7 +188,7 @@ func writeBracketed(out *Outlet, body []byte) error {
 // Abort after the headers were sent aborts the connection and discards the filters.
 func TestAbortAfterHeadersAbortsConnection(t *testing.T) {
 	rt, discarded := routerWithMarkers(t, func(r *Request) {
-		r.Head(200, "")
+		r.StartResponse(200, "")
 		io.WriteString(r, "half")
 		r.Abort(errors.New("lost"))
 	})
@@ -201,9 +204,9 @@ func TestAbortAfterHeadersAbortsConnection(t *testing.T) {
 func TestCaptureBodySkipsOversizedBody(t *testing.T) {
 	for limit, want := range map[int]string{4: "kept", 3: ""} {
 		kept := ""
-		registry := Core()
+		registry := Builtins()
 		registry.Handler = func(r *Request) {
-			r.Collect(limit, func(body []byte) error {
+			r.CaptureBody(limit, func(body []byte) error {
 				kept = string(body)
 				return nil
 			})
@@ -231,9 +234,9 @@ func TestPathTemplateRejectsTraversal(t *testing.T) {
 	} {
 		var got string
 		var err error
-		registry := Core()
-		registry.Actions["name"] = func(args string, s *Scope) (Action, error) {
-			fileName := s.FileName(args)
+		registry := Builtins()
+		registry.Actions["name"] = func(args string, s *RuleScope) (Action, error) {
+			fileName := s.ParsePathTemplate(args)
 			return func(r *Request) Verdict {
 				got, err = fileName(r)
 				return Next

@@ -8,15 +8,15 @@ import (
 )
 
 // verdictAction builds an action that ignores its arguments and returns v.
-func verdictAction(v Verdict) Builder {
-	return func(string, *Scope) (Action, error) {
+func verdictAction(v Verdict) ActionBuilder {
+	return func(string, *RuleScope) (Action, error) {
 		return func(*Request) Verdict { return v }, nil
 	}
 }
 
 // breakAction builds break:[STATUS], which stops routing and, if a status is given, responds with an empty body.
 // Variables in the argument are not expanded.
-func breakAction(args string, _ *Scope) (Action, error) {
+func breakAction(args string, _ *RuleScope) (Action, error) {
 	if args == "" {
 		return func(*Request) Verdict { return Break }, nil
 	}
@@ -25,7 +25,7 @@ func breakAction(args string, _ *Scope) (Action, error) {
 		return nil, err
 	}
 	return func(r *Request) Verdict {
-		r.Head(status, phrase)
+		r.StartResponse(status, phrase)
 		header := r.Header()
 		header["Connection"] = connectionClose
 		header["Content-Type"] = textPlain
@@ -34,21 +34,21 @@ func breakAction(args string, _ *Scope) (Action, error) {
 }
 
 // returnStatus builds return:STATUS, which responds with the status and uses its reason phrase as the body.
-func returnStatus(args string, _ *Scope) (Action, error) {
+func returnStatus(args string, _ *RuleScope) (Action, error) {
 	status, _, err := ParseStatus(args)
 	if err != nil {
 		return nil, err
 	}
 	return func(r *Request) Verdict {
-		r.Head(status, "")
-		r.writePlainText(Phrase(status))
+		r.StartResponse(status, "")
+		r.writePlainText(ReasonPhrase(status))
 		return Break
 	}, nil
 }
 
 // gotoAction builds goto:LABEL and goto:NUMBER. A constant target is validated at compile time.
-func gotoAction(args string, s *Scope) (Action, error) {
-	text, c, from, count := s.Text(args), s.chain, s.index, s.count
+func gotoAction(args string, s *RuleScope) (Action, error) {
+	text, c, from, count := s.ParseTemplate(args), s.chain, s.index, s.count
 	label, ok := text.Constant()
 	if !ok {
 		return func(r *Request) Verdict {
@@ -87,8 +87,8 @@ func (c *ruleChain) resolveTarget(label string, from, count int) (int, error) {
 	return target, nil
 }
 
-func logText(args string, s *Scope) (Action, error) {
-	text := s.Text(args)
+func logText(args string, s *RuleScope) (Action, error) {
+	text := s.ParseTemplate(args)
 	return func(r *Request) Verdict {
 		line, _, _ := strings.Cut(text.Expand(r), "\x00")
 		r.router.log.Info("routing rule log", "text", line, "rule", r.where)
@@ -97,19 +97,19 @@ func logText(args string, s *Scope) (Action, error) {
 }
 
 // logVar builds logvar:NAME=VALUE, which adds a field to the request's access log entry.
-func logVar(args string, s *Scope) (Action, error) {
+func logVar(args string, s *RuleScope) (Action, error) {
 	name, value, ok := strings.Cut(args, "=")
 	if !ok || name == "" {
 		return nil, errors.New("expected NAME=VALUE")
 	}
-	text := s.Text(value)
+	text := s.ParseTemplate(value)
 	return func(r *Request) Verdict {
 		r.logVars = append(r.logVars, variable{name, text.Expand(r)})
 		return Next
 	}, nil
 }
 
-func doNotLog(string, *Scope) (Action, error) {
+func doNotLog(string, *RuleScope) (Action, error) {
 	return func(r *Request) Verdict {
 		r.skipLog = true
 		return Next

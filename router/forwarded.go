@@ -2,16 +2,16 @@ package router
 
 // ForwardedVars holds the request variables and modifiers that a front-end web server sends with a request, for example
 // over the uwsgi protocol.
-type Told struct {
+type ForwardedVars struct {
 	Vars                 [][2]string // name-value pairs; they override the values derived from the HTTP request
 	Modifier1, Modifier2 uint8
 }
 
 // varsProvider is implemented by ResponseWriters whose client may be a front-end web server. The method returns nil for
 // an ordinary client.
-type varsProvider interface{ Told() *Told }
+type varsProvider interface{ ForwardedVars() *ForwardedVars }
 
-func (r *Request) applyForwardedVars(forwarded *Told) {
+func (r *Request) applyForwardedVars(forwarded *ForwardedVars) {
 	r.Modifier1, r.Modifier2 = forwarded.Modifier1, forwarded.Modifier2
 	for _, v := range forwarded.Vars {
 		switch {

@@ -55,7 +55,7 @@ func FuzzRequest(f *testing.F) {
 		f.Add(raw, "10.1.2.3:4")
 	}
 	f.Fuzz(func(t *testing.T, raw, from string) {
-		rt, err := Compile(parseRules(t, accessRules...), Core(), slog.New(panicDetector{t}))
+		rt, err := Compile(parseRules(t, accessRules...), Builtins(), slog.New(panicDetector{t}))
 		if err != nil {
 			t.Fatal(err)
 		}

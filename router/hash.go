@@ -57,8 +57,8 @@ func roundRobin() func(string) uint32 {
 
 // hashItem builds hash:key=,var=,items=a;b;c[,algo=], which hashes the key to select one item and stores it in the
 // variable.
-func hashItem(args string, s *Scope) (Action, error) {
-	keys, err := s.Keys(args, "key", "var", "algo", "items")
+func hashItem(args string, s *RuleScope) (Action, error) {
+	keys, err := s.ParseArgs(args, "key", "var", "algo", "items")
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func hashItem(args string, s *Scope) (Action, error) {
 	if newHash == nil {
 		return nil, fmt.Errorf("unknown algo=%s%s (supported: djb33x, murmur2, rand, rr)", algorithm, didYouMean(algorithm, hashes))
 	}
-	key, name, hash := s.Text(keys["key"]), keys["var"], newHash()
+	key, name, hash := s.ParseTemplate(keys["key"]), keys["var"], newHash()
 	return func(r *Request) Verdict {
 		r.AddVar(name, items[hash(key.Expand(r))%uint32(len(items))])
 		return Next

@@ -7,12 +7,12 @@ import (
 )
 
 // addHeader builds addheader:Name: value, which appends a response header.
-func addHeader(args string, s *Scope) (Action, error) {
+func addHeader(args string, s *RuleScope) (Action, error) {
 	if !strings.Contains(args, ":") {
 		return nil, fmt.Errorf("%q has no colon; expected Name: value", args)
 	}
 	name, value, _ := strings.Cut(args, ":")
-	nameText, valueText := s.Text(name), s.Text(strings.TrimLeft(value, " \t"))
+	nameText, valueText := s.ParseTemplate(name), s.ParseTemplate(strings.TrimLeft(value, " \t"))
 	if constant, ok := nameText.Constant(); ok && !isToken(constant) {
 		return nil, fmt.Errorf("%q is not a header name", constant)
 	}
@@ -39,8 +39,8 @@ func isToken(name string) bool {
 
 // delHeader builds delheader:NAME, which removes a response header whether it is set before or after this rule. Headers
 // queued by addheader: are kept.
-func delHeader(args string, s *Scope) (Action, error) {
-	text := s.Text(args)
+func delHeader(args string, s *RuleScope) (Action, error) {
+	text := s.ParseTemplate(args)
 	return func(r *Request) Verdict {
 		r.dropped = append(r.dropped, text.Expand(r))
 		return Next
@@ -48,15 +48,15 @@ func delHeader(args string, s *Scope) (Action, error) {
 }
 
 // clearHeaders builds clearheaders:STATUS, which starts a new response with that status.
-func clearHeaders(args string, s *Scope) (Action, error) {
-	text := s.Text(args)
+func clearHeaders(args string, s *RuleScope) (Action, error) {
+	text := s.ParseTemplate(args)
 	if constant, ok := text.Constant(); ok {
 		status, phrase, err := ParseStatus(constant)
 		if err != nil {
 			return nil, err
 		}
 		return func(r *Request) Verdict {
-			r.Head(status, phrase)
+			r.StartResponse(status, phrase)
 			return Next
 		}, nil
 	}
@@ -65,23 +65,23 @@ func clearHeaders(args string, s *Scope) (Action, error) {
 		if err != nil {
 			return r.Fail(fmt.Errorf("clearheaders: %w", err))
 		}
-		r.Head(status, phrase)
+		r.StartResponse(status, phrase)
 		return Next
 	}, nil
 }
 
 // disableHeaders builds disableheaders:, which removes all response headers except those that HTTP requires. uWSGI also
 // omits the status line, which produces invalid HTTP.
-func disableHeaders(string, *Scope) (Action, error) {
+func disableHeaders(string, *RuleScope) (Action, error) {
 	return func(r *Request) Verdict {
 		r.headersDisabled = true
 		return Next
 	}, nil
 }
 
-func sendText(end string) Builder {
-	return func(args string, s *Scope) (Action, error) {
-		text := s.Text(args + end)
+func sendText(end string) ActionBuilder {
+	return func(args string, s *RuleScope) (Action, error) {
+		text := s.ParseTemplate(args + end)
 		return func(r *Request) Verdict {
 			r.WriteString(text.Expand(r)) // a write error means that the client disconnected
 			return Next
@@ -89,15 +89,15 @@ func sendText(end string) Builder {
 	}
 }
 
-func redirect(status int, body string) Builder {
-	return func(args string, s *Scope) (Action, error) {
+func redirect(status int, body string) ActionBuilder {
+	return func(args string, s *RuleScope) (Action, error) {
 		if args == "" {
 			return nil, errors.New("missing URL")
 		}
-		url := s.Text(args)
+		url := s.ParseTemplate(args)
 		return func(r *Request) Verdict {
 			to := url.Expand(r)
-			r.Head(status, "")
+			r.StartResponse(status, "")
 			r.Header().Set("Location", to)
 			r.WriteString(body) // a write error means that the client disconnected
 			return Break

@@ -13,8 +13,8 @@ import (
 
 // hostsAccess builds access:action=hosts,daemon=uwsgi, which checks the client address against the TCP Wrappers files
 // hosts.allow and hosts.deny (hosts_access(5)). If a file has invalid or unsupported syntax, all clients are rejected.
-func hostsAccess(args string, s *Scope) (Action, error) {
-	keys, err := s.Keys(args, "action", "daemon", "addr", "allow", "deny")
+func hostsAccess(args string, s *RuleScope) (Action, error) {
+	keys, err := s.ParseArgs(args, "action", "daemon", "addr", "allow", "deny")
 	if err != nil {
 		return nil, err
 	}
@@ -27,10 +27,10 @@ func hostsAccess(args string, s *Scope) (Action, error) {
 	if action := orElse("action", "hosts"); action != "hosts" {
 		return nil, fmt.Errorf("action=%s: only action=hosts is supported, as in uWSGI; to allow a single network, use route-if-not = ipv4in:${REMOTE_ADDR};10.0.0.0/8 return:403", action)
 	}
-	daemon, addr := orElse("daemon", "uwsgi"), s.Text(orElse("addr", "${REMOTE_ADDR}"))
-	allow := Watch(orElse("allow", "/etc/hosts.allow"), parseHosts)
-	deny := Watch(orElse("deny", "/etc/hosts.deny"), parseHosts)
-	for _, file := range []*Watched[hostsFile]{allow, deny} {
+	daemon, addr := orElse("daemon", "uwsgi"), s.ParseTemplate(orElse("addr", "${REMOTE_ADDR}"))
+	allow := WatchFile(orElse("allow", "/etc/hosts.allow"), parseHosts)
+	deny := WatchFile(orElse("deny", "/etc/hosts.deny"), parseHosts)
+	for _, file := range []*WatchedFile[hostsFile]{allow, deny} {
 		if _, err := loadHostsRules(file); err != nil {
 			return nil, err
 		}
@@ -43,7 +43,7 @@ func hostsAccess(args string, s *Scope) (Action, error) {
 		case pass:
 			return Next
 		}
-		r.Head(http.StatusForbidden, "")
+		r.StartResponse(http.StatusForbidden, "")
 		r.Header()["Content-Type"] = textPlain
 		r.WriteString("Forbidden") // a write error means that the client disconnected
 		return Break
@@ -51,7 +51,7 @@ func hostsAccess(args string, s *Scope) (Action, error) {
 }
 
 // loadHostsRules returns the current rules of a hosts file. A missing file has no rules.
-func loadHostsRules(w *Watched[hostsFile]) (hostsFile, error) {
+func loadHostsRules(w *WatchedFile[hostsFile]) (hostsFile, error) {
 	file, err := w.Value()
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -65,12 +65,12 @@ func loadHostsRules(w *Watched[hostsFile]) (hostsFile, error) {
 // hostAllowed reports whether the client at addr may connect. The first matching line decides, starting with
 // hosts.allow; if no line matches, the client is allowed. ::ffff:10.0.0.1 also matches as 10.0.0.1, because reverse
 // proxies may send IPv4-mapped addresses.
-func hostAllowed(allow, deny *Watched[hostsFile], daemon, addr string) (bool, error) {
+func hostAllowed(allow, deny *WatchedFile[hostsFile], daemon, addr string) (bool, error) {
 	plain := addr
 	if parsed, err := netip.ParseAddr(addr); err == nil {
 		plain = parsed.Unmap().String()
 	}
-	for _, file := range []*Watched[hostsFile]{allow, deny} {
+	for _, file := range []*WatchedFile[hostsFile]{allow, deny} {
 		rules, err := loadHostsRules(file)
 		if err != nil {
 			return false, err

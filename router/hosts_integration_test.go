@@ -14,7 +14,7 @@ import (
 
 // The expected results agree with tcpdmatch, the TCP Wrappers test tool.
 func TestHostsAccessMatchesTcpdmatch(t *testing.T) {
-	tcpdmatch := testenv.Program(t, "tcpdmatch")
+	tcpdmatch := testenv.RequireProgram(t, "tcpdmatch")
 	for _, tt := range hostsCases {
 		if tt.addr == "unix:" || tt.addr == "nonsense" || strings.Contains(tt.name, "name") || strings.Contains(tt.name, "user") {
 			continue // tcpdmatch resolves host and user names

@@ -69,7 +69,7 @@ var hostsCases = []struct {
 func TestHostsAccessAllowsAndDenies(t *testing.T) {
 	for _, tt := range hostsCases {
 		keys := writeHostsFiles(t, tt.allow, tt.deny)
-		rt := mustCompile(t, Core(), "route = ^/(.*)$ setremoteaddr:$1", "route-run = access:action=hosts"+keys, "route-run = return:200")
+		rt := mustCompile(t, Builtins(), "route = ^/(.*)$ setremoteaddr:$1", "route-run = access:action=hosts"+keys, "route-run = return:200")
 		want := map[bool]string{true: "200 OK", false: "403 Forbidden"}[tt.want]
 		w := get(rt, "/"+tt.addr)
 		if got := fmt.Sprintf("%d %s", w.Code, w.Body); got != want {
@@ -92,7 +92,7 @@ func TestHostsAccessRejectsInvalidFiles(t *testing.T) {
 		"uwsgi: ALL EXCEPT\n":    "empty daemon or client list",
 		"uwsgi: ALL \\\n":        "end of file after backslash",
 	} {
-		_, err := Compile(parseRules(t, "route-run = access:action=hosts"+writeHostsFiles(t, text, "")), Core(), discardLogger)
+		_, err := Compile(parseRules(t, "route-run = access:action=hosts"+writeHostsFiles(t, text, "")), Builtins(), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("hosts.allow %q: %v, want ...%s", text, err, want)
 		}
@@ -103,7 +103,7 @@ func TestHostsAccessRejectsInvalidFiles(t *testing.T) {
 func TestHostsAccessReloadsChangedFiles(t *testing.T) {
 	keys := writeHostsFiles(t, "", "")
 	file := keys[strings.LastIndex(keys, "=")+1:]
-	rt := mustCompile(t, Core(), "route-run = access:action=hosts"+keys, "route-run = return:200")
+	rt := mustCompile(t, Builtins(), "route-run = access:action=hosts"+keys, "route-run = return:200")
 	for _, tt := range []struct {
 		text string
 		want int
@@ -122,7 +122,7 @@ func TestHostsAccessReloadsChangedFiles(t *testing.T) {
 func TestWatchedFileReloadsOnChange(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "f")
 	reads := 0
-	w := Watch(file, func(text []byte) (string, error) { reads++; return string(text), nil })
+	w := WatchFile(file, func(text []byte) (string, error) { reads++; return string(text), nil })
 	if _, err := w.Value(); !os.IsNotExist(err) {
 		t.Errorf("Value() of no file = %v", err)
 	}

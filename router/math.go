@@ -21,11 +21,11 @@ type mathExpr func(*Request) float64
 // mathVar builds ${math[EXPRESSION]} from uWSGI's matheval plugin. It evaluates in floating point and yields the
 // integer part. A name refers to a request variable, whose leading number is used. A result that is not finite, such as
 // 1/0, yields 0.
-func mathVar(text string, s *Scope) Var {
+func mathVar(text string, s *RuleScope) VarFunc {
 	p := &mathParser{text: text, scope: s}
 	sum, err := p.parse()
 	if err != nil {
-		s.Mistake(fmt.Errorf("math[%s]: %w", text, err))
+		s.AddError(fmt.Errorf("math[%s]: %w", text, err))
 		return func(*Request) string { return "" }
 	}
 	return func(r *Request) string { return strconv.FormatInt(truncateToInt(sum(r)), 10) }
@@ -49,7 +49,7 @@ type mathParser struct {
 	text  string
 	pos   int
 	depth int
-	scope *Scope
+	scope *RuleScope
 }
 
 func (p *mathParser) parse() (mathExpr, error) {

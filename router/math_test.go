@@ -38,8 +38,8 @@ func TestMath(t *testing.T) {
 		"A*10+B":                          "73",
 		"1e3":                             "1000",
 	} {
-		s := &Scope{registry: new(Core())}
-		if got := s.Text("${math[" + expression + "]}").Expand(r); got != want || len(s.errs) > 0 {
+		s := &RuleScope{registry: new(Builtins())}
+		if got := s.ParseTemplate("${math[" + expression + "]}").Expand(r); got != want || len(s.errs) > 0 {
 			t.Errorf("math[%s] = %q, want %q (%v)", expression, got, want, s.errs)
 		}
 	}
@@ -62,7 +62,7 @@ func TestMathRejectsInvalidExpressions(t *testing.T) {
 		strings.Repeat("2^", 100) + "1": "nested too deeply",
 		strings.Repeat("1+", 600) + "1": "longer than 1000 bytes",
 	} {
-		_, err := Compile(parseRules(t, "route-run = log:${math["+expression+"]}"), Core(), discardLogger)
+		_, err := Compile(parseRules(t, "route-run = log:${math["+expression+"]}"), Builtins(), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:1: route-run: math[") {
 			t.Errorf("math[%.20s] = %v, want app.ini:1: ...%s", expression, err, want)
 		}
@@ -76,9 +76,9 @@ func FuzzMath(f *testing.F) {
 	f.Fuzz(func(t *testing.T, expression, value string) {
 		r := newTestRequest("/")
 		r.AddVar("A", value)
-		s := &Scope{registry: new(Core())}
+		s := &RuleScope{registry: new(Builtins())}
 		got := mathVar(expression, s)(r)
-		if len(s.errs) == 0 && got != fmt.Sprint(Number(got)) {
+		if len(s.errs) == 0 && got != fmt.Sprint(ParseLeadingInt(got)) {
 			t.Errorf("math[%s] = %q, want an integer", expression, got)
 		}
 	})

@@ -81,7 +81,7 @@ func (m *Metric) Change(op MetricOp, n int64) {
 }
 
 // MaxMetricNameLen is the maximum length of a cluster-wide metric's name, in bytes.
-const LongestMetric = 255
+const MaxMetricNameLen = 255
 
 // MetricSpec defines a metric, as in the option "metric = name=hits,initial_value=10".
 type MetricSpec struct {
@@ -122,10 +122,10 @@ func (t *Metrics) Metric(name string) (*Metric, bool) {
 func (t *Metrics) Names() []string { return t.names }
 
 // MetricRegistry returns the metric actions and the ${metric[name]} variable of uWSGI's router_metrics plugin.
-func MetricMenu(store MetricStore) Menu {
+func MetricRegistry(store MetricStore) Registry {
 	m := metricBuilders{store}
-	return Menu{
-		Actions: map[string]Builder{
+	return Registry{
+		Actions: map[string]ActionBuilder{
 			"metricinc": m.change(MetricInc),
 			"metricdec": m.change(MetricDec),
 			"metricmul": m.change(MetricMul),
@@ -151,20 +151,20 @@ func (m metricBuilders) find(name string) (*Metric, error) {
 }
 
 // change builds metricinc:NAME[,AMOUNT] and the other metric actions. The amount defaults to 1.
-func (m metricBuilders) change(op MetricOp) Builder {
-	return func(args string, s *Scope) (Action, error) {
+func (m metricBuilders) change(op MetricOp) ActionBuilder {
+	return func(args string, s *RuleScope) (Action, error) {
 		name, amount, err := nameAndAmount(args, "a metric")
 		if err != nil {
 			return nil, err
 		}
-		nameText, by := s.Text(name), s.Text(amount)
+		nameText, by := s.ParseTemplate(name), s.ParseTemplate(amount)
 		if constant, ok := nameText.Constant(); ok {
 			found, err := m.find(constant)
 			if err != nil {
 				return nil, err
 			}
 			return func(r *Request) Verdict {
-				found.Change(op, Number(by.Expand(r)))
+				found.Change(op, ParseLeadingInt(by.Expand(r)))
 				return Next
 			}, nil
 		}
@@ -173,17 +173,17 @@ func (m metricBuilders) change(op MetricOp) Builder {
 			if err != nil {
 				return r.Fail(err)
 			}
-			found.Change(op, Number(by.Expand(r)))
+			found.Change(op, ParseLeadingInt(by.Expand(r)))
 			return Next
 		}, nil
 	}
 }
 
 // value builds ${metric[NAME]}. An undefined metric is 0, as in uWSGI, and produces a notice.
-func (m metricBuilders) value(name string, s *Scope) Var {
+func (m metricBuilders) value(name string, s *RuleScope) VarFunc {
 	found, err := m.find(name)
 	if err != nil {
-		s.Notice("metric[%s]: is always 0: %v", name, err)
+		s.Noticef("metric[%s]: is always 0: %v", name, err)
 		return func(*Request) string { return "0" }
 	}
 	return func(*Request) string { return strconv.FormatInt(found.Value(), 10) }

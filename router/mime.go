@@ -8,11 +8,11 @@ import (
 )
 
 // MIMETypes maps file extensions, without the dot, to content types.
-type Types map[string]string
+type MIMETypes map[string]string
 
 // ForFile returns the content type for a file name, or "" if it is unknown. The extension is the text after the last
 // dot, and is case-sensitive (compare uWSGI's core/mime.c).
-func (t Types) Of(name string) string {
+func (t MIMETypes) ForFile(name string) string {
 	dot := strings.LastIndexByte(name, '.')
 	if dot < 0 {
 		return ""
@@ -22,13 +22,13 @@ func (t Types) Of(name string) string {
 
 // ReadMIMETypes reads a file in the format of /etc/mime.types, in which each line has a content type followed by its
 // extensions.
-func ReadTypes(path string) (Types, error) {
+func ReadMIMETypes(path string) (MIMETypes, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("read content types: %w", err)
 	}
 	defer f.Close()
-	types := Types{}
+	types := MIMETypes{}
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
 		line, _, _ := strings.Cut(lines.Text(), "#")
@@ -45,8 +45,8 @@ func ReadTypes(path string) (Types, error) {
 }
 
 // builtinTypes returns default content types for systems without /etc/mime.types, such as most containers.
-func builtinTypes() Types {
-	return Types{
+func builtinTypes() MIMETypes {
+	return MIMETypes{
 		"avif": "image/avif", "bmp": "image/bmp", "gif": "image/gif", "ico": "image/vnd.microsoft.icon",
 		"jpeg": "image/jpeg", "jpg": "image/jpeg", "png": "image/png", "svg": "image/svg+xml", "webp": "image/webp",
 		"css": "text/css", "csv": "text/csv", "htm": "text/html", "html": "text/html", "md": "text/markdown",

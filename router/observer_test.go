@@ -11,14 +11,14 @@ import (
 // recordingObserver is an Observer that records how each request finished.
 type recordingObserver struct{ ends []string }
 
-func (w *recordingObserver) Begin(r *Request) { r.Place++ }
+func (w *recordingObserver) RequestStarted(r *Request) { r.ObserverSlot++ }
 
-func (w *recordingObserver) End(r *Request) {
-	source := map[Origin]string{ByHandler: "handler", ByRules: "rules", ByFile: "file"}[r.By]
-	if !r.Counted() {
+func (w *recordingObserver) RequestFinished(r *Request) {
+	source := map[ResponseSource]string{SourceHandler: "handler", SourceRules: "rules", SourceFile: "file"}[r.Source]
+	if !r.CountsInStats() {
 		source = "not counted"
 	}
-	if r.Started().After(time.Now()) {
+	if r.StartTime().After(time.Now()) {
 		source = "in the future"
 	}
 	w.ends = append(w.ends, source+" "+http.StatusText(r.Status()))
@@ -26,7 +26,7 @@ func (w *recordingObserver) End(r *Request) {
 
 // The Observer sees the end of every request, including one whose response is aborted.
 func TestObserverSeesEveryRequestFinish(t *testing.T) {
-	registry := Core().With(Menu{Handler: func(r *Request) {
+	registry := Builtins().With(Registry{Handler: func(r *Request) {
 		switch path, _ := r.Var("PATH_INFO"); path {
 		case "/cut":
 			r.WriteString("half")
@@ -38,7 +38,7 @@ func TestObserverSeesEveryRequestFinish(t *testing.T) {
 	}})
 	rt := mustCompile(t, registry, "route = ^/rule return:200", "route = ^/probe donotcount:", "route = ^/probe return:200")
 	w := &recordingObserver{}
-	rt.Watch(w)
+	rt.SetObserver(w)
 	for _, path := range []string{"/rule", "/handler", "/probe", "/panic", "/cut"} {
 		func() {
 			defer func() { _ = recover() }() // /cut panics with http.ErrAbortHandler
@@ -56,18 +56,18 @@ func TestObserverSeesEveryRequestFinish(t *testing.T) {
 
 // ObserverSlot keeps its value when a Request is reused.
 func TestObserverSlotSurvivesReset(t *testing.T) {
-	r := &Request{Place: 7}
-	r.begin(mustCompile(t, Core()), httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
-	r.Uncount()
+	r := &Request{ObserverSlot: 7}
+	r.begin(mustCompile(t, Builtins()), httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
+	r.ExcludeFromStats()
 	r.reset()
-	if r.Place != 7 || !r.Counted() || r.By != ByHandler {
-		t.Errorf("after reset: slot %d, counted %t", r.Place, r.Counted())
+	if r.ObserverSlot != 7 || !r.CountsInStats() || r.Source != SourceHandler {
+		t.Errorf("after reset: slot %d, counted %t", r.ObserverSlot, r.CountsInStats())
 	}
 }
 
 func TestHealthActionReportsReadiness(t *testing.T) {
 	ready := true
-	registry := Core().With(Menu{Actions: map[string]Builder{"health": Health(func() bool { return ready })}})
+	registry := Builtins().With(Registry{Actions: map[string]ActionBuilder{"health": HealthAction(func() bool { return ready })}})
 	rt := mustCompile(t, registry, "route-run = health:")
 	if got := get(rt, "/"); got.Code != 200 || got.Body.String() != "OK" {
 		t.Errorf("ready: got %d %q, want 200 OK", got.Code, got.Body)

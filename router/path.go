@@ -13,7 +13,7 @@ import (
 // percent-encoded. Rule tests also ignore path parameters, as in /a;v=1/b, which some servers strip. Requests with a
 // ".." segment are rejected with 400, because servers resolve it differently and clients normally resolve it before
 // sending.
-func (s *Scope) OnePath() { s.canonicalPaths = true }
+func (s *RuleScope) RequireCanonicalPaths() { s.canonicalPaths = true }
 
 // pathInfo returns the normalized PATH_INFO for the raw path of a request line.
 func (rt *Router) pathInfo(raw string) string { return rt.normalizePath(pathInfo(raw, rt.keepSlashes)) }

@@ -16,12 +16,12 @@ type publishedValue struct {
 
 // Publish attaches a value to this rule, so that other code can inspect the rule without running it. Earlier rules of
 // the same chain find it with PublishedAfter, and other callers with [Router.Published]. A rule has at most one value.
-func (s *Scope) Offer(value any) { s.published = value }
+func (s *RuleScope) Publish(value any) { s.published = value }
 
 // PublishedAfter returns a function that iterates over the values published by later rules of the same chain whose
 // tests the request currently passes. Jumps are not followed. Call PublishedAfter at compile time, and the returned
 // function only while handling a request.
-func (s *Scope) Ahead() func(*Request) iter.Seq[any] {
+func (s *RuleScope) PublishedAfter() func(*Request) iter.Seq[any] {
 	c, index := s.chain, s.index
 	return func(r *Request) iter.Seq[any] {
 		return func(yield func(any) bool) {
@@ -37,7 +37,7 @@ func (s *Scope) Ahead() func(*Request) iter.Seq[any] {
 // Published iterates over the values published by the rules of the route chain, in order, each with its rule's
 // file:line. If req is not nil, it yields only the rules whose test req passes. No actions run, so rewrites and jumps
 // by earlier rules are not taken into account.
-func (rt *Router) Offered(req *http.Request) iter.Seq2[string, any] {
+func (rt *Router) Published(req *http.Request) iter.Seq2[string, any] {
 	return func(yield func(where string, what any) bool) {
 		r := new(Request)
 		if req != nil {
@@ -75,7 +75,7 @@ func passesTest(test Condition, want bool) func(*Request) bool {
 // StripHeaders makes the router remove the given headers from every request before any rule or handler runs, even if
 // this rule does not match. Names are compared case-insensitively, and "_" equals "-". Rules can still set the
 // corresponding variables, such as HTTP_REMOTE_USER.
-func (s *Scope) Unsee(headers ...string) {
+func (s *RuleScope) StripHeaders(headers ...string) {
 	s.strippedHeaders = append(s.strippedHeaders, headers...)
 }
 

@@ -11,14 +11,14 @@ import (
 // A rule sees the values published by later rules that match the request, and keeps its own capture groups.
 func TestPublishedAfterYieldsLaterMatchingRules(t *testing.T) {
 	var ahead func(*Request) iter.Seq[any]
-	registry := Core().With(Menu{Actions: map[string]Builder{
-		"offer": func(args string, s *Scope) (Action, error) {
-			s.Offer(args)
+	registry := Builtins().With(Registry{Actions: map[string]ActionBuilder{
+		"offer": func(args string, s *RuleScope) (Action, error) {
+			s.Publish(args)
 			return func(*Request) Verdict { return Next }, nil
 		},
-		"look": func(args string, s *Scope) (Action, error) {
-			ahead = s.Ahead()
-			group := s.Text(args)
+		"look": func(args string, s *RuleScope) (Action, error) {
+			ahead = s.PublishedAfter()
+			group := s.ParseTemplate(args)
 			return func(r *Request) Verdict {
 				var found []any
 				for what := range ahead(r) {
@@ -37,19 +37,19 @@ func TestPublishedAfterYieldsLaterMatchingRules(t *testing.T) {
 			}, nil
 		},
 	}})
-	rule := func(kind Kind, test, action string) Rule {
-		return Rule{Table: "route", Kind: kind, Test: test, Action: action, Where: "app.ini:1"}
+	rule := func(kind RuleKind, test, action string) Rule {
+		return Rule{Chain: "route", Kind: kind, Test: test, Action: action, Where: "app.ini:1"}
 	}
 	s, err := Compile([]Rule{
-		rule(Run, "", "offer:before"),
-		rule(Match, "^/p(.*)", "look:$1"),
-		rule(Run, "", "offer:run"),
-		rule(Match, "^/(p)ath", "offer:match"),
-		rule(Match, "^/other", "offer:no match"),
-		rule(If, "equal:${PATH_INFO};/path", "offer:if"),
-		rule(IfNot, "equal:${PATH_INFO};/path", "offer:if-not"),
-		rule(Run, "", "offer:last"),
-		rule(Run, "", "return:200"),
+		rule(KindRun, "", "offer:before"),
+		rule(KindMatch, "^/p(.*)", "look:$1"),
+		rule(KindRun, "", "offer:run"),
+		rule(KindMatch, "^/(p)ath", "offer:match"),
+		rule(KindMatch, "^/other", "offer:no match"),
+		rule(KindIf, "equal:${PATH_INFO};/path", "offer:if"),
+		rule(KindIfNot, "equal:${PATH_INFO};/path", "offer:if-not"),
+		rule(KindRun, "", "offer:last"),
+		rule(KindRun, "", "return:200"),
 	}, registry, discardLogger)
 	if err != nil {
 		t.Fatal(err)
@@ -61,16 +61,16 @@ func TestPublishedAfterYieldsLaterMatchingRules(t *testing.T) {
 }
 
 func TestStripHeadersRemovesAllSpellings(t *testing.T) {
-	hide := func(_ string, s *Scope) (Action, error) {
-		s.Unsee("Remote-User")
+	hide := func(_ string, s *RuleScope) (Action, error) {
+		s.StripHeaders("Remote-User")
 		return func(*Request) Verdict { return Next }, nil
 	}
 	s, err := Compile([]Rule{
-		{Table: "route", Kind: If, Test: "startswith:${PATH_INFO};/never", Action: "hide:", Where: "app.ini:1"},
-		{Table: "route", Kind: Run, Action: "addvar:HTTP_REMOTE_USER=[${HTTP_REMOTE_USER}]", Where: "app.ini:2"},
-		{Table: "route", Kind: Run, Action: "send:${HTTP_REMOTE_USER}", Where: "app.ini:3"},
-		{Table: "route", Kind: Run, Action: "break:", Where: "app.ini:4"},
-	}, Core().With(Menu{Actions: map[string]Builder{"hide": hide}}), discardLogger)
+		{Chain: "route", Kind: KindIf, Test: "startswith:${PATH_INFO};/never", Action: "hide:", Where: "app.ini:1"},
+		{Chain: "route", Kind: KindRun, Action: "addvar:HTTP_REMOTE_USER=[${HTTP_REMOTE_USER}]", Where: "app.ini:2"},
+		{Chain: "route", Kind: KindRun, Action: "send:${HTTP_REMOTE_USER}", Where: "app.ini:3"},
+		{Chain: "route", Kind: KindRun, Action: "break:", Where: "app.ini:4"},
+	}, Builtins().With(Registry{Actions: map[string]ActionBuilder{"hide": hide}}), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,19 +85,19 @@ func TestStripHeadersRemovesAllSpellings(t *testing.T) {
 
 // Router.Published yields the values of the route rules whose test a request passes.
 func TestPublishedYieldsMatchingRules(t *testing.T) {
-	registry := Core().With(Menu{Actions: map[string]Builder{"offer": func(args string, s *Scope) (Action, error) {
-		s.Offer(args)
+	registry := Builtins().With(Registry{Actions: map[string]ActionBuilder{"offer": func(args string, s *RuleScope) (Action, error) {
+		s.Publish(args)
 		return func(*Request) Verdict { t.Error("an action ran"); return Next }, nil
 	}}})
-	rule := func(table, where string, kind Kind, test, action string) Rule {
-		return Rule{Table: table, Kind: kind, Test: test, Action: action, Where: where}
+	rule := func(table, where string, kind RuleKind, test, action string) Rule {
+		return Rule{Chain: table, Kind: kind, Test: test, Action: action, Where: where}
 	}
 	s, err := Compile([]Rule{
-		rule("route", "a:1", Match, "^/private", "offer:first"),
-		rule("error-route", "a:2", Run, "", "offer:other table"),
-		rule("route", "a:3", Run, "", "return:200"),
-		rule("route", "a:4", If, "equal:${HTTP_HOST};www", "offer:second"),
-		rule("route", "a:5", Match, "^/other", "offer:third"),
+		rule("route", "a:1", KindMatch, "^/private", "offer:first"),
+		rule("error-route", "a:2", KindRun, "", "offer:other table"),
+		rule("route", "a:3", KindRun, "", "return:200"),
+		rule("route", "a:4", KindIf, "equal:${HTTP_HOST};www", "offer:second"),
+		rule("route", "a:5", KindMatch, "^/other", "offer:third"),
 	}, registry, discardLogger)
 	if err != nil {
 		t.Fatal(err)
@@ -110,14 +110,14 @@ func TestPublishedYieldsMatchingRules(t *testing.T) {
 			req = httptest.NewRequest("GET", url, nil)
 		}
 		got := ""
-		for where, what := range s.Offered(req) {
+		for where, what := range s.Published(req) {
 			got += where + " " + what.(string) + " "
 		}
 		if got != want {
 			t.Errorf("Published(%q) = %q, want %q", url, got, want)
 		}
 	}
-	for range s.Offered(nil) {
+	for range s.Published(nil) {
 		break // the iterator must support early exit
 	}
 }

@@ -8,7 +8,7 @@ import (
 
 // CompileRegexp compiles a regular expression in the PCRE syntax that rules use, and returns a match function that is
 // safe for concurrent use. A match that times out returns false. The error quotes source.
-func Expression(source string) (matches func(text string) bool, err error) {
+func CompileRegexp(source string) (matches func(text string) bool, err error) {
 	x, err := pcre.Compile(source)
 	if err != nil {
 		return nil, fmt.Errorf("regular expression %q: %w", source, err)
@@ -20,7 +20,7 @@ func Expression(source string) (matches func(text string) bool, err error) {
 }
 
 // CompileMatcher is like CompileRegexp, but its error does not quote source.
-func Matcher(source string) (func(text string) bool, error) {
+func CompileMatcher(source string) (func(text string) bool, error) {
 	x, err := pcre.Compile(source)
 	if err != nil {
 		return nil, err

@@ -12,46 +12,46 @@ type Condition func(*Request) (bool, error)
 
 // A VarFunc computes the value of a ${name[arg]} variable for a request. It is called concurrently for different
 // requests.
-type Var func(*Request) string
+type VarFunc func(*Request) string
 
 // An ActionBuilder compiles one use of an action, written "name:args" in a rule. It is called once per rule with the
 // text after the colon. An error is reported as a configuration error with the rule's file and line.
-type Builder func(args string, s *Scope) (Action, error)
+type ActionBuilder func(args string, s *RuleScope) (Action, error)
 
 // A ConditionBuilder compiles one use of a condition, written "name:args" in a route-if or route-if-not rule. It is
 // called like an [ActionBuilder].
-type ConditionBuilder func(args string, s *Scope) (Condition, error)
+type ConditionBuilder func(args string, s *RuleScope) (Condition, error)
 
 // A VarBuilder compiles one use of a variable, written ${name[arg]}. It reports an invalid arg with
 // [RuleScope.AddError].
-type VarBuilder func(arg string, s *Scope) Var
+type VarBuilder func(arg string, s *RuleScope) VarFunc
 
 // A Registry holds the actions, conditions and variables that rules can use, by name, and the handler for requests that
 // no rule responds to. The zero value is an empty registry.
-type Menu struct {
-	Actions    map[string]Builder
+type Registry struct {
+	Actions    map[string]ActionBuilder
 	Conditions map[string]ConditionBuilder
 	Vars       map[string]VarBuilder // used as ${name[arg]}
-	Types      Types                 // content types by file extension
+	MIMETypes  MIMETypes             // content types by file extension
 	Handler    func(*Request)        // serves requests that pass the route chain; nil means NotFound
 
-	Troubled func(*Request, Trouble) // if not nil, called once for each request that fails with a server-side error
+	OnError func(*Request, RequestError) // if not nil, called once for each request that fails with a server-side error
 
 	Modifier1, Modifier2 uint8 // default uWSGI modifiers, for requests whose rules set none
 }
 
 // With returns a new Registry with the entries of both registries. If both define a name, or both set Handler or
 // OnError, the argument takes precedence. The default modifiers come from the registry that provides Handler.
-func (reg Menu) With(other Menu) Menu {
+func (reg Registry) With(other Registry) Registry {
 	reg.Actions = merged(reg.Actions, other.Actions)
 	reg.Conditions = merged(reg.Conditions, other.Conditions)
 	reg.Vars = merged(reg.Vars, other.Vars)
-	reg.Types = merged(reg.Types, other.Types)
+	reg.MIMETypes = merged(reg.MIMETypes, other.MIMETypes)
 	if other.Handler != nil {
 		reg.Handler, reg.Modifier1, reg.Modifier2 = other.Handler, other.Modifier1, other.Modifier2
 	}
-	if other.Troubled != nil {
-		reg.Troubled = other.Troubled
+	if other.OnError != nil {
+		reg.OnError = other.OnError
 	}
 	return reg
 }
@@ -65,9 +65,9 @@ func merged[M ~map[string]V, V any](a, b M) M {
 
 // Builtins returns a new Registry with the actions, conditions and variables that depend on no other component: those
 // of uWSGI's core and of its redirect and rewrite plugins.
-func Core() Menu {
-	return Menu{
-		Actions: map[string]Builder{
+func Builtins() Registry {
+	return Registry{
+		Actions: map[string]ActionBuilder{
 			"last":              verdictAction(Continue),
 			"continue":          verdictAction(Continue),
 			"break":             breakAction,
@@ -185,8 +185,8 @@ func Core() Menu {
 			"xattr":    xattrVar,
 			"xattr2":   xattrVar2,
 		},
-		Types: builtinTypes(),
-	}.With(MetricMenu(NewMetrics(nil, nil)))
+		MIMETypes: builtinTypes(),
+	}.With(MetricRegistry(NewMetrics(nil, nil)))
 }
 
 const noInterpreter = "not supported, because cohort has no embedded interpreter; run the code as a separate process (attach-daemon) and use http:, or use cgi:"

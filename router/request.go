@@ -25,8 +25,8 @@ type Request struct {
 	// 0 is the default handler.
 	Modifier1, Modifier2 uint8
 
-	By    Origin // what produced the response
-	Place int    // reserved for the Observer; keeps its value when the Request is reused
+	Source       ResponseSource // what produced the response
+	ObserverSlot int            // reserved for the Observer; keeps its value when the Request is reused
 
 	router    *Router
 	started   time.Time
@@ -44,7 +44,7 @@ type Request struct {
 	cookies   string // internal cookies removed from the Cookie header
 	dir       string // set by chdir:
 	timeout   requestTimeout
-	lastError Trouble // most recent error
+	lastError RequestError // most recent error
 
 	uncounted bool // set by donotcount:
 
@@ -66,8 +66,8 @@ func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
 	delete(req.Header, "Proxy") // httpoxy: CGI libraries would use HTTP_PROXY as their outgoing proxy (CVE-2016-5385)
 	r.cookies = rt.extractInternalCookies(req.Header)
 	server, ok := w.(varsProvider)
-	if ok && server.Told() != nil {
-		r.applyForwardedVars(server.Told())
+	if ok && server.ForwardedVars() != nil {
+		r.applyForwardedVars(server.ForwardedVars())
 	} else {
 		for _, v := range rt.vars {
 			r.AddVar(v[0], v[1])
@@ -76,7 +76,7 @@ func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
 	r.responseState.begin(w)
 	r.added = append(r.added, rt.added...)
 	r.dropped = append(r.dropped, rt.dropped...)
-	r.Bound(rt.harakiri, "harakiri")
+	r.LimitTimeout(rt.harakiri, "harakiri")
 }
 
 // reset clears r for reuse. It keeps the allocated buffers, unless they have grown large.
@@ -95,12 +95,12 @@ func (r *Request) reset() {
 		runes = nil
 	}
 	response := r.responseState.recycled()
-	*r = Request{Place: r.Place, vars: vars[:0], logVars: logVars[:0], scratch: scratch[:0], runes: runes[:0], responseState: response}
+	*r = Request{ObserverSlot: r.ObserverSlot, vars: vars[:0], logVars: logVars[:0], scratch: scratch[:0], runes: runes[:0], responseState: response}
 }
 
 // ResolvePath resolves a relative file name against the directory set by chdir:. It returns name unchanged if name is
 // absolute or no directory is set.
-func (r *Request) Path(name string) string {
+func (r *Request) ResolvePath(name string) string {
 	if r.dir == "" || filepath.IsAbs(name) {
 		return name
 	}
@@ -120,7 +120,7 @@ func (r *Request) Var(name string) (value string, ok bool) {
 }
 
 // HasAddedVar reports whether the variable was set with AddVar rather than derived from the HTTP request.
-func (r *Request) Added(name string) bool {
+func (r *Request) HasAddedVar(name string) bool {
 	return slices.ContainsFunc(r.vars, func(v variable) bool { return v.name == name })
 }
 
@@ -314,12 +314,12 @@ func splitHostPort(addr string) (host, port string) {
 
 // SetValue stores a value under key for later rules of the same request. As with [context.WithValue], key must be
 // comparable and should have an unexported type to avoid collisions.
-func (r *Request) Remember(key, value any) {
+func (r *Request) SetValue(key, value any) {
 	r.values = append(r.values, keyValue{key, value})
 }
 
 // Value returns the value most recently stored under key with SetValue, or nil.
-func (r *Request) Remembered(key any) any {
+func (r *Request) Value(key any) any {
 	for i := len(r.values) - 1; i >= 0; i-- {
 		if r.values[i].key == key {
 			return r.values[i].value
@@ -331,4 +331,4 @@ func (r *Request) Remembered(key any) any {
 type keyValue struct{ key, value any }
 
 // Logger returns the router's logger, for use by actions.
-func (r *Request) Log() *slog.Logger { return r.router.log }
+func (r *Request) Logger() *slog.Logger { return r.router.log }

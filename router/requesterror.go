@@ -9,12 +9,12 @@ import (
 
 // RequestError describes a request that failed with a server-side error: a 5xx status or an aborted response. It is
 // passed to [Registry.OnError].
-type Trouble struct {
-	Err   error           // the cause; nil if unknown, as when an upstream responded with a 5xx status
-	Panic bool            // a rule or handler panicked
-	Late  bool            // the request timed out
-	Stack []runtime.Frame // stack of the panic, innermost frame first
-	Where string          // file:line of the rule that failed, if any
+type RequestError struct {
+	Err      error           // the cause; nil if unknown, as when an upstream responded with a 5xx status
+	Panic    bool            // a rule or handler panicked
+	TimedOut bool            // the request timed out
+	Stack    []runtime.Frame // stack of the panic, innermost frame first
+	Where    string          // file:line of the rule that failed, if any
 }
 
 // reportError calls the OnError callback if the request failed with a server-side error. aborted means that the
@@ -24,14 +24,14 @@ func (rt *Router) reportError(r *Request, aborted bool) {
 	if rt.onError == nil || r.Status() < http.StatusInternalServerError && !aborted {
 		return
 	}
-	if !failure.Panic && !failure.Late && r.Context().Err() != nil {
+	if !failure.Panic && !failure.TimedOut && r.Context().Err() != nil {
 		return // the failure was caused by the client disconnecting
 	}
 	rt.onError(r, failure)
 }
 
 // DefaultBacktraceDepth is the default number of stack frames recorded for a panic, as in uWSGI.
-const DefaultBacktrace = 64
+const DefaultBacktraceDepth = 64
 
 // backtrace returns up to depth stack frames of the panic that the caller has just recovered.
 func backtrace(depth int) (stack []runtime.Frame) {

@@ -21,19 +21,19 @@ func TestOnErrorReportsServerSideFailures(t *testing.T) {
 	}{
 		"success":              {func(r *Request) { r.WriteHeader(200) }, ""},
 		"not found":            {NotFound, ""},
-		"refused":              {func(r *Request) { r.Fail(&Error{Status: 403, Err: broken}) }, ""},
+		"refused":              {func(r *Request) { r.Fail(&StatusError{Status: 403, Err: broken}) }, ""},
 		"failed":               {func(r *Request) { r.Fail(broken) }, "500 broken"},
-		"upstream unreachable": {func(r *Request) { r.Abort(&Error{Status: 502, Err: broken}) }, "502 broken"},
+		"upstream unreachable": {func(r *Request) { r.Abort(&StatusError{Status: 502, Err: broken}) }, "502 broken"},
 		"upstream 5xx":         {func(r *Request) { r.WriteHeader(503) }, "503 <nil>"},
 		"timeout":              {func(r *Request) { time.Sleep(time.Minute); r.Fail(context.DeadlineExceeded) }, "504 late context deadline exceeded"},
 		"panic":                {func(*Request) { panic("oh") }, "500 panic panic: oh"},
 		"truncated response":   {func(r *Request) { r.WriteString("half"); r.Flush(); r.Abort(broken) }, "200 broken"},
 		"panic mid-response":   {func(r *Request) { r.WriteString("half"); r.Flush(); panic("oh") }, "200 panic panic: oh"},
-		"client disconnected":  {func(r *Request) { r.Remembered(disconnectKey{}).(func())(); r.Fail(r.Context().Err()) }, ""},
+		"client disconnected":  {func(r *Request) { r.Value(disconnectKey{}).(func())(); r.Fail(r.Context().Err()) }, ""},
 		"client disconnected mid-response": {func(r *Request) {
 			r.WriteString("half")
 			r.Flush()
-			r.Remembered(disconnectKey{}).(func())()
+			r.Value(disconnectKey{}).(func())()
 			r.Abort(broken)
 		}, ""},
 	} {
@@ -42,14 +42,14 @@ func TestOnErrorReportsServerSideFailures(t *testing.T) {
 				ctx, gone := context.WithCancel(t.Context())
 				defer gone()
 				var reported []string
-				registry := Core()
+				registry := Builtins()
 				registry.Handler = func(r *Request) {
-					r.Remember(disconnectKey{}, func() { gone() })
+					r.SetValue(disconnectKey{}, func() { gone() })
 					tt.handler(r)
 				}
-				registry.Troubled = func(r *Request, w Trouble) {
+				registry.OnError = func(r *Request, w RequestError) {
 					what := ""
-					if w.Late {
+					if w.TimedOut {
 						what = "late "
 					}
 					if w.Panic {
@@ -81,11 +81,11 @@ type disconnectKey struct{}
 
 func TestBacktraceDepth(t *testing.T) {
 	for depth, want := range map[int]int{0: 0, 2: 2} {
-		registry := Core()
+		registry := Builtins()
 		registry.Handler = func(*Request) { panic("oh") }
 		got := -1
-		registry.Troubled = func(_ *Request, w Trouble) { got = len(w.Stack) }
-		rt, err := New(nil, Config{Backtrace: depth}, registry, discardLogger)
+		registry.OnError = func(_ *Request, w RequestError) { got = len(w.Stack) }
+		rt, err := New(nil, Config{BacktraceDepth: depth}, registry, discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}

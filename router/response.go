@@ -52,14 +52,14 @@ func (s *responseState) recycled() responseState {
 
 // StatusError is an error with an HTTP status. Pass it to [Request.Fail] to choose the status that the client receives.
 // Err is logged but never sent to the client, and must not be nil.
-type Error struct {
+type StatusError struct {
 	Status     int
 	RetryAfter time.Duration // sent as Retry-After, rounded up to whole seconds; 0 omits the header
 	Err        error
 }
 
-func (e *Error) Error() string { return e.Err.Error() }
-func (e *Error) Unwrap() error { return e.Err }
+func (e *StatusError) Error() string { return e.Err.Error() }
+func (e *StatusError) Unwrap() error { return e.Err }
 
 // Fail logs err, replaces the response with an error response and returns Break, so an action can end with "return
 // r.Fail(err)". The client does not see the text of err.
@@ -75,14 +75,14 @@ func (r *Request) Fail(err error) Verdict {
 	}
 	status, wait := statusOf(err)
 	if timedOut {
-		r.Deadline(0) // clear the timeout, so that the error rules can run
+		r.SetTimeout(0) // clear the timeout, so that the error rules can run
 		if status >= http.StatusInternalServerError {
 			status, wait = http.StatusGatewayTimeout, 0
 		}
 	}
 	r.discardFilters() // drop any partial body held by filters
 	r.size, r.wroteHeader = 0, false
-	r.Head(status, "")
+	r.StartResponse(status, "")
 	if wait > 0 {
 		seconds := int64((wait + time.Second - 1) / time.Second)
 		r.Header().Set("Retry-After", strconv.FormatInt(seconds, 10))
@@ -97,7 +97,7 @@ func statusOf(err error) (status int, retryAfter time.Duration) {
 	if errors.As(err, &long) {
 		return http.StatusRequestEntityTooLarge, 0
 	}
-	var e *Error
+	var e *StatusError
 	if errors.As(err, &e) {
 		return e.Status, e.RetryAfter
 	}
@@ -129,18 +129,18 @@ func (r *Request) Status() int {
 }
 
 // BytesWritten returns the number of response body bytes written to the client so far.
-func (r *Request) Size() int64 { return r.size }
+func (r *Request) BytesWritten() int64 { return r.size }
 
 // HeadersSent reports whether the response headers have been sent and can no longer be changed.
-func (r *Request) Sent() bool { return r.headersSent }
+func (r *Request) HeadersSent() bool { return r.headersSent }
 
 // BodyStarted reports whether writing of the response body has started, or output is being discarded. In both cases it
 // is too late for a handler to respond.
-func (r *Request) Begun() bool { return r.ranResponseRules || r.discardOutput }
+func (r *Request) BodyStarted() bool { return r.ranResponseRules || r.discardOutput }
 
 // OutputDiscarded reports whether writes are being discarded, because a rule replaced the response or the response is
 // complete.
-func (r *Request) Dropped() bool { return r.discardOutput }
+func (r *Request) OutputDiscarded() bool { return r.discardOutput }
 
 // Header returns the response headers, as in [http.ResponseWriter]. The map does not include headers queued with
 // AddHeader.
@@ -154,7 +154,7 @@ func (r *Request) Header() http.Header {
 // StartResponse starts a new response: it clears Header, sets the status and runs the error rules. Nothing is sent yet,
 // so the caller sets its headers afterwards. An empty phrase selects [ReasonPhrase] of status. StartResponse does
 // nothing if the headers were already sent or output is being discarded.
-func (r *Request) Head(status int, phrase string) {
+func (r *Request) StartResponse(status int, phrase string) {
 	if r.headersSent || r.discardOutput {
 		return
 	}
@@ -181,7 +181,7 @@ func (r *Request) WriteHeader(status int) {
 
 func (r *Request) setStatus(status int, phrase string) {
 	if phrase == "" {
-		phrase = Phrase(status)
+		phrase = ReasonPhrase(status)
 	}
 	r.status, r.phrase = status, phrase
 	if r.inErrorRules {
@@ -199,7 +199,7 @@ func (r *Request) runResponseRules() {
 		return
 	}
 	if r.status == 0 && !r.discardOutput {
-		r.status, r.phrase = http.StatusOK, Phrase(http.StatusOK)
+		r.status, r.phrase = http.StatusOK, ReasonPhrase(http.StatusOK)
 	}
 	r.ranResponseRules = true
 	r.collectHeaders()
@@ -222,17 +222,17 @@ func (r *Request) Write(p []byte) (int, error) {
 
 // singleWriter is implemented by ResponseWriters that can send the headers and a body of known length in a single
 // write.
-type singleWriter interface{ Whole(length int) }
+type singleWriter interface{ ExpectFullBody(length int) }
 
 // WriteFullBody writes the entire response body, bypassing the filters as BypassFilters does. The caller must have set
 // all headers, including Content-Length, and must not write anything afterwards.
-func (r *Request) Whole(body []byte) {
-	r.Unfiltered()
+func (r *Request) WriteFullBody(body []byte) {
+	r.BypassFilters()
 	if r.discardOutput {
 		return
 	}
 	if w, ok := r.w.(singleWriter); ok && !r.headersSent && len(body) > httpBufferSize/2 && len(body) <= 4*httpBufferSize && r.hasBody() && r.HTTP.Method != http.MethodHead {
-		w.Whole(len(body))
+		w.ExpectFullBody(len(body))
 	}
 	r.writeToClient(body) // a write error means that the client disconnected
 }
@@ -340,7 +340,7 @@ func (r *Request) Hijack(status int) (net.Conn, *bufio.ReadWriter, error) {
 		return nil, nil, err
 	}
 	r.discardFilters()
-	r.status, r.phrase = status, Phrase(status)
+	r.status, r.phrase = status, ReasonPhrase(status)
 	r.headersSent, r.discardOutput, r.ranResponseRules = true, true, true
 	return conn, buf, nil
 }
@@ -403,10 +403,10 @@ func (r *Request) writePlainText(text string) {
 
 // NotFound is the default handler. It responds with 404 and closes the connection, like uWSGI's notfound plugin.
 func NotFound(r *Request) {
-	if r.Begun() {
+	if r.BodyStarted() {
 		return // a rule has already started the response
 	}
-	r.Head(http.StatusNotFound, "")
+	r.StartResponse(http.StatusNotFound, "")
 	r.Header()["Connection"] = connectionClose
 	r.writeErrorPage(http.StatusNotFound)
 }
@@ -415,7 +415,7 @@ func NotFound(r *Request) {
 // stopped the request without setting a status, the response is 403; uWSGI closes the connection instead.
 func (r *Request) finish() {
 	if r.status == 0 && !r.headersSent {
-		r.Head(http.StatusForbidden, "")
+		r.StartResponse(http.StatusForbidden, "")
 		r.writeErrorPage(http.StatusForbidden)
 	}
 	r.runResponseRules()

@@ -36,7 +36,7 @@ type Router struct {
 	ruleChains
 	headerOptions
 	logFormat            accessLogFormat // log-format; if nil, requests are logged at debug level only
-	logFilter            LogOnly
+	logFilter            LogFilter
 	accessLog            io.Writer // destination of access log lines; if nil, they go to log
 	metrics              *Metrics
 	errorPages           []ErrorPage
@@ -53,9 +53,9 @@ type Router struct {
 	host                 string
 	log                  *slog.Logger
 	notices              []string
-	observer             Watcher                 // may be nil
-	onError              func(*Request, Trouble) // may be nil
-	backtraceDepth       int                     // max stack frames recorded for a panic
+	observer             Observer                     // may be nil
+	onError              func(*Request, RequestError) // may be nil
+	backtraceDepth       int                          // max stack frames recorded for a panic
 
 	requests    sync.Pool // pool of *Request
 	served      atomic.Uint64
@@ -72,15 +72,15 @@ func (rt *Router) Notices() []string { return rt.notices }
 
 // Stats holds a Router's counters since it was created.
 type Stats struct {
-	Requests uint64 // requests that received a complete response
-	Failures uint64 // errors in rules, filters and handlers
-	Overdue  uint64 // subset of Failures in which the request timed out
-	CutShort uint64 // subset of Timeouts in which the response had already started
+	Requests  uint64 // requests that received a complete response
+	Failures  uint64 // errors in rules, filters and handlers
+	Timeouts  uint64 // subset of Failures in which the request timed out
+	Truncated uint64 // subset of Timeouts in which the response had already started
 }
 
 // Stats returns a snapshot of the router's counters.
 func (rt *Router) Stats() Stats {
-	return Stats{Requests: rt.served.Load(), Failures: rt.failures.Load(), Overdue: rt.timeouts.Load(), CutShort: rt.truncated.Load()}
+	return Stats{Requests: rt.served.Load(), Failures: rt.failures.Load(), Timeouts: rt.timeouts.Load(), Truncated: rt.truncated.Load()}
 }
 
 // ServeHTTP runs the route chain, the handler and the final-route chain for one request. If the response fails after
@@ -89,7 +89,7 @@ func (rt *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	r := rt.requests.Get().(*Request)
 	r.begin(rt, w, req)
 	complete := rt.serve(r)
-	if complete && r.Counted() {
+	if complete && r.CountsInStats() {
 		rt.served.Add(1)
 	}
 	rt.logRequest(r)
@@ -104,8 +104,8 @@ func (rt *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 // serve handles r and reports whether the response is complete. The final rules run regardless of the outcome.
 func (rt *Router) serve(r *Request) (complete bool) {
 	if rt.observer != nil {
-		rt.observer.Begin(r)
-		defer rt.observer.End(r)
+		rt.observer.RequestStarted(r)
+		defer rt.observer.RequestFinished(r)
 	}
 	complete = rt.runProtected(r, rt.handle)
 	return rt.runProtected(r, rt.runFinalRules) && complete
@@ -122,12 +122,12 @@ func (rt *Router) runProtected(r *Request, stage func(*Request)) (complete bool)
 func (rt *Router) handle(r *Request) {
 	switch {
 	case rt.invalidTarget(r.HTTP):
-		r.Head(http.StatusBadRequest, "")
-		r.WriteString(Phrase(http.StatusBadRequest)) // a write error means that the client disconnected
+		r.StartResponse(http.StatusBadRequest, "")
+		r.WriteString(ReasonPhrase(http.StatusBadRequest)) // a write error means that the client disconnected
 	case rt.request.run(r) != Break:
 		rt.handler(r)
-	case r.By == ByHandler:
-		r.By = ByRules
+	case r.Source == SourceHandler:
+		r.Source = SourceRules
 	}
 	r.finish()
 }
@@ -136,7 +136,7 @@ func (rt *Router) handle(r *Request) {
 // requests that timed out or whose client disconnected.
 func (rt *Router) runFinalRules(r *Request) {
 	r.discardOutput = true // final rules cannot write to the response
-	r.Deadline(0)
+	r.SetTimeout(0)
 	if len(rt.final.rules) == 0 {
 		return
 	}
@@ -162,7 +162,7 @@ func (rt *Router) recoverPanic(r *Request, complete *bool) {
 		*complete = false
 		return
 	}
-	r.lastError = Trouble{Err: panicError(p), Panic: true, Stack: backtrace(rt.backtraceDepth), Where: r.where}
+	r.lastError = RequestError{Err: panicError(p), Panic: true, Stack: backtrace(rt.backtraceDepth), Where: r.where}
 	rt.log.Error("panic while serving request", "panic", p, "rule", r.where, "stack", stackText(r.lastError.Stack))
 	r.discardFilters()
 	if r.headersSent {
@@ -180,7 +180,7 @@ func (rt *Router) recordFailure(r *Request, err error) {
 	rt.failures.Add(1)
 	timeoutErr := r.timeoutError()
 	if !r.lastError.Panic {
-		r.lastError = Trouble{Err: err, Late: timeoutErr != nil, Where: r.where}
+		r.lastError = RequestError{Err: err, TimedOut: timeoutErr != nil, Where: r.where}
 	}
 	if timeoutErr != nil {
 		rt.timeouts.Add(1)

@@ -20,21 +20,21 @@ var discardLogger = slog.New(slog.NewTextHandler(io.Discard, nil))
 // parseRules converts "option = value" configuration lines to Rules.
 func parseRules(t testing.TB, lines ...string) (all []Rule) {
 	t.Helper()
-	kinds := map[string]Kind{"if": If, "if-not": IfNot, "run": Run, "label": Label, "status": Status}
+	kinds := map[string]RuleKind{"if": KindIf, "if-not": KindIfNot, "run": KindRun, "label": KindLabel, "status": KindStatus}
 	for i, line := range lines {
 		option, value, ok := strings.Cut(line, " = ")
 		if !ok {
 			t.Fatalf("%q is not a rule", line)
 		}
 		end := strings.Index(option, "route") + len("route")
-		rule := Rule{Table: option[:end], Subject: strings.TrimPrefix(option[end:], "-"), Where: fmt.Sprintf("app.ini:%d", i+1)}
+		rule := Rule{Chain: option[:end], Subject: strings.TrimPrefix(option[end:], "-"), Where: fmt.Sprintf("app.ini:%d", i+1)}
 		if kind, ok := kinds[rule.Subject]; ok {
 			rule.Kind, rule.Subject = kind, ""
 		}
 		switch rule.Kind {
-		case Run:
+		case KindRun:
 			rule.Action = value
-		case Label:
+		case KindLabel:
 			rule.Test = value
 		default:
 			rule.Test, rule.Action, _ = strings.Cut(value, " ")
@@ -44,7 +44,7 @@ func parseRules(t testing.TB, lines ...string) (all []Rule) {
 	return all
 }
 
-func mustCompile(t testing.TB, registry Menu, lines ...string) *Router {
+func mustCompile(t testing.TB, registry Registry, lines ...string) *Router {
 	t.Helper()
 	rt, err := Compile(parseRules(t, lines...), registry, discardLogger)
 	if err != nil {
@@ -71,7 +71,7 @@ func TestRuleTestsMergeRepeatedSlashes(t *testing.T) {
 		"route = a/(.*) send:$1,":                            "/b,///a//b",
 		"route-uri = ^/a/b return:403":                       "///a//b",
 	} {
-		rt, err := Compile(parseRules(t, rule, "route-run = send:${PATH_INFO}", "route-run = break:"), Core(), discardLogger)
+		rt, err := Compile(parseRules(t, rule, "route-run = send:${PATH_INFO}", "route-run = break:"), Builtins(), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -86,7 +86,7 @@ func TestRuleTestsMergeRepeatedSlashes(t *testing.T) {
 
 // Ambiguous request targets are rejected, so that rules and handlers cannot see different paths.
 func TestAmbiguousRequestTargetIsRejected(t *testing.T) {
-	rt := mustCompile(t, Core(), "route = ^/private return:403", "route = ^/ send:${PATH_INFO} ${REQUEST_URI}", "route-run = break:")
+	rt := mustCompile(t, Builtins(), "route = ^/private return:403", "route = ^/ send:${PATH_INFO} ${REQUEST_URI}", "route-run = break:")
 	for line, want := range map[string]string{
 		"OPTIONS *":                 "200 / /", // RFC 9112, 3.2.4
 		"GET *":                     "400 Bad Request",
@@ -148,8 +148,8 @@ func TestConditions(t *testing.T) {
 		"lord:blue":                                  true,
 		"lord:red":                                   false,
 	} {
-		registry := Core()
-		registry.Conditions["lord"] = Lord(func(legion string) bool { return legion == "blue" })
+		registry := Builtins()
+		registry.Conditions["lord"] = LordCondition(func(legion string) bool { return legion == "blue" })
 		for option, status := range map[string]int{"route-if": 200, "route-if-not": 201} {
 			rt := mustCompile(t, registry, "route-run = addvar:X=1", option+" = "+condition+" return:200", "route-run = return:201")
 			if !want {
@@ -178,7 +178,7 @@ func TestFileConditions(t *testing.T) {
 		for _, name := range names {
 			lines = append(lines, "route-if = "+name+":"+dir+"${PATH_INFO} addheader:X-Is: "+name)
 		}
-		got := strings.Join(get(mustCompile(t, Core(), lines...), "/"+file).Header().Values("X-Is"), " ")
+		got := strings.Join(get(mustCompile(t, Builtins(), lines...), "/"+file).Header().Values("X-Is"), " ")
 		if got != want {
 			t.Errorf("%s is %q, want %q", file, got, want)
 		}
@@ -223,7 +223,7 @@ func TestCompileRejectsInvalidRules(t *testing.T) {
 		"route-if = ipv6in:${REMOTE_ADDR};::1/129 return:403":             `"::1/129" is not a valid IPv6 network (example: 2001:db8::/32)`,
 		"route-if = ipv6in:${REMOTE_ADDR};10.0.0.0/8 return:403":          "network (example:",
 	} {
-		_, err := Compile(parseRules(t, line), Core(), discardLogger)
+		_, err := Compile(parseRules(t, line), Builtins(), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:1: ") {
 			t.Errorf("Compile(%q) = %v, want app.ini:1: ...%s", line, err, want)
 		}
@@ -232,7 +232,7 @@ func TestCompileRejectsInvalidRules(t *testing.T) {
 
 // An invalid network that comes from a request variable fails the request instead of bypassing the rule.
 func TestInvalidNetworkFromRequestFailsRequest(t *testing.T) {
-	rt := mustCompile(t, Core(), "route-if = ipv4in:10.0.0.1;${qs[net]} return:403", "route-run = return:200")
+	rt := mustCompile(t, Builtins(), "route-if = ipv4in:10.0.0.1;${qs[net]} return:403", "route-run = return:200")
 	for network, want := range map[string]int{"10.0.0.0/8": 403, "10.0.0.1": 403, "11.0.0.0/8": 200, "10.0/8": 500, "": 500} {
 		if got := get(rt, "/?net="+network).Code; got != want {
 			t.Errorf("10.0.0.1 in %q: got %d, want %d", network, got, want)
@@ -241,7 +241,7 @@ func TestInvalidNetworkFromRequestFailsRequest(t *testing.T) {
 }
 
 func TestCompileReportsAllErrors(t *testing.T) {
-	_, err := Compile(parseRules(t, "route = ( return:1", "route-run = last:", "final-route-run = nosuch:", "error-route-run = goto:x"), Core(), discardLogger)
+	_, err := Compile(parseRules(t, "route = ( return:1", "route-run = last:", "final-route-run = nosuch:", "error-route-run = goto:x"), Builtins(), discardLogger)
 	for _, want := range []string{"app.ini:1: route: ", "is not a valid HTTP status", "app.ini:3: final-route-run: ", "app.ini:4: error-route-run: "} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile = %v, want it to say %q", err, want)
@@ -250,21 +250,21 @@ func TestCompileReportsAllErrors(t *testing.T) {
 }
 
 func TestConditionWithoutSemicolonProducesNotice(t *testing.T) {
-	rt := mustCompile(t, Core(), "route-if = regexp:${PATH_INFO} last:")
+	rt := mustCompile(t, Builtins(), "route-if = regexp:${PATH_INFO} last:")
 	if got := fmt.Sprint(rt.Notices()); !strings.Contains(got, "app.ini:1: route-if: regexp:") {
 		t.Errorf("Notices() = %s, want the condition without a semicolon", got)
 	}
 }
 
 func TestGotoRejectsBackwardJump(t *testing.T) {
-	_, err := Compile(parseRules(t, "route-label = top", "route = ^/a goto:top"), Core(), discardLogger)
+	_, err := Compile(parseRules(t, "route-label = top", "route = ^/a goto:top"), Builtins(), discardLogger)
 	if err == nil || !strings.Contains(err.Error(), "is not after this rule") {
 		t.Errorf("Compile = %v, want an error for a backward jump", err)
 	}
 }
 
 func TestHandlerPanicReturns500OrAborts(t *testing.T) {
-	registry := Core()
+	registry := Builtins()
 	registry.Handler = func(*Request) { panic("oh") }
 	if got := get(mustCompile(t, registry), "/"); got.Code != 500 || got.Body.String() != "Internal Server Error" {
 		t.Errorf("response %d %q, want 500", got.Code, got.Body)
@@ -282,8 +282,8 @@ func TestHandlerPanicReturns500OrAborts(t *testing.T) {
 }
 
 func TestFailureLoggingIsRateLimited(t *testing.T) {
-	registry := Core()
-	registry.Actions["fail"] = func(string, *Scope) (Action, error) {
+	registry := Builtins()
+	registry.Actions["fail"] = func(string, *RuleScope) (Action, error) {
 		return func(r *Request) Verdict { return r.Fail(errors.New("no")) }, nil
 	}
 	var log strings.Builder
@@ -306,7 +306,7 @@ func TestFailureLoggingIsRateLimited(t *testing.T) {
 
 // Concurrent requests have separate capture groups and variables.
 func TestConcurrentRequestsHaveSeparateState(t *testing.T) {
-	rt := mustCompile(t, Core(),
+	rt := mustCompile(t, Builtins(),
 		`route = ^/(\w+)/(\w+)$ addvar:V=$1`,
 		`route-if = regexp:${PATH_INFO};/(\w+)$ addheader:X-Last: $1`,
 		`route = ^/(?=(\w+))/?.*?(\w+)$ addheader:X-Look: $1`,
@@ -335,7 +335,7 @@ func TestConcurrentRequestsHaveSeparateState(t *testing.T) {
 
 // A pooled Request carries no state over from the previous request.
 func TestPooledRequestCarriesNoState(t *testing.T) {
-	rt := mustCompile(t, Core(), "route = ^/set addvar:V=old", "route = ^/set addheader:X-Old: 1", "route = ^/set delheader:Content-Type",
+	rt := mustCompile(t, Builtins(), "route = ^/set addvar:V=old", "route = ^/set addheader:X-Old: 1", "route = ^/set delheader:Content-Type",
 		"route = ^/set donotlog:", "route-run = addheader:X-V: [${V}]")
 	get(rt, "/set")
 	got := get(rt, "/").Header()
@@ -346,10 +346,10 @@ func TestPooledRequestCarriesNoState(t *testing.T) {
 
 func ExampleCompile() {
 	rt, err := Compile([]Rule{
-		{Table: "route", Kind: Match, Test: "^/hello/(.*)$", Action: "clearheaders:200 OK", Where: "app.ini:1"},
-		{Table: "route", Kind: Match, Test: "^/hello/(.*)$", Action: "send:Hello $1", Where: "app.ini:2"},
-		{Table: "route", Kind: Match, Test: "^/hello", Action: "break:", Where: "app.ini:3"},
-	}, Core(), discardLogger)
+		{Chain: "route", Kind: KindMatch, Test: "^/hello/(.*)$", Action: "clearheaders:200 OK", Where: "app.ini:1"},
+		{Chain: "route", Kind: KindMatch, Test: "^/hello/(.*)$", Action: "send:Hello $1", Where: "app.ini:2"},
+		{Chain: "route", Kind: KindMatch, Test: "^/hello", Action: "break:", Where: "app.ini:3"},
+	}, Builtins(), discardLogger)
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -360,7 +360,7 @@ func ExampleCompile() {
 
 // A Request works as the ResponseWriter of a net/http handler, and rules see the handler's response.
 func TestRequestWorksAsResponseWriter(t *testing.T) {
-	registry := Core()
+	registry := Builtins()
 	registry.Handler = func(r *Request) {
 		http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("X-Mine", "1")
@@ -380,7 +380,7 @@ func TestRequestWorksAsResponseWriter(t *testing.T) {
 // A response rule can replace the handler's response.
 func TestResponseRuleReplacesResponse(t *testing.T) {
 	for action, want := range map[string]string{"send:instead": "instead", "log:x": ""} {
-		rt := mustCompile(t, Core(), "response-route-run = "+action, "response-route-run = break:", "route-run = clearheaders:200 OK")
+		rt := mustCompile(t, Builtins(), "response-route-run = "+action, "response-route-run = break:", "route-run = clearheaders:200 OK")
 		if got := get(rt, "/"); got.Code != 404 || got.Body.String() != want {
 			t.Errorf("%s: response %d %q, want 404 %q", action, got.Code, got.Body, want)
 		}
@@ -389,7 +389,7 @@ func TestResponseRuleReplacesResponse(t *testing.T) {
 
 func TestRequestLog(t *testing.T) {
 	var log strings.Builder
-	rt, err := Compile(parseRules(t, "route = ^/quiet donotlog:", "route = ^/(.*) logvar:item=$1"), Core(),
+	rt, err := Compile(parseRules(t, "route = ^/quiet donotlog:", "route = ^/(.*) logvar:item=$1"), Builtins(),
 		slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	if err != nil {
 		t.Fatal(err)
@@ -404,8 +404,8 @@ func TestRequestLog(t *testing.T) {
 func TestReadMIMETypes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mime.types")
 	os.WriteFile(path, []byte("# comment\ntext/html html htm # more\ntext/empty\n"), 0o600)
-	types, err := ReadTypes(path)
-	if err != nil || len(types) != 2 || types.Of("x.htm") != "text/html" {
+	types, err := ReadMIMETypes(path)
+	if err != nil || len(types) != 2 || types.ForFile("x.htm") != "text/html" {
 		t.Errorf("ReadTypes = %v, %v", types, err)
 	}
 }
@@ -431,10 +431,10 @@ func TestFinalRulesAlwaysRun(t *testing.T) {
 		"closes":             {func(*Request, func()) { panic(http.ErrAbortHandler) }, true},
 		"client disconnects": {func(_ *Request, disconnect func()) { disconnect() }, false},
 	} {
-		registry, final := Core(), 0
+		registry, final := Builtins(), 0
 		ctx, disconnect := context.WithCancel(t.Context())
 		registry.Handler = func(r *Request) { tt.handler(r, disconnect) }
-		registry.Actions["look"] = func(string, *Scope) (Action, error) {
+		registry.Actions["look"] = func(string, *RuleScope) (Action, error) {
 			return func(r *Request) Verdict {
 				if r.WriteString("more"); r.Context().Err() == nil {
 					final++

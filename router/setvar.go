@@ -9,12 +9,12 @@ import (
 )
 
 // addVar builds addvar:NAME=VALUE. Variables are expanded in the value but not in the name.
-func addVar(args string, s *Scope) (Action, error) {
+func addVar(args string, s *RuleScope) (Action, error) {
 	name, value, ok := strings.Cut(args, "=")
 	if !ok || name == "" {
 		return nil, errors.New("expected NAME=VALUE")
 	}
-	text := s.Text(value)
+	text := s.ParseTemplate(value)
 	return func(r *Request) Verdict {
 		r.AddVar(name, text.Expand(r))
 		return Next
@@ -22,9 +22,9 @@ func addVar(args string, s *Scope) (Action, error) {
 }
 
 // setVar builds an action that sets the named variable to its expanded argument.
-func setVar(name string) Builder {
-	return func(args string, s *Scope) (Action, error) {
-		text := s.Text(args)
+func setVar(name string) ActionBuilder {
+	return func(args string, s *RuleScope) (Action, error) {
+		text := s.ParseTemplate(args)
 		return func(r *Request) Verdict {
 			r.AddVar(name, text.Expand(r))
 			return Next
@@ -34,16 +34,16 @@ func setVar(name string) Builder {
 
 // IdentityHeaders lists the request headers that carry the authenticated user to an upstream. Actions that authenticate
 // clients, by password or certificate, pass them to [RuleScope.StripHeaders] so that clients cannot spoof them.
-var Identities = []string{"Remote-User", "Remote-Groups", "X-Forwarded-User"}
+var IdentityHeaders = []string{"Remote-User", "Remote-Groups", "X-Forwarded-User"}
 
 // setUser builds setuser:, which sets REMOTE_USER to the text before the first colon, so "user:password" and
 // "user:address" both work. If the user comes from the client certificate, IdentityHeaders are stripped, as for
 // password authentication. Otherwise they are kept, because a reverse proxy may have set them.
-func setUser(args string, s *Scope) (Action, error) {
+func setUser(args string, s *RuleScope) (Action, error) {
 	if strings.Contains(args, "${HTTPS_DN}") {
-		s.Unsee(Identities...)
+		s.StripHeaders(IdentityHeaders...)
 	}
-	text := s.Text(args)
+	text := s.ParseTemplate(args)
 	return func(r *Request) Verdict {
 		user, _, _ := strings.Cut(text.Expand(r), ":")
 		r.AddVar("REMOTE_USER", user)
@@ -52,7 +52,7 @@ func setUser(args string, s *Scope) (Action, error) {
 }
 
 // fixPathInfo builds fixpathinfo:, which removes len(SCRIPT_NAME) bytes from the start of PATH_INFO.
-func fixPathInfo(string, *Scope) (Action, error) {
+func fixPathInfo(string, *RuleScope) (Action, error) {
 	return func(r *Request) Verdict {
 		script, _ := r.Var("SCRIPT_NAME")
 		path, _ := r.Var("PATH_INFO")
@@ -65,14 +65,14 @@ func fixPathInfo(string, *Scope) (Action, error) {
 
 // rewrite builds rewrite: and rewrite-last:, which replace PATH_INFO. A query in the new URL is prepended to the
 // existing query.
-func rewrite(then Verdict) Builder {
-	return func(args string, s *Scope) (Action, error) {
-		url := s.Text(args)
+func rewrite(then Verdict) ActionBuilder {
+	return func(args string, s *RuleScope) (Action, error) {
+		url := s.ParseTemplate(args)
 		return func(r *Request) Verdict {
 			path, query, ok := strings.Cut(url.Expand(r), "?")
 			path = r.router.rewrittenPath(path)
 			if r.router.canonicalPaths && isAmbiguousPath(path) { // the path was percent-encoded twice
-				return r.Fail(&Error{Status: http.StatusBadRequest, Err: fmt.Errorf("rewrite: path %q is ambiguous; upstream servers may resolve it differently", path)})
+				return r.Fail(&StatusError{Status: http.StatusBadRequest, Err: fmt.Errorf("rewrite: path %q is ambiguous; upstream servers may resolve it differently", path)})
 			}
 			r.AddVar("PATH_INFO", path)
 			if ok {
@@ -101,15 +101,15 @@ func nameAndAmount(args, of string) (name, amount string, err error) {
 // arithmeticAction builds +:VAR[,N] and the -, * and / actions. They use wrapping 64-bit integers; N defaults to 1, and
 // non-numeric text counts as 0. uWSGI differs: its / multiplies, negative results become huge, and an unset variable
 // ends the request.
-func arithmeticAction(op func(a, b int64) int64) Builder {
-	return func(args string, s *Scope) (Action, error) {
+func arithmeticAction(op func(a, b int64) int64) ActionBuilder {
+	return func(args string, s *RuleScope) (Action, error) {
 		name, amount, err := nameAndAmount(args, "a variable")
 		if err != nil {
 			return nil, err
 		}
-		text, value := s.Text(amount), s.requestVar(name)
+		text, value := s.ParseTemplate(amount), s.requestVar(name)
 		return func(r *Request) Verdict {
-			n := op(Number(value(r)), Number(text.Expand(r)))
+			n := op(ParseLeadingInt(value(r)), ParseLeadingInt(text.Expand(r)))
 			r.AddVar(name, strconv.FormatInt(n, 10))
 			return Next
 		}, nil

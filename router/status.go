@@ -7,7 +7,7 @@ import (
 )
 
 // ReasonPhrase returns the reason phrase that uWSGI sends for an HTTP status, or "Unknown".
-func Phrase(status int) string {
+func ReasonPhrase(status int) string {
 	if p, ok := phrases[status]; ok {
 		return p
 	}
@@ -83,7 +83,7 @@ func ParseStatus(text string) (status int, phrase string, err error) {
 		return 0, "", fmt.Errorf("%q is not a valid HTTP status: expected three digits, 200 or higher", text)
 	}
 	if phrase == "" {
-		phrase = Phrase(status)
+		phrase = ReasonPhrase(status)
 	}
 	return status, phrase, nil
 }

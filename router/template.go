@@ -10,21 +10,21 @@ import (
 //
 // Substituted values are never expanded again: if a client puts ${X} in a path, the result contains those four bytes.
 // uWSGI would substitute the value of X.
-type Text struct {
+type Template struct {
 	segments []templateSegment
 }
 
 // templateSegment is one element of a Template: a literal, a capture group or a variable.
 type templateSegment struct {
 	literal string
-	get     Var
+	get     VarFunc
 	group   int // group number plus one; 0 if the segment is not a group
 }
 
 // ParseTemplate parses src as a Template. Anything that is not a capture group or a variable is literal text, so there
 // are no syntax errors.
-func (s *Scope) Text(src string) Text {
-	var t Text
+func (s *RuleScope) ParseTemplate(src string) Template {
+	var t Template
 	var literal strings.Builder
 	add := func(seg templateSegment) {
 		if literal.Len() > 0 {
@@ -60,7 +60,7 @@ func (s *Scope) Text(src string) Text {
 }
 
 // variable compiles the text between the braces of ${...}.
-func (s *Scope) variable(name string) Var {
+func (s *RuleScope) variable(name string) VarFunc {
 	if word, rest, ok := strings.Cut(name, "["); ok && strings.HasSuffix(rest, "]") {
 		if builder := s.registry.Vars[word]; builder != nil {
 			return builder(strings.TrimSuffix(rest, "]"), s)
@@ -70,7 +70,7 @@ func (s *Scope) variable(name string) Var {
 }
 
 // requestVar returns a VarFunc for the named request variable. An unset variable is empty.
-func (s *Scope) requestVar(name string) Var {
+func (s *RuleScope) requestVar(name string) VarFunc {
 	base := baseVar(name)
 	if s.inCondition && name == "PATH_INFO" {
 		return func(r *Request) string {
@@ -86,7 +86,7 @@ func (s *Scope) requestVar(name string) Var {
 
 // Constant returns the template's text and true if it contains no capture groups or variables. Builders use it to
 // validate arguments at compile time.
-func (t Text) Constant() (text string, ok bool) {
+func (t Template) Constant() (text string, ok bool) {
 	switch {
 	case len(t.segments) == 0:
 		return "", true
@@ -98,7 +98,7 @@ func (t Text) Constant() (text string, ok bool) {
 
 // Expand returns the template's text with the capture groups and variables of r substituted. Unset ones are empty. A
 // template with a single element is expanded without copying.
-func (t Text) Expand(r *Request) string {
+func (t Template) Expand(r *Request) string {
 	start := len(r.scratch)
 	text, borrowed := t.expandBorrowed(r)
 	if borrowed {
@@ -111,7 +111,7 @@ func (t Text) Expand(r *Request) string {
 // expandBorrowed is like Expand, but avoids a copy so that non-matching rules do not allocate. If borrowed is true,
 // text points into the request's scratch buffer and is valid only until the next rule starts, including a rule of
 // another chain that an action triggers.
-func (t Text) expandBorrowed(r *Request) (text string, borrowed bool) {
+func (t Template) expandBorrowed(r *Request) (text string, borrowed bool) {
 	switch len(t.segments) {
 	case 0:
 		return "", false

@@ -21,7 +21,7 @@ func TestTemplateExpand(t *testing.T) {
 	r := newTestRequest("/p/q?a=1&b=x=y&c=&c=2")
 	r.AddVar("V", "value")
 	r.match = regexpMatch{"0abc", []int{0, 4, 1, 2, -1, -1, 2, 4}}
-	s := &Scope{registry: new(Core())}
+	s := &RuleScope{registry: new(Builtins())}
 	for src, want := range map[string]string{
 		"":                       "",
 		"plain":                  "plain",
@@ -52,7 +52,7 @@ func TestTemplateExpand(t *testing.T) {
 		"${HTTP_X}${HTTPS}":      "",
 		"${base64[V]}${lower[V]": "dmFsdWU=${lower[V]",
 	} {
-		if got := s.Text(src).Expand(r); got != want {
+		if got := s.ParseTemplate(src).Expand(r); got != want {
 			t.Errorf("Text(%q) = %q, want %q", src, got, want)
 		}
 	}
@@ -62,7 +62,7 @@ func TestTemplateExpand(t *testing.T) {
 func TestParseTemplateIsLinearOnUnclosedVariables(t *testing.T) {
 	src := strings.Repeat("${", 1<<20)
 	start := time.Now()
-	if got := new(Scope).Text(src).Expand(newTestRequest("/")); got != src {
+	if got := new(RuleScope).ParseTemplate(src).Expand(newTestRequest("/")); got != src {
 		t.Errorf("%d bytes become %d", len(src), len(got))
 	}
 	if took := time.Since(start); took > 10*time.Second {
@@ -75,22 +75,22 @@ func TestParseLeadingInt(t *testing.T) {
 		"": 0, "5": 5, " \t-7x": -7, "+3": 3, "abc": 0, "0x10": 0, "1.9": 1, "- 1": 0,
 		"9223372036854775808": 1<<63 - 1, "-99999999999999999999": -1 << 63,
 	} {
-		if got := Number(text); got != want {
+		if got := ParseLeadingInt(text); got != want {
 			t.Errorf("Number(%q) = %d, want %d", text, got, want)
 		}
 	}
 }
 
 func TestParseArgs(t *testing.T) {
-	s := &Scope{Action: "cacheinc"}
-	keys, err := s.Keys(`key=a\,b,value=x=y,expires=,strange=1,noequals,,key=later`, "key", "value", "expires")
+	s := &RuleScope{Name: "cacheinc"}
+	keys, err := s.ParseArgs(`key=a\,b,value=x=y,expires=,strange=1,noequals,,key=later`, "key", "value", "expires")
 	if err != nil || len(keys) != 3 || keys["key"] != "later" || keys["value"] != "x=y" || len(s.notices) != 2 {
 		t.Errorf("Keys = %q, %v with notices %q", keys, err, s.notices)
 	}
-	if _, err = s.Keys("expire=3", "key", "expires"); err == nil || !strings.Contains(err.Error(), "did you mean expires=?") {
+	if _, err = s.ParseArgs("expire=3", "key", "expires"); err == nil || !strings.Contains(err.Error(), "did you mean expires=?") {
 		t.Errorf("Keys(expire=3) = %v, want expires= to be suggested", err)
 	}
-	if keys, _ = s.Keys(`key=a\,b`, "key"); keys["key"] != "a,b" {
+	if keys, _ = s.ParseArgs(`key=a\,b`, "key"); keys["key"] != "a,b" {
 		t.Errorf("Keys = %q, want a,b", keys)
 	}
 }
@@ -128,7 +128,7 @@ func TestPathInfoWithSlashesKept(t *testing.T) {
 			t.Errorf("pathInfo(%q) = %q, want %q", raw, got, want)
 		}
 	}
-	rt, err := New(parseRules(t, "route = ^/a%2fb$ return:201"), Config{KeepSlashes: true}, Core(), discardLogger)
+	rt, err := New(parseRules(t, "route = ^/a%2fb$ return:201"), Config{KeepEncodedSlashes: true}, Builtins(), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,13 +163,13 @@ func TestSplitHostPort(t *testing.T) {
 }
 
 func TestBuiltinMIMETypes(t *testing.T) {
-	types := Core().Types
+	types := Builtins().MIMETypes
 	for name, want := range map[string]string{"a.html": "text/html", "a.b.PNG": "", "noext": "", "dir.d/x.css": "text/css", "a.html/": ""} {
-		if got := types.Of(name); got != want {
+		if got := types.ForFile(name); got != want {
 			t.Errorf("Of(%q) = %q, want %q", name, got, want)
 		}
 	}
-	if _, err := ReadTypes(t.TempDir() + "/none"); err == nil {
+	if _, err := ReadMIMETypes(t.TempDir() + "/none"); err == nil {
 		t.Error("ReadTypes of a missing file gives no error")
 	}
 }
@@ -179,16 +179,16 @@ func FuzzText(f *testing.F) {
 		f.Add(seed, "/a?b")
 	}
 	f.Fuzz(func(t *testing.T, src, value string) {
-		s := &Scope{registry: &Menu{Vars: Core().Vars}}
+		s := &RuleScope{registry: &Registry{Vars: Builtins().Vars}}
 		r := newTestRequest("/")
 		r.AddVar("V", value)
 		r.match = regexpMatch{value, []int{0, len(value)}}
-		got := s.Text(src).Expand(r)
+		got := s.ParseTemplate(src).Expand(r)
 		if !strings.Contains(src, "$") && got != src {
 			t.Errorf("Text(%q) = %q, want it unchanged", src, got)
 		}
 		// Substituted values are not expanded again.
-		if got := s.Text("<${V}$0>").Expand(r); got != "<"+value+value+">" {
+		if got := s.ParseTemplate("<${V}$0>").Expand(r); got != "<"+value+value+">" {
 			t.Errorf("a value %q became %q", value, got)
 		}
 	})
@@ -228,12 +228,12 @@ func FuzzCompile(f *testing.F) {
 	f.Add("(?i)[[:alpha:]-\\x41]{2,3}+", ">:${N};3", "goto:3")
 	f.Fuzz(func(t *testing.T, pattern, condition, action string) {
 		rt, err := Compile([]Rule{
-			{Table: "route", Kind: Match, Test: pattern, Action: action, Where: "a:1"},
-			{Table: "route", Kind: If, Test: condition, Action: action, Where: "a:2"},
-			{Table: "response-route", Kind: Run, Action: action, Where: "a:3"},
-			{Table: "route", Kind: Run, Action: "last:", Where: "a:4"},
-			{Table: "route", Kind: Label, Test: "x", Where: "a:5"},
-		}, Core(), discardLogger)
+			{Chain: "route", Kind: KindMatch, Test: pattern, Action: action, Where: "a:1"},
+			{Chain: "route", Kind: KindIf, Test: condition, Action: action, Where: "a:2"},
+			{Chain: "response-route", Kind: KindRun, Action: action, Where: "a:3"},
+			{Chain: "route", Kind: KindRun, Action: "last:", Where: "a:4"},
+			{Chain: "route", Kind: KindLabel, Test: "x", Where: "a:5"},
+		}, Builtins(), discardLogger)
 		if err != nil {
 			return
 		}
@@ -258,12 +258,12 @@ func FuzzConditions(f *testing.F) {
 			return
 		}
 		rt, err := Compile([]Rule{
-			{Table: "route", Kind: Run, Action: "addvar:A=" + strings.ReplaceAll(value, "$", "")},
-			{Table: "route", Kind: If, Test: condition, Action: "addheader:X-If: 1"},
-			{Table: "route", Kind: IfNot, Test: condition, Action: "addheader:X-Not: 1"},
-			{Table: "route", Kind: If, Test: condition, Action: "addheader:X-If: 2"},
-			{Table: "route", Kind: Run, Action: "return:200"},
-		}, Core(), discardLogger)
+			{Chain: "route", Kind: KindRun, Action: "addvar:A=" + strings.ReplaceAll(value, "$", "")},
+			{Chain: "route", Kind: KindIf, Test: condition, Action: "addheader:X-If: 1"},
+			{Chain: "route", Kind: KindIfNot, Test: condition, Action: "addheader:X-Not: 1"},
+			{Chain: "route", Kind: KindIf, Test: condition, Action: "addheader:X-If: 2"},
+			{Chain: "route", Kind: KindRun, Action: "return:200"},
+		}, Builtins(), discardLogger)
 		if err != nil {
 			return
 		}

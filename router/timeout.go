@@ -17,11 +17,11 @@ type requestTimeout struct {
 
 // SetTimeout sets the request's context to expire d from now, replacing any earlier timeout; 0 removes the timeout.
 // Code that obtained r.HTTP or its context before the first timeout was set is not affected.
-func (r *Request) Deadline(d time.Duration) { r.setTimeout(d, "harakiri") }
+func (r *Request) SetTimeout(d time.Duration) { r.setTimeout(d, "harakiri") }
 
 // LimitTimeout is like SetTimeout, but only ever shortens the remaining time, and does nothing if d is 0. option names
 // the setting in the log message if the timeout expires.
-func (r *Request) Bound(d time.Duration, option string) {
+func (r *Request) LimitTimeout(d time.Duration, option string) {
 	if d > 0 && (r.timeout.at.IsZero() || time.Until(r.timeout.at) > d) {
 		r.setTimeout(d, option)
 	}

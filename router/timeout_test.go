@@ -14,7 +14,7 @@ import (
 // A request that times out gets a 504, and the error and final rules run with a live context.
 func TestTimeoutReturns504AndRunsLaterRules(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		registry := Core()
+		registry := Builtins()
 		registry.Handler = func(r *Request) {
 			if r.HTTP.URL.Path == "/long" {
 				r.WriteString("half")
@@ -24,7 +24,7 @@ func TestTimeoutReturns504AndRunsLaterRules(t *testing.T) {
 			r.Abort(r.Context().Err())
 		}
 		var late []error
-		registry.Actions["look"] = func(string, *Scope) (Action, error) {
+		registry.Actions["look"] = func(string, *RuleScope) (Action, error) {
 			return func(r *Request) Verdict {
 				late = append(late, r.Context().Err())
 				return Next
@@ -42,14 +42,14 @@ func TestTimeoutReturns504AndRunsLaterRules(t *testing.T) {
 		if len(late) != 2 || late[0] != nil || late[1] != nil {
 			t.Errorf("context errors in later rules = %v, want nil", late)
 		}
-		if !strings.Contains(log.String(), "timeout of 30s exceeded (harakiri)") || !strings.Contains(log.String(), "uri=/slow") || rt.Stats().Overdue != 1 {
+		if !strings.Contains(log.String(), "timeout of 30s exceeded (harakiri)") || !strings.Contains(log.String(), "uri=/slow") || rt.Stats().Timeouts != 1 {
 			t.Errorf("%+v, and the log is %s", rt.Stats(), &log)
 		}
 		func() {
 			defer func() { recover() }() // a truncated response panics with http.ErrAbortHandler
 			get(rt, "/long")
 		}()
-		if got := rt.Stats(); got.Overdue != 2 || got.CutShort != 1 || !strings.Contains(log.String(), "phase=during_response") {
+		if got := rt.Stats(); got.Timeouts != 2 || got.Truncated != 1 || !strings.Contains(log.String(), "phase=during_response") {
 			t.Errorf("%+v after a timeout during the response; the log is %s", got, &log)
 		}
 	})
@@ -58,12 +58,12 @@ func TestTimeoutReturns504AndRunsLaterRules(t *testing.T) {
 // A timeout set by a final rule applies regardless of the request's earlier timeout.
 func TestFinalRuleHasItsOwnTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		registry := Core()
+		registry := Builtins()
 		var took time.Duration
-		registry.Actions["wait"] = func(string, *Scope) (Action, error) {
+		registry.Actions["wait"] = func(string, *RuleScope) (Action, error) {
 			return func(r *Request) Verdict {
 				start := time.Now()
-				r.Deadline(time.Second)
+				r.SetTimeout(time.Second)
 				select {
 				case <-r.Context().Done():
 				case <-time.After(time.Minute):
@@ -88,11 +88,11 @@ func TestLimitTimeoutNeverExtends(t *testing.T) {
 		has, bound, want time.Duration
 	}{"earlier": {10, 5, 5}, "later": {5, 10, 5}, "none before": {0, 5, 5}, "none at all": {5, 0, 5}} {
 		synctest.Test(t, func(t *testing.T) {
-			registry := Core()
+			registry := Builtins()
 			start := time.Now()
 			registry.Handler = func(r *Request) {
-				r.Deadline(tt.has)
-				r.Bound(tt.bound, "x")
+				r.SetTimeout(tt.has)
+				r.LimitTimeout(tt.bound, "x")
 				<-r.Context().Done()
 			}
 			get(mustCompile(t, registry), "/")
@@ -107,7 +107,7 @@ func TestLimitTimeoutNeverExtends(t *testing.T) {
 func TestChangedTimeoutAppliesToRunningHandler(t *testing.T) {
 	for rule, want := range map[string]time.Duration{"harakiri:60": 60 * time.Second, "harakiri:5": 5 * time.Second, "addheader:A: b": 10 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
-			registry := Core()
+			registry := Builtins()
 			registry.Handler = func(r *Request) {
 				work, stop := context.WithCancel(r.Context())
 				defer stop()
@@ -132,7 +132,7 @@ func TestChangedTimeoutAppliesToRunningHandler(t *testing.T) {
 // A client disconnect cancels the context immediately, regardless of the timeout.
 func TestClientDisconnectCancelsBeforeTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		registry := Core()
+		registry := Builtins()
 		ctx, disconnect := context.WithCancel(t.Context())
 		registry.Handler = func(r *Request) {
 			time.AfterFunc(time.Second, disconnect)

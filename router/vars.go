@@ -12,13 +12,13 @@ import (
 )
 
 // cookieVar builds ${cookie[name]}: the value of the first non-empty cookie with that name.
-func cookieVar(name string, s *Scope) Var {
+func cookieVar(name string, s *RuleScope) VarFunc {
 	cookies := s.requestVar("HTTP_COOKIE")
 	return func(r *Request) string { return lookupPair(cookies(r), ';', name) }
 }
 
 // queryVar builds ${qs[name]}: the value of the first non-empty query parameter with that name, not decoded.
-func queryVar(name string, s *Scope) Var {
+func queryVar(name string, s *RuleScope) VarFunc {
 	query := s.requestVar("QUERY_STRING")
 	return func(r *Request) string { return lookupPair(query(r), '&', name) }
 }
@@ -41,12 +41,12 @@ func lookupPair(text string, separator byte, name string) string {
 	return ""
 }
 
-func mimeVar(name string, s *Scope) Var {
-	file, types := s.requestVar(name), s.Types()
-	return func(r *Request) string { return types.Of(file(r)) }
+func mimeVar(name string, s *RuleScope) VarFunc {
+	file, types := s.requestVar(name), s.MIMETypes()
+	return func(r *Request) string { return types.ForFile(file(r)) }
 }
 
-func timeVar(unit string, _ *Scope) Var {
+func timeVar(unit string, _ *RuleScope) VarFunc {
 	return func(*Request) string {
 		switch unit {
 		case "unix":
@@ -59,13 +59,13 @@ func timeVar(unit string, _ *Scope) Var {
 }
 
 // httpTimeVar builds ${httptime[N]}: the time N seconds from now, as an HTTP date.
-func httpTimeVar(seconds string, _ *Scope) Var {
-	shift := time.Duration(Number(seconds)) * time.Second
+func httpTimeVar(seconds string, _ *RuleScope) VarFunc {
+	shift := time.Duration(ParseLeadingInt(seconds)) * time.Second
 	return func(*Request) string { return time.Now().Add(shift).UTC().Format(http.TimeFormat) }
 }
 
 func encodedVar(encode func(string) string) VarBuilder {
-	return func(name string, s *Scope) Var {
+	return func(name string, s *RuleScope) VarFunc {
 		value := s.requestVar(name)
 		return func(r *Request) string { return encode(value(r)) }
 	}
@@ -88,7 +88,7 @@ func mapASCII(text string, from, to byte) string {
 }
 
 // uwsgiVar builds ${uwsgi[name]}. The worker ID is always 1 and the listen queue length is always 0.
-func uwsgiVar(name string, _ *Scope) Var {
+func uwsgiVar(name string, _ *RuleScope) VarFunc {
 	return func(r *Request) string {
 		switch name {
 		case "wid":

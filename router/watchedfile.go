@@ -10,7 +10,7 @@ import (
 
 // WatchedFile caches the parsed contents of a file, such as an access list, and reloads them on the first use after the
 // file changes. It is safe for concurrent use.
-type Watched[T any] struct {
+type WatchedFile[T any] struct {
 	path  string
 	parse func(text []byte) (T, error)
 
@@ -31,13 +31,13 @@ type fileStamp struct {
 
 // WatchFile returns a WatchedFile for path. The file is not read until the first call to Value. parse runs on the
 // goroutine that calls Value; calls are serialized.
-func Watch[T any](path string, parse func(text []byte) (T, error)) *Watched[T] {
-	return &Watched[T]{path: path, parse: parse}
+func WatchFile[T any](path string, parse func(text []byte) (T, error)) *WatchedFile[T] {
+	return &WatchedFile[T]{path: path, parse: parse}
 }
 
 // Value returns the parsed contents of the file, reloading it if it has changed. The error comes from the file system
 // or from parse.
-func (w *Watched[T]) Value() (T, error) {
+func (w *WatchedFile[T]) Value() (T, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now, err := stampOf(w.path)
@@ -53,7 +53,7 @@ func (w *Watched[T]) Value() (T, error) {
 	return w.value, w.err
 }
 
-func (w *Watched[T]) load() (T, error) {
+func (w *WatchedFile[T]) load() (T, error) {
 	text, err := os.ReadFile(w.path)
 	if err != nil {
 		var none T

@@ -12,28 +12,28 @@ const maxXattrSize = 64 << 10
 
 // xattrVar builds ${xattr[VAR:NAME]}: the extended attribute NAME of the file whose path is in VAR. It is empty if the
 // file or attribute is missing.
-func xattrVar(arg string, s *Scope) Var {
+func xattrVar(arg string, s *RuleScope) VarFunc {
 	file, name, ok := xattrPair(arg, s)
 	if !ok {
 		return func(*Request) string { return "" }
 	}
-	return func(r *Request) string { return xattr(r.Path(file(r)), name) }
+	return func(r *Request) string { return xattr(r.ResolvePath(file(r)), name) }
 }
 
 // xattrVar2 builds ${xattr2[VAR:NAMEVAR]}, which takes the attribute name from the variable NAMEVAR.
-func xattrVar2(arg string, s *Scope) Var {
+func xattrVar2(arg string, s *RuleScope) VarFunc {
 	file, nameVar, ok := xattrPair(arg, s)
 	if !ok {
 		return func(*Request) string { return "" }
 	}
 	name := s.requestVar(nameVar)
-	return func(r *Request) string { return xattr(r.Path(file(r)), name(r)) }
+	return func(r *Request) string { return xattr(r.ResolvePath(file(r)), name(r)) }
 }
 
-func xattrPair(arg string, s *Scope) (file Var, name string, ok bool) {
+func xattrPair(arg string, s *RuleScope) (file VarFunc, name string, ok bool) {
 	path, name, ok := strings.Cut(arg, ":")
 	if !ok || path == "" || name == "" {
-		s.Mistake(errors.New("xattr[" + arg + "]: expected VARIABLE:ATTRIBUTE, such as xattr[PATH_TRANSLATED:user.owner]"))
+		s.AddError(errors.New("xattr[" + arg + "]: expected VARIABLE:ATTRIBUTE, such as xattr[PATH_TRANSLATED:user.owner]"))
 		return nil, "", false
 	}
 	return s.requestVar(path), name, true

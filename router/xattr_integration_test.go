@@ -20,13 +20,13 @@ func TestXattr(t *testing.T) {
 	long := strings.Repeat("v", 1000)
 	for name, value := range map[string]string{"user.name": "value\x00!", "user.long": long} {
 		if err := unix.Setxattr(file, name, []byte(value), 0); err != nil {
-			testenv.Missing(t, fmt.Sprintf("the file system of %s does not support extended attributes: %v", file, err))
+			testenv.SkipOrFail(t, fmt.Sprintf("the file system of %s does not support extended attributes: %v", file, err))
 		}
 	}
 	r := newTestRequest("/")
 	r.AddVar("F", file)
 	r.AddVar("KEY", "user.long")
-	s := &Scope{registry: new(Core())}
+	s := &RuleScope{registry: new(Builtins())}
 	for text, want := range map[string]string{
 		"${xattr[F:user.name]}":   "value\x00!",
 		"${xattr2[F:KEY]}":        long,
@@ -36,13 +36,13 @@ func TestXattr(t *testing.T) {
 		"${xattr[F:nonsense]}":    "",
 		"${xattr[F:user.a\x00b]}": "",
 	} {
-		if got := s.Text(text).Expand(r); got != want {
+		if got := s.ParseTemplate(text).Expand(r); got != want {
 			t.Errorf("%s = %q, want %q", text, got, want)
 		}
 	}
 	r.dir = filepath.Dir(file)
 	r.AddVar("F", "f")
-	if got := s.Text("${xattr[F:user.name]}").Expand(r); got != "value\x00!" {
+	if got := s.ParseTemplate("${xattr[F:user.name]}").Expand(r); got != "value\x00!" {
 		t.Errorf("below chdir: the attribute is %q", got)
 	}
 }

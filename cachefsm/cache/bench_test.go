@@ -15,7 +15,7 @@ const million = 1_000_000
 
 func key(i int) string { return fmt.Sprintf("client-%016d", i) } // 23 bytes
 
-func millionKeys(ttl time.Duration) *Table {
+func millionKeys(ttl time.Duration) *StateMachine {
 	table := newTable(Spec{Name: "limits", Items: 2 * million})
 	for i := range million {
 		at := start + time.Duration(i)*10*time.Microsecond

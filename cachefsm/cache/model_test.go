@@ -68,7 +68,7 @@ func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 	for _, c := range m.caches {
 		maps.DeleteFunc(c.items, func(_ string, it modelItem) bool { return it.expiry != 0 && it.expiry <= at })
 	}
-	r := op.Read(o)
+	r := op.NewReader(o)
 	kind := r.Byte()
 	if kind == kindDefine {
 		s := readSpec(&r)
@@ -99,9 +99,9 @@ func (m *referenceModel) apply(at time.Duration, o []byte) op.Result {
 		return op.Result{}
 	}
 	ttl := readTTL(&r)
-	arith := Kind(0)
+	arith := MathOp(0)
 	if kind == kindMath {
-		if arith = Kind(r.Byte()); arith > Div {
+		if arith = MathOp(r.Byte()); arith > Div {
 			return op.Result{Code: op.Invalid}
 		}
 	}
@@ -145,7 +145,7 @@ func (c *modelCache) put(key string, it modelItem) op.Result {
 }
 
 // bigMath computes with arbitrary precision and then wraps to 64 bits.
-func bigMath(kind Kind, a, b int64) int64 {
+func bigMath(kind MathOp, a, b int64) int64 {
 	x, y, z := big.NewInt(a), big.NewInt(b), new(big.Int)
 	switch kind {
 	case Inc:
@@ -185,7 +185,7 @@ func (it modelItem) get(at time.Duration) op.Result {
 		r = op.Result{IsNum: true, Num: it.num, Bytes: []byte(strconv.FormatInt(it.num, 10))}
 	}
 	if it.expiry != 0 {
-		r.Left = it.expiry - at
+		r.TTL = it.expiry - at
 	}
 	return r
 }

@@ -22,27 +22,27 @@ const (
 )
 
 // MathOp is the arithmetic operation performed by Math.
-type Kind uint8
+type MathOp uint8
 
 // The four arithmetic operations of uWSGI's cache.
 const (
-	Inc Kind = 0
-	Dec Kind = 1
-	Mul Kind = 2
-	Div Kind = 3
+	Inc MathOp = 0
+	Dec MathOp = 1
+	Mul MathOp = 2
+	Div MathOp = 3
 )
 
 // maxTTL keeps time arithmetic from overflowing int64. Longer TTLs are capped to it, which in practice means never.
 const maxTTL = 100 * 365 * 24 * time.Hour
 
 func opHeader(kind byte, cache string, extra int) []byte {
-	return op.Bytes(append(make([]byte, 0, 2+len(cache)+extra), kind), cache)
+	return op.AppendBytes(append(make([]byte, 0, 2+len(cache)+extra), kind), cache)
 }
 
 // appendTTL encodes a TTL in milliseconds, rounded up. Zero or a negative value means no expiry.
 func appendTTL(b []byte, d time.Duration) []byte {
 	d = min(max(d, 0), maxTTL)
-	return op.Uvarint(b, uint64((d+time.Millisecond-1)/time.Millisecond))
+	return op.AppendUvarint(b, uint64((d+time.Millisecond-1)/time.Millisecond))
 }
 
 func readTTL(r *op.Reader) time.Duration {
@@ -61,25 +61,25 @@ func Update(cache, key string, value []byte, expires time.Duration) []byte {
 }
 
 func storeOp(kind byte, cache, key string, value []byte, expires time.Duration) []byte {
-	b := op.Bytes(opHeader(kind, cache, len(key)+len(value)+16), key)
-	return op.Bytes(appendTTL(b, expires), value)
+	b := op.AppendBytes(opHeader(kind, cache, len(key)+len(value)+16), key)
+	return op.AppendBytes(appendTTL(b, expires), value)
 }
 
 // Num returns an op that stores a number, replacing any existing item and resetting its TTL.
 func Num(cache, key string, n int64, expires time.Duration) []byte {
-	b := op.Bytes(opHeader(kindNum, cache, len(key)+24), key)
-	return op.Varint(appendTTL(b, expires), n)
+	b := op.AppendBytes(opHeader(kindNum, cache, len(key)+24), key)
+	return op.AppendVarint(appendTTL(b, expires), n)
 }
 
 // Math returns an op that applies an arithmetic operation to a number and yields the new value. A missing item is
 // created with the value 0 first; expires applies only in that case.
-func Math(cache, key string, kind Kind, amount int64, expires time.Duration) []byte {
-	b := op.Bytes(opHeader(kindMath, cache, len(key)+24), key)
-	return op.Varint(append(appendTTL(b, expires), byte(kind)), amount)
+func Math(cache, key string, kind MathOp, amount int64, expires time.Duration) []byte {
+	b := op.AppendBytes(opHeader(kindMath, cache, len(key)+24), key)
+	return op.AppendVarint(append(appendTTL(b, expires), byte(kind)), amount)
 }
 
 // Del returns an op that deletes an item.
-func Del(cache, key string) []byte { return op.Bytes(opHeader(kindDel, cache, len(key)+4), key) }
+func Del(cache, key string) []byte { return op.AppendBytes(opHeader(kindDel, cache, len(key)+4), key) }
 
 // Clear returns an op that deletes all items of a cache. The result's Num is the number deleted.
 func Clear(cache string) []byte { return opHeader(kindClear, cache, 0) }
@@ -89,10 +89,12 @@ func Clear(cache string) []byte { return opHeader(kindClear, cache, 0) }
 func Define(s Spec) []byte { return appendSpec([]byte{kindDefine}, s) }
 
 // Get returns a read-only op that fetches an item. The result has Bytes set, and for a number also Num and IsNum.
-func Get(cache, key string) []byte { return op.Bytes(opHeader(kindGet, cache, len(key)+4), key) }
+func Get(cache, key string) []byte { return op.AppendBytes(opHeader(kindGet, cache, len(key)+4), key) }
 
 // Exists returns a read-only op that checks whether a key is present.
-func Exists(cache, key string) []byte { return op.Bytes(opHeader(kindExists, cache, len(key)+4), key) }
+func Exists(cache, key string) []byte {
+	return op.AppendBytes(opHeader(kindExists, cache, len(key)+4), key)
+}
 
 // List returns a read-only op that lists all caches. Decode its result with ParseList.
 func List() []byte { return []byte{kindList} }
@@ -106,7 +108,7 @@ type Info struct {
 
 // ParseList decodes the result bytes of a List op and reports whether they are valid.
 func ParseList(b []byte) ([]Info, bool) {
-	r := op.Read(b)
+	r := op.NewReader(b)
 	n := r.Uvarint()
 	if n > MaxCaches {
 		return nil, false

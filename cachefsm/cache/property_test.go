@@ -51,7 +51,7 @@ func drawOp(t *rapid.T) []byte {
 		return Exists(name, key)
 	default:
 		amounts := rapid.SampledFrom([]int64{0, 1, 2, -1, 7, math.MaxInt64, math.MinInt64})
-		return Math(name, key, Kind(rapid.IntRange(0, 4).Draw(t, "arith")), amounts.Draw(t, "amount"), ttl)
+		return Math(name, key, MathOp(rapid.IntRange(0, 4).Draw(t, "arith")), amounts.Draw(t, "amount"), ttl)
 	}
 }
 
@@ -65,7 +65,7 @@ func drawSteps(t *rapid.T) []logStep {
 	return steps
 }
 
-func run(table *Table, steps []logStep) []op.Result {
+func run(table *StateMachine, steps []logStep) []op.Result {
 	results := []op.Result{}
 	for i, s := range steps {
 		table.Advance(s.at)
@@ -74,12 +74,12 @@ func run(table *Table, steps []logStep) []op.Result {
 	return results
 }
 
-func propertyTable() *Table {
+func propertyTable() *StateMachine {
 	return newTable(Spec{Name: "one", Items: 3, BlockSize: 8, KeySize: 4}, Spec{Name: "two", Items: 4, BlockSize: 8, KeySize: 4})
 }
 
 // observableState returns the results of all reads that the tests can make.
-func observableState(table *Table) []op.Result {
+func observableState(table *StateMachine) []op.Result {
 	seen := []op.Result{table.Read(List())}
 	for _, name := range []string{"one", "two", "none"} {
 		for _, key := range []string{"a", "b", "c", "d", "e", ""} {

@@ -30,7 +30,7 @@ type cacheSnapshot struct {
 
 // Snapshot captures the current state, which takes microseconds, and returns a function that writes it. That function
 // may run concurrently with Apply, because pages are copied on write.
-func (t *Table) Snapshot() func(io.Writer) error {
+func (t *StateMachine) Snapshot() func(io.Writer) error {
 	at := t.at
 	all := make([]cacheSnapshot, len(t.order))
 	for i, k := range t.order {
@@ -38,8 +38,8 @@ func (t *Table) Snapshot() func(io.Writer) error {
 	}
 	return func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 256<<10)
-		b := op.Uvarint([]byte{snapshotVersion}, uint64(at))
-		b = op.Uvarint(b, uint64(len(all)))
+		b := op.AppendUvarint([]byte{snapshotVersion}, uint64(at))
+		b = op.AppendUvarint(b, uint64(len(all)))
 		for i := range all {
 			if _, err := bw.Write(b); err != nil {
 				return fmt.Errorf("write caches: %w", err)
@@ -60,7 +60,7 @@ func (t *Table) Snapshot() func(io.Writer) error {
 }
 
 func (f *cacheSnapshot) write(w *bufio.Writer) error {
-	b := op.Uvarint(appendSpec(nil, f.spec), uint64(f.live))
+	b := op.AppendUvarint(appendSpec(nil, f.spec), uint64(f.live))
 	for _, p := range f.pages {
 		for i := range p.items {
 			it := &p.items[i]
@@ -88,21 +88,21 @@ func appendItem(b []byte, it *cacheItem) []byte {
 	if it.tick() != 0 {
 		flags |= itemTimed
 	}
-	b = op.Bytes(append(b, flags), it.key())
+	b = op.AppendBytes(append(b, flags), it.key())
 	if it.isBytes() {
-		b = op.Bytes(b, it.value())
+		b = op.AppendBytes(b, it.value())
 	} else {
-		b = op.Varint(b, it.num)
+		b = op.AppendVarint(b, it.num)
 	}
 	if it.tick() != 0 {
-		b = op.Uvarint(b, uint64(it.tick()))
+		b = op.AppendUvarint(b, uint64(it.tick()))
 	}
 	return b
 }
 
 // Restore decodes a snapshot without touching the current state, so it may run concurrently with all other methods.
 // Calling adopt replaces the state with the snapshot.
-func (t *Table) Restore(r io.Reader) (adopt func(), err error) {
+func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 	s, ok := r.(*op.Stream)
 	if !ok {
 		s = op.NewStream(r)
@@ -124,10 +124,10 @@ func (t *Table) Restore(r io.Reader) (adopt func(), err error) {
 	return func() { *t = *fresh }, nil
 }
 
-func restoreCache(t *Table, s *op.Stream) {
+func restoreCache(t *StateMachine, s *op.Stream) {
 	spec := Spec{Name: s.String(MaxName), Items: s.Count(MaxItems), BlockSize: s.Count(MaxBlockSize), KeySize: s.Count(MaxKeySize)}
 	flags := s.Byte()
-	spec.Node, spec.Open = flags&specNode != 0, flags&specOpen != 0
+	spec.NodeLocal, spec.FailOpen = flags&specNode != 0, flags&specOpen != 0
 	n := s.Count(MaxItems)
 	if s.Err() != nil || spec.Name == "" || t.caches[spec.Name] != nil {
 		s.Fail(op.ErrCorrupt)

@@ -25,8 +25,8 @@ type Spec struct {
 	Items     int  // maximum number of items; uWSGI stores one fewer
 	BlockSize int  // maximum value size in bytes; default 65536
 	KeySize   int  // maximum key size in bytes; default 2048
-	Node      bool // scope=node: local to this node, not replicated
-	Open      bool // unavailable=open: fail open, so routing continues instead of returning 503 when the cluster is unavailable
+	NodeLocal bool // scope=node: local to this node, not replicated
+	FailOpen  bool // unavailable=open: fail open, so routing continues instead of returning 503 when the cluster is unavailable
 }
 
 // Check validates s and returns all errors, joined.
@@ -68,15 +68,15 @@ const (
 )
 
 func appendSpec(b []byte, s Spec) []byte {
-	b = op.Bytes(b, s.Name)
-	b = op.Uvarint(b, uint64(max(s.Items, 0)))
-	b = op.Uvarint(b, uint64(max(s.BlockSize, 0)))
-	b = op.Uvarint(b, uint64(max(s.KeySize, 0)))
+	b = op.AppendBytes(b, s.Name)
+	b = op.AppendUvarint(b, uint64(max(s.Items, 0)))
+	b = op.AppendUvarint(b, uint64(max(s.BlockSize, 0)))
+	b = op.AppendUvarint(b, uint64(max(s.KeySize, 0)))
 	var flags byte
-	if s.Node {
+	if s.NodeLocal {
 		flags |= specNode
 	}
-	if s.Open {
+	if s.FailOpen {
 		flags |= specOpen
 	}
 	return append(b, flags)
@@ -88,6 +88,6 @@ func readSpec(r *op.Reader) Spec {
 	s.BlockSize = int(min(r.Uvarint(), MaxBlockSize))
 	s.KeySize = int(min(r.Uvarint(), MaxKeySize))
 	flags := r.Byte()
-	s.Node, s.Open = flags&specNode != 0, flags&specOpen != 0
+	s.NodeLocal, s.FailOpen = flags&specNode != 0, flags&specOpen != 0
 	return s
 }

@@ -20,20 +20,20 @@ import (
 const reapPerEntry = 8192
 
 // StateMachine holds all caches. Create one with New.
-type Table struct {
+type StateMachine struct {
 	at     time.Duration // timestamp of the last entry; reads use it as the current time
 	caches map[string]*cacheStore
 	order  []*cacheStore // sorted by name
 }
 
 // New returns a state machine with no caches.
-func New() *Table { return &Table{caches: map[string]*cacheStore{}} }
+func New() *StateMachine { return &StateMachine{caches: map[string]*cacheStore{}} }
 
 // Timed reports whether any item is waiting to expire or to be reaped.
-func (t *Table) Timed() bool { return slices.ContainsFunc(t.order, (*cacheStore).timed) }
+func (t *StateMachine) Timed() bool { return slices.ContainsFunc(t.order, (*cacheStore).timed) }
 
 // Advance moves the clock to at and expires the items that are due. An earlier time leaves the clock unchanged.
-func (t *Table) Advance(at time.Duration) {
+func (t *StateMachine) Advance(at time.Duration) {
 	t.at = max(t.at, at)
 	now, budget := int64(t.at/tick), reapPerEntry
 	for _, k := range t.order {
@@ -42,8 +42,8 @@ func (t *Table) Advance(at time.Duration) {
 }
 
 // Apply applies a write op. Read-only and malformed ops return op.Invalid.
-func (t *Table) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
-	r := op.Read(o)
+func (t *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
+	r := op.NewReader(o)
 	kind := r.Byte()
 	if kind == kindDefine {
 		spec := readSpec(&r)
@@ -63,7 +63,7 @@ func (t *Table) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	}
 	switch kind {
 	case kindMath:
-		arith, amount := Kind(r.Byte()), r.Varint()
+		arith, amount := MathOp(r.Byte()), r.Varint()
 		if code := checkOp(k, r.Done() && arith <= Div); code != op.OK {
 			return op.Result{Code: code}
 		}
@@ -104,14 +104,14 @@ func checkOp(k *cacheStore, wellFormed bool) op.Code {
 	return op.OK
 }
 
-func (t *Table) clear(k *cacheStore, wellFormed bool) op.Result {
+func (t *StateMachine) clear(k *cacheStore, wellFormed bool) op.Result {
 	if code := checkOp(k, wellFormed); code != op.OK {
 		return op.Result{Code: code}
 	}
 	return op.Result{Num: int64(k.clear())}
 }
 
-func (t *Table) define(s Spec) op.Result {
+func (t *StateMachine) define(s Spec) op.Result {
 	if k := t.caches[s.Name]; k != nil {
 		k.spec = s
 		return op.Result{}
@@ -123,7 +123,7 @@ func (t *Table) define(s Spec) op.Result {
 	return op.Result{}
 }
 
-func (t *Table) insert(k *cacheStore) {
+func (t *StateMachine) insert(k *cacheStore) {
 	k.now = int64(t.at / tick)
 	t.caches[k.spec.Name] = k
 	i, _ := slices.BinarySearchFunc(t.order, k.spec.Name, func(k *cacheStore, name string) int { return strings.Compare(k.spec.Name, name) })
@@ -131,8 +131,8 @@ func (t *Table) insert(k *cacheStore) {
 }
 
 // Read runs a Get, Exists or List op against the state as of the last entry.
-func (t *Table) Read(o []byte) op.Result {
-	r := op.Read(o)
+func (t *StateMachine) Read(o []byte) op.Result {
+	r := op.NewReader(o)
 	kind := r.Byte()
 	if kind == kindList {
 		return t.list(r.Done())
@@ -153,13 +153,13 @@ func (t *Table) Read(o []byte) op.Result {
 	return op.Result{}
 }
 
-func (t *Table) list(wellFormed bool) op.Result {
+func (t *StateMachine) list(wellFormed bool) op.Result {
 	if !wellFormed {
 		return op.Result{Code: op.Invalid}
 	}
-	b := op.Uvarint(nil, uint64(len(t.order)))
+	b := op.AppendUvarint(nil, uint64(len(t.order)))
 	for _, k := range t.order {
-		b = op.Uvarint(op.Uvarint(appendSpec(b, k.spec), uint64(k.live)), uint64(k.size))
+		b = op.AppendUvarint(op.AppendUvarint(appendSpec(b, k.spec), uint64(k.live)), uint64(k.size))
 	}
 	return op.Result{Bytes: b}
 }

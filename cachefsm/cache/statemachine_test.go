@@ -17,7 +17,7 @@ import (
 // start is a realistic value of the state machine's clock.
 const start = 1_700_000_000 * time.Second
 
-func newTable(specs ...Spec) *Table {
+func newTable(specs ...Spec) *StateMachine {
 	t := New()
 	t.Advance(start)
 	for _, s := range specs {
@@ -107,7 +107,7 @@ func TestGet(t *testing.T) {
 		op   []byte
 		want op.Result
 	}{
-		"bytes":            {Get("c", "k"), op.Result{Bytes: []byte("value"), Left: 30 * time.Second}},
+		"bytes":            {Get("c", "k"), op.Result{Bytes: []byte("value"), TTL: 30 * time.Second}},
 		"a number":         {Get("c", "n"), op.Result{IsNum: true, Num: math.MinInt64, Bytes: []byte("-9223372036854775808")}},
 		"nothing":          {Get("c", "x"), op.Result{Code: op.NotFound}},
 		"a key too long":   {Get("c", strings.Repeat("x", 99)), op.Result{Code: op.NotFound}},
@@ -162,8 +162,8 @@ func TestExpiry(t *testing.T) {
 				return
 			}
 			table.Advance(start + tt.ends - 1)
-			if r := table.Read(Get("c", "k")); r.Code != op.OK || r.Left != 1 || !table.Timed() {
-				t.Errorf("just before expiry: %v, left %v, timed %v", r.Code, r.Left, table.Timed())
+			if r := table.Read(Get("c", "k")); r.Code != op.OK || r.TTL != 1 || !table.Timed() {
+				t.Errorf("just before expiry: %v, left %v, timed %v", r.Code, r.TTL, table.Timed())
 			}
 			table.Advance(start + tt.ends)
 			if r := table.Read(Exists("c", "k")); r.Code != op.NotFound {
@@ -271,7 +271,7 @@ func TestFailedRestoreLeavesStateUnchanged(t *testing.T) {
 	}
 }
 
-func ExampleTable() {
+func ExampleStateMachine() {
 	t := New()
 	at := 1000 * time.Second
 	t.Advance(at)
@@ -287,7 +287,7 @@ func ExampleTable() {
 }
 
 // restore calls Restore and adopts the result.
-func restore(t *Table, r io.Reader) error {
+func restore(t *StateMachine, r io.Reader) error {
 	adopt, err := t.Restore(r)
 	if err == nil {
 		adopt()

@@ -161,7 +161,7 @@ func (k *cacheStore) setNum(at time.Duration, key []byte, n int64, expires time.
 	return op.Result{IsNum: true, Num: n}
 }
 
-func (k *cacheStore) math(at time.Duration, key []byte, kind Kind, amount int64, expires time.Duration) op.Result {
+func (k *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int64, expires time.Duration) op.Result {
 	if !k.validKey(key) {
 		return op.Result{Code: op.TooLong}
 	}
@@ -183,7 +183,7 @@ func (k *cacheStore) math(at time.Duration, key []byte, kind Kind, amount int64,
 
 // compute performs an arithmetic operation modulo 2^64. Division by zero gives 0. Go defines math.MinInt64 / -1 as
 // math.MinInt64, where C traps.
-func compute(kind Kind, n, amount int64) int64 {
+func compute(kind MathOp, n, amount int64) int64 {
 	switch kind {
 	case Inc:
 		return n + amount
@@ -211,7 +211,7 @@ func (k *cacheStore) get(at time.Duration, key []byte) op.Result {
 		r.IsNum, r.Num, r.Bytes = true, it.num, strconv.AppendInt(nil, it.num, 10)
 	}
 	if expiry := it.tick(); expiry != 0 {
-		r.Left = time.Duration(expiry)*tick - at
+		r.TTL = time.Duration(expiry)*tick - at
 	}
 	return r
 }

@@ -39,13 +39,13 @@ func Fence() []byte { return []byte{kindFence} }
 // Create returns a command that grants l. Its result code is op.Exists if l conflicts with other locks, op.Full if a
 // lock limit is reached, op.TooBig if a field is too long, and op.Refused if fence is not the current fencing token.
 func Create(fence uint64, l Lock) []byte {
-	return appendLock(op.Uvarint([]byte{kindCreate}, fence), &l)
+	return appendLock(op.AppendUvarint([]byte{kindCreate}, fence), &l)
 }
 
 // Refresh returns a command that makes the lock with the given token expire ttl after the command is applied. Its
 // result code is op.NotFound if no such lock covers path, and op.Refused if the lock belongs to another principal.
 func Refresh(token, path, principal string, ttl time.Duration) []byte {
-	return op.Uvarint(encodeByToken(kindRefresh, token, path, principal), uint64(max(ttl, 0)))
+	return op.AppendUvarint(encodeByToken(kindRefresh, token, path, principal), uint64(max(ttl, 0)))
 }
 
 // Unlock returns a command that removes the lock with the given token. Its result codes are those of Refresh.
@@ -54,7 +54,7 @@ func Unlock(token, path, principal string) []byte {
 }
 
 func encodeByToken(kind byte, token, path, principal string) []byte {
-	return op.Bytes(op.Bytes(op.Bytes([]byte{kind}, token), path), principal)
+	return op.AppendBytes(op.AppendBytes(op.AppendBytes([]byte{kind}, token), path), principal)
 }
 
 // Drop returns a command that removes all locks rooted below path and, if self is true, those rooted at path. Its
@@ -64,7 +64,7 @@ func Drop(fence uint64, path string, self bool) []byte {
 	if self {
 		flags = flagSelf
 	}
-	return append(op.Bytes(op.Uvarint([]byte{kindDrop}, fence), path), flags)
+	return append(op.AppendBytes(op.AppendUvarint([]byte{kindDrop}, fence), path), flags)
 }
 
 // Changed returns a query for StateMachine.Read. The result's Num is the index of the last log entry that changed a lock.
@@ -80,9 +80,9 @@ func appendLock(b []byte, l *Lock) []byte {
 	}
 	b = append(b, flags)
 	for _, text := range []string{l.Token, l.Path, l.Href, l.Owner, l.Principal} {
-		b = op.Bytes(b, text)
+		b = op.AppendBytes(b, text)
 	}
-	return op.Uvarint(b, uint64(max(l.TTL, 0)))
+	return op.AppendUvarint(b, uint64(max(l.TTL, 0)))
 }
 
 // fieldReader is the part of a command or snapshot decoder that readLock needs.

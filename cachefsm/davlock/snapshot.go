@@ -20,12 +20,12 @@ const (
 
 // Snapshot captures the current state and returns a function that serializes it. The function may run concurrently with
 // later calls to Apply.
-func (t *Table) Snapshot() func(io.Writer) error {
+func (t *StateMachine) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	b := []byte{snapshotVersion}
 	for _, n := range []uint64{uint64(t.logTime), t.fence, t.changed, uint64(t.set.Len())} {
-		b = op.Uvarint(b, n)
+		b = op.AppendUvarint(b, n)
 	}
 	locks := slices.Collect(t.set.All())
 	return func(to io.Writer) error {
@@ -33,7 +33,7 @@ func (t *Table) Snapshot() func(io.Writer) error {
 		w := bufio.NewWriter(to) // write errors are sticky and reported by Flush
 		for _, l := range locks {
 			w.Write(b)
-			b = op.Uvarint(appendLock(b[:0], l), uint64(l.Expires.UnixNano()))
+			b = op.AppendUvarint(appendLock(b[:0], l), uint64(l.Expires.UnixNano()))
 		}
 		w.Write(append(b, snapshotEnd))
 		if err := w.Flush(); err != nil {
@@ -45,7 +45,7 @@ func (t *Table) Snapshot() func(io.Writer) error {
 
 // Restore decodes a snapshot without changing the table, and returns a function that replaces the table's state with
 // it. An empty input yields an empty table: it comes from a version that did not replicate locks.
-func (t *Table) Restore(from io.Reader) (install func(), err error) {
+func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	s, ok := from.(*op.Stream)
 	if !ok {
 		s = op.NewStream(from)
@@ -64,7 +64,7 @@ func (t *Table) Restore(from io.Reader) (install func(), err error) {
 	}, nil
 }
 
-func (t *Table) read(s *op.Stream) {
+func (t *StateMachine) read(s *op.Stream) {
 	if v := s.Byte(); v != snapshotVersion {
 		s.Fail(fmt.Errorf("unsupported version %d", v))
 	}

@@ -17,7 +17,7 @@ import (
 
 // StateMachine is the replicated table of all WebDAV locks in a cluster. Create one with New. Calls to Apply must be
 // serialized; all other methods are safe for concurrent use.
-type Table struct {
+type StateMachine struct {
 	mu      sync.RWMutex
 	set     *Set
 	logTime time.Duration // log time of the last entry
@@ -26,13 +26,13 @@ type Table struct {
 }
 
 // New returns an empty table.
-func New() *Table { return &Table{set: NewSet()} }
+func New() *StateMachine { return &StateMachine{set: NewSet()} }
 
 // Timed reports whether the table contains locks that can expire, and therefore needs the log time to advance.
-func (t *Table) Timed() bool { return t.Len() > 0 }
+func (t *StateMachine) Timed() bool { return t.Len() > 0 }
 
 // Advance moves the log time forward to at and removes expired locks.
-func (t *Table) Advance(at time.Duration) {
+func (t *StateMachine) Advance(at time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.logTime = max(t.logTime, at)
@@ -41,8 +41,8 @@ func (t *Table) Advance(at time.Duration) {
 
 // Apply executes the command in the log entry with the given index. Malformed commands and read-only queries return
 // op.Invalid.
-func (t *Table) Apply(index uint64, _ time.Duration, o []byte) op.Result {
-	r := op.Read(o)
+func (t *StateMachine) Apply(index uint64, _ time.Duration, o []byte) op.Result {
+	r := op.NewReader(o)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var code op.Code
@@ -70,7 +70,7 @@ func (t *Table) Apply(index uint64, _ time.Duration, o []byte) op.Result {
 	return op.Result{Code: code, Num: int64(t.changed)}
 }
 
-func (t *Table) create(r *op.Reader) op.Code {
+func (t *StateMachine) create(r *op.Reader) op.Code {
 	fence, tooLong := r.Uvarint(), false
 	l := readLock(r, func(limit int) string {
 		b := r.Bytes()
@@ -95,7 +95,7 @@ func (t *Table) create(r *op.Reader) op.Code {
 }
 
 // find decodes a token, path and principal from r and returns the lock that they identify.
-func (t *Table) find(r *op.Reader) (l Lock, code op.Code) {
+func (t *StateMachine) find(r *op.Reader) (l Lock, code op.Code) {
 	token, path, principal := string(r.Bytes()), string(r.Bytes()), string(r.Bytes())
 	l, ok := t.set.Find(token, path)
 	switch {
@@ -107,7 +107,7 @@ func (t *Table) find(r *op.Reader) (l Lock, code op.Code) {
 	return l, op.OK
 }
 
-func (t *Table) refresh(r *op.Reader) op.Code {
+func (t *StateMachine) refresh(r *op.Reader) op.Code {
 	l, code := t.find(r)
 	l.TTL = readTTL(r)
 	if !r.Done() {
@@ -120,7 +120,7 @@ func (t *Table) refresh(r *op.Reader) op.Code {
 	return code
 }
 
-func (t *Table) unlock(r *op.Reader) op.Code {
+func (t *StateMachine) unlock(r *op.Reader) op.Code {
 	l, code := t.find(r)
 	if !r.Done() {
 		return op.Invalid
@@ -131,7 +131,7 @@ func (t *Table) unlock(r *op.Reader) op.Code {
 	return code
 }
 
-func (t *Table) drop(r *op.Reader) op.Code {
+func (t *StateMachine) drop(r *op.Reader) op.Code {
 	fence, path, flags := r.Uvarint(), string(r.Bytes()), r.Byte()
 	switch {
 	case !r.Done():
@@ -146,7 +146,7 @@ func (t *Table) drop(r *op.Reader) op.Code {
 }
 
 // Read executes a read-only query. Changed is the only one; anything else returns op.Invalid.
-func (t *Table) Read(o []byte) op.Result {
+func (t *StateMachine) Read(o []byte) op.Result {
 	if len(o) != 1 || o[0] != kindChanged {
 		return op.Result{Code: op.Invalid}
 	}
@@ -154,63 +154,63 @@ func (t *Table) Read(o []byte) op.Result {
 }
 
 // Len returns the number of locks.
-func (t *Table) Len() int {
+func (t *StateMachine) Len() int {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Len()
 }
 
 // Changed returns the index of the last log entry that changed a lock.
-func (t *Table) Changed() uint64 {
+func (t *StateMachine) Changed() uint64 {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.changed
 }
 
 // Fence returns the current fencing token, which Create and Drop commands must carry.
-func (t *Table) Fence() uint64 {
+func (t *StateMachine) Fence() uint64 {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.fence
 }
 
 // Now returns the current log time. Compare the Expires field of the table's locks with it, not with the wall clock.
-func (t *Table) Now() time.Time {
+func (t *StateMachine) Now() time.Time {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return toTime(t.logTime)
 }
 
 // Find returns the lock with the given token, provided that it covers path.
-func (t *Table) Find(token, path string) (Lock, bool) {
+func (t *StateMachine) Find(token, path string) (Lock, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Find(token, path)
 }
 
 // Covering returns the locks that apply to path. See Set.Covering.
-func (t *Table) Covering(path string) []Lock {
+func (t *StateMachine) Covering(path string) []Lock {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Covering(path)
 }
 
 // Below returns the locks rooted at descendants of path. See Set.Below.
-func (t *Table) Below(path string) []Lock {
+func (t *StateMachine) Below(path string) []Lock {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Below(path)
 }
 
 // Under returns the locks that disappear when the resource at path is deleted or replaced. See Set.Under.
-func (t *Table) Under(path string, self bool) []Lock {
+func (t *StateMachine) Under(path string, self bool) []Lock {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Under(path, self)
 }
 
 // Conflicts returns the existing locks that prevent l from being granted.
-func (t *Table) Conflicts(l Lock) []Lock {
+func (t *StateMachine) Conflicts(l Lock) []Lock {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.set.Conflicts(l)

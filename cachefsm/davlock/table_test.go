@@ -23,7 +23,7 @@ type logEntry struct {
 }
 
 // applyAll applies entries to a table whose last applied index is lastIndex. The first entry of a log has index 1.
-func applyAll(t *Table, lastIndex int, entries ...logEntry) (results []op.Result) {
+func applyAll(t *StateMachine, lastIndex int, entries ...logEntry) (results []op.Result) {
 	for i, s := range entries {
 		t.Advance(s.at)
 		results = append(results, t.Apply(uint64(lastIndex+i+1), s.at, s.op))
@@ -77,7 +77,7 @@ type referenceTable struct {
 
 func (n *referenceTable) apply(index int, s logEntry) op.Code {
 	maps.DeleteFunc(n.locks, func(_ string, l Lock) bool { return l.Expires.UnixNano() <= int64(s.at) })
-	r := op.Read(s.op)
+	r := op.NewReader(s.op)
 	switch r.Byte() {
 	case kindFence:
 		n.fence = uint64(index)
@@ -149,7 +149,7 @@ func TestTableMatchesReferenceModel(t *testing.T) {
 	})
 }
 
-func snapshotOf(t testing.TB, table *Table) []byte {
+func snapshotOf(t testing.TB, table *StateMachine) []byte {
 	var b bytes.Buffer
 	if err := table.Snapshot()(&b); err != nil {
 		t.Fatal(err)
@@ -225,7 +225,7 @@ func FuzzApply(f *testing.F) {
 	f.Add(Unlock("known", "/k", "ann"))
 	f.Add(Drop(0, "", true))
 	f.Fuzz(func(t *testing.T, o []byte) {
-		var tables [2]*Table
+		var tables [2]*StateMachine
 		for i := range tables {
 			tables[i] = New()
 			applyAll(tables[i], 1, logEntry{1, Create(0, Lock{Token: "known", Path: "/k", Principal: "ann", TTL: time.Hour})}, logEntry{2, slices.Clone(o)}, logEntry{3, o})
@@ -266,7 +266,7 @@ func BenchmarkApply(b *testing.B) {
 }
 
 // restore decodes a snapshot and installs it in t.
-func restore(t *Table, r io.Reader) error {
+func restore(t *StateMachine, r io.Reader) error {
 	install, err := t.Restore(r)
 	if err == nil {
 		install()

@@ -39,16 +39,16 @@ func (j jobClaims) find(at uint64) (int, bool) {
 // ClaimRun encodes a command that claims the run of a legion's cron job scheduled for at (R12). The caller starts the
 // job only if the result is op.OK. Later claims of the same time return op.Exists, whatever the nodes' clocks show.
 // Only the holder of the epoch may claim a run, and only for a time after LastClaim.
-func Fire(legion string, epoch, incarnation uint64, name string, at time.Time) []byte {
-	b := op.Uvarint(op.Uvarint(op.Bytes(newCommand(kindClaimRun), legion), epoch), incarnation)
-	return op.Uvarint(op.Bytes(b, name), uint64(max(at.Unix(), 0)))
+func ClaimRun(legion string, epoch, incarnation uint64, name string, at time.Time) []byte {
+	b := op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindClaimRun), legion), epoch), incarnation)
+	return op.AppendUvarint(op.AppendBytes(b, name), uint64(max(at.Unix(), 0)))
 }
 
 // UnclaimRun encodes a command that withdraws a claim made in this epoch, so that the next lord can claim the run. The
 // caller guarantees that it did not start the job and never will.
-func TakeBack(legion string, epoch uint64, name string, at time.Time) []byte {
-	b := op.Bytes(op.Uvarint(op.Bytes(newCommand(kindUnclaimRun), legion), epoch), name)
-	return op.Uvarint(b, uint64(max(at.Unix(), 0)))
+func UnclaimRun(legion string, epoch uint64, name string, at time.Time) []byte {
+	b := op.AppendBytes(op.AppendUvarint(op.AppendBytes(newCommand(kindUnclaimRun), legion), epoch), name)
+	return op.AppendUvarint(b, uint64(max(at.Unix(), 0)))
 }
 
 // LastClaim returns the latest claimed time of a job that is not after until, or the zero time if there is none. If the
@@ -57,7 +57,7 @@ func TakeBack(legion string, epoch uint64, name string, at time.Time) []byte {
 // A lord must check LastClaim before ClaimRun, because after an UnclaimRun the state machine would accept an evicted
 // time again. Apply cannot reject that itself: it must behave as in earlier versions, or replicas would diverge during
 // a rolling upgrade.
-func (t *Table) LastFire(legion, name string, until time.Time) time.Time {
+func (t *StateMachine) LastClaim(legion, name string, until time.Time) time.Time {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	j := t.jobs[jobKey(legion, name)]
@@ -74,14 +74,14 @@ func (t *Table) LastFire(legion, name string, until time.Time) time.Time {
 	return time.Time{}
 }
 
-func (t *Table) claimRun(index uint64, r *decoder) op.Result {
+func (t *StateMachine) claimRun(index uint64, r *decoder) op.Result {
 	legion, epoch, incarnation, name, at := r.text(), r.Uvarint(), r.Uvarint(), r.text(), r.Uvarint()
 	key := jobKey(legion, name)
 	if !r.done() || legion == "" || name == "" || len(key) > maxName || at > maxTime {
 		return op.Result{Code: op.Invalid}
 	}
 	// Refuse a holder that is handing over, since it would kill the job immediately.
-	if s := t.get(legion); s.Phase != Held || s.Epoch != epoch || s.Boot != incarnation {
+	if s := t.get(legion); s.Phase != Held || s.Epoch != epoch || s.Incarnation != incarnation {
 		return op.Result{Code: op.Refused}
 	}
 	j, known := t.jobs[key]
@@ -97,7 +97,7 @@ func (t *Table) claimRun(index uint64, r *decoder) op.Result {
 	return op.Result{}
 }
 
-func (t *Table) unclaimRun(index uint64, r *decoder) op.Result {
+func (t *StateMachine) unclaimRun(index uint64, r *decoder) op.Result {
 	legion, epoch, name, at := r.text(), r.Uvarint(), r.text(), r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -112,7 +112,7 @@ func (t *Table) unclaimRun(index uint64, r *decoder) op.Result {
 	return op.Result{}
 }
 
-func (t *Table) putJob(key string, j jobClaims) {
+func (t *StateMachine) putJob(key string, j jobClaims) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.jobs[key] = j
@@ -120,7 +120,7 @@ func (t *Table) putJob(key string, j jobClaims) {
 
 // ensureCapacity makes space for one more legion or job within the snapshot's limit, and reports whether it could. It
 // evicts the least recently changed job, whose next run is the farthest from the claims that are lost.
-func (t *Table) ensureCapacity() bool {
+func (t *StateMachine) ensureCapacity() bool {
 	if len(t.legions)+len(t.jobs) < maxLegions {
 		return true
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // newHeldFSM returns a state machine in which incarnation1 of node a holds the lease of blue in epoch 1.
-func newHeldFSM() *Table {
+func newHeldFSM() *StateMachine {
 	t := New()
 	applyAll(t, Grant("blue", "a", incarnation1, 0, Defaults()), Renew("a", incarnation1, Renewal{"blue", 1, 1}))
 	return t
@@ -22,7 +22,7 @@ func newHeldFSM() *Table {
 func minute(n int64) time.Time { return time.Unix(60*n, 0) }
 
 func TestClaimRunSucceedsOncePerTime(t *testing.T) {
-	claim := func(n int64) []byte { return Fire("blue", 1, incarnation1, "backup", minute(n)) }
+	claim := func(n int64) []byte { return ClaimRun("blue", 1, incarnation1, "backup", minute(n)) }
 	ok, no, again := op.OK, op.Refused, op.Exists
 	for name, tt := range map[string]struct {
 		cmds  [][]byte
@@ -30,16 +30,16 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 		last  int64 // minute
 	}{
 		"once for each time":           {[][]byte{claim(5), claim(5), claim(6), claim(5)}, []op.Code{ok, again, ok, again}, 6},
-		"jobs are independent":         {[][]byte{claim(5), Fire("blue", 1, incarnation1, "other", minute(5))}, []op.Code{ok, ok}, 5},
+		"jobs are independent":         {[][]byte{claim(5), ClaimRun("blue", 1, incarnation1, "other", minute(5))}, []op.Code{ok, ok}, 5},
 		"times may come in any order":  {[][]byte{claim(9), claim(5), claim(9)}, []op.Code{ok, ok, again}, 9},
-		"other incarnation is refused": {[][]byte{Fire("blue", 1, incarnation2, "backup", minute(5))}, []op.Code{no}, 0},
-		"other epoch is refused":       {[][]byte{Fire("blue", 2, incarnation1, "backup", minute(5))}, []op.Code{no}, 0},
-		"other legion is refused":      {[][]byte{Fire("red", 1, incarnation1, "backup", minute(5))}, []op.Code{no}, 0},
+		"other incarnation is refused": {[][]byte{ClaimRun("blue", 1, incarnation2, "backup", minute(5))}, []op.Code{no}, 0},
+		"other epoch is refused":       {[][]byte{ClaimRun("blue", 2, incarnation1, "backup", minute(5))}, []op.Code{no}, 0},
+		"other legion is refused":      {[][]byte{ClaimRun("red", 1, incarnation1, "backup", minute(5))}, []op.Code{no}, 0},
 		"refused during handover":      {[][]byte{Handover("blue", 1, "b"), claim(5)}, []op.Code{ok, no}, 0},
 		"refused after release":        {[][]byte{Release("blue", 1, incarnation1, Planned), claim(5)}, []op.Code{ok, no}, 0},
-		"claim after unclaim":          {[][]byte{claim(5), TakeBack("blue", 1, "backup", minute(5)), claim(5)}, []op.Code{ok, ok, ok}, 5},
-		"unclaim by another epoch":     {[][]byte{claim(5), TakeBack("blue", 2, "backup", minute(5)), claim(5)}, []op.Code{ok, no, again}, 5},
-		"unclaim without a claim":      {[][]byte{TakeBack("blue", 1, "backup", minute(5))}, []op.Code{no}, 0},
+		"claim after unclaim":          {[][]byte{claim(5), UnclaimRun("blue", 1, "backup", minute(5)), claim(5)}, []op.Code{ok, ok, ok}, 5},
+		"unclaim by another epoch":     {[][]byte{claim(5), UnclaimRun("blue", 2, "backup", minute(5)), claim(5)}, []op.Code{ok, no, again}, 5},
+		"unclaim without a claim":      {[][]byte{UnclaimRun("blue", 1, "backup", minute(5))}, []op.Code{no}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fsm := newHeldFSM()
@@ -54,7 +54,7 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 			if tt.last > 0 {
 				want = minute(tt.last)
 			}
-			if got := fsm.LastFire("blue", "backup", minute(100)); !got.Equal(want) {
+			if got := fsm.LastClaim("blue", "backup", minute(100)); !got.Equal(want) {
 				t.Errorf("LastClaim = %v, want %v", got, want)
 			}
 		})
@@ -64,14 +64,14 @@ func TestClaimRunSucceedsOncePerTime(t *testing.T) {
 // A claim by a lord whose clock is years ahead does not block the job once the clock is correct again.
 func TestLastClaimIgnoresFutureTimes(t *testing.T) {
 	fsm := newHeldFSM()
-	fsm.Apply(3, 0, Fire("blue", 1, incarnation1, "backup", minute(1e6)))
-	if got := fsm.LastFire("blue", "backup", minute(5)); !got.IsZero() {
+	fsm.Apply(3, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(1e6)))
+	if got := fsm.LastClaim("blue", "backup", minute(5)); !got.IsZero() {
 		t.Errorf("before minute 5 the last claim is %v, want none", got)
 	}
-	if r := fsm.Apply(4, 0, Fire("blue", 1, incarnation1, "backup", minute(5))); r.Code != op.OK {
+	if r := fsm.Apply(4, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(5))); r.Code != op.OK {
 		t.Errorf("a job for minute 5 after one for minute 1,000,000: %v", r.Code)
 	}
-	if got := fsm.LastFire("blue", "backup", minute(5)); !got.Equal(minute(5)) {
+	if got := fsm.LastClaim("blue", "backup", minute(5)); !got.Equal(minute(5)) {
 		t.Errorf("LastClaim = %v, want %v", got, minute(5))
 	}
 }
@@ -82,7 +82,7 @@ func TestNoTimeIsClaimedTwice(t *testing.T) {
 		fsm, allowed := newHeldFSM(), map[int64]bool{}
 		for i := range uint64(rapid.IntRange(1, 5*maxClaims).Draw(r, "length")) {
 			at := rapid.Int64Range(0, 3*maxClaims).Draw(r, "at")
-			if fsm.Apply(i+3, 0, Fire("blue", 1, incarnation1, "backup", minute(at))).Code != op.OK {
+			if fsm.Apply(i+3, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(at))).Code != op.OK {
 				continue
 			}
 			if allowed[at] {
@@ -99,15 +99,15 @@ func TestUnclaimDoesNotReopenEvictedTimes(t *testing.T) {
 	fsm, index, last := newHeldFSM(), uint64(3), int64(maxClaims+9)
 	starts := func(n int64) bool {
 		index++
-		return fsm.LastFire("blue", "backup", minute(n)).Before(minute(n)) &&
-			fsm.Apply(index, 0, Fire("blue", 1, incarnation1, "backup", minute(n))).Code == op.OK
+		return fsm.LastClaim("blue", "backup", minute(n)).Before(minute(n)) &&
+			fsm.Apply(index, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(n))).Code == op.OK
 	}
 	for n := range last + 1 {
 		if !starts(n) {
 			t.Fatalf("minute %d could not be claimed", n)
 		}
 	}
-	fsm.Apply(index+1, 0, TakeBack("blue", 1, "backup", minute(last)))
+	fsm.Apply(index+1, 0, UnclaimRun("blue", 1, "backup", minute(last)))
 	for n := range last {
 		if starts(n) {
 			t.Errorf("minute %d was claimed twice", n)
@@ -121,14 +121,14 @@ func TestUnclaimDoesNotReopenEvictedTimes(t *testing.T) {
 func TestJobsAreBounded(t *testing.T) {
 	fsm := newHeldFSM()
 	for i := range uint64(maxLegions + 10) {
-		if r := fsm.Apply(i+3, 0, Fire("blue", 1, incarnation1, fmt.Sprint("job", i), minute(5))); r.Code != op.OK {
+		if r := fsm.Apply(i+3, 0, ClaimRun("blue", 1, incarnation1, fmt.Sprint("job", i), minute(5))); r.Code != op.OK {
 			t.Fatalf("job %d: %v", i, r.Code)
 		}
 	}
 	if n := len(fsm.jobs) + len(fsm.legions); n != maxLegions {
 		t.Errorf("%d names, want %d", n, maxLegions)
 	}
-	if fsm.LastFire("blue", "job0", minute(9)) != (time.Time{}) || fsm.LastFire("blue", "job1033", minute(9)) == (time.Time{}) {
+	if fsm.LastClaim("blue", "job0", minute(9)) != (time.Time{}) || fsm.LastClaim("blue", "job1033", minute(9)) == (time.Time{}) {
 		t.Error("the evicted job is not the oldest")
 	}
 	// A job is evicted to make space for a legion.
@@ -141,7 +141,7 @@ func TestJobsAreBounded(t *testing.T) {
 func TestSnapshotSurvivesVersionWithoutJobs(t *testing.T) {
 	fsm := newHeldFSM()
 	for i := range uint64(2 * maxClaims) {
-		fsm.Apply(i+3, 0, Fire("blue", 1, incarnation1, "backup", minute(int64(i))))
+		fsm.Apply(i+3, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(int64(i))))
 	}
 	b := snapshot(fsm)
 	old := restoreWithoutJobs(t, b)
@@ -158,7 +158,7 @@ func TestSnapshotSurvivesVersionWithoutJobs(t *testing.T) {
 }
 
 // restoreWithoutJobs decodes a snapshot as versions without cron support did, treating every entry as a legion.
-func restoreWithoutJobs(t *testing.T, b []byte) *Table {
+func restoreWithoutJobs(t *testing.T, b []byte) *StateMachine {
 	t.Helper()
 	r := newDecoder(b)
 	if r.Byte() != version {

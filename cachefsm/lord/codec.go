@@ -21,7 +21,7 @@ type decoder struct {
 	invalid bool // a value was out of range
 }
 
-func newDecoder(b []byte) *decoder { return &decoder{Reader: op.Read(b)} }
+func newDecoder(b []byte) *decoder { return &decoder{Reader: op.NewReader(b)} }
 
 func (r *decoder) text() string {
 	b := r.Bytes()
@@ -50,15 +50,15 @@ func (r *decoder) done() bool { return r.Done() && !r.invalid }
 // precision.
 const rhoUnit = 1e6
 
-func appendTiming(b []byte, n Numbers) []byte {
+func appendTiming(b []byte, n LeaseTiming) []byte {
 	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Soft, n.Kill, n.Stall, n.Reap, n.Grace, n.StopGrace, n.Offer} {
-		b = op.Uvarint(b, uint64(max(d, 0)))
+		b = op.AppendUvarint(b, uint64(max(d, 0)))
 	}
-	return op.Uvarint(b, uint64(math.Round(min(max(n.Rho, 0), 1)*rhoUnit)))
+	return op.AppendUvarint(b, uint64(math.Round(min(max(n.Rho, 0), 1)*rhoUnit)))
 }
 
-func (r *decoder) timing() Numbers {
-	n := Numbers{
+func (r *decoder) timing() LeaseTiming {
+	n := LeaseTiming{
 		Lease: r.duration(), Renew: r.duration(), Retry: r.duration(), Soft: r.duration(), Kill: r.duration(),
 		Stall: r.duration(), Reap: r.duration(), Grace: r.duration(), StopGrace: r.duration(), Offer: r.duration(),
 	}
@@ -69,9 +69,9 @@ func (r *decoder) timing() Numbers {
 func sortedKeys(m map[string]uint64) []string { return slices.Sorted(maps.Keys(m)) }
 
 func appendMarks(b []byte, m map[string]uint64) []byte {
-	b = op.Uvarint(b, uint64(len(m)))
+	b = op.AppendUvarint(b, uint64(len(m)))
 	for _, name := range sortedKeys(m) {
-		b = op.Uvarint(op.Bytes(b, name), m[name])
+		b = op.AppendUvarint(op.AppendBytes(b, name), m[name])
 	}
 	return b
 }
@@ -90,18 +90,18 @@ func (r *decoder) marks() map[string]uint64 {
 }
 
 func appendState(b []byte, s State) []byte {
-	b = op.Bytes(b, s.Legion)
+	b = op.AppendBytes(b, s.Legion)
 	b = append(b, byte(s.Phase), byte(s.Reason))
-	b = op.Uvarint(b, s.Epoch)
-	b = op.Bytes(b, s.Holder)
-	b = op.Uvarint(b, s.Boot)
-	b = op.Bytes(b, s.To)
-	b = appendTiming(b, s.Numbers)
-	for _, v := range []uint64{s.RenewIndex, s.RenewSeq, s.VacIndex} {
-		b = op.Uvarint(b, v)
+	b = op.AppendUvarint(b, s.Epoch)
+	b = op.AppendBytes(b, s.Holder)
+	b = op.AppendUvarint(b, s.Incarnation)
+	b = op.AppendBytes(b, s.Successor)
+	b = appendTiming(b, s.Timing)
+	for _, v := range []uint64{s.RenewIndex, s.RenewSeq, s.VacancyIndex} {
+		b = op.AppendUvarint(b, v)
 	}
 	b = appendMarks(appendMarks(b, s.Dead), s.Suspended)
-	return op.Uvarint(op.Uvarint(b, s.Era), s.EraIndex)
+	return op.AppendUvarint(op.AppendUvarint(b, s.Era), s.EraIndex)
 }
 
 func (r *decoder) state() State {
@@ -110,10 +110,10 @@ func (r *decoder) state() State {
 	s.Phase, s.Reason = Phase(phase), Reason(reason)
 	s.Epoch = r.Uvarint()
 	s.Holder = r.text()
-	s.Boot = r.Uvarint()
-	s.To = r.text()
-	s.Numbers = r.timing()
-	s.RenewIndex, s.RenewSeq, s.VacIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
+	s.Incarnation = r.Uvarint()
+	s.Successor = r.text()
+	s.Timing = r.timing()
+	s.RenewIndex, s.RenewSeq, s.VacancyIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	s.Dead, s.Suspended = r.marks(), r.marks()
 	s.Era, s.EraIndex = r.Uvarint(), r.Uvarint()
 	if s.Phase > Revoked || s.Reason > Expired {

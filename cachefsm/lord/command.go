@@ -27,26 +27,26 @@ type Renewal struct {
 // Grant encodes a command that offers a vacant lease to one incarnation of a node (R1). vacancyIndex is the
 // State.VacancyIndex that the granter observed; the command is refused if that is out of date. On success the result's
 // Num is the new epoch.
-func Grant(legion, node string, incarnation, vacancyIndex uint64, n Numbers) []byte {
-	b := op.Bytes(op.Bytes(newCommand(kindGrant), legion), node)
-	b = op.Uvarint(op.Uvarint(b, incarnation), vacancyIndex)
+func Grant(legion, node string, incarnation, vacancyIndex uint64, n LeaseTiming) []byte {
+	b := op.AppendBytes(op.AppendBytes(newCommand(kindGrant), legion), node)
+	b = op.AppendUvarint(op.AppendUvarint(b, incarnation), vacancyIndex)
 	return appendTiming(b, n)
 }
 
 // Renew encodes a command that renews leases held by one incarnation of a node (R2). RenewCodes extracts the result for
 // each lease.
 func Renew(node string, incarnation uint64, renewals ...Renewal) []byte {
-	b := op.Uvarint(op.Bytes(newCommand(kindRenew), node), incarnation)
-	b = op.Uvarint(b, uint64(len(renewals)))
+	b := op.AppendUvarint(op.AppendBytes(newCommand(kindRenew), node), incarnation)
+	b = op.AppendUvarint(b, uint64(len(renewals)))
 	for _, r := range renewals {
-		b = op.Uvarint(op.Uvarint(op.Bytes(b, r.Legion), r.Epoch), r.Seq)
+		b = op.AppendUvarint(op.AppendUvarint(op.AppendBytes(b, r.Legion), r.Epoch), r.Seq)
 	}
 	return b
 }
 
 // RenewCodes returns the result code of each renewal in a Renew command, in order. The slice is empty if the command
 // was invalid.
-func Answers(r op.Result) []op.Code {
+func RenewCodes(r op.Result) []op.Code {
 	codes := make([]op.Code, len(r.Bytes))
 	for i, c := range r.Bytes {
 		codes[i] = op.Code(c)
@@ -57,38 +57,38 @@ func Answers(r op.Result) []op.Code {
 // Handover encodes a command that requests the holder to stop and release the lease (R3a). to is the intended
 // successor, or "" for any member.
 func Handover(legion string, epoch uint64, to string) []byte {
-	return op.Bytes(op.Uvarint(op.Bytes(newCommand(kindHandover), legion), epoch), to)
+	return op.AppendBytes(op.AppendUvarint(op.AppendBytes(newCommand(kindHandover), legion), epoch), to)
 }
 
 // Revoke encodes a command that blocks further renewals by a holder that has not completed a handover in time (R3b).
 func Revoke(legion string, epoch uint64) []byte {
-	return op.Uvarint(op.Bytes(newCommand(kindRevoke), legion), epoch)
+	return op.AppendUvarint(op.AppendBytes(newCommand(kindRevoke), legion), epoch)
 }
 
 // Release encodes a command that makes a lease vacant because all processes of the epoch have exited (R3c). It may be
 // sent only by the holder, for its guardian's release ticket, or by a later incarnation of the same node after its
 // sweep.
 func Release(legion string, epoch, incarnation uint64, reason Reason) []byte {
-	b := op.Uvarint(op.Uvarint(op.Bytes(newCommand(kindRelease), legion), epoch), incarnation)
+	b := op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindRelease), legion), epoch), incarnation)
 	return append(b, byte(reason))
 }
 
 // Expire encodes a command that makes an expired lease vacant (R3d). renewIndex is the State.RenewIndex of the renewal
 // that the granter timed; the command is refused if the lease has been renewed since.
 func Expire(legion string, epoch, renewIndex uint64) []byte {
-	return op.Uvarint(op.Uvarint(op.Bytes(newCommand(kindExpire), legion), epoch), renewIndex)
+	return op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindExpire), legion), epoch), renewIndex)
 }
 
 // NewEra encodes a command that starts a new era (R28). It is the first entry after recovery from a lost quorum or a
 // restore from backup, where log indexes may repeat but epochs must not. minutes is the time since the start of 2024,
 // so that two restores of one backup get different eras. All held leases are revoked, because the lost entries may have
 // elected a later lord.
-func Era(minutes uint64) []byte {
-	return op.Uvarint(newCommand(kindEra), minutes)
+func NewEra(minutes uint64) []byte {
+	return op.AppendUvarint(newCommand(kindEra), minutes)
 }
 
 // Query encodes a read-only request for a legion's State. DecodeState decodes the result.
-func Query(legion string) []byte { return op.Bytes(newCommand(kindQuery), legion) }
+func Query(legion string) []byte { return op.AppendBytes(newCommand(kindQuery), legion) }
 
 func newCommand(kind byte) []byte {
 	return append(make([]byte, 0, 128), version, kind)

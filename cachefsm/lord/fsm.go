@@ -10,7 +10,7 @@ import (
 )
 
 // StateMachine is the replicated state machine that holds the leases of all legions. Create it with New.
-type Table struct {
+type StateMachine struct {
 	mu       sync.RWMutex // Apply locks it only to write, since it is the only writer
 	legions  map[string]State
 	jobs     map[string]jobClaims // by jobKey
@@ -20,30 +20,32 @@ type Table struct {
 }
 
 // New returns an empty state machine.
-func New() *Table { return &Table{legions: map[string]State{}, jobs: map[string]jobClaims{}} }
+func New() *StateMachine {
+	return &StateMachine{legions: map[string]State{}, jobs: map[string]jobClaims{}}
+}
 
 // Timed returns false: this state machine needs no log entries to advance time, because the granter measures lease
 // expiry.
-func (t *Table) Timed() bool { return false }
+func (t *StateMachine) Timed() bool { return false }
 
 // Advance does nothing, because the lease state does not depend on log timestamps.
-func (t *Table) Advance(time.Duration) {}
+func (t *StateMachine) Advance(time.Duration) {}
 
 // State returns the lease state of a legion, which is vacant if it was never granted. It is safe for concurrent use.
-func (t *Table) State(legion string) State {
+func (t *StateMachine) State(legion string) State {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.get(legion)
 }
 
 // Legions returns the sorted names of all legions whose lease was ever granted.
-func (t *Table) Legions() []string {
+func (t *StateMachine) Legions() []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.names()
 }
 
-func (t *Table) names() []string {
+func (t *StateMachine) names() []string {
 	names := make([]string, 0, len(t.legions))
 	for name := range t.legions {
 		names = append(names, name)
@@ -52,7 +54,7 @@ func (t *Table) names() []string {
 	return names
 }
 
-func (t *Table) get(legion string) State {
+func (t *StateMachine) get(legion string) State {
 	s, ok := t.legions[legion]
 	if !ok {
 		s.Legion = legion
@@ -61,14 +63,14 @@ func (t *Table) get(legion string) State {
 	return s
 }
 
-func (t *Table) put(s State) {
+func (t *StateMachine) put(s State) {
 	t.mu.Lock()
 	t.legions[s.Legion] = s
 	t.mu.Unlock()
 }
 
 // Apply applies one committed command. It ignores the entry's timestamp.
-func (t *Table) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
+func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
 	r := newDecoder(cmd)
 	if r.Byte() != version {
 		return op.Result{Code: op.Invalid}
@@ -97,7 +99,7 @@ func (t *Table) Apply(index uint64, _ time.Duration, cmd []byte) op.Result {
 }
 
 // Read executes a Query. Any other command returns op.Invalid.
-func (t *Table) Read(cmd []byte) op.Result {
+func (t *StateMachine) Read(cmd []byte) op.Result {
 	r := newDecoder(cmd)
 	v, kind, legion := r.Byte(), r.Byte(), r.text()
 	if v != version || kind != kindQuery || !r.done() {
@@ -106,19 +108,19 @@ func (t *Table) Read(cmd []byte) op.Result {
 	return op.Result{Bytes: appendState([]byte{version}, t.State(legion))}
 }
 
-func (t *Table) grant(index uint64, r *decoder) op.Result {
+func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	legion, node, incarnation, vacancyIndex, timing := r.text(), r.text(), r.Uvarint(), r.Uvarint(), r.timing()
 	if !r.done() || legion == "" || strings.HasPrefix(legion, jobKeyPrefix) || node == "" || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
-	if s.Phase != Vacant || s.VacIndex != vacancyIndex {
+	if s.Phase != Vacant || s.VacancyIndex != vacancyIndex {
 		return op.Result{Code: op.Refused}
 	}
 	if _, ok := t.legions[legion]; !ok && !t.ensureCapacity() {
 		return op.Result{Code: op.Full}
 	}
-	s.Phase, s.Holder, s.Boot, s.To, s.Numbers = Offered, node, incarnation, "", timing
+	s.Phase, s.Holder, s.Incarnation, s.Successor, s.Timing = Offered, node, incarnation, "", timing
 	if node == External {
 		s.Phase = Held
 	}
@@ -131,7 +133,7 @@ func (t *Table) grant(index uint64, r *decoder) op.Result {
 	return op.Result{Num: int64(s.Epoch)}
 }
 
-func (t *Table) renew(index uint64, r *decoder) op.Result {
+func (t *StateMachine) renew(index uint64, r *decoder) op.Result {
 	node, incarnation := r.text(), r.Uvarint()
 	n := r.count(maxLegions)
 	list := make([]Renewal, n)
@@ -152,7 +154,7 @@ func (t *Table) renew(index uint64, r *decoder) op.Result {
 	return out
 }
 
-func (t *Table) renewOne(index uint64, node string, incarnation uint64, one Renewal) op.Code {
+func (t *StateMachine) renewOne(index uint64, node string, incarnation uint64, one Renewal) op.Code {
 	s := t.get(one.Legion)
 	if !s.HeldBy(node, incarnation, one.Epoch) || s.Phase == Revoked {
 		return op.Refused
@@ -172,7 +174,7 @@ func (t *Table) renewOne(index uint64, node string, incarnation uint64, one Rene
 	return op.OK
 }
 
-func (t *Table) handover(r *decoder) op.Result {
+func (t *StateMachine) handover(r *decoder) op.Result {
 	legion, epoch, to := r.text(), r.Uvarint(), r.text()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -181,12 +183,12 @@ func (t *Table) handover(r *decoder) op.Result {
 	if s.Phase != Held || s.Epoch != epoch {
 		return op.Result{Code: op.Refused}
 	}
-	s.Phase, s.To = Releasing, to
+	s.Phase, s.Successor = Releasing, to
 	t.put(s)
 	return op.Result{}
 }
 
-func (t *Table) revoke(r *decoder) op.Result {
+func (t *StateMachine) revoke(r *decoder) op.Result {
 	legion, epoch := r.text(), r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -200,13 +202,13 @@ func (t *Table) revoke(r *decoder) op.Result {
 	return op.Result{}
 }
 
-func (t *Table) release(index uint64, r *decoder) op.Result {
+func (t *StateMachine) release(index uint64, r *decoder) op.Result {
 	legion, epoch, incarnation, reason := r.text(), r.Uvarint(), r.Uvarint(), Reason(r.Byte())
 	if !r.done() || reason == NoReason || reason > Declined {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
-	if s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {
+	if s.Phase == Vacant || s.Epoch != epoch || s.Incarnation != incarnation {
 		return op.Result{Code: op.Refused}
 	}
 	switch reason {
@@ -217,12 +219,12 @@ func (t *Table) release(index uint64, r *decoder) op.Result {
 	case Planned:
 		s.Suspended = withoutMark(s.Suspended, s.Holder)
 	}
-	s.Phase, s.VacIndex, s.Reason, s.To = Vacant, index, reason, ""
+	s.Phase, s.VacancyIndex, s.Reason, s.Successor = Vacant, index, reason, ""
 	t.put(s)
 	return op.Result{}
 }
 
-func (t *Table) expire(index uint64, r *decoder) op.Result {
+func (t *StateMachine) expire(index uint64, r *decoder) op.Result {
 	legion, epoch, renewIndex := r.text(), r.Uvarint(), r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -235,12 +237,12 @@ func (t *Table) expire(index uint64, r *decoder) op.Result {
 	if s.Phase == Offered {
 		s.Reason = Missed
 	}
-	s.Phase, s.VacIndex, s.To = Vacant, index, ""
+	s.Phase, s.VacancyIndex, s.Successor = Vacant, index, ""
 	t.put(s)
 	return op.Result{}
 }
 
-func (t *Table) beginEra(index uint64, r *decoder) op.Result {
+func (t *StateMachine) beginEra(index uint64, r *decoder) op.Result {
 	minutes := r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -251,7 +253,7 @@ func (t *Table) beginEra(index uint64, r *decoder) op.Result {
 	t.eraIndex = index
 	for name, s := range t.legions {
 		if s.Phase == Vacant {
-			s.VacIndex = index
+			s.VacancyIndex = index
 		} else if s.Holder != External {
 			s.Phase, s.RenewIndex = Revoked, index
 		}

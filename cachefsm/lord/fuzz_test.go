@@ -11,12 +11,12 @@ import (
 // FuzzReplies decodes arbitrary bytes as the reply to a Query and to a Renew.
 func FuzzReplies(f *testing.F) {
 	fsm := New()
-	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead), Grant("blue", "b", incarnation2, 2, Defaults()), Era(7))
+	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead), Grant("blue", "b", incarnation2, 2, Defaults()), NewEra(7))
 	f.Add(fsm.Read(Query("blue")).Bytes)
 	f.Add(fsm.Read(Query("red")).Bytes)
 	f.Add([]byte{byte(op.OK), byte(op.Refused)})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if n := len(Answers(op.Result{Bytes: b})); n != len(b) {
+		if n := len(RenewCodes(op.Result{Bytes: b})); n != len(b) {
 			t.Errorf("%d codes to %d renewals", n, len(b))
 		}
 		s, err := DecodeState(b)

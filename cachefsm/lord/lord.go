@@ -18,7 +18,7 @@ import (
 // LeaseTiming holds the timing parameters of one lease grant. The holder and its guardian use the parameters of the
 // grant, never their local configuration, so that differently configured nodes agree on when a lease expires. The
 // letters are the symbols used in docs/lease.md.
-type Numbers struct {
+type LeaseTiming struct {
 	Lease     time.Duration `json:"Lease"`     // L: a renewal sent at t is valid until t+L
 	Renew     time.Duration `json:"Renew"`     // R: interval between renewals
 	Retry     time.Duration `json:"Retry"`     // interval between retries of an unconfirmed renewal
@@ -34,8 +34,8 @@ type Numbers struct {
 
 // Defaults returns the lease timing for ordinary hosts. With it the lord keeps its lease through raft elections and
 // stalls of one second.
-func Defaults() Numbers {
-	return Numbers{
+func Defaults() LeaseTiming {
+	return LeaseTiming{
 		Lease:     5 * time.Second,
 		Renew:     500 * time.Millisecond,
 		Retry:     100 * time.Millisecond,
@@ -51,7 +51,7 @@ func Defaults() Numbers {
 }
 
 // WithDefaults returns n with zero fields set to their defaults.
-func (n Numbers) WithDefaults() Numbers {
+func (n LeaseTiming) WithDefaults() LeaseTiming {
 	d := Defaults()
 	for _, f := range []struct{ have, want *time.Duration }{
 		{&n.Lease, &d.Lease},
@@ -77,7 +77,7 @@ func (n Numbers) WithDefaults() Numbers {
 
 // ExpiryWait returns W, the time that the granter waits on its own clock after it saw the last renewal applied. The
 // holder's lease has expired by then, even if both clocks drift by Rho in the worst direction.
-func (n Numbers) Wait() time.Duration {
+func (n LeaseTiming) ExpiryWait() time.Duration {
 	return time.Duration(math.Ceil(float64(n.Lease) * (1 + n.Rho) / (1 - n.Rho)))
 }
 
@@ -88,7 +88,7 @@ const (
 
 // valid reports whether the timing is within the bounds that the state machine enforces on untrusted commands. Stricter
 // rules, which involve the raft timeouts, are checked when the configuration is loaded.
-func (n Numbers) valid() bool {
+func (n LeaseTiming) valid() bool {
 	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Kill, n.Offer} {
 		if d < time.Millisecond || d > maxDuration {
 			return false

@@ -17,7 +17,7 @@ import (
 const incarnation1, incarnation2 = 1<<32 | 5, 2<<32 | 6
 
 // applyAll applies commands at log indexes 1, 2, ... and returns their result codes.
-func applyAll(t *Table, cmds ...[]byte) (codes []op.Code) {
+func applyAll(t *StateMachine, cmds ...[]byte) (codes []op.Code) {
 	for i, cmd := range cmds {
 		codes = append(codes, t.Apply(uint64(i+1), 0, cmd).Code)
 	}
@@ -47,7 +47,7 @@ func TestCommandPreconditions(t *testing.T) {
 		"R1 no grant of an older vacancy": {
 			[][]byte{grant, Release("blue", 1, incarnation1, Planned), Grant("blue", "b", incarnation1, 0, n)},
 			[]op.Code{ok, ok, no},
-			func(s *State) { s.RenewIndex, s.VacIndex, s.Reason = 1, 2, Planned },
+			func(s *State) { s.RenewIndex, s.VacancyIndex, s.Reason = 1, 2, Planned },
 		},
 		"R2 a renewal makes it held": {
 			[][]byte{grant, renew(3)},
@@ -77,7 +77,7 @@ func TestCommandPreconditions(t *testing.T) {
 		"R2 vacant cannot be renewed": {
 			[][]byte{grant, Release("blue", 1, incarnation1, Lost), renew(1)},
 			[]op.Code{ok, ok, no},
-			func(s *State) { s.RenewIndex, s.VacIndex, s.Reason = 1, 2, Lost },
+			func(s *State) { s.RenewIndex, s.VacancyIndex, s.Reason = 1, 2, Lost },
 		},
 		"R3a only what is held is handed over": {
 			[][]byte{grant, Handover("blue", 1, "b")},
@@ -87,7 +87,7 @@ func TestCommandPreconditions(t *testing.T) {
 		"R3a renewals continue": {
 			[][]byte{grant, renew(1), Handover("blue", 1, "b"), renew(2)},
 			[]op.Code{ok, ok, ok, ok},
-			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq, s.To = Releasing, 4, 2, "b" },
+			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq, s.Successor = Releasing, 4, 2, "b" },
 		},
 		"R3a requires the current epoch": {
 			[][]byte{grant, renew(1), Handover("blue", 7, "b")},
@@ -108,14 +108,14 @@ func TestCommandPreconditions(t *testing.T) {
 			[][]byte{grant, renew(1), Release("blue", 1, incarnation1, Dead)},
 			[]op.Code{ok, ok, ok},
 			func(s *State) {
-				s.RenewIndex, s.RenewSeq, s.VacIndex, s.Reason, s.Dead = 2, 1, 3, Dead, map[string]uint64{"a": incarnation1}
+				s.RenewIndex, s.RenewSeq, s.VacancyIndex, s.Reason, s.Dead = 2, 1, 3, Dead, map[string]uint64{"a": incarnation1}
 			},
 		},
 		"R3c a lord error suspends": {
 			[][]byte{grant, Release("blue", 1, incarnation1, Failed)},
 			[]op.Code{ok, ok},
 			func(s *State) {
-				s.RenewIndex, s.VacIndex, s.Reason, s.Suspended = 1, 2, Failed, map[string]uint64{"a": 1}
+				s.RenewIndex, s.VacancyIndex, s.Reason, s.Suspended = 1, 2, Failed, map[string]uint64{"a": 1}
 			},
 		},
 		"R3c another incarnation's release": {
@@ -131,22 +131,22 @@ func TestCommandPreconditions(t *testing.T) {
 		"R3d expired": {
 			[][]byte{grant, renew(1), Expire("blue", 1, 2)},
 			[]op.Code{ok, ok, ok},
-			func(s *State) { s.RenewIndex, s.RenewSeq, s.VacIndex, s.Reason = 2, 1, 3, Expired },
+			func(s *State) { s.RenewIndex, s.RenewSeq, s.VacancyIndex, s.Reason = 2, 1, 3, Expired },
 		},
 		"R27 an offer that expired was missed": {
 			[][]byte{grant, Expire("blue", 1, 1)},
 			[]op.Code{ok, ok},
-			func(s *State) { s.RenewIndex, s.VacIndex, s.Reason = 1, 2, Missed },
+			func(s *State) { s.RenewIndex, s.VacancyIndex, s.Reason = 1, 2, Missed },
 		},
 		"R28 a new era revokes": {
-			[][]byte{grant, renew(1), Era(100), renew(2)},
+			[][]byte{grant, renew(1), NewEra(100), renew(2)},
 			[]op.Code{ok, ok, ok, no},
 			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq, s.Era, s.EraIndex = Revoked, 3, 1, 100, 3 },
 		},
 		"R33 external neither renews nor expires": {
 			[][]byte{Grant("blue", External, 0, 0, n), Expire("blue", 1, 1)},
 			[]op.Code{ok, no},
-			func(s *State) { s.Phase, s.Holder, s.Boot, s.RenewIndex = Held, External, 0, 1 },
+			func(s *State) { s.Phase, s.Holder, s.Incarnation, s.RenewIndex = Held, External, 0, 1 },
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -154,7 +154,7 @@ func TestCommandPreconditions(t *testing.T) {
 			if codes := applyAll(fsm, tt.cmds...); !cmp.Equal(codes, tt.codes) {
 				t.Errorf("codes %v, want %v", codes, tt.codes)
 			}
-			want := State{Legion: "blue", Epoch: 1, Holder: "a", Boot: incarnation1, Numbers: n}
+			want := State{Legion: "blue", Epoch: 1, Holder: "a", Incarnation: incarnation1, Timing: n}
 			tt.want(&want)
 			if d := cmp.Diff(want, fsm.State("blue")); d != "" {
 				t.Errorf("state (-want +got):\n%s", d)
@@ -182,13 +182,13 @@ func TestEpochsOfALaterEraAreGreater(t *testing.T) {
 	fsm := New()
 	fsm.Apply(1000, 0, Grant("blue", "a", incarnation1, 0, n))
 	// The log was lost, so log indexes repeat.
-	fsm.Apply(3, 0, Era(50))
+	fsm.Apply(3, 0, NewEra(50))
 	fsm.Apply(4, 0, Expire("blue", 1000, 3))
 	r := fsm.Apply(5, 0, Grant("blue", "a", incarnation1, 4, n))
 	if want := int64(50<<eraShift | 5); r.Code != op.OK || r.Num != want {
 		t.Errorf("grant = %+v, want epoch %d", r, want)
 	}
-	if r := fsm.Apply(6, 0, Era(50)); r.Num != 51 {
+	if r := fsm.Apply(6, 0, NewEra(50)); r.Num != 51 {
 		t.Errorf("a second era with the same minutes is %d, want 51", r.Num)
 	}
 }
@@ -198,8 +198,8 @@ func TestRenewReturnsCodePerLegion(t *testing.T) {
 	fsm := New()
 	applyAll(fsm, Grant("blue", "a", incarnation1, 0, n), Grant("red", "a", incarnation1, 0, n))
 	r := fsm.Apply(3, 0, Renew("a", incarnation1, Renewal{"red", 2, 1}, Renewal{"blue", 2, 1}, Renewal{"blue", 1, 1}))
-	if want := []op.Code{op.OK, op.Refused, op.OK}; r.Code != op.OK || !cmp.Equal(Answers(r), want) {
-		t.Errorf("renew = %v %v, want %v", r.Code, Answers(r), want)
+	if want := []op.Code{op.OK, op.Refused, op.OK}; r.Code != op.OK || !cmp.Equal(RenewCodes(r), want) {
+		t.Errorf("renew = %v %v, want %v", r.Code, RenewCodes(r), want)
 	}
 }
 
@@ -250,7 +250,7 @@ func TestQueryReturnsState(t *testing.T) {
 
 func TestExpiryWaitAllowsForClockDrift(t *testing.T) {
 	n := Defaults()
-	if got, want := n.Wait().Round(time.Millisecond), 5101*time.Millisecond; got != want {
+	if got, want := n.ExpiryWait().Round(time.Millisecond), 5101*time.Millisecond; got != want {
 		t.Errorf("Wait = %v, want %v", got, want)
 	}
 }
@@ -262,7 +262,7 @@ func TestStateIsConsistentDuringApply(t *testing.T) {
 		for i := range uint64(2000) {
 			s := fsm.State("blue")
 			if s.Phase == Vacant {
-				fsm.Apply(i+1, 0, Grant("blue", "a", incarnation1, s.VacIndex, Defaults()))
+				fsm.Apply(i+1, 0, Grant("blue", "a", incarnation1, s.VacancyIndex, Defaults()))
 			} else {
 				fsm.Apply(i+1, 0, Release("blue", s.Epoch, incarnation1, Dead))
 			}
@@ -282,7 +282,7 @@ func TestStateIsConsistentDuringApply(t *testing.T) {
 }
 
 // drawCommand generates a random command that meets its precondition often enough to reach all phases.
-func drawCommand(r *rapid.T, fsm *Table) []byte {
+func drawCommand(r *rapid.T, fsm *StateMachine) []byte {
 	legion := rapid.SampledFrom([]string{"blue", "red"}).Draw(r, "legion")
 	node := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(r, "node")
 	s := fsm.State(legion)
@@ -295,22 +295,22 @@ func drawCommand(r *rapid.T, fsm *Table) []byte {
 	at := time.Unix(rapid.Int64Range(0, 2*maxClaims).Draw(r, "at"), 0)
 	switch rapid.IntRange(0, 10).Draw(r, "kind") {
 	case 8, 9:
-		return Fire(legion, near(s.Epoch, "epoch"), near(s.Boot, "boot"), node, at)
+		return ClaimRun(legion, near(s.Epoch, "epoch"), near(s.Incarnation, "boot"), node, at)
 	case 10:
-		return TakeBack(legion, near(s.Epoch, "epoch"), node, at)
+		return UnclaimRun(legion, near(s.Epoch, "epoch"), node, at)
 	case 0, 1:
-		return Grant(legion, node, rapid.Uint64Range(0, 3).Draw(r, "boot"), near(s.VacIndex, "vac"), Defaults())
+		return Grant(legion, node, rapid.Uint64Range(0, 3).Draw(r, "boot"), near(s.VacancyIndex, "vac"), Defaults())
 	case 2, 3:
-		return Renew(s.Holder, near(s.Boot, "boot"), Renewal{legion, near(s.Epoch, "epoch"), near(s.RenewSeq+1, "seq")})
+		return Renew(s.Holder, near(s.Incarnation, "boot"), Renewal{legion, near(s.Epoch, "epoch"), near(s.RenewSeq+1, "seq")})
 	case 4:
 		return Handover(legion, near(s.Epoch, "epoch"), node)
 	case 5:
-		return Release(legion, near(s.Epoch, "epoch"), near(s.Boot, "boot"), Reason(rapid.IntRange(0, 8).Draw(r, "reason")))
+		return Release(legion, near(s.Epoch, "epoch"), near(s.Incarnation, "boot"), Reason(rapid.IntRange(0, 8).Draw(r, "reason")))
 	case 6:
 		return Expire(legion, near(s.Epoch, "epoch"), near(s.RenewIndex, "renew"))
 	}
 	if rapid.IntRange(0, 9).Draw(r, "era") == 0 {
-		return Era(rapid.Uint64Range(0, 100).Draw(r, "minutes"))
+		return NewEra(rapid.Uint64Range(0, 100).Draw(r, "minutes"))
 	}
 	return Revoke(legion, near(s.Epoch, "epoch"))
 }
@@ -347,7 +347,7 @@ func TestSnapshotPlusTailEqualsReplay(t *testing.T) {
 	})
 }
 
-func snapshot(t *Table) []byte {
+func snapshot(t *StateMachine) []byte {
 	var b bytes.Buffer
 	if err := t.Snapshot()(&b); err != nil {
 		panic(err)
@@ -368,10 +368,10 @@ func TestLegionsAndMarksAreBounded(t *testing.T) {
 	for i := range maxMarks + 10 {
 		s := fsm.State("legion0")
 		index++
-		fsm.Apply(index, 0, Release(s.Legion, s.Epoch, s.Boot, Dead))
+		fsm.Apply(index, 0, Release(s.Legion, s.Epoch, s.Incarnation, Dead))
 		s = fsm.State("legion0")
 		index++
-		fsm.Apply(index, 0, Grant(s.Legion, fmt.Sprintf("node%04d", i), incarnation1, s.VacIndex, Defaults()))
+		fsm.Apply(index, 0, Grant(s.Legion, fmt.Sprintf("node%04d", i), incarnation1, s.VacancyIndex, Defaults()))
 	}
 	if n := len(fsm.State("legion0").Dead); n != maxMarks {
 		t.Errorf("%d dead marks, want %d", n, maxMarks)
@@ -381,8 +381,8 @@ func TestLegionsAndMarksAreBounded(t *testing.T) {
 func FuzzApply(f *testing.F) {
 	for _, cmd := range [][]byte{
 		Grant("blue", "a", incarnation1, 0, Defaults()), Renew("a", incarnation1, Renewal{"blue", 1, 1}), Handover("blue", 1, "b"),
-		Revoke("blue", 1), Release("blue", 1, incarnation1, Dead), Expire("blue", 1, 1), Era(9), Query("blue"),
-		Fire("blue", 1, incarnation1, "backup", time.Unix(60, 0)), TakeBack("blue", 1, "backup", time.Unix(60, 0)),
+		Revoke("blue", 1), Release("blue", 1, incarnation1, Dead), Expire("blue", 1, 1), NewEra(9), Query("blue"),
+		ClaimRun("blue", 1, incarnation1, "backup", time.Unix(60, 0)), UnclaimRun("blue", 1, "backup", time.Unix(60, 0)),
 	} {
 		f.Add(cmd)
 	}
@@ -400,10 +400,10 @@ func FuzzApply(f *testing.F) {
 func FuzzRestore(f *testing.F) {
 	fsm := New()
 	f.Add(snapshot(fsm))
-	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead), Grant("red", "b", incarnation2, 0, Defaults()), Era(5))
+	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead), Grant("red", "b", incarnation2, 0, Defaults()), NewEra(5))
 	f.Add(snapshot(fsm))
 	fsm = newHeldFSM()
-	fsm.Apply(3, 0, Fire("blue", 1, incarnation1, "backup", time.Unix(60, 0)))
+	fsm.Apply(3, 0, ClaimRun("blue", 1, incarnation1, "backup", time.Unix(60, 0)))
 	f.Add(snapshot(fsm))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fsm := New()
@@ -421,10 +421,10 @@ func FuzzRestore(f *testing.F) {
 	})
 }
 
-func ExampleTable() {
+func ExampleStateMachine() {
 	t := New()
 	vacant := t.State("blue")
-	r := t.Apply(1, 0, Grant("blue", "node-a", 1<<32, vacant.VacIndex, Defaults()))
+	r := t.Apply(1, 0, Grant("blue", "node-a", 1<<32, vacant.VacancyIndex, Defaults()))
 	t.Apply(2, 0, Renew("node-a", 1<<32, Renewal{Legion: "blue", Epoch: uint64(r.Num), Seq: 1}))
 	s := t.State("blue")
 	fmt.Println(s.Holder, s.Phase, s.Epoch)
@@ -432,7 +432,7 @@ func ExampleTable() {
 }
 
 // restore decodes a snapshot and installs it.
-func restore(t *Table, r io.Reader) error {
+func restore(t *StateMachine, r io.Reader) error {
 	install, err := t.Restore(r)
 	if err == nil {
 		install()

@@ -16,14 +16,14 @@ const maxSnapshot = 512 << 20
 
 // Snapshot captures the current state and returns a function that writes it. The encoding is deterministic: equal
 // states produce equal bytes on every node.
-func (t *Table) Snapshot() func(io.Writer) error {
+func (t *StateMachine) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
-	snap := &Table{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
+	snap := &StateMachine{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
 	t.mu.RUnlock()
 	return func(w io.Writer) error {
 		b := []byte{version}
 		for _, v := range []uint64{snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions) + len(snap.jobs))} {
-			b = op.Uvarint(b, v)
+			b = op.AppendUvarint(b, v)
 		}
 		for _, key := range slices.Sorted(maps.Keys(snap.jobs)) { // job keys sort before all legion names
 			b = appendState(b, snap.jobs[key].toState(key))
@@ -37,7 +37,7 @@ func (t *Table) Snapshot() func(io.Writer) error {
 }
 
 // Restore decodes a snapshot without changing the state. Calling install replaces the state with the snapshot.
-func (t *Table) Restore(from io.Reader) (install func(), err error) {
+func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	b, err := io.ReadAll(io.LimitReader(from, maxSnapshot))
 	if err != nil {
 		return nil, fmt.Errorf("lord: read snapshot: %w", err)

@@ -78,17 +78,17 @@ const External = "external"
 // State is a snapshot of the replicated lease state of one legion. Callers must not modify its maps. When Phase is
 // Vacant, the grant's fields describe the previous grant.
 type State struct {
-	Legion     string
-	Phase      Phase
-	Epoch      uint64 // fencing token; increases with every grant, across all legions and eras
-	Holder     string // node ID
-	Boot       uint64 // the holder's incarnation
-	To         string // intended next holder during a handover; "" means any member
-	Numbers    Numbers
-	RenewIndex uint64 // log index of the last renewal, or of the grant
-	RenewSeq   uint64 // highest renewal sequence number applied
-	VacIndex   uint64 // log index at which the lease became vacant
-	Reason     Reason // why the last epoch ended
+	Legion       string
+	Phase        Phase
+	Epoch        uint64 // fencing token; increases with every grant, across all legions and eras
+	Holder       string // node ID
+	Incarnation  uint64 // the holder's incarnation
+	Successor    string // intended next holder during a handover; "" means any member
+	Timing       LeaseTiming
+	RenewIndex   uint64 // log index of the last renewal, or of the grant
+	RenewSeq     uint64 // highest renewal sequence number applied
+	VacancyIndex uint64 // log index at which the lease became vacant
+	Reason       Reason // why the last epoch ended
 
 	Dead      map[string]uint64 // node ID to the incarnation known to be dead
 	Suspended map[string]uint64 // node ID to the number of consecutive lord hook failures
@@ -99,7 +99,7 @@ type State struct {
 
 // HeldBy reports whether the lease is granted to this node, incarnation and epoch, in any phase except Vacant.
 func (s State) HeldBy(node string, incarnation, epoch uint64) bool {
-	return s.Phase != Vacant && s.Holder == node && s.Boot == incarnation && s.Epoch == epoch
+	return s.Phase != Vacant && s.Holder == node && s.Incarnation == incarnation && s.Epoch == epoch
 }
 
 const (

@@ -16,15 +16,15 @@ type Chunk struct {
 
 // AppendChunkHeader appends the header of a chunk of count operations. The caller then appends each operation with
 // AppendBytes.
-func ChunkHead(b []byte, client string, first uint64, count int) []byte {
-	b = Bytes(append(b, Version), client)
-	return Uvarint(Uvarint(b, first), uint64(count))
+func AppendChunkHeader(b []byte, client string, first uint64, count int) []byte {
+	b = AppendBytes(append(b, Version), client)
+	return AppendUvarint(AppendUvarint(b, first), uint64(count))
 }
 
 // ParseChunk decodes the header of a chunk and leaves its operations undecoded. ok is false if the header is malformed
 // or the chunk is too long.
 func ParseChunk(b []byte) (c Chunk, ok bool) {
-	c.ops = Read(b)
+	c.ops = NewReader(b)
 	if c.ops.Byte() != Version {
 		return Chunk{}, false
 	}
@@ -50,23 +50,23 @@ func (c *Chunk) Next() ([]byte, bool) {
 
 // Entry is one raft log entry: a batch of chunks with the leader's timestamp.
 type Entry struct {
-	Stamp  time.Duration
-	chunks Reader
+	Timestamp time.Duration
+	chunks    Reader
 }
 
 // AppendEntryHeader appends the header of a log entry. The caller then appends each chunk with AppendBytes.
-func EntryHead(b []byte, stamp time.Duration) []byte {
-	return Uvarint(append(b, Version), uint64(stamp))
+func AppendEntryHeader(b []byte, stamp time.Duration) []byte {
+	return AppendUvarint(append(b, Version), uint64(stamp))
 }
 
 // ParseEntry decodes the header of a log entry. ok is false if it is malformed.
 func ParseEntry(b []byte) (e Entry, ok bool) {
-	e.chunks = Read(b)
+	e.chunks = NewReader(b)
 	v, stamp := e.chunks.Byte(), e.chunks.Uvarint()
 	if v != Version || !e.chunks.OK() || stamp > math.MaxInt64 {
 		return Entry{}, false
 	}
-	e.Stamp = time.Duration(stamp)
+	e.Timestamp = time.Duration(stamp)
 	return e, true
 }
 

@@ -9,13 +9,13 @@ import (
 
 // Stream and Reader decode the same values from the same bytes, however the input is split into reads.
 func FuzzStream(f *testing.F) {
-	b := Bytes(Varint(Uvarint([]byte{3}, 1<<40), -5), "key")
+	b := AppendBytes(AppendVarint(AppendUvarint([]byte{3}, 1<<40), -5), "key")
 	f.Add(b, []byte("buvs"))
 	f.Add([]byte{0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 2}, []byte("u"))
-	f.Add(Uvarint(nil, math.MaxUint64), []byte("sb"))
+	f.Add(AppendUvarint(nil, math.MaxUint64), []byte("sb"))
 	f.Fuzz(func(t *testing.T, b, calls []byte) {
 		const limit = 1 << 20
-		r := Read(b)
+		r := NewReader(b)
 		whole, slow := NewStream(bytes.NewReader(b)), NewStream(iotest.OneByteReader(bytes.NewReader(b)))
 		for i, call := range calls {
 			var want any
@@ -47,17 +47,17 @@ func FuzzStream(f *testing.F) {
 }
 
 func FuzzResult(f *testing.F) {
-	f.Add(AppendResult(nil, Result{IsNum: true, Num: math.MinInt64, Bytes: []byte("-1"), Left: 9}))
+	f.Add(AppendResult(nil, Result{IsNum: true, Num: math.MinInt64, Bytes: []byte("-1"), TTL: 9}))
 	f.Add([]byte{0, hasBytes, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		r := Read(b)
+		r := NewReader(b)
 		one := r.Result()
 		if !r.OK() {
 			return
 		}
-		r = Read(AppendResult(nil, one))
+		r = NewReader(AppendResult(nil, one))
 		two := r.Result()
-		if !r.Done() || one.Code != two.Code || one.IsNum != two.IsNum || one.Num != two.Num || one.Left != two.Left || !bytes.Equal(one.Bytes, two.Bytes) {
+		if !r.Done() || one.Code != two.Code || one.IsNum != two.IsNum || one.Num != two.Num || one.TTL != two.TTL || !bytes.Equal(one.Bytes, two.Bytes) {
 			t.Errorf("%x decodes as %+v, and after re-encoding as %+v", b, one, two)
 		}
 	})

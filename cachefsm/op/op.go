@@ -58,5 +58,5 @@ type Result struct {
 	IsNum bool          // the item is a number; after a get, Bytes holds it in decimal
 	Num   int64         // the item's value after an arithmetic op
 	Bytes []byte        // the item's value, or another reply defined by the state machine
-	Left  time.Duration // after a get, the item's remaining lifetime; 0 means no expiry
+	TTL   time.Duration // after a get, the item's remaining lifetime; 0 means no expiry
 }

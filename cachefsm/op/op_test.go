@@ -13,9 +13,9 @@ import (
 )
 
 func chunkOf(client string, first uint64, ops ...[]byte) []byte {
-	b := ChunkHead(nil, client, first, len(ops))
+	b := AppendChunkHeader(nil, client, first, len(ops))
 	for _, o := range ops {
-		b = Bytes(b, o)
+		b = AppendBytes(b, o)
 	}
 	return b
 }
@@ -23,11 +23,11 @@ func chunkOf(client string, first uint64, ops ...[]byte) []byte {
 func TestEntryRoundTrip(t *testing.T) {
 	one := chunkOf("node-a", 7, []byte("x"), nil, []byte("zz"))
 	two := chunkOf("", 1, []byte("id"))
-	b := Bytes(Bytes(EntryHead(nil, 5*time.Second), one), two)
+	b := AppendBytes(AppendBytes(AppendEntryHeader(nil, 5*time.Second), one), two)
 
 	e, ok := ParseEntry(b)
-	if !ok || e.Stamp != 5*time.Second {
-		t.Fatalf("ParseEntry = %v, %v; want a stamp of 5s", e.Stamp, ok)
+	if !ok || e.Timestamp != 5*time.Second {
+		t.Fatalf("ParseEntry = %v, %v; want a stamp of 5s", e.Timestamp, ok)
 	}
 	var got []string
 	for raw, ok := e.Next(); ok; raw, ok = e.Next() {
@@ -51,8 +51,8 @@ func TestParseChunkRejectsMalformedInput(t *testing.T) {
 		"empty":                     nil,
 		"other version":             {9, 0, 1, 0},
 		"truncated client ID":       {Version, 200, 'a'},
-		"more ops than bytes":       ChunkHead(nil, "a", 1, 1000),
-		"sequence numbers overflow": Bytes(ChunkHead(nil, "a", math.MaxUint64, 1), "o"),
+		"more ops than bytes":       AppendChunkHeader(nil, "a", 1, 1000),
+		"sequence numbers overflow": AppendBytes(AppendChunkHeader(nil, "a", math.MaxUint64, 1), "o"),
 		"too long":                  make([]byte, MaxChunk+1),
 	} {
 		if c, ok := ParseChunk(b); ok {
@@ -65,7 +65,7 @@ func TestResultsRoundTripWithinLimits(t *testing.T) {
 	rs := []Result{
 		{},
 		{Code: Full},
-		{IsNum: true, Num: math.MinInt64, Bytes: []byte("-9223372036854775808"), Left: time.Minute},
+		{IsNum: true, Num: math.MinInt64, Bytes: []byte("-9223372036854775808"), TTL: time.Minute},
 		{Bytes: bytes.Repeat([]byte("v"), 300)},
 		{IsNum: true},
 	}
@@ -86,7 +86,7 @@ func TestResultsRoundTripWithinLimits(t *testing.T) {
 	if _, ok = ParseResults(nil, b, len(rs)-1); ok {
 		t.Error("ParseResults accepted more results than its limit")
 	}
-	if r := Read([]byte{0, 0x10}); r.Result().Code != OK || r.OK() {
+	if r := NewReader([]byte{0, 0x10}); r.Result().Code != OK || r.OK() {
 		t.Error("a result with an unknown flag was read")
 	}
 }
@@ -101,8 +101,8 @@ func TestEveryCodeHasName(t *testing.T) {
 
 func TestStreamDecodesAndRejectsBadLengths(t *testing.T) {
 	long := bytes.Repeat([]byte("long"), 200<<10)
-	b := Varint(Uvarint([]byte{3}, 1<<40), -5)
-	b = Bytes(Bytes(b, "key"), long)
+	b := AppendVarint(AppendUvarint([]byte{3}, 1<<40), -5)
+	b = AppendBytes(AppendBytes(b, "key"), long)
 	for name, r := range map[string]io.Reader{"at once": bytes.NewReader(b), "byte by byte": iotest.OneByteReader(bytes.NewReader(b))} {
 		s := NewStream(r)
 		one, u, v, key, l := s.Byte(), s.Uvarint(), s.Varint(), s.String(10), s.Copy(1<<20)
@@ -113,10 +113,10 @@ func TestStreamDecodesAndRejectsBadLengths(t *testing.T) {
 			t.Errorf("%s: read beyond the end", name)
 		}
 	}
-	if s := NewStream(bytes.NewReader(Bytes(nil, "toolong"))); s.Bytes(3) != nil || s.Err() == nil {
+	if s := NewStream(bytes.NewReader(AppendBytes(nil, "toolong"))); s.Bytes(3) != nil || s.Err() == nil {
 		t.Error("Bytes(3) accepted a length of 7")
 	}
-	if s := NewStream(bytes.NewReader(Uvarint(nil, 1<<30))); s.Bytes(1<<31) != nil || s.Err() == nil {
+	if s := NewStream(bytes.NewReader(AppendUvarint(nil, 1<<30))); s.Bytes(1<<31) != nil || s.Err() == nil {
 		t.Error("Bytes accepted a length beyond the end of the input")
 	}
 	if s := NewStream(iotest.ErrReader(io.ErrClosedPipe)); s.Byte() != 0 || s.Err() == nil {
@@ -125,17 +125,17 @@ func TestStreamDecodesAndRejectsBadLengths(t *testing.T) {
 }
 
 func FuzzEntry(f *testing.F) {
-	f.Add(Bytes(EntryHead(nil, time.Second), chunkOf("c", 1, []byte("op"))))
+	f.Add(AppendBytes(AppendEntryHeader(nil, time.Second), chunkOf("c", 1, []byte("op"))))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, ok := ParseEntry(b)
 		if !ok {
 			return
 		}
-		again := EntryHead(nil, e.Stamp)
+		again := AppendEntryHeader(nil, e.Timestamp)
 		for c, ok := e.Next(); ok; c, ok = e.Next() {
-			again = Bytes(again, c)
+			again = AppendBytes(again, c)
 		}
-		if e2, ok := ParseEntry(again); !ok || e2.Stamp != e.Stamp {
+		if e2, ok := ParseEntry(again); !ok || e2.Timestamp != e.Timestamp {
 			t.Errorf("entry %x re-encodes as %x, which parses differently", b, again)
 		}
 	})
@@ -163,7 +163,7 @@ func FuzzChunk(f *testing.F) {
 }
 
 func FuzzResults(f *testing.F) {
-	b, _ := AppendResults(nil, []Result{{Num: 3, IsNum: true}, {Bytes: []byte("v"), Left: 9}}, math.MaxInt)
+	b, _ := AppendResults(nil, []Result{{Num: 3, IsNum: true}, {Bytes: []byte("v"), TTL: 9}}, math.MaxInt)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		rs, ok := ParseResults(nil, b, 1000)
@@ -180,19 +180,19 @@ func FuzzResults(f *testing.F) {
 
 // benchOp appends a typical rate limiter op: a 20-byte key and three numbers. The benchmarks put 64 in a chunk.
 func benchOp(b []byte, i int) []byte {
-	b = Bytes(append(b, 6), "limits")
-	b = Bytes(b, "client-192.168.100.7")
-	return Varint(append(Uvarint(b, 30000), 0), int64(i))
+	b = AppendBytes(append(b, 6), "limits")
+	b = AppendBytes(b, "client-192.168.100.7")
+	return AppendVarint(append(AppendUvarint(b, 30000), 0), int64(i))
 }
 
 func BenchmarkEncode(b *testing.B) {
 	b.ReportAllocs()
 	buf, scratch := make([]byte, 0, 64<<10), make([]byte, 0, 64)
 	for i := 0; i < b.N; i += 64 {
-		buf = ChunkHead(buf[:0], "0123456789abcdef", 1, 64)
+		buf = AppendChunkHeader(buf[:0], "0123456789abcdef", 1, 64)
 		for j := range 64 {
 			scratch = benchOp(scratch[:0], j)
-			buf = Bytes(buf, scratch)
+			buf = AppendBytes(buf, scratch)
 		}
 	}
 }
@@ -203,14 +203,14 @@ func BenchmarkDecode(b *testing.B) {
 	for i := range 64 {
 		ops = append(ops, benchOp(nil, i))
 	}
-	e := Bytes(EntryHead(nil, time.Second), chunkOf("0123456789abcdef", 1, ops...))
+	e := AppendBytes(AppendEntryHeader(nil, time.Second), chunkOf("0123456789abcdef", 1, ops...))
 	var sum int64
 	for i := 0; i < b.N; i += 64 {
 		entry, _ := ParseEntry(e)
 		raw, _ := entry.Next()
 		c, _ := ParseChunk(raw)
 		for o, ok := c.Next(); ok; o, ok = c.Next() {
-			r := Read(o)
+			r := NewReader(o)
 			r.Byte()
 			sum += int64(len(r.Bytes()) + len(r.Bytes()))
 			sum += int64(r.Uvarint()) + int64(r.Byte()) + r.Varint()
@@ -222,13 +222,13 @@ func BenchmarkDecode(b *testing.B) {
 }
 
 func ExampleParseEntry() {
-	chunk := Bytes(ChunkHead(nil, "n1", 41, 1), "increment")
-	entry := Bytes(EntryHead(nil, time.Minute), chunk)
+	chunk := AppendBytes(AppendChunkHeader(nil, "n1", 41, 1), "increment")
+	entry := AppendBytes(AppendEntryHeader(nil, time.Minute), chunk)
 
 	e, _ := ParseEntry(entry)
 	raw, _ := e.Next()
 	c, _ := ParseChunk(raw)
 	o, _ := c.Next()
-	fmt.Printf("%v: %s sent %d: %s\n", e.Stamp, c.Client, c.First, o)
+	fmt.Printf("%v: %s sent %d: %s\n", e.Timestamp, c.Client, c.First, o)
 	// Output: 1m0s: n1 sent 41: increment
 }

@@ -22,7 +22,7 @@ func AppendResult(b []byte, r Result) []byte {
 	if len(r.Bytes) > 0 {
 		flags |= hasBytes
 	}
-	if r.Left != 0 {
+	if r.TTL != 0 {
 		flags |= hasLeft
 	}
 	if r.IsNum {
@@ -30,13 +30,13 @@ func AppendResult(b []byte, r Result) []byte {
 	}
 	b = append(b, byte(r.Code), flags)
 	if flags&hasNum != 0 {
-		b = Varint(b, r.Num)
+		b = AppendVarint(b, r.Num)
 	}
 	if flags&hasBytes != 0 {
-		b = Bytes(b, r.Bytes)
+		b = AppendBytes(b, r.Bytes)
 	}
 	if flags&hasLeft != 0 {
-		b = Varint(b, int64(r.Left))
+		b = AppendVarint(b, int64(r.TTL))
 	}
 	return b
 }
@@ -56,7 +56,7 @@ func (r *Reader) Result() (res Result) {
 		res.Bytes = slices.Clone(r.Bytes())
 	}
 	if flags&hasLeft != 0 {
-		res.Left = time.Duration(r.Varint())
+		res.TTL = time.Duration(r.Varint())
 	}
 	return res
 }
@@ -79,7 +79,7 @@ func AppendResults(b []byte, rs []Result, limit int) ([]byte, int) {
 // ParseResults decodes the results in b and appends them to rs. It returns false if b is malformed or holds more than
 // limit results.
 func ParseResults(rs []Result, b []byte, limit int) ([]Result, bool) {
-	r := Read(b)
+	r := NewReader(b)
 	if r.Byte() != Version {
 		return rs, false
 	}

@@ -11,7 +11,7 @@ type Reader struct {
 }
 
 // NewReader returns a Reader positioned at the start of b.
-func Read(b []byte) Reader { return Reader{b: b} }
+func NewReader(b []byte) Reader { return Reader{b: b} }
 
 func (r *Reader) fail() {
 	r.failed, r.pos = true, len(r.b)
@@ -91,7 +91,7 @@ func (r *Reader) OK() bool { return !r.failed }
 func (r *Reader) Done() bool { return !r.failed && r.pos == len(r.b) }
 
 // AppendUvarint appends v to b as an unsigned varint.
-func Uvarint(b []byte, v uint64) []byte {
+func AppendUvarint(b []byte, v uint64) []byte {
 	if v < 0x80 {
 		return append(b, byte(v))
 	}
@@ -99,11 +99,11 @@ func Uvarint(b []byte, v uint64) []byte {
 }
 
 // AppendVarint appends v to b as a signed, zigzag-encoded varint.
-func Varint(b []byte, v int64) []byte {
-	return Uvarint(b, uint64(v)<<1^uint64(v>>63))
+func AppendVarint(b []byte, v int64) []byte {
+	return AppendUvarint(b, uint64(v)<<1^uint64(v>>63))
 }
 
 // AppendBytes appends s to b with a varint length prefix.
-func Bytes[T string | []byte](b []byte, s T) []byte {
-	return append(Uvarint(b, uint64(len(s))), s...)
+func AppendBytes[T string | []byte](b []byte, s T) []byte {
+	return append(AppendUvarint(b, uint64(len(s))), s...)
 }

@@ -42,7 +42,7 @@ func (c *cli) dial() (*api.Client, error) {
 		if _, err := os.Stat(filepath.Join(c.fallbackDir, api.SocketName)); err == nil || errors.Is(err, os.ErrPermission) {
 			return api.NewClient(c.fallbackDir), nil // the client reports a permission error with advice
 		}
-		return nil, &api.Error{Kind: api.Unreachable, Text: "no running node found at cohort-data/*/" + api.SocketName + " or in " + c.fallbackDir + ": specify its data directory with --data DIR"}
+		return nil, &api.Error{Kind: api.Unreachable, Message: "no running node found at cohort-data/*/" + api.SocketName + " or in " + c.fallbackDir + ": specify its data directory with --data DIR"}
 	}
 	var dirs []string
 	for _, f := range found {
@@ -148,7 +148,7 @@ func (c *cli) daemonsCommand() *cobra.Command {
 
 func printDaemonOutput(w io.Writer, s api.Status) {
 	for _, d := range s.Daemons {
-		for i, line := range d.Lines {
+		for i, line := range d.Output {
 			if i == 0 {
 				fmt.Fprintln(w)
 			}
@@ -159,11 +159,11 @@ func printDaemonOutput(w io.Writer, s api.Status) {
 
 // leaderProblems returns a message about the Raft groups that have no leader, or nil if all have one.
 func leaderProblems(s api.Status) []string {
-	if s.Waiting != "" {
-		return []string{"there is no cluster yet: " + s.Waiting}
+	if s.BootstrapStatus != "" {
+		return []string{"there is no cluster yet: " + s.BootstrapStatus}
 	}
 	var names []string
-	for _, g := range s.Groups {
+	for _, g := range s.RaftGroups {
 		if g.Leader == "" {
 			names = append(names, g.Name)
 		}
@@ -192,7 +192,7 @@ func noQuorumError(problems []string) error {
 	if len(problems) == 0 {
 		return nil
 	}
-	return &api.Error{Kind: api.NoQuorum, Text: strings.Join(problems, "; ")}
+	return &api.Error{Kind: api.NoQuorum, Message: strings.Join(problems, "; ")}
 }
 
 func (c *cli) drainCommand() *cobra.Command {
@@ -211,7 +211,7 @@ stopped safely.`,
 			if err := node.Drain(cmd.Context(), !off); err != nil {
 				return err
 			}
-			return c.show(cmd, api.Drained{Draining: !off}, func(w io.Writer) {
+			return c.show(cmd, api.DrainResponse{Draining: !off}, func(w io.Writer) {
 				if off {
 					fmt.Fprintln(w, "drain canceled: the node is eligible for leadership again")
 				} else {
@@ -241,7 +241,7 @@ A live node cannot be removed. A removed node that returns joins as a new node.`
 			if err := node.Forget(cmd.Context(), args[0]); err != nil {
 				return err
 			}
-			return c.show(cmd, api.Forgotten{Node: args[0]}, func(w io.Writer) {
+			return c.show(cmd, api.ForgetResponse{Node: args[0]}, func(w io.Writer) {
 				fmt.Fprintf(w, "%s was removed from the Raft groups\n", args[0])
 			})
 		},
@@ -263,7 +263,7 @@ legion-preempt-delay. Use "cohort drain" to prevent that.`,
 			if err := node.StepDown(cmd.Context(), args[0]); err != nil {
 				return err
 			}
-			return c.show(cmd, api.SteppedDown{Legion: args[0]}, func(w io.Writer) {
+			return c.show(cmd, api.StepDownResponse{Legion: args[0]}, func(w io.Writer) {
 				fmt.Fprintf(w, "this node is no longer lord of %s\n", args[0])
 			})
 		},

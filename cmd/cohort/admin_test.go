@@ -48,7 +48,7 @@ func TestDialSelectsDataDirectory(t *testing.T) {
 func TestLogStatusRedactsPasswords(t *testing.T) {
 	var log bytes.Buffer
 	logStatus(slog.New(slog.NewTextHandler(&log, nil)), api.Status{
-		Crons: []api.Cron{{Name: "job", Command: "PGPASSWORD=hunter2 job --token hunter2"}},
+		Crons: []api.CronJob{{Name: "job", Command: "PGPASSWORD=hunter2 job --token hunter2"}},
 	})
 	if text := log.String(); strings.Contains(text, "hunter2") || !strings.Contains(text, "PGPASSWORD=*** job --token ***") {
 		t.Errorf("passwords are not redacted in the log: %s", text)

@@ -49,11 +49,11 @@ applies, and 2 if the user name or password is invalid.`,
 			if err != nil {
 				return err
 			}
-			t, err := node.AuthTest(cmd.Context(), api.AuthTest{Route: args[0], User: args[1], Password: password, Client: from})
+			t, err := node.TestAuth(cmd.Context(), api.AuthTestRequest{Route: args[0], User: args[1], Password: password, Client: from})
 			if err != nil {
 				return err
 			}
-			if err := c.show(cmd, t, func(w io.Writer) { printAuthTest(w, t) }); err != nil || t.LetIn {
+			if err := c.show(cmd, t, func(w io.Writer) { printAuthTest(w, t) }); err != nil || t.Allowed {
 				return err
 			}
 			return authDeniedError(args[1], t)
@@ -76,12 +76,12 @@ func (c *cli) completeAuthRule(cmd *cobra.Command, args []string, _ string) ([]c
 	return places, cobra.ShellCompDirectiveNoFileComp
 }
 
-func printAuthTest(w io.Writer, t api.AuthTested) {
+func printAuthTest(w io.Writer, t api.AuthTestResponse) {
 	fmt.Fprintln(w, "RULE\tACTION\tCHALLENGE\tOUTCOME\tTIME\tREASON")
 	for _, r := range t.Rules {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", r.Rule, r.Action, r.Challenge, r.Outcome, r.Took.Round(10*time.Microsecond), firstLine(r.Reason))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", r.Rule, r.Action, r.Challenge, r.Outcome, r.Duration.Round(10*time.Microsecond), firstLine(r.Reason))
 	}
-	if last := t.Rules[len(t.Rules)-1]; t.LetIn {
+	if last := t.Rules[len(t.Rules)-1]; t.Allowed {
 		fmt.Fprintf(w, "\nallowed as %s", last.User)
 		if len(last.Groups) > 0 {
 			fmt.Fprintf(w, ", member of %s", strings.Join(last.Groups, ", "))
@@ -90,12 +90,12 @@ func printAuthTest(w io.Writer, t api.AuthTested) {
 	}
 }
 
-func authDeniedError(user string, t api.AuthTested) error {
+func authDeniedError(user string, t api.AuthTestResponse) error {
 	text := "the last rule lets the request continue unauthenticated"
 	if t.Status != 0 {
 		text = fmt.Sprintf("a client would receive %d %s", t.Status, http.StatusText(t.Status))
 	}
-	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("%s is not authenticated: %s", user, text)}
+	return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("%s is not authenticated: %s", user, text)}
 }
 
 // maxPasswordBytes limits the password input. It exceeds what any rule accepts.

@@ -121,7 +121,7 @@ func (c *cli) runCacheOp(cmd *cobra.Command, opts cacheOptions, verb string, arg
 				return err
 			}
 		}
-		return &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("no item %q", opts.Key)}
+		return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("no item %q", opts.Key)}
 	}
 	return c.showItem(cmd, opts, a)
 }
@@ -150,7 +150,7 @@ func (a *cacheOptions) readValue(cmd *cobra.Command, args []string) ([]byte, err
 	return b, nil
 }
 
-func (c *cli) showItem(cmd *cobra.Command, opts cacheOptions, a api.CacheAnswer) error {
+func (c *cli) showItem(cmd *cobra.Command, opts cacheOptions, a api.CacheResponse) error {
 	out := cmd.OutOrStdout()
 	switch {
 	case c.json:

@@ -99,7 +99,7 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	}
 	notices, err := node.Check(cfg)
 	if isProbe {
-		r.Texts, err = cfg.Texts, errors.Join(err, procsetup.CheckReload(cfg))
+		r.ConfigFiles, err = cfg.FileContents, errors.Join(err, procsetup.CheckReload(cfg))
 	}
 	r.Notices = append(r.Notices, notices...)
 	if loadErr == nil && err == nil {

@@ -36,7 +36,7 @@ yields the same options as the input, and 2 otherwise.`,
 			}
 			err = c.show(cmd, result, func(io.Writer) {
 				for _, r := range result.Remarks {
-					fmt.Fprintf(cmd.ErrOrStderr(), "%s:%d: %s: %s: %s\n", args[0], r.Line, r.Option, r.What, r.Why)
+					fmt.Fprintf(cmd.ErrOrStderr(), "%s:%d: %s: %s: %s\n", args[0], r.Line, r.Option, r.Action, r.Reason)
 				}
 				if output == "" {
 					fmt.Fprint(cmd.OutOrStdout(), result.Text) // bypass tabwriter, since values may contain tabs
@@ -45,9 +45,9 @@ yields the same options as the input, and 2 otherwise.`,
 			switch {
 			case err != nil:
 				return err
-			case len(result.Mistakes) > 0:
-				return usageError{configErrors{"converted " + args[0], result.Mistakes}}
-			case !result.Same:
+			case len(result.Errors) > 0:
+				return usageError{configErrors{"converted " + args[0], result.Errors}}
+			case !result.Equivalent:
 				return usageError{fmt.Errorf("the converted configuration is not equivalent to %s: see the remarks marked \"lost\"", args[0])}
 			}
 			return nil

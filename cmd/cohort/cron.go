@@ -49,7 +49,7 @@ latest finished run. For a legion's job, includes runs on all reachable nodes.`,
 			if err != nil {
 				return err
 			}
-			runs, err := node.CronRuns(cmd.Context(), args[0])
+			runs, err := node.CronHistory(cmd.Context(), args[0])
 			if err != nil {
 				return err
 			}
@@ -68,23 +68,23 @@ func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	run, err := node.CronRun(cmd.Context(), args[0])
+	run, err := node.StartCronJob(cmd.Context(), args[0])
 	if err != nil {
 		return err
 	}
-	for start := run.Began; !run.Ended; {
+	for start := run.Started; !run.Finished; {
 		select {
 		case <-time.After(cronPollInterval):
 		case <-cmd.Context().Done():
 			return fmt.Errorf("%s is still running; see cohort cron history %s for the result", args[0], args[0])
 		}
-		runs, err := node.CronRuns(cmd.Context(), args[0])
+		runs, err := node.CronHistory(cmd.Context(), args[0])
 		if err != nil {
 			return err
 		}
 		found := false
 		for _, r := range runs {
-			if r.Node == run.Node && r.Began.Equal(start) {
+			if r.Node == run.Node && r.Started.Equal(start) {
 				run, found = r, true
 			}
 		}
@@ -92,10 +92,10 @@ func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 			return fmt.Errorf("this run of %s is no longer in the job's history", args[0])
 		}
 	}
-	if err := c.show(cmd, run, func(w io.Writer) { printRunOutput(w, run) }); err != nil || run.Good {
+	if err := c.show(cmd, run, func(w io.Writer) { printRunOutput(w, run) }); err != nil || run.Success {
 		return err
 	}
-	return &api.Error{Kind: api.Failed, Text: fmt.Sprintf("%s failed after %s: %s", args[0], run.Took.Round(time.Millisecond), run.Why)}
+	return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("%s failed after %s: %s", args[0], run.Duration.Round(time.Millisecond), run.Error)}
 }
 
 // completeJobName provides shell completion for cron job names.
@@ -117,12 +117,12 @@ func printCrons(w io.Writer, s api.Status) {
 	fmt.Fprintln(w, "JOB\tSCHEDULE\tNEXT\tLEGION\tLAST\tRESULT\tCOMMAND")
 	for _, j := range s.Crons {
 		last, result := "-", "-"
-		if j.Last != nil {
-			last, result = j.Last.Began.Format(time.DateTime), formatRunResult(*j.Last)
+		if j.LastRun != nil {
+			last, result = j.LastRun.Started.Format(time.DateTime), formatRunResult(*j.LastRun)
 		}
 		next := "-"
-		if !j.Next.IsZero() {
-			next = j.Next.Format(time.DateTime + " -0700")
+		if !j.NextRun.IsZero() {
+			next = j.NextRun.Format(time.DateTime + " -0700")
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.Name, j.Schedule, next, orDash(j.Legion), last, result, firstLine(j.Command))
 	}
@@ -130,12 +130,12 @@ func printCrons(w io.Writer, s api.Status) {
 
 func formatRunResult(r api.CronRun) string {
 	switch {
-	case !r.Ended:
+	case !r.Finished:
 		return "running"
-	case r.Good:
+	case r.Success:
 		return "ok"
 	}
-	return firstLine(r.Why)
+	return firstLine(r.Error)
 }
 
 func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
@@ -149,18 +149,18 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 		if !r.Scheduled.IsZero() {
 			scheduled = r.Scheduled.Format(time.DateTime)
 		}
-		if r.Ended {
-			took = r.Took.Round(time.Millisecond).String()
+		if r.Finished {
+			took = r.Duration.Round(time.Millisecond).String()
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", r.Began.Format(time.DateTime), scheduled, took, r.Node, formatRunResult(r))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", r.Started.Format(time.DateTime), scheduled, took, r.Node, formatRunResult(r))
 	}
 	if !lines { // show the latest finished run, since unfinished runs have no output yet
-		latest := max(slices.IndexFunc(runs, func(r api.CronRun) bool { return r.Ended }), 0)
+		latest := max(slices.IndexFunc(runs, func(r api.CronRun) bool { return r.Finished }), 0)
 		runs = runs[latest : latest+1]
 	}
 	for _, r := range runs {
-		if len(r.Lines) > 0 {
-			fmt.Fprintf(w, "\n%s, %s:\n", r.Node, r.Began.Format(time.DateTime))
+		if len(r.Output) > 0 {
+			fmt.Fprintf(w, "\n%s, %s:\n", r.Node, r.Started.Format(time.DateTime))
 			printRunOutput(w, r)
 		}
 	}
@@ -168,7 +168,7 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 
 // printRunOutput prints the last lines of a run's output.
 func printRunOutput(w io.Writer, r api.CronRun) {
-	for _, line := range r.Lines {
+	for _, line := range r.Output {
 		fmt.Fprintln(w, strings.ReplaceAll(line, "\t", " ")) // tabwriter would treat a tab as a column separator
 	}
 }

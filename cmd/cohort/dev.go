@@ -270,7 +270,7 @@ func (d *devCluster) welcomeText(ctx context.Context, took time.Duration) string
 	if d.memcached == "" {
 		fmt.Fprintf(&b, "  memcached is not installed: the lord runs a placeholder daemon instead\n")
 	}
-	cohort := daemons.Quote(filepath.Join(d.dir, "cohort"))
+	cohort := daemons.ShellQuote(filepath.Join(d.dir, "cohort"))
 	fmt.Fprintf(&b, `
 Try these in another terminal:
 
@@ -294,8 +294,8 @@ Try these in another terminal:
 
 Following the logs:
 
-`, strings.Join(ports, ","), cohort, daemons.Quote(other.data), cohort, daemons.Quote(other.data),
-		daemon, lord.name, cohort, daemons.Quote(lord.data), cohort, daemons.Quote(lord.data),
+`, strings.Join(ports, ","), cohort, daemons.ShellQuote(other.data), cohort, daemons.ShellQuote(other.data),
+		daemon, lord.name, cohort, daemons.ShellQuote(lord.data), cohort, daemons.ShellQuote(lord.data),
 		daemon, lord.name, d.restartAfter, lord.pid())
 	return b.String()
 }

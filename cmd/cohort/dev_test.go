@@ -182,7 +182,7 @@ func isLordWithDaemon(t *testing.T, data string) bool {
 // The test follows a new user: start the cluster, paste every suggested command, and press Ctrl-C.
 func TestDevSuggestedCommandsWork(t *testing.T) {
 	t.Parallel()
-	testenv.Program(t, "curl")
+	testenv.RequireProgram(t, "curl")
 	s := startDev(t, os.Getenv("PATH"), "--restart-after", "1s")
 	s.waitForLine("^ready after")
 	lines, _ := s.waitForLine("^Following the logs")

@@ -57,10 +57,10 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 // daemonCommand returns the command that n runs while it is lord.
 func (d *devCluster) daemonCommand(n *devNode) string {
 	if d.memcached == "" {
-		return daemons.Quote(filepath.Join(d.dir, "cohort")) + " dev-daemon"
+		return daemons.ShellQuote(filepath.Join(d.dir, "cohort")) + " dev-daemon"
 	}
 	host, port, _ := net.SplitHostPort(n.cache) // the address is valid
-	command := fmt.Sprintf("%s -l %s -p %s -m 16", daemons.Quote(d.memcached), host, port)
+	command := fmt.Sprintf("%s -l %s -p %s -m 16", daemons.ShellQuote(d.memcached), host, port)
 	if os.Geteuid() == 0 {
 		command += " -u nobody" // memcached refuses to run as root
 	}

@@ -22,8 +22,8 @@ import (
 
 // The commands in the documentation run against a real node with the configuration that precedes them on the page.
 func TestDocExamplesAgainstRunningNode(t *testing.T) {
-	testenv.Program(t, "curl")
-	testenv.Program(t, "python3")
+	testenv.RequireProgram(t, "curl")
+	testenv.RequireProgram(t, "python3")
 	for _, page := range []string{"api", "stats", "alarms", "commands", "cron", "daemons", "applications", "running"} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()

@@ -16,7 +16,7 @@ import (
 // A user who created the FIFO before the node started could otherwise control the node.
 func TestOpenFIFORejectsOtherOwner(t *testing.T) {
 	if os.Getuid() != 0 {
-		testenv.Missing(t, "chown requires root")
+		testenv.SkipOrFail(t, "chown requires root")
 	}
 	path := filepath.Join(t.TempDir(), "pipe")
 	if err := unix.Mkfifo(path, 0o600); err != nil {

@@ -26,9 +26,9 @@ type nodeLogs struct {
 
 // openLogs opens the log that the node uses until it has dropped privileges.
 func openLogs(cfg *config.Config, resumed bool) (*nodeLogs, error) {
-	standard := logger.Standard(cfg.Logs.Files.Lost)
+	standard := logger.Stderr(cfg.Logs.Files.Dropped)
 	l := &nodeLogs{cfg: cfg, resumed: resumed, Logger: newLogger(standard, cfg), stderr: standard}
-	standard.Tell = l.Warn
+	standard.Warn = l.Warn
 	if o := cfg.Process.Owner; o != nil && os.Getuid() == 0 {
 		cfg.Logs.Files.Owner = &logger.Owner{UID: o.UID, GID: o.GID} // the node must be able to reopen the file as that user
 	}
@@ -38,18 +38,18 @@ func openLogs(cfg *config.Config, resumed bool) (*nodeLogs, error) {
 // openAsUser opens the logs that are created after privileges are dropped: logto2, logger and req-logger.
 func (l *nodeLogs) openAsUser() error {
 	l.cfg.Logs.Files.Owner = nil
-	if err := l.redirect("logto2", l.cfg.Logs.Second); err != nil {
+	if err := l.redirect("logto2", l.cfg.Logs.UnprivilegedFile); err != nil {
 		return err
 	}
 	before := io.Writer(l.stderr)
 	if len(l.files) > 0 {
 		before = l.files[0]
 	}
-	lines, err := l.openLoggers("logger", l.cfg.Logs.Lines, before)
+	lines, err := l.openLoggers("logger", l.cfg.Logs.Main, before)
 	if lines != nil {
 		l.Logger = newLogger(lines, l.cfg)
 		for _, f := range lines.Logs {
-			f.Tell = l.Warn
+			f.Warn = l.Warn
 		}
 	}
 	if err != nil {
@@ -58,7 +58,7 @@ func (l *nodeLogs) openAsUser() error {
 	lines, err = l.openLoggers("req-logger", l.cfg.Logs.Requests, before)
 	if lines != nil {
 		for _, f := range lines.Logs {
-			f.Tell = l.Warn
+			f.Warn = l.Warn
 		}
 		l.requests = lines
 	}
@@ -66,7 +66,7 @@ func (l *nodeLogs) openAsUser() error {
 }
 
 // openLoggers opens the destinations of a logger plan. It returns nil for an empty plan.
-func (l *nodeLogs) openLoggers(option string, plan logger.Plan, before io.Writer) (*logger.Lines, error) {
+func (l *nodeLogs) openLoggers(option string, plan logger.Plan, before io.Writer) (*logger.Dispatcher, error) {
 	if plan.IsEmpty() {
 		return nil, nil
 	}
@@ -75,7 +75,7 @@ func (l *nodeLogs) openLoggers(option string, plan logger.Plan, before io.Writer
 		return nil, l.handleOpenError(option, err)
 	}
 	l.files = append(l.files, lines.Logs...)
-	for _, err := range lines.Away {
+	for _, err := range lines.DialErrors {
 		l.Warn("log destination is unreachable; dropping lines until it recovers", "option", option, "err", err)
 	}
 	return lines, nil
@@ -96,7 +96,7 @@ func (l *nodeLogs) redirect(option, path string) error {
 	}
 	l.files = []*logger.Log{f}
 	l.Logger = newLogger(f, l.cfg)
-	f.Tell = l.Warn
+	f.Warn = l.Warn
 	return nil
 }
 

@@ -37,7 +37,7 @@ func run(args []string) int {
 	root.SetArgs(escapeNegativeNumbers(root, args))
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		stderr := logger.Standard(nil) // a stalled reader of stderr must not prevent the exit
+		stderr := logger.Stderr(nil) // a stalled reader of stderr must not prevent the exit
 		printError(stderr, err)
 		stderr.Close() // never fails
 	}

@@ -55,7 +55,7 @@ func printNode(w io.Writer, s api.Status) {
 	if s.Draining {
 		state = "draining"
 	}
-	fmt.Fprintf(w, "node %s\t%s, up %s, start %d", s.Node, state, s.Uptime.Round(time.Second), s.Boot)
+	fmt.Fprintf(w, "node %s\t%s, up %s, start %d", s.Node, state, s.Uptime.Round(time.Second), s.Incarnation)
 	if s.PID != 0 {
 		fmt.Fprintf(w, ", pid %d", s.PID)
 	}
@@ -64,19 +64,19 @@ func printNode(w io.Writer, s api.Status) {
 	if cluster == "" {
 		cluster = "none yet"
 	}
-	if s.Waiting != "" {
-		cluster += ": " + s.Waiting
+	if s.BootstrapStatus != "" {
+		cluster += ": " + s.BootstrapStatus
 	}
 	fmt.Fprintf(w, "cluster\t%s\n", cluster)
-	for _, u := range s.Unjoined {
-		fmt.Fprintf(w, "not joined\t%s: %s\n", u.Address, u.Why)
+	for _, u := range s.JoinFailures {
+		fmt.Fprintf(w, "not joined\t%s: %s\n", u.Address, u.Error)
 	}
 	same := duplicateNames(s.Members)
 	for _, name := range slices.Sorted(maps.Keys(same)) {
 		fmt.Fprintf(w, "error\t%d nodes are named %s: set a unique name with the node option\n", same[name], name)
 	}
-	if len(s.HTTP) > 0 {
-		fmt.Fprintf(w, "http\t%s\n", strings.Join(s.HTTP, " "))
+	if len(s.HTTPAddresses) > 0 {
+		fmt.Fprintf(w, "http\t%s\n", strings.Join(s.HTTPAddresses, " "))
 	}
 }
 
@@ -105,17 +105,17 @@ func printMembers(w io.Writer, s api.Status) {
 		if m.Alive {
 			state = "alive"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%s\n", name, orDash(m.Address), state, m.Role, m.Boot, m.ID[:min(8, len(m.ID))]) // the full ID would not fit in 80 columns
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%s\n", name, orDash(m.Address), state, m.Role, m.Incarnation, m.ID[:min(8, len(m.ID))]) // the full ID would not fit in 80 columns
 	}
 }
 
 func printGroups(w io.Writer, s api.Status) {
-	if len(s.Groups) == 0 {
+	if len(s.RaftGroups) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "GROUP\tLEADER\tVOTERS\tNON-VOTERS\tTERM\tAPPLIED\tOPS\tBATCHES")
-	for _, g := range s.Groups {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\n", g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(strings.Join(g.Others, " ")), g.Term, g.Applied, g.Ops, g.Batches)
+	for _, g := range s.RaftGroups {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\n", g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(strings.Join(g.NonVoters, " ")), g.Term, g.AppliedIndex, g.Ops, g.Batches)
 	}
 }
 
@@ -161,7 +161,7 @@ func printDaemons(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "DAEMON\tSTATE\tFOR\tPID\tLEGION\tRESTARTS\tLAST EXIT")
 	for _, d := range s.Daemons {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, d.State, formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.Exit))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, d.State, formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.LastExit))
 	}
 }
 
@@ -178,7 +178,7 @@ func printCaches(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "CACHE\tSCOPE\tITEMS\tMAX ITEMS")
 	for _, k := range s.Caches {
-		fmt.Fprintf(w, "%s\t%s\t%d\t%d\n", k.Name, k.Scope, k.Items, k.Limit)
+		fmt.Fprintf(w, "%s\t%s\t%d\t%d\n", k.Name, k.Scope, k.Items, k.MaxItems)
 	}
 }
 
@@ -188,17 +188,17 @@ func printAuth(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "AUTH\tCHALLENGE\tACCEPTED\tREJECTED\tFORBIDDEN\tUNAVAILABLE\tTHROTTLED\tCACHE HITS\tRULES")
 	for _, a := range s.Auth {
-		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%s\n", a.Action, a.Challenge, a.Accepted, a.Rejected, a.Forbidden, a.Unavailable, a.Throttled, a.Remembered, strings.Join(a.Rules, " "))
+		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%s\n", a.Action, a.Challenge, a.Accepted, a.Rejected, a.Forbidden, a.Unavailable, a.Throttled, a.CacheHits, strings.Join(a.Rules, " "))
 	}
 }
 
 // printSubscriptions prints the upstream servers that have subscribed to a host.
 func printSubscriptions(w io.Writer, s api.Status) {
-	if len(s.Servers) == 0 {
+	if len(s.Subscriptions) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "HOST\tSERVER\tWEIGHT")
-	for _, one := range s.Servers {
+	for _, one := range s.Subscriptions {
 		fmt.Fprintf(w, "%s\t%s\t%d\n", one.Host, one.Address, one.Weight)
 	}
 }
@@ -208,10 +208,10 @@ func printAuthServers(w io.Writer, s api.Status) {
 	for _, a := range s.Auth {
 		for _, server := range a.Servers {
 			state := "up"
-			if server.Down != "" {
+			if server.Error != "" {
 				state = "down"
 			}
-			fmt.Fprintf(w, "%s%s\t%s\t%s\t%s\t%s\t%s\n", header, server.Address, state, formatAge(server.Since), a.Action, a.Challenge, firstLine(server.Down))
+			fmt.Fprintf(w, "%s%s\t%s\t%s\t%s\t%s\t%s\n", header, server.Address, state, formatAge(server.Since), a.Action, a.Challenge, firstLine(server.Error))
 			header = ""
 		}
 	}

@@ -14,7 +14,7 @@ import (
 func TestConsoleUsesColorOnlyOnTerminal(t *testing.T) {
 	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
-		testenv.Missing(t, "no pseudo terminal here: "+err.Error())
+		testenv.SkipOrFail(t, "no pseudo terminal here: "+err.Error())
 	}
 	defer terminal.Close()
 	t.Setenv("TERM", "xterm")

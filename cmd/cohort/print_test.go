@@ -73,14 +73,14 @@ func TestPrintStatus(t *testing.T) {
 	cmd := &cobra.Command{}
 	cmd.SetOut(&out)
 	status := api.Status{
-		Node: "n1", PID: 4711, Version: "v1", Boot: 2, Uptime: 61 * time.Second, HTTP: []string{":8080", "/run/http.sock"}, Cluster: "c-id", Draining: true,
-		Unjoined: []api.Unjoined{{Address: "10.0.0.2:7400", Why: "connect: connection refused"}},
+		Node: "n1", PID: 4711, Version: "v1", Incarnation: 2, Uptime: 61 * time.Second, HTTPAddresses: []string{":8080", "/run/http.sock"}, Cluster: "c-id", Draining: true,
+		JoinFailures: []api.JoinFailure{{Address: "10.0.0.2:7400", Error: "connect: connection refused"}},
 		Members: []api.Member{
-			{Name: "n1", ID: "a833ae53-83bb-4a00-bd16-193360ddeef9", Address: "10.0.0.1:7400", Alive: true, Self: true, Role: "voter", Boot: 2},
-			{Name: "n1", ID: "id-3", Address: "10.0.0.3:7400", Alive: true, Role: "voter", Boot: 1},
-			{Name: "longer-name", ID: "id-2", Address: "10.0.0.2:7400", Role: "client", Boot: 11},
+			{Name: "n1", ID: "a833ae53-83bb-4a00-bd16-193360ddeef9", Address: "10.0.0.1:7400", Alive: true, Self: true, Role: "voter", Incarnation: 2},
+			{Name: "n1", ID: "id-3", Address: "10.0.0.3:7400", Alive: true, Role: "voter", Incarnation: 1},
+			{Name: "longer-name", ID: "id-2", Address: "10.0.0.2:7400", Role: "client", Incarnation: 11},
 		},
-		Groups: []api.Group{{Name: "control", Voters: []string{"n1", "n3"}, Term: 7, Applied: 1234}},
+		RaftGroups: []api.RaftGroup{{Name: "control", Voters: []string{"n1", "n3"}, Term: 7, AppliedIndex: 1234}},
 		Legions: []api.Legion{
 			{
 				Name: "web", Lord: "n1", IsLord: true, Epoch: 12, ValidFor: 3210987 * time.Microsecond, Votes: 2, Quorum: 2,
@@ -89,10 +89,10 @@ func TestPrintStatus(t *testing.T) {
 			{Name: "mail", Reason: "1 votes for n1, and the quorum is 2"},
 			{Name: "cron", Lord: "n2", Epoch: 13, Votes: 1, Quorum: 1},
 		},
-		Daemons: []api.Daemon{{Name: "memcached", Legion: "web", Epoch: 12, Command: "memcached -l 10.0.0.1", State: "running", PID: 99}, {Name: "own", State: "backoff", Restarts: 3, Exit: "exit status 127", Command: "own"}},
-		Caches:  []api.Cache{{Name: "limiter", Scope: "cluster", Items: 5, Limit: 100}},
-		Auth: []api.Auth{{Action: "radius", Challenge: `Basic realm="Staff"`, Rules: []string{"a.ini:7", "a.ini:9"}, Accepted: 7, Rejected: 3, Throttled: 1, Servers: []api.AuthServer{
-			{Address: "10.0.0.1:1812", Down: "no answer in 1s\nat all", Since: time.Now().Add(time.Second/2 - time.Hour)}, {Address: "10.0.0.2:1812"},
+		Daemons: []api.Daemon{{Name: "memcached", Legion: "web", Epoch: 12, Command: "memcached -l 10.0.0.1", State: "running", PID: 99}, {Name: "own", State: "backoff", Restarts: 3, LastExit: "exit status 127", Command: "own"}},
+		Caches:  []api.Cache{{Name: "limiter", Scope: "cluster", Items: 5, MaxItems: 100}},
+		Auth: []api.AuthStats{{Action: "radius", Challenge: `Basic realm="Staff"`, Rules: []string{"a.ini:7", "a.ini:9"}, Accepted: 7, Rejected: 3, Throttled: 1, Servers: []api.AuthServer{
+			{Address: "10.0.0.1:1812", Error: "no answer in 1s\nat all", Since: time.Now().Add(time.Second/2 - time.Hour)}, {Address: "10.0.0.2:1812"},
 		}}},
 	}
 	if err := new(cli).show(cmd, status, func(w io.Writer) { printStatus(w, status) }); err != nil {
@@ -143,7 +143,7 @@ AUTH SERVER    STATE  FOR     AUTH    CHALLENGE            ERROR
 	if got, want := fmt.Sprint(append(leaderProblems(status), lordProblems(status)...)), "[raft group control has no leader: a majority of its voters must be running and connected legion mail has no lord: 1 votes for n1, and the quorum is 2]"; got != want {
 		t.Errorf("problems = %s, want %s", got, want)
 	}
-	status.Groups = append(status.Groups, api.Group{Name: "cache"})
+	status.RaftGroups = append(status.RaftGroups, api.RaftGroup{Name: "cache"})
 	if got, want := fmt.Sprint(leaderProblems(status)), "[raft groups control and cache have no leader: a majority of their voters must be running and connected]"; got != want {
 		t.Errorf("problems = %s, want %s", got, want)
 	}

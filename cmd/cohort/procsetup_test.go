@@ -24,7 +24,7 @@ func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	testenv.Program(t, "curl")
+	testenv.RequireProgram(t, "curl")
 	own, err := exec.LookPath("cohort")
 	if err != nil {
 		t.Fatal(err)
@@ -89,7 +89,7 @@ func TestProcessSetupSurvivesUpgrade(t *testing.T) {
 // When root runs "cohort check", file access is checked as the user that the node will run as.
 func TestCheckUsesConfiguredUser(t *testing.T) {
 	if os.Getuid() != 0 {
-		testenv.Missing(t, "switching users requires root")
+		testenv.SkipOrFail(t, "switching users requires root")
 	}
 	dir := t.TempDir()
 	for _, path := range []string{filepath.Dir(dir), dir} {
@@ -98,7 +98,7 @@ func TestCheckUsesConfiguredUser(t *testing.T) {
 		}
 	}
 	t.Chdir(dir)
-	if out, err := exec.Command(testenv.Program(t, "openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2",
+	if out, err := exec.Command(testenv.RequireProgram(t, "openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2",
 		"-subj", "/CN=x", "-keyout", "key", "-out", "crt").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

@@ -50,7 +50,7 @@ func (c *cli) backup(cmd *cobra.Command, path string, stale bool) (manifest back
 		return manifest, 0, err
 	}
 	if _, err := os.Lstat(path); err == nil {
-		return manifest, 0, &api.Error{Kind: api.Conflict, Text: path + " already exists"}
+		return manifest, 0, &api.Error{Kind: api.Conflict, Message: path + " already exists"}
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
 	if err != nil {

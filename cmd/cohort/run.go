@@ -60,11 +60,11 @@ Show the effective configuration:  cohort show-config FILE.ini`,
 func runNode(cmd *cobra.Command, args []string) error {
 	handoff := upgrade.Inherit() // must be first, so that no child process inherits the handoff's descriptors
 	notifier, signals := newServiceNotifier(), cmd.Context().Value(signalQueueKey{}).(signalQueue)
-	var checked map[string][]byte            // configuration files as validated before the upgrade; they may have changed on disk since
-	if handoff != nil && handoff.Boot != 0 { // otherwise the handoff was unreadable and this is a fresh start
+	var checked map[string][]byte                   // configuration files as validated before the upgrade; they may have changed on disk since
+	if handoff != nil && handoff.Incarnation != 0 { // otherwise the handoff was unreadable and this is a fresh start
 		checked = map[string][]byte{} // earlier versions hand over no files
-		maps.Copy(checked, handoff.Texts)
-		for _, s := range handoff.Wishes {
+		maps.Copy(checked, handoff.ConfigFiles)
+		for _, s := range handoff.PendingSignals {
 			signals.requeue(s)
 		}
 	}
@@ -73,7 +73,7 @@ func runNode(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	if handoff == nil { // check before taking over the pidfile or FIFO of a running node
-		if err := cluster.InUse(cfg.Data); err != nil {
+		if err := cluster.CheckNotInUse(cfg.Data); err != nil {
 			return err
 		}
 	}
@@ -103,18 +103,18 @@ func runNode(cmd *cobra.Command, args []string) error {
 		return newConfigErrors(configName(args), err)
 	}
 	defer runtime.KeepAlive(gcBallast())
-	err = serve(cmd.Context(), n, notifier, signals, pipe, log, func() { log.Info("node ready", "node", cfg.Node, "http", n.HTTP()) })
+	err = serve(cmd.Context(), n, notifier, signals, pipe, log, func() { log.Info("node ready", "node", cfg.Node, "http", n.ListenAddrs()) })
 	var next *upgrade.Handoff
 	if !errors.As(err, &next) {
 		return err
 	}
 	// A shutdown signal must not be lost across exec.
-	next.Ending = cmd.Context().Value(shutdownWatcherKey{}).(*shutdownWatcher).stopBeforeExec() || next.Ending
+	next.ExitRequested = cmd.Context().Value(shutdownWatcherKey{}).(*shutdownWatcher).stopBeforeExec() || next.ExitRequested
 	notifier.notifyReloading()
 	procState.Restore()
 	notifier.restoreEnv()
 	log.flush()
-	next.Wishes = signals.stopBeforeExec()
+	next.PendingSignals = signals.stopBeforeExec()
 	return next.Exec() // returns only if every exec attempt fails
 }
 
@@ -128,7 +128,7 @@ func setUpProcess(ctx context.Context, cfg *config.Config, resumed bool, log *no
 		return s, pids, err
 	}
 	if err = log.openAsUser(); err == nil {
-		err = pids.write(cfg.Process.SecondPID, resumed, log)
+		err = pids.write(cfg.Process.UnprivilegedPIDFile, resumed, log)
 	}
 	return s, pids, err
 }
@@ -144,7 +144,7 @@ func serve(ctx context.Context, n *node.Node, notifier serviceNotifier, signals 
 	return n.Run(ctx, func() {
 		onReady()
 		notifier.notify("READY=1")
-		wg.Go(func() { notifier.runWatchdog(runCtx, n.Ask, log) })
+		wg.Go(func() { notifier.runWatchdog(runCtx, n.StatusViaSocket, log) })
 		wg.Go(func() { signals.run(runCtx, n, notifier, log) })
 		wg.Go(func() { pipe.readCommands(runCtx, signals) })
 	})
@@ -172,7 +172,7 @@ func loadConfig(cmd *cobra.Command, args []string, texts map[string][]byte) (*co
 	if !strings.HasPrefix(args[0], "--") {
 		path, rest = args[0], args[1:]
 	}
-	cfg, err := config.LoadAgain(path, rest, os.LookupEnv, texts)
+	cfg, err := config.Reload(path, rest, os.LookupEnv, texts)
 	if err != nil {
 		return cfg, newConfigErrors(configName(args), err)
 	}

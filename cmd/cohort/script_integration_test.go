@@ -28,7 +28,7 @@ func TestScripts(t *testing.T) {
 			e.Setenv("GORACE", "atexit_sleep_ms=0") // the race detector otherwise adds a second to each command
 			e.Setenv("TMPDIR", e.WorkDir)
 			for i := 1; i <= 3; i++ {
-				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(testenv.Port(t)))
+				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(testenv.FreePort(t)))
 			}
 			e.Defer(func() { // a wrapper shell outlives signals until its node exits, and testscript waits for the shell
 				for _, pid := range processesWithEnv("WORK=" + e.WorkDir) {

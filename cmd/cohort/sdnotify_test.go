@@ -170,7 +170,7 @@ func TestExampleSystemdUnitIsValid(t *testing.T) {
 			t.Errorf("the unit lacks %s", line)
 		}
 	}
-	testenv.Program(t, "systemd-analyze")
+	testenv.RequireProgram(t, "systemd-analyze")
 	// systemd-analyze checks that the executables exist, so substitute one that does.
 	unit := filepath.Join(t.TempDir(), "cohort.service")
 	if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("/usr/local/bin/cohort"), []byte("/bin/true")), 0o600); err != nil {

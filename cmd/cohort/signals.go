@@ -70,10 +70,10 @@ func (w signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNoti
 			}
 			notifier.notifyReloading()
 			err := n.Reload(ctx)
-			if errors.Is(err, daemons.ErrNotBegun) {
+			if errors.Is(err, daemons.ErrUpgrading) {
 				w.requeue(s)
 			}
-			if err == nil || errors.Is(err, daemons.ErrNotBegun) {
+			if err == nil || errors.Is(err, daemons.ErrUpgrading) {
 				return // leave later signals to the new binary, since they may refer to a newer configuration
 			}
 			log.Error("failed to reload configuration", "err", err)

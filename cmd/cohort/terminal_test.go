@@ -23,7 +23,7 @@ func openPTY(t *testing.T) (user *os.File, path string) {
 	t.Helper()
 	user, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
-		testenv.Missing(t, "no pseudo terminal here: "+err.Error())
+		testenv.SkipOrFail(t, "no pseudo terminal here: "+err.Error())
 	}
 	t.Cleanup(func() { user.Close() })
 	raw, err := user.SyscallConn()
@@ -44,7 +44,7 @@ func openPTY(t *testing.T) (user *os.File, path string) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(path); err != nil {
-		testenv.Missing(t, "no pseudo terminals here: "+err.Error())
+		testenv.SkipOrFail(t, "no pseudo terminals here: "+err.Error())
 	}
 	return user, path
 }

@@ -74,7 +74,7 @@ func (c *cli) upgrade(cmd *cobra.Command, r api.UpgradeRequest) error {
 	if err := c.show(cmd, u, func(w io.Writer) { printUpgradeResult(w, u) }); err != nil || len(u.Lost) == 0 {
 		return err
 	}
-	return &api.Error{Kind: api.Failed, Text: "some workloads were interrupted: " + u.Lost[0]}
+	return &api.Error{Kind: api.Failed, Message: "some workloads were interrupted: " + u.Lost[0]}
 }
 
 func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (upgradeResult, error) {
@@ -113,12 +113,12 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 		cancel()
 		switch {
 		case err != nil:
-		case s.Boot != before.Boot || upgradeCount(s) > upgradeCount(before):
+		case s.Incarnation != before.Incarnation || upgradeCount(s) > upgradeCount(before):
 			after, back = s, true
 		default:
 			since = time.Now()
 		}
-		if back && (after.Boot != before.Boot || after.Upgrade.Ready) {
+		if back && (after.Incarnation != before.Incarnation || after.Upgrade.Ready) {
 			return after, nil
 		}
 		select {
@@ -130,7 +130,7 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 			if back { // whatever has not resumed by now is reported as lost
 				return after, nil
 			}
-			return after, &api.Error{Kind: api.Failed, Text: fmt.Sprintf("node %s did not respond after the upgrade or reload: %v", before.Node, err)}
+			return after, &api.Error{Kind: api.Failed, Message: fmt.Sprintf("node %s did not respond after the upgrade or reload: %v", before.Node, err)}
 		}
 	}
 }
@@ -143,7 +143,7 @@ func upgradeCount(s api.Status) int {
 }
 
 // diffUpgrade compares the status before and after an upgrade to determine which legions and daemons survived it.
-func diffUpgrade(u api.Upgrading, before, after api.Status) upgradeResult {
+func diffUpgrade(u api.UpgradeResponse, before, after api.Status) upgradeResult {
 	out := upgradeResult{Node: after.Node, From: u.From, To: after.Version, PID: after.PID, Legions: []string{}, Changed: []string{}, Lost: []string{}}
 	lost := func(text string, args ...any) { out.Lost = append(out.Lost, fmt.Sprintf(text, args...)) }
 	changed := func(text string, args ...any) { out.Changed = append(out.Changed, fmt.Sprintf(text, args...)) }
@@ -152,10 +152,10 @@ func diffUpgrade(u api.Upgrading, before, after api.Status) upgradeResult {
 		out.Gap = after.Upgrade.Gap
 		reconfigured = slices.Clone(after.Upgrade.Changed)
 	}
-	if after.Boot != before.Boot {
-		lost("the new binary could not resume and restarted the node (start %d); see the node's log", after.Boot)
+	if after.Incarnation != before.Incarnation {
+		lost("the new binary could not resume and restarted the node (start %d); see the node's log", after.Incarnation)
 	}
-	if after.Boot == before.Boot && after.Version != u.To {
+	if after.Incarnation == before.Incarnation && after.Version != u.To {
 		lost("cohort %s could not be started, so %s is still running; see the node's log", u.To, after.Version)
 	}
 	for _, l := range before.Legions {
@@ -178,7 +178,7 @@ func diffUpgrade(u api.Upgrading, before, after api.Status) upgradeResult {
 		case d.PID == 0:
 		case slices.ContainsFunc(after.Daemons, func(o api.Daemon) bool { return o.PID == d.PID && o.Name == d.Name }):
 			out.Daemons++
-		case after.Boot == before.Boot && (slices.Contains(reconfigured, d.Legion) || d.Legion == "" && !hasNodeDaemon(after, d)):
+		case after.Incarnation == before.Incarnation && (slices.Contains(reconfigured, d.Legion) || d.Legion == "" && !hasNodeDaemon(after, d)):
 			changed("daemon %s, process %d, was stopped", d.Name, d.PID)
 		default:
 			lost("daemon %s, process %d, exited", d.Name, d.PID)

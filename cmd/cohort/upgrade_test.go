@@ -11,7 +11,7 @@ import (
 
 func TestDiffUpgrade(t *testing.T) {
 	before := api.Status{
-		Node: "n1", PID: 7, Boot: 3,
+		Node: "n1", PID: 7, Incarnation: 3,
 		Legions: []api.Legion{{Name: "web", IsLord: true, Epoch: 9}, {Name: "other", Lord: "n2", Epoch: 5}},
 		Daemons: []api.Daemon{{Name: "a", PID: 11}, {Name: "b", PID: 12, Legion: "web"}, {Name: "starting"}},
 	}
@@ -38,13 +38,13 @@ func TestDiffUpgrade(t *testing.T) {
 		"legion daemon restarted":      {func(s *api.Status) { s.Daemons[1].PID = 21 }, []string{"web"}, 1, nil, []string{"daemon b, process 12"}},
 		"pid reused by another daemon": {func(s *api.Status) { s.Daemons[1].Name = "c" }, []string{"web"}, 1, nil, []string{"daemon b, process 12"}},
 		"old binary still running":     {func(s *api.Status) { s.Version = "1" }, []string{"web"}, 2, nil, []string{"cohort 2 could not be started"}},
-		"node restarted":               {func(s *api.Status) { s.Boot = 4; s.Daemons = nil; s.Upgrade = nil }, []string{"web"}, 0, nil, []string{"start 4", "daemon a", "daemon b"}},
+		"node restarted":               {func(s *api.Status) { s.Incarnation = 4; s.Daemons = nil; s.Upgrade = nil }, []string{"web"}, 0, nil, []string{"start 4", "daemon a", "daemon b"}},
 	} {
 		after := before
-		after.Version, after.Upgrade = "2", &api.Upgrade{Count: 1, From: "1", Ready: true, Gap: time.Second}
+		after.Version, after.Upgrade = "2", &api.UpgradeStatus{Count: 1, From: "1", Ready: true, Gap: time.Second}
 		after.Legions, after.Daemons = slices.Clone(before.Legions), slices.Clone(before.Daemons)
 		tt.change(&after)
-		u := diffUpgrade(api.Upgrading{Node: "n1", From: "1", To: "2"}, before, after)
+		u := diffUpgrade(api.UpgradeResponse{Node: "n1", From: "1", To: "2"}, before, after)
 		if u.From != "1" || u.To != after.Version || u.PID != 7 || !slices.Equal(u.Legions, tt.legions) || u.Daemons != tt.daemons {
 			t.Errorf("%s: %+v, want legions %q and %d daemons", name, u, tt.legions, tt.daemons)
 		}

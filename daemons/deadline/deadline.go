@@ -30,28 +30,28 @@ type Deadline struct {
 }
 
 // Remaining returns the time until the lease expires, measured on whichever clock has advanced most.
-func (d Deadline) Left(now clock.Reading) time.Duration {
-	return d.Timing.Lease - now.Longest(d.Since)
+func (d Deadline) Remaining(now clock.Reading) time.Duration {
+	return d.Timing.Lease - now.MaxSince(d.Since)
 }
 
 // MayStart reports whether enough of the lease is left to start a program.
 func (d Deadline) MayStart(now clock.Reading) bool {
-	return d.Forever || d.Left(now) >= d.Timing.Soft+StartMargin
+	return d.Forever || d.Remaining(now) >= d.Timing.Soft+StartMargin
 }
 
 // SoftExpired reports whether the soft deadline has passed, after which programs must be stopped.
-func (d Deadline) Over(now clock.Reading) bool {
-	return !d.Forever && d.Left(now) <= d.Timing.Soft
+func (d Deadline) SoftExpired(now clock.Reading) bool {
+	return !d.Forever && d.Remaining(now) <= d.Timing.Soft
 }
 
 // UntilKill returns the time until all programs must be killed. It is meaningless if Forever is set.
-func (d Deadline) ToKill(now clock.Reading) time.Duration {
-	return d.Left(now) - d.Timing.Kill
+func (d Deadline) UntilKill(now clock.Reading) time.Duration {
+	return d.Remaining(now) - d.Timing.Kill
 }
 
 // MustKill reports whether the kill time has been reached.
 func (d Deadline) MustKill(now clock.Reading) bool {
-	return !d.Forever && d.ToKill(now) <= 0
+	return !d.Forever && d.UntilKill(now) <= 0
 }
 
 // Extend applies a renewal that was sent at since, and reports whether it was accepted. An older renewal is ignored,
@@ -69,7 +69,7 @@ func (d *Deadline) Extend(since, now clock.Reading) bool {
 // TimerInterval returns how far ahead to arm a timer for a deadline that is left away. Timers cannot use
 // CLOCK_MONOTONIC_RAW, so following the faster of two clocks takes several steps: three quarters of the remaining time
 // at first, and at most 100ms near the end.
-func Nap(left time.Duration, nearEnd bool) time.Duration {
+func TimerInterval(left time.Duration, nearEnd bool) time.Duration {
 	const step = 100 * time.Millisecond
 	switch {
 	case left <= 0:
@@ -84,13 +84,13 @@ func Nap(left time.Duration, nearEnd bool) time.Duration {
 type Reason uint8
 
 const (
-	Stop   Reason = iota + 1 // graceful stop
-	Abort                    // the node gave up the epoch
-	Passed                   // the soft deadline passed
-	Orphan                   // the node died
-	Hook                     // a lord hook failed
-	Broken                   // the node sent a malformed message
-	Lost                     // the guardian died; set only by the node's handle
+	Stop          Reason = iota + 1 // graceful stop
+	Abort                           // the node gave up the epoch
+	Expired                         // the soft deadline passed
+	NodeDied                        // the node died
+	HookFailed                      // a lord hook failed
+	ProtocolError                   // the node sent a malformed message
+	GuardianLost                    // the guardian died; set only by the node's handle
 )
 
 var reasonNames = [...]string{"", "stop", "abort", "deadline", "node died", "lord hook failed", "protocol error", "guardian lost"}
@@ -110,16 +110,16 @@ func Grace(reason Reason, d Deadline, now clock.Reading, requested time.Duration
 	switch reason {
 	case Stop:
 		return requested // the node keeps renewing; if it stops, the kill time still applies
-	case Passed:
+	case Expired:
 		grace = t.Soft - t.Kill
 	}
 	if d.Forever {
 		return t.Grace
 	}
-	grace = min(grace, d.ToKill(now))
+	grace = min(grace, d.UntilKill(now))
 	if hasUnlordHooks {
 		reserve := min(t.Soft/4, (t.Soft-t.Kill)/2)
-		grace = min(grace, d.ToKill(now)-reserve)
+		grace = min(grace, d.UntilKill(now)-reserve)
 	}
 	return max(grace, 0)
 }

@@ -30,7 +30,7 @@ func TestDeadlineThresholds(t *testing.T) {
 			if got := d.MayStart(tt.now); got != tt.mayStart {
 				t.Errorf("MayStart = %v, want %v", got, tt.mayStart)
 			}
-			if got := d.Over(tt.now); got != tt.over {
+			if got := d.SoftExpired(tt.now); got != tt.over {
 				t.Errorf("SoftExpired = %v, want %v", got, tt.over)
 			}
 			if got := d.MustKill(tt.now); got != tt.mustKill {
@@ -39,7 +39,7 @@ func TestDeadlineThresholds(t *testing.T) {
 		})
 	}
 	forever := Deadline{Timing: timing, Forever: true}
-	if !forever.MayStart(at(time.Hour)) || forever.Over(at(time.Hour)) || forever.MustKill(at(time.Hour)) {
+	if !forever.MayStart(at(time.Hour)) || forever.SoftExpired(at(time.Hour)) || forever.MustKill(at(time.Hour)) {
 		t.Error("a deadline without a lease expired")
 	}
 }
@@ -82,7 +82,7 @@ func TestTimerIntervalShortensNearDeadline(t *testing.T) {
 		{4000 * ms, false, 3000 * ms},
 		{4000 * ms, true, 100 * ms},
 	} {
-		if got := Nap(tt.left, tt.nearEnd); got != tt.want {
+		if got := TimerInterval(tt.left, tt.nearEnd); got != tt.want {
 			t.Errorf("TimerInterval(%v, %v) = %v, want %v", tt.left, tt.nearEnd, got, tt.want)
 		}
 	}
@@ -99,15 +99,15 @@ func TestGraceDependsOnReasonAndTimeLeft(t *testing.T) {
 		want    time.Duration
 	}{
 		"graceful: as requested":          {reason: Stop, age: 3000 * ms, want: 10000 * ms},
-		"deadline: until the kill time":   {reason: Passed, age: 3500 * ms, want: 500 * ms},
-		"deadline: the hooks get half":    {reason: Passed, age: 3500 * ms, hooks: true, want: 250 * ms},
-		"deadline, seen late":             {reason: Passed, age: 3900 * ms, want: 100 * ms},
-		"deadline, seen late, with hooks": {reason: Passed, age: 3900 * ms, hooks: true, want: 0},
-		"deadline, seen after expiry":     {reason: Passed, age: 9000 * ms, want: 0},
-		"node died":                       {reason: Orphan, age: 500 * ms, hooks: true, want: 500 * ms},
-		"node died near the end":          {reason: Orphan, age: 3700 * ms, want: 300 * ms},
+		"deadline: until the kill time":   {reason: Expired, age: 3500 * ms, want: 500 * ms},
+		"deadline: the hooks get half":    {reason: Expired, age: 3500 * ms, hooks: true, want: 250 * ms},
+		"deadline, seen late":             {reason: Expired, age: 3900 * ms, want: 100 * ms},
+		"deadline, seen late, with hooks": {reason: Expired, age: 3900 * ms, hooks: true, want: 0},
+		"deadline, seen after expiry":     {reason: Expired, age: 9000 * ms, want: 0},
+		"node died":                       {reason: NodeDied, age: 500 * ms, hooks: true, want: 500 * ms},
+		"node died near the end":          {reason: NodeDied, age: 3700 * ms, want: 300 * ms},
 		"aborted":                         {reason: Abort, age: 500 * ms, want: 500 * ms},
-		"no lease: node died":             {reason: Orphan, forever: true, hooks: true, want: 500 * ms},
+		"no lease: node died":             {reason: NodeDied, forever: true, hooks: true, want: 500 * ms},
 		"no lease: planned":               {reason: Stop, forever: true, want: 10000 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -42,10 +42,10 @@ func benchCachedLogin(rounds int, duration time.Duration) ([]float64, float64, e
 	defer stack.Close()
 	login := func(keys string) (func() error, error) {
 		rules := []router.Rule{
-			{Table: "route", Kind: router.Run, Action: "basicauth:R," + file + keys, Where: "bench.ini:1"},
-			{Table: "route", Kind: router.Run, Action: "return:204", Where: "bench.ini:2"},
+			{Chain: "route", Kind: router.KindRun, Action: "basicauth:R," + file + keys, Where: "bench.ini:1"},
+			{Chain: "route", Kind: router.KindRun, Action: "return:204", Where: "bench.ini:2"},
 		}
-		httpServer, err := router.Compile(rules, router.Core().With(auth.Basic(stack)), slog.New(slog.DiscardHandler))
+		httpServer, err := router.Compile(rules, router.Builtins().With(auth.Basic(stack)), slog.New(slog.DiscardHandler))
 		if err != nil {
 			return nil, err
 		}

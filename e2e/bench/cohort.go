@@ -21,7 +21,7 @@ type cohortCluster struct {
 	dir   string
 	addrs []string
 	cmds  []*exec.Cmd
-	peers []*cluster.Peer
+	peers []*cluster.PeerClient
 	seq   []atomic.Uint64 // last sequence number per client
 }
 
@@ -72,7 +72,7 @@ func (c *cohortCluster) ready(ctx context.Context) error {
 		ok := 0
 		for i := range c.addrs {
 			s, err := api.NewClient(c.data(i)).Status(ctx)
-			if err == nil && len(s.Caches) == 1 && len(s.Groups) == 2 && s.Groups[0].Leader != "" && s.Groups[1].Leader != "" {
+			if err == nil && len(s.Caches) == 1 && len(s.RaftGroups) == 2 && s.RaftGroups[0].Leader != "" && s.RaftGroups[1].Leader != "" {
 				ok++
 			}
 		}
@@ -112,7 +112,7 @@ const (
 // inc increments a counter as client i and waits for the commit.
 func (c *cohortCluster) inc(ctx context.Context, i int, key string) error {
 	client := fmt.Sprintf("bench-%d", i)
-	chunk := op.Bytes(op.ChunkHead([]byte{relay}, client, c.seq[i].Add(1), 1), cache.Math("bench", key, cache.Inc, 1, 0))
+	chunk := op.AppendBytes(op.AppendChunkHeader([]byte{relay}, client, c.seq[i].Add(1), 1), cache.Math("bench", key, cache.Inc, 1, 0))
 	for {
 		b, err := c.peers[i].Call(ctx, applyFrame, chunk)
 		if err != nil {

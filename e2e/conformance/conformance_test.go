@@ -117,8 +117,8 @@ func fileExists(path string) bool {
 // configuration file and directory.
 func (s *testCase) run(t *testing.T, bin string, args ...string) (mismatches []string) {
 	dir := t.TempDir()
-	port := strconv.Itoa(testenv.Port(t))
-	expand := strings.NewReplacer("{dir}", dir, "{port}", port, "{port2}", strconv.Itoa(testenv.Port(t)), "{backend}", startBackend(t, httpBackend), "{ubackend}", startBackend(t, uwsgiBackend))
+	port := strconv.Itoa(testenv.FreePort(t))
+	expand := strings.NewReplacer("{dir}", dir, "{port}", port, "{port2}", strconv.Itoa(testenv.FreePort(t)), "{backend}", startBackend(t, httpBackend), "{ubackend}", startBackend(t, uwsgiBackend))
 	ini := s.writeFiles(t, dir, expand)
 	for i := range args {
 		args[i] = strings.NewReplacer("{ini}", ini+s.keys["ini-suffix"], "{dir}", dir).Replace(args[i])

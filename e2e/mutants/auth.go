@@ -46,12 +46,12 @@ func authMutants() []mutant {
 		},
 		{
 			"clients can set identity headers",
-			one("internal/auth/stack.go", "		scope.Unsee(router.Identities...)\n", ""),
+			one("internal/auth/stack.go", "		scope.StripHeaders(router.IdentityHeaders...)\n", ""),
 			authTest("TestClientIdentityHeadersAreRemoved"),
 		},
 		{
 			"paths are not normalized before auth rules match",
-			one("internal/auth/stack.go", "		scope.OnePath()\n", ""),
+			one("internal/auth/stack.go", "		scope.RequireCanonicalPaths()\n", ""),
 			authTest("TestEquivalentPathsCannotBypassAuth"),
 		},
 		{
@@ -166,7 +166,7 @@ func authMutants() []mutant {
 		},
 		{
 			"cookies: the login cookie is passed to applications",
-			one("internal/auth/stack.go", "			scope.OwnCookies()\n", ""),
+			one("internal/auth/stack.go", "			scope.ReserveInternalCookies()\n", ""),
 			authTest("TestSessionCookieIsHiddenFromApplications"),
 		},
 		{

@@ -44,12 +44,12 @@ func guardianMutants() []mutant {
 		},
 		{
 			"R18: processes start regardless of the remaining lease time",
-			one(deadlineFile, "return d.Forever || d.Left(now) >= d.Timing.Soft+StartMargin", "return true"),
+			one(deadlineFile, "return d.Forever || d.Remaining(now) >= d.Timing.Soft+StartMargin", "return true"),
 			daemonsTest("TestNothingStartsWhenLeaseIsTooShort"),
 		},
 		{
 			"R18: the exec helper does not check the deadline before exec",
-			one("daemons/internal/guardian/exechelper.go", "return p.maxAge >= 0 && now.Longest(p.since) > p.maxAge", "return false"),
+			one("daemons/internal/guardian/exechelper.go", "return p.maxAge >= 0 && now.MaxSince(p.since) > p.maxAge", "return false"),
 			guardianTest("TestExecHelperChecksDeadlineBeforeExec"),
 		},
 		{
@@ -63,12 +63,12 @@ func guardianMutants() []mutant {
 		},
 		{
 			"R19: the guardian ignores the lease deadline",
-			one(phasesFile, "	if g.deadline.Over(now) {\n		g.noTicket", "	if false {\n		g.noTicket"),
+			one(phasesFile, "	if g.deadline.SoftExpired(now) {\n		g.noTicket", "	if false {\n		g.noTicket"),
 			daemonsTest("TestSoftDeadlineIsFinal"),
 		},
 		{
 			"R21: the guardian ignores EOF on its control pipe",
-			one(phasesFile, "if g.eof && g.reason != deadline.Orphan && g.reason != deadline.Passed {", "if false {"),
+			one(phasesFile, "if g.eof && g.reason != deadline.NodeDied && g.reason != deadline.Expired {", "if false {"),
 			daemonsTest("TestDaemonsExitWhenNodeIsKilled"),
 		},
 		{

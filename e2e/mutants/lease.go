@@ -57,23 +57,23 @@ func leaseFSMMutants() []mutant {
 	return []mutant{
 		{
 			"R1: a grant is accepted while the lease is held",
-			one(leaseFSMFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.VacIndex != vacancyIndex {"),
+			one(leaseFSMFile, "s.Phase != Vacant || s.VacancyIndex != vacancyIndex {", "s.VacancyIndex != vacancyIndex {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R1: a grant for an older vacancy is accepted",
-			one(leaseFSMFile, "s.Phase != Vacant || s.VacIndex != vacancyIndex {", "s.Phase != Vacant || vacancyIndex == 1<<63 {"),
+			one(leaseFSMFile, "s.Phase != Vacant || s.VacancyIndex != vacancyIndex {", "s.Phase != Vacant || vacancyIndex == 1<<63 {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R2: any incarnation of the holder may renew, and a new incarnation resumes the old epoch",
-			append(one("cachefsm/lord/state.go", "s.Holder == node && s.Boot == incarnation && s.Epoch", "s.Holder == node && s.Epoch"),
-				one(holdFile, "	if s.Boot != h.incarnation {\n", "	if false {\n")...),
+			append(one("cachefsm/lord/state.go", "s.Holder == node && s.Incarnation == incarnation && s.Epoch", "s.Holder == node && s.Epoch"),
+				one(holdFile, "	if s.Incarnation != h.incarnation {\n", "	if false {\n")...),
 			simulation("60"),
 		},
 		{
 			"R2: any incarnation of the holder may renew",
-			one("cachefsm/lord/state.go", "s.Holder == node && s.Boot == incarnation && s.Epoch", "s.Holder == node && s.Epoch"),
+			one("cachefsm/lord/state.go", "s.Holder == node && s.Incarnation == incarnation && s.Epoch", "s.Holder == node && s.Epoch"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
@@ -93,18 +93,18 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R3c, R3d: release and expiry ignore the epoch",
-			append(one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || incarnation == 1<<63 {"),
+			append(one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Incarnation != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || incarnation == 1<<63 {"),
 				one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.RenewIndex", "s.Phase == Vacant || epoch == 1<<63 || s.RenewIndex")...),
 			simulation("60"),
 		},
 		{
 			"R3c: a release for another epoch is accepted",
-			one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || s.Boot != incarnation {"),
+			one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Incarnation != incarnation {", "s.Phase == Vacant || epoch == 1<<63 || s.Incarnation != incarnation {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
 			"R3c: a release from another incarnation is accepted",
-			one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant || s.Epoch != epoch {"),
+			one(leaseFSMFile, "s.Phase == Vacant || s.Epoch != epoch || s.Incarnation != incarnation {", "s.Phase == Vacant || s.Epoch != epoch {"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
@@ -134,22 +134,22 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R12: a former lord can claim a job run",
-			one("cachefsm/lord/claims.go", "s.Phase != Held || s.Epoch != epoch || s.Boot != incarnation {", "s.Phase == Vacant && epoch == 1<<63 && incarnation == 1<<63 {"),
+			one("cachefsm/lord/claims.go", "s.Phase != Held || s.Epoch != epoch || s.Incarnation != incarnation {", "s.Phase == Vacant && epoch == 1<<63 && incarnation == 1<<63 {"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
 			"R12: a lord starts jobs without a committed claim",
-			one("node/crons.go", "	r, err := l.n.control.Do(ctx, lord.Fire(legion, epoch, l.n.id.Boot(), job, at))\n", "	var r op.Result\n	var err error\n"),
+			one("node/crons.go", "	r, err := l.n.control.Do(ctx, lord.ClaimRun(legion, epoch, l.n.id.Incarnation(), job, at))\n", "	var r op.Result\n	var err error\n"),
 			nodeTest("TestLegionCronJobsRunAtMostOnceAcrossFailovers"),
 		},
 		{
 			"R12: a run that can no longer start is not unclaimed",
-			one("internal/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
+			one("internal/cron/runner.go", "		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
 			suite{pkg: "./internal/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
 			"R12: runs that waited for a failed lord hook are not unclaimed",
-			one("internal/cron/runner.go", "		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
+			one("internal/cron/runner.go", "		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
 			suite{pkg: "./internal/cron", run: "TestClaimedButUnstartedRunIsUnclaimed"},
 		},
 		{
@@ -159,7 +159,7 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R12: a run whose claim is confirmed too late is not unclaimed",
-			one("internal/cron/runner.go", "			defer r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)\n", ""),
+			one("internal/cron/runner.go", "			defer r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n", ""),
 			suite{pkg: "./internal/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
@@ -175,17 +175,17 @@ func holderMutants() []mutant {
 	return []mutant{
 		{
 			"R4: the holder uses its default lease timing instead of the grant's",
-			one(holdFile, "timing: s.Numbers, renewing: true", "timing: lord.Defaults(), renewing: true"),
+			one(holdFile, "timing: s.Timing, renewing: true", "timing: lord.Defaults(), renewing: true"),
 			legionTest("TestLeaseTimingComesFromGrant"),
 		},
 		{
 			"R5: the holder's deadlines use only one clock",
-			one(renewFile, "return h.timing.Lease - now.Longest(h.leaseStart)", "return h.timing.Lease - (now.Boot - h.leaseStart.Boot)"),
+			one(renewFile, "return h.timing.Lease - now.MaxSince(h.leaseStart)", "return h.timing.Lease - (now.Boot - h.leaseStart.Boot)"),
 			legionTest("TestHolderDeadlinesUseFasterClock"),
 		},
 		{
 			"R5: lease validity uses only one clock",
-			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.Longest(l.start)", "return l.timing.Lease - l.timing.Soft - (now.Boot - l.start.Boot)"),
+			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.MaxSince(l.start)", "return l.timing.Lease - l.timing.Soft - (now.Boot - l.start.Incarnation)"),
 			legionTest("TestLeaseValidityUsesFasterClock"),
 		},
 		{
@@ -212,7 +212,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R10: lease validity ignores the soft deadline",
-			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.Longest(l.start)", "return l.timing.Lease - now.Longest(l.start)"),
+			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.MaxSince(l.start)", "return l.timing.Lease - now.MaxSince(l.start)"),
 			legionTest("TestLordshipIsComputedFromTheClock"),
 		},
 		{
@@ -258,7 +258,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R31: the lease of a previous incarnation is not released",
-			one(holdFile, "if h.swept && s.Boot>>32 < h.incarnation>>32 &&", "if false && s.Boot>>32 < h.incarnation>>32 &&"),
+			one(holdFile, "if h.swept && s.Incarnation>>32 < h.incarnation>>32 &&", "if false && s.Incarnation>>32 < h.incarnation>>32 &&"),
 			legionTest("TestRebootReleasesTheOldEpoch"),
 		},
 	}
@@ -269,7 +269,7 @@ func granterMutants() []mutant {
 	return []mutant{
 		{
 			"R5: the granter uses only one clock",
-			one(grantFile, "waited := now.Shortest(g.renewedAt)", "waited := now.Boot - g.renewedAt.Boot"),
+			one(grantFile, "waited := now.MinSince(g.renewedAt)", "waited := now.Boot - g.renewedAt.Incarnation"),
 			legionTest("TestGranterUsesSlowerClock"),
 		},
 		{
@@ -290,7 +290,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"R26: the lease is granted to an incarnation that is known to be dead",
-			one("legion/elect.go", "return !ok || incarnation != m.Boot", "return true || !ok || incarnation != m.Boot"),
+			one("legion/elect.go", "return !ok || incarnation != m.Incarnation", "return true || !ok || incarnation != m.Incarnation"),
 			legionTest("TestDeadIncarnationIsNotGranted"),
 		},
 		{
@@ -300,12 +300,12 @@ func granterMutants() []mutant {
 		},
 		{
 			"R27: an unaccepted offer lasts a full lease period",
-			one(grantFile, "if waited >= s.Numbers.Offer {", "if expired {"),
+			one(grantFile, "if waited >= s.Timing.Offer {", "if expired {"),
 			legionTest("TestUnacceptedOfferGoesToNextCandidate"),
 		},
 		{
 			"R27: a lease expires after half the wait",
-			one(grantFile, "waited > s.Numbers.Wait()", "2*waited > s.Numbers.Wait()"),
+			one(grantFile, "waited > s.Timing.ExpiryWait()", "2*waited > s.Timing.ExpiryWait()"),
 			simulation("60"),
 		},
 		{
@@ -381,7 +381,7 @@ func sealMutants() []mutant {
 		},
 		{
 			"R23: a release ticket is accepted while its incarnation is still connected",
-			one(ticketFile, "if t.Linked != nil && t.Linked(k.Node, k.Boot) {", "if false {"),
+			one(ticketFile, "if t.Connected != nil && t.Connected(k.Node, k.Incarnation) {", "if false {"),
 			legionTest("TestStaleAndForgedTicketsHaveNoEffect"),
 		},
 		{

@@ -30,7 +30,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a cloned node releases the lease of the original",
-			one(holdFile, " && s.Boot>>32 >= h.firstLocalIncarnation", ""),
+			one(holdFile, " && s.Incarnation>>32 >= h.firstLocalIncarnation", ""),
 			legionTest("TestOldIncarnationEpochIsReleasedNotRenewed"),
 		},
 		{
@@ -185,7 +185,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"the state machine's clock can go back",
-			one(fsmFile, "m.at = max(m.at, e.Stamp)", "m.at = e.Stamp"),
+			one(fsmFile, "m.at = max(m.at, e.Timestamp)", "m.at = e.Timestamp"),
 			cacheTest("TestFSMClockNeverGoesBack"),
 		},
 		{
@@ -230,7 +230,7 @@ func clusterMutants() []mutant {
 	return []mutant{
 		{
 			"a stale data directory is accepted",
-			one("internal/cluster/duplicate.go", "known >= c.id.Counter {", "known > 1<<31 {"),
+			one("internal/cluster/duplicate.go", "known >= c.id.StartCount {", "known > 1<<31 {"),
 			clusterTest("TestStaleDataDirIsRejected"),
 		},
 		{
@@ -277,7 +277,7 @@ func clusterMutants() []mutant {
 		},
 		{
 			"two nodes with the same identity keep running",
-			one("internal/cluster/duplicate.go", "if found.Boot < c.id.Boot() && time.Since(since) > duplicateGracePeriod {", "if false {"),
+			one("internal/cluster/duplicate.go", "if found.Incarnation < c.id.Incarnation() && time.Since(since) > duplicateGracePeriod {", "if false {"),
 			clusterTest("TestLaterDuplicateExitsAfterPartitionHeals"),
 		},
 		{
@@ -287,7 +287,7 @@ func clusterMutants() []mutant {
 		},
 		{
 			"R29: the incarnation counter does not increase",
-			one("internal/cluster/identity.go", "			i.Counter++\n", "			i.Counter = max(i.Counter, 1)\n"),
+			one("internal/cluster/identity.go", "			i.StartCount++\n", "			i.StartCount = max(i.StartCount, 1)\n"),
 			clusterTest("TestIdentityPersistsAcrossStarts"),
 		},
 		{
@@ -308,7 +308,7 @@ func requestMutants() []mutant {
 	return []mutant{
 		{
 			"each node counts requests separately",
-			one("internal/cachesvc/service.go", "			if s.Node {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
+			one("internal/cachesvc/service.go", "			if s.NodeLocal {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
 			nodeTest("TestRateLimitIsExactAcrossThreeNodes"),
 		},
 		{

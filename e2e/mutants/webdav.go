@@ -37,7 +37,7 @@ func webdavMutants() []mutant {
 		},
 		{
 			"shares: a write to a collection ignores the locks of its members",
-			one("internal/webdav/lock/reservation.go", "		if t.Deep && t.Need == NeedWrite {", "		if false {"),
+			one("internal/webdav/lock/reservation.go", "		if t.Deep && t.Access == AccessWrite {", "		if false {"),
 			suite{pkg: "./internal/webdav/lock", run: "TestLocalMatchesReferenceModel", flags: "-rapid.nofailfile"},
 		},
 		{

@@ -57,7 +57,7 @@ func actionParsers() map[string]func(args string) (Spec, error) {
 
 // UnsupportedReason explains why an action is accepted but cannot deliver anything, and suggests an alternative. It
 // returns "" for all other actions.
-func Mute(action string) (reason string) {
+func UnsupportedReason(action string) (reason string) {
 	switch action {
 	case "signal":
 		return "cohort has no uWSGI workers to signal: use cmd:COMMAND"
@@ -73,7 +73,7 @@ func undeliverableAction(action string) func(string) (Spec, error) {
 	return func(string) (Spec, error) {
 		return Spec{newSender: func(senderDeps) sendFunc {
 			return func(context.Context, report.Event) error {
-				return &deliveryError{err: errors.New(action + ": " + Mute(action)), permanent: true}
+				return &deliveryError{err: errors.New(action + ": " + UnsupportedReason(action)), permanent: true}
 			}
 		}}, nil
 	}

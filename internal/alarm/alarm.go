@@ -36,20 +36,20 @@ type Deps struct {
 }
 
 // Manager owns all alarms of a node. It is safe for concurrent use.
-type System struct {
+type Manager struct {
 	cfg      Config
 	deps     Deps
-	redactor report.Filter
+	redactor report.Redactor
 	alarms   []*alarm
 }
 
 // New returns a Manager for a validated Config. Raised events are queued until Run is called.
-func New(cfg Config, deps Deps) *System {
+func New(cfg Config, deps Deps) *Manager {
 	if deps.Dial == nil {
 		deps.Dial = new(net.Dialer).DialContext
 	}
 	cfg = cfg.withDefaults()
-	s := &System{cfg: cfg, deps: deps}
+	s := &Manager{cfg: cfg, deps: deps}
 	secrets := slices.Clone(deps.Secrets)
 	for _, spec := range cfg.Alarms {
 		secrets = append(secrets, spec.secrets...)
@@ -58,13 +58,13 @@ func New(cfg Config, deps Deps) *System {
 			dedup: newDeduplicator(cfg.Freq), queue: make(chan report.Event, maxQueued),
 		})
 	}
-	s.redactor = report.NewFilter(secrets...)
+	s.redactor = report.NewRedactor(secrets...)
 	return s
 }
 
 // Run delivers events until ctx is done, and calls ready once it has started. At shutdown it continues to deliver
 // queued events for at most the duration that flushTimeout returns. It always returns nil.
-func (s *System) Run(ctx context.Context, ready func(), flushTimeout func() time.Duration) error {
+func (s *Manager) Run(ctx context.Context, ready func(), flushTimeout func() time.Duration) error {
 	flushCtx, cancelFlush := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancelFlush()
 	var wg sync.WaitGroup
@@ -80,9 +80,9 @@ func (s *System) Run(ctx context.Context, ready func(), flushTimeout func() time
 }
 
 // Publish raises every alarm that subscribes to events of e's kind. It does not block.
-func (s *System) Publish(e report.Event) {
+func (s *Manager) Publish(e report.Event) {
 	for _, a := range s.alarms {
-		if slices.Contains(a.spec.On, e.Kind) {
+		if slices.Contains(a.spec.Events, e.Kind) {
 			a.raise(e)
 		}
 	}
@@ -92,7 +92,7 @@ func (s *System) Publish(e report.Event) {
 var ErrUnknown = errors.New("unknown alarm")
 
 // Raise raises the named alarm without blocking. The only possible error is ErrUnknown.
-func (s *System) Raise(name string, e report.Event) error {
+func (s *Manager) Raise(name string, e report.Event) error {
 	a, err := s.lookup(name)
 	if err == nil {
 		a.raise(e)
@@ -102,14 +102,14 @@ func (s *System) Raise(name string, e report.Event) error {
 
 // CheckName returns nil if the named alarm exists. Otherwise it returns ErrUnknown, with a list of the configured
 // alarms.
-func (s *System) Known(name string) error {
+func (s *Manager) CheckName(name string) error {
 	_, err := s.lookup(name)
 	return err
 }
 
 // Test sends a test message through the named alarm and returns the delivery error. It bypasses the queue and does not
 // retry.
-func (s *System) Test(ctx context.Context, name string) error {
+func (s *Manager) Test(ctx context.Context, name string) error {
 	a, err := s.lookup(name)
 	if err != nil {
 		return err
@@ -117,7 +117,7 @@ func (s *System) Test(ctx context.Context, name string) error {
 	return a.send(ctx, s.prepare(report.Event{Kind: "test", Text: fmt.Sprintf("test of the alarm %s on node %s", name, s.deps.Node), Level: report.Info}))
 }
 
-func (s *System) lookup(name string) (*alarm, error) {
+func (s *Manager) lookup(name string) (*alarm, error) {
 	var names []string
 	for _, a := range s.alarms {
 		if a.spec.Name == name {
@@ -133,16 +133,16 @@ func (s *System) lookup(name string) (*alarm, error) {
 
 // prepare returns e ready for delivery: with node details and defaults filled in, secrets redacted and the text
 // truncated. Redaction is slow, so it is done at delivery and not when the alarm is raised.
-func (s *System) prepare(e report.Event) report.Event {
+func (s *Manager) prepare(e report.Event) report.Event {
 	e.Node, e.Version = s.deps.Node, s.deps.Version
-	if e.At.IsZero() {
-		e.At = time.Now()
+	if e.Time.IsZero() {
+		e.Time = time.Now()
 	}
 	if e.Level == "" {
 		e.Level = levelOf(e.Kind)
 	}
 	e = s.redactor.Event(e)
-	e.Text = truncate(e.Text, s.cfg.Size)
+	e.Text = truncate(e.Text, s.cfg.MaxMessageBytes)
 	return e
 }
 
@@ -170,18 +170,18 @@ type Stats struct {
 
 // Status describes one alarm and its counters.
 type Status struct {
-	Name   string
-	Action string
-	To     string   // host that receives the messages, if any
-	On     []string // kinds of events that raise the alarm
-	Stats  Stats
+	Name        string
+	Action      string
+	Destination string   // host that receives the messages, if any
+	Events      []string // kinds of events that raise the alarm
+	Stats       Stats
 }
 
 // Status returns the status of each alarm, in configuration order.
-func (s *System) Status() []Status {
+func (s *Manager) Status() []Status {
 	var all []Status
 	for _, a := range s.alarms {
-		all = append(all, Status{a.spec.Name, a.spec.Action, a.spec.To, a.spec.On, Stats{
+		all = append(all, Status{a.spec.Name, a.spec.Action, a.spec.Destination, a.spec.Events, Stats{
 			Raised: a.raised.Load(), Delivered: a.delivered.Load(), Repeated: a.repeated.Load(), Dropped: a.dropped.Load(), Failed: a.failed.Load(),
 		}})
 	}
@@ -192,4 +192,4 @@ func (s *System) Status() []Status {
 var digits = regexp.MustCompile(`\d+`)
 
 // DedupKey returns an event key under which texts that differ only in numbers count as duplicates.
-func Key(parts ...string) string { return digits.ReplaceAllString(strings.Join(parts, " "), "0") }
+func DedupKey(parts ...string) string { return digits.ReplaceAllString(strings.Join(parts, " "), "0") }

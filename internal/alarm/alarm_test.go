@@ -198,7 +198,7 @@ func TestShutdownFlushesQueuedEvents(t *testing.T) {
 // In uWSGI, a log line that raises a log alarm turns into hundreds of lines.
 func TestLogAlarmDoesNotRaiseItself(t *testing.T) {
 	cfg := parseConfig(t, "loud log:", "other log")
-	cfg.Lines = []Line{{Alarms: []string{"loud", "other"}, Pattern: regexp.MustCompile(`disk`)}, {Alarms: []string{"loud"}, Pattern: regexp.MustCompile(`full|alarm`)}}
+	cfg.LogRules = []LogRule{{Alarms: []string{"loud", "other"}, Pattern: regexp.MustCompile(`disk`)}, {Alarms: []string{"loud"}, Pattern: regexp.MustCompile(`full|alarm`)}}
 	runWithFixture(t, cfg, func(w *fixture) {
 		w.log.Info("disk full")
 		time.Sleep(time.Hour)
@@ -214,7 +214,7 @@ func TestLogAlarmDoesNotRaiseItself(t *testing.T) {
 func TestLogRulesRaiseAlarms(t *testing.T) {
 	cfg := parseConfig(t, "a log", "b log")
 	line := func(not bool, pattern string, alarms ...string) {
-		cfg.Lines = append(cfg.Lines, Line{Alarms: alarms, Pattern: regexp.MustCompile(pattern), Not: not})
+		cfg.LogRules = append(cfg.LogRules, LogRule{Alarms: alarms, Pattern: regexp.MustCompile(pattern), Exclude: not})
 	}
 	line(true, `harmless`, "a")
 	line(false, `^TERRIBLE`, "a", "b")

@@ -14,19 +14,19 @@ import (
 
 // Config holds the alarm options.
 type Config struct {
-	Alarms []Spec
-	Lines  []Line        // evaluated in order
-	Freq   time.Duration // initial interval in which duplicates of an event are only counted; default 3 s
-	Size   int           // longer messages are truncated; default 8 KiB
-	Hooks  []Hook
+	Alarms          []Spec
+	LogRules        []LogRule     // evaluated in order
+	Freq            time.Duration // initial interval in which duplicates of an event are only counted; default 3 s
+	MaxMessageBytes int           // longer messages are truncated; default 8 KiB
+	Hooks           []LegionHook
 
 	Thresholds []Threshold
-	Files      []File
+	FDSources  []FDSource
 }
 
 func (c Config) withDefaults() Config {
 	c.Freq = cmp.Or(c.Freq, 3*time.Second)
-	c.Size = cmp.Or(c.Size, 8<<10)
+	c.MaxMessageBytes = cmp.Or(c.MaxMessageBytes, 8<<10)
 	return c
 }
 
@@ -35,14 +35,14 @@ func (c Config) withDefaults() Config {
 func Mask(text, mark string) string { return report.Mask(text, mark) }
 
 // LogRule raises alarms when a log line matches a pattern.
-type Line struct {
+type LogRule struct {
 	Alarms  []string
 	Pattern *regexp.Regexp
-	Not     bool // a matching line is exempt from later rules for these alarms
+	Exclude bool // a matching line is exempt from later rules for these alarms
 }
 
 // LegionHook raises an alarm when a legion event occurs.
-type Hook struct {
+type LegionHook struct {
 	Legion string
 	Kind   string // "lord", "unlord", "join", "node-joined", "node-left", "setup" or "death"
 	Alarm  string // if empty, Text is logged instead
@@ -50,44 +50,44 @@ type Hook struct {
 }
 
 // ParseHook parses the argument of an alarm hook, "NAME MESSAGE".
-func ParseHook(text string) (Hook, error) {
+func ParseHook(text string) (LegionHook, error) {
 	name, message, _ := strings.Cut(strings.TrimSpace(text), " ")
 	message = strings.TrimSpace(message)
 	if name == "" || message == "" {
-		return Hook{}, errors.New("expected an alarm name and a message")
+		return LegionHook{}, errors.New("expected an alarm name and a message")
 	}
-	return Hook{Alarm: name, Text: message}, nil
+	return LegionHook{Alarm: name, Text: message}, nil
 }
 
 // The kinds of events that alarms can subscribe to.
 const (
-	Panic       = "panic"            // a request handler panicked
-	ServerError = "5xx"              // a response had a 5xx status
-	Deadline    = "deadline"         // a request exceeded its deadline
-	DaemonCrash = "daemon-crash"     // a daemon exited unexpectedly
-	DaemonLoop  = "daemon-crashloop" // a daemon is crashing repeatedly
-	QuorumLost  = "quorum-lost"      // a Raft group cannot commit
-	Backlog     = "backlog"          // a listen queue is full
-	ServerDown  = "upstream-down"    // an upstream server does not respond
-	Lord        = "lord"             // this node became lord
-	Unlord      = "unlord"           // this node stopped being lord
-	NodeJoined  = "node-joined"      // another node became reachable
-	NodeLeft    = "node-left"        // another node became unreachable
+	Panic           = "panic"            // a request handler panicked
+	ServerError     = "5xx"              // a response had a 5xx status
+	Deadline        = "deadline"         // a request exceeded its deadline
+	DaemonCrash     = "daemon-crash"     // a daemon exited unexpectedly
+	DaemonCrashLoop = "daemon-crashloop" // a daemon is crashing repeatedly
+	QuorumLost      = "quorum-lost"      // a Raft group cannot commit
+	Backlog         = "backlog"          // a listen queue is full
+	UpstreamDown    = "upstream-down"    // an upstream server does not respond
+	Lord            = "lord"             // this node became lord
+	Unlord          = "unlord"           // this node stopped being lord
+	NodeJoined      = "node-joined"      // another node became reachable
+	NodeLeft        = "node-left"        // another node became unreachable
 )
 
 // ErrorKinds returns the event kinds that are errors. Error trackers subscribe to them by default.
-func Errors() []string {
-	return []string{Panic, ServerError, Deadline, DaemonCrash, DaemonLoop, QuorumLost}
+func ErrorKinds() []string {
+	return []string{Panic, ServerError, Deadline, DaemonCrash, DaemonCrashLoop, QuorumLost}
 }
 
 // Kinds returns all event kinds.
 func Kinds() []string {
-	return append(Errors(), Backlog, ServerDown, Lord, Unlord, NodeJoined, NodeLeft)
+	return append(ErrorKinds(), Backlog, UpstreamDown, Lord, Unlord, NodeJoined, NodeLeft)
 }
 
 func levelOf(kind string) report.Level {
 	switch {
-	case slices.Contains(Errors(), kind):
+	case slices.Contains(ErrorKinds(), kind):
 		return report.Error
 	case kind == Lord, kind == NodeJoined:
 		return report.Info
@@ -102,7 +102,7 @@ func ParseKinds(list string) ([]string, error) {
 	for word := range strings.SplitSeq(list, ",") {
 		switch word = strings.TrimSpace(word); {
 		case word == "errors":
-			kinds = append(kinds, Errors()...)
+			kinds = append(kinds, ErrorKinds()...)
 		case word == "all":
 			kinds = append(kinds, Kinds()...)
 		case word == "none":
@@ -117,10 +117,10 @@ func ParseKinds(list string) ([]string, error) {
 
 // Spec is the parsed definition of one alarm.
 type Spec struct {
-	Name   string
-	Action string
-	To     string   // host that receives the messages, if any
-	On     []string // kinds of events that raise the alarm
+	Name        string
+	Action      string
+	Destination string   // host that receives the messages, if any
+	Events      []string // kinds of events that raise the alarm
 
 	newSender func(senderDeps) sendFunc
 	secrets   []string // credentials in the definition, which are redacted from messages

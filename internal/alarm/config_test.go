@@ -28,12 +28,12 @@ func TestParse(t *testing.T) {
 			}
 			continue
 		}
-		if err != nil || s.Name != "a" || s.To != to || len(s.On) != 0 {
+		if err != nil || s.Name != "a" || s.Destination != to || len(s.Events) != 0 {
 			t.Errorf("Parse(%q) = %+v, %v, want to %q", text, s, err, to)
 		}
 	}
 	for _, text := range trackers {
-		if s, err := Parse(text); err != nil || !slices.Equal(s.On, Errors()) || s.To != "10.0.0.9" {
+		if s, err := Parse(text); err != nil || !slices.Equal(s.Events, ErrorKinds()) || s.Destination != "10.0.0.9" {
 			t.Errorf("Parse(%q) = %+v, %v, want a subscription to the error kinds", text, s, err)
 		}
 	}

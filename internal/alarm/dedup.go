@@ -55,7 +55,7 @@ const (
 )
 
 func (g *deduplicator) admit(now time.Time, e report.Event) admission {
-	fingerprint := e.Same()
+	fingerprint := e.Fingerprint()
 	if s := g.series[fingerprint]; s != nil {
 		s.last = e
 		s.count++

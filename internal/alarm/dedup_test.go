@@ -84,8 +84,8 @@ func TestClientEventsDoNotStarveOthers(t *testing.T) {
 		for n := range 1000 { // slowly, so that only maxSeries limits them
 			g.admit(now.Add(time.Duration(n)*time.Minute), event(n))
 		}
-		if got := g.admit(now.Add(time.Hour), report.Event{Kind: ServerDown}); got != admitted || g.clients.tracked != maxSeries {
-			t.Errorf("after 1000 %s in turn admit(%q) = %v, want %v, with %d series tracked", name, ServerDown, got, admitted, g.clients.tracked)
+		if got := g.admit(now.Add(time.Hour), report.Event{Kind: UpstreamDown}); got != admitted || g.clients.tracked != maxSeries {
+			t.Errorf("after 1000 %s in turn admit(%q) = %v, want %v, with %d series tracked", name, UpstreamDown, got, admitted, g.clients.tracked)
 		}
 		for range 2 { // the first call only emits the summaries of series with duplicates
 			g.dueSummaries(now, true)

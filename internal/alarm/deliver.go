@@ -31,8 +31,8 @@ type alarm struct {
 
 func (a *alarm) raise(e report.Event) {
 	a.raised.Add(1)
-	if e.At.IsZero() {
-		e.At = time.Now()
+	if e.Time.IsZero() {
+		e.Time = time.Now()
 	}
 	a.mu.Lock()
 	verdict := a.dedup.admit(time.Now(), e)

@@ -13,7 +13,7 @@ import (
 
 // FDSource raises an alarm whenever an inherited file descriptor, such as an eventfd or a pipe, has data to read (the
 // alarm-fd option).
-type File struct {
+type FDSource struct {
 	Alarm string
 	FD    int
 	Bytes int // bytes to read per alarm; an eventfd needs 8
@@ -23,7 +23,7 @@ type File struct {
 
 // Check returns an error unless the descriptor is open and was inherited. It tells inherited descriptors from the
 // process's own by the absence of FD_CLOEXEC, so it must be called before SetCloseOnExec.
-func (f File) Check() error {
+func (f FDSource) Check() error {
 	flags, err := unix.FcntlInt(uintptr(f.FD), unix.F_GETFD, 0)
 	if err != nil || flags&unix.FD_CLOEXEC != 0 {
 		return fmt.Errorf("%s: file descriptor %d is not open: the process that starts the node must pass it", f.Where, f.FD)
@@ -32,14 +32,14 @@ func (f File) Check() error {
 }
 
 // SetCloseOnExec prevents the node's child processes from inheriting the descriptor.
-func (f File) Take() { unix.CloseOnExec(f.FD) }
+func (f FDSource) SetCloseOnExec() { unix.CloseOnExec(f.FD) }
 
 // errWriterClosed reports EOF on an alarm's file descriptor.
 var errWriterClosed = errors.New("the write end of the descriptor was closed")
 
 // WatchFD raises f's alarm after each read from the descriptor. It returns nil when ctx is done, and an error on EOF or
 // a read error. It does not close the descriptor.
-func (s *System) Wait(ctx context.Context, f File) error {
+func (s *Manager) WatchFD(ctx context.Context, f FDSource) error {
 	cancelRead, cancelWrite, err := os.Pipe()
 	if err != nil {
 		return err

@@ -23,7 +23,7 @@ func TestWatchFDDoesNotBlockWithSecondReader(t *testing.T) {
 	var readers sync.WaitGroup
 	for range 2 {
 		readers.Go(func() {
-			if err := s.Wait(ctx, File{Alarm: "ops", FD: int(in.Fd()), Bytes: 1, Text: "x"}); err != nil {
+			if err := s.WatchFD(ctx, FDSource{Alarm: "ops", FD: int(in.Fd()), Bytes: 1, Text: "x"}); err != nil {
 				t.Errorf("Wait = %v", err)
 			}
 		})

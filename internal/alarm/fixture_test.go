@@ -44,7 +44,7 @@ func (p *syncBuffer) String() string {
 
 // fixture is a Manager and a fake error tracker at 10.0.0.9, inside a synctest bubble.
 type fixture struct {
-	*System
+	*Manager
 	t       *testing.T
 	net     *memnet.Net
 	tracker *fakeTracker
@@ -81,11 +81,11 @@ func runWithFixture(t *testing.T, cfg Config, f func(w *fixture)) {
 		var running sync.WaitGroup
 		running.Go(func() { server.Serve(listener) }) //nolint:errcheck // it ends with the test
 		base := slog.New(slog.NewTextHandler(&w.logs, nil))
-		w.System = New(cfg, Deps{
+		w.Manager = New(cfg, Deps{
 			Log: base, Node: "n1", Version: "v1", Secrets: []string{"the secret of a legion", "abc"},
 			Dial: func(ctx context.Context, _, addr string) (net.Conn, error) { return own.Dial(ctx, addr) },
 		})
-		w.log = slog.New(w.Listen(base.Handler()))
+		w.log = slog.New(w.WrapLogHandler(base.Handler()))
 		ctx, cancel := context.WithCancel(t.Context())
 		ready := make(chan struct{})
 		running.Go(func() {
@@ -120,7 +120,7 @@ func (w *fixture) stats() Stats { return w.Status()[0].Stats }
 // badGateway returns the event that a proxy publishes when its upstream is down.
 func badGateway() report.Event {
 	return report.Event{
-		Kind: ServerError, Text: "502 Bad Gateway: connect: connection refused", Where: "node.ini:7",
+		Kind: ServerError, Text: "502 Bad Gateway: connect: connection refused", Location: "node.ini:7",
 		Request: &report.Request{Method: "GET", URL: "http://example.com/pay?token=abcdef", Client: "10.1.2.3", Header: map[string]string{"User-Agent": "curl/8", "Authorization": "Basic am9lOndlbGNvbWU="}},
 	}
 }

@@ -58,7 +58,7 @@ func parseAirbrakeAction(args string) (Spec, error) {
 	if err != nil {
 		return Spec{}, err
 	}
-	tracker, err := report.Airbrake(t.url.String(), t.options["apikey"], t.options["projectid"], t.options["env"])
+	tracker, err := report.NewAirbrake(t.url.String(), t.options["apikey"], t.options["projectid"], t.options["env"])
 	if err != nil {
 		return Spec{}, err
 	}
@@ -70,7 +70,7 @@ func parseSentryAction(args string) (Spec, error) {
 	if err != nil {
 		return Spec{}, err
 	}
-	tracker, err := report.Sentry(t.url.String(), t.options["env"])
+	tracker, err := report.NewSentry(t.url.String(), t.options["env"])
 	if err != nil {
 		return Spec{}, err
 	}
@@ -79,7 +79,7 @@ func parseSentryAction(args string) (Spec, error) {
 
 func (t target) trackerSpec(tracker *report.Tracker, key string) Spec {
 	s := t.httpSpec(key, func(string) requestBuilder { return tracker.Request })
-	s.On = Errors()
+	s.Events = ErrorKinds()
 	return s
 }
 
@@ -105,7 +105,7 @@ func postJSON(t target, alarm string) requestBuilder {
 			Request  *report.Request   `json:"request,omitempty"`
 			Tags     map[string]string `json:"tags,omitempty"`
 			Stack    []report.Frame    `json:"stack,omitempty"`
-		}{alarm, e.Kind, e.Level, e.Message(), e.Repeated, e.Node, e.At, e.Where, e.Request, e.Tags, e.Stack})
+		}{alarm, e.Kind, e.Level, e.Message(), e.Repeated, e.Node, e.Time, e.Location, e.Request, e.Tags, e.Stack})
 		if err != nil {
 			return nil, err
 		}
@@ -129,7 +129,7 @@ func (t target) request(ctx context.Context, kind string, body []byte) (*http.Re
 
 // httpSpec returns the Spec of an alarm that sends HTTP requests to t. newBuilder receives the name of the alarm.
 func (t target) httpSpec(secret string, newBuilder func(alarm string) requestBuilder) Spec {
-	return Spec{To: t.url.Host, secrets: []string{secret}, newSender: func(o senderDeps) sendFunc {
+	return Spec{Destination: t.url.Host, secrets: []string{secret}, newSender: func(o senderDeps) sendFunc {
 		client := t.client(o)
 		request := newBuilder(o.name)
 		return func(ctx context.Context, e report.Event) error {

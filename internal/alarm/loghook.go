@@ -15,8 +15,8 @@ const rawLineKey = "line"
 // WrapLogHandler returns a handler that passes records to the given handler and raises the alarms of matching log
 // rules. A record with a "line" attribute is matched by that attribute alone. Other records are matched in slog's text
 // format, without the timestamp.
-func (s *System) Listen(next slog.Handler) slog.Handler {
-	if len(s.cfg.Lines) == 0 {
+func (s *Manager) WrapLogHandler(next slog.Handler) slog.Handler {
+	if len(s.cfg.LogRules) == 0 {
 		return next
 	}
 	matcher := &logMatcher{s}
@@ -61,7 +61,7 @@ func (e logHook) WithGroup(name string) slog.Handler {
 }
 
 // logMatcher is a writer that raises alarms for the lines that match a log rule.
-type logMatcher struct{ system *System }
+type logMatcher struct{ system *Manager }
 
 func (l *logMatcher) Write(line []byte) (int, error) {
 	l.match(string(bytes.TrimSuffix(line, []byte("\n"))))
@@ -70,7 +70,7 @@ func (l *logMatcher) Write(line []byte) (int, error) {
 
 func (l *logMatcher) match(line string) {
 	var done []string // alarms that this line has already raised, or is exempt from
-	for _, rule := range l.system.cfg.Lines {
+	for _, rule := range l.system.cfg.LogRules {
 		if !rule.Pattern.MatchString(line) {
 			continue
 		}
@@ -79,8 +79,8 @@ func (l *logMatcher) match(line string) {
 				continue
 			}
 			done = append(done, name)
-			if !rule.Not {
-				l.system.Raise(name, report.Event{Kind: "log", Text: line, Key: Key("log", line)}) //nolint:errcheck // the name was validated with the configuration
+			if !rule.Exclude {
+				l.system.Raise(name, report.Event{Kind: "log", Text: line, Key: DedupKey("log", line)}) //nolint:errcheck // the name was validated with the configuration
 			}
 		}
 	}

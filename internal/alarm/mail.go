@@ -53,7 +53,7 @@ func mailActionParser(scheme string) func(string) (Spec, error) {
 		}
 		l.from = from[0]
 		_, password := t.credentials()
-		return Spec{To: t.url.Host, secrets: []string{password}, newSender: func(o senderDeps) sendFunc {
+		return Spec{Destination: t.url.Host, secrets: []string{password}, newSender: func(o senderDeps) sendFunc {
 			return func(ctx context.Context, e report.Event) error { return l.send(ctx, o, e) }
 		}}, nil
 	}
@@ -261,16 +261,16 @@ func (l mailConfig) formatMessage(e report.Event) []byte {
 	line("From", l.from)
 	line("To", strings.Join(l.to, ", "))
 	line("Subject", mime.QEncoding.Encode("utf-8", strings.Map(printable, subject)))
-	line("Date", e.At.Format(time.RFC1123Z))
+	line("Date", e.Time.Format(time.RFC1123Z))
 	line("Auto-Submitted", "auto-generated")
 	line("MIME-Version", "1.0")
 	line("Content-Type", "text/plain; charset=utf-8")
 	line("Content-Transfer-Encoding", "quoted-printable")
 	b.WriteString("\r\n")
 	w := quotedprintable.NewWriter(&b)
-	fmt.Fprintf(w, "%s\r\n\r\nnode: %s\r\nevent: %s\r\ntime: %s\r\n", e.Message(), e.Node, e.Kind, e.At.Format(time.RFC3339))
-	if e.Where != "" {
-		fmt.Fprintf(w, "rule: %s\r\n", e.Where)
+	fmt.Fprintf(w, "%s\r\n\r\nnode: %s\r\nevent: %s\r\ntime: %s\r\n", e.Message(), e.Node, e.Kind, e.Time.Format(time.RFC3339))
+	if e.Location != "" {
+		fmt.Fprintf(w, "rule: %s\r\n", e.Location)
 	}
 	if r := e.Request; r != nil {
 		fmt.Fprintf(w, "request: %s %s\r\nclient: %s\r\n", r.Method, r.URL, r.Client)

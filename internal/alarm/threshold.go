@@ -18,18 +18,18 @@ type Threshold struct {
 }
 
 // ThresholdMonitor checks a set of thresholds and remembers which are exceeded. It is not safe for concurrent use.
-type Thresholds struct {
-	All    []Threshold
-	raised []time.Time // when each threshold last raised its alarm; zero while the metric is below it
+type ThresholdMonitor struct {
+	Thresholds []Threshold
+	raised     []time.Time // when each threshold last raised its alarm; zero while the metric is below it
 }
 
 // Check reads each metric with value, and calls raise and reset as its threshold requires. Unknown metrics raise
 // nothing.
-func (t *Thresholds) Look(now time.Time, value func(metric string) (int64, bool), raise func(alarm string, e report.Event), reset func(metric string, to int64)) {
+func (t *ThresholdMonitor) Check(now time.Time, value func(metric string) (int64, bool), raise func(alarm string, e report.Event), reset func(metric string, to int64)) {
 	if t.raised == nil {
-		t.raised = make([]time.Time, len(t.All))
+		t.raised = make([]time.Time, len(t.Thresholds))
 	}
-	for i, h := range t.All {
+	for i, h := range t.Thresholds {
 		current, known := value(h.Metric)
 		if !known || current < h.Value {
 			t.raised[i] = time.Time{}
@@ -50,5 +50,5 @@ func (h Threshold) event(current int64) report.Event {
 	if text == "" {
 		text = fmt.Sprintf("%s is %d, and the threshold is %d", h.Metric, current, h.Value)
 	}
-	return report.Event{Kind: "metric", Text: text, Key: Key("metric", h.Metric, fmt.Sprint(h.Value), h.Text), Tags: map[string]string{"metric": h.Metric}}
+	return report.Event{Kind: "metric", Text: text, Key: DedupKey("metric", h.Metric, fmt.Sprint(h.Value), h.Text), Tags: map[string]string{"metric": h.Metric}}
 }

@@ -23,7 +23,7 @@ func TestThresholds(t *testing.T) {
 		"unknown metric":         {Threshold{}, []int64{-1, 10, -1, 10}, "1 3"},
 	} {
 		tt.Metric, tt.Value, tt.Alarm = "hits", 10, "ops"
-		thresholds := Thresholds{All: []Threshold{tt.Threshold}}
+		thresholds := ThresholdMonitor{Thresholds: []Threshold{tt.Threshold}}
 		now, raised, resets := time.Unix(1, 0), []string{}, 0
 		for i, current := range tt.numbers {
 			value := func(metric string) (int64, bool) { return current, current >= 0 && metric == "hits" }
@@ -33,7 +33,7 @@ func TestThresholds(t *testing.T) {
 					t.Errorf("%s: alarm %s got %q", name, alarm, e.Text)
 				}
 			}
-			thresholds.Look(now, value, raise, func(_ string, to int64) {
+			thresholds.Check(now, value, raise, func(_ string, to int64) {
 				resets++
 				if to != 0 {
 					t.Errorf("%s: reset to %d", name, to)

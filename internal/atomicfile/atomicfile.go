@@ -22,12 +22,12 @@ func Write(path string, b []byte) error {
 	if err := os.Rename(path+".new", path); err != nil {
 		return err
 	}
-	return Dir(filepath.Dir(path))
+	return SyncDir(filepath.Dir(path))
 }
 
 // SyncDir calls fsync on a directory, which makes its entries durable. It does not sync the contents of the files in
 // it.
-func Dir(path string) error {
+func SyncDir(path string) error {
 	d, err := os.Open(path)
 	if err != nil {
 		return err

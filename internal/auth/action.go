@@ -26,7 +26,7 @@ type authAction struct {
 	Authenticator
 	action     string
 	args       string // the rule's arguments
-	opts       Common
+	opts       BackendOptions
 	next       bool
 	laterRules func(*router.Request) iter.Seq[any]
 
@@ -93,15 +93,15 @@ func (g *authAction) applyResult(r *router.Request, c Credentials, res Result) r
 	case res.Outcome == throttled:
 		return respondThrottled(r, res.throttle)
 	case res.Outcome == Unavailable:
-		r.Remember(unavailableKey{}, res.Reason)
+		r.SetValue(unavailableKey{}, res.Reason)
 	case res.Outcome == Forbidden:
-		r.Remember(forbiddenKey{}, res.Reason)
+		r.SetValue(forbiddenKey{}, res.Reason)
 	}
 	if !g.next {
 		return g.deny(r)
 	}
 	if res.Outcome == Unavailable {
-		r.Note(fmt.Errorf("%s: %s", g.action, res.Reason))
+		r.LogError(fmt.Errorf("%s: %s", g.action, res.Reason))
 	}
 	return router.Next
 }
@@ -109,10 +109,10 @@ func (g *authAction) applyResult(r *router.Request, c Credentials, res Result) r
 // deny writes the response for a request that no action accepted: 503 if a backend was unavailable, 403 if the user was
 // not authorized, and 401 otherwise.
 func (g *authAction) deny(r *router.Request) router.Verdict {
-	if reason, ok := r.Remembered(unavailableKey{}).(string); ok {
-		return r.Fail(&router.Error{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: fmt.Errorf("%s: %s", g.action, reason)})
+	if reason, ok := r.Value(unavailableKey{}).(string); ok {
+		return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: fmt.Errorf("%s: %s", g.action, reason)})
 	}
-	if _, ok := r.Remembered(forbiddenKey{}).(string); ok {
+	if _, ok := r.Value(forbiddenKey{}).(string); ok {
 		return respondError(r, http.StatusForbidden, nil)
 	}
 	return respondUnauthorized(r, g.challenges(r))
@@ -120,7 +120,7 @@ func (g *authAction) deny(r *router.Request) router.Verdict {
 
 // respondUnauthorized writes a 401 response with the same reason phrase and body as uWSGI.
 func respondUnauthorized(r *router.Request, challenges []string) router.Verdict {
-	r.Head(http.StatusUnauthorized, "Authorization Required")
+	r.StartResponse(http.StatusUnauthorized, "Authorization Required")
 	r.Header()["Www-Authenticate"] = challenges
 	r.WriteString("Unauthorized") // a write error only means that the client has disconnected
 	return router.Break
@@ -177,7 +177,7 @@ func (g *authAction) login(r *router.Request, c Credentials) Result {
 		h = g.stack.throttle.recordFailure(c)
 	}
 	if h.started {
-		r.Log().Warn("too many failed logins; throttling", "rule", h.rule.name, "client", c.Remote, "user", c.User, "duration", h.wait)
+		r.Logger().Warn("too many failed logins; throttling", "rule", h.rule.name, "client", c.Remote, "user", c.User, "duration", h.wait)
 	}
 	g.counters.count(res)
 	g.logLogin(r, c, res, time.Since(start))
@@ -195,19 +195,19 @@ func (g *authAction) countsAsFailure(r *router.Request, res Result) bool {
 		return false
 	}
 	if res.Outcome == Unavailable && !res.overloaded {
-		r.Remember(outageKey{}, true)
+		r.SetValue(outageKey{}, true)
 	}
-	known, rejected := r.Remembered(rejectedKey{}).(bool)
+	known, rejected := r.Value(rejectedKey{}).(bool)
 	if res.Outcome == Reject && !res.unchecked && !g.opts.ThrottleOff {
 		known, rejected = known || res.UserExists, true
 	}
 	if g.hasLaterActionForScheme(r) {
 		if rejected {
-			r.Remember(rejectedKey{}, known)
+			r.SetValue(rejectedKey{}, known)
 		}
 		return false
 	}
-	inconclusive := r.Remembered(outageKey{}) != nil || r.Remembered(forbiddenKey{}) != nil
+	inconclusive := r.Value(outageKey{}) != nil || r.Value(forbiddenKey{}) != nil
 	return known || rejected && !inconclusive
 }
 
@@ -312,7 +312,7 @@ func (g *authAction) logLogin(r *router.Request, c Credentials, res Result, took
 		level = slog.LevelDebug
 	}
 	ctx := r.Context()
-	if !r.Log().Enabled(ctx, level) {
+	if !r.Logger().Enabled(ctx, level) {
 		return
 	}
 	attrs := []slog.Attr{
@@ -328,7 +328,7 @@ func (g *authAction) logLogin(r *router.Request, c Credentials, res Result, took
 	if res.source != fromBackend {
 		attrs = append(attrs, slog.Bool("cached", true))
 	}
-	r.Log().LogAttrs(ctx, level, "login", attrs...)
+	r.Logger().LogAttrs(ctx, level, "login", attrs...)
 }
 
 // allow passes the request to the next rule with REMOTE_USER and the related variables set.
@@ -361,7 +361,7 @@ func (g *authAction) allowByCookie(r *router.Request, res Result) router.Verdict
 // respondError writes an error response without a challenge, since other credentials would not help.
 func respondError(r *router.Request, status int, cause error) router.Verdict {
 	if cause != nil {
-		r.Log().Debug("rejected request with invalid Authorization header", "reason", cause)
+		r.Logger().Debug("rejected request with invalid Authorization header", "reason", cause)
 	}
 	return respondPlainText(r, status, "")
 }
@@ -373,8 +373,8 @@ func respondThrottled(r *router.Request, h throttleDecision) router.Verdict {
 }
 
 func respondPlainText(r *router.Request, status int, retryAfter string) router.Verdict {
-	text := router.Phrase(status)
-	r.Head(status, "")
+	text := router.ReasonPhrase(status)
+	r.StartResponse(status, "")
 	header := r.Header()
 	header.Set("Content-Type", "text/plain")
 	header.Set("Content-Length", strconv.Itoa(len(text)))

@@ -22,12 +22,12 @@ import (
 // A 401 response lists the challenges of this action and of the later actions that match the request.
 func TestUnauthorizedListsAllChallenges(t *testing.T) {
 	stack := New(Config{})
-	menu := Basic(stack).With(stack.Menu(map[string]Build{"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil }}))
+	registry := Basic(stack).With(stack.Registry(map[string]BackendFactory{"ticket": func(string, *router.RuleScope) (Authenticator, error) { return negotiateBackend{}, nil }}))
 	rules := func(options ...string) (all []router.Rule) {
 		for _, o := range options {
-			r := router.Rule{Table: "route", Where: "app.ini:1", Kind: router.Run, Action: o}
+			r := router.Rule{Chain: "route", Where: "app.ini:1", Kind: router.KindRun, Action: o}
 			if test, action, ok := strings.Cut(o, " => "); ok {
-				r.Kind, r.Test, r.Action = router.Match, test, action
+				r.Kind, r.Test, r.Action = router.KindMatch, test, action
 			}
 			all = append(all, r)
 		}
@@ -45,7 +45,7 @@ func TestUnauthorizedListsAllChallenges(t *testing.T) {
 		{[]string{"basicauth-next:R,a:1", "^/(.*) => ticket:", "basicauth:S,b:2"}, []string{"Negotiate", `Basic realm="R"`}},
 		{[]string{"basicauth-next:R,a:1"}, []string{`Basic realm="R"`}},
 	} {
-		s, err := router.Compile(rules(tt.rules...), router.Core().With(menu), discardLogger)
+		s, err := router.Compile(rules(tt.rules...), router.Builtins().With(registry), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,7 +57,7 @@ func TestUnauthorizedListsAllChallenges(t *testing.T) {
 
 func TestAcceptSendsFinalNegotiateToken(t *testing.T) {
 	stack := New(Config{})
-	s := newTestRouter(t, stack.Menu(map[string]Build{"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil }}), "ticket:")
+	s := newTestRouter(t, stack.Registry(map[string]BackendFactory{"ticket": func(string, *router.RuleScope) (Authenticator, error) { return negotiateBackend{}, nil }}), "ticket:")
 	w := login(s, "Negotiate "+base64.StdEncoding.EncodeToString([]byte("alice")))
 	if w.Code != 200 || w.Body.String() != "[alice]" || w.Header().Get("WWW-Authenticate") != "Negotiate answer" {
 		t.Errorf("Negotiate login returned %d %s with headers %v", w.Code, w.Body, w.Header())
@@ -67,7 +67,7 @@ func TestAcceptSendsFinalNegotiateToken(t *testing.T) {
 // multiLegBackend returns Continue until it receives the token "last", and panics on the token "broken".
 type multiLegBackend struct {
 	negotiateBackend
-	Common
+	BackendOptions
 	conns *[]string
 }
 
@@ -87,11 +87,11 @@ func (l multiLegBackend) Authenticate(ctx context.Context, c Credentials) Result
 func TestContinueSendsOnlyItsToken(t *testing.T) {
 	var conns []string
 	stack := New(Config{})
-	menu := Basic(stack).With(stack.Menu(map[string]Build{"legs": func(string, *router.Scope) (Authenticator, error) {
-		return multiLegBackend{Common: Common{PanicRejects: true}, conns: &conns}, nil
+	registry := Basic(stack).With(stack.Registry(map[string]BackendFactory{"legs": func(string, *router.RuleScope) (Authenticator, error) {
+		return multiLegBackend{BackendOptions: BackendOptions{PanicRejects: true}, conns: &conns}, nil
 	}}))
 	for _, action := range []string{"legs:", "legs-next:"} {
-		s := newTestRouter(t, menu, action, "basicauth:R,a:1")
+		s := newTestRouter(t, registry, action, "basicauth:R,a:1")
 		for token, want := range map[string]int{"first": 401, "last": 200, "broken": 401} {
 			w := login(s, "Negotiate "+base64.StdEncoding.EncodeToString([]byte(token)))
 			if w.Code != want {
@@ -113,7 +113,7 @@ func TestContinueSendsOnlyItsToken(t *testing.T) {
 	req := httptest.NewRequest("GET", "/", nil)
 	req.RemoteAddr = "@"
 	req.Header.Set("Authorization", "Negotiate bGFzdA==")
-	newTestRouter(t, menu, "legs:").ServeHTTP(httptest.NewRecorder(), req)
+	newTestRouter(t, registry, "legs:").ServeHTTP(httptest.NewRecorder(), req)
 	if got := conns[len(conns)-1]; got != "" {
 		t.Errorf("Conn is %q on a Unix socket, want empty", got)
 	}
@@ -121,8 +121,8 @@ func TestContinueSendsOnlyItsToken(t *testing.T) {
 
 // Clients must not be able to set the headers that pass the user's identity to an upstream, in any spelling.
 func TestClientIdentityHeadersAreRemoved(t *testing.T) {
-	ask := func(menu router.Menu, action string) string {
-		s := newTestRouter(t, menu, action, "addvar:X=${HTTP_REMOTE_USER}${HTTP_X_FORWARDED_USER}${HTTP_REMOTE_GROUPS}", "addvar:REMOTE_USER=${X}")
+	ask := func(registry router.Registry, action string) string {
+		s := newTestRouter(t, registry, action, "addvar:X=${HTTP_REMOTE_USER}${HTTP_X_FORWARDED_USER}${HTTP_REMOTE_GROUPS}", "addvar:REMOTE_USER=${X}")
 		req := httptest.NewRequest("GET", "/", nil)
 		req.Header = http.Header{}
 		for _, name := range []string{"Remote-User", "REMOTE_USER", "remote_user", "X-Forwarded-User", "x_forwarded-USER", "Remote-Groups", "Remote_groups"} {
@@ -215,9 +215,9 @@ func TestLoginsAreLoggedWithoutPasswords(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
 	path := passwordFile(t, "u:"+sshaHash("hunter2", "x"))
-	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "basicauth:R," + path, Where: "app.ini:1"}}
+	rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: "basicauth:R," + path, Where: "app.ini:1"}}
 	stack := New(Config{})
-	s, err := router.Compile(rules, router.Core().With(Basic(stack)), log)
+	s, err := router.Compile(rules, router.Builtins().With(Basic(stack)), log)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +236,7 @@ func TestLoginsAreLoggedWithoutPasswords(t *testing.T) {
 		t.Errorf("log contains a password or does not have three logins:\n%s", text)
 	}
 	got := stack.Stats()
-	if len(got) != 1 || got[0].Action != "basicauth" || got[0].Accepted != 2 || got[0].Rejected != 4 || got[0].Remembered != 3 || got[0].Asked != 3 {
+	if len(got) != 1 || got[0].Action != "basicauth" || got[0].Accepted != 2 || got[0].Rejected != 4 || got[0].CacheHits != 3 || got[0].BackendCalls != 3 {
 		t.Errorf("Stats = %+v", got)
 	}
 }
@@ -252,7 +252,7 @@ func TestUnknownUserIsCheckedAgainstDummyHash(t *testing.T) {
 	v := passwordVerifier{check: func(string) bool { calls++; return true }, kind: "x"} // even a matching dummy hash must not authenticate
 	path := passwordFile(t)
 	for _, user := range []string{"known", "unknown", "locked"} {
-		h := &htpasswdBackend{file: router.Watch(path, func([]byte) (*userTable, error) {
+		h := &htpasswdBackend{file: router.WatchFile(path, func([]byte) (*userTable, error) {
 			return &userTable{byName: map[string]passwordVerifier{"known": v, "locked": {}}, dummy: v}, nil
 		}), hashSem: newHashSemaphore()}
 		calls = 0
@@ -266,7 +266,7 @@ func TestUnknownUserIsCheckedAgainstDummyHash(t *testing.T) {
 // The default TTL for password files is long, because a change to the file invalidates the cache.
 func TestHtpasswdCacheTTL(t *testing.T) {
 	for options, want := range map[string]time.Duration{"": 300 * time.Second, ";cache=7": 7 * time.Second, ";cache=0": 0, ";cache=500ms": time.Second / 2} {
-		a, err := buildBasic("R,"+passwordFile(t)+options, &router.Scope{}, newHashSemaphore())
+		a, err := buildBasic("R,"+passwordFile(t)+options, &router.RuleScope{}, newHashSemaphore())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -318,11 +318,11 @@ func BenchmarkLogin(b *testing.B) {
 		b.Fatal(err)
 	}
 	path := passwordFile(b, "u:"+string(hash))
-	h := &htpasswdBackend{file: router.Watch(path, func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, defaultMaxBcryptCost) }), hashSem: newHashSemaphore()}
+	h := &htpasswdBackend{file: router.WatchFile(path, func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, defaultMaxBcryptCost) }), hashSem: newHashSemaphore()}
 	c := Credentials{User: "u", Password: "secret", Remote: "10.0.0.1"}
-	for name, opts := range map[string]Common{"bcrypt 10": {}, "cached": {Cache: htpasswdCacheTTL}} {
+	for name, opts := range map[string]BackendOptions{"bcrypt 10": {}, "cached": {Cache: htpasswdCacheTTL}} {
 		b.Run(name, func(b *testing.B) {
-			h.Common = opts
+			h.BackendOptions = opts
 			limits, _ := ParseThrottle("ip=20/60,user=10/300,pair=5/300,scope=node")
 			g := New(Config{Throttle: limits}).newAction("basicauth", h)
 			if got := g.checkCredentials(b.Context(), c); got.Outcome != Accept {
@@ -339,8 +339,8 @@ func BenchmarkLogin(b *testing.B) {
 func BenchmarkCredentialCache(b *testing.B) {
 	g := New(Config{}).newAction("d", struct {
 		Authenticator
-		Common
-	}{acceptAllBackend{}, Common{Cache: htpasswdCacheTTL}})
+		BackendOptions
+	}{acceptAllBackend{}, BackendOptions{Cache: htpasswdCacheTTL}})
 	c := Credentials{User: "u", Password: "secret"}
 	b.ReportAllocs()
 	for b.Loop() {

@@ -85,7 +85,7 @@ type Authenticator interface {
 
 // BackendFactory creates a backend from the arguments of a rule, or returns an error if they are invalid.
 // ParseKeyValues and ParseBackendOptions parse KEY=VALUE arguments.
-type Build func(args string, s *router.Scope) (Authenticator, error)
+type BackendFactory func(args string, s *router.RuleScope) (Authenticator, error)
 
 // BasicChallenge returns the WWW-Authenticate value for the Basic scheme, with realm encoded as a quoted-string (RFC
 // 9110, section 5.6.4).

@@ -24,13 +24,13 @@ func sshaHash(password, salt string) string {
 }
 
 // newTestRouter returns a router that runs the actions and then responds with REMOTE_USER.
-func newTestRouter(t testing.TB, menu router.Menu, actions ...string) *router.Router {
+func newTestRouter(t testing.TB, registry router.Registry, actions ...string) *router.Router {
 	t.Helper()
 	var rules []router.Rule
 	for _, action := range append(actions, "clearheaders:200 OK", "send:[${REMOTE_USER}]", "break:") {
-		rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:1"})
+		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:1"})
 	}
-	s, err := router.Compile(rules, router.Core().With(menu), discardLogger)
+	s, err := router.Compile(rules, router.Builtins().With(registry), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,8 +113,8 @@ func TestBasicRejectsInvalidArguments(t *testing.T) {
 		good + "maxcost=3":                "from 4 to 31",
 	} {
 		for _, action := range []string{"basicauth", "basicauth-next"} {
-			rules := []router.Rule{{Table: "route", Kind: router.Run, Action: action + ":" + args, Where: "app.ini:7"}}
-			_, err := router.Compile(rules, router.Core().With(Basic(New(Config{}))), discardLogger)
+			rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: action + ":" + args, Where: "app.ini:7"}}
+			_, err := router.Compile(rules, router.Builtins().With(Basic(New(Config{}))), discardLogger)
 			if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:7: route-run: "+action) {
 				t.Errorf("Compile(%s:%q) = %v, want app.ini:7: ...%s", action, args, err, want)
 			}
@@ -206,11 +206,11 @@ func (negotiateBackend) Authenticate(_ context.Context, c Credentials) Result {
 
 func TestActionChainOutcomes(t *testing.T) {
 	stack := New(Config{})
-	builds := map[string]Build{}
+	builds := map[string]BackendFactory{}
 	for name, a := range map[string]Authenticator{"down": unavailableBackend{}, "broken": panickingBackend{}, "directory": acceptAllBackend{}, "closed": forbiddingBackend{}, "ticket": negotiateBackend{}} {
-		builds[name] = func(string, *router.Scope) (Authenticator, error) { return a, nil }
+		builds[name] = func(string, *router.RuleScope) (Authenticator, error) { return a, nil }
 	}
-	menu := Basic(stack).With(stack.Menu(builds))
+	registry := Basic(stack).With(stack.Registry(builds))
 	for _, tt := range []struct {
 		name    string
 		actions []string
@@ -240,7 +240,7 @@ func TestActionChainOutcomes(t *testing.T) {
 		{"an empty password", []string{"directory:"}, basicHeader("a", ""), "401 Unauthorized"},
 		{"further variables", []string{"directory:", "addvar:REMOTE_USER=${REMOTE_GROUPS} ${AUTH_TYPE} ${X}"}, basicHeader("A", "1"), "200 [staff,ops Basic y]"},
 	} {
-		got := login(newTestRouter(t, menu, tt.actions...), tt.header)
+		got := login(newTestRouter(t, registry, tt.actions...), tt.header)
 		if text := fmt.Sprintf("%d %s", got.Code, got.Body); text != tt.want {
 			t.Errorf("%s: %s, want %s", tt.name, text, tt.want)
 		}

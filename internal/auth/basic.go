@@ -17,16 +17,16 @@ import (
 )
 
 // Basic returns the basicauth and basicauth-next actions, which check passwords given inline or in an htpasswd file.
-func Basic(s *Stack) router.Menu {
+func Basic(s *Stack) router.Registry {
 	hashSem := newHashSemaphore() // shared by all files, because hashing is limited by CPU
-	return s.Menu(map[string]Build{"basicauth": func(args string, scope *router.Scope) (Authenticator, error) {
+	return s.Registry(map[string]BackendFactory{"basicauth": func(args string, scope *router.RuleScope) (Authenticator, error) {
 		return buildBasic(args, scope, hashSem)
 	}})
 }
 
 // buildBasic creates the backend for basicauth:REALM,USER:PASSWORD or basicauth:REALM,FILE[;KEY=VALUE...]. With nothing
 // after the comma, the backend rejects all users. Variables in the arguments are not expanded.
-func buildBasic(args string, s *router.Scope, hashSem *semaphore) (Authenticator, error) {
+func buildBasic(args string, s *router.RuleScope, hashSem *semaphore) (Authenticator, error) {
 	realm, arg, ok := strings.Cut(args, ",")
 	switch {
 	case !ok:
@@ -52,7 +52,7 @@ const htpasswdCacheTTL = 300 * time.Second
 
 // buildHtpasswd creates an htpasswd backend. It loads the file at once so that errors are reported when the rules are
 // compiled. A file that does not exist yet causes only a notice.
-func buildHtpasswd(realm, arg string, s *router.Scope, hashSem *semaphore) (Authenticator, error) {
+func buildHtpasswd(realm, arg string, s *router.RuleScope, hashSem *semaphore) (Authenticator, error) {
 	path, rest, _ := strings.Cut(arg, ";")
 	keys, err := ParseKeyValues(rest, ';', "maxcost")
 	if err != nil {
@@ -71,16 +71,16 @@ func buildHtpasswd(realm, arg string, s *router.Scope, hashSem *semaphore) (Auth
 		return nil, err
 	}
 	read := func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, maxCost) }
-	h := &htpasswdBackend{denyAllBackend{realm}, common, path, router.Watch(path, read), hashSem}
+	h := &htpasswdBackend{denyAllBackend{realm}, common, path, router.WatchFile(path, read), hashSem}
 	table, err := h.file.Value()
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		s.Notice("%s: password file %s does not exist; all logins are rejected until it is created", s.Action, path)
+		s.Noticef("%s: password file %s does not exist; all logins are rejected until it is created", s.Name, path)
 	case err != nil:
 		return nil, err
 	default:
 		for _, line := range table.warnings {
-			s.Notice("%s: %s: %s", s.Action, path, line)
+			s.Noticef("%s: %s: %s", s.Name, path, line)
 		}
 	}
 	return h, nil

@@ -17,12 +17,12 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 	var cfg router.Config
 	ask := func(action, target string) (int, string) {
 		rules := []router.Rule{
-			{Table: "route", Kind: router.Match, Test: "^/open/(.*)", Action: "rewrite:/$1", Where: "app.ini:1"},
-			{Table: "route", Kind: router.Match, Test: "^/a/b", Action: action, Where: "app.ini:2"},
-			{Table: "route", Kind: router.Run, Action: "send:${PATH_INFO}", Where: "app.ini:3"},
-			{Table: "route", Kind: router.Run, Action: "break:200", Where: "app.ini:4"},
+			{Chain: "route", Kind: router.KindMatch, Test: "^/open/(.*)", Action: "rewrite:/$1", Where: "app.ini:1"},
+			{Chain: "route", Kind: router.KindMatch, Test: "^/a/b", Action: action, Where: "app.ini:2"},
+			{Chain: "route", Kind: router.KindRun, Action: "send:${PATH_INFO}", Where: "app.ini:3"},
+			{Chain: "route", Kind: router.KindRun, Action: "break:200", Where: "app.ini:4"},
 		}
-		s, err := router.New(rules, cfg, router.Core().With(Basic(New(Config{}))), discardLogger)
+		s, err := router.New(rules, cfg, router.Builtins().With(Basic(New(Config{}))), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +61,7 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 			}
 		}
 	}
-	for _, cfg.KeepSlashes = range []bool{false, true} { // conditions see %2f as a slash even if applications receive it encoded
+	for _, cfg.KeepEncodedSlashes = range []bool{false, true} { // conditions see %2f as a slash even if applications receive it encoded
 		for target, want := range map[string][2]int{ // status with slashes decoded, and with slashes kept
 			"/%2fa/b":                              {401, 401},
 			"/a%2fb":                               {401, 401},
@@ -72,8 +72,8 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 			"/open/a/b/%252e%252e;/%252e%252e;/x":  {400, 400},
 			"/open/a/b%25252f..%25252f..%25252f/x": {400, 400},
 		} {
-			if code, _ := ask("basicauth:R,u:p", target); code != want[map[bool]int{true: 1}[cfg.KeepSlashes]] {
-				t.Errorf("%s returned %d, want %v; slashes are kept: %v", target, code, want, cfg.KeepSlashes)
+			if code, _ := ask("basicauth:R,u:p", target); code != want[map[bool]int{true: 1}[cfg.KeepEncodedSlashes]] {
+				t.Errorf("%s returned %d, want %v; slashes are kept: %v", target, code, want, cfg.KeepEncodedSlashes)
 			}
 		}
 	}
@@ -83,14 +83,14 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 // neither bypass a protected path nor match a public one. Upstreams and actions receive the path unchanged.
 func TestPathParametersCannotBypassAuth(t *testing.T) {
 	s, err := router.Compile([]router.Rule{
-		{Table: "route", Kind: router.Match, Test: `\.css$`, Action: "goto:open", Where: "app.ini:1"},
-		{Table: "route", Kind: router.Match, Test: "^/staff/", Action: "basicauth:R,u:p", Where: "app.ini:2"},
-		{Table: "route", Kind: router.If, Test: "startswith:${lower[PATH_INFO]};/bosses/", Action: "basicauth:R,u:p", Where: "app.ini:3"},
-		{Table: "route", Kind: router.Match, Test: "^/(.*)$", Action: "addvar:REST=$1", Where: "app.ini:4"},
-		{Table: "route", Kind: router.Label, Test: "open", Where: "app.ini:5"},
-		{Table: "route", Kind: router.Run, Action: "send:${PATH_INFO} ${REST}", Where: "app.ini:6"},
-		{Table: "route", Kind: router.Run, Action: "break:200", Where: "app.ini:7"},
-	}, router.Core().With(Basic(New(Config{}))), discardLogger)
+		{Chain: "route", Kind: router.KindMatch, Test: `\.css$`, Action: "goto:open", Where: "app.ini:1"},
+		{Chain: "route", Kind: router.KindMatch, Test: "^/staff/", Action: "basicauth:R,u:p", Where: "app.ini:2"},
+		{Chain: "route", Kind: router.KindIf, Test: "startswith:${lower[PATH_INFO]};/bosses/", Action: "basicauth:R,u:p", Where: "app.ini:3"},
+		{Chain: "route", Kind: router.KindMatch, Test: "^/(.*)$", Action: "addvar:REST=$1", Where: "app.ini:4"},
+		{Chain: "route", Kind: router.KindLabel, Test: "open", Where: "app.ini:5"},
+		{Chain: "route", Kind: router.KindRun, Action: "send:${PATH_INFO} ${REST}", Where: "app.ini:6"},
+		{Chain: "route", Kind: router.KindRun, Action: "break:200", Where: "app.ini:7"},
+	}, router.Builtins().With(Basic(New(Config{}))), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,14 +125,14 @@ func TestPathParametersCannotBypassAuth(t *testing.T) {
 
 // The first rule that authenticates a client decides; see "Protecting paths" in docs/auth.md.
 func TestFirstRuleDecides(t *testing.T) {
-	staff := router.Rule{Table: "route", Kind: router.Match, Test: "^/staff", Action: "basicauth:Staff,bob:1", Where: "app.ini:2"}
-	admins := router.Rule{Table: "route", Kind: router.Match, Test: "^/staff/admin", Action: "basicauth:Admins,root:1", Where: "app.ini:1"}
-	done := router.Rule{Table: "route", Kind: router.Run, Action: "return:200", Where: "app.ini:3"}
+	staff := router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/staff", Action: "basicauth:Staff,bob:1", Where: "app.ini:2"}
+	admins := router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/staff/admin", Action: "basicauth:Admins,root:1", Where: "app.ini:1"}
+	done := router.Rule{Chain: "route", Kind: router.KindRun, Action: "return:200", Where: "app.ini:3"}
 	for _, tt := range []struct {
 		rules []router.Rule
 		want  int
 	}{{[]router.Rule{admins, staff, done}, 401}, {[]router.Rule{staff, admins, done}, 200}} {
-		s, err := router.Compile(tt.rules, router.Core().With(Basic(New(Config{}))), discardLogger)
+		s, err := router.Compile(tt.rules, router.Builtins().With(Basic(New(Config{}))), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -149,7 +149,7 @@ func TestFirstRuleDecides(t *testing.T) {
 func TestCacheIsKeyedByClientAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, byClient := range []bool{true, false} {
-			b, _ := newCachedBackend(t, Common{Cache: time.Minute, CachePerClient: byClient})
+			b, _ := newCachedBackend(t, BackendOptions{Cache: time.Minute, CachePerClient: byClient})
 			g := New(Config{}).newAction("a", b)
 			for _, from := range []string{"10.0.0.1", "10.0.0.2", "10.0.0.1"} {
 				g.checkCredentials(t.Context(), Credentials{User: "u", Password: "right", Remote: from})

@@ -14,7 +14,7 @@ const maxCacheEntries = 10_000
 // Entries are keyed by an HMAC of the credentials, so no password is stored.
 type credentialCache struct {
 	hasher *keyedHasher
-	opts   Common
+	opts   BackendOptions
 	wg     *sync.WaitGroup // tracks running backend calls
 
 	mu      sync.Mutex
@@ -36,7 +36,7 @@ type inflightCall struct {
 	waiters int    // guarded by credentialCache.mu
 }
 
-func newCredentialCache(k *keyedHasher, opts Common, wait *sync.WaitGroup) *credentialCache {
+func newCredentialCache(k *keyedHasher, opts BackendOptions, wait *sync.WaitGroup) *credentialCache {
 	return &credentialCache{hasher: k, opts: opts, wg: wait, entries: newTTLMap[macSum, cachedResult](maxCacheEntries), calls: map[macSum]*inflightCall{}}
 }
 

@@ -12,9 +12,9 @@ import (
 )
 
 // newCachedBackend wraps a slowBackend in an action, and returns it with a function that checks a password.
-func newCachedBackend(t *testing.T, opts Common) (*slowBackend, func(password string) Result) {
+func newCachedBackend(t *testing.T, opts BackendOptions) (*slowBackend, func(password string) Result) {
 	t.Helper()
-	b := &slowBackend{Common: opts}
+	b := &slowBackend{BackendOptions: opts}
 	stack := New(Config{})
 	t.Cleanup(func() { stack.Close() })
 	g := stack.newAction("slow", b)
@@ -26,7 +26,7 @@ func newCachedBackend(t *testing.T, opts Common) (*slowBackend, func(password st
 // Accepts and rejects are cached with separate TTLs, and neither applies to a different password.
 func TestCacheExpiresPositiveAndNegativeResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, ask := newCachedBackend(t, Common{Cache: time.Minute, NegativeCache: 3 * time.Second})
+		b, ask := newCachedBackend(t, BackendOptions{Cache: time.Minute, NegativeCache: 3 * time.Second})
 		for _, tt := range []struct {
 			after    time.Duration
 			password string
@@ -52,7 +52,7 @@ func TestCacheExpiresPositiveAndNegativeResults(t *testing.T) {
 // Result.Until takes precedence over a longer cache TTL.
 func TestCacheHonorsResultExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, ask := newCachedBackend(t, Common{Cache: time.Hour, StaleIfError: time.Minute})
+		b, ask := newCachedBackend(t, BackendOptions{Cache: time.Hour, StaleIfError: time.Minute})
 		b.until = time.Now().Add(10 * time.Second)
 		ask("right")
 		time.Sleep(8 * time.Second)
@@ -71,7 +71,7 @@ func TestCacheHonorsResultExpiry(t *testing.T) {
 func TestStaleIfError(t *testing.T) {
 	for _, stale := range []time.Duration{0, 30 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
-			b, ask := newCachedBackend(t, Common{Cache: time.Minute, StaleIfError: stale})
+			b, ask := newCachedBackend(t, BackendOptions{Cache: time.Minute, StaleIfError: stale})
 			ask("right")
 			b.unavailable = true
 			time.Sleep(70 * time.Second)
@@ -96,7 +96,7 @@ func TestStaleIfError(t *testing.T) {
 // A Reject replaces a stale Accept, so a password that was changed stops working at once.
 func TestCacheDropsAcceptAfterReject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := newCredentialCache(newKeyedHasher(randomKey()), Common{Cache: time.Minute, StaleIfError: time.Minute}, new(sync.WaitGroup))
+		k := newCredentialCache(newKeyedHasher(randomKey()), BackendOptions{Cache: time.Minute, StaleIfError: time.Minute}, new(sync.WaitGroup))
 		now := Accept
 		ask := func(context.Context, Credentials) Result { return Result{Outcome: now, User: "u"} }
 		k.lookup(t.Context(), Credentials{User: "u", Password: "p"}, 0, ask)
@@ -113,7 +113,7 @@ func TestCacheDropsAcceptAfterReject(t *testing.T) {
 // Ten thousand concurrent identical logins make one backend call. Canceling one request does not affect the others.
 func TestConcurrentIdenticalLoginsShareOneCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &slowBackend{Common: Common{Cache: time.Minute}}
+		b := &slowBackend{BackendOptions: BackendOptions{Cache: time.Minute}}
 		stack := New(Config{})
 		g := stack.newAction("slow", b)
 		first, leave := context.WithCancel(t.Context())
@@ -147,7 +147,7 @@ func TestConcurrentIdenticalLoginsShareOneCall(t *testing.T) {
 func TestCallIsCanceledWhenAllClientsLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		stack := New(Config{})
-		g := stack.newAction("slow", &slowBackend{Common: Common{Cache: time.Minute}})
+		g := stack.newAction("slow", &slowBackend{BackendOptions: BackendOptions{Cache: time.Minute}})
 		ctx, leave := context.WithTimeout(t.Context(), time.Millisecond)
 		defer leave()
 		start := time.Now()
@@ -161,7 +161,7 @@ func TestCallIsCanceledWhenAllClientsLeave(t *testing.T) {
 // Without a cache, every login calls the backend, so that a single-use token cannot be accepted twice.
 func TestCallsAreNotSharedWithoutCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, ask := newCachedBackend(t, Common{})
+		b, ask := newCachedBackend(t, BackendOptions{})
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() { ask("right") })
@@ -176,7 +176,7 @@ func TestCallsAreNotSharedWithoutCache(t *testing.T) {
 // The cache is bounded, evicts short-lived entries first, and stores no passwords.
 func TestCacheSizeIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := newCredentialCache(newKeyedHasher(randomKey()), Common{Cache: time.Minute, NegativeCache: time.Second}, new(sync.WaitGroup))
+		m := newCredentialCache(newKeyedHasher(randomKey()), BackendOptions{Cache: time.Minute, NegativeCache: time.Second}, new(sync.WaitGroup))
 		calls := 0
 		ask := func(_ context.Context, c Credentials) Result {
 			calls++
@@ -224,7 +224,7 @@ func TestKeyedHasherSeparatesInputs(t *testing.T) {
 
 func TestSemaphoreLimitsConcurrencyAndQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &slowBackend{Common: Common{MaxConcurrent: 2, MaxQueued: 3, Timeout: 2500 * time.Millisecond}}
+		b := &slowBackend{BackendOptions: BackendOptions{MaxConcurrent: 2, MaxQueued: 3, Timeout: 2500 * time.Millisecond}}
 		stack := New(Config{})
 		g := stack.newAction("slow", b)
 		var mu sync.Mutex
@@ -245,7 +245,7 @@ func TestSemaphoreLimitsConcurrencyAndQueue(t *testing.T) {
 		if fmt.Sprint(outcomes) != fmt.Sprint(want) || b.maxActive != 2 {
 			t.Errorf("ten logins at once: %v, %d at a time, want %v, 2", outcomes, b.maxActive, want)
 		}
-		if got := stack.Stats()[0]; got.Busy != 5 || got.Under != 0 || got.Asked != 5 {
+		if got := stack.Stats()[0]; got.QueueFull != 5 || got.InFlight != 0 || got.BackendCalls != 5 {
 			t.Errorf("Stats = %+v", got)
 		}
 	})

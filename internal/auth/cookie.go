@@ -17,13 +17,13 @@ const maxCookieBytes = 4096
 
 // SetCookieKey sets the secret key that signs session cookies, which makes them valid on every node with the same key.
 // It must be called before the first request. By default, a cookie is valid only on the node that issued it.
-func (s *Stack) KeepCookies(key []byte) { s.cookieHasher = newKeyedHasher(key) }
+func (s *Stack) SetCookieKey(key []byte) { s.cookieHasher = newKeyedHasher(key) }
 
 // cookieName derives the session cookie's name from the rule's arguments, so that the cookies of different rules do not
 // overwrite each other in the browser.
 func (g *authAction) cookieName() string {
 	sum := g.stack.cookieHasher.sum("name", g.args)
-	return router.OwnCookie + hex.EncodeToString(sum[:6])
+	return router.InternalCookiePrefix + hex.EncodeToString(sum[:6])
 }
 
 // cookieMAC returns the HMAC that binds a session cookie to this rule, the client address, the expiry time, the user
@@ -62,7 +62,7 @@ func (g *authAction) loginFromCookie(r *router.Request) (res Result, ok bool) {
 		return res, false
 	}
 	client, _ := r.Var("REMOTE_ADDR")
-	return g.verifyCookie(r.Own(g.cookieName()), client)
+	return g.verifyCookie(r.InternalCookie(g.cookieName()), client)
 }
 
 // verifyCookie checks the MAC and expiry of a session cookie sent from the given client address, and returns the login

@@ -15,7 +15,7 @@ import (
 
 // cookieBackend accepts any token for at most ten hours. Tests use it with session cookies enabled.
 type cookieBackend struct {
-	Common
+	BackendOptions
 	negotiateBackend
 }
 
@@ -32,13 +32,13 @@ type cookieNode struct {
 func newCookieNode(t *testing.T, key string, actions ...string) cookieNode {
 	stack := New(Config{})
 	if key != "" {
-		stack.KeepCookies([]byte(key))
+		stack.SetCookieKey([]byte(key))
 	}
-	menu := stack.Menu(map[string]Build{"sessions": func(args string, _ *router.Scope) (Authenticator, error) {
+	registry := stack.Registry(map[string]BackendFactory{"sessions": func(args string, _ *router.RuleScope) (Authenticator, error) {
 		last, _ := time.ParseDuration(strings.SplitN(args, ",", 2)[0])
-		return cookieBackend{Common: Common{Cookie: last}}, nil
+		return cookieBackend{BackendOptions: BackendOptions{Cookie: last}}, nil
 	}})
-	return cookieNode{t, newTestRouter(t, Basic(stack).With(menu), append(actions, "addvar:REMOTE_USER=${REMOTE_USER} ${REMOTE_GROUPS} ${HTTP_COOKIE}")...)}
+	return cookieNode{t, newTestRouter(t, Basic(stack).With(registry), append(actions, "addvar:REMOTE_USER=${REMOTE_USER} ${REMOTE_GROUPS} ${HTTP_COOKIE}")...)}
 }
 
 // get sends a request and returns the status and body, and the cookie that the response sets.
@@ -128,13 +128,13 @@ func TestSessionCookieIsHiddenFromApplications(t *testing.T) {
 	n := newCookieNode(t, "", "sessions:1h")
 	_, cookie, _ := n.get(localAddr, "", negotiateHeader)
 	stack := New(Config{})
-	menu := stack.Menu(map[string]Build{"sessions": func(string, *router.Scope) (Authenticator, error) {
-		return cookieBackend{Common: Common{Cookie: time.Hour}}, nil
+	registry := stack.Registry(map[string]BackendFactory{"sessions": func(string, *router.RuleScope) (Authenticator, error) {
+		return cookieBackend{BackendOptions: BackendOptions{Cookie: time.Hour}}, nil
 	}})
 	s, err := router.Compile([]router.Rule{
-		{Table: "route", Kind: router.Match, Test: "^/private", Action: "sessions:1h", Where: "app.ini:1"},
-		{Table: "route", Kind: router.Run, Action: "send:[${HTTP_COOKIE}]", Where: "app.ini:2"},
-	}, router.Core().With(menu), discardLogger)
+		{Chain: "route", Kind: router.KindMatch, Test: "^/private", Action: "sessions:1h", Where: "app.ini:1"},
+		{Chain: "route", Kind: router.KindRun, Action: "send:[${HTTP_COOKIE}]", Where: "app.ini:2"},
+	}, router.Builtins().With(registry), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,7 +25,7 @@ type RuleResult struct {
 //
 // DryRun neither reads nor fills the credential cache. It obeys the throttle but does not count failures, although an
 // LDAP or RADIUS server may count them.
-func (s *Stack) Try(ctx context.Context, c Credentials, rules iter.Seq2[string, any]) (trials []RuleResult, status int) {
+func (s *Stack) DryRun(ctx context.Context, c Credentials, rules iter.Seq2[string, any]) (trials []RuleResult, status int) {
 	unavailable, forbidden := false, false
 	for where, value := range rules {
 		g, ok := value.(*authAction)

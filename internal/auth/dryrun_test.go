@@ -15,7 +15,7 @@ import (
 // scriptedBackend chooses its outcome according to the password.
 type scriptedBackend struct {
 	denyAllBackend
-	Common
+	BackendOptions
 }
 
 func (scriptedBackend) Authenticate(_ context.Context, c Credentials) Result {
@@ -48,16 +48,16 @@ func TestDryRunMatchesRealResponse(t *testing.T) {
 	} {
 		for _, password := range []string{"right", "wrong", "other", "down", "out", "panic"} {
 			stack := New(Config{})
-			menu := Basic(stack).With(stack.Menu(map[string]Build{
-				"moody": func(string, *router.Scope) (Authenticator, error) {
+			registry := Basic(stack).With(stack.Registry(map[string]BackendFactory{
+				"moody": func(string, *router.RuleScope) (Authenticator, error) {
 					return scriptedBackend{denyAllBackend: denyAllBackend{"M"}}, nil
 				},
-				"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil },
+				"ticket": func(string, *router.RuleScope) (Authenticator, error) { return negotiateBackend{}, nil },
 			}))
-			s := newTestRouter(t, menu, rules...)
+			s := newTestRouter(t, registry, rules...)
 			answer := login(s, basicHeader("u", password))
 			want, wantIn := answer.Code, answer.Code == 200 && answer.Body.String() != "[]"
-			trials, got := stack.Try(t.Context(), Credentials{User: "u", Password: password}, s.Offered(nil))
+			trials, got := stack.DryRun(t.Context(), Credentials{User: "u", Password: password}, s.Published(nil))
 			if got == 0 {
 				got = 200
 			}
@@ -71,11 +71,11 @@ func TestDryRunMatchesRealResponse(t *testing.T) {
 
 func TestDryRunReportsReasons(t *testing.T) {
 	stack := New(Config{})
-	s := newTestRouter(t, stack.Menu(map[string]Build{
-		"moody": func(string, *router.Scope) (Authenticator, error) {
+	s := newTestRouter(t, stack.Registry(map[string]BackendFactory{
+		"moody": func(string, *router.RuleScope) (Authenticator, error) {
 			return scriptedBackend{denyAllBackend: denyAllBackend{"M"}}, nil
 		},
-		"ticket": func(string, *router.Scope) (Authenticator, error) { return negotiateBackend{}, nil },
+		"ticket": func(string, *router.RuleScope) (Authenticator, error) { return negotiateBackend{}, nil },
 	}), "ticket-next:", "moody:")
 	for password, want := range map[string]RuleResult{
 		"right": {Outcome: "accepted", User: "U"},
@@ -84,7 +84,7 @@ func TestDryRunReportsReasons(t *testing.T) {
 		"out":   {Outcome: "forbidden", User: "U", Reason: "in none of the groups"},
 		"panic": {Outcome: "unavailable", Reason: "panic: at the disco"},
 	} {
-		trials, _ := stack.Try(t.Context(), Credentials{User: "u", Password: password}, s.Offered(nil))
+		trials, _ := stack.DryRun(t.Context(), Credentials{User: "u", Password: password}, s.Published(nil))
 		if len(trials) != 2 || trials[0].Outcome != "untried" || trials[0].Action != "ticket-next" || trials[0].Where != "app.ini:1" {
 			t.Fatalf("DryRun = %+v", trials)
 		}
@@ -95,7 +95,7 @@ func TestDryRunReportsReasons(t *testing.T) {
 		}
 	}
 	other := New(Config{})
-	if trials, status := other.Try(t.Context(), Credentials{User: "u", Password: "p"}, s.Offered(nil)); len(trials) > 0 || status != 0 {
+	if trials, status := other.DryRun(t.Context(), Credentials{User: "u", Password: "p"}, s.Published(nil)); len(trials) > 0 || status != 0 {
 		t.Errorf("rules of another stack are tried: %+v, %d", trials, status)
 	}
 	if _, ok := other.LabelOf(any(nil)); ok {
@@ -106,11 +106,11 @@ func TestDryRunReportsReasons(t *testing.T) {
 // A dry run changes neither the cache nor the throttle, but is throttled like a real login.
 func TestDryRunHasNoSideEffects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		stack := New(Config{Throttle: Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Hour}})
-		b := &slowBackend{Common: Common{Cache: time.Hour, NegativeCache: time.Hour}, denyAllBackend: denyAllBackend{"R"}}
-		s := newTestRouter(t, stack.Menu(map[string]Build{"slow": func(string, *router.Scope) (Authenticator, error) { return b, nil }}), "slow:")
+		stack := New(Config{Throttle: ThrottleConfig{IP: FailureLimit{2, time.Hour}, Ban: time.Hour}})
+		b := &slowBackend{BackendOptions: BackendOptions{Cache: time.Hour, NegativeCache: time.Hour}, denyAllBackend: denyAllBackend{"R"}}
+		s := newTestRouter(t, stack.Registry(map[string]BackendFactory{"slow": func(string, *router.RuleScope) (Authenticator, error) { return b, nil }}), "slow:")
 		try := func(client, password string) (string, int) {
-			trials, status := stack.Try(t.Context(), Credentials{User: "u", Password: password, Remote: client}, s.Offered(httptest.NewRequest("GET", "/", nil)))
+			trials, status := stack.DryRun(t.Context(), Credentials{User: "u", Password: password, Remote: client}, s.Published(httptest.NewRequest("GET", "/", nil)))
 			return trials[0].Outcome + trials[0].Reason, status
 		}
 		for range 3 {

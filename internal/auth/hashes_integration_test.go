@@ -15,7 +15,7 @@ import (
 // runProgram runs a hashing tool that every Debian system has, and returns its output.
 func runProgram(t *testing.T, name string, args ...string) string {
 	t.Helper()
-	testenv.Program(t, name)
+	testenv.RequireProgram(t, name)
 	out, err := exec.Command(name, args...).Output()
 	if err != nil {
 		t.Fatalf("%s %q: %v", name, args, err)

@@ -60,7 +60,7 @@ func (h *ServerHealth) setLogger(log *slog.Logger) {
 }
 
 // ServerStatus is a snapshot of the health of one authentication server.
-type Server struct {
+type ServerStatus struct {
 	Address string
 	Failure error     // why the server is down; nil if it is up
 	Since   time.Time // time of the last state change; zero if there has been none
@@ -76,9 +76,9 @@ func backendServers(a Authenticator) []*ServerHealth {
 
 // mergeInto adds the status of h to all. Rules with the same Label may track the same server independently; the most
 // recent state change wins.
-func (h *ServerHealth) mergeInto(all []Server) []Server {
+func (h *ServerHealth) mergeInto(all []ServerStatus) []ServerStatus {
 	h.mu.Lock()
-	now := Server{h.Address, h.failure, h.since}
+	now := ServerStatus{h.Address, h.failure, h.since}
 	h.mu.Unlock()
 	for i, s := range all {
 		if s.Address == now.Address {

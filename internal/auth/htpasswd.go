@@ -17,9 +17,9 @@ import (
 // htpasswdBackend authenticates against an htpasswd file, which it reloads on change.
 type htpasswdBackend struct {
 	denyAllBackend
-	Common
+	BackendOptions
 	path    string
-	file    *router.Watched[*userTable]
+	file    *router.WatchedFile[*userTable]
 	hashSem *semaphore
 }
 

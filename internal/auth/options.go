@@ -14,7 +14,7 @@ import (
 
 // BackendOptions configures the caching, throttling and limits that the Stack applies to a backend. A backend embeds
 // it. The zero value caches nothing and never shares a result between requests, as single-use tokens require.
-type Common struct {
+type BackendOptions struct {
 	Cache          time.Duration // TTL of a cached Accept; 0 disables the cache
 	NegativeCache  time.Duration // TTL of a cached Reject or Forbidden; applies only if Cache is set
 	Cookie         time.Duration // session cookie lifetime, capped by Result.Until; 0 disables cookies; Vars are not stored
@@ -40,7 +40,7 @@ const (
 	maxStaleIfError = 300 * time.Second
 )
 
-func (c Common) backendOptions() Common { return c }
+func (c BackendOptions) backendOptions() BackendOptions { return c }
 
 // commonKeys lists the option keys that ParseBackendOptions handles.
 var commonKeys = []string{"cache", "negative", "stale_if_error", "timeout", "throttle", "strip"}
@@ -51,7 +51,7 @@ var commonKeys = []string{"cache", "negative", "stale_if_error", "timeout", "thr
 func ParseKeyValues(args string, sep byte, known ...string) (map[string]string, error) {
 	keys := map[string]string{}
 	known = append(slices.Clone(known), commonKeys...)
-	for _, item := range router.Items(args, sep) {
+	for _, item := range router.SplitEscaped(args, sep) {
 		if strings.TrimSpace(item) == "" {
 			continue
 		}
@@ -87,8 +87,8 @@ func unknownKeyError(key string, known []string) error {
 }
 
 // ParseBackendOptions parses the options that all backends accept. Its defaults suit a server across the network.
-func ParseBackendOptions(keys map[string]string) (Common, error) {
-	c := Common{Cache: DefaultCache, NegativeCache: DefaultNegativeCache, Timeout: DefaultTimeout, MaxConcurrent: DefaultMaxConcurrent, MaxQueued: DefaultMaxQueued}
+func ParseBackendOptions(keys map[string]string) (BackendOptions, error) {
+	c := BackendOptions{Cache: DefaultCache, NegativeCache: DefaultNegativeCache, Timeout: DefaultTimeout, MaxConcurrent: DefaultMaxConcurrent, MaxQueued: DefaultMaxQueued}
 	err := errors.Join(
 		ParseDurationOption(keys, "cache", &c.Cache),
 		ParseDurationOption(keys, "negative", &c.NegativeCache),

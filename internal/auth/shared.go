@@ -8,20 +8,20 @@ import (
 
 // SharedCounters stores failed-login counters that all nodes of a cluster share. Its methods must be safe for
 // concurrent use and must not block.
-type Shared interface {
+type SharedCounters interface {
 	// Add increments the counter for key, which expires ttl after its first increment. The increment is replicated
 	// asynchronously and is lost if replication fails.
-	Add(key Key, ttl time.Duration)
+	Add(key CounterKey, ttl time.Duration)
 	// Sum returns the cluster-wide count for key, as currently known to this node, and the counter's remaining TTL.
-	Sum(key Key) (n int64, left time.Duration)
+	Sum(key CounterKey) (n int64, left time.Duration)
 	// Divisor returns the number by which each node divides its limits: 1 while counters are being replicated, and the
 	// number of known nodes otherwise.
-	Split() int64
+	Divisor() int64
 }
 
 // CounterKey identifies a shared failed-login counter. Its first 16 bytes are a truncated HMAC, so the client address
 // and user name cannot be recovered without the cluster key.
-type Key [24]byte
+type CounterKey [24]byte
 
 // The last 8 bytes of a CounterKey hold a window number or one of these special values.
 const (
@@ -29,7 +29,7 @@ const (
 	banIssuedSuffix int64 = 1 << 62       // plus a window number: a ban was issued for that window's failures
 )
 
-func counterKey(m macSum, suffix int64) (k Key) {
+func counterKey(m macSum, suffix int64) (k CounterKey) {
 	copy(k[:16], m[:16])
 	binary.BigEndian.PutUint64(k[16:], uint64(suffix))
 	return k
@@ -53,7 +53,7 @@ func (t *loginThrottle) divisor() int64 {
 	if t.shared == nil {
 		return 1
 	}
-	return max(t.shared.Split(), 1)
+	return max(t.shared.Divisor(), 1)
 }
 
 // syncWithCluster adds failures to the shared counter and returns the cluster-wide state for key.

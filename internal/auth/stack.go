@@ -17,7 +17,7 @@ import (
 
 // Config holds the settings that all authentication actions of a node share.
 type Config struct {
-	Throttle Throttle
+	Throttle ThrottleConfig
 	Log      *slog.Logger // receives server health changes; nil disables logging
 }
 
@@ -57,7 +57,7 @@ func New(cfg Config) *Stack {
 
 // ShareFailures makes the Stack count failed logins across the cluster. key derives the counter keys and must be the
 // same on all nodes. ShareFailures must be called before the first request.
-func (s *Stack) Share(key []byte, with Shared) {
+func (s *Stack) ShareFailures(key []byte, with SharedCounters) {
 	s.throttle.hasher, s.throttle.shared = newKeyedHasher(key), with
 }
 
@@ -68,31 +68,31 @@ func randomKey() []byte {
 }
 
 // Registry returns a router registry with two actions for each backend: NAME and NAME-next.
-func (s *Stack) Menu(builds map[string]Build) router.Menu {
-	actions := map[string]router.Builder{}
+func (s *Stack) Registry(builds map[string]BackendFactory) router.Registry {
+	actions := map[string]router.ActionBuilder{}
 	for name, build := range builds {
 		actions[name] = s.Action(build, false)
 		actions[name+"-next"] = s.Action(build, true)
 	}
-	return router.Menu{Actions: actions}
+	return router.Registry{Actions: actions}
 }
 
 // Action returns the builder of a routing action that authenticates with the backend from build. If next is true, a
 // request with rejected credentials continues to the next rule, which may accept them. A request without credentials
 // still gets a 401 response, as in uWSGI.
-func (s *Stack) Action(build Build, next bool) router.Builder {
-	return func(args string, scope *router.Scope) (router.Action, error) {
+func (s *Stack) Action(build BackendFactory, next bool) router.ActionBuilder {
+	return func(args string, scope *router.RuleScope) (router.Action, error) {
 		a, err := build(args, scope)
 		if err != nil {
 			return nil, err
 		}
-		g := s.newAction(scope.Action, a)
-		g.next, g.laterRules, g.args = next, scope.Ahead(), args
-		scope.Offer(g)
-		scope.Unsee(router.Identities...)
-		scope.OnePath()
+		g := s.newAction(scope.Name, a)
+		g.next, g.laterRules, g.args = next, scope.PublishedAfter(), args
+		scope.Publish(g)
+		scope.StripHeaders(router.IdentityHeaders...)
+		scope.RequireCanonicalPaths()
 		if g.opts.Cookie > 0 {
-			scope.OwnCookies()
+			scope.ReserveInternalCookies()
 		}
 		return g.run, nil
 	}
@@ -101,7 +101,7 @@ func (s *Stack) Action(build Build, next bool) router.Builder {
 // newAction wraps a backend in an authAction and registers it for Stats, Probe and Close.
 func (s *Stack) newAction(action string, a Authenticator) *authAction {
 	g := &authAction{Authenticator: a, action: action, stack: s, laterRules: noLaterRules}
-	if c, ok := a.(interface{ backendOptions() Common }); ok {
+	if c, ok := a.(interface{ backendOptions() BackendOptions }); ok {
 		g.opts = c.backendOptions()
 	}
 	if g.opts.Cache > 0 {
@@ -164,15 +164,15 @@ type Stats struct {
 	Label
 	Accepted, Rejected, Forbidden, Unavailable, Continued, Throttled uint64 // login attempts by outcome
 
-	Remembered uint64        // attempts decided by the credential cache or a session cookie
-	Stale      uint64        // attempts accepted from a stale cache entry because the backend was unavailable
-	Asked      uint64        // calls to the backend
-	Busy       uint64        // calls rejected because the queue was full
-	Panics     uint64        // calls that panicked
-	Under      int64         // calls now running or queued
-	Took       time.Duration // total duration of all calls
+	CacheHits    uint64        // attempts decided by the credential cache or a session cookie
+	Stale        uint64        // attempts accepted from a stale cache entry because the backend was unavailable
+	BackendCalls uint64        // calls to the backend
+	QueueFull    uint64        // calls rejected because the queue was full
+	Panics       uint64        // calls that panicked
+	InFlight     int64         // calls now running or queued
+	Took         time.Duration // total duration of all calls
 
-	Servers []Server // health of the backends' servers
+	Servers []ServerStatus // health of the backends' servers
 }
 
 // Stats returns a snapshot of the counters, sorted by action and challenge.
@@ -214,8 +214,8 @@ func (t *actionCounters) stats(label Label) Stats {
 		Accepted: t.outcomes[Accept].Load(), Rejected: t.outcomes[Reject].Load(), Forbidden: t.outcomes[Forbidden].Load(),
 		Unavailable: t.outcomes[Unavailable].Load(), Continued: t.outcomes[Continue].Load(),
 		Throttled: t.outcomes[throttled].Load(), Panics: t.panics.Load(),
-		Remembered: t.cacheHits.Load(), Stale: t.stale.Load(), Asked: t.backendCalls.Load(), Busy: t.busy.Load(),
-		Under: t.inFlight.Load(), Took: time.Duration(t.took.Load()),
+		CacheHits: t.cacheHits.Load(), Stale: t.stale.Load(), BackendCalls: t.backendCalls.Load(), QueueFull: t.busy.Load(),
+		InFlight: t.inFlight.Load(), Took: time.Duration(t.took.Load()),
 	}
 }
 

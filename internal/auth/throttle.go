@@ -16,7 +16,7 @@ import (
 
 // ThrottleConfig sets the rate limits for failed logins. Successful logins are not counted. The zero value sets no
 // limits.
-type Throttle struct {
+type ThrottleConfig struct {
 	IP   FailureLimit // per client address, or per /64 for IPv6, which one client typically controls
 	User FailureLimit // per user name, from any address
 	Pair FailureLimit // per combination of user name and address
@@ -50,15 +50,15 @@ const (
 // ParseThrottle parses a throttle configuration such as "ip=20/60,user=10/300,pair=5/300,ban=300,scope=cluster". Each
 // limit is FAILURES/SECONDS, and an omitted limit is not enforced. scope is node or cluster (the default). The value
 // "off" disables throttling.
-func ParseThrottle(text string) (Throttle, error) {
-	t := Throttle{Ban: DefaultBan, Cluster: true}
+func ParseThrottle(text string) (ThrottleConfig, error) {
+	t := ThrottleConfig{Ban: DefaultBan, Cluster: true}
 	if text == "off" {
-		return Throttle{}, nil
+		return ThrottleConfig{}, nil
 	}
 	known := []string{"ip", "user", "pair", "ban", "scope"}
 	seen := map[string]bool{}
 	var errs []error
-	for _, item := range router.Items(text, ',') {
+	for _, item := range router.SplitEscaped(text, ',') {
 		key, value, _ := strings.Cut(strings.TrimSpace(item), "=")
 		if seen[key] {
 			errs = append(errs, fmt.Errorf("%s= is specified twice", key))
@@ -93,7 +93,7 @@ func ParseThrottle(text string) (Throttle, error) {
 }
 
 // validate rejects a configuration that would throttle nothing. That must be requested explicitly with "off".
-func (t Throttle) validate() error {
+func (t ThrottleConfig) validate() error {
 	switch {
 	case t.IP == FailureLimit{} && t.User == FailureLimit{} && t.Pair == FailureLimit{}:
 		return errors.New("no limit is set; use off, or at least one of ip=20/60,user=10/300,pair=5/300")
@@ -122,7 +122,7 @@ func (l *FailureLimit) parse(item, value string) error {
 type loginThrottle struct {
 	rules  []throttleRule
 	hasher *keyedHasher
-	shared Shared // nil if failures are counted on this node only
+	shared SharedCounters // nil if failures are counted on this node only
 
 	mu            sync.Mutex
 	failures      ttlMap[macSum, failureRecord]
@@ -150,7 +150,7 @@ type failureRecord struct {
 	blockedUntil time.Time // logins are rejected until this time
 }
 
-func newThrottle(limits Throttle) *loginThrottle {
+func newThrottle(limits ThrottleConfig) *loginThrottle {
 	t := &loginThrottle{hasher: newKeyedHasher(randomKey()), failures: newTTLMap[macSum, failureRecord](maxTrackedKeys), knownNetworks: newTTLMap[macSum, struct{}](maxTrackedKeys)}
 	ban := func(int64) time.Duration { return limits.Ban }
 	for i, r := range []throttleRule{

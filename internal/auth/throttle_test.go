@@ -20,17 +20,17 @@ import (
 
 func TestParseThrottle(t *testing.T) {
 	got, err := ParseThrottle("ip=20/60,user=10/300,pair=5/300,ban=30,scope=node")
-	want := Throttle{FailureLimit{20, time.Minute}, FailureLimit{10, 5 * time.Minute}, FailureLimit{5, 5 * time.Minute}, 30 * time.Second, false}
+	want := ThrottleConfig{FailureLimit{20, time.Minute}, FailureLimit{10, 5 * time.Minute}, FailureLimit{5, 5 * time.Minute}, 30 * time.Second, false}
 	if err != nil || got != want {
 		t.Errorf("ParseThrottle = %+v, %v, want %+v", got, err, want)
 	}
 	if got, err := ParseThrottle("ip=1/2"); err != nil || got.Ban != DefaultBan || !got.Cluster || got.Pair != (FailureLimit{}) {
 		t.Errorf("ParseThrottle(ip=1/2) = %+v, %v", got, err)
 	}
-	if got, err := ParseThrottle(DefaultThrottle); err != nil || got != (Throttle{FailureLimit{20, time.Minute}, FailureLimit{10, 5 * time.Minute}, FailureLimit{5, 5 * time.Minute}, DefaultBan, true}) {
+	if got, err := ParseThrottle(DefaultThrottle); err != nil || got != (ThrottleConfig{FailureLimit{20, time.Minute}, FailureLimit{10, 5 * time.Minute}, FailureLimit{5, 5 * time.Minute}, DefaultBan, true}) {
 		t.Errorf("ParseThrottle(DefaultThrottle) = %+v, %v", got, err)
 	}
-	if got, err := ParseThrottle("off"); err != nil || got != (Throttle{}) {
+	if got, err := ParseThrottle("off"); err != nil || got != (ThrottleConfig{}) {
 		t.Errorf("ParseThrottle(off) = %+v, %v", got, err)
 	}
 	if got, err := ParseThrottle("ip=1/86400, ban=1m"); err != nil || got.IP.Window != 24*time.Hour || got.Ban != time.Minute {
@@ -67,7 +67,7 @@ func checkResponse(t *testing.T, w *httptest.ResponseRecorder, want int, wait st
 // The synctest clock starts at the beginning of a one-minute window.
 func TestThrottleBansAddressAndPair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		limits := Throttle{IP: FailureLimit{4, time.Minute}, Pair: FailureLimit{2, time.Minute}, Ban: 100 * time.Second}
+		limits := ThrottleConfig{IP: FailureLimit{4, time.Minute}, Pair: FailureLimit{2, time.Minute}, Ban: 100 * time.Second}
 		s := newTestRouter(t, Basic(New(Config{Throttle: limits})), "basicauth:R,u:right")
 		here, exists := "10.0.0.1:5", "10.0.0.2:5"
 		for range 100 {
@@ -91,7 +91,7 @@ func TestThrottleBansAddressAndPair(t *testing.T) {
 // The per-user limit delays logins but never locks the user out.
 func TestThrottleDelaysUserWithoutLockout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newTestRouter(t, Basic(New(Config{Throttle: Throttle{User: FailureLimit{3, time.Hour}, Ban: time.Hour}})), "basicauth:R,u:right")
+		s := newTestRouter(t, Basic(New(Config{Throttle: ThrottleConfig{User: FailureLimit{3, time.Hour}, Ban: time.Hour}})), "basicauth:R,u:right")
 		n := 0
 		guess := func() *httptest.ResponseRecorder {
 			n++
@@ -132,8 +132,8 @@ func TestClientNetwork(t *testing.T) {
 // all clients.
 func TestThrottleBehindLocalReverseProxy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		menu := Basic(New(Config{Throttle: Throttle{IP: FailureLimit{1, time.Hour}, Pair: FailureLimit{1, time.Hour}, Ban: time.Hour}}))
-		s := newTestRouter(t, menu, "setremoteaddr:${HTTP_X_FORWARDED_FOR}", "basicauth:R,u:right")
+		registry := Basic(New(Config{Throttle: ThrottleConfig{IP: FailureLimit{1, time.Hour}, Pair: FailureLimit{1, time.Hour}, Ban: time.Hour}}))
+		s := newTestRouter(t, registry, "setremoteaddr:${HTTP_X_FORWARDED_FOR}", "basicauth:R,u:right")
 		ask := func(client, password string) *httptest.ResponseRecorder {
 			req := httptest.NewRequest("GET", "/", nil)
 			req.RemoteAddr = "127.0.0.1:5"
@@ -153,7 +153,7 @@ func TestThrottleBehindLocalReverseProxy(t *testing.T) {
 
 // Clients on a Unix socket have no address. One client's failures must not ban all clients.
 func TestThrottleWithoutAddress(t *testing.T) {
-	limits := Throttle{IP: FailureLimit{1, time.Hour}, Pair: FailureLimit{1, time.Hour}, Ban: time.Hour}
+	limits := ThrottleConfig{IP: FailureLimit{1, time.Hour}, Pair: FailureLimit{1, time.Hour}, Ban: time.Hour}
 	s := newTestRouter(t, Basic(New(Config{Throttle: limits})), "basicauth:R,u:right")
 	checkResponse(t, loginFrom(s, "@", "u", "wrong"), 401, "")
 	checkResponse(t, loginFrom(s, "@", "u", "right"), 200, "")
@@ -162,16 +162,16 @@ func TestThrottleWithoutAddress(t *testing.T) {
 func TestThrottleOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := passwordFile(t, "u:"+sshaHash("right", "x"))
-		menu := Basic(New(Config{Throttle: Throttle{IP: FailureLimit{1, time.Hour}, Ban: time.Hour}}))
-		other := newTestRouter(t, menu, "basicauth:R,u:right")
+		registry := Basic(New(Config{Throttle: ThrottleConfig{IP: FailureLimit{1, time.Hour}, Ban: time.Hour}}))
+		other := newTestRouter(t, registry, "basicauth:R,u:right")
 		checkResponse(t, loginFrom(other, "10.0.0.1:1", "u", "wrong"), 401, "")
 		checkResponse(t, loginFrom(other, "10.0.0.1:1", "u", "right"), 429, "3600")
-		s := newTestRouter(t, menu, "basicauth:R,"+path+";throttle=off")
+		s := newTestRouter(t, registry, "basicauth:R,"+path+";throttle=off")
 		for range 3 {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "u", "right"), 200, "")
-		chain := newTestRouter(t, menu, "basicauth-next:R,a:1", "basicauth:R,"+path+";throttle=off")
+		chain := newTestRouter(t, registry, "basicauth-next:R,a:1", "basicauth:R,"+path+";throttle=off")
 		for range 3 { // a login that the second rule accepts is not a failure of the first
 			checkResponse(t, loginFrom(chain, "10.0.0.2:1", "u", "right"), 200, "")
 		}
@@ -183,15 +183,15 @@ func TestThrottleOff(t *testing.T) {
 // In a chain, only the last rejection counts as a failure, because users of the second file are not in the first.
 func TestThrottleCountsOnlyLastRejectionInChain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		menu := Basic(New(Config{Throttle: Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Hour}}))
-		s := newTestRouter(t, menu, "basicauth-next:R,a:1", "basicauth:R,b:2")
+		registry := Basic(New(Config{Throttle: ThrottleConfig{IP: FailureLimit{2, time.Hour}, Ban: time.Hour}}))
+		s := newTestRouter(t, registry, "basicauth-next:R,a:1", "basicauth:R,b:2")
 		for range 5 {
 			checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "2"), 200, "")
 		}
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 401, "")
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 401, "")
 		checkResponse(t, loginFrom(s, "10.0.0.1:1", "b", "x"), 429, "3600")
-		alone := newTestRouter(t, Basic(New(Config{Throttle: Throttle{IP: FailureLimit{1, time.Hour}, Ban: time.Hour}})), "basicauth-next:R,a:1")
+		alone := newTestRouter(t, Basic(New(Config{Throttle: ThrottleConfig{IP: FailureLimit{1, time.Hour}, Ban: time.Hour}})), "basicauth-next:R,a:1")
 		checkResponse(t, loginFrom(alone, "10.0.0.1:1", "b", "x"), 200, "")
 		checkResponse(t, loginFrom(alone, "10.0.0.1:1", "b", "x"), 429, "3600")
 	})
@@ -220,9 +220,9 @@ func TestThrottleDuringBackendOutage(t *testing.T) {
 			{[]string{gone}, "u", "right", []int{401, 401, 401}},                  // the credentials were never checked
 			{[]string{"moody-next:", gone}, "u", "wrong", []int{401, 401, 429}},
 		} {
-			stack := New(Config{Throttle: Throttle{Pair: FailureLimit{2, time.Hour}, Ban: time.Hour}})
-			menu := Basic(stack).With(stack.Menu(map[string]Build{"moody": func(string, *router.Scope) (Authenticator, error) { return scriptedBackend{}, nil }}))
-			s := newTestRouter(t, menu, tt.rules...)
+			stack := New(Config{Throttle: ThrottleConfig{Pair: FailureLimit{2, time.Hour}, Ban: time.Hour}})
+			registry := Basic(stack).With(stack.Registry(map[string]BackendFactory{"moody": func(string, *router.RuleScope) (Authenticator, error) { return scriptedBackend{}, nil }}))
+			s := newTestRouter(t, registry, tt.rules...)
 			for i, want := range tt.want {
 				if got := loginFrom(s, "10.0.0.1:1", tt.user, tt.password).Code; got != want {
 					t.Errorf("%q: login %d of %s:%s returned %d, want %d", tt.rules, i+1, tt.user, tt.password, got, want)
@@ -235,7 +235,7 @@ func TestThrottleDuringBackendOutage(t *testing.T) {
 // fakeSharedCounters implements SharedCounters in memory, with immediate replication.
 type fakeSharedCounters struct {
 	mu    sync.Mutex
-	items map[Key]counter
+	items map[CounterKey]counter
 	split int64
 	added int
 }
@@ -246,10 +246,10 @@ type counter struct {
 }
 
 func newFakeSharedCounters() *fakeSharedCounters {
-	return &fakeSharedCounters{items: map[Key]counter{}, split: 1}
+	return &fakeSharedCounters{items: map[CounterKey]counter{}, split: 1}
 }
 
-func (c *fakeSharedCounters) Add(key Key, ttl time.Duration) {
+func (c *fakeSharedCounters) Add(key CounterKey, ttl time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := c.items[key]
@@ -261,7 +261,7 @@ func (c *fakeSharedCounters) Add(key Key, ttl time.Duration) {
 	c.added++
 }
 
-func (c *fakeSharedCounters) Sum(key Key) (int64, time.Duration) {
+func (c *fakeSharedCounters) Sum(key CounterKey) (int64, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := c.items[key]
@@ -271,16 +271,16 @@ func (c *fakeSharedCounters) Sum(key Key) (int64, time.Duration) {
 	return 0, 0
 }
 
-func (c *fakeSharedCounters) Split() int64 { return c.split }
+func (c *fakeSharedCounters) Divisor() int64 { return c.split }
 
 // newTestCluster returns three routers that share failure counters.
-func newTestCluster(t *testing.T, limits Throttle) (nodes []*router.Router, counters *fakeSharedCounters) {
+func newTestCluster(t *testing.T, limits ThrottleConfig) (nodes []*router.Router, counters *fakeSharedCounters) {
 	t.Helper()
 	counters = newFakeSharedCounters()
 	limits.Cluster = true
 	for range 3 {
 		stack := New(Config{Throttle: limits})
-		stack.Share([]byte("of the cluster"), counters)
+		stack.ShareFailures([]byte("of the cluster"), counters)
 		nodes = append(nodes, newTestRouter(t, Basic(stack), "basicauth:R,u:right"))
 	}
 	return nodes, counters
@@ -288,7 +288,7 @@ func newTestCluster(t *testing.T, limits Throttle) (nodes []*router.Router, coun
 
 func TestThrottleCountsAcrossNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes, counters := newTestCluster(t, Throttle{IP: FailureLimit{6, time.Minute}, Ban: time.Minute})
+		nodes, counters := newTestCluster(t, ThrottleConfig{IP: FailureLimit{6, time.Minute}, Ban: time.Minute})
 		for i := range 6 {
 			checkResponse(t, loginFrom(nodes[i%3], "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
@@ -314,7 +314,7 @@ func TestThrottleCountsAcrossNodes(t *testing.T) {
 // A ban applies on all nodes, including those that first see the client after the window has ended.
 func TestBanAppliesOnAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes, _ := newTestCluster(t, Throttle{IP: FailureLimit{2, time.Minute}, Ban: 5 * time.Minute})
+		nodes, _ := newTestCluster(t, ThrottleConfig{IP: FailureLimit{2, time.Minute}, Ban: 5 * time.Minute})
 		for range 2 {
 			checkResponse(t, loginFrom(nodes[0], "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
@@ -331,7 +331,7 @@ func TestBanAppliesOnAllNodes(t *testing.T) {
 // starts a new ban.
 func TestExpiredBanDoesNotRestartOnOtherNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes, _ := newTestCluster(t, Throttle{IP: FailureLimit{2, time.Hour}, Ban: time.Minute})
+		nodes, _ := newTestCluster(t, ThrottleConfig{IP: FailureLimit{2, time.Hour}, Ban: time.Minute})
 		for range 2 {
 			checkResponse(t, loginFrom(nodes[0], "10.0.0.1:1", "u", "wrong"), 401, "")
 		}
@@ -351,10 +351,10 @@ func TestExpiredBanDoesNotRestartOnOtherNodes(t *testing.T) {
 func TestBansAreLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		stack, counters := New(Config{Throttle: Throttle{IP: FailureLimit{2, time.Minute}, Ban: time.Minute, Cluster: true}}), newFakeSharedCounters()
-		stack.Share([]byte("key"), counters)
-		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "basicauth:R,u:right", Where: "app.ini:1"}}
-		s, err := router.Compile(rules, router.Core().With(Basic(stack)), slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelWarn})))
+		stack, counters := New(Config{Throttle: ThrottleConfig{IP: FailureLimit{2, time.Minute}, Ban: time.Minute, Cluster: true}}), newFakeSharedCounters()
+		stack.ShareFailures([]byte("key"), counters)
+		rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: "basicauth:R,u:right", Where: "app.ini:1"}}
+		s, err := router.Compile(rules, router.Builtins().With(Basic(stack)), slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelWarn})))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -373,7 +373,7 @@ func TestBansAreLogged(t *testing.T) {
 
 // Counter keys are the same on all nodes, and depend on the cluster key and on every input.
 func TestCounterKeysAreStableAndDistinct(t *testing.T) {
-	name := func(secret, net, user string) Key {
+	name := func(secret, net, user string) CounterKey {
 		r := throttleRule{name: "pair", byNet: true, byUser: true}
 		m, _ := r.keyFor(newKeyedHasher([]byte(secret)), throttleSubject{net: net, user: user})
 		return counterKey(m, 7)
@@ -382,7 +382,7 @@ func TestCounterKeysAreStableAndDistinct(t *testing.T) {
 	if own != name("secret", "10.0.0.1", "u") {
 		t.Error("two nodes derive different keys for one client")
 	}
-	for value, other := range map[string]Key{
+	for value, other := range map[string]CounterKey{
 		"secret": name("other", "10.0.0.1", "u"), "address": name("secret", "10.0.0.2", "u"), "user": name("secret", "10.0.0.1", "v"),
 		"border": name("secret", "10.0.0.1u", ""), "window": counterKey(macSum(append(own[:16:16], make([]byte, 16)...)), 8),
 	} {
@@ -395,7 +395,7 @@ func TestCounterKeysAreStableAndDistinct(t *testing.T) {
 // BenchmarkThrottle measures the throttle's overhead for a client without failures.
 func BenchmarkThrottle(b *testing.B) {
 	limits, _ := ParseThrottle(DefaultThrottle)
-	for name, counters := range map[string]Shared{"alone": nil, "cluster": newFakeSharedCounters()} {
+	for name, counters := range map[string]SharedCounters{"alone": nil, "cluster": newFakeSharedCounters()} {
 		b.Run(name, func(b *testing.B) {
 			t := newThrottle(limits)
 			t.shared = counters
@@ -412,9 +412,9 @@ func BenchmarkThrottle(b *testing.B) {
 // Concurrent guesses queue at the semaphore, and the later ones are throttled when they reach the front.
 func TestThrottleLimitsConcurrentGuesses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		stack := New(Config{Throttle: Throttle{IP: FailureLimit{10, time.Hour}, Ban: time.Hour}})
-		b := &slowBackend{Common: Common{MaxConcurrent: 2, MaxQueued: 1000, Timeout: time.Hour}}
-		s := newTestRouter(t, stack.Menu(map[string]Build{"slow": func(string, *router.Scope) (Authenticator, error) { return b, nil }}), "slow:")
+		stack := New(Config{Throttle: ThrottleConfig{IP: FailureLimit{10, time.Hour}, Ban: time.Hour}})
+		b := &slowBackend{BackendOptions: BackendOptions{MaxConcurrent: 2, MaxQueued: 1000, Timeout: time.Hour}}
+		s := newTestRouter(t, stack.Registry(map[string]BackendFactory{"slow": func(string, *router.RuleScope) (Authenticator, error) { return b, nil }}), "slow:")
 		var wg sync.WaitGroup
 		for i := range 500 {
 			wg.Go(func() { loginFrom(s, "10.0.0.1:1", "u", fmt.Sprint("guess ", i)) })
@@ -423,7 +423,7 @@ func TestThrottleLimitsConcurrentGuesses(t *testing.T) {
 		if calls := b.calls(); calls > 10+2 {
 			t.Errorf("%d guesses of a burst reached the backend, want no more than the limit and the slots", calls)
 		}
-		if got := stack.Stats()[0]; got.Throttled+got.Rejected != 500 || got.Rejected != got.Asked {
+		if got := stack.Stats()[0]; got.Throttled+got.Rejected != 500 || got.Rejected != got.BackendCalls {
 			t.Errorf("Stats = %+v", got)
 		}
 	})
@@ -437,9 +437,9 @@ func TestThrottleLimitsConcurrentGuessesOnSlowHashes(t *testing.T) {
 	}
 	path := passwordFile(t, "u:"+string(hash))
 	synctest.Test(t, func(t *testing.T) {
-		stack, hashSem := New(Config{Throttle: Throttle{IP: FailureLimit{5, time.Hour}, Ban: time.Hour}}), newSemaphore(1, 200)
-		s := newTestRouter(t, stack.Menu(map[string]Build{"file": func(string, *router.Scope) (Authenticator, error) {
-			return buildHtpasswd("R", path, &router.Scope{}, hashSem)
+		stack, hashSem := New(Config{Throttle: ThrottleConfig{IP: FailureLimit{5, time.Hour}, Ban: time.Hour}}), newSemaphore(1, 200)
+		s := newTestRouter(t, stack.Registry(map[string]BackendFactory{"file": func(string, *router.RuleScope) (Authenticator, error) {
+			return buildHtpasswd("R", path, &router.RuleScope{}, hashSem)
 		}}), "file:")
 		if err := hashSem.acquire(t.Context()); err != nil {
 			t.Fatal(err)
@@ -461,7 +461,7 @@ func TestThrottleLimitsConcurrentGuessesOnSlowHashes(t *testing.T) {
 // slowBackend takes one second per login and accepts the password "right".
 type slowBackend struct {
 	denyAllBackend
-	Common
+	BackendOptions
 	mu                sync.Mutex
 	numCalls          int
 	active, maxActive int

@@ -77,7 +77,7 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 		files = append(files, f)
 		if *g.part, err = dumpGroup(ctx, g.group, f, !stale); err != nil {
 			if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
-				err = &api.Error{Kind: api.NoQuorum, Text: fmt.Sprintf("%v; use --stale to back up this node's local state", err)}
+				err = &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("%v; use --stale to back up this node's local state", err)}
 			}
 			return 0, nil, err
 		}

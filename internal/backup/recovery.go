@@ -20,33 +20,35 @@ import (
 
 // DataDirInfo describes the data directory of a stopped node.
 type DataDirInfo struct {
-	ID      string            `json:"id"`
-	Cluster string            `json:"cluster"` // cluster ID
-	Control cachefsm.Standing `json:"control"`
-	Cache   cachefsm.Standing `json:"cache"`
+	ID      string               `json:"id"`
+	Cluster string               `json:"cluster"` // cluster ID
+	Control cachefsm.LogPosition `json:"control"`
+	Cache   cachefsm.LogPosition `json:"cache"`
 }
 
 // firstEra is the origin of era numbers. An era is the number of minutes since this time, so two restores of the same
 // backup issue different epochs (R28).
 var firstEra = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
-func eraCommand(at time.Time) []byte { return lord.Era(uint64(max(at.Sub(firstEra)/time.Minute, 1))) }
+func eraCommand(at time.Time) []byte {
+	return lord.NewEra(uint64(max(at.Sub(firstEra)/time.Minute, 1)))
+}
 
 // lockedDataDir is the data directory of a stopped node, locked and with both raft logs open.
 type lockedDataDir struct {
 	id             *cluster.Identity
-	control, cache *cachefsm.Files
+	control, cache *cachefsm.OfflineGroup
 }
 
 func lockDataDir(dir string) (*lockedDataDir, error) {
-	id, err := cluster.HoldIdentity(dir)
+	id, err := cluster.LockIdentity(dir)
 	if err != nil {
 		return nil, err
 	}
 	r := &lockedDataDir{id: id}
-	r.control, err = cachefsm.OpenFiles(groupOptions(dir, "control", id.ID))
+	r.control, err = cachefsm.OpenOffline(groupOptions(dir, "control", id.ID))
 	if err == nil {
-		r.cache, err = cachefsm.OpenFiles(groupOptions(dir, "cache", id.ID))
+		r.cache, err = cachefsm.OpenOffline(groupOptions(dir, "cache", id.ID))
 	}
 	if err != nil {
 		return nil, errors.Join(err, r.close())
@@ -55,16 +57,16 @@ func lockDataDir(dir string) (*lockedDataDir, error) {
 }
 
 func groupOptions(dir, group, id string) cachefsm.Options {
-	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(dir, group), Table: cachesvc.StateMachine(cache.New(), davlock.New())}
+	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(dir, group), StateMachine: cachesvc.StateMachine(cache.New(), davlock.New())}
 	if group == "control" {
-		o.Table = lord.New()
+		o.StateMachine = lord.New()
 	}
 	return o
 }
 
 func (r *lockedDataDir) close() error {
 	var errs []error
-	for _, f := range []*cachefsm.Files{r.control, r.cache} {
+	for _, f := range []*cachefsm.OfflineGroup{r.control, r.cache} {
 		if f != nil {
 			errs = append(errs, f.Close())
 		}
@@ -74,10 +76,10 @@ func (r *lockedDataDir) close() error {
 
 func (r *lockedDataDir) info() (s DataDirInfo, err error) {
 	s.ID, s.Cluster = r.id.ID, r.id.ClusterID
-	if s.Control, err = r.control.Standing(); err != nil {
+	if s.Control, err = r.control.LogPosition(); err != nil {
 		return s, err
 	}
-	s.Cache, err = r.cache.Standing()
+	s.Cache, err = r.cache.LogPosition()
 	return s, err
 }
 
@@ -117,7 +119,7 @@ func Recover(dir string, at time.Time) (result DataDirInfo, err error) {
 	if err := r.cache.Recover("", nil); err != nil {
 		return result, err
 	}
-	if err := r.id.Recluster(id); err != nil {
+	if err := r.id.ReplaceClusterID(id); err != nil {
 		return result, err
 	}
 	if err := done(); err != nil {

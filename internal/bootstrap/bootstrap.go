@@ -113,8 +113,10 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 		return joined, nil
 	}
 	self, all := b.candidates(fresh)
-	if m := b.Cluster.Self().Meta; m.Fresh != fresh || m.ClusterID != b.Identity.ClusterID || m.Sees != self.Sees {
-		b.Cluster.SetMeta(func(m *cluster.Meta) { m.Fresh, m.ClusterID, m.Sees = fresh, b.Identity.ClusterID, self.Sees })
+	if m := b.Cluster.Self().Meta; m.NoState != fresh || m.ClusterID != b.Identity.ClusterID || m.MemberDigest != self.MemberDigest {
+		b.Cluster.SetMeta(func(m *cluster.Meta) {
+			m.NoState, m.ClusterID, m.MemberDigest = fresh, b.Identity.ClusterID, self.MemberDigest
+		})
 	}
 	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !b.Config.MaySplit() {
 		b.Log.Info("bootstrapping cluster", "voters", b.Names(voters))
@@ -137,7 +139,7 @@ func (b *Bootstrapper) syncClusterID(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
 		var err error
-		if committed, err = b.Control.Identify(ctx, NewClusterID()); err != nil {
+		if committed, err = b.Control.ProposeClusterID(ctx, NewClusterID()); err != nil {
 			return nil //nolint:nilerr // retried in the next step, or by the next leader
 		}
 	}
@@ -221,15 +223,15 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 }
 
 // candidates converts the live members to the input of cachefsm.ShouldBootstrap. fresh is the result of IsNew.
-func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.Candidate, all []cachefsm.Candidate) {
+func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.BootstrapCandidate, all []cachefsm.BootstrapCandidate) {
 	alive := b.Alive()
-	sees := cachefsm.MemberSet(slices.Collect(maps.Keys(alive)))
+	sees := cachefsm.MemberDigest(slices.Collect(maps.Keys(alive)))
 	for _, m := range alive {
-		c := cachefsm.Candidate{
-			ID: m.ID, Expect: m.Meta.Expect, Fresh: m.Meta.Fresh, ClusterID: m.Meta.ClusterID, Client: m.Meta.Client, Sees: m.Meta.Sees,
+		c := cachefsm.BootstrapCandidate{
+			ID: m.ID, Expect: m.Meta.Expect, NoState: m.Meta.NoState, ClusterID: m.Meta.ClusterID, Client: m.Meta.Client, MemberDigest: m.Meta.MemberDigest,
 		}
 		if m.ID == b.Identity.ID {
-			c.Fresh, c.ClusterID, c.Sees = fresh, b.Identity.ClusterID, sees
+			c.NoState, c.ClusterID, c.MemberDigest = fresh, b.Identity.ClusterID, sees
 			self = c
 		}
 		all = append(all, c)

@@ -48,7 +48,7 @@ func (c *Service) importCache(ctx context.Context, s config.CacheSync, node stri
 	if err = ruleError(r, err); err != nil {
 		return 0, err
 	}
-	items, err := gateway.FetchCache(ctx, s.Addr, s.There, s.Spec.KeySize)
+	items, err := gateway.FetchCache(ctx, s.Addr, s.RemoteName, s.Spec.KeySize)
 	if err == nil {
 		err = checkCapacity(items, s.Spec)
 	}

@@ -14,7 +14,7 @@ import (
 
 // failuresCache is the internal cache that counts failed logins across the cluster. It is separate from the configured
 // caches, so neither can fill the other.
-var failuresCache = cache.Spec{Name: authCachePrefix + "failures", Items: 100_000, KeySize: len(auth.Key{}), BlockSize: 32}
+var failuresCache = cache.Spec{Name: authCachePrefix + "failures", Items: 100_000, KeySize: len(auth.CounterKey{}), BlockSize: 32}
 
 // authCachePrefix is the name prefix of the internal caches for authentication.
 const authCachePrefix = "auth/"
@@ -26,7 +26,7 @@ const (
 	finalFlushTimeout = 500 * time.Millisecond // limits the flush at shutdown
 )
 
-// LoginFailures counts failed logins across the cluster. It implements auth.Shared and is safe for concurrent use.
+// LoginFailures counts failed logins across the cluster. It implements auth.SharedCounters and is safe for concurrent use.
 //
 // Requests never wait for raft: Add only queues an increment, and Sum reads the local replica. Run commits the queued
 // increments in the background, each exactly once, however long that takes. New increments accumulate in the meantime.
@@ -39,7 +39,7 @@ type LoginFailures struct {
 	wake  chan struct{} // capacity 1; signals pending increments
 
 	mu          sync.Mutex
-	pending     map[auth.Key]pendingCount
+	pending     map[auth.CounterKey]pendingCount
 	lastTime    time.Duration // the state machine's clock at the last check
 	lastAdvance time.Time     // when that clock was last seen to change
 
@@ -65,17 +65,17 @@ type pendingCount struct {
 // NewLoginFailures returns counters that are stored in g. nodes returns the cluster size, by which limits are divided
 // while there is no quorum.
 func NewLoginFailures(g Group, nodes func() int, log *slog.Logger) *LoginFailures {
-	f := &LoginFailures{group: g, nodes: nodes, log: log, wake: make(chan struct{}, 1), pending: map[auth.Key]pendingCount{}}
+	f := &LoginFailures{group: g, nodes: nodes, log: log, wake: make(chan struct{}, 1), pending: map[auth.CounterKey]pendingCount{}}
 	f.reads.New = func() any {
-		var zeros auth.Key
+		var zeros auth.CounterKey
 		o := cache.Get(failuresCache.Name, string(zeros[:])) // the key is the last field, so Sum can overwrite it
 		return &o
 	}
 	return f
 }
 
-// Add implements auth.Shared.
-func (f *LoginFailures) Add(key auth.Key, ttl time.Duration) {
+// Add implements auth.SharedCounters.
+func (f *LoginFailures) Add(key auth.CounterKey, ttl time.Duration) {
 	if !f.enqueue(key, ttl) {
 		f.dropped.Add(1)
 		return
@@ -87,7 +87,7 @@ func (f *LoginFailures) Add(key auth.Key, ttl time.Duration) {
 }
 
 // enqueue adds one to the pending count of key. It reports false if too many keys are pending.
-func (f *LoginFailures) enqueue(key auth.Key, ttl time.Duration) bool {
+func (f *LoginFailures) enqueue(key auth.CounterKey, ttl time.Duration) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	known, ok := f.pending[key]
@@ -103,8 +103,8 @@ func (f *LoginFailures) enqueue(key auth.Key, ttl time.Duration) bool {
 	return true
 }
 
-// Sum implements auth.Shared.
-func (f *LoginFailures) Sum(key auth.Key) (int64, time.Duration) {
+// Sum implements auth.SharedCounters.
+func (f *LoginFailures) Sum(key auth.CounterKey) (int64, time.Duration) {
 	o := f.reads.Get().(*[]byte)
 	defer f.reads.Put(o)
 	copy((*o)[len(*o)-len(key):], key[:])
@@ -112,7 +112,7 @@ func (f *LoginFailures) Sum(key auth.Key) (int64, time.Duration) {
 	if err != nil || r.Code != op.OK {
 		return 0, 0
 	}
-	ttl := r.Left - f.clockLag()
+	ttl := r.TTL - f.clockLag()
 	if ttl <= 0 {
 		return 0, 0
 	}
@@ -131,9 +131,9 @@ func (f *LoginFailures) clockLag() time.Duration {
 	return now.Sub(f.lastAdvance)
 }
 
-// Split implements auth.Shared. It returns the divisor for the limits: 1 while increments are being committed, and the
+// Divisor implements auth.SharedCounters. It returns the divisor for the limits: 1 while increments are being committed, and the
 // cluster size otherwise. It is called for every login, which also keeps clockLag current.
-func (f *LoginFailures) Split() int64 {
+func (f *LoginFailures) Divisor() int64 {
 	f.clockLag()
 	since := f.flushStart.Load()
 	if f.group.Leader() != "" && (since == 0 || time.Since(time.Unix(0, since)) < stallTimeout) {
@@ -180,7 +180,7 @@ func withGracePeriod(ctx context.Context, by time.Duration) (flushCtx context.Co
 func (f *LoginFailures) flush(ctx context.Context) {
 	f.mu.Lock()
 	pending := f.pending
-	f.pending = map[auth.Key]pendingCount{}
+	f.pending = map[auth.CounterKey]pendingCount{}
 	f.mu.Unlock()
 	if len(pending) == 0 {
 		return
@@ -208,7 +208,7 @@ func (f *LoginFailures) define(ctx context.Context) {
 	}
 }
 
-func (f *LoginFailures) commit(ctx context.Context, key auth.Key, count pendingCount) {
+func (f *LoginFailures) commit(ctx context.Context, key auth.CounterKey, count pendingCount) {
 	ttl := time.Until(count.expires)
 	if ttl <= 0 { // expired while there was no quorum
 		f.lost.Add(uint64(count.n))
@@ -238,4 +238,4 @@ func (f *LoginFailures) Stats() LoginFailureStats {
 	return LoginFailureStats{f.committed.Load(), f.dropped.Load(), f.lost.Load()}
 }
 
-var _ auth.Shared = (*LoginFailures)(nil)
+var _ auth.SharedCounters = (*LoginFailures)(nil)

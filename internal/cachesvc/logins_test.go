@@ -37,7 +37,7 @@ func TestFailuresCacheNameIsReserved(t *testing.T) {
 
 // slowStore is a Group whose writes take latency, and block completely between block and unblock.
 type slowStore struct {
-	table   *cachefsm.Local
+	table   *cachefsm.LocalStore
 	latency time.Duration
 
 	frozen bool // the state machine's clock does not advance
@@ -85,7 +85,7 @@ func (s *slowStore) unblock() { s.mu.Lock(); close(s.blocked); s.blocked = nil; 
 func startLoginFailures(t *testing.T) (f *LoginFailures, s *slowStore, end func()) {
 	frozen := memnet.NewClock(1, time.Hour) // the system clock would keep running in real time
 	frozen.Pause()
-	s = &slowStore{table: cachefsm.NewLocal(cache.New(), frozen), latency: 5 * time.Millisecond}
+	s = &slowStore{table: cachefsm.NewLocalStore(cache.New(), frozen), latency: 5 * time.Millisecond}
 	f = NewLoginFailures(s, func() int { return 3 }, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -99,7 +99,7 @@ func startLoginFailures(t *testing.T) (f *LoginFailures, s *slowStore, end func(
 	return f, s, end
 }
 
-func testKey(i int) (k auth.Key) {
+func testKey(i int) (k auth.CounterKey) {
 	binary.BigEndian.PutUint64(k[16:], uint64(i))
 	return k
 }
@@ -153,7 +153,7 @@ func TestLoginFailuresBoundPendingKeys(t *testing.T) {
 		s.block()
 		f.Add(testKey(-1), time.Hour)
 		time.Sleep(stallTimeout + time.Second) // the first flush is now stalled
-		if got := f.Split(); got != 3 {
+		if got := f.Divisor(); got != 3 {
 			t.Errorf("Split = %d while commits are blocked, want 3", got)
 		}
 		for i := range maxPendingKeys + 100 {
@@ -166,7 +166,7 @@ func TestLoginFailuresBoundPendingKeys(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		s.unblock()
 		end()
-		if got := f.Split(); got != 1 {
+		if got := f.Divisor(); got != 1 {
 			t.Errorf("Split = %d after the flush, want 1", got)
 		}
 		if n, _ := f.Sum(testKey(-1)); n != 1 || f.Stats().Committed != 1 || f.Stats().Lost != maxPendingKeys+1 {
@@ -215,7 +215,7 @@ func TestLoginFailuresFinalFlushTimesOut(t *testing.T) {
 
 // BenchmarkLoginFailuresCheck measures the reads for one login of a client without failures, with the default throttle.
 func BenchmarkLoginFailuresCheck(b *testing.B) {
-	g, err := cachefsm.Open(cachefsm.Options{Name: "cache", ID: "n1", Boot: 1, Table: cache.New()})
+	g, err := cachefsm.Open(cachefsm.Options{Name: "cache", ID: "n1", Incarnation: 1, StateMachine: cache.New()})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -223,7 +223,7 @@ func BenchmarkLoginFailuresCheck(b *testing.B) {
 	f := NewLoginFailures(g, func() int { return 1 }, slog.New(slog.DiscardHandler))
 	b.ReportAllocs()
 	for b.Loop() {
-		f.Split()
+		f.Divisor()
 		for i := range 5 {
 			f.Sum(testKey(i))
 		}

@@ -18,7 +18,7 @@ const (
 	replayCheckTimeout = 2 * time.Second // after this, the client gets a temporary error
 )
 
-// ReplayCache detects replayed Kerberos tokens across the cluster. It implements spnego.Replays and is safe for
+// ReplayCache detects replayed Kerberos tokens across the cluster. It implements spnego.ReplayCache and is safe for
 // concurrent use.
 type ReplayCache struct {
 	group   Store
@@ -28,10 +28,10 @@ type ReplayCache struct {
 // NewReplayCache returns a ReplayCache that is stored in group.
 func NewReplayCache(group Store) *ReplayCache { return &ReplayCache{group: group} }
 
-// First records the token digest key until the given time, and reports whether no node had recorded it before. Of
+// AddIfAbsent records the token digest key until the given time, and reports whether no node had recorded it before. Of
 // concurrent calls on any nodes, exactly one gets true. It returns an error if there is no quorum within
 // replayCheckTimeout.
-func (r *ReplayCache) First(ctx context.Context, key [32]byte, until time.Time) (bool, error) {
+func (r *ReplayCache) AddIfAbsent(ctx context.Context, key [32]byte, until time.Time) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, replayCheckTimeout)
 	defer cancel()
 	if !r.defined.Load() {

@@ -36,7 +36,7 @@ type Service struct {
 	specs  []cache.Spec              // the first is the default cache
 	usage  map[string]*usageCounters // by cache name
 	warned map[cache.Spec]bool       // specs that warnOnSpecMismatch has logged
-	local  *cachefsm.Local
+	local  *cachefsm.LocalStore
 	group  Store // set by SetGroup
 	log    *slog.Logger
 }
@@ -49,7 +49,7 @@ type usageCounters struct {
 
 // New returns a Service for the configured caches. c is the clock by which items of node-local caches expire.
 func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
-	k := &Service{specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocal(cache.New(), c), log: log}
+	k := &Service{specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocalStore(cache.New(), c), log: log}
 	for _, s := range specs {
 		k.usage[s.Name] = new(usageCounters)
 	}
@@ -88,7 +88,7 @@ func (c *Service) write(ctx context.Context, s Store, name string, o []byte) (op
 // Run then checks every minute whether another node has changed it, until ctx is done.
 func (c *Service) Run(ctx context.Context, ready func()) error {
 	for _, s := range c.specs {
-		if s.Node {
+		if s.NodeLocal {
 			if _, err := c.local.Do(ctx, cache.Define(s)); err != nil {
 				return fmt.Errorf("define cache %s: %w", s.Name, err)
 			}
@@ -132,7 +132,7 @@ func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 	for _, s := range c.specs {
 		s = s.Clamped()
 		i := slices.IndexFunc(all, func(i cache.Info) bool { return i.Spec.Name == s.Name })
-		if s.Node || i < 0 {
+		if s.NodeLocal || i < 0 {
 			continue
 		}
 		now := all[i].Spec
@@ -147,7 +147,7 @@ func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 
 func (c *Service) defineReplicated(ctx context.Context) {
 	for _, s := range c.specs {
-		for !s.Node && ctx.Err() == nil {
+		for !s.NodeLocal && ctx.Err() == nil {
 			attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
 			r, err := c.group.Do(attempt, cache.Define(s))
 			cancel()
@@ -167,7 +167,7 @@ func (c *Service) defineReplicated(ctx context.Context) {
 func (c *Service) find(name string) (Store, string, bool) {
 	for _, s := range c.specs {
 		if s.Name == name || name == "" {
-			if s.Node {
+			if s.NodeLocal {
 				return c.local, s.Name, true
 			}
 			return c.group, s.Name, true
@@ -189,7 +189,7 @@ func (c *Service) Get(ctx context.Context, name, key string, linearizable bool) 
 	if r.Code == op.NotFound {
 		return routercache.Item{}, nil
 	}
-	return routercache.Item{Found: true, IsNumber: r.IsNum, Number: r.Num, Bytes: r.Bytes, Expires: r.Left}, nil
+	return routercache.Item{Found: true, IsNumber: r.IsNum, Number: r.Num, Bytes: r.Bytes, Expires: r.TTL}, nil
 }
 
 // Set stores a new item for a routing rule. It fails if the key exists.
@@ -216,7 +216,7 @@ func (c *Service) Math(ctx context.Context, name, key string, kind routercache.O
 	if !ok {
 		return 0, fmt.Errorf("unknown cache %q", name)
 	}
-	kinds := [...]cache.Kind{routercache.Add: cache.Inc, routercache.Subtract: cache.Dec, routercache.Multiply: cache.Mul, routercache.Divide: cache.Div}
+	kinds := [...]cache.MathOp{routercache.Add: cache.Inc, routercache.Subtract: cache.Dec, routercache.Multiply: cache.Mul, routercache.Divide: cache.Div}
 	r, err := c.write(ctx, s, name, cache.Math(name, key, kinds[kind], amount, expires))
 	return r.Num, ruleError(r, err)
 }
@@ -245,18 +245,18 @@ func ruleError(r op.Result, err error) error {
 }
 
 // Do performs one cache operation for the admin API or the host application. Expected failures are of type *api.Error.
-func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheAnswer, error) {
+func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheResponse, error) {
 	s, name, ok := c.find(req.Cache)
 	if !ok {
 		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, authCachePrefix) { // a cache that is no longer configured keeps its items
 			if r, err := c.group.Do(ctx, cache.Clear(name)); err != nil || r.Code == op.OK {
-				return api.CacheAnswer{Found: err == nil}, apiError(err)
+				return api.CacheResponse{Found: err == nil}, apiError(err)
 			}
 		}
 		if name == "" {
-			return api.CacheAnswer{}, &api.Error{Kind: api.NotFound, Text: "no cache is configured on this node; add one with cache2 = name=NAME,items=1000"}
+			return api.CacheResponse{}, &api.Error{Kind: api.NotFound, Message: "no cache is configured on this node; add one with cache2 = name=NAME,items=1000"}
 		}
-		return api.CacheAnswer{}, &api.Error{Kind: api.NotFound, Text: fmt.Sprintf("cache %q is not configured on this node", name)}
+		return api.CacheResponse{}, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("cache %q is not configured on this node", name)}
 	}
 	var r op.Result
 	var err error
@@ -270,7 +270,7 @@ func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheAnswer
 		}
 	}
 	if err != nil {
-		return api.CacheAnswer{}, apiError(err)
+		return api.CacheResponse{}, apiError(err)
 	}
 	return toResponse(req, r)
 }
@@ -302,12 +302,12 @@ func encodeRequest(name string, req api.CacheRequest) ([]byte, error) {
 	case "div":
 		return cache.Math(name, req.Key, cache.Div, amount(2), req.Expires), nil
 	}
-	return nil, &api.Error{Kind: api.BadRequest, Text: fmt.Sprintf("unknown cache operation %q; expected get, set, update, del, exists, clear, num, inc, dec, mul or div", req.Verb)}
+	return nil, &api.Error{Kind: api.BadRequest, Message: fmt.Sprintf("unknown cache operation %q; expected get, set, update, del, exists, clear, num, inc, dec, mul or div", req.Verb)}
 }
 
-func toResponse(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
-	fail := func(kind api.Kind, text string, args ...any) (api.CacheAnswer, error) {
-		return api.CacheAnswer{}, &api.Error{Kind: kind, Text: fmt.Sprintf(text, args...)}
+func toResponse(req api.CacheRequest, r op.Result) (api.CacheResponse, error) {
+	fail := func(kind api.ErrorKind, text string, args ...any) (api.CacheResponse, error) {
+		return api.CacheResponse{}, &api.Error{Kind: kind, Message: fmt.Sprintf(text, args...)}
 	}
 	switch r.Code {
 	case op.OK:
@@ -315,7 +315,7 @@ func toResponse(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
 		if req.Verb == "del" {
 			return fail(api.NotFound, "key %q not found", req.Key)
 		}
-		return api.CacheAnswer{}, nil
+		return api.CacheResponse{}, nil
 	case op.Exists:
 		return fail(api.Conflict, "key %q already exists; use update to overwrite it", req.Key)
 	case op.TooLong:
@@ -331,7 +331,7 @@ func toResponse(req api.CacheRequest, r op.Result) (api.CacheAnswer, error) {
 	default:
 		return fail(api.Failed, "unexpected cache result code %d", r.Code)
 	}
-	a := api.CacheAnswer{Found: true}
+	a := api.CacheResponse{Found: true}
 	switch req.Verb {
 	case "get", "exists":
 		a.Value = r.Bytes
@@ -350,23 +350,23 @@ func apiError(err error) error {
 	switch {
 	case errors.As(err, &apiErr):
 		return apiErr
-	case errors.Is(err, cachefsm.ErrUnknown): // checked first, because an error can match both cases
-		return &api.Error{Kind: api.NoQuorum, Text: "quorum lost during the operation; it may or may not have been applied"}
+	case errors.Is(err, cachefsm.ErrOutcomeUnknown): // checked first, because an error can match both cases
+		return &api.Error{Kind: api.NoQuorum, Message: "quorum lost during the operation; it may or may not have been applied"}
 	case errors.Is(err, cachefsm.ErrNoLeader), errors.Is(err, context.DeadlineExceeded):
-		return &api.Error{Kind: api.NoQuorum, Text: "no quorum: more than half of the voters must run and reach each other (cohort members shows them)"}
+		return &api.Error{Kind: api.NoQuorum, Message: "no quorum: more than half of the voters must run and reach each other (cohort members shows them)"}
 	}
 	return err
 }
 
 // StateMachine combines the caches and the WebDAV locks into the state machine of the cache raft group.
-func StateMachine(items *cache.Table, locks *davlock.Table) cachefsm.Table {
-	return cachefsm.Join(items, davlock.FirstKind, locks)
+func StateMachine(items *cache.StateMachine, locks *davlock.StateMachine) cachefsm.StateMachine {
+	return cachefsm.Combine(items, davlock.FirstKind, locks)
 }
 
 // RuleSpecs describes the configured caches for the cache routing actions.
 func (c *Service) RuleSpecs() (specs []routercache.Spec) {
 	for _, s := range c.specs {
-		specs = append(specs, routercache.Spec{Name: s.Name, Open: s.Open, Node: s.Node, Most: s.BlockSize})
+		specs = append(specs, routercache.Spec{Name: s.Name, FailOpen: s.FailOpen, Local: s.NodeLocal, MaxValueBytes: s.BlockSize})
 	}
 	return specs
 }

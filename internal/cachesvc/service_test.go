@@ -29,7 +29,7 @@ func (b racingStore) Read(ctx context.Context, o []byte, linearizable bool) (op.
 
 // Other nodes may increment a counter while one node imports it from uWSGI. No increment is lost.
 func TestImportAddsToConcurrentIncrements(t *testing.T) {
-	group := cachefsm.NewLocal(cache.New(), clock.System{})
+	group := cachefsm.NewLocalStore(cache.New(), clock.System{})
 	if r, err := group.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10})); err != nil || r.Code != op.OK {
 		t.Fatal(r, err)
 	}
@@ -47,7 +47,7 @@ func TestImportAddsToConcurrentIncrements(t *testing.T) {
 // When another node redefines a cache with different sizes, this node logs the mismatch once.
 func TestSpecMismatchIsLoggedOnce(t *testing.T) {
 	spec := cache.Spec{Name: "c", Items: 10, BlockSize: 100, KeySize: 50}
-	group := cachefsm.NewLocal(cache.New(), clock.System{})
+	group := cachefsm.NewLocalStore(cache.New(), clock.System{})
 	var log strings.Builder
 	c := New([]cache.Spec{spec}, clock.System{}, slog.New(slog.NewTextHandler(&log, nil)))
 	c.group = group

@@ -12,15 +12,15 @@ import (
 // touchedCache is the internal cache that counts the touches of each cluster-touch file, over all nodes.
 var touchedCache = cache.Spec{Name: "node/touched", Items: 10_000, KeySize: cache.MaxKeySize, BlockSize: 8}
 
-// TouchCounts stores the cluster-wide touch count of each cluster-touch file. It implements touch.Counts and is safe
+// TouchCounts stores the cluster-wide touch count of each cluster-touch file. It implements touch.Counter and is safe
 // for concurrent use.
 type TouchCounts struct{ group Store }
 
 // NewTouchCounts returns TouchCounts that are stored in group.
 func NewTouchCounts(group Store) TouchCounts { return TouchCounts{group} }
 
-// Seen returns the count of path from the local replica, which may lag.
-func (t TouchCounts) Seen(path string) int64 {
+// LocalCount returns the count of path from the local replica, which may lag.
+func (t TouchCounts) LocalCount(path string) int64 {
 	r, err := t.group.Read(context.Background(), cache.Get(touchedCache.Name, path), false)
 	if err != nil || r.Code != op.OK {
 		return 0
@@ -28,8 +28,8 @@ func (t TouchCounts) Seen(path string) int64 {
 	return r.Num
 }
 
-// Agreed returns the count of path with a linearizable read.
-func (t TouchCounts) Agreed(ctx context.Context, path string) (int64, error) {
+// CommittedCount returns the count of path with a linearizable read.
+func (t TouchCounts) CommittedCount(ctx context.Context, path string) (int64, error) {
 	r, err := t.group.Read(ctx, cache.Get(touchedCache.Name, path), true)
 	if err != nil || r.Code != op.OK {
 		return 0, err // the counter does not exist before the first touch
@@ -46,4 +46,4 @@ func (t TouchCounts) Add(ctx context.Context, path string) error {
 	return err
 }
 
-var _ touch.Counts = TouchCounts{}
+var _ touch.Counter = TouchCounts{}

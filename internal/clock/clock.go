@@ -34,13 +34,13 @@ func (System) Now() Reading {
 
 // MaxSince returns the time from earlier to r on the faster of the boot and raw clocks. A lease holder uses it, so that
 // clock errors make it give up the lease early rather than late.
-func (r Reading) Longest(earlier Reading) time.Duration {
+func (r Reading) MaxSince(earlier Reading) time.Duration {
 	return max(r.Boot-earlier.Boot, r.Raw-earlier.Raw)
 }
 
 // MinSince returns the time from earlier to r on the slower of the monotonic and raw clocks. A granter uses it, so that
 // it expires a lease late rather than early.
-func (r Reading) Shortest(earlier Reading) time.Duration {
+func (r Reading) MinSince(earlier Reading) time.Duration {
 	return min(r.Mono-earlier.Mono, r.Raw-earlier.Raw)
 }
 

@@ -136,7 +136,7 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 	}
 	var used []netip.Addr
 	for _, other := range c.joinIPs(ctx, resolver) {
-		if from, err := network.Toward(other); err == nil && slices.Contains(four, from) && !slices.Contains(used, from) {
+		if from, err := network.SourceAddr(other); err == nil && slices.Contains(four, from) && !slices.Contains(used, from) {
 			used = append(used, from)
 		}
 	}

@@ -34,7 +34,7 @@ func (c *Cluster) Call(ctx context.Context, to string, kind FrameKind, payload [
 	if to == c.id.ID {
 		return c.callSelf(ctx, kind, payload)
 	}
-	if len(payload) > LongestFrame {
+	if len(payload) > MaxFramePayload {
 		return nil, ErrTooLong
 	}
 	l := c.link(to)
@@ -67,7 +67,7 @@ func (c *Cluster) callSelf(ctx context.Context, kind FrameKind, payload []byte) 
 // Send sends a one-way message to another node, without acknowledgment. It copies the payload and never blocks. A few
 // messages are queued while a connection is being established; any that do not fit are dropped and counted.
 func (c *Cluster) Send(to string, kind FrameKind, payload []byte) {
-	if l := c.link(to); l != nil && len(payload) <= LongestFrame {
+	if l := c.link(to); l != nil && len(payload) <= MaxFramePayload {
 		l.send(kind, payload)
 		return
 	}

@@ -78,12 +78,12 @@ func (a *certAuthority) issue(id string) (tls.Certificate, error) {
 }
 
 // ErrSecretMismatch is returned when a peer uses a different cluster secret or cluster name.
-var ErrSecret = errors.New("cluster: peer has a different cluster-secret or cluster-name")
+var ErrSecretMismatch = errors.New("cluster: peer has a different cluster-secret or cluster-name")
 
 // verify checks that a peer's certificate was issued by the CA of the current or the old secret.
 func (k *Keys) verify(certs []*x509.Certificate) error {
 	if len(certs) == 0 {
-		return ErrSecret
+		return ErrSecretMismatch
 	}
 	pool := x509.NewCertPool()
 	for _, s := range k.sets() {
@@ -96,7 +96,7 @@ func (k *Keys) verify(certs []*x509.Certificate) error {
 		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	})
 	if err != nil || certs[0].IsCA || certNodeID(certs[0]) == "" {
-		return ErrSecret
+		return ErrSecretMismatch
 	}
 	return nil
 }

@@ -59,7 +59,7 @@ type Cluster struct {
 
 	handlers [256]Handler // read-only once Run has started
 	plain    func([]byte) []byte
-	gossip   Gossip
+	gossip   GossipHandler
 
 	transport  *memberlistTransport
 	list       *memberlist.Memberlist
@@ -90,7 +90,7 @@ type Cluster struct {
 	isSoleVoter  func() bool   // nil means false
 	shuttingDown func() bool   // nil means false
 	rejoin       chan struct{} // capacity 1; signals a message from a member that is marked dead
-	streams      map[byte]*Streams
+	streams      map[byte]*StreamLayer
 	admitted     atomic.Bool // the identity checks passed, so streams (raft votes and replication) are allowed
 }
 
@@ -115,11 +115,11 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 	}
 	c := &Cluster{
 		cfg: cfg, id: id, log: log, resolver: systemLookup, sealer: newPacketSealer(keys), meta: meta,
-		metaChanged: make(chan struct{}, 1), rejoin: make(chan struct{}, 1), links: map[string]*peerLink{}, streams: map[byte]*Streams{},
+		metaChanged: make(chan struct{}, 1), rejoin: make(chan struct{}, 1), links: map[string]*peerLink{}, streams: map[byte]*StreamLayer{},
 		handshakes: pendingHandshakes{limit: maxPendingHandshakes},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
-	c.dialer = peerDialer{net: network, tls: tls, incarnation: id.Boot(), cluster: c.clusterID, conns: &c.conns}
+	c.dialer = peerDialer{net: network, tls: tls, incarnation: id.Incarnation(), cluster: c.clusterID, conns: &c.conns}
 	c.transport = newMemberlistTransport(c)
 	c.handlers[kindGossip], c.handlers[kindIncarnation], c.handlers[kindLastIncarnation] = c.handleGossipFrame, c.handleIncarnation, c.handleLastIncarnation
 	c.queue.RetransmitMult, c.queue.NumNodes = retransmitMult, func() int { return len(c.Members()) }
@@ -164,8 +164,8 @@ func (c *Cluster) listen(network Network) (err error) {
 }
 
 func (c *Cluster) findAddress() (netip.AddrPort, error) {
-	if c.cfg.Known != "" {
-		return netip.ParseAddrPort(c.cfg.Known)
+	if c.cfg.InheritedAddr != "" {
+		return netip.ParseAddrPort(c.cfg.InheritedAddr)
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, 10*time.Second)
 	defer cancel()
@@ -226,7 +226,7 @@ func (c *Cluster) Close() error {
 
 func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
-	m.Name = memberlistName(c.id.ID, c.id.Boot())
+	m.Name = memberlistName(c.id.ID, c.id.Incarnation())
 	m.Transport = c.transport
 	m.BindPort, m.AdvertisePort = int(c.self.Port()), int(c.self.Port())
 	m.LogOutput = memberlistLogWriter{c.log}
@@ -311,7 +311,7 @@ func (c *Cluster) gossipMetaLoop() {
 
 // SkipLeave makes Run return without broadcasting a leave message. Use it when a new binary will continue this
 // incarnation with Resume.
-func (c *Cluster) Keep() { c.skipLeave.Store(true) }
+func (c *Cluster) SkipLeave() { c.skipLeave.Store(true) }
 
 // Resume continues an incarnation after an in-place upgrade. Run joins addrs first, and is ready when one of them
 // replies or after a second. It must be called before Run.
@@ -401,7 +401,7 @@ func (c *Cluster) clusterID() string { return c.Self().Meta.ClusterID }
 func (c *Cluster) Self() Member {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return Member{ID: c.id.ID, Name: c.cfg.Node, Addr: c.self.String(), Boot: c.id.Boot(), Alive: true, Meta: c.meta}
+	return Member{ID: c.id.ID, Name: c.cfg.Node, Addr: c.self.String(), Incarnation: c.id.Incarnation(), Alive: true, Meta: c.meta}
 }
 
 // Members returns one entry for each known node, including this one, sorted by ID. Dead nodes are kept for two days.

@@ -146,7 +146,7 @@ func TestRestartOnAnotherAddress(t *testing.T) {
 				w.eventually(2*time.Second, "the new incarnation is known", func() bool {
 					addr, ok := nodes[0].Address(again.id.ID)
 					i := slices.IndexFunc(nodes[0].Members(), func(m Member) bool { return m.ID == again.id.ID })
-					return ok && addr == ip+":7400" && nodes[0].Members()[i].Boot == again.id.Boot()
+					return ok && addr == ip+":7400" && nodes[0].Members()[i].Incarnation == again.id.Incarnation()
 				})
 				w.wantCall(nodes[0], again)
 				w.wantCall(again, nodes[1])
@@ -162,11 +162,11 @@ func TestRestartOnAnotherAddress(t *testing.T) {
 
 func TestMetaChangeReachesAllNodes(t *testing.T) {
 	inBubble(t, func(w *testCluster) {
-		nodes := []*testNode{w.node(1, withMeta(Meta{Expect: 3, Fresh: true, Protocol: 1})).run(), w.node(2).run(), w.node(3).run()}
+		nodes := []*testNode{w.node(1, withMeta(Meta{Expect: 3, NoState: true, Protocol: 1})).run(), w.node(2).run(), w.node(3).run()}
 		w.wantAlive(3*time.Second, "n1 n2 n3", nodes...)
-		want := Meta{Expect: 3, Protocol: 1, ClusterID: "blue", Draining: true, HTTP: "1.2.3.4:80", Sees: "ab"}
+		want := Meta{Expect: 3, Protocol: 1, ClusterID: "blue", Draining: true, HTTP: "1.2.3.4:80", MemberDigest: "ab"}
 		nodes[0].SetMeta(func(m *Meta) {
-			m.Fresh, m.ClusterID, m.Draining, m.HTTP, m.Sees = false, "blue", true, "1.2.3.4:80", "ab"
+			m.NoState, m.ClusterID, m.Draining, m.HTTP, m.MemberDigest = false, "blue", true, "1.2.3.4:80", "ab"
 		})
 		if got := nodes[0].Self().Meta; got != want {
 			t.Errorf("Self().Meta = %+v, want %+v", got, want)
@@ -221,12 +221,12 @@ func TestLinkedMatchesOnlyCurrentIncarnation(t *testing.T) {
 				nodes := w.start(2)
 				w.wantAlive(3*time.Second, "n1 n2", nodes...)
 				other := nodes[1].id
-				w.eventually(time.Second, "the link is up", func() bool { return nodes[0].Linked(other.ID, other.Boot()) })
-				if nodes[0].Linked(other.ID, other.Boot()-1<<32) || nodes[0].Linked(nodes[0].id.ID, nodes[0].id.Boot()) || nodes[0].Linked("nobody", 1) {
+				w.eventually(time.Second, "the link is up", func() bool { return nodes[0].Linked(other.ID, other.Incarnation()) })
+				if nodes[0].Linked(other.ID, other.Incarnation()-1<<32) || nodes[0].Linked(nodes[0].id.ID, nodes[0].id.Incarnation()) || nodes[0].Linked("nobody", 1) {
 					t.Error("Linked = true for an earlier incarnation, the node itself, or an unknown node")
 				}
 				tt.fail(nodes[1])
-				w.eventually(tt.within, "the link is down", func() bool { return !nodes[0].Linked(other.ID, other.Boot()) })
+				w.eventually(tt.within, "the link is down", func() bool { return !nodes[0].Linked(other.ID, other.Incarnation()) })
 				w.net.Heal()
 			})
 		})

@@ -11,16 +11,16 @@ import (
 
 // Config holds the options for the cluster port and membership.
 type Config struct {
-	Name      string   // cluster name, an input to every key; default "cohort"
-	Node      string   // this node's name
-	Bind      string   // ip:port to listen on; empty for a single-node cluster
-	Advertise string   // ip:port at which peers reach this node; default: derived from Bind
-	Join      []string // host:port of peers; may include this node
-	Expect    int      // number of nodes required to bootstrap
-	Secret    string   // at least 32 characters; may be empty only on loopback
-	OldSecret string   // also accepted during secret rotation; see DeriveKeys
-	Client    bool     // cluster-role = client: the node never becomes a voter
-	Known     string   // ip:port advertised before an in-place upgrade; empty to detect it
+	Name          string   // cluster name, an input to every key; default "cohort"
+	Node          string   // this node's name
+	Bind          string   // ip:port to listen on; empty for a single-node cluster
+	Advertise     string   // ip:port at which peers reach this node; default: derived from Bind
+	Join          []string // host:port of peers; may include this node
+	Expect        int      // number of nodes required to bootstrap
+	Secret        string   // at least 32 characters; may be empty only on loopback
+	OldSecret     string   // also accepted during secret rotation; see DeriveKeys
+	Client        bool     // cluster-role = client: the node never becomes a voter
+	InheritedAddr string   // ip:port advertised before an in-place upgrade; empty to detect it
 }
 
 // MaySplit reports whether Expect is so small compared with Join that disjoint sets of nodes could each bootstrap their

@@ -122,7 +122,7 @@ type fakeInterfaces struct {
 
 func (h *fakeInterfaces) Addresses() ([]netip.Addr, error) { return h.own, nil }
 
-func (h *fakeInterfaces) Toward(to netip.Addr) (netip.Addr, error) {
+func (h *fakeInterfaces) SourceAddr(to netip.Addr) (netip.Addr, error) {
 	for _, own := range h.own {
 		if near, _ := own.Prefix(24); near.Contains(to) {
 			return own, nil
@@ -140,7 +140,7 @@ func TestSystemNetworkListsLocalAddresses(t *testing.T) {
 		if to.IsLinkLocalUnicast() { // link-local addresses are ambiguous across interfaces
 			continue
 		}
-		if from, err := (systemNetwork{}).Toward(to); err != nil || from != to {
+		if from, err := (systemNetwork{}).SourceAddr(to); err != nil || from != to {
 			t.Errorf("Toward(%v) = %v, %v; want itself", to, from, err)
 		}
 	}
@@ -149,11 +149,11 @@ func TestSystemNetworkListsLocalAddresses(t *testing.T) {
 // After an upgrade the node keeps its advertised address, even if the machine has gained other addresses.
 func TestAdvertisedAddressIsKeptAfterUpgrade(t *testing.T) {
 	c := &Cluster{
-		cfg: Config{Bind: "0.0.0.0:7400", Known: "10.0.0.3:7400"}, bound: netip.MustParseAddrPort("0.0.0.0:7400"),
+		cfg: Config{Bind: "0.0.0.0:7400", InheritedAddr: "10.0.0.3:7400"}, bound: netip.MustParseAddrPort("0.0.0.0:7400"),
 		dialer: peerDialer{net: &fakeInterfaces{own: addrs("10.0.0.3", "172.17.0.1")}},
 	}
-	if got, err := c.findAddress(); err != nil || got.String() != c.cfg.Known {
-		t.Errorf("findAddress = %v, %v; want %s", got, err, c.cfg.Known)
+	if got, err := c.findAddress(); err != nil || got.String() != c.cfg.InheritedAddr {
+		t.Errorf("findAddress = %v, %v; want %s", got, err, c.cfg.InheritedAddr)
 	}
 }
 

@@ -10,27 +10,27 @@ import (
 )
 
 // DuplicateIdentityError reports that another live node has this node's ID, because the data directory was copied.
-type CloneError struct {
-	ID   string
-	Addr string // address of the other node
-	Boot uint64 // incarnation of the other node
+type DuplicateIdentityError struct {
+	ID          string
+	Addr        string // address of the other node
+	Incarnation uint64 // incarnation of the other node
 }
 
-func (e *CloneError) Error() string {
+func (e *DuplicateIdentityError) Error() string {
 	return fmt.Sprintf("cluster: the node at %s has the same ID as this node (%s) because a data directory was copied; restart this node with an empty data directory", e.Addr, e.ID)
 }
 
 // StaleDataDirError reports that the data directory is older than what peers have seen of this node. It lacks the votes
 // and log entries that the node has acknowledged since.
-type PastError struct {
-	ID     string
-	Starts uint32 // number of starts recorded in the data directory
-	By     string // name of the peer that knows of more starts
-	Known  uint32
+type StaleDataDirError struct {
+	ID         string
+	Starts     uint32 // number of starts recorded in the data directory
+	Peer       string // name of the peer that knows of more starts
+	PeerStarts uint32
 }
 
-func (e *PastError) Error() string {
-	return fmt.Sprintf("cluster: the data directory of node %s is out of date: it records %d starts, but %s has seen %d. It was copied or restored from an image; start with an empty data directory to rejoin as a new node", e.ID, e.Starts, e.By, e.Known)
+func (e *StaleDataDirError) Error() string {
+	return fmt.Sprintf("cluster: the data directory of node %s is out of date: it records %d starts, but %s has seen %d. It was copied or restored from an image; start with an empty data directory to rejoin as a new node", e.ID, e.Starts, e.Peer, e.PeerStarts)
 }
 
 // checkIdentity returns an error if this node must not join: another node runs with a copy of its data directory, or
@@ -40,7 +40,7 @@ func (c *Cluster) checkIdentity(ctx context.Context) error {
 		return nil
 	}
 	found := c.findDuplicate(ctx)
-	if found != nil && found.Boot > c.id.Boot() && c.sleep(firstJoinTimeout) {
+	if found != nil && found.Incarnation > c.id.Incarnation() && c.sleep(firstJoinTimeout) {
 		found = c.findDuplicate(ctx) // the other node may have been starting too, and has then exited
 	}
 	if found != nil {
@@ -51,10 +51,10 @@ func (c *Cluster) checkIdentity(ctx context.Context) error {
 
 // findDuplicate looks for another live node with this node's ID. It queries each suspect directly, because the member
 // list may still contain a previous incarnation of this node whose failure has not been detected.
-func (c *Cluster) findDuplicate(ctx context.Context) *CloneError {
+func (c *Cluster) findDuplicate(ctx context.Context) *DuplicateIdentityError {
 	for _, m := range c.view.duplicates() {
-		if incarnation, err := c.queryIncarnation(ctx, m.Addr); err == nil && incarnation != c.id.Boot() {
-			return &CloneError{ID: c.id.ID, Addr: m.Addr, Boot: incarnation}
+		if incarnation, err := c.queryIncarnation(ctx, m.Addr); err == nil && incarnation != c.id.Incarnation() {
+			return &DuplicateIdentityError{ID: c.id.ID, Addr: m.Addr, Incarnation: incarnation}
 		}
 	}
 	return nil
@@ -72,7 +72,7 @@ func (c *Cluster) checkDataDirCurrent(ctx context.Context) error {
 	replies := make(chan lastIncarnationReply, len(others))
 	for _, m := range others {
 		c.wg.Go(func() {
-			b, err := c.Call(ctx, m.ID, kindLastIncarnation, binary.BigEndian.AppendUint64([]byte(c.id.ID), c.id.Boot()))
+			b, err := c.Call(ctx, m.ID, kindLastIncarnation, binary.BigEndian.AppendUint64([]byte(c.id.ID), c.id.Incarnation()))
 			if err != nil || len(b) != 8 { // the peer may run a version without this request
 				b = nil
 			}
@@ -85,8 +85,8 @@ func (c *Cluster) checkDataDirCurrent(ctx context.Context) error {
 			continue
 		}
 		c.identityChecked = true
-		if known := binary.BigEndian.Uint32(a.last); known >= c.id.Counter {
-			found := &PastError{ID: c.id.ID, Starts: c.id.Counter - 1, By: a.peer, Known: known}
+		if known := binary.BigEndian.Uint32(a.last); known >= c.id.StartCount {
+			found := &StaleDataDirError{ID: c.id.ID, Starts: c.id.StartCount - 1, Peer: a.peer, PeerStarts: known}
 			return errors.Join(found, c.id.uncountStart())
 		}
 	}
@@ -130,7 +130,7 @@ func (c *Cluster) queryIncarnation(ctx context.Context, addr string) (uint64, er
 }
 
 func (c *Cluster) handleIncarnation(context.Context, string, []byte) ([]byte, error) {
-	return binary.BigEndian.AppendUint64(nil, c.id.Boot()), nil
+	return binary.BigEndian.AppendUint64(nil, c.id.Incarnation()), nil
 }
 
 // duplicateGracePeriod is how long this node tolerates a duplicate before shutting down. A duplicate that has just
@@ -151,7 +151,7 @@ func (c *Cluster) watchDuplicates() {
 				since = time.Now()
 				c.log.Error("another node is running with this node's ID", "addr", found.Addr)
 			}
-			if found.Boot < c.id.Boot() && time.Since(since) > duplicateGracePeriod {
+			if found.Incarnation < c.id.Incarnation() && time.Since(since) > duplicateGracePeriod {
 				c.cancel(found)
 				return
 			}

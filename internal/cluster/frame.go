@@ -18,7 +18,7 @@ const (
 )
 
 // MaxFramePayload is the maximum payload of a request or reply, in bytes.
-const LongestFrame = 8 << 20
+const MaxFramePayload = 8 << 20
 
 // frameHeaderLen is the size of a frame header: type (1), kind (1), payload length (4), ID (8) and timeout in
 // milliseconds (4). The payload follows.
@@ -69,7 +69,7 @@ func readFrame(r *bufio.Reader) (f frame, err error) {
 		id: binary.BigEndian.Uint64(head[6:]), timeout: binary.BigEndian.Uint32(head[14:]),
 	}
 	n := int(binary.BigEndian.Uint32(head[2:]))
-	if n > LongestFrame {
+	if n > MaxFramePayload {
 		return frame{}, ErrTooLong
 	}
 	_, _ = r.Discard(frameHeaderLen) // cannot fail after Peek

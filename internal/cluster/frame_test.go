@@ -81,7 +81,7 @@ func TestCallErrors(t *testing.T) {
 					<-ctx.Done()
 					return nil, ctx.Err()
 				})
-				n.Handle(4, func(context.Context, string, []byte) ([]byte, error) { return make([]byte, LongestFrame+1), nil })
+				n.Handle(4, func(context.Context, string, []byte) ([]byte, error) { return make([]byte, MaxFramePayload+1), nil })
 			}
 		})
 		for _, to := range []*testNode{a, b} {
@@ -103,13 +103,13 @@ func TestCallErrors(t *testing.T) {
 		if _, err := a.Call(w.t.Context(), b.id.ID, 4, nil); !errors.As(err, &remote) || remote.Text != ErrTooLong.Error() {
 			t.Errorf("an oversized reply = %v", err)
 		}
-		if _, err := a.Call(w.t.Context(), b.id.ID, 1, make([]byte, LongestFrame+1)); !errors.Is(err, ErrTooLong) {
+		if _, err := a.Call(w.t.Context(), b.id.ID, 1, make([]byte, MaxFramePayload+1)); !errors.Is(err, ErrTooLong) {
 			t.Errorf("a payload too long = %v", err)
 		}
 		if _, err := a.Call(w.t.Context(), "nobody", 1, nil); !errors.Is(err, ErrNoMember) {
 			t.Errorf("an unknown node = %v", err)
 		}
-		big := bytes.Repeat([]byte("x"), LongestFrame-100)
+		big := bytes.Repeat([]byte("x"), MaxFramePayload-100)
 		if got, err := a.Call(w.t.Context(), b.id.ID, 1, big); err != nil || len(got) != len(big)+37 {
 			t.Errorf("the longest payload = %d bytes, %v", len(got), err)
 		}
@@ -159,7 +159,7 @@ func TestCallsFailWhenThePeerDies(t *testing.T) {
 				start := time.Now()
 				for range 10 {
 					wg.Go(func() {
-						if _, err := a.Call(w.t.Context(), b.id.ID, 2, nil); !errors.Is(err, ErrLost) {
+						if _, err := a.Call(w.t.Context(), b.id.ID, 2, nil); !errors.Is(err, ErrConnectionLost) {
 							t.Errorf("Call = %v, want ErrLost", err)
 						}
 					})
@@ -292,7 +292,7 @@ func TestWriteBacklogIsBoundedWithSlowPeer(t *testing.T) {
 
 func TestStreams(t *testing.T) {
 	inBubble(t, func(w *testCluster) {
-		var streams, other *Streams
+		var streams, other *StreamLayer
 		_, b := w.twoNodes(func(a, b *testNode) { streams, other = b.Streams('c'), a.Streams('c') })
 		if got := streams.Addr().String(); got != b.id.ID {
 			t.Errorf("Addr = %s, want the id", got)

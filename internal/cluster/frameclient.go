@@ -54,7 +54,7 @@ func (c *frameClient) readLoop() {
 	for {
 		f, err := readFrame(r)
 		if err != nil {
-			c.fail(ErrLost)
+			c.fail(ErrConnectionLost)
 			break
 		}
 		c.markReceived()
@@ -179,7 +179,7 @@ func (c *frameClient) tick() {
 	}
 	switch c.idleTicks++; {
 	case c.idleTicks >= 4:
-		c.fail(ErrLost)
+		c.fail(ErrConnectionLost)
 	case c.idleTicks >= 2:
 		_, _ = c.put(&frame{typ: framePing})
 	}

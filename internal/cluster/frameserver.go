@@ -38,7 +38,7 @@ func (c *Cluster) serveFrames(p *peerConn) {
 	s := &frameServer{frameWriter: newFrameWriter(p, &c.counters), from: p.id, ctx: ctx, handlers: &c.handlers, work: make(chan frame)}
 	s.wg.Go(s.writeLoop)
 	s.readLoop()
-	s.fail(ErrLost)
+	s.fail(ErrConnectionLost)
 	cancel()
 	s.wg.Wait()
 }
@@ -115,7 +115,7 @@ func (s *frameServer) handleFrame(f frame) {
 		return
 	}
 	reply := frame{typ: frameReply, kind: f.kind, id: f.id, payload: payload}
-	if err == nil && len(payload) > LongestFrame {
+	if err == nil && len(payload) > MaxFramePayload {
 		err = ErrTooLong
 	}
 	if err != nil {

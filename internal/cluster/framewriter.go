@@ -18,7 +18,7 @@ const (
 
 // ErrConnectionLost is returned when the connection fails before the reply arrives. The peer may or may not have
 // processed the request.
-var ErrLost = errors.New("cluster: connection lost before the reply arrived")
+var ErrConnectionLost = errors.New("cluster: connection lost before the reply arrived")
 
 var errBacklogFull = errors.New("write buffer is full")
 
@@ -88,7 +88,7 @@ func (w *frameWriter) writeLoop() {
 		w.counters.writesOut.Add(1)
 		_ = w.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 		if _, err := w.conn.Write(buf); err != nil {
-			w.fail(ErrLost)
+			w.fail(ErrConnectionLost)
 			return
 		}
 		if spare = buf; cap(spare) > maxReusedBuffer {

@@ -27,8 +27,8 @@ func allocatedBytes(f func()) uint64 {
 
 // A frame that declares a large payload but sends little must use no more memory than a small frame.
 func FuzzFrameMemory(f *testing.F) {
-	f.Add(uint32(LongestFrame), []byte("x"))
-	f.Add(uint32(LongestFrame+1), []byte{})
+	f.Add(uint32(MaxFramePayload), []byte("x"))
+	f.Add(uint32(MaxFramePayload+1), []byte{})
 	f.Add(uint32(3), []byte("abcdef"))
 	f.Fuzz(func(t *testing.T, length uint32, payload []byte) {
 		b := (&frame{typ: frameOneWay, kind: 1}).append(nil)
@@ -61,7 +61,7 @@ func FuzzReadClusterID(f *testing.F) {
 // A member with an arbitrary name and metadata is either ignored or can be encoded again unchanged.
 func FuzzMemberView(f *testing.F) {
 	meta, _ := appendMeta(nil, "n1", Meta{Expect: 3, ClusterID: "blue", HTTP: "1.2.3.4:80"})
-	self := Member{ID: "00000000-0000-4000-8000-00000000000a", Boot: 1, Alive: true}
+	self := Member{ID: "00000000-0000-4000-8000-00000000000a", Incarnation: 1, Alive: true}
 	f.Add(memberlistName("00000000-0000-4000-8000-000000000001", 7<<32|9), meta)
 	f.Add("00000000-0000-4000-8000-000000000001/1-00000000", []byte{metaVersion, 0, 0, 0, 0, 0, 0, 0})
 	f.Add("00000000-0000-4000-8000-000000000001/-1-0000000a", meta)
@@ -72,8 +72,8 @@ func FuzzMemberView(f *testing.F) {
 			if m.ID == self.ID {
 				continue
 			}
-			if memberlistName(m.ID, m.Boot) != name || !isUUID(m.ID) {
-				t.Errorf("%q was parsed as incarnation %d of %q", name, m.Boot, m.ID)
+			if memberlistName(m.ID, m.Incarnation) != name || !isUUID(m.ID) {
+				t.Errorf("%q was parsed as incarnation %d of %q", name, m.Incarnation, m.ID)
 			}
 			if _, err := appendMeta(nil, m.Name, m.Meta); err != nil {
 				t.Errorf("%x was parsed as %q %+v, which cannot be encoded: %v", meta, m.Name, m.Meta, err)
@@ -95,13 +95,13 @@ func FuzzIdentity(f *testing.F) {
 		if i.parse([]byte(text)) != nil {
 			return
 		}
-		h := helloMessage{kind: kindFrames, incarnation: i.Boot(), cluster: i.ClusterID}
+		h := helloMessage{kind: kindFrames, incarnation: i.Incarnation(), cluster: i.ClusterID}
 		if got, err := readHello(bytes.NewReader(h.append(nil))); err != nil || got != h {
 			t.Errorf("%q gives the hello %+v, %v; want %+v", text, got, err, h)
 		}
 		again := &Identity{}
-		if err := again.parse([]byte(i.text())); err != nil || again.ID != i.ID || again.Counter != i.Counter || again.ClusterID != i.ClusterID {
-			t.Errorf("%q is written as %q, which parses as id %q, boot %d, cluster %q, %v", text, i.text(), again.ID, again.Counter, again.ClusterID, err)
+		if err := again.parse([]byte(i.text())); err != nil || again.ID != i.ID || again.StartCount != i.StartCount || again.ClusterID != i.ClusterID {
+			t.Errorf("%q is written as %q, which parses as id %q, boot %d, cluster %q, %v", text, i.text(), again.ID, again.StartCount, again.ClusterID, err)
 		}
 	})
 }

@@ -8,7 +8,7 @@ import (
 
 // GossipHandler interprets announcements, which are opaque to this package. Its methods are called concurrently and
 // must not block on the Cluster.
-type Gossip interface {
+type GossipHandler interface {
 	// Merge processes an announcement and takes ownership of msg, which may be outdated, duplicated or malformed. The
 	// announcement supersedes earlier ones with the same key. If isNew is true, this node rebroadcasts it.
 	Merge(msg []byte) (key string, isNew bool)
@@ -21,15 +21,15 @@ type Gossip interface {
 const maxUDPAnnouncement = 1200
 
 // SetGossip sets the handler for announcements. It must be called before Run.
-func (c *Cluster) SetGossip(g Gossip) { c.gossip = g }
+func (c *Cluster) SetGossip(g GossipHandler) { c.gossip = g }
 
 // SetIsSoleVoter sets the function that reports whether this node is a complete cluster by itself. It must be called
 // before Run.
-func (c *Cluster) SetStands(isSoleVoter func() bool) { c.isSoleVoter = isSoleVoter }
+func (c *Cluster) SetIsSoleVoter(isSoleVoter func() bool) { c.isSoleVoter = isSoleVoter }
 
 // SetShuttingDown sets the function that reports whether this node is shutting down, in which case join results are not
 // logged. It must be called before Run.
-func (c *Cluster) SetEnding(shuttingDown func() bool) { c.shuttingDown = shuttingDown }
+func (c *Cluster) SetShuttingDown(shuttingDown func() bool) { c.shuttingDown = shuttingDown }
 
 // Spread broadcasts an announcement to all members, superseding any earlier one with the same key. It is sent at once
 // over the frame connections, gossiped through other nodes in case a connection is down, and included in the next

@@ -39,13 +39,13 @@ const handshakeTimeout = 5 * time.Second
 
 // ForeignClusterError reports that a peer has the same secret but belongs to a different cluster. One of the nodes was
 // started with the wrong join addresses or data directory.
-type ForeignError struct {
+type ForeignClusterError struct {
 	Addr   string // address of the peer
 	Ours   string // cluster IDs of this node and the peer
 	Theirs string
 }
 
-func (e *ForeignError) Error() string {
+func (e *ForeignClusterError) Error() string {
 	return fmt.Sprintf("cluster: %s belongs to cluster %s and this node to cluster %s: check cluster-join; to move a node to the other cluster, start it with an empty data directory (after a recovery, every node except the recovered one)", e.Addr, e.Theirs, e.Ours)
 }
 
@@ -155,7 +155,7 @@ func (d *peerDialer) handshake(raw net.Conn, addr string, kind byte, want string
 		if err != nil {
 			return nil, fmt.Errorf("handshake with %s: %w", addr, err)
 		}
-		return nil, &ForeignError{Addr: addr, Ours: ours, Theirs: theirs}
+		return nil, &ForeignClusterError{Addr: addr, Ours: ours, Theirs: theirs}
 	case helloUnknownKind:
 		return nil, fmt.Errorf("handshake with %s: %w", addr, errUnknownConnKind)
 	}
@@ -166,7 +166,7 @@ func (d *peerDialer) handshake(raw net.Conn, addr string, kind byte, want string
 func mapTLSAlert(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "remote error" { // crypto/tls reports a received alert this way
-		return ErrSecret
+		return ErrSecretMismatch
 	}
 	return err
 }

@@ -24,13 +24,13 @@ import (
 // Identity identifies this node: an ID stored in its data directory, and the incarnation of the current start. An
 // Identity opened from a directory keeps that directory locked until Close or process exit.
 type Identity struct {
-	ID        string // UUID of 36 characters; never changes
-	Counter   uint32 // number of starts, including this one
-	Random    uint32 // chosen randomly at each start
-	ClusterID string // "" until known; change it only with SetClusterID
+	ID         string // UUID of 36 characters; never changes
+	StartCount uint32 // number of starts, including this one
+	Random     uint32 // chosen randomly at each start
+	ClusterID  string // "" until known; change it only with SetClusterID
 	// FirstLocalStart is the StartCount of the first start since the machine rebooted or the directory was copied.
 	// Processes of earlier starts may still be running on another machine.
-	Since uint32
+	FirstLocalStart uint32
 
 	mu   sync.Mutex
 	dir  string // "" for an in-memory identity
@@ -51,7 +51,7 @@ func NewIdentity(id string, counter uint32) *Identity {
 	if id == "" {
 		id = newUUID()
 	}
-	return &Identity{ID: id, Counter: counter, Random: random32()}
+	return &Identity{ID: id, StartCount: counter, Random: random32()}
 }
 
 // OpenIdentity creates and locks a data directory and starts a new incarnation of the identity in it. The start count
@@ -94,15 +94,15 @@ func (i *Identity) resume(id string, counter uint32) error {
 	if err := i.read(); err != nil {
 		return err
 	}
-	if i.ID != id || i.Counter != counter {
-		return fmt.Errorf("identity file has incarnation %d of node %q, expected node %q", i.Counter, i.ID, id)
+	if i.ID != id || i.StartCount != counter {
+		return fmt.Errorf("identity file has incarnation %d of node %q, expected node %q", i.StartCount, i.ID, id)
 	}
 	return nil
 }
 
 // LockIdentity locks an existing data directory and reads its identity without starting an incarnation. It is for
 // offline tools.
-func HoldIdentity(dir string) (*Identity, error) {
+func LockIdentity(dir string) (*Identity, error) {
 	if _, err := os.Stat(filepath.Join(dir, identityFile)); err != nil {
 		return nil, fmt.Errorf("no node data in %s: %w", dir, err)
 	}
@@ -121,7 +121,7 @@ func HoldIdentity(dir string) (*Identity, error) {
 
 // ReplaceClusterID overwrites the cluster ID, for the recovery of a lost cluster. The change is on disk when it
 // returns.
-func (i *Identity) Recluster(id string) error {
+func (i *Identity) ReplaceClusterID(id string) error {
 	i.mu.Lock()
 	i.ClusterID = ""
 	i.mu.Unlock()
@@ -140,10 +140,10 @@ func (i *Identity) open() (err error) {
 		return err
 	}
 	if err = i.read(); err == nil {
-		if i.Counter == math.MaxUint32 {
+		if i.StartCount == math.MaxUint32 {
 			err = errors.New("start counter overflowed after 4 billion starts: remove the directory to create a new identity")
 		} else {
-			i.Counter++
+			i.StartCount++
 			if err = i.updateLocation(); err == nil {
 				err = i.write()
 			}
@@ -165,7 +165,7 @@ func (i *Identity) updateLocation() error {
 	bootID, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if it is unreadable, only the directory is compared
 	location := fmt.Sprintf("%s/%d", bytes.TrimSpace(bootID), info.Sys().(*syscall.Stat_t).Ino)
 	if location != i.location {
-		i.location, i.Since = location, i.Counter
+		i.location, i.FirstLocalStart = location, i.StartCount
 	}
 	return nil
 }
@@ -183,7 +183,7 @@ func (i *Identity) uncountStart() error {
 }
 
 // Incarnation returns a number that is unique to this start of the node. Later starts have higher numbers.
-func (i *Identity) Boot() uint64 { return uint64(i.Counter)<<32 | uint64(i.Random) }
+func (i *Identity) Incarnation() uint64 { return uint64(i.StartCount)<<32 | uint64(i.Random) }
 
 // SetClusterID records the cluster that the node belongs to. The ID is on disk when it returns. It fails if a different
 // ID is already set.
@@ -275,7 +275,7 @@ func takeLock(f *os.File, how int) error {
 
 // CheckNotInUse returns an error if a running node has locked dir. It modifies nothing, so it suits an early check;
 // only OpenIdentity is authoritative.
-func InUse(dir string) error {
+func CheckNotInUse(dir string) error {
 	f, err := os.Open(filepath.Join(dir, lockFile))
 	if err != nil {
 		return nil // there is no lock file, or OpenIdentity will report the error
@@ -315,7 +315,7 @@ func (i *Identity) parse(b []byte) error {
 			if err != nil {
 				return fmt.Errorf("invalid boot value %q", value)
 			}
-			i.Counter = uint32(n)
+			i.StartCount = uint32(n)
 		case "cluster":
 			i.ClusterID = value
 		case "place":
@@ -324,11 +324,11 @@ func (i *Identity) parse(b []byte) error {
 			if err != nil {
 				return fmt.Errorf("invalid place value %q", value)
 			}
-			i.Since, i.location = uint32(n), place
+			i.FirstLocalStart, i.location = uint32(n), place
 		}
 	}
 	switch {
-	case !isUUID(i.ID) || i.Counter == 0:
+	case !isUUID(i.ID) || i.StartCount == 0:
 		return errors.New("missing or invalid id or boot value")
 	case i.ClusterID != "" && !isClusterID(i.ClusterID):
 		return fmt.Errorf("invalid cluster value %q", i.ClusterID)
@@ -343,12 +343,12 @@ func isClusterID(id string) bool {
 
 // text returns the contents of the identity file, in the format that parse reads.
 func (i *Identity) text() string {
-	text := fmt.Sprintf("id = %s\nboot = %d\n", i.ID, i.Counter-i.uncounted)
+	text := fmt.Sprintf("id = %s\nboot = %d\n", i.ID, i.StartCount-i.uncounted)
 	if i.ClusterID != "" {
 		text += "cluster = " + i.ClusterID + "\n"
 	}
 	if i.location != "" {
-		text += fmt.Sprintf("place = %d %s\n", i.Since, i.location)
+		text += fmt.Sprintf("place = %d %s\n", i.FirstLocalStart, i.location)
 	}
 	return text
 }

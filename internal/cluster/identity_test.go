@@ -19,10 +19,10 @@ func TestIdentityPersistsAcrossStarts(t *testing.T) {
 		if id == "" {
 			id = i.ID
 		}
-		if i.ID != id || !isUUID(id) || i.Counter != uint32(start) || boots[i.Boot()] || i.Boot()>>32 != uint64(start) {
+		if i.ID != id || !isUUID(id) || i.StartCount != uint32(start) || boots[i.Incarnation()] || i.Incarnation()>>32 != uint64(start) {
 			t.Errorf("start %d: %+v, want id %s and an incremented start count", start, i, id)
 		}
-		boots[i.Boot()] = true
+		boots[i.Incarnation()] = true
 		if want := map[bool]string{true: "blue"}[start > 2]; i.ClusterID != want {
 			t.Errorf("start %d: cluster id %q, want %q", start, i.ClusterID, want)
 		}
@@ -110,7 +110,7 @@ func TestOpenIdentityIgnoresPartialWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer again.Close()
-	if again.ID != i.ID || again.Counter != 2 {
+	if again.ID != i.ID || again.StartCount != 2 {
 		t.Errorf("OpenIdentity = %+v, want id %s at its second start", again, i.ID)
 	}
 }
@@ -125,7 +125,7 @@ func TestOpenIdentityDetectsCopiedDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer i.Close()
-		return i.Since
+		return i.FirstLocalStart
 	}
 	if a, b := start(dir), start(dir); a != 1 || b != 1 {
 		t.Errorf("FirstLocalStart in the same directory = %d and %d, want 1", a, b)
@@ -142,7 +142,7 @@ func TestOpenIdentityDetectsCopiedDirectory(t *testing.T) {
 
 func TestIdentityInMemory(t *testing.T) {
 	a, b := NewIdentity("", 3), NewIdentity("", 3)
-	if a.ID == b.ID || !isUUID(a.ID) || a.Boot()>>32 != 3 {
+	if a.ID == b.ID || !isUUID(a.ID) || a.Incarnation()>>32 != 3 {
 		t.Errorf("NewIdentity twice = %+v and %+v", a, b)
 	}
 	if err := a.SetClusterID("two words"); err == nil {

@@ -29,28 +29,28 @@ type joinTracker struct {
 	mu     sync.Mutex
 	errs   map[string]error
 	logged map[string]joinResult // last result for each address, to log only changes
-	last   []Unjoined            // failures of the last round
+	last   []JoinFailure         // failures of the last round
 }
 
 // JoinFailure is an address that could not be joined in the last round, with the error.
-type Unjoined struct {
+type JoinFailure struct {
 	Addr string // the address, or the name that could not be resolved
 	Err  error
 }
 
 // JoinFailures returns the failures of the last join round, except for addresses that now have a live member.
-func (c *Cluster) Unjoined() []Unjoined {
+func (c *Cluster) JoinFailures() []JoinFailure {
 	c.joins.mu.Lock()
 	out := slices.Clone(c.joins.last)
 	c.joins.mu.Unlock()
 	members := c.Members()
-	return slices.DeleteFunc(out, func(u Unjoined) bool {
+	return slices.DeleteFunc(out, func(u JoinFailure) bool {
 		return slices.ContainsFunc(members, func(m Member) bool { return m.Alive && m.Addr == u.Addr })
 	})
 }
 
 // setFailures stores the failures of a completed round.
-func (j *joinTracker) setFailures(failed []Unjoined) {
+func (j *joinTracker) setFailures(failed []JoinFailure) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.last = failed
@@ -149,13 +149,13 @@ func (c *Cluster) joinRound(first func()) error {
 		})
 	}
 	wg.Wait()
-	var foreign *ForeignError
+	var foreign *ForeignClusterError
 	for i, err := range results {
 		if !errors.As(err, &foreign) {
 			mayRecover = true
 		}
 		if err != nil {
-			failed = append(failed, Unjoined{addrs[i], err})
+			failed = append(failed, JoinFailure{addrs[i], err})
 		}
 	}
 	c.joins.setFailures(failed)
@@ -167,7 +167,7 @@ func (c *Cluster) joinRound(first func()) error {
 
 // addressesToJoin returns the addresses to try in this round, and the names that could not be resolved. mayRecover is
 // true if a later round could still succeed, because a lookup failed or this node has had peers.
-func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed []Unjoined, mayRecover bool) {
+func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed []JoinFailure, mayRecover bool) {
 	taken := map[string]bool{c.self.String(): true, c.bound.String(): true}
 	for _, m := range c.Members() {
 		if m.Alive {
@@ -194,7 +194,7 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 	lookups.Wait()
 	for i, name := range c.cfg.Join {
 		if errs[i] != nil {
-			failed = append(failed, Unjoined{name, errs[i]})
+			failed = append(failed, JoinFailure{name, errs[i]})
 			c.joins.logResult(c, name, errs[i])
 		}
 		for _, a := range found[i] {
@@ -254,11 +254,11 @@ func (j *joinTracker) logResult(c *Cluster, addr string, err error) {
 	if was == now || now == joinRefusedOnce || c.ctx.Err() != nil || c.shuttingDown != nil && c.shuttingDown() {
 		return
 	}
-	var foreign *ForeignError
+	var foreign *ForeignClusterError
 	switch {
 	case err == nil:
 		c.log.Info("joined", "addr", addr)
-	case errors.As(err, &foreign) || errors.Is(err, ErrSecret):
+	case errors.As(err, &foreign) || errors.Is(err, ErrSecretMismatch):
 		c.log.Warn("peer rejected the join", "addr", addr, "err", err)
 	default:
 		c.log.Info("cannot join peer yet; will retry", "addr", addr, "err", err)

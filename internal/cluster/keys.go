@@ -72,21 +72,21 @@ func deriveRoot(secret, clusterName string) []byte {
 
 // RootKey is the key derived from a secret, for passing to the new binary in an upgrade. It is as sensitive as the
 // secret. Proof lets the holder check which secret and cluster name it belongs to.
-type Root struct {
+type RootKey struct {
 	Root  []byte `json:"Root"`
 	Proof []byte `json:"Proof"`
 }
 
 // Roots returns the root keys of the current and, if set, the old secret.
-func (k *Keys) Roots() (all []Root) {
+func (k *Keys) Roots() (all []RootKey) {
 	for _, s := range k.sets() {
-		all = append(all, Root{s.root, s.proof})
+		all = append(all, RootKey{s.root, s.proof})
 	}
 	return all
 }
 
 // ResumeKeys is like DeriveKeys, but skips the slow derivation for a secret whose root key is in known.
-func ResumeKeys(known []Root, secret, oldSecret, clusterName string) (*Keys, error) {
+func ResumeKeys(known []RootKey, secret, oldSecret, clusterName string) (*Keys, error) {
 	if clusterName == "" {
 		clusterName = "cohort"
 	}

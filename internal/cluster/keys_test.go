@@ -102,7 +102,7 @@ func TestVerifyAcceptsOnlyClusterCertificates(t *testing.T) {
 		"another with its own CA":  {testKeys(), []*x509.Certificate{made(otherKeys(), id), otherKeys().current.ca.cert}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if err := tt.keys.verify(tt.certs); (err == nil) != tt.ok || err != nil && !errors.Is(err, ErrSecret) {
+			if err := tt.keys.verify(tt.certs); (err == nil) != tt.ok || err != nil && !errors.Is(err, ErrSecretMismatch) {
 				t.Errorf("verify = %v, want ok %v", err, tt.ok)
 			}
 		})

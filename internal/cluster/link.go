@@ -94,7 +94,7 @@ func (l *peerLink) connOrDial() (*frameClient, *dialAttempt, error) {
 
 func (l *peerLink) lastError() error {
 	if l.err == nil {
-		return ErrLost
+		return ErrConnectionLost
 	}
 	return l.err
 }
@@ -123,7 +123,7 @@ func (l *peerLink) finishDial(a *dialAttempt, client *frameClient, err error) bo
 	defer close(a.done)
 	if l.dial != a { // the peer moved during the dial, or this node is shutting down
 		if client != nil {
-			client.fail(ErrLost)
+			client.fail(ErrConnectionLost)
 		}
 		return false
 	}
@@ -166,8 +166,8 @@ func (l *peerLink) send(kind FrameKind, payload []byte) {
 func (l *peerLink) update(m Member) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if moved := l.addr != m.Addr || l.incarnation != m.Boot; moved || !m.Alive {
-		l.addr, l.incarnation = m.Addr, m.Boot
+	if moved := l.addr != m.Addr || l.incarnation != m.Incarnation; moved || !m.Alive {
+		l.addr, l.incarnation = m.Addr, m.Incarnation
 		l.drop()
 		if moved {
 			l.err, l.backoff = nil, 0
@@ -181,7 +181,7 @@ func (l *peerLink) update(m Member) {
 // drop closes the connection and cancels any dial in progress. The caller holds l.mu.
 func (l *peerLink) drop() {
 	if l.client != nil {
-		l.client.fail(ErrLost)
+		l.client.fail(ErrConnectionLost)
 		l.client = nil
 	}
 	if l.dial != nil {

@@ -120,7 +120,7 @@ func TestWrongSecretIsRejectedOnRealSockets(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	if _, err := DialPeer(ctx, a.Self().Addr, otherKeys(), newUUID()); !errors.Is(err, ErrSecret) {
+	if _, err := DialPeer(ctx, a.Self().Addr, otherKeys(), newUUID()); !errors.Is(err, ErrSecretMismatch) {
 		t.Errorf("DialPeer with another secret: %v, want ErrSecret", err)
 	}
 	poll(t, "the failed handshake is counted", func() bool { return a.Stats().HandshakesFailed == 1 })
@@ -148,7 +148,7 @@ func TestServerVerifiesClientCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.tls.VerifyConnection = nil
-	if _, err = d.dial(t.Context(), a.Self().Addr, kindFrames, ""); !errors.Is(err, ErrSecret) {
+	if _, err = d.dial(t.Context(), a.Self().Addr, kindFrames, ""); !errors.Is(err, ErrSecretMismatch) {
 		t.Errorf("dial = %v, want ErrSecret", err)
 	}
 }
@@ -229,7 +229,7 @@ func TestPlainRequests(t *testing.T) {
 	if got, err := SendPlain(t.Context(), a.Self().Addr, []byte("silence")); err == nil {
 		t.Errorf("SendPlain without a reply = %q, want an error", got)
 	}
-	if _, err := SendPlain(t.Context(), a.Self().Addr, make([]byte, LongestPlain+1)); err == nil {
+	if _, err := SendPlain(t.Context(), a.Self().Addr, make([]byte, MaxPlainPayload+1)); err == nil {
 		t.Error("SendPlain with an oversized payload: want an error")
 	}
 	if s := a.Stats(); s.Plain != 1 || s.PlainRefused != 1 {
@@ -280,7 +280,7 @@ func TestConnectionsSetTCPUserTimeout(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.Close()
-	l, err = Inherit(file, nil).Listen(l.Addr().String())
+	l, err = InheritedNetwork(file, nil).Listen(l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}

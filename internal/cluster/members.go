@@ -9,12 +9,12 @@ import (
 
 // Member describes a node of the cluster, as this node sees it.
 type Member struct {
-	ID    string // UUID stored in the node's data directory
-	Name  string // display name
-	Addr  string // IP:port of the node's cluster port
-	Boot  uint64 // identifies one start of the node; increases with each start
-	Alive bool
-	Meta  Meta
+	ID          string // UUID stored in the node's data directory
+	Name        string // display name
+	Addr        string // IP:port of the node's cluster port
+	Incarnation uint64 // identifies one start of the node; increases with each start
+	Alive       bool
+	Meta        Meta
 }
 
 const (
@@ -67,7 +67,7 @@ func (v *memberView) markAlive(name, addr string, meta []byte) {
 	if before := v.seen[name]; before != nil {
 		firstSeen = before.firstSeen
 	}
-	v.seen[name] = &memberIncarnation{Member: Member{ID: id, Name: nodeName, Addr: addr, Boot: incarnation, Alive: true, Meta: m}, firstSeen: firstSeen}
+	v.seen[name] = &memberIncarnation{Member: Member{ID: id, Name: nodeName, Addr: addr, Incarnation: incarnation, Alive: true, Meta: m}, firstSeen: firstSeen}
 	v.refresh()
 }
 
@@ -126,7 +126,7 @@ func (v *memberView) duplicates() []Member {
 	self := v.self()
 	var out []Member
 	for _, s := range v.seen {
-		if s.ID == self.ID && s.Boot != self.Boot && s.Alive {
+		if s.ID == self.ID && s.Incarnation != self.Incarnation && s.Alive {
 			out = append(out, s.Member)
 		}
 	}
@@ -138,8 +138,8 @@ func (v *memberView) lastIncarnation(id string, except uint64) (incarnation uint
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, s := range v.seen {
-		if s.ID == id && s.Boot != except && s.established(time.Now()) {
-			incarnation = max(incarnation, s.Boot)
+		if s.ID == id && s.Incarnation != except && s.established(time.Now()) {
+			incarnation = max(incarnation, s.Incarnation)
 		}
 	}
 	return incarnation
@@ -150,7 +150,7 @@ func (v *memberView) hasRecentFailure() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, m := range v.members {
-		if s := v.seen[memberlistName(m.ID, m.Boot)]; s != nil && !s.Alive && time.Since(s.died) < 3*joinInterval {
+		if s := v.seen[memberlistName(m.ID, m.Incarnation)]; s != nil && !s.Alive && time.Since(s.died) < 3*joinInterval {
 			return true
 		}
 	}
@@ -182,7 +182,7 @@ func isPreferredIncarnation(a, b Member) bool {
 	if a.Alive != b.Alive {
 		return a.Alive
 	}
-	return a.Boot > b.Boot
+	return a.Incarnation > b.Incarnation
 }
 
 // established reports whether an incarnation lived long enough to count as a real start of its node. A rejected copy
@@ -198,9 +198,9 @@ func (s *memberIncarnation) established(now time.Time) bool {
 func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
 	latest, established := map[string]uint64{}, map[string]uint64{}
 	for _, s := range seen {
-		latest[s.ID] = max(latest[s.ID], s.Boot)
+		latest[s.ID] = max(latest[s.ID], s.Incarnation)
 		if s.established(now) {
-			established[s.ID] = max(established[s.ID], s.Boot)
+			established[s.ID] = max(established[s.ID], s.Incarnation)
 		}
 	}
 	var dead []string
@@ -211,7 +211,7 @@ func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
 		}
 		switch {
 		case s.Alive:
-		case s.Boot < later[s.ID] || now.Sub(s.died) > deadRetention:
+		case s.Incarnation < later[s.ID] || now.Sub(s.died) > deadRetention:
 			delete(seen, name)
 		default:
 			dead = append(dead, name)

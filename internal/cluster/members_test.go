@@ -12,9 +12,9 @@ import (
 
 func TestMergeIncarnations(t *testing.T) {
 	id := func(n int) string { return identity(n).ID }
-	self := Member{ID: id(1), Boot: 5, Alive: true, Meta: Meta{ClusterID: "blue"}}
+	self := Member{ID: id(1), Incarnation: 5, Alive: true, Meta: Meta{ClusterID: "blue"}}
 	m := func(n int, boot uint64, alive bool, cluster string) Member {
-		return Member{ID: id(n), Boot: boot, Alive: alive, Meta: Meta{ClusterID: cluster}}
+		return Member{ID: id(n), Incarnation: boot, Alive: alive, Meta: Meta{ClusterID: cluster}}
 	}
 	for name, tt := range map[string]struct {
 		seen, want []Member
@@ -31,7 +31,7 @@ func TestMergeIncarnations(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			seen := map[string]*memberIncarnation{}
 			for _, m := range tt.seen {
-				seen[memberlistName(m.ID, m.Boot)] = &memberIncarnation{Member: m}
+				seen[memberlistName(m.ID, m.Incarnation)] = &memberIncarnation{Member: m}
 			}
 			if got := mergeIncarnations(self, seen); !slices.Equal(got, tt.want) {
 				t.Errorf("mergeIncarnations = %v, want %v", got, tt.want)
@@ -44,7 +44,7 @@ func TestPruneDead(t *testing.T) {
 	now := time.Date(2026, 1, 5, 0, 0, 0, 0, time.UTC)
 	seen := map[string]*memberIncarnation{}
 	add := func(name, id string, boot uint64, alive bool, ago time.Duration) {
-		seen[name] = &memberIncarnation{Member: Member{ID: id, Boot: boot << 32, Alive: alive}, died: now.Add(-ago)}
+		seen[name] = &memberIncarnation{Member: Member{ID: id, Incarnation: boot << 32, Alive: alive}, died: now.Add(-ago)}
 	}
 	add("alive", "a", 1, true, 0)
 	add("dead", "b", 1, false, time.Hour)
@@ -92,10 +92,10 @@ func TestMemberlistNameRoundTrip(t *testing.T) {
 
 func TestMeta(t *testing.T) {
 	full := Meta{
-		Client: true, Draining: true, Fresh: true, Protocol: 200, Expect: maxExpect, ClusterID: strings.Repeat("c", maxClusterIDLen),
-		HTTP: strings.Repeat("h", maxHTTPAddrLen), Sees: strings.Repeat("s", maxMemberDigestLen),
+		Client: true, Draining: true, NoState: true, Protocol: 200, Expect: maxExpect, ClusterID: strings.Repeat("c", maxClusterIDLen),
+		HTTP: strings.Repeat("h", maxHTTPAddrLen), MemberDigest: strings.Repeat("s", maxMemberDigestLen),
 	}
-	for _, m := range []Meta{{}, {Fresh: true, Expect: 3}, {ClusterID: "blue"}, full} {
+	for _, m := range []Meta{{}, {NoState: true, Expect: 3}, {ClusterID: "blue"}, full} {
 		b, err := appendMeta(nil, strings.Repeat("n", maxNameLen), m)
 		if err != nil || len(b) > maxMetaSize {
 			t.Fatalf("appendMeta(%+v) = %d bytes, %v", m, len(b), err)
@@ -112,7 +112,7 @@ func TestMeta(t *testing.T) {
 			}
 		}
 	}
-	for _, m := range []Meta{{ClusterID: strings.Repeat("x", 65)}, {HTTP: strings.Repeat("x", maxHTTPAddrLen+1)}, {Expect: -1}, {Sees: strings.Repeat("x", 65)}} {
+	for _, m := range []Meta{{ClusterID: strings.Repeat("x", 65)}, {HTTP: strings.Repeat("x", maxHTTPAddrLen+1)}, {Expect: -1}, {MemberDigest: strings.Repeat("x", 65)}} {
 		if _, err := appendMeta(nil, "n", m); err == nil {
 			t.Errorf("appendMeta(%+v): want an error", m)
 		}
@@ -120,7 +120,7 @@ func TestMeta(t *testing.T) {
 }
 
 func FuzzMeta(f *testing.F) {
-	b, _ := appendMeta(nil, "n1", Meta{Fresh: true, Expect: 3, ClusterID: "blue", HTTP: "1.2.3.4:80", Sees: "ab"})
+	b, _ := appendMeta(nil, "n1", Meta{NoState: true, Expect: 3, ClusterID: "blue", HTTP: "1.2.3.4:80", MemberDigest: "ab"})
 	f.Add(b)
 	f.Add([]byte{1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -8,14 +8,14 @@ import (
 
 // Meta is the metadata that a node gossips about itself. A change reaches all peers within about a second.
 type Meta struct {
-	Client    bool   // the node never becomes a voter
-	Draining  bool   // the node is handing off its work
-	Fresh     bool   // the node has no raft state yet
-	Protocol  uint8  // protocol version
-	Expect    int    // number of nodes required to bootstrap
-	ClusterID string // "" until the node belongs to a cluster
-	Sees      string // digest of the members that the node sees, before bootstrap
-	HTTP      string // address of the node's gateway, for display
+	Client       bool   // the node never becomes a voter
+	Draining     bool   // the node is handing off its work
+	NoState      bool   // the node has no raft state yet
+	Protocol     uint8  // protocol version
+	Expect       int    // number of nodes required to bootstrap
+	ClusterID    string // "" until the node belongs to a cluster
+	MemberDigest string // digest of the members that the node sees, before bootstrap
+	HTTP         string // address of the node's gateway, for display
 }
 
 // Field limits that keep the encoded metadata within memberlist's 512 bytes.
@@ -39,18 +39,18 @@ const (
 
 // appendMeta encodes the node's name and metadata for gossip.
 func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
-	if len(name) > maxNameLen || len(m.ClusterID) > maxClusterIDLen || len(m.HTTP) > maxHTTPAddrLen || len(m.Sees) > maxMemberDigestLen || m.Expect < 0 || m.Expect > maxExpect {
-		return nil, fmt.Errorf("node metadata is too large: name %d bytes, cluster ID %d, HTTP address %d, member digest %d", len(name), len(m.ClusterID), len(m.HTTP), len(m.Sees))
+	if len(name) > maxNameLen || len(m.ClusterID) > maxClusterIDLen || len(m.HTTP) > maxHTTPAddrLen || len(m.MemberDigest) > maxMemberDigestLen || m.Expect < 0 || m.Expect > maxExpect {
+		return nil, fmt.Errorf("node metadata is too large: name %d bytes, cluster ID %d, HTTP address %d, member digest %d", len(name), len(m.ClusterID), len(m.HTTP), len(m.MemberDigest))
 	}
 	var flags byte
-	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaNoState: m.Fresh} {
+	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaNoState: m.NoState} {
 		if set {
 			flags |= bit
 		}
 	}
 	dst = append(dst, metaVersion, flags, m.Protocol)
 	dst = binary.AppendUvarint(dst, uint64(m.Expect))
-	for _, s := range []string{name, m.ClusterID, m.HTTP, m.Sees} {
+	for _, s := range []string{name, m.ClusterID, m.HTTP, m.MemberDigest} {
 		dst = binary.AppendUvarint(dst, uint64(len(s)))
 		dst = append(dst, s...)
 	}
@@ -65,7 +65,7 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 		return "", Meta{}, errMalformedMeta
 	}
 	flags := b[1]
-	m = Meta{Client: flags&metaClient != 0, Draining: flags&metaDraining != 0, Fresh: flags&metaNoState != 0, Protocol: b[2]}
+	m = Meta{Client: flags&metaClient != 0, Draining: flags&metaDraining != 0, NoState: flags&metaNoState != 0, Protocol: b[2]}
 	b = b[3:]
 	expect, k := binary.Uvarint(b)
 	if k <= 0 || expect > maxExpect {
@@ -75,7 +75,7 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 	for _, f := range []struct {
 		to     *string
 		maxLen int
-	}{{&name, maxNameLen}, {&m.ClusterID, maxClusterIDLen}, {&m.HTTP, maxHTTPAddrLen}, {&m.Sees, maxMemberDigestLen}} {
+	}{{&name, maxNameLen}, {&m.ClusterID, maxClusterIDLen}, {&m.HTTP, maxHTTPAddrLen}, {&m.MemberDigest, maxMemberDigestLen}} {
 		n, k := binary.Uvarint(b)
 		if k <= 0 || n > uint64(f.maxLen) || n > uint64(len(b)-k) {
 			return "", Meta{}, errMalformedMeta

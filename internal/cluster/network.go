@@ -18,7 +18,7 @@ type Network interface {
 	ListenPacket(addr string) (net.PacketConn, error)        // UDP
 	Dial(ctx context.Context, addr string) (net.Conn, error) // TCP
 	Addresses() ([]netip.Addr, error)                        // addresses of the interfaces that are up
-	Toward(to netip.Addr) (netip.Addr, error)                // local address of the route to a destination
+	SourceAddr(to netip.Addr) (netip.Addr, error)            // local address of the route to a destination
 }
 
 // systemNetwork is the operating system's network.
@@ -50,7 +50,7 @@ func (systemNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return (&net.Dialer{Control: setUserTimeout, KeepAliveConfig: tcpKeepAlive}).DialContext(ctx, "tcp", addr)
 }
 
-func (systemNetwork) Toward(to netip.Addr) (netip.Addr, error) {
+func (systemNetwork) SourceAddr(to netip.Addr) (netip.Addr, error) {
 	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, 9))) // connecting a UDP socket sends nothing
 	if err != nil {
 		return netip.Addr{}, err
@@ -84,7 +84,7 @@ func (systemNetwork) Addresses() ([]netip.Addr, error) {
 
 // InheritedNetwork returns the system's network with a TCP and a UDP socket inherited from the previous binary. The
 // first Listen or ListenPacket call reuses the socket if its address matches, and closes the file in either case.
-func Inherit(tcp, udp *os.File) Network { return &inheritedNetwork{tcp: tcp, udp: udp} }
+func InheritedNetwork(tcp, udp *os.File) Network { return &inheritedNetwork{tcp: tcp, udp: udp} }
 
 type inheritedNetwork struct {
 	systemNetwork

@@ -7,7 +7,7 @@ import (
 )
 
 // PeerClient is a frame connection to one node, for a program that has the cluster secret but is not a member.
-type Peer struct {
+type PeerClient struct {
 	client   *frameClient
 	id       string
 	counters portCounters
@@ -15,11 +15,11 @@ type Peer struct {
 }
 
 // DialPeer connects to the node at addr. id must be a UUID; the node's handlers see it as the caller's ID.
-func DialPeer(ctx context.Context, addr string, keys *Keys, id string) (*Peer, error) {
+func DialPeer(ctx context.Context, addr string, keys *Keys, id string) (*PeerClient, error) {
 	return dialPeer(ctx, systemNetwork{}, addr, keys, id)
 }
 
-func dialPeer(ctx context.Context, network Network, addr string, keys *Keys, id string) (*Peer, error) {
+func dialPeer(ctx context.Context, network Network, addr string, keys *Keys, id string) (*PeerClient, error) {
 	tls, err := keys.tlsConfig(id)
 	if err != nil {
 		return nil, err
@@ -32,8 +32,8 @@ func dialPeer(ctx context.Context, network Network, addr string, keys *Keys, id 
 	return newPeer(conn), nil
 }
 
-func newPeer(conn *peerConn) *Peer {
-	p := &Peer{id: conn.id}
+func newPeer(conn *peerConn) *PeerClient {
+	p := &PeerClient{id: conn.id}
 	p.client = newFrameClient(conn, &p.counters)
 	p.wg.Go(p.client.writeLoop)
 	p.wg.Go(p.client.readLoop)
@@ -41,19 +41,19 @@ func newPeer(conn *peerConn) *Peer {
 }
 
 // ID returns the ID of the remote node.
-func (p *Peer) ID() string { return p.id }
+func (p *PeerClient) ID() string { return p.id }
 
 // Call sends a request to the node, like Cluster.Call. It is safe for concurrent use.
-func (p *Peer) Call(ctx context.Context, kind FrameKind, payload []byte) ([]byte, error) {
-	if len(payload) > LongestFrame {
+func (p *PeerClient) Call(ctx context.Context, kind FrameKind, payload []byte) ([]byte, error) {
+	if len(payload) > MaxFramePayload {
 		return nil, ErrTooLong
 	}
 	return p.client.call(ctx, kind, payload)
 }
 
 // Close closes the connection. Pending calls return ErrConnectionLost.
-func (p *Peer) Close() error {
-	p.client.fail(ErrLost)
+func (p *PeerClient) Close() error {
+	p.client.fail(ErrConnectionLost)
 	p.wg.Wait()
 	return nil
 }

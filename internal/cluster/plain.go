@@ -14,7 +14,7 @@ import (
 // authenticate itself.
 
 // MaxPlainPayload is the maximum payload of a plain request or reply, in bytes.
-const LongestPlain = 4096
+const MaxPlainPayload = 4096
 
 var errPlainTooLong = errors.New("plain message exceeds the maximum size")
 
@@ -31,7 +31,7 @@ func (c *Cluster) servePlain(conn io.ReadWriter) {
 		return
 	}
 	reply := c.plain(payload)
-	if reply == nil || len(reply) > LongestPlain {
+	if reply == nil || len(reply) > MaxPlainPayload {
 		c.counters.plainRefused.Add(1)
 		return
 	}
@@ -50,7 +50,7 @@ func SendPlain(ctx context.Context, addr string, payload []byte) ([]byte, error)
 }
 
 func sendPlain(ctx context.Context, network Network, addr string, payload []byte) ([]byte, error) {
-	if len(payload) > LongestPlain {
+	if len(payload) > MaxPlainPayload {
 		return nil, errPlainTooLong
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
@@ -83,7 +83,7 @@ func readPlain(r io.Reader) ([]byte, error) {
 		return nil, err
 	}
 	n := binary.BigEndian.Uint16(head[:])
-	if n > LongestPlain {
+	if n > MaxPlainPayload {
 		return nil, errPlainTooLong
 	}
 	b := make([]byte, n)

@@ -111,7 +111,7 @@ func (c *Cluster) replyToHello(p *peerConn, h helloMessage) func(*peerConn) {
 	switch ours := c.clusterID(); {
 	case differentClusters(ours, h.cluster):
 		c.counters.foreign.Add(1)
-		c.foreignClusterLog.record(p.RemoteAddr(), &ForeignError{Addr: p.RemoteAddr().String(), Ours: ours, Theirs: h.cluster})
+		c.foreignClusterLog.record(p.RemoteAddr(), &ForeignClusterError{Addr: p.RemoteAddr().String(), Ours: ours, Theirs: h.cluster})
 		reply = append([]byte{helloForeign, byte(len(ours))}, ours...)
 		handler = nil
 	case handler == nil:
@@ -157,7 +157,7 @@ func (c *Cluster) readPackets() {
 		content, err := c.sealer.open(buf[:n])
 		if err != nil {
 			c.counters.packetsRefused.Add(1)
-			c.unauthenticatedLog.record(from, ErrSecret)
+			c.unauthenticatedLog.record(from, ErrSecretMismatch)
 			continue
 		}
 		if !c.transport.deliver(content, from) {

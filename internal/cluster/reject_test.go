@@ -20,8 +20,8 @@ func TestCopiedIdentityIsRefused(t *testing.T) {
 		ready := false
 		clone := w.node(4, withIdentity(identityAt(3, 2)))
 		err := clone.Run(context.Background(), func() { ready = true })
-		var found *CloneError
-		if !errors.As(err, &found) || found.Addr != "10.0.0.3:7400" || found.Boot != nodes[2].id.Boot() {
+		var found *DuplicateIdentityError
+		if !errors.As(err, &found) || found.Addr != "10.0.0.3:7400" || found.Incarnation != nodes[2].id.Incarnation() {
 			t.Fatalf("Run of the copy = %v, want a DuplicateIdentityError about n3", err)
 		}
 		if ready {
@@ -51,7 +51,7 @@ func TestLaterDuplicateExitsAfterPartitionHeals(t *testing.T) {
 		case <-time.After(30 * time.Second):
 			t.Fatal("the copy still runs")
 		}
-		if found := new(CloneError); !errors.As(clone.err, &found) {
+		if found := new(DuplicateIdentityError); !errors.As(clone.err, &found) {
 			t.Errorf("Run of the copy = %v, want a DuplicateIdentityError", clone.err)
 		}
 		w.wantAlive(5*time.Second, "n1 n3", first, old)
@@ -81,8 +81,8 @@ func TestStaleDataDirIsRejected(t *testing.T) {
 					ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 					defer cancel()
 					err := w.node(4, withIdentity(old)).Run(ctx, func() { t.Error("the outdated node became ready") })
-					past, clone := new(PastError), new(CloneError)
-					if alive && !errors.As(err, &clone) || !alive && (!errors.As(err, &past) || past.Known != 7) {
+					past, clone := new(StaleDataDirError), new(DuplicateIdentityError)
+					if alive && !errors.As(err, &clone) || !alive && (!errors.As(err, &past) || past.PeerStarts != 7) {
 						t.Errorf("Run with old data = %v", err)
 					}
 					if want := fmt.Sprintf("boot = %d\n", counter-1); !alive && !strings.Contains(old.text(), want) {
@@ -106,7 +106,7 @@ func TestOtherClusterIsRefused(t *testing.T) {
 		w.wantAlive(3*time.Second, "n1 n2", nodes...)
 		outsider := w.node(3, withClusterID("red"))
 		err := outsider.Run(context.Background(), func() {})
-		var foreign *ForeignError
+		var foreign *ForeignClusterError
 		if !errors.As(err, &foreign) || foreign.Ours != "red" || foreign.Theirs != "blue" {
 			t.Fatalf("Run = %v, want a ForeignClusterError", err)
 		}
@@ -142,14 +142,14 @@ func TestRestartedCopyDoesNotAppearNewer(t *testing.T) {
 			return w.node(10+tries, withIdentity(id)).Run(ctx, func() { w.t.Error("the copy was ready") })
 		}
 		for range 6 {
-			if clone := new(CloneError); !errors.As(try(), &clone) {
+			if clone := new(DuplicateIdentityError); !errors.As(try(), &clone) {
 				w.t.Error("the copy was not rejected as a duplicate")
 			}
 			time.Sleep(time.Second)
 		}
 		node.kill()
 		time.Sleep(10 * time.Second)
-		if past := new(PastError); !errors.As(try(), &past) {
+		if past := new(StaleDataDirError); !errors.As(try(), &past) {
 			w.t.Error("the copy was not rejected as outdated")
 		}
 	})
@@ -177,7 +177,7 @@ func TestStaleDataDirAcceptsNoStreams(t *testing.T) {
 		for dials := first.Streams('c'); ; {
 			select {
 			case <-old.exited:
-				if past := new(PastError); !errors.As(old.err, &past) {
+				if past := new(StaleDataDirError); !errors.As(old.err, &past) {
 					w.t.Errorf("Run with old data = %v", old.err)
 				}
 				return
@@ -198,7 +198,7 @@ func TestOriginalRestartsAfterCopyWasRejected(t *testing.T) {
 		w.wantAlive(3*time.Second, "n1 n2 n3", node)
 		time.Sleep(time.Minute)
 		for next := uint32(7); next < 12; next++ {
-			clone := new(CloneError)
+			clone := new(DuplicateIdentityError)
 			if err := w.node(int(next), withIdentity(identityAt(3, next))).Run(context.Background(), func() { t.Error("the copy was ready") }); !errors.As(err, &clone) {
 				t.Errorf("Run of the copy = %v, want a DuplicateIdentityError", err)
 			}
@@ -219,7 +219,7 @@ func TestSoleVoterIgnoresForeignCluster(t *testing.T) {
 		w.node(1, withClusterID("old")).run()
 		w.node(2, withClusterID("old")).run()
 		recovered := w.node(3, withClusterID("new"))
-		recovered.SetStands(func() bool { return true })
+		recovered.SetIsSoleVoter(func() bool { return true })
 		recovered.run()
 		select {
 		case <-recovered.exited:
@@ -258,11 +258,11 @@ func TestOtherSecretIsRefused(t *testing.T) {
 		if s := nodes[0].Stats(); s.HandshakesFailed == 0 {
 			t.Errorf("Stats = %+v, want failed handshakes", s)
 		}
-		refused := outsider.Unjoined()
-		if len(refused) == 0 || !errors.Is(refused[0].Err, ErrSecret) {
+		refused := outsider.JoinFailures()
+		if len(refused) == 0 || !errors.Is(refused[0].Err, ErrSecretMismatch) {
 			t.Errorf("JoinFailures = %v, want a secret mismatch", refused)
 		}
-		if all := nodes[0].Unjoined(); slices.ContainsFunc(all, func(u Unjoined) bool { return u.Addr == nodes[1].Self().Addr }) {
+		if all := nodes[0].JoinFailures(); slices.ContainsFunc(all, func(u JoinFailure) bool { return u.Addr == nodes[1].Self().Addr }) {
 			t.Errorf("JoinFailures = %v, which includes a live member", all)
 		}
 	})

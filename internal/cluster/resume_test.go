@@ -25,7 +25,7 @@ func (n *testNode) prepareUpgrade(gap time.Duration) *testNode {
 			peers = append(peers, m.Addr)
 		}
 	}
-	n.Keep()
+	n.SkipLeave()
 	n.stop()
 	n.w.net.Kill(n.name) // frees the address
 	time.Sleep(gap)
@@ -77,8 +77,8 @@ func TestUpgradeKeepsIncarnation(t *testing.T) {
 					t.Errorf("peer saw the node as dead %d times, want any: %t", lost, tt.noticed)
 				}
 				for _, m := range one.Members() {
-					if m.ID == two.id.ID && m.Boot != two.id.Boot() {
-						t.Errorf("node returned as incarnation %x, want %x", m.Boot, two.id.Boot())
+					if m.ID == two.id.ID && m.Incarnation != two.id.Incarnation() {
+						t.Errorf("node returned as incarnation %x, want %x", m.Incarnation, two.id.Incarnation())
 					}
 				}
 				if n := len(one.Members()); n != 3 {
@@ -131,7 +131,7 @@ func TestResumeSkipsDNS(t *testing.T) {
 }
 
 func TestInheritedSocketsAreReusedWhenAddressMatches(t *testing.T) {
-	addr := testenv.Addr(t)
+	addr := testenv.FreeAddr(t)
 	tcp, err := net.Listen("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
@@ -156,7 +156,7 @@ func TestInheritedSocketsAreReusedWhenAddressMatches(t *testing.T) {
 	tcp.Close()
 	udp.Close()
 
-	fits := Inherit(a, b)
+	fits := InheritedNetwork(a, b)
 	l, err := fits.Listen(addr)
 	if err != nil {
 		t.Fatal(err)
@@ -174,7 +174,7 @@ func TestInheritedSocketsAreReusedWhenAddressMatches(t *testing.T) {
 	l.Close()
 	p.Close()
 
-	moved := Inherit(c, d)
+	moved := InheritedNetwork(c, d)
 	other, err := moved.Listen("127.0.0.2:0")
 	if err != nil {
 		t.Fatal(err)
@@ -218,11 +218,11 @@ func TestResumeIdentity(t *testing.T) {
 	if err := first.SetClusterID("blue"); err != nil {
 		t.Fatal(err)
 	}
-	second, err := ResumeIdentity(dir, first.Lock(), first.ID, first.Boot())
+	second, err := ResumeIdentity(dir, first.Lock(), first.ID, first.Incarnation())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if second.ID != first.ID || second.Boot() != first.Boot() || second.ClusterID != "blue" {
+	if second.ID != first.ID || second.Incarnation() != first.Incarnation() || second.ClusterID != "blue" {
 		t.Errorf("%+v, want the same as %+v", second, first)
 	}
 	if _, err := OpenIdentity(dir); err == nil {
@@ -243,11 +243,11 @@ func TestResumeIdentity(t *testing.T) {
 		id   string
 		boot uint64
 	}{
-		"another directory's lock": {elsewhere.Lock(), first.ID, first.Boot()},
-		"not the lock":             {open, first.ID, first.Boot()},
-		"another id":               {first.Lock(), elsewhere.ID, first.Boot()},
-		"another boot":             {first.Lock(), first.ID, first.Boot() + 1<<32},
-		"no lock":                  {nil, first.ID, first.Boot()},
+		"another directory's lock": {elsewhere.Lock(), first.ID, first.Incarnation()},
+		"not the lock":             {open, first.ID, first.Incarnation()},
+		"another id":               {first.Lock(), elsewhere.ID, first.Incarnation()},
+		"another boot":             {first.Lock(), first.ID, first.Incarnation() + 1<<32},
+		"no lock":                  {nil, first.ID, first.Incarnation()},
 	} {
 		if i, err := ResumeIdentity(dir, try.lock, try.id, try.boot); err == nil {
 			t.Errorf("%s: resumed as %+v", name, i)

@@ -27,7 +27,7 @@ type Stats struct {
 	Dials            uint64 `json:"dials"`             // frame connections established
 	DialsFailed      uint64 `json:"dials_failed"`      // failed attempts to establish one
 	GossipIn         uint64 `json:"gossip_in"`         // announcements received
-	GossipNews       uint64 `json:"gossip_news"`       // received announcements that were new to this node
+	GossipNew        uint64 `json:"gossip_news"`       // received announcements that were new to this node
 }
 
 type portCounters struct {
@@ -50,7 +50,7 @@ func (c *Cluster) Stats() Stats {
 		Plain: n.plain.Load(), PlainRefused: n.plainRefused.Load(),
 		FramesOut: n.framesOut.Load(), WritesOut: n.writesOut.Load(), FramesIn: n.framesIn.Load(),
 		SendsDropped: n.sendsDropped.Load(), Dials: n.dials.Load(), DialsFailed: n.dialsFailed.Load(),
-		GossipIn: n.gossipIn.Load(), GossipNews: n.gossipNews.Load(),
+		GossipIn: n.gossipIn.Load(), GossipNew: n.gossipNews.Load(),
 	}
 }
 

@@ -13,7 +13,7 @@ const streamBacklog = 64
 
 // StreamLayer listens for and dials connections of one kind. Nodes are addressed by ID, and each dial looks up the
 // current address in the member list, so no address is ever stored.
-type Streams struct {
+type StreamLayer struct {
 	c     *Cluster
 	kind  byte
 	queue chan net.Conn
@@ -24,11 +24,11 @@ type Streams struct {
 // Streams returns a StreamLayer for a connection kind, a byte that both sides agree on. It panics for the reserved
 // kinds 'M' and 'F'. A second call with the same kind replaces the earlier StreamLayer, which then accepts no more
 // connections.
-func (c *Cluster) Streams(kind byte) *Streams {
+func (c *Cluster) Streams(kind byte) *StreamLayer {
 	if kind == kindMemberlist || kind == kindFrames {
 		panic(fmt.Sprintf("cluster: stream kind %q is reserved", kind))
 	}
-	s := &Streams{c: c, kind: kind, queue: make(chan net.Conn, streamBacklog), done: make(chan struct{})}
+	s := &StreamLayer{c: c, kind: kind, queue: make(chan net.Conn, streamBacklog), done: make(chan struct{})}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.streams[kind] = s
@@ -36,7 +36,7 @@ func (c *Cluster) Streams(kind byte) *Streams {
 }
 
 // enqueue queues an incoming connection for Accept.
-func (s *Streams) enqueue(p *peerConn) {
+func (s *StreamLayer) enqueue(p *peerConn) {
 	select {
 	case <-s.done:
 	default:
@@ -50,7 +50,7 @@ func (s *Streams) enqueue(p *peerConn) {
 }
 
 // Accept waits for the next connection. It returns net.ErrClosed after Close or shutdown.
-func (s *Streams) Accept() (net.Conn, error) {
+func (s *StreamLayer) Accept() (net.Conn, error) {
 	select {
 	case conn := <-s.queue:
 		return conn, nil
@@ -61,7 +61,7 @@ func (s *Streams) Accept() (net.Conn, error) {
 }
 
 // Close stops accepting connections. The port and the connections already accepted stay open.
-func (s *Streams) Close() error {
+func (s *StreamLayer) Close() error {
 	s.once.Do(func() {
 		close(s.done)
 		s.c.mu.Lock()
@@ -82,10 +82,10 @@ func (s *Streams) Close() error {
 }
 
 // Addr returns this node's ID as an address.
-func (s *Streams) Addr() net.Addr { return nodeAddr(s.c.id.ID) }
+func (s *StreamLayer) Addr() net.Addr { return nodeAddr(s.c.id.ID) }
 
 // Dial connects to the node with the given ID at its current address.
-func (s *Streams) Dial(id string, timeout time.Duration) (net.Conn, error) {
+func (s *StreamLayer) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	addr, ok := s.c.Address(id)
 	if !ok || !s.c.admitted.Load() {
 		return nil, fmt.Errorf("dial node %s: %w", id, ErrNoMember)

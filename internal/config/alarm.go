@@ -40,9 +40,9 @@ func (p *alarmParser) options() []option {
 		{name: "alarm-metric", aliases: []string{"metric-alarm", "metric-threshold"}, help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when a metric reaches N, and again every TIME while it stays at or above N", kind: kindList, set: p.setThreshold},
 		{name: "alarm-fd", help: "NAME FD[:BYTES] MESSAGE: raise the alarm when BYTES can be read from an inherited file descriptor, such as an eventfd", kind: kindList, set: p.setAlarmFD},
 		{name: "alarm-freq", help: "TIME: how long repeats of an event are suppressed. Their count is then sent, and the interval doubles each time", defaultText: "3s", set: setPositiveDuration(&a.Freq)},
-		{name: "alarm-msg-size", help: "SIZE: truncate longer alarm messages", defaultText: "8K", set: setSize(&a.Size, maxAlarmSize)},
+		{name: "alarm-msg-size", help: "SIZE: truncate longer alarm messages", defaultText: "8K", set: setSize(&a.MaxMessageBytes, maxAlarmSize)},
 		{name: "alarm-cheap", help: "accepted; alarms do not use a dedicated thread", kind: kindBool, noOp: true, set: ignore},
-		{name: "backtrace-depth", help: "N: number of stack trace lines that the log and alarms show for a panic; 0 shows only the message", defaultText: fmt.Sprint(router.DefaultBacktrace), set: setInt(&p.config.Router.Backtrace, 0, maxBacktrace)},
+		{name: "backtrace-depth", help: "N: number of stack trace lines that the log and alarms show for a panic; 0 shows only the message", defaultText: fmt.Sprint(router.DefaultBacktraceDepth), set: setInt(&p.config.Router.BacktraceDepth, 0, maxBacktrace)},
 	}
 	for i := range rows {
 		rows[i].group = groupAlarms
@@ -61,7 +61,7 @@ func (p *alarmParser) setAlarm(e entry) error {
 	if _, err := p.find(spec.Name); err == nil {
 		return fmt.Errorf("alarm %q is already defined", spec.Name)
 	}
-	if reason := alarm.Mute(spec.Action); reason != "" {
+	if reason := alarm.UnsupportedReason(spec.Action); reason != "" {
 		p.notice(e.position, "%s: %s will not be delivered: %s", e.key, spec.Name, reason)
 	}
 	p.config.Alarm.Alarms = append(p.config.Alarm.Alarms, spec)
@@ -89,10 +89,10 @@ func (p *alarmParser) setAlarmOn(e entry) error {
 		return err
 	}
 	if !p.hasAlarmOn["alarm-on "+name] {
-		a.On = nil
+		a.Events = nil
 	}
 	p.hasAlarmOn["alarm-on "+name] = true
-	a.On = append(a.On, kinds...)
+	a.Events = append(a.Events, kinds...)
 	return nil
 }
 
@@ -156,7 +156,7 @@ func (p *alarmParser) setAlarmFD(e entry) error {
 		return errors.New("expected an alarm name, a file descriptor and a message")
 	}
 	fd, size, sized := strings.Cut(file, ":")
-	f := alarm.File{Alarm: name, Bytes: 8, Text: text, Where: e.position.String()}
+	f := alarm.FDSource{Alarm: name, Bytes: 8, Text: text, Where: e.position.String()}
 	var err error
 	if f.FD, err = parseIntInRange(fd, 3, 1<<20); err == nil && sized {
 		f.Bytes, err = parseIntInRange(size, 1, maxAlarmSize)
@@ -167,10 +167,10 @@ func (p *alarmParser) setAlarmFD(e entry) error {
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(p.config.Alarm.Files, func(other alarm.File) bool { return other.FD == f.FD }); i >= 0 {
-		return fmt.Errorf("file descriptor %d already has an alarm, defined at %s", f.FD, p.config.Alarm.Files[i].Where)
+	if i := slices.IndexFunc(p.config.Alarm.FDSources, func(other alarm.FDSource) bool { return other.FD == f.FD }); i >= 0 {
+		return fmt.Errorf("file descriptor %d already has an alarm, defined at %s", f.FD, p.config.Alarm.FDSources[i].Where)
 	}
-	p.config.Alarm.Files = append(p.config.Alarm.Files, f)
+	p.config.Alarm.FDSources = append(p.config.Alarm.FDSources, f)
 	return nil
 }
 
@@ -181,7 +181,7 @@ func (p *alarmParser) logAlarm(not bool) func(entry) error {
 		if pattern == "" {
 			return errors.New("expected an alarm name and a regular expression")
 		}
-		line := alarm.Line{Not: not}
+		line := alarm.LogRule{Exclude: not}
 		for name := range strings.SplitSeq(names, ",") {
 			if _, err := p.find(name); err != nil {
 				return err
@@ -192,7 +192,7 @@ func (p *alarmParser) logAlarm(not bool) func(entry) error {
 		if line.Pattern, err = regexp.Compile(pattern); err != nil {
 			return fmt.Errorf("%w (lookahead and lookbehind are not supported; use not-log-alarm to exclude lines)", err)
 		}
-		p.config.Alarm.Lines = append(p.config.Alarm.Lines, line)
+		p.config.Alarm.LogRules = append(p.config.Alarm.LogRules, line)
 		return nil
 	}
 }
@@ -200,8 +200,8 @@ func (p *alarmParser) logAlarm(not bool) func(entry) error {
 // finish applies and checks the alarm settings that must not depend on the order of the options.
 func (p *alarmParser) finish() {
 	for _, k := range p.alarmKinds {
-		if a, err := p.find(k[0]); err == nil && !slices.Contains(a.On, k[1]) {
-			a.On = append(a.On, k[1])
+		if a, err := p.find(k[0]); err == nil && !slices.Contains(a.Events, k[1]) {
+			a.Events = append(a.Events, k[1])
 		}
 	}
 	for i, e := range p.thresholds {
@@ -210,13 +210,13 @@ func (p *alarmParser) finish() {
 		}
 	}
 	if _, given := p.seen["backtrace-depth"]; !given {
-		p.config.Router.Backtrace = router.DefaultBacktrace
+		p.config.Router.BacktraceDepth = router.DefaultBacktraceDepth
 	}
 }
 
 // isMetric reports whether name is a configured metric or has the form of a built-in uWSGI metric.
 func (p *alarmParser) isMetric(name string) bool {
-	return slices.ContainsFunc(p.config.Router.Metrics, func(m router.MetricSpec) bool { return m.Name == name }) || stats.IsNumber(name)
+	return slices.ContainsFunc(p.config.Router.Metrics, func(m router.MetricSpec) bool { return m.Name == name }) || stats.IsBuiltinMetric(name)
 }
 
 var (

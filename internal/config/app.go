@@ -88,7 +88,7 @@ func (p *daemonParser) finishApps() {
 
 func (p *daemonParser) finishApp(a appSpec) error {
 	all := App{Name: a.name, Touch: a.touch, Sockets: map[string]string{}}
-	m := gateway.Mount{Prefix: a.prefix, Where: a.position.String(), Own: &proxy.ManagedApp{Ready: a.ready}}
+	m := gateway.Mount{Prefix: a.prefix, Where: a.position.String(), Managed: &proxy.ManagedApp{ReadyPath: a.ready}}
 	for i := range a.instances {
 		name := instanceName(a.name, i)
 		socket, err := p.addInstance(a, name)
@@ -99,7 +99,7 @@ func (p *daemonParser) finishApp(a appSpec) error {
 		if i == 0 {
 			m.Target = a.proto + ":" + socket
 		} else {
-			m.Own.More = append(m.Own.More, socket)
+			m.Managed.ExtraAddrs = append(m.Managed.ExtraAddrs, socket)
 		}
 	}
 	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, m)

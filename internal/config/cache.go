@@ -118,9 +118,9 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 	case "keysize", "key_size":
 		spec.KeySize, err = parseSize(kv.value, cache.MaxKeySize)
 	case "scope":
-		err = setChoice(&spec.Node, "cluster", "node")(entry{value: kv.value})
+		err = setChoice(&spec.NodeLocal, "cluster", "node")(entry{value: kv.value})
 	case "unavailable":
-		err = setChoice(&spec.Open, "closed", "open")(entry{value: kv.value})
+		err = setChoice(&spec.FailOpen, "closed", "open")(entry{value: kv.value})
 	case "blocks", "bitmap": // handled by applyBitmap
 	default:
 		return p.otherCacheKey(e, kv.key)
@@ -185,10 +185,10 @@ func (p *cacheParser) setCacheFile(zipped bool) func(entry) error {
 			err = errors.New("the file is empty")
 		}
 		if zipped {
-			data = routercache.Compressed(data)
+			data = routercache.Gzip(data)
 		}
 		preset.Value = string(data)
-		p.config.Pages.Presets = append(p.config.Pages.Presets, preset)
+		p.config.CacheActions.Presets = append(p.config.CacheActions.Presets, preset)
 		return err
 	}
 }
@@ -203,18 +203,18 @@ func (p *cacheParser) setCacheItem(e entry) error {
 	if cache, rest, named := strings.Cut(key, " "); named {
 		preset.Cache, preset.Key = cache, rest
 	}
-	p.config.Pages.Presets = append(p.config.Pages.Presets, preset)
+	p.config.CacheActions.Presets = append(p.config.CacheActions.Presets, preset)
 	return nil
 }
 
 func (p *cacheParser) setCheckCache(e entry) error {
 	switch strings.ToLower(e.value) {
 	case "false", "off", "no", "0":
-		p.config.Pages.Check = nil
+		p.config.CacheActions.Check = nil
 		return nil
 	case "true", "on", "yes", "1", "":
 		e.value = ""
 	}
-	p.config.Pages.Check = &routercache.CheckOption{Cache: e.value, Where: e.position.String()}
+	p.config.CacheActions.Check = &routercache.CheckOption{Cache: e.value, Where: e.position.String()}
 	return nil
 }

@@ -11,10 +11,10 @@ import (
 
 // CacheSync describes a cache to import from a running uWSGI server.
 type CacheSync struct {
-	Addr  string
-	There string // cache name in uWSGI; empty for its first cache
-	Cache string // name of the local cache
-	Spec  cache.Spec
+	Addr       string
+	RemoteName string // cache name in uWSGI; empty for its first cache
+	Cache      string // name of the local cache
+	Spec       cache.Spec
 }
 
 func (p *cacheParser) setCacheSync(e entry) error {
@@ -24,7 +24,7 @@ func (p *cacheParser) setCacheSync(e entry) error {
 	}
 	for _, s := range p.config.Caches {
 		if s.Name == name || !named {
-			p.config.CacheSync = append(p.config.CacheSync, CacheSync{Addr: addr, There: name, Cache: s.Name, Spec: s})
+			p.config.CacheSync = append(p.config.CacheSync, CacheSync{Addr: addr, RemoteName: name, Cache: s.Name, Spec: s})
 			return nil
 		}
 	}

@@ -25,7 +25,7 @@ func (p *clusterParser) options() []option {
 		{name: "cluster-old-secret", help: "TEXT: a second accepted secret, for rotating the cluster secret (see running.md)", group: groupCluster, mask: maskAll, set: setSecret(&c.Cluster.OldSecret)},
 		{name: "cluster-name", help: "NAME: name of the cluster; it is an input to key derivation", group: groupCluster, defaultText: "cohort", set: setName(&c.Cluster.Name)},
 		{name: "cluster-role", help: "voter|client: a client does not vote and stores no Raft log", group: groupCluster, defaultText: "voter", set: setChoice(&c.Cluster.Client, "voter", "client")},
-		{name: "cluster-reap", help: "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately", group: groupCluster, defaultText: "24h", set: setPositiveDuration(&c.Raft.Reap)},
+		{name: "cluster-reap", help: "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately", group: groupCluster, defaultText: "24h", set: setPositiveDuration(&c.Raft.ReapAfter)},
 		{name: "control-timeout", help: "TIME: heartbeat, election and leader lease timeout of the Raft group that elects lords", group: groupCluster, defaultText: "500ms", set: setPositiveDuration(&c.Raft.ControlTimeout)},
 		{name: "cache-timeout", help: "TIME: heartbeat, election and leader lease timeout of the Raft group that replicates caches", group: groupCluster, defaultText: "1s", set: setPositiveDuration(&c.Raft.CacheTimeout)},
 		{name: "raft-log", help: "bolt|wal: storage backend of the Raft logs", group: groupCluster, defaultText: "bolt", set: setChoice(&c.Raft.WAL, "bolt", "wal")},

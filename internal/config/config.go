@@ -39,37 +39,37 @@ import (
 
 // Config is the complete configuration of one node.
 type Config struct {
-	Node      string // node name; defaults to the host name
-	Data      string // directory for persistent state
-	LogDebug  bool   // enable debug logging
-	LogJSON   bool   // log one JSON object per line
-	Process   Process
-	Logs      Logs
-	Cluster   cluster.Config
-	Raft      cachefsm.Config
-	Caches    []cache.Spec // the first is the default cache
-	Legions   []legion.Config
-	Daemons   []daemons.Daemon
-	Apps      []App // each also has entries in Daemons and Gateway.Mounts
-	Mules     []Mule
-	Crons     []cron.Job
-	StopGrace time.Duration // time between SIGTERM and SIGKILL for one-shot commands
-	Touch     touch.Config
-	Phases    hooks.Plan
-	Gateway   gateway.Config
-	WebDAV    webdav.Config
-	Rules     []router.Rule
-	Router    router.Config
-	Alarm     alarm.Config
-	Throttle  auth.Throttle      // limits on failed logins
-	Pages     routercache.Config // preloaded cache items and check-cache
-	Stats     stats.Config
-	Notices   []string // non-fatal warnings, as "file:line: text"
+	Node         string // node name; defaults to the host name
+	Data         string // directory for persistent state
+	LogDebug     bool   // enable debug logging
+	LogJSON      bool   // log one JSON object per line
+	Process      Process
+	Logs         Logs
+	Cluster      cluster.Config
+	Raft         cachefsm.Config
+	Caches       []cache.Spec // the first is the default cache
+	Legions      []legion.Config
+	Daemons      []daemons.Daemon
+	Apps         []App // each also has entries in Daemons and Gateway.Mounts
+	Mules        []Mule
+	Crons        []cron.Job
+	StopGrace    time.Duration // time between SIGTERM and SIGKILL for one-shot commands
+	Touch        touch.Config
+	Hooks        hooks.Plan
+	Gateway      gateway.Config
+	WebDAV       webdav.Config
+	Rules        []router.Rule
+	Router       router.Config
+	Alarm        alarm.Config
+	Throttle     auth.ThrottleConfig // limits on failed logins
+	CacheActions routercache.Config  // preloaded cache items and check-cache
+	Stats        stats.Config
+	Notices      []string // non-fatal warnings, as "file:line: text"
 
 	CacheSync []CacheSync // uWSGI caches to import
 
-	Options []Setting         // the effective options after expansion
-	Texts   map[string][]byte // contents of the files that were read, by absolute path
+	Options      []Setting         // the effective options after expansion
+	FileContents map[string][]byte // contents of the files that were read, by absolute path
 }
 
 // Load reads the file at path and then args. An argument is an option ("--name value" or "--name=value"), which
@@ -80,13 +80,13 @@ type Config struct {
 // The returned error joins one *Error per configuration error, in file order. The Config is never nil, so that its
 // Notices and Options can be shown, but it is complete only if the error is nil. Load is safe for concurrent use.
 func Load(path string, args []string, env func(string) (string, bool)) (*Config, error) {
-	return LoadAgain(path, args, env, nil)
+	return Reload(path, args, env, nil)
 }
 
-// Reload is like Load, but uses the contents in texts, the Config.Texts of an earlier load, instead of reading those
+// Reload is like Load, but uses the contents in texts, the Config.FileContents of an earlier load, instead of reading those
 // files again. A non-nil texts, even an empty one, marks the load as a reload by a running node, which makes if-reload
 // true.
-func LoadAgain(path string, args []string, env func(string) (string, bool), texts map[string][]byte) (*Config, error) {
+func Reload(path string, args []string, env func(string) (string, bool), texts map[string][]byte) (*Config, error) {
 	ld := newLoader(env)
 	ld.reloading = texts != nil
 	for file, text := range texts {

@@ -13,18 +13,18 @@ import (
 
 // Conversion is the result of converting a uWSGI configuration file to a cohort INI file.
 type Conversion struct {
-	Text     string   `json:"text"`
-	Remarks  []Remark `json:"remarks"`    // in input order
-	Mistakes []string `json:"errors"`     // configuration errors that remain in Text, with line numbers
-	Same     bool     `json:"equivalent"` // loading Text gives the same options as loading the input
+	Text       string   `json:"text"`
+	Remarks    []Remark `json:"remarks"`    // in input order
+	Errors     []string `json:"errors"`     // configuration errors that remain in Text, with line numbers
+	Equivalent bool     `json:"equivalent"` // loading Text gives the same options as loading the input
 }
 
 // Remark describes an input line that Convert changed or that needs manual review.
 type Remark struct {
 	Line   int    `json:"line"` // line number in the input
 	Option string `json:"option"`
-	What   string `json:"result"` // "dropped", "kept", "lost" or "review"
-	Why    string `json:"reason"`
+	Action string `json:"result"` // "dropped", "kept", "lost" or "review"
+	Reason string `json:"reason"`
 }
 
 // Convert reads a file like Load and rewrites it as an INI file with a [cohort] section. It preserves placeholders,
@@ -53,7 +53,7 @@ func Convert(path string, env func(string) (string, bool)) (*Conversion, error) 
 }
 
 func (w *converter) write(path string) {
-	w.Conversion = Conversion{Remarks: []Remark{}, Mistakes: []string{}}
+	w.Conversion = Conversion{Remarks: []Remark{}, Errors: []string{}}
 	w.out.Reset()
 	w.writeHeader(path)
 	if w.file.format == syntax.INI {
@@ -81,7 +81,7 @@ func (w *converter) writeHeader(path string) {
 }
 
 func (w *converter) addRemark(line int, option, what, reason string) {
-	w.Remarks = append(w.Remarks, Remark{Line: line, Option: option, What: what, Why: reason})
+	w.Remarks = append(w.Remarks, Remark{Line: line, Option: option, Action: what, Reason: reason})
 }
 
 // sectionName returns the output name of a section: [uwsgi] becomes [cohort] unless a section was selected explicitly.
@@ -125,7 +125,7 @@ func (w *converter) convertDocument() {
 	for _, bad := range doc.Errors {
 		w.addRemark(bad.Line, cmp.Or(bad.Section, "the file"), "lost", bad.Err.Error())
 		if bad.Section == "" || w.file.selects(bad.Section) {
-			w.Mistakes = append(w.Mistakes, (&Error{File: w.file.file, Line: bad.Line, Err: bad.Err}).Error())
+			w.Errors = append(w.Errors, (&Error{File: w.file.file, Line: bad.Line, Err: bad.Err}).Error())
 		}
 	}
 	section, begun := "", map[string]bool{}
@@ -298,9 +298,9 @@ func (w *converter) verify(env func(string) (string, bool)) (again bool) {
 		if bad, ok := errors.AsType[*Error](e); ok && bad.File == w.file.file {
 			e = fmt.Errorf("line %d of the output: %w", bad.Line, bad.Err)
 		}
-		w.Mistakes = append(w.Mistakes, e.Error())
+		w.Errors = append(w.Errors, e.Error())
 	}
-	w.Same = slices.EqualFunc(w.config.Options, ld.config.Options, func(a, b Setting) bool {
+	w.Equivalent = slices.EqualFunc(w.config.Options, ld.config.Options, func(a, b Setting) bool {
 		return a.Name == b.Name && a.value == b.value
 	})
 	return again

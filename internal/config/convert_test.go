@@ -20,10 +20,10 @@ func TestConvertScripts(t *testing.T) {
 		}
 		var remarks strings.Builder
 		for _, r := range c.Remarks {
-			remarks.WriteString(position{archive.Files[0].Name, r.Line}.String() + ": " + r.Option + ": " + r.What + ": " + r.Why + "\n")
+			remarks.WriteString(position{archive.Files[0].Name, r.Line}.String() + ": " + r.Option + ": " + r.Action + ": " + r.Reason + "\n")
 		}
-		got := []txtar.File{{Name: "converted", Data: []byte(c.Text)}, {Name: "remarks", Data: []byte(remarks.String())}, {Name: "errors", Data: []byte(joinLines(c.Mistakes))}}
-		if !c.Same && len(c.Mistakes) == 0 && part["differs"] == "" {
+		got := []txtar.File{{Name: "converted", Data: []byte(c.Text)}, {Name: "remarks", Data: []byte(remarks.String())}, {Name: "errors", Data: []byte(joinLines(c.Errors))}}
+		if !c.Equivalent && len(c.Errors) == 0 && part["differs"] == "" {
 			t.Errorf("the output is not equivalent to the input:\n%s", c.Text)
 		}
 		if *update {
@@ -71,7 +71,7 @@ func TestConvertPreservesMeaningInOtherEnvironments(t *testing.T) {
 				t.Fatal(err)
 			}
 			c, err := Convert("common.ini", func(name string) (string, bool) { return "dev", name == "STAGE" })
-			if err != nil || len(c.Mistakes) > 0 || !c.Same {
+			if err != nil || len(c.Errors) > 0 || !c.Equivalent {
 				t.Fatalf("Convert = %+v, %v", c, err)
 			}
 			write("common.ini", c.Text)
@@ -89,7 +89,7 @@ func TestConvertReportsSyntaxErrors(t *testing.T) {
 	if err := os.WriteFile("a.yaml", []byte("uwsgi:\n  node: [\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if c, err := Convert("a.yaml", os.LookupEnv); err != nil || len(c.Mistakes) == 0 {
+	if c, err := Convert("a.yaml", os.LookupEnv); err != nil || len(c.Errors) == 0 {
 		t.Errorf("Convert = %+v, %v", c, err)
 	}
 }

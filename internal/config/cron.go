@@ -107,8 +107,8 @@ func (p *cronParser) setCronKey(job *cron.Job, kv keyValue) (err error) {
 	case "unique":
 		job.Unique = parseBool(kv.value)
 	case "harakiri":
-		if job.Limit, err = parseDuration(kv.value); job.Limit == 0 {
-			job.Limit = unlimited
+		if job.Timeout, err = parseDuration(kv.value); job.Timeout == 0 {
+			job.Timeout = unlimited
 		}
 	case "name":
 		err = setName(&job.Name)(entry{value: kv.value})
@@ -116,7 +116,7 @@ func (p *cronParser) setCronKey(job *cron.Job, kv keyValue) (err error) {
 	case "jitter":
 		job.Jitter, err = parseDuration(kv.value)
 	case "missed":
-		err = setChoice(&job.RunOnce, "skip", "run-once")(entry{value: kv.value})
+		err = setChoice(&job.CatchUp, "skip", "run-once")(entry{value: kv.value})
 	default:
 		if suggestion, found := suggestName(kv.key, cronKeys); found {
 			return fmt.Errorf("unknown key %s; did you mean %s?", quoteName(kv.key), suggestion)
@@ -155,11 +155,11 @@ func (p *cronParser) addCron(e entry, job cron.Job) error {
 // finish applies cron-harakiri to the jobs that have no timeout of their own.
 func (p *cronParser) finish() {
 	for i := range p.config.Crons {
-		switch j := &p.config.Crons[i]; j.Limit {
+		switch j := &p.config.Crons[i]; j.Timeout {
 		case 0:
-			j.Limit = p.defaultTimeout
+			j.Timeout = p.defaultTimeout
 		case unlimited:
-			j.Limit = 0
+			j.Timeout = 0
 		}
 	}
 }

@@ -32,7 +32,7 @@ func (p *daemonParser) extendedOptions() []option {
 func (p *daemonParser) setControlDaemon(e entry) error {
 	err := p.addDaemon(e, "", e.value)
 	if err == nil {
-		p.lastDaemon().Vital = true
+		p.lastDaemon().Required = true
 	}
 	return err
 }
@@ -67,7 +67,7 @@ func (p *daemonParser) addForegroundDaemon(e entry, legion, rest string) error {
 // wrapWithPidfile changes the command of d so that its shell writes its PID to file. It disables the PID namespace, so
 // that the PID is valid on the host.
 func wrapWithPidfile(d *daemons.Daemon, file string) {
-	d.Command = "echo $$ >" + daemons.Quote(file) + "; exec /bin/sh -c " + daemons.Quote(d.Command)
+	d.Command = "echo $$ >" + daemons.ShellQuote(file) + "; exec /bin/sh -c " + daemons.ShellQuote(d.Command)
 	d.Isolate = daemons.IsolateOff
 }
 
@@ -155,13 +155,13 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 			return fmt.Errorf("freq: %w", err)
 		}
 	}
-	if d.Manner.As, err = lookupCredential(k.uid, k.gid); err != nil {
+	if d.ProcAttr.Credential, err = lookupCredential(k.uid, k.gid); err != nil {
 		return err
 	}
-	if d.Manner.Env, err = parseEnvList(k.env); err != nil {
+	if d.ProcAttr.Env, err = parseEnvList(k.env); err != nil {
 		return err
 	}
-	d.Manner.Dir, d.Vital = k.dir, k.control
+	d.ProcAttr.Dir, d.Required = k.dir, k.control
 	if k.touch != "" {
 		d.Group, d.Touch = d.Name, strings.Split(k.touch, ";")
 	}

@@ -112,7 +112,7 @@ func TestExampleCompose(t *testing.T) {
 // The nginx example loads without notices.
 func TestExampleBehindNginx(t *testing.T) {
 	c, err := Load("../../examples/behind-nginx.ini", nil, os.LookupEnv)
-	if err != nil || len(c.Notices) > 0 || len(c.Gateway.Listen) != 1 || c.Gateway.Listen[0].Front != "uwsgi" || len(c.Gateway.To) != len(c.Daemons) {
+	if err != nil || len(c.Notices) > 0 || len(c.Gateway.Listen) != 1 || c.Gateway.Listen[0].Protocol != "uwsgi" || len(c.Gateway.HTTPTo) != len(c.Daemons) {
 		t.Errorf("Load(behind-nginx.ini) = %+v, %v", c, err)
 	}
 }
@@ -138,7 +138,7 @@ func TestExampleAirbrake(t *testing.T) {
 			t.Fatal(err)
 		}
 		c, err := Load(file, nil, os.LookupEnv)
-		if err != nil || len(c.Notices) > 0 || len(c.Alarm.Alarms) != 2 || len(c.Alarm.Alarms[0].On) < 5 || len(c.Alarm.Alarms[1].On) != 2 || len(c.Alarm.Lines) != 1 {
+		if err != nil || len(c.Notices) > 0 || len(c.Alarm.Alarms) != 2 || len(c.Alarm.Alarms[0].Events) < 5 || len(c.Alarm.Alarms[1].Events) != 2 || len(c.Alarm.LogRules) != 1 {
 			t.Errorf("with %sLoad(airbrake.ini) = %+v, %v, notices %q", line, c.Alarm, err, c.Notices)
 		}
 		tried++

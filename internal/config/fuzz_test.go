@@ -99,10 +99,10 @@ func FuzzConvert(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		lost := slices.ContainsFunc(c.Remarks, func(r Remark) bool { return r.What == "lost" })
+		lost := slices.ContainsFunc(c.Remarks, func(r Remark) bool { return r.Action == "lost" })
 		derived := strings.Contains(text, "declare-option") || strings.Contains(text, "%(_)") // a generated name may be unknown, which is an error in [cohort]
-		if !lost && (!c.Same || len(c.Mistakes) > 0 && !derived) {
-			t.Fatalf("%s\nconverts to\n%s\nwhich is not equivalent: %q", text, c.Text, c.Mistakes)
+		if !lost && (!c.Equivalent || len(c.Errors) > 0 && !derived) {
+			t.Fatalf("%s\nconverts to\n%s\nwhich is not equivalent: %q", text, c.Text, c.Errors)
 		}
 	})
 }
@@ -146,7 +146,7 @@ func FuzzLoad(f *testing.F) {
 			}
 		}
 		for _, l := range c.Legions {
-			if l.Name == "" || l.Secret == "" || l.Valor < 0 || l.Announce <= 0 || l.HookTimeout <= 0 {
+			if l.Name == "" || l.Secret == "" || l.Valor < 0 || l.AnnounceInterval <= 0 || l.HookTimeout <= 0 {
 				t.Fatalf("legion %+v", l)
 			}
 		}

@@ -18,8 +18,8 @@ import (
 // gatewayParser parses the options for listeners, proxying, static files and CGI.
 type gatewayParser struct {
 	*parserState
-	protocol gateway.Wire // protocol of the socket option; empty for HTTP
-	abstract bool         // abstract-socket
+	protocol gateway.Protocol // protocol of the socket option; empty for HTTP
+	abstract bool             // abstract-socket
 }
 
 const (
@@ -38,9 +38,9 @@ func (p *gatewayParser) options() []option {
 		{name: "http", aliases: []string{"httprouter"}, help: "HOST:PORT: same as http-socket", kind: kindAddressList, slot: "listen", set: p.setListen},
 		{name: "socket", aliases: []string{"uwsgi-socket"}, help: "HOST:PORT|PATH: serve the uwsgi protocol to a reverse proxy, such as nginx with uwsgi_pass. Peers are trusted to report client details, so restrict who can connect", kind: kindAddressList, slot: "listen", set: func(e entry) error { return p.listenProtocol(p.protocol)(e) }},
 		{name: "protocol", aliases: []string{"socket-protocol"}, help: "uwsgi|http|scgi|fastcgi: protocol of the socket option", defaultText: "uwsgi", priority: true, set: p.setProtocol},
-		{name: "fastrouter", help: "HOST:PORT|PATH: like socket, but always with the uwsgi protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.WireUWSGI)},
-		{name: "scgi-socket", help: "HOST:PORT|PATH: like socket, with the SCGI protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.WireSCGI)},
-		{name: "fastcgi-socket", help: "HOST:PORT|PATH: like socket, with the FastCGI protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.WireFastCGI)},
+		{name: "fastrouter", help: "HOST:PORT|PATH: like socket, but always with the uwsgi protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolUWSGI)},
+		{name: "scgi-socket", help: "HOST:PORT|PATH: like socket, with the SCGI protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolSCGI)},
+		{name: "fastcgi-socket", help: "HOST:PORT|PATH: like socket, with the FastCGI protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolFastCGI)},
 		{name: "reuse-port", help: "let several processes listen on the same address (SO_REUSEPORT); the kernel distributes connections among them", kind: kindBool, set: setBool(&g.ReusePort)},
 		{name: "freebind", help: "allow listening on an address that is not yet assigned to the host, such as a floating IP that follows the lord", kind: kindBool, set: setBool(&g.Freebind)},
 		{name: "abstract-socket", help: "create Unix sockets in the abstract namespace (@PATH) instead of the file system", kind: kindBool, priority: true, set: setBool(&p.abstract)},
@@ -54,7 +54,7 @@ func (p *gatewayParser) options() []option {
 		{name: "sni-dir-ciphers", help: "CIPHERS: cipher suites for the certificates in sni-dir", set: setString(&g.SNIDir.Ciphers)},
 		{name: "http-to-https", help: "HOST:PORT[,HTTPSPORT]: listen on this address and redirect all requests to HTTPS", kind: kindAddressList, slot: "listen", set: p.setToHTTPS},
 		{name: "https-export-cert", help: "pass the client certificate to rules, scripts and upstreams as HTTPS_CC", kind: kindBool, set: setBool(&p.config.Router.ExportCert)},
-		{name: "enable-proxy-protocol", aliases: []string{"http-enable-proxy-protocol"}, help: "require a PROXY protocol header (version 1 or 2) on HTTP and HTTPS connections, as sent by HAProxy or a load balancer, and trust the client address in it. Connections without the header are rejected", kind: kindBool, set: setBool(&g.Introduced)},
+		{name: "enable-proxy-protocol", aliases: []string{"http-enable-proxy-protocol"}, help: "require a PROXY protocol header (version 1 or 2) on HTTP and HTTPS connections, as sent by HAProxy or a load balancer, and trust the client address in it. Connections without the header are rejected", kind: kindBool, set: setBool(&g.ProxyProtocol)},
 		{name: "http-headers-timeout", help: "TIME: timeout from the first byte of a request to the end of its headers", defaultText: "10s", set: setPositiveDuration(&g.HeaderTimeout)},
 		{name: "socket-timeout", help: "TIME: how long a client may stall while sending or receiving a body", defaultText: "60s", set: setPositiveDuration(&g.SocketTimeout)},
 		{name: "harakiri", help: "TIME: timeout for a whole request, after which the response is 504; the harakiri: action overrides it per request", defaultText: "none", set: setDuration(&p.config.Router.Harakiri)},
@@ -62,38 +62,38 @@ func (p *gatewayParser) options() []option {
 		{name: "http-buffer-size", aliases: []string{"fastrouter-buffer-size"}, help: "SIZE: same as buffer-size; if both are set, the larger applies", defaultText: "64K", set: p.setMaxHeaderSize},
 		{name: "max-vars", help: "N: maximum number of request headers; requests with more get 431", defaultText: "limited by buffer-size", set: setInt(&g.MaxVars, 1, maxVars)},
 		{name: "limit-post", help: "SIZE: maximum size of a request body; larger requests get 413", defaultText: "no limit", set: setSize(&g.LimitPost, maxBodySize)},
-		{name: "transformation-buffer", help: "SIZE: maximum size of a response body that a transformation buffers in full", defaultText: "16M", set: setSize(&g.Transformation, maxHeaderSize<<10)},
+		{name: "transformation-buffer", help: "SIZE: maximum size of a response body that a transformation buffers in full", defaultText: "16M", set: setSize(&g.MaxTransformBytes, maxHeaderSize<<10)},
 
 		{name: "http-socket-modifier1", aliases: []string{"http-modifier1", "https-socket-modifier1", "scgi-modifier1", "fastcgi-modifier1"}, help: "N: default request handler if no rule selects one: 0 for mounts and http-to, 9 for CGI, 35 for WebDAV shares", defaultText: "0", set: setModifier(&g.Modifier1)},
 		{name: "http-socket-modifier2", aliases: []string{"http-modifier2", "https-socket-modifier2", "scgi-modifier2", "fastcgi-modifier2"}, help: "N: default modifier2, passed along with modifier1", defaultText: "0", set: setModifier(&g.Modifier2)},
 		{name: "allowed-modifiers", help: "N,N,...: modifier1 values to serve; others get 501. Peers of the socket option choose the modifier themselves", defaultText: "all", set: p.setAllowedModifiers},
 		{name: "remap-modifier", help: "N:M,...: treat requests with modifier1 N as if they had M", set: p.setRemap},
 		{name: "http-var", help: "NAME=TEXT: set a variable on every HTTP request, for rules, scripts and upstreams", kind: kindList, set: p.setHTTPVar},
-		{name: "http-server-name-as-http-host", help: "set SERVER_NAME to the request's Host header instead of the node's host name", kind: kindBool, set: setBool(&p.config.Router.ServerName)},
+		{name: "http-server-name-as-http-host", help: "set SERVER_NAME to the request's Host header instead of the node's host name", kind: kindBool, set: setBool(&p.config.Router.ServerNameFromHost)},
 		{name: "reload-mercy", help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade", defaultText: "10s", set: setPositiveDuration(&g.StopGrace)},
 		{name: "http-to", aliases: []string{"fastrouter-to"}, help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; several upstreams are used round-robin. KIND is uwsgi, http, fcgi or scgi", kind: kindList, set: p.setHTTPTo},
 		{name: "http-fallback", aliases: []string{"fastrouter-fallback"}, help: "[KIND:]ADDRESS: upstream to use when no http-to upstream responds", kind: kindList, set: p.setFallback},
 		{name: subscriptionServer, aliases: []string{"fastrouter-subscription-server"}, help: "HOST:PORT: UDP address at which uWSGI applications subscribe (subscribe-to) to receive the requests for a host name. Any sender is trusted unless subscriptions-sign-check is set", set: p.setSubscriptions},
 		{name: "subscriptions-sign-check", priority: true, help: "DIGEST:DIRECTORY: accept only subscriptions signed with the key whose public key is HOST.pem in DIRECTORY", set: p.setSubscriptionKeys},
-		{name: "subscription-tolerance", aliases: []string{"http-subscription-tolerance"}, help: "TIME: stop sending requests to an upstream that has not renewed its subscription for this long", defaultText: "17s", set: setPositiveDuration(&g.Subscriptions.Silent)},
-		{name: "subscriptions-sign-check-tolerance", help: "TIME: maximum clock skew of signed subscriptions", defaultText: "5m", set: setPositiveDuration(&g.Subscriptions.Skew)},
+		{name: "subscription-tolerance", aliases: []string{"http-subscription-tolerance"}, help: "TIME: stop sending requests to an upstream that has not renewed its subscription for this long", defaultText: "17s", set: setPositiveDuration(&g.Subscriptions.Expiry)},
+		{name: "subscriptions-sign-check-tolerance", help: "TIME: maximum clock skew of signed subscriptions", defaultText: "5m", set: setPositiveDuration(&g.Subscriptions.MaxClockSkew)},
 		{name: "http-subscription-fallback-key", aliases: []string{"fastrouter-subscription-fallback-key"}, help: "NAME: send requests for hosts without a subscription to the subscribers of this name", set: setString(&g.Subscriptions.Fallback)},
 		{name: "subscribe-to", aliases: []string{"subscribe", "st"}, help: "HOST:PORT:NAME[,MODIFIER1[,DIGEST:FILE]]: subscribe this node to a uWSGI router or another node for the host NAME; requests arrive at the socket address. FILE is an RSA private key for signing", kind: kindList, set: p.setSubscribe},
 		{name: "subscribe2", help: "server=HOST:PORT,key=NAME[,addr=ADDRESS][,weight=N][,modifier1=N][,modifier2=N][,sign=DIGEST:FILE]: like subscribe-to, with named keys", kind: kindList, set: p.setSubscribe2},
 		{name: "subscribe-freq", help: "TIME: interval between subscription renewals", defaultText: "10s", set: setPositiveDuration(&g.SubscribeFreq)},
 		{name: "http-connect-timeout", help: "TIME: timeout for connecting to an upstream", defaultText: "5s", set: setPositiveDuration(&g.ConnectTimeout)},
-		{name: "http-timeout", aliases: []string{"fastrouter-timeout"}, help: "TIME: how long an upstream may stall while sending or receiving, after which the response is 504", defaultText: "60s", set: setPositiveDuration(&g.Timeout)},
+		{name: "http-timeout", aliases: []string{"fastrouter-timeout"}, help: "TIME: how long an upstream may stall while sending or receiving, after which the response is 504", defaultText: "60s", set: setPositiveDuration(&g.UpstreamTimeout)},
 		{name: "http-harakiri", aliases: []string{"fastrouter-harakiri"}, help: "TIME: total timeout for a proxied request, including retries on other upstreams, after which the response is 504", defaultText: "none", set: setDuration(&g.Harakiri)},
 		{name: "mount", help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, uwsgi, fcgi or scgi upstream, to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node", kind: kindList, set: p.setMount},
 
 		{name: "default-app", help: "/PREFIX|N: the mount that handles requests that match no mount, by prefix or by zero-based index", set: p.setDefaultApp},
 		{name: "no-default-app", help: "disable the default mount, overriding default-app", kind: kindBool, set: setBool(&g.NoDefaultApp)},
-		{name: "ignore-script-name", help: "do not select a mount by a SCRIPT_NAME that a rule or reverse proxy has set", kind: kindBool, set: setBool(&g.IgnoreScript)},
+		{name: "ignore-script-name", help: "do not select a mount by a SCRIPT_NAME that a rule or reverse proxy has set", kind: kindBool, set: setBool(&g.IgnoreScriptName)},
 		{name: "manage-script-name", help: "accepted; a mount always moves its prefix from PATH_INFO to SCRIPT_NAME", kind: kindBool, noOp: true, set: ignore},
 
 		{name: "static-map", help: "/PREFIX=DIRECTORY: serve the paths under PREFIX from this directory", kind: kindList, set: p.setStaticMap(false)},
 		{name: "static-map2", help: "/PREFIX=DIRECTORY: like static-map, but keep PREFIX as part of the file path", kind: kindList, set: p.setStaticMap(true)},
-		{name: "check-static", aliases: []string{"static-check"}, help: "DIRECTORY: serve any request whose path is a file in this directory", kind: kindList, set: appendString(&s.Check)},
+		{name: "check-static", aliases: []string{"static-check"}, help: "DIRECTORY: serve any request whose path is a file in this directory", kind: kindList, set: appendString(&s.CheckDirs)},
 		{name: "check-static-docroot", help: "like check-static, with DOCUMENT_ROOT as the directory", kind: kindBool, set: setBool(&s.Docroot)},
 		{name: "static-skip-ext", help: "EXTENSION: never serve paths with this extension as static files", kind: kindList, set: appendString(&s.SkipExt)},
 		{name: "static-index", help: "NAME: index file to serve for a directory", kind: kindList, set: appendString(&s.Index)},
@@ -102,10 +102,10 @@ func (p *gatewayParser) options() []option {
 		{name: "mimefile", aliases: []string{"mime-file"}, help: "FILE: additional content types, in the format of /etc/mime.types", kind: kindList, set: appendString(&g.MimeFiles)},
 		{name: "honour-range", help: "serve range requests; no always sends the whole file", kind: kindBool, defaultText: "yes", set: p.setHonourRange},
 		{name: "fileserve-mode", aliases: []string{"file-serve-mode"}, help: "x-sendfile|nginx: delegate sending files to the reverse proxy, with X-Sendfile or X-Accel-Redirect", set: setString(&s.Mode)},
-		{name: "static-gzip-all", help: "serve a precompressed NAME.br, NAME.zst or NAME.gz instead of NAME to clients that accept it", kind: kindBool, set: setBool(&s.Gzip.All)},
-		{name: "static-gzip", help: "REGEX: like static-gzip-all, for files whose path matches", kind: kindList, set: appendString(&s.Gzip.Regexes)},
-		{name: "static-gzip-dir", aliases: []string{"static-gzip-prefix"}, help: "DIRECTORY: like static-gzip-all, for files under this directory", kind: kindList, set: appendString(&s.Gzip.Dirs)},
-		{name: "static-gzip-ext", aliases: []string{"static-gzip-suffix"}, help: "EXTENSION: like static-gzip-all, for files with this extension", kind: kindList, set: appendString(&s.Gzip.Exts)},
+		{name: "static-gzip-all", help: "serve a precompressed NAME.br, NAME.zst or NAME.gz instead of NAME to clients that accept it", kind: kindBool, set: setBool(&s.Precompressed.All)},
+		{name: "static-gzip", help: "REGEX: like static-gzip-all, for files whose path matches", kind: kindList, set: appendString(&s.Precompressed.Regexes)},
+		{name: "static-gzip-dir", aliases: []string{"static-gzip-prefix"}, help: "DIRECTORY: like static-gzip-all, for files under this directory", kind: kindList, set: appendString(&s.Precompressed.Dirs)},
+		{name: "static-gzip-ext", aliases: []string{"static-gzip-suffix"}, help: "EXTENSION: like static-gzip-all, for files with this extension", kind: kindList, set: appendString(&s.Precompressed.Exts)},
 
 		{name: "cgi", help: "[/MOUNT=]DIRECTORY|SCRIPT: CGI scripts for requests with modifier1 9", kind: kindList, set: p.setCGI},
 		{name: "cgi-helper", aliases: []string{"cgi-map-helper"}, help: "EXTENSION=COMMAND: interpreter for scripts with this extension", kind: kindList, set: p.setCGIHelper},
@@ -140,7 +140,7 @@ func (p *gatewayParser) expiresOptions() []option {
 }
 
 // listen adds a listener. The gateway validates its address later.
-func (p *gatewayParser) listen(e entry, l gateway.Listen) error {
+func (p *gatewayParser) listen(e entry, l gateway.ListenerConfig) error {
 	l.Where = e.position.String()
 	if p.abstract && l.Addr != "" && !strings.ContainsAny(l.Addr, ":@") {
 		l.Addr = "@" + l.Addr
@@ -149,14 +149,16 @@ func (p *gatewayParser) listen(e entry, l gateway.Listen) error {
 	return nil
 }
 
-func (p *gatewayParser) setListen(e entry) error { return p.listen(e, gateway.Listen{Addr: e.value}) }
+func (p *gatewayParser) setListen(e entry) error {
+	return p.listen(e, gateway.ListenerConfig{Addr: e.value})
+}
 
 func (p *gatewayParser) setProtocol(e entry) error {
 	all := []string{"uwsgi", "http", "scgi", "fastcgi"}
 	if !slices.Contains(all, e.value) {
 		return fmt.Errorf("%q must be one of %s", e.value, strings.Join(all, ", "))
 	}
-	if p.protocol = gateway.Wire(e.value); e.value == "http" {
+	if p.protocol = gateway.Protocol(e.value); e.value == "http" {
 		p.protocol = ""
 	}
 	return nil
@@ -169,12 +171,12 @@ func isRemotelyReachable(addr string) bool {
 }
 
 // listenProtocol returns a setter that adds a listener for a reverse proxy that speaks the given protocol.
-func (p *gatewayParser) listenProtocol(wire gateway.Wire) func(entry) error {
+func (p *gatewayParser) listenProtocol(wire gateway.Protocol) func(entry) error {
 	return func(e entry) error {
 		if wire != "" && isRemotelyReachable(e.value) {
 			p.notice(e.position, "%s = %s: any peer that can connect is trusted to report client details; restrict access to your reverse proxy", e.key, e.value)
 		}
-		return p.listen(e, gateway.Listen{Addr: e.value, Front: wire})
+		return p.listen(e, gateway.ListenerConfig{Addr: e.value, Protocol: wire})
 	}
 }
 
@@ -257,7 +259,7 @@ func (p *gatewayParser) listenTLS(e entry, addr string, t gateway.TLS) error {
 	case strings.HasPrefix(addr, "="):
 		return fmt.Errorf("%s refers to a shared-socket, which is not supported; use HOST:PORT", addr)
 	}
-	return p.listen(e, gateway.Listen{Addr: addr, TLS: &t})
+	return p.listen(e, gateway.ListenerConfig{Addr: addr, TLS: &t})
 }
 
 func (p *gatewayParser) setToHTTPS(e entry) error {
@@ -267,11 +269,11 @@ func (p *gatewayParser) setToHTTPS(e entry) error {
 			return err
 		}
 	}
-	return p.listen(e, gateway.Listen{Addr: addr, ToHTTPS: true, Port: port})
+	return p.listen(e, gateway.ListenerConfig{Addr: addr, ToHTTPS: true, HTTPSPort: port})
 }
 
 func (p *gatewayParser) setRemap(e entry) error {
-	p.config.Gateway.Remap = map[uint8]uint8{}
+	p.config.Gateway.RemapModifiers = map[uint8]uint8{}
 	for pair := range strings.SplitSeq(e.value, ",") {
 		from, to, _ := strings.Cut(strings.TrimSpace(pair), ":")
 		n, err := parseByte(from)
@@ -279,7 +281,7 @@ func (p *gatewayParser) setRemap(e entry) error {
 		if err := errors.Join(err, err2); err != nil {
 			return fmt.Errorf("%q is not N:M with numbers from 0 to 255", pair)
 		}
-		p.config.Gateway.Remap[n] = m
+		p.config.Gateway.RemapModifiers[n] = m
 	}
 	return nil
 }
@@ -289,17 +291,17 @@ func (p *gatewayParser) setHTTPVar(e entry) error {
 	if !ok || name == "" {
 		return errors.New("expected NAME=TEXT")
 	}
-	p.config.Router.Vars = append(p.config.Router.Vars, [2]string{name, value})
+	p.config.Router.DefaultVars = append(p.config.Router.DefaultVars, [2]string{name, value})
 	return nil
 }
 
 func (p *gatewayParser) setHTTPTo(e entry) error {
-	p.config.Gateway.To = append(p.config.Gateway.To, proxy.UpstreamConfig{Target: e.value, Where: e.position.String()})
+	p.config.Gateway.HTTPTo = append(p.config.Gateway.HTTPTo, proxy.UpstreamConfig{Target: e.value, Where: e.position.String()})
 	return nil
 }
 
 func (p *gatewayParser) setFallback(e entry) error {
-	p.config.Gateway.Fallback = append(p.config.Gateway.Fallback, proxy.UpstreamConfig{Target: e.value, Where: e.position.String()})
+	p.config.Gateway.HTTPFallback = append(p.config.Gateway.HTTPFallback, proxy.UpstreamConfig{Target: e.value, Where: e.position.String()})
 	return nil
 }
 
@@ -321,7 +323,7 @@ func (p *gatewayParser) setDefaultApp(e entry) error {
 // limits for its workers and its HTTP router.
 func (p *gatewayParser) setMaxHeaderSize(e entry) error {
 	n, err := parseSize(e.value, maxHeaderSize)
-	p.config.Gateway.MaxHeader = max(p.config.Gateway.MaxHeader, n)
+	p.config.Gateway.MaxHeaderBytes = max(p.config.Gateway.MaxHeaderBytes, n)
 	return err
 }
 
@@ -331,7 +333,7 @@ func (p *gatewayParser) setStaticMap(whole bool) func(entry) error {
 		if !ok {
 			return errors.New("expected /PREFIX=DIRECTORY")
 		}
-		m := static.Map{Prefix: prefix, Dir: dir, Whole: whole, Where: e.position.String()}
+		m := static.Map{Prefix: prefix, Dir: dir, KeepPrefix: whole, Where: e.position.String()}
 		p.config.Gateway.Static.Maps = append(p.config.Gateway.Static.Maps, m)
 		return nil
 	}
@@ -339,14 +341,14 @@ func (p *gatewayParser) setStaticMap(whole bool) func(entry) error {
 
 func (p *gatewayParser) setStaticCache(e entry) error {
 	if e.value == "0" {
-		p.config.Gateway.Static.Cache = -1
+		p.config.Gateway.Static.CacheBytes = -1
 		return nil
 	}
-	return setSize(&p.config.Gateway.Static.Cache, maxStaticCacheSize)(e)
+	return setSize(&p.config.Gateway.Static.CacheBytes, maxStaticCacheSize)(e)
 }
 
 func (p *gatewayParser) setHonourRange(e entry) error {
-	p.config.Gateway.Static.WholeFiles = !parseBool(e.value)
+	p.config.Gateway.Static.IgnoreRange = !parseBool(e.value)
 	return nil
 }
 
@@ -364,7 +366,7 @@ func (p *gatewayParser) setExpires(of string, mtime bool) func(entry) error {
 		if err != nil {
 			return err
 		}
-		x := static.Expires{Of: of, Test: strings.TrimRight(e.value[:at], " \t"), Seconds: seconds, Mtime: mtime, Where: e.position.String()}
+		x := static.Expires{Option: of, Pattern: strings.TrimRight(e.value[:at], " \t"), Seconds: seconds, Mtime: mtime, Where: e.position.String()}
 		p.config.Gateway.Static.Expires = append(p.config.Gateway.Static.Expires, x)
 		return nil
 	}
@@ -389,13 +391,13 @@ func (p *gatewayParser) setCGIHelper(e entry) error {
 }
 
 func (p *gatewayParser) setAllowedModifiers(e entry) error {
-	p.config.Gateway.Allowed = nil
+	p.config.Gateway.AllowedModifiers = nil
 	for item := range strings.SplitSeq(e.value, ",") {
 		var n uint8
 		if err := setModifier(&n)(entry{value: strings.TrimSpace(item)}); err != nil {
 			return err
 		}
-		p.config.Gateway.Allowed = append(p.config.Gateway.Allowed, n)
+		p.config.Gateway.AllowedModifiers = append(p.config.Gateway.AllowedModifiers, n)
 	}
 	return nil
 }

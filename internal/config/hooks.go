@@ -21,13 +21,13 @@ const defaultExitTimeout = 5 * time.Second
 
 // options returns the option definitions for lifecycle hooks. Each phase has an exec- option and a hook- option.
 func (p *hookParser) options() []option {
-	plan := &p.config.Phases
-	plan.ExitLimit = defaultExitTimeout
+	plan := &p.config.Hooks
+	plan.ExitTimeout = defaultExitTimeout
 	rows := []option{
 		{name: "skip-atexit", help: "do not run the shutdown hooks", group: groupDaemons, kind: kindBool, set: setBool(&plan.SkipExit)},
 		{name: "hook-touch", help: "FILE HANDLER:ARGS: run a hook when the file is touched", group: groupDaemons, kind: kindList, set: p.setTouchHook},
-		{name: "wait-for-timeout", aliases: []string{"wait-for-fs-timeout", "wait-for-socket-timeout", "wait-for-iface-timeout", "wait-for-interface-timeout", "wait-iface-timeout", "wait-interface-timeout"}, help: "TIME: timeout for the wait-for options; startup fails when it expires", group: groupDaemons, defaultText: "60s", set: setPositiveDuration(&plan.Patience)},
-		{name: "exit-timeout", help: "TIME: timeout for each exec-as-user-atexit and hook-as-user-atexit command", group: groupDaemons, defaultText: "5s", set: setPositiveDuration(&plan.ExitLimit)},
+		{name: "wait-for-timeout", aliases: []string{"wait-for-fs-timeout", "wait-for-socket-timeout", "wait-for-iface-timeout", "wait-for-interface-timeout", "wait-iface-timeout", "wait-interface-timeout"}, help: "TIME: timeout for the wait-for options; startup fails when it expires", group: groupDaemons, defaultText: "60s", set: setPositiveDuration(&plan.WaitTimeout)},
+		{name: "exit-timeout", help: "TIME: timeout for each exec-as-user-atexit and hook-as-user-atexit command", group: groupDaemons, defaultText: "5s", set: setPositiveDuration(&plan.ExitTimeout)},
 	}
 	for _, point := range []struct {
 		name, when string
@@ -66,7 +66,7 @@ func (p *hookParser) waitOptions() (rows []option) {
 		{"interface", "NAME: delay startup until this network interface is up", []string{"wait-for-iface", "wait-interface", "wait-iface"}},
 	} {
 		rows = append(rows, option{name: "wait-for-" + w.thing, aliases: w.aliases, help: w.help, group: groupDaemons, kind: kindList, set: func(e entry) error {
-			return p.addStep(&p.config.Phases.Asap, e, "wait_for_"+w.thing+":"+e.value)
+			return p.addStep(&p.config.Hooks.Asap, e, "wait_for_"+w.thing+":"+e.value)
 		}})
 	}
 	return rows
@@ -74,7 +74,7 @@ func (p *hookParser) waitOptions() (rows []option) {
 
 func (p *hookParser) setExec(steps *[]hooks.Step) func(entry) error {
 	return func(e entry) error {
-		*steps = append(*steps, hooks.Step{Option: e.key, Where: e.position.String(), Do: "exec", Args: e.value})
+		*steps = append(*steps, hooks.Step{Option: e.key, Pos: e.position.String(), Handler: "exec", Args: e.value})
 		return nil
 	}
 }
@@ -103,7 +103,7 @@ func (p *hookParser) parseStep(e entry, action string) (hooks.Step, error) {
 	if !found && do != "exit" {
 		return hooks.Step{}, errors.New("expected HANDLER:ARGS, such as print:hello")
 	}
-	s := hooks.Step{Option: e.key, Where: e.position.String(), Do: do, Args: args}
+	s := hooks.Step{Option: e.key, Pos: e.position.String(), Handler: do, Args: args}
 	if err := s.Check(); err != nil {
 		return s, fmt.Errorf("%s: %w", do, err)
 	}
@@ -121,7 +121,7 @@ func (p *hookParser) setTouchHook(e entry) error {
 	file, action := cutWord(e.value)
 	s, err := p.parseStep(e, action)
 	if err == nil {
-		p.config.Phases.Touch = append(p.config.Phases.Touch, hooks.Touch{File: file, Step: s})
+		p.config.Hooks.Touch = append(p.config.Hooks.Touch, hooks.Touch{File: file, Step: s})
 	}
 	return err
 }

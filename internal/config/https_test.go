@@ -45,11 +45,11 @@ func TestHTTPSOptionFormsAreEquivalent(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want := []gateway.Listen{
+	want := []gateway.ListenerConfig{
 		{Addr: ":1", Where: ini + ":2", TLS: &gateway.TLS{Cert: cert, Key: key}},
 		{Addr: ":2", Where: ini + ":3", TLS: &gateway.TLS{Cert: cert, Key: key, Ciphers: "HIGH", ClientCA: "!" + cert}},
 		{Addr: ":3", Where: ini + ":4", TLS: &gateway.TLS{Cert: cert, Key: key, ClientCA: cert}},
-		{Addr: ":4", Where: ini + ":5", ToHTTPS: true, Port: "2"},
+		{Addr: ":4", Where: ini + ":5", ToHTTPS: true, HTTPSPort: "2"},
 	}
 	cfg, err := Load(ini, nil, func(string) (string, bool) { return "", false })
 	if err != nil || !reflect.DeepEqual(cfg.Gateway.Listen, want) {

@@ -207,7 +207,7 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 		case "alarm":
 			return p.hookAlarm(e, l.Name, command)
 		case "log":
-			h := alarm.Hook{Legion: l.Name, Kind: p.hookKind(e), Text: command}
+			h := alarm.LegionHook{Legion: l.Name, Kind: p.hookKind(e), Text: command}
 			p.config.Alarm.Hooks = append(p.config.Alarm.Hooks, h)
 			return nil
 		case "signal", "legion-cache-fetch":
@@ -219,9 +219,9 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 }
 
 func hookTimeout(l *legion.Config) *time.Duration      { return &l.HookTimeout }
-func lordErrorBackoff(l *legion.Config) *time.Duration { return &l.LordError }
+func lordErrorBackoff(l *legion.Config) *time.Duration { return &l.LordErrorBackoff }
 func preemptDelay(l *legion.Config) *time.Duration     { return &l.PreemptDelay }
-func announceInterval(l *legion.Config) *time.Duration { return &l.Announce }
+func announceInterval(l *legion.Config) *time.Duration { return &l.AnnounceInterval }
 
 // setLegionDuration returns a setter that parses [NAME] TIME. A duration of 0 is valid only if zero is set.
 func (p *legionParser) setLegionDuration(field func(*legion.Config) *time.Duration, zero bool) func(entry) error {
@@ -282,7 +282,7 @@ func (p *legionParser) setTiming(e entry) error {
 		return err
 	}
 	p.seen["legion-timing "+l.Name] = e.position
-	n := &l.Numbers
+	n := &l.Timing
 	times := map[string]*time.Duration{
 		"lease": &n.Lease, "renew": &n.Renew, "retry": &n.Retry, "soft": &n.Soft, "kill": &n.Kill, "stall": &n.Stall,
 		"reap": &n.Reap, "grace": &n.Grace, "stop-grace": &n.StopGrace, "offer": &n.Offer,
@@ -339,7 +339,7 @@ func (p *legionParser) checkUDPOptions(l *legion.Config, at position) {
 // checkStopGrace adds a notice if daemons-stop-grace exceeds the stop-grace of a legion that has daemons, because the
 // legion's limit applies.
 func (p *legionParser) checkStopGrace(l *legion.Config, stopGrace time.Duration) {
-	maxValue := l.Numbers.StopGrace
+	maxValue := l.Timing.StopGrace
 	if stopGrace > maxValue && slices.ContainsFunc(p.config.Daemons, func(d daemons.Daemon) bool { return d.Legion == l.Name }) {
 		p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: daemons of legion %q get %gs to stop instead of %gs, because the legion's stop-grace limits it; add legion-timing = %s stop-grace=%gs",
 			l.Name, maxValue.Seconds(), stopGrace.Seconds(), l.Name, stopGrace.Seconds())

@@ -266,8 +266,8 @@ func TestReloadUsesCachedFileContents(t *testing.T) {
 		t.Fatal(err)
 	}
 	write("[coh")
-	again, err := LoadAgain(path, nil, os.LookupEnv, checked.Texts)
+	again, err := Reload(path, nil, os.LookupEnv, checked.FileContents)
 	if err != nil || again.Node != "before" {
-		t.Errorf("LoadAgain = %q, %v; want the node name from the validated contents", again.Node, err)
+		t.Errorf("Reload = %q, %v; want the node name from the validated contents", again.Node, err)
 	}
 }

@@ -30,7 +30,7 @@ type loader struct {
 func newLoader(env func(string) (string, bool)) *loader {
 	state := &parserState{
 		diagnostics:   newDiagnostics(),
-		config:        &Config{Logs: Logs{Files: logger.Config{Lost: new(atomic.Uint64)}}},
+		config:        &Config{Logs: Logs{Files: logger.Config{Dropped: new(atomic.Uint64)}}},
 		optionsByName: map[string]option{},
 		seen:          map[string]position{},
 	}
@@ -209,9 +209,9 @@ func (ld *loader) result() (*Config, error) {
 			errs = append(errs, e)
 		}
 	}
-	ld.config.Texts = map[string][]byte{}
+	ld.config.FileContents = map[string][]byte{}
 	for file, text := range ld.texts {
-		ld.config.Texts[file] = []byte(text)
+		ld.config.FileContents[file] = []byte(text)
 	}
 	return ld.config, errors.Join(errs...)
 }

@@ -20,13 +20,13 @@ type logParser struct {
 
 // Logs configures the destinations of the node log and the request log.
 type Logs struct {
-	File     string        // logto: opened before dropping privileges; empty for stderr
-	Second   string        // logto2: opened after dropping privileges
-	Lines    logger.Plan   // loggers, routes and encoders of the node log
-	Requests logger.Plan   // the same for the request log; if empty, requests go to the node log
-	Files    logger.Config // settings shared by all log files
-	Touch    []string      // touching one of these files reopens all logs
-	Rotate   []string      // touching one of these files rotates all log files
+	File             string        // logto: opened before dropping privileges; empty for stderr
+	UnprivilegedFile string        // logto2: opened after dropping privileges
+	Main             logger.Plan   // loggers, routes and encoders of the node log
+	Requests         logger.Plan   // the same for the request log; if empty, requests go to the node log
+	Files            logger.Config // settings shared by all log files
+	TouchReopen      []string      // touching one of these files reopens all logs
+	TouchRotate      []string      // touching one of these files rotates all log files
 }
 
 // options returns the option definitions for logging.
@@ -34,25 +34,25 @@ func (p *logParser) options() []option {
 	l := &p.config.Logs
 	rows := []option{
 		{name: "logto", help: "FILE: write the log to this file instead of stderr; it is opened before dropping privileges. HOST:PORT is short for logger = socket:HOST:PORT", set: p.logTo(&l.File)},
-		{name: "logto2", help: "FILE: like logto, but opened after dropping privileges, so that the node can reopen it", set: p.logTo(&l.Second)},
-		{name: "logger", help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: send the log to this destination instead of the default one. A logger with a NAME receives only the lines that log-route sends to it", kind: kindList, priority: true, set: addLogger(&l.Lines)},
+		{name: "logto2", help: "FILE: like logto, but opened after dropping privileges, so that the node can reopen it", set: p.logTo(&l.UnprivilegedFile)},
+		{name: "logger", help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: send the log to this destination instead of the default one. A logger with a NAME receives only the lines that log-route sends to it", kind: kindList, priority: true, set: addLogger(&l.Main)},
 		{name: "req-logger", aliases: []string{"logger-req"}, help: "KIND[:ARGS]: like logger, for the request log", kind: kindList, priority: true, set: addLogger(&l.Requests)},
-		{name: "log-syslog", help: "[IDENT]: short for logger = syslog:IDENT", priority: true, set: addLoggerOf(&l.Lines, "syslog:")},
-		{name: "log-socket", help: "HOST:PORT: short for logger = socket:HOST:PORT", priority: true, set: addLoggerOf(&l.Lines, "socket:")},
-		{name: "log-route", help: "NAME REGEXP: send matching log lines to the named logger instead of the unnamed loggers", kind: kindList, set: p.addRoute(&l.Lines)},
+		{name: "log-syslog", help: "[IDENT]: short for logger = syslog:IDENT", priority: true, set: addLoggerOf(&l.Main, "syslog:")},
+		{name: "log-socket", help: "HOST:PORT: short for logger = socket:HOST:PORT", priority: true, set: addLoggerOf(&l.Main, "socket:")},
+		{name: "log-route", help: "NAME REGEXP: send matching log lines to the named logger instead of the unnamed loggers", kind: kindList, set: p.addRoute(&l.Main)},
 		{name: "log-req-route", help: "NAME REGEXP: like log-route, for the request log", kind: kindList, set: p.addRoute(&l.Requests)},
-		{name: "log-encoder", help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: transform each log line for all loggers, or only for the named one. The json and format templates can use ${msg}, ${msgnl}, ${unix}, ${millis}, ${micros} and ${strftime:FORMAT}", kind: kindList, set: p.addEncoder(&l.Lines)},
-		{name: "log-prefix", help: "TEXT: prefix each log line with TEXT and a dash", set: func(e entry) error { return p.addEncoder(&l.Lines)(entry{value: "prefix " + e.value + " - "}) }},
+		{name: "log-encoder", help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: transform each log line for all loggers, or only for the named one. The json and format templates can use ${msg}, ${msgnl}, ${unix}, ${millis}, ${micros} and ${strftime:FORMAT}", kind: kindList, set: p.addEncoder(&l.Main)},
+		{name: "log-prefix", help: "TEXT: prefix each log line with TEXT and a dash", set: func(e entry) error { return p.addEncoder(&l.Main)(entry{value: "prefix " + e.value + " - "}) }},
 		{name: "log-req-encoder", help: "KIND[:NAME] ARGS: like log-encoder, for the request log", kind: kindList, set: p.addEncoder(&l.Requests)},
-		{name: "log-drain", help: "REGEXP: discard matching log lines", kind: kindList, set: addPattern(&l.Lines.Drop)},
-		{name: "log-filter", help: "REGEXP: keep only matching log lines", kind: kindList, set: addPattern(&l.Lines.Only)},
+		{name: "log-drain", help: "REGEXP: discard matching log lines", kind: kindList, set: addPattern(&l.Main.Drop)},
+		{name: "log-filter", help: "REGEXP: keep only matching log lines", kind: kindList, set: addPattern(&l.Main.Only)},
 		{name: "log-json", help: "write each log line as a JSON object", kind: kindBool, set: setBool(&p.config.LogJSON)},
 		{name: "log-debug", help: "enable debug logging", kind: kindBool, set: setBool(&p.config.LogDebug)},
 		{name: "log-maxsize", help: "SIZE: rotate a log file when it reaches this size", defaultText: "none", set: setSize(&l.Files.MaxSize, math.MaxInt)},
 		{name: "log-backupname", help: "FILE: name to which log-maxsize rotates the logto file; an existing file is overwritten", defaultText: "NAME.SECONDS", set: setString(&l.Files.Backup)},
 		{name: "logfile-chmod", help: "MODE: permissions of log files, such as 640", defaultText: "640 for new files", set: setLogMode(&l.Files.Mode)},
-		{name: "touch-logreopen", help: "FILE: reopen all logs, as on SIGUSR2, when this file is touched", kind: kindList, set: appendString(&l.Touch)},
-		{name: "touch-logrotate", help: "FILE: rotate all log files when this file is touched", kind: kindList, set: appendString(&l.Rotate)},
+		{name: "touch-logreopen", help: "FILE: reopen all logs, as on SIGUSR2, when this file is touched", kind: kindList, set: appendString(&l.TouchReopen)},
+		{name: "touch-logrotate", help: "FILE: rotate all log files when this file is touched", kind: kindList, set: appendString(&l.TouchRotate)},
 		{name: "log-reopen", help: "accepted; a reload always reopens the logs", kind: kindBool, noOp: true, set: ignore},
 	}
 	for i := range rows {
@@ -65,7 +65,7 @@ func (p *logParser) options() []option {
 func (p *logParser) logTo(file *string) func(entry) error {
 	return func(e entry) error {
 		if strings.Contains(e.value, ":") && !strings.Contains(e.value, "/") {
-			return addLoggerOf(&p.config.Logs.Lines, "socket:")(e)
+			return addLoggerOf(&p.config.Logs.Main, "socket:")(e)
 		}
 		*file = e.value
 		return nil
@@ -81,7 +81,7 @@ func addLoggerOf(p *logger.Plan, kind string) func(entry) error {
 		if err != nil {
 			return err
 		}
-		if l.Name != "" && p.Named(l.Name) {
+		if l.Name != "" && p.HasLogger(l.Name) {
 			return fmt.Errorf("logger %q is already defined", l.Name)
 		}
 		p.Loggers = append(p.Loggers, l)
@@ -98,8 +98,8 @@ func (p *logParser) addRoute(plan *logger.Plan) func(entry) error {
 		if err := p.findLogger(plan, name); err != nil {
 			return err
 		}
-		is, err := router.Matcher(pattern)
-		plan.Routes = append(plan.Routes, logger.Route{Name: name, Is: is})
+		is, err := router.CompileMatcher(pattern)
+		plan.Routes = append(plan.Routes, logger.Route{Name: name, Match: is})
 		return err
 	}
 }
@@ -118,10 +118,10 @@ func (p *logParser) addEncoder(plan *logger.Plan) func(entry) error {
 // findLogger ensures that plan has a logger with the given name, copying it from the node log if necessary. Unlike in
 // uWSGI, request log lines can therefore be routed to any logger.
 func (p *logParser) findLogger(plan *logger.Plan, name string) error {
-	if plan.Named(name) {
+	if plan.HasLogger(name) {
 		return nil
 	}
-	all := p.config.Logs.Lines.Loggers
+	all := p.config.Logs.Main.Loggers
 	i := slices.IndexFunc(all, func(l logger.Logger) bool { return l.Name == name })
 	if i < 0 {
 		return fmt.Errorf("unknown logger %q; define it with logger = %s KIND:ARGS", name, name)
@@ -132,7 +132,7 @@ func (p *logParser) findLogger(plan *logger.Plan, name string) error {
 
 func addPattern(p *[]logger.Pattern) func(entry) error {
 	return func(e entry) error {
-		is, err := router.Matcher(e.value)
+		is, err := router.CompileMatcher(e.value)
 		*p = append(*p, is)
 		return err
 	}

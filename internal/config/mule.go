@@ -9,7 +9,7 @@ import (
 )
 
 // DefaultMuleQueueLen is the default capacity of a mule's queue, in messages of up to 64 KiB each.
-const MostMessages = 100
+const DefaultMuleQueueLen = 100
 
 // Mule is a background worker: one or more daemon processes that read messages from a shared queue.
 type Mule struct {
@@ -32,7 +32,7 @@ func (p *daemonParser) setMule(e entry) error {
 	if err != nil {
 		return fmt.Errorf("%w. cohort does not embed code; use cmd=COMMAND to run a program that reads messages", err)
 	}
-	m := muleSpec{entry: e, instances: 1, queue: MostMessages}
+	m := muleSpec{entry: e, instances: 1, queue: DefaultMuleQueueLen}
 	for _, kv := range pairs {
 		switch kv.key {
 		case "name":

@@ -41,7 +41,7 @@ func newFeatureParsers(s *parserState) *featureParsers {
 		touch:   &touchParser{parserState: s, legions: legions},
 		hooks:   &hookParser{parserState: s, alarms: alarms},
 		logs:    &logParser{parserState: s},
-		gateway: &gatewayParser{parserState: s, protocol: gateway.WireUWSGI},
+		gateway: &gatewayParser{parserState: s, protocol: gateway.ProtocolUWSGI},
 		webdav:  &webdavParser{parserState: s},
 		rules:   &ruleParser{parserState: s},
 		stats:   &statsParser{parserState: s},

@@ -38,11 +38,11 @@ type Process struct {
 	Groups []int          // additional group IDs
 	Umask  int            // -1 leaves it unchanged
 
-	PIDFile     string   // written before dropping privileges
-	SecondPID   string   // written after dropping privileges
-	FIFO        []string // master FIFOs for one-letter commands; the first is active at startup
-	TouchReload []string // touching one of these files reloads the configuration
-	TouchStop   []string // touching one of these files shuts the node down
+	PIDFile             string   // written before dropping privileges
+	UnprivilegedPIDFile string   // written after dropping privileges
+	FIFO                []string // master FIFOs for one-letter commands; the first is active at startup
+	TouchReload         []string // touching one of these files reloads the configuration
+	TouchStop           []string // touching one of these files shuts the node down
 }
 
 // processOptions returns the option definitions for credentials, environment, pidfiles and process control.
@@ -56,7 +56,7 @@ func (p *processParser) processOptions() []option {
 		{name: "umask", help: "MODE: umask for all files that the node creates, such as 027", group: groupNode, set: p.setUmask},
 		{name: "chdir", aliases: []string{"chdir2", "force-cwd"}, help: "DIRECTORY: working directory of the node, its daemons and its hooks. Certificate paths and data stay relative to the directory in which the node was started", group: groupNode, set: p.setDir},
 		{name: "pidfile", aliases: []string{"safe-pidfile"}, help: "FILE: write the node's PID to this file before dropping privileges", group: groupNode, set: setString(&proc.PIDFile)},
-		{name: "pidfile2", aliases: []string{"safe-pidfile2"}, help: "FILE: like pidfile, but written after dropping privileges, so that the node can remove it at exit", group: groupNode, set: setString(&proc.SecondPID)},
+		{name: "pidfile2", aliases: []string{"safe-pidfile2"}, help: "FILE: like pidfile, but written after dropping privileges, so that the node can remove it at exit", group: groupNode, set: setString(&proc.UnprivilegedPIDFile)},
 		{name: "master-fifo", help: "FILE: a FIFO that accepts one-letter commands, such as r (reload), q (stop) and s (status); see running.md. If there are several, writing a digit selects the active one", group: groupNode, kind: kindList, set: p.addFIFO},
 		{name: "vacuum", help: "accepted; a node always removes its sockets and pidfiles", group: groupNode, kind: kindBool, noOp: true, set: ignore},
 		{name: "touch-gracefully-stop", help: "FILE: shut the node down, as on SIGTERM, when this file is touched", group: groupNode, kind: kindList, set: appendString(&proc.TouchStop)},

@@ -42,8 +42,8 @@ func (p *ruleParser) options() []option {
 		for _, s := range routeSubjects {
 			add("-"+s.name, fmt.Sprintf("REGEX ACTION:ARGS: like %s, but match the %s", t.name, s.help), p.matchRule(t.name, s.name))
 		}
-		add("-if", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is true", p.conditionRule(t.name, router.If))
-		add("-if-not", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is false", p.conditionRule(t.name, router.IfNot))
+		add("-if", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is true", p.conditionRule(t.name, router.KindIf))
+		add("-if-not", "CONDITION:ARGS ACTION:ARGS: like "+t.name+", if the condition is false", p.conditionRule(t.name, router.KindIfNot))
 		if t.name != "route" {
 			add("-status", "NNN ACTION:ARGS: like "+t.name+", if the response status is NNN", p.statusRule(t.name))
 		}
@@ -63,20 +63,20 @@ func (p *ruleParser) responseOptions() []option {
 		{name: "collect-header", aliases: []string{"response-header-collect"}, help: "HEADER VARIABLE: copy this response header to a variable before the response-route rules run", group: groupRules, kind: kindList, set: p.headerOption(router.CollectHeader)},
 		{name: "pull-header", help: "HEADER VARIABLE: like collect-header, and remove the header from the response", group: groupRules, kind: kindList, set: p.headerOption(router.PullHeader)},
 		{name: "log-format", aliases: []string{"logformat"}, help: "TEXT: format of request log lines, with variables such as %(method), %(uri), %(status), %(addr) and %(msecs); %(NAME) is the value set by logvar:NAME=VALUE", group: groupRules, defaultText: "uWSGI's format", template: true, set: p.setLogFormat},
-		{name: "disable-logging", help: "do not log requests, except those selected by log-4xx, log-5xx, log-slow, log-zero and log-big", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Quiet)},
-		{name: "log-4xx", help: "log requests with a 4xx status despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Refused)},
-		{name: "log-5xx", help: "log requests with a 5xx status despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Failed)},
+		{name: "disable-logging", help: "do not log requests, except those selected by log-4xx, log-5xx, log-slow, log-zero and log-big", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.Disabled)},
+		{name: "log-4xx", help: "log requests with a 4xx status despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.Status4xx)},
+		{name: "log-5xx", help: "log requests with a 5xx status despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.Status5xx)},
 		{name: "log-slow", help: "MILLISECONDS: log requests that take at least this long despite disable-logging", group: groupRules, set: p.setLogSlow},
-		{name: "log-zero", help: "log requests with an empty response body despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Empty)},
-		{name: "log-big", help: "SIZE: log requests with a response of at least this size despite disable-logging", group: groupRules, set: setSize(&c.Router.LogOnly.Big, maxBodySize)},
-		{name: "log-x-forwarded-for", help: "log the address in X-Forwarded-For; clients can forge it unless a reverse proxy sets it", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogOnly.Forwarded)},
-		{name: "http-path-info-no-decode-slashes", help: "leave %2f undecoded in PATH_INFO, for applications that distinguish it from a slash; where authentication is configured, rule conditions still see a slash", group: groupRules, kind: kindBool, set: setBool(&c.Router.KeepSlashes)},
+		{name: "log-zero", help: "log requests with an empty response body despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.EmptyBody)},
+		{name: "log-big", help: "SIZE: log requests with a response of at least this size despite disable-logging", group: groupRules, set: setSize(&c.Router.LogFilter.MinBodyBytes, maxBodySize)},
+		{name: "log-x-forwarded-for", help: "log the address in X-Forwarded-For; clients can forge it unless a reverse proxy sets it", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.UseForwardedFor)},
+		{name: "http-path-info-no-decode-slashes", help: "leave %2f undecoded in PATH_INFO, for applications that distinguish it from a slash; where authentication is configured, rule conditions still see a slash", group: groupRules, kind: kindBool, set: setBool(&c.Router.KeepEncodedSlashes)},
 		{name: "auth-throttle", help: "ip=N/SECONDS,user=N/SECONDS,pair=N/SECONDS,ban=SECONDS,scope=cluster|node, or off: limits on failed logins per client address, per user, and per pair of user and address; see auth.md", group: groupRules, defaultText: auth.DefaultThrottle, set: p.setThrottle},
 		{name: "error-page-403", help: "FILE: HTML page for 403 responses that cohort generates itself, not a rule or an upstream; the first FILE that exists is used", group: groupRules, kind: kindList, set: p.setErrorPage(403)},
 		{name: "error-page-404", help: "FILE: like error-page-403, for 404 responses", group: groupRules, kind: kindList, set: p.setErrorPage(404)},
 		{name: "error-page-500", help: "FILE: like error-page-403, for responses with status 500 and above", group: groupRules, kind: kindList, set: p.setErrorPage(500)},
 		{name: "metric", help: "name=NAME[,initial_value=N][,scope=cluster]: define a metric for metricinc: and related actions and for ${metric[NAME]}; with scope=cluster, all nodes share its value", group: groupRules, kind: kindList, set: p.setMetric},
-		{name: "router-list", aliases: []string{"routers-list"}, help: "log the available routing actions, conditions and variables at startup", group: groupRules, kind: kindBool, set: setBool(&c.Router.List)},
+		{name: "router-list", aliases: []string{"routers-list"}, help: "log the available routing actions, conditions and variables at startup", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogRegistry)},
 	}
 }
 
@@ -85,26 +85,26 @@ func (p *ruleParser) setAddHeader(e entry) error {
 	if !ok {
 		return errors.New("expected NAME: VALUE")
 	}
-	return p.addHeaderOption(e, router.HeadOption{Kind: router.AddHeader, Name: name, Value: strings.TrimSpace(value)})
+	return p.addHeaderOption(e, router.HeaderOption{Op: router.AddHeader, Name: name, Value: strings.TrimSpace(value)})
 }
 
-func (p *ruleParser) headerOption(kind router.HeadKind) func(entry) error {
+func (p *ruleParser) headerOption(kind router.HeaderOp) func(entry) error {
 	return func(e entry) error {
 		name, variable := cutWord(e.value)
-		return p.addHeaderOption(e, router.HeadOption{Kind: kind, Name: name, Value: variable})
+		return p.addHeaderOption(e, router.HeaderOption{Op: kind, Name: name, Value: variable})
 	}
 }
 
 // addHeaderOption adds a response header option. The router validates its names later.
-func (p *ruleParser) addHeaderOption(e entry, o router.HeadOption) error {
+func (p *ruleParser) addHeaderOption(e entry, o router.HeaderOption) error {
 	o.Where = e.position.String()
-	p.config.Router.Head = append(p.config.Router.Head, o)
+	p.config.Router.Headers = append(p.config.Router.Headers, o)
 	return nil
 }
 
 func (p *ruleParser) setLogSlow(e entry) error {
 	n, err := parseIntInRange(e.value, 1, 1<<31-1)
-	p.config.Router.LogOnly.SlowerThan = time.Duration(n) * time.Millisecond
+	p.config.Router.LogFilter.SlowerThan = time.Duration(n) * time.Millisecond
 	return err
 }
 
@@ -115,7 +115,7 @@ func (p *ruleParser) setLogFormat(e entry) error {
 
 func (p *ruleParser) setErrorPage(status int) func(entry) error {
 	return func(e entry) error {
-		p.config.Router.Pages = append(p.config.Router.Pages, router.ErrorPage{Status: status, File: e.value, Where: e.position.String()})
+		p.config.Router.ErrorPages = append(p.config.Router.ErrorPages, router.ErrorPage{Status: status, File: e.value, Where: e.position.String()})
 		return nil
 	}
 }
@@ -141,7 +141,7 @@ func (p *ruleParser) setMetric(e entry) error {
 		case "name":
 			spec.Name = kv.value
 		case "initial_value":
-			spec.Initial = router.Number(kv.value)
+			spec.Initial = router.ParseLeadingInt(kv.value)
 		case "scope":
 			if err := setChoice(&spec.Shared, "node", "cluster")(entry{value: kv.value}); err != nil {
 				return fmt.Errorf("scope: %w", err)
@@ -158,8 +158,8 @@ func (p *ruleParser) setMetric(e entry) error {
 	switch {
 	case spec.Shared && spec.Initial != 0:
 		return errors.New("initial_value cannot be combined with scope=cluster; a cluster-wide metric is independent of this node and starts at 0")
-	case spec.Shared && len(spec.Name) > router.LongestMetric:
-		return fmt.Errorf("the name of a cluster-wide metric is limited to %d bytes", router.LongestMetric)
+	case spec.Shared && len(spec.Name) > router.MaxMetricNameLen:
+		return fmt.Errorf("the name of a cluster-wide metric is limited to %d bytes", router.MaxMetricNameLen)
 	}
 	for _, m := range p.config.Router.Metrics {
 		if m.Name == spec.Name {
@@ -185,17 +185,17 @@ func (p *ruleParser) matchRule(table, subject string) func(entry) error {
 		if !found {
 			return errNoAction
 		}
-		return p.addRule(e, router.Rule{Table: table, Kind: router.Match, Subject: subject, Test: test, Action: action})
+		return p.addRule(e, router.Rule{Chain: table, Kind: router.KindMatch, Subject: subject, Test: test, Action: action})
 	}
 }
 
-func (p *ruleParser) conditionRule(table string, kind router.Kind) func(entry) error {
+func (p *ruleParser) conditionRule(table string, kind router.RuleKind) func(entry) error {
 	return func(e entry) error {
 		test, action, found := strings.Cut(e.value, " ")
 		if !found {
 			return errNoAction
 		}
-		return p.addRule(e, router.Rule{Table: table, Kind: kind, Test: test, Action: action})
+		return p.addRule(e, router.Rule{Chain: table, Kind: kind, Test: test, Action: action})
 	}
 }
 
@@ -208,18 +208,18 @@ func (p *ruleParser) statusRule(table string) func(entry) error {
 		if _, err := parseIntInRange(test, 100, 999); err != nil {
 			return err
 		}
-		return p.addRule(e, router.Rule{Table: table, Kind: router.Status, Test: test, Action: action})
+		return p.addRule(e, router.Rule{Chain: table, Kind: router.KindStatus, Test: test, Action: action})
 	}
 }
 
 func (p *ruleParser) runRule(table string) func(entry) error {
 	return func(e entry) error {
-		return p.addRule(e, router.Rule{Table: table, Kind: router.Run, Action: e.value})
+		return p.addRule(e, router.Rule{Chain: table, Kind: router.KindRun, Action: e.value})
 	}
 }
 
 func (p *ruleParser) labelRule(table string) func(entry) error {
 	return func(e entry) error {
-		return p.addRule(e, router.Rule{Table: table, Kind: router.Label, Test: e.value})
+		return p.addRule(e, router.Rule{Chain: table, Kind: router.KindLabel, Test: e.value})
 	}
 }

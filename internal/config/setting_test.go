@@ -70,7 +70,7 @@ func sameOption(a, b Setting) bool { return a.Name == b.Name && a.value == b.val
 func TestConvertCorpus(t *testing.T) {
 	eachValidConfig(t, func(t *testing.T, before *Config) {
 		c, err := Convert("node.ini", os.LookupEnv)
-		if err != nil || !c.Same || len(c.Mistakes) > 0 {
+		if err != nil || !c.Equivalent || len(c.Errors) > 0 {
 			t.Fatalf("Convert = %+v, %v", c, err)
 		}
 		if err := os.WriteFile("node.ini", []byte(c.Text), 0o600); err != nil {
@@ -108,7 +108,7 @@ func eachValidConfig(t *testing.T, do func(t *testing.T, c *Config)) {
 func withoutPositions(c *Config) (lines []string) {
 	for _, line := range dump(c) {
 		name, _, _ := strings.Cut(line, " = ")
-		if !strings.HasSuffix(name, "Where") && !strings.HasPrefix(name, "Notices") && !strings.HasPrefix(name, "Options") && !strings.HasPrefix(name, "Texts") {
+		if !strings.HasSuffix(name, "Where") && !strings.HasPrefix(name, "Notices") && !strings.HasPrefix(name, "Options") && !strings.HasPrefix(name, "FileContents") {
 			lines = append(lines, line)
 		}
 	}

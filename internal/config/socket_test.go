@@ -24,10 +24,10 @@ func loadLines(t *testing.T, lines string) (*Config, error) {
 func TestSocketOptions(t *testing.T) {
 	ini := "socket = 127.0.0.1:3031\nuwsgi-socket = app.sock\nhttp = /run/h\nhttp-socket = :80\n"
 	for more, want := range map[string]gateway.Config{
-		"chmod-socket = 660\nchown-socket = root:0\n": {SocketMode: 0o660, SocketOwner: &gateway.Owner{}, Listen: []gateway.Listen{
-			{Addr: "127.0.0.1:3031", Front: gateway.WireUWSGI}, {Addr: "app.sock", Front: gateway.WireUWSGI}, {Addr: "/run/h"}, {Addr: ":80"},
+		"chmod-socket = 660\nchown-socket = root:0\n": {SocketMode: 0o660, SocketOwner: &gateway.Owner{}, Listen: []gateway.ListenerConfig{
+			{Addr: "127.0.0.1:3031", Protocol: gateway.ProtocolUWSGI}, {Addr: "app.sock", Protocol: gateway.ProtocolUWSGI}, {Addr: "/run/h"}, {Addr: ":80"},
 		}},
-		"chmod\nabstract-socket = true\nprotocol = http\n": {SocketMode: 0o666, Listen: []gateway.Listen{
+		"chmod\nabstract-socket = true\nprotocol = http\n": {SocketMode: 0o666, Listen: []gateway.ListenerConfig{
 			{Addr: "127.0.0.1:3031"}, {Addr: "@app.sock"}, {Addr: "@/run/h"}, {Addr: ":80"},
 		}},
 	} {
@@ -44,8 +44,8 @@ func TestSocketOptions(t *testing.T) {
 			t.Errorf("Load of %q (-want +got):\n%s", more, diff)
 		}
 	}
-	if c, err := loadLines(t, ini+"allowed-modifiers = 0, 9,35\n"); err != nil || !slices.Equal(c.Gateway.Allowed, []uint8{0, 9, 35}) {
-		t.Errorf("allowed-modifiers = %v, %v", c.Gateway.Allowed, err)
+	if c, err := loadLines(t, ini+"allowed-modifiers = 0, 9,35\n"); err != nil || !slices.Equal(c.Gateway.AllowedModifiers, []uint8{0, 9, 35}) {
+		t.Errorf("allowed-modifiers = %v, %v", c.Gateway.AllowedModifiers, err)
 	}
 	for _, bad := range []string{"allowed-modifiers = 0,256", "allowed-modifiers = ", "sni-dir = /nowhere", "chmod-socket = 999", "chmod-socket = 0", "chown-socket = no one", "protocol = fcgi", "socket = 3031"} {
 		if _, err := loadLines(t, bad+"\n"); err == nil {
@@ -69,8 +69,8 @@ func TestRemotelyReachableSocketProducesNotice(t *testing.T) {
 // Existing uWSGI files often set both buffer sizes. The larger one applies.
 func TestLargerHeaderBufferSizeWins(t *testing.T) {
 	for lines, want := range map[string]int{"buffer-size = 8192\nhttp-buffer-size = 32768\n": 32768, "http-buffer-size = 8192\nbuffer-size = 32768\n": 32768, "http-buffer-size = 8K\n": 8192} {
-		if c, err := loadLines(t, lines); err != nil || c.Gateway.MaxHeader != want {
-			t.Errorf("%q: %d, %v, want %d", lines, c.Gateway.MaxHeader, err, want)
+		if c, err := loadLines(t, lines); err != nil || c.Gateway.MaxHeaderBytes != want {
+			t.Errorf("%q: %d, %v, want %d", lines, c.Gateway.MaxHeaderBytes, err, want)
 		}
 	}
 }

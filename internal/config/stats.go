@@ -27,7 +27,7 @@ func (p *statsParser) options() []option {
 		{name: "stats-no-cores", help: "omit the cores (request slots) from the statistics", kind: kindBool, set: setBool(&s.NoCores)},
 		{name: "stats-no-metrics", help: "omit the metrics from the statistics", kind: kindBool, set: setBool(&s.NoMetrics)},
 		{name: "stats-vars", help: "include the variables of in-flight requests, except those that may be sensitive", kind: kindBool, set: setBool(&s.Vars)},
-		{name: "http-metrics", help: "HOST:PORT|PATH: serve Prometheus metrics at /metrics, and the health checks /livez and /readyz, on this address; :PORT listens on loopback only", set: p.statsAddress(&s.Pages, &s.PagesWhere)},
+		{name: "http-metrics", help: "HOST:PORT|PATH: serve Prometheus metrics at /metrics, and the health checks /livez and /readyz, on this address; :PORT listens on loopback only", set: p.statsAddress(&s.MetricsAddr, &s.MetricsWhere)},
 		{name: "enable-metrics", help: "accepted; metrics are always enabled", kind: kindBool, noOp: true, set: ignore},
 	}
 	rows = append(rows, p.pushOptions()...)
@@ -40,7 +40,7 @@ func (p *statsParser) options() []option {
 // pushOptions returns the option definitions for pushing metrics to StatsD and Graphite.
 func (p *statsParser) pushOptions() []option {
 	s, c := &p.config.Stats, &p.config.Stats.Carbon
-	s.PushEvery, c.Every, c.Timeout, c.Root, c.Idle = 3*time.Second, time.Minute, 3*time.Second, "uwsgi", "last"
+	s.PushEvery, c.Every, c.Timeout, c.Root, c.IdleAverage = 3*time.Second, time.Minute, 3*time.Second, "uwsgi", "last"
 	return []option{
 		{name: "stats-push", help: "statsd:HOST:PORT[,PREFIX]: push uWSGI's metrics to a StatsD server", defaultText: "PREFIX is uwsgi", kind: kindList, set: p.setPush},
 		{name: "stats-pusher-default-freq", aliases: []string{"stats-pushers-default-freq"}, help: "TIME: interval between pushes to StatsD", defaultText: "3s", set: setPositiveDuration(&s.PushEvery)},
@@ -52,7 +52,7 @@ func (p *statsParser) pushOptions() []option {
 		{name: "carbon-timeout", help: "TIME: timeout for one push to Graphite", defaultText: "3s", set: setPositiveDuration(&c.Timeout)},
 		{name: "carbon-root", help: "NAME: first component of Graphite metric names, which have the form ROOT.HOST.ID.NAME", defaultText: "uwsgi", set: setString(&c.Root)},
 		{name: "carbon-id", help: "NAME: the ID component of Graphite metric names", defaultText: "the first listen address, with _ for dots", set: setString(&c.ID)},
-		{name: "carbon-hostname-dots", help: "TEXT: replace dots in the HOST component with this text", defaultText: "dots are kept", set: setString(&c.Dots)},
+		{name: "carbon-hostname-dots", help: "TEXT: replace dots in the HOST component with this text", defaultText: "dots are kept", set: setString(&c.DotReplacement)},
 		{name: "carbon-idle-avg", help: "last|zero|none: value of avg_rt for an interval without requests", defaultText: "last", set: p.setCarbonIdleAvg},
 		{name: "carbon-no-workers", help: "omit the per-worker statistics, which equal those of the node", kind: kindBool, set: setBool(&c.NoWorkers)},
 		{name: "carbon-use-metrics", help: "also push all metrics to Graphite", kind: kindBool, set: setBool(&c.Metrics)},
@@ -71,7 +71,7 @@ func (p *statsParser) setPush(e entry) error {
 	if strings.ContainsAny(prefix, ":|@ \t") {
 		return fmt.Errorf("invalid metric prefix %q", prefix)
 	}
-	p.config.Stats.StatsD = append(p.config.Stats.StatsD, stats.StatsD{Addr: addr, Prefix: prefix})
+	p.config.Stats.StatsD = append(p.config.Stats.StatsD, stats.StatsDConfig{Addr: addr, Prefix: prefix})
 	return checkHostPort(addr, false)
 }
 
@@ -79,7 +79,7 @@ func (p *statsParser) setCarbonIdleAvg(e entry) error {
 	if e.value != "last" && e.value != "zero" && e.value != "none" {
 		return fmt.Errorf("%q must be one of last, zero or none", e.value)
 	}
-	p.config.Stats.Carbon.Idle = e.value
+	p.config.Stats.Carbon.IdleAverage = e.value
 	return nil
 }
 
@@ -117,7 +117,7 @@ func (c *Config) Addresses() []Address {
 func (c *Config) allListeners() gateway.Config {
 	g := c.Gateway
 	g.Listen = slices.Clone(g.Listen)
-	for _, l := range []gateway.Listen{{Addr: c.Stats.Addr, Where: c.Stats.Where}, {Addr: c.Stats.Pages, Where: c.Stats.PagesWhere}} {
+	for _, l := range []gateway.ListenerConfig{{Addr: c.Stats.Addr, Where: c.Stats.Where}, {Addr: c.Stats.MetricsAddr, Where: c.Stats.MetricsWhere}} {
 		if l.Where != "" {
 			g.Listen = append(g.Listen, l)
 		}

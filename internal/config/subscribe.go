@@ -35,7 +35,7 @@ func (p *gatewayParser) setSubscribe(e entry) (err error) {
 	fields := strings.SplitN(e.value, ",", 3)
 	host, rest, _ := strings.Cut(fields[0], ":")
 	port, name, _ := strings.Cut(rest, ":")
-	s := gateway.Subscribe{Router: net.JoinHostPort(host, port), Server: subscription.Server{Host: name}}
+	s := gateway.SubscribeConfig{Router: net.JoinHostPort(host, port), Server: subscription.Server{Host: name}}
 	if len(fields) > 1 && fields[1] != "" {
 		if s.Server.Modifier1, err = parseByte(fields[1]); err != nil {
 			return err
@@ -54,7 +54,7 @@ func (p *gatewayParser) setSubscribe2(e entry) error {
 	if err != nil {
 		return err
 	}
-	var s gateway.Subscribe
+	var s gateway.SubscribeConfig
 	for _, kv := range pairs {
 		switch kv.key {
 		case "server":
@@ -89,7 +89,7 @@ func parseByte(text string) (uint8, error) {
 	return uint8(n), nil
 }
 
-func (p *gatewayParser) subscribe(e entry, s gateway.Subscribe) error {
+func (p *gatewayParser) subscribe(e entry, s gateway.SubscribeConfig) error {
 	if err := checkHostPort(s.Router, false); err != nil {
 		return fmt.Errorf("router address: %w", err)
 	}

@@ -11,7 +11,7 @@ func (c *Config) Summary() []string {
 	lines := []string{fmt.Sprintf("node %s, data in %s", c.Node, c.Data), c.clusterSummary()}
 	for _, k := range c.Caches {
 		scope := "replicated"
-		if k.Node {
+		if k.NodeLocal {
 			scope = "local to this node"
 		}
 		lines = append(lines, fmt.Sprintf("cache %s: %d items of %d bytes, %s", k.Name, k.Items, k.BlockSize, scope))
@@ -43,8 +43,8 @@ func (c *Config) Summary() []string {
 		switch {
 		case l.TLS != nil:
 			kind = "https"
-		case l.Front != "":
-			kind = string(l.Front)
+		case l.Protocol != "":
+			kind = string(l.Protocol)
 		}
 		lines = append(lines, kind+" on "+l.Addr)
 	}
@@ -54,8 +54,8 @@ func (c *Config) Summary() []string {
 	if c.Stats.Addr != "" {
 		lines = append(lines, "stats on "+c.Stats.Addr)
 	}
-	if c.Stats.Pages != "" {
-		lines = append(lines, "metrics on "+c.Stats.Pages)
+	if c.Stats.MetricsAddr != "" {
+		lines = append(lines, "metrics on "+c.Stats.MetricsAddr)
 	}
 	return append(lines, fmt.Sprintf("rules: %d", len(c.Rules)))
 }

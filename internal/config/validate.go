@@ -23,11 +23,11 @@ func (ld *loader) validate() {
 		if timing, given := ld.seen["legion-timing "+l.Name]; given {
 			at = timing
 		}
-		ld.reportAll(l.Check(legion.Raft{Heartbeat: timeout, Election: timeout, LeaderLease: timeout}), at, failedAt)
+		ld.reportAll(l.Check(legion.RaftTimeouts{Heartbeat: timeout, Election: timeout, LeaderLease: timeout}), at, failedAt)
 	}
 	ld.reportAll(c.allListeners().Check(), ld.seen["http-socket"], failedAt)
 	ld.reportAll(c.WebDAV.Check(), ld.seen["webdav-mount"], failedAt)
-	for _, err := range flattenErrors(c.Gateway.Dated()) {
+	for _, err := range flattenErrors(c.Gateway.CheckCertValidity()) {
 		at, err := ld.locateError(err, ld.seen["http-socket"])
 		ld.notice(at, "%v", err)
 	}

@@ -64,13 +64,13 @@ func (p *webdavParser) setShare(e entry) error {
 	if !ok {
 		prefix, dir = "/", e.value
 	}
-	p.config.WebDAV.Mounts = append(p.config.WebDAV.Mounts, webdav.Mount{Prefix: prefix, Dir: dir, Where: e.position.String()})
+	p.config.WebDAV.Mounts = append(p.config.WebDAV.Mounts, webdav.Mount{Prefix: prefix, Dir: dir, Pos: e.position.String()})
 	return nil
 }
 
-func addLine(p *[]webdav.Line) func(entry) error {
+func addLine(p *[]webdav.OptionValue) func(entry) error {
 	return func(e entry) error {
-		*p = append(*p, webdav.Line{Text: e.value, Where: e.position.String()})
+		*p = append(*p, webdav.OptionValue{Text: e.value, Pos: e.position.String()})
 		return nil
 	}
 }
@@ -85,7 +85,7 @@ func addQuota(p *[]webdav.Quota) func(entry) error {
 			of, size = size[:i], size[i+1:]
 		}
 		n, err := parseSize(size, maxQuota)
-		*p = append(*p, webdav.Quota{Of: of, Bytes: int64(n), Where: e.position.String()})
+		*p = append(*p, webdav.Quota{Name: of, Bytes: int64(n), Pos: e.position.String()})
 		return err
 	}
 }
@@ -97,7 +97,7 @@ func (p *webdavParser) setConstantProp(scope webdav.Scope, kind string) func(ent
 			return errors.New("expected a namespace, a name and a value, separated by spaces")
 		}
 		words = append(words, "")
-		c := webdav.Constant{Scope: scope, Space: words[0], Name: words[1], Kind: kind, Value: words[2]}
+		c := webdav.ConstantProp{Scope: scope, Space: words[0], Name: words[1], Kind: kind, Value: words[2]}
 		p.config.WebDAV.Constants = append(p.config.WebDAV.Constants, c)
 		return c.Check()
 	}
@@ -109,7 +109,7 @@ func (p *webdavParser) setResourceType(scope webdav.Scope) func(entry) error {
 		if !ok {
 			return errors.New("expected a namespace and a name, separated by a space")
 		}
-		t := webdav.Type{Scope: scope, Space: space, Name: name}
+		t := webdav.ResourceType{Scope: scope, Space: space, Name: name}
 		p.config.WebDAV.Types = append(p.config.WebDAV.Types, t)
 		return t.Check()
 	}

@@ -28,10 +28,10 @@ func TestWebDAVOptions(t *testing.T) {
 	if len(w.Mounts) != 2 || w.Mounts[0].Prefix != "/" || w.Mounts[1].Dir != "/nowhere/yet" || w.Infinity != 5 || len(w.Javascript) != 1 {
 		t.Errorf("%+v", w)
 	}
-	if want := []webdav.Constant{{Space: "urn:x", Name: "one", Kind: "text", Value: "some text"}, {Scope: webdav.Objects, Space: "urn:x", Name: "two", Kind: "comp", Value: "A,B"}}; !reflect.DeepEqual(w.Constants, want) {
+	if want := []webdav.ConstantProp{{Space: "urn:x", Name: "one", Kind: "text", Value: "some text"}, {Scope: webdav.Objects, Space: "urn:x", Name: "two", Kind: "comp", Value: "A,B"}}; !reflect.DeepEqual(w.Constants, want) {
 		t.Errorf("constants %+v, want %+v", w.Constants, want)
 	}
-	if want := []webdav.Type{{Scope: webdav.Collections, Space: "urn:x", Name: "three"}}; !reflect.DeepEqual(w.Types, want) {
+	if want := []webdav.ResourceType{{Scope: webdav.Collections, Space: "urn:x", Name: "three"}}; !reflect.DeepEqual(w.Types, want) {
 		t.Errorf("types %+v, want %+v", w.Types, want)
 	}
 	for line, want := range map[string]string{

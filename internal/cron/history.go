@@ -14,15 +14,15 @@ import (
 )
 
 // RunRecord is the history entry for one run of a job.
-type Run struct {
+type RunRecord struct {
 	Node      string        `json:"Node"`
 	Scheduled time.Time     `json:"Scheduled"` // zero if the run was started manually
-	Began     time.Time     `json:"Began"`
-	Ended     bool          `json:"Ended"`
-	Took      time.Duration `json:"Took"`
+	Started   time.Time     `json:"Began"`
+	Finished  bool          `json:"Ended"`
+	Duration  time.Duration `json:"Took"`
 	Code      int           `json:"Code"`    // exit code
 	Signal    string        `json:"Signal"`  // signal that terminated the command
-	Limited   bool          `json:"Limited"` // the run exceeded the job's timeout
+	TimedOut  bool          `json:"Limited"` // the run exceeded the job's timeout
 	Error     string        `json:"Error"`   // why the command could not be run
 	Lines     []string      `json:"Lines"`
 }
@@ -33,8 +33,8 @@ const (
 	maxLineBytes   = 500
 )
 
-func (r *Run) finish(o Outcome) {
-	r.Ended, r.Took, r.Code, r.Limited = true, o.Took, o.Code, o.Limited
+func (r *RunRecord) finish(o RunResult) {
+	r.Finished, r.Duration, r.Code, r.TimedOut = true, o.Duration, o.Code, o.TimedOut
 	if o.Signal != 0 {
 		r.Signal = o.Signal.String()
 	}
@@ -47,14 +47,14 @@ func (r *Run) finish(o Outcome) {
 }
 
 // Succeeded reports whether the run has finished without a failure.
-func (r *Run) Good() bool { return r.Ended && r.Why() == "" }
+func (r *RunRecord) Succeeded() bool { return r.Finished && r.FailureReason() == "" }
 
 // FailureReason describes why the run failed. It returns "" if it has not failed.
-func (r *Run) Why() string {
+func (r *RunRecord) FailureReason() string {
 	switch {
 	case r.Error != "":
 		return r.Error
-	case r.Limited:
+	case r.TimedOut:
 		return "timed out"
 	case r.Signal != "":
 		return "signal: " + r.Signal
@@ -66,11 +66,11 @@ func (r *Run) Why() string {
 
 // recordStart adds a new run to the job's history and drops the oldest finished runs beyond maxRuns. The caller holds
 // r.mu.
-func (r *Runner) recordStart(j *jobState, at time.Time) *Run {
-	run := &Run{Node: r.deps.Node, Scheduled: at, Began: time.Now()}
+func (r *Runner) recordStart(j *jobState, at time.Time) *RunRecord {
+	run := &RunRecord{Node: r.deps.Node, Scheduled: at, Started: time.Now()}
 	j.runs = append(j.runs, run)
 	for i := 0; len(j.runs) > maxRuns && i < len(j.runs); { // unfinished runs are never dropped
-		if !j.runs[i].Ended {
+		if !j.runs[i].Finished {
 			i++
 			continue
 		}
@@ -80,14 +80,14 @@ func (r *Runner) recordStart(j *jobState, at time.Time) *Run {
 }
 
 // removeRun deletes the history entry of a run that did not start.
-func (j *jobState) removeRun(run *Run) {
-	j.runs = slices.DeleteFunc(j.runs, func(other *Run) bool { return other == run })
+func (j *jobState) removeRun(run *RunRecord) {
+	j.runs = slices.DeleteFunc(j.runs, func(other *RunRecord) bool { return other == run })
 }
 
 // historyFile is the JSON format in which a job's last scheduled time and recent runs are stored on disk.
 type historyFile struct {
-	Last time.Time `json:"Last"`
-	Runs []*Run    `json:"Runs"`
+	Last time.Time    `json:"Last"`
+	Runs []*RunRecord `json:"Runs"`
 }
 
 func (r *Runner) historyPath(j *jobState) string { return filepath.Join(r.deps.Dir, j.Key()+".json") }
@@ -143,8 +143,8 @@ func (r *Runner) load(j *jobState) {
 		if run == nil {
 			continue
 		}
-		if !run.Ended {
-			run.Ended, run.Error = true, "the node exited during the run"
+		if !run.Finished {
+			run.Finished, run.Error = true, "the node exited during the run"
 		}
 		j.runs = append(j.runs, run)
 	}

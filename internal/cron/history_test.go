@@ -50,12 +50,12 @@ func TestHistoryIsSyncedBeforeJobStarts(t *testing.T) {
 	b := newFixture(t)
 	job := b.job("* * * * * often")
 	file := job.Key() + ".json"
-	events := testenv.Told(t, b.dir)
-	run := func(context.Context, Order) Outcome {
+	events := testenv.WatchDir(t, b.dir)
+	run := func(context.Context, RunRequest) RunResult {
 		if got := events(); !slices.Equal(got, []string{"open " + file + ".new", "name " + file, "open "}) {
 			t.Errorf("before the run: %q", got)
 		}
-		return Outcome{}
+		return RunResult{}
 	}
 	r := New([]Job{job}, Deps{Run: run, Dir: b.dir, Log: slog.New(slog.DiscardHandler)})
 	r.runCtx = t.Context()

@@ -20,8 +20,8 @@ type Job struct {
 	Zone     *time.Location
 	Jitter   time.Duration // maximum start delay, which varies by node and scheduled time
 	Unique   bool          // do not start while a previous run is still running
-	RunOnce  bool          // run once for the latest missed time instead of skipping it
-	Limit    time.Duration // the run is stopped after this long; 0 means no timeout
+	CatchUp  bool          // run once for the latest missed time instead of skipping it
+	Timeout  time.Duration // the run is stopped after this long; 0 means no timeout
 	Where    string        // file:line of the definition, for error messages
 }
 

@@ -22,44 +22,44 @@ import (
 )
 
 // RunRequest describes a command that the Runner needs executed.
-type Order struct {
+type RunRequest struct {
 	Name, Command, Legion string
 	Env                   []string // added to the environment that the node gives to all its commands
-	Limit                 time.Duration
+	Timeout               time.Duration
 }
 
 // RunResult is the result of executing a job's command.
-type Outcome struct {
-	Code    int // exit code
-	Signal  syscall.Signal
-	Limited bool // the command exceeded its timeout
-	Took    time.Duration
-	Tail    []string // last lines of output
-	Err     error    // the command could not be run
+type RunResult struct {
+	Code     int // exit code
+	Signal   syscall.Signal
+	TimedOut bool // the command exceeded its timeout
+	Duration time.Duration
+	Tail     []string // last lines of output
+	Err      error    // the command could not be run
 }
 
 // Coordinator reports where this node is lord, and keeps the replicated record of which runs of legion jobs have been
 // claimed.
-type Lords interface {
+type Coordinator interface {
 	// Lordship returns the current epoch and a context that is canceled when this node stops being lord. ok is false if
 	// the node is not lord.
 	Lordship(legion string) (ctx context.Context, epoch uint64, ok bool)
 	// Claim reserves the run scheduled for at on behalf of the lord of epoch. It returns false if the run is already
 	// claimed.
-	Allow(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error)
+	Claim(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error)
 	// Unclaim withdraws the claim of a run that did not start. It may be called even if the claim did not commit.
-	TakeBack(legion string, epoch uint64, job string, at time.Time)
+	Unclaim(legion string, epoch uint64, job string, at time.Time)
 	// LastClaim returns the latest claimed time of a job that is not after until, or the zero time if none is known.
-	Last(legion, job string, until time.Time) time.Time
+	LastClaim(legion, job string, until time.Time) time.Time
 }
 
 // Deps holds the dependencies that a Runner needs from the rest of the node.
 type Deps struct {
-	Node  string
-	Run   func(ctx context.Context, o Order) Outcome // returns when all its processes have exited; ctx stops them
-	Lords Lords                                      // may be nil if no job has a legion
-	Dir   string                                     // directory for job history; "" disables persistence
-	Log   *slog.Logger
+	Node        string
+	Run         func(ctx context.Context, o RunRequest) RunResult // returns when all its processes have exited; ctx stops them
+	Coordinator Coordinator                                       // may be nil if no job has a legion
+	Dir         string                                            // directory for job history; "" disables persistence
+	Log         *slog.Logger
 }
 
 // Runner schedules and runs the cron jobs of one node. Create it with New. It is safe for concurrent use.
@@ -83,21 +83,21 @@ type jobState struct {
 	since     time.Time // replaces last if that is unknown; this node ignores earlier times
 	next      time.Time // cached result of Schedule.Next(after)
 	after     time.Time
-	claiming  bool      // a run is being claimed
-	warnedFor time.Time // scheduled time for which a delay warning was logged
-	runs      []*Run    // most recent runs, oldest first
-	Tally
+	claiming  bool         // a run is being claimed
+	warnedFor time.Time    // scheduled time for which a delay warning was logged
+	runs      []*RunRecord // most recent runs, oldest first
+	RunCounts
 }
 
 // RunCounts counts the results of a job's runs since this binary started.
-type Tally struct {
-	Good, Failed uint64 // finished runs
-	Missed       uint64 // skipped scheduled times; consecutive ones count once
+type RunCounts struct {
+	Succeeded, Failed uint64 // finished runs
+	Missed            uint64 // skipped scheduled times; consecutive ones count once
 }
 
-func (t *Tally) count(succeeded bool) {
+func (t *RunCounts) count(succeeded bool) {
 	if succeeded {
-		t.Good++
+		t.Succeeded++
 	} else {
 		t.Failed++
 	}
@@ -121,7 +121,7 @@ func New(jobs []Job, deps Deps) *Runner {
 // ready once it has started, and always returns nil.
 func (r *Runner) Run(ctx context.Context, ready func()) error {
 	defer r.work.Wait()
-	defer r.Keep()
+	defer r.StopScheduling()
 	r.mu.Lock()
 	r.runCtx = ctx
 	r.mu.Unlock()
@@ -164,7 +164,7 @@ func (r *Runner) startIfDue(j *jobState, now time.Time) {
 	at, late := j.due(last, now, r.deps.Node)
 	switch running := j.running(); {
 	case at.IsZero():
-	case late && !j.RunOnce:
+	case late && !j.CatchUp:
 		j.last = at
 		j.Missed++
 		r.deps.Log.Warn("cron job missed its scheduled time", "job", j.Name, "scheduled", at, "still_running", running > 0)
@@ -195,11 +195,11 @@ func (r *Runner) lastScheduled(j *jobState, now time.Time) (last time.Time, resp
 	}
 	responsible = true
 	if j.Legion != "" {
-		if _, _, responsible = r.deps.Lords.Lordship(j.Legion); !responsible {
+		if _, _, responsible = r.deps.Coordinator.Lordship(j.Legion); !responsible {
 			j.since = recent
 			return last, false
 		}
-		if claimed := r.deps.Lords.Last(j.Legion, j.Key(), now); claimed.After(last) || last.After(now) {
+		if claimed := r.deps.Coordinator.LastClaim(j.Legion, j.Key(), now); claimed.After(last) || last.After(now) {
 			last = claimed
 		}
 	}
@@ -211,7 +211,7 @@ func (r *Runner) lastScheduled(j *jobState, now time.Time) (last time.Time, resp
 
 func (j *jobState) running() (n int) {
 	for _, run := range j.runs {
-		if !run.Ended {
+		if !run.Finished {
 			n++
 		}
 	}
@@ -231,7 +231,7 @@ func (r *Runner) startScheduled(j *jobState, at time.Time) {
 	if err == nil && (r.stopped || ctx.Err() != nil) { // do not record a run that would never start
 		err = errTooLate
 		if j.Legion != "" {
-			defer r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)
+			defer r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)
 		}
 	}
 	if err != nil {
@@ -259,7 +259,7 @@ func (r *Runner) startScheduled(j *jobState, at time.Time) {
 	r.mu.Unlock()
 	r.save(j)
 	if j.Legion != "" {
-		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)
+		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)
 	}
 }
 
@@ -281,7 +281,7 @@ var (
 	ErrNotLord = errors.New("cron: not the lord")
 	// ErrNotStarted is the error that Deps.Run reports when it did not attempt to start the command. The next lord, or
 	// the new binary after an upgrade, may then run it.
-	ErrNotBegun = errors.New("cron: command not started")
+	ErrNotStarted = errors.New("cron: command not started")
 )
 
 // runContext returns the context for one run. It is canceled when Run returns or, for a legion job, when this node
@@ -291,7 +291,7 @@ func (r *Runner) runContext(j *jobState) (ctx context.Context, cancel context.Ca
 		ctx, cancel = context.WithCancel(r.runCtx)
 		return ctx, cancel, 0, nil
 	}
-	lordship, epoch, ok := r.deps.Lords.Lordship(j.Legion)
+	lordship, epoch, ok := r.deps.Coordinator.Lordship(j.Legion)
 	if !ok {
 		return nil, func() {}, 0, ErrNotLord
 	}
@@ -310,12 +310,12 @@ var (
 // claim reserves a run in the cluster. If this node can no longer start the run, claim withdraws the reservation so
 // that the next lord can.
 func (r *Runner) claim(ctx context.Context, j *jobState, epoch uint64, at time.Time) error {
-	ok, err := r.deps.Lords.Allow(ctx, j.Legion, epoch, j.Key(), at)
+	ok, err := r.deps.Coordinator.Claim(ctx, j.Legion, epoch, j.Key(), at)
 	switch {
 	case err == nil && !ok: // the previous binary may have run it in this epoch; Unclaim would repeat it
 		return errAlreadyStarted
 	case err != nil && (ctx.Err() != nil || r.isStopped()): // the claim may have committed despite the error
-		r.deps.Lords.TakeBack(j.Legion, epoch, j.Key(), at)
+		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)
 		return errTooLate
 	}
 	return err
@@ -323,31 +323,31 @@ func (r *Runner) claim(ctx context.Context, j *jobState, epoch uint64, at time.T
 
 // execute runs the command of a recorded run and stores the result. It returns false if a scheduled run did not start
 // and may be retried.
-func (r *Runner) execute(ctx context.Context, j *jobState, run *Run) (started bool) {
+func (r *Runner) execute(ctx context.Context, j *jobState, run *RunRecord) (started bool) {
 	env := []string{"COHORT_JOB=" + j.Name}
 	if !run.Scheduled.IsZero() {
 		env = append(env, "COHORT_SCHEDULED="+run.Scheduled.Format(time.RFC3339))
 	}
-	o := r.deps.Run(ctx, Order{Name: j.Name, Command: j.Command, Legion: j.Legion, Env: env, Limit: j.Limit})
+	o := r.deps.Run(ctx, RunRequest{Name: j.Name, Command: j.Command, Legion: j.Legion, Env: env, Timeout: j.Timeout})
 	switch {
-	case errors.Is(o.Err, ErrNotBegun) && !run.Scheduled.IsZero():
+	case errors.Is(o.Err, ErrNotStarted) && !run.Scheduled.IsZero():
 		return false
 	case errors.Is(o.Err, context.Canceled):
 		o.Err = errInterrupted
 	}
 	r.mu.Lock()
 	run.finish(o)
-	j.Tally.count(run.Good())
+	j.RunCounts.count(run.Succeeded())
 	r.mu.Unlock()
 	r.save(j)
-	log := r.deps.Log.With("job", j.Name, "duration", o.Took.Round(time.Millisecond))
+	log := r.deps.Log.With("job", j.Name, "duration", o.Duration.Round(time.Millisecond))
 	switch {
-	case run.Good():
+	case run.Succeeded():
 		log.Info("cron job finished")
 	case ctx.Err() != nil: // the node is shutting down or is no longer lord
-		log.Warn("cron job interrupted", "reason", run.Why())
+		log.Warn("cron job interrupted", "reason", run.FailureReason())
 	default:
-		log.Warn("cron job failed", "reason", run.Why())
+		log.Warn("cron job failed", "reason", run.FailureReason())
 	}
 	select {
 	case r.wake <- struct{}{}:
@@ -365,23 +365,23 @@ var (
 
 // RunNow starts the named job in the background, regardless of its schedule, and returns the new history entry. Its
 // errors match ErrNoJob, ErrBusy or ErrNotLord.
-func (r *Runner) Begin(name string) (Run, error) {
+func (r *Runner) RunNow(name string) (RunRecord, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	i := slices.IndexFunc(r.jobs, func(j *jobState) bool { return j.Name == name })
 	if i < 0 {
-		return Run{}, ErrNoJob
+		return RunRecord{}, ErrNoJob
 	}
 	j := r.jobs[i]
 	switch running := j.running(); {
 	case r.stopped || r.runCtx == nil:
-		return Run{}, fmt.Errorf("%w: the node is starting or stopping", ErrBusy)
+		return RunRecord{}, fmt.Errorf("%w: the node is starting or stopping", ErrBusy)
 	case running > 0 && j.Unique, running >= maxRuns:
-		return Run{}, fmt.Errorf("%w: the job has been running since %s", ErrBusy, j.runs[len(j.runs)-1].Began.Format(time.DateTime))
+		return RunRecord{}, fmt.Errorf("%w: the job has been running since %s", ErrBusy, j.runs[len(j.runs)-1].Started.Format(time.DateTime))
 	}
 	ctx, cancel, _, err := r.runContext(j)
 	if err != nil {
-		return Run{}, err
+		return RunRecord{}, err
 	}
 	run := r.recordStart(j, time.Time{})
 	r.work.Go(func() {
@@ -394,7 +394,7 @@ func (r *Runner) Begin(name string) (Run, error) {
 
 // StopScheduling prevents new runs from starting. During an in-place upgrade, runs that become due are left to the new
 // binary.
-func (r *Runner) Keep() {
+func (r *Runner) StopScheduling() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stopped = true
@@ -409,10 +409,10 @@ func (r *Runner) isStopped() bool {
 // Status is the configuration, state and history of one job on this node.
 type Status struct {
 	Job
-	Next  time.Time // next scheduled time; zero if there is none or it is not known yet
-	Going int       // runs in progress on this node
-	Runs  []Run     // runs on this node, newest first
-	Tally
+	Next    time.Time   // next scheduled time; zero if there is none or it is not known yet
+	Running int         // runs in progress on this node
+	Runs    []RunRecord // runs on this node, newest first
+	RunCounts
 }
 
 // Status returns the status of all jobs, in configuration order.
@@ -422,7 +422,7 @@ func (r *Runner) Status() []Status {
 	now := time.Now()
 	out := make([]Status, 0, len(r.jobs))
 	for _, j := range r.jobs {
-		s := Status{Job: j.Job, Going: j.running(), Next: j.Schedule.Next(now, j.Zone), Tally: j.Tally}
+		s := Status{Job: j.Job, Running: j.running(), Next: j.Schedule.Next(now, j.Zone), RunCounts: j.RunCounts}
 		for _, run := range slices.Backward(j.runs) {
 			s.Runs = append(s.Runs, *run)
 		}

@@ -31,7 +31,7 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture { return &fixture{t: t, dir: t.TempDir()} }
 
-func (b *fixture) run(ctx context.Context, o Order) Outcome {
+func (b *fixture) run(ctx context.Context, o RunRequest) RunResult {
 	start := time.Now()
 	scheduled := "manual"
 	for _, v := range o.Env {
@@ -46,16 +46,16 @@ func (b *fixture) run(ctx context.Context, o Order) Outcome {
 	b.mu.Lock()
 	if b.refuseStart {
 		b.mu.Unlock()
-		return Outcome{Code: -1, Err: ErrNotBegun}
+		return RunResult{Code: -1, Err: ErrNotStarted}
 	}
 	b.runs = append(b.runs, fmt.Sprintf("%s %s %s", o.Name, scheduled, start.UTC().Format("15:04:05")))
 	b.mu.Unlock()
 	select {
 	case <-time.After(b.runDuration):
 	case <-ctx.Done():
-		return Outcome{Code: -1, Err: ctx.Err(), Took: time.Since(start)}
+		return RunResult{Code: -1, Err: ctx.Err(), Duration: time.Since(start)}
 	}
-	return Outcome{Took: b.runDuration, Tail: []string{"done"}}
+	return RunResult{Duration: b.runDuration, Tail: []string{"done"}}
 }
 
 func (b *fixture) job(line string, change ...func(*Job)) Job {
@@ -76,7 +76,7 @@ func (b *fixture) start(jobs ...Job) (*Runner, func()) {
 	ctx, cancel := context.WithCancel(b.t.Context())
 	d := Deps{Node: "n1", Run: b.run, Dir: b.dir, Log: slog.New(slog.DiscardHandler)}
 	if b.coordinator != nil {
-		d.Lords = b.coordinator
+		d.Coordinator = b.coordinator
 	}
 	r := New(jobs, d)
 	var wg sync.WaitGroup
@@ -114,7 +114,7 @@ func sleepUntil(clock string) {
 }
 
 func unique(j *Job)  { j.Unique = true }
-func runOnce(j *Job) { j.RunOnce = true }
+func runOnce(j *Job) { j.CatchUp = true }
 
 func TestJobsRunWhenTheyAreDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -162,8 +162,8 @@ func TestMissedRunIsSkippedOrCaughtUp(t *testing.T) {
 		r, stop := b.start(jobs...)
 		sleepUntil("05:00:10")
 		stop()
-		for i, want := range []Tally{{Good: 1, Missed: 1}, {Good: 2}, {}} {
-			if got := r.Status()[i].Tally; got != want {
+		for i, want := range []RunCounts{{Succeeded: 1, Missed: 1}, {Succeeded: 2}, {}} {
+			if got := r.Status()[i].RunCounts; got != want {
 				t.Errorf("counts of %s = %+v, want %+v", jobs[i].Name, got, want)
 			}
 		}
@@ -189,15 +189,15 @@ func TestRunsAreBounded(t *testing.T) {
 		b.runDuration = 24 * time.Hour
 		r, stop := b.start(b.job("* * * * * hangs"))
 		sleepUntil("01:00:30")
-		if s := r.Status()[0]; s.Going != maxRuns || len(s.Runs) != maxRuns {
-			t.Errorf("%d runs in progress, %d in the history; want %d", s.Going, len(s.Runs), maxRuns)
+		if s := r.Status()[0]; s.Running != maxRuns || len(s.Runs) != maxRuns {
+			t.Errorf("%d runs in progress, %d in the history; want %d", s.Running, len(s.Runs), maxRuns)
 		}
 		stop()
 		b.runDuration = 0
 		r, stop = b.start(b.job("@every 1s short"))
 		time.Sleep(time.Minute + time.Millisecond)
-		if s := r.Status()[0]; s.Going != 0 || len(s.Runs) != maxRuns || !s.Runs[0].Began.After(s.Runs[1].Began) {
-			t.Errorf("%d runs in progress, %d in the history; want the last %d, the latest first", s.Going, len(s.Runs), maxRuns)
+		if s := r.Status()[0]; s.Running != 0 || len(s.Runs) != maxRuns || !s.Runs[0].Started.After(s.Runs[1].Started) {
+			t.Errorf("%d runs in progress, %d in the history; want the last %d, the latest first", s.Running, len(s.Runs), maxRuns)
 		}
 		stop()
 	})
@@ -218,7 +218,7 @@ func TestHistorySurvivesRestart(t *testing.T) {
 		}
 		stop()
 		r, stop := b.start(job)
-		if s := r.Status()[0]; len(s.Runs) != 1 || s.Runs[0].Why() != errInterrupted.Error() {
+		if s := r.Status()[0]; len(s.Runs) != 1 || s.Runs[0].FailureReason() != errInterrupted.Error() {
 			t.Errorf("after a stop: %+v", s.Runs)
 		}
 		stop()
@@ -227,7 +227,7 @@ func TestHistorySurvivesRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 			s := New([]Job{job}, Deps{Dir: b.dir, Log: slog.New(slog.DiscardHandler)}).Status()[0]
-			if len(s.Runs) != want || want == 1 && s.Runs[0].Why() != "the node exited during the run" {
+			if len(s.Runs) != want || want == 1 && s.Runs[0].FailureReason() != "the node exited during the run" {
 				t.Errorf("from %q: %+v, want %d runs", text, s.Runs, want)
 			}
 		}
@@ -241,19 +241,19 @@ func TestRunNowStartsJobUnlessBusy(t *testing.T) {
 		sleepUntil("00:10:00")
 		r, stop := b.start(b.job("@daily on-demand", unique))
 		time.Sleep(time.Second)
-		if _, err := r.Begin("nothing"); !errors.Is(err, ErrNoJob) {
+		if _, err := r.RunNow("nothing"); !errors.Is(err, ErrNoJob) {
 			t.Errorf("RunNow of an unknown job: %v", err)
 		}
-		if _, err := r.Begin("on-demand"); err != nil {
+		if _, err := r.RunNow("on-demand"); err != nil {
 			t.Error(err)
 		}
-		if _, err := r.Begin("on-demand"); !errors.Is(err, ErrBusy) {
+		if _, err := r.RunNow("on-demand"); !errors.Is(err, ErrBusy) {
 			t.Errorf("RunNow of a running unique job: %v", err)
 		}
 		synctest.Wait()
 		stop()
 		b.want("on-demand manual 00:10:01")
-		if _, err := r.Begin("on-demand"); !errors.Is(err, ErrBusy) {
+		if _, err := r.RunNow("on-demand"); !errors.Is(err, ErrBusy) {
 			t.Errorf("RunNow after Run returned: %v", err)
 		}
 	})
@@ -266,9 +266,9 @@ func TestStopSchedulingLeavesDueJobsToNextBinary(t *testing.T) {
 		job := b.job("* * * * * often")
 		r, stop := b.start(job)
 		sleepUntil("00:00:59")
-		r.Keep()
+		r.StopScheduling()
 		sleepUntil("00:01:03")
-		if _, err := r.Begin("often"); !errors.Is(err, ErrBusy) {
+		if _, err := r.RunNow("often"); !errors.Is(err, ErrBusy) {
 			t.Errorf("RunNow = %v, want ErrBusy", err)
 		}
 		stop()
@@ -287,9 +287,9 @@ func TestStopSchedulingDuringStartRecordsNoRun(t *testing.T) {
 		b.coordinator = &fakeCoordinator{claims: map[time.Time]uint64{}}
 		b.coordinator.setLord(true)
 		defer b.coordinator.setLord(false)
-		r := New([]Job{b.job("* * * * * often", func(j *Job) { j.Legion = legion })}, Deps{Run: b.run, Lords: b.coordinator, Log: slog.New(slog.DiscardHandler)})
+		r := New([]Job{b.job("* * * * * often", func(j *Job) { j.Legion = legion })}, Deps{Run: b.run, Coordinator: b.coordinator, Log: slog.New(slog.DiscardHandler)})
 		r.runCtx = t.Context()
-		r.Keep()
+		r.StopScheduling()
 		r.startScheduled(r.jobs[0], at) // startIfDue decided on this before StopScheduling
 		if j := r.jobs[0]; !j.last.IsZero() || len(j.runs) > 0 || len(b.coordinator.claims) > 0 {
 			t.Errorf("legion %q: the new binary would consider %v done", legion, j.last)
@@ -304,9 +304,9 @@ func TestStartedRunIsNotUnclaimed(t *testing.T) {
 	b.coordinator = &fakeCoordinator{claims: map[time.Time]uint64{at.UTC(): 1}}
 	b.coordinator.setLord(true)
 	defer b.coordinator.setLord(false)
-	r := New([]Job{b.job("* * * * * agreed", inLegion)}, Deps{Run: b.run, Lords: b.coordinator, Log: slog.New(slog.DiscardHandler)})
+	r := New([]Job{b.job("* * * * * agreed", inLegion)}, Deps{Run: b.run, Coordinator: b.coordinator, Log: slog.New(slog.DiscardHandler)})
 	r.runCtx = t.Context()
-	r.Keep()
+	r.StopScheduling()
 	r.startScheduled(r.jobs[0], at)
 	if len(b.coordinator.claims) != 1 {
 		t.Error("a run that the previous binary started in this epoch was unclaimed")
@@ -342,7 +342,7 @@ func TestJitterIsDeterministicAndBounded(t *testing.T) {
 		r, stop := b.start(b.job("@hourly late", func(j *Job) { j.Jitter = 10 * time.Minute }))
 		sleepUntil("01:30:00")
 		for _, run := range r.Status()[0].Runs {
-			if d := run.Began.Sub(run.Scheduled); d <= 0 || d > 10*time.Minute+time.Second {
+			if d := run.Started.Sub(run.Scheduled); d <= 0 || d > 10*time.Minute+time.Second {
 				t.Errorf("a run for %v began %v later", run.Scheduled, d)
 			}
 		}
@@ -408,7 +408,7 @@ func (l *fakeCoordinator) Lordship(string) (context.Context, uint64, bool) {
 	return l.lordCtx, l.epoch, l.lordCtx != nil
 }
 
-func (l *fakeCoordinator) Allow(ctx context.Context, _ string, epoch uint64, _ string, at time.Time) (bool, error) {
+func (l *fakeCoordinator) Claim(ctx context.Context, _ string, epoch uint64, _ string, at time.Time) (bool, error) {
 	l.mu.Lock()
 	if epoch != l.epoch {
 		l.mu.Unlock()
@@ -430,7 +430,7 @@ func (l *fakeCoordinator) Allow(ctx context.Context, _ string, epoch uint64, _ s
 	return !again, nil
 }
 
-func (l *fakeCoordinator) TakeBack(_ string, epoch uint64, _ string, at time.Time) {
+func (l *fakeCoordinator) Unclaim(_ string, epoch uint64, _ string, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.claims[at.UTC()] == epoch {
@@ -439,7 +439,7 @@ func (l *fakeCoordinator) TakeBack(_ string, epoch uint64, _ string, at time.Tim
 	}
 }
 
-func (l *fakeCoordinator) Last(_, _ string, until time.Time) (last time.Time) {
+func (l *fakeCoordinator) LastClaim(_, _ string, until time.Time) (last time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for at := range l.claims {
@@ -490,7 +490,7 @@ func TestLegionJobRunsOnceAndOnlyOnLord(t *testing.T) {
 		sleepUntil("00:01:30")
 		time.Sleep(time.Millisecond)
 		b.want() // there is no lord
-		if _, err := r.Begin("agreed"); !errors.Is(err, ErrNotLord) {
+		if _, err := r.RunNow("agreed"); !errors.Is(err, ErrNotLord) {
 			t.Errorf("RunNow without a lord: %v", err)
 		}
 		b.coordinator.setLord(true)
@@ -498,7 +498,7 @@ func TestLegionJobRunsOnceAndOnlyOnLord(t *testing.T) {
 		b.want("agreed 00:01:00 00:01:31", "agreed 00:02:00 00:02:00") // still within the start window
 		b.coordinator.setLord(false)
 		synctest.Wait()
-		if s := r.Status()[0]; s.Going != 0 || s.Runs[0].Good() {
+		if s := r.Status()[0]; s.Running != 0 || s.Runs[0].Succeeded() {
 			t.Errorf("run after the lease was lost: %+v", s.Runs[0])
 		}
 		b.coordinator.setLord(true)

@@ -233,7 +233,7 @@ func (s Schedule) String() string { return s.text }
 
 // UWSGIFields returns the five fields in uWSGI's notation: a single value, -1 for any value, or -N for multiples of N.
 // A field that this notation cannot express is returned as -1.
-func (s Schedule) Numbers() [5]int {
+func (s Schedule) UWSGIFields() [5]int {
 	out := [5]int{-1, -1, -1, -1, -1}
 	if s.every > 0 {
 		return out

@@ -115,7 +115,7 @@ func TestUWSGIFields(t *testing.T) {
 		"@hourly":              {0, -1, -1, -1, -1},
 		"@every 90s":           {-1, -1, -1, -1, -1},
 	} {
-		if d := cmp.Diff(want, parseLine(t, line).Numbers()); d != "" {
+		if d := cmp.Diff(want, parseLine(t, line).UWSGIFields()); d != "" {
 			t.Errorf("UWSGIFields of %q (-want +got):\n%s", line, d)
 		}
 	}

@@ -16,12 +16,12 @@ const (
 )
 
 // isActivated reports whether the address names a socket inherited through systemd socket activation.
-func (l Listen) isActivated() bool { return strings.HasPrefix(l.Addr, activatedPrefix) }
+func (l ListenerConfig) isActivated() bool { return strings.HasPrefix(l.Addr, activatedPrefix) }
 
 // ActivatedSockets returns the sockets passed to this process through systemd socket activation, keyed by address
 // ("fd:NAME"). It clears the LISTEN_* environment variables, so that neither child processes nor a re-executed binary
 // see them.
-func Activated() map[string]*os.File {
+func ActivatedSockets() map[string]*os.File {
 	pid, count, names := os.Getenv("LISTEN_PID"), os.Getenv("LISTEN_FDS"), os.Getenv("LISTEN_FDNAMES")
 	for _, name := range []string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"} {
 		os.Unsetenv(name) //nolint:errcheck // cannot fail

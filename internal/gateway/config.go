@@ -15,16 +15,16 @@ import (
 
 // Config is the gateway configuration. A duration or size of zero selects the default.
 type Config struct {
-	Listen        []Listen
-	HeaderTimeout time.Duration // max time from the first byte of a request to the end of its headers; default 10 s
-	IdleTimeout   time.Duration // max time that a keep-alive connection waits for its next request; default 60 s
-	StopGrace     time.Duration // time that in-flight requests get to finish at shutdown; default 10 s
-	MaxHeader     int           // max size of the request headers in bytes, else 431; default 64 KiB
-	LimitPost     int64         // max size of a request body in bytes, else 413; 0 means no limit
-	AllowControl  bool          // accept request paths that contain control characters, such as %00 and %0a
-	MaxVars       int           // max number of request header lines, else 431; 0 means no limit
-	SocketTimeout time.Duration // max time for one body read from or write to a client; default 60 s
-	Introduced    bool          // require a PROXY protocol header on HTTP and HTTPS listeners
+	Listen            []ListenerConfig
+	HeaderTimeout     time.Duration // max time from the first byte of a request to the end of its headers; default 10 s
+	IdleTimeout       time.Duration // max time that a keep-alive connection waits for its next request; default 60 s
+	StopGrace         time.Duration // time that in-flight requests get to finish at shutdown; default 10 s
+	MaxHeaderBytes    int           // max size of the request headers in bytes, else 431; default 64 KiB
+	LimitPost         int64         // max size of a request body in bytes, else 413; 0 means no limit
+	AllowControlChars bool          // accept request paths that contain control characters, such as %00 and %0a
+	MaxVars           int           // max number of request header lines, else 431; 0 means no limit
+	SocketTimeout     time.Duration // max time for one body read from or write to a client; default 60 s
+	ProxyProtocol     bool          // require a PROXY protocol header on HTTP and HTTPS listeners
 
 	SNI         []SNI
 	SNIDir      SNIDir      // certificates for names that match no SNI entry
@@ -33,40 +33,40 @@ type Config struct {
 	SocketMode  fs.FileMode // mode of Unix sockets; 0 leaves it to the umask
 	SocketOwner *Owner      // owner of Unix sockets; nil means the user that runs the node
 
-	Static    static.Config
-	MimeFiles []string // content type tables in the format of /etc/mime.types
-	CGI       cgi.Config
-	Mounts    []Mount
-	Handlers  map[string]http.Handler // handlers of the host application, by URL prefix
-	To        []proxy.UpstreamConfig  // http-to: the upstreams for modifier1 0
-	Fallback  []proxy.UpstreamConfig  // http-fallback: upstreams to try when no other one responds
+	Static       static.Config
+	MimeFiles    []string // content type tables in the format of /etc/mime.types
+	CGI          cgi.Config
+	Mounts       []Mount
+	Handlers     map[string]http.Handler // handlers of the host application, by URL prefix
+	HTTPTo       []proxy.UpstreamConfig  // http-to: the upstreams for modifier1 0
+	HTTPFallback []proxy.UpstreamConfig  // http-fallback: upstreams to try when no other one responds
 
-	Subscriptions Subscriptions // upstreams that register themselves; for their hosts they take precedence over http-to
-	Subscribe     []Subscribe
+	Subscriptions SubscriptionServerConfig // upstreams that register themselves; for their hosts they take precedence over http-to
+	Subscribe     []SubscribeConfig
 	SubscribeFreq time.Duration // interval between announcements; default 10 s
 
 	DefaultApp, DefaultWhere string // prefix or index of the mount for unmatched requests, and file:line of the option
 	NoDefaultApp             bool   // ignore DefaultApp
-	IgnoreScript             bool   // do not select a mount by SCRIPT_NAME
+	IgnoreScriptName         bool   // do not select a mount by SCRIPT_NAME
 
 	Modifier1, Modifier2 uint8           // initial modifiers of a request, which select its handler
-	Allowed              []uint8         // modifier1 values that are served; nil allows all
-	Remap                map[uint8]uint8 // replacements for modifier1 values
+	AllowedModifiers     []uint8         // modifier1 values that are served; nil allows all
+	RemapModifiers       map[uint8]uint8 // replacements for modifier1 values
 	ConnectTimeout       time.Duration   // max time to connect to an upstream; default 5 s
-	Timeout              time.Duration   // max time for one read from or write to an upstream; default 60 s
+	UpstreamTimeout      time.Duration   // max time for one read from or write to an upstream; default 60 s
 	Harakiri             time.Duration   // max time for a proxied request, including retries; 0 means no limit
-	Transformation       int             // max bytes of a response body that a transformation buffers; default 16 MiB
+	MaxTransformBytes    int             // max bytes of a response body that a transformation buffers; default 16 MiB
 }
 
 // ListenerConfig describes one address on which the gateway accepts clients or reverse proxies.
-type Listen struct {
-	Addr  string // ip:port, :port, the path of a Unix socket, or fd:NAME for a socket-activated listener
-	Where string // file:line, for error messages
-	TLS   *TLS   // nil means plaintext
-	Front Wire   // protocol of the reverse proxies that connect, whose client variables are trusted; empty means HTTP
+type ListenerConfig struct {
+	Addr     string   // ip:port, :port, the path of a Unix socket, or fd:NAME for a socket-activated listener
+	Where    string   // file:line, for error messages
+	TLS      *TLS     // nil means plaintext
+	Protocol Protocol // protocol of the reverse proxies that connect, whose client variables are trusted; empty means HTTP
 
-	ToHTTPS bool   // http-to-https: redirect every request to HTTPS
-	Port    string // port to redirect to; empty means 443
+	ToHTTPS   bool   // http-to-https: redirect every request to HTTPS
+	HTTPSPort string // port to redirect to; empty means 443
 }
 
 // Check reports every configuration error in c.
@@ -74,8 +74,8 @@ func (c Config) Check() error {
 	var errs []error
 	for name, value := range map[string]int64{
 		"http header timeout": int64(c.HeaderTimeout), "http idle timeout": int64(c.IdleTimeout), "http stop grace": int64(c.StopGrace),
-		"http header size": int64(c.MaxHeader), "limit-post": c.LimitPost, "max-vars": int64(c.MaxVars), "socket-timeout": int64(c.SocketTimeout),
-		"http-connect-timeout": int64(c.ConnectTimeout), "http-timeout": int64(c.Timeout), "cgi-timeout": int64(c.CGI.Timeout),
+		"http header size": int64(c.MaxHeaderBytes), "limit-post": c.LimitPost, "max-vars": int64(c.MaxVars), "socket-timeout": int64(c.SocketTimeout),
+		"http-connect-timeout": int64(c.ConnectTimeout), "http-timeout": int64(c.UpstreamTimeout), "cgi-timeout": int64(c.CGI.Timeout),
 	} {
 		if value < 0 {
 			errs = append(errs, fmt.Errorf("%s: %d must not be negative", name, value))
@@ -103,7 +103,7 @@ func (c Config) Check() error {
 
 // CheckCertValidity reports certificates that have expired or are not valid yet. These are not configuration errors:
 // the node starts and serves them anyway.
-func (c Config) Dated() error { return c.checkCertificates(true) }
+func (c Config) CheckCertValidity() error { return c.checkCertificates(true) }
 
 func (c Config) checkCertificates(validity bool) error {
 	var errs []error
@@ -126,7 +126,7 @@ func (c Config) checkCertificates(validity bool) error {
 // uwsgiAddr returns the address of the first listener that speaks the uwsgi protocol, or "" if there is none.
 func (c Config) uwsgiAddr() string {
 	for _, l := range c.Listen {
-		if l.Front == WireUWSGI {
+		if l.Protocol == ProtocolUWSGI {
 			return l.Addr
 		}
 	}
@@ -137,10 +137,10 @@ func (c Config) withDefaults() Config {
 	c.HeaderTimeout = cmp.Or(c.HeaderTimeout, 10*time.Second)
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 60*time.Second)
 	c.StopGrace = cmp.Or(c.StopGrace, 10*time.Second)
-	c.MaxHeader = cmp.Or(c.MaxHeader, 64<<10)
+	c.MaxHeaderBytes = cmp.Or(c.MaxHeaderBytes, 64<<10)
 	c.SocketTimeout = cmp.Or(c.SocketTimeout, 60*time.Second)
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 5*time.Second)
-	c.Timeout = cmp.Or(c.Timeout, 60*time.Second)
+	c.UpstreamTimeout = cmp.Or(c.UpstreamTimeout, 60*time.Second)
 	c.CGI.Timeout = cmp.Or(c.CGI.Timeout, 60*time.Second)
 	return c
 }

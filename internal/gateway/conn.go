@@ -26,7 +26,7 @@ import (
 // it writes the headers, and the headers are sent before the next request starts.
 type clientConn struct {
 	net.Conn                              // the TLS connection on an HTTPS listener
-	listener         *Listen              // the listener that accepted it
+	listener         *ListenerConfig      // the listener that accepted it
 	shuttingDown     *atomic.Bool         // the gateway is shutting down; close after each response
 	received         *atomic.Uint64       // counts request body bytes
 	tlsConn          *tls.Conn            // nil for plaintext
@@ -318,7 +318,7 @@ func (c *clientConn) CloseWrite() error {
 // clientListener is a net.Listener that wraps each accepted connection in a clientConn.
 type clientListener struct {
 	net.Listener
-	config            *Listen
+	config            *ListenerConfig
 	tls               *tls.Config    // nil for plaintext
 	timeout           time.Duration  // read and write timeout of each connection
 	proxyProtoTimeout time.Duration  // max time to wait for the PROXY protocol header; 0 disables the protocol
@@ -333,15 +333,15 @@ func (l clientListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if l.proxyProtoTimeout > 0 && l.config.Front == "" {
+	if l.proxyProtoTimeout > 0 && l.config.Protocol == "" {
 		c = &proxyProtoConn{Conn: c, timeout: l.proxyProtoTimeout}
 	}
-	if l.config.Front == WireSCGI || l.config.Front == WireFastCGI {
-		c = &transcodingConn{Conn: c, protocol: l.config.Front, modifier1: l.modifier1, modifier2: l.modifier2}
+	if l.config.Protocol == ProtocolSCGI || l.config.Protocol == ProtocolFastCGI {
+		c = &transcodingConn{Conn: c, protocol: l.config.Protocol, modifier1: l.modifier1, modifier2: l.modifier2}
 	}
 	if l.tls == nil {
 		plain := &clientConn{Conn: c, listener: l.config, timeout: l.timeout, shuttingDown: l.shuttingDown, received: l.received}
-		if l.config.Front != "" {
+		if l.config.Protocol != "" {
 			plain.uwsgi = new(uwsgiRequest)
 		}
 		return plain, nil
@@ -373,19 +373,19 @@ func (w *responseWriter) WriteHeader(status int) {
 
 // SetPhrase sets the reason phrase of this response. Line breaks are removed from it.
 func (w *responseWriter) SetPhrase(phrase string) {
-	w.conn.phrase = router.OneLine(phrase)
+	w.conn.phrase = router.SanitizeLine(phrase)
 }
 
-// Told returns the variables that a reverse proxy sent over the uwsgi protocol, or nil for an HTTP request.
-func (w *responseWriter) Told() *router.Told {
+// ForwardedVars returns the variables that a reverse proxy sent over the uwsgi protocol, or nil for an HTTP request.
+func (w *responseWriter) ForwardedVars() *router.ForwardedVars {
 	if w.conn.uwsgi == nil {
 		return nil
 	}
 	return &w.conn.uwsgi.forwarded
 }
 
-// Whole announces a body of n bytes that should be sent in the same write as the headers.
-func (w *responseWriter) Whole(n int) {
+// ExpectFullBody announces a body of n bytes that should be sent in the same write as the headers.
+func (w *responseWriter) ExpectFullBody(n int) {
 	w.conn.releaseBuffer()
 	w.conn.coalesceLeft = n
 }

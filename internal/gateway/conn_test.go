@@ -52,7 +52,7 @@ func TestConnCoalescesResponseIntoOneWrite(t *testing.T) {
 		to := &writeRecorder{}
 		c := &clientConn{Conn: to, timeout: time.Minute, phrase: tt.phrase}
 		c.sawRequestLine.Store(true)
-		(&responseWriter{conn: c}).Whole(len(body))
+		(&responseWriter{conn: c}).ExpectFullBody(len(body))
 		for _, piece := range tt.pieces {
 			if n, err := c.Write([]byte(piece)); n != len(piece) || err != nil {
 				t.Errorf("%s: Write = %d, %v", name, n, err)
@@ -73,7 +73,7 @@ func TestConnCoalescesResponseIntoOneWrite(t *testing.T) {
 
 func TestGatewayEnforcesRequestLimits(t *testing.T) {
 	cfg := loopbackConfig()
-	cfg.MaxHeader, cfg.MaxVars, cfg.LimitPost = 4096, 10, 100
+	cfg.MaxHeaderBytes, cfg.MaxVars, cfg.LimitPost = 4096, 10, 100
 	site, _ := newSite(t, cfg, "route = ^/read cgi:/bin/cat", "route = ^/431 return:431", "route-run = return:200")
 	_, addr := start(t, cfg, site)
 	chunked := func(n int) string {
@@ -325,7 +325,7 @@ func benchmark(b *testing.B, site http.Handler) {
 	g := New(Config{}, site, discardLog)
 	ends := &pipeListener{conns: make(chan net.Conn, 1), closed: make(chan struct{})}
 	server := g.newServer(b.Context(), false)
-	go server.Serve(clientListener{ends, &Listen{}, nil, time.Minute, 0, new(atomic.Bool), new(atomic.Uint64), 0, 0})
+	go server.Serve(clientListener{ends, &ListenerConfig{}, nil, time.Minute, 0, new(atomic.Bool), new(atomic.Uint64), 0, 0})
 	defer server.Close()
 	mine, theirs := net.Pipe()
 	ends.conns <- theirs

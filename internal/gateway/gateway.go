@@ -87,7 +87,7 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	defer abort()
 	plain, secure := g.newServer(requests, false), g.newServer(requests, true)
 	var proxyProtoTimeout time.Duration
-	if g.cfg.Introduced {
+	if g.cfg.ProxyProtocol {
 		proxyProtoTimeout = g.cfg.HeaderTimeout
 	}
 	var serving sync.WaitGroup
@@ -154,7 +154,7 @@ func (g *Gateway) newServer(requests context.Context, secure bool) *http.Server 
 		Handler:                      http.HandlerFunc(g.serve),
 		ReadHeaderTimeout:            g.cfg.HeaderTimeout,
 		IdleTimeout:                  g.cfg.IdleTimeout,
-		MaxHeaderBytes:               g.cfg.MaxHeader,
+		MaxHeaderBytes:               g.cfg.MaxHeaderBytes,
 		DisableGeneralOptionsHandler: true, // pass OPTIONS * to the routing rules
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		BaseContext:                  func(net.Listener) context.Context { return requests },
@@ -216,7 +216,7 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	case ours && g.isMisdirected(r, c.listener.TLS):
 		g.reject(w, r, http.StatusMisdirectedRequest)
 		return
-	case !g.cfg.AllowControl && hasControlChar(r.RequestURI):
+	case !g.cfg.AllowControlChars && hasControlChar(r.RequestURI):
 		// Regular expression engines disagree on whether a path that ends in %0a matches ^/private$.
 		g.reject(w, r, http.StatusBadRequest)
 		return
@@ -242,7 +242,7 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	g.running.Add(1)
 	defer g.running.Done()
 	if ours && c.listener.ToHTTPS {
-		redirectToHTTPS(w, r, c.listener.Port)
+		redirectToHTTPS(w, r, c.listener.HTTPSPort)
 		return
 	}
 	g.handler.ServeHTTP(w, r)

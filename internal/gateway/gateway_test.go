@@ -44,7 +44,7 @@ func start(t *testing.T, cfg Config, handler http.Handler) (g *Gateway, addr str
 }
 
 func loopbackConfig() Config {
-	return Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}
+	return Config{Listen: []ListenerConfig{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}
 }
 
 // routerWith returns a router that runs the given actions for every request.
@@ -52,9 +52,9 @@ func routerWith(t *testing.T, actions ...string) *router.Router {
 	t.Helper()
 	var all []router.Rule
 	for i, action := range actions {
-		all = append(all, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: fmt.Sprintf("app.ini:%d", i+1)})
+		all = append(all, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: fmt.Sprintf("app.ini:%d", i+1)})
 	}
-	site, err := router.Compile(all, router.Core(), discardLog)
+	site, err := router.Compile(all, router.Builtins(), discardLog)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +112,7 @@ func TestCustomReasonPhraseOnKeepAliveConnection(t *testing.T) {
 }
 
 func TestReasonPhraseCannotInjectHeaders(t *testing.T) {
-	_, addr := start(t, Config{Listen: loopbackConfig().Listen, AllowControl: true}, routerWith(t, "clearheaders:200 A${PATH_INFO}", "break:"))
+	_, addr := start(t, Config{Listen: loopbackConfig().Listen, AllowControlChars: true}, routerWith(t, "clearheaders:200 A${PATH_INFO}", "break:"))
 	got := rawRequest(t, "tcp", addr, "GET /b%0d%0aX-Evil:%201 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 200 A/b  X-Evil: 1\r\n") {
 		t.Errorf("response %q, want the path in the status line", got)
@@ -156,7 +156,7 @@ func TestGatewayServesAndRemovesUnixSocket(t *testing.T) {
 	for _, path := range []string{filepath.Join(t.TempDir(), "s"), filepath.Join(deep, "long.socket")} {
 		t.Run(fmt.Sprint(len(path)), func(t *testing.T) {
 			t.Chdir(filepath.Dir(path)) // a long path can only be dialed relative to its directory
-			_, addr := start(t, Config{Listen: []Listen{{Addr: path}}}, routerWith(t, "clearheaders:200 OK", "send:${REMOTE_ADDR}", "break:"))
+			_, addr := start(t, Config{Listen: []ListenerConfig{{Addr: path}}}, routerWith(t, "clearheaders:200 OK", "send:${REMOTE_ADDR}", "break:"))
 			if addr != path {
 				t.Errorf("Addrs() = %q, want %q", addr, path)
 			}
@@ -164,7 +164,7 @@ func TestGatewayServesAndRemovesUnixSocket(t *testing.T) {
 			if !strings.HasSuffix(got, "\r\n\r\nunix:") {
 				t.Errorf("response %q, want unix: as the client's address", got)
 			}
-			if err := New(Config{Listen: []Listen{{Addr: path, Where: "b.ini:1"}}}, nil, discardLog).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "another process") {
+			if err := New(Config{Listen: []ListenerConfig{{Addr: path, Where: "b.ini:1"}}}, nil, discardLog).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "another process") {
 				t.Errorf("a second Run = %v, want the socket to be in use", err)
 			}
 		})
@@ -178,8 +178,8 @@ func TestGatewayServesAndRemovesUnixSocket(t *testing.T) {
 // lord.
 func TestFreebindBindsNonLocalAddress(t *testing.T) {
 	for _, addr := range []string{"203.0.113.7:0", "[2001:db8::7]:0"} { // documentation addresses (RFC 5737 and RFC 3849)
-		start(t, Config{Listen: []Listen{{Addr: addr}}, Freebind: true}, routerWith(t))
-		if err := New(Config{Listen: []Listen{{Addr: addr, Where: "a.ini:1"}}}, nil, discardLog).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "does not have that address") {
+		start(t, Config{Listen: []ListenerConfig{{Addr: addr}}, Freebind: true}, routerWith(t))
+		if err := New(Config{Listen: []ListenerConfig{{Addr: addr, Where: "a.ini:1"}}}, nil, discardLog).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "does not have that address") {
 			t.Errorf("Run on %s without freebind = %v", addr, err)
 		}
 	}
@@ -194,11 +194,11 @@ func TestStaleSocketIsReplacedButFileIsNot(t *testing.T) {
 	}
 	l.(*net.UnixListener).SetUnlinkOnClose(false)
 	l.Close()
-	start(t, Config{Listen: []Listen{{Addr: path}}}, routerWith(t))
+	start(t, Config{Listen: []ListenerConfig{{Addr: path}}}, routerWith(t))
 
 	file := filepath.Join(t.TempDir(), "f")
 	os.WriteFile(file, []byte("mine"), 0o600)
-	err = New(Config{Listen: []Listen{{Addr: file, Where: "app.ini:3"}}}, nil, discardLog).Run(t.Context(), nil)
+	err = New(Config{Listen: []ListenerConfig{{Addr: file, Where: "app.ini:3"}}}, nil, discardLog).Run(t.Context(), nil)
 	if kept, _ := os.ReadFile(file); err == nil || string(kept) != "mine" {
 		t.Errorf("Run on a regular file = %v, file content %q; want an error and the file intact", err, kept)
 	}
@@ -210,7 +210,7 @@ func TestRunReportsEveryBindError(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	cfg := Config{Listen: []Listen{
+	cfg := Config{Listen: []ListenerConfig{
 		{Addr: taken.Addr().String(), Where: "app.ini:2"},
 		{Addr: "192.0.2.1:80", Where: "app.ini:3"},
 		{Addr: "8080", Where: "app.ini:4"},
@@ -231,7 +231,7 @@ func TestRunReportsEveryBindError(t *testing.T) {
 }
 
 func TestConfigCheckReportsEveryError(t *testing.T) {
-	cfg := Config{LimitPost: -1, Listen: []Listen{{Addr: ":80", Where: "a:1"}, {Addr: ":80", Where: "a:2"}, {Addr: "", Where: "a:3"}, {Addr: "h:x", Where: "a:4"}, {Addr: "./s", Where: "a:5"}, {Addr: "@s", Where: "a:6"}}}
+	cfg := Config{LimitPost: -1, Listen: []ListenerConfig{{Addr: ":80", Where: "a:1"}, {Addr: ":80", Where: "a:2"}, {Addr: "", Where: "a:3"}, {Addr: "h:x", Where: "a:4"}, {Addr: "./s", Where: "a:5"}, {Addr: "@s", Where: "a:6"}}}
 	err := cfg.Check()
 	for _, want := range []string{"limit-post: -1", "a:2: address :80 is already configured at a:1", "a:3: missing address", `a:4: invalid port "x"`} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -331,12 +331,12 @@ func FuzzHasControlChar(f *testing.F) {
 }
 
 func ExampleNew() {
-	site, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: "return:200", Where: "app.ini:3"}}, router.Core(), discardLog)
+	site, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: "return:200", Where: "app.ini:3"}}, router.Builtins(), discardLog)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	g := New(Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}, site, discardLog)
+	g := New(Config{Listen: []ListenerConfig{{Addr: "127.0.0.1:0", Where: "app.ini:2"}}}, site, discardLog)
 	ctx, stop := context.WithCancel(context.Background())
 	err = g.Run(ctx, func() {
 		resp, err := http.Get("http://" + g.Addrs()[0].String())
@@ -358,7 +358,7 @@ func must(t *testing.T, err error) {
 }
 
 func TestHTTPListenerRedirectsToHTTPS(t *testing.T) {
-	cfg := Config{Listen: []Listen{{Addr: "127.0.0.1:0", ToHTTPS: true}, {Addr: "127.0.0.1:0", ToHTTPS: true, Port: "8443"}}}
+	cfg := Config{Listen: []ListenerConfig{{Addr: "127.0.0.1:0", ToHTTPS: true}, {Addr: "127.0.0.1:0", ToHTTPS: true, HTTPSPort: "8443"}}}
 	g, _ := start(t, cfg, http.NotFoundHandler())
 	for request, want := range map[string][2]string{
 		"GET /a?b=c HTTP/1.1\r\nHost: example.com\r\n":         {"https://example.com/a?b=c", "https://example.com:8443/a?b=c"},
@@ -383,18 +383,18 @@ func TestHTTPListenerRedirectsToHTTPS(t *testing.T) {
 }
 
 // newSite returns a router with all gateway actions and the given rules, each written as "OPTION = VALUE".
-func newSite(t testing.TB, cfg Config, lines ...string) (*router.Router, *Origins) {
+func newSite(t testing.TB, cfg Config, lines ...string) (*router.Router, *Handlers) {
 	t.Helper()
 	return newSiteWith(t, cfg, router.Config{}, discardLog, lines...)
 }
 
 // newSiteWith is like newSite, but also takes a router configuration and a logger.
-func newSiteWith(t testing.TB, cfg Config, rules router.Config, log *slog.Logger, lines ...string) (*router.Router, *Origins) {
+func newSiteWith(t testing.TB, cfg Config, rules router.Config, log *slog.Logger, lines ...string) (*router.Router, *Handlers) {
 	t.Helper()
-	h, err := NewOrigins(cfg, log)
+	h, err := NewHandlers(cfg, log)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(h.Close)
-	return gatewaytest.NewRouter(t, h.Menu(), rules, log, lines...), h
+	return gatewaytest.NewRouter(t, h.Registry(), rules, log, lines...), h
 }

@@ -45,7 +45,7 @@ func (c Config) implicitMounts() (mounts []Mount) {
 }
 
 // goHandler returns the handler for the mount target go:NAME.
-func (h *Origins) goHandler(name string) (func(*router.Request), error) {
+func (h *Handlers) goHandler(name string) (func(*router.Request), error) {
 	for prefix, handler := range h.cfg.Handlers {
 		if goHandlerName(prefix) == goHandlerName(name) {
 			return func(r *router.Request) {

@@ -54,7 +54,7 @@ func TestMountMovesGoHandler(t *testing.T) {
 		if handlers != "" {
 			cfg.Handlers[handlers] = say("")
 		}
-		if _, err := NewOrigins(cfg, discardLog); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := NewHandlers(cfg, discardLog); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("with handlers %q: %v, want %s", handlers, err, want)
 		}
 	}

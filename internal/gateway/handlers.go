@@ -22,10 +22,10 @@ import (
 // Handlers produces responses from static files, CGI scripts, upstreams and Go handlers. It provides the routing
 // actions for these, and the default handler for requests that pass the routing rules. Requests are served on the
 // caller's goroutine and may be concurrent.
-type Origins struct {
+type Handlers struct {
 	cfg    Config
 	log    *slog.Logger
-	types  router.Types
+	types  router.MIMETypes
 	mounts []compiledMount
 
 	defaultMount func(*router.Request) // the mount of default-app, or nil
@@ -46,14 +46,14 @@ type Origins struct {
 }
 
 // NewHandlers validates cfg and returns its Handlers. The only files that it opens are the MIME type tables.
-func NewOrigins(cfg Config, log *slog.Logger) (*Origins, error) {
-	h := &Origins{cfg: cfg.withDefaults(), log: log, types: router.Core().Types}
+func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
+	h := &Handlers{cfg: cfg.withDefaults(), log: log, types: router.Builtins().MIMETypes}
 	for _, path := range cfg.MimeFiles {
-		types, err := router.ReadTypes(path)
+		types, err := router.ReadMIMETypes(path)
 		if err != nil {
 			return nil, err
 		}
-		h.types = router.Menu{Types: h.types}.With(router.Menu{Types: types}).Types
+		h.types = router.Registry{MIMETypes: h.types}.With(router.Registry{MIMETypes: types}).MIMETypes
 	}
 	var err error
 	if h.static, err = static.New(cfg.Static, h.types, h.warn); err != nil {
@@ -61,13 +61,13 @@ func NewOrigins(cfg Config, log *slog.Logger) (*Origins, error) {
 	}
 	h.spool = spool.New(h.cfg.LimitPost)
 	h.proxy = proxy.New(proxy.Config{
-		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.Timeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,
+		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.UpstreamTimeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,
 	}, h.spool, h.warn)
 	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.log)
-	if h.httpTo, err = h.proxy.NewGroup("http-to", h.cfg.To, h.isOwnAddr); err != nil {
+	if h.httpTo, err = h.proxy.NewGroup("http-to", h.cfg.HTTPTo, h.isOwnAddr); err != nil {
 		return nil, err
 	}
-	if h.httpFallback, err = h.proxy.NewGroup("http-fallback", h.cfg.Fallback, h.isOwnAddr); err != nil {
+	if h.httpFallback, err = h.proxy.NewGroup("http-fallback", h.cfg.HTTPFallback, h.isOwnAddr); err != nil {
 		return nil, err
 	}
 	h.subscribers = h.cfg.Subscriptions.pool()
@@ -82,47 +82,47 @@ func NewOrigins(cfg Config, log *slog.Logger) (*Origins, error) {
 
 // isOwnAddr reports whether addr is one of this node's listeners. In uWSGI, http-to commonly points at the instance's
 // own workers; here that would be a proxy loop.
-func (h *Origins) isOwnAddr(addr string) bool {
-	return slices.ContainsFunc(h.cfg.Listen, func(l Listen) bool { return l.matchesAddr(addr) })
+func (h *Handlers) isOwnAddr(addr string) bool {
+	return slices.ContainsFunc(h.cfg.Listen, func(l ListenerConfig) bool { return l.matchesAddr(addr) })
 }
 
 // Close closes idle upstream connections. Requests in flight continue.
-func (h *Origins) Close() { h.proxy.Close() }
+func (h *Handlers) Close() { h.proxy.Close() }
 
 // Stats returns the retry counters of the proxy.
-func (h *Origins) Stats() proxy.RetryStats { return h.proxy.Stats() }
+func (h *Handlers) Stats() proxy.RetryStats { return h.proxy.Stats() }
 
 // Upstreams returns the status of the configured upstreams, sorted by address.
-func (h *Origins) Upstreams() []proxy.UpstreamStatus { return h.proxy.Upstreams() }
+func (h *Handlers) Upstreams() []proxy.UpstreamStatus { return h.proxy.Upstreams() }
 
 // ObserveLatency registers a latency callback for each configured upstream. See [proxy.Proxy.ObserveLatency].
-func (h *Origins) Timed(observer func(addr string) func(time.Duration)) {
+func (h *Handlers) ObserveLatency(observer func(addr string) func(time.Duration)) {
 	h.proxy.ObserveLatency(observer)
 }
 
 // RunReadinessChecks probes the workers of managed applications until ctx is canceled. See
 // [proxy.Proxy.RunReadinessChecks].
-func (h *Origins) Attend(ctx context.Context, ready func()) error {
+func (h *Handlers) RunReadinessChecks(ctx context.Context, ready func()) error {
 	return h.proxy.RunReadinessChecks(ctx, ready)
 }
 
 // Ready reports whether the worker that listens at addr is receiving requests.
-func (h *Origins) Ready(addr string) bool { return h.proxy.Ready(addr) }
+func (h *Handlers) Ready(addr string) bool { return h.proxy.Ready(addr) }
 
 // ReplaceWorker drains the worker at addr for at most Config.StopGrace, calls restart, and waits until the new process
 // is ready. See [proxy.Proxy.ReplaceWorker].
-func (h *Origins) Exchange(ctx context.Context, addr string, restart func()) error {
+func (h *Handlers) ReplaceWorker(ctx context.Context, addr string, restart func()) error {
 	return h.proxy.ReplaceWorker(ctx, addr, h.cfg.StopGrace, restart)
 }
 
 // Registry returns the routing actions for files, scripts and upstreams, together with the default handler.
-func (h *Origins) Menu() router.Menu {
+func (h *Handlers) Registry() router.Registry {
 	actions := h.static.Actions()
 	maps.Copy(actions, h.proxy.Actions())
 	maps.Copy(actions, h.cgi.Actions())
-	return router.Menu{
+	return router.Registry{
 		Actions:   actions,
-		Types:     h.types,
+		MIMETypes: h.types,
 		Handler:   h.handle,
 		Modifier1: h.cfg.Modifier1,
 		Modifier2: h.cfg.Modifier2,
@@ -139,7 +139,7 @@ const (
 const ModifierWebDAV = 35
 
 // Handle registers the handler for a modifier1 value. It must be called before any request is served.
-func (h *Origins) Handle(modifier1 uint8, handler func(*router.Request)) {
+func (h *Handlers) Handle(modifier1 uint8, handler func(*router.Request)) {
 	if h.byModifier == nil {
 		h.byModifier = map[uint8]func(*router.Request){}
 	}
@@ -148,18 +148,18 @@ func (h *Origins) Handle(modifier1 uint8, handler func(*router.Request)) {
 
 // handle is the default handler for requests that pass the routing rules. It serves a static file if one matches, and
 // otherwise dispatches on modifier1.
-func (h *Origins) handle(r *router.Request) {
-	if r.Begun() {
+func (h *Handlers) handle(r *router.Request) {
+	if r.BodyStarted() {
 		return // a rule has already started the response
 	}
 	if h.static.TryServe(r) {
 		return
 	}
-	if m, ok := h.cfg.Remap[r.Modifier1]; ok {
+	if m, ok := h.cfg.RemapModifiers[r.Modifier1]; ok {
 		r.Modifier1 = m
 	}
-	if len(h.cfg.Allowed) > 0 && !slices.Contains(h.cfg.Allowed, r.Modifier1) {
-		r.Fail(&router.Error{Status: http.StatusNotImplemented, Err: fmt.Errorf("modifier1 %d is not listed in allowed-modifiers", r.Modifier1)})
+	if len(h.cfg.AllowedModifiers) > 0 && !slices.Contains(h.cfg.AllowedModifiers, r.Modifier1) {
+		r.Fail(&router.StatusError{Status: http.StatusNotImplemented, Err: fmt.Errorf("modifier1 %d is not listed in allowed-modifiers", r.Modifier1)})
 		return
 	}
 	switch r.Modifier1 {
@@ -173,10 +173,10 @@ func (h *Origins) handle(r *router.Request) {
 }
 
 // serveApplication handles modifier1 0. It tries the mounts, default-app and the upstreams, in that order.
-func (h *Origins) serveApplication(r *router.Request) {
+func (h *Handlers) serveApplication(r *router.Request) {
 	path, _ := r.Var("PATH_INFO")
 	script, _ := r.Var("SCRIPT_NAME")
-	if h.cfg.IgnoreScript {
+	if h.cfg.IgnoreScriptName {
 		script = ""
 	}
 	// As in uWSGI, a SCRIPT_NAME set by a rule or a reverse proxy selects the mount.
@@ -211,7 +211,7 @@ func (h *Origins) serveApplication(r *router.Request) {
 }
 
 // serveOtherModifier dispatches to a handler registered with Handle, or responds with 501.
-func (h *Origins) serveOtherModifier(r *router.Request) {
+func (h *Handlers) serveOtherModifier(r *router.Request) {
 	if handler := h.byModifier[r.Modifier1]; handler != nil {
 		handler(r)
 		return
@@ -220,14 +220,14 @@ func (h *Origins) serveOtherModifier(r *router.Request) {
 	if r.Modifier1 == ModifierWebDAV {
 		err = fmt.Errorf("modifier1 %d selects WebDAV, but no webdav-mount is configured", ModifierWebDAV)
 	}
-	r.Fail(&router.Error{Status: http.StatusNotImplemented, Err: err})
+	r.Fail(&router.StatusError{Status: http.StatusNotImplemented, Err: err})
 }
 
 // ContentType returns the content type for a file name, or "" if it is unknown.
-func (h *Origins) Kind(name string) string { return h.types.Of(name) }
+func (h *Handlers) ContentType(name string) string { return h.types.ForFile(name) }
 
 // warn logs a warning that clients can trigger, limited to ten per second.
-func (h *Origins) warn(message string, attrs ...any) {
+func (h *Handlers) warn(message string, attrs ...any) {
 	const maxWarnings = 10
 	h.mu.Lock()
 	now := time.Now().Unix()

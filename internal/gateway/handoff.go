@@ -12,7 +12,7 @@ import (
 
 // KeepSockets makes Run leave the listening sockets bound when it returns, for an in-place upgrade. New clients then
 // wait in the accept queue for the binary that receives [Gateway.Sockets]. In-flight requests are drained as usual.
-func (g *Gateway) Keep() { g.keepSockets.Store(true) }
+func (g *Gateway) KeepSockets() { g.keepSockets.Store(true) }
 
 // Sockets returns the listening sockets by address. Call it after Run has returned following KeepSockets. The caller
 // owns the files.
@@ -20,12 +20,12 @@ func (g *Gateway) Sockets() map[string]*os.File { return g.sockets }
 
 // AdoptSockets makes Run use already bound sockets, such as those of the previous binary, for the matching addresses of
 // the Config. Run closes the others. Call AdoptSockets before Run.
-func (g *Gateway) Adopt(sockets map[string]*os.File) { g.sockets = sockets }
+func (g *Gateway) AdoptSockets(sockets map[string]*os.File) { g.sockets = sockets }
 
 // Bind binds the addresses of cfg that are not already in bound, and returns all sockets for [Gateway.AdoptSockets].
 func Bind(ctx context.Context, cfg Config, bound map[string]*os.File, log *slog.Logger) (map[string]*os.File, error) {
 	g := New(cfg, nil, log)
-	g.Adopt(bound)
+	g.AdoptSockets(bound)
 	listeners, err := g.listen(ctx)
 	if err != nil {
 		return nil, err
@@ -37,7 +37,7 @@ func Bind(ctx context.Context, cfg Config, bound map[string]*os.File, log *slog.
 
 // TryBind checks that the addresses of cfg can be bound, by binding and closing them. The listeners in kept are already
 // bound; for those it checks that the configured socket mode and owner can be applied.
-func Try(ctx context.Context, cfg Config, kept []Listen) error {
+func TryBind(ctx context.Context, cfg Config, kept []ListenerConfig) error {
 	listeners, err := New(cfg, nil, slog.New(slog.DiscardHandler)).listen(ctx)
 	closeAll(listeners) //nolint:errcheck // cannot fail
 	for _, l := range kept {
@@ -49,12 +49,12 @@ func Try(ctx context.Context, cfg Config, kept []Listen) error {
 }
 
 // SocketFileMissing reports whether the address is a Unix socket path that does not exist.
-func (l Listen) IsGone() bool {
+func (l ListenerConfig) SocketFileMissing() bool {
 	_, err := os.Lstat(l.Addr)
 	return l.isPath() && errors.Is(err, os.ErrNotExist)
 }
 
-func (c Config) tryPermissions(l Listen) error {
+func (c Config) tryPermissions(l ListenerConfig) error {
 	before, err := os.Stat(l.Addr)
 	if err == nil {
 		was := before.Sys().(*syscall.Stat_t)
@@ -87,7 +87,7 @@ func (g *Gateway) dupListeners(listeners []net.Listener) error {
 }
 
 // bind returns a listener for l, inherited or new, and applies the configured mode and owner to a Unix socket.
-func (g *Gateway) bind(ctx context.Context, l Listen) (net.Listener, error) {
+func (g *Gateway) bind(ctx context.Context, l ListenerConfig) (net.Listener, error) {
 	listener, err := g.inheritOrOpen(ctx, l)
 	if err != nil || !l.isPath() {
 		return listener, err
@@ -99,7 +99,7 @@ func (g *Gateway) bind(ctx context.Context, l Listen) (net.Listener, error) {
 	return listener, nil
 }
 
-func (g *Gateway) inheritOrOpen(ctx context.Context, l Listen) (net.Listener, error) {
+func (g *Gateway) inheritOrOpen(ctx context.Context, l ListenerConfig) (net.Listener, error) {
 	f := g.sockets[l.Addr]
 	if f == nil {
 		return l.open(ctx, g.cfg)
@@ -110,7 +110,7 @@ func (g *Gateway) inheritOrOpen(ctx context.Context, l Listen) (net.Listener, er
 	if err != nil {
 		return l.open(ctx, g.cfg)
 	}
-	if l.IsGone() {
+	if l.SocketFileMissing() {
 		listener.Close() // clients cannot reach it: its file was removed, or the working directory changed
 		return l.open(ctx, g.cfg)
 	}
@@ -124,7 +124,7 @@ func (g *Gateway) inheritOrOpen(ctx context.Context, l Listen) (net.Listener, er
 func (g *Gateway) closeUnusedSockets() {
 	for addr, f := range g.sockets {
 		f.Close()
-		if (Listen{Addr: addr}).isPath() {
+		if (ListenerConfig{Addr: addr}).isPath() {
 			os.Remove(addr) // remove the stale socket file
 		}
 	}

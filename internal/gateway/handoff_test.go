@@ -25,10 +25,10 @@ func startRun(t *testing.T, sockets map[string]*os.File, handler http.HandlerFun
 	t.Helper()
 	cfg := Config{}
 	for _, a := range addrs {
-		cfg.Listen = append(cfg.Listen, Listen{Addr: a, Where: "app.ini:1"})
+		cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: a, Where: "app.ini:1"})
 	}
 	p := &gatewayRun{t: t, g: New(cfg, handler, discardLog), done: make(chan error, 1)}
-	p.g.Adopt(sockets)
+	p.g.AdoptSockets(sockets)
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
 	ready := make(chan struct{})
@@ -65,7 +65,7 @@ func TestSocketHandoffLosesNoConnections(t *testing.T) {
 	slow := make(chan string, 1)
 	go func() { slow <- rawRequest(t, "unix", path, "GET / HTTP/1.0\r\n\r\n") }()
 	<-begun
-	first.g.Keep()
+	first.g.KeepSockets()
 	first.stop()
 	addrs := map[string]string{tcp: "tcp", path: "unix", hidden: "unix"}
 	waiting := map[string]net.Conn{}
@@ -103,7 +103,7 @@ func TestSocketHandoffLosesNoConnections(t *testing.T) {
 			t.Errorf("%s: waiting client got %q, %v", addr, b, err)
 		}
 	}
-	second.g.Keep()
+	second.g.KeepSockets()
 	second.shutdown()
 
 	// The third gateway adopts only one address, so the others are released and the socket file is removed.
@@ -123,7 +123,7 @@ func TestSocketHandoffLosesNoConnections(t *testing.T) {
 func TestAdoptedSocketIsRemoved(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "http.sock")
 	first := startRun(t, nil, func(http.ResponseWriter, *http.Request) {}, path)
-	first.g.Keep()
+	first.g.KeepSockets()
 	first.shutdown()
 	if _, err := os.Lstat(path); err != nil {
 		t.Errorf("socket file is missing between two runs: %v", err)

@@ -60,7 +60,7 @@ func TestDeadlineAbortsOnlyAffectedRequest(t *testing.T) {
 			t.Run(name+" "+action[:strings.Index(action, ":")], func(t *testing.T) {
 				t.Parallel()
 				cfg := loopbackConfig()
-				cfg.Harakiri, cfg.Timeout, cfg.CGI.Timeout = tt.whole, tt.silence, long
+				cfg.Harakiri, cfg.UpstreamTimeout, cfg.CGI.Timeout = tt.whole, tt.silence, long
 				if strings.Contains(action, "%s") {
 					action = fmt.Sprintf(action, silent)
 				}

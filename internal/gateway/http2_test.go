@@ -91,7 +91,7 @@ func startTLS(t *testing.T, cfg Config, handler http.HandlerFunc) (a testCA, g *
 	t.Helper()
 	a = newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
-	cfg.Listen = []Listen{a.listen("server", "", "")}
+	cfg.Listen = []ListenerConfig{a.listen("server", "", "")}
 	g, addr = start(t, cfg, handler)
 	return a, g, addr
 }
@@ -128,7 +128,7 @@ func TestHTTP2RapidResetIsBounded(t *testing.T) {
 // An endless sequence of CONTINUATION frames is cut off at the header size limit.
 func TestHTTP2ContinuationFloodIsBounded(t *testing.T) {
 	var requests atomic.Int64
-	a, _, addr := startTLS(t, Config{MaxHeader: 16 << 10}, func(http.ResponseWriter, *http.Request) { requests.Add(1) })
+	a, _, addr := startTLS(t, Config{MaxHeaderBytes: 16 << 10}, func(http.ResponseWriter, *http.Request) { requests.Add(1) })
 	h := dialRawH2(t, a, addr, "")
 	h.send(frame(frameHeaders, endStream, 1, getHeaders))
 	field := "\x00\x01x\x7f\x81\x0f" + strings.Repeat("v", 2000+126) // the literal header field "x: vvv..."
@@ -314,7 +314,7 @@ func TestHTTP2ShutdownFinishesStreamsAndSendsGoAway(t *testing.T) {
 	begun, finish := make(chan struct{}), make(chan struct{})
 	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
-	g := New(Config{Listen: []Listen{a.listen("server", "", "")}}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	g := New(Config{Listen: []ListenerConfig{a.listen("server", "", "")}}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		close(begun)
 		<-finish
 		io.WriteString(w, "done")

@@ -20,13 +20,13 @@ import (
 )
 
 // isUnix reports whether the address is a Unix socket. As in uWSGI, any address with a colon is TCP.
-func (l Listen) isUnix() bool { return !strings.Contains(l.Addr, ":") }
+func (l ListenerConfig) isUnix() bool { return !strings.Contains(l.Addr, ":") }
 
 // isPath reports whether the address is a Unix socket in the file system, as opposed to an abstract one that starts
 // with @.
-func (l Listen) isPath() bool { return l.isUnix() && !strings.HasPrefix(l.Addr, "@") }
+func (l ListenerConfig) isPath() bool { return l.isUnix() && !strings.HasPrefix(l.Addr, "@") }
 
-func (l Listen) check() error {
+func (l ListenerConfig) check() error {
 	if l.Addr == "" {
 		return errors.New("missing address: expected host:port, :port, or the path of a Unix socket")
 	}
@@ -54,7 +54,7 @@ func (l Listen) check() error {
 
 // matchesAddr reports whether a connection to addr would reach this listener, as far as that can be determined without
 // DNS.
-func (l Listen) matchesAddr(addr string) bool {
+func (l ListenerConfig) matchesAddr(addr string) bool {
 	kind, address := proxy.SplitAddr(addr)
 	if kind == "unix" || l.isUnix() {
 		return kind == "unix" && l.isUnix() && filepath.Clean(address) == filepath.Clean(l.Addr)
@@ -79,7 +79,7 @@ func (l Listen) matchesAddr(addr string) bool {
 }
 
 // open binds the address. An error includes the file and line of the option and, if possible, a remedy.
-func (l Listen) open(ctx context.Context, c Config) (net.Listener, error) {
+func (l ListenerConfig) open(ctx context.Context, c Config) (net.Listener, error) {
 	if err := l.check(); err != nil {
 		return nil, fmt.Errorf("%s: %w", l.Where, err)
 	}
@@ -128,7 +128,7 @@ func unwrapOpError(err error) error {
 	return err
 }
 
-func (l Listen) remedy(err error) string {
+func (l ListenerConfig) remedy(err error) string {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return "; another process is listening there: stop it or choose a different address"

@@ -12,10 +12,10 @@ import (
 // Mount routes the paths under a prefix to an application. The prefix becomes SCRIPT_NAME and the rest of the path
 // PATH_INFO.
 type Mount struct {
-	Prefix string
-	Target string // http:ADDR, uwsgi:ADDR, fcgi:ADDR, scgi:ADDR, cgi:DIR, static:DIR or go:NAME
-	Where  string
-	Own    *proxy.ManagedApp // set if this node runs the application's processes
+	Prefix  string
+	Target  string // http:ADDR, uwsgi:ADDR, fcgi:ADDR, scgi:ADDR, cgi:DIR, static:DIR or go:NAME
+	Where   string
+	Managed *proxy.ManagedApp // set if this node runs the application's processes
 }
 
 type compiledMount struct {
@@ -30,7 +30,7 @@ func (m *compiledMount) serve(r *router.Request, script, rest string) {
 }
 
 // compileMounts builds the handler of each mount, and sorts the mounts so that the longest prefix matches first.
-func (h *Origins) compileMounts(all []Mount) ([]compiledMount, error) {
+func (h *Handlers) compileMounts(all []Mount) ([]compiledMount, error) {
 	var mounts []compiledMount
 	for _, m := range all {
 		handler, err := h.mountTarget(m)
@@ -47,7 +47,7 @@ func (h *Origins) compileMounts(all []Mount) ([]compiledMount, error) {
 	return mounts, nil
 }
 
-func (h *Origins) mountTarget(m Mount) (func(*router.Request), error) {
+func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 	if !strings.HasPrefix(m.Prefix, "/") {
 		return nil, fmt.Errorf("prefix %q must start with a slash: expected /PREFIX=KIND:ADDRESS", m.Prefix)
 	}
@@ -67,15 +67,15 @@ func (h *Origins) mountTarget(m Mount) (func(*router.Request), error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.Own != nil {
-		return h.proxy.Manage(t, *m.Own), nil
+	if m.Managed != nil {
+		return h.proxy.Manage(t, *m.Managed), nil
 	}
 	return t.Serve, nil
 }
 
 // defaultApp returns the handler of the mount that default-app names, either by prefix or by its zero-based position in
 // the configuration.
-func (h *Origins) defaultApp() (func(*router.Request), error) {
+func (h *Handlers) defaultApp() (func(*router.Request), error) {
 	name := h.cfg.DefaultApp
 	if name == "" || h.cfg.NoDefaultApp {
 		return nil, nil

@@ -25,7 +25,7 @@ func TestMountSelectionOrder(t *testing.T) {
 		"default-app":    {func(c *Config) { c.DefaultApp = "1" }, map[string]string{"/shop/x": "shop", "/x": "blog"}},
 		"by prefix":      {func(c *Config) { c.DefaultApp = "/shop" }, map[string]string{"/x": "shop"}},
 		"no-default-app": {func(c *Config) { c.DefaultApp, c.NoDefaultApp = "/shop", true }, map[string]string{"/x": "Not Found"}},
-		"ignore":         {func(c *Config) { c.IgnoreScript = true }, map[string]string{"/blog /x": "Not Found", "/blog /shop/x": "shop"}},
+		"ignore":         {func(c *Config) { c.IgnoreScriptName = true }, map[string]string{"/blog /x": "Not Found", "/blog /shop/x": "shop"}},
 	} {
 		changed := cfg
 		tt.change(&changed)
@@ -41,7 +41,7 @@ func TestMountSelectionOrder(t *testing.T) {
 		}
 	}
 	cfg.DefaultApp, cfg.DefaultWhere = "2", "app.ini:4"
-	if _, err := NewOrigins(cfg, discardLog); err == nil || !strings.Contains(err.Error(), "app.ini:4: default-app: unknown mount 2") {
+	if _, err := NewHandlers(cfg, discardLog); err == nil || !strings.Contains(err.Error(), "app.ini:4: default-app: unknown mount 2") {
 		t.Errorf("default-app = 2: %v", err)
 	}
 }
@@ -52,13 +52,13 @@ func TestInvalidMountsAreReportedWithLocation(t *testing.T) {
 		"http:":       "missing upstream address",
 		"uwsgi:h:1,1": "MODIFIER1,MODIFIER2",
 	} {
-		_, err := NewOrigins(Config{Mounts: []Mount{{Prefix: "/x", Target: target, Where: "a.ini:3"}}}, discardLog)
+		_, err := NewHandlers(Config{Mounts: []Mount{{Prefix: "/x", Target: target, Where: "a.ini:3"}}}, discardLog)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "a.ini:3: ") {
 			t.Errorf("mount = /x=%s: %v, want an error containing %q", target, err, want)
 		}
 	}
 	cfg := Config{
-		Static: static.Config{Mode: "apache", Maps: []static.Map{{Prefix: "s", Dir: "/d", Where: "a.ini:1"}}, Gzip: static.Precompressed{Regexes: []string{"("}}, Expires: []static.Expires{{Of: "static-expires", Test: "(", Where: "a.ini:2"}}},
+		Static: static.Config{Mode: "apache", Maps: []static.Map{{Prefix: "s", Dir: "/d", Where: "a.ini:1"}}, Precompressed: static.Precompressed{Regexes: []string{"("}}, Expires: []static.Expires{{Option: "static-expires", Pattern: "(", Where: "a.ini:2"}}},
 		CGI:    cgi.Config{Dirs: []cgi.Dir{{Mount: "x", Path: "/d", Where: "a.ini:4"}}},
 	}
 	err := cfg.Check()

@@ -20,7 +20,7 @@ import (
 type uwsgiRequest struct {
 	raw         []byte // packet bytes received so far
 	text        []byte // translated HTTP headers that net/http has not read yet
-	forwarded   router.Told
+	forwarded   router.ForwardedVars
 	headersRead bool // net/http has read all headers; the rest is the body
 }
 
@@ -40,7 +40,7 @@ func (c *clientConn) readPacket(p []byte) (int, error) {
 		if missing := k.bytesMissing(); missing > 0 {
 			n, err := c.read(p[:min(missing, len(p))])
 			if k.raw = append(k.raw, p[:n]...); errors.Is(err, errWrongProtocol) {
-				return 0, c.rejectPacket("This address expects the protocol " + string(c.listener.Front))
+				return 0, c.rejectPacket("This address expects the protocol " + string(c.listener.Protocol))
 			}
 			if err != nil {
 				return 0, err

@@ -21,10 +21,10 @@ import (
 
 // uWSGI's HTTP router can forward requests to the gateway as it would to a uWSGI instance.
 func TestBehindUWSGI(t *testing.T) {
-	program := testenv.Program(t, "uwsgi")
+	program := testenv.RequireProgram(t, "uwsgi")
 	tcp, socket := startUWSGIGateway(t)
 	for _, to := range []string{tcp, socket} {
-		front := testenv.Addr(t)
+		front := testenv.FreeAddr(t)
 		runServer(t, front, program, "--plugins", "http", "--http", front, "--http-to", to, "--http-modifier1", "7", "--master")
 		checkForwardedRequests(t, "http://"+front)
 		if out, err := exec.Command(program, "--plugins", "ping", "--ping", to).CombinedOutput(); err != nil {
@@ -46,7 +46,7 @@ func TestTunnelBehindUWSGI(t *testing.T) {
 		io.WriteString(c, "echo "+line)
 	}))
 	defer server.Close()
-	program, cfg, front := testenv.Program(t, "uwsgi"), uwsgiConfig(), testenv.Addr(t)
+	program, cfg, front := testenv.RequireProgram(t, "uwsgi"), uwsgiConfig(), testenv.FreeAddr(t)
 	site, _ := newSite(t, cfg, "route-run = http:"+strings.TrimPrefix(server.URL, "http://"))
 	_, addr := start(t, cfg, site)
 	runServer(t, front, program, "--plugins", "http", "--http", front, "--http-to", addr, "--http-websockets", "--master")
@@ -82,11 +82,11 @@ func TestIncompletePacketTimesOut(t *testing.T) {
 // startNginx runs nginx until the test ends, with the given lines in its server block.
 func startNginx(t *testing.T, lines string) (addr string) {
 	t.Helper()
-	program := testenv.Program(t, "nginx")
+	program := testenv.RequireProgram(t, "nginx")
 	dir := t.TempDir()
 	os.Chmod(filepath.Dir(dir), 0o755) // nginx workers run as an unprivileged user
 	os.Chmod(dir, 0o755)
-	addr = testenv.Addr(t)
+	addr = testenv.FreeAddr(t)
 	conf := filepath.Join(dir, "nginx.conf")
 	text := fmt.Sprintf(`daemon off; pid %[1]s/pid; error_log stderr warn; worker_processes 1;
 events {}

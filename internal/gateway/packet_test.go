@@ -42,7 +42,7 @@ func uwsgiPacket(m1, m2 uint8, body string, vars ...string) string {
 // uwsgiConfig returns a Config with one loopback listener for the uwsgi protocol.
 func uwsgiConfig() Config {
 	cfg := loopbackConfig()
-	cfg.Listen[0].Front = WireUWSGI
+	cfg.Listen[0].Protocol = ProtocolUWSGI
 	return cfg
 }
 
@@ -56,7 +56,7 @@ func varsEchoSite(t *testing.T, cfg Config) http.Handler {
 			return
 		}
 		vars := maps.Collect(r.Vars())
-		r.Head(http.StatusOK, "Echoed")
+		r.StartResponse(http.StatusOK, "Echoed")
 		fmt.Fprintf(r, "modifiers %d %d\n", r.Modifier1, r.Modifier2)
 		for _, name := range slices.Sorted(maps.Keys(vars)) {
 			if name != "SERVER_NAME" {
@@ -106,7 +106,7 @@ func TestUWSGIListenerTranslatesAndValidatesPackets(t *testing.T) {
 // A reverse proxy can select only the handlers listed in allowed-modifiers. Static files are served for any modifier.
 func TestAllowedModifiersRestrictHandlers(t *testing.T) {
 	cfg := uwsgiConfig()
-	cfg.Allowed = []uint8{0, 7}
+	cfg.AllowedModifiers = []uint8{0, 7}
 	cfg.Static.Maps = []static.Map{{Prefix: "/files", Dir: gatewaytest.WriteTree(t, map[string]string{"f": "a file"}), Where: "app.ini:3"}}
 	cfg.CGI.Dirs = []cgi.Dir{{Path: gatewaytest.WriteScripts(t, map[string]string{"a.sh": gatewaytest.PrintPathsScript})}}
 	_, addr := start(t, cfg, varsEchoSite(t, cfg))
@@ -117,7 +117,7 @@ func TestAllowedModifiersRestrictHandlers(t *testing.T) {
 			t.Errorf("%q: got %q, want %s", sent, got, want)
 		}
 	}
-	cfg.Allowed = nil
+	cfg.AllowedModifiers = nil
 	_, addr = start(t, cfg, varsEchoSite(t, cfg))
 	if got := rawRequestEOF(t, addr, uwsgiPacket(9, 0, "", "PATH_INFO=/a.sh")); !strings.HasPrefix(got, "HTTP/1.0 200 ") {
 		t.Errorf("script request with all modifiers allowed: got %q", got)
@@ -147,7 +147,7 @@ func rawRequestEOF(t *testing.T, addr, text string) string {
 
 func TestUnixSocketGetsConfiguredModeAndOwner(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
-	cfg := Config{Listen: []Listen{{Addr: path, Front: WireUWSGI}}, SocketMode: 0o620, SocketOwner: &Owner{-1, os.Getgid()}}
+	cfg := Config{Listen: []ListenerConfig{{Addr: path, Protocol: ProtocolUWSGI}}, SocketMode: 0o620, SocketOwner: &Owner{-1, os.Getgid()}}
 	if os.Getuid() == 0 {
 		cfg.SocketOwner = &Owner{65534, 7}
 	}
@@ -181,18 +181,20 @@ const nginxParams = `
 `
 
 // startUWSGIGateway starts a gateway that serves the uwsgi protocol on TCP and on a Unix socket.
-func startUWSGIGateway(t *testing.T) (tcp, socket string) { return startProtocolGateway(t, WireUWSGI) }
+func startUWSGIGateway(t *testing.T) (tcp, socket string) {
+	return startProtocolGateway(t, ProtocolUWSGI)
+}
 
-func startProtocolGateway(t *testing.T, wire Wire) (tcp, socket string) {
+func startProtocolGateway(t *testing.T, wire Protocol) (tcp, socket string) {
 	t.Helper()
 	dir := t.TempDir()
 	os.Chmod(filepath.Dir(dir), 0o755)
 	socket = filepath.Join(dir, "cohort.sock")
 	cfg := uwsgiConfig()
 	cfg.SocketMode = 0o666
-	cfg.Listen[0].Front = wire
+	cfg.Listen[0].Protocol = wire
 	cfg.Modifier1 = 7 // for SCGI and FastCGI, which have no modifiers
-	cfg.Listen = append(cfg.Listen, Listen{Addr: socket, Front: wire})
+	cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: socket, Protocol: wire})
 	_, tcp = start(t, cfg, varsEchoSite(t, cfg))
 	return tcp, socket
 }

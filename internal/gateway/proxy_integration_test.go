@@ -23,7 +23,7 @@ import (
 
 // Tests the uwsgi protocol client against a real uWSGI server.
 func TestProxyToRealUWSGI(t *testing.T) {
-	uwsgi := testenv.Program(t, "uwsgi")
+	uwsgi := testenv.RequireProgram(t, "uwsgi")
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "s")
 	script := filepath.Join(dir, "post")
@@ -33,7 +33,7 @@ func TestProxyToRealUWSGI(t *testing.T) {
 		"route = ^/vars clearheaders:299 Fine\nroute = ^/vars send:${REQUEST_METHOD} ${PATH_INFO} ${QUERY_STRING} ${HTTP_X_A} ${UWSGI_APPID} ${X}\nroute = ^/vars break:\n"), 0o644)
 	runServer(t, socket, uwsgi, "--ini", ini)
 	cfg := loopbackConfig()
-	cfg.To = []proxy.UpstreamConfig{{Target: socket}}
+	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: socket}}
 	site, _ := newSite(t, cfg, "route-run = addvar:X=1", "route-run = addvar:X=2", "route = ^/vars uwsgi:"+socket+",0,0,app", "route = ^/post uwsgi:"+socket+",9,0")
 	_, addr := start(t, cfg, site)
 	for request, want := range map[string]string{
@@ -59,7 +59,7 @@ func TestProxyToRealUWSGI(t *testing.T) {
 
 // Tests the FastCGI client against a real php-fpm.
 func TestProxyToRealPHPFPM(t *testing.T) {
-	php := testenv.Program(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
+	php := testenv.RequireProgram(t, "php-fpm", "php-fpm8.2", "php-fpm8.3", "php-fpm8.4")
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "fpm.sock")
 	conf := filepath.Join(dir, "fpm.conf")
@@ -102,8 +102,8 @@ func TestProxyToRealPHPFPM(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
 	cfg := loopbackConfig()
-	cfg.Static.Check, cfg.Static.SkipExt = []string{dir}, []string{".php"}
-	cfg.To = []proxy.UpstreamConfig{{Target: "fcgi:" + socket}}
+	cfg.Static.CheckDirs, cfg.Static.SkipExt = []string{dir}, []string{".php"}
+	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "fcgi:" + socket}}
 	site, _ = newSite(t, cfg, "route-run = setdocroot:"+dir, "route = ^/2026/ setpathinfo:/index.php")
 	for path, want := range map[string]string{
 		"/": "top /index.php /", "/2026/hello/": "top /index.php /2026/hello/", "/admin/": "admin /admin/index.php", "/index.php/x": "top /index.php/x /index.php/x", "/a.css": "style",
@@ -196,7 +196,7 @@ func TestUpstreamTimeoutExcludesClientPauses(t *testing.T) {
 	t.Parallel()
 	const size = 32 << 20 // larger than the socket buffers
 	cfg := loopbackConfig()
-	cfg.Timeout = 5 * time.Second
+	cfg.UpstreamTimeout = 5 * time.Second
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		n, _ := io.Copy(io.Discard, r.Body)
 		w.Header().Set("Content-Length", fmt.Sprint(size+n))
@@ -214,11 +214,11 @@ func TestUpstreamTimeoutExcludesClientPauses(t *testing.T) {
 				must(t, err)
 				defer c.Close()
 				fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", body, strings.Repeat("x", body/2))
-				time.Sleep(2 * cfg.Timeout)
+				time.Sleep(2 * cfg.UpstreamTimeout)
 				io.WriteString(c, strings.Repeat("x", body/2))
 				resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 				must(t, err)
-				time.Sleep(2 * cfg.Timeout)
+				time.Sleep(2 * cfg.UpstreamTimeout)
 				if n, err := io.Copy(io.Discard, resp.Body); resp.StatusCode != 200 || n != int64(size+body) || err != nil {
 					t.Errorf("%s with %d bytes, %v; want all %d", resp.Status, n, err, size+body)
 				}

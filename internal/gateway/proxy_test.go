@@ -32,7 +32,7 @@ import (
 // shortTimeoutConfig returns a Config with a short upstream timeout.
 func shortTimeoutConfig() Config {
 	cfg := loopbackConfig()
-	cfg.ConnectTimeout, cfg.Timeout = 5*time.Second, 100*time.Millisecond
+	cfg.ConnectTimeout, cfg.UpstreamTimeout = 5*time.Second, 100*time.Millisecond
 	return cfg
 }
 
@@ -310,7 +310,7 @@ func TestShortBodyIsBufferedBeforeDialing(t *testing.T) {
 		must(t, err)
 		defer l.Close()
 		cfg, lines := loopbackConfig(), []string{}
-		if cfg.To = []proxy.UpstreamConfig{{Target: "http:" + l.Addr().String()}}; action != "" {
+		if cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + l.Addr().String()}}; action != "" {
 			lines = append(lines, "route-run = "+fmt.Sprintf(action, l.Addr()))
 		}
 		site, h := newSite(t, cfg, lines...)
@@ -371,7 +371,7 @@ func cannedUpstream(t testing.TB, text string) string {
 
 // Each kind of upstream failure maps to the right status in every protocol, and leaks no goroutines.
 func TestUpstreamFailuresMapToStatus(t *testing.T) {
-	closedAddr := testenv.Addr(t)
+	closedAddr := testenv.FreeAddr(t)
 	half := "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf"
 	for name, tt := range map[string]struct{ addr, want string }{
 		"connection refused":  {closedAddr, "502"},
@@ -570,7 +570,7 @@ func TestUpgradeToHTTP2IsNotForwarded(t *testing.T) {
 func TestHTTPToSkipsDeadUpstreamAndValidatesTargets(t *testing.T) {
 	one, two := echoUpstream(t), echoUpstream(t)
 	cfg := loopbackConfig()
-	cfg.To = []proxy.UpstreamConfig{{Target: "http://" + one}, {Target: "http:" + testenv.Addr(t)}, {Target: "http:" + two}}
+	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http://" + one}, {Target: "http:" + testenv.FreeAddr(t)}, {Target: "http:" + two}}
 	site, _ := newSite(t, cfg)
 	for i := range 12 {
 		if got := gatewaytest.Do(site, "GET", "/x"); got.Code != 200 || !strings.Contains(got.Body.String(), "GET /x HTTP/1.1") {
@@ -583,8 +583,8 @@ func TestHTTPToSkipsDeadUpstreamAndValidatesTargets(t *testing.T) {
 		"uwsgi:1.1.1.1:1,x": "MODIFIER1,MODIFIER2",
 		"fcgi:1.1.1.1:1":    "same protocol",
 	} {
-		cfg.To = []proxy.UpstreamConfig{{Target: "uwsgi:/s"}, {Target: target, Where: "a.ini:7"}}
-		if _, err := NewOrigins(cfg, discardLog); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "a.ini:7") {
+		cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "uwsgi:/s"}, {Target: target, Where: "a.ini:7"}}
+		if _, err := NewHandlers(cfg, discardLog); err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "a.ini:7") {
 			t.Errorf("http-to = %s: %v, want an error containing %q", target, err, want)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 func TestProxyProtocolSetsClientAddress(t *testing.T) {
 	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
-	cfg := Config{Listen: []Listen{{Addr: "127.0.0.1:0"}, a.listen("server", "", "")}, Introduced: true, HeaderTimeout: 5 * time.Second}
+	cfg := Config{Listen: []ListenerConfig{{Addr: "127.0.0.1:0"}, a.listen("server", "", "")}, ProxyProtocol: true, HeaderTimeout: 5 * time.Second}
 	g, plain := start(t, cfg, routerWith(t, "clearheaders:200 OK", "send:${REMOTE_ADDR}", "break:"))
 	secure := g.Addrs()[1].String()
 	const request = "GET / HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"

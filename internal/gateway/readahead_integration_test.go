@@ -28,7 +28,7 @@ func TestShortChunkedBodyGetsContentLength(t *testing.T) {
 	defer server.Close()
 	backend := strings.TrimPrefix(server.URL, "http://")
 	cfg := loopbackConfig()
-	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}}
+	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + backend}}
 	site, h := newSite(t, cfg, "route = ^/action proxy:"+backend)
 	_, addr := start(t, cfg, site)
 	a, _, secure := startTLS(t, cfg, site.ServeHTTP)

@@ -25,14 +25,14 @@ func TestRetryOnlyWhenSafe(t *testing.T) {
 		wantStats proxy.RetryStats
 		retried   map[string]bool // whether a retry is expected, by request
 	}{
-		"dead": {testenv.Addr(t), proxy.RetryStats{Retried: 1, Unreached: 1}, map[string]bool{"GET ": true, "POST abc": true, "PUT abc": true, "PUT " + long: true, "POST chunked abc": true}},
+		"dead": {testenv.FreeAddr(t), proxy.RetryStats{Retried: 1, ConnectFailures: 1}, map[string]bool{"GET ": true, "POST abc": true, "PUT abc": true, "PUT " + long: true, "POST chunked abc": true}},
 		"closes": {
 			countingUpstream(t, &first, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }),
-			proxy.RetryStats{Retried: 1, Broken: 1},
+			proxy.RetryStats{Retried: 1, BadResponses: 1},
 			map[string]bool{"GET ": true, "HEAD ": true, "DELETE abc": true, "PUT abc": true, "POST abc": false, "PUT " + long: false, "PUT chunked abc": true, "PUT chunked " + long: false},
 		},
-		"slow":             {silentUpstream(t), proxy.RetryStats{Retried: 1, Late: 1}, map[string]bool{"GET ": true, "POST abc": false}},
-		"invalid response": {cannedUpstream(t, "what?\r\n\r\n"), proxy.RetryStats{Retried: 1, Broken: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"slow":             {silentUpstream(t), proxy.RetryStats{Retried: 1, Timeouts: 1}, map[string]bool{"GET ": true, "POST abc": false}},
+		"invalid response": {cannedUpstream(t, "what?\r\n\r\n"), proxy.RetryStats{Retried: 1, BadResponses: 1}, map[string]bool{"GET ": true, "POST abc": false}},
 	} {
 		for request, again := range tt.retried {
 			method, body, _ := strings.Cut(request, " ")
@@ -44,9 +44,9 @@ func TestRetryOnlyWhenSafe(t *testing.T) {
 			t.Run(name+" "+request[:min(len(request), 20)], func(t *testing.T) {
 				cfg := loopbackConfig()
 				if name == "slow" { // the other cases keep the long default, for busy machines
-					cfg.Timeout = 5 * time.Second
+					cfg.UpstreamTimeout = 5 * time.Second
 				}
-				cfg.To = []proxy.UpstreamConfig{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // round robin starts with the second upstream
+				cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + good}, {Target: "http:" + tt.bad}} // round robin starts with the second upstream
 				log := new(logBuffer)
 				site, h := newSiteWith(t, cfg, router.Config{}, log.logger())
 				_, addr := start(t, cfg, site)

@@ -37,7 +37,7 @@ func countingUpstream(t *testing.T, requests *atomic.Int64, hook func(http.Respo
 // http-fallback is used only when no other upstream responds, and may use a different protocol.
 func TestFallbackIsUsedWhenNoUpstreamResponds(t *testing.T) {
 	var requests, last atomic.Int64
-	dead, good := testenv.Addr(t), countingUpstream(t, &requests, nil)
+	dead, good := testenv.FreeAddr(t), countingUpstream(t, &requests, nil)
 	for name, tt := range map[string]struct {
 		to   []proxy.UpstreamConfig
 		last int64
@@ -50,7 +50,7 @@ func TestFallbackIsUsedWhenNoUpstreamResponds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			last.Store(0)
 			cfg := loopbackConfig()
-			cfg.To, cfg.Fallback = tt.to, []proxy.UpstreamConfig{{Target: "http:" + countingUpstream(t, &last, nil)}}
+			cfg.HTTPTo, cfg.HTTPFallback = tt.to, []proxy.UpstreamConfig{{Target: "http:" + countingUpstream(t, &last, nil)}}
 			site, _ := newSiteWith(t, cfg, router.Config{}, new(logBuffer).logger())
 			_, addr := start(t, cfg, site)
 			got := rawRequest(t, "tcp", addr, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -89,7 +89,7 @@ func TestRetryResendsBodyOverUWSGI(t *testing.T) {
 	for _, n := range []int{0, 3, 70_000} { // buffered in memory and in a file
 		for _, chunked := range []bool{true, false} {
 			cfg := loopbackConfig()
-			cfg.To = []proxy.UpstreamConfig{{Target: l.Addr().String()}, {Target: testenv.Addr(t)}}
+			cfg.HTTPTo = []proxy.UpstreamConfig{{Target: l.Addr().String()}, {Target: testenv.FreeAddr(t)}}
 			site, _ := newSite(t, cfg)
 			_, addr := start(t, cfg, site)
 			body := strings.Repeat("x", n)
@@ -119,7 +119,7 @@ func TestBlockedRequestsDoNotDelayOthers(t *testing.T) {
 		}
 	})
 	cfg := loopbackConfig()
-	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}, {Target: "http:" + testenv.Addr(t)}}
+	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + backend}, {Target: "http:" + testenv.FreeAddr(t)}}
 	site, h := newSite(t, cfg)
 	g, addr := start(t, cfg, site)
 	const many = 50
@@ -159,7 +159,7 @@ func TestHTTPToSkipsOwnAddress(t *testing.T) {
 		{"/run/app.sock", "/run/other.sock", false},
 		{"/run/app.sock", "127.0.0.1:3031", false},
 	} {
-		cfg := Config{Listen: []Listen{{Addr: tt.listen, Front: WireUWSGI}}, To: []proxy.UpstreamConfig{{Target: tt.to}}}
+		cfg := Config{Listen: []ListenerConfig{{Addr: tt.listen, Protocol: ProtocolUWSGI}}, HTTPTo: []proxy.UpstreamConfig{{Target: tt.to}}}
 		if _, h := newSite(t, cfg); (h.httpTo == nil) != tt.ours {
 			t.Errorf("on %s http-to = %s skipped as own address = %v, want %v", tt.listen, tt.to, h.httpTo == nil, tt.ours)
 		}

@@ -39,7 +39,7 @@ func (c Config) compileSNI() (sniMatchers, error) {
 
 func (s SNI) compile() (func(name string) bool, error) {
 	if s.Regexp {
-		return router.Expression(s.Name)
+		return router.CompileRegexp(s.Name)
 	}
 	wanted, wild := strings.CutPrefix(strings.ToLower(s.Name), "*.")
 	if wanted == "" || strings.ContainsAny(wanted, "*:/ ") {

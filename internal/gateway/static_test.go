@@ -32,7 +32,7 @@ func TestPathEncodingCannotBypassRule(t *testing.T) {
 	}
 	for _, to := range []string{"http:", "uwsgi:", "fcgi:", "scgi:"} {
 		cfg := loopbackConfig()
-		cfg.To = []proxy.UpstreamConfig{{Target: to + "/nobody/there", Where: "app.ini:2"}} // a request that passes the rule gets 502
+		cfg.HTTPTo = []proxy.UpstreamConfig{{Target: to + "/nobody/there", Where: "app.ini:2"}} // a request that passes the rule gets 502
 		site, _ := newSite(t, cfg, "route = ^/private return:403")
 		for _, target := range []string{"//private/x", "/%2fprivate/x", "/.//private/x", "///private//x"} {
 			if got := gatewaytest.Do(site, "GET", target); got.Code != 403 {

@@ -10,7 +10,7 @@ import (
 
 // ListenerIndex returns the index in Config.Listen of the listener that accepted the request with the context ctx, or
 // -1 if the request did not come through this gateway.
-func (g *Gateway) CameIn(ctx context.Context) int {
+func (g *Gateway) ListenerIndex(ctx context.Context) int {
 	c, ok := ctx.Value(connKey{}).(*clientConn)
 	if !ok {
 		return -1
@@ -24,12 +24,12 @@ func (g *Gateway) CameIn(ctx context.Context) int {
 }
 
 // AcceptQueue is the current and max length of the kernel's accept queue for one listener.
-type Queue struct{ Waiting, Most int }
+type AcceptQueue struct{ Waiting, Max int }
 
 // AcceptQueues returns the accept queue of each listener in Config order. The values are zero for Unix sockets and for
 // listeners that are not bound.
-func (g *Gateway) Queues() []Queue {
-	all := make([]Queue, len(g.cfg.Listen))
+func (g *Gateway) AcceptQueues() []AcceptQueue {
+	all := make([]AcceptQueue, len(g.cfg.Listen))
 	listeners := g.bound.Load()
 	if listeners == nil {
 		return all
@@ -42,21 +42,21 @@ func (g *Gateway) Queues() []Queue {
 	return all
 }
 
-func acceptQueueOf(l *net.TCPListener) (q Queue) {
+func acceptQueueOf(l *net.TCPListener) (q AcceptQueue) {
 	raw, err := l.SyscallConn()
 	if err != nil {
 		return q
 	}
 	_ = raw.Control(func(fd uintptr) { // a closed listener has no queue
 		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			q = Queue{int(info.Unacked), int(info.Sacked)} // on a listening socket, these fields hold the queue length and the backlog
+			q = AcceptQueue{int(info.Unacked), int(info.Sacked)} // on a listening socket, these fields hold the queue length and the backlog
 		}
 	})
 	return q
 }
 
 // BytesReceived returns the number of request body bytes read on each listener, in Config order.
-func (g *Gateway) Received() []uint64 {
+func (g *Gateway) BytesReceived() []uint64 {
 	all := make([]uint64, len(g.received))
 	for i := range all {
 		all[i] = g.received[i].Load()
@@ -66,6 +66,6 @@ func (g *Gateway) Received() []uint64 {
 
 // OpenListener binds an address for another server of the node, such as the stats server. It uses the same error
 // messages and Unix socket permissions as the gateway's own listeners.
-func (c Config) Open(ctx context.Context, l Listen) (net.Listener, error) {
+func (c Config) OpenListener(ctx context.Context, l ListenerConfig) (net.Listener, error) {
 	return New(c, nil, slog.New(slog.DiscardHandler)).bind(ctx, l)
 }

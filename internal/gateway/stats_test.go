@@ -18,15 +18,15 @@ import (
 // A request watcher can determine which listener accepted a request and what produced the response.
 func TestListenerIndexIdentifiesListener(t *testing.T) {
 	cfg := loopbackConfig()
-	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
+	cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "file"), []byte("x"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	cfg.Static.Check = []string{dir}
+	cfg.Static.CheckDirs = []string{dir}
 	site, _ := newSite(t, cfg, "route = ^/rule return:200")
 	seen := &listenerWatcher{done: make(chan string, 1)}
-	site.Watch(seen)
+	site.SetObserver(seen)
 	g, addr := start(t, cfg, site)
 	seen.gateway = g
 	for _, tt := range []struct{ network, addr, path, want string }{
@@ -37,7 +37,7 @@ func TestListenerIndexIdentifiesListener(t *testing.T) {
 			t.Errorf("%s on %s is %q, want %q", tt.path, tt.addr, got, tt.want)
 		}
 	}
-	if q := g.Queues(); len(q) != 2 || q[0].Most < 1 || q[0].Waiting != 0 || q[1] != (Queue{}) {
+	if q := g.AcceptQueues(); len(q) != 2 || q[0].Max < 1 || q[0].Waiting != 0 || q[1] != (AcceptQueue{}) {
 		t.Errorf("queues %+v", q)
 	}
 	gatewaytest.Do(site, "GET", "/rule")
@@ -46,24 +46,24 @@ func TestListenerIndexIdentifiesListener(t *testing.T) {
 	}
 }
 
-// listenerWatcher is a router.Watcher that reports the listener index and response source of each request.
+// listenerWatcher is a router.Observer that reports the listener index and response source of each request.
 type listenerWatcher struct {
 	gateway *Gateway
 	done    chan string
 }
 
-func (s *listenerWatcher) Begin(*router.Request) {}
+func (s *listenerWatcher) RequestStarted(*router.Request) {}
 
-func (s *listenerWatcher) End(r *router.Request) {
-	at := s.gateway.CameIn(r.Context())
-	s.done <- []string{"-1", "0", "1"}[at+1] + " " + map[router.Origin]string{router.ByHandler: "handler", router.ByRules: "rules", router.ByFile: "file"}[r.By]
+func (s *listenerWatcher) RequestFinished(r *router.Request) {
+	at := s.gateway.ListenerIndex(r.Context())
+	s.done <- []string{"-1", "0", "1"}[at+1] + " " + map[router.ResponseSource]string{router.SourceHandler: "handler", router.SourceRules: "rules", router.SourceFile: "file"}[r.Source]
 }
 
 // Request body bytes are counted per listener, for both fixed-length and chunked bodies.
 func TestBytesReceivedCountsPerListener(t *testing.T) {
 	cfg := loopbackConfig()
-	cfg.Listen = append(cfg.Listen, Listen{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
-	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + echoUpstream(t)}}
+	cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: filepath.Join(t.TempDir(), "second"), Where: "app.ini:3"})
+	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + echoUpstream(t)}}
 	site, _ := newSite(t, cfg)
 	g, addr := start(t, cfg, site)
 	for _, tt := range []struct{ network, addr, text string }{
@@ -75,20 +75,20 @@ func TestBytesReceivedCountsPerListener(t *testing.T) {
 			t.Errorf("%q: got %q", tt.text, got)
 		}
 	}
-	if got := g.Received(); !slices.Equal(got, []uint64{5, 7}) {
+	if got := g.BytesReceived(); !slices.Equal(got, []uint64{5, 7}) {
 		t.Errorf("BytesReceived() = %d, want 5 and 7", got)
 	}
 }
 
 // Only configured upstreams have statistics, because requests can name any number of other addresses.
 func TestUpstreamStatsCoverOnlyConfiguredAddresses(t *testing.T) {
-	backend, dead := echoUpstream(t), testenv.Addr(t)
+	backend, dead := echoUpstream(t), testenv.FreeAddr(t)
 	cfg := loopbackConfig()
-	cfg.To = []proxy.UpstreamConfig{{Target: "http:" + backend}}
+	cfg.HTTPTo = []proxy.UpstreamConfig{{Target: "http:" + backend}}
 	cfg.Mounts = []Mount{{Prefix: "/dead", Target: "http:" + dead}}
 	site, h := newSite(t, cfg, "route = ^/rule http:"+backend, "route = ^/any/(.*) http:$1", "route = ^/gone uwsgi:"+dead+",0,0")
 	timed := map[string]int{}
-	h.Timed(func(addr string) func(time.Duration) {
+	h.ObserveLatency(func(addr string) func(time.Duration) {
 		return func(took time.Duration) {
 			if took > 0 {
 				timed[addr]++
@@ -100,7 +100,7 @@ func TestUpstreamStatsCoverOnlyConfiguredAddresses(t *testing.T) {
 			t.Errorf("%s: %d %s, want %d", path, got.Code, got.Body, want)
 		}
 	}
-	want := []proxy.UpstreamStatus{{Address: backend, Up: true, Answered: 3}, {Address: dead, Failed: 2}}
+	want := []proxy.UpstreamStatus{{Address: backend, Up: true, Responses: 3}, {Address: dead, Failed: 2}}
 	slices.SortFunc(want, func(a, b proxy.UpstreamStatus) int { return strings.Compare(a.Address, b.Address) })
 	if got := h.Upstreams(); !slices.Equal(got, want) {
 		t.Errorf("upstreams %+v, want %+v", got, want)
@@ -114,7 +114,7 @@ func TestUpstreamStatsCoverOnlyConfiguredAddresses(t *testing.T) {
 func TestOpenListenerAppliesModeAndReportsErrors(t *testing.T) {
 	cfg := Config{SocketMode: 0o660}
 	path := filepath.Join(t.TempDir(), "stats")
-	l, err := cfg.Open(t.Context(), Listen{Addr: path, Where: "app.ini:4"})
+	l, err := cfg.OpenListener(t.Context(), ListenerConfig{Addr: path, Where: "app.ini:4"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func TestOpenListenerAppliesModeAndReportsErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	_, err = cfg.Open(t.Context(), Listen{Addr: taken.Addr().String(), Where: "app.ini:5"})
+	_, err = cfg.OpenListener(t.Context(), ListenerConfig{Addr: taken.Addr().String(), Where: "app.ini:5"})
 	if err == nil || !strings.HasPrefix(err.Error(), "app.ini:5: cannot listen on ") || !strings.Contains(err.Error(), "another process is listening there") {
 		t.Errorf("Open = %v", err)
 	}

@@ -17,30 +17,30 @@ import (
 
 // SubscriptionServerConfig configures the subscription server, with which applications register as upstreams for host
 // names.
-type Subscriptions struct {
-	Addr     string // UDP host:port; empty disables the server
-	Where    string // file:line
-	Keys     *subscription.Keys
-	Silent   time.Duration // time after its last announcement at which an upstream is dropped; default 17 s, as in uWSGI
-	Skew     time.Duration // max clock difference for signed announcements; default 5 min
-	Fallback string        // host whose upstreams serve hosts that have none; empty disables this
+type SubscriptionServerConfig struct {
+	Addr         string // UDP host:port; empty disables the server
+	Where        string // file:line
+	Keys         *subscription.Keys
+	Expiry       time.Duration // time after its last announcement at which an upstream is dropped; default 17 s, as in uWSGI
+	MaxClockSkew time.Duration // max clock difference for signed announcements; default 5 min
+	Fallback     string        // host whose upstreams serve hosts that have none; empty disables this
 }
 
 // SubscribeConfig makes this node announce itself as an upstream to another router's subscription server.
-type Subscribe struct {
+type SubscribeConfig struct {
 	Router string // host:port
 	Where  string // file:line
 	Server subscription.Server
 	Key    *subscription.Key // signing key; nil sends unsigned announcements
 }
 
-func (s Subscriptions) pool() subscription.Pool {
-	return subscription.Pool{Keys: s.Keys, Expiry: cmp.Or(s.Silent, 17*time.Second), MaxClockSkew: cmp.Or(s.Skew, 5*time.Minute)}
+func (s SubscriptionServerConfig) pool() subscription.Pool {
+	return subscription.Pool{Keys: s.Keys, Expiry: cmp.Or(s.Expiry, 17*time.Second), MaxClockSkew: cmp.Or(s.MaxClockSkew, 5*time.Minute)}
 }
 
 // ListenForSubscriptions runs the subscription server until ctx is canceled. It calls ready once the UDP socket is
 // bound.
-func (h *Origins) Listen(ctx context.Context, ready func()) error {
+func (h *Handlers) ListenForSubscriptions(ctx context.Context, ready func()) error {
 	s := h.cfg.Subscriptions
 	conn, err := new(net.ListenConfig).ListenPacket(ctx, "udp", s.Addr)
 	if err != nil {
@@ -64,7 +64,7 @@ func (h *Origins) Listen(ctx context.Context, ready func()) error {
 	}
 }
 
-func (h *Origins) applySubscription(packet []byte) error {
+func (h *Handlers) applySubscription(packet []byte) error {
 	p, err := subscription.Parse(packet)
 	if err != nil {
 		return err
@@ -86,15 +86,17 @@ func (h *Origins) applySubscription(packet []byte) error {
 }
 
 // Subscribers returns the upstreams that are currently subscribed.
-func (h *Origins) Subscribed() []subscription.Server { return h.subscribers.All(time.Now()) }
+func (h *Handlers) Subscribers() []subscription.Server { return h.subscribers.All(time.Now()) }
 
 // RestoreSubscribers adds the subscribed upstreams of the previous binary after an upgrade. It must be called before
 // any request is served.
-func (h *Origins) Resume(servers []subscription.Server) { h.subscribers.Resume(servers, time.Now()) }
+func (h *Handlers) RestoreSubscribers(servers []subscription.Server) {
+	h.subscribers.Resume(servers, time.Now())
+}
 
 // candidates returns the upstreams to try for a request, in order: the subscribers for its host or else those of
 // http-to, and then those of http-fallback.
-func (h *Origins) candidates(r *router.Request) (all []proxy.Candidate) {
+func (h *Handlers) candidates(r *router.Request) (all []proxy.Candidate) {
 	if h.cfg.Subscriptions.Addr != "" {
 		host, _ := r.Var("HTTP_HOST")
 		servers := h.subscribers.Lookup(host, time.Now())
@@ -117,7 +119,7 @@ func (h *Origins) candidates(r *router.Request) (all []proxy.Candidate) {
 
 // Announce periodically subscribes this node to the configured routers until ctx is canceled. It then unsubscribes,
 // unless staySubscribed returns true, as it does during an upgrade.
-func (h *Origins) Announce(ctx context.Context, ready func(), staySubscribed func() bool) error {
+func (h *Handlers) Announce(ctx context.Context, ready func(), staySubscribed func() bool) error {
 	ready()
 	var wg sync.WaitGroup
 	for _, s := range h.cfg.Subscribe {
@@ -128,7 +130,7 @@ func (h *Origins) Announce(ctx context.Context, ready func(), staySubscribed fun
 	return nil
 }
 
-func (h *Origins) announce(ctx context.Context, s Subscribe, staySubscribed func() bool) {
+func (h *Handlers) announce(ctx context.Context, s SubscribeConfig, staySubscribed func() bool) {
 	tick := time.NewTicker(cmp.Or(h.cfg.SubscribeFreq, 10*time.Second))
 	defer tick.Stop()
 	var router net.Conn // reused to unsubscribe, so that shutdown does not wait for DNS
@@ -159,7 +161,7 @@ func (h *Origins) announce(ctx context.Context, s Subscribe, staySubscribed func
 	}
 }
 
-func (s Subscribe) send(router net.Conn, unsubscribe bool) error {
+func (s SubscribeConfig) send(router net.Conn, unsubscribe bool) error {
 	p := subscription.Packet{Server: s.Server, Unsubscribe: unsubscribe, Time: time.Now().Unix()}
 	if unsubscribe {
 		p.Time++ // timestamps must increase, even within one second
@@ -178,5 +180,5 @@ func (s Subscribe) send(router net.Conn, unsubscribe bool) error {
 // failNoUpstream responds with 503 because no upstream has subscribed for the request's host.
 func failNoUpstream(r *router.Request) {
 	host, _ := r.Var("HTTP_HOST")
-	r.Fail(&router.Error{Status: http.StatusServiceUnavailable, Err: fmt.Errorf("no upstream has subscribed for host %.100q", host)})
+	r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, Err: fmt.Errorf("no upstream has subscribed for host %.100q", host)})
 }

@@ -41,7 +41,7 @@ func (a testCA) file(name string) string { return filepath.Join(string(a), name)
 
 func (a testCA) openssl(t *testing.T, args ...string) string {
 	t.Helper()
-	out, err := exec.Command(testenv.Program(t, "openssl"), args...).CombinedOutput()
+	out, err := exec.Command(testenv.RequireProgram(t, "openssl"), args...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("openssl %q: %v\n%s", args, err, out)
 	}
@@ -59,8 +59,8 @@ func (a testCA) sign(t *testing.T, name, subject string) {
 }
 
 // listen returns a TLS listener configuration that uses the certificate NAME.
-func (a testCA) listen(name, ciphers, clientCA string) Listen {
-	return Listen{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &TLS{Cert: a.file(name + ".crt"), Key: a.file(name + ".key"), Ciphers: ciphers, ClientCA: clientCA}}
+func (a testCA) listen(name, ciphers, clientCA string) ListenerConfig {
+	return ListenerConfig{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &TLS{Cert: a.file(name + ".crt"), Key: a.file(name + ".key"), Ciphers: ciphers, ClientCA: clientCA}}
 }
 
 // client returns a client configuration that trusts the CA. It offers HTTP/2 unless other protocols are given.
@@ -80,10 +80,10 @@ func (a testCA) client(t *testing.T, protocols ...string) *tls.Config {
 func tlsRules(t *testing.T) *router.Router {
 	t.Helper()
 	all := []router.Rule{
-		{Table: "route", Kind: router.Match, Test: "^/no", Action: "break:403 Not Today", Where: "app.ini:1"},
-		{Table: "route", Kind: router.Run, Action: "send:${HTTPS} ${REQUEST_SCHEME} ${SERVER_PROTOCOL} ${HTTPS_DN}", Where: "app.ini:2"},
+		{Chain: "route", Kind: router.KindMatch, Test: "^/no", Action: "break:403 Not Today", Where: "app.ini:1"},
+		{Chain: "route", Kind: router.KindRun, Action: "send:${HTTPS} ${REQUEST_SCHEME} ${SERVER_PROTOCOL} ${HTTPS_DN}", Where: "app.ini:2"},
 	}
-	site, err := router.New(all, router.Config{}, router.Core(), discardLog)
+	site, err := router.New(all, router.Config{}, router.Builtins(), discardLog)
 	must(t, err)
 	return site
 }
@@ -92,7 +92,7 @@ func tlsRules(t *testing.T) *router.Router {
 func (a testCA) curl(t *testing.T, args ...string) string {
 	t.Helper()
 	args = append([]string{"-sS", "-m", "60", "--cacert", a.file("ca.crt"), "-w", " [%{http_code} %{http_version}]"}, args...)
-	out, _ := exec.Command(testenv.Program(t, "curl"), args...).CombinedOutput() // failures show in the output
+	out, _ := exec.Command(testenv.RequireProgram(t, "curl"), args...).CombinedOutput() // failures show in the output
 	return strings.TrimSpace(string(out))
 }
 
@@ -102,7 +102,7 @@ func TestHTTPSNegotiatesVersionsAndClientCerts(t *testing.T) {
 	a.sign(t, "client", `/C=DE/O=A\/B+OU=x/CN=Zoë/emailAddress=a@b/UID=u1/DC=z`)
 	open, optional, wants := a.listen("server", "", ""), a.listen("server", "HIGH:!aNULL", a.file("ca.crt")), a.listen("server", "", "!"+a.file("ca.crt"))
 	weak := a.listen("server", "ECDHE-ECDSA-AES256-GCM-SHA384", "")
-	g, _ := start(t, Config{Listen: []Listen{open, optional, wants, weak}}, tlsRules(t))
+	g, _ := start(t, Config{Listen: []ListenerConfig{open, optional, wants, weak}}, tlsRules(t))
 	at := func(i int) string {
 		return "https://" + strings.Replace(g.Addrs()[i].String(), "127.0.0.1", "localhost", 1) + "/"
 	}
@@ -155,9 +155,9 @@ func TestClientCertificateIsExportedAsVariable(t *testing.T) {
 	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
 	a.sign(t, "client", "/CN=some one")
-	site, err := router.New([]router.Rule{{Table: "route", Kind: router.Run, Action: "send:${HTTPS_CC}", Where: "app.ini:1"}}, router.Config{ExportCert: true}, router.Core(), discardLog)
+	site, err := router.New([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: "send:${HTTPS_CC}", Where: "app.ini:1"}}, router.Config{ExportCert: true}, router.Builtins(), discardLog)
 	must(t, err)
-	_, addr := start(t, Config{Listen: []Listen{a.listen("server", "", a.file("ca.crt"))}}, site)
+	_, addr := start(t, Config{Listen: []ListenerConfig{a.listen("server", "", a.file("ca.crt"))}}, site)
 	want, err := os.ReadFile(a.file("client.crt"))
 	must(t, err)
 	got := a.curl(t, "--cert", a.file("client.crt"), "--key", a.file("client.key"), strings.Replace("https://"+addr+"/", "127.0.0.1", "localhost", 1))
@@ -187,7 +187,7 @@ func TestCheckReportsTLSErrors(t *testing.T) {
 		"missing client CA file":   {TLS{Cert: good.Cert, Key: good.Key, ClientCA: "!" + a.file("none")}, "app.ini:2: cannot read client CA file: open %s/none: no such file"},
 		"empty client CA file":     {TLS{Cert: good.Cert, Key: good.Key, ClientCA: a.file("ext")}, "app.ini:2: client CA file %s/ext contains no certificates"},
 	} {
-		err := Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &tt.tls}}}.Check()
+		err := Config{Listen: []ListenerConfig{{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &tt.tls}}}.Check()
 		want := strings.ReplaceAll(tt.want, "%s", string(a))
 		if got := fmt.Sprint(err); (want == "") != (err == nil) || !strings.Contains(got, want) {
 			t.Errorf("%s: Check = %v, want %s", name, err, want)
@@ -199,8 +199,8 @@ func TestCheckReportsTLSErrors(t *testing.T) {
 func TestExpiredCertificateIsReportedButServed(t *testing.T) {
 	a := newTestCA(t)
 	past := a.selfSigned(t, "past", time.Now().Add(-time.Hour))
-	cfg := Config{Listen: []Listen{{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &past}}}
-	if err, want := cfg.Dated(), fmt.Sprintf("app.ini:2: certificate %s expired on ", past.Cert); err == nil || !strings.HasPrefix(err.Error(), want) {
+	cfg := Config{Listen: []ListenerConfig{{Addr: "127.0.0.1:0", Where: "app.ini:2", TLS: &past}}}
+	if err, want := cfg.CheckCertValidity(), fmt.Sprintf("app.ini:2: certificate %s expired on ", past.Cert); err == nil || !strings.HasPrefix(err.Error(), want) {
 		t.Errorf("CheckCertValidity = %v, want %s", err, want)
 	}
 	_, addr := start(t, cfg, routerWith(t, "return:200"))
@@ -233,7 +233,7 @@ func TestChangedCertificateIsReloaded(t *testing.T) {
 	a := newTestCA(t)
 	a.sign(t, "server", "/CN=first")
 	a.sign(t, "next", "/CN=second")
-	_, addr := start(t, Config{Listen: []Listen{a.listen("server", "", "")}}, routerWith(t))
+	_, addr := start(t, Config{Listen: []ListenerConfig{a.listen("server", "", "")}}, routerWith(t))
 	served := func() string {
 		c, err := tls.Dial("tcp", addr, a.client(t))
 		must(t, err)
@@ -313,7 +313,7 @@ func TestFailedCertificateLoadIsRetried(t *testing.T) {
 func TestStalledTLSHandshakeTimesOut(t *testing.T) {
 	a := newTestCA(t)
 	a.sign(t, "server", "/CN=localhost")
-	g, addr := start(t, Config{Listen: []Listen{a.listen("server", "", "")}, HeaderTimeout: 50 * time.Millisecond}, routerWith(t))
+	g, addr := start(t, Config{Listen: []ListenerConfig{a.listen("server", "", "")}, HeaderTimeout: 50 * time.Millisecond}, routerWith(t))
 	c, err := net.Dial("tcp", addr)
 	must(t, err)
 	defer c.Close()
@@ -335,7 +335,7 @@ func TestSNISelectsCertificateAndRejectsMisdirectedRequests(t *testing.T) {
 	for _, name := range []string{"server", "shop", "wild", "many", "staff"} {
 		a.sign(t, name, "/CN="+name)
 	}
-	cfg := Config{Listen: []Listen{a.listen("server", "", "")}}
+	cfg := Config{Listen: []ListenerConfig{a.listen("server", "", "")}}
 	for name, cert := range map[string]string{"shop.example": "shop", "*.example.org": "wild", "staff.example": "staff"} {
 		cfg.SNI = append(cfg.SNI, SNI{Name: name, TLS: *a.listen(cert, "", "").TLS})
 	}
@@ -414,7 +414,7 @@ func TestSNIDirLoadsCertificatesOnDemand(t *testing.T) {
 	}
 	put("shop.example.crt", "shop.example.crt")
 	put("shop.example.key", "shop.example.key")
-	cfg := Config{Listen: []Listen{a.listen("server", "", "")}, SNIDir: SNIDir{Path: dir, Where: "app.ini:3"}}
+	cfg := Config{Listen: []ListenerConfig{a.listen("server", "", "")}, SNIDir: SNIDir{Path: dir, Where: "app.ini:3"}}
 	must(t, cfg.Check())
 	_, addr := start(t, cfg, routerWith(t, "return:299"))
 	want := func(name, certificate string) {
@@ -461,7 +461,7 @@ func TestClientCAOfOneNameDoesNotAdmitToAnother(t *testing.T) {
 	for from, to := range map[string]string{a.file("server.crt"): "guests.example.crt", a.file("server.key"): "guests.example.key", other.file("ca.crt"): "guests.example.ca"} {
 		must(t, os.Symlink(from, filepath.Join(dir, to)))
 	}
-	cfg := Config{Listen: []Listen{a.listen("server", "", "!"+a.file("ca.crt"))}, SNIDir: SNIDir{Path: dir}}
+	cfg := Config{Listen: []ListenerConfig{a.listen("server", "", "!"+a.file("ca.crt"))}, SNIDir: SNIDir{Path: dir}}
 	_, addr := start(t, cfg, routerWith(t, "return:299"))
 	mine, err := tls.LoadX509KeyPair(a.file("mine.crt"), a.file("mine.key"))
 	must(t, err)

@@ -15,20 +15,20 @@ import (
 )
 
 // Protocol is a protocol in which a reverse proxy forwards requests to the gateway.
-type Wire string
+type Protocol string
 
 // The supported protocols. Each carries CGI-style variables followed by the request body.
 const (
-	WireUWSGI   Wire = "uwsgi"
-	WireSCGI    Wire = "scgi"
-	WireFastCGI Wire = "fastcgi"
+	ProtocolUWSGI   Protocol = "uwsgi"
+	ProtocolSCGI    Protocol = "scgi"
+	ProtocolFastCGI Protocol = "fastcgi"
 )
 
 // transcodingConn makes an SCGI or FastCGI connection look like a uwsgi protocol connection. Read returns a uwsgi
 // packet followed by the body, and Write accepts an HTTP response.
 type transcodingConn struct {
 	net.Conn
-	protocol Wire
+	protocol Protocol
 
 	raw  []byte // received bytes that are not a complete record yet
 	next []byte // translated bytes that Read has not returned yet
@@ -49,11 +49,11 @@ var errWrongProtocol = errors.New("gateway: client does not use the listener's p
 // expired.
 func (w *transcodingConn) Read(p []byte) (int, error) {
 	for len(w.next) == 0 {
-		if w.protocol == WireSCGI && w.headersRead {
+		if w.protocol == ProtocolSCGI && w.headersRead {
 			return w.Conn.Read(p)
 		}
 		take := w.readFastCGIRecord
-		if w.protocol == WireSCGI {
+		if w.protocol == ProtocolSCGI {
 			take = w.readSCGIHeader
 		}
 		if err := take(); err != nil {
@@ -169,7 +169,7 @@ func (w *transcodingConn) Write(p []byte) (int, error) {
 		out = append([]byte("Status: "), p[version:]...)
 	}
 	w.wroteStatus = true
-	if w.protocol == WireFastCGI {
+	if w.protocol == ProtocolFastCGI {
 		out = fastcgi.AppendStdout(nil, w.requestID, out)
 	}
 	if _, err := w.Conn.Write(out); err != nil {
@@ -180,7 +180,7 @@ func (w *transcodingConn) Write(p []byte) (int, error) {
 
 // endResponse sends the FastCGI records that complete the response, once. It does nothing for SCGI.
 func (w *transcodingConn) endResponse() {
-	if w.protocol == WireFastCGI && w.headersRead && !w.ended {
+	if w.protocol == ProtocolFastCGI && w.headersRead && !w.ended {
 		w.ended = true
 		w.Conn.Write(fastcgi.AppendEnd(nil, w.requestID)) //nolint:errcheck // closing the connection also ends the response
 	}
@@ -198,7 +198,7 @@ func (w *transcodingConn) CloseWrite() error {
 // Close completes the response and closes the connection. For FastCGI it first drains the input: the final empty Stdin
 // record may be unread, and closing with unread data would reset the connection and discard the response.
 func (w *transcodingConn) Close() error {
-	if w.protocol == WireFastCGI && w.headersRead && w.CloseWrite() == nil {
+	if w.protocol == ProtocolFastCGI && w.headersRead && w.CloseWrite() == nil {
 		w.Conn.SetReadDeadline(time.Now().Add(lingerAtShutdown)) //nolint:errcheck // fails only if the connection is already closed
 		io.CopyN(io.Discard, w.Conn, 1<<20)                      //nolint:errcheck // best effort
 	}

@@ -9,7 +9,7 @@ import (
 
 // nginx can forward the same requests over SCGI and FastCGI.
 func TestSCGIAndFastCGIListenersBehindNginx(t *testing.T) {
-	for wire, name := range map[Wire]string{WireSCGI: "scgi", WireFastCGI: "fastcgi"} {
+	for wire, name := range map[Protocol]string{ProtocolSCGI: "scgi", ProtocolFastCGI: "fastcgi"} {
 		t.Run(name, func(t *testing.T) {
 			tcp, socket := startProtocolGateway(t, wire)
 			front := startNginx(t, strings.ReplaceAll(nginxParams, "uwsgi_param", name+"_param")+

@@ -18,9 +18,9 @@ import (
 // http-var applies only to requests that arrive over HTTP, while remap-modifier applies to every protocol.
 func TestHTTPVarAndRemapModifierByProtocol(t *testing.T) {
 	cfg := loopbackConfig()
-	cfg.Listen = append(cfg.Listen, Listen{Addr: testenv.Addr(t), Front: WireUWSGI})
-	cfg.Modifier1, cfg.Remap = 3, map[uint8]uint8{3: 7, 0: 7}
-	site, h := newSiteWith(t, cfg, router.Config{Vars: [][2]string{{"SITE", "shop"}}}, new(logBuffer).logger())
+	cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: testenv.FreeAddr(t), Protocol: ProtocolUWSGI})
+	cfg.Modifier1, cfg.RemapModifiers = 3, map[uint8]uint8{3: 7, 0: 7}
+	site, h := newSiteWith(t, cfg, router.Config{DefaultVars: [][2]string{{"SITE", "shop"}}}, new(logBuffer).logger())
 	h.Handle(7, func(r *router.Request) {
 		site, _ := r.Var("SITE")
 		r.WriteString("site " + site + ".") //nolint:errcheck // the test checks what the client receives
@@ -59,9 +59,9 @@ func FuzzTranscodingConn(f *testing.F) {
 	f.Add(append(scgi.AppendRequest(nil, 3, vars), "abc"...), false)
 	f.Add(fastcgi.AppendRecord(fastcgi.AppendRecord(fastcgi.AppendRequest(nil, false, vars), fastcgi.Stdin, []byte("abc")), fastcgi.Stdin, nil), true)
 	f.Fuzz(func(t *testing.T, b []byte, fast bool) {
-		wire := WireSCGI
+		wire := ProtocolSCGI
 		if fast {
-			wire = WireFastCGI
+			wire = ProtocolFastCGI
 		}
 		client := &recordedConn{in: bytes.NewReader(b)}
 		w := &transcodingConn{Conn: client, protocol: wire}

@@ -26,10 +26,10 @@ const (
 )
 
 // ExitError is returned by the exit hook. Its value is the exit code with which the node must shut down.
-type Exit int
+type ExitError int
 
 // Error implements error.
-func (e Exit) Error() string {
+func (e ExitError) Error() string {
 	return fmt.Sprintf("hook requested shutdown with exit code %d", int(e))
 }
 
@@ -43,12 +43,12 @@ func checkExitCode(args string) error {
 	return nil
 }
 
-func exitNode(_ context.Context, _ Doer, s Step) error {
+func exitNode(_ context.Context, _ Runner, s Step) error {
 	n, _ := strconv.Atoi(s.Args) // no argument means 0
-	return Exit(n)
+	return ExitError(n)
 }
 
-func raiseAlarm(_ context.Context, d Doer, s Step) error {
+func raiseAlarm(_ context.Context, d Runner, s Step) error {
 	name, text, _ := strings.Cut(s.Args, " ")
 	return d.Alarm(name, text)
 }
@@ -61,14 +61,14 @@ func checkURL(args string) error {
 }
 
 // httpGet sends a GET request to the step's URL. As with curl -f, a status of 400 or above is a failure.
-func httpGet(ctx context.Context, d Doer, s Step) error {
+func httpGet(ctx context.Context, d Runner, s Step) error {
 	timeout := httpTimeout
-	if d.Limit > 0 {
-		timeout = min(timeout, d.Limit)
+	if d.Timeout > 0 {
+		timeout = min(timeout, d.Timeout)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.Do+":"+s.Args, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.Handler+":"+s.Args, nil)
 	if err != nil {
 		return err
 	}
@@ -86,14 +86,14 @@ func httpGet(ctx context.Context, d Doer, s Step) error {
 }
 
 // waitAction returns a handler that polls until cond is true for the step's argument.
-func waitAction(cond func(name string) bool) func(context.Context, Doer, Step) error {
-	return func(ctx context.Context, d Doer, s Step) error {
+func waitAction(cond func(name string) bool) func(context.Context, Runner, Step) error {
+	return func(ctx context.Context, d Runner, s Step) error {
 		return d.poll(ctx, func() bool { return cond(s.Args) })
 	}
 }
 
 // writeFIFOWhenOpen waits until the FIFO has a reader and then writes the text to it.
-func writeFIFOWhenOpen(ctx context.Context, d Doer, s Step) error {
+func writeFIFOWhenOpen(ctx context.Context, d Runner, s Step) error {
 	name, text, _ := strings.Cut(s.Args, " ")
 	var err error
 	waited := d.poll(ctx, func() bool {
@@ -107,10 +107,10 @@ func writeFIFOWhenOpen(ctx context.Context, d Doer, s Step) error {
 }
 
 // poll calls cond repeatedly until it returns true, the wait timeout expires or ctx is canceled.
-func (d Doer) poll(ctx context.Context, cond func() bool) error {
+func (d Runner) poll(ctx context.Context, cond func() bool) error {
 	timeout := defaultWaitTimeout
-	if d.Patience > 0 {
-		timeout = d.Patience
+	if d.WaitTimeout > 0 {
+		timeout = d.WaitTimeout
 	}
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()

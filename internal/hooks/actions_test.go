@@ -40,11 +40,11 @@ func TestWaitActionsSucceedOrTimeOut(t *testing.T) {
 		{"wait_for_socket", unix.Addr().String(), dir + "/none"},
 		{"wait_for_interface", "lo", "none"},
 	} {
-		d := Doer{Patience: time.Nanosecond}
-		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.present}}); err != nil {
+		d := Runner{WaitTimeout: time.Nanosecond}
+		if err := d.Run(t.Context(), []Step{{Handler: tt.do, Args: tt.present}}); err != nil {
 			t.Errorf("%s:%s: %v", tt.do, tt.present, err)
 		}
-		if err := d.Do(t.Context(), []Step{{Do: tt.do, Args: tt.absent}}); err == nil || !strings.Contains(err.Error(), "timed out after 1ns") {
+		if err := d.Run(t.Context(), []Step{{Handler: tt.do, Args: tt.absent}}); err == nil || !strings.Contains(err.Error(), "timed out after 1ns") {
 			t.Errorf("%s:%s: %v, want a timeout", tt.do, tt.absent, err)
 		}
 	}
@@ -57,12 +57,12 @@ func TestSpinningFIFOWaitsForReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		start, steps := time.Now(), []Step{{Do: "spinningfifo", Args: path + " hello you"}}
-		if err := (Doer{}).Do(t.Context(), steps); err == nil || time.Since(start) != time.Minute {
+		start, steps := time.Now(), []Step{{Handler: "spinningfifo", Args: path + " hello you"}}
+		if err := (Runner{}).Run(t.Context(), steps); err == nil || time.Since(start) != time.Minute {
 			t.Errorf("without a reader: %v after %v", err, time.Since(start))
 		}
 		done := make(chan error)
-		go func() { done <- Doer{}.Do(t.Context(), steps) }()
+		go func() { done <- Runner{}.Run(t.Context(), steps) }()
 		time.Sleep(10 * time.Second)
 		reader, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 		if err != nil {
@@ -92,7 +92,7 @@ func TestWriteToFullFIFOTimesOut(t *testing.T) {
 	defer reader.Close()
 	done := make(chan error, 1)
 	go func() {
-		done <- Doer{}.Do(t.Context(), []Step{{Do: "writefifo", Args: path + " " + strings.Repeat("x", 100_000)}})
+		done <- Runner{}.Run(t.Context(), []Step{{Handler: "writefifo", Args: path + " " + strings.Repeat("x", 100_000)}})
 	}()
 	select {
 	case err := <-done:
@@ -117,23 +117,23 @@ func TestHTTPActionFailsOnErrorStatusAndTimeout(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	do := func(d Doer, path string) string {
-		s := Step{Do: "http", Args: strings.TrimPrefix(server.URL, "http:") + path}
+	do := func(d Runner, path string) string {
+		s := Step{Handler: "http", Args: strings.TrimPrefix(server.URL, "http:") + path}
 		if err := s.Check(); err != nil {
 			return err.Error()
 		}
-		if err := d.Do(t.Context(), []Step{s}); err != nil {
+		if err := d.Run(t.Context(), []Step{s}); err != nil {
 			return err.Error()
 		}
 		return ""
 	}
-	if err := do(Doer{}, "/yes?a=b"); err != "" {
+	if err := do(Runner{}, "/yes?a=b"); err != "" {
 		t.Error(err)
 	}
-	if err := do(Doer{}, "/no"); !strings.HasSuffix(err, ": 503 Service Unavailable") {
+	if err := do(Runner{}, "/no"); !strings.HasSuffix(err, ": 503 Service Unavailable") {
 		t.Errorf("/no: %q", err)
 	}
-	if err := do(Doer{Limit: 50 * time.Millisecond}, "/never"); !strings.Contains(err, context.DeadlineExceeded.Error()) {
+	if err := do(Runner{Timeout: 50 * time.Millisecond}, "/never"); !strings.Contains(err, context.DeadlineExceeded.Error()) {
 		t.Errorf("/never: %q", err)
 	}
 	if first, second := <-requests, <-requests; first != "GET /yes?a=b" || second != "GET /no" {

@@ -21,10 +21,10 @@ import (
 
 // Step is one configured hook action.
 type Step struct {
-	Option string // name of the configuration option, for messages
-	Where  string // file:line in the configuration
-	Do     string // name of the handler; see Handlers
-	Args   string
+	Option  string // name of the configuration option, for messages
+	Pos     string // file:line in the configuration
+	Handler string // name of the handler; see Handlers
+	Args    string
 }
 
 // Plan lists the steps for each phase of the node's lifecycle.
@@ -38,9 +38,9 @@ type Plan struct {
 	Exit    []Step // after the last response is sent and all daemons have exited
 	Touch   []Touch
 
-	SkipExit  bool          // do not run the Exit steps
-	ExitLimit time.Duration // timeout of each Exit command
-	Patience  time.Duration // timeout of the wait_for handlers; 0 means one minute
+	SkipExit    bool          // do not run the Exit steps
+	ExitTimeout time.Duration // timeout of each Exit command
+	WaitTimeout time.Duration // timeout of the wait_for handlers; 0 means one minute
 }
 
 // Touch is a step that runs when a file changes.
@@ -51,27 +51,27 @@ type Touch struct {
 
 // ChdirSteps returns only the startup steps that change the working directory. The new binary repeats them after an
 // in-place upgrade.
-func (p Plan) Moves() Plan {
+func (p Plan) ChdirSteps() Plan {
 	moves := func(steps []Step) []Step {
-		return slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Do != "cd" && s.Do != "chdir" })
+		return slices.DeleteFunc(slices.Clone(steps), func(s Step) bool { return s.Handler != "cd" && s.Handler != "chdir" })
 	}
 	return Plan{Asap: moves(p.Asap), AsRoot: moves(p.AsRoot), AsUser: moves(p.AsUser)}
 }
 
 // Runner executes hook steps.
-type Doer struct {
-	Run      func(context.Context, daemons.Job) daemons.Outcome
-	Log      *slog.Logger
-	Limit    time.Duration                 // timeout of each command; 0 means none
-	Env      []string                      // additional environment of commands
-	Patience time.Duration                 // timeout of the wait_for handlers; 0 means one minute
-	Alarm    func(name, text string) error // raises an alarm; nil before the node exists
+type Runner struct {
+	RunJob      func(context.Context, daemons.Job) daemons.JobResult
+	Log         *slog.Logger
+	Timeout     time.Duration                 // timeout of each command; 0 means none
+	Env         []string                      // additional environment of commands
+	WaitTimeout time.Duration                 // timeout of the wait_for handlers; 0 means one minute
+	Alarm       func(name, text string) error // raises an alarm; nil before the node exists
 }
 
 // actionHandler validates and runs one kind of hook step, such as exec or mkdir.
 type actionHandler struct {
 	checkArgs  func(args string) error
-	run        func(ctx context.Context, d Doer, s Step) error
+	run        func(ctx context.Context, d Runner, s Step) error
 	checkPhase func(phase string) error // rejects phases in which the handler cannot run; nil allows all
 }
 
@@ -110,7 +110,7 @@ var handlers = map[string]actionHandler{
 
 // Check returns an error if the step's handler is unknown, not allowed in its phase, or given invalid arguments.
 func (s Step) Check() error {
-	h, ok := handlers[s.Do]
+	h, ok := handlers[s.Handler]
 	if !ok {
 		return errors.New("unknown hook handler; valid handlers are " + strings.Join(Handlers(), ", "))
 	}
@@ -180,10 +180,10 @@ func checkPutenvArgs(args string) error {
 }
 
 // Run executes steps in order and stops at the first failure. The error identifies the failed step.
-func (d Doer) Do(ctx context.Context, steps []Step) error {
+func (d Runner) Run(ctx context.Context, steps []Step) error {
 	for _, s := range steps {
-		if err := handlers[s.Do].run(ctx, d, s); err != nil {
-			return fmt.Errorf("%s: %s = %s: %w", s.Where, s.Option, s.configText(), err)
+		if err := handlers[s.Handler].run(ctx, d, s); err != nil {
+			return fmt.Errorf("%s: %s = %s: %w", s.Pos, s.Option, s.configText(), err)
 		}
 	}
 	return nil
@@ -192,17 +192,17 @@ func (d Doer) Do(ctx context.Context, steps []Step) error {
 // configText returns the step as it is written in the configuration.
 func (s Step) configText() string {
 	if strings.HasPrefix(s.Option, "hook-") {
-		return s.Do + ":" + s.Args
+		return s.Handler + ":" + s.Args
 	}
 	return s.Args
 }
 
-func runCommand(ctx context.Context, d Doer, s Step) error {
-	o := d.Run(ctx, daemons.Job{Name: s.Option, Command: s.Args, Limit: d.Limit, Env: d.Env})
-	if o.Code == 0 && o.Err == nil && !o.Limited {
+func runCommand(ctx context.Context, d Runner, s Step) error {
+	o := d.RunJob(ctx, daemons.Job{Name: s.Option, Command: s.Args, Timeout: d.Timeout, Env: d.Env})
+	if o.Code == 0 && o.Err == nil && !o.TimedOut {
 		return nil
 	}
-	if errors.Is(o.Err, daemons.ErrNotBegun) {
+	if errors.Is(o.Err, daemons.ErrUpgrading) {
 		return o.Err // the caller defers the step to the new binary
 	}
 	if len(o.Tail) > 0 {
@@ -211,26 +211,26 @@ func runCommand(ctx context.Context, d Doer, s Step) error {
 	return errors.New(o.String())
 }
 
-func runCommandIgnoringFailure(ctx context.Context, d Doer, s Step) error {
+func runCommandIgnoringFailure(ctx context.Context, d Runner, s Step) error {
 	err := runCommand(ctx, d, s)
-	if errors.Is(err, daemons.ErrNotBegun) {
+	if errors.Is(err, daemons.ErrUpgrading) {
 		return err
 	}
 	if err != nil {
-		d.Log.Warn("safeexec command failed; continuing", "option", s.Option, "where", s.Where, "err", err)
+		d.Log.Warn("safeexec command failed; continuing", "option", s.Option, "where", s.Pos, "err", err)
 	}
 	return ctx.Err()
 }
 
-func logText(_ context.Context, d Doer, s Step) error {
+func logText(_ context.Context, d Runner, s Step) error {
 	d.Log.Info("hook", "option", s.Option, "text", s.Args)
 	return nil
 }
 
 // writeFileAction returns a handler for the arguments "FILE TEXT" that writes TEXT and suffix to FILE, creating it if
 // necessary.
-func writeFileAction(flag int, suffix string) func(context.Context, Doer, Step) error {
-	return func(_ context.Context, _ Doer, s Step) error {
+func writeFileAction(flag int, suffix string) func(context.Context, Runner, Step) error {
+	return func(_ context.Context, _ Runner, s Step) error {
 		name, text, _ := strings.Cut(s.Args, " ")
 		return withFileTimeout(func() error { return writeText(name, text+suffix, os.O_WRONLY|os.O_CREATE|flag) })
 	}
@@ -250,7 +250,7 @@ func withFileTimeout(do func() error) error {
 }
 
 // writeFIFO writes to a FIFO without waiting for a reader. If there is none, it does nothing.
-func writeFIFO(_ context.Context, _ Doer, s Step) error {
+func writeFIFO(_ context.Context, _ Runner, s Step) error {
 	name, text, _ := strings.Cut(s.Args, " ")
 	err := writeText(name, text, os.O_WRONLY|syscall.O_NONBLOCK)
 	if errors.Is(err, syscall.ENXIO) {
@@ -271,13 +271,13 @@ func writeText(name, text string, flag int) error {
 
 func createFile(name string) error { return writeText(name, "", os.O_WRONLY|os.O_CREATE|os.O_TRUNC) }
 
-func fileAction(do func(name string) error) func(context.Context, Doer, Step) error {
-	return func(_ context.Context, _ Doer, s Step) error {
+func fileAction(do func(name string) error) func(context.Context, Runner, Step) error {
+	return func(_ context.Context, _ Runner, s Step) error {
 		return withFileTimeout(func() error { return do(s.Args) })
 	}
 }
 
-func changeMode(_ context.Context, _ Doer, s Step) error {
+func changeMode(_ context.Context, _ Runner, s Step) error {
 	name, mode, err := parseChmodArgs(s.Args)
 	if err != nil {
 		return err
@@ -294,7 +294,7 @@ func parseChmodArgs(args string) (name string, mode os.FileMode, err error) {
 	return name, os.FileMode(n), nil
 }
 
-func setVariable(_ context.Context, _ Doer, s Step) error {
+func setVariable(_ context.Context, _ Runner, s Step) error {
 	name, value, _ := strings.Cut(s.Args, "=")
 	return os.Setenv(name, value)
 }

@@ -34,8 +34,8 @@ func TestFileActionsOnExistingAndMissingFile(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			s := Step{Do: tt.do, Args: strings.Replace(tt.args, "F", path, 1)}
-			err := errors.Join(s.Check(), Doer{}.Do(t.Context(), []Step{s}))
+			s := Step{Handler: tt.do, Args: strings.Replace(tt.args, "F", path, 1)}
+			err := errors.Join(s.Check(), Runner{}.Run(t.Context(), []Step{s}))
 			if got := describeFile(path, err); got != want {
 				t.Errorf("%s:%s (file exists: %v) gives %q (%v), want %q", tt.do, tt.args, fileExists, got, err, want)
 			}
@@ -63,7 +63,7 @@ func describeFile(path string, err error) string {
 
 func TestPutenvSetsVariable(t *testing.T) {
 	t.Setenv("COLOUR", "red")
-	if err := (Doer{}).Do(t.Context(), []Step{{Do: "putenv", Args: "COLOUR=a=b"}}); err != nil || os.Getenv("COLOUR") != "a=b" {
+	if err := (Runner{}).Run(t.Context(), []Step{{Handler: "putenv", Args: "COLOUR=a=b"}}); err != nil || os.Getenv("COLOUR") != "a=b" {
 		t.Errorf("COLOUR = %q, %v", os.Getenv("COLOUR"), err)
 	}
 }
@@ -72,18 +72,18 @@ func TestPutenvSetsVariable(t *testing.T) {
 // ignored.
 func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 	var ran []string
-	d := Doer{Log: slog.New(slog.DiscardHandler), Limit: 5, Run: func(_ context.Context, j daemons.Job) daemons.Outcome {
+	d := Runner{Log: slog.New(slog.DiscardHandler), Timeout: 5, RunJob: func(_ context.Context, j daemons.Job) daemons.JobResult {
 		ran = append(ran, j.Command)
-		if j.Limit != 5 || j.Name != "exec-asap" {
+		if j.Timeout != 5 || j.Name != "exec-asap" {
 			t.Errorf("unexpected job %+v", j)
 		}
 		if j.Command == "bad" {
-			return daemons.Outcome{Code: 3, Tail: []string{"first", "no such user"}}
+			return daemons.JobResult{Code: 3, Tail: []string{"first", "no such user"}}
 		}
-		return daemons.Outcome{}
+		return daemons.JobResult{}
 	}}
-	step := func(do, args string) Step { return Step{Option: "exec-asap", Where: "x.ini:7", Do: do, Args: args} }
-	err := d.Do(t.Context(), []Step{step("exec", "one"), step("print", "hello"), step("safeexec", "bad"), step("exec", "bad"), step("exec", "three")})
+	step := func(do, args string) Step { return Step{Option: "exec-asap", Pos: "x.ini:7", Handler: do, Args: args} }
+	err := d.Run(t.Context(), []Step{step("exec", "one"), step("print", "hello"), step("safeexec", "bad"), step("exec", "bad"), step("exec", "three")})
 	if got := strings.Join(ran, " "); got != "one bad bad" {
 		t.Errorf("ran %q, want one and the two bad ones", got)
 	}
@@ -94,11 +94,11 @@ func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 
 // A command that is deferred to the new binary has neither run nor failed, and the caller must be able to detect that.
 func TestRunnerReturnsErrUpgradingFromCommands(t *testing.T) {
-	d := Doer{Log: slog.New(slog.DiscardHandler), Run: func(context.Context, daemons.Job) daemons.Outcome {
-		return daemons.Outcome{Code: -1, Err: daemons.ErrNotBegun}
+	d := Runner{Log: slog.New(slog.DiscardHandler), RunJob: func(context.Context, daemons.Job) daemons.JobResult {
+		return daemons.JobResult{Code: -1, Err: daemons.ErrUpgrading}
 	}}
 	for _, do := range []string{"exec", "safeexec"} {
-		if err := d.Do(t.Context(), []Step{{Do: do, Args: "true"}}); !errors.Is(err, daemons.ErrNotBegun) {
+		if err := d.Run(t.Context(), []Step{{Handler: do, Args: "true"}}); !errors.Is(err, daemons.ErrUpgrading) {
 			t.Errorf("Run(%s) = %v, want ErrUpgrading", do, err)
 		}
 	}

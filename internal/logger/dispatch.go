@@ -28,8 +28,8 @@ type Pattern func(line string) bool
 
 // Route sends matching lines to a named logger instead of the unnamed loggers. A line may match several routes.
 type Route struct {
-	Name string // logger name
-	Is   Pattern
+	Name  string // logger name
+	Match Pattern
 }
 
 // Logger is the parsed specification of one log destination. A named logger receives only the lines that are routed to
@@ -47,8 +47,8 @@ func (p Plan) IsEmpty() bool {
 	return len(p.Drop)+len(p.Only)+len(p.Loggers)+len(p.Routes)+len(p.Encoders) == 0
 }
 
-// Named reports whether the plan has a logger with the given name.
-func (p Plan) Named(name string) bool {
+// HasLogger reports whether the plan has a logger with the given name.
+func (p Plan) HasLogger(name string) bool {
 	return slices.ContainsFunc(p.Loggers, func(l Logger) bool { return l.Name == name })
 }
 
@@ -136,13 +136,13 @@ func checkAddr(addr string) error {
 
 // Dispatcher is an io.Writer that filters, routes and encodes log lines according to a Plan. It is safe for concurrent
 // use if the fallback writer is.
-type Lines struct {
+type Dispatcher struct {
 	plan     Plan
 	sinks    []sink
 	fallback sink // receives the lines that no logger receives
 
-	Logs []*Log  // the logs that Open opened, excluding shared ones; the caller closes them
-	Away []error // errors from sockets that are not connected yet
+	Logs       []*Log  // the logs that Open opened, excluding shared ones; the caller closes them
+	DialErrors []error // errors from sockets that are not connected yet
 }
 
 // sink is an opened logger together with the encoders that apply to it.
@@ -155,8 +155,8 @@ type sink struct {
 // Open opens the plan's loggers and returns a Dispatcher for them. fallback receives the lines that no logger receives.
 // If one of others already writes to a logger's file, that Log is shared, and its owner remains responsible for closing
 // it. Open fails if a file cannot be opened; socket errors are only recorded in the result.
-func (p Plan) Open(cfg Config, fallback io.Writer, others []*Log) (*Lines, error) {
-	l := &Lines{plan: p, fallback: p.newSink("", fallback)}
+func (p Plan) Open(cfg Config, fallback io.Writer, others []*Log) (*Dispatcher, error) {
+	l := &Dispatcher{plan: p, fallback: p.newSink("", fallback)}
 	for _, spec := range p.Loggers {
 		if log := spec.findOpenLog(slices.Concat(others, l.Logs)); log != nil {
 			l.sinks = append(l.sinks, p.newSink(spec.Name, log))
@@ -193,13 +193,13 @@ func (l Logger) findOpenLog(logs []*Log) *Log {
 	return nil
 }
 
-func (l *Lines) open(spec Logger, cfg Config, fallback io.Writer) (io.Writer, error) {
+func (l *Dispatcher) open(spec Logger, cfg Config, fallback io.Writer) (io.Writer, error) {
 	var log *Log
 	var err error
 	switch {
 	case spec.socket != nil:
 		if log, err = Dial(*spec.socket, cfg); err != nil {
-			l.Away = append(l.Away, err)
+			l.DialErrors = append(l.DialErrors, err)
 		}
 	case spec.file != "":
 		cfg.Backup = spec.backup // Config.Backup belongs to the logto file
@@ -227,7 +227,7 @@ func (p Plan) newSink(name string, w io.Writer) sink {
 }
 
 // Write dispatches one line. It never returns an error.
-func (l *Lines) Write(line []byte) (int, error) {
+func (l *Dispatcher) Write(line []byte) (int, error) {
 	text := strings.TrimSuffix(string(line), "\n")
 	is := func(p Pattern) bool { return p(text) }
 	if slices.ContainsFunc(l.plan.Drop, is) || len(l.plan.Only) > 0 && !slices.ContainsFunc(l.plan.Only, is) {
@@ -235,7 +235,7 @@ func (l *Lines) Write(line []byte) (int, error) {
 	}
 	taken := false
 	for _, o := range l.sinks {
-		if o.name != "" && slices.ContainsFunc(l.plan.Routes, func(r Route) bool { return r.Name == o.name && r.Is(text) }) {
+		if o.name != "" && slices.ContainsFunc(l.plan.Routes, func(r Route) bool { return r.Name == o.name && r.Match(text) }) {
 			o.write(line)
 			taken = true
 		}

@@ -40,7 +40,7 @@ func mustPlan(t *testing.T, loggers, encoders []string) Plan {
 
 func matching(pattern string) Pattern { return regexp.MustCompile(pattern).MatchString }
 
-func openLines(t *testing.T, p Plan, fallback io.Writer, others ...*Log) *Lines {
+func openLines(t *testing.T, p Plan, fallback io.Writer, others ...*Log) *Dispatcher {
 	t.Helper()
 	l, err := p.Open(Config{}, fallback, others)
 	if err != nil {
@@ -262,13 +262,13 @@ func TestUDPLoggerFollowsAddressChange(t *testing.T) {
 func TestSyslogLoggerReconnectsAfterRestart(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	var lost atomic.Uint64
-	log, err := Dial(SocketTarget{Network: "unixgram", Addr: path, Syslog: true, Ident: "me", Facility: 3}, Config{Lost: &lost})
+	log, err := Dial(SocketTarget{Network: "unixgram", Addr: path, Syslog: true, Ident: "me", Facility: 3}, Config{Dropped: &lost})
 	if err == nil {
 		t.Error("Dial succeeded without a server")
 	}
 	t.Cleanup(func() { log.Close() })
 	warnings := make(chan string, 10)
-	log.Tell = func(text string, args ...any) { warnings <- fmt.Sprint(append([]any{text}, args...)...) }
+	log.Warn = func(text string, args ...any) { warnings <- fmt.Sprint(append([]any{text}, args...)...) }
 	fmt.Fprintln(log, "lost")
 	log.Flush()
 

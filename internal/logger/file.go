@@ -20,7 +20,7 @@ type Config struct {
 	Mode    fs.FileMode // file permissions; 0 creates new files with 0640
 	Owner   *Owner      // owner of new files; nil for the current user
 
-	Lost *atomic.Uint64 // counts dropped lines; may be nil
+	Dropped *atomic.Uint64 // counts dropped lines; may be nil
 }
 
 // Owner is the user and group ID of a file. -1 leaves an ID unchanged.
@@ -43,7 +43,7 @@ func Open(path string, cfg Config, redirectStdio bool) (*Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := newLog(&logFile{cfg: cfg, path: path, redirectStdio: redirectStdio}, cfg.Lost)
+	l := newLog(&logFile{cfg: cfg, path: path, redirectStdio: redirectStdio}, cfg.Dropped)
 	if err := l.withTimeout(firstOpenTimeout, l.locked(l.reopen)); err != nil {
 		l.Close()
 		return nil, err

@@ -15,7 +15,7 @@ import (
 // Config.Owner applies to a newly created file, but not to an existing file or symlink.
 func TestOwnerAppliesOnlyToNewFiles(t *testing.T) {
 	if os.Getuid() != 0 {
-		testenv.Missing(t, "chown requires root")
+		testenv.SkipOrFail(t, "chown requires root")
 	}
 	dir := t.TempDir()
 	old, link, path := filepath.Join(dir, "old"), filepath.Join(dir, "link"), filepath.Join(dir, "new")

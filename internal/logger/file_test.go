@@ -208,7 +208,7 @@ func TestMaxSizeRotatesToBackupName(t *testing.T) {
 
 	// If rotation fails, the Log keeps writing and warns.
 	var warnings []string
-	f.Tell = func(text string, _ ...any) { warnings = append(warnings, text) }
+	f.Warn = func(text string, _ ...any) { warnings = append(warnings, text) }
 	f.dest.(*logFile).cfg.Backup = filepath.Join(dir, "nowhere", "old")
 	fmt.Fprintln(f, "ten")
 	if got := read(t, path, f); got != "six\nten\n" || len(warnings) != 1 || warnings[0] != "log rotation failed" {
@@ -224,9 +224,9 @@ func TestFullDiskDropsLinesAndReportsLater(t *testing.T) {
 		t.Fatal(err)
 	}
 	var lost atomic.Uint64
-	f := open(t, path, Config{Mode: fs.FileMode(0o600), Lost: &lost})
+	f := open(t, path, Config{Mode: fs.FileMode(0o600), Dropped: &lost})
 	var warnings []string
-	f.Tell = func(text string, args ...any) {
+	f.Warn = func(text string, args ...any) {
 		warnings = append(warnings, fmt.Sprint(append([]any{text}, args...)...))
 		fmt.Fprintln(f, "some are missing")
 	}
@@ -262,7 +262,7 @@ func openFIFOLog(t *testing.T) (f *Log, reader *os.File) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f = open(t, path, Config{Lost: new(atomic.Uint64)})
+	f = open(t, path, Config{Dropped: new(atomic.Uint64)})
 	t.Cleanup(func() { reader.Close() }) // runs first, so that Close does not wait for the reader
 	return f, reader
 }
@@ -271,7 +271,7 @@ func openFIFOLog(t *testing.T) (f *Log, reader *os.File) {
 // dropped ones.
 func TestStalledReaderDoesNotBlockWrite(t *testing.T) {
 	f, reader := openFIFOLog(t)
-	f.Tell = func(text string, args ...any) { fmt.Fprintln(f, text, args) }
+	f.Warn = func(text string, args ...any) { fmt.Fprintln(f, text, args) }
 	const lines = 3 * maxQueuedLines
 	start := time.Now()
 	for i := range lines {
@@ -324,7 +324,7 @@ func TestWarningToOwnLogDoesNotDeadlock(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "log")
 	f := open(t, path, Config{MaxSize: 10, Backup: filepath.Join(dir, "nowhere", "old")}) // every line triggers a rotation, which fails
-	f.Tell = func(text string, args ...any) { slog.New(slog.NewTextHandler(f, nil)).Warn(text, args...) }
+	f.Warn = func(text string, args ...any) { slog.New(slog.NewTextHandler(f, nil)).Warn(text, args...) }
 	log := slog.New(slog.NewTextHandler(f, nil))
 	var wg sync.WaitGroup
 	for range 8 {

@@ -25,7 +25,7 @@ type Log struct {
 
 	// Warn reports dropped lines and rotation failures once the log is writable again. Set it before the first Write.
 	// It may call Write.
-	Tell func(text string, args ...any)
+	Warn func(text string, args ...any)
 
 	queue       chan queueItem
 	queuedBytes atomic.Int64 // total size of the lines in queue
@@ -75,7 +75,7 @@ type lineWriter interface {
 
 func newLog(to destination, lost *atomic.Uint64) *Log {
 	l := &Log{
-		dest: to, totalDropped: lost, Tell: func(string, ...any) {},
+		dest: to, totalDropped: lost, Warn: func(string, ...any) {},
 		queue: make(chan queueItem, maxQueuedLines), closing: make(chan struct{}), done: make(chan struct{}),
 	}
 	go l.run()
@@ -84,7 +84,7 @@ func newLog(to destination, lost *atomic.Uint64) *Log {
 
 // Stderr returns a Log that writes to standard error and counts dropped lines in lost, which may be nil. Standard error
 // has no write deadline, so a stalled reader blocks the Log's goroutine.
-func Standard(lost *atomic.Uint64) *Log {
+func Stderr(lost *atomic.Uint64) *Log {
 	l := newLog(stderrDestination{}, lost)
 	l.out, _, _ = stderrDestination{}.open()
 	return l
@@ -261,10 +261,10 @@ func (l *Log) reportProblems() {
 		l.lastReport = time.Now()
 	}
 	if lost > 0 {
-		l.Tell("log lines dropped", "file", l.dest.name(), "lines", lost, "err", dropErr)
+		l.Warn("log lines dropped", "file", l.dest.name(), "lines", lost, "err", dropErr)
 	}
 	if rotateErr != nil {
-		l.Tell("log rotation failed", "file", l.dest.name(), "err", rotateErr)
+		l.Warn("log rotation failed", "file", l.dest.name(), "err", rotateErr)
 	}
 }
 

@@ -24,7 +24,7 @@ var errDialPending = errors.New("timed out resolving or connecting to the log se
 // Dial returns a Log that writes to a socket. It waits only briefly for the connection. The Log is usable even if Dial
 // returns an error: it keeps trying to connect as lines are written.
 func Dial(to SocketTarget, cfg Config) (*Log, error) {
-	l := newLog(to, cfg.Lost)
+	l := newLog(to, cfg.Dropped)
 	return l, l.connect()
 }
 

@@ -248,7 +248,7 @@ func (h *Host) Addresses() ([]netip.Addr, error) {
 }
 
 // SourceAddr returns the host's IP address, whatever the destination.
-func (h *Host) Toward(netip.Addr) (netip.Addr, error) { return h.ip, nil }
+func (h *Host) SourceAddr(netip.Addr) (netip.Addr, error) { return h.ip, nil }
 
 // Dial connects to a TCP port on any host, including this one. During a partition it blocks until ctx is done.
 func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {

@@ -30,7 +30,7 @@ type Source interface {
 	// Snapshot returns the current state of the node.
 	Snapshot() Snapshot
 	// CheckThresholds compares the node's metrics with the alarm-metric thresholds and raises their alarms.
-	CheckThresholds(now time.Time, t *alarm.Thresholds)
+	CheckThresholds(now time.Time, t *alarm.ThresholdMonitor)
 	// Upgrading reports whether the node is stopping for an in-place upgrade rather than for good.
 	Upgrading() bool
 }
@@ -39,7 +39,7 @@ type Source interface {
 type Monitor struct {
 	Config  alarm.Config
 	Source  Source
-	Alarms  *alarm.System
+	Alarms  *alarm.Manager
 	Resumed bool // the node has just been upgraded in place
 	Log     *slog.Logger
 }
@@ -48,7 +48,7 @@ type Monitor struct {
 // before it returns. Start it before the legions and stop it after them, so that a shutdown raises the unlord alarm.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	l := &changeDetector{resumed: m.Resumed}
-	thresholds := &alarm.Thresholds{All: m.Config.Thresholds}
+	thresholds := &alarm.ThresholdMonitor{Thresholds: m.Config.Thresholds}
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	if !m.Resumed {
@@ -94,8 +94,8 @@ type Snapshot struct {
 	Nodes         map[string]string // names of the other reachable nodes, by ID
 	Legions       map[string]LegionSnapshot
 	Daemons       []daemons.Status
-	FullQueues    map[string]gateway.Queue // listen queues that are full, by address
-	DownUpstreams map[string]bool          // addresses of the upstreams that are down
+	FullQueues    map[string]gateway.AcceptQueue // listen queues that are full, by address
+	DownUpstreams map[string]bool                // addresses of the upstreams that are down
 }
 
 // LegionSnapshot is the state of one legion at one poll.
@@ -148,12 +148,12 @@ func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
 	for _, addr := range slices.Sorted(maps.Keys(now.FullQueues)) {
 		if _, was := l.last.FullQueues[addr]; !was {
 			q := now.FullQueues[addr]
-			all = append(all, stateChange{event: newEvent(alarm.Backlog, "listen queue is full: %d connections waiting on %s (limit %d)", q.Waiting, addr, q.Most)})
+			all = append(all, stateChange{event: newEvent(alarm.Backlog, "listen queue is full: %d connections waiting on %s (limit %d)", q.Waiting, addr, q.Max)})
 		}
 	}
 	for _, addr := range slices.Sorted(maps.Keys(now.DownUpstreams)) {
 		if !l.last.DownUpstreams[addr] && !l.inUpgradeGrace() {
-			all = append(all, stateChange{event: newEvent(alarm.ServerDown, "upstream %s is down", addr)})
+			all = append(all, stateChange{event: newEvent(alarm.UpstreamDown, "upstream %s is down", addr)})
 		}
 	}
 	l.last = now
@@ -253,7 +253,7 @@ func (l *changeDetector) daemonExits(now Snapshot) (all []stateChange) {
 		next[key] = e
 		kind, text := alarm.DaemonCrash, fmt.Sprintf("daemon %s exited: %s", d.Name, d.LastExit)
 		if e.recent >= crashLoopExits {
-			kind, text = alarm.DaemonLoop, fmt.Sprintf("daemon %s is in a crash loop; last exit: %s", d.Name, d.LastExit)
+			kind, text = alarm.DaemonCrashLoop, fmt.Sprintf("daemon %s is in a crash loop; last exit: %s", d.Name, d.LastExit)
 		}
 		if before < crashLoopExits {
 			all = append(all, stateChange{event: daemonEvent(kind, text, d)})

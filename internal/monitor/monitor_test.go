@@ -32,7 +32,7 @@ func TestChangeDetectorReportsTransitions(t *testing.T) {
 		return Snapshot{Daemons: []daemons.Status{{Name: "app", State: state, Restarts: restarts, LastExit: "exit status 1", LastLines: []string{"a", "b", "c", "d"}}}}
 	}
 	queue := func(waiting int) Snapshot {
-		return Snapshot{FullQueues: map[string]gateway.Queue{":80": {Waiting: waiting, Most: 100}}}
+		return Snapshot{FullQueues: map[string]gateway.AcceptQueue{":80": {Waiting: waiting, Max: 100}}}
 	}
 	times := func(n int, s Snapshot) []Snapshot { return slices.Repeat([]Snapshot{s}, n) }
 	for name, tt := range map[string]struct {

@@ -19,7 +19,7 @@ import (
 )
 
 // MaxMessageSize is the size limit of a message in bytes, as in uWSGI (core/mule.c).
-const Longest = 64 << 10
+const MaxMessageSize = 64 << 10
 
 // ErrFull means that the queue is at capacity. Queued messages are never evicted to make space.
 var ErrFull = errors.New("mule queue is full")
@@ -39,8 +39,8 @@ func New(size int) *Queue { return &Queue{messages: make(chan []byte, size)} }
 // Send queues a copy of message without blocking. It returns ErrFull if the queue is full, and another error if the
 // message is empty or too large.
 func (q *Queue) Send(message []byte) error {
-	if len(message) == 0 || len(message) > Longest {
-		return fmt.Errorf("mule message must have 1 to %d bytes, got %d", Longest, len(message))
+	if len(message) == 0 || len(message) > MaxMessageSize {
+		return fmt.Errorf("mule message must have 1 to %d bytes, got %d", MaxMessageSize, len(message))
 	}
 	q.pending.Add(1)
 	select {
@@ -53,7 +53,7 @@ func (q *Queue) Send(message []byte) error {
 }
 
 // WaitIdle waits until all messages have been handled or ctx is canceled. It returns the number still pending.
-func (q *Queue) Settle(ctx context.Context) int {
+func (q *Queue) WaitIdle(ctx context.Context) int {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for q.pending.Load() > 0 && ctx.Err() == nil {
@@ -66,7 +66,7 @@ func (q *Queue) Settle(ctx context.Context) int {
 }
 
 // TakeRemaining removes and returns the undelivered messages. All senders and consumers must have stopped.
-func (q *Queue) Rest() [][]byte {
+func (q *Queue) TakeRemaining() [][]byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	rest := q.undelivered
@@ -79,7 +79,7 @@ func (q *Queue) Rest() [][]byte {
 
 // RunWorkers calls f for each message, from the given number of goroutines. It returns when ctx is canceled and all
 // calls have returned. If f panics, the panic is logged and the message is dropped.
-func (q *Queue) Work(ctx context.Context, workers int, f func(context.Context, []byte), log *slog.Logger) {
+func (q *Queue) RunWorkers(ctx context.Context, workers int, f func(context.Context, []byte), log *slog.Logger) {
 	var wg sync.WaitGroup
 	for range workers {
 		wg.Go(func() {

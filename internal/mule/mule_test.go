@@ -28,7 +28,7 @@ func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			q.Work(ctx, 2, func(_ context.Context, m []byte) {
+			q.RunWorkers(ctx, 2, func(_ context.Context, m []byte) {
 				time.Sleep(time.Second)
 				if string(m) == "bad" {
 					panic("no")
@@ -48,7 +48,7 @@ func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 			t.Errorf("Send to a full queue = %v, want ErrFull", err)
 		}
 		start := time.Now()
-		if left := q.Settle(t.Context()); left != 0 || time.Since(start) > 3100*time.Millisecond {
+		if left := q.WaitIdle(t.Context()); left != 0 || time.Since(start) > 3100*time.Millisecond {
 			t.Errorf("%d messages are left after %v; two workers need 3 s for five", left, time.Since(start))
 		}
 		stop()
@@ -62,12 +62,12 @@ func TestWorkHandlesEachMessageOnceAndSurvivesPanic(t *testing.T) {
 
 func TestSendRejectsEmptyAndOversizedMessages(t *testing.T) {
 	q := New(1)
-	for _, n := range []int{0, Longest + 1} {
+	for _, n := range []int{0, MaxMessageSize + 1} {
 		if err := q.Send(make([]byte, n)); err == nil || errors.Is(err, ErrFull) {
 			t.Errorf("Send of %d bytes = %v, want it refused", n, err)
 		}
 	}
-	if err := q.Send(make([]byte, Longest)); err != nil {
+	if err := q.Send(make([]byte, MaxMessageSize)); err != nil {
 		t.Error(err)
 	}
 }
@@ -93,7 +93,7 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 		gone.Close()
 	}
 	const all = 40
-	long := strings.Repeat("x", Longest-2)
+	long := strings.Repeat("x", MaxMessageSize-2)
 	got := make(chan string, all)
 	for range 4 {
 		go func() {
@@ -131,12 +131,12 @@ func TestDeliverSendsEachMessageToOneLiveClient(t *testing.T) {
 	}
 	expiring, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if n := q.Settle(expiring); n != 2 {
+	if n := q.WaitIdle(expiring); n != 2 {
 		t.Errorf("%d messages are pending, want 2", n)
 	}
 	stop()
 	<-done
-	if rest := q.Rest(); len(rest) != 2 || string(rest[0]) != "a" || string(rest[1]) != "b" {
+	if rest := q.TakeRemaining(); len(rest) != 2 || string(rest[0]) != "a" || string(rest[1]) != "b" {
 		t.Errorf("remaining messages = %q, want a and b", rest)
 	}
 }

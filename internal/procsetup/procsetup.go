@@ -38,12 +38,12 @@ type State struct {
 // start-up hooks have then already run, and only those that change the directory are repeated.
 func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logger) (s State, err error) {
 	if !resumed { // after an upgrade they are in the handoff
-		s.sockets = gateway.Activated()
+		s.sockets = gateway.ActivatedSockets()
 	}
 	if s.dir, err = os.Getwd(); err != nil {
 		return s, err
 	}
-	p, steps, chdirSteps := cfg.Process, cfg.Phases, cfg.Phases.Moves()
+	p, steps, chdirSteps := cfg.Process, cfg.Hooks, cfg.Hooks.ChdirSteps()
 	if resumed {
 		steps = chdirSteps
 	}
@@ -51,7 +51,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		makePathsAbsolute(cfg)
 	}
 	runner := newHookRunner(cfg, log)
-	if err := runner.Do(ctx, steps.Asap); err != nil {
+	if err := runner.Run(ctx, steps.Asap); err != nil {
 		return s, err
 	}
 	if err := Chdir(cfg); err != nil {
@@ -80,7 +80,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		return s, err
 	}
 	if os.Getuid() == 0 {
-		err = runner.Do(ctx, steps.AsRoot)
+		err = runner.Run(ctx, steps.AsRoot)
 	} else if len(steps.AsRoot) > 0 {
 		log.Warn("not running as root; skipping as-root hooks", "steps", len(steps.AsRoot))
 	}
@@ -88,15 +88,15 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		err = s.dropPrivileges(cfg, resumed)
 	}
 	if err == nil {
-		err = runner.Do(ctx, steps.AsUser)
+		err = runner.Run(ctx, steps.AsUser)
 	}
 	return s, err
 }
 
 // newHookRunner returns a runner for the hooks that run before the node exists.
-func newHookRunner(cfg *config.Config, log *slog.Logger) hooks.Doer {
-	common := daemons.Charge{Node: cfg.Node, Timing: daemons.Timing{StopGrace: cfg.StopGrace}}
-	return hooks.Doer{Run: daemons.NewRunner(common, "", nil, log).Run, Log: log, Patience: cfg.Phases.Patience}
+func newHookRunner(cfg *config.Config, log *slog.Logger) hooks.Runner {
+	common := daemons.Spec{Node: cfg.Node, Timing: daemons.Timing{StopGrace: cfg.StopGrace}}
+	return hooks.Runner{RunJob: daemons.NewJobRunner(common, "", nil, log).Run, Log: log, WaitTimeout: cfg.Hooks.WaitTimeout}
 }
 
 // Chdir changes to the directory of the chdir option, if it is set. It first makes the affected paths in cfg absolute.

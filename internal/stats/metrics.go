@@ -13,10 +13,10 @@ import (
 
 // snapshotCollector is a prometheus.Collector that converts a new Snapshot to metrics on each scrape. Label values come
 // from the configuration or from fixed sets, so clients cannot create series.
-type snapshotCollector struct{ snapshot func() Node }
+type snapshotCollector struct{ snapshot func() Snapshot }
 
 // metricsHandler serves all metrics in the Prometheus or OpenMetrics format, as negotiated with the scraper.
-func metricsHandler(snapshot func() Node) http.Handler {
+func metricsHandler(snapshot func() Snapshot) http.Handler {
 	r := prometheus.NewRegistry()
 	r.MustRegister(snapshotCollector{snapshot}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, EnableOpenMetrics: true, MaxRequestsInFlight: 8})
@@ -34,23 +34,23 @@ func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 	for _, u := range n.Upstreams {
 		f.gauge("cohort_upstream_up", "Whether the upstream is up, meaning that no connection attempt has failed recently.", boolToFloat(u.Up), "upstream", u.Address)
 		const help = "Requests proxied to the upstream, by whether it responded."
-		f.counter("cohort_upstream_requests_total", help, u.Answered, "upstream", u.Address, "result", "success")
+		f.counter("cohort_upstream_requests_total", help, u.Succeeded, "upstream", u.Address, "result", "success")
 		f.counter("cohort_upstream_requests_total", help, u.Failed, "upstream", u.Address, "result", "failed")
-		if u.Took != nil {
-			f.histogram("cohort_upstream_latency_seconds", "Time from connecting to the upstream until its response headers arrive.", *u.Took, "upstream", u.Address)
+		if u.Latency != nil {
+			f.histogram("cohort_upstream_latency_seconds", "Time from connecting to the upstream until its response headers arrive.", *u.Latency, "upstream", u.Address)
 		}
 	}
-	for reason, count := range map[string]uint64{"connect_error": n.Retried.Unreached, "timeout": n.Retried.Late, "bad_response": n.Retried.Broken} {
+	for reason, count := range map[string]uint64{"connect_error": n.Retries.ConnectError, "timeout": n.Retries.Timeout, "bad_response": n.Retries.BadResponse} {
 		f.counter("cohort_upstream_retries_total", "Requests retried on another upstream, by the failure that caused the retry.", count, "reason", reason)
 	}
 	f.legions(n.Legions)
-	for _, g := range n.Groups {
-		f.gauge("cohort_raft_is_leader", "Whether this node is the leader of the Raft group.", boolToFloat(g.Leads), "group", g.Name)
-		f.gauge("cohort_raft_has_leader", "Whether this node knows a leader of the Raft group. Nothing commits without one.", boolToFloat(g.Led), "group", g.Name)
+	for _, g := range n.RaftGroups {
+		f.gauge("cohort_raft_is_leader", "Whether this node is the leader of the Raft group.", boolToFloat(g.IsLeader), "group", g.Name)
+		f.gauge("cohort_raft_has_leader", "Whether this node knows a leader of the Raft group. Nothing commits without one.", boolToFloat(g.HasLeader), "group", g.Name)
 		f.gauge("cohort_raft_applied_index", "Index of the last Raft log entry applied on this node.", float64(g.Applied), "group", g.Name)
 		f.gauge("cohort_raft_peers", "Number of nodes in the Raft group, including this one.", float64(g.Peers), "group", g.Name)
-		if g.Agreed != nil {
-			f.histogram("cohort_raft_commit_duration_seconds", "Commit latency of the writes submitted by this node.", *g.Agreed, "group", g.Name)
+		if g.CommitLatency != nil {
+			f.histogram("cohort_raft_commit_duration_seconds", "Commit latency of the writes submitted by this node.", *g.CommitLatency, "group", g.Name)
 		}
 	}
 	f.caches(n.Caches)
@@ -59,64 +59,64 @@ func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 	f.alarms(n.Alarms)
 	f.logins(n.Logins)
 	for _, m := range n.Metrics {
-		if m.Told {
+		if m.Exported {
 			f.gauge("cohort_metric", "Custom metrics updated by routing rules. Only one node exports a metric with cluster scope.", float64(m.Value), "name", m.Name, "scope", scopeLabel(m.Shared))
 		}
 	}
-	f.counter("cohort_log_dropped_total", "Log lines that could not be written.", n.Unlogged)
+	f.counter("cohort_log_dropped_total", "Log lines that could not be written.", n.DroppedLogLines)
 	for _, e := range n.Events {
 		f.counter("cohort_events_total", "Internal event counters, under their names in cohort status --json.", e.Count, "event", e.Name)
 	}
 }
 
-func (f metricEmitter) http(n Node) {
-	f.gauge("cohort_http_in_flight", "HTTP requests currently being handled.", float64(n.Load.Running))
-	f.gauge("cohort_http_connections", "Open client connections.", float64(n.Open))
-	f.counter("cohort_http_rejected_total", "Requests rejected before routing, with status 400, 413 or 431.", n.Refused)
+func (f metricEmitter) http(n Snapshot) {
+	f.gauge("cohort_http_in_flight", "HTTP requests currently being handled.", float64(n.Requests.InFlight))
+	f.gauge("cohort_http_connections", "Open client connections.", float64(n.Connections))
+	f.counter("cohort_http_rejected_total", "Requests rejected before routing, with status 400, 413 or 431.", n.Rejected)
 	const late = "Requests that exceeded their deadline, before or during the response."
-	f.counter("cohort_http_deadline_exceeded_total", late, n.Overdue-min(n.Overdue, n.CutShort), "phase", "before_response")
-	f.counter("cohort_http_deadline_exceeded_total", late, n.CutShort, "phase", "during_response")
+	f.counter("cohort_http_deadline_exceeded_total", late, n.DeadlineExceeded-min(n.DeadlineExceeded, n.DeadlineExceededMidResponse), "phase", "before_response")
+	f.counter("cohort_http_deadline_exceeded_total", late, n.DeadlineExceededMidResponse, "phase", "during_response")
 	for _, s := range n.Sockets {
-		f.counter("cohort_http_received_bytes_total", "Request body bytes read.", s.Received, "listener", s.Name)
+		f.counter("cohort_http_received_bytes_total", "Request body bytes read.", s.ReceivedBytes, "listener", s.Name)
 	}
-	for _, l := range n.Load.Lines {
+	for _, l := range n.Requests.Listeners {
 		for _, c := range l.Codes {
 			f.counter("cohort_http_requests_total", "Completed HTTP requests.", c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
 		}
-		f.counter("cohort_http_sent_bytes_total", "Response body bytes sent.", l.Sent, "listener", l.Listener)
-		f.histogram("cohort_http_request_duration_seconds", "Time from receiving the request headers to the end of the response.", l.Times, "listener", l.Listener)
+		f.counter("cohort_http_sent_bytes_total", "Response body bytes sent.", l.SentBytes, "listener", l.Listener)
+		f.histogram("cohort_http_request_duration_seconds", "Time from receiving the request headers to the end of the response.", l.Histogram, "listener", l.Listener)
 	}
-	for _, r := range n.Load.Routes {
+	for _, r := range n.Requests.Routes {
 		for _, c := range r.Codes {
 			f.counter("cohort_route_requests_total", "Completed HTTP requests, by the route name set with countas.", c.Count, "route", r.Name, "code", c.Status)
 		}
-		f.histogram("cohort_route_request_duration_seconds", "Time from receiving the request headers to the end of the response.", r.Times, "route", r.Name)
+		f.histogram("cohort_route_request_duration_seconds", "Time from receiving the request headers to the end of the response.", r.Histogram, "route", r.Name)
 	}
 }
 
 func (f metricEmitter) legions(all []Legion) {
 	for _, l := range all {
-		f.gauge("cohort_legion_is_lord", "Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", boolToFloat(l.Rules), "legion", l.Name)
-		f.gauge("cohort_legion_epoch", "Latest epoch (fencing token) of the legion that this node knows. It only increases.", float64(l.Term), "legion", l.Name)
-		f.counter("cohort_legion_lord_changes_total", "Changes of lord (leader) observed by this node.", l.Elections, "legion", l.Name)
+		f.gauge("cohort_legion_is_lord", "Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", boolToFloat(l.IsLord), "legion", l.Name)
+		f.gauge("cohort_legion_epoch", "Latest epoch (fencing token) of the legion that this node knows. It only increases.", float64(l.Epoch), "legion", l.Name)
+		f.counter("cohort_legion_lord_changes_total", "Changes of lord (leader) observed by this node.", l.LordChanges, "legion", l.Name)
 		live := 1 // this node
 		for _, m := range l.Members {
-			live += boolToInt(m.Live)
+			live += boolToInt(m.Alive)
 		}
 		const help = "Legion members known to this node, including itself. Unreachable members have sent no recent announcement."
 		f.gauge("cohort_legion_members", help, float64(live), "legion", l.Name, "state", "alive")
 		f.gauge("cohort_legion_members", help, float64(1+len(l.Members)-live), "legion", l.Name, "state", "unreachable")
 		for _, p := range l.Packets {
-			f.counter("cohort_legion_packets_total", "Election announcements, by direction and result.", p.Count, "legion", l.Name, "direction", p.Way, "result", p.Result)
+			f.counter("cohort_legion_packets_total", "Election announcements, by direction and result.", p.Count, "legion", l.Name, "direction", p.Direction, "result", p.Result)
 		}
 	}
 }
 
 // logins emits the login counts, summed over all rules that use the same action.
-func (f metricEmitter) logins(all []Login) {
-	sums := map[Login]uint64{} // keyed by method and result
+func (f metricEmitter) logins(all []LoginCount) {
+	sums := map[LoginCount]uint64{} // keyed by method and result
 	for _, l := range all {
-		sums[Login{Method: l.Method, Result: l.Result}] += l.Count
+		sums[LoginCount{Method: l.Method, Result: l.Result}] += l.Count
 	}
 	for l, count := range sums {
 		f.counter("cohort_auth_attempts_total", "Login attempts, by authentication method and result.", count, "method", l.Method, "result", l.Result)
@@ -128,23 +128,23 @@ func (f metricEmitter) caches(all []Cache) {
 		labels := []string{"cache", c.Name, "scope", scopeLabel(c.Shared)}
 		f.gauge("cohort_cache_items", "Items in the cache.", float64(c.Items), labels...)
 		f.gauge("cohort_cache_bytes", "Size of the keys and values in the cache. A number counts as 8 bytes.", float64(c.Bytes), labels...)
-		f.gauge("cohort_cache_max_items", "Capacity of the cache, in items.", float64(c.Most), labels...)
+		f.gauge("cohort_cache_max_items", "Capacity of the cache, in items.", float64(c.MaxItems), labels...)
 		f.counter("cohort_cache_hits_total", "Cache hits on this node.", c.Hits, labels...)
 		f.counter("cohort_cache_misses_total", "Cache misses on this node.", c.Misses, labels...)
 		f.counter("cohort_cache_full_total", "Writes by this node that were rejected because the cache was full.", c.Full, labels...)
 		const help = "Cache operations by this node."
 		f.counter("cohort_cache_ops_total", help, c.Hits+c.Misses, append(labels[:4:4], "op", "read")...)
-		f.counter("cohort_cache_ops_total", help, c.Changes, append(labels[:4:4], "op", "write")...)
+		f.counter("cohort_cache_ops_total", help, c.Writes, append(labels[:4:4], "op", "write")...)
 	}
 }
 
-func (f metricEmitter) crons(all []Cron) {
+func (f metricEmitter) crons(all []CronJob) {
 	for _, c := range all {
 		const help = "Runs of the cron job on this node, by result. A missed run was due but did not start."
-		f.counter("cohort_cron_runs_total", help, c.Good, "cron", c.Name, "result", "success")
+		f.counter("cohort_cron_runs_total", help, c.Succeeded, "cron", c.Name, "result", "success")
 		f.counter("cohort_cron_runs_total", help, c.Failed, "cron", c.Name, "result", "failed")
 		f.counter("cohort_cron_runs_total", help, c.Missed, "cron", c.Name, "result", "missed")
-		f.gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run on this node.", c.Took.Seconds(), "cron", c.Name)
+		f.gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run on this node.", c.LastDuration.Seconds(), "cron", c.Name)
 		f.gauge("cohort_cron_running", "Whether the cron job is running on this node.", boolToFloat(c.Running), "cron", c.Name)
 	}
 }
@@ -174,23 +174,23 @@ func (f metricEmitter) daemons(all []Daemon) {
 		s := sums[k]
 		s.Running, s.Ready = s.Running || d.Running, s.Ready || d.Ready
 		s.Restarts += d.Restarts
-		s.Good, s.Failed, s.Killed = s.Good+d.Good, s.Failed+d.Failed, s.Killed+d.Killed
-		s.Resident += d.Resident
+		s.Succeeded, s.Failed, s.Killed = s.Succeeded+d.Succeeded, s.Failed+d.Failed, s.Killed+d.Killed
+		s.ResidentBytes += d.ResidentBytes
 		s.CPU += d.CPU
-		s.Rested = max(s.Rested, d.Rested)
+		s.Backoff = max(s.Backoff, d.Backoff)
 		starts[k] += d.Restarts + boolToInt(d.PID != 0 || d.Restarts > 0)
 	}
 	for _, k := range order {
 		s, labels := sums[k], []string{"daemon", k.name, "legion", k.legion}
 		f.gauge("cohort_daemon_up", "Whether the daemon is running on this node.", boolToFloat(s.Running), labels...)
 		f.gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", boolToFloat(s.Ready), labels...)
-		f.gauge("cohort_daemon_backoff_seconds", "Time since the daemon exited while it awaits a restart, otherwise 0.", s.Rested.Seconds(), labels...)
+		f.gauge("cohort_daemon_backoff_seconds", "Time since the daemon exited while it awaits a restart, otherwise 0.", s.Backoff.Seconds(), labels...)
 		f.counter("cohort_daemon_starts_total", "Starts of the daemon by its current supervisor process.", uint64(starts[k]), labels...)
 		f.counter("cohort_daemon_restarts_total", "Restarts of the daemon after it exited on its own.", uint64(s.Restarts), labels...)
-		for reason, count := range map[string]uint64{"success": s.Good, "failed": s.Failed, "killed": s.Killed} {
+		for reason, count := range map[string]uint64{"success": s.Succeeded, "failed": s.Failed, "killed": s.Killed} {
 			f.counter("cohort_daemon_exits_total", "Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count, append(labels[:4:4], "reason", reason)...)
 		}
-		f.gauge("cohort_daemon_rss_bytes", "Resident memory of the daemon and its descendants.", float64(s.Resident), labels...)
+		f.gauge("cohort_daemon_rss_bytes", "Resident memory of the daemon and its descendants.", float64(s.ResidentBytes), labels...)
 		f.secondsCounter("cohort_daemon_cpu_seconds_total", "CPU time used by the daemon and its descendants since it started.", s.CPU, labels...)
 	}
 }
@@ -220,7 +220,7 @@ func (f metricEmitter) secondsCounter(name, help string, value time.Duration, la
 	})
 }
 
-func (f metricEmitter) histogram(name, help string, t Times, labels ...string) {
+func (f metricEmitter) histogram(name, help string, t Histogram, labels ...string) {
 	buckets, count := map[float64]uint64{}, uint64(0)
 	for i, n := range t.Counts {
 		count += n
@@ -229,7 +229,7 @@ func (f metricEmitter) histogram(name, help string, t Times, labels ...string) {
 		}
 	}
 	f.emit(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
-		return prometheus.MustNewConstHistogram(d, count, t.Took.Seconds(), buckets, values...)
+		return prometheus.MustNewConstHistogram(d, count, t.Sum.Seconds(), buckets, values...)
 	})
 }
 

@@ -13,10 +13,10 @@ import (
 )
 
 // scrape returns the body of /metrics for the snapshot n.
-func scrape(t *testing.T, n Node) string {
+func scrape(t *testing.T, n Snapshot) string {
 	t.Helper()
 	w := httptest.NewRecorder()
-	Pages(func() Node { return n }, func() string { return "" }).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	MonitoringHandler(func() Snapshot { return n }, func() string { return "" }).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	if w.Code != http.StatusOK {
 		t.Fatalf("/metrics: %d %s", w.Code, w.Body)
 	}
@@ -139,7 +139,7 @@ func TestDocumentedMetricsExist(t *testing.T) {
 
 func TestHealthEndpoints(t *testing.T) {
 	reason := "the node is starting"
-	pages := Pages(fullSnapshot, func() string { return reason })
+	pages := MonitoringHandler(fullSnapshot, func() string { return reason })
 	request := func(method, path string) (int, string) {
 		w := httptest.NewRecorder()
 		pages.ServeHTTP(w, httptest.NewRequest(method, path, nil))

@@ -12,23 +12,23 @@ import (
 	"time"
 )
 
-// StatsDConfig describes a StatsD server that metrics are pushed to.
-type StatsD struct {
+// StatsDConfig describes a StatsDConfig server that metrics are pushed to.
+type StatsDConfig struct {
 	Addr   string
 	Prefix string // prefix of metric names; default "uwsgi"
 }
 
 // CarbonConfig describes how metrics are pushed to Graphite's Carbon servers.
-type Carbon struct {
-	Servers   []string
-	Every     time.Duration
-	Timeout   time.Duration // for one connection
-	Root      string        // metric names have the form ROOT.HOST.ID.NAME
-	ID        string        // default: the address of the first listener
-	Dots      string        // replaces the dots in HOST; empty keeps them
-	Idle      string        // avg_rt for an interval without requests: "last", "zero" or "none"
-	NoWorkers bool          // omit the per-worker metrics; the node is the only worker
-	Metrics   bool          // also send all uWSGI metrics
+type CarbonConfig struct {
+	Servers        []string
+	Every          time.Duration
+	Timeout        time.Duration // for one connection
+	Root           string        // metric names have the form ROOT.HOST.ID.NAME
+	ID             string        // default: the address of the first listener
+	DotReplacement string        // replaces the dots in HOST; empty keeps them
+	IdleAverage    string        // avg_rt for an interval without requests: "last", "zero" or "none"
+	NoWorkers      bool          // omit the per-worker metrics; the node is the only worker
+	Metrics        bool          // also send all uWSGI metrics
 }
 
 const (
@@ -38,21 +38,21 @@ const (
 	maxDatagramBytes = 1432
 )
 
-// pushTarget is a StatsD or Carbon server with its push schedule. Its encode function converts a snapshot to packets
+// pushTarget is a StatsDConfig or Carbon server with its push schedule. Its encode function converts a snapshot to packets
 // and is not safe for concurrent use.
 type pushTarget struct {
 	name, network, addr string
 	interval, timeout   time.Duration
 	pushOnShutdown      bool // push once more at shutdown
-	encode              func(n Node, now time.Time) [][]byte
+	encode              func(n Snapshot, now time.Time) [][]byte
 }
 
-// HasPushTargets reports whether any StatsD or Carbon server is configured.
-func (c Config) Pushes() bool { return len(c.StatsD)+len(c.Carbon.Servers) > 0 }
+// HasPushTargets reports whether any StatsDConfig or Carbon server is configured.
+func (c Config) HasPushTargets() bool { return len(c.StatsD)+len(c.Carbon.Servers) > 0 }
 
 // Push sends metrics to all configured servers until ctx is done. Data that a server does not accept in time is
 // dropped, not retried.
-func (c Config) Push(ctx context.Context, snapshot func() Node, log *slog.Logger) {
+func (c Config) Push(ctx context.Context, snapshot func() Snapshot, log *slog.Logger) {
 	var all []pushTarget
 	for _, s := range c.StatsD {
 		all = append(all, pushTarget{"statsd", "udp", s.Addr, c.PushEvery, statsdTimeout, true, s.newEncoder()})
@@ -67,7 +67,7 @@ func (c Config) Push(ctx context.Context, snapshot func() Node, log *slog.Logger
 	wg.Wait()
 }
 
-func (t pushTarget) run(ctx context.Context, snapshot func() Node, log *slog.Logger) {
+func (t pushTarget) run(ctx context.Context, snapshot func() Snapshot, log *slog.Logger) {
 	tick := time.NewTicker(t.interval)
 	defer tick.Stop()
 	failed := false
@@ -120,19 +120,19 @@ func (t pushTarget) send(ctx context.Context, timeout time.Duration, packets [][
 	return nil
 }
 
-// nameSanitizer replaces the characters that delimit a metric name in the StatsD and Carbon protocols.
+// nameSanitizer replaces the characters that delimit a metric name in the StatsDConfig and Carbon protocols.
 var nameSanitizer = strings.NewReplacer(":", "_", "|", "_", "@", "_", " ", "_", "\t", "_", "\n", "_", "\r", "_", "\x00", "_")
 
 // newEncoder returns a function that encodes snapshots like uWSGI's plugins/stats_pusher_statsd, except for counters. A
-// StatsD server sums the counter values that it receives, so cohort sends the increase since the last push, whereas
+// StatsDConfig server sums the counter values that it receives, so cohort sends the increase since the last push, whereas
 // uWSGI sends the total each time.
-func (s StatsD) newEncoder() func(Node, time.Time) [][]byte {
+func (s StatsDConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 	prefix := s.Prefix
 	if prefix == "" {
 		prefix = "uwsgi"
 	}
 	last := map[string]int64{}
-	return func(n Node, _ time.Time) (packets [][]byte) {
+	return func(n Snapshot, _ time.Time) (packets [][]byte) {
 		var packet []byte
 		for _, f := range n.samples() {
 			previous, known := last[f.name]
@@ -160,21 +160,21 @@ func (f metricSample) formatStatsD(name string, previous int64) string {
 	switch {
 	case f.isCounter:
 		return fmt.Sprintf("%s:%d|c", name, f.value-previous)
-	case f.value < 0: // StatsD reads a signed gauge value as a delta, so reset the gauge first
+	case f.value < 0: // StatsDConfig reads a signed gauge value as a delta, so reset the gauge first
 		return fmt.Sprintf("%s:0|g\n%s:%d|g", name, name, f.value)
 	}
 	return fmt.Sprintf("%s:%d|g", name, f.value)
 }
 
 // newEncoder returns a function that encodes snapshots like uWSGI's plugins/carbon.
-func (c Carbon) newEncoder() func(Node, time.Time) [][]byte {
-	var last Load
+func (c CarbonConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
+	var last RequestStats
 	var at time.Time
 	host, _ := os.Hostname() // empty on error
-	if c.Dots != "" {
-		host = strings.ReplaceAll(host, ".", c.Dots)
+	if c.DotReplacement != "" {
+		host = strings.ReplaceAll(host, ".", c.DotReplacement)
 	}
-	return func(n Node, now time.Time) [][]byte {
+	return func(n Snapshot, now time.Time) [][]byte {
 		id := c.ID
 		if id == "" && len(n.Sockets) > 0 {
 			id = strings.ReplaceAll(n.Sockets[0].Name, ".", "_")
@@ -183,33 +183,33 @@ func (c Carbon) newEncoder() func(Node, time.Time) [][]byte {
 		line := func(name string, value int64) {
 			fmt.Fprintf(&out, "%s.%s.%s.%s %d %d\n", c.Root, host, strings.ReplaceAll(id, " ", "_"), strings.ReplaceAll(name, " ", "_"), value, now.Unix())
 		}
-		idle := n.Load.Total.Requests == last.Total.Requests
-		average := n.Load.Average.Microseconds()
-		if idle && c.Idle == "zero" {
+		idle := n.Requests.Total.Requests == last.Total.Requests
+		average := n.Requests.Average.Microseconds()
+		if idle && c.IdleAverage == "zero" {
 			average = 0
 		}
 		if at.IsZero() {
-			at = n.Began
+			at = n.Started
 		}
 		busy := int64(0) // total request time as a percentage of the interval, capped at 100
 		if past := now.Sub(at); past > 0 {
-			busy = min(int64(100*(n.Load.Took-last.Took)/past), 100)
+			busy = min(int64(100*(n.Requests.TotalDuration-last.TotalDuration)/past), 100)
 		}
-		last, at = n.Load, now
+		last, at = n.Requests, now
 
 		load := func(of string) {
-			line(of+"rss_size", int64(n.Resident))
-			line(of+"vsz_size", int64(n.Mapped))
-			if !idle || c.Idle != "none" {
+			line(of+"rss_size", int64(n.ResidentBytes))
+			line(of+"vsz_size", int64(n.VirtualBytes))
+			if !idle || c.IdleAverage != "none" {
 				line(of+"avg_rt", average)
 			}
-			line(of+"tx", int64(n.Load.Sent))
+			line(of+"tx", int64(n.Requests.SentBytes))
 			line(of+"busyness", busy)
-			line(of+"harakiri", int64(n.Overdue))
+			line(of+"harakiri", int64(n.DeadlineExceeded))
 		}
-		line("requests", int64(n.Load.Total.Requests))
+		line("requests", int64(n.Requests.Total.Requests))
 		if !c.NoWorkers {
-			line("worker1.requests", int64(n.Load.Total.Requests))
+			line("worker1.requests", int64(n.Requests.Total.Requests))
 			load("worker1.")
 		}
 		load("")

@@ -31,7 +31,7 @@ func recordedLines(t *testing.T, name string) []string {
 	return lines
 }
 
-// A StatsD server receives uWSGI's metric names, and its sums are correct after any number of pushes.
+// A StatsDConfig server receives uWSGI's metric names, and its sums are correct after any number of pushes.
 func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 	server, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -41,16 +41,16 @@ func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 	var requests atomic.Uint64
 	server.SetReadDeadline(time.Now().Add(2 * time.Minute)) //nolint:errcheck // a failure shows up in the read
 	turns := make(chan bool)                                // paces the pushes so that no datagram is lost
-	now := func() Node {
+	now := func() Snapshot {
 		<-turns
 		n := fullSnapshot()
-		n.Load.Total.Requests = requests.Add(7)
-		n.Metrics = []Metric{{"mymetric", -5, false, true}, {"of us all", 1000 + int64(requests.Load()), true, true}, {"theirs", 9, true, false}}
+		n.Requests.Total.Requests = requests.Add(7)
+		n.Metrics = []CustomMetric{{"mymetric", -5, false, true}, {"of us all", 1000 + int64(requests.Load()), true, true}, {"theirs", 9, true, false}}
 		return n
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var pushing sync.WaitGroup
-	c := Config{StatsD: []StatsD{{Addr: server.LocalAddr().String(), Prefix: "myapp"}}, PushEvery: time.Millisecond}
+	c := Config{StatsD: []StatsDConfig{{Addr: server.LocalAddr().String(), Prefix: "myapp"}}, PushEvery: time.Millisecond}
 	pushing.Go(func() { c.Push(ctx, now, slog.New(slog.DiscardHandler)) })
 
 	kinds, sums := map[string]string{}, map[string]int64{}
@@ -104,7 +104,7 @@ func TestStatsDPushSendsCounterDeltas(t *testing.T) {
 	}
 }
 
-// StatsD reads a signed gauge value as a delta, so the gauge is first set to 0.
+// StatsDConfig reads a signed gauge value as a delta, so the gauge is first set to 0.
 func TestStatsDResetsGaugeBeforeNegativeValue(t *testing.T) {
 	if got := (metricSample{value: -5}).formatStatsD("a", 3); got != "a:0|g\na:-5|g" {
 		t.Errorf("got %q", got)
@@ -122,12 +122,12 @@ func TestCarbonPushMatchesUWSGI(t *testing.T) {
 	var pushing sync.WaitGroup
 	defer pushing.Wait()
 	defer cancel()
-	now := func() Node {
+	now := func() Snapshot {
 		n := fullSnapshot()
 		n.Sockets[0].Name = "127.0.0.1:3031"
 		return n
 	}
-	c := Config{Carbon: Carbon{Servers: []string{server.Addr().String()}, Every: time.Millisecond, Timeout: time.Minute, Root: "uwsgi", Metrics: true}}
+	c := Config{Carbon: CarbonConfig{Servers: []string{server.Addr().String()}, Every: time.Millisecond, Timeout: time.Minute, Root: "uwsgi", Metrics: true}}
 	pushing.Go(func() { c.Push(ctx, now, slog.New(slog.DiscardHandler)) })
 	conn, err := server.Accept()
 	if err != nil {
@@ -161,7 +161,7 @@ func TestCarbonPushMatchesUWSGI(t *testing.T) {
 // carbon-idle-avg determines avg_rt for an interval without requests.
 func TestCarbonAverageWhenIdle(t *testing.T) {
 	for idle, want := range map[string]string{"last": "avg_rt 3000 ", "zero": "avg_rt 0 ", "none": ""} {
-		write := Carbon{Idle: idle, NoWorkers: true}.newEncoder()
+		write := CarbonConfig{IdleAverage: idle, NoWorkers: true}.newEncoder()
 		if first := string(write(fullSnapshot(), time.Now())[0]); !strings.Contains(first, "avg_rt 3000 ") {
 			t.Errorf("%s: after a request: %s", idle, first)
 		}
@@ -200,17 +200,17 @@ func TestPushIsCanceledWhenServerStopsReading(t *testing.T) {
 
 // An unreachable server does not block the pusher and is logged only once.
 func TestPushLogsUnreachableServerOnce(t *testing.T) {
-	deadAddr := testenv.Addr(t)
+	deadAddr := testenv.FreeAddr(t)
 	var calls atomic.Int64
 	ctx, cancel := context.WithCancel(t.Context())
-	now := func() Node {
+	now := func() Snapshot {
 		if calls.Add(1) == 5 {
 			cancel()
 		}
 		return fullSnapshot()
 	}
 	var log strings.Builder
-	c := Config{Carbon: Carbon{Servers: []string{deadAddr}, Every: time.Millisecond, Timeout: time.Minute}}
+	c := Config{Carbon: CarbonConfig{Servers: []string{deadAddr}, Every: time.Millisecond, Timeout: time.Minute}}
 	c.Push(ctx, now, slog.New(slog.NewTextHandler(&log, nil)))
 	if n := strings.Count(log.String(), "failed to push metrics"); n != 1 {
 		t.Errorf("the failure was logged %d times, want 1:\n%s", n, &log)

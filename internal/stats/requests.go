@@ -18,7 +18,7 @@ const maxCores = 64
 // As in uWSGI, each in-flight request occupies a slot called a core. Counters are sharded by core to avoid contention
 // between CPUs, and callers pass their previous core to Begin to reuse it. Recording allocates only when a core or
 // route is first used.
-type Requests struct {
+type RequestRecorder struct {
 	listeners        []string // the last entry is for requests that arrived on no listener
 	routes           []string // the first entry is for requests without a route name
 	cores            [maxCores]atomic.Pointer[coreCounters]
@@ -104,20 +104,20 @@ var codeIndex = func() (at [1000]uint8) {
 }()
 
 // NewRequestRecorder returns a recorder for the given listener addresses and route names.
-func NewRequests(listeners, routes []string) *Requests {
-	q := &Requests{listeners: append(slices.Clone(listeners), "none"), routes: append([]string{""}, routes...)}
+func NewRequestRecorder(listeners, routes []string) *RequestRecorder {
+	q := &RequestRecorder{listeners: append(slices.Clone(listeners), "none"), routes: append([]string{""}, routes...)}
 	q.overflow = q.newCore()
 	q.core(0) // uWSGI's stats clients expect at least one core
 	return q
 }
 
-func (q *Requests) newCore() *coreCounters {
+func (q *RequestRecorder) newCore() *coreCounters {
 	return &coreCounters{listeners: make([]listenerCounters, len(q.listeners)), routes: make([]atomic.Pointer[routeCounters], len(q.routes))}
 }
 
 // Begin assigns a core to a request that starts at now and returns its index, which must be passed to End. It prefers
 // last, the core of the caller's previous request.
-func (q *Requests) Begin(last int, now time.Time) int {
+func (q *RequestRecorder) Begin(last int, now time.Time) int {
 	const tries = 16
 	for i := range tries {
 		at := (last + i) % maxCores
@@ -130,7 +130,7 @@ func (q *Requests) Begin(last int, now time.Time) int {
 	return maxCores
 }
 
-func (q *Requests) core(at int) *coreCounters {
+func (q *RequestRecorder) core(at int) *coreCounters {
 	if at >= maxCores {
 		return q.overflow
 	}
@@ -142,30 +142,30 @@ func (q *Requests) core(at int) *coreCounters {
 }
 
 // SetVars records the variables of the request in core at, for display by stats-vars.
-func (q *Requests) Show(at int, vars []string) {
+func (q *RequestRecorder) SetVars(at int, vars []string) {
 	if at < maxCores {
 		q.core(at).vars.Store(&vars)
 	}
 }
 
 // RequestResult describes a finished request.
-type Answer struct {
-	Listener    int // index of the listener; negative if there is none
-	Route       int // 1-based index of the route name; 0 if there is none
-	Method      string
-	Status      int
-	Size        int64 // response body bytes
-	Took        time.Duration
-	File, Rule  bool // served from a static file, or by a routing rule
-	Unread      bool // the client did not send the whole request
-	Unfinished  bool // the client did not receive the whole response
-	Unaccounted bool // release the core without counting the request, as for a health check
+type RequestResult struct {
+	Listener           int // index of the listener; negative if there is none
+	Route              int // 1-based index of the route name; 0 if there is none
+	Method             string
+	Status             int
+	Size               int64 // response body bytes
+	Duration           time.Duration
+	FromFile, FromRule bool // served from a static file, or by a routing rule
+	ReadError          bool // the client did not send the whole request
+	WriteError         bool // the client did not receive the whole response
+	Uncounted          bool // release the core without counting the request, as for a health check
 }
 
 // End records the result of a request and releases its core.
-func (q *Requests) End(at int, now time.Time, a Answer) {
+func (q *RequestRecorder) End(at int, now time.Time, a RequestResult) {
 	c := q.core(at)
-	if !a.Unaccounted {
+	if !a.Uncounted {
 		if a.Listener < 0 || a.Listener >= len(c.listeners) {
 			a.Listener = len(c.listeners) - 1
 		}
@@ -180,12 +180,12 @@ func (q *Requests) End(at int, now time.Time, a Answer) {
 	c.startedAt.Store(-now.UnixNano())
 }
 
-func (c *coreCounters) count(a Answer) {
-	incrementIf(&c.files, a.File)
-	incrementIf(&c.rules, a.Rule)
+func (c *coreCounters) count(a RequestResult) {
+	incrementIf(&c.files, a.FromFile)
+	incrementIf(&c.rules, a.FromRule)
 	incrementIf(&c.failed, a.Status >= http.StatusInternalServerError)
-	incrementIf(&c.readErrors, a.Unread)
-	incrementIf(&c.writeErrors, a.Unfinished)
+	incrementIf(&c.readErrors, a.ReadError)
+	incrementIf(&c.writeErrors, a.WriteError)
 	l := &c.listeners[a.Listener]
 	l.codes[methodIndex(a.Method)][statusIndex(a.Status)].Add(1)
 	if a.Size > 0 {
@@ -198,13 +198,13 @@ func (c *coreCounters) count(a Answer) {
 	if upgraded {
 		return
 	}
-	l.atomicHistogram.add(a.Took)
+	l.atomicHistogram.add(a.Duration)
 	const window = 16 // requests in the moving average
 	n := c.samples.Load()
 	if n < window {
 		n = c.samples.Add(1)
 	}
-	c.mean.Add((int64(a.Took) - c.mean.Load()) / n)
+	c.mean.Add((int64(a.Duration) - c.mean.Load()) / n)
 }
 
 func (c *coreCounters) route(number int) *routeCounters {
@@ -215,10 +215,10 @@ func (c *coreCounters) route(number int) *routeCounters {
 	return at.Load()
 }
 
-func (r *routeCounters) count(a Answer, upgraded bool) {
+func (r *routeCounters) count(a RequestResult, upgraded bool) {
 	r.codes[statusIndex(a.Status)].Add(1)
 	if !upgraded {
-		r.atomicHistogram.add(a.Took)
+		r.atomicHistogram.add(a.Duration)
 	}
 }
 
@@ -250,45 +250,45 @@ func bucketIndex(elapsed time.Duration) int {
 }
 
 // RequestStats holds the request statistics since the recorder was created.
-type Load struct {
-	Running int           // requests being handled
-	Average time.Duration // moving average over recent requests
-	Took    time.Duration // sum over all requests
-	Sent    uint64        // response body bytes
-	Total   Core          // sum over all cores, including the overflow core
-	Cores   []Core
-	Lines   []Line
-	Routes  []Route
+type RequestStats struct {
+	InFlight      int           // requests being handled
+	Average       time.Duration // moving average over recent requests
+	TotalDuration time.Duration // sum over all requests
+	SentBytes     uint64        // response body bytes
+	Total         CoreStats     // sum over all cores, including the overflow core
+	Cores         []CoreStats
+	Listeners     []ListenerStats
+	Routes        []RouteStats
 }
 
 // Histogram is a snapshot of a histogram of durations. Counts holds one count per bucket and is not cumulative.
-type Times struct {
+type Histogram struct {
 	Counts [len(bucketBounds) + 1]uint64
-	Took   time.Duration // sum of all observations
+	Sum    time.Duration // sum of all observations
 }
 
 // LatencyRecorder collects durations in a histogram. The zero value is ready to use, and it is safe for concurrent use.
-type Waits struct{ atomicHistogram }
+type LatencyRecorder struct{ atomicHistogram }
 
 // Add records one duration.
-func (w *Waits) Add(elapsed time.Duration) { w.add(elapsed) }
+func (w *LatencyRecorder) Add(elapsed time.Duration) { w.add(elapsed) }
 
 // Histogram returns a snapshot of the recorded durations.
-func (w *Waits) Times() *Times {
-	t := new(Times)
+func (w *LatencyRecorder) Histogram() *Histogram {
+	t := new(Histogram)
 	t.add(&w.atomicHistogram)
 	return t
 }
 
 // RouteStats holds the statistics of the requests counted under one route name.
-type Route struct {
+type RouteStats struct {
 	Name  string
-	Codes []Code // Method is empty
-	Times
+	Codes []StatusCount // Method is empty
+	Histogram
 }
 
 // CoreStats holds the statistics of a request slot (a "core" in uWSGI) that has been used.
-type Core struct {
+type CoreStats struct {
 	Requests, Files, Rules, Failed, ReadErrors, WriteErrors uint64
 
 	Since time.Time // start of the in-flight request; zero if idle
@@ -296,22 +296,22 @@ type Core struct {
 }
 
 // ListenerStats holds the statistics of the requests on one listener.
-type Line struct {
+type ListenerStats struct {
 	Listener string
-	Codes    []Code
-	Times
-	Sent uint64
+	Codes    []StatusCount
+	Histogram
+	SentBytes uint64
 }
 
 // StatusCount counts the responses with one request method and status code.
-type Code struct {
+type StatusCount struct {
 	Method, Status string
 	Count          uint64
 }
 
 // Stats returns the current statistics. Each counter is monotonic, but they are not read atomically as a set.
-func (q *Requests) Load() Load {
-	l := Load{Running: int(q.overflowInFlight.Load())}
+func (q *RequestRecorder) Stats() RequestStats {
+	l := RequestStats{InFlight: int(q.overflowInFlight.Load())}
 	all := []*coreCounters{q.overflow}
 	for i := range q.cores {
 		c := q.cores[i].Load()
@@ -321,7 +321,7 @@ func (q *Requests) Load() Load {
 		all = append(all, c)
 		l.Cores = append(l.Cores, c.stats())
 		if c.startedAt.Load() > 0 {
-			l.Running++
+			l.InFlight++
 		}
 	}
 	l.Average = averageDuration(all)
@@ -330,10 +330,10 @@ func (q *Requests) Load() Load {
 	}
 	for i, name := range q.listeners {
 		line := sumListener(name, i, all)
-		l.Took += line.Took
-		l.Sent += line.Sent
+		l.TotalDuration += line.Sum
+		l.SentBytes += line.SentBytes
 		if i < len(q.listeners)-1 || len(line.Codes) > 0 {
-			l.Lines = append(l.Lines, line)
+			l.Listeners = append(l.Listeners, line)
 		}
 	}
 	for i, name := range q.routes {
@@ -344,8 +344,8 @@ func (q *Requests) Load() Load {
 	return l
 }
 
-func sumRoute(name string, at int, all []*coreCounters) Route {
-	s := Route{Name: name}
+func sumRoute(name string, at int, all []*coreCounters) RouteStats {
+	s := RouteStats{Name: name}
 	var counts [maxCodes]uint64
 	for _, c := range all {
 		r := c.routes[at].Load()
@@ -359,21 +359,21 @@ func sumRoute(name string, at int, all []*coreCounters) Route {
 	}
 	for i, n := range counts {
 		if n > 0 {
-			s.Codes = append(s.Codes, Code{Status: codes[i], Count: n})
+			s.Codes = append(s.Codes, StatusCount{Status: codes[i], Count: n})
 		}
 	}
 	return s
 }
 
-func (t *Times) add(more *atomicHistogram) {
+func (t *Histogram) add(more *atomicHistogram) {
 	for i := range t.Counts {
 		t.Counts[i] += more.counts[i].Load()
 	}
-	t.Took += time.Duration(more.sum.Load())
+	t.Sum += time.Duration(more.sum.Load())
 }
 
-func (c *coreCounters) stats() Core {
-	t := Core{
+func (c *coreCounters) stats() CoreStats {
+	t := CoreStats{
 		Files: c.files.Load(), Rules: c.rules.Load(), Failed: c.failed.Load(),
 		ReadErrors: c.readErrors.Load(), WriteErrors: c.writeErrors.Load(),
 	}
@@ -393,7 +393,7 @@ func (c *coreCounters) stats() Core {
 	return t
 }
 
-func (t *Core) add(c Core) {
+func (t *CoreStats) add(c CoreStats) {
 	t.Requests += c.Requests
 	t.Files += c.Files
 	t.Rules += c.Rules
@@ -426,8 +426,8 @@ func averageDuration(all []*coreCounters) time.Duration {
 	return time.Duration(total / weights)
 }
 
-func sumListener(listener string, at int, all []*coreCounters) Line {
-	s := Line{Listener: listener}
+func sumListener(listener string, at int, all []*coreCounters) ListenerStats {
+	s := ListenerStats{Listener: listener}
 	var counts [len(methods)][maxCodes]uint64
 	for _, c := range all {
 		l := &c.listeners[at]
@@ -437,12 +437,12 @@ func sumListener(listener string, at int, all []*coreCounters) Line {
 			}
 		}
 		s.add(&l.atomicHistogram)
-		s.Sent += l.sent.Load()
+		s.SentBytes += l.sent.Load()
 	}
 	for m := range counts {
 		for i, n := range counts[m] {
 			if n > 0 {
-				s.Codes = append(s.Codes, Code{methods[m], codes[i], n})
+				s.Codes = append(s.Codes, StatusCount{methods[m], codes[i], n})
 			}
 		}
 	}

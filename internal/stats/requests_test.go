@@ -12,7 +12,7 @@ import (
 // Every request is counted exactly once, even with more concurrent requests than cores.
 func TestRequestsAreCounted(t *testing.T) {
 	const clients, each = 200, 500
-	q := NewRequests([]string{":80", ":81"}, []string{"shop", "idle"})
+	q := NewRequestRecorder([]string{":80", ":81"}, []string{"shop", "idle"})
 	var all sync.WaitGroup
 	for client := range clients {
 		all.Go(func() {
@@ -20,11 +20,11 @@ func TestRequestsAreCounted(t *testing.T) {
 			for i := range each {
 				now := time.Now()
 				slot = q.Begin(slot, now)
-				a := Answer{Listener: client % 2, Method: "GET", Status: 200, Size: 10, Took: time.Millisecond}
+				a := RequestResult{Listener: client % 2, Method: "GET", Status: 200, Size: 10, Duration: time.Millisecond}
 				if i%5 == 0 {
-					a = Answer{Listener: -1, Method: "EVIL" + strconv.Itoa(i), Status: 500 + i, Took: time.Hour}
+					a = RequestResult{Listener: -1, Method: "EVIL" + strconv.Itoa(i), Status: 500 + i, Duration: time.Hour}
 				}
-				a.Unaccounted = i%5 == 1
+				a.Uncounted = i%5 == 1
 				a.Route = client % 2 * 3 // 3 is out of range, so it means no route
 				if i%5 == 2 {
 					a.Route = 1
@@ -34,20 +34,20 @@ func TestRequestsAreCounted(t *testing.T) {
 		})
 	}
 	all.Wait()
-	l := q.Load()
-	if l.Running != 0 || l.Total.Requests != clients*each*4/5 || l.Total.Failed != clients*each/5 || l.Sent != clients*each*3/5*10 {
-		t.Errorf("%d in flight, %d requests, %d failed, %d bytes", l.Running, l.Total.Requests, l.Total.Failed, l.Sent)
+	l := q.Stats()
+	if l.InFlight != 0 || l.Total.Requests != clients*each*4/5 || l.Total.Failed != clients*each/5 || l.SentBytes != clients*each*3/5*10 {
+		t.Errorf("%d in flight, %d requests, %d failed, %d bytes", l.InFlight, l.Total.Requests, l.Total.Failed, l.SentBytes)
 	}
-	if len(l.Lines) != 3 || l.Lines[0].Codes[0] != (Code{"GET", "200", clients * each * 3 / 10}) || l.Lines[2].Counts[len(bucketBounds)] != clients*each/5 {
-		t.Errorf("listener stats = %+v", l.Lines)
+	if len(l.Listeners) != 3 || l.Listeners[0].Codes[0] != (StatusCount{"GET", "200", clients * each * 3 / 10}) || l.Listeners[2].Counts[len(bucketBounds)] != clients*each/5 {
+		t.Errorf("listener stats = %+v", l.Listeners)
 	}
-	if shop, want := l.Routes[0], uint64(clients*each/5); len(shop.Codes) != 1 || shop.Codes[0] != (Code{"", "200", want}) || shop.Counts[0] != want || shop.Took != time.Duration(want)*time.Millisecond {
+	if shop, want := l.Routes[0], uint64(clients*each/5); len(shop.Codes) != 1 || shop.Codes[0] != (StatusCount{"", "200", want}) || shop.Counts[0] != want || shop.Sum != time.Duration(want)*time.Millisecond {
 		t.Errorf("route shop = %+v", shop)
 	}
 	if idle := l.Routes[1]; idle.Name != "idle" || len(idle.Codes) != 0 {
 		t.Errorf("unused route = %+v, want no requests", idle)
 	}
-	for _, c := range l.Lines[2].Codes {
+	for _, c := range l.Listeners[2].Codes {
 		if c.Method != "other" {
 			t.Errorf("a nonstandard method created the series %+v", c)
 		}
@@ -58,7 +58,7 @@ func TestRequestsAreCounted(t *testing.T) {
 }
 
 func TestBeginAssignsDistinctCores(t *testing.T) {
-	q, now := NewRequests(nil, nil), time.Now()
+	q, now := NewRequestRecorder(nil, nil), time.Now()
 	var slots []int
 	for range maxCores + 10 {
 		last := 0
@@ -68,11 +68,11 @@ func TestBeginAssignsDistinctCores(t *testing.T) {
 		slots = append(slots, q.Begin(last, now))
 	}
 	own := slices.Compact(slices.Sorted(slices.Values(slots[:maxCores])))
-	if l := q.Load(); len(own) != maxCores || l.Running != maxCores+10 || len(l.Cores) != maxCores {
-		t.Errorf("%d of %d requests have their own core, %d in flight", len(own), maxCores, l.Running)
+	if l := q.Stats(); len(own) != maxCores || l.InFlight != maxCores+10 || len(l.Cores) != maxCores {
+		t.Errorf("%d of %d requests have their own core, %d in flight", len(own), maxCores, l.InFlight)
 	}
 	for _, slot := range slots {
-		q.End(slot, now, Answer{Unaccounted: true})
+		q.End(slot, now, RequestResult{Uncounted: true})
 	}
 	if again := q.Begin(slots[7], now); again != slots[7] {
 		t.Errorf("Begin(%d) = %d, want the same core", slots[7], again)
@@ -89,44 +89,44 @@ func TestNonstandardStatusCodesAreGrouped(t *testing.T) {
 			t.Errorf("%d is counted as %s, want %s", status, got, want)
 		}
 	}
-	q := NewRequests(nil, nil)
+	q := NewRequestRecorder(nil, nil)
 	for _, status := range []int{-1, 0, 1000, 1 << 40} {
-		q.End(q.Begin(0, time.Now()), time.Now(), Answer{Status: status, Size: -1, Took: -1})
+		q.End(q.Begin(0, time.Now()), time.Now(), RequestResult{Status: status, Size: -1, Duration: -1})
 	}
-	if l := q.Load(); l.Total.Requests != 4 || l.Sent != 0 {
+	if l := q.Stats(); l.Total.Requests != 4 || l.SentBytes != 0 {
 		t.Errorf("%+v", l.Total)
 	}
 }
 
 // The average follows recent requests, whichever cores they ran in.
 func TestAverageFollowsRecentRequests(t *testing.T) {
-	q, now := NewRequests(nil, nil), time.Unix(1_800_000_000, 0)
+	q, now := NewRequestRecorder(nil, nil), time.Unix(1_800_000_000, 0)
 	run := func(n int, elapsed time.Duration) {
 		for range n {
 			slot := q.Begin(rand.IntN(8), now)
-			q.End(slot, now, Answer{Status: 200, Took: elapsed})
+			q.End(slot, now, RequestResult{Status: 200, Duration: elapsed})
 		}
 	}
 	run(1000, 10*time.Millisecond)
-	if got := q.Load().Average; got != 10*time.Millisecond {
+	if got := q.Stats().Average; got != 10*time.Millisecond {
 		t.Errorf("the average of equal durations is %v", got)
 	}
 	now = now.Add(time.Minute)
-	q.End(q.Begin(0, now), now, Answer{Status: 101, Took: time.Hour}) // a WebSocket's lifetime is not a latency
+	q.End(q.Begin(0, now), now, RequestResult{Status: 101, Duration: time.Hour}) // a WebSocket's lifetime is not a latency
 	run(1000, 20*time.Millisecond)
-	if got := q.Load().Average; got < 19*time.Millisecond || got > 20*time.Millisecond {
+	if got := q.Stats().Average; got < 19*time.Millisecond || got > 20*time.Millisecond {
 		t.Errorf("after 1000 slower requests the average is %v, want 20ms", got)
 	}
 }
 
 func BenchmarkRequest(b *testing.B) {
-	q := NewRequests([]string{":80"}, nil)
+	q := NewRequestRecorder([]string{":80"}, nil)
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
 		slot, now := 0, time.Now()
 		for pb.Next() {
 			slot = q.Begin(slot, now)
-			q.End(slot, now, Answer{Method: "GET", Status: 200, Size: 100, Took: time.Millisecond})
+			q.End(slot, now, RequestResult{Method: "GET", Status: 200, Size: 100, Duration: time.Millisecond})
 		}
 	})
 }

@@ -15,20 +15,20 @@ type metricSample struct {
 }
 
 // samples returns the node's uWSGI metrics and custom metrics, except for the numerous per-core metrics.
-func (n Node) samples() (all []metricSample) {
+func (n Snapshot) samples() (all []metricSample) {
 	c := Config{NoCores: true}
 	for _, m := range c.toUWSGI(n).Metrics {
 		all = append(all, metricSample{name: m.name, value: m.Value, isCounter: m.Type == counter || m.Type == absolute, exported: true})
 	}
 	own := all[len(all)-len(n.Metrics):] // custom metrics come last
 	for i, m := range n.Metrics {
-		own[i].shared, own[i].exported = m.Shared, m.Told
+		own[i].shared, own[i].exported = m.Shared, m.Exported
 	}
 	return all
 }
 
 // MetricValues returns the uWSGI metrics and custom metrics by name.
-func (n Node) Numbers() map[string]int64 {
+func (n Snapshot) MetricValues() map[string]int64 {
 	all := map[string]int64{}
 	for _, one := range n.samples() {
 		all[one.name] = one.value
@@ -39,6 +39,6 @@ func (n Node) Numbers() map[string]int64 {
 var socketQueueMetric = regexp.MustCompile(`^socket\.\d+\.listen_queue$`)
 
 // IsBuiltinMetric reports whether name is a uWSGI metric that nodes provide. It accepts any socket index.
-func IsNumber(name string) bool {
-	return socketQueueMetric.MatchString(name) || slices.ContainsFunc(Node{}.samples(), func(n metricSample) bool { return n.name == name })
+func IsBuiltinMetric(name string) bool {
+	return socketQueueMetric.MatchString(name) || slices.ContainsFunc(Snapshot{}.samples(), func(n metricSample) bool { return n.name == name })
 }

@@ -22,7 +22,7 @@ const (
 
 // Serve runs a uWSGI stats server on l until ctx is done. It writes the statistics to each connection and then closes
 // it.
-func (c Config) Serve(ctx context.Context, l net.Listener, snapshot func() Node) error {
+func (c Config) Serve(ctx context.Context, l net.Listener, snapshot func() Snapshot) error {
 	limited := &limitListener{Listener: l}
 	defer context.AfterFunc(ctx, limited.closeAll)()
 	var handlers sync.WaitGroup
@@ -52,7 +52,7 @@ func (c Config) Serve(ctx context.Context, l net.Listener, snapshot func() Node)
 // httpResponseHeader is the header that uWSGI sends with stats-http.
 const httpResponseHeader = "HTTP/1.0 200 OK\r\nConnection: close\r\nAccess-Control-Allow-Origin: *\r\nContent-Type: application/json\r\n\r\n"
 
-func (c Config) serveConn(conn net.Conn, snapshot func() Node) {
+func (c Config) serveConn(conn net.Conn, snapshot func() Snapshot) {
 	conn.SetDeadline(time.Now().Add(connTimeout))
 	header := ""
 	if c.HTTP {
@@ -70,7 +70,7 @@ func (c Config) serveConn(conn net.Conn, snapshot func() Node) {
 
 // MonitoringHandler returns a handler for /metrics, /livez and /readyz. The function unready returns the reason why the
 // node should not receive traffic, or "" if it is ready.
-func Pages(snapshot func() Node, unready func() string) http.Handler {
+func MonitoringHandler(snapshot func() Snapshot, unready func() string) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metricsHandler(snapshot))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok\n") })
@@ -85,7 +85,7 @@ func Pages(snapshot func() Node, unready func() string) http.Handler {
 }
 
 // ServeMonitoring serves HTTP on l until ctx is done. No handler is running when it returns.
-func ServePages(ctx context.Context, l net.Listener, pages http.Handler, log *slog.Logger) error {
+func ServeMonitoring(ctx context.Context, l net.Listener, pages http.Handler, log *slog.Logger) error {
 	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	server := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -103,7 +103,7 @@ func TestIdleClientsDoNotBlockServer(t *testing.T) {
 		"stats":      func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, fullSnapshot) },
 		"stats-http": func(ctx context.Context, l net.Listener) error { return Config{HTTP: true}.Serve(ctx, l, fullSnapshot) },
 		"http-metrics": func(ctx context.Context, l net.Listener) error {
-			return ServePages(ctx, l, Pages(fullSnapshot, func() string { return "" }), slog.New(slog.DiscardHandler))
+			return ServeMonitoring(ctx, l, MonitoringHandler(fullSnapshot, func() string { return "" }), slog.New(slog.DiscardHandler))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

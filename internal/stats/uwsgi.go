@@ -155,7 +155,7 @@ type uwsgiMember struct {
 }
 
 // JSON encodes n in the format of uWSGI's stats server.
-func (c Config) JSON(n Node) ([]byte, error) {
+func (c Config) JSON(n Snapshot) ([]byte, error) {
 	var out bytes.Buffer
 	e := json.NewEncoder(&out)
 	e.SetEscapeHTML(false)
@@ -168,7 +168,7 @@ func (c Config) JSON(n Node) ([]byte, error) {
 	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), nil
 }
 
-func (c Config) toUWSGI(n Node) uwsgiStats {
+func (c Config) toUWSGI(n Snapshot) uwsgiStats {
 	r := uwsgiStats{
 		Version: n.Version, PID: os.Getpid(), UID: os.Getuid(), GID: os.Getgid(), Dir: n.Dir, Locks: []map[string]int{},
 		Sockets: []uwsgiSocket{}, Workers: []uwsgiWorker{c.worker(n)}, Spoolers: []uwsgiSpooler{}, Crons: []uwsgiCron{},
@@ -182,13 +182,13 @@ func (c Config) toUWSGI(n Node) uwsgiStats {
 	}
 	for _, k := range n.Caches {
 		r.Caches = append(r.Caches, uwsgiCache{
-			Name: k.Name, Hash: "maphash", KeySize: k.Key, MaxItems: k.Most, Blocks: k.Most, Block: k.Block, Items: k.Items,
-			Hits: k.Hits, Miss: k.Misses, Full: k.Full, Changed: unixSeconds(k.Changed),
+			Name: k.Name, Hash: "maphash", KeySize: k.KeySize, MaxItems: k.MaxItems, Blocks: k.MaxItems, Block: k.BlockSize, Items: k.Items,
+			Hits: k.Hits, Miss: k.Misses, Full: k.Full, Changed: unixSeconds(k.LastWrite),
 		})
 	}
 	for _, s := range n.Sockets {
-		r.Sockets = append(r.Sockets, uwsgiSocket{Name: s.Name, Protocol: s.Protocol, Queue: s.Waiting, MaxQueue: s.Most})
-		r.Queue = max(r.Queue, s.Waiting)
+		r.Sockets = append(r.Sockets, uwsgiSocket{Name: s.Name, Protocol: s.Protocol, Queue: s.QueueLen, MaxQueue: s.MaxQueueLen})
+		r.Queue = max(r.Queue, s.QueueLen)
 	}
 	for _, l := range n.Legions {
 		r.Legions = append(r.Legions, l.toUWSGI())
@@ -200,15 +200,15 @@ func (c Config) toUWSGI(n Node) uwsgiStats {
 }
 
 // worker represents the whole node as a single uWSGI worker.
-func (c Config) worker(n Node) uwsgiWorker {
-	l := n.Load
+func (c Config) worker(n Snapshot) uwsgiWorker {
+	l := n.Requests
 	w := uwsgiWorker{
 		ID: 1, PID: os.Getpid(), Accepting: boolToInt(n.Ready), Requests: l.Total.Requests, Delta: l.Total.Requests, Exceptions: l.Total.Failed,
-		Harakiri: n.Overdue, Status: "idle", RSS: n.Resident, VSZ: n.Mapped, Running: l.Took.Microseconds(), LastSpawn: unixSeconds(n.Began),
-		Respawns: n.Programs, Sent: l.Sent, Average: l.Average.Microseconds(),
+		Harakiri: n.DeadlineExceeded, Status: "idle", RSS: n.ResidentBytes, VSZ: n.VirtualBytes, Running: l.TotalDuration.Microseconds(), LastSpawn: unixSeconds(n.Started),
+		Respawns: n.Generation, Sent: l.SentBytes, Average: l.Average.Microseconds(),
 		Apps: []uwsgiApp{{Mountpoint: "/", Requests: l.Total.Requests, Exceptions: l.Total.Failed}},
 	}
-	if l.Running > 0 {
+	if l.InFlight > 0 {
 		w.Status = "busy"
 	}
 	if c.NoCores {
@@ -229,15 +229,15 @@ func (c Config) worker(n Node) uwsgiWorker {
 
 func (l Legion) toUWSGI() uwsgiLegion {
 	r := uwsgiLegion{
-		Name: l.Name, Address: l.Address, ID: l.ID, Valor: l.Valor, Checksum: l.View, Quorum: l.Quorum, LordValor: l.LordValor, LordID: l.Lord,
+		Name: l.Name, Address: l.Address, ID: l.ID, Valor: l.Valor, Checksum: l.ViewHash, Quorum: l.Quorum, LordValor: l.LordValor, LordID: l.Lord,
 		Nodes: []string{}, Members: []uwsgiMember{},
 	}
-	if l.Rules {
-		r.Lord = max(unixSeconds(l.Since), 1)
+	if l.IsLord {
+		r.Lord = max(unixSeconds(l.LordSince), 1)
 	}
 	for _, m := range l.Members {
 		r.Nodes = append(r.Nodes, m.Address)
-		r.Members = append(r.Members, uwsgiMember{m.Name, m.ID, m.Valor, m.View, unixSeconds(m.Heard)})
+		r.Members = append(r.Members, uwsgiMember{m.Name, m.ID, m.Valor, m.ViewHash, unixSeconds(m.LastSeen)})
 	}
 	return r
 }
@@ -300,7 +300,7 @@ func (m uwsgiMetrics) MarshalJSON() ([]byte, error) {
 }
 
 // metrics returns the statistics under uWSGI's metric names and OIDs. Worker 0 is the sum of all workers.
-func (c Config) metrics(n Node, r uwsgiStats) (all uwsgiMetrics) {
+func (c Config) metrics(n Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 	add := func(kind int, value int64, oid, name string, args ...any) {
 		all = append(all, uwsgiMetric{fmt.Sprintf(name, args...), kind, oid, value})
 	}
@@ -334,7 +334,7 @@ func (c Config) metrics(n Node, r uwsgiStats) (all uwsgiMetrics) {
 		of(k.Routed, 4, "routed_requests")
 		of(k.Static, 5, "static_requests")
 		of(k.Offloaded, 6, "offloaded_requests")
-		of(n.Load.Cores[i].Failed, 7, "exceptions")
+		of(n.Requests.Cores[i].Failed, 7, "exceptions")
 		of(k.ReadErrors, 8, "read_errors")
 	}
 	add(counter, int64(w.Sent), "5.100", "core.total_tx")
@@ -355,10 +355,10 @@ func (c Config) metrics(n Node, r uwsgiStats) (all uwsgiMetrics) {
 
 // toUWSGI converts the job to uWSGI's format. The PID is -1 while the job is idle and 0 while it runs, because only its
 // guardian knows the real PID.
-func (c Cron) toUWSGI() uwsgiCron {
+func (c CronJob) toUWSGI() uwsgiCron {
 	r := uwsgiCron{
 		Minute: c.Fields[0], Hour: c.Fields[1], Day: c.Fields[2], Month: c.Fields[3], Week: c.Fields[4],
-		Command: c.Command, Legion: c.Legion, PID: -1, Started: unixSeconds(c.Began),
+		Command: c.Command, Legion: c.Legion, PID: -1, Started: unixSeconds(c.LastStarted),
 	}
 	if c.Unique {
 		r.Unique = 1

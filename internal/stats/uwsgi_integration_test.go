@@ -17,7 +17,7 @@ import (
 
 // The keys and types also match those of the installed uWSGI.
 func TestJSONMatchesInstalledUWSGI(t *testing.T) {
-	program := testenv.Program(t, "uwsgi")
+	program := testenv.RequireProgram(t, "uwsgi")
 	dir := t.TempDir()
 	at := filepath.Join(dir, "stats")
 	var text []byte

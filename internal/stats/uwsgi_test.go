@@ -12,28 +12,28 @@ import (
 )
 
 // fullSnapshot returns a snapshot with at least one of everything.
-func fullSnapshot() Node {
-	q := NewRequests([]string{":8080"}, []string{"shop"})
+func fullSnapshot() Snapshot {
+	q := NewRequestRecorder([]string{":8080"}, []string{"shop"})
 	now := time.Unix(1_800_000_000, 0)
 	first, second := q.Begin(0, now), q.Begin(0, now)
-	q.End(first, now, Answer{Method: "GET", Status: 200, Size: 1000, Took: 3 * time.Millisecond, File: true, Route: 1})
-	q.Show(second, []string{"REQUEST_METHOD=GET"})
-	return Node{
-		Version: "1.2", Ready: true, Began: now, Programs: 1, Dir: "/srv/app", Mapped: 1 << 30, Resident: 1 << 24, Load: q.Load(),
-		Sockets:   []Socket{{":8080", "http", 1, 100, 700}},
-		Crons:     []Cron{{Fields: []int{30, 2, -1, -1, -1}, Command: "save", Unique: true, Running: true, Name: "backup", Good: 4, Failed: 2, Missed: 1, Took: 1500 * time.Millisecond}},
-		Daemons:   []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
-		Alarms:    []Alarm{{"ops", 9, 2, 5, 1, 3}},
-		Caches:    []Cache{{Name: "limits", Shared: true, Items: 95, Bytes: 4000, Most: 100, Key: 64, Block: 8, Hits: 5, Misses: 2, Full: 1, Changes: 3, Changed: now}},
-		Legions:   []Legion{{Name: "l1", Address: "10.0.0.1:7400", ID: "a", Valor: 200, View: 4839, Quorum: 2, Lord: "a", LordValor: 200, Rules: true, Since: now, Term: 7, Elections: 2, Members: []Member{{"node-b", "b", "10.0.0.2:7400", 100, 4839, now, true}}, Packets: []Packets{{"in", "accepted", 9}}}},
-		Groups:    []Group{{"control", true, true, 100, 3, nil}, {"cache", true, true, 100, 3, &Times{Took: time.Second}}},
-		Upstreams: []Upstream{{"127.0.0.1:8000", true, 10, 1, &Times{Took: time.Second}}},
-		Retried:   Retries{1, 2, 3},
-		Unlogged:  6,
-		Logins:    []Login{{"basicauth", "accepted", 4}, {"basicauth", "accepted", 5}},
-		Metrics:   []Metric{{"mymetric", 5, false, true}, {"shared", 6, true, false}},
-		Events:    []Event{{"gateway.refused", 8}},
-		Cohort:    map[string]any{"node": "one"},
+	q.End(first, now, RequestResult{Method: "GET", Status: 200, Size: 1000, Duration: 3 * time.Millisecond, FromFile: true, Route: 1})
+	q.SetVars(second, []string{"REQUEST_METHOD=GET"})
+	return Snapshot{
+		Version: "1.2", Ready: true, Started: now, Generation: 1, Dir: "/srv/app", VirtualBytes: 1 << 30, ResidentBytes: 1 << 24, Requests: q.Stats(),
+		Sockets:         []Socket{{":8080", "http", 1, 100, 700}},
+		Crons:           []CronJob{{Fields: []int{30, 2, -1, -1, -1}, Command: "save", Unique: true, Running: true, Name: "backup", Succeeded: 4, Failed: 2, Missed: 1, LastDuration: 1500 * time.Millisecond}},
+		Daemons:         []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
+		Alarms:          []Alarm{{"ops", 9, 2, 5, 1, 3}},
+		Caches:          []Cache{{Name: "limits", Shared: true, Items: 95, Bytes: 4000, MaxItems: 100, KeySize: 64, BlockSize: 8, Hits: 5, Misses: 2, Full: 1, Writes: 3, LastWrite: now}},
+		Legions:         []Legion{{Name: "l1", Address: "10.0.0.1:7400", ID: "a", Valor: 200, ViewHash: 4839, Quorum: 2, Lord: "a", LordValor: 200, IsLord: true, LordSince: now, Epoch: 7, LordChanges: 2, Members: []Member{{"node-b", "b", "10.0.0.2:7400", 100, 4839, now, true}}, Packets: []PacketCount{{"in", "accepted", 9}}}},
+		RaftGroups:      []RaftGroup{{"control", true, true, 100, 3, nil}, {"cache", true, true, 100, 3, &Histogram{Sum: time.Second}}},
+		Upstreams:       []Upstream{{"127.0.0.1:8000", true, 10, 1, &Histogram{Sum: time.Second}}},
+		Retries:         RetryCounts{1, 2, 3},
+		DroppedLogLines: 6,
+		Logins:          []LoginCount{{"basicauth", "accepted", 4}, {"basicauth", "accepted", 5}},
+		Metrics:         []CustomMetric{{"mymetric", 5, false, true}, {"shared", 6, true, false}},
+		Events:          []EventCount{{"gateway.refused", 8}},
+		Cohort:          map[string]any{"node": "one"},
 	}
 }
 

@@ -22,7 +22,7 @@ const (
 
 // RedactVars formats request variables as NAME=VALUE. It masks the query string and every value that is not known to be
 // safe, and limits the number and length of the values.
-func Redact(vars iter.Seq2[string, string]) []string {
+func RedactVars(vars iter.Seq2[string, string]) []string {
 	out := []string{}
 	for name, value := range vars {
 		if len(out) == maxVars {

@@ -20,7 +20,7 @@ func TestRedact(t *testing.T) {
 		"nothing":              {"HTTP_COOKIE", "", ""},
 		"too long":             {"PATH_INFO", long, long[:maxValueBytes] + "..."},
 	} {
-		got := Redact(maps.All(map[string]string{tt.name: tt.value}))
+		got := RedactVars(maps.All(map[string]string{tt.name: tt.value}))
 		if want := []string{tt.name + "=" + tt.want}; !slices.Equal(got, want) {
 			t.Errorf("%s: %q, want %q", name, got, want)
 		}
@@ -29,7 +29,7 @@ func TestRedact(t *testing.T) {
 		for yield("HTTP_X", "1") {
 		}
 	}
-	if got := Redact(many); len(got) != maxVars {
+	if got := RedactVars(many); len(got) != maxVars {
 		t.Errorf("%d variables", len(got))
 	}
 }

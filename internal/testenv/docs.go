@@ -10,7 +10,7 @@ import (
 // DocExample returns an example from a page in docs/, so that a test can run it. The example is the code span at the
 // start of a line that begins with prefix. The replacements are old, new pairs that substitute the test's addresses and
 // files. The test fails if the example or an old string is not found.
-func Example(t testing.TB, page, prefix string, replacements ...string) string {
+func DocExample(t testing.TB, page, prefix string, replacements ...string) string {
 	t.Helper()
 	root, err := ModuleRoot()
 	if err != nil {

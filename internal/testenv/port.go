@@ -11,7 +11,7 @@ import (
 // FreePort reserves a port that is free for TCP and UDP on all addresses, for a server that the test is about to start.
 // The port is below the default ephemeral range (net.ipv4.ip_local_port_range). Until the test finishes, no other
 // caller of FreePort in any process receives it.
-func Port(t testing.TB) int {
+func FreePort(t testing.TB) int {
 	t.Helper()
 	syscall.ForkLock.RLock() // a concurrently forked child would hold the probe sockets open until it calls exec
 	defer syscall.ForkLock.RUnlock()
@@ -48,7 +48,7 @@ func isFree(port int) bool {
 }
 
 // FreeAddr returns an address on 127.0.0.1 with a port from [FreePort].
-func Addr(t testing.TB) string {
+func FreeAddr(t testing.TB) string {
 	t.Helper()
-	return fmt.Sprintf("127.0.0.1:%d", Port(t))
+	return fmt.Sprintf("127.0.0.1:%d", FreePort(t))
 }

@@ -11,7 +11,7 @@ import (
 
 // RequireProgram returns the path of the first of names that is found in PATH or in /usr/sbin, where Debian installs
 // servers. If there is none, it calls [SkipOrFail].
-func Program(t testing.TB, names ...string) string {
+func RequireProgram(t testing.TB, names ...string) string {
 	t.Helper()
 	for _, name := range names {
 		for _, where := range []string{name, "/usr/sbin/" + name} {
@@ -20,13 +20,13 @@ func Program(t testing.TB, names ...string) string {
 			}
 		}
 	}
-	Missing(t, "not installed: "+names[0]+"; make tools installs it")
+	SkipOrFail(t, "not installed: "+names[0]+"; make tools installs it")
 	return ""
 }
 
 // SkipOrFail stops a test whose requirement is missing. It skips the test, or fails it if the CI environment variable
 // is set.
-func Missing(t testing.TB, reason string) {
+func SkipOrFail(t testing.TB, reason string) {
 	t.Helper()
 	if os.Getenv("CI") != "" {
 		t.Fatal(reason)

@@ -10,7 +10,7 @@ import (
 
 // WatchDir watches dir with inotify and returns a function that lists the events since its previous call. An event is
 // "open FILE" when a file is opened (FILE is empty for dir itself), or "name FILE" when a file is renamed to FILE.
-func Told(t testing.TB, dir string) func() []string {
+func WatchDir(t testing.TB, dir string) func() []string {
 	t.Helper()
 	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
 	if err != nil {

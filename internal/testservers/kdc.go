@@ -63,9 +63,9 @@ func StartKDC(t testing.TB, enctype string) *KDC {
 	t.Helper()
 	k := &KDC{t: t, dir: t.TempDir()}
 	for _, program := range []string{"krb5kdc", "kdb5_util", "kadmin.local", "kinit", "kvno"} {
-		testenv.Program(t, program)
+		testenv.RequireProgram(t, program)
 	}
-	fill := strings.NewReplacer("DIR", k.dir, "PORT", strconv.Itoa(testenv.Port(t)), "ENCTYPES", enctype, "KEYTYPES", strings.ReplaceAll(enctype, " ", ":normal ")+":normal")
+	fill := strings.NewReplacer("DIR", k.dir, "PORT", strconv.Itoa(testenv.FreePort(t)), "ENCTYPES", enctype, "KEYTYPES", strings.ReplaceAll(enctype, " ", ":normal ")+":normal")
 	for name, text := range map[string]string{"krb5.conf": clientConfiguration, "kdc.conf": serverConfiguration, "acl": ""} {
 		if err := os.WriteFile(k.Path(name), []byte(fill.Replace(text)), 0o600); err != nil {
 			t.Fatal(err)
@@ -87,7 +87,7 @@ func (k *KDC) Path(name string) string { return filepath.Join(k.dir, name) }
 
 // Command returns a command whose environment points at this KDC.
 func (k *KDC) Command(name string, args ...string) *exec.Cmd {
-	cmd := exec.Command(testenv.Program(k.t, name), args...)
+	cmd := exec.Command(testenv.RequireProgram(k.t, name), args...)
 	cmd.Env, cmd.Dir = k.Env, k.dir
 	return cmd
 }

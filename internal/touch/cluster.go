@@ -15,9 +15,9 @@ import (
 )
 
 // Counter provides the cluster-wide number of times that each file was touched, by path.
-type Counts interface {
-	Seen(path string) int64                                 // reads this node's replica without blocking; may be stale
-	Agreed(ctx context.Context, path string) (int64, error) // linearizable read
+type Counter interface {
+	LocalCount(path string) int64                                   // reads this node's replica without blocking; may be stale
+	CommittedCount(ctx context.Context, path string) (int64, error) // linearizable read
 }
 
 // ClusterRunner runs the commands of Config.Shared on this node when their files are touched on any node. A Watcher on
@@ -26,10 +26,10 @@ type Counts interface {
 // The handled count is saved before a command starts. Each touch is therefore handled once per node, even if the node
 // is killed or was down at the time. Touches during a command run it once more. All goroutines have exited when Run
 // returns.
-type Shared struct {
+type ClusterRunner struct {
 	commandRunner
 	files     []File
-	counts    Counts
+	counts    Counter
 	statePath string // file that stores the handled counts; empty disables persistence
 
 	mu    sync.Mutex
@@ -38,12 +38,12 @@ type Shared struct {
 }
 
 // NewClusterRunner returns a ClusterRunner for cfg.Shared.
-func NewShared(cfg Config, run func(context.Context, daemons.Job) daemons.Outcome, counts Counts, statePath string, log *slog.Logger) *Shared {
-	return &Shared{commandRunner: commandRunner{run, cfg.Timeout, log}, files: cfg.Shared, counts: counts, statePath: statePath, done: map[string]int64{}}
+func NewClusterRunner(cfg Config, run func(context.Context, daemons.Job) daemons.JobResult, counts Counter, statePath string, log *slog.Logger) *ClusterRunner {
+	return &ClusterRunner{commandRunner: commandRunner{run, cfg.Timeout, log}, files: cfg.Shared, counts: counts, statePath: statePath, done: map[string]int64{}}
 }
 
 // Run runs commands for cluster-wide touches until ctx is canceled, and then stops any running commands.
-func (s *Shared) Run(ctx context.Context, ready func()) error {
+func (s *ClusterRunner) Run(ctx context.Context, ready func()) error {
 	saved := s.load()
 	for _, f := range s.files { // restore all counts before the state file is first rewritten
 		if last, known := saved[f.key()]; known {
@@ -63,11 +63,11 @@ func (s *Shared) Run(ctx context.Context, ready func()) error {
 
 // follow runs one file's command whenever its touch count increases. It starts with a linearizable read, because at
 // startup the local replica may be older than the state file.
-func (s *Shared) follow(ctx context.Context, f File, done int64, known bool) {
+func (s *ClusterRunner) follow(ctx context.Context, f File, done int64, known bool) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	committed, err := s.counts.Agreed(ctx, f.Path)
-	for ; err != nil; committed, err = s.counts.Agreed(ctx, f.Path) { // retry until the cluster has a quorum
+	committed, err := s.counts.CommittedCount(ctx, f.Path)
+	for ; err != nil; committed, err = s.counts.CommittedCount(ctx, f.Path) { // retry until the cluster has a quorum
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -78,7 +78,7 @@ func (s *Shared) follow(ctx context.Context, f File, done int64, known bool) {
 		done = committed
 	}
 	for s.markHandled(f, done); ctx.Err() == nil; {
-		if now := s.counts.Seen(f.Path); now > done {
+		if now := s.counts.LocalCount(f.Path); now > done {
 			s.markHandled(f, now)
 			if !s.runCommand(ctx, f, "touch") {
 				s.markHandled(f, done)
@@ -96,7 +96,7 @@ func (s *Shared) follow(ctx context.Context, f File, done int64, known bool) {
 
 // markHandled saves the handled touch count of a file. If the write fails, the command still runs and retrySave tries
 // again.
-func (s *Shared) markHandled(f File, done int64) {
+func (s *ClusterRunner) markHandled(f File, done int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.done[f.key()] = done
@@ -104,7 +104,7 @@ func (s *Shared) markHandled(f File, done int64) {
 }
 
 // save writes the state file. The caller must hold mu.
-func (s *Shared) save() {
+func (s *ClusterRunner) save() {
 	if s.statePath == "" {
 		return
 	}
@@ -119,7 +119,7 @@ func (s *Shared) save() {
 }
 
 // retrySave retries failed writes of the state file until ctx is canceled.
-func (s *Shared) retrySave(ctx context.Context) {
+func (s *ClusterRunner) retrySave(ctx context.Context) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
@@ -137,7 +137,7 @@ func (s *Shared) retrySave(ctx context.Context) {
 }
 
 // load reads the state file. Entries that are no longer configured are dropped at the next save.
-func (s *Shared) load() (saved map[string]int64) {
+func (s *ClusterRunner) load() (saved map[string]int64) {
 	if s.statePath == "" {
 		return nil
 	}

@@ -35,13 +35,13 @@ func newFakeCluster(t *testing.T) *fakeCluster {
 	return &fakeCluster{t: t, statePath: filepath.Join(t.TempDir(), "notes"), runTime: time.Millisecond, start: time.Now()}
 }
 
-func (c *fakeCluster) Seen(string) int64 {
+func (c *fakeCluster) LocalCount(string) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.committed - c.lag
 }
 
-func (c *fakeCluster) Agreed(context.Context, string) (int64, error) {
+func (c *fakeCluster) CommittedCount(context.Context, string) (int64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.partitioned {
@@ -50,26 +50,26 @@ func (c *fakeCluster) Agreed(context.Context, string) (int64, error) {
 	return c.committed, nil
 }
 
-func (c *fakeCluster) run(ctx context.Context, _ daemons.Job) daemons.Outcome {
+func (c *fakeCluster) run(ctx context.Context, _ daemons.Job) daemons.JobResult {
 	c.mu.Lock()
 	c.ran = append(c.ran, time.Since(c.start))
 	fails := c.fails
 	c.mu.Unlock()
 	if fails != nil {
-		return daemons.Outcome{Err: fails}
+		return daemons.JobResult{Err: fails}
 	}
 	select {
 	case <-time.After(c.runTime):
-		return daemons.Outcome{Took: c.runTime}
+		return daemons.JobResult{Duration: c.runTime}
 	case <-ctx.Done():
-		return daemons.Outcome{Err: ctx.Err(), Took: time.Nanosecond}
+		return daemons.JobResult{Err: ctx.Err(), Duration: time.Nanosecond}
 	}
 }
 
 // startNode starts a ClusterRunner, simulating one run of the node.
 func (c *fakeCluster) startNode() (stop func()) {
 	cfg := Config{Shared: []File{{Path: "a", Command: "do"}}}
-	s := NewShared(cfg, c.run, c, c.statePath, slog.New(slog.DiscardHandler))
+	s := NewClusterRunner(cfg, c.run, c, c.statePath, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -152,7 +152,7 @@ func TestClusterTouchSurvivesUpgrade(t *testing.T) {
 		c := newFakeCluster(t)
 		stop := c.startNode()
 		c.set(func() {})
-		c.set(func() { c.committed, c.fails = 1, daemons.ErrNotBegun })
+		c.set(func() { c.committed, c.fails = 1, daemons.ErrUpgrading })
 		c.want("touch during an upgrade", 1)
 		stop()
 		c.fails = nil
@@ -167,7 +167,7 @@ func TestClusterTouchSurvivesUpgrade(t *testing.T) {
 func TestClusterRunnerTracksCommandsSeparately(t *testing.T) {
 	c := newFakeCluster(t)
 	a, b := File{Path: "a", Command: "x"}, File{Path: "a", Command: "y"}
-	s := NewShared(Config{}, nil, c, c.statePath, slog.New(slog.DiscardHandler))
+	s := NewClusterRunner(Config{}, nil, c, c.statePath, slog.New(slog.DiscardHandler))
 	s.markHandled(a, 3)
 	s.markHandled(b, 4)
 	if saved := s.load(); len(saved) != 2 || saved[a.key()] != 3 || saved[b.key()] != 4 {

@@ -11,7 +11,7 @@ import (
 
 // commandRunner runs the commands of touched files.
 type commandRunner struct {
-	run     func(context.Context, daemons.Job) daemons.Outcome
+	run     func(context.Context, daemons.Job) daemons.JobResult
 	timeout time.Duration // timeout per command; 0 means none
 	log     *slog.Logger
 }
@@ -22,23 +22,23 @@ func (c *commandRunner) runCommand(ctx context.Context, f File, event string) (s
 	log := c.log.With("file", f.Path, "event", event)
 	log.Info("file touched; running its command", "where", f.Where) // do not log the command: it may contain a password
 	o := c.run(ctx, daemons.Job{
-		Name: "touch " + f.Path, Command: f.Command, Legion: f.Legion, Limit: c.timeout,
+		Name: "touch " + f.Path, Command: f.Command, Legion: f.Legion, Timeout: c.timeout,
 		Env: []string{"COHORT_TOUCHED=" + f.Path, "COHORT_EVENT=" + event},
 	})
 	switch {
-	case errors.Is(o.Err, daemons.ErrNotBegun):
+	case errors.Is(o.Err, daemons.ErrUpgrading):
 		return false
-	case errors.Is(o.Err, daemons.ErrNextLord):
+	case errors.Is(o.Err, daemons.ErrDeferredToNextLord):
 		log.Debug("skipping touch command: this node is not the lord", "legion", f.Legion)
-	case errors.Is(o.Err, daemons.ErrGoesOn):
+	case errors.Is(o.Err, daemons.ErrStillRunning):
 		log.Info("touch command keeps running under the new binary")
 	case o.Err != nil && ctx.Err() != nil:
 		log.Info("touch command stopped by node shutdown")
-		return o.Took > 0
+		return o.Duration > 0
 	case o.Code == 0 && o.Err == nil:
-		log.Info("touch command finished", "result", o.String(), "duration", o.Took)
+		log.Info("touch command finished", "result", o.String(), "duration", o.Duration)
 	default:
-		log.Warn("touch command failed", "result", o.String(), "duration", o.Took)
+		log.Warn("touch command failed", "result", o.String(), "duration", o.Duration)
 	}
 	return true
 }

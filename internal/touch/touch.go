@@ -105,11 +105,11 @@ type scanResult struct {
 
 // New returns a Watcher and performs its first scan. run must run a command and return when it has exited. After an
 // upgrade, known is the previous binary's result of [Watcher.Stamps]; any change since then is an event.
-func New(cfg Config, run func(context.Context, daemons.Job) daemons.Outcome, known map[string]Stamp, log *slog.Logger) *Watcher {
+func New(cfg Config, run func(context.Context, daemons.Job) daemons.JobResult, known map[string]Stamp, log *slog.Logger) *Watcher {
 	return newWatcher(cfg, stampOf, run, known, log)
 }
 
-func newWatcher(cfg Config, stamp func(string) Stamp, run func(context.Context, daemons.Job) daemons.Outcome, known map[string]Stamp, log *slog.Logger) *Watcher {
+func newWatcher(cfg Config, stamp func(string) Stamp, run func(context.Context, daemons.Job) daemons.JobResult, known map[string]Stamp, log *slog.Logger) *Watcher {
 	cfg.On = cmp.Or(cfg.On, Created|Modified)
 	w := &Watcher{
 		cfg: cfg, commandRunner: commandRunner{run, cfg.Timeout, log}, stamp: stamp,
@@ -133,7 +133,7 @@ func (f File) key() string { return f.Legion + " " + f.Path + " " + f.Command }
 
 // Stamps returns each file's Stamp from when its command last started, for the new binary in an upgrade. Call it after
 // Run has returned.
-func (w *Watcher) Known() map[string]Stamp {
+func (w *Watcher) Stamps() map[string]Stamp {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	known := map[string]Stamp{}

@@ -65,7 +65,7 @@ func (f *watcherFixture) watch(cfg Config, known map[string]Stamp, names ...stri
 	}
 }
 
-func (f *watcherFixture) run(ctx context.Context, j daemons.Job) daemons.Outcome {
+func (f *watcherFixture) run(ctx context.Context, j daemons.Job) daemons.JobResult {
 	f.mu.Lock()
 	event, _ := strings.CutPrefix(j.Env[1], "COHORT_EVENT=")
 	f.ran = append(f.ran, fmt.Sprintf("%s %s %v", event, filepath.Base(j.Env[0]), time.Since(f.start).Truncate(50*time.Millisecond)))
@@ -73,13 +73,13 @@ func (f *watcherFixture) run(ctx context.Context, j daemons.Job) daemons.Outcome
 	fails := f.fails
 	f.mu.Unlock()
 	if fails != nil {
-		return daemons.Outcome{Code: -1, Err: fails}
+		return daemons.JobResult{Code: -1, Err: fails}
 	}
 	select {
 	case <-time.After(f.runTime):
-		return daemons.Outcome{Took: f.runTime}
+		return daemons.JobResult{Duration: f.runTime}
 	case <-ctx.Done():
-		return daemons.Outcome{Code: -1, Err: ctx.Err()}
+		return daemons.JobResult{Code: -1, Err: ctx.Err()}
 	}
 }
 
@@ -215,7 +215,7 @@ func TestOnlyEnabledEventsRunCommand(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		f.want("made again", "create a 4.1s")
 		want := daemons.Job{
-			Name: "touch " + f.path("a"), Command: "do a", Limit: time.Minute,
+			Name: "touch " + f.path("a"), Command: "do a", Timeout: time.Minute,
 			Env: []string{"COHORT_TOUCHED=" + f.path("a"), "COHORT_EVENT=create"},
 		}
 		if got := f.jobs[0]; fmt.Sprint(got) != fmt.Sprint(want) {
@@ -281,12 +281,12 @@ func TestUpgradeNeitherLosesNorRepeatsTouches(t *testing.T) {
 		time.Sleep(1500 * time.Millisecond)
 		f.want("before", "create done 100ms")
 
-		f.fail(daemons.ErrNotBegun) // the upgrading node starts no more commands
+		f.fail(daemons.ErrUpgrading) // the upgrading node starts no more commands
 		f.write("late")
 		time.Sleep(10 * time.Second)
 		f.want("during the upgrade", "create done 100ms", "create late 2.1s")
 		f.stop()
-		known := f.Known()
+		known := f.Stamps()
 		f.write("between")
 
 		next := newWatcherFixture(t)
@@ -325,7 +325,7 @@ func TestUnresponsiveFileSystemDoesNotBlock(t *testing.T) {
 		if took := time.Since(start); took > time.Minute+2*fsTimeout {
 			t.Errorf("startup and shutdown took %v", took-time.Minute)
 		}
-		if got := f.Known(); !maps.Equal(got, known) {
+		if got := f.Stamps(); !maps.Equal(got, known) {
 			t.Errorf("Known() = %v, want %v", got, known)
 		}
 		if n := strings.Count(f.logs.String(), "is not responding"); n != 1 {
@@ -334,7 +334,7 @@ func TestUnresponsiveFileSystemDoesNotBlock(t *testing.T) {
 
 		next := newWatcherFixture(t)
 		next.dir, next.stamp = f.dir, f.stamp
-		next.watch(Config{}, f.Known(), "old", "new")
+		next.watch(Config{}, f.Stamps(), "old", "new")
 		time.Sleep(time.Minute)
 		next.want("while unresponsive")
 		close(unblock)
@@ -392,7 +392,7 @@ func TestRunReturnsDespiteBlockedScan(t *testing.T) {
 func TestNonLordSkipsEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newWatcherFixture(t)
-		f.fail(daemons.ErrNextLord)
+		f.fail(daemons.ErrDeferredToNextLord)
 		f.watch(Config{}, nil, "a")
 		f.write("a")
 		time.Sleep(5 * time.Second)
@@ -449,9 +449,9 @@ func TestDirNotifierReportsChanges(t *testing.T) {
 func TestRun(t *testing.T) {
 	f := newWatcherFixture(t)
 	jobs := make(chan daemons.Job, 10) // creating a file may also produce a modify event
-	run := func(_ context.Context, j daemons.Job) daemons.Outcome {
+	run := func(_ context.Context, j daemons.Job) daemons.JobResult {
 		jobs <- j
-		return daemons.Outcome{}
+		return daemons.JobResult{}
 	}
 	w := New(Config{Files: []File{{Path: f.path("a"), Command: "x"}}}, run, nil, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())

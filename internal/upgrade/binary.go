@@ -124,7 +124,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	if err := json.Unmarshal(out, &r); err != nil {
 		return fmt.Errorf("%s is not a cohort binary: `check --json` printed %.200q", b.name, out)
 	}
-	b.configFiles = r.Texts
+	b.configFiles = r.ConfigFiles
 	current := NewConfigProbe(cfg)
 	var errs []error
 	for _, m := range []struct{ option, next, current string }{
@@ -156,7 +156,7 @@ type ConfigProbe struct {
 	SocketMode    os.FileMode      `json:"socket_mode"`
 	SocketOwner   *gateway.Owner   `json:"socket_owner"`
 
-	Texts map[string][]byte `json:"texts,omitempty"` // configuration files by path; only if ProbeEnv is set
+	ConfigFiles map[string][]byte `json:"texts,omitempty"` // configuration files by path; only if ProbeEnv is set
 }
 
 // NewConfigProbe extracts the ConfigProbe from cfg.
@@ -174,17 +174,17 @@ func NewConfigProbe(cfg *config.Config) ConfigProbe {
 // probeListeners briefly binds the addresses that r adds to cfg. If the new binary failed to bind one, the node would
 // exit.
 func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) error {
-	var added, kept []gateway.Listen
+	var added, kept []gateway.ListenerConfig
 	for _, a := range r.Addresses {
-		l := gateway.Listen{Addr: a.Addr, Where: a.Where}
+		l := gateway.ListenerConfig{Addr: a.Addr, Where: a.Where}
 		has := slices.ContainsFunc(cfg.Addresses(), func(b config.Address) bool { return a.Addr == b.Addr && a.HTTP == b.HTTP })
-		if has && !l.IsGone() {
+		if has && !l.SocketFileMissing() {
 			kept = append(kept, l)
 		} else {
 			added = append(added, l)
 		}
 	}
-	err := gateway.Try(ctx, gateway.Config{Listen: added, SocketMode: r.SocketMode, SocketOwner: r.SocketOwner}, kept)
+	err := gateway.TryBind(ctx, gateway.Config{Listen: added, SocketMode: r.SocketMode, SocketOwner: r.SocketOwner}, kept)
 	ours := cfg.Gateway.Subscriptions.Addr
 	if r.Subscriptions == "" || r.Subscriptions == ours {
 		return err

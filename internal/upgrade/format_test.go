@@ -19,27 +19,27 @@ import (
 func TestHandoffFormatMatchesGolden(t *testing.T) {
 	reading := func(d time.Duration) clock.Reading { return clock.Reading{Boot: d + 1, Mono: d + 2, Raw: d + 3} }
 	testenv.GoldenJSON(t, "handoff", Handoff{
-		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Boot: 2,
+		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
 		Started: reading(100), StopBegan: reading(200), StopFinished: reading(300),
-		Keys:     []cluster.Root{{Root: []byte("root"), Proof: []byte("proof")}},
+		Keys:     []cluster.RootKey{{Root: []byte("root"), Proof: []byte("proof")}},
 		Draining: true, ControlSeq: 3, CacheSeq: 4, Peers: []string{"192.0.2.2:4000"}, Self: "192.0.2.1:4000",
 		Legions: map[string]*legion.Handoff{"web": {
-			Sequence: 5, Over: 6, Epoch: 7, Seq: 8, Since: reading(400), Stepped: true, SteppedAt: reading(500),
-			Numbers: lord.Numbers{
+			AnnounceSeq: 5, EndedEpoch: 6, Epoch: 7, RenewSeq: 8, LeaseStart: reading(400), SteppedDown: true, SteppedDownAt: reading(500),
+			Timing: lord.LeaseTiming{
 				Lease: 11, Renew: 12, Retry: 13, Soft: 14, Kill: 15, Stall: 16, Reap: 17, Grace: 18, StopGrace: 19, Offer: 20, Rho: 0.5,
 			},
-			Joined: true, Present: []string{"id-b"}, Heard: []legion.Heard{{At: reading(600), Sealed: []byte("sealed")}},
+			Joined: true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
 		}},
-		Guardians:  []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true}},
-		Jobs:       []Guardian{{State: []byte("job"), Control: 22, Jobs: true}},
-		Touched:    map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
-		AlarmFDs:   []int{26},
-		Wishes:     []syscall.Signal{syscall.SIGHUP},
-		Texts:      map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
-		Messages:   map[string][][]byte{"mailer": {[]byte("message")}},
-		Subscribed: []subscription.Server{{Host: "example.org", Address: "192.0.2.3:3031", Weight: 27, Modifier1: 28, Modifier2: 29}},
-		Lock:       30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
-		ExecError: "exec failed", Ending: true,
+		Guardians:      []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true}},
+		Jobs:           []Guardian{{State: []byte("job"), Control: 22, Jobs: true}},
+		Touched:        map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
+		AlarmFDs:       []int{26},
+		PendingSignals: []syscall.Signal{syscall.SIGHUP},
+		ConfigFiles:    map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
+		Messages:       map[string][][]byte{"mailer": {[]byte("message")}},
+		Subscribed:     []subscription.Server{{Host: "example.org", Address: "192.0.2.3:3031", Weight: 27, Modifier1: 28, Modifier2: 29}},
+		Lock:           30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
+		ExecError: "exec failed", ExitRequested: true,
 	})
 }
 
@@ -52,6 +52,6 @@ func TestCheckProbeFormatMatchesGolden(t *testing.T) {
 		Data: "/var/lib/cohort", Cluster: ":4000", Advertise: "192.0.2.1:4000", RaftLog: "wal",
 		Addresses:     []config.Address{{Addr: ":80", Where: "cohort.ini:2", HTTP: true}},
 		Subscriptions: ":2626", SocketMode: 0o660, SocketOwner: &gateway.Owner{UID: 1, GID: 2},
-		Texts: map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
+		ConfigFiles: map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 	})
 }

@@ -43,12 +43,12 @@ type Handoff struct {
 	Count        int           `json:"Count"`   // upgrades in this incarnation, including this one
 	Node         string        `json:"Node"`
 	ID           string        `json:"ID"`
-	Boot         uint64        `json:"Boot"`
+	Incarnation  uint64        `json:"Boot"`
 	Started      clock.Reading `json:"Began"`   // start of the incarnation
 	StopBegan    clock.Reading `json:"Stopped"` // when the old binary began to stop
 	StopFinished clock.Reading `json:"Left"`    // when it had stopped
 
-	Keys       []cluster.Root             `json:"Keys"`
+	Keys       []cluster.RootKey          `json:"Keys"`
 	Draining   bool                       `json:"Draining"`
 	ControlSeq uint64                     `json:"Control"`        // request sequence number in the control group
 	CacheSeq   uint64                     `json:"Cache"`          // request sequence number in the cache group
@@ -62,10 +62,10 @@ type Handoff struct {
 	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // state of each watched file when its command last ran
 	AlarmFDs []int                  `json:"Alarms,omitempty"`  // alarm-fd descriptors
 
-	Wishes     []syscall.Signal      `json:"Wishes,omitempty"`     // received signals that have not been handled yet
-	Texts      map[string][]byte     `json:"Texts,omitempty"`      // configuration files as the new binary validated them, by path
-	Messages   map[string][][]byte   `json:"Messages,omitempty"`   // pending messages, by mule name
-	Subscribed []subscription.Server `json:"Subscribed,omitempty"` // upstreams that have subscribed to this node
+	PendingSignals []syscall.Signal      `json:"Wishes,omitempty"`     // received signals that have not been handled yet
+	ConfigFiles    map[string][]byte     `json:"Texts,omitempty"`      // configuration files as the new binary validated them, by path
+	Messages       map[string][][]byte   `json:"Messages,omitempty"`   // pending messages, by mule name
+	Subscribed     []subscription.Server `json:"Subscribed,omitempty"` // upstreams that have subscribed to this node
 
 	// File descriptors; 0 means none.
 	Lock  int            `json:"Lock,omitempty"`
@@ -75,8 +75,8 @@ type Handoff struct {
 	HTTP  map[string]int `json:"HTTP,omitempty"`  // client listeners, by address
 	Mules map[string]int `json:"Mules,omitempty"` // mule sockets, by mule name
 
-	ExecError string `json:"Failed"` // why the new binary failed to execute, if the old one was re-executed
-	Ending    bool   `json:"Ending"` // a shutdown was requested during the upgrade; the new binary must exit
+	ExecError     string `json:"Failed"` // why the new binary failed to execute, if the old one was re-executed
+	ExitRequested bool   `json:"Ending"` // a shutdown was requested during the upgrade; the new binary must exit
 
 	next          *Binary           // outgoing: the binary to execute
 	fallbackFiles map[string][]byte // outgoing: the configuration files of the old binary
@@ -92,7 +92,7 @@ type Guardian struct {
 
 // Take converts g to a daemons.Handoff, which takes ownership of the control socket.
 func (g *Guardian) Take() daemons.Handoff {
-	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), Jobs: g.Jobs}
+	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), SupportsJobs: g.Jobs}
 }
 
 const (
@@ -225,11 +225,11 @@ func (h *Handoff) validate() error {
 	if len(all) > 0 && all[0] < 3 || len(slices.Compact(slices.Clone(all))) < len(all) {
 		return fmt.Errorf("handoff has invalid or duplicate file descriptors %v", all)
 	}
-	if h.ID == "" || h.Boot == 0 || h.Count < 1 {
+	if h.ID == "" || h.Incarnation == 0 || h.Count < 1 {
 		return errors.New("handoff has no node identity")
 	}
 	for name, l := range h.Legions {
-		if l == nil || l.Epoch != 0 && (l.Seq == 0 || l.Numbers.Lease <= 0) {
+		if l == nil || l.Epoch != 0 && (l.RenewSeq == 0 || l.Timing.Lease <= 0) {
 			return fmt.Errorf("handoff has an invalid epoch for legion %s", name)
 		}
 	}
@@ -353,7 +353,7 @@ func (h *Handoff) Exec() error {
 	defer h.next.Close()
 	err := h.exec(h.next.path())
 	// The new binary has already run for the probes, so this is very unlikely. Fall back to the running binary.
-	h.ExecError, h.Texts = err.Error(), h.fallbackFiles
+	h.ExecError, h.ConfigFiles = err.Error(), h.fallbackFiles
 	return fmt.Errorf("execute new binary: %w", errors.Join(err, h.exec("/proc/self/exe")))
 }
 
@@ -383,7 +383,7 @@ func (h *Handoff) TakeMule(name string) *os.File {
 // SetNext records the binary that Exec runs. current holds the configuration files of the running binary, by path; they
 // are passed on instead of the new ones if Exec has to fall back to the running binary.
 func (h *Handoff) SetNext(next *Binary, current map[string][]byte) {
-	h.next, h.Texts, h.fallbackFiles = next, next.configFiles, current
+	h.next, h.ConfigFiles, h.fallbackFiles = next, next.configFiles, current
 }
 
 // Err returns the reason why Inherit could not read the handoff, or nil. If it is not nil, all other fields are zero.

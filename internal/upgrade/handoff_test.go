@@ -23,11 +23,11 @@ import (
 func sampleHandoff() *Handoff {
 	now := clock.Reading{Boot: time.Hour, Mono: time.Minute, Raw: time.Second}
 	return &Handoff{
-		Version: "1.2.3", Count: 2, Node: "n1", ID: "00000000-0000-4000-8000-000000000001", Boot: 7<<32 | 9, Started: now, StopBegan: now, StopFinished: now,
-		Keys: []cluster.Root{{Root: []byte("root"), Proof: []byte("proof")}}, Draining: true, ControlSeq: 4711, CacheSeq: 1 << 60, Peers: []string{"10.0.0.2:7400"},
+		Version: "1.2.3", Count: 2, Node: "n1", ID: "00000000-0000-4000-8000-000000000001", Incarnation: 7<<32 | 9, Started: now, StopBegan: now, StopFinished: now,
+		Keys: []cluster.RootKey{{Root: []byte("root"), Proof: []byte("proof")}}, Draining: true, ControlSeq: 4711, CacheSeq: 1 << 60, Peers: []string{"10.0.0.2:7400"},
 		Legions: map[string]*legion.Handoff{
-			"blue": {Sequence: 12, Over: 3, Epoch: 1<<40 | 5, Numbers: lord.Defaults(), Seq: 99, Since: now, Present: []string{"n2"}, Heard: []legion.Heard{{At: now, Sealed: []byte{0, 1, 255}}}},
-			"red":  {Over: 3},
+			"blue": {AnnounceSeq: 12, EndedEpoch: 3, Epoch: 1<<40 | 5, Timing: lord.Defaults(), RenewSeq: 99, LeaseStart: now, Present: []string{"n2"}, Announcements: []legion.ReceivedAnnouncement{{At: now, Sealed: []byte{0, 1, 255}}}},
+			"red":  {EndedEpoch: 3},
 		},
 		Guardians: []Guardian{{State: []byte("\x00state\xff"), Control: 11, Jobs: true}},
 		Jobs:      []Guardian{{State: []byte("state"), Control: 12}},
@@ -88,9 +88,9 @@ func TestDecodeRejectsInvalidHandoff(t *testing.T) {
 		"a file twice":    {encoded(func(h *Handoff) { h.Lock = h.UDP }), "file descriptors"},
 		"a negative file": {encoded(func(h *Handoff) { h.Admin = -1 }), "file descriptors"},
 		"no node ID":      {encoded(func(h *Handoff) { h.ID = "" }), "identity"},
-		"no incarnation":  {encoded(func(h *Handoff) { h.Boot = 0 }), "identity"},
-		"never renewed":   {encoded(func(h *Handoff) { h.Legions["blue"].Seq = 0 }), "epoch"},
-		"zero lease":      {encoded(func(h *Handoff) { h.Legions["blue"].Numbers.Lease = 0 }), "epoch"},
+		"no incarnation":  {encoded(func(h *Handoff) { h.Incarnation = 0 }), "identity"},
+		"never renewed":   {encoded(func(h *Handoff) { h.Legions["blue"].RenewSeq = 0 }), "epoch"},
+		"zero lease":      {encoded(func(h *Handoff) { h.Legions["blue"].Timing.Lease = 0 }), "epoch"},
 		"nil legion":      {encoded(func(h *Handoff) { h.Legions["blue"] = nil }), "epoch"},
 	} {
 		if h, err := Decode(tt.b); err == nil || !strings.Contains(err.Error(), tt.want) {
@@ -170,7 +170,7 @@ func FuzzDecodeHandoff(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := Decode(again); err != nil || !reflect.DeepEqual(got.fds(), h.fds()) || got.Boot != h.Boot {
+		if got, err := Decode(again); err != nil || !reflect.DeepEqual(got.fds(), h.fds()) || got.Incarnation != h.Incarnation {
 			t.Fatalf("read again %+v, %v; want %+v", got, err, h)
 		}
 	})

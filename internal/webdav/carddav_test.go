@@ -143,7 +143,7 @@ func TestClientDiscoversAddressBooks(t *testing.T) {
 	}{
 		"without a login":      {Config{}, "", "/dav/", "/dav/"},
 		"with a login":         {Config{PrincipalBase: "/dav/people/"}, "ann", "/dav/", "/dav/people/ann/"},
-		"with uWSGI's example": {Config{PrincipalBase: "/dav/p/", Types: []Type{{Collections, cardSpace, "addressbook"}}, Constants: []Constant{{All, cardSpace, "addressbook-home-set", constantHref, "/dav/p/ann"}}}, "ann", "/dav/", "/dav/p/ann"},
+		"with uWSGI's example": {Config{PrincipalBase: "/dav/p/", Types: []ResourceType{{Collections, cardSpace, "addressbook"}}, Constants: []ConstantProp{{All, cardSpace, "addressbook-home-set", constantHref, "/dav/p/ann"}}}, "ann", "/dav/", "/dav/p/ann"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShare(t, tt.cfg)

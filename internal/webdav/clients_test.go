@@ -19,7 +19,7 @@ import (
 // serveShare serves an empty directory at /dav until the test ends.
 func serveShare(t *testing.T, cfg Config) (url, dir string) {
 	dir = t.TempDir()
-	cfg.Mounts = []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}
+	cfg.Mounts = []Mount{{Prefix: "/dav", Dir: dir, Pos: "test"}}
 	s, err := New(cfg, Deps{})
 	if err != nil {
 		t.Fatal(err)
@@ -31,7 +31,7 @@ func serveShare(t *testing.T, cfg Config) (url, dir string) {
 
 // litmus runs 104 tests in five suites. None may fail, be skipped or cause a warning.
 func TestLitmus(t *testing.T) {
-	program := testenv.Program(t, "litmus")
+	program := testenv.RequireProgram(t, "litmus")
 	for _, props := range []string{propsAuto, propsSidecar} {
 		t.Run(props, func(t *testing.T) {
 			url, _ := serveShare(t, Config{Sync: syncNone, Props: props})
@@ -55,7 +55,7 @@ func TestLitmus(t *testing.T) {
 
 // Runs a typical interactive cadaver session and checks that no command fails.
 func TestCadaver(t *testing.T) {
-	program := testenv.Program(t, "cadaver")
+	program := testenv.RequireProgram(t, "cadaver")
 	url, dir := serveShare(t, Config{Sync: syncNone})
 	work := t.TempDir()
 	if err := os.WriteFile(filepath.Join(work, "local"), []byte("content"), 0o644); err != nil {
@@ -79,7 +79,7 @@ func TestCadaver(t *testing.T) {
 }
 
 func TestCurl(t *testing.T) {
-	program := testenv.Program(t, "curl")
+	program := testenv.RequireProgram(t, "curl")
 	url, dir := serveShare(t, Config{Sync: syncNone})
 	work := t.TempDir()
 	data := bytes.Repeat([]byte("0123456789"), 500_000)
@@ -116,7 +116,7 @@ func TestCurl(t *testing.T) {
 
 // rclone uploads a tree, compares it byte for byte, and renames files in it.
 func TestRclone(t *testing.T) {
-	program := testenv.Program(t, "rclone")
+	program := testenv.RequireProgram(t, "rclone")
 	url, dir := serveShare(t, Config{Sync: syncNone})
 	work := t.TempDir()
 	for _, name := range []string{"a/b/c.txt", "a/d \u00e9 %20 #.txt", "e&f=g+h", "empty"} {

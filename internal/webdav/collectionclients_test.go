@@ -26,7 +26,7 @@ type vdirsyncer struct {
 // newVdirsyncer configures vdirsyncer with a collection that exists only locally and with only the server's base URL,
 // and runs discovery.
 func newVdirsyncer(t *testing.T, kind, extension string) *vdirsyncer {
-	program := testenv.Program(t, "vdirsyncer")
+	program := testenv.RequireProgram(t, "vdirsyncer")
 	url, dir := serveShare(t, Config{Sync: syncNone})
 	v := &vdirsyncer{t: t, program: program, work: t.TempDir(), serverDir: filepath.Join(dir, "ours"), url: url + "/dav/ours/"}
 	v.localDir = filepath.Join(v.work, "here", "ours")
@@ -100,7 +100,7 @@ func (v *vdirsyncer) wantBothSides(parts ...string) {
 // curl changes an object on the server, acting as another client.
 func (v *vdirsyncer) curl(args ...string) {
 	v.t.Helper()
-	cmd := exec.Command(testenv.Program(v.t, "curl"), append([]string{"-sS", "--fail-with-body"}, args...)...)
+	cmd := exec.Command(testenv.RequireProgram(v.t, "curl"), append([]string{"-sS", "--fail-with-body"}, args...)...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		v.t.Fatalf("curl %q: %v: %s", args, err, out)
 	}
@@ -139,7 +139,7 @@ func (v *vdirsyncer) exerciseSync(extension string, entry func(uid, title string
 }
 
 func TestCardDAVWorksWithVdirsyncerAndKhard(t *testing.T) {
-	khard := testenv.Program(t, "khard")
+	khard := testenv.RequireProgram(t, "khard")
 	v := newVdirsyncer(t, "carddav", ".vcf")
 	v.exerciseSync(".vcf", func(uid, title string) string {
 		return vcard(uid, "N:"+title+";;;;", "EMAIL:"+uid+"@example.com")
@@ -157,7 +157,7 @@ func TestCardDAVWorksWithVdirsyncerAndKhard(t *testing.T) {
 }
 
 func TestCalDAVWorksWithVdirsyncerAndKhal(t *testing.T) {
-	khal := testenv.Program(t, "khal")
+	khal := testenv.RequireProgram(t, "khal")
 	v := newVdirsyncer(t, "caldav", ".ics")
 	v.exerciseSync(".ics", func(uid, title string) string {
 		return event(uid, "SUMMARY:"+title, "DTSTART:20260105T100000Z", "DTEND:20260105T110000Z", "RRULE:FREQ=WEEKLY")

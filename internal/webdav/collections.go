@@ -85,7 +85,7 @@ func (c *davRequest) parentCollectionType(name string) (*collectionType, error) 
 // first of them the implied type. uWSGI's examples declare every directory an address book; here that applies only to
 // directories directly inside a home.
 func (s *Server) extractImpliedType() {
-	s.cfg.Types = slices.DeleteFunc(slices.Clone(s.cfg.Types), func(t Type) bool {
+	s.cfg.Types = slices.DeleteFunc(slices.Clone(s.cfg.Types), func(t ResourceType) bool {
 		for _, kind := range collectionTypes {
 			if kind.element == (davxml.Name{Space: t.Space, Local: t.Name}) {
 				if s.defaultType == nil {
@@ -150,5 +150,5 @@ func (c *davRequest) contentType(name string) string {
 	if kind, err := c.parentCollectionType(name); err == nil && kind != nil {
 		return kind.mediaType + "; charset=utf-8"
 	}
-	return c.s.deps.Kind(name)
+	return c.s.deps.ContentType(name)
 }

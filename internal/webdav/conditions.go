@@ -132,7 +132,7 @@ const writeWaitTimeout = 20 * time.Second
 func (c *davRequest) acquire(targets ...lock.Target) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(c.r.Context(), writeWaitTimeout)
 	defer cancel()
-	release, blocked, err := c.s.deps.Locks.Hold(ctx, lock.Claim{
+	release, blocked, err := c.s.deps.Locks.Acquire(ctx, lock.Claim{
 		Principal: c.user, Tokens: c.ifHeader.tokens(), Targets: targets, Lost: func() { c.leaseLost.Store(true) },
 	})
 	if c.synced = err == nil && len(blocked) == 0; c.synced || err != nil {
@@ -170,10 +170,10 @@ func (c *davRequest) acquireAndCheck(targets ...lock.Target) (release func(), in
 
 // selfTarget returns the lease target for modifying the requested resource.
 func (c *davRequest) selfTarget(deep bool) lock.Target {
-	return lock.Target{Path: c.lockKey(c.name), Deep: deep, Need: lock.NeedWrite}
+	return lock.Target{Path: c.lockKey(c.name), Deep: deep, Access: lock.AccessWrite}
 }
 
 // parentTarget returns the lease target for adding name to its parent collection or removing it.
 func (c *davRequest) parentTarget(name string) lock.Target {
-	return lock.Target{Path: c.lockKey(dirOf(name)), Deep: false, Need: lock.AccessMembers}
+	return lock.Target{Path: c.lockKey(dirOf(name)), Deep: false, Access: lock.AccessMembers}
 }

@@ -18,11 +18,11 @@ import (
 // Config holds the webdav-* options. A zero size or duration selects the default.
 type Config struct {
 	Mounts   []Mount
-	ReadOnly []Line // prefixes of read-only mounts
+	ReadOnly []OptionValue // prefixes of read-only mounts
 
 	Symlinks    string        // which symlinks are followed: "inside" the share (default), "deny" for none, "follow" for all
 	Dotfiles    string        // "hide" from HTML listings (default), "allow", or "deny" all access
-	Deny        []Line        // glob patterns of names treated as nonexistent, such as ._*
+	Deny        []OptionValue // glob patterns of names treated as nonexistent, such as ._*
 	Sync        string        // flush before an upload is acknowledged: "data" (fdatasync, default), "full" (fsync) or "none"
 	Props       string        // dead property storage: "auto" (default), "xattr", "sidecar" or "off"
 	Infinity    int           // maximum entries in a PROPFIND response with Depth: infinity; 0 rejects such requests
@@ -37,22 +37,22 @@ type Config struct {
 	PrincipalBase   string   // URL path prefix of user principals; a slash is appended after a final letter or digit
 	Homes           string   // "private" (default): only its user can access a home; or "shared"
 	Options         []string // extra tokens for the DAV header of OPTIONS
-	Constants       []Constant
-	Types           []Type   // extra elements of DAV:resourcetype
-	SkipProps       []string // dead properties hidden from clients, as NAMESPACE|NAME or NAME
+	Constants       []ConstantProp
+	Types           []ResourceType // extra elements of DAV:resourcetype
+	SkipProps       []string       // dead properties hidden from clients, as NAMESPACE|NAME or NAME
 }
 
 // Mount maps a URL path prefix to a directory. Each mount is one share.
 type Mount struct {
 	Prefix string // such as /docs; "/" matches every path
 	Dir    string
-	Where  string // file:line
+	Pos    string // file:line
 }
 
 // OptionValue is one value of a repeatable option, with its position in the configuration.
-type Line struct {
-	Text  string
-	Where string // file:line
+type OptionValue struct {
+	Text string
+	Pos  string // file:line
 }
 
 // Scope selects the resources to which a configured property applies.
@@ -66,7 +66,7 @@ const (
 )
 
 // ConstantProp is a configured property that has the same value on every resource in its scope.
-type Constant struct {
+type ConstantProp struct {
 	Scope       Scope
 	Space, Name string
 	Kind        string // "text", "href", or "comp" for a comma-separated list of component names
@@ -74,16 +74,16 @@ type Constant struct {
 }
 
 // ResourceType is a configured extra element of DAV:resourcetype.
-type Type struct {
+type ResourceType struct {
 	Scope       Scope
 	Space, Name string
 }
 
 // Check returns an error if the name of c is invalid or reserved.
-func (c Constant) Check() error { return checkName(c.Space, c.Name) }
+func (c ConstantProp) Check() error { return checkName(c.Space, c.Name) }
 
 // Check returns an error if the name of t is invalid or reserved.
-func (t Type) Check() error { return checkName(t.Space, t.Name) }
+func (t ResourceType) Check() error { return checkName(t.Space, t.Name) }
 
 func checkName(space, name string) error {
 	switch {
@@ -122,7 +122,7 @@ func (c Config) Check() error {
 	}
 	for _, pattern := range c.Deny {
 		if _, err := path.Match(pattern.Text, ""); err != nil {
-			errs = append(errs, fmt.Errorf("%s: webdav-deny: invalid pattern %q: missing ]", pattern.Where, pattern.Text))
+			errs = append(errs, fmt.Errorf("%s: webdav-deny: invalid pattern %q: missing ]", pattern.Pos, pattern.Text))
 		}
 	}
 	if c.LockTimeout < 0 || c.LockTimeout > maxLockTimeout {
@@ -172,22 +172,22 @@ func (c Config) checkMounts() (errs []error) {
 		prefix := m.prefix()
 		switch first, duplicate := prefixes[prefix]; {
 		case !strings.HasPrefix(m.Prefix, "/") || m.Dir == "":
-			errs = append(errs, fmt.Errorf("%s: webdav-mount must be /PREFIX=DIRECTORY or DIRECTORY", m.Where))
+			errs = append(errs, fmt.Errorf("%s: webdav-mount must be /PREFIX=DIRECTORY or DIRECTORY", m.Pos))
 		case duplicate:
-			errs = append(errs, fmt.Errorf("%s: %s is already mounted at %s", m.Where, m.Prefix, first))
+			errs = append(errs, fmt.Errorf("%s: %s is already mounted at %s", m.Pos, m.Prefix, first))
 		case !isAbsent(m.Dir) && !isDirectory(m.Dir):
-			errs = append(errs, fmt.Errorf("%s: %s is not a directory", m.Where, m.Dir))
+			errs = append(errs, fmt.Errorf("%s: %s is not a directory", m.Pos, m.Dir))
 		}
-		prefixes[prefix] = m.Where
+		prefixes[prefix] = m.Pos
 	}
 	for _, quota := range c.Quotas {
-		if _, ok := prefixes[Mount{Prefix: quota.Of}.prefix()]; !ok && quota.Of != "" {
-			errs = append(errs, fmt.Errorf("%s: webdav-quota: %q is not the prefix of any webdav-mount", quota.Where, quota.Of))
+		if _, ok := prefixes[Mount{Prefix: quota.Name}.prefix()]; !ok && quota.Name != "" {
+			errs = append(errs, fmt.Errorf("%s: webdav-quota: %q is not the prefix of any webdav-mount", quota.Pos, quota.Name))
 		}
 	}
 	for _, readOnly := range c.ReadOnly {
 		if _, ok := prefixes[Mount{Prefix: readOnly.Text}.prefix()]; !ok {
-			errs = append(errs, fmt.Errorf("%s: webdav-readonly: %q is not the prefix of any webdav-mount", readOnly.Where, readOnly.Text))
+			errs = append(errs, fmt.Errorf("%s: webdav-readonly: %q is not the prefix of any webdav-mount", readOnly.Pos, readOnly.Text))
 		}
 	}
 	return errs
@@ -236,7 +236,7 @@ func (c Config) withDefaults() Config {
 }
 
 // LocalLockCheck reports whether writers check only this node's replica of the lock table.
-func (c Config) LocksHere() bool { return c.LockCheck == checkLocal }
+func (c Config) LocalLockCheck() bool { return c.LockCheck == checkLocal }
 
 // clusterKey returns the lock key of a share's directory in a form that is the same on every node. The key is the
 // prefix of the outermost share that contains dir, followed by the path from there. Two slashes separate the parts,

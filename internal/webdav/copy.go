@@ -36,7 +36,7 @@ func (c *davRequest) serveCopy() error {
 		return errStatusText(http.StatusBadRequest, "COPY requires Depth: 0 or infinity")
 	}
 	t := &copyMoveOp{davRequest: c, deep: deep}
-	return t.run(t.copy, lock.Target{Path: c.lockKey(c.name), Deep: true, Need: lock.AccessLock})
+	return t.run(t.copy, lock.Target{Path: c.lockKey(c.name), Deep: true, Access: lock.AccessLock})
 }
 
 func (c *davRequest) serveMove() error {
@@ -63,7 +63,7 @@ func (t *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 	if err != nil {
 		return err
 	}
-	targets = append(append(targets, lock.Target{Path: t.lockKey(t.to), Deep: true, Need: lock.NeedWrite}, t.parentTarget(t.to)), t.uidTargets(kind, t.to)...)
+	targets = append(append(targets, lock.Target{Path: t.lockKey(t.to), Deep: true, Access: lock.AccessWrite}, t.parentTarget(t.to)), t.uidTargets(kind, t.to)...)
 	release, err := t.acquire(targets...)
 	if err != nil {
 		return err

@@ -36,7 +36,7 @@ func TestCrashAtAnySyscallIsAtomic(t *testing.T) {
 		sendOnce(t, dir, request)
 		return
 	}
-	strace := testenv.Program(t, "strace")
+	strace := testenv.RequireProgram(t, "strace")
 	for _, request := range []string{
 		"PUT /dav/new\n\nnew",
 		"PUT /dav/file\n\nnew",
@@ -179,7 +179,7 @@ func noise(length int) string {
 
 // sendOnce sends one request to a share of an existing directory.
 func sendOnce(t *testing.T, dir, request string) {
-	s, err := New(Config{Sync: syncFull, Mounts: []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}}, Deps{})
+	s, err := New(Config{Sync: syncFull, Mounts: []Mount{{Prefix: "/dav", Dir: dir, Pos: "test"}}}, Deps{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ func TestUWSGIPropertiesAreImported(t *testing.T) {
 	s.writeFile("f", "F")
 	path := filepath.Join(s.dir, "f")
 	if err := syscall.Setxattr(path, uwsgiAttr+"urn:x|p", []byte("a<b"), 0); err != nil {
-		testenv.Missing(t, "the file system does not support extended attributes: "+err.Error())
+		testenv.SkipOrFail(t, "the file system does not support extended attributes: "+err.Error())
 	}
 	if err := syscall.Setxattr(path, uwsgiAttr+"plain", []byte("v"), 0); err != nil {
 		t.Fatal(err)
@@ -42,7 +42,7 @@ func TestUWSGIPropertiesAreImported(t *testing.T) {
 func TestMoveAcrossFileSystemsKeepsProperties(t *testing.T) {
 	other, err := os.MkdirTemp("/dev/shm", "webdav-")
 	if err != nil {
-		testenv.Missing(t, "no second file system is available: "+err.Error())
+		testenv.SkipOrFail(t, "no second file system is available: "+err.Error())
 	}
 	defer os.RemoveAll(other)
 	s := newShare(t, Config{Symlinks: linksFollow, Props: propsSidecar})
@@ -53,7 +53,7 @@ func TestMoveAcrossFileSystemsKeepsProperties(t *testing.T) {
 	}
 	here, _ := os.Stat(s.dir)
 	if existing, _ := os.Stat(other); here.Sys().(*syscall.Stat_t).Dev == existing.Sys().(*syscall.Stat_t).Dev {
-		testenv.Missing(t, "no second file system is available")
+		testenv.SkipOrFail(t, "no second file system is available")
 	}
 	for _, path := range []string{"/dav/d", "/dav/d/f", "/dav/g"} {
 		s.want(207, "PROPPATCH "+path+"\n\n"+setBody("p", "of "+path))

@@ -32,12 +32,12 @@ func runScript(t *testing.T, lines string, run ...string) string {
 // mount is in its own namespace, so nothing is left behind. The test lists no directory, because davfs2 1.6.1 cannot do
 // that on Linux 6.18 with any server.
 func TestDavfs2(t *testing.T) {
-	program, unshare := testenv.Program(t, "mount.davfs"), testenv.Program(t, "unshare")
+	program, unshare := testenv.RequireProgram(t, "mount.davfs"), testenv.RequireProgram(t, "unshare")
 	if os.Geteuid() != 0 {
-		testenv.Missing(t, "only root can mount")
+		testenv.SkipOrFail(t, "only root can mount")
 	}
 	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil {
-		testenv.Missing(t, "no FUSE: "+err.Error())
+		testenv.SkipOrFail(t, "no FUSE: "+err.Error())
 	} else {
 		f.Close()
 	}
@@ -65,9 +65,9 @@ umount at`, program, conf, url), unshare, "--mount")
 
 // GNOME and related file managers access shares through gvfs.
 func TestGio(t *testing.T) {
-	program, session := testenv.Program(t, "gio"), testenv.Program(t, "dbus-run-session")
+	program, session := testenv.RequireProgram(t, "gio"), testenv.RequireProgram(t, "dbus-run-session")
 	if _, err := os.Stat("/usr/libexec/gvfsd-dav"); err != nil {
-		testenv.Missing(t, "not installed: gvfs-backends; make tools installs it")
+		testenv.SkipOrFail(t, "not installed: gvfs-backends; make tools installs it")
 	}
 	url, dir := serveShare(t, Config{Sync: syncNone})
 	_, port, err := net.SplitHostPort(strings.TrimPrefix(url, "http://"))

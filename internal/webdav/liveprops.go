@@ -247,7 +247,7 @@ func (t *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
 }
 
 // constantProperty returns the live property for a webdav-add-prop option.
-func constantProperty(c Constant) *liveProperty {
+func constantProperty(c ConstantProp) *liveProperty {
 	var content []byte
 	switch c.Kind {
 	case constantHref:

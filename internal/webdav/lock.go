@@ -121,7 +121,7 @@ func (c *davRequest) prepareLock(deep bool) (release func(), created bool, err e
 		if err != nil {
 			return nil, false, err
 		}
-		targets := []lock.Target{{Path: c.lockKey(c.name), Deep: deep, Need: lock.AccessLock}}
+		targets := []lock.Target{{Path: c.lockKey(c.name), Deep: deep, Access: lock.AccessLock}}
 		if info == nil {
 			targets = append(targets, c.parentTarget(c.name))
 			if err := c.requireParent(c.name); err != nil {

@@ -60,7 +60,7 @@ func (s *Server) LockSystem(prefix string) (LockSystem, error) {
 func (s lockSystem) acquire(c lock.Claim) (release func(), blocked []lock.Lock, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), writeWaitTimeout)
 	defer cancel()
-	return s.locks.Hold(ctx, c)
+	return s.locks.Acquire(ctx, c)
 }
 
 // Confirm implements webdav.LockSystem. Each name must be covered by a lock whose token is in conditions.
@@ -79,7 +79,7 @@ func (s lockSystem) Confirm(_ time.Time, name0, name1 string, conditions ...webd
 		if err != nil {
 			return nil, err
 		}
-		c.Targets = append(c.Targets, lock.Target{Path: s.lockKey(own), Deep: false, Need: lock.NeedWrite})
+		c.Targets = append(c.Targets, lock.Target{Path: s.lockKey(own), Deep: false, Access: lock.AccessWrite})
 	}
 	release, blocked, err := s.acquire(c)
 	if err != nil {
@@ -105,7 +105,7 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 		return "", err
 	}
 	l := lock.Lock{Token: newToken(), Path: s.lockKey(name), Href: s.href(name), Deep: !d.ZeroDepth, Owner: d.OwnerXML, TTL: lockTTL(d.Duration)}
-	release, _, err := s.acquire(lock.Claim{Targets: []lock.Target{{Path: l.Path, Deep: l.Deep, Need: lock.AccessLock}}})
+	release, _, err := s.acquire(lock.Claim{Targets: []lock.Target{{Path: l.Path, Deep: l.Deep, Access: lock.AccessLock}}})
 	if err != nil {
 		return "", err
 	}

@@ -122,7 +122,7 @@ func TestMethodsReturnExpectedStatusAndFiles(t *testing.T) {
 }
 
 func TestOptionsAdvertisesCapabilities(t *testing.T) {
-	s := newShare(t, Config{Options: []string{"x-more"}, Mounts: []Mount{{Prefix: "/ro/deep", Dir: t.TempDir(), Where: "test"}}, ReadOnly: []Line{{Text: "/ro/deep/"}}})
+	s := newShare(t, Config{Options: []string{"x-more"}, Mounts: []Mount{{Prefix: "/ro/deep", Dir: t.TempDir(), Pos: "test"}}, ReadOnly: []OptionValue{{Text: "/ro/deep/"}}})
 	for path, want := range map[string]string{
 		"/dav/": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more", "/dav/new": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more", "/ro/deep": "1, 3, extended-mkcol, addressbook, calendar-access, x-more",
 		"/": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more", "/ro": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more",
@@ -410,12 +410,12 @@ func TestHTMLListingIsEscapedAndSorted(t *testing.T) {
 
 func TestConfiguredPropertiesAreReturned(t *testing.T) {
 	s := newShare(t, Config{
-		Constants: []Constant{
+		Constants: []ConstantProp{
 			{All, "urn:x", "text", "text", "a & b"},
 			{Collections, "urn:x", "href", "href", "/h"},
 			{Objects, "urn:c", "set", "comp", "VEVENT,VTODO"},
 		},
-		Types: []Type{{Collections, "urn:c", "calendar"}}, PrincipalBase: "/dav/users/", SkipProps: []string{"urn:x|secret"},
+		Types: []ResourceType{{Collections, "urn:c", "calendar"}}, PrincipalBase: "/dav/users/", SkipProps: []string{"urn:x|secret"},
 	})
 	s.writeFile("f", "")
 	s.writeFile("users/ann", "")

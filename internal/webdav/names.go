@@ -79,7 +79,7 @@ func (c *davRequest) denied(segment string) bool {
 	}
 	segment = normalize(segment)
 	return isReserved(segment) || s.cfg.Dotfiles == dotDeny && strings.HasPrefix(segment, ".") ||
-		slices.ContainsFunc(s.cfg.Deny, func(pattern Line) bool {
+		slices.ContainsFunc(s.cfg.Deny, func(pattern OptionValue) bool {
 			ok, _ := path.Match(normalize(pattern.Text), segment) // Config.Check validated the pattern
 			return ok
 		})

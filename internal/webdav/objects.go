@@ -16,7 +16,7 @@ func (c *davRequest) uidTargets(k *collectionType, name string) []lock.Target {
 	if k == nil {
 		return nil
 	}
-	return []lock.Target{{Path: c.lockKey(join(dirOf(name), uidDir)), Deep: false, Need: lock.AccessLock}}
+	return []lock.Target{{Path: c.lockKey(join(dirOf(name), uidDir)), Deep: false, Access: lock.AccessLock}}
 }
 
 // limitBody limits the request body to the maximum object size, and rejects the request early if Content-Length exceeds

@@ -19,9 +19,9 @@ import (
 
 // Quota limits the disk usage of a share or of a user's home, in bytes (RFC 4331).
 type Quota struct {
-	Of    string // mount prefix or user name; empty sets the default
+	Name  string // mount prefix or user name; empty sets the default
 	Bytes int64
-	Where string // file:line
+	Pos   string // file:line
 }
 
 // quotaBlock is the unit of quota accounting, equal to the block size of most file systems. Every file and directory
@@ -31,10 +31,10 @@ const quotaBlock = 4 << 10
 // quotaFor returns the limit of the quota that is selected by match, else the default limit, else 0 for unlimited.
 func quotaFor(all []Quota, match func(of string) bool) (bytes int64) {
 	for _, q := range all {
-		if match(q.Of) {
+		if match(q.Name) {
 			return q.Bytes
 		}
-		if q.Of == "" {
+		if q.Name == "" {
 			bytes = q.Bytes
 		}
 	}

@@ -149,8 +149,8 @@ func TestQuotaIsEnforcedAcrossNodes(t *testing.T) {
 // Home quotas and the quota of the enclosing share both apply.
 func TestHomeAndShareQuotasBothApply(t *testing.T) {
 	s := newShare(t, Config{
-		PrincipalBase: "/dav/users/", Quotas: []Quota{{Of: "/dav", Bytes: 20 * quotaBlock}},
-		HomeQuotas: []Quota{{Bytes: 4 * quotaBlock}, {Of: "bob", Bytes: 30 * quotaBlock}},
+		PrincipalBase: "/dav/users/", Quotas: []Quota{{Name: "/dav", Bytes: 20 * quotaBlock}},
+		HomeQuotas: []Quota{{Bytes: 4 * quotaBlock}, {Name: "bob", Bytes: 30 * quotaBlock}},
 	})
 	five := strings.Repeat("x", 5*quotaBlock)
 	for user, want := range map[string]int{"ann": 507, "bob": 201} {
@@ -249,7 +249,7 @@ func TestMaintenanceRecountsPeriodically(t *testing.T) {
 		defer cancel()
 		s.want(201, "PUT /dav/f\n\nx")
 		s.writeFile("g", "written directly")
-		go s.Count(ctx)
+		go s.RunMaintenance(ctx)
 		for _, want := range []int64{2, 3} {
 			synctest.Wait()
 			if _, used := s.spaceOf("/dav/"); used != want*quotaBlock {

@@ -228,7 +228,7 @@ func (r readCloser) Read(p []byte) (int, error) { return r.r.Read(p) }
 func (r readCloser) Close() error               { return nil }
 
 func TestDeniedNamesAreInaccessible(t *testing.T) {
-	s := newShare(t, Config{Dotfiles: dotDeny, Deny: []Line{{Text: "*.exe"}, {Text: "._*"}}})
+	s := newShare(t, Config{Dotfiles: dotDeny, Deny: []OptionValue{{Text: "*.exe"}, {Text: "._*"}}})
 	for _, name := range []string{".x", "d/y.exe", "ok"} {
 		s.writeFile(name, "")
 	}
@@ -247,7 +247,7 @@ func TestNamesAreDeniedInAnySpelling(t *testing.T) {
 	if !isReserved(".co\u00adhort-Quota") {
 		t.Error("an alternative spelling of a reserved name is not recognized")
 	}
-	s := newShare(t, Config{Dotfiles: dotDeny, Deny: []Line{{Text: "secret*"}}})
+	s := newShare(t, Config{Dotfiles: dotDeny, Deny: []OptionValue{{Text: "secret*"}}})
 	for _, tt := range []struct {
 		name            string
 		exact, anyCased bool // denied on a case-sensitive and on a case-insensitive file system

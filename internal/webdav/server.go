@@ -48,10 +48,10 @@ type Server struct {
 
 // Deps holds the dependencies of a Server.
 type Deps struct {
-	Locks lock.Manager             // nil: private in-memory locks
-	Alike bool                     // other nodes share Locks, so lock keys use share prefixes instead of directories
-	Kind  func(name string) string // returns the media type for a file name, or ""; may be nil
-	Log   *slog.Logger             // nil discards logs
+	Locks       lock.Manager             // nil: private in-memory locks
+	Clustered   bool                     // other nodes share Locks, so lock keys use share prefixes instead of directories
+	ContentType func(name string) string // returns the media type for a file name, or ""; may be nil
+	Log         *slog.Logger             // nil discards logs
 }
 
 // mount is the runtime state of one share.
@@ -78,8 +78,8 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	if deps.Locks == nil {
 		deps.Locks = lock.NewLocal("")
 	}
-	if deps.Kind == nil {
-		deps.Kind = func(string) string { return "" }
+	if deps.ContentType == nil {
+		deps.ContentType = func(string) string { return "" }
 	}
 	if deps.Log == nil {
 		deps.Log = slog.New(slog.DiscardHandler)
@@ -88,7 +88,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	for _, m := range s.cfg.Mounts {
 		m.Dir = absPath(m.Dir)
 		prefix := m.prefix()
-		readOnly := slices.ContainsFunc(s.cfg.ReadOnly, func(l Line) bool { return Mount{Prefix: l.Text}.prefix() == prefix })
+		readOnly := slices.ContainsFunc(s.cfg.ReadOnly, func(l OptionValue) bool { return Mount{Prefix: l.Text}.prefix() == prefix })
 		quota := quotaFor(s.cfg.Quotas, func(of string) bool { return of != "" && Mount{Prefix: of}.prefix() == prefix })
 		if readOnly {
 			quota = 0
@@ -360,7 +360,7 @@ func (c *davRequest) options(dav, allow string) {
 // lockKey returns the path under which the lock manager knows a resource.
 func (c *davRequest) lockKey(name string) string {
 	top := c.t.dir
-	if c.s.deps.Alike {
+	if c.s.deps.Clustered {
 		top = c.m.clusterKey
 	}
 	if name == root {

@@ -21,7 +21,7 @@ func TestFailedProbeKeepsXattrProperties(t *testing.T) {
 	s := newShare(t, Config{})
 	s.writeFile("f", "F")
 	if err := unix.Setxattr(filepath.Join(s.dir, "f"), "user.test", nil, 0); err != nil {
-		testenv.Missing(t, "the file system does not support extended attributes: "+err.Error())
+		testenv.SkipOrFail(t, "the file system does not support extended attributes: "+err.Error())
 	}
 	s.want(207, "PROPPATCH /dav/f\n\n"+setBody("p", "before"))
 	if err := errors.Join(os.Chmod(filepath.Dir(s.dir), 0o755), os.Chmod(s.dir, 0o555)); err != nil {

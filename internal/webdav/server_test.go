@@ -16,7 +16,7 @@ import (
 func TestReplacedDirectoryIsReopened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "later")
-		server, err := New(Config{Mounts: []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}, Sync: syncNone}, Deps{})
+		server, err := New(Config{Mounts: []Mount{{Prefix: "/dav", Dir: dir, Pos: "test"}}, Sync: syncNone}, Deps{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,7 +70,7 @@ func TestSweepRemovesOnlyOldTemporaryFiles(t *testing.T) {
 
 func TestLongestMountPrefixWins(t *testing.T) {
 	inner := t.TempDir()
-	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/", Dir: t.TempDir(), Where: "test"}, {Prefix: "/dav/inner/", Dir: inner, Where: "test"}}})
+	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/", Dir: t.TempDir(), Pos: "test"}, {Prefix: "/dav/inner/", Dir: inner, Pos: "test"}}})
 	s.want(201, "PUT /dav/inner/f\n\nx")
 	if _, err := os.Stat(filepath.Join(inner, "f")); err != nil {
 		t.Error(err)
@@ -87,7 +87,7 @@ func TestLongestMountPrefixWins(t *testing.T) {
 // A directory mounted under two prefixes has one set of locks.
 func TestMountsOfOneDirectoryShareLocks(t *testing.T) {
 	dir := t.TempDir()
-	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/one", Dir: dir, Where: "test"}, {Prefix: "/two", Dir: dir, Where: "test"}}})
+	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/one", Dir: dir, Pos: "test"}, {Prefix: "/two", Dir: dir, Pos: "test"}}})
 	s.lock("/one/f", "exclusive", "0")
 	s.want(423, "PUT /two/f\n\nx")
 }
@@ -118,7 +118,7 @@ func TestCanceledCopyAndDeleteReturnEarly(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go s.Count(ctx)
+		go s.RunMaintenance(ctx)
 		synctest.Wait()
 		if left, err := os.ReadDir(s.dir); err != nil || len(left) != 1 {
 			t.Errorf("entries = %v, %v; want one file", left, err)
@@ -151,7 +151,7 @@ func TestNestedSharesUseSameClusterLockKeys(t *testing.T) {
 		}
 	}
 	dir := t.TempDir()
-	s, err := New(Config{Mounts: []Mount{{Prefix: "/all", Dir: dir}, {Prefix: "/d", Dir: filepath.Join(dir, "d")}}, Sync: syncNone}, Deps{Alike: true})
+	s, err := New(Config{Mounts: []Mount{{Prefix: "/all", Dir: dir}, {Prefix: "/d", Dir: filepath.Join(dir, "d")}}, Sync: syncNone}, Deps{Clustered: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -147,7 +147,7 @@ func correctedUsage(used, found, churn int64) int64 {
 // RunMaintenance does the background work of the shares until ctx is canceled. It recounts the usage of every share and
 // home with a quota, at startup and then periodically, using at most about 2% of the time. It also finishes deletions
 // that canceled requests left behind.
-func (s *Server) Count(ctx context.Context) {
+func (s *Server) RunMaintenance(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.purgeQueued(ctx) })

@@ -32,7 +32,7 @@ func (g *guardianProcess) readControl() {
 		for {
 			m, ok, err := g.in.Next()
 			if err != nil {
-				g.beginShutdown(deadline.Broken, 0)
+				g.beginShutdown(deadline.ProtocolError, 0)
 				g.in.Buf = nil
 				break
 			}
@@ -90,7 +90,7 @@ func (g *guardianProcess) armKillTimer() {
 	if g.deadline.Forever {
 		return
 	}
-	left := g.deadline.ToKill(g.clock.Now()) + g.deadline.Timing.Kill/2
+	left := g.deadline.UntilKill(g.clock.Now()) + g.deadline.Timing.Kill/2
 	if err := g.killTimer.arm(left); err != nil {
 		g.sendLog("", "failed to arm the kernel kill timer: "+err.Error(), true)
 	}

@@ -96,7 +96,7 @@ func (k *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 		k.backOff(g, now, "cannot clear stale pidfile")
 		return
 	}
-	l, err := g.spawn(k.spec.Command, k.spec.Manner, k.tag(), k.spec.Name, false)
+	l, err := g.spawn(k.spec.Command, k.spec.ProcAttr, k.tag(), k.spec.Name, false)
 	if err != nil {
 		k.backOff(g, now, err.Error())
 		return

@@ -68,7 +68,7 @@ func decodeExecPermit(b []byte) execPermit {
 
 // expired reports whether it is too late to start the program.
 func (p execPermit) expired(now clock.Reading) bool {
-	return p.maxAge >= 0 && now.Longest(p.since) > p.maxAge
+	return p.maxAge >= 0 && now.MaxSince(p.since) > p.maxAge
 }
 
 // execHelperMain is the main function of the exec helper. It waits for the guardian's permit and executes the program.

@@ -121,7 +121,7 @@ type guardianProcess struct {
 	killAt          time.Duration
 	orphansSignaled bool // processes left by the daemons have been sent SIGTERM
 	childless       bool
-	result          protocol.End
+	result          protocol.GuardianResult
 
 	daemons      []*daemonRunner
 	hooks        hookSequence
@@ -241,15 +241,15 @@ func (g *guardianProcess) waitForEvent() {
 func (g *guardianProcess) armWakeTimer(now clock.Reading) {
 	next := g.nextWakeup(now)
 	if g.phase > phaseNew && g.phase < phaseDown && !g.deadline.Forever {
-		last := g.deadline.Over(now) || g.phase >= phaseStopping
-		left := g.deadline.ToKill(now)
+		last := g.deadline.SoftExpired(now) || g.phase >= phaseStopping
+		left := g.deadline.UntilKill(now)
 		if g.phase < phaseStopping {
-			left = g.deadline.Left(now) - g.deadline.Timing.Soft
+			left = g.deadline.Remaining(now) - g.deadline.Timing.Soft
 		}
 		if left <= 0 {
 			left = killRetryInterval
 		}
-		next = min(next, deadline.Nap(left, last))
+		next = min(next, deadline.TimerInterval(left, last))
 	}
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(max(next, time.Millisecond)))}
 	unix.TimerfdSettime(g.timerFD, 0, &spec, nil) //nolint:errcheck // cannot fail with these values

@@ -39,7 +39,7 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 		signalGroup(h.current.pid, unix.SIGKILL)
 	}
 	for h.current == nil && h.next < len(h.commands) && (h.continueOnError || !h.failed) && (unlord || g.deadline.MayStart(now)) {
-		l, err := g.spawn(h.commands[h.next], protocol.Manner{}, hookTag, h.name(), unlord)
+		l, err := g.spawn(h.commands[h.next], protocol.ProcAttr{}, hookTag, h.name(), unlord)
 		h.next++
 		if err != nil {
 			g.sendLog(h.name(), "failed to start: "+err.Error(), true)

@@ -69,7 +69,7 @@ func startExecHelper(t *testing.T, command string) (pid int, barrier int) {
 		t.Fatal(err)
 	}
 	defer null.Close()
-	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, new(protocol.Manner).Args()...), &syscall.ProcAttr{
+	pid, err = syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, new(protocol.ProcAttr).Args()...), &syscall.ProcAttr{
 		Env:   os.Environ(),
 		Files: []uintptr{null.Fd(), null.Fd(), null.Fd(), uintptr(pair[1])},
 		Sys:   &syscall.SysProcAttr{Setsid: true},
@@ -114,7 +114,7 @@ func TestExecHelperChecksDeadlineBeforeExec(t *testing.T) {
 				unix.Shutdown(barrier, unix.SHUT_RDWR)
 			}
 			if tt.stop > 0 {
-				await(t, "time past", longTimeout, func() bool { return clock.System{}.Now().Longest(tt.permit.since) > tt.stop })
+				await(t, "time past", longTimeout, func() bool { return clock.System{}.Now().MaxSince(tt.permit.since) > tt.stop })
 				unix.Kill(pid, unix.SIGCONT)
 			}
 			var ws unix.WaitStatus

@@ -53,14 +53,14 @@ func (g *guardianProcess) step(now clock.Reading) {
 
 // checkShutdown begins a shutdown if the soft deadline has passed, the node has died, or SIGTERM was received.
 func (g *guardianProcess) checkShutdown(now clock.Reading) {
-	if g.deadline.Over(now) {
+	if g.deadline.SoftExpired(now) {
 		g.noTicket = g.noTicket || !g.eof
-		if g.reason != deadline.Passed {
-			g.beginShutdown(deadline.Passed, 0)
+		if g.reason != deadline.Expired {
+			g.beginShutdown(deadline.Expired, 0)
 		}
 	}
-	if g.eof && g.reason != deadline.Orphan && g.reason != deadline.Passed {
-		g.beginShutdown(deadline.Orphan, 0)
+	if g.eof && g.reason != deadline.NodeDied && g.reason != deadline.Expired {
+		g.beginShutdown(deadline.NodeDied, 0)
 	}
 	if g.gotSIGTERM.Load() && g.phase < phaseStopping {
 		g.beginShutdown(deadline.Stop, 0)
@@ -94,7 +94,7 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 	if first || reason != deadline.Stop {
 		g.reason = reason // a later graceful stop must not replace the reason: renewals would count again
 	}
-	g.noTicket = g.noTicket || reason == deadline.Broken
+	g.noTicket = g.noTicket || reason == deadline.ProtocolError
 	g.killAt = min(g.killAt, killAt)
 	for _, k := range g.daemons {
 		if first {
@@ -112,7 +112,7 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 	switch done, ok := g.hooks.step(g, now, false); {
 	case !ok:
 		g.result.HookFailed = true
-		g.beginShutdown(deadline.Hook, 0)
+		g.beginShutdown(deadline.HookFailed, 0)
 	case done && g.phase == phaseLordHooks:
 		g.phase = phaseRunning
 		for _, k := range g.daemons {

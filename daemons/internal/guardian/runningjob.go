@@ -67,7 +67,7 @@ func (e *runningJob) step(g *guardianProcess, now clock.Reading) {
 	case e.stopping:
 	case !e.child.execFinished():
 		e.startedAt = now.Boot // the timeout starts only after exec
-	case e.job.Limit > 0 && now.Boot >= e.startedAt+e.job.Limit:
+	case e.job.Timeout > 0 && now.Boot >= e.startedAt+e.job.Timeout:
 		e.timedOut = true
 		e.stop(g, now)
 	}
@@ -80,15 +80,15 @@ func (e *runningJob) start(g *guardianProcess, now clock.Reading) {
 		if g.assignment.Spec.Legion != "" {
 			errText = protocol.JobNotStarted
 		}
-		e.reportResult(g, protocol.Outcome{Code: -1}, errText)
+		e.reportResult(g, protocol.JobResult{Code: -1}, errText)
 		return
 	case !g.mayStartJobs(now):
 		return
 	}
 	before := len(g.pipes)
-	l, err := g.spawn(e.job.Command, protocol.Manner{Env: e.job.Env}, e.tag(), e.job.Name, false)
+	l, err := g.spawn(e.job.Command, protocol.ProcAttr{Env: e.job.Env}, e.tag(), e.job.Name, false)
 	if err != nil {
-		e.reportResult(g, protocol.Outcome{Code: -1}, "failed to start: "+err.Error())
+		e.reportResult(g, protocol.JobResult{Code: -1}, "failed to start: "+err.Error())
 		return
 	}
 	e.child, e.startedAt, e.pipes = l, now.Boot, slices.Clone(g.pipes[before:])
@@ -143,7 +143,7 @@ func (e *runningJob) finish(g *guardianProcess, now clock.Reading) {
 	if open && g.phase < phaseStopping && now.Boot < e.startedAt+e.duration+outputDrainTimeout {
 		return
 	}
-	o := protocol.Outcome{Code: -1, Limited: e.timedOut}
+	o := protocol.JobResult{Code: -1, TimedOut: e.timedOut}
 	errText := e.child.execError
 	switch {
 	case errText != "":
@@ -158,9 +158,9 @@ func (e *runningJob) finish(g *guardianProcess, now clock.Reading) {
 	e.reportResult(g, o, errText)
 }
 
-func (e *runningJob) reportResult(g *guardianProcess, o protocol.Outcome, errText string) {
+func (e *runningJob) reportResult(g *guardianProcess, o protocol.JobResult, errText string) {
 	e.reported = true
-	o.Took, o.Tail = e.duration, e.tail
+	o.Duration, o.Tail = e.duration, e.tail
 	g.out.push(&protocol.Message{Kind: protocol.KindJobExited, JobID: e.id, Source: e.job.Name, Text: errText, JobResult: o})
 }
 
@@ -174,8 +174,8 @@ func (e *runningJob) nextWakeup(g *guardianProcess, now clock.Reading) time.Dura
 	case e.child == nil: // a renewal or the exit of a hook wakes the event loop
 	case e.stopping:
 		return e.killAt - now.Boot
-	case e.job.Limit > 0 && e.child.execFinished():
-		return e.startedAt + e.job.Limit - now.Boot
+	case e.job.Timeout > 0 && e.child.execFinished():
+		return e.startedAt + e.job.Timeout - now.Boot
 	}
 	return time.Hour
 }

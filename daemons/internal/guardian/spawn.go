@@ -25,7 +25,7 @@ func (l *childProcess) execFinished() bool { return l.barrier < 0 }
 
 // spawn starts a command through the exec helper; see exechelper.go for the protocol. Unlike other commands, an unlord
 // hook may be started during shutdown, until the kill time.
-func (g *guardianProcess) spawn(command string, attr protocol.Manner, tag, source string, unlordHook bool) (*childProcess, error) {
+func (g *guardianProcess) spawn(command string, attr protocol.ProcAttr, tag, source string, unlordHook bool) (*childProcess, error) {
 	if err := g.namespace.setForChildren(!strings.HasPrefix(tag, hookTag) && g.namespace.initPID != 0); err != nil {
 		return nil, err
 	}

@@ -65,15 +65,15 @@ type Message struct {
 	DaemonIndex int             // KindState: index in Spec.Daemons
 	Report      DaemonReport    // KindState
 	Reason      deadline.Reason // KindShuttingDown
-	Result      End             // KindDown
+	Result      GuardianResult  // KindDown
 	JobID       uint64          // all job messages
 	Job         Job             // KindJob
-	JobResult   Outcome         // KindJobExited
+	JobResult   JobResult       // KindJobExited
 }
 
 // Assignment is the first message to a guardian: the Spec to run, and the resources that the node has prepared for it.
 type Assignment struct {
-	Spec       Charge
+	Spec       Spec
 	Token      string // random tag for every process that this guardian starts
 	Cgroup     string // cgroup directory; empty if there is none
 	StateFile  string
@@ -133,7 +133,7 @@ func (m *Message) Transcode(c *Codec) {
 		c.Text(&m.Job.Name)
 		c.Text(&m.Job.Command)
 		c.Texts(&m.Job.Env)
-		c.duration(&m.Job.Limit)
+		c.duration(&m.Job.Timeout)
 	case KindJobStop:
 		c.Uint64(&m.JobID)
 	case KindJobExited:
@@ -142,8 +142,8 @@ func (m *Message) Transcode(c *Codec) {
 		c.Text(&m.Text)
 		c.Int(&m.JobResult.Code)
 		c.signal(&m.JobResult.Signal)
-		c.bool(&m.JobResult.Limited)
-		c.duration(&m.JobResult.Took)
+		c.bool(&m.JobResult.TimedOut)
+		c.duration(&m.JobResult.Duration)
 		c.Texts(&m.JobResult.Tail)
 	default:
 		c.fail()
@@ -156,7 +156,7 @@ func (a *Assignment) Transcode(c *Codec) {
 	c.Text(&spec.Legion)
 	c.Uint64(&spec.Epoch)
 	c.Text(&spec.Node)
-	c.Uint64(&spec.Boot)
+	c.Uint64(&spec.Incarnation)
 	n := c.length(len(spec.Daemons))
 	if n > MaxDaemons {
 		c.fail()
@@ -177,7 +177,7 @@ func (a *Assignment) Transcode(c *Codec) {
 		c.Uint64(&isolate)
 		d.Isolate = Isolation(isolate)
 		if !c.OmitProcAttr {
-			d.Manner.transcode(c)
+			d.ProcAttr.transcode(c)
 		}
 	}
 	c.Texts(&spec.LordHooks)

@@ -19,8 +19,8 @@ func sampleMessages() []Message {
 	r := clock.Reading{Boot: 5 * time.Hour, Mono: 4 * time.Hour, Raw: 3 * time.Hour}
 	return []Message{
 		{Kind: KindAssign, Assignment: Assignment{
-			Spec: Charge{
-				Legion: "blue", Epoch: 1<<63 + 5, Node: "n1", Boot: 9,
+			Spec: Spec{
+				Legion: "blue", Epoch: 1<<63 + 5, Node: "n1", Incarnation: 9,
 				Daemons: []Daemon{
 					{Name: "a", Command: "sleep 5", StopSignal: syscall.SIGINT, StopGrace: time.Second, Isolate: IsolateOn},
 					{Name: "b", Command: "x", Pidfile: "/run/x", Freq: 3},
@@ -43,11 +43,11 @@ func sampleMessages() []Message {
 		{Kind: KindLine, Source: "a", Stream: "stderr", Text: "x\x00\xff"},
 		{Kind: KindDropped, Count: 12},
 		{Kind: KindLog, Source: "a", Text: "b", Warn: true},
-		{Kind: KindShuttingDown, Reason: deadline.Orphan},
-		{Kind: KindDown, Result: End{HookFailed: true}},
-		{Kind: KindJob, JobID: 1 << 63, Job: Job{Name: "a", Command: "b c", Env: []string{"D=e"}, Limit: time.Minute}},
+		{Kind: KindShuttingDown, Reason: deadline.NodeDied},
+		{Kind: KindDown, Result: GuardianResult{HookFailed: true}},
+		{Kind: KindJob, JobID: 1 << 63, Job: Job{Name: "a", Command: "b c", Env: []string{"D=e"}, Timeout: time.Minute}},
 		{Kind: KindJobStop, JobID: 3},
-		{Kind: KindJobExited, JobID: 3, Source: "a", Text: JobInterrupted, JobResult: Outcome{Code: -1, Signal: syscall.SIGTERM, Limited: true, Took: time.Second, Tail: []string{"x", ""}}},
+		{Kind: KindJobExited, JobID: 3, Source: "a", Text: JobInterrupted, JobResult: JobResult{Code: -1, Signal: syscall.SIGTERM, TimedOut: true, Duration: time.Second, Tail: []string{"x", ""}}},
 	}
 }
 

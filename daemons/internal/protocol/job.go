@@ -13,21 +13,21 @@ type Job struct {
 	Command string        // interpreted like Daemon.Command
 	Legion  string        // if set, the job runs only while this node is that legion's lord
 	Env     []string      // additional NAME=value entries
-	Limit   time.Duration // the job is stopped after this long; 0 means no timeout
+	Timeout time.Duration // the job is stopped after this long; 0 means no timeout
 }
 
 // JobResult reports how a Job exited.
-type Outcome struct {
-	Code    int            // exit code; -1 if the job was killed by a signal or did not run
-	Signal  syscall.Signal // the signal that killed it, if any
-	Limited bool           // the job exceeded its timeout
-	Took    time.Duration
-	Tail    []string // last lines of output
-	Err     error    // why the job did not run or was interrupted
+type JobResult struct {
+	Code     int            // exit code; -1 if the job was killed by a signal or did not run
+	Signal   syscall.Signal // the signal that killed it, if any
+	TimedOut bool           // the job exceeded its timeout
+	Duration time.Duration
+	Tail     []string // last lines of output
+	Err      error    // why the job did not run or was interrupted
 }
 
 // String describes the result for logs, for example "exit status 1".
-func (o Outcome) String() string {
+func (o JobResult) String() string {
 	how := fmt.Sprintf("exit status %d", o.Code)
 	switch {
 	case o.Err != nil:
@@ -35,7 +35,7 @@ func (o Outcome) String() string {
 	case o.Signal != 0:
 		how = "signal: " + o.Signal.String()
 	}
-	if o.Limited {
+	if o.TimedOut {
 		how += " (timed out)"
 	}
 	return how

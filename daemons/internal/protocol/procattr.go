@@ -10,16 +10,16 @@ import (
 )
 
 // ProcAttr holds the attributes with which a program is started. With the zero value, the program inherits the node's.
-type Manner struct {
-	Dir string              // working directory
-	Env []string            // additional NAME=value entries
-	As  *syscall.Credential // user and groups, which requires root; nil means those of the node
+type ProcAttr struct {
+	Dir        string              // working directory
+	Env        []string            // additional NAME=value entries
+	Credential *syscall.Credential // user and groups, which requires root; nil means those of the node
 }
 
 // IsZero reports whether no attribute is set.
-func (m *Manner) IsZero() bool { return m.Dir == "" && len(m.Env) == 0 && m.As == nil }
+func (m *ProcAttr) IsZero() bool { return m.Dir == "" && len(m.Env) == 0 && m.Credential == nil }
 
-func (m *Manner) transcode(c *Codec) {
+func (m *ProcAttr) transcode(c *Codec) {
 	c.Text(&m.Dir)
 	c.Texts(&m.Env)
 	credential := m.formatCredential()
@@ -30,11 +30,11 @@ func (m *Manner) transcode(c *Codec) {
 }
 
 // formatCredential returns the credential as UID:GID[:GROUP...], or "" if there is none.
-func (m *Manner) formatCredential() string {
-	if m.As == nil {
+func (m *ProcAttr) formatCredential() string {
+	if m.Credential == nil {
 		return ""
 	}
-	ids := append([]uint32{m.As.Uid, m.As.Gid}, m.As.Groups...)
+	ids := append([]uint32{m.Credential.Uid, m.Credential.Gid}, m.Credential.Groups...)
 	text := make([]string, len(ids))
 	for i, id := range ids {
 		text[i] = strconv.FormatUint(uint64(id), 10)
@@ -44,8 +44,8 @@ func (m *Manner) formatCredential() string {
 
 var errBadCredential = errors.New("daemons: invalid credential, want UID:GID[:GROUP...]")
 
-func (m *Manner) parseCredential(text string) error {
-	m.As = nil
+func (m *ProcAttr) parseCredential(text string) error {
+	m.Credential = nil
 	if text == "" {
 		return nil
 	}
@@ -60,17 +60,17 @@ func (m *Manner) parseCredential(text string) error {
 	if len(ids) < 2 {
 		return errBadCredential
 	}
-	m.As = &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}
+	m.Credential = &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}
 	return nil
 }
 
 // Args encodes the directory and credential as arguments for the exec helper; see ApplyProcAttr.
-func (m *Manner) Args() []string { return []string{m.Dir, m.formatCredential()} }
+func (m *ProcAttr) Args() []string { return []string{m.Dir, m.formatCredential()} }
 
 // ApplyProcAttr changes this process's directory and credentials as encoded by ProcAttr.Args. As in uWSGI, the
 // directory is changed first, so it need not be accessible to the new user.
 func ApplyProcAttr(args []string) error {
-	var m Manner
+	var m ProcAttr
 	if len(args) != 2 || m.parseCredential(args[1]) != nil {
 		return errBadCredential
 	}
@@ -79,16 +79,16 @@ func ApplyProcAttr(args []string) error {
 			return err
 		}
 	}
-	if m.As == nil {
+	if m.Credential == nil {
 		return nil
 	}
-	groups := make([]int, len(m.As.Groups))
-	for i, id := range m.As.Groups {
+	groups := make([]int, len(m.Credential.Groups))
+	for i, id := range m.Credential.Groups {
 		groups[i] = int(id)
 	}
-	for _, err := range []error{syscall.Setgroups(groups), syscall.Setgid(int(m.As.Gid)), syscall.Setuid(int(m.As.Uid))} {
+	for _, err := range []error{syscall.Setgroups(groups), syscall.Setgid(int(m.Credential.Gid)), syscall.Setuid(int(m.Credential.Uid))} {
 		if err != nil {
-			return fmt.Errorf("become user %d: %w", m.As.Uid, err)
+			return fmt.Errorf("become user %d: %w", m.Credential.Uid, err)
 		}
 	}
 	return nil

@@ -15,11 +15,11 @@ import (
 type Timing = deadline.Timing
 
 // Spec describes what one guardian runs: the daemons, hooks and lease of one epoch.
-type Charge struct {
+type Spec struct {
 	Legion      string // empty for daemons and jobs without a legion
 	Epoch       uint64 // the fencing token
 	Node        string
-	Boot        uint64 // identifies this start of the node; recorded for Sweep
+	Incarnation uint64 // identifies this start of the node; recorded for Sweep
 	Daemons     []Daemon
 	LordHooks   []string // run in order before the daemons; a failure ends the epoch
 	UnlordHooks []string // run once after the daemons have exited
@@ -34,7 +34,7 @@ type Charge struct {
 }
 
 // GuardianResult reports whether the hooks succeeded, after a guardian has shut down.
-type End struct {
+type GuardianResult struct {
 	HookFailed bool // a lord hook failed or timed out
 	Undone     bool // the lord hooks' effects were reverted: the unlord hooks succeeded or were not needed
 }
@@ -57,11 +57,11 @@ type Daemon struct {
 	StopSignal syscall.Signal // default SIGTERM
 	StopGrace  time.Duration  // time from StopSignal to SIGKILL; default 10s
 	Isolate    Isolation
-	Manner     Manner
+	ProcAttr   ProcAttr
 	Touch      []string // files whose change restarts the daemon; only without Legion
-	Vital      bool     // the node shuts down if the daemon exits; only without Legion
+	Required   bool     // the node shuts down if the daemon exits; only without Legion
 	Group      string   // interchangeable daemons share a group and are restarted one at a time
-	Where      string   // file:line in the configuration, for messages
+	Pos        string   // file:line in the configuration, for messages
 }
 
 // Isolation selects whether daemons run in their own PID namespace. It does not apply to hooks, which often signal
@@ -88,7 +88,7 @@ func (i Isolation) String() string {
 // Isolation combines the settings of all daemons in c, which share one namespace. A daemon with a pidfile turns
 // isolation off, because a PID written inside a namespace denotes a different process outside. It returns an error if
 // the settings conflict.
-func (c *Charge) Isolation() (Isolation, error) {
+func (c *Spec) Isolation() (Isolation, error) {
 	on, off := false, false
 	for _, d := range c.Daemons {
 		on = on || d.Isolate == IsolateOn

@@ -29,7 +29,7 @@ func TestSpecIsolationCombinesDaemonSettings(t *testing.T) {
 		"both":                      {daemons: []Daemon{on, off}, bad: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := Charge{Daemons: tt.daemons}
+			c := Spec{Daemons: tt.daemons}
 			if got, err := c.Isolation(); (err != nil) != tt.bad || !tt.bad && got != tt.want {
 				t.Errorf("Isolation = %v, %v; want %v, error: %v", got, err, tt.want, tt.bad)
 			}

@@ -15,7 +15,7 @@ func main() {
 	for _, command := range os.Args[1:] {
 		ds = append(ds, daemons.Daemon{Command: command})
 	}
-	g, err := daemons.Start(daemons.Charge{Daemons: ds, Forever: true}, "", slog.New(slog.DiscardHandler))
+	g, err := daemons.Start(daemons.Spec{Daemons: ds, Forever: true}, "", slog.New(slog.DiscardHandler))
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)

@@ -16,10 +16,10 @@ import (
 // cacheAccessor holds the arguments common to all cache actions: the cache, the key, and how to handle an unavailable
 // cache.
 type cacheAccessor struct {
-	caches   Caches
+	caches   Backend
 	action   string // action name, for messages
 	cache    string
-	key      router.Text
+	key      router.Template
 	fresh    bool
 	failOpen bool
 	timeout  time.Duration // 0 means no timeout
@@ -31,21 +31,21 @@ type cacheAccessor struct {
 var commonKeys = []string{"key", "name", "unavailable", "deadline", "read"}
 
 // newAccessor parses the common arguments. It also returns all arguments, for the action-specific keys in more.
-func (m *actionBuilders) newAccessor(args string, s *router.Scope, more ...string) (*cacheAccessor, map[string]string, error) {
-	keys, err := s.Keys(args, append(more, commonKeys...)...)
+func (m *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...string) (*cacheAccessor, map[string]string, error) {
+	keys, err := s.ParseArgs(args, append(more, commonKeys...)...)
 	if err != nil {
 		return nil, nil, err
 	}
-	a := &cacheAccessor{caches: m.caches, action: s.Action, fresh: true, timeout: defaultTimeout}
+	a := &cacheAccessor{caches: m.caches, action: s.Name, fresh: true, timeout: defaultTimeout}
 	if keys["key"] == "" {
 		return nil, nil, errors.New("missing key=")
 	}
-	a.key = s.Text(keys["key"])
+	a.key = s.ParseTemplate(keys["key"])
 	spec, ok := m.find(keys["name"])
 	if !ok {
 		return nil, nil, m.unknownCacheError(keys["name"])
 	}
-	a.cache, a.failOpen, a.maxValueBytes = spec.Name, spec.Open, cmp.Or(spec.Most, 64<<10)
+	a.cache, a.failOpen, a.maxValueBytes = spec.Name, spec.FailOpen, cmp.Or(spec.MaxValueBytes, 64<<10)
 	switch keys["unavailable"] {
 	case "":
 	case "open":
@@ -67,7 +67,7 @@ func (m *actionBuilders) newAccessor(args string, s *router.Scope, more ...strin
 			return nil, nil, fmt.Errorf("deadline=%s: expected a duration such as 500ms", text)
 		}
 	}
-	if spec.Node {
+	if spec.Local {
 		a.timeout = 0
 	}
 	return a, keys, nil
@@ -135,7 +135,7 @@ func (a *cacheAccessor) requestError(err error) error {
 	if a.failOpen {
 		return nil
 	}
-	return &router.Error{Status: 503, RetryAfter: retryAfter, Err: err}
+	return &router.StatusError{Status: 503, RetryAfter: retryAfter, Err: err}
 }
 
 // wrapError adds the action and cache names to err.

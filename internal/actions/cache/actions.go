@@ -35,18 +35,18 @@ func (i Item) text() string {
 }
 
 // serve builds cache: and cache-continue:, which respond with a cached item.
-func (m *actionBuilders) serve(then router.Verdict) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
+func (m *actionBuilders) serve(then router.Verdict) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
 		a, keys, err := m.newAccessor(args, s, "content_type", "content_encoding", "mime", "no_offload", "nocl", "no_cl", "no_content_length")
 		if errors.Is(err, errNoCache) && len(m.specs) > 0 {
 			// Accept an unknown cache, as uWSGI does. This is harmless: the next rule handles the request.
-			s.Notice("%s: %v; every lookup will miss", s.Action, err)
+			s.Noticef("%s: %v; every lookup will miss", s.Name, err)
 			return func(*router.Request) router.Verdict { return router.Next }, nil
 		}
 		if err != nil {
 			return nil, err
 		}
-		reply := itemResponse{types: s.Types(), key: a.key, contentType: "text/html", encoding: s.Text(keys["content_encoding"])}
+		reply := itemResponse{types: s.MIMETypes(), key: a.key, contentType: "text/html", encoding: s.ParseTemplate(keys["content_encoding"])}
 		if keys["content_type"] != "" {
 			reply.contentType = keys["content_type"]
 		}
@@ -68,10 +68,10 @@ func (m *actionBuilders) serve(then router.Verdict) router.Builder {
 
 // itemResponse describes the headers with which a cached item is served.
 type itemResponse struct {
-	types       router.Types
-	key         router.Text
+	types       router.MIMETypes
+	key         router.Template
 	contentType string
-	encoding    router.Text
+	encoding    router.Template
 	mime        bool // derive the content type from the key's file extension
 	noLength    bool
 }
@@ -80,11 +80,11 @@ func (p *itemResponse) send(r *router.Request, item Item) {
 	body := item.text()
 	contentType := p.contentType
 	if p.mime {
-		if t := p.types.Of(p.key.Expand(r)); t != "" {
+		if t := p.types.ForFile(p.key.Expand(r)); t != "" {
 			contentType = t
 		}
 	}
-	r.Head(http.StatusOK, "")
+	r.StartResponse(http.StatusOK, "")
 	header := r.Header()
 	header.Set("Content-Type", contentType)
 	if encoding := p.encoding.Expand(r); encoding != "" {
@@ -104,7 +104,7 @@ func (p *itemResponse) send(r *router.Request, item Item) {
 
 // variable builds cachevar:, which copies an item into a request variable. With as_num, a text item is converted to its
 // leading number. A miss leaves the variable unchanged.
-func (m *actionBuilders) variable(args string, s *router.Scope) (router.Action, error) {
+func (m *actionBuilders) variable(args string, s *router.RuleScope) (router.Action, error) {
 	a, keys, err := m.newAccessor(args, s, "var", "num", "as_num")
 	if err != nil {
 		return nil, err
@@ -120,7 +120,7 @@ func (m *actionBuilders) variable(args string, s *router.Scope) (router.Action, 
 			return a.errorVerdict(r, err)
 		case !item.Found:
 		case number && !item.IsNumber:
-			r.AddVar(name, strconv.FormatInt(router.Number(item.text()), 10))
+			r.AddVar(name, strconv.FormatInt(router.ParseLeadingInt(item.text()), 10))
 		default:
 			r.AddVar(name, item.text())
 		}
@@ -130,7 +130,7 @@ func (m *actionBuilders) variable(args string, s *router.Scope) (router.Action, 
 
 // set builds cacheset:, which adds an item. As in uWSGI, an existing key fails the request; rules that allow something
 // only once depend on this.
-func (m *actionBuilders) set(args string, s *router.Scope) (router.Action, error) {
+func (m *actionBuilders) set(args string, s *router.RuleScope) (router.Action, error) {
 	a, keys, err := m.newAccessor(args, s, "value", "expires")
 	if err != nil {
 		return nil, err
@@ -142,7 +142,7 @@ func (m *actionBuilders) set(args string, s *router.Scope) (router.Action, error
 	if _, ok := keys["value"]; !ok {
 		return nil, errors.New("missing value=")
 	}
-	value := s.Text(keys["value"])
+	value := s.ParseTemplate(keys["value"])
 	return func(r *router.Request) router.Verdict {
 		err := a.withTimeout(r, func(ctx context.Context) error {
 			return a.caches.Set(ctx, a.cache, a.key.Expand(r), []byte(value.Expand(r)), expires)
@@ -156,8 +156,8 @@ func (m *actionBuilders) set(args string, s *router.Scope) (router.Action, error
 
 // math builds cacheinc:, cachedec:, cachemul: and cachediv:. var=NAME receives the new value, so that a rate limiter
 // can increment and test a counter atomically.
-func (m *actionBuilders) math(op Operation, amount int64) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
+func (m *actionBuilders) math(op Operation, amount int64) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
 		a, keys, err := m.newAccessor(args, s, "value", "expires", "var")
 		if err != nil {
 			return nil, err
@@ -167,11 +167,11 @@ func (m *actionBuilders) math(op Operation, amount int64) router.Builder {
 			return nil, err
 		}
 		_, given := keys["value"]
-		by, name := s.Text(keys["value"]), keys["var"]
+		by, name := s.ParseTemplate(keys["value"]), keys["var"]
 		return func(r *router.Request) router.Verdict {
 			n := amount
 			if given {
-				n = router.Number(by.Expand(r))
+				n = router.ParseLeadingInt(by.Expand(r))
 			}
 			var result int64
 			err := a.withTimeout(r, func(ctx context.Context) (err error) {
@@ -202,7 +202,7 @@ func parseExpires(keys map[string]string) (time.Duration, error) {
 }
 
 // inCache builds the incache: condition. With unavailable=open, an unavailable cache counts as a miss.
-func (m *actionBuilders) inCache(args string, s *router.Scope) (router.Condition, error) {
+func (m *actionBuilders) inCache(args string, s *router.RuleScope) (router.Condition, error) {
 	a, _, err := m.newAccessor(args, s)
 	if err != nil {
 		return nil, err

@@ -41,10 +41,10 @@ func (q *stubBackend) Math(context.Context, string, string, Operation, int64, ti
 func benchRouter(b *testing.B, node bool, text string) *router.Router {
 	b.Helper()
 	rules, _ := parseRules(text)
-	specs := []Spec{{Name: "limiter", Node: node}}
-	registry := router.Core().With(Menu(&stubBackend{}, specs))
+	specs := []Spec{{Name: "limiter", Local: node}}
+	registry := router.Builtins().With(Registry(&stubBackend{}, specs))
 	registry.Handler = func(r *router.Request) {
-		r.Head(http.StatusOK, "")
+		r.StartResponse(http.StatusOK, "")
 		r.WriteString("ok")
 	}
 	rt, err := router.Compile(rules, registry, slog.New(slog.NewTextHandler(io.Discard, nil)))

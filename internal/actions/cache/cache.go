@@ -36,7 +36,7 @@ const (
 // Backend is the cache storage that the actions use. Its methods return the errors declared below for rejected
 // operations; any other error means that the cache is temporarily unavailable. They must be safe for concurrent use and
 // return when ctx is done.
-type Caches interface {
+type Backend interface {
 	// Get reads an item. The read is linearizable if fresh is set; otherwise it uses this node's replica, which may be
 	// stale.
 	Get(ctx context.Context, cache, key string, fresh bool) (Item, error)
@@ -60,10 +60,10 @@ var (
 
 // Spec describes a configured cache.
 type Spec struct {
-	Name string
-	Open bool // unavailable=open: let requests continue when the cache is unavailable
-	Node bool // not replicated, so always available; operations need no timeout
-	Most int  // max value size in bytes; 0 means 64 KiB
+	Name          string
+	FailOpen      bool // unavailable=open: let requests continue when the cache is unavailable
+	Local         bool // not replicated, so always available; operations need no timeout
+	MaxValueBytes int  // max value size in bytes; 0 means 64 KiB
 }
 
 // defaultTimeout is how long a request waits for the cluster unless the rule sets deadline=. A raft leader election
@@ -74,10 +74,10 @@ const defaultTimeout = 2 * time.Second
 const retryAfter = time.Second
 
 // Registry returns the cache actions and the incache: condition. Rules that name no cache use the first of specs.
-func Menu(caches Caches, specs []Spec) router.Menu {
+func Registry(caches Backend, specs []Spec) router.Registry {
 	m := &actionBuilders{caches: caches, specs: specs}
-	return router.Menu{
-		Actions: map[string]router.Builder{
+	return router.Registry{
+		Actions: map[string]router.ActionBuilder{
 			"cache":          m.serve(router.Break),
 			"cache-continue": m.serve(router.Next),
 			"cachevar":       m.variable,
@@ -97,6 +97,6 @@ func Menu(caches Caches, specs []Spec) router.Menu {
 
 // actionBuilders builds the cache actions for a set of configured caches.
 type actionBuilders struct {
-	caches Caches
+	caches Backend
 	specs  []Spec
 }

@@ -34,8 +34,8 @@ func TestCompileRejectsInvalidArguments(t *testing.T) {
 		"cachemul:key=n,value=2,deadline=0":        "deadline=0: expected a duration",
 		"cachedec:key=n,value=2,unavailable=clsed": "unavailable=clsed",
 	} {
-		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:7"}}
-		_, err := router.Compile(rules, router.Core().With(Menu(nil, []Spec{{Name: "limiter"}, {Name: "other"}})), discardLogger)
+		rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:7"}}
+		_, err := router.Compile(rules, router.Builtins().With(Registry(nil, []Spec{{Name: "limiter"}, {Name: "other"}})), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "app.ini:7: route-run: ") {
 			t.Errorf("Compile(%q) = %v, want app.ini:7: ...%s", action, err, want)
 		}
@@ -43,16 +43,16 @@ func TestCompileRejectsInvalidArguments(t *testing.T) {
 }
 
 func TestRuleWithoutCacheExplainsHowToDefineOne(t *testing.T) {
-	rules := []router.Rule{{Table: "route", Kind: router.If, Test: "incache:key=k", Action: "last:", Where: "app.ini:7"}}
-	_, err := router.Compile(rules, router.Core().With(Menu(nil, nil)), discardLogger)
+	rules := []router.Rule{{Chain: "route", Kind: router.KindIf, Test: "incache:key=k", Action: "last:", Where: "app.ini:7"}}
+	_, err := router.Compile(rules, router.Builtins().With(Registry(nil, nil)), discardLogger)
 	if err == nil || !strings.Contains(err.Error(), "define one with cache2 = ") {
 		t.Errorf("Compile = %v, want it to say how to define a cache", err)
 	}
 }
 
 func TestUnknownCacheAndKeyProduceNotices(t *testing.T) {
-	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "cache:key=k,name=nosuch,strange=1", Where: "app.ini:7"}}
-	rt, err := router.Compile(rules, router.Core().With(Menu(nil, []Spec{{Name: "c"}})), discardLogger)
+	rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: "cache:key=k,name=nosuch,strange=1", Where: "app.ini:7"}}
+	rt, err := router.Compile(rules, router.Builtins().With(Registry(nil, []Spec{{Name: "c"}})), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,8 +89,8 @@ func TestFullCacheIsTemporaryError(t *testing.T) {
 	} {
 		caches := newFakeBackend(nil)
 		caches.maxItems = 1
-		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: tt.args}}
-		rt, err := router.Compile(rules, router.Core().With(Menu(caches, []Spec{{Name: "c"}})), discardLogger)
+		rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: tt.args}}
+		rt, err := router.Compile(rules, router.Builtins().With(Registry(caches, []Spec{{Name: "c"}})), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -107,7 +107,7 @@ func TestFullCacheIsTemporaryError(t *testing.T) {
 // An atomic increment and test admits exactly the configured number of concurrent requests.
 func TestLimiterIsExactUnderConcurrency(t *testing.T) {
 	rules, specs := parseRules("cache2 = limiter\n" + oneStep)
-	rt, err := router.Compile(rules, router.Core().With(Menu(newFakeBackend(specs), specs)), discardLogger)
+	rt, err := router.Compile(rules, router.Builtins().With(Registry(newFakeBackend(specs), specs)), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,12 +140,12 @@ func TestLimiterIsExactUnderConcurrency(t *testing.T) {
 	}
 }
 
-func ExampleMenu() {
-	var caches Caches = newFakeBackend(nil)
-	registry := router.Core().With(Menu(caches, []Spec{{Name: "limiter", Open: true}}))
+func ExampleRegistry() {
+	var caches Backend = newFakeBackend(nil)
+	registry := router.Builtins().With(Registry(caches, []Spec{{Name: "limiter", FailOpen: true}}))
 	rt, err := router.Compile([]router.Rule{
-		{Table: "route", Kind: router.Run, Action: "cacheinc:key=${REMOTE_ADDR},expires=30,var=COUNT", Where: "app.ini:4"},
-		{Table: "route", Kind: router.If, Test: ">:${COUNT};2", Action: "return:429", Where: "app.ini:5"},
+		{Chain: "route", Kind: router.KindRun, Action: "cacheinc:key=${REMOTE_ADDR},expires=30,var=COUNT", Where: "app.ini:4"},
+		{Chain: "route", Kind: router.KindIf, Test: ">:${COUNT};2", Action: "return:429", Where: "app.ini:5"},
 	}, registry, discardLogger)
 	if err != nil {
 		fmt.Println(err)

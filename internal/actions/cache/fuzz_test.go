@@ -26,9 +26,9 @@ func FuzzAction(f *testing.F) {
 		specs := []Spec{{Name: "limits"}, {Name: "pages"}}
 		caches := newFakeBackend(specs)
 		rt, err := router.Compile([]router.Rule{
-			{Table: "route", Kind: router.Match, Test: "^/(.*)", Action: action, Where: "app.ini:1"},
-			{Table: "route", Kind: router.If, Test: condition, Action: "break:403", Where: "app.ini:2"},
-		}, router.Core().With(Menu(caches, specs)), discardLogger)
+			{Chain: "route", Kind: router.KindMatch, Test: "^/(.*)", Action: action, Where: "app.ini:1"},
+			{Chain: "route", Kind: router.KindIf, Test: condition, Action: "break:403", Where: "app.ini:2"},
+		}, router.Builtins().With(Registry(caches, specs)), discardLogger)
 		if err != nil {
 			if !strings.Contains(err.Error(), "app.ini:") {
 				t.Errorf("%q, %q: %v, want a file:line", action, condition, err)

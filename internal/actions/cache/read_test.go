@@ -25,8 +25,8 @@ func TestReadsAreLinearizableByDefault(t *testing.T) {
 		"cachevar:key=k,var=V": true, "cachevar:key=k,var=V,read=fresh": true, "cachevar:key=k,var=V,read=local": false, "cache:key=k": true,
 	} {
 		caches := &readRecorder{fakeBackend: newFakeBackend(nil)}
-		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: rule, Where: "app.ini:7"}}
-		rt, err := router.Compile(rules, router.Core().With(Menu(caches, []Spec{{Name: "c"}})), discardLogger)
+		rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: rule, Where: "app.ini:7"}}
+		rt, err := router.Compile(rules, router.Builtins().With(Registry(caches, []Spec{{Name: "c"}})), discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}

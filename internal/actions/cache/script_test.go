@@ -83,7 +83,7 @@ func parseRules(text string) (rules []router.Rule, specs []Spec) {
 		}
 		if key == "cache2" {
 			name, how, _ := strings.Cut(value, ",")
-			specs = append(specs, Spec{Name: name, Open: how == "open", Node: how == "node"})
+			specs = append(specs, Spec{Name: name, FailOpen: how == "open", Local: how == "node"})
 			continue
 		}
 		rules = append(rules, parseRule(key, value, fmt.Sprintf("rules:%d", n)))
@@ -94,15 +94,15 @@ func parseRules(text string) (rules []router.Rule, specs []Spec) {
 func parseRule(key, value, where string) router.Rule {
 	rule := router.Rule{Where: where}
 	table := strings.Index(key, "route") + len("route")
-	rule.Table, rule.Subject = key[:table], strings.TrimPrefix(key[table:], "-")
-	kinds := map[string]router.Kind{"if": router.If, "if-not": router.IfNot, "run": router.Run, "label": router.Label, "status": router.Status}
+	rule.Chain, rule.Subject = key[:table], strings.TrimPrefix(key[table:], "-")
+	kinds := map[string]router.RuleKind{"if": router.KindIf, "if-not": router.KindIfNot, "run": router.KindRun, "label": router.KindLabel, "status": router.KindStatus}
 	if kind, ok := kinds[rule.Subject]; ok {
 		rule.Kind, rule.Subject = kind, ""
 	}
 	switch rule.Kind {
-	case router.Run:
+	case router.KindRun:
 		rule.Action = value
-	case router.Label:
+	case router.KindLabel:
 		rule.Test = value
 	default:
 		rule.Test, rule.Action, _ = strings.Cut(value, " ")
@@ -113,7 +113,7 @@ func parseRule(key, value, where string) router.Rule {
 func compile(t *testing.T, text string, log *strings.Builder) *router.Router {
 	t.Helper()
 	rules, specs := parseRules(text)
-	registry := router.Core().With(Menu(newFakeBackend(specs), specs))
+	registry := router.Builtins().With(Registry(newFakeBackend(specs), specs))
 	rt, err := router.Compile(rules, registry, slog.New(slog.NewTextHandler(log, nil)))
 	if err != nil {
 		t.Fatal(err)

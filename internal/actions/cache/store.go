@@ -16,7 +16,7 @@ import (
 // store builds cachestore:, which stores the response body after it has been sent completely. It sees the body as
 // transformed by the filters added before it. A storage error is only logged, because the client already has its
 // response.
-func (m *actionBuilders) store(args string, s *router.Scope) (router.Action, error) {
+func (m *actionBuilders) store(args string, s *router.RuleScope) (router.Action, error) {
 	a, keys, err := m.newAccessor(args, s, "gzip", "value", "status", "code", "expires", "content_encoding")
 	if err != nil {
 		return nil, err
@@ -32,7 +32,7 @@ func (m *actionBuilders) store(args string, s *router.Scope) (router.Action, err
 	if keys["gzip"] != "" && keys["content_encoding"] != "" {
 		return nil, errors.New("gzip= and content_encoding= cannot be combined: gzip= requires an unencoded body")
 	}
-	zipped, value := s.Text(keys["gzip"]), s.Text(keys["value"])
+	zipped, value := s.ParseTemplate(keys["gzip"]), s.ParseTemplate(keys["value"])
 	put := func(r *router.Request, key string, body []byte) error {
 		// The client may disconnect as soon as it has the response, so ignore cancellation.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), cmp.Or(a.timeout, defaultTimeout))
@@ -42,8 +42,8 @@ func (m *actionBuilders) store(args string, s *router.Scope) (router.Action, err
 	return func(r *router.Request) router.Verdict {
 		// Expand the templates now: the capture groups are gone by the time the body is complete.
 		key, zippedKey, fixed := a.key.Expand(r), zipped.Expand(r), value.Expand(r)
-		coding := r.Coding()
-		r.Collect(a.maxValueBytes, func(body []byte) error {
+		coding := r.TrackEncoding()
+		r.CaptureBody(a.maxValueBytes, func(body []byte) error {
 			if r.Status() != status || len(body) == 0 {
 				return nil
 			}
@@ -54,10 +54,10 @@ func (m *actionBuilders) store(args string, s *router.Scope) (router.Action, err
 			}
 			err := put(r, key, body)
 			if err == nil && zippedKey != "" {
-				err = put(r, zippedKey, Compressed(body))
+				err = put(r, zippedKey, Gzip(body))
 			}
 			if err != nil {
-				r.Note(a.wrapError(err))
+				r.LogError(a.wrapError(err))
 			}
 			return nil
 		})
@@ -81,7 +81,7 @@ func storedStatus(keys map[string]string) (int, error) {
 }
 
 // Gzip returns body compressed with gzip.
-func Compressed(body []byte) []byte {
+func Gzip(body []byte) []byte {
 	var out bytes.Buffer
 	z := gzip.NewWriter(&out)
 	z.Write(body) // writing to a bytes.Buffer cannot fail
@@ -92,25 +92,25 @@ func Compressed(body []byte) []byte {
 // NewHandler implements check-cache. The handler serves GET and HEAD requests from the item whose key is the request
 // URI, and passes all other requests to next. Unlike in uWSGI, the routing rules run first, so their access
 // restrictions apply. An empty cache name selects the first cache.
-func Check(caches Caches, specs []Spec, types router.Types, cache string, next func(*router.Request)) (func(*router.Request), error) {
+func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache string, next func(*router.Request)) (func(*router.Request), error) {
 	m := &actionBuilders{caches: caches, specs: specs}
 	spec, ok := m.find(cache)
 	if !ok {
 		return nil, m.unknownCacheError(cache)
 	}
 	a := &cacheAccessor{caches: caches, action: "check-cache", cache: spec.Name, failOpen: true, timeout: defaultTimeout}
-	if spec.Node {
+	if spec.Local {
 		a.timeout = 0
 	}
 	return func(r *router.Request) {
-		if method, _ := r.Var("REQUEST_METHOD"); r.Begun() || method != http.MethodGet && method != http.MethodHead {
+		if method, _ := r.Var("REQUEST_METHOD"); r.BodyStarted() || method != http.MethodGet && method != http.MethodHead {
 			next(r)
 			return
 		}
 		uri, _ := r.Var("REQUEST_URI")
 		item, err := a.lookup(r, uri)
 		if err != nil {
-			r.Note(a.wrapError(err))
+			r.LogError(a.wrapError(err))
 		}
 		if err != nil || !item.Found {
 			next(r)
@@ -118,7 +118,7 @@ func Check(caches Caches, specs []Spec, types router.Types, cache string, next f
 		}
 		path, _ := r.Var("PATH_INFO")
 		p := itemResponse{contentType: "text/html"}
-		if t := types.Of(path); t != "" {
+		if t := types.ForFile(path); t != "" {
 			p.contentType = t
 		}
 		p.send(r, item)
@@ -146,7 +146,7 @@ type CheckOption struct {
 }
 
 // Validate checks c against the configured caches and returns all errors, joined.
-func (c Config) CheckWith(specs []Spec) error {
+func (c Config) Validate(specs []Spec) error {
 	m := &actionBuilders{specs: specs}
 	var errs []error
 	for _, p := range c.Presets {
@@ -166,7 +166,7 @@ func (c Config) CheckWith(specs []Spec) error {
 }
 
 // Load adds the presets to their caches. It continues after an error and returns all errors, joined.
-func (c Config) Load(ctx context.Context, caches Caches) error {
+func (c Config) Load(ctx context.Context, caches Backend) error {
 	var errs []error
 	for _, p := range c.Presets {
 		err := caches.Set(ctx, p.Cache, p.Key, []byte(p.Value), 0)

@@ -17,20 +17,20 @@ import (
 
 // cachingRouter returns a Router with cache: and cachestore: rules. Its handler serves a body whose length is given by
 // the path.
-func cachingRouter(t *testing.T, caches Caches, maxValueBytes int) *router.Router {
+func cachingRouter(t *testing.T, caches Backend, maxValueBytes int) *router.Router {
 	t.Helper()
-	specs := []Spec{{Name: "c", Most: maxValueBytes}}
-	registry := router.Core().With(Menu(caches, specs))
+	specs := []Spec{{Name: "c", MaxValueBytes: maxValueBytes}}
+	registry := router.Builtins().With(Registry(caches, specs))
 	registry.Handler = func(r *router.Request) {
-		n := int(router.Number(strings.TrimPrefix(r.HTTP.URL.Path, "/")))
+		n := int(router.ParseLeadingInt(strings.TrimPrefix(r.HTTP.URL.Path, "/")))
 		r.Header().Set("X-Made", "now")
 		for range n {
 			r.WriteString("x")
 		}
 	}
 	rt, err := router.Compile([]router.Rule{
-		{Table: "route", Kind: router.Run, Action: "cache:key=${PATH_INFO}"},
-		{Table: "route", Kind: router.Run, Action: "cachestore:key=${PATH_INFO},gzip=z${PATH_INFO}"},
+		{Chain: "route", Kind: router.KindRun, Action: "cache:key=${PATH_INFO}"},
+		{Chain: "route", Kind: router.KindRun, Action: "cachestore:key=${PATH_INFO},gzip=z${PATH_INFO}"},
 	}, registry, discardLogger)
 	if err != nil {
 		t.Fatal(err)
@@ -62,18 +62,18 @@ func TestStoreSkipsBodyOverBlocksize(t *testing.T) {
 // The body is stored even if the client disconnects right after the response, and a slow cache blocks only until the
 // timeout.
 func TestStoreAfterClientDisconnects(t *testing.T) {
-	for _, spec := range []Spec{{Name: "c"}, {Name: "c", Node: true}} {
+	for _, spec := range []Spec{{Name: "c"}, {Name: "c", Local: true}} {
 		synctest.Test(t, func(t *testing.T) {
 			caches, start := newFakeBackend(nil), time.Now()
 			ctx, disconnect := context.WithCancel(t.Context())
-			registry := router.Core().With(Menu(caches, []Spec{spec}))
+			registry := router.Builtins().With(Registry(caches, []Spec{spec}))
 			registry.Handler = func(r *router.Request) {
 				r.WriteString("whole")
 				disconnect()
 			}
 			rt, err := router.Compile([]router.Rule{
-				{Table: "route", Kind: router.Run, Action: "cachestore:key=page"},
-				{Table: "route", Kind: router.Run, Action: "cachestore:key=slow"},
+				{Chain: "route", Kind: router.KindRun, Action: "cachestore:key=page"},
+				{Chain: "route", Kind: router.KindRun, Action: "cachestore:key=slow"},
 			}, registry, discardLogger)
 			if err != nil {
 				t.Fatal(err)
@@ -90,11 +90,11 @@ func TestStoreAfterClientDisconnects(t *testing.T) {
 }
 
 // fakeGzipFilter sets Content-Encoding: gzip when the body starts, without changing the body.
-type fakeGzipFilter struct{ *router.Outlet }
+type fakeGzipFilter struct{ *router.FilterOutput }
 
-func (c fakeGzipFilter) begin() *router.Outlet {
+func (c fakeGzipFilter) begin() *router.FilterOutput {
 	c.Header().Set("Content-Encoding", "gzip")
-	return c.Outlet
+	return c.FilterOutput
 }
 
 func (c fakeGzipFilter) Write(p []byte) (int, error) { return c.begin().Write(p) }
@@ -119,10 +119,10 @@ func TestStoreRequiresMatchingEncoding(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			caches := newFakeBackend(nil)
-			registry := router.Core().With(Menu(caches, []Spec{{Name: "c"}}))
-			registry.Actions["code"] = func(string, *router.Scope) (router.Action, error) {
+			registry := router.Builtins().With(Registry(caches, []Spec{{Name: "c"}}))
+			registry.Actions["code"] = func(string, *router.RuleScope) (router.Action, error) {
 				return func(r *router.Request) router.Verdict {
-					r.AddFilter(func(out *router.Outlet) router.Filter { return fakeGzipFilter{out} })
+					r.AddFilter(func(out *router.FilterOutput) router.Filter { return fakeGzipFilter{out} })
 					return router.Next
 				}, nil
 			}
@@ -135,7 +135,7 @@ func TestStoreRequiresMatchingEncoding(t *testing.T) {
 			}
 			var rules []router.Rule
 			for _, action := range tt.rules {
-				rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action})
+				rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action})
 			}
 			rt, err := router.Compile(rules, registry, discardLogger)
 			if err != nil {
@@ -153,7 +153,7 @@ func TestCheckCacheServesItemsAfterRules(t *testing.T) {
 	caches := newFakeBackend(nil)
 	specs := []Spec{{Name: "one"}, {Name: "two"}}
 	cfg := Config{Presets: []Preset{{Key: "/page.css?a", Value: "a{}"}, {Cache: "two", Key: "/two", Value: "two"}, {Key: "/deny", Value: "secret"}, {Key: "/down", Value: "x"}}}
-	if err := cfg.CheckWith(specs); err != nil {
+	if err := cfg.Validate(specs); err != nil {
 		t.Fatal(err)
 	}
 	if err := cfg.Load(t.Context(), defaultCacheBackend{caches}); err != nil {
@@ -163,12 +163,12 @@ func TestCheckCacheServesItemsAfterRules(t *testing.T) {
 		t.Errorf("Load with existing keys: %v", err)
 	}
 	for cache, want := range map[string]string{"": "200 text/css a{}", "two": "404 text/plain Not Found"} {
-		registry := router.Core().With(Menu(caches, specs))
+		registry := router.Builtins().With(Registry(caches, specs))
 		var err error
-		if registry.Handler, err = Check(caches, specs, registry.Types, cache, router.NotFound); err != nil {
+		if registry.Handler, err = NewHandler(caches, specs, registry.MIMETypes, cache, router.NotFound); err != nil {
 			t.Fatal(err)
 		}
-		rt, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Match, Test: "^/deny", Action: "return:403"}}, registry, discardLogger)
+		rt, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindMatch, Test: "^/deny", Action: "return:403"}}, registry, discardLogger)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -189,7 +189,7 @@ func TestCheckCacheServesItemsAfterRules(t *testing.T) {
 			t.Errorf("request denied by a rule: got %s", got)
 		}
 	}
-	if _, err := Check(caches, specs, nil, "nosuch", router.NotFound); err == nil {
+	if _, err := NewHandler(caches, specs, nil, "nosuch", router.NotFound); err == nil {
 		t.Error("undefined cache: got no error")
 	}
 }
@@ -209,7 +209,7 @@ func TestValidateRejectsInvalidPresets(t *testing.T) {
 		Presets: []Preset{{Cache: "nosuch", Key: "k", Value: "v", Where: "app.ini:3"}, {Key: "", Value: "v", Where: "app.ini:4"}, {Key: "k", Where: "app.ini:5"}},
 		Check:   &CheckOption{Cache: "nosuch", Where: "app.ini:6"},
 	}
-	err := cfg.CheckWith([]Spec{{Name: "c"}})
+	err := cfg.Validate([]Spec{{Name: "c"}})
 	for _, want := range []string{`app.ini:3: add-cache-item: unknown cache "nosuch" (defined: c)`, "app.ini:4: add-cache-item: expected", "app.ini:5: ", "app.ini:6: check-cache: unknown cache"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("CheckWith = %v, want ...%s", err, want)
@@ -227,7 +227,7 @@ func TestStoreRejectsInvalidArguments(t *testing.T) {
 		"key=k,expirse=3":                  "did you mean expires=?",
 		"key=k,gzip=z,content_encoding=br": "gzip= requires an unencoded body",
 	} {
-		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: "cachestore:" + args}}, router.Core().With(Menu(nil, []Spec{{Name: "c"}})), discardLogger)
+		_, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: "cachestore:" + args}}, router.Builtins().With(Registry(nil, []Spec{{Name: "c"}})), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("cachestore:%s = %v, want ...%s", args, err, want)
 		}

@@ -43,30 +43,30 @@ type cacheProtocol interface {
 }
 
 // Registry returns the memcached and redis actions.
-func Menu() router.Menu {
-	actions := map[string]router.Builder{}
+func Registry() router.Registry {
+	actions := map[string]router.ActionBuilder{}
 	for name, p := range map[string]cacheProtocol{"memcached": memcachedProtocol{}, "redis": redisProtocol{}} {
 		actions[name] = fetch(p, router.Break)
 		actions[name+"-continue"] = fetch(p, router.Next)
 		actions[name+"store"] = store(p)
 		actions[name+"-store"] = store(p)
 	}
-	return router.Menu{Actions: actions}
+	return router.Registry{Actions: actions}
 }
 
 // serverClient is one rule's client for a cache server. It holds the arguments common to the fetch and store actions,
 // and a pool of idle connections.
 type serverClient struct {
 	action     string
-	addr       router.Text
-	key        router.Text
+	addr       router.Template
+	key        router.Template
 	failClosed bool
 	timeout    time.Duration
 	idle       chan *conn // nil if the address depends on the request
 }
 
-func (t *serverClient) parseArgs(keys map[string]string, s *router.Scope) error {
-	t.action, t.addr, t.key, t.timeout = s.Action, s.Text(keys["addr"]), s.Text(keys["key"]), defaultTimeout
+func (t *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) error {
+	t.action, t.addr, t.key, t.timeout = s.Name, s.ParseTemplate(keys["addr"]), s.ParseTemplate(keys["key"]), defaultTimeout
 	switch {
 	case keys["addr"] == "":
 		return errors.New("missing addr=HOST:PORT, or the path of a unix socket")
@@ -194,9 +194,9 @@ func (t *serverClient) connect(ctx context.Context, r *router.Request) (*conn, e
 }
 
 // fetch builds memcached:, redis: and their -continue forms, which respond with the cached item if it exists.
-func fetch(p cacheProtocol, then router.Verdict) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
-		keys, err := s.Keys(args, "addr", "key", "content_type", "content_encoding", "type", "no_offload", "unavailable", "deadline")
+func fetch(p cacheProtocol, then router.Verdict) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
+		keys, err := s.ParseArgs(args, "addr", "key", "content_type", "content_encoding", "type", "no_offload", "unavailable", "deadline")
 		if err != nil {
 			return nil, err
 		}
@@ -239,16 +239,16 @@ func (f *fetchAction) run(r *router.Request) router.Verdict {
 	})
 	switch {
 	case found && err != nil:
-		r.Note(f.wrapError(err)) // the response is complete; only the server connection is lost
+		r.LogError(f.wrapError(err)) // the response is complete; only the server connection is lost
 		return f.then
 	case found:
 		return f.then
 	case err == nil:
 		return router.Next
 	case f.failClosed:
-		return r.Fail(&router.Error{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: f.wrapError(err)})
+		return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: f.wrapError(err)})
 	}
-	r.Note(f.wrapError(err))
+	r.LogError(f.wrapError(err))
 	return router.Next
 }
 
@@ -257,7 +257,7 @@ func (t *serverClient) wrapError(err error) error { return fmt.Errorf("%s: %w", 
 // send streams the item to the client without buffering it. If the item is truncated, send aborts the client's
 // connection, so that the response does not appear complete.
 func (f *fetchAction) send(r *router.Request, c *conn, size int64) {
-	r.Head(http.StatusOK, "")
+	r.StartResponse(http.StatusOK, "")
 	header := r.Header()
 	header.Set("Content-Type", f.contentType)
 	header.Set("Content-Length", strconv.FormatInt(size, 10))
@@ -289,9 +289,9 @@ func (p *timeoutReader) Read(b []byte) (int, error) {
 // store builds memcachedstore: and redisstore:, which store the body of a 200 response after it has been sent
 // completely. A body whose Content-Encoding differs from the rule's is skipped, because the fetch actions would serve
 // it with the wrong header. A storage error is only logged, because the client already has its response.
-func store(p cacheProtocol) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
-		keys, err := s.Keys(args, "addr", "key", "expires", "content_encoding", "deadline")
+func store(p cacheProtocol) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
+		keys, err := s.ParseArgs(args, "addr", "key", "expires", "content_encoding", "deadline")
 		if err != nil {
 			return nil, err
 		}
@@ -306,11 +306,11 @@ func store(p cacheProtocol) router.Builder {
 		return func(r *router.Request) router.Verdict {
 			key := t.key.Expand(r)
 			if err := p.checkKey(key); err != nil {
-				r.Note(t.wrapError(err))
+				r.LogError(t.wrapError(err))
 				return router.Next
 			}
-			coding := r.Coding()
-			r.Collect(maxStoreBytes, func(body []byte) error {
+			coding := r.TrackEncoding()
+			r.CaptureBody(maxStoreBytes, func(body []byte) error {
 				if r.Status() != http.StatusOK || len(body) == 0 || coding() != keys["content_encoding"] {
 					return nil
 				}
@@ -322,7 +322,7 @@ func store(p cacheProtocol) router.Builder {
 					return err == nil, err
 				})
 				if err != nil {
-					r.Note(t.wrapError(err))
+					r.LogError(t.wrapError(err))
 				}
 				return nil
 			})

@@ -24,7 +24,7 @@ import (
 func startServer(t *testing.T, name string) string {
 	t.Helper()
 	program := map[string]string{"memcached": "memcached", "redis": "redis-server"}[name]
-	testenv.Program(t, program)
+	testenv.RequireProgram(t, program)
 	dir, err := os.MkdirTemp("", "remote") // Unix socket paths have a length limit
 	if err != nil {
 		t.Fatal(err)
@@ -100,16 +100,16 @@ func TestRealServers(t *testing.T) {
 // encoding.
 func TestStoreRequiresMatchingEncoding(t *testing.T) {
 	addr := startServer(t, "memcached")
-	registry := router.Core().With(Menu())
+	registry := router.Builtins().With(Registry())
 	registry.Handler = func(r *router.Request) {
 		r.Header().Set("Content-Encoding", "gzip")
 		r.WriteString("zipped")
 	}
 	s, err := router.Compile([]router.Rule{
-		{Table: "route", Kind: router.Match, Test: "^/get/(.*)", Action: "memcached:key=$1,deadline=30s,addr=" + addr},
-		{Table: "route", Kind: router.Match, Test: "^/get/", Action: "return:404"},
-		{Table: "route", Kind: router.Run, Action: "memcachedstore:key=a,deadline=30s,addr=" + addr},
-		{Table: "route", Kind: router.Run, Action: "memcachedstore:key=b,deadline=30s,content_encoding=gzip,addr=" + addr},
+		{Chain: "route", Kind: router.KindMatch, Test: "^/get/(.*)", Action: "memcached:key=$1,deadline=30s,addr=" + addr},
+		{Chain: "route", Kind: router.KindMatch, Test: "^/get/", Action: "return:404"},
+		{Chain: "route", Kind: router.KindRun, Action: "memcachedstore:key=a,deadline=30s,addr=" + addr},
+		{Chain: "route", Kind: router.KindRun, Action: "memcachedstore:key=b,deadline=30s,content_encoding=gzip,addr=" + addr},
 	}, registry, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -126,12 +126,12 @@ func TestStoreAfterClientDisconnects(t *testing.T) {
 	for _, name := range []string{"memcached", "redis"} {
 		addr := startServer(t, name)
 		ctx, disconnect := context.WithCancel(t.Context())
-		registry := router.Core().With(Menu())
+		registry := router.Builtins().With(Registry())
 		registry.Handler = func(r *router.Request) {
 			r.WriteString("whole")
 			disconnect()
 		}
-		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: name + "store:addr=" + addr + ",key=page,deadline=30s", Where: "app.ini:1"}}
+		rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: name + "store:addr=" + addr + ",key=page,deadline=30s", Where: "app.ini:1"}}
 		s, err := router.Compile(rules, registry, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
@@ -175,18 +175,18 @@ func TestLargeItems(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			addr := startServer(t, name)
 			var log strings.Builder
-			registry := router.Core().With(Menu())
+			registry := router.Builtins().With(Registry())
 			body := strings.Repeat("0123456789abcdef", 1<<16) // 1 MiB
 			registry.Handler = func(r *router.Request) {
-				r.Head(200, "")
+				r.StartResponse(200, "")
 				r.WriteString(body)
 				if r.HTTP.URL.Path == "/huge" {
 					r.WriteString(body + body)
 				}
 			}
 			rules := []router.Rule{
-				{Table: "route", Kind: router.Match, Test: "^/get", Action: name + ":addr=" + addr + ",key=${qs[k]},deadline=30s"},
-				{Table: "route", Kind: router.Run, Action: name + "store:addr=" + addr + ",key=${qs[k]},deadline=30s"},
+				{Chain: "route", Kind: router.KindMatch, Test: "^/get", Action: name + ":addr=" + addr + ",key=${qs[k]},deadline=30s"},
+				{Chain: "route", Kind: router.KindRun, Action: name + "store:addr=" + addr + ",key=${qs[k]},deadline=30s"},
 			}
 			s, err := router.Compile(rules, registry, slog.New(slog.NewTextHandler(&log, nil)))
 			if err != nil {

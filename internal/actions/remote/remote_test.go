@@ -34,9 +34,9 @@ func newTestRouter(t *testing.T, log io.Writer, lines ...string) *router.Router 
 	var rules []router.Rule
 	for _, line := range lines {
 		test, action, _ := strings.Cut(line, " ")
-		rules = append(rules, router.Rule{Table: "route", Kind: router.Match, Test: test, Action: action, Where: "app.ini:1"})
+		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: test, Action: action, Where: "app.ini:1"})
 	}
-	s, err := router.Compile(rules, router.Core().With(Menu()), slog.New(slog.NewTextHandler(log, nil)))
+	s, err := router.Compile(rules, router.Builtins().With(Registry()), slog.New(slog.NewTextHandler(log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,7 +183,7 @@ func TestCompileRejectsInvalidArguments(t *testing.T) {
 		"redis:addr=127.0.0.1:1,key=k,unavailable=never":  "expected open or closed",
 		"redis:addr=127.0.0.1:1,key=k,deadline=soon":      "expected a duration",
 	} {
-		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:7"}}, router.Core().With(Menu()), slog.Default())
+		_, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:7"}}, router.Builtins().With(Registry()), slog.Default())
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile(%s) = %v, want ...%s", action, err, want)
 		}

@@ -59,10 +59,10 @@ var codings = sync.OnceValue(newCodings)
 
 // compress builds gzip:, brotli:, zstd: and compress:. They choose the coding with the highest q-value in
 // Accept-Encoding; ties go to the first of names. compress: accepts a comma-separated list of codings.
-func compress(names ...string) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
+func compress(names ...string) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
 		names := names
-		if s.Action == "compress" && args != "" {
+		if s.Name == "compress" && args != "" {
 			names = strings.Split(args, ",")
 		}
 		var offers []*contentCoding
@@ -74,7 +74,7 @@ func compress(names ...string) router.Builder {
 			offers = append(offers, c)
 		}
 		return func(r *router.Request) router.Verdict {
-			r.AddFilter(func(out *router.Outlet) router.Filter { return &compressFilter{out: out, offers: offers} })
+			r.AddFilter(func(out *router.FilterOutput) router.Filter { return &compressFilter{out: out, offers: offers} })
 			return router.Next
 		}, nil
 	}
@@ -83,7 +83,7 @@ func compress(names ...string) router.Builder {
 // compressFilter compresses the response body. It chooses the coding at the first write, when the response headers are
 // known.
 type compressFilter struct {
-	out     *router.Outlet
+	out     *router.FilterOutput
 	offers  []*contentCoding
 	started bool
 	coding  *contentCoding // nil if the body is passed through uncompressed
@@ -93,7 +93,7 @@ type compressFilter struct {
 func (c *compressFilter) begin() {
 	c.started = true
 	header := c.out.Header()
-	if !c.out.HeadOpen() || !compressible(c.out.Status(), header) {
+	if !c.out.HeadersMutable() || !compressible(c.out.Status(), header) {
 		return
 	}
 	if !slices.ContainsFunc(header["Vary"], func(v string) bool { return v == "*" || strings.Contains(strings.ToLower(v), "accept-encoding") }) {
@@ -102,7 +102,7 @@ func (c *compressFilter) begin() {
 	accepted, given := c.out.Request().Var("HTTP_ACCEPT_ENCODING")
 	best := 0
 	for _, offer := range c.offers {
-		if q := router.Quality(accepted, given, offer.name); q > best {
+		if q := router.EncodingQuality(accepted, given, offer.name); q > best {
 			c.coding, best = offer, q
 		}
 	}
@@ -115,7 +115,7 @@ func (c *compressFilter) begin() {
 	header["Content-Encoding"] = []string{c.coding.name}
 	delete(header, "Content-Length")
 	delete(header, "Accept-Ranges")
-	c.out.ForceLength(-1)
+	c.out.ForceContentLength(-1)
 	if tag := header.Get("Etag"); tag != "" && !strings.HasPrefix(tag, "W/") {
 		header["Etag"] = []string{"W/" + tag} // weak ETag: same content, different bytes
 	}
@@ -160,7 +160,7 @@ func (c *compressFilter) Flush() error {
 			return err
 		}
 	}
-	if !c.started && c.out.HeadOpen() {
+	if !c.started && c.out.HeadersMutable() {
 		c.begin() // the flush sends the headers
 	}
 	return c.out.Flush()

@@ -13,8 +13,8 @@ import (
 // toFile builds tofile:filename=PATH, which saves the body of a 200 response to a file if its Content-Encoding equals
 // the rule's content_encoding (none by default). The file is replaced atomically. The response is not buffered, and a
 // write error does not affect it.
-func toFile(args string, s *router.Scope) (router.Action, error) {
-	keys, err := s.Keys(args, "filename", "name", "mode", "content_encoding")
+func toFile(args string, s *router.RuleScope) (router.Action, error) {
+	keys, err := s.ParseArgs(args, "filename", "name", "mode", "content_encoding")
 	if err != nil {
 		return nil, err
 	}
@@ -26,16 +26,16 @@ func toFile(args string, s *router.Scope) (router.Action, error) {
 		return nil, errors.New("missing filename=")
 	}
 	if keys["mode"] != "" {
-		s.Notice("tofile: mode= has no effect, as in uWSGI: the file is created with mode 0644")
+		s.Noticef("tofile: mode= has no effect, as in uWSGI: the file is created with mode 0644")
 	}
-	fileName := s.FileName(text)
+	fileName := s.ParsePathTemplate(text)
 	return func(r *router.Request) router.Verdict {
 		name, err := fileName(r)
 		if err != nil {
 			return r.Fail(fmt.Errorf("tofile: %w", err))
 		}
-		coding := r.Coding()
-		r.AddFilter(func(out *router.Outlet) router.Filter {
+		coding := r.TrackEncoding()
+		r.AddFilter(func(out *router.FilterOutput) router.Filter {
 			return &fileFilter{out: out, name: name, encodingMatches: func() bool { return coding() == keys["content_encoding"] }}
 		})
 		return router.Next
@@ -44,7 +44,7 @@ func toFile(args string, s *router.Scope) (router.Action, error) {
 
 // fileFilter copies the body to a temporary file in the target directory, and renames it when the body is complete.
 type fileFilter struct {
-	out             *router.Outlet
+	out             *router.FilterOutput
 	name            string
 	encodingMatches func() bool // reports whether the body has the required Content-Encoding
 	file            *os.File
@@ -75,7 +75,7 @@ func (k *fileFilter) abandonOnError(err error) {
 		return
 	}
 	k.failed = true
-	k.out.Request().Note(fmt.Errorf("tofile: %w", err))
+	k.out.Request().LogError(fmt.Errorf("tofile: %w", err))
 	k.Discard()
 }
 
@@ -85,7 +85,7 @@ func (k *fileFilter) Close() error {
 	if k.file == nil {
 		return nil
 	}
-	if k.out.Lost() {
+	if k.out.ClientGone() {
 		k.Discard()
 		return nil
 	}

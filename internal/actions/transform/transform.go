@@ -23,12 +23,12 @@ const maxTotalBuffered = 256 << 20
 // buffer per response; 0 means DefaultLimit. For a larger body, fixcl and forcecl stream it without setting
 // Content-Length, and template fails with 500. The same happens when the shared buffer budget is exhausted, except that
 // template fails with 503.
-func Menu(limit int) router.Menu {
+func Registry(limit int) router.Registry {
 	if limit <= 0 {
 		limit = DefaultLimit
 	}
-	budget := router.NewRoom(limit, maxTotalBuffered)
-	return router.Menu{Actions: map[string]router.Builder{
+	budget := router.NewBufferBudget(limit, maxTotalBuffered)
+	return router.Registry{Actions: map[string]router.ActionBuilder{
 		"toupper":  filterAction(toUpper),
 		"chunked":  filterAction(chunk),
 		"flush":    filterAction(flushEach),
@@ -47,8 +47,8 @@ func Menu(limit int) router.Menu {
 }
 
 // filterAction builds an action without arguments that adds a filter.
-func filterAction(build func(*router.Outlet) router.Filter) router.Builder {
-	return func(string, *router.Scope) (router.Action, error) {
+func filterAction(build func(*router.FilterOutput) router.Filter) router.ActionBuilder {
+	return func(string, *router.RuleScope) (router.Action, error) {
 		return func(r *router.Request) router.Verdict {
 			if build != nil {
 				r.AddFilter(build)
@@ -59,9 +59,9 @@ func filterAction(build func(*router.Outlet) router.Filter) router.Builder {
 }
 
 // upperFilter converts ASCII letters to upper case.
-type upperFilter struct{ out *router.Outlet }
+type upperFilter struct{ out *router.FilterOutput }
 
-func toUpper(out *router.Outlet) router.Filter { return upperFilter{out} }
+func toUpper(out *router.FilterOutput) router.Filter { return upperFilter{out} }
 
 var chunkBuffers = sync.Pool{New: func() any { return new([4 << 10]byte) }}
 
@@ -88,22 +88,22 @@ func (u upperFilter) Close() error { return nil }
 
 // chunkedFilter sets the headers that force chunked transfer encoding. net/http does the framing.
 type chunkedFilter struct {
-	out     *router.Outlet
+	out     *router.FilterOutput
 	started bool
 }
 
-func chunk(out *router.Outlet) router.Filter { return &chunkedFilter{out: out} }
+func chunk(out *router.FilterOutput) router.Filter { return &chunkedFilter{out: out} }
 
 func (c *chunkedFilter) begin() {
 	if c.started {
 		return
 	}
 	c.started = true
-	if req := c.out.Request().HTTP; c.out.HeadOpen() && req.ProtoMajor == 1 && req.ProtoMinor == 1 {
+	if req := c.out.Request().HTTP; c.out.HeadersMutable() && req.ProtoMajor == 1 && req.ProtoMinor == 1 {
 		header := c.out.Header()
 		delete(header, "Content-Length")
 		header["Transfer-Encoding"] = []string{"chunked"}
-		c.out.ForceLength(-1)
+		c.out.ForceContentLength(-1)
 	}
 }
 
@@ -123,9 +123,9 @@ func (c *chunkedFilter) Close() error {
 }
 
 // flushFilter flushes after every write.
-type flushFilter struct{ out *router.Outlet }
+type flushFilter struct{ out *router.FilterOutput }
 
-func flushEach(out *router.Outlet) router.Filter { return flushFilter{out} }
+func flushEach(out *router.FilterOutput) router.Filter { return flushFilter{out} }
 
 func (f flushFilter) Write(p []byte) (int, error) {
 	n, err := f.out.Write(p)
@@ -140,21 +140,21 @@ func (f flushFilter) Close() error { return nil }
 
 // fixLength builds fixcl: and forcecl:, which buffer the body to set Content-Length. Only forcecl: overrides
 // delheader:Content-Length.
-func fixLength(budget *router.Room, force bool) router.Builder {
-	done := func(out *router.Outlet, body []byte) error {
-		if out.HeadOpen() && bodyAllowed(out.Status()) && !isEmptyHeadResponse(out, body) {
+func fixLength(budget *router.BufferBudget, force bool) router.ActionBuilder {
+	done := func(out *router.FilterOutput, body []byte) error {
+		if out.HeadersMutable() && bodyAllowed(out.Status()) && !isEmptyHeadResponse(out, body) {
 			delete(out.Header(), "Transfer-Encoding")
 			out.Header()["Content-Length"] = []string{strconv.Itoa(len(body))}
 			if force {
-				out.ForceLength(int64(len(body)))
+				out.ForceContentLength(int64(len(body)))
 			}
 		}
 		_, err := out.Write(body)
 		return err
 	}
-	return func(string, *router.Scope) (router.Action, error) {
+	return func(string, *router.RuleScope) (router.Action, error) {
 		return func(r *router.Request) router.Verdict {
-			r.Hold(budget, done, nil)
+			r.BufferBody(budget, done, nil)
 			return router.Next
 		}, nil
 	}
@@ -162,7 +162,7 @@ func fixLength(budget *router.Room, force bool) router.Builder {
 
 // isEmptyHeadResponse reports whether this is a response to HEAD without a body, from which the content length cannot
 // be computed.
-func isEmptyHeadResponse(out *router.Outlet, body []byte) bool {
+func isEmptyHeadResponse(out *router.FilterOutput, body []byte) bool {
 	return len(body) == 0 && out.Request().HTTP.Method == http.MethodHead
 }
 

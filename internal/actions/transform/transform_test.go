@@ -28,15 +28,15 @@ func newTestRouter(t testing.TB, limit int, handler func(*router.Request), lines
 	var rules []router.Rule
 	for i, line := range lines {
 		option, value, _ := strings.Cut(line, " = ")
-		rule := router.Rule{Table: option, Kind: router.Match, Where: fmt.Sprintf("app.ini:%d", i+1)}
+		rule := router.Rule{Chain: option, Kind: router.KindMatch, Where: fmt.Sprintf("app.ini:%d", i+1)}
 		if table, ok := strings.CutSuffix(option, "-run"); ok {
-			rule.Table, rule.Kind, rule.Action = table, router.Run, value
+			rule.Chain, rule.Kind, rule.Action = table, router.KindRun, value
 		} else {
 			rule.Test, rule.Action, _ = strings.Cut(value, " ")
 		}
 		rules = append(rules, rule)
 	}
-	registry := router.Core().With(Menu(limit))
+	registry := router.Builtins().With(Registry(limit))
 	registry.Handler = handler
 	compiled, err := router.Compile(rules, registry, discardLogger)
 	if err != nil {
@@ -58,7 +58,7 @@ func sendRequest(h http.Handler, method, target string, headers ...string) *http
 // chunksHandler returns a handler that writes each of the texts separately.
 func chunksHandler(status int, texts ...string) func(*router.Request) {
 	return func(r *router.Request) {
-		r.Head(status, "")
+		r.StartResponse(status, "")
 		r.Header().Set("Content-Type", "text/plain")
 		r.Header().Set("Content-Length", fmt.Sprint(len(strings.Join(texts, ""))))
 		for _, text := range texts {
@@ -145,7 +145,7 @@ func TestCompression(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newTestRouter(t, 0, func(r *router.Request) {
-				r.Head(200, "")
+				r.StartResponse(200, "")
 				r.Header().Set("Content-Length", "30000")
 				r.Header().Set("Etag", `"tag"`)
 				for range 3 {
@@ -179,18 +179,18 @@ func TestCompression(t *testing.T) {
 func TestIncompressibleResponsesAreUnchanged(t *testing.T) {
 	for name, handler := range map[string]func(*router.Request){
 		"encoded already": func(r *router.Request) {
-			r.Head(200, "")
+			r.StartResponse(200, "")
 			r.Header().Set("Content-Encoding", "br")
 			io.WriteString(r, "x")
 		},
-		"partial content": func(r *router.Request) { r.Head(206, ""); io.WriteString(r, "x") },
+		"partial content": func(r *router.Request) { r.StartResponse(206, ""); io.WriteString(r, "x") },
 		"no-transform": func(r *router.Request) {
-			r.Head(200, "")
+			r.StartResponse(200, "")
 			r.Header().Set("Cache-Control", "public, no-transform")
 			io.WriteString(r, "x")
 		},
-		"no body":      func(r *router.Request) { r.Head(200, ""); io.WriteString(r, "") },
-		"not modified": func(r *router.Request) { r.Head(304, "") },
+		"no body":      func(r *router.Request) { r.StartResponse(200, ""); io.WriteString(r, "") },
+		"not modified": func(r *router.Request) { r.StartResponse(304, "") },
 	} {
 		got := sendRequest(newTestRouter(t, 0, handler, "route-run = gzip:"), "GET", "/", "Accept-Encoding", "gzip")
 		if coding, body := got.Header().Get("Content-Encoding"), got.Body.String(); coding == "gzip" || body != "x" && body != "" {
@@ -314,7 +314,7 @@ func TestErrorRulesPassFilters(t *testing.T) {
 func TestAbortWhileBufferingSendsErrorResponse(t *testing.T) {
 	h := newTestRouter(t, 0, func(r *router.Request) {
 		chunksHandler(200, "half")(r)
-		r.Abort(&router.Error{Status: 502, Err: errors.New("lost")})
+		r.Abort(&router.StatusError{Status: 502, Err: errors.New("lost")})
 	}, "route-run = fixcl:")
 	if got := sendRequest(h, "GET", "/"); got.Code != 502 || got.Body.String() != "Bad Gateway" {
 		t.Errorf("response %d %q, want 502", got.Code, got.Body)
@@ -327,7 +327,7 @@ func TestCompileRejectsInvalidArguments(t *testing.T) {
 		"compress:lzw":  `unknown content coding "lzw"`,
 		"tofile:mode=1": "missing filename=",
 	} {
-		_, err := router.Compile([]router.Rule{{Table: "route", Kind: router.Run, Action: action, Where: "a.ini:1"}}, router.Core().With(Menu(0)), discardLogger)
+		_, err := router.Compile([]router.Rule{{Chain: "route", Kind: router.KindRun, Action: action, Where: "a.ini:1"}}, router.Builtins().With(Registry(0)), discardLogger)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("Compile(%s) = %v, want it to say %q", action, err, want)
 		}
@@ -366,7 +366,7 @@ func TestContentLengthOfHeadResponse(t *testing.T) {
 		{"template:", "more", "4"},
 	} {
 		site := newTestRouter(t, 0, func(r *router.Request) {
-			r.Head(200, "")
+			r.StartResponse(200, "")
 			r.Header().Set("Content-Length", "5")
 			io.WriteString(r, tt.text)
 		}, "route-run = "+tt.rule)

@@ -51,7 +51,7 @@ func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
 		Host        string     `xml:"server-environment>hostname"`
 	}{
 		Format: "2.3", Key: t.key, Notifier: notifierOf(e), Class: e.Kind, Message: e.Message(),
-		Component: "cohort", Action: e.Where, Environment: t.env, Version: e.Version, Host: e.Node,
+		Component: "cohort", Action: e.Location, Environment: t.env, Version: e.Version, Host: e.Node,
 	}
 	for _, f := range e.backtrace() {
 		notice.Lines = append(notice.Lines, line{f.Function, f.File, f.Line})
@@ -114,7 +114,7 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 		Errors: []failure{{e.Kind, e.Message(), e.backtrace()}},
 		Context: noticeContext{
 			Notifier: notifierOf(e), Environment: t.env, Severity: e.Level, Host: e.Node, OS: runtime.GOOS, Language: runtime.Version(),
-			Version: e.Version, Component: "cohort", Action: e.Where,
+			Version: e.Version, Component: "cohort", Action: e.Location,
 		},
 		Environment: e.cgiVars(),
 	}

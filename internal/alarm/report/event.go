@@ -16,18 +16,18 @@ import (
 type Event struct {
 	Kind     string // such as "panic", "5xx" or "daemon-crash"
 	Text     string // one-sentence description
-	Own      bool   // Text was supplied by the user, so Line adds no request details
+	Verbatim bool   // Text was supplied by the user, so Line adds no request details
 	Level    Level
-	At       time.Time
+	Time     time.Time
 	Key      string // events with equal keys are duplicates; default: Kind and Text
 	Repeated int    // number of duplicates since the event was last reported
 
-	Node    string // node name
-	Version string // cohort version
-	Where   string // "file:line" of the routing rule involved, if any
-	Stack   []Frame
-	Request *Request // nil if no request is involved
-	Tags    map[string]string
+	Node     string // node name
+	Version  string // cohort version
+	Location string // "file:line" of the routing rule involved, if any
+	Stack    []Frame
+	Request  *Request // nil if no request is involved
+	Tags     map[string]string
 }
 
 // Level is the severity of an event. All supported trackers accept its values.
@@ -56,7 +56,7 @@ type Request struct {
 }
 
 // Fingerprint returns the string by which duplicates of e are recognized.
-func (e Event) Same() string { return cmp.Or(e.Key, e.Kind+" "+e.Text) }
+func (e Event) Fingerprint() string { return cmp.Or(e.Key, e.Kind+" "+e.Text) }
 
 // Message returns the text of e, followed by its repeat count if it has one.
 func (e Event) Message() string {
@@ -68,7 +68,7 @@ func (e Event) Message() string {
 
 // Line returns Message with a summary of the request, for channels that carry only one line of text.
 func (e Event) Line() string {
-	if e.Request == nil || e.Own {
+	if e.Request == nil || e.Verbatim {
 		return e.Message()
 	}
 	return fmt.Sprintf("%s [%s %s from %s]", e.Message(), e.Request.Method, e.Request.URL, e.Request.Client)
@@ -87,7 +87,7 @@ func (e Event) backtrace() []Frame {
 	if len(e.Stack) > 0 {
 		return e.Stack
 	}
-	file, line, _ := cutLast(e.Where, ":")
+	file, line, _ := cutLast(e.Location, ":")
 	n, _ := strconv.Atoi(line) // 0 if the line is unknown
 	return []Frame{{Function: e.Kind, File: cmp.Or(file, "cohort"), Line: n}}
 }

@@ -9,11 +9,11 @@ import (
 )
 
 // Placeholder replaces a redacted secret.
-const Hidden = "[hidden]"
+const Placeholder = "[hidden]"
 
 // Redactor removes secrets from events: values whose names suggest a secret, credentials in URLs, and every occurrence
 // of a list of known secrets. It is safe for concurrent use.
-type Filter struct {
+type Redactor struct {
 	known *regexp.Regexp
 	raw   []string // secrets that are not valid UTF-8, which a regexp cannot match
 }
@@ -23,8 +23,8 @@ type Filter struct {
 const minSubstringSecretLen = 6
 
 // NewRedactor returns a Redactor that also removes the given secrets.
-func NewFilter(secrets ...string) Filter {
-	var f Filter
+func NewRedactor(secrets ...string) Redactor {
+	var f Redactor
 	var all []string
 	for _, s := range secrets {
 		switch quoted := regexp.QuoteMeta(s); {
@@ -77,19 +77,19 @@ func Mask(text, mark string) string {
 }
 
 // Text returns text with secrets replaced by Placeholder.
-func (f Filter) Text(text string) string {
+func (f Redactor) Text(text string) string {
 	for _, secret := range f.raw {
-		text = strings.ReplaceAll(text, secret, Hidden)
+		text = strings.ReplaceAll(text, secret, Placeholder)
 	}
 	if f.known != nil {
-		text = f.known.ReplaceAllLiteralString(text, Hidden)
+		text = f.known.ReplaceAllLiteralString(text, Placeholder)
 	}
-	text = Mask(secretField.ReplaceAllString(text, "${1} "+Hidden), Hidden)
-	return secretUser.ReplaceAllString(text, "${1}"+Hidden+"@")
+	text = Mask(secretField.ReplaceAllString(text, "${1} "+Placeholder), Placeholder)
+	return secretUser.ReplaceAllString(text, "${1}"+Placeholder+"@")
 }
 
 // Event returns a copy of e with secrets redacted. It does not modify the maps or the request of e.
-func (f Filter) Event(e Event) Event {
+func (f Redactor) Event(e Event) Event {
 	e.Text, e.Key = f.Text(e.Text), f.Text(e.Key)
 	e.Tags = f.values(e.Tags)
 	if e.Request != nil {
@@ -100,11 +100,11 @@ func (f Filter) Event(e Event) Event {
 	return e
 }
 
-func (f Filter) values(of map[string]string) map[string]string {
+func (f Redactor) values(of map[string]string) map[string]string {
 	of = maps.Clone(of)
 	for name, value := range of {
 		if of[name] = f.Text(value); secretName.MatchString(name) {
-			of[name] = Hidden
+			of[name] = Placeholder
 		}
 	}
 	return of

@@ -6,7 +6,7 @@ import (
 )
 
 func TestRedactorMasksSecrets(t *testing.T) {
-	f := NewFilter("a secret of the cluster", "abc", "", "a secret of the cluster, and more")
+	f := NewRedactor("a secret of the cluster", "abc", "", "a secret of the cluster, and more")
 	for text, want := range map[string]string{
 		"nothing to hide, not even a tokenizer":    "nothing to hide, not even a tokenizer",
 		"GET /x?a=1&token=abcdef&b=2 HTTP/1.1":     "GET /x?a=1&token=[hidden]&b=2 HTTP/1.1",
@@ -38,7 +38,7 @@ func TestRedactorMasksSecrets(t *testing.T) {
 		if got := f.Text(text); got != want {
 			t.Errorf("Text(%q) = %q, want %q", text, got, want)
 		}
-		if got := (Filter{}).Text(text); strings.Contains(got, "welcome") || strings.Contains(got, "am9l") {
+		if got := (Redactor{}).Text(text); strings.Contains(got, "welcome") || strings.Contains(got, "am9l") {
 			t.Errorf("without known secrets, Text(%q) = %q", text, got)
 		}
 	}
@@ -46,7 +46,7 @@ func TestRedactorMasksSecrets(t *testing.T) {
 
 // A secret need not be valid UTF-8.
 func TestRedactorMasksNonUTF8Secrets(t *testing.T) {
-	f := NewFilter("geheim", "geheim-\xfc", "geheim-\xfc\xfd", "another one")
+	f := NewRedactor("geheim", "geheim-\xfc", "geheim-\xfc\xfd", "another one")
 	if got, want := f.Text("a geheim-\xfc\xfd b geheim-\xfc c geheim d another one"), "a [hidden] b [hidden] c [hidden] d [hidden]"; got != want {
 		t.Errorf("Text = %q, want %q", got, want)
 	}
@@ -57,7 +57,7 @@ func TestRedactorDoesNotModifyEvent(t *testing.T) {
 		Text: "token=x1", Key: "token=x1", Tags: map[string]string{"api_key": "x2", "said": "secret=x3"},
 		Request: &Request{URL: "http://joe:x4@h/?sig=x5", Header: map[string]string{"X-Auth-Token": "x6", "Referer": "http://h/?code=x7"}},
 	}
-	clean := NewFilter().Event(e)
+	clean := NewRedactor().Event(e)
 	text := clean.Text + clean.Key + clean.Request.URL
 	for _, values := range []map[string]string{clean.Tags, clean.Request.Header} {
 		for _, value := range values {
@@ -75,7 +75,7 @@ func TestRedactorDoesNotModifyEvent(t *testing.T) {
 // A known secret is redacted whatever text surrounds it.
 func FuzzFilter(f *testing.F) {
 	const secret = "0f8fad5b-d9cb"
-	filter := NewFilter(secret, "0f8")
+	filter := NewRedactor(secret, "0f8")
 	f.Add("password=", " and more")
 	f.Add("0f8fad5b-", "Authorization:\n")
 	f.Add("://a@", "@://")

@@ -12,11 +12,11 @@ func TestTrackerURLs(t *testing.T) {
 		make func() (*Tracker, error)
 		want string
 	}{
-		"API v2 URL":          {func() (*Tracker, error) { return Airbrake("http://h:3000/notifier_api/v2/notices", "k", "", "") }, "http://h:3000/notifier_api/v2/notices"},
-		"a project":           {func() (*Tracker, error) { return Airbrake("https://api.airbrake.io", "k", "12", "") }, "https://api.airbrake.io/api/v3/projects/12/notices"},
-		"API v3 URL":          {func() (*Tracker, error) { return Airbrake("https://h/api/v3/projects/12/notices?key=k", "", "", "") }, "https://h/api/v3/projects/12/notices"},
-		"a DSN":               {func() (*Tracker, error) { return Sentry("https://k@sentry.example.com/42", "") }, "https://sentry.example.com/api/42/envelope/"},
-		"a DSN with a prefix": {func() (*Tracker, error) { return Sentry("https://k@h/errors/42/", "") }, "https://h/errors/api/42/envelope/"},
+		"API v2 URL":          {func() (*Tracker, error) { return NewAirbrake("http://h:3000/notifier_api/v2/notices", "k", "", "") }, "http://h:3000/notifier_api/v2/notices"},
+		"a project":           {func() (*Tracker, error) { return NewAirbrake("https://api.airbrake.io", "k", "12", "") }, "https://api.airbrake.io/api/v3/projects/12/notices"},
+		"API v3 URL":          {func() (*Tracker, error) { return NewAirbrake("https://h/api/v3/projects/12/notices?key=k", "", "", "") }, "https://h/api/v3/projects/12/notices"},
+		"a DSN":               {func() (*Tracker, error) { return NewSentry("https://k@sentry.example.com/42", "") }, "https://sentry.example.com/api/42/envelope/"},
+		"a DSN with a prefix": {func() (*Tracker, error) { return NewSentry("https://k@h/errors/42/", "") }, "https://h/errors/api/42/envelope/"},
 	} {
 		tracker, err := tt.make()
 		if err != nil {
@@ -32,12 +32,12 @@ func TestTrackerURLs(t *testing.T) {
 
 // The XML notice fills the same elements as uWSGI's plugin.
 func TestAirbrakeV2NoticeFormat(t *testing.T) {
-	tracker, err := Airbrake("http://h/notifier_api/v2/notices", "k<", "", "production")
+	tracker, err := NewAirbrake("http://h/notifier_api/v2/notices", "k<", "", "production")
 	if err != nil {
 		t.Fatal(err)
 	}
 	req, err := tracker.Request(t.Context(), Event{
-		Kind: "panic", Text: "a < b", Repeated: 2, At: time.Unix(0, 0), Node: "n1", Version: "v1", Where: "node.ini:7",
+		Kind: "panic", Text: "a < b", Repeated: 2, Time: time.Unix(0, 0), Node: "n1", Version: "v1", Location: "node.ini:7",
 		Stack: []Frame{{"main.f", "main.go", 3}}, Request: &Request{Method: "GET", URL: "http://h/?a&b", Client: "10.0.0.1"}, Tags: map[string]string{"legion": "blue"},
 	})
 	if err != nil {

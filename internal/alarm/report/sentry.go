@@ -61,8 +61,8 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 		Exception   exceptions        `json:"exception"`
 		Request     *request          `json:"request,omitempty"`
 	}{
-		ID: id, At: e.At.UTC().Format(time.RFC3339Nano), Platform: "go", Level: e.Level, Logger: "cohort", Server: e.Node,
-		Release: "cohort@" + e.Version, Environment: t.env, Transaction: e.Where, Same: []string{e.Same()}, Tags: e.Tags,
+		ID: id, At: e.Time.UTC().Format(time.RFC3339Nano), Platform: "go", Level: e.Level, Logger: "cohort", Server: e.Node,
+		Release: "cohort@" + e.Version, Environment: t.env, Transaction: e.Location, Same: []string{e.Fingerprint()}, Tags: e.Tags,
 		Exception: exceptions{[]exception{failure}},
 	}
 	if r := e.Request; r != nil {

@@ -24,7 +24,7 @@ const notifierURL = "https://github.com/cohortd/cohort"
 
 // NewAirbrake returns a Tracker for an Airbrake or Errbit project. It uses API v2 for an address such as
 // /notifier_api/v2/notices, and API v3 for /api/v3/projects/ID/notices or if project is set.
-func Airbrake(address, key, project, env string) (*Tracker, error) {
+func NewAirbrake(address, key, project, env string) (*Tracker, error) {
 	u, err := parseURL(address)
 	if err != nil {
 		return nil, err
@@ -52,7 +52,7 @@ func Airbrake(address, key, project, env string) (*Tracker, error) {
 
 // NewSentry returns a Tracker for Sentry or a compatible service, such as GlitchTip or Bugsink. The project's settings
 // show the DSN.
-func Sentry(dsn, env string) (*Tracker, error) {
+func NewSentry(dsn, env string) (*Tracker, error) {
 	u, err := parseURL(dsn)
 	if err != nil {
 		return nil, errDSN // do not quote the DSN, which contains the key

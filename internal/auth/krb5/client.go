@@ -49,7 +49,7 @@ const (
 type Client struct {
 	name  string
 	realm string
-	keys  *router.Watched[*keytab.Keytab]
+	keys  *router.WatchedFile[*keytab.Keytab]
 	conf  *config.Config
 
 	mu      sync.Mutex
@@ -88,8 +88,8 @@ func New(principal, path string) (*Client, error) {
 }
 
 // readKeytab returns a keytab that is reloaded when the file changes.
-func readKeytab(path string) *router.Watched[*keytab.Keytab] {
-	return router.Watch(path, func(text []byte) (k *keytab.Keytab, err error) {
+func readKeytab(path string) *router.WatchedFile[*keytab.Keytab] {
+	return router.WatchFile(path, func(text []byte) (k *keytab.Keytab, err error) {
 		defer recoverAsError(&err)
 		info, err := os.Stat(path)
 		switch {

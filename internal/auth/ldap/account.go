@@ -58,7 +58,7 @@ const (
 )
 
 // parseServiceAccount parses the binddn=, sasl=, keytab= and password options.
-func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router.Scope) (*serviceAccount, error) {
+func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router.RuleScope) (*serviceAccount, error) {
 	a := &serviceAccount{name: keys["binddn"]}
 	if err := parseEnumOption(keys, "sasl", &a.mechanism, map[string]string{"": "", saslExternal: saslExternal, saslDigestMD5: saslDigestMD5, saslGSSAPI: saslGSSAPI}); err != nil {
 		return nil, err
@@ -79,7 +79,7 @@ func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router
 	case a.mechanism == saslDigestMD5 && (a.name == "" || password == nil):
 		return nil, errors.New("sasl=digest-md5 requires binddn= (a user name) and bindpw= or bindpw_file=")
 	case a.mechanism != saslExternal && (a.name == "") != (password == nil): // same behavior as uWSGI
-		s.Notice("%s: binddn= and a password must be set together; searching anonymously", s.Action)
+		s.Noticef("%s: binddn= and a password must be set together; searching anonymously", s.Name)
 		a.name = ""
 	}
 	a.password = password
@@ -98,7 +98,7 @@ func passwordSource(keys map[string]string) (func() (string, error), error) {
 	case path == "":
 		return nil, nil
 	}
-	file := router.Watch(path, func(text []byte) (string, error) {
+	file := router.WatchFile(path, func(text []byte) (string, error) {
 		info, err := os.Stat(path)
 		switch password := strings.TrimRight(string(text), "\r\n"); {
 		case err != nil:

@@ -21,10 +21,10 @@ func TestDocsExample(t *testing.T) {
 	if err := os.WriteFile(file, []byte("proxy;pw\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	args := strings.TrimPrefix(testenv.Example(t, "auth.md", "ldapauth:",
+	args := strings.TrimPrefix(testenv.DocExample(t, "auth.md", "ldapauth:",
 		"ldaps://ldap1.example.org", "ldaps://127.0.0.1:1", "ldaps://ldap2.example.org", s.tls,
 		"ou=people,dc=example,dc=org", users, "cn=web,dc=example,dc=org", proxy, "/etc/cohort/ldap.secret", file), "ldapauth:")
-	a, err := New(args+";ca="+s.ca, &router.Scope{Action: "ldapauth"})
+	a, err := New(args+";ca="+s.ca, &router.RuleScope{Name: "ldapauth"})
 	if err != nil {
 		t.Fatal(err)
 	}

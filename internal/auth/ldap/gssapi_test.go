@@ -28,7 +28,7 @@ func TestGSSAPI(t *testing.T) {
 			t.Setenv("KRB5_KTNAME", keys)
 			s := newServer(t, `authz-regexp "uid=([^,]*),.*cn=gssapi,cn=auth" "cn=$1,dc=example,dc=org"`)
 			before := currentUsage(t)
-			d := newTestBackend(t, "url="+s.unix, testenv.Example(t, "auth.md", "sasl=gssapi", "web@EXAMPLE.ORG", "proxy@TEST.LOCAL", "/etc/cohort/web.keytab", own))
+			d := newTestBackend(t, "url="+s.unix, testenv.DocExample(t, "auth.md", "sasl=gssapi", "web@EXAMPLE.ORG", "proxy@TEST.LOCAL", "/etc/cohort/web.keytab", own))
 			checkResult(t, "a good login", login(t, d, "alice", "wonderland"), auth.Accept, "alice")
 			checkResult(t, "a bad login", login(t, d, "alice", "looking-glass"), auth.Reject, "")
 
@@ -80,7 +80,7 @@ func TestGSSAPIRejectsInvalidArguments(t *testing.T) {
 		"sasl=gssapi;binddn=a@B;keytab=" + loose:         "chmod o-rw",
 		"sasl=gssapi;binddn=a@B;keytab=" + dir + "/none": "no such file",
 	} {
-		_, err := New("R,url=ldap://localhost;basedn=dc=x;"+args, &router.Scope{Action: "ldapauth"})
+		_, err := New("R,url=ldap://localhost;basedn=dc=x;"+args, &router.RuleScope{Name: "ldapauth"})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("New(...%s) = %v, want ...%s", args, err, want)
 		}

@@ -15,7 +15,7 @@ import (
 
 // OpenLDAP's ldapsearch and ldapwhoami must reach the same result as the backend.
 func TestResultsMatchOpenLDAPClients(t *testing.T) {
-	ldapsearch, ldapwhoami := testenv.Program(t, "ldapsearch"), testenv.Program(t, "ldapwhoami")
+	ldapsearch, ldapwhoami := testenv.RequireProgram(t, "ldapsearch"), testenv.RequireProgram(t, "ldapwhoami")
 	s := newServer(t)
 	d := newTestBackend(t, "url="+s.plain)
 	for _, creds := range [][2]string{{"alice", "wonderland"}, {"alice", "looking-glass"}, {"nobody", "wonderland"}, {"we*ird(1)", "odd"}, {"jürgen", "straße"}} {

@@ -22,11 +22,13 @@ import (
 )
 
 // Registry returns the ldapauth and ldapauth-next actions.
-func Menu(s *auth.Stack) router.Menu { return s.Menu(map[string]auth.Build{"ldapauth": New}) }
+func Registry(s *auth.Stack) router.Registry {
+	return s.Registry(map[string]auth.BackendFactory{"ldapauth": New})
+}
 
 // ldapBackend is the auth.Authenticator of one ldapauth rule. It is safe for concurrent use.
 type ldapBackend struct {
-	auth.Common
+	auth.BackendOptions
 	realm string
 	pool  *connPool
 

@@ -33,7 +33,7 @@ func newTestBackend(t testing.TB, args ...string) *ldapBackend {
 	if !strings.Contains(text, "binddn=") && !strings.Contains(text, "sasl=") {
 		text += ";binddn=" + proxy + `;bindpw=proxy\;pw`
 	}
-	a, err := New("R,"+text, &router.Scope{Action: "ldapauth"})
+	a, err := New("R,"+text, &router.RuleScope{Name: "ldapauth"})
 	if err != nil {
 		t.Fatalf("New(%s): %v", text, err)
 	}
@@ -272,11 +272,11 @@ func testThroughRouter(t *testing.T, s *slapd) {
 	account := "url=" + s.plain + ";basedn=" + users + ";binddn=" + proxy + `;bindpw=proxy\;pw`
 	var rules []router.Rule
 	for _, action := range []string{"ldapauth-next:R," + account + ";filter=(employeeType=none)", `ldapauth:My "realm",` + account + ";groupattr=memberOf", "clearheaders:200 OK", "send:[${REMOTE_USER} ${REMOTE_GROUPS}]", "break:"} {
-		rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:1"})
+		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:1"})
 	}
 	stack := auth.New(auth.Config{})
 	defer stack.Close()
-	site, err := router.Compile(rules, router.Core().With(Menu(stack)), slog.New(slog.NewTextHandler(io.Discard, nil)))
+	site, err := router.Compile(rules, router.Builtins().With(Registry(stack)), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -317,7 +317,7 @@ func TestPlaintextURLRequiresInsecureOption(t *testing.T) {
 		"url=ldap://ldap.example.org": false, "url=ldap://10.0.0.1": false, "url=ldap://[::2]": false, "url=ldaps://a|ldap://b": false,
 		"url=ldap://10.0.0.1;starttls=on": true, "url=ldaps://10.0.0.1": true, "url=ldap://127.0.0.1": true, "url=ldap://10.0.0.1;insecure=on": true,
 	} {
-		a, err := New("R,"+args+";basedn=dc=x", &router.Scope{Action: "ldapauth"})
+		a, err := New("R,"+args+";basedn=dc=x", &router.RuleScope{Name: "ldapauth"})
 		if allowed && err == nil {
 			a.(*ldapBackend).Close()
 		} else if allowed || err == nil || !strings.Contains(err.Error(), "passwords would be sent unencrypted") {
@@ -380,7 +380,7 @@ func TestNewRejectsInvalidArguments(t *testing.T) {
 		good + ";group=staff":                                 "requires groupdn=",
 		good + ";groupattr=memberOf;group=staff,admins":       "separated by |",
 	} {
-		_, err := New(args, &router.Scope{Action: "ldapauth"})
+		_, err := New(args, &router.RuleScope{Name: "ldapauth"})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("New(%q) = %v, want ...%s", args, err, want)
 		}
@@ -397,7 +397,7 @@ func TestNewAcceptsValidArguments(t *testing.T) {
 		"R,url=ldaps://a;basedn=dc=x;binddn=user@example.org;bindpw=a\\;b=c;attr=1.2.3",
 		",url=ldaps://a;basedn=dc=x;groupdn=ou=g,dc=x;groupfilter=(member:1.2.840.113556.1.4.1941:={dn});groupattr=cn;group=a|b",
 	} {
-		if _, err := New(args, &router.Scope{Action: "ldapauth"}); err != nil {
+		if _, err := New(args, &router.RuleScope{Name: "ldapauth"}); err != nil {
 			t.Errorf("New(%q) = %v", args, err)
 		}
 	}

@@ -40,7 +40,7 @@ const (
 
 // New creates an LDAP backend from REALM,KEY=VALUE;KEY=VALUE, a superset of the arguments of uWSGI's ldapauth. It does
 // not expand variables and does not connect to a server.
-func New(args string, s *router.Scope) (auth.Authenticator, error) {
+func New(args string, s *router.RuleScope) (auth.Authenticator, error) {
 	realm, rest, ok := strings.Cut(args, ",")
 	switch {
 	case !ok:
@@ -53,10 +53,10 @@ func New(args string, s *router.Scope) (auth.Authenticator, error) {
 		return nil, err
 	}
 	if _, ok := keys["loglevel"]; ok {
-		s.Notice("%s: loglevel= is ignored; all authentication backends log logins in the same way", s.Action)
+		s.Noticef("%s: loglevel= is ignored; all authentication backends log logins in the same way", s.Name)
 	}
 	d := &ldapBackend{realm: realm}
-	d.Common, err = auth.ParseBackendOptions(keys)
+	d.BackendOptions, err = auth.ParseBackendOptions(keys)
 	if err := errors.Join(err, d.parseSearchOptions(keys), d.parseGroupOptions(keys), d.parsePoolOptions(keys, s)); err != nil {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func (d *ldapBackend) parseGroupOptions(keys map[string]string) error {
 	return nil
 }
 
-func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.Scope) error {
+func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.RuleScope) error {
 	size, err := strconv.Atoi(cmp.Or(keys["pool"], strconv.Itoa(defaultPool)))
 	if err != nil || size < 1 || size > maxPool {
 		return fmt.Errorf("pool=%s: must be a number of connection pairs from 1 to %d", keys["pool"], maxPool)
@@ -145,7 +145,7 @@ func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.Scope) 
 
 // parseEndpoints parses url= and the TLS options. It rejects plaintext connections to remote hosts unless insecure= is
 // set.
-func parseEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error) {
+func parseEndpoints(keys map[string]string, s *router.RuleScope) ([]endpoint, error) {
 	var starttls, insecure, skipVerify bool
 	if err := errors.Join(
 		auth.ParseBoolOption(keys, "starttls", &starttls),
@@ -160,7 +160,7 @@ func parseEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error)
 	}
 	secure.InsecureSkipVerify = skipVerify
 	if skipVerify {
-		s.Notice("%s: insecure_skip_verify disables certificate verification; an attacker who impersonates the LDAP server receives passwords", s.Action)
+		s.Noticef("%s: insecure_skip_verify disables certificate verification; an attacker who impersonates the LDAP server receives passwords", s.Name)
 	}
 	var all []endpoint
 	for _, text := range strings.FieldsFunc(keys["url"], func(r rune) bool { return r == '|' || r == ' ' }) {
@@ -177,7 +177,7 @@ func parseEndpoints(keys map[string]string, s *router.Scope) ([]endpoint, error)
 		case plaintext && !insecure:
 			return nil, fmt.Errorf("url=%s: passwords would be sent unencrypted; use ldaps:// or starttls=on, or set insecure=on if the network is trusted", text)
 		case plaintext:
-			s.Notice("%s: insecure: passwords are sent unencrypted to %s", s.Action, e.host)
+			s.Noticef("%s: insecure: passwords are sent unencrypted to %s", s.Name, e.host)
 		}
 		all = append(all, e)
 	}

@@ -174,7 +174,7 @@ func TestRecoveryFromServerFaults(t *testing.T) {
 		l.waitForLogins(t, 100)
 		s.Kill()
 		poll(t, "logins that fail", func() bool { return l.failed.Load() > 100 })
-		s.start(testenv.Program(t, "slapd"))
+		s.start(testenv.RequireProgram(t, "slapd"))
 		if took := l.waitForLogins(t, 100); took > 20*time.Second {
 			t.Errorf("logins recovered %v after the server did", took)
 		}

@@ -52,8 +52,8 @@ const (
 // newServer starts a slapd. Like some real directories, it allows all kinds of unauthenticated binds.
 func newServer(t testing.TB, more ...string) *slapd {
 	t.Helper()
-	program := testenv.Program(t, "slapd")
-	testenv.Program(t, "slapadd")
+	program := testenv.RequireProgram(t, "slapd")
+	testenv.RequireProgram(t, "slapadd")
 	dir, err := os.MkdirTemp("", "slapd") // Unix socket paths must be short
 	if err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func newServer(t testing.TB, more ...string) *slapd {
 	s.write("slapd.conf", s.config(more...))
 	s.write("users.ldif", entries())
 	os.Mkdir(filepath.Join(dir, "db"), 0o700)
-	add := exec.Command(testenv.Program(t, "slapadd"), "-q", "-f", filepath.Join(dir, "slapd.conf"), "-b", base, "-l", filepath.Join(dir, "users.ldif"))
+	add := exec.Command(testenv.RequireProgram(t, "slapadd"), "-q", "-f", filepath.Join(dir, "slapd.conf"), "-b", base, "-l", filepath.Join(dir, "users.ldif"))
 	if out, err := add.CombinedOutput(); err != nil {
 		t.Fatalf("slapadd: %v\n%s", err, out)
 	}

@@ -19,8 +19,8 @@ func TestDocsExample(t *testing.T) {
 	if err := os.WriteFile(file, []byte(secret+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	args := strings.TrimPrefix(testenv.Example(t, "auth.md", "radius:",
-		"10.0.0.1:1812", testenv.Addr(t), "10.0.0.2:1812", f.strict, "/etc/cohort/radius.secret", file), "radius:")
+	args := strings.TrimPrefix(testenv.DocExample(t, "auth.md", "radius:",
+		"10.0.0.1:1812", testenv.FreeAddr(t), "10.0.0.2:1812", f.strict, "/etc/cohort/radius.secret", file), "radius:")
 	b := testBackend(t, args)
 	if got := login(b, "alice", "wonderland"); got.Outcome != auth.Accept || got.User != "alice" {
 		t.Errorf("a good login is %+v", got)

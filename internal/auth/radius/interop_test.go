@@ -14,7 +14,7 @@ import (
 
 // FreeRADIUS's radclient must reach the same result as the backend.
 func TestResultsMatchRadclient(t *testing.T) {
-	radclient := testenv.Program(t, "radclient")
+	radclient := testenv.RequireProgram(t, "radclient")
 	f := startFreeRADIUS(t, false)
 	for _, proto := range []struct{ ours, theirs string }{{"pap", "User-Password"}, {"chap", "CHAP-Password"}, {"mschapv2", "MS-CHAP-Password"}} {
 		b := testBackend(t, ruleArgs(f.strict, "proto="+proto.ours))

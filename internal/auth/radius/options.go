@@ -54,7 +54,7 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 		return nil, nil, err
 	}
 	b = &Backend{}
-	if b.Common, err = auth.ParseBackendOptions(opts); err != nil {
+	if b.BackendOptions, err = auth.ParseBackendOptions(opts); err != nil {
 		return nil, nil, err
 	}
 	b.MaxConcurrent = maxConns * idsPerConn

@@ -16,15 +16,17 @@ import (
 )
 
 // Registry returns the radius and radius-next actions.
-func Menu(s *auth.Stack) router.Menu { return s.Menu(map[string]auth.Build{"radius": build}) }
+func Registry(s *auth.Stack) router.Registry {
+	return s.Registry(map[string]auth.BackendFactory{"radius": build})
+}
 
-func build(args string, s *router.Scope) (auth.Authenticator, error) {
+func build(args string, s *router.RuleScope) (auth.Authenticator, error) {
 	b, notices, err := newBackend(args)
 	if err != nil {
 		return nil, err
 	}
 	for _, n := range notices {
-		s.Notice("%s: %s", s.Action, n)
+		s.Noticef("%s: %s", s.Name, n)
 	}
 	return b, nil
 }
@@ -32,7 +34,7 @@ func build(args string, s *router.Scope) (auth.Authenticator, error) {
 // Backend is the auth.Authenticator of one radius rule. Its servers must all know the same users; a login goes to the
 // first one that is up. Backend is safe for concurrent use.
 type Backend struct {
-	auth.Common
+	auth.BackendOptions
 	ruleOptions
 	servers []*radiusServer
 }

@@ -86,7 +86,7 @@ func TestEveryProtocol(t *testing.T) {
 // Accept, Reject and Unavailable reach the HTTP client as 200, 401 and 503.
 func TestStatusCodesThroughRouter(t *testing.T) {
 	f := startFreeRADIUS(t, false)
-	unusedAddr := testenv.Addr(t)
+	unusedAddr := testenv.FreeAddr(t)
 	stack := auth.New(auth.Config{})
 	t.Cleanup(func() { stack.Close() })
 	for _, tt := range []struct {
@@ -100,9 +100,9 @@ func TestStatusCodesThroughRouter(t *testing.T) {
 	} {
 		var rules []router.Rule
 		for _, action := range []string{"radius:" + tt.args, "clearheaders:200 OK", "send:[${REMOTE_USER} ${REMOTE_GROUPS}]", "break:"} {
-			rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:1"})
+			rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:1"})
 		}
-		site, err := router.Compile(rules, router.Core().With(Menu(stack)), slog.New(slog.NewTextHandler(io.Discard, nil)))
+		site, err := router.Compile(rules, router.Builtins().With(Registry(stack)), slog.New(slog.NewTextHandler(io.Discard, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -124,8 +124,8 @@ func TestCacheIsPerClientAddress(t *testing.T) {
 	r := startRelay(t, startFreeRADIUS(t, false).strict)
 	stack := auth.New(auth.Config{})
 	t.Cleanup(func() { stack.Close() })
-	rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "radius:" + ruleArgs(r.addr, "retries=0"), Where: "app.ini:1"}, {Table: "route", Kind: router.Run, Action: "return:204", Where: "app.ini:2"}}
-	site, err := router.Compile(rules, router.Core().With(Menu(stack)), slog.New(slog.DiscardHandler))
+	rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: "radius:" + ruleArgs(r.addr, "retries=0"), Where: "app.ini:1"}, {Chain: "route", Kind: router.KindRun, Action: "return:204", Where: "app.ini:2"}}
+	site, err := router.Compile(rules, router.Builtins().With(Registry(stack)), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -639,7 +639,7 @@ func TestFailover(t *testing.T) {
 
 func TestProbe(t *testing.T) {
 	f := startFreeRADIUS(t, false)
-	unusedAddr := testenv.Addr(t)
+	unusedAddr := testenv.FreeAddr(t)
 	for _, server := range []string{f.old, f.strict, unusedAddr + "|" + f.strict} {
 		if err := testBackend(t, ruleArgs(server, "status_server=on")).Probe(context.Background()); err != nil {
 			t.Errorf("%s: %v", server, err)

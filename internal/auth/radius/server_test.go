@@ -164,7 +164,7 @@ type freeradius struct {
 // startFreeRADIUS configures and starts a server in a temporary directory.
 func startFreeRADIUS(t testing.TB, withTLS bool) *freeradius {
 	t.Helper()
-	f := &freeradius{t: t, withTLS: withTLS, program: testenv.Program(t, "freeradius", "radiusd")}
+	f := &freeradius{t: t, withTLS: withTLS, program: testenv.RequireProgram(t, "freeradius", "radiusd")}
 	f.dir = t.TempDir()
 	f.configure()
 	f.start()
@@ -173,7 +173,7 @@ func startFreeRADIUS(t testing.TB, withTLS bool) *freeradius {
 
 func (f *freeradius) configure() {
 	f.t.Helper()
-	ports := []int{testenv.Port(f.t), testenv.Port(f.t), testenv.Port(f.t)}
+	ports := []int{testenv.FreePort(f.t), testenv.FreePort(f.t), testenv.FreePort(f.t)}
 	f.old, f.strict, f.tls = loopbackAddr(ports[0]), loopbackAddr(ports[1]), loopbackAddr(ports[2])
 	text := configuration
 	if f.withTLS {

@@ -29,9 +29,9 @@ func serve(t testing.TB, actions ...string) string {
 	t.Cleanup(func() { stack.Close() })
 	var rules []router.Rule
 	for _, action := range append(actions, "clearheaders:200 OK", "send:[${REMOTE_USER} ${AUTH_TYPE} ${HTTP_AUTHORIZATION}]", "break:") {
-		rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:1"})
+		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:1"})
 	}
-	site, err := router.Compile(rules, router.Core().With(Menu(stack, nil, nil)), slog.New(slog.NewTextHandler(io.Discard, nil)))
+	site, err := router.Compile(rules, router.Builtins().With(Registry(stack, nil, nil)), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +76,7 @@ func python(t testing.TB) string {
 	t.Helper()
 	const program = "/usr/bin/python3" // Debian installs the gssapi module for this interpreter
 	if exec.Command(program, "-c", "import gssapi").Run() != nil {
-		testenv.Missing(t, "not installed: python3-gssapi; make tools installs it")
+		testenv.SkipOrFail(t, "not installed: python3-gssapi; make tools installs it")
 	}
 	return program
 }
@@ -168,8 +168,8 @@ func TestRealPAC(t *testing.T) {
 		pacs := new(atomic.Int32)
 		b.crypto = pacCountingCrypto{pacs: pacs}
 		stack := auth.New(auth.Config{})
-		menu := stack.Menu(map[string]auth.Build{"spnego": func(string, *router.Scope) (auth.Authenticator, error) { return b, nil }})
-		s := httptest.NewServer(newTestRouter(t, stack, menu, "spnego:"))
+		registry := stack.Registry(map[string]auth.BackendFactory{"spnego": func(string, *router.RuleScope) (auth.Authenticator, error) { return b, nil }})
+		s := httptest.NewServer(newTestRouter(t, stack, registry, "spnego:"))
 		defer s.Close()
 		if got := k.curl(strings.Replace(s.URL, "127.0.0.1", "localhost", 1)); !strings.Contains(got, "[alice@TEST.LOCAL Negotiate ]") || pacs.Load() != 1 {
 			t.Errorf("%s: curl gets %s, and %d PACs were verified, want alice and 1 PAC", enctype, got, pacs.Load())
@@ -220,7 +220,7 @@ func needNTLM(t *testing.T) {
 	const asks = "import gssapi; print([m.dotted_form for m in gssapi.raw.indicate_mechs()])"
 	out, err := exec.Command(python(t), "-c", asks).Output()
 	if err != nil || !strings.Contains(string(out), "1.3.6.1.4.1.311.2.2.10") {
-		testenv.Missing(t, "not installed: gss-ntlmssp; make tools installs it")
+		testenv.SkipOrFail(t, "not installed: gss-ntlmssp; make tools installs it")
 	}
 }
 

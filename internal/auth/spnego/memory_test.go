@@ -79,7 +79,9 @@ func BenchmarkNegotiate(b *testing.B) {
 // noReplayCache reports every token as new, so that benchmarks can reuse one.
 type noReplayCache struct{}
 
-func (noReplayCache) First(context.Context, [32]byte, time.Time) (bool, error) { return true, nil }
+func (noReplayCache) AddIfAbsent(context.Context, [32]byte, time.Time) (bool, error) {
+	return true, nil
+}
 
 func BenchmarkLocalReplayCache(b *testing.B) {
 	m, until, n := NewLocalReplayCache(), time.Now().Add(maxClockSkew), uint64(0)
@@ -89,6 +91,6 @@ func BenchmarkLocalReplayCache(b *testing.B) {
 		if n == maxReplayEntries/2 {
 			m, n = NewLocalReplayCache(), 0
 		}
-		m.First(b.Context(), numberedKey(n), until)
+		m.AddIfAbsent(b.Context(), numberedKey(n), until)
 	}
 }

@@ -24,7 +24,7 @@ var optionKeys = []string{"keytab", "realm", "strip_realm", "replay", "weak", "u
 var unsupportedKeys = []string{"cache", "negative", "stale_if_error", "timeout"}
 
 // newBackend creates a Backend from SERVICE@HOST,KEY=VALUE... and loads its keytab.
-func newBackend(args string, local *LocalReplayCache, shared Replays) (*Backend, error) {
+func newBackend(args string, local *LocalReplayCache, shared ReplayCache) (*Backend, error) {
 	name, rest, _ := strings.Cut(args, ",")
 	if strings.Contains(name, "=") {
 		name, rest = "", args
@@ -34,7 +34,7 @@ func newBackend(args string, local *LocalReplayCache, shared Replays) (*Backend,
 		return nil, err
 	}
 	b := &Backend{
-		Common:         auth.Common{StripHeader: true, ThrottleOff: true, PanicRejects: true},
+		BackendOptions: auth.BackendOptions{StripHeader: true, ThrottleOff: true, PanicRejects: true},
 		acceptor:       acceptor{crypto: gokrb5Crypto{}, skew: maxClockSkew},
 		replays:        local,
 		shared:         shared,
@@ -52,7 +52,7 @@ func newBackend(args string, local *LocalReplayCache, shared Replays) (*Backend,
 		return nil, err
 	}
 	path := keytabPath(opts)
-	b.keytab = router.Watch(path, func(text []byte) (serviceKeys, error) { return loadServiceKeys(path, text, b.service, b.weak) })
+	b.keytab = router.WatchFile(path, func(text []byte) (serviceKeys, error) { return loadServiceKeys(path, text, b.service, b.weak) })
 	if _, err := b.keytab.Value(); err != nil {
 		return nil, fmt.Errorf("keytab: %w", err)
 	}

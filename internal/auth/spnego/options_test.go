@@ -87,8 +87,8 @@ func TestNotices(t *testing.T) {
 		{"HTTP", []string{":8080", "10.0.0.1:80"}, []string{"spnego: :8080, 10.0.0.1:80 is HTTP without TLS"}},
 		{"HTTP,weak=rc4", nil, []string{"weak=rc4: a client with such a ticket"}},
 	} {
-		rules := []router.Rule{{Table: "route", Kind: router.Run, Action: "spnego:" + tt.args + ",keytab=" + path, Where: "app.ini:1"}}
-		s, err := router.Compile(rules, router.Core().With(Menu(auth.New(auth.Config{}), nil, tt.clear)), nil)
+		rules := []router.Rule{{Chain: "route", Kind: router.KindRun, Action: "spnego:" + tt.args + ",keytab=" + path, Where: "app.ini:1"}}
+		s, err := router.Compile(rules, router.Builtins().With(Registry(auth.New(auth.Config{}), nil, tt.clear)), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,11 +9,11 @@ import (
 
 // ReplayCache records Kerberos authenticators so that each is accepted only once. Implementations must be safe for
 // concurrent use.
-type Replays interface {
+type ReplayCache interface {
 	// AddIfAbsent records key and reports whether it is new. Of several concurrent calls with the same key, exactly one
 	// returns true. key is the SHA-256 of an authenticator, and until is its expiry time, which is always the same for
 	// a given key. After an error, the caller must not assume that the key is new.
-	First(ctx context.Context, key [32]byte, until time.Time) (bool, error)
+	AddIfAbsent(ctx context.Context, key [32]byte, until time.Time) (bool, error)
 }
 
 // errReplayCacheFull reports that the replay cache has reached its capacity.
@@ -61,7 +61,7 @@ func newLocalReplayCache(limit int) *LocalReplayCache {
 
 // AddIfAbsent implements ReplayCache. A full cache rejects new keys with an error, because evicting an unexpired entry
 // would allow a replay.
-func (m *LocalReplayCache) First(_ context.Context, key [32]byte, until time.Time) (bool, error) {
+func (m *LocalReplayCache) AddIfAbsent(_ context.Context, key [32]byte, until time.Time) (bool, error) {
 	s := &m.shards[key[len(key)-1]%numShards]
 	s.mu.Lock()
 	defer s.mu.Unlock()

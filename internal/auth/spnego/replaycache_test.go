@@ -90,7 +90,7 @@ func TestRejectedTokenIsNotRecorded(t *testing.T) {
 // failingReplayCache always returns an error.
 type failingReplayCache struct{}
 
-func (failingReplayCache) First(context.Context, [32]byte, time.Time) (bool, error) {
+func (failingReplayCache) AddIfAbsent(context.Context, [32]byte, time.Time) (bool, error) {
 	return true, errors.New("no quorum")
 }
 
@@ -112,7 +112,7 @@ func numberedKey(n uint64) (key [32]byte) {
 func TestReplayEntriesExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, until := NewLocalReplayCache(), time.Now().Add(maxClockSkew)
-		first := func() bool { return must(m.First(t.Context(), numberedKey(1), until)) }
+		first := func() bool { return must(m.AddIfAbsent(t.Context(), numberedKey(1), until)) }
 		if !first() || first() {
 			t.Fatal("want a new key on the first call and a replay on the second")
 		}
@@ -122,7 +122,7 @@ func TestReplayEntriesExpire(t *testing.T) {
 		}
 		time.Sleep(2 * bucketSeconds * time.Second)
 		s := &m.shards[numberedKey(1)[31]%numShards]
-		must(m.First(t.Context(), numberedKey(1+numShards), time.Now().Add(maxClockSkew)))
+		must(m.AddIfAbsent(t.Context(), numberedKey(1+numShards), time.Now().Add(maxClockSkew)))
 		if s.size != 1 || len(s.buckets) != 1 {
 			t.Errorf("%d entries in %d buckets remain, want the new one", s.size, len(s.buckets))
 		}
@@ -134,9 +134,9 @@ func TestReplayEntryOutlivesItsDeadline(t *testing.T) {
 	for offset := range time.Duration(bucketSeconds) {
 		synctest.Test(t, func(t *testing.T) {
 			m, until := NewLocalReplayCache(), time.Now().Add(offset*time.Second)
-			must(m.First(t.Context(), numberedKey(1), until))
+			must(m.AddIfAbsent(t.Context(), numberedKey(1), until))
 			time.Sleep(time.Until(until) + time.Second)
-			if must(m.First(t.Context(), numberedKey(1), until)) {
+			if must(m.AddIfAbsent(t.Context(), numberedKey(1), until)) {
 				t.Errorf("entry valid for %d s was dropped one second after its expiry", offset)
 			}
 		})
@@ -149,21 +149,21 @@ func TestFullReplayCacheRejectsNewTokens(t *testing.T) {
 		m := newLocalReplayCache(10 * numShards)
 		until := time.Now().Add(maxClockSkew)
 		for n := range uint64(10) {
-			if !must(m.First(t.Context(), numberedKey(n*numShards), until)) {
+			if !must(m.AddIfAbsent(t.Context(), numberedKey(n*numShards), until)) {
 				t.Fatalf("key %d was reported as a replay", n)
 			}
 		}
-		if first, err := m.First(t.Context(), numberedKey(10*numShards), until); first || !errors.Is(err, errReplayCacheFull) {
+		if first, err := m.AddIfAbsent(t.Context(), numberedKey(10*numShards), until); first || !errors.Is(err, errReplayCacheFull) {
 			t.Errorf("adding a new key returned %v, %v", first, err)
 		}
-		if first, err := m.First(t.Context(), numberedKey(3*numShards), until); first || err != nil {
+		if first, err := m.AddIfAbsent(t.Context(), numberedKey(3*numShards), until); first || err != nil {
 			t.Errorf("adding an existing key returned %v, %v", first, err)
 		}
-		if first, err := m.First(t.Context(), numberedKey(1), until); !first || err != nil {
+		if first, err := m.AddIfAbsent(t.Context(), numberedKey(1), until); !first || err != nil {
 			t.Errorf("adding to another shard returned %v, %v", first, err)
 		}
 		time.Sleep(maxClockSkew + 2*bucketSeconds*time.Second)
-		if first, err := m.First(t.Context(), numberedKey(10*numShards), time.Now().Add(maxClockSkew)); !first || err != nil {
+		if first, err := m.AddIfAbsent(t.Context(), numberedKey(10*numShards), time.Now().Add(maxClockSkew)); !first || err != nil {
 			t.Errorf("later adding a new key returned %v, %v", first, err)
 		}
 	})
@@ -173,7 +173,7 @@ func TestFullReplayCacheRejectsNewTokens(t *testing.T) {
 // rule sets unavailable=local, and the local cache still rejects replays.
 func TestReplayIsDetectedAcrossNodes(t *testing.T) {
 	shared, keytab := NewLocalReplayCache(), ",keytab="+writeKeytab(t, validEntry)
-	node := func(args string, shared Replays) *Backend {
+	node := func(args string, shared ReplayCache) *Backend {
 		t.Helper()
 		b, err := newBackend("HTTP@localhost"+args+keytab, NewLocalReplayCache(), shared)
 		if err != nil {
@@ -208,7 +208,7 @@ type smallReplayCache struct {
 	limit int
 }
 
-func (r smallReplayCache) First(_ context.Context, key [32]byte, _ time.Time) (bool, error) {
+func (r smallReplayCache) AddIfAbsent(_ context.Context, key [32]byte, _ time.Time) (bool, error) {
 	if len(r.seen) >= r.limit {
 		return false, errReplayCacheFull
 	}

@@ -16,18 +16,18 @@ import (
 // Registry returns the spnego and spnego-next actions. shared is the cluster-wide replay cache, or nil on a standalone
 // node. plaintextAddrs lists the listeners that serve remote clients without TLS. They cause a notice, because an
 // eavesdropper could capture a token and present it first.
-func Menu(s *auth.Stack, shared Replays, plaintextAddrs []string) router.Menu {
+func Registry(s *auth.Stack, shared ReplayCache, plaintextAddrs []string) router.Registry {
 	local := NewLocalReplayCache()
-	return s.Menu(map[string]auth.Build{"spnego": func(args string, scope *router.Scope) (auth.Authenticator, error) {
+	return s.Registry(map[string]auth.BackendFactory{"spnego": func(args string, scope *router.RuleScope) (auth.Authenticator, error) {
 		b, err := newBackend(args, local, shared)
 		if err != nil {
 			return nil, err
 		}
 		if len(plaintextAddrs) > 0 {
-			scope.Notice("%s: %s is HTTP without TLS, so an eavesdropper can steal and use a client's Kerberos token; use https-socket or a TLS-terminating proxy", scope.Action, strings.Join(plaintextAddrs, ", "))
+			scope.Noticef("%s: %s is HTTP without TLS, so an eavesdropper can steal and use a client's Kerberos token; use https-socket or a TLS-terminating proxy", scope.Name, strings.Join(plaintextAddrs, ", "))
 		}
 		if len(b.weak) > 0 {
-			scope.Notice("%s: weak=%s: a client with such a ticket can brute-force the service key", scope.Action, strings.Join(b.weak, "|"))
+			scope.Noticef("%s: weak=%s: a client with such a ticket can brute-force the service key", scope.Name, strings.Join(b.weak, "|"))
 		}
 		return b, nil
 	}})
@@ -36,13 +36,13 @@ func Menu(s *auth.Stack, shared Replays, plaintextAddrs []string) router.Menu {
 // Backend is the auth.Authenticator of one spnego rule: a service principal and its keytab. It is safe for concurrent
 // use.
 type Backend struct {
-	auth.Common
+	auth.BackendOptions
 	acceptor
 	realm          string // required client realm; "" accepts any that the KDC trusts
 	stripRealm     bool   // omit the realm from REMOTE_USER
-	keytab         *router.Watched[serviceKeys]
-	replays        Replays         // local to this node
-	shared         Replays         // cluster-wide; nil on a standalone node
+	keytab         *router.WatchedFile[serviceKeys]
+	replays        ReplayCache     // local to this node
+	shared         ReplayCache     // cluster-wide; nil on a standalone node
 	usage          *principalUsage // entries in replays per principal
 	principalQuota int             // limit on replay cache entries per principal
 	localFallback  bool            // rely on the local replay cache if the shared one is unavailable
@@ -143,12 +143,12 @@ func (b *Backend) checkReplay(ctx context.Context, m apReq, p *securityContext) 
 	}
 	// Use maxClockSkew for the expiry, because rules with different replay= values share the cache.
 	key, until := sha256.Sum256(m.authenticator.cipher), p.authenticator.clientTime().Add(maxClockSkew)
-	first, err := b.replays.First(ctx, key, until)
+	first, err := b.replays.AddIfAbsent(ctx, key, until)
 	if first && err == nil { // replays are not charged to the principal, since an eavesdropper can send them
 		b.usage.add(principal, until)
 	}
 	if first && err == nil && b.shared != nil {
-		if first, err = b.shared.First(ctx, key, until); err != nil && b.localFallback {
+		if first, err = b.shared.AddIfAbsent(ctx, key, until); err != nil && b.localFallback {
 			return auth.Result{}, true
 		}
 	}

@@ -15,14 +15,14 @@ import (
 )
 
 // newTestRouter returns a router that runs the actions and then echoes the client's identity.
-func newTestRouter(t *testing.T, stack *auth.Stack, menu router.Menu, actions ...string) *router.Router {
+func newTestRouter(t *testing.T, stack *auth.Stack, registry router.Registry, actions ...string) *router.Router {
 	t.Helper()
 	t.Cleanup(func() { stack.Close() })
 	var rules []router.Rule
 	for _, action := range append(actions, "clearheaders:200 OK", "send:[${REMOTE_USER} ${AUTH_TYPE} ${HTTP_AUTHORIZATION}]", "break:") {
-		rules = append(rules, router.Rule{Table: "route", Kind: router.Run, Action: action, Where: "app.ini:1"})
+		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: action, Where: "app.ini:1"})
 	}
-	s, err := router.Compile(rules, router.Core().With(menu), slog.New(slog.NewTextHandler(io.Discard, nil)))
+	s, err := router.Compile(rules, router.Builtins().With(registry), slog.New(slog.NewTextHandler(io.Discard, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +47,7 @@ func TestResponsesThroughRouter(t *testing.T) {
 	other.service = "HTTP/other"
 	path := writeKeytab(t, validEntry, other)
 	stack := auth.New(auth.Config{})
-	menu := auth.Basic(stack).With(Menu(stack, nil, nil))
+	registry := auth.Basic(stack).With(Registry(stack, nil, nil))
 	localhost, elsewhere := "HTTP@localhost,keytab="+path, "HTTP@other,keytab="+path
 	forOther := func(f *testToken) { f.service = "HTTP/other" }
 	for name, tt := range map[string]struct {
@@ -75,7 +75,7 @@ func TestResponsesThroughRouter(t *testing.T) {
 		"not this realm":       {[]string{"spnego:" + localhost + ",realm=OTHER"}, negotiate(newTestToken(t).spnego()), 403, "Forbidden", []string{}},
 		"header not stripped":  {[]string{"spnego:" + localhost + ",strip=off", "addvar:HTTP_AUTHORIZATION=there"}, negotiate(newTestToken(t).spnego()), 200, "[alice@TEST.LOCAL Negotiate there]", nil},
 	} {
-		w := get(newTestRouter(t, stack, menu, tt.rules...), tt.header)
+		w := get(newTestRouter(t, stack, registry, tt.rules...), tt.header)
 		if w.Code != tt.status || w.Body.String() != tt.body {
 			t.Errorf("%s: %d %q, want %d %q", name, w.Code, w.Body, tt.status, tt.body)
 		}
@@ -94,11 +94,11 @@ func TestResponsesThroughRouter(t *testing.T) {
 // The response token is sent whatever the final status of the request.
 func TestAPRepIsSentWithEveryStatus(t *testing.T) {
 	stack := auth.New(auth.Config{})
-	menu := Menu(stack, nil, nil)
+	registry := Registry(stack, nil, nil)
 	rule := "spnego:HTTP@localhost,keytab=" + writeKeytab(t, validEntry)
 	for action, status := range map[string]int{"redirect:/x": 302, "break:403 Forbidden": 403, "break:404 Not Found": 404, "last:": 404} {
 		f := newTestToken(t)
-		w := get(newTestRouter(t, stack, menu, rule, action), negotiate(f.spnego()))
+		w := get(newTestRouter(t, stack, registry, rule, action), negotiate(f.spnego()))
 		if w.Code != status {
 			t.Errorf("%s is %d, want %d", action, w.Code, status)
 		}
@@ -116,12 +116,12 @@ func (panickingCrypto) decrypt(encryptionKey, uint32, []byte) ([]byte, error) {
 // A panic while parsing client input rejects that login and is counted.
 func TestPanicRejectsTokenAndIsCounted(t *testing.T) {
 	stack := auth.New(auth.Config{})
-	menu := stack.Menu(map[string]auth.Build{"spnego": func(args string, _ *router.Scope) (auth.Authenticator, error) {
+	registry := stack.Registry(map[string]auth.BackendFactory{"spnego": func(args string, _ *router.RuleScope) (auth.Authenticator, error) {
 		b, err := newBackend(args, NewLocalReplayCache(), nil)
 		b.crypto = panickingCrypto{}
 		return b, err
 	}})
-	s := newTestRouter(t, stack, menu, "spnego:HTTP@localhost,keytab="+writeKeytab(t, validEntry))
+	s := newTestRouter(t, stack, registry, "spnego:HTTP@localhost,keytab="+writeKeytab(t, validEntry))
 	if w := get(s, negotiate(newTestToken(t).spnego())); w.Code != 401 {
 		t.Errorf("a panic returned %d, want 401", w.Code)
 	}

@@ -134,10 +134,10 @@ func (h *Handler) run(r *router.Request, dir *scriptDir, mount, rest string) {
 		if query != "" {
 			query = "?" + query
 		}
-		r.Head(http.StatusMovedPermanently, "")
+		r.StartResponse(http.StatusMovedPermanently, "")
 		r.Header()["Location"] = []string{"/" + strings.TrimLeft(path, "/") + "/" + query}
 	case errors.Is(err, fs.ErrPermission):
-		r.Note(fmt.Errorf("cgi: %w", err))
+		r.LogError(fmt.Errorf("cgi: %w", err))
 		writeStatus(r, http.StatusForbidden)
 	case errors.Is(err, fs.ErrNotExist):
 		router.NotFound(r)
@@ -148,11 +148,11 @@ func (h *Handler) run(r *router.Request, dir *scriptDir, mount, rest string) {
 
 // writeStatus sends a plain-text error response in the format of uWSGI's own handlers.
 func writeStatus(r *router.Request, status int) {
-	r.Head(status, "")
+	r.StartResponse(status, "")
 	header := r.Header()
 	header["Content-Type"] = []string{"text/plain"}
 	header["Connection"] = httpmsg.ConnectionClose
-	r.WriteString(router.Phrase(status)) // a write error only means that the client disconnected
+	r.WriteString(router.ReasonPhrase(status)) // a write error only means that the client disconnected
 }
 
 // missingSlashError reports that the request path names a directory but has no trailing slash, which index scripts
@@ -249,20 +249,20 @@ func (h *Handler) checkRunnable(c *resolvedScript) (*resolvedScript, error) {
 }
 
 // cgiAction builds the routing action cgi:SCRIPT, which runs one script regardless of the request path.
-func (h *Handler) cgiAction(args string, scope *router.Scope) (router.Action, error) {
+func (h *Handler) cgiAction(args string, scope *router.RuleScope) (router.Action, error) {
 	if args == "" {
 		return nil, errors.New("missing argument: expected the path of a script")
 	}
-	return h.scriptAction("", scope.FileName(args)), nil
+	return h.scriptAction("", scope.ParsePathTemplate(args)), nil
 }
 
 // helperAction builds the routing action cgihelper:COMMAND SCRIPT, which runs a script with an interpreter.
-func (h *Handler) helperAction(args string, scope *router.Scope) (router.Action, error) {
+func (h *Handler) helperAction(args string, scope *router.RuleScope) (router.Action, error) {
 	helper, name, ok := strings.Cut(args, " ")
 	if !ok || helper == "" || name == "" {
 		return nil, errors.New("expected COMMAND SCRIPT")
 	}
-	return h.scriptAction(helper, scope.FileName(name)), nil
+	return h.scriptAction(helper, scope.ParsePathTemplate(name)), nil
 }
 
 func (h *Handler) scriptAction(helper string, fileName func(*router.Request) (string, error)) router.Action {
@@ -280,7 +280,7 @@ func (h *Handler) scriptAction(helper string, fileName func(*router.Request) (st
 		script.pathInfo, _ = r.Var("PATH_INFO")
 		if helper == "" {
 			if script, err = h.checkRunnable(script); err != nil {
-				return r.Fail(&router.Error{Status: http.StatusForbidden, Err: fmt.Errorf("cgi: %w", err)})
+				return r.Fail(&router.StatusError{Status: http.StatusForbidden, Err: fmt.Errorf("cgi: %w", err)})
 			}
 		}
 		h.execute(r, script)
@@ -289,8 +289,8 @@ func (h *Handler) scriptAction(helper string, fileName func(*router.Request) (st
 }
 
 // Actions returns the routing actions of this package by name.
-func (h *Handler) Actions() map[string]router.Builder {
-	return map[string]router.Builder{
+func (h *Handler) Actions() map[string]router.ActionBuilder {
+	return map[string]router.ActionBuilder{
 		"cgi":       h.cgiAction,
 		"cgihelper": h.helperAction,
 	}
@@ -304,5 +304,5 @@ func isDirectory(path string) bool {
 
 // notFound fails the request with status 404.
 func notFound(r *router.Request, err error) router.Verdict {
-	return r.Fail(&router.Error{Status: http.StatusNotFound, Err: err})
+	return r.Fail(&router.StatusError{Status: http.StatusNotFound, Err: err})
 }

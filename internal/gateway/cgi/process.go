@@ -37,12 +37,12 @@ func (h *Handler) execute(r *router.Request, c *resolvedScript) {
 	defer body.Close()
 	p, err := h.start(r, c, body)
 	if err != nil {
-		r.Abort(&router.Error{Status: http.StatusBadGateway, Err: fmt.Errorf("cgi: start %s: %w", c.file, err)})
+		r.Abort(&router.StatusError{Status: http.StatusBadGateway, Err: fmt.Errorf("cgi: start %s: %w", c.file, err)})
 		return
 	}
 	unwatch := context.AfterFunc(r.Context(), p.kill)
 	relayed := p.relay(r, h.Timeout)
-	if relayed != nil || r.Dropped() {
+	if relayed != nil || r.OutputDiscarded() {
 		p.kill()
 	}
 	p.wait(r, body)
@@ -186,7 +186,7 @@ func (p *scriptProcess) wait(r *router.Request, body *spool.Payload) {
 	p.mu.Unlock()
 	var exit *exec.ExitError
 	if errors.As(err, &exit) && r.Context().Err() == nil {
-		r.Note(fmt.Errorf("cgi: %s: %w", p.cmd.Path, err))
+		r.LogError(fmt.Errorf("cgi: %s: %w", p.cmd.Path, err))
 	}
 }
 

@@ -18,20 +18,20 @@ import (
 
 // NewRouter returns a router that has the core actions and those of extra. Each line is a rule in ini syntax,
 // "OPTION = VALUE".
-func NewRouter(t testing.TB, extra router.Menu, rules router.Config, log *slog.Logger, lines ...string) *router.Router {
+func NewRouter(t testing.TB, extra router.Registry, rules router.Config, log *slog.Logger, lines ...string) *router.Router {
 	t.Helper()
 	var all []router.Rule
 	for i, line := range lines {
 		option, value, _ := strings.Cut(line, " = ")
-		rule := router.Rule{Table: option, Kind: router.Match, Where: fmt.Sprintf("app.ini:%d", i+1)}
+		rule := router.Rule{Chain: option, Kind: router.KindMatch, Where: fmt.Sprintf("app.ini:%d", i+1)}
 		if table, ok := strings.CutSuffix(option, "-run"); ok {
-			rule.Table, rule.Kind, rule.Action = table, router.Run, value
+			rule.Chain, rule.Kind, rule.Action = table, router.KindRun, value
 		} else {
 			rule.Test, rule.Action, _ = strings.Cut(value, " ")
 		}
 		all = append(all, rule)
 	}
-	site, err := router.New(all, rules, router.Core().With(extra), log)
+	site, err := router.New(all, rules, router.Builtins().With(extra), log)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,7 +23,7 @@ func (p *Proxy) forwardFastCGI(r *router.Request, addr string) error {
 	return p.forwardScript(r, addr, func(rt *roundTrip, l *spool.Payload) (*bufio.Reader, error) {
 		err := rt.send(fastcgi.AppendRequest(nil, false, p.FastCGIParams(r)), l, fastCGIBody)
 		return bufio.NewReader(&fastcgi.ResponseReader{R: rt.in, Errors: func(line []byte) {
-			r.Note(fmt.Errorf("upstream %s stderr: %.1000s", addr, line))
+			r.LogError(fmt.Errorf("upstream %s stderr: %.1000s", addr, line))
 		}}), err
 	})
 }
@@ -31,7 +31,7 @@ func (p *Proxy) forwardFastCGI(r *router.Request, addr string) error {
 // forwardScript forwards a request to an upstream that responds in CGI format. The send function writes the request and
 // returns the reader for the response, even if writing failed.
 func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTrip, *spool.Payload) (*bufio.Reader, error)) error {
-	r.Bound(p.harakiri, "http-harakiri")
+	r.LimitTimeout(p.harakiri, "http-harakiri")
 	l, err := p.spool.Load(r)
 	if err != nil {
 		return err

@@ -31,14 +31,14 @@ const (
 )
 
 // httpAction builds the routing action http:ADDRESS[,HOST[,URL]] or, depending on the mode, httpdumb: or proxy:.
-func (p *Proxy) httpAction(mode httpMode) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
+func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
 		parts := append(strings.SplitN(args, ",", 3), "", "")
 		addr, err := p.compileAddr(parts[0], s)
 		if err != nil {
 			return nil, err
 		}
-		host, target := s.Text(parts[1]), s.Text(parts[2])
+		host, target := s.ParseTemplate(parts[1]), s.ParseTemplate(parts[2])
 		return func(r *router.Request) router.Verdict {
 			to := addr.Expand(r)
 			if err := p.recordResult(r, to, p.forwardHTTP(r, to, mode, host.Expand(r), target.Expand(r))); err != nil {
@@ -51,14 +51,14 @@ func (p *Proxy) httpAction(mode httpMode) router.Builder {
 
 // rejectConnectAction rejects the httpconnect: action at configuration time, because it would turn the gateway into an
 // open proxy.
-func rejectConnectAction(string, *router.Scope) (router.Action, error) {
+func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
 	return nil, errors.New("CONNECT tunnels are not supported, because they would let clients reach any address that this host can reach; use http: with the address of the upstream")
 }
 
 // forwardHTTP forwards a request to an HTTP upstream. host and target, if not empty, replace those of the request. It
 // returns nil once the response has been relayed, even if the client disconnected early.
 func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host, target string) error {
-	r.Bound(p.harakiri, "http-harakiri")
+	r.LimitTimeout(p.harakiri, "http-harakiri")
 	q := newUpstreamRequest(r, mode, host, target)
 	if mode == modePooled && q.upgrade == "" {
 		return p.forwardPooled(r, addr, q)
@@ -122,7 +122,7 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 		q.upgrade = upgradeProtocol(q.header)
 		q.header["Connection"] = slices.DeleteFunc(strings.Split(q.header.Get("Connection"), ","), func(name string) bool {
 			// A client must not be able to strip a header that a rule has set.
-			return r.Added("HTTP_" + strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(name), "-", "_")))
+			return r.HasAddedVar("HTTP_" + strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(name), "-", "_")))
 		})
 		httpmsg.DropHopByHop(q.header)
 		q.header["Connection"] = httpmsg.ConnectionClose
@@ -189,7 +189,7 @@ func (q *upstreamRequest) setContentLength(r *router.Request, l *spool.Payload) 
 // rule has set those headers. The other protocols send the variables directly.
 func (q *upstreamRequest) setUserHeaders(r *router.Request) {
 	for variable, field := range map[string]string{"REMOTE_USER": "Remote-User", "REMOTE_GROUPS": "Remote-Groups"} {
-		if value, ok := r.Var(variable); ok && !r.Added("HTTP_"+variable) {
+		if value, ok := r.Var(variable); ok && !r.HasAddedVar("HTTP_"+variable) {
 			q.header[field] = []string{httpmsg.SanitizeValue(value)}
 		}
 	}
@@ -230,7 +230,7 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	ctx := context.WithValue(r.Context(), addrKey{}, addr)
 	to, err := url.ParseRequestURI("/" + strings.TrimLeft(q.target, "/"))
 	if err != nil {
-		return &router.Error{Status: http.StatusBadRequest, Err: err}
+		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
 	to.Scheme, to.Host = "http", poolKey(addr)
 	req := &http.Request{
@@ -347,7 +347,7 @@ func LocalRequest(r *router.Request) *http.Request {
 		q.header["Connection"] = []string{"Upgrade"}
 	}
 	for _, field := range []string{"Remote-User", "Remote-Groups"} {
-		if variable := strings.ToUpper(strings.ReplaceAll(field, "-", "_")); !r.Added(variable) && !r.Added("HTTP_"+variable) {
+		if variable := strings.ToUpper(strings.ReplaceAll(field, "-", "_")); !r.HasAddedVar(variable) && !r.HasAddedVar("HTTP_"+variable) {
 			delete(q.header, field) // sent by the client, so not trusted
 		}
 	}

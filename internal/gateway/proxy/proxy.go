@@ -95,8 +95,8 @@ func (p *Proxy) Close() {
 }
 
 // Actions returns the routing actions of this package by name.
-func (p *Proxy) Actions() map[string]router.Builder {
-	return map[string]router.Builder{
+func (p *Proxy) Actions() map[string]router.ActionBuilder {
+	return map[string]router.ActionBuilder{
 		"http":             p.httpAction(modeHTTP10),
 		"proxyhttp":        p.httpAction(modeHTTP10),
 		"httpdumb":         p.httpAction(modePassthrough),
@@ -221,8 +221,8 @@ func (p *Proxy) markDown(addr string) {
 }
 
 // scriptProtocolAction builds the routing actions fcgi:ADDRESS and scgi:ADDRESS.
-func (p *Proxy) scriptProtocolAction(kind protocol) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
+func (p *Proxy) scriptProtocolAction(kind protocol) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
 		addr, err := p.compileAddr(args, s)
 		if err != nil {
 			return nil, err
@@ -243,8 +243,8 @@ func (p *Proxy) scriptProtocolAction(kind protocol) router.Builder {
 
 // compileAddr compiles the address argument of an action. A constant address is validated and registered for
 // statistics.
-func (p *Proxy) compileAddr(addr string, s *router.Scope) (router.Text, error) {
-	text := s.Text(addr)
+func (p *Proxy) compileAddr(addr string, s *router.RuleScope) (router.Template, error) {
+	text := s.ParseTemplate(addr)
 	if constant, ok := text.Constant(); ok {
 		if err := CheckAddr(constant); err != nil {
 			return text, err

@@ -23,7 +23,7 @@ func (u noResponseError) Unwrap() error { return u.error }
 // noResponse wraps err in a noResponseError and marks the upstream as down, so that it is tried last for a while.
 func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered bool) error {
 	err = relay.UpstreamError(r.Context(), addr, err)
-	if e, ok := errors.AsType[*router.Error](err); ok && e.Status >= http.StatusInternalServerError && r.Context().Err() == nil {
+	if e, ok := errors.AsType[*router.StatusError](err); ok && e.Status >= http.StatusInternalServerError && r.Context().Err() == nil {
 		p.markDown(addr) // otherwise the client caused the failure
 	}
 	return noResponseError{err, delivered}
@@ -72,7 +72,7 @@ type retryCounters struct{ connectFailures, timeouts, badResponses atomic.Uint64
 
 func (n *retryCounters) count(err error) {
 	u, _ := errors.AsType[noResponseError](err)
-	e, ok := errors.AsType[*router.Error](err)
+	e, ok := errors.AsType[*router.StatusError](err)
 	switch {
 	case !u.delivered:
 		n.connectFailures.Add(1)
@@ -121,7 +121,7 @@ func isIdempotent(r *router.Request) bool {
 // fails.
 func (t *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
 	if t.protocol == protocolHTTP {
-		r.Bound(t.proxy.harakiri, "http-harakiri") // the limit also covers reading the body
+		r.LimitTimeout(t.proxy.harakiri, "http-harakiri") // the limit also covers reading the body
 		if err := t.proxy.spool.Measure(r); err != nil {
 			return nil, err
 		}

@@ -17,22 +17,22 @@ import (
 type RetryStats struct {
 	Retried uint64 // total of the counters below
 
-	Unreached, Late, Broken uint64 // retries after a failed connection, a timeout, and an invalid or missing response
+	ConnectFailures, Timeouts, BadResponses uint64 // retries after a failed connection, a timeout, and an invalid or missing response
 }
 
 // Stats returns the current retry counters. It is safe for concurrent use.
 func (p *Proxy) Stats() RetryStats {
 	n := &p.retried
-	s := RetryStats{Unreached: n.connectFailures.Load(), Late: n.timeouts.Load(), Broken: n.badResponses.Load()}
-	s.Retried = s.Unreached + s.Late + s.Broken
+	s := RetryStats{ConnectFailures: n.connectFailures.Load(), Timeouts: n.timeouts.Load(), BadResponses: n.badResponses.Load()}
+	s.Retried = s.ConnectFailures + s.Timeouts + s.BadResponses
 	return s
 }
 
 // UpstreamStatus is the health and the request counters of one configured upstream.
 type UpstreamStatus struct {
-	Address          string
-	Up               bool // false if it failed within the last two seconds
-	Answered, Failed uint64
+	Address           string
+	Up                bool // false if it failed within the last two seconds
+	Responses, Failed uint64
 }
 
 // upstreamCounters holds the live counters behind an UpstreamStatus.
@@ -70,7 +70,7 @@ func (p *Proxy) register(addr string) {
 // or by a full spool are not counted.
 func (p *Proxy) recordResult(r *router.Request, addr string, err error) error {
 	u := p.counters[addr]
-	switch e, ok := errors.AsType[*router.Error](err); {
+	switch e, ok := errors.AsType[*router.StatusError](err); {
 	case u == nil, errors.Is(err, spool.ErrFull):
 	case err == nil:
 		u.responses.Add(1)

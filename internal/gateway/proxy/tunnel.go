@@ -37,7 +37,7 @@ func tunnel(r *router.Request, rt *roundTrip, resp *http.Response) error {
 	backend := rt.conn.Conn
 	rt.conn.timeout = 0 // request timeouts do not apply to a tunnel
 	if rt.stopCloseOnCancel() {
-		r.Deadline(0)
+		r.SetTimeout(0)
 		rt.closeOnCancel(r.Context())
 	}
 	backend.SetDeadline(time.Time{})

@@ -33,7 +33,7 @@ func parseModifiers(args string) (m1, m2 uint8, app string, err error) {
 
 // uwsgiAction builds the routing action uwsgi:ADDRESS,MODIFIER1,MODIFIER2[,APPID]. With an empty address, it only sets
 // the modifiers, which select a local handler.
-func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error) {
+func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, error) {
 	addr, rest, ok := strings.Cut(args, ",")
 	if !ok {
 		return nil, errors.New("expected ADDRESS,MODIFIER1,MODIFIER2")
@@ -42,7 +42,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error)
 	if err != nil {
 		return nil, err
 	}
-	appText := s.Text(app)
+	appText := s.ParseTemplate(app)
 	if addr == "" {
 		return func(r *router.Request) router.Verdict {
 			r.Modifier1, r.Modifier2 = m1, m2
@@ -68,7 +68,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.Scope) (router.Action, error)
 // forwardUWSGI forwards a request over the uwsgi protocol. It returns nil once the response has been relayed, even if
 // the client disconnected early.
 func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
-	r.Bound(p.harakiri, "http-harakiri")
+	r.LimitTimeout(p.harakiri, "http-harakiri")
 	l, err := p.spool.Load(r)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app s
 	packet, err := uwsgi.AppendPacket(nil, m1, m2, r.Vars())
 	if err != nil {
 		l.Close()
-		return &router.Error{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
+		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
 	}
 	rt, err := p.dialUpstream(r, addr)
 	if err != nil {

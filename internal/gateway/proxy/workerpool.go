@@ -18,8 +18,8 @@ import (
 
 // ManagedApp describes an application whose worker processes this node starts and restarts.
 type ManagedApp struct {
-	More  []string // addresses of the second and later workers
-	Ready string   // URL path for the readiness check; if empty, a worker is ready once it accepts connections
+	ExtraAddrs []string // addresses of the second and later workers
+	ReadyPath  string   // URL path for the readiness check; if empty, a worker is ready once it accepts connections
 }
 
 // workerPool balances requests across the worker processes of one managed application. A request goes to a ready
@@ -66,8 +66,8 @@ func statSocket(addr string) socketID {
 // address of the first worker. Call Manage before serving; requests wait until [Proxy.RunReadinessChecks] finds a ready
 // worker.
 func (p *Proxy) Manage(t *Group, app ManagedApp) func(*router.Request) {
-	c := &workerPool{Group: t, readyPath: app.Ready, changed: make(chan struct{})}
-	t.addrs = append(t.addrs, app.More...)
+	c := &workerPool{Group: t, readyPath: app.ReadyPath, changed: make(chan struct{})}
+	t.addrs = append(t.addrs, app.ExtraAddrs...)
 	for _, addr := range t.addrs {
 		p.register(addr)
 		c.workers = append(c.workers, &worker{addr: addr, recheck: make(chan struct{}, 1)})

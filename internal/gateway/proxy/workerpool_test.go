@@ -63,14 +63,14 @@ func managedSite(t *testing.T, addr string, app ManagedApp) (*router.Router, *Pr
 	if err != nil {
 		t.Fatal(err)
 	}
-	return gatewaytest.NewRouter(t, router.Menu{Handler: p.Manage(group, app)}, router.Config{}, log), p
+	return gatewaytest.NewRouter(t, router.Registry{Handler: p.Manage(group, app)}, router.Config{}, log), p
 }
 
 // startPool serves an application with workers at dir/a and dir/b, and runs readiness checks until the test ends. It
 // returns the proxy and a function that sends a request and returns "STATUS BODY".
 func startPool(t *testing.T, dir, ready string) (*Proxy, func(method, path string) string) {
 	t.Helper()
-	site, p := managedSite(t, dir+"/a", ManagedApp{More: []string{dir + "/b"}, Ready: ready})
+	site, p := managedSite(t, dir+"/a", ManagedApp{ExtraAddrs: []string{dir + "/b"}, ReadyPath: ready})
 	front := httptest.NewServer(site)
 	t.Cleanup(front.Close)
 	ctx, stop := context.WithCancel(context.Background())

@@ -31,14 +31,14 @@ func AnnotateTimeout(err error, option string, limit time.Duration) error {
 func UpstreamError(ctx context.Context, addr string, err error) error {
 	err = fmt.Errorf("upstream %s: %w", addr, err)
 	var tooLarge *http.MaxBytesError
-	client, known := errors.AsType[*router.Error](err)
+	client, known := errors.AsType[*router.StatusError](err)
 	switch {
 	case errors.As(err, &tooLarge):
 		return err
 	case known && client.Status < http.StatusInternalServerError:
-		return &router.Error{Status: client.Status, Err: err}
+		return &router.StatusError{Status: client.Status, Err: err}
 	case errors.Is(ctx.Err(), context.DeadlineExceeded), spool.IsTimeout(err):
-		return &router.Error{Status: http.StatusGatewayTimeout, Err: err}
+		return &router.StatusError{Status: http.StatusGatewayTimeout, Err: err}
 	}
-	return &router.Error{Status: http.StatusBadGateway, Err: err}
+	return &router.StatusError{Status: http.StatusBadGateway, Err: err}
 }

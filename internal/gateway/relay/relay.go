@@ -17,7 +17,7 @@ import (
 // in bytes, or -1 if unknown. Response returns only errors from reading the body; a client disconnect is not an error.
 func Response(r *router.Request, status int, phrase string, header http.Header, body io.Reader, length int64) error {
 	httpmsg.DropHopByHop(header)
-	r.Head(status, phrase)
+	r.StartResponse(status, phrase)
 	out := r.Header()
 	for name, lines := range header {
 		out[name] = lines
@@ -47,7 +47,7 @@ var copyBuffers = sync.Pool{New: func() any { b := make([]byte, 32<<10); return 
 func copyBody(r *router.Request, src io.Reader, flush bool) error {
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)
-	for !r.Dropped() {
+	for !r.OutputDiscarded() {
 		n, err := src.Read(*buf)
 		if n > 0 {
 			if _, err := r.Write((*buf)[:n]); err != nil {

@@ -98,11 +98,11 @@ var errBodyTimeout = errors.New("timed out reading the request body from the cli
 // truncated body.
 func BodyError(err error) error {
 	if IsTimeout(err) {
-		return &router.Error{Status: http.StatusRequestTimeout, Err: fmt.Errorf("%w (%v)", errBodyTimeout, err)}
+		return &router.StatusError{Status: http.StatusRequestTimeout, Err: fmt.Errorf("%w (%v)", errBodyTimeout, err)}
 	}
 	err = fmt.Errorf("read request body: %w", err)
 	if errors.Is(err, io.ErrUnexpectedEOF) {
-		return &router.Error{Status: http.StatusBadRequest, Err: err}
+		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
 	return err
 }

@@ -53,7 +53,7 @@ func New(limit int64) *Spool {
 var ErrFull = errors.New("the buffer for chunked request bodies is full; set limit-post above 1 GiB to enlarge it")
 
 // errEvicted is returned for a slow upload that was aborted to free space for a faster one.
-var errEvicted = &router.Error{Status: http.StatusRequestTimeout, Err: errors.New("slow upload aborted to free buffer space for another request body")}
+var errEvicted = &router.StatusError{Status: http.StatusRequestTimeout, Err: errors.New("slow upload aborted to free buffer space for another request body")}
 
 // spoolFile is a request body stored in an unlinked temporary file.
 type spoolFile struct {
@@ -88,7 +88,7 @@ func (s *Spool) reserve(b *spoolFile, n int64) (slow *spoolFile, err error) {
 	}
 	if s.used+n > s.Capacity {
 		if slow = s.slowest(b, now); slow == b {
-			return nil, &router.Error{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: ErrFull}
+			return nil, &router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: ErrFull}
 		}
 		slow.evicted = true
 		s.free(slow)

@@ -14,12 +14,12 @@ import (
 
 // staticAction builds the routing actions static:PATH and static-next:PATH. They serve one file with full static file
 // handling, including conditional and range requests.
-func (srv *Server) staticAction(missing func(*router.Request, error) router.Verdict) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
+func (srv *Server) staticAction(missing func(*router.Request, error) router.Verdict) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
 		if args == "" {
 			return nil, errors.New("missing argument: expected the path of a file")
 		}
-		fileName := s.FileName(args)
+		fileName := s.ParsePathTemplate(args)
 		return func(r *router.Request) router.Verdict {
 			name, err := fileName(r)
 			if err != nil {
@@ -37,7 +37,7 @@ func (srv *Server) staticAction(missing func(*router.Request, error) router.Verd
 
 // notFound fails a request for a missing file with status 404. uWSGI closes the connection instead.
 func notFound(r *router.Request, err error) router.Verdict {
-	return r.Fail(&router.Error{Status: http.StatusNotFound, Err: err})
+	return r.Fail(&router.StatusError{Status: http.StatusNotFound, Err: err})
 }
 
 func nextRule(*router.Request, error) router.Verdict { return router.Next }
@@ -46,7 +46,7 @@ func nextRule(*router.Request, error) router.Verdict { return router.Next }
 type fileSender struct {
 	server      *Server
 	name        func(*router.Request) (string, error)
-	status      router.Text
+	status      router.Template
 	contentType string
 	byName      bool // mime=1: derive the content type from the file name, if possible
 	noLength    bool
@@ -57,9 +57,9 @@ type fileSender struct {
 
 // fileAction builds the routing actions file:, sendfile: and fastfile:. They always send the whole file, ignoring
 // conditional and range headers.
-func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) router.Verdict) router.Builder {
-	return func(args string, s *router.Scope) (router.Action, error) {
-		keys, err := s.Keys(args, "filename", "status", "content_type", "mime", "nocl", "no_cl", "no_content_length", "no_headers")
+func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) router.Verdict) router.ActionBuilder {
+	return func(args string, s *router.RuleScope) (router.Action, error) {
+		keys, err := s.ParseArgs(args, "filename", "status", "content_type", "mime", "nocl", "no_cl", "no_content_length", "no_headers")
 		if err != nil {
 			return nil, err
 		}
@@ -67,7 +67,7 @@ func (srv *Server) fileAction(direct bool, missing func(*router.Request, error) 
 			return nil, errors.New("missing argument filename=")
 		}
 		f := &fileSender{
-			server: srv, name: s.FileName(keys["filename"]), status: s.Text(keys["status"]), contentType: "text/html",
+			server: srv, name: s.ParsePathTemplate(keys["filename"]), status: s.ParseTemplate(keys["status"]), contentType: "text/html",
 			byName: keys["mime"] != "", noLength: keys["nocl"]+keys["no_cl"]+keys["no_content_length"] != "",
 			noHeaders: keys["no_headers"] != "", unfiltered: direct, missing: missing,
 		}
@@ -100,7 +100,7 @@ func (f *fileSender) run(r *router.Request) router.Verdict {
 	}
 	s := fileResponse{file: file, request: r}
 	if f.unfiltered {
-		r.Unfiltered()
+		r.BypassFilters()
 	}
 	s.copy(byteRange{0, file.info.Size()})
 	if f.noLength {
@@ -117,7 +117,7 @@ func (f *fileSender) setHeaders(r *router.Request, file *fileEntry) error {
 			return fmt.Errorf("status=: %w", err)
 		}
 	}
-	r.Head(status, phrase)
+	r.StartResponse(status, phrase)
 	contentType := f.contentType
 	if f.byName {
 		if t := f.server.contentType(file); t != "" {
@@ -134,8 +134,8 @@ func (f *fileSender) setHeaders(r *router.Request, file *fileEntry) error {
 
 // expiresAction builds the routing action expires:filename=|unix=,value=. It sets the Expires header to value seconds
 // after the file's modification time or the given Unix time.
-func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, error) {
-	keys, err := s.Keys(args, "filename", "file", "unix", "value")
+func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Action, error) {
+	keys, err := s.ParseArgs(args, "filename", "file", "unix", "value")
 	if err != nil {
 		return nil, err
 	}
@@ -143,9 +143,9 @@ func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, e
 	if text == "" {
 		text = keys["file"]
 	}
-	name, unix, value := s.FileName(text), s.Text(keys["unix"]), s.Text(keys["value"])
+	name, unix, value := s.ParsePathTemplate(text), s.ParseTemplate(keys["unix"]), s.ParseTemplate(keys["value"])
 	return func(r *router.Request) router.Verdict {
-		at := time.Unix(router.Number(unix.Expand(r)), 0)
+		at := time.Unix(router.ParseLeadingInt(unix.Expand(r)), 0)
 		if text != "" {
 			path, err := name(r)
 			if err != nil {
@@ -158,7 +158,7 @@ func (srv *Server) expiresAction(args string, s *router.Scope) (router.Action, e
 			}
 			at = file.info.ModTime()
 		}
-		at = at.Add(time.Duration(router.Number(value.Expand(r))) * time.Second)
+		at = at.Add(time.Duration(router.ParseLeadingInt(value.Expand(r))) * time.Second)
 		r.AddHeader("Expires", at.UTC().Format(http.TimeFormat))
 		return router.Next
 	}, nil

@@ -18,8 +18,8 @@ const (
 
 // Expires is a rule that adds an Expires header to matching files. The first matching rule applies.
 type Expires struct {
-	Of      string // option name, without the -mtime suffix
-	Test    string
+	Option  string // option name, without the -mtime suffix
+	Pattern string
 	Seconds int
 	Mtime   bool // count Seconds from the file's modification time instead of from now
 	Where   string
@@ -34,15 +34,15 @@ type expiresRule struct {
 func (e Expires) compile() (expiresRule, error) {
 	x := expiresRule{Expires: e}
 	var err error
-	switch e.Of {
+	switch e.Option {
 	case expiresType:
-		x.match = func(contentType string) bool { return contentType == e.Test }
+		x.match = func(contentType string) bool { return contentType == e.Pattern }
 	case expiresFile, expiresURI, expiresPathInfo:
-		if x.match, err = router.Expression(e.Test); err != nil {
+		if x.match, err = router.CompileRegexp(e.Pattern); err != nil {
 			err = fmt.Errorf("%s: %w", e.Where, err)
 		}
 	default:
-		err = fmt.Errorf("%s: unknown expires option %q", e.Where, e.Of)
+		err = fmt.Errorf("%s: unknown expires option %q", e.Where, e.Option)
 	}
 	return x, err
 }
@@ -50,7 +50,7 @@ func (e Expires) compile() (expiresRule, error) {
 func (srv *Server) setExpires(s *fileResponse, header http.Header) {
 	for i := range srv.cfg.expires {
 		x := &srv.cfg.expires[i]
-		if !x.match(s.subject(x.Of)) {
+		if !x.match(s.subject(x.Option)) {
 			continue
 		}
 		from := srv.cache.now()
@@ -67,7 +67,7 @@ func (s *fileResponse) subject(of string) string {
 	case expiresURI:
 		return s.request.HTTP.RequestURI
 	case expiresPathInfo:
-		return s.request.Asked()
+		return s.request.OriginalPath()
 	case expiresType:
 		return s.contentType
 	}

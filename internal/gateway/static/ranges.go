@@ -148,7 +148,7 @@ func (s *fileResponse) setUnsatisfiable() {
 	delete(header, "Content-Encoding")
 	header["Content-Range"] = []string{fmt.Sprintf("bytes */%d", s.file.info.Size())}
 	header["Content-Length"] = []string{"0"}
-	s.request.Unfiltered()
+	s.request.BypassFilters()
 }
 
 // sendRanges sends a single range directly, and several as multipart/byteranges.
@@ -173,7 +173,7 @@ func (s *fileResponse) sendRanges(parts []byteRange) {
 	}
 	header["Content-Type"] = []string{"multipart/byteranges; boundary=" + boundary}
 	header["Content-Length"] = []string{strconv.FormatInt(total, 10)}
-	s.request.Unfiltered()
+	s.request.BypassFilters()
 	for i, part := range parts {
 		s.request.WriteString(partHeaders[i]) // a write error only means that the client disconnected
 		s.copy(part)

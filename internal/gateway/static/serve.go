@@ -23,7 +23,7 @@ type fileResponse struct {
 // serveFile responds with a file, evaluating preconditions and then ranges as RFC 9110 requires. The body bypasses
 // response transformations.
 func (srv *Server) serveFile(r *router.Request, file *fileEntry) {
-	r.By = router.ByFile
+	r.Source = router.SourceFile
 	s := fileResponse{file: file, request: r, requested: file.location, contentType: srv.contentType(file), etag: file.etag}
 	if s.varies = srv.cfg.mayHaveVariants(s.requested); s.varies {
 		srv.pickVariant(&s)
@@ -31,14 +31,14 @@ func (srv *Server) serveFile(r *router.Request, file *fileEntry) {
 	defer s.file.close()
 	status := s.checkPreconditions()
 	var parts []byteRange
-	if status == http.StatusOK && !srv.cfg.WholeFiles {
+	if status == http.StatusOK && !srv.cfg.IgnoreRange {
 		parts, status = s.requestedRanges()
 	}
-	r.Head(status, "")
+	r.StartResponse(status, "")
 	s.setHeaders(srv, status)
 	switch {
 	case status == http.StatusNotModified:
-		r.Unfiltered()
+		r.BypassFilters()
 	case status == http.StatusPreconditionFailed:
 		r.Header().Del("Content-Length")
 	case status == http.StatusRequestedRangeNotSatisfiable:
@@ -68,7 +68,7 @@ func (s *fileResponse) setHeaders(srv *Server, status int) {
 	if s.contentType != "" && status != http.StatusNotModified {
 		header["Content-Type"] = srv.contentTypeHeader(s.contentType)
 	}
-	if !srv.cfg.WholeFiles {
+	if !srv.cfg.IgnoreRange {
 		header["Accept-Ranges"] = bytesUnit
 	}
 	header["Last-Modified"] = s.file.modifiedHeader
@@ -143,7 +143,7 @@ func (s *fileResponse) delegateToProxy(mode string) {
 // sendAll sends the whole file.
 func (s *fileResponse) sendAll() {
 	if s.file.data != nil && s.request.HTTP.Method != http.MethodHead {
-		s.request.Whole(s.file.data)
+		s.request.WriteFullBody(s.file.data)
 		return
 	}
 	s.send(byteRange{0, s.file.info.Size()})
@@ -151,7 +151,7 @@ func (s *fileResponse) sendAll() {
 
 // send sends one range of the file, bypassing response transformations.
 func (s *fileResponse) send(part byteRange) {
-	s.request.Unfiltered()
+	s.request.BypassFilters()
 	s.copy(part)
 }
 
@@ -169,7 +169,7 @@ func (s *fileResponse) copy(part byteRange) {
 		return
 	}
 	n, err := r.ReadFrom(&io.LimitedReader{R: s.file.open, N: part.length})
-	if err == nil && n < part.length && !r.Dropped() {
+	if err == nil && n < part.length && !r.OutputDiscarded() {
 		r.Abort(io.ErrUnexpectedEOF) // the file was truncated while it was being sent
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 // Server serves static files. It is safe for concurrent use.
 type Server struct {
-	types       router.Types
+	types       router.MIMETypes
 	typeHeaders map[string][]string // preallocated Content-Type header values
 	cfg         *compiledConfig
 	cache       *fileCache
@@ -23,7 +23,7 @@ type Server struct {
 
 // New returns a Server that looks up content types in types and logs attempts to leave a directory through warn. It
 // opens no files.
-func New(cfg Config, types router.Types, warn func(message string, attrs ...any)) (*Server, error) {
+func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...any)) (*Server, error) {
 	files, err := cfg.compile()
 	if err != nil {
 		return nil, err
@@ -33,14 +33,14 @@ func New(cfg Config, types router.Types, warn func(message string, attrs ...any)
 		kinds[contentType] = []string{contentType}
 	}
 	return &Server{
-		types: types, typeHeaders: kinds, cfg: files, cache: newFileCache(cmp.Or(cfg.Cache, defaultCacheBytes)),
+		types: types, typeHeaders: kinds, cfg: files, cache: newFileCache(cmp.Or(cfg.CacheBytes, defaultCacheBytes)),
 		warn: warn, docroots: map[string]*rootDir{},
 	}, nil
 }
 
 // Actions returns the routing actions of this package by name.
-func (srv *Server) Actions() map[string]router.Builder {
-	return map[string]router.Builder{
+func (srv *Server) Actions() map[string]router.ActionBuilder {
+	return map[string]router.ActionBuilder{
 		"static":        srv.staticAction(notFound),
 		"static-next":   srv.staticAction(nextRule),
 		"file":          srv.fileAction(false, notFound),
@@ -68,10 +68,10 @@ func (srv *Server) DirHandler(path string) func(*router.Request) {
 
 // contentType returns the content type for the name of a file or, failing that, for the name of its symlink target.
 func (srv *Server) contentType(file *fileEntry) string {
-	if contentType := srv.types.Of(file.location.name); contentType != "" {
+	if contentType := srv.types.ForFile(file.location.name); contentType != "" {
 		return contentType
 	}
-	return srv.types.Of(file.linkTarget)
+	return srv.types.ForFile(file.linkTarget)
 }
 
 // contentTypeHeader returns a content type as a header value. Values for known types are preallocated.

@@ -25,25 +25,25 @@ const (
 
 // Config specifies which files are served without a routing rule, and how all static files are served.
 type Config struct {
-	Check      []string // check-static: directories in which the request path is looked up
-	Maps       []Map    // static-map and static-map2
-	Docroot    bool     // check-static-docroot: also look in DOCUMENT_ROOT
-	SkipExt    []string // static-skip-ext: path suffixes that are never served as files
-	Index      []string // static-index: file names to try for a directory
-	Safe       []string // static-safe: directories that symlinks may point into
-	WholeFiles bool     // honour-range = no: ignore Range headers
-	Mode       string   // fileserve-mode: "", "x-sendfile" or "nginx"
-	Expires    []Expires
-	Gzip       Precompressed
-	Cache      int64 // size of the in-memory file cache in bytes; 0 means 32 MiB, negative disables it
+	CheckDirs     []string // check-static: directories in which the request path is looked up
+	Maps          []Map    // static-map and static-map2
+	Docroot       bool     // check-static-docroot: also look in DOCUMENT_ROOT
+	SkipExt       []string // static-skip-ext: path suffixes that are never served as files
+	Index         []string // static-index: file names to try for a directory
+	Safe          []string // static-safe: directories that symlinks may point into
+	IgnoreRange   bool     // honour-range = no: ignore Range headers
+	Mode          string   // fileserve-mode: "", "x-sendfile" or "nginx"
+	Expires       []Expires
+	Precompressed Precompressed
+	CacheBytes    int64 // size of the in-memory file cache in bytes; 0 means 32 MiB, negative disables it
 }
 
 // Map maps the URL paths under a prefix to a directory, or one path to a file.
 type Map struct {
-	Prefix string
-	Dir    string
-	Whole  bool // static-map2: keep the prefix in the file name
-	Where  string
+	Prefix     string
+	Dir        string
+	KeepPrefix bool // static-map2: keep the prefix in the file name
+	Where      string
 }
 
 // Precompressed selects the files for which a precompressed variant (NAME.br, NAME.zst or NAME.gz) is sent to clients
@@ -90,12 +90,12 @@ type compiledMap struct {
 
 func (s Config) compile() (*compiledConfig, error) {
 	f := &compiledConfig{Config: s}
-	for _, dir := range s.Check {
+	for _, dir := range s.CheckDirs {
 		f.checks = append(f.checks, &rootDir{path: pathutil.Abs(dir)})
 	}
 	for _, whole := range []bool{false, true} { // static-map2 has lower precedence than static-map
 		for _, m := range s.Maps {
-			if m.Whole == whole {
+			if m.KeepPrefix == whole {
 				f.maps = append(f.maps, compiledMap{strings.TrimSuffix(m.Prefix, "/"), &rootDir{path: pathutil.Abs(m.Dir)}, whole})
 			}
 		}
@@ -104,8 +104,8 @@ func (s Config) compile() (*compiledConfig, error) {
 		f.safe = append(f.safe, &rootDir{path: pathutil.Abs(dir)})
 	}
 	var errs []error
-	for _, source := range s.Gzip.Regexes {
-		match, err := router.Expression(source)
+	for _, source := range s.Precompressed.Regexes {
+		match, err := router.CompileRegexp(source)
 		errs = append(errs, err)
 		f.gzip = append(f.gzip, match)
 	}
@@ -125,7 +125,7 @@ func (srv *Server) TryServe(r *router.Request) bool {
 	if !f.hasDirs || r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead {
 		return false
 	}
-	urlPath := r.Asked()
+	urlPath := r.OriginalPath()
 	if slices.ContainsFunc(f.SkipExt, func(ext string) bool { return strings.HasSuffix(urlPath, ext) }) {
 		return false
 	}
@@ -157,7 +157,7 @@ func (srv *Server) TryServe(r *router.Request) bool {
 func redirectToCleanPath(r *router.Request, urlPath string) {
 	to := url.URL{Path: router.MergeSlashes(urlPath)}
 	to.RawQuery, _ = r.Var("QUERY_STRING")
-	r.Head(http.StatusMovedPermanently, "")
+	r.StartResponse(http.StatusMovedPermanently, "")
 	r.Header().Set("Location", to.String())
 	r.WriteString("Moved Permanently") // a write error only means that the client disconnected
 }
@@ -168,7 +168,7 @@ func (srv *Server) tryFile(r *router.Request, p fileLocation) bool {
 	if file == nil {
 		return false
 	}
-	if urlPath := r.Asked(); strings.Contains(urlPath, "//") {
+	if urlPath := r.OriginalPath(); strings.Contains(urlPath, "//") {
 		file.close()
 		redirectToCleanPath(r, urlPath)
 		return true
@@ -197,7 +197,7 @@ func (srv *Server) findFile(r *router.Request, p fileLocation) *fileEntry {
 
 // mayHaveVariants reports whether precompressed variants are enabled for the file at p.
 func (f *compiledConfig) mayHaveVariants(p fileLocation) bool {
-	g := &f.Gzip
+	g := &f.Precompressed
 	if g.All || len(g.Exts)+len(g.Dirs)+len(f.gzip) == 0 {
 		return g.All
 	}
@@ -219,7 +219,7 @@ func (srv *Server) pickVariant(s *fileResponse) {
 	best := 0
 	var chosen *fileEntry
 	for _, v := range variants {
-		q := router.Quality(accepted, given, v.coding)
+		q := router.EncodingQuality(accepted, given, v.coding)
 		if q <= best {
 			continue
 		}

@@ -25,16 +25,16 @@ import (
 func newSite(t testing.TB, cfg Config, lines ...string) (*router.Router, *Server) {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
-	srv, err := New(cfg, router.Core().Types, log.Warn)
+	srv, err := New(cfg, router.Builtins().MIMETypes, log.Warn)
 	if err != nil {
 		t.Fatal(err)
 	}
 	handler := func(r *router.Request) {
-		if !r.Begun() && !srv.TryServe(r) {
+		if !r.BodyStarted() && !srv.TryServe(r) {
 			router.NotFound(r)
 		}
 	}
-	return gatewaytest.NewRouter(t, router.Menu{Actions: srv.Actions(), Handler: handler}, router.Config{}, log, lines...), srv
+	return gatewaytest.NewRouter(t, router.Registry{Actions: srv.Actions(), Handler: handler}, router.Config{}, log, lines...), srv
 }
 
 func TestServerResolvesPathsInsideRoots(t *testing.T) {
@@ -48,9 +48,9 @@ func TestServerResolvesPathsInsideRoots(t *testing.T) {
 		t.Fatal(err)
 	}
 	site, _ := newSite(t, Config{
-		Check: []string{filepath.Join(dir, "check")},
+		CheckDirs: []string{filepath.Join(dir, "check")},
 		Maps: []Map{
-			{Prefix: "/s", Dir: filepath.Join(dir, "whole"), Whole: true},
+			{Prefix: "/s", Dir: filepath.Join(dir, "whole"), KeepPrefix: true},
 			{Prefix: "/s", Dir: filepath.Join(dir, "www")},
 			{Prefix: "/one.ico", Dir: filepath.Join(dir, "one.ico")},
 			{Prefix: "/later", Dir: filepath.Join(dir, "later")},
@@ -168,7 +168,7 @@ func TestFileCacheIsBounded(t *testing.T) {
 	for i := range 50 {
 		files[fmt.Sprint(i)] = strings.Repeat("x", 1000)
 	}
-	site, srv := newSite(t, Config{Cache: 10_000, Maps: []Map{{Prefix: "/", Dir: gatewaytest.WriteTree(t, files)}}})
+	site, srv := newSite(t, Config{CacheBytes: 10_000, Maps: []Map{{Prefix: "/", Dir: gatewaytest.WriteTree(t, files)}}})
 	for i := range 50 {
 		if got := gatewaytest.Do(site, "GET", fmt.Sprintf("/%d", i)); got.Body.Len() != 1000 {
 			t.Fatalf("GET /%d = %d bytes", i, got.Body.Len())
@@ -275,7 +275,7 @@ func TestRangeRequests(t *testing.T) {
 			t.Errorf("parts %q", all)
 		}
 	}
-	whole, _ := newSite(t, Config{WholeFiles: true, Maps: []Map{{Prefix: "/", Dir: dir}}})
+	whole, _ := newSite(t, Config{IgnoreRange: true, Maps: []Map{{Prefix: "/", Dir: dir}}})
 	if got := gatewaytest.Do(whole, "GET", "/f", "Range: bytes=0-3"); got.Code != 200 || got.Header().Get("Accept-Ranges") != "" {
 		t.Errorf("with honour-range = no: %d %v", got.Code, got.Header())
 	}
@@ -304,7 +304,7 @@ func TestPrecompressedVariantSelection(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{
 		"x.css": "plain", "x.css.gz": "G", "x.css.br": "B", "x.css.zst": "Z", "y.css": "plain y", "z.txt": "plain z", "z.txt.gz": "G", "sub/w": "w", "sub/w.gz": "G",
 	})
-	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/", Dir: dir}}, Gzip: Precompressed{Exts: []string{".css"}, Dirs: []string{filepath.Join(dir, "sub")}, Regexes: []string{`/y\.`}}})
+	site, _ := newSite(t, Config{Maps: []Map{{Prefix: "/", Dir: dir}}, Precompressed: Precompressed{Exts: []string{".css"}, Dirs: []string{filepath.Join(dir, "sub")}, Regexes: []string{`/y\.`}}})
 	for _, tt := range []struct{ target, accept, body, coding, vary string }{
 		{"/x.css", "gzip, br", "B", "br", "Accept-Encoding"},
 		{"/x.css", "gzip, br;q=0.5", "G", "gzip", "Accept-Encoding"},
@@ -334,11 +334,11 @@ func TestExpiresRulesSetHeader(t *testing.T) {
 	dir := gatewaytest.WriteTree(t, map[string]string{"a.txt": "a", "b.html": "b", "c.png": "c", "d.css": "d", "e": "e"})
 	now := time.Date(2024, 5, 6, 7, 8, 9, 0, time.UTC)
 	site, srv := newSite(t, Config{Maps: []Map{{Prefix: "/s", Dir: dir}}, Expires: []Expires{
-		{Of: expiresFile, Test: `\.txt$`, Seconds: 60},
-		{Of: expiresFile, Test: `\.html$`, Seconds: 60, Mtime: true},
-		{Of: expiresType, Test: "image/png", Seconds: 10},
-		{Of: expiresURI, Test: `\?x$`, Seconds: 20},
-		{Of: expiresPathInfo, Test: `^/s/d`, Seconds: 30, Mtime: true},
+		{Option: expiresFile, Pattern: `\.txt$`, Seconds: 60},
+		{Option: expiresFile, Pattern: `\.html$`, Seconds: 60, Mtime: true},
+		{Option: expiresType, Pattern: "image/png", Seconds: 10},
+		{Option: expiresURI, Pattern: `\?x$`, Seconds: 20},
+		{Option: expiresPathInfo, Pattern: `^/s/d`, Seconds: 30, Mtime: true},
 	}})
 	srv.cache.now = func() time.Time { return now }
 	for target, want := range map[string]string{

@@ -13,11 +13,11 @@ import (
 
 // xmlDirAction builds the routing action xmldir:DIRECTORY, which lists a directory in the XML format of uWSGI's
 // router_xmldir plugin. Times are in UTC. An unreadable directory results in 404.
-func (srv *Server) xmlDirAction(args string, s *router.Scope) (router.Action, error) {
+func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action, error) {
 	if args == "" {
 		return nil, fmt.Errorf("missing argument: expected a directory")
 	}
-	fileName := s.FileName(args)
+	fileName := s.ParsePathTemplate(args)
 	return func(r *router.Request) router.Verdict {
 		name, err := fileName(r)
 		if err != nil {
@@ -29,7 +29,7 @@ func (srv *Server) xmlDirAction(args string, s *router.Scope) (router.Action, er
 		}
 		path, _ := r.Var("PATH_INFO")
 		body := xmlListing(path, entries)
-		r.Head(http.StatusOK, "")
+		r.StartResponse(http.StatusOK, "")
 		header := r.Header()
 		header["Content-Type"] = []string{"application/xml"}
 		header["Content-Length"] = lengthHeader(len(body))

@@ -28,7 +28,7 @@ type RaftGroup interface {
 // ClusterDeps holds the dependencies of a Cluster.
 type ClusterDeps struct {
 	Group RaftGroup
-	Table *davlock.Table // this node's replica of the group's lock table
+	Table *davlock.StateMachine // this node's replica of the group's lock table
 	// Call sends an RPC to a node, which may be this one, and returns the reply of that node's HandleRPC. It returns
 	// ErrPeerOutdated if the node does not support lock RPCs.
 	Call  func(ctx context.Context, to string, request []byte) ([]byte, error)
@@ -89,7 +89,7 @@ var (
 	// operation may succeed if it is retried later.
 	ErrNoQuorum = errors.New("webdav: locks unavailable: no leader or no quorum")
 	// ErrPeerOutdated is returned while a node runs a version that does not support cluster-wide locks.
-	ErrOutdated = errors.New("webdav: a node runs a version without cluster-wide locks")
+	ErrPeerOutdated = errors.New("webdav: a node runs a version without cluster-wide locks")
 )
 
 var errLeaseLost = errors.New("write lease lost")
@@ -103,7 +103,7 @@ func NewCluster(localCheck bool) *Cluster {
 }
 
 // SetDeps sets the dependencies of c. It must be called before any other method.
-func (c *Cluster) Join(d ClusterDeps) { c.ClusterDeps = d }
+func (c *Cluster) SetDeps(d ClusterDeps) { c.ClusterDeps = d }
 
 // Run renews this node's write leases and, while the node is the leader, manages the leases of the cluster. It calls
 // ready once it has started and returns nil after ctx is canceled and its goroutines have exited.
@@ -148,7 +148,7 @@ func (c *Cluster) now() time.Duration { return c.Clock.Now().Boot }
 
 // Acquire implements Manager. Local requests for the same path are serialized first, so that only one of them at a time
 // contacts the leader.
-func (c *Cluster) Hold(ctx context.Context, claim Claim) (release func(), blocked []Lock, err error) {
+func (c *Cluster) Acquire(ctx context.Context, claim Claim) (release func(), blocked []Lock, err error) {
 	if c.localCheck && claim.writes() {
 		return c.reservations.acquire(ctx, claim.Targets, func() ([]Lock, error) { return claim.blockingLocks(c.Table), nil })
 	}
@@ -190,9 +190,9 @@ func (c *Cluster) acquireLease(ctx context.Context, claim Claim) (*writeLease, [
 		case err == nil && a.status == statusRetry:
 			lastContact = c.now()
 		case err == nil && a.status == statusOutdated:
-			err = ErrOutdated
+			err = ErrPeerOutdated
 		}
-		if ctx.Err() == nil && c.now()-lastContact < leaderTimeout && !errors.Is(err, ErrOutdated) {
+		if ctx.Err() == nil && c.now()-lastContact < leaderTimeout && !errors.Is(err, ErrPeerOutdated) {
 			sleep(ctx, backoff)
 			backoff = min(2*backoff, tickInterval)
 			continue
@@ -231,7 +231,7 @@ func noQuorum(err error) error {
 // writes reports whether the claim modifies a resource. Otherwise it is made in order to create a lock.
 func (c Claim) writes() bool {
 	for _, t := range c.Targets {
-		if t.Need == NeedWrite {
+		if t.Access == AccessWrite {
 			return true
 		}
 	}
@@ -492,7 +492,7 @@ func (c *Cluster) leaseFor(path string, deep bool) (holder *writeLease, fence ui
 	for _, lease := range c.leases {
 		for _, t := range lease.targets {
 			covers := t.Path == path && (t.Deep || !deep) || t.Deep && davlock.IsBelow(t.Path, path)
-			if !covers || t.Need == AccessMembers {
+			if !covers || t.Access == AccessMembers {
 				continue
 			}
 			if lease.lost {
@@ -546,9 +546,9 @@ func (c *Cluster) applyByToken(ctx context.Context, o []byte) error {
 
 // ClusterStats holds the counters of a Cluster.
 type ClusterStats struct {
-	Locks uint64 // locks that currently exist in the cluster
-	Asked uint64 // write leases that this node requested from the leader
-	Lost  uint64 // write leases lost before the write finished
+	Locks           uint64 // locks that currently exist in the cluster
+	LeasesRequested uint64 // write leases that this node requested from the leader
+	LeasesLost      uint64 // write leases lost before the write finished
 }
 
 // Stats returns the current counters. It is safe for concurrent use.

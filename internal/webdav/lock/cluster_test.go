@@ -23,7 +23,7 @@ import (
 type fakeGroup struct {
 	mu          sync.Mutex
 	index       uint64
-	table       *davlock.Table
+	table       *davlock.StateMachine
 	applied     chan struct{}
 	beforeApply func() // if set, runs once before the next command is applied
 }
@@ -73,9 +73,9 @@ func withLeader(t *testing.T, peerReply func() ([]byte, error), test func(t *tes
 		ctx, stop := context.WithCancel(t.Context())
 		log := &fakeGroup{table: davlock.New(), applied: make(chan struct{})}
 		c := NewCluster(false)
-		c.Join(ClusterDeps{Group: log, Table: log.table, Clock: synctestClock{}, Log: slog.New(slog.DiscardHandler), Call: func(ctx context.Context, to string, request []byte) ([]byte, error) {
+		c.SetDeps(ClusterDeps{Group: log, Table: log.table, Clock: synctestClock{}, Log: slog.New(slog.DiscardHandler), Call: func(ctx context.Context, to string, request []byte) ([]byte, error) {
 			if to == "n1" {
-				return c.Answer(ctx, "n1", request)
+				return c.HandleRPC(ctx, "n1", request)
 			}
 			return peerReply()
 		}})
@@ -94,18 +94,18 @@ func TestAcquireFailsWhilePeerIsOutdated(t *testing.T) {
 	var upgraded atomic.Bool
 	peerReply := func() ([]byte, error) {
 		if !upgraded.Load() {
-			return nil, ErrOutdated
+			return nil, ErrPeerOutdated
 		}
 		return encodeLeases(nil), nil
 	}
 	withLeader(t, peerReply, func(t *testing.T, c *Cluster) {
-		claim, start := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
-		if _, _, err := c.Hold(t.Context(), claim); !errors.Is(err, ErrNoQuorum) || !errors.Is(err, ErrOutdated) || time.Since(start) > time.Second {
+		claim, start := Claim{Targets: []Target{{"/s", false, AccessWrite}}}, time.Now()
+		if _, _, err := c.Acquire(t.Context(), claim); !errors.Is(err, ErrNoQuorum) || !errors.Is(err, ErrPeerOutdated) || time.Since(start) > time.Second {
 			t.Errorf("Acquire: %v after %v", err, time.Since(start))
 		}
 		upgraded.Store(true)
 		time.Sleep(time.Second)
-		release, _, err := c.Hold(t.Context(), claim)
+		release, _, err := c.Acquire(t.Context(), claim)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -116,14 +116,14 @@ func TestAcquireFailsWhilePeerIsOutdated(t *testing.T) {
 // A release RPC can overtake the acquire RPC for the same lease. The leader must then not grant the lease.
 func TestReleaseBeforeAcquireGrantsNoLease(t *testing.T) {
 	withLeader(t, noLeases, func(t *testing.T, c *Cluster) {
-		claim := Claim{Targets: []Target{{"/s", false, NeedWrite}}}
+		claim := Claim{Targets: []Target{{"/s", false, AccessWrite}}}
 		for _, request := range [][]byte{encodeRelease(7), encodeAcquire(7, claim)} {
-			if _, err := c.Answer(t.Context(), "n2", request); err != nil {
+			if _, err := c.HandleRPC(t.Context(), "n2", request); err != nil {
 				t.Fatal(err)
 			}
 		}
 		start := time.Now()
-		release, _, err := c.Hold(t.Context(), claim)
+		release, _, err := c.Acquire(t.Context(), claim)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -140,7 +140,7 @@ func noLeases() ([]byte, error) { return encodeLeases(nil), nil }
 // wantLeaseValid renews a lease on behalf of n2 and fails the test if the leader refuses.
 func wantLeaseValid(t *testing.T, c *Cluster, id uint64) {
 	t.Helper()
-	if a, err := c.Answer(t.Context(), "n2", encodeRenew([]uint64{id})); err != nil || !bytes.Equal(a, leaseReply{term: 7, fences: []uint64{c.Table.Fence()}}.encode()) {
+	if a, err := c.HandleRPC(t.Context(), "n2", encodeRenew([]uint64{id})); err != nil || !bytes.Equal(a, leaseReply{term: 7, fences: []uint64{c.Table.Fence()}}.encode()) {
 		t.Errorf("lease %d was not renewed: %q, %v", id, a, err)
 	}
 }
@@ -159,18 +159,18 @@ func TestAcquireRetriesSafelyAfterLostReply(t *testing.T) {
 			}
 			return a, err
 		}
-		claim, start := Claim{Targets: []Target{{"/s", false, NeedWrite}}}, time.Now()
-		release, _, err := c.Hold(t.Context(), claim)
+		claim, start := Claim{Targets: []Target{{"/s", false, AccessWrite}}}, time.Now()
+		release, _, err := c.Acquire(t.Context(), claim)
 		if took := time.Since(start); err != nil || took > time.Second {
 			t.Fatalf("Acquire returned after %v: %v", took, err)
 		}
 		defer release()
 		over, end := context.WithCancel(t.Context())
 		end()
-		if _, err := c.Answer(over, "n1", first); err != nil {
+		if _, err := c.HandleRPC(over, "n1", first); err != nil {
 			t.Fatal(err)
 		}
-		if b, err := c.Answer(t.Context(), "n2", encodeAcquire(9, claim)); err != nil || b[0] != statusRetry {
+		if b, err := c.HandleRPC(t.Context(), "n2", encodeAcquire(9, claim)); err != nil || b[0] != statusRetry {
 			t.Errorf("reply to a competing node = %q, %v; want statusRetry", b, err)
 		}
 	})
@@ -180,7 +180,7 @@ func TestAcquireRetriesSafelyAfterLostReply(t *testing.T) {
 func TestRegrantedLeaseSurvivesRevocation(t *testing.T) {
 	withLeader(t, noLeases, func(t *testing.T, c *Cluster) {
 		hold := func() {
-			if b, err := c.Answer(t.Context(), "n2", encodeAcquire(7, Claim{Targets: []Target{{"/s", false, NeedWrite}}})); err != nil || b[0] != statusOK {
+			if b, err := c.HandleRPC(t.Context(), "n2", encodeAcquire(7, Claim{Targets: []Target{{"/s", false, AccessWrite}}})); err != nil || b[0] != statusOK {
 				t.Errorf("leader replied %q, %v; want statusOK", b, err)
 			}
 		}
@@ -217,7 +217,7 @@ func TestExpiredLeaseNotifiesWriter(t *testing.T) {
 					return nil, errors.New("network partition")
 				}
 				time.Sleep(100 * time.Millisecond) // so that the lease expires between two ticks
-				release, _, err := c.Hold(t.Context(), Claim{Targets: []Target{{"/s", false, NeedWrite}}, Lost: func() { lost.Store(true) }})
+				release, _, err := c.Acquire(t.Context(), Claim{Targets: []Target{{"/s", false, AccessWrite}}, Lost: func() { lost.Store(true) }})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -229,7 +229,7 @@ func TestExpiredLeaseNotifiesWriter(t *testing.T) {
 				}
 				time.Sleep(100 * time.Millisecond)
 				if !hangs {
-					if b, err := c.Answer(t.Context(), "n2", encodeQuery(8)); err != nil || !bytes.Equal(b, encodeLeases(nil)) {
+					if b, err := c.HandleRPC(t.Context(), "n2", encodeQuery(8)); err != nil || !bytes.Equal(b, encodeLeases(nil)) {
 						t.Errorf("leases reported to the new leader = %q, %v; want none", b, err)
 					}
 				}
@@ -245,7 +245,7 @@ func TestExpiredLeaseNotifiesWriter(t *testing.T) {
 func FuzzRPCRoundTrip(f *testing.F) {
 	f.Add(encodeAcquire(7, Claim{Principal: "ann", Tokens: []string{"t"}, Targets: []Target{{"/s/a", true, AccessMembers}}}))
 	f.Add(leaseReply{status: statusBlocked, term: 3, changed: 9, fences: []uint64{1, 300}, locks: []Lock{{Path: "/s", Href: "/h"}}}.encode())
-	f.Add(encodeLeases([]*writeLease{{id: 5, targets: []Target{{"/s", false, NeedWrite}}}}))
+	f.Add(encodeLeases([]*writeLease{{id: 5, targets: []Target{{"/s", false, AccessWrite}}}}))
 	f.Add(encodeRenew([]uint64{1, 2}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if a, err := decodeReply(b); err == nil {
@@ -262,7 +262,7 @@ func FuzzRPCRoundTrip(f *testing.F) {
 				}
 			}
 		}
-		r := op.Read(b)
+		r := op.NewReader(b)
 		id, c := readClaim(&r)
 		if again := encodeAcquire(id, c)[1:]; r.Done() && len(again) == len(b) && !bytes.Equal(again, b) {
 			t.Errorf("%x is re-encoded as %x", b, again)
@@ -274,7 +274,7 @@ func FuzzRPCRoundTrip(f *testing.F) {
 // workers and delay lease renewals.
 func TestBlockedWritersDoNotDelayRenewals(t *testing.T) {
 	withLeader(t, noLeases, func(t *testing.T, c *Cluster) {
-		release, _, err := c.Hold(t.Context(), Claim{Targets: []Target{{"/s", true, NeedWrite}}})
+		release, _, err := c.Acquire(t.Context(), Claim{Targets: []Target{{"/s", true, AccessWrite}}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -283,7 +283,7 @@ func TestBlockedWritersDoNotDelayRenewals(t *testing.T) {
 		send := func(request []byte) {
 			workers <- true
 			defer func() { <-workers }()
-			if _, err := c.Answer(t.Context(), "n2", request); err != nil {
+			if _, err := c.HandleRPC(t.Context(), "n2", request); err != nil {
 				t.Error(err)
 			}
 		}
@@ -291,13 +291,13 @@ func TestBlockedWritersDoNotDelayRenewals(t *testing.T) {
 		defer writers.Wait()
 		for i := range uint64(1100) {
 			writers.Go(func() {
-				send(encodeAcquire(i+1, Claim{Targets: []Target{{fmt.Sprintf("/s/%d", i), false, NeedWrite}}}))
+				send(encodeAcquire(i+1, Claim{Targets: []Target{{fmt.Sprintf("/s/%d", i), false, AccessWrite}}}))
 			})
 		}
 		synctest.Wait()
 		start := time.Now()
 		send(encodeRenew(nil))
-		send(encodeAcquire(2000, Claim{Targets: []Target{{"/other", false, NeedWrite}}}))
+		send(encodeAcquire(2000, Claim{Targets: []Target{{"/other", false, AccessWrite}}}))
 		if took := time.Since(start); took > 100*time.Millisecond {
 			t.Errorf("RPCs of a node with many blocked writers took %v", took)
 		}

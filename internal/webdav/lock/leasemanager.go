@@ -72,8 +72,8 @@ func (c *Cluster) currentManager() *leaseManager {
 
 // HandleRPC serves a lock RPC that the node from sent through ClusterDeps.Call, and returns the encoded reply. It
 // returns an error only if the request is malformed. It is safe for concurrent use.
-func (c *Cluster) Answer(ctx context.Context, from string, request []byte) ([]byte, error) {
-	r := op.Read(request)
+func (c *Cluster) HandleRPC(ctx context.Context, from string, request []byte) ([]byte, error) {
+	r := op.NewReader(request)
 	kind := r.Byte()
 	if kind == kindQuery {
 		if term := r.Uvarint(); r.Done() {
@@ -316,7 +316,7 @@ func (o *leaseManager) queryNode(from string) {
 		case err == nil:
 			o.adopt(held)
 			return
-		case errors.Is(err, ErrOutdated): // the node ignores locks, so keep waiting until it is upgraded
+		case errors.Is(err, ErrPeerOutdated): // the node ignores locks, so keep waiting until it is upgraded
 			if !o.peerOutdated.Swap(true) {
 				o.c.Log.Warn("WebDAV writes are disabled until all nodes are upgraded", "node", from)
 			}

@@ -135,7 +135,7 @@ func (s *Local) List(path string, below bool) []Lock {
 func (s *Local) Sync(context.Context) error { return nil }
 
 // Acquire implements Manager.
-func (s *Local) Hold(ctx context.Context, c Claim) (release func(), blocked []Lock, err error) {
+func (s *Local) Acquire(ctx context.Context, c Claim) (release func(), blocked []Lock, err error) {
 	return s.reservations.acquire(ctx, c.Targets, func() ([]Lock, error) {
 		if _, err := s.lock(); err != nil {
 			return nil, err

@@ -100,7 +100,7 @@ func TestJournalIsCompacted(t *testing.T) {
 // If the journal cannot be read, the existing locks are unknown and all writes must be refused.
 func TestAcquireFailsWhenJournalIsUnreadable(t *testing.T) {
 	locks := NewLocal(t.TempDir()) // a directory
-	if _, _, err := locks.Hold(t.Context(), Claim{}); err == nil {
+	if _, _, err := locks.Acquire(t.Context(), Claim{}); err == nil {
 		t.Error("Acquire succeeded, want an error")
 	}
 }
@@ -109,21 +109,21 @@ func TestAcquireWaitsForOverlappingLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		locks := NewLocal("")
 		claim := func(ctx context.Context, targets ...Target) (func(), error) {
-			release, _, err := locks.Hold(ctx, Claim{Targets: targets})
+			release, _, err := locks.Acquire(ctx, Claim{Targets: targets})
 			return release, err
 		}
-		first, err := claim(t.Context(), Target{"/s/a", true, NeedWrite})
+		first, err := claim(t.Context(), Target{"/s/a", true, AccessWrite})
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, free := range []Target{{"/s/ab", true, NeedWrite}, {"/s", false, NeedWrite}, {"/s/a", false, AccessMembers}} {
+		for _, free := range []Target{{"/s/ab", true, AccessWrite}, {"/s", false, AccessWrite}, {"/s/a", false, AccessMembers}} {
 			release, err := claim(t.Context(), free)
 			if err != nil {
 				t.Fatal(err)
 			}
 			release()
 		}
-		for _, taken := range []Target{{"/s/a", false, AccessLock}, {"/s/a/b/c", false, NeedWrite}, {"/s", true, NeedWrite}} {
+		for _, taken := range []Target{{"/s/a", false, AccessLock}, {"/s/a/b/c", false, AccessWrite}, {"/s", true, AccessWrite}} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if _, err := claim(ctx, taken); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("Acquire(%+v): %v", taken, err)
@@ -142,7 +142,7 @@ func TestAcquireWaitsForOverlappingLease(t *testing.T) {
 		lock()
 		done := make(chan error)
 		go func() {
-			release, err := claim(t.Context(), Target{"/s/a/b", false, NeedWrite})
+			release, err := claim(t.Context(), Target{"/s/a/b", false, AccessWrite})
 			release()
 			done <- err
 		}()

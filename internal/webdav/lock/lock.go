@@ -44,7 +44,7 @@ type Manager interface {
 	// Acquire waits until no other request holds an overlapping write lease, and takes a lease on the claim's targets
 	// until release is called. If the targets are protected by locks for which the claim has no token, Acquire takes no
 	// lease and returns those locks.
-	Hold(ctx context.Context, c Claim) (release func(), blocked []Lock, err error)
+	Acquire(ctx context.Context, c Claim) (release func(), blocked []Lock, err error)
 }
 
 // Claim is a request for a write lease: the paths to reserve, and the lock tokens that the client submitted.
@@ -58,9 +58,9 @@ type Claim struct {
 // Target is one path of a Claim. Two claims exclude each other if they have a path in common, or if one has a deep
 // target above a path of the other.
 type Target struct {
-	Path string
-	Deep bool // include all descendants
-	Need Access
+	Path   string
+	Deep   bool // include all descendants
+	Access Access
 }
 
 // Access is the kind of change that a writer makes at a Target. It determines which lock tokens the writer needs.
@@ -69,7 +69,7 @@ type Access uint8
 // The kinds of access.
 const (
 	AccessLock    Access = iota // creates a lock; needs no tokens
-	NeedWrite                   // modifies the resource; needs tokens for locks that cover it and, if deep, its descendants
+	AccessWrite                 // modifies the resource; needs tokens for locks that cover it and, if deep, its descendants
 	AccessMembers               // adds or removes a member; needs tokens for locks that cover the collection; may run concurrently
 )
 

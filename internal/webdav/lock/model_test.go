@@ -43,7 +43,7 @@ func TestLocalMatchesReferenceModel(t *testing.T) {
 			case 3:
 				deep, token := rapid.Bool().Draw(rt, "deep"), fmt.Sprint(rapid.IntRange(0, 30).Draw(rt, "token"))
 				want := countBlockingLocks(naive, p, deep, token, covers)
-				release, blocked, err := locks.Hold(rt.Context(), Claim{Tokens: []string{token}, Targets: []Target{{p, deep, NeedWrite}}})
+				release, blocked, err := locks.Acquire(rt.Context(), Claim{Tokens: []string{token}, Targets: []Target{{p, deep, AccessWrite}}})
 				if err != nil || len(blocked) != want {
 					rt.Fatalf("Acquire(%s, %v, %s): %v, %v, want %d of %v", p, deep, token, blocked, err, want, naive)
 				}

@@ -87,9 +87,9 @@ func (h *reservationTable) busy(targets []Target) bool {
 }
 
 func (t Target) overlaps(o Target) bool {
-	if t.Need == AccessMembers || o.Need == AccessMembers {
+	if t.Access == AccessMembers || o.Access == AccessMembers {
 		// Requests may add members to a collection concurrently, but not while the collection is being locked.
-		return t.Path == o.Path && (t.Need == AccessLock || o.Need == AccessLock)
+		return t.Path == o.Path && (t.Access == AccessLock || o.Access == AccessLock)
 	}
 	return t.Path == o.Path || t.Deep && davlock.IsBelow(t.Path, o.Path) || o.Deep && davlock.IsBelow(o.Path, t.Path)
 }
@@ -111,11 +111,11 @@ func list(locks lockIndex, path string, below bool) []Lock {
 // blockingLocks returns the locks that apply to the claim's targets and for which the claim has no token.
 func (c Claim) blockingLocks(locks lockIndex) (blocked []Lock) {
 	for _, t := range c.Targets {
-		if t.Need == AccessLock {
+		if t.Access == AccessLock {
 			continue
 		}
 		blocked = append(blocked, c.unsatisfiedLocks(locks, t.Path)...)
-		if t.Deep && t.Need == NeedWrite {
+		if t.Deep && t.Access == AccessWrite {
 			last := ""
 			for _, l := range locks.Below(t.Path) {
 				if l.Path != last {

@@ -32,24 +32,24 @@ const maxReportedLocks = 100
 var errMalformed = errors.New("webdav: malformed lock RPC message")
 
 func encodeAcquire(id uint64, c Claim) []byte {
-	b := op.Bytes(op.Uvarint([]byte{kindAcquire}, id), c.Principal)
-	b = op.Uvarint(b, uint64(len(c.Tokens)))
+	b := op.AppendBytes(op.AppendUvarint([]byte{kindAcquire}, id), c.Principal)
+	b = op.AppendUvarint(b, uint64(len(c.Tokens)))
 	for _, token := range c.Tokens {
-		b = op.Bytes(b, token)
+		b = op.AppendBytes(b, token)
 	}
 	return appendTargets(b, c.Targets)
 }
 
 func encodeRenew(ids []uint64) []byte { return appendUvarints([]byte{kindRenew}, ids) }
 
-func encodeRelease(id uint64) []byte { return op.Uvarint([]byte{kindRelease}, id) }
+func encodeRelease(id uint64) []byte { return op.AppendUvarint([]byte{kindRelease}, id) }
 
-func encodeQuery(term uint64) []byte { return op.Uvarint([]byte{kindQuery}, term) }
+func encodeQuery(term uint64) []byte { return op.AppendUvarint([]byte{kindQuery}, term) }
 
 func appendUvarints(b []byte, numbers []uint64) []byte {
-	b = op.Uvarint(b, uint64(len(numbers)))
+	b = op.AppendUvarint(b, uint64(len(numbers)))
 	for _, n := range numbers {
-		b = op.Uvarint(b, n)
+		b = op.AppendUvarint(b, n)
 	}
 	return b
 }
@@ -62,13 +62,13 @@ func readUvarints(r *op.Reader) (numbers []uint64) {
 }
 
 func appendTargets(b []byte, targets []Target) []byte {
-	b = op.Uvarint(b, uint64(len(targets)))
+	b = op.AppendUvarint(b, uint64(len(targets)))
 	for _, t := range targets {
-		flags := byte(t.Need) << 1
+		flags := byte(t.Access) << 1
 		if t.Deep {
 			flags |= 1
 		}
-		b = append(op.Bytes(b, t.Path), flags)
+		b = append(op.AppendBytes(b, t.Path), flags)
 	}
 	return b
 }
@@ -100,18 +100,18 @@ type leaseReply struct {
 }
 
 func (a leaseReply) encode() []byte {
-	b := op.Uvarint(op.Uvarint([]byte{a.status}, a.term), a.changed)
+	b := op.AppendUvarint(op.AppendUvarint([]byte{a.status}, a.term), a.changed)
 	b = appendUvarints(b, a.fences)
 	a.locks = a.locks[:min(len(a.locks), maxReportedLocks)]
-	b = op.Uvarint(b, uint64(len(a.locks)))
+	b = op.AppendUvarint(b, uint64(len(a.locks)))
 	for _, l := range a.locks { // these are shown to the client, so omit the tokens
-		b = op.Bytes(op.Bytes(b, l.Path), l.Href)
+		b = op.AppendBytes(op.AppendBytes(b, l.Path), l.Href)
 	}
 	return b
 }
 
 func decodeReply(b []byte) (a leaseReply, err error) {
-	r := op.Read(b)
+	r := op.NewReader(b)
 	a = leaseReply{status: r.Byte(), term: r.Uvarint(), changed: r.Uvarint(), fences: readUvarints(&r)}
 	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
 		a.locks = append(a.locks, Lock{Path: string(r.Bytes()), Href: string(r.Bytes())})
@@ -124,15 +124,15 @@ func decodeReply(b []byte) (a leaseReply, err error) {
 
 // encodeLeases encodes the reply to a new leader's query.
 func encodeLeases(leases []*writeLease) []byte {
-	b := op.Uvarint(nil, uint64(len(leases)))
+	b := op.AppendUvarint(nil, uint64(len(leases)))
 	for _, lease := range leases {
-		b = appendTargets(op.Uvarint(b, lease.id), lease.targets)
+		b = appendTargets(op.AppendUvarint(b, lease.id), lease.targets)
 	}
 	return b
 }
 
 func decodeLeases(b []byte) (held map[uint64][]Target, err error) {
-	r := op.Read(b)
+	r := op.NewReader(b)
 	held = map[uint64][]Target{}
 	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
 		id := r.Uvarint()

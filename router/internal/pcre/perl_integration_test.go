@@ -20,7 +20,7 @@ import (
 // its groups, like package regexp.
 func perl(t *testing.T, pairs [][2]string) [][]int {
 	t.Helper()
-	testenv.Program(t, "perl")
+	testenv.RequireProgram(t, "perl")
 	const script = `no warnings; while (<STDIN>) { chomp; my ($p, $t) = map { pack("H*", $_) } split /,/, $_, 2;
 		if ($t =~ /$p/) { print join(" ", map { (defined $-[$_] ? $-[$_] : -1, defined $+[$_] ? $+[$_] : -1) } 0..$#+), "\n" } else { print "\n" } }`
 	var in bytes.Buffer
