@@ -105,7 +105,7 @@ func TestCheckUsesConfiguredUser(t *testing.T) {
 	if err := os.WriteFile("node.ini", []byte("[uwsgi]\nhttps = 127.0.0.1:8443,crt,key\nuid = nobody\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for owner, want := range map[int]string{0: "permission denied, as user 65534", 65534: "no errors"} {
+	for owner, want := range map[int]string{0: "permission denied (checked as user 65534", 65534: "no errors"} {
 		if err := os.Chown("key", owner, -1); err != nil {
 			t.Fatal(err)
 		}
