@@ -2,8 +2,11 @@ package cachefsm
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/op"
 )
@@ -30,17 +33,15 @@ func (g *Group) appendEntry(_ context.Context, v *leaderView, own []byte, forwar
 	for _, f := range forwarded {
 		size += len(f.chunk) + 4
 	}
-	e := op.AppendEntryHeader(make([]byte, 0, size), g.stamp(v))
+	e := op.AppendEntryHeader(make([]byte, 0, size), g.stamps.next(v, g.o.Clock.Now()))
 	if own != nil {
 		e = op.AppendBytes(e, own)
 	}
 	for _, f := range forwarded {
 		e = op.AppendBytes(e, f.chunk)
 	}
-	future := g.raft.Apply(e, g.o.Timeout)
-	err := future.Error()
-	out, ok := future.Response().(*applyResult)
-	if err != nil || !ok {
+	out, err := g.commit(v, e)
+	if err != nil {
 		for _, f := range forwarded {
 			f.reply <- forwardReply{status: statusUnknown}
 		}
@@ -60,4 +61,22 @@ func (g *Group) appendEntry(_ context.Context, v *leaderView, own []byte, forwar
 		i++
 	}
 	return results, nil
+}
+
+// commit appends an entry that was timestamped under the view v, and waits until it is applied on this node.
+func (g *Group) commit(v *leaderView, entry []byte) (*applyResult, error) {
+	// If this node was paused and then elected again, the timestamp includes time that the leaders in between did not
+	// count. It would make the state machine's clock jump ahead.
+	if g.raft.CurrentTerm() != v.term {
+		return nil, raft.ErrLeadershipLost
+	}
+	future := g.raft.Apply(entry, g.o.Timeout)
+	if err := future.Error(); err != nil {
+		return nil, err
+	}
+	out, ok := future.Response().(*applyResult)
+	if !ok {
+		return nil, errors.New("the state machine is not available")
+	}
+	return out, nil
 }

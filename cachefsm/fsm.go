@@ -34,11 +34,12 @@ type StateMachine interface {
 
 // fsm implements raft.FSM. It wraps a StateMachine with the client sessions that deduplicate retried ops.
 type fsm struct {
-	mu       sync.RWMutex
-	state    StateMachine
-	sessions sessionTable
-	at       time.Duration
-	cluster  string // cluster ID, once committed
+	mu         sync.RWMutex
+	state      StateMachine
+	sessions   sessionTable
+	at         time.Duration
+	cluster    string // cluster ID, once committed
+	restoreErr error  // why the snapshot could not be restored in the background; the state is unusable then
 
 	timed atomic.Bool
 
@@ -71,6 +72,10 @@ func (o *applyResult) chunk(i int) []op.Result {
 func (m *fsm) Apply(l *raft.Log) any {
 	out := &applyResult{}
 	m.mu.Lock()
+	if m.restoreErr != nil {
+		m.mu.Unlock()
+		return nil
+	}
 	if e, ok := op.ParseEntry(l.Data); ok {
 		m.at = max(m.at, e.Timestamp)
 		m.state.Advance(m.at)
@@ -210,6 +215,9 @@ func (m *fsm) Snapshot() (raft.FSMSnapshot, error) { return m.capture(), nil }
 func (m *fsm) capture() *fsmSnapshot {
 	m.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
 	defer m.mu.Unlock()
+	if err := m.restoreErr; err != nil {
+		return &fsmSnapshot{sessions: func(b []byte) []byte { return b }, state: func(io.Writer) error { return err }}
+	}
 	head := op.AppendBytes([]byte{snapshotVersion}, m.cluster)
 	return &fsmSnapshot{op.AppendUvarint(head, uint64(m.at)), m.sessions.snapshot(), m.state.Snapshot()}
 }
@@ -241,25 +249,36 @@ func (m *fsm) Restore(rc io.ReadCloser) error {
 }
 
 func (m *fsm) restore(r io.Reader) error {
-	s := op.NewStream(r)
-	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
-		return fmt.Errorf("read snapshot: unsupported version %d", v)
-	}
-	id, at, sessions := s.String(maxClientIDLen), readTime(s), readSessions(s)
-	if s.Err() != nil {
-		return fmt.Errorf("read snapshot sessions: %w", s.Err())
-	}
-	adopt, err := m.state.Restore(s) // takes seconds for a large state, so the lock is not held
+	adopt, err := m.decode(r) // takes seconds for a large state, so the lock is not held
 	if err != nil {
 		return err
 	}
 	m.mu.Lock()
 	adopt()
-	m.cluster, m.at, m.sessions = id, at, sessions
-	m.timed.Store(m.state.Timed())
 	m.mu.Unlock()
 	m.notify()
 	return nil
+}
+
+// decode reads a snapshot and returns a function that replaces the state with it. That function requires m.mu.
+func (m *fsm) decode(r io.Reader) (adopt func(), err error) {
+	s := op.NewStream(r)
+	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
+		return nil, fmt.Errorf("read snapshot: unsupported version %d", v)
+	}
+	id, at, sessions := s.String(maxClientIDLen), readTime(s), readSessions(s)
+	if s.Err() != nil {
+		return nil, fmt.Errorf("read snapshot sessions: %w", s.Err())
+	}
+	adoptState, err := m.state.Restore(s)
+	if err != nil {
+		return nil, err
+	}
+	return func() {
+		adoptState()
+		m.cluster, m.at, m.sessions = id, at, sessions
+		m.timed.Store(m.state.Timed())
+	}, nil
 }
 
 func readTime(s *op.Stream) time.Duration {

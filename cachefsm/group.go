@@ -67,6 +67,12 @@ type Options struct {
 	NodeName     func(id string) string // maps a node ID to its display name; default: the ID
 	ShuttingDown func() bool            // reports that this node is shutting down, to suppress the no-leader warning; may be nil
 
+	// ProbeQuorum makes the group query the voters while it has no leader; see Group.WithoutQuorum.
+	ProbeQuorum bool
+	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
+	// cannot be loaded, Run fails instead of trying an older snapshot.
+	RestoreInBackground bool
+
 	BatchOps      int // maximum ops per batch; default 4096
 	BatchBytes    int // maximum bytes per batch; default 256 KiB
 	SnapshotEvery int // log entries between snapshots; default 2048
@@ -129,9 +135,12 @@ type Group struct {
 	reads       *batcher
 	view        atomic.Pointer[leaderView]
 	observed    chan struct{}
-	lastAppend  time.Time      // time of the last entry appended here; used only by the write batcher
-	raftWaiters sync.WaitGroup // goroutines that wait on raft futures, which may never resolve after raft shuts down
-	rpcs        sync.WaitGroup // RPCs that may outlive their caller; Run waits for them
+	lastAppend  time.Time                 // time of the last entry appended here; used only by the write batcher
+	stamps      stampClock                // used only by the write batcher
+	lastQuorum  atomic.Pointer[time.Time] // when this node last had a leader or reached a majority of the voters
+	restoring   sync.WaitGroup            // the goroutine that loads the snapshot; Close waits for it
+	raftWaiters sync.WaitGroup            // goroutines that wait on raft futures, which may never resolve after raft shuts down
+	rpcs        sync.WaitGroup            // RPCs that may outlive their caller; Run waits for them
 
 	ticks, readRounds, lateHeartbeats atomic.Uint64
 	closeOnce                         sync.Once
@@ -144,6 +153,7 @@ func Open(o Options) (*Group, error) {
 	o.setDefaults()
 	g := &Group{o: o, log: o.Log.With("group", o.Name), fsm: newFSM(o.StateMachine), observed: make(chan struct{}, 1)}
 	g.seq.Store(o.Seq)
+	g.noteQuorum()
 	g.client = string(binary.BigEndian.AppendUint64([]byte(o.ID), o.Incarnation))
 	g.view.Store(&leaderView{changed: make(chan struct{})})
 	g.writes = &batcher{
@@ -173,6 +183,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	g.raftWaiters.Go(func() { g.reads.run(inner) })
 	if g.o.Peers != nil {
 		g.raftWaiters.Go(func() { g.reconcile(inner) })
+	}
+	if g.o.ProbeQuorum {
+		g.raftWaiters.Go(func() { g.probeQuorum(inner) })
 	}
 	ready()
 	var err error

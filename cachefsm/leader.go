@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 // leaderView is this node's knowledge of the current leader and term. It is immutable: a newer view replaces it and
@@ -14,7 +16,7 @@ type leaderView struct {
 	term    uint64
 	leading bool          // this node is the leader and has applied all entries of earlier terms
 	stamp   time.Duration // if leading: the state machine's clock when this node became leader
-	boot    time.Duration // if leading: the boot clock at that moment
+	since   clock.Reading // if leading: the local clocks at that moment
 	changed chan struct{}
 }
 
@@ -80,6 +82,9 @@ func (g *Group) refreshView(ctx context.Context) {
 
 func (g *Group) publish(v leaderView) {
 	v.changed = make(chan struct{})
+	if g.Leader() != "" {
+		g.noteQuorum() // before the swap, so that WithoutQuorum never sees the new view with an old time
+	}
 	old := g.view.Swap(&v)
 	close(old.changed)
 	if v.leader != "" && v.leader != old.leader {
@@ -94,20 +99,35 @@ func (g *Group) establishLeadership(ctx context.Context, v leaderView) {
 		g.log.Debug("raft barrier failed", "err", err)
 		return
 	}
-	if ctx.Err() != nil || g.raft.State() != raft.Leader || g.raft.CurrentTerm() != v.term {
+	v.stamp = g.fsm.time() // waits for a snapshot that is restored in the background
+	if ctx.Err() != nil || g.disk.isFailed() || g.raft.State() != raft.Leader || g.raft.CurrentTerm() != v.term {
 		return
 	}
-	v.leading, v.boot = true, g.o.Clock.Now().Boot
-	if v.stamp = g.fsm.time(); v.stamp == 0 {
+	v.leading, v.since = true, g.o.Clock.Now()
+	if v.stamp == 0 {
 		// This is the cluster's first leader. The wall clock is never read again.
 		v.stamp = time.Duration(max(g.o.WallStart().UnixNano(), 1))
 	}
 	g.publish(v)
 }
 
-// stamp returns the timestamp for an entry appended now. The FSM ensures that its clock never goes backwards.
-func (g *Group) stamp(v *leaderView) time.Duration {
-	return v.stamp + max(g.o.Clock.Now().Boot-v.boot, 0)
+// stampClock produces the timestamps of a leader's entries. Rate limits rely on it never running faster than real time.
+type stampClock struct {
+	view  *leaderView
+	stamp time.Duration
+	last  clock.Reading
+}
+
+// next returns the timestamp for an entry that the leader with view v appends now. It adds the time since the previous
+// entry on the boot clock, which counts during suspend, less whatever NTP has added to that clock to catch up.
+func (c *stampClock) next(v *leaderView, now clock.Reading) time.Duration {
+	if c.view != v {
+		*c = stampClock{v, v.stamp, v.since}
+	}
+	slew := (now.Mono - c.last.Mono) - (now.Raw - c.last.Raw)
+	c.stamp += max(now.Boot-c.last.Boot-max(slew, 0), 0)
+	c.last = now
+	return c.stamp
 }
 
 // Leader returns the ID of the leader, or "" if none is known.

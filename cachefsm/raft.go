@@ -56,13 +56,39 @@ func (g *Group) startRaft() (err error) {
 	if err != nil {
 		return err
 	}
-	g.raft, err = raft.NewRaft(raftConfig(&g.o, logger), g.fsm, cached, g.disk, guardedSnapshotStore{g.disk.snapshots, 4 * g.o.Timeout, g.closeInbound, g.disk}, g.trans)
+	config, latest := raftConfig(&g.o, logger), g.disk.latestSnapshot.Load()
+	if config.NoSnapshotRestoreOnStart = g.o.RestoreInBackground && latest != nil; config.NoSnapshotRestoreOnStart {
+		g.fsm.mu.Lock() // until the snapshot is restored
+	}
+	g.raft, err = raft.NewRaft(config, g.fsm, cached, g.disk, guardedSnapshotStore{g.disk.snapshots, 4 * g.o.Timeout, g.closeInbound, g.disk}, g.trans)
 	if err != nil {
 		g.closeTransport()
 		return fmt.Errorf("start raft: %w", err)
 	}
 	g.disk.raftStarted.Store(true)
 	g.raft.RegisterObserver(raft.NewObserver(nil, false, g.observe))
+	if config.NoSnapshotRestoreOnStart {
+		g.restoring.Go(func() {
+			g.fsm.restoreErr = g.disk.fail("restore snapshot "+latest.ID, g.restoreLocked(latest.ID))
+			g.fsm.mu.Unlock()
+			g.fsm.notify()
+		})
+	}
+	return nil
+}
+
+// restoreLocked loads a snapshot into the state machine. It requires the state machine's lock.
+func (g *Group) restoreLocked(id string) error {
+	_, r, err := g.disk.snapshots.Open(id)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	adopt, err := g.fsm.decode(r)
+	if err != nil {
+		return err
+	}
+	adopt()
 	return nil
 }
 
@@ -104,6 +130,7 @@ func (g *Group) Close() error {
 		if err := done.Error(); err != nil {
 			g.closeErr = fmt.Errorf("stop raft: %w", err)
 		}
+		g.restoring.Wait()
 		if err := g.disk.close(); err != nil {
 			g.closeErr = errors.Join(g.closeErr, fmt.Errorf("close group %s: %w", g.o.Name, err))
 		}

@@ -26,11 +26,11 @@ var layers = map[string][]string{
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that imports every component.
-	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade"},
+	"node": {"internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade"},
 	// Features that combine several components on behalf of node.
-	"internal/backup":    {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
+	"internal/backup":    {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
 	"internal/bootstrap": {"cachefsm", "internal/atomicfile", "internal/cluster"},
-	"internal/cachesvc":  {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/op", "internal/actions/cache", "internal/auth", "internal/clock", "internal/config", "internal/gateway", "internal/gateway/uwsgi", "internal/touch", "router"},
+	"internal/cachesvc":  {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/op", "internal/actions/cache", "internal/auth", "internal/clock", "internal/config", "internal/gateway", "internal/gateway/uwsgi", "internal/touch", "router"},
 	"internal/monitor":   {"daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
 	"internal/procsetup": {"daemons", "internal/config", "internal/gateway", "internal/hooks"},
 	"internal/upgrade":   {"api", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
@@ -85,6 +85,7 @@ var layers = map[string][]string{
 	"router/internal/pcre":          {},
 	"cachefsm/cache":                {"cachefsm/op"},
 	"cachefsm/davlock":              {"cachefsm/op"},
+	"cachefsm/ratelimit":            {"cachefsm/op"},
 	"cachefsm/lord":                 {"cachefsm/op"},
 	"cachefsm/op":                   {},
 	"internal/clock":                {},

@@ -84,7 +84,7 @@ func (l cronCoordinator) LastClaim(legion, job string, until time.Time) time.Tim
 const cronProtocol = 2
 
 func (l cronCoordinator) Claim(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error) {
-	if name := l.n.crons.outdatedNode(); name != "" {
+	if name := l.n.nodeOlderThan(cronProtocol); name != "" {
 		return false, fmt.Errorf("node %s runs a version without legion cron jobs; jobs are suspended until it is upgraded", name)
 	}
 	r, err := l.n.control.Do(ctx, lord.ClaimRun(legion, epoch, l.n.id.Incarnation(), job, at))
@@ -95,19 +95,6 @@ func (l cronCoordinator) Claim(ctx context.Context, legion string, epoch uint64,
 		return r.Code == op.OK, nil
 	}
 	return false, fmt.Errorf("claim cron run: %v", r.Code)
-}
-
-// outdatedNode returns the name of a live node whose protocol is older than cronProtocol, or "" if there is none.
-func (cs *cronService) outdatedNode() string {
-	if cs.n.cluster == nil {
-		return ""
-	}
-	for _, m := range cs.n.aliveMembers() {
-		if m.Meta.Protocol < cronProtocol {
-			return m.Name
-		}
-	}
-	return ""
 }
 
 // unclaimTimeout limits the attempt to withdraw the claim on a run that did not start. The next lord checks for

@@ -23,6 +23,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/backup"
@@ -83,9 +84,10 @@ type Node struct {
 	cluster       *cluster.Cluster // nil for a standalone node
 	bootstrap     *bootstrap.Bootstrapper
 	control       *cachefsm.Group // raft group for leases
-	cache         *cachefsm.Group // raft group for caches and WebDAV locks
+	cache         *cachefsm.Group // raft group for caches, WebDAV locks and rate limits
 	leases        *lord.StateMachine
 	lockState     *davlock.StateMachine
+	limitClient   *ratelimit.Client
 	caches        *cachesvc.Service
 	sharedMetrics *cachesvc.SharedMetrics // nil if no metric is shared
 	loginFailures *cachesvc.LoginFailures // nil if failed logins are counted per node
@@ -354,6 +356,7 @@ func (n *Node) components() (components []component) {
 	add(n.touches.watcher != nil, "touch actions", n.touches.watcher.Run)
 	add(len(n.cfg.Touch.Shared) > 0, "cluster-touch", n.touches.runClusterTouches)
 	add(true, "caches", n.caches.Run)
+	add(true, "limit slots", n.limitClient.Run)
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)

@@ -14,6 +14,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	routercache "github.com/cohortd/cohort/internal/actions/cache"
 	"github.com/cohortd/cohort/internal/actions/remote"
 	"github.com/cohortd/cohort/internal/actions/transform"
@@ -42,7 +43,23 @@ const (
 )
 
 // protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
-const protocol = cronProtocol
+const protocol = limitProtocol
+
+// limitProtocol is the first cluster protocol version that replicates rate limits.
+const limitProtocol = 3
+
+// nodeOlderThan returns the name of a live node whose protocol version is below version, or "" if there is none.
+func (n *Node) nodeOlderThan(version uint8) string {
+	if n.cluster == nil {
+		return ""
+	}
+	for _, m := range n.aliveMembers() {
+		if m.Meta.Protocol < version {
+			return m.Name
+		}
+	}
+	return ""
+}
 
 // defaultControlTimeout is the default raft timeout of the control group. It is shorter than that of the cache group,
 // because the control group has little traffic and lease renewals wait for its elections.
@@ -82,10 +99,12 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	if err != nil {
 		return err
 	}
-	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(cache.New(), n.lockState), cacheStream, cacheFrames)
+	limits := ratelimit.NewReplica()
+	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(cache.New(), n.lockState, limits), cacheStream, cacheFrames)
 	if err != nil {
 		return err
 	}
+	n.limitClient = ratelimit.NewClient(n.cache, limits, func() string { return n.nodeOlderThan(limitProtocol) }, n.log.With("component", "limiter"))
 	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
 	if n.sharedMetrics != nil {
 		n.sharedMetrics.SetGroup(n.cache)
@@ -109,6 +128,10 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.FrameKinds{Apply: uint8(frames), Read: uint8(frames) + 1, Term: uint8(frames) + 2, Forget: uint8(frames) + 3},
 		Log:   n.log, NodeName: n.nodeName, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
+	}
+	if stream == cacheStream {
+		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
+		o.ProbeQuorum, o.RestoreInBackground = true, n.upgrader.resumed != nil
 	}
 	if !n.deps.Memory {
 		o.Dir = filepath.Join(n.cfg.Data, name)

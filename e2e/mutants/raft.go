@@ -145,7 +145,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"an appended entry is reported as committed too early",
-			one("cachefsm/entry.go", "	if err != nil || !ok {\n", "	if err != nil && !ok {\n		out, err, ok = &applyResult{}, nil, true\n	}\n	if err != nil || !ok {\n"),
+			one("cachefsm/entry.go", "	out, err := g.commit(v, e)\n", "	out, err := g.commit(v, e)\n	if err != nil {\n		out, err = &applyResult{}, nil\n	}\n"),
 			cacheTest("TestDoReportsUnknownOutcomeWhenLeaderLosesQuorum"),
 		},
 		{
@@ -180,7 +180,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"the state machine's clock follows each leader's wall clock",
-			one("cachefsm/leader.go", "if v.stamp = g.fsm.time(); v.stamp == 0 {", "if true {"),
+			one("cachefsm/leader.go", "if v.stamp == 0 {", "if true {"),
 			cacheTest("TestClockAdvancesAcrossLeaderChanges"),
 		},
 		{

@@ -19,6 +19,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	routercache "github.com/cohortd/cohort/internal/actions/cache"
 	"github.com/cohortd/cohort/internal/clock"
 )
@@ -358,9 +359,9 @@ func apiError(err error) error {
 	return err
 }
 
-// StateMachine combines the caches and the WebDAV locks into the state machine of the cache raft group.
-func StateMachine(items *cache.StateMachine, locks *davlock.StateMachine) cachefsm.StateMachine {
-	return cachefsm.Combine(items, davlock.FirstKind, locks)
+// StateMachine combines the caches, WebDAV locks and rate limits into the state machine of the cache raft group.
+func StateMachine(items *cache.StateMachine, locks *davlock.StateMachine, limits *ratelimit.Replica) cachefsm.StateMachine {
+	return cachefsm.Combine(cachefsm.Combine(items, davlock.FirstKind, locks), ratelimit.FirstKind, limits)
 }
 
 // RuleSpecs describes the configured caches for the cache routing actions.

@@ -1,0 +1,78 @@
+package ratelimit
+
+import (
+	"bytes"
+	"runtime"
+	"testing"
+	"time"
+)
+
+// fill returns a replica with the given number of keys, each debited once, and the heap bytes that it uses per key.
+func fill(keys int, rates ...Rate) (r *Replica, bytesPerKey float64) {
+	heap := func() float64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return float64(m.HeapAlloc)
+	}
+	before := heap()
+	r = NewReplica()
+	r.Apply(1, 0, encodeInit(Salt{1}))
+	for key := range keys {
+		r.Apply(2, 0, benchDebit(key, keys, rates...))
+	}
+	return r, (heap() - before) / float64(keys)
+}
+
+func benchDebit(key, maxKeys int, rates ...Rate) []byte {
+	return encodeDebit(1, []Check{{Limit: "api", Key: testKey(key), Rates: rates, Cost: 1, MaxKeys: maxKeys, Now: time.Unix(1e9, 0).UTC()}})
+}
+
+func TestKeyWithOneEntryTakesAtMost100Bytes(t *testing.T) {
+	const keys = 1<<15 + 1 // the index has just grown, which is the worst case
+	if r, size := fill(keys, window(10, time.Minute)); size > 100 || r.stats("api").Keys != keys {
+		t.Errorf("%.0f bytes per key, %+v", size, r.stats("api"))
+	}
+}
+
+func BenchmarkMillionKeys(b *testing.B) {
+	const keys = 1_000_000
+	rate := window(10, time.Minute)
+	b.Run("memory with two rates", func(b *testing.B) {
+		for b.Loop() {
+			_, size := fill(keys, rate, Rate{Kind: Day, N: 50})
+			b.ReportMetric(size, "bytes/key")
+		}
+	})
+	b.Run("memory", func(b *testing.B) {
+		for b.Loop() {
+			_, size := fill(keys, rate)
+			b.ReportMetric(size, "bytes/key")
+		}
+	})
+	b.Run("restore", func(b *testing.B) {
+		r, _ := fill(keys, rate)
+		snapshot := snapshotOf(b, r)
+		for b.Loop() {
+			if _, err := NewReplica().Restore(bytes.NewReader(snapshot)); err != nil {
+				b.Fatal(err)
+			}
+		}
+	})
+	b.Run("debit with eviction", func(b *testing.B) {
+		r, _ := fill(keys, rate)
+		for key := keys; b.Loop(); key++ {
+			r.Apply(2, 0, benchDebit(key, keys, rate))
+		}
+	})
+}
+
+func BenchmarkPeekBlockedKey(b *testing.B) {
+	g := newTestGroup(b)
+	checks := []Check{g.check(1, 1, window(1, time.Hour))}
+	g.debit(checks...)
+	b.ReportAllocs()
+	for b.Loop() {
+		g.Peek(checks)
+	}
+}

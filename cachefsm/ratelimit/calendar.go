@@ -1,0 +1,43 @@
+package ratelimit
+
+import "time"
+
+const (
+	maxWallMillis = 1 << 43 // in the year 2248; keeps differences within the range of time.Duration
+	maxDayLeft    = 50 * time.Hour
+	maxMonthLeft  = 33 * 24 * time.Hour
+)
+
+// calendar is the proposing node's wall clock and the ends of its current calendar periods.
+type calendar struct {
+	now              int64 // Unix milliseconds
+	dayEnd, monthEnd int64 // Unix seconds
+}
+
+// calendarAt returns the periods that contain now, in now's location.
+func calendarAt(now time.Time) calendar {
+	y, m, d := now.Date()
+	return calendar{now.UnixMilli(), startOfDay(y, m, d+1, now.Location()), startOfDay(y, m+1, 1, now.Location())}
+}
+
+// startOfDay returns the first instant of a date, in Unix seconds.
+func startOfDay(y int, m time.Month, d int, loc *time.Location) int64 {
+	t := time.Date(y, m, d, 0, 0, 0, 0, loc)
+	if t.Hour() >= 12 { // daylight saving time skips this midnight, and time.Date chose the evening before
+		_, t = t.ZoneBounds()
+	}
+	return t.Unix()
+}
+
+// end returns the end of the current period of a Day or Month rate.
+func (c calendar) end(k Kind) int64 {
+	if k == Day {
+		return c.dayEnd
+	}
+	return c.monthEnd
+}
+
+// until returns the time until the given Unix second.
+func (c calendar) until(end int64) time.Duration {
+	return time.Duration(end*1000-c.now) * time.Millisecond
+}

@@ -1,0 +1,369 @@
+package ratelimit
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+var (
+	// ErrInvalid is returned for arguments that are outside the bounds of this package.
+	ErrInvalid = errors.New("invalid rate limit operation")
+	// ErrOutdated is returned while a node runs a version without rate limits.
+	ErrOutdated = errors.New("a node runs a version without rate limits")
+	// ErrDiverged is returned if the replica of this node or of the raft leader has missed ops.
+	ErrDiverged = errors.New("a node lost its rate limit state while it ran an older version; " +
+		"upgrade it, move its data directory away and let it rejoin")
+	// ErrTooManyOverrides is returned by Set if the limit already has MaxOverrides overrides.
+	ErrTooManyOverrides = fmt.Errorf("a limit can have at most %d overrides", MaxOverrides)
+)
+
+// renewInterval is the time between renewals of concurrency slots. A slot survives two renewals that fail.
+const renewInterval = slotTTL / 4
+
+// Group commits an op, applies it at most once, and returns its result. *cachefsm.Group implements it.
+type Group interface {
+	Do(ctx context.Context, o []byte) (op.Result, error)
+}
+
+// Client submits ops to a raft group and reads the local replica. It is safe for concurrent use.
+type Client struct {
+	group    Group
+	replica  *Replica
+	outdated func() string
+	log      *slog.Logger
+
+	id atomic.Pointer[identity]
+	// relaxed holds, for each hash of a key, the serial number of this client's last op that may have unblocked the key.
+	// A follower receives the result of an op before it applies the op, and must not refuse from memory in between.
+	relaxed [4096]atomic.Uint64
+
+	mu   sync.Mutex
+	held map[*Receipt]time.Time // unfinished receipts that hold slots, and when they were issued
+}
+
+type identity struct {
+	salt  Salt
+	epoch uint64
+}
+
+// NewClient returns a client for the group g, in which r is this node's replica. outdated returns the name of a node
+// that runs a version without rate limits, or "". outdated and log may be nil.
+func NewClient(g Group, r *Replica, outdated func() string, log *slog.Logger) *Client {
+	if outdated == nil {
+		outdated = func() string { return "" }
+	}
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
+	return &Client{group: g, replica: r, outdated: outdated, log: log, held: map[*Receipt]time.Time{}}
+}
+
+// NewLocalClient returns a client that counts in this process's memory only. Its methods never wait.
+func NewLocalClient() *Client {
+	r := NewReplica()
+	return NewClient(&localGroup{replica: r, start: time.Now()}, r, nil, nil)
+}
+
+// localGroup applies ops directly, with the monotonic clock as cluster time.
+type localGroup struct {
+	mu      sync.Mutex
+	replica *Replica
+	start   time.Time
+	index   uint64
+}
+
+func (g *localGroup) Do(_ context.Context, o []byte) (op.Result, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	at := time.Since(g.start)
+	g.index++
+	g.replica.Advance(at)
+	return g.replica.Apply(g.index, at, o), nil
+}
+
+// Run renews the concurrency slots of unfinished receipts until ctx is done, and logs once if the replica has diverged.
+func (c *Client) Run(ctx context.Context, ready func()) error {
+	ready()
+	ticker := time.NewTicker(renewInterval)
+	defer ticker.Stop()
+	logged := false
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return nil
+		}
+		if err := c.Err(); err != nil && !logged {
+			logged = true
+			c.log.Error("this node's rate limit state has diverged from the cluster's", "err", err)
+		}
+		if err := c.renew(ctx); err != nil {
+			c.log.Debug("failed to renew concurrency slots", "err", err)
+		}
+	}
+}
+
+// renew extends the slots of the requests that have been in flight for a while. Most requests end before that.
+func (c *Client) renew(ctx context.Context) error {
+	var receipts []*Receipt
+	c.mu.Lock()
+	for r, issued := range c.held {
+		if time.Since(issued) >= renewInterval/2 {
+			receipts = append(receipts, r)
+		}
+	}
+	c.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, slotTTL)
+	defer cancel()
+	for batch := range slices.Chunk(receipts, maxRenewals/MaxChecks) {
+		if _, err := c.do(ctx, encodeRenew(batch)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// do submits an op and converts the result codes that all ops share to errors.
+func (c *Client) do(ctx context.Context, o []byte) (op.Result, error) {
+	r, err := c.group.Do(ctx, o)
+	switch {
+	case err != nil:
+		return r, err
+	case r.Code == op.Invalid: // the op was validated here, so the leader does not know its kind
+		return r, ErrOutdated
+	case r.Code == op.Refused:
+		return r, ErrDiverged
+	}
+	return r, nil
+}
+
+func (c *Client) knownIdentity() *identity {
+	if id := c.id.Load(); id != nil {
+		return id
+	}
+	if id := c.replica.identity(); id.epoch != 0 {
+		c.id.CompareAndSwap(nil, &id)
+	}
+	return c.id.Load()
+}
+
+// identity returns the salt and its epoch, and proposes a salt if none is known. No other op can be proposed before
+// that, so the log stays free of this package's ops until all running nodes understand them.
+func (c *Client) identity(ctx context.Context) (*identity, error) {
+	if id := c.knownIdentity(); id != nil {
+		return id, nil
+	}
+	if name := c.outdated(); name != "" {
+		return nil, fmt.Errorf("%w: upgrade node %s", ErrOutdated, name)
+	}
+	var proposal Salt
+	rand.Read(proposal[:])
+	r, err := c.do(ctx, encodeInit(proposal))
+	if err != nil {
+		return nil, err
+	}
+	if r.Code != op.OK || r.Num <= 0 || len(r.Bytes) != len(proposal) {
+		return nil, errors.New("malformed result of a salt proposal")
+	}
+	id := &identity{Salt(r.Bytes), uint64(r.Num)}
+	c.id.Store(id)
+	return id, nil
+}
+
+// Salt returns the cluster's salt. If this node does not know it, Salt proposes one and waits like Debit.
+func (c *Client) Salt(ctx context.Context) (Salt, error) {
+	id, err := c.identity(ctx)
+	if err != nil {
+		return Salt{}, err
+	}
+	return id.salt, nil
+}
+
+// KnownSalt returns the cluster's salt if this node knows it. It never waits.
+func (c *Client) KnownSalt() (s Salt, ok bool) {
+	if id := c.knownIdentity(); id != nil {
+		return id.salt, true
+	}
+	return s, false
+}
+
+// Peek evaluates valid checks on the local replica, without a log entry or a debit. A refusal ends on this node's
+// monotonic clock, whether or not there is a leader. A decision that is allowed admits nothing; only Debit does.
+//
+// A key is not reported as over while the replica has yet to apply this client's Finish, Reset, Set or Unset for it.
+func (c *Client) Peek(checks []Check) Decision {
+	limits, applied := c.replica.peek(checks)
+	d := Decision{Allowed: true, Limits: limits}
+	for i := range limits {
+		st := &limits[i]
+		if st.Over && c.relaxedSerial(checks[i].Key).Load() > applied {
+			st.Over, st.CostTooHigh, st.RetryAfter = false, false, 0
+		}
+		d.Allowed = d.Allowed && (!st.Over || checks[i].Shadow)
+	}
+	return d
+}
+
+func (c *Client) relaxedSerial(key Key) *atomic.Uint64 {
+	return &c.relaxed[int(binary.LittleEndian.Uint16(key[:]))%len(c.relaxed)]
+}
+
+// markRelaxed records that the op with the result r may have unblocked key.
+func (c *Client) markRelaxed(key Key, r op.Result) {
+	last := c.relaxedSerial(key)
+	for old := last.Load(); old < uint64(r.Num) && !last.CompareAndSwap(old, uint64(r.Num)); {
+		old = last.Load()
+	}
+}
+
+// Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done. After
+// an error the debit may still be applied; a concurrency slot that is taken that way expires by itself.
+func (c *Client) Debit(ctx context.Context, checks []Check) (Decision, error) {
+	if err := validateChecks(checks); err != nil {
+		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	id, err := c.identity(ctx)
+	if err != nil {
+		return Decision{}, err
+	}
+	r, err := c.do(ctx, encodeDebit(id.epoch, checks))
+	if err != nil {
+		return Decision{}, err
+	}
+	result, ok := decodeDebitResult(r.Bytes, len(checks))
+	if !ok {
+		return Decision{}, errors.New("malformed result of a rate limit debit")
+	}
+	c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
+	if result.Allowed {
+		result.Receipt = newReceipt(id.epoch, r.Num, checks, &result)
+		if result.Receipt.HoldsSlots() {
+			c.mu.Lock()
+			c.held[result.Receipt] = time.Now()
+			c.mu.Unlock()
+		}
+	}
+	return result.Decision, nil
+}
+
+func validateChecks(checks []Check) error {
+	if len(checks) == 0 || len(checks) > MaxChecks {
+		return fmt.Errorf("a decision needs 1 to %d limits, got %d", MaxChecks, len(checks))
+	}
+	for i := range checks {
+		c := &checks[i]
+		switch {
+		case slices.ContainsFunc(checks[:i], func(earlier Check) bool { return earlier.Limit == c.Limit }):
+			return fmt.Errorf("limit %s is named twice", c.Limit)
+		case c.Cost < 1:
+			return fmt.Errorf("the cost must be at least 1, got %d", c.Cost)
+		case c.MaxKeys < 1 || c.MaxKeys > MaxKeys:
+			return fmt.Errorf("max-keys must be between 1 and %d, got %d", MaxKeys, c.MaxKeys)
+		case c.Now.UnixMilli() < 0 || c.Now.UnixMilli() > maxWallMillis:
+			return fmt.Errorf("the wall clock is out of range: %v", c.Now)
+		}
+		if err := errors.Join(validateName(c.Limit), ValidateRates(c.Rates)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func validateName(limit string) error {
+	if limit == "" || len(limit) > MaxName {
+		return fmt.Errorf("the name of a limit must be 1 to %d bytes long, got %d", MaxName, len(limit))
+	}
+	return nil
+}
+
+// Finish ends an admitted request. It frees the request's concurrency slots, and refunds the cost of check i if bit i
+// of refund is set. It submits no op if there is nothing to do, or if r is nil.
+//
+// Only the first call for a receipt has an effect, even if it fails: repeating a refund whose outcome is unknown could
+// return the cost twice. Slots that could not be freed expire.
+func (c *Client) Finish(ctx context.Context, r *Receipt, refund uint) error {
+	if r == nil || r.finished.Swap(true) {
+		return nil
+	}
+	if r.HoldsSlots() {
+		c.mu.Lock()
+		delete(c.held, r)
+		c.mu.Unlock()
+	}
+	o := encodeFinish(r, refund)
+	if o == nil {
+		return nil
+	}
+	result, err := c.do(ctx, o)
+	if err != nil {
+		return err
+	}
+	for i := range r.debits {
+		if d := &r.debits[i]; d.slot != 0 || refund&(1<<i) != 0 {
+			c.markRelaxed(d.key, result)
+		}
+	}
+	return nil
+}
+
+// Reset forgets the counts and concurrency slots of a key, and reports whether it had any. It keeps an override.
+func (c *Client) Reset(ctx context.Context, limit string, key Key) (found bool, err error) {
+	code, err := c.changeKey(ctx, kindReset, limit, key, nil)
+	return err == nil && code == op.OK, err
+}
+
+// Set overrides all rates of a limit for one key. It keeps the key's counts.
+func (c *Client) Set(ctx context.Context, limit string, key Key, rates []Rate) error {
+	if err := ValidateRates(rates); err != nil {
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	code, err := c.changeKey(ctx, kindSet, limit, key, appendRates(nil, rates))
+	if err == nil && code == op.Full {
+		return ErrTooManyOverrides
+	}
+	return err
+}
+
+// Unset removes the override of a key, and reports whether it had one.
+func (c *Client) Unset(ctx context.Context, limit string, key Key) (found bool, err error) {
+	code, err := c.changeKey(ctx, kindUnset, limit, key, nil)
+	return err == nil && code == op.OK, err
+}
+
+// changeKey submits an op that consists of a limit, a key and the encoded arguments args.
+func (c *Client) changeKey(ctx context.Context, kind byte, limit string, key Key, args []byte) (op.Code, error) {
+	if err := validateName(limit); err != nil {
+		return 0, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	id, err := c.identity(ctx)
+	if err != nil {
+		return 0, err
+	}
+	r, err := c.do(ctx, append(appendTarget(appendHeader(nil, kind, id.epoch), limit, key), args...))
+	if err != nil {
+		return 0, err
+	}
+	c.markRelaxed(key, r)
+	return r.Code, nil
+}
+
+// Stats describes the table of a limit in the local replica.
+func (c *Client) Stats(limit string) Stats { return c.replica.stats(limit) }
+
+// Err returns ErrDiverged if the local replica has missed ops, and nil otherwise.
+func (c *Client) Err() error {
+	if c.replica.diverged() {
+		return ErrDiverged
+	}
+	return nil
+}

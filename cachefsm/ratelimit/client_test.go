@@ -1,0 +1,165 @@
+package ratelimit
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+type groupFunc func(o []byte) op.Result
+
+func (f groupFunc) Do(_ context.Context, o []byte) (op.Result, error) { return f(o), nil }
+
+func TestPeekRefusesUntilAMonotonicDeadlineWithoutEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newTestGroup(t)
+		checks := []Check{g.check(1, 1, window(1, 2500*time.Millisecond))}
+		g.debit(checks...)
+		entries := len(g.log)
+		time.Sleep(2499 * time.Millisecond) // cluster time does not advance
+		if d := g.Peek(checks); d.Allowed || d.Limits[0].RetryAfter != time.Millisecond {
+			t.Errorf("before the deadline: %+v", d)
+		}
+		time.Sleep(time.Millisecond)
+		if d := g.Peek(checks); !d.Allowed || len(g.log) != entries {
+			t.Errorf("at the deadline: %+v, after %d log entries", d, len(g.log)-entries)
+		}
+		// A new leader continues from the last timestamp. Its refusal makes the next one free again.
+		g.want(checks[0], false, 0)
+		if d := g.Peek(checks); d.Allowed {
+			t.Errorf("after cluster time fell behind: %+v", d)
+		}
+	})
+}
+
+func TestPeekDoesNotRefuseWhileTheReplicaLacksOwnRelease(t *testing.T) {
+	g, follower := newTestGroup(t), NewReplica()
+	g.replicas = append(g.replicas, follower)
+	g.Client = NewClient(g, follower, nil, nil)
+	checks := []Check{g.check(1, 1, Rate{Kind: Concurrency, N: 1})}
+	d := g.debit(checks...)
+	if g.Peek(checks).Allowed {
+		t.Error("Peek allows a second request")
+	}
+	g.replicas = g.replicas[:1] // the follower lags from here on
+	g.finish(d, 0)
+	if !g.Peek(checks).Allowed {
+		t.Error("Peek refuses after the slot was freed")
+	}
+}
+
+func TestSlotsLastWhileRenewedAndExpireAfterTheNodeStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := NewLocalClient()
+		running, stop := context.WithCancel(t.Context())
+		defer stop()
+		go c.Run(running, func() {})
+		acquire := func(want bool) *Receipt {
+			t.Helper()
+			d, err := c.Debit(t.Context(), []Check{{Limit: "api", Rates: []Rate{{Kind: Concurrency, N: 2}}, Cost: 5, MaxKeys: 1, Now: time.Now()}})
+			if err != nil || d.Allowed != want || d.Receipt.HoldsSlots() != want {
+				t.Fatalf("Debit = %+v, %v; want allowed %t", d, err, want)
+			}
+			return d.Receipt
+		}
+		first := acquire(true)
+		acquire(true)
+		time.Sleep(time.Minute)
+		acquire(false)
+		if err := c.Finish(t.Context(), first, 0); err != nil {
+			t.Fatal(err)
+		}
+		acquire(true)
+		acquire(false)
+		synctest.Wait()
+		stop()
+		time.Sleep(slotTTL)
+		acquire(true)
+		acquire(true)
+	})
+}
+
+func TestFirstSaltWinsAndSurvivesASnapshot(t *testing.T) {
+	g := newTestGroup(t)
+	if _, ok := g.KnownSalt(); ok {
+		t.Error("a new cluster has a salt")
+	}
+	first, err := g.Salt(t.Context())
+	if err != nil || first == (Salt{}) {
+		t.Fatalf("Salt = %x, %v", first, err)
+	}
+	if second, err := NewClient(g, NewReplica(), nil, nil).Salt(t.Context()); second != first || err != nil {
+		t.Errorf("a second proposal returned %x, %v; want %x", second, err, first)
+	}
+	if got, _ := NewClient(nil, restored(t, snapshotOf(t, g.replica)), nil, nil).KnownSalt(); got != first {
+		t.Errorf("after a restore: %x, want %x", got, first)
+	}
+}
+
+func TestNothingIsProposedWhileANodeIsOutdated(t *testing.T) {
+	g := newTestGroup(t)
+	c := NewClient(g, g.replica, func() string { return "n2" }, nil)
+	if _, err := c.Debit(t.Context(), []Check{g.check(1, 1, window(1, time.Second))}); !errors.Is(err, ErrOutdated) || len(g.log) > 0 {
+		t.Errorf("Debit returned %v after %d ops", err, len(g.log))
+	}
+	oldLeader := groupFunc(func([]byte) op.Result { return op.Result{Code: op.Invalid} })
+	if _, err := NewClient(oldLeader, NewReplica(), nil, nil).Salt(t.Context()); !errors.Is(err, ErrOutdated) {
+		t.Errorf("with an outdated leader: %v", err)
+	}
+}
+
+func TestReplicaThatMissedOpsReportsDivergence(t *testing.T) {
+	for name, earlier := range map[string][][]byte{"no salt": nil, "a later salt": {encodeInit(Salt{2})}} {
+		g := newTestGroup(t)
+		checks := []Check{g.check(1, 1, window(5, time.Second))}
+		g.debit(checks...)
+		upgraded := restored(t, nil) // the snapshot of a version without rate limits
+		for _, o := range earlier {
+			upgraded.Apply(10, g.at, o)
+			if _, err := NewClient(g, upgraded, nil, nil).Debit(t.Context(), checks); !errors.Is(err, ErrDiverged) || g.Err() != nil {
+				t.Errorf("%s: its own debit returned %v, and the healthy replica reports %v", name, err, g.Err())
+			}
+		}
+		if r := upgraded.Apply(11, g.at, encodeDebit(1, checks)); r.Code != op.Refused {
+			t.Errorf("%s: the debit returned %v", name, r.Code)
+		}
+		if err := NewClient(g, restored(t, snapshotOf(t, upgraded)), nil, nil).Err(); !errors.Is(err, ErrDiverged) {
+			t.Errorf("%s: after a restart, Err = %v", name, err)
+		}
+	}
+}
+
+func TestInvalidChecksAreRejectedByClientAndStateMachine(t *testing.T) {
+	g := newTestGroup(t)
+	valid := g.check(1, 1, window(1, time.Second))
+	g.debit(valid)
+	for name, change := range map[string]func(*Check){
+		"no name":         func(c *Check) { c.Limit = "" },
+		"same limit":      func(c *Check) { c.Limit = valid.Limit },
+		"zero cost":       func(c *Check) { c.Cost = 0 },
+		"negative cost":   func(c *Check) { c.Cost = -1 },
+		"zero max-keys":   func(c *Check) { c.MaxKeys = 0 },
+		"no wall clock":   func(c *Check) { c.Now = time.Time{} },
+		"no rates":        func(c *Check) { c.Rates = nil },
+		"zero N":          func(c *Check) { c.Rates = []Rate{window(0, time.Second)} },
+		"zero period":     func(c *Check) { c.Rates = []Rate{window(1, 0)} },
+		"same period":     func(c *Check) { c.Rates = []Rate{window(1, time.Second), window(2, time.Second)} },
+		"unknown kind":    func(c *Check) { c.Rates = []Rate{{Kind: 5, N: 1}} },
+		"too many slots":  func(c *Check) { c.Rates = []Rate{{Kind: Concurrency, N: MaxConcurrency + 1}} },
+		"day with period": func(c *Check) { c.Rates = []Rate{{Day, 1, time.Hour}} },
+	} {
+		c := valid
+		c.Limit = "other"
+		change(&c)
+		if _, err := g.Debit(t.Context(), []Check{valid, c}); !errors.Is(err, ErrInvalid) {
+			t.Errorf("%s: Debit returned %v", name, err)
+		}
+		if r := g.replica.Apply(9, g.at, encodeDebit(1, []Check{valid, c})); r.Code != op.Invalid {
+			t.Errorf("%s: Apply returned %v", name, r.Code)
+		}
+	}
+}

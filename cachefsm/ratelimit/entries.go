@@ -1,0 +1,229 @@
+package ratelimit
+
+import (
+	"slices"
+	"time"
+)
+
+const (
+	// windowBuckets is the number of buckets per period. Requests in one bucket share an entry, so a window has at most
+	// windowBuckets+1 entries and counts a request for at most 1/windowBuckets of a period too long.
+	windowBuckets = 16
+	// quotaGrace is how long a calendar entry outlives its period. A node whose wall clock is behind by less than this
+	// cannot start the period again.
+	quotaGrace = time.Hour
+	// slotTTL is how long a concurrency slot lasts without a renewal. Together with the cluster time that an election
+	// loses, it bounds how long a dead node holds its slots.
+	slotTTL = 8 * time.Second
+	// slotRetryAfter is the RetryAfter of a concurrency rate, for which the real time is unknown.
+	slotRetryAfter = time.Second
+)
+
+// series identifies the entries of a key that count for one rate. It packs a Kind with a parameter: the period of a
+// window, or the end of a calendar period in Unix seconds. It does not include N, so changing N keeps the counts.
+type series int64
+
+const slotSeries = series(Concurrency)
+
+func newSeries(k Kind, param int64) series { return series(param<<3 | int64(k)) }
+
+func windowSeries(period time.Duration) series { return newSeries(Window, int64(period)) }
+
+func (s series) kind() Kind { return Kind(s & 7) }
+
+func (s series) param() int64 { return int64(s >> 3) }
+
+func (s series) period() time.Duration { return time.Duration(s.param()) }
+
+// bucket returns the number of the bucket of a window that contains the time at.
+func (s series) bucket(at time.Duration) int64 {
+	return int64(at / ((s.period() + windowBuckets - 1) / windowBuckets))
+}
+
+// entry is one bucket of a window, one calendar period, or one concurrency slot.
+type entry struct {
+	series  series
+	expires time.Duration // in cluster time; for a window, one period after the latest request
+	value   int64         // the sum of the debited costs, or the ID of a slot
+}
+
+// latest returns the time of the latest request in a window entry.
+func (e entry) latest() time.Duration { return e.expires - e.series.period() }
+
+// entries is a working copy of the unexpired entries of one key. The entries of a window are in order of time.
+type entries []entry
+
+// findBucket returns the index of the entry of window s that covers the time at, or -1.
+func (es entries) findBucket(s series, at time.Duration) int {
+	bucket := s.bucket(at)
+	return slices.IndexFunc(es, func(e entry) bool { return e.series == s && s.bucket(e.latest()) == bucket })
+}
+
+// findQuota returns the index of the entry of a calendar rate, or -1. A key has at most one of each kind.
+func (es entries) findQuota(k Kind) int {
+	return slices.IndexFunc(es, func(e entry) bool { return e.series.kind() == k })
+}
+
+// findSlot returns the index of the concurrency slot with the given ID, or -1.
+func (es entries) findSlot(id int64) int {
+	return slices.IndexFunc(es, func(e entry) bool { return e.series == slotSeries && e.value == id })
+}
+
+// addToWindow counts cost at the time at, which must not precede the other entries of the window.
+func (es entries) addToWindow(s series, at time.Duration, cost int64) entries {
+	i := es.findBucket(s, at)
+	if i < 0 {
+		return append(es, entry{s, at + s.period(), cost})
+	}
+	es[i].expires = at + s.period()
+	es[i].value += cost
+	return es
+}
+
+// inherit keeps the counts when the period of a window changes. A window rate that has no entries takes over those of
+// a window that no rate uses any longer.
+func (es entries) inherit(rates []Rate, at time.Duration) entries {
+	for _, r := range rates {
+		s := windowSeries(r.Period)
+		if r.Kind != Window || slices.ContainsFunc(es, func(e entry) bool { return e.series == s }) {
+			continue
+		}
+		i := slices.IndexFunc(es, func(e entry) bool {
+			return e.series.kind() == Window && e.latest()+r.Period > at &&
+				!slices.ContainsFunc(rates, func(r Rate) bool { return r.Period == e.series.period() })
+		})
+		if i < 0 {
+			continue
+		}
+		unused, kept := es[i].series, es[:0]
+		for _, e := range es { // kept grows by at most one entry for each entry read
+			if e.series != unused {
+				kept = append(kept, e)
+			} else if e.latest()+r.Period > at {
+				kept = kept.addToWindow(s, e.latest(), e.value)
+			}
+		}
+		es = kept
+	}
+	return es
+}
+
+// usage returns how much of a rate is used, and the value of RateStatus.Reset.
+func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, reset time.Duration) {
+	switch r.Kind {
+	case Window:
+		s := windowSeries(r.Period)
+		for _, e := range slices.Backward(es) {
+			if e.series == s {
+				used, reset = used+e.value, e.expires-at
+			}
+		}
+	case Day, Month:
+		end := cal.end(r.Kind)
+		reset = cal.until(end)
+		// An entry for a later period counts too: periods never move backwards, even if the proposer's clock is behind.
+		if i := es.findQuota(r.Kind); i >= 0 && es[i].series.param() >= end {
+			used, reset = es[i].value, min(cal.until(es[i].series.param()), es[i].expires-at)
+		}
+	case Concurrency:
+		for _, e := range es {
+			if e.series == slotSeries {
+				used++
+			}
+		}
+	}
+	return used, reset
+}
+
+// timeToFree returns the time until entries of window s with a total cost of at least excess have expired.
+func (es entries) timeToFree(s series, excess int64, at time.Duration) time.Duration {
+	for _, e := range es {
+		if e.series != s {
+			continue
+		}
+		if excess -= e.value; excess <= 0 {
+			return e.expires - at
+		}
+	}
+	return 0
+}
+
+// status reports whether cost fits in all rates. It appends Status.Rates to buf.
+func (es entries) status(buf []RateStatus, rates []Rate, cost int64, at time.Duration, cal calendar) Status {
+	st := Status{Rates: buf}
+	for _, r := range rates {
+		used, reset := es.usage(r, at, cal)
+		st.Rates = append(st.Rates, RateStatus{r, max(r.N-used, 0), reset})
+		switch {
+		case r.Kind == Concurrency:
+			if used >= r.N {
+				st.Over, st.RetryAfter = true, max(st.RetryAfter, slotRetryAfter)
+			}
+		case cost > r.N:
+			st.Over, st.CostTooHigh = true, true
+		case used+cost > r.N:
+			if r.Kind == Window {
+				reset = es.timeToFree(windowSeries(r.Period), used+cost-r.N, at)
+			}
+			st.Over, st.RetryAfter = true, max(st.RetryAfter, reset)
+		}
+	}
+	if st.CostTooHigh {
+		st.RetryAfter = 0
+	}
+	return st
+}
+
+// debit counts a request in one rate and returns the series that it was counted in.
+func (es entries) debit(r Rate, cost, slotID int64, at time.Duration, cal calendar) (entries, series) {
+	switch r.Kind {
+	case Window:
+		s := windowSeries(r.Period)
+		return es.addToWindow(s, at, cost), s
+	case Concurrency:
+		return append(es, entry{slotSeries, at + slotTTL, slotID}), slotSeries
+	}
+	end := cal.end(r.Kind)
+	// Cluster time is never faster than real time, so the entry cannot expire before the period ends.
+	current := entry{newSeries(r.Kind, end), at + cal.until(end) + quotaGrace, cost}
+	i := es.findQuota(r.Kind)
+	switch {
+	case i < 0:
+		return append(es, current), current.series
+	case es[i].series.param() < end:
+		es[i] = current
+	case es[i].series.param() == end:
+		es[i].value += cost
+		es[i].expires = max(es[i].expires, current.expires)
+	default: // not extending the expiry limits the harm done by a clock that was far ahead
+		es[i].value += cost
+	}
+	return es, es[i].series
+}
+
+// refund returns cost to the entry of s that was debited at the given time, if that entry still exists.
+func (es entries) refund(s series, debited time.Duration, cost int64) entries {
+	if s.kind() != Window {
+		if i := es.findQuota(s.kind()); i >= 0 && es[i].series == s {
+			es[i].value = max(es[i].value-cost, 0) // an empty entry still records the period
+		}
+		return es
+	}
+	if i := es.findBucket(s, debited); i >= 0 {
+		if es[i].value -= cost; es[i].value <= 0 {
+			return slices.Delete(es, i, i+1)
+		}
+	}
+	return es
+}
+
+// valid reports whether s is a series that debit can return.
+func (s series) valid() bool {
+	switch s.kind() {
+	case Window:
+		return s.period() >= MinPeriod && s.period() <= MaxPeriod
+	case Day, Month:
+		return s.param() > 0 && s.param() <= maxWallMillis/1000+int64(maxMonthLeft/time.Second)
+	}
+	return s == slotSeries
+}

@@ -1,0 +1,151 @@
+package ratelimit
+
+import (
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// Replica is one node's copy of the state. It implements cachefsm.StateMachine and is safe for concurrent use.
+type Replica struct {
+	mu    sync.RWMutex
+	state *state
+	clock clockEstimate // not replicated; only peek reads it
+}
+
+// NewReplica returns a replica without any state.
+func NewReplica() *Replica { return &Replica{state: &state{}} }
+
+// Apply applies the op o of the log entry with the given index.
+func (r *Replica) Apply(index uint64, _ time.Duration, o []byte) op.Result {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.apply(index, o)
+}
+
+// Advance moves the clock to at and removes a bounded number of expired keys.
+func (r *Replica) Advance(at time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.state.advance(at)
+	r.clock.observe(at)
+}
+
+// Read returns op.Invalid, because there are no read-only ops. Use Client.Peek.
+func (r *Replica) Read([]byte) op.Result { return op.Result{Code: op.Invalid} }
+
+// Timed reports whether any key is stored. The leader's ticks then remove expired keys, and limit the cluster time that
+// a change of leader loses.
+func (r *Replica) Timed() bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 })
+}
+
+// Snapshot captures the state and returns a function that writes it. The function may run concurrently with all methods.
+func (r *Replica) Snapshot() func(io.Writer) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.snapshot()
+}
+
+// Restore decodes a snapshot and returns a function that replaces the state with it. An empty input yields an empty
+// state.
+func (r *Replica) Restore(from io.Reader) (adopt func(), err error) {
+	s, err := readState(from)
+	if err != nil {
+		return nil, err
+	}
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.state = s
+		r.clock.observe(s.at)
+	}, nil
+}
+
+// peek evaluates checks at the estimated cluster time without changing the state. It also returns the serial number of
+// the last applied op.
+func (r *Replica) peek(checks []Check) (limits []Status, serial uint64) {
+	limits = make([]Status, len(checks))
+	var buf [2 * (windowBuckets + 1)]entry
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	at := max(r.clock.now(), r.state.at)
+	for i := range checks {
+		c := &checks[i]
+		t := r.state.table(c.Limit)
+		rates, overridden := t.rates(c.Key, c.Rates)
+		var cal calendar
+		if slices.ContainsFunc(rates, func(r Rate) bool { return r.Kind == Day || r.Kind == Month }) {
+			cal = calendarAt(c.Now)
+		}
+		es := t.load(buf[:0], t.find(c.Key), at).inherit(rates, at)
+		limits[i] = es.status(make([]RateStatus, 0, len(rates)), rates, c.Cost, at, cal)
+		limits[i].Overridden = overridden
+	}
+	return limits, r.state.serial
+}
+
+func (r *Replica) stats(limit string) Stats {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	t := r.state.table(limit)
+	if t == nil {
+		return Stats{}
+	}
+	return Stats{Keys: t.len, Overrides: len(t.overrides), Evictions: t.evictions}
+}
+
+// identity returns the salt and its epoch, which is 0 if there is no salt.
+func (r *Replica) identity() identity {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return identity{r.state.salt, r.state.epoch}
+}
+
+func (r *Replica) diverged() bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.state.diverged
+}
+
+// maxAnchorAge is how long clockEstimate prefers an earlier observation to newer ones that show a lower time.
+const maxAnchorAge = 2 * time.Second
+
+// clockEstimate extrapolates cluster time on the local monotonic clock. It is safe for concurrent use.
+//
+// Every observed timestamp is late by a varying delay, so the observation that gives the highest estimate is the most
+// accurate. It is replaced after maxAnchorAge, because cluster time falls behind when the leader changes. An error in
+// the estimate cannot admit a request: it only prolongs a refusal from memory, or leaves the refusal to the leader.
+type clockEstimate struct {
+	anchor atomic.Pointer[clockAnchor]
+}
+
+type clockAnchor struct {
+	cluster time.Duration
+	local   time.Time
+}
+
+// observe records that cluster time has reached at.
+func (c *clockEstimate) observe(at time.Duration) {
+	now := time.Now()
+	if a := c.anchor.Load(); a != nil {
+		if age := now.Sub(a.local); age < maxAnchorAge && at <= a.cluster+age {
+			return
+		}
+	}
+	c.anchor.Store(&clockAnchor{at, now}) // if two observations race, either one is good enough
+}
+
+func (c *clockEstimate) now() time.Duration {
+	a := c.anchor.Load()
+	if a == nil {
+		return 0
+	}
+	return a.cluster + time.Since(a.local)
+}

@@ -1,0 +1,159 @@
+package ratelimit
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// The encoding of a snapshot, with the conventions of the ops:
+//
+//	snapshot = version diverged time epoch serial salt count { table } end
+//	table    = name cursor evictions count { key rates } count { key generation count { series expires value } }
+//
+// Tables are sorted by name and overrides by key. Records keep their order. A state without a salt is encoded as no
+// bytes at all, which is also what an earlier version wrote in its place.
+const (
+	snapshotVersion = 1
+	snapshotEnd     = 0xed
+)
+
+// snapshot captures the state and returns a function that encodes it. The function may run concurrently with later ops.
+func (s *state) snapshot() func(io.Writer) error {
+	if s.epoch == 0 && !s.diverged {
+		return func(io.Writer) error { return nil }
+	}
+	head := appendInt([]byte{snapshotVersion, bitIf(s.diverged, 1)}, s.at)
+	head = op.AppendBytes(op.AppendUvarint(op.AppendUvarint(head, s.epoch), s.serial), s.salt[:])
+	head = appendInt(head, len(s.tables))
+	var tables []*table
+	for _, t := range s.tables {
+		tables = append(tables, t.freeze())
+	}
+	return func(to io.Writer) error {
+		w := bufio.NewWriterSize(to, 64<<10) // write errors are sticky and reported by Flush
+		w.Write(head)
+		for _, t := range tables {
+			t.write(w)
+		}
+		w.WriteByte(snapshotEnd)
+		if err := w.Flush(); err != nil {
+			return fmt.Errorf("write rate limit snapshot: %w", err)
+		}
+		return nil
+	}
+}
+
+func (t *table) write(w *bufio.Writer) {
+	b := op.AppendUvarint(appendInt(op.AppendBytes(nil, t.name), t.cursor), t.evictions)
+	b = appendInt(b, len(t.overrides))
+	for _, key := range slices.SortedFunc(maps.Keys(t.overrides), func(a, b Key) int { return bytes.Compare(a[:], b[:]) }) {
+		b = appendRates(op.AppendBytes(b, key[:]), t.overrides[key])
+	}
+	w.Write(appendInt(b, t.len))
+	for pos := range t.len {
+		r, rest := t.record(pos), t.rest(pos)
+		b = appendInt(op.AppendUvarint(op.AppendBytes(b[:0], r.key[:]), r.generation), 1+len(rest))
+		b = appendEntry(b, r.first)
+		for _, e := range rest {
+			b = appendEntry(b, e)
+		}
+		if _, err := w.Write(b); err != nil {
+			return
+		}
+	}
+}
+
+func appendEntry(b []byte, e entry) []byte {
+	return appendInt(appendInt(appendInt(b, e.series), e.expires), e.value)
+}
+
+// readState decodes a snapshot.
+func readState(from io.Reader) (*state, error) {
+	in, ok := from.(*op.Stream)
+	if !ok {
+		in = op.NewStream(from)
+	}
+	s := &state{}
+	if in.More() {
+		s.read(snapshotReader{in})
+	}
+	if in.Err() != nil {
+		return nil, fmt.Errorf("read rate limit snapshot: %w", in.Err())
+	}
+	return s, nil
+}
+
+// snapshotReader reads the fields of a snapshot and checks their ranges.
+type snapshotReader struct{ *op.Stream }
+
+func (in snapshotReader) require(ok bool) {
+	if !ok {
+		in.Fail(op.ErrCorrupt)
+	}
+}
+
+func (in snapshotReader) int() int64 {
+	v := in.Uvarint()
+	in.require(v <= math.MaxInt64)
+	return int64(v & math.MaxInt64)
+}
+
+// fill reads a byte string of exactly len(b) bytes into b.
+func (in snapshotReader) fill(b []byte) { in.require(copy(b, in.Bytes(len(b))) == len(b)) }
+
+func (s *state) read(in snapshotReader) {
+	if v := in.Byte(); v != snapshotVersion {
+		in.Fail(fmt.Errorf("unsupported version %d", v))
+	}
+	s.diverged, s.at = in.Count(1) == 1, time.Duration(in.int())
+	s.epoch, s.serial = uint64(in.int()), uint64(in.int())
+	in.require(s.diverged == (s.epoch == 0))
+	in.fill(s.salt[:])
+	previous := ""
+	for n := in.int(); n > 0 && in.Err() == nil; n-- {
+		t := readTable(in)
+		in.require(t.name > previous)
+		s.tables, previous = append(s.tables, t), t.name
+	}
+	in.require(in.Byte() == snapshotEnd)
+}
+
+func readTable(in snapshotReader) *table {
+	t := newTable(in.String(MaxName))
+	t.cursor, t.evictions = in.Count(MaxKeys), in.Uvarint()
+	var key Key
+	for n := in.Count(MaxOverrides); n > 0 && in.Err() == nil; n-- {
+		in.fill(key[:])
+		rates := make([]Rate, in.Count(MaxRates))
+		for i := range rates {
+			rates[i] = Rate{Kind(in.Byte()), in.int(), time.Duration(in.int())}
+		}
+		in.require(ValidateRates(rates) == nil)
+		t.overrides[key] = rates
+	}
+	var es entries
+	for n := in.Count(MaxKeys); n > 0; n-- {
+		in.fill(key[:])
+		generation := in.Uvarint()
+		es = es[:0]
+		for k := in.int(); k > 0 && in.Err() == nil; k-- {
+			e := entry{series(in.int()), time.Duration(in.int()), in.int()}
+			in.require(e.series.valid() && (e.series == slotSeries || e.value <= MaxCount))
+			es = append(es, e)
+		}
+		if in.require(len(es) > 0); in.Err() != nil {
+			return t
+		}
+		t.push(key, generation, es)
+	}
+	in.require(t.reindex())
+	return t
+}

@@ -1,0 +1,248 @@
+package ratelimit
+
+import (
+	"encoding/binary"
+	"maps"
+	"math/bits"
+	"slices"
+	"time"
+)
+
+const (
+	pageSize     = 256 // records per page
+	minIndexSize = 16
+)
+
+// record is a key and its first entry. It contains no pointers, so the garbage collector does not scan a table of keys
+// that have one entry each.
+type record struct {
+	key Key
+	// generation is the serial number of the op that created the record. It keeps a refund away from a later record of
+	// the same key, after a reset or an eviction.
+	generation uint64
+	first      entry
+}
+
+// page is the unit that is copied when a table changes while a snapshot is being written.
+type page struct {
+	records *[pageSize]record
+	rest    *[pageSize][]entry // the entries after the first; nil until a record of this page has some
+	shared  bool               // a snapshot refers to the arrays, so they must be copied before a write
+}
+
+// table holds the keys and overrides of one limit.
+//
+// The records are a dense array: a new record is appended, and the last record fills the place of a removed one.
+// Sweeping and eviction depend only on this order, which a snapshot preserves. The hash index never affects a result.
+type table struct {
+	name      string
+	pages     []page
+	len       int
+	index     []uint32 // open addressing with linear probing; holds position+1, or 0 if free; at most half full
+	overrides map[Key][]Rate
+	cursor    int // position at which the sweep continues
+	evictions uint64
+}
+
+func newTable(name string) *table {
+	return &table{name: name, index: make([]uint32, minIndexSize), overrides: map[Key][]Rate{}}
+}
+
+func (t *table) record(pos int) *record { return &t.pages[pos/pageSize].records[pos%pageSize] }
+
+func (t *table) rest(pos int) []entry {
+	if rest := t.pages[pos/pageSize].rest; rest != nil {
+		return rest[pos%pageSize]
+	}
+	return nil
+}
+
+// writablePage returns the page of a position, after copying it if a snapshot shares it.
+func (t *table) writablePage(pos int) *page {
+	p := &t.pages[pos/pageSize]
+	if p.shared {
+		p.records, p.shared = new(*p.records), false
+		if p.rest != nil {
+			p.rest = new(*p.rest)
+			for i, rest := range p.rest {
+				p.rest[i] = slices.Clone(rest)
+			}
+		}
+	}
+	return p
+}
+
+// home returns the index slot at which the search for a key starts.
+func (t *table) home(key Key) int {
+	return int(mix(binary.LittleEndian.Uint64(key[:])^mix(binary.LittleEndian.Uint64(key[8:]))) & uint64(len(t.index)-1))
+}
+
+// mix is the output function of the SplitMix64 generator. Eviction depends on it, so it must never change.
+func mix(x uint64) uint64 {
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}
+
+// slot returns the index slot that refers to key, or the free slot where it belongs.
+func (t *table) slot(key Key) int {
+	i := t.home(key)
+	for t.index[i] != 0 && t.record(int(t.index[i]-1)).key != key {
+		i = (i + 1) & (len(t.index) - 1)
+	}
+	return i
+}
+
+// find returns the position of key, or -1. t may be nil.
+func (t *table) find(key Key) int {
+	if t == nil {
+		return -1
+	}
+	return int(t.index[t.slot(key)]) - 1
+}
+
+// rates returns the override for key if there is one, and otherwise the configured rates. t may be nil.
+func (t *table) rates(key Key, configured []Rate) (rates []Rate, overridden bool) {
+	if t != nil {
+		if override, ok := t.overrides[key]; ok {
+			return override, true
+		}
+	}
+	return configured, false
+}
+
+// reindex rebuilds the index for the current number of records. It returns false if two records have the same key.
+func (t *table) reindex() bool {
+	t.index = make([]uint32, max(minIndexSize, 1<<bits.Len(uint(2*t.len))))
+	for pos := range t.len {
+		i := t.slot(t.record(pos).key)
+		if t.index[i] != 0 {
+			return false
+		}
+		t.index[i] = uint32(pos + 1)
+	}
+	return true
+}
+
+// load appends the entries of a record that have not expired by at to buf. A negative position has no entries.
+func (t *table) load(buf entries, pos int, at time.Duration) entries {
+	if pos < 0 {
+		return buf
+	}
+	if e := t.record(pos).first; e.expires > at {
+		buf = append(buf, e)
+	}
+	for _, e := range t.rest(pos) {
+		if e.expires > at {
+			buf = append(buf, e)
+		}
+	}
+	return buf
+}
+
+func (t *table) expired(pos int, at time.Duration) bool {
+	return t.record(pos).first.expires <= at && !slices.ContainsFunc(t.rest(pos), func(e entry) bool { return e.expires > at })
+}
+
+// store replaces the entries of a record with a copy of es. If es is empty, it removes the record.
+func (t *table) store(pos int, es entries) {
+	if len(es) == 0 {
+		t.remove(pos)
+		return
+	}
+	p := t.writablePage(pos)
+	p.records[pos%pageSize].first = es[0]
+	rest := t.rest(pos)
+	if len(es)-1 <= cap(rest)/4 {
+		rest = nil // release the memory of a key that was busy
+	}
+	p.setRest(pos, append(rest[:0], es[1:]...))
+}
+
+func (p *page) setRest(pos int, rest []entry) {
+	if p.rest == nil {
+		if len(rest) == 0 {
+			return
+		}
+		p.rest = new([pageSize][]entry)
+	}
+	p.rest[pos%pageSize] = rest
+}
+
+// push appends a record without indexing it. es must not be empty.
+func (t *table) push(key Key, generation uint64, es entries) {
+	pos := t.len
+	if pos/pageSize == len(t.pages) {
+		t.pages = append(t.pages, page{records: new([pageSize]record)})
+	}
+	t.len++
+	t.writablePage(pos).records[pos%pageSize] = record{key: key, generation: generation}
+	t.store(pos, es)
+}
+
+// insert adds a key that is not in the table. es must not be empty.
+func (t *table) insert(key Key, generation uint64, es entries) {
+	t.push(key, generation, es)
+	if 2*t.len > len(t.index) {
+		t.reindex()
+		return
+	}
+	t.index[t.slot(key)] = uint32(t.len)
+}
+
+// remove deletes a record and moves the last record to its position.
+func (t *table) remove(pos int) {
+	t.unindex(t.slot(t.record(pos).key))
+	last := t.len - 1
+	lastPage := t.writablePage(last) // first, so that the entries that move are not shared with a snapshot
+	if pos != last {
+		t.index[t.slot(t.record(last).key)] = uint32(pos + 1)
+		p := t.writablePage(pos)
+		p.records[pos%pageSize] = *t.record(last)
+		p.setRest(pos, t.rest(last))
+	}
+	lastPage.setRest(last, nil)
+	t.len = last
+	if needed := t.len/pageSize + 2; len(t.pages) > needed { // a spare page avoids allocations at a page boundary
+		t.pages = slices.Delete(t.pages, needed, len(t.pages))
+	}
+	if len(t.index) > minIndexSize && 16*t.len < len(t.index) {
+		t.reindex()
+	}
+}
+
+// unindex frees an index slot, and moves later slots back so that no search stops early at the gap.
+func (t *table) unindex(gap int) {
+	mask := len(t.index) - 1
+	for i := (gap + 1) & mask; t.index[i] != 0; i = (i + 1) & mask {
+		if home := t.home(t.record(int(t.index[i] - 1)).key); (i-home)&mask >= (i-gap)&mask {
+			t.index[gap], gap = t.index[i], i
+		}
+	}
+	t.index[gap] = 0
+}
+
+// sweep examines up to n records and removes those that have expired.
+func (t *table) sweep(n int, at time.Duration) {
+	for range min(n, t.len) {
+		if t.cursor >= t.len {
+			t.cursor = 0
+		}
+		if t.expired(t.cursor, at) {
+			t.remove(t.cursor)
+		} else {
+			t.cursor++
+		}
+	}
+}
+
+// freeze returns a read-only copy of the table, without an index. The two share their pages until t changes them.
+func (t *table) freeze() *table {
+	for i := range t.pages {
+		t.pages[i].shared = true
+	}
+	return &table{
+		name: t.name, pages: slices.Clone(t.pages), len: t.len,
+		overrides: maps.Clone(t.overrides), cursor: t.cursor, evictions: t.evictions,
+	}
+}

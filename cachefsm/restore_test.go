@@ -1,0 +1,83 @@
+package cachefsm
+
+import (
+	"context"
+	"errors"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/cache"
+)
+
+// gatedRestore is a state machine whose Restore waits for a result from gate.
+type gatedRestore struct {
+	*cache.StateMachine
+	gate chan error
+}
+
+func (m gatedRestore) Restore(r io.Reader) (func(), error) {
+	if err := <-m.gate; err != nil {
+		return nil, err
+	}
+	return m.StateMachine.Restore(r)
+}
+
+// This test uses real time, because goroutines that wait for a mutex stop virtual time.
+func TestRestoreInBackgroundDelaysOpsButNotOpen(t *testing.T) {
+	o := Options{Name: "cache", ID: "n1", Dir: t.TempDir(), Timeout: 10 * time.Millisecond, RestoreInBackground: true}
+	run := func(gate chan error, use func(ctx context.Context, g *Group)) error {
+		t.Helper()
+		o.Incarnation++
+		o.StateMachine = gatedRestore{cache.New(), gate}
+		g, err := Open(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		done := make(chan error, 1)
+		go func() { done <- g.Run(ctx, func() {}) }()
+		use(ctx, g)
+		cancel()
+		return <-done
+	}
+	increment := func(ctx context.Context, g *Group, want int64) {
+		t.Helper()
+		if r, err := g.Do(ctx, inc("k")); err != nil || r.Num != want {
+			t.Errorf("increment returned %+v, %v; want %d", r, err, want)
+		}
+	}
+
+	err := run(nil, func(ctx context.Context, g *Group) {
+		_ = g.Bootstrap([]string{"n1"}) // the increments fail if this does
+		_, _ = g.Do(ctx, cache.Define(cache.Spec{Name: "c", Items: 10}))
+		increment(ctx, g, 1)
+		if err := g.raft.Snapshot().Error(); err != nil {
+			t.Error(err)
+		}
+		increment(ctx, g, 2)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	gate, damaged := make(chan error, 1), errors.New("damaged")
+	err = run(gate, func(ctx context.Context, g *Group) {
+		gate <- damaged
+		if r, err := g.Do(ctx, inc("other")); err == nil {
+			t.Errorf("an op returned %+v although the state is missing", r)
+		}
+	})
+	if !errors.Is(err, damaged) {
+		t.Errorf("after a failed restore, Run returned %v", err)
+	}
+
+	err = run(gate, func(ctx context.Context, g *Group) {
+		time.AfterFunc(100*time.Millisecond, func() { gate <- nil }) // raft elects this node in the meantime
+		increment(ctx, g, 3)
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
