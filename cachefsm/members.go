@@ -30,6 +30,14 @@ type PeerSource interface {
 // destroy the quorum although four nodes are still up.
 const maxVoters = 7
 
+// VotersFor returns the number of voters that a cluster of the given size has once all its nodes have caught up.
+func VotersFor(nodes int) int {
+	if nodes == maxVoters-1 {
+		return nodes - 1
+	}
+	return min(nodes, maxVoters)
+}
+
 // ServerState is the leader's view of one member of the raft configuration.
 type ServerState struct {
 	ID       string

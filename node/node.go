@@ -35,6 +35,7 @@ import (
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/procsetup"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/internal/webdav"
@@ -106,7 +107,9 @@ type Node struct {
 	// Request handling.
 	gateway  *gateway.Gateway
 	router   *router.Router
+	notices  []string // from compiling the rules and limits
 	handlers *gateway.Handlers
+	limiter  *limiter.Limiter
 	auth     *auth.Stack    // state shared by all authentication rules
 	shares   *webdav.Server // nil if no WebDAV share is configured
 	locks    *lock.Cluster  // WebDAV lock service; nil for a standalone node
@@ -146,6 +149,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
+	n.limiter = limiter.New(cfg.Limits, n.log.With("component", "limiter"))
 	if err := n.validateEmbedding(); err != nil {
 		return nil, err
 	}
@@ -165,7 +169,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	if n.router, err = n.compileRules(); err != nil {
 		return nil, err
 	}
-	for _, text := range n.router.Notices() {
+	for _, text := range n.notices {
 		n.log.Info("notice", "text", text)
 	}
 	n.gateway = gateway.New(cfg.Gateway, n.router, n.log.With("component", "gateway"))
@@ -181,7 +185,7 @@ func Check(cfg *config.Config) (notices []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return n.router.Notices(), nil
+	return n.notices, nil
 }
 
 // ListenAddrs returns the configured listen addresses of the gateway.
@@ -275,6 +279,7 @@ func (n *Node) open() (err error) {
 	}
 	n.openLockService()
 	n.shareLoginFailures()
+	n.connectLimiter()
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.SetCookieKey(n.keys.Derive("login cookies"))
 	}
@@ -357,6 +362,7 @@ func (n *Node) components() (components []component) {
 	add(len(n.cfg.Touch.Shared) > 0, "cluster-touch", n.touches.runClusterTouches)
 	add(true, "caches", n.caches.Run)
 	add(true, "limit slots", n.limitClient.Run)
+	add(len(n.cfg.Limits) > 0, "limiter", n.limiter.Run)
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)

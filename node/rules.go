@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
 
 	routercache "github.com/cohortd/cohort/internal/actions/cache"
 	"github.com/cohortd/cohort/internal/cachesvc"
@@ -29,7 +30,12 @@ func (n *Node) compileRules() (*router.Router, error) {
 		cfg.SharedMetrics = n.sharedMetrics
 	}
 	t, err := router.New(n.cfg.Rules, cfg, registry, n.log.With("component", "rules"))
-	return t, errors.Join(n.cfg.CacheActions.Validate(specs), err)
+	if err = errors.Join(n.cfg.CacheActions.Validate(specs), err); err != nil {
+		return nil, err
+	}
+	limitNotices, err := n.limiter.CompileForwarded(registry)
+	n.notices = slices.Concat(t.Notices(), limitNotices)
+	return t, err
 }
 
 // importCaches copies the cache-sync caches from their uWSGI servers. Start-up waits for the import, except after an

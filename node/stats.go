@@ -201,7 +201,7 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		Version: n.deps.Version, Ready: n.notReadyReason() == "", Started: time.Now().Add(-status.Uptime), Generation: n.upgrader.count + 1, Dir: dir,
 		VirtualBytes: router.ProcessMemory(0), ResidentBytes: router.ProcessMemory(1), Requests: ss.requests.Stats(), Rejected: clients.Refused, DeadlineExceeded: requests.Timeouts, DeadlineExceededMidResponse: requests.Truncated,
 		Connections: int(clients.Connections), Retries: stats.RetryCounts{ConnectError: upstreams.ConnectFailures, Timeout: upstreams.Timeouts, BadResponse: upstreams.BadResponses}, Sockets: ss.socketStats(), Caches: ss.cacheStats(),
-		RaftGroups: ss.groupStats(status.RaftGroups), Logins: loginStats(status.Auth), Metrics: ss.customMetrics(),
+		RaftGroups: ss.groupStats(status.RaftGroups), Logins: loginStats(status.Auth), Metrics: ss.customMetrics(), Limits: limitStats(n.limiter.List()),
 	}
 	redact := report.NewRedactor().Text // the stats server is unauthenticated, so hide passwords in commands
 	for _, d := range n.allDaemons() {

@@ -37,6 +37,7 @@ const (
 	scrollFrame   cluster.FrameKind = 24
 	lockFrame     cluster.FrameKind = 25
 	runsFrame     cluster.FrameKind = 26
+	limiterFrame  cluster.FrameKind = 27
 
 	controlStream byte = 'c'
 	cacheStream   byte = 'k'
@@ -366,7 +367,7 @@ func (n *Node) registry() router.Registry {
 		With(n.legionConditions()).
 		With(n.stats.registry()).
 		With(n.alarms.registry()).
-		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.muleAction}})
+		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.muleAction, "limit": n.limiter.Action}})
 }
 
 // plaintextAddrs returns the listen addresses on which requests from other machines are served without TLS.

@@ -41,6 +41,7 @@ type Request struct {
 	logVars   []variable
 	skipLog   bool // set by donotlog:
 	values    []keyValue
+	deferred  []func()
 	cookies   string // internal cookies removed from the Cookie header
 	dir       string // set by chdir:
 	timeout   requestTimeout
@@ -57,6 +58,16 @@ type variable struct{ name, value string }
 // Context returns the request's context. It is canceled when the client disconnects, the request times out or the
 // gateway stops.
 func (r *Request) Context() context.Context { return r.HTTP.Context() }
+
+// Defer schedules f to run when the request ends, after the final rules. It also runs if the handler panics or the
+// client disconnects. f must not write to the response.
+func (r *Request) Defer(f func()) { r.deferred = append(r.deferred, f) }
+
+func (r *Request) runDeferred() {
+	for _, f := range slices.Backward(r.deferred) {
+		f()
+	}
+}
 
 // begin initializes a pooled Request for a new HTTP request.
 func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/textproto"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -359,8 +360,14 @@ func (r *Request) sendHeaders() {
 		header.Del(name)
 	}
 	if !r.headersDisabled {
-		for _, f := range r.added {
-			header.Add(f.name, f.value)
+		values := make([]string, len(r.added)) // one allocation for all headers
+		for i, f := range r.added {
+			values[i] = f.value
+			if name := textproto.CanonicalMIMEHeaderKey(f.name); header[name] == nil {
+				header[name] = values[i : i+1 : i+1]
+			} else {
+				header.Add(name, f.value)
+			}
 		}
 	}
 	if r.length >= 0 {
@@ -379,6 +386,14 @@ func (r *Request) sendHeaders() {
 // removed by StartResponse or delheader:.
 func (r *Request) AddHeader(name, value string) {
 	r.added = append(r.added, variable{textproto.CanonicalMIMEHeaderKey(name), value})
+}
+
+// ReplaceHeader is like AddHeader, but the response carries no other header of that name, whether it was queued earlier
+// or is set by the handler.
+func (r *Request) ReplaceHeader(name, value string) {
+	name = textproto.CanonicalMIMEHeaderKey(name)
+	r.added = append(slices.DeleteFunc(r.added, func(v variable) bool { return v.name == name }), variable{name, value})
+	r.dropped = append(r.dropped, name)
 }
 
 // Common header values, shared to avoid an allocation per response.

@@ -107,6 +107,7 @@ func (rt *Router) serve(r *Request) (complete bool) {
 		rt.observer.RequestStarted(r)
 		defer rt.observer.RequestFinished(r)
 	}
+	defer r.runDeferred()
 	complete = rt.runProtected(r, rt.handle)
 	return rt.runProtected(r, rt.runFinalRules) && complete
 }

@@ -108,6 +108,18 @@ func (t Template) Expand(r *Request) string {
 	return text
 }
 
+// ExpandComplete is like Expand, but returns false if a variable or capture group in the template is empty.
+func (t Template) ExpandComplete(r *Request) (text string, ok bool) {
+	for i := range t.segments {
+		part := t.segments[i].expand(r)
+		if part == "" {
+			return "", false
+		}
+		text += part
+	}
+	return text, true
+}
+
 // expandBorrowed is like Expand, but avoids a copy so that non-matching rules do not allocate. If borrowed is true,
 // text points into the request's scratch buffer and is valid only until the next rule starts, including a rule of
 // another chain that an action triggers.

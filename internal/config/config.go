@@ -30,6 +30,7 @@ import (
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/internal/webdav"
@@ -58,6 +59,7 @@ type Config struct {
 	Hooks        hooks.Plan
 	Gateway      gateway.Config
 	WebDAV       webdav.Config
+	Limits       []limiter.Definition
 	Rules        []router.Rule
 	Router       router.Config
 	Alarm        alarm.Config

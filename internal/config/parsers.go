@@ -24,6 +24,7 @@ type featureParsers struct {
 	gateway *gatewayParser
 	webdav  *webdavParser
 	rules   *ruleParser
+	limits  *limitParser
 	stats   *statsParser
 	alarms  *alarmParser
 }
@@ -44,6 +45,7 @@ func newFeatureParsers(s *parserState) *featureParsers {
 		gateway: &gatewayParser{parserState: s, protocol: gateway.ProtocolUWSGI},
 		webdav:  &webdavParser{parserState: s},
 		rules:   &ruleParser{parserState: s},
+		limits:  &limitParser{parserState: s},
 		stats:   &statsParser{parserState: s},
 		alarms:  alarms,
 	}

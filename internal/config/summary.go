@@ -16,6 +16,7 @@ func (c *Config) Summary() []string {
 		}
 		lines = append(lines, fmt.Sprintf("cache %s: %d items of %d bytes, %s", k.Name, k.Items, k.BlockSize, scope))
 	}
+	lines = append(lines, c.limitSummary()...)
 	for _, l := range c.Legions {
 		role := fmt.Sprintf("valor %d", l.Valor)
 		if l.Valor == 0 {

@@ -61,7 +61,7 @@ func buildOptionTable(ld *loader) []option {
 	rows := slices.Concat(
 		p.process.options(), p.cluster.options(), p.caches.options(), p.legions.options(), p.daemons.options(),
 		p.cron.options(), p.touch.options(), p.hooks.options(), p.logs.options(), p.gateway.options(),
-		p.webdav.options(), p.rules.options(), p.stats.options(), p.alarms.options(), ld.directives(),
+		p.webdav.options(), p.rules.options(), p.limits.options(), p.stats.options(), p.alarms.options(), ld.directives(),
 	)
 	slices.SortStableFunc(rows, func(a, b option) int { return groupRank(a.group) - groupRank(b.group) })
 	return rows

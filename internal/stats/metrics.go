@@ -54,6 +54,7 @@ func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 		}
 	}
 	f.caches(n.Caches)
+	f.limits(n.Limits)
 	f.daemons(n.Daemons)
 	f.crons(n.Crons)
 	f.alarms(n.Alarms)

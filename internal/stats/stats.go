@@ -44,6 +44,7 @@ type Snapshot struct {
 	Alarms                      []Alarm
 	Crons                       []CronJob
 	Caches                      []Cache
+	Limits                      []Limit
 	Legions                     []Legion
 	RaftGroups                  []RaftGroup
 	Upstreams                   []Upstream

@@ -24,6 +24,7 @@ func fullSnapshot() Snapshot {
 		Crons:           []CronJob{{Fields: []int{30, 2, -1, -1, -1}, Command: "save", Unique: true, Running: true, Name: "backup", Succeeded: 4, Failed: 2, Missed: 1, LastDuration: 1500 * time.Millisecond}},
 		Daemons:         []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
 		Alarms:          []Alarm{{"ops", 9, 2, 5, 1, 3}},
+		Limits:          []Limit{{Name: "api", Keys: 3, MaxKeys: 10, Allowed: 7, Refused: 2}},
 		Caches:          []Cache{{Name: "limits", Shared: true, Items: 95, Bytes: 4000, MaxItems: 100, KeySize: 64, BlockSize: 8, Hits: 5, Misses: 2, Full: 1, Writes: 3, LastWrite: now}},
 		Legions:         []Legion{{Name: "l1", Address: "10.0.0.1:7400", ID: "a", Valor: 200, ViewHash: 4839, Quorum: 2, Lord: "a", LordValor: 200, IsLord: true, LordSince: now, Epoch: 7, LordChanges: 2, Members: []Member{{"node-b", "b", "10.0.0.2:7400", 100, 4839, now, true}}, Packets: []PacketCount{{"in", "accepted", 9}}}},
 		RaftGroups:      []RaftGroup{{"control", true, true, 100, 3, nil}, {"cache", true, true, 100, 3, &Histogram{Sum: time.Second}}},

@@ -1,0 +1,49 @@
+package config
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/limiter"
+)
+
+// limitParser parses the option for rate limits.
+type limitParser struct {
+	*parserState
+}
+
+// options returns the option definitions for rate limits.
+func (p *limitParser) options() []option {
+	return []option{
+		{name: "limit", help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: concurrency, key, cost, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers and mode (docs/rate-limiting.md)", group: groupRules, kind: kindList, set: p.setLimit},
+	}
+}
+
+func (p *limitParser) setLimit(e entry) error {
+	d, err := limiter.ParseDefinition(e.value)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(p.config.Limits, func(other limiter.Definition) bool { return other.Name == d.Name }) {
+		return fmt.Errorf("limit %q is already defined", d.Name)
+	}
+	d.Where = e.position.String()
+	p.config.Limits = append(p.config.Limits, d)
+	return nil
+}
+
+// limitSummary describes each limit and its worst case in a cluster of the expected size.
+func (c *Config) limitSummary() (lines []string) {
+	nodes := c.Cluster.Expect
+	switch {
+	case c.Cluster.Bind == "":
+		nodes = 1
+	case nodes == 1: // more nodes may join
+		nodes = 0
+	}
+	for _, d := range c.Limits {
+		lines = append(lines, d.Summary(nodes, cachefsm.VotersFor(nodes)))
+	}
+	return lines
+}

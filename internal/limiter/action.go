@@ -1,0 +1,195 @@
+package limiter
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/router"
+)
+
+// templates holds the key= and cost= of one limit, compiled for one rule.
+type templates struct {
+	limit *limit
+	key   []router.Template // the parts of key= around ${REMOTE_ADDR}; nil if the key is the client address
+	cost  router.Template
+}
+
+func compileTemplates(lim *limit, s *router.RuleScope) templates {
+	t := templates{limit: lim, cost: s.ParseTemplate(lim.CostFrom)}
+	if lim.Key != "" {
+		for part := range strings.SplitSeq(lim.Key, addressVariable) {
+			t.key = append(t.key, s.ParseTemplate(part))
+		}
+	}
+	return t
+}
+
+// appendCharge appends what r costs under the limit, unless the client is exempt.
+func (t *templates) appendCharge(charges []charge, r *router.Request) []charge {
+	lim := t.limit
+	remote, _ := r.Var("REMOTE_ADDR")
+	addr := parseAddress(remote)
+	if lim.exempts(addr) {
+		lim.exempt.Add(1)
+		return charges
+	}
+	c := charge{limit: lim, id: t.identity(r, lim.addressIdentity(addr, remote)), cost: lim.Cost}
+	if lim.CostFrom != "" {
+		c.cost, _ = strconv.ParseInt(t.cost.Expand(r), 10, 64) // any error yields a cost that decide rejects
+	}
+	return append(charges, c)
+}
+
+// identity expands key=. It returns client if there is no template or one of its variables is empty. Within a longer
+// template, ${REMOTE_ADDR} is reduced to the IPv6 prefix too.
+func (t *templates) identity(r *router.Request, client identity) identity {
+	if t.key == nil {
+		return client
+	}
+	var key string
+	for i, part := range t.key {
+		text, complete := part.ExpandComplete(r)
+		if !complete {
+			return client
+		}
+		if i > 0 {
+			key += client.address()
+		}
+		key += text
+	}
+	return identity{namespace: variableNamespace, text: key}
+}
+
+// Action builds the routing action limit:NAME[,NAME...].
+func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error) {
+	limits, err := l.findAll(args)
+	if err != nil {
+		return nil, err
+	}
+	var all []templates
+	for _, lim := range limits {
+		lim.routed = true
+		all = append(all, compileTemplates(lim, s))
+	}
+	return func(r *router.Request) router.Verdict {
+		charges := make([]charge, 0, len(all))
+		for i := range all {
+			charges = all[i].appendCharge(charges, r)
+		}
+		d, err := l.decide(r.Context(), charges)
+		switch {
+		case errors.Is(err, ErrInvalid):
+			return respond(r, http.StatusBadRequest, err.Error()+"\n", "")
+		case err != nil:
+			return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err})
+		}
+		h := d.headers()
+		if h.policy != "" { // these are lists, so several actions can each add a line
+			r.AddHeader(headerPolicy, h.policy)
+			r.AddHeader(headerRateLimit, h.rateLimit)
+		}
+		if h.limit != "" {
+			r.ReplaceHeader(headerLimit, h.limit)
+			r.ReplaceHeader(headerRemaining, h.remaining)
+			r.ReplaceHeader(headerReset, h.reset)
+		}
+		if !d.Allowed {
+			return respond(r, http.StatusTooManyRequests, d.Body(), h.retryAfter)
+		}
+		if d.needsFinish() {
+			admitted := d // a copy, so that only these requests move a Decision to the heap
+			r.Defer(func() { l.finish(r.Context(), &admitted, r.Status()) })
+		}
+		return router.Next
+	}, nil
+}
+
+var textPlain = []string{"text/plain"}
+
+func respond(r *router.Request, status int, body, retryAfter string) router.Verdict {
+	r.StartResponse(status, "")
+	h, values := r.Header(), []string{strconv.Itoa(len(body)), retryAfter}
+	h["Content-Type"], h["Content-Length"] = textPlain, values[:1:1]
+	if retryAfter != "" {
+		h[headerRetryAfter] = values[1:]
+	}
+	_, _ = r.WriteString(body) // fails only if the client has disconnected
+	return router.Break
+}
+
+// forwardedCall passes the arguments and results of one CheckForwarded through the private router.
+type forwardedCall struct {
+	limits  []*limit
+	charges []charge
+	done    bool // all templates were evaluated
+}
+
+type forwardedCallKey struct{}
+
+// CompileForwarded prepares CheckForwarded. Only a router can evaluate templates, so this builds a private one with one
+// rule per limit, using the variables of registry. Call it after the routing rules have been compiled: it returns the
+// notices for the limits that no rule uses, which would otherwise go unchecked.
+func (l *Limiter) CompileForwarded(registry router.Registry) (notices []string, err error) {
+	callOf := func(r *router.Request) *forwardedCall { return r.Context().Value(forwardedCallKey{}).(*forwardedCall) }
+	build := func(name string, s *router.RuleScope) (router.Action, error) {
+		lim, err := l.find(name)
+		if err != nil {
+			return nil, err
+		}
+		t := compileTemplates(lim, s)
+		return func(r *router.Request) router.Verdict {
+			if call := callOf(r); slices.Contains(call.limits, lim) {
+				call.charges = t.appendCharge(call.charges, r)
+			}
+			return router.Next
+		}, nil
+	}
+	var rules []router.Rule
+	for _, lim := range l.limits {
+		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "limit:" + lim.Name, Where: lim.Where})
+	}
+	private := router.Registry{Actions: map[string]router.ActionBuilder{"limit": build}, Vars: registry.Vars, Handler: func(r *router.Request) { callOf(r).done = true }}
+	if l.forwarded, err = router.Compile(rules, private, slog.New(slog.DiscardHandler)); err != nil {
+		return nil, errors.New(strings.ReplaceAll(err.Error(), ": route-run: ", ": "))
+	}
+	for _, notice := range l.forwarded.Notices() {
+		if slices.ContainsFunc(l.limits, func(lim *limit) bool { return !lim.routed && strings.HasPrefix(notice, lim.Where+": ") }) {
+			notices = append(notices, strings.Replace(notice, ": route-run: ", ": limit: ", 1))
+		}
+	}
+	return notices, nil
+}
+
+// CheckForwarded is like Check, but evaluates key= and cost= on req, a request that a proxy is about to serve.
+// req.RemoteAddr must be the client's address, with or without a port.
+func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Request) (Decision, error) {
+	limits, err := l.findCheckable(names)
+	if err != nil {
+		return Decision{}, err
+	}
+	call := &forwardedCall{limits: limits}
+	req = req.WithContext(context.WithValue(ctx, forwardedCallKey{}, call))
+	if addr, err := netip.ParseAddr(req.RemoteAddr); err == nil {
+		req.RemoteAddr = netip.AddrPortFrom(addr, 0).String()
+	}
+	l.forwarded.ServeHTTP(discardResponse{}, req)
+	if !call.done {
+		return Decision{}, fmt.Errorf("%w: cannot derive a key from the forwarded request", ErrInvalid)
+	}
+	return l.decideOnce(ctx, call.charges)
+}
+
+// discardResponse is the ResponseWriter of the private router.
+type discardResponse http.Header
+
+func (w discardResponse) Header() http.Header       { return http.Header(w) }
+func (discardResponse) Write(p []byte) (int, error) { return len(p), nil }
+func (discardResponse) WriteHeader(int)             {}

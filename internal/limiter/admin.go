@@ -1,0 +1,245 @@
+package limiter
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+)
+
+// Key names a client in the admin API. For a limit without key=, a Value that is an IP address or prefix is a client
+// address. For a limit with key=, Value is the expanded key unless Address is set.
+type Key struct {
+	Value   string
+	Address bool
+}
+
+// resolve returns the identity that key names, and its address if it has one.
+func (lim *limit) resolve(key Key) (identity, netip.Addr, error) {
+	if key.Value == "" {
+		return identity{}, netip.Addr{}, fmt.Errorf("%w: the key is empty", ErrInvalid)
+	}
+	if key.Address || lim.Key == "" {
+		p, ok := parsePrefix(key.Value)
+		switch id := lim.addressIdentity(p.Addr(), key.Value); {
+		case ok && p.Bits() < id.prefix.Bits():
+			return identity{}, netip.Addr{}, fmt.Errorf("%w: %s covers more than one client of limit %s", ErrInvalid, p, lim.Name)
+		case ok, key.Value == "unix:": // REMOTE_ADDR of all clients on Unix sockets
+			return id, p.Addr(), nil
+		case key.Address:
+			return identity{}, netip.Addr{}, fmt.Errorf("%w: the key is not an IP address", ErrInvalid)
+		}
+	}
+	return identity{namespace: variableNamespace, text: key.Value}, netip.Addr{}, nil
+}
+
+// Check debits cost from all of the comma-separated limits, or from none. A cost of 0 selects each limit's constant
+// cost=. A refusal is not an error. Nothing reports the end of the caller's request, so limits with concurrency= are
+// rejected and refund-on= has no effect.
+func (l *Limiter) Check(ctx context.Context, names string, key Key, cost int64) (Decision, error) {
+	limits, err := l.findCheckable(names)
+	if err != nil {
+		return Decision{}, err
+	}
+	charges := make([]charge, 0, len(limits))
+	for _, lim := range limits {
+		id, addr, err := lim.resolve(key)
+		switch {
+		case err != nil:
+			return Decision{}, err
+		case lim.exempts(addr):
+			lim.exempt.Add(1)
+		case cost == 0:
+			charges = append(charges, charge{lim, id, lim.Cost})
+		default:
+			charges = append(charges, charge{lim, id, cost})
+		}
+	}
+	return l.decideOnce(ctx, charges)
+}
+
+func (l *Limiter) findCheckable(names string) ([]*limit, error) {
+	limits, err := l.findAll(names)
+	for _, lim := range limits {
+		if lim.concurrency() > 0 {
+			return nil, fmt.Errorf("%w: limit %s has concurrency=, which works only in routing rules", ErrInvalid, lim.Name)
+		}
+	}
+	return limits, err
+}
+
+// decideOnce is decide for a request whose end is not reported. An override that was set under an earlier definition
+// may still take a concurrency slot, which is freed at once.
+func (l *Limiter) decideOnce(ctx context.Context, charges []charge) (Decision, error) {
+	d, err := l.decide(ctx, charges)
+	if d.needsFinish() {
+		l.finish(ctx, &d, 0)
+	}
+	return d, err
+}
+
+// Status describes one limit on this node.
+type Status struct {
+	Name        string
+	Definition  string   // canonical form of the option value
+	Rates       []string // as in rate=
+	Concurrency int64
+	Key         string // empty for the client address
+	Mode        string // enforce or shadow
+	Unavailable string // local, open or closed
+	MaxKeys     int64
+	Keys        int64  // in this node's replica
+	Evictions   uint64 // in the whole cluster
+
+	// Requests on this node since it started. Refused includes RefusedFromMemory. A request in Fallbacks is also counted
+	// under its outcome.
+	Allowed, Refused, RefusedFromMemory, ShadowRefused, Exempt, Fallbacks, Errors uint64
+
+	Fallback bool     // this node is applying unavailable=
+	Differs  []string // names of the nodes that define the limit differently
+	Error    string   // why this node's replica cannot be used; normally empty
+}
+
+// List returns the status of all limits in configuration order.
+func (l *Limiter) List() []Status {
+	var all []Status
+	for _, lim := range l.limits {
+		stats := l.cluster.Counts.Stats(lim.Name)
+		s := Status{
+			Name: lim.Name, Definition: lim.String(), Concurrency: lim.concurrency(), Key: lim.Key, Mode: lim.mode(), Unavailable: string(lim.Unavailable),
+			MaxKeys: int64(lim.MaxKeys), Keys: int64(stats.Keys), Evictions: stats.Evictions,
+			Allowed: lim.allowed.Load(), Refused: lim.refused.Load(), RefusedFromMemory: lim.refusedFromMemory.Load(),
+			ShadowRefused: lim.shadowRefused.Load(), Exempt: lim.exempt.Load(), Fallbacks: lim.fallbacks.Load(), Errors: lim.errors.Load(),
+			Fallback: l.lostQuorum(), Differs: lim.differingNodes(),
+		}
+		if err := l.cluster.Counts.Err(); err != nil {
+			s.Error, s.Fallback = err.Error(), true
+		}
+		for _, r := range lim.Rates {
+			if r.Kind != ratelimit.Concurrency {
+				s.Rates = append(s.Rates, formatRate(r))
+			}
+		}
+		all = append(all, s)
+	}
+	return all
+}
+
+// KeyState is the state of one key under one limit.
+type KeyState struct {
+	Limit, Key            string // Key is an address or masked
+	Rates                 []RateState
+	InFlight, Concurrency int64
+	Override              bool // Rates come from Set
+	Blocked               bool
+	RetryAfter            time.Duration
+}
+
+// RateState is the state of one key under one rate.
+type RateState struct {
+	Rate             string
+	Limit, Remaining int64
+	Reset            time.Duration // until Remaining next grows
+}
+
+// Show returns the state of one key in this node's replica, without debiting it. It needs no quorum.
+func (l *Limiter) Show(_ context.Context, name string, key Key) (KeyState, error) {
+	c, err := l.findKey(name, key)
+	if err != nil {
+		return KeyState{}, err
+	}
+	salt, _ := l.cluster.Counts.KnownSalt() // without a salt, no key has been counted yet
+	check := c.check(&salt, time.Now())
+	s := l.cluster.Counts.Peek([]ratelimit.Check{check}).Limits[0]
+	state := KeyState{Limit: name, Key: c.id.label().format(check.Key), Override: s.Overridden, Blocked: s.Over, RetryAfter: s.RetryAfter}
+	for _, r := range s.Rates {
+		if r.Kind == ratelimit.Concurrency {
+			state.InFlight, state.Concurrency = r.N-r.Remaining, r.N
+			continue
+		}
+		state.Rates = append(state.Rates, RateState{Rate: formatRate(r.Rate), Limit: r.N, Remaining: r.Remaining, Reset: r.Reset})
+	}
+	return state, nil
+}
+
+// Reset clears the counts of one key on all nodes. It keeps an override.
+func (l *Limiter) Reset(ctx context.Context, name string, key Key) error {
+	return l.update(ctx, "reset", name, key, func(ctx context.Context, hash ratelimit.Key) error {
+		_, err := l.cluster.Counts.Reset(ctx, name, hash)
+		return err
+	})
+}
+
+// Set replaces the rates of one key on all nodes. Each rate has the form N/PERIOD. The key keeps its counts, and the
+// limit's current concurrency=.
+func (l *Limiter) Set(ctx context.Context, name string, key Key, rates []string) error {
+	lim, err := l.find(name)
+	if err != nil {
+		return err
+	}
+	if len(rates) == 0 {
+		return fmt.Errorf("%w: an override needs at least one rate", ErrInvalid)
+	}
+	var override []ratelimit.Rate
+	for _, text := range rates {
+		r, err := parseRate(text)
+		if err != nil {
+			return fmt.Errorf("%w: %w", ErrInvalid, err)
+		}
+		override = append(override, r)
+	}
+	if n := lim.concurrency(); n > 0 {
+		override = append(override, ratelimit.Rate{Kind: ratelimit.Concurrency, N: n})
+	}
+	if err := ratelimit.ValidateRates(override); err != nil {
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	return l.update(ctx, "set", name, key, func(ctx context.Context, hash ratelimit.Key) error {
+		return l.cluster.Counts.Set(ctx, name, hash, override)
+	})
+}
+
+// Unset removes the override of one key, if it has one.
+func (l *Limiter) Unset(ctx context.Context, name string, key Key) error {
+	return l.update(ctx, "unset", name, key, func(ctx context.Context, hash ratelimit.Key) error {
+		_, err := l.cluster.Counts.Unset(ctx, name, hash)
+		return err
+	})
+}
+
+func (l *Limiter) findKey(name string, key Key) (charge, error) {
+	lim, err := l.find(name)
+	if err != nil {
+		return charge{}, err
+	}
+	id, _, err := lim.resolve(key)
+	return charge{lim, id, lim.Cost}, err
+}
+
+// update runs an operator's change to one key and logs it.
+func (l *Limiter) update(ctx context.Context, command, name string, key Key, op func(context.Context, ratelimit.Key) error) error {
+	c, err := l.findKey(name, key)
+	if err != nil {
+		return err
+	}
+	var hash ratelimit.Key
+	err = l.await(ctx, time.Now(), func(ctx context.Context) error {
+		salt, err := l.cluster.Counts.Salt(ctx)
+		if err != nil {
+			return err
+		}
+		hash = c.id.hash(&salt)
+		return op(ctx, hash)
+	})
+	switch {
+	case errors.Is(err, ratelimit.ErrTooManyOverrides):
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	case err != nil:
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	l.log.Info("limit key changed by an operator", "command", command, "limit", name, "key", c.id.label().format(hash))
+	return nil
+}

@@ -1,0 +1,345 @@
+package limiter
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/internal/suggest"
+	"github.com/cohortd/cohort/router"
+)
+
+// Defaults of the limit option.
+const (
+	DefaultMaxKeys    = 1_000_000
+	DefaultIPv6Prefix = 64
+)
+
+// Policy is what a limit does on a node that has no quorum.
+type Policy string
+
+// The values of unavailable=.
+const (
+	Local  Policy = "local"  // count this node's share of each rate in memory
+	Open   Policy = "open"   // admit without counting
+	Closed Policy = "closed" // respond with 503
+)
+
+// Definition is one parsed limit option. Use ParseDefinition to create one.
+type Definition struct {
+	Name        string
+	Rates       []ratelimit.Rate // including the one for concurrency=
+	Key         string           // template; empty for the client address
+	Cost        int64            // constant cost; 1 if CostFrom is set
+	CostFrom    string           // template for a cost that depends on the request
+	RefundOn    []string         // status codes ("404") and classes ("2xx")
+	Exempt      []netip.Prefix
+	IPv6Prefix  int
+	MaxKeys     int
+	Zone        *time.Location
+	Unavailable Policy
+	Headers     string // both, draft, legacy or none
+	Shadow      bool
+	Where       string // "file:line" of the option, for error messages
+}
+
+var definitionKeys = []string{
+	"name", "rate", "concurrency", "key", "cost", "refund-on", "exempt", "ipv6-prefix", "max-keys", "tz", "unavailable", "headers", "mode",
+}
+
+// ParseDefinition parses the value of a limit option, such as "name=api,rate=10/30s".
+func ParseDefinition(text string) (Definition, error) {
+	d := Definition{Cost: 1, IPv6Prefix: DefaultIPv6Prefix, MaxKeys: DefaultMaxKeys, Zone: time.UTC, Unavailable: Local, Headers: "both"}
+	seen := map[string]bool{}
+	for _, item := range router.SplitEscaped(text, ',') {
+		key, value, found := strings.Cut(item, "=")
+		key, value = strings.TrimSpace(key), strings.TrimSpace(value)
+		switch {
+		case key == "" && !found:
+			continue
+		case !found:
+			return d, fmt.Errorf("%q has no value; use comma-separated KEY=VALUE pairs, and ; within a list", key)
+		case !slices.Contains(definitionKeys, key):
+			if near, ok := suggest.Nearest(key, definitionKeys, 2); ok {
+				return d, fmt.Errorf("unknown key %q; did you mean %s?", key, near)
+			}
+			return d, fmt.Errorf("unknown key %q; valid keys are %s", key, strings.Join(definitionKeys, ", "))
+		case value == "":
+			return d, fmt.Errorf("%s= is empty", key)
+		case seen[key] && key != "rate":
+			return d, fmt.Errorf("%s= is given twice", key)
+		}
+		seen[key] = true
+		if err := d.set(key, value); err != nil {
+			return d, fmt.Errorf("%s: %w", key, err)
+		}
+	}
+	return d, d.validate()
+}
+
+func (d *Definition) set(key, value string) (err error) {
+	var n int64
+	switch key {
+	case "name":
+		d.Name = value
+	case "rate":
+		var r ratelimit.Rate
+		r, err = parseRate(value)
+		d.Rates = append(d.Rates, r)
+	case "concurrency":
+		n, err = parseNumber(value, ratelimit.MaxConcurrency)
+		d.Rates = append(d.Rates, ratelimit.Rate{Kind: ratelimit.Concurrency, N: n})
+	case "key":
+		if value != addressVariable {
+			d.Key = value
+		}
+	case "cost":
+		if strings.Contains(value, "$") {
+			d.CostFrom = value
+		} else {
+			d.Cost, err = parseNumber(value, ratelimit.MaxCount)
+		}
+	case "refund-on":
+		for status := range strings.SplitSeq(value, ";") {
+			if !isStatusPattern(status) {
+				return fmt.Errorf("%q is neither a status such as 404 nor a class such as 2xx", status)
+			}
+			d.RefundOn = append(d.RefundOn, status)
+		}
+	case "exempt":
+		for text := range strings.SplitSeq(value, ";") {
+			p, ok := parsePrefix(strings.TrimSpace(text))
+			if !ok {
+				return fmt.Errorf("%q is neither an IP address nor a CIDR prefix", text)
+			}
+			d.Exempt = append(d.Exempt, p)
+		}
+	case "ipv6-prefix":
+		n, err = parseNumber(value, 128)
+		d.IPv6Prefix = int(n)
+	case "max-keys":
+		n, err = parseNumber(value, ratelimit.MaxKeys)
+		d.MaxKeys = int(n)
+	case "tz":
+		if value == "Local" {
+			return errors.New("the local zone may differ between nodes; use a name such as Europe/Rome")
+		}
+		d.Zone, err = time.LoadLocation(value)
+	case "unavailable":
+		d.Unavailable, err = Policy(value), oneOf(value, "local", "open", "closed")
+	case "headers":
+		d.Headers, err = value, oneOf(value, "both", "draft", "legacy", "none")
+	case "mode":
+		d.Shadow, err = value == "shadow", oneOf(value, "enforce", "shadow")
+	}
+	return err
+}
+
+func (d *Definition) validate() error {
+	invalid := func(c rune) bool {
+		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
+	}
+	switch {
+	case d.Name == "":
+		return errors.New("name= is required: use name=NAME,rate=N/PERIOD")
+	case len(d.Name) > ratelimit.MaxName || strings.ContainsFunc(d.Name, invalid):
+		return fmt.Errorf("name: use at most %d letters, digits, '.', '-' and '_'", ratelimit.MaxName)
+	case len(d.Rates) == 0:
+		return errors.New("rate= or concurrency= is required: use name=NAME,rate=N/PERIOD")
+	}
+	for _, r := range d.Rates {
+		if r.Kind != ratelimit.Concurrency && d.Cost > r.N {
+			return fmt.Errorf("cost=%d exceeds rate=%s, so no request could be admitted", d.Cost, formatRate(r))
+		}
+	}
+	return ratelimit.ValidateRates(d.Rates)
+}
+
+func oneOf(value string, choices ...string) error {
+	if slices.Contains(choices, value) {
+		return nil
+	}
+	return fmt.Errorf("%q is not one of %s", value, strings.Join(choices, ", "))
+}
+
+func parseNumber(text string, limit int64) (int64, error) {
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil || n < 1 || n > limit {
+		return 0, fmt.Errorf("%q is not a number from 1 to %d", text, limit)
+	}
+	return n, nil
+}
+
+// parseRate parses N/PERIOD.
+func parseRate(text string) (ratelimit.Rate, error) {
+	count, period, found := strings.Cut(text, "/")
+	if !found {
+		return ratelimit.Rate{}, fmt.Errorf("%q is not N/PERIOD, such as 10/s, 100/5m or 5000/day", text)
+	}
+	n, err := parseNumber(count, ratelimit.MaxCount)
+	if err != nil {
+		return ratelimit.Rate{}, err
+	}
+	duration := period
+	switch period {
+	case "day":
+		return ratelimit.Rate{Kind: ratelimit.Day, N: n}, nil
+	case "month":
+		return ratelimit.Rate{Kind: ratelimit.Month, N: n}, nil
+	case "s", "m", "h":
+		duration = "1" + period
+	}
+	d, err := time.ParseDuration(duration)
+	if err != nil {
+		return ratelimit.Rate{}, fmt.Errorf("unknown period %q; use s, m, h, day, month, or a duration such as 30s or 24h", period)
+	}
+	if d < ratelimit.MinPeriod || d > ratelimit.MaxPeriod || d%time.Millisecond != 0 {
+		return ratelimit.Rate{}, fmt.Errorf("period %q is not a whole number of milliseconds from %v to %dh", period, ratelimit.MinPeriod, ratelimit.MaxPeriod/time.Hour)
+	}
+	return ratelimit.Rate{Kind: ratelimit.Window, N: n, Period: d}, nil
+}
+
+// formatRate is the inverse of parseRate.
+func formatRate(r ratelimit.Rate) string {
+	if r.Kind == ratelimit.Concurrency {
+		return fmt.Sprintf("%d in flight", r.N)
+	}
+	return fmt.Sprintf("%d/%s", r.N, appendPeriod(nil, r))
+}
+
+func formatRates(rates []ratelimit.Rate) string {
+	var texts []string
+	for _, r := range rates {
+		texts = append(texts, formatRate(r))
+	}
+	return strings.Join(texts, " and ")
+}
+
+// appendPeriod appends the period of r in the largest unit that divides it.
+func appendPeriod(b []byte, r ratelimit.Rate) []byte {
+	switch r.Kind {
+	case ratelimit.Day:
+		return append(b, "day"...)
+	case ratelimit.Month:
+		return append(b, "month"...)
+	case ratelimit.Concurrency:
+		return append(b, "concurrency"...)
+	}
+	unit, name := time.Millisecond, "ms"
+	switch {
+	case r.Period%time.Hour == 0:
+		unit, name = time.Hour, "h"
+	case r.Period%time.Minute == 0:
+		unit, name = time.Minute, "m"
+	case r.Period%time.Second == 0:
+		unit, name = time.Second, "s"
+	}
+	if r.Period != unit || unit == time.Millisecond {
+		b = strconv.AppendInt(b, int64(r.Period/unit), 10)
+	}
+	return append(b, name...)
+}
+
+func isStatusPattern(s string) bool {
+	return len(s) == 3 && s[0] >= '1' && s[0] <= '5' && (s[1:] == "xx" || strings.Trim(s[1:], "0123456789") == "")
+}
+
+// refunds reports whether refund-on= matches status.
+func (d *Definition) refunds(status int) bool {
+	for _, p := range d.RefundOn {
+		if int(p[0]-'0') == status/100 && (p[1] == 'x' || int(p[1]-'0')*10+int(p[2]-'0') == status%100) {
+			return true
+		}
+	}
+	return false
+}
+
+// concurrency returns the value of concurrency=, or 0.
+func (d *Definition) concurrency() int64 {
+	for _, r := range d.Rates {
+		if r.Kind == ratelimit.Concurrency {
+			return r.N
+		}
+	}
+	return 0
+}
+
+// String returns the option value in canonical form, without defaults. Nodes compare definitions in this form.
+func (d Definition) String() string {
+	var rates, exempt []string
+	for _, r := range d.Rates {
+		if r.Kind == ratelimit.Concurrency {
+			rates = append(rates, fmt.Sprintf("concurrency=%d", r.N))
+		} else {
+			rates = append(rates, "rate="+formatRate(r))
+		}
+	}
+	for _, p := range d.Exempt {
+		exempt = append(exempt, p.String())
+	}
+	items := append([]string{"name=" + d.Name}, slices.Sorted(slices.Values(rates))...)
+	escape := strings.NewReplacer(`\`, `\\`, `,`, `\,`)
+	add := func(key string, value, defaultValue any) {
+		if value != defaultValue {
+			items = append(items, key+"="+escape.Replace(fmt.Sprint(value)))
+		}
+	}
+	add("key", d.Key, "")
+	add("cost", d.Cost, int64(1))
+	add("cost", d.CostFrom, "")
+	add("refund-on", strings.Join(slices.Sorted(slices.Values(d.RefundOn)), ";"), "")
+	add("exempt", strings.Join(slices.Sorted(slices.Values(exempt)), ";"), "")
+	add("ipv6-prefix", d.IPv6Prefix, DefaultIPv6Prefix)
+	add("max-keys", d.MaxKeys, DefaultMaxKeys)
+	add("tz", d.Zone.String(), "UTC")
+	add("unavailable", d.Unavailable, Local)
+	add("headers", d.Headers, "both")
+	add("mode", d.mode(), "enforce")
+	return strings.Join(items, ",")
+}
+
+func (d *Definition) mode() string {
+	if d.Shadow {
+		return "shadow"
+	}
+	return "enforce"
+}
+
+// Summary describes the limit and its worst case during a partition, for `cohort check`. nodes and voters are the
+// expected size of the cluster: 1 for a standalone node, and 0 if it is unknown.
+func (d Definition) Summary(nodes, voters int) string {
+	key := d.Key
+	if key == "" {
+		key = "client address"
+	}
+	s := fmt.Sprintf("limit %s: %s per %s", d.Name, formatRates(d.Rates), key)
+	switch {
+	case d.Shadow:
+		return s + "; shadow mode, never refuses"
+	case nodes == 1:
+		return s + "; a single node cannot be partitioned"
+	}
+	s += fmt.Sprintf("; worst case during a partition (unavailable=%s): ", d.Unavailable)
+	switch {
+	case d.Unavailable == Closed:
+		return s + "the same, and 503 from nodes without a quorum"
+	case d.Unavailable == Open:
+		return s + "unlimited"
+	case nodes == 0:
+		return s + "that, plus that divided by the number of voters on each node"
+	}
+	// The cluster may admit the full rate just before every node starts to count its own share from zero.
+	worst := slices.Clone(d.Rates)
+	for i, r := range worst {
+		worst[i].N += int64(nodes) * share(r.N, voters)
+	}
+	return s + fmt.Sprintf("%s with %d nodes", formatRates(worst), nodes)
+}
+
+// share returns one node's part of n under unavailable=local.
+func share(n int64, voters int) int64 { return (n + int64(voters) - 1) / int64(voters) }

@@ -1,0 +1,92 @@
+package limiter
+
+import (
+	"strings"
+	"testing"
+)
+
+func mustParse(t testing.TB, text string) Definition {
+	t.Helper()
+	d, err := ParseDefinition(text)
+	if err != nil {
+		t.Fatalf("%s: %v", text, err)
+	}
+	return d
+}
+
+var canonicalForms = map[string]string{
+	"name=a,rate=10/1s,":                                       "name=a,rate=10/s",
+	"rate=5/90s, name=a, rate=1/500ms, rate=9/1440m":           "name=a,rate=1/500ms,rate=5/90s,rate=9/24h",
+	"name=a,rate=1/m,key=${REMOTE_ADDR},mode=enforce,tz=UTC":   "name=a,rate=1/m",
+	`name=a,rate=3/month,concurrency=2,key=${A}\,$1,cost=${C}`: `name=a,concurrency=2,rate=3/month,key=${A}\,$1,cost=${C}`,
+	"name=a,rate=9/day,cost=2,refund-on=404;2xx,exempt=::ffff:10.1.2.3/104;::1,ipv6-prefix=48,max-keys=7,unavailable=open,headers=none,mode=shadow": "" +
+		"name=a,rate=9/day,cost=2,refund-on=2xx;404,exempt=10.0.0.0/8;::1/128,ipv6-prefix=48,max-keys=7,unavailable=open,headers=none,mode=shadow",
+}
+
+func TestDefinitionHasCanonicalForm(t *testing.T) {
+	for text, want := range canonicalForms {
+		if got := mustParse(t, text).String(); got != want {
+			t.Errorf("%s:\n got %s\nwant %s", text, got, want)
+		}
+	}
+}
+
+func TestParseDefinitionExplainsErrors(t *testing.T) {
+	for text, want := range map[string]string{
+		"rate=1/s":                              "name= is required",
+		`name=a"b,rate=1/s`:                     "letters, digits",
+		"name=a":                                "rate= or concurrency= is required",
+		"name=a,rte=1/s":                        "did you mean rate?",
+		"name=a,rate=10":                        "not N/PERIOD",
+		"name=a,rate=0/s":                       "not a number from 1",
+		"name=a,rate=1/week":                    "unknown period",
+		"name=a,rate=1/-1s":                     "whole number of milliseconds",
+		"name=a,rate=1/60s,rate=2/m":            "",
+		"name=a,rate=1/s,cost=2":                "exceeds rate=1/s",
+		"name=a,rate=1/s,key=":                  "key= is empty",
+		"name=a,rate=1/s,key=a,key=b":           "given twice",
+		"name=a,rate=1/s,refund-on=2x0":         "neither a status",
+		"name=a,rate=1/s,exempt=::1,10.0.0.0/8": "; within a list",
+		"name=a,rate=1/s,exempt=10.0.0.0/33":    "neither an IP address",
+		"name=a,rate=1/day,tz=Local":            "differ between nodes",
+		"name=a,rate=1/day,tz=Nowhere":          "unknown time zone",
+		"name=a,rate=1/s,unavailable=yes":       "local, open, closed",
+	} {
+		if _, err := ParseDefinition(text); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got error %v, want one with %q", text, err, want)
+		}
+	}
+}
+
+func TestSummaryStatesWorstCase(t *testing.T) {
+	for _, c := range []struct {
+		options       string
+		nodes, voters int
+		want          string
+	}{
+		{"", 3, 3, "limit a: 10/30s per client address; worst case during a partition (unavailable=local): 22/30s with 3 nodes"},
+		{"concurrency=1", 9, 7, "28/30s and 10 in flight with 9 nodes"},
+		{"", 0, 0, "divided by the number of voters on each node"},
+		{"", 1, 1, "cannot be partitioned"},
+		{"unavailable=open", 3, 3, "unlimited"},
+		{"unavailable=closed", 3, 3, "503 from nodes without a quorum"},
+		{"mode=shadow", 3, 3, "never refuses"},
+	} {
+		if got := mustParse(t, "name=a,rate=10/30s,"+c.options).Summary(c.nodes, c.voters); !strings.HasSuffix(got, c.want) {
+			t.Errorf("got %q, want the suffix %q", got, c.want)
+		}
+	}
+}
+
+func FuzzParseDefinition(f *testing.F) {
+	for text := range canonicalForms {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		if d, err := ParseDefinition(text); err == nil {
+			if again := mustParse(t, d.String()); again.String() != d.String() {
+				t.Errorf("%q parses to %q", d, again)
+			}
+		}
+	})
+}

@@ -1,0 +1,143 @@
+package limiter
+
+import (
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+)
+
+// Header names in Go's canonical form, which saves converting them for every response.
+const (
+	headerRetryAfter = "Retry-After"
+	headerPolicy     = "Ratelimit-Policy"
+	headerRateLimit  = "Ratelimit"
+	headerLimit      = "X-Ratelimit-Limit"
+	headerRemaining  = "X-Ratelimit-Remaining"
+	headerReset      = "X-Ratelimit-Reset"
+)
+
+// headerValues holds the response headers of a decision. An empty value is not sent.
+type headerValues struct {
+	retryAfter              string
+	policy, rateLimit       string // draft-ietf-httpapi-ratelimit-headers-10
+	limit, remaining, reset string // X-RateLimit-*
+}
+
+func (lim *limit) sendsDraft() bool  { return lim.Headers == "both" || lim.Headers == "draft" }
+func (lim *limit) sendsLegacy() bool { return lim.Headers == "both" || lim.Headers == "legacy" }
+
+// SetHeaders sets Retry-After on a refusal, and the rate limit headers that headers= selects.
+func (d *Decision) SetHeaders(h http.Header) {
+	v := d.headers()
+	for _, f := range [...][2]string{
+		{headerRetryAfter, v.retryAfter},
+		{headerPolicy, v.policy},
+		{headerRateLimit, v.rateLimit},
+		{headerLimit, v.limit},
+		{headerRemaining, v.remaining},
+		{headerReset, v.reset},
+	} {
+		if f[1] != "" {
+			h.Set(f[0], f[1])
+		}
+	}
+}
+
+// Body returns the text of a 429 response, which names the limit. It is empty if the request was allowed.
+func (d *Decision) Body() string {
+	if d.Allowed || len(d.charges) == 0 {
+		return ""
+	}
+	return d.charges[d.refuser].limit.refusal
+}
+
+// headers formats all values into one string, so that they cost one allocation.
+func (d *Decision) headers() headerValues {
+	var buf [256]byte
+	var ends [6]int
+	b := buf[:0]
+	retryAfter := max(seconds(d.RetryAfter), 1)
+	if !d.Allowed {
+		b = strconv.AppendInt(b, retryAfter, 10)
+	}
+	ends[0] = len(b)
+	b = d.appendDraft(b, true)
+	ends[1] = len(b)
+	b = d.appendDraft(b, false)
+	ends[2], ends[3], ends[4] = len(b), len(b), len(b)
+	if r := d.tightest((*limit).sendsLegacy); r != nil {
+		b = strconv.AppendInt(b, r.N, 10)
+		ends[3] = len(b)
+		b = strconv.AppendInt(b, r.Remaining, 10)
+		ends[4] = len(b)
+		if d.Allowed {
+			b = strconv.AppendInt(b, seconds(r.Reset), 10)
+		} else {
+			b = strconv.AppendInt(b, retryAfter, 10)
+		}
+	}
+	ends[5] = len(b)
+	s := string(b)
+	return headerValues{s[:ends[0]], s[ends[0]:ends[1]], s[ends[1]:ends[2]], s[ends[2]:ends[3]], s[ends[3]:ends[4]], s[ends[4]:ends[5]]}
+}
+
+// appendDraft appends the value of RateLimit-Policy or of RateLimit, with one list member per rate.
+func (d *Decision) appendDraft(b []byte, policy bool) []byte {
+	start := len(b)
+	for i := range d.statuses {
+		lim, rates := d.charges[i].limit, d.statuses[i].Rates
+		if !lim.sendsDraft() {
+			continue
+		}
+		for _, r := range rates {
+			if len(b) > start {
+				b = append(b, ", "...)
+			}
+			b = append(append(b, '"'), lim.Name...)
+			if len(rates) > 1 {
+				b = appendPeriod(append(b, '/'), r.Rate)
+			}
+			if !policy {
+				b = strconv.AppendInt(append(b, `";r=`...), r.Remaining, 10)
+				if r.Kind != ratelimit.Concurrency {
+					b = strconv.AppendInt(append(b, ";t="...), seconds(r.Reset), 10)
+				}
+				continue
+			}
+			b = strconv.AppendInt(append(b, `";q=`...), r.N, 10)
+			switch {
+			case r.Kind == ratelimit.Concurrency:
+				b = append(b, `;qu="concurrent-requests"`...)
+			case r.Kind == ratelimit.Day:
+				b = append(b, ";w=86400"...)
+			case r.Kind == ratelimit.Window && r.Period%time.Second == 0: // w is optional, and in whole seconds
+				b = strconv.AppendInt(append(b, ";w="...), seconds(r.Period), 10)
+			}
+		}
+	}
+	return b
+}
+
+// tightest returns the rate with the smallest remainder among the included limits, or nil. Enforced limits take
+// precedence over those in shadow mode. After a refusal, only the refusing limit counts.
+func (d *Decision) tightest(include func(*limit) bool) (best *ratelimit.RateStatus) {
+	bestShadow := false
+	for i := range d.statuses {
+		lim := d.charges[i].limit
+		if !include(lim) || !d.Allowed && i != d.refuser || best != nil && lim.Shadow && !bestShadow {
+			continue
+		}
+		for j := range d.statuses[i].Rates {
+			r := &d.statuses[i].Rates[j]
+			if best == nil || bestShadow && !lim.Shadow || r.Remaining < best.Remaining || r.Remaining == best.Remaining && r.Reset > best.Reset {
+				best, bestShadow = r, lim.Shadow
+			}
+		}
+	}
+	return best
+}
+
+// seconds rounds d up to whole seconds.
+func seconds(d time.Duration) int64 { return int64((d + time.Second - 1) / time.Second) }

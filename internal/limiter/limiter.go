@@ -1,0 +1,199 @@
+// Package limiter implements the limit option and the limit: routing action on top of the replicated counts of package
+// ratelimit.
+//
+// A decision has up to three steps:
+//
+//  1. The local replica is consulted. If it shows a key as over its limit, the request is refused without a log entry.
+//  2. All limits of the request are debited in one raft operation, which waits through leader elections.
+//  3. If the node has no quorum, each limit's unavailable= policy decides instead. Slowness alone never leads here.
+//
+// The package also derives keys from requests, formats the response headers, tracks the busiest keys, and compares
+// definitions with other nodes.
+package limiter
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/internal/suggest"
+	"github.com/cohortd/cohort/router"
+)
+
+// The methods of Limiter wrap these errors.
+var (
+	ErrUnknownLimit = errors.New("unknown limit")
+	ErrInvalid      = errors.New("invalid limit request")
+	ErrUnavailable  = errors.New("rate limiter unavailable")
+)
+
+const (
+	maxWait       = 5 * time.Second // how long a request waits for the cluster
+	fallbackAfter = 3 * time.Second // how long a node is without a quorum before it applies unavailable=
+
+	monitorInterval = time.Second
+	compareInterval = 10 * time.Second
+	decayInterval   = time.Minute
+	logInterval     = 10 * time.Second // between log lines that requests cause
+)
+
+// Quorum reports the state of the raft group that holds the counts.
+type Quorum interface {
+	// WithoutQuorum returns how long this node has had neither a leader nor contact with a majority of the voters.
+	WithoutQuorum() time.Duration
+	// Voters returns the number of voters, which is at least 1.
+	Voters() int
+}
+
+// Cluster holds the dependencies of a Limiter that exist only in a running node.
+type Cluster struct {
+	Counts *ratelimit.Client
+	Quorum Quorum
+	Peers  Peers // nil for a standalone node
+}
+
+// Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect.
+type Limiter struct {
+	limits    []*limit
+	log       *slog.Logger
+	cluster   Cluster
+	local     *ratelimit.Client // counts for unavailable=local
+	localSalt ratelimit.Salt    // used by a node that has never learned the cluster's salt
+	forwarded *router.Router    // evaluates key= and cost= for CheckForwarded
+
+	unusableLog logThrottle
+}
+
+// limit is a definition and this node's statistics for it.
+type limit struct {
+	Definition
+	refusal string // body of a 429
+	routed  bool   // a routing rule uses the limit
+
+	allowed, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors atomic.Uint64
+
+	top       summary
+	differs   atomic.Pointer[[]string]
+	shadowLog logThrottle
+}
+
+// New returns a Limiter for definitions, whose names must be distinct. Rules can be compiled at once, but no decision
+// can be made before Connect.
+func New(definitions []Definition, log *slog.Logger) *Limiter {
+	l := &Limiter{log: log, local: ratelimit.NewLocalClient()}
+	rand.Read(l.localSalt[:])
+	for _, d := range definitions {
+		l.limits = append(l.limits, &limit{Definition: d, refusal: fmt.Sprintf("Too Many Requests: limit %s exceeded\n", d.Name)})
+	}
+	return l
+}
+
+// Connect supplies the cluster. It must be called once, before the first request and before Run.
+func (l *Limiter) Connect(c Cluster) { l.cluster = c }
+
+// Run does the periodic work until ctx is done: it logs changes of state, compares definitions with other nodes, and
+// ages the summaries of the busiest keys.
+func (l *Limiter) Run(ctx context.Context, ready func()) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { every(ctx, monitorInterval, l.newMonitor()) })
+	wg.Go(func() { every(ctx, compareInterval, func() { l.compareDefinitions(ctx) }) })
+	wg.Go(func() {
+		every(ctx, decayInterval, func() {
+			for _, lim := range l.limits {
+				lim.top.decay()
+			}
+		})
+	})
+	return l.local.Run(ctx, ready)
+}
+
+func every(ctx context.Context, interval time.Duration, f func()) {
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			f()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// newMonitor returns a function that logs when the fallback starts or ends, and the first eviction from each limit.
+func (l *Limiter) newMonitor() func() {
+	inFallback, warned := false, make([]bool, len(l.limits))
+	return func() {
+		switch now := l.lostQuorum(); {
+		case now && !inFallback:
+			l.log.Warn("no quorum; limits are applying their unavailable= policy")
+			inFallback = true
+		case !now && inFallback:
+			l.log.Info("quorum is back; limits are counted cluster-wide again")
+			inFallback = false
+		}
+		for i, lim := range l.limits {
+			// The eviction count is cumulative, so it is only news while the table is still nearly full.
+			if s := l.cluster.Counts.Stats(lim.Name); !warned[i] && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
+				warned[i] = true
+				l.log.Warn("limit table is full; evicted keys lose their counts; consider raising max-keys",
+					"limit", lim.Name, "max_keys", lim.MaxKeys, "evictions", s.Evictions)
+			}
+		}
+	}
+}
+
+func (l *Limiter) lostQuorum() bool { return l.cluster.Quorum.WithoutQuorum() >= fallbackAfter }
+
+func (l *Limiter) find(name string) (*limit, error) {
+	for _, lim := range l.limits {
+		if lim.Name == name {
+			return lim, nil
+		}
+	}
+	var names []string
+	for _, lim := range l.limits {
+		names = append(names, lim.Name)
+	}
+	if near, ok := suggest.Nearest(name, names, 2); ok {
+		return nil, fmt.Errorf("%w %q; did you mean %s?", ErrUnknownLimit, name, near)
+	}
+	return nil, fmt.Errorf("%w %q; define it with limit = name=NAME,rate=N/PERIOD", ErrUnknownLimit, name)
+}
+
+// findAll resolves the comma-separated limits of one decision.
+func (l *Limiter) findAll(names string) (limits []*limit, err error) {
+	for name := range strings.SplitSeq(names, ",") {
+		lim, err := l.find(strings.TrimSpace(name))
+		switch {
+		case err != nil:
+			return nil, err
+		case slices.Contains(limits, lim):
+			return nil, fmt.Errorf("%w: limit %s is named twice", ErrInvalid, lim.Name)
+		case len(limits) == ratelimit.MaxChecks:
+			return nil, fmt.Errorf("%w: at most %d limits can be checked together", ErrInvalid, ratelimit.MaxChecks)
+		}
+		limits = append(limits, lim)
+	}
+	return limits, nil
+}
+
+// logThrottle allows one log line per logInterval.
+type logThrottle struct{ next atomic.Pointer[time.Time] }
+
+func (t *logThrottle) allow() bool {
+	next := t.next.Load()
+	if next != nil && time.Now().Before(*next) {
+		return false
+	}
+	return t.next.CompareAndSwap(next, new(time.Now().Add(logInterval)))
+}

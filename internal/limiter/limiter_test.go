@@ -1,0 +1,446 @@
+package limiter
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/router"
+)
+
+// fixture is a Limiter behind a router, over the real state machine without raft. /NAMES/STATUS applies limit:NAMES
+// and responds with STATUS.
+type fixture struct {
+	*Limiter
+	t       testing.TB
+	router  *router.Router
+	replica *ratelimit.Replica
+	start   time.Time
+	ops     [][]byte
+	stalled atomic.Bool               // ops never complete
+	lostAt  atomic.Pointer[time.Time] // when the quorum was lost
+	serve   func()                    // runs in the handler
+}
+
+func (f *fixture) Do(ctx context.Context, o []byte) (op.Result, error) {
+	if f.stalled.Load() {
+		<-ctx.Done()
+		return op.Result{}, ctx.Err()
+	}
+	f.ops = append(f.ops, slices.Clone(o))
+	at := time.Since(f.start) + time.Hour
+	f.replica.Advance(at)
+	return f.replica.Apply(uint64(len(f.ops)), at, o), nil
+}
+
+func (f *fixture) Voters() int { return 3 }
+
+func (f *fixture) WithoutQuorum() time.Duration {
+	if at := f.lostAt.Load(); at != nil {
+		return time.Since(*at)
+	}
+	return 0
+}
+
+func (f *fixture) loseQuorum() {
+	f.stalled.Store(true)
+	f.lostAt.Store(new(time.Now()))
+}
+
+func newFixture(t testing.TB, definitions ...string) *fixture {
+	var all []Definition
+	actions := []string{}
+	for _, text := range definitions {
+		all = append(all, mustParse(t, text))
+		actions = append(actions, all[len(all)-1].Name)
+	}
+	log, replica := slog.New(slog.DiscardHandler), ratelimit.NewReplica()
+	f := &fixture{Limiter: New(all, log), t: t, replica: replica, start: time.Now(), serve: func() {}}
+	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, nil, log), Quorum: f})
+	var rules []router.Rule
+	for _, names := range slices.Compact(append(actions, strings.Join(actions, ","))) {
+		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + names + "/", Action: "limit:" + names})
+	}
+	registry := router.Builtins().With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": f.Action}})
+	registry.Handler = func(r *router.Request) {
+		f.serve()
+		path := r.HTTP.URL.Path
+		r.Header().Set("X-RateLimit-Limit", "upstream")
+		r.WriteHeader(int(router.ParseLeadingInt(path[len(path)-3:])))
+	}
+	var err error
+	if f.router, err = router.Compile(rules, registry, log); err != nil {
+		t.Fatal(err)
+	}
+	if _, err = f.CompileForwarded(registry); err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+// runFixture runs test in virtual time.
+func runFixture(t *testing.T, definitions string, test func(t *testing.T, f *fixture)) {
+	synctest.Test(t, func(t *testing.T) { test(t, newFixture(t, strings.Fields(definitions)...)) })
+}
+
+func request(path, client string, header ...string) *http.Request {
+	req := httptest.NewRequest("GET", path, nil)
+	req.RemoteAddr = netip.AddrPortFrom(netip.MustParseAddr(client), 1234).String()
+	for pair := range slices.Chunk(header, 2) {
+		req.Header.Set(pair[0], pair[1])
+	}
+	return req
+}
+
+func (f *fixture) get(path, client string, header ...string) *httptest.ResponseRecorder {
+	resp := httptest.NewRecorder()
+	f.router.ServeHTTP(resp, request(path, client, header...))
+	return resp
+}
+
+// want sends the same request once for each status in statuses.
+func (f *fixture) want(statuses, path, client string, header ...string) {
+	f.t.Helper()
+	var got []string
+	for range strings.Fields(statuses) {
+		got = append(got, fmt.Sprint(f.get(path, client, header...).Code))
+	}
+	if strings.Join(got, " ") != statuses {
+		f.t.Errorf("%s from %s %.40s: got %v, want [%s]", path, client, header, got, statuses)
+	}
+}
+
+const alice, bob = "192.0.2.1", "192.0.2.2"
+
+func TestIPv6ClientsShareTheirPrefix(t *testing.T) {
+	runFixture(t, "name=a,rate=10/m name=b,rate=1/m,ipv6-prefix=48 name=c,rate=1/m,key=${REMOTE_ADDR}:${PATH_INFO}", func(t *testing.T, f *fixture) {
+		for i := range 100 {
+			f.want(map[bool]string{true: "200", false: "429"}[i < 10], "/a/200", fmt.Sprintf("2001:db8::%x:1", i))
+		}
+		f.want("200", "/a/200", "2001:db8:0:1::1")
+		f.want("200", "/b/200", "2001:db8:0:1::1")
+		f.want("429", "/b/200", "2001:db8:0:2::1")
+		f.want("200", "/b/200", alice)
+		f.want("429", "/b/200", "::ffff:"+alice)
+		f.want("200", "/b/200", bob)
+		f.want("200", "/c/200", "2001:db8::1")
+		f.want("429", "/c/200", "2001:db8::2")
+		f.want("201", "/c/201", "2001:db8::2")
+	})
+}
+
+func TestWindowHasNoEdge(t *testing.T) {
+	runFixture(t, "name=a,rate=3/30s", func(t *testing.T, f *fixture) {
+		f.want("200", "/a/200", alice)
+		time.Sleep(29700 * time.Millisecond)
+		f.want("200 200 429", "/a/200", alice)
+		time.Sleep(600 * time.Millisecond)
+		f.want("200 429 429", "/a/200", alice)
+	})
+}
+
+func TestRefusalDebitsNoRateOfAnyLimit(t *testing.T) {
+	runFixture(t, "name=a,rate=2/s name=b,rate=5/day", func(t *testing.T, f *fixture) {
+		for _, statuses := range []string{"200 200 429 429 429", "200 200 429 429 429", "200 429"} {
+			f.want(statuses, "/a,b/200", alice)
+			time.Sleep(time.Second)
+		}
+		f.want("429 429", "/a,b/200", alice)
+		f.want("200 200", "/a/200", alice)
+	})
+}
+
+func TestCalendarQuotaEndsAtMidnightInItsZone(t *testing.T) {
+	runFixture(t, "name=a,rate=1/day,tz=Asia/Tokyo", func(t *testing.T, f *fixture) { // virtual time starts at 09:00 there
+		f.want("200", "/a/200", alice)
+		time.Sleep(15*time.Hour - time.Second)
+		f.want("429", "/a/200", alice)
+		time.Sleep(time.Second)
+		f.want("200 429", "/a/200", alice)
+	})
+}
+
+func TestVariableKeysAreHashedAndFallBackToTheAddress(t *testing.T) {
+	const secret = "sk_live_0123456789abcdef"
+	runFixture(t, "name=a,rate=1/m,key=user-${HTTP_KEY} name=b,rate=1/m,key=${HTTP_KEY}", func(t *testing.T, f *fixture) {
+		f.want("200", "/a/200", alice, "Key", secret)
+		f.want("429", "/a/200", bob, "Key", secret)
+		f.want("200 429", "/a/200", alice)
+		f.want("200", "/a/200", bob)
+		f.want("200 429", "/b/200", bob, "Key", alice)
+		f.want("200", "/b/200", alice)
+		f.want("200", "/b/200", alice, "Key", strings.Repeat(secret, 1000))
+		for _, o := range f.ops {
+			if len(o) > 100 || strings.Contains(string(o), "sk_live") || strings.Contains(string(o), alice) {
+				t.Errorf("op %q is long or contains a key", o)
+			}
+		}
+	})
+}
+
+func TestKeyHashIsStable(t *testing.T) {
+	d, salt := mustParse(t, "name=a,rate=1/s"), ratelimit.Salt{1}
+	var got []string
+	for _, id := range []identity{
+		d.addressIdentity(parseAddress(alice), ""),
+		d.addressIdentity(parseAddress("2001:db8::1"), ""),
+		d.addressIdentity(netip.Addr{}, "unix:"),
+		{namespace: variableNamespace, text: "k"},
+	} {
+		got = append(got, fmt.Sprintf("%x", id.hash(&salt)))
+	}
+	if want := []string{"d34cfd7e334dbc43b22370d9e5f2830a", "c1b360bd7b3e5738b36ac2ccd165e7a8", "82567c6936232dc203602d73d00e66d3", "f99004da78b12910e33b7e6d454f13dd"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q; a new hash resets all stored counts", got, want)
+	}
+}
+
+func TestExemptClientsAreNotCounted(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m,exempt=10.0.0.0/8;"+alice+" name=b,rate=3/m", func(t *testing.T, f *fixture) {
+		f.want("200 200 200 429", "/a,b/200", alice)
+		f.want("200 200", "/a/200", "10.9.9.9")
+		f.want("200 429", "/a/200", bob)
+	})
+}
+
+func TestCostMustBeFromOneToTheRate(t *testing.T) {
+	runFixture(t, "name=a,rate=10/m,cost=${HTTP_COST}", func(t *testing.T, f *fixture) {
+		for _, cost := range []string{"", "0", "-1", "11", "1.5", "x", "99999999999999999999"} {
+			f.want("400", "/a/200", alice, "Cost", cost)
+		}
+		f.want("200 429", "/a/200", alice, "Cost", "6")
+		f.want("200 429", "/a/200", alice, "Cost", "4")
+	})
+}
+
+func TestRefundOnCountsOnlyOtherResponses(t *testing.T) {
+	runFixture(t, "name=a,rate=2/m,refund-on=2xx;404 name=b,rate=3/m", func(t *testing.T, f *fixture) {
+		f.want("204 204 204", "/a/204", alice)
+		f.want("404 404 404", "/a/404", alice)
+		f.want("401 401 429", "/a/401", alice)
+		f.want("200 200 200 429", "/a,b/200", bob)
+		f.want("401 401", "/a/401", bob)
+	})
+}
+
+func TestConcurrencySlotIsHeldUntilTheRequestEnds(t *testing.T) {
+	runFixture(t, "name=a,concurrency=1", func(t *testing.T, f *fixture) {
+		f.serve = func() {
+			f.serve = func() {}
+			f.want("429", "/a/200", alice)
+			panic("a failing handler frees its slot too")
+		}
+		f.want("500 200 200", "/a/200", alice)
+		if _, err := f.Check(t.Context(), "a", Key{Value: alice}, 1); !errors.Is(err, ErrInvalid) {
+			t.Errorf("Check of a concurrency limit: %v, want ErrInvalid", err)
+		}
+	})
+}
+
+func TestResponseHeaders(t *testing.T) {
+	runFixture(t, "name=a,rate=1/30s name=b,rate=5/s,rate=9/day,concurrency=4,headers=draft name=c,rate=1/m,headers=none", func(t *testing.T, f *fixture) {
+		check := func(path string, want http.Header, body string) {
+			t.Helper()
+			resp := f.get(path, alice)
+			got := resp.Header()
+			got.Del("Content-Type")
+			got.Del("Content-Length")
+			if !reflect.DeepEqual(got, want) || resp.Body.String() != body {
+				t.Errorf("%s:\n got %v %q\nwant %v %q", path, got, resp.Body, want, body)
+			}
+		}
+		const policy = `"a";q=1;w=30, "b/s";q=5;w=1, "b/day";q=9;w=86400, "b/concurrency";q=4;qu="concurrent-requests"`
+		check("/a,b,c/200", http.Header{
+			headerPolicy: {policy}, headerRateLimit: {`"a";r=0;t=30, "b/s";r=4;t=1, "b/day";r=8;t=86400, "b/concurrency";r=3`},
+			headerLimit: {"1"}, headerRemaining: {"0"}, headerReset: {"30"},
+		}, "")
+		time.Sleep(12500 * time.Millisecond)
+		check("/a/200", http.Header{
+			headerRetryAfter: {"18"}, headerPolicy: {`"a";q=1;w=30`}, headerRateLimit: {`"a";r=0;t=18`},
+			headerLimit: {"1"}, headerRemaining: {"0"}, headerReset: {"18"},
+		}, "Too Many Requests: limit a exceeded\n")
+		check("/c/200", http.Header{headerRetryAfter: {"48"}}, "Too Many Requests: limit c exceeded\n")
+	})
+}
+
+func TestShadowModeNeverRefuses(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m,mode=shadow,unavailable=closed,cost=${HTTP_COST} name=b,rate=3/m", func(t *testing.T, f *fixture) {
+		f.want("200 200 200 429", "/a,b/200", alice, "Cost", "1")
+		ops := len(f.ops)
+		f.want("200", "/a/200", alice, "Cost", "1")
+		if s := f.List()[0]; s.Allowed != 1 || s.ShadowRefused != 4 || s.Refused != 0 || len(f.ops) != ops {
+			t.Errorf("status %+v after %d more ops", s, len(f.ops)-ops)
+		}
+		f.want("200", "/a/200", alice)
+		f.want("200", "/a/200", alice, "Cost", "2")
+		f.stalled.Store(true)
+		f.want("200", "/a/200", bob, "Cost", "1")
+		f.loseQuorum()
+		f.want("200 200", "/a/200", bob, "Cost", "1")
+	})
+}
+
+func TestOverloadShedsWithoutFallback(t *testing.T) {
+	runFixture(t, "name=a,rate=9/m,unavailable=open", func(t *testing.T, f *fixture) {
+		f.want("200", "/a/200", alice)
+		f.stalled.Store(true)
+		start := time.Now()
+		f.want("503 503", "/a/200", alice)
+		if took, s := time.Since(start), f.List()[0]; took != 10*time.Second || s.Fallbacks != 0 || s.Errors != 2 {
+			t.Errorf("two requests took %v, status %+v; want 5 s each and no fallback", took, s)
+		}
+	})
+}
+
+func TestWaitingRequestFallsBackThreeSecondsAfterQuorumLoss(t *testing.T) {
+	runFixture(t, "name=a,rate=4/m,cost=${HTTP_COST} name=b,rate=1/m,unavailable=open", func(t *testing.T, f *fixture) {
+		f.stalled.Store(true) // before the cluster has a salt
+		time.AfterFunc(time.Second, f.loseQuorum)
+		start := time.Now()
+		f.want("200 200 429", "/a,b/200", alice, "Cost", "1")
+		f.want("503", "/a/200", bob, "Cost", "3")
+		if took := time.Since(start); took != 4*time.Second {
+			t.Errorf("took %v, want 4s", took)
+		}
+	})
+}
+
+func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
+		must := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		ctx, key := t.Context(), Key{Value: "2001:db8::/64"}
+		must(f.Set(ctx, "a", key, []string{"2/m"}))
+		f.want("200 200 429", "/a/200", "2001:db8::7")
+		f.want("200 429", "/a/200", bob)
+		got, err := f.Show(ctx, "a", Key{Value: "2001:db8::9"})
+		want := KeyState{Limit: "a", Key: key.Value, Rates: []RateState{{"2/m", 2, 0, time.Minute}}, Override: true, Blocked: true, RetryAfter: time.Minute}
+		if err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("Show: %+v, %v; want %+v", got, err, want)
+		}
+		must(f.Reset(ctx, "a", key))
+		f.want("200", "/a/200", "2001:db8::7")
+		must(f.Unset(ctx, "a", key))
+		f.want("429", "/a/200", "2001:db8::7")
+
+		must(f.Set(ctx, "a", Key{Value: alice}, []string{"7/m"}))
+		f.loseQuorum()
+		f.want("200 200 200 429", "/a/200", alice)
+		for want, err := range map[error]error{
+			ErrUnavailable:  f.Reset(ctx, "a", key),
+			ErrUnknownLimit: f.Reset(ctx, "b", key),
+			ErrInvalid:      f.Reset(ctx, "a", Key{Value: "10.0.0.0/8"}),
+		} {
+			if !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+		}
+	})
+}
+
+func TestRulesCheckAndForwardAuthShareOneBudget(t *testing.T) {
+	runFixture(t, "name=a,rate=3/m,key=${HTTP_KEY}", func(t *testing.T, f *fixture) {
+		for key, header := range map[Key][]string{{Value: "k"}: {"Key", "k"}, {Value: "2001:db8::2", Address: true}: nil} {
+			f.want("200", "/a/200", "2001:db8::1", header...)
+			if d, err := f.Check(t.Context(), "a", key, 0); err != nil || !d.Allowed || d.Remaining != 1 {
+				t.Errorf("Check: %+v, %v", d, err)
+			}
+			req := request("/", alice, header...)
+			req.RemoteAddr = "2001:db8::3"
+			for _, allowed := range []bool{true, false} {
+				d, err := f.CheckForwarded(t.Context(), "a", req)
+				h := http.Header{}
+				d.SetHeaders(h)
+				if err != nil || d.Allowed != allowed || h.Get("RateLimit") != `"a";r=0;t=60` || (h.Get("Retry-After") == "") != allowed {
+					t.Errorf("CheckForwarded: %+v, %v, %v", d, h, err)
+				}
+			}
+		}
+	})
+}
+
+func TestTopKeepsBusyKeyDuringFloodAndMasksIt(t *testing.T) {
+	var s summary
+	salt, busy := ratelimit.Salt{}, identity{namespace: variableNamespace, text: "sk\nlive_0123456789"}
+	for i := range 20_000 {
+		id := identity{namespace: variableNamespace, text: fmt.Sprint(i)}
+		if i%100 == 0 {
+			id = busy
+		}
+		s.record(id.hash(&salt), &id, false)
+	}
+	if top := mergeTop(s.appendKeys(nil, "a"), 1)[0]; !strings.HasPrefix(top.Key, "sk?l…#") || top.Allowed < 190 {
+		t.Errorf("busiest key %+v, want the masked key with about 200 requests", top)
+	}
+	for range 8 {
+		s.decay()
+	}
+	if keys := s.appendKeys(nil, "a"); len(keys) > 0 {
+		t.Errorf("idle keys remain: %v", keys)
+	}
+}
+
+var peerExchanges = map[string]string{
+	`{"version":1}`:                        `{"version":1,"definitions":{"a":"name=a,rate=1/m"}}`,
+	`{"version":1,"top":true,"limit":"a"}`: `{"version":1,"keys":[{"limit":"a","key":"192.0.2.1","allowed":1,"refused":2}]}`,
+	`{"version":2}`:                        ``,
+}
+
+func TestPeerWireFormatIsStable(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
+		f.want("200 429 429", "/a/200", alice)
+		for req, want := range peerExchanges {
+			if got, err := f.HandlePeer(t.Context(), "", []byte(req)); string(got) != want || (err != nil) != (want == "") {
+				t.Errorf("%s: got %s, %v; want %s", req, got, err, want)
+			}
+		}
+	})
+}
+
+func FuzzPeerMessages(f *testing.F) {
+	for req, reply := range peerExchanges {
+		f.Add([]byte(req))
+		f.Add([]byte(reply))
+	}
+	l := New([]Definition{mustParse(f, "name=a,rate=1/m")}, slog.New(slog.DiscardHandler))
+	f.Fuzz(func(t *testing.T, payload []byte) {
+		if reply, err := parsePeerReply(payload); err == nil {
+			mergeTop(reply.Keys, 10)
+		}
+		if b, err := l.HandlePeer(t.Context(), "", payload); err == nil {
+			if _, err := parsePeerReply(b); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
+func BenchmarkAction(b *testing.B) {
+	for name, rate := range map[string]string{"refused": "1/h", "admitted": "1000000000/h"} {
+		b.Run(name, func(b *testing.B) {
+			f, req, w := newFixture(b, "name=a,rate="+rate), request("/a/200", alice), discardResponse{}
+			b.ReportAllocs()
+			for b.Loop() {
+				clear(w)
+				f.ops = f.ops[:min(len(f.ops), 1)]
+				f.router.ServeHTTP(w, req)
+			}
+		})
+	}
+}

@@ -1,0 +1,207 @@
+package node
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/router"
+)
+
+// withLimits defines limits that are keyed by the rest of the path: /NAME/KEY applies limit NAME to KEY.
+func withLimits(definitions ...string) func(*config.Config) {
+	return func(c *config.Config) {
+		c.Limits, c.Rules = nil, nil
+		for _, text := range definitions {
+			d, err := limiter.ParseDefinition(text + ",key=$1")
+			if err != nil {
+				panic(err)
+			}
+			c.Limits = append(c.Limits, d)
+			c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + d.Name + "/(.*)", Action: "limit:" + d.Name})
+		}
+		c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "return:200"})
+	}
+}
+
+// wantStatuses requests path once for each status in statuses.
+func (b *simMachine) wantStatuses(path, statuses string) {
+	b.w.t.Helper()
+	var got []string
+	for range strings.Fields(statuses) {
+		got = append(got, fmt.Sprint(b.get(path)))
+	}
+	if strings.Join(got, " ") != statuses {
+		b.w.t.Errorf("at %v: %s on %s: got %v, want [%s]", b.w.now(), path, b.name, got, statuses)
+	}
+}
+
+func TestLimitIsExactWithout503WhenTheLeaderIsLost(t *testing.T) {
+	const limit, callers, requests = 100, 10, 20
+	for name, lose := range map[string]func(*simMachine){
+		"crashed":  (*simMachine).crash,
+		"isolated": func(b *simMachine) { b.w.net.Isolate(b.name) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				w.rules = withLimits("name=a,rate=100/m")
+				w.startReady(3)
+				leader := w.leader("cache")
+				survivors := w.others(leader)
+				var admitted atomic.Int64
+				var wg sync.WaitGroup
+				for i := range callers {
+					wg.Go(func() {
+						for j := range requests {
+							if status := survivors[(i+j)%2].get("/a/k"); status == http.StatusOK {
+								admitted.Add(1)
+							} else if status != http.StatusTooManyRequests {
+								w.t.Errorf("at %v: status %d", w.now(), status)
+							}
+							time.Sleep(time.Duration(i) * time.Millisecond)
+						}
+					})
+				}
+				time.Sleep(8 * time.Millisecond)
+				if n := admitted.Load(); n == 0 || n >= limit {
+					w.t.Errorf("%d admitted before the fault, want some but not all", n)
+				}
+				lose(leader)
+				wg.Wait()
+				if n := admitted.Load(); n != limit {
+					w.t.Errorf("%d admitted, want %d", n, limit)
+				}
+				for _, b := range survivors {
+					if s := b.running().limiter.List()[0]; s.Fallbacks > 0 {
+						w.t.Errorf("%s fell back during an election: %+v", b.name, s)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestLimitAppliesUnavailablePolicyWithoutQuorum(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=local,rate=4/20s", "name=open,rate=4/20s,unavailable=open", "name=closed,rate=4/20s,unavailable=closed")
+		w.startReady(3)
+		minority := w.leader("cache")
+		majority, names := w.others(minority)[0], []string{"local", "open", "closed"}
+		for _, name := range names {
+			majority.wantStatuses("/"+name+"/blocked", "200 200 200 200 429")
+		}
+		blockedAt := time.Now()
+		w.net.Isolate(minority.name)
+
+		minority.wantStatuses("/local/k", "200")
+		if took := time.Since(blockedAt); took < 3*time.Second || took >= 5*time.Second {
+			w.t.Errorf("the first request waited %v, want 3 to 5 s", took)
+		}
+		start := time.Now()
+		minority.wantStatuses("/local/k", "200 429")
+		minority.wantStatuses("/open/k", "200 200 200 200 200 200")
+		minority.wantStatuses("/closed/k", "503 503")
+		if took := time.Since(start); took != 0 {
+			w.t.Errorf("later requests waited %v, want no wait", took)
+		}
+		if !minority.running().limiter.List()[0].Fallback || majority.running().limiter.List()[0].Fallback {
+			w.t.Error("want the fallback in the status of the minority only")
+		}
+		majority.wantStatuses("/closed/k", "200 200 200 200 429")
+
+		// Cluster time has stopped on the minority, so its own clock must end the blocks.
+		time.Sleep(time.Until(blockedAt.Add(19800 * time.Millisecond)))
+		for _, name := range names {
+			minority.wantStatuses("/"+name+"/blocked", "429")
+		}
+		time.Sleep(300 * time.Millisecond)
+		for i, status := range []string{"200", "200", "503"} {
+			minority.wantStatuses("/"+names[i]+"/blocked", status)
+		}
+
+		w.net.Heal()
+		w.eventually(30*time.Second, "the fallback ends", func() bool { return minority.get("/closed/probe") == http.StatusOK })
+		minority.wantStatuses("/open/healed", "200 200 200 200 429")
+	})
+}
+
+func TestLimitRefusalsAddNoLogEntries(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=a,rate=3/m")
+		all := w.startReady(3)
+		for _, b := range all {
+			b.wantStatuses("/a/k", "200")
+		}
+		group := w.leader("cache").running().cache
+		before, req := group.Stats().Applied, httptest.NewRequest("GET", "/a/k", nil)
+		for i := range 10_000 {
+			resp := httptest.NewRecorder()
+			if all[i%3].running().Handler().ServeHTTP(resp, req); resp.Code != http.StatusTooManyRequests {
+				w.t.Fatalf("request %d: status %d, want 429", i, resp.Code)
+			}
+			if i%100 == 0 {
+				time.Sleep(20 * time.Millisecond)
+			}
+		}
+		if added := group.Stats().Applied - before; added >= 20 {
+			w.t.Errorf("10,000 refusals added %d log entries, want fewer than 20", added)
+		}
+	})
+}
+
+func TestLimitServesNewClientsWhenItsTableIsFull(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=a,rate=2/h,max-keys=50")
+		all := w.startReady(3)
+		all[0].wantStatuses("/a/blocked", "200 200 429")
+		for i := range 150 {
+			all[i%3].wantStatuses(fmt.Sprint("/a/", i), "200")
+		}
+		all[1].wantStatuses("/a/blocked", "429")
+		resp := httptest.NewRecorder()
+		w.leader("cache").running().stats.httpHandler().ServeHTTP(resp, httptest.NewRequest("GET", "/metrics", nil))
+		for _, line := range []string{`cohort_limit_keys{limit="a"} 50`, `cohort_limit_evictions_total{limit="a"} 101`} {
+			if !strings.Contains(resp.Body.String(), line+"\n") {
+				w.t.Errorf("metrics lack %s", line)
+			}
+		}
+	})
+}
+
+func TestLimitTopAndDefinitionsAreComparedAcrossNodes(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=a,rate=2/h")
+		all := w.startReady(3)
+		all[0].wantStatuses("/a/0123456789abcdef", "200")
+		all[1].wantStatuses("/a/0123456789abcdef", "200 429")
+		all[1].wantStatuses("/a/quiet", "200")
+		first := all[0].running().limiter
+		top, err := first.Top(w.t.Context(), "a", 1)
+		if err != nil || len(top.Keys) != 1 || !strings.HasPrefix(top.Keys[0].Key, "0123…") || top.Keys[0].Allowed != 2 || top.Keys[0].Refused != 1 {
+			w.t.Errorf("top: %+v, %v", top, err)
+		}
+
+		reload := func(definition string) {
+			withLimits(definition)(all[2].cfg)
+			all[2].upgrade(0)
+		}
+		reload("name=a,rate=3/h")
+		all[2].wantStatuses("/a/0123456789abcdef", "200 429") // the new rate applies to the old count
+		w.eventually(11*time.Second, "n1 reports the difference", func() bool { return slices.Equal(first.List()[0].Differs, []string{"n3"}) })
+		reload("name=a,rate=2/60m")
+		w.eventually(11*time.Second, "the definitions agree", func() bool { return len(first.List()[0].Differs) == 0 })
+
+		all[2].crash()
+		if top, _ := first.Top(w.t.Context(), "", 1); !slices.Equal(top.Unreachable, []string{"n3"}) {
+			w.t.Errorf("unreachable nodes %v, want n3", top.Unreachable)
+		}
+	})
+}
