@@ -112,8 +112,8 @@ func (c *Client) StartCronJob(ctx context.Context, job string) (CronRun, error) 
 
 // Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary
 // and configuration, which may take up to a minute. Poll [Client.Status] for completion.
-func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeResponse, error) {
-	var u UpgradeResponse
+func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error) {
+	var u UpgradeAccepted
 	return u, c.do(ctx, handoverTimeout, http.MethodPost, "/v1/upgrade", r, &u)
 }
 

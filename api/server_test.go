@@ -49,11 +49,11 @@ func (f *fakeNode) Drain(_ context.Context, on bool) error {
 	return nil
 }
 
-func (f *fakeNode) Upgrade(_ context.Context, r UpgradeRequest) (UpgradeResponse, error) {
+func (f *fakeNode) Upgrade(_ context.Context, r UpgradeRequest) (UpgradeAccepted, error) {
 	if r.Binary == "/not/ours" {
-		return UpgradeResponse{}, &Error{Conflict, "nothing was changed"}
+		return UpgradeAccepted{}, &Error{Conflict, "nothing was changed"}
 	}
-	return UpgradeResponse{Node: "n1", From: "1", To: "2", Binary: r.Binary}, nil
+	return UpgradeAccepted{Node: "n1", From: "1", To: "2", Binary: r.Binary}, nil
 }
 
 func (f *fakeNode) Backup(_ context.Context, stale bool) (int64, io.ReadCloser, error) {

@@ -123,7 +123,7 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	if s, err := c.Status(ctx); err != nil || s.Draining {
 		t.Errorf("Status() after canceling the drain = %+v, %v", s, err)
 	}
-	if u, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/new"}); err != nil || u != (UpgradeResponse{"n1", "1", "2", "/new"}) {
+	if u, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/new"}); err != nil || u != (UpgradeAccepted{"n1", "1", "2", "/new"}) {
 		t.Errorf("Upgrade() = %+v, %v", u, err)
 	}
 	if a, err := c.TestAuth(ctx, AuthTestRequest{Route: "/", User: "u", Password: []byte("right\xff")}); err != nil || !a.Allowed {

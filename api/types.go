@@ -42,7 +42,7 @@ type Node interface {
 	Forget(ctx context.Context, node string) error
 	// Upgrade replaces the node's binary in place, in the same process. If it returns nil, the current binary has begun
 	// to stop. Otherwise nothing has changed.
-	Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeResponse, error)
+	Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error)
 	// Backup returns a tar archive of the cluster's committed state and its size in bytes. The caller must close r. If
 	// stale is true, it returns this node's copy of the state and needs no quorum.
 	Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error)
@@ -309,9 +309,9 @@ type UpgradeRequest struct {
 	Reload bool   `json:"reload,omitempty"` // re-execute the running binary to reload the configuration; Binary must be empty
 }
 
-// UpgradeResponse describes an upgrade that has been accepted and is about to start. The Upgrade field of [Status]
+// UpgradeAccepted describes an upgrade that has been accepted and is about to start. The Upgrade field of [Status]
 // reports when it is complete.
-type UpgradeResponse struct {
+type UpgradeAccepted struct {
 	Node   string `json:"node"`
 	From   string `json:"from"` // From and To are the old and the new version
 	To     string `json:"to"`

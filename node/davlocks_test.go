@@ -27,7 +27,7 @@ import (
 func enableWebDAV(w *simCluster) {
 	dir := w.t.TempDir()
 	w.rules = func(c *config.Config) {
-		c.WebDAV = webdav.Config{Mounts: []webdav.Mount{{Prefix: "/", Dir: dir, Pos: "davlocks_test.go"}}, Sync: "none"}
+		c.WebDAV = webdav.Config{Mounts: []webdav.Mount{{Prefix: "/", Dir: dir, Where: "davlocks_test.go"}}, Sync: "none"}
 		c.Rules = append(c.Rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "setmodifier1:35", Where: "davlocks_test.go"})
 	}
 }

@@ -19,7 +19,7 @@ func (n *Node) openShares() (err error) {
 	d := webdav.Deps{Locks: n.lockManager, Clustered: n.locks != nil, ContentType: n.handlers.ContentType, Log: n.log.With("component", "webdav")}
 	n.shares, err = webdav.New(n.cfg.WebDAV, d)
 	if err == nil {
-		n.handlers.Handle(gateway.ModifierWebDAV, n.serveShare)
+		n.handlers.RegisterModifier(gateway.ModifierWebDAV, n.serveShare)
 	}
 	return err
 }

@@ -45,7 +45,7 @@ func (ts *touchService) resume(h *upgrade.Handoff) error {
 		add("tell all nodes of "+path, ts.broadcastAction(path), path)
 	}
 	for _, t := range n.cfg.Hooks.Touch {
-		add(t.Step.Pos+" "+t.Step.Handler+":"+t.Step.Args, ts.hookAction(t.Step), t.File)
+		add(t.Step.Where+" "+t.Step.Handler+":"+t.Step.Args, ts.hookAction(t.Step), t.File)
 	}
 	for _, app := range n.cfg.Apps {
 		if app.Touch != "" {

@@ -85,15 +85,15 @@ func (n *Node) Reload(ctx context.Context) error {
 
 // Upgrade replaces the node's binary in place. If it returns an error, the node continues unchanged. Otherwise Run is
 // about to return the handoff.
-func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.UpgradeResponse, error) {
+func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.UpgradeAccepted, error) {
 	n := a.n
 	if !n.upgrader.inProgress.TryLock() {
-		return api.UpgradeResponse{}, errUpgrading
+		return api.UpgradeAccepted{}, errUpgrading
 	}
 	next, to, err := n.upgrader.prepare(ctx, r)
 	if err != nil {
 		n.upgrader.inProgress.Unlock()
-		return api.UpgradeResponse{}, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("nothing was changed: %v", err)}
+		return api.UpgradeAccepted{}, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("nothing was changed: %v", err)}
 	}
 	if r.Reload {
 		n.log.Info("reloading configuration")
@@ -103,7 +103,7 @@ func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrad
 	n.upgrader.stopBegan = n.deps.Clock.Now()
 	n.upgrader.next.Store(next)
 	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
-	return api.UpgradeResponse{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
+	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
 }
 
 // prepare performs every step of an upgrade that can fail while the node is still running: it probes the new binary,

@@ -121,7 +121,7 @@ func (k *cacheStore) timed() bool { return len(k.expiries.buckets) > 0 }
 
 func (k *cacheStore) validKey(key []byte) bool { return len(key) > 0 && len(key) <= k.spec.KeySize }
 
-func concat(key, value []byte) string {
+func packKeyValue(key, value []byte) string {
 	var b strings.Builder
 	b.Grow(len(key) + len(value))
 	b.Write(key)
@@ -142,9 +142,9 @@ func (k *cacheStore) set(at time.Duration, key, value []byte, expires time.Durat
 	}
 	expiry := expiryTick(at, expires)
 	if id == 0 {
-		return op.Result{Code: k.add(key, concat(key, value), int64(len(key)), true, expiry)}
+		return op.Result{Code: k.add(key, packKeyValue(key, value), int64(len(key)), true, expiry)}
 	}
-	k.replace(id, concat(key, value), int64(len(key)), true, expiry)
+	k.replace(id, packKeyValue(key, value), int64(len(key)), true, expiry)
 	return op.Result{}
 }
 

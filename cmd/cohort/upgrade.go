@@ -143,7 +143,7 @@ func upgradeCount(s api.Status) int {
 }
 
 // diffUpgrade compares the status before and after an upgrade to determine which legions and daemons survived it.
-func diffUpgrade(u api.UpgradeResponse, before, after api.Status) upgradeResult {
+func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult {
 	out := upgradeResult{Node: after.Node, From: u.From, To: after.Version, PID: after.PID, Legions: []string{}, Changed: []string{}, Lost: []string{}}
 	lost := func(text string, args ...any) { out.Lost = append(out.Lost, fmt.Sprintf(text, args...)) }
 	changed := func(text string, args ...any) { out.Changed = append(out.Changed, fmt.Sprintf(text, args...)) }

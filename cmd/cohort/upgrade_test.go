@@ -44,7 +44,7 @@ func TestDiffUpgrade(t *testing.T) {
 		after.Version, after.Upgrade = "2", &api.UpgradeStatus{Count: 1, From: "1", Ready: true, Gap: time.Second}
 		after.Legions, after.Daemons = slices.Clone(before.Legions), slices.Clone(before.Daemons)
 		tt.change(&after)
-		u := diffUpgrade(api.UpgradeResponse{Node: "n1", From: "1", To: "2"}, before, after)
+		u := diffUpgrade(api.UpgradeAccepted{Node: "n1", From: "1", To: "2"}, before, after)
 		if u.From != "1" || u.To != after.Version || u.PID != 7 || !slices.Equal(u.Legions, tt.legions) || u.Daemons != tt.daemons {
 			t.Errorf("%s: %+v, want legions %q and %d daemons", name, u, tt.legions, tt.daemons)
 		}

@@ -98,7 +98,7 @@ func (p *daemonParser) addDaemon(e entry, legion, command string) error {
 		Legion:     legion,
 		StopSignal: syscall.SIGTERM,
 		StopGrace:  defaultStopGrace,
-		Pos:        e.position.String(),
+		Where:      e.position.String(),
 	})
 	return nil
 }
@@ -166,7 +166,7 @@ func (p *daemonParser) finishDaemons() {
 			d.Isolate = p.isolate
 		}
 		if p.isolate == daemons.IsolateOn && outside {
-			p.fail(p.seen[pidNamespace], fmt.Errorf("%s: on conflicts with the pidfile of %s (%s), because PIDs differ inside the namespace; use auto", pidNamespace, d.Name, d.Pos))
+			p.fail(p.seen[pidNamespace], fmt.Errorf("%s: on conflicts with the pidfile of %s (%s), because PIDs differ inside the namespace; use auto", pidNamespace, d.Name, d.Where))
 		}
 	}
 }

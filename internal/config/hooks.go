@@ -74,7 +74,7 @@ func (p *hookParser) waitOptions() (rows []option) {
 
 func (p *hookParser) setExec(steps *[]hooks.Step) func(entry) error {
 	return func(e entry) error {
-		*steps = append(*steps, hooks.Step{Option: e.key, Pos: e.position.String(), Handler: "exec", Args: e.value})
+		*steps = append(*steps, hooks.Step{Option: e.key, Where: e.position.String(), Handler: "exec", Args: e.value})
 		return nil
 	}
 }
@@ -103,7 +103,7 @@ func (p *hookParser) parseStep(e entry, action string) (hooks.Step, error) {
 	if !found && do != "exit" {
 		return hooks.Step{}, errors.New("expected HANDLER:ARGS, such as print:hello")
 	}
-	s := hooks.Step{Option: e.key, Pos: e.position.String(), Handler: do, Args: args}
+	s := hooks.Step{Option: e.key, Where: e.position.String(), Handler: do, Args: args}
 	if err := s.Check(); err != nil {
 		return s, fmt.Errorf("%s: %w", do, err)
 	}

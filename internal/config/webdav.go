@@ -64,7 +64,7 @@ func (p *webdavParser) setShare(e entry) error {
 	if !ok {
 		prefix, dir = "/", e.value
 	}
-	p.config.WebDAV.Mounts = append(p.config.WebDAV.Mounts, webdav.Mount{Prefix: prefix, Dir: dir, Pos: e.position.String()})
+	p.config.WebDAV.Mounts = append(p.config.WebDAV.Mounts, webdav.Mount{Prefix: prefix, Dir: dir, Where: e.position.String()})
 	return nil
 }
 
@@ -85,7 +85,7 @@ func addQuota(p *[]webdav.Quota) func(entry) error {
 			of, size = size[:i], size[i+1:]
 		}
 		n, err := parseSize(size, maxQuota)
-		*p = append(*p, webdav.Quota{Name: of, Bytes: int64(n), Pos: e.position.String()})
+		*p = append(*p, webdav.Quota{Name: of, Bytes: int64(n), Where: e.position.String()})
 		return err
 	}
 }

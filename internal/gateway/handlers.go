@@ -123,7 +123,7 @@ func (h *Handlers) Registry() router.Registry {
 	return router.Registry{
 		Actions:   actions,
 		MIMETypes: h.types,
-		Handler:   h.handle,
+		Handler:   h.serveDefault,
 		Modifier1: h.cfg.Modifier1,
 		Modifier2: h.cfg.Modifier2,
 	}
@@ -138,17 +138,17 @@ const (
 // ModifierWebDAV is the modifier1 value of WebDAV requests.
 const ModifierWebDAV = 35
 
-// Handle registers the handler for a modifier1 value. It must be called before any request is served.
-func (h *Handlers) Handle(modifier1 uint8, handler func(*router.Request)) {
+// RegisterModifier registers the handler for a modifier1 value. It must be called before any request is served.
+func (h *Handlers) RegisterModifier(modifier1 uint8, handler func(*router.Request)) {
 	if h.byModifier == nil {
 		h.byModifier = map[uint8]func(*router.Request){}
 	}
 	h.byModifier[modifier1] = handler
 }
 
-// handle is the default handler for requests that pass the routing rules. It serves a static file if one matches, and
+// serveDefault is the default handler for requests that pass the routing rules. It serves a static file if one matches, and
 // otherwise dispatches on modifier1.
-func (h *Handlers) handle(r *router.Request) {
+func (h *Handlers) serveDefault(r *router.Request) {
 	if r.BodyStarted() {
 		return // a rule has already started the response
 	}

@@ -49,7 +49,7 @@ func uwsgiConfig() Config {
 // varsEchoSite returns a handler that responds to modifier1 7 with the request's modifiers, variables and body.
 func varsEchoSite(t *testing.T, cfg Config) http.Handler {
 	site, h := newSite(t, cfg)
-	h.Handle(7, func(r *router.Request) {
+	h.RegisterModifier(7, func(r *router.Request) {
 		body, err := io.ReadAll(r.HTTP.Body)
 		if err != nil {
 			r.Abort(err)

@@ -668,7 +668,7 @@ func TestProxyToFastCGIUpstream(t *testing.T) {
 func TestFastCGIParamsSplitScriptPath(t *testing.T) {
 	site := func(rules ...string) http.Handler {
 		site, h := newSite(t, loopbackConfig(), append(rules, "route-run = setmodifier1:7")...)
-		h.Handle(7, func(r *router.Request) {
+		h.RegisterModifier(7, func(r *router.Request) {
 			vars := maps.Collect(h.proxy.FastCGIParams(r))
 			fmt.Fprintf(r, "%s %s %s", vars["SCRIPT_FILENAME"], vars["SCRIPT_NAME"], vars["PATH_INFO"])
 		})

@@ -21,7 +21,7 @@ func TestHTTPVarAndRemapModifierByProtocol(t *testing.T) {
 	cfg.Listen = append(cfg.Listen, ListenerConfig{Addr: testenv.FreeAddr(t), Protocol: ProtocolUWSGI})
 	cfg.Modifier1, cfg.RemapModifiers = 3, map[uint8]uint8{3: 7, 0: 7}
 	site, h := newSiteWith(t, cfg, router.Config{DefaultVars: [][2]string{{"SITE", "shop"}}}, new(logBuffer).logger())
-	h.Handle(7, func(r *router.Request) {
+	h.RegisterModifier(7, func(r *router.Request) {
 		site, _ := r.Var("SITE")
 		r.WriteString("site " + site + ".") //nolint:errcheck // the test checks what the client receives
 	})

@@ -22,7 +22,7 @@ import (
 // Step is one configured hook action.
 type Step struct {
 	Option  string // name of the configuration option, for messages
-	Pos     string // file:line in the configuration
+	Where   string // file:line in the configuration
 	Handler string // name of the handler; see Handlers
 	Args    string
 }
@@ -183,7 +183,7 @@ func checkPutenvArgs(args string) error {
 func (d Runner) Run(ctx context.Context, steps []Step) error {
 	for _, s := range steps {
 		if err := handlers[s.Handler].run(ctx, d, s); err != nil {
-			return fmt.Errorf("%s: %s = %s: %w", s.Pos, s.Option, s.configText(), err)
+			return fmt.Errorf("%s: %s = %s: %w", s.Where, s.Option, s.configText(), err)
 		}
 	}
 	return nil
@@ -217,7 +217,7 @@ func runCommandIgnoringFailure(ctx context.Context, d Runner, s Step) error {
 		return err
 	}
 	if err != nil {
-		d.Log.Warn("safeexec command failed; continuing", "option", s.Option, "where", s.Pos, "err", err)
+		d.Log.Warn("safeexec command failed; continuing", "option", s.Option, "where", s.Where, "err", err)
 	}
 	return ctx.Err()
 }

@@ -82,7 +82,9 @@ func TestRunnerStopsAtFirstFailedStep(t *testing.T) {
 		}
 		return daemons.JobResult{}
 	}}
-	step := func(do, args string) Step { return Step{Option: "exec-asap", Pos: "x.ini:7", Handler: do, Args: args} }
+	step := func(do, args string) Step {
+		return Step{Option: "exec-asap", Where: "x.ini:7", Handler: do, Args: args}
+	}
 	err := d.Run(t.Context(), []Step{step("exec", "one"), step("print", "hello"), step("safeexec", "bad"), step("exec", "bad"), step("exec", "three")})
 	if got := strings.Join(ran, " "); got != "one bad bad" {
 		t.Errorf("ran %q, want one and the two bad ones", got)

@@ -19,7 +19,7 @@ import (
 // serveShare serves an empty directory at /dav until the test ends.
 func serveShare(t *testing.T, cfg Config) (url, dir string) {
 	dir = t.TempDir()
-	cfg.Mounts = []Mount{{Prefix: "/dav", Dir: dir, Pos: "test"}}
+	cfg.Mounts = []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}
 	s, err := New(cfg, Deps{})
 	if err != nil {
 		t.Fatal(err)

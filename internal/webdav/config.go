@@ -46,7 +46,7 @@ type Config struct {
 type Mount struct {
 	Prefix string // such as /docs; "/" matches every path
 	Dir    string
-	Pos    string // file:line
+	Where  string // file:line
 }
 
 // OptionValue is one value of a repeatable option, with its position in the configuration.
@@ -172,17 +172,17 @@ func (c Config) checkMounts() (errs []error) {
 		prefix := m.prefix()
 		switch first, duplicate := prefixes[prefix]; {
 		case !strings.HasPrefix(m.Prefix, "/") || m.Dir == "":
-			errs = append(errs, fmt.Errorf("%s: webdav-mount must be /PREFIX=DIRECTORY or DIRECTORY", m.Pos))
+			errs = append(errs, fmt.Errorf("%s: webdav-mount must be /PREFIX=DIRECTORY or DIRECTORY", m.Where))
 		case duplicate:
-			errs = append(errs, fmt.Errorf("%s: %s is already mounted at %s", m.Pos, m.Prefix, first))
+			errs = append(errs, fmt.Errorf("%s: %s is already mounted at %s", m.Where, m.Prefix, first))
 		case !isAbsent(m.Dir) && !isDirectory(m.Dir):
-			errs = append(errs, fmt.Errorf("%s: %s is not a directory", m.Pos, m.Dir))
+			errs = append(errs, fmt.Errorf("%s: %s is not a directory", m.Where, m.Dir))
 		}
-		prefixes[prefix] = m.Pos
+		prefixes[prefix] = m.Where
 	}
 	for _, quota := range c.Quotas {
 		if _, ok := prefixes[Mount{Prefix: quota.Name}.prefix()]; !ok && quota.Name != "" {
-			errs = append(errs, fmt.Errorf("%s: webdav-quota: %q is not the prefix of any webdav-mount", quota.Pos, quota.Name))
+			errs = append(errs, fmt.Errorf("%s: webdav-quota: %q is not the prefix of any webdav-mount", quota.Where, quota.Name))
 		}
 	}
 	for _, readOnly := range c.ReadOnly {

@@ -179,7 +179,7 @@ func noise(length int) string {
 
 // sendOnce sends one request to a share of an existing directory.
 func sendOnce(t *testing.T, dir, request string) {
-	s, err := New(Config{Sync: syncFull, Mounts: []Mount{{Prefix: "/dav", Dir: dir, Pos: "test"}}}, Deps{})
+	s, err := New(Config{Sync: syncFull, Mounts: []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}}, Deps{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ type testShare struct {
 func newShare(t testing.TB, cfg Config) *testShare {
 	t.Helper()
 	dir := t.TempDir()
-	cfg.Mounts = append([]Mount{{Prefix: "/dav", Dir: dir, Pos: "test"}}, cfg.Mounts...)
+	cfg.Mounts = append([]Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}, cfg.Mounts...)
 	if cfg.Sync == "" {
 		cfg.Sync = syncNone
 	}

@@ -122,7 +122,7 @@ func TestMethodsReturnExpectedStatusAndFiles(t *testing.T) {
 }
 
 func TestOptionsAdvertisesCapabilities(t *testing.T) {
-	s := newShare(t, Config{Options: []string{"x-more"}, Mounts: []Mount{{Prefix: "/ro/deep", Dir: t.TempDir(), Pos: "test"}}, ReadOnly: []OptionValue{{Text: "/ro/deep/"}}})
+	s := newShare(t, Config{Options: []string{"x-more"}, Mounts: []Mount{{Prefix: "/ro/deep", Dir: t.TempDir(), Where: "test"}}, ReadOnly: []OptionValue{{Text: "/ro/deep/"}}})
 	for path, want := range map[string]string{
 		"/dav/": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more", "/dav/new": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more", "/ro/deep": "1, 3, extended-mkcol, addressbook, calendar-access, x-more",
 		"/": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more", "/ro": "1, 2, 3, extended-mkcol, addressbook, calendar-access, x-more",

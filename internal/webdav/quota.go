@@ -21,7 +21,7 @@ import (
 type Quota struct {
 	Name  string // mount prefix or user name; empty sets the default
 	Bytes int64
-	Pos   string // file:line
+	Where string // file:line
 }
 
 // quotaBlock is the unit of quota accounting, equal to the block size of most file systems. Every file and directory

@@ -16,7 +16,7 @@ import (
 func TestReplacedDirectoryIsReopened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "later")
-		server, err := New(Config{Mounts: []Mount{{Prefix: "/dav", Dir: dir, Pos: "test"}}, Sync: syncNone}, Deps{})
+		server, err := New(Config{Mounts: []Mount{{Prefix: "/dav", Dir: dir, Where: "test"}}, Sync: syncNone}, Deps{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,7 +70,7 @@ func TestSweepRemovesOnlyOldTemporaryFiles(t *testing.T) {
 
 func TestLongestMountPrefixWins(t *testing.T) {
 	inner := t.TempDir()
-	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/", Dir: t.TempDir(), Pos: "test"}, {Prefix: "/dav/inner/", Dir: inner, Pos: "test"}}})
+	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/", Dir: t.TempDir(), Where: "test"}, {Prefix: "/dav/inner/", Dir: inner, Where: "test"}}})
 	s.want(201, "PUT /dav/inner/f\n\nx")
 	if _, err := os.Stat(filepath.Join(inner, "f")); err != nil {
 		t.Error(err)
@@ -87,7 +87,7 @@ func TestLongestMountPrefixWins(t *testing.T) {
 // A directory mounted under two prefixes has one set of locks.
 func TestMountsOfOneDirectoryShareLocks(t *testing.T) {
 	dir := t.TempDir()
-	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/one", Dir: dir, Pos: "test"}, {Prefix: "/two", Dir: dir, Pos: "test"}}})
+	s := newShare(t, Config{Mounts: []Mount{{Prefix: "/one", Dir: dir, Where: "test"}, {Prefix: "/two", Dir: dir, Where: "test"}}})
 	s.lock("/one/f", "exclusive", "0")
 	s.want(423, "PUT /two/f\n\nx")
 }

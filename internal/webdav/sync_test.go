@@ -19,7 +19,7 @@ import (
 // secondServer returns another server for the same directory, with its own locks.
 func (s *testShare) secondServer(cfg Config) *testShare {
 	s.t.Helper()
-	cfg.Mounts, cfg.Sync = []Mount{{Prefix: "/dav", Dir: s.dir, Pos: "test"}}, syncNone
+	cfg.Mounts, cfg.Sync = []Mount{{Prefix: "/dav", Dir: s.dir, Where: "test"}}, syncNone
 	other, err := New(cfg, Deps{})
 	if err != nil {
 		s.t.Fatal(err)

@@ -61,7 +61,7 @@ type Daemon struct {
 	Touch      []string // files whose change restarts the daemon; only without Legion
 	Required   bool     // the node shuts down if the daemon exits; only without Legion
 	Group      string   // interchangeable daemons share a group and are restarted one at a time
-	Pos        string   // file:line in the configuration, for messages
+	Where      string   // file:line in the configuration, for messages
 }
 
 // Isolation selects whether daemons run in their own PID namespace. It does not apply to hooks, which often signal
