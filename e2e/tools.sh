@@ -68,8 +68,11 @@ echo "installing:$need"
 export DEBIAN_FRONTEND=noninteractive
 apt-get update -qq
 # Prevent the packages from starting services; the tests start their own instances on free ports.
-printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
-chmod +x /usr/sbin/policy-rc.d
-trap 'rm -f /usr/sbin/policy-rc.d' EXIT
+# An existing policy belongs to the administrator and is left alone.
+if [ ! -e /usr/sbin/policy-rc.d ]; then
+	trap 'rm -f /usr/sbin/policy-rc.d' EXIT
+	printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
+	chmod +x /usr/sbin/policy-rc.d
+fi
 # shellcheck disable=SC2086
 apt-get install -qq -y --no-install-recommends $need >/dev/null

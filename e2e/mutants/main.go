@@ -8,7 +8,6 @@
 package main
 
 import (
-	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -41,7 +40,7 @@ func run(only, pkg string, list, verbose bool) error {
 	}
 	todo := slices.DeleteFunc(mutants(), func(m mutant) bool { return !chosen.MatchString(m.rule) || !m.changes(pkg) })
 	if len(todo) == 0 {
-		return errors.New("no mutant matches -pkg and -run")
+		return fmt.Errorf("no mutant matches package %q and pattern %q", pkg, only)
 	}
 	if list {
 		for _, m := range todo {
