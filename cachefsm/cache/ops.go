@@ -16,6 +16,9 @@ const (
 	kindNum    = 5
 	kindMath   = 6
 	kindDefine = 7
+	kindPut    = 8
+	kindTouch  = 9
+	kindCount  = 10
 	kindGet    = 16 // this and all higher codes are read-only
 	kindExists = 17
 	kindList   = 18
@@ -88,7 +91,8 @@ func Clear(cache string) []byte { return opHeader(kindClear, cache, 0) }
 // limits.
 func Define(s Spec) []byte { return appendSpec([]byte{kindDefine}, s) }
 
-// Get returns a read-only op that fetches an item. The result has Bytes set, and for a number also Num and IsNum.
+// Get returns a read-only op that fetches an item. The result has Bytes set, and for a number also Num and IsNum. For
+// the flags of a byte value, see Flags.
 func Get(cache, key string) []byte { return op.AppendBytes(opHeader(kindGet, cache, len(key)+4), key) }
 
 // Exists returns a read-only op that checks whether a key is present.

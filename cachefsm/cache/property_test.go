@@ -178,6 +178,9 @@ func TestSnapshotIsUnaffectedByConcurrentApply(t *testing.T) {
 }
 
 func FuzzApply(f *testing.F) {
+	f.Add(Put("one", "a", []byte("1"), 7, time.Second, IfAbsent))
+	f.Add(Touch("one", "a", -1))
+	f.Add(Count("one", "a", Dec, 2))
 	for _, o := range [][]byte{Set("one", "a", []byte("v"), 1), Math("one", "a", Div, -1, time.Hour), Define(Spec{Name: "x", Items: 1}), Clear("one"), List(), Get("one", "a")} {
 		f.Add(o)
 	}
@@ -197,6 +200,7 @@ func FuzzRestore(f *testing.F) {
 	table := propertyTable()
 	table.Apply(1, start, Set("one", "a", []byte("v"), time.Hour))
 	table.Apply(1, start, Num("two", "b", -4, 0))
+	table.Apply(1, start, Put("two", "c", nil, 7, time.Hour, Always))
 	var b bytes.Buffer
 	if err := table.Snapshot()(&b); err != nil {
 		f.Fatal(err)

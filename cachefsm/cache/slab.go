@@ -4,7 +4,7 @@ package cache
 // millions of them and lets a snapshot copy only page pointers.
 type cacheItem struct {
 	text          string // the key, followed by the value if it is bytes; one allocation holds both
-	num           int64  // the numeric value, or the key length for a byte value
+	num           int64  // the numeric value, or for a byte value flags<<32 | key length
 	expiryAndType uint64 // expiry tick<<1 (0 for none); the low bit is set for a byte value
 
 	prev, next uint32 // links in the expiry bucket; next also links the free list
@@ -15,12 +15,21 @@ func (it *cacheItem) tick() int64   { return int64(it.expiryAndType >> 1) }
 
 func (it *cacheItem) key() string {
 	if it.isBytes() {
-		return it.text[:it.num]
+		return it.text[:uint32(it.num)]
 	}
 	return it.text
 }
 
-func (it *cacheItem) value() string { return it.text[it.num:] }
+func (it *cacheItem) value() string { return it.text[uint32(it.num):] }
+
+func (it *cacheItem) flags() uint32 {
+	if it.isBytes() {
+		return uint32(it.num >> 32)
+	}
+	return 0
+}
+
+func packKeyLenAndFlags(keyLen int, flags uint32) int64 { return int64(flags)<<32 | int64(keyLen) }
 
 // size returns the bytes of the key and the value.
 func (it *cacheItem) size() int64 {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -12,12 +13,17 @@ import (
 
 // A snapshot consists of the version, the clock and the number of caches; then each cache's spec, item count and items;
 // then an end marker. Expired items are omitted.
+//
+// Version 2 adds itemFlagged. It is written only if an item has flags, so that older nodes can read every other snapshot
+// and reject these.
 const (
-	snapshotVersion = 1
-	snapshotEnd     = 0xed
+	snapshotVersion      = 1
+	snapshotVersionFlags = 2
+	snapshotEnd          = 0xed
 
-	itemBytes = 1 // flag: the value is bytes, not a number
-	itemTimed = 2 // flag: the item has an expiry
+	itemBytes   = 1 // flag: the value is bytes, not a number
+	itemTimed   = 2 // flag: the item has an expiry
+	itemFlagged = 4 // flag: the value is followed by its memcached flags
 )
 
 // cacheSnapshot is a point-in-time view of one cache.
@@ -38,7 +44,11 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 	}
 	return func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 256<<10)
-		b := op.AppendUvarint([]byte{snapshotVersion}, uint64(at))
+		version := byte(snapshotVersion)
+		if slices.ContainsFunc(all, cacheSnapshot.hasFlags) {
+			version = snapshotVersionFlags
+		}
+		b := op.AppendUvarint([]byte{version}, uint64(at))
 		b = op.AppendUvarint(b, uint64(len(all)))
 		for i := range all {
 			if _, err := bw.Write(b); err != nil {
@@ -59,15 +69,29 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 	}
 }
 
-func (f *cacheSnapshot) write(w *bufio.Writer) error {
+// includes reports whether an item is part of the snapshot, that is, neither free nor expired.
+func (f cacheSnapshot) includes(it *cacheItem) bool {
+	return it.text != "" && (it.expiryAndType <= 1 || it.tick() > f.now)
+}
+
+func (f cacheSnapshot) hasFlags() bool {
+	for _, p := range f.pages {
+		for i := range p.items {
+			if it := &p.items[i]; it.flags() != 0 && f.includes(it) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (f cacheSnapshot) write(w *bufio.Writer) error {
 	b := op.AppendUvarint(appendSpec(nil, f.spec), uint64(f.live))
 	for _, p := range f.pages {
 		for i := range p.items {
-			it := &p.items[i]
-			if it.text == "" || it.expiryAndType > 1 && it.tick() <= f.now {
-				continue
+			if it := &p.items[i]; f.includes(it) {
+				b = appendItem(b, it)
 			}
-			b = appendItem(b, it)
 		}
 		if len(b) >= 32<<10 {
 			if _, err := w.Write(b); err != nil {
@@ -88,11 +112,17 @@ func appendItem(b []byte, it *cacheItem) []byte {
 	if it.tick() != 0 {
 		flags |= itemTimed
 	}
+	if it.flags() != 0 {
+		flags |= itemFlagged
+	}
 	b = op.AppendBytes(append(b, flags), it.key())
 	if it.isBytes() {
 		b = op.AppendBytes(b, it.value())
 	} else {
 		b = op.AppendVarint(b, it.num)
+	}
+	if it.flags() != 0 {
+		b = op.AppendUvarint(b, uint64(it.flags()))
 	}
 	if it.tick() != 0 {
 		b = op.AppendUvarint(b, uint64(it.tick()))
@@ -107,7 +137,7 @@ func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 	if !ok {
 		s = op.NewStream(r)
 	}
-	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
+	if v := s.Byte(); s.Err() == nil && v != snapshotVersion && v != snapshotVersionFlags {
 		return nil, fmt.Errorf("read caches: unsupported snapshot version %d", v)
 	}
 	fresh := New()
@@ -154,6 +184,14 @@ func restoreItem(k *cacheStore, s *op.Stream, text []byte) []byte {
 		text = append(text, s.Bytes(MaxBlockSize)...)
 	} else {
 		num = s.Varint()
+	}
+	if flags&itemFlagged != 0 {
+		itemFlags := s.Uvarint()
+		if !bytes || itemFlags > math.MaxUint32 {
+			s.Fail(op.ErrCorrupt)
+			return text
+		}
+		num = packKeyLenAndFlags(keyLen, uint32(itemFlags))
 	}
 	var expiry int64
 	if flags&itemTimed != 0 {

@@ -57,6 +57,9 @@ func (t *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 		return t.clear(k, r.Done())
 	}
 	key := r.Bytes()
+	if kind == kindPut || kind == kindTouch || kind == kindCount {
+		return applyMemcached(k, t.at, kind, key, &r)
+	}
 	var expires time.Duration
 	if kind != kindDel {
 		expires = readTTL(&r)

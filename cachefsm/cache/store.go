@@ -206,7 +206,7 @@ func (k *cacheStore) get(at time.Duration, key []byte) op.Result {
 	it := k.slab.at(id)
 	var r op.Result
 	if it.isBytes() {
-		r.Bytes = []byte(it.value())
+		r.Bytes, r.Num = []byte(it.value()), int64(it.flags())
 	} else {
 		r.IsNum, r.Num, r.Bytes = true, it.num, strconv.AppendInt(nil, it.num, 10)
 	}

@@ -1,0 +1,167 @@
+package cache
+
+import (
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// This file has the ops with memcached's semantics. Unlike uWSGI's, they allow empty values, store 32 bits of flags with
+// a value, and count in unsigned decimal text. Versions before these ops return op.Invalid for them, so they must not be
+// proposed while such a node is in the cluster.
+
+// Condition says when Put stores its item.
+type Condition uint8
+
+// The conditions of memcached's set, add and replace.
+const (
+	Always    Condition = 0
+	IfAbsent  Condition = 1 // otherwise the result is op.Exists
+	IfPresent Condition = 2 // otherwise the result is op.NotFound
+)
+
+// Put returns an op that stores a byte value and its flags if the condition holds. expires is the TTL; 0 means no
+// expiry. With a negative TTL the item expires at once, so the op only removes the previous one.
+func Put(cache, key string, value []byte, flags uint32, expires time.Duration, when Condition) []byte {
+	b := appendLifetime(op.AppendBytes(opHeader(kindPut, cache, len(key)+len(value)+24), key), expires)
+	return op.AppendBytes(op.AppendUvarint(append(b, byte(when)), uint64(flags)), value)
+}
+
+// Touch returns an op that replaces the TTL of an existing item. expires is as for Put.
+func Touch(cache, key string, expires time.Duration) []byte {
+	return appendLifetime(op.AppendBytes(opHeader(kindTouch, cache, len(key)+16), key), expires)
+}
+
+// Count returns an op that changes an existing unsigned decimal value by delta, and keeps its flags and TTL. Inc wraps
+// at 2^64 and Dec stops at 0. The result's Num holds the bits of the new value.
+func Count(cache, key string, direction MathOp, delta uint64) []byte {
+	b := op.AppendBytes(opHeader(kindCount, cache, len(key)+16), key)
+	return op.AppendUvarint(append(b, byte(direction)), delta)
+}
+
+// Flags returns the flags of the item in the result of a Get. They are 0 unless Put stored the item.
+func Flags(r op.Result) uint32 {
+	if r.IsNum {
+		return 0
+	}
+	return uint32(r.Num)
+}
+
+// ParseDecimal parses an unsigned decimal number as memcached does: it may have a plus sign and leading white space, and
+// ends at the next white space.
+func ParseDecimal(text string) (uint64, bool) {
+	const space = " \t\n\v\f\r"
+	text = strings.TrimPrefix(strings.TrimLeft(text, space), "+")
+	if end := strings.IndexAny(text, space); end >= 0 {
+		text = text[:end]
+	}
+	n, err := strconv.ParseUint(text, 10, 64)
+	return n, err == nil
+}
+
+// appendLifetime encodes a TTL, followed by a byte that is 1 if the TTL is negative.
+func appendLifetime(b []byte, expires time.Duration) []byte {
+	if b = appendTTL(b, expires); expires < 0 {
+		return append(b, 1)
+	}
+	return append(b, 0)
+}
+
+func readLifetime(r *op.Reader) (expires time.Duration, ok bool) {
+	expires, expired := readTTL(r), r.Byte()
+	if expired == 1 {
+		return -1, expires == 0
+	}
+	return expires, expired == 0
+}
+
+// applyMemcached applies a Put, Touch or Count op. r is positioned after the key, and k is nil for an unknown cache.
+func applyMemcached(k *cacheStore, at time.Duration, kind byte, key []byte, r *op.Reader) op.Result {
+	if kind == kindCount {
+		direction, delta := MathOp(r.Byte()), r.Uvarint()
+		if code := checkOp(k, r.Done() && direction <= Dec); code != op.OK {
+			return op.Result{Code: code}
+		}
+		return k.count(key, direction, delta)
+	}
+	expires, ok := readLifetime(r)
+	if kind == kindTouch {
+		if code := checkOp(k, ok && r.Done()); code != op.OK {
+			return op.Result{Code: code}
+		}
+		return op.Result{Code: k.touch(at, key, expires)}
+	}
+	when, flags, value := Condition(r.Byte()), r.Uvarint(), r.Bytes()
+	if code := checkOp(k, ok && r.Done() && when <= IfPresent && flags <= math.MaxUint32); code != op.OK {
+		return op.Result{Code: code}
+	}
+	return op.Result{Code: k.put(at, key, value, uint32(flags), expires, when)}
+}
+
+func (k *cacheStore) put(at time.Duration, key, value []byte, flags uint32, expires time.Duration, when Condition) op.Code {
+	switch id := k.find(key); {
+	case !k.validKey(key):
+		return op.TooLong
+	case len(value) > k.spec.BlockSize:
+		return op.TooBig
+	case id != 0 && when == IfAbsent:
+		return op.Exists
+	case id == 0 && when == IfPresent:
+		return op.NotFound
+	case expires < 0 && id != 0:
+		k.drop(id)
+	case expires < 0:
+	case id == 0:
+		return k.add(key, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
+	default:
+		k.replace(id, packKeyValue(key, value), packKeyLenAndFlags(len(key), flags), true, expiryTick(at, expires))
+	}
+	return op.OK
+}
+
+func (k *cacheStore) touch(at time.Duration, key []byte, expires time.Duration) op.Code {
+	switch id := k.find(key); {
+	case id == 0:
+		return op.NotFound
+	case expires < 0:
+		k.drop(id)
+	default:
+		it := k.slab.at(id)
+		k.replace(id, it.text, it.num, it.isBytes(), expiryTick(at, expires))
+	}
+	return op.OK
+}
+
+func (k *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result {
+	id := k.find(key)
+	if id == 0 {
+		return op.Result{Code: op.NotFound}
+	}
+	it := k.slab.at(id)
+	n, ok := uint64(it.num), it.num >= 0
+	if it.isBytes() {
+		n, ok = ParseDecimal(it.value())
+	}
+	if !ok {
+		return op.Result{Code: op.NotNumber}
+	}
+	if direction == Inc {
+		n += delta
+	} else {
+		n -= min(n, delta)
+	}
+	if !it.isBytes() && n <= math.MaxInt64 { // a number stays one, so that Math still applies to it
+		k.slab.mutable(id).num = int64(n)
+		return op.Result{Num: int64(n)}
+	}
+	var buf [20]byte
+	digits := strconv.AppendUint(buf[:0], n, 10)
+	if len(digits) > k.spec.BlockSize {
+		return op.Result{Code: op.TooBig}
+	}
+	k.replace(id, packKeyValue(key, digits), packKeyLenAndFlags(len(key), it.flags()), true, it.tick())
+	return op.Result{Num: int64(n)}
+}

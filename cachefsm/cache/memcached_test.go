@@ -1,0 +1,81 @@
+package cache
+
+import (
+	"bytes"
+	"encoding/hex"
+	"math"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+func TestMemcachedOpsMatchGolden(t *testing.T) {
+	for want, o := range map[string][]byte{
+		"080163016be8070001ac020176": Put("c", "k", []byte("v"), 300, time.Second, IfAbsent),
+		"090163016b0001":             Touch("c", "k", -1),
+		"0a0163016b0105":             Count("c", "k", Dec, 5),
+	} {
+		if got := hex.EncodeToString(o); got != want {
+			t.Errorf("op is %s, want %s", got, want)
+		}
+	}
+}
+
+func TestMemcachedOpsValidateAndShareItemsWithOtherOps(t *testing.T) {
+	put := func(value string) []byte { return Put("c", "k", []byte(value), 7, 0, Always) }
+	missing := op.Result{Code: op.NotFound}
+	for name, tt := range map[string]struct {
+		ops  [][]byte
+		code op.Code   // of the last op
+		item op.Result // afterwards
+	}{
+		"unknown condition":      {[][]byte{Put("c", "k", nil, 0, 0, 3)}, op.Invalid, missing},
+		"unknown direction":      {[][]byte{Count("c", "k", Mul, 1)}, op.Invalid, missing},
+		"trailing byte":          {[][]byte{append(Touch("c", "k", 0), 0)}, op.Invalid, missing},
+		"unknown cache":          {[][]byte{Put("x", "k", nil, 0, 0, Always)}, op.NoCache, missing},
+		"empty key":              {[][]byte{Put("c", "", nil, 0, 0, Always)}, op.TooLong, missing},
+		"value over blocksize":   {[][]byte{put("123456789")}, op.TooBig, missing},
+		"full cache":             {append(threeItems(), put("1")), op.Full, missing},
+		"count over blocksize":   {[][]byte{put("99999999"), Count("c", "k", Inc, 1)}, op.TooBig, op.Result{Bytes: []byte("99999999"), Num: 7}},
+		"update clears flags":    {[][]byte{put("1"), Update("c", "k", []byte("2"), 0)}, op.OK, op.Result{Bytes: []byte("2")}},
+		"count keeps a number":   {[][]byte{Num("c", "k", 4, 0), Count("c", "k", Inc, 1)}, op.OK, op.Result{Bytes: []byte("5"), Num: 5, IsNum: true}},
+		"count of negative":      {[][]byte{Num("c", "k", -4, 0), Count("c", "k", Inc, 1)}, op.NotNumber, op.Result{Bytes: []byte("-4"), Num: -4, IsNum: true}},
+		"touch keeps the number": {[][]byte{Num("c", "k", 4, 0), Touch("c", "k", time.Second)}, op.OK, op.Result{Bytes: []byte("4"), Num: 4, IsNum: true, TTL: time.Second}},
+	} {
+		table := newTable(smallSpec("c"))
+		var last op.Result
+		for _, o := range tt.ops {
+			last = table.Apply(1, start, o)
+		}
+		if diff := cmp.Diff(tt.item, table.Read(Get("c", "k"))); last.Code != tt.code || diff != "" {
+			t.Errorf("%s: code is %v, want %v; item (-want +got):\n%s", name, last.Code, tt.code, diff)
+		}
+	}
+}
+
+func TestSnapshotUsesVersion2OnlyForFlags(t *testing.T) {
+	for flags, want := range map[uint32]string{
+		0:              "018080a8b1e39fe7cb17010163030804000101016b00ed",
+		math.MaxUint32: "028080a8b1e39fe7cb17010163030804000105016b00ffffffff0fed",
+	} {
+		table := newTable(smallSpec("c"))
+		table.Apply(1, start, Put("c", "k", nil, flags, 0, Always))
+		var b bytes.Buffer
+		if err := table.Snapshot()(&b); err != nil {
+			t.Fatal(err)
+		}
+		if got := hex.EncodeToString(b.Bytes()); got != want {
+			t.Errorf("snapshot with flags %d is %s, want %s", flags, got, want)
+		}
+		restored := New()
+		if err := restore(restored, &b); err != nil {
+			t.Fatal(err)
+		}
+		if r := restored.Read(Get("c", "k")); r.Code != op.OK || Flags(r) != flags || len(r.Bytes) != 0 {
+			t.Errorf("restored item is %+v, want an empty value with flags %d", r, flags)
+		}
+	}
+}
