@@ -1,0 +1,311 @@
+package memcached
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// Error replies. Client libraries match on these texts, so they are those of memcached 1.6.
+const (
+	replyUnknown    = "ERROR"
+	replyBadFormat  = "CLIENT_ERROR bad command line format"
+	replyBadChunk   = "CLIENT_ERROR bad data chunk"
+	replyBadDelete  = "CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]"
+	replyBadDelta   = "CLIENT_ERROR invalid numeric delta argument"
+	replyBadExptime = "CLIENT_ERROR invalid exptime argument"
+	replyNotNumber  = "CLIENT_ERROR cannot increment or decrement non-numeric value"
+	replyTooLarge   = "SERVER_ERROR object too large for cache"
+	replyFull       = "SERVER_ERROR out of memory storing object"
+)
+
+// replyVersion starts with a memcached version number, because libmemcached parses one.
+const replyVersion = "VERSION 1.6.0-cohort"
+
+// maxRelativeExptime is the largest exptime that is a number of seconds from now. Larger values are Unix times.
+const maxRelativeExptime = 30 * 24 * 60 * 60
+
+// parallelReads is how many keys of one get are read concurrently. Concurrent reads share a round trip to the leader.
+const parallelReads = 16
+
+var errLineTooLong = errors.New("line too long")
+
+// session is the protocol state of one connection.
+type session struct {
+	*Server
+	in      *bufio.Reader
+	out     *bufio.Writer // keeps the first write error, which Flush reports
+	noreply bool          // the current command ends in noreply
+}
+
+// next reads and runs one command. It returns false if the connection must be closed.
+func (s *session) next(ctx context.Context) bool {
+	s.noreply = false
+	line, err := s.readLine()
+	if errors.Is(err, errLineTooLong) {
+		s.reply("CLIENT_ERROR line too long")
+	}
+	if err != nil {
+		return false
+	}
+	fields := strings.FieldsFunc(line, func(c rune) bool { return c == ' ' })
+	if len(fields) == 0 {
+		s.reply(replyUnknown)
+		return true
+	}
+	name, args := fields[0], fields[1:]
+	// takes reports whether the command has n arguments, plus an optional one that may be noreply.
+	takes := func(n int) bool {
+		s.noreply = len(args) == n+1 && args[n] == "noreply"
+		return len(args) == n || len(args) == n+1
+	}
+	switch {
+	case name == "get" && len(args) > 0:
+		s.get(ctx, args)
+	case name == "set" && takes(4):
+		return s.storeItem(ctx, cache.Always, args)
+	case name == "add" && takes(4):
+		return s.storeItem(ctx, cache.IfAbsent, args)
+	case name == "replace" && takes(4):
+		return s.storeItem(ctx, cache.IfPresent, args)
+	case name == "delete" && len(args) >= 1 && len(args) <= 3:
+		s.deleteItem(ctx, args)
+	case name == "incr" && takes(2):
+		s.count(ctx, cache.Inc, args)
+	case name == "decr" && takes(2):
+		s.count(ctx, cache.Dec, args)
+	case name == "touch" && takes(2):
+		s.touch(ctx, args)
+	case name == "version":
+		s.reply(replyVersion)
+	case name == "quit":
+		return false
+	case strings.HasPrefix(fields[len(fields)-1], "HTTP/"):
+		return false // a web page or an SSRF could otherwise send commands in the body of a request
+	case (name == "append" || name == "prepend") && takes(4), name == "cas" && takes(5):
+		// The data block must be skipped, or a value that looks like a command would be run.
+		s.reply(replyUnknown)
+		size, ok := parseSize(args[3])
+		return ok && s.skip(size)
+	default:
+		s.reply(replyUnknown)
+	}
+	return true
+}
+
+// readLine returns the next line without its terminator, which is LF or CRLF.
+func (s *session) readLine() (string, error) {
+	var line []byte
+	for {
+		part, err := s.in.ReadSlice('\n')
+		switch line = append(line, part...); {
+		case len(line) > maxLineBytes:
+			return "", errLineTooLong
+		case err == nil:
+			return strings.TrimSuffix(string(line[:len(line)-1]), "\r"), nil
+		case !errors.Is(err, bufio.ErrBufferFull):
+			return "", err
+		}
+	}
+}
+
+// skip discards a data block of the given size and its terminator.
+func (s *session) skip(size int) bool {
+	_, err := s.in.Discard(size + 2)
+	return err == nil
+}
+
+// reply sends one line. With noreply even errors are suppressed, because the client would take them for the reply to
+// its next command.
+func (s *session) reply(line string) {
+	if !s.noreply {
+		s.out.WriteString(line)
+		s.out.WriteString("\r\n")
+	}
+}
+
+// get runs "get KEY...". An error ends the reply in place of END.
+func (s *session) get(ctx context.Context, keys []string) {
+	if slices.ContainsFunc(keys, func(key string) bool { return len(key) > maxKeyBytes }) {
+		s.reply(replyBadFormat)
+		return
+	}
+	for batch := range slices.Chunk(keys, parallelReads) {
+		results, errs := s.readAll(ctx, batch)
+		for i, r := range results {
+			switch {
+			case errs[i] != nil || r.Code != op.OK && r.Code != op.NotFound:
+				s.reply(s.errorReply(r, errs[i]))
+				return
+			case r.Code == op.OK:
+				fmt.Fprintf(s.out, "VALUE %s %d %d\r\n", batch[i], cache.Flags(r), len(r.Bytes))
+				s.out.Write(r.Bytes)
+				if _, err := s.out.WriteString("\r\n"); err != nil {
+					return
+				}
+			}
+		}
+	}
+	s.reply("END")
+}
+
+func (s *session) readAll(ctx context.Context, keys []string) ([]op.Result, []error) {
+	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	results, errs := make([]op.Result, len(keys)), make([]error, len(keys))
+	var reads sync.WaitGroup
+	for i, key := range keys {
+		reads.Go(func() { results[i], errs[i] = s.store.Read(ctx, cache.Get(s.cfg.Cache, key), true) })
+	}
+	reads.Wait()
+	return results, errs
+}
+
+// storeItem runs "set|add|replace KEY FLAGS EXPTIME SIZE". It returns false if the connection must be closed.
+func (s *session) storeItem(ctx context.Context, when cache.Condition, args []string) bool {
+	key := args[0]
+	flags, flagsErr := strconv.ParseUint(args[1], 10, 32)
+	ttl, ttlOK := parseExptime(args[2], time.Now())
+	size, sizeOK := parseSize(args[3])
+	if len(key) > maxKeyBytes || flagsErr != nil || !ttlOK || !sizeOK {
+		s.reply(replyBadFormat)
+		return sizeOK && s.skip(size) // without a size, the start of the next command is unknown
+	}
+	if size > s.cfg.MaxValue {
+		if !s.skip(size) {
+			return false
+		}
+		if when == cache.Always { // as in memcached, a failed set does not leave the previous value readable
+			if r, err := s.do(ctx, cache.Del(s.cfg.Cache, key)); err != nil {
+				s.reply(s.errorReply(r, err))
+				return true
+			}
+		}
+		s.reply(replyTooLarge)
+		return true
+	}
+	block := make([]byte, size+2)
+	if _, err := io.ReadFull(s.in, block); err != nil {
+		return false
+	}
+	if string(block[size:]) != "\r\n" {
+		s.reply(replyBadChunk)
+		return true
+	}
+	r, err := s.do(ctx, cache.Put(s.cfg.Cache, key, block[:size], uint32(flags), ttl, when))
+	s.replyResult(r, err, "STORED", "NOT_STORED")
+	return true
+}
+
+// deleteItem runs "delete KEY [0]". Old clients send the 0, which was once a delay.
+func (s *session) deleteItem(ctx context.Context, args []string) {
+	key, rest := args[0], args[1:]
+	if s.noreply = len(rest) > 0 && rest[len(rest)-1] == "noreply"; s.noreply {
+		rest = rest[:len(rest)-1]
+	}
+	switch {
+	case len(rest) > 1 || len(rest) == 1 && rest[0] != "0":
+		s.reply(replyBadDelete)
+	case len(key) > maxKeyBytes:
+		s.reply(replyBadFormat)
+	default:
+		r, err := s.do(ctx, cache.Del(s.cfg.Cache, key))
+		s.replyResult(r, err, "DELETED", "NOT_FOUND")
+	}
+}
+
+// count runs "incr|decr KEY DELTA".
+func (s *session) count(ctx context.Context, direction cache.MathOp, args []string) {
+	switch delta, ok := cache.ParseDecimal(args[1]); {
+	case len(args[0]) > maxKeyBytes:
+		s.reply(replyBadFormat)
+	case !ok:
+		s.reply(replyBadDelta)
+	default:
+		r, err := s.do(ctx, cache.Count(s.cfg.Cache, args[0], direction, delta))
+		s.replyResult(r, err, strconv.FormatUint(uint64(r.Num), 10), "NOT_FOUND")
+	}
+}
+
+// touch runs "touch KEY EXPTIME".
+func (s *session) touch(ctx context.Context, args []string) {
+	switch ttl, ok := parseExptime(args[1], time.Now()); {
+	case len(args[0]) > maxKeyBytes:
+		s.reply(replyBadFormat)
+	case !ok:
+		s.reply(replyBadExptime)
+	default:
+		r, err := s.do(ctx, cache.Touch(s.cfg.Cache, args[0], ttl))
+		s.replyResult(r, err, "TOUCHED", "NOT_FOUND")
+	}
+}
+
+func (s *session) do(ctx context.Context, o []byte) (op.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	return s.store.Do(ctx, o)
+}
+
+// replyResult replies done if the operation was applied, and unmet if the presence or absence of the key prevented it.
+func (s *session) replyResult(r op.Result, err error, done, unmet string) {
+	switch {
+	case err == nil && r.Code == op.OK:
+		s.reply(done)
+	case err == nil && (r.Code == op.NotFound || r.Code == op.Exists):
+		s.reply(unmet)
+	default:
+		s.reply(s.errorReply(r, err))
+	}
+}
+
+// errorReply returns the reply to a failed operation. It also logs server errors, which noreply hides from the client.
+func (s *session) errorReply(r op.Result, err error) string {
+	switch {
+	case err != nil:
+	case r.Code == op.NotNumber:
+		return replyNotNumber
+	case r.Code == op.TooLong:
+		return replyBadFormat
+	case r.Code == op.TooBig:
+		return replyTooLarge
+	case r.Code == op.Full:
+		s.warn("memcached item not stored: cache is full; increase items=", "cache", s.cfg.Cache)
+		return replyFull
+	default:
+		err = errors.New(r.Code.String())
+	}
+	s.warn("memcached command failed", "cache", s.cfg.Cache, "err", err)
+	return "SERVER_ERROR " + strings.Join(strings.Fields(err.Error()), " ")
+}
+
+func parseSize(text string) (int, bool) {
+	n, err := strconv.ParseInt(text, 10, 32)
+	return int(n), err == nil && n >= 0 && n <= math.MaxInt32-2
+}
+
+// parseExptime converts an exptime to a TTL. Zero means no expiry, and a negative TTL means already expired.
+func parseExptime(text string, now time.Time) (time.Duration, bool) {
+	n, err := strconv.ParseInt(text, 10, 64)
+	switch {
+	case err != nil:
+		return 0, false
+	case n < 0:
+		return -1, true
+	case n <= maxRelativeExptime:
+		return time.Duration(n) * time.Second, true
+	case n <= now.Unix():
+		return -1, true
+	}
+	return time.Unix(min(n, math.MaxUint32), 0).Sub(now), true
+}
