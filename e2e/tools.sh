@@ -11,6 +11,7 @@ for tier in "$@"; do
 	case $tier in
 	integration)
 		want memcached memcached
+		/usr/bin/python3 -c 'import flask_limiter, pymemcache' 2>/dev/null || need="$need python3-flask-limiter python3-pymemcache"
 		want redis-server redis-server
 		want tcpdmatch tcpd
 		want openssl openssl

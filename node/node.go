@@ -367,6 +367,9 @@ func (n *Node) components() (components []component) {
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)
 	add(len(n.cfg.CacheActions.Presets) > 0, "cache preload", n.preloadCaches)
+	for _, m := range n.cfg.Memcached {
+		add(true, "memcached "+m.Addr, n.upgrader.withRetry(n.serveMemcached(m)))
+	}
 	add(n.shares != nil, "webdav", n.maintainShares)
 	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.hookComponent(phases.PostApp))
 	add(len(n.mules.queues) > 0, "mules", n.mules.run)

@@ -86,6 +86,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		for _, notice := range s.notices {
 			rt.notices = append(rt.notices, rule.Where+": "+rule.option()+": "+notice)
 		}
+		rt.varUsage.record(s, rule.Where+": "+rule.option())
 		c.rules = append(c.rules, compiledRule{run, rule.Where})
 		if s.published != nil {
 			c.published = append(c.published, publishedValue{i, s.passes, s.published})
@@ -110,6 +111,8 @@ type RuleScope struct {
 	groups          bool // a template of the rule uses $0 to $9
 	notices         []string
 	errs            []error
+	readVars        []string // variables that the rule reads and that requests do not supply
+	setVars         []string
 	published       any
 	passes          func(*Request) bool // evaluates the rule's test
 	strippedHeaders []string

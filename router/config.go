@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/cohortd/cohort/internal/forwarded"
 )
 
 // Config holds the router's settings other than the rules. The zero value is valid.
@@ -29,7 +31,10 @@ type Config struct {
 	KeepEncodedSlashes bool // do not decode %2f in PATH_INFO
 	ExportCert         bool // provide the client certificate to rules and upstreams as HTTPS_CC
 
-	DefaultVars [][2]string // name-value pairs set on every request, except those that have ForwardedVars
+	DefaultVars  [][2]string // name-value pairs set on every request, except those that have ForwardedVars
+	SuppliedVars []string    // variables that requests may have in addition to the standard ones; reading them causes no notice
+
+	TrustedProxies forwarded.Proxies // peers whose forwarding headers set REMOTE_ADDR; the zero value leaves headers unchanged
 }
 
 // LogFilter selects the requests that are written to the access log. The zero value logs all requests.
@@ -141,7 +146,8 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	for _, p := range cfg.ErrorPages {
 		p.noticeIfMissing(rt)
 	}
-	rt.vars = cfg.DefaultVars
+	rt.vars, rt.proxies = cfg.DefaultVars, cfg.TrustedProxies
+	rt.notices = append(rt.notices, rt.varUsage.notices(cfg)...)
 	rt.exportCert, rt.harakiri, rt.backtraceDepth = cfg.ExportCert, cfg.Harakiri, cfg.BacktraceDepth
 	if cfg.LogRegistry {
 		actions, conditions, vars := registry.Names()

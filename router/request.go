@@ -44,6 +44,8 @@ type Request struct {
 	deferred  []func()
 	cookies   string // internal cookies removed from the Cookie header
 	dir       string // set by chdir:
+	peer      string // REMOTE_ADDR before trusted-proxies was applied; empty without that option
+	client    string // client address that a trusted proxy supplied, if any
 	timeout   requestTimeout
 	lastError RequestError // most recent error
 
@@ -83,6 +85,9 @@ func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
 		for _, v := range rt.vars {
 			r.AddVar(v[0], v[1])
 		}
+	}
+	if rt.proxies.Enabled() {
+		r.resolveClient()
 	}
 	r.responseState.begin(w)
 	r.added = append(r.added, rt.added...)

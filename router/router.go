@@ -29,6 +29,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/internal/forwarded"
 )
 
 // Router is an http.Handler that runs compiled routing rules for each request. It is safe for concurrent use.
@@ -46,6 +48,8 @@ type Router struct {
 	canonicalPaths       bool // see RuleScope.RequireCanonicalPaths
 	exportCert           bool // provide the client certificate as HTTPS_CC
 	vars                 [][2]string
+	proxies              forwarded.Proxies
+	varUsage             varUsage
 	internalCookies      bool     // see RuleScope.ReserveInternalCookies
 	strippedHeaders      []string // headers removed from every request
 	handler              func(*Request)

@@ -14,6 +14,7 @@ func addVar(args string, s *RuleScope) (Action, error) {
 	if !ok || name == "" {
 		return nil, errors.New("expected NAME=VALUE")
 	}
+	s.DeclareVar(name)
 	text := s.ParseTemplate(value)
 	return func(r *Request) Verdict {
 		r.AddVar(name, text.Expand(r))
@@ -24,6 +25,7 @@ func addVar(args string, s *RuleScope) (Action, error) {
 // setVar builds an action that sets the named variable to its expanded argument.
 func setVar(name string) ActionBuilder {
 	return func(args string, s *RuleScope) (Action, error) {
+		s.DeclareVar(name)
 		text := s.ParseTemplate(args)
 		return func(r *Request) Verdict {
 			r.AddVar(name, text.Expand(r))
@@ -40,6 +42,7 @@ var IdentityHeaders = []string{"Remote-User", "Remote-Groups", "X-Forwarded-User
 // "user:address" both work. If the user comes from the client certificate, IdentityHeaders are stripped, as for
 // password authentication. Otherwise they are kept, because a reverse proxy may have set them.
 func setUser(args string, s *RuleScope) (Action, error) {
+	s.DeclareVar("REMOTE_USER")
 	if strings.Contains(args, "${HTTPS_DN}") {
 		s.StripHeaders(IdentityHeaders...)
 	}
@@ -107,6 +110,7 @@ func arithmeticAction(op func(a, b int64) int64) ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
+		s.DeclareVar(name)
 		text, value := s.ParseTemplate(amount), s.requestVar(name)
 		return func(r *Request) Verdict {
 			n := op(ParseLeadingInt(value(r)), ParseLeadingInt(text.Expand(r)))

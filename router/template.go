@@ -1,6 +1,7 @@
 package router
 
 import (
+	"fmt"
 	"strings"
 	"unsafe"
 )
@@ -65,6 +66,7 @@ func (s *RuleScope) variable(name string) VarFunc {
 		if builder := s.registry.Vars[word]; builder != nil {
 			return builder(strings.TrimSuffix(rest, "]"), s)
 		}
+		s.AddError(fmt.Errorf("unknown function %q in ${%s}%s", word, name, didYouMean(word, s.registry.Vars)))
 	}
 	return s.requestVar(name)
 }
@@ -72,6 +74,9 @@ func (s *RuleScope) variable(name string) VarFunc {
 // requestVar returns a VarFunc for the named request variable. An unset variable is empty.
 func (s *RuleScope) requestVar(name string) VarFunc {
 	base := baseVar(name)
+	if base == nil {
+		s.readVars = append(s.readVars, name)
+	}
 	if s.inCondition && name == "PATH_INFO" {
 		return func(r *Request) string {
 			value, _ := r.lookup(name, base)

@@ -38,7 +38,6 @@ func TestTemplateExpand(t *testing.T) {
 		"$${V}":                  "$${V}",
 		"${V}${PATH_INFO}":       "value/p/q",
 		"${A${V}}":               "}", // the first closing brace ends the variable
-		"${nope[x]}":             "",
 		"${qs[a]}${qs[b]}":       "1x=y",
 		"${qs[c]}${qs[d]}":       "2",
 		"${upper[V]}${hex[V]}":   "VALUE76616C7565",

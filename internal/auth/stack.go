@@ -82,6 +82,7 @@ func (s *Stack) Registry(builds map[string]BackendFactory) router.Registry {
 // still gets a 401 response, as in uWSGI.
 func (s *Stack) Action(build BackendFactory, next bool) router.ActionBuilder {
 	return func(args string, scope *router.RuleScope) (router.Action, error) {
+		scope.DeclareVar("REMOTE_USER", "REMOTE_GROUPS", "AUTH_TYPE")
 		a, err := build(args, scope)
 		if err != nil {
 			return nil, err

@@ -57,9 +57,9 @@ func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
 	return k
 }
 
-// read gets an item and counts the hit or miss.
-func (c *Service) read(ctx context.Context, s Store, name, key string, linearizable bool) (op.Result, error) {
-	r, err := s.Read(ctx, cache.Get(name, key), linearizable)
+// read runs an encoded Get and counts the hit or miss.
+func (c *Service) read(ctx context.Context, s Store, name string, o []byte, linearizable bool) (op.Result, error) {
+	r, err := s.Read(ctx, o, linearizable)
 	switch {
 	case err != nil:
 	case r.Code == op.OK:
@@ -183,7 +183,7 @@ func (c *Service) Get(ctx context.Context, name, key string, linearizable bool) 
 	if !ok {
 		return routercache.Item{}, nil
 	}
-	r, err := c.read(ctx, s, name, key, linearizable)
+	r, err := c.read(ctx, s, name, cache.Get(name, key), linearizable)
 	if err := ruleError(r, err); err != nil {
 		return routercache.Item{}, err
 	}
@@ -263,7 +263,7 @@ func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheRespon
 	var err error
 	switch req.Verb {
 	case "get", "exists":
-		r, err = c.read(ctx, s, name, req.Key, !req.Local)
+		r, err = c.read(ctx, s, name, cache.Get(name, req.Key), !req.Local)
 	default:
 		var o []byte
 		if o, err = encodeRequest(name, req); err == nil {

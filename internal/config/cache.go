@@ -22,6 +22,7 @@ func (p *cacheParser) options() []option {
 	return []option{
 		{name: "cache2", help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open]: define a cache; the first one is the default", group: groupCaches, kind: kindList, priority: true, set: p.setCache},
 		{name: "cache-sync", help: "HOST:PORT[,NAME]: import the cache NAME once from a running uWSGI server; without NAME, import its first cache into the first local cache", group: groupCaches, kind: kindList, set: p.setCacheSync},
+		{name: "memcached-socket", help: "HOST:PORT|PATH[,cache=NAME][,allow=CIDR;CIDR]: serve a replicated cache over the memcached text protocol. It has no authentication, so an address other than loopback or a Unix socket requires allow", group: groupCaches, kind: kindAddressList, set: p.setMemcached},
 		{name: "add-cache-item", help: "[CACHE ]KEY=VALUE: add this item to the cache at startup, unless the key already exists", group: groupCaches, kind: kindList, set: p.setCacheItem},
 		{name: "load-file-in-cache", help: "[CACHE ]FILE: add the file's contents to the cache at startup, with its path as the key, unless the key already exists", group: groupCaches, kind: kindList, set: p.setCacheFile(false)},
 		{name: "load-file-in-cache-gzip", help: "[CACHE ]FILE: like load-file-in-cache, but store the contents gzip-compressed", group: groupCaches, kind: kindList, set: p.setCacheFile(true)},

@@ -31,6 +31,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/internal/memcached"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/internal/webdav"
@@ -49,6 +50,7 @@ type Config struct {
 	Cluster      cluster.Config
 	Raft         cachefsm.Config
 	Caches       []cache.Spec // the first is the default cache
+	Memcached    []memcached.Config
 	Legions      []legion.Config
 	Daemons      []daemons.Daemon
 	Apps         []App // each also has entries in Daemons and Gateway.Mounts

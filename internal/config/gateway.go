@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/forwarded"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/cgi"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
@@ -54,6 +55,7 @@ func (p *gatewayParser) options() []option {
 		{name: "sni-dir-ciphers", help: "CIPHERS: cipher suites for the certificates in sni-dir", set: setString(&g.SNIDir.Ciphers)},
 		{name: "http-to-https", help: "HOST:PORT[,HTTPSPORT]: listen on this address and redirect all requests to HTTPS", kind: kindAddressList, slot: "listen", set: p.setToHTTPS},
 		{name: "https-export-cert", help: "pass the client certificate to rules, scripts and upstreams as HTTPS_CC", kind: kindBool, set: setBool(&p.config.Router.ExportCert)},
+		{name: "trusted-proxies", help: "CIDR[,CIDR...]: take REMOTE_ADDR from X-Forwarded-For if the peer is one of these reverse proxies, and replace the forwarding headers of all other peers. unix trusts peers on Unix sockets, and none trusts no peer", kind: kindList, set: p.setTrustedProxies},
 		{name: "enable-proxy-protocol", aliases: []string{"http-enable-proxy-protocol"}, help: "require a PROXY protocol header (version 1 or 2) on HTTP and HTTPS connections, as sent by HAProxy or a load balancer, and trust the client address in it. Connections without the header are rejected", kind: kindBool, set: setBool(&g.ProxyProtocol)},
 		{name: "http-headers-timeout", help: "TIME: timeout from the first byte of a request to the end of its headers", defaultText: "10s", set: setPositiveDuration(&g.HeaderTimeout)},
 		{name: "socket-timeout", help: "TIME: how long a client may stall while sending or receiving a body", defaultText: "60s", set: setPositiveDuration(&g.SocketTimeout)},
@@ -175,6 +177,9 @@ func (p *gatewayParser) listenProtocol(wire gateway.Protocol) func(entry) error 
 	return func(e entry) error {
 		if wire != "" && isRemotelyReachable(e.value) {
 			p.notice(e.position, "%s = %s: any peer that can connect is trusted to report client details; restrict access to your reverse proxy", e.key, e.value)
+		}
+		if wire != "" {
+			p.config.Router.SuppliedVars = webServerVars
 		}
 		return p.listen(e, gateway.ListenerConfig{Addr: e.value, Protocol: wire})
 	}
@@ -411,4 +416,17 @@ func setModifier(p *uint8) func(entry) error {
 		}
 		return err
 	}
+}
+
+// webServerVars are the variables that nginx and Apache send by default over uwsgi, FastCGI and SCGI, in addition to those
+// of every request.
+var webServerVars = []string{
+	"AUTH_TYPE", "DOCUMENT_ROOT", "DOCUMENT_URI", "GATEWAY_INTERFACE", "REDIRECT_STATUS", "REMOTE_USER", "SCRIPT_FILENAME",
+	"SERVER_ADDR", "SERVER_SOFTWARE",
+}
+
+func (p *gatewayParser) setTrustedProxies(e entry) error {
+	proxies, err := forwarded.ParseProxies(e.value)
+	p.config.Router.TrustedProxies = p.config.Router.TrustedProxies.With(proxies)
+	return err
 }

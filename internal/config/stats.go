@@ -122,5 +122,8 @@ func (c *Config) allListeners() gateway.Config {
 			g.Listen = append(g.Listen, l)
 		}
 	}
+	for _, m := range c.Memcached {
+		g.Listen = append(g.Listen, gateway.ListenerConfig{Addr: m.Addr, Where: m.Where})
+	}
 	return g
 }

@@ -110,6 +110,7 @@ func (m *actionBuilders) variable(args string, s *router.RuleScope) (router.Acti
 		return nil, err
 	}
 	name, number := keys["var"], keys["num"]+keys["as_num"] != ""
+	s.DeclareVar(name)
 	if name == "" {
 		return nil, errors.New("missing var=")
 	}
@@ -168,6 +169,7 @@ func (m *actionBuilders) math(op Operation, amount int64) router.ActionBuilder {
 		}
 		_, given := keys["value"]
 		by, name := s.ParseTemplate(keys["value"]), keys["var"]
+		s.DeclareVar(name)
 		return func(r *router.Request) router.Verdict {
 			n := amount
 			if given {

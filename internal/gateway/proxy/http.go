@@ -163,8 +163,14 @@ func upgradeProtocol(header http.Header) string {
 // setForwardedHeaders appends the client address to X-Forwarded-For. It also sets X-Forwarded-Proto if the client used
 // TLS, either to this gateway or to a reverse proxy.
 func (q *upstreamRequest) setForwardedHeaders(r *router.Request) {
-	if https, _ := r.Var("HTTPS"); r.HTTP.TLS != nil || strings.EqualFold(https, "on") {
+	if r.IsHTTPS() {
 		q.header["X-Forwarded-Proto"] = []string{"https"}
+	}
+	if chain, ok := r.ForwardedFor(); ok {
+		if chain != "" {
+			q.header["X-Forwarded-For"] = []string{chain}
+		}
+		return
 	}
 	client, _ := r.Var("REMOTE_ADDR")
 	if client == "" || client == "unix:" {
@@ -356,6 +362,9 @@ func LocalRequest(r *router.Request) *http.Request {
 	query, _ := r.Var("QUERY_STRING")
 	in := new(http.Request)
 	*in = *r.HTTP
+	if client := r.ForwardedClient(); client != "" {
+		in.RemoteAddr = net.JoinHostPort(client, "0")
+	}
 	in.Method, in.Host, in.Header = q.method, q.host, q.header
 	in.URL = &url.URL{Path: script + path, RawQuery: query}
 	if original := r.HTTP.URL; original != nil && original.Path == in.URL.Path {

@@ -42,6 +42,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 	if err != nil {
 		return nil, err
 	}
+	s.DeclareVar("UWSGI_APPID")
 	appText := s.ParseTemplate(app)
 	if addr == "" {
 		return func(r *router.Request) router.Verdict {

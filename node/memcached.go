@@ -1,0 +1,22 @@
+package node
+
+import (
+	"context"
+
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/memcached"
+)
+
+// serveMemcached returns the component that runs one memcached listener.
+func (n *Node) serveMemcached(cfg memcached.Config) func(context.Context, func()) error {
+	return func(ctx context.Context, ready func()) error {
+		l, err := n.cfg.Gateway.OpenListener(ctx, gateway.ListenerConfig{Addr: cfg.Addr, Where: cfg.Where})
+		if err != nil {
+			return err
+		}
+		ready()
+		// The cache operations for memcached were added in the same protocol version as rate limits.
+		store := n.caches.MemcachedStore(cfg.Cache, func() string { return n.nodeOlderThan(limitProtocol) })
+		return memcached.New(cfg, store, n.log).Serve(ctx, l)
+	}
+}

@@ -1,0 +1,46 @@
+package router
+
+import (
+	"slices"
+	"strings"
+)
+
+// resolveClient applies trusted-proxies: it sanitizes the forwarding headers and sets REMOTE_ADDR to the client. On a
+// uwsgi, FastCGI or SCGI listener, the peer is the REMOTE_ADDR that the web server sent.
+//
+// HTTP.RemoteAddr remains the peer of the connection, because authentication uses it to identify the connection and to
+// decide whether that is local.
+func (r *Request) resolveClient() {
+	r.peer, _ = r.Var("REMOTE_ADDR")
+	r.client = r.router.proxies.Sanitize(r.HTTP, r.peer, r.IsHTTPS())
+	if r.client != "" {
+		r.AddVar("REMOTE_ADDR", r.client)
+		r.AddVar("REMOTE_PORT", "0") // the peer's port is not the client's
+	}
+}
+
+// IsHTTPS reports whether the request arrived over TLS, or the variable HTTPS is "on".
+func (r *Request) IsHTTPS() bool {
+	https, _ := r.lookup("HTTPS", nil)
+	return r.HTTP.TLS != nil || strings.EqualFold(https, "on")
+}
+
+// ForwardedClient returns the client address that a trusted proxy supplied, or "" if the client is the peer.
+func (r *Request) ForwardedClient() string { return r.client }
+
+// ForwardedFor returns X-Forwarded-For for an HTTP upstream: the client, followed by each trusted proxy. ok is false if
+// trusted-proxies is not set, or if a rule has changed REMOTE_ADDR or the header.
+func (r *Request) ForwardedFor() (chain string, ok bool) {
+	changed := slices.ContainsFunc(r.vars, func(v variable) bool {
+		return v.name == "HTTP_X_FORWARDED_FOR" || v.name == "REMOTE_ADDR" && v.value != r.peer && v.value != r.client
+	})
+	switch {
+	case r.peer == "" || changed:
+		return "", false
+	case r.peer == "unix:":
+		return r.HTTP.Header.Get("X-Forwarded-For"), true
+	case r.client == "":
+		return r.peer, true
+	}
+	return r.HTTP.Header.Get("X-Forwarded-For") + ", " + r.peer, true
+}
