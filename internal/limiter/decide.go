@@ -51,7 +51,7 @@ func (l *Limiter) decide(ctx context.Context, charges []charge) (Decision, error
 		return Decision{Allowed: true, Remaining: -1}, nil
 	}
 	d, err := l.evaluate(ctx, charges)
-	if !errors.Is(err, ErrUnavailable) {
+	if !errors.Is(err, ErrUnavailable) || errors.Is(ctx.Err(), context.Canceled) { // a disconnect is not a failure of the limiter
 		return d, err
 	}
 	enforced := false

@@ -304,6 +304,55 @@ func TestOverloadShedsWithoutFallback(t *testing.T) {
 	})
 }
 
+func TestClientDisconnectIsNotCountedAsAnError(t *testing.T) {
+	runFixture(t, "name=a,rate=9/m", func(t *testing.T, f *fixture) {
+		f.stalled.Store(true)
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, cancel)
+		if _, err := f.Check(ctx, "a", Key{Value: alice}, 1); !errors.Is(err, context.Canceled) || f.List()[0].Errors != 0 {
+			t.Errorf("got %v and %d errors, want context.Canceled and none", err, f.List()[0].Errors)
+		}
+	})
+}
+
+// differingPeer is a cluster with one other node, which has another rate for limit a.
+type differingPeer struct{}
+
+func (differingPeer) Peers() []Peer { return []Peer{{ID: "2", Name: "n2", Alive: true}} }
+
+func (differingPeer) Call(context.Context, string, []byte) ([]byte, error) {
+	return []byte(`{"version":1,"definitions":{"a":"name=a,rate=2/h"}}`), nil
+}
+
+func TestEachConditionIsLoggedOnce(t *testing.T) {
+	runFixture(t, "name=a,rate=1/h,max-keys=2,mode=shadow", func(t *testing.T, f *fixture) {
+		var out strings.Builder
+		f.log, f.cluster.Peers = slog.New(slog.NewTextHandler(&out, nil)), differingPeer{}
+		monitor := f.newMonitor()
+		for i := range 5 {
+			f.want("200 200", "/a/200", fmt.Sprint("192.0.2.", i))
+			monitor()
+			f.compareDefinitions(t.Context())
+		}
+		f.loseQuorum()
+		for range 5 {
+			time.Sleep(time.Second)
+			monitor()
+		}
+		for _, text := range []string{"table is full", "defined differently", "would have refused", "no quorum"} {
+			if n := strings.Count(out.String(), text); n != 1 {
+				t.Errorf("%q is logged %d times, want once:\n%s", text, n, &out)
+			}
+		}
+	})
+}
+
+func TestUnknownLimitInRuleSuggestsNearestName(t *testing.T) {
+	if _, err := newFixture(t, "name=api,rate=1/s").Action("api,apo", nil); err == nil || !strings.Contains(err.Error(), "did you mean api?") {
+		t.Errorf("got %v, want a suggestion", err)
+	}
+}
+
 func TestWaitingRequestFallsBackThreeSecondsAfterQuorumLoss(t *testing.T) {
 	runFixture(t, "name=a,rate=4/m,cost=${HTTP_COST} name=b,rate=1/m,unavailable=open", func(t *testing.T, f *fixture) {
 		f.stalled.Store(true) // before the cluster has a salt
