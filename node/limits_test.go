@@ -205,3 +205,24 @@ func TestLimitTopAndDefinitionsAreComparedAcrossNodes(t *testing.T) {
 		}
 	})
 }
+
+func TestCheckReportsMisspeltVariablesInLimits(t *testing.T) {
+	check := func(key string, rules ...string) ([]string, error) {
+		cfg, err := config.Load("", append(rules, "--limit=name=a,rate=1/s,key="+key), func(string) (string, bool) { return "", false })
+		if err != nil {
+			t.Fatal(err)
+		}
+		return Check(cfg)
+	}
+	for _, rules := range [][]string{{"--route-run=limit:a"}, nil} { // without a rule, the limit serves forward-auth
+		if notices, err := check("${REMOTE_ADR}", rules...); err != nil || len(notices) != 1 || !strings.Contains(notices[0], "REMOTE_ADDR") {
+			t.Errorf("rules %v: got %q, %v; want one notice with the nearest name", rules, notices, err)
+		}
+		if _, err := check("${cokie[id]}", rules...); err == nil || !strings.Contains(err.Error(), "cookie") {
+			t.Errorf("rules %v: got %v, want an error with the nearest name", rules, err)
+		}
+	}
+	if notices, err := check("${TENANT}", "--route-run=addvar:TENANT=x", "--route-run=limit:a"); err != nil || len(notices) > 0 {
+		t.Errorf("a variable that a rule sets: got %q, %v; want no notice", notices, err)
+	}
+}
