@@ -2,15 +2,17 @@ package api
 
 import (
 	"bytes"
+	"container/list"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"log"
+	"math"
 	"net"
 	"net/http"
 	"strconv"
-	"sync"
 	"time"
 	"unicode/utf8"
 )
@@ -30,6 +32,14 @@ const (
 	authTestTimeout = 30 * time.Second
 	// alarmTestTimeout applies to an alarm test, which waits for the remote receiver.
 	alarmTestTimeout = 30 * time.Second
+	// metricsTimeout applies to a scrape of /metrics.
+	metricsTimeout = 30 * time.Second
+	// writeTimeout limits the time to send a response. It is added to the timeout of the route.
+	writeTimeout = 10 * time.Second
+	// idleTimeout exceeds that of common proxies (at most 2 minutes), so that the client closes an idle connection first.
+	idleTimeout = 3 * time.Minute
+	// keepAliveGrace is how long an idle connection may send one last request at shutdown.
+	keepAliveGrace = 250 * time.Millisecond
 	// readHeaderTimeout and readTimeout limit the time to read a request.
 	readHeaderTimeout, readTimeout = 5 * time.Second, 30 * time.Second
 	// shutdownTimeout is how long in-flight requests may continue at shutdown, and again how long they may take to
@@ -37,28 +47,47 @@ const (
 	shutdownTimeout = time.Second
 )
 
-// route is one API endpoint. Its handle function returns a value to encode as JSON, or a *streamResponse.
+// route is one API endpoint. Its handle function returns a value to encode as JSON, or an http.Handler that writes the
+// response.
 type route struct {
-	method, path string
-	timeout      time.Duration
-	handle       func(ctx context.Context, r *http.Request, n Node) (any, error)
+	method, path  string // an empty method matches all
+	scope         Scope  // smallest scope that may use the route; without one, every client is denied
+	openToProxies bool   // trusted proxies need no token
+	timeout       time.Duration
+	handle        func(ctx context.Context, r *http.Request, n Node) (any, error)
 }
 
-// routes returns all endpoints under /v1.
-func routes() []route {
+// routes returns all endpoints. Keep openapi.yaml in step with it.
+func routes(monitoring http.Handler) []route {
+	const get, post = http.MethodGet, http.MethodPost
+	handleMonitoring := func(context.Context, *http.Request, Node) (any, error) { return monitoring, nil }
 	return []route{
-		{http.MethodGet, "/v1/status", defaultTimeout, handleStatus},
-		{http.MethodPost, "/v1/cache", defaultTimeout, handleCache},
-		{http.MethodPost, "/v1/drain", handoverTimeout, handleDrain},
-		{http.MethodPost, "/v1/legions/{name}/step-down", handoverTimeout, handleStepDown},
-		{http.MethodPost, "/v1/members/{name}/forget", defaultTimeout, handleForget},
-		{http.MethodPost, "/v1/upgrade", handoverTimeout, handleUpgrade},
-		{http.MethodGet, "/v1/backup", backupTimeout, handleBackup},
-		{http.MethodPost, "/v1/auth/test", authTestTimeout, handleAuthTest},
-		{http.MethodPost, "/v1/alarms/{name}", defaultTimeout, handleRaiseAlarm},
-		{http.MethodPost, "/v1/alarms/{name}/test", alarmTestTimeout, handleAlarmTest},
-		{http.MethodGet, "/v1/crons/{name}/runs", defaultTimeout, handleCronHistory},
-		{http.MethodPost, "/v1/crons/{name}/run", defaultTimeout, handleStartCronJob},
+		{path: "/metrics", scope: ScopeRead, timeout: metricsTimeout, handle: handleMonitoring},
+		{path: "/livez", scope: ScopeRead, timeout: defaultTimeout, handle: handleMonitoring},
+		{path: "/readyz", scope: ScopeRead, timeout: defaultTimeout, handle: handleMonitoring},
+		{method: get, path: "/v1/status", scope: ScopeRead, timeout: defaultTimeout, handle: handleStatus},
+		{method: get, path: "/v1/limits", scope: ScopeRead, timeout: defaultTimeout, handle: handleLimits},
+
+		{method: post, path: "/v1/cache", scope: ScopeUse, timeout: defaultTimeout, handle: handleCache}, // see also cacheScope
+		{method: post, path: "/v1/limits/{name}/check", scope: ScopeUse, timeout: limitTimeout, handle: handleLimitCheck},
+		{path: "/v1/forward-auth/{name}", scope: ScopeUse, openToProxies: true, timeout: limitTimeout, handle: handleForwardAuth},
+
+		{method: get, path: "/v1/limits/top", scope: ScopeAdmin, timeout: limitTimeout, handle: handleLimitTop},
+		{method: post, path: "/v1/limits/{name}/show", scope: ScopeAdmin, timeout: limitTimeout, handle: handleLimitShow},
+		{method: post, path: "/v1/limits/{name}/reset", scope: ScopeAdmin, timeout: limitTimeout, handle: handleLimitReset},
+		{method: post, path: "/v1/limits/{name}/set", scope: ScopeAdmin, timeout: limitTimeout, handle: handleLimitSet},
+		{method: post, path: "/v1/limits/{name}/unset", scope: ScopeAdmin, timeout: limitTimeout, handle: handleLimitUnset},
+		{method: post, path: "/v1/drain", scope: ScopeAdmin, timeout: handoverTimeout, handle: handleDrain},
+		{method: post, path: "/v1/legions/{name}/step-down", scope: ScopeAdmin, timeout: handoverTimeout, handle: handleStepDown},
+		{method: post, path: "/v1/members/{name}/forget", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleForget},
+		{method: get, path: "/v1/backup", scope: ScopeAdmin, timeout: backupTimeout, handle: handleBackup},
+		{method: post, path: "/v1/auth/test", scope: ScopeAdmin, timeout: authTestTimeout, handle: handleAuthTest},
+		{method: post, path: "/v1/alarms/{name}", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleRaiseAlarm},
+		{method: post, path: "/v1/alarms/{name}/test", scope: ScopeAdmin, timeout: alarmTestTimeout, handle: handleAlarmTest},
+		{method: get, path: "/v1/crons/{name}/runs", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleCronHistory},
+		{method: post, path: "/v1/crons/{name}/run", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleStartCronJob},
+
+		{method: post, path: "/v1/upgrade", scope: scopeLocal, timeout: handoverTimeout, handle: handleUpgrade}, // executes any file
 	}
 }
 
@@ -69,11 +98,19 @@ type streamResponse struct {
 	io.ReadCloser
 }
 
-func handleStatus(_ context.Context, _ *http.Request, n Node) (any, error) { return n.Status(), nil }
+func handleStatus(ctx context.Context, _ *http.Request, n Node) (any, error) {
+	if !grantedScope(ctx).permits(ScopeAdmin) {
+		return n.Status().withoutProcessDetails(), nil
+	}
+	return n.Status(), nil
+}
 
 func handleCache(ctx context.Context, r *http.Request, n Node) (any, error) {
 	var req CacheRequest
 	if err := decode(r.Body, &req); err != nil {
+		return nil, err
+	}
+	if err := authorize(grantedScope(ctx), cacheScope(req.Verb), "a cache operation other than inc, dec, mul and div"); err != nil {
 		return nil, err
 	}
 	return n.Cache(ctx, req)
@@ -186,88 +223,122 @@ func decode(body io.Reader, into any) error {
 // Handler returns an HTTP handler that serves the API of n under /v1, as well as /metrics, /livez and /readyz. The
 // handler does not authenticate clients; the listener from [Listen] does.
 func Handler(n Node) http.Handler {
+	return newHandler(n, routes(n.MonitoringHandler()), func(*http.Request, route) Scope { return scopeLocal })
+}
+
+// newHandler returns a handler that serves table. Every request passes through authenticate, which returns the scope of
+// its client.
+func newHandler(n Node, table []route, authenticate func(*http.Request, route) Scope) http.Handler {
 	mux := http.NewServeMux()
-	for _, rt := range routes() {
-		mux.HandleFunc(rt.method+" "+rt.path, func(w http.ResponseWriter, r *http.Request) {
-			r.Body = http.MaxBytesReader(w, r.Body, maxRequestBytes)
-			ctx, cancel := context.WithTimeout(r.Context(), rt.timeout)
-			defer cancel()
-			result, err := rt.handle(ctx, r, n)
-			if err != nil {
+	register := func(pattern string, rt route, serve http.HandlerFunc) {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			granted := authenticate(r, rt)
+			if err := authorize(granted, rt.scope, r.URL.Path); err != nil {
 				writeError(w, err)
 				return
 			}
-			if s, ok := result.(*streamResponse); ok {
-				s.send(w)
-				return
-			}
-			writeJSON(w, http.StatusOK, result)
+			serve(w, r.WithContext(context.WithValue(r.Context(), scopeKey{}, granted)))
 		})
-		mux.HandleFunc(rt.path, func(w http.ResponseWriter, r *http.Request) {
+	}
+	anyToken := route{scope: ScopeRead}
+	for _, rt := range table {
+		register(rt.method+" "+rt.path, rt, func(w http.ResponseWriter, r *http.Request) { rt.serve(w, r, n) })
+		if rt.method == "" {
+			continue
+		}
+		register(rt.path, anyToken, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Allow", rt.method)
 			writeJSON(w, http.StatusMethodNotAllowed, &Error{BadRequest, fmt.Sprintf("%s requires method %s, not %s", r.URL.Path, rt.method, r.Method)})
 		})
 	}
-	monitoring := n.MonitoringHandler()
-	for _, path := range []string{"/metrics", "/livez", "/readyz"} {
-		mux.Handle(path, monitoring)
-	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+	register("/", anyToken, func(w http.ResponseWriter, r *http.Request) {
 		writeError(w, &Error{NotFound, fmt.Sprintf("no such endpoint: %s", r.URL.Path)})
 	})
 	return mux
 }
 
+// serve responds to an authorized request.
+func (rt route) serve(w http.ResponseWriter, r *http.Request, n Node) {
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(rt.timeout + writeTimeout)) // not every writer has one
+	r.Body = http.MaxBytesReader(w, r.Body, maxRequestBytes)
+	ctx, cancel := context.WithTimeout(r.Context(), rt.timeout)
+	defer cancel()
+	result, err := rt.handle(ctx, r, n)
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+	if h, ok := result.(http.Handler); ok {
+		h.ServeHTTP(w, r)
+		return
+	}
+	writeJSON(w, http.StatusOK, result)
+}
+
 // Serve serves the API of n on l until ctx is done, and closes l. In-flight requests then have one second to finish
 // before they are canceled. No handler is running when Serve returns. It returns an error only if the listener fails.
 func Serve(ctx context.Context, l net.Listener, n Node) error {
+	return runServer(ctx, l, Handler(n), math.MaxInt, nil)
+}
+
+// runServer implements [Serve] with a limit on open connections. It does not use http.Server.Shutdown, which drops the
+// request of a connection that has just been accepted.
+func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLimit int, errorLog *log.Logger) error {
 	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancelRequests()
-	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
-	handler := Handler(n)
+	conns := &connSet{limit: connLimit, conns: map[net.Conn]*list.Element{}}
 	srv := &http.Server{
-		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if inFlight.TryRLock() {
-				defer inFlight.RUnlock()
-				handler.ServeHTTP(w, r)
+		Handler: conns.protect(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if ctx.Err() != nil {
+				w.Header().Set("Connection", "close")
 			}
-		}),
+			handler.ServeHTTP(w, r)
+		})),
 		BaseContext:       func(net.Listener) context.Context { return requests },
+		ConnContext:       conns.add,
+		ConnState:         conns.observe,
 		ReadHeaderTimeout: readHeaderTimeout,
 		ReadTimeout:       readTimeout,
-		IdleTimeout:       time.Minute,
+		WriteTimeout:      writeTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+		ErrorLog:          errorLog,
 	}
-	failed := make(chan error, 1)
-	go func() { failed <- srv.Serve(l) }()
+	accepting := make(chan error, 1)
+	go func() { accepting <- srv.Serve(l) }()
 	var err error
 	select {
-	case err = <-failed:
-		err = fmt.Errorf("serve admin socket: %w", err)
+	case err = <-accepting:
+		err = fmt.Errorf("serve admin API: %w", err)
 	case <-ctx.Done():
+		l.Close()
+		<-accepting // net.ErrClosed
 	}
-	if !shutdown(ctx, srv) {
-		cancelRequests()
-		if !shutdown(ctx, srv) {
-			srv.Close()
+
+	closed := make(chan struct{})
+	go func() {
+		conns.open.Wait()
+		close(closed)
+	}()
+	wait := func(d time.Duration) {
+		select {
+		case <-closed:
+		case <-time.After(d):
 		}
 	}
-	if err == nil {
-		<-failed // http.ErrServerClosed
-	}
-	inFlight.Lock()
+	wait(keepAliveGrace)            // closing an idle connection would race with the client's next request
+	srv.SetKeepAlivesEnabled(false) // closes idle connections
+	wait(shutdownTimeout - keepAliveGrace)
+	cancelRequests()
+	wait(shutdownTimeout)
+	srv.Close()
+	<-closed
 	return err
 }
 
-// shutdown stops accepting requests and reports whether the in-flight ones finished within shutdownTimeout.
-func shutdown(ctx context.Context, srv *http.Server) bool {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
-	defer cancel()
-	return srv.Shutdown(ctx) == nil
-}
-
-// send copies the stream to w and closes it. A copy error cannot be reported, but Content-Length lets the client detect
-// truncation.
-func (s *streamResponse) send(w http.ResponseWriter) {
+// ServeHTTP copies the stream to w and closes it. A copy error cannot be reported, but Content-Length lets the client
+// detect truncation.
+func (s *streamResponse) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	defer s.Close()
 	w.Header().Set("Content-Type", s.contentType)
 	w.Header().Set("Content-Length", strconv.FormatInt(s.size, 10))
@@ -291,6 +362,9 @@ func writeError(w http.ResponseWriter, err error) {
 		e = &Error{NoQuorum, "the node is stopping; the operation may still be applied"}
 	default:
 		e = &Error{Failed, err.Error()}
+	}
+	if e.Kind == Unauthorized {
+		w.Header().Set("WWW-Authenticate", `Bearer realm="cohort"`)
 	}
 	writeJSON(w, e.Kind.HTTPStatus(), e)
 }

@@ -331,7 +331,7 @@ func TestServeReturnsListenerError(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.Close()
-	if err := Serve(t.Context(), l, &fakeNode{}); err == nil || !strings.Contains(err.Error(), "admin socket") {
+	if err := Serve(t.Context(), l, &fakeNode{}); err == nil || !strings.Contains(err.Error(), "admin API") {
 		t.Errorf("Serve on a closed listener = %v, want an error", err)
 	}
 }

@@ -2,7 +2,8 @@
 //
 // Every node serves the API over HTTP on a unix socket in its data directory. Only the node's user and root can
 // connect. Most programs need only [NewClient] and the methods of [Client]; the cohort command uses the same client.
-// [Node], [Listen], [Serve] and [Handler] are the server side.
+// [Node], [Listen], [Serve] and [Handler] are the server side. [ServeNetwork] serves the same API over TCP to clients
+// with a [Token]; openapi.yaml in this directory describes it for other languages.
 //
 // # Terms
 //
@@ -48,6 +49,8 @@ type Node interface {
 	Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error)
 	// TestAuth tests credentials against the node's authentication rules.
 	TestAuth(ctx context.Context, r AuthTestRequest) (AuthTestResponse, error)
+	// Limiter returns the rate limits of the node.
+	Limiter() Limiter
 	// MonitoringHandler returns the handler for /metrics, /livez and /readyz.
 	MonitoringHandler() http.Handler
 	// RaiseAlarm raises the named alarm with the given text. It does not wait for delivery.
@@ -71,8 +74,9 @@ type Status struct {
 	Cluster         string         `json:"cluster"`                    // cluster ID; empty before the cluster is bootstrapped
 	BootstrapStatus string         `json:"bootstrap_status,omitempty"` // what bootstrap is waiting for; empty once there is a cluster
 	JoinFailures    []JoinFailure  `json:"join_failures,omitempty"`
-	Address         string         `json:"address,omitempty"` // cluster address at which other nodes reach this one
-	HTTPAddresses   []string       `json:"http_addresses"`    // addresses of the HTTP listeners
+	Address         string         `json:"address,omitempty"`     // cluster address at which other nodes reach this one
+	HTTPAddresses   []string       `json:"http_addresses"`        // addresses of the HTTP listeners
+	APIAddress      string         `json:"api_address,omitempty"` // TCP address of the admin API, if it has one
 	Draining        bool           `json:"draining"`
 	Upgrade         *UpgradeStatus `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
 	Members         []Member       `json:"members"`
@@ -81,6 +85,7 @@ type Status struct {
 	Daemons         []Daemon       `json:"daemons"`
 	Crons           []CronJob      `json:"crons"`
 	Caches          []Cache        `json:"caches"`
+	Limits          []Limit        `json:"limits"`
 	Subscriptions   []Subscription `json:"subscriptions,omitempty"`
 	Auth            []AuthStats    `json:"auth"`
 	Alarms          []Alarm        `json:"alarms"`
@@ -154,8 +159,8 @@ type Daemon struct {
 	Name     string    `json:"name"`
 	Legion   string    `json:"legion,omitempty"` // legion whose lord runs it; empty for a per-node daemon
 	Epoch    uint64    `json:"epoch,omitempty"`  // epoch in which it runs, if Legion is set
-	Command  string    `json:"command"`
-	State    string    `json:"state"` // "waiting", "backoff", "starting", "running", "stopping", "stopped" or "failed"
+	Command  string    `json:"command"`          // empty for a token below the scope admin
+	State    string    `json:"state"`            // "waiting", "backoff", "starting", "running", "stopping", "stopped" or "failed"
 	PID      int       `json:"pid,omitempty"`
 	Isolated bool      `json:"isolated,omitempty"` // runs in a PID namespace, which dies with the watchdog process (guardian)
 	Since    time.Time `json:"since"`              // when it entered State
@@ -363,12 +368,14 @@ type ErrorKind string
 
 // The error kinds, with their HTTP status and the exit code of the cohort command.
 const (
-	Failed      ErrorKind = "failed"      // 500, exit 1: any other error
-	BadRequest  ErrorKind = "bad-request" // 400, exit 2: the request is invalid, so a retry cannot succeed
-	NotFound    ErrorKind = "not-found"   // 404, exit 1: no such item, cache, legion or path
-	Conflict    ErrorKind = "conflict"    // 409, exit 1: the current state does not allow the operation
-	Unreachable ErrorKind = "unreachable" // exit 3: the node did not respond; produced only by Client
-	NoQuorum    ErrorKind = "no-quorum"   // 503, exit 4: a retry may succeed, but the operation may have been applied
+	Failed       ErrorKind = "failed"       // 500, exit 1: any other error
+	BadRequest   ErrorKind = "bad-request"  // 400, exit 2: the request is invalid, so a retry cannot succeed
+	Unauthorized ErrorKind = "unauthorized" // 401, exit 1: the token is missing or wrong; only over TCP
+	Forbidden    ErrorKind = "forbidden"    // 403, exit 1: the scope of the token is too small; only over TCP
+	NotFound     ErrorKind = "not-found"    // 404, exit 1: no such item, cache, legion or path
+	Conflict     ErrorKind = "conflict"     // 409, exit 1: the current state does not allow the operation
+	Unreachable  ErrorKind = "unreachable"  // exit 3: the node did not respond; produced only by Client
+	NoQuorum     ErrorKind = "no-quorum"    // 503, exit 4: a retry may succeed, but the operation may have been applied
 )
 
 // HTTPStatus returns the status code with which the server reports errors of kind k.
@@ -376,6 +383,10 @@ func (k ErrorKind) HTTPStatus() int {
 	switch k {
 	case BadRequest:
 		return http.StatusBadRequest
+	case Unauthorized:
+		return http.StatusUnauthorized
+	case Forbidden:
+		return http.StatusForbidden
 	case NotFound:
 		return http.StatusNotFound
 	case Conflict:

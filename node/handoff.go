@@ -44,6 +44,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		clusterState{n},
 		raftState{n},
 		n.adminServer,
+		n.apiServer, // before the gateway, which takes all remaining sockets
 		supervisorState{n},
 		gatewayState{n},
 		n.mules, n.jobs, n.touches, n.crons,
@@ -235,13 +236,10 @@ func (s gatewayState) resume(h *upgrade.Handoff) error {
 func (s gatewayState) keep() { s.n.gateway.KeepSockets() }
 
 func (s gatewayState) export(h *upgrade.Handoff) error {
-	h.HTTP = map[string]int{}
 	for addr, f := range s.n.gateway.Sockets() {
-		fd, err := upgrade.TransferFile(f)
-		if err != nil {
+		if err := h.AddSocket(addr, f); err != nil {
 			return fmt.Errorf("hand over listener %s: %w", addr, err)
 		}
-		h.HTTP[addr] = fd
 	}
 	h.Subscribed = s.n.handlers.Subscribers()
 	return nil

@@ -118,6 +118,7 @@ type Node struct {
 
 	// Operations.
 	adminServer *adminServer
+	apiServer   *apiServer
 	alarms      *alarmService
 	stats       *statsService
 	upgrader    *upgrader
@@ -146,6 +147,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
 	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
+	n.apiServer = &apiServer{n: n}
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
@@ -373,6 +375,7 @@ func (n *Node) components() (components []component) {
 	add(n.shares != nil, "webdav", n.maintainShares)
 	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.hookComponent(phases.PostApp))
 	add(len(n.mules.queues) > 0, "mules", n.mules.run)
+	add(n.cfg.API.Listen.Addr != "", "api", n.apiServer.run)
 	components = append(components, callbackRunner{n}.components()...)
 	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.runGateway)          // closes inherited listeners too
 	add(len(n.cfg.Gateway.Subscribe) > 0, "subscribe-to", n.announceSubscriptions) // unsubscribes before the gateway stops

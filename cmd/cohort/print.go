@@ -41,7 +41,7 @@ func (c *cli) show(cmd *cobra.Command, v any, text func(w io.Writer)) error {
 
 func printStatus(w io.Writer, s api.Status) {
 	printNode(w, s)
-	for _, part := range []func(io.Writer, api.Status){printMembers, printGroups, printLegions, printDaemons, printCrons, printCaches, printSubscriptions, printAuth, printAuthServers} {
+	for _, part := range []func(io.Writer, api.Status){printMembers, printGroups, printLegions, printDaemons, printCrons, printLimits, printCaches, printSubscriptions, printAuth, printAuthServers} {
 		var b bytes.Buffer
 		part(&b, s)
 		if b.Len() > 0 {
@@ -77,6 +77,9 @@ func printNode(w io.Writer, s api.Status) {
 	}
 	if len(s.HTTPAddresses) > 0 {
 		fmt.Fprintf(w, "http\t%s\n", strings.Join(s.HTTPAddresses, " "))
+	}
+	if s.APIAddress != "" {
+		fmt.Fprintf(w, "api\t%s\n", s.APIAddress)
 	}
 }
 

@@ -67,6 +67,7 @@ type Config struct {
 	Alarm        alarm.Config
 	Throttle     auth.ThrottleConfig // limits on failed logins
 	CacheActions routercache.Config  // preloaded cache items and check-cache
+	API          API
 	Stats        stats.Config
 	Notices      []string // non-fatal warnings, as "file:line: text"
 

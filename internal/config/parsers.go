@@ -13,6 +13,7 @@ type parserState struct {
 // featureParsers holds one option parser per feature. Each parser defines its options and writes their values to the Config.
 type featureParsers struct {
 	process *processParser
+	api     *apiParser
 	cluster *clusterParser
 	caches  *cacheParser
 	legions *legionParser
@@ -34,6 +35,7 @@ func newFeatureParsers(s *parserState) *featureParsers {
 	legions := &legionParser{parserState: s, alarms: alarms, definedAt: map[string]position{}, overridden: map[string]bool{}}
 	return &featureParsers{
 		process: &processParser{parserState: s},
+		api:     &apiParser{parserState: s},
 		cluster: &clusterParser{parserState: s},
 		caches:  &cacheParser{parserState: s},
 		legions: legions,
@@ -58,6 +60,7 @@ func (p *featureParsers) finish() {
 	p.daemons.finishApps()
 	p.daemons.finishMules()
 	p.daemons.finishDaemons()
+	p.api.finish()
 	p.cron.finish()
 	p.legions.finish(p.daemons.stopGrace)
 	p.cluster.checkConsistency()

@@ -100,24 +100,24 @@ func (p *statsParser) statsAddress(addr, where *string) func(entry) error {
 type Address struct {
 	Addr  string `json:"addr"`
 	Where string `json:"where"` // "file:line" of the option
-	HTTP  bool   `json:"http"`  // a gateway listener, which stays open across an in-place upgrade
+	HTTP  bool   `json:"http"`  // a gateway or API listener, which stays open across an in-place upgrade
 }
 
-// Addresses returns the listen addresses of the gateway, the stats server and the metrics endpoint.
+// Addresses returns the listen addresses of the gateway, the API, the stats server and the metrics endpoint.
 func (c *Config) Addresses() []Address {
 	all := []Address{}
 	for i, l := range c.allListeners().Listen {
-		all = append(all, Address{l.Addr, l.Where, i < len(c.Gateway.Listen)})
+		all = append(all, Address{l.Addr, l.Where, i < len(c.Gateway.Listen) || l.Addr == c.API.Listen.Addr})
 	}
 	return all
 }
 
-// allListeners returns a copy of the gateway configuration with the stats and metrics addresses added as listeners, so
-// that the gateway's validation detects duplicates among them.
+// allListeners returns a copy of the gateway configuration with the API, stats and metrics addresses added as listeners,
+// so that the gateway's validation detects duplicates among them.
 func (c *Config) allListeners() gateway.Config {
 	g := c.Gateway
 	g.Listen = slices.Clone(g.Listen)
-	for _, l := range []gateway.ListenerConfig{{Addr: c.Stats.Addr, Where: c.Stats.Where}, {Addr: c.Stats.MetricsAddr, Where: c.Stats.MetricsWhere}} {
+	for _, l := range []gateway.ListenerConfig{c.API.Listen, {Addr: c.Stats.Addr, Where: c.Stats.Where}, {Addr: c.Stats.MetricsAddr, Where: c.Stats.MetricsWhere}} {
 		if l.Where != "" {
 			g.Listen = append(g.Listen, l)
 		}

@@ -55,6 +55,13 @@ func (c *Config) Summary() []string {
 	for _, m := range c.Memcached {
 		lines = append(lines, "memcached on "+m.Addr+", cache "+m.Cache)
 	}
+	if l := c.API.Listen; l.Addr != "" {
+		line := "api on " + l.Addr
+		if l.TLS != nil {
+			line += " with TLS"
+		}
+		lines = append(lines, fmt.Sprintf("%s, tokens: %d", line, len(c.API.Tokens)))
+	}
 	if c.Stats.Addr != "" {
 		lines = append(lines, "stats on "+c.Stats.Addr)
 	}

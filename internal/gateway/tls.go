@@ -121,6 +121,24 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 	return c, t.checkValidity(pair.Leaf, now)
 }
 
+// HTTP1Config returns a configuration for an HTTP/1.1 server outside the gateway. Like the gateway's listeners, it
+// reloads the certificate when its files change.
+func (t TLS) HTTP1Config(log *slog.Logger) (*tls.Config, error) {
+	reloader, err := newCertReloader(t, log)
+	if err := ignoreValidityError(err); err != nil {
+		return nil, err
+	}
+	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		c, err := reloader.current(hello)
+		if err != nil {
+			return nil, err
+		}
+		c = c.Clone()
+		c.NextProtos = []string{"http/1.1", "http/1.0"}
+		return c, nil
+	}}, nil
+}
+
 // certReloader serves a certificate and reloads it when its files change. While the new files are invalid or do not
 // match, it keeps serving the previous certificate.
 type certReloader struct {

@@ -121,6 +121,9 @@ func makePathsAbsolute(cfg *config.Config) {
 			add(t)
 		}
 	}
+	if t := cfg.API.Listen.TLS; t != nil {
+		add(t)
+	}
 	for i := range cfg.Gateway.SNI {
 		add(&cfg.Gateway.SNI[i].TLS)
 	}
@@ -148,7 +151,11 @@ func CheckAsOwner(cfg *config.Config) error {
 	if err != nil {
 		return err
 	}
-	if err = cfg.Gateway.Check(); err != nil { // the check may have passed as root
+	all := cfg.Gateway
+	if cfg.API.Listen.TLS != nil {
+		all.Listen = append(slices.Clone(all.Listen), cfg.API.Listen)
+	}
+	if err = all.Check(); err != nil { // the check may have passed as root
 		err = fmt.Errorf("%w (checked as user %d, which the node runs as)", err, o.UID)
 	}
 	return err

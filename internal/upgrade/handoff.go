@@ -169,6 +169,26 @@ func TakeFile(fd *int, name string) *os.File {
 	return f
 }
 
+// AddSocket stores the client listener f under addr, and closes f.
+func (h *Handoff) AddSocket(addr string, f *os.File) error {
+	fd, err := TransferFile(f)
+	if err != nil {
+		return err
+	}
+	if h.HTTP == nil {
+		h.HTTP = map[string]int{}
+	}
+	h.HTTP[addr] = fd
+	return nil
+}
+
+// TakeSocket takes ownership of the client listener for addr. It returns nil if there is none.
+func (h *Handoff) TakeSocket(addr string) *os.File {
+	fd := h.HTTP[addr]
+	delete(h.HTTP, addr)
+	return TakeFile(&fd, addr)
+}
+
 // TakeSockets takes ownership of the client listeners, by address.
 func (h *Handoff) TakeSockets() map[string]*os.File {
 	out := map[string]*os.File{}

@@ -1,0 +1,217 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+)
+
+const trustedPeer = "10.0.0.1:4000"
+
+// testAccess has the tokens read-secret, use-secret and admin-secret, and trusts trustedPeer.
+func testAccess(t *testing.T) Access {
+	t.Helper()
+	a := Access{TrustsProxy: func(peer string) bool { return peer == trustedPeer }}
+	for _, scope := range []string{"read", "use", "admin"} {
+		token, err := ParseToken(scope + ":" + scope + "-secret")
+		if err != nil {
+			t.Fatal(err)
+		}
+		a.Tokens = append(a.Tokens, token)
+	}
+	return a
+}
+
+// sendAs sends a request from an untrusted peer with the token of the named scope, or with none if scope is empty.
+func sendAs(h http.Handler, scope, method, path, body string) *httptest.ResponseRecorder {
+	r := httptest.NewRequest(method, path, strings.NewReader(body))
+	if scope != "" {
+		r.Header.Set("Authorization", "Bearer "+scope+"-secret")
+	}
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	return w
+}
+
+// The expected scopes are written out, so that a new or changed route fails until its access has been reviewed.
+func TestEveryRouteRequiresItsScope(t *testing.T) {
+	const read, use, admin, nobody = "read use admin", "use admin", "admin", ""
+	permitted := map[string]string{
+		"/v1/status": read, "/metrics": read, "/livez": read, "/readyz": read, "/v1/limits": read,
+		"/v1/cache": use, "/v1/limits/{name}/check": use, "/v1/forward-auth/{name}": use + " proxy",
+		"/v1/limits/top": admin, "/v1/limits/{name}/show": admin, "/v1/limits/{name}/reset": admin,
+		"/v1/limits/{name}/set": admin, "/v1/limits/{name}/unset": admin,
+		"/v1/drain": admin, "/v1/legions/{name}/step-down": admin, "/v1/members/{name}/forget": admin,
+		"/v1/backup": admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
+		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
+		"/v1/upgrade":    nobody,
+		"/v1/undeclared": nobody,
+	}
+	table := append(routes(nil), route{method: http.MethodGet, path: "/v1/undeclared"})
+	if len(table) != len(permitted) {
+		t.Errorf("the table has %d routes, but the test expects %d", len(table), len(permitted))
+	}
+	var reached bool
+	for i := range table {
+		table[i].handle = func(context.Context, *http.Request, Node) (any, error) { reached = true; return nil, nil }
+	}
+	h := newHandler(nil, table, testAccess(t).authenticate)
+	for _, rt := range table {
+		clients, ok := permitted[rt.path]
+		if !ok {
+			t.Errorf("%s is not listed in this test", rt.path)
+		}
+		for _, client := range []string{"anonymous", "wrong", "proxy", "read", "use", "admin"} {
+			r := httptest.NewRequest(rt.method, strings.Replace(rt.path, "{name}", "x", 1), nil)
+			want := http.StatusUnauthorized
+			switch client {
+			case "proxy":
+				r.RemoteAddr = trustedPeer
+			case "read", "use", "admin":
+				want = http.StatusForbidden
+				fallthrough
+			case "wrong":
+				r.Header.Set("Authorization", "Bearer "+client+"-secret")
+			}
+			if strings.Contains(clients, client) {
+				want = http.StatusOK
+			}
+			w := httptest.NewRecorder()
+			reached = false
+			h.ServeHTTP(w, r)
+			if w.Code != want || reached != (want == http.StatusOK) {
+				t.Errorf("%s as %s: status %d, handler called: %v; want %d", rt.path, client, w.Code, reached, want)
+			}
+			if challenged := w.Header().Get("WWW-Authenticate") != ""; challenged != (want == http.StatusUnauthorized) {
+				t.Errorf("%s as %s: status %d with challenge: %v", rt.path, client, w.Code, challenged)
+			}
+		}
+	}
+}
+
+func TestUnknownPathsAndMethodsRequireToken(t *testing.T) {
+	h := NetworkHandler(&fakeNode{}, testAccess(t))
+	for path, status := range map[string]int{"/v1/nothing": http.StatusNotFound, "/v1/status": http.StatusMethodNotAllowed} {
+		if w := sendAs(h, "", http.MethodDelete, path, ""); w.Code != http.StatusUnauthorized {
+			t.Errorf("DELETE %s without a token = %d, want 401", path, w.Code)
+		}
+		if w := sendAs(h, "read", http.MethodDelete, path, ""); w.Code != status {
+			t.Errorf("DELETE %s with a token = %d, want %d", path, w.Code, status)
+		}
+	}
+}
+
+func TestAuthorizationHeaderForms(t *testing.T) {
+	access := testAccess(t)
+	for header, want := range map[string]Scope{
+		"Bearer use-secret": ScopeUse, "bearer  read-secret": ScopeRead,
+		"": 0, "Bearer": 0, "Bearer ": 0, "use-secret": 0, "Basic use-secret": 0, "Bearer use-secre": 0,
+		"Bearer use-secrets": 0, "Bearer USE-SECRET": 0, "Bearer use:use-secret": 0,
+	} {
+		if got := access.tokenScope(&http.Request{Header: http.Header{"Authorization": {header}}}); got != want {
+			t.Errorf("Authorization: %s has the scope %s, want %s", header, got, want)
+		}
+	}
+}
+
+func TestUseScopePermitsOnlyCacheArithmetic(t *testing.T) {
+	h := NetworkHandler(&fakeNode{}, testAccess(t))
+	for verbs, want := range map[string]int{"inc dec mul div": 200, "get exists set update num del clear INC new": 403} {
+		for verb := range strings.FieldsSeq(verbs) {
+			body := fmt.Sprintf(`{"verb":%q,"key":"k"}`, verb)
+			if w := sendAs(h, "use", http.MethodPost, "/v1/cache", body); w.Code != want {
+				t.Errorf("%s with the scope use = %d, want %d", verb, w.Code, want)
+			}
+			if w := sendAs(h, "admin", http.MethodPost, "/v1/cache", body); w.Code != http.StatusOK {
+				t.Errorf("%s with the scope admin = %d, want 200", verb, w.Code)
+			}
+		}
+	}
+}
+
+// statusNode is a fakeNode with a fixed status.
+type statusNode struct {
+	*fakeNode
+	status Status
+}
+
+func (n statusNode) Status() Status { return n.status }
+
+func TestStatusHidesCommandsAndOutputBelowAdmin(t *testing.T) {
+	h := NetworkHandler(statusNode{&fakeNode{}, Status{
+		Daemons: []Daemon{{Name: "worker", Command: "private", Output: []string{"private"}}},
+		Crons:   []CronJob{{Command: "private", LastRun: &CronRun{Output: []string{"private"}}}, {}},
+	}}, testAccess(t))
+	for _, tt := range []struct {
+		scope string
+		want  int
+	}{{"read", 0}, {"use", 0}, {"admin", 4}} { // admin last: the node's own status must not have been modified
+		body := sendAs(h, tt.scope, http.MethodGet, "/v1/status", "").Body.String()
+		if strings.Count(body, "private") != tt.want || !strings.Contains(body, "worker") {
+			t.Errorf("status with the scope %s = %s, want %d private values", tt.scope, body, tt.want)
+		}
+	}
+}
+
+// A token is either rejected without being quoted, or it authenticates with a scope that tokens may have.
+func FuzzParseToken(f *testing.F) {
+	for _, seed := range []string{"read:abc", "admin:a:b", "use:", "local:hunter2", "none:hunter2", "hunter2", "hunter2:read", "use:hunter2 x"} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		token, err := ParseToken(text)
+		if err != nil {
+			if strings.Contains(err.Error(), "hunter2") {
+				t.Errorf("ParseToken(%q) quotes the token: %v", text, err)
+			}
+			return
+		}
+		name, secret, _ := strings.Cut(text, ":")
+		got := Access{Tokens: []Token{token}}.tokenScope(&http.Request{Header: http.Header{"Authorization": {"Bearer " + secret}}})
+		if got.String() != name || got < ScopeRead || got > ScopeAdmin {
+			t.Errorf("ParseToken(%q) authenticates with the scope %s", text, got)
+		}
+	})
+}
+
+// fakeLimiter is a Limiter that refuses every request to the limit "full". A forward-auth refusal echoes the header.
+type fakeLimiter struct{}
+
+func (f *fakeNode) Limiter() Limiter { return fakeLimiter{} }
+
+func (fakeLimiter) List() []Limit { return []Limit{} }
+
+func (fakeLimiter) Top(context.Context, string, int) (LimitTop, error) { return LimitTop{}, nil }
+
+func (fakeLimiter) Check(_ context.Context, limits string, _ LimitCheckRequest) (LimitDecision, error) {
+	return LimitDecision{Allowed: limits != "full"}, nil
+}
+
+func (fakeLimiter) CheckForwarded(_ context.Context, limits string, sub *http.Request) (ForwardAuthDecision, error) {
+	body, err := json.Marshal(sub.Header)
+	return ForwardAuthDecision{Allowed: limits != "full", Body: string(body)}, err
+}
+
+func (fakeLimiter) Show(context.Context, string, LimitKey) (LimitKeyState, error) {
+	return LimitKeyState{}, nil
+}
+func (fakeLimiter) Reset(context.Context, string, LimitKey) error      { return nil }
+func (fakeLimiter) Set(context.Context, string, LimitSetRequest) error { return nil }
+func (fakeLimiter) Unset(context.Context, string, LimitKey) error      { return nil }
+
+func TestForwardAuthPassesOnlyClientsAuthorizationToLimiter(t *testing.T) {
+	h := NetworkHandler(&fakeNode{}, testAccess(t))
+	if w := sendAs(h, "use", http.MethodGet, "/v1/forward-auth/full", ""); w.Body.String() != "{}" {
+		t.Errorf("with an API token, the limiter received the header %s", w.Body)
+	}
+	r, w := httptest.NewRequest(http.MethodGet, "/v1/forward-auth/full", nil), httptest.NewRecorder()
+	r.RemoteAddr = trustedPeer
+	r.Header.Set("Authorization", "Bearer customer")
+	if h.ServeHTTP(w, r); !strings.Contains(w.Body.String(), "Bearer customer") {
+		t.Errorf("from a trusted proxy, the limiter received the header %s", w.Body)
+	}
+}

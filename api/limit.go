@@ -1,0 +1,280 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+const (
+	// limitTimeout applies to limit operations. It exceeds the 5 seconds for which the limiter waits for an election.
+	limitTimeout = 6 * time.Second
+	// defaultTopKeys and maxTopKeys bound the length of a [LimitTop].
+	defaultTopKeys, maxTopKeys = 20, 1000
+)
+
+// Limiter is the part of a [Node] that serves rate limits. Errors follow the rules of Node. Where a parameter is named
+// limits, it is a comma-separated list.
+type Limiter interface {
+	// List returns the limits in configuration order.
+	List() []Limit
+	// Top returns the n busiest keys of a limit, or of all limits if limit is empty.
+	Top(ctx context.Context, limit string, n int) (LimitTop, error)
+	// Check debits all of the limits or none. A refusal is not an error.
+	Check(ctx context.Context, limits string, r LimitCheckRequest) (LimitDecision, error)
+	// CheckForwarded is like Check for the request that a reverse proxy describes in its subrequest sub. The sender of
+	// sub has been authorized.
+	CheckForwarded(ctx context.Context, limits string, sub *http.Request) (ForwardAuthDecision, error)
+	// Show returns the state of a key without debiting it.
+	Show(ctx context.Context, limit string, key LimitKey) (LimitKeyState, error)
+	// Reset clears the counts of a key on all nodes.
+	Reset(ctx context.Context, limit string, key LimitKey) error
+	// Set overrides the rates of a key on all nodes.
+	Set(ctx context.Context, limit string, r LimitSetRequest) error
+	// Unset removes the override of a key, if it has one.
+	Unset(ctx context.Context, limit string, key LimitKey) error
+}
+
+// Limit is a rate limit and its state on the queried node. The request counts cover that node since it last started or
+// reloaded.
+type Limit struct {
+	Name        string   `json:"name"`
+	Definition  string   `json:"definition"`            // canonical form of the limit option
+	Rates       []string `json:"rates"`                 // such as "10/30s" or "50000/day"
+	Concurrency int64    `json:"concurrency,omitempty"` // maximum requests in flight per key
+	Key         string   `json:"key,omitempty"`         // template of the key; empty for the client address
+	Mode        string   `json:"mode"`                  // "enforce" or "shadow"
+	Unavailable string   `json:"unavailable"`           // policy without a quorum: "local", "open" or "closed"
+	Keys        int64    `json:"keys"`                  // keys in this node's replica
+	MaxKeys     int64    `json:"max_keys"`
+	Evictions   uint64   `json:"evictions"` // keys evicted from a full table, in the whole cluster
+
+	Allowed           uint64 `json:"allowed"`
+	Refused           uint64 `json:"refused"`
+	RefusedFromMemory uint64 `json:"refused_from_memory"` // refusals that needed no Raft write; included in refused
+	ShadowRefused     uint64 `json:"shadow_refused"`      // requests that only shadow mode admitted
+	Exempt            uint64 `json:"exempt"`
+	Fallbacks         uint64 `json:"fallbacks"` // requests decided by the unavailable policy
+	Errors            uint64 `json:"errors"`
+
+	Fallback bool     `json:"fallback"`          // this node is applying the unavailable policy now
+	Differs  []string `json:"differs,omitempty"` // names of the nodes that define the limit differently
+	Error    string   `json:"error,omitempty"`   // why this node's replica cannot be used
+}
+
+// LimitKey names a client of a limit. It travels in the request body because it may be a secret.
+type LimitKey struct {
+	Key     string `json:"key"`               // client address, or the value of the limit's key template
+	Address bool   `json:"address,omitempty"` // the key is a client address although the limit has a key template
+}
+
+// LimitCheckRequest is the body of POST /v1/limits/NAME/check.
+type LimitCheckRequest struct {
+	LimitKey
+	Cost *int64 `json:"cost,omitempty"` // at least 1; by default the limit's constant cost, or 1
+}
+
+// LimitDecision is the result of a [LimitCheckRequest].
+type LimitDecision struct {
+	Allowed    bool          `json:"allowed"`
+	Remaining  int64         `json:"remaining"`          // smallest remainder of all rates; -1 if nothing was counted
+	RetryAfter time.Duration `json:"retry_after_ns"`     // time until the same request fits; 0 if allowed
+	Limit      string        `json:"limit,omitempty"`    // the limit that refused, or in shadow mode would have
+	Fallback   bool          `json:"fallback,omitempty"` // decided by the unavailable policy instead of the cluster
+}
+
+// ForwardAuthDecision is the result of [Limiter.CheckForwarded].
+type ForwardAuthDecision struct {
+	Allowed bool
+	Header  http.Header // rate limit headers for the proxy's client
+	Body    string      // text of a refusal
+}
+
+// LimitSetRequest is the body of POST /v1/limits/NAME/set.
+type LimitSetRequest struct {
+	LimitKey
+	Rates []string `json:"rates"` // replace all rates of the limit; each has the form N/PERIOD
+}
+
+// LimitResponse names the limit in which a key was changed.
+type LimitResponse struct {
+	Limit string `json:"limit"`
+}
+
+// LimitKeyState is the state of one key, according to the queried node's replica.
+type LimitKeyState struct {
+	Limit       string           `json:"limit"`
+	Key         string           `json:"key"` // an address, or a masked key
+	Blocked     bool             `json:"blocked"`
+	RetryAfter  time.Duration    `json:"retry_after_ns"` // 0 unless blocked
+	Override    bool             `json:"override"`       // the rates were set for this key
+	Rates       []LimitRateState `json:"rates"`
+	InFlight    int64            `json:"in_flight"`
+	Concurrency int64            `json:"concurrency,omitempty"` // maximum requests in flight
+}
+
+// LimitRateState is the state of one key under one rate.
+type LimitRateState struct {
+	Rate      string        `json:"rate"`
+	Limit     int64         `json:"limit"` // the N of N/PERIOD
+	Remaining int64         `json:"remaining"`
+	Reset     time.Duration `json:"reset_ns"` // time until the remainder next grows
+}
+
+// LimitTop lists the busiest keys of the cluster, with the most refused first. The counts are approximate.
+type LimitTop struct {
+	Keys        []LimitTopKey `json:"keys"`
+	Unreachable []string      `json:"unreachable,omitempty"` // names of the nodes whose counts are missing
+}
+
+// LimitTopKey is one entry of a [LimitTop].
+type LimitTopKey struct {
+	Limit   string `json:"limit"`
+	Key     string `json:"key"` // an address, or a masked key
+	Allowed uint64 `json:"allowed"`
+	Refused uint64 `json:"refused"`
+}
+
+func handleLimits(_ context.Context, _ *http.Request, n Node) (any, error) {
+	return n.Limiter().List(), nil
+}
+
+func handleLimitTop(ctx context.Context, r *http.Request, n Node) (any, error) {
+	query, count := r.URL.Query(), defaultTopKeys
+	if query.Has("n") {
+		var err error
+		if count, err = strconv.Atoi(query.Get("n")); err != nil || count < 1 || count > maxTopKeys {
+			return nil, &Error{BadRequest, fmt.Sprintf("invalid number of keys n=%s: must be from 1 to %d", query.Get("n"), maxTopKeys)}
+		}
+	}
+	return n.Limiter().Top(ctx, query.Get("limit"), count)
+}
+
+func handleLimitCheck(ctx context.Context, r *http.Request, n Node) (any, error) {
+	var req LimitCheckRequest
+	if err := decode(r.Body, &req); err != nil {
+		return nil, err
+	}
+	if req.Cost != nil && *req.Cost < 1 {
+		return nil, &Error{BadRequest, fmt.Sprintf("invalid cost %d: must be at least 1", *req.Cost)}
+	}
+	return n.Limiter().Check(ctx, r.PathValue("name"), req)
+}
+
+func handleLimitShow(ctx context.Context, r *http.Request, n Node) (any, error) {
+	var key LimitKey
+	if err := decode(r.Body, &key); err != nil {
+		return nil, err
+	}
+	return n.Limiter().Show(ctx, r.PathValue("name"), key)
+}
+
+func handleLimitReset(ctx context.Context, r *http.Request, n Node) (any, error) {
+	var key LimitKey
+	if err := decode(r.Body, &key); err != nil {
+		return nil, err
+	}
+	name := r.PathValue("name")
+	return LimitResponse{name}, n.Limiter().Reset(ctx, name, key)
+}
+
+func handleLimitSet(ctx context.Context, r *http.Request, n Node) (any, error) {
+	var req LimitSetRequest
+	if err := decode(r.Body, &req); err != nil {
+		return nil, err
+	}
+	name := r.PathValue("name")
+	return LimitResponse{name}, n.Limiter().Set(ctx, name, req)
+}
+
+func handleLimitUnset(ctx context.Context, r *http.Request, n Node) (any, error) {
+	var key LimitKey
+	if err := decode(r.Body, &key); err != nil {
+		return nil, err
+	}
+	name := r.PathValue("name")
+	return LimitResponse{name}, n.Limiter().Unset(ctx, name, key)
+}
+
+// handleForwardAuth responds to a reverse proxy's subrequest. Unknown query parameters and styles are ignored, because
+// Caddy passes on the query of the original request.
+func handleForwardAuth(ctx context.Context, r *http.Request, n Node) (any, error) {
+	d, err := n.Limiter().CheckForwarded(ctx, r.PathValue("name"), r)
+	if err != nil {
+		return nil, err
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		for name, values := range d.Header {
+			w.Header()[name] = values
+		}
+		if d.Allowed {
+			return
+		}
+		status := http.StatusTooManyRequests
+		if r.URL.Query().Get("style") == "nginx" {
+			status = http.StatusForbidden // auth_request turns a 429 into a 500
+		}
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		w.WriteHeader(status)
+		_, _ = io.WriteString(w, d.Body) // fails only if the proxy has disconnected
+	}), nil
+}
+
+// Limits returns the node's rate limits in configuration order. It does not need a quorum.
+func (c *Client) Limits(ctx context.Context) ([]Limit, error) {
+	var limits []Limit
+	err := c.do(ctx, defaultTimeout, http.MethodGet, "/v1/limits", nil, &limits)
+	return limits, err
+}
+
+// TopLimitKeys returns the n busiest keys of a limit on all reachable nodes. An empty limit selects all limits.
+func (c *Client) TopLimitKeys(ctx context.Context, limit string, n int) (LimitTop, error) {
+	var top LimitTop
+	query := url.Values{"limit": {limit}, "n": {strconv.Itoa(n)}}
+	err := c.do(ctx, limitTimeout, http.MethodGet, "/v1/limits/top?"+query.Encode(), nil, &top)
+	return top, err
+}
+
+// CheckLimit debits a key in all of the comma-separated limits, or in none. A refusal is not an error; see the
+// decision. After an error of kind [NoQuorum] or [Unreachable], the key may still have been debited.
+func (c *Client) CheckLimit(ctx context.Context, limits string, r LimitCheckRequest) (LimitDecision, error) {
+	var d LimitDecision
+	err := c.postLimit(ctx, limits, "check", r.Key, r, &d)
+	return d, err
+}
+
+// ShowLimitKey returns the state of a key without debiting it. It reads the node's replica and needs no quorum.
+func (c *Client) ShowLimitKey(ctx context.Context, limit string, key LimitKey) (LimitKeyState, error) {
+	var s LimitKeyState
+	err := c.postLimit(ctx, limit, "show", key.Key, key, &s)
+	return s, err
+}
+
+// ResetLimitKey clears the counts of a key on all nodes. It keeps an override.
+func (c *Client) ResetLimitKey(ctx context.Context, limit string, key LimitKey) error {
+	return c.postLimit(ctx, limit, "reset", key.Key, key, nil)
+}
+
+// SetLimitKey overrides the rates of a key on all nodes, until [Client.UnsetLimitKey]. The key keeps its counts.
+func (c *Client) SetLimitKey(ctx context.Context, limit string, r LimitSetRequest) error {
+	return c.postLimit(ctx, limit, "set", r.Key, r, nil)
+}
+
+// UnsetLimitKey removes the override of a key. It is not an error if there is none.
+func (c *Client) UnsetLimitKey(ctx context.Context, limit string, key LimitKey) error {
+	return c.postLimit(ctx, limit, "unset", key.Key, key, nil)
+}
+
+func (c *Client) postLimit(ctx context.Context, limit, verb, key string, body, into any) error {
+	if limit == "" {
+		return &Error{BadRequest, "the name of the limit is empty"}
+	}
+	if err := checkUTF8(key); err != nil {
+		return err
+	}
+	return c.do(ctx, limitTimeout, http.MethodPost, "/v1/limits/"+url.PathEscape(limit)+"/"+verb, body, into)
+}

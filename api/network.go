@@ -1,0 +1,98 @@
+package api
+
+import (
+	"container/list"
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+)
+
+const (
+	// maxConns limits the open connections of a network listener.
+	maxConns = 1024
+	// maxHeaderBytes limits the request header. A forward-auth request repeats the header of a proxy's client.
+	maxHeaderBytes = 64 << 10
+)
+
+// NetworkHandler is like [Handler], but serves only the requests that access permits, and never an upgrade.
+func NetworkHandler(n Node, access Access) http.Handler {
+	return newHandler(n, routes(n.MonitoringHandler()), access.authenticate)
+}
+
+// ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [tls.NewListener]. It serves
+// [NetworkHandler] over HTTP/1.1 on at most 1,024 connections. Connection errors are logged at debug level, because
+// anyone who can reach the port can cause them.
+func ServeNetwork(ctx context.Context, l net.Listener, n Node, access Access, log *slog.Logger) error {
+	return runServer(ctx, l, NetworkHandler(n, access), maxConns, slog.NewLogLogger(log.Handler(), slog.LevelDebug))
+}
+
+// connSet tracks and limits the connections of a server. At the limit it closes the connection that has been outside a
+// handler for the longest time. Handlers refuse a client without a token at once, so such clients cannot lock out
+// others by holding connections open.
+type connSet struct {
+	limit int
+	open  sync.WaitGroup // connections whose goroutine is running
+
+	mu      sync.Mutex
+	conns   map[net.Conn]*list.Element // the element is nil while a handler runs
+	waiting list.List                  // of net.Conn, longest wait first
+}
+
+// connKey is the context key for the connection of a request.
+type connKey struct{}
+
+// add registers a new connection. It is an http.Server.ConnContext.
+func (s *connSet) add(ctx context.Context, c net.Conn) context.Context {
+	s.open.Add(1)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.conns[c] = s.waiting.PushBack(c)
+	if len(s.conns) > s.limit {
+		victim := s.waiting.Remove(s.waiting.Front()).(net.Conn) // c itself if all others are busy
+		delete(s.conns, victim)
+		if t, ok := victim.(*tls.Conn); ok {
+			victim = t.NetConn() // a TLS close sends an alert, which may block
+		}
+		victim.Close()
+	}
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// observe removes a closed connection. It is an http.Server.ConnState.
+func (s *connSet) observe(c net.Conn, state http.ConnState) {
+	if state != http.StateClosed {
+		return
+	}
+	defer s.open.Done()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e := s.conns[c]; e != nil {
+		s.waiting.Remove(e)
+	}
+	delete(s.conns, c)
+}
+
+// protect returns a handler that keeps its connection from being evicted while next runs.
+func (s *connSet) protect(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c := r.Context().Value(connKey{}).(net.Conn)
+		s.mu.Lock()
+		e := s.conns[c]
+		if e == nil { // evicted: the client would never learn the result
+			s.mu.Unlock()
+			return
+		}
+		s.waiting.Remove(e)
+		s.conns[c] = nil
+		s.mu.Unlock()
+		defer func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.conns[c] = s.waiting.PushBack(c)
+		}()
+		next.ServeHTTP(w, r)
+	})
+}

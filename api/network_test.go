@@ -1,0 +1,157 @@
+package api
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// pipeListener is a listener for in-memory connections, which work in virtual time.
+type pipeListener struct {
+	conns  chan net.Conn
+	closed chan struct{}
+	once   sync.Once
+}
+
+func (l *pipeListener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.conns:
+		return c, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *pipeListener) Close() error   { l.once.Do(func() { close(l.closed) }); return nil }
+func (l *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
+
+func (l *pipeListener) dial() net.Conn {
+	client, server := net.Pipe()
+	l.conns <- server
+	return client
+}
+
+// startNetwork runs ServeNetwork until stop is called or the test ends.
+func startNetwork(t *testing.T, n Node) (l *pipeListener, stop func()) {
+	l = &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
+	ctx, stop := context.WithCancel(t.Context())
+	access, done := testAccess(t), make(chan error, 1)
+	go func() { done <- ServeNetwork(ctx, l, n, access, slog.New(slog.DiscardHandler)) }()
+	t.Cleanup(func() {
+		if err := <-done; err != nil {
+			t.Errorf("ServeNetwork = %v", err)
+		}
+	})
+	return l, stop
+}
+
+const (
+	statusRequest = "GET /v1/status HTTP/1.1\r\nHost: n\r\nAuthorization: Bearer read-secret\r\n\r\n"
+	cacheHeader   = "POST /v1/cache HTTP/1.1\r\nHost: n\r\nAuthorization: Bearer use-secret\r\nContent-Length: %d\r\n\r\n"
+)
+
+// exchange sends raw text and reads one response. Its status is 0 if the connection was closed first.
+func exchange(c net.Conn, text string) *http.Response {
+	go io.WriteString(c, text)
+	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil {
+		return &http.Response{}
+	}
+	io.Copy(io.Discard, resp.Body)
+	return resp
+}
+
+func TestNetworkClosesStalledConnections(t *testing.T) {
+	for name, text := range map[string]string{
+		"silent":          "",
+		"partial header":  "GET /v1/status HTTP/1.1\r\n",
+		"partial body":    fmt.Sprintf(cacheHeader, 100) + "{",
+		"unread response": statusRequest,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l, _ := startNetwork(t, &fakeNode{})
+				c := l.dial()
+				io.WriteString(c, text)
+				time.Sleep(readTimeout + time.Second)
+				c.SetReadDeadline(time.Now().Add(time.Second))
+				if n, err := c.Read(make([]byte, 1)); err != io.EOF { //nolint:errorlint // a pipe returns io.EOF unwrapped
+					t.Errorf("Read = %d, %v, want a closed connection", n, err)
+				}
+			})
+		})
+	}
+}
+
+func TestNetworkRejectsOversizedRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, _ := startNetwork(t, &fakeNode{})
+		body := `{"verb":"inc","key":"` + strings.Repeat("k", maxRequestBytes) + `"}`
+		for want, text := range map[int]string{
+			http.StatusBadRequest:                  fmt.Sprintf(cacheHeader, len(body)) + body,
+			http.StatusRequestHeaderFieldsTooLarge: "GET /v1/status HTTP/1.1\r\nX: " + strings.Repeat("x", 2*maxHeaderBytes) + "\r\n\r\n",
+		} {
+			if got := exchange(l.dial(), text).StatusCode; got != want {
+				t.Errorf("status = %d, want %d", got, want)
+			}
+		}
+	})
+}
+
+func TestConnectionFloodEvictsOnlyWaitingConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		l, _ := startNetwork(t, &fakeNode{cache: func(context.Context, CacheRequest) (CacheResponse, error) {
+			<-release
+			return CacheResponse{}, nil
+		}})
+		busy, body := l.dial(), `{"verb":"inc"}`
+		fmt.Fprintf(busy, cacheHeader+body, len(body))
+		synctest.Wait()
+		const excess = 10
+		var flood []net.Conn
+		for range maxConns - 1 + excess {
+			flood = append(flood, l.dial())
+		}
+		synctest.Wait()
+		for i, c := range flood {
+			if closed := c.SetDeadline(time.Time{}) != nil; closed != (i < excess) {
+				t.Fatalf("connection %d closed: %v, want only the oldest %d closed", i, closed, excess)
+			}
+		}
+		if got := exchange(l.dial(), statusRequest).StatusCode; got != http.StatusOK {
+			t.Errorf("a new client got the status %d, want 200", got)
+		}
+		close(release)
+		if got := exchange(busy, "").StatusCode; got != http.StatusOK {
+			t.Errorf("the request in flight got the status %d, want 200", got)
+		}
+	})
+}
+
+// During a reload, clients that are already connected get a response that tells them to reconnect.
+func TestNetworkServesConnectedClientsAtShutdown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, stop := startNetwork(t, &fakeNode{})
+		fresh, reused := l.dial(), l.dial()
+		if resp := exchange(reused, statusRequest); resp.StatusCode != http.StatusOK || resp.Close {
+			t.Fatalf("before the shutdown: status %d, close %v", resp.StatusCode, resp.Close)
+		}
+		stop()
+		time.Sleep(keepAliveGrace / 2)
+		for name, c := range map[string]net.Conn{"fresh": fresh, "reused": reused} {
+			if resp := exchange(c, statusRequest); resp.StatusCode != http.StatusOK || !resp.Close {
+				t.Errorf("%s connection: status %d, close %v; want 200 and close", name, resp.StatusCode, resp.Close)
+			}
+		}
+	})
+}

@@ -1,0 +1,1240 @@
+openapi: 3.0.3
+info:
+  title: cohort admin API
+  version: '1'
+  description: The API that a node serves on the address of its api option, and without tokens on its unix socket. x-scope
+    is the smallest token scope that may call an operation; admin includes use, and use includes read. Durations are integer
+    nanoseconds, in fields whose names end in _ns. Responses may gain fields. A request with an unknown field is rejected.
+servers:
+  - url: '{scheme}://{address}'
+    variables:
+      scheme:
+        default: http
+        enum: [http, https]
+      address:
+        default: 127.0.0.1:9000
+        description: The value of the api option.
+security:
+  - token: []
+paths:
+  /v1/limits/{name}/check:
+    post:
+      operationId: checkLimit
+      summary: Count a request against all of the limits, or against none
+      description: A refusal has the status 200, with allowed set to false.
+      x-scope: use
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit, or several names separated by commas.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitCheckRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitDecision'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/forward-auth/{name}:
+    get:
+      operationId: forwardAuth
+      summary: Count the request that a reverse proxy describes
+      description: Accepts every method. Peers in trusted-proxies need no token.
+      x-scope: use
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit, or several names separated by commas.
+          schema: {type: string}
+        - name: style
+          in: query
+          description: With nginx, a refusal has the status 403. Other values are ignored.
+          schema: {type: string}
+        - name: X-Forwarded-For
+          in: header
+          description: The client and the proxies after it.
+          schema: {type: string}
+        - name: X-Forwarded-Method
+          in: header
+          description: The original method.
+          schema: {type: string}
+        - name: X-Forwarded-Host
+          in: header
+          description: The original host.
+          schema: {type: string}
+        - name: X-Forwarded-Uri
+          in: header
+          description: The original path and query.
+          schema: {type: string}
+      responses:
+        '200':
+          description: The request is allowed.
+          headers:
+            RateLimit-Policy:
+              schema: {type: string}
+            RateLimit:
+              schema: {type: string}
+            X-RateLimit-Limit:
+              schema: {type: string}
+            X-RateLimit-Remaining:
+              schema: {type: string}
+            X-RateLimit-Reset:
+              schema: {type: string}
+        '403':
+          description: With style=nginx, the request is refused, with the headers of a 429. A JSON body means that the scope
+            of the token is too small.
+          content:
+            text/plain:
+              schema: {type: string}
+            application/json:
+              schema: {$ref: '#/components/schemas/Error'}
+        '429':
+          description: The request is refused.
+          content:
+            text/plain:
+              schema: {type: string}
+          headers:
+            Retry-After:
+              required: true
+              schema: {type: integer}
+            RateLimit-Policy:
+              schema: {type: string}
+            RateLimit:
+              schema: {type: string}
+            X-RateLimit-Limit:
+              schema: {type: string}
+            X-RateLimit-Remaining:
+              schema: {type: string}
+            X-RateLimit-Reset:
+              schema: {type: string}
+        default: {$ref: '#/components/responses/Error'}
+      security:
+        - token: []
+        - {}
+  /v1/limits:
+    get:
+      operationId: listLimits
+      summary: List the limits
+      x-scope: read
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                type: array
+                items: {$ref: '#/components/schemas/Limit'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/top:
+    get:
+      operationId: topLimitKeys
+      summary: List the busiest keys in the cluster
+      x-scope: admin
+      parameters:
+        - name: limit
+          in: query
+          description: The name of a limit; by default all limits.
+          schema: {type: string}
+        - name: n
+          in: query
+          description: The number of keys.
+          schema: {type: integer, minimum: 1, maximum: 1000, default: 20}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitTop'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/show:
+    post:
+      operationId: showLimitKey
+      summary: Get the state of a key without counting a request
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitKey'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitKeyState'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/reset:
+    post:
+      operationId: resetLimitKey
+      summary: Clear the counts of a key
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitKey'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/set:
+    post:
+      operationId: setLimitKey
+      summary: Override the rates of a key
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitSetRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/unset:
+    post:
+      operationId: unsetLimitKey
+      summary: Remove the override of a key
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitKey'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/status:
+    get:
+      operationId: getStatus
+      summary: Get the node's view of itself and of the cluster
+      description: Below the scope admin, the commands and output of daemons and cron jobs are left out.
+      x-scope: read
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Status'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/cache:
+    post:
+      operationId: cache
+      summary: Perform one cache operation
+      description: Verbs other than inc, dec, mul and div require the scope admin.
+      x-scope: use
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/CacheRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/CacheResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/drain:
+    post:
+      operationId: drain
+      summary: Hand over all leadership and accept no more
+      x-scope: admin
+      parameters:
+        - name: 'off'
+          in: query
+          description: 1 cancels the drain.
+          schema:
+            type: integer
+            enum: [0, 1]
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/DrainResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/legions/{name}/step-down:
+    post:
+      operationId: stepDown
+      summary: Hand a legion over to the next best node
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a legion.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/StepDownResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/members/{name}/forget:
+    post:
+      operationId: forgetMember
+      summary: Remove a permanently lost node from the Raft groups
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name or ID of a node.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ForgetResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/upgrade:
+    post:
+      operationId: upgrade
+      summary: Start an in-place upgrade or a reload
+      description: Available only on the unix socket.
+      x-scope: local
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/UpgradeRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/UpgradeAccepted'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
+  /v1/backup:
+    get:
+      operationId: backup
+      summary: Download a backup of the committed state
+      x-scope: admin
+      parameters:
+        - name: stale
+          in: query
+          description: 1 selects this node's copy of the state, which needs no quorum.
+          schema:
+            type: integer
+            enum: [0, 1]
+      responses:
+        '200':
+          description: A tar archive.
+          content:
+            application/x-tar: {}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/auth/test:
+    post:
+      operationId: testAuth
+      summary: Test credentials against the authentication rules
+      x-scope: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/AuthTestRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/AuthTestResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/alarms/{name}:
+    post:
+      operationId: raiseAlarm
+      summary: Raise an alarm without waiting for delivery
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of an alarm.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/AlarmRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/AlarmResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/alarms/{name}/test:
+    post:
+      operationId: testAlarm
+      summary: Send a test message and wait for its delivery
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of an alarm.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/AlarmResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/crons/{name}/runs:
+    get:
+      operationId: listCronRuns
+      summary: List the recent runs of a cron job, newest first
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a job.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema:
+                type: array
+                items: {$ref: '#/components/schemas/CronRun'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/crons/{name}/run:
+    post:
+      operationId: startCronJob
+      summary: Start a cron job without waiting for it
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a job.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/CronRun'}
+        default: {$ref: '#/components/responses/Error'}
+  /metrics:
+    get:
+      operationId: getMetrics
+      summary: Get Prometheus metrics
+      x-scope: read
+      responses:
+        '200':
+          description: The Prometheus text format.
+          content:
+            text/plain:
+              schema: {type: string}
+        default: {$ref: '#/components/responses/Error'}
+  /livez:
+    get:
+      operationId: getLiveness
+      summary: Check that the process responds
+      x-scope: read
+      responses:
+        '200':
+          description: The node is alive.
+          content:
+            text/plain:
+              schema: {type: string}
+        default: {$ref: '#/components/responses/Error'}
+  /readyz:
+    get:
+      operationId: getReadiness
+      summary: Check that the node should receive traffic
+      x-scope: read
+      responses:
+        '200':
+          description: The node is ready.
+          content:
+            text/plain:
+              schema: {type: string}
+        '503':
+          description: Why the node is not ready.
+          content:
+            text/plain:
+              schema: {type: string}
+        default: {$ref: '#/components/responses/Error'}
+components:
+  securitySchemes:
+    token: {type: http, scheme: bearer}
+  responses:
+    Error:
+      description: 'An error: 400 bad-request, 401 unauthorized, 403 forbidden, 404 not-found, 409 conflict, 500 failed
+        or 503 no-quorum. After a 503, the operation may still have been applied.'
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+  schemas:
+    Status:
+      type: object
+      description: One node's view of itself and of the cluster.
+      required: [node, id, version, boot, uptime_ns, cluster, http_addresses, draining, members, raft_groups, legions, daemons,
+        crons, caches, limits, auth, alarms, counters]
+      properties:
+        node: {type: string, description: node name}
+        id:
+          type: string
+          description: generated at the first start and stored in the data directory
+        pid: {type: integer, format: int64}
+        version: {type: string}
+        boot:
+          type: integer
+          format: int64
+          description: number of times this node has started; upgrades do not count
+        uptime_ns: {type: integer, format: int64}
+        cluster:
+          type: string
+          description: cluster ID; empty before the cluster is bootstrapped
+        bootstrap_status:
+          type: string
+          description: what bootstrap is waiting for; empty once there is a cluster
+        join_failures:
+          type: array
+          items: {$ref: '#/components/schemas/JoinFailure'}
+        address:
+          type: string
+          description: cluster address at which other nodes reach this one
+        http_addresses:
+          type: array
+          items: {type: string}
+          description: addresses of the HTTP listeners
+        api_address:
+          type: string
+          description: TCP address of the admin API, if it has one
+        draining: {type: boolean}
+        upgrade: {$ref: '#/components/schemas/UpgradeStatus'}
+        members:
+          type: array
+          items: {$ref: '#/components/schemas/Member'}
+        raft_groups:
+          type: array
+          items: {$ref: '#/components/schemas/RaftGroup'}
+        legions:
+          type: array
+          items: {$ref: '#/components/schemas/Legion'}
+        daemons:
+          type: array
+          items: {$ref: '#/components/schemas/Daemon'}
+        crons:
+          type: array
+          items: {$ref: '#/components/schemas/CronJob'}
+        caches:
+          type: array
+          items: {$ref: '#/components/schemas/Cache'}
+        limits:
+          type: array
+          items: {$ref: '#/components/schemas/Limit'}
+        subscriptions:
+          type: array
+          items: {$ref: '#/components/schemas/Subscription'}
+        auth:
+          type: array
+          items: {$ref: '#/components/schemas/AuthStats'}
+        alarms:
+          type: array
+          items: {$ref: '#/components/schemas/Alarm'}
+        counters:
+          type: array
+          items: {$ref: '#/components/schemas/Counter'}
+    Subscription:
+      type: object
+      description: An upstream server that has registered, through uWSGI's subscription protocol, to receive the requests
+        for a host.
+      required: [host, address, weight]
+      properties:
+        host: {type: string}
+        address: {type: string}
+        weight: {type: integer, format: int64}
+    JoinFailure:
+      type: object
+      description: A seed address at which the node's latest attempt to join the cluster failed.
+      required: [address, error]
+      properties:
+        address: {type: string}
+        error: {type: string}
+    Member:
+      type: object
+      description: A cluster member, as seen by the queried node.
+      required: [name, id, address, alive, self, role, boot]
+      properties:
+        name: {type: string}
+        id: {type: string}
+        address:
+          type: string
+          description: cluster address; empty in a single-node cluster
+        alive: {type: boolean}
+        self: {type: boolean, description: whether this is the queried node}
+        role:
+          type: string
+          description: '"voter", "client" (a permanent non-voter) or "joining"'
+        boot: {type: integer, format: int64}
+    RaftGroup:
+      type: object
+      description: The state of a Raft group, as seen by the queried node.
+      required: [name, leader, term, applied_index, voters, non_voters, ops, batches]
+      properties:
+        name:
+          type: string
+          description: '"control" replicates lord leases; "cache" replicates caches'
+        leader:
+          type: string
+          description: node name; empty if there is no leader, so nothing can commit
+        term: {type: integer, format: int64}
+        applied_index:
+          type: integer
+          format: int64
+          description: index of the last log entry applied on this node
+        voters:
+          type: array
+          items: {type: string}
+          description: node names
+        non_voters:
+          type: array
+          items: {type: string}
+          description: names of the nodes that replicate the log but do not vote
+        ops:
+          type: integer
+          format: int64
+          description: operations submitted through this node since it started
+        batches:
+          type: integer
+          format: int64
+          description: batches in which those operations were sent to the leader
+    Legion:
+      type: object
+      description: The state of an election group, as seen by the queried node.
+      required: [name, lord, epoch, phase, is_lord, valid_for_ns, votes, quorum, members]
+      properties:
+        name: {type: string}
+        lord:
+          type: string
+          description: name of the elected leader; empty if there is none
+        epoch:
+          type: integer
+          format: int64
+          description: latest epoch; it only increases, so it can be used as a fencing token
+        phase:
+          type: string
+          description: 'lease state: "vacant", "offered", "held", "releasing" or "revoked"'
+        is_lord: {type: boolean, description: whether the queried node is lord now}
+        valid_for_ns:
+          type: integer
+          format: int64
+          description: time left on the lease; 0 unless is_lord
+        votes:
+          type: integer
+          format: int64
+          description: votes that this node counts for the best candidate
+        quorum: {type: integer, format: int64}
+        reason:
+          type: string
+          description: why there is no lord; empty if there is one
+        members:
+          type: array
+          items: {$ref: '#/components/schemas/LegionMember'}
+    LegionMember:
+      type: object
+      description: A node that takes part in a legion's elections.
+      required: [node, valor, lord, arbiter, draining, vote]
+      properties:
+        node: {type: string}
+        valor:
+          type: integer
+          format: int64
+          description: election priority; the highest valor wins
+        lord: {type: boolean}
+        arbiter: {type: boolean, description: an arbiter votes but never becomes lord}
+        draining: {type: boolean}
+        vote:
+          type: string
+          description: name of the node that it votes for; empty if it abstains
+        scroll: {type: string}
+    Daemon:
+      type: object
+      description: An external process that the node supervises.
+      required: [name, command, state, since, restarts]
+      properties:
+        name: {type: string}
+        legion:
+          type: string
+          description: legion whose lord runs it; empty for a per-node daemon
+        epoch:
+          type: integer
+          format: int64
+          description: epoch in which it runs, if legion is set
+        command: {type: string, description: empty for a token below the scope admin}
+        state:
+          type: string
+          description: '"waiting", "backoff", "starting", "running", "stopping", "stopped" or "failed"'
+        pid: {type: integer, format: int64}
+        isolated:
+          type: boolean
+          description: runs in a PID namespace, which dies with the watchdog process (guardian)
+        since:
+          type: string
+          format: date-time
+          description: when it entered state
+        restarts: {type: integer, format: int64}
+        last_exit:
+          type: string
+          description: 'such as "exit status 1" or "signal: killed"'
+        output:
+          type: array
+          items: {type: string}
+          description: most recent lines of output
+    CronJob:
+      type: object
+      description: A scheduled job and its state on the queried node.
+      required: [name, schedule, time_zone, fields, command, unique, running]
+      properties:
+        name: {type: string}
+        schedule: {type: string, description: as written in the configuration}
+        time_zone:
+          type: string
+          description: time zone of the schedule; "Local" is the machine's
+        fields:
+          type: array
+          items: {type: integer, format: int64}
+          description: 'minute, hour, day, month, weekday in uWSGI''s notation: -N is every N; -1 is any, or not expressible'
+        command: {type: string, description: empty for a token below the scope admin}
+        legion:
+          type: string
+          description: if set, the job runs only on this legion's lord
+        unique:
+          type: boolean
+          description: a run is skipped while the previous one is in progress
+        next_run: {type: string, format: date-time}
+        running:
+          type: integer
+          format: int64
+          description: number of runs in progress on this node
+        last_run: {$ref: '#/components/schemas/CronRun'}
+    CronRun:
+      type: object
+      description: One run of a cron job.
+      required: [node, began, ended, took_ns, good, code]
+      properties:
+        node: {type: string}
+        scheduled:
+          type: string
+          format: date-time
+          description: scheduled time; absent for a manual run
+        began: {type: string, format: date-time}
+        ended: {type: boolean}
+        took_ns: {type: integer, format: int64}
+        good: {type: boolean, description: the run has finished and succeeded}
+        code:
+          type: integer
+          format: int64
+          description: exit code of the command
+        why: {type: string}
+        lines:
+          type: array
+          items: {type: string}
+          description: most recent lines of output
+    Cache:
+      type: object
+      description: The size of a cache, according to the queried node's copy.
+      required: [name, scope, items, max_items]
+      properties:
+        name: {type: string}
+        scope: {type: string, description: '"cluster" (replicated) or "node" (local)'}
+        items: {type: integer, format: int64}
+        max_items: {type: integer, format: int64}
+    AuthStats:
+      type: object
+      description: Counts the outcomes of authentication rules since the node started. Rules with the same action and challenge
+        are counted together.
+      required: [action, challenge, rules, accepted, rejected, forbidden, unavailable, continued, throttled, cache_hits,
+        stale_hits, backend_calls, backend_calls_shed, panics, in_flight, backend_time_ns]
+      properties:
+        action: {type: string}
+        challenge: {type: string, description: WWW-Authenticate header of a 401 response}
+        rules:
+          type: array
+          items: {type: string}
+          description: location of each rule, as "file:line"
+        accepted: {type: integer, format: int64}
+        rejected:
+          type: integer
+          format: int64
+          description: 'wrong user or password: 401, or on to the next rule'
+        forbidden:
+          type: integer
+          format: int64
+          description: 'the user is in none of the required groups: 403'
+        unavailable:
+          type: integer
+          format: int64
+          description: 'the backend could not verify the credentials: 503'
+        continued:
+          type: integer
+          format: int64
+          description: 'a multi-step exchange continues: 401 with a token'
+        throttled:
+          type: integer
+          format: int64
+          description: 'too many failed logins: 429'
+        cache_hits:
+          type: integer
+          format: int64
+          description: outcomes served from the credential cache
+        stale_hits:
+          type: integer
+          format: int64
+          description: of those, expired entries used because the backend was unavailable
+        backend_calls:
+          type: integer
+          format: int64
+          description: calls to the authentication backend
+        backend_calls_shed:
+          type: integer
+          format: int64
+          description: calls not made because too many were in flight
+        panics:
+          type: integer
+          format: int64
+          description: calls that panicked; the log has the details
+        in_flight:
+          type: integer
+          format: int64
+          description: current calls, including queued ones
+        backend_time_ns:
+          type: integer
+          format: int64
+          description: total duration of all calls
+        servers:
+          type: array
+          items: {$ref: '#/components/schemas/AuthServer'}
+          description: remote servers that the rules use
+    AuthServer:
+      type: object
+      description: The health of a remote authentication server (LDAP or RADIUS), as observed during logins.
+      required: [address]
+      properties:
+        address: {type: string}
+        error: {type: string, description: why the server is down; empty if it is up}
+        since:
+          type: string
+          format: date-time
+          description: when it last went up or down
+    Alarm:
+      type: object
+      description: A notification channel, with its delivery counts since the node started.
+      required: [name, action, events, raised, delivered, repeated, dropped, failed]
+      properties:
+        name: {type: string}
+        action: {type: string}
+        destination: {type: string, description: 'host that receives the messages, if any'}
+        events:
+          type: array
+          items: {type: string}
+          description: kinds of events that raise the alarm
+        raised: {type: integer, format: int64}
+        delivered:
+          type: integer
+          format: int64
+          description: messages delivered; one message can summarize many events
+        repeated:
+          type: integer
+          format: int64
+          description: duplicate events that were reported only as a count
+        dropped:
+          type: integer
+          format: int64
+          description: events dropped because of overload
+        failed:
+          type: integer
+          format: int64
+          description: messages that could not be delivered
+    AlarmRequest:
+      type: object
+      description: The body of POST /v1/alarms/NAME, which raises an alarm.
+      required: [text]
+      properties:
+        text: {type: string}
+    AlarmResponse:
+      type: object
+      description: Names the alarm that was raised or tested.
+      required: [alarm]
+      properties:
+        alarm: {type: string}
+    Counter:
+      type: object
+      description: An internal event count, such as rejected packets or retries. Counters are also exported to Prometheus
+        as cohort_events_total.
+      required: [name, value]
+      properties:
+        name: {type: string}
+        value: {type: integer, format: int64}
+    CacheRequest:
+      type: object
+      description: One operation on a cache.
+      required: [verb]
+      properties:
+        verb:
+          type: string
+          enum: [get, exists, set, update, num, inc, dec, mul, div, del, clear]
+        cache:
+          type: string
+          description: cache name; empty selects the default cache
+        key: {type: string, description: must be UTF-8; unused by clear}
+        value: {type: string, format: byte, description: for set and update}
+        amount:
+          type: integer
+          format: int64
+          description: the default is 1 for inc and dec, and 2 for mul and div
+        expires_ns:
+          type: integer
+          format: int64
+          description: TTL, applied only when the item is created; 0 never expires
+        local: {type: boolean, description: 'read this node''s copy, which may be stale'}
+    CacheResponse:
+      type: object
+      description: The result of a cache operation. For get and exists, a missing key is not an error.
+      required: [found]
+      properties:
+        found: {type: boolean}
+        value:
+          type: string
+          format: byte
+          description: decimal digits if the item is a number
+        number:
+          type: integer
+          format: int64
+          description: set if get finds a number, and by num and arithmetic
+    DrainResponse:
+      type: object
+      description: Whether the node is draining.
+      required: [draining]
+      properties:
+        draining: {type: boolean}
+    StepDownResponse:
+      type: object
+      description: Names the legion that was handed over.
+      required: [legion]
+      properties:
+        legion: {type: string}
+    ForgetResponse:
+      type: object
+      description: Names the node that was removed from the Raft groups.
+      required: [node]
+      properties:
+        node: {type: string}
+    UpgradeRequest:
+      type: object
+      description: An in-place upgrade or a configuration reload.
+      properties:
+        binary:
+          type: string
+          description: 'path of the new binary; default: the path that the node was started from'
+        reload:
+          type: boolean
+          description: re-execute the running binary to reload the configuration; binary must be empty
+    UpgradeAccepted:
+      type: object
+      description: An upgrade that is about to start. The upgrade field of Status reports when it is complete.
+      required: [node, from, to, binary]
+      properties:
+        node: {type: string}
+        from:
+          type: string
+          description: from and to are the old and the new version
+        to: {type: string}
+        binary: {type: string}
+    AuthTestRequest:
+      type: object
+      description: Credentials to test. The route is a path or URL, or selects one rule by its location, action or realm.
+      required: [route, user, password]
+      properties:
+        route: {type: string}
+        user: {type: string}
+        password: {type: string, format: byte, description: never logged or stored}
+        client: {type: string, description: client IP address to simulate; optional}
+    AuthTestResponse:
+      type: object
+      description: The result of an AuthTestRequest.
+      required: [allowed, rules]
+      properties:
+        allowed: {type: boolean}
+        status:
+          type: integer
+          format: int64
+          description: HTTP status for a denied client; 0 if the request would continue
+        rules:
+          type: array
+          items: {$ref: '#/components/schemas/AuthRuleResult'}
+          description: in evaluation order
+    AuthRuleResult:
+      type: object
+      description: The outcome of one rule in an authentication test.
+      required: [rule, action, challenge, outcome, duration_ns]
+      properties:
+        rule: {type: string, description: 'location, as "file:line"'}
+        action: {type: string}
+        challenge: {type: string}
+        outcome:
+          type: string
+          description: '"accepted", "rejected", "forbidden", "unavailable", "throttled" or "untried"'
+        user: {type: string}
+        groups:
+          type: array
+          items: {type: string}
+        reason: {type: string}
+        duration_ns: {type: integer, format: int64}
+    UpgradeStatus:
+      type: object
+      description: Describes the node's latest in-place upgrade or reload.
+      required: [count, from, ready, gap_ns]
+      properties:
+        count:
+          type: integer
+          format: int64
+          description: number of upgrades and reloads in this incarnation
+        from: {type: string, description: version of the previous binary}
+        ready: {type: boolean, description: all components have restarted}
+        gap_ns:
+          type: integer
+          format: int64
+          description: time from the start of the old binary's shutdown until ready
+        changed:
+          type: array
+          items: {type: string}
+          description: legions whose epoch ends because their lord's workload was reconfigured
+    Error:
+      type: object
+      description: The body of every error response. Programs should act on the kind; the wording of the message may change.
+      required: [kind, error]
+      properties:
+        kind:
+          type: string
+          description: failed, bad-request, unauthorized, forbidden, not-found, conflict or no-quorum; treat other kinds
+            like failed
+        error: {type: string}
+    Limit:
+      type: object
+      description: A rate limit and its state on the queried node. The request counts cover that node since it last started
+        or reloaded.
+      required: [name, definition, rates, mode, unavailable, keys, max_keys, evictions, allowed, refused, refused_from_memory,
+        shadow_refused, exempt, fallbacks, errors, fallback]
+      properties:
+        name: {type: string}
+        definition: {type: string, description: canonical form of the limit option}
+        rates:
+          type: array
+          items: {type: string}
+          description: such as "10/30s" or "50000/day"
+        concurrency:
+          type: integer
+          format: int64
+          description: maximum requests in flight per key
+        key:
+          type: string
+          description: template of the key; empty for the client address
+        mode: {type: string, description: '"enforce" or "shadow"'}
+        unavailable:
+          type: string
+          description: 'policy without a quorum: "local", "open" or "closed"'
+        keys:
+          type: integer
+          format: int64
+          description: keys in this node's replica
+        max_keys: {type: integer, format: int64}
+        evictions:
+          type: integer
+          format: int64
+          description: keys evicted from a full table, in the whole cluster
+        allowed: {type: integer, format: int64}
+        refused: {type: integer, format: int64}
+        refused_from_memory:
+          type: integer
+          format: int64
+          description: refusals that needed no Raft write; included in refused
+        shadow_refused:
+          type: integer
+          format: int64
+          description: requests that only shadow mode admitted
+        exempt: {type: integer, format: int64}
+        fallbacks:
+          type: integer
+          format: int64
+          description: requests decided by the unavailable policy
+        errors: {type: integer, format: int64}
+        fallback:
+          type: boolean
+          description: this node is applying the unavailable policy now
+        differs:
+          type: array
+          items: {type: string}
+          description: names of the nodes that define the limit differently
+        error: {type: string, description: why this node's replica cannot be used}
+    LimitKey:
+      type: object
+      description: Names a client of a limit. It travels in the request body because it may be a secret.
+      required: [key]
+      properties:
+        key:
+          type: string
+          description: client address, or the value of the limit's key template
+        address:
+          type: boolean
+          description: the key is a client address although the limit has a key template
+    LimitCheckRequest:
+      type: object
+      description: The body of POST /v1/limits/NAME/check.
+      required: [key]
+      properties:
+        key:
+          type: string
+          description: client address, or the value of the limit's key template
+        address:
+          type: boolean
+          description: the key is a client address although the limit has a key template
+        cost:
+          type: integer
+          format: int64
+          description: at least 1; by default the limit's constant cost, or 1
+          minimum: 1
+    LimitDecision:
+      type: object
+      description: The result of a LimitCheckRequest.
+      required: [allowed, remaining, retry_after_ns]
+      properties:
+        allowed: {type: boolean}
+        remaining:
+          type: integer
+          format: int64
+          description: smallest remainder of all rates; -1 if nothing was counted
+        retry_after_ns:
+          type: integer
+          format: int64
+          description: time until the same request fits; 0 if allowed
+        limit:
+          type: string
+          description: the limit that refused, or in shadow mode would have
+        fallback:
+          type: boolean
+          description: decided by the unavailable policy instead of the cluster
+    LimitSetRequest:
+      type: object
+      description: The body of POST /v1/limits/NAME/set.
+      required: [key, rates]
+      properties:
+        key:
+          type: string
+          description: client address, or the value of the limit's key template
+        address:
+          type: boolean
+          description: the key is a client address although the limit has a key template
+        rates:
+          type: array
+          items: {type: string}
+          description: replace all rates of the limit; each has the form N/PERIOD
+    LimitResponse:
+      type: object
+      description: Names the limit in which a key was changed.
+      required: [limit]
+      properties:
+        limit: {type: string}
+    LimitKeyState:
+      type: object
+      description: The state of one key, according to the queried node's replica.
+      required: [limit, key, blocked, retry_after_ns, override, rates, in_flight]
+      properties:
+        limit: {type: string}
+        key: {type: string, description: 'an address, or a masked key'}
+        blocked: {type: boolean}
+        retry_after_ns: {type: integer, format: int64, description: 0 unless blocked}
+        override: {type: boolean, description: the rates were set for this key}
+        rates:
+          type: array
+          items: {$ref: '#/components/schemas/LimitRateState'}
+        in_flight: {type: integer, format: int64}
+        concurrency:
+          type: integer
+          format: int64
+          description: maximum requests in flight
+    LimitRateState:
+      type: object
+      description: The state of one key under one rate.
+      required: [rate, limit, remaining, reset_ns]
+      properties:
+        rate: {type: string}
+        limit: {type: integer, format: int64, description: the N of N/PERIOD}
+        remaining: {type: integer, format: int64}
+        reset_ns:
+          type: integer
+          format: int64
+          description: time until the remainder next grows
+    LimitTop:
+      type: object
+      description: Lists the busiest keys of the cluster, with the most refused first. The counts are approximate.
+      required: [keys]
+      properties:
+        keys:
+          type: array
+          items: {$ref: '#/components/schemas/LimitTopKey'}
+        unreachable:
+          type: array
+          items: {type: string}
+          description: names of the nodes whose counts are missing
+    LimitTopKey:
+      type: object
+      description: One entry of a LimitTop.
+      required: [limit, key, allowed, refused]
+      properties:
+        limit: {type: string}
+        key: {type: string, description: 'an address, or a masked key'}
+        allowed: {type: integer, format: int64}
+        refused: {type: integer, format: int64}

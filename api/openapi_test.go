@@ -1,0 +1,96 @@
+package api
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/getkin/kin-openapi/openapi3"
+)
+
+// The tests in this file compare openapi.yaml with the code. Package node validates real responses against it.
+
+func loadOpenAPI(t *testing.T) *openapi3.T {
+	t.Helper()
+	doc, err := openapi3.NewLoader().LoadFromFile("openapi.yaml")
+	if err == nil {
+		err = doc.Validate(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return doc
+}
+
+func TestOpenAPIListsEveryRouteWithItsScope(t *testing.T) {
+	documented, served := map[string]any{}, map[string]any{}
+	for path, item := range loadOpenAPI(t).Paths.Map() {
+		for method, op := range item.Operations() {
+			documented[method+" "+path] = op.Extensions["x-scope"]
+		}
+	}
+	for _, rt := range routes(nil) {
+		served[cmp.Or(rt.method, http.MethodGet)+" "+rt.path] = rt.scope.String()
+	}
+	if !maps.Equal(documented, served) {
+		t.Errorf("openapi.yaml has\n%v\nbut the server has\n%v", documented, served)
+	}
+}
+
+// Real responses omit empty fields, so this test covers the fields that they do not show.
+func TestOpenAPISchemasMatchTypes(t *testing.T) {
+	schemas := loadOpenAPI(t).Components.Schemas
+	for _, v := range []any{
+		Status{}, Error{}, CacheRequest{}, CacheResponse{}, DrainResponse{}, StepDownResponse{}, ForgetResponse{}, // with all nested types
+		UpgradeRequest{}, UpgradeAccepted{}, AuthTestRequest{}, AuthTestResponse{}, AlarmRequest{}, AlarmResponse{},
+		LimitKey{}, LimitCheckRequest{}, LimitDecision{}, LimitSetRequest{}, LimitResponse{}, LimitKeyState{}, LimitTop{},
+	} {
+		typ := reflect.TypeOf(v)
+		compareSchema(t, typ.Name(), typ, schemas[typ.Name()])
+	}
+}
+
+func compareSchema(t *testing.T, where string, typ reflect.Type, ref *openapi3.SchemaRef) {
+	if ref == nil {
+		t.Errorf("%s is not documented", where)
+		return
+	}
+	if typ.Kind() == reflect.Pointer {
+		typ = typ.Elem()
+	}
+	schema, want := ref.Value, "integer"
+	switch {
+	case typ.Kind() == reflect.String, typ == reflect.TypeFor[time.Time](), typ == reflect.TypeFor[[]byte]():
+		want = "string"
+	case typ.Kind() == reflect.Bool:
+		want = "boolean"
+	case typ.Kind() == reflect.Slice:
+		want = "array"
+		compareSchema(t, where+"[]", typ.Elem(), schema.Items)
+	case typ.Kind() == reflect.Struct:
+		want = "object"
+		unmatched := maps.Clone(schema.Properties)
+		for _, field := range reflect.VisibleFields(typ) {
+			if field.Anonymous {
+				continue
+			}
+			name, _, optional := strings.Cut(field.Tag.Get("json"), ",")
+			if optional && slices.Contains(schema.Required, name) {
+				t.Errorf("%s.%s is documented as required, but may be omitted", where, name)
+			}
+			compareSchema(t, where+"."+name, field.Type, schema.Properties[name])
+			delete(unmatched, name)
+		}
+		for name := range unmatched {
+			t.Errorf("%s.%s is documented, but does not exist", where, name)
+		}
+	}
+	if !schema.Type.Is(want) {
+		t.Errorf("%s is documented as %v, want %s", where, schema.Type, want)
+	}
+}

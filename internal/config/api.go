@@ -1,0 +1,138 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/gateway"
+)
+
+// API configures the admin API's network listener.
+type API struct {
+	Listen gateway.ListenerConfig // Addr is empty if the API is served only on the unix socket
+	Tokens []api.Token
+}
+
+const (
+	// minTokenLength is the length below which a token gets a notice.
+	minTokenLength = 16
+	// maxTokenFileSize is the maximum size of a token file in bytes.
+	maxTokenFileSize = 64 << 10
+)
+
+// apiParser parses the options for the admin API's network listener.
+type apiParser struct {
+	*parserState
+}
+
+func (p *apiParser) options() []option {
+	return []option{
+		{name: "api", help: "HOST:PORT[,CERT,KEY]: serve the admin API on this TCP address, with TLS if a certificate and key are given; requires a token", group: groupNode, set: p.setListen},
+		{name: "api-token", help: "SCOPE:TOKEN: a bearer token for the api address. The scope is read (status and metrics), use (also limit checks and cache arithmetic) or admin (everything except upgrades). `cohort secret` generates a token", group: groupNode, kind: kindList, slot: "api-token", mask: maskToken, set: p.setToken},
+		{name: "api-token-file", help: "FILE: read one SCOPE:TOKEN per line from this file, which should be readable only by its owner", group: groupNode, kind: kindList, slot: "api-token", set: p.setTokenFile},
+	}
+}
+
+// maskToken redacts the secret in SCOPE:TOKEN, or all of a malformed value.
+func maskToken(value string) string {
+	if t, err := api.ParseToken(value); err == nil {
+		return t.Scope.String() + ":" + redacted
+	}
+	return redacted
+}
+
+func (p *apiParser) setListen(e entry) error {
+	parts := strings.Split(e.value, ",")
+	l := gateway.ListenerConfig{Addr: parts[0], Where: e.position.String()}
+	switch {
+	case len(parts) == 3 && !slices.Contains(parts, ""):
+		l.TLS = &gateway.TLS{Cert: parts[1], Key: parts[2]}
+	case len(parts) != 1:
+		return errors.New("expected HOST:PORT, or HOST:PORT,CERT,KEY for TLS")
+	}
+	if err := checkHostPort(l.Addr, true); err != nil {
+		return err
+	}
+	p.config.API.Listen = l
+	return nil
+}
+
+func (p *apiParser) setToken(e entry) error {
+	if _, found := firstUnresolved(e.value); found {
+		return errors.New("the token contains a reference that is not defined")
+	}
+	return p.addToken(e, e.value)
+}
+
+// addToken adds SCOPE:TOKEN. Its errors and notices never contain the token.
+func (p *apiParser) addToken(e entry, text string) error {
+	t, err := api.ParseToken(text)
+	if err != nil {
+		return err
+	}
+	for _, other := range p.config.API.Tokens {
+		if other.Digest == t.Digest && other.Scope != t.Scope {
+			return fmt.Errorf("the same token already has the scope %s", other.Scope)
+		}
+	}
+	if _, secret, _ := strings.Cut(text, ":"); len(secret) < minTokenLength {
+		p.notice(e.position, "%s: a token of fewer than %d characters can be guessed; generate one with `cohort secret`", e.key, minTokenLength)
+	}
+	p.config.API.Tokens = append(p.config.API.Tokens, t)
+	return nil
+}
+
+// setTokenFile reads tokens from a file, ignoring empty lines and lines that start with #.
+func (p *apiParser) setTokenFile(e entry) error {
+	info, err := os.Stat(e.value) // stat first: opening a FIFO would block until it has a writer
+	switch {
+	case err != nil:
+		return fmt.Errorf("%s %w", e.value, readError(err))
+	case !info.Mode().IsRegular():
+		return fmt.Errorf("%s is not a regular file", e.value)
+	case info.Size() > maxTokenFileSize:
+		return fmt.Errorf("%s is larger than %d bytes", e.value, maxTokenFileSize)
+	}
+	data, err := os.ReadFile(e.value)
+	if err != nil {
+		return fmt.Errorf("%s %w", e.value, readError(err))
+	}
+	if info.Mode()&0o044 != 0 {
+		p.notice(e.position, "api-token-file: %s is readable by other users; run chmod 600 on it", e.value)
+	}
+	empty := true
+	for i, line := range strings.Split(string(data), "\n") {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			continue
+		}
+		if err := p.addToken(e, line); err != nil {
+			return fmt.Errorf("%s, line %d: %w", e.value, i+1, err)
+		}
+		empty = false
+	}
+	if empty {
+		return fmt.Errorf("%s contains no token", e.value)
+	}
+	return nil
+}
+
+// finish requires a token for the listener, and adds notices for settings that are ineffective or risky.
+func (p *apiParser) finish() {
+	listenAt, hasListen := p.seen["api"]
+	tokenAt, hasToken := p.seen["api-token"]
+	switch l := p.config.API.Listen; {
+	case hasListen && !hasToken:
+		p.fail(listenAt, errors.New("api: a token is required: add api-token = SCOPE:TOKEN or api-token-file = FILE; `cohort secret` generates a token"))
+	case hasToken && !hasListen:
+		p.notice(tokenAt, "API tokens have no effect without api = HOST:PORT; the unix socket needs no token")
+	case l.Addr != "" && l.TLS == nil:
+		if host, _, _ := net.SplitHostPort(l.Addr); host != "localhost" && !net.ParseIP(host).IsLoopback() {
+			p.notice(listenAt, "api = %s has no TLS, so tokens cross the network in clear text; use api = %s,CERT,KEY unless the network is private", l.Addr, l.Addr)
+		}
+	}
+}

@@ -1,0 +1,75 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"os"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/upgrade"
+)
+
+// apiServer serves the admin API on the TCP address of the api option. Across an upgrade, its socket travels with the
+// gateway's in Handoff.HTTP, so the gateway closes it if the new configuration no longer has the address.
+type apiServer struct {
+	n         *Node
+	inherited *os.File         // socket of the previous binary; nil if there is none
+	listener  *net.TCPListener // nil until run has been called
+}
+
+func (s *apiServer) run(ctx context.Context, ready func()) error {
+	cfg, log := s.n.cfg, s.n.log.With("component", "api")
+	l, err := s.listen(ctx)
+	if err != nil {
+		return err
+	}
+	s.listener = l.(*net.TCPListener) // the address has a port
+	if t := cfg.API.Listen.TLS; t != nil {
+		config, err := t.HTTP1Config(log)
+		if err != nil {
+			l.Close()
+			return fmt.Errorf("%s: %w", cfg.API.Listen.Where, err)
+		}
+		l = tls.NewListener(l, config)
+	}
+	log.Info("listening", "addr", l.Addr().String(), "tls", cfg.API.Listen.TLS != nil)
+	ready()
+	return api.ServeNetwork(ctx, l, adminAPI{s.n}, s.access(), log)
+}
+
+func (s *apiServer) access() api.Access {
+	return api.Access{Tokens: s.n.cfg.API.Tokens, TrustsProxy: s.n.cfg.Router.TrustedProxies.Trusts}
+}
+
+func (s *apiServer) listen(ctx context.Context) (net.Listener, error) {
+	if s.inherited == nil {
+		return s.n.cfg.Gateway.OpenListener(ctx, s.n.cfg.API.Listen)
+	}
+	defer s.inherited.Close()
+	return net.FileListener(s.inherited)
+}
+
+func (s *apiServer) resume(h *upgrade.Handoff) error {
+	if h != nil {
+		s.inherited = h.TakeSocket(s.n.cfg.API.Listen.Addr)
+	}
+	return nil
+}
+
+func (s *apiServer) dupFiles(h *upgrade.Handoff) error {
+	if s.listener == nil {
+		return nil
+	}
+	f, err := s.listener.File()
+	if err == nil {
+		err = h.AddSocket(s.n.cfg.API.Listen.Addr, f)
+	}
+	if err != nil {
+		return fmt.Errorf("duplicate API socket: %w", err)
+	}
+	return nil
+}
+
+func (s *apiServer) export(*upgrade.Handoff) error { return nil }

@@ -1,0 +1,220 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/getkin/kin-openapi/openapi3"
+	"github.com/getkin/kin-openapi/openapi3filter"
+	"github.com/getkin/kin-openapi/routers"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/cron"
+)
+
+const netAPIConfig = `[cohort]
+api-token = admin:admin-secret
+api-token = read:read-secret
+trusted-proxies = 10.9.0.0/16
+limit = name=api,rate=10/30s
+limit = name=plan,key=${HTTP_X_API_KEY} ${REQUEST_METHOD} ${PATH_INFO},rate=1/h
+limit = name=strict,rate=10/s,unavailable=closed
+limit = name=uploads,concurrency=2
+route = ^/staff basicauth:Staff,joe:welcome
+alarm = ops log
+cron = 0 3 * * * backup
+`
+
+// startNetAPI starts three nodes with netAPIConfig. The simulation has no sockets, so the tests call the handler.
+func startNetAPI(w *simCluster) []*simMachine {
+	path := filepath.Join(w.t.TempDir(), "node.ini")
+	if err := os.WriteFile(path, []byte(netAPIConfig), 0o600); err != nil {
+		w.t.Fatal(err)
+	}
+	w.rules = func(c *config.Config) {
+		from, err := config.Load(path, nil, os.LookupEnv)
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		c.API, c.Router, c.Limits, c.Rules, c.Alarm, c.Crons = from.API, from.Router, from.Limits, from.Rules, from.Alarm, from.Crons
+	}
+	w.job = func(*simMachine, context.Context, cron.RunRequest) cron.RunResult { return cron.RunResult{} }
+	return w.startReady(3)
+}
+
+// apiRequest builds a request from "METHOD PATH" and pairs of header names and values.
+func apiRequest(line, body string, header ...string) *http.Request {
+	method, target, _ := strings.Cut(line, " ")
+	r := httptest.NewRequest(method, target, strings.NewReader(body))
+	r.Header.Set("Content-Type", "application/json")
+	for i := 0; i < len(header); i += 2 {
+		r.Header.Set(header[i], header[i+1])
+	}
+	return r
+}
+
+func (b *simMachine) serveAPI(r *http.Request) *httptest.ResponseRecorder {
+	n, w := b.running(), httptest.NewRecorder()
+	api.NetworkHandler(n.Admin(), n.apiServer.access()).ServeHTTP(w, r)
+	return w
+}
+
+func TestLimitCheckEndpointCountsAcrossNodes(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startNetAPI(w)
+		for i := range 12 {
+			got := all[i%3].serveAPI(apiRequest("POST /v1/limits/api/check", `{"key":"k","cost":1}`, "Authorization", "Bearer admin-secret"))
+			want := fmt.Sprintf(`{"allowed":true,"remaining":%d,"retry_after_ns":0}`, 9-i)
+			if i >= 10 {
+				want = `{"allowed":false,"remaining":0,"retry_after_ns":`
+			}
+			if got.Code != http.StatusOK || !strings.HasPrefix(got.Body.String(), want) {
+				t.Errorf("check %d = %d %s, want 200 %s", i+1, got.Code, got.Body, want)
+			}
+		}
+	})
+}
+
+func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all, sent := startNetAPI(w), 0
+		expect := func(want int, peer, target string, header ...string) *httptest.ResponseRecorder {
+			t.Helper()
+			r := apiRequest("GET /v1/forward-auth/"+target, "", header...)
+			r.RemoteAddr = peer + ":4000"
+			sent++
+			got := all[sent%3].serveAPI(r)
+			if got.Code != want {
+				t.Errorf("%s from %s with %q = %d %s, want %d", target, peer, header, got.Code, got.Body, want)
+			}
+			return got
+		}
+		const proxy, stranger, xff = "10.9.0.1", "192.0.2.1", "X-Forwarded-For"
+		for i := range 10 { // forged entries and other addresses of the /64 do not help
+			expect(200, proxy, "api", xff, fmt.Sprintf("198.51.100.%d, 2001:db8::%d, 10.9.0.2", i, i))
+		}
+		for target, status := range map[string]int{"api": 429, "api?style=nginx": 403, "api?style=dark&page=2": 429} {
+			got := expect(status, proxy, target, xff, "2001:db8::ffff")
+			if h := got.Header(); h.Get("Retry-After") != "30" || h.Get("X-RateLimit-Remaining") != "0" || !strings.Contains(got.Body.String(), "api") {
+				t.Errorf("the refusal of %s has the header %v and the body %q", target, h, got.Body)
+			}
+		}
+		if h := expect(200, proxy, "api?style=nginx", xff, "203.0.113.7").Header(); h.Get("X-RateLimit-Remaining") != "9" {
+			t.Errorf("another client got the header %v", h)
+		}
+		expect(401, stranger, "api", xff, proxy)
+		expect(429, stranger, "api", xff, "2001:db8::1", "Authorization", "Bearer admin-secret")
+
+		plan := func(want int, key, method, uri string) {
+			t.Helper()
+			expect(want, proxy, "plan", "X-Api-Key", key, "X-Forwarded-Method", method, "X-Forwarded-Uri", uri)
+		}
+		plan(200, "a", "PUT", "/x")
+		plan(429, "a", "PUT", "/x?y")
+		plan(200, "b", "PUT", "/x")
+		plan(200, "a", "GET", "/x")
+		plan(200, "a", "PUT", "/y")
+	})
+}
+
+func TestResponsesMatchOpenAPI(t *testing.T) {
+	doc, err := openapi3.NewLoader().LoadFromFile("../api/openapi.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, schema := range doc.Components.Schemas { // the document allows for future fields, but must list the present ones
+		schema.Value.WithoutAdditionalProperties()
+	}
+	runSim(t, func(w *simCluster) {
+		all := startNetAPI(w)
+		node, token, called := all[2], "admin-secret", map[string]bool{}
+		expect := func(want int, line, body string) {
+			t.Helper()
+			r := apiRequest(line, body, "Authorization", "Bearer "+token)
+			got := node.serveAPI(r)
+			if got.Code != want {
+				t.Errorf("%s = %d %s, want %d", line, got.Code, got.Body, want)
+			}
+			path := r.Pattern[strings.Index(r.Pattern, "/"):]
+			called[path] = true
+			item := doc.Paths.Value(path)
+			in := &openapi3filter.RequestValidationInput{
+				Request: apiRequest(line, body), PathParams: map[string]string{"name": r.PathValue("name")},
+				Route:   &routers.Route{Spec: doc, Path: path, PathItem: item, Method: r.Method, Operation: item.GetOperation(r.Method)},
+				Options: &openapi3filter.Options{AuthenticationFunc: openapi3filter.NoopAuthenticationFunc},
+			}
+			if err := openapi3filter.ValidateRequest(t.Context(), in); err != nil && want != http.StatusBadRequest {
+				t.Errorf("request %s: %v", line, err)
+			}
+			out := &openapi3filter.ResponseValidationInput{RequestValidationInput: in, Status: got.Code, Header: got.Header(), Body: io.NopCloser(got.Body)}
+			if err := openapi3filter.ValidateResponse(t.Context(), out); err != nil {
+				t.Errorf("response to %s: %v", line, err)
+			}
+		}
+		const key = `{"key":"192.0.2.1"}`
+		expect(200, "GET /v1/limits/top", "")
+		expect(200, "POST /v1/limits/api,strict/check", `{"key":"192.0.2.1","cost":9}`)
+		expect(200, "GET /v1/forward-auth/api", "")
+		expect(429, "GET /v1/forward-auth/api", "")
+		expect(403, "GET /v1/forward-auth/api?style=nginx", "")
+		expect(404, "GET /v1/forward-auth/nothing", "")
+		expect(200, "POST /v1/limits/api/check", key)
+		expect(400, "POST /v1/limits/api/check", `{"key":"k","cost":0}`)
+		expect(400, "POST /v1/limits/api/check", `{"key":"k","cost":11}`)
+		expect(400, "POST /v1/limits/api/check", `{}`)
+		expect(200, "POST /v1/limits/api/set", `{"key":"192.0.2.1","rates":["5/s","100/day"]}`)
+		expect(200, "POST /v1/limits/api/show", key)
+		expect(200, "POST /v1/limits/uploads/show", key)
+		expect(200, "POST /v1/limits/api/unset", key)
+		expect(200, "POST /v1/limits/api/reset", key)
+		expect(200, "GET /v1/limits/top?limit=api&n=5", "")
+		expect(200, "GET /v1/limits", "")
+		expect(200, "POST /v1/cache", `{"verb":"inc","key":"n","amount":5}`)
+		expect(200, "POST /v1/cache", `{"verb":"get","key":"n"}`)
+		expect(409, "POST /v1/cache", `{"verb":"set","key":"n","value":"aGk="}`)
+		expect(200, "POST /v1/auth/test", `{"route":"/staff","user":"joe","password":"d2VsY29tZQ=="}`)
+		expect(200, "POST /v1/alarms/ops", `{"text":"disk full"}`)
+		expect(200, "POST /v1/alarms/ops/test", "")
+		expect(200, "GET /v1/crons/backup/runs", "")
+		expect(200, "POST /v1/crons/backup/run", "")
+		expect(200, "GET /v1/backup", "")
+		expect(200, "GET /v1/crons/backup/runs", "")
+		for _, path := range []string{"/v1/status", "/metrics", "/livez", "/readyz"} {
+			expect(200, "GET "+path, "")
+		}
+		expect(200, "POST /v1/legions/blue/step-down", "")
+		expect(200, "POST /v1/drain", "")
+		expect(503, "GET /readyz", "")
+		expect(409, "POST /v1/members/n1/forget", "")
+		expect(403, "POST /v1/upgrade", `{"reload":true}`)
+
+		all[0].kill()
+		all[1].kill()
+		time.Sleep(10 * time.Second)
+		expect(200, "POST /v1/limits/api/check", key)
+		expect(503, "POST /v1/limits/strict/check", key)
+		expect(503, "GET /v1/forward-auth/strict", "")
+		expect(503, "POST /v1/limits/api/reset", key)
+
+		token = "read-secret"
+		expect(200, "GET /v1/status", "")
+		expect(403, "GET /v1/forward-auth/api", "")
+		token = "wrong"
+		expect(401, "GET /v1/status", "")
+
+		for path := range doc.Paths.Map() {
+			if !called[path] {
+				t.Errorf("no response of %s was validated", path)
+			}
+		}
+	})
+}
