@@ -46,9 +46,26 @@ func TestOpenAPIListsEveryRouteWithItsScope(t *testing.T) {
 func TestOpenAPISchemasMatchTypes(t *testing.T) {
 	schemas := loadOpenAPI(t).Components.Schemas
 	for _, v := range []any{
-		Status{}, Error{}, CacheRequest{}, CacheResponse{}, DrainResponse{}, StepDownResponse{}, ForgetResponse{}, // with all nested types
-		UpgradeRequest{}, UpgradeAccepted{}, AuthTestRequest{}, AuthTestResponse{}, AlarmRequest{}, AlarmResponse{},
-		LimitKey{}, LimitCheckRequest{}, LimitDecision{}, LimitSetRequest{}, LimitResponse{}, LimitKeyState{}, LimitTop{},
+		Status{},
+		Error{},
+		CacheRequest{},
+		CacheResponse{},
+		DrainResponse{},
+		StepDownResponse{},
+		ForgetResponse{}, // with all nested types
+		UpgradeRequest{},
+		UpgradeAccepted{},
+		AuthTestRequest{},
+		AuthTestResponse{},
+		AlarmRequest{},
+		AlarmResponse{},
+		LimitKey{},
+		LimitCheckRequest{},
+		LimitDecision{},
+		LimitSetRequest{},
+		LimitResponse{},
+		LimitKeyState{},
+		LimitTop{},
 	} {
 		typ := reflect.TypeOf(v)
 		compareSchema(t, typ.Name(), typ, schemas[typ.Name()])

@@ -36,11 +36,7 @@ var layers = map[string][]string{
 	"internal/procsetup": {"daemons", "internal/config", "internal/gateway", "internal/hooks"},
 	"internal/upgrade":   {"api", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
 	// Fills in each component's Config and has the component validate it.
-<<<<<<< HEAD
-	"internal/config":        {"internal/limiter", "internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static", "internal/forwarded", "internal/memcached"},
-=======
-	"internal/config":        {"internal/limiter", "api", "internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static"},
->>>>>>> 2c2c729 (wip)
+	"internal/config":        {"api", "internal/limiter", "internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static", "internal/forwarded", "internal/memcached"},
 	"internal/config/syntax": {},
 	// The components.
 	"internal/alarm":   {"internal/alarm/report"},

@@ -41,7 +41,7 @@ Exit codes: 0 success, 1 request refused or limit not found, 2 invalid argument,
 func (c *cli) limitListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List the limits and this node's request counts", Args: exactArgs(0),
-		Long: `Lists the limits. KEYS covers the cluster; ALLOWED and REFUSED count the requests
+		Long: `Lists the limits. KEYS covers the cluster; ALLOWED and REFUSED count requests
 to this node since it last started or reloaded. Problems follow the table.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			node, err := c.dial()
