@@ -227,7 +227,7 @@ func printLimits(w io.Writer, s api.Status) {
 			fmt.Fprintf(w, "limit %s: defined differently on %s\n", l.Name, strings.Join(l.Differs, ", "))
 		}
 		if l.Evictions > 0 {
-			fmt.Fprintf(w, "limit %s: %s evicted from a full table; raise max-keys=%d\n", l.Name, pluralize(int(l.Evictions), "key"), l.MaxKeys)
+			fmt.Fprintf(w, "limit %s: %s evicted from a full table; raise max-keys (now %d)\n", l.Name, pluralize(int(l.Evictions), "key"), l.MaxKeys)
 		}
 	}
 }
