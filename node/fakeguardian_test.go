@@ -232,7 +232,7 @@ func (d *fakeGuardian) Extend(since clock.Reading) {
 	})
 }
 func (d *fakeGuardian) Stop(grace time.Duration) { d.ifConnected(func() { d.term(grace) }) }
-func (d *fakeGuardian) Abort() { d.ifConnected(func() { d.finish(d.c.Timing.Grace) }) }
+func (d *fakeGuardian) Abort()                   { d.ifConnected(func() { d.finish(d.c.Timing.Grace) }) }
 
 func (d *fakeGuardian) Kill()                           { d.ifConnected(func() { d.killed = true }) }
 func (d *fakeGuardian) Ended() <-chan struct{}          { return d.ended }

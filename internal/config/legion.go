@@ -199,7 +199,7 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 		switch kind {
 		case "cmd", "exec":
 			if command == "" {
-				return fmt.Errorf("missing command after %s:", kind)
+				return fmt.Errorf("missing command after %q", kind+":")
 			}
 			hooks := field(l)
 			*hooks = append(*hooks, command)

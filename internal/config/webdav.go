@@ -70,7 +70,7 @@ func (p *webdavParser) setShare(e entry) error {
 
 func addLine(p *[]webdav.OptionValue) func(entry) error {
 	return func(e entry) error {
-		*p = append(*p, webdav.OptionValue{Text: e.value, Pos: e.position.String()})
+		*p = append(*p, webdav.OptionValue{Text: e.value, Where: e.position.String()})
 		return nil
 	}
 }

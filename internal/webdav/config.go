@@ -51,8 +51,8 @@ type Mount struct {
 
 // OptionValue is one value of a repeatable option, with its position in the configuration.
 type OptionValue struct {
-	Text string
-	Pos  string // file:line
+	Text  string
+	Where string // file:line
 }
 
 // Scope selects the resources to which a configured property applies.
@@ -122,7 +122,7 @@ func (c Config) Check() error {
 	}
 	for _, pattern := range c.Deny {
 		if _, err := path.Match(pattern.Text, ""); err != nil {
-			errs = append(errs, fmt.Errorf("%s: webdav-deny: invalid pattern %q: missing ]", pattern.Pos, pattern.Text))
+			errs = append(errs, fmt.Errorf("%s: webdav-deny: invalid pattern %q: missing ]", pattern.Where, pattern.Text))
 		}
 	}
 	if c.LockTimeout < 0 || c.LockTimeout > maxLockTimeout {
@@ -187,7 +187,7 @@ func (c Config) checkMounts() (errs []error) {
 	}
 	for _, readOnly := range c.ReadOnly {
 		if _, ok := prefixes[Mount{Prefix: readOnly.Text}.prefix()]; !ok {
-			errs = append(errs, fmt.Errorf("%s: webdav-readonly: %q is not the prefix of any webdav-mount", readOnly.Pos, readOnly.Text))
+			errs = append(errs, fmt.Errorf("%s: webdav-readonly: %q is not the prefix of any webdav-mount", readOnly.Where, readOnly.Text))
 		}
 	}
 	return errs
