@@ -680,6 +680,9 @@ components:
         reason:
           type: string
           description: why there is no lord; empty if there is one
+        unhealthy:
+          type: string
+          description: why the lord's service is unhealthy; empty if it is not
         members:
           type: array
           items: {$ref: '#/components/schemas/LegionMember'}

@@ -131,16 +131,17 @@ type RaftGroup struct {
 
 // Legion is the state of an election group, as seen by the queried node.
 type Legion struct {
-	Name     string         `json:"name"`
-	Lord     string         `json:"lord"`         // name of the elected leader; empty if there is none
-	Epoch    uint64         `json:"epoch"`        // latest epoch; it only increases, so it can be used as a fencing token
-	Phase    string         `json:"phase"`        // lease state: "vacant", "offered", "held", "releasing" or "revoked"
-	IsLord   bool           `json:"is_lord"`      // whether the queried node is lord now
-	ValidFor time.Duration  `json:"valid_for_ns"` // time left on the lease; 0 unless IsLord
-	Votes    int            `json:"votes"`        // votes that this node counts for the best candidate
-	Quorum   int            `json:"quorum"`
-	Reason   string         `json:"reason,omitempty"` // why there is no lord; empty if there is one
-	Members  []LegionMember `json:"members"`
+	Name      string         `json:"name"`
+	Lord      string         `json:"lord"`         // name of the elected leader; empty if there is none
+	Epoch     uint64         `json:"epoch"`        // latest epoch; it only increases, so it can be used as a fencing token
+	Phase     string         `json:"phase"`        // lease state: "vacant", "offered", "held", "releasing" or "revoked"
+	IsLord    bool           `json:"is_lord"`      // whether the queried node is lord now
+	ValidFor  time.Duration  `json:"valid_for_ns"` // time left on the lease; 0 unless IsLord
+	Votes     int            `json:"votes"`        // votes that this node counts for the best candidate
+	Quorum    int            `json:"quorum"`
+	Reason    string         `json:"reason,omitempty"`    // why there is no lord; empty if there is one
+	Unhealthy string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy; empty if it is not
+	Members   []LegionMember `json:"members"`
 }
 
 // LegionMember is a node that takes part in a legion's elections.

@@ -117,6 +117,9 @@ type Deps struct {
 	// Hook runs one node hook command and waits for it, killing it when ctx is done. No process that it starts may
 	// outlive the node.
 	Hook func(ctx context.Context, command string, env []string) error
+	// Health reports this node's health. epoch is the epoch in which the node is lord, or 0. It is polled at least every
+	// 100 ms, must not block and must be safe for concurrent use. If it is nil, the node is always healthy.
+	Health func(epoch uint64) Health
 	// Resume is the state from the previous binary after an in-place upgrade, otherwise nil. Workload is the running
 	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
 	// has different daemons or hooks; the resumed epoch is then stopped gracefully.

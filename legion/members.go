@@ -17,6 +17,7 @@ type Member struct {
 	Suspended   bool // its lord hook failed recently
 	SteppedDown bool // elected only if no other member is eligible
 	Lord        bool // reports that it is lord
+	Health      Health
 	Vote        string
 	Epoch       uint64 // latest epoch known to the member
 	ViewHash    uint64 // digest of the member's own member list

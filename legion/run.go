@@ -151,6 +151,8 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 // the lease.
 func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, nodeIntent) {
 	peers := l.deps.Peers.Peers()
+	_, epoch, _ := l.Lordship()
+	health := l.health(epoch)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.steppedDown && now.MaxSince(l.steppedDownAt) >= stepDownCooldown {
@@ -163,6 +165,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.phase == phaseLord,
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
 	}
+	self.Health = health
 	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
 	sortMembers(members)
 	return members, w

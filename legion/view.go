@@ -23,6 +23,7 @@ type View struct {
 	Scroll  string // the lord's scroll
 
 	successor      string // best candidate other than this node
+	wouldFailOver  bool
 	lease          *lease
 	handoffBlocker string
 }
@@ -65,6 +66,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	}
 	others := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.ID == l.deps.ID })
 	v.successor, _ = elect(others, "", g.excluded)
+	v.wouldFailOver = v.successor != ""
 	old := l.view.Swap(v)
 	if old.Lord != v.Lord || v.Lord != "" && old.Epoch != v.Epoch {
 		name := v.Lord

@@ -117,7 +117,7 @@ func (a adminAPI) legionStatus(l *legion.Legion) api.Legion {
 	v := l.View()
 	out := api.Legion{
 		Name: l.Name(), Epoch: v.Epoch, Phase: v.Phase.String(), IsLord: l.IsLord(), ValidFor: v.ValidFor(n.deps.Clock.Now()),
-		Votes: v.Votes, Quorum: v.Quorum, Members: []api.LegionMember{},
+		Votes: v.Votes, Quorum: v.Quorum, Unhealthy: v.Unhealthy(), Members: []api.LegionMember{},
 	}
 	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
 	// and still announces that it is lord.

@@ -1,0 +1,56 @@
+package legion
+
+// DaemonHealth is the combined health of the daemons that a lord runs in one epoch. It is that of the worst daemon.
+type DaemonHealth uint8
+
+// Daemon health, from best to worst. The values are sent in announcements and must not change.
+const (
+	// DaemonsHealthy means that every daemon is running and passes its health check, or that there are no daemons.
+	DaemonsHealthy DaemonHealth = 0
+	// DaemonsStarting means that a daemon is not healthy yet, or is being restarted. It does not affect the election.
+	DaemonsStarting DaemonHealth = 1
+	// DaemonsFailed means that a daemon is in a crash loop, or was healthy and then failed its check. The lord is held
+	// down, and hands over as soon as a better member exists.
+	DaemonsFailed DaemonHealth = 2
+)
+
+// Health is a node's report on its own ability to be lord of one legion. The zero value is healthy.
+type Health struct {
+	CheckFailing bool         // a legion-check of this machine is failing
+	Daemons      DaemonHealth // ignored unless this node is lord
+	Reason       string       // what is wrong, in one line for the log and status; announcements carry the first 120 bytes
+}
+
+// health returns this node's current health report. epoch is 0 if the node is not lord.
+func (l *Legion) health(epoch uint64) Health {
+	if l.deps.Health == nil {
+		return Health{}
+	}
+	h := l.deps.Health(epoch)
+	if epoch == 0 {
+		h.Daemons = DaemonsHealthy
+	}
+	return h
+}
+
+// IsHealthyLord reports whether this node is lord at this moment and all its daemons are healthy.
+func (l *Legion) IsHealthyLord() bool {
+	_, epoch, ok := l.Lordship()
+	return ok && l.health(epoch).Daemons == DaemonsHealthy
+}
+
+// WouldFailOver reports whether this node, as lord, would hand over to a better member if its daemons failed now.
+func (v *View) WouldFailOver() bool { return v.wouldFailOver }
+
+// Unhealthy returns why the lord's service is unhealthy, or "" if it is healthy, still starting, or there is no lord.
+// Every member reports the same, because the lord announces its health.
+func (v *View) Unhealthy() string {
+	m, ok := v.Member(v.Lord)
+	if !ok || !m.live() || !m.Health.CheckFailing && m.Health.Daemons != DaemonsFailed {
+		return ""
+	}
+	if m.Health.Reason == "" {
+		return "the lord is unhealthy"
+	}
+	return m.Health.Reason
+}
