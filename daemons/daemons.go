@@ -75,4 +75,9 @@ type Status struct {
 	Exits         ExitCounts
 	LastExit      string   // for example "exit status 1" or "signal: killed"
 	LastLines     []string // most recent lines of output
+
+	// UnplannedExits counts the exits that cohort did not request, and the failed starts. It restarts at zero after an
+	// upgrade. LastUptime is how long the daemon had run before the latest of them.
+	UnplannedExits int
+	LastUptime     time.Duration
 }

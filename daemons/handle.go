@@ -32,6 +32,7 @@ type Guardian struct {
 	down               chan struct{}
 	dropped            atomic.Uint64 // output lines dropped, here or in the guardian
 	supportsJobs       bool          // the guardian's binary understands job messages
+	supportsRestart    bool          // the guardian's binary understands the restart message
 	restartsAtAdoption int           // restart count of the first daemon when the guardian was adopted
 	tree               proc.Tree     // used only by the run goroutine
 	handoff            handoffIO
@@ -154,11 +155,13 @@ func (g *Guardian) lastLines(name string, n int) []string {
 	return nil
 }
 
-// send queues m for the guardian. It replaces a queued message with the same kind and job ID, so the queue stays small
-// even if the guardian stops reading.
+// send queues m for the guardian. It replaces a queued message with the same kind, job and daemon, so the queue stays
+// small even if the guardian stops reading.
 func (g *Guardian) send(m protocol.Message) {
 	g.mu.Lock()
-	g.unsent = slices.DeleteFunc(g.unsent, func(old protocol.Message) bool { return old.Kind == m.Kind && old.JobID == m.JobID })
+	g.unsent = slices.DeleteFunc(g.unsent, func(old protocol.Message) bool {
+		return old.Kind == m.Kind && old.JobID == m.JobID && old.DaemonIndex == m.DaemonIndex
+	})
 	g.unsent = append(g.unsent, m)
 	g.mu.Unlock()
 	notify(g.sendReady)

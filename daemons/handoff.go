@@ -23,9 +23,10 @@ import (
 // Handoff carries a guardian from the previous binary to the new one during an in-place upgrade. The node keeps its PID
 // across exec, so the guardian remains its child and is unaffected.
 type Handoff struct {
-	State        []byte   // opaque input for Adopt; secret, because it contains the release ticket
-	Control      *os.File // control socket; when its last copy is closed, the guardian assumes that the node died
-	SupportsJobs bool     // false for older guardians, which treat a job message as a protocol error
+	State           []byte   // opaque input for Adopt; secret, because it contains the release ticket
+	Control         *os.File // control socket; when its last copy is closed, the guardian assumes that the node died
+	SupportsJobs    bool     // false for older guardians, which treat a job message as a protocol error
+	SupportsRestart bool     // likewise for the restart message
 }
 
 var (
@@ -80,7 +81,7 @@ func (g *Guardian) Detach() (*Handoff, error) {
 		control.Close()
 		return nil, err
 	}
-	return &Handoff{state, control, g.supportsJobs}, nil
+	return &Handoff{State: state, Control: control, SupportsJobs: g.supportsJobs, SupportsRestart: g.supportsRestart}, nil
 }
 
 // awaitExit waits for the guardian process to exit and reaps it. It returns false if the handle is detached first.
@@ -214,7 +215,7 @@ func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 	if err != nil {
 		return nil, fmt.Errorf("adopt guardian %d: %w", e.pid, err)
 	}
-	g.handoff.conn, g.supportsJobs = conn, h.SupportsJobs
+	g.handoff.conn, g.supportsJobs, g.supportsRestart = conn, h.SupportsJobs, h.SupportsRestart
 	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // may still have been unsent
 	go g.run(conn, e.unsent)                                                                 // closes down once everything has exited
 	return g, nil

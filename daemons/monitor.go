@@ -185,6 +185,13 @@ func (g *Guardian) setStatus(m protocol.Message) {
 	g.mu.Lock()
 	s := &g.status[m.DaemonIndex]
 	before := *s
+	if r.State == Backoff {
+		s.UnplannedExits++
+		s.LastUptime = 0
+		if s.State == Running {
+			s.LastUptime = time.Since(s.Since)
+		}
+	}
 	if s.State != r.State {
 		s.Since = time.Now()
 	}

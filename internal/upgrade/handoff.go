@@ -88,11 +88,12 @@ type Guardian struct {
 	State   []byte `json:"State"`
 	Control int    `json:"Control,omitempty"`
 	Jobs    bool   `json:"Jobs,omitempty"`
+	Restart bool   `json:"Restart,omitempty"`
 }
 
 // Take converts g to a daemons.Handoff, which takes ownership of the control socket.
 func (g *Guardian) Take() daemons.Handoff {
-	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), SupportsJobs: g.Jobs}
+	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), SupportsJobs: g.Jobs, SupportsRestart: g.Restart}
 }
 
 const (

@@ -61,6 +61,10 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 		g.assignment.Spec.Voters = m.Voters
 	case protocol.KindJob:
 		g.jobs = append(g.jobs, &runningJob{id: m.JobID, job: m.Job})
+	case protocol.KindRestart:
+		if m.DaemonIndex >= 0 && m.DaemonIndex < len(g.daemons) {
+			g.daemons[m.DaemonIndex].restartRequested = true // left to step, because spawn also reads messages
+		}
 	case protocol.KindJobStop:
 		for _, e := range g.jobs {
 			if e.id == m.JobID {

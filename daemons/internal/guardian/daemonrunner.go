@@ -42,6 +42,8 @@ type daemonRunner struct {
 	starts    int
 	lastExit  string
 	changed   bool
+
+	restartRequested bool
 }
 
 func newDaemonRunner(index int, d protocol.Daemon) *daemonRunner {
@@ -65,7 +67,12 @@ func (k *daemonRunner) report() protocol.DaemonReport {
 
 // step advances the daemon's state machine during phaseRunning.
 func (k *daemonRunner) step(g *guardianProcess, now clock.Reading) {
+	if k.restartRequested {
+		k.beginRestart(g, now)
+	}
 	switch k.state {
+	case protocol.Stopping, protocol.Stopped:
+		k.stepRestarting(g, now)
 	case protocol.Waiting, protocol.Backoff:
 		if now.Boot >= k.until && g.deadline.MayStart(now) {
 			k.start(g, now)
@@ -76,6 +83,26 @@ func (k *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 		if k.pidfd >= 0 && proc.IsReadable(k.pidfd) {
 			k.onDaemonExit(g, now, "")
 		}
+	}
+}
+
+// beginRestart stops a running daemon, or ends the restart delay of one that has exited.
+func (k *daemonRunner) beginRestart(g *guardianProcess, now clock.Reading) {
+	k.restartRequested = false
+	switch k.state {
+	case protocol.Starting, protocol.Running:
+		k.stop(g, now)
+	case protocol.Backoff:
+		k.until = now.Boot
+	}
+}
+
+// stepRestarting schedules the next start once all processes of the daemon have exited, or its main process has exited
+// and the grace period has expired. start kills the processes that remain.
+func (k *daemonRunner) stepRestarting(g *guardianProcess, now clock.Reading) {
+	k.stepStopping(g, now)
+	if k.pid == 0 && (now.Boot >= k.killAt || g.signalTagged(k.tag(), 0) == 0) {
+		k.scheduleStart(now, 0, protocol.Waiting)
 	}
 }
 
@@ -219,6 +246,8 @@ func (k *daemonRunner) onDaemonExit(g *guardianProcess, now clock.Reading, exitR
 	case g.phase >= phaseStopping:
 		k.lastExit = exitReason
 		k.setState(protocol.Stopped)
+	case k.state == protocol.Stopping: // a requested restart
+		k.lastExit = exitReason
 	case k.usesPidfile() && k.state == protocol.Running && k.adoptFromPidfile(g):
 		g.sendLog(k.spec.Name, "daemon handed over to new process "+strconv.Itoa(k.pid), false)
 	default:
@@ -291,12 +320,20 @@ func (k *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
 
 // nextWakeup returns the time until step has work to do.
 func (k *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
+	if k.restartRequested {
+		return 0
+	}
 	switch k.state {
 	case protocol.Backoff, protocol.Waiting:
 		if !g.deadline.MayStart(now) {
 			return time.Hour // the next renewal wakes the event loop
 		}
 		return k.until - now.Boot
+	case protocol.Stopping, protocol.Stopped:
+		if k.pid == 0 {
+			return pidfilePollInterval // the remaining processes may not be children of the guardian
+		}
+		return k.killAt - now.Boot
 	case protocol.Starting:
 		if k.usesPidfile() {
 			return min(k.nextPoll, k.until) - now.Boot
@@ -305,9 +342,12 @@ func (k *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 	return time.Hour
 }
 
-// killTagged sends SIGKILL to the live processes of one daemon, hook or job, and returns their number. It selects
-// processes by inherited tag, by session, and by descent from a process selected either way.
-func (g *guardianProcess) killTagged(tag string) int {
+// killTagged sends SIGKILL to the live processes of one daemon, hook or job, and returns their number.
+func (g *guardianProcess) killTagged(tag string) int { return g.signalTagged(tag, unix.SIGKILL) }
+
+// signalTagged sends sig to the live processes of one daemon, hook or job, and returns their number. It selects
+// processes by inherited tag, by session, and by descent from a process selected either way. Signal 0 only counts them.
+func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 	var sessions []int
 	for _, k := range g.daemons {
 		if k.tag() == tag {
@@ -328,7 +368,7 @@ func (g *guardianProcess) killTagged(tag string) int {
 		matched[p.PID] = true
 		if !p.IsZombie() {
 			count++
-			p.Signal(unix.SIGKILL) //nolint:errcheck // the process may have exited
+			p.Signal(sig) //nolint:errcheck // the process may have exited
 		}
 	}
 	return count

@@ -44,6 +44,9 @@ const (
 	KindJob       // node to guardian: run a job
 	KindJobStop   // stop a job
 	KindJobExited // guardian to node: a job's result
+
+	// Guardians started by older binaries do not understand this message either.
+	KindRestart // node to guardian: stop one daemon and start it again
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -62,7 +65,7 @@ type Message struct {
 	Text        string          // KindLine, KindLog; for KindJobExited, why the job did not complete
 	Warn        bool            // KindLog
 	Count       uint64          // KindDropped
-	DaemonIndex int             // KindState: index in Spec.Daemons
+	DaemonIndex int             // KindState, KindRestart: index in Spec.Daemons
 	Report      DaemonReport    // KindState
 	Reason      deadline.Reason // KindShuttingDown
 	Result      GuardianResult  // KindDown
@@ -136,6 +139,8 @@ func (m *Message) Transcode(c *Codec) {
 		c.duration(&m.Job.Timeout)
 	case KindJobStop:
 		c.Uint64(&m.JobID)
+	case KindRestart:
+		c.Int(&m.DaemonIndex)
 	case KindJobExited:
 		c.Uint64(&m.JobID)
 		c.Text(&m.Source)

@@ -48,6 +48,7 @@ func sampleMessages() []Message {
 		{Kind: KindJob, JobID: 1 << 63, Job: Job{Name: "a", Command: "b c", Env: []string{"D=e"}, Timeout: time.Minute}},
 		{Kind: KindJobStop, JobID: 3},
 		{Kind: KindJobExited, JobID: 3, Source: "a", Text: JobInterrupted, JobResult: JobResult{Code: -1, Signal: syscall.SIGTERM, TimedOut: true, Duration: time.Second, Tail: []string{"x", ""}}},
+		{Kind: KindRestart, DaemonIndex: 2},
 	}
 }
 
@@ -183,4 +184,11 @@ func FuzzFrameParser(f *testing.F) {
 			t.Fatalf("in pieces of %d: -at once +in pieces\n%s", size, diff)
 		}
 	})
+}
+
+func TestRestartFrameMatchesGolden(t *testing.T) {
+	got, err := AppendFrame(nil, &Message{Kind: KindRestart, DaemonIndex: 2})
+	if want := []byte{0, 0, 0, 3, 1, 15, 4}; err != nil || !bytes.Equal(got, want) {
+		t.Errorf("frame = %x, %v, want %x", got, err, want)
+	}
 }
