@@ -34,6 +34,7 @@ func (a adminAPI) counters() []api.Counter {
 	add("tickets", ticketCounters(n.tickets.Stats()))
 	add("rules", routerCounters(n.router.Stats()))
 	add("gateway", gatewayCounters(n.gateway.Stats()))
+	add("forward", n.forwards.counters())
 	add("backends", backendCounters(n.handlers.Stats()))
 	add("auth.throttle", throttleCounters(n.auth.Throttled()))
 	if n.loginFailures != nil {

@@ -45,6 +45,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		raftState{n},
 		n.adminServer,
 		n.apiServer, // before the gateway, which takes all remaining sockets
+		n.forwards,  // likewise
 		supervisorState{n},
 		gatewayState{n},
 		n.mules, n.jobs, n.touches, n.crons,

@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
@@ -21,7 +22,7 @@ type apiServer struct {
 
 func (s *apiServer) run(ctx context.Context, ready func()) error {
 	cfg, log := s.n.cfg, s.n.log.With("component", "api")
-	l, err := s.listen(ctx)
+	l, err := s.n.listenOrInherit(ctx, cfg.API.Listen, s.inherited)
 	if err != nil {
 		return err
 	}
@@ -43,12 +44,13 @@ func (s *apiServer) access() api.Access {
 	return api.Access{Tokens: s.n.cfg.API.Tokens, TrustsProxy: s.n.cfg.Router.TrustedProxies.Trusts}
 }
 
-func (s *apiServer) listen(ctx context.Context) (net.Listener, error) {
-	if s.inherited == nil {
-		return s.n.cfg.Gateway.OpenListener(ctx, s.n.cfg.API.Listen)
+// listenOrInherit returns a listener for the inherited socket and closes that file. If inherited is nil, it binds cfg.
+func (n *Node) listenOrInherit(ctx context.Context, cfg gateway.ListenerConfig, inherited *os.File) (net.Listener, error) {
+	if inherited == nil {
+		return n.cfg.Gateway.OpenListener(ctx, cfg)
 	}
-	defer s.inherited.Close()
-	return net.FileListener(s.inherited)
+	defer inherited.Close()
+	return net.FileListener(inherited)
 }
 
 func (s *apiServer) resume(h *upgrade.Handoff) error {

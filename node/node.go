@@ -110,6 +110,7 @@ type Node struct {
 	notices  []string // from compiling the rules and limits
 	handlers *gateway.Handlers
 	limiter  *limiter.Limiter
+	forwards *forwardService
 	auth     *auth.Stack    // state shared by all authentication rules
 	shares   *webdav.Server // nil if no WebDAV share is configured
 	locks    *lock.Cluster  // WebDAV lock service; nil for a standalone node
@@ -148,6 +149,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	n.log = n.alarms.log
 	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
 	n.apiServer = &apiServer{n: n}
+	n.forwards = newForwardService(n)
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
@@ -377,7 +379,8 @@ func (n *Node) components() (components []component) {
 	add(len(n.mules.queues) > 0, "mules", n.mules.run)
 	add(n.cfg.API.Listen.Addr != "", "api", n.apiServer.run)
 	components = append(components, callbackRunner{n}.components()...)
-	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.runGateway)          // closes inherited listeners too
+	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.runGateway) // closes inherited listeners too
+	add(len(n.cfg.Forwards) > 0, "legion-forward", n.forwards.run)
 	add(len(n.cfg.Gateway.Subscribe) > 0, "subscribe-to", n.announceSubscriptions) // unsubscribes before the gateway stops
 	add(first && len(phases.Serving) > 0, "accepting", n.jobs.hookComponent(phases.Serving))
 	return components

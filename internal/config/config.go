@@ -33,6 +33,7 @@ import (
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/memcached"
 	"github.com/cohortd/cohort/internal/stats"
+	"github.com/cohortd/cohort/internal/tcpforward"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/legion"
@@ -52,6 +53,7 @@ type Config struct {
 	Caches       []cache.Spec // the first is the default cache
 	Memcached    []memcached.Config
 	Legions      []legion.Config
+	Forwards     []tcpforward.Config
 	Daemons      []daemons.Daemon
 	Apps         []App // each also has entries in Daemons and Gateway.Mounts
 	Mules        []Mule

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/stats"
+	"github.com/cohortd/cohort/internal/tcpforward"
 )
 
 // statsParser parses the options for statistics and metrics.
@@ -100,14 +101,15 @@ func (p *statsParser) statsAddress(addr, where *string) func(entry) error {
 type Address struct {
 	Addr  string `json:"addr"`
 	Where string `json:"where"` // "file:line" of the option
-	HTTP  bool   `json:"http"`  // a gateway or API listener, which stays open across an in-place upgrade
+	HTTP  bool   `json:"http"`  // a gateway, API or legion-forward listener, which stays open across an in-place upgrade
 }
 
-// Addresses returns the listen addresses of the gateway, the API, the stats server and the metrics endpoint.
+// Addresses returns the listen addresses of the gateway, the API, the forwards and the other servers.
 func (c *Config) Addresses() []Address {
 	all := []Address{}
 	for i, l := range c.allListeners().Listen {
-		all = append(all, Address{l.Addr, l.Where, i < len(c.Gateway.Listen) || l.Addr == c.API.Listen.Addr})
+		isForward := slices.ContainsFunc(c.Forwards, func(f tcpforward.Config) bool { return f.Addr == l.Addr })
+		all = append(all, Address{l.Addr, l.Where, i < len(c.Gateway.Listen) || l.Addr == c.API.Listen.Addr || isForward})
 	}
 	return all
 }
@@ -121,6 +123,9 @@ func (c *Config) allListeners() gateway.Config {
 		if l.Where != "" {
 			g.Listen = append(g.Listen, l)
 		}
+	}
+	for _, f := range c.Forwards {
+		g.Listen = append(g.Listen, gateway.ListenerConfig{Addr: f.Addr, Where: f.Where})
 	}
 	for _, m := range c.Memcached {
 		g.Listen = append(g.Listen, gateway.ListenerConfig{Addr: m.Addr, Where: m.Where})

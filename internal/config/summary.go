@@ -52,6 +52,9 @@ func (c *Config) Summary() []string {
 	if len(c.Gateway.Listen) == 0 {
 		lines = append(lines, "no HTTP listener (add http-socket = :8080 to open one)")
 	}
+	for _, f := range c.Forwards {
+		lines = append(lines, fmt.Sprintf("forward from %s to port %d on the lord of %s", f.Addr, f.Port, f.Legion))
+	}
 	for _, m := range c.Memcached {
 		lines = append(lines, "memcached on "+m.Addr+", cache "+m.Cache)
 	}
