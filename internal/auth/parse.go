@@ -24,7 +24,7 @@ func authorizationHeader(r *router.Request) (string, error) {
 	}
 	header, _ := r.Var("HTTP_AUTHORIZATION")
 	if len(header) > maxHeaderBytes {
-		return "", errors.New("Authorization header is too long")
+		return "", errors.New("the Authorization header is too long")
 	}
 	return header, nil
 }

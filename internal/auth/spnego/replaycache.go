@@ -17,7 +17,7 @@ type ReplayCache interface {
 }
 
 // errReplayCacheFull reports that the replay cache has reached its capacity.
-var errReplayCacheFull = errors.New("Kerberos replay cache is full")
+var errReplayCacheFull = errors.New("the Kerberos replay cache is full")
 
 const (
 	numShards        = 64
