@@ -57,7 +57,7 @@ func ParseToken(text string) (Token, error) {
 	return Token{scope, sha256.Sum256([]byte(secret))}, nil
 }
 
-// Access determines what clients on the network may do. The zero value denies every request.
+// Access determines what clients on the network may do. The zero value denies every request that needs a token.
 type Access struct {
 	Tokens []Token
 	// TrustsProxy reports whether peer, an http.Request.RemoteAddr, may use forward-auth without a token. It may be nil.
@@ -82,7 +82,7 @@ func (a Access) tokenScope(r *http.Request) Scope {
 // authenticate returns the scope of a network client for one route. It removes a token from r, so that a rate limit
 // cannot use it as a key. The Authorization header of a proxy's subrequest belongs to the proxy's client, and is kept.
 func (a Access) authenticate(r *http.Request, rt route) Scope {
-	if rt.openToProxies && a.TrustsProxy != nil && a.TrustsProxy(r.RemoteAddr) {
+	if rt.public || rt.openToProxies && a.TrustsProxy != nil && a.TrustsProxy(r.RemoteAddr) {
 		return rt.scope
 	}
 	scope := a.tokenScope(r)

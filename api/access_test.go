@@ -48,8 +48,9 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/drain": admin, "/v1/legions/{name}/step-down": admin, "/v1/members/{name}/forget": admin,
 		"/v1/backup": admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
 		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
-		"/v1/upgrade":    nobody,
-		"/v1/undeclared": nobody,
+		"/v1/legions/{name}/lord": read + " anonymous wrong proxy",
+		"/v1/upgrade":             nobody,
+		"/v1/undeclared":          nobody,
 	}
 	table := append(routes(nil), route{method: http.MethodGet, path: "/v1/undeclared"})
 	if len(table) != len(permitted) {
@@ -88,6 +89,19 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 			}
 			if challenged := w.Header().Get("WWW-Authenticate") != ""; challenged != (want == http.StatusUnauthorized) {
 				t.Errorf("%s as %s: status %d with challenge: %v", rt.path, client, w.Code, challenged)
+			}
+		}
+	}
+}
+
+func (f *fakeNode) IsHealthyLord(legion string) bool { return legion == "web" }
+
+func TestLordEndpointNeedsNoToken(t *testing.T) {
+	h := NetworkHandler(&fakeNode{}, testAccess(t))
+	for legion, want := range map[string]int{"web": http.StatusOK, "other": http.StatusServiceUnavailable} {
+		for _, method := range []string{http.MethodGet, http.MethodHead} {
+			if w := sendAs(h, "", method, "/v1/legions/"+legion+"/lord", ""); w.Code != want {
+				t.Errorf("%s for legion %s = %d, want %d", method, legion, w.Code, want)
 			}
 		}
 	}

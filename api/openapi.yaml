@@ -313,6 +313,30 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/StepDownResponse'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/legions/{name}/lord:
+    get:
+      operationId: checkLord
+      summary: Test whether this node is the healthy lord of a legion
+      description: A health check for load balancers. It needs no token.
+      x-scope: read
+      security: []
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a legion.
+          schema: {type: string}
+      responses:
+        '200':
+          description: This node is lord, and the daemons of the legion are healthy.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LordResponse'}
+        '503':
+          description: This node is not lord or not a member, or a daemon is starting or unhealthy.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LordResponse'}
   /v1/members/{name}/forget:
     post:
       operationId: forgetMember
@@ -969,6 +993,11 @@ components:
       required: [legion]
       properties:
         legion: {type: string}
+    LordResponse:
+      type: object
+      required: [healthy_lord]
+      properties:
+        healthy_lord: {type: boolean}
     ForgetResponse:
       type: object
       description: Names the node that was removed from the Raft groups.

@@ -52,6 +52,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		CacheResponse{},
 		DrainResponse{},
 		StepDownResponse{},
+		LordResponse{},
 		ForgetResponse{}, // with all nested types
 		UpgradeRequest{},
 		UpgradeAccepted{},

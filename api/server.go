@@ -53,6 +53,7 @@ type route struct {
 	method, path  string // an empty method matches all
 	scope         Scope  // smallest scope that may use the route; without one, every client is denied
 	openToProxies bool   // trusted proxies need no token
+	public        bool   // no client needs a token
 	timeout       time.Duration
 	handle        func(ctx context.Context, r *http.Request, n Node) (any, error)
 }
@@ -62,6 +63,8 @@ func routes(monitoring http.Handler) []route {
 	const get, post = http.MethodGet, http.MethodPost
 	handleMonitoring := func(context.Context, *http.Request, Node) (any, error) { return monitoring, nil }
 	return []route{
+		{method: get, path: "/v1/legions/{name}/lord", scope: ScopeRead, public: true, timeout: defaultTimeout, handle: handleLord},
+
 		{path: "/metrics", scope: ScopeRead, timeout: metricsTimeout, handle: handleMonitoring},
 		{path: "/livez", scope: ScopeRead, timeout: defaultTimeout, handle: handleMonitoring},
 		{path: "/readyz", scope: ScopeRead, timeout: defaultTimeout, handle: handleMonitoring},
@@ -127,6 +130,19 @@ func handleDrain(ctx context.Context, r *http.Request, n Node) (any, error) {
 func handleStepDown(ctx context.Context, r *http.Request, n Node) (any, error) {
 	name := r.PathValue("name")
 	return StepDownResponse{name}, n.StepDown(ctx, name)
+}
+
+// handleLord serves the health check of a load balancer. It needs no token, so an unknown legion gets the same response
+// as one with another lord.
+func handleLord(_ context.Context, r *http.Request, n Node) (any, error) {
+	healthy, status := n.IsHealthyLord(r.PathValue("name")), http.StatusServiceUnavailable
+	if healthy {
+		status = http.StatusOK
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Cache-Control", "no-store")
+		writeJSON(w, status, LordResponse{healthy})
+	}), nil
 }
 
 func handleForget(ctx context.Context, r *http.Request, n Node) (any, error) {

@@ -38,6 +38,8 @@ type Node interface {
 	Drain(ctx context.Context, on bool) error
 	// StepDown hands a legion over to the next best member.
 	StepDown(ctx context.Context, legion string) error
+	// IsHealthyLord reports whether the node is lord of the legion and all daemons of that legion are healthy.
+	IsHealthyLord(legion string) bool
 	// Forget removes a permanently lost node, given by name or ID, from the Raft groups. It refuses to remove a node
 	// that is alive.
 	Forget(ctx context.Context, node string) error
@@ -302,6 +304,11 @@ type DrainResponse struct {
 // StepDownResponse names the legion that was handed over.
 type StepDownResponse struct {
 	Legion string `json:"legion"`
+}
+
+// LordResponse is the response of GET /v1/legions/NAME/lord, with the status 200 or 503.
+type LordResponse struct {
+	HealthyLord bool `json:"healthy_lord"` // the node is lord, and the legion's daemons are healthy
 }
 
 // ForgetResponse names the node that was removed from the Raft groups.

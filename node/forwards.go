@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/tcpforward"
 	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/router"
 )
 
 // lordLocator finds the host of a legion's lord. This node must be a member of the legion.
@@ -37,6 +38,23 @@ func (l lordLocator) Lord() (tcpforward.Lord, bool) {
 	addr, _ := n.cluster.Address(v.Lord)
 	host, _, err := net.SplitHostPort(addr)
 	return tcpforward.Lord{Host: host, Epoch: v.Epoch}, err == nil
+}
+
+// lordVariable provides the routing variable ${lord[LEGION]}.
+func (n *Node) lordVariable() router.Registry {
+	var names []string
+	for _, l := range n.cfg.Legions {
+		names = append(names, l.Name)
+	}
+	return router.Registry{Vars: map[string]router.VarBuilder{"lord": router.LordVar(names, func(name string) (string, bool) {
+		current, ok := lordLocator{n, name}.Lord()
+		return current.Host, ok
+	})}}
+}
+
+func (a adminAPI) IsHealthyLord(name string) bool {
+	l := a.n.legion(name)
+	return l != nil && l.IsHealthyLord()
 }
 
 // forwardService runs the listeners of legion-forward. Across an upgrade, their sockets travel like that of apiServer.

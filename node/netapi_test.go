@@ -191,6 +191,8 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		for _, path := range []string{"/v1/status", "/metrics", "/livez", "/readyz"} {
 			expect(200, "GET "+path, "")
 		}
+		expect(200, "GET /v1/legions/blue/lord", "")
+		expect(503, "GET /v1/legions/nothing/lord", "")
 		expect(200, "POST /v1/legions/blue/step-down", "")
 		expect(200, "POST /v1/drain", "")
 		expect(503, "GET /readyz", "")

@@ -365,6 +365,7 @@ func (n *Node) registry() router.Registry {
 		With(transform.Registry(n.cfg.Gateway.MaxTransformBytes)).
 		With(n.handlers.Registry()).
 		With(n.legionConditions()).
+		With(n.lordVariable()).
 		With(n.stats.registry()).
 		With(n.alarms.registry()).
 		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.muleAction, "limit": n.limiter.Action}})

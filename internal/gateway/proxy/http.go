@@ -40,7 +40,10 @@ func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 		}
 		host, target := s.ParseTemplate(parts[1]), s.ParseTemplate(parts[2])
 		return func(r *router.Request) router.Verdict {
-			to := addr.Expand(r)
+			to, err := addr.ExpandUpstream(r)
+			if err != nil {
+				return r.Fail(err)
+			}
 			if err := p.recordResult(r, to, p.forwardHTTP(r, to, mode, host.Expand(r), target.Expand(r))); err != nil {
 				r.Abort(err)
 			}

@@ -232,7 +232,10 @@ func (p *Proxy) scriptProtocolAction(kind protocol) router.ActionBuilder {
 			if kind == protocolSCGI {
 				forward = p.forwardSCGI
 			}
-			to := addr.Expand(r)
+			to, err := addr.ExpandUpstream(r)
+			if err != nil {
+				return r.Fail(err)
+			}
 			if err := p.recordResult(r, to, forward(r, to)); err != nil {
 				r.Abort(err)
 			}

@@ -58,7 +58,10 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 		return nil, err
 	}
 	return func(r *router.Request) router.Verdict {
-		to := addrText.Expand(r)
+		to, err := addrText.ExpandUpstream(r)
+		if err != nil {
+			return r.Fail(err)
+		}
 		if err := p.recordResult(r, to, p.forwardUWSGI(r, to, m1, m2, appText.Expand(r))); err != nil {
 			r.Abort(err)
 		}
