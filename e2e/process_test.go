@@ -59,6 +59,7 @@ type nodeProcess struct {
 	port                     netNamespace // nil means the host network
 	cgroup                   string       // cgroup directory to run in; empty means none
 	binary                   string       // overrides the default binary
+	config                   string       // overrides the configuration file of the cluster
 	cluster                  *testCluster
 	cmd                      *exec.Cmd
 	done                     chan struct{} // closed when the process has exited
@@ -133,7 +134,7 @@ func (p *nodeProcess) start() {
 		join = append(join, o.gossip)
 	}
 	args := append([]string{
-		"run", p.cluster.file, "--node", p.name, "--data", p.data, "--cluster", p.gossip, "--cluster-join", strings.Join(join, ","),
+		"run", cmp.Or(p.config, p.cluster.file), "--node", p.name, "--data", p.data, "--cluster", p.gossip, "--cluster-join", strings.Join(join, ","),
 		"--cluster-expect", strconv.Itoa(len(p.cluster.nodes)), "--cluster-secret-file", filepath.Join(p.cluster.dir, "secret"),
 	}, p.args...)
 	if p.http != "" {

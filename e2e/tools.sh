@@ -13,6 +13,8 @@ for tier in "$@"; do
 		want memcached memcached
 		/usr/bin/python3 -c 'import flask_limiter, pymemcache' 2>/dev/null || need="$need python3-flask-limiter python3-pymemcache"
 		want redis-server redis-server
+		want celery celery
+		/usr/bin/python3 -c 'import redis' 2>/dev/null || need="$need python3-redis"
 		want tcpdmatch tcpd
 		want openssl openssl
 		want uwsgi uwsgi-core
