@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -123,9 +124,28 @@ func Now() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// hostIdentity returns this process's PID and start time as the host sees them. In a PID namespace getpid differs, but
-// /proc is still the host's.
+// hostIdentity returns this process's PID and start time as the host sees them. In a guardian's PID namespace, the
+// host's /proc is hidden under that of the namespace. A thread with its own mounts uncovers it, which requires
+// CAP_SYS_ADMIN; a process without that capability returns its PID inside the namespace.
 func hostIdentity() (pid, start uint64, err error) {
+	if name, _ := os.ReadFile("/proc/1/comm"); string(name) != "cohort-init\n" {
+		return procIdentity()
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // never unlocked, so no other goroutine runs with these mounts
+		if unix.Unshare(unix.CLONE_NEWNS) == nil && unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "") == nil {
+			unix.Unmount("/proc", unix.MNT_DETACH) //nolint:errcheck // the namespace's /proc is then used
+		}
+		pid, start, err = procIdentity()
+	}()
+	<-done
+	return pid, start, err
+}
+
+// procIdentity returns this process's PID and start time according to /proc.
+func procIdentity() (pid, start uint64, err error) {
 	link, err := os.Readlink("/proc/self")
 	if err != nil {
 		return 0, 0, err

@@ -33,6 +33,7 @@ const (
 	exitTooLate    = 75
 	exitExecFailed = 127
 	execTooLate    = "late" // reported by the helper when its permit has expired
+	endOfWarning   = "\x00" // ends a report of the helper that does not prevent the exec
 )
 
 // execPermit is the message with which the guardian allows the exec helper to execute its program.
@@ -89,6 +90,11 @@ func execHelperMain(args []string) int {
 		os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.FormatInt(p.oomScoreAdj, 10)), 0) //nolint:errcheck // best effort
 	}
 	unix.Setpriority(unix.PRIO_PROCESS, 0, int(p.nice)) //nolint:errcheck // best effort
+	if os.Getppid() == 0 {                              // the guardian is outside this PID namespace
+		if err := mountProc(); err != nil {
+			reportExecError("cannot mount /proc for the PID namespace; the daemon sees the host's /proc, where its PIDs differ: " + err.Error() + endOfWarning)
+		}
+	}
 	if err := protocol.ApplyProcAttr(args[2:]); err != nil {
 		reportExecError(err.Error())
 		return exitExecFailed

@@ -202,6 +202,21 @@ func initMain(args []string) int {
 	return 0
 }
 
+// mountProc gives the calling thread a mount namespace in which /proc describes its own PID namespace. The exec helper
+// calls it on the thread that executes the daemon, so the guardian, which finds processes by host PID, is unaffected.
+//
+// All mounts become slaves first: they receive the host's later mounts, but send none back. If that fails, /proc must
+// not be mounted, because it would propagate to the host and hide every process there.
+func mountProc() error {
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		return os.NewSyscallError("unshare", err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return os.NewSyscallError("change mount propagation", err)
+	}
+	return os.NewSyscallError("mount", unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""))
+}
+
 // offsetPIDs makes the namespace allocate PIDs from the middle of the range. A daemon that writes its own pidfile
 // records its PID inside the namespace. On the host, low PIDs belong to system processes or, in a container, to the
 // node and the guardian. A script that signals the PID from such a file should preferably find no process.

@@ -16,6 +16,7 @@ import (
 // childProcess is a forked child of the guardian. It starts as the exec helper and then executes its program.
 type childProcess struct {
 	pid       int
+	source    string // name of the daemon, hook or job
 	barrier   int    // socket to the exec helper; -1 once exec has succeeded or failed
 	execError string // why the helper did not execute the program
 }
@@ -55,7 +56,7 @@ func (g *guardianProcess) spawn(command string, attr protocol.ProcAttr, tag, sou
 		return nil, os.NewSyscallError("fork", err)
 	}
 	g.childless = false
-	l := &childProcess{pid: pid, barrier: pair[0]}
+	l := &childProcess{pid: pid, source: source, barrier: pair[0]}
 	unix.SetNonblock(l.barrier, true) //nolint:errcheck // cannot fail on a socket
 	if err := g.cgroup.Add(pid); err != nil {
 		g.sendLog(source, "failed to add process to cgroup; tracking by process tree: "+err.Error(), true)
@@ -89,7 +90,7 @@ func (g *guardianProcess) closeBarrier(l *childProcess) {
 	}
 }
 
-// readBarriers reads the results of pending execs. EOF without any data means that exec succeeded.
+// readBarriers reads the results of pending execs. EOF without an error means that exec succeeded.
 func (g *guardianProcess) readBarriers() {
 	kept := g.pendingExecs[:0]
 	for _, l := range g.pendingExecs {
@@ -104,6 +105,10 @@ func (g *guardianProcess) readBarriers() {
 			continue
 		case n > 0:
 			l.execError += string(b[:n])
+			if warning, rest, ok := strings.Cut(l.execError, endOfWarning); ok {
+				g.sendLog(l.source, warning, true)
+				l.execError = rest
+			}
 			kept = append(kept, l) // EOF follows
 			continue
 		}
