@@ -48,6 +48,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/drain": admin, "/v1/legions/{name}/step-down": admin, "/v1/members/{name}/forget": admin,
 		"/v1/backup": admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
 		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
+		"/v1/daemons": read, "/v1/daemons/{name}/logs": admin, "/v1/daemons/{name}/restart": admin,
 		"/v1/legions/{name}/lord": read + " anonymous wrong proxy",
 		"/v1/upgrade":             nobody,
 		"/v1/undeclared":          nobody,
@@ -227,5 +228,22 @@ func TestForwardAuthPassesOnlyClientsAuthorizationToLimiter(t *testing.T) {
 	r.Header.Set("Authorization", "Bearer customer")
 	if h.ServeHTTP(w, r); !strings.Contains(w.Body.String(), "Bearer customer") {
 		t.Errorf("from a trusted proxy, the limiter received the header %s", w.Body)
+	}
+}
+
+type fakeDaemons struct{ Daemons }
+
+func (f *fakeNode) Daemons() Daemons { return fakeDaemons{} }
+
+func (fakeDaemons) List(context.Context) DaemonList {
+	return DaemonList{Daemons: []Daemon{{Name: "web", Command: "serve hunter2", Output: []string{"hunter2"}}}}
+}
+
+func TestDaemonListShowsCommandsAndOutputOnlyToAdmin(t *testing.T) {
+	h := NetworkHandler(&fakeNode{}, testAccess(t))
+	for scope, want := range map[string]int{"read": 0, "use": 0, "admin": 2} {
+		if body := sendAs(h, scope, http.MethodGet, "/v1/daemons", "").Body.String(); !strings.Contains(body, "web") || strings.Count(body, "hunter2") != want {
+			t.Errorf("the scope %s received %s", scope, body)
+		}
 	}
 }

@@ -450,6 +450,70 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/AlarmResponse'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/daemons:
+    get:
+      operationId: listDaemons
+      summary: List the daemons of all nodes
+      x-scope: read
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/DaemonList'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/daemons/{name}/logs:
+    get:
+      operationId: getDaemonLogs
+      summary: Get the recent output of a daemon from all nodes
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a daemon.
+          schema: {type: string}
+        - name: node
+          in: query
+          description: The name of the only node to include.
+          schema: {type: string}
+        - name: 'n'
+          in: query
+          description: The number of most recent lines. It is ignored if cursor is set.
+          schema: {type: integer, minimum: 0, default: 100}
+        - name: cursor
+          in: query
+          description: The cursor of the previous response, to get all lines since then.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/DaemonLogs'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/daemons/{name}/restart:
+    post:
+      operationId: restartDaemon
+      summary: Restart a daemon wherever it runs, one node at a time, and return the new processes
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a daemon.
+          schema: {type: string}
+        - name: node
+          in: query
+          description: The name of the only node to include.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/DaemonList'}
+        default: {$ref: '#/components/responses/Error'}
   /v1/crons/{name}/runs:
     get:
       operationId: listCronRuns
@@ -727,11 +791,55 @@ components:
           type: string
           description: name of the node that it votes for; empty if it abstains
         scroll: {type: string}
+    DaemonList:
+      type: object
+      description: Daemons of several nodes, sorted by name and node.
+      required: [daemons, unreachable]
+      properties:
+        daemons:
+          type: array
+          items: {$ref: '#/components/schemas/Daemon'}
+        unreachable:
+          type: array
+          items: {$ref: '#/components/schemas/UnreachableNode'}
+    UnreachableNode:
+      type: object
+      description: A member of the cluster that did not respond.
+      required: [node, error]
+      properties:
+        node: {type: string}
+        error: {type: string}
+    DaemonLogs:
+      type: object
+      description: Output of a daemon, oldest line first.
+      required: [lines, cursor, unreachable]
+      properties:
+        lines:
+          type: array
+          items: {$ref: '#/components/schemas/LogLine'}
+        cursor: {type: string, description: opaque position for the next request}
+        unreachable:
+          type: array
+          items: {$ref: '#/components/schemas/UnreachableNode'}
+        truncated:
+          type: array
+          description: nodes that had to leave out some of the requested lines
+          items: {type: string}
+    LogLine:
+      type: object
+      description: One line of a daemon's output.
+      required: [time, node, stream, text]
+      properties:
+        time: {type: string, format: date-time, description: when its node received it}
+        node: {type: string}
+        stream: {type: string, description: '"stdout" or "stderr"'}
+        text: {type: string}
     Daemon:
       type: object
       description: An external process that the node supervises.
       required: [name, command, state, since, restarts]
       properties:
+        node: {type: string, description: where it runs; empty in Status}
         name: {type: string}
         legion:
           type: string

@@ -67,6 +67,8 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		LimitResponse{},
 		LimitKeyState{},
 		LimitTop{},
+		DaemonList{},
+		DaemonLogs{},
 	} {
 		typ := reflect.TypeOf(v)
 		compareSchema(t, typ.Name(), typ, schemas[typ.Name()])

@@ -70,6 +70,7 @@ func routes(monitoring http.Handler) []route {
 		{path: "/readyz", scope: ScopeRead, timeout: defaultTimeout, handle: handleMonitoring},
 		{method: get, path: "/v1/status", scope: ScopeRead, timeout: defaultTimeout, handle: handleStatus},
 		{method: get, path: "/v1/limits", scope: ScopeRead, timeout: defaultTimeout, handle: handleLimits},
+		{method: get, path: "/v1/daemons", scope: ScopeRead, timeout: defaultTimeout, handle: handleDaemons},
 
 		{method: post, path: "/v1/cache", scope: ScopeUse, timeout: defaultTimeout, handle: handleCache}, // see also cacheScope
 		{method: post, path: "/v1/limits/{name}/check", scope: ScopeUse, timeout: limitTimeout, handle: handleLimitCheck},
@@ -89,6 +90,8 @@ func routes(monitoring http.Handler) []route {
 		{method: post, path: "/v1/alarms/{name}/test", scope: ScopeAdmin, timeout: alarmTestTimeout, handle: handleAlarmTest},
 		{method: get, path: "/v1/crons/{name}/runs", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleCronHistory},
 		{method: post, path: "/v1/crons/{name}/run", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleStartCronJob},
+		{method: get, path: "/v1/daemons/{name}/logs", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleDaemonLogs},
+		{method: post, path: "/v1/daemons/{name}/restart", scope: ScopeAdmin, timeout: handoverTimeout, handle: handleDaemonRestart},
 
 		{method: post, path: "/v1/upgrade", scope: scopeLocal, timeout: handoverTimeout, handle: handleUpgrade}, // executes any file
 	}

@@ -51,6 +51,8 @@ type Node interface {
 	Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error)
 	// TestAuth tests credentials against the node's authentication rules.
 	TestAuth(ctx context.Context, r AuthTestRequest) (AuthTestResponse, error)
+	// Daemons returns the daemons of the whole cluster.
+	Daemons() Daemons
 	// Limiter returns the rate limits of the node.
 	Limiter() Limiter
 	// MonitoringHandler returns the handler for /metrics, /livez and /readyz.
@@ -159,6 +161,7 @@ type LegionMember struct {
 
 // Daemon is an external process that the node supervises.
 type Daemon struct {
+	Node     string    `json:"node,omitempty"` // where it runs; empty in Status
 	Name     string    `json:"name"`
 	Legion   string    `json:"legion,omitempty"` // legion whose lord runs it; empty for a per-node daemon
 	Epoch    uint64    `json:"epoch,omitempty"`  // epoch in which it runs, if Legion is set

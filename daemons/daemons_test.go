@@ -24,7 +24,7 @@ func TestLineRingKeepsLastLines(t *testing.T) {
 		t.Errorf("an empty ring has %q", got)
 	}
 	for i := range 2*maxBufferedLines + 3 {
-		r.add(string(rune('a' + i%26)))
+		r.add(outputLine{text: string(rune('a' + i%26))})
 	}
 	if got, want := strings.Join(r.last(3), ""), string([]byte{'a' + (2*maxBufferedLines)%26, 'a' + (2*maxBufferedLines+1)%26, 'a' + (2*maxBufferedLines+2)%26}); got != want {
 		t.Errorf("last(3) = %q, want %q", got, want)

@@ -42,6 +42,7 @@ type Guardian struct {
 	unsent       []protocol.Message
 	status       []Status
 	output       map[string]*lineRing
+	onOutput     OutputFunc
 	jobs         map[uint64]chan JobResult // pending results by job ID; nil once no more results can arrive
 	changed      chan struct{}
 	reason       deadline.Reason

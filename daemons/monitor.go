@@ -153,7 +153,9 @@ func (g *Guardian) bufferLine(m protocol.Message) {
 		r = new(lineRing)
 		g.output[m.Source] = r
 	}
-	r.add(m.Text)
+	line := outputLine{m.Stream, m.Text}
+	r.add(line)
+	g.forwardLine(m.Source, line)
 }
 
 // logLines writes program output and the guardian's log messages to the node's log, and reports dropped lines at most

@@ -28,6 +28,7 @@ type Supervisor struct {
 
 	restartWrapper func(ctx context.Context, d Daemon, stop func()) error // see SetRestartWrapper
 	onRequiredExit func(Status)                                           // see OnRequiredExit
+	onOutput       OutputFunc                                             // see OnOutput
 
 	upgraded     bool        // this binary took over from a previous one
 	adopted      []*Guardian // guardians of the previous binary, consumed by Run
@@ -249,6 +250,7 @@ func (s *Supervisor) start(i int) (*Guardian, error) {
 	if err != nil {
 		return nil, err
 	}
+	g.OnOutput(s.onOutput)
 	s.mu.Lock()
 	s.guardians[i] = g
 	s.mu.Unlock()

@@ -31,6 +31,7 @@ func (g *guardianSet) Start(c legion.WorkloadSpec) (legion.Workload, error) {
 	if err != nil {
 		return nil, err
 	}
+	guardian.OnOutput(n.daemonService.Output.Add)
 	g.add(guardian)
 	return guardianWorkload{guardian}, nil
 }
@@ -88,6 +89,7 @@ func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Workload, string, uint64,
 	if err != nil {
 		return nil, "", 0, err
 	}
+	guardian.OnOutput(n.daemonService.Output.Add)
 	if guardian.Legion() == "" {
 		n.upgrader.adoptedDaemons = append(n.upgrader.adoptedDaemons, guardian)
 		return nil, "", 0, nil

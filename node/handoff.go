@@ -46,6 +46,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		n.adminServer,
 		n.apiServer, // before the gateway, which takes all remaining sockets
 		n.forwards,  // likewise
+		daemonHost{n},
 		supervisorState{n},
 		gatewayState{n},
 		n.mules, n.jobs, n.touches, n.crons,
@@ -201,6 +202,7 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 	if h != nil {
 		n.supervisor.Adopt(n.upgrader.adoptedDaemons)
 	}
+	n.supervisor.OnOutput(n.daemonService.Output.Add)
 	n.supervisor.SetRestartWrapper(n.replaceWorker)
 	n.supervisor.OnRequiredExit(func(d daemons.Status) {
 		n.log.Error("required daemon exited; shutting down", "daemon", d.Name, "exit", d.LastExit)

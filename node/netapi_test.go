@@ -187,6 +187,9 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "GET /v1/crons/backup/runs", "")
 		expect(200, "POST /v1/crons/backup/run", "")
 		expect(200, "GET /v1/backup", "")
+		expect(200, "GET /v1/daemons", "")
+		expect(404, "GET /v1/daemons/nothing/logs", "")
+		expect(404, "POST /v1/daemons/nothing/restart", "")
 		expect(200, "GET /v1/crons/backup/runs", "")
 		for _, path := range []string{"/v1/status", "/metrics", "/livez", "/readyz"} {
 			expect(200, "GET "+path, "")
@@ -205,6 +208,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "POST /v1/limits/api/check", key)
 		expect(503, "POST /v1/limits/strict/check", key)
 		expect(503, "GET /v1/forward-auth/strict", "")
+		expect(200, "GET /v1/daemons/nothing/logs?n=5", "") // the unreachable nodes may have it
 		expect(503, "POST /v1/limits/api/reset", key)
 
 		token = "read-secret"

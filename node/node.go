@@ -33,6 +33,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/limiter"
@@ -103,6 +104,7 @@ type Node struct {
 	crons          *cronService
 	touches        *touchService
 	mules          *muleService
+	daemonService  *daemonsvc.Service
 
 	// Request handling.
 	gateway  *gateway.Gateway
@@ -150,6 +152,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
 	n.apiServer = &apiServer{n: n}
 	n.forwards = newForwardService(n)
+	n.daemonService = newDaemonService(n)
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)

@@ -38,6 +38,7 @@ const (
 	lockFrame     cluster.FrameKind = 25
 	runsFrame     cluster.FrameKind = 26
 	limiterFrame  cluster.FrameKind = 27
+	daemonsFrame  cluster.FrameKind = 31
 
 	controlStream byte = 'c'
 	cacheStream   byte = 'k'

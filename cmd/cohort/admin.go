@@ -124,39 +124,6 @@ vote of each member. Exits with code 4 if a legion has no lord.`,
 	}
 }
 
-func (c *cli) daemonsCommand() *cobra.Command {
-	var lines bool
-	cmd := &cobra.Command{
-		Use: "daemons", Short: "List the daemons on this node", Args: exactArgs(0),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := c.showStatus(cmd, func(s api.Status) any { return s.Daemons }, func(w io.Writer, s api.Status) {
-				if len(s.Daemons) == 0 {
-					fmt.Fprintln(w, "this node is not running any daemons; a legion's daemons run on its lord")
-				}
-				printDaemons(w, s)
-				printCommands(w, s)
-				if lines {
-					printDaemonOutput(w, s)
-				}
-			})
-			return err
-		},
-	}
-	cmd.Flags().BoolVar(&lines, "lines", false, "also print each daemon's recent output")
-	return cmd
-}
-
-func printDaemonOutput(w io.Writer, s api.Status) {
-	for _, d := range s.Daemons {
-		for i, line := range d.Output {
-			if i == 0 {
-				fmt.Fprintln(w)
-			}
-			fmt.Fprintf(w, "%s: %s\n", d.Name, strings.ReplaceAll(line, "\t", " ")) // tabwriter would treat a tab as a column separator
-		}
-	}
-}
-
 // leaderProblems returns a message about the Raft groups that have no leader, or nil if all have one.
 func leaderProblems(s api.Status) []string {
 	if s.BootstrapStatus != "" {

@@ -57,7 +57,11 @@ func escapeNegativeNumbers(root *cobra.Command, args []string) []string {
 			rest = append(rest, a)
 		default:
 			flags = append(flags, a)
-			if f := verb.Flag(strings.TrimLeft(a, "-")); f != nil && f.NoOptDefVal == "" && i+1 < len(args) {
+			f := verb.Flag(strings.TrimLeft(a, "-"))
+			if len(a) == 2 {
+				f = verb.Flags().ShorthandLookup(a[1:])
+			}
+			if f != nil && f.NoOptDefVal == "" && i+1 < len(args) {
 				i++
 				flags = append(flags, args[i])
 			}

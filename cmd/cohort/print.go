@@ -162,16 +162,24 @@ func printDaemons(w io.Writer, s api.Status) {
 	if len(s.Daemons) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "DAEMON\tSTATE\tFOR\tPID\tLEGION\tRESTARTS\tLAST EXIT")
+	nodeColumn := func(text string) string {
+		if s.Daemons[0].Node == "" { // the status of one node
+			return ""
+		}
+		return "\t" + text
+	}
+	fmt.Fprintln(w, "DAEMON\tSTATE"+nodeColumn("NODE")+"\tFOR\tPID\tLEGION\tRESTARTS\tLAST EXIT")
 	for _, d := range s.Daemons {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, d.State, formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.LastExit))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, d.State+nodeColumn(d.Node), formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.LastExit))
 	}
 }
 
 // printCommands prints each daemon's command on its own line, since commands are too long for a table.
 func printCommands(w io.Writer, s api.Status) {
-	for _, d := range s.Daemons {
-		fmt.Fprintf(w, "%s: %s\n", d.Name, d.Command)
+	for i, d := range s.Daemons {
+		if i == 0 || d.Name != s.Daemons[i-1].Name || d.Command != s.Daemons[i-1].Command { // once for all nodes
+			fmt.Fprintf(w, "%s: %s\n", d.Name, d.Command)
+		}
 	}
 }
 

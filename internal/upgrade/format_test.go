@@ -9,6 +9,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/internal/testenv"
@@ -30,13 +31,14 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 			},
 			Joined: true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
 		}},
-		Guardians:      []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true}},
-		Jobs:           []Guardian{{State: []byte("job"), Control: 22, Jobs: true}},
+		Guardians:      []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true, Restart: true}},
+		Jobs:           []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true}},
 		Touched:        map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
 		AlarmFDs:       []int{26},
 		PendingSignals: []syscall.Signal{syscall.SIGHUP},
 		ConfigFiles:    map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 		Messages:       map[string][][]byte{"mailer": {[]byte("message")}},
+		Output:         map[string]daemonsvc.Tail{"web": {Lines: []daemonsvc.Line{{Time: 41, Stream: "stdout", Text: "up"}}, Dropped: 40}},
 		Subscribed:     []subscription.Server{{Host: "example.org", Address: "192.0.2.3:3031", Weight: 27, Modifier1: 28, Modifier2: 29}},
 		Lock:           30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
 		ExecError: "exec failed", ExitRequested: true,

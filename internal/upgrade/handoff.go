@@ -23,6 +23,7 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/legion"
@@ -62,10 +63,11 @@ type Handoff struct {
 	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // state of each watched file when its command last ran
 	AlarmFDs []int                  `json:"Alarms,omitempty"`  // alarm-fd descriptors
 
-	PendingSignals []syscall.Signal      `json:"Wishes,omitempty"`     // received signals that have not been handled yet
-	ConfigFiles    map[string][]byte     `json:"Texts,omitempty"`      // configuration files as the new binary validated them, by path
-	Messages       map[string][][]byte   `json:"Messages,omitempty"`   // pending messages, by mule name
-	Subscribed     []subscription.Server `json:"Subscribed,omitempty"` // upstreams that have subscribed to this node
+	PendingSignals []syscall.Signal          `json:"Wishes,omitempty"`     // received signals that have not been handled yet
+	ConfigFiles    map[string][]byte         `json:"Texts,omitempty"`      // configuration files as the new binary validated them, by path
+	Messages       map[string][][]byte       `json:"Messages,omitempty"`   // pending messages, by mule name
+	Subscribed     []subscription.Server     `json:"Subscribed,omitempty"` // upstreams that have subscribed to this node
+	Output         map[string]daemonsvc.Tail `json:"Output,omitempty"`     // recent output, by daemon name
 
 	// File descriptors; 0 means none.
 	Lock  int            `json:"Lock,omitempty"`

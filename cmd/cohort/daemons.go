@@ -1,0 +1,235 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// followInterval is how often `cohort logs -f` requests new lines.
+const followInterval = 250 * time.Millisecond
+
+func (c *cli) daemonsCommand() *cobra.Command {
+	var lines bool
+	cmd := commandGroup(&cobra.Command{
+		Use: "daemons", Short: "List the daemons of all nodes, or restart one",
+		Long: `Lists the daemons of all nodes. If a node is unreachable, it lists the others,
+names that node and exits with code 3.`,
+	})
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		node, err := c.dial()
+		if err != nil {
+			return err
+		}
+		list, err := node.Daemons(cmd.Context())
+		if err != nil {
+			return err
+		}
+		s := api.Status{Daemons: list.Daemons}
+		redactPasswords(s)
+		err = c.show(cmd, list, func(w io.Writer) {
+			if len(list.Daemons) == 0 {
+				fmt.Fprintln(w, "no reachable node is running a daemon; a legion's daemons run on its lord")
+			}
+			printDaemons(w, s)
+			printCommands(w, s)
+			if lines {
+				printDaemonOutput(w, s)
+			}
+		})
+		return errors.Join(err, unreachableError(list.Unreachable))
+	}
+	cmd.Flags().BoolVar(&lines, "lines", false, "also print each daemon's recent output")
+	cmd.AddCommand(c.restartDaemonCommand())
+	return cmd
+}
+
+func printDaemonOutput(w io.Writer, s api.Status) {
+	for _, d := range s.Daemons {
+		for i, line := range d.Output {
+			if i == 0 {
+				fmt.Fprintln(w)
+			}
+			fmt.Fprintf(w, "%s %s: %s\n", d.Node, d.Name, strings.ReplaceAll(line, "\t", " ")) // tabwriter would treat a tab as a column separator
+		}
+	}
+}
+
+// unreachableError returns an error that names the nodes, or nil if there are none.
+func unreachableError(nodes []api.UnreachableNode) error {
+	if len(nodes) == 0 {
+		return nil
+	}
+	var all []string
+	for _, u := range nodes {
+		all = append(all, fmt.Sprintf("%s is unreachable: %s", u.Node, u.Error))
+	}
+	return &api.Error{Kind: api.Unreachable, Message: strings.Join(all, "; ")}
+}
+
+func (c *cli) restartDaemonCommand() *cobra.Command {
+	var only string
+	cmd := &cobra.Command{
+		Use: "restart NAME", Short: "Restart a daemon, wherever it runs", Args: exactArgs(1),
+		Long: `Stops a daemon, starts it again and waits for the new process. A legion keeps
+its lord. A daemon that runs on several nodes is restarted on one at a time,
+until one fails.
+
+Exits with code 1 if the daemon is unknown or fails to start, 3 if it may also
+run on a node that is unreachable, and 4 if it runs on no reachable node.`,
+		ValidArgsFunction: c.completeDaemonName,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			node, err := c.dial()
+			if err != nil {
+				return err
+			}
+			list, err := node.RestartDaemon(cmd.Context(), args[0], only)
+			if err != nil {
+				return err
+			}
+			redactPasswords(api.Status{Daemons: list.Daemons})
+			err = c.show(cmd, list, func(w io.Writer) {
+				for _, d := range list.Daemons {
+					fmt.Fprintf(w, "restarted %s on %s, pid %d\n", d.Name, d.Node, d.PID)
+				}
+			})
+			missed := unreachableError(list.Unreachable)
+			if missed != nil && !slices.ContainsFunc(list.Daemons, func(d api.Daemon) bool { return d.Legion == "" }) {
+				printError(cmd.ErrOrStderr(), missed) // only a warning: a legion's daemon has no other copy
+				return err
+			}
+			return errors.Join(err, missed)
+		},
+	}
+	cmd.Flags().StringVar(&only, "node", "", "restart the daemon only on the node with this `name`")
+	return cmd
+}
+
+func (c *cli) logsCommand() *cobra.Command {
+	var req api.DaemonLogsRequest
+	var follow bool
+	cmd := &cobra.Command{
+		Use: "logs NAME", Short: "Show the output of a daemon, wherever it runs", Args: exactArgs(1),
+		Long: `Shows the recent output of a daemon from all nodes, with the time and node of
+each line. Exits with code 1 if the daemon is unknown, and with code 3 if a node
+is unreachable.
+
+With -f, it prints new lines until interrupted, also when the daemon moves to
+another node. Unreachable nodes are reported on standard error. With -f and
+--json, each batch of lines is one JSON object on one line.`,
+		ValidArgsFunction: c.completeDaemonName,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			node, err := c.dial()
+			if err != nil {
+				return err
+			}
+			req.Name = args[0]
+			logs, err := node.DaemonLogs(cmd.Context(), req)
+			switch {
+			case err != nil:
+				return err
+			case follow:
+				return c.followLogs(cmd, node, req, logs)
+			case c.json:
+				err = c.show(cmd, logs, nil)
+			default:
+				err = printLogs(cmd, logs)
+			}
+			return errors.Join(err, unreachableError(logs.Unreachable))
+		},
+	}
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new lines")
+	cmd.Flags().IntVarP(&req.Lines, "lines", "n", api.DefaultLogLines, "`number` of recent lines to show")
+	cmd.Flags().StringVar(&req.Node, "node", "", "show only the output on the node with this `name`")
+	return cmd
+}
+
+func printLogs(cmd *cobra.Command, logs api.DaemonLogs) error {
+	for _, node := range logs.Truncated {
+		cmd.PrintErrf("cohort: some lines from %s are missing; see that node's log\n", node)
+	}
+	for _, l := range logs.Lines {
+		if _, err := fmt.Fprintln(cmd.OutOrStdout(), l.Time.Local().Format("2006-01-02T15:04:05.000Z07:00"), l.Node, l.Text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// followLogs prints logs and then polls for new lines until the command is interrupted. It reports a node once when it
+// becomes unreachable, and once when it returns.
+func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLogsRequest, logs api.DaemonLogs) error {
+	var before []api.UnreachableNode
+	for {
+		gone, back := nodesNotIn(logs.Unreachable, before), nodesNotIn(before, logs.Unreachable)
+		if len(gone) > 0 {
+			printError(cmd.ErrOrStderr(), unreachableError(gone))
+		}
+		for _, u := range back {
+			cmd.PrintErrf("cohort: %s is no longer unreachable\n", u.Node)
+		}
+		var err error
+		if !c.json {
+			err = printLogs(cmd, logs)
+		} else if len(logs.Lines)+len(gone)+len(back) > 0 {
+			err = json.NewEncoder(cmd.OutOrStdout()).Encode(logs)
+		}
+		if err != nil {
+			return err
+		}
+		before, req.Cursor = logs.Unreachable, logs.Cursor
+		if logs, err = nextLogs(cmd, node, req); err != nil {
+			if errors.Is(cmd.Context().Err(), context.Canceled) {
+				return nil
+			}
+			return err
+		}
+	}
+}
+
+// nextLogs waits and then requests new lines. It retries while the local node is unreachable, as during a restart.
+func nextLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLogsRequest) (api.DaemonLogs, error) {
+	ctx := cmd.Context()
+	for reported := false; ; reported = true {
+		select {
+		case <-ctx.Done():
+			return api.DaemonLogs{}, ctx.Err()
+		case <-time.After(followInterval):
+		}
+		logs, err := node.DaemonLogs(ctx, req)
+		var e *api.Error
+		if !errors.As(err, &e) || e.Kind != api.Unreachable || ctx.Err() != nil {
+			return logs, err
+		}
+		if !reported {
+			cmd.PrintErrf("cohort: %v; retrying\n", err)
+		}
+	}
+}
+
+// nodesNotIn returns the nodes of a that are not in b.
+func nodesNotIn(a, b []api.UnreachableNode) []api.UnreachableNode {
+	return slices.DeleteFunc(slices.Clone(a), func(u api.UnreachableNode) bool {
+		return slices.ContainsFunc(b, func(v api.UnreachableNode) bool { return v.Node == u.Node })
+	})
+}
+
+func (c *cli) completeDaemonName(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
+	var names []string
+	if node, err := c.dial(); err == nil && len(args) == 0 {
+		list, _ := node.Daemons(cmd.Context()) // on error there are no completions
+		for _, d := range list.Daemons {
+			names = append(names, d.Name)
+		}
+	}
+	return slices.Compact(names), cobra.ShellCompDirectiveNoFileComp
+}

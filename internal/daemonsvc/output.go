@@ -1,0 +1,104 @@
+package daemonsvc
+
+import (
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// maxLines is the number of lines that a node keeps for each daemon.
+	maxLines = 1000
+	// maxTailBytes limits the text in one reply, which shares a connection with lease renewals.
+	maxTailBytes = 512 << 10
+)
+
+// Line is one line of output. Its time also serves as its position: it increases strictly within a daemon and node.
+type Line struct {
+	Time   int64  `json:"time"` // Unix nanoseconds
+	Stream string `json:"stream"`
+	Text   string `json:"text"`
+}
+
+// Tail is the end of a daemon's output on one node.
+type Tail struct {
+	Lines   []Line `json:"lines,omitempty"`
+	Dropped int64  `json:"dropped,omitempty"` // time of the newest line that precedes Lines, or 0 if there is none
+}
+
+// end returns the time of the last line, or 0.
+func (t Tail) end() int64 {
+	if len(t.Lines) == 0 {
+		return t.Dropped
+	}
+	return t.Lines[len(t.Lines)-1].Time
+}
+
+// last returns the end of t that has at most n lines and maxTailBytes. The result does not share memory with t.
+func (t Tail) last(n int) Tail {
+	first := len(t.Lines)
+	for size := 0; first > 0 && len(t.Lines)-first < n; first-- {
+		if size += len(t.Lines[first-1].Text); size > maxTailBytes {
+			break
+		}
+	}
+	if first > 0 {
+		t.Dropped = t.Lines[first-1].Time
+	}
+	t.Lines = slices.Clone(t.Lines[first:])
+	return t
+}
+
+// Output holds the recent output of a node's daemons. It outlives their guardians, so the last lines of a daemon remain
+// available after it has moved to another node. The zero value is empty and ready. It is safe for concurrent use.
+type Output struct {
+	mu    sync.Mutex
+	tails map[string]Tail
+}
+
+// Add appends a line to the output of a daemon.
+func (o *Output) Add(daemon, stream, text string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.tails == nil {
+		o.tails = map[string]Tail{}
+	}
+	t := o.tails[daemon]
+	t.Lines = append(t.Lines, Line{max(time.Now().UnixNano(), t.end()+1), stream, text})
+	if len(t.Lines) > maxLines {
+		t.Dropped, t.Lines = t.Lines[0].Time, t.Lines[1:]
+	}
+	o.tails[daemon] = t
+}
+
+// read returns the last n of the lines that follow the position after, and whether some of those are missing.
+func (o *Output) read(daemon string, after int64, n int) (t Tail, truncated bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	all := o.tails[daemon]
+	if after > all.end() { // the position is from before a restart of the node, and the clock may have been set back
+		after = 0
+	}
+	newer := 0
+	for _, l := range all.Lines {
+		if l.Time > after {
+			newer++
+		}
+	}
+	t = all.last(min(n, newer))
+	return t, len(t.Lines) < n && t.Dropped > after
+}
+
+// Export returns the output for the next binary in an upgrade.
+func (o *Output) Export() map[string]Tail {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	out := map[string]Tail{}
+	for name, t := range o.tails {
+		out[name] = t.last(maxLines)
+	}
+	return out
+}
+
+// Restore takes ownership of the result of Export. Cursors from before the upgrade stay valid. Call it before Add.
+func (o *Output) Restore(tails map[string]Tail) { o.tails = tails }

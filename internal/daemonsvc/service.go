@@ -1,0 +1,222 @@
+// Package daemonsvc lists and restarts the daemons of the whole cluster, and returns their output.
+//
+// The node that receives an API request asks every member directly, so no quorum is needed. Nothing is replicated, and
+// no node keeps state for a client. A client follows output by polling with a cursor, which holds its position on each
+// node. Because every poll goes to all members, following needs no knowledge of which node is lord.
+package daemonsvc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// restartPollInterval is how often a restart checks for the new process.
+const restartPollInterval = 100 * time.Millisecond
+
+var (
+	errDown       = errors.New("the node is down or disconnected")
+	errNoResponse = errors.New("the node did not respond in time")
+)
+
+// Member is a node of the cluster.
+type Member struct {
+	ID, Name    string
+	Alive, Self bool
+}
+
+// Node is what a Service needs from its node.
+type Node interface {
+	// Members returns all nodes of the cluster, including this one and those that are down.
+	Members() []Member
+	// Call delivers a request to HandlePeer on another node.
+	Call(ctx context.Context, id string, request []byte) ([]byte, error)
+	// Daemons returns the daemons of this node, in a new slice.
+	Daemons() []api.Daemon
+	// Restart begins to restart a daemon of this node, without waiting for it.
+	Restart(name string) error
+}
+
+// Service implements api.Daemons. It is safe for concurrent use.
+type Service struct {
+	Node       Node
+	Configured []string // names of the daemons in this node's configuration, whether or not they run here now
+	Output     Output
+}
+
+// members returns the members sorted by name: all of them, or those with the given name if it is not empty.
+func (s *Service) members(name string) ([]Member, error) {
+	all := slices.DeleteFunc(s.Node.Members(), func(m Member) bool { return name != "" && m.Name != name })
+	if len(all) == 0 {
+		return nil, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("node %s is not a member of the cluster", name)}
+	}
+	slices.SortFunc(all, func(a, b Member) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
+	return all, nil
+}
+
+// List returns the daemons of every node that responds, and names the other nodes.
+func (s *Service) List(ctx context.Context) api.DaemonList {
+	members, _ := s.members("") // this node is always a member
+	replies, unreachable := s.callAll(ctx, members, func(Member) request { return request{Op: opList} })
+	list := api.DaemonList{Daemons: []api.Daemon{}, Unreachable: unreachable}
+	for _, r := range replies {
+		list.Daemons = append(list.Daemons, r.Daemons...)
+	}
+	slices.SortStableFunc(list.Daemons, func(a, b api.Daemon) int { return cmp.Compare(a.Name, b.Name) })
+	return list
+}
+
+// Logs returns the output of a daemon on all selected nodes, merged by time.
+func (s *Service) Logs(ctx context.Context, req api.DaemonLogsRequest) (api.DaemonLogs, error) {
+	members, err := s.members(req.Node)
+	if err != nil {
+		return api.DaemonLogs{}, err
+	}
+	position, err := parseCursor(req.Cursor)
+	if err != nil {
+		return api.DaemonLogs{}, err
+	}
+	if req.Cursor != "" {
+		req.Lines = math.MaxInt32
+	}
+	replies, unreachable := s.callAll(ctx, members, func(m Member) request {
+		return request{Op: opLogs, Name: req.Name, After: position[m.ID], Lines: req.Lines}
+	})
+	if len(unreachable) == 0 && !isConfigured(replies) {
+		return api.DaemonLogs{}, notConfigured(req.Name, req.Node)
+	}
+	logs := api.DaemonLogs{Lines: []api.LogLine{}, Unreachable: unreachable}
+	for _, r := range replies {
+		position[r.from.ID] = r.Tail.end()
+		if r.Truncated {
+			logs.Truncated = append(logs.Truncated, r.from.Name)
+		}
+		for _, l := range r.Tail.Lines {
+			logs.Lines = append(logs.Lines, api.LogLine{Time: time.Unix(0, l.Time).UTC(), Node: r.from.Name, Stream: l.Stream, Text: l.Text})
+		}
+	}
+	slices.SortStableFunc(logs.Lines, func(a, b api.LogLine) int { return a.Time.Compare(b.Time) })
+	logs.Lines, logs.Cursor = logs.Lines[max(len(logs.Lines)-req.Lines, 0):], position.String()
+	return logs, nil
+}
+
+// Restart restarts a daemon on each selected node that runs it. It stops at the first failure, so that a daemon that no
+// longer starts is lost on one node only.
+func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonList, error) {
+	members, err := s.members(node)
+	if err != nil {
+		return api.DaemonList{}, err
+	}
+	replies, unreachable := s.callAll(ctx, members, func(Member) request { return request{Op: opList, Name: name} })
+	list := api.DaemonList{Unreachable: unreachable}
+	var done, missing []string
+	for _, r := range replies {
+		if len(r.Daemons) == 0 {
+			continue
+		}
+		d, err := s.restartOn(ctx, r.from, name)
+		if err != nil {
+			text := fmt.Sprintf("restart %s on %s: %v", name, r.from.Name, err)
+			if len(done) > 0 {
+				text += "; it was restarted only on " + strings.Join(done, ", ")
+			}
+			return api.DaemonList{}, &api.Error{Kind: api.Failed, Message: text}
+		}
+		list.Daemons, done = append(list.Daemons, d), append(done, r.from.Name)
+	}
+	for _, u := range unreachable {
+		missing = append(missing, u.Node)
+	}
+	switch {
+	case len(done) > 0:
+		return list, nil
+	case len(missing) > 0:
+		return list, &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("daemon %s is not running on any reachable node; unreachable: %s", name, strings.Join(missing, ", "))}
+	case !isConfigured(replies):
+		return list, notConfigured(name, node)
+	case node != "":
+		return list, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("daemon %s is not running on %s; a legion's daemons run on its lord", name, node)}
+	}
+	return list, &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("daemon %s is not running on any node; run `cohort legion` to see whether its legion has a lord", name)}
+}
+
+// restartOn restarts a daemon on one node, and waits until a new process runs or has failed.
+func (s *Service) restartOn(ctx context.Context, m Member, name string) (api.Daemon, error) {
+	r, err := s.call(ctx, m, request{Op: opRestart, Name: name})
+	switch {
+	case err != nil:
+		return api.Daemon{}, fmt.Errorf("%w; the restart may still happen", err)
+	case r.Refusal != "":
+		return api.Daemon{}, errors.New(r.Refusal)
+	}
+	before := r.Daemons
+	for len(before) > 0 {
+		select {
+		case <-ctx.Done():
+			return api.Daemon{}, errors.New("timed out waiting for the new process; the restart continues")
+		case <-time.After(restartPollInterval):
+		}
+		if r, err = s.call(ctx, m, request{Op: opList, Name: name}); err != nil {
+			return api.Daemon{}, fmt.Errorf("wait for the new process: %w", err)
+		}
+		if len(r.Daemons) == 0 {
+			break
+		}
+		switch d := r.Daemons[0]; {
+		case d.State == "running" && d.PID != before[0].PID:
+			return d, nil
+		case (d.State == "backoff" || d.State == "failed") && !d.Since.Equal(before[0].Since):
+			return d, fmt.Errorf("the new process failed (%s); see `cohort logs %s`", cmp.Or(d.LastExit, "its guardian died"), name)
+		}
+	}
+	return api.Daemon{}, errors.New("the node is no longer lord; run `cohort daemons` to find the daemon")
+}
+
+func isConfigured(replies []memberReply) bool {
+	return slices.ContainsFunc(replies, func(r memberReply) bool { return r.Configured })
+}
+
+func notConfigured(name, node string) error {
+	return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("daemon %q is not configured on %s; run `cohort daemons` to list the daemons", name, cmp.Or(node, "any node"))}
+}
+
+// cursor maps a node ID to the time of the last line that a client has received from that node.
+type cursor map[string]int64
+
+// cursorVersion starts the text of a cursor, which continues with ",ID:TIME" for each node.
+const cursorVersion = "1"
+
+func (c cursor) String() string {
+	parts := []string{cursorVersion}
+	for _, id := range slices.Sorted(maps.Keys(c)) {
+		parts = append(parts, id+":"+strconv.FormatInt(c[id], 10))
+	}
+	return strings.Join(parts, ",")
+}
+
+func parseCursor(text string) (cursor, error) {
+	invalid := &api.Error{Kind: api.BadRequest, Message: "invalid cursor: pass the cursor of the previous response unchanged"}
+	parts := strings.Split(cmp.Or(text, cursorVersion), ",")
+	if parts[0] != cursorVersion {
+		return nil, invalid
+	}
+	c := cursor{}
+	for _, part := range parts[1:] {
+		id, number, _ := strings.Cut(part, ":")
+		at, err := strconv.ParseInt(number, 10, 64)
+		if err != nil {
+			return nil, invalid
+		}
+		c[id] = at
+	}
+	return c, nil
+}

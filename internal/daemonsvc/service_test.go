@@ -1,0 +1,239 @@
+package daemonsvc
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// fakeNode runs at most one daemon, "web". A restart takes a second.
+type fakeNode struct {
+	Service
+	name        string
+	all         []*fakeNode
+	down, hung  bool
+	pid         int // 0 if the daemon does not run here
+	crashes     bool
+	restartedAt time.Time
+}
+
+// newCluster returns the nodes n1, n2 and so on, whose daemons have the given PIDs.
+func newCluster(pids ...int) []*fakeNode {
+	all := make([]*fakeNode, len(pids))
+	for i, pid := range pids {
+		all[i] = &fakeNode{name: fmt.Sprint("n", i+1), all: all, pid: pid}
+		all[i].Node, all[i].Configured = nodeOf{all[i]}, []string{"web"}
+	}
+	return all
+}
+
+type nodeOf struct{ f *fakeNode }
+
+func (n nodeOf) Members() (out []Member) {
+	for _, m := range n.f.all {
+		out = append(out, Member{ID: m.name, Name: m.name, Alive: !m.down, Self: m == n.f})
+	}
+	return out
+}
+
+func (n nodeOf) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
+	to := n.f.all[id[1]-'1']
+	if to.hung {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return to.HandlePeer(ctx, n.f.name, request)
+}
+
+func (n nodeOf) Daemons() []api.Daemon {
+	d := api.Daemon{Name: "web", State: "running", PID: n.f.pid, Since: n.f.restartedAt}
+	switch {
+	case d.PID == 0:
+		return nil
+	case d.Since.IsZero() || time.Since(d.Since) < time.Second:
+	case n.f.crashes:
+		d.State, d.PID, d.LastExit = "backoff", 0, "exit status 1"
+	default:
+		d.PID++
+	}
+	return []api.Daemon{d}
+}
+
+func (n nodeOf) Restart(string) error {
+	n.f.restartedAt = time.Now()
+	return nil
+}
+
+func describe(list api.DaemonList) string {
+	var out []string
+	for _, d := range list.Daemons {
+		out = append(out, fmt.Sprint(d.Node, "=", d.PID))
+	}
+	return fmt.Sprint(out, list.Unreachable)
+}
+
+func TestListNamesUnreachableNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all := newCluster(10, 20, 30, 40)
+		all[1].down, all[3].hung = true, true
+		want := "[n1=10 n3=30] [{n2 the node is down or disconnected} {n4 the node did not respond in time}]"
+		if got := describe(all[2].List(t.Context())); got != want {
+			t.Errorf("List = %s, want %s", got, want)
+		}
+	})
+}
+
+func TestRestartProceedsOneNodeAtATimeAndStopsAtFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all := newCluster(10, 0, 30)
+		list, err := all[1].Restart(t.Context(), "web", "")
+		if got := describe(list); err != nil || got != "[n1=11 n3=31] []" || all[2].restartedAt.Sub(all[0].restartedAt) < time.Second {
+			t.Errorf("Restart = %s, %v, at %v and %v", got, err, all[0].restartedAt, all[2].restartedAt)
+		}
+		all = newCluster(10, 20, 30)
+		all[1].crashes = true
+		_, err = all[0].Restart(t.Context(), "web", "")
+		want := "restart web on n2: the new process failed (exit status 1); see `cohort logs web`; it was restarted only on n1"
+		if fmt.Sprint(err) != want || !all[2].restartedAt.IsZero() {
+			t.Errorf("Restart = %v, want %s; n3 restarted at %v", err, want, all[2].restartedAt)
+		}
+	})
+}
+
+func TestRestartExplainsWhyNothingWasRestarted(t *testing.T) {
+	for _, c := range []struct {
+		name, node string
+		down       bool
+		kind       api.ErrorKind
+		text       string
+	}{
+		{"typo", "", false, api.NotFound, "not configured on any node"},
+		{"web", "n9", false, api.NotFound, "not a member"},
+		{"web", "n1", false, api.Conflict, "not running on n1"},
+		{"web", "", false, api.NoQuorum, "has a lord"},
+		{"typo", "", true, api.NoQuorum, "unreachable: n2"},
+	} {
+		all := newCluster(0, 0)
+		all[1].down = c.down
+		_, err := all[0].Restart(t.Context(), c.name, c.node)
+		if e := new(api.Error); !errors.As(err, &e) || e.Kind != c.kind || !strings.Contains(e.Message, c.text) {
+			t.Errorf("%+v: got %#v", c, err)
+		}
+	}
+}
+
+func TestLogsReturnEachLineOnceAcrossFailoverReloadAndRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all := newCluster(0, 0, 0)
+		req := api.DaemonLogsRequest{Name: "web", Lines: 2}
+		write := func(node int, lines ...string) {
+			time.Sleep(time.Second)
+			for _, text := range lines {
+				all[node-1].Output.Add("web", "stdout", text)
+			}
+		}
+		expect := func(want string) {
+			t.Helper()
+			logs, err := all[0].Logs(t.Context(), req)
+			var got []string
+			for _, l := range logs.Lines {
+				got = append(got, l.Node+":"+l.Text)
+			}
+			if text := fmt.Sprint(got, len(logs.Unreachable), logs.Truncated); err != nil || text != want {
+				t.Fatalf("Logs = %s, %v; want %s", text, err, want)
+			}
+			req.Cursor = logs.Cursor
+		}
+		write(3, "a", "b")
+		write(2, "c")
+		expect("[n3:b n2:c] 0 []")
+		expect("[] 0 []")
+
+		write(2, "d")
+		all[1].down = true
+		write(3, "e", "f", "g")
+		expect("[n3:e n3:f n3:g] 1 []")
+		all[1].down = false
+		expect("[n2:d] 0 []")
+
+		write(3, "h")
+		tails := all[2].Output.Export()
+		all[2].Output = Output{}
+		all[2].Output.Restore(tails)
+		write(3, "i")
+		expect("[n3:h n3:i] 0 []")
+
+		all[2].Output = Output{}
+		all[2].Output.Restore(map[string]Tail{"web": {Lines: []Line{{Time: 1, Text: "clock set back"}}}})
+		expect("[n3:clock set back] 0 []")
+	})
+}
+
+func TestLogsReportTruncation(t *testing.T) {
+	for size, want := range map[int]int{1: maxLines, 4096: maxTailBytes / 4096} {
+		n := newCluster(0)[0]
+		for range maxLines + 1 {
+			n.Output.Add("web", "stdout", strings.Repeat("x", size))
+		}
+		logs, err := n.Logs(t.Context(), api.DaemonLogsRequest{Name: "web", Cursor: cursorVersion})
+		if err != nil || len(logs.Lines) != want || len(logs.Truncated) != 1 {
+			t.Errorf("lines of %d bytes: got %d, truncated %v, %v; want %d", size, len(logs.Lines), logs.Truncated, err, want)
+		}
+		for _, req := range []api.DaemonLogsRequest{{Name: "web", Cursor: logs.Cursor}, {Name: "web", Lines: 5}} {
+			if logs, _ := n.Logs(t.Context(), req); len(logs.Lines) != req.Lines || logs.Truncated != nil {
+				t.Errorf("%+v: got %d lines, truncated %v", req, len(logs.Lines), logs.Truncated)
+			}
+		}
+	}
+}
+
+const goldenRequest = `{"version":1,"op":"logs","name":"web","after":5,"lines":7}`
+
+func TestWireFormat(t *testing.T) {
+	for want, v := range map[string]any{
+		goldenRequest: request{wireVersion, opLogs, "web", 5, 7},
+		`"1,a:5,b:0"`: cursor{"b": 0, "a": 5}.String(),
+		`{"configured":true,"daemons":[{"name":"web","command":"","state":"","since":"0001-01-01T00:00:00Z","restarts":0}],` +
+			`"tail":{"lines":[{"time":6,"stream":"stderr","text":"x"}],"dropped":5},"truncated":true,"refusal":"no"}`: reply{
+			true, []api.Daemon{{Name: "web"}}, Tail{[]Line{{6, "stderr", "x"}}, 5}, true, "no",
+		},
+	} {
+		if got, err := json.Marshal(v); err != nil || string(got) != want {
+			t.Errorf("got %s, %v\nwant %s", got, err, want)
+		}
+	}
+	if _, err := newCluster(1)[0].HandlePeer(t.Context(), "", []byte(`{"version":2,"op":"list"}`)); err == nil {
+		t.Error("a request of a later version was accepted")
+	}
+}
+
+func FuzzHandlePeer(f *testing.F) {
+	f.Add([]byte(goldenRequest))
+	f.Add([]byte(`{"version":1,"op":"logs","name":"web","after":-1,"lines":-1}`))
+	f.Fuzz(func(t *testing.T, payload []byte) {
+		n := newCluster(1)[0]
+		n.Output.Add("web", "stdout", "x")
+		if b, err := n.HandlePeer(t.Context(), "", payload); err == nil && json.Unmarshal(b, new(reply)) != nil {
+			t.Errorf("invalid reply %q", b)
+		}
+	})
+}
+
+func FuzzParseCursor(f *testing.F) {
+	f.Add("1,a:5,b:0")
+	f.Fuzz(func(t *testing.T, text string) {
+		if c, err := parseCursor(text); err == nil {
+			if again, err := parseCursor(c.String()); err != nil || !maps.Equal(c, again) {
+				t.Errorf("%v became %v, %v", c, again, err)
+			}
+		}
+	})
+}

@@ -1,0 +1,89 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/daemonsvc"
+	"github.com/cohortd/cohort/internal/upgrade"
+)
+
+func (a adminAPI) Daemons() api.Daemons { return a.n.daemonService }
+
+// newDaemonService returns the service behind `cohort daemons` and `cohort logs`. It restores the previous binary's
+// output at once, because guardians deliver new lines as soon as they are adopted.
+func newDaemonService(n *Node) *daemonsvc.Service {
+	s := &daemonsvc.Service{Node: daemonHost{n}}
+	for _, d := range n.cfg.Daemons {
+		s.Configured = append(s.Configured, d.Name)
+	}
+	if h := n.deps.Handoff; h != nil {
+		maps.DeleteFunc(h.Output, func(name string, _ daemonsvc.Tail) bool { return !slices.Contains(s.Configured, name) })
+		s.Output.Restore(h.Output)
+		h.Output = nil
+	}
+	return s
+}
+
+// daemonHost adapts the node to daemonsvc.Node, and carries the daemons' output across an upgrade.
+type daemonHost struct{ n *Node }
+
+func (d daemonHost) resume(*upgrade.Handoff) error {
+	if d.n.cluster != nil {
+		d.n.cluster.Handle(daemonsFrame, d.n.daemonService.HandlePeer)
+	}
+	return nil
+}
+
+func (d daemonHost) export(h *upgrade.Handoff) error {
+	h.Output = d.n.daemonService.Output.Export()
+	return nil
+}
+
+// Members returns the live nodes and the members of the control group. Gossip alone is not enough: it remembers nodes
+// that were removed with `cohort forget`, and does not know those that were already down when this node started.
+func (d daemonHost) Members() (out []daemonsvc.Member) {
+	n := d.n
+	alive := n.aliveMembers()
+	voters, others := n.control.Members()
+	ids := slices.AppendSeq(slices.Concat([]string{n.id.ID}, voters, others), maps.Keys(alive))
+	slices.Sort(ids)
+	for _, id := range slices.Compact(ids) {
+		_, ok := alive[id]
+		out = append(out, daemonsvc.Member{ID: id, Name: n.nodeName(id), Alive: ok || id == n.id.ID, Self: id == n.id.ID})
+	}
+	return out
+}
+
+func (d daemonHost) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
+	b, err := d.n.cluster.Call(ctx, id, daemonsFrame, request)
+	if err != nil && strings.Contains(err.Error(), cluster.ErrNoHandler.Error()) { // only the text crosses the network
+		err = errors.New("the node runs an older version of cohort; run the command there")
+	}
+	return b, err
+}
+
+func (d daemonHost) Daemons() []api.Daemon { return daemonStatus(d.n.allDaemons()) }
+
+func (d daemonHost) Restart(name string) error {
+	d.n.log.Info("daemon restart requested", "daemon", name)
+	for _, g := range d.n.guardians.all() {
+		switch err := g.Restart(name); {
+		case errors.Is(err, daemons.ErrRestartUnsupported):
+			return fmt.Errorf("%w; use `cohort step-down %s` instead", err, g.Legion())
+		case !errors.Is(err, daemons.ErrUnknownDaemon):
+			return err
+		}
+	}
+	if d.n.supervisor == nil {
+		return daemons.ErrUnknownDaemon
+	}
+	return d.n.supervisor.Restart(name)
+}
