@@ -160,6 +160,7 @@ func (e *handoffState) transcode(c *protocol.Codec) {
 		c.Text(&text)
 		*b = []byte(text)
 	}
+	c.TrailingVIPs(&e.assignment.Spec.VIPs)
 }
 
 // encodeHandoffState serializes the handle. The handle's goroutines must have finished.
@@ -272,7 +273,7 @@ func (g *Guardian) Legion() string { return g.spec.Legion }
 // Epoch returns the legion epoch for which the guardian was started.
 func (g *Guardian) Epoch() uint64 { return g.spec.Epoch }
 
-// MatchesSpec reports whether the guardian runs the same daemons and hooks as c.
+// MatchesSpec reports whether the guardian runs the same daemons and hooks, and holds the same floating IPs, as c.
 func (g *Guardian) MatchesSpec(c Spec) bool {
 	if normalizeSpec(&c) != nil {
 		return false
@@ -285,6 +286,7 @@ func configFingerprint(c *Spec) []byte {
 	o := protocol.Assignment{Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout}}
 	w := protocol.Codec{}
 	o.Transcode(&w)
+	w.TrailingVIPs(&c.VIPs)
 	return w.Buf
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/vip"
 )
 
 // run owns the handle's goroutines. It returns when the guardian has exited and its processes are cleaned up, or when
@@ -286,8 +287,8 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 	return next, kill || !g.stopDeadline.IsZero() && time.Until(g.stopDeadline) <= 0
 }
 
-// cleanUp runs after the guardian process has exited. It kills any processes that a crashed guardian left, runs
-// outstanding unlord hooks, and removes the cgroup and the state file.
+// cleanUp runs after the guardian process has exited. It removes the floating IPs and kills the processes that a
+// crashed guardian left, runs outstanding unlord hooks, and removes the cgroup and the state file.
 func (g *Guardian) cleanUp() {
 	g.mu.Lock()
 	reportedDown := g.reportedDown
@@ -300,6 +301,12 @@ func (g *Guardian) cleanUp() {
 	g.mu.Unlock()
 	if !reportedDown {
 		g.markShuttingDown(deadline.GuardianLost)
+	}
+	var vipErr error
+	if !g.Outcome().Undone { // the guardian died, or may have failed to remove them
+		vipErr = vip.Remove(g.spec.VIPs)
+	}
+	if !reportedDown {
 		g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
 		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // cannot fail without a context deadline
 		g.recoverLost()
@@ -308,6 +315,12 @@ func (g *Guardian) cleanUp() {
 		g.log.Warn("failed to remove cgroup", "err", err)
 	}
 	g.runLateUnlordHooks()
+	if vipErr != nil {
+		g.log.Error("failed to remove floating IP; waiting for the lease to expire", "err", vipErr)
+		g.mu.Lock()
+		g.result.Undone = false
+		g.mu.Unlock()
+	}
 	if g.stateFile != "" && g.Outcome().Undone {
 		if err := os.Remove(g.stateFile); err != nil && !errors.Is(err, os.ErrNotExist) {
 			g.log.Warn("failed to remove guardian state file", "err", err)
@@ -357,7 +370,7 @@ func (g *Guardian) runLateUnlordHooks() {
 // runUnlordHooks runs the unlord hooks of c under a new guardian and reports whether all succeeded. The new guardian's
 // state file replaces the old one, so a crash meanwhile leaves one state file and not two.
 func runUnlordHooks(c Spec, since clock.Reading, opt startOptions, log *slog.Logger) bool {
-	c.Daemons, c.LordHooks, c.Ticket, c.Since = nil, nil, nil, since
+	c.Daemons, c.LordHooks, c.VIPs, c.Ticket, c.Since = nil, nil, nil, nil, since
 	opt.unlordOnly = true
 	g, err := start(c, opt, log)
 	if err != nil {

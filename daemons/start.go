@@ -93,6 +93,8 @@ func normalizeSpec(c *Spec) error {
 	switch {
 	case len(c.Daemons) > protocol.MaxDaemons:
 		return fmt.Errorf("too many daemons for one guardian: %d", len(c.Daemons))
+	case c.Forever && len(c.VIPs) > 0:
+		return errors.New("a floating IP requires a lease")
 	case len(c.Ticket) > 1<<16-1:
 		return errors.New("release ticket is too long")
 	case !c.Forever && (t.Kill <= 0 || t.Soft <= t.Kill || t.Lease <= t.Soft+deadline.StartMargin):
@@ -247,7 +249,7 @@ func (g *Guardian) writeStateFile() error {
 	n := stateFile{
 		Token: g.token, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
 		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Incarnation: c.Incarnation, Cgroup: g.cgroup,
-		UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
+		VIPs: c.VIPs, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		ShutdownTimeout: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,
 	}
 	if !c.Forever {

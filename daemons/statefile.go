@@ -11,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/vip"
 )
 
 // stateFile is the on-disk record of one guardian, which Sweep reads after a crash. It is written before the guardian
@@ -26,6 +27,7 @@ type stateFile struct {
 	Node            string        `json:"Node"`
 	Incarnation     uint64        `json:"Boot"`
 	Cgroup          proc.Cgroup   `json:"Leaf"`
+	VIPs            []vip.Address `json:"VIPs,omitempty"`
 	UnlordHooks     []string      `json:"UnlordHooks,omitempty"`
 	HookTimeout     time.Duration `json:"HookTimeout,omitempty"`
 	ShutdownTimeout time.Duration `json:"EndsIn"` // longest time the guardian needs after the node dies

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/internal/vip"
 )
 
 // sweepMargin is added to a leftover guardian's shutdown timeout before Sweep kills it.
@@ -121,6 +122,10 @@ func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error 
 			return err
 		}
 		n.Cgroup.Remove() //nolint:errcheck // a leftover empty cgroup is harmless
+		// The node is about to release the old lease (R31), possibly before the lifetime of its floating IPs ends.
+		if err := vip.Remove(n.VIPs); err != nil {
+			return err
+		}
 	}
 	_, err := os.Stat(l.path)
 	l.Undone = errors.Is(err, os.ErrNotExist) // the guardian ran its own unlord hooks and removed the file

@@ -33,6 +33,8 @@ for tier in "$@"; do
 		/usr/bin/python3 -c 'import gssapi' 2>/dev/null || need="$need python3-gssapi"
 		[ -e /usr/lib/"$(uname -m)"-linux-gnu/gssntlmssp/gssntlmssp.so ] || need="$need gss-ntlmssp"
 		want strace strace
+		want ip iproute2
+		want keepalived keepalived
 		want litmus litmus
 		want cadaver cadaver
 		want rclone rclone

@@ -40,7 +40,7 @@ func (g *guardianSet) spec(c legion.WorkloadSpec) daemons.Spec {
 	n := g.node
 	charge := daemons.Spec{
 		Legion: c.Legion, Epoch: c.Epoch, Node: n.cfg.Node, Incarnation: n.id.Incarnation(), Since: c.Since,
-		LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
+		VIPs: n.cfg.VIPsOf(c.Legion), LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		Timing: daemons.Timing{
 			Lease: c.Timing.Lease, Soft: c.Timing.Soft, Kill: c.Timing.Kill, Grace: c.Timing.Grace,
 			StopGrace: c.Timing.StopGrace, Wait: c.Timing.ExpiryWait(),

@@ -298,6 +298,11 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 	if n.deps.WorkloadStarter != nil {
 		guard = n.deps.WorkloadStarter
 	}
+	if h == nil { // CheckReload has checked the configuration of a reload
+		if err := n.cfg.CheckVIPHost(); err != nil {
+			return err
+		}
+	}
 	for _, cfg := range n.cfg.Legions {
 		d := legion.Deps{
 			ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation(), Clock: n.deps.Clock,

@@ -54,6 +54,7 @@ type Config struct {
 	Memcached    []memcached.Config
 	Legions      []legion.Config
 	Forwards     []tcpforward.Config
+	VIPs         []LegionVIP
 	Daemons      []daemons.Daemon
 	Apps         []App // each also has entries in Daemons and Gateway.Mounts
 	Mules        []Mule

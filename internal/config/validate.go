@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/vip"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -24,6 +25,9 @@ func (ld *loader) validate() {
 			at = timing
 		}
 		ld.reportAll(l.Check(legion.RaftTimeouts{Heartbeat: timeout, Election: timeout, LeaderLease: timeout}), at, failedAt)
+		if len(c.VIPsOf(l.Name)) > 0 {
+			ld.reportAll(vip.CheckTiming(l.Timing.Lease, l.Timing.Renew, l.Timing.Retry), at, failedAt)
+		}
 	}
 	ld.reportAll(c.allListeners().Check(), ld.seen["http-socket"], failedAt)
 	ld.reportAll(c.checkForwards(), ld.seen["legion-forward"], failedAt)

@@ -265,7 +265,7 @@ func (s State) Abs(path string) string {
 
 // CheckReload checks that a running node could switch to cfg without a restart. The calling process must have the
 // privileges of that node. The user and group cannot change, and the isolation that the daemons require must be
-// available.
+// available, as must the capabilities and interfaces of the floating IPs.
 func CheckReload(cfg *config.Config) error {
 	var errs []error
 	if cfg.Process.Owner != nil {
@@ -275,7 +275,7 @@ func CheckReload(cfg *config.Config) error {
 		}
 		errs = append(errs, err)
 	}
-	return errors.Join(append(errs, daemons.CheckIsolation(cfg.Daemons))...)
+	return errors.Join(append(errs, daemons.CheckIsolation(cfg.Daemons), cfg.CheckVIPHost())...)
 }
 
 func absolute(path string) string {

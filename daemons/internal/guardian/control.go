@@ -85,6 +85,7 @@ func (g *guardianProcess) extend(m *protocol.Message) {
 	}
 	if g.deadline.Extend(m.Since, now) {
 		g.armKillTimer()
+		g.renewVIPs()
 	}
 }
 
@@ -119,6 +120,7 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	g.hooks = hookSequence{commands: c.LordHooks, label: "lord hook", timeout: c.HookTimeout}
 	g.phase = phaseLordHooks
 	g.armKillTimer()
+	g.startVIPs()
 	if a.UnlordOnly {
 		g.started = true
 		g.beginShutdown(deadline.Stop, 0)
@@ -129,8 +131,8 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 // reports the result to the node or, if the node is dead, sends the release ticket.
 //
 // The ticket asserts that the node is dead and the epoch is over. It is sent only if the node is dead, all children are
-// reaped and the unlord hooks succeeded. It is never sent if the deadline passed while the node was alive, because the
-// node may hold a newer renewal.
+// reaped, the floating IPs are removed and the unlord hooks succeeded. It is never sent if the deadline passed while
+// the node was alive, because the node may hold a newer renewal.
 func (g *guardianProcess) finishShutdown() {
 	g.killTimer.stop()
 	g.cgroup.Remove() //nolint:errcheck // the node or Sweep tries again

@@ -4,8 +4,9 @@
 // The package's init function takes over any process whose argv[0] names one of three roles: the guardian, the exec
 // helper that becomes a program, or the init process of the daemons' PID namespace.
 //
-// The guardian is a single-threaded poll loop. It communicates with the node over a Unix socket, using package
-// protocol, and treats EOF on that socket as the death of the node.
+// The guardian is a single-threaded poll loop; only floating IPs are set on another goroutine.
+// It communicates with the node over a Unix socket, using package protocol, and treats EOF on that socket as the death
+// of the node.
 package guardian
 
 import (
@@ -113,6 +114,7 @@ type guardianProcess struct {
 	namespace  pidNamespace
 	deadline   deadline.Deadline
 	killTimer  killTimer
+	vips       floatingIPs
 
 	phase           lifecyclePhase
 	reason          deadline.Reason

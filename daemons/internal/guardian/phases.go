@@ -26,6 +26,7 @@ func (g *guardianProcess) step(now clock.Reading) {
 	if g.phase < phaseDown {
 		g.checkShutdown(now)
 	}
+	g.stepVIPs()
 	g.stepJobs(now)
 	switch g.phase {
 	case phaseLordHooks:
@@ -108,6 +109,9 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 	if !g.started && !g.deadline.MayStart(now) {
 		return // too little lease is left; wait for a renewal or the deadline
 	}
+	if !g.vips.state.Ready {
+		return // hooks and daemons may bind to the floating IPs
+	}
 	g.started = true
 	switch done, ok := g.hooks.step(g, now, false); {
 	case !ok:
@@ -129,6 +133,7 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 		alive = alive || k.pid != 0
 	}
 	switch {
+	case g.childless && !g.vips.state.Done: // wait for the removal of the floating IPs
 	case g.childless:
 		g.onAllReaped(now)
 	case now.Boot >= g.killAt || g.deadline.MustKill(now):
@@ -195,6 +200,7 @@ func (g *guardianProcess) stepFinalKill(clock.Reading) {
 
 func (g *guardianProcess) enterDown() {
 	g.phase = phaseDown
+	g.result.Undone = g.result.Undone && g.vips.state.Removed
 	g.finishShutdown()
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/vip"
 )
 
 // A frame on the control socket has this layout:
@@ -97,6 +98,7 @@ func (m *Message) Transcode(c *Codec) {
 	switch m.Kind {
 	case KindAssign:
 		m.Assignment.Transcode(c)
+		c.TrailingVIPs(&m.Assignment.Spec.VIPs)
 	case KindExtend:
 		c.Uint64(&m.Epoch)
 		c.ClockReading(&m.Since)
@@ -315,6 +317,37 @@ func (c *Codec) Texts(v *[]string) {
 	}
 	for i := range *v {
 		c.Text(&(*v)[i])
+	}
+}
+
+// vipSectionVersion is the first field of the section that TrailingVIPs transcodes.
+const vipSectionVersion = 1
+
+// TrailingVIPs transcodes a list of floating IPs, which must be the last field. An empty list is omitted, so the
+// encoding is then that of older binaries. They reject any other list as trailing data instead of ignoring it.
+func (c *Codec) TrailingVIPs(v *[]vip.Address) {
+	if c.Decoding && len(c.Buf) == 0 || !c.Decoding && len(*v) == 0 {
+		return
+	}
+	version := uint64(vipSectionVersion)
+	c.Uint64(&version)
+	n := c.length(len(*v))
+	if version != vipSectionVersion || n == 0 {
+		c.fail()
+		return
+	}
+	for i := 0; i < n && c.Err == nil; i++ {
+		if !c.Decoding {
+			c.Text(new((*v)[i].String()))
+			continue
+		}
+		var text string
+		c.Text(&text)
+		a, err := vip.Parse(text)
+		if err != nil {
+			c.fail()
+		}
+		*v = append(*v, a)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/vip"
 )
 
 // Timing holds the durations of one lease. A guardian uses those of its grant, never those of the configuration file.
@@ -21,8 +22,9 @@ type Spec struct {
 	Node        string
 	Incarnation uint64 // identifies this start of the node; recorded for Sweep
 	Daemons     []Daemon
-	LordHooks   []string // run in order before the daemons; a failure ends the epoch
-	UnlordHooks []string // run once after the daemons have exited
+	VIPs        []vip.Address // floating IPs, held from before the lord hooks until the daemons have exited
+	LordHooks   []string      // run in order before the daemons; a failure ends the epoch
+	UnlordHooks []string      // run once after the daemons have exited
 	HookTimeout time.Duration
 	Timing      Timing
 	Since       clock.Reading // when the renewal that the lease counts from was sent
@@ -36,7 +38,7 @@ type Spec struct {
 // GuardianResult reports whether the hooks succeeded, after a guardian has shut down.
 type GuardianResult struct {
 	HookFailed bool // a lord hook failed or timed out
-	Undone     bool // the lord hooks' effects were reverted: the unlord hooks succeeded or were not needed
+	Undone     bool // the lord hooks' effects were reverted: the unlord hooks succeeded or were not needed, and no floating IP is left
 }
 
 // Defaults for zero fields of Spec and Daemon.
