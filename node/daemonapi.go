@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 
@@ -64,7 +65,11 @@ func (d daemonHost) Members() (out []daemonsvc.Member) {
 
 func (d daemonHost) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
 	b, err := d.n.cluster.Call(ctx, id, daemonsFrame, request)
-	if err != nil && strings.Contains(err.Error(), cluster.ErrNoHandler.Error()) { // only the text crosses the network
+	var dial *net.OpError
+	switch {
+	case errors.As(err, &dial):
+		err = dial // the full error names the node by its ID
+	case err != nil && strings.Contains(err.Error(), cluster.ErrNoHandler.Error()): // only the text crosses the network
 		err = errors.New("the node runs an older version of cohort; run the command there")
 	}
 	return b, err
