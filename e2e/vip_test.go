@@ -285,17 +285,19 @@ func (h *lanHost) fetch(addr string) string {
 	return string(b)
 }
 
-const vipConfig = `[cohort]
-legion-vip = l 10.78.0.100/24 eth0
-legion-vip = l fd78::100/64 eth0
-legion-forward = l :7001 7000
-legion-attach-daemon = l sleep 1000
-`
+// vipConfig returns the documented recipe with the addresses of a lan, and a forward. The legion is defined on the
+// command line.
+func vipConfig(t *testing.T) string {
+	return "[cohort]\nlegion-forward = l :7001 7000\n" + strings.NewReplacer(
+		"legion = cache 100 bf-cbc:change-me\n", "", "= cache ", "= l ", "10.0.0.100", "10.78.0.100", "2001:db8::100", "fd78::100",
+	).Replace(availabilityRecipe(t, "A floating IP address", 1)[0])
+}
 
 func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
+	testenv.RequireProgram(t, "memcached")
 	l := newLAN(t)
 	withValor := func(valor int) []string { return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", valor)} }
-	f := &faultCluster{testCluster: newTestCluster(t, 3, vipConfig, func(int) []string { return withValor(10) })}
+	f := &faultCluster{testCluster: newTestCluster(t, 3, vipConfig(t), func(int) []string { return withValor(10) })}
 	for i, p := range f.nodes {
 		p.port, p.gossip, p.http = l.servers[i], l.servers[i].addr.String()+":7400", ""
 		l.servers[i].serveName("7000", p.name)
@@ -310,6 +312,15 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 		if lord := f.waitLord(); lord != f.nodes[holder] {
 			t.Fatalf("after %s: %s holds the addresses, but %s is lord", after, f.nodes[holder].name, lord.name)
 		}
+		waitUntil(t, "memcached listens on the floating IP", func() bool {
+			return l.client.inside(func() error {
+				conn, err := net.DialTimeout("tcp4", "10.78.0.100:11211", time.Second)
+				if err == nil {
+					conn.Close()
+				}
+				return err
+			}) == nil
+		})
 		l.mu.Lock()
 		for ip, s := range l.stats {
 			if !s.overlapFirst.IsZero() {
@@ -412,6 +423,15 @@ func TestFloatingIPAndForwardFollowTheLord(t *testing.T) {
 			t.Errorf("the floating IP changed the route of %s for its prefix:\n%s", h.addr, routes)
 		}
 	}
+
+	// A lord that cannot set one of its addresses gives up both.
+	if err := l.servers[holder].inside(func() error {
+		return os.WriteFile("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", []byte("1"), 0)
+	}); err != nil {
+		t.Fatal(err)
+	}
+	l.awaitHolder(holder)
+	settle("IPv6 disabled")
 }
 
 func TestFloatingIPStartupErrors(t *testing.T) {
