@@ -15,21 +15,12 @@ import (
 
 // Address is a floating IP address on a network interface.
 type Address struct {
-	Prefix    netip.Prefix // the address and the length of its network prefix
-	Interface string
+	Prefix    netip.Prefix `json:"prefix"` // the address and the length of its network prefix
+	Interface string       `json:"interface"`
 }
 
 // String returns the address in the form that Parse accepts.
 func (a Address) String() string { return a.Prefix.String() + " " + a.Interface }
-
-// MarshalText encodes the address like String.
-func (a Address) MarshalText() ([]byte, error) { return []byte(a.String()), nil }
-
-// UnmarshalText decodes the address like Parse.
-func (a *Address) UnmarshalText(text []byte) (err error) {
-	*a, err = Parse(string(text))
-	return err
-}
 
 // maxInterfaceName is the kernel's limit on the length of an interface name.
 const maxInterfaceName = 15
