@@ -5,6 +5,9 @@
 #   docker-compose exec n2 cohort status --data /data
 #   docker-compose kill n1               kill the lord; memcached moves to another node
 #
+# Ports 11211, 11212 and 11213 all reach the lord's memcached, through n1, n2 and n3. They are published on 127.0.0.1
+# only, because memcached has no authentication. Set MEMCACHED_N1, MEMCACHED_N2 or MEMCACHED_N3 to change them.
+#
 # Set HTTP_N1, HTTP_N2 or HTTP_N3 to use other ports. Every node reads examples/compose.ini, and per-node settings
 # are below. In production, run each node on its own machine with its own address, and copy the secret file to each.
 
@@ -31,7 +34,7 @@ services:
     <<: *node
     hostname: n1
     command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 300 bf-cbc:abc"]
-    ports: ["${HTTP_N1:-8081}:8080"]
+    ports: ["${HTTP_N1:-8081}:8080", "127.0.0.1:${MEMCACHED_N1:-11211}:11211"]
     volumes:
       - ./examples/compose.ini:/etc/cohort/cohort.ini:ro
       - secret:/secret:ro
@@ -41,7 +44,7 @@ services:
     <<: *node
     hostname: n2
     command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 200 bf-cbc:abc"]
-    ports: ["${HTTP_N2:-8082}:8080"]
+    ports: ["${HTTP_N2:-8082}:8080", "127.0.0.1:${MEMCACHED_N2:-11212}:11211"]
     volumes:
       - ./examples/compose.ini:/etc/cohort/cohort.ini:ro
       - secret:/secret:ro
@@ -51,7 +54,7 @@ services:
     <<: *node
     hostname: n3
     command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 100 bf-cbc:abc"]
-    ports: ["${HTTP_N3:-8083}:8080"]
+    ports: ["${HTTP_N3:-8083}:8080", "127.0.0.1:${MEMCACHED_N3:-11213}:11211"]
     volumes:
       - ./examples/compose.ini:/etc/cohort/cohort.ini:ro
       - secret:/secret:ro

@@ -3,8 +3,10 @@
 package e2e
 
 import (
+	"bufio"
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -31,9 +33,10 @@ func TestComposeLimitAndFailover(t *testing.T) { composeUpAndKillLord(t) }
 // composeUpAndKillLord starts the shipped docker-compose.yml, checks the limit, and kills and restarts the lord's
 // container. It returns the running containers and the first lord's epoch.
 func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
-	c := &composeProject{t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), http: map[string]string{}}
+	c := &composeProject{t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), http: map[string]string{}, memcached: map[string]string{}}
 	for _, n := range allNodes {
 		c.http[n] = strconv.Itoa(testenv.FreePort(t))
+		c.memcached[n] = strconv.Itoa(testenv.FreePort(t))
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -51,6 +54,14 @@ func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
 			t.Errorf("30 requests over three nodes: %d passed and %d were blocked, want 10 and 20", passed, blocked)
 		}
 	})
+	c.step("every node publishes the lord's memcached on loopback", func(t *testing.T) {
+		for _, n := range allNodes {
+			if got, want := c.docker("port", c.id(n), "11211/tcp"), "127.0.0.1:"+c.memcached[n]; got != want {
+				t.Errorf("%s publishes memcached on %q, want %q", n, got, want)
+			}
+		}
+		c.checkSharedMemcached(t, allNodes)
+	})
 	c.cache(preferredLord, "inc", "visits")
 	epoch := c.status(preferredLord).Legions[0].Epoch
 
@@ -60,6 +71,7 @@ func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
 		took := c.wait(maxFailover, "a new lord runs memcached", func() bool { return c.lord(others...) != "" && c.runsDaemon(c.lord(others...)) })
 		t.Logf("container killed: failover took %s", took.Round(10*time.Millisecond))
 		c.checkSingleDaemon(c.lord(others...), others...)
+		c.checkSharedMemcached(t, others)
 		if _, blocked := c.sendRequestsTo(others, 4); blocked == 0 && time.Since(flooded) < 25*time.Second { // the limit window is 30 s
 			t.Error("no request was blocked after the lord was killed, want the limit to persist")
 		}
@@ -142,13 +154,15 @@ type composeProject struct {
 	t       *testing.T
 	project string
 	http    map[string]string // host port by node name
+
+	memcached map[string]string // likewise, for the forwarded memcached port
 }
 
 func (c *composeProject) compose(args ...string) string {
 	cmd := exec.Command("docker-compose", append([]string{"-p", c.project, "-f", "../docker-compose.yml"}, args...)...)
 	cmd.Env = os.Environ()
 	for n, port := range c.http {
-		cmd.Env = append(cmd.Env, "HTTP_"+strings.ToUpper(n)+"="+port)
+		cmd.Env = append(cmd.Env, "HTTP_"+strings.ToUpper(n)+"="+port, "MEMCACHED_"+strings.ToUpper(n)+"="+c.memcached[n])
 	}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -265,6 +279,27 @@ func (c *composeProject) checkSingleDaemon(lord string, nodes ...string) {
 		if got, want := c.runsDaemon(n), n == lord; got != want {
 			c.t.Errorf("memcached runs on %s: %t, want %t (the lord is %s)", n, got, want, lord)
 		}
+	}
+}
+
+// checkSharedMemcached checks that the published ports of the nodes reach one memcached, which must be newly started:
+// only the first node can add a key.
+func (c *composeProject) checkSharedMemcached(t *testing.T, nodes []string) {
+	t.Helper()
+	want := "STORED\r\n"
+	for _, n := range nodes {
+		conn, err := net.Dial("tcp", "127.0.0.1:"+c.memcached[n])
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
+		fmt.Fprint(conn, "add shared 0 0 1\r\nx\r\n")
+		got, err := bufio.NewReader(conn).ReadString('\n')
+		conn.Close()
+		if got != want {
+			t.Errorf("memcached add through %s = %q, %v; want %q", n, got, err, want)
+		}
+		want = "NOT_STORED\r\n"
 	}
 }
 
