@@ -66,7 +66,7 @@ app.conf.beat_schedule = {"tick": {"task": "tasks.tick", "schedule": 0.2, "args"
 
 func TestCeleryBeatRecipeRunsOneScheduler(t *testing.T) {
 	t.Parallel()
-	testenv.RequireProgram(t, "celery")
+	celery := "/usr/bin/python3 " + testenv.RequireProgram(t, "celery") // another python3 in PATH would lack Debian's modules
 	port, app := strconv.Itoa(testenv.FreePort(t)), t.TempDir()
 	broker := exec.Command(testenv.RequireProgram(t, "redis-server"), "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", app)
 	if err := broker.Start(); err != nil {
@@ -95,7 +95,7 @@ func TestCeleryBeatRecipeRunsOneScheduler(t *testing.T) {
 
 	c := newTestCluster(t, 3, "", nil)
 	for _, p := range c.nodes {
-		p.useRecipe(availabilityRecipe(t, "A scheduler on exactly one node", 1)[0], "/srv/app", app)
+		p.useRecipe(availabilityRecipe(t, "A scheduler on exactly one node", 1)[0], "/srv/app", app, "cmd=celery", "cmd="+celery)
 	}
 	c.startAll()
 	c.awaitReady()
