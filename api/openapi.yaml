@@ -868,6 +868,14 @@ components:
           type: array
           items: {type: string}
           description: most recent lines of output
+        health:
+          type: string
+          description: '"starting", "healthy" or "unhealthy"; empty for a daemon with neither a legion nor a health check'
+        health_error: {type: string, description: why it is not healthy}
+        failed_runs:
+          type: integer
+          format: int64
+          description: consecutive runs that crashed early or never became healthy
     CronJob:
       type: object
       description: A scheduled job and its state on the queried node.

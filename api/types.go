@@ -173,6 +173,10 @@ type Daemon struct {
 	Restarts int       `json:"restarts"`
 	LastExit string    `json:"last_exit,omitempty"` // such as "exit status 1" or "signal: killed"
 	Output   []string  `json:"output,omitempty"`    // most recent lines of output
+
+	Health      string `json:"health,omitempty"`       // "starting", "healthy" or "unhealthy"; empty for a daemon with neither a legion nor a health check
+	HealthError string `json:"health_error,omitempty"` // why it is not healthy
+	FailedRuns  int    `json:"failed_runs,omitempty"`  // consecutive runs that crashed early or never became healthy
 }
 
 // CronJob is a scheduled job and its state on the queried node.

@@ -81,3 +81,6 @@ type Status struct {
 	UnplannedExits int
 	LastUptime     time.Duration
 }
+
+// ExitedSuccessfully reports whether the daemon's last exit had code 0.
+func (s Status) ExitedSuccessfully() bool { return s.LastExit == protocol.ExitSuccess }

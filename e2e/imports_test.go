@@ -26,7 +26,7 @@ var layers = map[string][]string{
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that imports every component.
-	"node": {"internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
+	"node": {"internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
 	// Features that combine several components on behalf of node.
 	"internal/backup":    {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
 	"internal/bootstrap": {"cachefsm", "internal/atomicfile", "internal/cluster"},
@@ -35,9 +35,9 @@ var layers = map[string][]string{
 	"internal/monitor":   {"daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
 	"internal/limiter":   {"cachefsm/op", "cachefsm/ratelimit", "internal/suggest", "router"},
 	"internal/procsetup": {"daemons", "internal/config", "internal/gateway", "internal/hooks"},
-	"internal/upgrade":   {"api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
+	"internal/upgrade":   {"internal/health", "api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
 	// Fills in each component's Config and has the component validate it.
-	"internal/config":        {"internal/vip", "internal/tcpforward", "api", "internal/limiter", "internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static", "internal/forwarded", "internal/memcached"},
+	"internal/config":        {"internal/health", "internal/vip", "internal/tcpforward", "api", "internal/limiter", "internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static", "internal/forwarded", "internal/memcached"},
 	"internal/config/syntax": {},
 	// The components.
 	"internal/alarm":   {"internal/alarm/report"},
@@ -63,6 +63,7 @@ var layers = map[string][]string{
 	"daemons/internal/proc":         {},
 	"daemons/internal/fakevoter":    {},
 	"internal/mule":                 {},
+	"internal/health":               {"daemons"},
 	"internal/hooks":                {"daemons"},
 	"internal/touch":                {"daemons", "internal/atomicfile"},
 	"internal/gateway/static":       {"router", "internal/gateway/gatewaytest", "internal/gateway/pathutil"},

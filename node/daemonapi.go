@@ -75,7 +75,7 @@ func (d daemonHost) Call(ctx context.Context, id string, request []byte) ([]byte
 	return b, err
 }
 
-func (d daemonHost) Daemons() []api.Daemon { return daemonStatus(d.n.allDaemons()) }
+func (d daemonHost) Daemons() []api.Daemon { return d.n.daemonStatus(d.n.allDaemons()) }
 
 func (d daemonHost) Restart(name string) error {
 	d.n.log.Info("daemon restart requested", "daemon", name)

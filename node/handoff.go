@@ -50,6 +50,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		supervisorState{n},
 		gatewayState{n},
 		n.mules, n.jobs, n.touches, n.crons,
+		n.health,
 		legionState{n},
 	}
 }

@@ -100,6 +100,7 @@ type Node struct {
 	guardians      *guardianSet
 	supervisor     *daemons.Supervisor // runs the daemons that belong to no legion; nil if there are none
 	uncleanLegions []string            // legions whose lord hooks from the previous run could not be undone by the sweep
+	health         *healthService
 	jobs           *jobService
 	crons          *cronService
 	touches        *touchService
@@ -151,6 +152,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	n.log = n.alarms.log
 	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
 	n.apiServer = &apiServer{n: n}
+	n.health = &healthService{n: n}
 	n.forwards = newForwardService(n)
 	n.daemonService = newDaemonService(n)
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
@@ -362,6 +364,7 @@ func (n *Node) components() (components []component) {
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)
 	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.ListenForSubscriptions))
 	add(n.supervisor != nil, "daemons", n.supervisor.Run)
+	add(n.health.monitor.HasWork(), "health", n.health.monitor.Run)
 	add(true, "commands", n.jobs.runner.Serve)
 	add(len(n.cfg.Crons) > 0, "cron", n.crons.scheduler.Run)
 	add(n.jobs.watcher != nil, "touch", n.jobs.watcher.Run)

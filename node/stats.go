@@ -19,6 +19,7 @@ import (
 	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
@@ -207,6 +208,8 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	for _, d := range n.allDaemons() {
 		entry := daemonStats(d, time.Now())
 		entry.Ready = n.daemonReady(d)
+		h := n.health.monitor.Daemon(d.Name, d.Epoch)
+		entry.Monitored, entry.Healthy, entry.FailedRuns = h.State != "", h.State == health.Healthy, h.FailedRuns
 		entry.Command = redact(entry.Command)
 		entry.ResidentBytes, entry.CPU = daemons.Usage(d.PID)
 		t.Daemons = append(t.Daemons, entry)

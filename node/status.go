@@ -31,7 +31,7 @@ func (a adminAPI) Status() api.Status {
 	for _, l := range n.legions {
 		s.Legions = append(s.Legions, a.legionStatus(l))
 	}
-	s.Daemons = append(s.Daemons, daemonStatus(n.allDaemons())...)
+	s.Daemons = append(s.Daemons, n.daemonStatus(n.allDaemons())...)
 	return s
 }
 
@@ -161,12 +161,14 @@ func (a adminAPI) noLordReason(v *legion.View) string {
 	}
 }
 
-func daemonStatus(all []daemons.Status) []api.Daemon {
+func (n *Node) daemonStatus(all []daemons.Status) []api.Daemon {
 	var out []api.Daemon
 	for _, d := range all {
+		h := n.health.monitor.Daemon(d.Name, d.Epoch)
 		out = append(out, api.Daemon{
 			Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, Command: d.Command, State: d.State.String(), PID: d.PID, Isolated: d.Isolated,
 			Since: d.Since, Restarts: d.Restarts, LastExit: d.LastExit, Output: d.LastLines,
+			Health: string(h.State), HealthError: h.Error, FailedRuns: h.FailedRuns,
 		})
 	}
 	return out

@@ -312,6 +312,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			Swept:                 func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
 			FirstLocalIncarnation: n.id.FirstLocalStart,
 			Hook:                  n.jobs.runLegionHook,
+			Health:                n.health.legionHealth(cfg.Name),
 		}
 		if n.cluster != nil {
 			d.Gossip = n.cluster
@@ -322,7 +323,8 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 		if h != nil && h.Legions[cfg.Name] != nil {
 			d.Resume, d.Workload = h.Legions[cfg.Name], n.upgrader.adoptedFor(cfg.Name)
 			if w, ok := d.Workload.(guardianWorkload); ok {
-				d.WorkloadChanged = !n.guardians.matchesConfig(w, cfg) || n.jobs.hasJobs(cfg.Name) && !w.SupportsJobs()
+				d.WorkloadChanged = !n.guardians.matchesConfig(w, cfg) || n.jobs.hasJobs(cfg.Name) && !w.SupportsJobs() ||
+					n.health.monitor.RestartsDaemonsOf(cfg.Name) && !w.SupportsRestart()
 				if d.WorkloadChanged {
 					n.upgrader.changedLegions = append(n.upgrader.changedLegions, cfg.Name)
 				}

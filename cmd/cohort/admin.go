@@ -80,7 +80,7 @@ func (c *cli) statusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "Show the state of the node, cluster, legions and daemons", Args: exactArgs(0),
 		Long: `Shows the state of the node, its cluster, legions and daemons. Exits with code 4
-if a legion has no lord or a Raft group has no leader.`,
+if a legion has no lord or is unhealthy, or if a Raft group has no leader.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := c.showStatus(cmd, func(s api.Status) any { return s }, printStatus)
 			if err != nil {
@@ -89,7 +89,7 @@ if a legion has no lord or a Raft group has no leader.`,
 			if none := leaderProblems(s); len(none) > 0 { // report only this, since it is also why there is no lord
 				return noQuorumError(none)
 			}
-			return noQuorumError(lordProblems(s))
+			return noQuorumError(append(lordProblems(s), healthProblems(s)...))
 		},
 	}
 }
@@ -150,6 +150,17 @@ func lordProblems(s api.Status) []string {
 	for _, l := range s.Legions {
 		if l.Lord == "" {
 			out = append(out, fmt.Sprintf("legion %s has no lord: %s", l.Name, l.Reason))
+		}
+	}
+	return out
+}
+
+// healthProblems returns a message, with the reason, for each legion whose lord is unhealthy.
+func healthProblems(s api.Status) []string {
+	var out []string
+	for _, l := range s.Legions {
+		if l.Unhealthy != "" {
+			out = append(out, fmt.Sprintf("legion %s is unhealthy: %s", l.Name, l.Unhealthy))
 		}
 	}
 	return out

@@ -1,6 +1,7 @@
 // Command cohort runs a node and administers running nodes.
 //
-// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 node unreachable, 4 no lord or no quorum.
+// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 node unreachable, 4 no lord, an unhealthy
+// legion or no quorum.
 package main
 
 import (

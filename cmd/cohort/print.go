@@ -170,8 +170,21 @@ func printDaemons(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "DAEMON\tSTATE"+nodeColumn("NODE")+"\tFOR\tPID\tLEGION\tRESTARTS\tLAST EXIT")
 	for _, d := range s.Daemons {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, d.State+nodeColumn(d.Node), formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.LastExit))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, formatDaemonState(d)+nodeColumn(d.Node), formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.LastExit))
 	}
+	for _, d := range s.Daemons {
+		if d.HealthError != "" {
+			fmt.Fprintf(w, "%s is %s: %s\n", d.Name, d.Health, d.HealthError)
+		}
+	}
+}
+
+// formatDaemonState returns the state of d, followed by its health if the state alone would mislead.
+func formatDaemonState(d api.Daemon) string {
+	if d.Health == "unhealthy" || d.Health == "starting" && d.State == "running" {
+		return d.State + " (" + d.Health + ")"
+	}
+	return d.State
 }
 
 // printCommands prints each daemon's command on its own line, since commands are too long for a table.

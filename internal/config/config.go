@@ -29,6 +29,7 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/memcached"
@@ -56,7 +57,8 @@ type Config struct {
 	Forwards     []tcpforward.Config
 	VIPs         []LegionVIP
 	Daemons      []daemons.Daemon
-	Apps         []App // each also has entries in Daemons and Gateway.Mounts
+	HealthChecks []health.Check // of daemons, and of the machine for legion-check
+	Apps         []App          // each also has entries in Daemons and Gateway.Mounts
 	Mules        []Mule
 	Crons        []cron.Job
 	StopGrace    time.Duration // time between SIGTERM and SIGKILL for one-shot commands

@@ -18,7 +18,7 @@ import (
 func (p *daemonParser) extendedOptions() []option {
 	rows := []option{
 		{name: "attach-control-daemon", help: "COMMAND: like attach-daemon, but shut the node down when the program exits", set: p.setControlDaemon},
-		{name: "attach-daemon2", help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...][,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]]: like attach-daemon, with more settings. touch restarts the daemon when a file is touched. control shuts the node down when the daemon exits. pidfile means that the program daemonizes itself and writes FILE; with daemonize, it stays in the foreground and the node writes FILE", set: p.setKeyedDaemon},
+		{name: "attach-daemon2", help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...][,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]][,health=CHECK[,health-interval=2s][,health-timeout=2s][,health-fall=3][,health-rise=2][,health-start=30s]]: like attach-daemon, with more settings. health is tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND; a daemon that fails it is restarted, or its lord hands over. touch restarts the daemon when a file is touched. control shuts the node down when the daemon exits. pidfile means that the program daemonizes itself and writes FILE; with daemonize, it stays in the foreground and the node writes FILE", set: p.setKeyedDaemon},
 		{name: "legion-attach-daemon2", help: "NAME cmd=COMMAND[,...]: like attach-daemon2, but run the program only on the legion's lord", set: p.setKeyedLegionDaemon},
 		{name: "smart-attach-daemon2", help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a foreground program whose PIDFILE the node writes", set: func(e entry) error { return p.addForegroundDaemon(e, "", e.value) }},
 		{name: "legion-smart-attach-daemon2", help: "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon2, but run the program only on the legion's lord", set: p.setForegroundLegionDaemon},
@@ -86,6 +86,9 @@ type daemonKeys struct {
 	command, name, legion, pidfile, freq, uid, gid, dir, env, signal, touch string
 
 	control, foreground bool
+
+	health         *string // nil if the key is absent
+	healthSettings []keyValue
 }
 
 // ignoredDaemonKeys are uWSGI's attach-daemon2 keys that have no effect. In cohort, an unchanged daemon keeps running
@@ -109,10 +112,14 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 			*texts[kv.key] = kv.value
 		case flags[kv.key] != nil:
 			*flags[kv.key] = parseBool(kv.value)
+		case kv.key == "health":
+			k.health = &kv.value
+		case strings.HasPrefix(kv.key, healthKeyPrefix):
+			k.healthSettings = append(k.healthSettings, kv)
 		case ignoredDaemonKeys[kv.key]:
 			p.notice(e.position, "%s: %s has no effect; see attach-daemon2 in docs/parity.md", e.key, kv.key)
 		default:
-			return fmt.Errorf("unknown key %q; valid keys are cmd, name, legion, uid, gid, chdir, env, stopsignal, touch, control, pidfile, freq and daemonize", kv.key)
+			return fmt.Errorf("unknown key %q; valid keys are cmd, name, legion, uid, gid, chdir, env, stopsignal, touch, control, health, pidfile, freq and daemonize", kv.key)
 		}
 	}
 	if err := p.addDaemon(e, k.legion, k.command); err != nil {
@@ -169,7 +176,7 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 		d.Pidfile = ""
 		wrapWithPidfile(d, k.pidfile)
 	}
-	return nil
+	return p.addDaemonCheck(d.Name, k)
 }
 
 func (p *daemonParser) rename(d *daemons.Daemon, name string) error {

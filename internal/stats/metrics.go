@@ -174,6 +174,7 @@ func (f metricEmitter) daemons(all []Daemon) {
 		}
 		s := sums[k]
 		s.Running, s.Ready = s.Running || d.Running, s.Ready || d.Ready
+		s.Monitored, s.Healthy, s.FailedRuns = s.Monitored || d.Monitored, s.Healthy || d.Healthy, max(s.FailedRuns, d.FailedRuns)
 		s.Restarts += d.Restarts
 		s.Succeeded, s.Failed, s.Killed = s.Succeeded+d.Succeeded, s.Failed+d.Failed, s.Killed+d.Killed
 		s.ResidentBytes += d.ResidentBytes
@@ -185,9 +186,13 @@ func (f metricEmitter) daemons(all []Daemon) {
 		s, labels := sums[k], []string{"daemon", k.name, "legion", k.legion}
 		f.gauge("cohort_daemon_up", "Whether the daemon is running on this node.", boolToFloat(s.Running), labels...)
 		f.gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", boolToFloat(s.Ready), labels...)
+		if s.Monitored {
+			f.gauge("cohort_daemon_healthy", "Whether the daemon is running, passes its health check and is not in a crash loop.", boolToFloat(s.Healthy), labels...)
+			f.gauge("cohort_daemon_failed_runs", "Consecutive failed runs of the daemon.", float64(s.FailedRuns), labels...)
+		}
 		f.gauge("cohort_daemon_backoff_seconds", "Time since the daemon exited while it awaits a restart, otherwise 0.", s.Backoff.Seconds(), labels...)
 		f.counter("cohort_daemon_starts_total", "Starts of the daemon by its current supervisor process.", uint64(starts[k]), labels...)
-		f.counter("cohort_daemon_restarts_total", "Restarts of the daemon after it exited on its own.", uint64(s.Restarts), labels...)
+		f.counter("cohort_daemon_restarts_total", "Restarts of the daemon, after it exited or on request.", uint64(s.Restarts), labels...)
 		for reason, count := range map[string]uint64{"success": s.Succeeded, "failed": s.Failed, "killed": s.Killed} {
 			f.counter("cohort_daemon_exits_total", "Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count, append(labels[:4:4], "reason", reason)...)
 		}

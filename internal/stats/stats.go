@@ -68,6 +68,9 @@ type Daemon struct {
 	PID                       int // 0 if there is no process
 	Running                   bool
 	Ready                     bool // running and, for an application, receiving requests
+	Monitored                 bool // belongs to a legion or has a health check, so Healthy and FailedRuns are set
+	Healthy                   bool
+	FailedRuns                int
 	Restarts                  int
 	ResidentBytes             int64         // including descendants
 	CPU                       time.Duration // including descendants

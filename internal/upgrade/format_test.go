@@ -1,6 +1,8 @@
 package upgrade
 
 import (
+	"encoding/json"
+	"os"
 	"syscall"
 	"testing"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
+	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/legion"
@@ -19,6 +22,14 @@ import (
 
 func TestHandoffFormatMatchesGolden(t *testing.T) {
 	reading := func(d time.Duration) clock.Reading { return clock.Reading{Boot: d + 1, Mono: d + 2, Raw: d + 3} }
+	var checks health.Snapshot // its records are unexported, so reuse the sample of its own package
+	b, err := os.ReadFile("../health/testdata/snapshot.golden.json")
+	if err == nil {
+		err = json.Unmarshal(b, &checks)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	testenv.GoldenJSON(t, "handoff", Handoff{
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
 		Started: reading(100), StopBegan: reading(200), StopFinished: reading(300),
@@ -35,6 +46,7 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		Jobs:           []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true}},
 		Touched:        map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
 		AlarmFDs:       []int{26},
+		Health:         &checks,
 		PendingSignals: []syscall.Signal{syscall.SIGHUP},
 		ConfigFiles:    map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 		Messages:       map[string][][]byte{"mailer": {[]byte("message")}},

@@ -25,6 +25,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
+	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/legion"
 )
@@ -62,6 +63,7 @@ type Handoff struct {
 	Jobs     []Guardian             `json:"Jobs,omitempty"`    // running one-shot commands of no legion
 	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // state of each watched file when its command last ran
 	AlarmFDs []int                  `json:"Alarms,omitempty"`  // alarm-fd descriptors
+	Health   *health.Snapshot       `json:"Health,omitempty"`  // state of the health checks, and the counts of failed runs
 
 	PendingSignals []syscall.Signal          `json:"Wishes,omitempty"`     // received signals that have not been handled yet
 	ConfigFiles    map[string][]byte         `json:"Texts,omitempty"`      // configuration files as the new binary validated them, by path

@@ -1,0 +1,88 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/internal/health"
+)
+
+// minCheckInterval is the shortest interval of a health check. Probes are not scheduled more precisely than this.
+const minCheckInterval = 100 * time.Millisecond
+
+// setLegionCheck parses NAME [KEY=VALUE,...] CHECK.
+func (p *legionParser) setLegionCheck(e entry) error {
+	l, target, err := p.cutLegion(e.value)
+	if err != nil {
+		return err
+	}
+	var settings []keyValue
+	word, rest := cutWord(target)
+	if key, _, found := strings.Cut(word, "="); found && !strings.Contains(key, ":") {
+		if settings, err = parsePairs(word); err != nil {
+			return err
+		}
+		target = rest
+	}
+	c, err := parseCheck(target, settings, "")
+	if err != nil {
+		return err
+	}
+	c.Legion = l.Name
+	p.config.HealthChecks = append(p.config.HealthChecks, c)
+	return nil
+}
+
+// healthKeyPrefix starts the attach-daemon2 keys that hold the settings of the daemon's check.
+const healthKeyPrefix = "health-"
+
+// addDaemonCheck adds the check that the keys k define for the named daemon, if any.
+func (p *daemonParser) addDaemonCheck(daemon string, k daemonKeys) error {
+	if k.health == nil {
+		if len(k.healthSettings) > 0 {
+			return fmt.Errorf("%s requires health=CHECK", k.healthSettings[0].key)
+		}
+		return nil
+	}
+	c, err := parseCheck(*k.health, k.healthSettings, healthKeyPrefix)
+	if err != nil {
+		return err
+	}
+	c.Daemon = daemon
+	p.config.HealthChecks = append(p.config.HealthChecks, c)
+	return nil
+}
+
+// parseCheck parses a health check and its settings, whose keys start with prefix.
+func parseCheck(target string, settings []keyValue, prefix string) (health.Check, error) {
+	c, err := health.NewCheck(target)
+	if err != nil {
+		return c, err
+	}
+	for _, kv := range settings {
+		switch strings.TrimPrefix(kv.key, prefix) {
+		case "interval":
+			if c.Interval, err = parseDuration(kv.value); err == nil && c.Interval < minCheckInterval {
+				err = fmt.Errorf("must be at least %v", minCheckInterval)
+			}
+		case "timeout":
+			if c.Timeout, err = parseDuration(kv.value); err == nil && c.Timeout == 0 {
+				err = errors.New("must be greater than 0")
+			}
+		case "start":
+			c.Start, err = parseDuration(kv.value)
+		case "fall":
+			c.Fall, err = parseIntInRange(kv.value, 1, 1000)
+		case "rise":
+			c.Rise, err = parseIntInRange(kv.value, 1, 1000)
+		default:
+			return c, fmt.Errorf("unknown key %q; valid keys are %[2]sinterval, %[2]stimeout, %[2]sfall, %[2]srise and %[2]sstart", kv.key, prefix)
+		}
+		if err != nil {
+			return c, fmt.Errorf("%s: %w", kv.key, err)
+		}
+	}
+	return c, nil
+}

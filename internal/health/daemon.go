@@ -1,0 +1,116 @@
+package health
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/cohortd/cohort/daemons"
+)
+
+const (
+	// stableUptime is how long a run must last before its exit no longer counts as a failed run.
+	stableUptime = 60 * time.Second
+	// crashLoopRuns is the number of consecutive failed runs that make a daemon unhealthy.
+	crashLoopRuns = 3
+	// maxRestartDelay limits the backoff between the runs of a daemon that never becomes healthy.
+	maxRestartDelay = 30 * time.Second
+)
+
+// daemonRecord is the health of one daemon. A legion's daemon gets a new record in each epoch. A run is the time from
+// one start of the daemon to its exit.
+type daemonRecord struct {
+	Epoch      uint64 `json:"epoch"`
+	FailedRuns int    `json:"failed_runs"` // consecutive
+	Problem    string `json:"problem"`     // why the daemon is unhealthy; it persists across runs until one is healthy
+
+	// The current or latest run.
+	Started    time.Time `json:"started"` // identifies the run
+	Running    bool      `json:"running"`
+	Check      tracker   `json:"check"` // zero if the daemon has no check
+	WasHealthy bool      `json:"was_healthy"`
+	Counted    bool      `json:"counted"` // it is already included in FailedRuns
+
+	exitsSeen int // Status.UnplannedExits at the last observation; both restart at zero after an upgrade
+}
+
+// observe applies the daemon's status. c is nil if the daemon has no check.
+func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) {
+	if s.UnplannedExits < d.exitsSeen { // the guardian was replaced
+		d.exitsSeen = 0
+	}
+	for ; d.exitsSeen < s.UnplannedExits; d.exitsSeen++ {
+		d.recordExit(s, c)
+	}
+	d.Running = s.State == daemons.Running
+	if !d.Running {
+		return
+	}
+	if !s.Since.Equal(d.Started) {
+		d.Started, d.Check, d.WasHealthy, d.Counted = s.Since, tracker{}, false, false
+	}
+	switch {
+	case c == nil:
+		d.Check = tracker{}
+	case c.Target != d.Check.Target: // a new run, or a reload changed the check
+		d.Check = newTracker(*c, now)
+	}
+	if now.Sub(s.Since) >= stableUptime && (c == nil || d.Check.State == Healthy) {
+		d.FailedRuns, d.Problem = 0, ""
+	}
+}
+
+// recordExit accounts for an exit that cohort did not request.
+func (d *daemonRecord) recordExit(s daemons.Status, c *Check) {
+	switch {
+	case d.Counted:
+	case s.ExitedSuccessfully(), s.LastUptime >= stableUptime && (c == nil || d.WasHealthy):
+		d.FailedRuns = 0
+		if d.Check.State != Unhealthy {
+			d.Problem = ""
+		}
+	default:
+		d.recordFailedRun(s.LastExit)
+	}
+	d.Check, d.WasHealthy, d.Counted = tracker{}, false, false
+}
+
+func (d *daemonRecord) recordFailedRun(cause string) {
+	if d.FailedRuns++; d.FailedRuns >= crashLoopRuns {
+		d.Problem = fmt.Sprintf("%d failed runs in a row (%s)", d.FailedRuns, cause)
+	}
+}
+
+// recordProbe applies the result of a probe of the current run, and reports whether the state of the check changed.
+func (d *daemonRecord) recordProbe(c Check, now time.Time, err error) (changed bool) {
+	if !d.Check.record(c, now, err) {
+		return false
+	}
+	switch {
+	case d.Check.State == Healthy:
+		d.WasHealthy, d.Problem = true, ""
+	case d.WasHealthy:
+		d.Problem = "health check failed: " + d.Check.Error
+	case !d.Counted:
+		d.Counted = true
+		d.recordFailedRun("never became healthy: " + d.Check.Error)
+	}
+	return true
+}
+
+// restartDelay returns how long the check must have been Unhealthy before the daemon is restarted.
+func (d *daemonRecord) restartDelay() time.Duration {
+	if d.FailedRuns < crashLoopRuns {
+		return 0
+	}
+	return min(time.Second<<min(d.FailedRuns-crashLoopRuns, 5), maxRestartDelay)
+}
+
+func (d *daemonRecord) state() State {
+	switch {
+	case d.Problem != "":
+		return Unhealthy
+	case d.Running && (d.Check.Target == "" || d.Check.State == Healthy):
+		return Healthy
+	}
+	return Starting
+}

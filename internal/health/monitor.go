@@ -1,0 +1,327 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/daemons"
+)
+
+const (
+	// pollInterval is how often the Monitor reads the status of the daemons and starts the probes that are due.
+	pollInterval = 100 * time.Millisecond
+	// handoverWait is how long the restart of an unhealthy daemon is postponed while a handover is expected.
+	handoverWait = 5 * time.Second
+)
+
+// Deps connects a Monitor to the node. The functions are called by Run, never with a lock of the Monitor held.
+type Deps struct {
+	Probe         func(context.Context, Check) error // executes a check once; see Prober
+	Daemons       func() []daemons.Status            // the daemons on this node
+	Restart       func(daemons.Status) error         // restarts a daemon without waiting for it
+	WouldFailOver func(legion string) bool           // whether unhealthy daemons would cause a handover now
+	Log           *slog.Logger
+}
+
+// Monitor tracks the health of the machine, of the legions' daemons, and of the other daemons that have a check. It
+// restarts daemons that fail their check. Its methods are safe for concurrent use.
+type Monitor struct {
+	deps Deps
+
+	mu      sync.Mutex
+	daemons []*watchedDaemon
+	machine []*machineCheck
+}
+
+// schedule is the timing of one check's probes.
+type schedule struct {
+	next   time.Time
+	cancel context.CancelFunc // of the probe in progress; nil if there is none
+}
+
+type watchedDaemon struct {
+	name, legion string
+	check        *Check // nil if the daemon has none
+	record       daemonRecord
+	probes       schedule
+	restartedRun time.Time // daemonRecord.Started of the last run whose restart was requested
+}
+
+type machineCheck struct {
+	check   Check
+	tracker tracker
+	probes  schedule
+}
+
+// Snapshot is the state that a Monitor passes to its successor in a reload or upgrade.
+type Snapshot struct {
+	Version int                     `json:"version"`
+	Daemons map[string]daemonRecord `json:"daemons"` // by name
+	Machine map[string][]tracker    `json:"machine"` // by legion
+}
+
+// snapshotVersion is the version of Snapshot. A snapshot of another version is ignored.
+const snapshotVersion = 1
+
+// NewMonitor returns a Monitor for the configured daemons and checks. previous is nil on a cold start.
+func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps Deps) *Monitor {
+	if previous == nil || previous.Version != snapshotVersion {
+		previous = &Snapshot{}
+	}
+	m := &Monitor{deps: deps}
+	for _, d := range all {
+		w := &watchedDaemon{name: d.Name, legion: d.Legion, record: previous.Daemons[d.Name]}
+		if i := slices.IndexFunc(checks, func(c Check) bool { return c.Daemon == d.Name }); i >= 0 {
+			w.check = &checks[i]
+		}
+		if w.check != nil || w.legion != "" {
+			m.daemons = append(m.daemons, w)
+		}
+	}
+	for _, c := range checks {
+		if c.Daemon != "" {
+			continue
+		}
+		mc := &machineCheck{check: c, tracker: newTracker(c, time.Now())}
+		known := previous.Machine[c.Legion]
+		if i := slices.IndexFunc(known, func(t tracker) bool { return t.Target == c.Target }); i >= 0 {
+			mc.tracker = known[i]
+		}
+		m.machine = append(m.machine, mc)
+	}
+	return m
+}
+
+// HasWork reports whether there is anything to monitor. If not, Run need not be called.
+func (m *Monitor) HasWork() bool { return len(m.daemons)+len(m.machine) > 0 }
+
+// RestartsDaemonsOf reports whether a daemon of the legion has a check, and so may have to be restarted.
+func (m *Monitor) RestartsDaemonsOf(legion string) bool {
+	return slices.ContainsFunc(m.daemons, func(w *watchedDaemon) bool { return w.legion == legion && w.check != nil })
+}
+
+// Snapshot returns the current state. Call it after Run has returned.
+func (m *Monitor) Snapshot() *Snapshot {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := &Snapshot{Version: snapshotVersion, Daemons: map[string]daemonRecord{}, Machine: map[string][]tracker{}}
+	for _, w := range m.daemons {
+		record := w.record
+		record.exitsSeen = 0
+		s.Daemons[w.name] = record
+	}
+	for _, mc := range m.machine {
+		s.Machine[mc.check.Legion] = append(s.Machine[mc.check.Legion], mc.tracker)
+	}
+	return s
+}
+
+// Run monitors until ctx is canceled. It returns when all probes, and the processes that they started, have ended.
+func (m *Monitor) Run(ctx context.Context, ready func()) error {
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	ready()
+	for {
+		all := m.deps.Daemons()
+		for _, w := range m.daemons {
+			status := newestStatus(all, w.name)
+			m.observe(ctx, &probes, w, status)
+			m.restartIfUnhealthy(w, status)
+		}
+		for _, mc := range m.machine {
+			m.probeMachine(ctx, &probes, mc)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+	}
+}
+
+// newestStatus returns the status of the named daemon in the latest epoch, or the zero Status if it is not on this node.
+func newestStatus(all []daemons.Status, name string) (newest daemons.Status) {
+	for _, s := range all {
+		if s.Name == name && s.Epoch >= newest.Epoch {
+			newest = s
+		}
+	}
+	return newest
+}
+
+// observe applies the status of a daemon to its record, and starts or cancels its probe.
+func (m *Monitor) observe(ctx context.Context, probes *sync.WaitGroup, w *watchedDaemon, s daemons.Status) {
+	m.mu.Lock()
+	if s.Epoch != w.record.Epoch {
+		w.record = daemonRecord{Epoch: s.Epoch}
+	}
+	before := w.record
+	w.record.observe(s, w.check, time.Now())
+	after := w.record
+	if !after.Running || !after.Started.Equal(before.Started) {
+		w.probes.reset()
+	}
+	if after.Running && w.check != nil {
+		m.probeIfDue(ctx, probes, &w.probes, *w.check, func(now time.Time, err error) bool {
+			return w.record.recordProbe(*w.check, now, err)
+		})
+	}
+	m.mu.Unlock()
+	if after.Problem != "" && after.FailedRuns > before.FailedRuns {
+		m.deps.Log.Warn("daemon is unhealthy", "daemon", w.name, "failed_runs", after.FailedRuns, "exit", s.LastExit)
+	} else if after.Problem == "" && before.Problem != "" {
+		m.deps.Log.Info("daemon is no longer unhealthy", "daemon", w.name)
+	}
+}
+
+// reset discards the probe in progress and makes the next one due as soon as that has ended.
+func (s *schedule) reset() {
+	s.next = time.Time{}
+	if s.cancel != nil {
+		s.cancel()
+	}
+}
+
+func (m *Monitor) probeMachine(ctx context.Context, probes *sync.WaitGroup, mc *machineCheck) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.probeIfDue(ctx, probes, &mc.probes, mc.check, func(now time.Time, err error) bool {
+		return mc.tracker.record(mc.check, now, err)
+	})
+}
+
+// probeIfDue starts a probe of c unless one is in progress or the interval has not passed. Unless the probe is canceled,
+// its result is passed to record, which reports whether the check changed state. m.mu must be held, and is held during
+// record.
+func (m *Monitor) probeIfDue(ctx context.Context, probes *sync.WaitGroup, s *schedule, c Check, record func(time.Time, error) bool) {
+	now := time.Now()
+	if s.cancel != nil || now.Add(pollInterval/2).Before(s.next) { // round to the nearest poll
+		return
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	s.next, s.cancel = now.Add(c.Interval), cancel
+	probes.Go(func() {
+		defer cancel()
+		err := m.deps.Probe(ctx, c)
+		m.mu.Lock()
+		s.cancel = nil
+		changed := ctx.Err() == nil && record(time.Now(), err)
+		m.mu.Unlock()
+		if changed {
+			m.logChange(c, err)
+		}
+	})
+}
+
+// logChange logs that c has become healthy or, if err is not nil, unhealthy.
+func (m *Monitor) logChange(c Check, err error) {
+	log := m.deps.Log.With("daemon", c.Daemon)
+	if c.Daemon == "" {
+		log = m.deps.Log.With("legion", c.Legion)
+	}
+	if err == nil {
+		log.Info("health check is passing")
+		return
+	}
+	if failure, ok := errors.AsType[commandError](err); ok && len(failure.output) > 0 {
+		log = log.With("output", strings.Join(failure.output, "\n"))
+	}
+	log.Warn("health check is failing", "err", err)
+}
+
+// restartIfUnhealthy restarts a running daemon whose check is Unhealthy, once per run. If the legion is about to hand
+// over, it waits, so that the daemon is not started only to be stopped again.
+func (m *Monitor) restartIfUnhealthy(w *watchedDaemon, s daemons.Status) {
+	m.mu.Lock()
+	r := w.record
+	m.mu.Unlock()
+	if !r.Running || r.Check.State != Unhealthy || w.restartedRun.Equal(r.Started) {
+		return
+	}
+	delay := r.restartDelay()
+	if r.Problem != "" && w.legion != "" && m.deps.WouldFailOver(w.legion) {
+		delay = max(delay, handoverWait)
+	}
+	if time.Since(r.Check.Since) < delay {
+		return
+	}
+	w.restartedRun = r.Started
+	m.deps.Log.Warn("restarting unhealthy daemon", "daemon", w.name, "failed_runs", r.FailedRuns, "err", r.Check.Error)
+	if err := m.deps.Restart(s); err != nil {
+		m.deps.Log.Error("failed to restart unhealthy daemon", "daemon", w.name, "err", err)
+	}
+}
+
+// DaemonReport is the health of one daemon.
+type DaemonReport struct {
+	State      State  // empty if the daemon is not monitored
+	Error      string // why it is not Healthy, if known
+	FailedRuns int    // consecutive
+}
+
+// Daemon returns the health of the named daemon in an epoch, which is 0 for a daemon without a legion.
+func (m *Monitor) Daemon(name string, epoch uint64) DaemonReport {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, w := range m.daemons {
+		if w.name == name {
+			return w.report(epoch)
+		}
+	}
+	return DaemonReport{}
+}
+
+func (w *watchedDaemon) report(epoch uint64) DaemonReport {
+	if w.record.Epoch != epoch {
+		return DaemonReport{State: Starting}
+	}
+	r := DaemonReport{State: w.record.state(), FailedRuns: w.record.FailedRuns}
+	if r.State != Healthy {
+		r.Error = cmp.Or(w.record.Problem, w.record.Check.Error)
+	}
+	return r
+}
+
+// LegionReport is this node's health as a member of one legion.
+type LegionReport struct {
+	CheckFailing bool   // a check of the machine is failing
+	Daemons      State  // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
+	Reason       string // set if CheckFailing or if Daemons is Unhealthy
+}
+
+// Legion returns this node's health in the named legion. epoch is the epoch in which the node is lord, or 0.
+//
+// The start period of a machine check protects only a lord. Another member is reported as failing as soon as a check
+// that has never passed fails, so that a broken machine does not take the lordship each time its node starts.
+func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	out := LegionReport{Daemons: Healthy}
+	for _, mc := range m.machine {
+		t := &mc.tracker
+		if mc.check.Legion == name && (t.State == Unhealthy || epoch == 0 && !t.Passed && t.Error != "") {
+			out.CheckFailing, out.Reason = true, "legion-check failed: "+cmp.Or(t.Error, "it is recovering")
+		}
+	}
+	for _, w := range m.daemons {
+		if w.legion != name || epoch == 0 {
+			continue
+		}
+		switch r := w.report(epoch); r.State {
+		case Unhealthy:
+			out.Daemons, out.Reason = Unhealthy, "daemon "+w.name+": "+r.Error
+			return out
+		case Starting:
+			out.Daemons = Starting
+		}
+	}
+	return out
+}

@@ -1,0 +1,277 @@
+package health
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+var errRefused = errors.New("refused")
+
+func defaultCheck(daemon, legion string) Check {
+	c, _ := NewCheck("tcp:127.0.0.1:1")
+	c.Daemon, c.Legion = daemon, legion
+	return c
+}
+
+func TestTrackerAppliesRiseFallAndStart(t *testing.T) {
+	// One probe every 2 s: + passes and - fails. want is the first letter of the state after each probe.
+	for _, tc := range []struct{ name, probes, want string }{
+		{"rise", "+++", "shh"},
+		{"fall needs consecutive failures", "++--+---", "shhhhhhu"},
+		{"recovery needs consecutive successes", "++---+-++-", "shhhuuuuhh"},
+		{"failures are ignored for the start period", "------------------", "sssssssssssssssssu"},
+		{"first success ends the start period", "--+---", "sssssu"},
+		{"alternating check does not start forever", "+-+-+-", "sssssu"},
+	} {
+		c, now := defaultCheck("d", ""), time.Unix(0, 0)
+		tr, got := newTracker(c, now), ""
+		for _, result := range tc.probes {
+			tr.record(c, now, map[rune]error{'-': errRefused}[result])
+			got, now = got+string(tr.State[0]), now.Add(c.Interval)
+		}
+		if got != tc.want {
+			t.Errorf("%s: %s gives %s, want %s", tc.name, tc.probes, got, tc.want)
+		}
+	}
+}
+
+// fixture runs a Monitor in virtual time, with one simulated daemon "d" of legion "l" in epoch 1.
+type fixture struct {
+	t       *testing.T
+	checks  []Check
+	monitor *Monitor
+	stop    func()
+
+	mu       sync.Mutex
+	status   daemons.Status
+	result   error
+	hang     bool
+	failOver bool
+	restarts []time.Time
+}
+
+func runFixture(t *testing.T, test func(f *fixture), checks ...Check) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fixture{t: t, checks: checks, status: daemons.Status{Name: "d", Legion: "l", Epoch: 1, State: daemons.Running, Since: time.Now()}}
+		f.start(nil)
+		defer func() { f.stop() }()
+		test(f)
+	})
+}
+
+func (f *fixture) with(do func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	do()
+}
+
+func (f *fixture) start(previous *Snapshot) {
+	m := NewMonitor([]daemons.Daemon{{Name: "d", Legion: "l"}}, f.checks, previous, Deps{
+		Log:           slog.New(slog.DiscardHandler),
+		Daemons:       func() (all []daemons.Status) { f.with(func() { all = append(all, f.status) }); return all },
+		WouldFailOver: func(string) (yes bool) { f.with(func() { yes = f.failOver }); return yes },
+		Restart: func(daemons.Status) error {
+			f.with(func() { f.restarts, f.status.Since = append(f.restarts, time.Now()), time.Now() })
+			return nil
+		},
+		Probe: func(ctx context.Context, c Check) (err error) {
+			var hang bool
+			if f.with(func() { err, hang = f.result, f.hang }); hang {
+				ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+				defer cancel()
+				<-ctx.Done()
+				return ctx.Err()
+			}
+			return err
+		},
+	})
+	ctx, cancel := context.WithCancel(f.t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = m.Run(ctx, func() {}) })
+	f.monitor, f.stop = m, func() { cancel(); wg.Wait() }
+}
+
+// reload replaces the monitor as an in-place upgrade does.
+func (f *fixture) reload() {
+	f.stop()
+	var s Snapshot
+	b, err := json.Marshal(f.monitor.Snapshot())
+	if err := errors.Join(err, json.Unmarshal(b, &s)); err != nil {
+		f.t.Fatal(err)
+	}
+	f.with(func() { f.status.UnplannedExits = 0 })
+	f.start(&s)
+}
+
+// exitAfter lets the daemon run for uptime, exit, and start again.
+func (f *fixture) exitAfter(uptime time.Duration, how string) {
+	time.Sleep(uptime)
+	f.with(func() {
+		s := &f.status
+		s.State, s.LastExit, s.LastUptime, s.UnplannedExits = daemons.Backoff, how, time.Since(s.Since), s.UnplannedExits+1
+	})
+	time.Sleep(200 * time.Millisecond)
+	f.with(func() { f.status.State, f.status.Since = daemons.Running, time.Now() })
+}
+
+// want waits and then checks the state that the legion sees, and the counts of failed runs and restarts.
+func (f *fixture) want(after time.Duration, state State, failedRuns, restarts int) {
+	f.t.Helper()
+	time.Sleep(after)
+	synctest.Wait()
+	var restarted int
+	f.with(func() { restarted = len(f.restarts) })
+	l, d := f.monitor.Legion("l", 1), f.monitor.Daemon("d", 1)
+	if l.Daemons != state || d.FailedRuns != failedRuns || restarted != restarts || (l.Reason != "") != (state == Unhealthy) {
+		f.t.Fatalf("got %+v, %+v and %d restarts, want %s, %d failed runs and %d restarts", l, d, restarted, state, failedRuns, restarts)
+	}
+}
+
+func TestThreeFailedRunsAreACrashLoopUntilARunIsStable(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.exitAfter(59*time.Second, "exit status 1")
+		f.exitAfter(0, "signal: killed")
+		f.want(time.Second, Healthy, 2, 0)
+		f.reload()
+		f.exitAfter(time.Second, "exit status 1")
+		f.want(0, Unhealthy, 3, 0)
+		f.reload()
+		f.want(59*time.Second, Unhealthy, 3, 0)
+		f.want(2*time.Second, Healthy, 0, 0)
+	})
+}
+
+func TestCleanExitsLateCrashesAndRequestedStopsAreNotFailedRuns(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.exitAfter(0, "exit status 1")
+		f.exitAfter(0, "exit status 1")
+		f.with(func() { f.status.State, f.status.LastExit = daemons.Waiting, "signal: terminated" })
+		f.want(time.Second, Starting, 2, 0)
+		for _, exit := range []struct {
+			uptime time.Duration
+			how    string
+		}{{0, "exit status 0"}, {61 * time.Second, "exit status 1"}} {
+			for range 3 {
+				f.exitAfter(exit.uptime, exit.how)
+			}
+			f.want(time.Second, Healthy, 0, 0)
+		}
+	})
+}
+
+func TestNewEpochStartsWithoutFailedRuns(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		for range 3 {
+			f.exitAfter(0, "exit status 1")
+		}
+		if r := f.monitor.Legion("l", 2); r.Daemons != Starting {
+			f.t.Errorf("before the epoch's daemons are known: %+v", r)
+		}
+		f.with(func() { f.status.Epoch, f.status.UnplannedExits = 2, 0 })
+		time.Sleep(time.Second)
+		if r := f.monitor.Daemon("d", 2); r != (DaemonReport{State: Healthy}) {
+			f.t.Errorf("in the new epoch: %+v", r)
+		}
+	})
+}
+
+func TestHungDaemonIsRestartedWithoutABetterMember(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.want(time.Second, Starting, 0, 0)
+		f.want(2*time.Second, Healthy, 0, 0)
+		f.with(func() { f.hang = true })
+		f.want(6*time.Second, Healthy, 0, 0)
+		f.want(2*time.Second, Unhealthy, 0, 1)
+		f.with(func() { f.hang = false })
+		f.want(5*time.Second, Healthy, 0, 1)
+	}, defaultCheck("d", ""))
+}
+
+func TestRestartWaitsForAnExpectedHandover(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.want(3*time.Second, Healthy, 0, 0)
+		f.with(func() { f.result, f.failOver = errRefused, true })
+		f.want(6*time.Second, Unhealthy, 0, 0)
+		f.want(handoverWait, Unhealthy, 0, 1) // the handover did not happen
+	}, defaultCheck("d", ""))
+}
+
+func TestDaemonThatNeverBecomesHealthyIsRetriedWithBackoff(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.with(func() { f.result = errRefused })
+		f.want(33*time.Second, Starting, 0, 0)
+		f.want(2*time.Second, Starting, 1, 1)
+		f.want(70*time.Second, Unhealthy, 3, 3)
+		time.Sleep(10 * time.Minute)
+		f.with(func() {
+			n := len(f.restarts)
+			if grew := f.restarts[n-1].Sub(f.restarts[n-2]) - f.restarts[1].Sub(f.restarts[0]); grew.Round(time.Second) != maxRestartDelay {
+				f.t.Errorf("the time between restarts grew by %v, want %v", grew, maxRestartDelay)
+			}
+		})
+	}, defaultCheck("d", ""))
+}
+
+func TestReloadKeepsCheckStateAndIgnoresInterruptedProbes(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.want(3*time.Second, Healthy, 0, 0)
+		f.with(func() { f.hang = true })
+		for range 5 {
+			f.reload()
+			f.want(time.Second, Healthy, 0, 0)
+		}
+		f.want(4*time.Second, Healthy, 0, 0) // two timeouts
+		f.reload()
+		f.want(2500*time.Millisecond, Unhealthy, 0, 1)
+	}, defaultCheck("d", ""))
+}
+
+func TestMachineCheckFailsAndRecoversAcrossAReload(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		want := func(after time.Duration, failing bool) {
+			f.t.Helper()
+			time.Sleep(after)
+			if r := f.monitor.Legion("l", 1); r.CheckFailing != failing || r.Daemons != Healthy || f.monitor.Legion("other", 0).CheckFailing {
+				f.t.Fatalf("got %+v, want CheckFailing = %v in this legion only", r, failing)
+			}
+		}
+		want(3*time.Second, false)
+		f.with(func() { f.result = errRefused })
+		want(4*time.Second, false)
+		want(2*time.Second, true)
+		f.with(func() { f.result = nil })
+		f.reload()
+		want(time.Second, true)
+		want(2*time.Second, false)
+	}, defaultCheck("", "l"))
+}
+
+func TestStartPeriodOfMachineCheckProtectsOnlyALord(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.stop()
+		f.result = errRefused
+		f.start(nil)
+		time.Sleep(20 * time.Second)
+		if lord, member := f.monitor.Legion("l", 1), f.monitor.Legion("l", 0); lord.CheckFailing || !member.CheckFailing {
+			f.t.Errorf("as lord %+v, as member %+v", lord, member)
+		}
+	}, defaultCheck("", "l"))
+}
+
+func TestSnapshotFormatMatchesGolden(t *testing.T) {
+	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	check := tracker{Target: "tcp:127.0.0.1:1", State: Unhealthy, Since: at, Passed: true, Successes: 1, Failures: 2, Error: "refused"}
+	testenv.GoldenJSON(t, "snapshot", Snapshot{
+		Version: snapshotVersion, Machine: map[string][]tracker{"l": {check}},
+		Daemons: map[string]daemonRecord{"d": {Epoch: 3, FailedRuns: 4, Problem: "problem", Started: at, Running: true, Check: check, WasHealthy: true, Counted: true}},
+	})
+}

@@ -1,0 +1,71 @@
+package node
+
+import (
+	"log/slog"
+
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/legion"
+)
+
+// healthService connects the health monitor to the daemons and the legions, and carries its state across an upgrade.
+type healthService struct {
+	n       *Node
+	monitor *health.Monitor
+}
+
+func (s *healthService) resume(h *upgrade.Handoff) error {
+	n := s.n
+	// Checks get their own runner, because an upgrade must stop them and because their output is logged only on failure.
+	runner := daemons.NewJobRunner(daemons.Spec{
+		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: health.CommandStopGrace},
+	}, n.deps.Binary, nil, slog.New(slog.DiscardHandler))
+	var previous *health.Snapshot
+	if h != nil {
+		previous = h.Health
+	}
+	watched := n.cfg.Daemons
+	if n.deps.WorkloadStarter != nil { // a substitute for the guardians reports no daemons
+		watched = nil
+	}
+	s.monitor = health.NewMonitor(watched, n.cfg.HealthChecks, previous, health.Deps{
+		Probe: health.Prober{RunJob: runner.Run}.Probe, Daemons: n.allDaemons, Restart: s.restart,
+		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },
+		Log:           n.log.With("component", "health"),
+	})
+	return nil
+}
+
+func (s *healthService) export(h *upgrade.Handoff) error {
+	h.Health = s.monitor.Snapshot()
+	return nil
+}
+
+// restart restarts a daemon, unless its epoch has ended.
+func (s *healthService) restart(d daemons.Status) error {
+	if d.Legion == "" {
+		return s.n.supervisor.Restart(d.Name)
+	}
+	for _, g := range s.n.guardians.all() {
+		if g.Legion() == d.Legion && g.Epoch() == d.Epoch {
+			return g.Restart(d.Name)
+		}
+	}
+	return nil
+}
+
+// legionHealth returns the function that reports this node's health to the named legion.
+func (s *healthService) legionHealth(name string) func(epoch uint64) legion.Health {
+	return func(epoch uint64) legion.Health {
+		r := s.monitor.Legion(name, epoch)
+		out := legion.Health{CheckFailing: r.CheckFailing, Reason: r.Reason}
+		switch r.Daemons {
+		case health.Starting:
+			out.Daemons = legion.DaemonsStarting
+		case health.Unhealthy:
+			out.Daemons = legion.DaemonsFailed
+		}
+		return out
+	}
+}
