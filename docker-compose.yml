@@ -2,6 +2,7 @@
 #
 #   docker-compose up -d --build         (or: docker compose up -d --build)
 #   for i in $(seq 4); do for p in 8081 8082 8083; do curl -s -o /dev/null -w '%{http_code} ' localhost:$p; done; done; echo
+#   docker-compose exec n2 cohort limit top --data /data       10 requests were allowed, and 2 got status 429
 #   docker-compose exec n2 cohort status --data /data
 #   docker-compose kill n1               kill the lord; memcached moves to another node
 #

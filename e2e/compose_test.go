@@ -296,7 +296,7 @@ func (c *composeProject) sendRequestsTo(nodes []string, each int) (passed, block
 			switch resp.StatusCode {
 			case http.StatusOK:
 				passed++
-			case http.StatusServiceUnavailable:
+			case http.StatusTooManyRequests:
 				blocked++
 			default:
 				c.t.Errorf("GET on %s returned %s", n, resp.Status)

@@ -15,9 +15,8 @@ func TestSmokeLimitAndLordFailover(t *testing.T) {
 	c := newTestCluster(t, 3, fmt.Sprintf(`[cohort]
 legion = web 100 bf-cbc:smoke-test-secret
 legion-attach-daemon = web exec sleep 3600
-cache2 = name=limiter,items=100,blocksize=8
-route-run = cacheinc:key=${REMOTE_ADDR},expires=3600,var=N,deadline=60s
-route-if = >:${N};%d break:429
+limit = name=api,rate=%d/h
+route-run = limit:api
 route-run = return:200
 `, limit), nil)
 	c.startAll()

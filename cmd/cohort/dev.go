@@ -274,8 +274,11 @@ func (d *devCluster) welcomeText(ctx context.Context, took time.Duration) string
 	fmt.Fprintf(&b, `
 Try these in another terminal:
 
-  Hit the rate limit with 15 requests to three nodes: 10 pass, then 503.
+  Hit the rate limit with 15 requests to three nodes: 10 pass, then 429.
       curl -s -o /dev/null -w '%%{http_code} ' 'http://127.0.0.1:{%s}/[1-5]'
+
+  Show the clients with the most refused requests:
+      %s limit top --data %s
 
   Show the cluster's status from any node:
       %s status --data %s
@@ -294,7 +297,8 @@ Try these in another terminal:
 
 Following the logs:
 
-`, strings.Join(ports, ","), cohort, daemons.ShellQuote(other.data), cohort, daemons.ShellQuote(other.data),
+`, strings.Join(ports, ","), cohort, daemons.ShellQuote(other.data),
+		cohort, daemons.ShellQuote(other.data), cohort, daemons.ShellQuote(other.data),
 		daemon, lord.name, cohort, daemons.ShellQuote(lord.data), cohort, daemons.ShellQuote(lord.data),
 		daemon, lord.name, d.restartAfter, lord.pid())
 	return b.String()

@@ -192,10 +192,10 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 			commands = append(commands, command)
 		}
 	}
-	if len(commands) != 6 {
-		t.Fatalf("%d commands to try, want 6: %q", len(commands), commands)
+	if len(commands) != 7 {
+		t.Fatalf("%d commands to try, want 7: %q", len(commands), commands)
 	}
-	flood, status, count, drain, drainOff, kill := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5]
+	flood, top, status, count, drain, drainOff, kill := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5], commands[6]
 	dir := filepath.Dir(strings.Fields(status)[0])
 	// n1 has the highest valor, but on a slow machine another node may be elected first.
 	_, groups := s.waitForLine(`^  (n\d) +\d+ +127.0.0.1:\d+ +http://127.0.0.1:\d+ +\d+ +lord$`)
@@ -210,16 +210,13 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 		s.waitForLine("^" + want)
 	}
 
-	const want = "200 200 200 200 200 200 200 200 200 200 503 503 503 503 503"
-	got := strings.Join(strings.Fields(runShell(t, flood)), " ")
-	if got != want { // an election after a machine pause also causes 503, so retry once
-		time.Sleep(31 * time.Second)
-		got = strings.Join(strings.Fields(runShell(t, flood)), " ")
-	}
-	if got != want {
+	const want = "200 200 200 200 200 200 200 200 200 200 429 429 429 429 429"
+	if got := strings.Join(strings.Fields(runShell(t, flood)), " "); got != want {
 		t.Errorf("%s: %s, want %s", flood, got, want)
 	}
-	s.waitForLine("rate limit of 10 requests per 30 s reached for 127.0.0.1")
+	if got := runShell(t, top); !regexp.MustCompile(`(?m)^ *api +127\.0\.0\.1 +10 +5$`).MatchString(got) {
+		t.Errorf("%s: %s, want 10 allowed and 5 refused requests of 127.0.0.1", top, got)
+	}
 	eventually(t, status+" shows a lord and three voters", func() bool {
 		got, err := exec.Command("sh", "-c", status).Output()
 		return err == nil && strings.Contains(string(got), " lord, epoch") && strings.Count(string(got), "alive  voter") == 3
