@@ -18,6 +18,7 @@ for tier in "$@"; do
 		want uwsgi uwsgi-core
 		want curl curl
 		want nginx nginx-light
+		want caddy caddy
 		want wrk wrk
 		want php-fpm8.2 php-fpm
 		want slapd slapd
@@ -51,7 +52,6 @@ for tier in "$@"; do
 		;;
 	bench)
 		want etcd etcd-server
-		want caddy caddy
 		want apache2 apache2-bin
 		;;
 	*)

@@ -1,0 +1,327 @@
+//go:build integration
+
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/testservers"
+)
+
+// recipeCluster is three nodes and an application, configured by a recipe in docs/rate-limiting.md.
+type recipeCluster struct {
+	*testCluster
+	front     string            // address for nginx or Caddy
+	served    atomic.Int64      // requests that reached the application
+	localizer *strings.Replacer // replaces the page's addresses and paths with those of the test
+}
+
+// startRecipe starts the nodes with the ini block of the given section. The application echoes the request body. It
+// responds with 401 if the query string is "wrong", and with 403 if it is "forbidden".
+func startRecipe(t *testing.T, section string) *recipeCluster {
+	t.Helper()
+	c := &recipeCluster{testCluster: newTestCluster(t, 3, "", nil), front: testenv.FreeAddr(t)}
+	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c.served.Add(1)
+		body, _ := io.ReadAll(r.Body) // the client checks the echo
+		switch r.URL.RawQuery {
+		case "wrong":
+			w.WriteHeader(http.StatusUnauthorized)
+		case "forbidden":
+			w.WriteHeader(http.StatusForbidden)
+		}
+		w.Write(body)
+	}))
+	t.Cleanup(app.Close)
+	pairs := []string{
+		"10.0.0.10", "127.0.0.1", "127.0.0.1:8000", app.Listener.Addr().String(), "/etc/cohort", c.dir,
+		"listen 80", "listen " + c.front, "example.org", "http://" + c.front,
+		"http-socket = :8080\n", "", "api = :9000\n", "", // each node gets its own on the command line
+	}
+	usesAPI := strings.Contains(recipeBlock(t, section, "ini"), "api = :9000\n")
+	for i, p := range c.nodes {
+		pairs = append(pairs, fmt.Sprintf("10.0.0.%d:8080", i+1), p.http)
+		if usesAPI {
+			addr := testenv.FreeAddr(t)
+			p.args = []string{"--api", addr}
+			pairs = append(pairs, fmt.Sprintf("10.0.0.%d:9000", i+1), addr)
+		}
+	}
+	c.localizer = strings.NewReplacer(pairs...)
+	if usesAPI {
+		c.shell("Forward authentication")
+	}
+	writeFile(t, c.file, "[cohort]\n"+c.block(section, "ini"))
+	c.startAll()
+	c.awaitReady()
+	return c
+}
+
+// recipeBlock returns the first code block of a language in a section of docs/rate-limiting.md.
+func recipeBlock(t *testing.T, section, language string) string {
+	t.Helper()
+	page, err := os.ReadFile("../docs/rate-limiting.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, text, _ := strings.Cut(string(page), "\n### "+section+"\n")
+	text, _, _ = strings.Cut(text, "\n##")
+	_, text, _ = strings.Cut(text, "```"+language+"\n")
+	text, _, found := strings.Cut(text, "```")
+	if !found {
+		t.Fatalf("docs/rate-limiting.md has no %s block in the section %q", language, section)
+	}
+	return text
+}
+
+// block returns a code block with the test's addresses. Rates per minute become rates per hour, so that no request
+// expires during a slow run.
+func (c *recipeCluster) block(section, language string) string {
+	c.t.Helper()
+	return regexp.MustCompile(`(\d)/m\b`).ReplaceAllString(c.localizer.Replace(recipeBlock(c.t, section, language)), "$1/h")
+}
+
+// shell runs the sh block of a section as on the first node's machine, and returns its output.
+func (c *recipeCluster) shell(section string, env ...string) string {
+	c.t.Helper()
+	cmd := exec.Command("sh", "-ec", c.block(section, "sh"))
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"), "COHORT_DATA="+c.nodes[0].data)
+	cmd.Env = append(cmd.Env, env...)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		c.t.Fatalf("%s: %v\n%s", cmd.Args[2], err, out)
+	}
+	return string(out)
+}
+
+// startNginx runs nginx as a single process with the nginx block of a section.
+func (c *recipeCluster) startNginx(section string) {
+	c.t.Helper()
+	dir := c.t.TempDir()
+	conf := "daemon off; master_process off; pid nginx.pid; error_log stderr;\nevents {}\nhttp {\naccess_log off;\n"
+	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} { // the defaults need root
+		conf += kind + "_temp_path " + kind + ";\n"
+	}
+	writeFile(c.t, filepath.Join(dir, "nginx.conf"), conf+c.block(section, "nginx")+"}\n")
+	c.runProxy(exec.Command(testenv.RequireProgram(c.t, "nginx"), "-p", dir, "-c", "nginx.conf"))
+}
+
+// startCaddy runs Caddy with the caddyfile block of a section.
+func (c *recipeCluster) startCaddy(section string) {
+	c.t.Helper()
+	dir := c.t.TempDir()
+	file := filepath.Join(dir, "Caddyfile")
+	writeFile(c.t, file, "{\n\tadmin off\n\tdefault_bind 127.0.0.1\n}\n"+c.block(section, "caddyfile"))
+	cmd := exec.Command(testenv.RequireProgram(c.t, "caddy"), "run", "--config", file)
+	cmd.Env = append(os.Environ(), "XDG_CONFIG_HOME="+dir, "XDG_DATA_HOME="+dir)
+	c.runProxy(cmd)
+}
+
+func (c *recipeCluster) runProxy(cmd *exec.Cmd) {
+	c.t.Helper()
+	testservers.Run(c.t, cmd, func() bool {
+		conn, err := net.Dial("tcp", c.front)
+		if err == nil {
+			conn.Close()
+		}
+		return err == nil
+	})
+}
+
+// nodeURL returns the URL of a path on the nodes, round-robin.
+func (c *recipeCluster) nodeURL(i int, path string) string {
+	return "http://" + c.nodes[i%len(c.nodes)].http + path
+}
+
+// postFrom sends a POST request from a loopback address, with headers given as name, value pairs. It returns a response
+// with status 0 if the request fails.
+func postFrom(t *testing.T, source, url string, headers ...string) *http.Response {
+	const payload = "payload"
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(source)}}
+	client := http.Client{Timeout: 20 * time.Second, Transport: &http.Transport{DialContext: dialer.DialContext, DisableKeepAlives: true}}
+	req, _ := http.NewRequest(http.MethodPost, url, strings.NewReader(payload)) // the URL is valid
+	for i := 0; i < len(headers); i += 2 {
+		req.Header.Set(headers[i], headers[i+1])
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		t.Error(err)
+		return &http.Response{}
+	}
+	defer resp.Body.Close()
+	if body, err := io.ReadAll(resp.Body); resp.StatusCode == http.StatusOK && string(body) != payload {
+		t.Errorf("POST %s: body %q, %v; want the application's echo", url, body, err)
+	}
+	return resp
+}
+
+// statusCounts is the number of responses by status code.
+type statusCounts map[int]int
+
+// expectStatuses sends as many requests as want counts, 16 at a time, and compares their statuses with want.
+func expectStatuses(t *testing.T, what string, want statusCounts, send func(i int) *http.Response) {
+	t.Helper()
+	total := 0
+	for _, n := range want {
+		total += n
+	}
+	const senders = 16
+	got := statusCounts{}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for first := range senders {
+		wg.Go(func() {
+			for i := first; i < total; i += senders {
+				status := send(i).StatusCode
+				mu.Lock()
+				got[status]++
+				mu.Unlock()
+			}
+		})
+	}
+	wg.Wait()
+	if !maps.Equal(got, want) {
+		t.Errorf("%s: responses by status %v, want %v", what, got, want)
+	}
+}
+
+// checkProxyAdmitsExactlyTheLimit checks a limit of 100 requests per address through the proxy, with three nodes and
+// then without the Raft leader.
+func (c *recipeCluster) checkProxyAdmitsExactlyTheLimit() {
+	t, url := c.t, "http://"+c.front+"/orders"
+	forger := func(source string) func(int) *http.Response {
+		return func(i int) *http.Response {
+			forged := fmt.Sprintf("203.0.113.%d", i%256)
+			return postFrom(t, source, url+"?style=nginx", "X-Forwarded-For", forged, "X-Real-IP", forged,
+				"X-Forwarded-Uri", "%", "Authorization", "Bearer a-token-of-the-application")
+		}
+	}
+	expectStatuses(t, "a client that forges its address", statusCounts{200: 100, 429: 200}, forger("127.0.0.2"))
+	for _, p := range c.nodes {
+		limits, err := api.NewClient(p.data).Limits(t.Context())
+		if err != nil || len(limits) != 1 || limits[0].Allowed == 0 {
+			t.Errorf("limits of %s = %+v, %v; want every node to admit some requests", p.name, limits, err)
+		}
+	}
+	refusal := postFrom(t, "127.0.0.2", url)
+	for name, want := range map[string]string{"Retry-After": `^[1-9]\d*$`, "RateLimit": `^"api";r=0;t=\d+$`, "RateLimit-Policy": `^"api";q=100;w=3600$`} {
+		if got := strings.Join(refusal.Header.Values(name), ", "); !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("%s of a refusal = %q, want a match for %s", name, got, want)
+		}
+	}
+	if got := postFrom(t, "127.0.0.3", url+"?forbidden"); got.StatusCode != http.StatusForbidden || got.Header.Get("Retry-After") != "" {
+		t.Errorf("another client got %d with headers %v, want the application's 403", got.StatusCode, got.Header)
+	}
+
+	c.leader("cache").kill()
+	expectStatuses(t, "a new client after the leader died", statusCounts{200: 100, 429: 50}, forger("127.0.0.4"))
+	expectStatuses(t, "the first client after the leader died", statusCounts{429: 10}, forger("127.0.0.2"))
+	if got := c.served.Load(); got != 201 {
+		t.Errorf("the application served %d requests, want 201", got)
+	}
+}
+
+func TestRecipeBehindNginx(t *testing.T) {
+	c := startRecipe(t, "Behind nginx")
+	c.startNginx("Behind nginx")
+	c.checkProxyAdmitsExactlyTheLimit()
+}
+
+func TestRecipeNginxAuthRequest(t *testing.T) {
+	c := startRecipe(t, "Forward authentication")
+	c.startNginx("nginx auth_request")
+	c.checkProxyAdmitsExactlyTheLimit()
+}
+
+func TestRecipeCaddyForwardAuth(t *testing.T) {
+	c := startRecipe(t, "Forward authentication")
+	c.startCaddy("Caddy forward_auth")
+	c.checkProxyAdmitsExactlyTheLimit()
+}
+
+func TestRecipeAPIKeysWithPlans(t *testing.T) {
+	const section = "API keys with plans"
+	c := startRecipe(t, section)
+	c.shell(section, "API_KEY=paid")
+	expectStatuses(t, "the free plan from many addresses", statusCounts{200: 20, 429: 40}, func(i int) *http.Response {
+		return postFrom(t, fmt.Sprintf("127.0.1.%d", i+1), c.nodeURL(i, "/"), "X-API-Key", "free")
+	})
+	expectStatuses(t, "the paid plan", statusCounts{200: 200, 429: 40}, func(i int) *http.Response {
+		return postFrom(t, "127.0.0.2", c.nodeURL(i, "/"), "X-API-Key", "paid")
+	})
+	expectStatuses(t, "invented keys", statusCounts{200: 300, 429: 40}, func(i int) *http.Response {
+		return postFrom(t, "127.0.0.3", c.nodeURL(i, "/"), "X-API-Key", fmt.Sprint("invented-", i))
+	})
+}
+
+func TestRecipeLoginFailures(t *testing.T) {
+	c := startRecipe(t, "Login failures")
+	for i := range 12 {
+		if got := postFrom(t, "127.0.0.2", c.nodeURL(i, "/login")).StatusCode; got != http.StatusOK {
+			t.Fatalf("successful login %d: status %d, want 200", i+1, got)
+		}
+		waitUntil(t, "the login is refunded", func() bool { // the refund follows the response
+			s, err := api.NewClient(c.nodes[i%3].data).ShowLimitKey(t.Context(), "login", api.LimitKey{Key: "127.0.0.2"})
+			return err == nil && s.Rates[0].Remaining == 5
+		})
+	}
+	expectStatuses(t, "parallel guesses", statusCounts{401: 5, 429: 45}, func(i int) *http.Response {
+		return postFrom(t, "127.0.0.2", c.nodeURL(i, "/login?wrong"))
+	})
+}
+
+func TestRecipeApplicationOnAnotherHost(t *testing.T) {
+	const section = "An application on another host"
+	testenv.RequireProgram(t, "curl")
+	c := startRecipe(t, section)
+	tokens, err := os.ReadFile(filepath.Join(c.dir, "tokens"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	env := "TOKEN=" + strings.TrimSpace(strings.TrimPrefix(string(tokens), "use:"))
+	for i := range 12 {
+		out := c.shell(section, env)
+		if want := c.block(section, "json"); i == 0 && strings.Join(strings.Fields(out), "") != strings.TrimSpace(want) {
+			t.Errorf("first response = %s, want %s", out, want)
+		}
+		var d api.LimitDecision
+		if err := json.Unmarshal([]byte(out), &d); err != nil || d.Allowed != (i < 10) || d.Allowed == (d.RetryAfter > 0) {
+			t.Errorf("response %d = %s, %v; want the first 10 allowed, and a retry time for the rest", i+1, out, err)
+		}
+	}
+}
+
+func TestRecipeShadowRollout(t *testing.T) {
+	const section = "Rolling out a limit"
+	c := startRecipe(t, section)
+	send := func(i int) *http.Response { return postFrom(t, "127.0.0.2", c.nodeURL(i, "/")) }
+	expectStatuses(t, "shadow mode", statusCounts{200: 130}, send)
+	if out := c.shell(section); !regexp.MustCompile(`127\.0\.0\.2 +100 +30\n`).MatchString(out) {
+		t.Errorf("cohort limit top printed %q, want 100 allowed and 30 refused requests of 127.0.0.2", out)
+	}
+	writeFile(t, c.file, "[cohort]\n"+strings.Replace(c.block(section, "ini"), ",mode=shadow", "", 1))
+	for _, p := range c.nodes {
+		if out, code := c.cohort("reload", "--data", p.data); code != 0 {
+			t.Fatalf("reload of %s exited with %d: %s", p.name, code, out)
+		}
+	}
+	c.awaitReady()
+	expectStatuses(t, "after the reload", statusCounts{429: 30}, send)
+}
