@@ -20,6 +20,7 @@ import (
 type cohortCluster struct {
 	dir   string
 	addrs []string
+	http  []string // HTTP addresses; empty without rules
 	cmds  []*exec.Cmd
 	peers []*cluster.PeerClient
 	seq   []atomic.Uint64 // last sequence number per client
@@ -27,7 +28,8 @@ type cohortCluster struct {
 
 const benchSecret = "this secret is for the benchmark on loopback only"
 
-func startCohort(ctx context.Context, dir string, wal bool) (*cohortCluster, error) {
+// startCohort starts three nodes. If rules are given, each node also serves HTTP with these configuration lines.
+func startCohort(ctx context.Context, dir string, wal bool, rules ...string) (*cohortCluster, error) {
 	c := &cohortCluster{dir: dir}
 	binary := filepath.Join(dir, "cohort")
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", binary, "./cmd/cohort")
@@ -40,6 +42,7 @@ func startCohort(ctx context.Context, dir string, wal bool) (*cohortCluster, err
 		log = "wal"
 	}
 	ini := fmt.Sprintf("[cohort]\ncluster-expect = 3\ncluster-secret = %s\nraft-log = %s\ncache2 = name=bench,items=100000,blocksize=8\n", benchSecret, log)
+	ini += strings.Join(rules, "\n") + "\n"
 	if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte(ini), 0o600); err != nil {
 		return nil, err
 	}
@@ -49,6 +52,10 @@ func startCohort(ctx context.Context, dir string, wal bool) (*cohortCluster, err
 	for i, addr := range c.addrs {
 		cmd := exec.CommandContext(ctx, binary, "run", filepath.Join(dir, "node.ini"), "--node", fmt.Sprintf("b%d", i),
 			"--data", c.data(i), "--cluster", addr, "--cluster-join", strings.Join(c.addrs, ","))
+		if len(rules) > 0 {
+			c.http = append(c.http, freeAddr())
+			cmd.Args = append(cmd.Args, "--http-socket", c.http[i], "--disable-logging")
+		}
 		out, err := os.Create(filepath.Join(dir, fmt.Sprintf("log%d", i)))
 		if err != nil {
 			return nil, err

@@ -222,11 +222,13 @@ const (
 	cohortCounterConfig = "cache2 = name=lim,items=100000,blocksize=64,scope=node\n" + counterRule
 )
 
-func nginxServer(path, server string) httpServer {
+// nginxServer describes nginx with the given directives in its server block and, optionally, in its http block.
+func nginxServer(path, server string, http ...string) httpServer {
 	return httpServer{"nginx", path, func(dir, addr string) (*exec.Cmd, error) {
 		conf := filepath.Join(dir, "nginx.conf")
 		text := "daemon off; worker_processes 2; pid DIR/nginx.pid; error_log DIR/nginx.log;\nevents { worker_connections 1024; }\n" +
-			"http { access_log off; keepalive_requests 100000000; sendfile on; tcp_nopush on; server { listen " + addr + "; " + server + " } }\n"
+			"http { access_log off; keepalive_requests 100000000; sendfile on; tcp_nopush on; " + strings.Join(http, " ") +
+			" server { listen " + addr + "; " + server + " } }\n"
 		return exec.Command("nginx", "-c", conf), os.WriteFile(conf, []byte(strings.ReplaceAll(text, "DIR", dir)), 0o644)
 	}}
 }

@@ -42,6 +42,9 @@ func main() {
 		{"committed increments against etcd, 1024 connections, bolt (no goal)", func(r int, c time.Duration) ([]float64, float64, error) {
 			return benchCommittedWrites(r, c, 1024, false)
 		}},
+		{"rate limit: refusals of one key against return:429, 3 nodes", benchRefusals},
+		{"rate limit: admissions over 50,000 keys against cacheinc, 3 nodes", benchAdmissions},
+		{"rate limit: 100 bytes against the memory per key at a million keys", benchLimitMemory},
 		{"4 KiB file against nginx, 64 connections", benchThroughput(ourFile, nginxFile, 0.55)},
 		{"4 KiB file against caddy, 64 connections", benchThroughput(ourFile, caddyFile, 1.6)},
 		{"node-local counter and a 3-byte file, against uWSGI's cacheinc behind its http router", benchThroughput(ourCount, uwsgiCount, 4)},
