@@ -200,14 +200,18 @@ func handleLimitUnset(ctx context.Context, r *http.Request, n Node) (any, error)
 	return LimitResponse{name}, n.Limiter().Unset(ctx, name, key)
 }
 
-// handleForwardAuth responds to a reverse proxy's subrequest. Unknown query parameters and styles are ignored, because
+// handleForwardAuth responds to a reverse proxy's subrequest. Unknown query parameters are ignored, because
 // Caddy passes on the query of the original request.
 func handleForwardAuth(ctx context.Context, r *http.Request, n Node) (any, error) {
+	style := r.URL.Query().Get("style")
+	if style != "" && style != "nginx" {
+		return nil, &Error{Kind: BadRequest, Message: "unknown style; use style=nginx or omit the parameter"}
+	}
 	d, err := n.Limiter().CheckForwarded(ctx, r.PathValue("name"), r)
 	if err != nil {
 		return nil, err
 	}
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		for name, values := range d.Header {
 			w.Header()[name] = values
 		}
@@ -215,7 +219,7 @@ func handleForwardAuth(ctx context.Context, r *http.Request, n Node) (any, error
 			return
 		}
 		status := http.StatusTooManyRequests
-		if r.URL.Query().Get("style") == "nginx" {
+		if style == "nginx" {
 			status = http.StatusForbidden // auth_request turns a 429 into a 500
 		}
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
@@ -259,7 +263,8 @@ func (c *Client) ResetLimitKey(ctx context.Context, limit string, key LimitKey) 
 	return c.postLimit(ctx, limit, "reset", key.Key, key, nil)
 }
 
-// SetLimitKey overrides the rates of a key on all nodes, until [Client.UnsetLimitKey]. The key keeps its counts.
+// SetLimitKey overrides the rates of a key on all nodes, until [Client.UnsetLimitKey].
+// The key keeps its counts for the periods that both sets of rates have.
 func (c *Client) SetLimitKey(ctx context.Context, limit string, r LimitSetRequest) error {
 	return c.postLimit(ctx, limit, "set", r.Key, r, nil)
 }

@@ -67,7 +67,7 @@ type Options struct {
 	NodeName     func(id string) string // maps a node ID to its display name; default: the ID
 	ShuttingDown func() bool            // reports that this node is shutting down, to suppress the no-leader warning; may be nil
 
-	// ProbeQuorum makes the group query the voters while it has no leader; see Group.WithoutQuorum.
+	// ProbeQuorum makes the group query the voters while its leader is silent or unknown; see Group.WithoutQuorum.
 	ProbeQuorum bool
 	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
 	// cannot be loaded, Run fails instead of trying an older snapshot.
@@ -137,6 +137,7 @@ type Group struct {
 	observed    chan struct{}
 	lastAppend  time.Time                 // time of the last entry appended here; used only by the write batcher
 	stamps      stampClock                // used only by the write batcher
+	suspecting  atomic.Bool               // the leader is silent or lost, and lastQuorum has been set for that
 	lastQuorum  atomic.Pointer[time.Time] // when this node last had a leader or reached a majority of the voters
 	restoring   sync.WaitGroup            // the goroutine that loads the snapshot; Close waits for it
 	raftWaiters sync.WaitGroup            // goroutines that wait on raft futures, which may never resolve after raft shuts down
@@ -153,7 +154,7 @@ func Open(o Options) (*Group, error) {
 	o.setDefaults()
 	g := &Group{o: o, log: o.Log.With("group", o.Name), fsm: newFSM(o.StateMachine), observed: make(chan struct{}, 1)}
 	g.seq.Store(o.Seq)
-	g.noteQuorum()
+	g.noteQuorum(time.Now())
 	g.client = string(binary.BigEndian.AppendUint64([]byte(o.ID), o.Incarnation))
 	g.view.Store(&leaderView{changed: make(chan struct{})})
 	g.writes = &batcher{

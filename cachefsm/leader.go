@@ -82,8 +82,8 @@ func (g *Group) refreshView(ctx context.Context) {
 
 func (g *Group) publish(v leaderView) {
 	v.changed = make(chan struct{})
-	if g.Leader() != "" {
-		g.noteQuorum() // before the swap, so that WithoutQuorum never sees the new view with an old time
+	if leader := g.Leader(); leader != "" && v.leader == "" {
+		g.suspectLeader(leader) // before the swap, so that WithoutQuorum never sees the new view with an old time
 	}
 	old := g.view.Swap(&v)
 	close(old.changed)

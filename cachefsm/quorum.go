@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// WithoutQuorum returns how long this node has had neither a leader nor replies from a majority of the voters. It is 0
+// WithoutQuorum returns the time since this node's last contact with a leader or with a majority of the voters. It is 0
 // while a leader is known, however slow that leader is. Without Options.ProbeQuorum, only a leader counts.
 func (g *Group) WithoutQuorum() time.Duration {
 	if g.Leader() != "" {
@@ -21,24 +21,53 @@ func (g *Group) Voters() int {
 	return max(len(voters), 1)
 }
 
-func (g *Group) noteQuorum() { g.lastQuorum.Store(new(time.Now())) }
+// noteQuorum records a contact with a leader or a majority, unless a later one is known.
+func (g *Group) noteQuorum(at time.Time) {
+	for {
+		last := g.lastQuorum.Load()
+		if last != nil && !at.After(*last) || g.lastQuorum.CompareAndSwap(last, &at) {
+			return
+		}
+	}
+}
 
-// probeQuorum queries the voters while there is no leader, to tell a slow election from a lost quorum. Rounds overlap,
-// so that one that waits for unreachable voters does not delay the next.
+// maxUnprobed is how much of the time before the first probe counts as time without a quorum. After a pause of the
+// process, or with a long raft timeout, the last contact is old although a majority may be reachable.
+const maxUnprobed = time.Second
+
+// suspectLeader records the last contact with a leader that has become silent, or that raft has dropped.
+func (g *Group) suspectLeader(leader string) {
+	if leader == g.o.ID {
+		g.noteQuorum(time.Now().Add(-g.o.Timeout)) // a leader steps down one lease after its last contact with a majority
+	} else {
+		g.noteQuorum(g.raft.LastContact())
+	}
+	if !g.suspecting.Load() {
+		g.noteQuorum(time.Now().Add(-maxUnprobed))
+		g.suspecting.Store(true)
+	}
+}
+
+// probeQuorum queries the voters while the leader is silent or unknown, to tell an election from a lost quorum. Rounds
+// overlap, so that one that waits for unreachable voters does not delay the next.
 func (g *Group) probeQuorum(ctx context.Context) {
 	for ctx.Err() == nil {
 		v := g.view.Load()
-		var next <-chan time.Time
-		if v.leader == "" {
+		silent := v.leader != "" && v.leader != g.o.ID && time.Since(g.raft.LastContact()) > g.o.Timeout/2
+		if silent {
+			g.suspectLeader(v.leader)
+		}
+		if silent || v.leader == "" {
 			g.rpcs.Go(func() {
 				if g.reachesMajority(ctx) {
-					g.noteQuorum()
+					g.noteQuorum(time.Now())
 				}
 			})
-			next = time.After(min(g.o.Timeout, time.Second) / 2)
+		} else {
+			g.suspecting.Store(false)
 		}
 		select {
-		case <-next:
+		case <-time.After(min(g.o.Timeout, time.Second) / 2):
 		case <-v.changed:
 		case <-ctx.Done():
 		}

@@ -14,7 +14,7 @@ func TestWithoutQuorumGrowsOnlyInAMinority(t *testing.T) {
 		r.w.isolate(isolated.id)
 		for elapsed := time.Duration(0); elapsed < 8*time.Second; elapsed += 10 * time.Millisecond {
 			for id, n := range r.nodes {
-				if d := n.g.WithoutQuorum(); d > elapsed || n != isolated && d > time.Second {
+				if d := n.g.WithoutQuorum(); d > elapsed+300*time.Millisecond || n != isolated && d > time.Second {
 					t.Fatalf("%v after isolating %s: %s has been without a quorum for %v", elapsed, isolated.id, id, d)
 				}
 			}

@@ -102,8 +102,8 @@ func TestLimitAppliesUnavailablePolicyWithoutQuorum(t *testing.T) {
 		w.net.Isolate(minority.name)
 
 		minority.wantStatuses("/local/k", "200")
-		if took := time.Since(blockedAt); took < 3*time.Second || took >= 5*time.Second {
-			w.t.Errorf("the first request waited %v, want 3 to 5 s", took)
+		if took := time.Since(blockedAt); took < 2700*time.Millisecond || took > 3100*time.Millisecond {
+			w.t.Errorf("the first request waited %v, want about 3 s", took)
 		}
 		start := time.Now()
 		minority.wantStatuses("/local/k", "200 429")
@@ -195,9 +195,9 @@ func TestLimitTopAndDefinitionsAreComparedAcrossNodes(t *testing.T) {
 		}
 		reload("name=a,rate=3/h")
 		all[2].wantStatuses("/a/0123456789abcdef", "200 429") // the new rate applies to the old count
-		w.eventually(11*time.Second, "n1 reports the difference", func() bool { return slices.Equal(first.List()[0].Differs, []string{"n3"}) })
+		w.eventually(2100*time.Millisecond, "n1 reports the difference", func() bool { return slices.Equal(first.List()[0].Differs, []string{"n3"}) })
 		reload("name=a,rate=2/60m")
-		w.eventually(11*time.Second, "the definitions agree", func() bool { return len(first.List()[0].Differs) == 0 })
+		w.eventually(2100*time.Millisecond, "the definitions agree", func() bool { return len(first.List()[0].Differs) == 0 })
 
 		all[2].crash()
 		if top, _ := first.Top(w.t.Context(), "", 1); !slices.Equal(top.Unreachable, []string{"n3"}) {
@@ -214,7 +214,7 @@ func TestCheckReportsMisspeltVariablesInLimits(t *testing.T) {
 		}
 		return Check(cfg)
 	}
-	for _, rules := range [][]string{{"--route-run=limit:a"}, nil} { // without a rule, the limit serves forward-auth
+	for _, rules := range [][]string{{"--route-run=limit:a"}, {"--api=127.0.0.1:9000", "--api-token=use:0123456789abcdef"}} { // without a rule, the limit serves forward-auth
 		if notices, err := check("${REMOTE_ADR}", rules...); err != nil || len(notices) != 1 || !strings.Contains(notices[0], "REMOTE_ADDR") {
 			t.Errorf("rules %v: got %q, %v; want one notice with the nearest name", rules, notices, err)
 		}
@@ -224,5 +224,93 @@ func TestCheckReportsMisspeltVariablesInLimits(t *testing.T) {
 	}
 	if notices, err := check("${TENANT}", "--route-run=addvar:TENANT=x", "--route-run=limit:a"); err != nil || len(notices) > 0 {
 		t.Errorf("a variable that a rule sets: got %q, %v; want no notice", notices, err)
+	}
+}
+
+func TestLimitFallbackStartsThreeSecondsAfterTheLastContact(t *testing.T) {
+	for _, role := range []string{"leader", "follower"} {
+		t.Run(role, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				w.rules = withLimits("name=a,rate=100/m")
+				w.startReady(3)
+				cut := w.leader("cache")
+				if role == "follower" {
+					cut = w.others(cut)[0]
+				}
+				cut.wantStatuses("/a/k", "200")
+				w.net.Isolate(cut.name)
+				start := time.Now()
+				var wg sync.WaitGroup
+				for i := range 5 {
+					wg.Go(func() {
+						time.Sleep(time.Duration(i) * 400 * time.Millisecond)
+						cut.wantStatuses("/a/k", "200")
+						if at := time.Since(start); at < 2700*time.Millisecond || at > 3300*time.Millisecond {
+							w.t.Errorf("request %d was decided %v after the partition, want about 3 s", i, at)
+						}
+					})
+				}
+				for range 60 {
+					time.Sleep(100 * time.Millisecond)
+					for _, b := range w.others(cut) {
+						if b.running().limiter.List()[0].Fallback {
+							w.t.Errorf("at %v: %s is in the majority but fell back", w.now(), b.name)
+						}
+					}
+				}
+				wg.Wait()
+			})
+		})
+	}
+}
+
+func TestCheckReportsIneffectiveLimits(t *testing.T) {
+	const a, use = "limit=name=a,rate=1/s", " route-run=limit:a"
+	for options, want := range map[string]string{
+		a + use:                   "",
+		a + ",key=everyone" + use: "",
+		a + ",key=${HTTP_X_API_KEY}-${qs[a-b]}" + use: "",
+		a:                                                            "notice: no rule uses limit a",
+		a + ",key=$HTTP_X" + use:                                     "error: write ${HTTP_X}",
+		a + ",key=${HTTP_X" + use:                                    "error: write ${HTTP_X}",
+		a + ",key=${HTTP_X:${HTTP_Y}" + use:                          "error: write ${HTTP_X}",
+		a + ",cost=$HTTP_X" + use:                                    "error: write ${HTTP_X}",
+		a + ",key=HTTP_X_API_KEY" + use:                              "notice: constant text",
+		a + ",key=${HTTP_X-API-KEY}" + use:                           "notice: write HTTP_X_API_KEY",
+		a + ",key=${HTTP_X_FORWARDED_FOR}" + use:                     "notice: can forge",
+		a + ",key=${lower[HTTP_X_REAL_IP]}" + use:                    "notice: can forge",
+		a + ",key=${HTTP_FORWARDED}" + use:                           "notice: can forge",
+		a + ",exempt=::/0" + use:                                     "notice: exempts every client",
+		"trusted-proxies=10.0.0.1,0.0.0.0/0":                         "notice: trusts every peer",
+		"trusted-proxies=::/0":                                       "notice: trusts every peer",
+		a + " final-route-run=limit:a":                               "error: too late",
+		a + " response-route-run=limit:a":                            "error: too late",
+		a + " error-route-run=limit:a":                               "error: too late",
+		a + " route-run=return:200" + use:                            "notice: never runs",
+		a + " route-run=http:127.0.0.1:80 route-label=x" + use:       "notice: never runs",
+		a + " route=^/\treturn:200" + use:                            "notice: never runs",
+		a + " route=^/x\treturn:200" + use:                           "",
+		a + " route=^/x\tgoto:x route-run=last: route-label=x" + use: "",
+		"limit=rate=1/week,name=a" + use:                             "error: unknown period",
+		"limit=nme=a,rate=1/s" + use:                                 "error: did you mean name?",
+	} {
+		var args, got []string
+		for option := range strings.SplitSeq(options, " ") {
+			args = append(args, "--"+strings.ReplaceAll(option, "\t", " "))
+		}
+		cfg, loadErr := config.Load("", args, func(string) (string, bool) { return "", false })
+		notices, err := Check(cfg)
+		for _, notice := range slices.Concat(cfg.Notices, notices) {
+			got = append(got, "notice: "+notice)
+		}
+		for _, err := range []error{loadErr, err} {
+			if err != nil {
+				got = append(got, "error: "+err.Error())
+			}
+		}
+		kind, text, _ := strings.Cut(want, " ")
+		if all := strings.Join(got, ""); len(got) != min(len(want), 1) || !strings.HasPrefix(all, kind) || !strings.Contains(all, text) {
+			t.Errorf("%s: got %q, want only %q", options, got, want)
+		}
 	}
 }

@@ -102,12 +102,13 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 		for i := range 10 { // forged entries and other addresses of the /64 do not help
 			expect(200, proxy, "api", xff, fmt.Sprintf("198.51.100.%d, 2001:db8::%d, 10.9.0.2", i, i))
 		}
-		for target, status := range map[string]int{"api": 429, "api?style=nginx": 403, "api?style=dark&page=2": 429} {
+		for target, status := range map[string]int{"api": 429, "api?style=nginx": 403, "api?page=2": 429} {
 			got := expect(status, proxy, target, xff, "2001:db8::ffff")
 			if h := got.Header(); h.Get("Retry-After") != "30" || h.Get("X-RateLimit-Remaining") != "0" || !strings.Contains(got.Body.String(), "api") {
 				t.Errorf("the refusal of %s has the header %v and the body %q", target, h, got.Body)
 			}
 		}
+		expect(400, proxy, "api?style=ngnix", xff, "203.0.113.7") // and debits nothing
 		if h := expect(200, proxy, "api?style=nginx", xff, "203.0.113.7").Header(); h.Get("X-RateLimit-Remaining") != "9" {
 			t.Errorf("another client got the header %v", h)
 		}

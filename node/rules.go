@@ -34,6 +34,9 @@ func (n *Node) compileRules() (*router.Router, error) {
 		return nil, err
 	}
 	limitNotices, err := n.limiter.CompileForwarded(registry)
+	if n.cfg.API.Listen.Addr == "" {
+		limitNotices = append(limitNotices, n.limiter.UnusedNotices()...)
+	}
 	n.notices = slices.Concat(t.Notices(), limitNotices)
 	return t, err
 }

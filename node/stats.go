@@ -148,7 +148,7 @@ func (a adminAPI) MonitoringHandler() http.Handler { return a.n.stats.httpHandle
 // these are not counted as requests.
 func (ss *statsService) registry() router.Registry {
 	return router.Registry{Actions: map[string]router.ActionBuilder{
-		"health":  router.HealthAction(func() bool { return ss.n.notReadyReason() == "" }),
+		"health":  router.Terminal(router.HealthAction(func() bool { return ss.n.notReadyReason() == "" })),
 		"countas": ss.countAs,
 	}}
 }

@@ -16,6 +16,7 @@ type ruleChain struct {
 	rules     []compiledRule
 	labels    map[string]int
 	published []publishedValue // in rule order
+	reach     reachability
 }
 
 // compiledRule is a rule whose test and action are combined into one function.

@@ -78,8 +78,10 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		chainRules = append(chainRules, rule)
 	}
 	for i, rule := range chainRules {
-		s := &RuleScope{registry: registry, chain: c, index: i, count: len(chainRules)}
+		s := &RuleScope{registry: registry, chain: c, chainName: name, index: i, count: len(chainRules)}
+		c.reach.enter(i)
 		run, err := s.compile(rule)
+		c.reach.leave(rule, s.terminal)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), err))
 		}
@@ -106,6 +108,8 @@ type RuleScope struct {
 
 	registry        *Registry
 	chain           *ruleChain
+	chainName       string
+	terminal        bool // the action never continues with the next rule
 	index           int
 	count           int
 	groups          bool // a template of the rule uses $0 to $9
@@ -118,7 +122,8 @@ type RuleScope struct {
 	strippedHeaders []string
 	canonicalPaths  bool
 	internalCookies bool
-	inCondition     bool // the condition is being built, rather than the action
+	identifier      *Identifier // set while ParseIdentifier runs
+	inCondition     bool        // the condition is being built, rather than the action
 }
 
 // Noticef records a warning about the rule, which still compiles. See [Router.Notices].

@@ -51,6 +51,7 @@ func gotoAction(args string, s *RuleScope) (Action, error) {
 	text, c, from, count := s.ParseTemplate(args), s.chain, s.index, s.count
 	label, ok := text.Constant()
 	if !ok {
+		c.reach.anyTarget = true
 		return func(r *Request) Verdict {
 			target, err := c.resolveTarget(text.Expand(r), from, count)
 			if err != nil {
@@ -64,6 +65,7 @@ func gotoAction(args string, s *RuleScope) (Action, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.reach.targets = append(c.reach.targets, target)
 	return func(r *Request) Verdict {
 		r.target = target
 		return Goto

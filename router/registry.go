@@ -68,12 +68,12 @@ func merged[M ~map[string]V, V any](a, b M) M {
 func Builtins() Registry {
 	return Registry{
 		Actions: map[string]ActionBuilder{
-			"last":              verdictAction(Continue),
-			"continue":          verdictAction(Continue),
-			"break":             breakAction,
-			"return":            returnStatus,
-			"break-with-status": returnStatus,
-			"goto":              gotoAction,
+			"last":              Terminal(verdictAction(Continue)),
+			"continue":          Terminal(verdictAction(Continue)),
+			"break":             Terminal(breakAction),
+			"return":            Terminal(returnStatus),
+			"break-with-status": Terminal(returnStatus),
+			"goto":              Terminal(gotoAction),
 			"log":               logText,
 			"logvar":            logVar,
 			"donotlog":          doNotLog,
@@ -95,12 +95,12 @@ func Builtins() Registry {
 			"send":           sendText(""),
 			"send-crnl":      sendText("\r\n"),
 
-			"redirect":           redirect(302, "Moved"),
-			"redirect-302":       redirect(302, "Moved"),
-			"redirect-permanent": redirect(301, "Moved Permanently"),
-			"redirect-301":       redirect(301, "Moved Permanently"),
+			"redirect":           Terminal(redirect(302, "Moved")),
+			"redirect-302":       Terminal(redirect(302, "Moved")),
+			"redirect-permanent": Terminal(redirect(301, "Moved Permanently")),
+			"redirect-301":       Terminal(redirect(301, "Moved Permanently")),
 			"rewrite":            rewrite(Next),
-			"rewrite-last":       rewrite(Continue),
+			"rewrite-last":       Terminal(rewrite(Continue)),
 
 			"addvar":        addVar,
 			"setmethod":     setVar("REQUEST_METHOD"),

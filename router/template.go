@@ -76,6 +76,8 @@ func (s *RuleScope) requestVar(name string) VarFunc {
 	base := baseVar(name)
 	if base == nil {
 		s.readVars = append(s.readVars, name)
+	} else if s.identifier != nil {
+		s.identifier.addVariable(name)
 	}
 	if s.inCondition && name == "PATH_INFO" {
 		return func(r *Request) string {

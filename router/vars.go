@@ -13,12 +13,18 @@ import (
 
 // cookieVar builds ${cookie[name]}: the value of the first non-empty cookie with that name.
 func cookieVar(name string, s *RuleScope) VarFunc {
+	if s.identifier != nil {
+		return s.identifier.addPair(cookieFormat, name)
+	}
 	cookies := s.requestVar("HTTP_COOKIE")
 	return func(r *Request) string { return lookupPair(cookies(r), ';', name) }
 }
 
 // queryVar builds ${qs[name]}: the value of the first non-empty query parameter with that name, not decoded.
 func queryVar(name string, s *RuleScope) VarFunc {
+	if s.identifier != nil {
+		return s.identifier.addPair(queryFormat, name)
+	}
 	query := s.requestVar("QUERY_STRING")
 	return func(r *Request) string { return lookupPair(query(r), '&', name) }
 }

@@ -322,7 +322,8 @@ func (c *Client) Reset(ctx context.Context, limit string, key Key) (found bool, 
 	return err == nil && code == op.OK, err
 }
 
-// Set overrides all rates of a limit for one key. It keeps the key's counts.
+// Set overrides all rates of a limit for one key. It keeps the counts of unchanged periods, and a window with a new
+// period takes over the unexpired counts of the window that it replaces.
 func (c *Client) Set(ctx context.Context, limit string, key Key, rates []Rate) error {
 	if err := ValidateRates(rates); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)

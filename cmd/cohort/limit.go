@@ -161,11 +161,18 @@ func (c *cli) limitResetCommand() *cobra.Command {
 	})
 }
 
+const keptCountsHelp = `Counts are kept for each period that the old and the new rates share. A window
+with a new period takes over the unexpired counts of the window that it replaces,
+so a shorter window forgets older requests for good. Counts do not move between
+windows, day and month.`
+
 func (c *cli) limitSetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set LIMIT KEY RATE...", Short: "Override the rates of a key", Args: rangeArgs(3, math.MaxInt),
 		Long: `Replaces all rates of the limit for one key, on all nodes, until "cohort limit
-unset". Each RATE has the form N/PERIOD, as in rate=. The key keeps its counts.`,
+unset". Each RATE has the form N/PERIOD, as in rate=.
+
+` + keptCountsHelp,
 		Example: `  cohort limit set plan "$api_key" 500/s 1000000/day`,
 	}
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, rates []string) error {
@@ -179,7 +186,9 @@ unset". Each RATE has the form N/PERIOD, as in rate=. The key keeps its counts.`
 func (c *cli) limitUnsetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "unset LIMIT KEY", Short: "Remove the override of a key", Args: exactArgs(2),
-		Long: `Returns a key to the configured rates. It is not an error if it has no override.`,
+		Long: `Returns a key to the configured rates. It is not an error if it has no override.
+
+` + keptCountsHelp,
 	}
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
 		if err := node.UnsetLimitKey(cmd.Context(), limit, key); err != nil {

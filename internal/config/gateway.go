@@ -427,6 +427,9 @@ var webServerVars = []string{
 
 func (p *gatewayParser) setTrustedProxies(e entry) error {
 	proxies, err := forwarded.ParseProxies(e.value)
+	if proxies.TrustsAll() {
+		p.notice(e.position, "trusted-proxies: a /0 network trusts every peer, so any client can choose its address with X-Forwarded-For; list only your proxies")
+	}
 	p.config.Router.TrustedProxies = p.config.Router.TrustedProxies.With(proxies)
 	return err
 }

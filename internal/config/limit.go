@@ -23,10 +23,14 @@ func (p *limitParser) options() []option {
 func (p *limitParser) setLimit(e entry) error {
 	d, err := limiter.ParseDefinition(e.value)
 	if err != nil {
+		p.config.Limits = append(p.config.Limits, limiter.Placeholder(e.value))
 		return err
 	}
 	if slices.ContainsFunc(p.config.Limits, func(other limiter.Definition) bool { return other.Name == d.Name }) {
 		return fmt.Errorf("limit %q is already defined", d.Name)
+	}
+	for _, notice := range d.Notices() {
+		p.notice(e.position, "limit: %s", notice)
 	}
 	d.Where = e.position.String()
 	p.config.Limits = append(p.config.Limits, d)

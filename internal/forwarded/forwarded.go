@@ -71,6 +71,11 @@ func (p Proxies) Enabled() bool { return p.enabled }
 // Empty reports whether no peer is trusted.
 func (p Proxies) Empty() bool { return len(p.networks) == 0 && !p.unix }
 
+// TrustsAll reports whether p contains 0.0.0.0/0 or ::/0.
+func (p Proxies) TrustsAll() bool {
+	return slices.ContainsFunc(p.networks, func(network netip.Prefix) bool { return network.Bits() == 0 })
+}
+
 // Equal reports whether p and other were parsed from equivalent lists.
 func (p Proxies) Equal(other Proxies) bool {
 	return p.enabled == other.enabled && p.unix == other.unix && slices.Equal(p.networks, other.networks)

@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,15 +19,15 @@ import (
 // templates holds the key= and cost= of one limit, compiled for one rule.
 type templates struct {
 	limit *limit
-	key   []router.Template // the parts of key= around ${REMOTE_ADDR}; nil if the key is the client address
-	cost  router.Template
+	key   []router.Identifier // the parts of key= around ${REMOTE_ADDR}; nil if the key is the client address
+	cost  router.Identifier
 }
 
 func compileTemplates(lim *limit, s *router.RuleScope) templates {
-	t := templates{limit: lim, cost: s.ParseTemplate(lim.CostFrom)}
+	t := templates{limit: lim, cost: s.ParseIdentifier(lim.CostFrom)}
 	if lim.Key != "" {
 		for part := range strings.SplitSeq(lim.Key, addressVariable) {
-			t.key = append(t.key, s.ParseTemplate(part))
+			t.key = append(t.key, s.ParseIdentifier(part))
 		}
 	}
 	return t
@@ -44,6 +45,10 @@ func (t *templates) appendCharge(charges []charge, r *router.Request) []charge {
 	c := charge{limit: lim, id: t.identity(r, lim.addressIdentity(addr, remote)), cost: lim.Cost}
 	if lim.CostFrom != "" {
 		c.cost, _ = strconv.ParseInt(t.cost.Expand(r), 10, 64) // any error yields a cost that decide rejects
+	}
+	c.ambiguity = t.cost.Check(r)
+	for _, part := range t.key {
+		c.ambiguity = cmp.Or(c.ambiguity, part.Check(r))
 	}
 	return append(charges, c)
 }
@@ -71,6 +76,9 @@ func (t *templates) identity(r *router.Request, client identity) identity {
 // Action builds the routing action limit:NAME[,NAME...].
 func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error) {
 	limits, err := l.findAll(args)
+	if errors.Is(err, ErrUnknownLimit) && slices.ContainsFunc(l.limits, func(lim *limit) bool { return lim.Name == "" }) {
+		limits, err = nil, nil // the rule may refer to a Placeholder without a name, whose error stops the node
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -78,6 +86,12 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 	for _, lim := range limits {
 		lim.routed = true
 		all = append(all, compileTemplates(lim, s))
+	}
+	if !s.BeforeHandler() {
+		return nil, errors.New("this chain runs too late to refuse a request; use a route rule, with refund-on= to count only some statuses")
+	}
+	if where := s.UnreachableAfter(); where != "" {
+		s.Noticef("limit:%s never runs, because no request gets past the rule at %s; move it before that rule", args, where)
 	}
 	return func(r *router.Request) router.Verdict {
 		charges := make([]charge, 0, len(all))
@@ -154,6 +168,9 @@ func (l *Limiter) CompileForwarded(registry router.Registry) (notices []string, 
 	}
 	var rules []router.Rule
 	for _, lim := range l.limits {
+		if lim.isPlaceholder() {
+			continue
+		}
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "limit:" + lim.Name, Where: lim.Where})
 	}
 	private := router.Registry{Actions: map[string]router.ActionBuilder{"limit": build}, Vars: registry.Vars, Handler: func(r *router.Request) { callOf(r).done = true }}

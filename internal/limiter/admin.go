@@ -37,8 +37,8 @@ func (lim *limit) resolve(key Key) (identity, netip.Addr, error) {
 }
 
 // Check debits cost from all of the comma-separated limits, or from none. A cost of 0 selects each limit's constant
-// cost=. A refusal is not an error. Nothing reports the end of the caller's request, so limits with concurrency= are
-// rejected and refund-on= has no effect.
+// cost=. A refusal is not an error. Nothing reports the end of the caller's request, so limits with concurrency= or
+// refund-on= are rejected.
 func (l *Limiter) Check(ctx context.Context, names string, key Key, cost int64) (Decision, error) {
 	limits, err := l.findCheckable(names)
 	if err != nil {
@@ -53,9 +53,9 @@ func (l *Limiter) Check(ctx context.Context, names string, key Key, cost int64) 
 		case lim.exempts(addr):
 			lim.exempt.Add(1)
 		case cost == 0:
-			charges = append(charges, charge{lim, id, lim.Cost})
+			charges = append(charges, charge{limit: lim, id: id, cost: lim.Cost})
 		default:
-			charges = append(charges, charge{lim, id, cost})
+			charges = append(charges, charge{limit: lim, id: id, cost: cost})
 		}
 	}
 	return l.decideOnce(ctx, charges)
@@ -66,6 +66,9 @@ func (l *Limiter) findCheckable(names string) ([]*limit, error) {
 	for _, lim := range limits {
 		if lim.concurrency() > 0 {
 			return nil, fmt.Errorf("%w: limit %s has concurrency=, which works only in routing rules", ErrInvalid, lim.Name)
+		}
+		if len(lim.RefundOn) > 0 {
+			return nil, fmt.Errorf("%w: limit %s has refund-on=, which works only in routing rules", ErrInvalid, lim.Name)
 		}
 	}
 	return limits, err
@@ -173,8 +176,8 @@ func (l *Limiter) Reset(ctx context.Context, name string, key Key) error {
 	})
 }
 
-// Set replaces the rates of one key on all nodes. Each rate has the form N/PERIOD. The key keeps its counts, and the
-// limit's current concurrency=.
+// Set replaces the rates of one key on all nodes. Each rate has the form N/PERIOD. The key keeps the limit's current
+// concurrency=, and the counts that ratelimit.Client.Set keeps.
 func (l *Limiter) Set(ctx context.Context, name string, key Key, rates []string) error {
 	lim, err := l.find(name)
 	if err != nil {
@@ -216,7 +219,7 @@ func (l *Limiter) findKey(name string, key Key) (charge, error) {
 		return charge{}, err
 	}
 	id, _, err := lim.resolve(key)
-	return charge{lim, id, lim.Cost}, err
+	return charge{limit: lim, id: id, cost: lim.Cost}, err
 }
 
 // update runs an operator's change to one key and logs it.

@@ -15,6 +15,19 @@ type charge struct {
 	limit *limit
 	id    identity
 	cost  int64 // below 1 if the request has no valid cost
+
+	ambiguity error // set if the request has several values for the key or the cost
+}
+
+// validate returns an error that wraps ErrInvalid if the charge cannot be debited.
+func (c *charge) validate() error {
+	switch {
+	case c.ambiguity != nil:
+		return fmt.Errorf("%w: %w", ErrInvalid, c.ambiguity)
+	case c.cost < 1 || c.cost > ratelimit.MaxCount:
+		return invalidCost(c.limit)
+	}
+	return nil
 }
 
 // Decision is the outcome of one request under one or more limits.
@@ -38,10 +51,11 @@ var errNoQuorum = errors.New("no leader and no contact with a majority of the vo
 // decide debits all charges or none. It takes ownership of the slice.
 func (l *Limiter) decide(ctx context.Context, charges []charge) (Decision, error) {
 	for i := 0; i < len(charges); i++ {
-		if c := charges[i]; c.cost < 1 || c.cost > ratelimit.MaxCount {
+		c := &charges[i]
+		if err := c.validate(); err != nil {
 			c.limit.errors.Add(1)
 			if !c.limit.Shadow {
-				return Decision{}, invalidCost(c.limit)
+				return Decision{}, err
 			}
 			charges = slices.Delete(charges, i, i+1)
 			i--
@@ -153,10 +167,11 @@ type waiter struct {
 	cancel   context.CancelCauseFunc
 }
 
-// schedule arranges a check at the earliest moment at which the wait could have to end.
+// schedule arranges a check at the earliest moment at which the wait could have to end. The time without a quorum
+// jumps from 0 when raft drops its leader, so checks are at most maxDelay apart.
 func (w *waiter) schedule(withoutQuorum time.Duration) *time.Timer {
-	const minDelay = 10 * time.Millisecond
-	return time.AfterFunc(min(max(fallbackAfter-withoutQuorum, minDelay), time.Until(w.deadline)), w.check)
+	const minDelay, maxDelay = 10 * time.Millisecond, 250 * time.Millisecond
+	return time.AfterFunc(min(max(fallbackAfter-withoutQuorum, minDelay), maxDelay, time.Until(w.deadline)), w.check)
 }
 
 func (w *waiter) check() {

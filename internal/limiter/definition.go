@@ -96,11 +96,11 @@ func (d *Definition) set(key, value string) (err error) {
 		d.Rates = append(d.Rates, ratelimit.Rate{Kind: ratelimit.Concurrency, N: n})
 	case "key":
 		if value != addressVariable {
-			d.Key = value
+			d.Key, err = value, checkTemplate(value)
 		}
 	case "cost":
 		if strings.Contains(value, "$") {
-			d.CostFrom = value
+			d.CostFrom, err = value, checkTemplate(value)
 		} else {
 			d.Cost, err = parseNumber(value, ratelimit.MaxCount)
 		}

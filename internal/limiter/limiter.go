@@ -40,7 +40,7 @@ const (
 	fallbackAfter = 3 * time.Second // how long a node is without a quorum before it applies unavailable=
 
 	monitorInterval = time.Second
-	compareInterval = 10 * time.Second
+	compareInterval = 2 * time.Second
 	decayInterval   = time.Minute
 	logInterval     = 10 * time.Second // between log lines that requests cause
 )

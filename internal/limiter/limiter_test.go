@@ -493,3 +493,78 @@ func BenchmarkAction(b *testing.B) {
 		})
 	}
 }
+
+func TestRepeatedKeyOrCostIsRejected(t *testing.T) {
+	const definitions = "name=h,rate=9/m,key=${REMOTE_ADDR}/${lower[HTTP_X_KEY]} name=n,rate=9/m,cost=${HTTP_COST} " +
+		"name=q,rate=9/m,key=${qs[k]} name=c,rate=9/m,key=${cookie[k]} name=s,rate=9/m,key=${HTTP_X_KEY},mode=shadow"
+	runFixture(t, definitions, func(t *testing.T, f *fixture) {
+		for _, c := range []struct {
+			path   string
+			header http.Header
+			want   int
+		}{
+			{"/h/200", http.Header{"X-Key": {"K"}, "Other": {"1", "2"}}, 200},
+			{"/h/200", http.Header{"X-Key": {"K", "z"}}, 400},
+			{"/h/200", http.Header{"X-Key": {"z"}, "X_key": {"K"}}, 400},
+			{"/h/200", http.Header{"X_key": {"K"}}, 400},
+			{"/n/200", http.Header{"Cost": {"1", "5"}}, 400},
+			{"/q/200?k=K&a=1&a=2", nil, 200},
+			{"/q/200?k=z&k=K", nil, 400},
+			{"/q/200?k=z&%6b=K", nil, 400},
+			{"/q/200?k=&k=K", nil, 400},
+			{"/c/200", http.Header{"Cookie": {"a=1", "k=K"}}, 200},
+			{"/c/200", http.Header{"Cookie": {"k=z; k=K"}}, 400},
+			{"/c/200", http.Header{"Cookie": {"k=z", "k=K"}}, 400},
+			{"/s/200", http.Header{"X-Key": {"K", "z"}}, 200},
+		} {
+			req, resp := request(c.path, alice), httptest.NewRecorder()
+			req.Header = c.header
+			f.router.ServeHTTP(resp, req)
+			_, err := f.CheckForwarded(t.Context(), c.path[1:2], req)
+			if resp.Code != c.want || errors.Is(err, ErrInvalid) != (c.want == 400) {
+				t.Errorf("%s %v: status %d, forward-auth error %v; want %d", c.path, c.header, resp.Code, err, c.want)
+			}
+		}
+	})
+}
+
+func TestEncodingsOfAKeyShareOneBudget(t *testing.T) {
+	runFixture(t, "name=q,rate=1/m,key=${qs[k]} name=c,rate=1/m,key=${cookie[k]}", func(t *testing.T, f *fixture) {
+		f.want("200", "/q/200?k=K", alice)
+		f.want("429", "/q/200?%6b=%4B", bob)
+		f.want("200", "/c/200", alice, "Cookie", "k=K")
+		f.want("429", "/c/200", bob, "Cookie", `k="%4b"`)
+	})
+}
+
+func TestCheckAndForwardAuthRejectRefunds(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m,refund-on=2xx", func(t *testing.T, f *fixture) {
+		_, checkErr := f.Check(t.Context(), "a", Key{Value: "k"}, 0)
+		_, forwardErr := f.CheckForwarded(t.Context(), "a", request("/", alice))
+		if !errors.Is(checkErr, ErrInvalid) || !errors.Is(forwardErr, ErrInvalid) {
+			t.Errorf("got %v and %v, want ErrInvalid", checkErr, forwardErr)
+		}
+	})
+}
+
+// limiterPeer is a Peers with one other node.
+type limiterPeer struct{ *Limiter }
+
+func (limiterPeer) Peers() []Peer { return []Peer{{ID: "2", Name: "n2", Alive: true}} }
+
+func (p limiterPeer) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
+	return p.HandlePeer(ctx, id, request)
+}
+
+func TestDifferingDefinitionIsLoggedWithinThreeSeconds(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
+		var log strings.Builder
+		f.log, f.cluster.Peers = slog.New(slog.NewTextHandler(&log, nil)), limiterPeer{newFixture(t, "name=a,rate=2/m").Limiter}
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		_ = f.Run(ctx, func() {})
+		if !strings.Contains(log.String(), "defined differently") || !slices.Equal(f.List()[0].Differs, []string{"n2"}) {
+			t.Errorf("log %q, differing nodes %v; want n2 in both", log.String(), f.List()[0].Differs)
+		}
+	})
+}

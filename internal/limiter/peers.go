@@ -143,6 +143,9 @@ func (l *Limiter) localTop(name string) (keys []TopKey) {
 // compareDefinitions records which nodes define a limit differently, and logs changes. A node that does not define the
 // limit at all serves no requests for it, so it does not differ.
 func (l *Limiter) compareDefinitions(ctx context.Context) {
+	if len(l.limits) == 0 {
+		return
+	}
 	peers, replies := l.queryPeers(ctx, peerRequest{})
 	if ctx.Err() != nil {
 		return

@@ -291,8 +291,8 @@ func (h *Handler) scriptAction(helper string, fileName func(*router.Request) (st
 // Actions returns the routing actions of this package by name.
 func (h *Handler) Actions() map[string]router.ActionBuilder {
 	return map[string]router.ActionBuilder{
-		"cgi":       h.cgiAction,
-		"cgihelper": h.helperAction,
+		"cgi":       router.Terminal(h.cgiAction),
+		"cgihelper": router.Terminal(h.helperAction),
 	}
 }
 

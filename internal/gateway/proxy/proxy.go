@@ -97,19 +97,19 @@ func (p *Proxy) Close() {
 // Actions returns the routing actions of this package by name.
 func (p *Proxy) Actions() map[string]router.ActionBuilder {
 	return map[string]router.ActionBuilder{
-		"http":             p.httpAction(modeHTTP10),
-		"proxyhttp":        p.httpAction(modeHTTP10),
-		"httpdumb":         p.httpAction(modePassthrough),
-		"proxyhttpdumb":    p.httpAction(modePassthrough),
-		"proxy":            p.httpAction(modePooled),
+		"http":             router.Terminal(p.httpAction(modeHTTP10)),
+		"proxyhttp":        router.Terminal(p.httpAction(modeHTTP10)),
+		"httpdumb":         router.Terminal(p.httpAction(modePassthrough)),
+		"proxyhttpdumb":    router.Terminal(p.httpAction(modePassthrough)),
+		"proxy":            router.Terminal(p.httpAction(modePooled)),
 		"httpconnect":      rejectConnectAction,
 		"proxyhttpconnect": rejectConnectAction,
-		"uwsgi":            p.uwsgiAction,
-		"proxyuwsgi":       p.uwsgiAction,
-		"fcgi":             p.scriptProtocolAction(protocolFCGI),
-		"proxyfcgi":        p.scriptProtocolAction(protocolFCGI),
-		"scgi":             p.scriptProtocolAction(protocolSCGI),
-		"proxyscgi":        p.scriptProtocolAction(protocolSCGI),
+		"uwsgi":            router.Terminal(p.uwsgiAction),
+		"proxyuwsgi":       router.Terminal(p.uwsgiAction),
+		"fcgi":             router.Terminal(p.scriptProtocolAction(protocolFCGI)),
+		"proxyfcgi":        router.Terminal(p.scriptProtocolAction(protocolFCGI)),
+		"scgi":             router.Terminal(p.scriptProtocolAction(protocolSCGI)),
+		"proxyscgi":        router.Terminal(p.scriptProtocolAction(protocolSCGI)),
 	}
 }
 

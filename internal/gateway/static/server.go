@@ -41,15 +41,15 @@ func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...
 // Actions returns the routing actions of this package by name.
 func (srv *Server) Actions() map[string]router.ActionBuilder {
 	return map[string]router.ActionBuilder{
-		"static":        srv.staticAction(notFound),
+		"static":        router.Terminal(srv.staticAction(notFound)),
 		"static-next":   srv.staticAction(nextRule),
-		"file":          srv.fileAction(false, notFound),
+		"file":          router.Terminal(srv.fileAction(false, notFound)),
 		"file-next":     srv.fileAction(false, nextRule),
-		"sendfile":      srv.fileAction(true, notFound),
+		"sendfile":      router.Terminal(srv.fileAction(true, notFound)),
 		"sendfile-next": srv.fileAction(true, nextRule),
-		"fastfile":      srv.fileAction(true, notFound),
+		"fastfile":      router.Terminal(srv.fileAction(true, notFound)),
 		"fastfile-next": srv.fileAction(true, nextRule),
-		"xmldir":        srv.xmlDirAction,
+		"xmldir":        router.Terminal(srv.xmlDirAction),
 		"expires":       srv.expiresAction,
 	}
 }

@@ -1,0 +1,69 @@
+package limiter
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+var (
+	variablePattern  = regexp.MustCompile(`\$\{[^{}$]*\}`)
+	malformedPattern = regexp.MustCompile(`\$[A-Za-z_{][\w-]*`)
+	bareNamePattern  = regexp.MustCompile(`(?i:\bhttp_\w+|\bremote_\w+|\bx-[\w-]+|\b(cookie|qs)\[[^]]*\])|\b[A-Z]+_[A-Z_]+\b`)
+	hyphenPattern    = regexp.MustCompile(`[{\[](HTTP_\w*-[\w-]*)`)
+	forgeablePattern = regexp.MustCompile(`[{\[](HTTP_(X[_-]FORWARDED[_-]FOR|X[_-]REAL[_-]IP|FORWARDED))[}\]]`)
+)
+
+// literalText returns a template with a space in place of each variable.
+func literalText(template string) string { return variablePattern.ReplaceAllString(template, " ") }
+
+// checkTemplate rejects a variable without both of its braces, which the router would treat as constant text.
+func checkTemplate(template string) error {
+	if text := malformedPattern.FindString(literalText(template)); text != "" {
+		return fmt.Errorf("%q is not a variable; write ${%s}", text, strings.TrimLeft(text, "${"))
+	}
+	return nil
+}
+
+// Notices returns warnings about a valid definition that is unlikely to do what its author meant.
+func (d *Definition) Notices() (notices []string) {
+	if name := bareNamePattern.FindString(literalText(d.Key)); name != "" {
+		notices = append(notices, fmt.Sprintf("key: %q is constant text, the same for all clients; write a variable as in ${HTTP_X_API_KEY}", name))
+	}
+	if m := hyphenPattern.FindStringSubmatch(d.Key + d.CostFrom); m != nil {
+		notices = append(notices, fmt.Sprintf("variable names have underscores, not hyphens; write %s", strings.ReplaceAll(m[1], "-", "_")))
+	}
+	if m := forgeablePattern.FindStringSubmatch(d.Key); m != nil {
+		notices = append(notices, fmt.Sprintf("key: a client can forge %s to get a new budget; set trusted-proxies and use the default key", m[1]))
+	}
+	for _, p := range d.Exempt {
+		if p.Bits() == 0 {
+			notices = append(notices, fmt.Sprintf("exempt: %s exempts every client of its address family", p))
+		}
+	}
+	return notices
+}
+
+// Placeholder returns a stand-in for a limit option that ParseDefinition rejected, so that the rules that use the limit
+// can be checked without a second error. Its name is empty if text has none. It cannot be used for decisions.
+func Placeholder(text string) Definition {
+	for item := range strings.SplitSeq(text, ",") {
+		if key, value, _ := strings.Cut(item, "="); strings.TrimSpace(key) == "name" {
+			return Definition{Name: strings.TrimSpace(value)}
+		}
+	}
+	return Definition{}
+}
+
+func (d *Definition) isPlaceholder() bool { return len(d.Rates) == 0 }
+
+// UnusedNotices returns a notice for each limit that no routing rule uses. Call it after the rules have been compiled,
+// if the node has no network API.
+func (l *Limiter) UnusedNotices() (notices []string) {
+	for _, lim := range l.limits {
+		if !lim.routed && !lim.isPlaceholder() {
+			notices = append(notices, fmt.Sprintf("%s: limit: no rule uses limit %s and api is not set, so it limits no HTTP requests; add route-run = limit:%[2]s", lim.Where, lim.Name))
+		}
+	}
+	return notices
+}

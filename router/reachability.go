@@ -1,0 +1,42 @@
+package router
+
+import "slices"
+
+// reachability tracks, while a chain is compiled, whether a request can reach the next rule.
+type reachability struct {
+	endedAt   string // position of the rule that no request passes; empty if the next rule is reachable
+	targets   []int  // rules that a goto names
+	anyTarget bool   // a goto has a variable target
+}
+
+// matchAllPatterns are common regular expressions that match every path.
+var matchAllPatterns = []string{"^", ".", ".*", "^.*", "^.*$", "(.*)", "^(.*)$", "/", "^/", "^/.*", "^/(.*)", "^/(.*)$"}
+
+// enter is called before the rule with the given index is compiled.
+func (c *reachability) enter(index int) {
+	if c.anyTarget || slices.Contains(c.targets, index) {
+		c.endedAt = ""
+	}
+}
+
+// leave is called after rule is compiled. terminal is true if its action never continues with the next rule.
+func (c *reachability) leave(rule Rule, terminal bool) {
+	always := rule.Kind == KindRun || rule.Kind == KindMatch && rule.Subject == "" && slices.Contains(matchAllPatterns, rule.Test)
+	if terminal && always && c.endedAt == "" {
+		c.endedAt = rule.Where
+	}
+}
+
+// Terminal marks the actions that build returns as never continuing with the next rule. See [RuleScope.UnreachableAfter].
+func Terminal(build ActionBuilder) ActionBuilder {
+	return func(args string, s *RuleScope) (Action, error) {
+		s.terminal = true
+		return build(args, s)
+	}
+}
+
+// UnreachableAfter returns the position of an earlier rule that keeps every request from reaching this one, or "".
+func (s *RuleScope) UnreachableAfter() string { return s.chain.reach.endedAt }
+
+// BeforeHandler reports whether the rule is in the route chain, the only one that runs before a request is served.
+func (s *RuleScope) BeforeHandler() bool { return s.chainName == "route" }
