@@ -185,7 +185,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R5: lease validity uses only one clock",
-			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.MaxSince(l.start)", "return l.timing.Lease - l.timing.Soft - (now.Boot - l.start.Incarnation)"),
+			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.MaxSince(l.start)", "return l.timing.Lease - l.timing.Soft - (now.Boot - l.start.Boot)"),
 			legionTest("TestLeaseValidityUsesFasterClock"),
 		},
 		{
@@ -269,7 +269,7 @@ func granterMutants() []mutant {
 	return []mutant{
 		{
 			"R5: the granter uses only one clock",
-			one(grantFile, "waited := now.MinSince(g.renewedAt)", "waited := now.Boot - g.renewedAt.Incarnation"),
+			one(grantFile, "waited := now.MinSince(g.renewedAt)", "waited := now.Boot - g.renewedAt.Boot"),
 			legionTest("TestGranterUsesSlowerClock"),
 		},
 		{
