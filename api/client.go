@@ -77,7 +77,7 @@ func checkUTF8(all ...string) error {
 }
 
 // Drain, if on is true, hands over all of the node's leadership roles and waits up to a minute for other nodes to take
-// them. The node stays ineligible until it restarts or Drain is called with on set to false.
+// them. The node stays ineligible, even across restarts, until Drain is called with on set to false.
 func (c *Client) Drain(ctx context.Context, on bool) error {
 	path := "/v1/drain"
 	if !on {
@@ -86,10 +86,19 @@ func (c *Client) Drain(ctx context.Context, on bool) error {
 	return c.do(ctx, handoverTimeout, http.MethodPost, path, nil, nil)
 }
 
-// StepDown hands a legion over to the next best member, waiting up to a minute. The node must be the legion's lord. It
-// remains eligible and may be elected again.
-func (c *Client) StepDown(ctx context.Context, legion string) error {
-	return c.do(ctx, handoverTimeout, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/step-down", nil, nil)
+// StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits up
+// to a minute. The new lord stays until it fails, or until the next StepDown or ClearLegion.
+func (c *Client) StepDown(ctx context.Context, legion, to string) error {
+	path := "/v1/legions/" + url.PathEscape(legion) + "/step-down"
+	if to != "" {
+		path += "?to=" + url.QueryEscape(to)
+	}
+	return c.do(ctx, handoverTimeout, http.MethodPost, path, nil, nil)
+}
+
+// ClearLegion deletes a legion's hold-downs and the result of its last step-down, so that valor decides again.
+func (c *Client) ClearLegion(ctx context.Context, legion string) error {
+	return c.do(ctx, defaultTimeout, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/clear", nil, nil)
 }
 
 // Forget removes a permanently lost node, given by name or ID, from the Raft groups. It fails if that node is alive.

@@ -306,6 +306,10 @@ paths:
           required: true
           description: The name of a legion.
           schema: {type: string}
+        - name: to
+          in: query
+          description: The name or ID of the next lord. The default is the best other member.
+          schema: {type: string}
       responses:
         '200':
           description: Success.
@@ -337,6 +341,24 @@ paths:
           content:
             application/json:
               schema: {$ref: '#/components/schemas/LordResponse'}
+  /v1/legions/{name}/clear:
+    post:
+      operationId: clearLegion
+      summary: Delete a legion's hold-downs and the result of its last step-down
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a legion.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ClearLegionResponse'}
+        default: {$ref: '#/components/responses/Error'}
   /v1/members/{name}/forget:
     post:
       operationId: forgetMember
@@ -791,6 +813,10 @@ components:
           type: string
           description: name of the node that it votes for; empty if it abstains
         scroll: {type: string}
+        check_failing: {type: boolean, description: 'a legion-check fails on it, so it ranks last'}
+        held_down: {type: boolean, description: 'its daemons failed recently, so it ranks last'}
+        was_held_down: {type: boolean, description: 'it has a hold-down on record, so it does not preempt'}
+        preferred: {type: boolean, description: a step-down chose it as lord}
     DaemonList:
       type: object
       description: Daemons of several nodes, sorted by name and node.
@@ -1114,6 +1140,12 @@ components:
       required: [healthy_lord]
       properties:
         healthy_lord: {type: boolean}
+    ClearLegionResponse:
+      type: object
+      description: Names the legion whose hold-downs were cleared.
+      required: [legion]
+      properties:
+        legion: {type: string}
     ForgetResponse:
       type: object
       description: Names the node that was removed from the Raft groups.

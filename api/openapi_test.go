@@ -53,6 +53,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		DrainResponse{},
 		StepDownResponse{},
 		LordResponse{},
+		ClearLegionResponse{},
 		ForgetResponse{}, // with all nested types
 		UpgradeRequest{},
 		UpgradeAccepted{},

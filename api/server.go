@@ -83,6 +83,7 @@ func routes(monitoring http.Handler) []route {
 		{method: post, path: "/v1/limits/{name}/unset", scope: ScopeAdmin, timeout: limitTimeout, handle: handleLimitUnset},
 		{method: post, path: "/v1/drain", scope: ScopeAdmin, timeout: handoverTimeout, handle: handleDrain},
 		{method: post, path: "/v1/legions/{name}/step-down", scope: ScopeAdmin, timeout: handoverTimeout, handle: handleStepDown},
+		{method: post, path: "/v1/legions/{name}/clear", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleClearLegion},
 		{method: post, path: "/v1/members/{name}/forget", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleForget},
 		{method: get, path: "/v1/backup", scope: ScopeAdmin, timeout: backupTimeout, handle: handleBackup},
 		{method: post, path: "/v1/auth/test", scope: ScopeAdmin, timeout: authTestTimeout, handle: handleAuthTest},
@@ -132,7 +133,12 @@ func handleDrain(ctx context.Context, r *http.Request, n Node) (any, error) {
 
 func handleStepDown(ctx context.Context, r *http.Request, n Node) (any, error) {
 	name := r.PathValue("name")
-	return StepDownResponse{name}, n.StepDown(ctx, name)
+	return StepDownResponse{name}, n.StepDown(ctx, name, r.URL.Query().Get("to"))
+}
+
+func handleClearLegion(ctx context.Context, r *http.Request, n Node) (any, error) {
+	name := r.PathValue("name")
+	return ClearLegionResponse{name}, n.ClearLegion(ctx, name)
 }
 
 // handleLord serves the health check of a load balancer. It needs no token, so an unknown legion gets the same response

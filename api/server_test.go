@@ -93,11 +93,15 @@ func (f *fakeNode) StartCronJob(_ context.Context, job string) (CronRun, error) 
 	return CronRun{}, &Error{Conflict, job + " is still running"}
 }
 
-func (f *fakeNode) Forget(ctx context.Context, node string) error { return f.StepDown(ctx, node) }
+func (f *fakeNode) Forget(ctx context.Context, node string) error { return f.StepDown(ctx, node, "") }
 
-func (f *fakeNode) StepDown(ctx context.Context, legion string) error {
+func (f *fakeNode) ClearLegion(ctx context.Context, legion string) error {
+	return f.StepDown(ctx, "clear "+legion, "")
+}
+
+func (f *fakeNode) StepDown(ctx context.Context, legion, to string) error {
 	if f.stepDown != nil {
-		return f.stepDown(ctx, legion)
+		return f.stepDown(ctx, legion+to)
 	}
 	return nil
 }

@@ -150,7 +150,13 @@ func TestClientRoundTripsRequests(t *testing.T) {
 		return &Error{Conflict, "not lord"}
 	}
 	const name = "a/b c?d%"
-	if err := c.StepDown(ctx, name); kindOf(err) != Conflict || err.Error() != "not lord" || requested != name {
+	if err := c.StepDown(ctx, name, "n&2"); kindOf(err) != Conflict || requested != name+"n&2" {
+		t.Errorf("StepDown with a successor = %v, and the node received %q", err, requested)
+	}
+	if err := c.ClearLegion(ctx, name); kindOf(err) != Conflict || requested != "clear "+name {
+		t.Errorf("ClearLegion(%q) = %v, and the node received %q", name, err, requested)
+	}
+	if err := c.StepDown(ctx, name, ""); kindOf(err) != Conflict || err.Error() != "not lord" || requested != name {
 		t.Errorf("StepDown(%q) = %v, and the node received %q", name, err, requested)
 	}
 	amount := int64(-9223372036854775808)

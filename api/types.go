@@ -36,8 +36,10 @@ type Node interface {
 	// Drain, if on is true, hands over all of the node's leadership roles and makes it ineligible for new ones. If on
 	// is false, it makes the node eligible again.
 	Drain(ctx context.Context, on bool) error
-	// StepDown hands a legion over to the next best member.
-	StepDown(ctx context.Context, legion string) error
+	// StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "".
+	StepDown(ctx context.Context, legion, to string) error
+	// ClearLegion deletes a legion's hold-downs and the result of its last step-down.
+	ClearLegion(ctx context.Context, legion string) error
 	// IsHealthyLord reports whether the node is lord of the legion and all daemons of that legion are healthy.
 	IsHealthyLord(legion string) bool
 	// Forget removes a permanently lost node, given by name or ID, from the Raft groups. It refuses to remove a node
@@ -157,6 +159,11 @@ type LegionMember struct {
 	Draining bool   `json:"draining"`
 	Vote     string `json:"vote"` // name of the node that it votes for; empty if it abstains
 	Scroll   string `json:"scroll,omitempty"`
+
+	CheckFailing bool `json:"check_failing,omitempty"` // a legion-check fails on it, so it ranks last
+	HeldDown     bool `json:"held_down,omitempty"`     // its daemons failed recently, so it ranks last
+	WasHeldDown  bool `json:"was_held_down,omitempty"` // it has a hold-down on record, so it does not preempt
+	Preferred    bool `json:"preferred,omitempty"`     // a step-down chose it as lord
 }
 
 // Daemon is an external process that the node supervises.
@@ -316,6 +323,11 @@ type StepDownResponse struct {
 // LordResponse is the response of GET /v1/legions/NAME/lord, with the status 200 or 503.
 type LordResponse struct {
 	HealthyLord bool `json:"healthy_lord"` // the node is lord, and the legion's daemons are healthy
+}
+
+// ClearLegionResponse names the legion whose hold-downs were cleared.
+type ClearLegionResponse struct {
+	Legion string `json:"legion"`
 }
 
 // ForgetResponse names the node that was removed from the Raft groups.

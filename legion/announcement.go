@@ -15,8 +15,11 @@ const (
 	flagDraining    announcementFlags = 1 << iota // gives up the lease and accepts no offer
 	flagSuspended                                 // its lord hook failed recently
 	flagLord                                      // holds a valid lease according to its own clock
-	flagSteppedDown                               // stepped down: elected only if no other member is eligible
+	flagSteppedDown                               // ranks last; also set while unhealthy, which is how earlier versions learn of that
 	flagLeaving                                   // is shutting down and is no longer a member
+	flagHeldDown                                  // its daemons failed recently
+	flagWasHeldDown                               // does not preempt
+	flagPreferred                                 // chosen by a step-down
 )
 
 // announcement is the gossip message in which a node reports its valor, state and vote to the other members of a
@@ -32,6 +35,7 @@ type announcement struct {
 	scrollLen     uint32
 	scrollDigest  [16]byte // truncated SHA-256 of the scroll
 	scroll        []byte   // present only up to maxInlineScroll bytes
+	health        Health   // follows the scroll, where earlier versions ignore it; omitted if zero
 }
 
 const (
@@ -42,6 +46,9 @@ const (
 	leaseLeftUnit     = time.Millisecond
 	emptyScroll       = ""
 	scrollRequestSize = 8 + 16 // legion ID, scroll digest
+	healthVersion     = 1
+	healthSize        = 4   // version, check failing, daemon health, length of the reason
+	maxHealthReason   = 120 // bytes
 )
 
 func hashScroll(scroll string) (d [16]byte) {
@@ -66,10 +73,27 @@ func (a announcement) encode() []byte {
 	if a.scrollLen <= maxInlineScroll {
 		b = append(b, a.scroll...)
 	}
+	if h := a.health; h != (Health{}) {
+		var failing byte
+		if h.CheckFailing {
+			failing = 1
+		}
+		reason := h.Reason[:min(len(h.Reason), maxHealthReason)]
+		b = append(append(b, healthVersion, failing, byte(h.Daemons), byte(len(reason))), reason...)
+	}
 	return b
 }
 
-// decodeAnnouncement parses the plaintext of an announcement. Bytes after the scroll are reserved for later versions
+// decodeHealth parses the bytes after the scroll. If they are absent or not understood, the sender counts as healthy.
+func decodeHealth(b []byte) Health {
+	if len(b) < healthSize || b[0] != healthVersion || b[3] > maxHealthReason || len(b) < healthSize+int(b[3]) {
+		return Health{}
+	}
+	reason := string(b[healthSize:][:b[3]])
+	return Health{CheckFailing: b[1] != 0, Daemons: min(DaemonHealth(b[2]), DaemonsFailed), Reason: strings.ToValidUTF8(reason, "")}
+}
+
+// decodeAnnouncement parses the plaintext of an announcement. Bytes after the health are reserved for later versions
 // and are ignored.
 func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	if len(b) < announceSize {
@@ -87,13 +111,14 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	if a.scrollLen > maxScroll {
 		return announcement{}, false
 	}
+	rest := b[announceSize:]
 	if a.scrollLen <= maxInlineScroll {
-		rest := b[announceSize:]
 		if uint32(len(rest)) < a.scrollLen {
 			return announcement{}, false
 		}
-		a.scroll = rest[:a.scrollLen]
+		a.scroll, rest = rest[:a.scrollLen], rest[a.scrollLen:]
 	}
+	a.health = decodeHealth(rest)
 	return a, true
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,6 +24,8 @@ type testCluster struct {
 	group *fakeGroup
 	runs  sync.WaitGroup
 	mute  bool // drop the announcements of nodes added from now on
+
+	outdated atomic.Bool // a node of an earlier version is in the cluster
 
 	mu         sync.Mutex
 	partitions map[[2]string]bool
@@ -54,6 +57,7 @@ type testNode struct {
 	client          bool
 	muted           bool // its announcements are dropped
 	hook            func(ctx context.Context, command string, env []string) error
+	health          atomic.Pointer[Health]
 	cancel          context.CancelFunc
 	done            chan struct{}
 
@@ -168,7 +172,13 @@ func (n *testNode) startBinary(change func(*Deps)) {
 	d := Deps{
 		ID: n.id, Name: n.id[:1], Incarnation: n.incarnation, Clock: n.clock, Control: n.control(), State: n.state,
 		Gossip: n.control(), Peers: (*fakePeers)(n), Starter: n.starter, TicketKey: ticketKey, Swept: func() bool { return true }, Log: n.log(),
-		Hook: n.runHook, Fetch: n.fetch,
+		Hook: n.runHook, Fetch: n.fetch, Health: n.reportHealth,
+		OutdatedNode: func() string {
+			if n.w.outdated.Load() {
+				return "old"
+			}
+			return ""
+		},
 	}
 	change(&d)
 	l, err := New(n.cfg, d)

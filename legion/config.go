@@ -24,6 +24,7 @@ type Config struct {
 	LordErrorBackoff                         time.Duration // legion-death-on-lord-error: first suspension after a failed lord hook; default 3 s
 	PreemptDelay                             time.Duration // how long a member with higher valor must be eligible before it takes over; default 10 s
 	NoPreempt                                bool
+	NoFailover                               bool          // legion-failover = no: failed daemons cause neither a hold-down nor a handover
 	AnnounceInterval                         time.Duration // time between announcements; default 1 s
 	Timing                                   lord.LeaseTiming
 	Where                                    string // file:line of the definition, for error messages

@@ -13,13 +13,17 @@ func (b exclusions) eligible(m Member) bool {
 	if !m.live() || m.Valor <= 0 || m.Draining || m.Suspended || b.suspended[m.ID] || b.missed[m.ID] {
 		return false
 	}
-	incarnation, ok := b.dead[m.ID]
-	return !ok || incarnation != m.Incarnation
+	return !b.isDead(m)
 }
 
-// elect returns the best candidate for lord and its number of votes. The best candidate is the eligible member with the
-// highest (valor, UUID); a member that stepped down is chosen only if no other is eligible. Each live member that names
-// this candidate counts as a vote, including arbiters, and self always does.
+func (b exclusions) isDead(m Member) bool {
+	incarnation, ok := b.dead[m.ID]
+	return ok && incarnation == m.Incarnation
+}
+
+// elect returns the best candidate for lord and its number of votes. The best candidate is the eligible member that
+// outranks all others. Each live member that names this candidate counts as a vote, including arbiters, and self always
+// does.
 //
 // A member that votes differently only withholds its vote. In uWSGI (core/legion.c) it would block the election,
 // because all members must agree.
@@ -42,10 +46,14 @@ func elect(members []Member, self string, b exclusions) (best string, votes int)
 	return first.ID, votes
 }
 
-// outranks reports whether a is a better candidate for lord than b.
+// outranks reports whether a is a better candidate for lord than b. Health decides first, then an operator's choice,
+// valor and UUID.
 func outranks(a, b Member) bool {
-	if a.SteppedDown != b.SteppedDown {
-		return b.SteppedDown
+	if a.ranksLast() != b.ranksLast() {
+		return b.ranksLast()
+	}
+	if a.Preferred != b.Preferred {
+		return a.Preferred
 	}
 	if a.Valor != b.Valor {
 		return a.Valor > b.Valor

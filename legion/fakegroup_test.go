@@ -29,6 +29,13 @@ func (c *fakeControl) gone() bool {
 
 func (c *fakeControl) Leading() bool { return !c.gone() && c.n.w.group.leads(c.n.id) }
 
+func (c *fakeControl) Leader() string {
+	if leader := c.n.w.group.leaderNow(); c.n.w.reachable(leader, c.n.id) {
+		return leader
+	}
+	return ""
+}
+
 func (c *fakeControl) Applied() <-chan struct{} {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()

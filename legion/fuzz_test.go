@@ -16,6 +16,7 @@ import (
 // unchanged.
 func FuzzAnnouncement(f *testing.F) {
 	f.Add(sampleAnnouncement.encode())
+	f.Add(announcement{health: Health{CheckFailing: true, Daemons: DaemonsFailed, Reason: "web: exit 1"}}.encode())
 	f.Add(announcement{scrollLen: maxScroll, scrollDigest: hashScroll("long")}.encode())
 	f.Add(bytes.Repeat([]byte{0xff}, announceSize))
 	f.Fuzz(func(t *testing.T, plaintext []byte) {
@@ -30,7 +31,8 @@ func FuzzAnnouncement(f *testing.F) {
 		one, two := a, again
 		one.scroll, two.scroll = nil, nil
 		if !ok || len(a.scroll) > maxInlineScroll || one.valor != two.valor || one.flags != two.flags || one.vote != two.vote || one.epoch != two.epoch ||
-			one.leaseLeft != two.leaseLeft || one.viewHash != two.viewHash || one.scrollDigest != two.scrollDigest || one.scrollLen != two.scrollLen {
+			one.leaseLeft != two.leaseLeft || one.viewHash != two.viewHash || one.scrollDigest != two.scrollDigest || one.scrollLen != two.scrollLen ||
+			one.health != two.health {
 			t.Fatalf("%+v became %+v", a, again)
 		}
 	})
@@ -93,6 +95,7 @@ func (c *refusingControl) Do(_ context.Context, cmd []byte, _ string) (op.Result
 	c.cmds = append(c.cmds, cmd)
 	return op.Result{Code: op.Refused}, nil
 }
+func (*refusingControl) Leader() string           { return "" }
 func (*refusingControl) Leading() bool            { return false }
 func (*refusingControl) Applied() <-chan struct{} { return nil }
 

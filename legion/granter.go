@@ -1,6 +1,7 @@
 package legion
 
 import (
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
@@ -11,6 +12,7 @@ import (
 type grantPolicy struct {
 	quorum           int
 	preemptDelay     time.Duration // how long a member with higher valor must be eligible before it takes over
+	maxPreemptDelay  time.Duration // limit of the delay after repeated losses
 	noPreempt        bool
 	announceInterval time.Duration
 	baseSuspension   time.Duration    // suspension after the first failed lord hook
@@ -39,7 +41,9 @@ type granter struct {
 	eraAt              clock.Reading
 	missed             map[string]clock.Reading
 	failures           map[string]hookFailure
-	eligibleSince      map[string]clock.Reading
+	eligibleSince      map[string]clock.Reading // start of each member's preempt delay
+	losses             lossCounter
+	leaderless         bool          // this node knows no control leader; the caller sets it before observe
 	observedAt         clock.Reading // time of the latest observation
 	candidate          string        // the best member, if its votes reach the quorum
 	candidateSince     clock.Reading
@@ -62,7 +66,7 @@ type hookFailure struct {
 func newGranter(r grantPolicy) *granter {
 	return &granter{
 		grantPolicy: r, missed: map[string]clock.Reading{}, failures: map[string]hookFailure{},
-		eligibleSince: map[string]clock.Reading{},
+		eligibleSince: map[string]clock.Reading{}, losses: lossCounter{members: map[string]*lossRecord{}},
 	}
 }
 
@@ -85,8 +89,11 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 	g.excluded, g.members = b, members
 	g.best, g.votes = elect(members, self, b)
 	g.trackQuorum(now)
+	// A node without a quorum still sees itself as eligible. That time must not count if it becomes the proposer.
+	quorate := g.hasQuorum()
+	g.losses.observe(now, members, self, b, quorate)
 	for _, m := range members {
-		if !b.eligible(m) {
+		if !quorate || !b.eligible(m) || m.ranksLast() {
 			delete(g.eligibleSince, m.ID)
 		} else if _, ok := g.eligibleSince[m.ID]; !ok {
 			g.eligibleSince[m.ID] = now
@@ -274,16 +281,30 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		return proposal{}, false
 	case holder.SteppedDown:
 		return handover(g.candidate, "stepped down")
-	case g.noPreempt:
-		return proposal{}, false
 	}
 	best, _ := findMember(g.members, g.candidate)
 	since, ok := g.eligibleSince[g.candidate]
 	// A node that has just started may not have caught up with the log. It would miss the offer, and the current lord
 	// would have stopped needlessly.
 	follows := best.Epoch >= s.Epoch
-	if best.Valor > holder.Valor && follows && ok && now.MinSince(since) >= g.preemptDelay {
+	switch {
+	case !follows, best.ranksLast(): // the lord stays unless a better member exists
+	case holder.Health.CheckFailing:
+		return handover(g.candidate, "legion-check is failing")
+	case holder.HeldDown && holder.Health.Daemons == DaemonsFailed:
+		return handover(g.candidate, "daemons failed")
+	case s.Preferred() == best.ID:
+		return handover(g.candidate, "stepped down")
+	case g.noPreempt, s.Preferred() != "", best.WasHeldDown:
+	case best.Valor > holder.Valor && ok && now.MinSince(since) >= g.preemptDelayOf(best.ID):
 		return handover(g.candidate, "higher valor")
 	}
 	return proposal{}, false
+}
+
+// healthySuccessor returns the best eligible member other than self that does not rank last, or "" if there is none.
+func (g *granter) healthySuccessor(self string) string {
+	others := slices.DeleteFunc(slices.Clone(g.members), func(m Member) bool { return m.ID == self || m.ranksLast() })
+	best, _ := elect(others, "", g.excluded)
+	return best
 }

@@ -23,9 +23,17 @@ type Handoff struct {
 	LeaseStart    clock.Reading          `json:"Since"`    // the lease expires Timing.Lease after this time
 	SteppedDown   bool                   `json:"Stepped"`  // the node stepped down at SteppedDownAt
 	SteppedDownAt clock.Reading          `json:"SteppedAt"`
-	Joined        bool                   `json:"Joined"`  // the join hooks have run
-	Present       []string               `json:"Present"` // IDs of the members whose node-joined hooks have run
-	Announcements []ReceivedAnnouncement `json:"Heard"`   // latest announcement of each other node
+	Joined        bool                   `json:"Joined"`             // the join hooks have run
+	Present       []string               `json:"Present"`            // IDs of the members whose node-joined hooks have run
+	Announcements []ReceivedAnnouncement `json:"Heard"`              // latest announcement of each other node
+	HoldDown      *TimedHoldDown         `json:"HoldDown,omitempty"` // the latest hold-down, if any
+}
+
+// TimedHoldDown identifies a hold-down of this node and the time from which it counts.
+type TimedHoldDown struct {
+	Count uint64        `json:"Count"`
+	Epoch uint64        `json:"Epoch"`
+	Since clock.Reading `json:"Since"`
 }
 
 // ReceivedAnnouncement is a sealed announcement with the time at which this node received it.
@@ -63,6 +71,9 @@ func (l *Legion) saveHandoff() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out.AnnounceSeq, out.SteppedDown, out.SteppedDownAt, out.Joined = l.sealer.seq, l.steppedDown, l.steppedDownAt, r.joined
+	if k := r.standing; k.timed.Active {
+		out.HoldDown = &TimedHoldDown{Count: k.timed.Count, Epoch: k.timed.Epoch, Since: k.since}
+	}
 	for id := range r.present {
 		out.Present = append(out.Present, id)
 	}
@@ -87,6 +98,9 @@ func (l *Legion) restoreMembers(from *Handoff) {
 func (l *Legion) resume(from *Handoff) {
 	r := &l.run
 	r.joined = from.Joined
+	if h := from.HoldDown; h != nil {
+		r.standing.timed, r.standing.since = lord.HoldDown{Count: h.Count, Epoch: h.Epoch, Active: true}, h.Since
+	}
 	for _, id := range from.Present {
 		r.present[id] = "" // the next reconcile fills in the name
 	}

@@ -38,6 +38,8 @@ type ControlGroup interface {
 	// Leading reports whether this node should propose the granter's commands. That is normally the raft leader, once
 	// it has applied an entry of its own term; see View.ShouldPropose.
 	Leading() bool
+	// Leader returns the ID of the raft leader, or "" if this node knows none.
+	Leader() string
 	// Applied returns a channel that is closed when the next log entry is applied.
 	Applied() <-chan struct{}
 }
@@ -120,6 +122,9 @@ type Deps struct {
 	// Health reports this node's health. epoch is the epoch in which the node is lord, or 0. It is polled at least every
 	// 100 ms, must not block and must be safe for concurrent use. If it is nil, the node is always healthy.
 	Health func(epoch uint64) Health
+	// OutdatedNode returns the name of a live node whose version does not replicate lord.Standing, or "". While there
+	// is one, the standing is not changed, so that the replicas do not diverge. It may be nil.
+	OutdatedNode func() string
 	// Resume is the state from the previous binary after an in-place upgrade, otherwise nil. Workload is the running
 	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
 	// has different daemons or hooks; the resumed epoch is then stopped gracefully.
@@ -163,27 +168,31 @@ type Legion struct {
 
 // loopState is the state of a Legion's event loop. Only Run's goroutine accesses it.
 type loopState struct {
-	workCtx          context.Context // for background requests; canceled when the loop has exited
-	wg               sync.WaitGroup
-	holder           *holder
-	granter          *granter
-	workload         Workload
-	shuttingDown     bool
-	handingOff       bool           // exiting for an upgrade, keeping the lease and the workload
-	renewalGapStart  *clock.Reading // the previous binary's last renewal, until a new one is confirmed
-	lastAnnouncement announcement
-	announcedAt      clock.Reading
-	announced        bool
-	proposing        bool
-	proposalFailed   bool // the last proposal failed, at proposalFailedAt
-	proposalFailedAt clock.Reading
-	joined           bool              // the join hooks have run
-	present          map[string]string // ID to name of the other live members at the last reconcile
-	fetching         bool
-	fetchedAt        clock.Reading
-	released         bool // shutting down, with no lease held since releasedAt
-	releasedAt       clock.Reading
-	abandoned        chan struct{} // closed when Run stops waiting for workloads
+	workCtx           context.Context // for background requests; canceled when the loop has exited
+	wg                sync.WaitGroup
+	holder            *holder
+	granter           *granter
+	standing          standingKeeper
+	updatingStanding  bool
+	standingUpdatedAt clock.Reading
+	reportedOutdated  string // the outdated node that was last logged
+	workload          Workload
+	shuttingDown      bool
+	handingOff        bool           // exiting for an upgrade, keeping the lease and the workload
+	renewalGapStart   *clock.Reading // the previous binary's last renewal, until a new one is confirmed
+	lastAnnouncement  announcement
+	announcedAt       clock.Reading
+	announced         bool
+	proposing         bool
+	proposalFailed    bool // the last proposal failed, at proposalFailedAt
+	proposalFailedAt  clock.Reading
+	joined            bool              // the join hooks have run
+	present           map[string]string // ID to name of the other live members at the last reconcile
+	fetching          bool
+	fetchedAt         clock.Reading
+	released          bool // shutting down, with no lease held since releasedAt
+	releasedAt        clock.Reading
+	abandoned         chan struct{} // closed when Run stops waiting for workloads
 }
 
 // lordContext holds a context that is canceled when this node stops being lord of an epoch.
@@ -292,12 +301,8 @@ func (l *Legion) AssertLord(epoch uint64) error {
 	return nil
 }
 
-var (
-	// ErrNotLord is returned when an operation requires this node to be lord and it is not.
-	ErrNotLord = errors.New("legion: not the lord")
-	// ErrNoSuccessor is returned by StepDown when no other member is eligible to become lord.
-	ErrNoSuccessor = errors.New("legion: no other member is eligible to become lord")
-)
+// ErrNotLord is returned when an operation requires this node to be lord and it is not.
+var ErrNotLord = errors.New("legion: not the lord")
 
 // Drain turns draining on or off. A draining node gives up the lease and declines offers.
 func (l *Legion) Drain(on bool) {
@@ -311,7 +316,7 @@ func (l *Legion) Drain(on bool) {
 	l.wake()
 }
 
-// SetValor changes this node's valor and cancels the effect of StepDown. The value is clamped to the range of a uint32.
+// SetValor changes this node's valor and cancels the effect of StepDownTemporarily. The value is clamped to the range of a uint32.
 // Valor 0 makes the node an arbiter.
 func (l *Legion) SetValor(valor int64) {
 	l.mu.Lock()
@@ -324,12 +329,13 @@ func (l *Legion) SetValor(valor int64) {
 // stepDownCooldown is how long a node that stepped down ranks below all other eligible members. SetValor ends it early.
 const stepDownCooldown = 30 * time.Second
 
-// StepDown hands the lease over to the next best member and waits until this node has stopped being lord. For the next
-// 30 seconds this node is elected only if no other member is eligible.
+// StepDownTemporarily hands the lease over to the next best member and waits until this node has stopped being lord.
+// For the next 30 seconds this node is elected only if no other member is eligible. Unlike [Operator.StepDown], it
+// works while nodes of an earlier version are in the cluster.
 //
 // It returns ErrNotLord or ErrNoSuccessor without stepping down. If ctx is done first, it returns the wrapped context
 // error and the handover continues.
-func (l *Legion) StepDown(ctx context.Context) error {
+func (l *Legion) StepDownTemporarily(ctx context.Context) error {
 	v := l.View()
 	if !l.IsLord() {
 		return ErrNotLord

@@ -120,20 +120,20 @@ func TestDrainOfOnlyMemberStopsLord(t *testing.T) {
 	})
 }
 
-func TestStepDownHandsOverUntilCooldownEnds(t *testing.T) {
+func TestTemporaryStepDownHandsOverUntilCooldownEnds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t, func(c *Config) { c.PreemptDelay = 0 })
 		w.wantLord(c, 3*time.Second)
-		if err := b.legion.StepDown(t.Context()); !errors.Is(err, ErrNotLord) {
+		if err := b.legion.StepDownTemporarily(t.Context()); !errors.Is(err, ErrNotLord) {
 			t.Errorf("StepDown on a node that is not lord: %v, want %v", err, ErrNotLord)
 		}
-		if err := c.legion.StepDown(t.Context()); err != nil {
+		if err := c.legion.StepDownTemporarily(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		w.wantLord(b, 500*time.Millisecond)
 		w.wantStableLord(b, 28*time.Second)
 		w.wantLord(c, 4*time.Second) // the cooldown is over
-		if err := c.legion.StepDown(t.Context()); err != nil {
+		if err := c.legion.StepDownTemporarily(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		w.wantLord(b, 500*time.Millisecond)
@@ -142,13 +142,13 @@ func TestStepDownHandsOverUntilCooldownEnds(t *testing.T) {
 	})
 }
 
-func TestStepDownFailsWithoutSuccessor(t *testing.T) {
+func TestTemporaryStepDownFailsWithoutSuccessor(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
 		a := w.add(nodeA, 10)
 		w.add(nodeB, 0)
 		w.wantLord(a, 3*time.Second)
-		if err := a.legion.StepDown(t.Context()); !errors.Is(err, ErrNoSuccessor) {
+		if err := a.legion.StepDownTemporarily(t.Context()); !errors.Is(err, ErrNoSuccessor) {
 			t.Errorf("StepDown = %v, want %v", err, ErrNoSuccessor)
 		}
 		w.wantStableLord(a, 5*time.Second)

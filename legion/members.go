@@ -16,6 +16,9 @@ type Member struct {
 	Draining    bool // gives up the lease and accepts no offer
 	Suspended   bool // its lord hook failed recently
 	SteppedDown bool // elected only if no other member is eligible
+	HeldDown    bool // its daemons failed recently, so it is elected only if no healthy member is eligible
+	WasHeldDown bool // has a hold-down on record, so it does not preempt
+	Preferred   bool // chosen as lord by a step-down
 	Lord        bool // reports that it is lord
 	Health      Health
 	Vote        string
@@ -33,6 +36,9 @@ func (m Member) Arbiter() bool { return m.Valor == 0 }
 // live reports whether the member is reachable and has announced itself recently. Only live members vote or are
 // elected.
 func (m Member) live() bool { return m.Alive && m.Fresh }
+
+// ranksLast reports whether the member is elected only if all other eligible members also rank last.
+func (m Member) ranksLast() bool { return m.SteppedDown || m.HeldDown || m.Health.CheckFailing }
 
 // staleAfterIntervals is the number of announce intervals after which a silent member is no longer live.
 const staleAfterIntervals = 3
@@ -144,7 +150,9 @@ func (a announcement) toMember(id string, incarnation uint64) Member {
 	return Member{
 		ID: id, Incarnation: incarnation, Valor: int64(a.valor),
 		Draining: a.flags&flagDraining != 0, Suspended: a.flags&flagSuspended != 0,
-		SteppedDown: a.flags&flagSteppedDown != 0, Lord: a.flags&flagLord != 0,
+		SteppedDown: a.flags&(flagSteppedDown|flagHeldDown) == flagSteppedDown && !a.health.CheckFailing,
+		HeldDown:    a.flags&flagHeldDown != 0, WasHeldDown: a.flags&flagWasHeldDown != 0, Preferred: a.flags&flagPreferred != 0,
+		Lord: a.flags&flagLord != 0, Health: a.health,
 		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
 	}
 }

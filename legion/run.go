@@ -35,9 +35,10 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r.holder = newHolder(l.cfg.Name, l.deps.ID, l.deps.Incarnation, l.deps.Swept())
 	r.holder.firstLocalIncarnation = uint64(l.deps.FirstLocalIncarnation)
 	r.granter = newGranter(grantPolicy{
-		quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, noPreempt: l.cfg.NoPreempt,
+		quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, maxPreemptDelay: maxPreemptDelay, noPreempt: l.cfg.NoPreempt,
 		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing,
 	})
+	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown}
 	r.present = map[string]string{}
 	r.wg.Go(func() { l.hooks.serve(context.WithoutCancel(ctx)) })
 	if l.deps.Resume != nil {
@@ -138,10 +139,12 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 		event(now)
 	}
 	members, w := l.membersAndIntent(now, s)
+	r.granter.leaderless = l.deps.Control.Leader() == ""
 	r.granter.observe(now, s, members, l.deps.ID)
 	due := l.announceIfDue(now, s, members)
 	l.executeActions(r.holder.step(now, s, w))
 	l.propose(now, s)
+	l.updateStanding(now, s, members)
 	l.publishView(now, s, members)
 	l.fetchScrolls(now)
 	return now, min(r.holder.nextWakeup(now, reconcileInterval), due)
@@ -151,8 +154,13 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 // the lease.
 func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, nodeIntent) {
 	peers := l.deps.Peers.Peers()
-	_, epoch, _ := l.Lordship()
+	var epoch uint64
+	if h := l.run.holder; h.phase == phaseLord {
+		epoch = h.epoch
+	}
 	health := l.health(epoch)
+	// Members of an earlier version vote by valor. Voting differently could leave the legion without a quorum.
+	mayPrefer := s.Preferred() == l.deps.ID && l.outdatedNode() == ""
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.steppedDown && now.MaxSince(l.steppedDownAt) >= stepDownCooldown {
@@ -166,6 +174,8 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
 	}
 	self.Health = health
+	l.run.standing.observe(now, s, &self)
+	self.Preferred = self.Preferred && mayPrefer
 	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
 	sortMembers(members)
 	return members, w
@@ -178,10 +188,11 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 	self, _ := findMember(members, l.deps.ID)
 	a := announcement{
 		valor: uint32(self.Valor), epoch: s.Epoch, viewHash: viewHash(members), scrollVersion: 1,
-		scrollLen: uint32(len(self.Scroll)), scrollDigest: hashScroll(self.Scroll),
+		scrollLen: uint32(len(self.Scroll)), scrollDigest: hashScroll(self.Scroll), health: self.Health,
 	}
 	for f, on := range map[announcementFlags]bool{
-		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.SteppedDown, flagLord: self.Lord,
+		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.ranksLast(), flagLord: self.Lord,
+		flagHeldDown: self.HeldDown, flagWasHeldDown: self.WasHeldDown, flagPreferred: self.Preferred,
 	} {
 		if on {
 			a.flags |= f
@@ -207,7 +218,8 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 // and the view hash, which change often.
 func (l *Legion) announcementChanged(a announcement) bool {
 	b := l.run.lastAnnouncement
-	return a.valor != b.valor || a.flags != b.flags || a.vote != b.vote || a.epoch != b.epoch || a.scrollDigest != b.scrollDigest
+	return a.valor != b.valor || a.flags != b.flags || a.vote != b.vote || a.epoch != b.epoch || a.scrollDigest != b.scrollDigest ||
+		a.health != b.health
 }
 
 func (l *Legion) announce(now clock.Reading, a announcement) {

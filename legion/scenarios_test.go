@@ -514,7 +514,7 @@ func TestLeaseIsSafeUnderWorstCaseClockDrift(t *testing.T) {
 					w.isolate(c)
 					w.wantLord(b, 8*time.Second)
 					w.heal()
-					w.wantLord(c, 30*time.Second)
+					w.wantLord(c, time.Minute) // each loss lengthens the preempt delay
 				}
 			})
 		})

@@ -35,6 +35,7 @@ type simSetup struct {
 	slew     float64       // rate error beyond rho, applied to both the boot and the monotonic clock
 	slow     bool          // messages and commits take up to half a second
 	noFaults bool          // healthy network and no random faults; the test injects its own
+	sickness bool          // members turn healthy and unhealthy at random
 	broken   brokenRuleSet
 }
 
@@ -115,6 +116,9 @@ func newSim(t testing.TB, seed uint64, setup simSetup) *simulator {
 	if !setup.noFaults {
 		s.after(s.between(time.Second, 4*time.Second), s.injectFault)
 		s.at(simFaultPeriod, s.heal)
+	}
+	if setup.sickness {
+		s.after(time.Second, s.changeHealth)
 	}
 	return s
 }
@@ -286,7 +290,7 @@ func (s *simulator) recoveryTime() (d time.Duration) {
 }
 
 // checkLiveness checks the invariants at the end of a run: the lord and its daemons recovered in time (I7), the lord
-// did not change afterwards (I6), and the best node is lord (I5).
+// did not change afterwards (I6), and the best node is lord unless it was held down (I5).
 func (s *simulator) checkLiveness() {
 	limit := s.timing.ExpiryWait() + simMaxElection + time.Second
 	for i, c := range s.legionStates {
@@ -301,7 +305,7 @@ func (s *simulator) checkLiveness() {
 		}
 		for _, n := range s.all {
 			p := n.legions[i]
-			if best := s.expectedLord(i); p.holder.lease() != nil && n != best {
+			if best := s.expectedLord(i); p.holder.lease() != nil && n != best && best.fsm.State(c.name).Standing.HoldDowns[best.id].Count == 0 {
 				s.violate("I5", "%s: %s is lord at the end, want %s", c.name, n.id, best.id)
 			}
 		}

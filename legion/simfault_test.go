@@ -70,6 +70,18 @@ func (s *simulator) injectFault() {
 	s.broken.injectExtraFaults(s, n)
 }
 
+// changeHealth makes a random member healthy or unhealthy, and schedules the next change.
+func (s *simulator) changeHealth() {
+	if s.now >= simFaultPeriod-time.Second {
+		return
+	}
+	s.after(s.between(200*time.Millisecond, 3*time.Second), s.changeHealth)
+	n := s.all[s.r.IntN(s.nodes)]
+	p := n.legions[s.r.IntN(len(n.legions))]
+	p.health = Health{CheckFailing: s.oneIn(4), Daemons: DaemonHealth(s.r.IntN(3))}
+	s.tracef("%s has health %+v in %s", n.id, p.health, p.c.name)
+}
+
 // hasEpoch reports whether the node is accepting, holding or releasing a lease.
 func (n *simNode) hasEpoch() bool {
 	for _, p := range n.legions {
@@ -100,7 +112,7 @@ func (s *simulator) heal() {
 		n.pausedUntil, n.lateUntil = min(n.pausedUntil, s.now), min(n.lateUntil, s.now)
 		n.draining, n.hookFails, n.undoFails, n.voter.excludedUntil = false, false, false, 0
 		for _, p := range n.legions {
-			p.valor = p.defaultValor()
+			p.valor, p.health = p.defaultValor(), Health{}
 			if w := p.guardian; w != nil {
 				w.stalledUntil = min(w.stalledUntil, s.now)
 				w.tick()

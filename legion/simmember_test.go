@@ -20,6 +20,9 @@ type simMember struct {
 	valor            int64
 	holder           *holder
 	granter          *granter
+	health           Health
+	standing         standingKeeper
+	standingSentAt   time.Duration
 	members          []Member // includes this node, as in Legion.membersAndIntent
 	latestSeq        []uint64 // highest announcement sequence number received from each node
 	lastAnnouncement simAnnouncement
@@ -33,11 +36,13 @@ type simMember struct {
 
 // simAnnouncement is the content of a simulated announcement.
 type simAnnouncement struct {
-	valor    int64
-	draining bool
-	lord     bool
-	vote     string
-	epoch    uint64
+	valor                 int64
+	draining              bool
+	lord                  bool
+	vote                  string
+	epoch                 uint64
+	health                Health
+	heldDown, wasHeldDown bool
 }
 
 const simPreempt = 2 * time.Second
@@ -62,8 +67,10 @@ func (p *simMember) reset() {
 	n, s := p.n, p.s
 	p.holder = newHolder(p.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
 	p.granter = newGranter(grantPolicy{
-		quorum: s.nodes/2 + 1, preemptDelay: simPreempt, announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
+		quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
+		announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
 	})
+	p.standing = standingKeeper{failover: true, first: 2 * time.Second, limit: 8 * time.Second}
 	p.members, p.latestSeq = nil, make([]uint64, s.nodes)
 	p.proposing, p.guardian = false, nil
 	p.lastAnnouncement, p.announcedAt = simAnnouncement{}, clock.Reading{}
@@ -78,6 +85,7 @@ func (p *simMember) reconcile() {
 	st := n.fsm.State(p.c.name)
 	now := n.readClock()
 	members := p.refreshMembers(now, st)
+	p.granter.leaderless = p.s.log.leader == nil || !p.s.connected(n, p.s.log.leader)
 	p.granter.observe(now, st, members, n.id)
 	p.announceIfDue(now, st)
 	quit := n.shuttingDown || n.draining && p.s.now-n.drainingSince >= drainTimeout
@@ -85,6 +93,7 @@ func (p *simMember) reconcile() {
 	p.executeActions(p.holder.step(now, p.s.broken.holderState(st), w))
 	p.s.broken.afterHolderStep(p, now)
 	p.propose(now, st)
+	p.updateStanding(now, st)
 	maxWait := reconcileInterval
 	switch { // poll less often than production when idle, which cannot hide a safety violation
 	case p.s.noFaults:
@@ -99,10 +108,15 @@ func (p *simMember) reconcile() {
 // refreshMembers updates this node's own entry and the freshness of all members, and returns them.
 func (p *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
 	n := p.n
-	p.put(Member{
+	self := Member{
 		ID: n.id, Incarnation: n.incarnation, Valor: p.valor, Draining: n.draining || n.shuttingDown, Lord: p.holder.phase == phaseLord,
-		Vote: p.granter.best, Epoch: st.Epoch, Alive: true, LastSeen: now,
-	})
+		Vote: p.granter.best, Epoch: st.Epoch, Alive: true, LastSeen: now, Health: p.health,
+	}
+	if !self.Lord {
+		self.Health.Daemons = DaemonsHealthy
+	}
+	p.standing.observe(now, st, &self)
+	p.put(self)
 	for i := range p.members {
 		p.members[i].Fresh = now.MaxSince(p.members[i].LastSeen) <= staleAfterIntervals*time.Second
 	}
@@ -123,7 +137,8 @@ func (p *simMember) put(m Member) {
 // announceIfDue sends an announcement if this node's state has changed or one second has passed.
 func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	n, s := p.n, p.s
-	current := simAnnouncement{p.valor, n.draining || n.shuttingDown, p.holder.phase == phaseLord, p.granter.best, st.Epoch}
+	self, _ := findMember(p.members, n.id)
+	current := simAnnouncement{p.valor, self.Draining, self.Lord, p.granter.best, st.Epoch, self.Health, self.HeldDown, self.WasHeldDown}
 	ago := now.MaxSince(p.announcedAt)
 	if ago < time.Second && (current == p.lastAnnouncement || ago < minAnnounceGap) {
 		return
@@ -133,6 +148,7 @@ func (p *simMember) announceIfDue(now clock.Reading, st lord.State) {
 	seq := p.sequence
 	m := Member{
 		ID: n.id, Incarnation: n.incarnation, Valor: current.valor, Draining: current.draining, Lord: current.lord, Vote: current.vote, Epoch: current.epoch, Alive: true,
+		Health: current.health, HeldDown: current.heldDown, WasHeldDown: current.wasHeldDown,
 	}
 	for _, o := range s.all {
 		if o == n || !s.reachable(n, o) {
@@ -174,6 +190,15 @@ func (p *simMember) propose(now clock.Reading, st lord.State) {
 	}
 	s.after(proposeRetry+s.between(0, proposeRetry), end)
 	s.log.append(n, proposal.cmd, func(op.Result) { end() })
+}
+
+// updateStanding mirrors Legion.updateStanding.
+func (p *simMember) updateStanding(now clock.Reading, st lord.State) {
+	self, _ := findMember(p.members, p.n.id)
+	if cmd := p.standing.decide(now, st, self, p.granter); cmd != nil && p.s.now-p.standingSentAt >= proposeRetry {
+		p.standingSentAt = p.s.now
+		p.n.propose(cmd, proposeTimeout, func(op.Result) {})
+	}
 }
 
 // executeActions mirrors Legion.executeActions.

@@ -75,7 +75,11 @@ func TestSimulation(t *testing.T) {
 		start := time.Now()
 		var back []time.Duration
 		for first := 0; first < seeds && !t.Failed(); first += 200 {
-			out := simulate(t, *simFirst+first, min(200, seeds-first), func(seed uint64) simSetup { return faultySetup(seed, nodes) })
+			out := simulate(t, *simFirst+first, min(200, seeds-first), func(seed uint64) simSetup {
+				setup := faultySetup(seed, nodes)
+				setup.sickness = seed%2 == 1
+				return setup
+			})
 			for _, seed := range slices.Sorted(maps.Keys(out.violations)) {
 				t.Errorf("%d voters, seed %d: %v", nodes, seed, out.violations[seed])
 			}

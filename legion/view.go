@@ -14,7 +14,7 @@ type View struct {
 	Legion  string
 	Self    string
 	Members []Member // all nodes that have announced themselves, including this one, sorted by ID
-	Best    string   // ID of the eligible member with the highest (valor, UUID)
+	Best    string   // ID of the eligible member that ranks first
 	Votes   int      // number of live members that vote for Best
 	Quorum  int
 	Phase   lord.Phase
@@ -66,7 +66,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	}
 	others := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.ID == l.deps.ID })
 	v.successor, _ = elect(others, "", g.excluded)
-	v.wouldFailOver = v.successor != ""
+	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && g.healthySuccessor(l.deps.ID) != "" && l.outdatedNode() == ""
 	old := l.view.Swap(v)
 	if old.Lord != v.Lord || v.Lord != "" && old.Epoch != v.Epoch {
 		name := v.Lord
@@ -80,6 +80,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 			l.log.Info("lord changed", "lord", name, "epoch", v.Epoch, "votes", v.Votes)
 		}
 	}
+	l.logStanding(old, v)
 	l.runNodeHooks(v)
 	if !v.equivalent(old) {
 		l.mu.Lock()

@@ -79,12 +79,9 @@ func (a adminAPI) Cache(ctx context.Context, r api.CacheRequest) (api.CacheRespo
 // raft groups. Drain returns when the handover is complete or ctx is done.
 func (a adminAPI) Drain(ctx context.Context, on bool) error {
 	n := a.n
-	n.setDraining(on)
-	for _, l := range n.legions {
-		l.Drain(on)
-	}
+	saveErr := n.applyDrain(on)
 	if !on {
-		return nil
+		return saveErr
 	}
 	for _, l := range n.legions {
 		if err := waitUntilNotLord(ctx, l); err != nil {
@@ -92,7 +89,7 @@ func (a adminAPI) Drain(ctx context.Context, on bool) error {
 		}
 	}
 	a.transferLeadership(ctx)
-	return nil
+	return saveErr
 }
 
 // Forget removes a permanently lost node, given by name or ID, from both raft groups. It refuses to remove a live node.
@@ -164,17 +161,65 @@ func (a adminAPI) transferLeadership(ctx context.Context) {
 	}
 }
 
-func (a adminAPI) StepDown(ctx context.Context, name string) error {
-	l := a.n.legion(name)
-	if l == nil {
-		return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("legion %q is not configured on this node", name)}
+// StepDown moves a legion to the node with the name or ID to, or to the best other member if to is "".
+func (a adminAPI) StepDown(ctx context.Context, name, to string) error {
+	n := a.n
+	operator, err := a.legionOperator(name)
+	if err != nil {
+		return err
 	}
-	err := l.StepDown(ctx)
+	id := ""
+	for _, m := range n.aliveMembers() {
+		if to != "" && (m.Name == to || m.ID == to) {
+			id = m.ID
+		}
+	}
+	switch outdated, l := n.nodeOlderThan(standingProtocol), n.legion(name); {
+	case to != "" && id == "":
+		return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("node %s is not a live member of the cluster", to)}
+	case outdated == "":
+		err = operator.StepDown(ctx, id)
+	case to == "" && l != nil && l.IsLord():
+		n.log.Warn("step-down lasts only 30 s until all nodes are upgraded", "legion", name, "outdated_node", outdated)
+		err = l.StepDownTemporarily(ctx)
+	default:
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("node %s runs an older version; upgrade it, or run step-down on the lord without --to", outdated)}
+	}
 	switch {
-	case errors.Is(err, legion.ErrNotLord):
-		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("this node is not lord of %s; run the command on the current lord", name)}
+	case errors.Is(err, legion.ErrNoLord), errors.Is(err, legion.ErrNotLord):
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("legion %s has no lord, or its lord is already changing", name)}
+	case errors.Is(err, legion.ErrNoSuccessor) && to != "":
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("%s is not an eligible and healthy member of %s; run `cohort legion` to list the members", to, name)}
 	case errors.Is(err, legion.ErrNoSuccessor):
 		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("no other member can become lord of %s; run `cohort legion` to list the members", name)}
+	}
+	return operatorError(err)
+}
+
+// ClearLegion deletes a legion's hold-downs and the result of its last step-down.
+func (a adminAPI) ClearLegion(ctx context.Context, name string) error {
+	operator, err := a.legionOperator(name)
+	if err != nil {
+		return err
+	}
+	if outdated := a.n.nodeOlderThan(standingProtocol); outdated != "" {
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("node %s runs an older version; upgrade it first", outdated)}
+	}
+	return operatorError(operator.Clear(ctx))
+}
+
+// legionOperator returns the operator of a legion that is configured on this node or has had a lord.
+func (a adminAPI) legionOperator(name string) (legion.Operator, error) {
+	n := a.n
+	if n.legion(name) == nil && n.leases.State(name).Epoch == 0 {
+		return legion.Operator{}, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("legion %q is not configured on this node and has never had a lord", name)}
+	}
+	return legion.Operator{Legion: name, Control: legionControl{n.control, n, name}, State: n.leases.State}, nil
+}
+
+func operatorError(err error) error {
+	if errors.Is(err, cachefsm.ErrNoLeader) {
+		return &api.Error{Kind: api.NoQuorum, Message: err.Error()}
 	}
 	return err
 }

@@ -82,25 +82,6 @@ func TestDrainTransfersLordshipAndLeadership(t *testing.T) {
 	}
 }
 
-func TestStepDownIsTemporary(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3)
-		old := all[2]
-		time.Sleep(5 * time.Second)
-		n := old.running()
-		w.measureFailover(time.Second, func(*simMachine) {
-			if err := (adminAPI{n}).StepDown(context.Background(), "blue"); err != nil {
-				w.t.Errorf("StepDown = %v, want no error", err)
-			}
-		})
-		var apiErr *api.Error
-		if err := (adminAPI{n}).StepDown(context.Background(), "blue"); !errors.As(err, &apiErr) || apiErr.Kind != api.Conflict {
-			w.t.Errorf("StepDown of a node that is not lord = %v, want a conflict", err)
-		}
-		w.wantLord(time.Minute, old)
-	})
-}
-
 func TestStepDownFailsWithoutSuccessor(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, func(b *simMachine) {
@@ -109,7 +90,7 @@ func TestStepDownFailsWithoutSuccessor(t *testing.T) {
 			}
 		})
 		var apiErr *api.Error
-		err := (adminAPI{all[2].running()}).StepDown(context.Background(), "blue")
+		err := (adminAPI{all[2].running()}).StepDown(context.Background(), "blue", "")
 		if !errors.As(err, &apiErr) || apiErr.Kind != api.Conflict {
 			w.t.Errorf("StepDown without a successor = %v, want a conflict", err)
 		}

@@ -130,6 +130,7 @@ type Node struct {
 	// Lifecycle.
 	shutdown             context.CancelFunc // stops all components
 	draining             atomic.Bool
+	drainMu              sync.Mutex  // serializes changes of draining and its marker file
 	opened               atomic.Bool // all components are built, so the host application may call the node
 	up                   atomic.Bool // all components are ready
 	stopping             atomic.Bool
@@ -281,6 +282,9 @@ func (n *Node) open() (err error) {
 			n.close()
 		}
 	}()
+	if err = n.restoreDrain(); err != nil {
+		return err
+	}
 	for _, c := range n.statefulComponents() {
 		if err = c.resume(n.upgrader.resumed); err != nil {
 			return err

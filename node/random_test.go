@@ -200,7 +200,7 @@ func (s *faultSchedule) adminAction(b *simMachine) {
 		_ = adminAPI{n}.Drain(ctx, false)
 	default:
 		s.logf("%s steps down", b.name)
-		_ = adminAPI{n}.StepDown(ctx, "blue")
+		_ = adminAPI{n}.StepDown(ctx, "blue", "")
 	}
 }
 

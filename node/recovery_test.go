@@ -33,7 +33,7 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		for range 2 {
 			current := w.currentLord()
-			if err := current.blue().StepDown(w.t.Context()); err != nil {
+			if err := current.blue().StepDownTemporarily(w.t.Context()); err != nil {
 				w.t.Fatal(err)
 			}
 			w.eventually(20*time.Second, "another node is lord", func() bool { now := w.currentLord(); return now != nil && now != current })

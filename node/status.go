@@ -137,6 +137,7 @@ func (a adminAPI) legionStatus(l *legion.Legion) api.Legion {
 		}
 		out.Members = append(out.Members, api.LegionMember{
 			Node: n.nodeName(m.ID), Lord: out.Lord != "" && m.ID == v.Lord, Valor: m.Valor, Arbiter: m.Arbiter(), Draining: m.Draining, Vote: vote, Scroll: m.Scroll,
+			CheckFailing: m.Health.CheckFailing, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown, Preferred: m.Preferred,
 		})
 	}
 	return out

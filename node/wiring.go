@@ -45,7 +45,10 @@ const (
 )
 
 // protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
-const protocol = limitProtocol
+const protocol = standingProtocol
+
+// standingProtocol is the first cluster protocol version that replicates hold-downs and the result of a step-down.
+const standingProtocol = 4
 
 // limitProtocol is the first cluster protocol version that replicates rate limits.
 const limitProtocol = 3
@@ -313,6 +316,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			FirstLocalIncarnation: n.id.FirstLocalStart,
 			Hook:                  n.jobs.runLegionHook,
 			Health:                n.health.legionHealth(cfg.Name),
+			OutdatedNode:          func() string { return n.nodeOlderThan(standingProtocol) },
 		}
 		if n.cluster != nil {
 			d.Gossip = n.cluster

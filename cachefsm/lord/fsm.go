@@ -11,8 +11,8 @@ import (
 
 // StateMachine is the replicated state machine that holds the leases of all legions. Create it with New.
 type StateMachine struct {
-	mu       sync.RWMutex // Apply locks it only to write, since it is the only writer
-	legions  map[string]State
+	mu       sync.RWMutex         // Apply locks it only to write, since it is the only writer
+	legions  map[string]State     // by name; also the standing records, by standingKey
 	jobs     map[string]jobClaims // by jobKey
 	maxEpoch uint64               // highest epoch ever granted
 	era      uint64
@@ -35,14 +35,16 @@ func (t *StateMachine) Advance(time.Duration) {}
 func (t *StateMachine) State(legion string) State {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.get(legion)
+	s := t.get(legion)
+	s.Standing = t.standing(legion)
+	return s
 }
 
 // Legions returns the sorted names of all legions whose lease was ever granted.
 func (t *StateMachine) Legions() []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.names()
+	return slices.DeleteFunc(t.names(), func(name string) bool { return strings.HasPrefix(name, standingKeyPrefix) })
 }
 
 func (t *StateMachine) names() []string {
@@ -94,6 +96,14 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resul
 		return t.claimRun(index, r)
 	case kindUnclaimRun:
 		return t.unclaimRun(index, r)
+	case kindStartHoldDown:
+		return t.startHoldDown(r)
+	case kindEndHoldDown:
+		return t.endHoldDown(r)
+	case kindPrefer:
+		return t.prefer(r)
+	case kindClearStanding:
+		return t.clearStanding(r)
 	}
 	return op.Result{Code: op.Invalid}
 }
@@ -110,7 +120,7 @@ func (t *StateMachine) Read(cmd []byte) op.Result {
 
 func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	legion, node, incarnation, vacancyIndex, timing := r.text(), r.text(), r.Uvarint(), r.Uvarint(), r.timing()
-	if !r.done() || legion == "" || strings.HasPrefix(legion, jobKeyPrefix) || node == "" || !timing.valid() {
+	if !r.done() || legion == "" || strings.HasPrefix(legion, jobKeyPrefix) || strings.HasPrefix(legion, standingKeyPrefix) || node == "" || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)

@@ -6,6 +6,7 @@
 // precedence. docs/lease.md defines the rules that are cited here as R1, R2 and so on.
 //
 // The state machine also records the runs of cron jobs that must start at most once in the cluster; see [ClaimRun].
+// Hold-downs and the result of a step-down are stored beside the leases; see [Standing].
 //
 // One goroutine applies commands. Other goroutines may read the state concurrently.
 package lord

@@ -293,7 +293,15 @@ func drawCommand(r *rapid.T, fsm *StateMachine) []byte {
 		return v
 	}
 	at := time.Unix(rapid.Int64Range(0, 2*maxClaims).Draw(r, "at"), 0)
-	switch rapid.IntRange(0, 10).Draw(r, "kind") {
+	switch rapid.IntRange(0, 14).Draw(r, "kind") {
+	case 11:
+		return StartHoldDown(legion, near(s.Epoch, "epoch"), near(1, "count"))
+	case 12:
+		return EndHoldDown(legion, node, s.Standing.HoldDowns[node])
+	case 13:
+		return Prefer(legion, near(s.Epoch, "epoch"), node)
+	case 14:
+		return ClearStanding(legion, rapid.SampledFrom([]string{node, ""}).Draw(r, "cleared"))
 	case 8, 9:
 		return ClaimRun(legion, near(s.Epoch, "epoch"), near(s.Incarnation, "boot"), node, at)
 	case 10:
@@ -383,6 +391,7 @@ func FuzzApply(f *testing.F) {
 		Grant("blue", "a", incarnation1, 0, Defaults()), Renew("a", incarnation1, Renewal{"blue", 1, 1}), Handover("blue", 1, "b"),
 		Revoke("blue", 1), Release("blue", 1, incarnation1, Dead), Expire("blue", 1, 1), NewEra(9), Query("blue"),
 		ClaimRun("blue", 1, incarnation1, "backup", time.Unix(60, 0)), UnclaimRun("blue", 1, "backup", time.Unix(60, 0)),
+		StartHoldDown("blue", 1, 1), EndHoldDown("blue", "a", HoldDown{Count: 1, Epoch: 1}), Prefer("blue", 1, "b"), ClearStanding("blue", ""),
 	} {
 		f.Add(cmd)
 	}

@@ -93,6 +93,8 @@ type State struct {
 	Dead      map[string]uint64 // node ID to the incarnation known to be dead
 	Suspended map[string]uint64 // node ID to the number of consecutive lord hook failures
 
+	Standing Standing // not included in the reply to a Query
+
 	Era      uint64 // increases when the log is recovered or restored, after which indexes may repeat
 	EraIndex uint64 // log index at which the era began; 0 for the first era
 }
@@ -104,7 +106,7 @@ func (s State) HeldBy(node string, incarnation, epoch uint64) bool {
 
 const (
 	maxName            = 255     // bytes in a legion name or node ID
-	maxLegions         = 1024    // legions and jobs together
+	maxLegions         = 1024    // legions, standing records and jobs together
 	maxMarks           = 256     // dead or suspended nodes per legion
 	eraShift           = 40      // an epoch has the era above this bit and the log index below it
 	maxEra             = 1 << 24 // the remaining 24 bits; minutes since 2024 reach this in 2055

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -105,7 +106,7 @@ func (c *cli) membersCommand() *cobra.Command {
 }
 
 func (c *cli) legionCommand() *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use: "legion", Short: "Show each legion's lord, members, valor and votes", Args: exactArgs(0),
 		Long: `Shows the lord (leader) of each legion, and the valor (election priority) and
 vote of each member. Exits with code 4 if a legion has no lord.`,
@@ -120,6 +121,43 @@ vote of each member. Exits with code 4 if a legion has no lord.`,
 				return err
 			}
 			return noQuorumError(lordProblems(s))
+		},
+	}
+	cmd.AddCommand(c.legionClearCommand())
+	return cmd
+}
+
+func (c *cli) legionClearCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "clear [LEGION...]", Short: "Delete hold-downs and the result of step-down", Args: cobra.ArbitraryArgs,
+		Long: `Deletes the hold-downs of the named legions, or of all legions of this node, and
+the result of their last step-down. Valor then decides again, so the lord may
+change.`,
+		ValidArgsFunction: c.completeFromStatus(legionNames),
+		RunE: func(cmd *cobra.Command, names []string) error {
+			node, err := c.dial()
+			if err != nil {
+				return err
+			}
+			if len(names) == 0 {
+				s, err := node.Status(cmd.Context())
+				if err != nil {
+					return err
+				}
+				if names = legionNames(s); len(names) == 0 {
+					return usageError{errors.New("this node is not a member of any legion: name the legion to clear")}
+				}
+			}
+			var cleared []api.ClearLegionResponse
+			for _, name := range names {
+				if err := node.ClearLegion(cmd.Context(), name); err != nil {
+					return err
+				}
+				cleared = append(cleared, api.ClearLegionResponse{Legion: name})
+			}
+			return c.show(cmd, cleared, func(w io.Writer) {
+				fmt.Fprintf(w, "cleared the hold-downs and the step-down of %s\n", strings.Join(names, ", "))
+			})
 		},
 	}
 }
@@ -178,9 +216,9 @@ func (c *cli) drainCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "drain", Short: "Hand over all leadership and stay ineligible until --off", Args: exactArgs(0),
 		Long: `Hands over every legion that this node is lord of, and the leadership of both
-Raft groups. The node stays ineligible until "cohort drain --off" or a restart.
-The command returns when other nodes have taken over, so the node can then be
-stopped safely.`,
+Raft groups. The node stays ineligible until "cohort drain --off", even if it
+restarts. The command returns when other nodes have taken over, so the node can
+then be stopped safely.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -193,7 +231,7 @@ stopped safely.`,
 				if off {
 					fmt.Fprintln(w, "drain canceled: the node is eligible for leadership again")
 				} else {
-					fmt.Fprintln(w, "drained: the node holds no leadership and is ineligible until `cohort drain --off` or a restart")
+					fmt.Fprintln(w, "drained: the node holds no leadership and is ineligible until `cohort drain --off`")
 				}
 			})
 		},
@@ -227,25 +265,28 @@ A live node cannot be removed. A removed node that returns joins as a new node.`
 }
 
 func (c *cli) stepDownCommand() *cobra.Command {
-	return &cobra.Command{
-		Use: "step-down LEGION", Short: "Hand a legion over to the next best node", Args: exactArgs(1),
-		Long: `Hands a legion that this node is lord of to the next best member. This node
-stays eligible: if it has the higher valor, it takes over again after
-legion-preempt-delay. Use "cohort drain" to prevent that.`,
+	var to string
+	cmd := &cobra.Command{
+		Use: "step-down LEGION", Short: "Hand a legion over to another node", Args: exactArgs(1),
+		Long: `Hands a legion over to the next best member, or to the node given with --to. The
+command works on any node. The new lord stays, whatever its valor, until it
+fails or is drained, or until the next step-down or "cohort legion clear".`,
 		ValidArgsFunction: c.completeFromStatus(legionNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
 			if err != nil {
 				return err
 			}
-			if err := node.StepDown(cmd.Context(), args[0]); err != nil {
+			if err := node.StepDown(cmd.Context(), args[0], to); err != nil {
 				return err
 			}
 			return c.show(cmd, api.StepDownResponse{Legion: args[0]}, func(w io.Writer) {
-				fmt.Fprintf(w, "this node is no longer lord of %s\n", args[0])
+				fmt.Fprintf(w, "legion %s was handed over to %s\n", args[0], cmp.Or(to, "the next best member"))
 			})
 		},
 	}
+	cmd.Flags().StringVar(&to, "to", "", "name or ID of the `NODE` that becomes lord")
+	return cmd
 }
 
 // completeFromStatus returns a shell completion function that derives a command's first argument from the node's

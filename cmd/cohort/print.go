@@ -135,6 +135,9 @@ func printLegions(w io.Writer, s api.Status) {
 		default:
 			fmt.Fprintf(w, "legion %s: no lord: %s\n", l.Name, l.Reason)
 		}
+		if l.Unhealthy != "" {
+			fmt.Fprintf(w, "unhealthy: %s\n", l.Unhealthy)
+		}
 		members := slices.Clone(l.Members)
 		slices.SortFunc(members, func(a, b api.LegionMember) int { return strings.Compare(a.Node, b.Node) })
 		fmt.Fprintln(w, "NODE\tVALOR\tVOTES FOR\tNOTE")
@@ -148,6 +151,17 @@ func printLegions(w io.Writer, s api.Status) {
 			}
 			if m.Draining {
 				notes = append(notes, "draining")
+			}
+			if m.Preferred {
+				notes = append(notes, "preferred")
+			}
+			if m.CheckFailing {
+				notes = append(notes, "check failing")
+			}
+			if m.HeldDown {
+				notes = append(notes, "held down")
+			} else if m.WasHeldDown {
+				notes = append(notes, "was held down")
 			}
 			fmt.Fprintf(w, "%s\t%d\t%s\t%s\n", m.Node, m.Valor, orDash(m.Vote), strings.Join(notes, ", "))
 		}

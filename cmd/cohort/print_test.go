@@ -84,7 +84,7 @@ func TestPrintStatus(t *testing.T) {
 		Legions: []api.Legion{
 			{
 				Name: "web", Lord: "n1", IsLord: true, Epoch: 12, ValidFor: 3210987 * time.Microsecond, Votes: 2, Quorum: 2,
-				Members: []api.LegionMember{{Node: "n2", Arbiter: true, Vote: "n1"}, {Node: "n1", Lord: true, Valor: 100, Draining: true}},
+				Members: []api.LegionMember{{Node: "n2", Arbiter: true, Vote: "n1"}, {Node: "n1", Lord: true, Valor: 100, Draining: true, Preferred: true, CheckFailing: true, HeldDown: true, WasHeldDown: true}},
 			},
 			{Name: "mail", Reason: "1 votes for n1, and the quorum is 2"},
 			{Name: "cron", Lord: "n2", Epoch: 13, Votes: 1, Quorum: 1},
@@ -114,7 +114,7 @@ control  -       n1 n3   -           7     1234     0    0
 
 legion web: this node is lord, epoch 12, valid for 3.211s; 2 votes, quorum 2
 NODE  VALOR  VOTES FOR  NOTE
-n1    100    -          lord, draining
+n1    100    -          lord, draining, preferred, check failing, held down
 n2    0      n1         arbiter
 
 legion mail: no lord: 1 votes for n1, and the quorum is 2

@@ -290,7 +290,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"R26: the lease is granted to an incarnation that is known to be dead",
-			one("legion/elect.go", "return !ok || incarnation != m.Incarnation", "return true || !ok || incarnation != m.Incarnation"),
+			one("legion/elect.go", "return !b.isDead(m)", "return true"),
 			legionTest("TestDeadIncarnationIsNotGranted"),
 		},
 		{
@@ -345,7 +345,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"a node with equal valor preempts the lord",
-			one(grantFile, "best.Valor > holder.Valor && follows", "best.Valor >= holder.Valor && follows"),
+			one(grantFile, "best.Valor > holder.Valor &&", "best.Valor >= holder.Valor &&"),
 			legionTest("TestEqualValorNeverPreempts"),
 		},
 	}

@@ -46,6 +46,7 @@ func (p *legionParser) options() []option {
 		{name: "legion-death-on-lord-error", help: "[NAME] TIME: how long a node is excluded from election after its legion-lord hook fails", group: groupLegions, defaultText: "3s", kind: kindList, set: p.setLegionDuration(lordErrorBackoff, true)},
 		{name: "legion-preempt-delay", help: "[NAME] TIME: how long a member with higher valor must be healthy before it replaces the lord", group: groupLegions, defaultText: "10s", kind: kindList, set: p.setLegionDuration(preemptDelay, true)},
 		{name: "legion-preempt", help: "[NAME] yes|no: whether a member with higher valor replaces a healthy lord", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setPreempt},
+		{name: "legion-failover", help: "[NAME] yes|no: whether a lord hands over to a healthy member when its daemon is in a crash loop or fails its health check", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setFailover},
 		{name: "legion-announce", help: "[NAME] TIME: interval between a member's announcements (heartbeats)", group: groupLegions, defaultText: "1s", kind: kindList, set: p.setLegionDuration(announceInterval, false)},
 		{name: "legion-timing", help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional", group: groupLegions, kind: kindList, set: p.setTiming},
 	}
@@ -244,6 +245,11 @@ func (p *legionParser) setLegionDuration(field func(*legion.Config) *time.Durati
 func (p *legionParser) setPreempt(e entry) error {
 	name, value := cutOptionalName(e.value)
 	return p.eachLegion(e, name, func(l *legion.Config) { l.NoPreempt = !parseBool(value) })
+}
+
+func (p *legionParser) setFailover(e entry) error {
+	name, value := cutOptionalName(e.value)
+	return p.eachLegion(e, name, func(l *legion.Config) { l.NoFailover = !parseBool(value) })
 }
 
 func cutOptionalName(s string) (name, value string) {

@@ -40,7 +40,8 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 			Timing: lord.LeaseTiming{
 				Lease: 11, Renew: 12, Retry: 13, Soft: 14, Kill: 15, Stall: 16, Reap: 17, Grace: 18, StopGrace: 19, Offer: 20, Rho: 0.5,
 			},
-			Joined: true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
+			HoldDown: &legion.TimedHoldDown{Count: 21, Epoch: 22, Since: reading(550)},
+			Joined:   true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
 		}},
 		Guardians:      []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true, Restart: true}},
 		Jobs:           []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true}},

@@ -1,0 +1,63 @@
+package main
+
+// electionMutants returns the mutants of the rules that rank members by health and keep the lord stable.
+func electionMutants() []mutant {
+	const standingFile, preemptFile = "legion/standing.go", "legion/preempt.go"
+	return []mutant{
+		{
+			"a lord whose daemons failed stays",
+			one(grantFile, "case holder.HeldDown && holder.Health.Daemons == DaemonsFailed:", "case false:"),
+			legionTest("TestClearLetsHeldDownNodePreempt"),
+		},
+		{
+			"a lord whose legion-check fails stays",
+			one(grantFile, "case holder.Health.CheckFailing:", "case false:"),
+			legionTest("TestFailingCheckHandsOverOnlyToHealthyMember"),
+		},
+		{
+			"an unhealthy lord hands over to an unhealthy member",
+			one(grantFile, "case !follows, best.ranksLast():", "case !follows:"),
+			legionTest("TestDaemonFailingEverywhereLeavesNoVacancy"),
+		},
+		{
+			"a held-down member cannot fill a vacancy",
+			one("legion/elect.go", "|| m.Draining ||", "|| m.Draining || m.HeldDown ||"),
+			legionTest("TestHeldDownNodeRanksLastAtVacancy"),
+		},
+		{
+			"a member preempts the lord after its hold-down",
+			one(grantFile, ", best.WasHeldDown:", ":"),
+			legionTest("TestHeldDownNodeDoesNotPreemptButFillsVacancy"),
+		},
+		{
+			"legion-failover = no is ignored",
+			one("legion/run.go", "failover: !l.cfg.NoFailover", "failover: true"),
+			legionTest("TestNoFailoverKeepsFailingLord"),
+		},
+		{
+			"hold-downs are replicated while a node is outdated",
+			one(standingFile, `name := l.outdatedNode(); name != ""`, `name := l.outdatedNode(); false`),
+			legionTest("TestStandingIsNotReplicatedWhileNodeIsOutdated"),
+		},
+		{
+			"valor overrides a step-down in progress",
+			one(grantFile, `case g.noPreempt, s.Preferred() != "",`, "case g.noPreempt,"),
+			legionTest("TestStepDownHoldsUntilLordFails"),
+		},
+		{
+			"the preempt delay runs without a quorum",
+			one(grantFile, "if !quorate || !b.eligible(m)", "if !b.eligible(m)"),
+			nodeTest("TestReturningControlLeaderWaitsForPreemptDelay"),
+		},
+		{
+			"losses do not lengthen the preempt delay",
+			one(preemptFile, "r.count++", "r.count = 1"),
+			nodeTest("TestFlappingLinkCausesAtMostThreeLordChanges"),
+		},
+		{
+			"a restart cancels a drain",
+			one("node/drain.go", "n.draining.Store(true)", "n.draining.Store(false)"),
+			nodeTest("TestDrainSurvivesRestartUntilCanceled"),
+		},
+	}
+}

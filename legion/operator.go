@@ -1,0 +1,85 @@
+package legion
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+var (
+	// ErrNoLord is returned by StepDown when the legion has no lord, or its lord is already changing.
+	ErrNoLord = errors.New("legion: no lord")
+	// ErrNoSuccessor is returned by StepDown when the chosen member, or every other member, is ineligible or unhealthy.
+	ErrNoSuccessor = errors.New("legion: no eligible and healthy successor")
+)
+
+// Operator performs an operator's commands on one legion. It uses only the control group, so it also works on a node
+// that is not a member of the legion. Every live node must be of a version that replicates lord.Standing.
+type Operator struct {
+	Legion  string
+	Control ControlGroup
+	State   func(legion string) lord.State
+}
+
+// StepDown moves the lease to the node with the ID to, or to the best other member if to is "", and waits until that
+// node holds it. The new lord is not preempted until it fails, or until the next StepDown or Clear.
+//
+// If ctx is done first, StepDown returns the wrapped context error and the handover may continue.
+func (o Operator) StepDown(ctx context.Context, to string) error {
+	from := o.State(o.Legion)
+	target := to
+	if to == "" {
+		target = lord.AnyMember
+	}
+	if err := o.commit(ctx, lord.Prefer(o.Legion, from.Epoch, target)); err != nil {
+		return err
+	}
+	// The local replica may apply the command late, or apply it together with the lord's withdrawal of it.
+	lagging, cancel := context.WithTimeout(ctx, replicaLag)
+	defer cancel()
+	for lag := lagging.Done(); ; {
+		applied := o.Control.Applied()
+		s := o.State(o.Legion)
+		switch {
+		case s.Phase != lord.Held:
+		case s.Holder == to, to == "" && s.Holder != from.Holder:
+			return nil
+		case s.Epoch != from.Epoch, lag == nil && (s.Preferred() == "" || s.Preferred() == s.Holder):
+			return ErrNoSuccessor
+		}
+		select {
+		case <-applied:
+		case <-lag:
+			lag = nil
+		case <-ctx.Done():
+		}
+		if err := ctx.Err(); err != nil {
+			return fmt.Errorf("legion %s: step down: %w", o.Legion, err)
+		}
+	}
+}
+
+// replicaLag is how long StepDown allows the local replica to apply a committed command.
+const replicaLag = 2 * time.Second
+
+// Clear deletes the legion's hold-downs and the result of its last step-down, so that valor decides again.
+func (o Operator) Clear(ctx context.Context) error {
+	return o.commit(ctx, lord.ClearStanding(o.Legion, ""))
+}
+
+func (o Operator) commit(ctx context.Context, cmd []byte) error {
+	res, err := o.Control.Do(ctx, cmd, "")
+	switch {
+	case err != nil:
+		return fmt.Errorf("legion %s: %w", o.Legion, err)
+	case res.Code == op.Refused:
+		return ErrNoLord
+	case res.Code != op.OK:
+		return fmt.Errorf("legion %s: the control group rejected the command: %v", o.Legion, res.Code)
+	}
+	return nil
+}

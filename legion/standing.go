@@ -1,0 +1,133 @@
+package legion
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/clock"
+)
+
+const (
+	firstHoldDown = 30 * time.Second
+	maxHoldDown   = 15 * time.Minute
+	// forgetAfter is how long a member must work without a failure before its hold-downs or losses are forgotten.
+	forgetAfter = 10 * time.Minute
+)
+
+// doubled returns the duration of the count-th penalty: first, then twice as long each time, up to limit.
+func doubled(first, limit time.Duration, count uint64) time.Duration {
+	d := first
+	for ; count > 1 && d > 0 && d < limit; count-- {
+		d = min(2*d, limit)
+	}
+	return d
+}
+
+// standingKeeper maintains this node's part of the replicated lord.Standing. Each node times its own hold-down and
+// announces the result, so all members rank it alike whatever their clocks and replicas show. The keeper does no I/O
+// and reads no clock.
+type standingKeeper struct {
+	failover     bool          // failed daemons cause a hold-down
+	first, limit time.Duration // duration of the first hold-down, and the maximum
+
+	timed        lord.HoldDown // the latest active hold-down of this node
+	since        clock.Reading // when the hold-down began, or when the daemons were last seen failing
+	healthy      bool          // the node has been a healthy lord since healthySince
+	healthySince clock.Reading
+	fallback     string // preferred node if a step-down fails: this node if an earlier one chose it, otherwise ""
+}
+
+// observe sets the standing of self, this node's member, from the replicated state and self.Health.
+func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) {
+	h := s.Standing.HoldDowns[self.ID]
+	if h.Active && h != k.timed || self.Health.Daemons == DaemonsFailed {
+		k.timed, k.since = h, now
+	}
+	if healthy := self.Lord && self.Health.Daemons == DaemonsHealthy; healthy != k.healthy {
+		k.healthy, k.healthySince = healthy, now
+	}
+	self.HeldDown = k.failover && h.Active && now.MinSince(k.since) < doubled(k.first, k.limit, h.Count)
+	self.WasHeldDown = k.failover && h.Count > 0
+	self.Preferred = s.Preferred() == self.ID
+	switch {
+	case s.Preferred() == "" || s.Holder != self.ID:
+		k.fallback = ""
+	case self.Preferred:
+		k.fallback = self.ID
+	}
+}
+
+// decide returns the command, if any, that brings the replicated standing up to date. g must have observed s.
+func (k *standingKeeper) decide(now clock.Reading, s lord.State, self Member, g *granter) []byte {
+	h := s.Standing.HoldDowns[self.ID]
+	isLord := self.Lord && s.Holder == self.ID && s.Phase == lord.Held
+	switch {
+	case isLord && k.failover && self.Health.Daemons == DaemonsFailed && (!h.Active || h.Epoch != s.Epoch):
+		return lord.StartHoldDown(s.Legion, s.Epoch, min(h.Count+1, lord.MaxHoldDownCount))
+	case h.Active && (!self.HeldDown || k.healthy):
+		return lord.EndHoldDown(s.Legion, self.ID, h)
+	case h.Count > 0 && k.healthy && now.MinSince(k.healthySince) >= forgetAfter:
+		return lord.ClearStanding(s.Legion, self.ID)
+	case !isLord || s.Standing.Preferred == "" || s.Standing.Preferred == self.ID:
+		return nil
+	case s.Preferred() == lord.AnyMember:
+		return lord.Prefer(s.Legion, s.Epoch, cmp.Or(g.healthySuccessor(self.ID), k.fallback))
+	}
+	// Withdraw a choice that has lapsed or cannot be met. It would otherwise take effect at some later time.
+	if m, ok := findMember(g.members, s.Preferred()); !ok || !g.excluded.eligible(m) || m.ranksLast() {
+		return lord.Prefer(s.Legion, s.Epoch, k.fallback)
+	}
+	return nil
+}
+
+// outdatedNode returns the name of a live node that cannot replicate the standing, or "".
+func (l *Legion) outdatedNode() string {
+	if l.deps.OutdatedNode == nil {
+		return ""
+	}
+	return l.deps.OutdatedNode()
+}
+
+// updateStanding submits the standing keeper's next command. At most one is in flight.
+func (l *Legion) updateStanding(now clock.Reading, s lord.State, members []Member) {
+	r := &l.run
+	if r.updatingStanding || now.MaxSince(r.standingUpdatedAt) < proposeRetry {
+		return
+	}
+	self, _ := findMember(members, l.deps.ID)
+	cmd := r.standing.decide(now, s, self, r.granter)
+	if cmd == nil {
+		return
+	}
+	if name := l.outdatedNode(); name != "" {
+		if name != r.reportedOutdated {
+			l.log.Warn("hold-downs are disabled until all nodes are upgraded", "outdated_node", name)
+		}
+		r.reportedOutdated = name
+		return
+	}
+	r.updatingStanding = true
+	r.wg.Go(func() {
+		ctx, cancel := context.WithTimeout(r.workCtx, proposeTimeout)
+		defer cancel()
+		if res, err := l.deps.Control.Do(ctx, cmd, ""); err != nil || res.Code != op.OK {
+			l.log.Debug("standing not updated", "code", res.Code, "err", err)
+		}
+		l.post(func(now clock.Reading) { r.updatingStanding, r.standingUpdatedAt = false, now })
+	})
+}
+
+// logStanding logs the start and the end of this node's hold-down.
+func (l *Legion) logStanding(old, v *View) {
+	before, _ := old.Member(l.deps.ID)
+	switch self, _ := v.Member(l.deps.ID); {
+	case self.HeldDown && !before.HeldDown:
+		k := &l.run.standing
+		l.log.Warn("this node is held down", "duration", doubled(k.first, k.limit, k.timed.Count), "count", k.timed.Count, "reason", self.Health.Reason)
+	case before.HeldDown && !self.HeldDown:
+		l.log.Info("this node is no longer held down")
+	}
+}

@@ -1,0 +1,300 @@
+package legion
+
+import (
+	"encoding/hex"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/lord"
+)
+
+var crashLoop = Health{Daemons: DaemonsFailed, Reason: "web exited 3 times"}
+
+func (n *testNode) setHealth(h Health) { n.health.Store(&h) }
+
+func (n *testNode) reportHealth(uint64) Health {
+	if h := n.health.Load(); h != nil {
+		return *h
+	}
+	return Health{}
+}
+
+func (n *testNode) operator() Operator {
+	return Operator{Legion: "blue", Control: n.control(), State: n.state}
+}
+
+// seen returns the member o in the view of n.
+func (n *testNode) seen(o *testNode) Member {
+	m, _ := n.legion.View().Member(o.id)
+	return m
+}
+
+func shortPreemptDelay(c *Config) { c.PreemptDelay = time.Second }
+
+// newHeldDownCluster returns three nodes in which b has just replaced c, whose daemon failed. The daemon would work now.
+func newHeldDownCluster(t *testing.T) (w *testCluster, a, b, c *testNode) {
+	w, a, b, c = newThreeNodes(t, shortPreemptDelay)
+	w.wantLord(c, 3*time.Second)
+	c.setHealth(crashLoop)
+	w.wantLord(b, time.Second)
+	c.setHealth(Health{})
+	return w, a, b, c
+}
+
+func TestHeldDownNodeDoesNotPreemptButFillsVacancy(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, b, c := newHeldDownCluster(t)
+		w.wantStableLord(b, 10*time.Second)
+		c.upgrade(0) // a reload does not restart the hold-down
+		w.wantStableLord(b, 18*time.Second)
+		if !a.seen(c).HeldDown {
+			t.Error("c is not held down after 28 s")
+		}
+		w.wantStableLord(b, 4*time.Second)
+		c.stop()
+		c.start() // a restart neither repeats the hold-down nor deletes its record
+		w.wantStableLord(b, 5*time.Second)
+		if m := a.seen(c); m.HeldDown || !m.WasHeldDown {
+			t.Errorf("after the hold-down, c is %+v", m)
+		}
+		b.kill()
+		w.wantLord(c, 2*time.Second)
+	})
+}
+
+func TestHeldDownNodeRanksLastAtVacancy(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, b, c := newHeldDownCluster(t)
+		b.legion.Drain(true)
+		w.wantLord(a, time.Second)
+		a.legion.Drain(true)
+		w.wantLord(c, time.Second)
+	})
+}
+
+func TestClearLetsHeldDownNodePreempt(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, _, c := newHeldDownCluster(t)
+		if err := a.operator().Clear(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		w.wantLord(c, 2*time.Second)
+	})
+}
+
+// Each node is tried once. The last one stays lord until the hold-down of another has ended.
+func TestDaemonFailingEverywhereLeavesNoVacancy(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, b, c := newThreeNodes(t, shortPreemptDelay)
+		for _, n := range w.list() {
+			n.setHealth(crashLoop)
+		}
+		w.wantLord(a, 4*time.Second)
+		w.wantStableLord(a, 28*time.Second)
+		for _, n := range w.list() {
+			if got := n.legion.View().Unhealthy(); got != crashLoop.Reason || n.legion.IsHealthyLord() {
+				t.Errorf("%s: Unhealthy = %q, IsHealthyLord = %t", n.id[:1], got, n.legion.IsHealthyLord())
+			}
+		}
+		w.wantLord(c, 3*time.Second)
+		w.wantLord(b, 2*time.Second)
+		w.wantStableLord(b, 28*time.Second)
+		if got := a.state("blue").Standing.HoldDowns[c.id]; got.Count != 2 || !got.Active {
+			t.Errorf("hold-down of c = %+v, want the second one", got)
+		}
+		b.setHealth(Health{}) // a lord that recovers stays, although the hold-down of a ends
+		w.wantStableLord(b, 5*time.Second)
+		if got := a.legion.View().Unhealthy(); got != "" || !b.legion.IsHealthyLord() || a.seen(b).HeldDown {
+			t.Errorf("after the recovery, Unhealthy = %q and b is %+v", got, a.seen(b))
+		}
+	})
+}
+
+func TestNoFailoverKeepsFailingLord(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, _, c := newThreeNodes(t, func(c *Config) { c.NoFailover = true })
+		c.setHealth(crashLoop)
+		w.wantLord(c, 3*time.Second)
+		w.wantStableLord(c, 3*time.Second)
+		if a.legion.View().Unhealthy() == "" || len(a.state("blue").Standing.HoldDowns) > 0 {
+			t.Errorf("Unhealthy = %q with %+v, want a reason and no hold-down", a.legion.View().Unhealthy(), a.state("blue").Standing)
+		}
+	})
+}
+
+func TestFailingCheckHandsOverOnlyToHealthyMember(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		failing := Health{CheckFailing: true}
+		w, a, b, c := newThreeNodes(t, func(c *Config) { c.NoPreempt, c.Quorum = true, 3 }) // failing members must still vote
+		w.wantLord(c, 3*time.Second)
+		b.setHealth(failing)
+		c.setHealth(failing)
+		w.wantLord(a, time.Second)
+		a.setHealth(failing)
+		w.wantStableLord(a, 7*time.Second)
+		b.setHealth(Health{})
+		w.wantLord(b, time.Second)
+	})
+}
+
+func TestStepDownHoldsUntilLordFails(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, b, c := newThreeNodes(t, shortPreemptDelay)
+		w.wantLord(c, 3*time.Second)
+		if err := a.operator().StepDown(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		w.wantLord(b, 100*time.Millisecond)
+		w.wantStableLord(b, stepDownCooldown+3*time.Second)
+
+		a.setHealth(Health{CheckFailing: true})
+		time.Sleep(time.Second)
+		if err := c.operator().StepDown(t.Context(), a.id); !errors.Is(err, ErrNoSuccessor) {
+			t.Errorf("StepDown to an unhealthy member = %v, want %v", err, ErrNoSuccessor)
+		}
+		a.setHealth(Health{})
+		w.wantStableLord(b, 3*time.Second) // the refused step-down changed nothing
+
+		a.setApplyDelay(200 * time.Millisecond) // c must not take over before a announces that it was chosen
+		w.group.transfer(c)
+		if err := c.operator().StepDown(t.Context(), a.id); err != nil {
+			t.Fatal(err)
+		}
+		w.wantLord(a, time.Second)
+		w.wantStableLord(a, 3*time.Second)
+		a.kill()
+		w.wantLord(c, 2*time.Second)
+		a.start()
+		w.wantStableLord(c, 3*time.Second)
+		if got := c.state("blue").Standing.Preferred; got != "" {
+			t.Errorf("%s is still preferred after it failed", got)
+		}
+	})
+}
+
+func TestStandingIsNotReplicatedWhileNodeIsOutdated(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, _, b, c := newThreeNodes(t)
+		w.wantLord(c, 3*time.Second)
+		w.outdated.Store(true)
+		c.setHealth(crashLoop)
+		w.wantStableLord(c, 2*time.Second)
+		if slices.ContainsFunc(w.group.log(), func(cmd []byte) bool { return cmd[1] > kindExpire }) {
+			t.Error("a command was committed that the outdated node ignores")
+		}
+		w.outdated.Store(false)
+		w.wantLord(b, time.Second)
+	})
+}
+
+func TestHoldDownDoublesUpToLimit(t *testing.T) {
+	for count, want := range map[uint64]time.Duration{1: 30 * time.Second, 2: time.Minute, 5: 8 * time.Minute, 6: 15 * time.Minute, lord.MaxHoldDownCount: 15 * time.Minute} {
+		k := standingKeeper{failover: true, first: firstHoldDown, limit: maxHoldDown}
+		s := heldBy("b", lord.Held)
+		s.Standing.HoldDowns = map[string]lord.HoldDown{"c": {Count: count, Epoch: 6, Active: true}}
+		for _, at := range []time.Duration{0, want - 1, want} {
+			self := liveMember("c", 30)
+			if k.observe(readingAt(at), s, &self); self.HeldDown != (at < want) {
+				t.Errorf("hold-down %d after %v: HeldDown = %t", count, at, self.HeldDown)
+			}
+		}
+	}
+}
+
+func TestHealthyLordForgetsItsHoldDowns(t *testing.T) {
+	k := standingKeeper{failover: true, first: firstHoldDown, limit: maxHoldDown}
+	s, self := heldBy("c", lord.Held), liveMember("c", 30)
+	s.Standing.HoldDowns, self.Lord = map[string]lord.HoldDown{"c": {Count: 3, Epoch: 6}}, true
+	for _, at := range []time.Duration{0, forgetAfter - 1, forgetAfter} {
+		k.observe(readingAt(at), s, &self)
+		if cmd := k.decide(readingAt(at), s, self, nil); slices.Equal(cmd, lord.ClearStanding("blue", "c")) != (at == forgetAfter) {
+			t.Errorf("after %v: command %x", at, cmd)
+		}
+	}
+}
+
+// preemptObserver drives the granter of one node while b is lord and c has the highest valor.
+type preemptObserver struct {
+	*granter
+	self string
+	now  time.Duration
+}
+
+func newPreemptObserver(self string) *preemptObserver {
+	policy := testPolicy()
+	policy.maxPreemptDelay = maxPreemptDelay
+	return &preemptObserver{granter: newGranter(policy), self: self}
+}
+
+// run observes for the duration d, with c connected or cut off. It returns when a handover was first due, or d.
+func (o *preemptObserver) run(d time.Duration, cutOff bool) time.Duration {
+	s := heldBy("b", lord.Held)
+	for elapsed := time.Duration(0); elapsed < d; elapsed += time.Second {
+		members := []Member{liveMember("a", 10), liveMember("b", 20), liveMember("c", 30)}
+		for i, m := range members {
+			members[i].Fresh = !cutOff || (m.ID == "c") == (o.self == "c")
+		}
+		o.now += time.Second
+		o.leaderless, s.RenewIndex = cutOff && o.self == "c", uint64(o.now)
+		o.observe(readingAt(o.now), s, members, o.self)
+		if p, _ := o.decide(readingAt(o.now), s); p.kind == "handover" && !cutOff {
+			return elapsed
+		}
+	}
+	return d
+}
+
+// The delay is the same whether the proposer is the returning node or one that stayed connected.
+func TestRepeatedLossesLengthenPreemptDelay(t *testing.T) {
+	for _, self := range []string{"a", "c"} {
+		o := newPreemptObserver(self)
+		o.run(time.Second, false)
+		for _, seconds := range []time.Duration{10, 20, 40, 80, 160, 300, 300} {
+			o.run(7*time.Second, true)
+			if got := o.run(time.Hour, false); got != seconds*time.Second {
+				t.Errorf("proposer %s: preempted after %v, want %v", self, got, seconds*time.Second)
+			}
+		}
+		if got := o.losses.count("b"); got != 0 {
+			t.Errorf("proposer %s counted %d losses of b, which stayed connected", self, got)
+		}
+		o.now += forgetAfter
+		o.run(time.Second, false)
+		o.run(7*time.Second, true)
+		if got := o.run(time.Hour, false); got != 10*time.Second {
+			t.Errorf("proposer %s: preempted after %v following a stable period, want 10s", self, got)
+		}
+	}
+}
+
+// Earlier versions read an announcement up to the end of its scroll, and rank a member with flagSteppedDown last.
+func TestHealthFollowsTheEarlierAnnouncementFormat(t *testing.T) {
+	for _, a := range []announcement{sampleAnnouncement, {scrollLen: maxScroll}} {
+		earlier := a.encode()
+		a.health = Health{CheckFailing: true, Daemons: DaemonsFailed, Reason: "web"}
+		if got, want := hex.EncodeToString(a.encode()), hex.EncodeToString(earlier)+"01010203776562"; got != want {
+			t.Errorf("encoded as %s, want %s", got, want)
+		}
+		if got, ok := decodeAnnouncement(a.encode()); !ok || got.health != a.health {
+			t.Errorf("decoded health %+v, want %+v", got.health, a.health)
+		}
+		if got, ok := decodeAnnouncement(earlier); !ok || got.health != (Health{}) {
+			t.Errorf("the earlier format has health %+v", got.health)
+		}
+		a.health.Reason = "x" + strings.Repeat("é", 200)
+		if got, _ := decodeAnnouncement(a.encode()); got.health.Reason != a.health.Reason[:maxHealthReason-1] {
+			t.Errorf("a long reason became %q", got.health.Reason)
+		}
+	}
+	bubble(t, func(t *testing.T) {
+		_, a, _, c := newHeldDownCluster(t)
+		a.legion.mu.Lock()
+		defer a.legion.mu.Unlock()
+		if got := a.legion.memberSet.latest[mustUUID(t, c.id)].flags; got != 0x68 {
+			t.Errorf("flags of a held-down member = %#x, want 0x68", got)
+		}
+	})
+}

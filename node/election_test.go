@@ -1,0 +1,134 @@
+package node
+
+import (
+	"errors"
+	"flag"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/legion"
+)
+
+var flapFor = flag.Duration("flap", 84*time.Second, "virtual time for which the link of TestFlappingLinkCausesAtMostThreeLordChanges flaps")
+
+func defaultElection(b *simMachine) {
+	b.cfg.Legions[0].PreemptDelay, b.cfg.Legions[0].Quorum = legion.Default().PreemptDelay, 2
+}
+
+func (w *simCluster) wantAPIError(what string, err error, kind api.ErrorKind) {
+	w.t.Helper()
+	if apiErr := (*api.Error)(nil); !errors.As(err, &apiErr) || apiErr.Kind != kind {
+		w.t.Errorf("%s = %v, want an error of kind %v", what, err, kind)
+	}
+}
+
+// The link of the node with the highest valor is down for 7 s and up for 14 s.
+func TestFlappingLinkCausesAtMostThreeLordChanges(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, defaultElection)
+		changes, epoch := 0, all[2].epoch()
+		watch := func(d time.Duration) {
+			for end := w.now() + d; w.now() < end; time.Sleep(100 * time.Millisecond) {
+				if b := w.currentLord(); b != nil && b.epoch() != epoch {
+					changes, epoch = changes+1, b.epoch()
+					w.t.Logf("at %v: %s is lord", w.now(), b.name)
+				}
+			}
+		}
+		for end := w.now() + *flapFor; w.now() < end; {
+			w.net.Isolate(all[2].name)
+			watch(7 * time.Second)
+			w.net.Heal()
+			watch(14 * time.Second)
+			if w.currentLord() == nil {
+				w.t.Errorf("at %v: no lord", w.now())
+			}
+		}
+		if changes == 0 || changes > 3 {
+			w.t.Errorf("%d lord changes in %v, want 1 to 3", changes, *flapFor)
+		}
+	})
+}
+
+func TestReturningControlLeaderWaitsForPreemptDelay(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, defaultElection)
+		w.net.Isolate(all[2].name)
+		time.Sleep(12 * time.Second)
+		w.net.Heal()
+		healed := w.now()
+		w.eventually(8*time.Second, "n3 has caught up", func() bool { return all[2].epoch() == all[1].epoch() })
+		w.makeLeader("control", all[2])
+		if w.now() > healed+8*time.Second {
+			w.t.Fatal("n3 became control leader too late for this test")
+		}
+		w.wantStableLord(healed+10*time.Second-w.now(), all[1])
+		w.wantLord(20*time.Second, all[2])
+	})
+}
+
+func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
+		outsider := w.add(4, func(b *simMachine) { b.cfg.Legions[0].Name = "red" })
+		outsider.start()
+		w.eventually(20*time.Second, "n4 has caught up", func() bool { return outsider.epoch() == all[2].epoch() })
+		admin, ctx := adminAPI{outsider.running()}, w.t.Context()
+		w.wantAPIError("StepDown of an unknown legion", admin.StepDown(ctx, "green", ""), api.NotFound)
+		w.wantAPIError("StepDown to an unknown node", admin.StepDown(ctx, "blue", "n9"), api.NotFound)
+		w.wantAPIError("StepDown to a node outside the legion", admin.StepDown(ctx, "blue", "n4"), api.Conflict)
+		if err := admin.StepDown(ctx, "blue", "n1"); err != nil {
+			w.t.Fatal(err)
+		}
+		w.wantLord(time.Second, all[0])
+		w.wantStableLord(5*time.Second, all[0])
+		if m := (adminAPI{all[1].running()}).Status().Legions[0].Members[0]; !m.Preferred {
+			w.t.Errorf("status shows %+v, want n1 as preferred", m)
+		}
+		if err := admin.ClearLegion(ctx, "blue"); err != nil {
+			w.t.Fatal(err)
+		}
+		w.wantLord(2*time.Second, all[2])
+	})
+}
+
+func TestStepDownIsTemporaryWhileNodeIsOutdated(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
+		all[0].running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = standingProtocol - 1 })
+		time.Sleep(3 * time.Second)
+		admin, ctx := adminAPI{all[2].running()}, w.t.Context()
+		w.wantAPIError("StepDown to n1", admin.StepDown(ctx, "blue", "n1"), api.Conflict)
+		w.wantAPIError("ClearLegion", admin.ClearLegion(ctx, "blue"), api.Conflict)
+		if err := admin.StepDown(ctx, "blue", ""); err != nil {
+			w.t.Fatal(err)
+		}
+		w.wantLord(time.Second, all[1])
+		if got := all[1].running().leases.State("blue").Standing.Preferred; got != "" {
+			w.t.Errorf("the step-down to %s was replicated", got)
+		}
+	})
+}
+
+func TestDrainSurvivesRestartUntilCanceled(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect = 1
+		b := w.startReady(1, withDisk)[0]
+		drainAndRestart := func(on bool) {
+			if err := (adminAPI{b.running()}).Drain(w.t.Context(), on); err != nil {
+				w.t.Fatal(err)
+			}
+			b.kill()
+			b.start()
+			if got := (adminAPI{b.running()}).Status().Draining; got != on {
+				w.t.Errorf("after a restart, Draining = %t, want %t", got, on)
+			}
+		}
+		drainAndRestart(true)
+		w.wantNoLord(10*time.Second, b)
+		drainAndRestart(false)
+		w.wantLord(10*time.Second, b)
+	})
+}
