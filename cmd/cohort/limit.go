@@ -162,9 +162,9 @@ func (c *cli) limitResetCommand() *cobra.Command {
 }
 
 const keptCountsHelp = `Counts are kept for each period that the old and the new rates share. A window
-with a new period takes over the unexpired counts of the window that it replaces,
-so a shorter window forgets older requests for good. Counts do not move between
-windows, day and month.`
+with a new period takes over the unexpired counts of the window that it
+replaces, so a shorter window forgets older requests for good. Counts do not
+move between windows, day and month.`
 
 func (c *cli) limitSetCommand() *cobra.Command {
 	cmd := &cobra.Command{
