@@ -198,6 +198,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "GET /v1/legions/blue/lord", "")
 		expect(503, "GET /v1/legions/nothing/lord", "")
 		expect(200, "POST /v1/legions/blue/step-down", "")
+		expect(200, "POST /v1/legions/blue/clear", "")
 		expect(200, "POST /v1/drain", "")
 		expect(503, "GET /readyz", "")
 		expect(409, "POST /v1/members/n1/forget", "")
