@@ -105,7 +105,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 				Daemons: []daemons.Daemon{{Name: "own", Command: "sleep 1000"}, {Name: "lord's", Command: "sleep 1000", Legion: "blue"}},
 			},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "sweep", "legion blue", "balance", "daemons", "commands", "caches", "limit slots", "gateway"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "sweep", "legion blue", "balance", "daemons", "health", "commands", "caches", "limit slots", "gateway"},
 		},
 		"with an alarm": { // the monitor stops after the legions
 			config.Config{Legions: []legion.Config{blue}, Alarm: alarm.Config{Alarms: []alarm.Spec{ops}}},
