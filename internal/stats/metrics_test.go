@@ -42,6 +42,8 @@ func TestMetricsPassLintAndMatchSnapshot(t *testing.T) {
 		`cohort_http_in_flight 1`,
 		`cohort_daemon_up{daemon="memcached",legion="l1"} 1`,
 		`cohort_daemon_ready{daemon="memcached",legion="l1"} 1`,
+		`cohort_daemon_healthy{daemon="memcached",legion="l1"} 1`,
+		`cohort_daemon_failed_runs{daemon="memcached",legion="l1"} 2`,
 		`cohort_daemon_starts_total{daemon="memcached",legion="l1"} 5`,
 		`cohort_daemon_restarts_total{daemon="memcached",legion="l1"} 3`,
 		`cohort_daemon_exits_total{daemon="memcached",legion="l1",reason="success"} 1`,

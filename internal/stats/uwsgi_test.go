@@ -22,7 +22,7 @@ func fullSnapshot() Snapshot {
 		Version: "1.2", Ready: true, Started: now, Generation: 1, Dir: "/srv/app", VirtualBytes: 1 << 30, ResidentBytes: 1 << 24, Requests: q.Stats(),
 		Sockets:         []Socket{{":8080", "http", 1, 100, 700}},
 		Crons:           []CronJob{{Fields: []int{30, 2, -1, -1, -1}, Command: "save", Unique: true, Running: true, Name: "backup", Succeeded: 4, Failed: 2, Missed: 1, LastDuration: 1500 * time.Millisecond}},
-		Daemons:         []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
+		Daemons:         []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, true, true, 0, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, true, false, 2, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
 		Alarms:          []Alarm{{"ops", 9, 2, 5, 1, 3}},
 		Limits:          []Limit{{Name: "api", Keys: 3, MaxKeys: 10, Allowed: 7, Refused: 2}},
 		Caches:          []Cache{{Name: "limits", Shared: true, Items: 95, Bytes: 4000, MaxItems: 100, KeySize: 64, BlockSize: 8, Hits: 5, Misses: 2, Full: 1, Writes: 3, LastWrite: now}},
