@@ -112,6 +112,8 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 			*texts[kv.key] = kv.value
 		case flags[kv.key] != nil:
 			*flags[kv.key] = parseBool(kv.value)
+		case kv.key == "health" && k.health != nil:
+			return errors.New("health is given twice; a daemon has one check, so combine them in one cmd: check")
 		case kv.key == "health":
 			k.health = &kv.value
 		case strings.HasPrefix(kv.key, healthKeyPrefix):

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -26,6 +27,9 @@ func (p *legionParser) setForward(e entry) error {
 	}
 	if err := checkHostPort(words[0], true); err != nil {
 		return err
+	}
+	if _, port := splitListenAddr(words[0]); port == 0 {
+		return errors.New("the port of LISTEN_ADDR must be from 1 to 65535")
 	}
 	port, err := strconv.ParseUint(words[1], 10, 16)
 	if err != nil || port == 0 {
@@ -58,4 +62,38 @@ func (c *Config) checkForwards() error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// checkForwardAddresses rejects each forward whose address is taken by the cluster or by another listener. Listeners
+// with identical addresses are left to the gateway's validation.
+func (c *Config) checkForwardAddresses() error {
+	var errs []error
+	listeners := c.allListeners().Listen
+	for i, f := range c.Forwards {
+		if addressesOverlap(f.Addr, c.Cluster.Bind) {
+			errs = append(errs, fmt.Errorf("%s: legion-forward: address %s conflicts with cluster = %s; use another port", f.Where, f.Addr, c.Cluster.Bind))
+		}
+		for _, l := range listeners {
+			reportedLater := slices.ContainsFunc(c.Forwards[i+1:], func(later tcpforward.Config) bool { return later.Addr == l.Addr })
+			if l.Addr != f.Addr && !reportedLater && addressesOverlap(f.Addr, l.Addr) {
+				errs = append(errs, fmt.Errorf("%s: legion-forward: address %s conflicts with %s at %s; use another port", f.Where, f.Addr, l.Addr, l.Where))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// addressesOverlap reports whether listeners on a and b would accept the same connections.
+func addressesOverlap(a, b string) bool {
+	return tcpforward.Config{Addr: a}.Accepts(splitListenAddr(b)) || tcpforward.Config{Addr: b}.Accepts(splitListenAddr(a))
+}
+
+// splitListenAddr splits HOST:PORT. The port is 0 if addr has another form.
+func splitListenAddr(addr string) (host string, port uint16) {
+	host, digits, _ := net.SplitHostPort(addr)
+	n, err := strconv.ParseUint(digits, 10, 16)
+	if err != nil {
+		return "", 0
+	}
+	return host, uint16(n)
 }

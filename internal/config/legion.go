@@ -249,7 +249,11 @@ func (p *legionParser) setPreempt(e entry) error {
 
 func (p *legionParser) setFailover(e entry) error {
 	name, value := cutOptionalName(e.value)
-	return p.eachLegion(e, name, func(l *legion.Config) { l.NoFailover = !parseBool(value) })
+	on, err := parseStrictBool(value)
+	if err != nil {
+		return err
+	}
+	return p.eachLegion(e, name, func(l *legion.Config) { l.NoFailover = !on })
 }
 
 func cutOptionalName(s string) (name, value string) {

@@ -20,6 +20,18 @@ func parseBool(s string) bool {
 	return true
 }
 
+// parseStrictBool is like parseBool, but rejects words other than true, on, yes, 1 and their opposites.
+func parseStrictBool(s string) (bool, error) {
+	switch strings.ToLower(s) {
+	case "true", "on", "yes", "1":
+		return true, nil
+	}
+	if parseBool(s) {
+		return false, fmt.Errorf("invalid value %s: use yes or no", quoteName(s))
+	}
+	return false, nil
+}
+
 func parseIntInRange(s string, minValue, maxValue int) (int, error) {
 	n, err := strconv.Atoi(s)
 	if err != nil || n < minValue || n > maxValue {
