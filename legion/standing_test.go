@@ -113,6 +113,20 @@ func TestDaemonFailingEverywhereLeavesNoVacancy(t *testing.T) {
 	})
 }
 
+func TestDaemonThatStaysDownIsReportedWithoutFailover(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, _, c := newThreeNodes(t, func(*Config) {})
+		w.wantLord(c, 3*time.Second)
+		for _, reason := range []string{"daemon d: not running", ""} {
+			c.setHealth(Health{Daemons: DaemonsStarting, Reason: reason})
+			w.wantStableLord(c, 3*time.Second)
+			if got := a.legion.View().Unhealthy(); got != reason {
+				t.Errorf("Unhealthy = %q, want %q", got, reason)
+			}
+		}
+	})
+}
+
 func TestNoFailoverKeepsFailingLord(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, a, _, c := newThreeNodes(t, func(c *Config) { c.NoFailover = true })

@@ -175,7 +175,11 @@ func (s *Service) restartOn(ctx context.Context, m Member, name string) (api.Dae
 		case d.State == "running" && d.PID != before[0].PID:
 			return d, nil
 		case (d.State == "backoff" || d.State == "failed") && !d.Since.Equal(before[0].Since):
-			return d, fmt.Errorf("the new process failed (%s); see `cohort logs %s`", cmp.Or(d.LastExit, "its guardian died"), name)
+			outcome := "failed"
+			if d.LastExit == "exit status 0" {
+				outcome = "exited"
+			}
+			return d, fmt.Errorf("the new process %s (%s); see `cohort logs %s`", outcome, cmp.Or(d.LastExit, "its guardian died"), name)
 		}
 	}
 	return api.Daemon{}, errors.New("the node is no longer lord; run `cohort daemons` to find the daemon")

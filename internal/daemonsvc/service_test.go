@@ -20,8 +20,8 @@ type fakeNode struct {
 	name        string
 	all         []*fakeNode
 	down, hung  bool
-	pid         int // 0 if the daemon does not run here
-	crashes     bool
+	pid         int    // 0 if the daemon does not run here
+	exit        string // how a restarted daemon exits; empty if it keeps running
 	restartedAt time.Time
 }
 
@@ -59,8 +59,8 @@ func (n nodeOf) Daemons() []api.Daemon {
 	case d.PID == 0:
 		return nil
 	case d.Since.IsZero() || time.Since(d.Since) < time.Second:
-	case n.f.crashes:
-		d.State, d.PID, d.LastExit = "backoff", 0, "exit status 1"
+	case n.f.exit != "":
+		d.State, d.PID, d.LastExit = "backoff", 0, n.f.exit
 	default:
 		d.PID++
 	}
@@ -99,11 +99,16 @@ func TestRestartProceedsOneNodeAtATimeAndStopsAtFailure(t *testing.T) {
 			t.Errorf("Restart = %s, %v, at %v and %v", got, err, all[0].restartedAt, all[2].restartedAt)
 		}
 		all = newCluster(10, 20, 30)
-		all[1].crashes = true
+		all[1].exit = "exit status 1"
 		_, err = all[0].Restart(t.Context(), "web", "")
 		want := "restart web on n2: the new process failed (exit status 1); see `cohort logs web`; it was restarted only on n1"
 		if fmt.Sprint(err) != want || !all[2].restartedAt.IsZero() {
 			t.Errorf("Restart = %v, want %s; n3 restarted at %v", err, want, all[2].restartedAt)
+		}
+		all = newCluster(10)
+		all[0].exit = "exit status 0"
+		if _, err = all[0].Restart(t.Context(), "web", ""); !strings.Contains(fmt.Sprint(err), "the new process exited (exit status 0)") {
+			t.Errorf("Restart = %v, want a process that exited", err)
 		}
 	})
 }

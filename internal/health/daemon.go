@@ -14,6 +14,10 @@ const (
 	crashLoopRuns = 3
 	// maxRestartDelay limits the backoff between the runs of a daemon that never becomes healthy.
 	maxRestartDelay = 30 * time.Second
+	// downAfter is how long a daemon that exited by itself must stay down before that is reported.
+	downAfter = 3 * time.Second
+	// briefRun is the uptime below which a run does not interrupt the time for which a daemon is down.
+	briefRun = time.Second
 )
 
 // daemonRecord is the health of one daemon. A legion's daemon gets a new record in each epoch. A run is the time from
@@ -31,6 +35,9 @@ type daemonRecord struct {
 	Counted    bool      `json:"counted"` // it is already included in FailedRuns
 
 	exitsSeen int // Status.UnplannedExits at the last observation; both restart at zero after an upgrade
+
+	downSince time.Time // of the first unplanned exit after which there were only brief runs; zero if there is none
+	downError string    // set while the daemon awaits its restart, once downAfter has passed
 }
 
 // observe applies the daemon's status. c is nil if the daemon has no check.
@@ -41,6 +48,7 @@ func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) {
 	for ; d.exitsSeen < s.UnplannedExits; d.exitsSeen++ {
 		d.recordExit(s, c)
 	}
+	d.observeDowntime(s, now)
 	d.Running = s.State == daemons.Running
 	if !d.Running {
 		return
@@ -56,6 +64,21 @@ func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) {
 	}
 	if now.Sub(s.Since) >= stableUptime && (c == nil || d.Check.State == Healthy) {
 		d.FailedRuns, d.Problem = 0, ""
+	}
+}
+
+// observeDowntime detects a daemon that stays down, even if its exits are not failed runs. A restart by cohort does not
+// count, however long it takes, because it has no backoff.
+func (d *daemonRecord) observeDowntime(s daemons.Status, now time.Time) {
+	d.downError = ""
+	switch {
+	case s.State == daemons.Running && now.Sub(s.Since) >= briefRun:
+		d.downSince = time.Time{}
+	case s.State != daemons.Backoff:
+	case d.downSince.IsZero():
+		d.downSince = now
+	case now.Sub(d.downSince) >= downAfter:
+		d.downError = fmt.Sprintf("not running (%s); waiting to restart", s.LastExit)
 	}
 }
 

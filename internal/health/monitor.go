@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -285,7 +286,10 @@ func (w *watchedDaemon) report(epoch uint64) DaemonReport {
 	}
 	r := DaemonReport{State: w.record.state(), FailedRuns: w.record.FailedRuns}
 	if r.State != Healthy {
-		r.Error = cmp.Or(w.record.Problem, w.record.Check.Error)
+		r.Error = cmp.Or(w.record.Problem, w.record.downError, w.record.Check.Error)
+	}
+	if r.State == Unhealthy && w.record.Running && w.check == nil {
+		r.Error += fmt.Sprintf("; running now, and counts as healthy after %.0f s", stableUptime.Seconds())
 	}
 	return r
 }
@@ -294,7 +298,7 @@ func (w *watchedDaemon) report(epoch uint64) DaemonReport {
 type LegionReport struct {
 	CheckFailing bool   // a check of the machine is failing
 	Daemons      State  // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
-	Reason       string // set if CheckFailing or if Daemons is Unhealthy
+	Reason       string // set if CheckFailing, if Daemons is Unhealthy, or if it is Starting because a daemon stays down
 }
 
 // Legion returns this node's health in the named legion. epoch is the epoch in which the node is lord, or 0.
@@ -321,6 +325,9 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 			return out
 		case Starting:
 			out.Daemons = Starting
+			if out.Reason == "" && w.record.Epoch == epoch && w.record.downError != "" {
+				out.Reason = "daemon " + w.name + ": " + r.Error
+			}
 		}
 	}
 	return out

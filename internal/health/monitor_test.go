@@ -168,6 +168,43 @@ func TestCleanExitsLateCrashesAndRequestedStopsAreNotFailedRuns(t *testing.T) {
 	})
 }
 
+func TestDaemonThatKeepsExitingCleanlyIsReportedWithoutFailing(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.with(func() { f.status.State = daemons.Waiting })
+		f.want(time.Minute, Starting, 0, 0) // a slow restart by cohort
+		f.exitAfter(0, "exit status 0")
+		f.want(2*time.Second, Healthy, 0, 0)
+		f.with(func() { f.status.State = daemons.Backoff })
+		f.want(2*time.Second, Starting, 0, 0)
+		f.exitAfter(0, "exit status 0")
+		time.Sleep(200 * time.Millisecond) // a brief run
+		f.with(func() { f.status.State = daemons.Backoff })
+		time.Sleep(time.Second)
+		want := LegionReport{Daemons: Starting, Reason: "daemon d: not running (exit status 0); waiting to restart"}
+		if got := f.monitor.Legion("l", 1); got != want {
+			f.t.Errorf("got %+v, want %+v", got, want)
+		}
+		f.exitAfter(0, "exit status 0")
+		f.want(time.Second, Healthy, 0, 0)
+	})
+}
+
+func TestCrashLoopReportSaysWhenTheDaemonRunsAgain(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		for range 3 {
+			f.exitAfter(0, "exit status 1")
+		}
+		const loop = "3 failed runs in a row (exit status 1)"
+		for _, want := range []string{loop + "; running now, and counts as healthy after 60 s", loop} {
+			time.Sleep(time.Second)
+			if got := f.monitor.Daemon("d", 1).Error; got != want {
+				f.t.Errorf("got %q, want %q", got, want)
+			}
+			f.with(func() { f.status.State = daemons.Backoff })
+		}
+	})
+}
+
 func TestNewEpochStartsWithoutFailedRuns(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		for range 3 {
