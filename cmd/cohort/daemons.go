@@ -18,6 +18,10 @@ import (
 // followInterval is how often `cohort logs -f` requests new lines.
 const followInterval = 250 * time.Millisecond
 
+// unreachableDelay is how long a node must be unreachable before `cohort logs -f` reports it. A node that is being
+// reloaded briefly reaches none of its peers.
+const unreachableDelay = 3 * time.Second
+
 func (c *cli) daemonsCommand() *cobra.Command {
 	var lines bool
 	cmd := commandGroup(&cobra.Command{
@@ -166,10 +170,12 @@ func printLogs(cmd *cobra.Command, logs api.DaemonLogs) error {
 }
 
 // followLogs prints logs and then polls for new lines until the command is interrupted. It reports a node once when it
-// becomes unreachable, and once when it returns.
+// has been unreachable for unreachableDelay, and once when it returns.
 func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLogsRequest, logs api.DaemonLogs) error {
 	var before []api.UnreachableNode
+	var down outages
 	for {
+		logs.Unreachable = down.lasting(logs.Unreachable, time.Now())
 		gone, back := nodesNotIn(logs.Unreachable, before), nodesNotIn(before, logs.Unreachable)
 		if len(gone) > 0 {
 			printError(cmd.ErrOrStderr(), unreachableError(gone))
@@ -194,6 +200,25 @@ func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLog
 			return err
 		}
 	}
+}
+
+// outages holds, by node name, the time since which each node has been unreachable.
+type outages map[string]time.Time
+
+// lasting records which nodes are unreachable now, and returns those that have been for unreachableDelay.
+func (o *outages) lasting(nodes []api.UnreachableNode, now time.Time) []api.UnreachableNode {
+	current, out := outages{}, []api.UnreachableNode{}
+	for _, u := range nodes {
+		since, known := (*o)[u.Node]
+		if !known {
+			since = now
+		}
+		if current[u.Node] = since; now.Sub(since) >= unreachableDelay {
+			out = append(out, u)
+		}
+	}
+	*o = current
+	return out
 }
 
 // nextLogs waits and then requests new lines. It retries while the local node is unreachable, as during a restart.
