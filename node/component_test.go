@@ -115,7 +115,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 		"with daemons of a legion only": {
 			config.Config{Daemons: []daemons.Daemon{{Name: "lord's", Command: "sleep 1000", Legion: "blue"}}},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "sweep", "balance", "commands", "caches", "limit slots"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "sweep", "balance", "health", "commands", "caches", "limit slots"},
 		},
 		"simulated": {
 			config.Config{Legions: []legion.Config{blue}},

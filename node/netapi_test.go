@@ -199,6 +199,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(503, "GET /v1/legions/nothing/lord", "")
 		expect(200, "POST /v1/legions/blue/step-down", "")
 		expect(200, "POST /v1/legions/blue/clear", "")
+		expect(200, "POST /v1/legions/blue/clear", "")
 		expect(200, "POST /v1/drain", "")
 		expect(503, "GET /readyz", "")
 		expect(409, "POST /v1/members/n1/forget", "")

@@ -56,8 +56,8 @@ func lifetime(remaining time.Duration) int {
 // CheckTiming returns an error if an address could expire between two renewals of a lease with the given duration,
 // renewal interval and retry delay. It allows one retry delay for a confirmation to arrive, and one lost renewal.
 func CheckTiming(lease, renew, retry time.Duration) error {
-	wholeSeconds := (renew + retry).Truncate(time.Second) + time.Second
-	if least := wholeSeconds + retry + expiryMargin; lease < least {
+	minLifetime := (renew + retry).Truncate(time.Second) + time.Second
+	if least := minLifetime + retry + expiryMargin; lease < least {
 		return fmt.Errorf("a lease of %v is too short for a floating IP, which would expire between renewals; set legion-timing to lease=%v or more", lease, least)
 	}
 	return nil
