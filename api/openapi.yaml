@@ -814,7 +814,7 @@ components:
           description: name of the node that it votes for; empty if it abstains
         scroll: {type: string}
         check_failing: {type: boolean, description: 'a legion-check fails on it, so it ranks last'}
-        held_down: {type: boolean, description: 'its daemons failed recently, so it ranks last'}
+        held_down: {type: boolean, description: 'it recently failed as lord, so it ranks last'}
         was_held_down: {type: boolean, description: 'it has a hold-down on record, so it does not preempt'}
         preferred: {type: boolean, description: a step-down chose it as lord}
     DaemonList:

@@ -161,7 +161,7 @@ type LegionMember struct {
 	Scroll   string `json:"scroll,omitempty"`
 
 	CheckFailing bool `json:"check_failing,omitempty"` // a legion-check fails on it, so it ranks last
-	HeldDown     bool `json:"held_down,omitempty"`     // its daemons failed recently, so it ranks last
+	HeldDown     bool `json:"held_down,omitempty"`     // it recently failed as lord, so it ranks last
 	WasHeldDown  bool `json:"was_held_down,omitempty"` // it has a hold-down on record, so it does not preempt
 	Preferred    bool `json:"preferred,omitempty"`     // a step-down chose it as lord
 }

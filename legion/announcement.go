@@ -17,7 +17,7 @@ const (
 	flagLord                                      // holds a valid lease according to its own clock
 	flagSteppedDown                               // ranks last; also set while unhealthy, which is how earlier versions learn of that
 	flagLeaving                                   // is shutting down and is no longer a member
-	flagHeldDown                                  // its daemons failed recently
+	flagHeldDown                                  // it recently failed as lord
 	flagWasHeldDown                               // does not preempt
 	flagPreferred                                 // chosen by a step-down
 )

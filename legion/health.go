@@ -8,7 +8,8 @@ const (
 	// DaemonsHealthy means that every daemon is running and passes its health check, or that there are no daemons.
 	DaemonsHealthy DaemonHealth = 0
 	// DaemonsStarting means that a daemon is not healthy yet, or is being restarted. It does not affect the election.
-	// With a Reason, it means that a daemon stays down without failing, which [View.Unhealthy] reports.
+	// With a Reason, it means that a daemon stays down without failing, or runs again after failing but has not proved
+	// stable yet. [View.Unhealthy] reports both.
 	DaemonsStarting DaemonHealth = 1
 	// DaemonsFailed means that a daemon is in a crash loop, or was healthy and then failed its check. The lord is held
 	// down, and hands over as soon as a better member exists.
@@ -47,8 +48,8 @@ func (v *View) WouldFailOver() bool { return v.wouldFailOver }
 // Every member reports the same, because the lord announces its health.
 func (v *View) Unhealthy() string {
 	m, ok := v.Member(v.Lord)
-	staysDown := m.Health.Daemons == DaemonsStarting && m.Health.Reason != ""
-	if !ok || !m.live() || !m.Health.CheckFailing && m.Health.Daemons != DaemonsFailed && !staysDown {
+	explained := m.Health.Daemons == DaemonsStarting && m.Health.Reason != ""
+	if !ok || !m.live() || !m.Health.CheckFailing && m.Health.Daemons != DaemonsFailed && !explained {
 		return ""
 	}
 	if m.Health.Reason == "" {

@@ -16,7 +16,7 @@ type Member struct {
 	Draining    bool // gives up the lease and accepts no offer
 	Suspended   bool // its lord hook failed recently
 	SteppedDown bool // elected only if no other member is eligible
-	HeldDown    bool // its daemons failed recently, so it is elected only if no healthy member is eligible
+	HeldDown    bool // it recently failed as lord, so it is elected only if no healthy member is eligible
 	WasHeldDown bool // has a hold-down on record, so it does not preempt
 	Preferred   bool // chosen as lord by a step-down
 	Lord        bool // reports that it is lord

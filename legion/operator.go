@@ -17,6 +17,16 @@ var (
 	ErrNoSuccessor = errors.New("legion: no eligible and healthy successor")
 )
 
+// OtherLordError is returned by StepDown when the lord gave up the lease, but the intended successor did not take it.
+// The result of any earlier step-down no longer holds.
+type OtherLordError struct {
+	Lord string // ID of the node that holds the lease now
+}
+
+func (e *OtherLordError) Error() string {
+	return "legion: the successor did not take over; " + e.Lord + " is lord"
+}
+
 // Operator performs an operator's commands on one legion. It uses only the control group, so it also works on a node
 // that is not a member of the legion. Every live node must be of a version that replicates lord.Standing.
 type Operator struct {
@@ -48,7 +58,9 @@ func (o Operator) StepDown(ctx context.Context, to string) error {
 		case s.Phase != lord.Held:
 		case s.Holder == to, to == "" && s.Holder != from.Holder:
 			return nil
-		case s.Epoch != from.Epoch, lag == nil && (s.Preferred() == "" || s.Preferred() == s.Holder):
+		case s.Epoch != from.Epoch:
+			return &OtherLordError{Lord: s.Holder}
+		case lag == nil && (s.Preferred() == "" || s.Preferred() == s.Holder):
 			return ErrNoSuccessor
 		}
 		select {

@@ -30,27 +30,35 @@ func doubled(first, limit time.Duration, count uint64) time.Duration {
 // announces the result, so all members rank it alike whatever their clocks and replicas show. The keeper does no I/O
 // and reads no clock.
 type standingKeeper struct {
-	failover     bool          // failed daemons cause a hold-down
+	failover     bool          // failed daemons cause a hold-down; a failing legion-check always does
 	first, limit time.Duration // duration of the first hold-down, and the maximum
 
 	timed        lord.HoldDown // the latest active hold-down of this node
-	since        clock.Reading // when the hold-down began, or when the daemons were last seen failing
+	since        clock.Reading // when the hold-down began, or when the node was last seen failing as lord
 	healthy      bool          // the node has been a healthy lord since healthySince
 	healthySince clock.Reading
 	fallback     string // preferred node if a step-down fails: this node if an earlier one chose it, otherwise ""
 }
 
+// failsAsLord reports whether self is a lord that must be held down. A legion-check counts because it may fail only
+// under a lord's load, and would then move the lease endlessly.
+func (k *standingKeeper) failsAsLord(self Member) bool {
+	return self.Lord && (self.Health.CheckFailing || k.failover && self.Health.Daemons == DaemonsFailed)
+}
+
 // observe sets the standing of self, this node's member, from the replicated state and self.Health.
 func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) {
 	h := s.Standing.HoldDowns[self.ID]
-	if h.Active && h != k.timed || self.Health.Daemons == DaemonsFailed {
+	if h.Active && h != k.timed || k.failsAsLord(*self) {
 		k.timed, k.since = h, now
 	}
-	if healthy := self.Lord && self.Health.Daemons == DaemonsHealthy; healthy != k.healthy {
+	if healthy := self.Lord && self.Health.Daemons == DaemonsHealthy && !self.Health.CheckFailing; healthy != k.healthy {
 		k.healthy, k.healthySince = healthy, now
 	}
-	self.HeldDown = k.failover && h.Active && now.MinSince(k.since) < doubled(k.first, k.limit, h.Count)
-	self.WasHeldDown = k.failover && h.Count > 0
+	// A held-down lord hands over if its daemons fail, which legion-failover = no forbids.
+	exempt := !k.failover && self.Lord && !self.Health.CheckFailing
+	self.HeldDown = !exempt && h.Active && now.MinSince(k.since) < doubled(k.first, k.limit, h.Count)
+	self.WasHeldDown = h.Count > 0
 	self.Preferred = s.Preferred() == self.ID
 	switch {
 	case s.Preferred() == "" || s.Holder != self.ID:
@@ -65,7 +73,7 @@ func (k *standingKeeper) decide(now clock.Reading, s lord.State, self Member, g 
 	h := s.Standing.HoldDowns[self.ID]
 	isLord := self.Lord && s.Holder == self.ID && s.Phase == lord.Held
 	switch {
-	case isLord && k.failover && self.Health.Daemons == DaemonsFailed && (!h.Active || h.Epoch != s.Epoch):
+	case isLord && k.failsAsLord(self) && (!h.Active || h.Epoch != s.Epoch):
 		return lord.StartHoldDown(s.Legion, s.Epoch, min(h.Count+1, lord.MaxHoldDownCount))
 	case h.Active && (!self.HeldDown || k.healthy):
 		return lord.EndHoldDown(s.Legion, self.ID, h)

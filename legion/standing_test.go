@@ -154,6 +154,66 @@ func TestFailingCheckHandsOverOnlyToHealthyMember(t *testing.T) {
 	})
 }
 
+func TestCheckThatFailsOnlyOnTheLordIsDamped(t *testing.T) {
+	for _, noFailover := range []bool{false, true} {
+		bubble(t, func(t *testing.T) {
+			w, a, b, c := newThreeNodes(t, shortPreemptDelay, func(c *Config) { c.NoFailover = noFailover })
+			failOver := func(from, to *testNode) {
+				time.Sleep(time.Second)
+				from.setHealth(Health{CheckFailing: true})
+				w.wantLord(to, time.Second)
+				from.setHealth(Health{})
+			}
+			w.wantLord(c, 3*time.Second)
+			failOver(c, b)
+			failOver(b, a)
+			a.setHealth(Health{CheckFailing: true})
+			w.wantStableLord(a, 26*time.Second)
+			w.wantLord(c, 5*time.Second)
+			time.Sleep(2 * time.Second)
+			failOver(c, b)
+			if got := a.state("blue").Standing.HoldDowns[c.id]; got.Count != 2 || !got.Active {
+				t.Errorf("hold-down of c = %+v, want the second one", got)
+			}
+		})
+	}
+}
+
+func TestLordWhoseDaemonRunsAgainStaysUntilNextFailure(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, b, c := newHeldDownCluster(t)
+		a.legion.Drain(true)
+		time.Sleep(time.Second)
+		b.setHealth(crashLoop)
+		w.wantStableLord(b, time.Second)
+		b.setHealth(Health{Daemons: DaemonsStarting, Reason: crashLoop.Reason})
+		w.wantStableLord(b, firstHoldDown+2*time.Second)
+		if got := a.legion.View().Unhealthy(); got != crashLoop.Reason {
+			t.Errorf("Unhealthy = %q before the run has proved stable", got)
+		}
+		b.setHealth(crashLoop)
+		w.wantLord(c, time.Second)
+	})
+}
+
+func TestStepDownToUnnoticedDeadMemberNamesNewLord(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, b, c := newThreeNodes(t)
+		w.wantLord(c, 3*time.Second)
+		w.group.transfer(a)
+		if err := a.operator().StepDown(t.Context(), a.id); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		w.set(func() { c.deathUndetected = true })
+		c.kill()
+		err := a.operator().StepDown(t.Context(), c.id)
+		if other, ok := errors.AsType[*OtherLordError](err); !ok || other.Lord != b.id {
+			t.Errorf("StepDown = %v, want an error that names b as lord", err)
+		}
+	})
+}
+
 func TestStepDownHoldsUntilLordFails(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, a, b, c := newThreeNodes(t, shortPreemptDelay)

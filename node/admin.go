@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -185,15 +186,38 @@ func (a adminAPI) StepDown(ctx context.Context, name, to string) error {
 	default:
 		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("node %s runs an older version; upgrade it, or run step-down on the lord without --to", outdated)}
 	}
-	switch {
+	switch other, moved := errors.AsType[*legion.OtherLordError](err); {
+	case moved:
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("the lord of %s stepped down, but %s did not take over; %s is lord now", name, cmp.Or(to, "another member"), n.nodeName(other.Lord))}
 	case errors.Is(err, legion.ErrNoLord), errors.Is(err, legion.ErrNotLord):
 		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("legion %s has no lord, or its lord is already changing", name)}
 	case errors.Is(err, legion.ErrNoSuccessor) && to != "":
-		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("%s is not an eligible and healthy member of %s; run `cohort legion` to list the members", to, name)}
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("%s cannot become lord of %s: %s; run `cohort legion` to list the members", to, name, refusalReason(n.legion(name), id))}
 	case errors.Is(err, legion.ErrNoSuccessor):
 		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("no other member can become lord of %s; run `cohort legion` to list the members", name)}
 	}
 	return operatorError(err)
+}
+
+// refusalReason returns why a step-down to the node id was refused. l is nil if this node is not in the legion.
+func refusalReason(l *legion.Legion, id string) string {
+	if l != nil {
+		switch m, ok := l.View().Member(id); {
+		case !ok:
+			return "it is not a member"
+		case m.Arbiter():
+			return "it is an arbiter"
+		case m.Draining:
+			return "it is drained"
+		case m.Health.CheckFailing:
+			return "its legion-check is failing"
+		case m.HeldDown:
+			return "it is held down"
+		case m.Suspended:
+			return "its lord hook failed recently"
+		}
+	}
+	return "it is not an eligible and healthy member"
 }
 
 // ClearLegion deletes a legion's hold-downs and the result of its last step-down.

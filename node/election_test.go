@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"flag"
+	"strings"
 	"testing"
 	"time"
 
@@ -86,6 +87,11 @@ func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
 		w.wantStableLord(5*time.Second, all[0])
 		if m := (adminAPI{all[1].running()}).Status().Legions[0].Members[0]; !m.Preferred {
 			w.t.Errorf("status shows %+v, want n1 as preferred", m)
+		}
+		all[1].blue().Drain(true)
+		const refusal = "n2 cannot become lord of blue: it is drained"
+		if err := (adminAPI{all[1].running()}).StepDown(ctx, "blue", "n2"); err == nil || !strings.Contains(err.Error(), refusal) {
+			w.t.Errorf("StepDown to a drained node = %v, want %q", err, refusal)
 		}
 		if err := admin.ClearLegion(ctx, "blue"); err != nil {
 			w.t.Fatal(err)

@@ -60,10 +60,10 @@ func (s *healthService) legionHealth(name string) func(epoch uint64) legion.Heal
 	return func(epoch uint64) legion.Health {
 		r := s.monitor.Legion(name, epoch)
 		out := legion.Health{CheckFailing: r.CheckFailing, Reason: r.Reason}
-		switch r.Daemons {
-		case health.Starting:
+		switch {
+		case r.Daemons == health.Starting, r.Retrying:
 			out.Daemons = legion.DaemonsStarting
-		case health.Unhealthy:
+		case r.Daemons == health.Unhealthy:
 			out.Daemons = legion.DaemonsFailed
 		}
 		return out

@@ -24,7 +24,7 @@ type Standing struct {
 	PreferredEpoch uint64              // epoch in which Preferred was set
 }
 
-// HoldDown records that a node's daemons failed while it was lord. The zero value means that there is no record.
+// HoldDown records that a node's daemons or checks failed while it was lord. The zero value means that there is no record.
 type HoldDown struct {
 	Count  uint64 // number of hold-downs so far, which determines the duration
 	Epoch  uint64 // epoch of the latest failure

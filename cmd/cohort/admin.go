@@ -277,16 +277,37 @@ fails or is drained, or until the next step-down or "cohort legion clear".`,
 			if err != nil {
 				return err
 			}
+			currentLord := func() string {
+				s, _ := node.Status(cmd.Context()) // on error the lord is unknown
+				for _, l := range s.Legions {
+					if l.Name == args[0] {
+						return l.Lord
+					}
+				}
+				return ""
+			}
+			before := currentLord()
 			if err := node.StepDown(cmd.Context(), args[0], to); err != nil {
 				return err
 			}
 			return c.show(cmd, api.StepDownResponse{Legion: args[0]}, func(w io.Writer) {
-				fmt.Fprintf(w, "legion %s was handed over to %s\n", args[0], cmp.Or(to, "the next best member"))
+				fmt.Fprintln(w, describeStepDown(args[0], to, before, currentLord()))
 			})
 		},
 	}
 	cmd.Flags().StringVar(&to, "to", "", "name or ID of the `NODE` that becomes lord")
 	return cmd
+}
+
+// describeStepDown describes a successful step-down, given the lords before and after it. A lord is "" if it is unknown.
+func describeStepDown(legion, to, before, after string) string {
+	if to != "" && to == before {
+		return fmt.Sprintf("%s is already lord of %s, and is now preferred", to, legion)
+	}
+	if after == before { // the status can lag behind the handover
+		after = ""
+	}
+	return fmt.Sprintf("legion %s was handed over to %s", legion, cmp.Or(to, after, "the next best member"))
 }
 
 // completeFromStatus returns a shell completion function that derives a command's first argument from the node's

@@ -226,3 +226,17 @@ func TestHelpFitsATerminal(t *testing.T) {
 	}
 	read(newRootCommand())
 }
+
+func TestDescribeStepDown(t *testing.T) {
+	for _, tt := range []struct{ to, before, after, want string }{
+		{"n1", "n1", "n1", "n1 is already lord of web, and is now preferred"},
+		{"n2", "n1", "", "legion web was handed over to n2"},
+		{"", "n1", "n2", "legion web was handed over to n2"},
+		{"", "n1", "n1", "legion web was handed over to the next best member"},
+		{"", "", "", "legion web was handed over to the next best member"},
+	} {
+		if got := describeStepDown("web", tt.to, tt.before, tt.after); got != tt.want {
+			t.Errorf("%+v: got %q", tt, got)
+		}
+	}
+}

@@ -15,6 +15,11 @@ func electionMutants() []mutant {
 			legionTest("TestFailingCheckHandsOverOnlyToHealthyMember"),
 		},
 		{
+			"a lord whose legion-check fails is not held down",
+			one(standingFile, "(self.Health.CheckFailing || k.failover", "(k.failover"),
+			legionTest("TestCheckThatFailsOnlyOnTheLordIsDamped"),
+		},
+		{
 			"an unhealthy lord hands over to an unhealthy member",
 			one(grantFile, "case !follows, best.ranksLast():", "case !follows:"),
 			legionTest("TestDaemonFailingEverywhereLeavesNoVacancy"),

@@ -128,6 +128,12 @@ func (d *daemonRecord) restartDelay() time.Duration {
 	return min(time.Second<<min(d.FailedRuns-crashLoopRuns, 5), maxRestartDelay)
 }
 
+// retrying reports whether the current run has not failed so far. The first handoverWait of a run does not count, so
+// that the legion has time to act on a failure even if the daemon is restarted at once.
+func (d *daemonRecord) retrying(now time.Time) bool {
+	return d.Running && d.Check.State != Unhealthy && now.Sub(d.Started) >= handoverWait
+}
+
 func (d *daemonRecord) state() State {
 	switch {
 	case d.Problem != "":

@@ -298,6 +298,7 @@ func (w *watchedDaemon) report(epoch uint64) DaemonReport {
 type LegionReport struct {
 	CheckFailing bool   // a check of the machine is failing
 	Daemons      State  // of the legion's worst daemon; Healthy if it has none, or if this node is not lord
+	Retrying     bool   // Daemons is Unhealthy only because of earlier runs; the current ones have not failed
 	Reason       string // set if CheckFailing, if Daemons is Unhealthy, or if it is Starting because a daemon stays down
 }
 
@@ -322,9 +323,13 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 		switch r := w.report(epoch); r.State {
 		case Unhealthy:
 			out.Daemons, out.Reason = Unhealthy, "daemon "+w.name+": "+r.Error
-			return out
+			if out.Retrying = w.record.retrying(time.Now()); !out.Retrying {
+				return out
+			}
 		case Starting:
-			out.Daemons = Starting
+			if out.Daemons == Healthy {
+				out.Daemons = Starting
+			}
 			if out.Reason == "" && w.record.Epoch == epoch && w.record.downError != "" {
 				out.Reason = "daemon " + w.name + ": " + r.Error
 			}

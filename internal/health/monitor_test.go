@@ -150,6 +150,22 @@ func TestThreeFailedRunsAreACrashLoopUntilARunIsStable(t *testing.T) {
 	})
 }
 
+func TestCrashLoopIsRetryingWhileLatestRunLasts(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.exitAfter(0, "exit status 1")
+		f.exitAfter(0, "exit status 1")
+		for range 2 {
+			f.exitAfter(0, "exit status 1")
+			for _, retrying := range []bool{false, true} {
+				time.Sleep(handoverWait * 2 / 3)
+				if r := f.monitor.Legion("l", 1); r.Daemons != Unhealthy || r.Retrying != retrying {
+					f.t.Fatalf("got %+v, want Unhealthy with Retrying = %t", r, retrying)
+				}
+			}
+		}
+	})
+}
+
 func TestCleanExitsLateCrashesAndRequestedStopsAreNotFailedRuns(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		f.exitAfter(0, "exit status 1")
