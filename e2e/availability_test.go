@@ -215,7 +215,8 @@ func TestWitnessRecipeSurvivesLossOfAnyMachine(t *testing.T) {
 // listenerInode returns the inode of the socket that listens on the port of addr, or "" if there is none.
 func listenerInode(t *testing.T, addr string) string {
 	t.Helper()
-	table, err := os.ReadFile("/proc/net/tcp")
+	// /proc/net describes the main thread, which another test may have left in a network namespace of its own.
+	table, err := os.ReadFile("/proc/thread-self/net/tcp")
 	if err != nil {
 		t.Fatal(err)
 	}
