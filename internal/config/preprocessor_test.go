@@ -14,11 +14,12 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // TestPreprocessorMatchesUWSGI preprocesses node.ini of each script, or the file named in its first line, and compares
-// the entries with the output of uwsgi --show-config, recorded in "want". If uwsgi is installed, "want" is checked
-// against it, except in scripts with an "alone" file, on which uwsgi hangs or crashes. Where cohort differs on purpose,
+// the entries with the output of uwsgi --show-config, recorded in "want". The integration tier checks "want"
+// against uwsgi, except in scripts with an "alone" file, on which uwsgi hangs or crashes. Where cohort differs on purpose,
 // "ours" holds its result and the script's comment gives the reason. $DIR is the directory of the files.
 func TestPreprocessorMatchesUWSGI(t *testing.T) {
 	eachScript(t, "testdata/language/*.txtar", runLanguageScript)
@@ -92,6 +93,9 @@ func runLanguageScript(t *testing.T, s script) {
 	}
 }
 
+// runRealUWSGI makes the tests also check their recordings against uwsgi. Only the integration tier sets it.
+var runRealUWSGI bool
+
 // uwsgiTimeout limits one run of uwsgi --show-config, which normally takes about 50 ms. Scripts that make uwsgi loop
 // forever are marked "alone".
 const uwsgiTimeout = 20 * time.Second
@@ -99,14 +103,10 @@ const uwsgiTimeout = 20 * time.Second
 // uwsgiShowConfig returns the options printed by uwsgi --show-config, without the directives, which cohort's
 // preprocessor consumes.
 func uwsgiShowConfig(t *testing.T, name string, args, env []string) (options string, found bool) {
-	bin, err := exec.LookPath("uwsgi")
-	if err != nil {
-		if os.Getenv("CI") != "" {
-			t.Fatal(err)
-		}
-		t.Log(err)
+	if !runRealUWSGI && !*update {
 		return "", false
 	}
+	bin := testenv.RequireProgram(t, "uwsgi")
 	kind := "--ini"
 	if f := syntax.Auto.Resolve(name); f != syntax.INI {
 		kind = map[syntax.Format]string{syntax.YAML: "--yaml", syntax.JSON: "--json", syntax.XML: "--xml"}[f]
