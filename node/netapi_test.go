@@ -98,7 +98,7 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 			}
 			return got
 		}
-		const proxy, stranger, xff = "10.9.0.1", "192.0.2.1", "X-Forwarded-For"
+		const proxy, untrusted, xff = "10.9.0.1", "192.0.2.1", "X-Forwarded-For"
 		for i := range 10 { // forged entries and other addresses of the /64 do not help
 			expect(200, proxy, "api", xff, fmt.Sprintf("198.51.100.%d, 2001:db8::%d, 10.9.0.2", i, i))
 		}
@@ -112,8 +112,8 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 		if h := expect(200, proxy, "api?style=nginx", xff, "203.0.113.7").Header(); h.Get("X-RateLimit-Remaining") != "9" {
 			t.Errorf("another client got the header %v", h)
 		}
-		expect(401, stranger, "api", xff, proxy)
-		expect(429, stranger, "api", xff, "2001:db8::1", "Authorization", "Bearer admin-secret")
+		expect(401, untrusted, "api", xff, proxy)
+		expect(429, untrusted, "api", xff, "2001:db8::1", "Authorization", "Bearer admin-secret")
 
 		plan := func(want int, key, method, uri string) {
 			t.Helper()
