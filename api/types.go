@@ -85,6 +85,7 @@ type Status struct {
 	APIAddress      string         `json:"api_address,omitempty"` // TCP address of the admin API, if it has one
 	Draining        bool           `json:"draining"`
 	Upgrade         *UpgradeStatus `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
+	Health          Health         `json:"health"`
 	Members         []Member       `json:"members"`
 	RaftGroups      []RaftGroup    `json:"raft_groups"`
 	Legions         []Legion       `json:"legions"`

@@ -31,6 +31,7 @@ import (
 	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/daemonsvc"
@@ -127,6 +128,8 @@ type Node struct {
 	stats       *statsService
 	upgrader    *upgrader
 
+	clusterHealth *clusterhealth.Monitor
+
 	// Lifecycle.
 	shutdown             context.CancelFunc // stops all components
 	draining             atomic.Bool
@@ -149,6 +152,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, deps: deps, started: deps.Clock.Now()}
 	n.upgrader = &upgrader{n: n}
+	n.clusterHealth = &clusterhealth.Monitor{}
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
 	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}

@@ -23,7 +23,7 @@ func (a adminAPI) Status() api.Status {
 		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), BootstrapStatus: n.bootstrap.WaitReason(), JoinFailures: a.joinFailures(), Address: n.advertisedAddr(), HTTPAddresses: n.ListenAddrs(), Draining: n.draining.Load(),
 		Members: a.members(), RaftGroups: []api.RaftGroup{a.groupStatus(n.control, "control"), a.groupStatus(n.cache, "cache")},
 		Legions: []api.Legion{}, Daemons: []api.Daemon{}, Crons: n.crons.status(), Caches: a.cacheStatus(), Auth: a.authStatus(), Alarms: n.alarms.status(), Counters: a.counters(),
-		Limits: a.Limiter().List(), APIAddress: n.cfg.API.Listen.Addr,
+		Limits: a.Limiter().List(), APIAddress: n.cfg.API.Listen.Addr, Health: n.clusterHealth.Current(),
 	}
 	for _, server := range n.handlers.Subscribers() {
 		s.Subscriptions = append(s.Subscriptions, api.Subscription{Host: server.Host, Address: server.Address, Weight: server.Weight})

@@ -1,0 +1,102 @@
+package api
+
+import "time"
+
+// HealthState summarizes the health of a cluster.
+type HealthState string
+
+// The health states, with the exit code of `cohort status`.
+const (
+	Healthy     HealthState = "healthy"     // exit 0: there is no problem
+	Degraded    HealthState = "degraded"    // exit 5: the cluster works, but has a problem
+	Unavailable HealthState = "unavailable" // exit 4: there is no quorum, or a legion provides no service
+)
+
+// Health describes the whole cluster. The queried node derives it from its own state and from the reports that the
+// other nodes send every second.
+type Health struct {
+	State HealthState `json:"state"`
+	// FailureTolerance is the number of further nodes, whichever they are, that can fail before a Raft group or a
+	// legion loses its quorum.
+	FailureTolerance int            `json:"failure_tolerance"`
+	Problems         []Problem      `json:"problems"` // most severe first
+	Nodes            []NodeHealth   `json:"nodes"`
+	Legions          []LegionHealth `json:"legions"` // all legions, including those that the queried node is not a member of
+}
+
+// Node returns the node with the given name or ID.
+func (h Health) Node(nameOrID string) (NodeHealth, bool) {
+	for _, n := range h.Nodes {
+		if n.ID == nameOrID || n.Name == nameOrID {
+			return n, true
+		}
+	}
+	return NodeHealth{}, false
+}
+
+// Problem is one reason why a cluster is not healthy. Kind, Node and Subject identify it.
+type Problem struct {
+	Kind       string      `json:"kind"`              // docs/troubleshooting.md has a section for each kind
+	Severity   HealthState `json:"severity"`          // Degraded or Unavailable
+	Node       string      `json:"node"`              // the node at fault; the observing node if no single node is at fault
+	Subject    string      `json:"subject,omitempty"` // the legion, Raft group, daemon or peer concerned
+	Cause      string      `json:"cause"`
+	Remedy     string      `json:"remedy"`
+	Since      time.Time   `json:"since"`       // when the queried node first saw the problem
+	ReportedBy []string    `json:"reported_by"` // the nodes that observe it
+}
+
+// The states of a node in [NodeHealth].
+const (
+	NodeOK     = "ok"
+	NodeFaulty = "faulty" // running, but a problem keeps it from counting toward a quorum
+	NodeDown   = "down"
+)
+
+// NodeHealth is the state of one node of the cluster.
+type NodeHealth struct {
+	Name     string `json:"name"`
+	ID       string `json:"id"`
+	Address  string `json:"address,omitempty"`
+	Self     bool   `json:"self"`              // whether this is the queried node
+	Role     string `json:"role"`              // as in Member
+	State    string `json:"state"`             // NodeOK, NodeFaulty or NodeDown
+	Version  string `json:"version,omitempty"` // empty if the node has sent no report
+	Draining bool   `json:"draining"`
+	// LastContact is the age of the node's latest report. It is nil if there is none, as for a node that runs an older
+	// version.
+	LastContact *time.Duration `json:"last_contact_ns,omitempty"`
+	// RequiredFor lists the quorums that would be lost if the node stopped now, such as "raft group control" or
+	// "legion web".
+	RequiredFor []string        `json:"required_for"`
+	Groups      []ReplicaHealth `json:"raft_groups"`
+}
+
+// ReplicaHealth is the state of one node's replica of a Raft group. A measurement is nil if it is unknown.
+type ReplicaHealth struct {
+	Group       string         `json:"group"`
+	Leader      bool           `json:"leader"`
+	Lag         *uint64        `json:"lag_entries,omitempty"`     // committed entries that the node has not stored
+	LastContact *time.Duration `json:"last_contact_ns,omitempty"` // time since the node last responded to the leader
+	SyncLatency *time.Duration `json:"sync_latency_ns,omitempty"` // duration of recent log writes, or of one that is stalled
+}
+
+// LegionHealth is the state of one legion and of the daemons on its lord.
+type LegionHealth struct {
+	Name    string   `json:"name"`
+	Lord    string   `json:"lord"` // empty if there is none
+	Epoch   uint64   `json:"epoch"`
+	Members []string `json:"members"` // the members that are up
+	Quorum  int      `json:"quorum"`
+	// FailureTolerance is the number of further members that can fail before the legion loses its quorum.
+	FailureTolerance int            `json:"failure_tolerance"`
+	Daemons          []DaemonHealth `json:"daemons"`
+}
+
+// DaemonHealth is the state of a daemon on a legion's lord. The fields are those of [Daemon].
+type DaemonHealth struct {
+	Name     string `json:"name"`
+	State    string `json:"state"`
+	Health   string `json:"health,omitempty"`
+	Restarts int    `json:"restarts"`
+}
