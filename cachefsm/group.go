@@ -69,6 +69,9 @@ type Options struct {
 
 	// ProbeQuorum makes the group query the voters while its leader is silent or unknown; see Group.WithoutQuorum.
 	ProbeQuorum bool
+	// ProbeIdle makes the group test its disk and the paths to its followers, so that Group.Signals shows their faults
+	// without any load.
+	ProbeIdle bool
 	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
 	// cannot be loaded, Run fails instead of trying an older snapshot.
 	RestoreInBackground bool
@@ -187,6 +190,12 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	}
 	if g.o.ProbeQuorum {
 		g.raftWaiters.Go(func() { g.probeQuorum(inner) })
+	}
+	if g.o.ProbeIdle {
+		g.rpcs.Go(func() { g.probeDisk(inner) })
+		if t, ok := g.trans.(*raftTransport); ok {
+			g.raftWaiters.Go(func() { g.probePaths(inner, t) })
+		}
 	}
 	ready()
 	var err error

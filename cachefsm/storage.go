@@ -37,6 +37,8 @@ type raftStorage struct {
 
 	opened       time.Time
 	writeStart   atomic.Int64 // start of the write in progress, relative to opened; 0 if idle
+	probeStart   atomic.Int64 // the same for the disk probe
+	probeLatency atomic.Int64 // duration of the last disk probe; 0 if raft has written since
 	latency      recentWriteLatency
 	raftStarted  atomic.Bool // raft has started, so the calling goroutines are raft's
 	shuttingDown atomic.Bool // raft is shutting down; its heartbeat handler may still write
@@ -140,6 +142,7 @@ func (d *raftStorage) write(action string, write func() error) error {
 	d.writeStart.Store(int64(start))
 	err := write()
 	d.writeStart.Store(0)
+	d.probeLatency.Store(0)
 	d.latency.record(time.Since(d.opened) - start)
 	return d.fail(action, err)
 }
@@ -151,8 +154,8 @@ const stallThreshold = 2 * time.Second
 // isStalled reports whether the write in progress has taken so long that the disk counts as hung. The threshold grows
 // with the recent write latency, because a disk that is always slow is better than none.
 func (d *raftStorage) isStalled() bool {
-	since := d.writeStart.Load()
-	return since != 0 && time.Since(d.opened)-time.Duration(since) > max(stallThreshold, 4*d.latency.baseline())
+	age := d.syncAge()
+	return age > stallThreshold && age > 4*d.latency.baseline()
 }
 
 // DeleteRange deletes entries that a snapshot covers or that conflict with a newer leader's log.

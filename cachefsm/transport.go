@@ -36,6 +36,8 @@ type raftTransport struct {
 	disk *raftStorage
 	raft atomic.Pointer[raft.Raft] // nil until raft has started
 
+	followers followerTracker
+
 	requests chan raft.RPC
 	closing  sync.Once
 	closed   chan struct{}
@@ -179,6 +181,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	}
 	if isHeartbeat(args) {
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+		t.followers.recordAppend(id, args, resp, err)
 		t.recordHeartbeat(id, args.Term, err == nil)
 		return err
 	}
@@ -186,6 +189,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 		return errFollowerWasUnreachable
 	}
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+	t.followers.recordAppend(id, args, resp, err)
 	if err == nil && resp.Success {
 		t.recordReplicated(id, args.PrevLogEntry+uint64(len(args.Entries)))
 	}
@@ -240,12 +244,16 @@ func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddr
 	t.mu.Lock()
 	t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()}
 	t.mu.Unlock()
+	sent := 0
 	err := t.NetworkTransport.InstallSnapshot(id, target, args, resp, readerFunc(func(b []byte) (int, error) {
 		// Abort early: the follower cannot accept another leader or vote until the transfer ends.
 		if t.disk.isStalled() || !t.inState(raft.Leader, args.Term) {
 			return 0, errDiskStalled
 		}
 		n, err := data.Read(b)
+		if sent += n; sent > snapshotBuffering {
+			t.followers.recordSnapshotData(id, args.Term)
+		}
 		t.mu.Lock()
 		if _, ok := t.catchingUp[id]; ok {
 			t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()}

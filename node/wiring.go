@@ -133,6 +133,7 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.FrameKinds{Apply: uint8(frames), Read: uint8(frames) + 1, Term: uint8(frames) + 2, Forget: uint8(frames) + 3},
 		Log:   n.log, NodeName: n.nodeName, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
+		ProbeIdle: true,
 	}
 	if stream == cacheStream {
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.

@@ -1,0 +1,120 @@
+package cachefsm
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// An idle group writes nothing and sends only small packets, so a hung disk or a path that drops full-size packets
+// would go unnoticed until the group is needed. The probes in this file exercise both.
+const (
+	probeInterval = 3 * time.Second
+	pathProbeSize = 10 << 10 // larger than a jumbo frame
+	diskProbeFile = "probe"
+)
+
+// probeDisk syncs a small file whenever raft has written nothing for probeInterval.
+func (g *Group) probeDisk(ctx context.Context) {
+	d := g.disk
+	tick := time.NewTicker(probeInterval)
+	defer tick.Stop()
+	for writes := d.latency.count(); ; {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		if now := d.latency.count(); now != writes {
+			writes = now
+			continue
+		}
+		start := max(time.Since(d.opened), 1)
+		d.probeStart.Store(int64(start))
+		err := d.syncProbeFile()
+		d.probeStart.Store(0)
+		d.probeLatency.Store(int64(time.Since(d.opened) - start))
+		if err != nil { // the file holds no state; a failed raft write stops the group
+			g.log.Debug("disk probe failed", "err", err)
+		}
+	}
+}
+
+func (d *raftStorage) syncProbeFile() error {
+	if d.dir == "" {
+		return nil
+	}
+	f, err := os.OpenFile(filepath.Join(d.dir, diskProbeFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write([]byte{'\n'})
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+// probePaths makes the leader send each follower a request that needs full-size packets: every probeInterval, and more
+// often while the follower does not answer.
+func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
+	tick := time.NewTicker(probeInterval / 3)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		term, leading := g.Leading()
+		if !leading {
+			continue
+		}
+		members := g.raft.GetConfiguration().Configuration().Servers
+		t.followers.retain(members)
+		for _, m := range members {
+			if string(m.ID) != g.o.ID && t.followers.beginProbe(m.ID, term) {
+				g.rpcs.Go(func() { t.followers.endProbe(m.ID, term, t.sendPathProbe(g.o.ID, m) == nil) })
+			}
+		}
+	}
+}
+
+// sendPathProbe sends a padded AppendEntries request of term 0, which every version of raft rejects without any effect.
+// The padding is in a field that raft ignores if the header has an address. The request has a connection to itself, so
+// it delays no other request if it is lost.
+func (t *raftTransport) sendPathProbe(self string, to raft.Server) error {
+	args := &raft.AppendEntriesRequest{
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(self), Addr: []byte(self)},
+		Leader:    make([]byte, pathProbeSize),
+	}
+	return retryOnBrokenConn(func() error {
+		return t.NetworkTransport.AppendEntries(to.ID, to.Address, args, &raft.AppendEntriesResponse{})
+	})
+}
+
+// beginProbe reports whether a path probe is due, and if so records its start. Only a follower that has accepted an
+// append is probed: its term is above 0.
+func (t *followerTracker) beginProbe(id raft.ServerID, term uint64) (due bool) {
+	t.update(id, term, func(s *followerState) {
+		due = s.match > 0 && !s.probing && (!s.unanswered.IsZero() || time.Since(s.probed) >= probeInterval)
+		if !due {
+			return
+		}
+		s.probing, s.probed = true, time.Now()
+		if s.unanswered.IsZero() {
+			s.unanswered = s.probed
+		}
+	})
+	return due
+}
+
+func (t *followerTracker) endProbe(id raft.ServerID, term uint64, answered bool) {
+	t.update(id, term, func(s *followerState) {
+		s.probing = false
+		if answered {
+			s.unanswered = time.Time{}
+		}
+	})
+}

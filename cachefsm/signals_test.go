@@ -1,0 +1,126 @@
+package cachefsm
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/cache"
+)
+
+func signalsOf(t *testing.T, leader *testNode, id string) FollowerSignals {
+	t.Helper()
+	s := leader.g.Signals()
+	for _, f := range s.Followers {
+		if f.ID == id {
+			return f
+		}
+	}
+	t.Fatalf("%s reports no follower %s: %+v", leader.id, id, s)
+	return FollowerSignals{}
+}
+
+func wantAllReplicating(t *testing.T, leader *testNode) {
+	t.Helper()
+	s := leader.g.Signals()
+	if len(s.Followers) != 2 || s.Disk.Stalled {
+		t.Fatalf("signals = %+v, want two followers and a working disk", s)
+	}
+	for _, f := range s.Followers {
+		if !f.Voter || f.Lag != 0 || f.Match != s.LastIndex || f.Stalled > time.Second || f.LastContact > time.Second {
+			t.Fatalf("follower = %+v, want a voter that is up to date at index %d", f, s.LastIndex)
+		}
+	}
+}
+
+func TestSignalsShowFollowerThatAnswersOnlyHeartbeats(t *testing.T) {
+	type fixture struct {
+		*testCluster
+		disks map[string]*stallableDisk
+	}
+	blackHole := func(r fixture, id string, on bool) {
+		r.w.change(func() {
+			if r.w.maxWrite = nil; on {
+				r.w.maxWrite = map[string]int{id: 1400}
+			}
+		})
+	}
+	for name, c := range map[string]struct {
+		fault  func(r fixture, id string, on bool)
+		writes uint64
+	}{
+		"hung disk":            {func(r fixture, id string, on bool) { r.disks[id].setStalled(on) }, 3},
+		"MTU black hole":       {blackHole, 3},
+		"MTU black hole, idle": {blackHole, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disks := map[string]*stallableDisk{}
+				r := fixture{startCluster(t, 3, func(o *Options) { withStallableDisks(disks)(o); o.ProbeIdle = true }), disks}
+				leader, f := r.waitLeader(), r.follower()
+				term := leader.g.Signals().Term
+				time.Sleep(10 * time.Second)
+				wantAllReplicating(t, leader)
+
+				c.fault(r, f.id, true)
+				defer c.fault(r, f.id, false)
+				for range c.writes {
+					r.do(leader.id, cache.Math("c", strings.Repeat("k", 2000), cache.Inc, 1, 0))
+				}
+				time.Sleep(probeInterval + ReplicationStallThreshold + time.Second)
+				if got := signalsOf(t, leader, f.id); got.Stalled <= ReplicationStallThreshold || got.Lag != c.writes || got.LastContact > time.Second {
+					t.Errorf("follower = %+v, want it stalled but in contact, with a lag of %d", got, c.writes)
+				}
+
+				c.fault(r, f.id, false)
+				time.Sleep(10 * time.Second)
+				wantAllReplicating(t, leader)
+				if got := leader.g.Signals().Term; got != term {
+					t.Errorf("the term changed from %d to %d", term, got)
+				}
+			})
+		})
+	}
+}
+
+func TestSignalsShowUnreachableFollower(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
+		leader, f := r.waitLeader(), r.follower()
+		r.w.isolate(f.id)
+		time.Sleep(6 * time.Second)
+		if got := signalsOf(t, leader, f.id); got.Stalled < 6*time.Second || got.LastContact < 6*time.Second {
+			t.Errorf("follower = %+v, want no contact and no progress for 6s", got)
+		}
+	})
+}
+
+func TestSignalsOfLeaderWithHungDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disks := map[string]*stallableDisk{}
+		r := startCluster(t, 3, withStallableDisks(disks))
+		old := r.waitLeader()
+		disks[old.id].setStalled(true)
+		defer disks[old.id].setStalled(false)
+		go func() { _, _ = old.g.Do(r.ctx(time.Minute), inc("k")) }()
+		time.Sleep(3 * time.Second)
+		if s := old.g.Signals(); s.Leading || s.Leader != "" || !s.Disk.Stalled || s.Disk.SyncAge != 3*time.Second {
+			t.Errorf("signals = %+v, want no leader and a sync that has hung for 3s", s)
+		}
+	})
+}
+
+func TestSignalsReportSyncLatency(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startCluster(t, 1, func(o *Options) {
+			o.faults = func(d *raftStorage) { d.logs = slowDisk{d.logs, d.stable, 30 * time.Millisecond} }
+		})
+		for range 4 {
+			r.do("n1", inc("k"))
+		}
+		if got, want := r.nodes["n1"].g.Disk(), (DiskSignals{SyncLatency: 30 * time.Millisecond}); got != want {
+			t.Errorf("disk = %+v, want %+v", got, want)
+		}
+	})
+}
