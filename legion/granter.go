@@ -248,7 +248,7 @@ func (g *granter) candidateStable(now clock.Reading, s lord.State) bool {
 // inEraWait reports whether grants must wait after a log recovery, because a lord elected in the lost entries may still
 // hold a valid lease (R28). A grant in the current era proves that the wait is over.
 func (g *granter) inEraWait(now clock.Reading, s lord.State) bool {
-	if s.EraIndex == 0 || (s.Epoch != 0 && s.VacancyIndex > s.EraIndex && lord.EraOf(s.Epoch) == s.Era) {
+	if s.EraIndex == 0 || (s.VacancyIndex > s.EraIndex && s.GrantedInEra()) {
 		return false
 	}
 	wait := g.timing.ExpiryWait()

@@ -149,6 +149,12 @@ func TestGranterDecisions(t *testing.T) {
 		"R28 a new era grants nothing for W": {
 			lord.State{Legion: "blue", VacancyIndex: 2, Era: 5, EraIndex: 2}, three, nil, w, nil,
 		},
+		"R28 the release of a lease from an earlier era does not end the wait": {
+			lord.State{Legion: "blue", Epoch: 1 << 40, RenewIndex: 2, VacancyIndex: 3, Era: 1, EraIndex: 2}, three, nil, w, nil,
+		},
+		"R28 a grant in the new era ends the wait": {
+			lord.State{Legion: "blue", Epoch: 1 << 48, RenewIndex: 3, VacancyIndex: 4, Era: 1, EraIndex: 2}, three, nil, w, lord.Grant("blue", "c", 1<<32, 4, n),
+		},
 		"R28 a new era grants after W": {
 			lord.State{Legion: "blue", VacancyIndex: 2, Era: 5, EraIndex: 2}, three, nil, w + 1, lord.Grant("blue", "c", 1<<32, 2, n),
 		},

@@ -298,8 +298,8 @@ func TestNewEraDelaysGrantByExpiryWait(t *testing.T) {
 		if d := time.Since(start); d < before.Timing.ExpiryWait() {
 			t.Errorf("granted %v after the new era began, want W = %v at least", d, before.Timing.ExpiryWait())
 		}
-		if s := c.fsm.State("blue"); s.Epoch <= before.Epoch || lord.EraOf(s.Epoch) != 1234 {
-			t.Errorf("epoch %x after %x, want one of era 1234", s.Epoch, before.Epoch)
+		if s := c.fsm.State("blue"); s.Epoch <= before.Epoch || !s.GrantedInEra() {
+			t.Errorf("epoch %x after %x, want one of the new era", s.Epoch, before.Epoch)
 		}
 		w.wantStableLord(c, 10*time.Second)
 	})

@@ -60,8 +60,8 @@ func TestRecoverWaitsForLeaseOfOldLord(t *testing.T) {
 		if took, lower := time.Since(start), lord.Defaults().ExpiryWait(); took < lower {
 			w.t.Errorf("the survivor became lord after %v, want %v at least", took, lower)
 		}
-		if now := all[0].epoch(); now <= epoch {
-			w.t.Errorf("epoch %d after %d", now, epoch)
+		if now := all[0].epoch(); now <= epoch || now >= 1<<53 {
+			w.t.Errorf("epoch %d after %d, want a higher one below 2^53", now, epoch)
 		}
 		w.net.Heal()
 		w.wantNoLord(10*time.Second, all[2])
@@ -139,7 +139,7 @@ func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
 			w.t.Error("restored on a machine whose clock is behind the backup")
 		}
 		clusters := map[string]bool{all[0].running().control.ClusterID(): true}
-		for _, at := range []time.Time{today, today.Add(time.Minute)} {
+		for _, at := range []time.Time{today, today.Add(time.Second)} {
 			inParallel(all, (*simMachine).stop)
 			for _, b := range all {
 				<-b.done
@@ -167,8 +167,9 @@ func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
 			if got := w.count(all[1], "n"); got != 7 {
 				w.t.Errorf("the counter holds %d, want 7", got)
 			}
-			if now := all[2].epoch(); lord.EraOf(now) == 0 || now <= epoch {
-				w.t.Errorf("epoch %d of era %d after %d", now, lord.EraOf(now), epoch)
+			previous := epoch
+			if epoch = all[2].epoch(); epoch <= previous || epoch >= 1<<53 {
+				w.t.Errorf("epoch %d after %d, want a higher one below 2^53", epoch, previous)
 			}
 			w.mustInc(all[1], "n")
 		}

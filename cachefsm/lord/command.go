@@ -83,12 +83,15 @@ func Expire(legion string, epoch, renewIndex uint64) []byte {
 	return op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindExpire), legion), epoch), renewIndex)
 }
 
-// NewEra encodes a command that starts a new era (R28). It is the first entry after recovery from a lost quorum or a
-// restore from backup, where log indexes may repeat but epochs must not. minutes is the time since the start of 2024,
-// so that two restores of one backup get different eras. All held leases are revoked, because the lost entries may have
-// elected a later lord.
-func NewEra(minutes uint64) []byte {
-	return op.AppendUvarint(newCommand(kindEra), minutes)
+// NewEra encodes a command that starts a new era (R28) after recovery from a lost quorum, where log indexes may repeat
+// but epochs must not. seconds is the wall-clock time since the start of 2024. All held leases are revoked, because the
+// lost entries may have elected a later lord. The command is applied to the state of a stopped node and never reaches
+// a raft log.
+func NewEra(seconds uint64) []byte { return NewEraFromBackup(seconds, 0) }
+
+// NewEraFromBackup is like NewEra, for a state that was restored from a backup that is backupAge seconds old.
+func NewEraFromBackup(seconds, backupAge uint64) []byte {
+	return op.AppendUvarint(op.AppendUvarint(newCommand(kindEra), seconds), backupAge)
 }
 
 // Query encodes a read-only request for a legion's State. DecodeState decodes the result.

@@ -14,7 +14,7 @@ type StateMachine struct {
 	mu       sync.RWMutex         // Apply locks it only to write, since it is the only writer
 	legions  map[string]State     // by name; also the standing records, by standingKey
 	jobs     map[string]jobClaims // by jobKey
-	maxEpoch uint64               // highest epoch ever granted
+	maxEpoch uint64               // no epoch granted so far is higher; a new era raises it
 	era      uint64
 	eraIndex uint64
 }
@@ -253,13 +253,13 @@ func (t *StateMachine) expire(index uint64, r *decoder) op.Result {
 }
 
 func (t *StateMachine) beginEra(index uint64, r *decoder) op.Result {
-	minutes := r.Uvarint()
+	seconds, backupAge := r.Uvarint(), r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.era = min(max(t.era+1, minutes), maxEra-1)
+	t.era, t.maxEpoch = nextEra(t.era, t.maxEpoch, seconds, backupAge)
 	t.eraIndex = index
 	for name, s := range t.legions {
 		if s.Phase == Vacant {

@@ -141,7 +141,7 @@ func TestCommandPreconditions(t *testing.T) {
 		"R28 a new era revokes": {
 			[][]byte{grant, renew(1), NewEra(100), renew(2)},
 			[]op.Code{ok, ok, ok, no},
-			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq, s.Era, s.EraIndex = Revoked, 3, 1, 100, 3 },
+			func(s *State) { s.Phase, s.RenewIndex, s.RenewSeq, s.Era, s.EraIndex = Revoked, 3, 1, 1, 3 },
 		},
 		"R33 external neither renews nor expires": {
 			[][]byte{Grant("blue", External, 0, 0, n), Expire("blue", 1, 1)},
@@ -185,11 +185,11 @@ func TestEpochsOfALaterEraAreGreater(t *testing.T) {
 	fsm.Apply(3, 0, NewEra(50))
 	fsm.Apply(4, 0, Expire("blue", 1000, 3))
 	r := fsm.Apply(5, 0, Grant("blue", "a", incarnation1, 4, n))
-	if want := int64(50<<eraShift | 5); r.Code != op.OK || r.Num != want {
+	if want := int64(1<<eraShift | 5); r.Code != op.OK || r.Num != want {
 		t.Errorf("grant = %+v, want epoch %d", r, want)
 	}
-	if r := fsm.Apply(6, 0, NewEra(50)); r.Num != 51 {
-		t.Errorf("a second era with the same minutes is %d, want 51", r.Num)
+	if r := fsm.Apply(6, 0, NewEra(50)); r.Num != 2 {
+		t.Errorf("a second era in the same second is %d, want 2", r.Num)
 	}
 }
 
@@ -318,7 +318,7 @@ func drawCommand(r *rapid.T, fsm *StateMachine) []byte {
 		return Expire(legion, near(s.Epoch, "epoch"), near(s.RenewIndex, "renew"))
 	}
 	if rapid.IntRange(0, 9).Draw(r, "era") == 0 {
-		return NewEra(rapid.Uint64Range(0, 100).Draw(r, "minutes"))
+		return NewEra(rapid.Uint64Range(0, 100).Draw(r, "seconds"))
 	}
 	return Revoke(legion, near(s.Epoch, "epoch"))
 }

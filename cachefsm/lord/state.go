@@ -108,8 +108,8 @@ const (
 	maxName            = 255     // bytes in a legion name or node ID
 	maxLegions         = 1024    // legions, standing records and jobs together
 	maxMarks           = 256     // dead or suspended nodes per legion
-	eraShift           = 40      // an epoch has the era above this bit and the log index below it
-	maxEra             = 1 << 24 // the remaining 24 bits; minutes since 2024 reach this in 2055
+	eraShift           = 40      // an epoch is at least the era above this bit plus the log index below it
+	maxEra             = 1 << 24 // the remaining 24 bits
 	clearSuspensionSeq = 240     // this many renewals in one epoch reset the holder's failure count
 	maxTime            = 1 << 40 // latest scheduled time of a job, in Unix seconds
 )
@@ -134,6 +134,3 @@ func withoutMark(m map[string]uint64, name string) map[string]uint64 {
 	delete(out, name)
 	return out
 }
-
-// EraOf returns the era in which an epoch was granted.
-func EraOf(epoch uint64) uint64 { return epoch >> eraShift }

@@ -118,6 +118,11 @@ func leaseFSMMutants() []mutant {
 			lordTest("TestEpochsOfALaterEraAreGreater"),
 		},
 		{
+			"R28: a recovery with a clock that is behind repeats epochs",
+			one("cachefsm/lord/era.go", "maxEpoch+1<<secondShift", "maxEpoch"),
+			lordTest("TestEpochsIncreaseAndStayExactWithAnyClock"),
+		},
+		{
 			"R28: a new era does not revoke the lease",
 			one(leaseFSMFile, "s.Phase, s.RenewIndex = Revoked, index", "s.RenewIndex = index"),
 			lordTest("TestCommandPreconditions"),
@@ -320,7 +325,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"R28: a restore does not start a new era",
-			one("internal/backup/recovery.go", "result.Cluster, eraCommand(at))", "result.Cluster, nil)"),
+			one("internal/backup/recovery.go", "result.Cluster, restoredEraCommand(at, m.At))", "result.Cluster, nil)"),
 			nodeTest("TestEachRestoreCreatesNewClusterAndEra"),
 		},
 		{

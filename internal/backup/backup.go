@@ -159,7 +159,7 @@ func writeArchive(ctx context.Context, dir string, manifest Manifest, control, c
 // Read reads a complete backup and verifies the size and SHA-256 digest of each group. If use is not nil, it is called
 // with the state of each group. That happens before the digest is verified, so the caller must discard its work if Read
 // fails.
-func Read(r io.Reader, use func(group string, p GroupInfo, body io.Reader) error) (manifest Manifest, err error) {
+func Read(r io.Reader, use func(m Manifest, group string, p GroupInfo, body io.Reader) error) (manifest Manifest, err error) {
 	t := tar.NewReader(r)
 	h, err := t.Next()
 	if err != nil {
@@ -183,14 +183,14 @@ func Read(r io.Reader, use func(group string, p GroupInfo, body io.Reader) error
 		name string
 		GroupInfo
 	}{{"control", manifest.Control}, {"cache", manifest.Cache}} {
-		if err := readGroup(t, part.name, part.GroupInfo, use); err != nil {
+		if err := readGroup(t, manifest, part.name, part.GroupInfo, use); err != nil {
 			return manifest, fmt.Errorf("read %s from backup: %w", part.name, err)
 		}
 	}
 	return manifest, nil
 }
 
-func readGroup(t *tar.Reader, name string, p GroupInfo, use func(string, GroupInfo, io.Reader) error) error {
+func readGroup(t *tar.Reader, m Manifest, name string, p GroupInfo, use func(Manifest, string, GroupInfo, io.Reader) error) error {
 	h, err := t.Next()
 	if err == io.EOF { //nolint:errorlint // tar.Reader returns io.EOF unwrapped
 		return errors.New("file is missing")
@@ -204,7 +204,7 @@ func readGroup(t *tar.Reader, name string, p GroupInfo, use func(string, GroupIn
 	sum := newDigestWriter()
 	body := io.TeeReader(t, sum)
 	if use != nil {
-		if err := use(name, p, body); err != nil {
+		if err := use(m, name, p, body); err != nil {
 			return err
 		}
 	}

@@ -27,13 +27,17 @@ type DataDirInfo struct {
 	Cache   cachefsm.LogPosition `json:"cache"`
 }
 
-// firstEra is the origin of era numbers. An era is the number of minutes since this time, so two restores of the same
-// backup issue different epochs (R28).
-var firstEra = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
+// epochOrigin is the time from which a new era counts the seconds that raise its epochs (R28).
+var epochOrigin = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
-func eraCommand(at time.Time) []byte {
-	return lord.NewEra(uint64(max(at.Sub(firstEra)/time.Minute, 1)))
+func eraCommand(at time.Time) []byte { return lord.NewEra(secondsBetween(epochOrigin, at)) }
+
+func restoredEraCommand(at, backupAt time.Time) []byte {
+	return lord.NewEraFromBackup(secondsBetween(epochOrigin, at), secondsBetween(backupAt, at))
 }
+
+// secondsBetween returns 0 if to is before from.
+func secondsBetween(from, to time.Time) uint64 { return uint64(max(to.Sub(from)/time.Second, 0)) }
 
 // lockedDataDir is the data directory of a stopped node, locked and with both raft logs open.
 type lockedDataDir struct {
@@ -182,10 +186,10 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 		return result, errors.Join(err, id.Close(), removeRestoredFiles(dir))
 	}
 	result.ID, result.Cluster = id.ID, bootstrap.NewClusterID()
-	result.Backup, err = Read(backup, func(group string, p GroupInfo, body io.Reader) error {
+	result.Backup, err = Read(backup, func(m Manifest, group string, p GroupInfo, body io.Reader) error {
 		o := groupOptions(dir, group, id.ID)
 		if group == "control" {
-			return cachefsm.Restore(o, body, p.Index, result.Cluster, eraCommand(at))
+			return cachefsm.Restore(o, body, p.Index, result.Cluster, restoredEraCommand(at, m.At))
 		}
 		return cachefsm.Restore(o, body, p.Index, "", nil)
 	})
