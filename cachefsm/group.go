@@ -73,7 +73,7 @@ type Options struct {
 	// without any load.
 	ProbeIdle bool
 	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
-	// cannot be loaded, Run fails instead of trying an older snapshot.
+	// cannot be loaded, Run fails.
 	RestoreInBackground bool
 
 	BatchOps      int // maximum ops per batch; default 4096

@@ -11,16 +11,20 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	wal "github.com/hashicorp/raft-wal"
+	walfs "github.com/hashicorp/raft-wal/fs"
 	"github.com/hashicorp/raft-wal/metadb"
+	"github.com/hashicorp/raft-wal/segment"
 	"go.etcd.io/bbolt"
 
+	"github.com/cohortd/cohort/cachefsm/internal/filecheck"
 	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/damage"
 )
 
 // startRaft opens the stores and starts raft on them.
 func (g *Group) startRaft() (err error) {
 	logger := newRaftLogger(g.log)
-	if g.disk, err = openStorage(g.o.Dir, g.o.WAL, logger); err != nil {
+	if g.disk, err = openStorageFor(&g.o, logger); err != nil {
 		return err
 	}
 	defer func() {
@@ -60,7 +64,7 @@ func (g *Group) startRaft() (err error) {
 	if config.NoSnapshotRestoreOnStart = g.o.RestoreInBackground && latest != nil; config.NoSnapshotRestoreOnStart {
 		g.fsm.mu.Lock() // until the snapshot is restored
 	}
-	g.raft, err = raft.NewRaft(config, g.fsm, cached, g.disk, guardedSnapshotStore{g.disk.snapshots, 4 * g.o.Timeout, g.closeInbound, g.disk}, g.trans)
+	g.raft, err = newRaft(config, g.fsm, cached, g.disk, guardedSnapshotStore{g.disk.snapshots, 4 * g.o.Timeout, g.closeInbound, g.disk}, g.trans)
 	if err != nil {
 		g.closeTransport()
 		return fmt.Errorf("start raft: %w", err)
@@ -75,6 +79,20 @@ func (g *Group) startRaft() (err error) {
 		})
 	}
 	return nil
+}
+
+// newRaft calls raft.NewRaft, which panics with the store's error if it cannot read an entry.
+func newRaft(c *raft.Config, m raft.FSM, logs raft.LogStore, stable raft.StableStore, s raft.SnapshotStore, t raft.Transport) (r *raft.Raft, err error) {
+	defer func() {
+		switch p := recover().(type) {
+		case nil:
+		case *damage.Error:
+			err = p
+		default:
+			panic(p)
+		}
+	}()
+	return raft.NewRaft(c, m, logs, stable, s, t)
 }
 
 // restoreLocked loads a snapshot into the state machine. It requires the state machine's lock.
@@ -214,44 +232,44 @@ func (g *Group) Members() (voters, nonvoters []string) {
 	return voters, nonvoters
 }
 
-// open opens or creates the stores in dir. The term and vote are always kept in bolt.
-func (d *raftStorage) open(dir string, useWAL bool, logger *raftLogger) error {
+// open opens or creates the stores in dir. The term and vote are always kept in bolt. It returns a *damage.Error, and
+// removes nothing, if a file is damaged. With lazy, the snapshot and the entries are verified only when they are read.
+func (d *raftStorage) open(dir string, useWAL, lazy bool, logger *raftLogger) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	boltLog, walDir := filepath.Join(dir, "log.db"), filepath.Join(dir, "wal")
+	boltLog, walDir, snapshotDir := filepath.Join(dir, "log.db"), filepath.Join(dir, "wal"), filepath.Join(dir, "snapshots")
 	if err := checkLogBackend(useWAL, boltLog, walDir); err != nil {
 		return err
 	}
-	term, err := openBolt(filepath.Join(dir, "term.db"))
+	snapshot, err := checkSnapshots(snapshotDir, !lazy)
 	if err != nil {
 		return err
 	}
-	d.stable, d.files = term, append(d.files, term)
-	if useWAL {
-		if err := os.MkdirAll(walDir, 0o700); err != nil {
-			return err
-		}
-		meta := &metadb.BoltMetaDB{} // created here because raft-wal does not close its own meta store
-		w, err := wal.Open(walDir, wal.WithLogger(logger), wal.WithMetaStore(meta))
-		if err != nil {
-			return errors.Join(fmt.Errorf("open %s: %w", walDir, err), meta.Close())
-		}
-		d.logs, d.files = w, append(d.files, w, meta)
-	} else {
-		b, err := openBolt(boltLog)
-		if err != nil {
-			return err
-		}
-		d.logs, d.files = b, append(d.files, b)
+	if d.stable, err = d.openBolt(filepath.Join(dir, "term.db")); err != nil {
+		return err
 	}
-	d.dir = dir
+	var logs *checkedStore
+	if useWAL {
+		logs, err = d.openWAL(walDir, logger)
+	} else {
+		logs, err = d.openBolt(boltLog)
+	}
+	if err == nil {
+		err = logs.checkEntries(snapshot, lazy)
+	}
+	if err != nil {
+		return err
+	}
+	d.logs, d.dir = logs, dir
 	if err := d.removePartialSnapshots(""); err != nil {
 		return err
 	}
-	if d.snapshots, err = raft.NewFileSnapshotStoreWithLogger(dir, 2, logger); err != nil {
+	snapshots, err := raft.NewFileSnapshotStoreWithLogger(dir, 2, logger)
+	if err != nil {
 		return fmt.Errorf("open snapshots in %s: %w", dir, err)
 	}
+	d.snapshots = checkedSnapshots{snapshots, snapshotDir, d.fail}
 	if err := d.repairAfterCrash(); err != nil {
 		return fmt.Errorf("repair raft state in %s after a crash: %w", dir, err)
 	}
@@ -324,15 +342,20 @@ func checkLogBackend(useWAL bool, boltLog, walDir string) error {
 	return nil
 }
 
-// minBoltSize is the size of a new bolt file with the smallest page size. A smaller file was truncated at creation by a
-// full disk and never held data.
-const minBoltSize = 4 * 4096
-
-func openBolt(path string) (*raftboltdb.BoltStore, error) {
-	if f, err := os.Stat(path); err == nil && f.Size() < minBoltSize {
-		if err := os.Remove(path); err != nil {
-			return nil, err
-		}
+// openBolt verifies and opens the bolt file at path, or creates it.
+func (d *raftStorage) openBolt(path string) (*checkedStore, error) {
+	err := checkBolt(path)
+	if errors.Is(err, os.ErrNotExist) {
+		err = createAtomically(path, func(temporary string) error {
+			b, err := bbolt.Open(temporary, 0o600, nil)
+			if err != nil {
+				return fmt.Errorf("create %s: %w", path, err)
+			}
+			return b.Close()
+		})
+	}
+	if err != nil {
+		return nil, err
 	}
 	b, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{
 		Timeout:      time.Second, // fail instead of waiting if another process has the file open
@@ -343,5 +366,25 @@ func openBolt(path string) (*raftboltdb.BoltStore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	return b, nil
+	s := &checkedStore{store: b, path: path, fail: d.fail}
+	d.files = append(d.files, s)
+	return s, nil
+}
+
+// openWAL verifies and opens the raft-wal directory dir, or creates it.
+func (d *raftStorage) openWAL(dir string, logger *raftLogger) (*checkedStore, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	if err := filecheck.WAL(dir); err != nil {
+		return nil, err
+	}
+	meta := &metadb.BoltMetaDB{} // created here because raft-wal does not close its own meta store
+	w, err := wal.Open(dir, wal.WithLogger(logger), wal.WithMetaStore(meta), wal.WithSegmentFiler(segment.NewFiler(dir, atomicSegmentFS{walfs.New()})))
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open %s: %w", dir, err), meta.Close())
+	}
+	s := &checkedStore{store: w, path: dir, fail: d.fail}
+	d.files = append(d.files, s, meta)
+	return s, nil
 }

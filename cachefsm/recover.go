@@ -181,7 +181,8 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 	}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(o.ID))
 	// The new log starts after the snapshot, in term 1.
-	sink, err := snapshots.Create(raft.SnapshotVersionMax, m.index, 1, singleVoterConfig(o.ID, o.ID), 1, trans)
+	checked := checkedSnapshots{FileSnapshotStore: snapshots, dir: filepath.Join(o.Dir, "snapshots")}
+	sink, err := checked.Create(raft.SnapshotVersionMax, m.index, 1, singleVoterConfig(o.ID, o.ID), 1, trans)
 	if err != nil {
 		return err
 	}

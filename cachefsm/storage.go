@@ -17,6 +17,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
+
+	"github.com/cohortd/cohort/internal/damage"
 )
 
 // raftStorage wraps raft's log store and stable store (term and vote) to detect failed and stalled writes.
@@ -49,13 +51,19 @@ type raftStorage struct {
 
 // openStorage opens the raft stores in dir, or in memory if dir is empty.
 func openStorage(dir string, useWAL bool, logger *raftLogger) (*raftStorage, error) {
+	return openStorageFor(&Options{Dir: dir, WAL: useWAL}, logger)
+}
+
+// openStorageFor is like openStorage. With o.RestoreInBackground a lease is waiting to be renewed, so it does not read
+// the snapshot and the entries in advance.
+func openStorageFor(o *Options, logger *raftLogger) (*raftStorage, error) {
 	d := &raftStorage{failed: make(chan struct{}), opened: time.Now(), firstNeededIndex: func() uint64 { return math.MaxUint64 }}
-	if dir == "" {
+	if o.Dir == "" {
 		memory := raft.NewInmemStore()
 		d.logs, d.stable, d.snapshots = memory, memory, newMemorySnapshotStore()
 		return d, nil
 	}
-	if err := d.open(dir, useWAL, logger); err != nil {
+	if err := d.open(o.Dir, o.WAL, o.RestoreInBackground, logger); err != nil {
 		return nil, errors.Join(err, d.close())
 	}
 	return d, nil
@@ -78,6 +86,10 @@ func (d *raftStorage) fail(action string, err error) error {
 	d.once.Do(func() {
 		d.err = fmt.Errorf("%s: %w", action, err)
 		close(d.failed)
+		if _, damaged := errors.AsType[*damage.Error](err); damaged { // the error contains the remedy
+			d.log.Error("raft storage is damaged; leaving the group", "op", action, "err", err)
+			return
+		}
 		remedy := "free disk space or repair the disk, then restart the node"
 		if errors.Is(err, wal.ErrSealed) {
 			remedy = "a crash during a write left the raft log sealed; restart with an empty data directory to rejoin as a new node"

@@ -361,7 +361,7 @@ func TestOpenStorageRemovesPartialFiles(t *testing.T) {
 	if err := os.MkdirAll(part, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"term.db", "log.db"} {
+	for _, name := range []string{"term.db.new", "log.db.new"} {
 		if err := os.WriteFile(filepath.Join(dir, name), make([]byte, 4096), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -44,8 +44,8 @@ var layers = map[string][]string{
 	// The components.
 	"internal/alarm":   {"internal/alarm/report"},
 	"api":              {},
-	"internal/cluster": {"internal/atomicfile"},
-	"cachefsm":         {"cachefsm/op", "cachefsm/cache", "cachefsm/davlock", "internal/clock", "internal/atomicfile"},
+	"internal/cluster": {"internal/damage", "internal/atomicfile"},
+	"cachefsm":         {"cachefsm/op", "cachefsm/cache", "cachefsm/davlock", "internal/clock", "internal/atomicfile", "internal/damage", "cachefsm/internal/filecheck"},
 	"legion":           {"cachefsm/lord", "cachefsm/op", "internal/clock"}, // its tests may also import daemons/deadline
 	"daemons":          {"internal/vip", "daemons/deadline", "daemons/internal/guardian", "daemons/internal/proc", "daemons/internal/protocol", "daemons/internal/fakevoter", "internal/clock", "internal/atomicfile"},
 	"internal/gateway": {"router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/spool", "internal/gateway/static"},
@@ -99,6 +99,8 @@ var layers = map[string][]string{
 	"internal/forwarded":            {},
 	"internal/memcached":            {"cachefsm/cache", "cachefsm/op"},
 	"internal/tcpforward":           {},
+	"internal/damage":               {},
+	"cachefsm/internal/filecheck":   {"internal/damage"},
 	"internal/atomicfile":           {},
 	"internal/logger":               {},
 	// Tests and test support.

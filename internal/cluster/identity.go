@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"math"
 	"os"
@@ -19,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/damage"
 )
 
 // Identity identifies this node: an ID stored in its data directory, and the incarnation of the current start. An
@@ -298,12 +300,21 @@ func (i *Identity) read() error {
 		return err
 	}
 	if err := i.parse(b); err != nil {
-		return fmt.Errorf("file %q is damaged (%w): restore it, or remove the directory to start as a new node", identityFile, err)
+		return &damage.Error{Path: filepath.Join(i.dir, identityFile), Cause: err}
 	}
 	return nil
 }
 
+// checksumLine returns the first line of an identity file whose other lines are rest. It comes first so that truncation
+// cannot remove it. Earlier versions ignore it and do not write it.
+func checksumLine(rest []byte) string {
+	return fmt.Sprintf("checksum = %08x\n", crc32.ChecksumIEEE(rest))
+}
+
 func (i *Identity) parse(b []byte) error {
+	if first, rest, _ := bytes.Cut(b, []byte("\n")); !bytes.HasPrefix(first, []byte("id = ")) && string(first)+"\n" != checksumLine(rest) {
+		return errors.New("it does not match its checksum")
+	}
 	lines := bufio.NewScanner(bytes.NewReader(b))
 	for lines.Scan() {
 		key, value, _ := strings.Cut(lines.Text(), " = ")
@@ -350,7 +361,7 @@ func (i *Identity) text() string {
 	if i.location != "" {
 		text += fmt.Sprintf("place = %d %s\n", i.FirstLocalStart, i.location)
 	}
-	return text
+	return checksumLine([]byte(text)) + text
 }
 
 // write replaces the identity file atomically.

@@ -1,0 +1,250 @@
+package cachefsm
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+	walfs "github.com/hashicorp/raft-wal/fs"
+	"github.com/hashicorp/raft-wal/types"
+
+	"github.com/cohortd/cohort/cachefsm/internal/filecheck"
+	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/damage"
+)
+
+// checksumTag starts a stored checksum and gives its version. The CRC-32C follows, big-endian.
+const checksumTag = "crc1"
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+func checksum(parts ...[]byte) []byte {
+	var sum uint32
+	for _, p := range parts {
+		sum = crc32.Update(sum, castagnoli, p)
+	}
+	return binary.BigEndian.AppendUint32([]byte(checksumTag), sum)
+}
+
+func entryChecksum(l *raft.Log) []byte {
+	header := binary.BigEndian.AppendUint64(make([]byte, 0, 17), l.Index)
+	return checksum(append(binary.BigEndian.AppendUint64(header, l.Term), byte(l.Type)), l.Data)
+}
+
+// fileStore is a log store that is kept in files.
+type fileStore interface {
+	raft.LogStore
+	raft.StableStore
+	io.Closer
+}
+
+// checkedStore wraps a store to add checksums, and to report damage as a *damage.Error instead of a crash.
+//
+// The checksum of an entry is in its Extensions field, only on disk. The checksum of a number follows its eight bytes.
+// Earlier versions ignore both, and what they wrote has no checksum.
+type checkedStore struct {
+	store   fileStore
+	path    string
+	fail    func(action string, err error) error
+	crashed atomic.Pointer[damage.Error] // the store has panicked and may still hold its locks
+}
+
+// guard calls f. It converts a panic, or a fault in the mapped file, to an error that all later calls return too.
+func (s *checkedStore) guard(f func() error) (err error) {
+	if crash := s.crashed.Load(); crash != nil {
+		return crash
+	}
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		p := recover()
+		if p == nil {
+			return
+		}
+		if _, fault := p.(interface{ Addr() uintptr }); fault {
+			p = "a part of it is missing or unreadable"
+		}
+		crash := &damage.Error{Path: s.path, Cause: fmt.Errorf("%v", p)}
+		s.crashed.Store(crash)
+		err = s.fail("access raft storage", crash)
+	}()
+	return f()
+}
+
+func guarded[T any](s *checkedStore, f func() (T, error)) (v T, err error) {
+	err = s.guard(func() (err error) {
+		v, err = f()
+		return err
+	})
+	return v, err
+}
+
+// FirstIndex implements raft.LogStore.
+func (s *checkedStore) FirstIndex() (uint64, error) { return guarded(s, s.store.FirstIndex) }
+
+// LastIndex implements raft.LogStore.
+func (s *checkedStore) LastIndex() (uint64, error) { return guarded(s, s.store.LastIndex) }
+
+// GetLog reads an entry and verifies it.
+func (s *checkedStore) GetLog(index uint64, l *raft.Log) error {
+	return s.guard(func() error {
+		*l = raft.Log{}
+		switch err := s.store.GetLog(index, l); {
+		case errors.Is(err, raft.ErrLogNotFound):
+			return err
+		case err != nil:
+			return damage.Errorf(s.path, "read entry %d: %w", index, err)
+		case l.Index != index || l.Type > raft.LogConfiguration || len(l.Extensions) > 0 && !bytes.Equal(l.Extensions, entryChecksum(l)):
+			return damage.Errorf(s.path, "entry %d does not match its checksum", index)
+		case len(l.Extensions) == 0 && l.Type == raft.LogConfiguration:
+			raft.DecodeConfiguration(l.Data) // panics here instead of in raft
+		}
+		l.Extensions = nil
+		return nil
+	})
+}
+
+// StoreLog implements raft.LogStore.
+func (s *checkedStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
+
+// StoreLogs stores copies of the entries with checksums. The originals are shared with other goroutines.
+func (s *checkedStore) StoreLogs(ls []*raft.Log) error {
+	copies := make([]*raft.Log, len(ls))
+	for i, l := range ls {
+		c := *l
+		c.Extensions = entryChecksum(l)
+		copies[i] = &c
+	}
+	return s.guard(func() error { return s.store.StoreLogs(copies) })
+}
+
+// DeleteRange implements raft.LogStore.
+func (s *checkedStore) DeleteRange(from, to uint64) error {
+	return s.guard(func() error { return s.store.DeleteRange(from, to) })
+}
+
+// Set implements raft.StableStore.
+func (s *checkedStore) Set(key, value []byte) error {
+	return s.guard(func() error { return s.store.Set(key, value) })
+}
+
+// Get implements raft.StableStore.
+func (s *checkedStore) Get(key []byte) ([]byte, error) {
+	return guarded(s, func() ([]byte, error) { return s.store.Get(key) })
+}
+
+// SetUint64 stores a number with a checksum, which checkBolt verifies.
+func (s *checkedStore) SetUint64(key []byte, n uint64) error {
+	value := binary.BigEndian.AppendUint64(nil, n)
+	return s.Set(key, append(value, checksum(key, value)...))
+}
+
+// GetUint64 implements raft.StableStore.
+func (s *checkedStore) GetUint64(key []byte) (uint64, error) {
+	return guarded(s, func() (uint64, error) { return s.store.GetUint64(key) })
+}
+
+// Close closes the store, unless it has crashed: closing it could then block forever.
+func (s *checkedStore) Close() error {
+	if s.crashed.Load() != nil {
+		return nil
+	}
+	return s.guard(s.store.Close)
+}
+
+// checkEntries reads the log. Every entry after the snapshot at index snapshot must exist. Earlier versions may have
+// left a gap before that. With lazy, it checks only that the log continues the snapshot.
+func (s *checkedStore) checkEntries(snapshot uint64, lazy bool) error {
+	first, err := s.FirstIndex()
+	if err != nil {
+		return err
+	}
+	last, err := s.LastIndex()
+	if err != nil {
+		return err
+	}
+	if lazy && first <= snapshot+1 {
+		return nil
+	}
+	var l raft.Log
+	for i := last; i > 0 && (i >= first || i > snapshot); i-- {
+		switch err := s.GetLog(i, &l); {
+		case !errors.Is(err, raft.ErrLogNotFound):
+			if err != nil {
+				return err
+			}
+		case i > snapshot || i == last:
+			return damage.Errorf(s.path, "entry %d is missing, and no snapshot contains it", i)
+		default:
+			return nil
+		}
+	}
+	return nil
+}
+
+// checkBolt verifies the structure of a raft-boltdb file, and the term and vote in it.
+func checkBolt(path string) error {
+	stable := map[string]bool{}
+	err := filecheck.Bolt(path, []string{"conf", "logs"}, func(bucket string, key, value []byte) error {
+		if bucket == "logs" {
+			if len(key) != 8 {
+				return errors.New("invalid entry index")
+			}
+			return nil
+		}
+		stable[string(key)] = true
+		isTerm := bytes.Equal(key, keyTerm) || bytes.Equal(key, keyVoteTerm)
+		hasChecksum := len(value) > 8 && bytes.HasPrefix(value[8:], []byte(checksumTag))
+		if hasChecksum && !bytes.Equal(value[8:], checksum(key, value[:8])) || isTerm && !hasChecksum && len(value) != 8 {
+			return fmt.Errorf("the value of %q does not match its checksum", key)
+		}
+		return nil
+	})
+	if err == nil && stable[string(keyVoteTerm)] && !stable[string(keyVote)] {
+		return damage.Errorf(path, "the vote is missing")
+	}
+	return err
+}
+
+// createAtomically has create write a file under a temporary name, and then renames it to path. A crash or a full disk
+// therefore leaves no short file at path, and any short file there is damaged.
+func createAtomically(path string, create func(path string) error) error {
+	temporary := path + ".new"
+	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := create(temporary); err != nil {
+		_ = os.Remove(temporary) // frees the space; the next attempt removes it otherwise
+		return err
+	}
+	if err := os.Rename(temporary, path); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(filepath.Dir(path))
+}
+
+// atomicSegmentFS is raft-wal's file system, except that a segment appears only once it has its full size.
+type atomicSegmentFS struct{ *walfs.FS }
+
+// Create implements types.VFS.
+func (v atomicSegmentFS) Create(dir, name string, size uint64) (types.WritableFile, error) {
+	err := createAtomically(filepath.Join(dir, name), func(path string) error {
+		f, err := v.FS.Create(dir, filepath.Base(path), size)
+		if err != nil {
+			return err
+		}
+		return errors.Join(f.Sync(), f.Close())
+	})
+	if err != nil {
+		return nil, err
+	}
+	return v.OpenWriter(dir, name)
+}
