@@ -26,6 +26,7 @@ type tcpConn struct {
 type byteStream struct {
 	net      *Net
 	from, to string
+	dialed   direction // from the host that opened the connection
 
 	mu            sync.Mutex
 	cond          sync.Cond
@@ -47,6 +48,7 @@ type segment struct {
 
 func newPair(n *Net, a, b *Host, from, to netip.AddrPort) (near, far *tcpConn) {
 	forward, back := newStream(n, a.name, b.name), newStream(n, b.name, a.name)
+	forward.dialed, back.dialed = direction{a.name, b.name}, direction{a.name, b.name}
 	near = &tcpConn{net: n, host: a, local: from, remote: to, in: back, out: forward}
 	far = &tcpConn{net: n, host: b, local: to, remote: from, in: forward, out: back}
 	return near, far
@@ -195,7 +197,7 @@ func (s *byteStream) send(g segment, broken error) {
 
 // deliver passes the segments that are due to the reader, unless a partition blocks them.
 func (s *byteStream) deliver() {
-	if !s.net.reachable(s.from, s.to) {
+	if !s.net.reachable(s.from, s.to) || s.net.dropsTCP(s.dialed) {
 		return // Heal calls deliver again
 	}
 	now := time.Now()

@@ -36,6 +36,8 @@ type Net struct {
 	jitter  time.Duration         // maximum additional latency
 	changed chan struct{}         // closed when partitions heal or a host is added
 	port    uint16                // last ephemeral port assigned
+
+	firewall map[firewallRule]bool
 }
 
 type direction struct{ from, to string }
@@ -62,12 +64,13 @@ var (
 // blocked in a read.
 func New(t testing.TB) *Net {
 	n := &Net{
-		hosts:   map[string]*Host{},
-		cut:     map[direction]bool{},
-		conns:   map[*tcpConn]struct{}{},
-		rng:     rand.New(rand.NewPCG(1, 2)),
-		changed: make(chan struct{}),
-		port:    40000,
+		firewall: map[firewallRule]bool{},
+		hosts:    map[string]*Host{},
+		cut:      map[direction]bool{},
+		conns:    map[*tcpConn]struct{}{},
+		rng:      rand.New(rand.NewPCG(1, 2)),
+		changed:  make(chan struct{}),
+		port:     40000,
 	}
 	t.Cleanup(n.close)
 	return n
@@ -138,10 +141,11 @@ func (n *Net) Isolate(name string) {
 	}
 }
 
-// Heal removes all partitions. Delayed connection data is delivered at once.
+// Heal removes all partitions and firewall rules. Delayed connection data is delivered at once.
 func (n *Net) Heal() {
 	n.mu.Lock()
 	clear(n.cut)
+	clear(n.firewall)
 	close(n.changed)
 	n.changed = make(chan struct{})
 	conns := n.openConns()
@@ -286,7 +290,7 @@ func (h *Host) waitForRoute(ctx context.Context, ip netip.Addr) error {
 		peer, changed := h.net.hostAt(ip), h.net.changed
 		down := h.down
 		name := h.net.nameOf(ip)
-		routable := !h.net.cut[direction{h.name, name}] && !h.net.cut[direction{name, h.name}]
+		routable := !h.net.cut[direction{h.name, name}] && !h.net.cut[direction{name, h.name}] && !h.net.firewall[firewallRule{direction{h.name, name}, "tcp"}]
 		h.net.mu.Unlock()
 		switch {
 		case down:
