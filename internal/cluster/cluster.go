@@ -66,6 +66,7 @@ type Cluster struct {
 	queue      memberlist.TransmitLimitedQueue
 	view       *memberView
 	joins      joinTracker
+	paths      pathTable
 	conns      connSet
 	handshakes pendingHandshakes
 	counters   portCounters
@@ -117,11 +118,13 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 		cfg: cfg, id: id, log: log, resolver: systemLookup, sealer: newPacketSealer(keys), meta: meta,
 		metaChanged: make(chan struct{}, 1), rejoin: make(chan struct{}, 1), links: map[string]*peerLink{}, streams: map[byte]*StreamLayer{},
 		handshakes: pendingHandshakes{limit: maxPendingHandshakes},
+		paths:      pathTable{byAddr: map[string]*peerPath{}, waiting: map[probeNonce]chan probePacket{}},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.dialer = peerDialer{net: network, tls: tls, incarnation: id.Incarnation(), cluster: c.clusterID, conns: &c.conns}
 	c.transport = newMemberlistTransport(c)
 	c.handlers[kindGossip], c.handlers[kindIncarnation], c.handlers[kindLastIncarnation] = c.handleGossipFrame, c.handleIncarnation, c.handleLastIncarnation
+	c.handlers[kindProbe] = handleProbeFrame
 	c.queue.RetransmitMult, c.queue.NumNodes = retransmitMult, func() int { return len(c.Members()) }
 	if err := c.listen(network); err != nil {
 		return nil, fmt.Errorf("open cluster port: %w", err)
@@ -189,6 +192,7 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	defer c.leave()
 	c.spawn(c.maintenanceLoop)
 	c.spawn(c.gossipMetaLoop)
+	c.spawn(c.diagnoseLoop)
 	joinTimeout := firstJoinTimeout
 	if c.resumeAddrs != nil {
 		joinTimeout, c.identityChecked = resumeJoinTimeout, true // this incarnation was checked before the upgrade

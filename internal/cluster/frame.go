@@ -15,6 +15,7 @@ const (
 	kindGossip          FrameKind = 0xF0 // one announcement
 	kindIncarnation     FrameKind = 0xF1 // queries the receiver's incarnation
 	kindLastIncarnation FrameKind = 0xF2 // queries the latest incarnation of a node that the receiver knows
+	kindProbe           FrameKind = 0xF8 // tests the connection; see diagnose.go
 )
 
 // MaxFramePayload is the maximum payload of a request or reply, in bytes.

@@ -192,6 +192,7 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 		lookups.Go(func() { found[i], errs[i] = c.resolver.resolve(ctx, name) })
 	}
 	lookups.Wait()
+	var resolved []string
 	for i, name := range c.cfg.Join {
 		if errs[i] != nil {
 			failed = append(failed, JoinFailure{name, errs[i]})
@@ -199,8 +200,10 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 		}
 		for _, a := range found[i] {
 			add(a.String())
+			resolved = append(resolved, a.String())
 		}
 	}
+	c.paths.setJoinAddrs(resolved)
 	return addrs, failed, c.addDeadMembers(add) || len(failed) > 0
 }
 

@@ -81,7 +81,7 @@ func (c *Cluster) serverHandshake(raw *trackedConn) (*peerConn, func(*peerConn))
 	if err := conn.Handshake(); err != nil {
 		c.counters.handshakes.Add(1)
 		if !isConnectionError(err) {
-			c.unauthenticatedLog.record(raw.RemoteAddr(), err)
+			c.unauthenticatedLog.record(raw.RemoteAddr(), handshakeFailure(err))
 		}
 		return nil, nil
 	}
@@ -92,6 +92,17 @@ func (c *Cluster) serverHandshake(raw *trackedConn) (*peerConn, func(*peerConn))
 	}
 	p := &peerConn{Conn: conn, id: certNodeID(conn.ConnectionState().PeerCertificates[0]), incarnation: h.incarnation}
 	return p, c.replyToHello(p, h)
+}
+
+var errInvalidHandshake = errors.New("invalid TLS handshake")
+
+// handshakeFailure replaces the error of an incoming handshake with a fixed one for the log. The errors of crypto/tls
+// and crypto/x509 can quote text that an unauthenticated client chose.
+func handshakeFailure(err error) error {
+	if errors.Is(mapTLSAlert(err), ErrSecretMismatch) {
+		return ErrSecretMismatch
+	}
+	return errInvalidHandshake
 }
 
 // isConnectionError reports whether a handshake failed because the connection broke or timed out, as happens with a
@@ -158,6 +169,10 @@ func (c *Cluster) readPackets() {
 		if err != nil {
 			c.counters.packetsRefused.Add(1)
 			c.unauthenticatedLog.record(from, ErrSecretMismatch)
+			continue
+		}
+		if probe, ok := parseProbePacket(content); ok {
+			c.handleProbePacket(probe, from)
 			continue
 		}
 		if !c.transport.deliver(content, from) {

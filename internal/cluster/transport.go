@@ -80,6 +80,7 @@ func (t *memberlistTransport) DialAddressTimeout(a memberlist.Address, timeout t
 	want, _, _ := parseMemberlistName(a.Name)
 	conn, err := t.c.dialer.dial(ctx, a.Addr, kindMemberlist, want)
 	t.c.joins.recordDial(a.Addr, err)
+	t.c.paths.recordDial(a.Addr, err)
 	if err != nil {
 		return nil, err
 	}
