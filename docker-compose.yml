@@ -34,7 +34,7 @@ services:
   n1:
     <<: *node
     hostname: n1
-    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 300 bf-cbc:abc"]
+    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 300"]
     ports: ["${HTTP_N1:-8081}:8080", "127.0.0.1:${MEMCACHED_N1:-11211}:11211"]
     volumes:
       - ./examples/compose.ini:/etc/cohort/cohort.ini:ro
@@ -44,7 +44,7 @@ services:
   n2:
     <<: *node
     hostname: n2
-    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 200 bf-cbc:abc"]
+    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 200"]
     ports: ["${HTTP_N2:-8082}:8080", "127.0.0.1:${MEMCACHED_N2:-11212}:11211"]
     volumes:
       - ./examples/compose.ini:/etc/cohort/cohort.ini:ro
@@ -54,7 +54,7 @@ services:
   n3:
     <<: *node
     hostname: n3
-    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 100 bf-cbc:abc"]
+    command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 100"]
     ports: ["${HTTP_N3:-8083}:8080", "127.0.0.1:${MEMCACHED_N3:-11213}:11211"]
     volumes:
       - ./examples/compose.ini:/etc/cohort/cohort.ini:ro

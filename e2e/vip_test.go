@@ -289,7 +289,7 @@ func (h *lanHost) fetch(addr string) string {
 // command line.
 func vipConfig(t *testing.T) string {
 	return "[cohort]\nlegion-forward = l :7001 7000\n" + strings.NewReplacer(
-		"legion = cache 100 bf-cbc:change-me\n", "", "= cache ", "= l ", "10.0.0.100", "10.78.0.100", "2001:db8::100", "fd78::100",
+		"legion = cache 100\n", "", "= cache ", "= l ", "10.0.0.100", "10.78.0.100", "2001:db8::100", "fd78::100",
 	).Replace(availabilityRecipe(t, "A floating IP address", 1)[0])
 }
 

@@ -67,7 +67,6 @@ func (c Config) checkFields() error {
 		}
 	}
 	must(c.Name != "" && len(c.Name) <= 255, "name must be 1 to 255 bytes long")
-	must(c.Secret != "", "a secret is required")
 	must(c.Valor >= 0 && c.Valor <= maxValor, "valor %d is not between 0 and %d", c.Valor, maxValor)
 	must(c.Quorum >= 0, "quorum %d is negative", c.Quorum)
 	must(len(c.Scroll) <= maxScroll, "scroll is %d bytes long; the maximum is %d", len(c.Scroll), maxScroll)

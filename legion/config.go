@@ -12,7 +12,7 @@ type Config struct {
 	Addr                                     string // ip:port for uWSGI's legion datagrams; empty for none
 	Valor                                    int64  // election priority, highest wins; 0 makes the node an arbiter, which only votes
 	Cipher                                   string // cipher name that precedes the secret in the option, such as bf-cbc
-	Secret                                   string
+	Secret                                   string // empty to use Deps.ClusterKeys
 	OldSecret                                string // also accepted, during secret rotation
 	IV                                       string
 	Nodes                                    []string // legion-node: recipients of uWSGI's datagrams

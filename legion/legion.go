@@ -109,6 +109,9 @@ type Deps struct {
 	Peers       PeerSource
 	Starter     WorkloadStarter // nil if the lord runs no daemons or hooks
 	TicketKey   []byte          // authenticates release tickets; derived from the cluster secret
+	// ClusterKeys replace an empty Config.Secret. They are derived from the legion's name and the cluster secret: first
+	// the current secret, then the old one during a rotation.
+	ClusterKeys [][]byte
 	// Swept reports whether all processes of this node's earlier incarnations are gone and their hooks undone. Run
 	// calls it once at startup. If it returns true, a lease that such an incarnation still holds is released
 	// immediately (R31); otherwise the lease must expire.
@@ -214,9 +217,9 @@ func New(cfg Config, deps Deps) (*Legion, error) {
 	if err != nil {
 		return nil, err
 	}
-	keys := []legionKeys{newLegionKeys(cfg.Secret, cfg.Name)}
-	if cfg.OldSecret != "" {
-		keys = append(keys, newLegionKeys(cfg.OldSecret, cfg.Name))
+	keys, err := acceptedKeys(cfg, deps.ClusterKeys)
+	if err != nil {
+		return nil, err
 	}
 	l := &Legion{
 		cfg: cfg, deps: deps, id: id, log: deps.Log.With("legion", cfg.Name), legionID: keys[0].id,

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -27,6 +28,7 @@ type simMachine struct {
 	clock    *memnet.Clock
 	host     *memnet.Host
 	pausable *pausableClock
+	keys     *cluster.Keys // nil for testKeys
 
 	mu                sync.Mutex
 	node              *Node // nil if the node is not running
@@ -76,7 +78,7 @@ func (b *simMachine) startBinary(from *upgrade.Handoff) {
 	cfg := *b.cfg
 	cfg.Cluster.Bind, cfg.Cluster.Join = ":7400", b.w.joinList()
 	deps := Deps{
-		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: testKeys(), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
+		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
 	}
 	if b.w.job != nil {
 		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return b.w.job(b, ctx, o) }

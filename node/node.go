@@ -129,6 +129,7 @@ type Node struct {
 	upgrader    *upgrader
 
 	clusterHealth *clusterhealth.Monitor
+	legionSecrets *legion.SecretChecker // nil without a cluster
 
 	// Lifecycle.
 	shutdown             context.CancelFunc // stops all components
@@ -367,6 +368,7 @@ func (n *Node) components() (components []component) {
 	for _, l := range n.legions {
 		add(true, "legion "+l.Name(), l.Run)
 	}
+	add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
 	add(true, "balance", n.balanceLeadership)
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)

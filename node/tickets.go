@@ -57,12 +57,19 @@ func (n *Node) legionConditions() router.Registry {
 
 // ticketKeys returns the keys that may authenticate a release ticket. It includes the key of the old cluster secret,
 // which guardians still use if they started before the secret was rotated.
-func (n *Node) ticketKeys() [][]byte {
-	keys := [][]byte{n.keys.Derive(ticketKeyLabel)}
-	if old := n.keys.DeriveOld(ticketKeyLabel); old != nil {
+func (n *Node) ticketKeys() [][]byte { return n.derivedKeys(ticketKeyLabel) }
+
+// derivedKeys returns the keys for one purpose: that of the cluster secret, then that of the old secret if there is one.
+func (n *Node) derivedKeys(label string) [][]byte {
+	keys := [][]byte{n.keys.Derive(label)}
+	if old := n.keys.DeriveOld(label); old != nil {
 		keys = append(keys, old)
 	}
 	return keys
 }
 
-const ticketKeyLabel = "release tickets"
+// Labels of the keys that are derived from the cluster secret. They are part of the wire protocol.
+const (
+	ticketKeyLabel = "release tickets"
+	legionKeyLabel = "legion " // followed by the legion's name
+)

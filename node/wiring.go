@@ -311,7 +311,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 		d := legion.Deps{
 			ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation(), Clock: n.deps.Clock,
 			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: legionPeers{n}, Starter: guard,
-			TicketKey: n.keys.Derive(ticketKeyLabel), Log: n.log,
+			TicketKey: n.keys.Derive(ticketKeyLabel), ClusterKeys: n.derivedKeys(legionKeyLabel + cfg.Name), Log: n.log,
 			// On a cold start, the sweep finishes before any legion runs.
 			Swept:                 func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
 			FirstLocalIncarnation: n.id.FirstLocalStart,
@@ -346,6 +346,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 	}
 	if n.cluster != nil {
 		n.cluster.Handle(scrollFrame, n.handleScrollRequest)
+		n.openPeerChecks()
 	}
 	return nil
 }

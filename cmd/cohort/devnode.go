@@ -46,7 +46,7 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 		"run", filepath.Join(d.dir, "dev.ini"), "--log-json", "--node", n.name, "--data", n.data,
 		"--cluster", n.gossip, "--cluster-join", strings.Join(all, ","), "--cluster-secret-file", filepath.Join(d.dir, "secret"),
 		"--http-socket", n.http,
-		"--legion", fmt.Sprintf("dev %d bf-cbc:dev-legion", n.valor), "--legion-attach-daemon", "dev " + d.daemonCommand(n),
+		"--legion", fmt.Sprintf("dev %d", n.valor), "--legion-attach-daemon", "dev " + d.daemonCommand(n),
 	}
 	if d.debug {
 		args = append(args, "--log-debug")

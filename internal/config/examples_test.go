@@ -41,7 +41,7 @@ func TestReadmeINILoads(t *testing.T) {
 	if err != nil || len(c.Notices) > 0 {
 		t.Fatalf("Load = %v, notices %q", err, c.Notices)
 	}
-	if len(c.Cluster.Join) != c.Cluster.Expect || len(c.Legions) != 1 || c.Legions[0].Secret != "a-secret-of-this-legion" {
+	if len(c.Cluster.Join) != c.Cluster.Expect || len(c.Legions) != 1 || c.Legions[0].Secret != "" {
 		t.Errorf("Load = %+v, want one join address per expected node, and the documented legion secret", c)
 	}
 }
@@ -103,7 +103,7 @@ func TestExampleCompose(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("0123456789abcdef0123456789abcdef\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c, err := Load("../../examples/compose.ini", []string{"--node", "n1", "--legion", "legion1 100 bf-cbc:abc", "--cluster-secret-file", secret}, os.LookupEnv)
+	c, err := Load("../../examples/compose.ini", []string{"--node", "n1", "--legion", "legion1 100", "--cluster-secret-file", secret}, os.LookupEnv)
 	if err != nil || len(c.Notices) > 0 || len(c.Legions) != 1 || len(c.Daemons) != 1 || c.Daemons[0].Legion != "legion1" {
 		t.Errorf("Load(compose.ini) = %+v, %v", c, err)
 	}

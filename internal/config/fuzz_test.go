@@ -146,7 +146,7 @@ func FuzzLoad(f *testing.F) {
 			}
 		}
 		for _, l := range c.Legions {
-			if l.Name == "" || l.Secret == "" || l.Valor < 0 || l.AnnounceInterval <= 0 || l.HookTimeout <= 0 {
+			if l.Name == "" || (l.Secret == "") != (l.Cipher == "") || l.Valor < 0 || l.AnnounceInterval <= 0 || l.HookTimeout <= 0 {
 				t.Fatalf("legion %+v", l)
 			}
 		}

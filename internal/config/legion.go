@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -26,7 +27,7 @@ type legionParser struct {
 // options returns the option definitions for legions.
 func (p *legionParser) options() []option {
 	return []option{
-		{name: "legion", help: "NAME VALOR CIPHER:SECRET: join a legion (an election group). The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegion},
+		{name: "legion", help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes. Without a secret, the key is derived from the cluster secret", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegion},
 		{name: "legion-mcast", help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: like legion; the address is for uWSGI's UDP legion protocol, which is not implemented", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegionMcast},
 		{name: "legion-node", help: "NAME IP:PORT: address of a uWSGI member of the legion; has no effect, because uWSGI's UDP legion protocol is not implemented", group: groupLegions, kind: kindList, set: p.setLegionNode},
 		{name: "legion-old-secret", help: "NAME SECRET: a second accepted secret, for rotating the legion secret (see running.md)", group: groupLegions, kind: kindList, mask: maskAfterFirstWord, set: p.setLegionOldSecret},
@@ -53,13 +54,13 @@ func (p *legionParser) options() []option {
 }
 
 // errLegionSyntax does not quote the input, because the secret could be anywhere in a malformed line.
-var errLegionSyntax = errors.New("expected NAME VALOR CIPHER:SECRET, such as legion1 100 bf-cbc:abc")
+var errLegionSyntax = errors.New("expected NAME VALOR [CIPHER:SECRET], such as web 100")
 
 // maxValor is the highest valor (election priority) that uWSGI nodes also support.
 const maxValor = 65535
 
-// setLegion parses NAME [ADDRESS] VALOR CIPHER:SECRET [IV]. The address is absent if the second word is a number; that
-// form comes from the legion daemon example of uWSGI 1.9.9.
+// setLegion parses NAME VALOR, or NAME [ADDRESS] VALOR CIPHER:SECRET [IV]. The address is absent if the second word is
+// a number; that form comes from the legion daemon example of uWSGI 1.9.9.
 func (p *legionParser) setLegion(e entry) error {
 	name, rest := cutWord(e.value)
 	second, rest := cutWord(rest)
@@ -72,16 +73,19 @@ func (p *legionParser) setLegion(e entry) error {
 	if iv != "" {
 		p.notice(e.position, "the text after the secret is treated as an IV and ignored; a secret cannot contain spaces")
 	}
+	derived := secret == "" && addr == ""
 	cipher, secret, found := strings.Cut(secret, ":")
 	n, err := strconv.ParseInt(valor, 10, 64)
-	if err != nil || !found || cipher == "" || secret == "" || !syntax.IsName(name) {
+	if err != nil || !syntax.IsName(name) || !derived && (!found || !syntax.IsName(cipher) || secret == "") {
 		return errLegionSyntax
 	}
 	if n < 0 || n > maxValor {
 		return fmt.Errorf("valor %d is out of range (0 to %d)", n, maxValor)
 	}
-	if err := checkSecret(secret); err != nil {
-		return err
+	if !derived {
+		if err := cmp.Or(checkCipher(cipher), checkSecret(secret)); err != nil {
+			return err
+		}
 	}
 	if other, err := p.find(name); err == nil {
 		return fmt.Errorf("legion %q is already defined at %s", name, other.Where)
@@ -121,7 +125,7 @@ func (p *legionParser) find(name string) (*legion.Config, error) {
 	case !syntax.IsName(name):
 		return nil, errors.New("the value must start with a legion name")
 	case len(names) == 0:
-		return nil, fmt.Errorf("unknown legion %q; define it with legion = %s VALOR CIPHER:SECRET", name, name)
+		return nil, fmt.Errorf("unknown legion %q; define it with legion = %s VALOR", name, name)
 	}
 	return nil, fmt.Errorf("unknown legion %q; defined legions: %s", name, strings.Join(names, ", "))
 }
@@ -342,7 +346,7 @@ func (p *legionParser) checkUDPOptions(l *legion.Config, at position) {
 	case p.config.Cluster.Bind != "":
 		p.notice(at, "legion %q: uWSGI's UDP legion protocol is not implemented, so uWSGI nodes cannot take part; cohort nodes use the cluster port", l.Name)
 	case l.Addr != "":
-		p.fail(at, fmt.Errorf("legion %q: the address is for uWSGI's UDP legion protocol, which is not implemented. Remove it (legion = %s %d CIPHER:SECRET) "+
+		p.fail(at, fmt.Errorf("legion %q: the address is for uWSGI's UDP legion protocol, which is not implemented. Remove it (legion = %s %d) "+
 			"and connect the nodes with cluster = IP:PORT and cluster-join", l.Name, l.Name, l.Valor))
 	default:
 		p.notice(at, "legion %q: legion-node has no effect, because uWSGI's UDP legion protocol is not implemented; use cluster-join to connect nodes", l.Name)

@@ -2,6 +2,7 @@ package config
 
 import (
 	"regexp"
+	"strconv"
 	"strings"
 
 	"github.com/cohortd/cohort/internal/alarm"
@@ -31,6 +32,11 @@ func maskAfterFirstWord(value string) string {
 // everything after the name.
 func maskCipher(value string) string {
 	fields := strings.Fields(value)
+	if len(fields) == 2 && syntax.IsName(fields[0]) {
+		if _, err := strconv.ParseUint(fields[1], 10, 16); err == nil {
+			return value // NAME VALOR has no secret
+		}
+	}
 	for i, f := range fields {
 		if cipher, _, found := strings.Cut(f, ":"); found && i > 1 && syntax.IsName(cipher) {
 			fields[i] = cipher + ":" + redacted

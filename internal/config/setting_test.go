@@ -16,6 +16,8 @@ func TestMaskedValueRedactsSecrets(t *testing.T) {
 		{"cluster-old-secret", "abc def", "***"},
 		{"legion", "l1 100 bf-cbc:abc", "l1 100 bf-cbc:***"},
 		{"legion", "l1 225.1.1.1:4242 100 bf-cbc:a:b:c iv", "l1 225.1.1.1:4242 100 bf-cbc:***"},
+		{"legion", "l1 100", "l1 100"},
+		{"legion", "l1 12345678", "l1 ***"},
 		{"legion", "l1 abc", "l1 ***"},
 		{"legion", "l1:abc 5", "l1:abc ***"},
 		{"legion-mcast", "l1 225.1.1.1:4242 100 bf-cbc:abc", "l1 225.1.1.1:4242 100 bf-cbc:***"},

@@ -1,0 +1,60 @@
+package clusterhealth
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Problems between two running nodes.
+var (
+	// LegionSecretMismatch means that two nodes have the same legion with different secrets.
+	LegionSecretMismatch = define("legion-secret-mismatch", Degrades)
+	// ClusterSecretMismatch means that a member or join address has a different cluster secret or cluster name.
+	ClusterSecretMismatch = define("cluster-secret-mismatch", Degrades)
+	// UDPBlocked means that a node responds over TCP but not over UDP.
+	UDPBlocked = define("udp-blocked", Degrades)
+	// TCPBlocked means that a node responds over UDP but not over TCP.
+	TCPBlocked = define("tcp-blocked", Degrades)
+)
+
+// PeerFault is a fault that this node observes between itself and some of its peers.
+type PeerFault struct {
+	Kind    Kind
+	Legion  string   // only for LegionSecretMismatch
+	Self    string   // this node's name
+	Peers   []string // the names of the affected peers, or their addresses if the names are unknown
+	Working int      // the number of peers that are up and not affected
+	Inbound bool     // the peers cannot reach this node, although this node reaches them
+}
+
+// Problems describes the fault. Both ends observe the same symptom, so it names this node if the fault is inbound, or
+// affects several peers and spares none. Otherwise it names each peer.
+func (f PeerFault) Problems() []Problem {
+	if len(f.Peers) > 0 && f.Inbound || len(f.Peers) > 1 && f.Working == 0 {
+		return []Problem{f.problem(f.Self, strings.Join(f.Peers, ", "))}
+	}
+	var out []Problem
+	for _, peer := range f.Peers {
+		out = append(out, f.problem(peer, f.Self))
+	}
+	return out
+}
+
+func (f PeerFault) problem(node, others string) Problem {
+	p := Problem{Kind: f.Kind, Node: node, Subject: f.Legion}
+	switch f.Kind {
+	case LegionSecretMismatch:
+		p.Cause = fmt.Sprintf("the secret of legion %s on %s differs from that on %s, so they ignore each other's votes", f.Legion, node, others)
+		p.Remedy = "use the same secret in the legion option on all members, or none on any, then run `cohort reload`"
+	case ClusterSecretMismatch:
+		p.Cause = fmt.Sprintf("the cluster secret or cluster name of %s differs from that of %s", node, others)
+		p.Remedy = "use the same cluster-secret and cluster-name on all nodes, then run `cohort reload`"
+	case UDPBlocked:
+		p.Cause = fmt.Sprintf("UDP is blocked between %s and %s, although TCP works", node, others)
+		p.Remedy = "allow UDP on the cluster port in both directions"
+	case TCPBlocked:
+		p.Cause = fmt.Sprintf("TCP is blocked between %s and %s, although UDP works", node, others)
+		p.Remedy = "allow TCP on the cluster port in both directions, and check the path MTU"
+	}
+	return p
+}
