@@ -76,7 +76,7 @@ type NodeHealth struct {
 type ReplicaHealth struct {
 	Group       string         `json:"group"`
 	Leader      bool           `json:"leader"`
-	Lag         *uint64        `json:"lag_entries,omitempty"`     // committed entries that the node has not stored
+	Lag         *uint64        `json:"lag_entries,omitempty"`     // entries of the leader's log that the node lacks
 	LastContact *time.Duration `json:"last_contact_ns,omitempty"` // time since the node last responded to the leader
 	SyncLatency *time.Duration `json:"sync_latency_ns,omitempty"` // duration of recent log writes, or of one that is stalled
 }
@@ -88,7 +88,8 @@ type LegionHealth struct {
 	Epoch   uint64   `json:"epoch"`
 	Members []string `json:"members"` // the members that are up
 	Quorum  int      `json:"quorum"`
-	// FailureTolerance is the number of further members that can fail before the legion loses its quorum.
+	// FailureTolerance is the number of further members that can fail before the legion loses its quorum or its last
+	// candidate.
 	FailureTolerance int            `json:"failure_tolerance"`
 	Daemons          []DaemonHealth `json:"daemons"`
 }

@@ -630,7 +630,7 @@ components:
       type: object
       description: One node's view of itself and of the cluster.
       required: [node, id, version, boot, uptime_ns, cluster, http_addresses, draining, members, raft_groups, legions, daemons,
-        crons, caches, limits, auth, alarms, counters]
+        health, crons, caches, limits, auth, alarms, counters]
       properties:
         node: {type: string, description: node name}
         id:
@@ -664,6 +664,7 @@ components:
           description: TCP address of the admin API, if it has one
         draining: {type: boolean}
         upgrade: {$ref: '#/components/schemas/UpgradeStatus'}
+        health: {$ref: '#/components/schemas/Health'}
         members:
           type: array
           items: {$ref: '#/components/schemas/Member'}
@@ -729,6 +730,131 @@ components:
           type: string
           description: '"voter", "client" (a permanent non-voter) or "joining"'
         boot: {type: integer, format: int64}
+    Health:
+      type: object
+      description: The health of the whole cluster, as assessed by the queried node.
+      required: [state, failure_tolerance, problems, nodes, legions]
+      properties:
+        state: {type: string, enum: [healthy, degraded, unavailable]}
+        failure_tolerance:
+          type: integer
+          format: int64
+          description: number of further nodes that can fail before a Raft group or a legion loses its quorum
+        problems:
+          type: array
+          items: {$ref: '#/components/schemas/Problem'}
+          description: most severe first
+        nodes:
+          type: array
+          items: {$ref: '#/components/schemas/NodeHealth'}
+        legions:
+          type: array
+          items: {$ref: '#/components/schemas/LegionHealth'}
+          description: all legions, including those that the queried node is not a member of
+    Problem:
+      type: object
+      description: One reason why a cluster is not healthy. kind, node and subject identify it.
+      required: [kind, severity, node, cause, remedy, since, reported_by]
+      properties:
+        kind:
+          type: string
+          description: docs/troubleshooting.md has a section for each kind
+        severity: {type: string, enum: [degraded, unavailable]}
+        node:
+          type: string
+          description: the node at fault; the observing node if no single node is at fault
+        subject:
+          type: string
+          description: the legion, Raft group, daemon or peer concerned
+        cause: {type: string}
+        remedy: {type: string}
+        since:
+          type: string
+          format: date-time
+          description: when the queried node first saw the problem
+        reported_by:
+          type: array
+          items: {type: string}
+          description: the nodes that observe it
+    NodeHealth:
+      type: object
+      description: The state of one node of the cluster.
+      required: [name, id, self, role, state, draining, required_for, raft_groups]
+      properties:
+        name: {type: string}
+        id: {type: string}
+        address: {type: string}
+        self: {type: boolean}
+        role: {type: string, enum: [voter, client, joining]}
+        state:
+          type: string
+          enum: [ok, faulty, down]
+          description: a faulty node is running, but does not count toward a quorum
+        version:
+          type: string
+          description: omitted if the node has sent no report
+        draining: {type: boolean}
+        last_contact_ns:
+          type: integer
+          format: int64
+          description: age of the node's latest report; omitted if there is none
+        required_for:
+          type: array
+          items: {type: string}
+          description: the quorums that would be lost if the node stopped now
+        raft_groups:
+          type: array
+          items: {$ref: '#/components/schemas/ReplicaHealth'}
+    ReplicaHealth:
+      type: object
+      description: One node's replica of a Raft group. A measurement is omitted if it is unknown.
+      required: [group, leader]
+      properties:
+        group: {type: string}
+        leader: {type: boolean}
+        lag_entries:
+          type: integer
+          format: int64
+          description: entries of the leader's log that the node lacks
+        last_contact_ns:
+          type: integer
+          format: int64
+          description: time since the node last responded to the leader
+        sync_latency_ns:
+          type: integer
+          format: int64
+          description: duration of recent log writes, or of one that is stalled
+    LegionHealth:
+      type: object
+      description: The state of one legion and of the daemons on its lord.
+      required: [name, lord, epoch, members, quorum, failure_tolerance, daemons]
+      properties:
+        name: {type: string}
+        lord:
+          type: string
+          description: empty if there is none
+        epoch: {type: integer, format: int64}
+        members:
+          type: array
+          items: {type: string}
+          description: the members that are up
+        quorum: {type: integer, format: int64}
+        failure_tolerance:
+          type: integer
+          format: int64
+          description: number of further members that can fail before the legion loses its quorum or its last candidate
+        daemons:
+          type: array
+          items: {$ref: '#/components/schemas/DaemonHealth'}
+    DaemonHealth:
+      type: object
+      description: A daemon on a legion's lord. The fields are those of Daemon.
+      required: [name, state, restarts]
+      properties:
+        name: {type: string}
+        state: {type: string}
+        health: {type: string}
+        restarts: {type: integer, format: int64}
     RaftGroup:
       type: object
       description: The state of a Raft group, as seen by the queried node.

@@ -35,7 +35,7 @@ var layers = map[string][]string{
 	"internal/monitor":   {"daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
 	"internal/limiter":   {"cachefsm/op", "cachefsm/ratelimit", "internal/suggest", "router"},
 	"internal/procsetup": {"daemons", "internal/config", "internal/gateway", "internal/hooks"},
-	"internal/upgrade":   {"internal/health", "api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
+	"internal/upgrade":   {"internal/health", "api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/clusterhealth", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
 
 	"internal/clusterhealth": {"api"},
 	// Fills in each component's Config and has the component validate it.

@@ -51,6 +51,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		gatewayState{n},
 		n.mules, n.jobs, n.touches, n.crons,
 		n.health,
+		healthReporter{n},
 		legionState{n},
 	}
 }

@@ -153,9 +153,9 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, deps: deps, started: deps.Clock.Now()}
 	n.upgrader = &upgrader{n: n}
-	n.clusterHealth = &clusterhealth.Monitor{}
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
+	n.clusterHealth = newClusterHealth(n)
 	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
 	n.apiServer = &apiServer{n: n}
 	n.health = &healthService{n: n}
@@ -357,6 +357,7 @@ func (n *Node) components() (components []component) {
 	add(true, "control group", n.control.Run)
 	add(true, "cache group", n.cache.Run)
 	add(true, "bootstrap", n.bootstrap.Run)
+	add(true, "cluster health", n.clusterHealth.Run) // stops late, so that a slow shutdown does not look like a fault
 	// Start the sweep after the raft groups, so that this node can vote while hooks from the previous run finish. Skip
 	// it in tests, which have no guardian state files, and after an in-place upgrade, which hands over all guardians.
 	add(first && n.deps.WorkloadStarter == nil && !n.deps.Memory, "sweep", n.sweep)

@@ -119,15 +119,9 @@ func (a adminAPI) legionStatus(l *legion.Legion) api.Legion {
 		Name: l.Name(), Epoch: v.Epoch, Phase: v.Phase.String(), IsLord: l.IsLord(), ValidFor: v.ValidFor(n.deps.Clock.Now()),
 		Votes: v.Votes, Quorum: v.Quorum, Unhealthy: v.Unhealthy(), Members: []api.LegionMember{},
 	}
-	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
-	// and still announces that it is lord.
-	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (n.control.Leader() != "" || m.Alive && m.Lord) {
-		out.Lord = n.nodeName(v.Lord)
-	}
-	if _, epoch, ok := l.Lordship(); ok { // the view may lag slightly
-		out.Lord, out.Epoch = n.cfg.Node, epoch
-	}
-	if out.Lord == "" {
+	if id, epoch := n.lordOf(l, v); id != "" {
+		out.Lord, out.Epoch = n.nodeName(id), epoch
+	} else {
 		out.Reason = a.noLordReason(v)
 	}
 	for _, m := range v.Members {
@@ -141,6 +135,19 @@ func (a adminAPI) legionStatus(l *legion.Legion) api.Legion {
 		})
 	}
 	return out
+}
+
+// lordOf returns the ID of the lord to show for the view v of a legion, or "" if there is none, and the latest epoch.
+func (n *Node) lordOf(l *legion.Legion, v *legion.View) (id string, epoch uint64) {
+	if _, epoch, ok := l.Lordship(); ok { // the view may lag slightly
+		return n.id.ID, epoch
+	}
+	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
+	// and still announces that it is lord.
+	if m, _ := v.Member(v.Lord); v.Phase != lord.Revoked && (n.control.Leader() != "" || m.Alive && m.Lord) {
+		return v.Lord, v.Epoch
+	}
+	return "", v.Epoch
 }
 
 // noLordReason explains to the operator why a legion has no lord.

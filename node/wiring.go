@@ -45,7 +45,7 @@ const (
 )
 
 // protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
-const protocol = standingProtocol
+const protocol = 5
 
 // standingProtocol is the first cluster protocol version that replicates hold-downs and the result of a step-down.
 const standingProtocol = 4

@@ -80,17 +80,16 @@ func redactPasswords(s api.Status) {
 func (c *cli) statusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "Show the state of the node, cluster, legions and daemons", Args: exactArgs(0),
-		Long: `Shows the state of the node, its cluster, legions and daemons. Exits with code 4
-if a legion has no lord or is unhealthy, or if a Raft group has no leader.`,
+		Long: `Shows the health of the whole cluster, each problem with its cause and remedy,
+and the state of this node. Exits with code 0 if the cluster is healthy, 5 if it
+is degraded, and 4 if it is unavailable: a Raft group has no leader, or a legion
+has no lord or is unhealthy.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := c.showStatus(cmd, func(s api.Status) any { return s }, printStatus)
 			if err != nil {
 				return err
 			}
-			if none := leaderProblems(s); len(none) > 0 { // report only this, since it is also why there is no lord
-				return noQuorumError(none)
-			}
-			return noQuorumError(append(lordProblems(s), healthProblems(s)...))
+			return statusError(s)
 		},
 	}
 }

@@ -1,7 +1,7 @@
 // Command cohort runs a node and administers running nodes.
 //
 // Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 node unreachable, 4 no lord, an unhealthy
-// legion or no quorum.
+// legion or no quorum, 5 a degraded cluster.
 package main
 
 import (
@@ -70,6 +70,8 @@ func exitCode(err error) int {
 		return 0
 	case errors.As(err, &usage):
 		return 2
+	case errors.As(err, new(degradedError)):
+		return 5
 	case errors.As(err, &failed):
 		return failed.Kind.ExitCode()
 	case errors.As(err, &hook):

@@ -41,7 +41,7 @@ func (c *cli) show(cmd *cobra.Command, v any, text func(w io.Writer)) error {
 
 func printStatus(w io.Writer, s api.Status) {
 	printNode(w, s)
-	for _, part := range []func(io.Writer, api.Status){printMembers, printGroups, printLegions, printDaemons, printCrons, printLimits, printCaches, printSubscriptions, printAuth, printAuthServers} {
+	for _, part := range []func(io.Writer, api.Status){printProblems, printNodeHealth, printLegionHealth, printGroups, printLegions, printDaemons, printCrons, printLimits, printCaches, printSubscriptions, printAuth, printAuthServers} {
 		var b bytes.Buffer
 		part(&b, s)
 		if b.Len() > 0 {
@@ -51,6 +51,9 @@ func printStatus(w io.Writer, s api.Status) {
 }
 
 func printNode(w io.Writer, s api.Status) {
+	if s.Health.State != "" {
+		fmt.Fprintf(w, "health\t%s\n", healthSummary(s.Health))
+	}
 	state := "running"
 	if s.Draining {
 		state = "draining"

@@ -1,12 +1,88 @@
-// Package clusterhealth assesses the health of the whole cluster.
+// Package clusterhealth assesses the health of the whole cluster, on every node.
+//
+// Once a second, each node sends a [Report] of its own observations to all other nodes. A pure function derives the
+// problems and the failure tolerance from the latest reports and from the membership. Nothing here uses raft or the
+// disk, or waits for a peer, so the assessment is available during the faults that it describes.
+//
+// A component reports faults that only it can detect through [Monitor.AddSource].
 package clusterhealth
 
-import "github.com/cohortd/cohort/api"
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
 
-// Monitor collects the problems that this node observes.
+	"github.com/cohortd/cohort/api"
+)
+
+const (
+	reportInterval = time.Second
+	// electionGrace is how long a raft group that had a leader may be without one.
+	electionGrace = 4 * time.Second
+	// settleTime is how long a problem must be present before it is logged, and absent before it is logged as cleared.
+	settleTime = 3 * time.Second
+	// startupQuiet is the time after a cold start in which no problem is logged, because other nodes may be starting too.
+	startupQuiet = 10 * time.Second
+	// resumeGrace is the longest time for which the assessment from before a reload is used.
+	resumeGrace = 4 * time.Second
+)
+
+// Deps connects a Monitor to the node. The functions are called concurrently, and must not block.
+type Deps struct {
+	Members  func() []Member // includes this node
+	Report   func() Report   // this node's observations, without Problems
+	Waiting  func() string   // what the formation of the cluster waits for; "" once there is a cluster
+	Send     func(id string, report []byte)
+	Stopping func() bool // whether the node is shutting down
+	Log      *slog.Logger
+}
+
+// Monitor exchanges reports with the other nodes, and logs the problems of the cluster. Its methods are safe for
+// concurrent use, unless they say otherwise.
 type Monitor struct {
+	deps      Deps
+	started   time.Time
 	sources   []func() []Problem
 	observers []func(api.Problem, bool)
+
+	mu         sync.Mutex
+	peers      map[string]*peer     // by ID
+	lastLeader map[string]time.Time // when each raft group last had a leader
+	tracked    map[problemKey]*trackedProblem
+	latest     api.Health
+	resumed    bool // this binary continues the incarnation of another one
+	warmingUp  bool // latest is from the previous binary
+}
+
+type peer struct {
+	report   *Report
+	received time.Time
+	expected time.Time // since when it has been alive with a version that sends reports; zero if it is not
+}
+
+type problemKey struct{ kind, node, subject string }
+
+func keyOf(p api.Problem) problemKey { return problemKey{p.Kind, p.Node, p.Subject} }
+
+type trackedProblem struct {
+	api.Problem
+	logged bool
+	gone   time.Time // when a logged problem disappeared; zero while it is present
+}
+
+// NewMonitor returns a Monitor. previous is nil on a cold start.
+func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
+	m := &Monitor{deps: deps, started: time.Now(), peers: map[string]*peer{}, lastLeader: map[string]time.Time{}, tracked: map[problemKey]*trackedProblem{}}
+	if m.resumed = previous != nil; m.resumed && previous.Version == snapshotVersion {
+		m.latest, m.warmingUp = previous.Health, previous.Health.State != ""
+		for _, p := range previous.Logged {
+			m.tracked[keyOf(p)] = &trackedProblem{Problem: p, logged: true}
+		}
+	}
+	return m
 }
 
 // AddSource adds a function that returns the problems that a component observes now. It must be called before Run. The
@@ -17,16 +93,220 @@ func (m *Monitor) AddSource(source func() []Problem) { m.sources = append(m.sour
 // Run.
 func (m *Monitor) OnChange(f func(p api.Problem, active bool)) { m.observers = append(m.observers, f) }
 
-// Current returns the health of the cluster. It does not block.
-func (m *Monitor) Current() api.Health {
-	h := api.Health{State: api.Healthy, Problems: []api.Problem{}, Nodes: []api.NodeHealth{}, Legions: []api.LegionHealth{}}
-	for _, source := range m.sources {
-		for _, p := range source() {
-			h.State = api.Degraded
-			h.Problems = append(h.Problems, api.Problem{
-				Kind: string(p.Kind), Severity: api.Degraded, Node: p.Node, Subject: p.Subject, Cause: p.Cause, Remedy: p.Remedy, ReportedBy: []string{},
-			})
+// Run sends reports and logs problems until ctx is canceled.
+func (m *Monitor) Run(ctx context.Context, ready func()) error {
+	everyInterval := func(f func()) {
+		tick := time.NewTicker(reportInterval)
+		defer tick.Stop()
+		for {
+			f()
+			select {
+			case <-tick.C:
+			case <-ctx.Done():
+				return
+			}
 		}
 	}
-	return h
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { everyInterval(m.logChanges) }) // the log may be on a stalled disk, which must not stop the reports
+	ready()
+	everyInterval(m.sendReport)
+	return nil
+}
+
+func (m *Monitor) sendReport() {
+	var encoded []byte
+	for _, to := range m.deps.Members() {
+		if to.Alive && to.Reports && !to.Self {
+			if encoded == nil {
+				encoded = encodeReport(m.localReport())
+			}
+			m.deps.Send(to.ID, encoded)
+		}
+	}
+}
+
+// HandleReport receives the report of the node from.
+func (m *Monitor) HandleReport(_ context.Context, from string, payload []byte) ([]byte, error) {
+	r, err := decodeReport(payload)
+	if err != nil {
+		return nil, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p := m.peer(from)
+	p.report, p.received = r, time.Now()
+	return nil, nil
+}
+
+// peer returns the record of a node, and creates it if necessary. m.mu must be held.
+func (m *Monitor) peer(id string) *peer {
+	if m.peers[id] == nil {
+		m.peers[id] = &peer{}
+	}
+	return m.peers[id]
+}
+
+func (m *Monitor) localReport() Report {
+	r := m.deps.Report()
+	for _, source := range m.sources {
+		r.Problems = append(r.Problems, source()...)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for i, g := range r.Groups {
+		if _, known := m.lastLeader[g.Name]; g.Leader != "" || m.resumed && !known {
+			m.lastLeader[g.Name] = time.Now()
+		}
+		r.Groups[i].Leaderless = time.Since(m.lastLeader[g.Name]) > electionGrace
+	}
+	return r
+}
+
+// Current returns the health of the cluster. It does not block. The caller must not modify the result.
+func (m *Monitor) Current() api.Health {
+	members, own, waiting, stopping := m.deps.Members(), m.localReport(), m.deps.Waiting(), m.deps.Stopping()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if stopping && m.latest.State != "" { // the components that have stopped no longer update their state
+		return m.latest
+	}
+	now := time.Now()
+	nodes := m.observe(members, &own, now)
+	if m.warmingUp = m.warmingUp && now.Sub(m.started) < resumeGrace && !m.informed(nodes, own); m.warmingUp {
+		return m.latest
+	}
+	m.latest = assess(nodes, waiting)
+	m.track(m.latest.Problems, now)
+	return m.latest
+}
+
+// observe pairs the members with their reports, and deletes the reports of former members. m.mu must be held.
+func (m *Monitor) observe(members []Member, own *Report, now time.Time) (nodes []observed) {
+	maps.DeleteFunc(m.peers, func(id string, p *peer) bool {
+		return now.Sub(p.received) > silentAfter && !slices.ContainsFunc(members, func(o Member) bool { return o.ID == id })
+	})
+	for _, member := range members {
+		if member.Self {
+			nodes = append(nodes, observed{Member: member, report: own})
+			continue
+		}
+		p := m.peer(member.ID)
+		if member.Alive && !member.Reports && now.Sub(p.received) > currentFor { // it was downgraded
+			p.report = nil
+		}
+		o := observed{Member: member, report: p.report, age: now.Sub(p.received)}
+		switch {
+		case !member.Alive || !member.Reports:
+			p.expected = time.Time{}
+		case p.expected.IsZero():
+			p.expected = now
+		default:
+			o.silent = min(o.age, now.Sub(p.expected))
+		}
+		nodes = append(nodes, o)
+	}
+	return nodes
+}
+
+// informed reports whether this binary has learned what the previous one knew: the leaders, and the state of the nodes
+// that were working. Until then it would report problems that do not exist, and omit others. m.mu must be held.
+func (m *Monitor) informed(nodes []observed, own Report) bool {
+	for _, o := range nodes {
+		if before, _ := m.latest.Node(o.ID); before.State == api.NodeOK && (!o.Alive || o.Reports && o.report == nil) {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(own.Groups, func(g Group) bool { return g.Leader == "" })
+}
+
+// track updates the tracked problems, and sets the Since field of the present ones. m.mu must be held.
+func (m *Monitor) track(present []api.Problem, now time.Time) {
+	for key, t := range m.tracked {
+		switch {
+		case slices.ContainsFunc(present, func(p api.Problem) bool { return keyOf(p) == key }):
+		case !t.logged:
+			delete(m.tracked, key)
+		case t.gone.IsZero():
+			t.gone = now
+		}
+	}
+	for i := range present {
+		p := &present[i]
+		t := m.tracked[keyOf(*p)]
+		if t == nil {
+			t = &trackedProblem{Problem: api.Problem{Since: now}}
+			m.tracked[keyOf(*p)] = t
+		}
+		p.Since = t.Since
+		t.Problem, t.gone = *p, time.Time{}
+	}
+}
+
+// logChanges logs the problems that have appeared or cleared, and passes them to the observers.
+func (m *Monitor) logChanges() {
+	if m.deps.Stopping() {
+		return
+	}
+	for _, t := range m.settled(m.Current()) {
+		log := m.deps.Log.With("kind", t.Kind, "affected_node", t.Node)
+		if t.Subject != "" {
+			log = log.With("subject", t.Subject)
+		}
+		if t.logged {
+			log.Warn("health problem detected", "cause", t.Cause, "remedy", t.Remedy)
+		} else {
+			log.Info("health problem cleared", "duration", seconds(t.gone.Sub(t.Since)))
+		}
+		for _, f := range m.observers {
+			f(t.Problem, t.logged)
+		}
+	}
+}
+
+// settled returns the problems that have now been present or absent for settleTime, and marks them accordingly.
+func (m *Monitor) settled(h api.Health) (changed []trackedProblem) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.resumed && time.Since(m.started) < startupQuiet {
+		return nil
+	}
+	for _, p := range h.Problems {
+		if t := m.tracked[keyOf(p)]; t != nil && !t.logged && time.Since(t.Since) >= settleTime {
+			t.logged = true
+			changed = append(changed, *t)
+		}
+	}
+	for key, t := range m.tracked {
+		if !t.gone.IsZero() && time.Since(t.gone) >= settleTime {
+			t.logged = false
+			changed = append(changed, *t)
+			delete(m.tracked, key)
+		}
+	}
+	return changed
+}
+
+// Snapshot is the state that a Monitor passes to its successor in a reload or upgrade.
+type Snapshot struct {
+	Version int           `json:"version"`
+	Health  api.Health    `json:"health"` // the latest assessment
+	Logged  []api.Problem `json:"logged"` // the problems that were logged as detected, and not yet as cleared
+}
+
+// snapshotVersion is the version of Snapshot. The contents of a snapshot of another version are ignored.
+const snapshotVersion = 1
+
+// Snapshot returns the current state. Call it after Run has returned.
+func (m *Monitor) Snapshot() *Snapshot {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := &Snapshot{Version: snapshotVersion, Health: m.latest}
+	for _, t := range m.tracked {
+		if t.logged {
+			s.Logged = append(s.Logged, t.Problem)
+		}
+	}
+	return s
 }

@@ -7,9 +7,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway"
@@ -30,6 +32,10 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	problem := api.Problem{
+		Kind: "disk-slow", Severity: api.Degraded, Node: "node-b", Subject: "control", Cause: "cause", Remedy: "remedy",
+		Since: time.Unix(1, 0).UTC(), ReportedBy: []string{"node-b"},
+	}
 	testenv.GoldenJSON(t, "handoff", Handoff{
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
 		Started: reading(100), StopBegan: reading(200), StopFinished: reading(300),
@@ -43,11 +49,26 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 			HoldDown: &legion.TimedHoldDown{Count: 21, Epoch: 22, Since: reading(550)},
 			Joined:   true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
 		}},
-		Guardians:      []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true, Restart: true}},
-		Jobs:           []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true}},
-		Touched:        map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
-		AlarmFDs:       []int{26},
-		Health:         &checks,
+		Guardians: []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true, Restart: true}},
+		Jobs:      []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true}},
+		Touched:   map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
+		AlarmFDs:  []int{26},
+		Health:    &checks,
+		ClusterHealth: &clusterhealth.Snapshot{
+			Version: 1, Logged: []api.Problem{problem},
+			Health: api.Health{
+				State: api.Degraded, FailureTolerance: 1, Problems: []api.Problem{problem},
+				Nodes: []api.NodeHealth{{
+					Name: "node-a", ID: "id-a", Address: "192.0.2.1:4000", Self: true, Role: "voter", State: api.NodeOK, Version: "v1.0.0",
+					Draining: true, LastContact: new(time.Second), RequiredFor: []string{"legion web"},
+					Groups: []api.ReplicaHealth{{Group: "control", Leader: true, Lag: new(uint64(1)), LastContact: new(time.Second), SyncLatency: new(time.Millisecond)}},
+				}},
+				Legions: []api.LegionHealth{{
+					Name: "web", Lord: "node-a", Epoch: 7, Members: []string{"node-a"}, Quorum: 1, FailureTolerance: 1,
+					Daemons: []api.DaemonHealth{{Name: "app", State: "running", Health: "healthy", Restarts: 1}},
+				}},
+			},
+		},
 		PendingSignals: []syscall.Signal{syscall.SIGHUP},
 		ConfigFiles:    map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 		Messages:       map[string][][]byte{"mailer": {[]byte("message")}},

@@ -23,6 +23,7 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/internal/health"
@@ -64,6 +65,8 @@ type Handoff struct {
 	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // state of each watched file when its command last ran
 	AlarmFDs []int                  `json:"Alarms,omitempty"`  // alarm-fd descriptors
 	Health   *health.Snapshot       `json:"Health,omitempty"`  // state of the health checks, and the counts of failed runs
+
+	ClusterHealth *clusterhealth.Snapshot `json:"ClusterHealth,omitempty"` // the latest assessment, and the logged problems
 
 	PendingSignals []syscall.Signal          `json:"Wishes,omitempty"`     // received signals that have not been handled yet
 	ConfigFiles    map[string][]byte         `json:"Texts,omitempty"`      // configuration files as the new binary validated them, by path

@@ -1,0 +1,173 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// degradedError is the result of "cohort status" for a degraded cluster. It results in exit code 5.
+type degradedError struct{ error }
+
+// statusError returns the error that gives "cohort status" its exit code.
+func statusError(s api.Status) error {
+	h := s.Health
+	switch h.State {
+	case "": // the node runs an older version
+		if none := leaderProblems(s); len(none) > 0 { // report only this, since it is also why there is no lord
+			return noQuorumError(none)
+		}
+		return noQuorumError(append(lordProblems(s), healthProblems(s)...))
+	case api.Healthy:
+		return nil
+	}
+	worst := h.Problems[0].Cause
+	if others := len(h.Problems) - 1; others > 0 {
+		worst += " (and " + pluralize(others, "other problem") + ")"
+	}
+	if h.State == api.Degraded {
+		return degradedError{fmt.Errorf("the cluster is degraded: %s", worst)}
+	}
+	return noQuorumError([]string{worst})
+}
+
+// healthSummary describes the state and the failure tolerance of the cluster in one line.
+func healthSummary(h api.Health) string {
+	text := string(h.State)
+	if h.State != api.Healthy {
+		text = strings.ToUpper(text) + ", " + pluralize(len(h.Problems), "problem")
+	}
+	switch {
+	case h.State == api.Unavailable:
+		return text
+	case h.FailureTolerance > 0 && h.State == api.Healthy:
+		return text + "; " + pluralize(h.FailureTolerance, "node") + " may fail"
+	case h.FailureTolerance > 0:
+		return text + "; " + pluralize(h.FailureTolerance, "more node") + " may fail"
+	}
+	var required []string
+	for _, n := range h.Nodes {
+		if len(n.RequiredFor) > 0 {
+			required = append(required, n.Name)
+		}
+	}
+	if text += "; no node may fail"; len(required) > 0 && len(h.Nodes) > 1 {
+		text += " (the quorum needs " + strings.Join(required, ", ") + ")"
+	}
+	return text
+}
+
+func printProblems(w io.Writer, s api.Status) {
+	for i, p := range s.Health.Problems {
+		if i > 0 {
+			fmt.Fprintln(w)
+		}
+		subject := ""
+		if p.Subject != "" {
+			subject = " (" + p.Subject + ")"
+		}
+		fmt.Fprintf(w, "PROBLEM  %s%s on %s, for %s\n", p.Kind, subject, p.Node, formatAge(p.Since))
+		printWrapped(w, "cause    ", p.Cause)
+		printWrapped(w, "remedy   ", p.Remedy)
+	}
+}
+
+// printWrapped prints text after label, in lines of at most 80 columns. It does not break a command in backquotes.
+func printWrapped(w io.Writer, label, text string) {
+	var words []string
+	for word := range strings.FieldsSeq(text) {
+		if last := len(words) - 1; last >= 0 && strings.Count(words[last], "`")%2 == 1 {
+			words[last] += " " + word
+		} else {
+			words = append(words, word)
+		}
+	}
+	line := label
+	for i, word := range words {
+		if i > 0 && len(line)+1+len(word) > 80 {
+			fmt.Fprintln(w, line)
+			line = strings.Repeat(" ", len(label))
+		} else if i > 0 {
+			line += " "
+		}
+		line += word
+	}
+	fmt.Fprintln(w, line)
+}
+
+// printNodeHealth prints a row for each node. A measurement is the worst of the node's Raft groups.
+func printNodeHealth(w io.Writer, s api.Status) {
+	if len(s.Health.Nodes) == 0 { // the node runs an older version
+		printMembers(w, s)
+		return
+	}
+	fmt.Fprintln(w, "NODE\tADDRESS\tSTATE\tROLE\tLAG\tCONTACT\tDISK SYNC\tVERSION")
+	for _, n := range s.Health.Nodes {
+		name, state := n.Name, n.State
+		if n.Self {
+			name += " (self)"
+		}
+		if state != api.NodeOK {
+			state = strings.ToUpper(state)
+		} else if n.Draining {
+			state = "draining"
+		}
+		var lag *uint64
+		var contact, sync *time.Duration
+		for _, g := range n.Groups {
+			lag, contact, sync = larger(lag, g.Lag), larger(contact, g.LastContact), larger(sync, g.SyncLatency)
+		}
+		if contact == nil && !n.Self { // no leader measures it
+			contact = n.LastContact
+		}
+		lagText := "-"
+		if lag != nil {
+			lagText = fmt.Sprint(*lag)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, orDash(n.Address), state, n.Role, lagText, formatLatency(contact), formatLatency(sync), orDash(n.Version))
+	}
+}
+
+// larger returns the larger of two measurements, either of which may be unknown.
+func larger[T cmp.Ordered](a, b *T) *T {
+	if a == nil || b != nil && *b > *a {
+		return b
+	}
+	return a
+}
+
+// formatLatency formats d with two or three significant digits, or a dash if it is unknown.
+func formatLatency(d *time.Duration) string {
+	switch {
+	case d == nil:
+		return "-"
+	case *d >= 10*time.Second:
+		return d.Round(time.Second).String()
+	case *d >= time.Second:
+		return fmt.Sprintf("%.1fs", d.Seconds())
+	case *d >= 10*time.Millisecond || *d == 0:
+		return fmt.Sprintf("%dms", d.Milliseconds())
+	}
+	return fmt.Sprintf("%.1fms", d.Seconds()*1000)
+}
+
+// printLegionHealth prints a row for each legion of the cluster.
+func printLegionHealth(w io.Writer, s api.Status) {
+	if len(s.Health.Legions) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "LEGION\tLORD\tEPOCH\tMEMBERS UP\tQUORUM\tMAY FAIL\tDAEMONS")
+	for _, l := range s.Health.Legions {
+		var daemons []string
+		for _, d := range l.Daemons {
+			daemons = append(daemons, d.Name+" "+formatDaemonState(api.Daemon{State: d.State, Health: d.Health}))
+		}
+		slices.Sort(daemons)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", l.Name, cmp.Or(l.Lord, "NONE"), orDash(l.Epoch), orDash(strings.Join(l.Members, " ")), orDash(l.Quorum), l.FailureTolerance, orDash(strings.Join(daemons, ", ")))
+	}
+}

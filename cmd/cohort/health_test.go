@@ -1,0 +1,77 @@
+package main
+
+import (
+	"bytes"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cohortd/cohort/api"
+)
+
+func TestStatusExitCodeFollowsHealth(t *testing.T) {
+	problems := []api.Problem{{Cause: "first"}, {Cause: "second"}}
+	for want, s := range map[int][]api.Status{
+		0: {{Health: api.Health{State: api.Healthy}}, {}},
+		5: {{Health: api.Health{State: api.Degraded, Problems: problems}}},
+		4: {{Health: api.Health{State: api.Unavailable, Problems: problems}}, {RaftGroups: []api.RaftGroup{{Name: "of an older node"}}}},
+	} {
+		for _, s := range s {
+			if got := exitCode(statusError(s)); got != want {
+				t.Errorf("exit code for %+v = %d, want %d", s.Health, got, want)
+			}
+		}
+	}
+}
+
+func TestStatusShowsProblemsNodesAndLegions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		replica := func(lag uint64, contact, sync time.Duration) []api.ReplicaHealth {
+			return []api.ReplicaHealth{{Group: "control"}, {Group: "cache", Lag: &lag, LastContact: &contact, SyncLatency: &sync}}
+		}
+		required := []string{"raft group control"}
+		s := api.Status{Node: "n1", Cluster: "c", Version: "v1.0.0", Incarnation: 1, Health: api.Health{
+			State: api.Degraded,
+			Problems: []api.Problem{{
+				Kind: "disk-stalled", Node: "n3", Since: time.Now().Add(-12 * time.Second), Cause: "a write has not returned",
+				Remedy: "check the volume of the data directory; if it is lost, run `cohort forget n3` elsewhere",
+			}},
+			Nodes: []api.NodeHealth{
+				{Name: "n1", Self: true, Address: "10.0.0.1:7400", State: api.NodeOK, Role: "voter", Version: "v1.0.0", RequiredFor: required, Groups: replica(0, 0, 1234*time.Microsecond)},
+				{Name: "n2", Address: "10.0.0.2:7400", State: api.NodeOK, Role: "voter", RequiredFor: required},
+				{Name: "n3", Address: "10.0.0.3:7400", State: api.NodeFaulty, Role: "voter", Version: "v1.0.0", Groups: replica(310, 25*time.Millisecond, 14*time.Second)},
+			},
+			Legions: []api.LegionHealth{{Name: "web", Lord: "n2", Epoch: 4, Members: []string{"n2", "n3"}, Quorum: 2, Daemons: []api.DaemonHealth{{Name: "app", State: "running"}}}},
+		}}
+		var out bytes.Buffer
+		cmd := &cobra.Command{}
+		cmd.SetOut(&out)
+		if err := new(cli).show(cmd, s, func(w io.Writer) { printStatus(w, s) }); err != nil {
+			t.Fatal(err)
+		}
+		want := strings.ReplaceAll(`health   DEGRADED, 1 problem; no node may fail (the quorum needs n1, n2)
+node n1  running, up 0s, start 1, cohort v1.0.0
+cluster  c
+
+PROBLEM  disk-stalled on n3, for 12s
+cause    a write has not returned
+remedy   check the volume of the data directory; if it is lost, run
+         'cohort forget n3' elsewhere
+
+NODE       ADDRESS        STATE   ROLE   LAG  CONTACT  DISK SYNC  VERSION
+n1 (self)  10.0.0.1:7400  ok      voter  0    0ms      1.2ms      v1.0.0
+n2         10.0.0.2:7400  ok      voter  -    -        -          -
+n3         10.0.0.3:7400  FAULTY  voter  310  25ms     14s        v1.0.0
+
+LEGION  LORD  EPOCH  MEMBERS UP  QUORUM  MAY FAIL  DAEMONS
+web     n2    4      n2 n3       2       0         app running
+`, "'", "`")
+		if out.String() != want {
+			t.Errorf("status is\n%s\nwant\n%s", &out, want)
+		}
+	})
+}

@@ -1,0 +1,309 @@
+package clusterhealth
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+const (
+	// currentFor is the age up to which a report is trusted about who is leader or lord.
+	currentFor = 5 * reportInterval / 2
+	// silentAfter is the age at which a report is discarded, and its absence is a problem. A reload takes much less.
+	silentAfter = 8 * time.Second
+	// stalledAfter is how long replication may make no progress.
+	stalledAfter = 5 * time.Second
+	// slowSync is the usual duration of a log write above which a disk is slow. It is half of the default election
+	// timeout of the control group.
+	slowSync = 250 * time.Millisecond
+)
+
+// Member is a node that is in a raft configuration or alive, according to this node.
+type Member struct {
+	ID, Name, Address string
+	Role              string // as in api.Member
+	Self, Alive       bool
+	Draining          bool
+	Reports           bool // its protocol version includes health reports
+}
+
+// observed is a member with its latest report.
+type observed struct {
+	Member
+	report *Report       // nil if none has arrived
+	age    time.Duration // of report
+	silent time.Duration // how long a report has been expected without arriving
+}
+
+// reportWithin returns the node's report if the node is alive and the report is no older than maxAge. Otherwise it
+// returns an empty report.
+func (o observed) reportWithin(maxAge time.Duration) Report {
+	if o.report == nil || !o.Alive || o.age > maxAge {
+		return Report{}
+	}
+	return *o.report
+}
+
+// assessment holds the input and the intermediate results of assess.
+type assessment struct {
+	nodes    []observed
+	self     observed
+	problems []api.Problem
+	required map[string][]string // the quorums that depend on a node, by ID
+}
+
+// assess derives the health of the cluster. nodes must include this node, with a report. waiting is what the formation
+// of the cluster waits for, if anything. The result depends only on the arguments, and has no Problem.Since.
+func assess(nodes []observed, waiting string) api.Health {
+	a := &assessment{nodes: slices.Clone(nodes), problems: []api.Problem{}, required: map[string][]string{}}
+	slices.SortFunc(a.nodes, func(x, y observed) int { return cmp.Or(cmp.Compare(x.Name, y.Name), cmp.Compare(x.ID, y.ID)) })
+	a.self = a.nodes[slices.IndexFunc(a.nodes, func(o observed) bool { return o.Self })]
+	h := api.Health{State: api.Healthy, Nodes: []api.NodeHealth{}, Legions: []api.LegionHealth{}}
+
+	// The problems of single nodes come first, because they decide which nodes count toward a quorum.
+	for _, o := range a.nodes {
+		for _, p := range o.reportWithin(silentAfter).Problems {
+			a.add(o, p)
+		}
+	}
+	for _, o := range a.nodes {
+		a.checkNode(o)
+	}
+	if waiting != "" {
+		a.add(a.self, Problem{
+			Kind: NoCluster, Cause: "there is no cluster yet: " + waiting,
+			Remedy: "start the remaining nodes; if they are running, check cluster-join, the cluster secret and the firewall",
+		})
+	} else {
+		h.FailureTolerance = a.checkQuorums()
+		for _, name := range a.legionNames() {
+			l := a.checkLegion(name)
+			h.Legions, h.FailureTolerance = append(h.Legions, l), min(h.FailureTolerance, l.FailureTolerance)
+		}
+	}
+	for _, o := range a.nodes {
+		a.checkDaemons(o)
+		h.Nodes = append(h.Nodes, a.describe(o))
+	}
+
+	slices.SortStableFunc(a.problems, func(x, y api.Problem) int { return cmp.Compare(Kind(y.Kind).Impact(), Kind(x.Kind).Impact()) })
+	if h.Problems = a.problems; len(h.Problems) > 0 {
+		h.State = h.Problems[0].Severity
+	}
+	return h
+}
+
+// add records a problem that reporter observes, and merges it with an equal one from another node.
+func (a *assessment) add(reporter observed, p Problem) {
+	out := api.Problem{
+		Kind: string(p.Kind), Severity: api.Degraded, Node: cmp.Or(p.Node, reporter.Name), Subject: p.Subject,
+		Cause: p.Cause, Remedy: p.Remedy, ReportedBy: []string{reporter.Name},
+	}
+	if p.Kind.Impact() == Interrupts {
+		out.Severity = api.Unavailable
+	}
+	i := slices.IndexFunc(a.problems, func(q api.Problem) bool { return keyOf(q) == keyOf(out) })
+	if i < 0 {
+		a.problems = append(a.problems, out)
+	} else if known := &a.problems[i]; !slices.Contains(known.ReportedBy, reporter.Name) {
+		known.ReportedBy = append(known.ReportedBy, reporter.Name)
+	}
+}
+
+// node returns the node with the given ID. An unknown node is not alive.
+func (a *assessment) node(id string) observed {
+	if i := slices.IndexFunc(a.nodes, func(o observed) bool { return o.ID == id }); i >= 0 {
+		return a.nodes[i]
+	}
+	return observed{Member: Member{ID: id, Name: id}}
+}
+
+// counts reports whether o counts toward a quorum.
+func (a *assessment) counts(o observed) bool {
+	return o.Alive && !slices.ContainsFunc(a.problems, func(p api.Problem) bool {
+		// NodeDown is about another node if o has taken over the name of a node that it replaces.
+		return p.Node == o.Name && Kind(p.Kind).Impact() == DisablesNode && Kind(p.Kind) != NodeDown
+	})
+}
+
+// leaderOf returns the leader of a raft group and its view of the group, if its report is no older than maxAge.
+func (a *assessment) leaderOf(group string, maxAge time.Duration) (leader observed, view Group, ok bool) {
+	for _, o := range a.nodes {
+		if g, _ := o.reportWithin(maxAge).group(group); g.Leader == o.ID && (!ok || g.Term > view.Term) {
+			leader, view, ok = o, g, true
+		}
+	}
+	return leader, view, ok
+}
+
+func (g Group) follower(id string) (Follower, bool) {
+	if i := slices.IndexFunc(g.Followers, func(f Follower) bool { return f.ID == id }); i >= 0 {
+		return g.Followers[i], true
+	}
+	return Follower{}, false
+}
+
+func (a *assessment) checkNode(o observed) {
+	if !o.Alive {
+		// Clients may come and go, unless a legion depends on them.
+		if o.Role == "voter" || o.report != nil && len(o.report.Legions) > 0 {
+			a.add(a.self, Problem{
+				Kind: NodeDown, Node: o.Name, Cause: fmt.Sprintf("%s %s is down or unreachable", o.Role, o.Name),
+				Remedy: fmt.Sprintf("start %s or repair its network; if it is lost for good, run `cohort forget %[1]s`", o.Name),
+			})
+		}
+		return
+	}
+	a.checkDisk(o)
+	for _, g := range a.self.report.Groups {
+		if slices.Contains(g.Voters, o.ID) {
+			a.checkReplication(o, g.Name)
+		}
+	}
+	if o.silent > silentAfter && a.counts(o) {
+		a.add(a.self, Problem{
+			Kind: NodeNotReporting, Node: o.Name,
+			Cause:  fmt.Sprintf("%s has received no health report from %s for %s, although gossip considers it alive", a.self.Name, o.Name, seconds(o.silent)),
+			Remedy: fmt.Sprintf("allow TCP on the cluster port between %s and %s, and check the load and the log of %[2]s", a.self.Name, o.Name),
+		})
+	}
+}
+
+func (a *assessment) checkDisk(o observed) {
+	var stalled, latency time.Duration
+	for _, g := range o.reportWithin(silentAfter).Groups {
+		stalled, latency = max(stalled, g.SyncStalled), max(latency, g.SyncLatency)
+	}
+	switch {
+	case stalled > 0:
+		a.add(o, Problem{
+			Kind: DiskStalled, Cause: fmt.Sprintf("a write to the raft log of %s has not returned for %s", o.Name, seconds(stalled)),
+			Remedy: fmt.Sprintf("check the volume of the data directory and the kernel log on %s", o.Name),
+		})
+	case latency > slowSync:
+		a.add(o, Problem{
+			Kind: DiskSlow, Cause: fmt.Sprintf("writes to the raft log of %s take %s", o.Name, latency.Round(time.Millisecond)),
+			Remedy: fmt.Sprintf("move the data directory of %s to a faster volume, or move other I/O off its volume", o.Name),
+		})
+	}
+}
+
+// checkReplication uses the voter's report as well as the leader's, so that a voter that has just started does not count
+// before the leader has reached it.
+func (a *assessment) checkReplication(o observed, group string) {
+	leader, view, hasLeader := a.leaderOf(group, currentFor)
+	f, _ := view.follower(o.ID)
+	own, _ := o.reportWithin(currentFor).group(group)
+	reporter, cause := leader, ""
+	switch {
+	case f.LastContact > stalledAfter:
+		cause = fmt.Sprintf("has not responded to %s, the leader of raft group %s, for %s", leader.Name, group, seconds(f.LastContact))
+	case f.Stalled > stalledAfter:
+		cause = fmt.Sprintf("has stored nothing from %s, the leader of raft group %s, for %s (lag %d)", leader.Name, group, seconds(f.Stalled), f.Lag)
+	case own.Leaderless && hasLeader:
+		reporter, cause = o, fmt.Sprintf("has no contact with %s, the leader of raft group %s", leader.Name, group)
+	default:
+		return
+	}
+	a.add(reporter, Problem{
+		Kind: VoterNotReplicating, Node: o.Name, Cause: "voter " + o.Name + " " + cause,
+		Remedy: fmt.Sprintf("check the log and the disk of %s, TCP to its cluster port, and the path MTU; do not stop another voter until this has cleared", o.Name),
+	})
+}
+
+// checkQuorums checks that each raft group has a leader, and returns how many more voters may fail.
+func (a *assessment) checkQuorums() (tolerance int) {
+	tolerance = len(a.nodes)
+	var lost []string
+	var detail string
+	for _, g := range a.self.report.Groups {
+		var working []observed
+		var missing []string
+		for _, id := range g.Voters {
+			if o := a.node(id); a.counts(o) {
+				working = append(working, o)
+			} else {
+				missing = append(missing, o.Name)
+			}
+		}
+		quorum := len(g.Voters)/2 + 1
+		tolerance = min(tolerance, a.spare("raft group "+g.Name, working, quorum))
+		if _, _, ok := a.leaderOf(g.Name, currentFor); ok || g.Leader != "" || !g.Leaderless && len(working) >= quorum {
+			continue
+		}
+		lost, detail = append(lost, g.Name), fmt.Sprintf("a majority of the voters (%d of %d) must be running and connected", quorum, len(g.Voters))
+		if slices.Sort(missing); len(missing) > 0 {
+			detail += "; missing: " + strings.Join(missing, ", ")
+		}
+	}
+	if len(lost) == 0 {
+		return tolerance
+	}
+	subject := "raft group " + lost[0] + " has"
+	if len(lost) > 1 {
+		subject = "raft groups " + strings.Join(lost, " and ") + " have"
+	}
+	a.add(a.self, Problem{
+		Kind: NoQuorum, Cause: subject + " no leader: " + detail,
+		Remedy: "start or reconnect the missing voters; if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them (see docs/recovery.md)",
+	})
+	return 0
+}
+
+// spare returns by how many nodes working exceeds the named quorum. If there is no spare one, each of them is required.
+func (a *assessment) spare(name string, working []observed, quorum int) int {
+	if len(working) <= quorum {
+		for _, o := range working {
+			a.required[o.ID] = append(a.required[o.ID], name)
+		}
+	}
+	return max(len(working)-quorum, 0)
+}
+
+// checkDaemons reports the failing daemons of o, except those that have already made their legion unhealthy.
+func (a *assessment) checkDaemons(o observed) {
+	for _, d := range o.reportWithin(silentAfter).Daemons {
+		if d.Failure == "" || slices.ContainsFunc(a.problems, func(p api.Problem) bool { return Kind(p.Kind) == LegionUnhealthy && p.Subject == d.Legion }) {
+			continue
+		}
+		a.add(o, Problem{
+			Kind: DaemonFailing, Subject: d.Name, Cause: fmt.Sprintf("daemon %s on %s is failing: %s", d.Name, o.Name, d.Failure),
+			Remedy: fmt.Sprintf("read its output with `cohort logs %s`, and fix the daemon or what it depends on", d.Name),
+		})
+	}
+}
+
+func (a *assessment) describe(o observed) api.NodeHealth {
+	out := api.NodeHealth{
+		Name: o.Name, ID: o.ID, Address: o.Address, Self: o.Self, Role: o.Role, State: api.NodeOK, Draining: o.Draining,
+		RequiredFor: append([]string{}, a.required[o.ID]...), Groups: []api.ReplicaHealth{},
+	}
+	if !o.Alive {
+		out.State = api.NodeDown
+	} else if !a.counts(o) {
+		out.State = api.NodeFaulty
+	}
+	if o.report != nil {
+		out.Version, out.LastContact = o.report.Version, new(o.age)
+	}
+	for _, g := range a.self.report.Groups {
+		r := api.ReplicaHealth{Group: g.Name}
+		leader, view, ok := a.leaderOf(g.Name, currentFor)
+		if f, follows := view.follower(o.ID); follows {
+			r.Lag, r.LastContact = new(f.Lag), new(f.LastContact)
+		} else if r.Leader = ok && leader.ID == o.ID || !ok && g.Leader == o.ID; r.Leader {
+			r.Lag, r.LastContact = new(uint64(0)), new(time.Duration(0))
+		}
+		if own, ok := o.reportWithin(silentAfter).group(g.Name); ok {
+			r.SyncLatency = new(max(own.SyncLatency, own.SyncStalled))
+		}
+		out.Groups = append(out.Groups, r)
+	}
+	return out
+}
+
+func seconds(d time.Duration) time.Duration { return d.Round(time.Second) }

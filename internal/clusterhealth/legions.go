@@ -1,0 +1,172 @@
+package clusterhealth
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// legionView is a legion as one member reports it.
+type legionView struct {
+	Legion
+	from observed
+}
+
+// legionNames returns the sorted names of the legions in all reports. It includes the last reports of nodes that are
+// down, so that a legion does not disappear when all of its members fail.
+func (a *assessment) legionNames() (names []string) {
+	for _, o := range a.nodes {
+		if o.report != nil {
+			for _, l := range o.report.Legions {
+				names = append(names, l.Name)
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// views returns the views of a legion in the reports that are no older than maxAge.
+func (a *assessment) views(name string, maxAge time.Duration) (out []legionView) {
+	for _, o := range a.nodes {
+		for _, l := range o.reportWithin(maxAge).Legions {
+			if l.Name == name {
+				out = append(out, legionView{l, o})
+			}
+		}
+	}
+	return out
+}
+
+// authority ranks the views of one epoch. This node's own view is the most recent, unless its replica is cut off.
+func (a *assessment) authority(v legionView) int {
+	switch {
+	case v.from.Self && a.counts(v.from) && !slices.ContainsFunc(v.from.report.Groups, func(g Group) bool { return g.Leader == "" }):
+		return 3
+	case v.Lord == v.from.ID:
+		return 2
+	case v.Lord != "":
+		return 1
+	}
+	return 0
+}
+
+func (a *assessment) checkLegion(name string) api.LegionHealth {
+	out := api.LegionHealth{Name: name, Members: []string{}, Daemons: []api.DaemonHealth{}}
+	views := a.views(name, currentFor)
+	if len(views) == 0 {
+		views = a.views(name, silentAfter)
+	}
+	if len(views) == 0 {
+		// A node that sends no reports may be a member, and lord.
+		if !slices.ContainsFunc(a.nodes, func(o observed) bool { return o.Alive && o.reportWithin(silentAfter).Groups == nil }) {
+			a.addNoLord(a.self, name, "all of its members are down")
+		}
+		return out
+	}
+
+	v := slices.MaxFunc(views, func(x, y legionView) int {
+		return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(a.authority(x), a.authority(y)))
+	})
+	out.Epoch, out.Quorum = v.Epoch, v.Quorum
+	switch lord := a.node(v.Lord); {
+	case v.Lord == "":
+		a.addNoLord(v.from, name, v.Reason)
+	case !lord.Alive:
+		a.addNoLord(v.from, name, fmt.Sprintf("its lord %s is down, and the lease has not expired yet", lord.Name))
+	default:
+		out.Lord = lord.Name
+		for _, d := range lord.reportWithin(silentAfter).Daemons {
+			if d.Legion == name && d.Epoch == v.Epoch {
+				out.Daemons = append(out.Daemons, api.DaemonHealth{Name: d.Name, State: d.State, Health: d.Health, Restarts: d.Restarts})
+			}
+		}
+		if v.Unhealthy != "" {
+			a.add(v.from, Problem{
+				Kind: LegionUnhealthy, Node: lord.Name, Subject: name, Cause: fmt.Sprintf("legion %s is unhealthy: %s", name, v.Unhealthy),
+				Remedy: fmt.Sprintf("read `cohort logs` and fix the cause on %s; `cohort step-down %s` moves the legion to another member", lord.Name, name),
+			})
+		}
+	}
+
+	// A member that has just started, or has the wrong secret, knows only some of the members.
+	widest := slices.MaxFunc(views, func(x, y legionView) int {
+		return cmp.Or(cmp.Compare(len(x.Members), len(y.Members)), cmp.Compare(a.authority(x), a.authority(y)))
+	})
+	var working []observed
+	candidates := 0
+	for _, m := range widest.Members {
+		o := a.node(m.ID)
+		if !o.Alive {
+			continue
+		}
+		out.Members = append(out.Members, o.Name)
+		if m.ID != v.Lord {
+			a.checkStandby(widest, o, m)
+		}
+		if a.counts(o) {
+			if working = append(working, o); !m.Ineligible {
+				candidates++
+			}
+		}
+	}
+	slices.Sort(out.Members)
+	out.FailureTolerance = min(a.spare("legion "+name, working, v.Quorum), max(candidates-1, 0))
+	return out
+}
+
+func (a *assessment) addNoLord(reporter observed, legion, reason string) {
+	a.add(reporter, Problem{
+		Kind: NoLord, Node: a.self.Name, Subject: legion, Cause: fmt.Sprintf("legion %s has no lord: %s", legion, reason),
+		Remedy: "unless a failover is in progress, start the missing members, or cancel a drain with `cohort drain --off`; `cohort legion` on a member shows the votes",
+	})
+}
+
+// checkStandby reports a member that is not lord and would probably fail as lord.
+func (a *assessment) checkStandby(v legionView, o observed, m LegionMember) {
+	p := Problem{Kind: StandbyUnhealthy, Node: o.Name, Subject: v.Name}
+	switch {
+	case m.CheckError != "":
+		p.Cause = fmt.Sprintf("%s is not fit to become lord of legion %s: %s", o.Name, v.Name, m.CheckError)
+		p.Remedy = fmt.Sprintf("fix what the legion-check tests on %s", o.Name)
+	case m.HeldDown:
+		p.Cause = fmt.Sprintf("%s failed as lord of legion %s and is held down", o.Name, v.Name)
+		p.Remedy = fmt.Sprintf("find the failure with `cohort events` and `cohort logs`, fix it on %s, then run `cohort legion clear %s`", o.Name, v.Name)
+	default:
+		return
+	}
+	a.add(v.from, p)
+}
+
+const (
+	// crashLoopExits is the number of unplanned exits from which a brief run is evidence of a crash loop.
+	crashLoopExits = 3
+	// briefRun is the uptime that ends a crash loop.
+	briefRun = 10 * time.Second
+)
+
+// DaemonRuns is the recent history of a daemon.
+type DaemonRuns struct {
+	Unhealthy  string        // the verdict of the health monitor, which does not watch every daemon
+	Failed     bool          // its guardian has died
+	Exits      int           // unplanned exits
+	LastError  string        // how the last run ended; empty if it succeeded
+	LastUptime time.Duration // of the last run
+	Uptime     time.Duration // of the current run; 0 if there is none
+}
+
+// Failure returns the value of Daemon.Failure.
+func (r DaemonRuns) Failure() string {
+	switch {
+	case r.Unhealthy != "":
+		return r.Unhealthy
+	case r.Failed:
+		return "its guardian has died"
+	case r.LastError != "" && r.Exits >= crashLoopExits && r.LastUptime < briefRun && r.Uptime < briefRun:
+		return fmt.Sprintf("it has exited %d times, last after %s (%s)", r.Exits, r.LastUptime.Round(time.Millisecond), r.LastError)
+	}
+	return ""
+}

@@ -1,0 +1,103 @@
+package clusterhealth
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// runMonitor runs the Monitor of n1, which is the only voter, until the end of the test. n2 is a client.
+func runMonitor(t *testing.T, peerReports bool, setUp func(*Monitor)) (m *Monitor, sent *atomic.Int64) {
+	sent = new(atomic.Int64)
+	m = NewMonitor(Deps{
+		Members: func() []Member {
+			return []Member{healthyNodes(1)[0].Member, {ID: "id2", Name: "n2", Role: "client", Alive: true, Reports: peerReports}}
+		},
+		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
+		Send: func(string, []byte) { sent.Add(1) }, Stopping: func() bool { return false }, Log: slog.New(slog.DiscardHandler),
+	}, nil)
+	setUp(m)
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = m.Run(t.Context(), func() {}) })
+	t.Cleanup(wg.Wait)
+	return m, sent
+}
+
+func TestMonitorNeitherSendsNorExpectsReportsOfPreviousProtocol(t *testing.T) {
+	for reports, want := range map[bool]string{false: "healthy 0", true: "degraded 0, node-not-reporting n2"} {
+		synctest.Test(t, func(t *testing.T) {
+			m, sent := runMonitor(t, reports, func(*Monitor) {})
+			time.Sleep(time.Minute)
+			if got := brief(m.Current()); got != want || (sent.Load() > 0) != reports {
+				t.Errorf("peer supports reports = %t: sent %d, health is %s, want %s", reports, sent.Load(), got, want)
+			}
+		})
+	}
+}
+
+func TestMonitorAnnouncesLastingProblemOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var present atomic.Bool
+		changes := make(chan bool, 10)
+		m, _ := runMonitor(t, false, func(m *Monitor) {
+			m.OnChange(func(_ api.Problem, active bool) { changes <- active })
+			m.AddSource(func() []Problem {
+				if present.Load() {
+					return []Problem{{Kind: DiskSlow}}
+				}
+				return nil
+			})
+		})
+		time.Sleep(startupQuiet + reportInterval/2)
+		for i, step := range []struct {
+			present bool
+			lasts   time.Duration
+			want    []bool
+		}{
+			{true, time.Second, nil},
+			{false, time.Minute, nil},
+			{true, time.Minute, []bool{true}},
+			{false, time.Second, nil},
+			{true, time.Minute, nil},
+			{false, time.Minute, []bool{false}},
+		} {
+			present.Store(step.present)
+			if h := m.Current(); (h.State == api.Degraded) != step.present {
+				t.Errorf("step %d: health is %s", i, brief(h))
+			}
+			time.Sleep(step.lasts)
+			var got []bool
+			for len(changes) > 0 {
+				got = append(got, <-changes)
+			}
+			if !slices.Equal(got, step.want) {
+				t.Errorf("step %d: changes = %v, want %v", i, got, step.want)
+			}
+		}
+	})
+}
+
+// blockedLog is a log on a stalled disk.
+type blockedLog struct{ ctx func() context.Context }
+
+func (l blockedLog) Write(b []byte) (int, error) {
+	<-l.ctx().Done()
+	return len(b), nil
+}
+
+func TestMonitorKeepsReportingWhileLogIsBlocked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, sent := runMonitor(t, true, func(m *Monitor) { m.deps.Log = slog.New(slog.NewTextHandler(blockedLog{t.Context}, nil)) })
+		time.Sleep(time.Minute)
+		if h := m.Current(); h.State != api.Degraded || sent.Load() < 60 {
+			t.Errorf("sent %d reports in a minute with health %s, want 60 and a problem", sent.Load(), brief(h))
+		}
+	})
+}

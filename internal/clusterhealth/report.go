@@ -1,0 +1,103 @@
+package clusterhealth
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// reportVersion is the version of the encoding of a Report. New fields do not change it.
+const reportVersion = 1
+
+// Report is one node's observations. It names other nodes by ID, except in Problems. It contains durations but no
+// timestamps, so the clocks of the nodes need not agree.
+type Report struct {
+	Format   int       `json:"format"`
+	Version  string    `json:"version"` // of the binary
+	Groups   []Group   `json:"groups"`
+	Legions  []Legion  `json:"legions,omitempty"` // those that the node is a member of
+	Daemons  []Daemon  `json:"daemons,omitempty"`
+	Problems []Problem `json:"problems,omitempty"` // from the sources; see Monitor.AddSource
+}
+
+// Group is the state of a node's replica of a raft group.
+type Group struct {
+	Name   string   `json:"name"`
+	Term   uint64   `json:"term"`
+	Leader string   `json:"leader,omitempty"`
+	Voters []string `json:"voters,omitempty"` // not sent: each node uses its own configuration
+	// Leaderless is set by the Monitor if Leader has been empty for longer than an election takes, or since a cold start.
+	Leaderless bool       `json:"leaderless,omitempty"`
+	Followers  []Follower `json:"followers,omitempty"` // only on the leader
+
+	SyncLatency time.Duration `json:"sync_latency_ns,omitempty"`
+	SyncStalled time.Duration `json:"sync_stalled_ns,omitempty"` // age of the write in progress, if it is overdue
+}
+
+// Follower is the leader's view of another replica.
+type Follower struct {
+	ID          string        `json:"id"`
+	Lag         uint64        `json:"lag,omitempty"` // in log entries
+	LastContact time.Duration `json:"last_contact_ns"`
+	Stalled     time.Duration `json:"stalled_ns,omitempty"` // how long replication has made no progress
+}
+
+// Legion is a member's view of a legion.
+type Legion struct {
+	Name      string         `json:"name"`
+	Lord      string         `json:"lord,omitempty"`
+	Epoch     uint64         `json:"epoch"`
+	Quorum    int            `json:"quorum"`
+	Reason    string         `json:"reason,omitempty"`    // why there is no lord
+	Unhealthy string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy
+	Members   []LegionMember `json:"members"`             // those that take part in elections now
+}
+
+// LegionMember is a live member of a legion.
+type LegionMember struct {
+	ID         string `json:"id"`
+	Ineligible bool   `json:"ineligible,omitempty"` // it votes, but cannot become lord
+	HeldDown   bool   `json:"held_down,omitempty"`
+	CheckError string `json:"check_error,omitempty"` // why a legion-check fails on it
+}
+
+// Daemon is the state of a daemon on the reporting node.
+type Daemon struct {
+	Name     string `json:"name"`
+	Legion   string `json:"legion,omitempty"`
+	Epoch    uint64 `json:"epoch,omitempty"`
+	State    string `json:"state"`
+	Health   string `json:"health,omitempty"`
+	Restarts int    `json:"restarts,omitempty"`
+	Failure  string `json:"failure,omitempty"` // why it provides no service; empty if it does, or is starting
+}
+
+func (r Report) group(name string) (Group, bool) {
+	for _, g := range r.Groups {
+		if g.Name == name {
+			return g, true
+		}
+	}
+	return Group{}, false
+}
+
+func encodeReport(r Report) []byte {
+	r.Format, r.Groups = reportVersion, slices.Clone(r.Groups)
+	for i := range r.Groups {
+		r.Groups[i].Voters = nil
+	}
+	b, _ := json.Marshal(r) // the types cannot fail to encode
+	return b
+}
+
+func decodeReport(b []byte) (*Report, error) {
+	r := new(Report)
+	if err := json.Unmarshal(b, r); err != nil {
+		return nil, fmt.Errorf("decode health report: %w", err)
+	}
+	if r.Format != reportVersion {
+		return nil, fmt.Errorf("decode health report: unknown format %d", r.Format)
+	}
+	return r, nil
+}

@@ -1,0 +1,144 @@
+package node
+
+import (
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/clusterhealth"
+)
+
+// detectionTime is the time within which every node must report a fault.
+const detectionTime = 15 * time.Second
+
+func (b *simMachine) clusterHealth() api.Health { return b.running().clusterHealth.Current() }
+
+// awaitHealthy waits until all live nodes report a healthy cluster with the given failure tolerance.
+func (w *simCluster) awaitHealthy(tolerance int) {
+	w.t.Helper()
+	w.awaitHealth(30*time.Second, w.live(), func(h api.Health) bool { return h.State == api.Healthy && h.FailureTolerance == tolerance })
+}
+
+// awaitDegradedBy waits until the given nodes report a degraded cluster without failure tolerance, because of a problem
+// of the node faulty.
+func (w *simCluster) awaitDegradedBy(kind clusterhealth.Kind, faulty *simMachine, on ...*simMachine) {
+	w.t.Helper()
+	w.awaitHealth(detectionTime, on, func(h api.Health) bool {
+		return h.State == api.Degraded && h.FailureTolerance == 0 &&
+			slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return p.Kind == string(kind) && p.Node == faulty.name })
+	})
+}
+
+func (w *simCluster) awaitHealth(within time.Duration, on []*simMachine, wanted func(api.Health) bool) {
+	w.t.Helper()
+	for until := time.Now().Add(within); ; time.Sleep(100 * time.Millisecond) {
+		i := slices.IndexFunc(on, func(b *simMachine) bool { return !wanted(adminAPI{b.running()}.Status().Health) })
+		if i < 0 {
+			return
+		}
+		if h := on[i].clusterHealth(); time.Now().After(until) {
+			w.t.Fatalf("at %v: after %v, %s reports %s with tolerance %d and problems %+v", w.now(), within, on[i].name, h.State, h.FailureTolerance, h.Problems)
+		}
+	}
+}
+
+func TestClusterHealthOfSmallClusterIsHealthyWithoutTolerance(t *testing.T) {
+	for name, voters := range map[string]int{"one": 1, "two": 2} {
+		t.Run(name, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				w.expect, w.legion.Quorum = voters, voters
+				w.startReady(voters)
+				time.Sleep(detectionTime)
+				w.awaitHealthy(0)
+			})
+		})
+	}
+}
+
+func TestClusterHealthLogsDownNodeOnceAcrossReload(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := new(logBuffer)
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		all := w.startReady(3, withDisk)
+		time.Sleep(detectionTime)
+		w.awaitHealthy(1)
+		log.take()
+
+		all[0].crash()
+		w.awaitDegradedBy(clusterhealth.NodeDown, all[0], all[1:]...)
+		time.Sleep(10 * time.Second)
+		if text := log.take(); strings.Count(text, "health problem detected") != 2 || strings.Count(text, "kind=node-down affected_node=n1") != 2 {
+			t.Errorf("want both other nodes to log the problem once:\n%s", text)
+		}
+		all[1].upgrade(200 * time.Millisecond)
+		if h := all[1].clusterHealth(); h.State != api.Degraded {
+			t.Errorf("directly after a reload: %+v, want the problem to remain", h)
+		}
+		time.Sleep(detectionTime)
+		if text := log.take(); strings.Contains(text, "health problem") {
+			t.Errorf("a reload logged the problem again:\n%s", text)
+		}
+
+		w.net.Heal()
+		all[0].start()
+		w.awaitHealthy(1)
+		time.Sleep(5 * time.Second)
+		if text := log.take(); strings.Count(text, "health problem cleared") != 2 || strings.Count(text, "kind=node-down affected_node=n1") != 2 {
+			t.Errorf("want both other nodes to log the end of the problem once:\n%s", text)
+		}
+
+		all[1].crash()
+		all[2].crash()
+		w.awaitHealth(detectionTime, all[:1], func(h api.Health) bool {
+			return h.State == api.Unavailable && h.Problems[0].Kind == string(clusterhealth.NoQuorum) && strings.Contains(h.Problems[0].Remedy, "cohort recover")
+		})
+	})
+}
+
+func TestClusterHealthShowsLegionOnNodeThatIsNotMember(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.legion.Quorum = 2
+		w.add(1, func(b *simMachine) { b.cfg.Legions = nil })
+		w.add(2)
+		w.add(3)
+		for _, b := range w.all() {
+			b.start()
+		}
+		w.awaitHealth(30*time.Second, w.all(), func(h api.Health) bool {
+			return h.State == api.Healthy && h.FailureTolerance == 0 && len(h.Legions) == 1 && h.Legions[0].Lord == "n3" && len(h.Legions[0].Members) == 2
+		})
+		w.box(3).stop() // n2 alone is not a quorum of the legion
+		w.awaitHealth(detectionTime, w.live(), func(h api.Health) bool {
+			return h.State == api.Unavailable && h.Problems[0].Kind == string(clusterhealth.NoLord) && h.Problems[0].Subject == "blue"
+		})
+	})
+}
+
+func TestClusterHealthReportsNoProblemInTenMinutesOfLoadAndReloads(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := new(logBuffer)
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		all := w.startReady(3, withDisk)
+		w.awaitHealthy(1)
+		w.opInterval = 500 * time.Millisecond
+		stop := w.flood(3, "n", all...)
+		defer stop()
+		for i := range 12 {
+			all[i%3].upgrade(time.Duration(1+i%4) * 200 * time.Millisecond)
+			for began := time.Now(); time.Since(began) < 50*time.Second; {
+				for _, b := range all {
+					if h := b.clusterHealth(); h.State != api.Healthy {
+						t.Fatalf("at %v, %v after the reload of %s: %s reports %+v", w.now(), time.Since(began), all[i%3].name, b.name, h.Problems)
+					}
+				}
+				time.Sleep(min(20*time.Millisecond+time.Since(began)/10, time.Second)) // most often just after the reload
+			}
+		}
+		if text := log.take(); strings.Contains(text, "health problem") {
+			t.Errorf("a problem was logged:\n%s", text)
+		}
+	})
+}
