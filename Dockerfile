@@ -25,8 +25,8 @@ VOLUME /data
 # The default data directory, used by the node and by commands that query it.
 ENV COHORT_DATA=/data
 EXPOSE 7400/tcp 7400/udp 8080
-# The node is healthy if it responds. Exit code 4 (no quorum or no lord) counts as healthy, because an orchestrator
-# would otherwise replace every surviving node.
-HEALTHCHECK --interval=5s --timeout=3s --start-period=20s --retries=3 CMD cohort status; case $? in 0|4) ;; *) exit 1 ;; esac
+# The node is healthy if it responds. Exit codes 4 (unavailable) and 5 (degraded) describe the whole cluster and count
+# as healthy, because an orchestrator would otherwise replace every surviving node.
+HEALTHCHECK --interval=5s --timeout=3s --start-period=20s --retries=3 CMD cohort status; case $? in 0|4|5) ;; *) exit 1 ;; esac
 ENTRYPOINT ["cohort"]
 CMD ["run", "/etc/cohort/cohort.ini"]

@@ -77,13 +77,19 @@ func checkUTF8(all ...string) error {
 }
 
 // Drain, if on is true, hands over all of the node's leadership roles and waits up to a minute for other nodes to take
-// them. The node stays ineligible, even across restarts, until Drain is called with on set to false.
+// them. The node stays ineligible, even across restarts, until Drain is called with on set to false. The node
+// refuses to drain if the cluster is degraded and stopping the node would lose a quorum.
 func (c *Client) Drain(ctx context.Context, on bool) error {
 	path := "/v1/drain"
 	if !on {
 		path += "?off=1"
 	}
 	return c.do(ctx, handoverTimeout, http.MethodPost, path, nil, nil)
+}
+
+// ForceDrain is like Drain with on set to true, but is never refused.
+func (c *Client) ForceDrain(ctx context.Context) error {
+	return c.do(ctx, handoverTimeout, http.MethodPost, "/v1/drain?force=1", nil, nil)
 }
 
 // StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits up

@@ -288,6 +288,12 @@ paths:
           schema:
             type: integer
             enum: [0, 1]
+        - name: force
+          in: query
+          description: 1 drains the node even if the cluster is degraded and stopping the node would lose a quorum.
+          schema:
+            type: integer
+            enum: [0, 1]
       responses:
         '200':
           description: Success.

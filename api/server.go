@@ -128,6 +128,13 @@ func handleDrain(ctx context.Context, r *http.Request, n Node) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	force, err := boolParam(r, "force")
+	if err == nil && !off && !force {
+		err = n.CheckDrain()
+	}
+	if err != nil {
+		return nil, err
+	}
 	return DrainResponse{!off}, n.Drain(ctx, !off)
 }
 

@@ -49,6 +49,8 @@ func (f *fakeNode) Drain(_ context.Context, on bool) error {
 	return nil
 }
 
+func (f *fakeNode) CheckDrain() error { return nil }
+
 func (f *fakeNode) Upgrade(_ context.Context, r UpgradeRequest) (UpgradeAccepted, error) {
 	if r.Binary == "/not/ours" {
 		return UpgradeAccepted{}, &Error{Conflict, "nothing was changed"}

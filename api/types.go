@@ -36,6 +36,8 @@ type Node interface {
 	// Drain, if on is true, hands over all of the node's leadership roles and makes it ineligible for new ones. If on
 	// is false, it makes the node eligible again.
 	Drain(ctx context.Context, on bool) error
+	// CheckDrain returns an error if the cluster is degraded and stopping the node would lose a quorum.
+	CheckDrain() error
 	// StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "".
 	StepDown(ctx context.Context, legion, to string) error
 	// ClearLegion deletes a legion's hold-downs and the result of its last step-down.

@@ -138,6 +138,7 @@ type Group struct {
 	reads       *batcher
 	view        atomic.Pointer[leaderView]
 	observed    chan struct{}
+	probeNow    chan chan struct{}        // requests a disk probe; the inner channel is closed when it has finished
 	lastAppend  time.Time                 // time of the last entry appended here; used only by the write batcher
 	stamps      stampClock                // used only by the write batcher
 	suspecting  atomic.Bool               // the leader is silent or lost, and lastQuorum has been set for that
@@ -156,6 +157,7 @@ type Group struct {
 func Open(o Options) (*Group, error) {
 	o.setDefaults()
 	g := &Group{o: o, log: o.Log.With("group", o.Name), fsm: newFSM(o.StateMachine), observed: make(chan struct{}, 1)}
+	g.probeNow = make(chan chan struct{})
 	g.seq.Store(o.Seq)
 	g.noteQuorum(time.Now())
 	g.client = string(binary.BigEndian.AppendUint64([]byte(o.ID), o.Incarnation))

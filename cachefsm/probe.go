@@ -24,14 +24,16 @@ func (g *Group) probeDisk(ctx context.Context) {
 	tick := time.NewTicker(probeInterval)
 	defer tick.Stop()
 	for writes := d.latency.count(); ; {
+		var done chan struct{}
 		select {
+		case done = <-g.probeNow:
 		case <-tick.C:
+			if now := d.latency.count(); now != writes {
+				writes = now
+				continue
+			}
 		case <-ctx.Done():
 			return
-		}
-		if now := d.latency.count(); now != writes {
-			writes = now
-			continue
 		}
 		start := max(time.Since(d.opened), 1)
 		d.probeStart.Store(int64(start))
@@ -41,7 +43,36 @@ func (g *Group) probeDisk(ctx context.Context) {
 		if err != nil { // the file holds no state; a failed raft write stops the group
 			g.log.Debug("disk probe failed", "err", err)
 		}
+		if done != nil {
+			close(done)
+		}
 	}
+}
+
+// ErrDiskStalled means that a write to the local disk hangs.
+var ErrDiskStalled = errors.New("the disk is stalled")
+
+// CheckDisk probes the disk now, and returns ErrDiskStalled if the probe or another write hangs. Unlike Disk, it detects
+// a stall that has only just begun. It requires Options.ProbeIdle, and does not probe unless Run is running.
+func (g *Group) CheckDisk(ctx context.Context) error {
+	tick := time.NewTicker(stallThreshold / 10)
+	defer tick.Stop()
+	request, done := g.probeNow, make(chan struct{})
+	for !g.disk.isStalled() {
+		select {
+		case request <- done:
+			request = nil
+		case <-done:
+			return nil
+		case <-tick.C:
+			if request != nil && g.disk.syncAge() == 0 {
+				return nil // Run has not started or has returned
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return ErrDiskStalled
 }
 
 func (d *raftStorage) syncProbeFile() error {

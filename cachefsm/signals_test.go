@@ -72,6 +72,9 @@ func TestSignalsShowFollowerThatAnswersOnlyHeartbeats(t *testing.T) {
 				if got := signalsOf(t, leader, f.id); got.Stalled <= ReplicationStallThreshold || got.Lag != c.writes || got.LastContact > time.Second {
 					t.Errorf("follower = %+v, want it stalled but in contact, with a lag of %d", got, c.writes)
 				}
+				if err := leader.g.TransferTo(r.ctx(time.Minute), f.id); err == nil {
+					t.Error("leadership was transferred to the stalled follower")
+				}
 
 				c.fault(r, f.id, false)
 				time.Sleep(10 * time.Second)

@@ -66,6 +66,14 @@ func (g *Group) waitForTransferTarget(ctx context.Context, id string) (string, e
 	if len(candidates) == 0 {
 		return "", errors.New("no such voter")
 	}
+	for _, f := range g.Signals().Followers { // in an idle group, a stalled follower may still have the whole log
+		if f.Stalled > ReplicationStallThreshold {
+			candidates = slices.DeleteFunc(candidates, func(c string) bool { return c == f.ID })
+		}
+	}
+	if len(candidates) == 0 {
+		return "", errors.New("the target is not replicating")
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ready := make(chan string, len(candidates))

@@ -35,6 +35,8 @@ type virtualNetwork struct {
 type linkFault struct {
 	loss  float64 // fraction of packets to drop, from 0 to 1
 	delay time.Duration
+	noTCP bool // drop all TCP packets
+	mtu   int  // if not 0, drop larger packets without an ICMP error
 }
 
 var dropAll = linkFault{loss: 1}
@@ -190,7 +192,7 @@ func (w *virtualNetwork) forward(from int) {
 func (w *virtualNetwork) send(from, to int, packet []byte) {
 	w.mu.Lock()
 	f := w.faults[[2]int{from, to}]
-	lost := rand.Float64() < f.loss
+	lost := rand.Float64() < f.loss || f.noTCP && packet[9] == unix.IPPROTO_TCP || f.mtu > 0 && len(packet) > f.mtu
 	if w.recording && !lost && len(w.recorded) < 5000 {
 		w.recorded = append(w.recorded, packet)
 	}

@@ -35,6 +35,8 @@ for tier in "$@"; do
 		[ -e /usr/lib/"$(uname -m)"-linux-gnu/gssntlmssp/gssntlmssp.so ] || need="$need gss-ntlmssp"
 		want strace strace
 		want ip iproute2
+		want mkfs.ext4 e2fsprogs
+		want fsfreeze util-linux
 		want keepalived keepalived
 		want litmus litmus
 		want cadaver cadaver

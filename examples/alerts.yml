@@ -12,6 +12,23 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} is not ready; GET /readyz on that node returns the reason"
+      - alert: CohortHealthProblem
+        # Every problem that cohort status reports. Each node reports the whole cluster, so merge the instances.
+        expr: max by (job, kind, node) (cohort_health_problems) > 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.kind }} on {{ $labels.node }}; cohort status shows the cause and the remedy"
+      - alert: CohortUnavailable
+        expr: cohort_health_state{state="unavailable"} == 1
+        for: 30s
+        annotations:
+          summary: "{{ $labels.instance }} has no quorum, or a legion provides no service; run cohort status on that node"
+      - alert: CohortNoFailureTolerance
+        # A healthy cluster of one or two voters also has a tolerance of 0.
+        expr: cohort_health_failure_tolerance == 0 and on (job, instance) cohort_health_state{state="degraded"} == 1
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} reports that one more failure loses a quorum; do not restart any node"
       - alert: CohortNoLeader
         expr: cohort_raft_has_leader == 0
         for: 30s

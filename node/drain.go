@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
@@ -63,7 +64,11 @@ func (n *Node) applyDrain(on bool) error {
 	for _, l := range n.legions {
 		l.Drain(on)
 	}
-	if err := n.saveDrain(on); err != nil {
+	err := cachefsm.ErrDiskStalled // saving would hang
+	if !n.readiness.DiskStalled() {
+		err = n.saveDrain(on)
+	}
+	if err != nil {
 		return fmt.Errorf("the change is in effect, but will not survive a restart: %w", err)
 	}
 	return nil

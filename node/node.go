@@ -39,6 +39,7 @@ import (
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/procsetup"
+	"github.com/cohortd/cohort/internal/readiness"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/internal/webdav/lock"
@@ -126,6 +127,7 @@ type Node struct {
 	apiServer   *apiServer
 	alarms      *alarmService
 	stats       *statsService
+	readiness   *readiness.Monitor
 	upgrader    *upgrader
 
 	clusterHealth *clusterhealth.Monitor
@@ -295,6 +297,8 @@ func (n *Node) open() (err error) {
 			return err
 		}
 	}
+	n.openReadiness()
+	n.clusterHealth.OnChange(n.raiseHealthAlarm)
 	n.openLockService()
 	n.shareLoginFailures()
 	n.connectLimiter()
@@ -364,6 +368,7 @@ func (n *Node) components() (components []component) {
 	add(n.locks != nil, "locks", n.locks.Run)
 	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "monitor", newMonitor(n).Run)
 	add(n.cluster != nil && !n.cfg.Cluster.Client, "cluster-expect check", n.bootstrap.WatchExpect)
+	add(n.cluster != nil, "readiness", n.readiness.Run)
 	add(len(n.alarms.files) > 0, "alarm-fd", n.alarms.watchFDs)
 	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit hooks", n.jobs.runStartAndExitHooks)
 	for _, l := range n.legions {

@@ -118,7 +118,7 @@ func (n *Node) notReadyReason() string {
 	case n.draining.Load():
 		return "the node is drained"
 	}
-	return ""
+	return n.readiness.Fault()
 }
 
 // timedStore wraps a cache store and records the latency of successful writes.
@@ -252,6 +252,7 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	for _, c := range status.Counters {
 		t.Events = append(t.Events, stats.EventCount{Name: c.Name, Count: c.Value})
 	}
+	t.Health = healthStats(status.Health)
 	t.Cohort = status
 	return t
 }

@@ -110,6 +110,9 @@ func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrad
 // waits until the node is idle, and duplicates the file descriptors.
 func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
 	n := u.n
+	if err := n.control.CheckDisk(ctx); err != nil {
+		return nil, "", fmt.Errorf("%w; the node would hang while it restarts", err)
+	}
 	if len(n.deps.Args) == 0 {
 		return nil, "", errors.New("only a node started with `cohort run` can be upgraded or reloaded")
 	}
@@ -163,6 +166,8 @@ func (u *upgrader) busyReason() string {
 		return "the node is still starting"
 	case n.stopping.Load():
 		return "the node is stopping"
+	case n.readiness.DiskStalled():
+		return "the disk is stalled; the node would hang while it restarts"
 	case n.control.ClusterID() == "" && n.id.Cluster() == "":
 		return "the node has not joined a cluster yet"
 	}

@@ -211,19 +211,27 @@ func noQuorumError(problems []string) error {
 }
 
 func (c *cli) drainCommand() *cobra.Command {
-	var off bool
+	var off, force bool
 	cmd := &cobra.Command{
 		Use: "drain", Short: "Hand over all leadership and stay ineligible until --off", Args: exactArgs(0),
 		Long: `Hands over every legion that this node is lord of, and the leadership of both
 Raft groups. The node stays ineligible until "cohort drain --off", even if it
 restarts. The command returns when other nodes have taken over, so the node can
-then be stopped safely.`,
+then be stopped safely.
+
+The drain is refused if the cluster is degraded and stopping this node would
+lose the quorum of a Raft group or a legion.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			node, err := c.dial()
 			if err != nil {
 				return err
 			}
-			if err := node.Drain(cmd.Context(), !off); err != nil {
+			if force && !off {
+				err = node.ForceDrain(cmd.Context())
+			} else {
+				err = node.Drain(cmd.Context(), !off)
+			}
+			if err != nil {
 				return err
 			}
 			return c.show(cmd, api.DrainResponse{Draining: !off}, func(w io.Writer) {
@@ -236,6 +244,7 @@ then be stopped safely.`,
 		},
 	}
 	cmd.Flags().BoolVar(&off, "off", false, "cancel the drain")
+	cmd.Flags().BoolVar(&force, "force", false, "drain even if stopping the node would lose a quorum")
 	return cmd
 }
 

@@ -67,6 +67,8 @@ const (
 	DaemonCrash     = "daemon-crash"     // a daemon exited unexpectedly
 	DaemonCrashLoop = "daemon-crashloop" // a daemon is crashing repeatedly
 	QuorumLost      = "quorum-lost"      // a Raft group cannot commit
+	HealthProblem   = "health-problem"   // cohort status reports a new problem
+	HealthCleared   = "health-cleared"   // such a problem has ended
 	Backlog         = "backlog"          // a listen queue is full
 	UpstreamDown    = "upstream-down"    // an upstream server does not respond
 	Lord            = "lord"             // this node became lord
@@ -77,19 +79,19 @@ const (
 
 // ErrorKinds returns the event kinds that are errors. Error trackers subscribe to them by default.
 func ErrorKinds() []string {
-	return []string{Panic, ServerError, Deadline, DaemonCrash, DaemonCrashLoop, QuorumLost}
+	return []string{Panic, ServerError, Deadline, DaemonCrash, DaemonCrashLoop, QuorumLost, HealthProblem}
 }
 
 // Kinds returns all event kinds.
 func Kinds() []string {
-	return append(ErrorKinds(), Backlog, UpstreamDown, Lord, Unlord, NodeJoined, NodeLeft)
+	return append(ErrorKinds(), HealthCleared, Backlog, UpstreamDown, Lord, Unlord, NodeJoined, NodeLeft)
 }
 
 func levelOf(kind string) report.Level {
 	switch {
 	case slices.Contains(ErrorKinds(), kind):
 		return report.Error
-	case kind == Lord, kind == NodeJoined:
+	case kind == Lord, kind == NodeJoined, kind == HealthCleared:
 		return report.Info
 	}
 	return report.Warning

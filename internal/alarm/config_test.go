@@ -74,8 +74,8 @@ func TestParseKinds(t *testing.T) {
 		"lord":              "lord",
 		"unlord, lord,lord": "lord unlord",
 		"none":              "",
-		"errors,lord":       "panic 5xx deadline daemon-crash daemon-crashloop quorum-lost lord",
-		"all":               "panic 5xx deadline daemon-crash daemon-crashloop quorum-lost backlog upstream-down lord unlord node-joined node-left",
+		"errors,lord":       "panic 5xx deadline daemon-crash daemon-crashloop quorum-lost health-problem lord",
+		"all":               "panic 5xx deadline daemon-crash daemon-crashloop quorum-lost health-problem health-cleared backlog upstream-down lord unlord node-joined node-left",
 	} {
 		if got, err := ParseKinds(list); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("ParseKinds(%q) = %q, %v, want %s", list, got, err, want)

@@ -62,6 +62,7 @@ type Cluster struct {
 	gossip   GossipHandler
 
 	transport  *memberlistTransport
+	datagrams  func(payload []byte)
 	list       *memberlist.Memberlist
 	queue      memberlist.TransmitLimitedQueue
 	view       *memberView

@@ -21,8 +21,11 @@ func (d memberlistDelegate) NodeMeta(limit int) []byte {
 	return b
 }
 
-// NotifyMsg receives an announcement. It copies msg, because memberlist reuses the buffer.
+// NotifyMsg receives a datagram or an announcement. It copies msg, because memberlist reuses the buffer.
 func (d memberlistDelegate) NotifyMsg(msg []byte) {
+	if d.c.receiveDatagram(msg) {
+		return
+	}
 	d.c.receiveAnnouncement(append([]byte(nil), msg...))
 }
 

@@ -29,7 +29,7 @@ func (snapshotCollector) Describe(chan<- *prometheus.Desc) {}
 func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 	n, f := e.snapshot(), metricEmitter{to, map[string]bool{}}
 	f.gauge("cohort_build_info", "Version of cohort and Go, as labels. The value is always 1.", 1, "version", n.Version, "goversion", runtime.Version())
-	f.gauge("cohort_node_ready", "Whether the node should receive traffic: it has started and is neither drained nor stopping.", boolToFloat(n.Ready))
+	f.gauge("cohort_node_ready", "Whether the node should receive traffic: it has started, is neither drained nor stopping, and has no fault of its own.", boolToFloat(n.Ready))
 	f.http(n)
 	for _, u := range n.Upstreams {
 		f.gauge("cohort_upstream_up", "Whether the upstream is up, meaning that no connection attempt has failed recently.", boolToFloat(u.Up), "upstream", u.Address)
@@ -53,6 +53,7 @@ func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 			f.histogram("cohort_raft_commit_duration_seconds", "Commit latency of the writes submitted by this node.", *g.CommitLatency, "group", g.Name)
 		}
 	}
+	f.health(n.Health)
 	f.caches(n.Caches)
 	f.limits(n.Limits)
 	f.daemons(n.Daemons)

@@ -47,6 +47,7 @@ type Snapshot struct {
 	Limits                      []Limit
 	Legions                     []Legion
 	RaftGroups                  []RaftGroup
+	Health                      Health
 	Upstreams                   []Upstream
 	Logins                      []LoginCount
 	Metrics                     []CustomMetric

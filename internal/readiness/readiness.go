@@ -1,0 +1,154 @@
+// Package readiness detects the faults for which a node should receive no traffic although the other nodes can serve it:
+// a hung disk, and a replica that does not replicate while its raft group works.
+//
+// A node that is cut off cannot tell its own fault from a lost quorum, and must stay ready in the second case. The leader
+// can tell them apart. While it replicates to a majority, it sends a notice every second to each follower that makes no
+// progress. The notice is a small UDP packet, so it arrives although TCP is blocked or large packets are lost.
+package readiness
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm"
+)
+
+const (
+	noticeInterval = time.Second
+	noticeLifetime = 3500 * time.Millisecond // outlasts two lost notices
+	noticeVersion  = 1
+)
+
+// Group is the part of a [cachefsm.Group] that a Monitor reads. Its methods must not block.
+type Group interface {
+	Signals() cachefsm.Signals
+	Disk() cachefsm.DiskSignals
+}
+
+// notice tells a follower that it does not replicate although a majority does. Term and Seq order the notices of a
+// group, so that a replayed one has no effect.
+type notice struct {
+	Version int    `json:"version"`
+	To      string `json:"to"`
+	Group   string `json:"group"`
+	Term    uint64 `json:"term"`
+	Seq     uint64 `json:"seq"`
+}
+
+// replica is this node's member of one raft group.
+type replica struct {
+	Group
+	name     string
+	last     notice
+	received time.Time // when last arrived; zero if no notice has
+}
+
+// Monitor sends and receives notices, and reports the node's own faults. Its methods are safe for concurrent use.
+type Monitor struct {
+	self string
+	send func(to string, payload []byte) error
+	log  *slog.Logger
+
+	mu       sync.Mutex // guards the notices of the replicas
+	replicas []*replica
+}
+
+// New returns a monitor for the node with the ID self. Only Run calls send.
+func New(self string, send func(to string, payload []byte) error, log *slog.Logger) *Monitor {
+	return &Monitor{self: self, send: send, log: log}
+}
+
+// Add adds a raft group. It must be called before any other method.
+func (m *Monitor) Add(name string, g Group) {
+	m.replicas = append(m.replicas, &replica{Group: g, name: name})
+}
+
+// DiskStalled reports whether a write to the disk of any group hangs.
+func (m *Monitor) DiskStalled() bool {
+	for _, r := range m.replicas {
+		if r.Disk().Stalled {
+			return true
+		}
+	}
+	return false
+}
+
+// Fault returns why the node should receive no traffic, or "" if it has no fault of its own.
+func (m *Monitor) Fault() string {
+	if m.DiskStalled() {
+		return "the node's disk is stalled"
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, r := range m.replicas {
+		if !r.received.IsZero() && time.Since(r.received) < noticeLifetime {
+			return fmt.Sprintf("the node is not replicating raft group %s, although a majority is", r.name)
+		}
+	}
+	return ""
+}
+
+// Receive processes a notice from a leader. It ignores malformed, outdated and misdirected ones.
+func (m *Monitor) Receive(payload []byte) {
+	var n notice
+	if json.Unmarshal(payload, &n) != nil || n.Version != noticeVersion || n.To != m.self {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, r := range m.replicas {
+		newer := n.Term > r.last.Term || n.Term == r.last.Term && n.Seq > r.last.Seq
+		if r.name == n.Group && newer && n.Term >= r.Signals().Term {
+			r.last, r.received = n, time.Now()
+		}
+	}
+}
+
+// Run sends the notices of the groups that this node leads, until ctx is done.
+func (m *Monitor) Run(ctx context.Context, ready func()) error {
+	ready()
+	tick := time.NewTicker(noticeInterval)
+	defer tick.Stop()
+	for seq := uint64(1); ; seq++ {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return nil
+		}
+		for _, r := range m.replicas {
+			s := r.Signals()
+			for _, id := range faultyFollowers(s) {
+				payload, err := json.Marshal(notice{Version: noticeVersion, To: id, Group: r.name, Term: s.Term, Seq: seq})
+				if err == nil {
+					err = m.send(id, payload)
+				}
+				if err != nil {
+					m.log.Debug("failed to notify a stalled follower", "group", r.name, "follower", id, "err", err)
+				}
+			}
+		}
+	}
+}
+
+// faultyFollowers returns the followers that are stalled while a majority of the voters replicates. A follower counts
+// toward that majority only if it made progress well after the stall began. Otherwise a fault of the leader, which
+// stalls the followers at slightly different times, would be attributed to the first of them.
+func faultyFollowers(s cachefsm.Signals) (ids []string) {
+	working := 1 // the leader
+	for _, f := range s.Followers {
+		switch {
+		case f.Stalled > cachefsm.ReplicationStallThreshold:
+			ids = append(ids, f.ID)
+		case f.Voter && f.Stalled < noticeInterval:
+			working++
+		}
+	}
+	if working <= len(s.Voters)/2 {
+		return nil
+	}
+	return ids
+}
