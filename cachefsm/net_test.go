@@ -21,7 +21,7 @@ type testNetwork struct {
 	framesBypassFaults bool          // frames bypass all faults, which then affect only raft streams
 	slow               string        // ID of a node with extra latency
 	slowLatency        time.Duration
-	maxWrite           map[string]int // by receiving node: larger writes to a raft stream are lost, as in an MTU black hole
+	maxWrite           map[string]int // by node: larger writes to its raft streams are lost, as in an MTU black hole
 	// dropReply reports whether to drop the reply to a frame after it was handled.
 	dropReply func(from, to string, kind uint8) bool
 	// before is called before each frame is handled.
@@ -243,7 +243,7 @@ func (c *partitionableConn) Write(b []byte) (int, error) {
 		defer timer.Stop()
 	}
 	c.w.mu.Lock()
-	limit := c.w.maxWrite[c.to]
+	limit := max(c.w.maxWrite[c.from], c.w.maxWrite[c.to])
 	c.w.mu.Unlock()
 	if limit > 0 && len(b) > limit {
 		select {

@@ -88,7 +88,7 @@ func (d *raftStorage) syncProbeFile() error {
 }
 
 // probePaths makes the leader send each follower a request that needs full-size packets: every probeInterval, and more
-// often while the follower does not answer.
+// often while the follower does not answer. It also makes a leader that cannot commit step down.
 func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 	tick := time.NewTicker(probeInterval / 3)
 	defer tick.Stop()
@@ -104,6 +104,9 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 		}
 		members := g.raft.GetConfiguration().Configuration().Servers
 		t.followers.retain(members)
+		if t.followers.cannotCommit(members, g.o.ID, term) && t.resignedTerm.Swap(term) != term {
+			g.log.Warn("raft leader cannot replicate to a majority although heartbeats succeed; stepping down", "term", term)
+		}
 		for _, m := range members {
 			if string(m.ID) != g.o.ID && t.followers.beginProbe(m.ID, term) {
 				g.rpcs.Go(func() { t.followers.endProbe(m.ID, term, t.sendPathProbe(g.o.ID, m) == nil) })
@@ -148,4 +151,26 @@ func (t *followerTracker) endProbe(id raft.ServerID, term uint64, answered bool)
 			s.unanswered = time.Time{}
 		}
 	})
+}
+
+// cannotCommit reports whether the leader self has been unable to replicate to a majority for ReplicationStallThreshold
+// because appends fail while heartbeats succeed. raft would keep such a leader for ever, although the fault may be its
+// own, such as an MTU black hole. Unanswered probes do not count, because small entries may still commit.
+func (t *followerTracker) cannotCommit(members []raft.Server, self string, term uint64) bool {
+	voters, stalled, lost := 0, 0, false
+	for _, m := range members {
+		if m.Suffrage != raft.Voter {
+			continue
+		}
+		if voters++; string(m.ID) == self {
+			continue
+		}
+		t.update(m.ID, term, func(s *followerState) {
+			if time.Since(s.progress) > ReplicationStallThreshold {
+				stalled++
+				lost = lost || s.lost
+			}
+		})
+	}
+	return lost && voters-stalled <= voters/2
 }

@@ -123,6 +123,7 @@ type followerState struct {
 	probed     time.Time // start of the last path probe
 	unanswered time.Time // start of the first path probe since the last answered one; zero if there is none
 	probing    bool      // a path probe is in flight
+	lost       bool      // the last append failed, and no heartbeat has failed since
 }
 
 // update calls f with the state of a follower in term, unless a later term has begun.
@@ -146,10 +147,12 @@ func (t *followerTracker) update(id raft.ServerID, term uint64, f func(*follower
 // recordAppend records the result of an AppendEntries RPC.
 func (t *followerTracker) recordAppend(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error) {
 	t.update(id, args.Term, func(s *followerState) {
+		if !isHeartbeat(args) {
+			s.lost = err != nil
+		} else if err != nil { // a lost request says nothing about packet sizes while small packets are lost too
+			s.unanswered, s.lost = time.Time{}, false
+		}
 		if err != nil {
-			if isHeartbeat(args) {
-				s.unanswered = time.Time{} // a probe says nothing about packet sizes while small packets are lost too
-			}
 			return
 		}
 		s.contact = time.Now()
@@ -165,7 +168,7 @@ const snapshotBuffering = 512 << 10
 // recordSnapshotData records that the connection to a follower accepted more of a snapshot. The follower answers no
 // probe until the snapshot is complete.
 func (t *followerTracker) recordSnapshotData(id raft.ServerID, term uint64) {
-	t.update(id, term, func(s *followerState) { s.progress, s.unanswered = time.Now(), time.Time{} })
+	t.update(id, term, func(s *followerState) { s.progress, s.unanswered, s.lost = time.Now(), time.Time{}, false })
 }
 
 // retain forgets the followers that are not among members, so that one that is added again starts afresh.

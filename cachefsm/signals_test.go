@@ -127,3 +127,19 @@ func TestSignalsReportSyncLatency(t *testing.T) {
 		}
 	})
 }
+
+func TestLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
+		old, other := r.waitLeader(), r.follower()
+		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
+		time.Sleep(20 * time.Second)
+		r.do(other.id, inc("small"))
+		if r.leader() != old {
+			t.Fatal("the leader was replaced although it could still commit")
+		}
+		if got := r.do(other.id, inc(strings.Repeat("k", 2000))); r.leader() == old {
+			t.Errorf("a large write returned %+v under the old leader", got)
+		}
+	})
+}

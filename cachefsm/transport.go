@@ -16,6 +16,7 @@ var (
 	// errFollowerWasUnreachable makes raft rebuild its request, because the log advanced while the RPC waited for the
 	// follower.
 	errFollowerWasUnreachable = errors.New("cachefsm: follower was unreachable; the request is outdated")
+	errResigned               = errors.New("cachefsm: the leader is stepping down")
 	errDiskStalled            = errors.New("cachefsm: local disk is stalled")
 )
 
@@ -25,7 +26,8 @@ var (
 //   - An unreachable follower is sent only heartbeats until one succeeds. raft alone retries replication with a backoff
 //     of up to 10 s, so a follower that returned after minutes would not be replicated to for that long.
 //   - A leader whose disk is stalled stops sending heartbeats. raft would keep sending them, because they need no disk
-//     write: no entry commits, and no follower starts an election.
+//     write: no entry commits, and no follower starts an election. So does a leader whose appends do not reach a
+//     majority (see cannotCommit).
 //   - A follower trusts the leader's commit index only as far as the request verifies its log (see sanitizeAppend), and
 //     ignores delayed snapshots (see isStaleSnapshot).
 //   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
@@ -36,7 +38,8 @@ type raftTransport struct {
 	disk *raftStorage
 	raft atomic.Pointer[raft.Raft] // nil until raft has started
 
-	followers followerTracker
+	followers    followerTracker
+	resignedTerm atomic.Uint64 // a term in which this leader sends no more requests, so that it is replaced
 
 	requests chan raft.RPC
 	closing  sync.Once
@@ -178,6 +181,12 @@ func (t *raftTransport) sanitizeAppend(a *raft.AppendEntriesRequest) {
 func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if t.disk.isStalled() {
 		return errDiskStalled
+	}
+	if args.Term == t.resignedTerm.Load() {
+		if isHeartbeat(args) {
+			t.recordHeartbeat(id, args.Term, false) // wakes a call that waits for the follower
+		}
+		return errResigned
 	}
 	if isHeartbeat(args) {
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
