@@ -42,7 +42,7 @@ type StreamLayer interface {
 }
 
 // FrameKinds holds the frame kinds that other nodes use to call this group's Handle methods.
-type FrameKinds struct{ Apply, Read, Term, Forget uint8 }
+type FrameKinds struct{ Apply, Read, Term, Forget, Acks uint8 }
 
 // Options configures a Group.
 type Options struct {
@@ -75,6 +75,16 @@ type Options struct {
 	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
 	// cannot be loaded, Run fails.
 	RestoreInBackground bool
+
+	// DataDir is the node's data directory, which holds RebuildMarker. If it is empty, no marker is read or written.
+	DataDir string
+	// Joined states that this ID has been in a cluster. Open then fails if the log or the term store is missing.
+	Joined bool
+	// Resumed states that this process had the group open until a reload, so the startup check for a rollback need not
+	// delay it.
+	Resumed bool
+	// BeforeWrite is called before each write to the log or the term store, so that tests can stall the disk. It may be nil.
+	BeforeWrite func()
 
 	BatchOps      int // maximum ops per batch; default 4096
 	BatchBytes    int // maximum bytes per batch; default 256 KiB
@@ -131,6 +141,9 @@ type Group struct {
 	trans raft.Transport
 	raft  *raft.Raft
 
+	gate     raftGate
+	rollback rollbackDetector
+
 	hadState    bool
 	seq         atomic.Uint64
 	client      string
@@ -173,6 +186,9 @@ func Open(o Options) (*Group, error) {
 	if len(g.client) > maxClientIDLen || o.ID == "" {
 		return nil, fmt.Errorf("open group %s: node ID must be 1 to %d bytes long, got %d", o.Name, maxClientIDLen-8, len(o.ID))
 	}
+	if err := o.checkDataDir(); err != nil {
+		return nil, err
+	}
 	if err := g.startRaft(); err != nil {
 		return nil, fmt.Errorf("open group %s: %w", o.Name, err)
 	}
@@ -199,6 +215,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 			g.raftWaiters.Go(func() { g.probePaths(inner, t) })
 		}
 	}
+	if g.rollback.enabled {
+		g.raftWaiters.Go(func() { g.detectRollbacks(inner) })
+	}
 	ready()
 	var err error
 	select {
@@ -206,9 +225,19 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 		g.transferBeforeShutdown()
 	case <-g.disk.failed:
 		err = g.disk.cause()
+	case <-g.gate.shut:
+	}
+	if rebuild := g.rebuildError(); rebuild != nil {
+		err = rebuild
+		if g.rollback.enabled {
+			g.exchangeAcks(inner) // notifies the other voters
+		}
 	}
 	cancel()
 	g.waitForRaftFutures()
+	if g.rollback.enabled && !g.disk.isFailed() {
+		g.saveAcks()
+	}
 	err = errors.Join(err, g.Close())
 	g.rpcs.Wait()
 	return err

@@ -32,7 +32,7 @@ func (g *Group) startRaft() (err error) {
 			_ = g.disk.close() // report the first error only
 		}
 	}()
-	g.disk.log = g.log
+	g.disk.log, g.disk.beforeWrite = g.log, g.o.BeforeWrite
 	if g.o.faults != nil {
 		g.o.faults(g.disk)
 	}
@@ -40,6 +40,9 @@ func (g *Group) startRaft() (err error) {
 		g.disk.latestSnapshot.Store(all[0])
 	}
 	if g.hadState, err = raft.HasExistingState(g.disk.logs, g.disk.stable, g.disk.snapshots); err != nil {
+		return err
+	}
+	if err := errors.Join(g.o.clearRestoredMarker(), g.openRollbackDetector()); err != nil {
 		return err
 	}
 	if g.o.Streams == nil {
@@ -51,7 +54,7 @@ func (g *Group) startRaft() (err error) {
 			// Disable pipelining. A pipeline can deadlock after a follower rejects a request, and the continuing
 			// heartbeats hide it (hashicorp/raft issue 612). Only one batch is in flight anyway.
 			MaxRPCsInFlight: 1,
-		}), g.disk)
+		}), g.disk, &g.gate, g.rollback.table)
 		g.trans, g.disk.firstNeededIndex = trans, trans.firstNeededIndex
 		defer func() { trans.raft.Store(g.raft) }()
 	}

@@ -106,7 +106,7 @@ func (g *Group) HandleTerm(_ context.Context, _ string, payload []byte) ([]byte,
 	if len(payload) != 1 || payload[0] != op.Version {
 		return nil, errors.New("malformed term query")
 	}
-	if g.disk.isFailed() {
+	if g.disk.isFailed() || !g.gate.isOpen() { // a term that was rolled back must not confirm a deposed leader
 		return nil, ErrClosed
 	}
 	b := op.AppendUvarint([]byte{op.Version}, g.raft.CurrentTerm())

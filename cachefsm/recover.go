@@ -37,6 +37,9 @@ func OpenOffline(o Options) (*OfflineGroup, error) {
 	}
 	_, err := os.Stat(filepath.Join(o.Dir, "wal"))
 	o.WAL = err == nil
+	if path := missingStore(o.Dir, o.WAL); path != "" { // opening would create it, and the node could then start
+		return nil, fmt.Errorf("%s is missing or empty; use another node's data directory, or restore a backup", path)
+	}
 	d, err := openStorage(o.Dir, o.WAL, newRaftLogger(o.Log))
 	if err != nil {
 		return nil, fmt.Errorf("open raft state of group %s: %w", o.Name, err)
@@ -193,5 +196,5 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 	if err := snapshot.Persist(sink); err != nil {
 		return err
 	}
-	return atomicfile.SyncDir(o.Dir)
+	return atomicfile.Write(filepath.Join(o.Dir, restoredMarker), nil) // also syncs the directory
 }

@@ -36,6 +36,7 @@ type raftStorage struct {
 	files            []io.Closer
 	log              *slog.Logger
 	firstNeededIndex func() uint64 // returns the first index that log compaction must keep for followers
+	beforeWrite      func()        // Options.BeforeWrite
 
 	opened       time.Time
 	writeStart   atomic.Int64 // start of the write in progress, relative to opened; 0 if idle
@@ -152,6 +153,9 @@ func (d *raftStorage) write(action string, write func() error) error {
 	}
 	start := max(time.Since(d.opened), 1)
 	d.writeStart.Store(int64(start))
+	if d.beforeWrite != nil {
+		d.beforeWrite()
+	}
 	err := write()
 	d.writeStart.Store(0)
 	d.probeLatency.Store(0)

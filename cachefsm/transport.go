@@ -33,9 +33,13 @@ var (
 //   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
 //   - A vote request is retried when its connection turns out to be broken, as a pooled connection is after the voter
 //     restarted.
+//
+// It also records the committed entries that other nodes have, and holds RPCs back while the raftGate is not open.
 type raftTransport struct {
 	*raft.NetworkTransport
 	disk *raftStorage
+	gate *raftGate
+	acks *ackTable
 	raft atomic.Pointer[raft.Raft] // nil until raft has started
 
 	followers    followerTracker
@@ -76,10 +80,10 @@ func (p catchUpProgress) advance(index, last uint64) catchUpProgress {
 // catchUpRetention is how long log compaction waits for a follower that makes no progress. It bounds the disk usage.
 const catchUpRetention = 5 * time.Minute
 
-func newRaftTransport(t *raft.NetworkTransport, d *raftStorage) *raftTransport {
+func newRaftTransport(t *raft.NetworkTransport, d *raftStorage, gate *raftGate, acks *ackTable) *raftTransport {
 	own := &raftTransport{
 		NetworkTransport: t, disk: d, unreachable: map[raft.ServerID]heartbeatFailure{}, catchingUp: map[raft.ServerID]catchUpProgress{},
-		requests: make(chan raft.RPC), closed: make(chan struct{}),
+		gate: gate, acks: acks, requests: make(chan raft.RPC), closed: make(chan struct{}),
 	}
 	go own.dispatchLoop()
 	return own
@@ -110,7 +114,7 @@ func (t *raftTransport) dispatchLoop() {
 // fast path is therefore used only by a node that is already a follower in that term.
 func (t *raftTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(r raft.RPC) {
-		if a, ok := r.Command.(*raft.AppendEntriesRequest); ok && t.inState(raft.Follower, a.Term) {
+		if a, ok := r.Command.(*raft.AppendEntriesRequest); ok && t.gate.isOpen() && t.inState(raft.Follower, a.Term) {
 			fastPath(r)
 		} else {
 			t.dispatchRPC(r)
@@ -120,8 +124,15 @@ func (t *raftTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
 
 // dispatchRPC adjusts an incoming RPC and passes it to raft's main loop.
 func (t *raftTransport) dispatchRPC(r raft.RPC) {
+	if !t.gate.wait(t.closed) {
+		r.Respond(nil, errOutOfService)
+		return
+	}
 	switch a := r.Command.(type) {
 	case *raft.AppendEntriesRequest:
+		committed := committedPrefix(a)
+		t.acks.observe(committed.leadership)
+		t.acks.record(committed.Leader, committed)
 		t.sanitizeAppend(a)
 	case *raft.RequestVoteRequest:
 		a.ID = t.knownVoterID(a.ID)
@@ -179,6 +190,9 @@ func (t *raftTransport) sanitizeAppend(a *raft.AppendEntriesRequest) {
 
 // AppendEntries implements raft.Transport.
 func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if !t.gate.wait(t.closed) {
+		return errOutOfService
+	}
 	if t.disk.isStalled() {
 		return errDiskStalled
 	}
@@ -197,9 +211,12 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	if t.waitUntilReachable(id, args.Term) {
 		return errFollowerWasUnreachable
 	}
+	committed := committedPrefix(args)
+	t.acks.observe(committed.leadership)
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 	t.followers.recordAppend(id, args, resp, err)
 	if err == nil && resp.Success {
+		t.acks.record(string(id), committed)
 		t.recordReplicated(id, args.PrevLogEntry+uint64(len(args.Entries)))
 	}
 	return err
@@ -247,6 +264,9 @@ func (t *raftTransport) isLeaderOf(id raft.ServerID, term uint64) bool {
 
 // InstallSnapshot implements raft.Transport.
 func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	if !t.gate.wait(t.closed) {
+		return errOutOfService
+	}
 	if t.waitUntilReachable(id, args.Term) {
 		return errFollowerWasUnreachable
 	}
@@ -314,6 +334,9 @@ func (t *raftTransport) firstNeededIndex() uint64 {
 
 // RequestVote implements raft.Transport.
 func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if !t.gate.wait(t.closed) {
+		return errOutOfService
+	}
 	for {
 		err := retryOnBrokenConn(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
 		if err == nil || !t.inState(raft.Candidate, args.Term) {
@@ -332,6 +355,9 @@ func (t *raftTransport) inState(s raft.RaftState, term uint64) bool {
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *raftTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if !t.gate.wait(t.closed) {
+		return errOutOfService
+	}
 	return retryOnBrokenConn(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
 }
 

@@ -29,6 +29,7 @@ type simMachine struct {
 	host     *memnet.Host
 	pausable *pausableClock
 	keys     *cluster.Keys // nil for testKeys
+	disk     simDisk
 
 	mu                sync.Mutex
 	node              *Node // nil if the node is not running
@@ -60,17 +61,32 @@ func withDisk(b *simMachine) {
 // start starts the node cold, as a new incarnation.
 func (b *simMachine) start() {
 	b.w.t.Helper()
+	if err := b.tryStart(); err != nil {
+		b.w.t.Fatalf("%s: %v", b.name, err)
+	}
+}
+
+// tryStart is like start, but returns the error if the node refuses to start.
+func (b *simMachine) tryStart() error {
+	b.w.t.Helper()
 	if b.done != nil {
 		<-b.done
 		b.starter.sweep()
 	}
 	b.counter++
 	b.starter = &fakeStarter{b: b}
-	b.startBinary(nil)
+	return b.tryStartBinary(nil)
 }
 
 // startBinary starts the node. If from is not nil, the node resumes from that handoff.
 func (b *simMachine) startBinary(from *upgrade.Handoff) {
+	b.w.t.Helper()
+	if err := b.tryStartBinary(from); err != nil {
+		b.w.t.Fatalf("%s: %v", b.name, err)
+	}
+}
+
+func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 	b.w.t.Helper()
 	if b.host == nil {
 		b.host = b.w.net.Host(b.name, b.ip)
@@ -80,6 +96,7 @@ func (b *simMachine) startBinary(from *upgrade.Handoff) {
 	deps := Deps{
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
 	}
+	deps.BeforeDiskWrite = b.disk.wait
 	if b.w.job != nil {
 		deps.RunJob = func(ctx context.Context, o cron.RunRequest) cron.RunResult { return b.w.job(b, ctx, o) }
 	}
@@ -93,7 +110,9 @@ func (b *simMachine) startBinary(from *upgrade.Handoff) {
 	ctx, cancel := context.WithCancel(context.Background())
 	b.cancel, b.done, b.err = cancel, make(chan struct{}), nil
 	if err := n.open(); err != nil {
-		b.w.t.Fatalf("%s: %v", b.name, err)
+		cancel()
+		close(b.done)
+		return err
 	}
 	n.cluster.SetGossip(gossipFilter{legionGossip{n}, b})
 	b.mu.Lock()
@@ -104,6 +123,7 @@ func (b *simMachine) startBinary(from *upgrade.Handoff) {
 		defer close(done)
 		b.err = n.runOpened(ctx, func() {})
 	})
+	return nil
 }
 
 // gossipFilter intercepts incoming announcements, so that tests can drop them.
@@ -132,6 +152,7 @@ func (b *simMachine) running() *Node {
 // markDead hides the node from the test's checks and returns it.
 func (b *simMachine) markDead() *Node {
 	b.resume()
+	b.resumeDisk()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	n := b.node
@@ -183,6 +204,7 @@ func (b *simMachine) stop() {
 	if b.running() == nil {
 		return
 	}
+	b.resumeDisk()
 	b.cancel()
 	<-b.done
 	b.markDead()

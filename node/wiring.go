@@ -32,13 +32,15 @@ import (
 
 // Frame and stream kinds that multiplex the cluster port. These numbers are part of the wire protocol; never reuse one.
 const (
-	controlFrames cluster.FrameKind = 16 // 16 to 19: apply, read, term, forget
-	cacheFrames   cluster.FrameKind = 20
-	scrollFrame   cluster.FrameKind = 24
-	lockFrame     cluster.FrameKind = 25
-	runsFrame     cluster.FrameKind = 26
-	limiterFrame  cluster.FrameKind = 27
-	daemonsFrame  cluster.FrameKind = 31
+	controlFrames    cluster.FrameKind = 16 // 16 to 19: apply, read, term, forget
+	cacheFrames      cluster.FrameKind = 20
+	scrollFrame      cluster.FrameKind = 24
+	lockFrame        cluster.FrameKind = 25
+	runsFrame        cluster.FrameKind = 26
+	limiterFrame     cluster.FrameKind = 27
+	controlAcksFrame cluster.FrameKind = 32
+	cacheAcksFrame   cluster.FrameKind = 33
+	daemonsFrame     cluster.FrameKind = 31
 
 	controlStream byte = 'c'
 	cacheStream   byte = 'k'
@@ -135,12 +137,15 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		Log:   n.log, NodeName: n.nodeName, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
 		ProbeIdle: true,
 	}
+	o.Joined, o.Resumed, o.BeforeWrite = n.id.ClusterID != "", n.upgrader.resumed != nil, n.deps.BeforeDiskWrite
+	o.Kinds.Acks = uint8(controlAcksFrame)
 	if stream == cacheStream {
+		o.Kinds.Acks = uint8(cacheAcksFrame)
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
 		o.ProbeQuorum, o.RestoreInBackground = true, n.upgrader.resumed != nil
 	}
 	if !n.deps.Memory {
-		o.Dir = filepath.Join(n.cfg.Data, name)
+		o.DataDir, o.Dir = n.cfg.Data, filepath.Join(n.cfg.Data, name)
 	}
 	if n.cluster != nil {
 		o.Streams, o.RPC, o.Peers = n.cluster.Streams(stream), raftTransport{n.cluster}, raftPeers{n}
@@ -154,6 +159,7 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		n.cluster.Handle(frames+1, g.HandleRead)
 		n.cluster.Handle(frames+2, g.HandleTerm)
 		n.cluster.Handle(frames+3, g.HandleForget)
+		n.cluster.Handle(cluster.FrameKind(o.Kinds.Acks), g.HandleAcks)
 	}
 	return g, nil
 }

@@ -1,0 +1,109 @@
+package node
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm"
+)
+
+// simDisk blocks the raft writes of a machine while it is stalled.
+type simDisk struct {
+	mu      sync.Mutex
+	stalled chan struct{} // nil while the disk works; closed on resume
+}
+
+func (d *simDisk) wait() {
+	d.mu.Lock()
+	stalled := d.stalled
+	d.mu.Unlock()
+	if stalled != nil {
+		<-stalled
+	}
+}
+
+// stallDisk blocks all raft writes until resumeDisk is called or the node is stopped.
+func (b *simMachine) stallDisk() {
+	b.disk.mu.Lock()
+	defer b.disk.mu.Unlock()
+	if b.disk.stalled == nil {
+		b.disk.stalled = make(chan struct{})
+	}
+}
+
+func (b *simMachine) resumeDisk() {
+	b.disk.mu.Lock()
+	defer b.disk.mu.Unlock()
+	if b.disk.stalled != nil {
+		close(b.disk.stalled)
+		b.disk.stalled = nil
+	}
+}
+
+// hasExited reports whether the node's Run has returned.
+func (b *simMachine) hasExited() bool {
+	select {
+	case <-b.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// wantRebuildExit waits until the node exits because it must be rebuilt.
+func (b *simMachine) wantRebuildExit(within time.Duration) *cachefsm.RebuildError {
+	b.w.t.Helper()
+	b.w.eventually(within, b.name+" exits", b.hasExited)
+	b.markDead()
+	var rebuild *cachefsm.RebuildError
+	if !errors.As(b.err, &rebuild) {
+		b.w.t.Fatalf("%s: Run = %v, want a RebuildError", b.name, b.err)
+	}
+	return rebuild
+}
+
+// rebuild follows the documented procedure: it starts the stopped machine with an empty data directory.
+func (b *simMachine) rebuild() {
+	b.w.t.Helper()
+	<-b.done
+	withDisk(b)
+	b.start()
+}
+
+// diskImage is a copy of the files in a data directory, by relative path.
+type diskImage map[string][]byte
+
+// imageDisk copies the data directory at a moment when no write is in progress.
+func (b *simMachine) imageDisk() diskImage {
+	b.w.t.Helper()
+	synctest.Wait()
+	image, dir := diskImage{}, os.DirFS(b.cfg.Data)
+	err := fs.WalkDir(dir, ".", func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.Type().IsRegular() {
+			image[path], err = fs.ReadFile(dir, path)
+		}
+		return err
+	})
+	if err != nil {
+		b.w.t.Fatal(err)
+	}
+	return image
+}
+
+// restoreDisk replaces the data directory of a stopped machine with an image.
+func (b *simMachine) restoreDisk(image diskImage) {
+	b.w.t.Helper()
+	<-b.done
+	withDisk(b)
+	for name, data := range image {
+		path := filepath.Join(b.cfg.Data, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, data, 0o600)); err != nil {
+			b.w.t.Fatal(err)
+		}
+	}
+}
