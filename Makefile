@@ -54,7 +54,7 @@ test-integration: tools ## real servers, clients, processes and deadlines
 
 test-simulation: ## the randomized tests with more seeds than the quick tier
 	$(GO) test -count=1 -run 'TestSimulation$$' ./legion -sim.seeds=2000
-	$(GO) test -count=1 -run 'UnderRandomFaults' ./node -seeds=10 -limit.seeds=3 -window.seeds=200
+	$(GO) test -count=1 -run 'UnderRandomFaults' ./node -seeds=50 -limit.seeds=3 -window.seeds=200
 	$(GO) test -count=1 -run 'TestFlappingLink' ./node -flap=10m
 	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=20
 	$(GO) test -count=1 -run RandomDamage ./cachefsm -damage.seeds=2000

@@ -29,6 +29,10 @@ const (
 	ackExchangeInterval = 2 * time.Second
 	ackExchangeTimeout  = time.Second // also the longest delay that an unreachable voter adds to a start
 	ackSaveInterval     = 10 * time.Second
+
+	// startupGrace is how long a starting node keeps trying the voters that have not replied. Its first member list comes
+	// from one peer, which may not know yet that another voter is up.
+	startupGrace = 400 * time.Millisecond
 )
 
 // ackMessage is the content of ackFile, and the request and reply of an exchange.
@@ -108,7 +112,7 @@ func (g *Group) openRollbackDetector() error {
 
 // detectRollbacks runs the startup check, and then keeps the other voters' tables and ackFile up to date.
 func (g *Group) detectRollbacks(ctx context.Context) {
-	g.exchangeAcks(ctx)
+	g.checkAtStartup(ctx)
 	if ctx.Err() != nil {
 		return // the check is incomplete
 	}
@@ -124,6 +128,30 @@ func (g *Group) detectRollbacks(ctx context.Context) {
 			g.exchangeAcks(ctx)
 		case <-save.C:
 			g.saveAcks()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// checkAtStartup exchanges tables with all reachable voters. It returns at once if all voters reply.
+func (g *Group) checkAtStartup(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, ackExchangeTimeout)
+	defer cancel()
+	for start := time.Now(); ; {
+		g.exchangeAcks(ctx)
+		voters, _ := g.Members()
+		g.rollback.mu.Lock()
+		waiting := slices.ContainsFunc(voters, func(id string) bool {
+			_, replied := g.rollback.sent[id]
+			return !replied && id != g.o.ID
+		})
+		g.rollback.mu.Unlock()
+		if !waiting || time.Since(start) >= startupGrace {
+			return
+		}
+		select {
+		case <-time.After(fastRetryInterval):
 		case <-ctx.Done():
 			return
 		}

@@ -251,6 +251,7 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 			}
 		}
 	})
+	err = n.markIfStale(err)
 	if end := n.exit.Load(); err == nil && end != nil {
 		err = *end
 	}

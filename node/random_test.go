@@ -11,13 +11,13 @@ import (
 )
 
 var (
-	seeds  = flag.Int("seeds", 10, "how many random schedules to run")
-	faults = flag.Duration("faults", 30*time.Second, "duration of each schedule")
+	seeds  = flag.Int("seeds", 5, "how many random schedules to run")
+	faults = flag.Duration("faults", 30*time.Second, "duration of each schedule, not counting its disk faults")
 	seed   = flag.Uint64("seed", 0, "run this schedule only, and print what it does")
 )
 
 // Random faults are injected into a cluster under load. At all times there is at most one lord, and workloads of
-// different epochs never overlap. Afterwards the cluster converges, and no acknowledged increment is missing.
+// different epochs never overlap or run in decreasing order. Afterwards the cluster converges, and no acknowledged increment is missing.
 func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	first, last := uint64(1), uint64(*seeds)
 	if *seed > 0 {
@@ -36,10 +36,11 @@ type faultSchedule struct {
 	rng     *rand.Rand
 	all     []*simMachine
 	address int
+	seed    uint64
 }
 
 func newFaultSchedule(w *simCluster, seed uint64) *faultSchedule {
-	return &faultSchedule{simCluster: w, rng: rand.New(rand.NewPCG(seed, 7))}
+	return &faultSchedule{simCluster: w, seed: seed, rng: rand.New(rand.NewPCG(seed, 7))}
 }
 
 func (s *faultSchedule) run() {
@@ -49,13 +50,20 @@ func (s *faultSchedule) run() {
 	}
 	s.net.Seed(s.rng.Uint64())
 	s.expect, s.legion.Quorum = n, 1+s.rng.IntN(2)
+	useWAL := s.seed%2 == 0
 	s.all = s.startReady(n, withDisk, func(b *simMachine) {
+		b.cfg.Raft.WAL = useWAL
 		b.clock.SetRate(0.99 + 0.02*s.rng.Float64())
 	})
 	stop := s.flood(2*n, "n", s.all...)
-	for until := time.Now().Add(*faults); time.Now().Before(until); {
-		s.sleep(0, 3*time.Second)
-		s.injectFault()
+	diskFaults := []func(*simMachine){s.rollBackDisk, s.loseDisk, s.corruptDisk, s.stallDisk}
+	for _, i := range s.rng.Perm(len(diskFaults)) {
+		for until := time.Now().Add(*faults / time.Duration(len(diskFaults))); time.Now().Before(until); {
+			s.sleep(0, 3*time.Second)
+			s.injectFault()
+		}
+		s.waitUntilHealthy() // the cluster tolerates the loss of one disk at a time
+		diskFaults[i](s.victim())
 	}
 	s.healAll()
 	s.eventually(40*time.Second, "one cluster with one lord again", func() bool {
@@ -121,7 +129,7 @@ func (s *faultSchedule) victim() *simMachine {
 // injectFault injects or repairs one random fault.
 func (s *faultSchedule) injectFault() {
 	b, other := s.victim(), s.all[s.rng.IntN(len(s.all))]
-	switch k := s.rng.IntN(16); {
+	switch k := s.rng.IntN(15); {
 	case b.running() == nil:
 		s.restart(b)
 	case k < 3:
@@ -156,11 +164,9 @@ func (s *faultSchedule) injectFault() {
 	case k < 14:
 		s.logf("announcements are dropped %t", k%2 == 0)
 		s.dropAnnouncements(s.rng.IntN(2) == 0)
-	case k < 15:
+	default:
 		s.net.Loss(0.3 * s.rng.Float64())
 		s.net.Delay(time.Millisecond, time.Duration(1+s.rng.IntN(20))*time.Millisecond)
-	default:
-		s.loseDisk(b)
 	}
 }
 
@@ -202,19 +208,6 @@ func (s *faultSchedule) adminAction(b *simMachine) {
 		s.logf("%s steps down", b.name)
 		_ = adminAPI{n}.StepDown(ctx, "blue", "")
 	}
-}
-
-// loseDisk restarts a machine with an empty disk. It does so only if all machines are healthy, because the cluster
-// tolerates one such loss at a time.
-func (s *faultSchedule) loseDisk(b *simMachine) {
-	if len(s.live()) < len(s.all) || !s.allVote() {
-		return
-	}
-	s.logf("%s loses its disk", b.name)
-	b.kill()
-	<-b.done
-	withDisk(b)
-	b.start()
 }
 
 // healAll repairs all faults.

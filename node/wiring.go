@@ -126,6 +126,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 		Config: n.cfg.Cluster, Dir: n.cfg.Data, Memory: n.deps.Memory, Identity: n.id, Cluster: n.cluster,
 		Control: n.control, Cache: n.cache, Log: n.log, Alive: n.aliveMembers, Names: n.nodeNames,
 	}
+	n.clusterHealth.AddSource(n.rebuildProblems)
 	n.openTickets()
 	return nil
 }

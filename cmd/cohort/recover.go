@@ -132,7 +132,7 @@ type recoverResult struct {
 }
 
 func (c *cli) recoverCommand() *cobra.Command {
-	var yes bool
+	var yes, force bool
 	cmd := &cobra.Command{
 		Use: "recover", Short: "Rebuild a cluster from one node after permanent quorum loss", Args: exactArgs(0),
 		Long: `Turns the data directory of a stopped node into a single-node cluster. Use it
@@ -144,7 +144,10 @@ term of the cache group, then its index. Keep the other nodes stopped, and empty
 their data directories before starting them, so that they join as new nodes.
 
 Writes that only the lost nodes had are lost. New epochs are higher than all
-earlier ones, and no lord is elected until all earlier leases have expired.`,
+earlier ones, and no lord is elected until all earlier leases have expired.
+
+A node that must be rebuilt has lost or altered acknowledged writes. Recover
+from it only if there is no other survivor and no better backup; add --force.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			dir, err := c.findDataDir()
 			if err != nil {
@@ -155,9 +158,12 @@ earlier ones, and no lord is elected until all earlier leases have expired.`,
 			if err != nil {
 				return err
 			}
-			if yes {
+			switch {
+			case yes && force:
+				r.DataDirInfo, err = backup.ForceRecover(data, time.Now())
+			case yes:
 				r.DataDirInfo, err = backup.Recover(data, time.Now())
-			} else {
+			default:
 				r.DataDirInfo, err = backup.Inspect(data)
 			}
 			if err != nil {
@@ -167,6 +173,7 @@ earlier ones, and no lord is elected until all earlier leases have expired.`,
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "modify the data directory instead of only inspecting it")
+	cmd.Flags().BoolVar(&force, "force", false, "with --yes, accept a node that must be rebuilt")
 	return cmd
 }
 
@@ -208,6 +215,11 @@ func printRecoverResult(w io.Writer, r recoverResult, dir string) {
 	if r.Recovered {
 		fmt.Fprintln(w, "\nrecovered: start this node now, then the others with empty data directories.")
 		fmt.Fprintln(w, "While it is the only node, a legion needs legion-quorum = NAME 1 to elect a lord.")
+		return
+	}
+	if r.RebuildRequired != "" {
+		fmt.Fprintf(w, "\nthis node must be rebuilt: %s\n", r.RebuildRequired)
+		fmt.Fprintf(w, "nothing was changed. Only if no other node survives, run: cohort recover --data %s --yes --force\n", dir)
 		return
 	}
 	fmt.Fprintf(w, "\nnothing was changed. If this survivor has the most recent log, run: cohort recover --data %s --yes\n", dir)

@@ -214,6 +214,16 @@ func raftMutants() []mutant {
 			cacheTest("TestShouldBootstrap"),
 		},
 		{
+			"a node starts without its log",
+			one("cachefsm/rebuild.go", `if o.Dir == "" || !o.Joined {`, "if true {"),
+			nodeTest("TestNodeWithoutRaftStoreRefusesToStart"),
+		},
+		{
+			"a voter votes before it has checked for a rollback",
+			one("cachefsm/rebuild.go", "return isClosed(g.opened) && !isClosed(g.shut)", "return !isClosed(g.shut)"),
+			cacheTest("TestRolledBackVoterDoesNotVoteWhileWitnessIsSlow"),
+		},
+		{
 			"a cluster bootstraps with fewer nodes than cluster-expect",
 			one("cachefsm/bootstrap.go", "if len(voters) < expect || voters[0] != self.ID {", "if voters[0] != self.ID {"),
 			nodeTest("TestNoBootstrapBelowClusterExpect"),

@@ -25,6 +25,8 @@ type DataDirInfo struct {
 	Cluster string               `json:"cluster"` // cluster ID
 	Control cachefsm.LogPosition `json:"control"`
 	Cache   cachefsm.LogPosition `json:"cache"`
+
+	RebuildRequired string `json:"rebuild_required,omitempty"` // why the node refuses to start with this data
 }
 
 // epochOrigin is the time from which a new era counts the seconds that raise its epochs (R28).
@@ -41,6 +43,7 @@ func secondsBetween(from, to time.Time) uint64 { return uint64(max(to.Sub(from)/
 
 // lockedDataDir is the data directory of a stopped node, locked and with both raft logs open.
 type lockedDataDir struct {
+	dir            string
 	id             *cluster.Identity
 	control, cache *cachefsm.OfflineGroup
 }
@@ -50,7 +53,7 @@ func lockDataDir(dir string) (*lockedDataDir, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &lockedDataDir{id: id}
+	r := &lockedDataDir{dir: dir, id: id}
 	r.control, err = cachefsm.OpenOffline(groupOptions(dir, "control", id.ID))
 	if err == nil {
 		r.cache, err = cachefsm.OpenOffline(groupOptions(dir, "cache", id.ID))
@@ -81,6 +84,12 @@ func (r *lockedDataDir) close() error {
 
 func (r *lockedDataDir) info() (s DataDirInfo, err error) {
 	s.ID, s.Cluster = r.id.ID, r.id.ClusterID
+	var rebuild *cachefsm.RebuildError
+	if err := cachefsm.CheckRebuildMarker(r.dir); errors.As(err, &rebuild) {
+		s.RebuildRequired = rebuild.Cause
+	} else if err != nil {
+		return s, err
+	}
 	if s.Control, err = r.control.LogPosition(); err != nil {
 		return s, err
 	}
@@ -104,14 +113,25 @@ func Inspect(dir string) (s DataDirInfo, err error) {
 // The new cluster has a new ID, so it and the nodes of the old cluster reject each other, and old log entries cannot
 // come back. No legion gets a lord until all earlier leases must have expired. If Recover is interrupted, it must be
 // run again before the node can start.
-func Recover(dir string, at time.Time) (result DataDirInfo, err error) {
+//
+// Recover refuses a directory that is marked as requiring a rebuild.
+func Recover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(dir, at, false) }
+
+// ForceRecover is like Recover, but also accepts a directory that is marked as requiring a rebuild, and removes the mark.
+func ForceRecover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(dir, at, true) }
+
+func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err error) {
 	r, err := lockDataDir(dir)
 	if err != nil {
 		return result, err
 	}
 	defer func() { err = errors.Join(err, r.close()) }()
-	if _, err := r.info(); err != nil {
+	before, err := r.info()
+	if err != nil {
 		return result, err
+	}
+	if before.RebuildRequired != "" && !force {
+		return result, fmt.Errorf("this node's data is not trustworthy: %s; recover from another node, or add --force to accept the loss", before.RebuildRequired)
 	}
 	done, err := markInProgress(dir, "cohort recover --yes")
 	if err != nil {
@@ -125,6 +145,9 @@ func Recover(dir string, at time.Time) (result DataDirInfo, err error) {
 		return result, err
 	}
 	if err := r.id.ReplaceClusterID(id); err != nil {
+		return result, err
+	}
+	if err := os.Remove(filepath.Join(dir, cachefsm.RebuildMarker)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return result, err
 	}
 	if err := done(); err != nil {

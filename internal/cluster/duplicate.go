@@ -106,6 +106,9 @@ func (c *Cluster) handleLastIncarnation(_ context.Context, _ string, payload []b
 		return nil, errMalformedHello
 	}
 	last := c.view.lastIncarnation(string(payload[:n]), binary.BigEndian.Uint64(payload[n:]))
+	if starts := binary.BigEndian.Uint32(payload[n:]); last != 0 && uint32(last>>32) >= starts {
+		c.log.Error("peer started with an outdated data directory and must be rebuilt", "peer_id", string(payload[:n]), "starts", starts, "known_starts", last>>32)
+	}
 	return binary.BigEndian.AppendUint64(nil, last), nil
 }
 
