@@ -187,7 +187,8 @@ func TestSnapshotInstallIsNotRollback(t *testing.T) {
 			r, _, _ := startAckCluster(t, useWAL)
 			id, leader := r.follower().id, r.waitLeader()
 			r.kill(id)
-			for range 20 {
+			time.Sleep(5 * time.Second) // the request in flight fails
+			for range 100 {
 				r.do(leader.id, inc("k"))
 			}
 			if err := leader.g.raft.Snapshot().Error(); err != nil {

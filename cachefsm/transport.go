@@ -251,7 +251,11 @@ func (t *raftTransport) waitUntilReachable(id raft.ServerID, term uint64) (waite
 		if !ok || a.term != term || !t.isLeaderOf(id, term) {
 			return waited
 		}
-		<-a.nextResult
+		select {
+		case <-a.nextResult:
+		case <-t.gate.shut: // no more heartbeats are sent
+			return true
+		}
 		waited = true
 	}
 }
