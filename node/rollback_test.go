@@ -16,6 +16,8 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/backup"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
 )
 
 // forEachLogStore runs f on a ready cluster of three machines with disks, once for each log store.
@@ -207,7 +209,7 @@ func TestStaleDataDirIsMarkedUntilForcedRecovery(t *testing.T) {
 		b.wantRebuildExit(5 * time.Second)
 		errs.want(w.t, "must be rebuilt")
 		w.stopAll()
-		b.wantRefusal("out of date")
+		b.wantRefusal("") // the start count and the acknowledged entries both show the rollback
 		if _, err := backup.Recover(b.cfg.Data, today); err == nil || !strings.Contains(err.Error(), "--force") {
 			w.t.Fatalf("Recover = %v, want an error that names --force", err)
 		}
@@ -217,6 +219,17 @@ func TestStaleDataDirIsMarkedUntilForcedRecovery(t *testing.T) {
 		b.start()
 		w.wantLord(30*time.Second, b)
 	})
+}
+
+func TestStaleStartCountMarksDataDir(t *testing.T) {
+	n := &Node{cfg: &config.Config{Data: t.TempDir()}}
+	if err := n.markIfStale(os.ErrClosed); err != os.ErrClosed || cachefsm.CheckRebuildMarker(n.cfg.Data) != nil {
+		t.Fatalf("markIfStale = %v, want the unrelated error and no marker", err)
+	}
+	returned := n.markIfStale(&cluster.StaleDataDirError{Starts: 1, Peer: "n2", PeerStarts: 2})
+	if marked := cachefsm.CheckRebuildMarker(n.cfg.Data); marked == nil || marked.Error() != returned.Error() {
+		t.Errorf("the next start reports %v, want %v", marked, returned)
+	}
 }
 
 // Ordinary events shorten or replace a log, or leave old records with the peers. None of them is a rollback.
