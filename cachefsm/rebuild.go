@@ -123,7 +123,7 @@ func (o *Options) checkDataDir() error {
 		return nil
 	}
 	if path := missingStore(o.Dir, o.WAL); path != "" {
-		return &RebuildError{o.DataDir, "it has been in a cluster, but " + path + " is missing or empty"}
+		return &RebuildError{o.DataDir, "it has been in a cluster, but " + path + " is missing"}
 	}
 	return nil
 }
@@ -147,18 +147,15 @@ func missingStore(dir string, useWAL bool) string {
 	if checkLogBackend(useWAL, boltLog, walDir) != nil {
 		return "" // opening the stores reports the wrong backend
 	}
-	files := []string{boltLog, filepath.Join(dir, "term.db")}
-	if useWAL {
-		files[0] = filepath.Join(walDir, "wal-meta.db")
+	files := []string{filepath.Join(dir, "term.db")}
+	if !useWAL {
+		files = append(files, boltLog)
+	} else if segments, err := fs.Glob(os.DirFS(walDir), "*.wal"); err == nil && len(segments) == 0 {
+		return filepath.Join(walDir, "*.wal")
 	}
 	for _, path := range files {
-		if f, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) || err == nil && f.Size() == 0 {
+		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 			return path
-		}
-	}
-	if useWAL {
-		if segments, err := fs.Glob(os.DirFS(walDir), "*.wal"); err == nil && len(segments) == 0 {
-			return filepath.Join(walDir, "*.wal")
 		}
 	}
 	return ""

@@ -38,7 +38,7 @@ func OpenOffline(o Options) (*OfflineGroup, error) {
 	_, err := os.Stat(filepath.Join(o.Dir, "wal"))
 	o.WAL = err == nil
 	if path := missingStore(o.Dir, o.WAL); path != "" { // opening would create it, and the node could then start
-		return nil, fmt.Errorf("%s is missing or empty; use another node's data directory, or restore a backup", path)
+		return nil, fmt.Errorf("%s is missing; use another node's data directory, or restore a backup", path)
 	}
 	d, err := openStorage(o.Dir, o.WAL, newRaftLogger(o.Log))
 	if err != nil {

@@ -199,7 +199,7 @@ func TestSnapshotInstallIsNotRollback(t *testing.T) {
 				r.waitSameIndex()
 				time.Sleep(2 * ackExchangeInterval)
 				if g.disk.latestSnapshot.Load() == nil {
-					t.Fatal("no snapshot was installed")
+					t.Fatalf("no snapshot was installed: %v, leader %v", g.raft.Stats(), leader.g.raft.Stats())
 				}
 				r.kill(id) // fails if Run returns an error
 			}
