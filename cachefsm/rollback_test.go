@@ -3,9 +3,11 @@ package cachefsm
 import (
 	"context"
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -187,19 +189,24 @@ func TestSnapshotInstallIsNotRollback(t *testing.T) {
 			r, _, _ := startAckCluster(t, useWAL)
 			id, leader := r.follower().id, r.waitLeader()
 			r.kill(id)
-			time.Sleep(5 * time.Second) // the request in flight fails
-			for range 100 {
+			for range 20 {
 				r.do(leader.id, inc("k"))
 			}
-			if err := leader.g.raft.Snapshot().Error(); err != nil {
-				t.Fatal(err)
+			r.waitSameIndex()
+			for _, other := range slices.Sorted(maps.Keys(r.nodes)) {
+				if err := r.nodes[other].g.raft.Snapshot().Error(); err != nil {
+					t.Fatal(err)
+				}
+				r.kill(other) // raft-wal serves compacted entries of its last segment until it is reopened
+				r.start(other)
 			}
+			r.waitLeader()
 			for range 2 { // the second start has only the snapshot and the entries after it
 				g := r.start(id).g
 				r.waitSameIndex()
 				time.Sleep(2 * ackExchangeInterval)
 				if g.disk.latestSnapshot.Load() == nil {
-					t.Fatalf("no snapshot was installed: %v, leader %v", g.raft.Stats(), leader.g.raft.Stats())
+					t.Fatal("no snapshot was installed")
 				}
 				r.kill(id) // fails if Run returns an error
 			}
