@@ -50,9 +50,10 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/backup":               admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
 		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
 		"/v1/daemons": read, "/v1/daemons/{name}/logs": admin, "/v1/daemons/{name}/restart": admin,
-		"/v1/legions/{name}/lord": read + " anonymous wrong proxy",
-		"/v1/upgrade":             nobody,
-		"/v1/undeclared":          nobody,
+		"/v1/legions/{name}/lord":   read + " anonymous wrong proxy",
+		"/v1/upgrade":               nobody,
+		"/v1/members/{name}/status": nobody, "/v1/members/{name}/reload": nobody, "/v1/leave": admin,
+		"/v1/undeclared": nobody,
 	}
 	table := append(routes(nil), route{method: http.MethodGet, path: "/v1/undeclared"})
 	if len(table) != len(permitted) {

@@ -383,6 +383,62 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/ForgetResponse'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/leave:
+    post:
+      operationId: leave
+      summary: Remove this node from the cluster permanently and stop it
+      x-scope: admin
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LeaveResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/members/{name}/status:
+    get:
+      operationId: getMemberStatus
+      summary: Get the status of any node through this one
+      description: Available only on the unix socket.
+      x-scope: local
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name or ID of a node.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Status'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
+  /v1/members/{name}/reload:
+    post:
+      operationId: reloadMember
+      summary: Start a reload of any node through this one
+      description: Available only on the unix socket.
+      x-scope: local
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name or ID of a node.
+          schema: {type: string}
+        - name: check
+          in: query
+          description: With 1, the node only validates its configuration.
+          schema: {type: integer, enum: [0, 1]}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/UpgradeAccepted'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
   /v1/upgrade:
     post:
       operationId: upgrade
@@ -1284,6 +1340,19 @@ components:
       required: [node]
       properties:
         node: {type: string}
+    LeaveResponse:
+      type: object
+      description: Describes the cluster after a node has left it.
+      required: [node, voters]
+      properties:
+        node: {type: string}
+        voters:
+          type: array
+          description: names of the remaining voters
+          items: {type: string}
+        warning:
+          type: string
+          description: set if the departure could not be recorded in the data directory
     UpgradeRequest:
       type: object
       description: An in-place upgrade or a configuration reload.

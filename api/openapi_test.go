@@ -55,6 +55,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		LordResponse{},
 		ClearLegionResponse{},
 		ForgetResponse{}, // with all nested types
+		LeaveResponse{},
 		UpgradeRequest{},
 		UpgradeAccepted{},
 		AuthTestRequest{},

@@ -85,6 +85,7 @@ func routes(monitoring http.Handler) []route {
 		{method: post, path: "/v1/legions/{name}/step-down", scope: ScopeAdmin, timeout: handoverTimeout, handle: handleStepDown},
 		{method: post, path: "/v1/legions/{name}/clear", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleClearLegion},
 		{method: post, path: "/v1/members/{name}/forget", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleForget},
+		{method: post, path: "/v1/leave", scope: ScopeAdmin, timeout: handoverTimeout, handle: handleLeave},
 		{method: get, path: "/v1/backup", scope: ScopeAdmin, timeout: backupTimeout, handle: handleBackup},
 		{method: post, path: "/v1/auth/test", scope: ScopeAdmin, timeout: authTestTimeout, handle: handleAuthTest},
 		{method: post, path: "/v1/alarms/{name}", scope: ScopeAdmin, timeout: defaultTimeout, handle: handleRaiseAlarm},
@@ -95,6 +96,8 @@ func routes(monitoring http.Handler) []route {
 		{method: post, path: "/v1/daemons/{name}/restart", scope: ScopeAdmin, timeout: handoverTimeout, handle: handleDaemonRestart},
 
 		{method: post, path: "/v1/upgrade", scope: scopeLocal, timeout: handoverTimeout, handle: handleUpgrade}, // executes any file
+		{method: get, path: "/v1/members/{name}/status", scope: scopeLocal, timeout: defaultTimeout, handle: handleMemberStatus},
+		{method: post, path: "/v1/members/{name}/reload", scope: scopeLocal, timeout: handoverTimeout, handle: handleMemberReload},
 	}
 }
 

@@ -95,6 +95,8 @@ func (f *fakeNode) StartCronJob(_ context.Context, job string) (CronRun, error) 
 	return CronRun{}, &Error{Conflict, job + " is still running"}
 }
 
+func (f *fakeNode) Members() Members { return nil }
+
 func (f *fakeNode) Forget(ctx context.Context, node string) error { return f.StepDown(ctx, node, "") }
 
 func (f *fakeNode) ClearLegion(ctx context.Context, legion string) error {

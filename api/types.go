@@ -47,6 +47,8 @@ type Node interface {
 	// Forget removes a permanently lost node, given by name or ID, from the Raft groups. It refuses to remove a node
 	// that is alive.
 	Forget(ctx context.Context, node string) error
+	// Members returns the operations on this node's membership and on the other members.
+	Members() Members
 	// Upgrade replaces the node's binary in place, in the same process. If it returns nil, the current binary has begun
 	// to stop. Otherwise nothing has changed.
 	Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error)

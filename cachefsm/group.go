@@ -156,6 +156,7 @@ type Group struct {
 	stamps      stampClock                // used only by the write batcher
 	suspecting  atomic.Bool               // the leader is silent or lost, and lastQuorum has been set for that
 	lastQuorum  atomic.Pointer[time.Time] // when this node last had a leader or reached a majority of the voters
+	leaving     atomic.Bool               // the leader is serving a Leave
 	restoring   sync.WaitGroup            // the goroutine that loads the snapshot; Close waits for it
 	raftWaiters sync.WaitGroup            // goroutines that wait on raft futures, which may never resolve after raft shuts down
 	rpcs        sync.WaitGroup            // RPCs that may outlive their caller; Run waits for them

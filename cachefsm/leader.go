@@ -33,7 +33,7 @@ func (g *Group) watchLeader(ctx context.Context) {
 			lastHadLeader, warned = time.Now(), false
 		case !warned && !g.o.ShuttingDown() && time.Since(lastHadLeader) > 4*g.o.Timeout: // a normal election has finished by then
 			warned = true
-			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other", "term", g.view.Load().term)
+			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other", "term", g.view.Load().term, "remedy", QuorumRemedy(g.Voters()))
 		}
 		select {
 		case <-g.observed:

@@ -18,6 +18,7 @@ type Peer struct {
 	ID, Name string
 	Alive    bool
 	Client   bool // the node replicates but never votes
+	Leaving  bool // the node is leaving the cluster; see Group.Leave
 }
 
 // PeerSource lists the known nodes. Changed returns a channel that is closed when the list next changes.
@@ -75,7 +76,8 @@ type MembershipChange struct {
 
 // NextChange returns the next membership change that the leader should make, if there is one. In order of priority:
 //
-//   - a live node that is not a member is added as a nonvoter;
+//   - a nonvoter that is leaving is removed;
+//   - a live node that is not a member, and is not leaving, is added as a nonvoter;
 //   - a member whose name changed is recorded under its new name;
 //   - a dead member whose name reappeared with a new ID is removed; a voter only after the new node has caught up;
 //   - a nonvoter that has caught up is promoted while there are fewer than seven voters, unless it would be the sixth
@@ -88,6 +90,7 @@ func NextChange(self string, servers []ServerState, peers []Peer, reap time.Dura
 	s := slices.Clone(servers)
 	slices.SortFunc(s, func(a, b ServerState) int { return strings.Compare(a.ID, b.ID) })
 	for _, rule := range []func() (MembershipChange, bool){
+		func() (MembershipChange, bool) { return removeLeaving(s, peers) },
 		func() (MembershipChange, bool) { return addNewPeer(s, peers) },
 		func() (MembershipChange, bool) { return rename(s, peers) },
 		func() (MembershipChange, bool) { return replaceDead(s) },
@@ -102,11 +105,22 @@ func NextChange(self string, servers []ServerState, peers []Peer, reap time.Dura
 	return MembershipChange{}, false
 }
 
+// removeLeaving undoes the addition of a leaving node by a new leader that gossip had not reached yet. A voter is
+// removed only at its own request, after the checks of Group.Leave.
+func removeLeaving(servers []ServerState, peers []Peer) (MembershipChange, bool) {
+	for _, s := range servers {
+		if !s.Voter && slices.ContainsFunc(peers, func(p Peer) bool { return p.ID == s.ID && p.Leaving }) {
+			return MembershipChange{Remove, s.ID, "", "node is leaving"}, true
+		}
+	}
+	return MembershipChange{}, false
+}
+
 func addNewPeer(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	var c MembershipChange
 	for _, p := range peers {
 		member := slices.ContainsFunc(servers, func(s ServerState) bool { return s.ID == p.ID })
-		if p.Alive && !member && (c.ID == "" || p.ID < c.ID) {
+		if p.Alive && !p.Leaving && !member && (c.ID == "" || p.ID < c.ID) {
 			c = MembershipChange{AddNonvoter, p.ID, p.Name, "new node " + p.Name}
 		}
 	}
@@ -281,8 +295,12 @@ func (g *Group) Forget(ctx context.Context, id string) error {
 	return err
 }
 
-// HandleForget serves frames of kind FrameKinds.Forget, which carry a Forget request to the leader.
-func (g *Group) HandleForget(ctx context.Context, _ string, payload []byte) ([]byte, error) {
+// HandleForget serves frames of kind FrameKinds.Forget, which carry a Forget request to the leader. A node
+// that names itself is leaving.
+func (g *Group) HandleForget(ctx context.Context, from string, payload []byte) ([]byte, error) {
+	if from == string(payload) {
+		return g.handleLeave(ctx, from)
+	}
 	return nil, g.forget(ctx, string(payload))
 }
 
@@ -293,9 +311,9 @@ func (g *Group) forget(ctx context.Context, id string) error {
 	case i < 0:
 		return nil
 	case servers[i].Alive:
-		return errors.New("the node is still alive")
+		return ErrAlive
 	case servers[i].Voter && !keepsQuorum(servers, -1, 0):
-		return errors.New("the remaining live voters would not be a majority; start the other voters first")
+		return errors.New("the remaining live voters would not be a majority; start the other voters first, or see `cohort recover` if they are lost")
 	}
 	return g.remove(ctx, id)
 }

@@ -28,7 +28,7 @@ func (s ServerState) dead(d time.Duration) ServerState { s.Alive, s.DeadFor = fa
 
 func peersOf(servers []ServerState) (peers []Peer) {
 	for _, s := range servers {
-		peers = append(peers, Peer{s.ID, s.Name, s.Alive, s.Client})
+		peers = append(peers, Peer{ID: s.ID, Name: s.Name, Alive: s.Alive, Client: s.Client})
 	}
 	return peers
 }
@@ -48,6 +48,9 @@ func TestNextChange(t *testing.T) {
 		"nothing to do":                         {three, nil, ""},
 		"new node is added as a nonvoter":       {three, []Peer{{ID: "x", Name: "new", Alive: true}}, "add x"},
 		"lowest ID is added first":              {three, []Peer{{ID: "y", Alive: true}, {ID: "x", Alive: true}}, "add x"},
+		"leaving node is not added":             {three, []Peer{{ID: "x", Alive: true, Leaving: true}}, ""},
+		"leaving nonvoter is removed":           {append(three[:3:3], nonvoter("x")), []Peer{{ID: "x", Name: "host-x", Alive: true, Leaving: true}}, "remove x"},
+		"leaving voter is kept":                 {three, []Peer{{ID: "b", Name: "host-b", Alive: true, Leaving: true}}, ""},
 		"dead non-member is ignored":            {three, []Peer{{ID: "x", Name: "new"}}, ""},
 		"client is added as a nonvoter":         {three, []Peer{{ID: "x", Alive: true, Client: true}}, "add x"},
 		"client is not promoted":                {with(three, nonvoter("x").client().ready()), nil, ""},
@@ -234,7 +237,7 @@ func startWithPeers(t *testing.T, peers *fakePeerSource) *testCluster {
 	ids := []string{"n1", "n2", "n3"}
 	for _, id := range ids {
 		r.start(id)
-		peers.set(Peer{id, "of " + id, true, false})
+		peers.set(Peer{ID: id, Name: "of " + id, Alive: true})
 	}
 	if err := r.nodes["n1"].g.Bootstrap(ids); err != nil {
 		t.Fatal(err)
@@ -251,10 +254,10 @@ func TestVoterVotesForUnknownCandidate(t *testing.T) {
 		peers := newFakePeerSource()
 		r := startWithPeers(t, peers)
 		r.kill("n3")
-		peers.set(Peer{"n3", "of n3", false, false})
+		peers.set(Peer{ID: "n3", Name: "of n3"})
 		for _, id := range []string{"n4", "n5"} {
 			r.start(id)
-			peers.set(Peer{id, "of " + id, true, false})
+			peers.set(Peer{ID: id, Name: "of " + id, Alive: true})
 		}
 		r.wantMembers([]string{"n1", "n2", "n3", "n4", "n5"}, nil)
 		r.waitSameIndex()
@@ -275,7 +278,7 @@ func TestDelayedSnapshotKeepsNewerConfiguration(t *testing.T) {
 		r.takeSnapshot(leader)
 		late := r.openSnapshot(leader)
 		joined := r.start("n4")
-		peers.set(Peer{"n4", "of n4", true, false})
+		peers.set(Peer{ID: "n4", Name: "of n4", Alive: true})
 		r.wantMembers([]string{"n1", "n2", "n3", "n4"}, nil)
 		r.waitSameIndex()
 		if err := late(joined, 0); err != nil {
@@ -294,7 +297,7 @@ func TestMembershipFollowsJoinsAndReplacements(t *testing.T) {
 		peers := newFakePeerSource()
 		r := newTestCluster(t, func(o *Options) { o.Peers, o.SnapshotEvery = peers, 40 })
 		r.start("n1")
-		peers.set(Peer{"n1", "host1", true, false})
+		peers.set(Peer{ID: "n1", Name: "host1", Alive: true})
 		if err := r.nodes["n1"].g.Bootstrap([]string{"n1"}); err != nil {
 			t.Fatal(err)
 		}
@@ -311,14 +314,14 @@ func TestMembershipFollowsJoinsAndReplacements(t *testing.T) {
 		for i := 2; i <= 5; i++ {
 			id := fmt.Sprint("n", i)
 			r.start(id)
-			peers.set(Peer{id, fmt.Sprint("host", i), true, false})
+			peers.set(Peer{ID: id, Name: fmt.Sprint("host", i), Alive: true})
 			want = append(want, id)
 			r.wantMembers(append([]string{"n1"}, want...), nil)
 		}
 		r.start("n6")
-		peers.set(Peer{"n6", "host6", true, false})
+		peers.set(Peer{ID: "n6", Name: "host6", Alive: true})
 		r.start("n7")
-		peers.set(Peer{"n7", "host7", true, true})
+		peers.set(Peer{ID: "n7", Name: "host7", Alive: true, Client: true})
 		five := []string{"n1", "n2", "n3", "n4", "n5"}
 		r.wantMembers(five, []string{"n6", "n7"})
 		time.Sleep(time.Second)
@@ -337,9 +340,9 @@ func TestMembershipFollowsJoinsAndReplacements(t *testing.T) {
 		}
 		r.kill(gone)
 		name := "host" + gone[1:]
-		peers.set(Peer{gone, name, false, false})
+		peers.set(Peer{ID: gone, Name: name})
 		r.start("n8")
-		peers.set(Peer{"n8", name, true, false})
+		peers.set(Peer{ID: "n8", Name: name, Alive: true})
 		left := slices.DeleteFunc(five, func(id string) bool { return id == gone })
 		eventually(t, "a live voter has replaced the old ID", func() bool {
 			leader := r.leader()
@@ -390,7 +393,7 @@ func TestForgetRemovesOnlyDeadMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		peers := newFakePeerSource()
 		for _, id := range []string{"n1", "n2", "n3"} {
-			peers.set(Peer{id, id, true, false})
+			peers.set(Peer{ID: id, Name: id, Alive: true})
 		}
 		r := startCluster(t, 3, func(o *Options) { o.Peers = peers })
 		r.transfer("n1")
@@ -398,7 +401,7 @@ func TestForgetRemovesOnlyDeadMembers(t *testing.T) {
 			t.Error("Forget removed a live member")
 		}
 		r.kill("n3")
-		peers.set(Peer{"n3", "n3", false, false})
+		peers.set(Peer{ID: "n3", Name: "n3"})
 		if err := r.nodes["n2"].g.Forget(r.ctx(time.Second), "n3"); err != nil { // n2 is a follower
 			t.Error(err)
 		}

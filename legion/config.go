@@ -17,6 +17,7 @@ type Config struct {
 	IV                                       string
 	Nodes                                    []string // legion-node: recipients of uWSGI's datagrams
 	Quorum                                   int      // votes required to elect a lord, including this node's; 0 means 1
+	QuorumIsDefault                          bool     // Quorum was derived from the expected size of the cluster, so Deps.MaxDefaultQuorum limits it
 	Scroll                                   string
 	Lord, Unlord                             []string      // hook commands run by the guardian
 	Setup, Join, Death, NodeJoined, NodeLeft []string      // hook commands run by the main process

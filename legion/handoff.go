@@ -151,6 +151,8 @@ func (h *holder) handoffBlocker(now clock.Reading) string {
 	switch {
 	case !h.busy():
 		return ""
+	case h.releasePendingFor(now) > shutdownReleaseTimeout: // there is no quorum; the lease is left to expire
+		return ""
 	case h.phase == phaseStopping:
 		return "the lord is releasing its lease"
 	case h.phase != phaseLord || h.workload != workloadUp:

@@ -128,6 +128,9 @@ type Deps struct {
 	// OutdatedNode returns the name of a live node whose version does not replicate lord.Standing, or "". While there
 	// is one, the standing is not changed, so that the replicas do not diverge. It may be nil.
 	OutdatedNode func() string
+	// MaxDefaultQuorum returns the upper limit of a default quorum, or 0 for none. It lets a cluster that has shrunk
+	// elect a lord before its configuration is changed. It may be nil.
+	MaxDefaultQuorum func() int
 	// Resume is the state from the previous binary after an in-place upgrade, otherwise nil. Workload is the running
 	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
 	// has different daemons or hooks; the resumed epoch is then stopped gracefully.

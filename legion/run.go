@@ -139,6 +139,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 		event(now)
 	}
 	members, w := l.membersAndIntent(now, s)
+	r.granter.quorum = l.quorum()
 	r.granter.leaderless = l.deps.Control.Leader() == ""
 	r.granter.observe(now, s, members, l.deps.ID)
 	due := l.announceIfDue(now, s, members)
@@ -148,6 +149,16 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	l.publishView(now, s, members)
 	l.fetchScrolls(now)
 	return now, min(r.holder.nextWakeup(now, reconcileInterval), due)
+}
+
+// quorum returns the number of votes that a lord needs now.
+func (l *Legion) quorum() int {
+	if l.cfg.QuorumIsDefault && l.deps.MaxDefaultQuorum != nil {
+		if limit := l.deps.MaxDefaultQuorum(); limit > 0 {
+			return min(l.cfg.Quorum, limit)
+		}
+	}
+	return l.cfg.Quorum
 }
 
 // membersAndIntent returns the current members, including this node, and whether this node wants to decline or give up

@@ -42,7 +42,7 @@ func (v *View) Hash() uint64 { return be64(viewHash(v.Members)) }
 func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.lease.validFor(now), 0) }
 
 func (v *View) equivalent(o *View) bool {
-	return v.Best == o.Best && v.Votes == o.Votes && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&
+	return v.Best == o.Best && v.Votes == o.Votes && v.Quorum == o.Quorum && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&
 		v.Scroll == o.Scroll && v.successor == o.successor && v.handoffBlocker == o.handoffBlocker && (v.lease == nil) == (o.lease == nil) &&
 		slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
 			a.LastSeen, b.LastSeen = clock.Reading{}, clock.Reading{}
@@ -55,7 +55,7 @@ func (v *View) equivalent(o *View) bool {
 func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) {
 	g := l.run.granter
 	v := &View{
-		Legion: l.cfg.Name, Self: l.deps.ID, Members: members, Best: g.best, Votes: g.votes, Quorum: l.cfg.Quorum,
+		Legion: l.cfg.Name, Self: l.deps.ID, Members: members, Best: g.best, Votes: g.votes, Quorum: g.quorum,
 		Phase: s.Phase, Epoch: s.Epoch, lease: l.lease.Load(), handoffBlocker: l.handoffBlocker(now),
 	}
 	if s.Phase != lord.Vacant && s.Phase != lord.Offered {

@@ -93,43 +93,6 @@ func (a adminAPI) Drain(ctx context.Context, on bool) error {
 	return saveErr
 }
 
-// Forget removes a permanently lost node, given by name or ID, from both raft groups. It refuses to remove a live node.
-func (a adminAPI) Forget(ctx context.Context, node string) error {
-	alive := a.n.aliveMembers()
-	found, isAlive := false, false
-	for _, g := range []*cachefsm.Group{a.n.control, a.n.cache} {
-		voters, others := g.Members()
-		for _, id := range append(voters, others...) {
-			if id != node && g.MemberName(id) != node {
-				continue
-			}
-			if _, ok := alive[id]; ok || id == a.n.id.ID {
-				isAlive = true // keep searching: a dead node may have had the same name
-				continue
-			}
-			found = true
-			if err := g.Forget(ctx, id); err != nil {
-				return forgetError(node, err)
-			}
-		}
-	}
-	switch {
-	case found:
-		return nil
-	case isAlive:
-		return forgetError(node, errors.New("the node is still alive"))
-	}
-	return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("node %s is not a member of the cluster", node)}
-}
-
-func forgetError(node string, err error) error {
-	kind := api.Conflict
-	if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
-		kind = api.NoQuorum
-	}
-	return &api.Error{Kind: kind, Message: fmt.Sprintf("cannot forget node %s: %v", node, err)}
-}
-
 func waitUntilNotLord(ctx context.Context, l *legion.Legion) error {
 	for {
 		changed := l.Changed()

@@ -47,6 +47,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		n.apiServer, // before the gateway, which takes all remaining sockets
 		n.forwards,  // likewise
 		daemonHost{n},
+		memberHost{n: n},
 		supervisorState{n},
 		gatewayState{n},
 		n.mules, n.jobs, n.touches, n.crons,

@@ -203,6 +203,8 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "POST /v1/drain", "")
 		expect(503, "GET /readyz", "")
 		expect(409, "POST /v1/members/n1/forget", "")
+		expect(403, "GET /v1/members/n1/status", "")
+		expect(403, "POST /v1/members/n1/reload", "")
 		expect(403, "POST /v1/upgrade", `{"reload":true}`)
 
 		all[0].kill()
@@ -213,6 +215,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(503, "GET /v1/forward-auth/strict", "")
 		expect(200, "GET /v1/daemons/nothing/logs?n=5", "") // the unreachable nodes may have it
 		expect(503, "POST /v1/limits/api/reset", key)
+		expect(503, "POST /v1/leave", "")
 
 		token = "read-secret"
 		expect(200, "GET /v1/status", "")

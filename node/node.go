@@ -12,6 +12,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -38,6 +39,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/internal/membersvc"
 	"github.com/cohortd/cohort/internal/procsetup"
 	"github.com/cohortd/cohort/internal/readiness"
 	"github.com/cohortd/cohort/internal/upgrade"
@@ -130,6 +132,7 @@ type Node struct {
 	stats       *statsService
 	readiness   *readiness.Monitor
 	upgrader    *upgrader
+	members     *membersvc.Service
 
 	clusterHealth *clusterhealth.Monitor
 	legionSecrets *legion.SecretChecker // nil without a cluster
@@ -162,6 +165,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
 	n.apiServer = &apiServer{n: n}
 	n.health = &healthService{n: n}
+	n.members = newMemberService(n)
 	n.forwards = newForwardService(n)
 	n.daemonService = newDaemonService(n)
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
@@ -255,6 +259,9 @@ func (n *Node) runOpened(ctx context.Context, up func()) error {
 	if end := n.exit.Load(); err == nil && end != nil {
 		err = *end
 	}
+	if n.members.HasLeft() { // even after an error, so that a supervisor does not restart the node
+		return errors.Join(ErrLeft, err)
+	}
 	if !n.upgrader.pending() {
 		return err
 	}
@@ -301,6 +308,9 @@ func (n *Node) open() (err error) {
 	}
 	n.openReadiness()
 	n.clusterHealth.OnChange(n.raiseHealthAlarm)
+	if n.upgrader.resumedWithoutQuorum() { // clients are waiting on the inherited sockets
+		n.caches.SkipQuorumWait()
+	}
 	n.openLockService()
 	n.shareLoginFailures()
 	n.connectLimiter()
@@ -312,6 +322,9 @@ func (n *Node) open() (err error) {
 
 func (n *Node) openIdentity() (*cluster.Identity, error) {
 	if err := backup.CheckComplete(n.cfg.Data); err != nil {
+		return nil, err
+	}
+	if err := n.members.CheckMarker(); err != nil {
 		return nil, err
 	}
 	if n.deps.ID != nil {

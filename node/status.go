@@ -85,7 +85,7 @@ func (a adminAPI) members() []api.Member {
 		add(n.id.ID, n.cfg.Node, "", true, false, n.id.Incarnation())
 		return out
 	}
-	for _, m := range n.cluster.Members() {
+	for _, m := range n.members.Current() {
 		add(m.ID, m.Name, m.Addr, m.Alive, m.Meta.Client, m.Incarnation)
 	}
 	slices.SortFunc(out, func(a, b api.Member) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
@@ -157,7 +157,7 @@ func (a adminAPI) noLordReason(v *legion.View) string {
 	case n.bootstrap.WaitReason() != "":
 		return "there is no cluster yet"
 	case n.control.Leader() == "":
-		return "the control group has no leader: more than half of the voters must run and reach each other"
+		return "the control group has no leader: more than half of the voters must run and reach each other; " + cachefsm.QuorumRemedy(n.control.Voters())
 	case v.Best == "":
 		return "no member is eligible: all are arbiters, drained, suspended or unreachable"
 	case !v.Quorate():

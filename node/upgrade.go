@@ -24,6 +24,9 @@ import (
 // or stopping.
 const idleTimeout = 15 * time.Second
 
+// leaderTimeout is how long a node waits for raft leaders after an upgrade before it reports that it is ready anyway.
+const leaderTimeout = 10 * time.Second
+
 // workloadTransferer is a legion.WorkloadStarter whose workloads can be handed over to a new binary: the old binary
 // calls Leave, and the new one Adopt.
 type workloadTransferer interface {
@@ -59,7 +62,7 @@ type upgrader struct {
 // pending reports whether the node is stopping for an upgrade rather than for good.
 func (u *upgrader) pending() bool { return u.next.Load() != nil }
 
-var errUpgrading = &api.Error{Kind: api.Conflict, Message: "an upgrade is already in progress"}
+var errUpgrading = &api.Error{Kind: api.Conflict, Message: "an upgrade is already in progress, or the node is leaving the cluster"}
 
 // Reload re-reads the configuration by upgrading the node to its own binary. It first waits for any upgrade in
 // progress, which may have read the configuration too early. It also waits for daemons that an earlier reload is still
@@ -109,6 +112,21 @@ func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrad
 // prepare performs every step of an upgrade that can fail while the node is still running: it probes the new binary,
 // waits until the node is idle, and duplicates the file descriptors.
 func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
+	if next, version, err = u.probe(ctx, r); err != nil {
+		return nil, "", err
+	}
+	if err = u.waitUntilIdle(ctx); err == nil {
+		err = u.keep()
+	}
+	if err != nil {
+		next.Close()
+		return nil, "", err
+	}
+	return next, version, nil
+}
+
+// probe opens the binary that r selects and has it validate the configuration. It changes nothing.
+func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgrade.Binary, version string, err error) {
 	n := u.n
 	if err := n.control.CheckDisk(ctx); err != nil {
 		return nil, "", fmt.Errorf("%w; the node would hang while it restarts", err)
@@ -124,12 +142,6 @@ func (u *upgrader) prepare(ctx context.Context, r api.UpgradeRequest) (next *upg
 	}
 	if version, err = next.Version(ctx); err == nil {
 		err = next.Check(ctx, n.cfg, n.deps.Process, n.deps.Args)
-	}
-	if err == nil {
-		err = u.waitUntilIdle(ctx)
-	}
-	if err == nil {
-		err = u.keep()
 	}
 	if err != nil {
 		next.Close()
@@ -168,8 +180,8 @@ func (u *upgrader) busyReason() string {
 		return "the node is stopping"
 	case n.readiness.DiskStalled():
 		return "the disk is stalled; the node would hang while it restarts"
-	case n.control.ClusterID() == "" && n.id.Cluster() == "":
-		return "the node has not joined a cluster yet"
+	case n.control.ClusterID() == "" && n.id.Cluster() == "" && n.bootstrap.WaitReason() == "":
+		return "the node is joining a cluster"
 	}
 	if reason := u.stoppingDaemonsReason(); reason != "" {
 		return reason
@@ -179,7 +191,8 @@ func (u *upgrader) busyReason() string {
 			return fmt.Sprintf("legion %s: %s", l.Name(), reason)
 		}
 	}
-	if n.lordCount(n.id.ID) > 0 && n.control.Leader() == "" {
+	// Not lordCount: without a quorum, the replicated state keeps naming a lord whose lease has run out.
+	if slices.ContainsFunc(n.legions, (*legion.Legion).IsLord) && n.control.Leader() == "" {
 		return "the control group has no leader: a lease could not be renewed in time"
 	}
 	return ""
@@ -342,15 +355,22 @@ func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) 
 }
 
 // status returns the result of the last upgrade, or nil if there was none. Its Ready field is true only once the node
-// is idle and both raft groups have a leader again.
+// is idle and both raft groups have a leader again. It does not wait for leaders if there was no quorum before, or for
+// longer than leaderTimeout.
 func (u *upgrader) status() *api.UpgradeStatus {
 	last := u.lastStatus.Load()
-	if last == nil || !last.Ready || u.busyReason() == "" && u.n.control.Leader() != "" && u.n.cache.Leader() != "" {
+	if last == nil || !last.Ready || u.busyReason() == "" && (u.n.control.Leader() != "" && u.n.cache.Leader() != "" ||
+		u.resumedWithoutQuorum() || u.n.deps.Clock.Now().MaxSince(u.resumed.StopBegan) > last.Gap+leaderTimeout) {
 		return last
 	}
 	now := *last
 	now.Ready = false
 	return &now
+}
+
+// resumedWithoutQuorum reports whether too few nodes for a quorum were alive when the previous binary stopped.
+func (u *upgrader) resumedWithoutQuorum() bool {
+	return u.resumed != nil && len(u.resumed.Peers)+1 <= u.n.control.Voters()/2
 }
 
 // reportResumed logs the completed upgrade and records it for status. It is called when all components are ready.

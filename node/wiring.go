@@ -41,6 +41,7 @@ const (
 	controlAcksFrame cluster.FrameKind = 32
 	cacheAcksFrame   cluster.FrameKind = 33
 	daemonsFrame     cluster.FrameKind = 31
+	membersFrame     cluster.FrameKind = 38
 
 	controlStream byte = 'c'
 	cacheStream   byte = 'k'
@@ -180,7 +181,7 @@ func (p raftPeers) Changed() <-chan struct{} { return p.n.cluster.Changed() }
 func (p raftPeers) Peers() []cachefsm.Peer {
 	var out []cachefsm.Peer
 	for _, m := range p.n.cluster.Members() {
-		out = append(out, cachefsm.Peer{ID: m.ID, Name: m.Name, Alive: m.Alive, Client: m.Meta.Client})
+		out = append(out, cachefsm.Peer{ID: m.ID, Name: m.Name, Alive: m.Alive, Client: m.Meta.Client, Leaving: m.Meta.Leaving})
 	}
 	return out
 }
@@ -324,6 +325,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			FirstLocalIncarnation: n.id.FirstLocalStart,
 			Hook:                  n.jobs.runLegionHook,
 			Health:                n.health.legionHealth(cfg.Name),
+			MaxDefaultQuorum:      n.maxDefaultQuorum,
 			OutdatedNode:          func() string { return n.nodeOlderThan(standingProtocol) },
 		}
 		if n.cluster != nil {

@@ -255,7 +255,8 @@ func (c *cli) forgetCommand() *cobra.Command {
 counts toward the quorum. Otherwise it stays a voter until cluster-reap expires,
 or until a node with the same name joins with an empty data directory.
 
-A live node cannot be removed. A removed node that returns joins as a new node.`,
+To remove a live node, run "cohort leave" on it instead. A forgotten node that
+returns joins again.`,
 		ValidArgsFunction: c.completeFromStatus(deadMemberNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()

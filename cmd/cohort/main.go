@@ -2,6 +2,7 @@
 //
 // Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 node unreachable, 4 no lord, an unhealthy
 // legion or no quorum, 5 a degraded cluster.
+// "cohort run" exits with code 6 if the node has left its cluster.
 package main
 
 import (
@@ -68,6 +69,8 @@ func exitCode(err error) int {
 	switch {
 	case err == nil:
 		return 0
+	case errors.Is(err, node.ErrLeft):
+		return exitLeft
 	case errors.As(err, &usage):
 		return 2
 	case errors.As(err, new(degradedError)):
@@ -128,7 +131,7 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 	}
 	add(groupRun, devCommand(), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
 	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.daemonsCommand(), c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
-	add(groupManage, c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
+	add(groupManage, c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
 	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
 	add(groupOther, optionsCommand(c), secretCommand(c), versionCommand(c))
 	root.AddCommand(devDaemonCommand())

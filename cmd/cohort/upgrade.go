@@ -51,18 +51,28 @@ daemon stopped although its configuration did not change.`,
 }
 
 func (c *cli) reloadCommand() *cobra.Command {
-	return &cobra.Command{
+	var all bool
+	cmd := &cobra.Command{
 		Use: "reload", Short: "Reload a node's configuration without downtime", Args: exactArgs(0),
 		Long: `Reloads a node's configuration, like SIGHUP. This is "cohort upgrade" with the
 running binary: whatever is unchanged keeps running, and new connections wait
 instead of being refused. If the configuration has errors, nothing is changed.
 
 Returns when the node responds again. Exits with code 1 if an epoch ended or a
-daemon stopped although its configuration did not change.`,
+daemon stopped although its configuration did not change.
+
+With --all, every node first checks its own configuration. If one fails or is
+unreachable, no node is reloaded. The nodes are then reloaded one at a time,
+starting with this one. The command stops at the first failure.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if all {
+				return c.reloadAll(cmd)
+			}
 			return c.upgrade(cmd, api.UpgradeRequest{Reload: true})
 		},
 	}
+	cmd.Flags().BoolVar(&all, "all", false, "reload every node of the cluster, one at a time")
+	return cmd
 }
 
 // upgrade performs an upgrade or reload and prints the result. It fails if anything stopped unexpectedly.
@@ -95,7 +105,7 @@ func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (upgrade
 	if err != nil {
 		return upgradeResult{}, err
 	}
-	after, err := waitUpgraded(ctx, node, before)
+	after, err := waitUpgraded(ctx, node.Status, before)
 	if err != nil {
 		return upgradeResult{}, err
 	}
@@ -103,13 +113,14 @@ func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (upgrade
 }
 
 // waitUpgraded polls until the new binary responds and is ready. The timeout restarts with each response of the old
-// binary, which keeps running while it drains requests for as long as the configuration allows.
-func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api.Status, error) {
+// binary, which keeps running while it drains requests for as long as the configuration allows. A node that had no Raft
+// leader before is not expected to have one afterwards.
+func waitUpgraded(ctx context.Context, status func(context.Context) (api.Status, error), before api.Status) (api.Status, error) {
 	var after api.Status
 	back, since := false, time.Now()
 	for {
 		attempt, cancel := context.WithTimeout(ctx, upgradeTimeout)
-		s, err := node.Status(attempt)
+		s, err := status(attempt)
 		cancel()
 		switch {
 		case err != nil:
@@ -118,7 +129,7 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 		default:
 			since = time.Now()
 		}
-		if back && (after.Incarnation != before.Incarnation || after.Upgrade.Ready) {
+		if back && (after.Incarnation != before.Incarnation || after.Upgrade.Ready || !hasLeaders(before) && after.Upgrade.Gap > 0) {
 			return after, nil
 		}
 		select {
@@ -133,6 +144,11 @@ func waitUpgraded(ctx context.Context, node *api.Client, before api.Status) (api
 			return after, &api.Error{Kind: api.Failed, Message: fmt.Sprintf("node %s did not respond after the upgrade or reload: %v", before.Node, err)}
 		}
 	}
+}
+
+// hasLeaders reports whether every Raft group has a leader.
+func hasLeaders(s api.Status) bool {
+	return !slices.ContainsFunc(s.RaftGroups, func(g api.RaftGroup) bool { return g.Leader == "" })
 }
 
 func upgradeCount(s api.Status) int {

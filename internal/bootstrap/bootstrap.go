@@ -167,7 +167,8 @@ func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 	for _, m := range alive {
 		switch {
 		case m.Meta.ClusterID != "":
-			return fmt.Sprintf("%s belongs to a cluster that has not added this node yet", m.Name)
+			return fmt.Sprintf("%s belongs to a cluster that has not added this node yet; "+
+				"if half or more of its voters have lost their data, it never will: use `cohort recover` on a node that still has its data", m.Name)
 		case m.Meta.Client:
 			continue
 		case cfg.Expect > 0 && m.Meta.Expect != cfg.Expect:
@@ -191,7 +192,7 @@ const ReloadGrace = time.Minute
 
 // WatchExpect logs a warning when cluster-expect differs between nodes, or exceeds the number of nodes, for longer than
 // ReloadGrace. The default legion quorum is a majority of cluster-expect. If the values differ, having a lord depends
-// on which node leads the control group. If the value is too high, it can depend on every single node.
+// on which node leads the control group. If the value is too high, nodes are missing or it was not lowered after a shrink.
 //
 // WatchExpect calls ready immediately and returns when ctx is done.
 func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
@@ -218,7 +219,7 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 		}
 		voters, others := b.Control.Members()
 		nodes := len(voters) + len(others)
-		check("", nodes > 0 && local > nodes, "cluster-expect exceeds the number of nodes, so one failure may leave legions without a lord; start the missing nodes or lower it on all nodes", "nodes", nodes)
+		check("", nodes > 0 && local > nodes, "cluster-expect exceeds the number of nodes; start the missing nodes or lower it on all nodes", "nodes", nodes)
 	}
 }
 

@@ -30,7 +30,7 @@ func TestWaitReasonExplainsMissingCluster(t *testing.T) {
 			[]cluster.Member{n1, of("n2", cluster.Meta{Expect: 2})},
 			"cluster-expect is 3 on this node but 2 on n2; set the same value on all nodes",
 		},
-		"cluster exists": {cluster.Config{Expect: 3}, []cluster.Member{n1, of("n2", cluster.Meta{ClusterID: "c"})}, "n2 belongs to a cluster that has not added this node yet"},
+		"cluster exists": {cluster.Config{Expect: 3}, []cluster.Member{n1, of("n2", cluster.Meta{ClusterID: "c"})}, "n2 belongs to a cluster that has not added this node yet; if half or more of its voters have lost their data, it never will: use `cohort recover` on a node that still has its data"},
 		"expect unset":   {cluster.Config{}, []cluster.Member{of("n1", cluster.Meta{})}, "this node does not bootstrap; waiting to join an existing cluster"},
 		"a client":       {cluster.Config{Client: true}, []cluster.Member{of("web", cluster.Meta{Client: true})}, "this node does not bootstrap; waiting to join an existing cluster"},
 	} {

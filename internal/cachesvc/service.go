@@ -34,12 +34,13 @@ type Store interface {
 // Service routes each cache operation to the store of its cache, and converts result codes to the errors that routing
 // rules and the admin API expect. It is safe for concurrent use once SetGroup has been called.
 type Service struct {
-	specs  []cache.Spec              // the first is the default cache
-	usage  map[string]*usageCounters // by cache name
-	warned map[cache.Spec]bool       // specs that warnOnSpecMismatch has logged
-	local  *cachefsm.LocalStore
-	group  Store // set by SetGroup
-	log    *slog.Logger
+	quorumWait time.Duration             // how long Run waits for a quorum before it is ready
+	specs      []cache.Spec              // the first is the default cache
+	usage      map[string]*usageCounters // by cache name
+	warned     map[cache.Spec]bool       // specs that warnOnSpecMismatch has logged
+	local      *cachefsm.LocalStore
+	group      Store // set by SetGroup
+	log        *slog.Logger
 }
 
 // usageCounters counts this node's operations on one cache.
@@ -50,7 +51,7 @@ type usageCounters struct {
 
 // New returns a Service for the configured caches. c is the clock by which items of node-local caches expire.
 func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
-	k := &Service{specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocalStore(cache.New(), c), log: log}
+	k := &Service{quorumWait: 5 * time.Second, specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocalStore(cache.New(), c), log: log}
 	for _, s := range specs {
 		k.usage[s.Name] = new(usageCounters)
 	}
@@ -84,6 +85,9 @@ func (c *Service) write(ctx context.Context, s Store, name string, o []byte) (op
 	return r, err
 }
 
+// SkipQuorumWait makes Run become ready without waiting for a quorum. It must be called before Run.
+func (c *Service) SkipQuorumWait() { c.quorumWait = 0 }
+
 // Run creates the configured caches, retrying the replicated ones until they are committed. It calls ready when that is
 // done, or after five seconds without a quorum. The node that starts last determines the size of a replicated cache, so
 // Run then checks every minute whether another node has changed it, until ctx is done.
@@ -97,7 +101,7 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	}
 	// Delay the gateway briefly, so that a node that joins a cluster can serve its first request. Without a quorum the
 	// gateway starts anyway, and responds with 503.
-	timeout := time.NewTimer(5 * time.Second)
+	timeout := time.NewTimer(c.quorumWait)
 	defer timeout.Stop()
 	defined := make(chan struct{})
 	go func() {

@@ -10,6 +10,7 @@ import (
 type Meta struct {
 	Client       bool   // the node never becomes a voter
 	Draining     bool   // the node is handing off its work
+	Leaving      bool   // the node is leaving the cluster permanently, so it must not be added to a raft group
 	NoState      bool   // the node has no raft state yet
 	Protocol     uint8  // protocol version
 	Expect       int    // number of nodes required to bootstrap
@@ -35,6 +36,7 @@ const (
 	metaClient = 1 << iota
 	metaDraining
 	metaNoState
+	metaLeaving
 )
 
 // appendMeta encodes the node's name and metadata for gossip.
@@ -43,7 +45,7 @@ func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
 		return nil, fmt.Errorf("node metadata is too large: name %d bytes, cluster ID %d, HTTP address %d, member digest %d", len(name), len(m.ClusterID), len(m.HTTP), len(m.MemberDigest))
 	}
 	var flags byte
-	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaNoState: m.NoState} {
+	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaNoState: m.NoState, metaLeaving: m.Leaving} {
 		if set {
 			flags |= bit
 		}
@@ -65,7 +67,7 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 		return "", Meta{}, errMalformedMeta
 	}
 	flags := b[1]
-	m = Meta{Client: flags&metaClient != 0, Draining: flags&metaDraining != 0, NoState: flags&metaNoState != 0, Protocol: b[2]}
+	m = Meta{Client: flags&metaClient != 0, Draining: flags&metaDraining != 0, NoState: flags&metaNoState != 0, Leaving: flags&metaLeaving != 0, Protocol: b[2]}
 	b = b[3:]
 	expect, k := binary.Uvarint(b)
 	if k <= 0 || expect > maxExpect {

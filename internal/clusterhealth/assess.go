@@ -219,7 +219,7 @@ func (a *assessment) checkReplication(o observed, group string) {
 func (a *assessment) checkQuorums() (tolerance int) {
 	tolerance = len(a.nodes)
 	var lost []string
-	var detail string
+	var detail, shrinking string
 	for _, g := range a.self.report.Groups {
 		var working []observed
 		var missing []string
@@ -239,6 +239,9 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		if slices.Sort(missing); len(missing) > 0 {
 			detail += "; missing: " + strings.Join(missing, ", ")
 		}
+		if len(g.Voters) == 2 {
+			shrinking = "; to remove one of two voters, start it and run `cohort leave` on it"
+		}
 	}
 	if len(lost) == 0 {
 		return tolerance
@@ -249,7 +252,7 @@ func (a *assessment) checkQuorums() (tolerance int) {
 	}
 	a.add(a.self, Problem{
 		Kind: NoQuorum, Cause: subject + " no leader: " + detail,
-		Remedy: "start or reconnect the missing voters; if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them (see docs/recovery.md)",
+		Remedy: "start or reconnect the missing voters" + shrinking + "; if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them (see docs/recovery.md)",
 	})
 	return 0
 }

@@ -31,7 +31,7 @@ func (p *legionParser) options() []option {
 		{name: "legion-mcast", help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: like legion; the address is for uWSGI's UDP legion protocol, which is not implemented", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegionMcast},
 		{name: "legion-node", help: "NAME IP:PORT: address of a uWSGI member of the legion; has no effect, because uWSGI's UDP legion protocol is not implemented", group: groupLegions, kind: kindList, set: p.setLegionNode},
 		{name: "legion-old-secret", help: "NAME SECRET: a second accepted secret, for rotating the legion secret (see running.md)", group: groupLegions, kind: kindList, mask: maskAfterFirstWord, set: p.setLegionOldSecret},
-		{name: "legion-quorum", help: "NAME VOTES: number of votes needed to elect a lord; lower it if only some nodes are members of the legion", group: groupLegions, defaultText: "majority of cluster-expect", kind: kindList, set: p.setQuorum},
+		{name: "legion-quorum", help: "NAME VOTES: number of votes needed to elect a lord; lower it if only some nodes are members of the legion", group: groupLegions, defaultText: "majority of cluster-expect, or of the voters if nodes were removed", kind: kindList, set: p.setQuorum},
 		{name: "legion-check", help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s] CHECK: test this machine with tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 for that", group: groupLegions, kind: kindList, set: p.setLegionCheck},
 		{name: "legion-scroll", help: "NAME TEXT: text that this node publishes to the other members", group: groupLegions, kind: kindList, set: p.setScroll},
 		{name: "legion-forward", help: "NAME LISTEN_ADDR PORT: accept TCP connections on LISTEN_ADDR and forward them to PORT on the host of the lord", group: groupLegions, kind: kindList, set: p.setForward},
@@ -327,7 +327,7 @@ func (p *legionParser) finish(stopGrace time.Duration) {
 	for i := range p.config.Legions {
 		l := &p.config.Legions[i]
 		if l.Quorum == 0 {
-			l.Quorum = p.defaultQuorum()
+			l.Quorum, l.QuorumIsDefault = p.defaultQuorum(), true
 		}
 		*l = l.WithDefaults() // a configured 0 selects the default
 		at := p.definedAt[l.Name]

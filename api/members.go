@@ -1,0 +1,67 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+)
+
+// Members is the part of a [Node] that changes its membership, and that acts on any member of the cluster. A node is
+// given by name or ID.
+type Members interface {
+	// Leave removes this node from the cluster permanently. If it returns nil, the node has begun to stop.
+	Leave(ctx context.Context) (LeaveResponse, error)
+	// Status returns the status of a node.
+	Status(ctx context.Context, node string) (Status, error)
+	// Reload starts a configuration reload on a node. If checkOnly is true, the node only validates its configuration.
+	Reload(ctx context.Context, node string, checkOnly bool) (UpgradeAccepted, error)
+}
+
+// LeaveResponse is the response of POST /v1/leave.
+type LeaveResponse struct {
+	Node    string   `json:"node"`
+	Voters  []string `json:"voters"`            // names of the remaining voters
+	Warning string   `json:"warning,omitempty"` // set if the departure could not be recorded in the data directory
+}
+
+func handleLeave(ctx context.Context, _ *http.Request, n Node) (any, error) {
+	return n.Members().Leave(ctx)
+}
+
+func handleMemberStatus(ctx context.Context, r *http.Request, n Node) (any, error) {
+	return n.Members().Status(ctx, r.PathValue("name"))
+}
+
+func handleMemberReload(ctx context.Context, r *http.Request, n Node) (any, error) {
+	checkOnly, err := boolParam(r, "check")
+	if err != nil {
+		return nil, err
+	}
+	return n.Members().Reload(ctx, r.PathValue("name"), checkOnly)
+}
+
+// Leave makes the node hand over its roles, leave the cluster permanently and stop. It waits up to a minute. It fails
+// if the node is the last voter, or if the remaining nodes would have no quorum.
+func (c *Client) Leave(ctx context.Context) (LeaveResponse, error) {
+	var r LeaveResponse
+	return r, c.do(ctx, handoverTimeout, http.MethodPost, "/v1/leave", nil, &r)
+}
+
+// MemberStatus returns the status of any node of the cluster, given by name or ID. It does not need a quorum. If that
+// node does not respond, the kind of the error is [NoQuorum].
+func (c *Client) MemberStatus(ctx context.Context, node string) (Status, error) {
+	var s Status
+	return s, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/members/"+url.PathEscape(node)+"/status", nil, &s)
+}
+
+// ReloadMember starts a configuration reload on any node of the cluster, given by name or ID, like [Client.Upgrade]. If
+// checkOnly is true, the node only validates its configuration. Poll [Client.MemberStatus] for completion. After an
+// error of kind [NoQuorum] or [Unreachable], the reload may still have started.
+func (c *Client) ReloadMember(ctx context.Context, node string, checkOnly bool) (UpgradeAccepted, error) {
+	path := "/v1/members/" + url.PathEscape(node) + "/reload"
+	if checkOnly {
+		path += "?check=1"
+	}
+	var u UpgradeAccepted
+	return u, c.do(ctx, handoverTimeout, http.MethodPost, path, nil, &u)
+}

@@ -1,0 +1,85 @@
+package main
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// fakeMembers is a cluster of n1, n2 (the local node) and n3 (the lord). A reload takes 300 ms, and the lord renews its
+// lease every second.
+type fakeMembers struct {
+	t        *testing.T
+	start    time.Time
+	faults   map[string]string // by node
+	reloaded map[string]time.Time
+	last     time.Time // end of the latest reload
+}
+
+func (f *fakeMembers) Status(context.Context) (api.Status, error) {
+	return api.Status{Members: []api.Member{{Name: "n1", ID: "n1"}, {Name: "n2", ID: "n2", Self: true}, {Name: "n3", ID: "n3"}}}, nil
+}
+
+func (f *fakeMembers) MemberStatus(_ context.Context, node string) (api.Status, error) {
+	s := api.Status{
+		Node: node, RaftGroups: []api.RaftGroup{{Leader: "n1"}},
+		Legions: []api.Legion{{Name: "web", IsLord: node == "n3", ValidFor: 4*time.Second - time.Since(f.start)%time.Second}},
+	}
+	if ready, ok := f.reloaded[node]; ok {
+		s.Upgrade = &api.UpgradeStatus{Count: 1, Gap: 300 * time.Millisecond, Ready: !time.Now().Before(ready)}
+		switch f.faults[node] {
+		case "vanishes":
+			return api.Status{}, &api.Error{Kind: api.NoQuorum, Message: "down"}
+		case "is isolated":
+			s.RaftGroups[0].Leader = ""
+		case "restarts":
+			s.Incarnation++
+		}
+	}
+	return s, nil
+}
+
+func (f *fakeMembers) ReloadMember(_ context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
+	switch fault := f.faults[node]; {
+	case fault == "has a bad file", fault == "is busy" && !checkOnly:
+		return api.UpgradeAccepted{}, &api.Error{Kind: api.Conflict, Message: fault}
+	case checkOnly:
+		return api.UpgradeAccepted{}, nil
+	case !f.last.IsZero() && time.Since(f.start)/time.Second <= f.last.Sub(f.start)/time.Second:
+		f.t.Errorf("%s was reloaded before the lord had renewed its lease", node)
+	}
+	f.last = time.Now().Add(300 * time.Millisecond)
+	f.reloaded[node] = f.last
+	if f.faults[node] == "does not reply" {
+		return api.UpgradeAccepted{}, &api.Error{Kind: api.NoQuorum, Message: "connection lost"}
+	}
+	return api.UpgradeAccepted{}, nil
+}
+
+func TestReloadAllStopsAtFirstFailure(t *testing.T) {
+	for _, tt := range []struct {
+		node, fault, want string
+		reloads           int
+	}{
+		{"", "", "n2 reloaded, n1 reloaded, n3 reloaded", 3},
+		{"n1", "does not reply", "n2 reloaded, n1 reloaded, n3 reloaded", 3},
+		{"n3", "has a bad file", "n2 skipped, n1 skipped, n3 failed", 0},
+		{"n1", "is busy", "n2 reloaded, n1 failed, n3 skipped", 1},
+		{"n1", "vanishes", "n2 reloaded, n1 failed, n3 skipped", 2},
+		{"n1", "restarts", "n2 reloaded, n1 failed, n3 skipped", 2},
+		{"n2", "is isolated", "n2 failed, n1 skipped, n3 skipped", 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fakeMembers{t: t, start: time.Now(), faults: map[string]string{tt.node: tt.fault}, reloaded: map[string]time.Time{}}
+			var states []string
+			_, err := reloadCluster(t.Context(), f, func(n nodeReload, _ int) { states = append(states, n.Node+" "+n.State) })
+			if got := strings.Join(states, ", "); got != tt.want || len(f.reloaded) != tt.reloads || (err != nil) != strings.Contains(tt.want, "failed") {
+				t.Errorf("%s %s: %s after %d reloads, error %v; want %s after %d", tt.node, tt.fault, got, len(f.reloaded), err, tt.want, tt.reloads)
+			}
+		})
+	}
+}

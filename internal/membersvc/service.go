@@ -1,0 +1,137 @@
+// Package membersvc removes nodes from the cluster, and relays status and reload requests to other nodes.
+//
+// A running node leaves: it hands over its roles, has the leaders remove it from the raft groups, records that in its
+// data directory, and stops. A dead node is forgotten: any other node has the leaders remove it.
+package membersvc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/cluster"
+)
+
+// Group is this node's member of a raft group; see cachefsm.Group.
+type Group interface {
+	Members() (voters, nonvoters []string)
+	MemberName(id string) string
+	Forget(ctx context.Context, id string) error
+	Leave(ctx context.Context) error
+}
+
+// Node is what a Service needs from its node.
+type Node interface {
+	// ID returns the ID of this node.
+	ID() string
+	// Gossiped returns the nodes that gossip knows, dead or alive, including this one.
+	Gossiped() []cluster.Member
+	// Groups returns the control group, followed by the cache group.
+	Groups() []Group
+	// Status returns the status of this node.
+	Status() api.Status
+	// Reload starts a reload of this node, or only validates its configuration.
+	Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error)
+	// Call delivers a request to HandlePeer on another node.
+	Call(ctx context.Context, id string, request []byte) ([]byte, error)
+
+	// Legions describes the legions that this node is a member of.
+	Legions() []Legion
+	// BeginLeave blocks upgrades, gossips that the node is leaving, and hands over its lordships. cancel reverses that.
+	// After an error there is nothing to cancel.
+	BeginLeave(ctx context.Context) (cancel func(), err error)
+	// Stop begins to shut the node down.
+	Stop()
+}
+
+// Service implements api.Members. It is safe for concurrent use.
+type Service struct {
+	Node Node
+	Dir  string // data directory; "" writes no marker
+	Log  *slog.Logger
+
+	left atomic.Bool
+}
+
+// Current returns the members of the cluster: the live nodes and the members of the raft groups. Gossip alone is not
+// enough. It remembers nodes that were removed, and does not know those that were down when this node started.
+func (s *Service) Current() []cluster.Member {
+	names := map[string]string{} // of the raft members, by ID
+	for _, g := range s.Node.Groups() {
+		voters, nonvoters := g.Members()
+		for _, id := range slices.Concat(voters, nonvoters) {
+			names[id] = g.MemberName(id)
+		}
+	}
+	var out []cluster.Member
+	for _, m := range s.Node.Gossiped() {
+		if _, inRaft := names[m.ID]; inRaft || m.Alive {
+			out = append(out, m)
+		}
+		delete(names, m.ID)
+	}
+	for id, name := range names {
+		out = append(out, cluster.Member{ID: id, Name: name})
+	}
+	return out
+}
+
+// Forget removes every dead node with the given name or ID from the raft groups. It succeeds for a dead node that has
+// been removed already, and reports whether it removed anything.
+func (s *Service) Forget(ctx context.Context, node string) (removed bool, err error) {
+	alive := map[string]bool{s.Node.ID(): true}
+	matchesAlive, matchesDead := false, false
+	for _, m := range s.Node.Gossiped() {
+		alive[m.ID] = alive[m.ID] || m.Alive
+		if m.ID == node || m.Name == node {
+			matchesAlive, matchesDead = matchesAlive || alive[m.ID], matchesDead || !alive[m.ID]
+		}
+	}
+	for _, g := range s.Node.Groups() {
+		voters, nonvoters := g.Members()
+		for _, id := range slices.Concat(voters, nonvoters) {
+			if alive[id] || id != node && g.MemberName(id) != node {
+				continue
+			}
+			switch err := g.Forget(ctx, id); {
+			case errors.Is(err, cachefsm.ErrNoLeader), errors.Is(err, context.DeadlineExceeded), err != nil && !hasQuorum(voters, alive):
+				return removed, errorf(api.NoQuorum, "cannot forget node %s without a quorum: %s", node, cachefsm.QuorumRemedy(len(voters)))
+			case err != nil:
+				return removed, errorf(api.Conflict, "cannot forget node %s: %v", node, err)
+			}
+			removed = true
+		}
+	}
+	voters, _ := s.Node.Groups()[0].Members()
+	switch {
+	case removed:
+		return true, nil
+	case matchesAlive && len(voters) == 2:
+		return false, errorf(api.Conflict, "cannot forget node %s: %v. Do not stop it first: one of two voters is not a quorum", node, cachefsm.ErrAlive)
+	case matchesAlive:
+		return false, errorf(api.Conflict, "cannot forget node %s: %v", node, cachefsm.ErrAlive)
+	case matchesDead:
+		return false, nil
+	}
+	return false, errorf(api.NotFound, "node %s is not a member of the cluster", node)
+}
+
+// hasQuorum reports whether a majority of voters is alive.
+func hasQuorum(voters []string, alive map[string]bool) bool {
+	up := 0
+	for _, id := range voters {
+		if alive[id] {
+			up++
+		}
+	}
+	return up > len(voters)/2
+}
+
+func errorf(kind api.ErrorKind, format string, args ...any) *api.Error {
+	return &api.Error{Kind: kind, Message: fmt.Sprintf(format, args...)}
+}

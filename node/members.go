@@ -1,0 +1,125 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/membersvc"
+	"github.com/cohortd/cohort/internal/upgrade"
+)
+
+// ErrLeft is wrapped by the error of Run if the node has left its cluster, in this run or an earlier one.
+var ErrLeft = membersvc.ErrLeft
+
+func (a adminAPI) Members() api.Members { return a.n.members }
+
+func (a adminAPI) Forget(ctx context.Context, node string) error {
+	_, err := a.n.members.Forget(ctx, node)
+	return err
+}
+
+func newMemberService(n *Node) *membersvc.Service {
+	s := &membersvc.Service{Node: memberHost{n}, Log: n.log}
+	if !n.deps.Memory {
+		s.Dir = n.cfg.Data
+	}
+	return s
+}
+
+// maxDefaultQuorum returns a majority of the voters if there are fewer than cluster-expect calls for, and otherwise 0.
+func (n *Node) maxDefaultQuorum() int {
+	voters, _ := n.control.Members()
+	if len(voters) == 0 || len(voters) >= cachefsm.VotersFor(n.cfg.Cluster.Expect) {
+		return 0
+	}
+	return len(voters)/2 + 1
+}
+
+// memberHost adapts the node to membersvc.Node. It has no state to carry across an upgrade.
+type memberHost struct{ n *Node }
+
+func (h memberHost) resume(*upgrade.Handoff) error {
+	if h.n.cluster != nil {
+		h.n.cluster.Handle(membersFrame, h.n.members.HandlePeer)
+	}
+	return nil
+}
+
+func (h memberHost) export(*upgrade.Handoff) error { return nil }
+
+func (h memberHost) ID() string                { return h.n.id.ID }
+func (h memberHost) Groups() []membersvc.Group { return []membersvc.Group{h.n.control, h.n.cache} }
+func (h memberHost) Status() api.Status        { return adminAPI(h).Status() }
+func (h memberHost) Stop()                     { h.n.shutdown() }
+
+func (h memberHost) Gossiped() []cluster.Member {
+	if h.n.cluster == nil {
+		return []cluster.Member{h.n.aliveMembers()[h.n.id.ID]}
+	}
+	return h.n.cluster.Members()
+}
+
+func (h memberHost) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
+	return h.n.cluster.Call(ctx, id, membersFrame, request)
+}
+
+func (h memberHost) Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error) {
+	n, r := h.n, api.UpgradeRequest{Reload: true}
+	if !checkOnly {
+		return adminAPI(h).Upgrade(ctx, r)
+	}
+	binary, version, err := n.upgrader.probe(ctx, r)
+	if err != nil {
+		return api.UpgradeAccepted{}, err
+	}
+	defer binary.Close()
+	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: version, Binary: binary.Name()}, nil
+}
+
+func (h memberHost) Legions() (out []membersvc.Legion) {
+	for _, cfg := range h.n.cfg.Legions {
+		v := h.n.legion(cfg.Name).View()
+		l := membersvc.Legion{Name: cfg.Name, Quorum: v.Quorum, QuorumIsDefault: cfg.QuorumIsDefault, HasLord: v.Lord != ""}
+		for _, m := range v.Members {
+			if m.ID == v.Self || !m.Alive || !m.Fresh {
+				continue
+			}
+			l.Others++
+			if !m.Arbiter() && !m.Draining && !m.Suspended {
+				l.Successors++
+			}
+		}
+		out = append(out, l)
+	}
+	return out
+}
+
+func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
+	n := h.n
+	if !n.up.Load() || !n.upgrader.inProgress.TryLock() {
+		return nil, errors.New("it is starting, reloading or already leaving")
+	}
+	wasDrained := n.draining.Load()
+	set := func(leaving bool) {
+		n.cluster.SetMeta(func(m *cluster.Meta) { m.Leaving = leaving })
+		if err := n.applyDrain(leaving || wasDrained); err != nil {
+			n.log.Warn("failed to save the drain state", "err", err)
+		}
+	}
+	cancel = func() {
+		set(false)
+		n.upgrader.inProgress.Unlock()
+	}
+	set(true)
+	for _, l := range n.legions {
+		if err := waitUntilNotLord(ctx, l); err != nil {
+			cancel()
+			return nil, fmt.Errorf("legion %s was not handed over in time: %w", l.Name(), err)
+		}
+	}
+	return cancel, nil
+}
