@@ -26,7 +26,7 @@ func startLegionExample(t *testing.T) *testCluster {
 		"\nlegion = legion1 100", "",
 		"/tmp/cohort-legion1-memcached.pid", dir+"/memcached.pid", "11311", strconv.Itoa(testenv.FreePort(t)), "11312", strconv.Itoa(testenv.FreePort(t)))
 	c := newTestCluster(t, 3, ini, func(i int) []string {
-		return []string{"--legion", fmt.Sprintf("legion1 %d bf-cbc:abc", 30-10*i), "--legion-preempt-delay", "legion1 0"}
+		return []string{"--legion", fmt.Sprintf("legion1 %d", 30-10*i), "--legion-preempt-delay", "legion1 0"}
 	})
 	c.startAll()
 	c.awaitReady()

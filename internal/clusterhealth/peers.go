@@ -48,7 +48,7 @@ func (f PeerFault) problem(node, others string) Problem {
 		p.Remedy = "use the same secret in the legion option on all members, or none on any, then run `cohort reload`"
 	case ClusterSecretMismatch:
 		p.Cause = fmt.Sprintf("the cluster secret or cluster name of %s differs from that of %s", node, others)
-		p.Remedy = "use the same cluster-secret and cluster-name on all nodes, then run `cohort reload`"
+		p.Remedy = "use the same cluster-secret and cluster-name on all nodes, then restart the node that you changed"
 	case UDPBlocked:
 		p.Cause = fmt.Sprintf("UDP is blocked between %s and %s, although TCP works", node, others)
 		p.Remedy = "allow UDP on the cluster port in both directions"
