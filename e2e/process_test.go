@@ -36,6 +36,7 @@ func TestMain(m *testing.M) {
 			return 1
 		}
 		defer os.RemoveAll(dir)
+		_ = os.Setenv("XDG_STATE_HOME", dir) // a generated cluster secret must not reach the real home directory
 		binary, beatd = filepath.Join(dir, "cohort"), filepath.Join(dir, "beatd")
 		for out, pkg := range map[string]string{binary: "../cmd/cohort", beatd: "./heartbeat/beatd"} {
 			if err := testenv.Build(out, pkg); err != nil {

@@ -132,6 +132,7 @@ func (s identityState) dupFiles(h *upgrade.Handoff) (err error) {
 
 func (s identityState) export(h *upgrade.Handoff) error {
 	h.ID, h.Incarnation, h.Keys = s.n.id.ID, s.n.id.Incarnation(), s.n.keys.Roots()
+	h.GeneratedSecret = s.n.generatedSecret
 	return nil
 }
 

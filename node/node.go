@@ -85,6 +85,8 @@ type Node struct {
 	log     *slog.Logger
 	started clock.Reading // start of this incarnation
 
+	generatedSecret string // the cluster secret, if none is configured
+
 	// Cluster membership and replicated state.
 	id            *cluster.Identity
 	keys          *cluster.Keys
@@ -149,11 +151,25 @@ type Node struct {
 }
 
 // New validates cfg, compiles the routing rules and returns a node that is ready to Run. It does not bind sockets or
-// touch the data directory.
+// lock the data directory. If a node with a cluster port has no secret, New sets a generated one in cfg.
 func New(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Log == nil {
 		deps.Log = slog.New(slog.DiscardHandler)
 	}
+	secret, err := generateSecret(cfg, deps)
+	if err != nil {
+		return nil, err
+	}
+	n, err := build(cfg, deps)
+	if err != nil {
+		return nil, err
+	}
+	n.generatedSecret = secret
+	return n, nil
+}
+
+// build is the part of New that writes no files.
+func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Clock == nil {
 		deps.Clock = clock.System{}
 	}
@@ -203,7 +219,7 @@ func New(cfg *config.Config, deps Deps) (*Node, error) {
 // Check validates cfg as New does, without keeping the node. Each notice has the form "file:line: text" and describes a
 // part of a rule that has no effect.
 func Check(cfg *config.Config) (notices []string, err error) {
-	n, err := New(cfg, Deps{})
+	n, err := build(cfg, Deps{Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return nil, err
 	}

@@ -27,6 +27,7 @@ func TestScripts(t *testing.T) {
 		Setup: func(e *testscript.Env) error {
 			e.Setenv("GORACE", "atexit_sleep_ms=0") // the race detector otherwise adds a second to each command
 			e.Setenv("TMPDIR", e.WorkDir)
+			e.Setenv("XDG_STATE_HOME", e.WorkDir+"/.state") // for the generated cluster secret
 			for i := 1; i <= 3; i++ {
 				e.Setenv(fmt.Sprintf("PORT%d", i), strconv.Itoa(testenv.FreePort(t)))
 			}

@@ -26,7 +26,24 @@ func TestMain(m *testing.M) {
 	if os.Args[0] == execHelperName {
 		runExecHelper()
 	}
-	testscript.Main(m, map[string]func(){"cohort": main})
+	testscript.Main(withTemporaryState{m}, map[string]func(){"cohort": main})
+}
+
+// withTemporaryState runs the tests with a temporary state directory, so that a generated cluster secret does not reach
+// the real home directory.
+type withTemporaryState struct{ *testing.M }
+
+func (m withTemporaryState) Run() int {
+	dir, err := os.MkdirTemp("", "cohort-state-")
+	if err == nil {
+		defer os.RemoveAll(dir)
+		err = os.Setenv("XDG_STATE_HOME", dir)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return m.M.Run()
 }
 
 // processTimeout limits every wait for a real process.

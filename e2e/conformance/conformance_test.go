@@ -33,6 +33,7 @@ func TestMain(m *testing.M) {
 			return 1
 		}
 		defer os.RemoveAll(dir)
+		_ = os.Setenv("XDG_STATE_HOME", dir) // a generated cluster secret must not reach the real home directory
 		cohort = filepath.Join(dir, "cohort")
 		if err := testenv.Build(cohort, "../../cmd/cohort"); err != nil {
 			fmt.Fprintln(os.Stderr, err)

@@ -307,7 +307,7 @@ func clusterMutants() []mutant {
 		},
 		{
 			"a short cluster secret is accepted",
-			one("internal/cluster/config.go", "const minSecretLen = 32", "const minSecretLen = 1"),
+			one("internal/cluster/config.go", "const MinSecretLen = 32", "const MinSecretLen = 1"),
 			clusterTest("TestConfigCheck"),
 		},
 	}

@@ -17,7 +17,7 @@ type Config struct {
 	Advertise     string   // ip:port at which peers reach this node; default: derived from Bind
 	Join          []string // host:port of peers; may include this node
 	Expect        int      // number of nodes required to bootstrap
-	Secret        string   // at least 32 characters; may be empty only on loopback
+	Secret        string   // at least 32 characters; may be empty only on loopback, where the node generates one
 	OldSecret     string   // also accepted during secret rotation; see DeriveKeys
 	Client        bool     // cluster-role = client: the node never becomes a voter
 	InheritedAddr string   // ip:port advertised before an in-place upgrade; empty to detect it
@@ -29,9 +29,9 @@ func (c Config) MaySplit() bool {
 	return c.Expect > 0 && !c.Client && (2*c.Expect < len(c.Join) || c.Expect == 1 && len(c.Join) > 1)
 }
 
-// minSecretLen is the minimum length of a secret. Any client that reaches the port can obtain a certificate and use it
+// MinSecretLen is the minimum length of a secret. Any client that reaches the port can obtain a certificate and use it
 // to guess the secret offline.
-const minSecretLen = 32
+const MinSecretLen = 32
 
 // maxNameLen limits cluster and node names, which are included in gossip.
 const maxNameLen = 64
@@ -83,8 +83,8 @@ func (c Config) checkSecrets() error {
 		errs = append(errs, errors.New("cluster-secret is missing: it is required unless the node uses only loopback addresses. Generate one with `cohort secret` and set it on every node"))
 	}
 	for _, s := range []string{c.Secret, c.OldSecret} {
-		if s != "" && len(s) < minSecretLen {
-			errs = append(errs, fmt.Errorf("cluster-secret has %d characters and could be guessed: it needs at least %d; generate one with `cohort secret`", len(s), minSecretLen))
+		if s != "" && len(s) < MinSecretLen {
+			errs = append(errs, fmt.Errorf("cluster-secret has %d characters and could be guessed: it needs at least %d; generate one with `cohort secret`", len(s), MinSecretLen))
 		}
 	}
 	return errors.Join(errs...)

@@ -34,7 +34,7 @@ type keySet struct {
 }
 
 // DeriveKeys derives a cluster's keys with Argon2id. To slow down guessing it takes about 100 ms and 64 MiB, so call it
-// only once. An empty secret gives publicly known keys, which Config.Check allows only on loopback addresses.
+// only once. An empty secret gives publicly known keys, which only a node without a cluster port may use.
 //
 // Rotating a secret takes three rolling restarts. First set secret to the old value and oldSecret to the new one, so
 // that all nodes accept both. Then swap them, so that all nodes use the new one. Finally remove the old value.

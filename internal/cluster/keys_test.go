@@ -13,7 +13,7 @@ import (
 
 func TestNewSecret(t *testing.T) {
 	a, b := NewSecret(), NewSecret()
-	if a == b || len(a) < minSecretLen {
+	if a == b || len(a) < MinSecretLen {
 		t.Errorf("NewSecret twice = %q and %q", a, b)
 	}
 	if err := (Config{Node: "n", Bind: "10.0.0.1:1", Secret: a}).Check(); err != nil {

@@ -37,6 +37,8 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		Since: time.Unix(1, 0).UTC(), ReportedBy: []string{"node-b"},
 	}
 	testenv.GoldenJSON(t, "handoff", Handoff{
+		GeneratedSecret: "secret",
+
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
 		Started: reading(100), StopBegan: reading(200), StopFinished: reading(300),
 		Keys:     []cluster.RootKey{{Root: []byte("root"), Proof: []byte("proof")}},

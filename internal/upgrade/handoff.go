@@ -51,6 +51,8 @@ type Handoff struct {
 	StopBegan    clock.Reading `json:"Stopped"` // when the old binary began to stop
 	StopFinished clock.Reading `json:"Left"`    // when it had stopped
 
+	GeneratedSecret string `json:"GeneratedSecret,omitempty"` // the cluster secret, if none is configured
+
 	Keys       []cluster.RootKey          `json:"Keys"`
 	Draining   bool                       `json:"Draining"`
 	ControlSeq uint64                     `json:"Control"`        // request sequence number in the control group
