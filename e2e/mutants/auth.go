@@ -180,6 +180,11 @@ func authMutants() []mutant {
 			nodeTest("TestLoginCookieIsValidOnNodesWithSecret"),
 		},
 		{
+			"a cluster without a configured secret uses the public keys",
+			one("node/localsecret.go", "	cfg.Cluster.Secret = s.Value\n", ""),
+			nodeTest("TestNewGeneratesSecretOnlyForClusterWithoutOne"),
+		},
+		{
 			"failed logins are not shared with other nodes",
 			one("node/node.go", "	n.shareLoginFailures()\n", ""),
 			nodeTest("TestFailedLoginsAreCountedClusterWide"),

@@ -14,6 +14,11 @@ func clusterTest(run string) suite { return suite{pkg: "./internal/cluster", run
 func raftMutants() []mutant {
 	return []mutant{
 		{
+			"log entries are stored without a checksum",
+			one("cachefsm/checkedstore.go", "c.Extensions = entryChecksum(l)", "c.Extensions = nil"),
+			suite{pkg: "./cachefsm", run: "TestOpenReportsDamagedFile"},
+		},
+		{
 			"a rejoining voter waits for raft's replication backoff",
 			one("cachefsm/transport.go", "if !ok || a.term != term", "if true || !ok || a.term != term"),
 			nodeTest("TestRejoinedVoterCatchesUpImmediately"),
