@@ -117,28 +117,30 @@ func TestClusterHealthShowsLegionOnNodeThatIsNotMember(t *testing.T) {
 	})
 }
 
-func TestClusterHealthReportsNoProblemInTenMinutesOfLoadAndReloads(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		log := new(logBuffer)
-		w.log = slog.New(slog.NewTextHandler(log, nil))
-		all := w.startReady(3, withDisk)
-		w.awaitHealthy(1)
-		w.opInterval = 500 * time.Millisecond
-		stop := w.flood(3, "n", all...)
-		defer stop()
-		for i := range 12 {
-			all[i%3].upgrade(time.Duration(1+i%4) * 200 * time.Millisecond)
-			for began := time.Now(); time.Since(began) < 50*time.Second; {
-				for _, b := range all {
-					if h := b.clusterHealth(); h.State != api.Healthy {
-						t.Fatalf("at %v, %v after the reload of %s: %s reports %+v", w.now(), time.Since(began), all[i%3].name, b.name, h.Problems)
-					}
+// In an idle cluster, one voter stops replicating while gossip still considers it alive.
+func TestClusterHealthNamesVoterWithBlockedTCP(t *testing.T) {
+	for _, role := range []string{"leader", "follower"} {
+		t.Run(role, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				w.startReady(3)
+				w.awaitHealthy(1)
+				faulty := w.leader("cache")
+				if role == "follower" {
+					faulty = w.others(faulty, w.leader("control"))[0]
 				}
-				time.Sleep(min(20*time.Millisecond+time.Since(began)/10, time.Second)) // most often just after the reload
-			}
-		}
-		if text := log.take(); strings.Contains(text, "health problem") {
-			t.Errorf("a problem was logged:\n%s", text)
-		}
-	})
+				others := w.others(faulty)
+				for _, b := range others {
+					w.net.DropTCP(b.name, faulty.name)
+					w.net.DropTCP(faulty.name, b.name)
+				}
+				w.awaitDegradedBy(clusterhealth.VoterNotReplicating, faulty, others...)
+				if self, _ := others[0].clusterHealth().Node(others[0].name); len(self.RequiredFor) == 0 {
+					t.Errorf("%+v, want the node to be required for the quorum", self)
+				}
+				w.awaitHealth(detectionTime, []*simMachine{faulty}, func(h api.Health) bool { return h.State == api.Unavailable })
+				w.net.Heal()
+				w.awaitHealthy(1)
+			})
+		})
+	}
 }

@@ -71,7 +71,11 @@ func printProblems(w io.Writer, s api.Status) {
 		if p.Subject != "" {
 			subject = " (" + p.Subject + ")"
 		}
-		fmt.Fprintf(w, "PROBLEM  %s%s on %s, for %s\n", p.Kind, subject, p.Node, formatAge(p.Since))
+		where := "on"
+		if p.Kind == "no-quorum" || p.Kind == "no-lord" { // no single node is at fault
+			where = "as seen from"
+		}
+		fmt.Fprintf(w, "PROBLEM  %s%s %s %s, for %s\n", p.Kind, subject, where, p.Node, formatAge(p.Since))
 		printWrapped(w, "cause    ", p.Cause)
 		printWrapped(w, "remedy   ", p.Remedy)
 	}

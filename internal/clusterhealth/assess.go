@@ -90,6 +90,7 @@ func assess(nodes []observed, waiting string) api.Health {
 		h.Nodes = append(h.Nodes, a.describe(o))
 	}
 
+	a.deferToQuorum()
 	slices.SortStableFunc(a.problems, func(x, y api.Problem) int { return cmp.Compare(Kind(y.Kind).Impact(), Kind(x.Kind).Impact()) })
 	if h.Problems = a.problems; len(h.Problems) > 0 {
 		h.State = h.Problems[0].Severity
@@ -255,6 +256,21 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		Remedy: "start or reconnect the missing voters" + shrinking + "; if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them (see docs/recovery.md)",
 	})
 	return 0
+}
+
+// deferToQuorum replaces the remedies that cannot work without a quorum, if there is none.
+func (a *assessment) deferToQuorum() {
+	if !slices.ContainsFunc(a.problems, func(p api.Problem) bool { return Kind(p.Kind) == NoQuorum }) {
+		return
+	}
+	for i := range a.problems {
+		switch p := &a.problems[i]; Kind(p.Kind) {
+		case NodeDown:
+			p.Remedy = "start " + p.Node + " or repair its network"
+		case NoLord:
+			p.Remedy = "restore the quorum of the raft groups first"
+		}
+	}
 }
 
 // spare returns by how many nodes working exceeds the named quorum. If there is no spare one, each of them is required.

@@ -129,6 +129,9 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 				if p.Cause == "" || p.Remedy == "" || strings.Contains(p.Cause+p.Remedy, "%!") || Kind(p.Kind) == NoQuorum && !strings.Contains(p.Remedy, "`cohort recover`") {
 					t.Errorf("problem lacks a usable cause or remedy: %+v", p)
 				}
+				if strings.Contains(tt.want, "no-quorum") && strings.Contains(p.Remedy, "cohort forget") {
+					t.Errorf("remedy needs a quorum: %s", p.Remedy)
+				}
 			}
 		})
 	}
