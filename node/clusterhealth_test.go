@@ -144,3 +144,30 @@ func TestClusterHealthNamesVoterWithBlockedTCP(t *testing.T) {
 		})
 	}
 }
+
+// The node with the stalled disk keeps reporting, and its own status describes the cluster correctly.
+func TestClusterHealthNamesVoterWithStalledDisk(t *testing.T) {
+	for _, role := range []string{"leader", "follower"} {
+		t.Run(role, func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				all := w.startReady(3, withDisk)
+				w.awaitHealthy(1)
+				faulty := w.leader("cache")
+				if role == "follower" {
+					faulty = w.others(faulty, w.leader("control"))[0]
+				}
+				faulty.stallDisk()
+				defer faulty.resumeDisk()
+				w.awaitDegradedBy(clusterhealth.DiskStalled, faulty, all...)
+				time.Sleep(detectionTime)
+				w.awaitDegradedBy(clusterhealth.VoterNotReplicating, faulty, all...)
+				n, _ := w.others(faulty)[0].clusterHealth().Node(faulty.name)
+				if n.State != api.NodeFaulty || *n.LastContact > 2*time.Second || *n.Groups[0].SyncLatency < detectionTime || *n.Groups[0].Lag == 0 {
+					t.Errorf("%+v, want a faulty node with a recent report, a lag and a long sync", n)
+				}
+				faulty.resumeDisk()
+				w.awaitHealthy(1)
+			})
+		})
+	}
+}

@@ -219,7 +219,7 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 	}
 	eventually(t, status+" shows a lord and three voters", func() bool {
 		got, err := exec.Command("sh", "-c", status).Output()
-		return err == nil && strings.Contains(string(got), " lord, epoch") && strings.Count(string(got), "alive  voter") == 3
+		return err == nil && strings.Contains(string(got), " lord, epoch") && len(regexp.MustCompile(` ok +voter `).FindAll(got, -1)) == 3
 	})
 	for i := range 3 {
 		if got := strings.TrimSpace(runShell(t, count)); got != fmt.Sprint(i+1) {
