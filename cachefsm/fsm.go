@@ -26,7 +26,7 @@ type StateMachine interface {
 	// Timed reports whether an expiry is pending. The leader then appends entries periodically to advance the clock.
 	Timed() bool
 	// Snapshot quickly captures the state and returns a function that writes it. That function may run concurrently
-	// with all methods.
+	// with all methods. Equal states must produce equal bytes, unless the state machine implements Digester.
 	Snapshot() func(io.Writer) error
 	// Restore decodes a snapshot, concurrently with reads, and returns a function that replaces the state with it.
 	Restore(io.Reader) (adopt func(), err error)
@@ -41,14 +41,15 @@ type fsm struct {
 	cluster    string // cluster ID, once committed
 	restoreErr error  // why the snapshot could not be restored in the background; the state is unusable then
 
-	timed atomic.Bool
+	timed   atomic.Bool
+	digests digestLog
 
 	appliedMu sync.Mutex
 	appliedCh chan struct{} // closed after the next entry is applied; nil if there are no waiters
 }
 
 func newFSM(t StateMachine) *fsm {
-	return &fsm{state: t, sessions: sessionTable{all: map[string]*clientSession{}}}
+	return &fsm{state: t, sessions: sessionTable{all: map[string]*clientSession{}}, digests: digestLog{captures: make(chan digestCapture, 1)}}
 }
 
 // applyResult holds the results of all chunks of one log entry, concatenated.
@@ -77,6 +78,7 @@ func (m *fsm) Apply(l *raft.Log) any {
 		return nil
 	}
 	if e, ok := op.ParseEntry(l.Data); ok {
+		before := m.at
 		m.at = max(m.at, e.Timestamp)
 		m.state.Advance(m.at)
 		for b, ok := e.Next(); ok; b, ok = e.Next() {
@@ -84,6 +86,7 @@ func (m *fsm) Apply(l *raft.Log) any {
 			out.ends = append(out.ends, len(out.results))
 		}
 		m.timed.Store(m.state.Timed())
+		m.noteApplied(l.Index, before)
 	}
 	m.mu.Unlock()
 	m.notify()
@@ -276,6 +279,7 @@ func (m *fsm) decode(r io.Reader) (adopt func(), err error) {
 	}
 	return func() {
 		adoptState()
+		m.digests.reset()
 		m.cluster, m.at, m.sessions = id, at, sessions
 		m.timed.Store(m.state.Timed())
 	}, nil

@@ -207,6 +207,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	if g.o.Peers != nil {
 		g.raftWaiters.Go(func() { g.reconcile(inner) })
 	}
+	if g.o.RPC != nil {
+		g.raftWaiters.Go(func() { g.computeDigests(inner) })
+	}
 	if g.o.ProbeQuorum {
 		g.raftWaiters.Go(func() { g.probeQuorum(inner) })
 	}

@@ -111,13 +111,19 @@ func (t *sessionTable) sorted() []*clientSession {
 	return list
 }
 
-// snapshot captures all sessions and returns a function that appends their encoding to b.
-func (t *sessionTable) snapshot() func(b []byte) []byte {
+// freeze returns a sorted copy of all sessions, which later ops do not change.
+func (t *sessionTable) freeze() []clientSession {
 	t.epoch++
 	list := make([]clientSession, 0, len(t.all))
 	for _, s := range t.sorted() {
 		list = append(list, *s)
 	}
+	return list
+}
+
+// snapshot captures all sessions and returns a function that appends their encoding to b.
+func (t *sessionTable) snapshot() func(b []byte) []byte {
+	list := t.freeze()
 	return func(b []byte) []byte {
 		b = op.AppendUvarint(b, uint64(len(list)))
 		for i := range list {
@@ -130,6 +136,16 @@ func (t *sessionTable) snapshot() func(b []byte) []byte {
 func appendSession(b []byte, s *clientSession) []byte {
 	b = op.AppendBytes(b, s.client)
 	b = op.AppendUvarint(op.AppendUvarint(b, s.highestSeq), uint64(s.lastUsed))
+	kept := s.resultsInWindow()
+	b = op.AppendUvarint(b, uint64(len(kept)))
+	for i := range kept {
+		b = op.AppendBytes(op.AppendUvarint(b, kept[i].seq), op.AppendResult(nil, kept[i].result))
+	}
+	return b
+}
+
+// resultsInWindow returns the cached results that a retry can still receive, in slot order.
+func (s *clientSession) resultsInWindow() []cachedResult {
 	var kept []cachedResult
 	for _, l := range s.pages {
 		for i := range l.filled() {
@@ -138,11 +154,7 @@ func appendSession(b []byte, s *clientSession) []byte {
 			}
 		}
 	}
-	b = op.AppendUvarint(b, uint64(len(kept)))
-	for i := range kept {
-		b = op.AppendBytes(op.AppendUvarint(b, kept[i].seq), op.AppendResult(nil, kept[i].result))
-	}
-	return b
+	return kept
 }
 
 // filled yields the indexes of the used slots. l may be nil.

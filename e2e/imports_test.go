@@ -26,7 +26,7 @@ var layers = map[string][]string{
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that imports every component.
-	"node": {"internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
+	"node": {"internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/statedigest", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
 	// Features that combine several components on behalf of node.
 	"internal/backup":    {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
 	"internal/bootstrap": {"cachefsm", "internal/atomicfile", "internal/cluster"},
@@ -97,6 +97,7 @@ var layers = map[string][]string{
 	"cachefsm/lord":                 {"cachefsm/op"},
 	"cachefsm/op":                   {},
 	"internal/clock":                {},
+	"internal/statedigest":          {},
 	"internal/vip":                  {},
 	"internal/suggest":              {},
 	"internal/forwarded":            {},
@@ -196,7 +197,7 @@ func checkImports(t *testing.T, path, pkg string) {
 			imported += "/."
 		}
 		if inner, ok := strings.CutPrefix(imported, module+"/"); ok {
-			if inner != pkg && !slices.Contains(allowed, inner) && !(test && (inner == "internal/memnet" || inner == "internal/testenv" || inner == "internal/testservers" || pkg == "legion" && inner == "daemons/deadline")) {
+			if inner != pkg && !slices.Contains(allowed, inner) && !(test && (inner == "internal/memnet" || inner == "internal/testenv" || inner == "internal/testservers" || pkg == "legion" && inner == "daemons/deadline" || pkg == "cachefsm" && strings.HasPrefix(inner, "cachefsm/"))) {
 				t.Errorf("%s imports %s: %q may import only %q", path, inner, pkg, allowed)
 			}
 			continue

@@ -42,6 +42,7 @@ import (
 	"github.com/cohortd/cohort/internal/membersvc"
 	"github.com/cohortd/cohort/internal/procsetup"
 	"github.com/cohortd/cohort/internal/readiness"
+	"github.com/cohortd/cohort/internal/statedigest"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/internal/webdav/lock"
@@ -95,6 +96,7 @@ type Node struct {
 	control       *cachefsm.Group // raft group for leases
 	cache         *cachefsm.Group // raft group for caches, WebDAV locks and rate limits
 	leases        *lord.StateMachine
+	digests       *statedigest.Checker // nil for a standalone node
 	lockState     *davlock.StateMachine
 	limitClient   *ratelimit.Client
 	caches        *cachesvc.Service
@@ -396,6 +398,7 @@ func (n *Node) components() (components []component) {
 	// Start the sweep after the raft groups, so that this node can vote while hooks from the previous run finish. Skip
 	// it in tests, which have no guardian state files, and after an in-place upgrade, which hands over all guardians.
 	add(first && n.deps.WorkloadStarter == nil && !n.deps.Memory, "sweep", n.sweep)
+	add(n.digests != nil, "state digests", n.digests.Run)
 	add(n.locks != nil, "locks", n.locks.Run)
 	add(alarms || len(n.cfg.Alarm.Hooks) > 0, "monitor", newMonitor(n).Run)
 	add(n.cluster != nil && !n.cfg.Cluster.Client, "cluster-expect check", n.bootstrap.WatchExpect)

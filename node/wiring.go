@@ -41,6 +41,7 @@ const (
 	controlAcksFrame cluster.FrameKind = 32
 	cacheAcksFrame   cluster.FrameKind = 33
 	daemonsFrame     cluster.FrameKind = 31
+	digestFrame      cluster.FrameKind = 34
 	membersFrame     cluster.FrameKind = 38
 
 	controlStream byte = 'c'
@@ -129,6 +130,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	}
 	n.clusterHealth.AddSource(n.rebuildProblems)
 	n.openTickets()
+	n.openDigestChecker()
 	return nil
 }
 

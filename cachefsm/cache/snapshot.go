@@ -34,14 +34,19 @@ type cacheSnapshot struct {
 	now   int64
 }
 
-// Snapshot captures the current state, which takes microseconds, and returns a function that writes it. That function
-// may run concurrently with Apply, because pages are copied on write.
-func (t *StateMachine) Snapshot() func(io.Writer) error {
-	at := t.at
+// freeze returns a view of each cache, sorted by name, which later ops do not change.
+func (t *StateMachine) freeze() []cacheSnapshot {
 	all := make([]cacheSnapshot, len(t.order))
 	for i, k := range t.order {
 		all[i] = cacheSnapshot{k.spec, k.slab.snapshot(), k.live, k.now}
 	}
+	return all
+}
+
+// Snapshot captures the current state, which takes microseconds, and returns a function that writes it. That function
+// may run concurrently with Apply, because pages are copied on write.
+func (t *StateMachine) Snapshot() func(io.Writer) error {
+	at, all := t.at, t.freeze()
 	return func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 256<<10)
 		version := byte(snapshotVersion)

@@ -1,6 +1,7 @@
 package ratelimit
 
 import (
+	"context"
 	"io"
 	"slices"
 	"sync"
@@ -51,6 +52,18 @@ func (r *Replica) Snapshot() func(io.Writer) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.state.snapshot()
+}
+
+// Digest is like Snapshot, whose bytes are canonical. It fails on a replica that has discarded its state: such replicas
+// are equal to each other, and must not outvote one that still has the state.
+func (r *Replica) Digest() func(context.Context, io.Writer) error {
+	diverged, write := r.diverged(), r.Snapshot()
+	return func(_ context.Context, w io.Writer) error {
+		if diverged {
+			return ErrDiverged
+		}
+		return write(w)
+	}
 }
 
 // Restore decodes a snapshot and returns a function that replaces the state with it. An empty input yields an empty

@@ -199,6 +199,21 @@ func raftMutants() []mutant {
 			cacheTest("TestApplyIgnoresLocalClock"),
 		},
 		{
+			"a digest depends on the order of the cache items",
+			one("cachefsm/cache/digest.go", "sum[j] += ", "sum[j] += sum[j] + "),
+			cacheTest("TestDigestAfterRestoreEqualsDigestAfterReplay"),
+		},
+		{
+			"a digest depends on when idle sessions were swept",
+			one("cachefsm/digest.go", "return s.idle(at)", "return false"),
+			cacheTest("TestDigestAfterRestoreEqualsDigestAfterReplay"),
+		},
+		{
+			"a node stops although no majority agrees on another digest",
+			one("internal/statedigest/compare.go", "> len(voters)/2", ">= len(voters)/2"),
+			suite{pkg: "./internal/statedigest", run: "TestCheckerStopsOnlyAnOutvotedReplica"},
+		},
+		{
 			"items do not expire without writes",
 			one("cachefsm/entry.go", "	if !g.fsm.timed.Load() {\n", "	if true {\n"),
 			cacheTest("TestTicksExpireCounterWithoutWrites"),

@@ -1,0 +1,214 @@
+package cachefsm
+
+import (
+	"context"
+	"crypto/sha256"
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+const (
+	// DigestInterval is the time between two digests of a group's state.
+	DigestInterval = time.Minute
+	// keptDigests is the number of digests that a replica keeps, for peers that lag or hash more slowly.
+	keptDigests = 8
+)
+
+// Digester is implemented by a StateMachine whose snapshot is not canonical. The digest of any other StateMachine is
+// the hash of its snapshot, so replicas that applied the same log must write the same bytes.
+type Digester interface {
+	// Digest is like Snapshot, but the returned function writes bytes that depend only on the applied log, and not on
+	// restarts or memory layout. They need not be decodable. If it fails, the replica has no digest for that index.
+	Digest() func(context.Context, io.Writer) error
+}
+
+// Digest is the SHA-256 hash of a replica's state after it applied the log entry Index.
+type Digest struct {
+	Index uint64
+	Sum   [sha256.Size]byte
+}
+
+// Digests returns the latest digests of this replica, oldest first. It never blocks.
+//
+// All replicas choose the same indexes without any message or write: the first entry of each DigestInterval on the
+// state machine's clock, and the last entry of a group that has become idle. A replica may skip an index.
+func (g *Group) Digests() []Digest { return g.fsm.digests.list() }
+
+// digestCapture is a point-in-time view of the state that has not been hashed yet.
+type digestCapture struct {
+	index    uint64
+	restores uint64
+	write    func(context.Context, io.Writer) error
+}
+
+func (c digestCapture) hash(ctx context.Context) (Digest, error) {
+	h := sha256.New()
+	err := c.write(ctx, contextWriter{ctx.Err, h})
+	return Digest{c.index, [sha256.Size]byte(h.Sum(nil))}, err
+}
+
+// digestLog holds the digests of an fsm.
+type digestLog struct {
+	index    atomic.Uint64      // last applied entry; 0 after a restore, because a snapshot does not contain it
+	captures chan digestCapture // holds at most one capture
+	ready    atomic.Bool        // computeDigests is waiting for a capture; clearing it grants the right to send one
+
+	mu       sync.Mutex
+	restores uint64
+	recent   []Digest
+}
+
+func (d *digestLog) list() []Digest {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Clone(d.recent)
+}
+
+// add stores the digest of a capture, unless a snapshot has replaced the captured state.
+func (d *digestLog) add(c digestCapture, sum Digest) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if c.restores == d.restores {
+		d.recent = append(d.recent[max(len(d.recent)+1-keptDigests, 0):], sum)
+	}
+}
+
+// reset discards the digests of a state that a snapshot replaces. It requires the fsm's lock.
+func (d *digestLog) reset() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.index.Store(0)
+	d.restores++
+	d.recent = nil
+}
+
+// noteApplied records an applied entry, which moved the clock from before to m.at. It requires m.mu.
+func (m *fsm) noteApplied(index uint64, before time.Duration) {
+	m.digests.index.Store(index)
+	if m.at/DigestInterval != before/DigestInterval {
+		m.requestDigest()
+	}
+}
+
+// requestDigest passes the current state to computeDigests. It does nothing while an earlier state is being hashed, so
+// Apply never waits. It requires m.mu.
+func (m *fsm) requestDigest() {
+	if m.digests.ready.CompareAndSwap(true, false) {
+		m.digests.captures <- m.captureDigest()
+	}
+}
+
+// captureDigest takes as long as capturing a snapshot. It requires m.mu.
+func (m *fsm) captureDigest() digestCapture {
+	head := op.AppendUvarint(op.AppendBytes(nil, m.cluster), uint64(m.at))
+	sessions, state := m.sessions.digest(m.at), stateDigest(m.state)
+	return digestCapture{m.digests.index.Load(), m.digests.restores, func(ctx context.Context, w io.Writer) error {
+		if _, err := w.Write(head); err != nil {
+			return err
+		}
+		if err := sessions(w); err != nil {
+			return err
+		}
+		return state(ctx, w)
+	}}
+}
+
+// computeDigests hashes captured states until ctx is done. It starts after one DigestInterval, so that it does not slow
+// down a start, and so that state which an earlier version did not replicate can be copied to this replica first.
+func (g *Group) computeDigests(ctx context.Context) {
+	m, d := g.fsm, &g.fsm.digests
+	ticker := time.NewTicker(DigestInterval)
+	defer ticker.Stop()
+	var hashed, atLastTick uint64 // log indexes
+	warm := false
+	for {
+		select {
+		case c := <-d.captures:
+			if voters, nonvoters := g.Members(); len(voters)+len(nonvoters) > 1 {
+				hashed = c.index
+				if sum, err := c.hash(ctx); err == nil {
+					d.add(c, sum)
+				}
+			}
+			d.ready.Store(true)
+		case <-ticker.C:
+			if !warm {
+				warm = true
+				d.ready.Store(true)
+			}
+			index := d.index.Load()
+			if index != 0 && index == atLastTick && index != hashed {
+				m.mu.Lock()
+				if d.index.Load() == index {
+					m.requestDigest()
+				}
+				m.mu.Unlock()
+			}
+			atLastTick = index
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// stateDigest captures a state machine and returns a function that writes its canonical form.
+func stateDigest(s StateMachine) func(context.Context, io.Writer) error {
+	if d, ok := s.(Digester); ok {
+		return d.Digest()
+	}
+	write := s.Snapshot()
+	return func(_ context.Context, w io.Writer) error { return write(w) }
+}
+
+// Digest implements Digester.
+func (c *multiFSM) Digest() func(context.Context, io.Writer) error {
+	first, second := stateDigest(c.first), stateDigest(c.second)
+	return func(ctx context.Context, w io.Writer) error {
+		if err := first(ctx, w); err != nil {
+			return err
+		}
+		return second(ctx, w)
+	}
+}
+
+// digest captures the sessions and returns a function that writes them. It omits idle sessions, because the time at
+// which they are swept differs on a replica that restarted. It covers which ops were applied but not their results,
+// because a replica that ran an earlier version cached op.Invalid for the ops that it did not know.
+func (t *sessionTable) digest(at time.Duration) func(io.Writer) error {
+	all := t.freeze()
+	return func(w io.Writer) error {
+		active := slices.DeleteFunc(all, func(s clientSession) bool { return s.idle(at) })
+		b := op.AppendUvarint(nil, uint64(len(active)))
+		for i := range active {
+			if _, err := w.Write(b); err != nil {
+				return err
+			}
+			s := &active[i]
+			b = op.AppendUvarint(op.AppendUvarint(op.AppendBytes(b[:0], s.client), s.highestSeq), uint64(s.lastUsed))
+			for _, r := range s.resultsInWindow() {
+				b = op.AppendUvarint(b, r.seq)
+			}
+			b = append(b, 0) // no op has sequence number 0
+		}
+		_, err := w.Write(b)
+		return err
+	}
+}
+
+// contextWriter fails once a context is done, so that a shutdown does not wait for the hash of a large state.
+type contextWriter struct {
+	contextErr func() error
+	w          io.Writer
+}
+
+func (w contextWriter) Write(b []byte) (int, error) {
+	if err := w.contextErr(); err != nil {
+		return 0, err
+	}
+	return w.w.Write(b)
+}

@@ -1,0 +1,178 @@
+// Package statedigest detects replicas whose state differs although they applied the same log, which faulty hardware or
+// a bug can cause.
+//
+// Each replica of a raft group hashes its state at the same log indexes. A [Checker] exchanges these digests with the
+// voters and reports every difference. It takes its own replica out of service only if a majority of all voters runs
+// the same version and agrees on another digest. It never stops another node.
+package statedigest
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	exchangeInterval = 10 * time.Second
+	exchangeTimeout  = 3 * time.Second
+	// reportFormat is the version of a report. A report with another format is ignored.
+	reportFormat = 1
+)
+
+// Replica is this node's member of one raft group.
+type Replica interface {
+	// Digests returns the latest digests, oldest first. It must not block.
+	Digests() []Digest
+	// Members returns the node IDs of the group's members. It must not block.
+	Members() (voters, nonvoters []string)
+	// RequireRebuild takes the replica out of service.
+	RequireRebuild(cause string)
+}
+
+// report is both the request and the reply of an exchange.
+type report struct {
+	Format  int                 `json:"format"`
+	Version string              `json:"version"`
+	Groups  map[string][]Digest `json:"groups"`
+}
+
+// Checker compares this node's replicas with those of other nodes. Set the exported fields before calling any method.
+// The methods are safe for concurrent use.
+type Checker struct {
+	ID       string             // ID of this node
+	Version  string             // digests are compared only between nodes with equal versions
+	Replicas map[string]Replica // by group name
+	// Call sends a request to the Handle method of another node.
+	Call func(ctx context.Context, id string, request []byte) ([]byte, error)
+
+	mu    sync.Mutex
+	peers map[string]report // latest report, by node ID
+}
+
+// Run exchanges digests periodically until ctx is done.
+func (c *Checker) Run(ctx context.Context, ready func()) error {
+	ready()
+	ticker := time.NewTicker(exchangeInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			c.check(ctx)
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// check exchanges reports with the voters, and stops each replica that they outvote. Only the replies of this exchange
+// count, so the voters that remain are known to be running.
+func (c *Checker) check(ctx context.Context) {
+	voters, members := map[string]bool{}, map[string]bool{}
+	for _, r := range c.Replicas {
+		voting, others := r.Members()
+		for _, id := range voting {
+			voters[id], members[id] = true, true
+		}
+		for _, id := range others {
+			members[id] = true
+		}
+	}
+	delete(voters, c.ID)
+	replies := c.exchange(ctx, voters)
+
+	c.mu.Lock()
+	maps.DeleteFunc(c.peers, func(id string, _ report) bool { return !members[id] })
+	c.mu.Unlock()
+
+	for group, r := range c.Replicas {
+		voting, _ := r.Members()
+		if index, ok := outvoted(c.ID, voting, c.comparable(group, replies)); ok {
+			r.RequireRebuild(fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", group, index))
+		}
+	}
+}
+
+// exchange sends this node's report to the given nodes and returns their replies.
+func (c *Checker) exchange(ctx context.Context, to map[string]bool) map[string]report {
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
+	defer cancel()
+	var (
+		wg      sync.WaitGroup
+		mu      sync.Mutex
+		replies = map[string]report{}
+		request = c.encodeReport()
+	)
+	for id := range to {
+		wg.Go(func() {
+			b, err := c.Call(ctx, id, request)
+			if err != nil {
+				return // the node is unreachable, or its version has no digests
+			}
+			if r, err := c.receive(id, b); err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				replies[id] = r
+			}
+		})
+	}
+	wg.Wait()
+	return replies
+}
+
+// Handle stores the report of another node and returns that of this node.
+func (c *Checker) Handle(_ context.Context, from string, request []byte) ([]byte, error) {
+	if _, err := c.receive(from, request); err != nil {
+		return nil, err
+	}
+	return c.encodeReport(), nil
+}
+
+func (c *Checker) encodeReport() []byte {
+	r := report{reportFormat, c.Version, map[string][]Digest{}}
+	for group, replica := range c.Replicas {
+		r.Groups[group] = replica.Digests()
+	}
+	b, _ := json.Marshal(r) // the type contains only strings and integers
+	return b
+}
+
+func (c *Checker) receive(from string, b []byte) (r report, err error) {
+	if err := json.Unmarshal(b, &r); err != nil {
+		return r, fmt.Errorf("decode digest report: %w", err)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.peers == nil {
+		c.peers = map[string]report{}
+	}
+	c.peers[from] = r
+	return r, nil
+}
+
+// comparable returns a group's digests by node ID, for this node and for the peers that run the same version.
+func (c *Checker) comparable(group string, peers map[string]report) map[string][]Digest {
+	digests := map[string][]Digest{}
+	for id, r := range peers {
+		if r.Format == reportFormat && r.Version == c.Version {
+			digests[id] = r.Groups[group]
+		}
+	}
+	digests[c.ID] = c.Replicas[group].Digests()
+	return digests
+}
+
+// Differences returns the known differences between this node and the current members. It does not block.
+func (c *Checker) Differences() (found []Difference) {
+	c.mu.Lock()
+	peers := maps.Clone(c.peers)
+	c.mu.Unlock()
+	for _, group := range slices.Sorted(maps.Keys(c.Replicas)) {
+		voters, nonvoters := c.Replicas[group].Members()
+		found = append(found, differences(group, c.ID, voters, slices.Concat(voters, nonvoters), c.comparable(group, peers))...)
+	}
+	return found
+}

@@ -1,0 +1,150 @@
+package statedigest
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+)
+
+type fakeReplica struct {
+	digests           []Digest
+	voters, nonvoters []string
+	stopped           bool
+}
+
+func (r *fakeReplica) Digests() []Digest             { return r.digests }
+func (r *fakeReplica) Members() ([]string, []string) { return r.voters, r.nonvoters }
+func (r *fakeReplica) RequireRebuild(string)         { r.stopped = true }
+
+// fakeCluster maps node IDs to checkers. A node that is missing is unreachable.
+type fakeCluster map[string]*Checker
+
+// newFakeCluster creates the nodes a, b, c and so on. Each spec has one letter for the digest at each index from 1, or
+// "-" for a skipped index. It may end in "/VERSION", and starts with "+" for a nonvoter.
+func newFakeCluster(specs ...string) fakeCluster {
+	all := fakeCluster{}
+	var voters, nonvoters []string
+	for i, spec := range specs {
+		id, r := string(rune('a'+i)), &fakeReplica{}
+		spec, nonvoter := strings.CutPrefix(spec, "+")
+		if nonvoter {
+			nonvoters = append(nonvoters, id)
+		} else {
+			voters = append(voters, id)
+		}
+		sums, version, _ := strings.Cut(spec, "/")
+		for j, sum := range sums {
+			if sum != '-' {
+				r.digests = append(r.digests, Digest{uint64(j + 1), string(sum)})
+			}
+		}
+		all[id] = &Checker{ID: id, Version: version, Replicas: map[string]Replica{"cache": r}}
+		all[id].Call = func(ctx context.Context, to string, request []byte) ([]byte, error) {
+			if all[to] == nil {
+				return nil, errors.New("unreachable")
+			}
+			return all[to].Handle(ctx, id, request)
+		}
+	}
+	for id := range all {
+		all.replica(id).voters, all.replica(id).nonvoters = voters, nonvoters
+	}
+	return all
+}
+
+func (all fakeCluster) replica(id string) *fakeReplica {
+	return all[id].Replicas["cache"].(*fakeReplica)
+}
+
+// check runs one exchange on each node. It returns the nodes that stopped and those that any node reports.
+func (all fakeCluster) check(ctx context.Context) (stopped, reported string) {
+	for _, c := range all {
+		c.check(ctx)
+	}
+	var stop, report []string
+	for id, c := range all {
+		if all.replica(id).stopped {
+			stop = append(stop, id)
+		}
+		for _, d := range c.Differences() {
+			report = append(report, d.Node)
+		}
+	}
+	slices.Sort(stop)
+	slices.Sort(report)
+	return strings.Join(stop, ""), strings.Join(slices.Compact(report), "")
+}
+
+func TestCheckerStopsOnlyAnOutvotedReplica(t *testing.T) {
+	for name, tt := range map[string]struct {
+		nodes             []string
+		stopped, reported string
+	}{
+		"equal":                         {[]string{"xy", "xy", "x"}, "", ""},
+		"one of three differs":          {[]string{"xy", "xy", "xz"}, "c", "c"},
+		"difference at an older index":  {[]string{"xy", "xy", "z"}, "c", "c"},
+		"equal again":                   {[]string{"xy", "xy", "zy"}, "", ""},
+		"all differ":                    {[]string{"x", "y", "z"}, "", "abc"},
+		"two voters":                    {[]string{"x", "y"}, "", "ab"},
+		"two against two":               {[]string{"x", "x", "y", "y"}, "", "abcd"},
+		"two of five against one":       {[]string{"x", "x", "y", "", ""}, "", "abc"},
+		"no common index":               {[]string{"x-", "x-", "-y"}, "", ""},
+		"majority of different indexes": {[]string{"x-", "-x", "yy"}, "", "abc"},
+		"majority of another version":   {[]string{"x/1", "x/1", "y/2"}, "", ""},
+		"majority of mixed versions":    {[]string{"x/1", "x/2", "y/2"}, "", "bc"},
+		"nonvoter differs":              {[]string{"x", "x", "x", "+y"}, "d", "d"},
+		"nonvoters have no vote":        {[]string{"x", "y", "+y", "+y"}, "", "abcd"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			stopped, reported := newFakeCluster(tt.nodes...).check(t.Context())
+			if stopped != tt.stopped || reported != tt.reported {
+				t.Errorf("stopped %q and reported %q, want %q and %q", stopped, reported, tt.stopped, tt.reported)
+			}
+		})
+	}
+}
+
+func TestCheckerDoesNotCountUnreachableVoters(t *testing.T) {
+	all := newFakeCluster("x", "x", "y")
+	all["a"].check(t.Context())
+	delete(all, "a")
+	if stopped, reported := all.check(t.Context()); stopped != "" || !strings.Contains(reported, "c") {
+		t.Errorf("stopped %q and reported %q, want only a report of c", stopped, reported)
+	}
+}
+
+func TestDifferenceClearsWhenTheNodeIsRemoved(t *testing.T) {
+	all := newFakeCluster("x", "x", "y")
+	all.check(t.Context())
+	delete(all, "c")
+	if _, reported := all.check(t.Context()); reported != "c" {
+		t.Errorf("reported %q after c stopped, want c", reported)
+	}
+	all.replica("a").voters, all.replica("b").voters = []string{"a", "b"}, []string{"a", "b"}
+	if _, reported := all.check(t.Context()); reported != "" || len(all["a"].peers) != 1 {
+		t.Errorf("reported %q and kept %v after c was removed", reported, all["a"].peers)
+	}
+}
+
+func TestReportEncodingIsStable(t *testing.T) {
+	const want = `{"format":1,"version":"v1","groups":{"cache":[{"index":2,"sha256":"x"}]}}`
+	if got := string(newFakeCluster("-x/v1")["a"].encodeReport()); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func FuzzHandle(f *testing.F) {
+	f.Add(newFakeCluster("xz")["a"].encodeReport())
+	f.Add([]byte(`{"format":1,"groups":{"cache":[{"index":1,"sha256":"z"},{"index":1,"sha256":"z"}]}}`))
+	f.Fuzz(func(t *testing.T, request []byte) {
+		all := newFakeCluster("xy", "xy", "xy")
+		all["a"].Handle(t.Context(), "b", request) //nolint:errcheck // must not panic
+		for _, d := range all["a"].Differences() {
+			if d.Node == "a" && d.Outvoted {
+				t.Errorf("one peer outvoted this node: %+v", d)
+			}
+		}
+	})
+}
