@@ -83,7 +83,8 @@ type Options struct {
 	// Resumed states that this process had the group open until a reload, so the startup check for a rollback need not
 	// delay it.
 	Resumed bool
-	// BeforeWrite is called before each write to the log or the term store, so that tests can stall the disk. It may be nil.
+	// BeforeWrite is called before each write to the log, the term store or the probe file, so that tests can stall the
+	// disk. It may be nil.
 	BeforeWrite func()
 
 	BatchOps      int // maximum ops per batch; default 4096

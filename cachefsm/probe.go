@@ -76,6 +76,9 @@ func (g *Group) CheckDisk(ctx context.Context) error {
 }
 
 func (d *raftStorage) syncProbeFile() error {
+	if d.beforeWrite != nil {
+		d.beforeWrite()
+	}
 	if d.dir == "" {
 		return nil
 	}

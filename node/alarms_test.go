@@ -84,7 +84,7 @@ func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 		}
 		all[0].kill()
 		time.Sleep(20 * time.Second)
-		log.wantAlarms(t, "n2", "node n1 is unreachable", "the control group has no leader", "the cache group has no leader")
+		log.wantAlarms(t, "n2", "node n1 is unreachable", `kind=quorum-lost text="the control group has no leader`, "the cache group has no leader")
 	})
 }
 

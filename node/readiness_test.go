@@ -1,0 +1,159 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/config"
+)
+
+func (b *simMachine) readyz() (int, string) {
+	got := httpGet(b.running().stats.httpHandler(), "/readyz")
+	return got.Code, got.Body.String()
+}
+
+// wantReadyz waits until /readyz of b contains text.
+func (w *simCluster) wantReadyz(within time.Duration, b *simMachine, code int, text string) {
+	w.t.Helper()
+	w.eventually(within, "/readyz of "+b.name+" returns "+text, func() bool {
+		time.Sleep(100 * time.Millisecond)
+		got, body := b.readyz()
+		return got == code && strings.Contains(body, text)
+	})
+}
+
+// wantStaysReady checks that the machines are ready throughout a period.
+func (w *simCluster) wantStaysReady(during time.Duration, all ...*simMachine) {
+	w.t.Helper()
+	for end := time.Now().Add(during); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
+		for _, b := range all {
+			if code, body := b.readyz(); code != http.StatusOK {
+				w.t.Fatalf("at %v: /readyz of %s = %d %s", w.now(), b.name, code, body)
+			}
+		}
+	}
+}
+
+// The cache group is idle, so only the disk probe can reveal the fault.
+func TestLeaderWithHungDiskIsReplacedAndNotReady(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.startReady(3)
+		time.Sleep(10 * time.Second)
+		old := w.leader("cache")
+		n := old.running()
+		old.stallDisk()
+		defer old.resumeDisk()
+		w.wantReadyz(9*time.Second, old, http.StatusServiceUnavailable, "disk is stalled")
+		other := w.others(old)[0]
+		w.eventually(5*time.Second, "another node leads the cache group", func() bool {
+			leader := other.running().cache.Leader()
+			return leader != "" && leader != old.id
+		})
+		w.wantStaysReady(10*time.Second, w.others(old)...)
+		if err := (adminAPI{n}).Drain(w.t.Context(), false); err == nil || !strings.Contains(err.Error(), "will not survive a restart") {
+			t.Errorf("Drain = %v, want an error that says that the change was not saved", err)
+		}
+		old.resumeDisk()
+		w.wantReadyz(10*time.Second, old, http.StatusOK, "ok")
+	})
+}
+
+func TestReloadIsRefusedAsSoonAsDiskHangs(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := w.startReady(3)[0]
+		b.stallDisk()
+		defer b.resumeDisk()
+		ctx, cancel := context.WithTimeout(w.t.Context(), 3*time.Second)
+		defer cancel()
+		if err := b.running().Reload(ctx); err == nil || !strings.Contains(err.Error(), "the disk is stalled") {
+			t.Errorf("Reload = %v, want a refusal because of the disk", err)
+		}
+	})
+}
+
+func TestNodeWithBlockedTCPIsNotReadyUntilQuorumIsLost(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.startReady(3)
+		victim := w.leader("cache")
+		others := w.others(victim)
+		for _, b := range others {
+			w.net.DropTCP(victim.name, b.name)
+			w.net.DropTCP(b.name, victim.name)
+		}
+		w.wantReadyz(15*time.Second, victim, http.StatusServiceUnavailable, "not replicating")
+		w.wantStaysReady(5*time.Second, others...)
+		others[0].kill()
+		w.wantStaysReady(6*time.Second, others[1])
+		w.wantStaysReady(15*time.Second, victim, others[1])
+	})
+}
+
+func TestNodeStaysReadyWhenOtherDisksHang(t *testing.T) {
+	for _, leads := range []bool{true, false} {
+		t.Run(map[bool]string{true: "leader", false: "follower"}[leads], func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				w.startReady(3)
+				b := w.leader("control")
+				if !leads {
+					b = w.others(b)[0]
+				}
+				for _, other := range w.others(b) {
+					other.stallDisk()
+					defer other.resumeDisk()
+				}
+				w.wantStaysReady(25*time.Second, b)
+			})
+		})
+	}
+}
+
+func TestDegradedClusterRefusesDrainAndRaisesAlarm(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := &alarmLog{}
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		w.rules = func(c *config.Config) { withAlarm(t, c, "ops", "health-problem,health-cleared") }
+		all := w.startReady(3)
+		time.Sleep(10 * time.Second)
+		drain := func(b *simMachine, query string, code int, text string) {
+			t.Helper()
+			got := httptest.NewRecorder()
+			api.Handler(adminAPI{b.running()}).ServeHTTP(got, httptest.NewRequest(http.MethodPost, "/v1/drain"+query, nil))
+			if got.Code != code || !strings.Contains(got.Body.String(), text) {
+				t.Errorf("drain%s of %s = %d %s, want %d and %q", query, b.name, got.Code, got.Body, code, text)
+			}
+		}
+		drain(all[1], "", http.StatusOK, "true")
+		drain(all[1], "?off=1", http.StatusOK, "false")
+
+		all[0].stallDisk()
+		defer all[0].resumeDisk()
+		time.Sleep(15 * time.Second)
+		drain(all[1], "", http.StatusConflict, "stopping n2 would lose the quorum of")
+		w.wantStaysReady(time.Second, all[1])
+		drain(all[1], "?force=1", http.StatusOK, "true")
+		drain(all[1], "?off=1", http.StatusOK, "false")
+		for _, want := range []string{
+			`cohort_health_state{state="degraded"} 1`, `cohort_health_failure_tolerance 0`, `cohort_health_problems{kind="disk-stalled",node="n1"}`,
+			`cohort_raft_lag_entries{group="control",node="n1"}`, `cohort_raft_sync_latency_seconds{group="control",node="n1"}`,
+		} {
+			if metric(all[1], want) == "" {
+				t.Errorf("the metrics of n2 lack %s:\n%s", want, metric(all[1], "cohort_health"))
+			}
+		}
+
+		all[0].resumeDisk()
+		time.Sleep(20 * time.Second)
+		got := strings.Join(log.alarms("n2"), "\n")
+		for _, want := range []string{"disk-stalled on n1: ", "disk-stalled on n1 has cleared"} {
+			if !strings.Contains(got, want) {
+				t.Errorf("no alarm of n2 contains %q:\n%s", want, got)
+			}
+		}
+	})
+}
