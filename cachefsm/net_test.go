@@ -22,6 +22,7 @@ type testNetwork struct {
 	slow               string        // ID of a node with extra latency
 	slowLatency        time.Duration
 	maxWrite           map[string]int // by node: larger writes to its raft streams are lost, as in an MTU black hole
+	largeHandshakes    bool           // maxWrite also prevents new connections, as with TLS
 	// dropReply reports whether to drop the reply to a frame after it was handled.
 	dropReply func(from, to string, kind uint8) bool
 	// before is called before each frame is handled.
@@ -189,6 +190,13 @@ func (h *testHost) Dial(id string, timeout time.Duration) (net.Conn, error) {
 	timer := time.AfterFunc(timeout, func() { close(expired) })
 	defer timer.Stop()
 	if !h.w.waitForPath(h.id, id, expired, h.closed) {
+		return nil, os.ErrDeadlineExceeded
+	}
+	h.w.mu.Lock()
+	blackHole := h.w.maxWrite[h.id]+h.w.maxWrite[id] > 0
+	h.w.mu.Unlock()
+	if blackHole && h.w.largeHandshakes {
+		<-expired
 		return nil, os.ErrDeadlineExceeded
 	}
 	far := h.w.get(id)

@@ -3,6 +3,7 @@ package cachefsm
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"time"
@@ -93,6 +94,12 @@ func (d *raftStorage) syncProbeFile() error {
 // probePaths makes the leader send each follower a request that needs full-size packets: every probeInterval, and more
 // often while the follower does not answer. It also makes a leader that cannot commit step down.
 func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
+	// The probes have their own connections. A lost probe ruins its connection, and behind an MTU black hole the TLS
+	// handshake of a new one fails too, so sharing raft's connections would stop heartbeats and small entries.
+	probes := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: dialOnlyLayer{g.layer, make(chan struct{})}, MaxPool: 1, Timeout: 4 * g.o.Timeout, Logger: newRaftLogger(g.log),
+	})
+	defer probes.Close()
 	tick := time.NewTicker(probeInterval / 3)
 	defer tick.Stop()
 	for {
@@ -112,23 +119,40 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 		}
 		for _, m := range members {
 			if string(m.ID) != g.o.ID && t.followers.beginProbe(m.ID, term) {
-				g.rpcs.Go(func() { t.followers.endProbe(m.ID, term, t.sendPathProbe(g.o.ID, m) == nil) })
+				g.rpcs.Go(func() { t.followers.endProbe(m.ID, term, sendPathProbe(probes, g.o.ID, m) == nil) })
 			}
 		}
 	}
 }
 
 // sendPathProbe sends a padded AppendEntries request of term 0, which every version of raft rejects without any effect.
-// The padding is in a field that raft ignores if the header has an address. The request has a connection to itself, so
-// it delays no other request if it is lost.
-func (t *raftTransport) sendPathProbe(self string, to raft.Server) error {
+// The padding is in a field that raft ignores if the header has an address.
+func sendPathProbe(t raft.Transport, self string, to raft.Server) error {
 	args := &raft.AppendEntriesRequest{
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(self), Addr: []byte(self)},
 		Leader:    make([]byte, pathProbeSize),
 	}
 	return retryOnBrokenConn(func() error {
-		return t.NetworkTransport.AppendEntries(to.ID, to.Address, args, &raft.AppendEntriesResponse{})
+		return t.AppendEntries(to.ID, to.Address, args, &raft.AppendEntriesResponse{})
 	})
+}
+
+// dialOnlyLayer shares the dialer of a stream layer. It accepts no connections, and closing it leaves that layer open.
+type dialOnlyLayer struct {
+	raft.StreamLayer
+	closed chan struct{}
+}
+
+// Accept blocks until the layer is closed.
+func (l dialOnlyLayer) Accept() (net.Conn, error) {
+	<-l.closed
+	return nil, net.ErrClosed
+}
+
+// Close ends Accept. raft calls it once.
+func (l dialOnlyLayer) Close() error {
+	close(l.closed)
+	return nil
 }
 
 // beginProbe reports whether a path probe is due, and if so records its start. Only a follower that has accepted an

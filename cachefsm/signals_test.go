@@ -143,3 +143,18 @@ func TestLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
 		}
 	})
 }
+
+func TestLostProbesDoNotStopSmallWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
+		leader := r.waitLeader()
+		r.w.setLatency(20 * time.Millisecond) // heartbeats and appends overlap, so each has a pooled connection
+		time.Sleep(10 * time.Second)
+		r.w.change(func() { r.w.maxWrite, r.w.largeHandshakes = map[string]int{"n1": 1400, "n2": 1400, "n3": 1400}, true })
+		time.Sleep(30 * time.Second)
+		if r.leader() != leader {
+			t.Fatal("the leader has lost its leadership")
+		}
+		r.do(leader.id, inc("k"))
+	})
+}

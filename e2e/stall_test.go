@@ -22,7 +22,7 @@ import (
 // stallDetectionLimit is the documented time within which `cohort status` reports a fault.
 const stallDetectionLimit = 15 * time.Second
 
-// The clusters of these tests are idle, so only the nodes' own probes can reveal a fault.
+// The clusters of these tests are idle until the fault has been reported, so only the nodes' own probes can reveal a fault.
 
 func TestStatusReportsFrozenDisk(t *testing.T) {
 	t.Parallel()
@@ -47,6 +47,7 @@ func TestStatusReportsFrozenDisk(t *testing.T) {
 		t.Errorf("reload on a frozen disk exited with %d, want a refusal:\n%s", code, out)
 	}
 	c.wantStallReported(victim, frozen)
+	c.wantOnlyUnready(victim)
 	thaw()
 	c.awaitHealthy()
 }
@@ -64,29 +65,35 @@ func TestStatusReportsNetworkFaults(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			network := newVirtualNetwork(t, 3)
-			c := newTestCluster(t, 3, "[cohort]\n", nil)
+			c := newTestCluster(t, 3, "[cohort]\ncache2 = name=c,items=10\n", nil)
 			for i, p := range c.nodes {
 				p.port, p.gossip, p.http = network.ports[i], network.ports[i].addr.String()+":7400", ""
 			}
 			c.startHealthy()
 			leaders := []*nodeProcess{c.leader("cache"), c.leader("control")}
-			i := slices.IndexFunc(c.nodes, func(p *nodeProcess) bool { return slices.Contains(leaders, p) == x.leader })
+			i := slices.IndexFunc(c.nodes, func(p *nodeProcess) bool { return !slices.Contains(leaders, p) })
+			if x.leader {
+				i = slices.Index(c.nodes, leaders[0])
+			}
 			network.setFault(x.fault, []int{i}, allIndexes)
 			network.setFault(x.fault, allIndexes, []int{i})
 			c.wantStallReported(c.nodes[i], time.Now())
+			waitUntil(t, "the other nodes commit a large entry", func() bool {
+				_, err := c.nodes[(i+1)%3].cache(api.CacheRequest{Verb: "update", Cache: "c", Key: "k", Value: make([]byte, 4096)})
+				return err == nil
+			})
+			c.wantOnlyUnready(c.nodes[i])
 			network.setFault(linkFault{}, allIndexes, allIndexes)
 			c.awaitHealthy()
 		})
 	}
 }
 
-// wantStallReported checks that the other nodes name victim in time and stay ready, that victim becomes unready, and that
-// the other nodes refuse to drain.
+// wantStallReported checks that the other nodes name victim in time.
 func (c *testCluster) wantStallReported(victim *nodeProcess, since time.Time) {
 	t := c.t
 	t.Helper()
-	others := slices.DeleteFunc(slices.Clone(c.nodes), func(p *nodeProcess) bool { return p == victim })
-	for _, p := range others {
+	for _, p := range c.except(victim) {
 		for ; ; time.Sleep(250 * time.Millisecond) {
 			late := time.Since(since) > stallDetectionLimit
 			out, code := c.cohort("status", "--json", "--data", p.data)
@@ -102,15 +109,23 @@ func (c *testCluster) wantStallReported(victim *nodeProcess, since time.Time) {
 			}
 		}
 	}
+}
+
+func (c *testCluster) except(not *nodeProcess) []*nodeProcess {
+	return slices.DeleteFunc(slices.Clone(c.nodes), func(p *nodeProcess) bool { return p == not })
+}
+
+// wantOnlyUnready checks that victim becomes unready, and that the other nodes are ready and refuse to drain.
+func (c *testCluster) wantOnlyUnready(victim *nodeProcess) {
+	t := c.t
+	t.Helper()
 	waitUntil(t, victim.name+" is not ready", func() bool { return victim.readyz() == http.StatusServiceUnavailable })
-	for _, p := range others {
+	for _, p := range c.except(victim) {
 		if got := p.readyz(); got != http.StatusOK {
 			t.Errorf("/readyz of %s = %d, want 200", p.name, got)
 		}
 		if out, code := c.cohort("drain", "--data", p.data); code == 0 || !strings.Contains(out, "--force") {
 			t.Errorf("drain of %s exited with %d, want a refusal:\n%s", p.name, code, out)
-		} else {
-			t.Logf("drain of %s: exit code %d: %s", p.name, code, out)
 		}
 	}
 }

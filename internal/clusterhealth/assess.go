@@ -201,6 +201,11 @@ func (a *assessment) checkReplication(o observed, group string) {
 	own, _ := o.reportWithin(currentFor).group(group)
 	reporter, cause := leader, ""
 	switch {
+	case a.leaderReachesNoFollower(view):
+		if o.ID != leader.ID {
+			return
+		}
+		cause = fmt.Sprintf("leads raft group %s, but only its heartbeats reach the followers", group)
 	case f.LastContact > stalledAfter:
 		cause = fmt.Sprintf("has not responded to %s, the leader of raft group %s, for %s", leader.Name, group, seconds(f.LastContact))
 	case f.Stalled > stalledAfter:
@@ -213,6 +218,22 @@ func (a *assessment) checkReplication(o observed, group string) {
 	a.add(reporter, Problem{
 		Kind: VoterNotReplicating, Node: o.Name, Cause: "voter " + o.Name + " " + cause,
 		Remedy: fmt.Sprintf("check the log and the disk of %s, TCP to its cluster port, and the path MTU; do not stop another voter until this has cleared", o.Name),
+	})
+}
+
+// leaderReachesNoFollower reports whether there are several followers and all respond to heartbeats but are stalled
+// although their disks work. The likely fault is then the leader's network path. The stalls begin at different times.
+func (a *assessment) leaderReachesNoFollower(view Group) bool {
+	var longest time.Duration
+	for _, f := range view.Followers {
+		if f.LastContact > stalledAfter/5 || f.Stalled <= stalledAfter/5 {
+			return false
+		}
+		longest = max(longest, f.Stalled)
+	}
+	return len(view.Followers) > 1 && longest > stalledAfter && !slices.ContainsFunc(a.nodes, func(o observed) bool {
+		g, _ := o.reportWithin(silentAfter).group(view.Name)
+		return g.SyncStalled > 0
 	})
 }
 

@@ -75,6 +75,10 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 		{"five voters", 5, func([]observed) {}, "healthy 2"},
 		{"one of five is down", 5, func(n []observed) { n[1].Alive = false }, "degraded 1, node-down n2"},
 		{"a stalled follower", 3, func(n []observed) { n[2].report.Groups[1].Followers[1].Stalled = 6 * time.Second }, "degraded 0, voter-not-replicating n2"},
+		{"a leader that reaches no follower", 3, func(n []observed) {
+			f := n[2].report.Groups[1].Followers
+			f[0].Stalled, f[1].Stalled = 4*time.Second, 6*time.Second
+		}, "degraded 0, voter-not-replicating n3"},
 		{"a silent follower", 3, func(n []observed) { n[2].report.Groups[0].Followers[1].LastContact = 6 * time.Second }, "degraded 0, voter-not-replicating n2"},
 		{"a follower that reloads", 3, func(n []observed) {
 			n[2].report.Groups[0].Followers[1] = Follower{ID: "id2", Lag: 900, LastContact: 3 * time.Second, Stalled: 3 * time.Second}
