@@ -75,6 +75,9 @@ func TestLeaveShrinksToOneNodeWithoutOutage(t *testing.T) {
 				w.t.Fatal(err)
 			}
 			w.wantStableLord(8*time.Second, next)
+			if h := all[0].running().Admin().Status().Health; h.State != api.Healthy {
+				w.t.Errorf("after %s left: problems %+v", b.name, h.Problems)
+			}
 			if got := w.voters(all[:size-1]...); got != size-1 || strings.Contains(all[0].memberRows(), b.name) {
 				w.t.Fatalf("after %s left: %d voters, members %s", b.name, got, all[0].memberRows())
 			}
@@ -177,8 +180,27 @@ func TestReplacedNodeLeavesNoDeadRow(t *testing.T) {
 		w.eventually(20*time.Second, "there are only three live voters", func() bool {
 			return all[1].memberRows() == "n1 true voter, n2 true voter, n3 true voter"
 		})
+		w.eventually(10*time.Second, "the wait of a rolling restart ends", func() bool { return all[1].running().Admin().Status().Health.State == api.Healthy })
 		if err := all[1].running().Admin().Forget(w.t.Context(), old); err != nil {
 			w.t.Errorf("Forget of the replaced node = %v", err)
+		}
+	})
+}
+
+func TestTwoWipedNodesOfThreeNameRecover(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
+		for _, b := range all[:2] {
+			b.kill()
+			b.id = cluster.NewIdentity("", 1).ID
+		}
+		all[0].start()
+		all[1].start()
+		time.Sleep(15 * time.Second)
+		for _, b := range all {
+			if problems := fmt.Sprint(b.running().Admin().Status().Health.Problems); !strings.Contains(problems, "`cohort recover`") {
+				w.t.Errorf("%s reports %s, want a mention of cohort recover", b.name, problems)
+			}
 		}
 	})
 }

@@ -169,6 +169,16 @@ func raftMutants() []mutant {
 			suite{pkg: "./cachefsm", run: "TestNextChangeIsSafe", flags: "-rapid.nofailfile"},
 		},
 		{
+			"a voter leaves although the remaining ones cannot commit",
+			one("cachefsm/leave.go", "case isVoter && !g.majorityStores(", "case false && !g.majorityStores("),
+			nodeTest("TestLeaveIsUndoneIfRemainingVoterDoesNotReplicate"),
+		},
+		{
+			"the default legion quorum stays high after nodes have left",
+			one("legion/run.go", "return min(l.cfg.Quorum, limit)", "return l.cfg.Quorum"),
+			nodeTest("TestLeaveShrinksToOneNodeWithoutOutage"),
+		},
+		{
 			"member names are not stored in the log",
 			one("cachefsm/raft.go", "return raft.ServerAddress(id + \" \" + name)", "_ = name\n	return raft.ServerAddress(id)"),
 			nodeTest("TestDiskLossDuringOutageRemovesOldVoter"),
