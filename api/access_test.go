@@ -49,7 +49,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/legions/{name}/clear": admin,
 		"/v1/backup":               admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
 		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
-		"/v1/daemons": read, "/v1/daemons/{name}/logs": admin, "/v1/daemons/{name}/restart": admin,
+		"/v1/events": read, "/v1/daemons": read, "/v1/daemons/{name}/logs": admin, "/v1/daemons/{name}/restart": admin,
 		"/v1/legions/{name}/lord":   read + " anonymous wrong proxy",
 		"/v1/upgrade":               nobody,
 		"/v1/members/{name}/status": nobody, "/v1/members/{name}/reload": nobody, "/v1/leave": admin,
@@ -234,6 +234,8 @@ func TestForwardAuthPassesOnlyClientsAuthorizationToLimiter(t *testing.T) {
 }
 
 type fakeDaemons struct{ Daemons }
+
+func (f *fakeNode) Events(context.Context, EventsRequest) EventList { return EventList{} }
 
 func (f *fakeNode) Daemons() Daemons { return fakeDaemons{} }
 

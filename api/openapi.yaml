@@ -534,6 +534,28 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/AlarmResponse'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/events:
+    get:
+      operationId: listEvents
+      summary: List the events of the cluster's history
+      description: Without a quorum, the node returns its local copy and sets stale.
+      x-scope: read
+      parameters:
+        - name: since
+          in: query
+          description: Only events since this time, given as a duration such as 12h or in RFC 3339 format.
+          schema: {type: string}
+        - name: after
+          in: query
+          description: Only events with a higher seq. Pass the cursor of the previous response to follow the history.
+          schema: {type: integer, minimum: 0}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/EventList'}
+        default: {$ref: '#/components/responses/Error'}
   /v1/daemons:
     get:
       operationId: listDaemons
@@ -1023,6 +1045,37 @@ components:
       properties:
         node: {type: string}
         error: {type: string}
+    EventList:
+      type: object
+      description: Events of the cluster's history, in the order of seq.
+      required: [events, cursor, stale, recording]
+      properties:
+        events:
+          type: array
+          items: {$ref: '#/components/schemas/Event'}
+        cursor: {type: integer, format: int64, description: the value of after for the next request}
+        stale: {type: boolean, description: 'the node has no quorum, so recent events may be missing'}
+        recording: {type: boolean, description: false until all nodes run a version that has the history}
+    Event:
+      type: object
+      description: One event. Nodes are given by name. Fields that do not apply to the kind are omitted.
+      required: [seq, time, kind, message]
+      properties:
+        seq: {type: integer, format: int64, description: 'increases with each event, and is the same on every node'}
+        time: {type: string, format: date-time}
+        kind: {type: string, description: 'such as "lord-changed" or "drain"; later versions may add kinds'}
+        message: {type: string, description: text for display; its wording may change}
+        node: {type: string, description: the node concerned}
+        legion: {type: string}
+        daemon: {type: string}
+        epoch: {type: integer, format: int64, description: 'epoch of the new lord, or of the daemon'}
+        count: {type: integer, format: int64, description: number of daemon failures that the event summarizes}
+        detail: {type: string}
+        old_lord: {type: string}
+        new_lord: {type: string}
+        old_epoch: {type: integer, format: int64}
+        cause: {type: string, description: 'why the epoch of the old lord ended, such as "step-down" or "crash"'}
+        gap_ns: {type: integer, format: int64, description: time without a lord before this event}
     DaemonLogs:
       type: object
       description: Output of a daemon, oldest line first.

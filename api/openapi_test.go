@@ -71,6 +71,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		LimitTop{},
 		DaemonList{},
 		DaemonLogs{},
+		EventList{},
 	} {
 		typ := reflect.TypeOf(v)
 		compareSchema(t, typ.Name(), typ, schemas[typ.Name()])

@@ -71,6 +71,7 @@ func routes(monitoring http.Handler) []route {
 		{method: get, path: "/v1/status", scope: ScopeRead, timeout: defaultTimeout, handle: handleStatus},
 		{method: get, path: "/v1/limits", scope: ScopeRead, timeout: defaultTimeout, handle: handleLimits},
 		{method: get, path: "/v1/daemons", scope: ScopeRead, timeout: defaultTimeout, handle: handleDaemons},
+		{method: get, path: "/v1/events", scope: ScopeRead, timeout: defaultTimeout, handle: handleEvents},
 
 		{method: post, path: "/v1/cache", scope: ScopeUse, timeout: defaultTimeout, handle: handleCache}, // see also cacheScope
 		{method: post, path: "/v1/limits/{name}/check", scope: ScopeUse, timeout: limitTimeout, handle: handleLimitCheck},

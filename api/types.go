@@ -59,6 +59,8 @@ type Node interface {
 	TestAuth(ctx context.Context, r AuthTestRequest) (AuthTestResponse, error)
 	// Daemons returns the daemons of the whole cluster.
 	Daemons() Daemons
+	// Events returns events of the cluster's history. Without a quorum, it returns the node's local copy.
+	Events(ctx context.Context, r EventsRequest) EventList
 	// Limiter returns the rate limits of the node.
 	Limiter() Limiter
 	// MonitoringHandler returns the handler for /metrics, /livez and /readyz.

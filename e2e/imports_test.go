@@ -26,18 +26,19 @@ var layers = map[string][]string{
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that imports every component.
-	"node": {"internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/statedigest", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
+	"node": {"internal/events", "cachefsm/history", "internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/statedigest", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
 	// Features that combine several components on behalf of node.
-	"internal/backup":    {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
+	"internal/backup":    {"cachefsm/history", "api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
 	"internal/bootstrap": {"cachefsm", "internal/atomicfile", "internal/cluster"},
 	"internal/cachesvc":  {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/op", "internal/actions/cache", "internal/auth", "internal/clock", "internal/config", "internal/gateway", "internal/gateway/uwsgi", "internal/touch", "router"},
+	"internal/events":    {"api", "cachefsm/history", "cachefsm/op", "internal/atomicfile"},
 	"internal/daemonsvc": {"api"},
 	"internal/membersvc": {"api", "cachefsm", "internal/atomicfile", "internal/cluster"},
 	"internal/readiness": {"cachefsm"},
 	"internal/monitor":   {"api", "daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
 	"internal/limiter":   {"cachefsm/op", "cachefsm/ratelimit", "internal/suggest", "router"},
 	"internal/procsetup": {"daemons", "internal/config", "internal/gateway", "internal/hooks"},
-	"internal/upgrade":   {"internal/health", "api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/clusterhealth", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
+	"internal/upgrade":   {"internal/stats", "cachefsm/history", "internal/health", "api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/clusterhealth", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
 
 	"internal/clusterhealth": {"api"},
 	"internal/localsecret":   {"internal/atomicfile", "internal/cluster"},
@@ -49,7 +50,7 @@ var layers = map[string][]string{
 	"api":              {},
 	"internal/cluster": {"internal/damage", "internal/atomicfile"},
 	"cachefsm":         {"cachefsm/op", "cachefsm/cache", "cachefsm/davlock", "internal/clock", "internal/atomicfile", "internal/damage", "cachefsm/internal/filecheck"},
-	"legion":           {"cachefsm/lord", "cachefsm/op", "internal/clock"}, // its tests may also import daemons/deadline
+	"legion":           {"cachefsm/history", "cachefsm/lord", "cachefsm/op", "internal/clock"}, // its tests may also import daemons/deadline
 	"daemons":          {"internal/vip", "daemons/deadline", "daemons/internal/guardian", "daemons/internal/proc", "daemons/internal/protocol", "daemons/internal/fakevoter", "internal/clock", "internal/atomicfile"},
 	"internal/gateway": {"router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/spool", "internal/gateway/static"},
 	"internal/webdav":  {"internal/webdav/davxml", "internal/webdav/lock", "internal/webdav/vobject", "cachefsm/davlock"},
@@ -95,6 +96,7 @@ var layers = map[string][]string{
 	"cachefsm/davlock":              {"cachefsm/op"},
 	"cachefsm/ratelimit":            {"cachefsm/op"},
 	"cachefsm/lord":                 {"cachefsm/op"},
+	"cachefsm/history":              {"cachefsm/lord", "cachefsm/op"},
 	"cachefsm/op":                   {},
 	"internal/clock":                {},
 	"internal/statedigest":          {},

@@ -39,6 +39,7 @@ func (l *Legion) executeActions(actions []holderAction) {
 		case doBecomeLord:
 			l.becomeLord(a.epoch)
 		case doLoseLordship:
+			l.run.lostEpoch, l.run.lostCause = a.epoch, l.ownCause(a.detail)
 			l.loseLordship(a.epoch, a.detail)
 		case doAlarm:
 			l.stats.alarms.Add(1)
@@ -127,9 +128,14 @@ func (l *Legion) renewalRoute(try int) string {
 func (l *Legion) sendRelease(a holderAction) {
 	r := &l.run
 	cmd := lord.Release(l.cfg.Name, a.epoch, a.incarnation, a.reason)
+	why := l.releaseExplanation(a)
 	r.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(r.workCtx, releaseTimeout)
 		defer cancel()
+		if err := l.explain(ctx, why); err != nil {
+			l.log.Debug("lease release not committed", "epoch", a.epoch, "err", err)
+			return
+		}
 		res, err := l.deps.Control.Do(ctx, cmd, "")
 		if err != nil {
 			l.log.Debug("lease release not committed", "epoch", a.epoch, "err", err)

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/clock"
 )
@@ -185,7 +186,7 @@ type proposal struct {
 	cmd    []byte
 	kind   string // "grant", "expire", "handover" or "revoke"
 	node   string
-	reason string
+	reason string // for a handover, a history.Cause
 }
 
 // decide returns the lease command, if any, that is due now. Only the proposing node calls it.
@@ -260,11 +261,11 @@ func (g *granter) inEraWait(now clock.Reading, s lord.State) bool {
 
 // decideHandover returns a Handover proposal if the current holder should give up the lease.
 func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, bool) {
-	handover := func(to, reason string) (proposal, bool) {
+	handover := func(to string, cause history.Cause) (proposal, bool) {
 		if to == s.Holder {
 			to = ""
 		}
-		return proposal{lord.Handover(s.Legion, s.Epoch, to), "handover", to, reason}, true
+		return proposal{lord.Handover(s.Legion, s.Epoch, to), "handover", to, string(cause)}, true
 	}
 	holder, ok := findMember(g.members, s.Holder)
 	if !ok || holder.Incarnation != s.Incarnation {
@@ -272,15 +273,15 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	}
 	switch {
 	case g.belowQuorum && now.MinSince(g.belowQuorumSince) > s.Timing.Lease:
-		return handover("", "votes below quorum")
+		return handover("", history.QuorumLost)
 	case holder.Draining:
-		return handover(g.candidate, "draining")
+		return handover(g.candidate, history.Drained)
 	case holder.Valor <= 0:
-		return handover(g.candidate, "became an arbiter")
+		return handover(g.candidate, history.Arbiter)
 	case g.candidate == "" || g.candidate == s.Holder:
 		return proposal{}, false
 	case holder.SteppedDown:
-		return handover(g.candidate, "stepped down")
+		return handover(g.candidate, history.StepDown)
 	}
 	best, _ := findMember(g.members, g.candidate)
 	since, ok := g.eligibleSince[g.candidate]
@@ -290,14 +291,14 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	switch {
 	case !follows, best.ranksLast(): // the lord stays unless a better member exists
 	case holder.Health.CheckFailing:
-		return handover(g.candidate, "legion-check is failing")
+		return handover(g.candidate, history.CheckFailed)
 	case holder.HeldDown && holder.Health.Daemons == DaemonsFailed:
-		return handover(g.candidate, "daemons failed")
+		return handover(g.candidate, history.UnhealthyDaemon)
 	case s.Preferred() == best.ID:
-		return handover(g.candidate, "stepped down")
+		return handover(g.candidate, history.StepDown)
 	case g.noPreempt, s.Preferred() != "", best.WasHeldDown:
 	case best.Valor > holder.Valor && ok && now.MinSince(since) >= g.preemptDelayOf(best.ID):
-		return handover(g.candidate, "higher valor")
+		return handover(g.candidate, history.Preemption)
 	}
 	return proposal{}, false
 }

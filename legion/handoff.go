@@ -27,6 +27,8 @@ type Handoff struct {
 	Present       []string               `json:"Present"`            // IDs of the members whose node-joined hooks have run
 	Announcements []ReceivedAnnouncement `json:"Heard"`              // latest announcement of each other node
 	HoldDown      *TimedHoldDown         `json:"HoldDown,omitempty"` // the latest hold-down, if any
+	Lord          *KnownLord             `json:"Lord,omitempty"`     // the lord that was last logged
+	Losses        map[string]Losses      `json:"Losses,omitempty"`   // by node ID
 }
 
 // TimedHoldDown identifies a hold-down of this node and the time from which it counts.
@@ -74,6 +76,7 @@ func (l *Legion) saveHandoff() {
 	if k := r.standing; k.timed.Active {
 		out.HoldDown = &TimedHoldDown{Count: k.timed.Count, Epoch: k.timed.Epoch, Since: k.since}
 	}
+	out.Lord, out.Losses = r.changes.known, r.granter.losses.export()
 	for id := range r.present {
 		out.Present = append(out.Present, id)
 	}
@@ -105,6 +108,8 @@ func (l *Legion) resume(from *Handoff) {
 		r.present[id] = "" // the next reconcile fills in the name
 	}
 	now := l.deps.Clock.Now()
+	r.changes.known = from.Lord
+	r.granter.losses.resume(now, from.Losses)
 	actions := r.holder.resume(now, from)
 	if from.Epoch != 0 {
 		if r.workload = l.deps.Workload; r.workload == nil {
@@ -116,7 +121,7 @@ func (l *Legion) resume(from *Handoff) {
 		l.log.Info("still lord after upgrade", "epoch", from.Epoch, "valid_for", max(r.holder.lease().validFor(now), 0))
 	}
 	if from.Epoch != 0 && l.deps.WorkloadChanged && r.holder.phase == phaseLord {
-		actions = r.holder.stopGracefully(lord.Planned, "daemon or hook configuration changed", actions)
+		actions = r.holder.stopGracefully(lord.Planned, detailReconfigured, actions)
 	}
 	l.executeActions(actions)
 	if r.holder.phase == phaseLord {

@@ -148,7 +148,7 @@ func (h *holder) followState(now clock.Reading, s lord.State, w nodeIntent, out 
 	case h.phase == phaseAccepting && w.decline:
 		out = h.stopGracefully(lord.Declined, "offer declined", out)
 	case h.phase == phaseLord && w.quit:
-		out = h.stopGracefully(lord.Planned, "node is draining or shutting down", out)
+		out = h.stopGracefully(lord.Planned, detailQuit, out)
 	case h.phase != phaseStopping && s.Epoch == h.epoch && s.Phase == lord.Releasing:
 		out = h.stopGracefully(lord.Planned, "handed over", out)
 	}
@@ -269,7 +269,7 @@ func (h *holder) onWorkloadStopping(now clock.Reading, epoch uint64) []holderAct
 	if epoch != h.epoch || h.workload == noWorkload || h.phase == phaseStopping {
 		return out
 	}
-	return h.abort(lord.Lost, "the guardian exited", out)
+	return h.abort(lord.Lost, detailGuardianExit, out)
 }
 
 // onWorkloadDown handles the report that all processes of the epoch have been reaped.
@@ -280,7 +280,7 @@ func (h *holder) onWorkloadDown(now clock.Reading, epoch uint64, o WorkloadOutco
 	}
 	h.workload = noWorkload
 	if h.phase == phaseLord {
-		out = h.abort(lord.Lost, "the guardian exited", out)
+		out = h.abort(lord.Lost, detailGuardianExit, out)
 	}
 	if o.HookFailed {
 		h.reason = lord.Failed

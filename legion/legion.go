@@ -25,6 +25,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/clock"
@@ -131,6 +132,11 @@ type Deps struct {
 	// MaxDefaultQuorum returns the upper limit of a default quorum, or 0 for none. It lets a cluster that has shrunk
 	// elect a lord before its configuration is changed. It may be nil.
 	MaxDefaultQuorum func() int
+	// CommittedState reads the legion's lease from the raft leader. Changes up to that state are not logged as new. If
+	// it is nil, all changes are.
+	CommittedState func(ctx context.Context) (lord.State, error)
+	// Explain commits the cause of a handover or release to the event history, before the lease command. It may be nil.
+	Explain func(ctx context.Context, x history.Explanation) error
 	// Resume is the state from the previous binary after an in-place upgrade, otherwise nil. Workload is the running
 	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
 	// has different daemons or hooks; the resumed epoch is then stopped gracefully.
@@ -179,6 +185,9 @@ type loopState struct {
 	holder            *holder
 	granter           *granter
 	standing          standingKeeper
+	changes           changeReporter
+	lostEpoch         uint64 // the latest epoch in which this node stopped being lord
+	lostCause         history.Cause
 	updatingStanding  bool
 	standingUpdatedAt clock.Reading
 	reportedOutdated  string // the outdated node that was last logged

@@ -12,6 +12,8 @@ const (
 	// cutOffAfter is how long a node must be without a quorum to conclude that it was cut off. A shorter outage is
 	// usually a raft election.
 	cutOffAfter = 2 * time.Second
+	// rediscoveryTime is how long after an upgrade a member may seem absent because this node has yet to reach it.
+	rediscoveryTime = 5 * time.Second
 )
 
 // lossCounter counts how often each member was recently lost, as seen from this node. A member is lost while it is
@@ -22,6 +24,7 @@ type lossCounter struct {
 	noQuorum    bool
 	quorumEnded clock.Reading
 	cutOff      bool
+	resumedAt   *clock.Reading // when the counts were restored after an upgrade, if they were
 }
 
 type lossRecord struct {
@@ -46,8 +49,12 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 			c.members[m.ID] = &lossRecord{present: true, since: now}
 		}
 	}
+	rediscovering := c.resumedAt != nil && now.MinSince(*c.resumedAt) < rediscoveryTime
 	for id, r := range c.members {
 		m, _ := findMember(members, id)
+		if rediscovering && !isPresent(m) {
+			continue
+		}
 		if present := isPresent(m); present != r.present {
 			if present && !r.excused {
 				r.count++
@@ -61,6 +68,29 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 				delete(c.members, id)
 			}
 		}
+	}
+}
+
+// Losses is the number of recent losses of one member, as it is passed to the new binary in an upgrade.
+type Losses struct {
+	Count   uint64        `json:"Count"`
+	Present bool          `json:"Present"`
+	Excused bool          `json:"Excused"`
+	Since   clock.Reading `json:"Since"`
+}
+
+func (c *lossCounter) export() map[string]Losses {
+	out := map[string]Losses{}
+	for id, r := range c.members {
+		out[id] = Losses{r.count, r.present, r.excused, r.since}
+	}
+	return out
+}
+
+func (c *lossCounter) resume(now clock.Reading, from map[string]Losses) {
+	c.resumedAt = &now
+	for id, l := range from {
+		c.members[id] = &lossRecord{l.Count, l.Present, l.Excused, l.Since}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/clock"
 )
@@ -41,6 +42,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown}
 	r.present = map[string]string{}
 	r.wg.Go(func() { l.hooks.serve(context.WithoutCancel(ctx)) })
+	l.readCommittedLease()
 	if l.deps.Resume != nil {
 		l.resume(l.deps.Resume)
 	} else {
@@ -273,6 +275,9 @@ func (l *Legion) propose(now clock.Reading, s lord.State) {
 	r.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(r.workCtx, proposeTimeout)
 		defer cancel()
+		if p.kind == "handover" {
+			_ = l.explain(ctx, history.Explanation{Legion: s.Legion, Epoch: s.Epoch, Cause: history.Cause(p.reason)}) // the handover matters more
+		}
 		res, err := l.deps.Control.Do(ctx, p.cmd, "")
 		l.post(func(now clock.Reading) {
 			r.proposing = false

@@ -68,18 +68,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	v.successor, _ = elect(others, "", g.excluded)
 	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && g.healthySuccessor(l.deps.ID) != "" && l.outdatedNode() == ""
 	old := l.view.Swap(v)
-	if old.Lord != v.Lord || v.Lord != "" && old.Epoch != v.Epoch {
-		name := v.Lord
-		if m, ok := findMember(members, v.Lord); ok && m.Name != "" {
-			name = m.Name
-		}
-		l.stats.changes.Add(1)
-		if name == "" {
-			l.log.Info("legion has no lord", "last_epoch", v.Epoch, "votes", v.Votes)
-		} else {
-			l.log.Info("lord changed", "lord", name, "epoch", v.Epoch, "votes", v.Votes)
-		}
-	}
+	l.reportLord(s, v)
 	l.logStanding(old, v)
 	l.runNodeHooks(v)
 	if !v.equivalent(old) {

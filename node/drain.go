@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
@@ -60,6 +61,12 @@ func (n *Node) saveDrain(on bool) error {
 func (n *Node) applyDrain(on bool) error {
 	n.drainMu.Lock()
 	defer n.drainMu.Unlock()
+	switch was := n.draining.Load(); {
+	case on && !was:
+		n.events.Record(history.Event{Kind: history.Drain})
+	case was && !on:
+		n.events.Record(history.Event{Kind: history.Undrain})
+	}
 	n.setDraining(on)
 	for _, l := range n.legions {
 		l.Drain(on)

@@ -43,6 +43,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		identityState{n},
 		clusterState{n},
 		raftState{n},
+		eventHost{n},
 		n.adminServer,
 		n.apiServer, // before the gateway, which takes all remaining sockets
 		n.forwards,  // likewise
@@ -54,6 +55,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		n.health,
 		healthReporter{n},
 		legionState{n},
+		counterTotals{n},
 	}
 }
 
@@ -83,6 +85,7 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 	u.handoff = nil
 	h.Version, h.Count, h.Node = n.deps.Version, u.count+1, n.cfg.Node
 	h.Started, h.StopBegan, h.Draining, h.ExitRequested = n.started, u.stopBegan, n.draining.Load(), n.requiredDaemonExited.Load()
+	h.Reload = u.reload
 	h.SetNext(next, n.cfg.FileContents)
 	for _, c := range n.statefulComponents() {
 		if err := c.export(h); err != nil {

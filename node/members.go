@@ -7,6 +7,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/membersvc"
 	"github.com/cohortd/cohort/internal/upgrade"
@@ -114,6 +115,7 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 		set(false)
 		n.upgrader.inProgress.Unlock()
 	}
+	n.events.Record(history.Event{Kind: history.Leave})
 	set(true)
 	for _, l := range n.legions {
 		if err := waitUntilNotLord(ctx, l); err != nil {
@@ -121,5 +123,6 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 			return nil, fmt.Errorf("legion %s was not handed over in time: %w", l.Name(), err)
 		}
 	}
+	_ = n.events.Flush(ctx) // while this node is still a member; a failure must not prevent the leave
 	return cancel, nil
 }

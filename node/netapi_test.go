@@ -188,6 +188,8 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "GET /v1/crons/backup/runs", "")
 		expect(200, "POST /v1/crons/backup/run", "")
 		expect(200, "GET /v1/backup", "")
+		expect(200, "GET /v1/events?since=1h&after=0", "")
+		expect(400, "GET /v1/events?since=yesterday", "")
 		expect(200, "GET /v1/daemons", "")
 		expect(404, "GET /v1/daemons/nothing/logs", "")
 		expect(404, "POST /v1/daemons/nothing/restart", "")

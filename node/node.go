@@ -23,6 +23,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/davlock"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/daemons"
@@ -36,6 +37,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/daemonsvc"
+	"github.com/cohortd/cohort/internal/events"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/limiter"
@@ -96,7 +98,8 @@ type Node struct {
 	control       *cachefsm.Group // raft group for leases
 	cache         *cachefsm.Group // raft group for caches, WebDAV locks and rate limits
 	leases        *lord.StateMachine
-	digests       *statedigest.Checker // nil for a standalone node
+	digests       *statedigest.Checker  // nil for a standalone node
+	history       *history.StateMachine // wraps leases
 	lockState     *davlock.StateMachine
 	limitClient   *ratelimit.Client
 	caches        *cachesvc.Service
@@ -133,6 +136,7 @@ type Node struct {
 	adminServer *adminServer
 	apiServer   *apiServer
 	alarms      *alarmService
+	events      *events.Service
 	stats       *statsService
 	readiness   *readiness.Monitor
 	upgrader    *upgrader
@@ -405,6 +409,7 @@ func (n *Node) components() (components []component) {
 	add(n.cluster != nil, "readiness", n.readiness.Run)
 	add(len(n.alarms.files) > 0, "alarm-fd", n.alarms.watchFDs)
 	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit hooks", n.jobs.runStartAndExitHooks)
+	add(true, "events", n.events.Run) // stops after the legions, to publish the lord change of a shutdown
 	for _, l := range n.legions {
 		add(true, "legion "+l.Name(), l.Run)
 	}

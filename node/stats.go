@@ -204,6 +204,9 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		Connections: int(clients.Connections), Retries: stats.RetryCounts{ConnectError: upstreams.ConnectFailures, Timeout: upstreams.Timeouts, BadResponse: upstreams.BadResponses}, Sockets: ss.socketStats(), Caches: ss.cacheStats(),
 		RaftGroups: ss.groupStats(status.RaftGroups), Logins: loginStats(status.Auth), Metrics: ss.customMetrics(), Limits: limitStats(n.limiter.List()),
 	}
+	if h := n.upgrader.resumed; h != nil {
+		t.Carried = h.Metrics
+	}
 	redact := report.NewRedactor().Text // the stats server is unauthenticated, so hide passwords in commands
 	for _, d := range n.allDaemons() {
 		entry := daemonStats(d, time.Now())

@@ -32,6 +32,7 @@ func (a adminAPI) Status() api.Status {
 		s.Legions = append(s.Legions, a.legionStatus(l))
 	}
 	s.Daemons = append(s.Daemons, n.daemonStatus(n.allDaemons())...)
+	counterTotals{n}.addTo(&s)
 	return s
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
@@ -45,6 +46,7 @@ type upgrader struct {
 	inProgress sync.Mutex                     // held from the start of an upgrade until it fails
 	next       atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
 	stopBegan  clock.Reading                  // when the shutdown of the components began
+	reload     bool                           // the upgrade only reloads the configuration
 	handoff    *upgrade.Handoff               // the part that is collected before the components stop
 
 	// Incoming upgrade.
@@ -104,6 +106,7 @@ func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrad
 		n.log.Info("upgrading to new binary", "version", to, "binary", next.Name())
 	}
 	n.upgrader.stopBegan = n.deps.Clock.Now()
+	n.upgrader.reload = r.Reload
 	n.upgrader.next.Store(next)
 	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
 	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
@@ -345,6 +348,7 @@ func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) 
 	defer cancel()
 	for ctx.Err() == nil {
 		attempt, stop := context.WithTimeout(ctx, time.Second)
+		_ = u.n.events.Explain(attempt, history.Explanation{Legion: name, Epoch: epoch, Cause: history.Reconfigured, ByLord: true}) // the release matters more
 		r, err := u.n.control.Do(attempt, cmd)
 		stop()
 		if err == nil && (r.Code == op.OK || r.Code == op.Refused) {

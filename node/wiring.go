@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
@@ -104,7 +105,8 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 		controlSeq, cacheSeq = h.ControlSeq, h.CacheSeq
 	}
 	n.leases, n.lockState = lord.New(), davlock.New()
-	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.leases, controlStream, controlFrames)
+	n.history = history.New(n.leases)
+	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.history, controlStream, controlFrames)
 	if err != nil {
 		return err
 	}
@@ -328,6 +330,8 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			Hook:                  n.jobs.runLegionHook,
 			Health:                n.health.legionHealth(cfg.Name),
 			MaxDefaultQuorum:      n.maxDefaultQuorum,
+			CommittedState:        func(ctx context.Context) (lord.State, error) { return n.committedLease(ctx, cfg.Name) },
+			Explain:               n.events.Explain,
 			OutdatedNode:          func() string { return n.nodeOlderThan(standingProtocol) },
 		}
 		if n.cluster != nil {

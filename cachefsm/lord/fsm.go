@@ -17,6 +17,7 @@ type StateMachine struct {
 	maxEpoch uint64               // no epoch granted so far is higher; a new era raises it
 	era      uint64
 	eraIndex uint64
+	observer func(before, after State)
 }
 
 // New returns an empty state machine.
@@ -65,7 +66,14 @@ func (t *StateMachine) get(legion string) State {
 	return s
 }
 
+// Observe makes Apply call f when an existing grant changes: when it is renewed, handed over, revoked, released or
+// expired. It must be called before Apply.
+func (t *StateMachine) Observe(f func(before, after State)) { t.observer = f }
+
 func (t *StateMachine) put(s State) {
+	if t.observer != nil {
+		t.observer(t.get(s.Legion), s)
+	}
 	t.mu.Lock()
 	t.legions[s.Legion] = s
 	t.mu.Unlock()

@@ -11,6 +11,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/atomicfile"
@@ -67,7 +68,7 @@ func lockDataDir(dir string) (*lockedDataDir, error) {
 func groupOptions(dir, group, id string) cachefsm.Options {
 	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(dir, group), StateMachine: cachesvc.StateMachine(cache.New(), davlock.New(), ratelimit.NewReplica())}
 	if group == "control" {
-		o.StateMachine = lord.New()
+		o.StateMachine = history.New(lord.New())
 	}
 	return o
 }

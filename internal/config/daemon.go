@@ -113,6 +113,9 @@ func programName(command, fallback string) string {
 	for rest := command; rest != ""; {
 		var w string
 		w, rest = cutWord(rest)
+		if strings.Contains(w, "=") && !isWholeWord(w) {
+			break // the next word is part of the value, which may be a secret
+		}
 		if strings.Contains(w, "=") || w == "exec" {
 			continue
 		}
@@ -122,6 +125,22 @@ func programName(command, fallback string) string {
 		break
 	}
 	return fallback
+}
+
+// isWholeWord reports whether a shell word certainly ends with w, rather than continuing after a space.
+func isWholeWord(w string) bool {
+	var quote rune
+	for _, c := range w {
+		switch {
+		case c == '\\' || c == '`':
+			return false
+		case c == quote:
+			quote = 0
+		case quote == 0 && (c == '"' || c == '\''):
+			quote = c
+		}
+	}
+	return quote == 0 && strings.Count(w, "(") == strings.Count(w, ")") && strings.Count(w, "{") == strings.Count(w, "}")
 }
 
 // uniqueName returns name, or if that is taken, the first free one of name-2, name-3 and so on.

@@ -27,7 +27,11 @@ func (snapshotCollector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
-	n, f := e.snapshot(), metricEmitter{to, map[string]bool{}}
+	n := e.snapshot()
+	metricEmitter{to, map[string]bool{}, n.Carried, nil}.all(n)
+}
+
+func (f metricEmitter) all(n Snapshot) {
 	f.gauge("cohort_build_info", "Version of cohort and Go, as labels. The value is always 1.", 1, "version", n.Version, "goversion", runtime.Version())
 	f.gauge("cohort_node_ready", "Whether the node should receive traffic: it has started, is neither drained nor stopping, and has no fault of its own.", boolToFloat(n.Ready))
 	f.http(n)
@@ -72,6 +76,7 @@ func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 }
 
 func (f metricEmitter) http(n Snapshot) {
+	const requestsHelp, routeRequestsHelp = "Completed HTTP requests.", "Completed HTTP requests, by the route name set with countas."
 	f.gauge("cohort_http_in_flight", "HTTP requests currently being handled.", float64(n.Requests.InFlight))
 	f.gauge("cohort_http_connections", "Open client connections.", float64(n.Connections))
 	f.counter("cohort_http_rejected_total", "Requests rejected before routing, with status 400, 413 or 431.", n.Rejected)
@@ -81,19 +86,21 @@ func (f metricEmitter) http(n Snapshot) {
 	for _, s := range n.Sockets {
 		f.counter("cohort_http_received_bytes_total", "Request body bytes read.", s.ReceivedBytes, "listener", s.Name)
 	}
-	for _, l := range n.Requests.Listeners {
+	for _, l := range f.withCarriedListener(n.Requests.Listeners) {
 		for _, c := range l.Codes {
-			f.counter("cohort_http_requests_total", "Completed HTTP requests.", c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
+			f.counter("cohort_http_requests_total", requestsHelp, c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
 		}
 		f.counter("cohort_http_sent_bytes_total", "Response body bytes sent.", l.SentBytes, "listener", l.Listener)
 		f.histogram("cohort_http_request_duration_seconds", "Time from receiving the request headers to the end of the response.", l.Histogram, "listener", l.Listener)
 	}
 	for _, r := range n.Requests.Routes {
 		for _, c := range r.Codes {
-			f.counter("cohort_route_requests_total", "Completed HTTP requests, by the route name set with countas.", c.Count, "route", r.Name, "code", c.Status)
+			f.counter("cohort_route_requests_total", routeRequestsHelp, c.Count, "route", r.Name, "code", c.Status)
 		}
 		f.histogram("cohort_route_request_duration_seconds", "Time from receiving the request headers to the end of the response.", r.Histogram, "route", r.Name)
 	}
+	f.carriedCounters("cohort_http_requests_total", requestsHelp)
+	f.carriedCounters("cohort_route_requests_total", routeRequestsHelp)
 }
 
 func (f metricEmitter) legions(all []Legion) {
@@ -207,6 +214,9 @@ func (f metricEmitter) daemons(all []Daemon) {
 type metricEmitter struct {
 	to   chan<- prometheus.Metric
 	seen map[string]bool
+
+	carried Totals // of earlier binaries
+	totals  Totals // receives the emitted totals, unless it is nil
 }
 
 func (f metricEmitter) gauge(name, help string, value float64, labels ...string) {
@@ -216,6 +226,7 @@ func (f metricEmitter) gauge(name, help string, value float64, labels ...string)
 }
 
 func (f metricEmitter) counter(name, help string, value uint64, labels ...string) {
+	value = f.carry(name, labels, Total{Value: value}).Value
 	f.emit(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
 		return prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(value), values...)
 	})
@@ -228,6 +239,7 @@ func (f metricEmitter) secondsCounter(name, help string, value time.Duration, la
 }
 
 func (f metricEmitter) histogram(name, help string, t Histogram, labels ...string) {
+	t.Sum = f.carry(name, labels, Total{Buckets: t.Counts[:], Sum: t.Sum}).Sum // adds to t.Counts in place
 	buckets, count := map[float64]uint64{}, uint64(0)
 	for i, n := range t.Counts {
 		count += n

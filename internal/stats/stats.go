@@ -52,6 +52,7 @@ type Snapshot struct {
 	Logins                      []LoginCount
 	Metrics                     []CustomMetric
 	Events                      []EventCount
+	Carried                     Totals // counts of earlier binaries, which only the Prometheus metrics include
 	DroppedLogLines             uint64 // log lines that could not be written
 	Cohort                      any    // encoded as JSON under the key "cohort", for data that uWSGI has no key for
 }

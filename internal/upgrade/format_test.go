@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
@@ -17,6 +18,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/legion"
@@ -49,7 +51,8 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 				Lease: 11, Renew: 12, Retry: 13, Soft: 14, Kill: 15, Stall: 16, Reap: 17, Grace: 18, StopGrace: 19, Offer: 20, Rho: 0.5,
 			},
 			HoldDown: &legion.TimedHoldDown{Count: 21, Epoch: 22, Since: reading(550)},
-			Joined:   true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
+			Lord:     &legion.KnownLord{ID: "id-a", Epoch: 7}, Losses: map[string]legion.Losses{"id-b": {Count: 2, Present: true, Excused: true, Since: reading(560)}},
+			Joined: true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
 		}},
 		Guardians: []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true, Restart: true}},
 		Jobs:      []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true}},
@@ -77,6 +80,12 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		Output:         map[string]daemonsvc.Tail{"web": {Lines: []daemonsvc.Line{{Time: 41, Stream: "stdout", Text: "up"}}, Dropped: 40}},
 		Subscribed:     []subscription.Server{{Host: "example.org", Address: "192.0.2.3:3031", Weight: 27, Modifier1: 28, Modifier2: 29}},
 		Lock:           30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
+		Reload: true, Events: []history.Event{{
+			Seq: 1, Token: 2, Time: time.Unix(3, 0).UTC(), Kind: history.Drain, Node: "node-a", Legion: "web", Daemon: "worker", Epoch: 4, Count: 5,
+			Detail: "detail", OldLord: "node-b", OldEpoch: 6, Cause: history.Crash, Gap: 7,
+		}},
+		Counters:  map[string]uint64{"counter/rules.requests": 8},
+		Metrics:   stats.Totals{"cohort_cache_hits_total\x00cache\x00c": {Value: 9, Buckets: []uint64{10}, Sum: 11}},
 		ExecError: "exec failed", ExitRequested: true,
 	})
 }

@@ -20,6 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
@@ -27,6 +28,7 @@ import (
 	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/legion"
 )
@@ -75,6 +77,11 @@ type Handoff struct {
 	Messages       map[string][][]byte       `json:"Messages,omitempty"`   // pending messages, by mule name
 	Subscribed     []subscription.Server     `json:"Subscribed,omitempty"` // upstreams that have subscribed to this node
 	Output         map[string]daemonsvc.Tail `json:"Output,omitempty"`     // recent output, by daemon name
+
+	Reload   bool              `json:"Reload,omitempty"`   // the operator requested a reload rather than an upgrade
+	Events   []history.Event   `json:"Events,omitempty"`   // events that are not known to be committed
+	Counters map[string]uint64 `json:"Counters,omitempty"` // totals of the counters in the status
+	Metrics  stats.Totals      `json:"Metrics,omitempty"`  // totals of the Prometheus counters and histograms
 
 	// File descriptors; 0 means none.
 	Lock  int            `json:"Lock,omitempty"`

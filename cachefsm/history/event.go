@@ -1,0 +1,151 @@
+package history
+
+import (
+	"strings"
+	"time"
+)
+
+// Kind identifies what happened. The values are stored and appear in the admin API, so they must not change.
+type Kind string
+
+// Event kinds.
+const (
+	LordChanged Kind = "lord-changed" // a node became lord
+	NoLord      Kind = "no-lord"      // a lordship ended and no successor followed promptly
+
+	Started       Kind = "history-started" // recording began, or resumed after an older node was upgraded
+	MemberAdded   Kind = "member-added"
+	MemberRemoved Kind = "member-removed"
+	MemberRole    Kind = "member-role" // a member became a voter or a non-voter
+	Leave         Kind = "leave"       // a node began to leave at the request of an operator
+
+	NodeDown Kind = "node-down" // the control leader lost contact with a member
+	NodeUp   Kind = "node-up"   // a member is reachable again, or has restarted
+
+	DaemonFailed    Kind = "daemon-failed"    // a daemon exited unexpectedly or failed to start
+	DaemonUnhealthy Kind = "daemon-unhealthy" // a daemon failed its health check or is in a crash loop
+
+	Drain   Kind = "drain"
+	Undrain Kind = "undrain"
+	Reload  Kind = "reload"
+	Upgrade Kind = "upgrade"
+)
+
+// class is a group of kinds that share a capacity. An event only ever evicts one of its own class.
+type class struct {
+	name     string
+	capacity int
+}
+
+func (k Kind) class() class {
+	switch k {
+	case LordChanged, NoLord:
+		return class{"lords", 500}
+	case Started, MemberAdded, MemberRemoved, MemberRole, Leave:
+		return class{"membership", 150}
+	case NodeDown, NodeUp:
+		return class{"reachability", 150}
+	case DaemonFailed, DaemonUnhealthy:
+		return class{"daemons", 150}
+	}
+	return class{"operations", 150}
+}
+
+// maxEvents is the sum of the capacities of all classes.
+const maxEvents = 500 + 4*150
+
+// Cause is the reason why a lordship ended. The values are stored and appear in the admin API, so they must not change.
+type Cause string
+
+// Causes that follow from the lease state.
+const (
+	FirstElection Cause = "first-election" // the legion had no earlier lord
+	Crash         Cause = "crash"          // the lord's process died, and its guardian released the lease
+	LeaseExpired  Cause = "lease-expired"  // the lord did not renew its lease in time
+	HookFailed    Cause = "hook-failed"    // a lord hook failed, or the guardian could not be started
+	Recovery      Cause = "recovery"       // the cluster was recovered, or restored from a backup
+	Unknown       Cause = "unknown"        // the cause was not recorded
+)
+
+// Causes that the lord or the granter supplies in an Explanation.
+const (
+	StepDown        Cause = "step-down"
+	Drained         Cause = "drain"
+	Shutdown        Cause = "shutdown"
+	Restart         Cause = "restart" // the node stopped with the lease, and released it when it started again
+	Preemption      Cause = "preemption"
+	UnhealthyDaemon Cause = "unhealthy-daemon"
+	CheckFailed     Cause = "check-failed"
+	QuorumLost      Cause = "quorum-lost"
+	Arbiter         Cause = "arbiter"
+	Reconfigured    Cause = "reconfigured"
+	GuardianExit    Cause = "guardian-exit"
+)
+
+// Event is one entry of the history. It refers to nodes by name, so it stays readable after they are removed. The JSON
+// form is part of the upgrade handoff.
+type Event struct {
+	Seq    uint64    `json:"seq"`   // position in the history, from 1; assigned when the event is applied
+	Token  uint64    `json:"token"` // random; identifies the retries of one Record command
+	Time   time.Time `json:"time"`  // wall-clock time, stored in milliseconds
+	Kind   Kind      `json:"kind"`
+	Node   string    `json:"node"` // the node concerned; for LordChanged, the new lord
+	Legion string    `json:"legion"`
+	Daemon string    `json:"daemon"`
+	Epoch  uint64    `json:"epoch"`
+	Count  uint64    `json:"count"` // number of failures that the event summarizes
+	Detail string    `json:"detail"`
+
+	OldLord  string        `json:"old_lord"`
+	OldEpoch uint64        `json:"old_epoch"`
+	Cause    Cause         `json:"cause"`
+	Gap      time.Duration `json:"gap"` // time without a lord; 0 if unknown
+}
+
+// subject identifies what an event is about, for fair eviction within a class.
+func (e Event) subject() [2]string {
+	switch {
+	case e.Daemon != "":
+		return [2]string{e.Legion, e.Daemon}
+	case e.Legion != "":
+		return [2]string{e.Legion, ""}
+	}
+	return [2]string{"", e.Node}
+}
+
+const (
+	maxName   = 100 // bytes of a name in an event
+	maxDetail = 200
+	maxKey    = 255 // bytes of a legion name or node ID, as in package lord
+)
+
+// clip shortens s to at most limit bytes of valid UTF-8.
+func clip(s string, limit int) string { return strings.ToValidUTF8(s[:min(len(s), limit)], "") }
+
+// normalized returns e as it is after encoding and decoding.
+func (e Event) normalized() Event {
+	for _, name := range []*string{&e.Node, &e.Legion, &e.Daemon, &e.OldLord} {
+		*name = clip(*name, maxName)
+	}
+	e.Kind, e.Cause, e.Detail = Kind(clip(string(e.Kind), maxName)), Cause(clip(string(e.Cause), maxName)), clip(e.Detail, maxDetail)
+	e.Time, e.Gap = time.UnixMilli(e.Time.UnixMilli()).UTC(), max(e.Gap, 0)
+	return e
+}
+
+// Member is the recorded state of one member of the control group.
+type Member struct {
+	ID, Name    string
+	Voter       bool
+	Down        bool
+	Incarnation uint64 // 0 if unknown
+}
+
+func (m Member) role() string {
+	if m.Voter {
+		return "voter"
+	}
+	return "non-voter"
+}
+
+// ClipName returns a node's name as the history stores it.
+func ClipName(name string) string { return clip(name, maxName) }

@@ -1,0 +1,201 @@
+package history
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// lordship is the record of one epoch in which a node was lord. The zero value stands for no earlier lord.
+type lordship struct {
+	holder, name string // node ID, and its name once published
+	epoch        uint64
+
+	// The last time at which the lord is known to have held the lease: its last renewal, or its planned release. It is
+	// kept on the log's clock and in Unix milliseconds. Both are 0 if it is unknown.
+	activeAt   time.Duration
+	activeWall int64
+
+	explained       Cause
+	explainedByLord bool
+	cause           Cause // why it ended; empty while it lasts
+	reported        bool  // a NoLord event was added
+}
+
+// election is a lord change that has not been published yet.
+type election struct {
+	legion, holder string
+	epoch          uint64
+	at             time.Duration
+	previous       lordship
+}
+
+// observeLease follows one change of a lease. An offer that is missed or declined makes no lord, and is ignored.
+func (s *state) observeLease(before, after lord.State, at time.Duration) {
+	if before.Phase == lord.Offered && after.Phase == lord.Held {
+		s.elect(after, at)
+		return
+	}
+	l, ok := s.lordships[after.Legion]
+	if !ok || l.epoch != after.Epoch || l.cause != "" {
+		return
+	}
+	if after.Phase == lord.Vacant {
+		l.cause = endCause(before, after.Reason, l.explained)
+	}
+	if after.RenewSeq > before.RenewSeq || after.Phase == lord.Vacant && after.Reason == lord.Planned {
+		l.activeAt, l.activeWall = at, s.wall(at)
+	}
+	s.lordships[after.Legion] = l
+}
+
+// endCause returns why a lordship ended. before is the last state of its lease.
+func endCause(before lord.State, reason lord.Reason, explained Cause) Cause {
+	switch {
+	case before.Phase == lord.Revoked && before.EraIndex != 0 && before.RenewIndex == before.EraIndex:
+		return Recovery
+	case reason == lord.Planned:
+		return cmp.Or(explained, Unknown)
+	case reason == lord.Dead && explained == Restart, reason == lord.Lost && explained == GuardianExit:
+		return explained
+	case reason == lord.Dead:
+		return Crash
+	case reason == lord.Failed:
+		return HookFailed
+	case reason == lord.Expired, reason == lord.Lost:
+		return LeaseExpired
+	}
+	return cmp.Or(explained, Unknown)
+}
+
+func (s *state) elect(lease lord.State, at time.Duration) {
+	if len(s.pending) == maxPending { // no leader has published for a long time; use the names that are known
+		s.publish(s.pending[0].legion, s.pending[0].epoch, "", "")
+	}
+	s.pending = append(s.pending, election{lease.Legion, lease.Holder, lease.Epoch, at, s.lordships[lease.Legion]})
+	s.putLordship(lease.Legion, lordship{holder: lease.Holder, epoch: lease.Epoch, activeAt: at, activeWall: s.wall(at)})
+}
+
+// putLordship stores l. If there are too many legions, it drops the one that was active longest ago.
+func (s *state) putLordship(legion string, l lordship) {
+	if _, known := s.lordships[legion]; !known && len(s.lordships) >= maxLegions {
+		delete(s.lordships, slices.MinFunc(slices.Sorted(maps.Keys(s.lordships)), func(a, b string) int {
+			return cmp.Compare(s.lordships[a].activeAt, s.lordships[b].activeAt)
+		}))
+	}
+	s.lordships[legion] = l
+}
+
+// adoptLease catches up with a lease that may have changed while nothing was recorded.
+func (s *state) adoptLease(lease lord.State, at time.Duration) {
+	l, known := s.lordships[lease.Legion]
+	hasLord := lease.Phase != lord.Vacant && lease.Phase != lord.Offered
+	switch {
+	case known && l.epoch == lease.Epoch && (hasLord || l.cause != ""):
+		return
+	case !known && lease.Phase == lord.Offered && lease.Reason == lord.NoReason: // the first election is in progress
+		return
+	}
+	s.putLordship(lease.Legion, lordship{cause: Unknown, reported: true})
+	if hasLord {
+		s.elect(lease, at)
+	}
+}
+
+func (s *state) explain(x Explanation) op.Code {
+	l, ok := s.lordships[x.Legion]
+	if !ok || !l.accepts(x) {
+		return op.Refused
+	}
+	l.explained, l.explainedByLord = x.Cause, x.ByLord
+	s.lordships[x.Legion] = l
+	return op.OK
+}
+
+// accepts reports whether x would change l. Only a later incarnation of the lord can replace the lord's explanation.
+func (l lordship) accepts(x Explanation) bool {
+	switch {
+	case l.epoch != x.Epoch || l.cause != "":
+		return false
+	case l.explainedByLord:
+		return x.Cause == Restart && l.explained != Restart
+	}
+	return x.ByLord || l.explained != x.Cause
+}
+
+// NeedsExplanation reports whether x is worth committing. It is true if this replica has not seen the epoch yet, as
+// after a reload.
+func (h *StateMachine) NeedsExplanation(x Explanation) bool {
+	if h.leases.State(x.Legion).Epoch < x.Epoch {
+		return true
+	}
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	l := h.lordships[x.Legion]
+	return h.recording && l.accepts(x)
+}
+
+// Change is a lord change, or a lasting vacancy, that has no event yet.
+type Change struct {
+	Legion       string
+	Epoch        uint64 // of the new lord; for a vacancy, of the old one
+	OldID, NewID string // NewID is empty for a vacancy
+}
+
+// Changes returns the changes to publish, in order. For a vacancy, the caller should allow a successor some time.
+func (h *StateMachine) Changes() (all []Change) {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	for _, p := range h.pending {
+		all = append(all, Change{p.legion, p.epoch, p.previous.holder, p.holder})
+	}
+	for _, legion := range slices.Sorted(maps.Keys(h.lordships)) {
+		if l := h.lordships[legion]; l.cause != "" && !l.reported {
+			all = append(all, Change{Legion: legion, Epoch: l.epoch, OldID: l.holder})
+		}
+	}
+	return all
+}
+
+func (s *state) publish(legion string, epoch uint64, oldName, newName string) op.Code {
+	current := s.lordships[legion]
+	i := slices.IndexFunc(s.pending, func(p election) bool { return p.legion == legion && p.epoch == epoch })
+	if i < 0 {
+		if current.epoch != epoch || current.cause == "" || current.reported {
+			return op.Refused
+		}
+		e := s.endOf(current, oldName)
+		e.Kind, e.Legion, e.Time = NoLord, legion, time.UnixMilli(min(max(current.activeWall, 0), maxMillis))
+		s.add(e)
+		current.reported = true
+		s.lordships[legion] = current
+		return op.OK
+	}
+	p := s.pending[i]
+	s.pending = slices.Delete(s.pending, i, i+1)
+	e := s.endOf(p.previous, oldName)
+	e.Kind, e.Legion, e.Epoch, e.Time = LordChanged, legion, epoch, time.UnixMilli(s.wall(p.at))
+	e.Node = cmp.Or(newName, s.members[p.holder].Name, p.holder)
+	if p.previous.activeWall != 0 { // only the wall clock includes the time without a leader
+		e.Gap = max(p.at-p.previous.activeAt, e.Time.Sub(time.UnixMilli(p.previous.activeWall)), time.Millisecond).Round(time.Millisecond)
+	}
+	s.add(e)
+	if current.epoch == epoch {
+		current.name = clip(e.Node, maxName)
+		s.lordships[legion] = current
+	}
+	return op.OK
+}
+
+// endOf returns an event with the fields that describe the end of l.
+func (s *state) endOf(l lordship, name string) Event {
+	e := Event{OldLord: cmp.Or(l.name, name, s.members[l.holder].Name, l.holder), OldEpoch: l.epoch, Cause: cmp.Or(l.cause, FirstElection)}
+	if l.explained != "" && l.explained != l.cause && l.explained != Restart && l.explained != GuardianExit {
+		e.Detail = "during a handover for " + string(l.explained)
+	}
+	return e
+}

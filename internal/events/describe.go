@@ -1,0 +1,49 @@
+package events
+
+import (
+	"fmt"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
+)
+
+func toAPI(e history.Event) api.Event {
+	out := api.Event{
+		Seq: e.Seq, Time: e.Time, Kind: string(e.Kind), Message: describe(e), Node: e.Node, Legion: e.Legion, Daemon: e.Daemon, Epoch: e.Epoch,
+		OldLord: e.OldLord, OldEpoch: e.OldEpoch, Cause: string(e.Cause), Gap: e.Gap, Count: e.Count, Detail: e.Detail,
+	}
+	if e.Kind == history.LordChanged {
+		out.NewLord = e.Node
+	}
+	return out
+}
+
+// describe returns one line of text for an operator.
+func describe(e history.Event) string {
+	text := e.Node
+	daemon := e.Daemon + " on " + e.Node
+	switch e.Kind {
+	case history.LordChanged:
+		text = fmt.Sprintf("%s: %s, epoch %d, cause %s", e.Legion, e.Node, e.Epoch, e.Cause)
+		if e.OldLord != "" {
+			text = fmt.Sprintf("%s: %s -> %s, epoch %d, cause %s", e.Legion, e.OldLord, e.Node, e.Epoch, e.Cause)
+		}
+		if e.Gap > 0 {
+			text += fmt.Sprintf(", gap %v", e.Gap)
+		}
+	case history.NoLord:
+		text = fmt.Sprintf("%s: %s has no successor, cause %s", e.Legion, e.OldLord, e.Cause)
+	case history.Started:
+		return e.Detail
+	case history.DaemonFailed:
+		if text = daemon; e.Count > 1 {
+			text += fmt.Sprintf(", %d times", e.Count)
+		}
+	case history.DaemonUnhealthy:
+		text = daemon
+	}
+	if e.Detail != "" {
+		text += " (" + e.Detail + ")"
+	}
+	return text
+}

@@ -1,0 +1,297 @@
+// Package events feeds the replicated event history and serves it to the admin API. The history itself is the state
+// machine in package history.
+//
+// Every node queues its own events and commits them one at a time, so they never crowd out a lease renewal. The control
+// leader also publishes lord changes and compares the members with the recorded ones. These commands are idempotent, so
+// a change of leader neither loses nor repeats an event.
+package events
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+const (
+	pollInterval  = 250 * time.Millisecond
+	commitTimeout = 2 * time.Second
+	flushTimeout  = 500 * time.Millisecond // at shutdown
+	readTimeout   = time.Second            // then the local copy is served
+	maxQueue      = 256
+	// noLordAfter is how long a lease must be vacant for a no-lord event. A shorter vacancy is only the gap of the next
+	// lord change.
+	noLordAfter = 3 * time.Second
+	// pauseAfter is how long an outdated node must be seen before recording pauses. Gossip may still show the previous
+	// version of a node that was just upgraded.
+	pauseAfter = 3 * time.Second
+	// clockInterval is how often the leader corrects the drift between the log's clock and the wall clock.
+	clockInterval = 10 * time.Minute
+)
+
+// Group is the control group.
+type Group interface {
+	// DoVia with an empty via makes one attempt. A retry could commit an observation that is out of date by then.
+	DoVia(ctx context.Context, via string, cmd []byte) (op.Result, error)
+	Do(ctx context.Context, cmd []byte) (op.Result, error)
+	Read(ctx context.Context, cmd []byte, linearizable bool) (op.Result, error)
+	Leader() string
+	Leading() (term uint64, ok bool)
+	Applied() <-chan struct{}
+}
+
+// Member is a member of the control group, as this node sees it.
+type Member struct {
+	ID, Name    string // Name is empty if it is unknown
+	Voter       bool
+	Alive       bool
+	Incarnation uint64
+	Compatible  bool // the node's version can apply the commands of the history
+}
+
+// Node is the node that a Service runs on.
+type Node interface {
+	Members() []Member
+	// Outdated reports whether any live node cannot apply the commands of the history.
+	Outdated() bool
+	// Name returns the name of the node with the given ID, or "" if it is unknown.
+	Name(id string) string
+	Daemons() []Daemon
+	// Upgrading reports whether the node is stopping for an upgrade or reload, which keeps the queue.
+	Upgrading() bool
+}
+
+// Service records and lists events. Set the exported fields before calling any method other than Record.
+type Service struct {
+	Self    string // name of this node
+	File    string // holds a copy of the events; empty for none
+	Node    Node
+	Group   Group
+	History *history.StateMachine
+	Log     *slog.Logger
+
+	mu    sync.Mutex
+	queue []history.Event
+
+	// Used only by Run.
+	daemons       daemonWatcher
+	savedSeq      uint64 // of the last event in File
+	outdatedSince time.Time
+	term          uint64 // in which this node last set the clock as leader
+	clockSetAt    time.Time
+	leadingSince  time.Time
+	vacantSince   map[history.Change]time.Time
+}
+
+// Record queues an event until it can be committed. It never blocks. Time and Node default to now and this node.
+func (s *Service) Record(e history.Event) {
+	if e.Time.IsZero() {
+		e.Time = time.Now()
+	}
+	e.Node, e.Token = cmp.Or(e.Node, s.Self), rand.Uint64()|1
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.queue) >= maxQueue { // drop the oldest daemon event, or else the oldest of all
+		i := max(slices.IndexFunc(s.queue, func(e history.Event) bool { return e.Daemon != "" }), 0)
+		s.queue = slices.Delete(s.queue, i, i+1)
+	}
+	s.queue = append(s.queue, e)
+}
+
+// Queued returns the events that are not known to be committed, for an upgrade handoff.
+func (s *Service) Queued() []history.Event {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.queue)
+}
+
+// Resume continues with the queue of the previous binary. It must be called before Record and Run.
+func (s *Service) Resume(queue []history.Event) { s.queue, s.daemons.resumed = queue, true }
+
+var errNotRecording = errors.New("the event history is not recording until all nodes are upgraded")
+
+// Flush commits the queued events. After an error, the remaining ones stay queued. It is safe for concurrent use.
+func (s *Service) Flush(ctx context.Context) error {
+	for _, e := range s.Queued() {
+		if !s.History.Status().Recording {
+			return errNotRecording
+		}
+		switch r, err := s.Group.Do(ctx, history.Record(e)); {
+		case err != nil:
+			return err
+		case r.Code != op.OK && r.Code != op.Exists && s.Node.Outdated(), r.Code == op.Refused:
+			return errNotRecording
+		}
+		s.mu.Lock()
+		s.queue = slices.DeleteFunc(s.queue, func(q history.Event) bool { return q.Token == e.Token })
+		s.mu.Unlock()
+	}
+	return nil
+}
+
+// Explain commits the cause of a lord change that is about to happen. It returns nil at once if the history has no use
+// for it.
+func (s *Service) Explain(ctx context.Context, x history.Explanation) error {
+	if s.Node.Outdated() || !s.History.NeedsExplanation(x) {
+		return nil
+	}
+	_, err := s.Group.Do(ctx, history.Explain(x))
+	return err
+}
+
+// Run watches the node and commits events until ctx is done.
+func (s *Service) Run(ctx context.Context, ready func()) error {
+	ready()
+	var wg sync.WaitGroup
+	wg.Go(func() { poll(ctx, func() { s.watchDaemons(false) }) }) // continues while a commit waits for a quorum
+	wg.Go(func() {
+		s.savedSeq = lastSeq(s.savedEvents())
+		poll(ctx, func() { s.save(ctx) })
+	})
+	poll(ctx, func() { s.commit(ctx, commitTimeout) })
+	wg.Wait()
+	s.watchDaemons(true)
+	if !s.Node.Upgrading() {
+		s.commit(context.WithoutCancel(ctx), flushTimeout)
+		s.save(ctx)
+	}
+	return nil
+}
+
+func poll(ctx context.Context, f func()) {
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for {
+		f()
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (s *Service) watchDaemons(final bool) {
+	for _, e := range s.daemons.observe(time.Now(), s.Node.Daemons(), final) {
+		s.Record(e)
+	}
+}
+
+// commit sends the commands that are due, and then the queue.
+func (s *Service) commit(ctx context.Context, timeout time.Duration) {
+	if s.Group.Leader() == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for _, build := range s.due(time.Now()) {
+		if _, err := s.Group.DoVia(ctx, "", build(time.Now())); err != nil {
+			s.Log.Debug("event history not updated", "err", err)
+			s.clockSetAt = time.Time{}
+			return
+		}
+	}
+	if err := s.Flush(ctx); err != nil && !errors.Is(err, errNotRecording) {
+		s.Log.Debug("events not committed", "err", err)
+	}
+}
+
+// command encodes a command of the history with the time at which it is sent.
+type command func(now time.Time) []byte
+
+// due returns the commands that this node should send now.
+func (s *Service) due(now time.Time) (all []command) {
+	status := s.History.Status()
+	term, leading := s.Group.Leading()
+	if !status.Recording || !s.Node.Outdated() {
+		s.outdatedSince = now
+	}
+	switch {
+	case !status.Recording:
+		// After a pause, the leader's replica may be the one that missed it, so every node may restart the history.
+		if !leading && status.Generation == 0 {
+			return nil
+		}
+		members := s.Node.Members()
+		if len(members) == 0 || s.Node.Outdated() || slices.ContainsFunc(members, func(m Member) bool { return !m.Compatible }) {
+			return nil
+		}
+		return []command{func(now time.Time) []byte { return s.History.Start(memberUpdates(nil, members, false), now) }}
+	case s.outdatedSince.IsZero():
+		s.outdatedSince = now
+	case now.Sub(s.outdatedSince) >= pauseAfter:
+		return []command{func(time.Time) []byte { return history.Pause(status.Generation) }}
+	}
+	if !leading {
+		return nil
+	}
+	if term != s.term {
+		s.term, s.leadingSince, s.clockSetAt = term, now, time.Time{}
+	}
+	if now.Sub(s.clockSetAt) >= clockInterval {
+		s.clockSetAt = now
+		all = append(all, history.SetClock)
+	}
+	return slices.Concat(all, s.dueChanges(now), s.dueMembers(now))
+}
+
+func (s *Service) dueChanges(now time.Time) (all []command) {
+	vacant := map[history.Change]time.Time{}
+	for _, c := range s.History.Changes() {
+		if c.NewID == "" {
+			if vacant[c] = cmp.Or(s.vacantSince[c], now); now.Sub(vacant[c]) < noLordAfter {
+				continue
+			}
+		}
+		all = append(all, func(now time.Time) []byte { return history.Publish(c, now, s.Node.Name(c.OldID), s.Node.Name(c.NewID)) })
+	}
+	s.vacantSince = vacant
+	return all
+}
+
+// List returns the events that r selects. It waits briefly for this replica to catch up with the leader, and otherwise
+// returns the local copy, marked as stale.
+func (s *Service) List(ctx context.Context, r api.EventsRequest) api.EventList {
+	list := api.EventList{Events: []api.Event{}, Stale: !s.catchUp(ctx), Recording: s.History.Status().Recording, Cursor: r.After}
+	events := s.History.Events()
+	if list.Stale {
+		if saved := s.savedEvents(); lastSeq(saved) > lastSeq(events) {
+			events = saved
+		}
+	}
+	for _, e := range events {
+		if list.Cursor = max(list.Cursor, e.Seq); e.Seq > r.After && !e.Time.Before(r.Since) {
+			list.Events = append(list.Events, toAPI(e))
+		}
+	}
+	return list
+}
+
+func (s *Service) catchUp(ctx context.Context) bool {
+	if s.Group.Leader() == "" {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	last, err := s.Group.Read(ctx, history.LastSeq(), true)
+	for err == nil {
+		applied := s.Group.Applied()
+		if s.History.Status().LastSeq >= uint64(last.Num) {
+			return true
+		}
+		select {
+		case <-applied:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return false
+}

@@ -1,0 +1,81 @@
+package stats
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// Total is the value of one Prometheus counter or histogram, as it is passed to the new binary in an upgrade or reload.
+type Total struct {
+	Value   uint64        `json:"Value,omitempty"`
+	Buckets []uint64      `json:"Buckets,omitempty"` // not cumulative
+	Sum     time.Duration `json:"Sum,omitempty"`
+}
+
+// Totals holds totals by series. A key is the metric name and its label names and values, separated by NUL bytes.
+type Totals map[string]Total
+
+// continuesElsewhere lists the prefixes of the counters whose values in a Snapshot already include earlier binaries.
+var continuesElsewhere = []string{
+	"cohort_events_total", "cohort_alarm_", "cohort_auth_attempts_total", // taken from the node's status
+	"cohort_daemon_starts_total", "cohort_daemon_restarts_total", // counted by the guardian
+	"cohort_limit_evictions_total", // replicated
+}
+
+// Totals returns the current values of the counters and histograms, to be used as Carried by the next binary.
+func (n Snapshot) Totals() Totals {
+	metrics, totals := make(chan prometheus.Metric), Totals{}
+	go func() {
+		defer close(metrics)
+		metricEmitter{metrics, map[string]bool{}, n.Carried, totals}.all(n)
+	}()
+	for range metrics {
+	}
+	return totals
+}
+
+func seriesKey(name string, labels []string) string {
+	return strings.ToValidUTF8(strings.Join(append([]string{name}, labels...), "\x00"), "\uFFFD")
+}
+
+// carry returns t plus the total of the same series in earlier binaries, and records the sum.
+func (f metricEmitter) carry(name string, labels []string, t Total) Total {
+	if slices.ContainsFunc(continuesElsewhere, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
+		return t
+	}
+	key := seriesKey(name, labels)
+	before := f.carried[key]
+	t.Value, t.Sum = t.Value+before.Value, t.Sum+before.Sum
+	if len(before.Buckets) == len(t.Buckets) { // another version may have other buckets
+		for i, n := range before.Buckets {
+			t.Buckets[i] += n
+		}
+	}
+	if _, duplicate := f.totals[key]; !duplicate && f.totals != nil {
+		f.totals[key] = t
+	}
+	return t
+}
+
+// carriedCounters emits the series of a counter that only earlier binaries have used. It must follow the others.
+func (f metricEmitter) carriedCounters(name, help string) {
+	for _, key := range slices.Sorted(maps.Keys(f.carried)) {
+		if parts := strings.Split(key, "\x00"); parts[0] == name && len(parts)%2 == 1 {
+			f.counter(name, help, 0, parts[1:]...)
+		}
+	}
+}
+
+// withCarriedListener adds the entry for requests without a listener if only earlier binaries have had such requests.
+func (f metricEmitter) withCarriedListener(all []ListenerStats) []ListenerStats {
+	const none = "none"
+	_, carried := f.carried[seriesKey("cohort_http_sent_bytes_total", []string{"listener", none})]
+	if !carried || slices.ContainsFunc(all, func(l ListenerStats) bool { return l.Listener == none }) {
+		return all
+	}
+	return append(slices.Clip(all), ListenerStats{Listener: none})
+}

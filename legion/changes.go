@@ -1,0 +1,138 @@
+package legion
+
+import (
+	"context"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/clock"
+)
+
+// KnownLord is the lord that a node last reported. ID is empty if the legion had none.
+type KnownLord struct {
+	ID    string `json:"ID"`
+	Epoch uint64 `json:"Epoch"`
+}
+
+// changeReporter decides which changes of the local lease state are news. A node that starts, joins or reloads first
+// replays the log, and passes through lords that are long gone.
+type changeReporter struct {
+	target   *lord.State // the committed lease after this node started; nil until it has been read
+	caughtUp bool
+	known    *KnownLord // nil until the first report of this incarnation
+}
+
+// progress orders the states of one epoch.
+func progress(p lord.Phase) int {
+	switch p {
+	case lord.Offered:
+		return 0
+	case lord.Vacant:
+		return 2
+	}
+	return 1
+}
+
+// observe reports whether the lord has changed, or whether it is the first one that this node learns of.
+func (c *changeReporter) observe(s lord.State, current KnownLord) (changed, first bool) {
+	if t := c.target; !c.caughtUp && (t == nil || s.Epoch < t.Epoch || s.Epoch == t.Epoch && progress(s.Phase) < progress(t.Phase)) {
+		return false, false
+	}
+	if c.known == nil && c.target.Epoch == 0 { // the legion had never had a lord, so its first one is news
+		c.known = &KnownLord{}
+	}
+	old := c.known
+	c.caughtUp = true
+	if old != nil && old.ID == current.ID && (current.ID == "" || old.Epoch == current.Epoch) {
+		return false, false
+	}
+	c.known = &KnownLord{current.ID, current.Epoch}
+	return old != nil, old == nil
+}
+
+// readCommittedLease fetches the state that the local replica must reach before its changes are news.
+func (l *Legion) readCommittedLease() {
+	r := &l.run
+	if l.deps.CommittedState == nil {
+		r.changes.target = &lord.State{}
+		return
+	}
+	r.wg.Go(func() {
+		for {
+			if s, err := l.deps.CommittedState(r.workCtx); err == nil {
+				l.post(func(clock.Reading) { r.changes.target = &s })
+				return
+			}
+			select {
+			case <-time.After(proposeRetry):
+			case <-r.workCtx.Done():
+				return
+			}
+		}
+	})
+}
+
+// reportLord logs and counts a change of lord.
+func (l *Legion) reportLord(s lord.State, v *View) {
+	changed, first := l.run.changes.observe(s, KnownLord{v.Lord, v.Epoch})
+	if !changed && !first {
+		return
+	}
+	name := v.Lord
+	if m, ok := v.Member(v.Lord); ok && m.Name != "" {
+		name = m.Name
+	}
+	if changed {
+		l.stats.changes.Add(1)
+	}
+	switch {
+	case name == "":
+		l.log.Info("legion has no lord", "last_epoch", v.Epoch, "votes", v.Votes)
+	case first:
+		l.log.Info("current lord", "lord", name, "epoch", v.Epoch)
+	default:
+		l.log.Info("lord changed", "lord", name, "epoch", v.Epoch, "votes", v.Votes)
+	}
+}
+
+// Details of a doLoseLordship action that determine the cause in the event history.
+const (
+	detailQuit         = "node is draining or shutting down"
+	detailGuardianExit = "the guardian exited"
+	detailReconfigured = "daemon or hook configuration changed"
+)
+
+// ownCause returns the cause of a lost lordship that only the lord knows, or "".
+func (l *Legion) ownCause(detail string) history.Cause {
+	switch {
+	case detail == detailQuit && l.run.shuttingDown:
+		return history.Shutdown
+	case detail == detailQuit:
+		return history.Drained
+	case detail == detailGuardianExit:
+		return history.GuardianExit
+	case detail == detailReconfigured:
+		return history.Reconfigured
+	}
+	return ""
+}
+
+// releaseExplanation returns the explanation that precedes a Release. Its Cause is empty if there is none.
+func (l *Legion) releaseExplanation(a holderAction) history.Explanation {
+	x := history.Explanation{Legion: l.cfg.Name, Epoch: a.epoch, ByLord: true}
+	switch {
+	case a.incarnation != l.deps.Incarnation:
+		x.Cause = history.Restart
+	case a.epoch == l.run.lostEpoch:
+		x.Cause = l.run.lostCause
+	}
+	return x
+}
+
+func (l *Legion) explain(ctx context.Context, x history.Explanation) error {
+	if l.deps.Explain == nil || x.Cause == "" {
+		return nil
+	}
+	return l.deps.Explain(ctx, x)
+}

@@ -1,0 +1,106 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/events"
+	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/upgrade"
+)
+
+// historyProtocol is the first cluster protocol version that replicates the event history.
+const historyProtocol = 5
+
+// Events implements api.Node.
+func (a adminAPI) Events(ctx context.Context, r api.EventsRequest) api.EventList {
+	return a.n.events.List(ctx, r)
+}
+
+// eventHost adapts the node to events.Node, and carries the uncommitted events across an upgrade.
+type eventHost struct{ n *Node }
+
+func (e eventHost) resume(h *upgrade.Handoff) error {
+	n := e.n
+	n.events = &events.Service{Self: n.cfg.Node, Node: e, Group: n.control, History: n.history, Log: n.log.With("component", "events")}
+	if !n.deps.Memory {
+		n.events.File = filepath.Join(n.cfg.Data, "events")
+	}
+	if h != nil {
+		n.events.Resume(h.Events)
+		n.events.Record(resumeEvent(h, n.deps.Version))
+	}
+	return nil
+}
+
+func (e eventHost) export(h *upgrade.Handoff) error {
+	h.Events = e.n.events.Queued()
+	return nil
+}
+
+// resumeEvent describes the reload or upgrade that produced h.
+func resumeEvent(h *upgrade.Handoff, version string) history.Event {
+	e := history.Event{Kind: history.Upgrade, Detail: fmt.Sprintf("%s to %s", h.Version, version)}
+	if h.Reload {
+		e = history.Event{Kind: history.Reload}
+	}
+	if h.ExecError != "" {
+		e.Detail = "failed; the node continues unchanged"
+	}
+	return e
+}
+
+func (e eventHost) Members() (out []events.Member) {
+	n := e.n
+	known := n.aliveMembers()
+	if n.cluster != nil {
+		for _, m := range n.cluster.Members() {
+			known[m.ID] = m
+		}
+	} else {
+		known[n.id.ID] = cluster.Member{Alive: true, Incarnation: n.id.Incarnation(), Meta: cluster.Meta{Protocol: protocol}}
+	}
+	voters, others := n.control.Members()
+	for i, id := range slices.Concat(voters, others) {
+		m := known[id]
+		out = append(out, events.Member{
+			ID: id, Name: e.Name(id), Voter: i < len(voters), Alive: m.Alive, Incarnation: m.Incarnation, Compatible: m.Meta.Protocol >= historyProtocol,
+		})
+	}
+	return out
+}
+
+func (e eventHost) Outdated() bool  { return e.n.nodeOlderThan(historyProtocol) != "" }
+func (e eventHost) Upgrading() bool { return e.n.upgrader.pending() }
+
+func (e eventHost) Name(id string) string {
+	if name := e.n.nodeName(id); name != id {
+		return name
+	}
+	return ""
+}
+
+func (e eventHost) Daemons() (out []events.Daemon) {
+	for _, d := range e.n.allDaemons() {
+		out = append(out, events.Daemon{
+			Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, Failures: d.UnplannedExits, LastExit: d.LastExit,
+			Unhealthy: e.n.health.monitor.Daemon(d.Name, d.Epoch).State == health.Unhealthy,
+		})
+	}
+	return out
+}
+
+// committedLease returns the lease of a legion as the control leader has it. It waits for a quorum until ctx is done.
+func (n *Node) committedLease(ctx context.Context, legion string) (lord.State, error) {
+	r, err := n.control.Read(ctx, lord.Query(legion), true)
+	if err != nil {
+		return lord.State{}, err
+	}
+	return lord.DecodeState(r.Bytes)
+}

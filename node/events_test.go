@@ -1,0 +1,178 @@
+package node
+
+import (
+	"fmt"
+	"log/slog"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/cluster"
+)
+
+func (b *simMachine) events() api.EventList {
+	return adminAPI{b.running()}.Events(b.w.t.Context(), api.EventsRequest{})
+}
+
+// eventsOf returns the events of the given kinds.
+func (b *simMachine) eventsOf(kinds ...string) []api.Event {
+	return slices.DeleteFunc(b.events().Events, func(e api.Event) bool { return !slices.Contains(kinds, e.Kind) })
+}
+
+// wantEvents checks the events of the given kinds, after those in flight have had time to commit.
+func (b *simMachine) wantEvents(kinds string, want ...string) {
+	b.w.t.Helper()
+	time.Sleep(time.Second)
+	var got []string
+	for _, e := range b.eventsOf(strings.Fields(kinds)...) {
+		got = append(got, strings.Join(strings.Fields(fmt.Sprint(e.Kind, " ", e.OldLord, " ", e.Node, " ", e.Cause)), " "))
+	}
+	if !slices.Equal(got, want) {
+		b.w.t.Fatalf("%s has the events\n%s\nwant\n%s", b.name, strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all, ctx := w.startReady(3, withDisk), w.t.Context()
+		n1, n2, n3 := all[0], all[1], all[2]
+		admin := adminAPI{n1.running()}
+		must := func(err error) {
+			if err != nil {
+				w.t.Fatal(err)
+			}
+		}
+		want := []string{"lord-changed n3 first-election"}
+		began := time.Now().Truncate(time.Millisecond)
+		expect := func(lord *simMachine, event string, minGap, maxGap time.Duration) {
+			w.t.Helper()
+			w.wantLord(20*time.Second, lord)
+			want = append(want, "lord-changed "+event)
+			n1.wantEvents("lord-changed", want...)
+			changes := n1.eventsOf("lord-changed")
+			e, previous := changes[len(changes)-1], changes[len(changes)-2]
+			if e.Epoch != lord.epoch() || e.OldEpoch != previous.Epoch || e.Gap <= minGap || e.Gap > maxGap || e.Time.Before(began) || time.Since(e.Time) < 990*time.Millisecond {
+				w.t.Errorf("event %+v, want epoch %d after %d, since %v, with a gap of %v to %v", e, lord.epoch(), previous.Epoch, began, minGap, maxGap)
+			}
+			began = time.Now().Truncate(time.Millisecond)
+		}
+		must(admin.StepDown(ctx, "blue", "n2"))
+		expect(n2, "n3 n2 step-down", 0, time.Second)
+		must(admin.ClearLegion(ctx, "blue"))
+		expect(n3, "n2 n3 preemption", 0, time.Second)
+		must(adminAPI{n3.running()}.Drain(ctx, true))
+		expect(n2, "n3 n2 drain", 0, time.Second)
+		must(adminAPI{n3.running()}.Drain(ctx, true))
+		must(adminAPI{n3.running()}.Drain(ctx, false))
+		expect(n3, "n2 n3 preemption", 0, time.Second)
+		n3.stop()
+		expect(n2, "n3 n2 shutdown", 0, time.Second)
+		n3.start()
+		expect(n3, "n2 n3 preemption", 0, 2*time.Second)
+		n3.kill()
+		expect(n2, "n3 n2 crash", 0, 2*time.Second)
+		n3.start()
+		expect(n3, "n2 n3 preemption", 0, 2*time.Second)
+		w.net.Isolate(n3.name)
+		expect(n2, "n3 n2 lease-expired", w.legion.Timing.Lease, 10*time.Second)
+		n1.wantEvents("drain undrain", "drain n3", "undrain n3")
+		if a, b := n1.events(), n2.events(); !reflect.DeepEqual(a, b) || a.Stale || !a.Recording {
+			w.t.Errorf("n1 has %+v\nn2 has %+v\nwant the same current history", a, b)
+		}
+	})
+}
+
+func TestEventsSurviveRestartQuorumLossAndForget(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
+		n1, n2, n3 := all[0], all[1], all[2]
+		time.Sleep(time.Second)
+		n3.crash()
+		w.wantLord(20*time.Second, n2)
+		w.eventually(time.Minute, "n3 is down", func() bool { return len(n1.eventsOf("node-down")) > 0 })
+		w.eventually(20*time.Second, "n3 is forgotten", func() bool { return adminAPI{n1.running()}.Forget(w.t.Context(), "n3") == nil })
+		const kinds = "lord-changed node-down member-added member-removed"
+		want := []string{"lord-changed n3 first-election", "lord-changed n3 n2 lease-expired", "node-down n3", "member-removed n3"}
+		if n1.eventsOf("lord-changed", "node-down")[1].Kind == "node-down" {
+			want[1], want[2] = want[2], want[1]
+		}
+		n1.wantEvents(kinds, want...)
+
+		n2.crash()
+		time.Sleep(5 * time.Second)
+		if !n1.events().Stale {
+			w.t.Error("the history of a node without a quorum is not marked as stale")
+		}
+		n1.wantEvents(kinds, want...)
+		n1.stop()
+		time.Sleep(time.Hour)
+		n1.start()
+		n1.wantEvents(kinds, want...) // still without a quorum
+
+		w.net.Heal()
+		n2.start()
+		w.wantLord(30*time.Second, n2)
+		n1.wantEvents(kinds, append(want, "lord-changed n2 n2 restart")...)
+		if gap := n1.eventsOf("lord-changed")[2].Gap; gap < time.Hour || gap > time.Hour+time.Minute {
+			w.t.Errorf("gap = %v, want it to include the outage of one hour", gap)
+		}
+	})
+}
+
+func TestReloadAndJoinDoNotLogOldLordChanges(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := new(logBuffer)
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		all := w.startReady(3, withDisk)
+		if err := (adminAPI{all[0].running()}).StepDown(w.t.Context(), "blue", "n2"); err != nil {
+			w.t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if got := strings.Count(log.take(), "lord changed"); got != 6 {
+			w.t.Errorf("three nodes logged two lord changes %d times", got)
+		}
+		for _, b := range all {
+			b.upgrade(200 * time.Millisecond)
+			time.Sleep(3 * time.Second)
+		}
+		all[0].stop()
+		all[0].start()
+		w.add(4, valor(1)).start()
+		time.Sleep(10 * time.Second)
+		if text := log.take(); strings.Contains(text, "lord changed") || strings.Contains(text, "has no lord") || strings.Count(text, "current lord") != 2 {
+			w.t.Errorf("want no lord change, and the current lord from the two nodes that started:\n%s", text)
+		}
+		all[0].wantEvents("lord-changed upgrade node-up member-added",
+			"lord-changed n3 first-election", "lord-changed n3 n2 step-down", "upgrade n1", "upgrade n2", "upgrade n3", "node-up n1", "member-added n4")
+	})
+}
+
+func TestHistoryPausesWhileNodeIsOutdated(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
+		speak := func(version uint8) {
+			all[0].running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = version })
+			time.Sleep(6 * time.Second)
+		}
+		time.Sleep(time.Second)
+		speak(historyProtocol - 1)
+		if err := (adminAPI{all[2].running()}).Drain(w.t.Context(), true); err != nil {
+			w.t.Fatal(err)
+		}
+		w.wantLord(5*time.Second, all[1])
+		const kinds = "history-started lord-changed drain"
+		want := []string{"history-started", "lord-changed n3 first-election"}
+		all[1].wantEvents(kinds, want...)
+		speak(historyProtocol)
+		var got []string
+		for _, e := range all[0].eventsOf(strings.Fields(kinds)...)[len(want):] {
+			got = append(got, e.Kind+" "+e.Node+" "+e.Cause)
+		}
+		if slices.Sort(got); !slices.Equal(got, []string{"drain n3 ", "history-started  ", "lord-changed n2 unknown"}) {
+			w.t.Errorf("events after the upgrade: %q", got)
+		}
+	})
+}
