@@ -22,6 +22,7 @@ const (
 	diagnoseResend   = 250 * time.Millisecond // a UDP probe is repeated, so that packet loss is not taken for a block
 	diagnoseCall     = time.Second            // timeout of a probe on the existing connection
 	faultRounds      = 3                      // consecutive rounds with the same result that establish a fault
+	mismatchRounds   = 2                      // the same for a wrong secret, which a pause cannot imitate
 )
 
 // FaultKind is a reason why this node cannot communicate fully with a running peer.
@@ -102,7 +103,10 @@ func (p *peerPath) record(kind FaultKind) {
 }
 
 func (p *peerPath) fault() FaultKind {
-	if p.rounds >= faultRounds || p.last == InboundTCPFault { // the peer has already waited faultRounds
+	switch {
+	case p.rounds >= faultRounds, p.last == SecretMismatch && p.rounds >= mismatchRounds:
+		return p.last
+	case p.last == InboundTCPFault: // the peer has already waited faultRounds
 		return p.last
 	}
 	return noFault
@@ -211,15 +215,15 @@ func (c *Cluster) diagnose(target probeTarget) {
 // probeTCP sends a probe frame and returns the ID of the node that responded. It opens a new connection only if the
 // existing one or the last dial failed, so a healthy cluster performs no additional handshakes.
 func (c *Cluster) probeTCP(target probeTarget) (id string, err error) {
+	ctx, cancel := context.WithTimeout(c.ctx, diagnoseInterval)
+	defer cancel()
 	if target.Alive && !target.dialFailed {
-		ctx, cancel := context.WithTimeout(c.ctx, diagnoseCall)
+		ctx, cancel := context.WithTimeout(ctx, diagnoseCall)
 		defer cancel()
 		if _, err := c.Call(ctx, target.ID, kindProbe, nil); err == nil || errors.Is(err, ErrNoHandler) {
 			return target.ID, err
 		}
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, dialTimeout)
-	defer cancel()
 	conn, err := c.dialer.dial(ctx, target.Addr, kindFrames, "")
 	c.paths.recordDial(target.Addr, err)
 	if err != nil {

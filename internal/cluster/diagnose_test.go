@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// faultDeadline leaves a node's health monitor three of the 15 seconds in which a fault must be logged.
-const faultDeadline = 12 * time.Second
+// faultDeadline leaves a node's health monitor four of the 15 seconds in which a fault must be logged.
+const faultDeadline = 11 * time.Second
 
 func faultAt(kind FaultKind, number int) PeerFault {
 	return PeerFault{Kind: kind, Addr: ipOf(number) + ":7400", Name: nameOf(number)}
