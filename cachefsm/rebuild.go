@@ -1,6 +1,7 @@
 package cachefsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -36,12 +37,21 @@ func CheckRebuildMarker(dataDir string) error {
 	if err != nil {
 		return err
 	}
-	return &RebuildError{dataDir, strings.TrimSpace(string(cause))}
+	return &RebuildError{dataDir, cmp.Or(strings.TrimSpace(string(cause)), "the file "+RebuildMarker+" exists")}
 }
 
-// WriteRebuildMarker creates RebuildMarker in the data directory.
+// WriteRebuildMarker creates RebuildMarker in the data directory, unless it exists. Both groups may call it at the same
+// time. The write need not be atomic, because an empty marker blocks a start too.
 func WriteRebuildMarker(dataDir, cause string) error {
-	return atomicfile.Write(filepath.Join(dataDir, RebuildMarker), []byte(cause+"\n"))
+	f, err := os.OpenFile(filepath.Join(dataDir, RebuildMarker), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(cause + "\n")
+	return errors.Join(err, f.Sync(), f.Close(), atomicfile.SyncDir(dataDir))
 }
 
 // RequireRebuild takes this replica out of service permanently. It stops all raft traffic, writes RebuildMarker, and

@@ -40,6 +40,8 @@ type ackMessage struct {
 	Version int              `json:"version"`
 	Acks    map[string][]ack `json:"acks"`              // by node ID
 	Rebuild string           `json:"rebuild,omitempty"` // why the sender must be rebuilt
+
+	Incarnation uint64 `json:"incarnation"` // of the sender
 }
 
 func (m ackMessage) encode() []byte {
@@ -57,6 +59,12 @@ func parseAckMessage(b []byte) (m ackMessage, err error) {
 	return m, nil
 }
 
+// rebuildReport is a peer's notice that it must be rebuilt.
+type rebuildReport struct {
+	cause       string
+	incarnation uint64
+}
+
 // rollbackDetector holds a group's state for rollback detection.
 type rollbackDetector struct {
 	enabled bool // false without a disk or without peers
@@ -65,14 +73,14 @@ type rollbackDetector struct {
 	saved   uint64 // revision of the table in ackFile; used only by saveAcks
 
 	mu      sync.Mutex
-	sent    map[string]uint64 // by node ID: the revision of the last successful exchange
-	rebuild map[string]string // by node ID: why that node must be rebuilt
+	sent    map[string]uint64        // by node ID: the revision of the last successful exchange
+	rebuild map[string]rebuildReport // by node ID
 }
 
 // openRollbackDetector loads the persisted acks. It runs after the stores are opened and before raft starts.
 func (g *Group) openRollbackDetector() error {
 	d := &g.rollback
-	d.table, d.sent, d.rebuild = newAckTable(g.o.ID), map[string]uint64{}, map[string]string{}
+	d.table, d.sent, d.rebuild = newAckTable(g.o.ID), map[string]uint64{}, map[string]rebuildReport{}
 	d.enabled = g.o.Dir != "" && g.o.RPC != nil && g.o.Kinds.Acks != 0
 	g.gate.opened, g.gate.shut = make(chan struct{}), make(chan struct{})
 	if !d.enabled || g.o.Resumed {
@@ -162,7 +170,7 @@ func (g *Group) checkAtStartup(ctx context.Context) {
 func (g *Group) ackMessage() (ackMessage, uint64) {
 	voters, _ := g.Members()
 	acks, revision := g.rollback.table.retain(voters)
-	m := ackMessage{Version: ackVersion, Acks: acks}
+	m := ackMessage{Version: ackVersion, Acks: acks, Incarnation: g.o.Incarnation}
 	if isClosed(g.gate.shut) {
 		m.Rebuild = g.gate.cause
 	}
@@ -252,9 +260,11 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 	}
 	d := &g.rollback
 	d.mu.Lock()
-	known := d.rebuild[from] != ""
+	report, known := d.rebuild[from]
 	if m.Rebuild != "" {
-		d.rebuild[from] = m.Rebuild
+		d.rebuild[from] = rebuildReport{m.Rebuild, m.Incarnation}
+	} else if m.Incarnation != report.incarnation { // the node may have been given its current disk back
+		delete(d.rebuild, from)
 	}
 	d.mu.Unlock()
 	if m.Rebuild != "" && !known {
@@ -279,11 +289,15 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 }
 
 // AwaitingRebuild returns the members that have reported that they must be rebuilt, with the causes, by node ID. A node
-// is listed until it is no longer a member, which happens when its replacement has caught up.
+// is listed until it is no longer a member, which happens when its replacement has caught up, or until it
+// starts again with intact data.
 func (g *Group) AwaitingRebuild() map[string]string {
 	d := &g.rollback
+	all := map[string]string{}
 	d.mu.Lock()
-	all := maps.Clone(d.rebuild)
+	for id, report := range d.rebuild {
+		all[id] = report.cause
+	}
 	d.mu.Unlock()
 	maps.DeleteFunc(all, func(id, _ string) bool { return g.MemberName(id) == "" })
 	if isClosed(g.gate.shut) {

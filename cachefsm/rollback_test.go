@@ -66,10 +66,10 @@ func TestAckTableKeepsHighestAckOfRecentLeaderships(t *testing.T) {
 	}
 }
 
-const goldenAckMessage = `{"version":1,"acks":{"n3":[{"index":47,"term":2,"leader":"n1","leader_term":3}]},"rebuild":"cause"}`
+const goldenAckMessage = `{"version":1,"acks":{"n3":[{"index":47,"term":2,"leader":"n1","leader_term":3}]},"rebuild":"cause","incarnation":7}`
 
 func TestAckMessageFormat(t *testing.T) {
-	want := ackMessage{ackVersion, map[string][]ack{"n3": {{47, 2, leadership{"n1", 3}}}}, "cause"}
+	want := ackMessage{ackVersion, map[string][]ack{"n3": {{47, 2, leadership{"n1", 3}}}}, "cause", 7}
 	if got := string(want.encode()); got != goldenAckMessage {
 		t.Errorf("encode = %s, want %s", got, goldenAckMessage)
 	}
@@ -180,6 +180,30 @@ func TestRolledBackVoterDoesNotVoteWhileWitnessIsSlow(t *testing.T) {
 		if got := n2.g.raft.CurrentTerm(); got != term {
 			t.Errorf("the term rose from %d to %d, so n3 took part in an election", term, got)
 		}
+	})
+}
+
+func TestRebuildReportClearsWhenNodeReturnsWithIntactData(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, dir, _ := startAckCluster(t, false)
+		r.waitSameIndex()
+		n3 := r.nodes["n3"]
+		delete(r.nodes, "n3")
+		defer n3.cancel()
+		n3.g.RequireRebuild("cause")
+		<-n3.done
+		if got := r.nodes["n1"].g.AwaitingRebuild(); got["n3"] != "cause" {
+			t.Fatalf("AwaitingRebuild = %v, want n3", got)
+		}
+		data := filepath.Join(dir, "n3")
+		if err := WriteRebuildMarker(data, "the other group's cause"); err != nil {
+			t.Errorf("second WriteRebuildMarker = %v", err)
+		}
+		if err := os.Remove(filepath.Join(data, RebuildMarker)); err != nil {
+			t.Fatal(err)
+		}
+		r.start("n3")
+		eventually(t, "the report clears", func() bool { return len(r.nodes["n1"].g.AwaitingRebuild()) == 0 })
 	})
 }
 

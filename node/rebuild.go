@@ -17,7 +17,7 @@ func (n *Node) rebuildProblems() (problems []clusterhealth.Problem) {
 	maps.Copy(causes, n.control.AwaitingRebuild())
 	for _, id := range slices.Sorted(maps.Keys(causes)) {
 		problems = append(problems, clusterhealth.Problem{
-			Kind: clusterhealth.RebuildRequired, Node: n.nodeName(id), Cause: causes[id],
+			Kind: clusterhealth.RebuildRequired, Node: n.nodeName(id), Cause: n.nodeName(id) + " must be rebuilt: " + causes[id],
 			Remedy: "move the node's data directory away and start it again; see docs/recovery.md",
 		})
 	}
