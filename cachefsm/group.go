@@ -240,10 +240,10 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	}
 	cancel()
 	g.waitForRaftFutures()
+	err = errors.Join(err, g.Close())
 	if g.rollback.enabled && !g.disk.isFailed() {
 		g.saveAcks()
 	}
-	err = errors.Join(err, g.Close())
 	g.rpcs.Wait()
 	return err
 }

@@ -40,7 +40,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a leader with a stalled disk remains leader",
-			one("cachefsm/storage.go", "return since != 0 && ", "return false && "),
+			one("cachefsm/storage.go", "return age > stallThreshold && ", "return false && "),
 			cacheTest("TestLeaderWithStalledDiskIsReplaced"),
 		},
 		{
