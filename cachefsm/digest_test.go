@@ -12,8 +12,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/davlock"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
@@ -96,7 +99,8 @@ func cacheWorkload(l *randomLog) (StateMachine, func()) {
 // controlWorkload is like cacheWorkload, for the control group.
 func controlWorkload(l *randomLog) (StateMachine, func()) {
 	leases := lord.New()
-	return leases, func() {
+	events := history.New(leases)
+	return events, func() {
 		legion, node, at := pick(l, "blue", "red"), pick(l, "a", "b", "c"), time.Unix(l.Int64N(100), 0)
 		s := leases.State(legion)
 		grant := lord.Grant(legion, node, l.Uint64N(3), s.VacancyIndex, lord.Defaults())
@@ -108,7 +112,17 @@ func controlWorkload(l *randomLog) (StateMachine, func()) {
 			lord.StartHoldDown(legion, s.Epoch, 1), lord.EndHoldDown(legion, node, s.Standing.HoldDowns[node]),
 			lord.Prefer(legion, s.Epoch, node), lord.ClearStanding(legion, node), lord.NewEra(l.index),
 		}
+		now, member := time.Unix(1.8e9, int64(l.at)), history.Member{ID: node, Name: "node " + node, Voter: l.IntN(2) == 0, Down: l.IntN(2) == 0}
+		ops = append(ops, history.Pause(events.Status().Generation), history.SetClock(now), history.SetMember(member, now), history.RemoveMember(node, now),
+			history.Record(history.Event{Kind: history.Leave, Time: now, Node: node, Token: l.Uint64N(20)}),
+			history.Explain(history.Explanation{Legion: legion, Epoch: s.Epoch, Cause: history.Restart, ByLord: l.IntN(2) == 0}))
+		for _, c := range events.Changes() {
+			ops = append(ops, history.Publish(c, now, "old", pick(l, "", "new")))
+		}
 		l.Do(l.t.Context(), pick(l, ops...))
+		if !events.Status().Recording {
+			l.Do(l.t.Context(), events.Start([]history.Member{member}, now))
+		}
 	}
 }
 
@@ -122,6 +136,7 @@ func TestDigestAfterRestoreEqualsDigestAfterReplay(t *testing.T) {
 				state, step := workload(l)
 				other, _ := workload(l)
 				l.replayed, l.restored = newFSM(state), newFSM(other)
+				step()
 				for range 30 {
 					want, late := hashOf(t, l.replayed.captureDigest()), l.restored.captureDigest()
 					if l.IntN(3) == 0 {
@@ -185,6 +200,31 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 	apply([]byte{ratelimit.FirstKind, 0xff, 0})(m) // an op of a later version
 	if _, err := m.captureDigest().hash(t.Context()); !errors.Is(err, ratelimit.ErrDiverged) {
 		t.Errorf("digest of a replica that discarded its rate limits: error %v, want ErrDiverged", err)
+	}
+}
+
+// A replica that ran an earlier version has no history. It must not be compared until the history is copied to it.
+func TestControlDigestCoversHistoryOnlyWhileRecording(t *testing.T) {
+	events, now := history.New(lord.New()), time.Unix(1.8e9, 0)
+	current, upgraded := newFSM(events), newFSM(history.New(lord.New()))
+	events.Apply(1, 0, events.Start(nil, now))
+	events.Apply(2, 0, history.Pause(1))
+	for _, m := range []*fsm{current, upgraded} {
+		if _, err := m.captureDigest().hash(t.Context()); err == nil {
+			t.Error("a replica that is not recording has a digest")
+		}
+	}
+	start := entryOf(1, chunkOf("client", 1, events.Start(nil, now)))
+	for _, m := range []*fsm{current, upgraded} {
+		m.Apply(&raft.Log{Index: 3, Data: start})
+	}
+	want := hashOf(t, current.captureDigest())
+	if hashOf(t, upgraded.captureDigest()) != want {
+		t.Error("digests differ after the history was copied")
+	}
+	events.Apply(3, 1, history.Record(history.Event{Kind: history.Leave, Time: now}))
+	if hashOf(t, current.captureDigest()) == want {
+		t.Error("an event does not affect the digest")
 	}
 }
 
