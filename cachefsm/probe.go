@@ -17,6 +17,12 @@ const (
 	probeInterval = 3 * time.Second
 	pathProbeSize = 10 << 10 // larger than a jumbo frame
 	diskProbeFile = "probe"
+
+	// probeResignAfter is how long probes are lost before the leader steps down. The health report names it first.
+	probeResignAfter = ReplicationStallThreshold + 2*time.Second
+	// probeResignInterval limits how often a node steps down for lost probes alone. If every path has the fault, no
+	// other leader is better, and small entries still commit.
+	probeResignInterval = 10 * time.Minute
 )
 
 // probeDisk syncs a small file whenever raft has written nothing for probeInterval.
@@ -92,7 +98,7 @@ func (d *raftStorage) syncProbeFile() error {
 }
 
 // probePaths makes the leader send each follower a request that needs full-size packets: every probeInterval, and more
-// often while the follower does not answer. It also makes a leader that cannot commit step down.
+// often while the follower does not answer. It also makes a leader that reaches no majority step down.
 func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 	// The probes have their own connections. A lost probe ruins its connection, and behind an MTU black hole the TLS
 	// handshake of a new one fails too, so sharing raft's connections would stop heartbeats and small entries.
@@ -100,6 +106,7 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 		Stream: dialOnlyLayer{g.layer, make(chan struct{})}, MaxPool: 1, Timeout: 4 * g.o.Timeout, Logger: newRaftLogger(g.log),
 	})
 	defer probes.Close()
+	var resigned time.Time
 	tick := time.NewTicker(probeInterval / 3)
 	defer tick.Stop()
 	for {
@@ -114,7 +121,9 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 		}
 		members := g.raft.GetConfiguration().Configuration().Servers
 		t.followers.retain(members)
-		if t.followers.cannotCommit(members, g.o.ID, term) && t.resignedTerm.Swap(term) != term {
+		countProbes := resigned.IsZero() || time.Since(resigned) > probeResignInterval
+		if t.followers.cannotReachMajority(members, g.o.ID, term, countProbes) && t.resignedTerm.Swap(term) != term {
+			resigned = time.Now()
 			g.log.Warn("raft leader cannot replicate to a majority although heartbeats succeed; stepping down", "term", term)
 		}
 		for _, m := range members {
@@ -159,7 +168,7 @@ func (l dialOnlyLayer) Close() error {
 // append is probed: its term is above 0.
 func (t *followerTracker) beginProbe(id raft.ServerID, term uint64) (due bool) {
 	t.update(id, term, func(s *followerState) {
-		due = s.match > 0 && !s.probing && (!s.unanswered.IsZero() || time.Since(s.probed) >= probeInterval)
+		due = s.match > 0 && !s.probing && (!s.unanswered.IsZero() || time.Since(s.probed) >= probeInterval*9/10) // ticks are not exact
 		if !due {
 			return
 		}
@@ -180,10 +189,10 @@ func (t *followerTracker) endProbe(id raft.ServerID, term uint64, answered bool)
 	})
 }
 
-// cannotCommit reports whether the leader self has been unable to replicate to a majority for ReplicationStallThreshold
-// because appends fail while heartbeats succeed. raft would keep such a leader for ever, although the fault may be its
-// own, such as an MTU black hole. Unanswered probes do not count, because small entries may still commit.
-func (t *followerTracker) cannotCommit(members []raft.Server, self string, term uint64) bool {
+// cannotReachMajority reports whether the leader self has had no working path to a majority for several seconds because
+// appends, or probes if countProbes is set, are lost while heartbeats succeed. raft would keep such a leader for ever,
+// although the fault may be its own. Behind an MTU black hole, it neither commits nor receives large writes.
+func (t *followerTracker) cannotReachMajority(members []raft.Server, self string, term uint64, countProbes bool) bool {
 	voters, stalled, lost := 0, 0, false
 	for _, m := range members {
 		if m.Suffrage != raft.Voter {
@@ -193,7 +202,9 @@ func (t *followerTracker) cannotCommit(members []raft.Server, self string, term 
 			continue
 		}
 		t.update(m.ID, term, func(s *followerState) {
-			if time.Since(s.progress) > ReplicationStallThreshold {
+			if countProbes && !s.unanswered.IsZero() && time.Since(s.unanswered) > probeResignAfter {
+				stalled, lost = stalled+1, true
+			} else if time.Since(s.progress) > ReplicationStallThreshold {
 				stalled++
 				lost = lost || s.lost
 			}

@@ -129,19 +129,24 @@ func TestSignalsReportSyncLatency(t *testing.T) {
 }
 
 func TestLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
-		old, other := r.waitLeader(), r.follower()
-		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
-		time.Sleep(20 * time.Second)
-		r.do(other.id, inc("small"))
-		if r.leader() != old {
-			t.Fatal("the leader was replaced although it could still commit")
-		}
-		if got := r.do(other.id, inc(strings.Repeat("k", 2000))); r.leader() == old {
-			t.Errorf("a large write returned %+v under the old leader", got)
-		}
-	})
+	for name, limit := range map[string]time.Duration{"idle": 20 * time.Second, "large write": probeResignAfter} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
+				old := r.waitLeader()
+				r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
+				if name != "idle" {
+					go func() { _, _ = old.g.Do(r.ctx(time.Second), inc(strings.Repeat("k", 2000))) }()
+				}
+				for start := time.Now(); r.leader() == old; time.Sleep(100 * time.Millisecond) {
+					if time.Since(start) > limit {
+						t.Fatalf("%s still leads after %v", old.id, limit)
+					}
+				}
+				r.waitLeader()
+			})
+		})
+	}
 }
 
 func TestLostProbesDoNotStopSmallWrites(t *testing.T) {
@@ -151,9 +156,11 @@ func TestLostProbesDoNotStopSmallWrites(t *testing.T) {
 		r.w.setLatency(20 * time.Millisecond) // heartbeats and appends overlap, so each has a pooled connection
 		time.Sleep(10 * time.Second)
 		r.w.change(func() { r.w.maxWrite, r.w.largeHandshakes = map[string]int{"n1": 1400, "n2": 1400, "n3": 1400}, true })
+		time.Sleep(time.Minute) // the leader steps down once, and only it has the connections to be elected
+		term := r.waitLeader().g.Signals().Term
 		time.Sleep(30 * time.Second)
-		if r.leader() != leader {
-			t.Fatal("the leader has lost its leadership")
+		if s := leader.g.Signals(); !s.Leading || s.Term != term {
+			t.Fatalf("signals = %+v, want the leader of term %d", s, term)
 		}
 		r.do(leader.id, inc("k"))
 	})

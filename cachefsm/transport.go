@@ -27,7 +27,7 @@ var (
 //     of up to 10 s, so a follower that returned after minutes would not be replicated to for that long.
 //   - A leader whose disk is stalled stops sending heartbeats. raft would keep sending them, because they need no disk
 //     write: no entry commits, and no follower starts an election. So does a leader whose appends do not reach a
-//     majority (see cannotCommit).
+//     majority (see cannotReachMajority).
 //   - A follower trusts the leader's commit index only as far as the request verifies its log (see sanitizeAppend), and
 //     ignores delayed snapshots (see isStaleSnapshot).
 //   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
