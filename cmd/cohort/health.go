@@ -33,6 +33,9 @@ func statusError(s api.Status) error {
 	if h.State == api.Degraded {
 		return degradedError{fmt.Errorf("the cluster is degraded: %s", worst)}
 	}
+	if p := h.Problems[0]; p.Kind == "no-quorum" { // the way out must survive a redirected standard output
+		worst += "; " + p.Remedy
+	}
 	return noQuorumError([]string{worst})
 }
 
