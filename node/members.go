@@ -19,8 +19,7 @@ var ErrLeft = membersvc.ErrLeft
 func (a adminAPI) Members() api.Members { return a.n.members }
 
 func (a adminAPI) Forget(ctx context.Context, node string) error {
-	_, err := a.n.members.Forget(ctx, node)
-	return err
+	return a.n.members.Forget(ctx, node)
 }
 
 func newMemberService(n *Node) *membersvc.Service {

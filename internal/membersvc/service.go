@@ -82,10 +82,10 @@ func (s *Service) Current() []cluster.Member {
 }
 
 // Forget removes every dead node with the given name or ID from the raft groups. It succeeds for a dead node that has
-// been removed already, and reports whether it removed anything.
-func (s *Service) Forget(ctx context.Context, node string) (removed bool, err error) {
+// been removed already.
+func (s *Service) Forget(ctx context.Context, node string) error {
 	alive := map[string]bool{s.Node.ID(): true}
-	matchesAlive, matchesDead := false, false
+	var removed, matchesAlive, matchesDead bool
 	for _, m := range s.Node.Gossiped() {
 		alive[m.ID] = alive[m.ID] || m.Alive
 		if m.ID == node || m.Name == node {
@@ -100,9 +100,9 @@ func (s *Service) Forget(ctx context.Context, node string) (removed bool, err er
 			}
 			switch err := g.Forget(ctx, id); {
 			case errors.Is(err, cachefsm.ErrNoLeader), errors.Is(err, context.DeadlineExceeded), err != nil && !hasQuorum(voters, alive):
-				return removed, errorf(api.NoQuorum, "cannot forget node %s without a quorum: %s", node, cachefsm.QuorumRemedy(len(voters)))
+				return errorf(api.NoQuorum, "cannot forget node %s without a quorum: %s", node, cachefsm.QuorumRemedy(len(voters)))
 			case err != nil:
-				return removed, errorf(api.Conflict, "cannot forget node %s: %v", node, err)
+				return errorf(api.Conflict, "cannot forget node %s: %v", node, err)
 			}
 			removed = true
 		}
@@ -110,15 +110,15 @@ func (s *Service) Forget(ctx context.Context, node string) (removed bool, err er
 	voters, _ := s.Node.Groups()[0].Members()
 	switch {
 	case removed:
-		return true, nil
+		return nil
 	case matchesAlive && len(voters) == 2:
-		return false, errorf(api.Conflict, "cannot forget node %s: %v. Do not stop it first: one of two voters is not a quorum", node, cachefsm.ErrAlive)
+		return errorf(api.Conflict, "cannot forget node %s: %v. Do not stop it first: one of two voters is not a quorum", node, cachefsm.ErrAlive)
 	case matchesAlive:
-		return false, errorf(api.Conflict, "cannot forget node %s: %v", node, cachefsm.ErrAlive)
+		return errorf(api.Conflict, "cannot forget node %s: %v", node, cachefsm.ErrAlive)
 	case matchesDead:
-		return false, nil
+		return nil
 	}
-	return false, errorf(api.NotFound, "node %s is not a member of the cluster", node)
+	return errorf(api.NotFound, "node %s is not a member of the cluster", node)
 }
 
 // hasQuorum reports whether a majority of voters is alive.
