@@ -257,8 +257,8 @@ func holderMutants() []mutant {
 		},
 		{
 			"R20: the node remains lord after its guardian exits",
-			append(one(holdFile, "return h.abort(lord.Lost, \"the guardian exited\", out)\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped.", "return out\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped."),
-				one(holdFile, "		out = h.abort(lord.Lost, \"the guardian exited\", out)\n", "")...),
+			append(one(holdFile, "return h.abort(lord.Lost, detailGuardianExit, out)\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped.", "return out\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped."),
+				one(holdFile, "		out = h.abort(lord.Lost, detailGuardianExit, out)\n", "")...),
 			legionTest("TestGuardianExitEndsEpoch"),
 		},
 		{
