@@ -105,6 +105,7 @@ var layers = map[string][]string{
 	"internal/forwarded":            {},
 	"internal/memcached":            {"cachefsm/cache", "cachefsm/op"},
 	"internal/tcpforward":           {},
+	"internal/uwsgilegion":          {"internal/clock"},
 	"internal/damage":               {},
 	"cachefsm/internal/filecheck":   {"internal/damage"},
 	"internal/atomicfile":           {},
@@ -206,6 +207,9 @@ func checkImports(t *testing.T, path, pkg string) {
 		}
 		if pkg == "." && imported == "golang.org/x/net/webdav" {
 			continue // its LockSystem is part of the public API
+		}
+		if pkg == "internal/uwsgilegion" && imported == "golang.org/x/crypto/blowfish" {
+			continue // uWSGI's wire format is separate from that of package legion
 		}
 		for prefix, owner := range thirdPartyOwners {
 			if strings.HasPrefix(imported, prefix) && pkg != owner && !strings.HasPrefix(pkg, owner+"/") && !test {
