@@ -4,7 +4,18 @@ import (
 	"context"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/wsgi"
 )
+
+// installPythonLoader writes the files that the server of a Python application imports, if there is one.
+func (n *Node) installPythonLoader() error {
+	for _, app := range n.cfg.Apps {
+		if app.Python != nil {
+			return wsgi.Install(app.Python.Dir)
+		}
+	}
+	return nil
+}
 
 // replaceWorker restarts one daemon by calling stop. If the daemon is an application worker, the gateway sends its
 // requests to other workers, or queues them, until the new process is ready.

@@ -17,6 +17,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -197,7 +198,10 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if err := n.validateEmbedding(); err != nil {
 		return nil, err
 	}
-	var err error
+	pythonNotices, err := cfg.ResolvePython(os.Environ())
+	if err != nil {
+		return nil, err
+	}
 	if n.handlers, err = gateway.NewHandlers(n.withHandlers(cfg.Gateway), n.log.With("component", "gateway")); err != nil {
 		return nil, err
 	}
@@ -213,6 +217,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if n.router, err = n.compileRules(); err != nil {
 		return nil, err
 	}
+	n.notices = append(n.notices, pythonNotices...)
 	for _, text := range n.notices {
 		n.log.Info("notice", "text", text)
 	}
@@ -320,6 +325,9 @@ func (n *Node) open() (err error) {
 			n.close()
 		}
 	}()
+	if err = n.installPythonLoader(); err != nil {
+		return err
+	}
 	if err = n.restoreDrain(); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
+	"github.com/cohortd/cohort/internal/wsgi"
 )
 
 // App is an application that the node keeps running as daemons. The gateway proxies the requests under a path prefix to
@@ -18,12 +19,14 @@ type App struct {
 	Name    string
 	Touch   string            // touching this file triggers a rolling restart; empty for none
 	Sockets map[string]string // socket path of each process, by daemon name
+	Python  *wsgi.App         // set if module, wsgi-file or mount defines the application
 }
 
 // appSpec is a parsed app option. finishApp turns it into one daemon and socket per instance, and a gateway mount.
 type appSpec struct {
 	entry
 	name, command, proto, prefix, ready, touch string
+	module, file                               string // a Python application, instead of command
 
 	instances int
 }
@@ -41,11 +44,12 @@ func (p *daemonParser) setApp(e entry) error {
 	instances := "1"
 	keys := map[string]*string{
 		"name": &a.name, "cmd": &a.command, "proto": &a.proto, "mount": &a.prefix, "ready": &a.ready, "touch": &a.touch, "instances": &instances,
+		"module": &a.module, "wsgi-file": &a.file,
 	}
 	for _, kv := range pairs {
 		field, ok := keys[kv.key]
 		if !ok {
-			return fmt.Errorf("unknown key %q; valid keys are name, cmd, proto, mount, ready, instances and touch", kv.key)
+			return fmt.Errorf("unknown key %q; valid keys are name, cmd, module, wsgi-file, proto, mount, ready, instances and touch", kv.key)
 		}
 		*field = kv.value
 	}
@@ -55,6 +59,12 @@ func (p *daemonParser) setApp(e entry) error {
 	if err := a.check(); err != nil {
 		return err
 	}
+	if a.module != "" || a.file != "" {
+		return p.python.setApp(a)
+	}
+	if a.proto == "http" && slices.ContainsFunc(strings.Fields(a.command), func(w string) bool { return filepath.Base(w) == "gunicorn" }) {
+		p.notice(e.position, "app %s: over HTTP, gunicorn gives the application no REMOTE_ADDR or REMOTE_USER; use module = MODULE:CALLABLE instead of app to receive both", a.name)
+	}
 	p.apps = append(p.apps, a)
 	return nil
 }
@@ -63,7 +73,7 @@ func (a appSpec) check() error {
 	switch {
 	case !syntax.IsName(a.name):
 		return errors.New("name=NAME is required (letters, digits, '.', '-' and '_')")
-	case a.command == "":
+	case a.command == "" && a.module == "" && a.file == "":
 		return errors.New("cmd=COMMAND is required")
 	case !slices.Contains([]string{"http", "uwsgi", "fastcgi", "scgi"}, a.proto):
 		return fmt.Errorf("proto %q must be one of http, uwsgi, fastcgi or scgi", a.proto)
@@ -139,12 +149,16 @@ func (p *daemonParser) addInstance(a appSpec, name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// Remove a stale socket left by a killed process, or the new process could not listen.
-	command := "export COHORT_SOCKET=" + socket + "; rm -f " + socket + "; " + strings.ReplaceAll(a.command, "%(sock)", socket)
-	if err := p.addDaemon(a.entry, "", command); err != nil {
+	if err := p.addDaemon(a.entry, "", appCommand(socket, strings.ReplaceAll(a.command, "%(sock)", socket))); err != nil {
 		return "", err
 	}
 	d := p.lastDaemon()
 	d.Name, d.Group = name, a.name
 	return socket, nil
+}
+
+// appCommand returns the shell command that runs one process of an app. It first removes a stale socket left by a
+// killed process, or the new process could not listen.
+func appCommand(socket, command string) string {
+	return "export COHORT_SOCKET=" + socket + "; rm -f " + socket + "; " + command
 }

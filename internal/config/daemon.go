@@ -17,6 +17,7 @@ import (
 type daemonParser struct {
 	*parserState
 	legions *legionParser
+	python  *pythonParser
 
 	stopGrace time.Duration // daemons-stop-grace; 0 keeps each daemon's default
 	apps      []appSpec
@@ -32,7 +33,7 @@ func (p *daemonParser) options() []option {
 		{name: "legion-attach-daemon", help: "NAME COMMAND: like attach-daemon, but run the program only on the legion's lord", group: groupDaemons, kind: kindList, set: p.legionDaemon(false)},
 		{name: "smart-attach-daemon", help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a program that daemonizes itself and writes PIDFILE", group: groupDaemons, kind: kindList, set: p.setSmartDaemon},
 		{name: "legion-smart-attach-daemon", help: "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon, but run the program only on the legion's lord", group: groupDaemons, kind: kindList, set: p.legionDaemon(true)},
-		{name: "app", help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: run an application as a daemon and proxy the requests under PREFIX to it. It must listen on the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. With ready, it receives requests only after a request for PATH succeeds. instances sets the number of processes; they are restarted one at a time when FILE is touched or this option changes", group: groupDaemons, kind: kindList, template: true, set: p.setApp},
+		{name: "app", help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: run an application as a daemon and proxy the requests under PREFIX to it. It must listen on the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. With ready, it receives requests only after a request for PATH succeeds. instances sets the number of processes; they are restarted one at a time when FILE is touched or this option changes. module=MODULE or wsgi-file=FILE in place of cmd runs a Python application, like the options with those names", group: groupDaemons, kind: kindList, template: true, set: p.setApp},
 		{name: "mule", help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: run a background worker that receives the messages of the mule:NAME action. Each message goes to one process, which reads it by connecting to the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. queue is the maximum number of waiting messages", group: groupDaemons, kind: kindList, template: true, set: p.setMule},
 		{name: "touch-mules-reload", help: "FILE: restart all mule processes, one at a time, when this file is touched", group: groupDaemons, kind: kindList, set: appendString(&p.muleTouch)},
 		{name: "daemons-stop-grace", help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands; for a legion's daemons, the stop-grace of legion-timing is the upper limit", group: groupDaemons, defaultText: "3s", set: setPositiveDuration(&p.stopGrace)},

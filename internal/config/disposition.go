@@ -36,7 +36,7 @@ func (ld *loader) classify(key string) (disposition, error) {
 	if _, derived := ld.macros[key]; derived {
 		return dispositionSupported, nil
 	}
-	k := lookupUWSGIOption(key)
+	k := ld.parsers.python.classifyWorkerOption(key, lookupUWSGIOption(key))
 	if ld.used[key] && k.class != classIgnored && k.class != classNoOp {
 		return dispositionPlaceholder, nil
 	}

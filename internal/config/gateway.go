@@ -14,11 +14,13 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/cgi"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/static"
+	"github.com/cohortd/cohort/internal/wsgi"
 )
 
 // gatewayParser parses the options for listeners, proxying, static files and CGI.
 type gatewayParser struct {
 	*parserState
+	python   *pythonParser
 	protocol gateway.Protocol // protocol of the socket option; empty for HTTP
 	abstract bool             // abstract-socket
 }
@@ -86,7 +88,7 @@ func (p *gatewayParser) options() []option {
 		{name: "http-connect-timeout", help: "TIME: timeout for connecting to an upstream", defaultText: "5s", set: setPositiveDuration(&g.ConnectTimeout)},
 		{name: "http-timeout", aliases: []string{"fastrouter-timeout"}, help: "TIME: how long an upstream may stall while sending or receiving, after which the response is 504", defaultText: "60s", set: setPositiveDuration(&g.UpstreamTimeout)},
 		{name: "http-harakiri", aliases: []string{"fastrouter-harakiri"}, help: "TIME: total timeout for a proxied request, including retries on other upstreams, after which the response is 504", defaultText: "none", set: setDuration(&g.Harakiri)},
-		{name: "mount", help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, uwsgi, fcgi or scgi upstream, to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node", kind: kindList, set: p.setMount},
+		{name: "mount", help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, uwsgi, fcgi or scgi upstream, to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. FILE.py or MODULE:CALLABLE is a Python application", kind: kindList, set: p.setMount},
 
 		{name: "default-app", help: "/PREFIX|N: the mount that handles requests that match no mount, by prefix or by zero-based index", set: p.setDefaultApp},
 		{name: "no-default-app", help: "disable the default mount, overriding default-app", kind: kindBool, set: setBool(&g.NoDefaultApp)},
@@ -314,6 +316,10 @@ func (p *gatewayParser) setMount(e entry) error {
 	prefix, target, ok := strings.Cut(e.value, "=")
 	if !ok {
 		return errors.New("expected /PREFIX=KIND:ADDRESS")
+	}
+	kind, _, _ := strings.Cut(target, ":")
+	if m, isPython := wsgi.ParseTarget(target); isPython && !gateway.IsMountKind(kind) {
+		return p.python.add(e, prefix, m)
 	}
 	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, gateway.Mount{Prefix: prefix, Target: target, Where: e.position.String()})
 	return nil

@@ -18,6 +18,7 @@ type featureParsers struct {
 	caches  *cacheParser
 	legions *legionParser
 	daemons *daemonParser
+	python  *pythonParser
 	cron    *cronParser
 	touch   *touchParser
 	hooks   *hookParser
@@ -33,18 +34,20 @@ type featureParsers struct {
 func newFeatureParsers(s *parserState) *featureParsers {
 	alarms := &alarmParser{parserState: s, hasAlarmOn: map[string]bool{}}
 	legions := &legionParser{parserState: s, alarms: alarms, definedAt: map[string]position{}, overridden: map[string]bool{}}
+	python := &pythonParser{parserState: s}
 	return &featureParsers{
 		process: &processParser{parserState: s},
 		api:     &apiParser{parserState: s},
 		cluster: &clusterParser{parserState: s},
 		caches:  &cacheParser{parserState: s},
 		legions: legions,
-		daemons: &daemonParser{parserState: s, legions: legions},
+		daemons: &daemonParser{parserState: s, legions: legions, python: python},
+		python:  python,
 		cron:    &cronParser{parserState: s, legions: legions},
 		touch:   &touchParser{parserState: s, legions: legions},
 		hooks:   &hookParser{parserState: s, alarms: alarms},
 		logs:    &logParser{parserState: s},
-		gateway: &gatewayParser{parserState: s, protocol: gateway.ProtocolUWSGI},
+		gateway: &gatewayParser{parserState: s, protocol: gateway.ProtocolUWSGI, python: python},
 		webdav:  &webdavParser{parserState: s},
 		rules:   &ruleParser{parserState: s},
 		limits:  &limitParser{parserState: s},
@@ -59,9 +62,11 @@ func (p *featureParsers) finish() {
 	p.alarms.finish()
 	p.daemons.finishApps()
 	p.daemons.finishMules()
+	p.python.finish(p.daemons)
 	p.daemons.finishDaemons()
 	p.api.finish()
 	p.cron.finish()
 	p.legions.finish(p.daemons.stopGrace)
+	p.python.finishTimeouts()
 	p.cluster.checkConsistency()
 }

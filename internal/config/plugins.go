@@ -24,7 +24,7 @@ transformation_toupper tuntap ugreen webdav xattr xslt zabbix zergpool`
 // interpreterPlugins lists the uWSGI plugins that embed an interpreter or application code. Their names may have a
 // version suffix.
 const interpreterPlugins = `
-asyncio coroae cplusplus erlang gccgo go jvm jwsgi lua mono php psgi pyerl pypy python rack rbthreads ring ruby servlet
+asyncio coroae cplusplus erlang gccgo go jvm jwsgi lua mono php psgi pyerl pypy rack rbthreads ring ruby servlet
 stackless symcall tornado v8`
 
 // setPlugins checks that every named plugin is built in. uWSGI 2.0 only logs a missing plugin; cohort refuses to start,
@@ -38,7 +38,7 @@ func setPlugins(e entry) error {
 		if _, after, found := strings.Cut(name, ":"); found {
 			name = after // uWSGI's MODIFIER:PLUGIN form
 		}
-		if name == "" || slices.Contains(names, name) {
+		if name == "" || slices.Contains(names, name) || strings.TrimRight(name, "0123456789.") == "python" {
 			continue
 		}
 		errs = append(errs, unknownPluginError(name, names, interpreters))
@@ -50,7 +50,7 @@ func unknownPluginError(name string, names, interpreters []string) error {
 	suggestion, found := suggestName(name, names)
 	switch {
 	case slices.Contains(interpreters, strings.TrimRight(name, "0123456789.")):
-		return fmt.Errorf("%q %s", name, lookupUWSGIOption("module").reason)
+		return fmt.Errorf("%q %s", name, lookupUWSGIOption("psgi").reason)
 	case found:
 		return fmt.Errorf("unknown plugin %q; did you mean %s?", name, suggestion)
 	case !syntax.IsName(name):

@@ -35,8 +35,8 @@ func TestOptionTableIsWellFormed(t *testing.T) {
 func TestUWSGIOptionsAreClassified(t *testing.T) {
 	for name, want := range map[string]uwsgiClass{
 		"touch-signal": classUnsupported, "spooler": classUnsupported, "pam": classUnsupported, "tuntap-router": classUnsupported, "snmp": classIgnored,
-		"processes": classIgnored, "threads": classIgnored, "cheaper": classIgnored, "gevent": classIgnored, "legion-freq": classIgnored,
-		"wsgi-file": classUnsupported, "module": classUnsupported, "php-docroot": classUnsupported, "emperor": classUnsupported, "zerg": classUnsupported, "namespace": classUnsupported, "symcall": classUnsupported,
+		"thunder-lock": classIgnored, "py-autoreload": classIgnored, "cheaper": classIgnored, "gevent": classIgnored, "legion-freq": classIgnored,
+		"psgi": classUnsupported, "rack": classUnsupported, "php-docroot": classUnsupported, "emperor": classUnsupported, "zerg": classUnsupported, "namespace": classUnsupported, "symcall": classUnsupported,
 		"offload-threads": classNoOp, "cluster-join": classUnknown, "": classUnknown,
 	} {
 		if got := lookupUWSGIOption(name); got.class != want {
@@ -78,8 +78,8 @@ func TestSearch(t *testing.T) {
 	for words, want := range map[string]string{
 		"legion-quorum":  "legion-quorum supported",
 		"set-ph":         "set-placeholder supported",
-		"wsgi-file":      "wsgi-file unsupported",
-		"threads":        "threads ignored",
+		"psgi":           "psgi unsupported",
+		"cheaper":        "cheaper ignored",
 		"quorum VOTES":   "legion-quorum supported",
 		"old secret":     "cluster-old-secret supported,legion-old-secret supported",
 		"caches cache2":  "cache2 supported",

@@ -30,6 +30,8 @@ type uwsgiGroup struct {
 	uwsgiOption
 }
 
+const reasonNoWorkers = "cohort serves each request in a goroutine of a single process, so there are no workers to configure"
+
 // uwsgiGroups lists the options of uWSGI 2.0.21, its plugins and its documentation that cohort does not implement.
 // Remove an option from this list when it is added to the option table.
 var uwsgiGroups = []uwsgiGroup{
@@ -38,14 +40,15 @@ var uwsgiGroups = []uwsgiGroup{
 	{"log tuning", logNames, uwsgiOption{classNoOp, "every line has a timestamp, logging never blocks, and log files are owned by uid"}},
 	{"send timeouts", sendTimeoutNames, uwsgiOption{classIgnored, "socket-timeout limits both reads from and writes to a client"}},
 	{"OpenSSL settings", sslNames, uwsgiOption{classIgnored, "HTTPS always uses TLS 1.2 or later with secure defaults"}},
-	{"workers", workersNames, uwsgiOption{classIgnored, "cohort serves each request in a goroutine of a single process, so there are no workers to configure"}},
+	{"workers", workersNames, uwsgiOption{classIgnored, reasonNoWorkers}},
 	{"UDP legion protocol", legionUDPNames, uwsgiOption{classIgnored, "it configures uWSGI's UDP legion protocol; use legion-announce and legion-timing instead"}},
 	{"one-off commands", subcommandNames, uwsgiOption{classIgnored, "cohort uses subcommands for this; see cohort --help"}},
 	{"daemonizing", daemonizeNames, uwsgiOption{classIgnored, "a node always runs in the foreground, under systemd or another supervisor"}},
 	{"CGI mode", "cgi-mode", uwsgiOption{classIgnored, "it would omit the status line from responses, which HTTP clients require"}},
 	{"cache replication", replicationNames, uwsgiOption{classIgnored, reasonReplicated}},
 	{"cache expiry", expiryNames, uwsgiOption{classIgnored, reasonExpiry}},
-	{"embedded interpreters", interpreterNames, uwsgiOption{classUnsupported, "requires an embedded interpreter, which cohort does not have. Run the app as a daemon and proxy requests to it: attach-daemon = COMMAND, http-to = ADDRESS"}},
+	{"Python tuning", pythonTuningNames, uwsgiOption{classIgnored, "it is not passed to the server that runs a Python application. To restart the application when a file changes, use touch-reload"}},
+	{"embedded interpreters", interpreterNames, uwsgiOption{classUnsupported, "requires an embedded interpreter, which cohort does not have. Run the application in its own server: app = name=NAME,cmd=COMMAND, or module = MODULE for Python"}},
 	{"embedded mules and farms", "farm mules", uwsgiOption{classUnsupported, "applies to code embedded in uWSGI. Use mule = name=NAME,cmd=COMMAND to send messages to a program; with instances=N it is a farm of N processes that share one queue"}},
 	{"scheduled HTTP requests", curlCronNames, uwsgiOption{classUnsupported, "requires libcurl, which cohort does not include. Run curl instead: cron = MINUTE HOUR DAY MONTH WEEKDAY curl -fsS URL"}},
 	{"PHP", phpNames, uwsgiOption{classUnsupported, "requires embedded PHP, which cohort does not have. Run php-fpm and proxy requests to it: http-to = fcgi:ADDRESS"}},
@@ -152,14 +155,14 @@ cheaper-step check-interval clock close-on-exec close-on-exec2 coroae cpu-affini
 drop-after-apps drop-after-init enable-threads eventlet evil-reload-on-as evil-reload-on-rss fastrouter-cheap fastrouter-events fastrouter-processes
 fastrouter-workers fd-safe fiber flock flock-wait flock-wait2 flock2 force-gateway forkbomb-delay ftok gevent gevent-early-monkey-patch
 gevent-monkey-patch gevent-wait-for-hub greenlet honour-stdin http-cheap http-events http-processes http-workers idle ignore-sigpipe
-ignore-write-errors lazy lazy-apps lock-engine locks loop loop-list loops-list map-socket master-as-root max-apps max-concurrency max-requests
-max-worker-lifetime max-worker-lifetime-delta mem-collector-freq memory-report min-worker-lifetime mode need-app never-swap no-defer-accept
-no-fd-passing no-initgroups no-orphans no-server no-threads-wait notify-socket pcre-jit persistent-ipcsem processes procname procname-append
-procname-master procname-prefix procname-prefix-spaced propagate-touch rawrouter-cheap rawrouter-events rawrouter-processes rawrouter-workers rbtimer
-reaper reload-on-as reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value reload-on-fd reload-on-rss safe-fd
-shared-socket single-interpreter skip-atexit-teardown sslrouter-cheap sslrouter-events sslrouter-processes sslrouter-workers stackless
-thread-stack-size thread-stacksize threads threads-stack-size threads-stacksize thunder-lock tornado ugreen ugreen-stacksize undeferred-shared-socket
-use-abort vhost vhost-host worker-exec worker-exec2 worker-reload-mercy workers write-errors-exception-only write-errors-tolerance`
+ignore-write-errors lock-engine locks loop loop-list loops-list map-socket master-as-root max-apps max-concurrency max-worker-lifetime
+max-worker-lifetime-delta mem-collector-freq memory-report min-worker-lifetime mode need-app never-swap no-defer-accept no-fd-passing no-initgroups
+no-orphans no-server no-threads-wait notify-socket pcre-jit persistent-ipcsem procname procname-append procname-master procname-prefix
+procname-prefix-spaced propagate-touch rawrouter-cheap rawrouter-events rawrouter-processes rawrouter-workers rbtimer reaper reload-on-as
+reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value reload-on-fd reload-on-rss safe-fd shared-socket
+single-interpreter skip-atexit-teardown sslrouter-cheap sslrouter-events sslrouter-processes sslrouter-workers stackless thread-stack-size
+thread-stacksize threads-stack-size threads-stacksize thunder-lock tornado ugreen ugreen-stacksize undeferred-shared-socket use-abort vhost vhost-host
+worker-exec worker-exec2 write-errors-exception-only write-errors-tolerance`
 
 // legionUDPNames configure uWSGI's UDP legion protocol.
 const legionUDPNames = `
@@ -167,20 +170,22 @@ legion-freq legion-scroll-list-max-size legion-scroll-max-size legion-skew-toler
 
 // interpreterNames configure embedded interpreters and their applications.
 const interpreterNames = `
-asgi callable clojure-load early-perl early-perl-exec early-psgi eval file gccgo-load gemset go-load go-load-arg home import ini-paste
-ini-paste-logged jvm-class jvm-classpath jvm-main-class jvm-opt jwsgi lua lua-cache lua-gc-freq lua-gc-full lua-load lua-shell lua-shell-oneshot
-luashell module mono-app mono-config mono-exec mono-exec-as-root mono-gc-freq mono-index mono-key mono-version no-site optimize paste paste-logger
-pecan perl-arg perl-args perl-auto-reload perl-auto-reload-ignore perl-exec perl-exec-post-fork perl-local-lib perl-no-die-catch perl-no-plack
-perl-version plshell plshell-oneshot post-pymodule-alias pp psgi psgi-enable-psgix-io pump py py-auto-reload py-auto-reload-ignore py-autoreload
-py-call-osafterfork py-call-uwsgi-fork-hooks py-executable py-import py-program-name py-programname py-sharedarea py-sys-executable py-tracebacker
-pyargv pyhome pyimport pymodule-alias pypy-eval pypy-eval-post-fork pypy-exec pypy-exec-post-fork pypy-home pypy-ini-paste pypy-lib pypy-paste pypy-pp
-pypy-python-path pypy-pythonpath pypy-setup pypy-wsgi pypy-wsgi-file pyrun pyshell pyshell-oneshot python python-auto-reload python-autoreload
-python-import python-path python-raw python-version python-worker-override python2 pythonpath rack rack-gemset rails rails3 rb-gc-freq rb-lib
-rb-require rb-shared-require rb-threads rbrequire rbshell rbshell-oneshot rbthreads reload-os-env ring ring-adapter ring-app ring-load ruby
-ruby-gc-freq ruby-require ruby-shared-require ruby-threads rvm rvm-path servlet shared-import shared-py-import shared-pyimport shared-python-import
-shared-rb-require shared-ruby-require spooler-import spooler-py-import spooler-pyimport spooler-python-import start_response-nodelay test v8-jsgi
-v8-load v8-preemptive v8-protect-stack venv virtualenv web3 wsgi wsgi-accept-buffer wsgi-accept-buffers wsgi-disable-file-wrapper wsgi-env-behavior
-wsgi-env-behaviour wsgi-file wsgi-lite wsgi-strict`
+asgi clojure-load early-perl early-perl-exec early-psgi eval gccgo-load gemset go-load go-load-arg ini-paste ini-paste-logged jvm-class jvm-classpath
+jvm-main-class jvm-opt jwsgi lua lua-cache lua-gc-freq lua-gc-full lua-load lua-shell lua-shell-oneshot luashell mono-app mono-config mono-exec
+mono-exec-as-root mono-gc-freq mono-index mono-key mono-version paste paste-logger pecan perl-arg perl-args perl-auto-reload perl-auto-reload-ignore
+perl-exec perl-exec-post-fork perl-local-lib perl-no-die-catch perl-no-plack perl-version plshell plshell-oneshot post-pymodule-alias psgi
+psgi-enable-psgix-io pump py py-sharedarea pymodule-alias pypy-eval pypy-eval-post-fork pypy-exec pypy-exec-post-fork pypy-home pypy-ini-paste
+pypy-lib pypy-paste pypy-pp pypy-python-path pypy-pythonpath pypy-setup pypy-wsgi pypy-wsgi-file pyrun pyshell pyshell-oneshot python python-raw
+python-version python-worker-override python2 rack rack-gemset rails rails3 rb-gc-freq rb-lib rb-require rb-shared-require rb-threads rbrequire
+rbshell rbshell-oneshot rbthreads ring ring-adapter ring-app ring-load ruby ruby-gc-freq ruby-require ruby-shared-require ruby-threads rvm rvm-path
+servlet shared-import shared-py-import shared-pyimport shared-python-import shared-rb-require shared-ruby-require spooler-import spooler-py-import
+spooler-pyimport spooler-python-import test v8-jsgi v8-load v8-preemptive v8-protect-stack web3 wsgi-lite`
+
+// pythonTuningNames tune uWSGI's embedded Python interpreter.
+const pythonTuningNames = `
+no-site optimize py-auto-reload py-auto-reload-ignore py-autoreload py-call-fork-hooks py-call-osafterfork py-call-uwsgi-fork-hooks py-executable
+py-program-name py-programname py-sys-executable py-tracebacker python-auto-reload python-autoreload reload-os-env start_response-nodelay
+wsgi-accept-buffer wsgi-accept-buffers wsgi-disable-file-wrapper wsgi-env-behavior wsgi-env-behaviour wsgi-strict`
 
 // emperorNames configure the Emperor, uWSGI's multi-instance supervisor, and zerg mode.
 const emperorNames = `

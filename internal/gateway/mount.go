@@ -47,6 +47,11 @@ func (h *Handlers) compileMounts(all []Mount) ([]compiledMount, error) {
 	return mounts, nil
 }
 
+// IsMountKind reports whether kind, the text before the first colon of a Mount's target, is one that the gateway serves.
+func IsMountKind(kind string) bool {
+	return kind == "static" || kind == "cgi" || kind == kindGo || proxy.IsProtocol(kind)
+}
+
 func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 	if !strings.HasPrefix(m.Prefix, "/") {
 		return nil, fmt.Errorf("prefix %q must start with a slash: expected /PREFIX=KIND:ADDRESS", m.Prefix)
@@ -61,7 +66,7 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 		return h.goHandler(arg)
 	}
 	if !proxy.IsProtocol(kind) {
-		return nil, fmt.Errorf("invalid target %q: it must start with http:, uwsgi:, fcgi:, scgi:, cgi: or static:; run an application that needs an interpreter as a daemon", m.Target)
+		return nil, fmt.Errorf("invalid target %q: it must start with http:, uwsgi:, fcgi:, scgi:, cgi: or static:, or name a Python application as FILE.py or MODULE:CALLABLE", m.Target)
 	}
 	t, err := h.proxy.ParseGroup(m.Target)
 	if err != nil {

@@ -182,11 +182,30 @@ func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 		}
 	}
 	if _, err := os.Stat(cfg.Data); errors.Is(err, os.ErrNotExist) {
-		if err := errors.Join(os.MkdirAll(cfg.Data, 0o700), os.Chown(cfg.Data, o.UID, o.GID)); err != nil {
+		if err := errors.Join(makeParents(cfg.Data), os.MkdirAll(cfg.Data, 0o700), os.Chown(cfg.Data, o.UID, o.GID)); err != nil {
 			return fmt.Errorf("create data directory: %w", err)
 		}
 	}
-	return setCredentials(o, append(groups, cfg.Process.Groups...))
+	if err := setCredentials(o, append(groups, cfg.Process.Groups...)); err != nil {
+		return err
+	}
+	if _, err := os.Stat(cfg.Data); err != nil {
+		return fmt.Errorf("user %d cannot reach the data directory: %w; set data to a directory that this user can reach", o.UID, err)
+	}
+	return nil
+}
+
+// makeParents creates the missing parent directories of path. They stay owned by root, so every user may traverse them
+// regardless of the umask.
+func makeParents(path string) error {
+	parent := filepath.Dir(filepath.Clean(path))
+	if _, err := os.Stat(parent); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if err := makeParents(parent); err != nil {
+		return err
+	}
+	return errors.Join(os.MkdirAll(parent, 0o755), os.Chmod(parent, 0o755))
 }
 
 func setCredentials(o gateway.Owner, groups []int) error {

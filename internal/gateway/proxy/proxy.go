@@ -138,6 +138,12 @@ type Group struct {
 	addrs                []string
 	modifier1, modifier2 uint8
 	next                 atomic.Uint32
+	wsgi                 bool // the upstreams run the loader of package wsgi
+
+	// guessedBy is the option that gave the upstreams without a protocol, or empty. responded is set once one of them has
+	// responded, which confirms the default protocol.
+	guessedBy string
+	responded atomic.Bool
 }
 
 // ParseGroup returns a Group with one upstream, given as PROTOCOL:ADDRESS or http://ADDRESS. The protocol defaults to
@@ -177,6 +183,9 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr st
 			delete(p.counters, t.addrs[0])
 		case all == nil:
 			all = t
+			if kind, _, _ := strings.Cut(one.Target, ":"); !IsProtocol(kind) {
+				all.guessedBy = option
+			}
 		case all.protocol != t.protocol:
 			return nil, fmt.Errorf("%s: %s: all upstreams must use the same protocol", one.Where, option)
 		default:

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"sync/atomic"
@@ -97,6 +98,9 @@ func (t *Group) Candidates() []Candidate {
 }
 
 func (t *Group) forward(r *router.Request, addr string) error {
+	if t.wsgi {
+		return t.proxy.forwardWSGI(r, addr, t.protocol)
+	}
 	switch t.protocol {
 	case protocolHTTP:
 		return t.proxy.forwardHTTP(r, addr, modePooled, "", "")
@@ -105,7 +109,22 @@ func (t *Group) forward(r *router.Request, addr string) error {
 	case protocolSCGI:
 		return t.proxy.forwardSCGI(r, addr)
 	}
-	return t.proxy.forwardUWSGI(r, addr, t.modifier1, t.modifier2, "")
+	return t.adviseProtocol(addr, t.proxy.forwardUWSGI(r, addr, t.modifier1, t.modifier2, ""))
+}
+
+// adviseProtocol returns err, the result of a uwsgi request, with advice if the default protocol may be wrong. An HTTP
+// server accepts the connection, but then waits for a request line that never arrives.
+func (t *Group) adviseProtocol(addr string, err error) error {
+	if t.guessedBy == "" || t.responded.Load() {
+		return err
+	}
+	if err == nil {
+		t.responded.Store(true)
+	}
+	if u, _ := errors.AsType[noResponseError](err); u.delivered {
+		return fmt.Errorf("%w; the request was sent in the uwsgi protocol, but the upstream may speak HTTP: if so, use %s = http:%s", err, t.guessedBy, addr)
+	}
+	return err
 }
 
 // idempotentMethods are the methods that are safe to repeat (RFC 9110, section 9.2.2).

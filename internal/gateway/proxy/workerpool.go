@@ -20,6 +20,10 @@ import (
 type ManagedApp struct {
 	ExtraAddrs []string // addresses of the second and later workers
 	ReadyPath  string   // URL path for the readiness check; if empty, a worker is ready once it accepts connections
+
+	// WSGIMount is set if the workers run the loader of package wsgi. It is the prefix, with a trailing slash, of the
+	// Python application to call. Several mounts can share the same workers.
+	WSGIMount string
 }
 
 // workerPool balances requests across the worker processes of one managed application. A request goes to a ready
@@ -66,6 +70,21 @@ func statSocket(addr string) socketID {
 // address of the first worker. Call Manage before serving; requests wait until [Proxy.RunReadinessChecks] finds a ready
 // worker.
 func (p *Proxy) Manage(t *Group, app ManagedApp) func(*router.Request) {
+	c, _ := p.findWorker(t.addrs[0])
+	if c == nil {
+		c = p.addPool(t, app)
+	}
+	if app.WSGIMount == "" {
+		return c.serve
+	}
+	return func(r *router.Request) {
+		r.AddVar(wsgiMountVar, app.WSGIMount)
+		c.serve(r)
+	}
+}
+
+func (p *Proxy) addPool(t *Group, app ManagedApp) *workerPool {
+	t.wsgi = app.WSGIMount != ""
 	c := &workerPool{Group: t, readyPath: app.ReadyPath, changed: make(chan struct{})}
 	t.addrs = append(t.addrs, app.ExtraAddrs...)
 	for _, addr := range t.addrs {
@@ -73,7 +92,7 @@ func (p *Proxy) Manage(t *Group, app ManagedApp) func(*router.Request) {
 		c.workers = append(c.workers, &worker{addr: addr, recheck: make(chan struct{}, 1)})
 	}
 	p.pools = append(p.pools, c)
-	return c.serve
+	return c
 }
 
 // broadcast wakes all goroutines that wait for a change in the pool. The caller must hold the pool's mutex.

@@ -1,0 +1,272 @@
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/proxy"
+	"github.com/cohortd/cohort/internal/wsgi"
+)
+
+// pythonParser parses the options that define Python applications. All of them run in one server, which is one managed
+// application.
+type pythonParser struct {
+	*parserState
+	app    wsgi.App
+	name   string // set by an app option; defaults to pythonAppName
+	touch  string
+	mounts []pythonMount
+}
+
+// pythonMount is a Python application and the entry that defines it.
+type pythonMount struct {
+	wsgi.Mount
+	entry entry
+}
+
+const (
+	pythonAppName = "wsgi"
+	maxWorkers    = 10_000
+)
+
+// options returns the option definitions for Python applications.
+func (p *pythonParser) options() []option {
+	rows := append([]option{
+		{name: "module", aliases: []string{"wsgi"}, help: "MODULE[:CALLABLE]: run this Python WSGI application under an installed server, and proxy requests to it", slot: "module", set: p.setModule},
+		{name: "wsgi-file", aliases: []string{"file"}, help: "FILE: like module, but load the application from this file", slot: "module", set: p.setFile},
+	}, p.serverOptions()...)
+	for i := range rows {
+		rows[i].group = groupDaemons
+	}
+	return rows
+}
+
+// serverOptions returns the definitions of the options that have no effect without a Python application.
+func (p *pythonParser) serverOptions() []option {
+	a := &p.app
+	return []option{
+		{name: "callable", help: "NAME: the object in a module or file that is the Python application", defaultText: "application", set: p.setCallable},
+		{name: "wsgi-server", help: "auto|gunicorn|uwsgi: the server that runs Python applications. auto uses the first that it finds, in the virtualenv and then on PATH", defaultText: "auto", set: p.setServer},
+		{name: "virtualenv", aliases: []string{"home", "venv", "pyhome"}, help: "DIRECTORY: virtual environment of the Python application", set: setString(&a.Virtualenv)},
+		{name: "pythonpath", aliases: []string{"python-path", "pp"}, help: "DIRECTORY: add this directory or glob to the front of the Python module search path", kind: kindList, set: appendString(&a.PythonPath)},
+		{name: "import", aliases: []string{"pyimport", "py-import", "python-import"}, help: "MODULE|FILE: import this before the Python application", kind: kindList, set: appendString(&a.Imports)},
+		{name: "pyargv", help: "ARGS: the arguments in sys.argv of the Python application", set: setString(&a.Argv)},
+		{name: "locale", help: "NAME: locale of the Python application (LC_ALL)", set: setString(&a.Locale)},
+		{name: "processes", aliases: []string{"workers"}, help: "N: worker processes of the Python application", defaultText: "1", set: setInt(&a.Processes, 0, maxWorkers)},
+		{name: "threads", help: "N: threads in each worker process of the Python application", defaultText: "1", set: setInt(&a.Threads, 0, maxWorkers)},
+		{name: "lazy-apps", aliases: []string{"lazy"}, help: "import the Python application in each worker process, not once before the fork", kind: kindBool, set: setBool(&a.Lazy)},
+		{name: "max-requests", help: "N: replace a Python worker process after this many requests", defaultText: "no limit", set: setInt(&a.MaxRequests, 0, 1<<31-1)},
+		{name: "max-requests-delta", help: "N: add a random number up to N to the max-requests of each worker; gunicorn only", set: setInt(&a.MaxRequestsDelta, 0, 1<<31-1)},
+		{name: "worker-reload-mercy", help: "TIME: how long the Python application may take to finish its requests when it is restarted or stopped", defaultText: "60s", set: setPositiveDuration(&a.Mercy)},
+	}
+}
+
+func (p *pythonParser) defined() bool { return len(p.mounts) > 0 }
+
+func (p *pythonParser) setModule(e entry) error {
+	m, err := wsgi.ParseModule(e.value)
+	return cmp.Or(p.add(e, "/", m), err)
+}
+
+func (p *pythonParser) setFile(e entry) error { return p.add(e, "/", wsgi.Mount{File: e.value}) }
+
+func (p *pythonParser) setCallable(e entry) error {
+	p.app.Callable = e.value
+	return wsgi.CheckCallable(e.value)
+}
+
+func (p *pythonParser) setServer(e entry) error {
+	switch kind := wsgi.Kind(e.value); kind {
+	case "auto":
+	case wsgi.Gunicorn, wsgi.UWSGI:
+		p.app.Server = kind
+	default:
+		return fmt.Errorf("%q must be one of auto, gunicorn or uwsgi", e.value)
+	}
+	return nil
+}
+
+// setApp handles an app option that names a module or a file instead of a command.
+func (p *pythonParser) setApp(a appSpec) (err error) {
+	m := wsgi.Mount{File: a.file}
+	switch {
+	case a.command != "" || a.module != "" && a.file != "":
+		return errors.New("use only one of cmd, module and wsgi-file")
+	case a.proto != "http" || a.ready != "" || a.instances != 1:
+		return errors.New("proto, ready and instances require cmd; use the processes option for a Python application")
+	case p.name != "" && (p.name != a.name || p.touch != a.touch):
+		return fmt.Errorf("all Python applications run in one server, so name and touch must equal those of app %s", p.name)
+	case a.module != "":
+		m, err = wsgi.ParseModule(a.module)
+	}
+	p.name, p.touch = a.name, a.touch
+	return cmp.Or(p.add(a.entry, a.prefix, m), err)
+}
+
+// add records an application under a path prefix. As in uWSGI, the first application for a prefix is the one that runs.
+func (p *pythonParser) add(e entry, prefix string, m wsgi.Mount) error {
+	if !strings.HasPrefix(prefix, "/") {
+		return fmt.Errorf("prefix %q must start with a slash", prefix)
+	}
+	m.Prefix = strings.TrimRight(prefix, "/")
+	if i := slices.IndexFunc(p.mounts, func(o pythonMount) bool { return o.Prefix == m.Prefix }); i >= 0 {
+		p.notice(e.position, "%s has no effect: %s already defines the application for %s", e.key, p.mounts[i].entry.position, prefix)
+		return nil
+	}
+	p.mounts = append(p.mounts, pythonMount{m, e})
+	// The mount is added now, because default-app can select it by its position. finish sets its target.
+	p.config.Gateway.Mounts = append(p.config.Gateway.Mounts, gateway.Mount{
+		Prefix: m.Prefix + "/", Where: e.position.String(), Managed: &proxy.ManagedApp{WSGIMount: m.Prefix + "/"},
+	})
+	return nil
+}
+
+func isPythonMount(m gateway.Mount) bool { return m.Managed != nil && m.Managed.WSGIMount != "" }
+
+// finish adds the daemon of the server. Its command is set later, by Config.ResolvePython.
+func (p *pythonParser) finish(d *daemonParser) {
+	if !p.defined() {
+		for _, o := range p.serverOptions() {
+			if at, given := p.seen[o.name]; given {
+				p.notice(at, "option %q has no effect: %s", o.name, reasonNoPython)
+			}
+		}
+		return
+	}
+	c, a, first := p.config, &p.app, p.mounts[0].entry
+	name := cmp.Or(p.name, uniqueName(pythonAppName, d.hasDaemon))
+	socket, err := d.addInstance(appSpec{entry: first, name: name, command: "exec WSGI-SERVER"}, name)
+	if err != nil {
+		p.fail(first.position, fmt.Errorf("%s: %w", first.key, err))
+		c.Gateway.Mounts = slices.DeleteFunc(c.Gateway.Mounts, isPythonMount)
+		return
+	}
+	for _, m := range p.mounts {
+		a.Mounts = append(a.Mounts, m.Mount)
+	}
+	a.Socket, a.Dir = socket, filepath.Join(filepath.Dir(socket), "python")
+	a.Harakiri, a.Mercy = c.Router.Harakiri, cmp.Or(a.Mercy, c.Gateway.StopGrace, wsgi.DefaultMercy)
+	c.setPythonTarget("uwsgi:" + socket)
+	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Python: a})
+	p.noticeIneffectiveOptions()
+}
+
+const reasonNoPython = "it configures a Python application, and no module, wsgi-file or mount defines one"
+
+// finishTimeouts extends the default timeouts that would otherwise interrupt a request that the application may still
+// finish. It runs after the stop grace of the other daemons is set.
+func (p *pythonParser) finishTimeouts() {
+	_, d := p.config.pythonApp()
+	if d == nil {
+		return
+	}
+	g := &p.config.Gateway
+	d.StopGrace = p.app.Mercy + time.Second // lets the server kill its own workers first
+	g.StopGrace = cmp.Or(g.StopGrace, p.app.Mercy)
+	if g.UpstreamTimeout == 0 && p.app.Harakiri > time.Minute {
+		g.UpstreamTimeout = p.app.Harakiri
+	}
+}
+
+// noticeIneffectiveOptions adds a notice for each option or action that affects an application inside uWSGI, but not
+// one that runs in a separate server.
+func (p *pythonParser) noticeIneffectiveOptions() {
+	if p.config.Gateway.IgnoreScriptName {
+		p.notice(p.seen["ignore-script-name"], "ignore-script-name only affects which mount is selected; a Python application still receives the prefix of its mount in SCRIPT_NAME")
+	}
+	for _, s := range p.config.Options {
+		if !strings.Contains(s.Name, "route") {
+			continue
+		}
+		for word := range strings.FieldsSeq(s.value) {
+			if action, _, ok := strings.Cut(word, ":"); ok && slices.Contains([]string{"setapp", "setfile", "sethome"}, action) {
+				p.notice(position{s.File, s.Line}, "%s: does not select or load a Python application; define it with mount, and select it by path or with setscriptname:", action)
+			}
+		}
+	}
+	for _, s := range p.config.Hooks.Serving {
+		if s.Option == "hook-post-fork" {
+			p.config.Notices = append(p.config.Notices, s.Where+": hook-post-fork runs once in the node, not in each Python worker; use lazy-apps to initialize each worker")
+		}
+	}
+}
+
+// classifyWorkerOption returns how an unimplemented uWSGI option is treated, given k, its treatment without a Python
+// application.
+func (p *pythonParser) classifyWorkerOption(name string, k uwsgiOption) uwsgiOption {
+	switch {
+	case !p.defined() || k.reason != reasonNoWorkers:
+		return k
+	case slices.Contains([]string{"enable-threads", "need-app", "single-interpreter"}, name):
+		return uwsgiOption{classNoOp, "it always applies to a Python application"}
+	}
+	return uwsgiOption{classIgnored, "it is not passed to the server that runs the Python application; see applications.md for the options that are"}
+}
+
+// pythonApp returns the Python application and its daemon, or nil if there is none.
+func (c *Config) pythonApp() (*wsgi.App, *daemons.Daemon) {
+	for _, app := range c.Apps {
+		if i := slices.IndexFunc(c.Daemons, func(d daemons.Daemon) bool { return d.Name == app.Name }); app.Python != nil && i >= 0 {
+			return app.Python, &c.Daemons[i]
+		}
+	}
+	return nil, nil
+}
+
+func (c *Config) setPythonTarget(target string) {
+	for i, m := range c.Gateway.Mounts {
+		if isPythonMount(m) {
+			c.Gateway.Mounts[i].Target = target
+		}
+	}
+}
+
+// ResolvePython finds the server for the Python application, if there is one, and completes its daemon and mounts.
+// environ is the node's environment. It is separate from Load because the result depends on what is installed, and
+// because it must run in the directory of the chdir option. Each notice has the form "file:line: text".
+func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
+	a, d := c.pythonApp()
+	if a == nil {
+		return nil, nil
+	}
+	environ = slices.Concat(environ, c.Process.Env)
+	path := ""
+	for _, v := range environ {
+		if name, value, _ := strings.Cut(v, "="); name == "PATH" {
+			path = value
+		}
+	}
+	server, err := a.FindServer(path)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", d.Where, err)
+	}
+	words := a.Command(server, environ)
+	for i, w := range words {
+		words[i] = daemons.ShellQuote(w)
+	}
+	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "))
+	d.StopSignal, d.ProcAttr.Env = server.StopSignal(), a.Env()
+	c.setPythonTarget(server.Protocol() + ":" + a.Socket)
+
+	if server.Kind == wsgi.UWSGI && a.MaxRequestsDelta > 0 {
+		notices = append(notices, d.Where+": max-requests-delta has no effect: the application runs under uwsgi, which does not have it in version 2.0")
+	}
+	needed := []string{a.Virtualenv}
+	for _, m := range a.Mounts {
+		needed = append(needed, m.File)
+	}
+	for _, file := range needed {
+		if _, err := os.Stat(file); file != "" && err != nil { // not an error: a hook may create it
+			notices = append(notices, fmt.Sprintf("%s: the Python application will not start: %s %v", d.Where, file, readError(err)))
+		}
+	}
+	return notices, nil
+}

@@ -1,0 +1,93 @@
+// Package wsgi runs Python applications under an installed WSGI server, gunicorn or uWSGI.
+//
+// It finds the server, builds its command line and installs the loader: a Python module that the server runs in place
+// of the application. The loader imports the applications, selects one for each request, and builds the WSGI
+// environment from the gateway's request variables, so that an application sees the same request under both servers.
+// Package proxy defines how those variables are sent.
+package wsgi
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// DefaultMercy is how long a server may take to finish its requests when it is stopped. It matches the default of
+// uWSGI's worker-reload-mercy.
+const DefaultMercy = 60 * time.Second
+
+// App describes the Python applications of a node and the server that runs them. Relative paths refer to the node's
+// working directory.
+type App struct {
+	Server     Kind
+	Mounts     []Mount
+	Callable   string // of each Mount that names none; empty means "application"
+	Virtualenv string
+	PythonPath []string // each is added to the front of sys.path, so the last is searched first
+	Imports    []string // modules or files to import before the applications
+	Argv       string   // the words of sys.argv[1:]
+	Locale     string
+
+	Processes        int  // 0 means 1
+	Threads          int  // per process; 0 means 1
+	Lazy             bool // import the applications in each worker, after the fork
+	MaxRequests      int  // requests after which a worker is replaced; 0 means no limit
+	MaxRequestsDelta int  // max random addition to MaxRequests; gunicorn only
+	Harakiri         time.Duration
+	Mercy            time.Duration // time to finish requests after the stop signal
+
+	Socket string // absolute path of the server's Unix socket
+	Dir    string // absolute path of the directory that Install writes
+}
+
+// Mount is one application and its path prefix. Exactly one of Module and File is set.
+type Mount struct {
+	Prefix   string `json:"prefix"` // without a trailing slash; empty for the root
+	Module   string `json:"module,omitempty"`
+	File     string `json:"file,omitempty"`
+	Callable string `json:"callable,omitempty"` // a name, or a call such as create_app()
+}
+
+const dottedName = `[\pL_][\pL\pN_]*(\.[\pL_][\pL\pN_]*)*`
+
+var (
+	modulePattern   = regexp.MustCompile(`^[\pL\pN_][\pL\pN_./-]*$`)
+	callablePattern = regexp.MustCompile(`^` + dottedName + `(\(.*\))?$`)
+)
+
+// CheckCallable returns an error unless text is a Python name or a call of one.
+func CheckCallable(text string) error {
+	if !callablePattern.MatchString(text) {
+		return fmt.Errorf("%q is not a Python name such as app, or a call such as create_app()", text)
+	}
+	return nil
+}
+
+// ParseModule parses MODULE[:CALLABLE].
+func ParseModule(text string) (Mount, error) {
+	module, callable, named := strings.Cut(text, ":")
+	if !modulePattern.MatchString(module) {
+		return Mount{}, errors.New("expected MODULE[:CALLABLE], such as shop.wsgi:application")
+	}
+	m := Mount{Module: module, Callable: callable}
+	if named {
+		return m, CheckCallable(callable)
+	}
+	return m, nil
+}
+
+// ParseTarget parses the target of a mount option: FILE.py, FILE.wsgi or MODULE:CALLABLE. It returns false for anything
+// else.
+func ParseTarget(text string) (Mount, bool) {
+	name, callable, named := strings.Cut(text, ":")
+	if named && CheckCallable(callable) != nil {
+		return Mount{}, false
+	}
+	if strings.HasSuffix(name, ".py") || strings.HasSuffix(name, ".wsgi") && (!named || strings.Contains(name, "/")) {
+		return Mount{File: name, Callable: callable}, true
+	}
+	m, err := ParseModule(text)
+	return m, named && err == nil
+}
