@@ -92,7 +92,7 @@ func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheResponse, 
 	}
 	a, err := running.Cache(ctx, r)
 	var apiErr *api.Error
-	if errors.As(err, &apiErr) && apiErr.Kind == api.NoQuorum {
+	if errors.As(err, &apiErr) && (apiErr.Kind == api.NoQuorum || apiErr.Kind == api.NotReady) {
 		err = fmt.Errorf("%w: %w", ErrNoQuorum, err)
 	}
 	if err != nil {

@@ -705,7 +705,7 @@ components:
   responses:
     Error:
       description: 'An error: 400 bad-request, 401 unauthorized, 403 forbidden, 404 not-found, 409 conflict, 500 failed
-        or 503 no-quorum. After a 503, the operation may still have been applied.'
+        or 503 no-quorum or not-ready. After no-quorum, the operation may still have been applied.'
       content:
         application/json:
           schema: {$ref: '#/components/schemas/Error'}
@@ -1340,6 +1340,7 @@ components:
           type: string
           description: cache name; empty selects the default cache
         key: {type: string, description: must be UTF-8; unused by clear}
+        key_base64: {type: string, format: byte, description: alternative to key for a key that is not UTF-8}
         value: {type: string, format: byte, description: for set and update}
         amount:
           type: integer
@@ -1493,7 +1494,7 @@ components:
       properties:
         kind:
           type: string
-          description: failed, bad-request, unauthorized, forbidden, not-found, conflict or no-quorum; treat other kinds
+          description: failed, bad-request, unauthorized, forbidden, not-found, conflict, no-quorum or not-ready; treat other kinds
             like failed
         error: {type: string}
     Limit:

@@ -308,6 +308,8 @@ type CacheRequest struct {
 	Amount  *int64        `json:"amount,omitempty"`     // nil means 1 for inc and dec, and 2 for mul and div
 	Expires time.Duration `json:"expires_ns,omitempty"` // TTL, applied only when the item is created; 0 never expires
 	Local   bool          `json:"local,omitempty"`      // read this node's copy, which may be stale
+
+	KeyBytes []byte `json:"key_base64,omitempty"` // alternative to Key for a key that is not UTF-8
 }
 
 // CacheResponse is the result of a [CacheRequest]. For get and exists, a missing key is not an error: Found is false.
@@ -410,6 +412,7 @@ const (
 	Conflict     ErrorKind = "conflict"     // 409, exit 1: the current state does not allow the operation
 	Unreachable  ErrorKind = "unreachable"  // exit 3: the node did not respond; produced only by Client
 	NoQuorum     ErrorKind = "no-quorum"    // 503, exit 4: a retry may succeed, but the operation may have been applied
+	NotReady     ErrorKind = "not-ready"    // 503, exit 4: the node is starting or reloading; nothing was applied
 )
 
 // HTTPStatus returns the status code with which the server reports errors of kind k.
@@ -425,7 +428,7 @@ func (k ErrorKind) HTTPStatus() int {
 		return http.StatusNotFound
 	case Conflict:
 		return http.StatusConflict
-	case NoQuorum:
+	case NoQuorum, NotReady:
 		return http.StatusServiceUnavailable
 	default:
 		return http.StatusInternalServerError
@@ -439,7 +442,7 @@ func (k ErrorKind) ExitCode() int {
 		return 2
 	case Unreachable:
 		return 3
-	case NoQuorum:
+	case NoQuorum, NotReady:
 		return 4
 	default:
 		return 1

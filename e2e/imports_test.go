@@ -20,19 +20,20 @@ const module = "github.com/cohortd/cohort"
 // connects them. Every new package needs an entry.
 var layers = map[string][]string{
 	// The command: arguments, signals and exit codes.
-	"cmd/cohort": {"node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger", "internal/backup", "internal/procsetup", "internal/upgrade"},
+	"cmd/cohort": {"internal/pyclient", "node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger", "internal/backup", "internal/procsetup", "internal/upgrade"},
 	// The embedding API. Its tests run three nodes in one process.
 	".":              {"node", "internal/config", "api", "daemons", "internal/mule", "legion", "router", "internal/cluster", "internal/clock", "internal/procsetup"},
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that imports every component.
-	"node": {"internal/wsgi", "internal/events", "cachefsm/history", "internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/statedigest", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
+	"node": {"internal/apigate", "internal/wsgi", "internal/events", "cachefsm/history", "internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/statedigest", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
 	// Features that combine several components on behalf of node.
 	"internal/backup":    {"cachefsm/history", "api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
 	"internal/bootstrap": {"cachefsm", "internal/atomicfile", "internal/cluster"},
 	"internal/cachesvc":  {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/op", "internal/actions/cache", "internal/auth", "internal/clock", "internal/config", "internal/gateway", "internal/gateway/uwsgi", "internal/touch", "router"},
 	"internal/events":    {"api", "cachefsm/history", "cachefsm/op", "internal/atomicfile"},
 	"internal/daemonsvc": {"api"},
+	"internal/apigate":   {"api"},
 	"internal/membersvc": {"api", "cachefsm", "internal/atomicfile", "internal/cluster"},
 	"internal/readiness": {"cachefsm"},
 	"internal/monitor":   {"api", "daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
@@ -102,6 +103,7 @@ var layers = map[string][]string{
 	"internal/clock":                {},
 	"internal/statedigest":          {},
 	"internal/vip":                  {},
+	"internal/pyclient":             {},
 	"internal/suggest":              {},
 	"internal/forwarded":            {},
 	"internal/memcached":            {"cachefsm/cache", "cachefsm/op"},

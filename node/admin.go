@@ -11,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/apigate"
 	"github.com/cohortd/cohort/internal/backup"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
@@ -20,8 +21,17 @@ import (
 type adminServer struct {
 	dir       string
 	node      api.Node
-	inherited *os.File     // socket of the previous binary; nil on a cold start
-	listener  net.Listener // nil until run has been called
+	inherited *os.File      // socket of the previous binary; nil on a cold start
+	listener  net.Listener  // nil until run has been called
+	gate      *apigate.Gate // nil if there are no caches and no limits
+}
+
+// openAdminGate puts the gate in front of the admin socket. The handoff must have been resumed.
+func (n *Node) openAdminGate() {
+	if s := n.adminServer; len(n.cfg.Caches)+len(n.cfg.Limits) > 0 {
+		s.gate = apigate.New(s.node, n.upgrader.resumed != nil, n.upgrader.pending)
+		s.node = s.gate
+	}
 }
 
 func (s *adminServer) run(ctx context.Context, ready func()) (err error) {

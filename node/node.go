@@ -337,6 +337,7 @@ func (n *Node) open() (err error) {
 		}
 	}
 	n.openReadiness()
+	n.openAdminGate()
 	n.clusterHealth.OnChange(n.raiseHealthAlarm)
 	if n.upgrader.resumedWithoutQuorum() { // clients are waiting on the inherited sockets
 		n.caches.SkipQuorumWait()
@@ -436,6 +437,7 @@ func (n *Node) components() (components []component) {
 	add(true, "caches", n.caches.Run)
 	add(true, "limit slots", n.limitClient.Run)
 	add(len(n.cfg.Limits) > 0, "limiter", n.limiter.Run)
+	add(n.adminServer.gate != nil, "admin gate", n.adminServer.gate.Run)
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)

@@ -133,7 +133,7 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.eventsCommand(), c.daemonsCommand(), c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
 	add(groupManage, c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
 	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
-	add(groupOther, optionsCommand(c), secretCommand(c), versionCommand(c))
+	add(groupOther, optionsCommand(c), pythonModuleCommand(c), secretCommand(c), versionCommand(c))
 	root.AddCommand(devDaemonCommand())
 	root.SetHelpCommandGroupID(groupOther)
 	root.SetCompletionCommandGroupID(groupOther)

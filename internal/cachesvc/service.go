@@ -251,6 +251,12 @@ func ruleError(r op.Result, err error) error {
 
 // Do performs one cache operation for the admin API or the host application. Expected failures are of type *api.Error.
 func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheResponse, error) {
+	if len(req.KeyBytes) > 0 {
+		if req.Key != "" {
+			return api.CacheResponse{}, &api.Error{Kind: api.BadRequest, Message: "give either key or key_base64, not both"}
+		}
+		req.Key = string(req.KeyBytes)
+	}
 	s, name, ok := c.find(req.Cache)
 	if !ok {
 		if req.Verb == "clear" && name != "" && !strings.HasPrefix(name, authCachePrefix) { // a cache that is no longer configured keeps its items
@@ -332,7 +338,7 @@ func toResponse(req api.CacheRequest, r op.Result) (api.CacheResponse, error) {
 	case op.NotNumber:
 		return fail(api.Conflict, "%q holds bytes, not a number", req.Key)
 	case op.NoCache:
-		return fail(api.NoQuorum, "the cache has not been created in the cluster yet; retry shortly")
+		return fail(api.NotReady, "the cache has not been created in the cluster yet; retry shortly")
 	default:
 		return fail(api.Failed, "unexpected cache result code %d", r.Code)
 	}

@@ -1,0 +1,191 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// newPythonCluster is like newTestCluster. The directory of the cluster also holds the files of testdata/pyclient.
+func newPythonCluster(t *testing.T, n int, ini string, extra func(int) []string) *testCluster {
+	t.Helper()
+	testenv.RequireProgram(t, "/usr/bin/python3")
+	c := newTestCluster(t, n, ini, extra)
+	if err := os.CopyFS(c.dir, os.DirFS("testdata/pyclient")); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// python returns a command that runs Python as a user would: beside the output of cohort python-module.
+func (p *nodeProcess) python(args ...string) *exec.Cmd {
+	c := p.cluster
+	if module := filepath.Join(c.dir, "cohort.py"); !exists(module) {
+		source, _ := c.cohort("python-module")
+		writeFile(c.t, module, source)
+	}
+	cmd := exec.CommandContext(c.t.Context(), "/usr/bin/python3", args...)
+	cmd.Dir, cmd.Env = c.dir, append(os.Environ(), "COHORT_DATA="+p.data, c.envTag)
+	return cmd
+}
+
+func (p *nodeProcess) runPython(args ...string) string {
+	p.cluster.t.Helper()
+	out, err := p.python(args...).CombinedOutput()
+	if err != nil {
+		p.cluster.t.Fatalf("python: %v\n%s", err, out)
+	}
+	return string(out)
+}
+
+func TestPythonModuleMatchesUWSGI(t *testing.T) {
+	t.Parallel()
+	const one, two = "name=one,items=100,blocksize=64", "name=two,items=10,blocksize=8"
+	uwsgi := testenv.RequireProgram(t, "uwsgi-core")
+	c := newPythonCluster(t, 1, "[uwsgi]\ncache2 = "+one+"\ncache2 = "+two+"\n", nil)
+	// The script runs in a worker, because expiry needs a master.
+	control := exec.CommandContext(t.Context(), uwsgi, "--plugins", "python3", "--master", "--lazy-apps", "--die-on-term", "--socket", "control.sock",
+		"--cache2", one, "--cache2", two, "--cache-expire-freq", "1", "--import", "calls.py")
+	log := &logBuffer{}
+	control.Dir, control.Stdout, control.Stderr, control.Env = c.dir, log, log, append(os.Environ(), c.envTag)
+	if err := control.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { control.Process.Signal(syscall.SIGINT); control.Wait() }()
+	c.startAll()
+	c.awaitReady()
+	results := func(output string) (lines []string) {
+		for line := range strings.Lines(output) {
+			if strings.HasPrefix(line, "call ") {
+				lines = append(lines, line)
+			}
+		}
+		return lines
+	}
+	got := results(c.nodes[0].runPython("calls.py"))
+	if len(got) < 100 {
+		t.Fatalf("only %d results: %q", len(got), got)
+	}
+	waitFor(t, log, "uWSGI completes the calls", func() bool { return len(results(log.String())) >= len(got) })
+	for i, want := range results(log.String()) {
+		if got[i] != want {
+			t.Errorf("cohort: %suWSGI:  %s", got[i], want)
+		}
+	}
+}
+
+func TestPythonModuleHandlesFaults(t *testing.T) {
+	t.Parallel()
+	newPythonCluster(t, 1, "", nil).nodes[0].runPython("faults.py")
+}
+
+// Threads of forked processes write through the socket and the network API while the node reloads. No call fails, and
+// each is applied once.
+func TestPythonModuleCountsExactlyAcrossReloads(t *testing.T) {
+	t.Parallel()
+	const token, budget = "0123456789abcdef0123456789abcdef", 1000000
+	addr := testenv.FreeAddr(t)
+	c := newPythonCluster(t, 1, "[cohort]\ncache2 = name=c,items=10\ncache2 = name=local,items=10,scope=node\n"+
+		"limit = name=big,key=${HTTP_KEY},rate=1000000/h\napi = "+addr+"\napi-token = use:"+token+"\n", nil)
+	c.startAll()
+	c.awaitReady()
+	n := c.nodes[0]
+	clients := []*exec.Cmd{n.python("load.py"), n.python("load.py", "http://"+addr, token)}
+	outputs := make([]bytes.Buffer, len(clients))
+	exited := make(chan error, len(clients))
+	for i, cmd := range clients {
+		cmd.Stdout, cmd.Stderr = &outputs[i], &outputs[i]
+		go func() { exited <- cmd.Run() }()
+	}
+	count := func() int64 {
+		if r, err := n.cache(api.CacheRequest{Verb: "get", Key: "n"}); err == nil && r.Found {
+			return *r.Number
+		}
+		return 0
+	}
+	for reloads := 1; reloads <= 4; reloads++ {
+		before := count()
+		waitUntil(t, "the clients make progress", func() bool { return count() > before+100 || len(exited) > 0 })
+		n.signal(syscall.SIGHUP)
+		waitUntil(t, "the reload completes", func() bool {
+			s, err := n.status()
+			return err == nil && s.Upgrade != nil && s.Upgrade.Count == reloads && s.Upgrade.Ready
+		})
+	}
+	writeFile(t, filepath.Join(c.dir, "stop"), "")
+	for range clients {
+		if err := <-exited; err != nil {
+			t.Error(err)
+		}
+	}
+	var rounds int64
+	for _, output := range outputs {
+		for _, field := range strings.Fields(output.String()) {
+			k, err := strconv.ParseInt(field, 10, 64)
+			if err != nil || k == 0 {
+				t.Fatalf("a client failed:\n%s", &output)
+			}
+			rounds += k
+		}
+	}
+	if got := count(); got != rounds {
+		t.Errorf("count = %d after %d increments", got, rounds)
+	}
+	if got := n.runPython("-c", "import cohort; print(cohort.limit('big', 'k').remaining, end='')"); got != strconv.FormatInt(budget-rounds-1, 10) {
+		t.Errorf("remaining = %s after %d debits", got, rounds+1)
+	}
+	n.runPython("-c", `
+import cohort, sys
+for token, kind in (sys.argv[2], "forbidden"), ("wrong", "unauthorized"):
+    cohort.configure(url=sys.argv[1], token=token)
+    try:
+        sys.exit("got %r" % cohort.cache_get("n"))
+    except cohort.Error as error:
+        assert error.kind == kind, error.kind
+`, "http://"+addr, token)
+}
+
+func TestPythonModuleReportsLordLimitAndLostQuorum(t *testing.T) {
+	t.Parallel()
+	c := newPythonCluster(t, 2, "[cohort]\ncache2 = name=c,items=10\nlegion = l 100\nlimit = name=few,key=${HTTP_KEY},rate=5/h\n", nil)
+	c.startAll()
+	c.awaitReady()
+	lord, other := c.waitLord(), c.nodes[0]
+	if other == lord {
+		other = c.nodes[1]
+	}
+	lord.runPython("-c", `
+import cohort
+assert cohort.i_am_the_lord("l") is True
+assert cohort.limit("few", "ann", 4) == (True, 1, 0, False)
+`)
+	other.runPython("-c", `
+import cohort
+assert cohort.i_am_the_lord("l") is False
+refused = cohort.limit("few", "ann", 2)
+assert not refused and 1 < refused.retry_after < 7200, refused
+assert cohort.limit("few", "ann") and cohort.limit("few", b"bob")
+`)
+	other.kill()
+	lord.runPython("-c", `
+import cohort, concurrent.futures, time
+calls = cohort.cache_get, cohort.cache_num, cohort.cache_exists, cohort.cache_inc, cohort.cache_del
+with concurrent.futures.ThreadPoolExecutor(len(calls)) as pool:
+    for result in [pool.submit(call, "k") for call in calls]:
+        assert isinstance(result.exception(), cohort.Unavailable), result
+deadline = time.monotonic() + 30
+while cohort.i_am_the_lord("l"):
+    assert time.monotonic() < deadline, "still lord without a quorum"
+    time.sleep(0.1)
+`)
+}

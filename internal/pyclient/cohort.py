@@ -1,0 +1,388 @@
+"""Client of a cohort node: uWSGI's cache API, leader status and rate limits.
+
+The cache functions have uWSGI's signatures and return values: True on success,
+and None if the key is missing or the cache refuses the operation. They raise
+Unavailable if the node or the cluster does not respond.
+
+The module needs only the standard library. It is safe to use from several
+threads and after a fork.
+"""
+
+import base64
+import collections
+import http.client
+import importlib.machinery
+import importlib.util
+import json
+import logging
+import operator
+import os
+import socket
+import struct
+import sys
+import time
+import urllib.parse
+
+__all__ = [
+    "Decision", "Error", "Unavailable", "configure", "i_am_the_lord", "limit",
+    "cache_clear", "cache_dec", "cache_del", "cache_div", "cache_exists", "cache_get",
+    "cache_inc", "cache_mul", "cache_num", "cache_set", "cache_update",
+]
+
+# Seconds to wait for a response. The node reports a missing quorum after at most 6.
+_TIMEOUT = 15
+# Seconds for which a failed connection attempt is repeated.
+_CONNECT_WINDOW = 2
+# Seconds for which a request is repeated while the node is starting or reloading.
+_NOT_READY_WINDOW = 15
+# Seconds for which an idle TCP connection is reused. A node that reloads keeps
+# idle connections for 0.25 s, so a request never races with the close.
+_MAX_IDLE = 0.1
+# Seconds between two warnings of the same kind.
+_WARNING_INTERVAL = 60
+
+_MAX_KEY, _MAX_VALUE = 4096, 1 << 20
+_MAX_INT64 = (1 << 63) - 1
+_NUMBER = struct.Struct("=q")  # how uWSGI stores a number
+
+
+class Error(Exception):
+    """A request failed. kind is the error kind of the admin API, such as "forbidden"."""
+
+    def __init__(self, message, kind="failed"):
+        super().__init__(message)
+        self.kind = kind
+
+
+class Unavailable(Error):
+    """The node is unreachable or has no quorum. A write may still have been applied."""
+
+
+class Decision(collections.namedtuple("Decision", "allowed remaining retry_after fallback")):
+    """The result of limit(). It is true if the request is allowed."""
+
+    __slots__ = ()
+
+    def __bool__(self):
+        return self.allowed
+
+
+def _now():
+    """Return monotonic seconds that, on Linux, include the time spent suspended."""
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.monotonic()
+
+
+class _UnixConnection(http.client.HTTPConnection):
+    """A connection to the admin socket in a data directory."""
+
+    def __init__(self, directory):
+        super().__init__("cohort", timeout=_TIMEOUT)
+        self._directory = directory
+
+    def connect(self):
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(self.timeout)
+        # The path through /proc fits in sockaddr_un, however long the directory's is.
+        fd = os.open(self._directory, os.O_PATH)
+        try:
+            self.sock.connect("/proc/self/fd/%d/cohort.sock" % fd)
+        finally:
+            os.close(fd)
+
+
+class _Node:
+    """Sends requests to one node. It has no lock, which a fork could leave held."""
+
+    def __init__(self, data=None, url=None, token=None, ssl_context=None):
+        self._headers = {"Content-Type": "application/json"}
+        self._idle = []  # (process ID, time of last use, connection); pop and append are atomic
+        self._ssl_context = ssl_context
+        self._url = None
+        if url is None:
+            self._address = os.path.abspath(data or os.environ.get("COHORT_DATA") or "/var/lib/cohort")
+            return
+        self._url = urllib.parse.urlsplit(url)
+        if self._url.scheme not in ("http", "https") or not self._url.hostname or self._url.path.strip("/") or "@" in url:
+            raise ValueError("url must have the form http://HOST:PORT or https://HOST:PORT")
+        if not token or not all("!" <= c <= "~" for c in token):
+            raise ValueError("url requires a token of printable ASCII characters, without spaces")
+        self._address = url
+        self._headers["Authorization"] = "Bearer " + token
+
+    def _new_connection(self):
+        if self._url is None:
+            return _UnixConnection(self._address)
+        if self._url.scheme == "https":
+            return http.client.HTTPSConnection(self._url.netloc, timeout=_TIMEOUT, context=self._ssl_context)
+        return http.client.HTTPConnection(self._url.netloc, timeout=_TIMEOUT)
+
+    def _connect(self):
+        """Return a connection that no other thread or process uses."""
+        while True:
+            try:
+                pid, used, connection = self._idle.pop()
+            except IndexError:
+                break
+            if pid == os.getpid() and _now() - used < _MAX_IDLE:
+                return connection
+            connection.close()
+        deadline = _now() + _CONNECT_WINDOW
+        while True:
+            connection = self._new_connection()
+            try:
+                connection.connect()
+                return connection
+            except OSError as error:
+                connection.close()
+                transient = isinstance(error, (ConnectionError, FileNotFoundError, BlockingIOError))
+                if not transient or _now() >= deadline:
+                    raise Unavailable("connect to the node at %s: %s" % (self._address, error), "unreachable") from error
+            time.sleep(0.05)
+
+    def request(self, path, body=None, read_only=False):
+        """Send a GET, or a POST if there is a body, and return the decoded response.
+
+        A request that may have been applied is sent again only if it is read_only.
+        """
+        payload = None if body is None else json.dumps(body, ensure_ascii=False).encode()
+        deadline = _now() + _NOT_READY_WINDOW
+        while True:
+            try:
+                return self._send(path, payload, read_only)
+            except Unavailable as error:
+                if error.kind != "not-ready" or _now() >= deadline:
+                    raise
+            time.sleep(0.05)
+
+    def _send(self, path, payload, retry):
+        connection = self._connect()
+        reusable = False
+        try:
+            connection.request("GET" if payload is None else "POST", path, payload, self._headers)
+            response = connection.getresponse()
+            received = _now()
+            content = response.read()
+            reusable = self._url is not None and not response.will_close  # a unix connection is cheap
+        except (OSError, http.client.HTTPException) as error:
+            if retry and isinstance(error, (ConnectionError, http.client.IncompleteRead)):
+                return self._send(path, payload, False)
+            raise Unavailable("no response from the node at %s; a write may have been applied: %r" % (self._address, error), "unreachable") from error
+        finally:
+            if reusable:
+                self._idle.append((os.getpid(), received, connection))
+            else:
+                connection.close()
+        return _decode(response.status, content)
+
+
+def _decode(status, content):
+    """Return the body of a successful response, or raise the error that it reports."""
+    try:
+        body = json.loads(content)
+    except ValueError:
+        body = None
+    if not isinstance(body, dict) or (status != 200 and "kind" not in body):
+        raise (Unavailable if status >= 500 else Error)("the response with status %d is not from cohort's API" % status)
+    if status == 200:
+        return body
+    raise (Unavailable if body["kind"] in ("no-quorum", "not-ready") else Error)(body.get("error", ""), body["kind"])
+
+
+_node = _Node()
+_warned = {}  # time of the last warning, by function and error kind
+
+
+def configure(*, data=None, url=None, token=None, ssl_context=None):
+    """Select the node for all later calls in this process.
+
+    Give either data, the data directory of a local node, or the url of a node's
+    network API and a token. The default is $COHORT_DATA or /var/lib/cohort.
+    """
+    global _node
+    if data is not None and url is not None:
+        raise ValueError("give either data or url, not both")
+    _node = _Node(data, url, token, ssl_context)
+
+
+def _warn(function, error):
+    now, key = _now(), (function, error.kind)
+    if key not in _warned or now - _warned[key] >= _WARNING_INTERVAL:
+        _warned[key] = now
+        logging.getLogger("cohort").warning("%s failed: %s", function, error)
+
+
+def _bytes(value):
+    if isinstance(value, str):
+        return value.encode()
+    if isinstance(value, bytes):
+        return value
+    raise TypeError("expected str or bytes, not %s" % type(value).__name__)
+
+
+def _str(value):
+    if not isinstance(value, str):
+        raise TypeError("expected str, not %s" % type(value).__name__)
+    return value
+
+
+def _int64(value):
+    value = int(operator.index(value))
+    if not -_MAX_INT64 - 1 <= value <= _MAX_INT64:
+        raise OverflowError("%d does not fit in 64 bits" % value)
+    return value
+
+
+def _cache(verb, cache, key=b"", value=b"", amount=None, expires=0):
+    """Perform one operation. Return None if the key is missing or the cache refuses it."""
+    key, value, expires = _bytes(key), _bytes(value), _int64(expires)
+    body = {"verb": verb, "cache": _str(cache)}
+    try:
+        body["key"] = key.decode()
+    except UnicodeDecodeError:
+        body["key_base64"] = base64.b64encode(key).decode()
+    if value:
+        body["value"] = base64.b64encode(value).decode()
+    if amount is not None:
+        body["amount"] = amount
+    if expires:  # in uWSGI, a negative lifetime has already passed
+        body["expires_ns"] = max(1, min(expires * 10**9, _MAX_INT64))
+    try:
+        if len(key) > _MAX_KEY or len(value) > _MAX_VALUE:  # the node might close the connection instead of responding
+            raise Error("the key or the value is longer than any cache allows", "bad-request")
+        response = _node.request("/v1/cache", body, read_only=verb in ("get", "exists"))
+    except Error as error:
+        if error.kind not in ("bad-request", "conflict", "not-found"):
+            raise
+        if (verb, error.kind) not in (("set", "conflict"), ("del", "not-found")):  # ordinary results
+            _warn("cache_" + verb, error)
+        return None
+    return response if response["found"] else None
+
+
+def _succeeded(response):
+    return None if response is None else True
+
+
+def cache_get(key, cache=""):
+    """Return the value as bytes, or None. A number is 8 bytes in native byte order."""
+    item = _cache("get", cache, key)
+    if item is None:
+        return None
+    if "number" in item:
+        return _NUMBER.pack(item["number"])
+    return base64.b64decode(item["value"])
+
+
+def cache_num(key, cache=""):
+    """Return the value as an integer, or 0 if it is missing or not 8 bytes long."""
+    value = cache_get(key, cache)
+    return _NUMBER.unpack(value)[0] if value and len(value) == _NUMBER.size else 0
+
+
+def cache_exists(key, cache=""):
+    """Return True if the key exists, and None otherwise."""
+    return _succeeded(_cache("exists", cache, key))
+
+
+def cache_set(key, value, expires=0, cache=""):
+    """Store a value unless the key exists. expires is in seconds; 0 never expires."""
+    return _succeeded(_cache("set", cache, key, value, expires=expires))
+
+
+def cache_update(key, value, expires=0, cache=""):
+    """Store a value, replacing any existing item and its lifetime."""
+    return _succeeded(_cache("update", cache, key, value, expires=expires))
+
+
+def cache_del(key, cache=""):
+    """Delete an item."""
+    return _succeeded(_cache("del", cache, key))
+
+
+def cache_clear(cache=""):
+    """Delete all items."""
+    return _succeeded(_cache("clear", cache))
+
+
+def cache_inc(key, value=1, expires=0, cache=""):
+    """Add to a number atomically. expires applies only if the item is created."""
+    return _succeeded(_cache("inc", cache, key, amount=_int64(value), expires=expires))
+
+
+def cache_dec(key, value=1, expires=0, cache=""):
+    """Subtract from a number atomically. expires applies only if the item is created."""
+    return _succeeded(_cache("dec", cache, key, amount=_int64(value), expires=expires))
+
+
+def cache_mul(key, value=2, expires=0, cache=""):
+    """Multiply a number atomically. expires applies only if the item is created."""
+    return _succeeded(_cache("mul", cache, key, amount=_int64(value), expires=expires))
+
+
+def cache_div(key, value=2, expires=0, cache=""):
+    """Divide a number atomically, truncating toward zero. Division by 0 stores 0."""
+    return _succeeded(_cache("div", cache, key, amount=_int64(value), expires=expires))
+
+
+def i_am_the_lord(legion):
+    """Return whether the node is lord of the legion now.
+
+    The result is False if the node is unreachable, or if the lease may have
+    expired while the response was in transit.
+    """
+    legion, sent = _str(legion), _now()
+    try:
+        status = _node.request("/v1/status", read_only=True)
+    except Unavailable as error:
+        _warn("i_am_the_lord", error)
+        return False
+    for entry in status["legions"]:
+        if entry["name"] == legion:
+            return entry["is_lord"] and _now() - sent < entry["valid_for_ns"] / 1e9
+    _warn("i_am_the_lord", Error("legion %r is not configured on the node" % legion, "not-found"))
+    return False
+
+
+def limit(name, key, cost=None):
+    """Debit cost from the key's budget in a rate limit, and return a Decision.
+
+    name may list several limits, separated by commas. The default cost is the
+    limit's constant cost, or 1.
+    """
+    body = {"key": _bytes(key).decode()}
+    if cost is not None:
+        body["cost"] = _int64(cost)
+    result = _node.request("/v1/limits/%s/check" % urllib.parse.quote(_str(name), safe=","), body)
+    return Decision(result["allowed"], result["remaining"], result["retry_after_ns"] / 1e9, result.get("fallback", False))
+
+
+def _install_as_uwsgi():
+    """Make "import uwsgi" provide this module's functions. The loader of a managed application calls it."""
+    if "uwsgi" not in sys.modules:  # uWSGI registers its built-in module before it runs any code
+        sys.modules["uwsgi"] = _substitute_uwsgi()
+        # Code that probes for the decorators must get an ImportError, as on any server other than uWSGI.
+        sys.modules["uwsgidecorators"] = None
+    for name in __all__:
+        setattr(sys.modules["uwsgi"], name, globals()[name])
+
+
+def _substitute_uwsgi():
+    """Return a uwsgi module for another server.
+
+    Monitoring libraries take a successful import as proof that they run under
+    uWSGI. The attributes describe a server that needs no workaround: threads
+    run, Python's fork hooks are called, and there is no uWSGI master.
+    """
+    module = importlib.util.module_from_spec(importlib.machinery.ModuleSpec("uwsgi", None))
+    module.opt = {"enable-threads": True, "py-call-uwsgi-fork-hooks": True}
+    module.has_threads = 1
+    module.numproc = 1
+    module.masterpid = lambda: 0
+
+    def missing(name):
+        raise AttributeError("module 'uwsgi' has no attribute %r under this server; set wsgi-server = uwsgi" % name)
+
+    module.__getattr__ = missing
+    return module
