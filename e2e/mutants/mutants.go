@@ -6,6 +6,6 @@ import "slices"
 func mutants() []mutant {
 	return slices.Concat(
 		leaseFSMMutants(), holderMutants(), granterMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
-		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), electionMutants(),
+		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), electionMutants(), uwsgiLegionMutants(),
 	)
 }

@@ -9,7 +9,8 @@ import (
 	"fmt"
 	"strings"
 
-	"golang.org/x/crypto/blowfish" //lint:ignore SA1019 uWSGI's documented cipher is bf-cbc
+	//lint:ignore SA1019 uWSGI's documented cipher is bf-cbc
+	"golang.org/x/crypto/blowfish"
 )
 
 const (
