@@ -44,6 +44,7 @@ type Guardian struct {
 	output       map[string]*lineRing
 	onOutput     OutputFunc
 	jobs         map[uint64]chan JobResult // pending results by job ID; nil once no more results can arrive
+	unfinished   []UnfinishedJob           // submitted jobs without a result, including those of previous binaries
 	changed      chan struct{}
 	reason       deadline.Reason
 	result       GuardianResult

@@ -27,6 +27,7 @@ type Handoff struct {
 	Control         *os.File // control socket; when its last copy is closed, the guardian assumes that the node died
 	SupportsJobs    bool     // false for older guardians, which treat a job message as a protocol error
 	SupportsRestart bool     // likewise for the restart message
+	Unfinished      []UnfinishedJob
 }
 
 var (
@@ -81,7 +82,7 @@ func (g *Guardian) Detach() (*Handoff, error) {
 		control.Close()
 		return nil, err
 	}
-	return &Handoff{State: state, Control: control, SupportsJobs: g.supportsJobs, SupportsRestart: g.supportsRestart}, nil
+	return &Handoff{State: state, Control: control, SupportsJobs: g.supportsJobs, SupportsRestart: g.supportsRestart, Unfinished: g.unfinished}, nil
 }
 
 // awaitExit waits for the guardian process to exit and reaps it. It returns false if the handle is detached first.
@@ -217,6 +218,7 @@ func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 		return nil, fmt.Errorf("adopt guardian %d: %w", e.pid, err)
 	}
 	g.handoff.conn, g.supportsJobs, g.supportsRestart = conn, h.SupportsJobs, h.SupportsRestart
+	g.unfinished = slices.Clone(h.Unfinished)
 	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // may still have been unsent
 	go g.run(conn, e.unsent)                                                                 // closes down once everything has exited
 	return g, nil

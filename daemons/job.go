@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -180,6 +181,25 @@ func (r *JobRunner) detach(g *Guardian) bool {
 // SupportsJobs reports whether the guardian can run jobs. One that an older binary started may not.
 func (g *Guardian) SupportsJobs() bool { return g.supportsJobs }
 
+// UnfinishedJob identifies a job whose result a guardian has not reported yet. It is part of the upgrade handoff.
+type UnfinishedJob struct {
+	ID      uint64 `json:"ID"`
+	Name    string `json:"Name"`
+	Command string `json:"Command"`
+}
+
+// InheritedJobs returns the jobs that a previous binary started under this guardian and that are still running.
+func (g *Guardian) InheritedJobs() []UnfinishedJob {
+	select {
+	case <-g.down:
+		return nil
+	default:
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(g.unfinished), func(j UnfinishedJob) bool { return g.jobs[j.ID] != nil })
+}
+
 // submitJob sends a job to the guardian. The returned channel receives exactly one result.
 func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 	result := make(chan JobResult, 1)
@@ -187,6 +207,7 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 	accepting := g.jobs != nil
 	if accepting {
 		g.jobs[id] = result
+		g.unfinished = append(g.unfinished, UnfinishedJob{ID: id, Name: j.Name, Command: j.Command})
 	}
 	g.mu.Unlock()
 	if !accepting && j.Legion != "" {
@@ -206,6 +227,7 @@ func (g *Guardian) deliverJobResult(m protocol.Message) {
 	g.mu.Lock()
 	result := g.jobs[m.JobID]
 	delete(g.jobs, m.JobID)
+	g.unfinished = slices.DeleteFunc(g.unfinished, func(j UnfinishedJob) bool { return j.ID == m.JobID })
 	g.mu.Unlock()
 	o := m.JobResult
 	switch m.Text {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/vip"
@@ -292,6 +293,7 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 func (g *Guardian) cleanUp() {
 	g.mu.Lock()
 	reportedDown := g.reportedDown
+	g.tree.Adopted = proc.AdoptedPath(g.stateFile)
 	g.tree.Sessions = append(g.tree.Sessions, g.tree.PID)
 	for _, s := range g.status {
 		if s.PID != 0 {
@@ -311,6 +313,7 @@ func (g *Guardian) cleanUp() {
 		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // cannot fail without a context deadline
 		g.recoverLost()
 	}
+	os.Remove(g.tree.Adopted) //nolint:errcheck // usually absent
 	if err := g.cgroup.Remove(); err != nil {
 		g.log.Warn("failed to remove cgroup", "err", err)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
@@ -65,52 +66,119 @@ func (s *Supervisor) RollingRestart(ctx context.Context, group string) error {
 			indexes = append(indexes, i)
 		}
 	}
-	return s.restartInOrder(ctx, indexes)
+	_, err := s.restartInOrder(ctx, indexes)
+	return err
 }
 
-func (s *Supervisor) restartInOrder(ctx context.Context, indexes []int) error {
+// restartInOrder restarts daemons one at a time. On error it returns those that it has not stopped.
+func (s *Supervisor) restartInOrder(ctx context.Context, indexes []int) (left []int, err error) {
 	s.restartMu.Lock()
 	defer s.restartMu.Unlock()
+	left = indexes
 	for n, i := range indexes {
 		if ctx.Err() != nil {
-			return ctx.Err()
+			return left, ctx.Err()
 		}
-		if err := s.restartWrapper(ctx, s.daemons[i], func() { s.stopForRestart(i) }); err != nil {
-			return fmt.Errorf("rolling restart failed at %s, leaving %d more not restarted: %w", s.daemons[i].Name, len(indexes)-n-1, err)
+		stop := func() {
+			s.stopForRestart(i)
+			left = indexes[n+1:]
+		}
+		if err := s.restartWrapper(ctx, s.daemons[i], stop); err != nil {
+			return left, fmt.Errorf("rolling restart failed at %s, leaving %d more not restarted: %w", s.daemons[i].Name, len(indexes)-n-1, err)
 		}
 	}
-	return nil
+	return nil, nil
 }
 
 // stopForRestart stops the current guardian of daemon i and waits for it. supervise then starts the daemon with the
 // current configuration. If the guardian was just detached for an upgrade, the new binary does that instead.
 func (s *Supervisor) stopForRestart(i int) {
+	s.stopping.Add(1)
+	defer s.stopping.Add(-1)
 	s.mu.Lock()
 	g := s.guardians[i]
+	s.outdated[i], s.replaced[i] = false, true
 	s.mu.Unlock()
-	if g != nil {
-		g.Stop(0)
-		select {
-		case <-g.Down():
-		case <-g.handoff.detached:
+	if g == nil {
+		return
+	}
+	g.Stop(0)
+	select {
+	case <-g.Down():
+	case <-g.handoff.detached:
+		s.mu.Lock()
+		s.outdated[i] = true
+		s.mu.Unlock()
+	}
+}
+
+// RequestRestart schedules a restart of the named daemons, without waiting for it. Daemons of one group get a rolling
+// restart. Unknown names are ignored. If it is called before Run, it affects only adopted daemons.
+func (s *Supervisor) RequestRestart(names ...string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, d := range s.daemons {
+		s.outdated[i] = s.outdated[i] || slices.Contains(names, d.Name)
+	}
+	notify(s.requested)
+}
+
+// PendingRestarts returns the names of the daemons that still await a restart. After an upgrade, the new binary passes
+// them to RequestRestart.
+func (s *Supervisor) PendingRestarts() (names []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, d := range s.daemons {
+		if s.outdated[i] {
+			names = append(names, d.Name)
+		}
+	}
+	return names
+}
+
+// restartOutdated restarts the daemons that await a restart, until ctx is canceled. Those without a group are restarted
+// concurrently.
+func (s *Supervisor) restartOutdated(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for ctx.Err() == nil {
+		single, batch := s.takeOutdated()
+		for _, i := range single {
+			s.log.Info("restarting daemon", "daemon", s.daemons[i].Name)
+			wg.Go(func() { s.stopForRestart(i) })
+		}
+		if len(batch) == 0 {
+			select {
+			case <-s.requested:
+			case <-ctx.Done():
+			}
+			continue
+		}
+		left, err := s.restartInOrder(ctx, batch)
+		if ctx.Err() != nil {
+			s.mu.Lock()
+			for _, i := range left {
+				s.outdated[i] = true
+			}
+			s.mu.Unlock()
+		} else if err != nil {
+			s.log.Error("failed to restart application", "app", s.daemons[batch[0]].Group, "err", err)
 		}
 	}
 }
 
-// restartOutdated does a rolling restart, group by group, of the adopted daemons whose configuration has changed.
-func (s *Supervisor) restartOutdated(ctx context.Context) {
-	for len(s.outdated) > 0 {
-		group := s.daemons[s.outdated[0]].Group
-		var batch []int
-		s.outdated = slices.DeleteFunc(s.outdated, func(i int) bool {
-			if s.daemons[i].Group != group {
-				return false
-			}
-			batch = append(batch, i)
-			return true
-		})
-		if err := s.restartInOrder(ctx, batch); err != nil && ctx.Err() == nil {
-			s.log.Error("failed to restart application with the new configuration", "app", group, "err", err)
+// takeOutdated removes and returns the outdated daemons that have no group, and those of one group.
+func (s *Supervisor) takeOutdated() (single, batch []int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, d := range s.daemons {
+		switch {
+		case !s.outdated[i]:
+		case d.Group == "":
+			single, s.outdated[i] = append(single, i), false
+		case len(batch) == 0 || d.Group == s.daemons[batch[0]].Group:
+			batch, s.outdated[i] = append(batch, i), false
 		}
 	}
+	return single, batch
 }

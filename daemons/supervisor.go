@@ -34,13 +34,15 @@ type Supervisor struct {
 	adopted      []*Guardian // guardians of the previous binary, consumed by Run
 	detachOnExit atomic.Bool // see PrepareHandoff
 
-	stopping atomic.Bool // see Stopping
+	stopping atomic.Int32 // see Stopping
 
-	restartMu sync.Mutex // held during a rolling restart
+	restartMu sync.Mutex    // held during a rolling restart
+	requested chan struct{} // signals a new entry in outdated
 
 	mu        sync.Mutex
 	guardians []*Guardian // indexed like daemons; nil before the first start
-	outdated  []int       // adopted daemons that still run with the previous configuration
+	outdated  []bool      // likewise; the daemon awaits a restart, on request or because its configuration has changed
+	replaced  []bool      // likewise; the guardian was stopped for a restart, so its exit is no failure
 	handoffs  []*Handoff
 }
 
@@ -55,6 +57,8 @@ func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, 
 		}
 	}
 	s.guardians = make([]*Guardian, len(s.daemons))
+	s.outdated, s.replaced = make([]bool, len(s.daemons)), make([]bool, len(s.daemons))
+	s.requested = make(chan struct{}, 1)
 	return s
 }
 
@@ -124,20 +128,20 @@ func (s *Supervisor) assignAdopted() bool {
 			return false
 		}
 		s.guardians[i] = g
-		s.outdated = append(s.outdated, i)
+		s.outdated[i] = true
 		return true
 	})
 	return len(s.adopted) > 0
 }
 
-// Stopping reports whether daemons of the previous configuration are still being stopped. Run cannot return until they
-// have exited.
-func (s *Supervisor) Stopping() bool { return s.stopping.Load() }
+// Stopping reports whether daemons are being stopped for a restart, or because the configuration has changed. Run cannot
+// return until they have exited.
+func (s *Supervisor) Stopping() bool { return s.stopping.Load() > 0 }
 
 // stopUnassigned stops the adopted daemons that were removed from the configuration or changed, and waits for them.
 func (s *Supervisor) stopUnassigned() {
-	s.stopping.Store(true)
-	defer s.stopping.Store(false)
+	s.stopping.Add(1)
+	defer s.stopping.Add(-1)
 	for _, g := range s.adopted {
 		s.log.Info("daemon was changed or removed in the configuration; stopping it", "daemon", g.Status()[0].Name)
 		g.Stop(0)
@@ -182,7 +186,10 @@ func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 				return
 			}
 			s.checkRequired(i, g)
-			if time.Since(startedAt) >= protocol.StableUptime {
+			s.mu.Lock()
+			replaced := s.replaced[i]
+			s.mu.Unlock()
+			if replaced || time.Since(startedAt) >= protocol.StableUptime {
 				failures = 0
 			}
 		}
@@ -246,6 +253,9 @@ func (s *Supervisor) specFor(d Daemon) Spec {
 }
 
 func (s *Supervisor) start(i int) (*Guardian, error) {
+	s.mu.Lock()
+	s.outdated[i], s.replaced[i] = false, false
+	s.mu.Unlock()
 	g, err := Start(s.specFor(s.daemons[i]), s.binary, s.log)
 	if err != nil {
 		return nil, err

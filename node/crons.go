@@ -29,6 +29,7 @@ type cronService struct {
 func (cs *cronService) resume(*upgrade.Handoff) error {
 	n := cs.n
 	d := cron.Deps{Node: n.cfg.Node, Run: n.deps.RunJob, Coordinator: cronCoordinator{n}, Log: n.log.With("component", "cron")}
+	d.Inherited = cs.inheritedRuns
 	if d.Run == nil {
 		d.Run = cs.runJob
 	}
@@ -46,6 +47,19 @@ func (cs *cronService) keep() { cs.scheduler.StopScheduling() }
 
 // export has nothing to do: the run history is stored in the data directory.
 func (cs *cronService) export(*upgrade.Handoff) error { return nil }
+
+// inheritedRuns counts the runs of j that a previous binary started and that are still running. A reload may have changed
+// the job's command or its derived name, so either one identifies it.
+func (cs *cronService) inheritedRuns(j cron.Job) (count int) {
+	for _, g := range slices.Concat(cs.n.upgrader.adoptedJobs, cs.n.guardians.all()) {
+		for _, run := range g.InheritedJobs() {
+			if run.Name == j.Name || run.Command == j.Command {
+				count++
+			}
+		}
+	}
+	return count
+}
 
 // errJobHandedOver is recorded in the history for a job that was still running when the node was upgraded.
 var errJobHandedOver = errors.New("still running when the node was upgraded or reloaded; see the log for its result")

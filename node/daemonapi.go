@@ -90,5 +90,9 @@ func (d daemonHost) Restart(name string) error {
 	if d.n.supervisor == nil {
 		return daemons.ErrUnknownDaemon
 	}
+	if _, socket := d.n.appOf(name); socket != "" { // drain the worker first
+		d.n.supervisor.RequestRestart(name)
+		return nil
+	}
 	return d.n.supervisor.Restart(name)
 }

@@ -55,6 +55,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		n.health,
 		healthReporter{n},
 		legionState{n},
+		restartRequests{n},
 		counterTotals{n},
 	}
 }
@@ -102,7 +103,7 @@ func exportGuardians(list *[]upgrade.Guardian, guardians []*daemons.Handoff) err
 	var errs []error
 	for _, g := range guardians {
 		fd, err := upgrade.TransferFile(g.Control)
-		*list = append(*list, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.SupportsJobs, Restart: g.SupportsRestart})
+		*list = append(*list, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.SupportsJobs, Restart: g.SupportsRestart, Unfinished: g.Unfinished})
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)

@@ -428,6 +428,7 @@ func (n *Node) components() (components []component) {
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)
 	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.ListenForSubscriptions))
 	add(n.supervisor != nil, "daemons", n.supervisor.Run)
+	add(n.hasLegionSmartDaemon(), "stray daemons", n.watchStrays)
 	add(n.health.monitor.HasWork(), "health", n.health.monitor.Run)
 	add(true, "commands", n.jobs.runner.Serve)
 	add(len(n.cfg.Crons) > 0, "cron", n.crons.scheduler.Run)

@@ -89,7 +89,9 @@ func exportStamps(h *upgrade.Handoff, w *touch.Watcher) {
 	}
 }
 
-func (ts *touchService) reload(ctx context.Context, _ []string) error { return ts.n.Reload(ctx) }
+func (ts *touchService) reload(ctx context.Context, _ []string) error {
+	return ts.n.reload(ctx, ts.n.cfg.RestartedByTouch())
+}
 
 func logAction(do func() error) touchAction {
 	return func(context.Context, []string) error {

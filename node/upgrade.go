@@ -47,6 +47,7 @@ type upgrader struct {
 	next       atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
 	stopBegan  clock.Reading                  // when the shutdown of the components began
 	reload     bool                           // the upgrade only reloads the configuration
+	restart    []string                       // daemons that the new binary must restart
 	handoff    *upgrade.Handoff               // the part that is collected before the components stop
 
 	// Incoming upgrade.
@@ -72,10 +73,15 @@ var errUpgrading = &api.Error{Kind: api.Conflict, Message: "an upgrade is alread
 //
 // Reload returns daemons.ErrUpgrading if ctx is done or another upgrade commits first. The new binary must then repeat
 // the reload.
-func (n *Node) Reload(ctx context.Context) error {
+//
+// This is the reaction to SIGHUP, so it also restarts the Python applications, as uWSGI does.
+func (n *Node) Reload(ctx context.Context) error { return n.reload(ctx, n.cfg.RestartedByHangup()) }
+
+// reload implements Reload. The new binary restarts the named daemons, even if their configuration is unchanged.
+func (n *Node) reload(ctx context.Context, restart []string) error {
 	for !n.upgrader.pending() {
 		if n.upgrader.stoppingDaemonsReason() == "" {
-			if _, err := (adminAPI{n}).Upgrade(ctx, api.UpgradeRequest{Reload: true}); !errors.Is(err, errUpgrading) {
+			if _, err := n.upgrade(ctx, api.UpgradeRequest{Reload: true}, restart); !errors.Is(err, errUpgrading) {
 				return err
 			}
 		}
@@ -91,7 +97,10 @@ func (n *Node) Reload(ctx context.Context) error {
 // Upgrade replaces the node's binary in place. If it returns an error, the node continues unchanged. Otherwise Run is
 // about to return the handoff.
 func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.UpgradeAccepted, error) {
-	n := a.n
+	return a.n.upgrade(ctx, r, nil)
+}
+
+func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []string) (api.UpgradeAccepted, error) {
 	if !n.upgrader.inProgress.TryLock() {
 		return api.UpgradeAccepted{}, errUpgrading
 	}
@@ -106,7 +115,7 @@ func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.Upgrad
 		n.log.Info("upgrading to new binary", "version", to, "binary", next.Name())
 	}
 	n.upgrader.stopBegan = n.deps.Clock.Now()
-	n.upgrader.reload = r.Reload
+	n.upgrader.reload, n.upgrader.restart = r.Reload, restart
 	n.upgrader.next.Store(next)
 	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
 	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
@@ -208,7 +217,7 @@ func (u *upgrader) stoppingDaemonsReason() string {
 	case u.stoppingEpochs.Load() > 0:
 		return "daemons of a removed legion are still stopping"
 	case u.n.supervisor != nil && u.n.supervisor.Stopping():
-		return "removed or reconfigured daemons are still stopping"
+		return "restarted, removed or reconfigured daemons are still stopping"
 	}
 	return ""
 }

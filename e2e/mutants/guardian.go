@@ -29,7 +29,7 @@ func guardianMutants() []mutant {
 		},
 		{
 			"R17: the release ticket is sent when the first daemon exits",
-			one(phasesFile, "	case g.childless:\n		g.onAllReaped(now)\n", "	case g.childless || g.eof && len(g.daemons) > 1 && g.daemons[0].pid == 0:\n		g.onAllReaped(now)\n"),
+			one(phasesFile, "	case gone:\n		g.onAllReaped(now)\n", "	case gone || g.eof && len(g.daemons) > 1 && g.daemons[0].pid == 0:\n		g.onAllReaped(now)\n"),
 			daemonsTest("TestTicketIsSentAfterLastDaemonExits"),
 		},
 		{
@@ -90,6 +90,16 @@ func guardianMutants() []mutant {
 			"R30: the startup sweep does not kill leftover processes",
 			one("daemons/sweep.go", "	if n.KernelBootID == kernelBootID() {\n", "	if false {\n"),
 			daemonsTest("TestSweepKillsPausedGuardian"),
+		},
+		{
+			"the guardian exits while an adopted daemon is running",
+			one(phasesFile, "g.childless && g.signalExternal(0) == 0", "g.childless"),
+			daemonsTest("TestAdoptedDaemonIsStoppedWithItsWorkers"),
+		},
+		{
+			"a process that reuses the PID in a stale pidfile is adopted",
+			one("daemons/internal/proc/identify.go", "p.started().Before(written.Add(timestampTolerance)) && ", ""),
+			daemonsTest("TestReusedPIDIsNeverAdopted"),
 		},
 		{
 			"R30: the startup sweep does not run pending unlord hooks",

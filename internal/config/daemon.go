@@ -24,6 +24,8 @@ type daemonParser struct {
 	mules     []muleSpec
 	isolate   daemons.Isolation
 	muleTouch []string // touch-mules-reload
+
+	definedAt map[string]position // by Daemon.Where
 }
 
 // options returns the option definitions for daemons, apps and mules.
@@ -36,7 +38,7 @@ func (p *daemonParser) options() []option {
 		{name: "app", help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: run an application as a daemon and proxy the requests under PREFIX to it. It must listen on the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. With ready, it receives requests only after a request for PATH succeeds. instances sets the number of processes; they are restarted one at a time when FILE is touched or this option changes. module=MODULE or wsgi-file=FILE in place of cmd runs a Python application, like the options with those names", group: groupDaemons, kind: kindList, template: true, set: p.setApp},
 		{name: "mule", help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: run a background worker that receives the messages of the mule:NAME action. Each message goes to one process, which reads it by connecting to the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. queue is the maximum number of waiting messages", group: groupDaemons, kind: kindList, template: true, set: p.setMule},
 		{name: "touch-mules-reload", help: "FILE: restart all mule processes, one at a time, when this file is touched", group: groupDaemons, kind: kindList, set: appendString(&p.muleTouch)},
-		{name: "daemons-stop-grace", help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands; for a legion's daemons, the stop-grace of legion-timing is the upper limit", group: groupDaemons, defaultText: "3s", set: setPositiveDuration(&p.stopGrace)},
+		{name: "daemons-stop-grace", help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands. If it is not set, daemons get reload-mercy if that is set. For a legion's daemons, the stop-grace of legion-timing is the upper limit", group: groupDaemons, defaultText: "3s", set: setPositiveDuration(&p.stopGrace)},
 		{name: pidNamespace, help: "auto|off|on: run daemons in a PID namespace, so that the kernel kills them and their background processes when their guardian exits; requires CAP_SYS_ADMIN. PIDs differ inside the namespace, so a pidfile written by a daemon is not valid outside it. auto applies to legion daemons, except in legions that have a smart daemon. on applies to all daemons, and startup fails if namespaces are unavailable. Hooks always run outside the namespace", group: groupDaemons, defaultText: "auto", set: p.setIsolation},
 	}, p.extendedOptions()...)
 }
@@ -93,6 +95,10 @@ func (p *daemonParser) addDaemon(e entry, legion, command string) error {
 	if command == "" {
 		return errors.New("missing command")
 	}
+	if p.definedAt == nil {
+		p.definedAt = map[string]position{}
+	}
+	p.definedAt[e.position.String()] = e.position
 	p.config.Daemons = append(p.config.Daemons, daemons.Daemon{
 		Name:       p.daemonName(command),
 		Command:    command,
@@ -172,11 +178,39 @@ func (p *daemonParser) setIsolation(e entry) error {
 	return fmt.Errorf("%q must be one of auto, off or on", e.value)
 }
 
+// reloadMercy returns the value of reload-mercy, or 0 if the option is not set.
+func (p *daemonParser) reloadMercy() time.Duration {
+	if _, set := p.seen["reload-mercy"]; !set {
+		return 0
+	}
+	return p.config.Gateway.StopGrace
+}
+
+// noteSmartDaemon adds the notices for a daemon with a pidfile. It does nothing for other daemons.
+func (p *daemonParser) noteSmartDaemon(d daemons.Daemon) {
+	if d.Pidfile == "" && !writesOwnPidfile(d) {
+		return
+	}
+	at := p.definedAt[d.Where]
+	if d.Legion == "" {
+		p.notice(at, "smart daemon %s stops with the node, whereas uWSGI leaves it running; it keeps running across a reload or an upgrade", d.Name)
+	} else if p.isolate == daemons.IsolateAuto {
+		p.notice(at, "smart daemon %s stops with the node. Its pidfile disables the PID namespace for all daemons of legion %q, so they can "+
+			"survive if the node and its guardian are killed together; to avoid that, run it in the foreground with legion-attach-daemon", d.Name, d.Legion)
+	} else {
+		p.notice(at, "smart daemon %s stops with the node", d.Name)
+	}
+}
+
 func (p *daemonParser) finishDaemons() {
 	p.config.StopGrace = cmp.Or(p.stopGrace, defaultStopGrace)
 	for i := range p.config.Daemons {
 		d := &p.config.Daemons[i]
+		if d.StopGrace == defaultStopGrace { // a Python server has its own default
+			d.StopGrace = cmp.Or(p.reloadMercy(), d.StopGrace)
+		}
 		d.StopGrace = cmp.Or(p.stopGrace, d.StopGrace)
+		p.noteSmartDaemon(*d)
 		outside := d.Pidfile != "" || d.Isolate == daemons.IsolateOff
 		switch {
 		case d.Isolate == daemons.IsolateOff:

@@ -67,8 +67,16 @@ func (p *daemonParser) addForegroundDaemon(e entry, legion, rest string) error {
 // wrapWithPidfile changes the command of d so that its shell writes its PID to file. It disables the PID namespace, so
 // that the PID is valid on the host.
 func wrapWithPidfile(d *daemons.Daemon, file string) {
-	d.Command = "echo $$ >" + daemons.ShellQuote(file) + "; exec /bin/sh -c " + daemons.ShellQuote(d.Command)
+	d.Command = pidfileWrapper + daemons.ShellQuote(file) + "; exec /bin/sh -c " + daemons.ShellQuote(d.Command)
 	d.Isolate = daemons.IsolateOff
+}
+
+const pidfileWrapper = "echo $$ >"
+
+// writesOwnPidfile reports whether wrapWithPidfile was applied to d. A command that the operator wrote can begin in the
+// same way, but does not end with a second shell.
+func writesOwnPidfile(d daemons.Daemon) bool {
+	return strings.HasPrefix(d.Command, pidfileWrapper) && strings.Contains(d.Command, "; exec /bin/sh -c ")
 }
 
 func (p *daemonParser) setKeyedLegionDaemon(e entry) error {

@@ -12,11 +12,15 @@ import (
 // starterExamples are the example files that run without modification.
 var starterExamples = []string{"../../examples/limiter.ini", "../../examples/legion.ini"}
 
-// Each starter example loads without notices and forms a single-node cluster.
+// Each starter example forms a single-node cluster. Its only notice is the one that every smart daemon gets.
 func TestExamplesFormSingleNodeCluster(t *testing.T) {
 	for _, file := range starterExamples {
 		c, err := Load(file, nil, func(string) (string, bool) { return "", false })
-		if err != nil || len(c.Notices) > 0 {
+		var want []string
+		if strings.HasSuffix(file, "legion.ini") {
+			want = []string{"smart daemon memcached-2 stops with the node"}
+		}
+		if err != nil || !slices.EqualFunc(c.Notices, want, strings.Contains) {
 			t.Errorf("Load(%s) = %v, notices %q", file, err, c.Notices)
 		}
 		if c.Cluster.Expect != 1 || c.Cluster.Bind != "127.0.0.1:7400" || !slices.Equal(c.Cluster.Join, []string{"127.0.0.1:7400"}) {

@@ -74,7 +74,7 @@ func (p *gatewayParser) options() []option {
 		{name: "remap-modifier", help: "N:M,...: treat requests with modifier1 N as if they had M", set: p.setRemap},
 		{name: "http-var", help: "NAME=TEXT: set a variable on every HTTP request, for rules, scripts and upstreams", kind: kindList, set: p.setHTTPVar},
 		{name: "http-server-name-as-http-host", help: "set SERVER_NAME to the request's Host header instead of the node's host name", kind: kindBool, set: setBool(&p.config.Router.ServerNameFromHost)},
-		{name: "reload-mercy", help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade", defaultText: "10s", set: setPositiveDuration(&g.StopGrace)},
+		{name: "reload-mercy", help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. If set, it is also the default of daemons-stop-grace for daemons", defaultText: "10s", set: setPositiveDuration(&g.StopGrace)},
 		{name: "http-to", aliases: []string{"fastrouter-to"}, help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; several upstreams are used round-robin. KIND is uwsgi, http, fcgi or scgi", kind: kindList, set: p.setHTTPTo},
 		{name: "http-fallback", aliases: []string{"fastrouter-fallback"}, help: "[KIND:]ADDRESS: upstream to use when no http-to upstream responds", kind: kindList, set: p.setFallback},
 		{name: subscriptionServer, aliases: []string{"fastrouter-subscription-server"}, help: "HOST:PORT: UDP address at which uWSGI applications subscribe (subscribe-to) to receive the requests for a host name. Any sender is trusted unless subscriptions-sign-check is set", set: p.setSubscriptions},

@@ -353,13 +353,16 @@ func (p *legionParser) checkUDPOptions(l *legion.Config, at position) {
 	}
 }
 
-// checkStopGrace adds a notice if daemons-stop-grace exceeds the stop-grace of a legion that has daemons, because the
-// legion's limit applies.
+// checkStopGrace adds a notice if the stop grace of a legion's daemons exceeds the legion's stop-grace, because the
+// legion's limit applies. stopGrace is the value of daemons-stop-grace; if it is 0, reload-mercy sets the grace.
 func (p *legionParser) checkStopGrace(l *legion.Config, stopGrace time.Duration) {
-	maxValue := l.Timing.StopGrace
+	name, maxValue := "daemons-stop-grace", l.Timing.StopGrace
+	if _, set := p.seen["reload-mercy"]; set && stopGrace == 0 {
+		name, stopGrace = "reload-mercy", p.config.Gateway.StopGrace
+	}
 	if stopGrace > maxValue && slices.ContainsFunc(p.config.Daemons, func(d daemons.Daemon) bool { return d.Legion == l.Name }) {
-		p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: daemons of legion %q get %gs to stop instead of %gs, because the legion's stop-grace limits it; add legion-timing = %s stop-grace=%gs",
-			l.Name, maxValue.Seconds(), stopGrace.Seconds(), l.Name, stopGrace.Seconds())
+		p.notice(p.seen[name], "%s: daemons of legion %q get %gs to stop instead of %gs, because the legion's stop-grace limits it; add legion-timing = %s stop-grace=%gs",
+			name, l.Name, maxValue.Seconds(), stopGrace.Seconds(), l.Name, stopGrace.Seconds())
 	}
 }
 

@@ -60,6 +60,10 @@ type Deps struct {
 	Coordinator Coordinator                                       // may be nil if no job has a legion
 	Dir         string                                            // directory for job history; "" disables persistence
 	Log         *slog.Logger
+
+	// Inherited returns the number of runs of a job that began before an upgrade or reload and have not exited. It may
+	// be nil.
+	Inherited func(Job) int
 }
 
 // Runner schedules and runs the cron jobs of one node. Create it with New. It is safe for concurrent use.
@@ -162,7 +166,7 @@ func (r *Runner) startIfDue(j *jobState, now time.Time) {
 		return
 	}
 	at, late := j.due(last, now, r.deps.Node)
-	switch running := j.running(); {
+	switch running := r.running(j); {
 	case at.IsZero():
 	case late && !j.CatchUp:
 		j.last = at
@@ -209,7 +213,11 @@ func (r *Runner) lastScheduled(j *jobState, now time.Time) (last time.Time, resp
 	return last, true
 }
 
-func (j *jobState) running() (n int) {
+// running returns the number of runs of j that are in progress on this node. The caller holds r.mu.
+func (r *Runner) running(j *jobState) (n int) {
+	if r.deps.Inherited != nil {
+		n = r.deps.Inherited(j.Job)
+	}
 	for _, run := range j.runs {
 		if !run.Finished {
 			n++
@@ -373,10 +381,14 @@ func (r *Runner) RunNow(name string) (RunRecord, error) {
 		return RunRecord{}, ErrNoJob
 	}
 	j := r.jobs[i]
-	switch running := j.running(); {
+	switch running := r.running(j); {
 	case r.stopped || r.runCtx == nil:
 		return RunRecord{}, fmt.Errorf("%w: the node is starting or stopping", ErrBusy)
-	case running > 0 && j.Unique, running >= maxRuns:
+	case j.Unique && j.claiming:
+		return RunRecord{}, fmt.Errorf("%w: a scheduled run is starting", ErrBusy)
+	case running > 0 && j.Unique && len(j.runs) == 0: // the job was edited, so its history has a new key
+		return RunRecord{}, fmt.Errorf("%w: the job has been running since before the last reload", ErrBusy)
+	case running > 0 && j.Unique, running >= maxRuns && len(j.runs) > 0:
 		return RunRecord{}, fmt.Errorf("%w: the job has been running since %s", ErrBusy, j.runs[len(j.runs)-1].Started.Format(time.DateTime))
 	}
 	ctx, cancel, _, err := r.runContext(j)
@@ -422,7 +434,7 @@ func (r *Runner) Status() []Status {
 	now := time.Now()
 	out := make([]Status, 0, len(r.jobs))
 	for _, j := range r.jobs {
-		s := Status{Job: j.Job, Running: j.running(), Next: j.Schedule.Next(now, j.Zone), RunCounts: j.RunCounts}
+		s := Status{Job: j.Job, Running: r.running(j), Next: j.Schedule.Next(now, j.Zone), RunCounts: j.RunCounts}
 		for _, run := range slices.Backward(j.runs) {
 			s.Runs = append(s.Runs, *run)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/clusterhealth"
@@ -38,7 +39,10 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		Kind: "disk-slow", Severity: api.Degraded, Node: "node-b", Subject: "control", Cause: "cause", Remedy: "remedy",
 		Since: time.Unix(1, 0).UTC(), ReportedBy: []string{"node-b"},
 	}
+	jobs := []daemons.UnfinishedJob{{ID: 1, Name: "backup", Command: "backup --all"}}
 	testenv.GoldenJSON(t, "handoff", Handoff{
+		RestartDaemons: []string{"web"},
+
 		GeneratedSecret: "secret",
 
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
@@ -54,8 +58,8 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 			Lord:     &legion.KnownLord{ID: "id-a", Epoch: 7}, Losses: map[string]legion.Losses{"id-b": {Count: 2, Present: true, Excused: true, Since: reading(560)}},
 			Joined: true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
 		}},
-		Guardians: []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true, Restart: true}},
-		Jobs:      []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true}},
+		Guardians: []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true, Restart: true, Unfinished: jobs}},
+		Jobs:      []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true, Unfinished: jobs}},
 		Touched:   map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
 		AlarmFDs:  []int{26},
 		Health:    &checks,

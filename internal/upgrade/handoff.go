@@ -83,6 +83,8 @@ type Handoff struct {
 	Counters map[string]uint64 `json:"Counters,omitempty"` // totals of the counters in the status
 	Metrics  stats.Totals      `json:"Metrics,omitempty"`  // totals of the Prometheus counters and histograms
 
+	RestartDaemons []string `json:"RestartDaemons,omitempty"` // daemons that the new binary must restart even if they are unchanged
+
 	// File descriptors; 0 means none.
 	Lock  int            `json:"Lock,omitempty"`
 	Admin int            `json:"Admin,omitempty"`
@@ -105,11 +107,13 @@ type Guardian struct {
 	Control int    `json:"Control,omitempty"`
 	Jobs    bool   `json:"Jobs,omitempty"`
 	Restart bool   `json:"Restart,omitempty"`
+
+	Unfinished []daemons.UnfinishedJob `json:"Unfinished,omitempty"`
 }
 
 // Take converts g to a daemons.Handoff, which takes ownership of the control socket.
 func (g *Guardian) Take() daemons.Handoff {
-	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), SupportsJobs: g.Jobs, SupportsRestart: g.Restart}
+	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), SupportsJobs: g.Jobs, SupportsRestart: g.Restart, Unfinished: g.Unfinished}
 }
 
 const (

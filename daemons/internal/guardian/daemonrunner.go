@@ -32,11 +32,12 @@ type daemonRunner struct {
 	pid      int           // the daemon's main process; with a pidfile, the launcher until the file names another
 	pidfd    int           // of a process adopted from the pidfile, which may not be the guardian's child
 	sessions []int         // of the last child and of processes adopted since; finds workers that outlive their master
+	external proc.Family   // processes of a copy that was already running; they are not the guardian's descendants
 	isolated bool          // the last child was started in a PID namespace
 
 	startedAt time.Duration // time of the last start; this and the following are CLOCK_BOOTTIME readings
 	until     time.Duration // earliest next start, or the deadline for the pidfile to appear
-	nextPoll  time.Duration // when to read the pidfile again
+	nextPoll  time.Duration // when to read the pidfile, or to refresh external, again
 	killAt    time.Duration // when to send SIGKILL during a stop
 	failures  int
 	starts    int
@@ -82,6 +83,9 @@ func (k *daemonRunner) step(g *guardianProcess, now clock.Reading) {
 	case protocol.Running:
 		if k.pidfd >= 0 && proc.IsReadable(k.pidfd) {
 			k.onDaemonExit(g, now, "")
+		} else if !k.external.IsEmpty() && now.Boot >= k.nextPoll {
+			k.external.Refresh()
+			k.nextPoll = now.Boot + familyRefreshInterval
 		}
 	}
 }
@@ -117,6 +121,9 @@ func (k *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 	}
 	if k.starts > 0 && g.killTagged(k.tag()) > 0 {
 		k.until = now.Boot + killRetryInterval
+		return
+	}
+	if k.usesPidfile() && k.handleRunningCopy(g, now) {
 		return
 	}
 	if k.usesPidfile() && !k.removeStalePidfile(g) {
@@ -155,14 +162,15 @@ func (k *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
 }
 
 // adoptFromPidfile makes the process named in the pidfile the daemon's main process, and reports whether it did. It
-// accepts only descendants of the guardian, which rules out unrelated processes.
+// accepts only descendants of the guardian or of an adopted copy, which rules out unrelated processes.
 func (k *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 	pid, err := proc.ReadPidfile(k.spec.Pidfile)
 	if err != nil || k.child != nil && k.child.pid == pid && !k.child.execFinished() {
 		return false
 	}
 	p, err := proc.Stat(pid)
-	if err != nil || p.IsZombie() || !proc.IsDescendant(p, g.self) {
+	k.external.Refresh()
+	if err != nil || p.IsZombie() || !proc.IsDescendant(p, g.self) && !k.external.Contains(p) {
 		return false
 	}
 	fd, err := p.OpenPidfd()
@@ -171,7 +179,9 @@ func (k *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 	}
 	k.closePidfd()
 	k.pid, k.pidfd = pid, fd
-	if !slices.Contains(k.sessions, p.Session) {
+	if k.external.Contains(p) {
+		k.track(g, p)
+	} else if !slices.Contains(k.sessions, p.Session) {
 		k.sessions = append(k.sessions, p.Session)
 	}
 	k.changed = true
@@ -283,6 +293,7 @@ func (k *daemonRunner) closePidfd() {
 // stop sends the stop signal to the daemon's process group or, for a process adopted from a pidfile, to that process.
 func (k *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
 	k.killAt = now.Boot + k.spec.StopGrace
+	k.external.Refresh() // the workers cannot be found by descent once their master has exited
 	if k.usesPidfile() && k.state == protocol.Starting {
 		k.adoptFromPidfile(g) // prefer signaling the daemon to signaling its launcher
 	}
@@ -338,6 +349,10 @@ func (k *daemonRunner) nextWakeup(g *guardianProcess, now clock.Reading) time.Du
 		if k.usesPidfile() {
 			return min(k.nextPoll, k.until) - now.Boot
 		}
+	case protocol.Running:
+		if !k.external.IsEmpty() {
+			return k.nextPoll - now.Boot
+		}
 	}
 	return time.Hour
 }
@@ -349,9 +364,10 @@ func (g *guardianProcess) killTagged(tag string) int { return g.signalTagged(tag
 // processes by inherited tag, by session, and by descent from a process selected either way. Signal 0 only counts them.
 func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 	var sessions []int
+	count := 0
 	for _, k := range g.daemons {
 		if k.tag() == tag {
-			sessions = k.sessions
+			sessions, count = k.sessions, k.external.Signal(sig)
 		}
 	}
 	for _, e := range g.jobs {
@@ -359,7 +375,6 @@ func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 			sessions = []int{e.child.pid}
 		}
 	}
-	count := 0
 	matched := map[int]bool{}
 	for _, p := range proc.Descendants(g.self) { // parents come first
 		if !matched[p.PPID] && !slices.Contains(sessions, p.Session) && !p.HasTag(g.assignment.Token, tag) {

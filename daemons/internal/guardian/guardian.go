@@ -123,6 +123,7 @@ type guardianProcess struct {
 	killAt          time.Duration
 	orphansSignaled bool // processes left by the daemons have been sent SIGTERM
 	childless       bool
+	adopted         bool // a daemon that was already running has been adopted
 	result          protocol.GuardianResult
 
 	daemons      []*daemonRunner

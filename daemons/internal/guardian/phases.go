@@ -132,9 +132,9 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 		k.stepStopping(g, now)
 		alive = alive || k.pid != 0
 	}
-	switch {
-	case g.childless && !g.vips.state.Done: // wait for the removal of the floating IPs
-	case g.childless:
+	switch gone := g.childless && g.signalExternal(0) == 0; {
+	case gone && !g.vips.state.Done: // wait for the removal of the floating IPs
+	case gone:
 		g.onAllReaped(now)
 	case now.Boot >= g.killAt || g.deadline.MustKill(now):
 		g.killAll()
@@ -144,6 +144,8 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 	case !g.orphansSignaled:
 		// Send SIGTERM once to the background processes that daemons and hooks left. They get SIGKILL at killAt.
 		g.orphansSignaled = true
+		g.signalExternal(unix.SIGTERM)
+		g.signalExternal(unix.SIGCONT)
 		for _, p := range proc.Descendants(g.self) {
 			if p.PID == g.namespace.initPID {
 				continue
@@ -200,6 +202,7 @@ func (g *guardianProcess) stepFinalKill(clock.Reading) {
 
 func (g *guardianProcess) enterDown() {
 	g.phase = phaseDown
+	g.removeAdoptedList()
 	g.result.Undone = g.result.Undone && g.vips.state.Removed
 	g.finishShutdown()
 }
@@ -213,6 +216,7 @@ func (g *guardianProcess) killAll() {
 		// a process in uninterruptible sleep. The timer still fires if the guardian is paused from now on.
 		g.killTimer.arm(g.deadline.Timing.Kill / 2) //nolint:errcheck // armKillTimer has already logged a failure
 	}
+	g.signalExternal(unix.SIGKILL)
 	g.cgroup.Kill() //nolint:errcheck // the tree walk below is the fallback
 	for _, p := range proc.Descendants(g.self) {
 		if !p.IsZombie() {
@@ -240,7 +244,7 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 				next = min(next, k.killAt-now.Boot)
 			}
 		}
-		if g.namespace.initPID != 0 && !alive {
+		if (g.namespace.initPID != 0 || g.adopted) && !alive {
 			next = 0 // poll: the guardian gets no SIGCHLD for orphans that init inherited
 		}
 		next = max(next, killRetryInterval)

@@ -21,6 +21,7 @@ type Tree struct {
 	Cgroup    Cgroup
 	Token     string
 	Sessions  []int          // of the programs as last reported, and of the guardian once it has exited
+	Adopted   string         // path of the guardian's list of adopted processes; see AdoptedPath
 	killed    map[int]uint64 // start times, by PID, of the processes that were sent SIGKILL
 }
 
@@ -104,7 +105,7 @@ func (t *Tree) kill(ps []Process) {
 }
 
 // find returns the live processes of the tree: members of its cgroup, processes with its tag, descendants of this
-// process in one of its sessions, and all descendants of those.
+// process in one of its sessions, adopted processes, and all descendants of those.
 func (t *Tree) find() ([]Process, error) {
 	self := os.Getpid()
 	inTree := map[int]bool{}
@@ -115,6 +116,9 @@ func (t *Tree) find() ([]Process, error) {
 		if slices.Contains(t.Sessions, p.Session) {
 			inTree[p.PID] = true
 		}
+	}
+	for _, p := range readAdopted(t.Adopted) {
+		inTree[p.PID] = true
 	}
 	all, err := List()
 	if err != nil {

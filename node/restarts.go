@@ -1,0 +1,65 @@
+package node
+
+import (
+	"context"
+	"slices"
+
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/upgrade"
+)
+
+// restartRequests carries the names of the daemons that must be restarted across a reload. The new binary restarts
+// them, so that each is restarted once, with the new configuration.
+type restartRequests struct{ n *Node }
+
+func (s restartRequests) resume(h *upgrade.Handoff) error {
+	if h == nil {
+		return nil
+	}
+	n := s.n
+	if n.supervisor != nil {
+		n.supervisor.RequestRestart(h.RestartDaemons...)
+	}
+	for _, g := range n.guardians.all() {
+		if n.legion(g.Legion()) == nil || slices.Contains(n.upgrader.changedLegions, g.Legion()) {
+			continue // the epoch is ending
+		}
+		for _, d := range g.Status() {
+			if !slices.Contains(h.RestartDaemons, d.Name) {
+				continue
+			}
+			n.log.Info("restarting daemon", "daemon", d.Name, "legion", d.Legion)
+			if err := g.Restart(d.Name); err != nil {
+				n.log.Error("failed to restart daemon", "daemon", d.Name, "legion", d.Legion, "err", err)
+			}
+		}
+	}
+	return nil
+}
+
+func (s restartRequests) export(h *upgrade.Handoff) error {
+	h.RestartDaemons = s.n.upgrader.restart
+	if s.n.supervisor != nil {
+		h.RestartDaemons = slices.Concat(h.RestartDaemons, s.n.supervisor.PendingRestarts())
+	}
+	return nil
+}
+
+// hasLegionSmartDaemon reports whether a legion has a daemon that daemonizes itself and writes a pidfile.
+func (n *Node) hasLegionSmartDaemon() bool {
+	return slices.ContainsFunc(n.cfg.Daemons, func(d daemons.Daemon) bool { return d.Legion != "" && d.Pidfile != "" })
+}
+
+// watchStrays looks for copies of the legions' smart daemons that run on this node while it is not lord.
+func (n *Node) watchStrays(ctx context.Context, ready func()) error {
+	role := func(name string) daemons.LegionRole {
+		switch lord := n.legion(name).View().Lord; {
+		case slices.ContainsFunc(n.guardians.all(), func(g *daemons.Guardian) bool { return g.Legion() == name }):
+			return daemons.LordIsLocal
+		case lord == "" || lord == n.id.ID:
+			return daemons.LordIsUnknown
+		}
+		return daemons.LordIsRemote
+	}
+	return daemons.StrayWatcher{Daemons: n.cfg.Daemons, Role: role, Log: n.log}.Run(ctx, ready)
+}
