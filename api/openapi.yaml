@@ -1006,11 +1006,19 @@ components:
         members:
           type: array
           items: {$ref: '#/components/schemas/LegionMember'}
+        election:
+          type: string
+          description: 'only for a legion that has an address: "uwsgi", or "uwsgi+lease" in a cluster'
+        warning:
+          type: string
+          description: when such a legion can have two lords, and how to prevent that
+        lord_is_external: {type: boolean, description: the lord is not a node of this cluster}
     LegionMember:
       type: object
       description: A node that takes part in a legion's elections.
       required: [node, valor, lord, arbiter, draining, vote]
       properties:
+        external: {type: boolean, description: a member of uWSGI's election that is not a node of this cluster}
         node: {type: string}
         valor:
           type: integer

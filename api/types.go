@@ -155,7 +155,18 @@ type Legion struct {
 	Reason    string         `json:"reason,omitempty"`    // why there is no lord; empty if there is one
 	Unhealthy string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy; empty if it is not
 	Members   []LegionMember `json:"members"`
+
+	// These fields are set only for a legion that has an address, and so takes part in uWSGI's election.
+	Election       string `json:"election,omitempty"`         // ElectionUWSGI or ElectionUWSGIAndLease
+	Warning        string `json:"warning,omitempty"`          // when there can be two lords, and how to prevent that
+	LordIsExternal bool   `json:"lord_is_external,omitempty"` // Lord is not a node of this cluster, so Epoch does not apply to it
 }
+
+// Values of Legion.Election.
+const (
+	ElectionUWSGI         = "uwsgi"       // uWSGI's election decides alone
+	ElectionUWSGIAndLease = "uwsgi+lease" // a node of this cluster must also hold the lease
+)
 
 // LegionMember is a node that takes part in a legion's elections.
 type LegionMember struct {
@@ -171,6 +182,7 @@ type LegionMember struct {
 	HeldDown     bool `json:"held_down,omitempty"`     // it recently failed as lord, so it ranks last
 	WasHeldDown  bool `json:"was_held_down,omitempty"` // it has a hold-down on record, so it does not preempt
 	Preferred    bool `json:"preferred,omitempty"`     // a step-down chose it as lord
+	External     bool `json:"external,omitempty"`      // a member of uWSGI's election that is not a node of this cluster
 }
 
 // Daemon is an external process that the node supervises.

@@ -36,6 +36,7 @@ type announcement struct {
 	scrollDigest  [16]byte // truncated SHA-256 of the scroll
 	scroll        []byte   // present only up to maxInlineScroll bytes
 	health        Health   // follows the scroll, where earlier versions ignore it; omitted if zero
+	gateClosed    bool     // a byte that follows the health; omitted if false
 }
 
 const (
@@ -47,7 +48,8 @@ const (
 	emptyScroll       = ""
 	scrollRequestSize = 8 + 16 // legion ID, scroll digest
 	healthVersion     = 1
-	healthSize        = 4   // version, check failing, daemon health, length of the reason
+	healthSize        = 4 // version, check failing, daemon health, length of the reason
+	gateClosedMark    = 1
 	maxHealthReason   = 120 // bytes
 )
 
@@ -73,7 +75,7 @@ func (a announcement) encode() []byte {
 	if a.scrollLen <= maxInlineScroll {
 		b = append(b, a.scroll...)
 	}
-	if h := a.health; h != (Health{}) {
+	if h := a.health; h != (Health{}) || a.gateClosed {
 		var failing byte
 		if h.CheckFailing {
 			failing = 1
@@ -81,7 +83,19 @@ func (a announcement) encode() []byte {
 		reason := h.Reason[:min(len(h.Reason), maxHealthReason)]
 		b = append(append(b, healthVersion, failing, byte(h.Daemons), byte(len(reason))), reason...)
 	}
+	if a.gateClosed {
+		b = append(b, gateClosedMark)
+	}
 	return b
+}
+
+// decodeGateClosed parses the byte after the health. b holds the bytes after the scroll.
+func decodeGateClosed(b []byte) bool {
+	if len(b) < healthSize || b[0] != healthVersion {
+		return false
+	}
+	end := healthSize + int(b[3])
+	return len(b) > end && b[end] == gateClosedMark
 }
 
 // decodeHealth parses the bytes after the scroll. If they are absent or not understood, the sender counts as healthy.
@@ -93,7 +107,7 @@ func decodeHealth(b []byte) Health {
 	return Health{CheckFailing: b[1] != 0, Daemons: min(DaemonHealth(b[2]), DaemonsFailed), Reason: strings.ToValidUTF8(reason, "")}
 }
 
-// decodeAnnouncement parses the plaintext of an announcement. Bytes after the health are reserved for later versions
+// decodeAnnouncement parses the plaintext of an announcement. Bytes after the known fields are reserved for later versions
 // and are ignored.
 func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	if len(b) < announceSize {
@@ -118,7 +132,7 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 		}
 		a.scroll, rest = rest[:a.scrollLen], rest[a.scrollLen:]
 	}
-	a.health = decodeHealth(rest)
+	a.health, a.gateClosed = decodeHealth(rest), decodeGateClosed(rest)
 	return a, true
 }
 

@@ -87,6 +87,8 @@ func (l *Legion) reportLord(s lord.State, v *View) {
 		l.stats.changes.Add(1)
 	}
 	switch {
+	case name == "" && l.deps.Gate != nil:
+		l.log.Info("no node of this cluster is lord", "last_epoch", v.Epoch)
 	case name == "":
 		l.log.Info("legion has no lord", "last_epoch", v.Epoch, "votes", v.Votes)
 	case first:
@@ -110,6 +112,8 @@ func (l *Legion) ownCause(detail string) history.Cause {
 		return history.Shutdown
 	case detail == detailQuit:
 		return history.Drained
+	case detail == detailGateClosed:
+		return l.gateCause()
 	case detail == detailGuardianExit:
 		return history.GuardianExit
 	case detail == detailReconfigured:

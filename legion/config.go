@@ -9,15 +9,12 @@ import (
 // Config is the configuration of one legion on this node.
 type Config struct {
 	Name                                     string
-	Addr                                     string // ip:port for uWSGI's legion datagrams; empty for none
 	Valor                                    int64  // election priority, highest wins; 0 makes the node an arbiter, which only votes
 	Cipher                                   string // cipher name that precedes the secret in the option, such as bf-cbc
 	Secret                                   string // empty to use Deps.ClusterKeys
 	OldSecret                                string // also accepted, during secret rotation
-	IV                                       string
-	Nodes                                    []string // legion-node: recipients of uWSGI's datagrams
-	Quorum                                   int      // votes required to elect a lord, including this node's; 0 means 1
-	QuorumIsDefault                          bool     // Quorum was derived from the expected size of the cluster, so Deps.MaxDefaultQuorum limits it
+	Quorum                                   int    // votes required to elect a lord, including this node's; 0 means 1
+	QuorumIsDefault                          bool   // Quorum was derived from the expected size of the cluster, so Deps.MaxDefaultQuorum limits it
 	Scroll                                   string
 	Lord, Unlord                             []string      // hook commands run by the guardian
 	Setup, Join, Death, NodeJoined, NodeLeft []string      // hook commands run by the main process

@@ -230,6 +230,9 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 		return proposal{}, false
 	}
 	m, _ := findMember(g.members, g.candidate)
+	if m.GateClosed {
+		return proposal{}, false
+	}
 	return proposal{lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, g.timing), "grant", m.ID, "best candidate"}, true
 }
 

@@ -23,12 +23,13 @@ type Handoff struct {
 	LeaseStart    clock.Reading          `json:"Since"`    // the lease expires Timing.Lease after this time
 	SteppedDown   bool                   `json:"Stepped"`  // the node stepped down at SteppedDownAt
 	SteppedDownAt clock.Reading          `json:"SteppedAt"`
-	Joined        bool                   `json:"Joined"`             // the join hooks have run
-	Present       []string               `json:"Present"`            // IDs of the members whose node-joined hooks have run
-	Announcements []ReceivedAnnouncement `json:"Heard"`              // latest announcement of each other node
-	HoldDown      *TimedHoldDown         `json:"HoldDown,omitempty"` // the latest hold-down, if any
-	Lord          *KnownLord             `json:"Lord,omitempty"`     // the lord that was last logged
-	Losses        map[string]Losses      `json:"Losses,omitempty"`   // by node ID
+	Joined        bool                   `json:"Joined"`                 // the join hooks have run
+	Present       []string               `json:"Present"`                // IDs of the members whose node-joined hooks have run
+	Announcements []ReceivedAnnouncement `json:"Heard"`                  // latest announcement of each other node
+	HoldDown      *TimedHoldDown         `json:"HoldDown,omitempty"`     // the latest hold-down, if any
+	Lord          *KnownLord             `json:"Lord,omitempty"`         // the lord that was last logged
+	ExternalLord  string                 `json:"ExternalLord,omitempty"` // ID of the external lord that was last logged
+	Losses        map[string]Losses      `json:"Losses,omitempty"`       // by node ID
 }
 
 // TimedHoldDown identifies a hold-down of this node and the time from which it counts.
@@ -76,6 +77,7 @@ func (l *Legion) saveHandoff() {
 	if k := r.standing; k.timed.Active {
 		out.HoldDown = &TimedHoldDown{Count: k.timed.Count, Epoch: k.timed.Epoch, Since: k.since}
 	}
+	out.ExternalLord = r.externalLord
 	out.Lord, out.Losses = r.changes.known, r.granter.losses.export()
 	for id := range r.present {
 		out.Present = append(out.Present, id)
@@ -108,7 +110,7 @@ func (l *Legion) resume(from *Handoff) {
 		r.present[id] = "" // the next reconcile fills in the name
 	}
 	now := l.deps.Clock.Now()
-	r.changes.known = from.Lord
+	r.changes.known, r.externalLord = from.Lord, from.ExternalLord
 	r.granter.losses.resume(now, from.Losses)
 	actions := r.holder.resume(now, from)
 	if from.Epoch != 0 {

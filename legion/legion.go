@@ -137,6 +137,10 @@ type Deps struct {
 	CommittedState func(ctx context.Context) (lord.State, error)
 	// Explain commits the cause of a handover or release to the event history, before the lease command. It may be nil.
 	Explain func(ctx context.Context, x history.Explanation) error
+	// Gate is an external election that this node must also win to be lord. It may be nil.
+	Gate Gate
+	// RecordExternalLord adds a new lord outside the cluster to the event history. It may be nil.
+	RecordExternalLord func(ExternalMember)
 	// Resume is the state from the previous binary after an in-place upgrade, otherwise nil. Workload is the running
 	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
 	// has different daemons or hooks; the resumed epoch is then stopped gracefully.
@@ -186,7 +190,9 @@ type loopState struct {
 	granter           *granter
 	standing          standingKeeper
 	changes           changeReporter
-	lostEpoch         uint64 // the latest epoch in which this node stopped being lord
+	gate              GateState // zero without a Gate
+	externalLord      string    // ID of the external lord that was last logged
+	lostEpoch         uint64    // the latest epoch in which this node stopped being lord
 	lostCause         history.Cause
 	updatingStanding  bool
 	standingUpdatedAt clock.Reading
@@ -346,7 +352,7 @@ const stepDownCooldown = 30 * time.Second
 
 // StepDownTemporarily hands the lease over to the next best member and waits until this node has stopped being lord.
 // For the next 30 seconds this node is elected only if no other member is eligible. Unlike [Operator.StepDown], it
-// works while nodes of an earlier version are in the cluster.
+// works while nodes of an earlier version are in the cluster, and the successor may be an external member.
 //
 // It returns ErrNotLord or ErrNoSuccessor without stepping down. If ctx is done first, it returns the wrapped context
 // error and the handover continues.
@@ -355,7 +361,7 @@ func (l *Legion) StepDownTemporarily(ctx context.Context) error {
 	if !l.IsLord() {
 		return ErrNotLord
 	}
-	if v.successor == "" {
+	if v.successor == "" && !v.Gate.HasCandidate() {
 		return ErrNoSuccessor
 	}
 	now := l.deps.Clock.Now()

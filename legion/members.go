@@ -19,6 +19,7 @@ type Member struct {
 	HeldDown    bool // it recently failed as lord, so it is elected only if no healthy member is eligible
 	WasHeldDown bool // has a hold-down on record, so it does not preempt
 	Preferred   bool // chosen as lord by a step-down
+	GateClosed  bool // it may not become lord yet, because it has not won the external election
 	Lord        bool // reports that it is lord
 	Health      Health
 	Vote        string
@@ -152,7 +153,7 @@ func (a announcement) toMember(id string, incarnation uint64) Member {
 		Draining: a.flags&flagDraining != 0, Suspended: a.flags&flagSuspended != 0,
 		SteppedDown: a.flags&(flagSteppedDown|flagHeldDown) == flagSteppedDown && !a.health.CheckFailing,
 		HeldDown:    a.flags&flagHeldDown != 0, WasHeldDown: a.flags&flagWasHeldDown != 0, Preferred: a.flags&flagPreferred != 0,
-		Lord: a.flags&flagLord != 0, Health: a.health,
+		Lord: a.flags&flagLord != 0, Health: a.health, GateClosed: a.gateClosed,
 		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),
 	}
 }

@@ -20,7 +20,7 @@ var (
 // OtherLordError is returned by StepDown when the lord gave up the lease, but the intended successor did not take it.
 // The result of any earlier step-down no longer holds.
 type OtherLordError struct {
-	Lord string // ID of the node that holds the lease now
+	Lord string // ID of the node that holds the lease now, or the name of an external lord
 }
 
 func (e *OtherLordError) Error() string {
@@ -33,6 +33,8 @@ type Operator struct {
 	Legion  string
 	Control ControlGroup
 	State   func(legion string) lord.State
+	// Member is this node's member of the legion, or nil. With it, StepDown notices that an external member took over.
+	Member *Legion
 }
 
 // StepDown moves the lease to the node with the ID to, or to the best other member if to is "", and waits until that
@@ -54,7 +56,12 @@ func (o Operator) StepDown(ctx context.Context, to string) error {
 	for lag := lagging.Done(); ; {
 		applied := o.Control.Applied()
 		s := o.State(o.Legion)
+		external, changed := o.externalLord()
 		switch {
+		case external != "" && s.Phase == lord.Vacant && to == "":
+			return nil
+		case external != "" && s.Phase == lord.Vacant:
+			return &OtherLordError{Lord: external}
 		case s.Phase != lord.Held:
 		case s.Holder == to, to == "" && s.Holder != from.Holder:
 			return nil
@@ -65,6 +72,7 @@ func (o Operator) StepDown(ctx context.Context, to string) error {
 		}
 		select {
 		case <-applied:
+		case <-changed:
 		case <-lag:
 			lag = nil
 		case <-ctx.Done():
@@ -73,6 +81,17 @@ func (o Operator) StepDown(ctx context.Context, to string) error {
 			return fmt.Errorf("legion %s: step down: %w", o.Legion, err)
 		}
 	}
+}
+
+// externalLord returns the name of the external member that is lord, if any, and a channel that is closed when that may
+// have changed.
+func (o Operator) externalLord() (name string, changed <-chan struct{}) {
+	if o.Member == nil {
+		return "", nil
+	}
+	changed = o.Member.Changed()
+	m, _ := o.Member.View().ExternalLord()
+	return m.Name, changed
 }
 
 // replicaLag is how long StepDown allows the local replica to apply a committed command.

@@ -115,7 +115,8 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 		r.released, r.releasedAt = true, now
 	}
 	v := l.View()
-	return !l.deps.Control.Leading() || v.successor == "" || v.Phase != lord.Vacant || now.MaxSince(l.run.releasedAt) > shutdownReleaseTimeout
+	successor, _ := v.Member(v.successor) // its gate cannot open before this node has left
+	return !l.deps.Control.Leading() || v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant || now.MaxSince(l.run.releasedAt) > shutdownReleaseTimeout
 }
 
 // shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease and
@@ -137,6 +138,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	// Read the clock after the state. The process may be paused between any two lines, and a renewal must not be timed
 	// from before it was applied (R6).
 	now = l.deps.Clock.Now()
+	l.applyGate(now)
 	for _, event := range events {
 		event(now)
 	}
@@ -146,6 +148,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	r.granter.observe(now, s, members, l.deps.ID)
 	due := l.announceIfDue(now, s, members)
 	l.executeActions(r.holder.step(now, s, w))
+	l.reportCandidacy(s, members)
 	l.propose(now, s)
 	l.updateStanding(now, s, members)
 	l.publishView(now, s, members)
@@ -176,7 +179,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 	mayPrefer := s.Preferred() == l.deps.ID && l.outdatedNode() == ""
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.steppedDown && now.MaxSince(l.steppedDownAt) >= stepDownCooldown {
+	if l.steppedDown && l.stepDownEnded(now) {
 		l.steppedDown = false
 	}
 	draining := l.draining || l.run.shuttingDown
@@ -186,7 +189,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.phase == phaseLord,
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
 	}
-	self.Health = health
+	self.Health, self.GateClosed = health, l.gateClosed()
 	l.run.standing.observe(now, s, &self)
 	self.Preferred = self.Preferred && mayPrefer
 	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
@@ -201,7 +204,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 	self, _ := findMember(members, l.deps.ID)
 	a := announcement{
 		valor: uint32(self.Valor), epoch: s.Epoch, viewHash: viewHash(members), scrollVersion: 1,
-		scrollLen: uint32(len(self.Scroll)), scrollDigest: hashScroll(self.Scroll), health: self.Health,
+		scrollLen: uint32(len(self.Scroll)), scrollDigest: hashScroll(self.Scroll), health: self.Health, gateClosed: self.GateClosed,
 	}
 	for f, on := range map[announcementFlags]bool{
 		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.ranksLast(), flagLord: self.Lord,
@@ -232,7 +235,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 func (l *Legion) announcementChanged(a announcement) bool {
 	b := l.run.lastAnnouncement
 	return a.valor != b.valor || a.flags != b.flags || a.vote != b.vote || a.epoch != b.epoch || a.scrollDigest != b.scrollDigest ||
-		a.health != b.health
+		a.health != b.health || a.gateClosed != b.gateClosed
 }
 
 func (l *Legion) announce(now clock.Reading, a announcement) {

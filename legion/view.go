@@ -18,14 +18,16 @@ type View struct {
 	Votes   int      // number of live members that vote for Best
 	Quorum  int
 	Phase   lord.Phase
-	Lord    string // ID of the lease holder; empty while the lease is vacant or only offered
-	Epoch   uint64 // epoch of the latest grant
-	Scroll  string // the lord's scroll
+	Lord    string    // ID of the lease holder; empty while the lease is vacant or only offered
+	Epoch   uint64    // epoch of the latest grant
+	Scroll  string    // the lord's scroll
+	Gate    GateState // zero without a Gate
 
-	successor      string // best candidate other than this node
-	wouldFailOver  bool
-	lease          *lease
-	handoffBlocker string
+	successor              string // best candidate other than this node
+	wouldFailOver          bool
+	needsExternalSuccessor bool
+	lease                  *lease
+	handoffBlocker         string
 }
 
 // Quorate reports whether the best candidate has at least Quorum votes.
@@ -44,10 +46,10 @@ func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.lease.va
 func (v *View) equivalent(o *View) bool {
 	return v.Best == o.Best && v.Votes == o.Votes && v.Quorum == o.Quorum && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&
 		v.Scroll == o.Scroll && v.successor == o.successor && v.handoffBlocker == o.handoffBlocker && (v.lease == nil) == (o.lease == nil) &&
-		slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
-			a.LastSeen, b.LastSeen = clock.Reading{}, clock.Reading{}
-			return a == b
-		})
+		v.Gate.equivalent(o.Gate) && slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
+		a.LastSeen, b.LastSeen = clock.Reading{}, clock.Reading{}
+		return a == b
+	})
 }
 
 // publishView stores a new View, logs a change of lord, queues membership hooks and wakes the callers that wait on
@@ -56,7 +58,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	g := l.run.granter
 	v := &View{
 		Legion: l.cfg.Name, Self: l.deps.ID, Members: members, Best: g.best, Votes: g.votes, Quorum: g.quorum,
-		Phase: s.Phase, Epoch: s.Epoch, lease: l.lease.Load(), handoffBlocker: l.handoffBlocker(now),
+		Phase: s.Phase, Epoch: s.Epoch, lease: l.lease.Load(), handoffBlocker: l.handoffBlocker(now), Gate: l.run.gate,
 	}
 	if s.Phase != lord.Vacant && s.Phase != lord.Offered {
 		v.Lord = s.Holder
@@ -64,11 +66,17 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 			v.Scroll = m.Scroll
 		}
 	}
+	if m, ok := v.ExternalLord(); ok {
+		v.Scroll = m.Scroll
+	}
 	others := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.ID == l.deps.ID })
 	v.successor, _ = elect(others, "", g.excluded)
-	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && g.healthySuccessor(l.deps.ID) != "" && l.outdatedNode() == ""
+	hasSuccessor := g.healthySuccessor(l.deps.ID) != ""
+	v.needsExternalSuccessor = !hasSuccessor && v.Gate.HasCandidate()
+	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && (hasSuccessor || v.Gate.hasFitCandidate()) && l.outdatedNode() == ""
 	old := l.view.Swap(v)
 	l.reportLord(s, v)
+	l.reportExternalLord(v)
 	l.logStanding(old, v)
 	l.runNodeHooks(v)
 	if !v.equivalent(old) {
@@ -89,13 +97,19 @@ func (l *Legion) runNodeHooks(v *View) {
 			present[m.ID] = m.Name
 		}
 	}
-	if !r.joined && v.Quorate() {
+	if !r.joined && (l.deps.Gate == nil && v.Quorate() || v.Gate.Quorate) {
 		r.joined = true
 		l.queueHooks("join", l.cfg.Join)
 	}
 	for _, m := range v.Members {
 		_, now := present[m.ID]
 		if _, before := r.present[m.ID]; now && !before {
+			l.queueHooks("node-joined", l.cfg.NodeJoined, "COHORT_MEMBER="+m.ID, "COHORT_MEMBER_NAME="+m.Name)
+		}
+	}
+	for _, m := range v.Gate.Members {
+		present[m.ID] = m.Name
+		if _, before := r.present[m.ID]; !before {
 			l.queueHooks("node-joined", l.cfg.NodeJoined, "COHORT_MEMBER="+m.ID, "COHORT_MEMBER_NAME="+m.Name)
 		}
 	}

@@ -148,7 +148,16 @@ func (a adminAPI) StepDown(ctx context.Context, name, to string) error {
 			id = m.ID
 		}
 	}
-	switch outdated, l := n.nodeOlderThan(standingProtocol), n.legion(name); {
+	l, view := n.legion(name), &legion.View{}
+	if l != nil {
+		view = l.View()
+	}
+	external, externalIsLord := view.ExternalLord()
+	switch outdated := n.nodeOlderThan(standingProtocol); {
+	case externalIsLord:
+		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("the lord of %s is %s, which is not a node of this cluster; step down there, or stop it", name, external.Name)}
+	case to == "" && view.NeedsExternalSuccessor() && l.IsLord():
+		err = l.StepDownTemporarily(ctx)
 	case to != "" && id == "":
 		return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("node %s is not a live member of the cluster", to)}
 	case outdated == "":
@@ -202,6 +211,9 @@ func (a adminAPI) ClearLegion(ctx context.Context, name string) error {
 	if outdated := a.n.nodeOlderThan(standingProtocol); outdated != "" {
 		return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("node %s runs an older version; upgrade it first", outdated)}
 	}
+	if l := a.n.legion(name); l != nil {
+		l.EndStepDown()
+	}
 	return operatorError(operator.Clear(ctx))
 }
 
@@ -211,7 +223,7 @@ func (a adminAPI) legionOperator(name string) (legion.Operator, error) {
 	if n.legion(name) == nil && n.leases.State(name).Epoch == 0 {
 		return legion.Operator{}, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("legion %q is not configured on this node and has never had a lord", name)}
 	}
-	return legion.Operator{Legion: name, Control: legionControl{n.control, n, name}, State: n.leases.State}, nil
+	return legion.Operator{Legion: name, Control: legionControl{n.control, n, name}, State: n.leases.State, Member: n.legion(name)}, nil
 }
 
 func operatorError(err error) error {

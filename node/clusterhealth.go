@@ -113,6 +113,8 @@ func (r healthReporter) legionReport(l *legion.Legion) clusterhealth.Legion {
 	out := clusterhealth.Legion{Name: l.Name(), Quorum: v.Quorum, Unhealthy: v.Unhealthy()}
 	if out.Lord, out.Epoch = r.n.lordOf(l, v); out.Lord == "" {
 		out.Reason = adminAPI(r).noLordReason(v)
+		external, _ := v.ExternalLord()
+		out.ExternalLord = external.Name
 	}
 	for _, m := range v.Members {
 		if m.Alive && m.Fresh {

@@ -230,7 +230,7 @@ func (a adminAPI) StartCronJob(_ context.Context, name string) (api.CronRun, err
 	case errors.Is(err, cron.ErrNotLord):
 		i := slices.IndexFunc(a.n.cfg.Crons, func(j cron.Job) bool { return j.Name == name })
 		legion := a.n.cfg.Crons[i].Legion
-		lordName := cmp.Or(a.n.nodeName(a.n.legion(legion).View().Lord), "none")
+		lordName := cmp.Or(a.legionStatus(a.n.legion(legion)).Lord, "none")
 		return api.CronRun{}, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("job %s runs only on the lord of %s; the current lord is %s", name, legion, lordName)}
 	case errors.Is(err, cron.ErrBusy):
 		return api.CronRun{}, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("%s: %v", name, err)}

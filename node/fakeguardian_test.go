@@ -74,7 +74,8 @@ func (s *workloadLog) check() {
 	last := map[string]workloadSpan{}
 	for _, now := range s.spans {
 		before, ok := last[now.legion]
-		if ok && (now.from < before.to || now.epoch <= before.epoch) {
+		sharedEpochs := now.node == before.node || !s.w.box(1).standalone
+		if ok && (now.from < before.to || sharedEpochs && now.epoch <= before.epoch) {
 			s.w.t.Errorf("epoch %d ran on %s %v to %v, and epoch %d on %s %v to %v: want increasing epochs without overlap",
 				before.epoch, before.node, before.from, before.to, now.epoch, now.node, now.from, now.to)
 		}

@@ -29,6 +29,9 @@ func (l lordLocator) Changed() <-chan struct{} { return l.n.legion(l.legion).Cha
 func (l lordLocator) Lord() (tcpforward.Lord, bool) {
 	n, member := l.n, l.n.legion(l.legion)
 	v := member.View()
+	if m, ok := v.ExternalLord(); ok {
+		return tcpforward.Lord{Host: m.Host, Epoch: v.Epoch}, true
+	}
 	if v.Phase != lord.Held || v.Lord == v.Self && member.AssertLord(v.Epoch) != nil {
 		return tcpforward.Lord{}, false
 	}

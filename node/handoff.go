@@ -54,6 +54,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		n.mules, n.jobs, n.touches, n.crons,
 		n.health,
 		healthReporter{n},
+		gateState{n},
 		legionState{n},
 		restartRequests{n},
 		counterTotals{n},

@@ -31,6 +31,8 @@ type simMachine struct {
 	keys     *cluster.Keys // nil for testKeys
 	disk     simDisk
 
+	standalone bool // it has no cluster port
+
 	mu                sync.Mutex
 	node              *Node // nil if the node is not running
 	starter           *fakeStarter
@@ -92,7 +94,9 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 		b.host = b.w.net.Host(b.name, b.ip)
 	}
 	cfg := *b.cfg
-	cfg.Cluster.Bind, cfg.Cluster.Join = ":7400", b.w.joinList()
+	if !b.standalone {
+		cfg.Cluster.Bind, cfg.Cluster.Join = ":7400", b.w.joinList()
+	}
 	deps := Deps{
 		Log: b.w.log, Network: b.host, Clock: b.pausable, Keys: cmp.Or(b.keys, testKeys()), WorkloadStarter: b.starter, Memory: cfg.Data == "", Handoff: from,
 	}
@@ -114,7 +118,9 @@ func (b *simMachine) tryStartBinary(from *upgrade.Handoff) error {
 		close(b.done)
 		return err
 	}
-	n.cluster.SetGossip(gossipFilter{legionGossip{n}, b})
+	if !b.standalone {
+		n.cluster.SetGossip(gossipFilter{legionGossip{n}, b})
+	}
 	b.mu.Lock()
 	b.id, b.node = n.id.ID, n
 	b.mu.Unlock()

@@ -93,6 +93,9 @@ func (h memberHost) Legions() (out []membersvc.Legion) {
 				l.Successors++
 			}
 		}
+		if v.Gate.HasCandidate() {
+			l.Successors++
+		}
 		out = append(out, l)
 	}
 	return out

@@ -51,6 +51,12 @@ func (src monitorSource) Snapshot() monitor.Snapshot {
 				ls.Members[m.ID] = m.Name
 			}
 		}
+		if n.gates[l.Name()] != nil {
+			ls.Quorate = view.Gate.Quorate
+		}
+		for _, m := range view.Gate.Members {
+			ls.Members[m.ID] = m.Name
+		}
 		s.Legions[l.Name()] = ls
 	}
 	s.Daemons = n.allDaemons()

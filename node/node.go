@@ -47,6 +47,7 @@ import (
 	"github.com/cohortd/cohort/internal/readiness"
 	"github.com/cohortd/cohort/internal/statedigest"
 	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/uwsgigate"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/legion"
@@ -109,6 +110,7 @@ type Node struct {
 
 	// Leader election and processes.
 	legions        []*legion.Legion
+	gates          map[string]*uwsgigate.Gate // by legion, for those that have an address
 	tickets        *legion.TicketHandler
 	guardians      *guardianSet
 	supervisor     *daemons.Supervisor // runs the daemons that belong to no legion; nil if there are none
@@ -367,6 +369,9 @@ func (n *Node) openIdentity() (*cluster.Identity, error) {
 // close releases the resources that open acquired. Components that ran have already closed their own.
 func (n *Node) close() {
 	n.mules.close()
+	for _, g := range n.gates {
+		g.Close()
+	}
 	if n.cluster != nil {
 		if err := n.cluster.Close(); err != nil {
 			n.log.Warn("failed to close cluster port", "err", err)
@@ -420,6 +425,9 @@ func (n *Node) components() (components []component) {
 	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit hooks", n.jobs.runStartAndExitHooks)
 	add(true, "events", n.events.Run) // stops after the legions, to publish the lord change of a shutdown
 	for _, l := range n.legions {
+		if g := n.gates[l.Name()]; g != nil { // stops after the legion, so that no member takes over while daemons run here
+			add(true, "uwsgi legion "+l.Name(), g.Run)
+		}
 		add(true, "legion "+l.Name(), l.Run)
 	}
 	add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)

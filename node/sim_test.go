@@ -307,6 +307,12 @@ func (w *simCluster) state() string {
 		for _, g := range []api.RaftGroup{adminAPI{n}.groupStatus(n.control, "control"), adminAPI{n}.groupStatus(n.cache, "cache")} {
 			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "none"), g.Term, g.AppliedIndex, g.Voters, g.NonVoters)
 		}
+		if v.Gate.Quorum > 0 {
+			fmt.Fprintf(&s, "    gate %+v\n", v.Gate)
+		}
+		if n.cluster == nil {
+			continue
+		}
 		for _, m := range n.cluster.Members() {
 			fmt.Fprintf(&s, "    knows %s %s at %s, alive %t, fresh %t\n", m.Name, m.ID, m.Addr, m.Alive, m.Meta.NoState)
 		}

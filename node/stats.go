@@ -356,6 +356,12 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 	if lord, ok := v.Member(v.Lord); ok {
 		t.LordValor = lord.Valor
 	}
+	if lord, ok := v.ExternalLord(); ok {
+		t.Lord, t.LordValor = lord.ID, lord.Valor
+	}
+	for _, m := range v.Gate.Members {
+		t.Members = append(t.Members, stats.Member{Name: m.Name, ID: m.ID, Address: m.Host, Valor: m.Valor, LastSeen: wall.Add(-m.Age), Alive: true})
+	}
 	alive := n.aliveMembers()
 	for _, m := range v.Members {
 		if m.ID == v.Self {

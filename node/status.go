@@ -135,6 +135,7 @@ func (a adminAPI) legionStatus(l *legion.Legion) api.Legion {
 			CheckFailing: m.Health.CheckFailing, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown, Preferred: m.Preferred,
 		})
 	}
+	n.addGateStatus(&out, v)
 	return out
 }
 
@@ -163,6 +164,8 @@ func (a adminAPI) noLordReason(v *legion.View) string {
 		return "no member is eligible: all are arbiters, drained, suspended or unreachable"
 	case !v.Quorate():
 		return fmt.Sprintf("%s has %d of the %d required votes", n.nodeName(v.Best), v.Votes, v.Quorum)
+	case v.Phase == lord.Vacant && v.Gate.Reason != "":
+		return v.Gate.Reason
 	case v.Phase == lord.Vacant:
 		return "a lord is being elected"
 	default:

@@ -340,6 +340,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 				return n.cluster.Call(ctx, node, scrollFrame, request)
 			}
 		}
+		n.connectGate(cfg.Name, &d)
 		if h != nil && h.Legions[cfg.Name] != nil {
 			d.Resume, d.Workload = h.Legions[cfg.Name], n.upgrader.adoptedFor(cfg.Name)
 			if w, ok := d.Workload.(guardianWorkload); ok {

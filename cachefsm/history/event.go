@@ -10,8 +10,9 @@ type Kind string
 
 // Event kinds.
 const (
-	LordChanged Kind = "lord-changed" // a node became lord
-	NoLord      Kind = "no-lord"      // a lordship ended and no successor followed promptly
+	LordChanged  Kind = "lord-changed"  // a node became lord
+	NoLord       Kind = "no-lord"       // a lordship ended and no successor followed promptly
+	ExternalLord Kind = "external-lord" // a member outside the cluster became lord
 
 	Started       Kind = "history-started" // recording began, or resumed after an older node was upgraded
 	MemberAdded   Kind = "member-added"
@@ -39,7 +40,7 @@ type class struct {
 
 func (k Kind) class() class {
 	switch k {
-	case LordChanged, NoLord:
+	case LordChanged, NoLord, ExternalLord:
 		return class{"lords", 500}
 	case Started, MemberAdded, MemberRemoved, MemberRole, Leave:
 		return class{"membership", 150}
@@ -80,6 +81,7 @@ const (
 	Arbiter         Cause = "arbiter"
 	Reconfigured    Cause = "reconfigured"
 	GuardianExit    Cause = "guardian-exit"
+	Outvoted        Cause = "outvoted" // the lord lost an external election
 )
 
 // Event is one entry of the history. It refers to nodes by name, so it stays readable after they are removed. The JSON

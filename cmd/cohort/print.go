@@ -133,6 +133,8 @@ func printLegions(w io.Writer, s api.Status) {
 		switch {
 		case l.IsLord:
 			fmt.Fprintf(w, "legion %s: this node is lord, epoch %d, valid for %s; %s\n", l.Name, l.Epoch, l.ValidFor.Round(time.Millisecond), formatVotes(l))
+		case l.LordIsExternal:
+			fmt.Fprintf(w, "legion %s: %s is lord (external); %s\n", l.Name, l.Lord, formatVotes(l))
 		case l.Lord != "":
 			fmt.Fprintf(w, "legion %s: %s is lord, epoch %d; %s\n", l.Name, l.Lord, l.Epoch, formatVotes(l))
 		default:
@@ -141,6 +143,9 @@ func printLegions(w io.Writer, s api.Status) {
 		if l.Unhealthy != "" {
 			fmt.Fprintf(w, "unhealthy: %s\n", l.Unhealthy)
 		}
+		if l.Warning != "" {
+			fmt.Fprintf(w, "warning: %s\n", l.Warning)
+		}
 		members := slices.Clone(l.Members)
 		slices.SortFunc(members, func(a, b api.LegionMember) int { return strings.Compare(a.Node, b.Node) })
 		fmt.Fprintln(w, "NODE\tVALOR\tVOTES FOR\tNOTE")
@@ -148,6 +153,9 @@ func printLegions(w io.Writer, s api.Status) {
 			var notes []string
 			if m.Lord {
 				notes = append(notes, "lord")
+			}
+			if m.External {
+				notes = append(notes, "external")
 			}
 			if m.Arbiter {
 				notes = append(notes, "arbiter")

@@ -48,7 +48,7 @@ func (a *assessment) authority(v legionView) int {
 		return 3
 	case v.Lord == v.from.ID:
 		return 2
-	case v.Lord != "":
+	case v.Lord != "" || v.ExternalLord != "":
 		return 1
 	}
 	return 0
@@ -73,6 +73,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	})
 	out.Epoch, out.Quorum = v.Epoch, v.Quorum
 	switch lord := a.node(v.Lord); {
+	case v.ExternalLord != "":
+		out.Lord = v.ExternalLord
 	case v.Lord == "":
 		a.addNoLord(v.from, name, v.Reason)
 	case !lord.Alive:

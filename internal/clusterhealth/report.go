@@ -45,13 +45,14 @@ type Follower struct {
 
 // Legion is a member's view of a legion.
 type Legion struct {
-	Name      string         `json:"name"`
-	Lord      string         `json:"lord,omitempty"`
-	Epoch     uint64         `json:"epoch"`
-	Quorum    int            `json:"quorum"`
-	Reason    string         `json:"reason,omitempty"`    // why there is no lord
-	Unhealthy string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy
-	Members   []LegionMember `json:"members"`             // those that take part in elections now
+	Name         string         `json:"name"`
+	Lord         string         `json:"lord,omitempty"`
+	ExternalLord string         `json:"external_lord,omitempty"` // name of the lord, if it is not a node of the cluster
+	Epoch        uint64         `json:"epoch"`
+	Quorum       int            `json:"quorum"`
+	Reason       string         `json:"reason,omitempty"`    // why there is no lord
+	Unhealthy    string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy
+	Members      []LegionMember `json:"members"`             // those that take part in elections now
 }
 
 // LegionMember is a live member of a legion.

@@ -36,6 +36,7 @@ import (
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/tcpforward"
 	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/uwsgigate"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
@@ -54,6 +55,7 @@ type Config struct {
 	Caches       []cache.Spec // the first is the default cache
 	Memcached    []memcached.Config
 	Legions      []legion.Config
+	UWSGILegions []uwsgigate.Config // for the legions that have an address
 	Forwards     []tcpforward.Config
 	VIPs         []LegionVIP
 	Daemons      []daemons.Daemon

@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/uwsgigate"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -20,16 +21,17 @@ type legionParser struct {
 	*parserState
 	alarms *alarmParser
 
+	udp        udpSettings
 	definedAt  map[string]position
 	overridden map[string]bool // keyed by "OPTION LEGION": the option was set for that legion by name
 }
 
 // options returns the option definitions for legions.
 func (p *legionParser) options() []option {
-	return []option{
-		{name: "legion", help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes. Without a secret, the key is derived from the cluster secret", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegion},
-		{name: "legion-mcast", help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: like legion; the address is for uWSGI's UDP legion protocol, which is not implemented", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegionMcast},
-		{name: "legion-node", help: "NAME IP:PORT: address of a uWSGI member of the legion; has no effect, because uWSGI's UDP legion protocol is not implemented", group: groupLegions, kind: kindList, set: p.setLegionNode},
+	return append([]option{
+		{name: "legion", help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes. Without a secret, the key is derived from the cluster secret. With NAME IP:PORT VALOR CIPHER:SECRET [IV], the node also takes part in uWSGI's election on that UDP address (see uwsgi-legion.md)", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegion},
+		{name: "legion-mcast", help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: legion and legion-node with the same multicast address", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegionMcast},
+		{name: "legion-node", help: "NAME IP:PORT: send the announcements of a legion that has an address to this member or multicast group", group: groupLegions, kind: kindList, set: p.setLegionNode},
 		{name: "legion-old-secret", help: "NAME SECRET: a second accepted secret, for rotating the legion secret (see running.md)", group: groupLegions, kind: kindList, mask: maskAfterFirstWord, set: p.setLegionOldSecret},
 		{name: "legion-quorum", help: "NAME VOTES: number of votes needed to elect a lord; lower it if only some nodes are members of the legion", group: groupLegions, defaultText: "majority of cluster-expect, or of the voters if nodes were removed", kind: kindList, set: p.setQuorum},
 		{name: "legion-check", help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s] CHECK: test this machine with tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 for that", group: groupLegions, kind: kindList, set: p.setLegionCheck},
@@ -50,7 +52,7 @@ func (p *legionParser) options() []option {
 		{name: "legion-failover", help: "[NAME] yes|no: whether a lord hands over to a healthy member when its daemon is in a crash loop or fails its health check", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setFailover},
 		{name: "legion-announce", help: "[NAME] TIME: interval between a member's announcements (heartbeats)", group: groupLegions, defaultText: "1s", kind: kindList, set: p.setLegionDuration(announceInterval, false)},
 		{name: "legion-timing", help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional", group: groupLegions, kind: kindList, set: p.setTiming},
-	}
+	}, p.udpOptions()...)
 }
 
 // errLegionSyntax does not quote the input, because the secret could be anywhere in a malformed line.
@@ -70,7 +72,7 @@ func (p *legionParser) setLegion(e entry) error {
 		valor, rest = cutWord(rest)
 	}
 	secret, iv := cutWord(rest)
-	if iv != "" {
+	if iv != "" && addr == "" {
 		p.notice(e.position, "the text after the secret is treated as an IV and ignored; a secret cannot contain spaces")
 	}
 	derived := secret == "" && addr == ""
@@ -93,7 +95,10 @@ func (p *legionParser) setLegion(e entry) error {
 	p.definedAt[name] = e.position
 	l := legion.Default()
 	l.Quorum = 0 // unset; finish applies defaultQuorum
-	l.Name, l.Addr, l.Valor, l.Cipher, l.Secret, l.IV = name, addr, n, cipher, secret, iv
+	l.Name, l.Valor, l.Cipher, l.Secret = name, n, cipher, secret
+	if addr != "" {
+		p.config.UWSGILegions = append(p.config.UWSGILegions, uwsgigate.Config{Legion: name, Addr: addr, Cipher: cipher, Secret: secret, IV: iv})
+	}
 	l.Where = e.position.String()
 	p.config.Legions = append(p.config.Legions, l)
 	return nil
@@ -103,11 +108,11 @@ func (p *legionParser) setLegionMcast(e entry) error {
 	if err := p.setLegion(e); err != nil {
 		return err
 	}
-	l := &p.config.Legions[len(p.config.Legions)-1]
-	if l.Addr == "" {
+	u := p.config.findUDP(p.config.Legions[len(p.config.Legions)-1].Name)
+	if u == nil {
 		return errors.New("missing address: legion-mcast requires one, legion does not")
 	}
-	l.Nodes = append(l.Nodes, l.Addr)
+	u.Nodes = append(u.Nodes, u.Addr)
 	return nil
 }
 
@@ -142,18 +147,6 @@ func (p *legionParser) cutLegion(value string) (*legion.Config, string, error) {
 		return nil, "", fmt.Errorf("missing value after legion name %q", name)
 	}
 	return l, rest, nil
-}
-
-func (p *legionParser) setLegionNode(e entry) error {
-	l, addr, err := p.cutLegion(e.value)
-	if err == nil {
-		err = checkHostPort(addr, false)
-	}
-	if err != nil {
-		return err
-	}
-	l.Nodes = append(l.Nodes, addr)
-	return nil
 }
 
 func (p *legionParser) setLegionOldSecret(e entry) error {
@@ -321,35 +314,23 @@ func (p *legionParser) setTiming(e entry) error {
 	return nil
 }
 
-// finish applies legion defaults and runs the checks that depend on the cluster and daemon options. uWSGI's UDP legion
-// protocol is not implemented, so a legion with an address can reach other nodes only through the cluster port.
+// finish applies legion defaults and runs the checks that depend on the cluster and daemon options.
 func (p *legionParser) finish(stopGrace time.Duration) {
+	p.noticeUnusedUDPOptions()
 	for i := range p.config.Legions {
 		l := &p.config.Legions[i]
+		if u := p.config.findUDP(l.Name); u != nil {
+			p.finishUDP(l, u)
+		}
 		if l.Quorum == 0 {
 			l.Quorum, l.QuorumIsDefault = p.defaultQuorum(), true
 		}
 		*l = l.WithDefaults() // a configured 0 selects the default
 		at := p.definedAt[l.Name]
-		if l.Addr != "" || len(l.Nodes) > 0 {
-			p.checkUDPOptions(l, at)
-		}
 		p.checkStopGrace(l, stopGrace)
 		if expect := p.config.Cluster.Expect; expect > 0 && l.Quorum > expect {
 			p.notice(at, "legion %q has a quorum of %d but cluster-expect is %d; no lord can be elected until more nodes join", l.Name, l.Quorum, expect)
 		}
-	}
-}
-
-func (p *legionParser) checkUDPOptions(l *legion.Config, at position) {
-	switch {
-	case p.config.Cluster.Bind != "":
-		p.notice(at, "legion %q: uWSGI's UDP legion protocol is not implemented, so uWSGI nodes cannot take part; cohort nodes use the cluster port", l.Name)
-	case l.Addr != "":
-		p.fail(at, fmt.Errorf("legion %q: the address is for uWSGI's UDP legion protocol, which is not implemented. Remove it (legion = %s %d) "+
-			"and connect the nodes with cluster = IP:PORT and cluster-join", l.Name, l.Name, l.Valor))
-	default:
-		p.notice(at, "legion %q: legion-node has no effect, because uWSGI's UDP legion protocol is not implemented; use cluster-join to connect nodes", l.Name)
 	}
 }
 

@@ -145,6 +145,9 @@ func (ld *loader) finish() {
 	c := ld.config
 	if c.Node == "" {
 		c.Node = defaultNodeName()
+		if len(c.UWSGILegions) > 0 && c.Cluster.Bind == "" {
+			c.Node = udpNodeName(c.Node, ld.mainFile.file)
+		}
 	}
 	if c.Data == "" {
 		c.Data = ld.defaultDataDir()

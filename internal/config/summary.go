@@ -22,6 +22,10 @@ func (c *Config) Summary() []string {
 		if l.Valor == 0 {
 			role = "valor 0 (arbiter: votes but never becomes lord)"
 		}
+		if u := c.findUDP(l.Name); u != nil {
+			lines = append(lines, fmt.Sprintf("legion %s: %s, quorum %d, uWSGI's election on %s", l.Name, role, max(u.Quorum, 1), u.Addr))
+			continue
+		}
 		lines = append(lines, fmt.Sprintf("legion %s: %s, quorum %d", l.Name, role, max(l.Quorum, 1)))
 	}
 	for _, d := range c.Daemons {

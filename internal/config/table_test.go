@@ -35,7 +35,7 @@ func TestOptionTableIsWellFormed(t *testing.T) {
 func TestUWSGIOptionsAreClassified(t *testing.T) {
 	for name, want := range map[string]uwsgiClass{
 		"touch-signal": classUnsupported, "spooler": classUnsupported, "pam": classUnsupported, "tuntap-router": classUnsupported, "snmp": classIgnored,
-		"thunder-lock": classIgnored, "py-autoreload": classIgnored, "cheaper": classIgnored, "gevent": classIgnored, "legion-freq": classIgnored,
+		"thunder-lock": classIgnored, "py-autoreload": classIgnored, "cheaper": classIgnored, "gevent": classIgnored, "multicast-loop": classIgnored,
 		"psgi": classUnsupported, "rack": classUnsupported, "php-docroot": classUnsupported, "emperor": classUnsupported, "zerg": classUnsupported, "namespace": classUnsupported, "symcall": classUnsupported,
 		"offload-threads": classNoOp, "cluster-join": classUnknown, "": classUnknown,
 	} {

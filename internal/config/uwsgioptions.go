@@ -41,7 +41,7 @@ var uwsgiGroups = []uwsgiGroup{
 	{"send timeouts", sendTimeoutNames, uwsgiOption{classIgnored, "socket-timeout limits both reads from and writes to a client"}},
 	{"OpenSSL settings", sslNames, uwsgiOption{classIgnored, "HTTPS always uses TLS 1.2 or later with secure defaults"}},
 	{"workers", workersNames, uwsgiOption{classIgnored, reasonNoWorkers}},
-	{"UDP legion protocol", legionUDPNames, uwsgiOption{classIgnored, "it configures uWSGI's UDP legion protocol; use legion-announce and legion-timing instead"}},
+	{"UDP legion protocol", legionUDPNames, uwsgiOption{classIgnored, "cohort sizes its scroll buffers itself, and uses multicast only for legions, always with loopback"}},
 	{"one-off commands", subcommandNames, uwsgiOption{classIgnored, "cohort uses subcommands for this; see cohort --help"}},
 	{"daemonizing", daemonizeNames, uwsgiOption{classIgnored, "a node always runs in the foreground, under systemd or another supervisor"}},
 	{"CGI mode", "cgi-mode", uwsgiOption{classIgnored, "it would omit the status line from responses, which HTTP clients require"}},
@@ -164,9 +164,9 @@ single-interpreter skip-atexit-teardown sslrouter-cheap sslrouter-events sslrout
 thread-stacksize threads-stack-size threads-stacksize thunder-lock tornado ugreen ugreen-stacksize undeferred-shared-socket use-abort vhost vhost-host
 worker-exec worker-exec2 write-errors-exception-only write-errors-tolerance`
 
-// legionUDPNames configure uWSGI's UDP legion protocol.
+// legionUDPNames configure details of uWSGI's UDP legion protocol that are fixed in cohort.
 const legionUDPNames = `
-legion-freq legion-scroll-list-max-size legion-scroll-max-size legion-skew-tolerance legion-tolerance multicast multicast-loop multicast-ttl`
+legion-scroll-list-max-size legion-scroll-max-size multicast multicast-loop`
 
 // interpreterNames configure embedded interpreters and their applications.
 const interpreterNames = `

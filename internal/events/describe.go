@@ -33,6 +33,11 @@ func describe(e history.Event) string {
 		}
 	case history.NoLord:
 		text = fmt.Sprintf("%s: %s has no successor, cause %s", e.Legion, e.OldLord, e.Cause)
+		if e.Cause == history.Outvoted {
+			text = fmt.Sprintf("%s: %s has no successor in this cluster, cause %s", e.Legion, e.OldLord, e.Cause)
+		}
+	case history.ExternalLord:
+		text = e.Legion + ": " + e.Node
 	case history.Started:
 		return e.Detail
 	case history.DaemonFailed:

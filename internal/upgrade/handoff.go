@@ -30,6 +30,7 @@ import (
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/uwsgilegion"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -69,6 +70,8 @@ type Handoff struct {
 	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // state of each watched file when its command last ran
 	AlarmFDs []int                  `json:"Alarms,omitempty"`  // alarm-fd descriptors
 	Health   *health.Snapshot       `json:"Health,omitempty"`  // state of the health checks, and the counts of failed runs
+
+	UWSGILegions map[string]*uwsgilegion.State `json:"UWSGILegions,omitempty"` // by legion, for those that have an address
 
 	ClusterHealth *clusterhealth.Snapshot `json:"ClusterHealth,omitempty"` // the latest assessment, and the logged problems
 

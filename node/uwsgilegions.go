@@ -1,0 +1,93 @@
+package node
+
+import (
+	"slices"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/uwsgigate"
+	"github.com/cohortd/cohort/internal/uwsgilegion"
+	"github.com/cohortd/cohort/legion"
+)
+
+// gateState carries this node's membership in uWSGI's elections across an upgrade. The new binary binds the addresses
+// again; the election tolerates the datagrams that are lost meanwhile.
+type gateState struct{ n *Node }
+
+func (s gateState) resume(h *upgrade.Handoff) error {
+	n := s.n
+	d := uwsgigate.Deps{Node: n.cfg.Node, Clock: n.deps.Clock, Log: n.log}
+	if n.deps.Network != nil {
+		d.ListenPacket = n.deps.Network.ListenPacket
+	}
+	if n.cluster != nil {
+		d.InCluster = func(name string) bool {
+			return slices.ContainsFunc(n.cluster.Members(), func(m cluster.Member) bool { return m.Name == name })
+		}
+	}
+	n.gates = map[string]*uwsgigate.Gate{}
+	for _, cfg := range n.cfg.UWSGILegions {
+		var previous *uwsgilegion.State
+		if h != nil {
+			previous = h.UWSGILegions[cfg.Legion]
+		}
+		g, err := uwsgigate.Open(cfg, d, previous)
+		if err != nil {
+			return err
+		}
+		n.gates[cfg.Legion] = g
+	}
+	return nil
+}
+
+func (s gateState) keep() {
+	for _, g := range s.n.gates {
+		g.Keep()
+	}
+}
+
+func (s gateState) export(h *upgrade.Handoff) error {
+	h.UWSGILegions = map[string]*uwsgilegion.State{}
+	for name, g := range s.n.gates {
+		h.UWSGILegions[name] = g.Export()
+	}
+	return nil
+}
+
+// connectGate adds uWSGI's election to the dependencies of the named legion, if the legion has an address.
+func (n *Node) connectGate(name string, d *legion.Deps) {
+	if g := n.gates[name]; g != nil {
+		d.Gate = g
+		d.RecordExternalLord = func(m legion.ExternalMember) {
+			n.events.Record(history.Event{Kind: history.ExternalLord, Legion: name, Node: m.Name, Detail: m.Host})
+		}
+	}
+}
+
+// addGateStatus adds the state of uWSGI's election to the status of a legion that has an address.
+func (n *Node) addGateStatus(out *api.Legion, v *legion.View) {
+	g := n.gates[v.Legion]
+	if g == nil {
+		return
+	}
+	out.Election, out.Warning = api.ElectionUWSGIAndLease, g.Warning()
+	if n.cluster == nil { // the votes for the lease say nothing, because this node is the only voter
+		out.Election, out.Votes, out.Quorum = api.ElectionUWSGI, v.Gate.Votes, v.Gate.Quorum
+		for i := range out.Members {
+			out.Members[i].Vote = v.Gate.Vote
+		}
+	}
+	if m, ok := v.ExternalLord(); ok && !out.IsLord {
+		out.Lord, out.LordIsExternal, out.Reason = m.Name, true, ""
+		for i := range out.Members {
+			out.Members[i].Lord = false
+		}
+	}
+	for _, m := range v.Gate.Members {
+		out.Members = append(out.Members, api.LegionMember{
+			Node: m.Name, Valor: m.Valor, Lord: m.Lord, Arbiter: m.Valor == 0, Vote: m.Vote, Scroll: m.Scroll, External: true,
+		})
+	}
+}
