@@ -142,7 +142,7 @@ func TestExampleAirbrake(t *testing.T) {
 			t.Fatal(err)
 		}
 		c, err := Load(file, nil, os.LookupEnv)
-		if err != nil || len(c.Notices) > 0 || len(c.Alarm.Alarms) != 2 || len(c.Alarm.Alarms[0].Events) < 5 || len(c.Alarm.Alarms[1].Events) != 2 || len(c.Alarm.LogRules) != 1 {
+		if err != nil || len(c.Notices) > 0 || len(c.Alarm.Alarms) != 2 || len(c.Alarm.Alarms[0].Events) < 5 || len(c.Alarm.Alarms[1].Events) != 3 || len(c.Alarm.LogRules) != 1 {
 			t.Errorf("with %sLoad(airbrake.ini) = %+v, %v, notices %q", line, c.Alarm, err, c.Notices)
 		}
 		tried++
