@@ -203,28 +203,17 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 	}
 }
 
-// A replica that ran an earlier version has no history. It must not be compared until the history is copied to it.
-func TestControlDigestCoversHistoryOnlyWhileRecording(t *testing.T) {
+// A replica that ran an earlier version has missed events. It must not be stopped for that.
+func TestControlDigestIgnoresHistory(t *testing.T) {
 	events, now := history.New(lord.New()), time.Unix(1.8e9, 0)
 	current, upgraded := newFSM(events), newFSM(history.New(lord.New()))
 	events.Apply(1, 0, events.Start(nil, now))
-	events.Apply(2, 0, history.Pause(1))
-	for _, m := range []*fsm{current, upgraded} {
-		if _, err := m.captureDigest().hash(t.Context()); err == nil {
-			t.Error("a replica that is not recording has a digest")
-		}
+	events.Apply(2, 1, history.Record(history.Event{Kind: history.Leave, Time: now}))
+	if len(events.Events()) != 2 {
+		t.Fatalf("events = %v, want two", events.Events())
 	}
-	start := entryOf(1, chunkOf("client", 1, events.Start(nil, now)))
-	for _, m := range []*fsm{current, upgraded} {
-		m.Apply(&raft.Log{Index: 3, Data: start})
-	}
-	want := hashOf(t, current.captureDigest())
-	if hashOf(t, upgraded.captureDigest()) != want {
-		t.Error("digests differ after the history was copied")
-	}
-	events.Apply(3, 1, history.Record(history.Event{Kind: history.Leave, Time: now}))
-	if hashOf(t, current.captureDigest()) == want {
-		t.Error("an event does not affect the digest")
+	if hashOf(t, upgraded.captureDigest()) != hashOf(t, current.captureDigest()) {
+		t.Error("the history affects the digest")
 	}
 }
 
