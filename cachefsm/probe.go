@@ -139,7 +139,8 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 func sendPathProbe(t raft.Transport, self string, to raft.Server) error {
 	args := &raft.AppendEntriesRequest{
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(self), Addr: []byte(self)},
-		Leader:    make([]byte, pathProbeSize),
+		//lint:ignore SA1019 the deprecated field is only padding
+		Leader: make([]byte, pathProbeSize),
 	}
 	return retryOnBrokenConn(func() error {
 		return t.AppendEntries(to.ID, to.Address, args, &raft.AppendEntriesResponse{})
