@@ -70,7 +70,7 @@ var layers = map[string][]string{
 	"daemons/internal/protocol":     {"internal/vip", "daemons/deadline", "internal/clock"},
 	"daemons/internal/proc":         {},
 	"daemons/internal/fakevoter":    {},
-	"internal/wsgi":                 {"internal/atomicfile"},
+	"internal/wsgi":                 {"internal/pyclient", "internal/atomicfile"},
 	"internal/mule":                 {},
 	"internal/health":               {"daemons"},
 	"internal/hooks":                {"daemons"},

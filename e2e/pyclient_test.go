@@ -4,11 +4,14 @@ package e2e
 
 import (
 	"bytes"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -188,4 +191,69 @@ while cohort.i_am_the_lord("l"):
     assert time.monotonic() < deadline, "still lord without a quorum"
     time.sleep(0.1)
 `)
+}
+
+// forEachWSGIServer runs test in parallel for each server. option is the configuration line that selects it.
+func forEachWSGIServer(t *testing.T, test func(t *testing.T, option string)) {
+	t.Helper()
+	for _, server := range []string{"gunicorn", "uwsgi"} {
+		t.Run(server, func(t *testing.T) {
+			t.Parallel()
+			testenv.RequireProgram(t, server)
+			test(t, "wsgi-server = "+server+"\n")
+		})
+	}
+}
+
+// page returns the body of the response to GET /, or the error.
+func (p *nodeProcess) page() string {
+	res, err := http.Get("http://" + p.http)
+	if err != nil {
+		return err.Error()
+	}
+	defer res.Body.Close()
+	body, _ := io.ReadAll(res.Body)
+	return string(body)
+}
+
+func TestUWSGICounterApplicationRunsUnchanged(t *testing.T) {
+	t.Parallel()
+	forEachWSGIServer(t, func(t *testing.T, option string) {
+		c := newPythonCluster(t, 1, "[uwsgi]\ncache2 = name=counts,items=10,blocksize=8\nwsgi-file = counter.py\n[cohort]\n"+option, nil)
+		c.startAll()
+		c.awaitReady()
+		for _, want := range []string{"True 1\n", "True 2\n"} {
+			if got := c.nodes[0].page(); got != want {
+				t.Errorf("response = %q, want %q", got, want)
+			}
+		}
+	})
+}
+
+func TestUWSGICacheIncCountsExactlyOnThreeNodes(t *testing.T) {
+	t.Parallel()
+	forEachWSGIServer(t, func(t *testing.T, option string) {
+		const clientsPerNode, requests = 4, 25
+		c := newPythonCluster(t, 3, "[uwsgi]\ncache2 = name=counts,items=10\nwsgi-file = probing.py\nprocesses = 2\nthreads = 2\n[cohort]\n"+option, nil)
+		c.startAll()
+		c.awaitReady()
+		var clients sync.WaitGroup
+		for i := range len(c.nodes) * clientsPerNode {
+			clients.Go(func() {
+				for range requests {
+					if got := c.nodes[i%len(c.nodes)].page(); got != "True" {
+						t.Errorf("response = %q, want True", got)
+						return
+					}
+				}
+			})
+		}
+		clients.Wait()
+		for _, n := range c.nodes {
+			r, err := n.cache(api.CacheRequest{Verb: "get", Key: "visits"})
+			if want := strconv.Itoa(len(c.nodes) * clientsPerNode * requests); err != nil || string(r.Value) != want {
+				t.Errorf("%s: count = %s, %v, want %s", n.name, r.Value, err, want)
+			}
+		}
+	})
 }

@@ -248,12 +248,16 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Where, err)
 	}
+	data, err := filepath.Abs(c.Data)
+	if err != nil {
+		return nil, fmt.Errorf("%s: resolve the data directory: %w", d.Where, err)
+	}
 	words := a.Command(server, environ)
 	for i, w := range words {
 		words[i] = daemons.ShellQuote(w)
 	}
 	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "))
-	d.StopSignal, d.ProcAttr.Env = server.StopSignal(), a.Env()
+	d.StopSignal, d.ProcAttr.Env = server.StopSignal(), append(a.Env(), "COHORT_DATA="+data)
 	c.setPythonTarget(server.Protocol() + ":" + a.Socket)
 
 	if server.Kind == wsgi.UWSGI && a.MaxRequestsDelta > 0 {

@@ -14,9 +14,7 @@ import site
 import struct
 import sys
 
-
-def _prepare():
-    """Runs before any application code is imported."""
+import cohort_client
 
 
 def _use_virtualenv(home):
@@ -49,7 +47,7 @@ def _load(settings):
     """Returns the applications by mount prefix."""
     if settings.get("virtualenv"):
         _use_virtualenv(settings["virtualenv"])
-    _prepare()
+    cohort_client._install_as_uwsgi()
     here = os.path.dirname(os.path.abspath(__file__))
     sys.path[:] = [entry for entry in sys.path if os.path.abspath(entry) != here] + [here]  # never hide an application's module
     sys.path.insert(0, os.getcwd())

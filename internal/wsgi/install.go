@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/pyclient"
 )
 
 var (
@@ -18,9 +19,16 @@ var (
 
 const gunicornConfigFile = "cohort_gunicorn.py"
 
+// clientAlias provides "import cohort". The loader imports the client under another name, so that an application can
+// have a package named cohort.
+const clientAlias = "import sys\n\nimport cohort_client\n\nsys.modules[__name__] = cohort_client\n"
+
 // files returns the contents of the Python files that a server needs, by file name.
 func files() map[string][]byte {
-	return map[string][]byte{"cohort_loader.py": loader, gunicornConfigFile: gunicornConfig}
+	return map[string][]byte{
+		"cohort_loader.py": loader, gunicornConfigFile: gunicornConfig,
+		"cohort_client.py": []byte(pyclient.Source), "cohort.py": []byte(clientAlias),
+	}
 }
 
 // Install writes the loader and its supporting files to dir. Each file is replaced atomically, because a running server
