@@ -52,6 +52,9 @@ const (
 // protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
 const protocol = 5
 
+// cachePolicyProtocol is the first cluster protocol version that replicates math_initial and purge_lru.
+const cachePolicyProtocol = 5
+
 // standingProtocol is the first cluster protocol version that replicates hold-downs and the result of a step-down.
 const standingProtocol = 4
 
@@ -65,6 +68,20 @@ func (n *Node) nodeOlderThan(version uint8) string {
 	}
 	for _, m := range n.aliveMembers() {
 		if m.Meta.Protocol < version {
+			return m.Name
+		}
+	}
+	return ""
+}
+
+// memberOlderThan is like nodeOlderThan, but includes the nodes that are down, as far as their version is known. They
+// replay the log when they return.
+func (n *Node) memberOlderThan(version uint8) string {
+	if n.cluster == nil {
+		return ""
+	}
+	for _, m := range n.cluster.Members() {
+		if m.Meta.Protocol < version && (m.Alive || m.Meta.Protocol != 0) {
 			return m.Name
 		}
 	}
@@ -116,6 +133,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 		return err
 	}
 	n.limitClient = ratelimit.NewClient(n.cache, limits, func() string { return n.nodeOlderThan(limitProtocol) }, n.log.With("component", "limiter"))
+	n.caches.SetOutdated(func() string { return n.memberOlderThan(cachePolicyProtocol) })
 	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
 	if n.sharedMetrics != nil {
 		n.sharedMetrics.SetGroup(n.cache)

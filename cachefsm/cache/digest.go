@@ -31,21 +31,21 @@ func (t *StateMachine) Digest() func(context.Context, io.Writer) error {
 }
 
 // sumItems adds up the hashes of all unexpired items. A sum does not depend on their order, and needs no memory to sort
-// them.
+// them. With PurgeLRU the order is part of the state, so each hash includes the item's rank.
 func (f cacheSnapshot) sumItems(ctx context.Context) (sum [sha256.Size / 8]uint64, err error) {
 	var b []byte
-	for _, p := range f.pages {
-		if err := ctx.Err(); err != nil {
-			return sum, err
+	var rank uint64
+	for it := range f.items {
+		if rank%itemsPerPage == 0 && ctx.Err() != nil {
+			return sum, ctx.Err()
 		}
-		for i := range p.items {
-			if it := &p.items[i]; f.includes(it) {
-				b = appendItem(b[:0], it)
-				h := sha256.Sum256(b)
-				for j := range sum {
-					sum[j] += binary.BigEndian.Uint64(h[8*j:])
-				}
-			}
+		if b = appendItem(b[:0], it); f.spec.PurgeLRU {
+			b = op.AppendUvarint(b, rank)
+		}
+		rank++
+		h := sha256.Sum256(b)
+		for j := range sum {
+			sum[j] += binary.BigEndian.Uint64(h[8*j:])
 		}
 	}
 	return sum, nil

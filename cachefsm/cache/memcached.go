@@ -155,6 +155,7 @@ func (k *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result
 	}
 	if !it.isBytes() && n <= math.MaxInt64 { // a number stays one, so that Math still applies to it
 		k.slab.mutable(id).num = int64(n)
+		k.recency.use(id)
 		return op.Result{Num: int64(n)}
 	}
 	var buf [20]byte

@@ -19,6 +19,7 @@ const (
 	kindPut    = 8
 	kindTouch  = 9
 	kindCount  = 10
+	kindUse    = 11
 	kindGet    = 16 // this and all higher codes are read-only
 	kindExists = 17
 	kindList   = 18
@@ -75,7 +76,7 @@ func Num(cache, key string, n int64, expires time.Duration) []byte {
 }
 
 // Math returns an op that applies an arithmetic operation to a number and yields the new value. A missing item is
-// created with the value 0 first; expires applies only in that case.
+// created with the cache's MathInitial first; expires applies only in that case.
 func Math(cache, key string, kind MathOp, amount int64, expires time.Duration) []byte {
 	b := op.AppendBytes(opHeader(kindMath, cache, len(key)+24), key)
 	return op.AppendVarint(append(appendTTL(b, expires), byte(kind)), amount)

@@ -15,11 +15,13 @@ import (
 // then an end marker. Expired items are omitted.
 //
 // Version 2 adds itemFlagged. It is written only if an item has flags, so that older nodes can read every other snapshot
-// and reject these.
+// and reject these. Version 3 adds the Policy of a spec, and is likewise written only if a cache has one. The items of a
+// cache with PurgeLRU are in the order of their last use.
 const (
-	snapshotVersion      = 1
-	snapshotVersionFlags = 2
-	snapshotEnd          = 0xed
+	snapshotVersion       = 1
+	snapshotVersionFlags  = 2
+	snapshotVersionPolicy = 3
+	snapshotEnd           = 0xed
 
 	itemBytes   = 1 // flag: the value is bytes, not a number
 	itemTimed   = 2 // flag: the item has an expiry
@@ -28,30 +30,32 @@ const (
 
 // cacheSnapshot is a point-in-time view of one cache.
 type cacheSnapshot struct {
-	spec  Spec
-	pages []*itemPage
-	live  int
-	now   int64
+	spec    Spec
+	pages   []*itemPage
+	live    int
+	now     int64
+	recency recencyList
 }
 
 // freeze returns a view of each cache, sorted by name, which later ops do not change.
 func (t *StateMachine) freeze() []cacheSnapshot {
 	all := make([]cacheSnapshot, len(t.order))
 	for i, k := range t.order {
-		all[i] = cacheSnapshot{k.spec, k.slab.snapshot(), k.live, k.now}
+		all[i] = cacheSnapshot{k.spec, k.slab.snapshot(), k.live, k.now, slices.Clone(k.recency)}
 	}
 	return all
 }
 
 // Snapshot captures the current state, which takes microseconds, and returns a function that writes it. That function
-// may run concurrently with Apply, because pages are copied on write.
+// may run concurrently with Apply, because pages are copied on write. A cache with PurgeLRU adds a copy of 8 bytes per
+// item.
 func (t *StateMachine) Snapshot() func(io.Writer) error {
 	at, all := t.at, t.freeze()
 	return func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 256<<10)
 		version := byte(snapshotVersion)
-		if slices.ContainsFunc(all, cacheSnapshot.hasFlags) {
-			version = snapshotVersionFlags
+		for _, f := range all {
+			version = max(version, f.version())
 		}
 		b := op.AppendUvarint([]byte{version}, uint64(at))
 		b = op.AppendUvarint(b, uint64(len(all)))
@@ -79,26 +83,44 @@ func (f cacheSnapshot) includes(it *cacheItem) bool {
 	return it.text != "" && (it.expiryAndType <= 1 || it.tick() > f.now)
 }
 
-func (f cacheSnapshot) hasFlags() bool {
+// items yields the items of the snapshot: from least to most recently used with PurgeLRU, and otherwise in an order that
+// differs between replicas.
+func (f cacheSnapshot) items(yield func(*cacheItem) bool) {
+	if f.recency != nil {
+		slab := itemSlab{pages: f.pages}
+		for id := f.recency.oldest(); id != 0; id = f.recency[id].next {
+			if it := slab.at(id); f.includes(it) && !yield(it) {
+				return
+			}
+		}
+		return
+	}
 	for _, p := range f.pages {
 		for i := range p.items {
-			if it := &p.items[i]; it.flags() != 0 && f.includes(it) {
-				return true
+			if it := &p.items[i]; f.includes(it) && !yield(it) {
+				return
 			}
 		}
 	}
-	return false
+}
+
+// version returns the lowest snapshot version that can hold the cache.
+func (f cacheSnapshot) version() byte {
+	if f.spec.Policy != (Policy{}) {
+		return snapshotVersionPolicy
+	}
+	for it := range f.items {
+		if it.flags() != 0 {
+			return snapshotVersionFlags
+		}
+	}
+	return snapshotVersion
 }
 
 func (f cacheSnapshot) write(w *bufio.Writer) error {
 	b := op.AppendUvarint(appendSpec(nil, f.spec), uint64(f.live))
-	for _, p := range f.pages {
-		for i := range p.items {
-			if it := &p.items[i]; f.includes(it) {
-				b = appendItem(b, it)
-			}
-		}
-		if len(b) >= 32<<10 {
+	for it := range f.items {
+		if b = appendItem(b, it); len(b) >= 32<<10 {
 			if _, err := w.Write(b); err != nil {
 				return err
 			}
@@ -142,7 +164,7 @@ func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 	if !ok {
 		s = op.NewStream(r)
 	}
-	if v := s.Byte(); s.Err() == nil && v != snapshotVersion && v != snapshotVersionFlags {
+	if v := s.Byte(); s.Err() == nil && (v < snapshotVersion || v > snapshotVersionPolicy) {
 		return nil, fmt.Errorf("read caches: unsupported snapshot version %d", v)
 	}
 	fresh := New()
@@ -161,8 +183,7 @@ func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 
 func restoreCache(t *StateMachine, s *op.Stream) {
 	spec := Spec{Name: s.String(MaxName), Items: s.Count(MaxItems), BlockSize: s.Count(MaxBlockSize), KeySize: s.Count(MaxKeySize)}
-	flags := s.Byte()
-	spec.NodeLocal, spec.FailOpen = flags&specNode != 0, flags&specOpen != 0
+	spec.setFlags(s.Byte(), s.Varint)
 	n := s.Count(MaxItems)
 	if s.Err() != nil || spec.Name == "" || t.caches[spec.Name] != nil {
 		s.Fail(op.ErrCorrupt)

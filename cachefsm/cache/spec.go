@@ -27,6 +27,14 @@ type Spec struct {
 	KeySize   int  // maximum key size in bytes; default 2048
 	NodeLocal bool // scope=node: local to this node, not replicated
 	FailOpen  bool // unavailable=open: fail open, so routing continues instead of returning 503 when the cluster is unavailable
+	Policy
+}
+
+// Policy holds the settings that cluster protocol 5 added. Older nodes return op.Invalid for a Define whose Policy is not
+// zero, so it must not be proposed while such a node is in the cluster.
+type Policy struct {
+	MathInitial int64 // math_initial: the value from which Math starts for a missing item
+	PurgeLRU    bool  // purge_lru: a full cache evicts its least recently used item
 }
 
 // Check validates s and returns all errors, joined.
@@ -65,6 +73,8 @@ func (s Spec) Clamped() Spec {
 const (
 	specNode = 1 << iota
 	specOpen
+	specPolicy // the flags are followed by MathInitial
+	specPurgeLRU
 )
 
 func appendSpec(b []byte, s Spec) []byte {
@@ -79,7 +89,13 @@ func appendSpec(b []byte, s Spec) []byte {
 	if s.FailOpen {
 		flags |= specOpen
 	}
-	return append(b, flags)
+	if s.Policy == (Policy{}) {
+		return append(b, flags)
+	}
+	if s.PurgeLRU {
+		flags |= specPurgeLRU
+	}
+	return op.AppendVarint(append(b, flags|specPolicy), s.MathInitial)
 }
 
 func readSpec(r *op.Reader) Spec {
@@ -87,7 +103,14 @@ func readSpec(r *op.Reader) Spec {
 	s.Items = int(min(r.Uvarint(), MaxItems))
 	s.BlockSize = int(min(r.Uvarint(), MaxBlockSize))
 	s.KeySize = int(min(r.Uvarint(), MaxKeySize))
-	flags := r.Byte()
-	s.NodeLocal, s.FailOpen = flags&specNode != 0, flags&specOpen != 0
+	s.setFlags(r.Byte(), r.Varint)
 	return s
+}
+
+// setFlags decodes the flags of an encoded Spec. varint reads the number that may follow them.
+func (s *Spec) setFlags(flags byte, varint func() int64) {
+	s.NodeLocal, s.FailOpen = flags&specNode != 0, flags&specOpen != 0
+	if flags&specPolicy != 0 {
+		s.Policy = Policy{MathInitial: varint(), PurgeLRU: flags&specPurgeLRU != 0}
+	}
 }

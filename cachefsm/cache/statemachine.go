@@ -56,6 +56,9 @@ func (t *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	if kind == kindClear {
 		return t.clear(k, r.Done())
 	}
+	if kind == kindUse {
+		return applyUse(k, &r)
+	}
 	key := r.Bytes()
 	if kind == kindPut || kind == kindTouch || kind == kindCount {
 		return applyMemcached(k, t.at, kind, key, &r)
@@ -116,7 +119,7 @@ func (t *StateMachine) clear(k *cacheStore, wellFormed bool) op.Result {
 
 func (t *StateMachine) define(s Spec) op.Result {
 	if k := t.caches[s.Name]; k != nil {
-		k.spec = s
+		k.setSpec(s)
 		return op.Result{}
 	}
 	if len(t.caches) >= MaxCaches {

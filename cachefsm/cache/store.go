@@ -14,13 +14,16 @@ type cacheStore struct {
 	index    hashIndex
 	slab     itemSlab
 	expiries expiryQueue
+	recency  recencyList
 	live     int   // number of unexpired items
 	size     int64 // total bytes of their keys and values
 	now      int64 // current time, in ticks
 }
 
 func newCacheStore(spec Spec, hint int) *cacheStore {
-	return &cacheStore{spec: spec, index: newHashIndex(hint), expiries: expiryQueue{buckets: map[int64]*expiryBucket{}}}
+	k := &cacheStore{index: newHashIndex(hint), expiries: expiryQueue{buckets: map[int64]*expiryBucket{}}}
+	k.setSpec(spec)
+	return k
 }
 
 // expired reports whether an item has expired, whether or not it has been reaped.
@@ -37,7 +40,7 @@ func (k *cacheStore) find(key []byte) uint32 {
 
 // add inserts an item whose key is not present. The caller has checked the key length.
 func (k *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry int64) op.Code {
-	if k.live >= k.spec.Items {
+	if !k.makeSpace() {
 		return op.Full
 	}
 	h := k.index.hash(key)
@@ -48,6 +51,7 @@ func (k *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry 
 	it := k.slab.mutable(id)
 	*it = cacheItem{text: text, num: num, expiryAndType: packExpiryAndType(expiry, bytes)}
 	k.index.put(h, id)
+	k.recency.push(id)
 	if expiry > k.now {
 		k.expiries.link(&k.slab, id, expiry)
 	}
@@ -58,6 +62,7 @@ func (k *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry 
 
 // replace changes an item's value and expiry.
 func (k *cacheStore) replace(id uint32, text string, num int64, bytes bool, expiry int64) {
+	k.recency.use(id)
 	if old := k.slab.at(id).tick(); old != expiry {
 		if old != 0 {
 			k.expiries.unlink(&k.slab, id)
@@ -89,6 +94,7 @@ func (k *cacheStore) drop(id uint32) {
 		k.expiries.unlink(&k.slab, id)
 	}
 	k.index.remove(k.index.hashString(it.key()), id)
+	k.recency.remove(id)
 	k.slab.release(id)
 }
 
@@ -167,7 +173,7 @@ func (k *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int6
 	}
 	id := k.find(key)
 	if id == 0 {
-		n := compute(kind, 0, amount)
+		n := compute(kind, k.spec.MathInitial, amount)
 		if code := k.add(key, string(key), n, false, expiryTick(at, expires)); code != op.OK {
 			return op.Result{Code: code}
 		}
@@ -176,6 +182,7 @@ func (k *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int6
 	if k.slab.at(id).isBytes() {
 		return op.Result{Code: op.NotNumber}
 	}
+	k.recency.use(id)
 	it := k.slab.mutable(id)
 	it.num = compute(kind, it.num, amount)
 	return op.Result{IsNum: true, Num: it.num}

@@ -83,6 +83,10 @@ func checkCapacity(items []uwsgi.Item, s cache.Spec) error {
 
 // storeItems writes the items concurrently. Existing items are newer and are kept.
 func storeItems(ctx context.Context, to Store, name string, items []uwsgi.Item) error {
+	initial, err := mathInitial(ctx, to, name)
+	if err != nil {
+		return err
+	}
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var failed error
@@ -90,7 +94,7 @@ func storeItems(ctx context.Context, to Store, name string, items []uwsgi.Item) 
 	for w := range importWriters {
 		wg.Go(func() {
 			for i := w; i < len(items); i += importWriters {
-				if err := storeItem(ctx, to, name, items[i], now); err != nil {
+				if err := storeItem(ctx, to, name, items[i], initial, now); err != nil {
 					mu.Lock()
 					failed = err
 					mu.Unlock()
@@ -103,7 +107,20 @@ func storeItems(ctx context.Context, to Store, name string, items []uwsgi.Item) 
 	return failed
 }
 
-func storeItem(ctx context.Context, to Store, name string, i uwsgi.Item, now time.Time) error {
+// mathInitial returns the math_initial that is in effect for a cache.
+func mathInitial(ctx context.Context, s Store, name string) (int64, error) {
+	r, err := s.Read(ctx, cache.List(), true)
+	infos, _ := cache.ParseList(r.Bytes)
+	for _, i := range infos {
+		if i.Spec.Name == name {
+			return i.Spec.MathInitial, err
+		}
+	}
+	return 0, err
+}
+
+// storeItem writes one item. initial is the cache's math_initial, which an imported number already includes.
+func storeItem(ctx context.Context, to Store, name string, i uwsgi.Item, initial int64, now time.Time) error {
 	var ttl time.Duration
 	if i.Expires > 0 {
 		if ttl = time.Unix(i.Expires, 0).Sub(now); ttl <= 0 {
@@ -116,7 +133,7 @@ func storeItem(ctx context.Context, to Store, name string, i uwsgi.Item, now tim
 		if err != nil || r.Code == op.OK {
 			return err
 		}
-		o = cache.Math(name, i.Key, cache.Inc, int64(binary.LittleEndian.Uint64(i.Value)), ttl) // add, because other nodes may be incrementing already
+		o = cache.Math(name, i.Key, cache.Inc, int64(binary.LittleEndian.Uint64(i.Value))-initial, ttl) // add, because other nodes may be incrementing already
 	}
 	r, err := to.Do(ctx, o)
 	if err == nil && (r.Code == op.Exists || r.Code == op.NotNumber) {

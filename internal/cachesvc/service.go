@@ -37,6 +37,8 @@ type Service struct {
 	quorumWait time.Duration             // how long Run waits for a quorum before it is ready
 	specs      []cache.Spec              // the first is the default cache
 	usage      map[string]*usageCounters // by cache name
+	hits       map[string]*hitQueue      // by cache name; only caches with purge_lru
+	outdated   func() string             // see SetOutdated
 	warned     map[cache.Spec]bool       // specs that warnOnSpecMismatch has logged
 	local      *cachefsm.LocalStore
 	group      Store // set by SetGroup
@@ -52,14 +54,27 @@ type usageCounters struct {
 // New returns a Service for the configured caches. c is the clock by which items of node-local caches expire.
 func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
 	k := &Service{quorumWait: 5 * time.Second, specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocalStore(cache.New(), c), log: log}
+	k.hits, k.outdated = map[string]*hitQueue{}, func() string { return "" }
 	for _, s := range specs {
 		k.usage[s.Name] = new(usageCounters)
+		if s.PurgeLRU {
+			k.hits[s.Name] = new(hitQueue)
+		}
 	}
 	return k
 }
 
-// read runs an encoded Get and counts the hit or miss.
+// read runs an encoded Get, counts the hit or miss, and marks the item as used.
 func (c *Service) read(ctx context.Context, s Store, name string, o []byte, linearizable bool) (op.Result, error) {
+	r, err := c.peek(ctx, s, name, o, linearizable)
+	if err == nil && r.Code == op.OK {
+		c.recordHit(ctx, s, name, o)
+	}
+	return r, err
+}
+
+// peek is like read, but does not mark the item as used.
+func (c *Service) peek(ctx context.Context, s Store, name string, o []byte, linearizable bool) (op.Result, error) {
 	r, err := s.Read(ctx, o, linearizable)
 	switch {
 	case err != nil:
@@ -73,6 +88,7 @@ func (c *Service) read(ctx context.Context, s Store, name string, o []byte, line
 
 // write applies an encoded operation and updates the usage counters.
 func (c *Service) write(ctx context.Context, s Store, name string, o []byte) (op.Result, error) {
+	c.flushHits(ctx, name) // so that this write does not evict an item that this node has just read
 	r, err := s.Do(ctx, o)
 	switch t := c.usage[name]; {
 	case err != nil:
@@ -104,10 +120,18 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	timeout := time.NewTimer(c.quorumWait)
 	defer timeout.Stop()
 	defined := make(chan struct{})
-	go func() {
-		defer close(defined)
-		c.defineReplicated(ctx)
-	}()
+	var background sync.WaitGroup
+	defer background.Wait()
+	background.Go(func() {
+		postponed := c.defineReplicated(ctx, c.specs)
+		close(defined)
+		c.defineAfterUpgrade(ctx, postponed)
+	})
+	for _, s := range c.specs {
+		if s.PurgeLRU && !s.NodeLocal {
+			background.Go(func() { c.flushHitsPeriodically(ctx, s.Name) })
+		}
+	}
 	select {
 	case <-defined:
 	case <-timeout.C:
@@ -127,7 +151,7 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	}
 }
 
-// warnOnSpecMismatch logs, once, each replicated cache that another node has redefined with different sizes.
+// warnOnSpecMismatch logs, once, each replicated cache that another node has redefined with different settings.
 func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 	r, err := c.group.Read(ctx, cache.List(), false)
 	all, ok := cache.ParseList(r.Bytes)
@@ -141,30 +165,13 @@ func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 			continue
 		}
 		now := all[i].Spec
-		if same := now.Items == s.Items && now.BlockSize == s.BlockSize && now.KeySize == s.KeySize; same || c.warned[now] {
+		if same := now.Items == s.Items && now.BlockSize == s.BlockSize && now.KeySize == s.KeySize && now.Policy == s.Policy; same || c.warned[now] {
 			continue
 		}
 		c.warned[now] = true
 		c.log.Warn("cache settings differ from the cluster's; using the cluster's settings", "cache", s.Name,
-			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "local_items", s.Items, "local_blocksize", s.BlockSize, "local_keysize", s.KeySize)
-	}
-}
-
-func (c *Service) defineReplicated(ctx context.Context) {
-	for _, s := range c.specs {
-		for !s.NodeLocal && ctx.Err() == nil {
-			attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
-			r, err := c.group.Do(attempt, cache.Define(s))
-			cancel()
-			if err != nil {
-				pause(ctx)
-				continue
-			}
-			if r.Code != op.OK {
-				c.log.Error("failed to create cache", "cache", s.Name, "reason", r.Code)
-			}
-			break
-		}
+			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "local_items", s.Items, "local_blocksize", s.BlockSize, "local_keysize", s.KeySize,
+			"math_initial", now.MathInitial, "purge_lru", now.PurgeLRU, "local_math_initial", s.MathInitial, "local_purge_lru", s.PurgeLRU)
 	}
 }
 
@@ -272,8 +279,10 @@ func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheRespon
 	var r op.Result
 	var err error
 	switch req.Verb {
-	case "get", "exists":
+	case "get":
 		r, err = c.read(ctx, s, name, cache.Get(name, req.Key), !req.Local)
+	case "exists":
+		r, err = c.peek(ctx, s, name, cache.Get(name, req.Key), !req.Local)
 	default:
 		var o []byte
 		if o, err = encodeRequest(name, req); err == nil {

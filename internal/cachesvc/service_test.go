@@ -35,7 +35,7 @@ func TestImportAddsToConcurrentIncrements(t *testing.T) {
 	}
 	item := uwsgi.Item{Key: "k", Number: true, Value: binary.LittleEndian.AppendUint64(nil, 7)}
 	for range 2 { // the second import finds the key and skips it
-		if err := storeItem(t.Context(), racingStore{group}, "c", item, time.Now()); err != nil {
+		if err := storeItem(t.Context(), racingStore{group}, "c", item, 0, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -89,4 +89,17 @@ func FuzzCacheRequest(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestImportedNumberDoesNotGainMathInitial(t *testing.T) {
+	group := cachefsm.NewLocalStore(cache.New(), clock.System{})
+	if r, err := group.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10, Policy: cache.Policy{MathInitial: 100}})); err != nil || r.Code != op.OK {
+		t.Fatal(r, err)
+	}
+	if err := storeItems(t.Context(), group, "c", []uwsgi.Item{{Key: "k", Number: true, Value: binary.LittleEndian.AppendUint64(nil, 107)}}); err != nil {
+		t.Fatal(err)
+	}
+	if r, err := group.Read(t.Context(), cache.Get("c", "k"), true); err != nil || r.Num != 107 {
+		t.Errorf("counter = %+v, %v, want 107", r, err)
+	}
 }

@@ -1,0 +1,110 @@
+package cache
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// Use returns an op that marks the items with the given keys as used, in that order. A read cannot do that, because
+// only one replica executes it. The op skips missing keys, and does nothing in a cache without PurgeLRU.
+func Use(cache string, keys ...string) []byte {
+	b := op.AppendUvarint(opHeader(kindUse, cache, 64), uint64(len(keys)))
+	for _, key := range keys {
+		b = op.AppendBytes(b, key)
+	}
+	return b
+}
+
+// KeyOfGet returns the key that a Get op reads. ok is false for any other op.
+func KeyOfGet(o []byte) (key string, ok bool) {
+	r := op.NewReader(o)
+	kind, _ := r.Byte(), r.Bytes()
+	key = string(r.Bytes())
+	return key, kind == kindGet && r.Done()
+}
+
+// applyUse applies a Use op. r is positioned after the cache name, and k is nil for an unknown cache.
+func applyUse(k *cacheStore, r *op.Reader) op.Result {
+	var keys [][]byte
+	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
+		keys = append(keys, r.Bytes())
+	}
+	if code := checkOp(k, r.Done()); code != op.OK {
+		return op.Result{Code: code}
+	}
+	for _, key := range keys {
+		if id := k.find(key); id != 0 {
+			k.recency.use(id)
+		}
+	}
+	return op.Result{}
+}
+
+// recencyList orders the items of a cache from least to most recently used. It is a circular list, indexed by item ID,
+// whose element 0 is the sentinel. It is nil in a cache without PurgeLRU, and its methods then do nothing.
+//
+// The list includes expired items until they are reaped, which happens at different times on different replicas. The
+// order of the unexpired items is the same on all of them.
+type recencyList []struct{ prev, next uint32 }
+
+// oldest returns the ID of the least recently used item, or 0.
+func (l recencyList) oldest() uint32 { return l[0].next }
+
+// push adds an item as the most recently used.
+func (l *recencyList) push(id uint32) {
+	if *l == nil {
+		return
+	}
+	if missing := int(id) + 1 - len(*l); missing > 0 {
+		*l = append(*l, make(recencyList, missing)...)
+	}
+	links := *l
+	newest := links[0].prev
+	links[id].prev, links[id].next = newest, 0
+	links[newest].next, links[0].prev = id, id
+}
+
+func (l recencyList) remove(id uint32) {
+	if l != nil {
+		prev, next := l[id].prev, l[id].next
+		l[prev].next, l[next].prev = next, prev
+	}
+}
+
+// use makes an item the most recently used.
+func (l *recencyList) use(id uint32) {
+	l.remove(id)
+	l.push(id)
+}
+
+// setSpec changes the settings of the cache. When that enables PurgeLRU, the existing items are ordered by key: their
+// past use is unknown, and their IDs differ between replicas.
+func (k *cacheStore) setSpec(s Spec) {
+	k.spec = s
+	switch {
+	case !s.PurgeLRU:
+		k.recency = nil
+	case k.recency == nil:
+		var ids []uint32
+		for id := uint32(1); id <= k.slab.top; id++ {
+			if k.slab.at(id).text != "" {
+				ids = append(ids, id)
+			}
+		}
+		slices.SortFunc(ids, func(a, b uint32) int { return strings.Compare(k.slab.at(a).key(), k.slab.at(b).key()) })
+		k.recency = make(recencyList, k.slab.top+1)
+		for _, id := range ids {
+			k.recency.push(id)
+		}
+	}
+}
+
+// makeSpace reports whether the cache can take another item. With PurgeLRU it evicts items until it can.
+func (k *cacheStore) makeSpace() bool {
+	for k.spec.PurgeLRU && k.live >= k.spec.Items {
+		k.drop(k.recency.oldest())
+	}
+	return k.live < k.spec.Items
+}

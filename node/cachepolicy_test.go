@@ -1,0 +1,71 @@
+package node
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/internal/cluster"
+)
+
+func withPolicyCaches(b *simMachine) {
+	policy := cache.Policy{MathInitial: 100, PurgeLRU: true}
+	b.cfg.Caches = []cache.Spec{{Name: "c", Items: 2, Policy: policy}, {Name: "local", Items: 2, Policy: policy, NodeLocal: true}}
+}
+
+func (b *simMachine) cacheOp(verb, name, key string) api.CacheResponse {
+	b.w.t.Helper()
+	r, err := b.running().caches.Do(b.w.t.Context(), api.CacheRequest{Verb: verb, Cache: name, Key: key})
+	if err != nil {
+		b.w.t.Fatalf("%s %s on %s: %v", verb, key, b.name, err)
+	}
+	return r
+}
+
+func TestReadProtectsItemFromEviction(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withPolicyCaches)
+		for _, tt := range []struct {
+			cache  string
+			reader *simMachine
+			wait   time.Duration
+		}{{"local", all[0], 0}, {"c", all[0], 0}, {"c", all[1], time.Second}} {
+			writer := all[0]
+			writer.cacheOp("clear", tt.cache, "")
+			writer.cacheOp("inc", tt.cache, "a")
+			writer.cacheOp("inc", tt.cache, "b")
+			tt.reader.cacheOp("get", tt.cache, "a")
+			tt.reader.cacheOp("exists", tt.cache, "b")
+			time.Sleep(tt.wait)
+			writer.cacheOp("inc", tt.cache, "c")
+			if a, b := writer.cacheOp("exists", tt.cache, "a"), writer.cacheOp("exists", tt.cache, "b"); !a.Found || b.Found {
+				w.t.Errorf("cache %s, read on %s: a exists: %v, b exists: %v; want only a", tt.cache, tt.reader.name, a.Found, b.Found)
+			}
+		}
+	})
+}
+
+func TestCachePolicyWaitsForOutdatedNode(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, withDisk)
+		speak := func(version uint8) {
+			all[0].running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = version })
+			time.Sleep(5 * time.Second)
+		}
+		wantFirst := func(key string, want int64) {
+			w.t.Helper()
+			if got := *all[1].cacheOp("inc", "c", key).Number; got != want {
+				w.t.Errorf("first increment of %s = %d, want %d", key, got, want)
+			}
+		}
+		speak(cachePolicyProtocol - 1)
+		all[2].stop()
+		withPolicyCaches(all[2])
+		all[2].start()
+		time.Sleep(10 * time.Second)
+		wantFirst("old", 1)
+		speak(cachePolicyProtocol)
+		wantFirst("new", 101)
+	})
+}
