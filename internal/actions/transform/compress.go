@@ -86,6 +86,7 @@ type compressFilter struct {
 	out     *router.FilterOutput
 	offers  []*contentCoding
 	started bool
+	flushed bool           // a flush before the first byte was postponed
 	coding  *contentCoding // nil if the body is passed through uncompressed
 	w       encoder
 }
@@ -146,7 +147,11 @@ func (c *compressFilter) Write(p []byte) (int, error) {
 		return 0, nil // keep an empty body empty
 	}
 	if !c.started {
-		c.begin()
+		if c.begin(); c.flushed {
+			if err := c.out.Flush(); err != nil {
+				return 0, err
+			}
+		}
 	}
 	if c.w == nil {
 		return c.out.Write(p)
@@ -154,7 +159,15 @@ func (c *compressFilter) Write(p []byte) (int, error) {
 	return c.w.Write(p)
 }
 
+// Flush sends the data compressed so far. Before the first byte it is postponed, because the headers would commit to a
+// coding, and a body that stays empty must not be encoded. An event stream is the exception: its client waits for the
+// headers.
 func (c *compressFilter) Flush() error {
+	if header := c.out.Header(); !c.started && c.out.HeadersMutable() && compressible(c.out.Status(), header) &&
+		!strings.HasPrefix(header.Get("Content-Type"), "text/event-stream") {
+		c.flushed = true
+		return nil
+	}
 	if c.w != nil {
 		if err := c.w.Flush(); err != nil {
 			return err

@@ -189,13 +189,29 @@ func TestIncompressibleResponsesAreUnchanged(t *testing.T) {
 			r.Header().Set("Cache-Control", "public, no-transform")
 			io.WriteString(r, "x")
 		},
-		"no body":      func(r *router.Request) { r.StartResponse(200, ""); io.WriteString(r, "") },
-		"not modified": func(r *router.Request) { r.StartResponse(304, "") },
+		"no body":               func(r *router.Request) { r.StartResponse(200, ""); io.WriteString(r, "") },
+		"no body after a flush": func(r *router.Request) { r.StartResponse(200, ""); r.Flush() },
+		"not modified":          func(r *router.Request) { r.StartResponse(304, "") },
 	} {
 		got := sendRequest(newTestRouter(t, 0, handler, "route-run = gzip:"), "GET", "/", "Accept-Encoding", "gzip")
 		if coding, body := got.Header().Get("Content-Encoding"), got.Body.String(); coding == "gzip" || body != "x" && body != "" {
 			t.Errorf("%s: encoding %q, body %q", name, coding, body)
 		}
+	}
+}
+
+func TestCompressionSendsHeadersOfEventStreamAtOnce(t *testing.T) {
+	w := httptest.NewRecorder()
+	newTestRouter(t, 0, func(r *router.Request) {
+		r.StartResponse(200, "")
+		r.Header().Set("Content-Type", "text/event-stream; charset=utf-8")
+		if r.Flush(); !w.Flushed {
+			t.Error("the headers wait for the first event")
+		}
+		io.WriteString(r, "data: x\n\n")
+	}, "route-run = gzip:").ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+	if got := decoded(t, w); got != "data: x\n\n" {
+		t.Errorf("body = %q", got)
 	}
 }
 
