@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
@@ -15,16 +17,17 @@ import (
 // cacheParser parses the options for caches.
 type cacheParser struct {
 	*parserState
+	files []cacheFile
 }
 
 // options returns the option definitions for caches.
 func (p *cacheParser) options() []option {
 	return []option{
-		{name: "cache2", help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open]: define a cache; the first one is the default", group: groupCaches, kind: kindList, priority: true, set: p.setCache},
+		{name: "cache2", help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open][,math_initial=N][,purge_lru=1]: define a cache; the first one is the default", group: groupCaches, kind: kindList, priority: true, set: p.setCache},
 		{name: "cache-sync", help: "HOST:PORT[,NAME]: import the cache NAME once from a running uWSGI server; without NAME, import its first cache into the first local cache", group: groupCaches, kind: kindList, set: p.setCacheSync},
 		{name: "memcached-socket", help: "HOST:PORT|PATH[,cache=NAME][,allow=CIDR;CIDR]: serve a replicated cache over the memcached text protocol. It has no authentication, so an address other than loopback or a Unix socket requires allow", group: groupCaches, kind: kindAddressList, set: p.setMemcached},
 		{name: "add-cache-item", help: "[CACHE ]KEY=VALUE: add this item to the cache at startup, unless the key already exists", group: groupCaches, kind: kindList, set: p.setCacheItem},
-		{name: "load-file-in-cache", help: "[CACHE ]FILE: add the file's contents to the cache at startup, with its path as the key, unless the key already exists", group: groupCaches, kind: kindList, set: p.setCacheFile(false)},
+		{name: "load-file-in-cache", help: "[CACHE ]FILE: store the file's contents in the cache at startup, with its path as the key, replacing any existing item", group: groupCaches, kind: kindList, set: p.setCacheFile(false)},
 		{name: "load-file-in-cache-gzip", help: "[CACHE ]FILE: like load-file-in-cache, but store the contents gzip-compressed", group: groupCaches, kind: kindList, set: p.setCacheFile(true)},
 		{name: "check-cache", help: "after routing, serve GET requests from the cache item whose key is the request URI. The value is a cache name, or yes for the first cache", group: groupCaches, kind: kindBool, set: p.setCheckCache},
 	}
@@ -60,10 +63,10 @@ var cacheKeys = []struct{ name, ignored string }{
 	{name: "udp_servers", ignored: reasonReplicated},
 	{name: "udpserver", ignored: reasonReplicated},
 	{name: "udpservers", ignored: reasonReplicated},
-	{name: "math_initial", ignored: "counters always start at 0"},
+	{name: "math_initial"},
 	{name: "ignore_full", ignored: reasonCacheFull},
-	{name: "purge_lru", ignored: reasonCacheFull},
-	{name: "lru", ignored: reasonCacheFull},
+	{name: "purge_lru"},
+	{name: "lru"},
 	{name: "sweep_on_full", ignored: reasonCacheFull},
 	{name: "clear_on_full", ignored: reasonCacheFull},
 	{name: "lazy_expire", ignored: reasonExpiry},
@@ -76,7 +79,7 @@ const (
 	reasonAlwaysSynced = "every write is synced to disk before it is acknowledged"
 	reasonNoStoreFile  = "uWSGI's store files are neither read nor deleted"
 	reasonReplicated   = "caches are replicated across the cluster automatically"
-	reasonCacheFull    = "a full cache rejects new items"
+	reasonCacheFull    = "a full cache rejects new items, unless it has purge_lru=1"
 	reasonExpiry       = "an item is never returned after it expires"
 )
 
@@ -122,6 +125,14 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 		err = setChoice(&spec.NodeLocal, "cluster", "node")(entry{value: kv.value})
 	case "unavailable":
 		err = setChoice(&spec.FailOpen, "closed", "open")(entry{value: kv.value})
+	case "math_initial":
+		if spec.MathInitial, err = strconv.ParseInt(kv.value, 10, 64); err != nil {
+			err = fmt.Errorf("%q is not a 64-bit integer", kv.value)
+		}
+	case "purge_lru", "lru":
+		if spec.PurgeLRU = true; !parseBool(kv.value) {
+			p.notice(e.position, "cache2: %s=%s enables eviction, because any value does in uWSGI; remove the key to disable it", kv.key, kv.value)
+		}
 	case "blocks", "bitmap": // handled by applyBitmap
 	default:
 		return p.otherCacheKey(e, kv.key)
@@ -171,26 +182,46 @@ func (p *cacheParser) otherCacheKey(e entry, key string) error {
 	if suggestion, found := suggestName(key, names); found {
 		return fmt.Errorf("unknown key %s; did you mean %s?", quoteName(key), suggestion)
 	}
-	return fmt.Errorf("unknown key %s; valid keys are name, items, blocksize, keysize, scope and unavailable", quoteName(key))
+	return fmt.Errorf("unknown key %s; valid keys are name, items, blocksize, keysize, scope, unavailable, math_initial and purge_lru", quoteName(key))
 }
 
-// setCacheFile returns a setter that parses [CACHE ]FILE and preloads the file into the cache.
+// cacheFile is a load-file-in-cache option whose file has not been read yet.
+type cacheFile struct {
+	entry
+	zipped bool
+}
+
 func (p *cacheParser) setCacheFile(zipped bool) func(entry) error {
 	return func(e entry) error {
-		preset := routercache.Preset{Key: e.value, Where: e.position.String()}
-		if cache, path := cutWord(e.value); path != "" {
+		p.files = append(p.files, cacheFile{e, zipped})
+		return nil
+	}
+}
+
+// finish reads the files of load-file-in-cache. As in uWSGI, a relative path is resolved after chdir.
+func (p *cacheParser) finish() {
+	for _, f := range p.files {
+		preset := routercache.Preset{File: true, Key: f.value, Where: f.position.String()}
+		if cache, path := cutWord(f.value); path != "" {
 			preset.Cache, preset.Key = cache, path
 		}
-		data, err := os.ReadFile(preset.Key)
+		path := preset.Key
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(p.config.Process.Dir, path)
+		}
+		data, err := os.ReadFile(path)
 		if err == nil && len(data) == 0 {
 			err = errors.New("the file is empty")
 		}
-		if zipped {
+		if err != nil {
+			p.fail(f.position, fmt.Errorf("%s: %w", f.key, err))
+			continue
+		}
+		if f.zipped {
 			data = routercache.Gzip(data)
 		}
 		preset.Value = string(data)
 		p.config.CacheActions.Presets = append(p.config.CacheActions.Presets, preset)
-		return err
 	}
 }
 

@@ -87,7 +87,8 @@ type Config struct {
 // Load reads the file at path and then args. An argument is an option ("--name value" or "--name=value"), which
 // overrides the file, or the name of another file. A path of the form FILE:SECTION selects that section instead of
 // [uwsgi] and [cohort]; an empty path reads no file. Files with a YAML, JSON or XML extension are parsed as such, and
-// all others as INI. env resolves $(NAME) references, like os.LookupEnv.
+// all others as INI. env resolves $(NAME) references, like os.LookupEnv. The UWSGI_* variables with which the process
+// started set options that the file overrides.
 //
 // The returned error joins one *Error per configuration error, in file order. The Config is never nil, so that its
 // Notices and Options can be shown, but it is complete only if the error is nil. Load is safe for concurrent use.
@@ -105,7 +106,9 @@ func Reload(path string, args []string, env func(string) (string, bool), texts m
 		ld.texts[file] = string(text)
 	}
 	words := ld.parseArgs(args)
+	ld.processEnvironment(startEnvironment)
 	if path != "" {
+		ld.mainSource = nil // not a file that UWSGI_INI names
 		ld.include(nil, entry{}, path, syntax.Auto)
 		if ld.mainSource == nil {
 			return ld.result()

@@ -31,6 +31,9 @@ func (pp *preprocessor) expanders(entries []entry) iter.Seq2[int, *referenceExpa
 // left unchanged.
 func (pp *preprocessor) envExpander() *referenceExpander {
 	return pp.newExpander("$(", func(e entry, name string) (string, bool) {
+		if key, ok := keyOfVariable(name); ok {
+			pp.used[key] = true // not an unknown option
+		}
 		value, found := pp.env(name)
 		if !found && pp.warnIfUndefined(e, name) {
 			pp.noticeOnce("$("+name, e.position, "environment variable %s is not set; $(%s) is left unexpanded", name, name)

@@ -23,6 +23,8 @@ type gatewayParser struct {
 	python   *pythonParser
 	protocol gateway.Protocol // protocol of the socket option; empty for HTTP
 	abstract bool             // abstract-socket
+
+	routerProxyProtocol bool // http-enable-proxy-protocol
 }
 
 const (
@@ -58,14 +60,15 @@ func (p *gatewayParser) options() []option {
 		{name: "http-to-https", help: "HOST:PORT[,HTTPSPORT]: listen on this address and redirect all requests to HTTPS", kind: kindAddressList, slot: "listen", set: p.setToHTTPS},
 		{name: "https-export-cert", help: "pass the client certificate to rules, scripts and upstreams as HTTPS_CC", kind: kindBool, set: setBool(&p.config.Router.ExportCert)},
 		{name: "trusted-proxies", help: "CIDR[,CIDR...]: take REMOTE_ADDR from X-Forwarded-For if the peer is one of these reverse proxies, and replace the forwarding headers of all other peers. unix trusts peers on Unix sockets, and none trusts no peer", kind: kindList, set: p.setTrustedProxies},
-		{name: "enable-proxy-protocol", aliases: []string{"http-enable-proxy-protocol"}, help: "require a PROXY protocol header (version 1 or 2) on HTTP and HTTPS connections, as sent by HAProxy or a load balancer, and trust the client address in it. Connections without the header are rejected", kind: kindBool, set: setBool(&g.ProxyProtocol)},
+		{name: "enable-proxy-protocol", help: "require a PROXY protocol header (version 1 or 2) on HTTP and HTTPS connections, as sent by HAProxy or a load balancer, and trust the client address in it. Connections without the header are rejected", kind: kindBool, set: setBool(&g.ProxyProtocol)},
+		{name: "http-enable-proxy-protocol", help: "like enable-proxy-protocol, but only for http, https, https2 and http-to-https, the listeners of uWSGI's HTTP router", kind: kindBool, priority: true, set: setBool(&p.routerProxyProtocol)},
 		{name: "http-headers-timeout", help: "TIME: timeout from the first byte of a request to the end of its headers", defaultText: "10s", set: setPositiveDuration(&g.HeaderTimeout)},
 		{name: "socket-timeout", help: "TIME: how long a client may stall while sending or receiving a body", defaultText: "60s", set: setPositiveDuration(&g.SocketTimeout)},
 		{name: "harakiri", help: "TIME: timeout for a whole request, after which the response is 504; the harakiri: action overrides it per request", defaultText: "none", set: setDuration(&p.config.Router.Harakiri)},
 		{name: "buffer-size", help: "SIZE: maximum size of the request headers; larger requests get 431, or 414 if the request line alone is too long", defaultText: "64K", set: p.setMaxHeaderSize},
 		{name: "http-buffer-size", aliases: []string{"fastrouter-buffer-size"}, help: "SIZE: same as buffer-size; if both are set, the larger applies", defaultText: "64K", set: p.setMaxHeaderSize},
 		{name: "max-vars", help: "N: maximum number of request headers; requests with more get 431", defaultText: "limited by buffer-size", set: setInt(&g.MaxVars, 1, maxVars)},
-		{name: "limit-post", help: "SIZE: maximum size of a request body; larger requests get 413", defaultText: "no limit", set: setSize(&g.LimitPost, maxBodySize)},
+		{name: "limit-post", help: "SIZE: maximum size of a request body; larger requests get 413", defaultText: "no limit", set: setSizeLimit(&g.LimitPost, maxBodySize)},
 		{name: "transformation-buffer", help: "SIZE: maximum size of a response body that a transformation buffers in full", defaultText: "16M", set: setSize(&g.MaxTransformBytes, maxHeaderSize<<10)},
 
 		{name: "http-socket-modifier1", aliases: []string{"http-modifier1", "https-socket-modifier1", "scgi-modifier1", "fastcgi-modifier1"}, help: "N: default request handler if no rule selects one: 0 for mounts and http-to, 9 for CGI, 35 for WebDAV shares", defaultText: "0", set: setModifier(&g.Modifier1)},
@@ -105,7 +108,7 @@ func (p *gatewayParser) options() []option {
 		{name: "static-cache", help: "SIZE: memory for caching static files of up to 64K; 0 disables the cache", defaultText: "32M", set: p.setStaticCache},
 		{name: "mimefile", aliases: []string{"mime-file"}, help: "FILE: additional content types, in the format of /etc/mime.types", kind: kindList, set: appendString(&g.MimeFiles)},
 		{name: "honour-range", help: "serve range requests; no always sends the whole file", kind: kindBool, defaultText: "yes", set: p.setHonourRange},
-		{name: "fileserve-mode", aliases: []string{"file-serve-mode"}, help: "x-sendfile|nginx: delegate sending files to the reverse proxy, with X-Sendfile or X-Accel-Redirect", set: setString(&s.Mode)},
+		{name: "fileserve-mode", aliases: []string{"file-serve-mode"}, help: "x-sendfile|nginx: delegate sending files to the reverse proxy, with X-Sendfile or X-Accel-Redirect", set: p.setFileServeMode},
 		{name: "static-gzip-all", help: "serve a precompressed NAME.br, NAME.zst or NAME.gz instead of NAME to clients that accept it", kind: kindBool, set: setBool(&s.Precompressed.All)},
 		{name: "static-gzip", help: "REGEX: like static-gzip-all, for files whose path matches", kind: kindList, set: appendString(&s.Precompressed.Regexes)},
 		{name: "static-gzip-dir", aliases: []string{"static-gzip-prefix"}, help: "DIRECTORY: like static-gzip-all, for files under this directory", kind: kindList, set: appendString(&s.Precompressed.Dirs)},
@@ -143,9 +146,13 @@ func (p *gatewayParser) expiresOptions() []option {
 	return rows
 }
 
+// httpRouterListeners are the options that open a listener of the HTTP router in uWSGI, rather than one of the workers.
+var httpRouterListeners = []string{"http", "httprouter", "https", "https2", "http-to-https"}
+
 // listen adds a listener. The gateway validates its address later.
 func (p *gatewayParser) listen(e entry, l gateway.ListenerConfig) error {
 	l.Where = e.position.String()
+	l.ProxyProtocol = p.routerProxyProtocol && slices.Contains(httpRouterListeners, e.key)
 	if p.abstract && l.Addr != "" && !strings.ContainsAny(l.Addr, ":@") {
 		l.Addr = "@" + l.Addr
 	}
@@ -356,6 +363,19 @@ func (p *gatewayParser) setStaticCache(e entry) error {
 		return nil
 	}
 	return setSize(&p.config.Gateway.Static.CacheBytes, maxStaticCacheSize)(e)
+}
+
+// setFileServeMode parses fileserve-mode. As in uWSGI, an unknown mode means that cohort sends the files itself.
+func (p *gatewayParser) setFileServeMode(e entry) error {
+	switch strings.ToLower(e.value) {
+	case "x-sendfile", "xsendfile":
+		p.config.Gateway.Static.Mode = "x-sendfile"
+	case "nginx", "x-accel-redirect", "xaccelredirect":
+		p.config.Gateway.Static.Mode = "nginx"
+	default:
+		p.notice(e.position, "%s: unknown mode %q has no effect, so cohort sends files itself; the modes are x-sendfile and nginx", e.key, e.value)
+	}
+	return nil
 }
 
 func (p *gatewayParser) setHonourRange(e entry) error {

@@ -74,6 +74,7 @@ func (ld *loader) run() {
 			ld.reportForeignKey(e)
 		}
 	}
+	ld.noticeDifferences(entries)
 	ld.finish()
 }
 
@@ -84,6 +85,7 @@ func (ld *loader) steps() []func([]entry) []entry {
 		ld.hoistEarlyEntries,
 		ld.expandReferences,
 		ld.dropOverridden,
+		ld.dropNumberComments,
 	}
 }
 
@@ -116,7 +118,7 @@ func (ld *loader) dropOverridden(entries []entry) []entry {
 
 func (ld *loader) apply(o option, e entry) {
 	ld.seen[o.name], ld.seen[o.slot] = e.position, e.position
-	if e.value == "" && o.kind != kindBool && o.kind != kindBare {
+	if e.value == "" && o.kind != kindBool && o.kind != kindBare && !o.optional {
 		ld.fail(e.position, fmt.Errorf("%s: missing value: expected %s", e.key, o.argument()))
 		return
 	}

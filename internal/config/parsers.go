@@ -59,6 +59,7 @@ func newFeatureParsers(s *parserState) *featureParsers {
 // finish runs the steps that depend on more than one option, after all options are set. The order matters: apps and
 // mules add daemons, and legions are checked against the final list of daemons.
 func (p *featureParsers) finish() {
+	p.caches.finish()
 	p.alarms.finish()
 	p.daemons.finishApps()
 	p.daemons.finishMules()

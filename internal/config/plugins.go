@@ -15,8 +15,8 @@ const pluginNames = `
 airbrake alarm_curl alarm_speech alarm_xmpp cache carbon cgi cheaper_backlog2 cheaper_busyness clock_monotonic clock_realtime
 corerouter cron curl_cron echo exception_log fastrouter fiber forkptyrouter geoip gevent graylog2 greenlet http ldap
 legion_cache_fetch logcrypto logfile logpipe logsocket logzmq msgpack nagios notfound pam ping pty rawrouter redislog
-router_access router_basicauth router_cache router_expires router_fcgi router_hash router_http router_memcached router_metrics
-router_radius router_redirect router_redis router_rewrite router_spnego router_static router_uwsgi router_xmldir rpc rrdtool
+router_access router_basicauth router_cache router_expires router_fcgi router_hash router_http router_ldapauth router_memcached
+router_metrics router_radius router_redirect router_redis router_rewrite router_spnego router_static router_uwsgi router_xmldir rpc rrdtool
 rsyslog signal spooler ssi sslrouter stats_pusher_file stats_pusher_socket stats_pusher_statsd syslog systemd_logger
 transformation_chunked transformation_gzip transformation_offload transformation_template transformation_tofile
 transformation_toupper tuntap ugreen webdav xattr xslt zabbix zergpool`

@@ -109,6 +109,17 @@ func setSize[T int | int64](p *T, maxValue int) func(entry) error {
 	}
 }
 
+// setSizeLimit is like setSize, but also accepts 0, which means no limit.
+func setSizeLimit[T int | int64](p *T, maxValue int) func(entry) error {
+	return func(e entry) error {
+		if e.value == "0" {
+			*p = 0
+			return nil
+		}
+		return setSize(p, maxValue)(e)
+	}
+}
+
 // setChoice returns a setter that accepts one of two words and stores whether it was the second.
 func setChoice(p *bool, no, yes string) func(entry) error {
 	return func(e entry) error {

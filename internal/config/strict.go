@@ -26,24 +26,28 @@ func (ld *loader) reportForeignKey(e entry) {
 	}
 }
 
+// commonPlaceholders are the cohort options whose names are common as placeholders in uWSGI configurations.
+var commonPlaceholders = []string{"app", "cluster", "data", "node"}
+
 // warnPlaceholderClash adds a notice if a [uwsgi] section uses a cohort option name, such as node, as a placeholder.
 // uWSGI has no such option, so the author may not have meant to set it.
 func (ld *loader) warnPlaceholderClash(e entry) {
-	if e.section == "uwsgi" && ld.used[e.key] && slices.Contains([]string{"app", "cluster", "data", "node"}, e.key) {
+	if e.section == "uwsgi" && ld.used[e.key] && slices.Contains(commonPlaceholders, e.key) {
 		ld.notice(e.position, "%s is a cohort option and is also used as %%(%s); rename it if it is only a placeholder, or move it to [cohort]", e.key, e.key)
 	}
 }
 
 // reportUnknownKey reports a key that is neither an option nor a referenced placeholder. It is an error in [cohort], on
 // the command line, or if it looks like a misspelled option. Otherwise it is a notice, because old uWSGI files often
-// contain such keys. The strict option overrides this.
+// contain such keys. It is also a notice for an environment variable, which may be meant for another program. The strict
+// option overrides this.
 func (ld *loader) reportUnknownKey(e entry, reason error) {
 	var misspelt misspellingError
 	errors.As(reason, &misspelt)
 	if e.fromCommandLine() && syntax.IsName(e.key) && misspelt.suggestion == "" {
 		reason = fmt.Errorf("unknown option %q; see --help for the list of options", e.key)
 	}
-	lenient := e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine()
+	lenient := e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine() || e.fromEnvironment()
 	if ld.parsers.process.strict != nil {
 		lenient = !*ld.parsers.process.strict
 	}

@@ -65,6 +65,8 @@ type ListenerConfig struct {
 	TLS      *TLS     // nil means plaintext
 	Protocol Protocol // protocol of the reverse proxies that connect, whose client variables are trusted; empty means HTTP
 
+	ProxyProtocol bool // like Config.ProxyProtocol, for this listener only
+
 	ToHTTPS   bool   // http-to-https: redirect every request to HTTPS
 	HTTPSPort string // port to redirect to; empty means 443
 }

@@ -86,16 +86,16 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
 	plain, secure := g.newServer(requests, false), g.newServer(requests, true)
-	var proxyProtoTimeout time.Duration
-	if g.cfg.ProxyProtocol {
-		proxyProtoTimeout = g.cfg.HeaderTimeout
-	}
 	var serving sync.WaitGroup
 	failed := make(chan error, len(listeners))
 	for i, l := range listeners {
 		server := plain
 		if configs[i] != nil {
 			server = secure
+		}
+		var proxyProtoTimeout time.Duration
+		if g.cfg.ProxyProtocol || g.cfg.Listen[i].ProxyProtocol {
+			proxyProtoTimeout = g.cfg.HeaderTimeout
 		}
 		serving.Go(func() {
 			if err := server.Serve(clientListener{l, &g.cfg.Listen[i], configs[i], g.cfg.SocketTimeout, proxyProtoTimeout, &g.shuttingDown, &g.received[i], g.cfg.Modifier1, g.cfg.Modifier2}); !errors.Is(err, http.ErrServerClosed) {

@@ -44,8 +44,8 @@ type Backend interface {
 	Set(ctx context.Context, cache, key string, value []byte, expires time.Duration) error
 	// Update adds or replaces an item and resets its time to live.
 	Update(ctx context.Context, cache, key string, value []byte, expires time.Duration) error
-	// Math atomically applies op to a numeric item and returns the new value. A missing item starts at 0; expires
-	// applies only in that case.
+	// Math atomically applies op to a numeric item and returns the new value. A missing item starts at the cache's
+	// math_initial; expires applies only in that case.
 	Math(ctx context.Context, cache, key string, op Operation, amount int64, expires time.Duration) (int64, error)
 }
 

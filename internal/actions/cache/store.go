@@ -32,6 +32,9 @@ func (m *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 	if keys["gzip"] != "" && keys["content_encoding"] != "" {
 		return nil, errors.New("gzip= and content_encoding= cannot be combined: gzip= requires an unencoded body")
 	}
+	if spec, _ := m.find(a.cache); !spec.Local {
+		s.Noticef("%s: cache %s is replicated, so stored pages survive a restart, unlike in uWSGI; add scope=node to its cache2 option to start with an empty cache", s.Name, a.cache)
+	}
 	zipped, value := s.ParseTemplate(keys["gzip"]), s.ParseTemplate(keys["value"])
 	put := func(r *router.Request, key string, body []byte) error {
 		// The client may disconnect as soon as it has the response, so ignore cancellation.
@@ -125,15 +128,24 @@ func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache stri
 	}, nil
 }
 
-// Preset is an item that add-cache-item adds at startup, unless its key already exists.
+// Preset is an item that add-cache-item or load-file-in-cache stores at startup.
 type Preset struct {
+	File  bool   // set by load-file-in-cache, which replaces an existing item; add-cache-item keeps it
 	Cache string // empty means the first cache
 	Key   string
 	Value string
 	Where string // file:line, for messages
 }
 
-// Config holds the add-cache-item and check-cache options.
+// wrapError adds the position and the option of p to err.
+func (p Preset) wrapError(err error) error {
+	if p.File {
+		return fmt.Errorf("%s: load-file-in-cache: %w", p.Where, err)
+	}
+	return fmt.Errorf("%s: add-cache-item: %w", p.Where, err)
+}
+
+// Config holds the add-cache-item, load-file-in-cache and check-cache options.
 type Config struct {
 	Presets []Preset
 	Check   *CheckOption // nil if check-cache is not set
@@ -151,7 +163,7 @@ func (c Config) Validate(specs []Spec) error {
 	var errs []error
 	for _, p := range c.Presets {
 		if _, ok := m.find(p.Cache); !ok {
-			errs = append(errs, fmt.Errorf("%s: add-cache-item: %w", p.Where, m.unknownCacheError(p.Cache)))
+			errs = append(errs, p.wrapError(m.unknownCacheError(p.Cache)))
 		}
 		if p.Key == "" || p.Value == "" {
 			errs = append(errs, fmt.Errorf("%s: add-cache-item: expected [CACHE ]KEY=VALUE with a non-empty key and value", p.Where))
@@ -169,9 +181,13 @@ func (c Config) Validate(specs []Spec) error {
 func (c Config) Load(ctx context.Context, caches Backend) error {
 	var errs []error
 	for _, p := range c.Presets {
-		err := caches.Set(ctx, p.Cache, p.Key, []byte(p.Value), 0)
+		store := caches.Set
+		if p.File {
+			store = caches.Update
+		}
+		err := store(ctx, p.Cache, p.Key, []byte(p.Value), 0)
 		if err != nil && !errors.Is(err, ErrExists) {
-			errs = append(errs, fmt.Errorf("%s: add-cache-item: %w", p.Where, err))
+			errs = append(errs, p.wrapError(err))
 		}
 	}
 	return errors.Join(errs...)
