@@ -223,7 +223,7 @@ func (s *state) pause(generation uint64) op.Code {
 
 func (s *state) record(e Event) op.Code {
 	switch {
-	case e.Kind == "" || e.Kind.class() == LordChanged.class():
+	case e.Kind == "" || e.Kind == LordChanged || e.Kind == NoLord:
 		return op.Invalid
 	case e.Token != 0 && slices.ContainsFunc(s.events, func(o Event) bool { return o.Token == e.Token }):
 		return op.Exists

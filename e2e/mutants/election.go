@@ -5,6 +5,21 @@ func electionMutants() []mutant {
 	const standingFile, preemptFile = "legion/standing.go", "legion/preempt.go"
 	return []mutant{
 		{
+			"every node announces its valor in uWSGI's election",
+			one("legion/gate.go", "if !active && !next {", "if !active && !next && false {"),
+			nodeTest("TestOnlyTheNextLeaseHolderAnnouncesItsValor"),
+		},
+		{
+			"a node becomes lord while uWSGI claims to be lord",
+			one("internal/uwsgigate/gate.go", " && !v.UWSGILord", ""),
+			nodeTest("TestNoDaemonStartsWhileUWSGIClaimsToBeLord"),
+		},
+		{
+			"a lord stays after it lost uWSGI's election",
+			one("legion/gate.go", "case h.phase == phaseLord && !r.gate.MayStay:", "case false:"),
+			nodeTest("TestExternalLordIsShownAndReplaced"),
+		},
+		{
 			"a lord whose daemons failed stays",
 			one(grantFile, "case holder.HeldDown && holder.Health.Daemons == DaemonsFailed:", "case false:"),
 			legionTest("TestClearLetsHeldDownNodePreempt"),

@@ -85,8 +85,11 @@ func (g *Gate) State() legion.GateState {
 	for _, p := range v.Peers {
 		names[p.UUID] = p.Name
 	}
+	// Elected remains true while the members disagree. That keeps a lord in place, but must not start one: another member
+	// could be elected with the vote that this node announced last.
+	unanimous := v.Quorate && v.Candidate.UUID == v.UUID && v.VoteSent
 	s := legion.GateState{
-		MayStart: v.Elected && !v.UWSGILord && !v.CohortLord, MayStay: v.Elected,
+		MayStart: v.Elected && unanimous && !v.UWSGILord && !v.CohortLord, MayStay: v.Elected,
 		Vote: names[v.Candidate.UUID], Votes: v.Votes, Quorum: max(g.cfg.Quorum, 1), Quorate: v.Quorate,
 	}
 	if !s.MayStart {
@@ -112,12 +115,12 @@ func waitReason(v uwsgilegion.View, s legion.GateState) string {
 		return "this node is still listening for the other members of uWSGI's election"
 	case claim >= 0:
 		return v.Peers[claim].Name + " still claims to be lord in uWSGI's election"
-	case v.Elected:
-		return "waiting for the daemons of the previous lord to stop"
-	case v.Votes == 0:
+	case v.Votes == 0 || !v.VoteSent:
 		return "the members of uWSGI's election do not agree yet"
 	case !v.Quorate:
 		return fmt.Sprintf("uWSGI's election has %d of the %d required votes", s.Votes, s.Quorum)
+	case v.Elected:
+		return "waiting for the daemons of the previous lord to stop"
 	}
 	return "uWSGI's election chose " + cmp.Or(s.Vote, "no member")
 }

@@ -186,7 +186,7 @@ func (e *election) view(now instant) View {
 		UUID: e.UUID, Valor: e.Valor, Elected: e.Elected, Claimed: e.LordSince != 0,
 		UWSGILord: now.boot < e.UWSGILordUntil, CohortLord: now.boot < e.CohortLordUntil,
 		Settled: e.settled(now), Quorate: e.votes >= max(e.cfg.Quorum, 1), Votes: e.votes,
-		Checksum: e.checksum, Candidate: e.candidate,
+		Checksum: e.checksum, Candidate: e.candidate, VoteSent: e.Sent.Vote == e.candidate,
 	}
 	for _, uuid := range slices.Sorted(maps.Keys(e.Peers)) {
 		peer := e.Peers[uuid]

@@ -42,8 +42,8 @@ type departure struct {
 	At       time.Duration `json:"at"`
 }
 
-// View is a member's knowledge of its legion. A node may become lord when Elected is true and UWSGILord and CohortLord
-// are false, and may remain lord while Elected is true.
+// View is a member's knowledge of its legion. A node may become lord when Elected, Quorate and VoteSent are true, it is
+// the Candidate, and UWSGILord and CohortLord are false. It may remain lord while Elected is true.
 type View struct {
 	UUID       string
 	Valor      int
@@ -56,6 +56,7 @@ type View struct {
 	Votes      int  // the number of members if all agree, otherwise 0
 	Checksum   uint64
 	Candidate  Vote   // this member's vote
+	VoteSent   bool   // the last announcement had that vote; otherwise a peer may still count an earlier one
 	Peers      []Peer // the other members, sorted by UUID
 	Rejected   uint64 // the number of datagrams that were dropped
 }
