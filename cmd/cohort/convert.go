@@ -4,7 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -19,10 +21,11 @@ func convertCommand(c *cli) *cobra.Command {
 		Long: `Reads a uWSGI configuration in INI, YAML, JSON or XML format, and prints an INI
 file with a [cohort] section. Placeholders, conditions, loops and comments are
 preserved. Options that do not apply to cohort become comments that explain why.
-Remarks about individual lines go to standard error.
+A Python application becomes an app line. Remarks about individual lines go to
+standard error.
 
-The result is then loaded as a check. Exits with code 0 if it has no errors and
-yields the same options as the input, and 2 otherwise.`,
+Exits with code 0 if the result passes "cohort check" on this machine and has
+the same options and applications as the input, and 2 otherwise.`,
 		Args: exactArgs(1), ValidArgsFunction: completeConfigFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			result, err := config.Convert(args[0], os.LookupEnv)
@@ -33,6 +36,9 @@ yields the same options as the input, and 2 otherwise.`,
 				if err := writeNewFile(output, result.Text); err != nil {
 					return err
 				}
+			}
+			if len(result.Errors) == 0 {
+				result.Errors = checkConverted(args[0], result.Config)
 			}
 			err = c.show(cmd, result, func(io.Writer) {
 				for _, r := range result.Remarks {
@@ -55,6 +61,19 @@ yields the same options as the input, and 2 otherwise.`,
 	}
 	cmd.Flags().StringVarP(&output, "output", "o", "", "write to `file`, which must not exist (default: standard output)")
 	return cmd
+}
+
+// checkConverted returns the errors that "cohort check" would report for cfg, the loaded conversion of file. Like that
+// command, it may change the directory and the user of the process.
+func checkConverted(file string, cfg *config.Config) []string {
+	report, _ := checkConfig(file, cfg, nil) // the report lists the errors
+	name, _, _ := strings.Cut(file, ":")     // without the section
+	for i, message := range report.Errors {
+		if line := errorLine(name, message); line != math.MaxInt {
+			report.Errors[i] = fmt.Sprintf("line %d of the output:%s", line, strings.TrimPrefix(message, fmt.Sprintf("%s:%d:", name, line)))
+		}
+	}
+	return report.Errors
 }
 
 // writeNewFile creates a file that must not exist, and removes it again if writing fails. Its mode is 0600, because a

@@ -16,7 +16,9 @@ type Conversion struct {
 	Text       string   `json:"text"`
 	Remarks    []Remark `json:"remarks"`    // in input order
 	Errors     []string `json:"errors"`     // configuration errors that remain in Text, with line numbers
-	Equivalent bool     `json:"equivalent"` // loading Text gives the same options as loading the input
+	Equivalent bool     `json:"equivalent"` // loading Text gives the same options and applications as the input
+
+	Config *Config `json:"-"` // the result of loading Text; its positions are lines of Text under the input's file name
 }
 
 // Remark describes an input line that Convert changed or that needs manual review.
@@ -55,6 +57,7 @@ func Convert(path string, env func(string) (string, bool)) (*Conversion, error) 
 func (w *converter) write(path string) {
 	w.Conversion = Conversion{Remarks: []Remark{}, Errors: []string{}}
 	w.out.Reset()
+	w.lostApplication = false
 	w.writeHeader(path)
 	if w.file.format == syntax.INI {
 		w.convertINI()
@@ -74,6 +77,9 @@ type converter struct {
 	out          strings.Builder
 	referenced   *loader         // its used map holds the names that any line references, even in an inactive block
 	unreferenced map[string]bool // names that nothing in the output references
+
+	moduleOptions   int  // module and wsgi-file lines in the input, even in inactive blocks
+	lostApplication bool // the output omits an option that defines an application
 }
 
 func (w *converter) writeHeader(path string) {
@@ -205,6 +211,9 @@ func (w *converter) writeOption(e entry, line string) {
 	if w.wasRead(e.section) {
 		disp, reason = w.classify(e.key)
 	}
+	if app, ok := w.appLine(e, line); ok {
+		line = app
+	}
 	if o := w.options[e.key]; disp == dispositionNoOp && o.set != nil && !strings.Contains(e.value, "%(") {
 		if err := o.set(e); err != nil { // for example, a plugin that is not built in
 			reason = err
@@ -221,7 +230,7 @@ func (w *converter) writeOption(e entry, line string) {
 			reason = fmt.Errorf("unknown option %q, and no remaining line uses it as a placeholder", e.key)
 		}
 		text := strings.ReplaceAll(reason.Error(), "\n", "; ")
-		w.addRemark(e.line, e.key, "dropped", text)
+		w.remarkDropped(e, text)
 		fmt.Fprintf(&w.out, "; %s\n;- %s\n", text, strings.TrimSpace(line))
 	}
 	if slices.Contains(includeDirectives, w.options[e.key].name) && !strings.HasPrefix(e.value, ":") {
@@ -255,6 +264,9 @@ func (w *converter) scanReferences(s *sourceFile) {
 	text, _ := w.magicFor(s).expandText(w.texts[s.path])
 	for _, e := range entriesOf(s.format.Parse(text)) {
 		w.referenced.markReferences(e)
+		if w.options[e.key].slot == "module" {
+			w.moduleOptions++
+		}
 		if slices.Contains(includeDirectives, w.options[e.key].name) && e.value != "" {
 			named := resolveSource(s, e, e.value, syntax.Auto)
 			w.sectionsRead[named.path+":"+named.section] = true
@@ -300,8 +312,7 @@ func (w *converter) verify(env func(string) (string, bool)) (again bool) {
 		}
 		w.Errors = append(w.Errors, e.Error())
 	}
-	w.Equivalent = slices.EqualFunc(w.config.Options, ld.config.Options, func(a, b Setting) bool {
-		return a.Name == b.Name && a.value == b.value
-	})
+	w.Config = ld.config
+	w.Equivalent = !w.lostApplication && slices.EqualFunc(w.config.Options, ld.config.Options, isSameSetting)
 	return again
 }

@@ -1,0 +1,57 @@
+package config
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// applicationOptions lists the unsupported uWSGI options that define an application. A conversion that drops one has
+// lost the application.
+var applicationOptions = strings.Fields(`
+asgi early-psgi eval gccgo-load glusterfs-mount go-load gridfs-mount ini-paste ini-paste-logged jwsgi lua mono-app paste pecan php-app
+php-docroot psgi pump pypy-ini-paste pypy-paste pypy-wsgi pypy-wsgi-file python-raw rack rados-mount rails rails3 ring-app servlet symcall
+v8-jsgi web3 wsgi-lite worker-mount`)
+
+// remarkDropped adds the remark for a line that was commented out.
+func (w *converter) remarkDropped(e entry, reason string) {
+	action := "dropped"
+	if slices.Contains(applicationOptions, e.key) {
+		action, w.lostApplication = "lost", true
+	}
+	w.addRemark(e.line, e.key, action, reason)
+}
+
+// appLine returns the app option that replaces e, a module or wsgi-file option written as line. It returns false if e
+// is another option, or if the replacement could change the meaning of the file. The line then stays, and still works.
+func (w *converter) appLine(e entry, line string) (string, bool) {
+	o, python := w.options[e.key], w.parsers.python
+	key, value, _ := strings.Cut(line, "=")
+	_, server := w.config.pythonApp()
+	switch {
+	case o.slot != "module" || strings.TrimSpace(key) != e.key:
+		return "", false
+	case w.moduleOptions != 1: // these options override each other, but app options do not
+		return "", false
+	case w.used[e.key] || w.referenced.used[e.key]: // a placeholder refers to it
+		return "", false
+	case server == nil || server.Name != pythonAppName || python.name != "":
+		return "", false
+	}
+	inEffect := slices.ContainsFunc(python.mounts, func(m pythonMount) bool {
+		return m.entry.position == position{w.file.file, e.line} && !strings.ContainsAny(m.entry.value+value, `,\`)
+	})
+	return "app = " + pythonAppValue(o.name, strings.TrimLeft(value, " \t")), inEffect
+}
+
+func pythonAppValue(option, value string) string {
+	return fmt.Sprintf("name=%s,%s=%s", pythonAppName, option, value)
+}
+
+// isSameSetting reports whether converted has the same effect as original.
+func isSameSetting(original, converted Setting) bool {
+	if converted.Name == "app" && original.Name != "app" {
+		return converted.value == pythonAppValue(original.Name, original.value)
+	}
+	return original.Name == converted.Name && original.value == converted.value
+}

@@ -1,0 +1,121 @@
+package config
+
+import (
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/wsgi"
+)
+
+func noEnvironment(string) (string, bool) { return "", false }
+
+// loadPython loads the lines of a [uwsgi] section in a new working directory.
+func loadPython(t *testing.T, lines string) (*Config, error) {
+	t.Helper()
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("a.ini", []byte("[uwsgi]\n"+lines+"\ndata = /d\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return Load("a.ini", nil, noEnvironment)
+}
+
+func TestPythonOptionsDefineOneApp(t *testing.T) {
+	c, err := loadPython(t, `plugins = python3
+wsgi = shop.wsgi
+mount = /a/=a.py
+mount = /b=pkg.wsgi:create()
+mount = /c=cgi:c.py
+callable = app
+home = venv
+pp = lib
+workers = 4
+threads = 2
+lazy-apps = true
+enable-threads = true
+max-requests = 50
+max-requests-delta = 5
+locale = C.UTF-8
+harakiri = 120
+attach-daemon = sleep 1`)
+	if err != nil || len(c.Notices) > 0 || len(c.Apps) != 1 {
+		t.Fatalf("Load = %v, notices %q, apps %v", err, c.Notices, c.Apps)
+	}
+	want := &wsgi.App{
+		Mounts:   []wsgi.Mount{{Module: "shop.wsgi"}, {Prefix: "/a", File: "a.py"}, {Prefix: "/b", Module: "pkg.wsgi", Callable: "create()"}},
+		Callable: "app", Virtualenv: "venv", PythonPath: []string{"lib"}, Locale: "C.UTF-8", Processes: 4, Threads: 2, Lazy: true,
+		MaxRequests: 50, MaxRequestsDelta: 5, Harakiri: 2 * time.Minute, Mercy: time.Minute, Socket: "/d/app-wsgi", Dir: "/d/python",
+	}
+	got, server := c.pythonApp()
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("app = %+v, want %+v", got, want)
+	}
+	if server.StopGrace <= time.Minute || c.Gateway.StopGrace != time.Minute || c.Gateway.UpstreamTimeout != 2*time.Minute || c.Daemons[0].StopGrace != defaultStopGrace {
+		t.Errorf("stop grace: server %v, gateway %v, other daemon %v; http-timeout %v", server.StopGrace, c.Gateway.StopGrace, c.Daemons[0].StopGrace, c.Gateway.UpstreamTimeout)
+	}
+
+	if err := os.MkdirAll("venv/bin", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile("venv/bin/uwsgi", nil, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	notices, err := c.ResolvePython([]string{"UWSGI_PROCESSES=9"})
+	if text := strings.Join(notices, "\n"); err != nil || !strings.Contains(text, "max-requests-delta has no effect") || !strings.Contains(text, "a.py cannot be read") {
+		t.Errorf("ResolvePython = %q, %v", notices, err)
+	}
+	if !strings.Contains(server.Command, "exec /usr/bin/env -u UWSGI_PROCESSES ") || server.StopSignal != syscall.SIGHUP || !slices.Contains(server.ProcAttr.Env, "LC_ALL=C.UTF-8") {
+		t.Errorf("daemon = %+v", server)
+	}
+}
+
+func TestPythonOptionsReportProblems(t *testing.T) {
+	for lines, want := range map[string]string{
+		"processes = 4":                                `a.ini:2: option "processes" has no effect: it configures a Python application`,
+		"module = a\nroute = ^/x setapp:b":             "a.ini:3: setapp: does not select or load",
+		"module = a\nroute-run = setfile:b.py":         "a.ini:3: setfile: does not select or load",
+		"module = a\nignore-script-name = true":        "a.ini:3: ignore-script-name only affects",
+		"module = a\nhook-post-fork = exec:true":       "a.ini:3: hook-post-fork runs once in the node",
+		"module = a\ngevent = 100":                     `a.ini:3: option "gevent" has no effect: it is not passed to the server`,
+		"module = a\nmount = /=b.py":                   "a.ini:3: mount has no effect: a.ini:2 already defines",
+		"module = a b":                                 "a.ini:2: module: expected MODULE[:CALLABLE]",
+		"module = a\ncallable = 1":                     `a.ini:3: callable: "1" is not a Python name`,
+		"module = a\nwsgi-server = x":                  `a.ini:3: wsgi-server: "x" must be one of`,
+		"mount = a=a.py":                               "a.ini:2: mount: prefix \"a\" must start with a slash",
+		"app = name=a,module=a,cmd=b":                  "use only one of cmd, module and wsgi-file",
+		"app = name=a,module=a,instances=2":            "use the processes option",
+		"app = name=a,module=a\napp = name=b,module=b": "all Python applications run in one server",
+	} {
+		c, err := loadPython(t, lines)
+		got := strings.Join(c.Notices, "\n")
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("%q reports %q, want %q", lines, got, want)
+		}
+	}
+}
+
+func TestConvertWritesAppLineOnlyIfEquivalent(t *testing.T) {
+	for lines, want := range map[string]string{
+		"wsgi = a:app":                                     "app = name=wsgi,module=a:app",
+		"p = shop\nwsgi-file = %(p)/wsgi.py":               "app = name=wsgi,wsgi-file=%(p)/wsgi.py",
+		"module = a:create(1, 2)":                          "module = a:create(1, 2)",
+		"module = a\nlogto = %(module).log":                "module = a",
+		"module = a\nif-env = DEBUG\nmodule = b\nendif =":  "module = a",
+		"module = a\napp = name=wsgi,cmd=true,mount=/true": "module = a",
+	} {
+		if _, err := loadPython(t, lines); err != nil {
+			t.Fatal(err)
+		}
+		c, err := Convert("a.ini", noEnvironment)
+		if err != nil || !c.Equivalent || len(c.Errors) > 0 || !strings.Contains(c.Text, "\n"+want+"\n") {
+			t.Errorf("%q converts to %q (equivalent: %v, errors: %q), want the line %q", lines, c.Text, c.Equivalent, c.Errors, want)
+		}
+	}
+}
