@@ -221,6 +221,8 @@ func TestHarakiriFreesStuckPythonThreads(t *testing.T) {
 			worker = n.request("/pid", nil)
 			return strings.HasPrefix(worker, "200 ")
 		})
+		time.Sleep(4 * time.Second)
+		n.expect(n.request("/pid", nil), worker) // a finished request is no longer timed
 		if got := n.request("/sleep?1000,started", nil); !strings.HasPrefix(got, "504 ") {
 			t.Errorf("response = %q, want 504", got)
 		}

@@ -85,11 +85,15 @@ func TestConfigurationPage(t *testing.T) {
 // runExamples runs the lines that start with "$ " and compares their output with the lines that follow.
 func runExamples(t *testing.T, dir, console string) (ran int) {
 	t.Helper()
+	bin := t.TempDir() // checking a Python application looks for a server, but does not run it
+	if err := os.WriteFile(filepath.Join(bin, "gunicorn"), nil, 0o700); err != nil {
+		t.Fatal(err)
+	}
 	for _, example := range strings.Split("\n"+console, "\n$ ")[1:] {
 		command, want, _ := strings.Cut(example, "\n")
 		cmd := exec.Command("sh", "-c", command)
 		cmd.Dir = dir
-		cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
+		cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0", "PATH="+os.Getenv("PATH")+":"+bin)
 		out, _ := cmd.CombinedOutput() // the output shows whether it failed
 		if got := strings.TrimSpace(string(out)); !matchesExample(got, strings.TrimSpace(want)) {
 			t.Errorf("%s\nprinted %s\nwant    %s", command, got, want)

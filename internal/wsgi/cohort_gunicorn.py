@@ -1,14 +1,10 @@
 """gunicorn settings for an application that cohort manages. The node overwrites this file when it starts."""
 import os
 import signal
-import threading
-import time
 
 # The gateway enforces the size limits, and sends all request variables in one header.
 limit_request_line = 0
 limit_request_field_size = 128 * 1024
-
-_started = {}  # start time of each request in progress, by thread
 
 
 def _unblock_sigterm():
@@ -27,26 +23,3 @@ def post_fork(server, worker):
 
 
 os.register_at_fork(after_in_parent=_unblock_sigterm)
-
-
-def pre_request(worker, req):
-    _started[threading.get_ident()] = time.monotonic()
-
-
-def post_request(worker, req, environ, resp):
-    _started.pop(threading.get_ident(), None)
-
-
-def post_worker_init(worker):
-    # gunicorn's timeout does not cover requests in a threaded worker, so a stuck thread would never be freed.
-    if worker.cfg.threads > 1 and worker.cfg.timeout > 0:
-        threading.Thread(target=_enforce_harakiri, args=(worker,), daemon=True).start()
-
-
-def _enforce_harakiri(worker):
-    while True:
-        time.sleep(0.5)
-        now = time.monotonic()
-        if any(now - start > worker.cfg.timeout for start in _started.copy().values()):
-            worker.log.critical("request exceeded harakiri; killing worker %d", os.getpid())
-            os.kill(os.getpid(), signal.SIGKILL)

@@ -10,9 +10,12 @@ import importlib.util
 import json
 import os
 import re
+import signal
 import site
 import struct
 import sys
+import threading
+import time
 
 import cohort_client
 
@@ -87,6 +90,58 @@ def _decode_vars(header):
     return zip(fields[::2], fields[1::2])
 
 
+class _TimedResponse:
+    """A response body that stops the harakiri timer of its request when the server closes it."""
+
+    def __init__(self, body, stop_timer):
+        self._body, self._stop_timer = body, stop_timer
+
+    def __iter__(self):
+        return iter(self._body)
+
+    def close(self):
+        try:
+            if hasattr(self._body, "close"):
+                self._body.close()
+        finally:
+            self._stop_timer()
+
+
+class _Harakiri:
+    """Kills a threaded worker when one of its requests is stuck. Neither server times each thread separately."""
+
+    def __init__(self, seconds):
+        self._seconds = seconds
+        self._started = {}  # start time of each request in progress, by thread
+        self._lock = threading.Lock()
+        self._watching = False
+
+    def call(self, app, environ, start_response):
+        with self._lock:
+            if not self._watching:  # started by the first request, because a thread does not survive the fork
+                threading.Thread(target=self._watch, daemon=True).start()
+                self._watching = True
+        thread = threading.get_ident()
+        self._started[thread] = time.monotonic()
+        streaming = False
+        try:
+            body = app(environ, start_response)
+            # A list is already complete, and the server must recognize its own file wrapper.
+            streaming = not (isinstance(body, (list, tuple, bytes)) or hasattr(body, "fileno") or hasattr(body, "filelike"))
+            return _TimedResponse(body, lambda: self._started.pop(thread, None)) if streaming else body
+        finally:
+            if not streaming:
+                del self._started[thread]
+
+    def _watch(self):
+        while True:
+            time.sleep(0.5)
+            now = time.monotonic()
+            if any(now - start > self._seconds for start in self._started.copy().values()):
+                os.write(2, b"request exceeded harakiri; killing worker %d\n" % os.getpid())
+                os.kill(os.getpid(), signal.SIGKILL)
+
+
 def application(environ, start_response):
     if "COHORT_MOUNT" not in environ:  # the request arrived over HTTP
         variables = _decode_vars(environ["HTTP_COHORT_VARS"])
@@ -100,7 +155,11 @@ def application(environ, start_response):
     if app is None:  # a reload added the mount, and this server is about to be replaced
         start_response("503 Service Unavailable", [("Content-Length", "0"), ("Retry-After", "1")])
         return []
+    if _harakiri:
+        return _harakiri.call(app, environ, start_response)
     return app(environ, start_response)
 
 
-_apps = _load(json.loads(os.environ["COHORT_WSGI"]))
+_settings = json.loads(os.environ["COHORT_WSGI"])
+_harakiri = _Harakiri(_settings["thread_timeout"]) if "thread_timeout" in _settings else None
+_apps = _load(_settings)

@@ -171,13 +171,20 @@ type loaderSettings struct {
 	PythonPath []string `json:"pythonpath,omitempty"`
 	Imports    []string `json:"imports,omitempty"`
 	Argv       []string `json:"argv,omitempty"`
+
+	ThreadTimeout int `json:"thread_timeout,omitempty"` // seconds after which the loader kills the worker of a stuck thread
 }
 
 // Env returns the variables to add to the server's environment.
 func (a *App) Env() []string {
+	threadTimeout := 0
+	if a.Threads > 1 {
+		threadTimeout = a.killAfter()
+	}
 	settings, _ := json.Marshal(loaderSettings{ // strings and numbers always encode
 		Version: 1, Mounts: a.Mounts, Callable: cmp.Or(a.Callable, "application"),
 		Virtualenv: a.Virtualenv, PythonPath: a.PythonPath, Imports: a.Imports, Argv: strings.Fields(a.Argv),
+		ThreadTimeout: threadTimeout,
 	})
 	env := []string{"COHORT_WSGI=" + string(settings), "PYTHONUNBUFFERED=1"}
 	if a.Locale != "" {

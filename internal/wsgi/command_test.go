@@ -67,10 +67,10 @@ func TestCommandPassesWorkerOptions(t *testing.T) {
 func TestLoaderSettingsFormatIsStable(t *testing.T) {
 	a := App{
 		Mounts:     []Mount{{Module: "m"}, {Prefix: "/f", File: "f.py", Callable: "app"}},
-		Virtualenv: "venv", PythonPath: []string{"lib"}, Imports: []string{"i"}, Argv: "a b",
+		Virtualenv: "venv", PythonPath: []string{"lib"}, Imports: []string{"i"}, Argv: "a b", Threads: 2, Harakiri: time.Second,
 	}
 	const want = `COHORT_WSGI={"version":1,"mounts":[{"prefix":"","module":"m"},{"prefix":"/f","file":"f.py","callable":"app"}],` +
-		`"callable":"application","virtualenv":"venv","pythonpath":["lib"],"imports":["i"],"argv":["a","b"]}`
+		`"callable":"application","virtualenv":"venv","pythonpath":["lib"],"imports":["i"],"argv":["a","b"],"thread_timeout":2}`
 	if got := a.Env()[0]; got != want {
 		t.Errorf("Env()[0] = %s, want %s", got, want)
 	}

@@ -9,7 +9,7 @@ def create(name):
     def app(environ, start_response):
         start_response("200 OK", [("Content-Type", "text/plain")])
         if environ["PATH_INFO"] == "/pid":
-            return [b"%d" % os.getpid()]
+            return iter([b"%d" % os.getpid()])
         if environ["PATH_INFO"] == "/sleep":
             seconds, marker = environ["QUERY_STRING"].split(",")
             open(marker, "w").close()
