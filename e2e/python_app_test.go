@@ -184,6 +184,19 @@ func TestPythonApplicationSeesUnforgeableClientDetails(t *testing.T) {
 	})
 }
 
+func TestPythonApplicationTrustsOnlyListedProxies(t *testing.T) {
+	underEachWSGIServer(t, func(t *testing.T, _ *wsgiNode, server string) {
+		for proxies, want := range map[string]string{"127.0.0.1/32": "https://192.0.2.7", "10.0.0.0/8": "http://127.0.0.1"} {
+			n := newWSGINode(t)
+			n.run("probe.ini", "--wsgi-server", server, "--trusted-proxies", proxies)
+			e := n.environ("/", "X-Forwarded-For", "192.0.2.7", "X-Forwarded-Proto", "https")
+			if got := e["wsgi.url_scheme"] + "://" + e["REMOTE_ADDR"]; got != want {
+				t.Errorf("with trusted-proxies = %s, the application saw %s, want %s", proxies, got, want)
+			}
+		}
+	})
+}
+
 func TestPythonServerFinishesRequestsWhenRestarted(t *testing.T) {
 	underEachWSGIServer(t, func(t *testing.T, n *wsgiNode, server string) {
 		n.run("probe.ini", "--wsgi-server", server)

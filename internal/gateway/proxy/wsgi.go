@@ -64,14 +64,20 @@ func wsgiVars(r *router.Request) iter.Seq2[string, string] {
 				return
 			}
 		}
-		scheme, _ := r.Var("UWSGI_SCHEME")
-		switch {
-		case scheme != "":
-		case r.IsHTTPS():
-			scheme = "https"
-		default:
-			scheme = "http"
-		}
-		yield(wsgiSchemeVar, scheme)
+		yield(wsgiSchemeVar, urlScheme(r))
 	}
+}
+
+// urlScheme returns the scheme that the client used, or the one that a rule has set. It reads X-Forwarded-Proto only if
+// trusted-proxies is set, because the router has then replaced that header for every peer that is not trusted.
+func urlScheme(r *router.Request) string {
+	if scheme, _ := r.Var("UWSGI_SCHEME"); scheme != "" {
+		return scheme
+	}
+	_, sanitized := r.ForwardedFor()
+	proto, _ := r.Var("HTTP_X_FORWARDED_PROTO")
+	if r.IsHTTPS() || (sanitized || r.ForwardedClient() != "") && strings.EqualFold(proto, "https") {
+		return "https"
+	}
+	return "http"
 }
