@@ -187,7 +187,7 @@ def _decode(status, content):
         raise (Unavailable if status >= 500 else Error)("the response with status %d is not from cohort's API" % status)
     if status == 200:
         return body
-    raise (Unavailable if body["kind"] in ("no-quorum", "not-ready") else Error)(body.get("error", ""), body["kind"])
+    raise (Unavailable if status >= 500 else Error)(body.get("error", ""), body["kind"])
 
 
 _node = _Node()

@@ -49,7 +49,7 @@ class Faults(unittest.TestCase):
         return server
 
     def test_write_with_unknown_outcome_is_sent_once(self):
-        for failure in DROP, (503, {"kind": "no-quorum", "error": ""}), (502, "from a proxy"):
+        for failure in DROP, (503, {"kind": "no-quorum", "error": ""}), (500, {"kind": "failed"}), (502, "from a proxy"):
             for call in cohort.cache_inc, cohort.cache_del, lambda k: cohort.cache_update(k, "v"), lambda k: cohort.limit("l", k):
                 server = self.serve(FOUND, failure, FOUND)
                 cohort.cache_get("k")  # leaves a connection to reuse
