@@ -90,6 +90,21 @@ func TestDigestIncludesOrderOfUse(t *testing.T) {
 	}
 }
 
+// evictionOrder returns the unexpired keys of the caches with PurgeLRU, in the order in which they would be evicted.
+func evictionOrder(table *StateMachine) (keys []string) {
+	for _, k := range table.order {
+		if k.recency == nil {
+			continue
+		}
+		for id := k.recency.oldest(); id != 0; id = k.recency[id].next {
+			if it := k.slab.at(id); !k.expired(it) {
+				keys = append(keys, k.spec.Name+"/"+it.key())
+			}
+		}
+	}
+	return keys
+}
+
 // A restored replica has different item IDs. It must still evict the same items, also if eviction is enabled later.
 func TestRestoredReplicaEvictsSameItems(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
@@ -105,6 +120,7 @@ func TestRestoredReplicaEvictsSameItems(t *testing.T) {
 		cut := rapid.IntRange(0, len(steps)).Draw(t, "cut")
 		original, restored := newTable(smallSpec("one"), policySpec("two", Policy{7, true})), New()
 		run(original, steps[:cut])
+		order := evictionOrder(original)
 		write, digests := original.Snapshot(), []string{digestOf(t, original)}
 		want := run(original, steps[cut:]) // before the snapshot is written
 		digests = append(digests, digestOf(t, original))
@@ -114,6 +130,9 @@ func TestRestoredReplicaEvictsSameItems(t *testing.T) {
 		}
 		if err := restore(restored, &b); err != nil {
 			t.Fatal(err)
+		}
+		if got := evictionOrder(restored); !slices.Equal(got, order) {
+			t.Fatalf("eviction order after the restore = %q, want %q", got, order)
 		}
 		got := []string{digestOf(t, restored)}
 		if diff := cmp.Diff(want, run(restored, steps[cut:])); diff != "" {
