@@ -141,6 +141,9 @@ func TestReusedPIDIsNeverAdopted(t *testing.T) {
 	}
 	g := f.startGuardian(c, startOptions{}, testLog(t))
 	awaitPID(t, g, func(int) bool { return true })
+	if _, pid := stateOf(g, "smart"); pid == other.PID {
+		t.Error("the unrelated process was adopted")
+	}
 	g.Stop(0)
 	awaitClosed(t, "down", g.Down(), longTimeout)
 	if !proc.IsAlive(other.PID, other.StartTime) {

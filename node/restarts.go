@@ -53,10 +53,11 @@ func (n *Node) hasLegionSmartDaemon() bool {
 // watchStrays looks for copies of the legions' smart daemons that run on this node while it is not lord.
 func (n *Node) watchStrays(ctx context.Context, ready func()) error {
 	role := func(name string) daemons.LegionRole {
-		switch lord := n.legion(name).View().Lord; {
+		v := n.legion(name).View()
+		switch _, external := v.ExternalLord(); {
 		case slices.ContainsFunc(n.guardians.all(), func(g *daemons.Guardian) bool { return g.Legion() == name }):
 			return daemons.LordIsLocal
-		case lord == "" || lord == n.id.ID:
+		case !external && (v.Lord == "" || v.Lord == n.id.ID):
 			return daemons.LordIsUnknown
 		}
 		return daemons.LordIsRemote
