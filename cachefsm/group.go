@@ -67,10 +67,13 @@ type Options struct {
 	NodeName     func(id string) string // maps a node ID to its display name; default: the ID
 	ShuttingDown func() bool            // reports that this node is shutting down, to suppress the no-leader warning; may be nil
 
+	// Running returns how many of the given voters appear to be running, for Group.QuorumRemedy. It may be nil.
+	Running func(voters []string) int
+
 	// ProbeQuorum makes the group query the voters while its leader is silent or unknown; see Group.WithoutQuorum.
 	ProbeQuorum bool
 	// ProbeIdle makes the group test its disk and the paths to its followers, so that Group.Signals shows their faults
-	// without any load.
+	// without any load. A leader that the voters cannot reach then gives up the leadership.
 	ProbeIdle bool
 	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
 	// cannot be loaded, Run fails.
@@ -218,6 +221,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 		g.rpcs.Go(func() { g.probeDisk(inner) })
 		if t, ok := g.trans.(*raftTransport); ok {
 			g.raftWaiters.Go(func() { g.probePaths(inner, t) })
+		}
+		if g.o.RPC != nil {
+			g.raftWaiters.Go(func() { g.probeInbound(inner) })
 		}
 	}
 	if g.rollback.enabled {

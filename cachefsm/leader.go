@@ -24,16 +24,20 @@ type leaderView struct {
 func (g *Group) watchLeader(ctx context.Context) {
 	timer := time.NewTicker(g.o.Timeout / 2)
 	defer timer.Stop()
-	lastHadLeader, warned := time.Now(), false
+	lastHadLeader, advised := time.Now(), ""
 	for {
 		g.refreshView(ctx)
 		g.adjustElectionTimeout()
 		switch {
 		case g.Leader() != "" || !g.isMember():
-			lastHadLeader, warned = time.Now(), false
-		case !warned && !g.o.ShuttingDown() && time.Since(lastHadLeader) > 4*g.o.Timeout: // a normal election has finished by then
-			warned = true
-			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other", "term", g.view.Load().term, "remedy", QuorumRemedy(g.Voters()))
+			lastHadLeader, advised = time.Now(), ""
+		case !g.o.ShuttingDown() && time.Since(lastHadLeader) > 4*g.o.Timeout: // a normal election has finished by then
+			remedy := g.QuorumRemedy() // changes when gossip notices that voters have died
+			if remedy == advised {
+				break
+			}
+			advised = remedy
+			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other", "term", g.view.Load().term, "remedy", remedy)
 		}
 		select {
 		case <-g.observed:

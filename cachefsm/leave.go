@@ -11,7 +11,20 @@ import (
 // ErrAlive is returned by Forget for a member that is running.
 var ErrAlive = errors.New("the node is still alive; to remove a running node, run `cohort leave` on it")
 
-// QuorumRemedy returns the advice for an operator whose group of the given number of voters has no quorum.
+// ReconnectRemedy is the advice for a node that has no leader although a majority of the voters is running. The other
+// nodes may well have a quorum, and a recovery would then split the cluster.
+const ReconnectRemedy = "a majority of the voters appears to be running, so check the firewall, the cluster secret and the disks; " +
+	"`cohort status` on the other nodes shows whether they have a quorum"
+
+// QuorumRemedy returns the advice for an operator while this node has no leader.
+func (g *Group) QuorumRemedy() string {
+	if voters, _ := g.Members(); g.o.Running != nil && g.o.Running(voters) > len(voters)/2 {
+		return ReconnectRemedy
+	}
+	return QuorumRemedy(g.Voters())
+}
+
+// QuorumRemedy returns the advice for an operator whose group of the given number of voters has too few that run.
 func QuorumRemedy(voters int) string {
 	if voters == 2 {
 		return "both voters are needed, so start the other one, and run `cohort leave` on it if you want to remove it; " +

@@ -3,6 +3,7 @@ package cachefsm
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -59,7 +60,7 @@ func (g *Group) probeQuorum(ctx context.Context) {
 		}
 		if silent || v.leader == "" {
 			g.rpcs.Go(func() {
-				if g.reachesMajority(ctx) {
+				if g.reachesMajority(ctx, &g.rpcs) {
 					g.noteQuorum(time.Now())
 				}
 			})
@@ -74,8 +75,9 @@ func (g *Group) probeQuorum(ctx context.Context) {
 	}
 }
 
-// reachesMajority reports whether a majority of the voters, including this node if it is one, reply to a query.
-func (g *Group) reachesMajority(ctx context.Context) bool {
+// reachesMajority reports whether a majority of the voters, including this node if it is one, reply to a query. The
+// queries run in wg.
+func (g *Group) reachesMajority(ctx context.Context, wg *sync.WaitGroup) bool {
 	voters, _ := g.Members()
 	missing := len(voters)/2 + 1
 	if slices.Contains(voters, g.o.ID) {
@@ -89,7 +91,7 @@ func (g *Group) reachesMajority(ctx context.Context) bool {
 	defer cancel()
 	replied := make(chan bool, len(others))
 	for _, id := range others {
-		g.rpcs.Go(func() {
+		wg.Go(func() {
 			_, err := g.queryTerm(ctx, id)
 			replied <- err == nil
 		})

@@ -101,8 +101,11 @@ func parseTermReply(b []byte) (termReply, error) {
 }
 
 // HandleTerm serves frames of kind FrameKinds.Term: it returns this node's current term and log position. raft persists
-// a term before the node can vote in it.
-func (g *Group) HandleTerm(_ context.Context, _ string, payload []byte) ([]byte, error) {
+// a term before the node can vote in it. It also serves a leader's request to call it back.
+func (g *Group) HandleTerm(ctx context.Context, from string, payload []byte) ([]byte, error) {
+	if slices.Equal(payload, callbackRequest) {
+		return []byte{g.callBack(ctx, from)}, nil
+	}
 	if len(payload) != 1 || payload[0] != op.Version {
 		return nil, errors.New("malformed term query")
 	}

@@ -65,8 +65,8 @@ func TestSickServiceMovesAndStays(t *testing.T) {
 
 			time.Sleep(moved + 90*time.Second - heartbeat.Now())
 			f.checkEpochUnchanged(second, moved)
-			if out, code := f.cohort("status", "--data", n1.data); code != 0 {
-				t.Errorf("status exited with %d: %s", code, out)
+			if out, code := f.cohort("status", "--data", n1.data); code != 5 || !strings.Contains(out, "n1 failed as lord") {
+				t.Errorf("status exited with %d, want 5 because n1 is held down: %s", code, out)
 			}
 			spans = heartbeat.Lifetimes(f.checker.board.Spans())
 			if overlaps := append(heartbeat.Overlaps(spans), heartbeat.Duplicates(spans)...); len(overlaps) > 0 {

@@ -86,7 +86,7 @@ func (r healthReporter) members() (out []clusterhealth.Member) {
 
 func (r healthReporter) report() clusterhealth.Report {
 	n := r.n
-	out := clusterhealth.Report{Version: n.deps.Version, Groups: []clusterhealth.Group{groupReport("control", n.control), groupReport("cache", n.cache)}}
+	out := clusterhealth.Report{Version: n.deps.Version, Groups: []clusterhealth.Group{r.groupReport("control", n.control), r.groupReport("cache", n.cache)}}
 	for _, l := range n.legions {
 		out.Legions = append(out.Legions, r.legionReport(l))
 	}
@@ -96,9 +96,10 @@ func (r healthReporter) report() clusterhealth.Report {
 	return out
 }
 
-func groupReport(name string, g *cachefsm.Group) clusterhealth.Group {
+func (r healthReporter) groupReport(name string, g *cachefsm.Group) clusterhealth.Group {
 	s := g.Signals()
 	out := clusterhealth.Group{Name: name, Term: s.Term, Leader: s.Leader, Voters: s.Voters, SyncLatency: s.Disk.SyncLatency}
+	out.MajorityRunning = r.n.runningVoters(s.Voters) > len(s.Voters)/2
 	if s.Disk.Stalled {
 		out.SyncStalled = s.Disk.SyncAge
 	}
@@ -118,7 +119,7 @@ func (r healthReporter) legionReport(l *legion.Legion) clusterhealth.Legion {
 	}
 	for _, m := range v.Members {
 		if m.Alive && m.Fresh {
-			member := clusterhealth.LegionMember{ID: m.ID, Ineligible: m.Arbiter() || m.Draining || m.Suspended, HeldDown: m.HeldDown}
+			member := clusterhealth.LegionMember{ID: m.ID, Ineligible: m.Arbiter() || m.Draining || m.Suspended, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown}
 			if m.Health.CheckFailing {
 				member.CheckError = cmp.Or(m.Health.Reason, "a legion-check fails")
 			}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
@@ -66,11 +67,16 @@ func (e eventHost) Members() (out []events.Member) {
 	} else {
 		known[n.id.ID] = cluster.Member{Alive: true, Incarnation: n.id.Incarnation(), Meta: cluster.Meta{Protocol: protocol}}
 	}
+	silent := map[string]time.Duration{}
+	for _, f := range n.control.Signals().Followers {
+		silent[f.ID] = f.LastContact
+	}
 	voters, others := n.control.Members()
 	for i, id := range slices.Concat(voters, others) {
 		m := known[id]
 		out = append(out, events.Member{
 			ID: id, Name: e.Name(id), Voter: i < len(voters), Alive: m.Alive, Incarnation: m.Incarnation, Compatible: m.Meta.Protocol >= historyProtocol,
+			Silent: silent[id],
 		})
 	}
 	return out

@@ -64,3 +64,23 @@ func (n *Node) peerProblems() (problems []clusterhealth.Problem) {
 	}
 	return problems
 }
+
+// runningVoters returns how many of the voters appear to be running. A peer with a different secret does not reveal
+// its ID, and is assumed to be one of them.
+func (n *Node) runningVoters(voters []string) (count int) {
+	alive := n.aliveMembers()
+	for _, id := range voters {
+		if _, ok := alive[id]; ok {
+			count++
+		}
+	}
+	if n.cluster == nil {
+		return count
+	}
+	for _, f := range n.cluster.PeerFaults() {
+		if f.Kind == cluster.SecretMismatch {
+			count++
+		}
+	}
+	return min(count, len(voters))
+}

@@ -159,7 +159,7 @@ func (a adminAPI) noLordReason(v *legion.View) string {
 	case n.bootstrap.WaitReason() != "":
 		return "there is no cluster yet"
 	case n.control.Leader() == "":
-		return "the control group has no leader: more than half of the voters must run and reach each other; " + cachefsm.QuorumRemedy(n.control.Voters())
+		return "the control group has no leader: more than half of the voters must run and reach each other; " + n.control.QuorumRemedy()
 	case v.Best == "":
 		return "no member is eligible: all are arbiters, drained, suspended or unreachable"
 	case !v.Quorate():

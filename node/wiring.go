@@ -159,7 +159,7 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.FrameKinds{Apply: uint8(frames), Read: uint8(frames) + 1, Term: uint8(frames) + 2, Forget: uint8(frames) + 3},
 		Log:   n.log, NodeName: n.nodeName, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
-		ProbeIdle: true,
+		ProbeIdle: true, Running: n.runningVoters,
 	}
 	o.Joined, o.Resumed, o.BeforeWrite = n.id.ClusterID != "", n.upgrader.resumed != nil, n.deps.BeforeDiskWrite
 	o.Kinds.Acks = uint8(controlAcksFrame)

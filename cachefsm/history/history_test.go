@@ -223,6 +223,7 @@ func TestFormatMatchesGolden(t *testing.T) {
 func TestSnapshotWithoutHistoryIsThatOfLeases(t *testing.T) {
 	r := newReplica(t)
 	epoch := r.elect("web", "a")
+	r.must(lord.Renew("a", 1, lord.Renewal{Legion: "web", Epoch: epoch, Seq: 1000})) // elected long before the upgrade
 	var old bytes.Buffer
 	if err := r.leases.Snapshot()(&old); err != nil || !bytes.Equal(old.Bytes(), r.snapshot()) {
 		t.Fatalf("the snapshot differs from that of a version without a history (%v)", err)
@@ -281,4 +282,14 @@ func FuzzApply(f *testing.F) {
 			t.Error("the state changed in a snapshot")
 		}
 	})
+}
+
+// In a new cluster, the first election races with the start of the history.
+func TestFirstElectionBeforeStartKeepsItsCause(t *testing.T) {
+	r := newReplica(t)
+	epoch := r.elect("web", "a")
+	r.must(r.Start(nil, r.now()))
+	if e := r.publish(); e.Kind != LordChanged || e.Epoch != epoch || e.Cause != FirstElection {
+		t.Errorf("event = %+v, want the first election", e)
+	}
 }

@@ -90,6 +90,10 @@ func (s *state) putLordship(legion string, l lordship) {
 	s.lordships[legion] = l
 }
 
+// recentRenewals is the number of renewals up to which an election counts as recent. In a new cluster, the first election
+// races with the start of the history. In an upgraded one, it may have been long ago.
+const recentRenewals = 30
+
 // adoptLease catches up with a lease that may have changed while nothing was recorded.
 func (s *state) adoptLease(lease lord.State, at time.Duration) {
 	l, known := s.lordships[lease.Legion]
@@ -97,7 +101,10 @@ func (s *state) adoptLease(lease lord.State, at time.Duration) {
 	switch {
 	case known && l.epoch == lease.Epoch && (hasLord || l.cause != ""):
 		return
-	case !known && lease.Phase == lord.Offered && lease.Reason == lord.NoReason: // the first election is in progress
+	case !known && lease.Reason == lord.NoReason && lease.RenewSeq <= recentRenewals: // the first election is in progress, or just over
+		if hasLord {
+			s.elect(lease, at)
+		}
 		return
 	}
 	s.putLordship(lease.Legion, lordship{cause: Unknown, reported: true})

@@ -242,6 +242,7 @@ func (a *assessment) checkQuorums() (tolerance int) {
 	tolerance = len(a.nodes)
 	var lost []string
 	var detail, shrinking string
+	running := true
 	for _, g := range a.self.report.Groups {
 		var working []observed
 		var missing []string
@@ -261,6 +262,7 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		if slices.Sort(missing); len(missing) > 0 {
 			detail += "; missing: " + strings.Join(missing, ", ")
 		}
+		running = running && g.MajorityRunning
 		if len(g.Voters) == 2 {
 			shrinking = "; to remove one of two voters, start it and run `cohort leave` on it"
 		}
@@ -272,10 +274,11 @@ func (a *assessment) checkQuorums() (tolerance int) {
 	if len(lost) > 1 {
 		subject = "raft groups " + strings.Join(lost, " and ") + " have"
 	}
-	a.add(a.self, Problem{
-		Kind: NoQuorum, Cause: subject + " no leader: " + detail,
-		Remedy: "start or reconnect the missing voters" + shrinking + "; if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them (see docs/recovery.md)",
-	})
+	remedy := "start or reconnect the missing voters" + shrinking + "; if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them (see docs/recovery.md)"
+	if running { // the other nodes may have a quorum, and a recovery would then split the cluster
+		remedy = "a majority of the voters appears to be running, so fix the other problems and check the firewall; `cohort status` on the other nodes shows whether they have a quorum"
+	}
+	a.add(a.self, Problem{Kind: NoQuorum, Cause: subject + " no leader: " + detail, Remedy: remedy})
 	return 0
 }
 

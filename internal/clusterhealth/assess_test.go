@@ -199,7 +199,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 		}},
 		Legions: []Legion{{
 			Name: "web", Lord: "id1", Epoch: 7, Quorum: 8, Reason: "reason", Unhealthy: "unhealthy",
-			Members: []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, CheckError: "error"}},
+			Members: []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 		}},
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Failure: "failure"}},
 		Problems: []Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},

@@ -134,9 +134,12 @@ func (a *assessment) checkStandby(v legionView, o observed, m LegionMember) {
 	case m.CheckError != "":
 		p.Cause = fmt.Sprintf("%s is not fit to become lord of legion %s: %s", o.Name, v.Name, m.CheckError)
 		p.Remedy = fmt.Sprintf("fix what the legion-check tests on %s", o.Name)
-	case m.HeldDown:
+	case m.HeldDown, m.WasHeldDown:
 		p.Cause = fmt.Sprintf("%s failed as lord of legion %s and is held down", o.Name, v.Name)
-		p.Remedy = fmt.Sprintf("find the failure with `cohort events` and `cohort logs`, fix it on %s, then run `cohort legion clear %s`", o.Name, v.Name)
+		if !m.HeldDown {
+			p.Cause = fmt.Sprintf("%s failed as lord of legion %s, and the failure is still on record", o.Name, v.Name)
+		}
+		p.Remedy = fmt.Sprintf("find the failure with `cohort events` and `cohort logs`, fix it on %s if it persists, then run `cohort legion clear %s`", o.Name, v.Name)
 	default:
 		return
 	}

@@ -27,6 +27,8 @@ type Group struct {
 	Term   uint64   `json:"term"`
 	Leader string   `json:"leader,omitempty"`
 	Voters []string `json:"voters,omitempty"` // not sent: each node uses its own configuration
+	// MajorityRunning states that a majority of the voters appears to be running, connected or not. It is not sent.
+	MajorityRunning bool `json:"-"`
 	// Leaderless is set by the Monitor if Leader has been empty for longer than an election takes, or since a cold start.
 	Leaderless bool       `json:"leaderless,omitempty"`
 	Followers  []Follower `json:"followers,omitempty"` // only on the leader
@@ -57,10 +59,11 @@ type Legion struct {
 
 // LegionMember is a live member of a legion.
 type LegionMember struct {
-	ID         string `json:"id"`
-	Ineligible bool   `json:"ineligible,omitempty"` // it votes, but cannot become lord
-	HeldDown   bool   `json:"held_down,omitempty"`
-	CheckError string `json:"check_error,omitempty"` // why a legion-check fails on it
+	ID          string `json:"id"`
+	Ineligible  bool   `json:"ineligible,omitempty"` // it votes, but cannot become lord
+	HeldDown    bool   `json:"held_down,omitempty"`
+	WasHeldDown bool   `json:"was_held_down,omitempty"` // it has a hold-down on record
+	CheckError  string `json:"check_error,omitempty"`   // why a legion-check fails on it
 }
 
 // Daemon is the state of a daemon on the reporting node.

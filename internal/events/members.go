@@ -9,13 +9,13 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 )
 
-// settleTime is how long a new leader waits before it reports a member as down. It may itself have just started or
-// been partitioned, and then has yet to rediscover the other nodes.
-const settleTime = 5 * time.Second
+// downAfter is how long a member must not have answered the raft leader before it is recorded as down. Gossip alone is
+// no evidence: it loses running nodes during a reload, and when the leader's own UDP traffic is blocked.
+const downAfter = 5 * time.Second
 
-func (s *Service) dueMembers(now time.Time) (all []command) {
+func (s *Service) dueMembers() (all []command) {
 	recorded, members := s.History.Members(), s.Node.Members()
-	for _, m := range memberUpdates(recorded, members, now.Sub(s.leadingSince) >= settleTime) {
+	for _, m := range memberUpdates(recorded, members) {
 		all = append(all, func(now time.Time) []byte { return history.SetMember(m, now) })
 	}
 	for _, id := range slices.Sorted(maps.Keys(recorded)) {
@@ -26,15 +26,15 @@ func (s *Service) dueMembers(now time.Time) (all []command) {
 	return all
 }
 
-// memberUpdates returns the members that differ from their records. Unless settled, it marks none as down.
-func memberUpdates(recorded map[string]history.Member, members []Member, settled bool) (out []history.Member) {
+// memberUpdates returns the members that differ from their records.
+func memberUpdates(recorded map[string]history.Member, members []Member) (out []history.Member) {
 	for _, m := range members {
 		old := recorded[m.ID]
 		next := history.Member{ID: m.ID, Name: history.ClipName(cmp.Or(m.Name, old.Name, m.ID)), Voter: m.Voter, Down: old.Down, Incarnation: old.Incarnation}
 		switch {
 		case m.Alive:
 			next.Down, next.Incarnation = false, m.Incarnation
-		case settled:
+		case m.Silent >= downAfter:
 			next.Down = true
 		}
 		if next != old {

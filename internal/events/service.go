@@ -52,7 +52,8 @@ type Group interface {
 type Member struct {
 	ID, Name    string // Name is empty if it is unknown
 	Voter       bool
-	Alive       bool
+	Alive       bool          // according to gossip
+	Silent      time.Duration // how long it has not answered this node as raft leader; 0 on other nodes
 	Incarnation uint64
 	Compatible  bool // the node's version can apply the commands of the history
 }
@@ -87,7 +88,6 @@ type Service struct {
 	outdatedSince time.Time
 	term          uint64 // in which this node last set the clock as leader
 	clockSetAt    time.Time
-	leadingSince  time.Time
 	vacantSince   map[history.Change]time.Time
 }
 
@@ -224,7 +224,7 @@ func (s *Service) due(now time.Time) (all []command) {
 		if len(members) == 0 || s.Node.Outdated() || slices.ContainsFunc(members, func(m Member) bool { return !m.Compatible }) {
 			return nil
 		}
-		return []command{func(now time.Time) []byte { return s.History.Start(memberUpdates(nil, members, false), now) }}
+		return []command{func(now time.Time) []byte { return s.History.Start(memberUpdates(nil, members), now) }}
 	case s.outdatedSince.IsZero():
 		s.outdatedSince = now
 	case now.Sub(s.outdatedSince) >= pauseAfter:
@@ -234,13 +234,13 @@ func (s *Service) due(now time.Time) (all []command) {
 		return nil
 	}
 	if term != s.term {
-		s.term, s.leadingSince, s.clockSetAt = term, now, time.Time{}
+		s.term, s.clockSetAt = term, time.Time{}
 	}
 	if now.Sub(s.clockSetAt) >= clockInterval {
 		s.clockSetAt = now
 		all = append(all, history.SetClock)
 	}
-	return slices.Concat(all, s.dueChanges(now), s.dueMembers(now))
+	return slices.Concat(all, s.dueChanges(now), s.dueMembers())
 }
 
 func (s *Service) dueChanges(now time.Time) (all []command) {

@@ -99,8 +99,10 @@ func (s *Service) Forget(ctx context.Context, node string) error {
 				continue
 			}
 			switch err := g.Forget(ctx, id); {
-			case errors.Is(err, cachefsm.ErrNoLeader), errors.Is(err, context.DeadlineExceeded), err != nil && !hasQuorum(voters, alive):
+			case err != nil && !hasQuorum(voters, alive):
 				return errorf(api.NoQuorum, "cannot forget node %s without a quorum: %s", node, cachefsm.QuorumRemedy(len(voters)))
+			case errors.Is(err, cachefsm.ErrNoLeader), errors.Is(err, context.DeadlineExceeded):
+				return errorf(api.NoQuorum, "cannot forget node %s without a quorum: %s", node, cachefsm.ReconnectRemedy)
 			case err != nil:
 				return errorf(api.Conflict, "cannot forget node %s: %v", node, err)
 			}

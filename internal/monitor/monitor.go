@@ -181,7 +181,7 @@ func (l *changeDetector) quorumChanges(now Snapshot) (all []stateChange) {
 			leaderless[group] = before + 1
 		}
 		if leaderless[group] == quorumLostPolls {
-			all = append(all, stateChange{event: newEvent(alarm.QuorumLost, "the %s group has no leader: more than half of its voters must run and reach each other; if they are lost permanently, use `cohort recover`", group)})
+			all = append(all, stateChange{event: newEvent(alarm.QuorumLost, "the %s group has no leader: more than half of its voters must run and reach each other; `cohort status` shows the remedy", group)})
 		}
 	}
 	l.leaderlessPolls = leaderless
