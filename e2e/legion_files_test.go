@@ -201,7 +201,8 @@ func TestMulticastLegionHasOneLord(t *testing.T) {
 	ports := map[*nodeProcess]string{}
 	for _, port := range []string{"8001", "8002"} {
 		p := h.run("01-legion-multicast.ini", "--node", "n"+port, "--http-socket", "127.0.0.1:"+port,
-			"--route-if", "lord:crew break:204 No Content", "--legion-cron", "crew 0 0 1 1 -1 true")
+			"--route-if", "lord:crew break:204 No Content", "--legion-cron", "crew 0 0 1 1 -1 true",
+			"--legion-node-joined", "crew cmd:echo $COHORT_MEMBER_NAME >> joined")
 		ports[p] = port
 	}
 	lord := h.awaitAgreement()
@@ -225,6 +226,9 @@ func TestMulticastLegionHasOneLord(t *testing.T) {
 		}
 	}
 	time.Sleep(7 * time.Second) // two rounds of announcements
+	if got := slices.Sorted(strings.FieldsSeq(h.read("joined"))); !slices.Equal(got, []string{"n8001", "n8002"}) {
+		t.Errorf("legion-node-joined ran for %q, want once for each node", got)
+	}
 	if now := h.awaitAgreement(); now != lord || h.epoch(now) != epoch {
 		t.Errorf("after the reloads %s is lord in epoch %d, want %s in epoch %d", now.name, h.epoch(now), lord.name, epoch)
 	}
