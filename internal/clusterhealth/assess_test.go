@@ -198,7 +198,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},
 		}},
 		Legions: []Legion{{
-			Name: "web", Lord: "id1", Epoch: 7, Quorum: 8, Reason: "reason", Unhealthy: "unhealthy",
+			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Unhealthy: "unhealthy",
 			Members: []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 		}},
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Failure: "failure"}},

@@ -22,6 +22,7 @@ import (
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/uwsgilegion"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -31,6 +32,13 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 	b, err := os.ReadFile("../health/testdata/snapshot.golden.json")
 	if err == nil {
 		err = json.Unmarshal(b, &checks)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	var election uwsgilegion.State // likewise
+	if b, err = os.ReadFile("../uwsgilegion/testdata/state.golden.json"); err == nil {
+		err = json.Unmarshal(b, &election)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -45,6 +53,8 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 
 		GeneratedSecret: "secret",
 
+		UWSGILegions: map[string]*uwsgilegion.State{"web": &election},
+
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
 		Started: reading(100), StopBegan: reading(200), StopFinished: reading(300),
 		Keys:     []cluster.RootKey{{Root: []byte("root"), Proof: []byte("proof")}},
@@ -56,7 +66,8 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 			},
 			HoldDown: &legion.TimedHoldDown{Count: 21, Epoch: 22, Since: reading(550)},
 			Lord:     &legion.KnownLord{ID: "id-a", Epoch: 7}, Losses: map[string]legion.Losses{"id-b": {Count: 2, Present: true, Excused: true, Since: reading(560)}},
-			Joined: true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
+			ExternalLord: "id-c",
+			Joined:       true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
 		}},
 		Guardians: []Guardian{{State: []byte("guardian"), Control: 21, Jobs: true, Restart: true, Unfinished: jobs}},
 		Jobs:      []Guardian{{State: []byte("job"), Control: 22, Jobs: true, Restart: true, Unfinished: jobs}},
