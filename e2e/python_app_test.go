@@ -199,7 +199,8 @@ func TestPythonApplicationTrustsOnlyListedProxies(t *testing.T) {
 
 func TestPythonServerFinishesRequestsWhenRestarted(t *testing.T) {
 	underEachWSGIServer(t, func(t *testing.T, n *wsgiNode, server string) {
-		n.run("probe.ini", "--wsgi-server", server)
+		// The gateway stops waiting after reload-mercy, so the server receives its stop signal during the requests.
+		n.run("probe.ini", "--wsgi-server", server, "--reload-mercy", "100ms", "--worker-reload-mercy", "60")
 		before := n.environ("/")["master"]
 		const requests = 3 // more than there are processes, so that not only main threads serve them
 		responses := make(chan string, requests)
