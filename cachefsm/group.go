@@ -42,7 +42,7 @@ type StreamLayer interface {
 }
 
 // FrameKinds holds the frame kinds that other nodes use to call this group's Handle methods.
-type FrameKinds struct{ Apply, Read, Term, Forget, Acks uint8 }
+type FrameKinds struct{ Apply, Read, Term, Forget, Acks, NameConflict uint8 }
 
 // Options configures a Group.
 type Options struct {
@@ -389,6 +389,11 @@ func (g *Group) Time() time.Duration { return g.fsm.time() }
 
 // HasState reports whether Open found raft state from an earlier run.
 func (g *Group) HasState() bool { return g.hadState }
+
+// IsEmpty reports whether this replica has no raft state: it has never stored a term, an entry or a snapshot.
+func (g *Group) IsEmpty() bool {
+	return !g.hadState && g.raft.CurrentTerm() == 0 && g.raft.LastIndex() == 0
+}
 
 // HandleApply serves frames of kind FrameKinds.Apply, which carry forwarded writes.
 func (g *Group) HandleApply(ctx context.Context, _ string, payload []byte) ([]byte, error) {

@@ -235,8 +235,12 @@ func (g *Group) reconcile(ctx context.Context) {
 			leaderSince = time.Now()
 		}
 		if v.leading {
-			if err := g.reconcileOnce(ctx, seen, time.Since(leaderSince)); err != nil {
+			applied, err := g.reconcileOnce(ctx, seen, time.Since(leaderSince))
+			if err != nil {
 				g.log.Debug("raft membership change failed", "err", err)
+			}
+			if applied && ctx.Err() == nil {
+				continue // the group lacks a voter between the removal of a replaced node and the promotion of the new one
 			}
 		}
 		select {
@@ -253,14 +257,16 @@ func (g *Group) reconcile(ctx context.Context) {
 // itself, and the missing members may be about to reappear.
 const reapGracePeriod = 30 * time.Second
 
-func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, leaderFor time.Duration) error {
+// reconcileOnce commits the next membership change, and reports whether there was one.
+func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, leaderFor time.Duration) (applied bool, err error) {
 	reap := g.o.ReapAfter
 	if leaderFor < reapGracePeriod {
 		reap = math.MaxInt64
 	}
-	c, ok := NextChange(g.o.ID, g.servers(ctx, seen), g.o.Peers.Peers(), reap)
+	peers := slices.DeleteFunc(slices.Clone(g.o.Peers.Peers()), func(p Peer) bool { return g.mayBeReplaced(ctx, p) })
+	c, ok := NextChange(g.o.ID, g.servers(ctx, seen), peers, reap)
 	if !ok {
-		return nil
+		return false, nil
 	}
 	id := raft.ServerID(c.ID)
 	var f raft.IndexFuture
@@ -275,10 +281,10 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 		f = g.raft.RemoveServer(id, 0, g.o.Timeout)
 	}
 	if err := f.Error(); err != nil {
-		return fmt.Errorf("%v %s: %w", c.Kind, c.ID, err)
+		return false, fmt.Errorf("%v %s: %w", c.Kind, c.ID, err)
 	}
 	g.log.Info("raft membership changed", "change", c.Kind.String(), "member", g.o.NodeName(c.ID), "reason", c.Reason)
-	return nil
+	return true, nil
 }
 
 // Forget permanently removes a dead member, forwarding the request to the leader if necessary. It fails if the member

@@ -150,6 +150,19 @@ func (o *Options) clearRestoredMarker() error {
 	return err
 }
 
+// FindState returns the path of a raft store of one of the given groups in a data directory, or "" if there is none.
+func FindState(dataDir string, groups ...string) string {
+	for _, group := range groups {
+		for _, name := range []string{"log.db", "wal", "term.db", "snapshots"} {
+			path := filepath.Join(dataDir, group, name)
+			if _, err := os.Stat(path); err == nil {
+				return path
+			}
+		}
+	}
+	return ""
+}
+
 // missingStore returns the path of a raft store that is missing from dir, or "" if the log and the term store exist. It
 // tests files and not entries, because a node that is joining may not have received any entry of this group yet.
 func missingStore(dir string, useWAL bool) string {

@@ -50,7 +50,8 @@ func OpenOffline(o Options) (*OfflineGroup, error) {
 // Close closes the stores.
 func (f *OfflineGroup) Close() error { return f.d.close() }
 
-// LogPosition returns the last log position and the membership. It modifies nothing.
+// LogPosition returns the last log position and the membership. The index of an empty group is 0. It
+// modifies nothing.
 func (f *OfflineGroup) LogPosition() (LogPosition, error) {
 	s, c, err := f.readPosition()
 	s.Voters, s.Nonvoters = []string{}, []string{}
@@ -96,10 +97,26 @@ func (f *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err 
 			c = raft.DecodeConfiguration(l.Data)
 		}
 	}
-	if s.Index == 0 {
-		return s, c, errors.New("the raft log is empty and there is no snapshot")
-	}
 	return s, c, nil
+}
+
+// IsMember reports whether this node is in the last stored configuration. If it is not, it has not received the log up
+// to its own addition, or it was removed.
+func (f *OfflineGroup) IsMember() (bool, error) {
+	_, c, err := f.readPosition()
+	return slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return string(s.ID) == f.o.ID }), err
+}
+
+// InitIfEmpty gives a group without a log or a snapshot one entry that has no effect, so that Recover accepts it.
+func (f *OfflineGroup) InitIfEmpty() error {
+	s, _, err := f.readPosition()
+	if err == nil && s.Index == 0 {
+		err = f.d.logs.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogNoop})
+	}
+	if err != nil {
+		return fmt.Errorf("initialize group %s: %w", f.o.Name, err)
+	}
+	return nil
 }
 
 // Recover makes this node the only member of the group, after a majority of the voters was permanently lost. All stored
@@ -117,6 +134,9 @@ func (f *OfflineGroup) recover(cluster string, first []byte) error {
 	s, c, err := f.readPosition()
 	if err != nil {
 		return err
+	}
+	if s.Index == 0 {
+		return errors.New("the raft log is empty and there is no snapshot")
 	}
 	nodeName := f.o.ID
 	for _, m := range c.Servers {

@@ -42,7 +42,7 @@ var layers = map[string][]string{
 	"internal/uwsgigate": {"internal/clock", "internal/uwsgilegion", "legion"},
 	"internal/upgrade":   {"internal/uwsgilegion", "internal/stats", "cachefsm/history", "internal/health", "api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/clusterhealth", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
 
-	"internal/clusterhealth": {"api"},
+	"internal/clusterhealth": {"api", "cachefsm"},
 	"internal/localsecret":   {"internal/atomicfile", "internal/cluster"},
 	// Fills in each component's Config and has the component validate it.
 	"internal/config":        {"internal/wsgi", "internal/uwsgigate", "internal/uwsgilegion", "internal/health", "internal/vip", "internal/tcpforward", "api", "internal/limiter", "internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static", "internal/forwarded", "internal/memcached"},

@@ -70,6 +70,10 @@ func (r healthReporter) members() (out []clusterhealth.Member) {
 		m := clusterhealth.Member{
 			ID: id, Name: n.nodeName(id), Address: gossip.Addr, Role: "joining", Self: id == n.id.ID,
 			Alive: gossip.Alive, Draining: gossip.Meta.Draining, Reports: gossip.Meta.Protocol >= healthProtocol,
+			Client: gossip.Meta.Client, Leaving: gossip.Meta.Leaving,
+		}
+		if m.Name == id {
+			m.Name = cmp.Or(n.cache.MemberName(id), id)
 		}
 		if m.Self {
 			m.Alive, m.Draining = true, n.draining.Load()

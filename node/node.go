@@ -363,6 +363,9 @@ func (n *Node) openIdentity() (*cluster.Identity, error) {
 	if n.deps.ID != nil {
 		return n.deps.ID, nil
 	}
+	if err := cluster.CheckIdentityExists(n.cfg.Data, cachefsm.FindState(n.cfg.Data, "control", "cache")); err != nil {
+		return nil, err
+	}
 	return cluster.OpenIdentity(n.cfg.Data)
 }
 

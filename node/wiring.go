@@ -3,7 +3,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net"
 	"path/filepath"
 	"slices"
@@ -44,6 +43,8 @@ const (
 	daemonsFrame     cluster.FrameKind = 31
 	digestFrame      cluster.FrameKind = 34
 	membersFrame     cluster.FrameKind = 38
+	controlNameFrame cluster.FrameKind = 46
+	cacheNameFrame   cluster.FrameKind = 47
 
 	controlStream byte = 'c'
 	cacheStream   byte = 'k'
@@ -148,6 +149,9 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 		Config: n.cfg.Cluster, Dir: n.cfg.Data, Memory: n.deps.Memory, Identity: n.id, Cluster: n.cluster,
 		Control: n.control, Cache: n.cache, Log: n.log, Alive: n.aliveMembers, Names: n.nodeNames,
 	}
+	if err := n.bootstrap.Load(); err != nil {
+		return err
+	}
 	n.clusterHealth.AddSource(n.rebuildProblems)
 	n.openTickets()
 	n.openDigestChecker()
@@ -162,9 +166,9 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		ProbeIdle: true, Running: n.runningVoters,
 	}
 	o.Joined, o.Resumed, o.BeforeWrite = n.id.ClusterID != "", n.upgrader.resumed != nil, n.deps.BeforeDiskWrite
-	o.Kinds.Acks = uint8(controlAcksFrame)
+	o.Kinds.Acks, o.Kinds.NameConflict = uint8(controlAcksFrame), uint8(controlNameFrame)
 	if stream == cacheStream {
-		o.Kinds.Acks = uint8(cacheAcksFrame)
+		o.Kinds.Acks, o.Kinds.NameConflict = uint8(cacheAcksFrame), uint8(cacheNameFrame)
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
 		o.ProbeQuorum, o.RestoreInBackground = true, n.upgrader.resumed != nil
 	}
@@ -176,7 +180,7 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 	}
 	g, err := cachefsm.Open(o)
 	if err != nil {
-		return nil, fmt.Errorf("open %s group: %w", name, err)
+		return nil, err
 	}
 	if n.cluster != nil {
 		n.cluster.Handle(frames, g.HandleApply)
@@ -184,6 +188,7 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		n.cluster.Handle(frames+2, g.HandleTerm)
 		n.cluster.Handle(frames+3, g.HandleForget)
 		n.cluster.Handle(cluster.FrameKind(o.Kinds.Acks), g.HandleAcks)
+		n.cluster.Handle(cluster.FrameKind(o.Kinds.NameConflict), g.HandleNameConflict)
 	}
 	return g, nil
 }

@@ -146,8 +146,9 @@ their data directories before starting them, so that they join as new nodes.
 Writes that only the lost nodes had are lost. New epochs are higher than all
 earlier ones, and no lord is elected until all earlier leases have expired.
 
-A node that must be rebuilt has lost or altered acknowledged writes. Recover
-from it only if there is no other survivor and no better backup; add --force.`,
+A node that must be rebuilt has lost or altered acknowledged writes, and a node
+that had not finished joining lacks some. Recover from such a node only if there
+is no other survivor and no better backup; add --force.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			dir, err := c.findDataDir()
 			if err != nil {
@@ -173,7 +174,7 @@ from it only if there is no other survivor and no better backup; add --force.`,
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "modify the data directory instead of only inspecting it")
-	cmd.Flags().BoolVar(&force, "force", false, "with --yes, accept a node that must be rebuilt")
+	cmd.Flags().BoolVar(&force, "force", false, "with --yes, accept untrusted or incomplete data")
 	return cmd
 }
 
@@ -214,11 +215,16 @@ func printRecoverResult(w io.Writer, r recoverResult, dir string) {
 	group("cache", r.Cache.Term, r.Cache.Index, r.Cache.Voters)
 	if r.Recovered {
 		fmt.Fprintln(w, "\nrecovered: start this node now, then the others with empty data directories.")
-		fmt.Fprintln(w, "While it is the only node, a legion needs legion-quorum = NAME 1 to elect a lord.")
+		fmt.Fprintln(w, "If legion-quorum is set, lower it until the other nodes are back.")
 		return
 	}
 	if r.RebuildRequired != "" {
 		fmt.Fprintf(w, "\nthis node must be rebuilt: %s\n", r.RebuildRequired)
+	}
+	if r.Incomplete != "" {
+		fmt.Fprintf(w, "\nthis node's data is incomplete: %s\n", r.Incomplete)
+	}
+	if r.RebuildRequired != "" || r.Incomplete != "" {
 		fmt.Fprintf(w, "nothing was changed. Only if no other node survives, run: cohort recover --data %s --yes --force\n", dir)
 		return
 	}

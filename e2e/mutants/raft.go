@@ -254,6 +254,16 @@ func raftMutants() []mutant {
 			cacheTest("TestShouldBootstrap"),
 		},
 		{
+			"a node that has seen a cluster bootstraps another",
+			one("internal/bootstrap/bootstrap.go", "(b.Cluster == nil || b.seen.Load() == nil)", "true"),
+			nodeTest("TestPartlyJoinedNodePreventsBootstrap"),
+		},
+		{
+			"a replaced node evicts its replacement",
+			one("cachefsm/replaced.go", "if len(notice.Holders) == 0 {", "if true {"),
+			nodeTest("TestReplacedDataDirIsRefused"),
+		},
+		{
 			"a node starts without its log",
 			one("cachefsm/rebuild.go", `if o.Dir == "" || !o.Joined {`, "if true {"),
 			nodeTest("TestNodeWithoutRaftStoreRefusesToStart"),

@@ -28,6 +28,7 @@ type DataDirInfo struct {
 	Cache   cachefsm.LogPosition `json:"cache"`
 
 	RebuildRequired string `json:"rebuild_required,omitempty"` // why the node refuses to start with this data
+	Incomplete      string `json:"incomplete,omitempty"`       // what the node lacks, if it is not a member of both groups
 }
 
 // epochOrigin is the time from which a new era counts the seconds that raise its epochs (R28).
@@ -94,7 +95,25 @@ func (r *lockedDataDir) info() (s DataDirInfo, err error) {
 	if s.Control, err = r.control.LogPosition(); err != nil {
 		return s, err
 	}
-	s.Cache, err = r.cache.LogPosition()
+	if s.Cache, err = r.cache.LogPosition(); err != nil {
+		return s, err
+	}
+	if s.Control.Index == 0 && s.Cache.Index == 0 {
+		return s, errors.New("both raft logs are empty; use another node's data directory, or restore a backup")
+	}
+	inControl, err := r.control.IsMember()
+	if err != nil {
+		return s, err
+	}
+	inCache, err := r.cache.IsMember()
+	switch {
+	case !inControl && !inCache:
+		s.Incomplete = "it is a member of neither raft group, so it lacks cached data and the record of epochs"
+	case !inControl:
+		s.Incomplete = "it is not a member of the control group, so it lacks the record of epochs, and only a correct clock keeps them increasing"
+	case !inCache:
+		s.Incomplete = "it is not a member of the cache group, so it lacks cached data and counters"
+	}
 	return s, err
 }
 
@@ -115,10 +134,10 @@ func Inspect(dir string) (s DataDirInfo, err error) {
 // come back. No legion gets a lord until all earlier leases must have expired. If Recover is interrupted, it must be
 // run again before the node can start.
 //
-// Recover refuses a directory that is marked as requiring a rebuild.
+// Recover refuses a directory that is marked as requiring a rebuild, or whose node has not joined both raft groups.
 func Recover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(dir, at, false) }
 
-// ForceRecover is like Recover, but also accepts a directory that is marked as requiring a rebuild, and removes the mark.
+// ForceRecover is like Recover, but also accepts the directories that Recover refuses, and removes a rebuild mark.
 func ForceRecover(dir string, at time.Time) (DataDirInfo, error) { return recoverDir(dir, at, true) }
 
 func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err error) {
@@ -134,8 +153,18 @@ func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err e
 	if before.RebuildRequired != "" && !force {
 		return result, fmt.Errorf("this node's data is not trustworthy: %s; recover from another node, or add --force to accept the loss", before.RebuildRequired)
 	}
-	done, err := markInProgress(dir, "cohort recover --yes")
+	command := "cohort recover --yes"
+	if before.Incomplete != "" {
+		if !force {
+			return result, fmt.Errorf("this node's data is incomplete: %s; recover from another node, restore a backup, or add --force to accept the loss", before.Incomplete)
+		}
+		command += " --force"
+	}
+	done, err := markInProgress(dir, command)
 	if err != nil {
+		return result, err
+	}
+	if err := errors.Join(r.control.InitIfEmpty(), r.cache.InitIfEmpty()); err != nil {
 		return result, err
 	}
 	id := bootstrap.NewClusterID()

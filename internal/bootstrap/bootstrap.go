@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -42,11 +43,13 @@ type Bootstrapper struct {
 	Alive func() map[string]cluster.Member
 	// Names returns the sorted names of the nodes with the given IDs.
 	Names func(ids []string) []string
+
+	seen atomic.Pointer[string] // ID of the last cluster that the node saw before it joined one; see seenFile
 }
 
 // Run bootstraps a new cluster once enough new nodes see each other, or waits until an existing cluster adds this node.
-// Meanwhile it gossips the node's progress. A node whose data directory belongs to a cluster never bootstraps another
-// one. Run calls ready immediately and returns when ctx is done or on a disk error.
+// Meanwhile it gossips the node's progress. A node that is not new (see IsNew) never takes part in a bootstrap.
+// Run calls ready immediately and returns when ctx is done or on a disk error.
 func (b *Bootstrapper) Run(ctx context.Context, ready func()) error {
 	ready()
 	if err := b.resumeInterrupted(); err != nil {
@@ -104,6 +107,9 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 	if err := b.syncClusterID(ctx); err != nil {
 		return false, err
 	}
+	if err := b.noteExistingCluster(); err != nil {
+		return false, err
+	}
 	fresh := b.IsNew()
 	joined = !fresh && b.Identity.ClusterID != ""
 	if b.Cluster == nil {
@@ -125,10 +131,10 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 	return joined, nil
 }
 
-// IsNew reports whether the node belongs to no cluster: it has no cluster ID, no raft log and no raft configuration.
+// IsNew reports whether the node may take part in a bootstrap: it has no cluster ID and no raft state in either group,
+// and it has not seen an existing cluster. It is safe for concurrent use.
 func (b *Bootstrapper) IsNew() bool {
-	voters, others := b.Control.Members()
-	return b.Identity.ClusterID == "" && !b.Control.HasState() && len(voters)+len(others) == 0
+	return b.Identity.Cluster() == "" && b.Control.IsEmpty() && b.Cache.IsEmpty() && (b.Cluster == nil || b.seen.Load() == nil)
 }
 
 // syncClusterID stores the committed cluster ID in the data directory. If there is none yet and this node is the
@@ -146,29 +152,39 @@ func (b *Bootstrapper) syncClusterID(ctx context.Context) error {
 	if committed == "" || committed == b.Identity.ClusterID {
 		return nil
 	}
-	b.Log.Info("joined cluster", "cluster", committed)
-	return b.Identity.SetClusterID(committed)
+	return b.join(committed)
 }
 
 // WaitReason explains to the operator why the node has no cluster yet. It returns "" if the node is in a cluster or is
 // about to be. It is safe for concurrent use.
 func (b *Bootstrapper) WaitReason() string {
-	voters, others := b.Control.Members()
-	if b.Cluster == nil || b.Control.ClusterID() != "" || b.Control.HasState() || len(voters)+len(others) > 0 {
+	if voters, nonvoters := b.Control.Members(); b.Cluster == nil || b.Control.ClusterID() != "" || len(voters)+len(nonvoters) > 0 {
 		return ""
 	}
-	return waitReason(b.Config, slices.Collect(maps.Values(b.Alive())))
+	others := b.Alive()
+	delete(others, b.Identity.ID)
+	if !b.IsNew() && !b.othersHaveCluster() {
+		return "this node has data of an existing cluster or has seen one, so it does not bootstrap another; " + lostClusterRemedy
+	}
+	self := cluster.Member{Name: b.Config.Node, Meta: cluster.Meta{Client: b.Config.Client, Expect: b.Config.Expect}}
+	return waitReason(b.Config, append(slices.Collect(maps.Values(others)), self))
 }
+
+const lostClusterRemedy = "start that cluster's nodes; if half or more of its voters have lost their data, use `cohort recover` on a node " +
+	"that still has its data, or `cohort restore`; to discard the cluster, stop all nodes and empty their data directories"
 
 // waitReason puts the decision of cachefsm.ShouldBootstrap into words. alive includes this node.
 func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 	slices.SortFunc(alive, func(a, b cluster.Member) int { return strings.Compare(a.Name, b.Name) })
+	if i := slices.IndexFunc(alive, func(m cluster.Member) bool { return m.Meta.ClusterID != "" }); i >= 0 {
+		return fmt.Sprintf("%s belongs to a cluster that has not added this node yet; "+
+			"if half or more of its voters have lost their data, it never will: use `cohort recover` on a node that still has its data", alive[i].Name)
+	}
 	var present []string
 	for _, m := range alive {
 		switch {
-		case m.Meta.ClusterID != "":
-			return fmt.Sprintf("%s belongs to a cluster that has not added this node yet; "+
-				"if half or more of its voters have lost their data, it never will: use `cohort recover` on a node that still has its data", m.Name)
+		case !m.Meta.NoState && m.Meta.MemberDigest != "": // without a digest, the node has not published its state yet
+			return m.Name + " has data of an existing cluster or has seen one, so no new cluster is bootstrapped; " + lostClusterRemedy
 		case m.Meta.Client:
 			continue
 		case cfg.Expect > 0 && m.Meta.Expect != cfg.Expect:
@@ -269,7 +285,7 @@ func (b *Bootstrapper) resumeInterrupted() error {
 	if err != nil {
 		return err
 	}
-	if b.Identity.ClusterID == "" && !b.Control.HasState() && b.othersHaveCluster() {
+	if b.Identity.ClusterID == "" && !b.Control.HasState() && (b.seen.Load() != nil || b.othersHaveCluster()) {
 		return os.Remove(path)
 	}
 	voters, err := parseVoters(data)

@@ -67,6 +67,16 @@ func OpenIdentity(dir string) (*Identity, error) {
 	return i, nil
 }
 
+// CheckIdentityExists returns a *damage.Error if dir has no identity file although it contains the raft store at the
+// path state, which is "" if there is none. OpenIdentity would give the votes and the log of one node to a new one.
+func CheckIdentityExists(dir, state string) error {
+	path := filepath.Join(dir, identityFile)
+	if _, err := os.Stat(path); state != "" && errors.Is(err, fs.ErrNotExist) {
+		return damage.Errorf(path, "the file is missing, but %s exists", state)
+	}
+	return nil
+}
+
 // ResumeIdentity continues an incarnation after an in-place upgrade. lock is the lock file inherited from the previous
 // binary. On success the Identity owns it.
 func ResumeIdentity(dir string, lock *os.File, id string, incarnation uint64) (*Identity, error) {

@@ -28,6 +28,7 @@ type Member struct {
 	Role              string // as in api.Member
 	Self, Alive       bool
 	Draining          bool
+	Client, Leaving   bool // it is configured never to vote; it is leaving the cluster
 	Reports           bool // its protocol version includes health reports
 }
 
@@ -80,6 +81,7 @@ func assess(nodes []observed, waiting string) api.Health {
 		})
 	} else {
 		h.FailureTolerance = a.checkQuorums()
+		a.checkVoters()
 		for _, name := range a.legionNames() {
 			l := a.checkLegion(name)
 			h.Legions, h.FailureTolerance = append(h.Legions, l), min(h.FailureTolerance, l.FailureTolerance)

@@ -18,7 +18,7 @@ func runMonitor(t *testing.T, peerReports bool, setUp func(*Monitor)) (m *Monito
 	sent = new(atomic.Int64)
 	m = NewMonitor(Deps{
 		Members: func() []Member {
-			return []Member{healthyNodes(1)[0].Member, {ID: "id2", Name: "n2", Role: "client", Alive: true, Reports: peerReports}}
+			return []Member{healthyNodes(1)[0].Member, {ID: "id2", Name: "n2", Role: "client", Client: true, Alive: true, Reports: peerReports}}
 		},
 		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
 		Send: func(string, []byte) { sent.Add(1) }, Stopping: func() bool { return false }, Log: slog.New(slog.DiscardHandler),
