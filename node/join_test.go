@@ -135,6 +135,21 @@ func TestClusterIsDegradedUntilRebuiltNodeVotes(t *testing.T) {
 	})
 }
 
+func TestNodeThatCannotCatchUpDegradesCluster(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3)
+		w.awaitHealthy(1)
+		late := w.add(4)
+		late.start()
+		if err := late.running().cache.Close(); err != nil {
+			w.t.Fatal(err)
+		}
+		w.awaitHealth(2*time.Second, all, func(h api.Health) bool {
+			return h.State == api.Degraded && slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return p.Kind == "node-joining" && p.Node == "n4" })
+		})
+	})
+}
+
 func TestReplacedDataDirIsRefused(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
