@@ -60,6 +60,7 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 		return nil, err
 	}
 	h.spool = spool.New(h.cfg.LimitPost)
+	h.spool.Warn = h.warn
 	h.proxy = proxy.New(proxy.Config{
 		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.UpstreamTimeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,
 	}, h.spool, h.warn)
@@ -71,6 +72,7 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 		return nil, err
 	}
 	h.subscribers = h.cfg.Subscriptions.pool()
+	h.subscribers.IsDown = h.proxy.IsDown
 	if h.mounts, err = h.compileMounts(append(slices.Clone(h.cfg.Mounts), h.cfg.implicitMounts()...)); err != nil {
 		return nil, err
 	}

@@ -104,7 +104,7 @@ func (h *Handlers) candidates(r *router.Request) (all []proxy.Candidate) {
 			servers = h.subscribers.Lookup(h.cfg.Subscriptions.Fallback, time.Now())
 		}
 		for _, s := range servers {
-			all = append(all, h.proxy.UWSGICandidate(s.Address, s.Modifier1, s.Modifier2))
+			all = append(all, h.proxy.UWSGICandidate(s.Address, s.Modifier1, s.Modifier2, hostBalancer{&h.subscribers, s.Host}))
 		}
 		all = h.proxy.HealthyFirst(all)
 	}
@@ -115,6 +115,19 @@ func (h *Handlers) candidates(r *router.Request) (all []proxy.Candidate) {
 		all = append(all, h.httpFallback.Candidates()...)
 	}
 	return all
+}
+
+// hostBalancer is the [proxy.Balancer] for the subscribers of one host.
+type hostBalancer struct {
+	pool *subscription.Pool
+	host string
+}
+
+func (b hostBalancer) Next() string {
+	if servers := b.pool.Lookup(b.host, time.Now()); len(servers) > 0 {
+		return servers[0].Address
+	}
+	return ""
 }
 
 // Announce periodically subscribes this node to the configured routers until ctx is canceled. It then unsubscribes,

@@ -130,7 +130,7 @@ func (p *scriptProcess) relay(r *router.Request, timeout time.Duration) error {
 	if err != nil {
 		return err
 	}
-	return relay.CGIResponse(r, status, phrase, header, &timeoutReader{f: p.stdout, in: in, timeout: timeout, left: -1})
+	return relay.CGIResponse(r, status, phrase, header, &timeoutReader{f: p.stdout, in: in, timeout: timeout, left: -1}, relay.Upstream{})
 }
 
 // timeoutReader reads from a pipe with a timeout on each read and an optional size limit.

@@ -52,7 +52,7 @@ func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTr
 	}
 	rt.headersDone()
 	p.recordLatency(addr, rt.start)
-	if err := relay.CGIResponse(r, status, phrase, lines, in); err != nil {
+	if err := relay.CGIResponse(r, status, phrase, lines, in, relay.Upstream{Spool: p.spool, Conn: rt.conn}); err != nil {
 		return relay.UpstreamError(r.Context(), addr, rt.rootCause(err))
 	}
 	return nil

@@ -269,7 +269,7 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 		return p.noResponse(r, addr, fmt.Errorf("unexpected informational response %s", resp.Status), true)
 	}
 	p.recordLatency(addr, start)
-	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, resp.ContentLength); err != nil {
+	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, resp.ContentLength, relay.Upstream{Spool: p.spool, Conn: resp.Body}); err != nil {
 		return relay.UpstreamError(r.Context(), addr, err)
 	}
 	return nil

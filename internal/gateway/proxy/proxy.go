@@ -49,6 +49,7 @@ type Proxy struct {
 	retried        retryCounters
 	counters       map[string]*upstreamCounters // configured upstreams by address; read-only while serving
 	pools          []*workerPool                // read-only while serving
+	webSockets     webSocketSet
 
 	mu   sync.Mutex
 	down map[string]time.Time // time of the last failure, by upstream address
@@ -197,7 +198,8 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr st
 
 const downDuration = 2 * time.Second
 
-func (p *Proxy) isDown(addr string) bool {
+// IsDown reports whether the upstream at addr has failed within the last two seconds.
+func (p *Proxy) IsDown(addr string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at, ok := p.down[addr]

@@ -32,8 +32,9 @@ func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered 
 
 // Candidate is one upstream that a request may be forwarded to.
 type Candidate struct {
-	group *Group
-	addr  string
+	group    *Group
+	addr     string
+	balancer Balancer // the set that the upstream was chosen from
 }
 
 // Serve forwards the request to the next upstream of the group in round-robin order, and retries on the others where
@@ -54,7 +55,8 @@ func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 			defer body.Close()
 		}
 	}
-	for i, s := range candidates {
+	for i := range candidates {
+		s := candidates[i]
 		body.Rewind(r)
 		if err = p.recordResult(r, s.addr, s.group.forward(r, s.addr)); err == nil {
 			return
@@ -62,6 +64,7 @@ func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 		if i == len(candidates)-1 || !canRetry(body, r, err) {
 			break
 		}
+		p.rebalance(s, candidates[i+1:])
 		p.retried.count(err)
 		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", i+1, "next", candidates[i+1].addr, "uri", r.HTTP.RequestURI)
 	}
@@ -87,12 +90,12 @@ func (n *retryCounters) count(err error) {
 // Candidates returns the upstreams of the group in round-robin order, with recently failed ones last.
 func (t *Group) Candidates() []Candidate {
 	if len(t.addrs) == 1 {
-		return []Candidate{{t, t.addrs[0]}}
+		return []Candidate{{t, t.addrs[0], t}}
 	}
-	first := int(t.next.Add(1))
+	first := t.nextIndex()
 	all := make([]Candidate, len(t.addrs))
 	for i := range all {
-		all[i] = Candidate{t, t.addrs[(first+i)%len(t.addrs)]}
+		all[i] = Candidate{t, t.addrs[(first+i)%len(t.addrs)], t}
 	}
 	return t.proxy.HealthyFirst(all)
 }
@@ -166,7 +169,7 @@ func canRetry(l *spool.Payload, r *router.Request, err error) bool {
 func (p *Proxy) HealthyFirst(all []Candidate) []Candidate {
 	var up, down []Candidate
 	for _, s := range all {
-		if p.isDown(s.addr) {
+		if p.IsDown(s.addr) {
 			down = append(down, s)
 		} else {
 			up = append(up, s)
@@ -175,7 +178,8 @@ func (p *Proxy) HealthyFirst(all []Candidate) []Candidate {
 	return append(up, down...)
 }
 
-// UWSGICandidate returns a Candidate for an upstream that is not in the configuration and speaks the uwsgi protocol.
-func (p *Proxy) UWSGICandidate(addr string, modifier1, modifier2 uint8) Candidate {
-	return Candidate{&Group{proxy: p, modifier1: modifier1, modifier2: modifier2}, addr}
+// UWSGICandidate returns a Candidate for an upstream that is not in the configuration and speaks the uwsgi protocol. b is
+// the set that it was chosen from.
+func (p *Proxy) UWSGICandidate(addr string, modifier1, modifier2 uint8, b Balancer) Candidate {
+	return Candidate{&Group{proxy: p, modifier1: modifier1, modifier2: modifier2}, addr, b}
 }

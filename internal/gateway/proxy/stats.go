@@ -85,7 +85,7 @@ func (p *Proxy) Upstreams() []UpstreamStatus {
 	var all []UpstreamStatus
 	for _, addr := range slices.Sorted(maps.Keys(p.counters)) {
 		u := p.counters[addr]
-		all = append(all, UpstreamStatus{addr, !p.isDown(addr), u.responses.Load(), u.failed.Load()})
+		all = append(all, UpstreamStatus{addr, !p.IsDown(addr), u.responses.Load(), u.failed.Load()})
 	}
 	return all
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
@@ -16,7 +17,7 @@ import (
 // tunnel relays a connection that was upgraded to another protocol, such as WebSocket. It copies data in both
 // directions until either side closes or the gateway shuts down. When it returns, both connections are closed and its
 // goroutine has exited.
-func tunnel(r *router.Request, rt *roundTrip, resp *http.Response) error {
+func (p *Proxy) tunnel(r *router.Request, rt *roundTrip, resp *http.Response) error {
 	if upgradeProtocol(http.Header{"Connection": resp.Header["Connection"], "Upgrade": resp.Header["Upgrade"]}) == "" {
 		return relay.UpstreamError(r.Context(), rt.addr, fmt.Errorf("101 response has no Upgrade header"))
 	}
@@ -33,7 +34,8 @@ func tunnel(r *router.Request, rt *roundTrip, resp *http.Response) error {
 		return relay.UpstreamError(r.Context(), rt.addr, fmt.Errorf("hijack client connection for protocol upgrade: %w", err))
 	}
 	defer client.Close()
-	defer context.AfterFunc(r.Context(), func() { client.Close() })() // also unblocks a write to a client that is not reading
+	stopCloseOnCancel := context.AfterFunc(r.Context(), func() { client.Close() }) // also unblocks a write to a client that is not reading
+	defer stopCloseOnCancel()
 	backend := rt.conn.Conn
 	rt.conn.timeout = 0 // request timeouts do not apply to a tunnel
 	if rt.stopCloseOnCancel() {
@@ -51,6 +53,12 @@ func tunnel(r *router.Request, rt *roundTrip, resp *http.Response) error {
 		}
 	}
 	if _, err := client.Write(append(header, "\r\n"...)); err != nil {
+		return nil
+	}
+	if strings.EqualFold(resp.Header.Get("Upgrade"), "websocket") {
+		stopCloseOnCancel() // relayWebSocket sends close frames first
+		rt.stopCloseOnCancel()
+		p.webSockets.run(r.Context(), rt.addr, func(ctx context.Context) { relayWebSocket(ctx, client, backend, buf, rt.in) })
 		return nil
 	}
 	done := make(chan struct{})

@@ -107,9 +107,9 @@ func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, l 
 	rt.headersDone()
 	p.recordLatency(rt.addr, rt.start)
 	if resp.StatusCode == http.StatusSwitchingProtocols {
-		return tunnel(r, rt, resp)
+		return p.tunnel(r, rt, resp)
 	}
-	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, resp.ContentLength); err != nil {
+	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, resp.ContentLength, relay.Upstream{Spool: p.spool, Conn: rt.conn}); err != nil {
 		return relay.UpstreamError(r.Context(), rt.addr, rt.rootCause(err))
 	}
 	return nil

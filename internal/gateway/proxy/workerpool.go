@@ -168,16 +168,19 @@ func (c *workerPool) acquire(ctx context.Context) (*worker, error) {
 var errRestarting = errors.New("worker is being restarted")
 
 // leastLoaded returns the ready worker with the fewest in-flight requests, or nil if none is ready. Ties are broken
-// round robin. The caller must hold the pool's mutex.
+// round robin, starting after the previous choice, so that the successor of an unavailable worker gets no extra turn.
+// The caller must hold the pool's mutex.
 func (c *workerPool) leastLoaded() (best *worker) {
-	first := int(c.next.Add(1))
+	first := int(c.next.Load()) + 1
 	for i := range c.workers {
-		w := c.workers[(first+i)%len(c.workers)]
+		at := (first + i) % len(c.workers)
+		w := c.workers[at]
 		if w.ready && c.readyPath != "" && statSocket(w.addr) != w.socket { // a new process owns the socket
 			w.markNotReady(errors.New("worker was restarted and has not passed its readiness check yet"))
 		}
 		if w.ready && !w.draining && (best == nil || w.inFlight < best.inFlight) {
 			best = w
+			c.next.Store(uint32(at))
 		}
 	}
 	return best
@@ -312,6 +315,7 @@ func (c *workerPool) replace(ctx context.Context, w *worker, grace time.Duration
 	w.draining = true
 	c.mu.Unlock()
 	c.waitFor(ctx, grace, func() bool { return w.inFlight == 0 })
+	c.proxy.webSockets.close(w.addr)
 	c.proxy.Close() // some servers do not exit while keep-alive connections are open
 	if ctx.Err() == nil {
 		restart()

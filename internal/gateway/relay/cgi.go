@@ -65,12 +65,12 @@ func contentLength(header http.Header) int64 {
 
 // CGIResponse streams a CGI response to the client. The body ends after Content-Length bytes, or at EOF if there is no
 // such header.
-func CGIResponse(r *router.Request, status int, phrase string, header http.Header, body io.Reader) error {
+func CGIResponse(r *router.Request, status int, phrase string, header http.Header, body io.Reader, from Upstream) error {
 	length := contentLength(header)
 	if length >= 0 {
 		body = &fixedLengthReader{r: body, left: length}
 	}
-	return Response(r, status, phrase, header, body, length)
+	return Response(r, status, phrase, header, body, length, from)
 }
 
 // fixedLengthReader reads exactly a given number of bytes, and returns io.ErrUnexpectedEOF if the source ends early.

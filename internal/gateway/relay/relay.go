@@ -10,12 +10,20 @@ import (
 	"sync"
 
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
+	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/router"
 )
 
+// Upstream enables reading a response ahead of a slow client; see [spool.Spool.BufferResponse]. The zero value disables
+// it.
+type Upstream struct {
+	Spool *spool.Spool
+	Conn  io.Closer
+}
+
 // Response streams an upstream response to the client, without its hop-by-hop headers. length is the size of the body
 // in bytes, or -1 if unknown. Response returns only errors from reading the body; a client disconnect is not an error.
-func Response(r *router.Request, status int, phrase string, header http.Header, body io.Reader, length int64) error {
+func Response(r *router.Request, status int, phrase string, header http.Header, body io.Reader, length int64, from Upstream) error {
 	httpmsg.DropHopByHop(header)
 	r.StartResponse(status, phrase)
 	out := r.Header()
@@ -25,9 +33,20 @@ func Response(r *router.Request, status int, phrase string, header http.Header, 
 	if r.HTTP.Method == http.MethodHead || status == http.StatusNoContent || status == http.StatusNotModified {
 		return nil
 	}
+	return streamBody(r, status, body, length, from)
+}
+
+// streamBody sends the headers and the body. No goroutine reads body after it has returned.
+func streamBody(r *router.Request, status int, body io.Reader, length int64, from Upstream) error {
 	// Flush the headers early only for 2xx responses to HTTP/1.1 clients. Other statuses usually have no body and
 	// should keep Content-Length: 0, and HTTP/1.0 clients need a length where one can be computed.
-	if length < 0 && status < http.StatusMultipleChoices && r.HTTP.ProtoAtLeast(1, 1) && !hasBufferedData(body) {
+	flushHeaders := length < 0 && status < http.StatusMultipleChoices && r.HTTP.ProtoAtLeast(1, 1) && !hasBufferedData(body)
+	if from.Spool != nil {
+		buffer := from.Spool.BufferResponse(r, body, from.Conn)
+		defer buffer.Close()
+		body = buffer
+	}
+	if flushHeaders {
 		r.Flush() // an event stream may send its headers long before its first event
 	}
 	return copyBody(r, body, length < 0)

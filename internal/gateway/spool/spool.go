@@ -1,8 +1,8 @@
-// Package spool reads and buffers request bodies.
+// Package spool reads and buffers request and response bodies.
 //
 // A [Body] enforces read timeouts on the client. A [Spool] determines the length of a chunked body by buffering it in
 // memory or in a temporary file, because uwsgi, FastCGI, SCGI and CGI need the length before the first byte. The result
-// is a [Payload].
+// is a [Payload]. A [ResponseBuffer] reads a response ahead of a slow client.
 package spool
 
 import (
@@ -24,7 +24,7 @@ const (
 	stalledAfter    = 5 * time.Second // an upload is stalled if it takes longer than this for MaxInMemory bytes
 )
 
-// Spool buffers request bodies of unknown length. All requests share one size budget, because the temporary directory
+// Spool buffers request bodies of unknown length. All of them share one size budget, because the temporary directory
 // is shared and may be backed by memory. A Spool is safe for concurrent use; do not change its fields while it is in
 // use.
 type Spool struct {
@@ -34,9 +34,16 @@ type Spool struct {
 	readAheadSlots   chan struct{} // semaphore for read-aheads that exceed MaxInMemory
 	ReadAheadTimeout time.Duration // max duration of a read-ahead; the client may be waiting for the response before it sends more
 
-	mu      sync.Mutex
-	used    int64
-	uploads []*spoolFile // bodies that are still being received
+	// Responses have their own budget, so that slow downloads cannot make uploads fail.
+	ResponseLimit    int64                              // max size of the temporary file of one response, in bytes
+	ResponseCapacity int64                              // max total size of those files, in bytes
+	Warn             func(message string, attrs ...any) // logs a failure of such a file
+	responseBuffers  sync.Pool
+
+	mu            sync.Mutex
+	responseBytes int64
+	used          int64
+	uploads       []*spoolFile // bodies that are still being received
 }
 
 // New returns an empty Spool. limit is the max size of one body in bytes; 0 means 1 GiB.
@@ -46,6 +53,9 @@ func New(limit int64) *Spool {
 		Capacity:         max(limit, defaultCapacity) + 1, // one extra byte, to detect a body that exceeds the limit
 		readAheadSlots:   make(chan struct{}, 256),
 		ReadAheadTimeout: 5 * time.Second,
+		ResponseLimit:    defaultResponseLimit,
+		ResponseCapacity: defaultCapacity,
+		Warn:             func(string, ...any) {},
 	}
 }
 

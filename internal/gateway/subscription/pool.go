@@ -18,6 +18,9 @@ type Pool struct {
 	Expiry       time.Duration // time after its last announcement at which a server is dropped
 	MaxClockSkew time.Duration // max difference between a signed timestamp and the local clock
 
+	// IsDown reports whether the server at an address has recently failed. If it is nil, none has.
+	IsDown func(address string) bool
+
 	mu         sync.Mutex
 	hosts      map[string][]*poolEntry // keyed by Server.Host
 	count      int
@@ -133,7 +136,8 @@ func (p *Pool) sweep(now time.Time) {
 }
 
 // Lookup returns the servers for the value of a Host header, trying it first with and then without its port. The first
-// server is chosen by weighted round robin; the others are alternatives for retries.
+// server is chosen by weighted round robin; the others are alternatives for retries. A server that is down is chosen
+// only if all are, so the rest share its requests by weight.
 func (p *Pool) Lookup(host string, now time.Time) []Server {
 	host = strings.ToLower(host)
 	p.mu.Lock()
@@ -150,22 +154,36 @@ func (p *Pool) Lookup(host string, now time.Time) []Server {
 	if len(all) == 0 {
 		return nil
 	}
-	// Smooth weighted round robin, as in nginx: every server gains its weight in credit, and the one with the most
-	// credit is chosen and pays the total.
-	next, total := 0, 0
-	for i, m := range all {
-		m.credit += m.Weight
-		total += m.Weight
-		if m.credit > all[next].credit {
-			next = i
-		}
+	next := choose(all, p.IsDown)
+	if next < 0 {
+		next = choose(all, nil)
 	}
-	all[next].credit -= total
 	servers := make([]Server, len(all))
 	for i := range all {
 		servers[i] = all[(next+i)%len(all)].Server
 	}
 	return servers
+}
+
+// choose returns the index of the next server, or -1 if skip, which may be nil, excludes all of them. It uses smooth
+// weighted round robin, as nginx does: every server gains its weight in credit, and the one with the most credit is
+// chosen and pays the total.
+func choose(all []*poolEntry, skip func(address string) bool) int {
+	next, total := -1, 0
+	for i, m := range all {
+		if skip != nil && skip(m.Address) {
+			continue
+		}
+		m.credit += m.Weight
+		total += m.Weight
+		if next < 0 || m.credit > all[next].credit {
+			next = i
+		}
+	}
+	if next >= 0 {
+		all[next].credit -= total
+	}
+	return next
 }
 
 // All returns every subscribed server, sorted by host.

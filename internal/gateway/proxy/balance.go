@@ -1,0 +1,39 @@
+package proxy
+
+import "slices"
+
+// A Balancer distributes requests across a set of upstreams. Its dynamic type must be comparable.
+type Balancer interface {
+	// Next returns the address of the upstream whose turn it is, and passes the turn on. It skips upstreams that have
+	// recently failed, unless all have.
+	Next() string
+}
+
+// Next implements [Balancer] with round robin.
+func (t *Group) Next() string { return t.addrs[t.nextIndex()] }
+
+// nextIndex returns the index of the next upstream that has not recently failed. It uses up the turns of those that it
+// skips; otherwise their successor would be chosen again for each of them.
+func (t *Group) nextIndex() int {
+	n := uint32(len(t.addrs))
+	for skipped := uint32(0); ; skipped++ {
+		if i := t.next.Add(1) % n; skipped == n || !t.proxy.IsDown(t.addrs[i]) {
+			return int(i)
+		}
+	}
+}
+
+// rebalance moves the upstream that should take the retry after a failure to the front of rest. A retry takes a turn
+// like a new request. Otherwise one upstream would get every request that finds its predecessor down.
+func (p *Proxy) rebalance(failed Candidate, rest []Candidate) {
+	b := failed.balancer
+	if rest[0].balancer != b || p.IsDown(rest[0].addr) {
+		return // the set has no healthy upstream left
+	}
+	addr := b.Next()
+	if i := slices.IndexFunc(rest, func(c Candidate) bool { return c.balancer == b && c.addr == addr }); i > 0 {
+		chosen := rest[i]
+		copy(rest[1:], rest[:i])
+		rest[0] = chosen
+	}
+}
