@@ -21,7 +21,7 @@ func ParseCalendar(data []byte) (calendar *Component, uid string, err error) {
 		return nil, "", fmt.Errorf("expected VCALENDAR, found %.40s", calendar.Name)
 	}
 	if version := calendar.text("VERSION"); version != "2.0" {
-		return nil, "", ErrVersion
+		return nil, "", fmt.Errorf("%w: found %.40q", ErrVersion, version)
 	}
 	if calendar.find("METHOD") != nil {
 		return nil, "", errors.New("a stored calendar object must not have a METHOD property")

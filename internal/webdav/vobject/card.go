@@ -19,7 +19,7 @@ func ParseCard(data []byte) (card *Component, uid string, err error) {
 		return nil, "", fmt.Errorf("expected VCARD, found %.40s", card.Name)
 	}
 	if version := card.text("VERSION"); version != "3.0" && version != "4.0" {
-		return nil, "", ErrVersion
+		return nil, "", fmt.Errorf("%w: found %.40q", ErrVersion, version)
 	}
 	if uid = card.text("UID"); uid == "" {
 		return nil, "", errors.New("vCard has no UID")

@@ -75,21 +75,27 @@ func (ec *evalContext) instanceLines(c *Component, i eventInstance, start dateTi
 	if c.Name == "VTODO" {
 		ends = "DUE"
 	}
-	at := func(name string, moment, local time.Time) {
-		if start.date {
+	at := func(name string, date bool, moment, local time.Time) {
+		if date {
 			lines = append(lines, name+";VALUE=DATE:"+local.Format("20060102"))
 		} else {
 			lines = append(lines, name+":"+moment.UTC().Format("20060102T150405Z"))
 		}
 	}
-	at("DTSTART", i.start, i.local)
+	at("DTSTART", start.date, i.start, i.local)
 	if c.find(ends) != nil || c.find("DURATION") != nil {
-		at(ends, i.end, i.local.Add(i.end.Sub(i.start)))
+		at(ends, start.date, i.end, i.local.Add(i.end.Sub(i.start).Round(day))) // rounding undoes a change of the UTC offset
 	}
 	if own, stamp, ok := ec.time(c, "RECURRENCE-ID"); ok {
-		at("RECURRENCE-ID", own, stamp.Time)
-	} else if c.find("RRULE") != nil || c.find("RDATE") != nil {
-		at("RECURRENCE-ID", i.start, i.local)
+		// The ID has the form of the series, even if the override changes between all-day and timed.
+		date, local := stamp.date, stamp.Time
+		if master := ec.masterSeries(); master != nil {
+			date = master.start.date
+			own, local = ec.instanceStart(*master, ec.namedZone(c.find("RECURRENCE-ID")), stamp)
+		}
+		at("RECURRENCE-ID", date, own, local)
+	} else if slices.ContainsFunc(c.Props, isRule) || c.find("RDATE") != nil {
+		at("RECURRENCE-ID", start.date, i.start, i.local)
 	}
 	return lines
 }

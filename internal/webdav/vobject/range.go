@@ -14,6 +14,10 @@ type evalContext struct {
 	floating *Zone
 	zones    map[string]*Zone // by TZID
 	budget   workBudget
+
+	master      *series // cached result of masterSeries
+	masterKnown bool
+	defined     []*Zone // cached result of definedZones
 }
 
 // newEvalContext returns the context for one object. Its budget is the per-object limit or what remains of the overall
@@ -22,10 +26,15 @@ func newEvalContext(entry *Component, floating *Zone, budget workBudget) *evalCo
 	return &evalContext{calendar: entry, floating: floating, zones: map[string]*Zone{}, budget: min(maxObjectSteps, max(budget, 0))}
 }
 
-// zone returns the time zone of a property. A TZID is looked up in the object's VTIMEZONE components and then in the
-// system's zone database; the fallback is the floating zone.
-func (ec *evalContext) zone(p *Property) *Zone {
-	id := p.param("TZID")
+// zone returns the time zone of a property.
+func (ec *evalContext) zone(p *Property) *Zone { return ec.zoneByID(p.tzid()) }
+
+// tzid returns the TZID parameter without surrounding blanks, which are also removed from the TZID of a VTIMEZONE.
+func (p *Property) tzid() string { return strings.TrimSpace(p.param("TZID")) }
+
+// zoneByID looks up a TZID in the object's VTIMEZONE components and then in the zone database. The fallback is the
+// floating zone.
+func (ec *evalContext) zoneByID(id string) *Zone {
 	if id == "" {
 		return ec.floating
 	}
@@ -41,8 +50,8 @@ func (ec *evalContext) zone(p *Property) *Zone {
 			z = newZone(c)
 		}
 	}
-	if z == ec.floating {
-		if known, err := time.LoadLocation(id); err == nil {
+	if z == ec.floating || len(z.observances) == 0 {
+		if known := loadLocation(id, &ec.budget); known != nil {
 			z = &Zone{location: known}
 		}
 	}

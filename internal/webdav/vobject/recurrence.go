@@ -9,12 +9,12 @@ import (
 // are excluded by EXDATE or overridden by a component with RECURRENCE-ID.
 type recurrenceSet struct {
 	*evalContext
-	c        *Component
-	start    dateTime
-	zone     *Zone
-	first    time.Time
-	length   time.Duration
-	excluded map[int64]bool // keyed by Unix time in seconds
+	series
+	c            *Component
+	first        time.Time
+	length       time.Duration  // in local time for an all-day component, whose days may have 23 or 25 hours
+	excluded     map[int64]bool // keyed by Unix time in seconds
+	excludedDays map[int64]bool // keyed by the Unix time of local midnight
 }
 
 // eventInstance is one occurrence of a component. local is its start in the time zone of DTSTART.
@@ -26,7 +26,8 @@ const maxZoneOffset = 26 * time.Hour
 // newRecurrenceSet returns the recurrence set of c. first is its DTSTART as an absolute time, and start is DTSTART as
 // written.
 func (ec *evalContext) newRecurrenceSet(c *Component, first time.Time, start dateTime) *recurrenceSet {
-	s := &recurrenceSet{evalContext: ec, c: c, start: start, zone: ec.zone(c.find("DTSTART")), first: first, excluded: ec.excluded(c)}
+	s := &recurrenceSet{evalContext: ec, series: ec.newSeries(c, start), c: c, first: first}
+	s.collectExclusions()
 	if start.date {
 		s.length = day
 	}
@@ -34,11 +35,21 @@ func (ec *evalContext) newRecurrenceSet(c *Component, first time.Time, start dat
 		s.length = max(d, 0)
 	}
 	for _, name := range []string{"DTEND", "DUE"} {
-		if end, _, ok := ec.time(c, name); ok {
+		if end, written, ok := ec.time(c, name); ok && start.date && !written.utc {
+			s.length = max(written.Sub(start.Time), 0)
+		} else if ok {
 			s.length = max(end.Sub(first), 0)
 		}
 	}
 	return s
+}
+
+// end returns the end of the instance that starts at the given absolute and local time.
+func (s *recurrenceSet) end(at, local time.Time) time.Time {
+	if s.start.date {
+		return s.series.zone.utc(local.Add(s.length), &s.budget)
+	}
+	return at.Add(s.length)
 }
 
 // each calls found for every instance that overlaps r, until found returns false. It returns false if instances may
@@ -47,13 +58,13 @@ func (s *recurrenceSet) each(r *Range, found func(eventInstance) (more bool)) (c
 	seen, more := map[int64]bool{}, true
 	try := func(start, end, local time.Time) bool {
 		at := start.Unix()
-		if more && !s.excluded[at] && !seen[at] && r.overlaps(start, end) {
+		if more && !s.excluded[at] && !s.excludedDays[midnight(local).Unix()] && !seen[at] && r.overlaps(start, end) {
 			seen[at] = true
 			more = s.budget.spend(1) && found(eventInstance{start, end, local})
 		}
 		return more
 	}
-	if !try(s.first, s.first.Add(s.length), s.start.Time) {
+	if !try(s.first, s.end(s.first, s.start.Time), s.start.Time) {
 		return s.budget >= 0
 	}
 	if moved := s.c.find("RECURRENCE-ID"); moved != nil {
@@ -61,12 +72,12 @@ func (s *recurrenceSet) each(r *Range, found func(eventInstance) (more bool)) (c
 		return moved.param("RANGE") == "" || !r.End.IsZero() && !r.End.After(s.first)
 	}
 	for i := range s.c.Props {
-		switch p := &s.c.Props[i]; p.Name {
-		case "RDATE":
+		switch p := &s.c.Props[i]; {
+		case p.Name == "RDATE":
 			if !s.eachRDate(p, try) {
 				return s.budget >= 0
 			}
-		case "RRULE":
+		case isRule(*p):
 			if !s.budget.spend(len(p.Value) / 16) {
 				return false
 			}
@@ -81,7 +92,7 @@ func (s *recurrenceSet) each(r *Range, found func(eventInstance) (more bool)) (c
 
 // eachRDate calls try for each date, date-time or period of an RDATE, and returns false as soon as try does.
 func (s *recurrenceSet) eachRDate(p *Property, try func(start, end, local time.Time) bool) bool {
-	z := s.evalContext.zone(p)
+	z, named := s.evalContext.zone(p), s.namedZone(p)
 	for text := range strings.SplitSeq(p.Value, ",") {
 		from, _, _ := strings.Cut(text, "/")
 		at, err := parseDateTime(from)
@@ -89,11 +100,16 @@ func (s *recurrenceSet) eachRDate(p *Property, try func(start, end, local time.T
 			continue
 		}
 		start, end, ok := s.period(text, z)
+		local := at.Time
 		if !ok {
-			start = s.absolute(at, z)
-			end = start.Add(s.length)
+			if at.date || s.start.date || !at.utc && named == nil {
+				start, local = s.instanceStart(s.series, named, at)
+			} else {
+				start = s.absolute(at, z)
+			}
+			end = s.end(start, local)
 		}
-		if !try(start, end, at.Time) {
+		if !try(start, end, local) {
 			return false
 		}
 	}
@@ -116,36 +132,45 @@ func (s *recurrenceSet) eachOccurrence(rule *recurrenceRule, r *Range, try func(
 		if local.Before(from) { // a rule with COUNT is iterated from its beginning
 			return true
 		}
-		at := s.absolute(dateTime{local, s.start.date, s.start.utc}, s.zone)
-		return !rule.pastUntil(local, at) && try(at, at.Add(s.length), local)
+		at := s.absolute(dateTime{local, s.start.date, s.start.utc}, s.series.zone)
+		return !rule.pastUntil(local, at) && try(at, s.end(at, local), local)
 	})
 }
 
-// excluded returns the Unix times of the instances of c that are excluded by EXDATE or overridden by another component.
-func (ec *evalContext) excluded(c *Component) map[int64]bool {
-	excluded := map[int64]bool{}
-	if c.find("RECURRENCE-ID") != nil || !ec.budget.spend(len(ec.calendar.Children)) {
-		return excluded
+// collectExclusions records the instances that are excluded by EXDATE or overridden by another component.
+func (s *recurrenceSet) collectExclusions() {
+	if s.c.find("RECURRENCE-ID") != nil || !s.budget.spend(len(s.calendar.Children)) {
+		return
 	}
+	s.excluded, s.excludedDays = map[int64]bool{}, map[int64]bool{}
 	add := func(p *Property) {
+		named := s.namedZone(p)
 		for text := range strings.SplitSeq(p.Value, ",") {
-			if s, err := parseDateTime(text); err == nil && ec.budget.spend(1) {
-				excluded[ec.absolute(s, ec.zone(p)).Unix()] = true
+			value, err := parseDateTime(text)
+			switch {
+			case err != nil || !s.budget.spend(1):
+			case value.date && p.Name == "EXDATE":
+				s.excludedDays[value.Unix()] = true
+			default:
+				at, _ := s.instanceStart(s.series, named, value)
+				s.excluded[at.Unix()] = true
 			}
 		}
 	}
-	for i := range c.Props {
-		if p := &c.Props[i]; p.Name == "EXDATE" {
+	for i := range s.c.Props {
+		if p := &s.c.Props[i]; p.Name == "EXDATE" {
 			add(p)
 		}
 	}
-	for _, other := range ec.calendar.Children {
-		if p := other.find("RECURRENCE-ID"); p != nil && other.Name == c.Name {
+	for _, other := range s.calendar.Children {
+		if p := other.find("RECURRENCE-ID"); p != nil && other.Name == s.c.Name {
 			add(p)
 		}
 	}
-	return excluded
 }
+
+// isRule reports whether p is an RRULE with a value. Some clients write an empty one for an event that does not recur.
+func isRule(p Property) bool { return p.Name == "RRULE" && strings.Trim(p.Value, "; \t") != "" }
 
 // pastUntil reports whether an occurrence is later than UNTIL, which may be a date, a local time or a UTC time.
 func (r *recurrenceRule) pastUntil(local, at time.Time) bool {

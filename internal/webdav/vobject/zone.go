@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	_ "time/tzdata" // for hosts without a time zone database
 )
 
 // Zone is a time zone, defined by a VTIMEZONE component or by the system's zone database. The zero value is UTC. A Zone
@@ -36,6 +37,26 @@ func ParseZone(data []byte) *Zone {
 		}
 	}
 	return &Zone{}
+}
+
+// loadLocation returns the location that a TZID names, or nil. It accepts IANA names, Windows names, and IANA names
+// after a vendor prefix such as /mozilla.org/20050126_1/.
+func loadLocation(id string, budget *workBudget) *time.Location {
+	if name, ok := windowsZones[id]; ok {
+		id = name
+	}
+	const maxSegments = 3 // as in America/Argentina/Salta
+	segments := strings.Split(id[max(len(id)-100, 0):], "/")
+	for i := max(len(segments)-maxSegments, 0); i < len(segments) && budget.spend(100); i++ {
+		name := strings.Join(segments[i:], "/")
+		if name == "" || name == "Local" || name == "localtime" { // the result must not depend on the node
+			continue
+		}
+		if location, err := time.LoadLocation(name); err == nil {
+			return location
+		}
+	}
+	return nil
 }
 
 func newZone(c *Component) *Zone {
