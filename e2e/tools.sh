@@ -42,6 +42,7 @@ for tier in "$@"; do
 		want mkfs.ext4 e2fsprogs
 		want fsfreeze util-linux
 		want keepalived keepalived
+		want chromium chromium
 		want litmus litmus
 		want cadaver cadaver
 		want rclone rclone

@@ -204,7 +204,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n.handlers, err = gateway.NewHandlers(n.withHandlers(cfg.Gateway), n.log.With("component", "gateway")); err != nil {
+	if n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(cfg.Gateway)), n.log.With("component", "gateway")); err != nil {
 		return nil, err
 	}
 	if cfg.Cluster.Bind != "" {

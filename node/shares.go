@@ -24,6 +24,12 @@ func (n *Node) openShares() (err error) {
 	return err
 }
 
+// withShares marks the directories of writable shares as untrusted, because static files can come from them too.
+func (n *Node) withShares(cfg gateway.Config) gateway.Config {
+	cfg.Static.Untrusted = n.cfg.WebDAV.WritableDirs()
+	return cfg
+}
+
 // serveShare serves a WebDAV request at the path that results from the routing rules, which may have rewritten it.
 func (n *Node) serveShare(r *router.Request) {
 	script, _ := r.Var("SCRIPT_NAME")

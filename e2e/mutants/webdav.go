@@ -6,6 +6,11 @@ func sharesTest(run string) suite { return suite{pkg: "./internal/webdav", run: 
 func webdavMutants() []mutant {
 	return []mutant{
 		{
+			"shares: stored scripts run with the share's origin",
+			one("internal/webdav/server.go", `w.Header().Set("Content-Security-Policy", "sandbox")`, ""),
+			sharesTest("TestEveryResponseIsSandboxed"),
+		},
+		{
 			"shares: preconditions are not rechecked after the body is received",
 			one("internal/webdav/put.go", "release, old, err := c.acquireForPut(c.uidTargets(kind, c.name)...)", "release, old, err := func() {}, old, error(nil)"),
 			sharesTest("TestConcurrentConditionalWritesHaveOneWinner"),

@@ -33,6 +33,7 @@ func (ld *loader) validate() {
 	ld.reportAll(c.checkForwards(), ld.seen["legion-forward"], failedAt)
 	ld.reportAll(c.checkForwardAddresses(), ld.seen["legion-forward"], failedAt)
 	ld.reportAll(c.WebDAV.Check(), ld.seen["webdav-mount"], failedAt)
+	ld.noticeSandboxedStaticDirs()
 	for _, err := range flattenErrors(c.allListeners().CheckCertValidity()) {
 		at, err := ld.locateError(err, ld.seen["http-socket"])
 		ld.notice(at, "%v", err)

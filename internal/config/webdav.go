@@ -2,6 +2,8 @@ package config
 
 import (
 	"errors"
+	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/cohortd/cohort/internal/webdav"
@@ -66,6 +68,26 @@ func (p *webdavParser) setShare(e entry) error {
 	}
 	p.config.WebDAV.Mounts = append(p.config.WebDAV.Mounts, webdav.Mount{Prefix: prefix, Dir: dir, Where: e.position.String()})
 	return nil
+}
+
+// noticeSandboxedStaticDirs reports static directories that overlap a writable share, because a site that is published
+// this way cannot run its scripts.
+func (ld *loader) noticeSandboxedStaticDirs() {
+	dirs := slices.Clone(ld.config.Gateway.Static.CheckDirs)
+	for _, m := range ld.config.Gateway.Static.Maps {
+		dirs = append(dirs, m.Dir)
+	}
+	within := func(dir, path string) bool {
+		rest, err := filepath.Rel(dir, path)
+		return err == nil && filepath.IsLocal(rest)
+	}
+	for _, share := range ld.config.WebDAV.WritableDirs() {
+		for _, dir := range dirs {
+			if abs, err := filepath.Abs(dir); err == nil && (within(share, abs) || within(abs, share)) {
+				ld.notice(ld.seen["webdav-mount"], "webdav-mount: the writable share %s overlaps the static directory %s; its files are sent with Content-Security-Policy: sandbox, so browsers do not run their scripts", share, dir)
+			}
+		}
+	}
 }
 
 func addLine(p *[]webdav.OptionValue) func(entry) error {

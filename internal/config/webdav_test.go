@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -68,6 +69,27 @@ func TestWebDAVOptions(t *testing.T) {
 		_, err := load("", line)
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "w.ini:3") && !strings.Contains(err.Error(), "w.ini:4") {
 			t.Errorf("%s: %v, want w.ini:3 and %q", line, err, want)
+		}
+	}
+}
+
+func TestStaticDirectoryInWritableShareGetsNotice(t *testing.T) {
+	for lines, want := range map[string]bool{
+		"static-map = /s=/srv/share/www":                    true,
+		"check-static = /srv":                               true,
+		"check-static = /srv/shared":                        false,
+		"check-static = /srv/share\nwebdav-readonly = /dav": false,
+	} {
+		file := filepath.Join(t.TempDir(), "w.ini")
+		if err := os.WriteFile(file, []byte("[cohort]\nwebdav-mount = /dav=/srv/share\n"+lines), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c, err := Load(file, nil, func(string) (string, bool) { return "", false })
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Contains(fmt.Sprint(c.Notices), "sandbox"); got != want {
+			t.Errorf("%q: notices %v", lines, c.Notices)
 		}
 	}
 }

@@ -69,7 +69,7 @@ func (c *davRequest) checkComponentType(dir string, entry *vobject.Component) er
 			return nil
 		}
 	}
-	return objectError(http.StatusForbidden, calendar, "supported-calendar-component", nil)
+	return entryError(http.StatusForbidden, calendar, "supported-calendar-component", "this calendar does not accept "+entry.Kind()+" components")
 }
 
 func componentSet(b []byte, e *propResource) ([]byte, bool) {

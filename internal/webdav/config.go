@@ -260,3 +260,17 @@ func absPath(dir string) string {
 	}
 	return filepath.Clean(dir)
 }
+
+func (c Config) isReadOnly(m Mount) bool {
+	return slices.ContainsFunc(c.ReadOnly, func(l OptionValue) bool { return Mount{Prefix: l.Text}.prefix() == m.prefix() })
+}
+
+// WritableDirs returns the absolute directories of the shares in which clients can store files.
+func (c Config) WritableDirs() (dirs []string) {
+	for _, m := range c.Mounts {
+		if !c.isReadOnly(m) {
+			dirs = append(dirs, absPath(m.Dir))
+		}
+	}
+	return dirs
+}

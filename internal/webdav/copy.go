@@ -3,9 +3,11 @@ package webdav
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"net/http"
+	"net/url"
 	"os"
 	"path"
 	"slices"
@@ -78,6 +80,9 @@ func (t *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 	if err := act(); err != nil {
 		return err
 	}
+	if t.source.IsDir() && t.isPrivateHome(t.to) {
+		t.restrictHome(t.to)
+	}
 	t.indexUID(t.to, t.uid, false)
 	// A lock rooted at the destination remains and now covers the new resource (RFC 4918, section 7.6).
 	if err := t.s.deps.Locks.Drop(t.r.Context(), t.lockKey(t.to), false); err != nil {
@@ -106,7 +111,7 @@ func (t *copyMoveOp) parseDestination() error {
 	case err != nil:
 		return err
 	case m != t.m:
-		return errStatusText(http.StatusBadGateway, "the destination is not in this share")
+		return t.errForeignDestination(header)
 	case t.hidden(to) || t.containsHomes(to):
 		return errStatusText(http.StatusForbidden, "this name is not allowed in the share")
 	case t.s.isQuotaHome(t.m, to):
@@ -116,6 +121,16 @@ func (t *copyMoveOp) parseDestination() error {
 	}
 	t.to = to
 	return nil
+}
+
+// errForeignDestination returns the 502 error for a destination outside the share (RFC 4918, section 9.9.4). A different
+// host usually means that a reverse proxy replaced the Host header, so the message names both hosts.
+func (t *copyMoveOp) errForeignDestination(destination string) error {
+	text := "the destination is not in this share"
+	if u, err := url.Parse(destination); err == nil && t.onOtherHost(u) {
+		text = fmt.Sprintf("the Destination header names the host %.260q, but the Host header is %.260q; a reverse proxy must forward the client's Host header", u.Host, t.r.Host)
+	}
+	return &statusError{status: http.StatusBadGateway, text: text, err: errors.New(text)}
 }
 
 // check performs all validation that is possible before the file system is modified.

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net/http"
 	"strconv"
+	"sync"
 	"syscall"
 	"time"
 
@@ -22,6 +23,7 @@ type statusError struct {
 	condition string   // optional precondition code (RFC 4918, section 16)
 	space     string   // namespace of condition; defaults to DAV:
 	hrefs     []string // resources to which the condition refers
+	reason    string   // why an address book or calendar rejected an entry, for the body and the log
 	err       error    // cause, for the log
 }
 
@@ -83,7 +85,11 @@ func (c *davRequest) writeError(err error) {
 		panic(http.ErrAbortHandler)
 	}
 	f := toStatusError(err)
-	c.log("request failed", f.status, f)
+	if f.reason != "" {
+		c.logRejection(f)
+	} else {
+		c.log("request failed", f.status, f)
+	}
 	header := c.w.Header()
 	if f.status == http.StatusServiceUnavailable {
 		header.Set("Retry-After", strconv.Itoa(int(retryAfter.Seconds())))
@@ -112,6 +118,33 @@ func (c *davRequest) log(message string, status int, err error) {
 	c.s.deps.Log.Log(c.r.Context(), level, message, "method", c.r.Method, "path", c.r.URL.Path, "status", status, "err", err)
 }
 
+// logRejection records a rejected entry as a warning, because many clients do not show the response to their user.
+func (c *davRequest) logRejection(f *statusError) {
+	level := slog.LevelDebug
+	if c.s.rejections.allow(time.Now()) {
+		level = slog.LevelWarn
+	}
+	c.s.deps.Log.Log(c.r.Context(), level, "calendar or address book entry rejected",
+		"method", c.r.Method, "path", c.r.URL.Path, "user", c.user, "status", f.status, "condition", f.condition, "reason", f.reason)
+}
+
+// logLimiter limits a log message that clients can trigger to ten per second.
+type logLimiter struct {
+	mu     sync.Mutex
+	second int64 // current window, in Unix seconds
+	count  int
+}
+
+func (l *logLimiter) allow(now time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if now.Unix() != l.second {
+		l.second, l.count = now.Unix(), 0
+	}
+	l.count++
+	return l.count <= 10
+}
+
 // errResponseStarted marks an error that occurred after the response headers were sent.
 var errResponseStarted = errors.New("response already started")
 
@@ -124,6 +157,9 @@ func conditionBody(f *statusError) []byte {
 		inner = append(davxml.AppendText(append(inner, "<D:href>"...), href), "</D:href>"...)
 	}
 	b = davxml.AppendElement(b, davxml.Name{Space: cmp.Or(f.space, davxml.Namespace), Local: f.condition}, string(inner))
+	if f.reason != "" {
+		b = append(davxml.AppendText(append(b, "<D:responsedescription>"...), f.reason), "</D:responsedescription>"...)
+	}
 	return append(b, "</D:error>"...)
 }
 

@@ -86,7 +86,7 @@ func parseResourceType(e *davxml.Element) (kind *collectionType, err error) {
 func (c *davRequest) checkCollectionAllowed(name string) error {
 	parent, err := c.parentCollectionType(name)
 	if err == nil && parent != nil {
-		return objectError(http.StatusForbidden, parent, parent.locationCondition, nil)
+		return parent.errNotAnEntry()
 	}
 	return err
 }
@@ -94,10 +94,10 @@ func (c *davRequest) checkCollectionAllowed(name string) error {
 // mkdirWithProps creates a collection and its properties atomically.
 func (c *davRequest) mkdirWithProps(p properties) error {
 	if len(p) == 0 {
-		return c.t.mkdir(c.name, 0o777)
+		return c.t.mkdir(c.name, c.dirMode(c.name))
 	}
 	temp := join(dirOf(c.name), tempName(tempPrefix))
-	if err := c.t.mkdir(temp, 0o777); err != nil {
+	if err := c.t.mkdir(temp, c.dirMode(c.name)); err != nil {
 		return err
 	}
 	info, err := c.t.stat(temp)

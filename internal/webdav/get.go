@@ -39,7 +39,6 @@ func (c *davRequest) serveGet() error {
 	}
 	header.Set("Content-Type", kind)
 	header.Set("ETag", entityTag(info))
-	header.Set("X-Content-Type-Options", "nosniff")
 	c.setChecksumHeader(f, info)
 	http.ServeContent(c.w, c.r, "", info.ModTime(), f)
 	return nil

@@ -68,11 +68,36 @@ func (c *davRequest) makeHome() error {
 		if i < len(c.name) && c.name[i] != '/' {
 			continue
 		}
-		if err := c.t.mkdir(c.name[:i], 0o777); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := c.t.mkdir(c.name[:i], c.dirMode(c.name[:i])); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
 	return nil
+}
+
+// isPrivateHome reports whether name is the current user's home and other users must not access it.
+func (c *davRequest) isPrivateHome(name string) bool {
+	return c.s.cfg.PrincipalBase != "" && c.s.cfg.Homes == homesPrivate && c.isPrincipal(name)
+}
+
+// dirMode returns the mode, before the umask, of a new collection. A private home is closed to other local users too.
+func (c *davRequest) dirMode(name string) fs.FileMode {
+	if c.isPrivateHome(name) {
+		return 0o700
+	}
+	return 0o777
+}
+
+// restrictHome sets the mode of a directory that COPY or MOVE has made a private home. A failure is only logged, because
+// the change is already visible and some file systems have no modes.
+func (c *davRequest) restrictHome(name string) {
+	f, err := c.t.open(name)
+	if err == nil {
+		err = errors.Join(f.Chmod(c.dirMode(name)), f.Close())
+	}
+	if err != nil {
+		c.s.deps.Log.Warn("failed to set the mode of a private home", "path", c.m.collectionPath(name), "err", err)
+	}
 }
 
 // hidden reports whether the user must not access name, because it is denied or belongs to another user.

@@ -52,7 +52,12 @@ var pageTemplate = template.Must(template.New("").Parse(`<!DOCTYPE html>
 
 func newListingStyle(cfg Config) *listingStyle {
 	p := &listingStyle{CSS: cfg.CSS, Javascript: cfg.Javascript, Div: cfg.Div, Class: cfg.DirectoryClass}
-	p.policy = "default-src 'none'; img-src 'self'; base-uri 'none'; form-action 'none'" + cspDirective("style-src", p.CSS) + cspDirective("script-src", p.Javascript)
+	// A listing gets the share's origin or scripts, never both: a client may be able to replace a configured script.
+	sandbox := "sandbox allow-downloads allow-same-origin"
+	if len(p.Javascript) > 0 {
+		sandbox = "sandbox allow-downloads allow-scripts"
+	}
+	p.policy = sandbox + "; default-src 'none'; img-src 'self'; base-uri 'none'; form-action 'none'" + cspDirective("style-src", p.CSS) + cspDirective("script-src", p.Javascript)
 	return p
 }
 
@@ -96,9 +101,7 @@ func (c *davRequest) serveListing() error {
 	if err := pageTemplate.Execute(&body, s); err != nil {
 		return err
 	}
-	header := c.w.Header()
-	header.Set("Content-Security-Policy", c.s.listing.policy)
-	header.Set("X-Content-Type-Options", "nosniff")
+	c.w.Header().Set("Content-Security-Policy", c.s.listing.policy)
 	c.send(http.StatusOK, "text/html; charset=utf-8", body.Bytes())
 	return nil
 }

@@ -156,7 +156,7 @@ func (c *davRequest) resolveURL(reference string) (m *mount, name string, slash 
 	if err != nil || u.Fragment != "" || hasAmbiguousEncoding(u.EscapedPath()) || !strings.HasPrefix(u.Path, "/") {
 		return nil, "", false, errStatusText(http.StatusBadRequest, "resource reference must be an absolute URL or an absolute path")
 	}
-	if u.Host != "" && bareHost(u.Host) != bareHost(c.r.Host) {
+	if c.onOtherHost(u) {
 		return nil, "", false, nil
 	}
 	m, rest := c.s.mountOf(u.Path)
@@ -165,6 +165,11 @@ func (c *davRequest) resolveURL(reference string) (m *mount, name string, slash 
 	}
 	name, slash, err = cleanName(rest)
 	return m, name, slash, err
+}
+
+// onOtherHost reports whether u names a host other than the one to which the request was sent.
+func (c *davRequest) onOtherHost(u *url.URL) bool {
+	return u.Host != "" && bareHost(u.Host) != bareHost(c.r.Host)
 }
 
 // bareHost lowercases a host and strips port 80 or 443. Both are ignored, because a reverse proxy may have terminated

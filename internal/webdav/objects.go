@@ -2,9 +2,12 @@ package webdav
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
+	"strings"
+	"unicode"
 
 	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/internal/webdav/vobject"
@@ -36,7 +39,7 @@ func (k *collectionType) limitBody(c *davRequest) error {
 }
 
 func (k *collectionType) errTooLarge() error {
-	return objectError(http.StatusForbidden, k, "max-resource-size", nil)
+	return entryError(http.StatusForbidden, k, "max-resource-size", fmt.Sprintf("the entry is larger than %d bytes", vobject.MaxBytes))
 }
 
 // validateFile checks that an uploaded file is a valid object for the collection, and returns its UID. A nil collection
@@ -60,9 +63,9 @@ func (k *collectionType) validate(c *davRequest, dir string, data []byte) (uid s
 	entry, uid, err := k.parse(data)
 	switch {
 	case errors.Is(err, vobject.ErrVersion):
-		return "", objectError(http.StatusForbidden, k, "supported-"+k.data.Local, err)
+		return "", entryError(http.StatusForbidden, k, "supported-"+k.data.Local, err.Error())
 	case err != nil:
-		return "", objectError(http.StatusForbidden, k, "valid-"+k.data.Local, err)
+		return "", entryError(http.StatusForbidden, k, "valid-"+k.data.Local, err.Error())
 	case k == calendar:
 		err = c.checkComponentType(dir, entry)
 	}
@@ -70,8 +73,24 @@ func (k *collectionType) validate(c *davRequest, dir string, data []byte) (uid s
 }
 
 // objectError returns an error that reports a failed CardDAV or CalDAV precondition.
-func objectError(status int, k *collectionType, condition string, err error, hrefs ...string) error {
-	return &statusError{status: status, space: k.element.Space, condition: condition, hrefs: hrefs, err: err}
+func objectError(status int, k *collectionType, condition string, err error) error {
+	return &statusError{status: status, space: k.element.Space, condition: condition, err: err}
+}
+
+// entryError returns the error for an entry that a collection rejects. The reason may quote the entry, so it is
+// truncated and stripped of characters that XML or a log cannot hold.
+func entryError(status int, k *collectionType, condition, reason string, hrefs ...string) error {
+	reason = strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return unicode.ReplacementChar
+		}
+		return r
+	}, fmt.Sprintf("%.300s", reason))
+	return &statusError{status: status, space: k.element.Space, condition: condition, hrefs: hrefs, reason: reason, err: errors.New(reason)}
+}
+
+func (k *collectionType) errNotAnEntry() error {
+	return entryError(http.StatusForbidden, k, k.locationCondition, "an address book or calendar can contain only regular files")
 }
 
 // validateObject checks that the source may be copied or moved into an address book or calendar: it must be a valid
@@ -81,7 +100,7 @@ func (t *copyMoveOp) validateObject(k *collectionType) error {
 		return nil
 	}
 	if !t.source.Mode().IsRegular() {
-		return objectError(http.StatusForbidden, k, k.locationCondition, nil)
+		return k.errNotAnEntry()
 	}
 	data, _, err := t.readObject(t.name)
 	if err != nil {

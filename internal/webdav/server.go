@@ -44,6 +44,7 @@ type Server struct {
 	trashQueue  chan trashItem
 	uids        uidCache
 	lastWarning atomic.Int64 // time of the last warning, in Unix seconds
+	rejections  logLimiter
 }
 
 // Deps holds the dependencies of a Server.
@@ -88,7 +89,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	for _, m := range s.cfg.Mounts {
 		m.Dir = absPath(m.Dir)
 		prefix := m.prefix()
-		readOnly := slices.ContainsFunc(s.cfg.ReadOnly, func(l OptionValue) bool { return Mount{Prefix: l.Text}.prefix() == prefix })
+		readOnly := s.cfg.isReadOnly(m)
 		quota := quotaFor(s.cfg.Quotas, func(of string) bool { return of != "" && Mount{Prefix: of}.prefix() == prefix })
 		if readOnly {
 			quota = 0
@@ -180,6 +181,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.Serve(w, 
 // authenticated user name, or empty; it determines lock ownership and the home collection.
 func (s *Server) Serve(w http.ResponseWriter, r *http.Request, path, user string) {
 	c := &davRequest{s: s, w: w, r: r, user: user}
+	// Files, dead properties and calendar data all come from clients, so no response may run scripts with this origin.
+	w.Header().Set("Content-Security-Policy", "sandbox")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
 	if c.serveWellKnown(path) {
 		return
 	}

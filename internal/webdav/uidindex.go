@@ -168,7 +168,11 @@ func (c *davRequest) checkUniqueUID(k *collectionType, name, uid, moved string) 
 	}
 	defer x.f.Close()
 	conflict := func(with string) error {
-		return objectError(http.StatusConflict, k, "no-uid-conflict", nil, c.m.href(join(dir, with), false))
+		reason := "the entry " + with + " has the same UID"
+		if with == base {
+			reason = "the UID differs from that of the entry that it would replace"
+		}
+		return entryError(http.StatusConflict, k, "no-uid-conflict", reason, c.m.href(join(dir, with), false))
 	}
 	if x.complete {
 		if prev := c.uidOf(k, name); prev != "" && prev != uid {

@@ -98,6 +98,7 @@ func (f *fileSender) run(r *router.Request) router.Verdict {
 			return r.Fail(err)
 		}
 	}
+	file.setSandbox(r.Header())
 	s := fileResponse{file: file, request: r}
 	if f.unfiltered {
 		r.BypassFilters()

@@ -31,6 +31,7 @@ type fileEntry struct {
 	open       *os.File
 	location   fileLocation
 	linkTarget string // symlink target, resolved only if the name has no extension
+	untrusted  bool   // the file is in one of Config.Untrusted
 	err        error  // why the lookup failed
 
 	etag           string
@@ -64,8 +65,9 @@ func (p fileLocation) path() string {
 
 // fileCache is a size-limited cache of small files and of some failed lookups.
 type fileCache struct {
-	limit int64
-	now   func() time.Time
+	limit     int64
+	untrusted untrustedDirs
+	now       func() time.Time
 
 	mu    sync.RWMutex
 	files map[fileLocation]*cacheEntry
@@ -94,7 +96,8 @@ func (m *fileCache) lookup(p fileLocation, safe []*rootDir, cacheMiss bool) *fil
 		return h.fileEntry
 	}
 	s := readFile(p, safe, now)
-	if h != nil && h.err == nil && s.err == nil && s.data != nil && sameFile(h.info, s.info) && bytes.Equal(h.data, s.data) {
+	s.untrusted = s.err == nil && m.untrusted.contain(p.path())
+	if h != nil && h.err == nil && s.err == nil && s.data != nil && h.untrusted == s.untrusted && sameFile(h.info, s.info) && bytes.Equal(h.data, s.data) {
 		h.checked.Store(now.UnixNano())
 		return h.fileEntry
 	}

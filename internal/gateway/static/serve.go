@@ -72,6 +72,7 @@ func (s *fileResponse) setHeaders(srv *Server, status int) {
 		header["Accept-Ranges"] = bytesUnit
 	}
 	header["Last-Modified"] = s.file.modifiedHeader
+	s.file.setSandbox(header)
 	srv.setExpires(s, header)
 }
 

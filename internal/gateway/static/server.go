@@ -32,8 +32,10 @@ func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...
 	for _, contentType := range types {
 		kinds[contentType] = []string{contentType}
 	}
+	cache := newFileCache(cmp.Or(cfg.CacheBytes, defaultCacheBytes))
+	cache.untrusted = cfg.Untrusted
 	return &Server{
-		types: types, typeHeaders: kinds, cfg: files, cache: newFileCache(cmp.Or(cfg.CacheBytes, defaultCacheBytes)),
+		types: types, typeHeaders: kinds, cfg: files, cache: cache,
 		warn: warn, docroots: map[string]*rootDir{},
 	}, nil
 }

@@ -31,6 +31,7 @@ type Config struct {
 	SkipExt       []string // static-skip-ext: path suffixes that are never served as files
 	Index         []string // static-index: file names to try for a directory
 	Safe          []string // static-safe: directories that symlinks may point into
+	Untrusted     []string // absolute directories in which clients can store files; browsers must sandbox those files
 	IgnoreRange   bool     // honour-range = no: ignore Range headers
 	Mode          string   // fileserve-mode: "", "x-sendfile" or "nginx"
 	Expires       []Expires

@@ -1,0 +1,47 @@
+package static
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+)
+
+// untrustedDirs lists the directories in which clients can store files.
+type untrustedDirs []string
+
+// contain reports whether the file at path is in one of the directories, before or after resolving symlinks. It compares
+// directories by identity, so it also recognizes them under another name. If the file has just been moved away, it
+// reports true.
+func (u untrustedDirs) contain(path string) bool {
+	if len(u) == 0 {
+		return false
+	}
+	var dirs []os.FileInfo
+	for _, dir := range u {
+		if info, err := os.Stat(dir); err == nil {
+			dirs = append(dirs, info)
+		}
+	}
+	real, err := filepath.EvalSymlinks(path)
+	return err != nil || hasAncestor(real, dirs) || real != path && hasAncestor(path, dirs)
+}
+
+// hasAncestor reports whether one of dirs is an ancestor of path, or an ancestor cannot be examined.
+func hasAncestor(path string, dirs []os.FileInfo) bool {
+	for parent := filepath.Dir(path); parent != path; path, parent = parent, filepath.Dir(parent) {
+		info, err := os.Stat(parent)
+		if err != nil || slices.ContainsFunc(dirs, func(dir os.FileInfo) bool { return os.SameFile(dir, info) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// setSandbox keeps a file that a client may have stored from running scripts with the server's origin.
+func (s *fileEntry) setSandbox(header http.Header) {
+	if s.untrusted {
+		header.Set("Content-Security-Policy", "sandbox")
+		header.Set("X-Content-Type-Options", "nosniff")
+	}
+}
