@@ -20,6 +20,7 @@ for tier in "$@"; do
 		want openssl openssl
 		want uwsgi uwsgi-core
 		want gunicorn gunicorn
+		/usr/bin/python3 -c 'import grpc' 2>/dev/null || need="$need python3-grpcio"
 		/usr/bin/python3 -c 'import flask, django' 2>/dev/null || need="$need python3-flask python3-django"
 		[ -e /usr/lib/uwsgi/plugins/python3_plugin.so ] || need="$need uwsgi-plugin-python3"
 		want curl curl

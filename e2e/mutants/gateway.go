@@ -51,7 +51,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"http-to may forward to the node itself",
-			one("internal/gateway/proxy/proxy.go", "case isSelf(t.addrs[0]):", "case false:"),
+			one("internal/gateway/proxy/proxy.go", "case isSelf(bare):", "case false && isSelf(bare):"),
 			gatewayTest("TestHTTPToSkipsOwnAddress"),
 		},
 	}

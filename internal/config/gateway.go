@@ -78,7 +78,7 @@ func (p *gatewayParser) options() []option {
 		{name: "http-var", help: "NAME=TEXT: set a variable on every HTTP request, for rules, scripts and upstreams", kind: kindList, set: p.setHTTPVar},
 		{name: "http-server-name-as-http-host", help: "set SERVER_NAME to the request's Host header instead of the node's host name", kind: kindBool, set: setBool(&p.config.Router.ServerNameFromHost)},
 		{name: "reload-mercy", help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. If set, it is also the default of daemons-stop-grace for daemons", defaultText: "10s", set: setPositiveDuration(&g.StopGrace)},
-		{name: "http-to", aliases: []string{"fastrouter-to"}, help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; several upstreams are used round-robin. KIND is uwsgi, http, fcgi or scgi", kind: kindList, set: p.setHTTPTo},
+		{name: "http-to", aliases: []string{"fastrouter-to"}, help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; several upstreams are used round-robin. KIND is uwsgi, http, https, h2c, fcgi or scgi", kind: kindList, set: p.setHTTPTo},
 		{name: "http-fallback", aliases: []string{"fastrouter-fallback"}, help: "[KIND:]ADDRESS: upstream to use when no http-to upstream responds", kind: kindList, set: p.setFallback},
 		{name: subscriptionServer, aliases: []string{"fastrouter-subscription-server"}, help: "HOST:PORT: UDP address at which uWSGI applications subscribe (subscribe-to) to receive the requests for a host name. Any sender is trusted unless subscriptions-sign-check is set", set: p.setSubscriptions},
 		{name: "subscriptions-sign-check", priority: true, help: "DIGEST:DIRECTORY: accept only subscriptions signed with the key whose public key is HOST.pem in DIRECTORY", set: p.setSubscriptionKeys},
@@ -91,7 +91,7 @@ func (p *gatewayParser) options() []option {
 		{name: "http-connect-timeout", help: "TIME: timeout for connecting to an upstream", defaultText: "5s", set: setPositiveDuration(&g.ConnectTimeout)},
 		{name: "http-timeout", aliases: []string{"fastrouter-timeout"}, help: "TIME: how long an upstream may stall while sending or receiving, after which the response is 504", defaultText: "60s", set: setPositiveDuration(&g.UpstreamTimeout)},
 		{name: "http-harakiri", aliases: []string{"fastrouter-harakiri"}, help: "TIME: total timeout for a proxied request, including retries on other upstreams, after which the response is 504", defaultText: "none", set: setDuration(&g.Harakiri)},
-		{name: "mount", help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, uwsgi, fcgi or scgi upstream, to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. FILE.py or MODULE:CALLABLE is a Python application", kind: kindList, set: p.setMount},
+		{name: "mount", help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, https, h2c, uwsgi, fcgi or scgi upstream, to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. FILE.py or MODULE:CALLABLE is a Python application", kind: kindList, set: p.setMount},
 
 		{name: "default-app", help: "/PREFIX|N: the mount that handles requests that match no mount, by prefix or by zero-based index", set: p.setDefaultApp},
 		{name: "no-default-app", help: "disable the default mount, overriding default-app", kind: kindBool, set: setBool(&g.NoDefaultApp)},

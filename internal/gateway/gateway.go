@@ -22,6 +22,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 )
 
 // Gateway serves HTTP on the listeners of its Config.
@@ -264,6 +266,7 @@ func redirectToHTTPS(w http.ResponseWriter, r *http.Request, port string) {
 	if port != "" && port != "443" {
 		host += ":" + port
 	}
+	httpmsg.KeepEscapes(r.URL)
 	target := r.URL.RequestURI()
 	if !strings.HasPrefix(target, "/") {
 		target = "/" // OPTIONS *

@@ -363,6 +363,7 @@ func TestHTTPListenerRedirectsToHTTPS(t *testing.T) {
 	for request, want := range map[string][2]string{
 		"GET /a?b=c HTTP/1.1\r\nHost: example.com\r\n":         {"https://example.com/a?b=c", "https://example.com:8443/a?b=c"},
 		"GET /%2f HTTP/1.1\r\nHost: example.com:80\r\n":        {"https://example.com/%2f", "https://example.com:8443/%2f"},
+		"GET /a%2Fb|c HTTP/1.1\r\nHost: h\r\n":                 {"https://h/a%2Fb%7Cc", "https://h:8443/a%2Fb%7Cc"},
 		"POST / HTTP/1.1\r\nHost: [::1]:80\r\n":                {"https://[::1]/", "https://[::1]:8443/"},
 		"GET / HTTP/1.1\r\nHost: [::1]\r\n":                    {"https://[::1]/", "https://[::1]:8443/"},
 		"OPTIONS * HTTP/1.1\r\nHost: h\r\n":                    {"https://h/", "https://h:8443/"},

@@ -13,7 +13,7 @@ import (
 // PATH_INFO.
 type Mount struct {
 	Prefix  string
-	Target  string // http:ADDR, uwsgi:ADDR, fcgi:ADDR, scgi:ADDR, cgi:DIR, static:DIR or go:NAME
+	Target  string // http:ADDR, https:ADDR, h2c:ADDR, uwsgi:ADDR, fcgi:ADDR, scgi:ADDR, cgi:DIR, static:DIR or go:NAME
 	Where   string
 	Managed *proxy.ManagedApp // set if this node runs the application's processes
 }
@@ -66,7 +66,7 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 		return h.goHandler(arg)
 	}
 	if !proxy.IsProtocol(kind) {
-		return nil, fmt.Errorf("invalid target %q: it must start with http:, uwsgi:, fcgi:, scgi:, cgi: or static:, or name a Python application as FILE.py or MODULE:CALLABLE", m.Target)
+		return nil, fmt.Errorf("invalid target %q: it must start with http:, https:, h2c:, uwsgi:, fcgi:, scgi:, cgi: or static:, or name a Python application as FILE.py or MODULE:CALLABLE", m.Target)
 	}
 	t, err := h.proxy.ParseGroup(m.Target)
 	if err != nil {

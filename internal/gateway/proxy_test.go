@@ -64,7 +64,7 @@ func TestHTTPProxyModesForwardRequest(t *testing.T) {
 		"/old/a%20b?c=d": `POST /old/a%20b?c=d HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
 		"//old/b":        `POST /old/b HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
 		"/dumb":          `POST /dumb HTTP/1.1 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="trailers" body=3`,
-		"/new":           `POST /new HTTP/1.1 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
+		"/new":           `POST /new HTTP/1.1 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="trailers" body=3`,
 		"/host":          `POST /elsewhere?x HTTP/1.0 host=other xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
 		"/variable":      `POST /variable HTTP/1.0 host=example.com xff=1.2.3.4, 127.0.0.1 user=a  X-Evil: b ua=[] te="" body=3`,
 	} {

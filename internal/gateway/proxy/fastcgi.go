@@ -52,7 +52,8 @@ func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTr
 	}
 	rt.headersDone()
 	p.recordLatency(addr, rt.start)
-	if err := relay.CGIResponse(r, status, phrase, lines, in, relay.Upstream{Spool: p.spool, Conn: rt.conn}); err != nil {
+	err = relay.CGIResponse(r, status, phrase, lines, in, relay.Upstream{Spool: p.spool, Conn: rt.conn})
+	if err = keepRefusal(r, status, lines["Content-Length"] == nil, err); err != nil {
 		return relay.UpstreamError(r.Context(), addr, rt.rootCause(err))
 	}
 	return nil

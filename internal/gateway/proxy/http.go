@@ -34,7 +34,7 @@ const (
 func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 	return func(args string, s *router.RuleScope) (router.Action, error) {
 		parts := append(strings.SplitN(args, ",", 3), "", "")
-		addr, err := p.compileAddr(parts[0], s)
+		addr, err := p.compileAddr(parts[0], checkHTTPAddr, s)
 		if err != nil {
 			return nil, err
 		}
@@ -62,7 +62,15 @@ func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
 // returns nil once the response has been relayed, even if the client disconnected early.
 func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host, target string) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
+	scheme, _ := splitScheme(addr)
+	if scheme == schemeH2C {
+		mode = modePooled
+	}
 	q := newUpstreamRequest(r, mode, host, target)
+	if scheme == schemeH2C { // HTTP/2 has no Upgrade header
+		q.upgrade = ""
+		delete(q.header, "Upgrade")
+	}
 	if mode == modePooled && q.upgrade == "" {
 		return p.forwardPooled(r, addr, q)
 	}
@@ -241,7 +249,12 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	if err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
-	to.Scheme, to.Host = "http", poolKey(addr)
+	httpmsg.KeepEscapes(to)
+	scheme, bare := splitScheme(addr)
+	to.Scheme, to.Host = schemeHTTP, poolKey(bare)
+	if scheme == schemeHTTPS {
+		to.Scheme = schemeHTTPS
+	}
 	req := &http.Request{
 		Method: q.method, Host: q.host, Header: q.header, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, URL: to,
 	}
@@ -255,6 +268,10 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 		return err
 	}
 	req.ContentLength = r.HTTP.ContentLength
+	forwardTrailers(r, req)
+	if scheme == schemeH2C || scheme == schemeHTTPS && isGRPC(q.header) {
+		return p.forwardHTTP2(ctx, r, addr, req)
+	}
 	if body, ok := req.Body.(*borrowedBody); ok {
 		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: body.gotConn})
 		defer body.reclaim()
@@ -269,7 +286,7 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 		return p.noResponse(r, addr, fmt.Errorf("unexpected informational response %s", resp.Status), true)
 	}
 	p.recordLatency(addr, start)
-	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, resp.ContentLength, relay.Upstream{Spool: p.spool, Conn: resp.Body}); err != nil {
+	if err := relayHTTP(r, resp, relay.Upstream{Spool: p.spool, Conn: resp.Body}); err != nil {
 		return relay.UpstreamError(r.Context(), addr, err)
 	}
 	return nil
@@ -285,12 +302,16 @@ func poolKey(addr string) string {
 }
 
 // transportBody returns the request body for http.Transport. A small body is buffered first, as in [spool.Spool.Load];
-// a larger one is streamed.
+// a larger one, or one with trailers, is streamed.
 func (p *Proxy) transportBody(r *router.Request) (io.ReadCloser, error) {
-	if err := p.spool.Measure(r); err != nil {
-		return nil, err
+	length := int64(-1)
+	if !hasTrailers(r) {
+		if err := p.spool.Measure(r); err != nil {
+			return nil, err
+		}
+		length = r.HTTP.ContentLength
 	}
-	body, length := r.HTTP.Body, r.HTTP.ContentLength
+	body := r.HTTP.Body
 	if body == nil || body == http.NoBody || length == 0 {
 		return nil, nil
 	}
@@ -319,7 +340,7 @@ func newBorrowedBody(body io.ReadCloser) *borrowedBody {
 
 // gotConn is the httptrace hook that learns which upstream connection the body is sent on.
 func (l *borrowedBody) gotConn(to httptrace.GotConnInfo) {
-	l.Reader = uploadReader{l.body, to.Conn.(*timeoutConn)}
+	l.Reader = uploadReader{l.Reader, to.Conn.(*uploadConn).timeoutConn}
 }
 
 // Close records that the transport has finished reading. The underlying body belongs to the HTTP server and stays open.
@@ -372,6 +393,7 @@ func LocalRequest(r *router.Request) *http.Request {
 	in.URL = &url.URL{Path: script + path, RawQuery: query}
 	if original := r.HTTP.URL; original != nil && original.Path == in.URL.Path {
 		in.URL.RawPath = original.RawPath
+		httpmsg.KeepEscapes(in.URL)
 	}
 	return in
 }

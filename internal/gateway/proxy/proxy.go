@@ -1,4 +1,4 @@
-// Package proxy forwards requests to upstreams that speak HTTP, uwsgi, FastCGI or SCGI.
+// Package proxy forwards requests to upstreams that speak HTTP/1, HTTP/2, uwsgi, FastCGI or SCGI.
 //
 // It balances requests round robin, retries on another upstream when that is safe, and tunnels protocol upgrades such as
 // WebSocket. For applications that the node supervises it also runs readiness checks and drains a worker before it is
@@ -7,6 +7,7 @@ package proxy
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"maps"
 	"net"
@@ -44,6 +45,8 @@ type Proxy struct {
 	spool          *spool.Spool
 	pooled         *http.Transport
 	unpooled       *http.Transport // like pooled, but with a new connection for each request
+	h2, h2c        *http.Transport // HTTP/2 with and without TLS
+	tlsSessions    tls.ClientSessionCache
 	warn           func(message string, attrs ...any)
 	forwardedVars  func(context.Context) [][2]string
 	retried        retryCounters
@@ -81,8 +84,19 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 		MaxResponseHeaderBytes: relay.MaxHeaderBytes,
 		ExpectContinueTimeout:  time.Second,
 	}
+	p.pooled.DialTLSContext = p.pooled.DialContext // connect performs the handshake
 	p.unpooled = p.pooled.Clone()
 	p.unpooled.DisableKeepAlives = true
+	p.unpooled.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := p.pooled.DialContext(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		return &uploadConn{timeoutConn: conn.(*timeoutConn), closed: make(chan struct{})}, nil
+	}
+	p.unpooled.DialTLSContext = p.unpooled.DialContext
+	p.h2, p.h2c = p.newHTTP2Transport(true), p.newHTTP2Transport(false)
+	p.tlsSessions = tls.NewLRUClientSessionCache(0)
 	return p
 }
 
@@ -91,6 +105,8 @@ type addrKey struct{}
 
 // Close closes idle upstream connections. Requests in flight continue, and the Proxy remains usable.
 func (p *Proxy) Close() {
+	p.h2.CloseIdleConnections()
+	p.h2c.CloseIdleConnections()
 	p.pooled.CloseIdleConnections()
 	p.unpooled.CloseIdleConnections() // connections dialed for a client that disconnected in the meantime
 }
@@ -124,7 +140,10 @@ const (
 	protocolSCGI
 )
 
-var protocols = map[string]protocol{"uwsgi": protocolUWSGI, "http": protocolHTTP, "fcgi": protocolFCGI, "fastcgi": protocolFCGI, "scgi": protocolSCGI}
+var protocols = map[string]protocol{
+	"uwsgi": protocolUWSGI, "fcgi": protocolFCGI, "fastcgi": protocolFCGI, "scgi": protocolSCGI,
+	schemeHTTP: protocolHTTP, schemeHTTPS: protocolHTTP, schemeH2C: protocolHTTP,
+}
 
 // IsProtocol reports whether name, such as "http" or "fcgi", is a protocol that upstreams can speak.
 func IsProtocol(name string) bool {
@@ -147,13 +166,16 @@ type Group struct {
 	responded atomic.Bool
 }
 
-// ParseGroup returns a Group with one upstream, given as PROTOCOL:ADDRESS or http://ADDRESS. The protocol defaults to
-// uwsgi, and the address may be followed by ",MODIFIER1,MODIFIER2".
+// ParseGroup returns a Group with one upstream, given as PROTOCOL:ADDRESS or PROTOCOL://ADDRESS. The protocol defaults
+// to uwsgi, and the address may be followed by ",MODIFIER1,MODIFIER2".
 func (p *Proxy) ParseGroup(text string) (*Group, error) {
 	t := &Group{proxy: p}
 	kind, rest, ok := strings.Cut(text, ":")
 	if known, is := protocols[kind]; ok && is {
 		t.protocol, text = known, strings.TrimSuffix(strings.TrimPrefix(rest, "//"), "/")
+		if kind == schemeHTTPS || kind == schemeH2C {
+			text = kind + "://" + text
+		}
 	}
 	addr, args, more := strings.Cut(text, ",")
 	if more {
@@ -162,7 +184,11 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 			return nil, err
 		}
 	}
-	if err := CheckAddr(addr); err != nil {
+	check := CheckAddr
+	if t.protocol == protocolHTTP {
+		check = checkHTTPAddr
+	}
+	if err := check(addr); err != nil {
 		return nil, err
 	}
 	t.addrs = []string{addr}
@@ -179,8 +205,8 @@ func (p *Proxy) NewGroup(option string, to []UpstreamConfig, isSelf func(addr st
 		if err != nil {
 			return nil, fmt.Errorf("%s: %s: %w", one.Where, option, err)
 		}
-		switch {
-		case isSelf(t.addrs[0]): // this node serves the request directly
+		switch _, bare := splitScheme(t.addrs[0]); {
+		case isSelf(bare): // this node serves the request directly
 			delete(p.counters, t.addrs[0])
 		case all == nil:
 			all = t
@@ -234,7 +260,7 @@ func (p *Proxy) markDown(addr string) {
 // scriptProtocolAction builds the routing actions fcgi:ADDRESS and scgi:ADDRESS.
 func (p *Proxy) scriptProtocolAction(kind protocol) router.ActionBuilder {
 	return func(args string, s *router.RuleScope) (router.Action, error) {
-		addr, err := p.compileAddr(args, s)
+		addr, err := p.compileAddr(args, CheckAddr, s)
 		if err != nil {
 			return nil, err
 		}
@@ -255,12 +281,12 @@ func (p *Proxy) scriptProtocolAction(kind protocol) router.ActionBuilder {
 	}
 }
 
-// compileAddr compiles the address argument of an action. A constant address is validated and registered for
-// statistics.
-func (p *Proxy) compileAddr(addr string, s *router.RuleScope) (router.Template, error) {
+// compileAddr compiles the address argument of an action. A constant address is validated with check and registered
+// for statistics.
+func (p *Proxy) compileAddr(addr string, check func(string) error, s *router.RuleScope) (router.Template, error) {
 	text := s.ParseTemplate(addr)
 	if constant, ok := text.Constant(); ok {
-		if err := CheckAddr(constant); err != nil {
+		if err := check(constant); err != nil {
 			return text, err
 		}
 		p.register(constant)

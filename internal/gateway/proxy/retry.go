@@ -143,6 +143,9 @@ func isIdempotent(r *router.Request) bool {
 // fails.
 func (t *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
 	if t.protocol == protocolHTTP {
+		if hasTrailers(r) {
+			return nil, nil
+		}
 		r.LimitTimeout(t.proxy.harakiri, "http-harakiri") // the limit also covers reading the body
 		if err := t.proxy.spool.Measure(r); err != nil {
 			return nil, err

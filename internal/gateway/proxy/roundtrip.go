@@ -118,12 +118,9 @@ func (rt *roundTrip) closeOnCancel(ctx context.Context) {
 }
 
 func (p *Proxy) connect(ctx context.Context, addr string) (*timeoutConn, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.connectTimeout)
-	defer cancel()
-	kind, address := SplitAddr(addr)
-	conn, err := new(net.Dialer).DialContext(ctx, kind, address)
+	conn, err := p.dialConn(ctx, addr, false)
 	if err != nil {
-		return nil, relay.AnnotateTimeout(err, "http-connect-timeout", p.connectTimeout)
+		return nil, err
 	}
 	c := &timeoutConn{Conn: conn, timeout: p.timeout}
 	c.headerBytesLeft.Store(relay.MaxHeaderBytes)

@@ -53,7 +53,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 			return router.Continue
 		}, nil
 	}
-	addrText, err := p.compileAddr(addr, s)
+	addrText, err := p.compileAddr(addr, CheckAddr, s)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +109,7 @@ func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, l 
 	if resp.StatusCode == http.StatusSwitchingProtocols {
 		return p.tunnel(r, rt, resp)
 	}
-	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, resp.ContentLength, relay.Upstream{Spool: p.spool, Conn: rt.conn}); err != nil {
+	if err := relayHTTP(r, resp, relay.Upstream{Spool: p.spool, Conn: rt.conn}); err != nil {
 		return relay.UpstreamError(r.Context(), rt.addr, rt.rootCause(err))
 	}
 	return nil

@@ -1,0 +1,242 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/gateway/relay"
+	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/router"
+)
+
+// newHTTP2Transport returns a transport that speaks only HTTP/2, to https or to h2c upstreams. Requests share its
+// connections, so http-timeout is applied to each stream by a streamTimeout.
+func (p *Proxy) newHTTP2Transport(secure bool) *http.Transport {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return p.dialConn(ctx, ctx.Value(addrKey{}).(string), true)
+	}
+	t := &http.Transport{
+		Protocols:              new(http.Protocols),
+		HTTP2:                  &http.HTTP2Config{WriteByteTimeout: p.timeout, MaxReceiveBufferPerStream: 1 << 20},
+		DialContext:            dial,
+		DialTLSContext:         dial,
+		DisableCompression:     true,
+		IdleConnTimeout:        p.timeout / 2,
+		MaxResponseHeaderBytes: relay.MaxHeaderBytes,
+	}
+	t.Protocols.SetHTTP2(secure)
+	t.Protocols.SetUnencryptedHTTP2(!secure)
+	return t
+}
+
+// limitUnacknowledged makes a TCP connection fail if sent data is not acknowledged within limit. New requests would
+// otherwise use a shared connection to a vanished host for many minutes. HTTP/2 pings cannot detect that, because gRPC
+// servers close a connection that sends them often.
+func limitUnacknowledged(conn net.Conn, limit time.Duration) {
+	tcp, ok := conn.(*net.TCPConn)
+	if !ok {
+		return
+	}
+	if raw, err := tcp.SyscallConn(); err == nil {
+		raw.Control(func(fd uintptr) { // on failure, the kernel's default applies
+			unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit.Milliseconds()))
+		})
+	}
+}
+
+// isGRPC reports whether the headers are those of a gRPC call. gRPC-Web does not count, because it works over HTTP/1.1.
+func isGRPC(header http.Header) bool {
+	rest, ok := strings.CutPrefix(header.Get("Content-Type"), "application/grpc")
+	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
+}
+
+// splitRepeatedHeaders restores the separate lines of the client's repeated headers, unless a rule changed them. gRPC
+// libraries would present the joined line as one metadata value.
+func splitRepeatedHeaders(header, client http.Header) {
+	for name, lines := range client {
+		if len(lines) > 1 && header.Get(name) == strings.Join(lines, ", ") {
+			header[name] = lines
+		}
+	}
+}
+
+// noBodyTimeout replaces socket-timeout for a request body whose pauses are limited by other means.
+const noBodyTimeout = 10 * 365 * 24 * time.Hour
+
+// forwardHTTP2 sends req, which was built from r, on a shared HTTP/2 connection and relays the response.
+func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string, req *http.Request) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	grpc := isGRPC(req.Header)
+	if grpc {
+		splitRepeatedHeaders(req.Header, r.HTTP.Header)
+	}
+	timeout := &streamTimeout{limit: p.timeout, includesClient: grpc}
+	timeout.timer = time.AfterFunc(p.timeout, func() { cancel(os.ErrDeadlineExceeded) })
+	defer timeout.set(&timeout.awaitingUpstream, false)
+	explain := func(err error) error {
+		if context.Cause(ctx) == os.ErrDeadlineExceeded {
+			return relay.AnnotateTimeout(os.ErrDeadlineExceeded, "http-timeout", p.timeout)
+		}
+		return cmp.Or(ctx.Err(), err)
+	}
+	if body, ok := req.Body.(*borrowedBody); ok {
+		upload := newPipedBody(body.Reader, timeout)
+		if timed, ok := body.body.(*spool.Body); ok {
+			upload.interrupt = timed.Cancel
+			if grpc {
+				timed.Timeout = noBodyTimeout // the client of a stream may only listen
+			}
+		}
+		req.Body = upload
+		defer upload.reclaim()
+	}
+	transport := p.h2c
+	if req.URL.Scheme == schemeHTTPS {
+		transport = p.h2
+	}
+	start := time.Now()
+	timeout.set(&timeout.awaitingUpstream, true)
+	resp, err := transport.RoundTrip(req.WithContext(ctx))
+	timeout.set(&timeout.awaitingUpstream, false)
+	if err != nil {
+		return p.noResponse(r, addr, explain(err), !isDialError(err))
+	}
+	body := &timedResponseBody{body: resp.Body, timeout: timeout}
+	defer body.Close()
+	// The transport does not watch ctx while it waits to read or send the request body.
+	defer context.AfterFunc(ctx, func() { body.Close() })()
+	if resp.StatusCode < http.StatusOK || resp.StatusCode > 999 {
+		return p.noResponse(r, addr, fmt.Errorf("invalid response status %d", resp.StatusCode), true)
+	}
+	p.recordLatency(addr, start)
+	resp.Body = body
+	from := relay.Upstream{Spool: p.spool, Conn: body}
+	if grpc {
+		from = relay.Upstream{} // gRPC servers rely on flow control to notice a slow client
+	}
+	if err := relayHTTP(r, resp, from); err != nil {
+		return relay.UpstreamError(r.Context(), addr, explain(err))
+	}
+	return nil
+}
+
+// streamTimeout applies http-timeout to one HTTP/2 stream. Its timer runs while the gateway waits for the upstream, and
+// restarts whenever data moves in either direction.
+type streamTimeout struct {
+	limit          time.Duration
+	includesClient bool // the timer also runs while the gateway waits for the request body
+	timer          *time.Timer
+
+	mu                               sync.Mutex
+	awaitingUpstream, awaitingClient bool
+}
+
+// set changes awaitingUpstream or awaitingClient, and restarts or stops the timer.
+func (t *streamTimeout) set(state *bool, value bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	*state = value
+	if t.awaitingUpstream && (t.includesClient || !t.awaitingClient) {
+		t.timer.Reset(t.limit)
+	} else {
+		t.timer.Stop()
+	}
+}
+
+// timedResponseBody is a response body whose reads are limited by a streamTimeout.
+type timedResponseBody struct {
+	body    io.ReadCloser
+	timeout *streamTimeout
+	once    sync.Once
+}
+
+// Close ends the stream. It may be called repeatedly, and concurrently with Read.
+func (b *timedResponseBody) Close() error {
+	b.once.Do(func() { b.body.Close() })
+	return nil
+}
+
+func (b *timedResponseBody) Read(p []byte) (int, error) {
+	b.timeout.set(&b.timeout.awaitingUpstream, true)
+	defer b.timeout.set(&b.timeout.awaitingUpstream, false)
+	return b.body.Read(p)
+}
+
+// pipedBody streams a request body to the HTTP/2 transport through a pipe. The transport requires Close to interrupt a
+// Read, but interrupting a read from an HTTP/1 client cancels the request, and an early response would be lost. The
+// client's body is untouched until the first Read, so the request can be retried after a failed dial.
+type pipedBody struct {
+	*io.PipeReader
+	out       *io.PipeWriter
+	source    io.Reader
+	timeout   *streamTimeout
+	interrupt func() // interrupts a Read of source; nil if that never blocks
+	start     sync.Once
+	done      chan struct{} // closed when copy returns; nil if it has not started
+}
+
+func newPipedBody(source io.Reader, timeout *streamTimeout) *pipedBody {
+	b := &pipedBody{source: source, timeout: timeout}
+	b.PipeReader, b.out = io.Pipe()
+	return b
+}
+
+func (b *pipedBody) Read(p []byte) (int, error) {
+	b.start.Do(func() {
+		b.done = make(chan struct{})
+		go b.copy()
+	})
+	return b.PipeReader.Read(p)
+}
+
+// uploadBuffers pools the buffers of pipedBody. Their size is the default max size of an HTTP/2 frame.
+var uploadBuffers = sync.Pool{New: func() any { return new([16 << 10]byte) }}
+
+// copy writes the source to the pipe until either fails.
+func (b *pipedBody) copy() {
+	defer close(b.done)
+	buf := uploadBuffers.Get().(*[16 << 10]byte)
+	defer uploadBuffers.Put(buf)
+	for {
+		b.timeout.set(&b.timeout.awaitingClient, true)
+		n, err := b.source.Read(buf[:])
+		b.timeout.set(&b.timeout.awaitingClient, false)
+		if n > 0 {
+			if _, err := b.out.Write(buf[:n]); err != nil {
+				return
+			}
+		}
+		if err == io.EOF {
+			b.out.Close()
+			return
+		}
+		if err != nil {
+			b.out.CloseWithError(spool.BodyError(err))
+			return
+		}
+	}
+}
+
+// reclaim stops reading from the client and waits for the goroutine. The handler must call it before it returns.
+func (b *pipedBody) reclaim() {
+	b.Close()
+	b.start.Do(func() {})
+	if b.done == nil {
+		return
+	}
+	if b.interrupt != nil {
+		b.interrupt()
+	}
+	<-b.done
+}

@@ -1,0 +1,96 @@
+package proxy
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+
+	"github.com/cohortd/cohort/internal/gateway/relay"
+)
+
+// The URL schemes that the address of an HTTP upstream can have. The scheme remains part of the address in statistics
+// and logs.
+const (
+	schemeHTTP  = "http"
+	schemeHTTPS = "https"
+	schemeH2C   = "h2c" // HTTP/2 without TLS, with prior knowledge (RFC 9113, section 3.3)
+)
+
+// splitScheme splits an upstream address into its scheme, which may be empty, and an address for SplitAddr. It adds the
+// default port of the scheme to a bare host.
+func splitScheme(addr string) (scheme, bare string) {
+	scheme, bare, ok := strings.Cut(addr, "://")
+	if !ok || scheme != schemeHTTP && scheme != schemeHTTPS && scheme != schemeH2C {
+		return "", addr
+	}
+	bare = strings.TrimSuffix(bare, "/")
+	switch hasPort := strings.Contains(bare, ":") && !strings.HasSuffix(bare, "]"); {
+	case bare == "", hasPort, IsSocketPath(bare):
+		return scheme, bare
+	case scheme == schemeHTTPS:
+		return scheme, bare + ":443"
+	}
+	return scheme, bare + ":80"
+}
+
+// checkHTTPAddr is like CheckAddr for an HTTP upstream, whose address may have a scheme.
+func checkHTTPAddr(addr string) error {
+	scheme, bare := splitScheme(addr)
+	network, _ := SplitAddr(bare)
+	switch {
+	case scheme == "":
+	case strings.Contains(bare, "/") && !strings.HasPrefix(bare, "/") && !strings.HasPrefix(bare, "unix:"):
+		return fmt.Errorf("invalid upstream address %q: expected %s://HOST[:PORT] without a path", addr, scheme)
+	case scheme == schemeHTTPS && (network == "unix" || strings.HasPrefix(bare, ":")):
+		return fmt.Errorf("invalid upstream address %q: expected https://HOST[:PORT], because the certificate is verified against HOST", addr)
+	}
+	return CheckAddr(bare)
+}
+
+// dialConn connects to an upstream within http-connect-timeout. For an https address, that includes the TLS handshake,
+// which negotiates HTTP/2 if http2 is true and HTTP/1.1 otherwise.
+func (p *Proxy) dialConn(ctx context.Context, addr string, http2 bool) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.connectTimeout)
+	defer cancel()
+	scheme, bare := splitScheme(addr)
+	network, address := SplitAddr(bare)
+	conn, err := new(net.Dialer).DialContext(ctx, network, address)
+	if err == nil && http2 {
+		limitUnacknowledged(conn, p.timeout)
+	}
+	if err == nil && scheme == schemeHTTPS {
+		conn, err = p.handshake(ctx, conn, address, http2)
+	}
+	if err != nil {
+		return nil, relay.AnnotateTimeout(err, "http-connect-timeout", p.connectTimeout)
+	}
+	return conn, nil
+}
+
+// handshake starts TLS on conn, and verifies the certificate against the system's roots and the host of address. The
+// client's Host header has no influence on that. A failure closes conn and is reported as a dial error, because no
+// request has been sent.
+func (p *Proxy) handshake(ctx context.Context, conn net.Conn, address string, http2 bool) (net.Conn, error) {
+	host, _, _ := net.SplitHostPort(address)
+	cfg := &tls.Config{ServerName: host, NextProtos: []string{"http/1.1"}, ClientSessionCache: p.tlsSessions}
+	if http2 {
+		cfg.NextProtos = []string{"h2"}
+	}
+	secure := tls.Client(conn, cfg)
+	err := secure.HandshakeContext(ctx)
+	if err == nil && http2 && secure.ConnectionState().NegotiatedProtocol != "h2" {
+		err = errors.New("the upstream does not offer HTTP/2, which gRPC requires")
+	}
+	if err == nil {
+		return secure, nil
+	}
+	conn.Close()
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		err = fmt.Errorf("%w; to trust a private CA, set SSL_CERT_FILE in the environment of the node", err)
+	}
+	return nil, &net.OpError{Op: "dial", Net: "tls", Addr: conn.RemoteAddr(), Err: err}
+}

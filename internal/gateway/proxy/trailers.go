@@ -1,0 +1,71 @@
+package proxy
+
+import (
+	"io"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+
+	"github.com/cohortd/cohort/internal/gateway/relay"
+	"github.com/cohortd/cohort/router"
+)
+
+// relayHTTP streams an HTTP response to the client, followed by its trailers. It returns only errors from reading the
+// body.
+func relayHTTP(r *router.Request, resp *http.Response, from relay.Upstream) error {
+	length := resp.ContentLength
+	if len(resp.Trailer) > 0 && r.HTTP.ProtoAtLeast(1, 1) && resp.Body != http.NoBody {
+		r.AddHeader("Trailer", strings.Join(slices.Sorted(maps.Keys(resp.Trailer)), ", "))
+		delete(resp.Header, "Content-Length") // HTTP/1.1 has trailers only in chunked encoding
+		length = -1
+	}
+	if err := relay.Response(r, resp.StatusCode, reasonPhrase(resp), resp.Header, resp.Body, length, from); err != nil {
+		return keepRefusal(r, resp.StatusCode, resp.ProtoMajor == 1 && resp.ContentLength < 0 && resp.TransferEncoding == nil, err)
+	}
+	r.WriteTrailers(resp.Trailer)
+	return nil
+}
+
+// hasTrailers reports whether the client has announced trailers. Such a body is not given a Content-Length, because
+// HTTP/1.1 could then not carry them.
+func hasTrailers(r *router.Request) bool {
+	return len(r.HTTP.Trailer) > 0 && r.HTTP.Body != nil && r.HTTP.Body != http.NoBody
+}
+
+// forwardTrailers passes on the client's support for response trailers, and makes req end with the trailers that the
+// client has announced.
+func forwardTrailers(r *router.Request, req *http.Request) {
+	if httpguts.HeaderValuesContainsToken(r.HTTP.Header["Te"], "trailers") {
+		req.Header["Te"] = []string{"trailers"}
+	}
+	body, ok := req.Body.(*borrowedBody)
+	if !ok || !hasTrailers(r) {
+		return
+	}
+	req.ContentLength, req.TransferEncoding, req.Trailer = -1, []string{"chunked"}, http.Header{}
+	for name := range r.HTTP.Trailer {
+		if _, isHeader := req.Header[name]; !isHeader && r.AllowsRequestTrailer(name) {
+			req.Trailer[name] = nil
+		}
+	}
+	body.Reader = trailerCopier{body.Reader, r.HTTP.Trailer, req.Trailer}
+}
+
+// trailerCopier is a request body that fills in the values of the outgoing trailers at EOF, when net/http has read them.
+type trailerCopier struct {
+	io.Reader
+	from, to http.Header
+}
+
+func (c trailerCopier) Read(p []byte) (int, error) {
+	n, err := c.Reader.Read(p)
+	if err == io.EOF {
+		for name := range c.to {
+			c.to[name] = c.from[name]
+		}
+	}
+	return n, err
+}

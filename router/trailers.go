@@ -1,0 +1,42 @@
+package router
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+)
+
+// WriteTrailers sets the trailers of the response. Call it after the last write of the body. It omits the fields that
+// rules remove from the headers, and those that must not be trailers (RFC 9110, section 6.5.1). An HTTP/1 client
+// receives trailers only if the response is chunked.
+func (r *Request) WriteTrailers(trailers http.Header) {
+	if len(trailers) == 0 || r.headersDisabled {
+		return
+	}
+	r.Flush() // net/http would otherwise give a short response a Content-Length
+	header := r.Header()
+	for name, lines := range trailers {
+		if r.headersSent {
+			delete(header, name) // net/http would repeat a header of this name as a trailer
+		}
+		dropped := slices.ContainsFunc(r.dropped, func(other string) bool { return strings.EqualFold(other, name) })
+		if len(lines) > 0 && !dropped && httpguts.ValidTrailerHeader(name) {
+			header[http.TrailerPrefix+name] = lines
+		}
+	}
+}
+
+// AllowsRequestTrailer reports whether the client's trailer with the given canonical name may be sent to an upstream.
+// Rules do not see trailers, and some servers merge them into the headers, so it refuses every field that states the
+// client's identity or address, or that the router removes from the headers.
+func (r *Request) AllowsRequestTrailer(name string) bool {
+	same := func(other string) bool { return sameHeader(other, name) }
+	switch name {
+	case "", "Cookie", "Forwarded", "Proxy", "Upgrade", "X-Real-Ip":
+		return false
+	}
+	return httpguts.ValidTrailerHeader(name) && !strings.ContainsFunc(name, isUnsafeHeaderRune) && !strings.HasPrefix(name, "X-Forwarded-") &&
+		!slices.ContainsFunc(IdentityHeaders, same) && !slices.ContainsFunc(r.router.strippedHeaders, same)
+}
