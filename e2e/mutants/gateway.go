@@ -30,6 +30,11 @@ func gatewayMutants() []mutant {
 			suite{pkg: "./internal/gateway/subscription", run: "TestPoolVerifiesSignatures"},
 		},
 		{
+			"an unsigned subscription overrides http-to",
+			one("internal/gateway/subscriptions.go", "case unsigned && h.httpTo != nil:", "case false:"),
+			suite{pkg: "./internal/gateway", run: "TestUnsignedSubscriptionCannotOverrideUpstreamOrNameUnixSocket"},
+		},
+		{
 			"a replayed subscription is accepted",
 			one("internal/gateway/subscription/pool.go", "packet.Time <= all[i].time", "packet.Time < all[i].time"),
 			suite{pkg: "./internal/gateway/subscription", run: "TestPoolVerifiesSignatures"},

@@ -19,8 +19,12 @@ func (p *gatewayParser) setSubscriptions(e entry) error {
 	}
 	s := &p.config.Gateway.Subscriptions
 	s.Addr, s.Where = e.value, e.position.String()
-	if s.Keys == nil && isRemotelyReachable(e.value) {
-		p.notice(e.position, "%s = %s: any host that can send to this address can subscribe and receive client requests; restrict access to your applications, or set subscriptions-sign-check", e.key, e.value)
+	if s.Keys == nil {
+		sender := "any local user"
+		if isRemotelyReachable(e.value) {
+			sender = "any host that can send to this address"
+		}
+		p.notice(e.position, "%s = %s: %s can subscribe and receive client requests; set subscriptions-sign-check. Without it, subscriptions are rejected if they name a Unix socket or if http-to is set", e.key, e.value, sender)
 	}
 	return nil
 }

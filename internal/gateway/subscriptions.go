@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -69,11 +70,8 @@ func (h *Handlers) applySubscription(packet []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := proxy.CheckAddr(p.Address); err != nil {
+	if err := h.checkSubscriber(p.Address); err != nil {
 		return err
-	}
-	if h.isOwnAddr(p.Address) {
-		return fmt.Errorf("%s is an address of this node, which would cause a proxy loop", p.Address)
 	}
 	changed, err := h.subscribers.Apply(p, time.Now())
 	if err != nil {
@@ -85,12 +83,31 @@ func (h *Handlers) applySubscription(packet []byte) error {
 	return nil
 }
 
+// checkSubscriber returns an error if the upstream at addr may not subscribe. Without keys, any sender can subscribe, so
+// a subscription must neither take requests from http-to nor use the node's access to Unix sockets.
+func (h *Handlers) checkSubscriber(addr string) error {
+	if err := proxy.CheckAddr(addr); err != nil {
+		return err
+	}
+	network, _ := proxy.SplitAddr(addr)
+	switch unsigned := h.cfg.Subscriptions.Keys == nil; {
+	case h.isOwnAddr(addr):
+		return fmt.Errorf("%s is an address of this node, which would cause a proxy loop", addr)
+	case unsigned && network != "tcp":
+		return fmt.Errorf("%.200q is a Unix socket, which requires subscriptions-sign-check", addr)
+	case unsigned && h.httpTo != nil:
+		return errors.New("a subscription can override http-to only with subscriptions-sign-check")
+	}
+	return nil
+}
+
 // Subscribers returns the upstreams that are currently subscribed.
 func (h *Handlers) Subscribers() []subscription.Server { return h.subscribers.All(time.Now()) }
 
 // RestoreSubscribers adds the subscribed upstreams of the previous binary after an upgrade. It must be called before
-// any request is served.
+// any request is served. It drops those that the current configuration does not allow.
 func (h *Handlers) RestoreSubscribers(servers []subscription.Server) {
+	servers = slices.DeleteFunc(slices.Clone(servers), func(s subscription.Server) bool { return h.checkSubscriber(s.Address) != nil })
 	h.subscribers.Resume(servers, time.Now())
 }
 
