@@ -8,11 +8,12 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"time"
 )
 
 const (
-	// maxConns limits the open connections of a network listener.
-	maxConns = 1024
+	// MaxConns is the usual limit on the open connections of a network listener.
+	MaxConns = 1024
 	// maxHeaderBytes limits the request header. A forward-auth request repeats the header of a proxy's client.
 	maxHeaderBytes = 64 << 10
 )
@@ -23,10 +24,10 @@ func NetworkHandler(n Node, access Access) http.Handler {
 }
 
 // ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [tls.NewListener]. It serves
-// [NetworkHandler] over HTTP/1.1 on at most 1,024 connections. Connection errors are logged at debug level, because
+// [NetworkHandler] over HTTP/1.1 on at most maxConns connections. Connection errors are logged at debug level, because
 // anyone who can reach the port can cause them.
-func ServeNetwork(ctx context.Context, l net.Listener, n Node, access Access, log *slog.Logger) error {
-	return runServer(ctx, l, NetworkHandler(n, access), maxConns, slog.NewLogLogger(log.Handler(), slog.LevelDebug))
+func ServeNetwork(ctx context.Context, l net.Listener, n Node, access Access, maxConns int, log *slog.Logger) error {
+	return runServer(ctx, l, NetworkHandler(n, access), maxConns, log)
 }
 
 // connSet tracks and limits the connections of a server. At the limit it closes the connection that has been outside a
@@ -34,11 +35,14 @@ func ServeNetwork(ctx context.Context, l net.Listener, n Node, access Access, lo
 // others by holding connections open.
 type connSet struct {
 	limit int
+	log   *slog.Logger
 	open  sync.WaitGroup // connections whose goroutine is running
 
 	mu      sync.Mutex
 	conns   map[net.Conn]*list.Element // the element is nil while a handler runs
 	waiting list.List                  // of net.Conn, longest wait first
+	evicted uint64
+	warned  time.Time // time of the last warning about the limit
 }
 
 // connKey is the context key for the connection of a request.
@@ -57,6 +61,10 @@ func (s *connSet) add(ctx context.Context, c net.Conn) context.Context {
 			victim = t.NetConn() // a TLS close sends an alert, which may block
 		}
 		victim.Close()
+		if s.evicted++; time.Since(s.warned) >= time.Minute {
+			s.warned = time.Now()
+			s.log.Warn("connection limit reached; closing idle connections first", "max_descriptors", s.limit, "closed_total", s.evicted)
+		}
 	}
 	return context.WithValue(ctx, connKey{}, c)
 }

@@ -45,7 +45,7 @@ func startNetwork(t *testing.T, n Node) (l *pipeListener, stop func()) {
 	l = &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 	ctx, stop := context.WithCancel(t.Context())
 	access, done := testAccess(t), make(chan error, 1)
-	go func() { done <- ServeNetwork(ctx, l, n, access, slog.New(slog.DiscardHandler)) }()
+	go func() { done <- ServeNetwork(ctx, l, n, access, MaxConns, slog.New(slog.DiscardHandler)) }()
 	t.Cleanup(func() {
 		if err := <-done; err != nil {
 			t.Errorf("ServeNetwork = %v", err)
@@ -119,7 +119,7 @@ func TestConnectionFloodEvictsOnlyWaitingConnections(t *testing.T) {
 		synctest.Wait()
 		const excess = 10
 		var flood []net.Conn
-		for range maxConns - 1 + excess {
+		for range MaxConns - 1 + excess {
 			flood = append(flood, l.dial())
 		}
 		synctest.Wait()

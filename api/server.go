@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
 	"math"
 	"net"
 	"net/http"
@@ -319,10 +320,14 @@ func Serve(ctx context.Context, l net.Listener, n Node) error {
 
 // runServer implements [Serve] with a limit on open connections. It does not use http.Server.Shutdown, which drops the
 // request of a connection that has just been accepted.
-func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLimit int, errorLog *log.Logger) error {
+func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLimit int, logger *slog.Logger) error {
+	var errorLog *log.Logger
+	if logger != nil { // nil only without a limit
+		errorLog = slog.NewLogLogger(logger.Handler(), slog.LevelDebug)
+	}
 	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancelRequests()
-	conns := &connSet{limit: connLimit, conns: map[net.Conn]*list.Element{}}
+	conns := &connSet{limit: connLimit, log: logger, conns: map[net.Conn]*list.Element{}}
 	srv := &http.Server{
 		Handler: conns.protect(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if ctx.Err() != nil {

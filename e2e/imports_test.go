@@ -26,7 +26,7 @@ var layers = map[string][]string{
 	"examples/hello": {"."},
 	"examples/shop":  {"."},
 	// The only package that imports every component.
-	"node": {"internal/uwsgigate", "internal/uwsgilegion", "internal/apigate", "internal/wsgi", "internal/events", "cachefsm/history", "internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/statedigest", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
+	"node": {"internal/connlimit", "internal/uwsgigate", "internal/uwsgilegion", "internal/apigate", "internal/wsgi", "internal/events", "cachefsm/history", "internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/statedigest", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
 	// Features that combine several components on behalf of node.
 	"internal/backup":    {"cachefsm/history", "api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
 	"internal/bootstrap": {"cachefsm", "internal/atomicfile", "internal/cluster"},
@@ -54,9 +54,9 @@ var layers = map[string][]string{
 	"cachefsm":         {"cachefsm/op", "cachefsm/cache", "cachefsm/davlock", "internal/clock", "internal/atomicfile", "internal/damage", "cachefsm/internal/filecheck"},
 	"legion":           {"cachefsm/history", "cachefsm/lord", "cachefsm/op", "internal/clock"}, // its tests may also import daemons/deadline
 	"daemons":          {"internal/vip", "daemons/deadline", "daemons/internal/guardian", "daemons/internal/proc", "daemons/internal/protocol", "daemons/internal/fakevoter", "internal/clock", "internal/atomicfile"},
-	"internal/gateway": {"router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/spool", "internal/gateway/static"},
+	"internal/gateway": {"internal/connlimit", "router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/spool", "internal/gateway/static"},
 	"internal/webdav":  {"internal/webdav/davxml", "internal/webdav/lock", "internal/webdav/vobject", "cachefsm/davlock"},
-	"internal/stats":   {},
+	"internal/stats":   {"internal/connlimit"},
 	// Packages that the components use.
 	"internal/alarm/report":         {},
 	"internal/actions/cache":        {"router"},
@@ -105,10 +105,11 @@ var layers = map[string][]string{
 	"internal/statedigest":          {},
 	"internal/vip":                  {},
 	"internal/pyclient":             {},
+	"internal/connlimit":            {},
 	"internal/suggest":              {},
 	"internal/forwarded":            {},
-	"internal/memcached":            {"cachefsm/cache", "cachefsm/op"},
-	"internal/tcpforward":           {},
+	"internal/memcached":            {"internal/connlimit", "cachefsm/cache", "cachefsm/op"},
+	"internal/tcpforward":           {"internal/connlimit"},
 	"internal/uwsgilegion":          {"internal/clock"},
 	"internal/damage":               {},
 	"cachefsm/internal/filecheck":   {"internal/damage"},

@@ -72,6 +72,7 @@ type forwardService struct {
 func newForwardService(n *Node) *forwardService {
 	s := &forwardService{n: n, inherited: make([]*os.File, len(n.cfg.Forwards))}
 	for _, cfg := range n.cfg.Forwards {
+		cfg.MaxDescriptors = n.descriptors.forward
 		s.forwarders = append(s.forwarders, tcpforward.New(cfg, lordLocator{n, cfg.Legion}, n.log))
 	}
 	return s

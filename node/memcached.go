@@ -9,6 +9,7 @@ import (
 
 // serveMemcached returns the component that runs one memcached listener.
 func (n *Node) serveMemcached(cfg memcached.Config) func(context.Context, func()) error {
+	cfg.MaxConns = n.descriptors.memcached
 	return func(ctx context.Context, ready func()) error {
 		l, err := n.cfg.Gateway.OpenListener(ctx, gateway.ListenerConfig{Addr: cfg.Addr, Where: cfg.Where})
 		if err != nil {

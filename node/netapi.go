@@ -37,7 +37,7 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 	}
 	log.Info("listening", "addr", l.Addr().String(), "tls", cfg.API.Listen.TLS != nil)
 	ready()
-	return api.ServeNetwork(ctx, l, adminAPI{s.n}, s.access(), log)
+	return api.ServeNetwork(ctx, l, adminAPI{s.n}, s.access(), s.n.descriptors.api, log)
 }
 
 func (s *apiServer) access() api.Access {

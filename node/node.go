@@ -36,6 +36,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/events"
@@ -91,6 +92,7 @@ type Node struct {
 	started clock.Reading // start of this incarnation
 
 	generatedSecret string // the cluster secret, if none is configured
+	descriptors     descriptorShares
 
 	// Cluster membership and replicated state.
 	id            *cluster.Identity
@@ -183,6 +185,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		deps.Clock = clock.System{}
 	}
 	n := &Node{cfg: cfg, deps: deps, started: deps.Clock.Now()}
+	n.descriptors = divideDescriptors(cfg, connlimit.DescriptorLimit())
 	n.upgrader = &upgrader{n: n}
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
@@ -204,7 +207,9 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(cfg.Gateway)), n.log.With("component", "gateway")); err != nil {
+	gatewayCfg := cfg.Gateway
+	gatewayCfg.MaxDescriptors, gatewayCfg.MaxIdleUpstreamConns = n.descriptors.gateway, n.descriptors.idleUpstreams
+	if n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(gatewayCfg)), n.log.With("component", "gateway")); err != nil {
 		return nil, err
 	}
 	if cfg.Cluster.Bind != "" {
@@ -223,7 +228,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	for _, text := range n.notices {
 		n.log.Info("notice", "text", text)
 	}
-	n.gateway = gateway.New(cfg.Gateway, n.router, n.log.With("component", "gateway"))
+	n.gateway = gateway.New(gatewayCfg, n.router, n.log.With("component", "gateway"))
 	n.gateway.AdoptSockets(deps.Process.Sockets())
 	n.stats.observeRequests()
 	return n, nil

@@ -15,8 +15,9 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/alarm/report"
 	"github.com/cohortd/cohort/internal/cachesvc"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/health"
@@ -162,7 +163,7 @@ func (ss *statsService) serveStats(ctx context.Context, ready func()) error {
 		return err
 	}
 	ready()
-	return n.cfg.Stats.Serve(ctx, l, ss.snapshot)
+	return n.cfg.Stats.Serve(ctx, l, connlimit.NewBudget(n.descriptors.monitoring, n.log.With("component", "stats")), ss.snapshot)
 }
 
 // serveMetrics serves httpHandler on the http-metrics address.
@@ -173,7 +174,8 @@ func (ss *statsService) serveMetrics(ctx context.Context, ready func()) error {
 		return err
 	}
 	ready()
-	return stats.ServeMonitoring(ctx, l, ss.httpHandler(), n.log.With("component", "metrics"))
+	log := n.log.With("component", "metrics")
+	return stats.ServeMonitoring(ctx, l, connlimit.NewBudget(n.descriptors.monitoring, log), ss.httpHandler(), log)
 }
 
 // pushStats sends statistics to the stats-push and carbon targets.
@@ -195,7 +197,7 @@ func (ss *statsService) listen(ctx context.Context, part, addr, where string) (n
 // snapshot returns the node's current statistics. It reads only local state and never waits for other nodes.
 func (ss *statsService) snapshot() stats.Snapshot {
 	n := ss.n
-	status := adminAPI{n}.Status()
+	status := publicStatus(adminAPI{n}.Status())
 	dir, _ := os.Getwd() // empty if the directory was removed
 	requests, clients, upstreams := n.router.Stats(), n.gateway.Stats(), n.handlers.Stats()
 	t := stats.Snapshot{
@@ -207,27 +209,20 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	if h := n.upgrader.resumed; h != nil {
 		t.Carried = h.Metrics
 	}
-	redact := report.NewRedactor().Text // the stats server is unauthenticated, so hide passwords in commands
 	for _, d := range n.allDaemons() {
 		entry := daemonStats(d, time.Now())
 		entry.Ready = n.daemonReady(d)
 		h := n.health.monitor.Daemon(d.Name, d.Epoch)
 		entry.Monitored, entry.Healthy, entry.FailedRuns = h.State != "", h.State == health.Healthy, h.FailedRuns
-		entry.Command = redact(entry.Command)
+		entry.Command = config.ProgramName(entry.Command)
 		entry.ResidentBytes, entry.CPU = daemons.Usage(d.PID)
 		t.Daemons = append(t.Daemons, entry)
 	}
 	if lost := n.cfg.Logs.Files.Dropped; lost != nil {
 		t.DroppedLogLines = lost.Load()
 	}
-	for i := range status.Daemons {
-		status.Daemons[i].Output = nil // daemon output may contain secrets
-		status.Daemons[i].Command = redact(status.Daemons[i].Command)
-	}
 	jobs := n.crons.scheduler.Status()
 	for i, c := range status.Crons {
-		c.Command = redact(c.Command)
-		status.Crons[i].Command = c.Command
 		entry := stats.CronJob{
 			Fields: c.Fields, Command: c.Command, Legion: c.Legion, Unique: c.Unique, Running: c.Running > 0,
 			Name: c.Name, Succeeded: jobs[i].Succeeded, Failed: jobs[i].Failed, Missed: jobs[i].Missed,
@@ -237,9 +232,6 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		}
 		if c.LastRun != nil {
 			entry.LastStarted = c.LastRun.Started
-			last := *c.LastRun
-			last.Output = nil
-			status.Crons[i].LastRun = &last
 		}
 		t.Crons = append(t.Crons, entry)
 	}
@@ -258,6 +250,26 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	t.Health = healthStats(status.Health)
 	t.Cohort = status
 	return t
+}
+
+// publicStatus returns s for clients that are not authenticated. Any argument of a command can be a secret, and so can
+// its output, so only the name of the program remains.
+func publicStatus(s api.Status) api.Status {
+	s.Daemons, s.Crons = slices.Clone(s.Daemons), slices.Clone(s.Crons)
+	for i := range s.Daemons {
+		d := &s.Daemons[i]
+		d.Command, d.Output = config.ProgramName(d.Command), nil
+	}
+	for i := range s.Crons {
+		job := &s.Crons[i]
+		job.Command = config.ProgramName(job.Command)
+		if job.LastRun != nil {
+			run := *job.LastRun
+			run.Output, run.Error = nil, ""
+			job.LastRun = &run
+		}
+	}
+	return s
 }
 
 // daemonStats converts a daemon's status to statistics. The caller adds CPU and memory usage.

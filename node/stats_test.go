@@ -51,19 +51,19 @@ func rulesFromActions(actions ...string) (rules []router.Rule) {
 	return rules
 }
 
-// The stats server shows commands, but redacts the passwords in them.
+// The stats server shows only the program of a command.
 func TestStatsHidePasswords(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.expect = 1
 		w.rules = func(c *config.Config) {
-			schedule, command, err := cron.ParseLine("0 12 * * * backup --password welcome1 ftp://joe:welcome2@example.com/")
+			schedule, command, err := cron.ParseLine("0 12 * * * backup -pwelcome1 ftp://joe:welcome2@example.com/")
 			if err != nil {
 				w.t.Fatal(err)
 			}
 			c.Crons = []cron.Job{{Name: "backup", Command: command, Schedule: schedule, Zone: time.UTC}}
 		}
 		text, err := stats.Config{}.JSON(w.startReady(1)[0].running().stats.snapshot())
-		if err != nil || !strings.Contains(string(text), "backup --password") || strings.Contains(string(text), "welcome") {
+		if err != nil || !strings.Contains(string(text), `"command": "backup"`) && !strings.Contains(string(text), `"command":"backup"`) || strings.Contains(string(text), "welcome") {
 			w.t.Errorf("%v, %s", err, text)
 		}
 	})

@@ -100,6 +100,7 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 		network = cluster.InheritedNetwork(upgrade.TakeFile(&h.TCP, "cluster"), upgrade.TakeFile(&h.UDP, "cluster"))
 	}
 	cfg := n.cfg.Cluster
+	cfg.MaxHandshakes = n.descriptors.handshakes
 	if h != nil {
 		cfg.InheritedAddr = h.Self
 	}

@@ -17,6 +17,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -118,7 +119,7 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 	c := &Cluster{
 		cfg: cfg, id: id, log: log, resolver: systemLookup, sealer: newPacketSealer(keys), meta: meta,
 		metaChanged: make(chan struct{}, 1), rejoin: make(chan struct{}, 1), links: map[string]*peerLink{}, streams: map[byte]*StreamLayer{},
-		handshakes: pendingHandshakes{limit: maxPendingHandshakes},
+		handshakes: pendingHandshakes{limit: cmp.Or(cfg.MaxHandshakes, MaxPendingHandshakes)},
 		paths:      pathTable{byAddr: map[string]*peerPath{}, waiting: map[probeNonce]chan probePacket{}},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())

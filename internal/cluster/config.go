@@ -21,6 +21,7 @@ type Config struct {
 	OldSecret     string   // also accepted during secret rotation; see DeriveKeys
 	Client        bool     // cluster-role = client: the node never becomes a voter
 	InheritedAddr string   // ip:port advertised before an in-place upgrade; empty to detect it
+	MaxHandshakes int      // limit on unauthenticated connections; default MaxPendingHandshakes
 }
 
 // MaySplit reports whether Expect is so small compared with Join that disjoint sets of nodes could each bootstrap their

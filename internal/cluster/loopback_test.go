@@ -102,16 +102,16 @@ func TestOldestPendingHandshakeIsEvicted(t *testing.T) {
 	a := realNode(t, NewIdentity("", 1), testKeys())
 	first := connect(t, a)
 	poll(t, "the first connection is pending", func() bool { return a.Stats().Pending == 1 })
-	for range maxPendingHandshakes + 20 {
+	for range MaxPendingHandshakes + 20 {
 		connect(t, a)
 	}
-	poll(t, "the oldest connections are evicted", func() bool { return a.Stats().Evicted == 21 && a.Stats().Pending == maxPendingHandshakes })
+	poll(t, "the oldest connections are evicted", func() bool { return a.Stats().Evicted == 21 && a.Stats().Pending == MaxPendingHandshakes })
 	if _, err := first.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("Read on the connection that waited longest: %v, want it closed", err)
 	}
 	p, err := DialPeer(t.Context(), a.Self().Addr, testKeys(), newUUID())
 	if err != nil {
-		t.Fatalf("DialPeer with %d idle connections: %v", maxPendingHandshakes, err)
+		t.Fatalf("DialPeer with %d idle connections: %v", MaxPendingHandshakes, err)
 	}
 	p.Close()
 }

@@ -19,7 +19,7 @@ const MaxPlainPayload = 4096
 var errPlainTooLong = errors.New("plain message exceeds the maximum size")
 
 // HandlePlain registers the handler for plain requests. It must be called before Run. If h returns nil, the connection
-// is closed without a reply. h must return quickly, because plain requests share the 256 slots and the 5-second timeout
+// is closed without a reply. h must return quickly, because plain requests share the slots and the 5-second timeout
 // of handshakes.
 func (c *Cluster) HandlePlain(h func(payload []byte) (reply []byte)) { c.plain = h }
 

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"container/list"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -8,8 +9,8 @@ import (
 	"time"
 )
 
-// maxPendingHandshakes limits the number of concurrent incoming handshakes.
-const maxPendingHandshakes = 256
+// MaxPendingHandshakes is the default limit on concurrent incoming handshakes.
+const MaxPendingHandshakes = 256
 
 // The first byte of a connection selects its protocol.
 const (
@@ -20,6 +21,7 @@ const (
 // acceptLoop accepts connections until the listener is closed. Each handshake runs in its own goroutine, so a slow
 // client cannot block the others.
 func (c *Cluster) acceptLoop() {
+	var warned time.Time
 	for {
 		raw, err := c.tcp.Accept()
 		if err != nil {
@@ -36,18 +38,23 @@ func (c *Cluster) acceptLoop() {
 		if tracked == nil {
 			return
 		}
-		if !c.spawn(func() { c.handleConn(tracked.(*trackedConn)) }) {
+		elem, evicted := c.handshakes.add(tracked) // before the next accept, so that a burst cannot exceed the limit
+		if evicted {
+			total := c.counters.evicted.Add(1)
+			if time.Since(warned) >= time.Minute {
+				warned = time.Now()
+				c.log.Warn("connection limit reached; closing unauthenticated connections", "max_descriptors", c.handshakes.limit, "closed_total", total)
+			}
+		}
+		if !c.spawn(func() { c.handleConn(tracked.(*trackedConn), elem) }) {
+			c.handshakes.remove(elem)
 			tracked.Close()
 		}
 	}
 }
 
 // handleConn performs the handshake on a new connection and passes it to the handler for its kind.
-func (c *Cluster) handleConn(raw *trackedConn) {
-	elem, evicted := c.handshakes.add(raw)
-	if evicted {
-		c.counters.evicted.Add(1)
-	}
+func (c *Cluster) handleConn(raw *trackedConn, elem *list.Element) {
 	_ = raw.SetDeadline(time.Now().Add(handshakeTimeout))
 	p, handler := c.serverHandshake(raw)
 	c.handshakes.remove(elem)

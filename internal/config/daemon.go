@@ -115,6 +115,22 @@ func (p *daemonParser) daemonName(command string) string {
 	return uniqueName(programName(command, "daemon"), p.hasDaemon)
 }
 
+// ProgramName returns the base name of the executable in the command of a daemon or job, or "sh" if only a shell can
+// determine it. Unlike the command, it may be shown to anyone.
+func ProgramName(command string) string {
+	if writesOwnPidfile(daemons.Daemon{Command: command}) {
+		_, command, _ = strings.Cut(command, "; exec /bin/sh -c ")
+		command = strings.TrimPrefix(command, "'")
+	}
+	if strings.HasPrefix(command, "export COHORT_SOCKET=") { // a mule or an application
+		var export string
+		export, command, _ = strings.Cut(command, "; ")
+		_, socket, _ := strings.Cut(export, "=")
+		command = strings.TrimPrefix(command, "rm -f "+socket+"; ")
+	}
+	return programName(command, "sh")
+}
+
 // programName returns the base name of the executable in a shell command, or fallback if that is not a valid name.
 func programName(command, fallback string) string {
 	for rest := command; rest != ""; {
@@ -125,6 +141,9 @@ func programName(command, fallback string) string {
 		}
 		if strings.Contains(w, "=") || w == "exec" {
 			continue
+		}
+		if strings.ContainsAny(w, ":;|&<>\n") {
+			break // the text after the last slash may be an argument or part of a URL
 		}
 		if base := path.Base(strings.Trim(w, `"'`)); syntax.IsName(base) {
 			return base

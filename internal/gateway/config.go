@@ -26,6 +26,9 @@ type Config struct {
 	SocketTimeout     time.Duration // max time for one body read from or write to a client; default 60 s
 	ProxyProtocol     bool          // require a PROXY protocol header on HTTP and HTTPS listeners
 
+	MaxDescriptors       int // file descriptors for client connections and their requests; 0 means no limit
+	MaxIdleUpstreamConns int // pooled connections to all upstreams together; 0 means no limit
+
 	SNI         []SNI
 	SNIDir      SNIDir      // certificates for names that match no SNI entry
 	ReusePort   bool        // set SO_REUSEPORT, so that other processes can bind the same addresses
@@ -41,7 +44,7 @@ type Config struct {
 	HTTPTo       []proxy.UpstreamConfig  // http-to: the upstreams for modifier1 0
 	HTTPFallback []proxy.UpstreamConfig  // http-fallback: upstreams to try when no other one responds
 
-	Subscriptions SubscriptionServerConfig // upstreams that register themselves; for their hosts they take precedence over http-to
+	Subscriptions SubscriptionServerConfig // upstreams that register themselves; signed ones take precedence over http-to
 	Subscribe     []SubscribeConfig
 	SubscribeFreq time.Duration // interval between announcements; default 10 s
 

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/router"
@@ -44,6 +45,9 @@ type clientConn struct {
 	readDeadline lazyReadDeadline
 
 	state http.ConnState // accessed only by trackConnState
+
+	slot    *connlimit.Slot
+	evicted atomic.Bool // closed to free its descriptor; a request that was already read must not run
 
 	coalesceBuf  *[]byte // start of a response that is buffered to be sent in one write
 	coalesceLeft int     // bytes still missing from that response
@@ -79,7 +83,9 @@ func (c *clientConn) endRequest(r *http.Request) {
 // Close closes the connection. If the client may still be sending, Close lingers first, because closing a socket with
 // unread data sends a TCP reset, which can discard the response before the client reads it.
 func (c *clientConn) Close() error {
+	defer c.slot.Release()
 	if c.noReuse.Load() && c.CloseWrite() == nil {
+		c.slot.SetIdle()
 		c.linger()
 	}
 	return c.Conn.Close()

@@ -87,6 +87,7 @@ func (g *Gateway) drain() bool {
 // never overlap.
 func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 	c := nc.(*clientConn)
+	g.updateSlot(c, state)
 	was := c.state
 	switch c.state = state; state { // increment before decrementing, so that drain never sees a transient zero
 	case http.StateNew:

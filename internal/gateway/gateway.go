@@ -10,11 +10,13 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"os"
@@ -23,6 +25,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 )
 
@@ -32,6 +35,7 @@ type Gateway struct {
 	handler http.Handler
 	log     *slog.Logger
 	sni     sniMatchers // one matcher per entry of cfg.SNI
+	budget  *connlimit.Budget
 
 	keepSockets  atomic.Bool         // Run leaves the sockets bound when it returns
 	sockets      map[string]*os.File // by address: inherited sockets before Run, sockets to hand off after it
@@ -50,7 +54,8 @@ type Gateway struct {
 
 // New returns a Gateway that passes requests to handler. It does not bind any address until Run is called.
 func New(cfg Config, handler http.Handler, log *slog.Logger) *Gateway {
-	return &Gateway{cfg: cfg.withDefaults(), handler: handler, log: log, received: make([]atomic.Uint64, len(cfg.Listen))}
+	budget := connlimit.NewBudget(cmp.Or(cfg.MaxDescriptors, math.MaxInt), log)
+	return &Gateway{cfg: cfg.withDefaults(), handler: handler, log: log, budget: budget, received: make([]atomic.Uint64, len(cfg.Listen))}
 }
 
 // Stats holds the connection and request counters of a Gateway.
@@ -231,6 +236,11 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	case g.cfg.LimitPost > 0 && r.Body != http.NoBody: // leave NoBody unwrapped, so that net/http does not wait for a body
 		r.Body = http.MaxBytesReader(w, r.Body, g.cfg.LimitPost)
 	}
+	if ours && c.evicted.Load() || !g.budget.Acquire(requestDescriptors) {
+		g.reject(w, r, http.StatusServiceUnavailable)
+		return
+	}
+	defer g.budget.Release(requestDescriptors)
 	switch {
 	case !ours:
 	case r.ProtoMajor > 1:

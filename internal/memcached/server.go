@@ -7,6 +7,7 @@ package memcached
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,17 +21,20 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/connlimit"
 )
 
+// MaxConns is the default limit on the connections of one listener. It is also memcached's default.
+const MaxConns = 1024
+
 const (
-	maxConnections = 1024                   // per listener; also memcached's default
-	maxLineBytes   = 64 << 10               // of a command line, which limits the keys of one get
-	maxKeyBytes    = 250                    // set by the protocol
-	commitTimeout  = 5 * time.Second        // how long a command waits for a quorum; longer than a leader election
-	ioTimeout      = 30 * time.Second       // to receive a command once it has begun, and for each write
-	stopGrace      = time.Second            // time that running commands get to finish at shutdown
-	acceptBackoff  = 100 * time.Millisecond // pause after a failed accept
-	warnInterval   = 10 * time.Second       // minimum time between two warnings
+	maxLineBytes  = 64 << 10               // of a command line, which limits the keys of one get
+	maxKeyBytes   = 250                    // set by the protocol
+	commitTimeout = 5 * time.Second        // how long a command waits for a quorum; longer than a leader election
+	ioTimeout     = 30 * time.Second       // to receive a command once it has begun, and for each write
+	stopGrace     = time.Second            // time that running commands get to finish at shutdown
+	acceptBackoff = 100 * time.Millisecond // pause after a failed accept
+	warnInterval  = 10 * time.Second       // minimum time between two warnings
 )
 
 // Config describes one memcached listener.
@@ -41,6 +45,7 @@ type Config struct {
 	Allow []netip.Prefix // networks that may connect, in addition to loopback
 
 	MaxValue int // the cache's blocksize; larger values are discarded without being buffered
+	MaxConns int // default MaxConns
 }
 
 // Store executes the encoded operations of package cache.
@@ -55,13 +60,14 @@ type Server struct {
 	store Store
 	log   *slog.Logger
 
-	open     atomic.Int64 // connections being served
+	budget   *connlimit.Budget
 	lastWarn atomic.Int64 // time of the last warning, in Unix nanoseconds
 }
 
 // New returns a Server for the cache cfg.Cache in store.
 func New(cfg Config, store Store, log *slog.Logger) *Server {
-	return &Server{cfg: cfg, store: store, log: log.With("component", "memcached", "addr", cfg.Addr)}
+	log = log.With("component", "memcached", "addr", cfg.Addr)
+	return &Server{cfg: cfg, store: store, log: log, budget: connlimit.NewBudget(cmp.Or(cfg.MaxConns, MaxConns), log)}
 }
 
 // Serve accepts connections until ctx is done. It closes l, and returns once all connections are closed.
@@ -92,18 +98,19 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		case !s.allows(c.RemoteAddr()):
 			s.warn("memcached connection refused: peer is not in allow=", "peer", c.RemoteAddr().String())
 			c.Close()
-		case s.open.Load() >= maxConnections:
-			s.warn("memcached connection refused: too many connections", "max", maxConnections)
-			c.SetWriteDeadline(time.Now().Add(acceptBackoff))
-			io.WriteString(c, "ERROR Too many open connections\r\n")
-			c.Close()
 		default:
-			s.open.Add(1)
+			slot := s.budget.Admit(c, 1)
+			if slot == nil {
+				c.SetWriteDeadline(time.Now().Add(acceptBackoff))
+				io.WriteString(c, "ERROR Too many open connections\r\n")
+				c.Close()
+				continue
+			}
 			conns.Go(func() {
 				defer c.Close()
-				defer s.open.Add(-1)
+				defer slot.Release()
 				defer context.AfterFunc(commands, func() { c.Close() })()
-				s.serveConn(commands, stopping, c)
+				s.serveConn(commands, stopping, c, slot)
 			})
 		}
 	}
@@ -130,7 +137,7 @@ func (s *Server) warn(msg string, args ...any) {
 
 // serveConn runs the commands of one connection with the context ctx, until the connection ends or stopping is done.
 // Idle connections have no timeout, because client libraries pool them and report a closed one as an error.
-func (s *Server) serveConn(ctx, stopping context.Context, c net.Conn) {
+func (s *Server) serveConn(ctx, stopping context.Context, c net.Conn, slot *connlimit.Slot) {
 	session := &session{Server: s, in: bufio.NewReader(c), out: bufio.NewWriter(deadlineWriter{c})}
 	defer session.out.Flush()
 	defer context.AfterFunc(stopping, func() { c.SetReadDeadline(time.Now()) })()
@@ -139,13 +146,14 @@ func (s *Server) serveConn(ctx, stopping context.Context, c net.Conn) {
 		if stopping.Err() != nil { // checked after the deadline is cleared, so that the wake-up is not lost
 			return
 		}
-		if _, err := session.in.Peek(1); err != nil {
+		if _, err := session.in.Peek(1); err != nil || !slot.SetBusy() {
 			return
 		}
 		c.SetReadDeadline(time.Now().Add(ioTimeout))
 		if !session.next(ctx) || session.out.Flush() != nil {
 			return
 		}
+		slot.SetIdle()
 	}
 }
 

@@ -68,13 +68,20 @@ func TestServerClosesConnectionsFromOutsideAllow(t *testing.T) {
 func TestServerLimitsConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dial, _ := startServer(t, newMemoryStore(1))
-		var last net.Conn
-		for range maxConnections {
-			last = dial("allowed")
+		idle := dial("allowed")
+		request(idle, "get a|")
+		for range MaxConns - 1 {
+			io.WriteString(dial("allowed"), "get") // in the middle of a command
 		}
+		last := dial("allowed")
 		if got := request(last, "get a|"); got != "END" {
-			t.Errorf("the last connection within the limit got %q", got)
+			t.Errorf("the connection that replaces an idle one got %q", got)
 		}
+		if got := request(idle, "get a|"); got != "" {
+			t.Errorf("the idle connection got %q, want it to be closed", got)
+		}
+		io.WriteString(last, "get")
+		time.Sleep(time.Second)
 		if got := request(dial("allowed"), ""); got != "ERROR Too many open connections" {
 			t.Errorf("a connection over the limit got %q", got)
 		}

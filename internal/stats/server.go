@@ -11,19 +11,21 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/connlimit"
 )
 
 const (
-	// maxConns limits the concurrent connections on one address.
-	maxConns = 32
+	// MaxConns is the most concurrent connections that one address needs.
+	MaxConns = 32
 	// connTimeout limits the time that a client may take.
 	connTimeout = 5 * time.Second
 )
 
 // Serve runs a uWSGI stats server on l until ctx is done. It writes the statistics to each connection and then closes
 // it.
-func (c Config) Serve(ctx context.Context, l net.Listener, snapshot func() Snapshot) error {
-	limited := &limitListener{Listener: l}
+func (c Config) Serve(ctx context.Context, l net.Listener, budget *connlimit.Budget, snapshot func() Snapshot) error {
+	limited := &limitListener{Listener: l, budget: budget}
 	defer context.AfterFunc(ctx, limited.closeAll)()
 	var handlers sync.WaitGroup
 	defer handlers.Wait()
@@ -85,7 +87,7 @@ func MonitoringHandler(snapshot func() Snapshot, unready func() string) http.Han
 }
 
 // ServeMonitoring serves HTTP on l until ctx is done. No handler is running when it returns.
-func ServeMonitoring(ctx context.Context, l net.Listener, pages http.Handler, log *slog.Logger) error {
+func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budget, pages http.Handler, log *slog.Logger) error {
 	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	server := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -98,7 +100,7 @@ func ServeMonitoring(ctx context.Context, l net.Listener, pages http.Handler, lo
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
-	err := server.Serve(&limitListener{Listener: l})
+	err := server.Serve(&limitListener{Listener: l, budget: budget})
 	server.Close()
 	inFlight.Lock()
 	if ctx.Err() == nil {
@@ -111,14 +113,16 @@ func ServeMonitoring(ctx context.Context, l net.Listener, pages http.Handler, lo
 // block new ones.
 type limitListener struct {
 	net.Listener
+	budget *connlimit.Budget
 	mu     sync.Mutex
-	conns  []*trackedConn // oldest first
+	conns  []*trackedConn
 	closed bool
 }
 
 type trackedConn struct {
 	net.Conn
 	listener *limitListener
+	slot     *connlimit.Slot
 }
 
 // Accept implements net.Listener.
@@ -133,17 +137,14 @@ func (g *limitListener) Accept() (net.Conn, error) {
 		conn.Close()
 		return nil, net.ErrClosed
 	}
-	if len(g.conns) >= maxConns {
-		g.conns[0].Conn.Close()
-		g.conns = slices.Delete(g.conns, 0, 1)
-	}
-	c := &trackedConn{conn, g}
+	c := &trackedConn{conn, g, g.budget.Admit(conn, 1)} // succeeds, because no connection is marked busy
 	g.conns = append(g.conns, c)
 	return c, nil
 }
 
 // Close implements net.Conn.
 func (c *trackedConn) Close() error {
+	defer c.slot.Release()
 	g := c.listener
 	g.mu.Lock()
 	g.conns = slices.DeleteFunc(g.conns, func(o *trackedConn) bool { return o == c })

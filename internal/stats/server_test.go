@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cohortd/cohort/internal/connlimit"
 )
 
 // serve runs a server for the duration of the test and returns its address.
@@ -48,7 +50,9 @@ func dial(t *testing.T, addr string) net.Conn {
 }
 
 func TestServe(t *testing.T) {
-	addr := serve(t, func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, fullSnapshot) })
+	addr := serve(t, func(ctx context.Context, l net.Listener) error {
+		return Config{}.Serve(ctx, l, testBudget(), fullSnapshot)
+	})
 	text, err := io.ReadAll(dial(t, addr)) // the client sends nothing
 	if err != nil || string(text) != string(cohortStats(t, Config{})) {
 		t.Errorf("%v, %s", err, text)
@@ -56,7 +60,9 @@ func TestServe(t *testing.T) {
 }
 
 func TestServeHTTP(t *testing.T) {
-	addr := serve(t, func(ctx context.Context, l net.Listener) error { return Config{HTTP: true}.Serve(ctx, l, fullSnapshot) })
+	addr := serve(t, func(ctx context.Context, l net.Listener) error {
+		return Config{HTTP: true}.Serve(ctx, l, testBudget(), fullSnapshot)
+	})
 	resp, err := http.Get("http://" + addr + "/whatever")
 	if err != nil {
 		t.Fatal(err)
@@ -100,10 +106,14 @@ func (l *pipeListener) dial() net.Conn {
 // Clients that never write or read do not block other clients or shutdown, and are disconnected after a timeout.
 func TestIdleClientsDoNotBlockServer(t *testing.T) {
 	for name, run := range map[string]func(ctx context.Context, l net.Listener) error{
-		"stats":      func(ctx context.Context, l net.Listener) error { return Config{}.Serve(ctx, l, fullSnapshot) },
-		"stats-http": func(ctx context.Context, l net.Listener) error { return Config{HTTP: true}.Serve(ctx, l, fullSnapshot) },
+		"stats": func(ctx context.Context, l net.Listener) error {
+			return Config{}.Serve(ctx, l, testBudget(), fullSnapshot)
+		},
+		"stats-http": func(ctx context.Context, l net.Listener) error {
+			return Config{HTTP: true}.Serve(ctx, l, testBudget(), fullSnapshot)
+		},
 		"http-metrics": func(ctx context.Context, l net.Listener) error {
-			return ServeMonitoring(ctx, l, MonitoringHandler(fullSnapshot, func() string { return "" }), slog.New(slog.DiscardHandler))
+			return ServeMonitoring(ctx, l, testBudget(), MonitoringHandler(fullSnapshot, func() string { return "" }), slog.New(slog.DiscardHandler))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -114,7 +124,7 @@ func TestIdleClientsDoNotBlockServer(t *testing.T) {
 				go func() { done <- run(ctx, l) }()
 				start := time.Now()
 				first := l.dial()
-				for range maxConns + 5 {
+				for range MaxConns + 5 {
 					l.dial()
 				}
 				last := l.dial()
@@ -143,4 +153,8 @@ func TestIdleClientsDoNotBlockServer(t *testing.T) {
 			})
 		})
 	}
+}
+
+func testBudget() *connlimit.Budget {
+	return connlimit.NewBudget(MaxConns, slog.New(slog.DiscardHandler))
 }

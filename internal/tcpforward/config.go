@@ -12,6 +12,8 @@ type Config struct {
 	Addr   string // listen address, as host:port or :port
 	Port   uint16 // port on the lord's host
 	Where  string // file:line, for error messages
+
+	MaxDescriptors int // default MaxDescriptors
 }
 
 // Accepts reports whether the listener of c would accept a connection to port on host, as far as that can be determined

@@ -7,6 +7,7 @@
 package tcpforward
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,15 +19,21 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/internal/connlimit"
 )
 
+// MaxDescriptors is the default limit on the file descriptors of one listener's connections, including those that wait
+// for a lord.
+const MaxDescriptors = 4096 * connDescriptors
+
 const (
-	maxConnections = 4096                   // per listener, including those that wait for a lord
-	bufferBytes    = 16 << 10               // per direction of a connection
-	connectTimeout = 10 * time.Second       // how long a new connection waits for a lord that accepts it
-	retryInterval  = 100 * time.Millisecond // pause after a failed dial or accept
-	stopGrace      = time.Second            // time that open connections get to finish at shutdown
-	warnInterval   = 10 * time.Second       // minimum time between two warnings
+	connDescriptors = 2                      // one for the client and one for the lord
+	bufferBytes     = 16 << 10               // per direction of a connection
+	connectTimeout  = 10 * time.Second       // how long a new connection waits for a lord that accepts it
+	retryInterval   = 100 * time.Millisecond // pause after a failed dial or accept
+	stopGrace       = time.Second            // time that open connections get to finish at shutdown
+	warnInterval    = 10 * time.Second       // minimum time between two warnings
 )
 
 var (
@@ -57,23 +64,21 @@ type Stats struct {
 
 // Forwarder forwards the connections of one listener.
 type Forwarder struct {
-	cfg      Config
-	legion   Legion
-	log      *slog.Logger
-	dial     func(ctx context.Context, network, addr string) (net.Conn, error)
-	maxConns int64
+	cfg    Config
+	legion Legion
+	log    *slog.Logger
+	dial   func(ctx context.Context, network, addr string) (net.Conn, error)
+	budget *connlimit.Budget
 
-	open                       atomic.Int64
 	forwarded, failed, refused atomic.Uint64
 	lastWarn                   atomic.Int64 // time of the last warning, in Unix nanoseconds
 }
 
 // New returns a Forwarder to the lord of legion.
 func New(cfg Config, legion Legion, log *slog.Logger) *Forwarder {
-	return &Forwarder{
-		cfg: cfg, legion: legion, dial: new(net.Dialer).DialContext, maxConns: maxConnections,
-		log: log.With("component", "forward", "legion", cfg.Legion, "addr", cfg.Addr),
-	}
+	log = log.With("component", "forward", "legion", cfg.Legion, "addr", cfg.Addr)
+	budget := connlimit.NewBudget(cmp.Or(cfg.MaxDescriptors, MaxDescriptors), log)
+	return &Forwarder{cfg: cfg, legion: legion, dial: new(net.Dialer).DialContext, budget: budget, log: log}
 }
 
 // Stats returns the current counters. It is safe to call while Serve is running.
@@ -107,15 +112,18 @@ func (f *Forwarder) Serve(ctx context.Context, l net.Listener, bound []net.Addr)
 		case err != nil: // usually out of file descriptors
 			f.warn("failed to accept connection", "err", err)
 			time.Sleep(retryInterval)
-		case f.open.Load() >= f.maxConns:
-			f.refused.Add(1)
-			f.warn("connection refused: too many forwarded connections", "max", f.maxConns)
-			reset(client)
 		default:
-			f.open.Add(1)
+			ctx, cancel := context.WithCancel(connCtx)
+			c := &clientConn{Conn: client, cancel: cancel}
+			if c.slot = f.budget.Admit(c, connDescriptors); c.slot == nil {
+				f.refused.Add(1)
+				c.Close()
+				continue
+			}
 			conns.Go(func() {
-				defer f.open.Add(-1)
-				if err := f.forward(connCtx, client, bound); err != nil {
+				defer c.slot.Release()
+				defer cancel()
+				if err := f.forward(ctx, c, bound); err != nil {
 					f.failed.Add(1)
 					f.warn("failed to forward connection", "port", f.cfg.Port, "err", err)
 					reset(client)
@@ -125,8 +133,34 @@ func (f *Forwarder) Serve(ctx context.Context, l net.Listener, bound []net.Addr)
 	}
 }
 
+// clientConn is an accepted connection. It counts as idle until its first byte has been read. After that it is never
+// closed to make room, because the forwarder cannot know whether a quiet connection is in the middle of a transaction.
+type clientConn struct {
+	net.Conn
+	cancel context.CancelFunc // stops forwarding
+	slot   *connlimit.Slot
+	busy   bool
+}
+
+func (c *clientConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n > 0 && !c.busy {
+		if c.busy = c.slot.SetBusy(); !c.busy {
+			return 0, net.ErrClosed
+		}
+	}
+	return n, err
+}
+
+// Close resets the connection and stops forwarding it.
+func (c *clientConn) Close() error {
+	c.cancel()
+	reset(c.Conn)
+	return nil
+}
+
 // forward connects client to the lord and relays its data. If it returns an error, client is still open and unread.
-func (f *Forwarder) forward(ctx context.Context, client net.Conn, bound []net.Addr) error {
+func (f *Forwarder) forward(ctx context.Context, client *clientConn, bound []net.Addr) error {
 	deadline := time.Now().Add(connectTimeout)
 	for {
 		err := errNoLord
@@ -151,7 +185,7 @@ func (f *Forwarder) forward(ctx context.Context, client net.Conn, bound []net.Ad
 
 // forwardTo dials lord once and relays data until both sides have finished or the epoch ends. It returns an error only
 // if the dial fails. The end of the epoch also cancels the dial, because an unreachable lord does not refuse it.
-func (f *Forwarder) forwardTo(ctx context.Context, client net.Conn, lord Lord, deadline time.Time) error {
+func (f *Forwarder) forwardTo(ctx context.Context, client *clientConn, lord Lord, deadline time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -168,7 +202,7 @@ func (f *Forwarder) forwardTo(ctx context.Context, client net.Conn, lord Lord, d
 		return err
 	}
 	f.forwarded.Add(1)
-	relay(ctx, client, upstream)
+	relay(ctx, client.Conn, upstream, client)
 	return nil
 }
 
@@ -189,7 +223,8 @@ func (f *Forwarder) awaitEpochEnd(ctx context.Context, epoch uint64) {
 
 // relay copies data in both directions and closes both connections. The end of one direction is passed on as a
 // half-close, and the other direction continues. If a copy fails or ctx is done, both connections are reset.
-func relay(ctx context.Context, a, b net.Conn) {
+// The data of a is read through fromA.
+func relay(ctx context.Context, a, b net.Conn, fromA io.Reader) {
 	defer a.Close()
 	defer b.Close()
 	abort := sync.OnceFunc(func() {
@@ -197,7 +232,7 @@ func relay(ctx context.Context, a, b net.Conn) {
 		reset(b)
 	})
 	defer context.AfterFunc(ctx, abort)()
-	pipe := func(dst, src net.Conn) {
+	pipe := func(dst net.Conn, src io.Reader) {
 		// The wrappers disable splice(2), which would hold four more file descriptors for each idle connection.
 		_, err := io.CopyBuffer(struct{ io.Writer }{dst}, struct{ io.Reader }{src}, make([]byte, bufferBytes))
 		if half, ok := dst.(interface{ CloseWrite() error }); ok && err == nil {
@@ -208,7 +243,7 @@ func relay(ctx context.Context, a, b net.Conn) {
 	}
 	var reverse sync.WaitGroup
 	reverse.Go(func() { pipe(a, b) })
-	pipe(b, a)
+	pipe(b, fromA)
 	reverse.Wait()
 }
 

@@ -63,8 +63,7 @@ func runFixture(t *testing.T, lord Lord, test func(t *testing.T, f *fixture)) {
 		for name, ip := range map[string]string{"a": lordA.Host, "b": lordB.Host, "node": "10.0.0.9", "client": "10.0.0.10"} {
 			f.hosts[name] = f.net.Host(name, ip)
 		}
-		f.Forwarder = New(Config{Port: 8080}, f.legion, slog.New(slog.DiscardHandler))
-		f.maxConns = 2
+		f.Forwarder = New(Config{Port: 8080, MaxDescriptors: 2 * connDescriptors}, f.legion, slog.New(slog.DiscardHandler))
 		f.dial = func(ctx context.Context, _, addr string) (net.Conn, error) { return f.hosts["node"].Dial(ctx, addr) }
 		l := must(f.hosts["node"].Listen(":80"))
 		f.stop = serve(t, f.Forwarder, l, l.Addr(), &net.TCPAddr{IP: net.IPv4(10, 0, 0, 9), Port: 8080})
@@ -198,6 +197,19 @@ func TestConnectionsOverLimitAreRefused(t *testing.T) {
 		if got := f.Stats(); got != (Stats{Forwarded: 3, Refused: 1}) {
 			t.Errorf("Stats = %+v, want 3 forwarded and 1 refused", got)
 		}
+	})
+}
+
+func TestSilentConnectionIsClosedToMakeRoom(t *testing.T) {
+	runFixture(t, lordA, func(_ *testing.T, f *fixture) {
+		f.startDaemon("a")
+		used := f.connect()
+		f.expect(used, "a", 0)
+		silent := f.connect()
+		time.Sleep(time.Second)
+		f.expect(f.connect(), "a", 0)
+		f.expect(silent, "", 0)
+		f.expect(used, "a", 0)
 	})
 }
 

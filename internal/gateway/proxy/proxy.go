@@ -24,6 +24,8 @@ import (
 
 // Config holds the settings of a Proxy. It has no defaults.
 type Config struct {
+	MaxIdleConns int // pooled connections to all upstreams together; 0 means no limit
+
 	ConnectTimeout time.Duration // max time to connect to an upstream
 	Timeout        time.Duration // max time for one read from or write to an upstream
 	Harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
@@ -78,6 +80,7 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 			return conn, nil
 		},
 		DisableCompression:     true,
+		MaxIdleConns:           cfg.MaxIdleConns,
 		MaxIdleConnsPerHost:    128,
 		IdleConnTimeout:        cfg.Timeout / 2,
 		ResponseHeaderTimeout:  cfg.Timeout,

@@ -1,0 +1,185 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bufio"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// exchangeLine sends text on a new connection and returns the first line of the reply, or the error.
+func exchangeLine(addr, text string) string {
+	c, err := net.DialTimeout("tcp", addr, 3*time.Second)
+	if err != nil {
+		return err.Error()
+	}
+	defer c.Close()
+	c.SetDeadline(time.Now().Add(3 * time.Second))
+	io.WriteString(c, text)
+	line, err := bufio.NewReader(c).ReadString('\n')
+	if err != nil {
+		return err.Error()
+	}
+	return line
+}
+
+// TestIdleConnectionsDoNotExhaustDescriptors holds 600 connections to each port of a node that has 512 descriptors.
+func TestIdleConnectionsDoNotExhaustDescriptors(t *testing.T) {
+	t.Parallel()
+	const get = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n"
+	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer upstream.Close()
+	_, upstreamPort, _ := net.SplitHostPort(upstream.Listener.Addr().String())
+	tlsServer := httptest.NewTLSServer(nil)
+	tlsServer.Close()
+	cert, key := writeKeyPair(t, tlsServer.TLS.Certificates[0])
+	addr := map[string]string{}
+	for _, name := range strings.Fields("http https uwsgi fastcgi stats metrics api memcached forward") {
+		addr[name] = testenv.FreeAddr(t)
+	}
+	c := newTestCluster(t, 1, os.Expand(`[cohort]
+disable-logging = true
+http-socket = ${http}
+https = ${https},`+cert+`,`+key+`
+socket = ${uwsgi}
+fastcgi-socket = ${fastcgi}
+http-to = http:127.0.0.1:`+upstreamPort+`
+stats = ${stats}
+stats-http = true
+http-metrics = ${metrics}
+api = ${api}
+api-token = read:0123456789abcdef0123456789abcdef
+cache2 = name=a,items=10
+memcached-socket = ${memcached}
+legion = web 100
+legion-attach-daemon = web sleep 778
+legion-forward = web ${forward} `+upstreamPort+"\n", func(name string) string { return addr[name] }), nil)
+	n := c.nodes[0]
+	n.http = "" // the option would replace the listeners of the file
+	n.wrapper = []string{"sh", "-c", `ulimit -n 512 && exec "$@"`, "sh"}
+	c.startAll()
+	c.awaitReady()
+	c.waitLord()
+	addr["cluster"] = n.gossip
+	waitUntil(t, "the node is ready", func() bool {
+		return strings.Contains(exchangeLine(addr["metrics"], "GET /readyz HTTP/1.0\r\n\r\n"), "200")
+	})
+
+	for _, flood := range [][2]string{
+		{"http", get},
+		{"http", ""},
+		{"https", "\x16\x03\x01"},
+		{"uwsgi", ""},
+		{"fastcgi", ""},
+		{"stats", ""},
+		{"metrics", get},
+		{"api", ""},
+		{"memcached", ""},
+		{"forward", ""},
+		{"cluster", ""},
+	} {
+		for range 600 {
+			conn, err := net.DialTimeout("tcp", addr[flood[0]], 3*time.Second)
+			if err != nil {
+				t.Fatalf("connect to %s: %v", flood[0], err)
+			}
+			defer conn.Close()
+			if flood[1] != "" {
+				conn.SetDeadline(time.Now().Add(3 * time.Second))
+				io.WriteString(conn, flood[1])
+			}
+			if flood[1] == get {
+				if _, err := conn.Read(make([]byte, 4096)); err != nil {
+					t.Fatalf("%s stopped responding: %v", flood[0], err)
+				}
+			}
+		}
+	}
+	for _, probe := range [][3]string{
+		{"http", get, " 200"}, {"stats", get, " 200"}, {"metrics", get, " 200"}, {"api", get, " 401"}, {"forward", get, " 200"}, {"memcached", "get a\r\n", "END"},
+	} {
+		if got := exchangeLine(addr[probe[0]], probe[1]); !strings.Contains(got, probe[2]) {
+			t.Errorf("%s replied %q, want %q", probe[0], got, probe[2])
+		}
+	}
+	if open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.cmd.Process.Pid)); err != nil || len(open) > 512-64 {
+		t.Errorf("%d descriptors are open (%v), want at least 64 to be free", len(open), err)
+	}
+	if out, code := c.cohort("daemons", "--data", n.data); code != 0 || !strings.Contains(out, "running") {
+		t.Errorf("cohort daemons exited with %d: %s", code, out)
+	}
+	log := n.log.String()
+	if got := strings.Count(log, "connection limit reached"); got != 7 || strings.Contains(log, "too many open files") {
+		t.Errorf("%d warnings about the limit, want one for each of 7 servers and no failed system call", got)
+	}
+}
+
+// TestMonitoringPortsShowNoArguments runs commands that fail and print their secret arguments.
+func TestMonitoringPortsShowNoArguments(t *testing.T) {
+	t.Parallel()
+	stats, metrics := testenv.FreeAddr(t), testenv.FreeAddr(t)
+	c := newTestCluster(t, 1, `[cohort]
+stats = `+stats+`
+stats-http = true
+http-metrics = `+metrics+`
+cron = 0 3 * * * curl -u backup:hunter2 http://127.0.0.1:45199/
+cron = 0 4 * * * mysqldump -uroot -phunter3 shop
+route-if = equal:${HTTP_X_KEY};hunter4 return:200
+cron = 0 5 * * * ls /hunter5
+attach-daemon = KEY=hunter6 cat /hunter7
+attach-daemon = /missing/program -phunter8
+mule = name=m,cmd=head /hunter9
+legion = web 100
+legion-lord = web cmd:echo hunter10
+legion-check = web interval=1s,fall=1,start=1s cmd:ls /hunter11
+alarm = page cmd:true hunter12
+`, nil)
+	c.startAll()
+	c.awaitReady()
+	page := func(addr string) string {
+		resp, err := http.Get("http://" + addr + "/metrics")
+		if err != nil {
+			return ""
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		return string(body)
+	}
+	waitUntil(t, "the job has run, and the daemons and the check have failed", func() bool {
+		c.cohort("cron", "run", "ls", "--data", c.nodes[0].data)
+		text := page(stats)
+		return strings.Contains(text, `"took_ns"`) && strings.Count(text, `"last_exit"`) == 3 && strings.Contains(text, "legion-check failed")
+	})
+	for _, text := range []string{page(stats), page(metrics)} {
+		if strings.Contains(text, "hunter") || !strings.Contains(text, `"mysqldump"`) || !strings.Contains(text, `"cat"`) {
+			t.Errorf("want program names and no arguments, got:\n%s", text)
+		}
+	}
+}
+
+// writeKeyPair writes a certificate and its key to temporary PEM files.
+func writeKeyPair(t *testing.T, pair tls.Certificate) (cert, key string) {
+	t.Helper()
+	der, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	cert, key = dir+"/cert.pem", dir+"/key.pem"
+	writeFile(t, cert, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pair.Certificate[0]})))
+	writeFile(t, key, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})))
+	return cert, key
+}

@@ -1,0 +1,32 @@
+package gateway
+
+import "net/http"
+
+// requestDescriptors is the number of file descriptors that a request may need besides its connection: one for the
+// upstream or the file, and one for a buffered body. Each HTTP/2 stream counts.
+const requestDescriptors = 2
+
+// updateSlot reports a change of state to the descriptor budget. A connection is idle until the headers of a request are
+// complete, which includes the TLS handshake. A hijacked connection stays busy until it is closed.
+func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
+	switch state {
+	case http.StateNew: // called from the accept loop, so no further connection is accepted until there is room
+		socket := c.Conn
+		if c.tlsConn != nil {
+			socket = c.tlsConn.NetConn() // a TLS close sends an alert, which may block
+		}
+		if t, ok := socket.(*transcodingConn); ok {
+			socket = t.Conn // its Close writes the end of the response
+		}
+		if c.slot = g.budget.Admit(socket, 1); c.slot == nil {
+			c.evicted.Store(true)
+			socket.Close()
+		}
+	case http.StateActive:
+		if !c.slot.SetBusy() {
+			c.evicted.Store(true)
+		}
+	case http.StateIdle:
+		c.slot.SetIdle()
+	}
+}
