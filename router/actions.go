@@ -15,9 +15,13 @@ func changeDir(args string, s *RuleScope) (Action, error) {
 	if args == "" {
 		return nil, errors.New("missing directory")
 	}
-	text := s.ParseTemplate(args)
+	expand := s.parseFileTemplate(args)
 	return func(r *Request) Verdict {
-		dir := r.ResolvePath(text.Expand(r))
+		dir, err := expand(r)
+		if err != nil {
+			return r.Fail(err)
+		}
+		dir = r.ResolvePath(dir)
 		info, err := os.Stat(dir)
 		switch {
 		case err != nil:

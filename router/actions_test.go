@@ -27,7 +27,7 @@ func TestChdirAffectsOnlyOneRequest(t *testing.T) {
 		"route-if = isfile:down addheader:X-M: down",
 		"route-if = isfile:"+dir+"/b/other addheader:X-A: absolute",
 		"route-run = return:200")
-	for target, want := range map[string]string{"/d/a": "200 marker", "/d/b": "200 ", "/d/a/deep": "200 down", "/": "200 ", "/d/none": "500 ", "/d/a/../x": "500 "} {
+	for target, want := range map[string]string{"/d/a": "200 marker", "/d/b": "200 ", "/d/a/deep": "200 down", "/": "200 ", "/d/none": "500 ", "/d/a/../x": "400 "} {
 		w := get(rt, target)
 		if got := fmt.Sprintf("%d %s", w.Code, w.Header().Get("X-M")); got != want {
 			t.Errorf("%s: got %s, want %s", target, got, want)

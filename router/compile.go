@@ -77,11 +77,13 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		}
 		chainRules = append(chainRules, rule)
 	}
+	var roles []ruleRole
 	for i, rule := range chainRules {
 		s := &RuleScope{registry: registry, chain: c, chainName: name, index: i, count: len(chainRules)}
 		c.reach.enter(i)
 		run, err := s.compile(rule)
 		c.reach.leave(rule, s.terminal)
+		roles = append(roles, ruleRole{rule, s.access, s.rewritesPath})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), err))
 		}
@@ -97,6 +99,9 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		rt.canonicalPaths = rt.canonicalPaths || s.canonicalPaths
 		rt.internalCookies = rt.internalCookies || s.internalCookies
 	}
+	if name == "route" {
+		rt.notices = append(rt.notices, accessNotices(roles)...)
+	}
 	return errs
 }
 
@@ -110,6 +115,8 @@ type RuleScope struct {
 	chain           *ruleChain
 	chainName       string
 	terminal        bool // the action never continues with the next rule
+	access          accessKind
+	rewritesPath    bool // the action changes PATH_INFO
 	index           int
 	count           int
 	groups          bool // a template of the rule uses $0 to $9

@@ -224,13 +224,15 @@ func TestPathTemplateRejectsTraversal(t *testing.T) {
 		text, path string
 		want       string // empty if an error is expected
 	}{
-		"plain":                   {"/srv${PATH_INFO}", "/a/b", "/srv/a/b"},
-		"dots in a name":          {"/srv${PATH_INFO}", "/a..b", "/srv/a..b"},
-		"traversal":               {"/srv${QUERY_STRING}", "/?/../x", ""},
-		"traversal at the end":    {"/srv${QUERY_STRING}", "/?/x/..", ""},
-		"encoded traversal":       {"/srv${PATH_INFO}", "/x%2f..%2f..%2fy", "/srv/y"},
-		"a NUL":                   {"/srv${PATH_INFO}", "/x%00", ""},
-		"dot-dot in the template": {"/srv/../x${PATH_INFO}", "/a", "/srv/../x/a"},
+		"plain":                                  {"/srv${PATH_INFO}", "/a/b", "/srv/a/b"},
+		"dots in a name":                         {"/srv${PATH_INFO}", "/a..b", "/srv/a..b"},
+		"traversal":                              {"/srv${QUERY_STRING}", "/?/../x", ""},
+		"traversal at the end":                   {"/srv${QUERY_STRING}", "/?/x/..", ""},
+		"traversal after the template's dot-dot": {"/srv/../x${QUERY_STRING}", "/?/../y", ""},
+		"traversal before the template's dot-dot": {"/srv/${QUERY_STRING}/../x", "/?..", ""},
+		"dot-dot after a variable":                {"/srv${PATH_INFO}/../x", "/a", "/srv/a/../x"},
+		"a NUL":                                   {"/srv${PATH_INFO}", "/x%00", ""},
+		"dot-dot in the template":                 {"/srv/../x${PATH_INFO}", "/a", "/srv/../x/a"},
 	} {
 		var got string
 		var err error

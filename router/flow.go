@@ -16,7 +16,7 @@ func verdictAction(v Verdict) ActionBuilder {
 
 // breakAction builds break:[STATUS], which stops routing and, if a status is given, responds with an empty body.
 // Variables in the argument are not expanded.
-func breakAction(args string, _ *RuleScope) (Action, error) {
+func breakAction(args string, s *RuleScope) (Action, error) {
 	if args == "" {
 		return func(*Request) Verdict { return Break }, nil
 	}
@@ -24,6 +24,7 @@ func breakAction(args string, _ *RuleScope) (Action, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.access = accessOfStatus(status)
 	return func(r *Request) Verdict {
 		r.StartResponse(status, phrase)
 		header := r.Header()
@@ -34,11 +35,12 @@ func breakAction(args string, _ *RuleScope) (Action, error) {
 }
 
 // returnStatus builds return:STATUS, which responds with the status and uses its reason phrase as the body.
-func returnStatus(args string, _ *RuleScope) (Action, error) {
+func returnStatus(args string, s *RuleScope) (Action, error) {
 	status, _, err := ParseStatus(args)
 	if err != nil {
 		return nil, err
 	}
+	s.access = accessOfStatus(status)
 	return func(r *Request) Verdict {
 		r.StartResponse(status, "")
 		r.writePlainText(ReasonPhrase(status))

@@ -14,6 +14,9 @@ type varsProvider interface{ ForwardedVars() *ForwardedVars }
 func (r *Request) applyForwardedVars(forwarded *ForwardedVars) {
 	r.Modifier1, r.Modifier2 = forwarded.Modifier1, forwarded.Modifier2
 	for _, v := range forwarded.Vars {
+		if (v[0] == "PATH_INFO" || v[0] == "SCRIPT_NAME") && hasDotSegment(v[1], decoded) {
+			r.invalidPath = true
+		}
 		switch {
 		case v[0] == "PATH_INFO":
 			r.path, r.pathKnown = r.router.normalizePath(v[1]), true // also used to look up static files

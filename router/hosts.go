@@ -27,6 +27,7 @@ func hostsAccess(args string, s *RuleScope) (Action, error) {
 	if action := orElse("action", "hosts"); action != "hosts" {
 		return nil, fmt.Errorf("action=%s: only action=hosts is supported, as in uWSGI; to allow a single network, use route-if-not = ipv4in:${REMOTE_ADDR};10.0.0.0/8 return:403", action)
 	}
+	s.access = accessDeny
 	daemon, addr := orElse("daemon", "uwsgi"), s.ParseTemplate(orElse("addr", "${REMOTE_ADDR}"))
 	allow := WatchFile(orElse("allow", "/etc/hosts.allow"), parseHosts)
 	deny := WatchFile(orElse("deny", "/etc/hosts.deny"), parseHosts)

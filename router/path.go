@@ -9,17 +9,14 @@ import (
 // file systems and many upstreams treat different spellings of a path as equal, so a rule that protects /a would
 // otherwise miss //a.
 //
-// Rules and handlers then see paths with repeated slashes merged and "." segments removed, even if they were
-// percent-encoded. Rule tests also ignore path parameters, as in /a;v=1/b, which some servers strip. Requests with a
-// ".." segment are rejected with 400, because servers resolve it differently and clients normally resolve it before
-// sending.
+// Rules and handlers then see paths with repeated slashes merged, even if they were percent-encoded. Rule tests also
+// ignore path parameters, as in /a;v=1/b, which some servers strip.
 func (s *RuleScope) RequireCanonicalPaths() { s.canonicalPaths = true }
 
 // pathInfo returns the normalized PATH_INFO for the raw path of a request line.
 func (rt *Router) pathInfo(raw string) string { return rt.normalizePath(pathInfo(raw, rt.keepSlashes)) }
 
-// rewrittenPath returns PATH_INFO for a path produced by a rewrite rule. As in uWSGI, a doubly encoded ".." is kept,
-// unless canonical paths are required.
+// rewrittenPath returns PATH_INFO for a path produced by a rewrite rule.
 func (rt *Router) rewrittenPath(raw string) string {
 	path := pathInfo(raw, rt.keepSlashes)
 	if rt.canonicalPaths {
@@ -67,9 +64,8 @@ func MergeSlashes(path string) string {
 }
 
 // invalidTarget reports whether the request target is malformed, or an upstream might resolve it to a different path
-// than the rules see. For example, in /a//../b the ".." removes the empty segment under RFC 3986, section 5.2.4, but
-// removes "a" in a file system. A target must not have a fragment (RFC 9112, section 3.2), and only OPTIONS may use "*"
-// (section 3.2.4).
+// than the rules see. For example, /admin/../x is /x to a file system, but is below /admin to Express and Flask. A
+// target must not have a fragment (RFC 9112, section 3.2), and only OPTIONS may use "*" (section 3.2.4).
 func (rt *Router) invalidTarget(req *http.Request) bool {
 	target := req.RequestURI
 	if target == "*" && req.Method != http.MethodOptions || strings.Contains(target, "#") {
@@ -79,11 +75,13 @@ func (rt *Router) invalidTarget(req *http.Request) bool {
 	if rt.canonicalPaths {
 		return isAmbiguousPath(raw) || rt.keepSlashes && isAmbiguousPath(string(appendDecoded(nil, raw, true))) // rule tests also treat %252f as a slash
 	}
-	return hasParentSegment(raw) && strings.Contains(string(appendDecoded(nil, raw, false)), "//")
+	return hasDotSegment(raw, percentEncoded)
 }
 
 // isAmbiguousPath reports whether different servers may resolve the path differently.
-func isAmbiguousPath(raw string) bool { return hasParentSegment(raw) || hasSlashInParams(raw) }
+func isAmbiguousPath(raw string) bool {
+	return hasDotSegment(raw, percentEncoded) || hasSlashInParams(raw)
+}
 
 // hasSlashInParams reports whether a path parameter (the text after ";") contains an encoded slash or a backslash. Some
 // servers treat those as separators, while others strip the whole parameter.
@@ -101,19 +99,37 @@ func hasSlashInParams(raw string) bool {
 	return false
 }
 
-// hasParentSegment reports whether the path has a segment that some server treats as "..". That includes ".." before a
-// semicolon or between backslashes.
-func hasParentSegment(raw string) bool {
-	if !strings.Contains(raw, "..") && !strings.Contains(raw, "%2e") && !strings.Contains(raw, "%2E") {
-		return false
-	}
-	text := string(appendDecoded(nil, raw, false))
-	for part := range strings.FieldsFuncSeq(text, func(c rune) bool { return c == '/' || c == '\\' }) {
-		if name, _, _ := strings.Cut(part, ";"); name == ".." {
+// pathForm says whether percent escapes in a path are yet to be decoded.
+type pathForm bool
+
+const (
+	percentEncoded pathForm = true  // as in REQUEST_URI
+	decoded        pathForm = false // as in PATH_INFO
+)
+
+// hasDotSegment reports whether the path has a segment that some server treats as "." or "..". That includes dots
+// before a semicolon or next to a backslash.
+func hasDotSegment(path string, form pathForm) bool {
+	dots := 0 // length of the current segment, or -1 if it has anything but dots
+	for i := 0; i < len(path); i++ {
+		c := path[i]
+		if c == '%' && form == percentEncoded && i+2 < len(path) && isHex(path[i+1]) && isHex(path[i+2]) {
+			c = unHex(path[i+1])<<4 | unHex(path[i+2])
+			i += 2
+		}
+		separator := c == '/' || c == '\\'
+		switch {
+		case (separator || c == ';') && (dots == 1 || dots == 2):
 			return true
+		case separator:
+			dots = 0
+		case c == '.' && dots >= 0:
+			dots++
+		default:
+			dots = -1
 		}
 	}
-	return false
+	return dots == 1 || dots == 2
 }
 
 // pathInfo converts the raw path of a request line to PATH_INFO like uWSGI's proto/http.c: it cuts off the fragment,

@@ -12,6 +12,11 @@ type reachability struct {
 // matchAllPatterns are common regular expressions that match every path.
 var matchAllPatterns = []string{"^", ".", ".*", "^.*", "^.*$", "(.*)", "^(.*)$", "/", "^/", "^/.*", "^/(.*)", "^/(.*)$"}
 
+// matchesAll reports whether the rule's action is known to run for every request that reaches the rule.
+func (u Rule) matchesAll() bool {
+	return u.Kind == KindRun || u.Kind == KindMatch && u.Subject == "" && slices.Contains(matchAllPatterns, u.Test)
+}
+
 // enter is called before the rule with the given index is compiled.
 func (c *reachability) enter(index int) {
 	if c.anyTarget || slices.Contains(c.targets, index) {
@@ -21,8 +26,7 @@ func (c *reachability) enter(index int) {
 
 // leave is called after rule is compiled. terminal is true if its action never continues with the next rule.
 func (c *reachability) leave(rule Rule, terminal bool) {
-	always := rule.Kind == KindRun || rule.Kind == KindMatch && rule.Subject == "" && slices.Contains(matchAllPatterns, rule.Test)
-	if terminal && always && c.endedAt == "" {
+	if terminal && rule.matchesAll() && c.endedAt == "" {
 		c.endedAt = rule.Where
 	}
 }

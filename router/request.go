@@ -49,7 +49,8 @@ type Request struct {
 	timeout   requestTimeout
 	lastError RequestError // most recent error
 
-	uncounted bool // set by donotcount:
+	uncounted   bool // set by donotcount:
+	invalidPath bool // a front-end web server sent a path variable with a dot segment
 
 	responseState
 }

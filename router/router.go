@@ -126,7 +126,7 @@ func (rt *Router) runProtected(r *Request, stage func(*Request)) (complete bool)
 
 func (rt *Router) handle(r *Request) {
 	switch {
-	case rt.invalidTarget(r.HTTP):
+	case r.invalidPath || rt.invalidTarget(r.HTTP):
 		r.StartResponse(http.StatusBadRequest, "")
 		r.WriteString(ReasonPhrase(http.StatusBadRequest)) // a write error means that the client disconnected
 	case rt.request.run(r) != Break:

@@ -14,21 +14,33 @@ func addVar(args string, s *RuleScope) (Action, error) {
 	if !ok || name == "" {
 		return nil, errors.New("expected NAME=VALUE")
 	}
-	s.DeclareVar(name)
-	text := s.ParseTemplate(value)
-	return func(r *Request) Verdict {
-		r.AddVar(name, text.Expand(r))
-		return Next
-	}, nil
+	return setVar(name)(value, s)
 }
 
-// setVar builds an action that sets the named variable to its expanded argument.
+// setVar builds an action that sets the named variable to its expanded argument. If the variable names a path or a
+// file, text from the request must not add dot segments to it.
 func setVar(name string) ActionBuilder {
 	return func(args string, s *RuleScope) (Action, error) {
 		s.DeclareVar(name)
-		text := s.ParseTemplate(args)
+		var expand func(*Request) (string, error)
+		switch name {
+		case "REQUEST_URI":
+			expand = s.ParseTargetTemplate(args)
+		case "PATH_INFO", "SCRIPT_NAME":
+			expand = s.parseURLPathTemplate(args, decoded)
+		case "DOCUMENT_ROOT", "SCRIPT_FILENAME":
+			expand = s.parseFileTemplate(args)
+		default:
+			text := s.ParseTemplate(args)
+			expand = func(r *Request) (string, error) { return text.Expand(r), nil }
+		}
+		s.rewritesPath = name == "PATH_INFO"
 		return func(r *Request) Verdict {
-			r.AddVar(name, text.Expand(r))
+			value, err := expand(r)
+			if err != nil {
+				return r.Fail(err)
+			}
+			r.AddVar(name, value)
 			return Next
 		}, nil
 	}
@@ -55,13 +67,19 @@ func setUser(args string, s *RuleScope) (Action, error) {
 }
 
 // fixPathInfo builds fixpathinfo:, which removes len(SCRIPT_NAME) bytes from the start of PATH_INFO.
-func fixPathInfo(string, *RuleScope) (Action, error) {
+func fixPathInfo(_ string, s *RuleScope) (Action, error) {
+	s.rewritesPath = true
 	return func(r *Request) Verdict {
 		script, _ := r.Var("SCRIPT_NAME")
 		path, _ := r.Var("PATH_INFO")
-		if script != "" {
-			r.AddVar("PATH_INFO", path[min(len(script), len(path)):])
+		if script == "" {
+			return Next
 		}
+		path = path[min(len(script), len(path)):]
+		if hasDotSegment(path, decoded) { // as in /app../x
+			return r.Fail(dotSegmentError(path))
+		}
+		r.AddVar("PATH_INFO", path)
 		return Next
 	}, nil
 }
@@ -70,9 +88,14 @@ func fixPathInfo(string, *RuleScope) (Action, error) {
 // existing query.
 func rewrite(then Verdict) ActionBuilder {
 	return func(args string, s *RuleScope) (Action, error) {
-		url := s.ParseTemplate(args)
+		s.rewritesPath = true
+		expand := s.ParseTargetTemplate(args)
 		return func(r *Request) Verdict {
-			path, query, ok := strings.Cut(url.Expand(r), "?")
+			target, err := expand(r)
+			if err != nil {
+				return r.Fail(err)
+			}
+			path, query, ok := strings.Cut(target, "?")
 			path = r.router.rewrittenPath(path)
 			if r.router.canonicalPaths && isAmbiguousPath(path) { // the path was percent-encoded twice
 				return r.Fail(&StatusError{Status: http.StatusBadRequest, Err: fmt.Errorf("rewrite: path %q is ambiguous; upstream servers may resolve it differently", path)})

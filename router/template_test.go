@@ -213,7 +213,7 @@ func FuzzPathInfo(f *testing.F) {
 			t.Errorf("pathInfo(%q) = %q, and of that %q", raw, got, pathInfo(got, false))
 		}
 		// With canonical paths, rules see the same file that an upstream would open.
-		if strings.HasPrefix(raw, "/") && !strings.ContainsAny(raw, "#?") && !hasParentSegment(raw) {
+		if strings.HasPrefix(raw, "/") && !strings.ContainsAny(raw, "#?") && !hasDotSegment(raw, percentEncoded) {
 			one := (&Router{canonicalPaths: true}).pathInfo(raw)
 			if file := path.Clean(string(appendDecoded(nil, raw, false))); path.Clean(one) != file || strings.Contains(one, "//") {
 				t.Errorf("rules see %q as %q, and a server opens %q", raw, one, file)

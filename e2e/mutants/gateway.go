@@ -20,6 +20,16 @@ func gatewayMutants() []mutant {
 			suite{pkg: "./router", run: "TestForwardedVarsOverrideRequest"},
 		},
 		{
+			"a path with dot segments reaches the upstream",
+			one("router/path.go", "	return hasDotSegment(raw, percentEncoded)\n", "	return false\n"),
+			gatewayTest("TestDotSegmentsAreRejectedOnEveryListener"),
+		},
+		{
+			"a request may follow one with ambiguous framing",
+			one("internal/gateway/conn.go", "c.lastRequest = mayHaveAmbiguousFraming(r)", "c.lastRequest = false"),
+			gatewayTest("TestAmbiguouslyFramedRequestIsTheLastOnItsConnection"),
+		},
+		{
 			"a non-idempotent request is retried on another upstream",
 			one("internal/gateway/proxy/retry.go", "return !u.delivered || l != nil && isIdempotent(r)", "return true"),
 			gatewayTest("TestRetryOnlyWhenSafe"),

@@ -3,7 +3,6 @@ package auth
 import (
 	"fmt"
 	"net/http/httptest"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,7 +32,7 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 		return w.Code, w.Body.String()
 	}
 	for _, target := range []string{
-		"/a/b", "//a/b", "/a//b", "/%2fa/b", "/a/%2e/b", "/a/b/", "/a/b/%2e", "http://h//a/b", "/open//a/b", "/open/%252fa/b", "/open/x/%252e%252e/a/b",
+		"/a/b", "//a/b", "/a//b", "/%2fa/b", "/a/b/", "http://h//a/b", "/open//a/b", "/open/%252fa/b",
 	} {
 		if code, _ := ask("basicauth:R,u:p", target); code != 401 {
 			t.Errorf("%s returned %d, want 401", target, code)
@@ -41,17 +40,17 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 	}
 	for _, target := range []string{
 		"/x/../a/b", "/a/b/../../x", "/x/%2e%2e/a/b", "/x/..%2fa/b", "/x//../a/b", "/a/b/.%2E", "/x/..;v=1/a/b", "/x/..\\a/b", "/x/%2e%2e%5ca/b", "http://h/x/../a/b",
+		"/a/%2e/b", "/a/b/%2e", "/c/%2e", "/open/x/%252e%252e/a/b",
 	} {
 		if code, _ := ask("basicauth:R,u:p", target); code != 400 {
 			t.Errorf("%s returned %d, want 400", target, code)
 		}
-		if code, _ := ask("addvar:A=B", target); (code == 400) != strings.Contains(target, "//../") {
+		if code, _ := ask("addvar:A=B", target); code != 400 {
 			t.Errorf("%s returned %d without an authentication rule", target, code)
 		}
 	}
 	for target, want := range map[string][2]string{
 		"//c//d/":     {"/c/d/", "//c//d/"},
-		"/c/%2e":      {"/c/", "/c/"},
 		"/c/..d/e..":  {"/c/..d/e..", "/c/..d/e.."},
 		"/c/.hidden/": {"/c/.hidden/", "/c/.hidden/"},
 	} {
@@ -65,7 +64,7 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 		for target, want := range map[string][2]int{ // status with slashes decoded, and with slashes kept
 			"/%2fa/b":                              {401, 401},
 			"/a%2fb":                               {401, 401},
-			"/a%2F%2e%2Fb":                         {401, 401},
+			"/a%2F%2e%2Fb":                         {400, 400},
 			"/a/b/x%252f..%252F..%252f..%252fc":    {401, 400},
 			"/a/b%25%32%66..%252f..%252fc":         {401, 400},
 			"/a/b;%252fx":                          {401, 400},
@@ -103,8 +102,9 @@ func TestPathParametersCannotBypassAuth(t *testing.T) {
 		"/staff;x/x":         "401 Unauthorized",
 		"/staff%3bx/x":       "401 Unauthorized",
 		"/;x/staff/x":        "401 Unauthorized",
-		"/.;x/staff/x":       "401 Unauthorized",
-		"/;x/.;y//;/staff/x": "401 Unauthorized",
+		"/.;x/staff/x":       "400 Bad Request",
+		"/;x/.;y//;/staff/x": "400 Bad Request",
+		"/;x//;/staff/x":     "401 Unauthorized",
 		"/Bosses;x/x":        "401 Unauthorized",
 		"/staff/x;.css":      "401 Unauthorized",
 		"/staff/x;%2f.css":   "400 Bad Request", // ambiguous path separator
@@ -159,4 +159,18 @@ func TestCacheIsKeyedByClientAddress(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRuleIgnoresCaseOnlyWithFlag(t *testing.T) {
+	for pattern, want := range map[string]int{"^/admin": 404, "(?i)^/admin": 401} {
+		rule := router.Rule{Chain: "route", Kind: router.KindMatch, Test: pattern, Action: "basicauth:R,u:p", Where: "app.ini:1"}
+		s, err := router.Compile([]router.Rule{rule}, router.Builtins().With(Basic(New(Config{}))), discardLogger)
+		if err != nil {
+			t.Fatal(err)
+		}
+		w := httptest.NewRecorder()
+		if s.ServeHTTP(w, httptest.NewRequest("GET", "/Admin/x", nil)); w.Code != want {
+			t.Errorf("%s: /Admin/x returned %d, want %d", pattern, w.Code, want)
+		}
+	}
 }

@@ -90,6 +90,7 @@ func (s *Stack) Action(build BackendFactory, next bool) router.ActionBuilder {
 		g := s.newAction(scope.Name, a)
 		g.next, g.laterRules, g.args = next, scope.PublishedAfter(), args
 		scope.Publish(g)
+		scope.DeclareAuthentication(next)
 		scope.StripHeaders(router.IdentityHeaders...)
 		scope.RequireCanonicalPaths()
 		if g.opts.Cookie > 0 {

@@ -49,7 +49,7 @@ func TestCGIResolvesScriptFromPath(t *testing.T) {
 		"/cgi/none":           "404 Not Found",
 		"/cgi/plain":          "403 Forbidden",
 		"/cgi/out.sh":         "403 Forbidden",
-		"/cgi/..%2fout.sh":    "404 Not Found",
+		"/cgi/..%2fout.sh":    "400 Bad Request",
 		"/cgi/x.txtx":         "200 from cat",
 		"/cgi/more/c.sh":      "200 /cgi/more/c.sh||" + filepath.Join(dir, "more"),
 		"/cgix/a.sh":          "404 Not Found",

@@ -39,7 +39,8 @@ type clientConn struct {
 	phrase           string               // reason phrase for the next status line; "" keeps the default
 	out              responseWriter
 	body             spool.Body
-	noReuse          atomic.Bool // no further request may be read, because a body was left unread
+	noReuse          atomic.Bool // no further request may be read, because the next bytes may be body data
+	lastRequest      bool        // the current request may be framed ambiguously, so no other may follow it
 	sawRequestLine   atomic.Bool // the request line of the current request is complete
 
 	readDeadline lazyReadDeadline
@@ -60,6 +61,7 @@ var coalesceBuffers = sync.Pool{New: func() any { b := make([]byte, 0, 16<<10); 
 func (c *clientConn) beginRequest(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 	c.phrase = ""
 	c.sawRequestLine.Store(false)
+	c.lastRequest = mayHaveAmbiguousFraming(r)
 	c.body = spool.Body{}
 	c.out = responseWriter{ResponseWriter: w, conn: c}
 	if r.Body != nil && r.Body != http.NoBody {
@@ -71,11 +73,21 @@ func (c *clientConn) beginRequest(w http.ResponseWriter, r *http.Request) http.R
 	return &c.out
 }
 
+// mayHaveAmbiguousFraming reports whether a proxy in front of the gateway may disagree about where the request ends, on
+// a connection that could otherwise be reused (RFC 9112, section 6.1). net/http removes Content-Length from a chunked
+// request and Transfer-Encoding from an HTTP/1.0 request, so the conflict itself cannot be seen.
+func mayHaveAmbiguousFraming(r *http.Request) bool {
+	if r.ProtoAtLeast(1, 1) {
+		return len(r.TransferEncoding) > 0
+	}
+	return r.Header["Connection"] != nil // without keep-alive, net/http closes the connection itself
+}
+
 // endRequest is called after the handler has returned. It marks the connection as not reusable if part of the body is
-// unread.
+// unread or the end of the body is uncertain.
 func (c *clientConn) endRequest(r *http.Request) {
 	c.body.Finish()
-	if r.Body == &c.body && c.body.Unread() {
+	if c.lastRequest || r.Body == &c.body && c.body.Unread() {
 		c.noReuse.Store(true)
 	}
 }
@@ -368,7 +380,7 @@ func (w *responseWriter) WriteHeader(status int) {
 	if status < http.StatusOK && w.conn.uwsgi != nil {
 		return // a reverse proxy would treat a 1xx response as the final one
 	}
-	if status >= http.StatusOK && (w.conn.body.Unread() || w.conn.shuttingDown.Load()) {
+	if status >= http.StatusOK && (w.conn.lastRequest || w.conn.body.Unread() || w.conn.shuttingDown.Load()) {
 		w.Header()["Connection"] = httpmsg.ConnectionClose
 	}
 	if status == http.StatusRequestHeaderFieldsTooLarge {

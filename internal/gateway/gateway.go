@@ -217,6 +217,8 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 		r.TLS = c.tlsState
 	}
 	switch {
+	case ours && r.ProtoMajor == 1 && c.noReuse.Load():
+		panic(http.ErrAbortHandler) // net/http had already buffered these bytes, which may belong to the previous body
 	case r.ProtoMajor > 1 && (r.TLS == nil || r.TLS.NegotiatedProtocol != "h2"):
 		g.reject(w, r, http.StatusHTTPVersionNotSupported) // HTTP/2 without ALPN could smuggle requests past a reverse proxy
 		return

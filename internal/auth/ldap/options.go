@@ -60,6 +60,9 @@ func New(args string, s *router.RuleScope) (auth.Authenticator, error) {
 	if err := errors.Join(err, d.parseSearchOptions(keys), d.parseGroupOptions(keys), d.parsePoolOptions(keys, s)); err != nil {
 		return nil, err
 	}
+	if d.groups.attr != "" && len(d.groups.required) == 0 {
+		s.Noticef("%s: every user is admitted, whatever their groups: groupdn= and groupattr= only set REMOTE_GROUPS; add group=NAME to require membership", s.Name)
+	}
 	return d, nil
 }
 

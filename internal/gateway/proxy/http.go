@@ -38,13 +38,17 @@ func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
-		host, target := s.ParseTemplate(parts[1]), s.ParseTemplate(parts[2])
+		host, expandTarget := s.ParseTemplate(parts[1]), s.ParseTargetTemplate(parts[2])
 		return func(r *router.Request) router.Verdict {
 			to, err := addr.ExpandUpstream(r)
 			if err != nil {
 				return r.Fail(err)
 			}
-			if err := p.recordResult(r, to, p.forwardHTTP(r, to, mode, host.Expand(r), target.Expand(r))); err != nil {
+			target, err := expandTarget(r)
+			if err != nil {
+				return r.Fail(err)
+			}
+			if err := p.recordResult(r, to, p.forwardHTTP(r, to, mode, host.Expand(r), target)); err != nil {
 				r.Abort(err)
 			}
 			return router.Break

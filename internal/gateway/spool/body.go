@@ -77,7 +77,19 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 	if b.sawEOF || b.HTTP2 && !b.canceled {
 		b.Control.SetReadDeadline(time.Time{}) // clear the deadline so that the connection can wait for its next request
 	}
+	if err != nil && !b.HTTP2 && !b.sawEOF {
+		err = classifyReadError(err)
+	}
 	return n, err
+}
+
+// classifyReadError makes an error in the chunked encoding match io.ErrUnexpectedEOF, so that readers treat it like a
+// truncated body: as the client's fault. net/http does not export these errors, so they are found by elimination.
+func classifyReadError(err error) error {
+	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge || IsTimeout(err) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", io.ErrUnexpectedEOF, err)
 }
 
 // Cancel interrupts a Read that is blocked on the client and makes all later reads fail. It is safe to call
@@ -95,7 +107,7 @@ func (b *Body) Cancel() {
 var errBodyTimeout = errors.New("timed out reading the request body from the client")
 
 // BodyError wraps an error from reading the request body with the matching HTTP status: 408 for a timeout and 400 for a
-// truncated body.
+// truncated or malformed body.
 func BodyError(err error) error {
 	if IsTimeout(err) {
 		return &router.StatusError{Status: http.StatusRequestTimeout, Err: fmt.Errorf("%w (%v)", errBodyTimeout, err)}

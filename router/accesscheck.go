@@ -1,0 +1,82 @@
+package router
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+)
+
+// accessKind is the part that a rule's action plays in access control.
+type accessKind uint8
+
+const (
+	accessNone      accessKind = iota
+	accessDeny                 // refuses requests without asking for credentials
+	accessLogin                // refuses requests that it cannot authenticate
+	accessLoginNext            // passes requests with rejected credentials to the next rule
+)
+
+func accessOfStatus(status int) accessKind {
+	if status == http.StatusUnauthorized || status == http.StatusForbidden {
+		return accessDeny
+	}
+	return accessNone
+}
+
+// DeclareAuthentication marks the rule's action as one that authenticates clients, so that the router can give a notice
+// if the rules around it let requests bypass it. next is true if a request with rejected credentials continues with the
+// next rule.
+func (s *RuleScope) DeclareAuthentication(next bool) {
+	s.access = accessLogin
+	if next {
+		s.access = accessLoginNext
+	}
+}
+
+// ruleRole is a rule together with what its builder declared about the action.
+type ruleRole struct {
+	Rule
+	access       accessKind
+	rewritesPath bool
+}
+
+// accessNotices returns a notice for each access rule of the route chain that requests may bypass because of the order
+// of the rules. Jumps are not followed.
+func accessNotices(rules []ruleRole) (notices []string) {
+	rewrite := slices.IndexFunc(rules, func(u ruleRole) bool { return u.rewritesPath })
+	for i, u := range rules {
+		if u.access == accessNone {
+			continue
+		}
+		name, _, _ := strings.Cut(u.Action, ":")
+		prefix := fmt.Sprintf("%s: %s: %s: ", u.Where, u.option(), name)
+		repeats := func(earlier ruleRole) bool { return earlier.Action == u.Action && earlier.covers(u.Rule) }
+		if rewrite >= 0 && rewrite < i && !slices.ContainsFunc(rules[:rewrite], repeats) {
+			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[rewrite].Where+
+				" rewrites the path first, while static files and HTTP upstreams use the original path; put this rule, or a copy of it, before that rule")
+		}
+		decides := func(later ruleRole) bool {
+			login := later.access == accessLogin || later.access == accessLoginNext
+			return login && later.covers(u.Rule) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
+		}
+		if u.access == accessLoginNext && !slices.ContainsFunc(rules[i+1:], decides) {
+			notices = append(notices, prefix+"requests with a wrong password are admitted, because no later authentication rule has the same test; "+
+				"end the chain with an action without -next")
+		}
+	}
+	return notices
+}
+
+// covers reports whether u is known to match every request that other matches.
+func (u Rule) covers(other Rule) bool {
+	if u.matchesAll() {
+		return true
+	}
+	if u.Kind != other.Kind || u.Subject != other.Subject {
+		return false
+	}
+	rest, ok := strings.CutPrefix(other.Test, u.Test)
+	subpath := u.Kind == KindMatch && strings.HasPrefix(rest, "/") && !strings.Contains(rest, "|") // ^/a covers ^/a/b
+	return ok && (rest == "" || subpath)
+}
