@@ -115,8 +115,9 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 		case <-ctx.Done():
 			return
 		}
-		term, leading := g.Leading()
-		if !leading {
+		// Not Leading: a leader that cannot replicate the end of its log never completes the barrier of its term.
+		term := g.raft.CurrentTerm()
+		if g.raft.State() != raft.Leader {
 			continue
 		}
 		members := g.raft.GetConfiguration().Configuration().Servers

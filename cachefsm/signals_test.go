@@ -149,6 +149,25 @@ func TestLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
 	}
 }
 
+// The former leader has the longest log, so it can win the next election. It then cannot commit anything in its term.
+func TestReelectedLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
+		old := r.waitLeader()
+		term, _ := old.g.Leading()
+		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
+		go func() { _, _ = old.g.Do(r.ctx(time.Second), inc(strings.Repeat("k", 2000))) }()
+		time.Sleep(time.Second)
+		if err := old.g.timeoutNow(old.id); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "the leader is elected again", func() bool { return old.g.Leader() == old.id && old.g.raft.CurrentTerm() > term })
+		if r.waitLeader() == old {
+			t.Errorf("%s still leads", old.id)
+		}
+	})
+}
+
 func TestLostProbesDoNotStopSmallWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
