@@ -317,6 +317,7 @@ func (p *legionParser) setTiming(e entry) error {
 // finish applies legion defaults and runs the checks that depend on the cluster and daemon options.
 func (p *legionParser) finish(stopGrace time.Duration) {
 	p.noticeUnusedUDPOptions()
+	p.noticeRaisedTolerance()
 	for i := range p.config.Legions {
 		l := &p.config.Legions[i]
 		if u := p.config.findUDP(l.Name); u != nil {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -88,6 +89,23 @@ func (p *legionParser) noticeUnusedUDPOptions() {
 			p.notice(at, "%s has no effect, because no legion has an address; legion-announce and legion-timing set the timing of leases", o.name)
 		}
 	}
+}
+
+// noticeRaisedTolerance adds a notice if the election uses a longer tolerance than the configured or default one.
+func (p *legionParser) noticeRaisedTolerance() {
+	if len(p.config.UWSGILegions) == 0 {
+		return
+	}
+	tolerance := cmp.Or(time.Duration(p.udp.tolerance)*time.Second, uwsgilegion.DefaultTolerance)
+	least := uwsgilegion.MinTolerance(time.Duration(p.udp.freq) * time.Second)
+	if tolerance >= least {
+		return
+	}
+	at, given := p.seen["legion-tolerance"]
+	if !given {
+		at = p.seen["legion-freq"]
+	}
+	p.notice(at, "legion-tolerance is raised from %d to %d seconds, twice legion-freq, so that one late announcement does not drop a member", tolerance/time.Second, least/time.Second)
 }
 
 // udpNodeName returns the default name of a node that has a legion with an address and no cluster port. Several uWSGI

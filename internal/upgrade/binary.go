@@ -7,7 +7,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"slices"
@@ -20,6 +22,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/procsetup"
+	"github.com/cohortd/cohort/internal/uwsgilegion"
 )
 
 // probeTimeout limits each invocation of the new binary.
@@ -140,7 +143,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}
-	return probeListeners(ctx, cfg, r)
+	return errors.Join(probeListeners(ctx, cfg, r), probeLegionAddresses(current.LegionAddresses, r.LegionAddresses))
 }
 
 // ConfigProbe is the part of the output of `cohort check --json` that a node reads from a new binary: the settings that
@@ -156,6 +159,8 @@ type ConfigProbe struct {
 	SocketMode    os.FileMode      `json:"socket_mode"`
 	SocketOwner   *gateway.Owner   `json:"socket_owner"`
 
+	LegionAddresses map[string]netip.AddrPort `json:"legion_addresses,omitempty"` // UDP addresses of uWSGI's election, by legion
+
 	ConfigFiles map[string][]byte `json:"texts,omitempty"` // configuration files by path; only if ProbeEnv is set
 }
 
@@ -165,9 +170,14 @@ func NewConfigProbe(cfg *config.Config) ConfigProbe {
 	if cfg.Raft.WAL {
 		log = "wal"
 	}
+	legions := map[string]netip.AddrPort{}
+	for _, l := range cfg.UWSGILegions {
+		legions[l.Legion], _ = uwsgilegion.ParseAddr(l.Addr) // the parser has validated it
+	}
 	return ConfigProbe{
 		Data: cfg.Data, Cluster: cfg.Cluster.Bind, Advertise: cfg.Cluster.Advertise, RaftLog: log, Addresses: cfg.Addresses(),
 		Subscriptions: cfg.Gateway.Subscriptions.Addr, SocketMode: cfg.Gateway.SocketMode, SocketOwner: cfg.Gateway.SocketOwner,
+		LegionAddresses: legions,
 	}
 }
 
@@ -197,6 +207,30 @@ func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) erro
 		err = errors.Join(err, fmt.Errorf("http-subscription-server: %w", listenErr))
 	}
 	return err
+}
+
+// probeLegionAddresses briefly binds the legion addresses in next, and checks that they do not conflict with each other.
+// This process holds those in current until the new binary starts.
+func probeLegionAddresses(current, next map[string]netip.AddrPort) error {
+	var errs []error
+	held, names := slices.Collect(maps.Values(current)), slices.Sorted(maps.Keys(next))
+	for i, name := range names {
+		addr := next[name]
+		for _, other := range names[:i] {
+			if uwsgilegion.Conflict(addr, next[other]) {
+				errs = append(errs, fmt.Errorf("legion %q: address %s conflicts with that of legion %q", name, addr, other))
+			}
+		}
+		if slices.Contains(held, addr) {
+			continue
+		}
+		err := uwsgilegion.TryListen(addr)
+		heldByUs := errors.Is(err, unix.EADDRINUSE) && slices.ContainsFunc(held, func(h netip.AddrPort) bool { return uwsgilegion.Conflict(addr, h) })
+		if err != nil && !heldByUs {
+			errs = append(errs, fmt.Errorf("legion %q: %w", name, err))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 func portOf(addr string) string {

@@ -2,6 +2,7 @@ package upgrade
 
 import (
 	"encoding/json"
+	"net/netip"
 	"os"
 	"syscall"
 	"testing"
@@ -114,6 +115,7 @@ func TestCheckProbeFormatMatchesGolden(t *testing.T) {
 		Data: "/var/lib/cohort", Cluster: ":4000", Advertise: "192.0.2.1:4000", RaftLog: "wal",
 		Addresses:     []config.Address{{Addr: ":80", Where: "cohort.ini:2", HTTP: true}},
 		Subscriptions: ":2626", SocketMode: 0o660, SocketOwner: &gateway.Owner{UID: 1, GID: 2},
-		ConfigFiles: map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
+		LegionAddresses: map[string]netip.AddrPort{"web": netip.MustParseAddrPort("192.0.2.1:4242")},
+		ConfigFiles:     map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 	})
 }

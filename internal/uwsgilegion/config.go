@@ -85,10 +85,13 @@ func validateScroll(scroll string) error {
 	return nil
 }
 
+// MinTolerance returns the least tolerance that is used with freq, where 0 selects the default. uWSGI compares whole
+// seconds, so it allows a tolerance equal to the frequency. An exact comparison needs a margin.
+func MinTolerance(freq time.Duration) time.Duration { return 2 * cmp.Or(freq, DefaultFreq) }
+
 func (c Config) withDefaults() Config {
 	c.Freq = cmp.Or(c.Freq, DefaultFreq)
-	// uWSGI compares whole seconds, so it allows a tolerance equal to the frequency. An exact comparison needs a margin.
-	c.Tolerance = max(cmp.Or(c.Tolerance, DefaultTolerance), 2*c.Freq)
+	c.Tolerance = max(cmp.Or(c.Tolerance, DefaultTolerance), MinTolerance(c.Freq))
 	c.SkewTolerance = cmp.Or(c.SkewTolerance, DefaultSkewTolerance)
 	c.MulticastTTL = cmp.Or(c.MulticastTTL, 1)
 	return c

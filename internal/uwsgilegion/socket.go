@@ -11,6 +11,25 @@ import (
 
 var broadcastAddr = netip.AddrFrom4([4]byte{255, 255, 255, 255})
 
+// TryListen opens and closes the socket that a member with the given address would use.
+func TryListen(addr netip.AddrPort) error {
+	conn, err := listen(Config{Addr: addr}.withDefaults())
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// Conflict reports whether two members on one machine cannot listen on a and b at the same time.
+func Conflict(a, b netip.AddrPort) bool {
+	// A multicast socket is bound to all interfaces, but shares its port with other multicast sockets.
+	wildcard := func(ip netip.Addr) bool { return ip.IsUnspecified() || ip.IsMulticast() || ip == broadcastAddr }
+	if a.Port() != b.Port() || a.Addr().IsMulticast() && b.Addr().IsMulticast() {
+		return false
+	}
+	return a == b || wildcard(a.Addr()) || wildcard(b.Addr())
+}
+
 // listen opens the socket of a member. Several members on one machine can share a multicast address.
 func listen(cfg Config) (net.PacketConn, error) {
 	addr := net.UDPAddrFromAddrPort(cfg.Addr)

@@ -1,0 +1,51 @@
+package upgrade
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/config"
+)
+
+func TestProbeRefusesLegionAddressThatCannotBeBound(t *testing.T) {
+	listen := func() net.PacketConn {
+		conn, err := net.ListenPacket("udp4", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		return conn
+	}
+	ours, taken, unused := listen().LocalAddr().String(), listen().LocalAddr().String(), listen()
+	free := unused.LocalAddr().String()
+	unused.Close()
+	legions := func(addrs ...string) map[string]netip.AddrPort {
+		cfg := &config.Config{}
+		cfg.UWSGILegions = slices.Grow(cfg.UWSGILegions, len(addrs))[:len(addrs)]
+		for i, addr := range addrs {
+			cfg.UWSGILegions[i].Legion, cfg.UWSGILegions[i].Addr = fmt.Sprint("l", i), addr
+		}
+		return NewConfigProbe(cfg).LegionAddresses
+	}
+	for name, tt := range map[string]struct {
+		next []string
+		want string
+	}{
+		"unchanged":               {[]string{ours}, ""},
+		"free":                    {[]string{free}, ""},
+		"all interfaces":          {[]string{":" + portOf(ours)}, ""},
+		"moved to another legion": {[]string{free, ours}, ""},
+		"in use":                  {[]string{taken}, "address already in use"},
+		"not assignable":          {[]string{"203.0.113.1:" + portOf(ours)}, "cannot assign requested address"},
+		"used by two legions":     {[]string{ours, ours}, `conflicts with that of legion "l0"`},
+	} {
+		err := probeLegionAddresses(legions(ours), legions(tt.next...))
+		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: error = %v, want %q", name, err, tt.want)
+		}
+	}
+}
