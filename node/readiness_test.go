@@ -51,7 +51,9 @@ func TestLeaderWithHungDiskIsReplacedAndNotReady(t *testing.T) {
 		defer old.resumeDisk()
 		w.wantReadyz(9*time.Second, old, http.StatusServiceUnavailable, "disk is stalled")
 		other := w.others(old)[0]
-		w.eventually(5*time.Second, "another node leads the cache group", func() bool {
+		// The probe of the control group may have found the fault first. That of the cache group follows within 3 s, a
+		// follower notices the missing heartbeats within 3 s, and a split vote costs 2 s.
+		w.eventually(8*time.Second, "another node leads the cache group", func() bool {
 			leader := other.running().cache.Leader()
 			return leader != "" && leader != old.id
 		})

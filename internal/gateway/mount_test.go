@@ -48,7 +48,7 @@ func TestMountSelectionOrder(t *testing.T) {
 
 func TestInvalidMountsAreReportedWithLocation(t *testing.T) {
 	for target, want := range map[string]string{
-		"app.py":      "as a daemon",
+		"app":         "name a Python application as FILE.py or MODULE:CALLABLE",
 		"http:":       "missing upstream address",
 		"uwsgi:h:1,1": "MODIFIER1,MODIFIER2",
 	} {
