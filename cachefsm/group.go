@@ -95,6 +95,10 @@ type Options struct {
 	SnapshotEvery int // log entries between snapshots; default 2048
 
 	faults func(*raftStorage) // lets tests replace the stores with faulty ones
+
+	// PreferredVoters, if set, returns the IDs of the voters of another group. When there are more nodes than voters, the
+	// leader swaps voters until this group has the same ones. It must not block.
+	PreferredVoters func() []string
 }
 
 // singleNodeTimeout caps the raft timeouts in a single-node cluster, where they only delay the first election at

@@ -27,8 +27,8 @@ type PeerSource interface {
 	Changed() <-chan struct{}
 }
 
-// maxVoters is the maximum number of voters. If a seven-node cluster had fewer, three simultaneous failures could
-// destroy the quorum although four nodes are still up.
+// maxVoters is the maximum number of voters, except during swapForPreferred. If a seven-node cluster had fewer, three
+// simultaneous failures could destroy the quorum although four nodes are still up.
 const maxVoters = 7
 
 // VotersFor returns the number of voters that a cluster of the given size has once all its nodes have caught up.
@@ -48,6 +48,8 @@ type ServerState struct {
 	Client   bool
 	CaughtUp bool          // its applied index is close to the leader's
 	DeadFor  time.Duration // if not alive: for how long, as far as this leader knows
+
+	Preferred bool // it is one of Options.PreferredVoters
 }
 
 // ChangeKind is the type of a membership change.
@@ -83,7 +85,8 @@ type MembershipChange struct {
 //   - a nonvoter that has caught up is promoted while there are fewer than seven voters, unless it would be the sixth
 //     and no seventh is ready;
 //   - a voter that became a client is demoted;
-//   - a member that has been dead for reap is removed; a voter stays longer if fewer than three would remain.
+//   - a member that has been dead for reap is removed; a voter stays longer if fewer than three would remain;
+//   - a preferred nonvoter that has caught up replaces a voter that is not preferred, which may be self.
 //
 // No change may leave the live voters without a quorum.
 func NextChange(self string, servers []ServerState, peers []Peer, reap time.Duration) (MembershipChange, bool) {
@@ -97,6 +100,7 @@ func NextChange(self string, servers []ServerState, peers []Peer, reap time.Dura
 		func() (MembershipChange, bool) { return promoteCaughtUp(s) },
 		func() (MembershipChange, bool) { return demoteClient(self, s) },
 		func() (MembershipChange, bool) { return reapDead(s, reap) },
+		func() (MembershipChange, bool) { return swapForPreferred(self, s, peers) },
 	} {
 		if c, ok := rule(); ok {
 			return c, true
@@ -196,6 +200,37 @@ func reapDead(servers []ServerState, reap time.Duration) (MembershipChange, bool
 	return MembershipChange{}, false
 }
 
+// swapForPreferred returns the next step in replacing a voter with a preferred nonvoter. The promotion comes first, so
+// the group has one voter too many for a moment, but never tolerates fewer failures than before.
+func swapForPreferred(self string, servers []ServerState, peers []Peer) (MembershipChange, bool) {
+	var surplus, missing ServerState
+	ready, hasPreference := 0, false
+	for _, s := range servers {
+		hasPreference = hasPreference || s.Preferred
+		switch {
+		case s.Alive && slices.ContainsFunc(peers, func(p Peer) bool { return p.ID == s.ID && p.Leaving }):
+			return MembershipChange{}, false // it leaves one group after the other
+		case s.Voter && !s.Preferred && (surplus.ID == "" || surplus.ID == self):
+			surplus = s
+		case !s.Voter && !s.Client && s.Alive && s.CaughtUp:
+			if ready++; s.Preferred {
+				missing = s
+			}
+		}
+	}
+	voters, _ := countVoters(servers)
+	switch {
+	case !hasPreference || surplus.ID == "":
+	case voters > VotersFor(voters+ready):
+		if keepsQuorum(servers, -1, -1) || !surplus.Alive && keepsQuorum(servers, -1, 0) {
+			return MembershipChange{Demote, surplus.ID, "", "not a voter of the other raft group"}, true
+		}
+	case missing.ID != "" && keepsQuorum(servers, 1, 1):
+		return MembershipChange{Promote, missing.ID, missing.Name, "voter of the other raft group"}, true
+	}
+	return MembershipChange{}, false
+}
+
 func countVoters(servers []ServerState) (voters, alive int) {
 	for _, s := range servers {
 		if s.Voter {
@@ -264,9 +299,13 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 		reap = math.MaxInt64
 	}
 	peers := slices.DeleteFunc(slices.Clone(g.o.Peers.Peers()), func(p Peer) bool { return g.mayBeReplaced(ctx, p) })
-	c, ok := NextChange(g.o.ID, g.servers(ctx, seen), peers, reap)
+	servers := g.servers(ctx, seen)
+	c, ok := NextChange(g.o.ID, servers, peers, reap)
 	if !ok {
 		return false, nil
+	}
+	if c.Kind == Demote && c.ID == g.o.ID {
+		return false, g.transferToPreferred(ctx, servers) // the next leader demotes this node
 	}
 	id := raft.ServerID(c.ID)
 	var f raft.IndexFuture
@@ -285,6 +324,18 @@ func (g *Group) reconcileOnce(ctx context.Context, seen map[string]time.Time, le
 	}
 	g.log.Info("raft membership changed", "change", c.Kind.String(), "member", g.o.NodeName(c.ID), "reason", c.Reason)
 	return true, nil
+}
+
+// transferToPreferred transfers the leadership to the first preferred voter that accepts it.
+func (g *Group) transferToPreferred(ctx context.Context, servers []ServerState) (err error) {
+	for _, s := range servers {
+		if s.Voter && s.Preferred && s.Alive {
+			if err = g.TransferTo(ctx, s.ID); err == nil {
+				break
+			}
+		}
+	}
+	return err
 }
 
 // Forget permanently removes a dead member, forwarding the request to the leader if necessary. It fails if the member
@@ -366,11 +417,16 @@ func (g *Group) updateLastSeen(seen map[string]time.Time) {
 func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []ServerState {
 	known := g.peersByID()
 	members := g.raft.GetConfiguration().Configuration().Servers
+	var preferred []string
+	if g.o.PreferredVoters != nil {
+		preferred = g.o.PreferredVoters()
+	}
 	servers := make([]ServerState, 0, len(members))
 	for _, m := range members {
 		id := string(m.ID)
 		p := known[id]
 		s := ServerState{ID: id, Name: nameFromAddress(m.Address), Voter: m.Suffrage == raft.Voter, Alive: p.Alive, Client: p.Client}
+		s.Preferred = slices.Contains(preferred, id)
 		if at, ok := seen[id]; ok {
 			s.DeadFor = time.Since(at)
 		}

@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+	"unicode"
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
@@ -87,6 +89,41 @@ func TestNextChange(t *testing.T) {
 		}
 		if got != tt.want {
 			t.Errorf("%s: NextChange = %q, want %q", name, got, tt.want)
+		}
+	}
+}
+
+func TestNextChangeConvergesOnPreferredVoters(t *testing.T) {
+	// One letter for each of the members a, b, c and so on: v is a voter, n a nonvoter that has caught up, l a lagging
+	// nonvoter and d a dead voter. Preferred members are in upper case.
+	for members, want := range map[string][]string{
+		"VVVVVVVn":  nil,
+		"vvvvvvvn":  nil,
+		"VVVv":      nil,
+		"VVVVVVvL":  nil,
+		"VVVVVVvN":  {"promote h", "demote g"},
+		"VVVVVVdN":  {"promote h", "demote g"},
+		"VVVDDDvN":  {"promote h", "demote g"},
+		"VVVVvN":    {"promote f", "demote e"},
+		"VVVVVv":    {"demote f"},
+		"VVVDDv":    {"demote f"},
+		"vVVVVVvNN": {"promote i", "demote g", "promote h", "demote a"},
+	} {
+		var servers []ServerState
+		for i, r := range members {
+			s, kind := voter(string(rune('a'+i))), unicode.ToLower(r)
+			s.Voter, s.Alive, s.CaughtUp, s.Preferred = kind == 'v' || kind == 'd', kind != 'd', kind == 'v' || kind == 'n', kind != r
+			servers = append(servers, s)
+		}
+		var got []string
+		for range 10 {
+			if c, ok := NextChange("a", servers, peersOf(servers), day); ok {
+				got = append(got, c.Kind.String()+" "+c.ID)
+				servers[c.ID[0]-'a'].Voter = c.Kind == Promote
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: changes = %q, want %q", members, got, want)
 		}
 	}
 }
@@ -245,6 +282,26 @@ func startWithPeers(t *testing.T, peers *fakePeerSource) *testCluster {
 	r.waitLeader()
 	r.do("n1", cache.Define(cache.Spec{Name: "c", Items: 1000}))
 	return r
+}
+
+func TestGroupAdoptsPreferredVotersWithoutItsLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		peers := newFakePeerSource()
+		var preferred atomic.Pointer[[]string]
+		preferred.Store(new([]string))
+		r := startCluster(t, 7, func(o *Options) {
+			o.Peers, o.PreferredVoters = peers, func() []string { return *preferred.Load() }
+			peers.set(Peer{ID: o.ID, Name: o.ID, Alive: true})
+		})
+		r.start("n8")
+		all := []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8"}
+		r.wantMembers(all[:7], all[7:])
+		r.transfer("n1")
+		want := all[1:]
+		preferred.Store(&want)
+		r.wantMembers(want, all[:1])
+		r.do("n1", inc("k"))
+	})
 }
 
 // A voter is down while new voters are added. When the original nodes fail, it is needed for a quorum and must vote for
