@@ -219,7 +219,6 @@ func TestPythonServerFinishesRequestsWhenRestarted(t *testing.T) {
 			response := n.request("/", nil)
 			return strings.HasPrefix(response, "200 ") && !strings.Contains(response, `"master": "`+before+`"`)
 		})
-		time.Sleep(2 * time.Second) // a uwsgi worker that is still starting can miss the stop signal; see applications.md
 		start := time.Now()
 		n.cmd.Process.Signal(syscall.SIGTERM)
 		if err := n.cmd.Wait(); err != nil || time.Since(start) > 30*time.Second {

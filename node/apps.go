@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/wsgi"
@@ -26,6 +27,17 @@ func (n *Node) replaceWorker(ctx context.Context, d daemons.Daemon, stop func())
 	}
 	stop()
 	return nil
+}
+
+// failIfApplication handles the exit of a required daemon that is the server of an application, as with need-app. It
+// fails the requests that wait for the server, and makes Run return an error so that a service manager sees a failure.
+func (n *Node) failIfApplication(d daemons.Status) {
+	if app, socket := n.appOf(d.Name); socket != "" {
+		n.handlers.Abandon(socket)
+		if !n.upgrader.pending() { // an error would abandon the handoff; the new binary shuts down instead
+			n.exit.Store(new(fmt.Errorf("need-app is set, and the server of application %s exited; the log has its output", app)))
+		}
+	}
 }
 
 // appOf returns the application that a daemon is a worker of, and the worker's socket. Both are empty for other

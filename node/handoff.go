@@ -216,6 +216,7 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 	n.supervisor.OnRequiredExit(func(d daemons.Status) {
 		n.log.Error("required daemon exited; shutting down", "daemon", d.Name, "exit", d.LastExit)
 		n.requiredDaemonExited.Store(true) // if an upgrade is in progress, the new binary must shut down too
+		n.failIfApplication(d)
 		n.shutdown()
 	})
 	return nil

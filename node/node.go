@@ -157,8 +157,8 @@ type Node struct {
 	opened               atomic.Bool // all components are built, so the host application may call the node
 	up                   atomic.Bool // all components are ready
 	stopping             atomic.Bool
-	exit                 atomic.Pointer[Exit] // exit code requested by a hook
-	requiredDaemonExited atomic.Bool          // a required daemon has exited
+	exit                 atomic.Pointer[error] // result of Run, if a hook or need-app stopped the node
+	requiredDaemonExited atomic.Bool           // a required daemon has exited
 }
 
 // New validates cfg, compiles the routing rules and returns a node that is ready to Run. It does not bind sockets or

@@ -132,7 +132,7 @@ func (ts *touchService) hookAction(s hooks.Step) touchAction {
 			if n.upgrader.pending() {
 				return daemons.ErrUpgrading // the new binary sees the touch and exits
 			}
-			n.exit.Store(&end)
+			n.exit.Store(new(error(end)))
 			n.shutdown()
 		}
 		return err

@@ -63,6 +63,7 @@ func (p *pythonParser) serverOptions() []option {
 		{name: "processes", aliases: []string{"workers"}, help: "N: worker processes of the Python application", defaultText: "1", set: setInt(&a.Processes, 0, maxWorkers)},
 		{name: "threads", help: "N: threads in each worker process of the Python application", defaultText: "1", set: setInt(&a.Threads, 0, maxWorkers)},
 		{name: "lazy-apps", aliases: []string{"lazy"}, help: "import the Python application in each worker process, not once before the fork", kind: kindBool, set: setBool(&a.Lazy)},
+		{name: "need-app", help: "shut down the node if the Python application fails to load or its server exits. Otherwise an application that fails to load responds with 500", kind: kindBool, set: setBool(&a.Required)},
 		{name: "max-requests", help: "N: replace a Python worker process after this many requests", defaultText: "no limit", set: setInt(&a.MaxRequests, 0, 1<<31-1)},
 		{name: "max-requests-delta", help: "N: add a random number up to N to the max-requests of each worker; gunicorn only", set: setInt(&a.MaxRequestsDelta, 0, 1<<31-1)},
 		{name: "worker-reload-mercy", help: "TIME: how long the Python application may take to finish its requests when it is restarted or stopped", defaultText: "60s", set: setPositiveDuration(&a.Mercy)},
@@ -149,6 +150,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 		c.Gateway.Mounts = slices.DeleteFunc(c.Gateway.Mounts, isPythonMount)
 		return
 	}
+	d.lastDaemon().Required = a.Required
 	for _, m := range p.mounts {
 		a.Mounts = append(a.Mounts, m.Mount)
 	}
@@ -205,7 +207,7 @@ func (p *pythonParser) classifyWorkerOption(name string, k uwsgiOption) uwsgiOpt
 	switch {
 	case !p.defined() || k.reason != reasonNoWorkers:
 		return k
-	case slices.Contains([]string{"enable-threads", "need-app", "single-interpreter"}, name):
+	case slices.Contains([]string{"enable-threads", "single-interpreter"}, name):
 		return uwsgiOption{classNoOp, "it always applies to a Python application"}
 	}
 	return uwsgiOption{classIgnored, "it is not passed to the server that runs the Python application; see applications.md for the options that are"}
@@ -257,11 +259,14 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 		words[i] = daemons.ShellQuote(w)
 	}
 	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "))
-	d.StopSignal, d.ProcAttr.Env = server.StopSignal(), append(a.Env(), "COHORT_DATA="+data)
+	d.StopSignal, d.ProcAttr.Env = server.StopSignal(), slices.Concat(a.Env(), server.HiddenEnv(environ), []string{"COHORT_DATA=" + data})
 	c.setPythonTarget(server.Protocol() + ":" + a.Socket)
 
 	if server.Kind == wsgi.UWSGI && a.MaxRequestsDelta > 0 {
 		notices = append(notices, d.Where+": max-requests-delta has no effect: the application runs under uwsgi, which does not have it in version 2.0")
+	}
+	if server.Kind == wsgi.Gunicorn && slices.ContainsFunc(environ, func(v string) bool { return strings.HasPrefix(v, "GUNICORN_CMD_ARGS=") }) {
+		notices = append(notices, d.Where+": GUNICORN_CMD_ARGS has no effect: to run gunicorn with options of your own, use app with cmd=")
 	}
 	needed := []string{a.Virtualenv}
 	for _, m := range a.Mounts {

@@ -37,6 +37,7 @@ workers = 4
 threads = 2
 lazy-apps = true
 enable-threads = true
+need-app = true
 max-requests = 50
 max-requests-delta = 5
 locale = C.UTF-8
@@ -47,12 +48,15 @@ attach-daemon = sleep 1`)
 	}
 	want := &wsgi.App{
 		Mounts:   []wsgi.Mount{{Module: "shop.wsgi"}, {Prefix: "/a", File: "a.py"}, {Prefix: "/b", Module: "pkg.wsgi", Callable: "create()"}},
-		Callable: "app", Virtualenv: "venv", PythonPath: []string{"lib"}, Locale: "C.UTF-8", Processes: 4, Threads: 2, Lazy: true,
+		Callable: "app", Virtualenv: "venv", PythonPath: []string{"lib"}, Locale: "C.UTF-8", Required: true, Processes: 4, Threads: 2, Lazy: true,
 		MaxRequests: 50, MaxRequestsDelta: 5, Harakiri: 2 * time.Minute, Mercy: time.Minute, Socket: "/d/app-wsgi", Dir: "/d/python",
 	}
 	got, server := c.pythonApp()
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("app = %+v, want %+v", got, want)
+	}
+	if !server.Required {
+		t.Error("need-app did not make the server a required daemon")
 	}
 	if server.StopGrace <= time.Minute || c.Gateway.StopGrace != time.Minute || c.Gateway.UpstreamTimeout != 2*time.Minute || c.Daemons[0].StopGrace != defaultStopGrace {
 		t.Errorf("stop grace: server %v, gateway %v, other daemon %v; http-timeout %v", server.StopGrace, c.Gateway.StopGrace, c.Daemons[0].StopGrace, c.Gateway.UpstreamTimeout)
@@ -68,7 +72,7 @@ attach-daemon = sleep 1`)
 	if text := strings.Join(notices, "\n"); err != nil || !strings.Contains(text, "max-requests-delta has no effect") || !strings.Contains(text, "a.py cannot be read") {
 		t.Errorf("ResolvePython = %q, %v", notices, err)
 	}
-	if !strings.Contains(server.Command, "exec /usr/bin/env -u UWSGI_PROCESSES ") || server.StopSignal != syscall.SIGHUP || !slices.Contains(server.ProcAttr.Env, "LC_ALL=C.UTF-8") {
+	if !strings.Contains(server.Command, "exec /usr/bin/env -u UWSGI_PROCESSES ") || server.StopSignal != syscall.SIGPWR || !slices.Contains(server.ProcAttr.Env, "LC_ALL=C.UTF-8") {
 		t.Errorf("daemon = %+v", server)
 	}
 }
@@ -103,6 +107,7 @@ func TestPythonOptionsReportProblems(t *testing.T) {
 
 func TestConvertWritesAppLineOnlyIfEquivalent(t *testing.T) {
 	for lines, want := range map[string]string{
+		"module = a\nneed-app = true":                      "need-app = true",
 		"wsgi = a:app":                                     "app = name=wsgi,module=a:app",
 		"p = shop\nwsgi-file = %(p)/wsgi.py":               "app = name=wsgi,wsgi-file=%(p)/wsgi.py",
 		"module = a:create(1, 2)":                          "module = a:create(1, 2)",

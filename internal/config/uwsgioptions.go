@@ -156,7 +156,7 @@ drop-after-apps drop-after-init enable-threads eventlet evil-reload-on-as evil-r
 fastrouter-workers fd-safe fiber flock flock-wait flock-wait2 flock2 force-gateway forkbomb-delay ftok gevent gevent-early-monkey-patch
 gevent-monkey-patch gevent-wait-for-hub greenlet honour-stdin http-cheap http-events http-processes http-workers idle ignore-sigpipe
 ignore-write-errors lock-engine locks loop loop-list loops-list map-socket master-as-root max-apps max-concurrency max-worker-lifetime
-max-worker-lifetime-delta mem-collector-freq memory-report min-worker-lifetime mode need-app never-swap no-defer-accept no-fd-passing no-initgroups
+max-worker-lifetime-delta mem-collector-freq memory-report min-worker-lifetime mode never-swap no-defer-accept no-fd-passing no-initgroups
 no-orphans no-server no-threads-wait notify-socket pcre-jit persistent-ipcsem procname procname-append procname-master procname-prefix
 procname-prefix-spaced propagate-touch rawrouter-cheap rawrouter-events rawrouter-processes rawrouter-workers rbtimer reaper reload-on-as
 reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value reload-on-fd reload-on-rss safe-fd shared-socket

@@ -112,6 +112,9 @@ func (h *Handlers) RunReadinessChecks(ctx context.Context, ready func()) error {
 // Ready reports whether the worker that listens at addr is receiving requests.
 func (h *Handlers) Ready(addr string) bool { return h.proxy.Ready(addr) }
 
+// Abandon fails the requests that wait for the application of the worker at addr. See [proxy.Proxy.Abandon].
+func (h *Handlers) Abandon(addr string) { h.proxy.Abandon(addr) }
+
 // ReplaceWorker drains the worker at addr for at most Config.StopGrace, calls restart, and waits until the new process
 // is ready. See [proxy.Proxy.ReplaceWorker].
 func (h *Handlers) ReplaceWorker(ctx context.Context, addr string, restart func()) error {

@@ -22,4 +22,10 @@ def post_fork(server, worker):
     _unblock_sigterm()
 
 
+def pre_request(worker, req):
+    # gunicorn would take SCRIPT_NAME from the process environment, and reject every path outside it. The header
+    # overrides that, and the loader then sets the real value.
+    req.headers.append(("SCRIPT_NAME", ""))
+
+
 os.register_at_fork(after_in_parent=_unblock_sigterm)

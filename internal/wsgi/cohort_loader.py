@@ -16,13 +16,20 @@ import struct
 import sys
 import threading
 import time
+import traceback
 
 import cohort_client
 
+_HIDDEN_PREFIX = "COHORT_HIDDEN_"  # of a variable that is meant for the application, but that the server would read
+
 
 def _use_virtualenv(home):
-    """Puts the packages of a virtualenv first on sys.path, unless the server already runs in it."""
-    packages = os.path.join(os.path.abspath(home), "lib", "python%d.%d" % sys.version_info[:2], "site-packages")
+    """Makes the interpreter appear to run in a virtualenv, and puts its packages first on sys.path if they are missing."""
+    home = sys.prefix = sys.exec_prefix = os.path.abspath(home)
+    python = os.path.join(home, "bin", "python")
+    if os.path.exists(python):
+        sys.executable = python  # so that a subprocess finds the same packages
+    packages = os.path.join(home, "lib", "python%d.%d" % sys.version_info[:2], "site-packages")
     if os.path.realpath(packages) in map(os.path.realpath, sys.path):
         return
     if not os.path.isdir(packages):
@@ -42,12 +49,18 @@ def _import_file(path):
         module = importlib.util.module_from_spec(importlib.util.spec_from_loader(name, loader))
         sys.modules[name] = module
         # Bypass the bytecode cache, which misses an edit that keeps the size within the same second.
-        exec(loader.source_to_code(loader.get_data(loader.path), loader.path), vars(module))
+        try:
+            exec(loader.source_to_code(loader.get_data(loader.path), loader.path), vars(module))
+        except BaseException:
+            del sys.modules[name]  # another mount must not use the partly initialized module
+            raise
     return sys.modules[name]
 
 
-def _load(settings):
-    """Returns the applications by mount prefix."""
+def _prepare(settings):
+    """Sets up the interpreter for the applications."""
+    for name in [name for name in os.environ if name.startswith(_HIDDEN_PREFIX)]:
+        os.environ[name[len(_HIDDEN_PREFIX) :]] = os.environ.pop(name)
     if settings.get("virtualenv"):
         _use_virtualenv(settings["virtualenv"])
     cohort_client._install_as_uwsgi()
@@ -64,19 +77,52 @@ def _load(settings):
         else:
             importlib.import_module(name)
 
+
+def _load_mount(mount, default_callable):
+    if "file" in mount:
+        module = _import_file(mount["file"])
+    else:
+        module = importlib.import_module(mount["module"].replace("/", "."))
+    expression = mount.get("callable", default_callable)
+    name = re.match(r"\w+", expression).group()
+    if not hasattr(module, name):
+        raise RuntimeError(
+            "%s does not define %r; set callable to the name of the application" % (mount.get("file") or mount["module"], name)
+        )
+    return eval(expression, {name: getattr(module, name)}, vars(module))
+
+
+def _failed_app(error):
+    """Logs the exception being handled, and returns an application that responds with 500."""
+    traceback.print_exc()
+    message = "the application failed to load; fix it and restart it: %s: %s\n" % (type(error).__name__, error)
+    sys.stderr.write(message)
+
+    def app(environ, start_response):
+        sys.stderr.write(message)
+        start_response("500 Internal Server Error", [("Content-Type", "text/plain")])
+        return [b"Internal Server Error\n"]
+
+    return app
+
+
+def _load(settings):
+    """Returns the applications by mount prefix.
+
+    With need-app, an error makes the server exit. Otherwise the server must keep running, because requests would wait
+    for it while it is restarted again and again.
+    """
+    tolerated = () if settings.get("need_app") else (Exception, SystemExit)
+    try:
+        _prepare(settings)
+    except tolerated as error:
+        return dict.fromkeys((mount["prefix"] for mount in settings["mounts"]), _failed_app(error))
     apps = {}
     for mount in settings["mounts"]:
-        if "file" in mount:
-            module = _import_file(mount["file"])
-        else:
-            module = importlib.import_module(mount["module"].replace("/", "."))
-        expression = mount.get("callable", settings["callable"])
-        name = re.match(r"\w+", expression).group()
-        if not hasattr(module, name):
-            raise RuntimeError(
-                "%s does not define %r; set callable to the name of the application" % (mount.get("file") or mount["module"], name)
-            )
-        apps[mount["prefix"]] = eval(expression, {name: getattr(module, name)}, vars(module))
+        try:
+            apps[mount["prefix"]] = _load_mount(mount, settings["callable"])
+        except tolerated as error:
+            apps[mount["prefix"]] = _failed_app(error)
     return apps
 
 

@@ -63,12 +63,49 @@ func isExecutable(file string) bool {
 }
 
 // StopSignal returns the signal that makes the server finish its requests and exit. The guardian sends it to the whole
-// process group. A uWSGI worker exits at once on SIGTERM, but finishes its requests on SIGHUP.
+// process group.
 func (s Server) StopSignal() syscall.Signal {
 	if s.Kind == UWSGI {
-		return syscall.SIGHUP
+		return uwsgiStopSignal
 	}
 	return syscall.SIGTERM
+}
+
+// uwsgiStopSignal is a signal that uWSGI does not use. It ignores SIGHUP and SIGTERM while it starts, so those can be
+// lost. This one terminates a process that is still starting, and uwsgiStopHooks handles it afterwards.
+const uwsgiStopSignal = syscall.SIGPWR
+
+// uwsgiStopHooks returns the options that make uWSGI finish its requests and exit on uwsgiStopSignal. Each hook installs
+// a C function as a signal handler.
+func uwsgiStopHooks() []string {
+	handle := func(s syscall.Signal, function string) string { return fmt.Sprintf("unix_signal:%d %s", s, function) }
+	return []string{
+		// The master sends SIGHUP to each worker, which then finishes its requests.
+		"--hook-master-start", handle(uwsgiStopSignal, "gracefully_kill_them_all"),
+		// uwsgi.reload() sends SIGHUP to the master, which would execute itself again.
+		"--hook-master-start", handle(syscall.SIGHUP, "gracefully_kill_them_all"),
+		// A replacement worker inherits the master's handlers, and installs its own only after it has loaded the application.
+		"--hook-post-fork", handle(syscall.SIGHUP, "_exit"),
+		// A worker that accepts requests waits for the master's SIGHUP. getpid serves as a handler that does nothing.
+		"--hook-accepting", handle(uwsgiStopSignal, "getpid"),
+	}
+}
+
+// hides reports whether a variable is kept from the server, which would read it as a setting. The loader restores it for
+// the application. PORT needs no hiding, because --bind overrides any value.
+func (s Server) hides(name string) bool {
+	return s.Kind == Gunicorn && slices.Contains([]string{"GUNICORN_CMD_ARGS", "WEB_CONCURRENCY", "FORWARDED_ALLOW_IPS"}, name)
+}
+
+// HiddenEnv returns the variables to add to the server's environment so that the loader can restore those that
+// [App.Command] hides from the server. environ is the environment that the command inherits.
+func (s Server) HiddenEnv(environ []string) (env []string) {
+	for _, v := range environ {
+		if name, _, _ := strings.Cut(v, "="); s.hides(name) {
+			env = append(env, "COHORT_HIDDEN_"+v)
+		}
+	}
+	return env
 }
 
 // Protocol returns the upstream protocol that the server speaks on its socket.
@@ -81,10 +118,11 @@ func (s Server) Protocol() string {
 
 // Command returns the command line that runs the applications under s. It removes the UWSGI_* variables of environ,
 // the environment that the command inherits: they configure the node, and uWSGI would also read them as its options.
+// It also removes the variables that gunicorn would read; see [Server.HiddenEnv].
 func (a *App) Command(s Server, environ []string) []string {
 	var unset []string
 	for _, v := range environ {
-		if name, _, _ := strings.Cut(v, "="); strings.HasPrefix(name, "UWSGI_") {
+		if name, _, _ := strings.Cut(v, "="); strings.HasPrefix(name, "UWSGI_") || s.hides(name) {
 			unset = append(unset, name)
 		}
 	}
@@ -127,12 +165,12 @@ func (a *App) uwsgiArgs(s Server) []string {
 	}
 	args = append(args,
 		"--master", "--die-on-term", "--need-app", "--single-interpreter", "--enable-threads", "--disable-logging",
-		"--hook-master-start", "unix_signal:1 gracefully_kill_them_all", // SIGHUP would otherwise reload the master
 		"--ignore-script-name", "--buffer-size", "65535", "--max-vars", "4096",
 		"--post-buffering", "65536", // closing a socket with an unread body would reset it and truncate the response
 		"--socket", a.Socket, "--pythonpath", a.Dir, "--module", entryPoint,
 		"--processes", strconv.Itoa(max(a.Processes, 1)), "--worker-reload-mercy", strconv.Itoa(ceilSeconds(a.Mercy)),
 	)
+	args = append(args, uwsgiStopHooks()...)
 	if a.Threads > 1 {
 		args = append(args, "--threads", strconv.Itoa(a.Threads))
 	}
@@ -171,6 +209,7 @@ type loaderSettings struct {
 	PythonPath []string `json:"pythonpath,omitempty"`
 	Imports    []string `json:"imports,omitempty"`
 	Argv       []string `json:"argv,omitempty"`
+	NeedApp    bool     `json:"need_app,omitempty"`
 
 	ThreadTimeout int `json:"thread_timeout,omitempty"` // seconds after which the loader kills the worker of a stuck thread
 }
@@ -184,7 +223,7 @@ func (a *App) Env() []string {
 	settings, _ := json.Marshal(loaderSettings{ // strings and numbers always encode
 		Version: 1, Mounts: a.Mounts, Callable: cmp.Or(a.Callable, "application"),
 		Virtualenv: a.Virtualenv, PythonPath: a.PythonPath, Imports: a.Imports, Argv: strings.Fields(a.Argv),
-		ThreadTimeout: threadTimeout,
+		NeedApp: a.Required, ThreadTimeout: threadTimeout,
 	})
 	env := []string{"COHORT_WSGI=" + string(settings), "PYTHONUNBUFFERED=1"}
 	if a.Locale != "" {

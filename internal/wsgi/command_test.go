@@ -68,9 +68,10 @@ func TestLoaderSettingsFormatIsStable(t *testing.T) {
 	a := App{
 		Mounts:     []Mount{{Module: "m"}, {Prefix: "/f", File: "f.py", Callable: "app"}},
 		Virtualenv: "venv", PythonPath: []string{"lib"}, Imports: []string{"i"}, Argv: "a b", Threads: 2, Harakiri: time.Second,
+		Required: true,
 	}
 	const want = `COHORT_WSGI={"version":1,"mounts":[{"prefix":"","module":"m"},{"prefix":"/f","file":"f.py","callable":"app"}],` +
-		`"callable":"application","virtualenv":"venv","pythonpath":["lib"],"imports":["i"],"argv":["a","b"],"thread_timeout":2}`
+		`"callable":"application","virtualenv":"venv","pythonpath":["lib"],"imports":["i"],"argv":["a","b"],"need_app":true,"thread_timeout":2}`
 	if got := a.Env()[0]; got != want {
 		t.Errorf("Env()[0] = %s, want %s", got, want)
 	}

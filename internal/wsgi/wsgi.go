@@ -29,6 +29,7 @@ type App struct {
 	Imports    []string // modules or files to import before the applications
 	Argv       string   // the words of sys.argv[1:]
 	Locale     string
+	Required   bool // the server exits if an application fails to load; otherwise that application responds with 500
 
 	Processes        int  // 0 means 1
 	Threads          int  // per process; 0 means 1

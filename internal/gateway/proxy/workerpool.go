@@ -35,6 +35,8 @@ type workerPool struct {
 	mu      sync.Mutex
 	workers []*worker
 	changed chan struct{} // closed and replaced when a worker becomes ready or finishes draining
+
+	abandoned bool // requests no longer wait for a worker; see Proxy.Abandon
 }
 
 // worker is one socket address of an application; the process that listens there may be restarted. Its mutable fields
@@ -152,10 +154,13 @@ func (c *workerPool) acquire(ctx context.Context) (*worker, error) {
 		if w != nil {
 			w.inFlight++
 		}
-		cause := c.workers[0].err
+		cause, abandoned := c.workers[0].err, c.abandoned
 		c.mu.Unlock()
 		if w != nil {
 			return w, nil
+		}
+		if abandoned {
+			return nil, errors.New("application has exited and the node is shutting down")
 		}
 		select {
 		case <-changed:
@@ -285,6 +290,17 @@ func (p *Proxy) Ready(addr string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return w.ready && !w.draining && (c.readyPath == "" || statSocket(w.addr) == w.socket)
+}
+
+// Abandon makes requests fail instead of waiting when the application of the worker at addr has no ready worker. Call it
+// when the node shuts down because that worker exited, so that waiting requests do not delay the shutdown.
+func (p *Proxy) Abandon(addr string) {
+	if c, w := p.findWorker(addr); w != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.abandoned = true
+		c.broadcast()
+	}
 }
 
 // findWorker returns the worker that listens at addr and its pool, or nil if there is none.
