@@ -35,6 +35,16 @@ func gatewayMutants() []mutant {
 			gatewayTest("TestRetryOnlyWhenSafe"),
 		},
 		{
+			"the certificate of an https upstream is not verified",
+			one("internal/gateway/proxy/scheme.go", "ServerName: host,", "ServerName: host, InsecureSkipVerify: true,"),
+			gatewayTest("TestHTTPSUpstreamCertificateIsVerified"),
+		},
+		{
+			"a request trailer can state the client's identity",
+			one("internal/gateway/proxy/trailers.go", "!isHeader && r.AllowsRequestTrailer(name)", "!isHeader"),
+			gatewayTest("TestTrailersAreForwardedInBothDirections"),
+		},
+		{
 			"subscription signatures are not verified",
 			one("internal/gateway/subscription/pool.go", "if p.Keys != nil {", "if false {"),
 			suite{pkg: "./internal/gateway/subscription", run: "TestPoolVerifiesSignatures"},

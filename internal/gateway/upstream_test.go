@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"bufio"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -213,21 +212,18 @@ func TestEarlyRefusalReachesClient(t *testing.T) {
 		{"fcgi:" + refusingUpstream(t, nil, string(fastcgi.AppendStdout(nil, 1, []byte("Status: 413\r\n\r\n")))), ""},
 		{"proxy:" + schemeUpstream(t, "h2c", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(413); io.WriteString(w, "too big") }), "too big"},
 	} {
-		site, _ := newSite(t, loopbackConfig(), "route-run = "+c.action)
-		_, addr := start(t, loopbackConfig(), site)
+		client, gateways := startBoth(t, Config{}, "route-run = "+c.action)
 		for i := range 30 {
-			conn, err := net.Dial("tcp", addr)
-			must(t, err)
-			conn.SetDeadline(time.Now().Add(20 * time.Second))
-			size := []int64{8 << 20, 60 << 10, 8 << 20}[i%3]
-			go func() {
-				fmt.Fprintf(conn, "PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", size)
-				io.CopyN(conn, infiniteReader{}, min(size, 512<<10))
-			}()
-			resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+			// The requests vary in HTTP version, and in whether the body is streamed, buffered or chunked.
+			size := []int64{8 << 20, 60 << 10, 8 << 20, 8 << 20, 2 << 20}[i%5]
+			req, _ := http.NewRequest("PUT", gateways[i%2]+"/refuse", io.LimitReader(infiniteReader{}, size))
+			if i%5 != 4 {
+				req.ContentLength = size
+			}
+			resp, err := client.Do(req)
 			must(t, err)
 			body, err := io.ReadAll(resp.Body)
-			conn.Close()
+			resp.Body.Close()
 			if resp.StatusCode != 413 || string(body) != c.body || err != nil {
 				t.Errorf("%s, request %d: got %d %q, %v", c.action, i, resp.StatusCode, body, err)
 				break
