@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -137,8 +138,9 @@ func (h *Handlers) Registry() router.Registry {
 
 // Values of modifier1, which selects the request handler as in uWSGI.
 const (
-	modifierDefault = 0
-	modifierCGI     = 9
+	modifierDefault        = 0
+	modifierCGI            = 9
+	modifierManagePathInfo = 30
 )
 
 // ModifierWebDAV is the modifier1 value of WebDAV requests.
@@ -171,6 +173,8 @@ func (h *Handlers) serveDefault(r *router.Request) {
 	switch r.Modifier1 {
 	case modifierDefault:
 		h.serveApplication(r)
+	case modifierManagePathInfo:
+		h.serveUnderScriptName(r)
 	case modifierCGI:
 		h.cgi.Serve(r)
 	default:
@@ -202,6 +206,43 @@ func (h *Handlers) serveApplication(r *router.Request) {
 			return
 		}
 	}
+	h.serveUnmounted(r)
+}
+
+// serveUnderScriptName handles modifier1 30, which is modifier1 0 with a PATH_INFO that still starts with SCRIPT_NAME.
+// The application receives a SCRIPT_NAME and a PATH_INFO that together are the path that the rules saw. Therefore the
+// prefix is removed once, at a segment boundary, and the remainder never selects a mount.
+func (h *Handlers) serveUnderScriptName(r *router.Request) {
+	path, _ := r.Var("PATH_INFO")
+	script, _ := r.Var("SCRIPT_NAME")
+	script = strings.TrimRight(script, "/")
+	rest, ok := pathutil.CutPrefix(path, script)
+	if !ok { // nginx matches /appadmin to "location /app"
+		router.NotFound(r)
+		return
+	}
+	handler := h.serveUnmounted
+	named := slices.IndexFunc(h.mounts, func(m compiledMount) bool { return m.prefix == script })
+	if named >= 0 && script != "" && !h.cfg.IgnoreScriptName {
+		handler = h.mounts[named].handler
+	} else {
+		for _, m := range h.mounts {
+			if below, ok := pathutil.CutPrefix(path, m.prefix); ok {
+				if handler = m.handler; m.prefix != "" {
+					script, rest = m.prefix, below
+				}
+				break
+			}
+		}
+	}
+	r.Modifier1 = modifierDefault
+	r.AddVar("SCRIPT_NAME", script)
+	r.AddVar("PATH_INFO", rest)
+	handler(r)
+}
+
+// serveUnmounted passes a request that matches no mount to default-app or to the upstreams.
+func (h *Handlers) serveUnmounted(r *router.Request) {
 	if h.defaultMount != nil {
 		h.defaultMount(r)
 		return

@@ -274,3 +274,35 @@ func FuzzPacket(f *testing.F) {
 		}
 	})
 }
+
+// With modifier1 30, SCRIPT_NAME and PATH_INFO together are the path that the rules saw.
+func TestModifier30RemovesScriptNameFromPathInfo(t *testing.T) {
+	cfg := uwsgiConfig()
+	site, h := newSite(t, cfg, "route = ^/(x/)?private break:403 Forbidden")
+	for _, prefix := range []string{"/private", "/x/in", "/m/in", "/m", ""} {
+		h.mounts = append(h.mounts, compiledMount{prefix, func(r *router.Request) {
+			vars := maps.Collect(r.Vars())
+			fmt.Fprintf(r, "mount=%s script=%s path=%s modifier=%d", prefix, vars["SCRIPT_NAME"], vars["PATH_INFO"], r.Modifier1)
+		}})
+	}
+	_, addr := start(t, cfg, site)
+	for _, tt := range []struct{ script, path, want string }{
+		{"/x", "/x/q", "mount= script=/x path=/q modifier=0"},
+		{"/x/", "/x/q", "mount= script=/x path=/q "},
+		{"/x", "/x", "mount= script=/x path= "},
+		{"", "/m/q", "mount=/m script=/m path=/q "},
+		{"/m", "/m/m/q", "mount=/m script=/m path=/m/q "},
+		{"/m", "/m/in/q", "mount=/m script=/m path=/in/q "},
+		{"/m/sub", "/m/sub/q", "mount=/m script=/m path=/sub/q "},
+		{"/x", "/x/in/q", "mount=/x/in script=/x/in path=/q "},
+		{"/y", "/y/private", "mount= script=/y path=/private "},
+		{"/x", "/x/private", " 403 "},
+		{"/x", "/x//private", " 403 "},
+		{"/x", "/xprivate", " 404 "},
+		{"/x", "/x/../z/private", " 404 "},
+	} {
+		if got := rawRequestEOF(t, addr, uwsgiPacket(30, 0, "", "REQUEST_URI="+tt.path, "SCRIPT_NAME="+tt.script, "PATH_INFO="+tt.path)); !strings.Contains(got, tt.want) {
+			t.Errorf("SCRIPT_NAME %q, PATH_INFO %q: %q, want %q", tt.script, tt.path, got, tt.want)
+		}
+	}
+}
