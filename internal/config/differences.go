@@ -12,11 +12,12 @@ var backgroundCommand = regexp.MustCompile(`[^&\\]&\s*$`)
 // noticeDifferences adds a notice for each option of a [uwsgi] section whose visible effect in this configuration differs
 // from the one that it has in uWSGI. Other sections were written for cohort.
 func (ld *loader) noticeDifferences(entries []entry) {
-	var has listenerKinds
+	var has uwsgiFeatures
 	for _, e := range entries {
 		if !e.placeholder {
 			has.router = has.router || slices.Contains(httpRouterListeners, e.key)
 			has.socket = has.socket || slices.Contains([]string{"http-socket", "http11-socket", "https-socket"}, e.key)
+			has.manageScriptName = has.manageScriptName || e.key == "manage-script-name" && parseBool(e.value)
 		}
 	}
 	for _, e := range entries {
@@ -29,15 +30,17 @@ func (ld *loader) noticeDifferences(entries []entry) {
 	}
 }
 
-// listenerKinds records which HTTP listeners a configuration has. In uWSGI they belong to different processes, with
-// separate options.
-type listenerKinds struct {
+// uwsgiFeatures records the parts of a configuration that determine the effect of other options in uWSGI. There, the two
+// kinds of HTTP listener belong to different processes, with separate options.
+type uwsgiFeatures struct {
 	router bool // http and the other listeners of the HTTP router
 	socket bool // http-socket and the other listeners of the workers
+
+	manageScriptName bool
 }
 
 // difference returns how the effect of e differs from uWSGI's, or "".
-func (ld *loader) difference(e entry, has listenerKinds) string {
+func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 	const headerRequired = "connections without a PROXY protocol header are rejected, whereas uWSGI accepts them"
 	switch e.key {
 	case "enable-proxy-protocol":
@@ -61,6 +64,14 @@ func (ld *loader) difference(e entry, has listenerKinds) string {
 	case "http-socket-modifier1", "http-socket-modifier2":
 		if has.router {
 			return "also applies to http and https, unlike in uWSGI"
+		}
+	case "chdir2":
+		if ld.parsers.python.defined() && (len(ld.config.Rules) > 0 || ld.seen["cgi"] != position{}) {
+			return "applies only to the Python application, unlike in uWSGI; relative paths in routing rules and cgi do not depend on it"
+		}
+	case "mount":
+		if !has.manageScriptName && slices.ContainsFunc(ld.parsers.python.mounts, func(m pythonMount) bool { return m.entry == e && m.Prefix != "" }) {
+			return "the application is selected by the path, and its prefix moves from PATH_INFO to SCRIPT_NAME; uWSGI does this only with manage-script-name = true"
 		}
 	case "cgi":
 		return "scripts inherit only PATH and the locale and time zone variables, unlike in uWSGI; pass others with env = NAME=$(NAME)"

@@ -23,6 +23,7 @@ type gatewayParser struct {
 	python   *pythonParser
 	protocol gateway.Protocol // protocol of the socket option; empty for HTTP
 	abstract bool             // abstract-socket
+	shared   []sharedSocket
 
 	routerProxyProtocol bool // http-enable-proxy-protocol
 }
@@ -46,6 +47,7 @@ func (p *gatewayParser) options() []option {
 		{name: "fastrouter", help: "HOST:PORT|PATH: like socket, but always with the uwsgi protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolUWSGI)},
 		{name: "scgi-socket", help: "HOST:PORT|PATH: like socket, with the SCGI protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolSCGI)},
 		{name: "fastcgi-socket", help: "HOST:PORT|PATH: like socket, with the FastCGI protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolFastCGI)},
+		{name: "shared-socket", aliases: []string{"undeferred-shared-socket"}, help: "HOST:PORT|PATH: define an address that a listener refers to by its position, as in http = =0", kind: kindList, priority: true, set: p.addSharedSocket},
 		{name: "reuse-port", help: "let several processes listen on the same address (SO_REUSEPORT); the kernel distributes connections among them", kind: kindBool, set: setBool(&g.ReusePort)},
 		{name: "freebind", help: "allow listening on an address that is not yet assigned to the host, such as a floating IP that follows the lord", kind: kindBool, set: setBool(&g.Freebind)},
 		{name: "abstract-socket", help: "create Unix sockets in the abstract namespace (@PATH) instead of the file system", kind: kindBool, priority: true, set: setBool(&p.abstract)},
@@ -150,7 +152,10 @@ func (p *gatewayParser) expiresOptions() []option {
 var httpRouterListeners = []string{"http", "httprouter", "https", "https2", "http-to-https"}
 
 // listen adds a listener. The gateway validates its address later.
-func (p *gatewayParser) listen(e entry, l gateway.ListenerConfig) error {
+func (p *gatewayParser) listen(e entry, l gateway.ListenerConfig) (err error) {
+	if l.Addr, err = p.resolveAddr(l.Addr); err != nil {
+		return err
+	}
 	l.Where = e.position.String()
 	l.ProxyProtocol = p.routerProxyProtocol && slices.Contains(httpRouterListeners, e.key)
 	if p.abstract && l.Addr != "" && !strings.ContainsAny(l.Addr, ":@") {
@@ -184,13 +189,17 @@ func isRemotelyReachable(addr string) bool {
 // listenProtocol returns a setter that adds a listener for a reverse proxy that speaks the given protocol.
 func (p *gatewayParser) listenProtocol(wire gateway.Protocol) func(entry) error {
 	return func(e entry) error {
-		if wire != "" && isRemotelyReachable(e.value) {
+		addr, err := p.resolveAddr(e.value)
+		if err != nil {
+			return err
+		}
+		if wire != "" && isRemotelyReachable(addr) {
 			p.notice(e.position, "%s = %s: any peer that can connect is trusted to report client details; restrict access to your reverse proxy", e.key, e.value)
 		}
 		if wire != "" {
 			p.config.Router.SuppliedVars = webServerVars
 		}
-		return p.listen(e, gateway.ListenerConfig{Addr: e.value, Protocol: wire})
+		return p.listen(e, gateway.ListenerConfig{Addr: addr, Protocol: wire})
 	}
 }
 
@@ -267,11 +276,8 @@ func (p *gatewayParser) setHTTPS2(e entry) error {
 }
 
 func (p *gatewayParser) listenTLS(e entry, addr string, t gateway.TLS) error {
-	switch {
-	case addr == "" || t.Cert == "" || t.Key == "":
+	if addr == "" || t.Cert == "" || t.Key == "" {
 		return errors.New("an address, a certificate file and a key file are required")
-	case strings.HasPrefix(addr, "="):
-		return fmt.Errorf("%s refers to a shared-socket, which is not supported; use HOST:PORT", addr)
 	}
 	return p.listen(e, gateway.ListenerConfig{Addr: addr, TLS: &t})
 }

@@ -86,6 +86,10 @@ func (p *hookParser) setPhaseHook(steps *[]hooks.Step) func(entry) error {
 }
 
 func (p *hookParser) addStep(steps *[]hooks.Step, e entry, action string) error {
+	if strings.HasPrefix(action, "unix_signal:") {
+		p.notice(e.position, "%s: unix_signal has no effect: SIGTERM and SIGINT always stop a node gracefully, and SIGHUP reloads it", e.key)
+		return nil
+	}
 	s, err := p.parseStep(e, action)
 	if err != nil {
 		return err

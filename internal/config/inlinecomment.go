@@ -19,7 +19,11 @@ func (ld *loader) dropNumberComments(entries []entry) []entry {
 		if !isOption || e.placeholder {
 			continue
 		}
-		form := numericArgument.FindStringSubmatch(o.argument())
+		argument := o.argument()
+		if o.name == "chmod-socket" { // a boolean option that also takes a mode
+			argument = "MODE"
+		}
+		form := numericArgument.FindStringSubmatch(argument)
 		if form == nil {
 			continue
 		}

@@ -61,6 +61,7 @@ func newFeatureParsers(s *parserState) *featureParsers {
 func (p *featureParsers) finish() {
 	p.caches.finish()
 	p.alarms.finish()
+	p.gateway.noticeUnusedSharedSockets()
 	p.daemons.finishApps()
 	p.daemons.finishMules()
 	p.python.finish(p.daemons)

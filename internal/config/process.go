@@ -54,7 +54,7 @@ func (p *processParser) processOptions() []option {
 		{name: "gid", aliases: []string{"immediate-gid"}, help: "GROUP: switch to this group at startup", group: groupNode, set: p.setGroup},
 		{name: "add-gid", help: "GROUP: add this supplementary group when switching to uid", group: groupNode, kind: kindList, set: p.addGroup},
 		{name: "umask", help: "MODE: umask for all files that the node creates, such as 027", group: groupNode, set: p.setUmask},
-		{name: "chdir", aliases: []string{"chdir2", "force-cwd"}, help: "DIRECTORY: working directory of the node, its daemons and its hooks. Certificate paths and data stay relative to the directory in which the node was started", group: groupNode, set: p.setDir},
+		{name: "chdir", aliases: []string{"force-cwd"}, help: "DIRECTORY: working directory of the node, its daemons and its hooks. Certificate paths and data stay relative to the directory in which the node was started", group: groupNode, set: p.setDir},
 		{name: "pidfile", aliases: []string{"safe-pidfile"}, help: "FILE: write the node's PID to this file before dropping privileges", group: groupNode, set: setString(&proc.PIDFile)},
 		{name: "pidfile2", aliases: []string{"safe-pidfile2"}, help: "FILE: like pidfile, but written after dropping privileges, so that the node can remove it at exit", group: groupNode, set: setString(&proc.UnprivilegedPIDFile)},
 		{name: "master-fifo", help: "FILE: a FIFO that accepts one-letter commands, such as r (reload), q (stop) and s (status); see running.md. If there are several, writing a digit selects the active one", group: groupNode, kind: kindList, set: p.addFIFO},

@@ -58,6 +58,7 @@ func (p *pythonParser) serverOptions() []option {
 		{name: "virtualenv", aliases: []string{"home", "venv", "pyhome"}, help: "DIRECTORY: virtual environment of the Python application", set: setString(&a.Virtualenv)},
 		{name: "pythonpath", aliases: []string{"python-path", "pp"}, help: "DIRECTORY: add this directory or glob to the front of the Python module search path", kind: kindList, set: appendString(&a.PythonPath)},
 		{name: "import", aliases: []string{"pyimport", "py-import", "python-import"}, help: "MODULE|FILE: import this before the Python application", kind: kindList, set: appendString(&a.Imports)},
+		{name: "chdir2", help: "DIRECTORY: working directory of the Python application after it has been loaded, relative to chdir", set: setString(&a.DirAfterLoad)},
 		{name: "pyargv", help: "ARGS: the arguments in sys.argv of the Python application", set: setString(&a.Argv)},
 		{name: "locale", help: "NAME: locale of the Python application (LC_ALL)", set: setString(&a.Locale)},
 		{name: "processes", aliases: []string{"workers"}, help: "N: worker processes of the Python application", defaultText: "1", set: setInt(&a.Processes, 0, maxWorkers)},
@@ -268,7 +269,7 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	if server.Kind == wsgi.Gunicorn && slices.ContainsFunc(environ, func(v string) bool { return strings.HasPrefix(v, "GUNICORN_CMD_ARGS=") }) {
 		notices = append(notices, d.Where+": GUNICORN_CMD_ARGS has no effect: to run gunicorn with options of your own, use app with cmd=")
 	}
-	needed := []string{a.Virtualenv}
+	needed := []string{a.Virtualenv, a.DirAfterLoad}
 	for _, m := range a.Mounts {
 		needed = append(needed, m.File)
 	}

@@ -42,6 +42,7 @@ max-requests = 50
 max-requests-delta = 5
 locale = C.UTF-8
 harakiri = 120
+manage-script-name = true
 attach-daemon = sleep 1`)
 	if err != nil || len(c.Notices) > 0 || len(c.Apps) != 1 {
 		t.Fatalf("Load = %v, notices %q, apps %v", err, c.Notices, c.Apps)

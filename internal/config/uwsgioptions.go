@@ -159,9 +159,9 @@ ignore-write-errors lock-engine locks loop loop-list loops-list map-socket maste
 max-worker-lifetime-delta mem-collector-freq memory-report min-worker-lifetime mode never-swap no-defer-accept no-fd-passing no-initgroups
 no-orphans no-server no-threads-wait notify-socket pcre-jit persistent-ipcsem procname procname-append procname-master procname-prefix
 procname-prefix-spaced propagate-touch rawrouter-cheap rawrouter-events rawrouter-processes rawrouter-workers rbtimer reaper reload-on-as
-reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value reload-on-fd reload-on-rss safe-fd shared-socket
+reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value reload-on-fd reload-on-rss safe-fd
 single-interpreter skip-atexit-teardown sslrouter-cheap sslrouter-events sslrouter-processes sslrouter-workers stackless thread-stack-size
-thread-stacksize threads-stack-size threads-stacksize thunder-lock tornado ugreen ugreen-stacksize undeferred-shared-socket use-abort vhost vhost-host
+thread-stacksize threads-stack-size threads-stacksize thunder-lock tornado ugreen ugreen-stacksize use-abort vhost vhost-host
 worker-exec worker-exec2 write-errors-exception-only write-errors-tolerance`
 
 // legionUDPNames configure details of uWSGI's UDP legion protocol that are fixed in cohort.

@@ -123,6 +123,11 @@ def _load(settings):
             apps[mount["prefix"]] = _load_mount(mount, settings["callable"])
         except tolerated as error:
             apps[mount["prefix"]] = _failed_app(error)
+    if "dir_after_load" in settings:
+        try:
+            os.chdir(settings["dir_after_load"])
+        except tolerated as error:
+            return dict.fromkeys(apps, _failed_app(error))
     return apps
 
 

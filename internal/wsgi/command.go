@@ -211,7 +211,8 @@ type loaderSettings struct {
 	Argv       []string `json:"argv,omitempty"`
 	NeedApp    bool     `json:"need_app,omitempty"`
 
-	ThreadTimeout int `json:"thread_timeout,omitempty"` // seconds after which the loader kills the worker of a stuck thread
+	ThreadTimeout int    `json:"thread_timeout,omitempty"` // seconds after which the loader kills the worker of a stuck thread
+	DirAfterLoad  string `json:"dir_after_load,omitempty"`
 }
 
 // Env returns the variables to add to the server's environment.
@@ -223,7 +224,7 @@ func (a *App) Env() []string {
 	settings, _ := json.Marshal(loaderSettings{ // strings and numbers always encode
 		Version: 1, Mounts: a.Mounts, Callable: cmp.Or(a.Callable, "application"),
 		Virtualenv: a.Virtualenv, PythonPath: a.PythonPath, Imports: a.Imports, Argv: strings.Fields(a.Argv),
-		NeedApp: a.Required, ThreadTimeout: threadTimeout,
+		NeedApp: a.Required, ThreadTimeout: threadTimeout, DirAfterLoad: a.DirAfterLoad,
 	})
 	env := []string{"COHORT_WSGI=" + string(settings), "PYTHONUNBUFFERED=1"}
 	if a.Locale != "" {

@@ -31,6 +31,8 @@ type App struct {
 	Locale     string
 	Required   bool // the server exits if an application fails to load; otherwise that application responds with 500
 
+	DirAfterLoad string // working directory once the applications are imported; empty leaves it unchanged
+
 	Processes        int  // 0 means 1
 	Threads          int  // per process; 0 means 1
 	Lazy             bool // import the applications in each worker, after the fork
