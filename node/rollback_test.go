@@ -168,8 +168,8 @@ func TestRolledBackVoterExitsBeforeItVotes(t *testing.T) {
 func TestRollbackIsReportedWhenWitnessReturns(t *testing.T) {
 	forEachLogStore(t, func(w *simCluster, all []*simMachine, errs *errorLog) {
 		n1, n2, n3 := all[0], all[1], all[2]
+		n2.stop() // before the image, so that n2 is not a witness
 		image := n3.imageDisk()
-		n2.stop()
 		w.acknowledgeWrite(n3)
 		time.Sleep(11 * time.Second)
 		witness := n1.imageDisk()

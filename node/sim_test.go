@@ -301,6 +301,10 @@ func (w *simCluster) state() string {
 			fmt.Fprintf(&s, "%s is off\n", b.name)
 			continue
 		}
+		if b.blue() == nil {
+			fmt.Fprintf(&s, "%s %s has no legion\n", b.name, b.id)
+			continue
+		}
 		v, table := b.blue().View(), n.leases.State("blue")
 		fmt.Fprintf(&s, "%s %s: lord %t, epoch %d %v by %s, best %s with %d of %d votes, cluster %q\n", b.name, b.id, b.isLord(),
 			table.Epoch, table.Phase, table.Holder, v.Best, v.Votes, v.Quorum, n.control.ClusterID())
