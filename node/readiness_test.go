@@ -140,6 +140,7 @@ func TestDegradedClusterRefusesDrainAndRaisesAlarm(t *testing.T) {
 		w.wantStaysReady(time.Second, all[1])
 		drain(all[1], "?force=1", http.StatusOK, "true")
 		drain(all[1], "?off=1", http.StatusOK, "false")
+		time.Sleep(2 * time.Second) // the drain may have moved the leadership, and the lag comes from the leader's report
 		for _, want := range []string{
 			`cohort_health_state{state="degraded"} 1`, `cohort_health_failure_tolerance 0`, `cohort_health_problems{kind="disk-stalled",node="n1"}`,
 			`cohort_raft_lag_entries{group="control",node="n1"}`, `cohort_raft_sync_latency_seconds{group="control",node="n1"}`,
