@@ -13,13 +13,17 @@ type accessKind uint8
 const (
 	accessNone      accessKind = iota
 	accessDeny                 // refuses requests without asking for credentials
+	accessNotFound             // responds with 404; becomes accessDeny if the rule selects paths, otherwise accessNone
 	accessLogin                // refuses requests that it cannot authenticate
 	accessLoginNext            // passes requests with rejected credentials to the next rule
 )
 
 func accessOfStatus(status int) accessKind {
-	if status == http.StatusUnauthorized || status == http.StatusForbidden {
+	switch status {
+	case http.StatusUnauthorized, http.StatusForbidden:
 		return accessDeny
+	case http.StatusNotFound:
+		return accessNotFound
 	}
 	return accessNone
 }
@@ -39,12 +43,14 @@ type ruleRole struct {
 	Rule
 	access       accessKind
 	rewritesPath bool
+	rewritesURI  bool
 }
 
 // accessNotices returns a notice for each access rule of the route chain that requests may bypass because of the order
 // of the rules. Jumps are not followed.
 func accessNotices(rules []ruleRole) (notices []string) {
 	rewrite := slices.IndexFunc(rules, func(u ruleRole) bool { return u.rewritesPath })
+	setURI := slices.IndexFunc(rules, func(u ruleRole) bool { return u.rewritesURI })
 	for i, u := range rules {
 		if u.access == accessNone {
 			continue
@@ -52,9 +58,14 @@ func accessNotices(rules []ruleRole) (notices []string) {
 		name, _, _ := strings.Cut(u.Action, ":")
 		prefix := fmt.Sprintf("%s: %s: %s: ", u.Where, u.option(), name)
 		repeats := func(earlier ruleRole) bool { return earlier.Action == u.Action && earlier.covers(u.Rule) }
-		if rewrite >= 0 && rewrite < i && !slices.ContainsFunc(rules[:rewrite], repeats) {
+		follows := func(j int) bool { return j >= 0 && j < i && !slices.ContainsFunc(rules[:j], repeats) }
+		switch {
+		case follows(rewrite):
 			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[rewrite].Where+
 				" rewrites the path first, while static files and HTTP upstreams use the original path; put this rule, or a copy of it, before that rule")
+		case follows(setURI) && (u.Subject == "uri" || strings.Contains(u.Test, "REQUEST_URI")):
+			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[setURI].Where+
+				" rewrites the URI first, while static files and applications that read PATH_INFO use the original path; put this rule, or a copy of it, before that rule")
 		}
 		decides := func(later ruleRole) bool {
 			login := later.access == accessLogin || later.access == accessLoginNext

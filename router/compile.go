@@ -83,7 +83,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		c.reach.enter(i)
 		run, err := s.compile(rule)
 		c.reach.leave(rule, s.terminal)
-		roles = append(roles, ruleRole{rule, s.access, s.rewritesPath})
+		roles = append(roles, ruleRole{rule, s.access, s.rewritesPath, s.rewritesURI})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), err))
 		}
@@ -97,6 +97,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		}
 		rt.strippedHeaders = append(rt.strippedHeaders, s.strippedHeaders...)
 		rt.canonicalPaths = rt.canonicalPaths || s.canonicalPaths
+		rt.hasDenyRule = rt.hasDenyRule || name == "route" && s.access == accessDeny
 		rt.internalCookies = rt.internalCookies || s.internalCookies
 	}
 	if name == "route" {
@@ -117,9 +118,13 @@ type RuleScope struct {
 	terminal        bool // the action never continues with the next rule
 	access          accessKind
 	rewritesPath    bool // the action changes PATH_INFO
+	rewritesURI     bool // the action changes REQUEST_URI
+	testsPath       bool // the test compares PATH_INFO with a pattern or text
+	testsURI        bool // likewise for REQUEST_URI
 	index           int
 	count           int
 	groups          bool // a template of the rule uses $0 to $9
+	maskGroups      bool // the action needs the decodedMask of the capture groups
 	notices         []string
 	errs            []error
 	readVars        []string // variables that the rule reads and that requests do not supply
@@ -159,6 +164,15 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 		return nil, err
 	}
 	want := rule.Kind != KindIfNot
+	if s.access == accessNotFound {
+		s.access = accessNone
+		if (s.testsPath || s.testsURI) && !rule.matchesAll() {
+			s.access = accessDeny
+		}
+	}
+	if s.access == accessDeny && s.testsPath {
+		test = inEitherPathForm(test, want)
+	}
 	s.passes = passesTest(test, want)
 	if test == nil {
 		return act, nil
@@ -253,23 +267,29 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 	if rule.Subject == "host" {
 		base = hostOrServer
 	}
-	groups, path := s.groups, rule.Subject == ""
-	return func(r *Request) (bool, error) {
+	groups, masked, path := s.groups, s.maskGroups, rule.Subject == ""
+	s.testsPath, s.testsURI = path, rule.Subject == "uri"
+	return func(r *Request) (is bool, err error) {
 		text, ok := r.lookup(name, base)
 		switch {
 		case !ok:
 			return false, nil
-		case path && (strings.Contains(text, "//") || r.router.canonicalPaths && strings.ContainsAny(text, `;\%`)):
-			return r.matchPath(x, text, groups)
+		case path && (strings.Contains(text, "//") || r.matchesCanonicalPath() && strings.ContainsAny(text, `;\%`)):
+			is, err = r.matchPath(x, text, groups)
+		default:
+			is, err = r.matchRegexp(x, text, groups)
 		}
-		return r.matchRegexp(x, text, groups)
+		if is && masked {
+			r.match.mask = r.varMask(name, len(r.match.subject))
+		}
+		return is, err
 	}, nil
 }
 
 // matchPath matches x against the normalized path. Capture groups come from the original path if x also matches that,
 // because an application may distinguish /a//b from /a/b.
 func (r *Request) matchPath(x *pcre.Regexp, text string, groups bool) (bool, error) {
-	is, err := r.matchRegexp(x, r.router.pathForMatching(text), groups)
+	is, err := r.matchRegexp(x, r.pathForMatching(text), groups)
 	if !is || !groups {
 		return is, err
 	}

@@ -20,6 +20,7 @@ func splitOperands(args string, s *RuleScope) (a, b Template, ok bool) {
 		s.Noticef("%s: %q has no semicolon, so the condition is always false", s.Name, args)
 		return Template{}, Template{}, false
 	}
+	s.testsPath, s.testsURI = strings.Contains(args, "PATH_INFO"), strings.Contains(args, "REQUEST_URI")
 	return s.ParseTemplate(left), s.ParseTemplate(right), true
 }
 
@@ -83,7 +84,7 @@ func regexpCondition(args string, s *RuleScope) (Condition, error) {
 		}
 		last.Store(x)
 	}
-	groups := s.groups
+	groups, masked := s.groups, s.maskGroups
 	return func(r *Request) (bool, error) {
 		subject, borrowed := text.expandBorrowed(r)
 		x := last.Load()
@@ -100,6 +101,9 @@ func regexpCondition(args string, s *RuleScope) (Condition, error) {
 		is, err := r.matchRegexp(x, subject, groups)
 		if is && borrowed {
 			r.match.subject = strings.Clone(r.match.subject)
+		}
+		if is && masked {
+			_, r.match.mask = text.expandMasked(r)
 		}
 		return is, err
 	}, nil

@@ -50,16 +50,16 @@ func countDotDot(name string) (n int) {
 }
 
 // ParseTargetTemplate parses a template for a request target and returns a function that expands it for a request. The
-// function returns a 400 [StatusError] if the path has a dot segment, in any encoding, after the directories that the
-// template starts with. A request without dot segments can still produce one: /pub/$1 does if $1 is "../x", captured
-// from /files../x, or "%2e%2e/x", captured from a path that was encoded twice.
+// function percent-encodes decoded text, such as PATH_INFO and groups captured from it. It returns a 400 [StatusError]
+// if the path has a dot segment, in any encoding, after the directories that the template starts with. A request
+// without dot segments can still produce one: /pub/$1 does if $1 is "../x", captured from /files../x.
 func (s *RuleScope) ParseTargetTemplate(text string) func(r *Request) (string, error) {
 	return s.parseURLPathTemplate(text, percentEncoded)
 }
 
 // parseURLPathTemplate implements ParseTargetTemplate, and the same check for a decoded path, which has no query.
 func (s *RuleScope) parseURLPathTemplate(text string, form pathForm) func(r *Request) (string, error) {
-	t := s.ParseTemplate(text)
+	t := s.parseMaskedTemplate(text)
 	if constant, ok := t.Constant(); ok {
 		return func(*Request) (string, error) { return constant, nil }
 	}
@@ -68,10 +68,13 @@ func (s *RuleScope) parseURLPathTemplate(text string, form pathForm) func(r *Req
 		s.Noticef("%s: always responds with 400, because the path has a dot segment after a variable or capture group", s.Name)
 	}
 	return func(r *Request) (string, error) {
-		result := t.Expand(r)
-		path := result
+		var result, path string
 		if form == percentEncoded {
-			path, _, _ = strings.Cut(path, "?")
+			result = t.expandURL(r, urlPath)
+			path, _, _ = strings.Cut(result, "?")
+		} else {
+			result = t.Expand(r)
+			path = result
 		}
 		path = path[min(fixed, len(path)):]
 		beforeFragment, _, _ := strings.Cut(path, "#")

@@ -94,9 +94,9 @@ func redirect(status int, body string) ActionBuilder {
 		if args == "" {
 			return nil, errors.New("missing URL")
 		}
-		url := s.ParseTemplate(args)
+		url := s.parseMaskedTemplate(args)
 		return func(r *Request) Verdict {
-			to := url.Expand(r)
+			to := url.expandURL(r, urlPath)
 			r.StartResponse(status, "")
 			r.Header().Set("Location", to)
 			r.WriteString(body) // a write error means that the client disconnected

@@ -37,9 +37,10 @@ func (rt *Router) normalizePath(path string) string {
 }
 
 // pathForMatching returns the form of PATH_INFO that rule tests see. Most upstreams treat //a as /a, so a rule that
-// denies /a must match both. If canonical paths are required, /a;v=1 also becomes /a, and /a\b and /a%2fb become /a/b.
-func (rt *Router) pathForMatching(path string) string {
-	if !rt.canonicalPaths {
+// denies /a must match both. In the canonical form, /a;v=1 also becomes /a, and /a\b and /a%2fb become /a/b.
+func (r *Request) pathForMatching(path string) string {
+	rt := r.router
+	if !r.matchesCanonicalPath() {
 		return MergeSlashes(path)
 	}
 	if rt.keepSlashes {
@@ -52,7 +53,28 @@ func (rt *Router) pathForMatching(path string) string {
 		}
 		path = strings.Join(parts, "/")
 	}
-	return rt.normalizePath(path)
+	return rt.normalizePath(MergeSlashes(path))
+}
+
+// matchesCanonicalPath reports whether the running test sees the canonical form of the path.
+func (r *Request) matchesCanonicalPath() bool { return r.router.canonicalPaths != r.otherPathForm }
+
+// inEitherPathForm wraps the test of a rule that denies requests, so that it yields want if it does so for the path
+// with or without its parameters and alternative separators. Neither form is enough: Tomcat serves /admin;x/ as
+// /admin/, whereas PHP runs /uploads/a;.php as a script.
+func inEitherPathForm(test Condition, want bool) Condition {
+	return func(r *Request) (bool, error) {
+		is, err := test(r)
+		if err != nil || is == want {
+			return is, err
+		}
+		if path, _ := r.Var("PATH_INFO"); !strings.ContainsAny(path, `;\%`) {
+			return is, nil
+		}
+		r.otherPathForm = true
+		defer func() { r.otherPathForm = false }()
+		return test(r)
+	}
 }
 
 // MergeSlashes replaces each run of slashes in path with a single slash.
@@ -72,7 +94,7 @@ func (rt *Router) invalidTarget(req *http.Request) bool {
 		return true
 	}
 	raw, _ := splitTarget(target)
-	if rt.canonicalPaths {
+	if rt.canonicalPaths || rt.hasDenyRule {
 		return isAmbiguousPath(raw) || rt.keepSlashes && isAmbiguousPath(string(appendDecoded(nil, raw, true))) // rule tests also treat %252f as a slash
 	}
 	return hasDotSegment(raw, percentEncoded)

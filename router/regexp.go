@@ -38,6 +38,6 @@ func (r *Request) matchRegexp(x *pcre.Regexp, text string, groups bool) (bool, e
 		return x.Match(text, w)
 	}
 	at, err := x.FindSubmatchIndex(text, w)
-	r.match = regexpMatch{text, at}
+	r.match = regexpMatch{subject: text, at: at}
 	return at != nil, err
 }

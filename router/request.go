@@ -49,8 +49,9 @@ type Request struct {
 	timeout   requestTimeout
 	lastError RequestError // most recent error
 
-	uncounted   bool // set by donotcount:
-	invalidPath bool // a front-end web server sent a path variable with a dot segment
+	otherPathForm bool // see inEitherPathForm
+	uncounted     bool // set by donotcount:
+	invalidPath   bool // a front-end web server sent a path variable with a dot segment
 
 	responseState
 }

@@ -46,6 +46,7 @@ type Router struct {
 	serverNameFromHost   bool // take SERVER_NAME from the Host header
 	keepSlashes          bool // leave %2f encoded in PATH_INFO
 	canonicalPaths       bool // see RuleScope.RequireCanonicalPaths
+	hasDenyRule          bool // a rule of the route chain is of kind accessDeny
 	exportCert           bool // provide the client certificate as HTTPS_CC
 	vars                 [][2]string
 	proxies              forwarded.Proxies

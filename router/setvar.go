@@ -26,15 +26,22 @@ func setVar(name string) ActionBuilder {
 		switch name {
 		case "REQUEST_URI":
 			expand = s.ParseTargetTemplate(args)
+		case "QUERY_STRING":
+			query := s.parseMaskedTemplate(args)
+			expand = func(r *Request) (string, error) { return query.expandURL(r, urlQuery), nil }
 		case "PATH_INFO", "SCRIPT_NAME":
 			expand = s.parseURLPathTemplate(args, decoded)
 		case "DOCUMENT_ROOT", "SCRIPT_FILENAME":
 			expand = s.parseFileTemplate(args)
 		default:
-			text := s.ParseTemplate(args)
-			expand = func(r *Request) (string, error) { return text.Expand(r), nil }
+			text := s.parseMaskedTemplate(args)
+			return func(r *Request) Verdict {
+				value, mask := text.expandMasked(r)
+				r.addMaskedVar(name, value, mask)
+				return Next
+			}, nil
 		}
-		s.rewritesPath = name == "PATH_INFO"
+		s.rewritesPath, s.rewritesURI = name == "PATH_INFO", name == "REQUEST_URI"
 		return func(r *Request) Verdict {
 			value, err := expand(r)
 			if err != nil {
@@ -97,7 +104,7 @@ func rewrite(then Verdict) ActionBuilder {
 			}
 			path, query, ok := strings.Cut(target, "?")
 			path = r.router.rewrittenPath(path)
-			if r.router.canonicalPaths && isAmbiguousPath(path) { // the path was percent-encoded twice
+			if r.router.canonicalPaths && isAmbiguousPath(path) {
 				return r.Fail(&StatusError{Status: http.StatusBadRequest, Err: fmt.Errorf("rewrite: path %q is ambiguous; upstream servers may resolve it differently", path)})
 			}
 			r.AddVar("PATH_INFO", path)

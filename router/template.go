@@ -19,7 +19,8 @@ type Template struct {
 type templateSegment struct {
 	literal string
 	get     VarFunc
-	group   int // group number plus one; 0 if the segment is not a group
+	source  string // name of the variable that get reads
+	group   int    // group number plus one; 0 if the segment is not a group
 }
 
 // ParseTemplate parses src as a Template. Anything that is not a capture group or a variable is literal text, so there
@@ -47,7 +48,7 @@ func (s *RuleScope) ParseTemplate(src string) Template {
 			i += 2
 		case rest[1] == '{' && i < last:
 			end := strings.IndexByte(rest, '}')
-			add(templateSegment{get: s.variable(rest[2:end])})
+			add(templateSegment{get: s.variable(rest[2:end]), source: sourceVar(rest[2:end])})
 			i += end + 1
 		default: // consume the byte after the dollar sign, so that $$1 stays $$1
 			literal.WriteString(rest[:2])
@@ -82,7 +83,7 @@ func (s *RuleScope) requestVar(name string) VarFunc {
 	if s.inCondition && name == "PATH_INFO" {
 		return func(r *Request) string {
 			value, _ := r.lookup(name, base)
-			return r.router.pathForMatching(value)
+			return r.pathForMatching(value)
 		}
 	}
 	return func(r *Request) string {
@@ -161,6 +162,7 @@ func (g *templateSegment) expand(r *Request) string {
 type regexpMatch struct {
 	subject string
 	at      []int
+	mask    decodedMask // of subject; set only if the action needs it
 }
 
 func (m regexpMatch) group(n int) string {

@@ -20,7 +20,7 @@ func newTestRequest(target string) *Request {
 func TestTemplateExpand(t *testing.T) {
 	r := newTestRequest("/p/q?a=1&b=x=y&c=&c=2")
 	r.AddVar("V", "value")
-	r.match = regexpMatch{"0abc", []int{0, 4, 1, 2, -1, -1, 2, 4}}
+	r.match = regexpMatch{subject: "0abc", at: []int{0, 4, 1, 2, -1, -1, 2, 4}}
 	s := &RuleScope{registry: new(Builtins())}
 	for src, want := range map[string]string{
 		"":                       "",
@@ -181,7 +181,7 @@ func FuzzText(f *testing.F) {
 		s := &RuleScope{registry: &Registry{Vars: Builtins().Vars}}
 		r := newTestRequest("/")
 		r.AddVar("V", value)
-		r.match = regexpMatch{value, []int{0, len(value)}}
+		r.match = regexpMatch{subject: value, at: []int{0, len(value)}}
 		got := s.ParseTemplate(src).Expand(r)
 		if !strings.Contains(src, "$") && got != src {
 			t.Errorf("Text(%q) = %q, want it unchanged", src, got)

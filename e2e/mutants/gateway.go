@@ -25,6 +25,11 @@ func gatewayMutants() []mutant {
 			gatewayTest("TestDotSegmentsAreRejectedOnEveryListener"),
 		},
 		{
+			"an upstream decodes captured text a second time",
+			one("router/filename.go", "result = t.expandURL(r, urlPath)", "result = t.Expand(r)"),
+			gatewayTest("TestUpstreamDecodesTheSamePathAsTheRules"),
+		},
+		{
 			"a request may follow one with ambiguous framing",
 			one("internal/gateway/conn.go", "c.lastRequest = mayHaveAmbiguousFraming(r)", "c.lastRequest = false"),
 			gatewayTest("TestAmbiguouslyFramedRequestIsTheLastOnItsConnection"),

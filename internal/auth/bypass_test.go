@@ -32,7 +32,7 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 		return w.Code, w.Body.String()
 	}
 	for _, target := range []string{
-		"/a/b", "//a/b", "/a//b", "/%2fa/b", "/a/b/", "http://h//a/b", "/open//a/b", "/open/%252fa/b",
+		"/a/b", "//a/b", "/a//b", "/%2fa/b", "/a/b/", "http://h//a/b", "/open//a/b", "/open/%2fa/b",
 	} {
 		if code, _ := ask("basicauth:R,u:p", target); code != 401 {
 			t.Errorf("%s returned %d, want 401", target, code)
@@ -40,7 +40,7 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 	}
 	for _, target := range []string{
 		"/x/../a/b", "/a/b/../../x", "/x/%2e%2e/a/b", "/x/..%2fa/b", "/x//../a/b", "/a/b/.%2E", "/x/..;v=1/a/b", "/x/..\\a/b", "/x/%2e%2e%5ca/b", "http://h/x/../a/b",
-		"/a/%2e/b", "/a/b/%2e", "/c/%2e", "/open/x/%252e%252e/a/b",
+		"/a/%2e/b", "/a/b/%2e", "/c/%2e",
 	} {
 		if code, _ := ask("basicauth:R,u:p", target); code != 400 {
 			t.Errorf("%s returned %d, want 400", target, code)
@@ -50,9 +50,10 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 		}
 	}
 	for target, want := range map[string][2]string{
-		"//c//d/":     {"/c/d/", "//c//d/"},
-		"/c/..d/e..":  {"/c/..d/e..", "/c/..d/e.."},
-		"/c/.hidden/": {"/c/.hidden/", "/c/.hidden/"},
+		"//c//d/":        {"/c/d/", "//c//d/"},
+		"/c/..d/e..":     {"/c/..d/e..", "/c/..d/e.."},
+		"/open/%252fa/b": {"/%2fa/b", "/%2fa/b"},
+		"/c/.hidden/":    {"/c/.hidden/", "/c/.hidden/"},
 	} {
 		for i, action := range []string{"basicauth:R,u:p", "addvar:A=B"} {
 			if _, got := ask(action, target); got != want[i] {
@@ -69,7 +70,8 @@ func TestEquivalentPathsCannotBypassAuth(t *testing.T) {
 			"/a/b%25%32%66..%252f..%252fc":         {401, 400},
 			"/a/b;%252fx":                          {401, 400},
 			"/open/a/b/%252e%252e;/%252e%252e;/x":  {400, 400},
-			"/open/a/b%25252f..%25252f..%25252f/x": {400, 400},
+			"/open/a/b%252f..%252f..%252f/x":       {400, 400},
+			"/open/a/b%25252f..%25252f..%25252f/x": {401, 401}, // rewrite: does not decode it again
 		} {
 			if code, _ := ask("basicauth:R,u:p", target); code != want[map[bool]int{true: 1}[cfg.KeepEncodedSlashes]] {
 				t.Errorf("%s returned %d, want %v; slashes are kept: %v", target, code, want, cfg.KeepEncodedSlashes)

@@ -98,9 +98,26 @@ func TestCapturedTextCannotAddDotSegmentsToUpstreamTarget(t *testing.T) {
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.RequestURI) }))
 	defer upstream.Close()
 	site, _ := newSite(t, loopbackConfig(), "route = ^/files(.*) http:"+upstream.Listener.Addr().String()+",,/pub/$1")
-	for target, want := range map[string]string{"/filesa": "/pub/a", "/files../admin": "Bad Request", "/files/%252e%252e/admin": "Bad Request"} {
+	for target, want := range map[string]string{"/filesa": "/pub/a", "/files../admin": "Bad Request", "/files/%252e%252e/admin": "/pub//%252e%252e/admin"} {
 		if got := gatewaytest.Do(site, "GET", target).Body.String(); got != want {
 			t.Errorf("%s: got %q, want %q", target, got, want)
+		}
+	}
+}
+
+func TestUpstreamDecodesTheSamePathAsTheRules(t *testing.T) {
+	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) }))
+	defer upstream.Close()
+	addr := upstream.Listener.Addr().String()
+	for _, action := range []string{"proxy:" + addr + ",,/$1", "http:" + addr + ",,/$1", "httpdumb:" + addr + ",,/$1", "seturi:/$1"} {
+		site, _ := newSite(t, loopbackConfig(), "route = ^/api/admin return:403", "route = ^/api/(.*) "+action, "route-run = proxy:"+addr)
+		for target, want := range map[string]string{
+			"/api/%61dmin": "Forbidden", "/api/%2561dmin": "/%61dmin", "/api/%252fadmin": "/%2fadmin", "/api/a%3Fb": "/a?b",
+			"/api/100%25": "/100%", "/api//host/admin": "/host/admin",
+		} {
+			if got := gatewaytest.Do(site, "GET", target).Body.String(); got != want {
+				t.Errorf("%s for %s: got %q, want %q", action, target, got, want)
+			}
 		}
 	}
 }

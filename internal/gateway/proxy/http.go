@@ -104,9 +104,9 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 	q.method, _ = r.Var("REQUEST_METHOD")
 	if q.target == "" {
 		q.target, _ = r.Var("REQUEST_URI")
-		if strings.HasPrefix(q.target, "//") { // some servers would parse //a/b as path /b on host a
-			q.target = "/" + strings.TrimLeft(q.target, "/")
-		}
+	}
+	if strings.HasPrefix(q.target, "//") { // some servers would parse //a/b as path /b on host a
+		q.target = "/" + strings.TrimLeft(q.target, "/")
 	}
 	q.target = httpmsg.EscapeTarget(q.target)
 	for name, value := range r.Vars() {
