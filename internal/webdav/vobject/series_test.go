@@ -29,6 +29,16 @@ func TestExpandResolvesZoneNames(t *testing.T) {
 		"/mozilla.org/20050126_1/Europe/Berlin": "0705T080000Z",
 		"/example.org/Olson_20011030_5/America/Argentina/Salta": "0705T130000Z",
 		"/example.org/Nowhere": "0705T100000Z",
+
+		"europe/berlin":    "0705T080000Z",
+		"AMERICA/NEW_YORK": "0705T140000Z",
+		`"(UTC+01:00) Amsterdam, Berlin, Bern, Rome, Stockholm, Vienna"`: "0705T080000Z",
+		`"(GMT+10:00) Canberra, Melbourne, Sydney"`:                      "0705T000000Z",
+		`"(UTC+05:30) Chennai, Kolkata, Mumbai, New Delhi"`:              "0705T043000Z",
+		`"(UTC) Edinburgh, London"`:                                      "0705T090000Z",
+		`"(UTC-05:00) Eastern Time (US & Canada)"`:                       "0705T140000Z",
+		`"(UTC+02:00) Berlin"`:                                           "0705T100000Z",
+		`"(UTC+01:00) Nowhere"`:                                          "0705T100000Z",
 	} {
 		if got := expandedTimes(t, calendarText("VEVENT\nDTSTART;TZID="+id+":20270705T100000"), &Zone{}); got != want {
 			t.Errorf("TZID %q: %s, want %s", id, got, want)

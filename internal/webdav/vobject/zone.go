@@ -39,11 +39,14 @@ func ParseZone(data []byte) *Zone {
 	return &Zone{}
 }
 
-// loadLocation returns the location that a TZID names, or nil. It accepts IANA names, Windows names, and IANA names
-// after a vendor prefix such as /mozilla.org/20050126_1/.
+// loadLocation returns the location that a TZID names, or nil. It accepts IANA names, Windows names, Outlook's display
+// names, and IANA names after a vendor prefix such as /mozilla.org/20050126_1/.
 func loadLocation(id string, budget *workBudget) *time.Location {
 	if name, ok := windowsZones[id]; ok {
 		id = name
+	}
+	if strings.HasPrefix(id, "(") {
+		return locationOfDisplayName(id, budget)
 	}
 	const maxSegments = 3 // as in America/Argentina/Salta
 	segments := strings.Split(id[max(len(id)-100, 0):], "/")
@@ -53,6 +56,9 @@ func loadLocation(id string, budget *workBudget) *time.Location {
 			continue
 		}
 		if location, err := time.LoadLocation(name); err == nil {
+			return location
+		}
+		if location, err := time.LoadLocation(titleCase(name)); err == nil && strings.Contains(name, "/") {
 			return location
 		}
 	}
