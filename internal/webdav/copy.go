@@ -61,6 +61,9 @@ func (t *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 	if err := t.parseDestination(); err != nil {
 		return err
 	}
+	if err := t.makeHome(t.to, true); err != nil {
+		return err
+	}
 	kind, err := t.parentCollectionType(t.to)
 	if err != nil {
 		return err

@@ -56,19 +56,24 @@ func (c *davRequest) isPrincipal(name string) bool {
 	return p != "" && c.m.collectionPath(name) == strings.TrimRight(p, "/")+"/"
 }
 
-// makeHome creates the user's home directory the first time that the user requests it.
-func (c *davRequest) makeHome() error {
-	if c.s.cfg.PrincipalBase == "" || c.m.readOnly || !c.isPrincipal(c.name) || c.name == root || c.deniedName(c.name) {
+// makeHome creates the user's home directory if it is missing and name is the home or is inside it. If the request itself
+// may create or remove name, that is left to the request.
+func (c *davRequest) makeHome(name string, createsOrRemoves bool) error {
+	if c.s.cfg.PrincipalBase == "" || c.m.readOnly || c.principal() == "" || !strings.HasPrefix(c.m.collectionPath(name), c.home()) {
 		return nil
 	}
-	if info, err := c.statIfExists(c.name); err != nil || info != nil {
+	home, ok := strings.CutPrefix(strings.TrimSuffix(c.home(), "/"), c.m.prefix+"/")
+	if !ok { // the share is the home, or is mounted inside it
+		return nil
+	}
+	if info, err := c.statIfExists(home); err != nil || info != nil {
 		return err
 	}
-	for i := 0; i <= len(c.name); i++ {
-		if i < len(c.name) && c.name[i] != '/' {
+	for i := 0; i <= len(home); i++ {
+		if i < len(home) && home[i] != '/' || createsOrRemoves && home[:i] == name {
 			continue
 		}
-		if err := c.t.mkdir(c.name[:i], c.dirMode(c.name[:i])); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := c.t.mkdir(home[:i], c.dirMode(home[:i])); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}

@@ -29,9 +29,6 @@ func (c *davRequest) servePropfind() error {
 	if err != nil {
 		return err
 	}
-	if err := c.makeHome(); err != nil {
-		return err
-	}
 	info, err := c.t.stat(c.name)
 	if err != nil {
 		return err

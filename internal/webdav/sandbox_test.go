@@ -79,3 +79,28 @@ func TestPrivateHomeIsCreatedWithMode0700(t *testing.T) {
 		}
 	}
 }
+
+func TestFirstRequestCreatesHome(t *testing.T) {
+	for request, want := range map[string]int{
+		"PUT /dav/users/ann/a":                            201,
+		"MKCALENDAR /dav/users/ann/a/":                    201,
+		"MKCOL /dav/users/ann/":                           201,
+		"GET /dav/users/ann/":                             200,
+		"PROPFIND /dav/users/ann/a\nDepth: 0":             404,
+		"COPY /dav/public\nDestination: /dav/users/ann/a": 201,
+		"MOVE /dav/public\nDestination: /dav/users/ann":   201,
+	} {
+		s := newShare(t, Config{PrincipalBase: "/dav/users/"})
+		s.want(201, "MKCOL /dav/public")
+		s.doAs("bob", request)
+		if _, err := os.Stat(filepath.Join(s.dir, "users")); err == nil {
+			t.Errorf("%q by another user created a directory", request)
+		}
+		if got := s.doAs("ann", request).Code; got != want {
+			t.Errorf("%q: status %d, want %d", request, got, want)
+		}
+		if home, err := os.Stat(filepath.Join(s.dir, "users/ann")); err != nil || home.Mode().Perm() != 0o700 {
+			t.Errorf("%q: home %v, %v; want mode 0700", request, home, err)
+		}
+	}
+}

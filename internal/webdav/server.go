@@ -301,6 +301,9 @@ func (c *davRequest) run() error {
 	case method.recursive && c.containsHomes(c.name):
 		return errStatusText(http.StatusForbidden, "this collection contains the home collections of users")
 	}
+	if err := c.makeHome(c.name, method.writes && c.r.Method != "PROPPATCH"); err != nil {
+		return err
+	}
 	if c.r.Method == "PROPFIND" {
 		_ = c.s.deps.Locks.Sync(c.r.Context()) // best effort: on failure, report possibly stale locks
 	}
