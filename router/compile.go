@@ -40,7 +40,7 @@ func compileRules(rules []Rule, registry Registry, log *slog.Logger) (*Router, e
 	if err != nil {
 		host = "localhost" // only used for SERVER_NAME
 	}
-	rt := &Router{log: log, host: host, handler: registry.Handler, modifier1: registry.Modifier1, modifier2: registry.Modifier2, onError: registry.OnError}
+	rt := &Router{log: log, host: host, handler: registry.Handler, modifier1: registry.Modifier1, modifier2: registry.Modifier2, onError: registry.OnError, setFileHeaders: registry.SetFileHeaders}
 	if rt.handler == nil {
 		rt.handler = NotFound
 	}

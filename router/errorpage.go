@@ -48,6 +48,9 @@ func (r *Request) writePageFile(file *os.File) bool {
 	}
 	header := r.Header()
 	header["Content-Type"], header["Content-Length"] = textHTML, []string{strconv.FormatInt(info.Size(), 10)}
+	if set := r.router.setFileHeaders; set != nil {
+		set(header, file.Name())
+	}
 	r.ReadFrom(file) // a write error means that the client disconnected
 	return true
 }

@@ -1,6 +1,9 @@
 package router
 
-import "maps"
+import (
+	"maps"
+	"net/http"
+)
 
 // An Action is the part of a rule that runs when the rule's test passes. It may modify the request or write a response,
 // and its Verdict decides what runs next. An Action is called concurrently for different requests.
@@ -37,6 +40,9 @@ type Registry struct {
 
 	OnError func(*Request, RequestError) // if not nil, called once for each request that fails with a server-side error
 
+	// SetFileHeaders, if not nil, adds headers to a response whose body is the error page at path.
+	SetFileHeaders func(header http.Header, path string)
+
 	Modifier1, Modifier2 uint8 // default uWSGI modifiers, for requests whose rules set none
 }
 
@@ -49,6 +55,9 @@ func (reg Registry) With(other Registry) Registry {
 	reg.MIMETypes = merged(reg.MIMETypes, other.MIMETypes)
 	if other.Handler != nil {
 		reg.Handler, reg.Modifier1, reg.Modifier2 = other.Handler, other.Modifier1, other.Modifier2
+	}
+	if other.SetFileHeaders != nil {
+		reg.SetFileHeaders = other.SetFileHeaders
 	}
 	if other.OnError != nil {
 		reg.OnError = other.OnError

@@ -60,6 +60,7 @@ type Router struct {
 	notices              []string
 	observer             Observer                     // may be nil
 	onError              func(*Request, RequestError) // may be nil
+	setFileHeaders       func(http.Header, string)    // may be nil
 	backtraceDepth       int                          // max stack frames recorded for a panic
 
 	requests    sync.Pool // pool of *Request

@@ -133,6 +133,8 @@ func (h *Handlers) Registry() router.Registry {
 		Handler:   h.serveDefault,
 		Modifier1: h.cfg.Modifier1,
 		Modifier2: h.cfg.Modifier2,
+
+		SetFileHeaders: h.static.SandboxIfUntrusted,
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/gateway/gatewaytest"
 	"github.com/cohortd/cohort/internal/gateway/static"
+	"github.com/cohortd/cohort/router"
 )
 
 func TestStaticFilesInUntrustedDirectoryAreSandboxed(t *testing.T) {
@@ -37,6 +38,21 @@ func TestStaticFilesInUntrustedDirectoryAreSandboxed(t *testing.T) {
 		got := gatewaytest.Do(site, "GET", tt.path, tt.headers...)
 		if policy := got.Result().Header.Get("Content-Security-Policy"); got.Code != tt.status || policy != tt.policy {
 			t.Errorf("%s %v: status %d and policy %q, want %d and %q", tt.path, tt.headers, got.Code, policy, tt.status, tt.policy)
+		}
+	}
+}
+
+func TestErrorPageInUntrustedDirectoryIsSandboxed(t *testing.T) {
+	dir := gatewaytest.WriteTree(t, map[string]string{"share/d/a.html": "page", "link.html": "-> DIR/share/d/a.html", "a.html": "page"})
+	t.Chdir(dir + "/share/d")
+	cfg := loopbackConfig()
+	cfg.Static = static.Config{Untrusted: []string{dir + "/share"}}
+	for file, want := range map[string]string{dir + "/share/d/a.html": "sandbox", dir + "/link.html": "sandbox", "a.html": "sandbox", dir + "/a.html": ""} {
+		rules := router.Config{ErrorPages: []router.ErrorPage{{Status: 404, File: file}}}
+		site, _ := newSiteWith(t, cfg, rules, discardLog, "route = ^/ static:"+dir+"/none")
+		got := gatewaytest.Do(site, "GET", "/")
+		if policy := got.Result().Header.Get("Content-Security-Policy"); got.Body.String() != "page" || policy != want {
+			t.Errorf("%s: body %q and policy %q, want the page and %q", file, got.Body, policy, want)
 		}
 	}
 }

@@ -41,7 +41,18 @@ func hasAncestor(path string, dirs []os.FileInfo) bool {
 // setSandbox keeps a file that a client may have stored from running scripts with the server's origin.
 func (s *fileEntry) setSandbox(header http.Header) {
 	if s.untrusted {
-		header.Set("Content-Security-Policy", "sandbox")
-		header.Set("X-Content-Type-Options", "nosniff")
+		sandbox(header)
 	}
+}
+
+// SandboxIfUntrusted sets the sandbox headers if the file at path, which the caller sends, is in one of Config.Untrusted.
+func (s *Server) SandboxIfUntrusted(header http.Header, path string) {
+	if abs, err := filepath.Abs(path); err != nil || s.cache.untrusted.contain(abs) {
+		sandbox(header)
+	}
+}
+
+func sandbox(header http.Header) {
+	header.Set("Content-Security-Policy", "sandbox")
+	header.Set("X-Content-Type-Options", "nosniff")
 }
