@@ -40,12 +40,13 @@ type clientConn struct {
 	out              responseWriter
 	body             spool.Body
 	noReuse          atomic.Bool // no further request may be read, because the next bytes may be body data
+	bufferedOnly     atomic.Bool // Read returns nothing, so that the body yields only what net/http has buffered
 	lastRequest      bool        // the current request may be framed ambiguously, so no other may follow it
 	sawRequestLine   atomic.Bool // the request line of the current request is complete
 
 	readDeadline lazyReadDeadline
 
-	state http.ConnState // accessed only by trackConnState
+	state http.ConnState // set by trackConnState
 
 	slot    *connlimit.Slot
 	evicted atomic.Bool // closed to free its descriptor; a request that was already read must not run
@@ -68,7 +69,7 @@ func (c *clientConn) beginRequest(w http.ResponseWriter, r *http.Request) http.R
 		expectsContinue := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
 		c.body = spool.Body{ReadCloser: r.Body, Control: http.NewResponseController(w), Timeout: c.timeout, Received: c.received, ExpectContinue: expectsContinue}
 		r.Body = &c.body
-		c.SetReadDeadline(time.Now().Add(c.timeout)) // net/http drains any body that the handler leaves unread
+		c.SetReadDeadline(time.Now().Add(c.timeout)) // no read of the body may block forever
 	}
 	return &c.out
 }
@@ -85,11 +86,26 @@ func mayHaveAmbiguousFraming(r *http.Request) bool {
 
 // endRequest is called after the handler has returned. It marks the connection as not reusable if part of the body is
 // unread or the end of the body is uncertain.
-func (c *clientConn) endRequest(r *http.Request) {
+func (c *clientConn) endRequest() {
 	c.body.Finish()
-	if c.lastRequest || r.Body == &c.body && c.body.Unread() {
+	if c.lastRequest || c.state != http.StateHijacked && c.bodyPending() {
 		c.noReuse.Store(true)
 	}
+}
+
+// bodyPending reports whether part of the request body has yet to be read from the connection. The connection must then
+// end with the response. net/http would otherwise wait for the rest, and a slow client could delay the response and keep
+// the connection from being evicted.
+func (c *clientConn) bodyPending() bool {
+	if !c.body.Unread() {
+		return false
+	}
+	if !c.lastRequest { // the chunked reader cannot resume after an empty read
+		c.bufferedOnly.Store(true)
+		c.body.TakeArrived()
+		c.bufferedOnly.Store(false)
+	}
+	return c.body.Unread()
 }
 
 // Close closes the connection. If the client may still be sending, Close lingers first, because closing a socket with
@@ -163,6 +179,9 @@ func isPrintableASCII(p []byte) bool {
 func (c *clientConn) Read(p []byte) (int, error) {
 	if c.noReuse.Load() {
 		return 0, io.EOF // the remaining bytes are body data, not a request
+	}
+	if len(p) > 1 && c.bufferedOnly.Load() { // net/http watches for a disconnect with a read of one byte, which must block
+		return 0, nil
 	}
 	if c.tlsConn != nil && c.tlsState == nil {
 		if err := c.handshake(); err != nil {
@@ -380,7 +399,7 @@ func (w *responseWriter) WriteHeader(status int) {
 	if status < http.StatusOK && w.conn.uwsgi != nil {
 		return // a reverse proxy would treat a 1xx response as the final one
 	}
-	if status >= http.StatusOK && (w.conn.lastRequest || w.conn.body.Unread() || w.conn.shuttingDown.Load()) {
+	if status >= http.StatusOK && (w.conn.lastRequest || w.conn.bodyPending() || w.conn.shuttingDown.Load()) {
 		w.Header()["Connection"] = httpmsg.ConnectionClose
 	}
 	if status == http.StatusRequestHeaderFieldsTooLarge {

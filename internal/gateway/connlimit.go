@@ -7,7 +7,8 @@ import "net/http"
 const requestDescriptors = 2
 
 // updateSlot reports a change of state to the descriptor budget. A connection is idle until the headers of a request are
-// complete, which includes the TLS handshake. A hijacked connection stays busy until it is closed.
+// complete, which includes the TLS handshake, and while it lingers in Close. A hijacked connection stays busy until it
+// is closed.
 func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 	switch state {
 	case http.StateNew: // called from the accept loop, so no further connection is accepted until there is room

@@ -251,7 +251,7 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 		defer s.endRequest()
 	default:
 		w = c.beginRequest(w, r)
-		defer c.endRequest(r)
+		defer c.endRequest()
 	}
 	g.running.Add(1)
 	defer g.running.Done()
@@ -304,6 +304,9 @@ func (g *Gateway) reject(w http.ResponseWriter, r *http.Request, status int) {
 	g.log.Debug("request rejected before routing", "status", status, "uri", r.RequestURI, "client", r.RemoteAddr)
 	if r.ProtoMajor == 1 {
 		w.Header().Set("Connection", "close")
+		if c, ours := r.Context().Value(connKey{}).(*clientConn); ours && r.ContentLength != 0 {
+			c.noReuse.Store(true) // net/http would wait for the body before it closes the connection
+		}
 	}
 	http.Error(w, http.StatusText(status), status)
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,7 +28,8 @@ type Body struct {
 	mu             sync.Mutex
 	canceled       bool
 	sawEOF         bool      // the body was read to EOF
-	duplex         bool      // full duplex is enabled, so net/http does not drain the rest of the body
+	reading        bool      // a read of the underlying body is in progress
+	arrived        []byte    // bytes that TakeArrived has read and Read has not yet returned
 	deadline       time.Time // deadline of the whole request; zero means none
 	ExpectContinue bool      // the client waits for 100 Continue; net/http cannot see that through this wrapper and would wait for the body
 }
@@ -42,16 +44,44 @@ func (b *Body) Until(t time.Time) {
 // EnableFullDuplex allows the body to be read after the response has started. net/http then no longer drains the body,
 // so unread bytes would be parsed as the next request; see [Body.Unread].
 func (b *Body) EnableFullDuplex() {
-	if b.Control.EnableFullDuplex() == nil {
-		b.duplex = true
-	}
+	_ = b.Control.EnableFullDuplex() // fails only for a ResponseWriter that has no connection to drain
 }
 
 // Unread reports whether unread body bytes may remain on the connection, in which case it cannot be reused.
 func (b *Body) Unread() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return (b.duplex || b.ExpectContinue) && !b.sawEOF
+	return b.ReadCloser != nil && !b.sawEOF
+}
+
+// TakeArrived moves the bytes that net/http has buffered into b, where Read still finds them. If they complete the body,
+// it is no longer unread. The caller must make reads of the connection return no data and no error meanwhile.
+func (b *Body) TakeArrived() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.reading || b.ExpectContinue { // a read would block, or send 100 Continue
+		return
+	}
+	for !b.sawEOF {
+		b.arrived = slices.Grow(b.arrived, 512)
+		n, err := b.ReadCloser.Read(b.arrived[len(b.arrived):cap(b.arrived)])
+		b.arrived = b.arrived[:len(b.arrived)+n]
+		b.sawEOF = errors.Is(err, io.EOF)
+		if n == 0 {
+			return
+		}
+	}
+}
+
+// Close makes later reads fail. An HTTP/1 body is left for net/http to close, because that waits for the rest of it.
+func (b *Body) Close() error {
+	if b.HTTP2 {
+		return b.ReadCloser.Close()
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.canceled = true
+	return nil
 }
 
 var errBodyCanceled = errors.New("request body was canceled")
@@ -63,6 +93,14 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 		b.mu.Unlock()
 		return 0, errBodyCanceled
 	}
+	if len(b.arrived) > 0 {
+		defer b.mu.Unlock()
+		n := copy(p, b.arrived)
+		b.arrived = b.arrived[n:]
+		b.Received.Add(uint64(n))
+		return n, nil
+	}
+	b.reading = true
 	deadline := time.Now().Add(b.Timeout) // without a deadline the read could block forever
 	if !b.deadline.IsZero() && b.deadline.Before(deadline) {
 		deadline = b.deadline
@@ -73,6 +111,7 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 	b.Received.Add(uint64(n))
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.reading = false
 	b.sawEOF = b.sawEOF || errors.Is(err, io.EOF)
 	if b.sawEOF || b.HTTP2 && !b.canceled {
 		b.Control.SetReadDeadline(time.Time{}) // clear the deadline so that the connection can wait for its next request
