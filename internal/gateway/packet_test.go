@@ -299,7 +299,7 @@ func TestModifier30RemovesScriptNameFromPathInfo(t *testing.T) {
 		{"/x", "/x/private", " 403 "},
 		{"/x", "/x//private", " 403 "},
 		{"/x", "/xprivate", " 404 "},
-		{"/x", "/x/../z/private", " 404 "},
+		{"/x", "/x/../z/private", " 400 "},
 	} {
 		if got := rawRequestEOF(t, addr, uwsgiPacket(30, 0, "", "REQUEST_URI="+tt.path, "SCRIPT_NAME="+tt.script, "PATH_INFO="+tt.path)); !strings.Contains(got, tt.want) {
 			t.Errorf("SCRIPT_NAME %q, PATH_INFO %q: %q, want %q", tt.script, tt.path, got, tt.want)
