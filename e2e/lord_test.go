@@ -5,6 +5,7 @@ package e2e
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,6 +23,11 @@ import (
 func startLegionExample(t *testing.T) *testCluster {
 	testenv.RequireProgram(t, "memcached")
 	dir := t.TempDir()
+	for _, d := range []string{filepath.Dir(dir), dir} { // memcached writes its pidfile as the user nobody
+		if err := os.Chmod(d, 0o777|os.ModeSticky); err != nil {
+			t.Fatal(err)
+		}
+	}
 	ini := exampleConfig(t, "legion.ini",
 		"\nlegion = legion1 100", "",
 		"/tmp/cohort-legion1-memcached.pid", dir+"/memcached.pid", "11311", strconv.Itoa(testenv.FreePort(t)), "11312", strconv.Itoa(testenv.FreePort(t)))
@@ -76,7 +82,7 @@ func TestLegionExampleMovesDaemonsWithLord(t *testing.T) {
 	}
 	c.awaitMemcachedsOn(n2)
 
-	if out, code := c.cohort("drain", "--data", n2.data); code != 0 {
+	if out, code := c.cohort("drain", "--force", "--data", n2.data); code != 0 { // n1 is down
 		t.Errorf("drain exited with %d: %s", code, out)
 	}
 	waitUntil(t, "n3 replaces the drained lord", func() bool { return c.lord() == n3 })
