@@ -227,6 +227,28 @@ func TestPythonServerFinishesRequestsWhenRestarted(t *testing.T) {
 	})
 }
 
+func TestPythonServerStopsWhileThreadsCompeteForGIL(t *testing.T) {
+	underEachWSGIServer(t, func(t *testing.T, n *wsgiNode, server string) {
+		const threads = 2
+		n.run("probe.ini", "--wsgi-server", server, "--processes", "1", "--reload-mercy", "100ms", "--worker-reload-mercy", "15")
+		responses := make(chan string, threads)
+		for i := range threads {
+			name := fmt.Sprint("started", i)
+			go func() { responses <- n.request("/compute?3,"+name, strings.NewReader("x")) }()
+			waitFor(t, n.log, "the request starts", func() bool { return exists(filepath.Join(n.dir, name)) })
+		}
+		if out, code := n.cohort("daemons", "restart", "wsgi", "--data", "cohort-data/n1"); code != 0 {
+			t.Fatal(out)
+		}
+		for range threads {
+			n.expect(<-responses, "200 computed")
+		}
+		waitFor(t, n.log, "the server exits by itself", func() bool {
+			return strings.Contains(n.log.String(), `state=stopped exit="exit status 0"`)
+		})
+	})
+}
+
 func TestHarakiriFreesStuckPythonThreads(t *testing.T) {
 	underEachWSGIServer(t, func(t *testing.T, n *wsgiNode, server string) {
 		n.run("probe.ini", "--wsgi-server", server, "--processes", "1", "--harakiri", "2")

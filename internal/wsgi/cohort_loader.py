@@ -3,6 +3,7 @@
 It imports the applications that COHORT_WSGI lists, and passes each request to the one that the gateway selected.
 """
 import base64
+import contextlib
 import glob
 import importlib
 import importlib.machinery
@@ -10,6 +11,7 @@ import importlib.util
 import json
 import os
 import re
+import select
 import signal
 import site
 import struct
@@ -193,6 +195,62 @@ class _Harakiri:
                 os.kill(os.getpid(), signal.SIGKILL)
 
 
+class _ThreadedStop:
+    """Replaces the graceful stop of a uWSGI worker that has several threads.
+
+    On SIGHUP, uWSGI 2.0.21 cancels and joins the threads inside the signal handler. That deadlocks if a thread is cancelled
+    while it waits for the GIL, as a starting thread does, or if the handler interrupted the holder of the GIL.
+    """
+
+    _POLL_SECONDS = 0.05
+
+    def __init__(self, uwsgi):
+        self._uwsgi = uwsgi
+        self._starting = True
+
+    def load(self, settings):
+        """Loads the applications, and arranges for each worker to be watched."""
+        if self._uwsgi.worker_id() > 0:  # lazy-apps
+            return self._start_worker(lambda: _load(settings))
+        apps = _load(settings)
+        app_hook = getattr(self._uwsgi, "post_fork_hook", lambda: None)
+        self._uwsgi.post_fork_hook = lambda: self._start_worker(app_hook)
+        return apps
+
+    def _start_worker(self, initialize):
+        # Every later thread inherits the mask, so uWSGI's handler never runs.
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
+        threading.Thread(target=self._stop_on_sighup, daemon=True).start()
+        try:
+            return initialize()
+        finally:
+            self._starting = False
+
+    def _stop_on_sighup(self):
+        signal.pthread_sigmask(signal.SIG_BLOCK, range(1, 32))  # uWSGI's other handlers expect the main thread
+        signal.sigwait([signal.SIGHUP])
+        if self._starting:
+            os._exit(0)
+        accepting = self._uwsgi.cores
+        while accepting > 0:  # a thread that is still starting has no epoll instance yet
+            accepting -= self._stop_accepting()
+            time.sleep(self._POLL_SECONDS)  # also lets a thread that has just accepted a connection mark itself busy
+        while self._uwsgi.workers()[self._uwsgi.worker_id() - 1]["status"] in ("busy", b"busy"):
+            time.sleep(self._POLL_SECONDS)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)  # uWSGI runs the exit handlers and exits
+
+    def _stop_accepting(self):
+        """Removes the listening socket from each thread's epoll instance, and returns how many had it."""
+        removed = 0
+        for fd in os.listdir("/proc/self/fd"):
+            with contextlib.suppress(OSError):  # the descriptor was closed, or does not watch the socket
+                if os.readlink("/proc/self/fd/" + fd) == "anon_inode:[eventpoll]":
+                    with select.epoll.fromfd(os.dup(int(fd))) as poller:
+                        poller.unregister(self._uwsgi.sockets[0])
+                        removed += 1
+        return removed
+
+
 def application(environ, start_response):
     if "COHORT_MOUNT" not in environ:  # the request arrived over HTTP
         variables = _decode_vars(environ["HTTP_COHORT_VARS"])
@@ -213,4 +271,5 @@ def application(environ, start_response):
 
 _settings = json.loads(os.environ["COHORT_WSGI"])
 _harakiri = _Harakiri(_settings["thread_timeout"]) if "thread_timeout" in _settings else None
-_apps = _load(_settings)
+_uwsgi = sys.modules.get("uwsgi")
+_apps = _ThreadedStop(_uwsgi).load(_settings) if getattr(_uwsgi, "cores", 1) > 1 else _load(_settings)

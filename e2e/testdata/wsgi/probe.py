@@ -15,6 +15,13 @@ def create(name):
             open(marker, "w").close()
             time.sleep(int(seconds))
             return [b"slept"]
+        if environ["PATH_INFO"] == "/compute":  # like /sleep, but competes for the GIL
+            seconds, marker = environ["QUERY_STRING"].split(",")
+            open(marker, "w").close()
+            end = time.monotonic() + int(seconds)
+            while time.monotonic() < end:
+                pass
+            return [b"computed"]
         report = {key: str(value) for key, value in environ.items()}
         inherited = [key for key in os.environ if key == "UWSGI_VACUUM"]
         lib = getattr(sys.modules.get("extra"), "NAME", None)
