@@ -38,6 +38,8 @@ type report struct {
 	Format  int                 `json:"format"`
 	Version string              `json:"version"`
 	Groups  map[string][]Digest `json:"groups"`
+
+	sequence uint64 // number of reports stored from this peer
 }
 
 // Checker compares this node's replicas with those of other nodes. Set the exported fields before calling any method.
@@ -69,7 +71,8 @@ func (c *Checker) Run(ctx context.Context, ready func()) error {
 }
 
 // check exchanges reports with the voters, and stops each replica that they outvote. Only the replies of this exchange
-// count, so the voters that remain are known to be running.
+// count, so the voters that remain are known to be running. Only the digests that were sent count, so those voters can
+// report why this node stopped.
 func (c *Checker) check(ctx context.Context) {
 	voters, members := map[string]bool{}, map[string]bool{}
 	for _, r := range c.Replicas {
@@ -82,7 +85,8 @@ func (c *Checker) check(ctx context.Context) {
 		}
 	}
 	delete(voters, c.ID)
-	replies := c.exchange(ctx, voters)
+	sent := c.localReport()
+	replies := c.exchange(ctx, sent, voters)
 
 	c.mu.Lock()
 	maps.DeleteFunc(c.peers, func(id string, _ report) bool { return !members[id] })
@@ -90,32 +94,39 @@ func (c *Checker) check(ctx context.Context) {
 
 	for group, r := range c.Replicas {
 		voting, _ := r.Members()
-		if index, ok := outvoted(c.ID, voting, c.comparable(group, replies)); ok {
+		if index, ok := outvoted(c.ID, voting, c.comparable(group, sent, replies)); ok {
 			r.RequireRebuild(fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", group, index))
 		}
 	}
 }
 
 // exchange sends this node's report to the given nodes and returns their replies.
-func (c *Checker) exchange(ctx context.Context, to map[string]bool) map[string]report {
+func (c *Checker) exchange(ctx context.Context, local report, to map[string]bool) map[string]report {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	var (
 		wg      sync.WaitGroup
-		mu      sync.Mutex
 		replies = map[string]report{}
-		request = c.encodeReport()
+		request = local.encode()
 	)
 	for id := range to {
 		wg.Go(func() {
+			c.mu.Lock()
+			before := c.peers[id].sequence
+			c.mu.Unlock()
 			b, err := c.Call(ctx, id, request)
 			if err != nil {
 				return // the node is unreachable, or its version has no digests
 			}
-			if r, err := c.receive(id, b); err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				replies[id] = r
+			r, err := decodeReport(b)
+			if err != nil {
+				return
+			}
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			replies[id] = r
+			if c.peers[id].sequence == before { // a request that arrived meanwhile may be the peer's last, and newer
+				c.store(id, r)
 			}
 		})
 	}
@@ -125,43 +136,54 @@ func (c *Checker) exchange(ctx context.Context, to map[string]bool) map[string]r
 
 // Handle stores the report of another node and returns that of this node.
 func (c *Checker) Handle(_ context.Context, from string, request []byte) ([]byte, error) {
-	if _, err := c.receive(from, request); err != nil {
+	r, err := decodeReport(request)
+	if err != nil {
 		return nil, err
 	}
-	return c.encodeReport(), nil
+	c.mu.Lock()
+	c.store(from, r)
+	c.mu.Unlock()
+	return c.localReport().encode(), nil
 }
 
-func (c *Checker) encodeReport() []byte {
-	r := report{reportFormat, c.Version, map[string][]Digest{}}
+func (c *Checker) localReport() report {
+	r := report{Format: reportFormat, Version: c.Version, Groups: map[string][]Digest{}}
 	for group, replica := range c.Replicas {
 		r.Groups[group] = replica.Digests()
 	}
+	return r
+}
+
+func (r report) encode() []byte {
 	b, _ := json.Marshal(r) // the type contains only strings and integers
 	return b
 }
 
-func (c *Checker) receive(from string, b []byte) (r report, err error) {
+func decodeReport(b []byte) (r report, err error) {
 	if err := json.Unmarshal(b, &r); err != nil {
 		return r, fmt.Errorf("decode digest report: %w", err)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.peers == nil {
-		c.peers = map[string]report{}
-	}
-	c.peers[from] = r
 	return r, nil
 }
 
+// store records a peer's report. The caller holds c.mu.
+func (c *Checker) store(from string, r report) {
+	if c.peers == nil {
+		c.peers = map[string]report{}
+	}
+	r.sequence = c.peers[from].sequence + 1
+	c.peers[from] = r
+}
+
 // comparable returns a group's digests by node ID, for this node and for the peers that run the same version.
-func (c *Checker) comparable(group string, peers map[string]report) map[string][]Digest {
+func (c *Checker) comparable(group string, local report, peers map[string]report) map[string][]Digest {
 	digests := map[string][]Digest{}
 	for id, r := range peers {
 		if r.Format == reportFormat && r.Version == c.Version {
 			digests[id] = r.Groups[group]
 		}
 	}
-	digests[c.ID] = c.Replicas[group].Digests()
+	digests[c.ID] = local.Groups[group]
 	return digests
 }
 
@@ -170,9 +192,10 @@ func (c *Checker) Differences() (found []Difference) {
 	c.mu.Lock()
 	peers := maps.Clone(c.peers)
 	c.mu.Unlock()
+	local := c.localReport()
 	for _, group := range slices.Sorted(maps.Keys(c.Replicas)) {
 		voters, nonvoters := c.Replicas[group].Members()
-		found = append(found, differences(group, c.ID, voters, slices.Concat(voters, nonvoters), c.comparable(group, peers))...)
+		found = append(found, differences(group, c.ID, voters, slices.Concat(voters, nonvoters), c.comparable(group, local, peers))...)
 	}
 	return found
 }

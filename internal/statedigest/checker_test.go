@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -115,6 +116,39 @@ func TestCheckerDoesNotCountUnreachableVoters(t *testing.T) {
 	}
 }
 
+// The majority must have the digest for which a node stops, or it cannot report the cause.
+func TestCheckerStopsOnlyForDigestThatItSent(t *testing.T) {
+	all := newFakeCluster("x", "x", "")
+	call, once := all["c"].Call, sync.Once{}
+	all["c"].Call = func(ctx context.Context, to string, request []byte) ([]byte, error) {
+		once.Do(func() { all.replica("c").digests = []Digest{{1, "y"}} })
+		return call(ctx, to, request)
+	}
+	for _, want := range []bool{false, true} {
+		all["c"].check(t.Context())
+		if stopped, reported := all.replica("c").stopped, len(all["a"].Differences()) > 0; stopped != want || reported != want {
+			t.Errorf("stopped %t and reported %t, want %t", stopped, reported, want)
+		}
+	}
+}
+
+func TestDelayedReplyDoesNotReplaceLaterRequest(t *testing.T) {
+	all := newFakeCluster("x", "x", "")
+	call := all["a"].Call
+	all["a"].Call = func(ctx context.Context, to string, request []byte) ([]byte, error) {
+		reply, err := call(ctx, to, request)
+		if to == "c" {
+			all.replica("c").digests = []Digest{{1, "y"}}
+			all["c"].check(ctx)
+		}
+		return reply, err
+	}
+	all["a"].check(t.Context())
+	if got := all["a"].Differences(); len(got) != 1 || got[0].Node != "c" {
+		t.Errorf("differences = %+v, want one of c", got)
+	}
+}
+
 func TestDifferenceClearsWhenTheNodeIsRemoved(t *testing.T) {
 	all := newFakeCluster("x", "x", "y")
 	all.check(t.Context())
@@ -130,13 +164,13 @@ func TestDifferenceClearsWhenTheNodeIsRemoved(t *testing.T) {
 
 func TestReportEncodingIsStable(t *testing.T) {
 	const want = `{"format":1,"version":"v1","groups":{"cache":[{"index":2,"sha256":"x"}]}}`
-	if got := string(newFakeCluster("-x/v1")["a"].encodeReport()); got != want {
+	if got := string(newFakeCluster("-x/v1")["a"].localReport().encode()); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
 
 func FuzzHandle(f *testing.F) {
-	f.Add(newFakeCluster("xz")["a"].encodeReport())
+	f.Add(newFakeCluster("xz")["a"].localReport().encode())
 	f.Add([]byte(`{"format":1,"groups":{"cache":[{"index":1,"sha256":"z"},{"index":1,"sha256":"z"}]}}`))
 	f.Fuzz(func(t *testing.T, request []byte) {
 		all := newFakeCluster("xy", "xy", "xy")
