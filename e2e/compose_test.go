@@ -204,8 +204,8 @@ func (c *composeProject) exec(node string, args ...string) (string, int) {
 
 func (c *composeProject) status(node string) api.Status {
 	var s api.Status
-	out, _ := c.exec(node, "cohort", "status", "--json", "--data", "/data")
-	// If there is no lord, an error message follows the JSON object.
+	// Unless the cluster is healthy, the command also prints an error. Docker does not keep the two streams in order.
+	out, _ := c.exec(node, "sh", "-c", "cohort status --json --data /data 2>/dev/null")
 	if err := json.NewDecoder(strings.NewReader(out)).Decode(&s); err != nil {
 		return api.Status{}
 	}
