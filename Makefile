@@ -35,8 +35,11 @@ except   = $$($(GO) list $(1) | grep -vxF "$$($(GO) list $(2))")
 # A fixed seed keeps property tests repeatable; `make e2e` explores new inputs.
 RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 30m -race -shuffle=on
 
+# These tests simulate many minutes, which takes too long under the race detector for CI. test-race includes them.
+SOAK = TestClusterExpectMismatchIsLoggedOnce|TestReplicasWithDifferentPastsHaveEqualDigests|TestLegionCronJobsRunAtMostOnceAcrossFailovers|TestQuietClusterLogsNothing|TestDifferenceWithoutMajorityStopsNoNode
+
 test-race-core: ## the quick tier of the core packages under the race detector
-	$(RACE) -cpu 1 $(CORE) $(SLOWEST)
+	$(RACE) -cpu 1 -skip '^($(SOAK))$$' $(CORE) $(SLOWEST)
 
 test-race: tools ## every package under the race detector
 	status=0; \
