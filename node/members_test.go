@@ -136,7 +136,7 @@ func TestSimultaneousLeavesKeepOneVoter(t *testing.T) {
 	})
 }
 
-// An operator who shrinks a cluster by stopping nodes is told the right procedure at each step, and it works.
+// An operator who shrinks a cluster by stopping nodes sees the right procedure at each step, and it works.
 func TestShrinkRefusalsNameTheProcedure(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk, defaultQuorum)

@@ -21,7 +21,7 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		testenv.SkipOrFail(t, "switching users requires root")
 	}
-	const stranger = 54321 // has no account, and so no real home directory
+	const intruder = 54321 // has no account, and so no real home directory
 	dir := t.TempDir()
 	must := func(err error) {
 		t.Helper()
@@ -31,10 +31,10 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 	}
 	must(os.Chmod(filepath.Dir(dir), 0o755))
 	must(os.Chmod(dir, 0o755))
-	home, strangerHome := filepath.Join(dir, "home"), filepath.Join(dir, "stranger-home")
+	home, intruderHome := filepath.Join(dir, "home"), filepath.Join(dir, "intruder-home")
 	must(os.Mkdir(home, 0o755))
-	must(os.Mkdir(strangerHome, 0o755))
-	must(os.Chown(strangerHome, stranger, stranger))
+	must(os.Mkdir(intruderHome, 0o755))
+	must(os.Chown(intruderHome, intruder, intruder))
 
 	first := testenv.FreeAddr(t)
 	start := func(name, ini, addr, home string, args ...string) {
@@ -74,15 +74,15 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 
 	start("victim", "victim.ini", first, home)
 	await(query("victim", "members"), `victim.* voter`)
-	// The second stranger inherits the victim's HOME, as a node that root starts with the uid option does.
-	asStranger := []string{"--uid", strconv.Itoa(stranger), "--gid", strconv.Itoa(stranger)}
-	start("stranger", "stranger.ini", testenv.FreeAddr(t), strangerHome, asStranger...)
-	start("stranger2", "stranger.ini", testenv.FreeAddr(t), home, asStranger...)
-	for _, name := range []string{"stranger", "stranger2"} {
+	// The second intruder inherits the victim's HOME, as a node that root starts with the uid option does.
+	asIntruder := []string{"--uid", strconv.Itoa(intruder), "--gid", strconv.Itoa(intruder)}
+	start("intruder", "intruder.ini", testenv.FreeAddr(t), intruderHome, asIntruder...)
+	start("intruder2", "intruder.ini", testenv.FreeAddr(t), home, asIntruder...)
+	for _, name := range []string{"intruder", "intruder2"} {
 		await(query(name, "status"), `different cluster.secret`)
 	}
-	await(logOf("stranger"), `generated secret.*stranger-home/.local/state/cohort/cluster-secret`)
-	await(logOf("stranger2"), `other nodes need cluster-secret-file.*stranger2/cluster-secret`)
+	await(logOf("intruder"), `generated secret.*intruder-home/.local/state/cohort/cluster-secret`)
+	await(logOf("intruder2"), `other nodes need cluster-secret-file.*intruder2/cluster-secret`)
 
 	// A reload keeps the secret in use, and does not read the file.
 	secret := filepath.Join(home, ".local/state/cohort/cluster-secret")
@@ -93,7 +93,7 @@ func TestClusterWithoutSecretRefusesOtherUser(t *testing.T) {
 
 	start("friend", "victim.ini", testenv.FreeAddr(t), home)
 	await(query("victim", "members"), `friend .* alive`)
-	if members := query("victim", "members")(); strings.Contains(members, "stranger") {
+	if members := query("victim", "members")(); strings.Contains(members, "intruder") {
 		t.Errorf("another user's node is a member after the reload (%s):\n%s", out, members)
 	}
 }

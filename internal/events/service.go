@@ -1,7 +1,7 @@
 // Package events feeds the replicated event history and serves it to the admin API. The history itself is the state
 // machine in package history.
 //
-// Every node queues its own events and commits them one at a time, so they never crowd out a lease renewal. The control
+// Every node queues its own events and commits them one at a time, so they never delay a lease renewal. The control
 // leader also publishes lord changes and compares the members with the recorded ones. These commands are idempotent, so
 // a change of leader neither loses nor repeats an event.
 package events

@@ -111,7 +111,7 @@ func (g *Gate) State() legion.GateState {
 func waitReason(v uwsgilegion.View, s legion.GateState) string {
 	claim := slices.IndexFunc(v.Peers, func(p uwsgilegion.Peer) bool { return p.Lord })
 	switch {
-	case !v.Settled:
+	case !v.PeersKnown:
 		return "this node is still listening for the other members of uWSGI's election"
 	case claim >= 0:
 		return v.Peers[claim].Name + " still claims to be lord in uWSGI's election"

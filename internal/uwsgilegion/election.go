@@ -149,7 +149,7 @@ func (e *election) advance(now instant) {
 	}
 	members := len(e.Peers) + 1
 	e.votes = 0
-	if sameVote && sameChecksum && e.settled(now) {
+	if sameVote && sameChecksum && e.peersKnown(now) {
 		e.votes = members
 	}
 
@@ -167,8 +167,8 @@ func (e *election) advance(now instant) {
 	}
 }
 
-// settled reports whether the member has listened for two rounds, as a uWSGI node does before it elects itself.
-func (e *election) settled(now instant) bool { return now.boot-e.ListeningSince >= 2*e.cfg.Freq }
+// peersKnown reports whether the member has listened for two rounds, as a uWSGI node does before it elects itself.
+func (e *election) peersKnown(now instant) bool { return now.boot-e.ListeningSince >= 2*e.cfg.Freq }
 
 // setLord sets or withdraws the claim to be lord.
 func (e *election) setLord(lord bool, now instant) {
@@ -185,7 +185,7 @@ func (e *election) view(now instant) View {
 	v := View{
 		UUID: e.UUID, Valor: e.Valor, Elected: e.Elected, Claimed: e.LordSince != 0,
 		UWSGILord: now.boot < e.UWSGILordUntil, CohortLord: now.boot < e.CohortLordUntil,
-		Settled: e.settled(now), Quorate: e.votes >= max(e.cfg.Quorum, 1), Votes: e.votes,
+		PeersKnown: e.peersKnown(now), Quorate: e.votes >= max(e.cfg.Quorum, 1), Votes: e.votes,
 		Checksum: e.checksum, Candidate: e.candidate, VoteSent: e.Sent.Vote == e.candidate,
 	}
 	for _, uuid := range slices.Sorted(maps.Keys(e.Peers)) {

@@ -51,7 +51,7 @@ type View struct {
 	Claimed    bool // this member claims to be lord; see Member.SetLord
 	UWSGILord  bool // a uWSGI node claims to be lord, or did less than LockDelay ago
 	CohortLord bool // another cohort node claims to be lord, or timed out with that claim less than LockDelay ago
-	Settled    bool // the member has listened long enough to know its peers
+	PeersKnown bool // the member has listened long enough to know its peers
 	Quorate    bool // all members agree, and they are at least the quorum
 	Votes      int  // the number of members if all agree, otherwise 0
 	Checksum   uint64

@@ -7,7 +7,7 @@ import (
 )
 
 // KeepEscapes makes u.EscapedPath retain the percent-encoding of the parsed path. If a path has a character that should
-// have been encoded, such as "|", net/url encodes the decoded path anew, which turns %2F into a separator. KeepEscapes
+// have been encoded, such as "|", net/url re-encodes the decoded path, which turns %2F into a separator. KeepEscapes
 // encodes only those characters.
 func KeepEscapes(u *url.URL) {
 	if u.RawPath == "" || u.EscapedPath() == u.RawPath {
