@@ -78,6 +78,9 @@ func (r *testCluster) start(id string) *testNode {
 	if r.configure != nil {
 		r.configure(&o)
 	}
+	if o.Peers != nil && o.NodeName == nil {
+		o.NodeName = peerName(o.Peers)
+	}
 	var err error
 	if m.g, err = Open(o); err != nil {
 		r.t.Fatalf("open %s: %v", id, err)
@@ -88,6 +91,20 @@ func (r *testCluster) start(id string) *testNode {
 	go func() { m.done <- m.g.Run(ctx, func() {}) }()
 	r.nodes[id] = m
 	return m
+}
+
+// peerName returns an Options.NodeName that agrees with peers, as a node's does. Otherwise the first leader would
+// rename every member, and raft 1.7.3 has a harmless data race when an address changes: updateLastAppended reads the
+// member's ID without the lock.
+func peerName(peers PeerSource) func(id string) string {
+	return func(id string) string {
+		for _, p := range peers.Peers() {
+			if p.ID == id {
+				return p.Name
+			}
+		}
+		return id
+	}
 }
 
 // kill partitions a node and then stops it, so that it cannot transfer leadership.
