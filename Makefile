@@ -35,11 +35,16 @@ except   = $$($(GO) list $(1) | grep -vxF "$$($(GO) list $(2))")
 # A fixed seed keeps property tests repeatable; `make e2e` explores new inputs.
 RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 30m -race -shuffle=on
 
-# These tests simulate many minutes, which takes too long under the race detector for CI. test-race includes them.
-SOAK = TestClusterExpectMismatchIsLoggedOnce|TestReplicasWithDifferentPastsHaveEqualDigests|TestLegionCronJobsRunAtMostOnceAcrossFailovers|TestQuietClusterLogsNothing|TestDifferenceWithoutMajorityStopsNoNode
+# The race detector slows simulations down about tenfold. CI therefore leaves out those that cover many minutes of
+# virtual time, and runs each randomized one with one seed. `make test` and `make test-race` include them all.
+SOAK := TestClusterExpectMismatchIsLoggedOnce|TestReplicasWithDifferentPastsHaveEqualDigests|TestQuietClusterLogsNothing
+SOAK := $(SOAK)|TestLegionCronJobsRunAtMostOnceAcrossFailovers|TestDifferenceWithoutMajorityStopsNoNode
+SOAK := $(SOAK)|TestCompactionWaitsForSlowSnapshotTransfer|TestFlappingLinkCausesAtMostThreeLordChanges
+SOAK := $(SOAK)|TestRejoinedVoterCatchesUpImmediately/10m|TestReturningLordCausesOneHandover/10m
+SOAK := $(SOAK)|UnderRandomFaults/seed_[2-9]
 
 test-race-core: ## the quick tier of the core packages under the race detector
-	$(RACE) -cpu 1 -skip '^($(SOAK))$$' $(CORE) $(SLOWEST)
+	$(RACE) -cpu 1 -skip '$(SOAK)' $(CORE) $(SLOWEST)
 
 test-race: tools ## every package under the race detector
 	status=0; \
