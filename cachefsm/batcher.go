@@ -34,6 +34,10 @@ type batcher struct {
 	tickDue func() time.Duration
 	paused  atomic.Bool // a leadership transfer is in progress; start no new batch
 
+	policy gatherPolicy
+	plan   gatherPlan    // applies to the next batch
+	waited time.Duration // how long gather delayed the current batch
+
 	inFlight   *batch // the batch in flight, or nil
 	chunk      []byte // encoding of inFlight, once packed: a flag byte, then the chunk
 	count      int    // number of ops in chunk
@@ -89,6 +93,7 @@ func (g *Group) wrapWaitError(err error, sent bool) error {
 func (l *batcher) run(ctx context.Context) {
 	defer l.stop()
 	for ctx.Err() == nil {
+		l.gather()
 		v := l.g.view.Load()
 		if l.inFlight == nil {
 			// Yield to the callers that the previous batch just woke, so that their next ops join this batch. With 1024
@@ -112,6 +117,36 @@ func (l *batcher) run(ctx context.Context) {
 			l.forwardToLeader(ctx, v)
 		default:
 			l.wait(ctx, v, 0)
+		}
+	}
+}
+
+// planGather plans the wait after a batch that began at start. It must be called before the local callers are woken.
+// Reads never wait, because they need no disk sync.
+func (l *batcher) planGather(answered int, start time.Time, leading bool) {
+	if l.client != "" {
+		l.plan = l.policy.next(batchTiming{waited: l.waited, took: time.Since(start), answered: answered, queued: l.q.len()}, leading)
+		l.waited = 0
+	}
+}
+
+// gather waits for more ops as planned after the previous batch.
+func (l *batcher) gather() {
+	plan := l.plan
+	l.plan = gatherPlan{}
+	if plan.wait <= 0 || l.inFlight != nil {
+		return
+	}
+	defer l.q.setTarget(0)
+	start := time.Now()
+	defer func() { l.waited = time.Since(start) }()
+	timer := time.NewTimer(plan.wait)
+	defer timer.Stop()
+	for !l.q.setTarget(plan.ops) {
+		select {
+		case <-l.q.wake:
+		case <-timer.C:
+			return
 		}
 	}
 }
@@ -215,7 +250,15 @@ func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 			return
 		}
 	}
+	start := time.Now()
 	results, err := l.execute(ctx, v, own, forwarded)
+	if err == nil {
+		answered := l.count
+		for _, f := range forwarded {
+			answered += f.count
+		}
+		l.planGather(answered, start, true)
+	}
 	switch {
 	case err != nil:
 		l.g.log.Debug("batch failed on the leader; retrying", "err", err)
@@ -239,6 +282,7 @@ func (l *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 	}
 	l.leaderHint = ""
 	l.forwarded.Add(1)
+	start := time.Now()
 	attempt, cancel := context.WithTimeout(ctx, 4*l.g.o.Timeout)
 	stop := cancelOn(attempt, cancel, v.changed, l.inFlight.abandoned)
 	b, err := l.g.o.RPC.Call(attempt, to, l.kind, l.chunk)
@@ -254,6 +298,7 @@ func (l *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 	}
 	switch a.status {
 	case statusOK:
+		l.planGather(l.count, start, false)
 		l.acceptResults(a.results)
 	case statusNotLeader:
 		l.leaderHint = a.leader

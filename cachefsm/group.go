@@ -2,7 +2,8 @@
 // [StateMachine].
 //
 // Operations (ops) are batched: while one batch is in flight the next one accumulates, and each batch becomes one log
-// entry. Followers forward their batches to the leader, which appends them without decoding them. Every op carries a
+// entry. Under load a batch may wait a few milliseconds for the callers of the previous one (group commit).
+// Followers forward their batches to the leader, which appends them without decoding them. Every op carries a
 // client ID and a sequence number, so a retry after a lost reply or a leader change is applied only once. Linearizable
 // reads add no log entry: the leader confirms its term with a quorum of voters and then reads its own state machine.
 //

@@ -73,6 +73,8 @@ type batchQueue struct {
 	taken     chan struct{} // closed when cur is taken; nil if no caller waits for that
 	forwarded []*forwardedChunk
 	closed    error
+	queued    int // ops in cur and forwarded
+	target    int // wake is not signaled while fewer ops are queued, unless cur is full
 }
 
 func newBatchQueue(maxOps, maxBytes int) *batchQueue {
@@ -113,15 +115,16 @@ func (q *batchQueue) tryJoin(o []byte) (*batch, int, <-chan struct{}, error) {
 		b = &batch{done: make(chan struct{}), abandoned: make(chan struct{})}
 		b.body = make([]byte, headerReserve, headerReserve+max(q.sizeHint, len(o)+4))
 		q.cur = b
-		q.signal()
 	} else if b.ops >= q.maxOps || len(b.body)-headerReserve+len(o) > q.maxBytes {
 		if q.taken == nil {
 			q.taken = make(chan struct{})
+			q.signal()
 		}
 		return nil, 0, q.taken, nil
 	}
 	b.body = op.AppendBytes(b.body, o)
 	b.ops++
+	q.noteQueued(1)
 	return b, b.ops - 1, nil, nil
 }
 
@@ -152,6 +155,7 @@ func (q *batchQueue) take() *batch {
 		return nil
 	}
 	q.cur = nil
+	q.queued -= b.ops
 	q.sizeHint = min(len(b.body)+len(b.body)/8, q.maxBytes)
 	if q.taken != nil {
 		close(q.taken)
@@ -191,8 +195,30 @@ func (q *batchQueue) add(f *forwardedChunk) error {
 		return q.closed
 	}
 	q.forwarded = append(q.forwarded, f)
-	q.signal()
+	q.noteQueued(f.count)
 	return nil
+}
+
+// noteQueued counts n new ops. It requires q.mu.
+func (q *batchQueue) noteQueued(n int) {
+	if q.queued += n; q.queued >= q.target {
+		q.signal()
+	}
+}
+
+// len returns the number of queued ops, local and forwarded.
+func (q *batchQueue) len() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.queued
+}
+
+// setTarget suppresses signals until n ops are queued or the batch is full, and reports whether that is the case.
+func (q *batchQueue) setTarget(n int) (reached bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.target = min(n, q.maxOps)
+	return q.queued >= q.target || q.taken != nil
 }
 
 // takeForwarded dequeues the forwarded chunks that fit in an entry together with the given local ops and bytes. It
@@ -207,6 +233,7 @@ func (q *batchQueue) takeForwarded(ops, bytes int) []*forwardedChunk {
 		if n > 0 && (ops > q.maxOps || bytes > q.maxBytes) {
 			break
 		}
+		q.queued -= q.forwarded[n].count
 		n++
 	}
 	taken := q.forwarded[:n:n]
@@ -223,6 +250,9 @@ func (q *batchQueue) rejectForwarded(a forwardReply) {
 	q.mu.Lock()
 	chunks := q.forwarded
 	q.forwarded = nil
+	for _, f := range chunks {
+		q.queued -= f.count
+	}
 	q.mu.Unlock()
 	for _, f := range chunks {
 		f.reply <- a
