@@ -93,7 +93,7 @@ compose-test: ## the shipped docker-compose.yml, with the lord killed, partition
 mutants: tools ## removes one safety rule at a time and checks that a test fails; PKG=./legion selects a package
 	RAPID_NOFAILFILE=true $(GO) run ./e2e/mutants -pkg '$(PKG)'
 
-bench: tools ## benchmarks as ratios against peers in the same run
+bench: tools ## benchmarks against peers in the same run; BENCH='-only ^main/' measures the table of docs/performance.md
 	sh e2e/tools.sh bench
 	cd e2e/bench && $(GO) run . $(BENCH)
 

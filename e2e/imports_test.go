@@ -118,6 +118,7 @@ var layers = map[string][]string{
 	// Tests and test support.
 	"e2e":                  {"internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "cachefsm/op", "api", "node", "internal/config", "internal/memnet", "e2e/heartbeat", "internal/clock"},
 	"internal/memnet":      {"internal/clock"},
+	"e2e/benchreport":      {},
 	"e2e/conformance":      {},
 	"e2e/heartbeat":        {},
 	"e2e/slowest":          {},

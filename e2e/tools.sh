@@ -64,6 +64,7 @@ for tier in "$@"; do
 		;;
 	bench)
 		want etcd etcd-server
+		want haproxy haproxy
 		want apache2 apache2-bin
 		;;
 	*)

@@ -3,11 +3,8 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
+	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/api"
@@ -16,133 +13,142 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
-// cohortCluster is three real nodes and the clients that call them with the cluster protocol over TLS.
+// cohortCluster is a cluster of cohort processes with TLS, data on the local disk and fsync enabled.
 type cohortCluster struct {
-	dir   string
-	addrs []string
-	http  []string // HTTP addresses; empty without rules
-	cmds  []*exec.Cmd
-	peers []*cluster.PeerClient
-	seq   []atomic.Uint64 // last sequence number per client
+	env     *env
+	names   []string
+	addrs   []string // cluster addresses
+	http    []string // HTTP addresses
+	keys    *cluster.Keys
+	clients int // number of connections opened by connect
 }
 
-const benchSecret = "this secret is for the benchmark on loopback only"
+const (
+	benchSecret = "this secret is for the benchmark on loopback only"
+	benchCache  = "cache2 = name=bench,items=100000,blocksize=8"
+)
 
-// startCohort starts three nodes. If rules are given, each node also serves HTTP with these configuration lines.
-func startCohort(ctx context.Context, dir string, wal bool, rules ...string) (*cohortCluster, error) {
-	c := &cohortCluster{dir: dir}
-	binary := filepath.Join(dir, "cohort")
-	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", binary, "./cmd/cohort")
-	build.Dir, build.Env = "../..", append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := build.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("build cohort: %w: %s", err, out)
-	}
-	log := "bolt"
-	if wal {
-		log = "wal"
-	}
-	ini := fmt.Sprintf("[cohort]\ncluster-expect = 3\ncluster-secret = %s\nraft-log = %s\ncache2 = name=bench,items=100000,blocksize=8\n", benchSecret, log)
-	ini += strings.Join(rules, "\n") + "\n"
-	if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte(ini), 0o600); err != nil {
-		return nil, err
-	}
-	for range 3 {
-		c.addrs = append(c.addrs, freeAddr())
-	}
-	for i, addr := range c.addrs {
-		cmd := exec.CommandContext(ctx, binary, "run", filepath.Join(dir, "node.ini"), "--node", fmt.Sprintf("b%d", i),
-			"--data", c.data(i), "--cluster", addr, "--cluster-join", strings.Join(c.addrs, ","))
-		if len(rules) > 0 {
-			c.http = append(c.http, freeAddr())
-			cmd.Args = append(cmd.Args, "--http-socket", c.http[i], "--disable-logging")
-		}
-		out, err := os.Create(filepath.Join(dir, fmt.Sprintf("log%d", i)))
-		if err != nil {
-			return nil, err
-		}
-		defer out.Close()
-		cmd.Stderr = out
-		if err := cmd.Start(); err != nil {
-			return nil, err
-		}
-		c.cmds = append(c.cmds, cmd)
-	}
-	return c, c.ready(ctx)
-}
-
-func (c *cohortCluster) data(i int) string { return filepath.Join(c.dir, fmt.Sprintf("data%d", i)) }
-
-func (c *cohortCluster) ready(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	for ctx.Err() == nil {
-		ok := 0
-		for i := range c.addrs {
-			s, err := api.NewClient(c.data(i)).Status(ctx)
-			if err == nil && len(s.Caches) == 1 && len(s.RaftGroups) == 2 && s.RaftGroups[0].Leader != "" && s.RaftGroups[1].Leader != "" {
-				ok++
-			}
-		}
-		if ok == len(c.addrs) {
-			return nil
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
-	return fmt.Errorf("the three nodes did not form a cluster; their logs are in %s", c.dir)
-}
-
-// connect opens n client connections, distributed over the three nodes.
-func (c *cohortCluster) connect(ctx context.Context, n int) error {
-	keys, err := cluster.DeriveKeys(benchSecret, "", "cohort")
-	if err != nil {
-		return err
-	}
-	c.seq = make([]atomic.Uint64, n)
+// startCohort starts n nodes with the given configuration lines, and waits until they are ready.
+func startCohort(e *env, n int, lines ...string) (*cohortCluster, error) {
+	c := &cohortCluster{env: e}
 	for i := range n {
-		p, err := cluster.DialPeer(ctx, c.addrs[i%3], keys, fmt.Sprintf("00000000-0000-4000-8000-%012x", i))
+		c.names, c.addrs, c.http = append(c.names, fmt.Sprintf("b%d", i)), append(c.addrs, freeAddr()), append(c.http, freeAddr())
+	}
+	for i, name := range c.names {
+		config := fmt.Sprintf("[cohort]\nnode = %s\ndata = DIR/%[1]s\nhttp-socket = %s\ndisable-logging = true\n", name, c.http[i])
+		if n > 1 {
+			config += fmt.Sprintf("cluster = %s\ncluster-join = %s\ncluster-expect = %d\ncluster-secret = %s\n",
+				c.addrs[i], strings.Join(c.addrs, ","), n, benchSecret)
+		}
+		if err := e.startWithConfig(config+strings.Join(lines, "\n"), e.binary, "run"); err != nil {
+			return nil, err
+		}
+	}
+	return c, e.await(c.ready)
+}
+
+func (c *cohortCluster) api(node int) *api.Client { return api.NewClient(c.env.path(c.names[node])) }
+
+// ready returns nil if every node is a voter of both raft groups, and knows their leaders and every legion's lord.
+func (c *cohortCluster) ready(ctx context.Context) error {
+	for i, name := range c.names {
+		s, err := c.api(i).Status(ctx)
 		if err != nil {
 			return err
 		}
-		c.peers = append(c.peers, p)
+		incomplete := func(g api.RaftGroup) bool { return g.Leader == "" || len(g.Voters) != len(c.names) }
+		if len(s.RaftGroups) != 2 || slices.ContainsFunc(s.RaftGroups, incomplete) {
+			return fmt.Errorf("node %s has the raft groups %+v", name, s.RaftGroups)
+		}
+		if slices.ContainsFunc(s.Legions, func(l api.Legion) bool { return l.Lord == "" }) {
+			return fmt.Errorf("node %s knows no lord", name)
+		}
 	}
 	return nil
 }
 
-// Values of the cluster protocol: the frame kind of a forwarded batch (see node/wiring.go), and the flag that lets a
-// follower relay it to the leader.
-const (
-	applyFrame cluster.FrameKind = 20
-	relay                        = 1
-	noLeader                     = 1 // first byte of the reply when the node has no leader to relay to
-)
-
-// inc increments a counter as client i and waits for the commit.
-func (c *cohortCluster) inc(ctx context.Context, i int, key string) error {
-	client := fmt.Sprintf("bench-%d", i)
-	chunk := op.AppendBytes(op.AppendChunkHeader([]byte{relay}, client, c.seq[i].Add(1), 1), cache.Math("bench", key, cache.Inc, 1, 0))
-	for {
-		b, err := c.peers[i].Call(ctx, applyFrame, chunk)
+// cohortGateway is n nodes that serve HTTP with the given configuration lines.
+func cohortGateway(n int, lines ...string) server {
+	return func(e *env) ([]string, error) {
+		c, err := startCohort(e, n, lines...)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		if len(b) == 2 && b[0] == noLeader { // an election is in progress; retrying is safe because the batch is deduplicated
-			time.Sleep(10 * time.Millisecond)
-			continue
-		}
-		r, ok := op.ParseResults(nil, b[min(1, len(b)):], 1)
-		if !ok || len(r) != 1 || r[0].Code != op.OK {
-			return fmt.Errorf("unexpected reply % x", b)
-		}
-		return nil
+		return c.http, e.awaitListeners(c.http...)
 	}
 }
 
-func (c *cohortCluster) stop() {
-	for _, p := range c.peers {
-		p.Close()
+// cohortStore is three nodes with a replicated cache on the given log store.
+func cohortStore(raftLog string) storeFunc {
+	return func(e *env) (store, error) {
+		c, err := startCohort(e, 3, benchCache, "raft-log = "+raftLog)
+		if err != nil {
+			return nil, err
+		}
+		if c.keys, err = cluster.DeriveKeys(benchSecret, "", "cohort"); err != nil {
+			return nil, err
+		}
+		return c, e.await(func(ctx context.Context) error { return c.write(ctx, 0) })
 	}
-	for _, cmd := range c.cmds {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
+}
+
+// idleCohort is three nodes with a legion and a limit.
+func idleCohort(e *env) (store, error) {
+	return startCohort(e, 3, append(limitRules(coldLimit), "legion = web 100")...)
+}
+
+// applyFrame is the frame kind of a forwarded batch in the cluster protocol (see node/wiring.go).
+const applyFrame cluster.FrameKind = 20
+
+const (
+	relay    = 1 // flag that lets a follower relay a batch to the leader
+	noLeader = 1 // first byte of the reply when the node has no leader to relay to
+)
+
+// connect uses the cluster protocol over TLS. Each write increments a counter.
+func (c *cohortCluster) connect(node int) (writeFunc, error) {
+	c.clients++
+	peer, err := cluster.DialPeer(c.env.ctx, c.addrs[node], c.keys, fmt.Sprintf("00000000-0000-4000-8000-%012x", c.clients))
+	if err != nil {
+		return nil, err
 	}
+	c.env.onClose(func() { peer.Close() })
+	client, seq := fmt.Sprintf("bench-%d", c.clients), uint64(0)
+	return func(ctx context.Context, key string) error {
+		seq++
+		chunk := op.AppendBytes(op.AppendChunkHeader([]byte{relay}, client, seq, 1), cache.Math("bench", key, cache.Inc, 1, 0))
+		for {
+			b, err := peer.Call(ctx, applyFrame, chunk)
+			if err != nil {
+				return err
+			}
+			if len(b) == 2 && b[0] == noLeader { // an election is in progress; retrying is safe because the batch is deduplicated
+				time.Sleep(10 * time.Millisecond)
+				continue
+			}
+			r, ok := op.ParseResults(nil, b[min(1, len(b)):], 1)
+			if !ok || len(r) != 1 || r[0].Code != op.OK {
+				return fmt.Errorf("unexpected reply % x", b)
+			}
+			return nil
+		}
+	}, nil
+}
+
+func (c *cohortCluster) write(ctx context.Context, node int) error {
+	_, err := c.api(node).Cache(ctx, api.CacheRequest{Verb: "inc", Key: "key"})
+	return err
+}
+
+func (c *cohortCluster) leader(ctx context.Context) (int, error) {
+	s, err := c.api(0).Status(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for _, g := range s.RaftGroups {
+		if i := slices.Index(c.names, g.Leader); g.Name == "cache" && i >= 0 {
+			return i, nil
+		}
+	}
+	return 0, fmt.Errorf("the cache group has no leader: %+v", s.RaftGroups)
 }

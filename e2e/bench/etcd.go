@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"math/big"
 	"net"
@@ -23,83 +24,79 @@ import (
 
 // etcdCluster is three etcd nodes with peer TLS, data on the local disk and fsync enabled.
 type etcdCluster struct {
+	env       *env
 	endpoints []string
-	clients   []*clientv3.Client
-	cmds      []*exec.Cmd
+	clients   []*clientv3.Client // one per node
 }
 
-func startEtcd(ctx context.Context, dir string) (*etcdCluster, error) {
-	if err := writeCerts(dir); err != nil {
-		return nil, err
-	}
-	e := &etcdCluster{}
-	var peers, initial []string
-	for i := range 3 {
-		e.endpoints = append(e.endpoints, "http://"+freeAddr())
-		peers = append(peers, "https://"+freeAddr())
-		initial = append(initial, fmt.Sprintf("e%d=%s", i, peers[i]))
-	}
-	for i := range 3 {
-		cmd := exec.CommandContext(ctx, "etcd", "--name", fmt.Sprintf("e%d", i), "--data-dir", filepath.Join(dir, fmt.Sprintf("e%d", i)),
-			"--listen-client-urls", e.endpoints[i], "--advertise-client-urls", e.endpoints[i],
-			"--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i], "--initial-cluster", strings.Join(initial, ","),
-			"--heartbeat-interval", "500", "--election-timeout", "5000", "--log-level", "error", "--logger", "zap",
-			"--peer-client-cert-auth", "--peer-trusted-ca-file", filepath.Join(dir, "ca.pem"),
-			"--peer-cert-file", filepath.Join(dir, "node.pem"), "--peer-key-file", filepath.Join(dir, "node.key"))
-		cmd.Stderr = os.Stderr
-		if err := cmd.Start(); err != nil {
-			return nil, fmt.Errorf("start etcd (Debian: etcd-server): %w", err)
+// etcdStore starts etcd with additional command-line flags.
+func etcdStore(flags ...string) storeFunc {
+	return func(e *env) (store, error) {
+		if err := writeCerts(e.dir); err != nil {
+			return nil, err
 		}
-		e.cmds = append(e.cmds, cmd)
-	}
-	return e, nil
-}
-
-// connect opens n clients, each with its own connection, distributed over the three nodes.
-func (e *etcdCluster) connect(ctx context.Context, n int) error {
-	for i := range n {
-		c, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{e.endpoints[i%3]}, DialTimeout: 10 * time.Second, Context: ctx, Logger: zap.NewNop(),
-		})
-		if err != nil {
-			return err
+		c := &etcdCluster{env: e}
+		var peers, initial []string
+		for i := range 3 {
+			c.endpoints = append(c.endpoints, "http://"+freeAddr())
+			peers = append(peers, "https://"+freeAddr())
+			initial = append(initial, fmt.Sprintf("e%d=%s", i, peers[i]))
 		}
-		e.clients = append(e.clients, c)
-	}
-	ready, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	for {
-		if _, err := e.clients[0].Put(ready, "ready", "1"); err == nil {
-			return nil
-		} else if ready.Err() != nil {
-			return fmt.Errorf("etcd is not responding: %w", err)
+		for i, endpoint := range c.endpoints {
+			name := fmt.Sprintf("e%d", i)
+			cmd := exec.Command("etcd", "--name", name, "--data-dir", e.path(name),
+				"--listen-client-urls", endpoint, "--advertise-client-urls", endpoint,
+				"--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i], "--initial-cluster", strings.Join(initial, ","),
+				"--log-level", "error", "--logger", "zap", "--peer-client-cert-auth", "--peer-trusted-ca-file", e.path("ca.pem"),
+				"--peer-cert-file", e.path("node.pem"), "--peer-key-file", e.path("node.key"))
+			cmd.Args = append(cmd.Args, flags...)
+			if err := e.start(cmd); err != nil {
+				return nil, err
+			}
 		}
+		for i := range c.endpoints {
+			client, err := c.dial(i)
+			if err != nil {
+				return nil, err
+			}
+			c.clients = append(c.clients, client)
+			if err := e.await(func(ctx context.Context) error { return c.write(ctx, i) }); err != nil {
+				return nil, err
+			}
+		}
+		return c, nil
 	}
 }
 
-// put commits one 8-byte write as client i.
-func (e *etcdCluster) put(ctx context.Context, i int, key string) error {
-	_, err := e.clients[i%len(e.clients)].Put(ctx, key, "12345678")
+func (c *etcdCluster) dial(node int) (*clientv3.Client, error) {
+	client, err := clientv3.New(clientv3.Config{Endpoints: c.endpoints[node : node+1], Logger: zap.NewNop()})
+	if err == nil {
+		c.env.onClose(func() { client.Close() })
+	}
+	return client, err
+}
+
+func (c *etcdCluster) connect(node int) (writeFunc, error) {
+	client, err := c.dial(node)
+	return func(ctx context.Context, key string) error {
+		_, err := client.Put(ctx, key, "12345678")
+		return err
+	}, err
+}
+
+func (c *etcdCluster) write(ctx context.Context, node int) error {
+	_, err := c.clients[node].Put(ctx, "key", "12345678")
 	return err
 }
 
-func (e *etcdCluster) stop() {
-	for _, c := range e.clients {
-		c.Close()
+func (c *etcdCluster) leader(ctx context.Context) (int, error) {
+	for i, client := range c.clients {
+		s, err := client.Status(ctx, c.endpoints[i])
+		if err != nil || s.Leader == s.Header.MemberId {
+			return i, err
+		}
 	}
-	for _, cmd := range e.cmds {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	}
-}
-
-func freeAddr() string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		panic(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
+	return 0, errors.New("etcd has no leader")
 }
 
 // writeCerts writes a CA and one certificate that all three nodes share.

@@ -1,243 +1,277 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
 )
 
-// httpServer describes how to start an HTTP server under test. Its directory contains the files "4k" and "3", named
-// after their sizes.
-type httpServer struct {
-	name string
-	path string // request path
-	run  func(dir, addr string) (*exec.Cmd, error)
+// A server starts one or more HTTP servers, waits until they are ready, and returns their addresses.
+type server func(e *env) (addrs []string, err error)
+
+// serve starts a command as startWithConfig does, and waits until it listens on addr.
+func (e *env) serve(addr, config string, command ...string) ([]string, error) {
+	if err := e.startWithConfig(config, command...); err != nil {
+		return nil, err
+	}
+	return []string{addr}, e.awaitListeners(addr)
 }
 
-// benchThroughput compares the requests per second of two servers, using wrk with one thread and 64 keep-alive
-// connections.
-func benchThroughput(ours, peer httpServer, goal float64) func(rounds int, duration time.Duration) ([]float64, float64, error) {
-	return benchServers(ours, peer, goal, func(url string, _ int, duration time.Duration) (float64, error) { return wrk(url, duration) })
-}
-
-// benchCPUEfficiency is like benchThroughput but compares requests per second of server CPU time. This estimates
-// throughput on a dedicated machine, where the load generator does not compete for CPU.
-func benchCPUEfficiency(ours, peer httpServer, goal float64) func(rounds int, duration time.Duration) ([]float64, float64, error) {
-	return benchServers(ours, peer, goal, func(url string, pid int, duration time.Duration) (float64, error) {
-		before, started := cpuTime(pid), time.Now()
-		rate, err := wrk(url, duration)
-		return rate * time.Since(started).Seconds() / (cpuTime(pid) - before).Seconds(), err
+func (e *env) awaitListeners(addrs ...string) error {
+	return e.await(func(ctx context.Context) error {
+		for _, addr := range addrs {
+			c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			if err != nil {
+				return err
+			}
+			c.Close()
+		}
+		return nil
 	})
 }
 
-func benchServers(
-	ours, peer httpServer, goal float64, rate func(url string, pid int, duration time.Duration) (float64, error),
-) func(rounds int, duration time.Duration) ([]float64, float64, error) {
-	return func(rounds int, duration time.Duration) ([]float64, float64, error) {
-		dir, remove, err := makeDocRoot()
-		if err != nil {
-			return nil, 0, err
-		}
-		defer remove()
-		ratios, err := compareServers(dir, []httpServer{ours, peer}, rounds, func(url string, pid int) (float64, error) { return rate(url, pid, duration) })
-		return ratios, goal, err
+// requestPath is the path of every GET request. It names a file, for the servers that serve files.
+const requestPath = "/4k"
+
+// expectStatus sends one request with the given header.
+func expectStatus(ctx context.Context, addr, header, value string, want int) error {
+	status, err := get(ctx, http.DefaultTransport, addr, header, value)
+	if err == nil && status != want {
+		return fmt.Errorf("%s responded with status %d, want %d", addr, status, want)
 	}
+	return err
 }
 
-// makeDocRoot creates a temporary directory with the files that the servers serve.
-func makeDocRoot() (dir string, remove func(), err error) {
-	dir, err = os.MkdirTemp("", "cohort-bench-")
+func get(ctx context.Context, transport http.RoundTripper, addr, header, value string) (status int, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+requestPath, nil)
 	if err != nil {
-		return "", nil, err
+		return 0, err
 	}
-	remove = func() { os.RemoveAll(dir) }
-	err = errors.Join(os.Chmod(dir, 0o755), // nginx workers run as another user
-		os.WriteFile(filepath.Join(dir, "4k"), []byte(strings.Repeat("x", 4096)), 0o644),
-		os.WriteFile(filepath.Join(dir, "3"), []byte("ok\n"), 0o644))
+	req.Header.Set(header, value)
+	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		remove()
+		return 0, err
 	}
-	return dir, remove, err
+	defer resp.Body.Close()
+	_, err = io.Copy(io.Discard, resp.Body)
+	return resp.StatusCode, err
 }
 
-// compareServers starts both servers, measures them alternately with rate, and returns the ratio of the first to the
-// second for each round.
-func compareServers(dir string, pair []httpServer, rounds int, rate func(url string, pid int) (float64, error)) (ratios []float64, err error) {
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	var urls []string
-	var pids []int
-	for _, s := range pair {
-		url, pid, stop, err := s.start(ctx, dir)
-		if err != nil {
-			return nil, err
-		}
-		defer stop()
-		urls, pids = append(urls, url), append(pids, pid)
-	}
-	for range rounds {
-		var rates [2]float64
-		for i, url := range urls {
-			if rates[i], err = rate(url, pids[i]); err != nil {
-				return nil, fmt.Errorf("%s: %w", pair[i].name, err)
+// sequential measures how many times per second do can be called.
+func sequential(do func() error) measureFunc {
+	return func(d time.Duration) (float64, error) {
+		n, started := 0, time.Now()
+		for ; time.Since(started) < d; n++ {
+			if err := do(); err != nil {
+				return 0, err
 			}
 		}
-		fmt.Printf("  %s %.0f/s | %s %.0f/s\n", pair[0].name, rates[0], pair[1].name, rates[1])
-		ratios = append(ratios, rates[0]/rates[1])
-	}
-	return ratios, nil
-}
-
-// start starts the server and waits until it accepts connections. It runs until stop is called.
-func (s httpServer) start(ctx context.Context, dir string) (url string, pid int, stop func(), err error) {
-	addr := freeAddr()
-	cmd, err := s.run(dir, addr)
-	if err != nil {
-		return "", 0, nil, err
-	}
-	log, err := os.Create(filepath.Join(dir, s.name+".log")) // a file, because reading a pipe would cost this process CPU time
-	if err != nil {
-		return "", 0, nil, err
-	}
-	defer log.Close()
-	cmd.Stdout, cmd.Stderr = log, log
-	cmd.WaitDelay = time.Second
-	if err := cmd.Start(); err != nil {
-		return "", 0, nil, fmt.Errorf("start %s: %w", s.name, err)
-	}
-	stop = func() {
-		cmd.Process.Signal(os.Interrupt)
-		time.AfterFunc(5*time.Second, func() { cmd.Process.Kill() })
-		cmd.Wait() // the exit status is irrelevant
-	}
-	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) {
-		c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
-		if err == nil {
-			c.Close()
-			return "http://" + addr + s.path, cmd.Process.Pid, stop, nil
-		}
-		if time.Now().After(deadline) {
-			stop()
-			output, _ := os.ReadFile(log.Name())
-			return "", 0, nil, fmt.Errorf("%s is not listening: %w\n%s", s.name, err, output)
-		}
+		return float64(n) / time.Since(started).Seconds(), nil
 	}
 }
 
-// cpuTime returns the CPU time used by a process and its descendants, with a resolution of 10 ms (see stat in proc(5)).
-func cpuTime(pid int) time.Duration {
-	var ticks int
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0 // the process has exited
-	}
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	for _, f := range fields[11:13] { // utime, stime
-		n, _ := strconv.Atoi(f) // the fields are always numeric
-		ticks += n
-	}
-	all := time.Duration(ticks) * time.Second / 100
-	children, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, file := range children {
-		list, _ := os.ReadFile(file) // the thread may have exited
-		for _, child := range strings.Fields(string(list)) {
-			id, _ := strconv.Atoi(child)
-			all += cpuTime(id)
-		}
-	}
-	return all
+// An httpLoad is a load from wrk, with one thread per address.
+type httpLoad struct {
+	connections int  // in total; rounded down to a multiple of the number of addresses
+	keys        int  // number of values of the X-Key header, from which each request takes a random one; 0 sends none
+	refused     bool // the requests must be refused; otherwise they must all succeed
 }
 
-var perSecond = regexp.MustCompile(`Requests/sec:\s+([\d.]+)`)
-
-// wrk runs wrk and returns the requests per second. Any failed request is an error.
-func wrk(url string, duration time.Duration) (float64, error) {
-	out, err := exec.Command("wrk", "-t1", "-c64", "-d"+strconv.Itoa(max(1, int(duration.Seconds())))+"s", url).CombinedOutput()
-	if err != nil {
-		return 0, fmt.Errorf("wrk: %w: %s", err, out)
-	}
-	m := perSecond.FindSubmatch(out)
-	if m == nil || strings.Contains(string(out), "Non-2xx") || strings.Contains(string(out), "Socket errors") {
-		return 0, fmt.Errorf("wrk: %s", out)
-	}
-	return strconv.ParseFloat(string(m[1]), 64)
-}
-
-// cohortServer describes a cohort node with extra configuration lines, in which DIR expands to the document root.
-func cohortServer(name, path string, lines ...string) httpServer {
-	return httpServer{name, path, func(dir, addr string) (*exec.Cmd, error) {
-		binary := filepath.Join(dir, "cohort")
-		if _, err := os.Stat(binary); err != nil {
-			build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", binary, "./cmd/cohort")
-			build.Dir, build.Env = "../..", append(os.Environ(), "CGO_ENABLED=0")
-			if out, err := build.CombinedOutput(); err != nil {
-				return nil, fmt.Errorf("build cohort: %w: %s", err, out)
-			}
-		}
-		data, err := os.MkdirTemp(dir, "data-")
+// on measures the requests per second of a server under this load.
+func (l httpLoad) on(start server) setup {
+	return func(e *env) (measureFunc, error) {
+		addrs, err := start(e)
 		if err != nil {
 			return nil, err
 		}
-		text := "[cohort]\nhttp-socket = " + addr + "\ndisable-logging = true\n" + strings.Join(lines, "\n") + "\n"
-		ini := data + ".ini"
-		if err := os.WriteFile(ini, []byte(strings.ReplaceAll(text, "DIR", dir)), 0o644); err != nil {
+		// wrk counts only the statuses from 400 up, and does not distinguish them.
+		want := http.StatusOK
+		if l.refused {
+			want = http.StatusTooManyRequests
+		}
+		for _, addr := range addrs {
+			if err := e.await(func(ctx context.Context) error { return expectStatus(ctx, addr, keyHeader, "key-1", want) }); err != nil {
+				return nil, err
+			}
+		}
+		return func(d time.Duration) (float64, error) {
+			r, err := l.wrk(e, addrs, d)
+			if err != nil {
+				return 0, err
+			}
+			if l.refused {
+				// A blocked key is admitted once in each period of its limit.
+				if r.requests-r.refused > 1 {
+					return 0, fmt.Errorf("only %.0f of %.0f requests were refused", r.refused, r.requests)
+				}
+				r.refused = 0
+			}
+			return r.requests / r.seconds, r.check()
+		}, nil
+	}
+}
+
+// wrkScript makes each thread load one server. Its arguments are the number of keys and then one port per thread.
+const wrkScript = `
+local threads = 0
+function setup(thread)
+  threads = threads + 1
+  thread:set("id", threads)
+end
+function init(args)
+  local keys = tonumber(args[1])
+  wrk.thread.addr = wrk.lookup(wrk.host, args[1 + id])[1]
+  if keys == 1 then
+    wrk.headers["X-Key"] = "key-1"
+  elseif keys > 1 then
+    math.randomseed(os.time() * 10 + id)
+    local head = "GET " .. wrk.path .. " HTTP/1.1\r\nHost: bench\r\nX-Key: key-"
+    request = function() return head .. math.random(keys) .. "\r\n\r\n" end
+  end
+end
+function done(summary)
+  local e = summary.errors
+  print("result", summary.requests, summary.duration / 1e6, e.status, e.connect + e.read + e.write + e.timeout)
+end
+`
+
+type wrkResult struct {
+	requests, seconds float64
+	refused           float64 // responses with a status of 400 or more
+	failed            float64 // socket errors and timeouts
+}
+
+// check returns an error if a request failed or was refused.
+func (r wrkResult) check() error {
+	if r.refused+r.failed > 0 {
+		return fmt.Errorf("%.0f error statuses and %.0f socket errors in %.0f requests", r.refused, r.failed, r.requests)
+	}
+	return nil
+}
+
+// wrk runs wrk with additional flags.
+func (l httpLoad) wrk(e *env, addrs []string, d time.Duration, flags ...string) (r wrkResult, err error) {
+	if err := os.WriteFile(e.path("wrk.lua"), []byte(wrkScript), 0o644); err != nil {
+		return r, err
+	}
+	args := append(flags, "-t", strconv.Itoa(len(addrs)), "-c", strconv.Itoa(l.connections), "-d", strconv.Itoa(max(1, int(d.Seconds()))),
+		"--timeout", "10", "-s", e.path("wrk.lua"), "http://"+addrs[0]+requestPath, "--", strconv.Itoa(l.keys))
+	for _, addr := range addrs {
+		_, port, _ := strings.Cut(addr, ":")
+		args = append(args, port)
+	}
+	out, err := exec.CommandContext(e.ctx, "wrk", args...).CombinedOutput()
+	if err != nil {
+		return r, fmt.Errorf("wrk: %w: %s", err, out)
+	}
+	_, result, _ := strings.Cut(string(out), "\nresult")
+	if _, err := fmt.Sscan(result, &r.requests, &r.seconds, &r.refused, &r.failed); err != nil || r.requests == 0 {
+		return r, fmt.Errorf("wrk: %s", out)
+	}
+	return r, nil
+}
+
+// perCPUSecond converts the rate of a single server to requests per second of its CPU time. This estimates throughput on
+// a dedicated machine, where the load generator does not compete for CPU.
+func perCPUSecond(rate setup) setup {
+	return func(e *env) (measureFunc, error) {
+		measure, err := rate(e)
+		ticks := func() (float64, error) { // utime and stime, in units of 10 ms
+			return procSum(e.procs[0].Process.Pid, "stat", `\) (?:\S+ ){11}(\d+) (\d+)`)
+		}
+		return func(d time.Duration) (float64, error) {
+			first, err1 := ticks()
+			started := time.Now()
+			perSecond, err2 := measure(d)
+			last, err3 := ticks()
+			return perSecond * time.Since(started).Seconds() / ((last - first) / 100), errors.Join(err1, err2, err3)
+		}, err
+	}
+}
+
+// nginx is nginx with the given directives in its http block and in its only location.
+func nginx(workers int, http, location string) server {
+	return func(e *env) ([]string, error) {
+		addr := freeAddr()
+		return e.serve(addr, fmt.Sprintf(`daemon off; worker_processes %d; pid DIR/nginx%d.pid; error_log stderr;
+events { worker_connections 4096; }
+http {
+	access_log off; keepalive_requests 100000000; sendfile on; tcp_nopush on; %s
+	server { listen %s backlog=4096; location / { %s } }
+}`, workers, len(e.procs), http, addr, location), "nginx", "-c")
+	}
+}
+
+// caddy is Caddy with the given directives in its only site.
+func caddy(site string) server {
+	return func(e *env) ([]string, error) {
+		addr := freeAddr()
+		// The site matches any Host header.
+		_, port, _ := strings.Cut(addr, ":")
+		config := "{\nadmin off\nauto_https off\n}\n:" + port + " {\nbind 127.0.0.1\n" + site + "\n}"
+		return e.serve(addr, config, "caddy", "run", "--adapter", "caddyfile", "--config")
+	}
+}
+
+// uwsgi is uWSGI with two workers behind its HTTP router, and the given plugins and configuration lines.
+func uwsgi(plugins string, lines ...string) server {
+	return func(e *env) ([]string, error) {
+		addr := freeAddr()
+		return e.serve(addr, "[uwsgi]\nplugins = http,notfound,"+plugins+"\nhttp = "+addr+"\nhttp-keepalive = 1\nsocket = DIR/uwsgi.sock\n"+
+			"master = true\nprocesses = 2\ndisable-logging = true\n"+strings.Join(lines, "\n"), "uwsgi", "--ini")
+	}
+}
+
+// proxyTo starts an upstream that responds with three bytes, and then the proxy for the upstream's address.
+func proxyTo(proxy func(upstream string) server) server {
+	return func(e *env) ([]string, error) {
+		upstream, err := nginx(1, "", `return 200 "ok\n";`)(e)
+		if err != nil {
 			return nil, err
 		}
-		return exec.Command(binary, "run", ini, "--data", data), nil
-	}}
+		return proxy(upstream[0])(e)
+	}
 }
+
+// Each proxy keeps enough idle upstream connections for the whole load.
+var (
+	cohortProxy = proxyTo(func(upstream string) server { return cohortGateway(1, "route-run = proxy:"+upstream) })
+	nginxProxy  = proxyTo(func(upstream string) server {
+		return nginx(2, "upstream app { server "+upstream+"; keepalive 128; keepalive_requests 100000000; }",
+			`proxy_pass http://app; proxy_http_version 1.1; proxy_set_header Connection "";`)
+	})
+	caddyProxy = proxyTo(func(upstream string) server {
+		return caddy("reverse_proxy " + upstream + " {\ntransport http {\nkeepalive_idle_conns_per_host 128\n}\n}")
+	})
+)
 
 var (
-	ourFile      = cohortServer("cohort", "/4k", "static-map = /=DIR")
-	ourCount     = cohortServer("cohort", "/lim", cohortCounterConfig, "route = ^/lim static:DIR/3")
-	ourCountOnly = cohortServer("cohort", "/lim", cohortCounterConfig, "route = ^/lim return:200")
-	ourPlain     = cohortServer("no rules", "/x", "route-run = return:200")
-	ourTenRules  = cohortServer("ten rules", "/x", "route = ^/a1 return:403", "route = ^/b2/ return:403", "route = \\.php$ return:403", "route-host = ^other return:403",
+	cohortFile = cohortGateway(1, "static-map = /=DIR")
+	nginxFile  = nginx(2, "", "root DIR;")
+	caddyFile  = caddy("root * DIR\nfile_server")
+
+	cohortTenRules = cohortGateway(1, "route = ^/a1 return:403", "route = ^/b2/ return:403", "route = \\.php$ return:403", "route-host = ^other return:403",
 		"route-user-agent = bot return:403", "route-if = equal:${REQUEST_METHOD};PUT return:403", "route-qs = (^|&)evil= return:403", "route = ^/c/(.*)/d$ rewrite:/$1",
 		"route-if = startswith:${PATH_INFO};/admin return:403", "route-remote-addr = ^10\\. return:403", "route-run = return:200")
-
-	nginxFile  = nginxServer("/4k", "root DIR;")
-	nginxPlain = nginxServer("/lim", "location / { return 200; }")
-	caddyFile  = httpServer{"caddy", "/4k", func(dir, addr string) (*exec.Cmd, error) {
-		conf := filepath.Join(dir, "Caddyfile")
-		text := "{\n\tadmin off\n\tauto_https off\n}\nhttp://" + addr + " {\n\troot * " + dir + "\n\tfile_server\n}\n"
-		return exec.Command("caddy", "run", "--config", conf, "--adapter", "caddyfile"), os.WriteFile(conf, []byte(text), 0o644)
-	}}
-	uwsgiCount     = uwsgiServer("static:DIR/3")
-	uwsgiCountOnly = uwsgiServer("return:200")
 )
 
-// Configuration that increments a counter in a node-local cache for each request. uwsgiServer uses the same rule.
-const (
-	counterRule         = "route = ^/lim cacheinc:key=x,value=1,name=lim,expires=0"
-	cohortCounterConfig = "cache2 = name=lim,items=100000,blocksize=64,scope=node\n" + counterRule
-)
-
-// nginxServer describes nginx with the given directives in its server block and, optionally, in its http block.
-func nginxServer(path, server string, http ...string) httpServer {
-	return httpServer{"nginx", path, func(dir, addr string) (*exec.Cmd, error) {
-		conf := filepath.Join(dir, "nginx.conf")
-		text := "daemon off; worker_processes 2; pid DIR/nginx.pid; error_log DIR/nginx.log;\nevents { worker_connections 1024; }\n" +
-			"http { access_log off; keepalive_requests 100000000; sendfile on; tcp_nopush on; " + strings.Join(http, " ") +
-			" server { listen " + addr + "; " + server + " } }\n"
-		return exec.Command("nginx", "-c", conf), os.WriteFile(conf, []byte(strings.ReplaceAll(text, "DIR", dir)), 0o644)
-	}}
+// counterRules increment a counter in a node-local cache for each request, and then run an action.
+func counterRules(action string) string {
+	return "route = ^" + requestPath + " cacheinc:key=x,value=1,name=lim,expires=0\nroute = ^" + requestPath + " " + action
 }
 
-func uwsgiServer(action string) httpServer {
-	return httpServer{"uwsgi", "/lim", func(dir, addr string) (*exec.Cmd, error) {
-		ini := filepath.Join(dir, "uwsgi.ini")
-		text := "[uwsgi]\nplugins = http,router_cache,router_static,notfound\nhttp = " + addr + "\nhttp-keepalive = 1\nsocket = " + dir + "/uwsgi.sock\nmaster = true\nprocesses = 2\n" +
-			"disable-logging = true\ncache2 = name=lim,items=100000,blocksize=64\n" + counterRule + "\nroute = ^/lim " + action + "\n"
-		return exec.Command("uwsgi", "--ini", ini), os.WriteFile(ini, []byte(strings.ReplaceAll(text, "DIR", dir)), 0o644)
-	}}
+func cohortCounter(action string) server {
+	return cohortGateway(1, "cache2 = name=lim,items=100000,blocksize=64,scope=node", counterRules(action))
+}
+
+func uwsgiCounter(action string) server {
+	return uwsgi("router_cache,router_static", "cache2 = name=lim,items=100000,blocksize=64", counterRules(action))
 }

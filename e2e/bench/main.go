@@ -1,201 +1,213 @@
-// Command bench measures cohort against other products in the same run and prints the ratios.
+// Command bench measures cohort and other products in the same run, and compares the results with cohort's goals.
 //
-// Absolute numbers mostly reflect the machine. The two sides therefore alternate, each round yields one ratio, and the
-// median is compared with the goal. A product that cannot be run is reported as missing, never as passed. The exit code
-// is 1 if a goal is missed.
+// Absolute numbers mostly reflect the machine. The sides of a row therefore alternate, each round yields one ratio, and
+// the median is compared with the goal. A row that cannot be run, or in which an operation fails, is reported as failed.
+// The exit code is 1 if a row fails or misses its goal.
+//
+// The results of the rows named main/... are saved in the docs directory, with the table and chart that show them. The
+// command must run in its own source directory.
 package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
+	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
+	"syscall"
 	"time"
 
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/e2e/benchreport"
+)
+
+const (
+	repoRoot = "../.."
+	docsDir  = repoRoot + "/docs"
+)
+
+var (
+	rounds   = flag.Int("rounds", 5, "number of rounds per row")
+	duration = flag.Duration("duration", 2*time.Second, "duration of the load on each side per round; wrk uses whole seconds")
+	only     = flag.String("only", "", "run only the rows whose ID matches this regular expression, such as ^main/")
+	before   = flag.String("before", "", "path of an older cohort binary to measure as one more side")
+	save     = flag.Bool("save", true, "save the results of the main rows and update the documentation")
+	render   = flag.Bool("render", false, "update the documentation from the saved results, and measure nothing")
 )
 
 func main() {
-	rounds := flag.Int("rounds", 5, "number of rounds per comparison")
-	duration := flag.Duration("duration", 2*time.Second, "duration of the load on each side per round")
-	only := flag.String("only", "", "run only the comparisons that match this regular expression")
 	flag.Parse()
-	load, _ := os.ReadFile("/proc/loadavg") // informational only
-	fmt.Printf("load average before: %s", load)
-	missed := false
-	for _, b := range []struct {
-		name string
-		run  func(rounds int, duration time.Duration) (ratios []float64, goal float64, err error)
-	}{
-		{"batched writes against one operation per raft entry, 1024 callers, bolt", benchBatching},
-		{"committed increments, 3 nodes with TLS, against etcd 3.4 with peer TLS, 64 connections, bolt", func(r int, c time.Duration) ([]float64, float64, error) {
-			return benchCommittedWrites(r, c, 64, false)
-		}},
-		{"the same on raft-wal", func(r int, c time.Duration) ([]float64, float64, error) { return benchCommittedWrites(r, c, 64, true) }},
-		{"committed increments against etcd, 1024 connections, bolt (no goal)", func(r int, c time.Duration) ([]float64, float64, error) {
-			return benchCommittedWrites(r, c, 1024, false)
-		}},
-		{"rate limit: refusals of one key against return:429, 3 nodes", benchRefusals},
-		{"rate limit: admissions over 50,000 keys against cacheinc, 3 nodes", benchAdmissions},
-		{"rate limit: 100 bytes against the memory per key at a million keys", benchLimitMemory},
-		{"4 KiB file against nginx, 64 connections", benchThroughput(ourFile, nginxFile, 0.55)},
-		{"4 KiB file against caddy, 64 connections", benchThroughput(ourFile, caddyFile, 1.6)},
-		{"node-local counter and a 3-byte file, against uWSGI's cacheinc behind its http router", benchThroughput(ourCount, uwsgiCount, 4)},
-		{"the same, in requests per second of server CPU time", benchCPUEfficiency(ourCount, uwsgiCount, 4)},
-		{"the same, returning 200 without a file (no goal)", benchThroughput(ourCountOnly, uwsgiCountOnly, 0)},
-		{"machine limit: nginx returning 200 without a counter, against the same uWSGI (no goal)", benchThroughput(nginxPlain, uwsgiCountOnly, 0)},
-		{"cached login against bcrypt of cost 10", benchCachedLogin},
-		{"RADIUS logins against uWSGI's router_radius", benchLogins(radiusAction, testservers.FreeRADIUS, "router_radius")},
-		{"LDAP logins against uWSGI's ldap plugin", benchLogins(ldapAction, testservers.OpenLDAP, "ldap")},
-		{"WebDAV listing of 1,000 files against Apache mod_dav", benchListing(1000, 1/1.2)},
-		{"WebDAV listing of 20,000 files against Apache mod_dav", benchListing(20_000, 1)},
-		{"WebDAV PUT of 1 GiB against copying from a connection to a file", benchUpload},
-		{"ten non-matching rules against no rules", benchThroughput(ourTenRules, ourPlain, 0.95)},
-	} {
-		if wanted, err := regexp.MatchString(*only, b.name); err != nil || !wanted {
-			continue
-		}
-		fmt.Printf("\n%s\n", b.name)
-		ratios, goal, err := b.run(*rounds, *duration)
-		if err != nil {
-			fmt.Printf("  MISSING: %v\n", err)
-			missed = true
-			continue
-		}
-		slices.Sort(ratios)
-		median := ratios[len(ratios)/2]
-		verdict := "reported"
-		if goal > 0 {
-			verdict = "reached"
-			if median < goal {
-				verdict, missed = "MISSED", true
-			}
-		}
-		fmt.Printf("  ratio: median %.2f (%.2f to %.2f of %d rounds), goal %.2f: %s\n", median, ratios[0], ratios[len(ratios)-1], len(ratios), goal, verdict)
-	}
-	if missed {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	err := run(ctx)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}
 }
 
-// benchBatching runs the cachefsm benchmark that compares batched and unbatched writes over real files and TCP.
-func benchBatching(rounds int, _ time.Duration) ([]float64, float64, error) {
-	var ratios []float64
-	for range rounds {
-		cmd := exec.Command("go", "test", "-run", "^$", "-bench", "^BenchmarkPackedOverSingle$", "-benchtime", "3x", "./cachefsm")
-		cmd.Dir = "../.."
-		out, err := cmd.CombinedOutput()
-		if err != nil {
-			return nil, 0, fmt.Errorf("%w: %s", err, out)
-		}
-		m := regexp.MustCompile(`([\d.]+) packed/single`).FindSubmatch(out)
-		if m == nil {
-			return nil, 0, fmt.Errorf("no ratio in:\n%s", out)
-		}
-		ratio, err := strconv.ParseFloat(string(m[1]), 64)
-		if err != nil {
-			return nil, 0, err
-		}
-		fmt.Printf("  %s\n", regexp.MustCompile(`(?m)^BenchmarkPacked.*$`).Find(out))
-		ratios = append(ratios, ratio)
+func run(ctx context.Context) error {
+	if *render {
+		return benchreport.Update(docsDir, mainIDs())
 	}
-	return ratios, 10, nil
-}
-
-// benchCommittedWrites alternately loads three cohort nodes and three etcd nodes from n connections, each with one
-// operation in flight.
-func benchCommittedWrites(rounds int, duration time.Duration, n int, wal bool) ([]float64, float64, error) {
+	wanted, err := regexp.Compile(*only)
+	if err != nil {
+		return fmt.Errorf("parse -only: %w", err)
+	}
+	selected := slices.DeleteFunc(slices.Concat(mainRows, otherRows), func(r row) bool { return !wanted.MatchString(r.id) })
+	if len(selected) == 0 || *rounds < 1 {
+		return errors.New("nothing to measure; check -only and -rounds")
+	}
 	dir, err := os.MkdirTemp("", "cohort-bench-")
 	if err != nil {
-		return nil, 0, err
+		return err
 	}
 	defer os.RemoveAll(dir)
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	ours, err := startCohort(ctx, dir, wal)
-	if err != nil {
-		return nil, 0, err
+	binary := filepath.Join(dir, "cohort")
+	build := exec.CommandContext(ctx, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", binary, "./cmd/cohort")
+	build.Dir, build.Env = repoRoot, append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		return fmt.Errorf("build cohort: %w: %s", err, out)
 	}
-	defer ours.stop()
-	if err := ours.connect(ctx, n); err != nil {
-		return nil, 0, err
-	}
-	peer, err := startEtcd(ctx, dir)
-	if err != nil {
-		return nil, 0, err
-	}
-	defer peer.stop()
-	if err := peer.connect(ctx, n); err != nil {
-		return nil, 0, err
-	}
-	keys := make([]string, 1000)
-	for i := range keys {
-		keys[i] = fmt.Sprintf("key-%04d", i)
-	}
-	goal := map[string]float64{"64 false": 1.5, "64 true": 1.5}[fmt.Sprintf("%d %t", n, wal)]
-	var ratios []float64
-	for range rounds {
-		a := runLoad(ctx, duration, n, keys, ours.inc)
-		b := runLoad(ctx, duration, n, keys, peer.put)
-		fmt.Printf("  cohort %s | etcd %s\n", a, b)
-		if a.failed+b.failed > 0 {
-			return nil, 0, fmt.Errorf("failed operations: %d on cohort, %d on etcd", a.failed, b.failed)
+
+	load, _ := os.ReadFile("/proc/loadavg") // informational only
+	fmt.Printf("load average: %s", load)
+	var unmet []string
+	for _, r := range selected {
+		fmt.Printf("\n%s: %s\n", r.id, r.title)
+		result := benchreport.Row{
+			ID: r.id, Title: r.title, Unit: r.unit, LowerIsBetter: r.lowerIsBetter, Goal: r.goal,
+			Date: time.Now().Format(time.DateOnly), Cores: runtime.NumCPU(),
 		}
-		ratios = append(ratios, a.rate/b.rate)
-	}
-	return ratios, goal, nil
-}
-
-// loadResult holds the throughput, latency and failure count of one measurement.
-type loadResult struct {
-	rate     float64 // operations per second
-	p50, p99 time.Duration
-	failed   int64
-}
-
-func (f loadResult) String() string {
-	return fmt.Sprintf("%.0f/s p50 %.1f ms p99 %.1f ms", f.rate, ms(f.p50), ms(f.p99))
-}
-
-func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
-
-// runLoad runs n concurrent callers, each calling do in a loop for the given duration.
-func runLoad(ctx context.Context, duration time.Duration, n int, keys []string, do func(ctx context.Context, caller int, key string) error) loadResult {
-	ctx, cancel := context.WithTimeout(ctx, duration+10*time.Second)
-	defer cancel()
-	var failed atomic.Int64
-	took := make([][]time.Duration, n)
-	started := time.Now()
-	var wg sync.WaitGroup
-	for i := range n {
-		wg.Go(func() {
-			for k := i; time.Since(started) < duration; k++ {
-				at := time.Now()
-				if err := do(ctx, i, keys[k%len(keys)]); err != nil {
-					if failed.Add(1) == 1 {
-						fmt.Println("  first failure:", strings.TrimSpace(err.Error()))
-					}
-					continue
-				}
-				took[i] = append(took[i], time.Since(at))
+		result.Sides, err = r.measure(ctx, binary)
+		if ctx.Err() != nil {
+			return errors.New("interrupted")
+		}
+		if err != nil {
+			fmt.Printf("  %v\n", err)
+		}
+		verdict := result.Verdict()
+		fmt.Printf("  %s\n", result.Summary())
+		if verdict == benchreport.Missed || verdict == benchreport.Failed {
+			unmet = append(unmet, fmt.Sprintf("%s %s", r.id, verdict))
+		}
+		if *save && slices.Contains(mainIDs(), r.id) {
+			if err := benchreport.Update(docsDir, mainIDs(), result); err != nil {
+				return err
 			}
-		})
+		}
 	}
-	wg.Wait()
-	lasted := time.Since(started)
-	all := slices.Concat(took...)
-	slices.Sort(all)
-	if len(all) == 0 {
-		return loadResult{failed: failed.Load()}
+	if len(unmet) > 0 {
+		return errors.New(strings.Join(unmet, ", "))
 	}
-	return loadResult{
-		rate: float64(len(all)) / lasted.Seconds(), p50: all[len(all)/2], p99: all[len(all)*99/100], failed: failed.Load(),
+	return nil
+}
+
+func mainIDs() (ids []string) {
+	for _, r := range mainRows {
+		ids = append(ids, r.id)
 	}
+	return ids
+}
+
+// A row is one kind of work, done by cohort and by the sides that it is compared with.
+type row struct {
+	id, title, unit string
+	lowerIsBetter   bool
+	goal            benchreport.Goal
+	cohort          setup
+	others          []side
+
+	fromSource bool // the row measures the source tree instead of a binary, so -before does not apply
+	restart    bool // each measurement gets new servers, and no other side is running meanwhile
+	noWarmUp   bool // otherwise the first measurement of new servers is discarded
+}
+
+type side struct {
+	name  string
+	setup setup
+}
+
+// A setup starts the servers of one side in e, and returns the function that measures them.
+type setup func(e *env) (measureFunc, error)
+
+// A measureFunc takes one measurement. If it applies a continuous load, it does so for d.
+type measureFunc func(d time.Duration) (float64, error)
+
+// measure measures each side once per round. All servers have stopped when it returns.
+func (r row) measure(ctx context.Context, binary string) ([]benchreport.Side, error) {
+	sides := []side{{benchreport.Cohort, r.cohort}}
+	if *before != "" && !r.fromSource {
+		sides = append(sides, side{benchreport.Before, r.cohort})
+	}
+	sides = append(sides, r.others...)
+
+	envs := make([]*env, len(sides))
+	for i, s := range sides {
+		envs[i] = &env{ctx: ctx, binary: binary}
+		if s.name == benchreport.Before {
+			envs[i].binary = *before
+		}
+		defer envs[i].close()
+	}
+	measures := make([]measureFunc, len(sides))
+	results := make([]benchreport.Side, len(sides))
+	start := func(i int) (err error) {
+		if err := envs[i].open(); err != nil {
+			return err
+		}
+		measures[i], err = sides[i].setup(envs[i])
+		return err
+	}
+	warmUp := func(i int) (err error) {
+		if !r.noWarmUp {
+			_, err = measures[i](time.Second)
+		}
+		return err
+	}
+	record := func(i int) error {
+		value, err := measures[i](*duration)
+		results[i] = benchreport.Side{Name: sides[i].name, Values: append(results[i].Values, value)}
+		return err
+	}
+	stop := func(i int) error { envs[i].close(); return nil }
+	// eachSide runs the steps for one side after the other.
+	eachSide := func(steps ...func(i int) error) error {
+		for i, s := range sides {
+			for _, step := range steps {
+				if err := errors.Join(step(i), ctx.Err()); err != nil {
+					return fmt.Errorf("%s: %w", s.name, err)
+				}
+			}
+		}
+		return nil
+	}
+
+	steps := []func(int) error{start, warmUp, record, stop}
+	if !r.restart {
+		steps = []func(int) error{record}
+		if err := eachSide(start); err != nil {
+			return nil, err
+		}
+		if err := eachSide(warmUp); err != nil {
+			return nil, err
+		}
+	}
+	for round := range *rounds {
+		if err := eachSide(steps...); err != nil {
+			return nil, err
+		}
+		var line []string
+		for _, s := range results {
+			line = append(line, s.Name+" "+benchreport.Format(s.Values[round], r.unit))
+		}
+		fmt.Printf("  %s\n", strings.Join(line, " | "))
+	}
+	return results, nil
 }

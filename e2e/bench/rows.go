@@ -1,0 +1,180 @@
+package main
+
+import (
+	"github.com/cohortd/cohort/e2e/benchreport"
+	"github.com/cohortd/cohort/internal/testservers"
+)
+
+// times is a goal for cohort's value divided by that of another side.
+func times(ratio float64, side string) benchreport.Goal {
+	return benchreport.Goal{Value: ratio, Against: side}
+}
+
+// absolute is a goal in the unit of the row.
+func absolute(value float64) benchreport.Goal { return benchreport.Goal{Value: value} }
+
+// The loads on rate limiters, and limits that they stay far below.
+var (
+	oneKey   = httpLoad{connections: 64, keys: 1}
+	manyKeys = httpLoad{connections: 64, keys: 50_000}
+	crowd    = httpLoad{connections: 512, keys: 50_000}
+	refusals = httpLoad{connections: 64, keys: 1, refused: true}
+)
+
+const (
+	hotLimit  = 100_000_000 // per minute
+	coldLimit = 1000        // per minute
+)
+
+// plain is the load on a single server.
+var plain = httpLoad{connections: 64}
+
+// mainRows are the rows of the generated table in docs/performance.md.
+var mainRows = []row{
+	{
+		id: "main/no-limit", title: "Gateway without a limit", unit: "/s", goal: times(0.9, benchreport.Before),
+		cohort: oneKey.on(cohortGateway(3, "route-run = return:200")),
+	},
+	{
+		id: "main/hot-key", title: "Admitted, one hot key", unit: "/s", goal: times(0.9, "no limit"),
+		cohort: oneKey.on(cohortLimiter(3, hotLimit)),
+		others: []side{
+			{"no limit", oneKey.on(cohortGateway(3, "route-run = return:200"))},
+			{"HAProxy", oneKey.on(haproxyLimiter(hotLimit))},
+		},
+	},
+	manyKeysRow("main/keys-64", "Admitted, 50,000 keys", manyKeys, 0.5),
+	manyKeysRow("main/keys-512", "Admitted, 50,000 keys, 512 connections", crowd, 0.75),
+	{
+		id: "main/seven-nodes", title: "Admitted, 50,000 keys, seven nodes", unit: "/s", goal: times(0.6, "three nodes"),
+		cohort:  manyKeys.on(cohortLimiter(7, coldLimit)),
+		others:  []side{{"three nodes", manyKeys.on(cohortLimiter(3, coldLimit))}},
+		restart: true, // so many idle nodes would take CPU time from the side that is measured
+	},
+	overAdmissionRow("main/over-admission-large", "Admitted / limit, limit of 10,000", 10_000),
+	overAdmissionRow("main/over-admission-small", "Admitted / limit, limit of 100", 100),
+	{
+		id: "main/proxy", title: "Reverse proxy, small response", unit: "/s", goal: times(0.6, "nginx"),
+		cohort: plain.on(cohortProxy),
+		others: []side{{"nginx", plain.on(nginxProxy)}, {"Caddy", plain.on(caddyProxy)}},
+	},
+	incrementsRow("main/increments", "Replicated increments", 64, "bolt", times(2.5, "etcd")),
+	{
+		id: "main/failover", title: "Leader killed, until the next write", unit: "s", lowerIsBetter: true, goal: absolute(1),
+		cohort:  failover(cohortStore("bolt")),
+		others:  []side{{"etcd", failover(etcdStore())}},
+		restart: true, noWarmUp: true,
+	},
+	{
+		id: "main/idle-disk", title: "Idle node, disk writes", unit: "KB/s", lowerIsBetter: true, goal: absolute(40),
+		cohort: idleDiskWrites(idleCohort),
+		others: []side{{"etcd", idleDiskWrites(etcdStore())}},
+	},
+	{
+		id: "main/idle-memory", title: "Idle node, resident memory", unit: "MB", lowerIsBetter: true, goal: absolute(40),
+		cohort: idleMemory(idleCohort),
+		others: []side{{"etcd", idleMemory(etcdStore())}},
+	},
+}
+
+// otherRows are only printed.
+var otherRows = []row{
+	incrementsRow("counter/wal", "Replicated increments on raft-wal", 64, "wal", times(1.5, "etcd")),
+	incrementsRow("counter/1024", "Replicated increments, 1024 connections", 1024, "bolt", benchreport.Goal{}),
+	{
+		id: "counter/batching", title: "Batched operations / one per log entry, 1024 callers", goal: absolute(10),
+		cohort:     goBenchmark("./cachefsm", "^BenchmarkPackedOverSingle$", "3x", "packed/single"),
+		fromSource: true, noWarmUp: true,
+	},
+	{
+		id: "limit/refusals", title: "Refusals of one key", unit: "/s", goal: times(0.9, "return:429"),
+		cohort: refusals.on(cohortLimiter(3, 1)),
+		others: []side{
+			{"return:429", refusals.on(cohortGateway(3, "route-run = return:429"))},
+			{"cacheinc", refusals.on(cohortGateway(3, benchCache,
+				"route-run = cacheinc:key=${HTTP_X_KEY},expires=60,var=N", "route-if = >:${N};1 return:429", "route-run = return:200"))},
+			{"nginx", refusals.on(thrice(nginxLimiter(1)))},
+		},
+	},
+	{
+		id: "limit/memory", title: "Live heap per key, at a million keys", unit: "bytes", lowerIsBetter: true, goal: absolute(100),
+		cohort:     goBenchmark("./cachefsm/ratelimit", "^BenchmarkMillionKeys$/^memory$", "1x", "bytes/key"),
+		fromSource: true, noWarmUp: true,
+	},
+	{
+		id: "http/file-nginx", title: "4 KiB file", unit: "/s", goal: times(0.55, "nginx"),
+		cohort: plain.on(cohortFile), others: []side{{"nginx", plain.on(nginxFile)}},
+	},
+	{
+		id: "http/file-caddy", title: "4 KiB file", unit: "/s", goal: times(1.6, "Caddy"),
+		cohort: plain.on(cohortFile), others: []side{{"Caddy", plain.on(caddyFile)}},
+	},
+	{
+		id: "http/counter", title: "Node-local counter and a 3-byte file", unit: "/s",
+		cohort: plain.on(cohortCounter("static:DIR/3")), others: []side{{"uWSGI", plain.on(uwsgiCounter("static:DIR/3"))}},
+	},
+	{
+		id: "http/counter-cpu", title: "Node-local counter and a 3-byte file, per second of server CPU time", unit: "/s",
+		cohort: perCPUSecond(plain.on(cohortCounter("static:DIR/3"))),
+		others: []side{{"uWSGI", perCPUSecond(plain.on(uwsgiCounter("static:DIR/3")))}},
+	},
+	{
+		id: "http/counter-only", title: "Node-local counter and an empty response", unit: "/s",
+		cohort: plain.on(cohortCounter("return:200")),
+		others: []side{
+			{"uWSGI", plain.on(uwsgiCounter("return:200"))},
+			{"nginx without a counter", plain.on(nginx(2, "", "return 200;"))},
+		},
+	},
+	{
+		id: "http/rules", title: "Ten rules that do not match", unit: "/s", goal: times(0.95, "no rules"),
+		cohort: plain.on(cohortTenRules), others: []side{{"no rules", plain.on(cohortGateway(1, "route-run = return:200"))}},
+	},
+	{
+		id: "login/cached", title: "Cached logins", unit: "/s", goal: times(10_000, "bcrypt of cost 10"),
+		cohort: basicLogins(""), others: []side{{"bcrypt of cost 10", basicLogins(";cache=0")}}, fromSource: true,
+	},
+	loginRow("login/radius", "RADIUS logins", testservers.FreeRADIUS, radiusRule, ",cache=0,message_authenticator=auto", "router_radius"),
+	loginRow("login/ldap", "LDAP logins", testservers.OpenLDAP, ldapRule, ";cache=0", "ldap"),
+	{
+		id: "webdav/list-small", title: "WebDAV listings of 1,000 files", unit: "/s", goal: times(1/1.2, "Apache"),
+		cohort: listings(cohortShare, 1000), others: []side{{"Apache", listings(apacheShare, 1000)}},
+	},
+	{
+		id: "webdav/list-large", title: "WebDAV listings of 20,000 files", unit: "/s", goal: times(1, "Apache"),
+		cohort: listings(cohortShare, 20_000), others: []side{{"Apache", listings(apacheShare, 20_000)}},
+	},
+	{
+		id: "webdav/upload", title: "WebDAV PUT of 1 GiB", unit: "MiB/s", goal: times(0.9, "plain copy"),
+		cohort: upload, others: []side{{"plain copy", plainCopy}}, noWarmUp: true,
+	},
+}
+
+func manyKeysRow(id, title string, load httpLoad, ofNginx float64) row {
+	return row{
+		id: id, title: title, unit: "/s", goal: times(ofNginx, "nginx"),
+		cohort: load.on(cohortLimiter(3, coldLimit)),
+		others: []side{{"nginx", load.on(thrice(nginxLimiter(coldLimit)))}, {"HAProxy", load.on(haproxyLimiter(coldLimit))}},
+	}
+}
+
+func overAdmissionRow(id, title string, limit int) row {
+	return row{
+		id: id, title: title, lowerIsBetter: true, goal: absolute(1),
+		cohort: neverAboveOne(overAdmission(cohortLimiter(3, limit), limit)),
+		others: []side{
+			{"HAProxy", overAdmission(haproxyLimiter(limit), limit)},
+			{"three nginx", overAdmission(three(nginxLimiter(limit)), limit)},
+		},
+		noWarmUp: true,
+	}
+}
+
+func incrementsRow(id, title string, connections int, raftLog string, goal benchreport.Goal) row {
+	return row{
+		id: id, title: title, unit: "/s", goal: goal,
+		cohort: writes(cohortStore(raftLog), connections),
+		// With its default timeouts, etcd could hold elections under this load.
+		others: []side{{"etcd", writes(etcdStore("--heartbeat-interval", "500", "--election-timeout", "5000"), connections)}},
+	}
+}

@@ -1,0 +1,80 @@
+package benchreport
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestGeneratedFilesMatchResults(t *testing.T) {
+	const docs = "../../docs"
+	rows, err := load(docs)
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := generate(docs, rows)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range files {
+		if got, err := os.ReadFile(filepath.Join(docs, name)); err != nil || string(got) != want {
+			t.Errorf("docs/%s is out of date (%v); run `go run . -render` in e2e/bench", name, err)
+		}
+	}
+}
+
+func TestVerdictComparesMedianWithGoal(t *testing.T) {
+	// The ratios of the rounds are 0.5, 2 and 0.75. The ratio of the medians would be 1.
+	sides := []Side{{Cohort, []float64{10, 20, 30}}, {"peer", []float64{20, 10, 40}}}
+	for name, c := range map[string]struct {
+		row  Row
+		want Verdict
+	}{
+		"ratio at the goal":    {Row{Sides: sides, Goal: Goal{0.75, "peer"}}, Met},
+		"ratio below the goal": {Row{Sides: sides, Goal: Goal{0.8, "peer"}}, Missed},
+		"at the maximum":       {Row{Sides: sides, Goal: Goal{Value: 20}, LowerIsBetter: true}, Met},
+		"above the maximum":    {Row{Sides: sides, Goal: Goal{Value: 19}, LowerIsBetter: true}, Missed},
+		"no goal":              {Row{Sides: sides}, Reported},
+		"no older build":       {Row{Sides: sides, Goal: Goal{0.9, Before}}, Reported},
+		"no measurement":       {Row{Goal: Goal{0.9, Before}}, Failed},
+	} {
+		if got := c.row.Verdict(); got != c.want {
+			t.Errorf("%s: got %s, want %s", name, got, c.want)
+		}
+	}
+}
+
+func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
+	docs := t.TempDir()
+	for name, text := range map[string]string{resultsFile: `{"version": 1}`, pageFile: "head\n" + tableStart + tableEnd + "tail\n"} {
+		if err := os.WriteFile(filepath.Join(docs, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	row := func(id string, value float64) Row {
+		return Row{
+			ID: id, Title: id, Unit: "/s", Goal: Goal{0.5, "peer"}, Date: "2026-01-02", Cores: 2,
+			Sides: []Side{{Cohort, []float64{value}}, {Before, []float64{12.34}}, {"peer", []float64{40_049}}},
+		}
+	}
+	if err := Update(docs, []string{"a", "b", "removed", "c"}, row("c", 1), row("b", 1), row("a", 30_000), row("removed", 1)); err != nil {
+		t.Fatal(err)
+	}
+	if err := Update(docs, []string{"a", "b", "c"}, row("b", 4000), Row{ID: "c", Title: "c"}); err != nil {
+		t.Fatal(err)
+	}
+	want := strings.Join([]string{
+		"head\n" + tableStart,
+		"| Work | Before | cohort | In the same run | Goal | Result |",
+		"|---|---|---|---|---|---|",
+		"| a | 12.3/s | **30,000/s** | peer 40,000/s | ≥ 0.50 × peer | met: 0.75 × (0.75-0.75) |",
+		"| b | 12.3/s | **4,000/s** | peer 40,000/s | ≥ 0.50 × peer | missed: 0.10 × (0.10-0.10) |",
+		"| c |  | **none** |  | none | failed |",
+		"\nMeasured: 2026-01-02, 2 cores, 1 rounds.\n",
+		tableEnd + "tail\n",
+	}, "\n")
+	if got, err := os.ReadFile(filepath.Join(docs, pageFile)); err != nil || string(got) != want {
+		t.Errorf("got (%v):\n%s\nwant:\n%s", err, got, want)
+	}
+}
