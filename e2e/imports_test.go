@@ -37,7 +37,7 @@ var layers = map[string][]string{
 	"internal/membersvc": {"api", "cachefsm", "internal/atomicfile", "internal/cluster"},
 	"internal/readiness": {"cachefsm"},
 	"internal/monitor":   {"api", "daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
-	"internal/limiter":   {"cachefsm/op", "cachefsm/ratelimit", "internal/suggest", "router"},
+	"internal/limiter":   {"cachefsm/op", "cachefsm/ratelimit", "internal/clock", "internal/suggest", "router"},
 	"internal/procsetup": {"daemons", "internal/config", "internal/gateway", "internal/hooks"},
 	"internal/uwsgigate": {"internal/clock", "internal/uwsgilegion", "legion"},
 	"internal/upgrade":   {"internal/uwsgilegion", "internal/stats", "cachefsm/history", "internal/health", "api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/clusterhealth", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
@@ -11,12 +12,29 @@ import (
 
 // connectLimiter connects the limiter to the cache group and to the limiters of the other nodes.
 func (n *Node) connectLimiter() {
-	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}}
+	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock, PrefetchSupported: n.prefetchSupported}
 	if n.cluster != nil {
 		c.Peers = limiterPeers{n}
 		n.cluster.Handle(limiterFrame, n.limiter.HandlePeer)
 	}
 	n.limiter.Connect(c)
+}
+
+// prefetchSupported reports whether every replica of the cache group is known to apply prefetch ops. A replica that is
+// down replays the log when it returns, so one whose version is unknown counts as too old.
+func (n *Node) prefetchSupported() bool {
+	if n.cluster == nil {
+		return true
+	}
+	current := map[string]bool{n.id.ID: true}
+	for _, m := range n.cluster.Members() {
+		if m.Meta.Protocol >= prefetchProtocol {
+			current[m.ID] = true
+		} else if m.Alive { // it may be about to join the group
+			return false
+		}
+	}
+	return !slices.ContainsFunc(slices.Concat(n.cache.Members()), func(id string) bool { return !current[id] })
 }
 
 // limiterQuorum adapts the cache group to the limiter.
@@ -54,6 +72,7 @@ func limitStats(limits []limiter.Status) (all []stats.Limit) {
 			Name: s.Name, Keys: s.Keys, MaxKeys: s.MaxKeys, Evictions: s.Evictions,
 			Allowed: s.Allowed, Refused: s.Refused, RefusedFromMemory: s.RefusedFromMemory, ShadowRefused: s.ShadowRefused,
 			Exempt: s.Exempt, Errors: s.Errors, Fallbacks: s.Fallbacks, Fallback: s.Fallback, DifferingNodes: len(s.Differs),
+			Prefetched: s.Prefetched, Prefetches: s.Prefetches,
 		})
 	}
 	return all

@@ -51,7 +51,10 @@ const (
 )
 
 // protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
-const protocol = 5
+const protocol = 6
+
+// prefetchProtocol is the first cluster protocol version that replicates prefetched rate limit tokens.
+const prefetchProtocol = 6
 
 // cachePolicyProtocol is the first cluster protocol version that replicates math_initial and purge_lru.
 const cachePolicyProtocol = 5

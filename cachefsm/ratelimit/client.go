@@ -229,20 +229,32 @@ func (c *Client) markRelaxed(key Key, r op.Result) {
 // Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done. After
 // an error the debit may still be applied; a concurrency slot that is taken that way expires by itself.
 func (c *Client) Debit(ctx context.Context, checks []Check) (Decision, error) {
+	d, _, err := c.debit(ctx, checks, 0)
+	return d, err
+}
+
+// debit submits a debit op, or a prefetch op if want is positive.
+func (c *Client) debit(ctx context.Context, checks []Check, want int64) (Decision, *Grant, error) {
 	if err := validateChecks(checks); err != nil {
-		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return Decision{}, nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	id, err := c.identity(ctx)
 	if err != nil {
-		return Decision{}, err
+		return Decision{}, nil, err
 	}
-	r, err := c.do(ctx, encodeDebit(id.epoch, checks))
+	var o []byte
+	if want > 0 {
+		o = encodePrefetch(id.epoch, checks, want)
+	} else {
+		o = encodeDebit(id.epoch, checks)
+	}
+	r, err := c.do(ctx, o)
 	if err != nil {
-		return Decision{}, err
+		return Decision{}, nil, err
 	}
-	result, ok := decodeDebitResult(r.Bytes, len(checks))
+	result, ok := decodeDebitResult(r.Bytes, len(checks), want)
 	if !ok {
-		return Decision{}, errors.New("malformed result of a rate limit debit")
+		return Decision{}, nil, errors.New("malformed result of a rate limit debit")
 	}
 	c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
 	if result.Allowed {
@@ -253,7 +265,7 @@ func (c *Client) Debit(ctx context.Context, checks []Check) (Decision, error) {
 			c.mu.Unlock()
 		}
 	}
-	return result.Decision, nil
+	return result.Decision, newGrant(id.epoch, r.Num, checks, &result), nil
 }
 
 func validateChecks(checks []Check) error {

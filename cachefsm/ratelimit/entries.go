@@ -7,7 +7,8 @@ import (
 
 const (
 	// windowBuckets is the number of buckets per period. Requests in one bucket share an entry, so a window has at most
-	// windowBuckets+1 entries and counts a request for at most 1/windowBuckets of a period too long.
+	// windowBuckets+1 entries and counts a request for at most 1/windowBuckets of a period too long. Prefetched tokens
+	// are counted in the future, which adds up to two entries.
 	windowBuckets = 16
 	// quotaGrace is how long a calendar entry outlives its period. A node whose wall clock is behind by less than this
 	// cannot start the period again.
@@ -69,13 +70,16 @@ func (es entries) findSlot(id int64) int {
 	return slices.IndexFunc(es, func(e entry) bool { return e.series == slotSeries && e.value == id })
 }
 
-// addToWindow counts cost at the time at, which must not precede the other entries of the window.
+// addToWindow counts cost at the time at. Entries of prefetched tokens can be later than that.
 func (es entries) addToWindow(s series, at time.Duration, cost int64) entries {
 	i := es.findBucket(s, at)
 	if i < 0 {
-		return append(es, entry{s, at + s.period(), cost})
+		if i = slices.IndexFunc(es, func(e entry) bool { return e.series == s && e.latest() > at }); i < 0 {
+			i = len(es)
+		}
+		return slices.Insert(es, i, entry{s, at + s.period(), cost})
 	}
-	es[i].expires = at + s.period()
+	es[i].expires = max(es[i].expires, at+s.period())
 	es[i].value += cost
 	return es
 }
@@ -108,6 +112,13 @@ func (es entries) inherit(rates []Rate, at time.Duration) entries {
 	return es
 }
 
+// mayInherit reports whether inherit could move entries to another window.
+func (es entries) mayInherit(rates []Rate) bool {
+	return slices.ContainsFunc(rates, func(r Rate) bool {
+		return r.Kind == Window && !slices.ContainsFunc(es, func(e entry) bool { return e.series == windowSeries(r.Period) })
+	})
+}
+
 // usage returns how much of a rate is used, and the value of RateStatus.Reset.
 func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, reset time.Duration) {
 	switch r.Kind {
@@ -115,7 +126,7 @@ func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, res
 		s := windowSeries(r.Period)
 		for _, e := range slices.Backward(es) {
 			if e.series == s {
-				used, reset = used+e.value, e.expires-at
+				used, reset = used+e.value, min(e.expires-at, r.Period)
 			}
 		}
 	case Day, Month:

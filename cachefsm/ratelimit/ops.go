@@ -9,41 +9,47 @@ import (
 
 // The encoding of ops and results. Numbers are unsigned varints; names, keys and tokens have a length prefix.
 //
-//	op      = kind version epoch body
-//	init    = salt
-//	debit   = count { limit key shadow cost max-keys now day-left month-left rates }
-//	finish  = count { limit key slot refund token }
-//	renew   = count { limit key slot }
-//	reset   = limit key
-//	set     = limit key rates
-//	unset   = limit key
-//	rates   = count { kind n period }
-//	token   = generation time { series }
+//	op       = kind version epoch body
+//	init     = salt
+//	debit    = count { limit key shadow cost max-keys now day-left month-left rates }
+//	finish   = count { limit key slot refund token }
+//	renew    = count { limit key slot }
+//	reset    = limit key
+//	set      = limit key rates
+//	unset    = limit key
+//	prefetch = want debit
+//	return   = count { serial unused }
+//	rates    = count { kind n period }
+//	token    = generation time { series }
 //
 // The result of init has the epoch in Num and the salt in Bytes. The other results have the op's serial number in Num.
 // A debit also returns, in Bytes:
 //
 //	time allowed { flags retry-after count { kind n period remaining reset } token }
 //
-// The token is empty if the limit was not debited.
+// The token is empty if the limit was not debited. A prefetch returns the same, followed by the number of prefetched
+// tokens and, unless that is 0, by one token for each limit with which to refund a request that spends one.
 const (
 	// FirstKind is the lowest first byte of an op of this package. Lower values belong to the other state machines of
 	// the raft group. A number must never be reused.
 	FirstKind = 128
 
-	kindInit   = 128
-	kindDebit  = 129
-	kindFinish = 130
-	kindRenew  = 131
-	kindReset  = 132
-	kindSet    = 133
-	kindUnset  = 134
+	kindInit     = 128
+	kindDebit    = 129
+	kindFinish   = 130
+	kindRenew    = 131
+	kindReset    = 132
+	kindSet      = 133
+	kindUnset    = 134
+	kindPrefetch = 135
+	kindReturn   = 136
 
-	// opVersion is the second byte of every op. A replica that receives a later version cannot compute the same state
-	// as its peers, and reports that it has diverged.
-	opVersion = 1
+	// opVersion is the latest version of an op, which is its second byte. A replica that receives a later version cannot
+	// compute the same state as its peers, and reports that it has diverged.
+	opVersion = 2
 
 	maxRenewals = 1024 // slots in one renew op
+	maxReturns  = 1024 // grants in one return op
 )
 
 // Flags of a Status in the result of a debit.
@@ -53,8 +59,17 @@ const (
 	flagOverridden
 )
 
+// versionOf returns the version that introduced a kind of op. Ops carry it, so that older replicas can apply the kinds
+// that they know.
+func versionOf(kind byte) byte {
+	if kind >= kindPrefetch {
+		return 2
+	}
+	return 1
+}
+
 func appendHeader(b []byte, kind byte, epoch uint64) []byte {
-	return op.AppendUvarint(append(b, kind, opVersion), epoch)
+	return op.AppendUvarint(append(b, kind, versionOf(kind)), epoch)
 }
 
 func appendInt[T ~int | ~int64](b []byte, v T) []byte { return op.AppendUvarint(b, uint64(v)) }
@@ -85,7 +100,15 @@ func bitIf(set bool, value byte) byte {
 func encodeInit(salt Salt) []byte { return op.AppendBytes(appendHeader(nil, kindInit, 0), salt[:]) }
 
 func encodeDebit(epoch uint64, checks []Check) []byte {
-	b := appendInt(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit, epoch), len(checks))
+	return appendChecks(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit, epoch), checks)
+}
+
+func encodePrefetch(epoch uint64, checks []Check, want int64) []byte {
+	return appendChecks(appendInt(appendHeader(nil, kindPrefetch, epoch), want), checks)
+}
+
+func appendChecks(b []byte, checks []Check) []byte {
+	b = appendInt(b, len(checks))
 	for i := range checks {
 		c := &checks[i]
 		b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1))
@@ -205,15 +228,19 @@ func (d *decoder) finishItem() finishItem {
 	return f
 }
 
-// debitResult is the decoded result of a debit op.
+// debitResult is the decoded result of a debit or prefetch op.
 type debitResult struct {
 	Decision
 	at     time.Duration
 	tokens [MaxChecks][]byte // alias the result
+
+	granted     int64 // number of prefetched tokens
+	grantTokens [][]byte
 }
 
-// decodeDebitResult decodes the result of a debit op with the given number of checks.
-func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
+// decodeDebitResult decodes the result of a debit op with the given number of checks, or that of a prefetch
+// op if want is positive.
+func decodeDebitResult(b []byte, checks int, want int64) (r debitResult, ok bool) {
 	d := newDecoder(b)
 	r.at, r.Allowed = d.duration(), d.int(0, 1) == 1
 	r.Limits = make([]Status, checks)
@@ -226,6 +253,14 @@ func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 			st.Rates[j] = RateStatus{d.rate(), d.int(0, MaxCount), d.duration()}
 		}
 		r.Limits[i], r.tokens[i] = st, d.Bytes()
+	}
+	if want > 0 {
+		r.granted = d.int(0, want)
+	}
+	if r.granted > 0 {
+		for range checks {
+			r.grantTokens = append(r.grantTokens, d.Bytes())
+		}
 	}
 	return r, d.done()
 }

@@ -16,6 +16,13 @@
 // error of the leaders' clocks. A request is admitted only by the result of a committed debit. If the result is lost,
 // the debit remains and nothing is admitted.
 //
+// # Prefetched tokens
+//
+// [Client.Prefetch] debits further requests in advance, which the node then admits from memory. It may do so for
+// [TokenLifetime], counted from before it sent the op and therefore from before the op's timestamp. The tokens use up
+// the rate at once, but expire as if they had been spent at the end of that time. A token thus stays counted for at
+// least one period after the request that spent it, like any other debit, however late the result arrives.
+//
 // # Structure
 //
 // [Replica] is one node's copy of the state, and is what the raft group drives. [Client] encodes ops, decodes their

@@ -39,12 +39,12 @@ func (r *Replica) Advance(at time.Duration) {
 // Read returns op.Invalid, because there are no read-only ops. Use Client.Peek.
 func (r *Replica) Read([]byte) op.Result { return op.Result{Code: op.Invalid} }
 
-// Timed reports whether any key is stored. The leader's ticks then remove expired keys, and limit the cluster time that
-// a change of leader loses.
+// Timed reports whether any key or grant is stored. The leader's ticks then remove expired ones, and limit the cluster
+// time that a change of leader loses.
 func (r *Replica) Timed() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 })
+	return len(r.state.grants.list) > 0 || slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 })
 }
 
 // Snapshot captures the state and returns a function that writes it. The function may run concurrently with all methods.
@@ -85,7 +85,7 @@ func (r *Replica) Restore(from io.Reader) (adopt func(), err error) {
 // the last applied op.
 func (r *Replica) peek(checks []Check) (limits []Status, serial uint64) {
 	limits = make([]Status, len(checks))
-	var buf [2 * (windowBuckets + 1)]entry
+	var buf [2 * (windowBuckets + 3)]entry
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	at := max(r.clock.now(), r.state.at)
@@ -99,7 +99,7 @@ func (r *Replica) peek(checks []Check) (limits []Status, serial uint64) {
 		}
 		es := t.load(buf[:0], t.find(c.Key), at).inherit(rates, at)
 		limits[i] = es.status(make([]RateStatus, 0, len(rates)), rates, c.Cost, at, cal)
-		limits[i].Overridden = overridden
+		limits[i].Overridden, limits[i].RetryAfter = overridden, r.state.grants.retryAfter(c.Limit, c.Key, limits[i].RetryAfter)
 	}
 	return limits, r.state.serial
 }

@@ -15,13 +15,17 @@ import (
 
 // The encoding of a snapshot, with the conventions of the ops:
 //
-//	snapshot = version diverged time epoch serial salt count { table } end
+//	snapshot = version diverged time epoch serial salt count { table } [ count { grant } ] end
 //	table    = name cursor evictions count { key rates } count { key generation count { series expires value } }
+//	grant    = serial time tokens count { limit key generation cost count { series } }
 //
 // Tables are sorted by name and overrides by key. Records keep their order. A state without a salt is encoded as no
 // bytes at all, which is also what an earlier version wrote in its place.
+//
+// Version 2 added the grants. A state without any is written as version 1, so that older replicas can restore it and
+// compute the same digest.
 const (
-	snapshotVersion = 1
+	snapshotVersion = 2
 	snapshotEnd     = 0xed
 )
 
@@ -30,7 +34,11 @@ func (s *state) snapshot() func(io.Writer) error {
 	if s.epoch == 0 && !s.diverged {
 		return func(io.Writer) error { return nil }
 	}
-	head := appendInt([]byte{snapshotVersion, bitIf(s.diverged, 1)}, s.at)
+	version, tail := byte(1), []byte(nil)
+	if len(s.grants.list) > 0 {
+		version, tail = snapshotVersion, appendGrants(nil, s.grants.list)
+	}
+	head := appendInt([]byte{version, bitIf(s.diverged, 1)}, s.at)
 	head = op.AppendBytes(op.AppendUvarint(op.AppendUvarint(head, s.epoch), s.serial), s.salt[:])
 	head = appendInt(head, len(s.tables))
 	var tables []*table
@@ -43,6 +51,7 @@ func (s *state) snapshot() func(io.Writer) error {
 		for _, t := range tables {
 			t.write(w)
 		}
+		w.Write(tail)
 		w.WriteByte(snapshotEnd)
 		if err := w.Flush(); err != nil {
 			return fmt.Errorf("write rate limit snapshot: %w", err)
@@ -73,6 +82,20 @@ func (t *table) write(w *bufio.Writer) {
 
 func appendEntry(b []byte, e entry) []byte {
 	return appendInt(appendInt(appendInt(b, e.series), e.expires), e.value)
+}
+
+func appendGrants(b []byte, list []grant) []byte {
+	b = appendInt(b, len(list))
+	for _, g := range list {
+		b = appendInt(appendInt(appendInt(op.AppendUvarint(b, g.serial), g.at), g.tokens), len(g.debits))
+		for _, d := range g.debits {
+			b = appendInt(appendInt(op.AppendUvarint(appendTarget(b, d.limit, d.key), d.generation), d.cost), len(d.series))
+			for _, window := range d.series {
+				b = appendInt(b, window)
+			}
+		}
+	}
+	return b
 }
 
 // readState decodes a snapshot.
@@ -110,8 +133,9 @@ func (in snapshotReader) int() int64 {
 func (in snapshotReader) fill(b []byte) { in.require(copy(b, in.Bytes(len(b))) == len(b)) }
 
 func (s *state) read(in snapshotReader) {
-	if v := in.Byte(); v != snapshotVersion {
-		in.Fail(fmt.Errorf("unsupported version %d", v))
+	version := in.Byte()
+	if version < 1 || version > snapshotVersion {
+		in.Fail(fmt.Errorf("unsupported version %d", version))
 	}
 	s.diverged, s.at = in.Count(1) == 1, time.Duration(in.int())
 	s.epoch, s.serial = uint64(in.int()), uint64(in.int())
@@ -123,7 +147,34 @@ func (s *state) read(in snapshotReader) {
 		in.require(t.name > previous)
 		s.tables, previous = append(s.tables, t), t.name
 	}
+	if version > 1 {
+		last := uint64(0)
+		for n := in.Count(maxGrants); n > 0 && in.Err() == nil; n-- {
+			g := readGrant(in)
+			in.require(g.serial > last)
+			s.grants.add(g)
+			last = g.serial
+		}
+	}
 	in.require(in.Byte() == snapshotEnd)
+}
+
+func readGrant(in snapshotReader) grant {
+	g := grant{serial: in.Uvarint(), at: time.Duration(in.int()), tokens: int64(in.Count(MaxTokens))}
+	for range in.Count(MaxChecks) {
+		var d grantDebit
+		d.limit = in.String(MaxName)
+		in.fill(d.key[:])
+		d.generation, d.cost = in.Uvarint(), in.int()
+		in.require(d.cost <= MaxCount)
+		for range in.Count(MaxRates) {
+			window := series(in.int())
+			in.require(window.kind() == Window && window.valid())
+			d.series = append(d.series, window)
+		}
+		g.debits = append(g.debits, d)
+	}
+	return g
 }
 
 func readTable(in snapshotReader) *table {

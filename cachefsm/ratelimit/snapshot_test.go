@@ -27,6 +27,7 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 		{{Kind: Day, N: 6}},
 	}
 	var open []Decision
+	var grants []*Grant
 	for round := range 12 {
 		want, write := snapshotOf(t, g.replica), g.replica.Snapshot()
 		g.replicas = append(g.replicas[:1], restored(t, want))
@@ -40,6 +41,15 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 			case 2, 3, 4:
 				if len(open) > 0 {
 					g.finish(open[len(open)-1-rng.IntN(min(len(open), 50))], uint(rng.IntN(2)))
+				}
+			case 5:
+				_, grant, _ := g.Prefetch(t.Context(), []Check{g.check(key, 1, window(5000, 2*time.Second))}, 50)
+				if grant != nil {
+					grants = append(grants, grant)
+				}
+			case 6:
+				if len(grants) > 0 {
+					g.giveBack(grants[len(grants)-1-rng.IntN(min(len(grants), 50))], rng.Int64N(60))
 				}
 			default:
 				open = append(open, g.debit(g.check(key, 1+rng.Int64N(3), definitions[round%3]...)))
@@ -96,14 +106,18 @@ func TestEncodingMatchesGoldenFile(t *testing.T) {
 	}
 	fmt.Fprintf(&got, "evicted  %x\n", sha256.Sum256(snapshotOf(t, g.replica)))
 
-	const path = "testdata/v1.golden"
+	wantGolden(t, "testdata/v1.golden", got.Bytes())
+}
+
+func wantGolden(t *testing.T, path string, got []byte) {
+	t.Helper()
 	if *update {
-		if err := os.WriteFile(path, got.Bytes(), 0o644); err != nil {
+		if err := os.WriteFile(path, got, 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if want, err := os.ReadFile(path); err != nil || !bytes.Equal(got.Bytes(), want) {
-		t.Errorf("the encoding differs from %s (error %v); a change needs a new version. Got:\n%s", path, err, &got)
+	if want, err := os.ReadFile(path); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("the encoding differs from %s (error %v); a change needs a new version. Got:\n%s", path, err, got)
 	}
 }
 
@@ -114,7 +128,7 @@ func TestRestoreRejectsTruncatedAndLaterSnapshots(t *testing.T) {
 			t.Fatalf("the first %d of %d bytes were accepted", n, len(b))
 		}
 	}
-	b[0]++
+	b[0] = snapshotVersion + 1
 	if _, err := NewReplica().Restore(bytes.NewReader(b)); err == nil {
 		t.Error("a later version was accepted")
 	}
@@ -122,6 +136,9 @@ func TestRestoreRejectsTruncatedAndLaterSnapshots(t *testing.T) {
 
 func FuzzApply(f *testing.F) {
 	g := goldenGroup(f)
+	c := g.check(9, 1, window(10_000, time.Second))
+	g.giveBack(g.prefetch(20, 20, c), 7)
+	f.Add(encodeReturn([]Unused{{g.prefetch(20, 20, c), 5}}))
 	for _, o := range g.log {
 		f.Add(o)
 	}
@@ -142,6 +159,8 @@ func FuzzApply(f *testing.F) {
 func FuzzRestore(f *testing.F) {
 	g := goldenGroup(f)
 	f.Add(snapshotOf(f, g.replica))
+	withGrants, _ := prefetchGroup(f)
+	f.Add(snapshotOf(f, withGrants.replica))
 	f.Fuzz(func(t *testing.T, snapshot []byte) {
 		r := NewReplica()
 		adopt, err := r.Restore(bytes.NewReader(snapshot))
@@ -150,7 +169,7 @@ func FuzzRestore(f *testing.F) {
 		}
 		adopt()
 		restored(t, snapshotOf(t, r))
-		for _, o := range g.log {
+		for _, o := range append(withGrants.log, g.log...) {
 			r.Advance(g.at)
 			r.Apply(100, g.at, o)
 		}
@@ -161,7 +180,7 @@ func FuzzDecodeDebitResult(f *testing.F) {
 	g := goldenGroup(f)
 	f.Add(g.replica.Apply(100, g.at, g.log[1]).Bytes)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if r, ok := decodeDebitResult(b, 1); ok && (len(r.Limits[0].Rates) == 0 || r.Limits[0].RetryAfter < 0) {
+		if r, ok := decodeDebitResult(b, 1, 0); ok && (len(r.Limits[0].Rates) == 0 || r.Limits[0].RetryAfter < 0) {
 			t.Errorf("accepted %+v", r)
 		}
 	})

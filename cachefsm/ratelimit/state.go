@@ -36,6 +36,7 @@ type state struct {
 	diverged bool
 	serial   uint64   // number of ops applied in this epoch
 	tables   []*table // sorted by name
+	grants   grants
 
 	// Buffers that are reused between ops.
 	items   [MaxChecks]debitItem
@@ -68,6 +69,7 @@ func (s *state) openTable(name string) *table {
 func (s *state) advance(at time.Duration) {
 	n := minSweep + int(min(max(at-s.at, 0)/sweepInterval, maxSweep))
 	s.at = max(s.at, at)
+	s.grants.expire(s.at)
 	for _, t := range s.tables {
 		t.sweep(n, s.at)
 	}
@@ -84,7 +86,7 @@ func (s *state) apply(index uint64, o []byte) op.Result {
 	switch {
 	case version > opVersion:
 		return s.diverge()
-	case !d.OK() || version == 0 || kind < kindInit || kind > kindUnset || (kind == kindInit) != (epoch == 0):
+	case !d.OK() || version != versionOf(kind) || kind < kindInit || kind > kindReturn || (kind == kindInit) != (epoch == 0):
 		return op.Result{Code: op.Invalid}
 	case s.diverged:
 		return op.Result{Code: op.Refused}
@@ -99,7 +101,11 @@ func (s *state) apply(index uint64, o []byte) op.Result {
 	serial := s.serial + 1
 	switch kind {
 	case kindDebit:
-		r = s.debit(&d, serial)
+		r = s.debit(&d, serial, 0)
+	case kindPrefetch:
+		r = s.debit(&d, serial, d.int(1, MaxTokens))
+	case kindReturn:
+		r.Code = s.returnTokens(&d)
 	case kindFinish:
 		r.Code = s.finish(&d)
 	case kindRenew:
@@ -136,8 +142,9 @@ func (s *state) init(d *decoder, index uint64) op.Result {
 	return op.Result{Num: int64(s.epoch), Bytes: slices.Clone(s.salt[:])}
 }
 
-// debit checks all limits of the op, and debits them only if none refuses the request.
-func (s *state) debit(d *decoder, serial uint64) op.Result {
+// debit checks all limits of the op, and debits them only if none refuses the request. It then grants up to want
+// tokens.
+func (s *state) debit(d *decoder, serial uint64, want int64) op.Result {
 	items := s.items[:d.debit(&s.items)]
 	if !d.done() {
 		return op.Result{Code: op.Invalid}
@@ -149,7 +156,12 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 		c := &items[i]
 		t := s.table(string(c.limit))
 		rates, _ := t.rates(c.key, c.rates)
-		s.loaded[i] = t.load(s.loaded[i][:0], t.find(c.key), s.at).inherit(rates, s.at)
+		s.loaded[i] = t.load(s.loaded[i][:0], t.find(c.key), s.at)
+		if s.grants.hasOpen(string(c.limit), c.key) && s.loaded[i].mayInherit(rates) {
+			// The tokens can move or be dropped, after which a return would free the counts of other requests.
+			s.grants.closeAll(limitKey{string(c.limit), c.key})
+		}
+		s.loaded[i] = s.loaded[i].inherit(rates, s.at)
 		over[i] = s.loaded[i].status(rateBuf[:0], rates, c.cost, s.at, c.cal).Over
 		allowed = allowed && (!over[i] || c.shadow)
 	}
@@ -167,9 +179,14 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 		if !over[i] {
 			st = Status{Rates: st.Rates} // the result describes this request, not the next one
 		}
-		st.Overridden = overridden
+		st.Overridden, st.RetryAfter = overridden, s.grants.retryAfter(string(c.limit), c.key, st.RetryAfter)
 		b = op.AppendBytes(appendStatus(b, st), token)
-		c.limit = nil // do not keep the log entry in memory
+	}
+	if want > 0 {
+		b = s.grantTokens(b, items, want, serial)
+	}
+	for i := range items {
+		items[i].limit = nil // do not keep the log entry in memory
 	}
 	return op.Result{Bytes: b}
 }

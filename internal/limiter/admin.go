@@ -100,6 +100,8 @@ type Status struct {
 	// Requests on this node since it started. Refused includes RefusedFromMemory. A request in Fallbacks is also counted
 	// under its outcome.
 	Allowed, Refused, RefusedFromMemory, ShadowRefused, Exempt, Fallbacks, Errors uint64
+	// Prefetched counts the allowed requests that spent a prefetched token, and Prefetches the batches of tokens.
+	Prefetched, Prefetches uint64
 
 	Fallback bool     // this node is applying unavailable=
 	Differs  []string // names of the nodes that define the limit differently
@@ -116,6 +118,7 @@ func (l *Limiter) List() []Status {
 			MaxKeys: int64(lim.MaxKeys), Keys: int64(stats.Keys), Evictions: stats.Evictions,
 			Allowed: lim.allowed.Load(), Refused: lim.refused.Load(), RefusedFromMemory: lim.refusedFromMemory.Load(),
 			ShadowRefused: lim.shadowRefused.Load(), Exempt: lim.exempt.Load(), Fallbacks: lim.fallbacks.Load(), Errors: lim.errors.Load(),
+			Prefetched: lim.prefetched.Load(), Prefetches: lim.prefetches.Load(),
 			Fallback: l.lostQuorum(), Differs: lim.differingNodes(),
 		}
 		if err := l.cluster.Counts.Err(); err != nil {

@@ -101,20 +101,26 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, err
 	for i := range charges {
 		checks[i] = charges[i].check(&salt, start)
 	}
-	seen := counts.Peek(checks)
-	// If only shadow limits apply and all are over, a debit would change nothing either.
-	if !seen.Allowed || !slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) {
-		return l.conclude(charges, checks, seen, nil)
+	var result ratelimit.Decision
+	hot := false
+	if err == nil {
+		result, hot, err = l.decidePrefetched(ctx, start, charges, checks)
+	}
+	if !hot {
+		seen := counts.Peek(checks)
+		// If only shadow limits apply and all are over, a debit would change nothing either.
+		if !seen.Allowed || !slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) {
+			return l.conclude(charges, checks, seen, nil)
+		}
+		if err == nil {
+			err = l.await(ctx, start, func(ctx context.Context) (err error) {
+				result, err = counts.Debit(ctx, checks)
+				return err
+			})
+		}
 	}
 	if err == nil {
-		var result ratelimit.Decision
-		err = l.await(ctx, start, func(ctx context.Context) (err error) {
-			result, err = counts.Debit(ctx, checks)
-			return err
-		})
-		if err == nil {
-			return l.conclude(charges, checks, result, counts)
-		}
+		return l.conclude(charges, checks, result, counts)
 	}
 	switch {
 	case errors.Is(err, ratelimit.ErrOutdated), errors.Is(err, ratelimit.ErrDiverged):

@@ -7,6 +7,9 @@
 //  2. All limits of the request are debited in one raft operation, which waits through leader elections.
 //  3. If the node has no quorum, each limit's unavailable= policy decides instead. Slowness alone never leads here.
 //
+// A key with a high request rate and a large remainder skips these steps: one of its requests also prefetches a batch of
+// tokens in step 2, and the following requests spend them from memory. See hotKeys for the policy.
+//
 // The package also derives keys from requests, formats the response headers, tracks the busiest keys, and compares
 // definitions with other nodes.
 package limiter
@@ -24,6 +27,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/suggest"
 	"github.com/cohortd/cohort/router"
 )
@@ -57,7 +61,10 @@ type Quorum interface {
 type Cluster struct {
 	Counts *ratelimit.Client
 	Quorum Quorum
-	Peers  Peers // nil for a standalone node
+	Peers  Peers       // nil for a standalone node
+	Clock  clock.Clock // measures the age of prefetched tokens
+	// PrefetchSupported reports whether every replica is known to run a version that can apply a prefetch.
+	PrefetchSupported func() bool
 }
 
 // Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect.
@@ -69,6 +76,7 @@ type Limiter struct {
 	localSalt ratelimit.Salt    // used by a node that has never learned the cluster's salt
 	forwarded *router.Router    // evaluates key= and cost= for CheckForwarded
 
+	prefetcher  prefetcher
 	unusableLog logThrottle
 }
 
@@ -79,6 +87,7 @@ type limit struct {
 	routed  bool   // a routing rule uses the limit
 
 	allowed, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors atomic.Uint64
+	prefetched, prefetches                                                        atomic.Uint64
 
 	top       summary
 	differs   atomic.Pointer[[]string]
@@ -89,6 +98,7 @@ type limit struct {
 // can be made before Connect.
 func New(definitions []Definition, log *slog.Logger) *Limiter {
 	l := &Limiter{log: log, local: ratelimit.NewLocalClient()}
+	l.prefetcher.wake = make(chan struct{}, 1)
 	rand.Read(l.localSalt[:])
 	for _, d := range definitions {
 		l.limits = append(l.limits, &limit{Definition: d, refusal: fmt.Sprintf("Too Many Requests: limit %s exceeded\n", d.Name)})
@@ -99,11 +109,13 @@ func New(definitions []Definition, log *slog.Logger) *Limiter {
 // Connect supplies the cluster. It must be called once, before the first request and before Run.
 func (l *Limiter) Connect(c Cluster) { l.cluster = c }
 
-// Run does the periodic work until ctx is done: it logs changes of state, compares definitions with other nodes, and
-// ages the summaries of the busiest keys.
+// Run does the periodic work until ctx is done: it logs changes of state, compares definitions with other nodes, ages
+// the summaries of the busiest keys, and returns unused tokens. Tokens are prefetched only while it runs.
 func (l *Limiter) Run(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	l.prefetcher.keys.Store(new(hotKeys))
+	wg.Go(func() { l.prefetcher.run(ctx, l.cluster, l.log) })
 	wg.Go(func() { every(ctx, monitorInterval, l.newMonitor()) })
 	wg.Go(func() { every(ctx, compareInterval, func() { l.compareDefinitions(ctx) }) })
 	wg.Go(func() {

@@ -9,6 +9,7 @@ type Limit struct {
 	DifferingNodes int    // other nodes that define the limit differently
 
 	Allowed, Refused, RefusedFromMemory, ShadowRefused, Exempt, Errors, Fallbacks uint64
+	Prefetched, Prefetches                                                        uint64
 }
 
 func (f metricEmitter) limits(all []Limit) {
@@ -19,6 +20,8 @@ func (f metricEmitter) limits(all []Limit) {
 			f.counter("cohort_limit_requests_total", "Requests checked against a limit on this node.", count, "limit", l.Name, "result", result)
 		}
 		f.counter("cohort_limit_refused_from_memory_total", "Refusals that needed no raft write.", l.RefusedFromMemory, "limit", l.Name)
+		f.counter("cohort_limit_prefetched_requests_total", "Allowed requests that spent a prefetched token and needed no raft write.", l.Prefetched, "limit", l.Name)
+		f.counter("cohort_limit_prefetches_total", "Batches of tokens that were prefetched for hot keys.", l.Prefetches, "limit", l.Name)
 		f.counter("cohort_limit_fallback_requests_total", "Requests decided by the unavailable= policy.", l.Fallbacks, "limit", l.Name)
 		f.gauge("cohort_limit_fallback", "Whether this node is applying the unavailable= policy.", boolToFloat(l.Fallback), "limit", l.Name)
 		f.gauge("cohort_limit_keys", "Keys in the table of a limit.", float64(l.Keys), "limit", l.Name)

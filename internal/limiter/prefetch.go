@@ -1,0 +1,141 @@
+package limiter
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+)
+
+const (
+	returnInterval = ratelimit.TokenLifetime
+	returnTimeout  = time.Second // the state machine ignores a later return
+	// finalReturnTimeout is how long the return of unused tokens can delay a shutdown or a reload.
+	finalReturnTimeout = 250 * time.Millisecond
+)
+
+// prefetcher holds the prefetched tokens of this node, and returns those that are not spent.
+type prefetcher struct {
+	keys atomic.Pointer[hotKeys] // nil unless run is running, because nothing else returns tokens
+	wake chan struct{}           // signals that held has a new batch
+
+	mu   sync.Mutex
+	held []*batch // not yet returned
+}
+
+// decidePrefetched decides a request for a hot key, by spending a token or by a debit that also fetches the next batch.
+// If ok is false, the request needs an ordinary decision. No request ever waits for the prefetch of another.
+func (l *Limiter) decidePrefetched(ctx context.Context, start time.Time, charges []charge, checks []ratelimit.Check) (d ratelimit.Decision, ok bool, err error) {
+	keys := l.prefetcher.keys.Load()
+	if keys == nil {
+		return d, false, nil
+	}
+	id := hotID(checks)
+	batches, want := keys.observe(id, start)
+	if want > 0 {
+		if l.cluster.Counts.CanPrefetch(checks) && l.cluster.PrefetchSupported() {
+			d, b, err := l.prefetch(ctx, start, charges, checks, want)
+			keys.fetched(id, b, start, time.Now())
+			return d, true, err
+		}
+		keys.fetched(id, nil, start, start)
+	}
+	for _, b := range batches {
+		if b == nil || b.left.Load() <= 0 || !b.grant.Covers(checks) {
+			continue
+		}
+		if d, ok = b.spend(l.cluster.Clock.Now()); ok {
+			for _, c := range charges {
+				c.limit.prefetched.Add(1)
+			}
+			break
+		}
+	}
+	return d, ok, nil
+}
+
+// prefetch debits one request and takes up to want tokens. The batch is nil if there are none.
+func (l *Limiter) prefetch(ctx context.Context, start time.Time, charges []charge, checks []ratelimit.Check, want int64) (d ratelimit.Decision, b *batch, err error) {
+	var grant *ratelimit.Grant
+	sent := l.cluster.Clock.Now()
+	// If a disconnect canceled the wait, a client could make a shared key lose a whole batch with each request.
+	err = l.await(context.WithoutCancel(ctx), start, func(ctx context.Context) (err error) {
+		d, grant, err = l.cluster.Counts.Prefetch(ctx, checks, want)
+		return err
+	})
+	if grant == nil {
+		return d, nil, err
+	}
+	for _, c := range charges {
+		c.limit.prefetches.Add(1)
+	}
+	b = newBatch(grant, sent)
+	l.prefetcher.hold(b)
+	return d, b, nil
+}
+
+func (p *prefetcher) hold(b *batch) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.held = append(p.held, b)
+	select {
+	case p.wake <- struct{}{}:
+	default:
+	}
+}
+
+// release closes the batches that match, and returns their unused tokens and the number of batches that remain.
+func (p *prefetcher) release(match func(*batch) bool) (unused []ratelimit.Unused, remaining int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.held = slices.DeleteFunc(p.held, func(b *batch) bool {
+		if !match(b) {
+			return false
+		}
+		unused = append(unused, b.close())
+		return true
+	})
+	return unused, len(p.held)
+}
+
+// run returns the unused tokens of finished batches until ctx is done, and then all others. It has no timer while it
+// holds no batch.
+func (p *prefetcher) run(ctx context.Context, c Cluster, log *slog.Logger) {
+	// If a return fails, the tokens stay counted, which errs on the side of refusing.
+	giveBack := func(ctx context.Context, timeout time.Duration, unused []ratelimit.Unused) error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		err := c.Counts.Return(ctx, unused)
+		if err != nil {
+			log.Debug("failed to return prefetched tokens", "err", err)
+		}
+		return err
+	}
+	var tick <-chan time.Time
+	var failed []ratelimit.Unused // the last return, which the end of ctx may have interrupted; repeating it is harmless
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-p.wake:
+			if tick == nil {
+				tick = time.After(returnInterval)
+			}
+		case <-tick:
+			now := c.Clock.Now()
+			unused, remaining := p.release(func(b *batch) bool { return b.finished(now) })
+			if tick = nil; remaining > 0 {
+				tick = time.After(returnInterval)
+			}
+			if failed = nil; giveBack(ctx, returnTimeout, unused) != nil {
+				failed = unused
+			}
+		}
+	}
+	p.keys.Store(nil)
+	unused, _ := p.release(func(*batch) bool { return true })
+	_ = giveBack(context.WithoutCancel(ctx), finalReturnTimeout, append(unused, failed...))
+}
