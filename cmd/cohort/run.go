@@ -140,6 +140,7 @@ func serve(ctx context.Context, n *node.Node, notifier serviceNotifier, signals 
 	defer wg.Wait()
 	runCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	wg.Go(func() { releaseIdleMemory(runCtx) })
 	defer context.AfterFunc(ctx, func() { notifier.notify("STOPPING=1") })()
 	return n.Run(ctx, func() {
 		onReady()
@@ -149,10 +150,6 @@ func serve(ctx context.Context, n *node.Node, notifier serviceNotifier, signals 
 		wg.Go(func() { pipe.readCommands(runCtx, signals) })
 	})
 }
-
-// gcBallast allocates memory that is never touched and therefore never resident. The garbage collector paces itself by
-// the live heap, which is so small in a node that it would otherwise run after every few megabytes of requests.
-func gcBallast() []byte { return make([]byte, 32<<20) }
 
 func completeConfigFile(*cobra.Command, []string, string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	return []cobra.Completion{"ini", "yaml", "yml", "json", "xml"}, cobra.ShellCompDirectiveFilterFileExt

@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
+	"runtime/debug"
 
 	"golang.org/x/crypto/argon2"
 )
@@ -66,6 +67,9 @@ func deriveRoot(secret, clusterName string) []byte {
 		root := sha256.Sum256([]byte("cohort cluster without a secret\x00" + clusterName))
 		return root[:]
 	}
+	// Without this, Argon2's 64 MiB would stay resident for minutes: a collection during the derivation finds them in
+	// use, and sets the next heap goal to twice that size.
+	defer debug.FreeOSMemory()
 	// RFC 9106, section 4: the second recommended parameter set.
 	return argon2.IDKey([]byte(secret), []byte("cohort cluster 1\x00"+clusterName), 3, 64<<10, 4, rootSize)
 }

@@ -1,0 +1,60 @@
+package main
+
+import (
+	"context"
+	"runtime/debug"
+	"runtime/metrics"
+	"time"
+)
+
+const (
+	ballastSize = 32 << 20
+
+	idleCheckInterval = 2 * time.Second
+	// maxIdleAllocation is the most that an idle node allocates in one interval. Heartbeats, gossip and lease renewals
+	// take about 1 MiB in a cluster of three nodes.
+	maxIdleAllocation = 4 << 20
+	// minIdleGarbage is the least allocation that is worth a collection.
+	minIdleGarbage = 1 << 20
+)
+
+// gcBallast allocates memory that is never touched and therefore never resident. The garbage collector paces itself by
+// the live heap, which is so small in a node that it would otherwise run after every few megabytes of requests.
+func gcBallast() []byte { return make([]byte, ballastSize) }
+
+// releaseIdleMemory collects garbage and returns free memory to the kernel while the node is idle, until ctx is done.
+// Because of the ballast, an idle node would otherwise keep more than ballastSize of garbage resident.
+func releaseIdleMemory(ctx context.Context) {
+	ticker := time.NewTicker(idleCheckInterval)
+	defer ticker.Stop()
+	samples := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}}
+	var policy releasePolicy
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		metrics.Read(samples)
+		if policy.due(samples[0].Value.Uint64(), samples[1].Value.Uint64()) {
+			debug.FreeOSMemory()
+		}
+	}
+}
+
+// releasePolicy decides when to release memory. Its fields are the total bytes allocated at the last check and at the
+// last release.
+type releasePolicy struct{ checked, released uint64 }
+
+// due reports whether to release memory now, given the total bytes allocated and the live heap with the ballast. The
+// cost of a collection grows with the live heap, so the garbage must amount to half of it.
+func (p *releasePolicy) due(allocated, live uint64) bool {
+	idle := allocated-p.checked <= maxIdleAllocation
+	p.checked = allocated
+	live -= min(live, ballastSize)
+	if !idle || allocated-p.released < max(live/2, minIdleGarbage) {
+		return false
+	}
+	p.released = allocated
+	return true
+}
