@@ -88,7 +88,7 @@ func newChaosCluster(t *testing.T, seed uint64) *chaosCluster {
 	}
 	f.testCluster = startCluster(t, 3, func(o *Options) {
 		d := f.disks[o.ID]
-		o.SnapshotEvery = 40
+		o.SnapshotEvery, o.DetectLeaderExit = 40, true
 		o.StateMachine = restoreCounter{o.StateMachine.(*cache.StateMachine), &f.running}
 		o.faults = func(disk *raftStorage) { disk.logs, disk.stable, disk.snapshots = d, d, d.snapshots }
 	})

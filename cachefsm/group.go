@@ -76,6 +76,9 @@ type Options struct {
 	// ProbeIdle makes the group test its disk and the paths to its followers, so that Group.Signals shows their faults
 	// without any load. A leader that the voters cannot reach then gives up the leadership.
 	ProbeIdle bool
+	// DetectLeaderExit makes the followers elect a new leader before the timeout if the leader's process has exited. RPC
+	// must then return an error that wraps syscall.ECONNREFUSED when a node refuses the connection.
+	DetectLeaderExit bool
 	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
 	// cannot be loaded, Run fails.
 	RestoreInBackground bool
@@ -165,6 +168,7 @@ type Group struct {
 	stamps      stampClock                // used only by the write batcher
 	suspecting  atomic.Bool               // the leader is silent or lost, and lastQuorum has been set for that
 	lastQuorum  atomic.Pointer[time.Time] // when this node last had a leader or reached a majority of the voters
+	refusedTerm atomic.Uint64             // the term whose leader refused this node's last connection, or 0
 	leaving     atomic.Bool               // the leader is serving a Leave
 	restoring   sync.WaitGroup            // the goroutine that loads the snapshot; Close waits for it
 	raftWaiters sync.WaitGroup            // goroutines that wait on raft futures, which may never resolve after raft shuts down
@@ -221,6 +225,9 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	}
 	if g.o.ProbeQuorum {
 		g.raftWaiters.Go(func() { g.probeQuorum(inner) })
+	}
+	if g.o.DetectLeaderExit && g.o.RPC != nil {
+		g.raftWaiters.Go(func() { g.detectLeaderExit(inner) })
 	}
 	if g.o.ProbeIdle {
 		g.rpcs.Go(func() { g.probeDisk(inner) })

@@ -2,11 +2,12 @@ package cachefsm
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"net"
 	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -137,7 +138,7 @@ func (w *testNetwork) get(id string) *testHost {
 	return w.hosts[id]
 }
 
-var errNoHost = errors.New("no such host")
+var errNoHost = fmt.Errorf("no such host: %w", syscall.ECONNREFUSED)
 
 // Call implements RPCClient.
 func (h *testHost) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {

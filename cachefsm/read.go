@@ -101,16 +101,20 @@ func parseTermReply(b []byte) (termReply, error) {
 }
 
 // HandleTerm serves frames of kind FrameKinds.Term: it returns this node's current term and log position. raft persists
-// a term before the node can vote in it. It also serves a leader's request to call it back.
+// a term before the node can vote in it. It also serves a leader's request to call it back, and exitQuery.
 func (g *Group) HandleTerm(ctx context.Context, from string, payload []byte) ([]byte, error) {
 	if slices.Equal(payload, callbackRequest) {
 		return []byte{g.callBack(ctx, from)}, nil
 	}
-	if len(payload) != 1 || payload[0] != op.Version {
+	isExitQuery := slices.Equal(payload, exitQuery)
+	if !isExitQuery && (len(payload) != 1 || payload[0] != op.Version) {
 		return nil, errors.New("malformed term query")
 	}
 	if g.disk.isFailed() || !g.gate.isOpen() { // a term that was rolled back must not confirm a deposed leader
 		return nil, ErrClosed
+	}
+	if isExitQuery {
+		return g.exitReport().encode(), nil
 	}
 	b := op.AppendUvarint([]byte{op.Version}, g.raft.CurrentTerm())
 	return op.AppendUvarint(op.AppendUvarint(b, g.raft.AppliedIndex()), g.raft.LastIndex()), nil

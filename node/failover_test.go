@@ -174,3 +174,18 @@ func TestRetriedIncrementIsAppliedOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestWritesResumeBeforeTheTimeoutAfterLeaderIsKilled(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.startReady(3)
+		leader := w.leader("cache")
+		follower := w.others(leader)[0]
+		w.mustInc(follower, "k")
+		start := time.Now()
+		leader.kill()
+		w.mustInc(follower, "k")
+		if d := time.Since(start); d > 500*time.Millisecond {
+			w.t.Errorf("the next write took %v, want at most half of cache-timeout", d)
+		}
+	})
+}
