@@ -51,7 +51,7 @@ func rateLimitMutants() []mutant {
 		},
 		{
 			"prefetch: a node keeps and spends tokens for seconds",
-			one(hotKeys, "ratelimit.TokenLifetime * 97 / 100", "ratelimit.TokenLifetime * 30"),
+			one(hotKeys, "ratelimit.TokenLifetime * 96 / 100", "ratelimit.TokenLifetime * 30"),
 			withPrefetch,
 		},
 		{

@@ -19,8 +19,8 @@ const (
 	demandInterval = ratelimit.TokenLifetime
 
 	// spendLimit is the age at which a batch expires. The margin covers a local clock that is 1 % slow together with a
-	// leader's clock that is 1 % fast.
-	spendLimit = ratelimit.TokenLifetime * 97 / 100
+	// leader's clock that is 1 % fast, and a reading that is maxReadingAge old.
+	spendLimit = ratelimit.TokenLifetime * 96 / 100
 	// maxRefillAge is the age of a batch at which the next one is requested, if commits are fast.
 	maxRefillAge = ratelimit.TokenLifetime * 3 / 4
 	// prefetchBackoff is the delay after an attempt that yielded no tokens.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/internal/clock"
 )
 
 const (
@@ -16,15 +17,39 @@ const (
 	returnTimeout  = time.Second // the state machine ignores a later return
 	// finalReturnTimeout is how long the return of unused tokens can delay a shutdown or a reload.
 	finalReturnTimeout = 250 * time.Millisecond
+
+	maxReadingAge = time.Millisecond
 )
 
 // prefetcher holds the prefetched tokens of this node, and returns those that are not spent.
 type prefetcher struct {
-	keys atomic.Pointer[hotKeys] // nil unless run is running, because nothing else returns tokens
-	wake chan struct{}           // signals that held has a new batch
+	keys     atomic.Pointer[hotKeys] // nil unless run is running, because nothing else returns tokens
+	wake     chan struct{}           // signals that held has a new batch
+	readings readingCache
 
 	mu   sync.Mutex
 	held []*batch // not yet returned
+}
+
+// readingCache saves the system calls of a clock reading for most tokens. It is safe for concurrent use.
+type readingCache struct{ last atomic.Pointer[cachedReading] }
+
+type cachedReading struct {
+	clock.Reading
+	mono time.Time // taken before Reading
+	wall int64     // the same instant in Unix nanoseconds
+}
+
+// now returns a reading of c that is at most maxReadingAge old. Go's monotonic clock stops during a suspend, but the wall
+// clock does not, so a reading is reused only if it is recent on both. Setting the wall clock just causes a new reading.
+func (r *readingCache) now(c clock.Clock) clock.Reading {
+	recent := func(age time.Duration) bool { return age >= 0 && age < maxReadingAge }
+	last, t := r.last.Load(), time.Now()
+	if last == nil || !recent(t.Sub(last.mono)) || !recent(time.Duration(t.UnixNano()-last.wall)) {
+		last = &cachedReading{c.Now(), t, t.UnixNano()}
+		r.last.Store(last)
+	}
+	return last.Reading
 }
 
 // decidePrefetched decides a request for a hot key, by spending a token or by a debit that also fetches the next batch.
@@ -48,7 +73,7 @@ func (l *Limiter) decidePrefetched(ctx context.Context, start time.Time, charges
 		if b == nil || b.left.Load() <= 0 || !b.grant.Covers(checks) {
 			continue
 		}
-		if d, ok = b.spend(l.cluster.Clock.Now()); ok {
+		if d, ok = b.spend(l.prefetcher.readings.now(l.cluster.Clock)); ok {
 			for _, c := range charges {
 				c.limit.prefetched.Add(1)
 			}

@@ -22,7 +22,8 @@ func testBatch(tokens int64) *batch {
 }
 
 func TestBatchExpiresOnTheFasterClockWithAMargin(t *testing.T) {
-	const slowest = ratelimit.TokenLifetime * 99 / 101 // what a slow clock shows when a fast leader's shows the lifetime
+	// An old reading of a slow clock shows this when a fast leader's clock shows the lifetime.
+	const slowest = ratelimit.TokenLifetime*99/101 - maxReadingAge
 	for now, want := range map[clock.Reading]bool{
 		{Boot: spendLimit - 1, Mono: spendLimit - 1, Raw: spendLimit - 1}: true,
 		{Boot: slowest, Mono: slowest, Raw: slowest}:                      false,
@@ -33,6 +34,29 @@ func TestBatchExpiresOnTheFasterClockWithAMargin(t *testing.T) {
 		if _, ok := b.spend(now); ok != want || b.finished(now) == want {
 			t.Errorf("at %+v: spent %t, finished %t", now, ok, b.finished(now))
 		}
+	}
+}
+
+func TestReadingIsReusedOnlyWhileRecentOnBothClocks(t *testing.T) {
+	for name, tt := range map[string]struct {
+		mono, wall, boot time.Duration // elapsed on each clock
+		reused           bool
+	}{
+		"recent":              {maxReadingAge - 1, maxReadingAge - 1, maxReadingAge - 1, true},
+		"old":                 {maxReadingAge, 0, maxReadingAge, false},
+		"suspended":           {0, time.Hour, time.Hour, false},
+		"suspended, set back": {0, -time.Minute, time.Hour, false},
+	} {
+		runHot(t, func(t *testing.T, c *hotCluster) {
+			var cache readingCache
+			first := cache.now(c)
+			time.Sleep(tt.boot)
+			last := cache.last.Load()
+			last.mono, last.wall = time.Now().Add(-tt.mono), time.Now().Add(-tt.wall).UnixNano()
+			if reused := cache.now(c) == first; reused != tt.reused {
+				t.Errorf("%s: reused is %t", name, reused)
+			}
+		})
 	}
 }
 
