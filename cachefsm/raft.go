@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/segment"
 	"go.etcd.io/bbolt"
+	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/cachefsm/internal/filecheck"
 	"github.com/cohortd/cohort/internal/atomicfile"
@@ -354,6 +355,7 @@ func (d *raftStorage) openBolt(path string) (*checkedStore, error) {
 			if err != nil {
 				return fmt.Errorf("create %s: %w", path, err)
 			}
+			defer evictFromPageCache(temporary)
 			return b.Close()
 		})
 	}
@@ -372,6 +374,15 @@ func (d *raftStorage) openBolt(path string) (*checkedStore, error) {
 	s := &checkedStore{store: b, path: path, fail: d.fail}
 	d.files = append(d.files, s)
 	return s, nil
+}
+
+// evictFromPageCache asks the kernel to drop the cached pages of a file. bbolt creates its first four pages with one
+// write, so Linux may cache them in one folio, and would count all four as written at every update of a meta page.
+func evictFromPageCache(path string) {
+	if f, err := os.Open(path); err == nil {
+		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // only a hint
+		_ = f.Close()
+	}
 }
 
 // openWAL verifies and opens the raft-wal directory dir, or creates it.

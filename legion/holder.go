@@ -57,6 +57,7 @@ type holder struct {
 	incarnation           uint64
 	swept                 bool   // no process of an earlier incarnation remains on this machine
 	firstLocalIncarnation uint64 // first incarnation run on this machine; if the node was cloned, earlier ones may still run elsewhere
+	alignRenewals         bool   // Deps.AlignRenewals
 	endedEpoch            uint64 // this node is done with epochs up to this one
 	phase                 holderPhase
 	epoch                 uint64
@@ -174,7 +175,7 @@ func (h *holder) handleOffer(now clock.Reading, s lord.State, w nodeIntent, out 
 	}
 	*h = holder{
 		legion: h.legion, node: h.node, incarnation: h.incarnation, swept: h.swept, firstLocalIncarnation: h.firstLocalIncarnation, endedEpoch: h.endedEpoch,
-		phase: phaseAccepting, epoch: s.Epoch, timing: s.Timing, renewing: true,
+		alignRenewals: h.alignRenewals, phase: phaseAccepting, epoch: s.Epoch, timing: s.Timing, renewing: true,
 	}
 	if w.decline {
 		return h.stopGracefully(lord.Declined, "offer declined", out)
@@ -343,7 +344,7 @@ func (h *holder) nextWakeup(now clock.Reading, maxWait time.Duration) time.Durat
 	sooner := func(d time.Duration) { wait = min(wait, max(d, 0)) }
 	if h.renewing {
 		if h.confirmed >= h.roundSeq {
-			sooner(h.timing.Renew - now.MaxSince(h.roundAt))
+			sooner(h.untilNextRound(now))
 		} else {
 			sooner(h.retryInterval(now) - now.MaxSince(h.sentAt))
 		}

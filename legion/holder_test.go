@@ -1,6 +1,7 @@
 package legion
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -357,3 +358,24 @@ func TestNextWakeupMeetsKillDeadline(t *testing.T) {
 }
 
 var _ clock.Clock = (*testClock)(nil)
+
+func TestHolderAlignsRenewalsWithoutDelayingThem(t *testing.T) {
+	const ms = time.Millisecond
+	for aligned, want := range map[bool][]time.Duration{
+		false: {130 * ms, 630 * ms, 1130 * ms},
+		true:  {130 * ms, 500 * ms, 1000 * ms, 1500 * ms},
+	} {
+		p := newHolderScript(t)
+		p.h.alignRenewals = aligned
+		var got []time.Duration
+		for now := 130 * ms; now < 1600*ms; now += max(p.h.nextWakeup(readingAt(now), time.Hour), ms) {
+			if hasAction(p.step(now), doRenew) {
+				got = append(got, now)
+				p.reply(now, p.h.seq, op.OK)
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("aligned %t: renewals at %v, want %v", aligned, got, want)
+		}
+	}
+}

@@ -118,6 +118,9 @@ type Deps struct {
 	// immediately (R31); otherwise the lease must expire.
 	Swept                 func() bool
 	FirstLocalIncarnation uint32 // start counter of the first incarnation that ran on this machine
+	// AlignRenewals makes the legions of this node renew their leases at the same instants, so that the renewals share
+	// a log entry. It never makes the time between two renewals longer.
+	AlignRenewals bool
 	// Fetch requests a long scroll from another node's HandleScroll. If it is nil, long scrolls are not fetched.
 	Fetch func(ctx context.Context, node string, request []byte) ([]byte, error)
 	// Hook runs one node hook command and waits for it, killing it when ctx is done. No process that it starts may

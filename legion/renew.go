@@ -51,7 +51,7 @@ func (h *holder) renew(now clock.Reading, out []holderAction) []holderAction {
 	}
 	answered := h.roundSeq > 0 && h.confirmed >= h.roundSeq
 	switch {
-	case h.roundSeq == 0, answered && now.MaxSince(h.roundAt) >= h.timing.Renew:
+	case h.roundSeq == 0, answered && h.untilNextRound(now) <= 0:
 		h.roundSeq, h.roundAt, h.attempt = h.seq+1, now, 0
 	case !answered && now.MaxSince(h.sentAt) >= h.retryInterval(now):
 		h.attempt++
@@ -65,6 +65,17 @@ func (h *holder) renew(now clock.Reading, out []holderAction) []holderAction {
 	}
 	h.pending = append(h.pending, pendingRenewal{h.seq, now})
 	return append(out, holderAction{kind: doRenew, epoch: h.epoch, incarnation: h.incarnation, seq: h.seq, attempt: h.attempt})
+}
+
+// untilNextRound returns the time until the next round of renewals is due. That is one renewal interval after the start
+// of the last round or, with alignRenewals, when the monotonic clock reaches a multiple of the interval before that.
+func (h *holder) untilNextRound(now clock.Reading) time.Duration {
+	interval := h.timing.Renew
+	left := interval - now.MaxSince(h.roundAt)
+	if h.alignRenewals {
+		left = min(left, h.roundAt.Mono.Truncate(interval)+interval-now.Mono)
+	}
+	return left
 }
 
 // retryInterval returns how soon an unconfirmed renewal is retried. After a whole lease duration without a

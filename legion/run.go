@@ -35,6 +35,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r.abandoned = make(chan struct{})
 	r.holder = newHolder(l.cfg.Name, l.deps.ID, l.deps.Incarnation, l.deps.Swept())
 	r.holder.firstLocalIncarnation = uint64(l.deps.FirstLocalIncarnation)
+	r.holder.alignRenewals = l.deps.AlignRenewals
 	r.granter = newGranter(grantPolicy{
 		quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, maxPreemptDelay: maxPreemptDelay, noPreempt: l.cfg.NoPreempt,
 		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing,

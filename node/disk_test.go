@@ -16,10 +16,12 @@ import (
 type simDisk struct {
 	mu      sync.Mutex
 	stalled chan struct{} // nil while the disk works; closed on resume
+	writes  int           // synced writes so far, including probes
 }
 
 func (d *simDisk) wait() {
 	d.mu.Lock()
+	d.writes++
 	stalled := d.stalled
 	d.mu.Unlock()
 	if stalled != nil {

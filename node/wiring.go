@@ -162,6 +162,10 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	return nil
 }
 
+// controlSnapshotEvery keeps the control log short enough for a B+tree of two levels. With a third level, every lease
+// renewal would write five pages instead of four.
+const controlSnapshotEvery = 512
+
 func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table cachefsm.StateMachine, stream byte, frames cluster.FrameKind) (*cachefsm.Group, error) {
 	o := cachefsm.Options{
 		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
@@ -180,6 +184,8 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 			voters, _ := n.control.Members()
 			return voters
 		}
+	} else {
+		o.SnapshotEvery = controlSnapshotEvery
 	}
 	if !n.deps.Memory {
 		o.DataDir, o.Dir = n.cfg.Data, filepath.Join(n.cfg.Data, name)
@@ -361,6 +367,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			FirstLocalIncarnation: n.id.FirstLocalStart,
 			Hook:                  n.jobs.runLegionHook,
 			Health:                n.health.legionHealth(cfg.Name),
+			AlignRenewals:         len(n.cfg.Legions) > 1,
 			MaxDefaultQuorum:      n.maxDefaultQuorum,
 			CommittedState:        func(ctx context.Context) (lord.State, error) { return n.committedLease(ctx, cfg.Name) },
 			Explain:               n.events.Explain,

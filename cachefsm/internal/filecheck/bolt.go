@@ -15,6 +15,8 @@ import (
 	"os"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cohortd/cohort/internal/damage"
 )
 
@@ -52,7 +54,8 @@ func Bolt(path string, buckets []string, visit func(bucket string, key, value []
 	if err != nil {
 		return err
 	}
-	b := boltFile{file: f, used: map[uint64]bool{}}
+	b := boltFile{file: f, used: map[uint64]bool{}, requested: map[uint64]bool{}}
+	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // only a hint; see readAround
 	if err := b.check(uint64(info.Size()), buckets, visit); err != nil {
 		return &damage.Error{Path: path, Cause: err}
 	}
@@ -62,7 +65,18 @@ func Bolt(path string, buckets []string, visit func(bucket string, key, value []
 type boltFile struct {
 	file *os.File
 	boltMeta
-	used map[uint64]bool // pages that have been read or are free
+	used      map[uint64]bool // pages that have been read or are free
+	requested map[uint64]bool // offsets of the chunks that readAround has requested
+}
+
+// readAround asks the kernel to load the chunk of the file that contains offset. It replaces the kernel's readahead,
+// which caches a file in large folios. Linux counts a whole folio as written when bbolt later changes one page in it.
+func (b *boltFile) readAround(offset uint64) {
+	const chunkSize = 128 << 10
+	if start := offset - offset%chunkSize; !b.requested[start] {
+		b.requested[start] = true
+		_ = unix.Fadvise(int(b.file.Fd()), int64(start), chunkSize, unix.FADV_WILLNEED) // only a hint
+	}
 }
 
 type boltMeta struct{ pageSize, root, freelist, pages, txid uint64 }
@@ -149,6 +163,7 @@ func (b *boltFile) readPage(id uint64) ([]byte, error) {
 	if err := b.claim(id); err != nil {
 		return nil, err
 	}
+	b.readAround(id * b.pageSize)
 	var header [pageHeaderSize]byte
 	if _, err := b.file.ReadAt(header[:], int64(id*b.pageSize)); err != nil {
 		return nil, err

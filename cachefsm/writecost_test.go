@@ -1,0 +1,70 @@
+package cachefsm
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/hashicorp/raft"
+	"golang.org/x/sys/unix"
+)
+
+// threadWriteBytes returns the bytes that Linux counts as written to storage by the calling thread.
+func threadWriteBytes(t *testing.T) (n int) {
+	t.Helper()
+	b, _ := os.ReadFile("/proc/thread-self/io") // an error leaves nothing to parse
+	_, value, _ := strings.Cut(string(b), "\nwrite_bytes:")
+	if _, err := fmt.Sscan(value, &n); err != nil {
+		t.Skip("the kernel has no I/O accounting")
+	}
+	return n
+}
+
+// Appending a lease renewal writes a leaf, its branch, the list of buckets and a meta page, and sometimes a second leaf.
+func TestSmallAppendWritesFourPages(t *testing.T) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	const history, appends = 800, 16 // history is the longest log of a control group
+	dir, last := t.TempDir(), uint64(0)
+	if fs := new(unix.Statfs_t); unix.Statfs(dir, fs) == nil && uint32(fs.Type) == unix.BTRFS_SUPER_MAGIC {
+		t.Skip("btrfs writes its own trees at every sync")
+	}
+	for _, state := range []string{"new file", "cold page cache"} {
+		d, err := openStorage(dir, false, newRaftLogger(slog.New(slog.DiscardHandler)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		store := func(n int) {
+			entries := make([]*raft.Log, n)
+			for i := range entries {
+				last++
+				entries[i] = &raft.Log{Index: last, Term: 1, Data: make([]byte, 120)}
+			}
+			if err := d.StoreLogs(entries); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if last == 0 {
+			store(history)
+		}
+		pages := make([]int, appends)
+		for i := range pages {
+			before := threadWriteBytes(t)
+			store(1)
+			pages[i] = (threadWriteBytes(t) - before) / os.Getpagesize()
+		}
+		if err := d.close(); err != nil {
+			t.Fatal(err)
+		}
+		// Each of the two syncs may also write the inode, and an append that grows the file writes more.
+		if slices.Sort(pages); pages[appends/2] > 4+2 {
+			t.Errorf("%s: the appends wrote %v pages, want a median of 4 to 6", state, pages)
+		}
+		evictFromPageCache(filepath.Join(dir, "log.db"))
+	}
+}
