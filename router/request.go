@@ -4,9 +4,11 @@ import (
 	"context"
 	"iter"
 	"log/slog"
+	"net"
 	"net/http"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -158,11 +160,19 @@ func (r *Request) Vars() iter.Seq2[string, string] {
 			}
 		}
 		for field := range r.HTTP.Header {
-			name := "HTTP_" + strings.ToUpper(strings.ReplaceAll(field, "-", "_"))
 			if strings.ContainsFunc(field, isUnsafeHeaderRune) || field == "Content-Type" || field == "Content-Length" || field == "Host" {
 				continue
 			}
-			if value, ok := r.Var(name); ok && !yield(name, value) {
+			name := headerVarName(field)
+			value, ok := r.lookup(name, nil)
+			switch {
+			case ok:
+			case field == http.CanonicalHeaderKey(field): // saves converting the name back
+				value, ok = r.joinedHeader(field)
+			default:
+				value, ok = r.Var(name)
+			}
+			if ok && !yield(name, value) {
 				return
 			}
 		}
@@ -173,6 +183,21 @@ func (r *Request) Vars() iter.Seq2[string, string] {
 			}
 		}
 	}
+}
+
+// headerVarName returns the variable for a header whose name has only letters, digits and hyphens.
+func headerVarName(field string) string {
+	name := append(make([]byte, 0, 64), "HTTP_"...)
+	for _, c := range []byte(field) {
+		switch {
+		case c == '-':
+			c = '_'
+		case c >= 'a':
+			c -= 'a' - 'A'
+		}
+		name = append(name, c)
+	}
+	return string(name)
 }
 
 // isUnsafeHeaderRune reports whether c is anything other than a letter, digit or hyphen. Some servers convert such
@@ -256,9 +281,9 @@ func baseVar(name string) baseVarFunc {
 	case "HTTP_HOST":
 		return func(r *Request) (string, bool) { return r.HTTP.Host, r.HTTP.Host != "" }
 	case "CONTENT_TYPE":
-		return headerVar("Content-Type")
+		return func(r *Request) (string, bool) { return r.joinedHeader("Content-Type") }
 	case "CONTENT_LENGTH":
-		return headerVar("Content-Length")
+		return func(r *Request) (string, bool) { return r.joinedHeader("Content-Length") }
 	}
 	switch field, ok := strings.CutPrefix(name, "HTTP_"); {
 	case !ok, field != strings.ToUpper(field):
@@ -272,22 +297,16 @@ func baseVar(name string) baseVarFunc {
 // headerVar returns a function that joins all values of a header. Headers with an underscore in their name are ignored,
 // because a client could use them to spoof a header set by a reverse proxy.
 func headerVar(field string) baseVarFunc {
-	separator := ", "
-	switch field {
-	case "Content-Type", "Content-Length":
-	case "Cookie":
-		separator = "; "
+	return func(r *Request) (string, bool) { return r.joinedHeader(field) }
+}
+
+// joinedHeader returns all values of a request header as one.
+func (r *Request) joinedHeader(field string) (value string, ok bool) {
+	lines, ok := r.HTTP.Header[field]
+	if field == "Cookie" {
+		return strings.Join(lines, "; "), ok
 	}
-	return func(r *Request) (string, bool) {
-		lines, ok := r.HTTP.Header[field]
-		if !ok {
-			return "", false
-		}
-		if len(lines) == 1 {
-			return lines[0], true
-		}
-		return strings.Join(lines, separator), true
-	}
+	return strings.Join(lines, ", "), ok
 }
 
 // hostOrServer returns the Host header, or the server's host name if the header is missing. route-host matches against
@@ -308,12 +327,14 @@ func (r *Request) pathInfo() string {
 }
 
 func serverPort(r *Request) (string, bool) {
-	addr, ok := r.Context().Value(http.LocalAddrContextKey).(interface{ String() string })
-	if !ok {
-		return "", false
+	switch addr := r.Context().Value(http.LocalAddrContextKey).(type) {
+	case *net.TCPAddr:
+		return strconv.Itoa(addr.Port), true
+	case interface{ String() string }:
+		_, port := splitHostPort(addr.String())
+		return port, port != ""
 	}
-	_, port := splitHostPort(addr.String())
-	return port, port != ""
+	return "", false
 }
 
 // splitHostPort is like net.SplitHostPort but never fails. A client on a Unix socket has no address and is reported as

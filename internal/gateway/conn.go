@@ -212,16 +212,19 @@ func (c *clientConn) send(p []byte) (int, error) {
 // extendWriteDeadline moves the write deadline forward. To save timer updates, it does so only after a quarter of the
 // timeout has passed.
 func (c *clientConn) extendWriteDeadline() {
-	now := time.Now()
-	if !c.explicitDeadline && c.writeDeadline.Sub(now) < c.timeout*3/4 {
-		c.writeDeadline = now.Add(c.timeout)
+	if !c.explicitDeadline && time.Until(c.writeDeadline) < c.timeout*3/4 {
+		c.writeDeadline = time.Now().Add(c.timeout)
 		c.Conn.SetWriteDeadline(c.writeDeadline) // without a deadline a write could block forever
 	}
 }
 
 // SetWriteDeadline sets an explicit deadline that replaces the rolling write timeout. Handlers call it, and net/http
-// calls it with the zero time after each response.
+// calls it with the zero time after each response. On a plaintext HTTP connection, that call leaves the rolling deadline
+// in place, because every write extends it first. TLS and the other protocols also write without extending it.
 func (c *clientConn) SetWriteDeadline(t time.Time) error {
+	if t.IsZero() && !c.explicitDeadline && c.tlsConn == nil && c.uwsgi == nil {
+		return nil
+	}
 	c.writeDeadline, c.explicitDeadline = t, !t.IsZero()
 	return c.Conn.SetWriteDeadline(t)
 }

@@ -30,13 +30,11 @@ func (c *clientConn) SetReadDeadline(t time.Time) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.requested = t
-	now := time.Now()
-	ahead := p.applied.After(now)
 	switch {
-	case ahead && (t.IsZero() || !t.Before(p.applied)), p.applied.IsZero() && t.IsZero():
+	case (t.IsZero() || !t.Before(p.applied)) && time.Until(p.applied) > 0, p.applied.IsZero() && t.IsZero():
 		return nil
 	case t.IsZero():
-		t = now.Add(placeholderDeadline)
+		t = time.Now().Add(placeholderDeadline)
 	}
 	p.applied = t
 	return c.Conn.SetReadDeadline(t)

@@ -36,14 +36,23 @@ func HeaderName(variable string) (string, bool) {
 	case !ok, name == "":
 		return "", false
 	}
-	name = strings.ReplaceAll(name, "_", "-")
+	field := make([]byte, 0, 64)
+	startsWord := true
 	for _, c := range []byte(name) {
-		letter := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-'
-		if !letter {
+		switch lower := c | 0x20; {
+		case c == '_', c == '-':
+			c = '-'
+		case c >= '0' && c <= '9':
+		case lower < 'a' || lower > 'z':
 			return "", false
+		case startsWord:
+			c &^= 0x20
+		default:
+			c = lower
 		}
+		field, startsWord = append(field, c), c == '-'
 	}
-	return textproto.CanonicalMIMEHeaderKey(strings.ToLower(name)), true
+	return string(field), true
 }
 
 // SanitizeValue replaces control characters in a header value with spaces, to prevent header injection. Tabs are kept,
