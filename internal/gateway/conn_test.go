@@ -293,6 +293,26 @@ func silentUpstream(t testing.TB) string {
 	return l.Addr().String() // the kernel still completes the TCP handshake
 }
 
+// keepAliveUpstream starts an HTTP upstream that sends a small response to each request without allocating memory.
+func keepAliveUpstream(b *testing.B) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(func() { l.Close() })
+	response := []byte("HTTP/1.1 200 OK\r\nServer: bench\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n\r\nok\n")
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			buf := make([]byte, 4<<10)
+			for _, err := c.Read(buf); err == nil; _, err = c.Read(buf) {
+				c.Write(response)
+			}
+			c.Close()
+		}
+	}()
+	return l.Addr().String()
+}
+
 func BenchmarkRequests(b *testing.B) {
 	dir := gatewaytest.WriteTree(b, map[string]string{"4k": strings.Repeat("x", 4096)})
 	ten := make([]string, 10)
@@ -312,6 +332,7 @@ func BenchmarkRequests(b *testing.B) {
 		"static 4 KiB":       nil,
 		"static: 4 KiB":      {"route-run = static:" + dir + "/4k"},
 		"ten rules + static": ten,
+		"proxy":              {"route-run = proxy:" + keepAliveUpstream(b)},
 	} {
 		b.Run(name, func(b *testing.B) {
 			site, _ := newSite(b, Config{Static: static.Config{Maps: []static.Map{{Prefix: "/s", Dir: dir}}}}, rules...)

@@ -135,10 +135,12 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 		}
 	} else {
 		q.upgrade = upgradeProtocol(q.header)
-		q.header["Connection"] = slices.DeleteFunc(strings.Split(q.header.Get("Connection"), ","), func(name string) bool {
-			// A client must not be able to strip a header that a rule has set.
-			return r.HasAddedVar("HTTP_" + strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(name), "-", "_")))
-		})
+		if names := q.header["Connection"]; names != nil {
+			q.header["Connection"] = slices.DeleteFunc(strings.Split(names[0], ","), func(name string) bool {
+				// A client must not be able to strip a header that a rule has set.
+				return r.HasAddedVar("HTTP_" + strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(name), "-", "_")))
+			})
+		}
 		httpmsg.DropHopByHop(q.header)
 		q.header["Connection"] = httpmsg.ConnectionClose
 	}
@@ -209,7 +211,8 @@ func (q *upstreamRequest) setContentLength(r *router.Request, l *spool.Payload) 
 // setUserHeaders passes the authenticated user and groups to the upstream as Remote-User and Remote-Groups, unless a
 // rule has set those headers. The other protocols send the variables directly.
 func (q *upstreamRequest) setUserHeaders(r *router.Request) {
-	for variable, field := range map[string]string{"REMOTE_USER": "Remote-User", "REMOTE_GROUPS": "Remote-Groups"} {
+	for _, names := range [...][2]string{{"REMOTE_USER", "Remote-User"}, {"REMOTE_GROUPS", "Remote-Groups"}} {
+		variable, field := names[0], names[1]
 		if value, ok := r.Var(variable); ok && !r.HasAddedVar("HTTP_"+variable) {
 			q.header[field] = []string{httpmsg.SanitizeValue(value)}
 		}
@@ -236,19 +239,19 @@ func (q *upstreamRequest) bytes() []byte {
 	return append(b, "\r\n"...)
 }
 
-// transport chooses between a pooled and a new connection. An upstream may close an idle connection just as it is
-// reused. net/http then resends a read-only request, but any other request may already have had an effect, so it always
+// roundTripHTTP1 sends req on a pooled or a new connection. An upstream may close an idle connection just as it is
+// reused. A read-only request is then sent again, but any other request may already have had an effect, so it always
 // gets a new connection.
-func (p *Proxy) transport(req *http.Request) *http.Transport {
+func (p *Proxy) roundTripHTTP1(ctx context.Context, addr string, req *http.Request) (*http.Response, error) {
 	if req.Body == nil && slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, req.Method) {
-		return p.pooled
+		return p.roundTripPooled(ctx, addr, req)
 	}
-	return p.unpooled
+	return p.unpooled.RoundTrip(req.WithContext(context.WithValue(ctx, addrKey{}, addr)))
 }
 
-// forwardPooled forwards a request through http.Transport, reusing a connection where that is safe.
+// forwardPooled forwards a request in HTTP/1.1 or HTTP/2, reusing a connection where that is safe.
 func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest) error {
-	ctx := context.WithValue(r.Context(), addrKey{}, addr)
+	ctx := r.Context()
 	to, err := url.ParseRequestURI("/" + strings.TrimLeft(q.target, "/"))
 	if err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
@@ -274,14 +277,14 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	req.ContentLength = r.HTTP.ContentLength
 	forwardTrailers(r, req)
 	if scheme == schemeH2C || scheme == schemeHTTPS && isGRPC(q.header) {
-		return p.forwardHTTP2(ctx, r, addr, req)
+		return p.forwardHTTP2(context.WithValue(ctx, addrKey{}, addr), r, addr, req)
 	}
 	if body, ok := req.Body.(*borrowedBody); ok {
 		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: body.gotConn})
 		defer body.reclaim()
 	}
 	start := time.Now()
-	resp, err := p.transport(req).RoundTrip(req.WithContext(ctx))
+	resp, err := p.roundTripHTTP1(ctx, addr, req)
 	if err != nil {
 		return p.noResponse(r, addr, relay.AnnotateTimeout(err, "http-timeout", p.timeout), !isDialError(err))
 	}

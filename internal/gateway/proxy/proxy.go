@@ -45,8 +45,8 @@ type Proxy struct {
 	timeout        time.Duration // max time for one read or write
 	harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
 	spool          *spool.Spool
-	pooled         *http.Transport
-	unpooled       *http.Transport // like pooled, but with a new connection for each request
+	idle           connPool        // HTTP/1 connections for requests that are safe to repeat
+	unpooled       *http.Transport // HTTP/1 with a new connection for each request
 	h2, h2c        *http.Transport // HTTP/2 with and without TLS
 	tlsSessions    tls.ClientSessionCache
 	warn           func(message string, attrs ...any)
@@ -66,41 +66,39 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri,
 		spool: s, warn: warn, counters: map[string]*upstreamCounters{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
 	}
-	p.pooled = &http.Transport{
+	p.idle = connPool{maxIdle: cfg.MaxIdleConns, idleTimeout: cfg.Timeout / 2, byAddr: map[string][]*pooledConn{}}
+	p.unpooled = &http.Transport{
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 			if real, ok := ctx.Value(addrKey{}).(string); ok {
 				addr = real
 			}
-			conn, err := p.connect(ctx, addr)
+			conn, err := p.connectHTTP(ctx, addr)
 			if err != nil {
 				return nil, err
 			}
-			conn.headerBytesLeft.Store(-1) // http.Transport limits the header size itself
-			conn.timeout += p.timeout / 4  // let the transport time out first: it would retry after a connection error
-			return conn, nil
+			return &uploadConn{timeoutConn: conn, closed: make(chan struct{})}, nil
 		},
 		DisableCompression:     true,
-		MaxIdleConns:           cfg.MaxIdleConns,
-		MaxIdleConnsPerHost:    128,
-		IdleConnTimeout:        cfg.Timeout / 2,
+		DisableKeepAlives:      true,
 		ResponseHeaderTimeout:  cfg.Timeout,
 		MaxResponseHeaderBytes: relay.MaxHeaderBytes,
 		ExpectContinueTimeout:  time.Second,
 	}
-	p.pooled.DialTLSContext = p.pooled.DialContext // connect performs the handshake
-	p.unpooled = p.pooled.Clone()
-	p.unpooled.DisableKeepAlives = true
-	p.unpooled.DialContext = func(ctx context.Context, network, addr string) (net.Conn, error) {
-		conn, err := p.pooled.DialContext(ctx, network, addr)
-		if err != nil {
-			return nil, err
-		}
-		return &uploadConn{timeoutConn: conn.(*timeoutConn), closed: make(chan struct{})}, nil
-	}
-	p.unpooled.DialTLSContext = p.unpooled.DialContext
+	p.unpooled.DialTLSContext = p.unpooled.DialContext // connect performs the handshake
 	p.h2, p.h2c = p.newHTTP2Transport(true), p.newHTTP2Transport(false)
 	p.tlsSessions = tls.NewLRUClientSessionCache(0)
 	return p
+}
+
+// connectHTTP is like connect, for a caller that limits the size and the duration of the response headers itself.
+func (p *Proxy) connectHTTP(ctx context.Context, addr string) (*timeoutConn, error) {
+	conn, err := p.connect(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	conn.headerBytesLeft.Store(-1)
+	conn.timeout += p.timeout / 4 // let the caller's timeout expire first
+	return conn, nil
 }
 
 // addrKey is the context key that passes the upstream address to the dialer.
@@ -110,7 +108,7 @@ type addrKey struct{}
 func (p *Proxy) Close() {
 	p.h2.CloseIdleConnections()
 	p.h2c.CloseIdleConnections()
-	p.pooled.CloseIdleConnections()
+	p.idle.closeIdle()
 	p.unpooled.CloseIdleConnections() // connections dialed for a client that disconnected in the meantime
 }
 

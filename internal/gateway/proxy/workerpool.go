@@ -255,7 +255,7 @@ func (c *workerPool) probe(ctx context.Context, addr string) error {
 		return err
 	}
 	req.Close, req.Host = true, "localhost"
-	resp, err := c.proxy.pooled.RoundTrip(req)
+	resp, err := c.proxy.unpooled.RoundTrip(req)
 	if err != nil {
 		return err
 	}
