@@ -112,8 +112,8 @@ func (es entries) inherit(rates []Rate, at time.Duration) entries {
 	return es
 }
 
-// mayInherit reports whether inherit could move entries to another window.
-func (es entries) mayInherit(rates []Rate) bool {
+// hasEmptyWindow reports whether one of rates is a window without entries.
+func (es entries) hasEmptyWindow(rates []Rate) bool {
 	return slices.ContainsFunc(rates, func(r Rate) bool {
 		return r.Kind == Window && !slices.ContainsFunc(es, func(e entry) bool { return e.series == windowSeries(r.Period) })
 	})

@@ -50,9 +50,8 @@ type grant struct {
 // grantDebit is one limit's part of a grant.
 type grantDebit struct {
 	limitKey
-	generation uint64
-	cost       int64 // of one token
-	series     []series
+	cost   int64 // of one token
+	series []series
 }
 
 type limitKey struct {
@@ -135,8 +134,8 @@ func (s *state) grantTokens(b []byte, items []debitItem, want int64, serial uint
 		c := &items[i]
 		t := s.table(string(c.limit))
 		pos := t.find(c.key)
-		d := grantDebit{limitKey: limitKey{t.name, c.key}, generation: t.record(pos).generation, cost: c.cost}
-		token := appendInt(op.AppendUvarint(nil, d.generation), g.at)
+		d := grantDebit{limitKey: limitKey{t.name, c.key}, cost: c.cost}
+		token := appendInt(op.AppendUvarint(nil, t.record(pos).generation), g.at)
 		rates, _ := t.rates(c.key, c.rates)
 		for _, r := range rates {
 			window := windowSeries(r.Period)
@@ -172,7 +171,7 @@ func (s *state) returnTokens(d *decoder) op.Code {
 		for _, debit := range g.debits {
 			t := s.table(debit.limit)
 			pos := t.find(debit.key)
-			if pos < 0 || debit.generation != t.record(pos).generation {
+			if pos < 0 {
 				continue
 			}
 			s.scratch = t.load(s.scratch[:0], pos, s.at)

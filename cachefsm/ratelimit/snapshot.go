@@ -17,7 +17,7 @@ import (
 //
 //	snapshot = version diverged time epoch serial salt count { table } [ count { grant } ] end
 //	table    = name cursor evictions count { key rates } count { key generation count { series expires value } }
-//	grant    = serial time tokens count { limit key generation cost count { series } }
+//	grant    = serial time tokens count { limit key cost count { series } }
 //
 // Tables are sorted by name and overrides by key. Records keep their order. A state without a salt is encoded as no
 // bytes at all, which is also what an earlier version wrote in its place.
@@ -89,7 +89,7 @@ func appendGrants(b []byte, list []grant) []byte {
 	for _, g := range list {
 		b = appendInt(appendInt(appendInt(op.AppendUvarint(b, g.serial), g.at), g.tokens), len(g.debits))
 		for _, d := range g.debits {
-			b = appendInt(appendInt(op.AppendUvarint(appendTarget(b, d.limit, d.key), d.generation), d.cost), len(d.series))
+			b = appendInt(appendInt(appendTarget(b, d.limit, d.key), d.cost), len(d.series))
 			for _, window := range d.series {
 				b = appendInt(b, window)
 			}
@@ -165,7 +165,7 @@ func readGrant(in snapshotReader) grant {
 		var d grantDebit
 		d.limit = in.String(MaxName)
 		in.fill(d.key[:])
-		d.generation, d.cost = in.Uvarint(), in.int()
+		d.cost = in.int()
 		in.require(d.cost <= MaxCount)
 		for range in.Count(MaxRates) {
 			window := series(in.int())

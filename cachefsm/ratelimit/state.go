@@ -157,8 +157,9 @@ func (s *state) debit(d *decoder, serial uint64, want int64) op.Result {
 		t := s.table(string(c.limit))
 		rates, _ := t.rates(c.key, c.rates)
 		s.loaded[i] = t.load(s.loaded[i][:0], t.find(c.key), s.at)
-		if s.grants.hasOpen(string(c.limit), c.key) && s.loaded[i].mayInherit(rates) {
-			// The tokens can move or be dropped, after which a return would free the counts of other requests.
+		if s.grants.hasOpen(string(c.limit), c.key) && s.loaded[i].hasEmptyWindow(rates) {
+			// The key was reset or evicted, or inherit may move or drop its tokens. A return would then free the counts of
+			// other requests.
 			s.grants.closeAll(limitKey{string(c.limit), c.key})
 		}
 		s.loaded[i] = s.loaded[i].inherit(rates, s.at)

@@ -85,12 +85,7 @@ func rateLimitMutants() []mutant {
 			unit("TestReturnFreesOnlyTheTokensOfItsGrantAndOnlyOnce"),
 		},
 		{
-			"prefetch: a return reaches a key that was reset since the grant",
-			one(dir+"grant.go", " || debit.generation != t.record(pos).generation", ""),
-			unit("TestReturnAfterAChangeToTheKeyFreesNoOtherRequests"),
-		},
-		{
-			"prefetch: a return reaches a window that has dropped the tokens",
+			"prefetch: a return reaches a key that was reset or given another period",
 			one(dir+"state.go", "			s.grants.closeAll(limitKey{string(c.limit), c.key})\n", ""),
 			unit("TestReturnAfterAChangeToTheKeyFreesNoOtherRequests"),
 		},
