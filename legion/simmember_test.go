@@ -66,6 +66,7 @@ func (p *simMember) defaultValor() int64 {
 func (p *simMember) reset() {
 	n, s := p.n, p.s
 	p.holder = newHolder(p.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
+	p.holder.alignRenewals = len(s.legionStates) > 1
 	p.granter = newGranter(grantPolicy{
 		quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
 		announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
