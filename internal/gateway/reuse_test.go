@@ -98,7 +98,9 @@ func TestUpstreamConnectionIsReusedOnlyAfterCleanResponse(t *testing.T) {
 // The timeout covers the headers as a whole, and a request that timed out on a reused connection is not sent again.
 func TestSlowHeadersOnReusedConnectionTimeOut(t *testing.T) {
 	for name, script := range map[string]func(net.Conn){
-		"silent": func(net.Conn) {},
+		"silent":              func(net.Conn) {},
+		"partial status line": func(c net.Conn) { io.WriteString(c, "HTTP/1.1 2") },
+		"partial header name": func(c net.Conn) { io.WriteString(c, "HTTP/1.1 200 OK\r\nX-") },
 		"slow": func(c net.Conn) {
 			for _, err := io.WriteString(c, "HTTP/1.1 200 OK\r\nX-A: "); err == nil; _, err = io.WriteString(c, "a") {
 				time.Sleep(5 * time.Millisecond)

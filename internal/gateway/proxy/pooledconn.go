@@ -103,13 +103,16 @@ func (p *Proxy) dialPooled(ctx context.Context, addr string) (*pooledConn, error
 // roundTrip sends wire, the wire format of req, and reads the headers of the final response within timeout.
 func (c *pooledConn) roundTrip(wire []byte, req *http.Request, timeout time.Duration) (*http.Response, error) {
 	c.headerBytesLeft = relay.MaxHeaderBytes
-	c.conn.SetDeadline(time.Now().Add(timeout))
+	deadline := time.Now().Add(timeout)
+	c.conn.SetDeadline(deadline)
 	_, writeErr := c.conn.Conn.Write(wire) // an upstream that stopped reading may still have sent a response
 	for {
 		resp, err := http.ReadResponse(c.in, req)
 		switch {
 		case err != nil && c.headerBytesLeft == 0:
 			return nil, relay.ErrHeaderTooLarge
+		case err != nil && time.Now().After(deadline):
+			return nil, os.ErrDeadlineExceeded // net/http reports a line that the deadline cut off as malformed
 		case err != nil:
 			return nil, err
 		case resp.StatusCode/100 == 1 && resp.StatusCode != http.StatusSwitchingProtocols:
