@@ -271,13 +271,13 @@ func baseVar(name string) baseVarFunc {
 	case "SCRIPT_NAME":
 		return func(*Request) (string, bool) { return "", true }
 	case "HTTPS":
-		return tlsVar(func(*Request) string { return "on" })
+		return httpsVar
 	case "REQUEST_SCHEME":
-		return tlsVar(func(*Request) string { return "https" })
+		return schemeVar
 	case "HTTPS_DN":
-		return tlsVar(clientName)
+		return clientNameVar
 	case "HTTPS_CC":
-		return tlsVar(clientCertificate)
+		return clientCertificateVar
 	case "HTTP_HOST":
 		return func(r *Request) (string, bool) { return r.HTTP.Host, r.HTTP.Host != "" }
 	case "CONTENT_TYPE":

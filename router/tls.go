@@ -8,6 +8,14 @@ import (
 	"strings"
 )
 
+// The TLS variables are built once, because every proxied request looks them up.
+var (
+	httpsVar             = tlsVar(func(*Request) string { return "on" })
+	schemeVar            = tlsVar(func(*Request) string { return "https" })
+	clientNameVar        = tlsVar(clientName)
+	clientCertificateVar = tlsVar(clientCertificate)
+)
+
 // tlsVar wraps a variable that is set only for requests received over TLS.
 func tlsVar(value func(*Request) string) baseVarFunc {
 	return func(r *Request) (string, bool) {

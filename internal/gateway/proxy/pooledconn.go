@@ -157,13 +157,14 @@ func (c *pooledConn) buffersAreEmpty() bool {
 }
 
 // socketIsQuiet reports whether the upstream has neither sent anything nor closed the connection since the last read.
+// If not, it may have consumed a byte, and the caller must close the connection.
 func (c *pooledConn) socketIsQuiet() bool {
-	var peekErr error
+	var readErr error
 	err := c.socket.Control(func(fd uintptr) {
 		var b [1]byte
-		_, _, peekErr = unix.Recvfrom(int(fd), b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
+		_, readErr = unix.Read(int(fd), b[:]) // the socket is non-blocking
 	})
-	return err == nil && peekErr == unix.EAGAIN
+	return err == nil && readErr == unix.EAGAIN
 }
 
 // pooledBody is the body of a response on a pooledConn. It returns the connection to the pool at the end of the body,
