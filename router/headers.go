@@ -3,6 +3,7 @@ package router
 import (
 	"errors"
 	"fmt"
+	"net/textproto"
 	"strings"
 )
 
@@ -42,7 +43,7 @@ func isToken(name string) bool {
 func delHeader(args string, s *RuleScope) (Action, error) {
 	text := s.ParseTemplate(args)
 	return func(r *Request) Verdict {
-		r.dropped = append(r.dropped, text.Expand(r))
+		r.dropped = append(r.dropped, textproto.CanonicalMIMEHeaderKey(text.Expand(r)))
 		return Next
 	}, nil
 }

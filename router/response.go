@@ -22,8 +22,8 @@ type responseState struct {
 	status          int // 0 until a status is set
 	phrase          string
 	size            int64      // body bytes written to the client
-	dropped         []string   // headers to remove, from delheader:
-	added           []variable // headers to append after all others, from addheader:
+	dropped         []string   // canonical names of headers to remove, from delheader:
+	added           []variable // headers to append after all others, from addheader:; the names are canonical
 	length          int64      // Content-Length forced by forcecl:, or negative if none
 	headersDisabled bool       // set by disableheaders:
 
@@ -357,16 +357,16 @@ func (r *Request) sendHeaders() {
 		clear(header)
 	}
 	for _, name := range r.dropped {
-		header.Del(name)
+		delete(header, name)
 	}
 	if !r.headersDisabled {
 		values := make([]string, len(r.added)) // one allocation for all headers
 		for i, f := range r.added {
 			values[i] = f.value
-			if name := textproto.CanonicalMIMEHeaderKey(f.name); header[name] == nil {
-				header[name] = values[i : i+1 : i+1]
+			if lines := header[f.name]; lines == nil {
+				header[f.name] = values[i : i+1 : i+1]
 			} else {
-				header.Add(name, f.value)
+				header[f.name] = append(lines, f.value)
 			}
 		}
 	}
