@@ -98,7 +98,7 @@ type limit struct {
 // can be made before Connect.
 func New(definitions []Definition, log *slog.Logger) *Limiter {
 	l := &Limiter{log: log, local: ratelimit.NewLocalClient()}
-	l.prefetcher.wake = make(chan struct{}, 1)
+	l.prefetcher.wake, l.prefetcher.sending = make(chan struct{}, 1), make(chan struct{}, 1)
 	rand.Read(l.localSalt[:])
 	for _, d := range definitions {
 		l.limits = append(l.limits, &limit{Definition: d, refusal: fmt.Sprintf("Too Many Requests: limit %s exceeded\n", d.Name)})

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	returnInterval = ratelimit.TokenLifetime
-	returnTimeout  = time.Second // the state machine ignores a later return
+	returnInterval = ratelimit.TokenLifetime // the longest time between returns
+	returnTimeout  = time.Second             // the state machine ignores a later return
 	// finalReturnTimeout is how long the return of unused tokens can delay a shutdown or a reload.
 	finalReturnTimeout = 250 * time.Millisecond
 
@@ -25,6 +25,7 @@ const (
 type prefetcher struct {
 	keys     atomic.Pointer[hotKeys] // nil unless run is running, because nothing else returns tokens
 	wake     chan struct{}           // signals that held has a new batch
+	sending  chan struct{}           // signals that a prefetch op is about to be submitted
 	readings readingCache
 
 	mu   sync.Mutex
@@ -87,6 +88,7 @@ func (l *Limiter) decidePrefetched(ctx context.Context, start time.Time, charges
 func (l *Limiter) prefetch(ctx context.Context, start time.Time, charges []charge, checks []ratelimit.Check, want int64) (d ratelimit.Decision, b *batch, err error) {
 	var grant *ratelimit.Grant
 	sent := l.cluster.Clock.Now()
+	signal(l.prefetcher.sending)
 	// If a disconnect canceled the wait, a client could make a shared key lose a whole batch with each request.
 	err = l.await(context.WithoutCancel(ctx), start, func(ctx context.Context) (err error) {
 		d, grant, err = l.cluster.Counts.Prefetch(ctx, checks, want)
@@ -107,8 +109,12 @@ func (p *prefetcher) hold(b *batch) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.held = append(p.held, b)
+	signal(p.wake)
+}
+
+func signal(c chan<- struct{}) {
 	select {
-	case p.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -128,7 +134,8 @@ func (p *prefetcher) release(match func(*batch) bool) (unused []ratelimit.Unused
 }
 
 // run returns the unused tokens of finished batches until ctx is done, and then all others. It has no timer while it
-// holds no batch.
+// holds no batch. A return that is due soon is submitted at the same time as a prefetch, so that both usually share
+// one log entry and its disk syncs.
 func (p *prefetcher) run(ctx context.Context, c Cluster, log *slog.Logger) {
 	// If a return fails, the tokens stay counted, which errs on the side of refusing.
 	giveBack := func(ctx context.Context, timeout time.Duration, unused []ratelimit.Unused) error {
@@ -142,22 +149,30 @@ func (p *prefetcher) run(ctx context.Context, c Cluster, log *slog.Logger) {
 	}
 	var tick <-chan time.Time
 	var failed []ratelimit.Unused // the last return, which the end of ctx may have interrupted; repeating it is harmless
+	var last time.Time            // when tick was started
+	returnFinished := func() {
+		now := c.Clock.Now()
+		unused, remaining := p.release(func(b *batch) bool { return b.finished(now) })
+		if tick = nil; remaining > 0 {
+			tick, last = time.After(returnInterval), time.Now()
+		}
+		if failed = nil; giveBack(ctx, returnTimeout, unused) != nil {
+			failed = unused
+		}
+	}
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case <-p.wake:
 			if tick == nil {
-				tick = time.After(returnInterval)
+				tick, last = time.After(returnInterval), time.Now()
+			}
+		case <-p.sending:
+			if time.Since(last) >= returnInterval/2 {
+				returnFinished()
 			}
 		case <-tick:
-			now := c.Clock.Now()
-			unused, remaining := p.release(func(b *batch) bool { return b.finished(now) })
-			if tick = nil; remaining > 0 {
-				tick = time.After(returnInterval)
-			}
-			if failed = nil; giveBack(ctx, returnTimeout, unused) != nil {
-				failed = unused
-			}
+			returnFinished()
 		}
 	}
 	p.keys.Store(nil)

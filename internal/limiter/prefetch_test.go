@@ -146,8 +146,10 @@ type hotCluster struct {
 	outdated    atomic.Bool
 	lost        atomic.Bool // the quorum
 
-	mu  sync.Mutex
-	ops uint64
+	mu       sync.Mutex
+	ops      uint64
+	instants int           // distinct times at which ops were submitted
+	last     time.Duration // the latest of those
 }
 
 func runHot(t *testing.T, test func(*testing.T, *hotCluster), definitions ...string) {
@@ -164,6 +166,9 @@ func (c *hotCluster) Do(ctx context.Context, o []byte) (op.Result, error) {
 	c.mu.Lock()
 	c.ops++
 	at := time.Since(c.start) + time.Hour
+	if at != c.last {
+		c.instants, c.last = c.instants+1, at
+	}
 	c.replica.Advance(at)
 	r := c.replica.Apply(c.ops, at, o)
 	c.mu.Unlock()
@@ -241,6 +246,27 @@ func TestHotKeyIsAdmittedFromMemoryAndCountedPerRequest(t *testing.T) {
 			t.Errorf("status %+v, top %+v", s, top)
 		}
 	}, "name=a,rate=1000000/m,rate=100000/s", "name=b,rate=1000000/h,cost=3")
+}
+
+// Ops that are submitted at the same time can share a log entry.
+func TestTokensAreReturnedTogetherWithAPrefetch(t *testing.T) {
+	runHot(t, func(t *testing.T, c *hotCluster) {
+		l, _ := c.node()
+		sendForASecond := func() {
+			for range 1000 {
+				c.send(l, "a", 1)
+				time.Sleep(time.Millisecond)
+			}
+			synctest.Wait()
+		}
+		sendForASecond()
+		ops, instants, prefetches := c.ops, c.instants, l.List()[0].Prefetches
+		sendForASecond()
+		ops, instants, prefetches = c.ops-ops, c.instants-instants, l.List()[0].Prefetches-prefetches
+		if prefetches == 0 || ops != 2*prefetches || uint64(instants) != prefetches {
+			t.Errorf("%d prefetches among %d ops, at %d different times", prefetches, ops, instants)
+		}
+	}, "name=a,rate=1000000/m")
 }
 
 func TestHeadersCountDownAcrossPrefetchedTokens(t *testing.T) {
