@@ -16,6 +16,9 @@ const (
 	maxIdleAllocation = 4 << 20
 	// minIdleGarbage is the least allocation that is worth a collection.
 	minIdleGarbage = 1 << 20
+	// holdAfterLoad is how long a node keeps its memory after it was last busy. The requests that follow a release cause a
+	// page fault on every free page of the heap, so a short pause in the load must not lead to one.
+	holdAfterLoad = time.Minute
 )
 
 // gcBallast allocates memory that is never touched and therefore never resident. The garbage collector paces itself by
@@ -42,17 +45,23 @@ func releaseIdleMemory(ctx context.Context) {
 	}
 }
 
-// releasePolicy decides when to release memory. Its fields are the total bytes allocated at the last check and at the
-// last release.
-type releasePolicy struct{ checked, released uint64 }
+// releasePolicy decides when to release memory.
+type releasePolicy struct {
+	checked, released uint64        // total bytes allocated at the last check and at the last release
+	hold              time.Duration // time that must still pass before a release
+}
 
 // due reports whether to release memory now, given the total bytes allocated and the live heap with the ballast. The
 // cost of a collection grows with the live heap, so the garbage must amount to half of it.
 func (p *releasePolicy) due(allocated, live uint64) bool {
 	idle := allocated-p.checked <= maxIdleAllocation
 	p.checked = allocated
+	p.hold = max(p.hold-idleCheckInterval, 0)
+	if !idle && p.released != 0 { // the garbage of the startup is released at once
+		p.hold = holdAfterLoad
+	}
 	live -= min(live, ballastSize)
-	if !idle || allocated-p.released < max(live/2, minIdleGarbage) {
+	if !idle || p.hold > 0 || allocated-p.released < max(live/2, minIdleGarbage) {
 		return false
 	}
 	p.released = allocated
