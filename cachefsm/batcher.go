@@ -121,13 +121,18 @@ func (l *batcher) run(ctx context.Context) {
 	}
 }
 
-// planGather plans the wait after a batch that began at start. It must be called before the local callers are woken.
-// Reads never wait, because they need no disk sync.
-func (l *batcher) planGather(answered int, start time.Time, leading bool) {
-	if l.client != "" {
-		l.plan = l.policy.next(batchTiming{waited: l.waited, took: time.Since(start), answered: answered, queued: l.q.len()}, leading)
-		l.waited = 0
+// planGather plans the wait after a batch that began at start and included the given chunks of followers. It must be
+// called before the local callers are woken. Reads never wait, because they need no disk sync.
+func (l *batcher) planGather(start time.Time, forwarded []*forwardedChunk, leading bool) {
+	if l.client == "" {
+		return
 	}
+	b := batchTiming{waited: l.waited, took: time.Since(start), answered: l.count}
+	b.queued, b.forwarded = l.q.counts()
+	for _, f := range forwarded {
+		b.forwarded += f.count
+	}
+	l.plan, l.waited = l.policy.next(b, leading), 0
 }
 
 // gather waits for more ops as planned after the previous batch.
@@ -253,11 +258,7 @@ func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 	start := time.Now()
 	results, err := l.execute(ctx, v, own, forwarded)
 	if err == nil {
-		answered := l.count
-		for _, f := range forwarded {
-			answered += f.count
-		}
-		l.planGather(answered, start, true)
+		l.planGather(start, forwarded, true)
 	}
 	switch {
 	case err != nil:
@@ -298,7 +299,7 @@ func (l *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 	}
 	switch a.status {
 	case statusOK:
-		l.planGather(l.count, start, false)
+		l.planGather(start, nil, false)
 		l.acceptResults(a.results)
 	case statusNotLeader:
 		l.leaderHint = a.leader

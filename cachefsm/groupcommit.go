@@ -6,23 +6,28 @@ import "time"
 // those ops, the others wait for it and then for their own. The callers stay split into small batches, and each batch
 // needs its own disk syncs. The batcher therefore waits briefly for the callers that it has just answered.
 const (
-	minGatherOps  = 4 // fewer concurrent ops are never delayed
+	minGatherOps  = 4 // a node with fewer concurrent ops of its own never waits
 	gatherFactor  = 4 // the longest wait as a multiple of the duration of the previous batch
 	maxGatherWait = 8 * time.Millisecond
 
 	// Waiting only adds latency if ops arrive regardless of results. A wait that helped earns a credit, and any other
-	// wait costs one. Without credit, the next gatherPause batches start at once.
-	initialGatherCredit = 4
-	maxGatherCredit     = 16
-	gatherPause         = 128
+	// wait costs uselessWaitCost, because random arrivals often look like a closed loop in a small batch. Without
+	// credit, the next gatherPause batches start at once.
+	initialGatherCredit = 6
+	maxGatherCredit     = 32
+	uselessWaitCost     = 2
+	gatherPause         = 256
 )
 
 // batchTiming describes a batch that has just been committed.
 type batchTiming struct {
 	waited   time.Duration // how long the batcher waited for its ops
 	took     time.Duration // time from sending to the results
-	answered int           // ops in the batch
-	queued   int           // ops that arrived while it was in flight
+	answered int           // this node's ops in the batch
+	queued   int           // this node's ops that arrived while it was in flight
+	// forwarded counts the ops of followers, both answered and queued. They are no evidence of a closed loop: a follower
+	// sends nothing while its batch is in flight, whatever its callers do.
+	forwarded int
 }
 
 // closedLoop reports whether ops arrived at less than half the average rate while the batch was in flight. Most callers
@@ -50,7 +55,7 @@ func (p *gatherPolicy) next(b batchTiming, leading bool) gatherPlan {
 	case b.closedLoop():
 		p.credit = min(p.credit+1, maxGatherCredit)
 	default:
-		if p.credit--; p.credit == 0 {
+		if p.credit -= uselessWaitCost; p.credit <= 0 {
 			p.pause = gatherPause
 		}
 	}
@@ -68,5 +73,5 @@ func (p *gatherPolicy) next(b batchTiming, leading bool) gatherPlan {
 	if !leading {
 		wait = wait * 3 / 4 // the batch should reach the leader while the leader still waits
 	}
-	return gatherPlan{b.answered + b.queued, wait}
+	return gatherPlan{b.answered + b.queued + b.forwarded, wait}
 }

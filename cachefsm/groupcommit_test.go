@@ -2,7 +2,9 @@ package cachefsm
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -56,6 +58,35 @@ func TestLoneCallerIsNotDelayed(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Independent clients send regardless of results, so waiting for them would only add latency.
+func TestIndependentArrivalsAreRarelyDelayed(t *testing.T) {
+	for _, perSecond := range []float64{1000, 2000, 6000} {
+		synctest.Test(t, func(t *testing.T) {
+			const ops = 1500
+			r := startCluster(t, 3, withSlowLog)
+			rng, ctx := rand.New(rand.NewPCG(1, 2)), r.ctx(time.Minute)
+			var total atomic.Int64
+			var wg sync.WaitGroup
+			for range ops {
+				time.Sleep(time.Duration(rng.ExpFloat64() / perSecond * float64(time.Second)))
+				g := r.nodes[fmt.Sprint("n", 1+rng.IntN(3))].g
+				wg.Go(func() {
+					start := time.Now()
+					if _, err := g.Do(ctx, inc("k")); err != nil {
+						t.Error(err)
+					}
+					total.Add(int64(time.Since(start)))
+				})
+			}
+			wg.Wait()
+			// A commit takes 2 ms. Without any wait, an op needs up to two commits, or three through a follower.
+			if mean := time.Duration(total.Load() / ops); mean > 6*time.Millisecond {
+				t.Errorf("mean latency at %v ops per second = %v, want at most 6ms", perSecond, mean)
+			}
+		})
+	}
 }
 
 func TestGatherPolicyWaitsOnlyWhileItHelps(t *testing.T) {

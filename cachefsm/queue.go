@@ -206,11 +206,14 @@ func (q *batchQueue) noteQueued(n int) {
 	}
 }
 
-// len returns the number of queued ops, local and forwarded.
-func (q *batchQueue) len() int {
+// counts returns the number of queued ops.
+func (q *batchQueue) counts() (local, forwarded int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.queued
+	if q.cur != nil {
+		local = q.cur.ops
+	}
+	return local, q.queued - local
 }
 
 // setTarget suppresses signals until n ops are queued or the batch is full, and reports whether that is the case.
