@@ -105,6 +105,7 @@ var layers = map[string][]string{
 	"internal/statedigest":          {},
 	"internal/vip":                  {},
 	"internal/pyclient":             {},
+	"internal/dashboard":            {},
 	"internal/connlimit":            {},
 	"internal/suggest":              {},
 	"internal/forwarded":            {},
