@@ -25,7 +25,7 @@ import (
 	"github.com/cohortd/cohort/internal/testservers"
 )
 
-// recipeCluster is three nodes and an application, configured by a recipe in docs/rate-limiting.md.
+// recipeCluster is three nodes and an application, configured by a recipe in docs/rate-limit-recipes.md.
 type recipeCluster struct {
 	*testCluster
 	front     string            // address for nginx or Caddy
@@ -74,19 +74,19 @@ func startRecipe(t *testing.T, section string) *recipeCluster {
 	return c
 }
 
-// recipeBlock returns the first code block of a language in a section of docs/rate-limiting.md.
+// recipeBlock returns the first code block of a language in a section of docs/rate-limit-recipes.md.
 func recipeBlock(t *testing.T, section, language string) string {
 	t.Helper()
-	page, err := os.ReadFile("../docs/rate-limiting.md")
+	page, err := os.ReadFile("../docs/rate-limit-recipes.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, text, _ := strings.Cut(string(page), "\n### "+section+"\n")
+	_, text, _ := strings.Cut(string(page), "\n## "+section+"\n")
 	text, _, _ = strings.Cut(text, "\n##")
 	_, text, _ = strings.Cut(text, "```"+language+"\n")
 	text, _, found := strings.Cut(text, "```")
 	if !found {
-		t.Fatalf("docs/rate-limiting.md has no %s block in the section %q", language, section)
+		t.Fatalf("docs/rate-limit-recipes.md has no %s block in the section %q", language, section)
 	}
 	return text
 }
