@@ -107,9 +107,9 @@ func singleAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) 
 	return netip.AddrPort{}, fmt.Errorf("%s: resolves to no usable address", what)
 }
 
-// detectOwnIP chooses the address to advertise when the port is bound to all interfaces: the machine's only address, or
-// the source address of the route to its peers. A machine may have extra addresses for containers, a VPN, or its role
-// as lord.
+// detectOwnIP chooses the address to advertise when the port is bound to all interfaces: the machine's only address, its
+// address in cluster-join, or the source address of the route to its peers. A machine may have extra addresses for
+// containers, a VPN, or its role as lord. IPv4 is preferred, unless the peers have only IPv6 addresses.
 func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostResolver) (netip.Addr, error) {
 	own, err := network.Addresses()
 	if err != nil {
@@ -125,25 +125,34 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 			six = append(six, ip)
 		}
 	}
-	if len(four) == 0 {
-		four = six
+	var peers []netip.Addr
+	if len(four)+len(six) > 1 { // otherwise startup need not wait for DNS
+		peers = slices.DeleteFunc(c.joinIPs(ctx, resolver), netip.Addr.IsLoopback)
 	}
-	switch len(four) {
+	listed := slices.DeleteFunc(slices.Concat(four, six), func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
+	if len(listed) == 1 {
+		return listed[0], nil
+	}
+	candidates := four
+	if len(four) == 0 || len(six) > 0 && len(peers) > 0 && !slices.ContainsFunc(peers, netip.Addr.Is4) {
+		candidates = six
+	}
+	switch len(candidates) {
 	case 1:
-		return four[0], nil
+		return candidates[0], nil
 	case 0:
 		return netip.Addr{}, errors.New("this machine has no address that peers can reach; add cluster-advertise = IP:PORT")
 	}
 	var used []netip.Addr
-	for _, other := range c.joinIPs(ctx, resolver) {
-		if from, err := network.SourceAddr(other); err == nil && slices.Contains(four, from) && !slices.Contains(used, from) {
+	for _, other := range peers {
+		if from, err := network.SourceAddr(other); err == nil && slices.Contains(candidates, from) && !slices.Contains(used, from) {
 			used = append(used, from)
 		}
 	}
 	if len(used) == 1 {
 		return used[0], nil
 	}
-	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; add cluster-advertise = IP:PORT to choose the one that peers use", joinWithCommas(four))
+	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; add cluster-advertise = IP:PORT to choose the one that peers use", joinWithCommas(candidates))
 }
 
 func joinWithCommas[T fmt.Stringer](all []T) string {
