@@ -20,7 +20,7 @@ const module = "github.com/cohortd/cohort"
 // connects them. Every new package needs an entry.
 var layers = map[string][]string{
 	// The command: arguments, signals and exit codes.
-	"cmd/cohort": {"internal/pyclient", "node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger", "internal/backup", "internal/procsetup", "internal/upgrade"},
+	"cmd/cohort": {"internal/atomicfile", "internal/pyclient", "node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger", "internal/backup", "internal/procsetup", "internal/upgrade"},
 	// The embedding API. Its tests run three nodes in one process.
 	".":              {"node", "internal/config", "api", "daemons", "internal/mule", "legion", "router", "internal/cluster", "internal/clock", "internal/procsetup"},
 	"examples/hello": {"."},

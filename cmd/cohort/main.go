@@ -102,7 +102,8 @@ limiting and a programmable HTTP gateway for small clusters. A legion is a group
 of nodes that elects one leader, its lord.
 
 Start here:  cohort dev            three nodes on this machine
-Then:        cohort run FILE.ini   one node, as you would run it on each machine`,
+Then:        cohort init           one configuration for all your machines
+             cohort run FILE.ini   one node, on each machine`,
 		SilenceUsage: true, SilenceErrors: true,
 	})
 	root.SetUsageTemplate(strings.NewReplacer(
@@ -129,7 +130,7 @@ Then:        cohort run FILE.ini   one node, as you would run it on each machine
 			root.AddCommand(v)
 		}
 	}
-	add(groupRun, devCommand(), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
+	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
 	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.eventsCommand(), c.daemonsCommand(), c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
 	add(groupManage, c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
 	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())

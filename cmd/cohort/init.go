@@ -1,0 +1,345 @@
+package main
+
+import (
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/netip"
+	"os"
+	"os/user"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"text/template"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/cluster"
+)
+
+const (
+	serviceConfigDir = "/etc/cohort"
+	serviceUser      = "cohort"
+
+	initClusterPort = 7400
+	initAPIPort     = 7401
+
+	initConfigFile = "cohort.ini"
+	initSecretFile = "secret"
+	initTokenFile  = "admin-token"
+)
+
+//go:embed init.ini
+var initTemplate string
+
+// initReport is the result of "cohort init". It contains neither the secret nor the token.
+type initReport struct {
+	Config   string     `json:"config"`
+	Secret   string     `json:"secret_file"`
+	Token    string     `json:"token_file"`
+	Nodes    []string   `json:"nodes"` // HOST:PORT
+	Warnings []string   `json:"warnings"`
+	Next     []initStep `json:"next"`
+}
+
+// initStep is one thing to do after "cohort init".
+type initStep struct {
+	Text     string   `json:"text"`
+	Commands []string `json:"commands"`
+}
+
+func initCommand(c *cli) *cobra.Command {
+	var nodes []string
+	var dir string
+	cmd := &cobra.Command{
+		Use: "init --nodes A,B,C", Short: "Write the configuration and secrets of a new cluster", Args: exactArgs(0),
+		Long: `Writes a configuration that is valid on every machine (cohort.ini), the cluster
+secret (secret) and a token for the dashboard (admin-token), and prints the next
+commands. Run it once, and copy the three files to the other machines.
+
+If root runs it and the user cohort exists, that user can read the files. No
+other user can. If one of the files exists or cannot be written, it writes none.`,
+		Example: `  sudo cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3
+  sudo cohort init --nodes web1:7500,web2:7500,web3:7500
+  cohort init --nodes fd00::1,fd00::2,fd00::3 --dir conf`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			hosts, port, err := parseInitNodes(nodes)
+			if err != nil {
+				return usageError{err}
+			}
+			if dir == "" {
+				return usageError{errors.New("--dir is empty")}
+			}
+			r, err := initCluster(cmd.Context(), dir, hosts, port)
+			if err != nil {
+				return err
+			}
+			if !c.json {
+				for _, w := range r.Warnings {
+					fmt.Fprintln(cmd.ErrOrStderr(), "warning:", w)
+				}
+			}
+			return c.show(cmd, r, r.print)
+		},
+	}
+	cmd.Flags().StringSliceVar(&nodes, "nodes", nil, "`addresses` or host names of all machines, separated by commas; each may have a port (default 7400), as in HOST:PORT or [IPV6]:PORT")
+	cmd.Flags().StringVar(&dir, "dir", serviceConfigDir, "`directory` for the files")
+	_ = cmd.MarkFlagDirname("dir") // fails only for an unknown flag
+	return cmd
+}
+
+// parseInitNodes returns the hosts of --nodes in canonical form, and their common port.
+func parseInitNodes(nodes []string) (hosts []string, port int, err error) {
+	if len(nodes) == 0 {
+		return nil, 0, errors.New("--nodes is required: list all machines, as in cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3")
+	}
+	for _, node := range nodes {
+		host, p, err := parseInitNode(strings.TrimSpace(node))
+		switch {
+		case err != nil:
+			return nil, 0, fmt.Errorf("--nodes: %q %w", node, err)
+		case slices.Contains(hosts, host):
+			return nil, 0, fmt.Errorf("--nodes: %s is listed twice; each node needs its own machine", host)
+		case port != 0 && p != port:
+			return nil, 0, fmt.Errorf("--nodes: %s has port %d, but %s has port %d; machines that share a configuration use the same port", hosts[0], port, host, p)
+		}
+		hosts, port = append(hosts, host), p
+	}
+	return hosts, port, nil
+}
+
+// hostNamePattern matches a lowercase host name. The last label is not a number, which excludes mistyped IPv4 addresses.
+var hostNamePattern = regexp.MustCompile(`^(\w[\w-]*\.)*(\d[\d-]*)?[a-z_][\w-]*\.?$`)
+
+// parseInitNode parses HOST, HOST:PORT, IPV6, [IPV6] or [IPV6]:PORT. Its errors continue a sentence about the node.
+func parseInitNode(node string) (host string, port int, err error) {
+	host, port = node, initClusterPort
+	if h, p, err := net.SplitHostPort(node); err == nil {
+		n, err := strconv.ParseUint(p, 10, 16)
+		if err != nil || n == 0 {
+			return "", 0, errors.New("has an invalid port")
+		}
+		host, port = h, int(n)
+	} else if strings.HasPrefix(node, "[") && strings.HasSuffix(node, "]") {
+		host = node[1 : len(node)-1]
+	}
+	host = strings.ToLower(host)
+	ip, err := netip.ParseAddr(host)
+	if err == nil {
+		ip = ip.Unmap()
+		host = ip.String()
+	}
+	switch {
+	case err != nil && !hostNamePattern.MatchString(host):
+		return "", 0, errors.New("is not an IP address or a host name")
+	case ip.IsLoopback() || host == "localhost":
+		return "", 0, errors.New("is not reachable from other machines; for a cluster on this machine, run cohort dev")
+	case ip.IsValid() && (!ip.IsGlobalUnicast() || ip.Zone() != ""):
+		return "", 0, errors.New("is a wildcard, multicast or link-local address; use the address of one machine")
+	case port == initAPIPort:
+		return "", 0, errors.New("has the port of the dashboard; choose another one")
+	}
+	return host, port, nil
+}
+
+// initCluster writes the files of a new cluster to dir.
+func initCluster(ctx context.Context, dir string, hosts []string, port int) (initReport, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return initReport{}, err
+	}
+	r := initReport{
+		Config: filepath.Join(dir, initConfigFile), Secret: filepath.Join(dir, initSecretFile), Token: filepath.Join(dir, initTokenFile),
+		Warnings: []string{},
+	}
+	for _, host := range hosts {
+		r.Nodes = append(r.Nodes, net.JoinHostPort(host, strconv.Itoa(port)))
+	}
+	values := map[string]any{"Port": port, "Join": strings.Join(r.Nodes, ","), "Count": len(hosts), "API": fmt.Sprintf("127.0.0.1:%d", initAPIPort)}
+	if dir == serviceConfigDir {
+		values["Data"] = serviceDataDir
+	}
+	var ini strings.Builder
+	if err := template.Must(template.New("").Parse(initTemplate)).Execute(&ini, values); err != nil {
+		return r, err
+	}
+
+	// The configuration stays with root, so that a daemon cannot change what the node runs.
+	uid, gid := serviceOwner()
+	configMode := fs.FileMode(0o600)
+	if gid >= 0 {
+		configMode = 0o640
+	}
+	err = createFiles(dir, gid, []newFile{
+		{path: r.Config, text: ini.String(), mode: configMode, uid: -1},
+		{path: r.Secret, text: cluster.NewSecret() + "\n", mode: 0o600, uid: uid},
+		{path: r.Token, text: "admin:" + cluster.NewSecret() + "\n", mode: 0o600, uid: uid},
+	})
+	switch {
+	case errors.Is(err, fs.ErrExist):
+		return r, fmt.Errorf("%w; nothing was written. To start a new cluster, remove the old files or use --dir", err)
+	case errors.Is(err, fs.ErrPermission):
+		return r, fmt.Errorf("%w; nothing was written. Run the command with sudo, or use --dir", err)
+	case err != nil:
+		return r, fmt.Errorf("%w; nothing was written", err)
+	}
+
+	if w := clusterSizeWarning(len(hosts)); w != "" {
+		r.Warnings = append(r.Warnings, w)
+	}
+	if dir == serviceConfigDir && uid < 0 {
+		r.Warnings = append(r.Warnings, "only you can read the files; the packaged service runs as the user cohort, so install the package first and run cohort init as root if you want to use it")
+	}
+	others := slices.DeleteFunc(slices.Clone(hosts), func(host string) bool { return isThisMachine(ctx, host) })
+	r.Next = initSteps(dir, others, uid >= 0)
+	return r, nil
+}
+
+// serviceOwner returns the IDs of the package's user. It returns -1 for both if that user does not exist, or if this
+// process is not root and therefore cannot change the owner of a file.
+func serviceOwner() (uid, gid int) {
+	u, err := user.Lookup(serviceUser)
+	if err != nil || os.Geteuid() != 0 {
+		return -1, -1
+	}
+	uid, errUID := strconv.Atoi(u.Uid)
+	gid, errGID := strconv.Atoi(u.Gid)
+	if errUID != nil || errGID != nil {
+		return -1, -1
+	}
+	return uid, gid
+}
+
+// newFile describes a file for createFiles.
+type newFile struct {
+	path, text string
+	mode       fs.FileMode
+	uid        int // -1 for the current user
+}
+
+// createFiles creates dir if necessary, and the files in it, with the group gid unless that is -1. It fails if a file
+// exists. After an error, it removes everything that it has created.
+func createFiles(dir string, gid int, files []newFile) (err error) {
+	var created []string
+	defer func() {
+		if err != nil {
+			for _, path := range slices.Backward(created) {
+				err = errors.Join(err, os.Remove(path))
+			}
+		}
+	}()
+	switch err := os.Mkdir(dir, 0o700); {
+	case err == nil:
+		created = append(created, dir)
+		if err := errors.Join(os.Chown(dir, -1, gid), os.Chmod(dir, 0o750)); err != nil {
+			return err
+		}
+	case !errors.Is(err, fs.ErrExist):
+		return err
+	}
+	for _, file := range files {
+		f, err := os.OpenFile(file.path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // O_EXCL also refuses a symbolic link
+		if err != nil {
+			return err
+		}
+		created = append(created, file.path)
+		_, err = f.WriteString(file.text)
+		if err := errors.Join(err, f.Chown(file.uid, gid), f.Chmod(file.mode), f.Sync(), f.Close()); err != nil {
+			return err
+		}
+	}
+	return atomicfile.SyncDir(dir)
+}
+
+// clusterSizeWarning describes the weakness of a cluster of n nodes, or returns "" if it has none.
+func clusterSizeWarning(n int) string {
+	switch {
+	case n == 1:
+		return "a cluster of one node has no failover; use three nodes to tolerate a failure"
+	case n == 2:
+		return "a cluster of two nodes is unavailable if either one fails; use three nodes to tolerate a failure"
+	case n%2 == 0:
+		return fmt.Sprintf("%d nodes tolerate %s, as %d nodes do; use an odd number", n, pluralize(n/2-1, "failure"), n-1)
+	}
+	return ""
+}
+
+// isThisMachine reports whether host resolves to an address of this machine. It only shortens the printed commands, so
+// a failed lookup counts as another machine.
+func isThisMachine(ctx context.Context, host string) bool {
+	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	defer cancel()
+	ips, _ := net.DefaultResolver.LookupIP(ctx, "ip", host)
+	own, _ := net.InterfaceAddrs()
+	return slices.ContainsFunc(ips, func(ip net.IP) bool {
+		return ip.IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool {
+			n, ok := a.(*net.IPNet)
+			return ok && n.IP.Equal(ip)
+		})
+	})
+}
+
+// initSteps returns the commands that start the cluster. others are the machines that need a copy of dir's files, and
+// packaged is whether the files belong to the package's user.
+func initSteps(dir string, others []string, packaged bool) []initStep {
+	sudo := ""
+	if packaged || dir == serviceConfigDir {
+		sudo = "sudo "
+	}
+	var steps []initStep
+	if len(others) > 0 {
+		step := initStep{Text: "Copy the files to the other machines, with their owners and modes"}
+		for _, host := range others {
+			// ssh passes its arguments to a second shell, so they are quoted twice.
+			remote := quoteWord(quoteWord(dir))
+			unpack := sudo + "tar -xkC " + remote
+			if !packaged || dir != serviceConfigDir {
+				unpack = sudo + "mkdir -p " + remote + ` \&\& ` + unpack
+			}
+			step.Commands = append(step.Commands, fmt.Sprintf("%star -cC %s %s %s %s | ssh %s %s", sudo, quoteWord(dir), initConfigFile, initSecretFile, initTokenFile, host, unpack))
+		}
+		steps = append(steps, step)
+	}
+	start := sudo + "cohort run " + quoteWord(filepath.Join(dir, initConfigFile))
+	if packaged && dir == serviceConfigDir {
+		start = "sudo systemctl enable --now cohort"
+	}
+	return append(steps,
+		initStep{"Start the node on every machine", []string{start}},
+		initStep{"Check the cluster, which forms when all nodes have started", []string{sudo + "cohort status"}},
+		initStep{
+			fmt.Sprintf("Print the token for the dashboard at http://127.0.0.1:%d/", initAPIPort),
+			[]string{sudo + "cut -d: -f2 " + quoteWord(filepath.Join(dir, initTokenFile))},
+		},
+	)
+}
+
+var plainShellWord = regexp.MustCompile(`^[\w./-]+$`)
+
+// quoteWord quotes s for a POSIX shell if necessary.
+func quoteWord(s string) string {
+	if plainShellWord.MatchString(s) {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}
+
+func (r initReport) print(w io.Writer) {
+	fmt.Fprintf(w, "wrote %s\tthe configuration for %s\n", r.Config, pluralize(len(r.Nodes), "node"))
+	fmt.Fprintf(w, "wrote %s\tthe cluster secret\n", r.Secret)
+	fmt.Fprintf(w, "wrote %s\tthe dashboard's token\n", r.Token)
+	for i, step := range r.Next {
+		fmt.Fprintf(w, "\n%d. %s:\n", i+1, step.Text)
+		for _, command := range step.Commands {
+			fmt.Fprintln(w, "    ", command)
+		}
+	}
+}

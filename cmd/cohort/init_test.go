@@ -1,0 +1,88 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/config"
+)
+
+func TestParseInitNodes(t *testing.T) {
+	for _, tt := range []struct {
+		nodes, hosts string
+		port         int
+		error        string
+	}{
+		{nodes: "10.0.0.1, Web-2.example.com,3a:7400", hosts: "10.0.0.1 web-2.example.com 3a", port: 7400},
+		{nodes: "fd00::1,[FD00:0::2],[fd00::3]:7400", hosts: "fd00::1 fd00::2 fd00::3", port: 7400},
+		{nodes: "a:7500,[fd00::2]:7500", hosts: "a fd00::2", port: 7500},
+		{nodes: "a:7500,b", error: "a has port 7500, but b has port 7400"},
+		{nodes: "a,b,A:7400", error: "a is listed twice"},
+		{nodes: "a:1,a:2", error: "a is listed twice"},
+		{nodes: "10.0.0.1,::ffff:10.0.0.1", error: "10.0.0.1 is listed twice"},
+		{nodes: "a,,b", error: "not an IP address or a host name"},
+		{nodes: "10.0.0.256", error: "not an IP address or a host name"},
+		{nodes: "a\nuid = root", error: "not an IP address or a host name"},
+		{nodes: "-oProxyCommand", error: "not an IP address or a host name"},
+		{nodes: "%h", error: "not an IP address or a host name"},
+		{nodes: "a:0", error: "invalid port"},
+		{nodes: "a:65536", error: "invalid port"},
+		{nodes: "a:7401", error: "port of the dashboard"},
+		{nodes: "127.0.1.1", error: "cohort dev"},
+		{nodes: "localhost", error: "cohort dev"},
+		{nodes: "0.0.0.0", error: "wildcard"},
+		{nodes: "fd00::1%eth0", error: "link-local"},
+	} {
+		hosts, port, err := parseInitNodes(strings.Split(tt.nodes, ","))
+		if (err == nil) != (tt.error == "") || err != nil && !strings.Contains(err.Error(), tt.error) {
+			t.Errorf("%q: error %v, want %q", tt.nodes, err, tt.error)
+		}
+		if strings.Join(hosts, " ") != tt.hosts || port != tt.port {
+			t.Errorf("%q = %q, %d; want %q, %d", tt.nodes, hosts, port, tt.hosts, tt.port)
+		}
+	}
+}
+
+// The configuration loads without notices, also from another directory and with its examples enabled.
+func TestInitWritesValidConfiguration(t *testing.T) {
+	first, moved := filepath.Join(t.TempDir(), "a"), filepath.Join(t.TempDir(), "b")
+	r, err := initCluster(t.Context(), first, []string{"192.0.2.1", "192.0.2.2", "2001:db8::3"}, 7500)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ini, err := os.ReadFile(r.Config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Rename(first, moved); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(moved, "examples.ini"), regexp.MustCompile(`(?m)^;(\w)`).ReplaceAll(ini, []byte("$1")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for file, legions := range map[string]int{initConfigFile: 0, "examples.ini": 1} {
+		c, err := config.Load(filepath.Join(moved, file), nil, os.LookupEnv)
+		if err != nil || len(c.Notices) > 0 {
+			t.Fatalf("%s: Load = %v, notices %q", file, err, c.Notices)
+		}
+		join := []string{"192.0.2.1:7500", "192.0.2.2:7500", "[2001:db8::3]:7500"}
+		if c.Cluster.Bind != ":7500" || c.Cluster.Expect != 3 || !slices.Equal(c.Cluster.Join, join) || len(c.API.Tokens) != 1 || len(c.Legions) != legions {
+			t.Errorf("%s: cluster %+v, %d tokens, %d legions", file, c.Cluster, len(c.API.Tokens), len(c.Legions))
+		}
+	}
+}
+
+func TestCreateFilesRemovesEverythingAfterAnError(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "new")
+	err := createFiles(dir, -1, []newFile{
+		{path: filepath.Join(dir, "first"), mode: 0o600, uid: -1},
+		{path: filepath.Join(dir, "missing", "second"), mode: 0o600, uid: -1},
+	})
+	if _, errStat := os.Lstat(dir); err == nil || !os.IsNotExist(errStat) {
+		t.Errorf("createFiles = %v, and then Lstat = %v; want an error and no directory", err, errStat)
+	}
+}
