@@ -3,10 +3,10 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	_ "embed"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -34,10 +34,16 @@ func devCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "dev", Short: "Run a local three-node cluster to try cohort", Args: exactArgs(0),
 		Long: `Starts three nodes on 127.0.0.1 with temporary data, a cluster-wide rate limit
-and a daemon that runs only on the lord (leader). Prints the addresses and some
-commands to try, then follows the logs. Ctrl-C stops everything and removes the
-data.`,
+and a daemon that runs only on the lord (leader). Prints some commands to try
+and a link to the dashboard, then follows the logs. Ctrl-C stops everything and
+removes the data.
+
+The nodes use 12 consecutive ports: three each for the dashboard, HTTP, cluster
+traffic and memcached, in that order. Several clusters can run side by side.`,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if cmd.Flags().Changed("base-port") && (d.basePort < 1 || d.basePort > maxBasePort) {
+				return usageError{fmt.Errorf("--base-port %d is out of range: use 1 to %d, because the nodes need %d consecutive ports", d.basePort, maxBasePort, devPortCount)}
+			}
 			if d.self, err = os.Executable(); err != nil {
 				return err
 			}
@@ -46,15 +52,16 @@ data.`,
 			return d.run(cmd.Context())
 		},
 	}
+	cmd.Flags().IntVar(&d.basePort, "base-port", 0, "first `port` to use (default: the first free range from 7401)")
 	cmd.Flags().DurationVar(&d.restartAfter, "restart-after", 15*time.Second, "restart delay for a killed node")
-	cmd.Flags().BoolVar(&d.debug, "log-debug", false, "include debug messages in the logs")
+	cmd.Flags().BoolVar(&d.debug, "log-debug", false, "include startup and debug messages in the logs")
 	cmd.SetHelpTemplate(`{{.Long}}
 
 Usage:
   {{.UseLine}}
 
 Flags:
-{{.LocalNonPersistentFlags.FlagUsages}}`)
+{{.LocalNonPersistentFlags.FlagUsagesWrapped 80}}`)
 	return cmd
 }
 
@@ -63,7 +70,9 @@ type devCluster struct {
 	self         string // path of this binary
 	memcached    string // path of memcached; empty if it is not installed
 	restartAfter time.Duration
+	basePort     int // 0 selects free ports
 	debug        bool
+	token        string // admin token of every node's API listener
 	console      *console
 	dir          string // temporary directory, removed on exit
 	nodes        []*devNode
@@ -83,11 +92,11 @@ func (d *devCluster) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(d.dir)) }()
-	reservation, err := d.prepare()
+	ports, err := d.prepare()
 	if err != nil {
 		return err
 	}
-	defer reservation.Close()
+	defer ports.release()
 	defer func() { err = errors.Join(err, d.sweep(ctx)) }()
 
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -97,6 +106,7 @@ func (d *devCluster) run(ctx context.Context) (err error) {
 		d.waitForNodes(&wg, again)
 	}()
 	d.console.printf("starting three nodes with data in %s\n", d.dir)
+	d.console.holdLogs()
 	for _, n := range d.nodes {
 		wg.Go(func() {
 			if err := d.superviseNode(ctx, n); err != nil {
@@ -105,13 +115,15 @@ func (d *devCluster) run(ctx context.Context) (err error) {
 		})
 	}
 	text := ""
-	if waitFor(ctx, devStartTimeout, func() bool {
+	ready := waitFor(ctx, devStartTimeout, func() bool {
 		if d.isReady(ctx) {
 			text = d.welcomeText(ctx, time.Since(start))
 		}
 		return text != ""
-	}) == nil {
-		d.console.printf("%s", text)
+	}) == nil
+	d.console.printf("%s", text)
+	d.console.releaseLogs(!ready || d.debug) // the routine messages of three starting nodes would scroll the text away
+	if ready {
 		<-ctx.Done()
 	} else if ctx.Err() == nil {
 		return fmt.Errorf("the three nodes did not form a cluster within %s; see the log above", devStartTimeout)
@@ -145,14 +157,15 @@ func (d *devCluster) waitForNodes(wg *sync.WaitGroup, again <-chan os.Signal) {
 	}
 }
 
-// prepare writes the nodes' files and reserves their ports. Closing the result releases the reservation.
-func (d *devCluster) prepare() (reservation io.Closer, err error) {
+// prepare writes the nodes' files and reserves their ports.
+func (d *devCluster) prepare() (*portReservation, error) {
+	d.token = rand.Text()
 	if err := os.Symlink(d.self, filepath.Join(d.dir, "cohort")); err != nil {
 		return nil, err
 	}
 	for _, file := range []struct {
 		name, text string
-	}{{"dev.ini", devIni}, {"secret", cluster.NewSecret() + "\n"}} {
+	}{{"dev.ini", devIni}, {"secret", cluster.NewSecret() + "\n"}, {"tokens", "admin:" + d.token + "\n"}} {
 		if err := os.WriteFile(filepath.Join(d.dir, file.name), []byte(file.text), 0o600); err != nil {
 			return nil, err
 		}
@@ -162,48 +175,16 @@ func (d *devCluster) prepare() (reservation io.Closer, err error) {
 		n.data = filepath.Join(d.dir, n.name)
 		d.nodes = append(d.nodes, n)
 	}
-	return reservePorts(d.nodes)
-}
-
-// reservePorts assigns free ports to the nodes, starting at 7401, 8081 and 11311 and moving up in steps of ten. It
-// holds an abstract unix socket as a lock, so that another "cohort dev" skips these ports even before the nodes listen.
-func reservePorts(nodes []*devNode) (reservation io.Closer, err error) {
-	for shift := 0; shift < 1000; shift += 10 {
-		taken, err := net.Listen("unix", fmt.Sprintf("@cohort-dev-%d", 7401+shift))
-		if err != nil {
-			continue
-		}
-		free := true
-		for i, n := range nodes {
-			for addr, port := range map[*string]int{&n.gossip: 7401, &n.http: 8081, &n.cache: 11311} {
-				*addr = fmt.Sprintf("127.0.0.1:%d", port+shift+i)
-				free = free && isPortFree(*addr)
-			}
-		}
-		if free {
-			return taken, nil
-		}
-		taken.Close()
-	}
-	return nil, errors.New("no free ports on 127.0.0.1: 7401 to 8393, 8081 to 9073 and 11311 to 12303 were tried")
-}
-
-func isPortFree(addr string) bool {
-	l, err := net.Listen("tcp", addr)
+	ports, err := reservePorts(d.basePort)
 	if err != nil {
-		return false
+		return nil, err
 	}
-	defer l.Close()
-	p, err := net.ListenPacket("udp", addr)
-	if err != nil {
-		return false
-	}
-	p.Close()
-	return true
+	ports.assign(d.nodes)
+	return ports, nil
 }
 
-// isReady reports whether every node sees all members, a lord, the cache and its HTTP port, and the lord's daemon is
-// running.
+// isReady reports whether every node sees all members, a lord and the cache, whether its ports are open, and whether
+// the lord's daemon is running.
 func (d *devCluster) isReady(ctx context.Context) bool {
 	running := false
 	for _, n := range d.nodes {
@@ -214,11 +195,13 @@ func (d *devCluster) isReady(ctx context.Context) bool {
 		for _, one := range s.Daemons {
 			running = running || one.State == daemons.Running.String()
 		}
-		conn, err := net.DialTimeout("tcp", n.http, time.Second)
-		if err != nil {
-			return false
+		for _, addr := range []string{n.http, n.api} {
+			conn, err := net.DialTimeout("tcp", addr, time.Second)
+			if err != nil {
+				return false
+			}
+			conn.Close()
 		}
-		conn.Close()
 	}
 	return running
 }
@@ -239,8 +222,9 @@ func waitFor(ctx context.Context, timeout time.Duration, ok func() bool) error {
 	return nil
 }
 
-// welcomeText returns the table of nodes and the commands to try, or "" if no lord is running the daemon. Each command
-// is a single line, indented by six spaces, that can be pasted as is. All other lines fit in 80 columns.
+// welcomeText returns the table of nodes, the commands to try and the dashboard's URLs, or "" if no lord is running the
+// daemon. Each command is a single line, indented by six spaces, that can be pasted as is. All other lines fit in 80
+// columns. The URLs come last, so that they are visible in a short window.
 func (d *devCluster) welcomeText(ctx context.Context, took time.Duration) string {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "\nready after %.1f s. Ctrl-C stops everything and removes the data.\n\n", took.Seconds())
@@ -295,13 +279,24 @@ Try these in another terminal:
   %s restarts after %s and becomes lord again 10 s later.
       kill -9 %d
 
-Following the logs:
-
 `, strings.Join(ports, ","), cohort, daemons.ShellQuote(other.data),
 		cohort, daemons.ShellQuote(other.data), cohort, daemons.ShellQuote(other.data),
 		daemon, lord.name, cohort, daemons.ShellQuote(lord.data), cohort, daemons.ShellQuote(lord.data),
 		daemon, lord.name, d.restartAfter, lord.pid())
+	fmt.Fprintf(&b, "Open the dashboard. This link logs you in:\n\n  %s  %s\n\n", d.dashboardURL(other), other.name)
+	fmt.Fprintf(&b, "The other nodes serve it too, in case you kill %s:\n\n", other.name)
+	for _, n := range d.nodes {
+		if n != other {
+			fmt.Fprintf(&b, "  %s  %s\n", d.dashboardURL(n), n.name)
+		}
+	}
+	fmt.Fprint(&b, "\nFollowing the logs:\n\n")
 	return b.String()
+}
+
+// dashboardURL returns the address of n's dashboard. The page logs in with the token in the fragment.
+func (d *devCluster) dashboardURL(n *devNode) string {
+	return "http://" + n.api + "/#token=" + d.token
 }
 
 // sweep kills any processes left by nodes that were killed, since those can briefly outlive their node.

@@ -8,8 +8,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -108,6 +106,15 @@ func (s *devProcess) waitForLine(expr string) (lines, groups []string) {
 	}
 }
 
+// waitForFirstNode waits until a node has opened its admin socket, which it does before the cluster forms.
+func (s *devProcess) waitForFirstNode() {
+	s.t.Helper()
+	eventually(s.t, "a node has started", func() bool {
+		found, _ := filepath.Glob(filepath.Join(s.tmp, "*", "n?", api.SocketName))
+		return len(found) > 0
+	})
+}
+
 // expectCleanExit waits for exit code 0 and checks that no files or processes remain.
 func (s *devProcess) expectCleanExit() {
 	s.t.Helper()
@@ -186,6 +193,21 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 	s := startDev(t, os.Getenv("PATH"), "--restart-after", "1s")
 	s.waitForLine("^ready after")
 	lines, _ := s.waitForLine("^Following the logs")
+	banner := strings.Join(lines[:slices.Index(lines, "Following the logs:")], "\n")
+	if log := regexp.MustCompile(`(?m)^\d\d:\d\d:.*`).FindString(banner); log != "" {
+		t.Errorf("a log line precedes the end of the banner: %s", log)
+	}
+	links := regexp.MustCompile(`(?m)^  (http://\S+)/#token=(\w+)  (n\d)$`).FindAllStringSubmatch(banner, -1)
+	if len(links) != 3 {
+		t.Fatalf("%d dashboard links, want 3", len(links))
+	}
+	for _, link := range links {
+		url, curl := link[1], "curl -sSf -H 'Authorization: Bearer "+link[2]+"' "
+		if got := runShell(t, curl+url+"/v1/status"); !strings.Contains(got, `{"node":"`+link[3]+`"`) {
+			t.Errorf("%s/v1/status = %s, want the status of %s", url, got, link[3])
+		}
+		runShell(t, curl+"-X POST '"+url+"/v1/drain?off=1'") // needs the admin scope
+	}
 	var commands []string
 	for _, line := range lines {
 		if command, ok := strings.CutPrefix(line, "      "); ok {
@@ -253,7 +275,7 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 // The PATH is empty, and SIGINT goes to the whole process group twice, as from an impatient user at a terminal.
 func TestDevWithoutMemcached(t *testing.T) {
 	t.Parallel()
-	s := startDev(t, t.TempDir())
+	s := startDev(t, t.TempDir(), "--log-debug") // the daemon prints its line during startup
 	s.waitForLine("memcached is not installed: the lord runs a placeholder daemon instead")
 	s.waitForLine(`n\d, the lord, runs cohort \(pid \d+\)`)
 	s.waitForLine(`cohort \| "placeholder for memcached: legion dev, node n\d, epoch \d+"`)
@@ -272,10 +294,13 @@ func TestDevStoppedEarly(t *testing.T) {
 	caught := make(chan os.Signal, 1)
 	signal.Notify(caught, unix.SIGHUP) // under nohup, the child would otherwise inherit that SIGHUP is ignored
 	defer signal.Stop(caught)
-	for name, line := range map[string]string{"immediately": "^starting three nodes", "during bootstrap": "bootstrapping cluster"} {
+	for name, wait := range map[string]func(*devProcess){
+		"immediately":      func(s *devProcess) { s.waitForLine("^starting three nodes") },
+		"during bootstrap": (*devProcess).waitForFirstNode,
+	} {
 		t.Run(name, func(t *testing.T) {
 			s := startDev(t, os.Getenv("PATH"))
-			s.waitForLine(line)
+			wait(s)
 			if err := s.cmd.Process.Signal(unix.SIGHUP); err != nil { // as when the terminal closes
 				t.Fatal(err)
 			}
@@ -300,7 +325,7 @@ func TestDevStoppedRightAfterTheLordWasKilled(t *testing.T) {
 func TestDevNodesExitWhenParentIsKilled(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, os.Getenv("PATH"))
-	s.waitForLine("bootstrapping cluster")
+	s.waitForFirstNode()
 	if err := s.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -337,6 +362,9 @@ func TestDevReportsNodeStartupFailure(t *testing.T) {
 			if err == nil || !regexp.MustCompile(tt.want).MatchString(err.Error()) || exitCode(err) != tt.code {
 				t.Errorf("run = %v with exit code %d, want %q with %d; output:\n%s", err, exitCode(err), tt.want, tt.code, &out)
 			}
+			if strings.Contains(tt.script, "listening") && !strings.Contains(out.String(), "listening") {
+				t.Errorf("the startup log is missing from the output:\n%s", &out)
+			}
 			if left, _ := filepath.Glob(filepath.Join(os.TempDir(), "*")); len(left) > 0 {
 				t.Errorf("files are left: %v", left)
 			}
@@ -344,34 +372,23 @@ func TestDevReportsNodeStartupFailure(t *testing.T) {
 	}
 }
 
-// Three reservations get distinct ports, despite another reservation and another process that uses one port.
-func TestReservePortsAvoidsConflicts(t *testing.T) {
-	var all []*devNode
-	take := func() io.Closer {
-		nodes := []*devNode{{}, {}, {}}
-		reservation, err := reservePorts(nodes)
-		if err != nil {
+// The second cluster gets other ports, and a cluster that asks for the ports of the first gets an error.
+func TestDevClustersRunSideBySide(t *testing.T) {
+	t.Parallel()
+	first, second := startDev(t, t.TempDir()), startDev(t, t.TempDir())
+	_, a := first.waitForLine(`^  http://127.0.0.1:(\d+)/#token=(\w+)  n1$`)
+	_, b := second.waitForLine(`^  http://127.0.0.1:(\d+)/#token=(\w+)  n1$`)
+	if a[1] == b[1] || a[2] == b[2] {
+		t.Errorf("the clusters share a port or a token: %s and %s", a[0], b[0])
+	}
+	out, _ := exec.CommandContext(t.Context(), "cohort", "dev", "--base-port", a[1]).CombinedOutput()
+	if want := "port " + a[1] + " is in use"; !strings.Contains(string(out), want) {
+		t.Errorf("cohort dev --base-port %s: %s, want %q", a[1], out, want)
+	}
+	for _, s := range []*devProcess{first, second} {
+		if err := s.cmd.Process.Signal(os.Interrupt); err != nil {
 			t.Fatal(err)
 		}
-		all = append(all, nodes...)
-		return reservation
-	}
-	first := take()
-	program, err := net.Listen("tcp", all[1].http)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer program.Close()
-	defer take().Close()
-	first.Close()
-	defer take().Close()
-	seen := map[string]bool{}
-	for _, n := range all {
-		for _, addr := range []string{n.gossip, n.http, n.cache} {
-			if seen[addr] {
-				t.Errorf("%s was assigned twice", addr)
-			}
-			seen[addr] = true
-		}
+		s.expectCleanExit()
 	}
 }

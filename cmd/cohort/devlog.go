@@ -20,6 +20,13 @@ type console struct {
 	mu       sync.Mutex
 	out      io.Writer
 	useColor bool
+	holding  bool // log lines go to held instead of out
+	held     []heldLine
+}
+
+type heldLine struct {
+	text      string
+	important bool
 }
 
 // newConsole returns a console that writes to out. It uses color if out is a terminal and NO_COLOR is not set
@@ -37,6 +44,36 @@ func (s *console) printf(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fmt.Fprintf(s.out, format, args...)
+}
+
+// logf prints a log line, or keeps it while the logs are held. Warnings, errors and crashes are important.
+func (s *console) logf(important bool, format string, args ...any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.holding {
+		s.held = append(s.held, heldLine{fmt.Sprintf(format, args...), important})
+		return
+	}
+	fmt.Fprintf(s.out, format, args...)
+}
+
+// holdLogs delays log lines until releaseLogs is called.
+func (s *console) holdLogs() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.holding = true
+}
+
+// releaseLogs prints all held lines, or only the important ones, and stops holding lines.
+func (s *console) releaseLogs(all bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, line := range s.held {
+		if all || line.important {
+			fmt.Fprint(s.out, line.text)
+		}
+	}
+	s.holding, s.held = false, nil
 }
 
 const (
@@ -106,11 +143,11 @@ func (f *logPrinter) show(line []byte) {
 		}
 		f.plainLines = append(f.plainLines, text)
 		f.plainLines = f.plainLines[max(0, len(f.plainLines)-maxPlainLines):]
-		f.console.printf("%s %s  %s\n", strings.Repeat(" ", len(clockFormat)), f.console.nodeLabel(f.node), text)
+		f.console.logf(true, "%s %s  %s\n", strings.Repeat(" ", len(clockFormat)), f.console.nodeLabel(f.node), text)
 		return
 	}
 	f.ready = f.ready || r.message == "node ready"
-	f.console.printf("%s %s  %s\n", f.console.colorize(grey, r.clock()), f.console.nodeLabel(f.node), r.format(f.console))
+	f.console.logf(r.level == "WARN" || r.level == "ERROR", "%s %s  %s\n", f.console.colorize(grey, r.clock()), f.console.nodeLabel(f.node), r.format(f.console))
 }
 
 // logRecord is a parsed line of a node's JSON log.

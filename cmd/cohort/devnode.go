@@ -22,11 +22,11 @@ const devStopTimeout = 20 * time.Second
 
 // devNode is one node process of "cohort dev".
 type devNode struct {
-	name                string
-	valor               int
-	gossip, http, cache string // listen addresses
-	data                string
-	proc                atomic.Pointer[os.Process]
+	name                     string
+	valor                    int
+	api, gossip, http, cache string // listen addresses
+	data                     string
+	proc                     atomic.Pointer[os.Process]
 }
 
 func (n *devNode) pid() int {
@@ -45,7 +45,7 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 	args := []string{
 		"run", filepath.Join(d.dir, "dev.ini"), "--log-json", "--node", n.name, "--data", n.data,
 		"--cluster", n.gossip, "--cluster-join", strings.Join(all, ","), "--cluster-secret-file", filepath.Join(d.dir, "secret"),
-		"--http-socket", n.http,
+		"--http-socket", n.http, "--api", n.api, "--api-token-file", filepath.Join(d.dir, "tokens"),
 		"--legion", fmt.Sprintf("dev %d", n.valor), "--legion-attach-daemon", "dev " + d.daemonCommand(n),
 	}
 	if d.debug {
@@ -85,7 +85,7 @@ func (d *devCluster) superviseNode(ctx context.Context, n *devNode) error {
 		case !ready:
 			return failure
 		}
-		d.console.printf("%s exited (%v); restarting in %s\n", d.console.nodeLabel(n.name), describeExit(err), d.restartAfter)
+		d.console.logf(true, "%s exited (%v); restarting in %s\n", d.console.nodeLabel(n.name), describeExit(err), d.restartAfter)
 		select {
 		case <-time.After(d.restartAfter):
 		case <-ctx.Done():
@@ -120,7 +120,7 @@ func (d *devCluster) runNodeOnce(ctx context.Context, n *devNode) (output string
 		return "", false, err
 	}
 	if n.proc.Swap(cmd.Process) != nil {
-		d.console.printf("%s restarted, pid %d\n", d.console.nodeLabel(n.name), cmd.Process.Pid)
+		d.console.logf(true, "%s restarted, pid %d\n", d.console.nodeLabel(n.name), cmd.Process.Pid)
 	}
 	err = cmd.Wait()
 	log.flush()

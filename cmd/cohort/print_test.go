@@ -240,3 +240,26 @@ func TestDescribeStepDown(t *testing.T) {
 		}
 	}
 }
+
+func TestConsoleHoldsLogsUntilReleased(t *testing.T) {
+	for all, want := range map[bool]string{false: "banner slow panic later", true: "banner routine slow panic later"} {
+		var out strings.Builder
+		c := newConsole(&out)
+		log := &logPrinter{node: "n1", console: c}
+		c.holdLogs()
+		log.show([]byte(`{"level":"INFO","msg":"routine"}`))
+		log.show([]byte(`{"level":"WARN","msg":"slow"}`))
+		log.show([]byte("panic"))
+		c.printf("banner\n")
+		c.releaseLogs(all)
+		log.show([]byte(`{"level":"INFO","msg":"later"}`))
+		var lastWords []string
+		for line := range strings.Lines(out.String()) {
+			words := strings.Fields(line)
+			lastWords = append(lastWords, words[len(words)-1])
+		}
+		if got := strings.Join(lastWords, " "); got != want {
+			t.Errorf("releaseLogs(%t) printed %q, want %q", all, got, want)
+		}
+	}
+}
