@@ -78,13 +78,21 @@ func redactPasswords(s api.Status) {
 }
 
 func (c *cli) statusCommand() *cobra.Command {
-	return &cobra.Command{
+	var watch bool
+	cmd := &cobra.Command{
 		Use: "status", Short: "Show the state of the node, cluster, legions and daemons", Args: exactArgs(0),
 		Long: `Shows the health of the whole cluster, each problem with its cause and remedy,
 and the state of this node. Exits with code 0 if the cluster is healthy, 5 if it
 is degraded, and 4 if it is unavailable: a Raft group has no leader, or a legion
-has no lord or is unhealthy.`,
+has no lord or is unhealthy.
+
+With --watch, it shows the status every second until interrupted, even while the
+node is unreachable, and then exits with code 0. With --watch and --json, each
+status or error is one JSON object on one line.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if watch {
+				return c.watchStatus(cmd.Context(), cmd.OutOrStdout())
+			}
 			s, err := c.showStatus(cmd, func(s api.Status) any { return s }, printStatus)
 			if err != nil {
 				return err
@@ -92,6 +100,8 @@ has no lord or is unhealthy.`,
 			return statusError(s)
 		},
 	}
+	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep showing the current status")
+	return cmd
 }
 
 func (c *cli) membersCommand() *cobra.Command {

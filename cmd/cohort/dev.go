@@ -264,7 +264,7 @@ Try these in another terminal:
   Show the clients with the most refused requests:
       %s limit top --data %s
 
-  Show the cluster's status from any node:
+  Show the cluster's status from any node (add --watch for a live view):
       %s status --data %s
 
   Increment a cluster-wide counter:

@@ -11,8 +11,6 @@ import (
 	"sync"
 	"time"
 	"unicode"
-
-	"golang.org/x/sys/unix"
 )
 
 // console serializes the output of "cohort dev" and optionally colors it.
@@ -32,12 +30,7 @@ type heldLine struct {
 // newConsole returns a console that writes to out. It uses color if out is a terminal and NO_COLOR is not set
 // (no-color.org).
 func newConsole(out io.Writer) *console {
-	s := &console{out: out}
-	if f, ok := out.(*os.File); ok && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" {
-		_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
-		s.useColor = err == nil
-	}
-	return s
+	return &console{out: out, useColor: asTerminal(out) != nil && os.Getenv("NO_COLOR") == ""}
 }
 
 func (s *console) printf(format string, args ...any) {

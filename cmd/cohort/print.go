@@ -25,18 +25,20 @@ func (c *cli) show(cmd *cobra.Command, v any, text func(w io.Writer)) error {
 		e.SetIndent("", "  ")
 		return e.Encode(v)
 	}
-	var aligned bytes.Buffer
+	_, err := io.WriteString(out, alignColumns(text))
+	return err
+}
+
+// alignColumns returns the output of text, with tab-separated columns aligned.
+func alignColumns(text func(w io.Writer)) string {
+	var aligned, trimmed strings.Builder
 	w := tabwriter.NewWriter(&aligned, 0, 0, 2, ' ', 0)
 	text(w)
-	if err := w.Flush(); err != nil {
-		return err
-	}
+	_ = w.Flush()                                       // a strings.Builder never fails
 	for line := range strings.Lines(aligned.String()) { // empty columns leave trailing spaces
-		if _, err := fmt.Fprintln(out, strings.TrimRight(line, " \n")); err != nil {
-			return err
-		}
+		trimmed.WriteString(strings.TrimRight(line, " \n") + "\n")
 	}
-	return nil
+	return trimmed.String()
 }
 
 func printStatus(w io.Writer, s api.Status) {
