@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -33,10 +34,14 @@ func TestComposeLimitAndFailover(t *testing.T) { composeUpAndKillLord(t) }
 // composeUpAndKillLord starts the shipped docker-compose.yml, checks the limit, and kills and restarts the lord's
 // container. It returns the running containers and the first lord's epoch.
 func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
-	c := &composeProject{t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()), http: map[string]string{}, memcached: map[string]string{}}
+	c := &composeProject{
+		t: t, project: fmt.Sprintf("cohorttest%d", os.Getpid()),
+		http: map[string]string{}, memcached: map[string]string{}, dashboard: map[string]string{},
+	}
 	for _, n := range allNodes {
 		c.http[n] = strconv.Itoa(testenv.FreePort(t))
 		c.memcached[n] = strconv.Itoa(testenv.FreePort(t))
+		c.dashboard[n] = strconv.Itoa(testenv.FreePort(t))
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -54,13 +59,18 @@ func composeUpAndKillLord(t *testing.T) (*composeProject, uint64) {
 			t.Errorf("30 requests over three nodes: %d passed and %d were blocked, want 10 and 20", passed, blocked)
 		}
 	})
-	c.step("every node publishes the lord's memcached on loopback", func(t *testing.T) {
+	c.step("every node publishes the lord's memcached and the dashboard on loopback", func(t *testing.T) {
 		for _, n := range allNodes {
-			if got, want := c.docker("port", c.id(n), "11211/tcp"), "127.0.0.1:"+c.memcached[n]; got != want {
-				t.Errorf("%s publishes memcached on %q, want %q", n, got, want)
+			published := strings.Split(c.docker("port", c.id(n)), "\n")
+			for port, want := range map[string]string{"11211": c.memcached[n], "7401": c.dashboard[n]} {
+				got := slices.DeleteFunc(slices.Clone(published), func(line string) bool { return !strings.HasPrefix(line, port+"/") })
+				if want = port + "/tcp -> 127.0.0.1:" + want; !slices.Equal(got, []string{want}) {
+					t.Errorf("%s publishes %q, want only %q", n, got, want)
+				}
 			}
 		}
 		c.checkSharedMemcached(t, allNodes)
+		c.checkDashboard(t)
 	})
 	c.cache(preferredLord, "inc", "visits")
 	epoch := c.status(preferredLord).Legions[0].Epoch
@@ -156,6 +166,7 @@ type composeProject struct {
 	http    map[string]string // host port by node name
 
 	memcached map[string]string // likewise, for the forwarded memcached port
+	dashboard map[string]string // likewise, for the API listener
 }
 
 func (c *composeProject) compose(args ...string) string {
@@ -163,6 +174,7 @@ func (c *composeProject) compose(args ...string) string {
 	cmd.Env = os.Environ()
 	for n, port := range c.http {
 		cmd.Env = append(cmd.Env, "HTTP_"+strings.ToUpper(n)+"="+port, "MEMCACHED_"+strings.ToUpper(n)+"="+c.memcached[n])
+		cmd.Env = append(cmd.Env, "DASHBOARD_"+strings.ToUpper(n)+"="+c.dashboard[n])
 	}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -300,6 +312,45 @@ func (c *composeProject) checkSharedMemcached(t *testing.T, nodes []string) {
 			t.Errorf("memcached add through %s = %q, %v; want %q", n, got, err, want)
 		}
 		want = "NOT_STORED\r\n"
+	}
+}
+
+// checkDashboard checks that every node serves the page, and accepts only the generated token.
+func (c *composeProject) checkDashboard(t *testing.T) {
+	t.Helper()
+	line, _ := c.exec("n2", "cat", "/secret/tokens")
+	token, ok := strings.CutPrefix(line, "admin:")
+	if !ok || len(token) < 32 {
+		t.Fatalf("/secret/tokens contains %q, want a generated admin token", line)
+	}
+	client := &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	for _, n := range allNodes {
+		for _, tt := range []struct {
+			path, token string
+			status      int
+			body        string
+		}{
+			{"/", "", http.StatusOK, "<html"},
+			{"/v1/status", "", http.StatusUnauthorized, ""},
+			{"/v1/status", token, http.StatusOK, `"node":"` + n + `"`},
+		} {
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://127.0.0.1:"+c.dashboard[n]+tt.path, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if tt.token != "" {
+				req.Header.Set("Authorization", "Bearer "+tt.token)
+			}
+			resp, err := client.Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			body, err := io.ReadAll(resp.Body)
+			resp.Body.Close()
+			if err != nil || resp.StatusCode != tt.status || !strings.Contains(string(body), tt.body) {
+				t.Errorf("GET %s on %s = %s, %.100q, %v; want %d with %q", tt.path, n, resp.Status, body, err, tt.status, tt.body)
+			}
+		}
 	}
 }
 

@@ -101,14 +101,26 @@ func TestExamplesCommentedOptionsExist(t *testing.T) {
 	}
 }
 
-// The Docker Compose example loads when the legion and the secret are given on the command line.
+// The Docker Compose example loads when the legion is given on the command line and the generated files exist. Its only
+// notice is that the API has no TLS.
 func TestExampleCompose(t *testing.T) {
-	secret := filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(secret, []byte("0123456789abcdef0123456789abcdef\n"), 0o600); err != nil {
+	ini, err := os.ReadFile("../../examples/compose.ini")
+	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := Load("../../examples/compose.ini", []string{"--node", "n1", "--legion", "legion1 100", "--cluster-secret-file", secret}, os.LookupEnv)
-	if err != nil || len(c.Notices) > 0 || len(c.Legions) != 1 || len(c.Daemons) != 1 || c.Daemons[0].Legion != "legion1" {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"compose.ini": strings.ReplaceAll(string(ini), "/secret/", dir+"/"),
+		"cluster":     "0123456789abcdef0123456789abcdef\n",
+		"tokens":      "admin:fedcba9876543210\n",
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c, err := Load(filepath.Join(dir, "compose.ini"), []string{"--node", "n1", "--legion", "legion1 100"}, os.LookupEnv)
+	if err != nil || len(c.Notices) != 1 || !strings.Contains(c.Notices[0], "api = :7401 has no TLS") ||
+		len(c.Legions) != 1 || len(c.Daemons) != 1 || c.Daemons[0].Legion != "legion1" {
 		t.Errorf("Load(compose.ini) = %+v, %v", c, err)
 	}
 }
