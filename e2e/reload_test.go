@@ -163,7 +163,9 @@ func TestClusterSecretRotation(t *testing.T) {
 		writeFile(t, filepath.Join(c.dir, "secret"), round[0])
 		ini := upgradeIni
 		if round[1] != "" {
-			ini += "cluster-old-secret = " + strings.TrimSpace(round[1]) + "\n"
+			old := filepath.Join(c.dir, "old-secret")
+			writeFile(t, old, round[1])
+			ini += "cluster-old-secret-file = " + old + "\n"
 		}
 		writeFile(t, c.file, ini)
 		for _, p := range c.nodes {

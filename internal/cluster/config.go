@@ -83,9 +83,9 @@ func (c Config) checkSecrets() error {
 	case c.Secret == "" && !(c.isLoopback(c.Bind) && (c.Advertise == "" || c.isLoopback(c.Advertise))):
 		errs = append(errs, errors.New("cluster-secret is missing: it is required unless the node uses only loopback addresses. Generate one with `cohort secret` and set it on every node"))
 	}
-	for _, s := range []string{c.Secret, c.OldSecret} {
-		if s != "" && len(s) < MinSecretLen {
-			errs = append(errs, fmt.Errorf("cluster-secret has %d characters and could be guessed: it needs at least %d; generate one with `cohort secret`", len(s), MinSecretLen))
+	for _, s := range []struct{ option, value string }{{"cluster-secret", c.Secret}, {"cluster-old-secret", c.OldSecret}} {
+		if s.value != "" && len(s.value) < MinSecretLen {
+			errs = append(errs, fmt.Errorf("%s has %d characters and could be guessed: it needs at least %d; generate one with `cohort secret`", s.option, len(s.value), MinSecretLen))
 		}
 	}
 	return errors.Join(errs...)

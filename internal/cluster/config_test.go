@@ -27,7 +27,7 @@ func TestConfigCheck(t *testing.T) {
 		"no secret with an empty host": {func(c *Config) { c.Secret, c.Bind = "", ":7400" }, []string{"cluster-secret is missing"}},
 		"no secret, public advertise":  {func(c *Config) { c.Secret, c.Bind, c.Advertise = "", "127.0.0.1:1", "n1:1" }, []string{"cluster-secret is missing"}},
 		"31-character secret":          {func(c *Config) { c.Secret = secret[1:] }, []string{"31 characters", "at least 32"}},
-		"an old secret that is short":  {func(c *Config) { c.OldSecret = "abc" }, []string{"3 characters"}},
+		"an old secret that is short":  {func(c *Config) { c.OldSecret = "abc" }, []string{"cluster-old-secret has 3 characters"}},
 		"an old secret alone":          {func(c *Config) { c.Secret, c.OldSecret, c.Bind = "", secret, "127.0.0.1:1" }, []string{"without a cluster-secret"}},
 		"no port":                      {func(c *Config) { c.Bind = "10.0.0.1" }, []string{"cluster = 10.0.0.1", "HOST:PORT"}},
 		"non-numeric port":             {func(c *Config) { c.Bind = "10.0.0.1:http" }, []string{"not a port number"}},

@@ -21,8 +21,9 @@ func (p *clusterParser) options() []option {
 		{name: "cluster-join", help: "HOST:PORT,...: addresses of other nodes to contact; every node can use the same list", group: groupCluster, kind: kindAddressList, set: p.setJoin},
 		{name: "cluster-expect", help: "N: total number of nodes. A new cluster bootstraps when this many have found each other, and a legion needs a majority of them by default", group: groupCluster, set: setInt(&c.Cluster.Expect, 1, 1000)},
 		{name: "cluster-secret", help: "TEXT: shared secret that authenticates nodes, at least 32 characters; required unless the cluster address is loopback, where the user's nodes share a generated one. `cohort secret` generates one", group: groupCluster, slot: "secret", mask: maskAll, set: setSecret(&c.Cluster.Secret)},
-		{name: "cluster-secret-file", help: "FILE: read cluster-secret from this file, which should be readable only by its owner", group: groupCluster, slot: "secret", set: p.setSecretFile},
-		{name: "cluster-old-secret", help: "TEXT: a second accepted secret, for rotating the cluster secret (see running.md)", group: groupCluster, mask: maskAll, set: setSecret(&c.Cluster.OldSecret)},
+		{name: "cluster-secret-file", help: "FILE: read cluster-secret from this file, which should be readable only by its owner", group: groupCluster, slot: "secret", set: p.setSecretFile(&c.Cluster.Secret)},
+		{name: "cluster-old-secret", help: "TEXT: a second accepted secret, for rotating the cluster secret (see running.md)", group: groupCluster, slot: "old-secret", mask: maskAll, set: setSecret(&c.Cluster.OldSecret)},
+		{name: "cluster-old-secret-file", help: "FILE: read cluster-old-secret from this file, which should be readable only by its owner", group: groupCluster, slot: "old-secret", set: p.setSecretFile(&c.Cluster.OldSecret)},
 		{name: "cluster-name", help: "NAME: name of the cluster; it is an input to key derivation", group: groupCluster, defaultText: "cohort", set: setName(&c.Cluster.Name)},
 		{name: "cluster-role", help: "voter|client: a client does not vote and stores no Raft log", group: groupCluster, defaultText: "voter", set: setChoice(&c.Cluster.Client, "voter", "client")},
 		{name: "cluster-reap", help: "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately", group: groupCluster, defaultText: "24h", set: setPositiveDuration(&c.Raft.ReapAfter)},
@@ -48,8 +49,13 @@ func (p *clusterParser) setJoin(e entry) error {
 	return nil
 }
 
-// setSecretFile reads the cluster secret from a file, ignoring trailing newlines.
-func (p *clusterParser) setSecretFile(e entry) error {
+// setSecretFile returns a setter that reads a cluster secret from a file.
+func (p *clusterParser) setSecretFile(secret *string) func(entry) error {
+	return func(e entry) error { return p.readSecretFile(e, secret) }
+}
+
+// readSecretFile stores the content of the file that e names in secret, without trailing newlines.
+func (p *clusterParser) readSecretFile(e entry, secret *string) error {
 	info, err := os.Stat(e.value) // stat first: opening a FIFO would block until it has a writer
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -70,9 +76,9 @@ func (p *clusterParser) setSecretFile(e entry) error {
 		return fmt.Errorf("%s %w", e.value, errSecretFile)
 	}
 	if info.Mode()&0o044 != 0 {
-		p.notice(e.position, "cluster-secret-file: %s is readable by other users; run chmod 600 on it", e.value)
+		p.notice(e.position, "%s: %s is readable by other users; run chmod 600 on it", e.key, e.value)
 	}
-	p.config.Cluster.Secret = value
+	*secret = value
 	return nil
 }
 

@@ -185,6 +185,16 @@ func TestSecretFile(t *testing.T) {
 			if c.Cluster.Secret != tt.want || len(c.Notices) > 0 != tt.notice {
 				t.Errorf("Load = secret %q, notices %q, want %q, notice %v", c.Cluster.Secret, c.Notices, tt.want, tt.notice)
 			}
+
+			// The file overrides an earlier cluster-old-secret.
+			c, err = Load("", []string{"--cluster-secret", good + "new", "--cluster-old-secret", good + "older", "--cluster-old-secret-file", file}, os.LookupEnv)
+			if tt.wantErr == "" && err != nil || tt.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tt.wantErr)) {
+				t.Errorf("Load of the old secret = %v, want an error with %q", err, tt.wantErr)
+			}
+			noticed := strings.Contains(fmt.Sprint(c.Notices), "cluster-old-secret-file: "+file+" is readable")
+			if c.Cluster.OldSecret != tt.want || c.Cluster.Secret != good+"new" || noticed != tt.notice {
+				t.Errorf("Load = %+v, notices %q, want the old secret %q, notice %v", c.Cluster, c.Notices, tt.want, tt.notice)
+			}
 		})
 	}
 	for _, path := range []string{"/dev/zero", t.TempDir(), "/nowhere"} {

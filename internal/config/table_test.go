@@ -81,7 +81,7 @@ func TestSearch(t *testing.T) {
 		"psgi":           "psgi unsupported",
 		"cheaper":        "cheaper ignored",
 		"quorum VOTES":   "legion-quorum supported",
-		"old secret":     "cluster-old-secret supported,legion-old-secret supported",
+		"old secret":     "cluster-old-secret supported,cluster-old-secret-file supported,legion-old-secret supported",
 		"caches cache2":  "cache2 supported",
 		"nothing at all": "",
 	} {
