@@ -21,7 +21,7 @@ func commandGroup(cmd *cobra.Command) *cobra.Command {
 		if like := cmd.SuggestionsFor(args[0]); len(like) > 0 {
 			return usageError{fmt.Errorf("%s: did you mean %s?", text, strings.Join(like, " or "))}
 		}
-		return usageError{fmt.Errorf("%s; see %s --help", text, cmd.CommandPath())}
+		return usageError{fmt.Errorf("%s; see %s --help%s", text, cmd.CommandPath(), boolFlagAdvice(args[:1]))}
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	return cmd
@@ -33,11 +33,22 @@ func exactArgs(n int) cobra.PositionalArgs { return rangeArgs(n, n) }
 func rangeArgs(minArgs, maxArgs int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < minArgs || len(args) > maxArgs {
-			return usageError{fmt.Errorf("usage: %s", cmd.UseLine())}
+			return usageError{fmt.Errorf("usage: %s%s", cmd.UseLine(), boolFlagAdvice(args[min(len(args), maxArgs):]))}
 		}
 		return nil
 	}
 }
+
+// boolFlagAdvice returns advice if a surplus argument looks like the value of a boolean flag. A subcommand's flags do not
+// consume such a value, because it can also be an argument, as in "cohort cache set KEY --json true".
+func boolFlagAdvice(surplus []string) string {
+	if i := slices.IndexFunc(surplus, isBoolLiteral); i >= 0 {
+		return "; to give a boolean flag a value, write --flag=" + surplus[i]
+	}
+	return ""
+}
+
+func isBoolLiteral(s string) bool { return s == "true" || s == "false" }
 
 // escapeNegativeNumbers moves the positional arguments after "--" if args contains a negative number, which cobra would
 // otherwise parse as a flag.

@@ -23,15 +23,20 @@ import (
 )
 
 // configHelpTemplate is the help template for subcommands whose flags are configuration options.
-const configHelpTemplate = "{{.Long}}\n\nUsage:\n  {{.UseLine}}\n"
+const configHelpTemplate = "{{.Long}}\n\nUsage:\n  {{.UseLine}}\n\n" +
+	"Flags:\n  Every configuration option is also a flag. \"cohort options\" lists them.\n"
 
 func runCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run FILE.ini [FILE ...] [--option value ...]",
 		Short: "Run one node",
-		Long: `Runs one node in the foreground. Any configuration option can be given as a
-flag. Flags are applied in order, after the options in the files:
-  cohort run node.ini --node n1 --http-socket :8080
+		Long: `Runs one node in the foreground.
+
+An option that is "name = value" in a file is --name value or --name=value on
+the command line, where it overrides the files:
+  cohort run node.ini --node n1 --http-socket :8080 --legion "web 100"
+A boolean flag means yes on its own, and also accepts a value: --log-debug no.
+
 Files can be INI, .yaml, .json or .xml. --ini FILE also names a file, and
 FILE:SECTION selects one section.
 

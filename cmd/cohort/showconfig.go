@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -55,9 +56,20 @@ func (c *cli) withConfig(cmd *cobra.Command, args []string, do func(args []strin
 // takeJSONFlag handles and removes --json for subcommands that disable cobra's flag parsing. In those, a JSON
 // configuration file must be given with --include instead.
 func (c *cli) takeJSONFlag(args []string) []string {
-	if i := slices.Index(args, "--json"); i >= 0 {
-		c.json = true
-		return slices.Delete(slices.Clone(args), i, i+1)
+	for i, arg := range args {
+		name, value, joined := strings.Cut(arg, "=")
+		switch {
+		case name != "--json":
+		case joined && isBoolLiteral(value):
+			c.json = value == "true"
+			return slices.Concat(args[:i], args[i+1:])
+		case !joined && i+1 < len(args) && isBoolLiteral(args[i+1]):
+			c.json = args[i+1] == "true"
+			return slices.Concat(args[:i], args[i+2:])
+		case !joined:
+			c.json = true
+			return slices.Concat(args[:i], args[i+1:])
+		}
 	}
 	return args
 }

@@ -18,22 +18,25 @@ type commandLineArg struct {
 // parseArgs parses the command-line arguments that follow the main file. It also records their values for if-opt
 // conditions in the files, up to the first if or for directive on the command line.
 func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
+	previous := "" // the option that directly precedes args[i], if any
 	for i := 0; i < len(args); i++ {
-		word, at := args[i], position{commandLine, i + 1}
+		word, at, after := args[i], position{commandLine, i + 1}, previous
+		previous = ""
 		name, dashes := strings.CutPrefix(word, "--")
 		switch {
 		case !dashes && isFileName(word):
 			list = append(list, commandLineArg{entry: entry{position: at}, file: word})
 			continue
 		case !dashes || name == "":
-			pp.fail(at, fmt.Errorf("%s is not an option; use --name value or --name=value", quoteName(word)))
+			pp.fail(at, pp.strayArgumentError(word, after))
 			continue
 		}
 		key, value, given := strings.Cut(name, "=")
-		if !given && pp.takesValue(key) && i+1 < len(args) && !strings.HasPrefix(args[i+1], "--") {
+		if !given && i+1 < len(args) && pp.takesValue(key, args[i+1]) {
 			i++
 			value = args[i]
 		}
+		previous = key
 		list = append(list, commandLineArg{entry: entry{position: at, key: key, value: value}})
 	}
 	for _, a := range list {
@@ -74,11 +77,36 @@ func (pp *preprocessor) processArgs(list []commandLineArg) {
 	pp.checkBlockClosed(s)
 }
 
-// takesValue reports whether the option key consumes the next command-line argument. Unknown options are assumed to do
-// so.
-func (pp *preprocessor) takesValue(key string) bool {
+// takesValue reports whether the option key consumes next, the following command-line argument. Unknown options are
+// assumed to take a value. The value of a boolean option is optional, so a file name or a misspelled word is not
+// consumed: it would silently mean yes.
+func (pp *preprocessor) takesValue(key, next string) bool {
 	o, isOption := pp.options[key]
-	return !isOption || o.kind != kindBool && o.kind != kindBare
+	switch {
+	case strings.HasPrefix(next, "--"):
+		return false
+	case isOption && o.kind == kindBool:
+		_, err := parseStrictBool(next)
+		return err == nil || o.acceptsText && !isFileName(next)
+	}
+	return !isOption || o.kind != kindBare
+}
+
+// strayArgumentError returns the error for an argument that is not an option, a value or a file name. after is the
+// option that precedes it, or "".
+func (pp *preprocessor) strayArgumentError(word, after string) error {
+	advice := "use --name value or --name=value"
+	if o, isOption := pp.options[after]; isOption && !strings.HasPrefix(word, "-") {
+		switch {
+		case o.kind == kindBool && !o.acceptsText:
+			advice = fmt.Sprintf("the value of --%s is yes or no", after)
+		case o.kind == kindBare:
+			advice = fmt.Sprintf("--%s takes no value", after)
+		default:
+			advice = fmt.Sprintf("if it is part of the value of --%s, put the whole value in quotes", after)
+		}
+	}
+	return fmt.Errorf("%s is not an option; %s", quoteName(word), advice)
 }
 
 // NamesFile reports whether the arguments of a subcommand name a configuration file, either directly or with an option

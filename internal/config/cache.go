@@ -29,7 +29,7 @@ func (p *cacheParser) options() []option {
 		{name: "add-cache-item", help: "[CACHE ]KEY=VALUE: add this item to the cache at startup, unless the key already exists", group: groupCaches, kind: kindList, set: p.setCacheItem},
 		{name: "load-file-in-cache", help: "[CACHE ]FILE: store the file's contents in the cache at startup, with its path as the key, replacing any existing item", group: groupCaches, kind: kindList, set: p.setCacheFile(false)},
 		{name: "load-file-in-cache-gzip", help: "[CACHE ]FILE: like load-file-in-cache, but store the contents gzip-compressed", group: groupCaches, kind: kindList, set: p.setCacheFile(true)},
-		{name: "check-cache", help: "after routing, serve GET requests from the cache item whose key is the request URI. The value is a cache name, or yes for the first cache", group: groupCaches, kind: kindBool, set: p.setCheckCache},
+		{name: "check-cache", help: "after routing, serve GET requests from the cache item whose key is the request URI. The value is a cache name, or yes for the first cache", group: groupCaches, kind: kindBool, acceptsText: true, set: p.setCheckCache},
 	}
 }
 

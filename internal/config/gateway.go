@@ -51,7 +51,7 @@ func (p *gatewayParser) options() []option {
 		{name: "reuse-port", help: "let several processes listen on the same address (SO_REUSEPORT); the kernel distributes connections among them", kind: kindBool, set: setBool(&g.ReusePort)},
 		{name: "freebind", help: "allow listening on an address that is not yet assigned to the host, such as a floating IP that follows the lord", kind: kindBool, set: setBool(&g.Freebind)},
 		{name: "abstract-socket", help: "create Unix sockets in the abstract namespace (@PATH) instead of the file system", kind: kindBool, priority: true, set: setBool(&p.abstract)},
-		{name: "chmod-socket", aliases: []string{"chmod"}, help: "permissions of Unix sockets, such as 660; yes means 666", kind: kindBool, defaultText: "set by the umask", set: p.setSocketMode},
+		{name: "chmod-socket", aliases: []string{"chmod"}, help: "permissions of Unix sockets, such as 660; yes means 666", kind: kindBool, acceptsText: true, defaultText: "set by the umask", set: p.setSocketMode},
 		{name: "chown-socket", help: "USER[:GROUP]: owner of Unix sockets", defaultText: "the user that runs the node", set: p.setSocketOwner},
 		{name: "https", aliases: []string{"https-socket"}, help: "HOST:PORT,CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: serve HTTPS on this address, with HTTP/2 if the client supports it. CERT and KEY are PEM files and are reloaded when they change. CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory", kind: kindAddressList, slot: "listen", set: p.setHTTPS},
 		{name: "https2", help: "addr=HOST:PORT,cert=CERT,key=KEY[,ciphers=CIPHERS][,clientca=[!]CLIENTCA]: like https, with named keys", kind: kindAddressList, slot: "listen", set: p.setHTTPS2},

@@ -45,7 +45,7 @@ func (ld *loader) reportUnknownKey(e entry, reason error) {
 	var misspelt misspellingError
 	errors.As(reason, &misspelt)
 	if e.fromCommandLine() && syntax.IsName(e.key) && misspelt.suggestion == "" {
-		reason = fmt.Errorf("unknown option %q; see --help for the list of options", e.key)
+		reason = fmt.Errorf("unknown option %q; `cohort options` lists all options", e.key)
 	}
 	lenient := e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine() || e.fromEnvironment()
 	if ld.parsers.process.strict != nil {

@@ -33,6 +33,7 @@ type option struct {
 	directive   func(*sourceFile, entry)  // for directives, instead of set: runs while the file is read
 	opensBlock  bool                      // an if or for directive
 	optional    bool                      // the value may be empty
+	acceptsText bool                      // a boolean option that also accepts a value other than yes and no
 	noOp        bool                      // accepted for compatibility with uWSGI
 	template    bool                      // undefined %(name) references are expected and are expanded later
 	mask        func(value string) string // redacts secrets in the value; nil uses maskPasswords
