@@ -62,6 +62,9 @@ type Access struct {
 	Tokens []Token
 	// TrustsProxy reports whether peer, an http.Request.RemoteAddr, may use forward-auth without a token. It may be nil.
 	TrustsProxy func(peer string) bool
+	// Dashboard serves GET and HEAD requests for / and /assets/, which need no token. It must serve only static files.
+	// It may be nil.
+	Dashboard http.Handler
 }
 
 // tokenScope returns the scope of the request's bearer token, or 0. It compares fixed-size digests with all tokens, so
@@ -109,6 +112,15 @@ type scopeKey struct{}
 func grantedScope(ctx context.Context) Scope {
 	scope, _ := ctx.Value(scopeKey{}).(Scope)
 	return scope
+}
+
+// TokenResponse is the response of GET /v1/token.
+type TokenResponse struct {
+	Scope string `json:"scope"` // "read", "use" or "admin"; "local" on the unix socket
+}
+
+func handleToken(ctx context.Context, _ *http.Request, _ Node) (any, error) {
+	return TokenResponse{grantedScope(ctx).String()}, nil
 }
 
 // cacheScope returns the scope that a cache operation requires. Only arithmetic is available below ScopeAdmin.

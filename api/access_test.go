@@ -12,10 +12,18 @@ import (
 
 const trustedPeer = "10.0.0.1:4000"
 
-// testAccess has the tokens read-secret, use-secret and admin-secret, and trusts trustedPeer.
+// testAccess has the tokens read-secret, use-secret and admin-secret, and trusts trustedPeer. Its dashboard
+// has every file whose name does not contain "missing".
 func testAccess(t *testing.T) Access {
 	t.Helper()
 	a := Access{TrustsProxy: func(peer string) bool { return peer == trustedPeer }}
+	a.Dashboard = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, "missing") {
+			http.NotFound(w, r)
+			return
+		}
+		fmt.Fprint(w, "file", strings.Repeat(" ", 16<<10)) // larger than the server's write buffer
+	})
 	for _, scope := range []string{"read", "use", "admin"} {
 		token, err := ParseToken(scope + ":" + scope + "-secret")
 		if err != nil {
@@ -53,6 +61,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/legions/{name}/lord":   read + " anonymous wrong proxy",
 		"/v1/upgrade":               nobody,
 		"/v1/members/{name}/status": nobody, "/v1/members/{name}/reload": nobody, "/v1/leave": admin,
+		"/v1/token": read, "/v1/limits/counts": read, "/v1/members/{name}/drain": admin,
 		"/v1/undeclared": nobody,
 	}
 	table := append(routes(nil), route{method: http.MethodGet, path: "/v1/undeclared"})
@@ -118,6 +127,37 @@ func TestUnknownPathsAndMethodsRequireToken(t *testing.T) {
 		}
 		if w := sendAs(h, "read", http.MethodDelete, path, ""); w.Code != status {
 			t.Errorf("DELETE %s with a token = %d, want %d", path, w.Code, status)
+		}
+	}
+}
+
+func TestOnlyDashboardFilesNeedNoToken(t *testing.T) {
+	h := NetworkHandler(&fakeNode{}, testAccess(t))
+	for _, tt := range []struct {
+		scope, method, path string
+		status              int
+		body                string
+	}{
+		{"", "GET", "/", 200, "file"},
+		{"wrong", "HEAD", "/assets/main.js", 200, "file"},
+		{"", "POST", "/", 401, `{"kind":"unauthorized"`},
+		{"", "GET", "/index.html", 401, `{"kind":"unauthorized"`},
+		{"", "GET", "/assets/missing", 401, `{"kind":"unauthorized"`},
+		{"", "GET", "/assets/missing%2f..%2f..%2fv1%2fstatus", 401, `{"kind":"unauthorized"`},
+		{"read", "GET", "/assets/missing", 404, `{"kind":"not-found"`},
+		{"read", "GET", "/index.html", 404, `{"kind":"not-found"`},
+	} {
+		if w := sendAs(h, tt.scope, tt.method, tt.path, ""); w.Code != tt.status || !strings.HasPrefix(w.Body.String(), tt.body) {
+			t.Errorf("%s %s as %q = %d %.60s, want %d %s", tt.method, tt.path, tt.scope, w.Code, w.Body, tt.status, tt.body)
+		}
+	}
+}
+
+func TestTokenEndpointReturnsScope(t *testing.T) {
+	h := NetworkHandler(&fakeNode{}, testAccess(t))
+	for _, scope := range []string{"read", "use", "admin"} {
+		if got, want := sendAs(h, scope, http.MethodGet, "/v1/token", "").Body.String(), `{"scope":"`+scope+"\"}\n"; got != want {
+			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 }
@@ -202,6 +242,8 @@ func (f *fakeNode) Limiter() Limiter { return fakeLimiter{} }
 
 func (fakeLimiter) List() []Limit { return []Limit{} }
 
+func (fakeLimiter) Counts(context.Context) LimitCounts { return LimitCounts{} }
+
 func (fakeLimiter) Top(context.Context, string, int) (LimitTop, error) { return LimitTop{}, nil }
 
 func (fakeLimiter) Check(_ context.Context, limits string, _ LimitCheckRequest) (LimitDecision, error) {
@@ -217,6 +259,7 @@ func (fakeLimiter) Show(context.Context, string, LimitKey) (LimitKeyState, error
 	return LimitKeyState{}, nil
 }
 func (fakeLimiter) Reset(context.Context, string, LimitKey) error      { return nil }
+func (fakeLimiter) ResetID(context.Context, string, string) error      { return nil }
 func (fakeLimiter) Set(context.Context, string, LimitSetRequest) error { return nil }
 func (fakeLimiter) Unset(context.Context, string, LimitKey) error      { return nil }
 

@@ -22,6 +22,8 @@ const (
 type Limiter interface {
 	// List returns the limits in configuration order.
 	List() []Limit
+	// Counts returns the request counts of every node that responds promptly.
+	Counts(ctx context.Context) LimitCounts
 	// Top returns the n busiest keys of a limit, or of all limits if limit is empty.
 	Top(ctx context.Context, limit string, n int) (LimitTop, error)
 	// Check debits all of the limits or none. A refusal is not an error.
@@ -33,6 +35,8 @@ type Limiter interface {
 	Show(ctx context.Context, limit string, key LimitKey) (LimitKeyState, error)
 	// Reset clears the counts of a key on all nodes.
 	Reset(ctx context.Context, limit string, key LimitKey) error
+	// ResetID is like Reset for the key with the given [LimitTopKey] ID.
+	ResetID(ctx context.Context, limit, id string) error
 	// Set overrides the rates of a key on all nodes.
 	Set(ctx context.Context, limit string, r LimitSetRequest) error
 	// Unset removes the override of a key, if it has one.
@@ -66,6 +70,26 @@ type Limit struct {
 	Error    string   `json:"error,omitempty"`   // why this node's replica cannot be used
 }
 
+// LimitCounts is the response of GET /v1/limits/counts.
+type LimitCounts struct {
+	Nodes       []NodeLimitCounts `json:"nodes"`       // sorted by name
+	Unreachable []string          `json:"unreachable"` // names of the nodes that are down, slow or run an older version
+}
+
+// NodeLimitCounts holds the request counts of one node since it last started or reloaded.
+type NodeLimitCounts struct {
+	Node   string       `json:"node"`
+	ID     string       `json:"id"`
+	Limits []LimitCount `json:"limits"` // in the order of that node's configuration
+}
+
+// LimitCount holds the request counts of one limit on one node. The fields are those of [Limit].
+type LimitCount struct {
+	Name    string `json:"name"`
+	Allowed uint64 `json:"allowed"`
+	Refused uint64 `json:"refused"`
+}
+
 // LimitKey names a client of a limit. It travels in the request body because it may be a secret.
 type LimitKey struct {
 	Key     string `json:"key"`               // client address, or the value of the limit's key template
@@ -92,6 +116,13 @@ type ForwardAuthDecision struct {
 	Allowed bool
 	Header  http.Header // rate limit headers for the proxy's client
 	Body    string      // text of a refusal
+}
+
+// LimitResetRequest is the body of POST /v1/limits/NAME/reset. It has either the fields of a [LimitKey] or an ID.
+type LimitResetRequest struct {
+	Key     string `json:"key,omitempty"`
+	Address bool   `json:"address,omitempty"`
+	ID      string `json:"id,omitempty"` // from a LimitTopKey
 }
 
 // LimitSetRequest is the body of POST /v1/limits/NAME/set.
@@ -134,13 +165,18 @@ type LimitTop struct {
 // LimitTopKey is one entry of a [LimitTop].
 type LimitTopKey struct {
 	Limit   string `json:"limit"`
-	Key     string `json:"key"` // an address, or a masked key
+	Key     string `json:"key"`          // an address, or a masked key
+	ID      string `json:"id,omitempty"` // opaque name for a reset; empty if only nodes of an older version counted the key
 	Allowed uint64 `json:"allowed"`
 	Refused uint64 `json:"refused"`
 }
 
 func handleLimits(_ context.Context, _ *http.Request, n Node) (any, error) {
 	return n.Limiter().List(), nil
+}
+
+func handleLimitCounts(ctx context.Context, _ *http.Request, n Node) (any, error) {
+	return n.Limiter().Counts(ctx), nil
 }
 
 func handleLimitTop(ctx context.Context, r *http.Request, n Node) (any, error) {
@@ -174,12 +210,18 @@ func handleLimitShow(ctx context.Context, r *http.Request, n Node) (any, error) 
 }
 
 func handleLimitReset(ctx context.Context, r *http.Request, n Node) (any, error) {
-	var key LimitKey
-	if err := decode(r.Body, &key); err != nil {
+	var req LimitResetRequest
+	if err := decode(r.Body, &req); err != nil {
 		return nil, err
 	}
-	name := r.PathValue("name")
-	return LimitResponse{name}, n.Limiter().Reset(ctx, name, key)
+	name, key := r.PathValue("name"), LimitKey{req.Key, req.Address}
+	switch {
+	case req.ID == "":
+		return LimitResponse{name}, n.Limiter().Reset(ctx, name, key)
+	case key != LimitKey{}:
+		return nil, &Error{BadRequest, "id cannot be combined with key or address"}
+	}
+	return LimitResponse{name}, n.Limiter().ResetID(ctx, name, req.ID)
 }
 
 func handleLimitSet(ctx context.Context, r *http.Request, n Node) (any, error) {
@@ -235,6 +277,13 @@ func (c *Client) Limits(ctx context.Context) ([]Limit, error) {
 	return limits, err
 }
 
+// LimitCounts returns the request counts of all nodes. A node that does not respond is not an error; see the response.
+func (c *Client) LimitCounts(ctx context.Context) (LimitCounts, error) {
+	var counts LimitCounts
+	err := c.do(ctx, defaultTimeout, http.MethodGet, "/v1/limits/counts", nil, &counts)
+	return counts, err
+}
+
 // TopLimitKeys returns the n busiest keys of a limit on all reachable nodes. An empty limit selects all limits.
 func (c *Client) TopLimitKeys(ctx context.Context, limit string, n int) (LimitTop, error) {
 	var top LimitTop
@@ -261,6 +310,11 @@ func (c *Client) ShowLimitKey(ctx context.Context, limit string, key LimitKey) (
 // ResetLimitKey clears the counts of a key on all nodes. It keeps an override.
 func (c *Client) ResetLimitKey(ctx context.Context, limit string, key LimitKey) error {
 	return c.postLimit(ctx, limit, "reset", key.Key, key, nil)
+}
+
+// ResetLimitKeyID is like [Client.ResetLimitKey] for a key from [Client.TopLimitKeys], which may be masked.
+func (c *Client) ResetLimitKeyID(ctx context.Context, limit, id string) error {
+	return c.postLimit(ctx, limit, "reset", id, LimitResetRequest{ID: id}, nil)
 }
 
 // SetLimitKey overrides the rates of a key on all nodes, until [Client.UnsetLimitKey].

@@ -13,6 +13,8 @@ type Members interface {
 	Leave(ctx context.Context) (LeaveResponse, error)
 	// Status returns the status of a node.
 	Status(ctx context.Context, node string) (Status, error)
+	// Drain is like [Node.Drain] on any node. Unless force is true, that node first runs [Node.CheckDrain].
+	Drain(ctx context.Context, node string, on, force bool) error
 	// Reload starts a configuration reload on a node. If checkOnly is true, the node only validates its configuration.
 	Reload(ctx context.Context, node string, checkOnly bool) (UpgradeAccepted, error)
 }
@@ -30,6 +32,18 @@ func handleLeave(ctx context.Context, _ *http.Request, n Node) (any, error) {
 
 func handleMemberStatus(ctx context.Context, r *http.Request, n Node) (any, error) {
 	return n.Members().Status(ctx, r.PathValue("name"))
+}
+
+func handleMemberDrain(ctx context.Context, r *http.Request, n Node) (any, error) {
+	off, err := boolParam(r, "off")
+	if err != nil {
+		return nil, err
+	}
+	force, err := boolParam(r, "force")
+	if err != nil {
+		return nil, err
+	}
+	return DrainResponse{!off}, n.Members().Drain(ctx, r.PathValue("name"), !off, force)
 }
 
 func handleMemberReload(ctx context.Context, r *http.Request, n Node) (any, error) {
@@ -52,6 +66,19 @@ func (c *Client) Leave(ctx context.Context) (LeaveResponse, error) {
 func (c *Client) MemberStatus(ctx context.Context, node string) (Status, error) {
 	var s Status
 	return s, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/members/"+url.PathEscape(node)+"/status", nil, &s)
+}
+
+// DrainMember is like [Client.Drain] for any node of the cluster, given by name or ID. If force is true, the node does
+// not refuse. After an error of kind [NoQuorum] or [Unreachable], the change may still have been applied.
+func (c *Client) DrainMember(ctx context.Context, node string, on, force bool) error {
+	path := "/v1/members/" + url.PathEscape(node) + "/drain"
+	switch {
+	case !on:
+		path += "?off=1"
+	case force:
+		path += "?force=1"
+	}
+	return c.do(ctx, handoverTimeout, http.MethodPost, path, nil, nil)
 }
 
 // ReloadMember starts a configuration reload on any node of the cluster, given by name or ID, like [Client.Upgrade]. If

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 )
@@ -20,7 +21,42 @@ const (
 
 // NetworkHandler is like [Handler], but serves only the requests that access permits, and never an upgrade.
 func NetworkHandler(n Node, access Access) http.Handler {
-	return newHandler(n, routes(n.MonitoringHandler()), access.authenticate)
+	h := newHandler(n, routes(n.MonitoringHandler()), access.authenticate)
+	if access.Dashboard == nil {
+		return h
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isDashboardRequest(r) {
+			file := &notFoundFilter{ResponseWriter: w}
+			if access.Dashboard.ServeHTTP(file, r); !file.notFound {
+				return
+			}
+		}
+		h.ServeHTTP(w, r)
+	})
+}
+
+func isDashboardRequest(r *http.Request) bool {
+	return (r.Method == http.MethodGet || r.Method == http.MethodHead) && (r.URL.Path == "/" || strings.HasPrefix(r.URL.Path, "/assets/"))
+}
+
+// notFoundFilter discards a 404 response, so that a missing file is answered like any other unknown path.
+type notFoundFilter struct {
+	http.ResponseWriter
+	notFound bool
+}
+
+func (f *notFoundFilter) WriteHeader(status int) {
+	if f.notFound = status == http.StatusNotFound; !f.notFound {
+		f.ResponseWriter.WriteHeader(status)
+	}
+}
+
+func (f *notFoundFilter) Write(b []byte) (int, error) {
+	if f.notFound {
+		return len(b), nil
+	}
+	return f.ResponseWriter.Write(b)
 }
 
 // ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [tls.NewListener]. It serves
@@ -83,9 +119,14 @@ func (s *connSet) observe(c net.Conn, state http.ConnState) {
 	delete(s.conns, c)
 }
 
-// protect returns a handler that keeps its connection from being evicted while next runs.
+// protect returns a handler that keeps its connection from being evicted while next runs. Requests for the dashboard's
+// files are not protected: they need no token, and a client can block the handler by not reading the response.
 func (s *connSet) protect(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isDashboardRequest(r) {
+			next.ServeHTTP(w, r)
+			return
+		}
 		c := r.Context().Value(connKey{}).(net.Conn)
 		s.mu.Lock()
 		e := s.conns[c]

@@ -155,3 +155,16 @@ func TestNetworkServesConnectedClientsAtShutdown(t *testing.T) {
 		}
 	})
 }
+
+func TestUnreadDashboardFilesDoNotLockOutClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, _ := startNetwork(t, &fakeNode{})
+		for range MaxConns {
+			io.WriteString(l.dial(), "GET / HTTP/1.1\r\nHost: n\r\n\r\n")
+		}
+		synctest.Wait()
+		if got := exchange(l.dial(), statusRequest).StatusCode; got != http.StatusOK {
+			t.Errorf("a client with a token got the status %d, want 200", got)
+		}
+	})
+}

@@ -132,6 +132,18 @@ paths:
                 type: array
                 items: {$ref: '#/components/schemas/Limit'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/limits/counts:
+    get:
+      operationId: getLimitCounts
+      summary: Get the request counts of every node
+      x-scope: read
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitCounts'}
+        default: {$ref: '#/components/responses/Error'}
   /v1/limits/top:
     get:
       operationId: topLimitKeys
@@ -191,7 +203,7 @@ paths:
         required: true
         content:
           application/json:
-            schema: {$ref: '#/components/schemas/LimitKey'}
+            schema: {$ref: '#/components/schemas/LimitResetRequest'}
       responses:
         '200':
           description: Success.
@@ -257,6 +269,18 @@ paths:
           content:
             application/json:
               schema: {$ref: '#/components/schemas/Status'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/token:
+    get:
+      operationId: getToken
+      summary: Get the scope of the request's token
+      x-scope: read
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/TokenResponse'}
         default: {$ref: '#/components/responses/Error'}
   /v1/cache:
     post:
@@ -364,6 +388,36 @@ paths:
           content:
             application/json:
               schema: {$ref: '#/components/schemas/ClearLegionResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/members/{name}/drain:
+    post:
+      operationId: drainMember
+      summary: Make any node hand over all leadership and accept no more
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name or ID of a node.
+          schema: {type: string}
+        - name: 'off'
+          in: query
+          description: 1 cancels the drain.
+          schema:
+            type: integer
+            enum: [0, 1]
+        - name: force
+          in: query
+          description: 1 drains the node even if the cluster is degraded and stopping the node would lose a quorum.
+          schema:
+            type: integer
+            enum: [0, 1]
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/DrainResponse'}
         default: {$ref: '#/components/responses/Error'}
   /v1/members/{name}/forget:
     post:
@@ -1373,6 +1427,12 @@ components:
           type: integer
           format: int64
           description: set if get finds a number, and by num and arithmetic
+    TokenResponse:
+      type: object
+      description: The response of GET /v1/token.
+      required: [scope]
+      properties:
+        scope: {type: string, description: 'read, use or admin; local on the unix socket'}
     DrainResponse:
       type: object
       description: Whether the node is draining.
@@ -1562,6 +1622,43 @@ components:
           items: {type: string}
           description: names of the nodes that define the limit differently
         error: {type: string, description: why this node's replica cannot be used}
+    LimitCounts:
+      type: object
+      description: The response of GET /v1/limits/counts.
+      required: [nodes, unreachable]
+      properties:
+        nodes:
+          type: array
+          items: {$ref: '#/components/schemas/NodeLimitCounts'}
+        unreachable:
+          type: array
+          items: {type: string}
+          description: names of the nodes that are down, slow or run an older version
+    NodeLimitCounts:
+      type: object
+      description: The request counts of one node since it last started or reloaded.
+      required: [node, id, limits]
+      properties:
+        node: {type: string}
+        id: {type: string}
+        limits:
+          type: array
+          items: {$ref: '#/components/schemas/LimitCount'}
+    LimitCount:
+      type: object
+      description: The request counts of one limit on one node.
+      required: [name, allowed, refused]
+      properties:
+        name: {type: string}
+        allowed: {type: integer, format: int64}
+        refused: {type: integer, format: int64}
+    LimitResetRequest:
+      type: object
+      description: The body of POST /v1/limits/NAME/reset. It has either the fields of a LimitKey or an id.
+      properties:
+        key: {type: string}
+        address: {type: boolean}
+        id: {type: string, description: from a LimitTopKey}
     LimitKey:
       type: object
       description: Names a client of a limit. It travels in the request body because it may be a secret.
@@ -1679,5 +1776,6 @@ components:
       properties:
         limit: {type: string}
         key: {type: string, description: 'an address, or a masked key'}
+        id: {type: string, description: opaque name for a reset; absent if only nodes of an older version counted the key}
         allowed: {type: integer, format: int64}
         refused: {type: integer, format: int64}

@@ -1,9 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/forwarded"
@@ -14,10 +16,13 @@ import (
 type limitAPI struct {
 	limiter *limiter.Limiter
 	proxies forwarded.Proxies
+	self    limiter.Peer
 }
 
 // Limiter implements api.Node.
-func (a adminAPI) Limiter() api.Limiter { return limitAPI{a.n.limiter, a.n.cfg.Router.TrustedProxies} }
+func (a adminAPI) Limiter() api.Limiter {
+	return limitAPI{a.n.limiter, a.n.cfg.Router.TrustedProxies, limiter.Peer{ID: a.n.id.ID, Name: a.n.cfg.Node}}
+}
 
 func (a limitAPI) List() []api.Limit {
 	out := []api.Limit{}
@@ -32,11 +37,33 @@ func (a limitAPI) List() []api.Limit {
 	return out
 }
 
+func (a limitAPI) Counts(ctx context.Context) api.LimitCounts {
+	nodes, counts := a.limiter.PeerCounts(ctx)
+	nodes, counts = append(nodes, a.self), append(counts, a.limiter.LocalCounts())
+	out := api.LimitCounts{Unreachable: []string{}}
+	for i, node := range nodes {
+		if counts[i] == nil {
+			out.Unreachable = append(out.Unreachable, node.Name)
+			continue
+		}
+		limits := []api.LimitCount{}
+		for _, c := range counts[i] {
+			limits = append(limits, api.LimitCount{Name: c.Limit, Allowed: c.Allowed, Refused: c.Refused})
+		}
+		out.Nodes = append(out.Nodes, api.NodeLimitCounts{Node: node.Name, ID: node.ID, Limits: limits})
+	}
+	slices.Sort(out.Unreachable)
+	slices.SortFunc(out.Nodes, func(a, b api.NodeLimitCounts) int {
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.ID, b.ID))
+	})
+	return out
+}
+
 func (a limitAPI) Top(ctx context.Context, limit string, n int) (api.LimitTop, error) {
 	top, err := a.limiter.Top(ctx, limit, n)
 	out := api.LimitTop{Keys: []api.LimitTopKey{}, Unreachable: top.Unreachable}
 	for _, k := range top.Keys {
-		out.Keys = append(out.Keys, api.LimitTopKey{Limit: k.Limit, Key: k.Key, Allowed: k.Allowed, Refused: k.Refused})
+		out.Keys = append(out.Keys, api.LimitTopKey{Limit: k.Limit, Key: k.Key, ID: k.ID, Allowed: k.Allowed, Refused: k.Refused})
 	}
 	return out, limitError(err)
 }
@@ -78,6 +105,10 @@ func (a limitAPI) Show(ctx context.Context, limit string, key api.LimitKey) (api
 
 func (a limitAPI) Reset(ctx context.Context, limit string, key api.LimitKey) error {
 	return limitError(a.limiter.Reset(ctx, limit, limitKey(key)))
+}
+
+func (a limitAPI) ResetID(ctx context.Context, limit, id string) error {
+	return limitError(a.limiter.ResetID(ctx, limit, id))
 }
 
 func (a limitAPI) Set(ctx context.Context, limit string, r api.LimitSetRequest) error {

@@ -54,7 +54,7 @@ func (q limiterQuorum) Voters() int {
 type limiterPeers struct{ n *Node }
 
 func (p limiterPeers) Peers() (peers []limiter.Peer) {
-	for _, m := range p.n.cluster.Members() {
+	for _, m := range p.n.members.Current() {
 		if m.ID != p.n.id.ID {
 			peers = append(peers, limiter.Peer{ID: m.ID, Name: m.Name, Alive: m.Alive})
 		}

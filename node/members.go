@@ -80,6 +80,18 @@ func (h memberHost) Reload(ctx context.Context, checkOnly bool) (api.UpgradeAcce
 	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: version, Binary: binary.Name()}, nil
 }
 
+func (h memberHost) Drain(ctx context.Context, on, force bool) error {
+	if !h.n.up.Load() {
+		return &api.Error{Kind: api.NotReady, Message: fmt.Sprintf("node %s is starting or reloading; retry shortly", h.n.cfg.Node)}
+	}
+	if on && !force {
+		if err := adminAPI(h).CheckDrain(); err != nil {
+			return err
+		}
+	}
+	return adminAPI(h).Drain(ctx, on)
+}
+
 func (h memberHost) Legions() (out []membersvc.Legion) {
 	for _, cfg := range h.n.cfg.Legions {
 		v := h.n.legion(cfg.Name).View()

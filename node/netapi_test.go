@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -127,6 +128,91 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 	})
 }
 
+// wantAPI sends a request with the admin token, checks the status, and decodes the response into result unless it is nil.
+func (b *simMachine) wantAPI(t *testing.T, status int, line, body string, result any) {
+	t.Helper()
+	got := b.serveAPI(apiRequest(line, body, "Authorization", "Bearer admin-secret"))
+	if got.Code != status {
+		t.Fatalf("%s %s = %d %s, want %d", line, body, got.Code, got.Body, status)
+	}
+	if result != nil {
+		if err := json.Unmarshal(got.Body.Bytes(), result); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestLimitCountsCoverAllNodesAndDoNotWaitForLostOne(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startNetAPI(w)
+		for i := range 14 {
+			all[i%3].wantAPI(w.t, 200, "POST /v1/limits/api/check", `{"key":"k"}`, nil)
+		}
+		expect := func(within time.Duration, want string) {
+			t.Helper()
+			var counts api.LimitCounts
+			start, got := time.Now(), ""
+			all[1].wantAPI(w.t, 200, "GET /v1/limits/counts", "", &counts)
+			for _, n := range counts.Nodes {
+				got += fmt.Sprint(n.Node, n.Limits[0], " ")
+			}
+			if got += fmt.Sprint(counts.Unreachable); got != want || time.Since(start) > within {
+				t.Errorf("counts = %s after %v, want %s within %v", got, time.Since(start), want, within)
+			}
+		}
+		expect(100*time.Millisecond, "n1{api 4 1} n2{api 3 2} n3{api 3 1} []")
+		all[0].unplug()
+		expect(500*time.Millisecond, "n2{api 3 2} n3{api 3 1} [n1]")
+		time.Sleep(20 * time.Second)
+		expect(100*time.Millisecond, "n2{api 3 2} n3{api 3 1} [n1]")
+	})
+}
+
+func TestMaskedKeyIsResetByIDOnAnotherNode(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startNetAPI(w)
+		allowed := func(key string) bool {
+			var d api.LimitDecision
+			all[0].wantAPI(w.t, 200, "POST /v1/limits/plan/check", `{"key":"`+key+`"}`, &d)
+			return d.Allowed
+		}
+		if !allowed("other") || !allowed("sk_live_secret") || allowed("sk_live_secret") {
+			w.t.Fatal("want one allowed request per key")
+		}
+		var top api.LimitTop
+		all[1].wantAPI(w.t, 200, "GET /v1/limits/top", "", &top)
+		id := top.Keys[0].ID
+		all[1].wantAPI(w.t, 400, "POST /v1/limits/plan/reset", `{"key":"other","id":"`+id+`"}`, nil)
+		all[1].wantAPI(w.t, 404, "POST /v1/limits/nothing/reset", `{"id":"`+id+`"}`, nil)
+		all[1].wantAPI(w.t, 200, "POST /v1/limits/plan/reset", `{"id":"`+id+`"}`, nil)
+		time.Sleep(time.Second) // the first node refuses from its replica until it has applied the reset
+		if !allowed("sk_live_secret") || allowed("other") {
+			t.Error("want only the key with the ID to be reset")
+		}
+	})
+}
+
+func TestDrainThroughAnotherNodeKeepsSafetyCheck(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := startNetAPI(w)
+		w.wantLord(20*time.Second, all[2])
+		expect := func(status int, query string, draining bool) {
+			t.Helper()
+			all[0].wantAPI(w.t, status, "POST /v1/members/n3/drain"+query, "", nil)
+			if got := all[2].running().draining.Load(); got != draining || all[0].running().draining.Load() || draining && all[2].isLord() {
+				t.Errorf("after drain%s, n3 is draining: %v, want %v; %s", query, got, draining, w.state())
+			}
+		}
+		expect(200, "", true)
+		expect(200, "?off=1", false)
+		all[1].kill()
+		time.Sleep(20 * time.Second)
+		all[0].wantAPI(w.t, 503, "POST /v1/members/n2/drain", "", nil)
+		expect(409, "", false)
+		expect(200, "?force=1", true)
+	})
+}
+
 func TestResponsesMatchOpenAPI(t *testing.T) {
 	doc, err := openapi3.NewLoader().LoadFromFile("../api/openapi.yaml")
 	if err != nil {
@@ -179,6 +265,11 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "POST /v1/limits/api/reset", key)
 		expect(200, "GET /v1/limits/top?limit=api&n=5", "")
 		expect(200, "GET /v1/limits", "")
+		expect(200, "GET /v1/limits/counts", "")
+		expect(200, "GET /v1/token", "")
+		expect(400, "POST /v1/limits/api/reset", `{"id":"00"}`)
+		expect(200, "POST /v1/members/n1/drain?off=1", "")
+		expect(404, "POST /v1/members/nothing/drain", "")
 		expect(200, "POST /v1/cache", `{"verb":"inc","key":"n","amount":5}`)
 		expect(200, "POST /v1/cache", `{"verb":"get","key":"n"}`)
 		expect(409, "POST /v1/cache", `{"verb":"set","key":"n","value":"aGk="}`)

@@ -2,6 +2,7 @@ package limiter
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -177,6 +178,27 @@ func (l *Limiter) Reset(ctx context.Context, name string, key Key) error {
 		_, err := l.cluster.Counts.Reset(ctx, name, hash)
 		return err
 	})
+}
+
+// ResetID is like Reset for the key with the given TopKey.ID.
+func (l *Limiter) ResetID(ctx context.Context, name, id string) error {
+	if _, err := l.find(name); err != nil {
+		return err
+	}
+	b, err := hex.DecodeString(id)
+	if err != nil || len(b) != len(ratelimit.Key{}) {
+		return fmt.Errorf("%w: the ID is not one from the list of top keys", ErrInvalid)
+	}
+	hash := ratelimit.Key(b)
+	err = l.await(ctx, time.Now(), func(ctx context.Context) error {
+		_, err := l.cluster.Counts.Reset(ctx, name, hash)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+	l.log.Info("limit key changed by an operator", "command", "reset", "limit", name, "key", label{}.format(hash))
+	return nil
 }
 
 // Set replaces the rates of one key on all nodes. Each rate has the form N/PERIOD. The key keeps the limit's current

@@ -447,14 +447,18 @@ func TestTopKeepsBusyKeyDuringFloodAndMasksIt(t *testing.T) {
 
 var peerExchanges = map[string]string{
 	`{"version":1}`:                        `{"version":1,"definitions":{"a":"name=a,rate=1/m"}}`,
-	`{"version":1,"top":true,"limit":"a"}`: `{"version":1,"keys":[{"limit":"a","key":"192.0.2.1","allowed":1,"refused":2}]}`,
+	`{"version":1,"top":true,"limit":"a"}`: `{"version":1,"keys":[{"limit":"a","key":"192.0.2.1","id":"ID","allowed":1,"refused":2}]}`,
+	`{"version":1,"counts":true}`:          `{"version":1,"counts":[{"limit":"a","allowed":1,"refused":2}]}`,
 	`{"version":2}`:                        ``,
 }
 
 func TestPeerWireFormatIsStable(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
 		f.want("200 429 429", "/a/200", alice)
+		salt, _ := f.cluster.Counts.KnownSalt()
+		id := f.limits[0].addressIdentity(netip.MustParseAddr(alice), "")
 		for req, want := range peerExchanges {
+			want = strings.Replace(want, "ID", fmt.Sprintf("%x", id.hash(&salt)), 1)
 			if got, err := f.HandlePeer(t.Context(), "", []byte(req)); string(got) != want || (err != nil) != (want == "") {
 				t.Errorf("%s: got %s, %v; want %s", req, got, err, want)
 			}
@@ -554,6 +558,27 @@ func (limiterPeer) Peers() []Peer { return []Peer{{ID: "2", Name: "n2", Alive: t
 
 func (p limiterPeer) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
 	return p.HandlePeer(ctx, id, request)
+}
+
+// olderPeer is a Peers with one other node, which ignores the field "counts".
+type olderPeer struct{ limiterPeer }
+
+func (p olderPeer) Call(ctx context.Context, id string, _ []byte) ([]byte, error) {
+	return p.HandlePeer(ctx, id, []byte(`{"version":1}`))
+}
+
+func TestPeerCountsTellOlderNodeFromNodeWithoutLimits(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
+		peer := limiterPeer{New(nil, f.log)}
+		f.cluster.Peers = peer
+		if _, counts := f.PeerCounts(t.Context()); counts[0] == nil {
+			t.Error("a node without limits is reported as unreachable")
+		}
+		f.cluster.Peers = olderPeer{peer}
+		if _, counts := f.PeerCounts(t.Context()); counts[0] != nil {
+			t.Errorf("an older node has the counts %v, want nil", counts[0])
+		}
+	})
 }
 
 func TestDifferingDefinitionIsLoggedWithinThreeSeconds(t *testing.T) {

@@ -27,12 +27,16 @@ const (
 	peerVersion = 1
 	peerTimeout = 2 * time.Second
 	maxPeerKeys = 1000 // in one reply
+	// countsTimeout is short because clients poll the counts every second.
+	countsTimeout = 500 * time.Millisecond
 )
 
-// peerRequest requests the definitions of another node or, if Top is set, its busiest keys.
+// peerRequest requests the definitions of another node or, if Top or Counts is set, its busiest keys or its request
+// counts. Earlier versions ignore Counts and reply with their definitions.
 type peerRequest struct {
 	Version int    `json:"version"`
 	Top     bool   `json:"top,omitempty"`
+	Counts  bool   `json:"counts,omitempty"`
 	Limit   string `json:"limit,omitempty"` // empty for all limits
 }
 
@@ -40,6 +44,7 @@ type peerReply struct {
 	Version     int               `json:"version"`
 	Definitions map[string]string `json:"definitions,omitempty"` // canonical form by name
 	Keys        []TopKey          `json:"keys,omitempty"`
+	Counts      []Count           `json:"counts,omitzero"` // empty, but not nil, on a node without limits
 }
 
 // HandlePeer serves a request from the limiter of another node.
@@ -52,6 +57,10 @@ func (l *Limiter) HandlePeer(_ context.Context, _ string, payload []byte) ([]byt
 		return nil, fmt.Errorf("unsupported limiter request version %d", req.Version)
 	}
 	reply := peerReply{Version: peerVersion, Definitions: map[string]string{}}
+	if req.Counts {
+		reply.Counts = l.LocalCounts()
+		return json.Marshal(reply)
+	}
 	if req.Top {
 		reply.Keys = mergeTop(l.localTop(req.Limit), maxPeerKeys)
 		return json.Marshal(reply)
@@ -101,6 +110,37 @@ func (l *Limiter) queryPeers(ctx context.Context, req peerRequest) (peers []Peer
 	}
 	wg.Wait()
 	return peers, replies
+}
+
+// Count holds the requests of one limit on one node since it started.
+type Count struct {
+	Limit   string `json:"limit"`
+	Allowed uint64 `json:"allowed"`
+	Refused uint64 `json:"refused"`
+}
+
+// LocalCounts returns the counts of this node in configuration order. The result is never nil.
+func (l *Limiter) LocalCounts() []Count {
+	counts := make([]Count, len(l.limits))
+	for i, lim := range l.limits {
+		counts[i] = Count{lim.Name, lim.allowed.Load(), lim.refused.Load()}
+	}
+	return counts
+}
+
+// PeerCounts returns the other nodes and their counts. counts[i] is nil if peers[i] is down, did not reply in time, or
+// runs an earlier version.
+func (l *Limiter) PeerCounts(ctx context.Context) (peers []Peer, counts [][]Count) {
+	ctx, cancel := context.WithTimeout(ctx, countsTimeout)
+	defer cancel()
+	peers, replies := l.queryPeers(ctx, peerRequest{Counts: true})
+	counts = make([][]Count, len(peers))
+	for i, reply := range replies {
+		if reply != nil {
+			counts[i] = reply.Counts
+		}
+	}
+	return peers, counts
 }
 
 // Top is the result of Limiter.Top.

@@ -2,6 +2,7 @@ package limiter
 
 import (
 	"cmp"
+	"encoding/hex"
 	"slices"
 	"sync"
 
@@ -80,7 +81,7 @@ func (s *summary) appendKeys(keys []TopKey, limit string) []TopKey {
 		b.mu.Unlock()
 		for _, slot := range slots {
 			if slot.weight > 0 {
-				keys = append(keys, TopKey{Limit: limit, Key: slot.label.format(slot.key), Allowed: slot.allowed, Refused: slot.refused})
+				keys = append(keys, TopKey{Limit: limit, Key: slot.label.format(slot.key), ID: hex.EncodeToString(slot.key[:]), Allowed: slot.allowed, Refused: slot.refused})
 			}
 		}
 	}
@@ -91,7 +92,8 @@ func (s *summary) appendKeys(keys []TopKey, limit string) []TopKey {
 // would have been refused.
 type TopKey struct {
 	Limit   string `json:"limit"`
-	Key     string `json:"key"` // an address, a prefix or a masked key
+	Key     string `json:"key"`          // an address, a prefix or a masked key
+	ID      string `json:"id,omitempty"` // the salted hash of the key, for ResetID; earlier versions do not send it
 	Allowed uint64 `json:"allowed"`
 	Refused uint64 `json:"refused"`
 }
@@ -102,6 +104,7 @@ func mergeTop(keys []TopKey, n int) []TopKey {
 	var merged []TopKey
 	for _, k := range keys {
 		if i, ok := index[[2]string{k.Limit, k.Key}]; ok {
+			merged[i].ID = cmp.Or(merged[i].ID, k.ID)
 			merged[i].Allowed += k.Allowed
 			merged[i].Refused += k.Refused
 			continue

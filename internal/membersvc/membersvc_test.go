@@ -3,6 +3,7 @@ package membersvc
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -109,5 +110,31 @@ func TestRelayWireFormat(t *testing.T) {
 	n.peer = nil
 	if _, err := s.Status(t.Context(), "b"); err == nil || !strings.Contains(err.Error(), "n2 runs an older version") {
 		t.Errorf("Status of a node without the handler = %v", err)
+	}
+}
+
+func (n *relayNode) Drain(_ context.Context, on, force bool) error {
+	return fmt.Errorf("on=%v force=%v", on, force)
+}
+
+// olderNode is a relayNode whose peer has no drain operation.
+type olderNode struct{ relayNode }
+
+func (*olderNode) Call(context.Context, string, []byte) ([]byte, error) {
+	return []byte(`{"error":{"kind":"bad-request","error":"unknown operation \"drain\""}}`), nil
+}
+
+func TestDrainWireFormat(t *testing.T) {
+	n := &relayNode{id: "a", peer: &Service{Node: &relayNode{id: "b"}}}
+	for op, tt := range map[string]struct{ on, force bool }{"drain": {true, false}, "force-drain": {true, true}, "undrain": {}} {
+		err := (&Service{Node: n}).Drain(t.Context(), "n2", tt.on, tt.force)
+		want := fmt.Sprintf(`{"version":1,"op":%q}{"error":{"kind":"failed","error":"on=%v force=%v"}}`, op, tt.on, tt.force)
+		if got := n.request + n.reply; got != want || err == nil {
+			t.Errorf("exchanged %s and returned %v, want %s and an error", got, err, want)
+		}
+	}
+	err := (&Service{Node: &olderNode{}}).Drain(t.Context(), "n2", true, false)
+	if err == nil || !strings.Contains(err.Error(), "n2 runs an older version") {
+		t.Errorf("Drain of a node without the operation = %v", err)
 	}
 }

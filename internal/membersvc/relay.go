@@ -20,6 +20,10 @@ const (
 	opStatus = "status"
 	opCheck  = "check"
 	opReload = "reload"
+
+	opDrain      = "drain"
+	opForceDrain = "force-drain"
+	opUndrain    = "undrain"
 )
 
 // request asks a node to act on itself. It never names a file or a binary.
@@ -48,6 +52,19 @@ func (s *Service) Reload(ctx context.Context, node string, checkOnly bool) (api.
 	}
 	r, err := s.call(ctx, node, op)
 	return r.Accepted, err
+}
+
+// Drain implements api.Members.
+func (s *Service) Drain(ctx context.Context, node string, on, force bool) error {
+	op := opDrain
+	switch {
+	case !on:
+		op = opUndrain
+	case force:
+		op = opForceDrain
+	}
+	_, err := s.call(ctx, node, op)
+	return err
 }
 
 // call performs op on the node with the given name or ID.
@@ -87,11 +104,13 @@ func (s *Service) callPeer(ctx context.Context, to cluster.Member, op string) (r
 	}
 	switch {
 	case err == nil:
-		return r, json.Unmarshal(b, &r)
-	case strings.Contains(err.Error(), cluster.ErrNoHandler.Error()): // only the text crosses the network
-		return r, errorf(api.Conflict, "node %s runs an older version of cohort; run the command there", to.Name)
+		if err := json.Unmarshal(b, &r); err != nil || r.Error == nil || *r.Error != *unknownOp(op) {
+			return r, err
+		}
+	case !strings.Contains(err.Error(), cluster.ErrNoHandler.Error()): // only the text crosses the network
+		return r, errorf(api.NoQuorum, "node %s did not respond: %v", to.Name, err)
 	}
-	return r, errorf(api.NoQuorum, "node %s did not respond: %v", to.Name, err)
+	return r, errorf(api.Conflict, "node %s runs an older version of cohort; run the command there", to.Name)
 }
 
 // HandlePeer serves a request from another node.
@@ -115,8 +134,15 @@ func (s *Service) serve(ctx context.Context, op string) (r reply) {
 		if r.Accepted, err = s.Node.Reload(ctx, op == opCheck); err != nil && !errors.As(err, &r.Error) {
 			r.Error = errorf(api.Conflict, "%v", err)
 		}
+	case opDrain, opForceDrain, opUndrain:
+		if err := s.Node.Drain(ctx, op != opUndrain, op == opForceDrain); err != nil && !errors.As(err, &r.Error) {
+			r.Error = errorf(api.Failed, "%v", err)
+		}
 	default:
-		r.Error = errorf(api.BadRequest, "unknown operation %q", op)
+		r.Error = unknownOp(op)
 	}
 	return r
 }
+
+// unknownOp is the error of a node that does not have an operation. Its text is part of the wire format.
+func unknownOp(op string) *api.Error { return errorf(api.BadRequest, "unknown operation %q", op) }

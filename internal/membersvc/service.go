@@ -1,4 +1,4 @@
-// Package membersvc removes nodes from the cluster, and relays status and reload requests to other nodes.
+// Package membersvc removes nodes from the cluster, and relays status, reload and drain requests to other nodes.
 //
 // A running node leaves: it hands over its roles, has the leaders remove it from the raft groups, records that in its
 // data directory, and stops. A dead node is forgotten: any other node has the leaders remove it.
@@ -37,6 +37,8 @@ type Node interface {
 	Status() api.Status
 	// Reload starts a reload of this node, or only validates its configuration.
 	Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error)
+	// Drain turns draining of this node on or off. Unless force is true, it refuses a drain that is not safe.
+	Drain(ctx context.Context, on, force bool) error
 	// Call delivers a request to HandlePeer on another node.
 	Call(ctx context.Context, id string, request []byte) ([]byte, error)
 
