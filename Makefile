@@ -9,10 +9,15 @@ SLOWEST  = | $(GO) run ./e2e/slowest
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build run lint test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools clean
+.PHONY: build dist run lint lint-workflows test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools clean
 
 build: ## the static binary
 	$(BUILD) -o cohort ./cmd/cohort
+
+ARCHS ?= amd64 arm64
+DIST  ?= dist
+dist: ## static binaries, .deb and .rpm packages and checksums for ARCHS, in DIST
+	GO='$(GO)' bash packaging/dist.sh '$(DIST)' '$(VERSION)' $(ARCHS)
 
 run: ## three nodes on this machine, with commands to try
 	$(GO) run ./cmd/cohort dev
@@ -21,6 +26,9 @@ lint:
 	@bad=$$($(TOOL) gofumpt -l .) && test -z "$$bad" || { echo "$$bad"; echo "gofumpt -w the files above"; exit 1; }
 	$(GO) vet -tags integration,compose ./...
 	$(TOOL) staticcheck -tags integration,compose ./...
+
+lint-workflows: ## the GitHub Actions workflows; separate from lint because it downloads and builds actionlint
+	CGO_ENABLED=0 $(GO) run -trimpath github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 .github/workflows/*.yml
 
 test: ## the quick tier: needs only Go
 	$(GO) test ./...
@@ -102,4 +110,4 @@ fuzz: ## each decoder of untrusted input for FUZZTIME
 	sh e2e/fuzz.sh $(FUZZTIME)
 
 clean:
-	rm -rf cohort cohort-data
+	rm -rf cohort cohort-data dist

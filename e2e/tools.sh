@@ -38,6 +38,10 @@ for tier in "$@"; do
 		want kinit krb5-user
 		/usr/bin/python3 -c 'import gssapi' 2>/dev/null || need="$need python3-gssapi"
 		[ -e /usr/lib/"$(uname -m)"-linux-gnu/gssntlmssp/gssntlmssp.so ] || need="$need gss-ntlmssp"
+		want systemd-analyze systemd
+		want rpm rpm
+		want man man-db
+		want shellcheck shellcheck
 		want strace strace
 		want ip iproute2
 		want mkfs.ext4 e2fsprogs

@@ -22,7 +22,7 @@ type cli struct {
 	fallbackDir string // data directory to try when no other is found
 }
 
-// serviceDataDir is the data directory that examples/cohort.service uses.
+// serviceDataDir is the data directory that packaging/cohort.service uses.
 const serviceDataDir = "/var/lib/cohort"
 
 // dial returns a client for the selected node. It tries --data, $COHORT_DATA, the only data directory under

@@ -135,7 +135,7 @@ Then:        cohort init           one configuration for all your machines
 	add(groupManage, c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
 	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
 	add(groupOther, optionsCommand(c), pythonModuleCommand(c), secretCommand(c), versionCommand(c))
-	root.AddCommand(devDaemonCommand())
+	root.AddCommand(devDaemonCommand(), manPageCommand())
 	root.SetHelpCommandGroupID(groupOther)
 	root.SetCompletionCommandGroupID(groupOther)
 	return root

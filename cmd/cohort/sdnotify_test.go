@@ -14,13 +14,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/testenv"
 )
 
 // listenNotifySocket creates a socket that stands in for systemd's NOTIFY_SOCKET.
@@ -156,27 +154,5 @@ func TestWatchdogSkipsPingWhenNodeHangs(t *testing.T) {
 	b := make([]byte, 100)
 	if n, err := conn.Read(b); err != nil || string(b[:n]) != "the end" {
 		t.Errorf("want one ping for the one successful status request; the next datagram is %q, %v", b[:n], err)
-	}
-}
-
-// The example unit passes systemd-analyze and has the settings that a node needs.
-func TestExampleSystemdUnitIsValid(t *testing.T) {
-	text, err := os.ReadFile("../../examples/cohort.service")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, line := range []string{"Type=notify", "KillMode=mixed", "Delegate=yes", "ExecReload=/usr/local/bin/cohort reload --data /var/lib/cohort"} {
-		if !strings.Contains(string(text), "\n"+line+"\n") {
-			t.Errorf("the unit lacks %s", line)
-		}
-	}
-	testenv.RequireProgram(t, "systemd-analyze")
-	// systemd-analyze checks that the executables exist, so substitute one that does.
-	unit := filepath.Join(t.TempDir(), "cohort.service")
-	if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("/usr/local/bin/cohort"), []byte("/bin/true")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if out, err := exec.Command("systemd-analyze", "verify", "--man=no", unit).CombinedOutput(); err != nil || bytes.Contains(out, []byte("cohort.service")) {
-		t.Errorf("systemd-analyze verify: %v\n%s", err, out)
 	}
 }

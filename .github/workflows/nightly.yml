@@ -1,0 +1,49 @@
+# The slow tiers of CONTRIBUTING.md.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  debian:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    # The tests use the packages of Debian 12, and create namespaces, cgroups and loop devices.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-race, test-integration, test-simulation, mutants, e2e, fuzz]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # The checkout belongs to the runner's user, and the container runs as root.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make ${{ matrix.target }}
+
+  # This job runs outside a container, because docker-compose.yml mounts files of the checkout.
+  compose:
+    name: make compose-test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true
+          cache: false # root has its own caches
+      - name: Provide the docker-compose command
+        run: printf '#!/bin/sh\nexec docker compose "$@"\n' | sudo install /dev/stdin /usr/local/bin/docker-compose
+      - run: sudo --preserve-env=CI env "PATH=$PATH" make compose-test

@@ -1,0 +1,39 @@
+# The quick tests: the parts of .ci/run in parallel, and the packages.
+name: Test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  make:
+    name: make ${{ matrix.targets }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        targets:
+          - test
+          - lint lint-workflows
+          - test-race-core
+          - compose-test COMPOSE_TEST=TestComposeLimitAndFailover
+          - dist
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true
+          cache: false # root has its own caches
+      - name: Provide the docker-compose command
+        run: printf '#!/bin/sh\nexec docker compose "$@"\n' | sudo install /dev/stdin /usr/local/bin/docker-compose
+      # The tests of PID namespaces need root.
+      - run: sudo --preserve-env=CI env "PATH=$PATH" make ${{ matrix.targets }}

@@ -1,0 +1,198 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"debug/elf"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// packagingOutput runs a program in dir and returns its standard output and error. The program must succeed.
+func packagingOutput(t *testing.T, dir, program string, args ...string) string {
+	t.Helper()
+	cmd := exec.Command(testenv.RequireProgram(t, program), args...)
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s %s: %v\n%s", program, strings.Join(args, " "), err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+func TestPackageVersionsSortInReleaseOrder(t *testing.T) {
+	previous := "0"
+	for _, v := range []struct{ described, want string }{
+		{"1234567-dirty", "0.0.0+1234567.dirty"},
+		{"dev", "0.0.0+dev"},
+		{"v1.2.3-rc.1", "1.2.3~rc.1"},
+		{"v1.2.3-rc.1-4-gabc1234", "1.2.3~rc.1+4.gabc1234"},
+		{"v1.2.3", "1.2.3"},
+		{"v1.2.3-4-gabc1234-dirty", "1.2.3+4.gabc1234.dirty"},
+		{"v1.2.3-10-g0123456", "1.2.3+10.g0123456"},
+		{"v1.2.4", "1.2.4"},
+	} {
+		got := packagingOutput(t, "..", "sh", "packaging/version.sh", v.described)
+		if got != v.want {
+			t.Errorf("the package version of %s is %s, want %s", v.described, got, v.want)
+		}
+		packagingOutput(t, "..", "dpkg", "--compare-versions", previous, "lt", got)
+		previous = got
+	}
+}
+
+func TestPackageScriptsPassShellcheck(t *testing.T) {
+	scripts, _ := filepath.Glob("../packaging/*.sh") // the pattern is valid
+	packagingOutput(t, ".", "shellcheck", scripts...)
+}
+
+func TestWorkflowsPassActionlint(t *testing.T) {
+	packagingOutput(t, "..", "make", "lint-workflows")
+}
+
+// The scripts call systemctl only where systemd runs, so the test gives them a private /run and a recording systemctl.
+func TestPackageScriptsStopNodeOnlyOnRemoval(t *testing.T) {
+	if os.Geteuid() != 0 {
+		testenv.SkipOrFail(t, "a mount namespace needs root")
+	}
+	const script = `mount -t tmpfs tmpfs /run && mkdir -p "$0" && systemctl() { echo "systemctl $*"; } && file=$1 && shift && . "$file"`
+	for _, c := range []struct{ call, want string }{
+		{"postinstall.sh configure", "daemon-reload"},
+		{"postinstall.sh configure 1.0.0", "daemon-reload"},
+		{"postinstall.sh 2", "daemon-reload"},
+		{"preremove.sh upgrade 1.0.1", ""},
+		{"preremove.sh 1", ""},
+		{"preremove.sh remove", "disable --now cohort.service"},
+		{"preremove.sh 0", "disable --now cohort.service"},
+		{"postremove.sh purge", "daemon-reload"},
+	} {
+		for dir, want := range map[string]string{"/run/systemd/system": c.want, "/run/other": ""} {
+			args := append([]string{"--mount", "sh", "-c", script, dir}, strings.Fields("./"+c.call)...)
+			var calls []string
+			for line := range strings.SplitSeq(packagingOutput(t, "../packaging", "unshare", args...), "\n") {
+				if call, ok := strings.CutPrefix(line, "systemctl "); ok {
+					calls = append(calls, call)
+				}
+			}
+			if got := strings.Join(calls, "; "); got != want {
+				t.Errorf("%s with %s calls systemctl %q, want %q", c.call, dir, got, want)
+			}
+		}
+	}
+}
+
+func TestDistBuildsCompletePackages(t *testing.T) {
+	testenv.DependOnSources(t)
+	dist, root := t.TempDir(), t.TempDir()
+	packagingOutput(t, "..", "make", "dist", "DIST="+dist, "VERSION=v1.2.3-rc.1", "ARCHS="+runtime.GOARCH)
+	binary := "cohort_1.2.3-rc.1_linux_" + runtime.GOARCH
+	deb, rpm := "cohort_1.2.3-rc.1_"+runtime.GOARCH+".deb", "cohort_1.2.3-rc.1_"+runtime.GOARCH+".rpm"
+	packagingOutput(t, dist, "dpkg-deb", "--extract", deb, root)
+
+	common := []string{
+		"drwxr-x--- root/cohort /etc/cohort",
+		"drwx------ cohort/cohort /var/lib/cohort",
+		"-rwxr-xr-x root/root /usr/bin/cohort",
+		"-rw-r--r-- root/root /usr/lib/systemd/system/cohort.service",
+		"-rw-r--r-- root/root /usr/share/man/man1/cohort.1.gz",
+		"-rw-r--r-- root/root /usr/share/bash-completion/completions/cohort",
+		"-rw-r--r-- root/root /usr/share/fish/vendor_completions.d/cohort.fish",
+	}
+	expectFiles := func(t *testing.T, got []string, specific ...string) {
+		t.Helper()
+		want := slices.Concat(common, specific)
+		slices.Sort(got)
+		slices.Sort(want)
+		if !slices.Equal(got, want) {
+			t.Errorf("the package contains\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+		}
+	}
+
+	t.Run("checksums", func(t *testing.T) {
+		want := deb + ": OK\n" + rpm + ": OK\n" + binary + ": OK"
+		if got := packagingOutput(t, dist, "sha256sum", "--check", "SHA256SUMS"); got != want {
+			t.Errorf("sha256sum printed\n%s\nwant\n%s", got, want)
+		}
+	})
+	t.Run("binary", func(t *testing.T) {
+		packagingOutput(t, dist, "cmp", binary, root+"/usr/bin/cohort")
+		if got := packagingOutput(t, dist, filepath.Join(dist, binary), "version"); !strings.HasPrefix(got, "cohort v1.2.3-rc.1 ") {
+			t.Errorf("cohort version printed %q", got)
+		}
+		f, err := elf.Open(filepath.Join(dist, binary))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if f.Section(".interp") != nil {
+			t.Error("the binary is dynamically linked")
+		}
+	})
+	t.Run("deb", func(t *testing.T) {
+		if got, want := packagingOutput(t, dist, "dpkg-deb", "--show", deb), "cohort\t1.2.3~rc.1"; got != want {
+			t.Errorf("the package is %q, want %q", got, want)
+		}
+		var files []string
+		for line := range strings.Lines(packagingOutput(t, dist, "dpkg-deb", "--contents", deb)) {
+			f := strings.Fields(line)
+			if entry := f[0] + " " + f[1]; entry != "drwxr-xr-x root/root" { // a parent directory
+				files = append(files, entry+" /"+strings.Trim(f[5], "./"))
+			}
+		}
+		expectFiles(t, files, "-rw-r--r-- root/root /usr/share/zsh/vendor-completions/_cohort", "-rw-r--r-- root/root /usr/share/doc/cohort/copyright")
+		control := t.TempDir()
+		packagingOutput(t, dist, "dpkg-deb", "--control", deb, control)
+		for name, source := range map[string]string{"preinst": "preinstall", "postinst": "postinstall", "prerm": "preremove", "postrm": "postremove"} {
+			packagingOutput(t, "../packaging", "cmp", source+".sh", filepath.Join(control, name))
+		}
+	})
+	t.Run("rpm", func(t *testing.T) {
+		query := func(format string) string {
+			return packagingOutput(t, dist, "rpm", "--dbpath", t.TempDir(), "--query", "--package", "--queryformat", format, rpm)
+		}
+		if got, want := query("%{NAME} %{VERSION}-%{RELEASE}"), "cohort 1.2.3~rc.1-1"; got != want {
+			t.Errorf("the package is %q, want %q", got, want)
+		}
+		expectFiles(t, strings.Split(query(`[%{FILEMODES:perms} %{FILEUSERNAME}/%{FILEGROUPNAME} %{FILENAMES}\n]`), "\n"),
+			"-rw-r--r-- root/root /usr/share/zsh/site-functions/_cohort", "-rw-r--r-- root/root /usr/share/licenses/cohort/LICENSE")
+		for tag, source := range map[string]string{"PREIN": "preinstall", "POSTIN": "postinstall", "PREUN": "preremove", "POSTUN": "postremove"} {
+			if query("%{"+tag+"}") != packagingOutput(t, "../packaging", "cat", source+".sh") {
+				t.Errorf("%s is not %s.sh", tag, source)
+			}
+		}
+	})
+	t.Run("man page", func(t *testing.T) {
+		page := packagingOutput(t, root, "man", "--warnings", "--local-file", "usr/share/man/man1/cohort.1.gz")
+		if !strings.Contains(page, "cohort limit reset LIMIT KEY") || strings.Contains(page, "troff:") {
+			t.Errorf("the page is incomplete or causes warnings:\n%s", page)
+		}
+	})
+	t.Run("unit", func(t *testing.T) {
+		text, err := os.ReadFile(root + "/usr/lib/systemd/system/cohort.service")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, line := range []string{"Type=notify", "User=cohort", "KillMode=mixed", "Delegate=yes", "ExecReload=/usr/bin/cohort reload --data /var/lib/cohort"} {
+			if !bytes.Contains(text, []byte("\n"+line+"\n")) {
+				t.Errorf("the unit lacks %s", line)
+			}
+		}
+		// systemd-analyze checks that the executable exists. It reports unknown settings without failing.
+		unit := filepath.Join(t.TempDir(), "cohort.service")
+		if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("=/usr/bin/cohort "), []byte("="+root+"/usr/bin/cohort ")), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		t.Setenv("MANPATH", root+"/usr/share/man")
+		if out := packagingOutput(t, root, "systemd-analyze", "verify", unit); strings.Contains(out, "cohort") {
+			t.Errorf("systemd-analyze verify printed:\n%s", out)
+		}
+	})
+}

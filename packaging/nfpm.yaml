@@ -1,0 +1,42 @@
+# The .deb and .rpm packages. dist.sh runs nfpm in a directory that contains the files named here.
+name: cohort
+arch: ${ARCH}
+version: ${PACKAGE_VERSION}
+version_schema: none
+section: net
+maintainer: The cohort authors <cohortd@users.noreply.github.com>
+homepage: https://github.com/cohortd/cohort
+license: Apache-2.0
+description: |-
+  Leader election, singleton daemons and cluster-wide rate limiting
+  cohort runs a daemon on exactly one machine of a small cluster, enforces rate
+  limits across all machines, and includes an HTTP gateway. It is one static
+  binary and needs no external database.
+
+contents:
+  - {src: cohort, dst: /usr/bin/cohort, file_info: {mode: 0755}}
+  - {src: cohort.service, dst: /usr/lib/systemd/system/cohort.service}
+  - {src: cohort.1.gz, dst: /usr/share/man/man1/cohort.1.gz}
+  - {src: cohort.bash, dst: /usr/share/bash-completion/completions/cohort}
+  - {src: cohort.fish, dst: /usr/share/fish/vendor_completions.d/cohort.fish}
+  - {src: cohort.zsh, dst: /usr/share/zsh/vendor-completions/_cohort, packager: deb}
+  - {src: cohort.zsh, dst: /usr/share/zsh/site-functions/_cohort, packager: rpm}
+  - {src: LICENSE, dst: /usr/share/doc/cohort/copyright, packager: deb}
+  - {src: LICENSE, dst: /usr/share/licenses/cohort/LICENSE, type: license, packager: rpm}
+  # The package owns no file in these directories, so removing it keeps the configuration and the data.
+  - {dst: /etc/cohort, type: dir, file_info: {owner: root, group: cohort, mode: 0750}}
+  - {dst: /var/lib/cohort, type: dir, file_info: {owner: cohort, group: cohort, mode: 0700}}
+
+scripts:
+  preinstall: preinstall.sh
+  postinstall: postinstall.sh
+  preremove: preremove.sh
+  postremove: postremove.sh
+
+deb:
+  predepends: [passwd]
+rpm:
+  buildhost: localhost
+overrides:
+  rpm:
+    depends: [/usr/sbin/useradd]

@@ -1,0 +1,18 @@
+#!/bin/sh
+# Prints the next step. It never starts or restarts a node: upgrading several machines at once would lose the quorum.
+set -e
+case $1 in
+configure | [1-9]*) ;; # dpkg passes an action, and rpm the number of installed versions
+*) exit 0 ;;
+esac
+if [ -d /run/systemd/system ]; then
+	systemctl daemon-reload || true
+fi
+if [ -S /var/lib/cohort/cohort.sock ]; then
+	echo "A running cohort node keeps its previous version. To switch without downtime,"
+	echo "run this on one machine at a time:"
+	echo "  sudo cohort upgrade"
+elif [ ! -e /etc/cohort/cohort.ini ]; then
+	echo "To configure a cluster, run this on one of its machines:"
+	echo "  sudo cohort init --nodes ADDRESS1,ADDRESS2,ADDRESS3"
+fi
