@@ -1,0 +1,127 @@
+// Holds what the page knows about the cluster, and keeps it current.
+
+import { APIError, now, path } from "./api.js";
+import { Rates } from "./rates.js";
+
+const statusTimeout = 3000; // the node responds from memory, so a longer wait means that the connection is lost
+const maxEvents = 500; // as many lord changes as the cluster retains
+const outputLines = 50;
+const topKeys = 5;
+const handoverTime = 10000; // how long a daemon may be missing from a healthy cluster before it counts as removed
+
+export class Cluster {
+  status = null; // the response of /v1/status
+  updated = 0; // when status arrived
+  events = null; // the lord changes, oldest first
+  history = null; // the latest response of /v1/events
+  daemons = null; // by name: {name, legion, instances, seen}
+  unreachable = []; // names of the nodes whose daemons are missing
+  output = new Map(); // lines by daemon name
+  top = new Map(); // the response of /v1/limits/top by limit name
+  rates = new Rates();
+  errors = {}; // by source: why its latest request failed
+
+  constructor(client, scope) {
+    this.client = client;
+    this.scope = scope;
+  }
+
+  get admin() {
+    return this.scope === "admin";
+  }
+
+  get lost() {
+    return Boolean(this.errors.status);
+  }
+
+  // now returns the time that the data describes. It stops while the connection is lost.
+  get now() {
+    return this.lost ? this.updated : now();
+  }
+
+  // legions returns all legions. The node's own view of a legion is up to a second newer than the health report.
+  get legions() {
+    return this.status.health.legions.map((legion) => {
+      const own = this.status.legions.find((l) => l.name === legion.name);
+      if (!own || own.epoch < legion.epoch) return legion;
+      return { ...legion, lord: own.lord, epoch: own.epoch, reason: own.reason, unhealthy: own.unhealthy, warning: own.warning };
+    });
+  }
+
+  // watch polls until the client is closed. Each source has a loop of its own, so that a slow one delays no other, and
+  // at most one request in flight, because a browser opens only six connections to a server.
+  watch({ onChange, onRejected }) {
+    const source = (name, pause, load) =>
+      this.client.poll(pause, async () => {
+        let error;
+        try {
+          await load();
+        } catch (e) {
+          if (!(e instanceof APIError)) reportError(e);
+          error = e;
+        }
+        if (this.client.closed) return;
+        this.errors[name] = error?.message;
+        if (error?.status === 401 || error?.status === 403) onRejected();
+        else onChange();
+      });
+    source("status", 500, () => this.#loadStatus());
+    source("events", 1000, () => this.#loadEvents());
+    source("counts", 1000, async () => this.rates.add(await this.client.get("v1/limits/counts"), performance.now()));
+    source("daemons", 1000, () => this.#loadDaemons());
+    if (this.admin) {
+      source("output", 1500, () => this.#loadEach(this.daemons?.keys() ?? [], (name) => this.#loadOutput(name)));
+      source("top", 1500, () => this.#loadEach(this.status?.limits ?? [], ({ name }) => this.#loadTop(name)));
+    }
+  }
+
+  async #loadStatus() {
+    this.status = await this.client.get("v1/status", statusTimeout);
+    this.updated = now();
+  }
+
+  async #loadEvents() {
+    // After a failure, the history is read again: the cluster may have been restored from a backup.
+    const after = this.errors.events ? 0 : (this.history?.cursor ?? 0);
+    this.history = await this.client.get(path`v1/events?after=${after}`);
+    const changes = this.history.events.filter((e) => ["lord-changed", "no-lord", "external-lord"].includes(e.kind));
+    this.events = [...(after ? this.events : []), ...changes].slice(-maxEvents);
+  }
+
+  async #loadDaemons() {
+    const list = await this.client.get("v1/daemons");
+    const daemons = new Map();
+    // The list lacks a daemon that runs nowhere, which is when its last output matters most.
+    for (const d of this.daemons?.values() ?? []) {
+      if (this.status?.health.state !== "healthy" || now() - d.seen < handoverTime) daemons.set(d.name, { ...d, instances: [] });
+    }
+    for (const d of list.daemons) {
+      const instances = [...(daemons.get(d.name)?.instances ?? []), d];
+      daemons.set(d.name, { name: d.name, legion: d.legion, instances, seen: now() });
+    }
+    this.daemons = daemons;
+    this.unreachable = list.unreachable.map((u) => u.node);
+  }
+
+  // loadEach loads one item after the other. It skips an item that a reload has just removed.
+  async #loadEach(items, load) {
+    for (const item of items) {
+      if (this.client.closed) return;
+      await load(item).catch((e) => {
+        if (e.status !== 404) throw e;
+      });
+    }
+  }
+
+  async #loadOutput(name) {
+    const logs = await this.client.get(path`v1/daemons/${name}/logs?n=${outputLines}`);
+    // Keep the last lines of a node that has just failed.
+    const kept = (this.output.get(name) ?? []).filter((line) => logs.unreachable.some((u) => u.node === line.node));
+    const lines = [...kept, ...logs.lines].sort((a, b) => Date.parse(a.time) - Date.parse(b.time));
+    this.output.set(name, lines.slice(-outputLines));
+  }
+
+  async #loadTop(name) {
+    this.top.set(name, await this.client.get(path`v1/limits/top?limit=${name}&n=${topKeys}`));
+  }
+}

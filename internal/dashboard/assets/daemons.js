@@ -1,0 +1,104 @@
+// The daemons section: where each daemon runs, its state and its latest output.
+
+import { actionButton } from "./actions.js";
+import { path } from "./api.js";
+import { h, hasSelection, patch } from "./dom.js";
+import { age, badge, capitalize, empty, hint, list, loading, missing, notice, outdated, plural, prose, time } from "./ui.js";
+
+const colorCodes = /\x1b\[[0-9;]*m/g;
+
+// shownLines has the lines that each output element shows.
+const shownLines = new WeakMap();
+
+export function renderDaemons(element, cluster) {
+  const daemons = [...(cluster.daemons?.values() ?? [])].sort((a, b) => a.name.localeCompare(b.name));
+  const outputs = () => [...element.querySelectorAll(".output")];
+
+  // An output follows new lines, except while the user has scrolled up in it or has selected text.
+  const paused = new Map(outputs()
+    .filter((o) => o.scrollHeight - o.scrollTop - o.clientHeight > 8 || hasSelection(o))
+    .map((o) => [o.dataset.name, shownLines.get(o)]));
+  const lines = (name) => paused.get(name) ?? cluster.output.get(name);
+
+  patch(element,
+    outdated(cluster, "daemons"),
+    missing("daemons", cluster.unreachable),
+    daemons.map((d) => card(cluster, d, lines(d.name), paused.has(d.name))),
+    daemons.length === 0 && (cluster.daemons
+      ? empty("No daemons are running", "To run a program on exactly one node, attach it to a legion:", "legion-attach-daemon = web ./scheduler")
+      : loading()));
+
+  for (const output of outputs()) {
+    const { name } = output.dataset;
+    if (paused.has(name) || shownLines.get(output) === lines(name)) continue;
+    shownLines.set(output, lines(name));
+    output.scrollTop = output.scrollHeight;
+  }
+}
+
+function card(cluster, daemon, lines, paused) {
+  const command = daemon.instances[0]?.command;
+  return h("article.card", { key: daemon.name, "data-daemon": daemon.name },
+    h("div.card-head", null,
+      h("h3", null, daemon.name),
+      h("p.muted.small", null, daemon.legion ? `on the lord of ${daemon.legion}` : "on each node that configures it"),
+      actionButton(cluster, restart(daemon))),
+    h("div.panes", null,
+      h("div.pane", null,
+        h("h4", null, "State"),
+        daemon.instances.length > 0
+          ? h("ul.instances", null, daemon.instances.map((d) => instance(d, cluster.now)))
+          : h("p", null, badge("bad", "Not running"), h("span.muted", null, " on any node that responds")),
+        isolation(cluster, daemon),
+        Boolean(command) && h("p.command", null, h("code", null, command))),
+      h("div.pane", null,
+        h("h4", null, "Latest output", paused && h("span.muted", null, " · paused while you scroll or select")),
+        cluster.admin
+          ? [output(daemon.name, lines), outdated(cluster, "output")]
+          : hint("Output can contain secrets, so it needs an admin token."))));
+}
+
+function state(d) {
+  if (d.state === "running" && d.health === "unhealthy") return badge("bad", "Unhealthy");
+  if (d.state === "running" && d.health === "starting") return badge("idle", "Starting");
+  if (d.state === "backoff") return badge("warn", "Waiting to restart");
+  return badge({ running: "good", failed: "bad" }[d.state] ?? "idle", capitalize(d.state));
+}
+
+function instance(d, now) {
+  const facts = [d.pid && `pid ${d.pid}`, plural(d.restarts, "restart"), d.last_exit && `last exit: ${d.last_exit}`, d.isolated && "isolated"];
+  return h("li", { key: d.node, "data-instance": d.node, "data-state": d.state, "data-pid": d.pid, "data-restarts": d.restarts },
+    h("p", null, state(d), " on ", h("strong", null, d.node), h("span.muted", null, " for ", age(now - Date.parse(d.since)))),
+    hint(facts.filter(Boolean).join(" · ")),
+    Boolean(d.health_error) && notice(d.health_error));
+}
+
+// isolation warns about a legion's daemon that runs outside a PID namespace.
+function isolation(cluster, daemon) {
+  const text = cluster.legions.find((l) => l.name === daemon.legion)?.notice;
+  return Boolean(text) && notice(prose(capitalize(text)));
+}
+
+function output(name, lines) {
+  return h("div.output", { "data-name": name, tabindex: 0, role: "region", "aria-label": `Latest output of ${name}` },
+    lines?.length > 0
+      ? lines.map((line) => h("div.line", { key: `${line.node} ${line.time}` },
+        h("span.muted", null, time(line.time), " ", line.node, " "),
+        h("bdi", null, line.text.replace(colorCodes, ""))))
+      : h("span.muted", null, lines ? "No output yet." : "Loading…"));
+}
+
+function restart(daemon) {
+  const nodes = daemon.instances.map((d) => d.node);
+  return {
+    name: "restart",
+    label: "Restart",
+    subject: daemon.name,
+    title: `Restart ${daemon.name}?`,
+    text: `The process on ${list(nodes)} is stopped and started again${nodes.length > 1 ? ", one node at a time" : ""}. ` +
+      `Work in progress may be interrupted.${daemon.legion ? ` The lord of ${daemon.legion} stays the same.` : ""}`,
+    done: `${daemon.name} was restarted.`,
+    url: path`v1/daemons/${daemon.name}/restart`,
+    unavailable: nodes.length === 0 && "The daemon is not running.",
+  };
+}

@@ -1,0 +1,121 @@
+// The legions section: the lord of each legion, and a timeline of the earlier lords.
+
+import { actionButton } from "./actions.js";
+import { path } from "./api.js";
+import { h, patch } from "./dom.js";
+import { age, badge, duration, empty, hint, notice, outdated, prose, time } from "./ui.js";
+
+const recentChanges = 3; // shown without opening the list
+const chartedChanges = 10;
+const listedChanges = 50;
+
+// causes explains why a lord's epoch ended, given the name of that lord. docs/events.md has the details.
+const causes = {
+  "first-election": () => "First election",
+  "step-down": (old) => `An operator made ${old} step down`,
+  "drain": (old) => `${old} was drained`,
+  "shutdown": (old) => `${old} was shut down`,
+  "preemption": (old) => `${old} yielded to a higher valor (priority)`,
+  "unhealthy-daemon": (old) => `A daemon on ${old} was unhealthy`,
+  "check-failed": (old) => `A legion-check failed on ${old}`,
+  "hook-failed": (old) => `A hook or the guardian failed to start on ${old}`,
+  "crash": (old) => `The process of ${old} died`,
+  "lease-expired": (old) => `${old} did not renew its lease in time`,
+  "restart": (old) => `${old} restarted`,
+  "guardian-exit": (old) => `The guardian (watchdog) on ${old} exited`,
+  "quorum-lost": (old) => `Too few members voted for ${old}`,
+  "arbiter": (old) => `${old} became an arbiter, which only votes`,
+  "reconfigured": () => "A reload changed the daemons or hooks",
+  "outvoted": (old) => `${old} lost uWSGI's election`,
+  "recovery": () => "The cluster was recovered or restored",
+  "unknown": () => "The cause was not recorded",
+};
+
+export function renderLegions(element, cluster) {
+  const { legions } = cluster;
+  patch(element, legions.length > 0
+    ? legions.map((legion) => card(cluster, legion))
+    : empty("No legions", "To elect a lord among the nodes, add this line to the configuration of each:", "legion = web 100"));
+}
+
+function card(cluster, legion) {
+  const events = (cluster.events ?? []).filter((e) => e.legion === legion.name);
+  const elected = events.findLast((e) => e.kind === "lord-changed" && e.epoch === legion.epoch);
+  return h("article.card", { key: legion.name, "data-legion": legion.name, "data-lord": legion.lord },
+    h("div.card-head", null,
+      h("h3", null, legion.name),
+      h("p.muted.small", null, `${legion.members.length} up, quorum ${legion.quorum}, failure tolerance ${legion.failure_tolerance}`),
+      actionButton(cluster, stepDown(legion))),
+    h("div.panes", null,
+      h("div.pane", null,
+        h("h4", null, "Lord"),
+        h("p.lord", null,
+          legion.lord ? h("strong.lord-name", null, legion.lord) : badge("bad", "No lord"),
+          Boolean(legion.lord) && h("span.muted", null,
+            elected && ["for ", age(cluster.now - Date.parse(elected.time)), " · "],
+            h("span", { title: "Increases with each new lord; daemons can use it as a fencing token" }, `epoch ${legion.epoch}`))),
+        [legion.reason, legion.unhealthy, legion.warning].map((text) => Boolean(text) && notice(prose(text))),
+        events.length > 0 && timeline(legion, events.slice(-chartedChanges), cluster.now)),
+      h("div.pane", null, h("h4", null, "Changes of lord"), changes(cluster, events))));
+}
+
+const lordOf = (event) => (event.kind === "external-lord" ? event.node : event.new_lord);
+
+// timeline draws a lane for each node, filled where that node was lord.
+function timeline(legion, events, now) {
+  const start = Date.parse(events[0].time);
+  const position = (t) => Math.min(100, (100 * (t - start)) / Math.max(now - start, 1));
+  const terms = events.map((event, i) => {
+    const next = events[i + 1];
+    const from = position(Date.parse(event.time));
+    const to = next ? position(Date.parse(next.time) - (next.gap_ns ?? 0) / 1e6) : 100;
+    const width = Math.max(to - from, 0.6); // keeps a short term visible
+    return { lord: lordOf(event), x: Math.min(from, 100 - width), width, current: !next && lordOf(event) === legion.lord };
+  });
+  const nodes = [...new Set([...legion.members, ...terms.map((t) => t.lord).filter(Boolean)])].sort();
+  return h("div.lanes", { role: "img", "aria-label": "Timeline of the lords; the list of changes has the same information" },
+    nodes.map((node) => [
+      h("span.lane-name", null, node),
+      h("svg.lane", null, terms.filter((t) => t.lord === node).map((t) =>
+        h(t.current ? "rect.current" : "rect", { x: `${t.x.toFixed(1)}%`, width: `${t.width.toFixed(1)}%`, height: "100%", rx: 3 }))),
+    ]),
+    h("div.axis", null, time(start), h("span", null, "now")));
+}
+
+function changes(cluster, events) {
+  const items = events.slice(-listedChanges).reverse().map(change);
+  const earlier = items.slice(recentChanges);
+  return [
+    items.length > 0 ? h("ol.changes", null, items.slice(0, recentChanges)) : hint(cluster.events ? "None recorded yet." : "Loading…"),
+    earlier.length > 0 && h("details", null, h("summary", null, `${earlier.length} earlier`), h("ol.changes", null, earlier)),
+    cluster.history?.stale && notice("This node has no quorum, so recent changes may be missing."),
+    cluster.history?.recording === false && hint("Changes are recorded once all nodes run a version that has the event history."),
+    outdated(cluster, "events"),
+  ];
+}
+
+function change(event) {
+  const lord = lordOf(event);
+  const why = event.kind === "external-lord"
+    ? "Elected outside this cluster, in uWSGI's election"
+    : (causes[event.cause]?.(event.old_lord ?? "the lord") ?? event.cause);
+  return h("li", { key: event.seq, "data-cause": event.cause },
+    time(event.time),
+    h("div", null,
+      h("p", null, lord ? [h("strong", null, lord), " became lord"] : h("strong", null, "No lord")),
+      hint(why, event.gap_ns > 0 && ` · ${duration(event.gap_ns / 1e6)} without a lord`)));
+}
+
+function stepDown(legion) {
+  return {
+    name: "step-down",
+    label: "Step down",
+    subject: legion.name,
+    title: `Hand over ${legion.name} to another node?`,
+    text: `The lord, now ${legion.lord}, stops the daemons of ${legion.name}. The next best member then becomes lord and starts ` +
+      "them; in between, they run nowhere. The new lord stays until it fails, is drained or steps down.",
+    done: `${legion.name} has a new lord.`,
+    url: path`v1/legions/${legion.name}/step-down`,
+    unavailable: !legion.lord && "The legion has no lord.",
+  };
+}

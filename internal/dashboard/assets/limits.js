@@ -1,0 +1,125 @@
+// The limits section: a chart of the admitted and refused requests of each limit, and its top keys.
+
+import { actionButton } from "./actions.js";
+import { path } from "./api.js";
+import { h, patch } from "./dom.js";
+import { maxAge } from "./rates.js";
+import { age, capitalize, empty, hint, list, missing, notice, number, outdated, plural, shortNumber, tag } from "./ui.js";
+
+const spans = [30000, 60000, 120000, maxAge]; // of the time axis; it grows with the samples
+const width = 1000; // of the chart's coordinate system, which is stretched to fit
+const height = 100;
+
+const fallbacks = { local: "counts on its own", open: "admits every request", closed: "refuses every request" };
+
+export function renderLimits(element, cluster) {
+  const { rates, status } = cluster;
+  const elsewhere = [...rates.samples.keys()].filter((name) => !status.limits.some((l) => l.name === name));
+  const limits = [...status.limits, ...elsewhere.map((name) => ({ name }))];
+  patch(element, limits.length > 0
+    ? [outdated(cluster, "counts"), missing("requests", rates.unreachable), limits.map((limit) => card(cluster, limit))]
+    : empty("No limits", "To allow each client 100 requests per minute across the cluster, define a limit:", "limit = name=api,rate=100/m"));
+}
+
+// card shows a limit. One that only other nodes define has only a name.
+function card(cluster, limit) {
+  const { node } = cluster.status;
+  return h("article.card", { key: limit.name, "data-limit": limit.name },
+    h("div.card-head", null,
+      h("h3", null, limit.name),
+      h("p.muted.small", null, limit.definition ? describe(limit) : `not defined on ${node}`),
+      limit.mode === "shadow" && tag("shadow mode", "Requests over the limit are admitted")),
+    h("div.panes", null,
+      h("div.pane", null,
+        h("dl.figures", null, figure(cluster.rates, limit.name, "admitted"), figure(cluster.rates, limit.name, "refused")),
+        chart(cluster.rates.samples.get(limit.name) ?? [], cluster.rates.time),
+        limit.mode === "shadow" && hint(`Requests over the limit are admitted, and are not in the chart: ${number(limit.shadow_refused)} on ${node} so far.`),
+        limit.fallback && notice(`${node} cannot reach a quorum, so it ${fallbacks[limit.unavailable] ?? "applies the fallback policy"}.`),
+        limit.differs?.length > 0 && notice(`This limit is defined differently on ${list(limit.differs)}.`),
+        Boolean(limit.error) && notice(limit.error)),
+      h("div.pane", null, h("h4", null, "Top keys"), topKeys(cluster, limit))));
+}
+
+function describe(limit) {
+  const bounds = [...(limit.rates ?? []), limit.concurrency && `${number(limit.concurrency)} at a time`].filter(Boolean);
+  return `${list(bounds)} per ${limit.key || "client address"} · ${plural(limit.keys, "key")}`;
+}
+
+function figure(rates, name, series) {
+  const rate = rates.recent(name, series);
+  return h("div", null,
+    h("dt", null, h("svg.swatch", { "aria-hidden": "true" }, h(`path.stroke.${series}`, { d: "M0 4h20" })), capitalize(series)),
+    h("dd", null, h(`strong.rate-${series}`, null, rate === null ? "–" : shortNumber(rate)), " per second"));
+}
+
+// roundUp returns a maximum for the axis that is at least n, and whose half is also a round number.
+function roundUp(n) {
+  const unit = 10 ** Math.floor(Math.log10(Math.max(n, 1)));
+  return unit * [1, 2, 3, 4, 6, 8, 10].find((step) => step * unit >= n);
+}
+
+function chart(samples, now) {
+  const span = spans.find((s) => s >= now - (samples[0]?.start ?? now)) ?? maxAge;
+  const peak = (series) => Math.max(0, ...samples.map((s) => s[series]));
+  const highest = Math.max(peak("admitted"), peak("refused"));
+  const max = roundUp(highest);
+  const x = (time) => (width * (1 - (now - time) / span)).toFixed(1);
+  const y = (rate) => (height * (1 - rate / max)).toFixed(1);
+
+  // A line is drawn for each run of consecutive samples, so that a time without data is a gap and not a zero.
+  const runs = [];
+  samples.forEach((sample, i) => {
+    if (sample.start !== samples[i - 1]?.end) runs.push([]);
+    runs.at(-1).push(sample);
+  });
+  const line = (run, series) => `M${x(run[0].start)} ${y(run[0][series])}${run.map((s) => `L${x(s.end)} ${y(s[series])}`).join("")}`;
+  const area = (run, series) => `${line(run, series)}V${height}H${x(run[0].start)}z`;
+  const draw = (name, shape, series) => h(`path.${name}.${series}`, { d: runs.map((run) => shape(run, series)).join("") || null });
+
+  const label = `Requests per second in the last ${age(span)}: at most ${shortNumber(peak("admitted"))} admitted ` +
+    `and ${shortNumber(peak("refused"))} refused`;
+  return h("div.chart", { role: "img", "aria-label": label },
+    h("div.scale", null, [max, max / 2, 0].map((n) => h("span", null, shortNumber(n)))),
+    h("svg.plot", { viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: "none" },
+      h("path.grid", { d: [0, height / 2, height].map((level) => `M0 ${level}H${width}`).join("") }),
+      draw("area", area, "admitted"), draw("stroke", line, "admitted"), draw("stroke", line, "refused")),
+    highest === 0 && h("p.idle-chart", null, samples.length > 0 ? "No requests" : "Collecting data…"),
+    h("div.axis", null, h("span", null, `${age(span)} ago`), h("span", null, "now")));
+}
+
+function topKeys(cluster, limit) {
+  if (!cluster.admin) return hint("Keys identify clients, so they need an admin token.");
+  if (!limit.definition) return hint("Open the dashboard of a node that defines this limit.");
+  const top = cluster.top.get(limit.name);
+  const heading = (text) => h("th", { scope: "col" }, text);
+  return [
+    top?.keys.length > 0
+      ? [
+        h("table.keys", null,
+          h("thead", null, h("tr", null, heading("Key"), heading("Admitted"), heading("Refused"), heading(h("span.offscreen", null, "Action")))),
+          h("tbody", null, top.keys.map((key) => keyRow(cluster, key)))),
+        hint("Approximate totals, most refused first. Keys other than addresses are masked."),
+      ]
+      : hint(top ? "No requests yet. The busiest clients will appear here." : "Loading…"),
+    outdated(cluster, "top"),
+  ];
+}
+
+function keyRow(cluster, key) {
+  const count = (n) => h("td", { title: number(n) }, n < 100000 ? number(n) : shortNumber(n));
+  return h("tr", { key: key.id ?? key.key, "data-top-key": "" },
+    h("th.key", { scope: "row" }, key.key),
+    count(key.allowed),
+    count(key.refused),
+    h("td.action", null, Boolean(key.id) && actionButton(cluster, {
+      name: "reset",
+      label: "Reset",
+      subject: key.key,
+      title: `Reset ${key.key}?`,
+      text: `This client gets its full allowance under the limit ${key.limit} again, on all nodes. The totals in the table ` +
+        "are statistics, and do not change.",
+      done: `${key.key} was reset.`,
+      url: path`v1/limits/${key.limit}/reset`,
+      body: { id: key.id },
+    })));
+}
