@@ -50,7 +50,7 @@ export class Cluster {
 
   // watch polls until the client is closed. Each source has a loop of its own, so that a slow one delays no other, and
   // at most one request in flight, because a browser opens only six connections to a server.
-  watch({ onChange, onRejected }) {
+  watch({ onChange, onRevoked, onNewScope }) {
     const source = (name, pause, load) =>
       this.client.poll(pause, async () => {
         let error;
@@ -62,8 +62,9 @@ export class Cluster {
         }
         if (this.client.closed) return;
         this.errors[name] = error?.message;
-        if (error?.status === 401 || error?.status === 403) onRejected();
-        else onChange();
+        if (error?.status === 401) return onRevoked();
+        onChange();
+        if (error?.status === 403 && (await this.#scopeChanged())) onNewScope();
       });
     source("status", 500, () => this.#loadStatus());
     source("events", 1000, () => this.#loadEvents());
@@ -73,6 +74,12 @@ export class Cluster {
       source("output", 1500, () => this.#loadEach(this.daemons?.keys() ?? [], (name) => this.#loadOutput(name)));
       source("top", 1500, () => this.#loadEach(this.status?.limits ?? [], ({ name }) => this.#loadTop(name)));
     }
+  }
+
+  // scopeChanged reports whether a reload has given the token another scope.
+  async #scopeChanged() {
+    const token = await this.client.get("v1/token").catch(() => null);
+    return token !== null && token.scope !== this.scope && !this.client.closed;
   }
 
   async #loadStatus() {

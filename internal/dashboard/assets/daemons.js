@@ -7,32 +7,38 @@ import { age, badge, capitalize, empty, hint, list, loading, missing, notice, ou
 
 const colorCodes = /\x1b\[[0-9;]*m/g;
 
-// shownLines has the lines that each output element shows.
-const shownLines = new WeakMap();
+const scrollSlack = 8; // pixels
+
+// followed has, for each output element, its lines and its scroll position when it last followed new output.
+const followed = new WeakMap();
+
+// isPaused reports whether the user has scrolled up in an output or has selected text in it. Being above the end is not
+// enough, because a narrower window has the same effect.
+function isPaused(output) {
+  const end = Math.min(followed.get(output).scrollTop, output.scrollHeight - output.clientHeight);
+  return output.scrollTop < end - scrollSlack || hasSelection(output);
+}
 
 export function renderDaemons(element, cluster) {
   const daemons = [...(cluster.daemons?.values() ?? [])].sort((a, b) => a.name.localeCompare(b.name));
   const outputs = () => [...element.querySelectorAll(".output")];
-
-  // An output follows new lines, except while the user has scrolled up in it or has selected text.
-  const paused = new Map(outputs()
-    .filter((o) => o.scrollHeight - o.scrollTop - o.clientHeight > 8 || hasSelection(o))
-    .map((o) => [o.dataset.name, shownLines.get(o)]));
+  const paused = new Map(outputs().filter(isPaused).map((o) => [o.dataset.name, followed.get(o).lines]));
   const lines = (name) => paused.get(name) ?? cluster.output.get(name);
 
   patch(element,
     outdated(cluster, "daemons"),
     missing("daemons", cluster.unreachable),
     daemons.map((d) => card(cluster, d, lines(d.name), paused.has(d.name))),
+    daemons.length > 0 && !cluster.admin && hint("The output of daemons can contain secrets, so it needs an admin token."),
     daemons.length === 0 && (cluster.daemons
       ? empty("No daemons are running", "To run a program on exactly one node, attach it to a legion:", "legion-attach-daemon = web ./scheduler")
       : loading()));
 
   for (const output of outputs()) {
     const { name } = output.dataset;
-    if (paused.has(name) || shownLines.get(output) === lines(name)) continue;
-    shownLines.set(output, lines(name));
+    if (paused.has(name) || (followed.has(output) && followed.get(output).lines === lines(name))) continue;
     output.scrollTop = output.scrollHeight;
+    followed.set(output, { lines: lines(name), scrollTop: output.scrollTop });
   }
 }
 
@@ -51,11 +57,10 @@ function card(cluster, daemon, lines, paused) {
           : h("p", null, badge("bad", "Not running"), h("span.muted", null, " on any node that responds")),
         isolation(cluster, daemon),
         Boolean(command) && h("p.command", null, h("code", null, command))),
-      h("div.pane", null,
+      cluster.admin && h("div.pane", null,
         h("h4", null, "Latest output", paused && h("span.muted", null, " · paused while you scroll or select")),
-        cluster.admin
-          ? [output(daemon.name, lines), outdated(cluster, "output")]
-          : hint("Output can contain secrets, so it needs an admin token."))));
+        output(daemon.name, lines),
+        outdated(cluster, "output"))));
 }
 
 function state(d) {

@@ -3,7 +3,7 @@
 import { actionButton } from "./actions.js";
 import { path } from "./api.js";
 import { h, patch } from "./dom.js";
-import { age, badge, duration, empty, hint, notice, outdated, prose, time } from "./ui.js";
+import { age, badge, duration, empty, hint, notice, outdated, plural, prose, time } from "./ui.js";
 
 const recentChanges = 3; // shown without opening the list
 const chartedChanges = 10;
@@ -44,7 +44,7 @@ function card(cluster, legion) {
   return h("article.card", { key: legion.name, "data-legion": legion.name, "data-lord": legion.lord },
     h("div.card-head", null,
       h("h3", null, legion.name),
-      h("p.muted.small", null, `${legion.members.length} up, quorum ${legion.quorum}, failure tolerance ${legion.failure_tolerance}`),
+      h("p.muted.small", null, `${plural(legion.members.length, "member")} up · ${legion.quorum} needed for a quorum`),
       actionButton(cluster, stepDown(legion))),
     h("div.panes", null,
       h("div.pane", null,
@@ -55,20 +55,24 @@ function card(cluster, legion) {
             elected && ["for ", age(cluster.now - Date.parse(elected.time)), " · "],
             h("span", { title: "Increases with each new lord; daemons can use it as a fencing token" }, `epoch ${legion.epoch}`))),
         [legion.reason, legion.unhealthy, legion.warning].map((text) => Boolean(text) && notice(prose(text))),
-        events.length > 0 && timeline(legion, events.slice(-chartedChanges), cluster.now)),
+        events.length > 0 && timeline(cluster, legion, events.slice(-chartedChanges))),
       h("div.pane", null, h("h4", null, "Changes of lord"), changes(cluster, events))));
 }
 
 const lordOf = (event) => (event.kind === "external-lord" ? event.node : event.new_lord);
 
 // timeline draws a lane for each node, filled where that node was lord.
-function timeline(legion, events, now) {
+function timeline(cluster, legion, events) {
+  const { now } = cluster;
+  // Without a quorum, no event records the end of the last term.
+  const vacancy = cluster.status.health.problems.find((p) => p.kind === "no-lord" && p.subject === legion.name);
+  const end = vacancy && !legion.lord ? Date.parse(vacancy.since) : now;
   const start = Date.parse(events[0].time);
   const position = (t) => Math.min(100, (100 * (t - start)) / Math.max(now - start, 1));
   const terms = events.map((event, i) => {
     const next = events[i + 1];
     const from = position(Date.parse(event.time));
-    const to = next ? position(Date.parse(next.time) - (next.gap_ns ?? 0) / 1e6) : 100;
+    const to = position(next ? Date.parse(next.time) - (next.gap_ns ?? 0) / 1e6 : end);
     const width = Math.max(to - from, 0.6); // keeps a short term visible
     return { lord: lordOf(event), x: Math.min(from, 100 - width), width, current: !next && lordOf(event) === legion.lord };
   });

@@ -3,10 +3,9 @@
 import { actionButton } from "./actions.js";
 import { path } from "./api.js";
 import { h, patch } from "./dom.js";
-import { maxAge } from "./rates.js";
-import { age, capitalize, empty, hint, list, missing, notice, number, outdated, plural, shortNumber, tag } from "./ui.js";
+import { capitalize, empty, hint, list, missing, notice, number, outdated, plural, shortNumber, tag } from "./ui.js";
 
-const spans = [30000, 60000, 120000, maxAge]; // of the time axis; it grows with the samples
+const minSpan = 10000; // of the time axis, which then grows with the samples
 const width = 1000; // of the chart's coordinate system, which is stretched to fit
 const height = 100;
 
@@ -17,7 +16,12 @@ export function renderLimits(element, cluster) {
   const elsewhere = [...rates.samples.keys()].filter((name) => !status.limits.some((l) => l.name === name));
   const limits = [...status.limits, ...elsewhere.map((name) => ({ name }))];
   patch(element, limits.length > 0
-    ? [outdated(cluster, "counts"), missing("requests", rates.unreachable), limits.map((limit) => card(cluster, limit))]
+    ? [
+      outdated(cluster, "counts"),
+      missing("requests", rates.unreachable),
+      limits.map((limit) => card(cluster, limit)),
+      !cluster.admin && hint("The top keys identify clients, so they need an admin token."),
+    ]
     : empty("No limits", "To allow each client 100 requests per minute across the cluster, define a limit:", "limit = name=api,rate=100/m"));
 }
 
@@ -37,7 +41,7 @@ function card(cluster, limit) {
         limit.fallback && notice(`${node} cannot reach a quorum, so it ${fallbacks[limit.unavailable] ?? "applies the fallback policy"}.`),
         limit.differs?.length > 0 && notice(`This limit is defined differently on ${list(limit.differs)}.`),
         Boolean(limit.error) && notice(limit.error)),
-      h("div.pane", null, h("h4", null, "Top keys"), topKeys(cluster, limit))));
+      cluster.admin && h("div.pane", null, h("h4", null, "Top keys"), topKeys(cluster, limit))));
 }
 
 function describe(limit) {
@@ -58,12 +62,12 @@ function roundUp(n) {
   return unit * [1, 2, 3, 4, 6, 8, 10].find((step) => step * unit >= n);
 }
 
-function chart(samples, now) {
-  const span = spans.find((s) => s >= now - (samples[0]?.start ?? now)) ?? maxAge;
+function chart(samples, end) {
+  const span = Math.max(minSpan, end - (samples[0]?.start ?? end));
   const peak = (series) => Math.max(0, ...samples.map((s) => s[series]));
   const highest = Math.max(peak("admitted"), peak("refused"));
   const max = roundUp(highest);
-  const x = (time) => (width * (1 - (now - time) / span)).toFixed(1);
+  const x = (t) => (width * (1 - (end - t) / span)).toFixed(1);
   const y = (rate) => (height * (1 - rate / max)).toFixed(1);
 
   // A line is drawn for each run of consecutive samples, so that a time without data is a gap and not a zero.
@@ -76,7 +80,8 @@ function chart(samples, now) {
   const area = (run, series) => `${line(run, series)}V${height}H${x(run[0].start)}z`;
   const draw = (name, shape, series) => h(`path.${name}.${series}`, { d: runs.map((run) => shape(run, series)).join("") || null });
 
-  const label = `Requests per second in the last ${age(span)}: at most ${shortNumber(peak("admitted"))} admitted ` +
+  const spanText = span < 120000 ? `${Math.round(span / 1000)} s` : `${shortNumber(span / 60000)} min`;
+  const label = `Requests per second in the last ${spanText}: at most ${shortNumber(peak("admitted"))} admitted ` +
     `and ${shortNumber(peak("refused"))} refused`;
   return h("div.chart", { role: "img", "aria-label": label },
     h("div.scale", null, [max, max / 2, 0].map((n) => h("span", null, shortNumber(n)))),
@@ -84,11 +89,10 @@ function chart(samples, now) {
       h("path.grid", { d: [0, height / 2, height].map((level) => `M0 ${level}H${width}`).join("") }),
       draw("area", area, "admitted"), draw("stroke", line, "admitted"), draw("stroke", line, "refused")),
     highest === 0 && h("p.idle-chart", null, samples.length > 0 ? "No requests" : "Collecting data…"),
-    h("div.axis", null, h("span", null, `${age(span)} ago`), h("span", null, "now")));
+    h("div.axis", null, h("span", null, `${spanText} ago`), h("span", null, "now")));
 }
 
 function topKeys(cluster, limit) {
-  if (!cluster.admin) return hint("Keys identify clients, so they need an admin token.");
   if (!limit.definition) return hint("Open the dashboard of a node that defines this limit.");
   const top = cluster.top.get(limit.name);
   const heading = (text) => h("th", { scope: "col" }, text);

@@ -11,7 +11,7 @@ import { renderNodes } from "./nodes.js";
 import { capitalize, icon, loading, time } from "./ui.js";
 
 const storageKey = "cohort-token";
-const wrongToken = "This node does not accept that token. Enter it without the scope, such as “admin:”, in front.";
+const wrongToken = "This node does not accept that token. If it starts with a scope such as “admin:”, leave that out.";
 const revokedToken = "This node no longer accepts your token. Log in with a current one.";
 const sections = { health: renderHealth, nodes: renderNodes, legions: renderLegions, daemons: renderDaemons, limits: renderLimits };
 
@@ -37,8 +37,11 @@ async function logIn(token, ifRejected) {
   $("#app").hidden = false;
   const cluster = new Cluster(own, scope);
   render(cluster);
-  // A reload may remove the token or change its scope. Logging in again covers both.
-  cluster.watch({ onChange: () => render(cluster), onRejected: () => logIn(token, revokedToken) });
+  cluster.watch({
+    onChange: () => render(cluster),
+    onRevoked: () => logOut(revokedToken),
+    onNewScope: () => logIn(token, revokedToken),
+  });
 }
 
 // logOut forgets the token and the data, and shows the login form with an optional message.

@@ -1,6 +1,6 @@
 // Derives requests per second from the cumulative counts of each node.
 
-export const maxAge = 300000; // of a sample
+const maxAge = 300000; // of a sample
 const maxInterval = 5000; // a longer time between two responses, as in a hidden tab, leaves a gap in the chart
 
 export class Rates {

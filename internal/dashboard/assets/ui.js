@@ -14,20 +14,20 @@ export const list = (items) => names.format(items);
 export const plural = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
-// duration formats milliseconds in the largest unit that fits.
+// duration formats milliseconds in the largest unit that fits, with a no-break space.
 export function duration(ms) {
-  if (ms < 1000) return `${Math.max(1, Math.round(ms))} ms`;
-  if (ms < 10000) return `${number(Math.round(ms / 100) / 10)} s`;
+  if (ms < 1000) return `${Math.max(1, Math.round(ms))}\u00a0ms`;
+  if (ms < 10000) return `${number(Math.round(ms / 100) / 10)}\u00a0s`;
   return age(ms);
 }
 
 // age is like duration, but changes at most once per second.
 export function age(ms) {
   const seconds = Math.max(0, Math.floor(ms / 1000));
-  if (seconds < 60) return `${seconds} s`;
-  if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
-  if (seconds < 2 * 86400) return `${Math.floor(seconds / 3600)} h`;
-  return `${Math.floor(seconds / 86400)} days`;
+  if (seconds < 60) return `${seconds}\u00a0s`;
+  if (seconds < 3600) return `${Math.floor(seconds / 60)}\u00a0min`;
+  if (seconds < 2 * 86400) return `${Math.floor(seconds / 3600)}\u00a0h`;
+  return `${Math.floor(seconds / 86400)}\u00a0days`;
 }
 
 // time shows a time in the browser's time zone, with its date unless that is today.
