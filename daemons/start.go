@@ -21,6 +21,7 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/guardian"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -185,7 +186,7 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 	g.process, err = os.StartProcess(binary, []string{guardian.ProcessName, g.spec.Legion, fmt.Sprint(g.spec.Epoch)}, &os.ProcAttr{
 		Env:   guardianEnv(os.Environ()),
 		Files: []*os.File{null, null, os.Stderr, theirs},
-		Sys:   &syscall.SysProcAttr{Setsid: true},
+		Sys:   &syscall.SysProcAttr{Setsid: true, AmbientCaps: capability.Granted()},
 	})
 	if err != nil {
 		conn.Close()

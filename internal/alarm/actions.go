@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/capability"
 )
 
 // sendFunc makes one attempt to deliver an event. It can return a *deliveryError to control retries.
@@ -134,7 +135,9 @@ func runShell(ctx context.Context, command, input string, env ...string) (output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second
-	err = cmd.Run()
+	if err = capability.Start(cmd); err == nil {
+		err = cmd.Wait()
+	}
 	switch {
 	case ctx.Err() != nil:
 		err = fmt.Errorf("command timed out: %w", ctx.Err())

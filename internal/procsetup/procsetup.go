@@ -16,6 +16,7 @@ import (
 	"syscall"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
@@ -32,11 +33,14 @@ type State struct {
 
 // Apply sets the working directory, environment, umask and user of the process according to cfg, and runs the start-up
 // hooks between these steps. It binds the client listeners before it drops privileges. It may make paths in cfg
-// absolute.
+// absolute. Unless the process is root, programs no longer inherit its capabilities afterwards.
 //
 // Apply changes process-wide state, so nothing else may be running yet. resumed is true after an in-place upgrade; the
 // start-up hooks have then already run, and only those that change the directory are repeated.
 func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logger) (s State, err error) {
+	if err := capability.ConfineProcess(); err != nil {
+		return s, fmt.Errorf("clear inheritable capabilities: %w", err)
+	}
 	if !resumed { // after an upgrade they are in the handoff
 		s.sockets = gateway.ActivatedSockets()
 	}

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/procsetup"
@@ -79,6 +80,7 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 	defer cancel()
 	cmd := exec.CommandContext(ctx, b.path(), args...)
 	cmd.Args[0], cmd.Dir, cmd.Env = "cohort", dir, env
+	cmd.SysProcAttr = &unix.SysProcAttr{AmbientCaps: capability.Granted()} // `check` tests for them
 	cmd.WaitDelay = time.Second
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs

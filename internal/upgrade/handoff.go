@@ -22,6 +22,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/clusterhealth"
@@ -412,7 +413,7 @@ func (h *Handoff) exec(path string) error {
 	syscall.ForkLock.Lock() // a child forked now would inherit all these descriptors
 	defer syscall.ForkLock.Unlock()
 	if err = setCloseOnExec(fds, false); err == nil {
-		err = syscall.Exec(path, os.Args, env)
+		err = capability.WithGranted(func() error { return syscall.Exec(path, os.Args, env) })
 	}
 	return errors.Join(fmt.Errorf("%s: %w", path, err), setCloseOnExec(fds, true))
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -75,7 +76,7 @@ func (p execPermit) expired(now clock.Reading) bool {
 // execHelperMain is the main function of the exec helper. It waits for the guardian's permit and executes the program.
 // It returns an exit code only if the program was not executed.
 func execHelperMain(args []string) int {
-	runtime.LockOSThread() // the nice value is per thread
+	runtime.LockOSThread() // the nice value and the capabilities are per thread
 	syscall.CloseOnExec(controlFD)
 	// Have the kernel kill this process when the guardian dies. The setting is tied to the guardian's forking thread,
 	// which lives as long as the guardian. It is not inherited across fork, and is cleared when credentials change.
@@ -94,6 +95,10 @@ func execHelperMain(args []string) int {
 		if err := mountProc(); err != nil {
 			reportExecError("cannot mount /proc for the PID namespace; the daemon sees the host's /proc, where its PIDs differ: " + err.Error() + endOfWarning)
 		}
+	}
+	if err := capability.ConfineThread(); err != nil { // changing between two users other than root keeps the ambient set
+		reportExecError(err.Error())
+		return exitExecFailed
 	}
 	if err := protocol.ApplyProcAttr(args[2:]); err != nil {
 		reportExecError(err.Error())

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/capability"
 )
 
 const (
@@ -230,7 +231,10 @@ func offsetPIDs() {
 // ProbePIDNamespace returns an error if a guardian started from binary could not create a PID namespace. The test runs
 // in a child process, because exec may change capabilities.
 func ProbePIDNamespace(binary string) error {
-	p, err := os.StartProcess(binary, []string{initProcessName, "try"}, &os.ProcAttr{Env: []string{"GOMAXPROCS=1"}})
+	p, err := os.StartProcess(binary, []string{initProcessName, "try"}, &os.ProcAttr{
+		Env: []string{"GOMAXPROCS=1"},
+		Sys: &syscall.SysProcAttr{AmbientCaps: capability.Granted()},
+	})
 	if err != nil {
 		return err
 	}

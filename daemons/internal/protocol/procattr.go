@@ -13,7 +13,7 @@ import (
 type ProcAttr struct {
 	Dir        string              // working directory
 	Env        []string            // additional NAME=value entries
-	Credential *syscall.Credential // user and groups, which requires root; nil means those of the node
+	Credential *syscall.Credential // user and groups, which requires CAP_SETUID and CAP_SETGID; nil means those of the node
 }
 
 // IsZero reports whether no attribute is set.

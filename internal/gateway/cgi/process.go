@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/router"
@@ -88,7 +89,7 @@ func (h *Handler) start(r *router.Request, c *resolvedScript, body *spool.Payloa
 		}
 		p.cmd.Stdin = inEnd
 	}
-	err = p.cmd.Start()
+	err = capability.Start(p.cmd)
 	outEnd.Close()
 	if inEnd != nil {
 		inEnd.Close()
