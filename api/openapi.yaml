@@ -984,6 +984,9 @@ components:
         daemons:
           type: array
           items: {$ref: '#/components/schemas/DaemonHealth'}
+        notice:
+          type: string
+          description: set if the daemons on the lord are not isolated in a PID namespace, with the reason and the consequence; it does not affect the health state
     DaemonHealth:
       type: object
       description: A daemon on a legion's lord. The fields are those of Daemon.
@@ -1185,6 +1188,9 @@ components:
         isolated:
           type: boolean
           description: runs in a PID namespace, which dies with the watchdog process (guardian)
+        not_isolated:
+          type: string
+          description: why a legion's daemon runs outside a PID namespace
         since:
           type: string
           format: date-time

@@ -200,6 +200,9 @@ type Daemon struct {
 	LastExit string    `json:"last_exit,omitempty"` // such as "exit status 1" or "signal: killed"
 	Output   []string  `json:"output,omitempty"`    // most recent lines of output
 
+	// NotIsolated is why a legion's daemon runs outside a PID namespace; see [LegionHealth.Notice].
+	NotIsolated string `json:"not_isolated,omitempty"`
+
 	Health      string `json:"health,omitempty"`       // "starting", "healthy" or "unhealthy"; empty for a daemon with neither a legion nor a health check
 	HealthError string `json:"health_error,omitempty"` // why it is not healthy
 	FailedRuns  int    `json:"failed_runs,omitempty"`  // consecutive runs that crashed early or never became healthy

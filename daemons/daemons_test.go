@@ -62,3 +62,23 @@ func TestShellQuote(t *testing.T) {
 		}
 	}
 }
+
+func TestNotIsolatedReasonNamesTheCause(t *testing.T) {
+	wrapped := Daemon{Name: "wrapped", Command: "app"}
+	WrapWithPidfile(&wrapped, "pid")
+	for _, tt := range []struct {
+		daemon      Daemon
+		hasSysAdmin bool
+		want        string
+	}{
+		{Daemon{Name: "smart", Pidfile: "pid"}, false, "daemon smart has a pidfile"},
+		{wrapped, true, "daemon wrapped has a pidfile"},
+		{Daemon{Isolate: IsolateOff}, false, "daemon-pid-namespace is off"},
+		{Daemon{}, false, "the node lacks CAP_SYS_ADMIN"},
+		{Daemon{}, true, `the namespace could not be created (see "PID namespace unavailable" in the node's log)`},
+	} {
+		if got := notIsolatedReason([]Daemon{{Name: "other"}, tt.daemon}, tt.hasSysAdmin); got != tt.want {
+			t.Errorf("notIsolatedReason(%+v, %t) = %q, want %q", tt.daemon, tt.hasSysAdmin, got, tt.want)
+		}
+	}
+}

@@ -8,9 +8,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/clock"
 )
 
@@ -139,8 +142,27 @@ func (g *Guardian) Status() []Status {
 	out := slices.Clone(g.status)
 	for i := range out {
 		out[i].LastLines = g.lastLines(out[i].Name, protocol.TailLines)
+		if s := &out[i]; s.Legion != "" && s.PID != 0 && !s.Isolated {
+			s.NotIsolated = notIsolatedReason(g.spec.Daemons, capability.Has(unix.CAP_SYS_ADMIN))
+		}
 	}
 	return out
+}
+
+// notIsolatedReason explains to the operator why the daemons of one guardian have no PID namespace.
+func notIsolatedReason(all []Daemon, hasSysAdmin bool) string {
+	for _, d := range all {
+		if d.Pidfile != "" || WritesOwnPidfile(d) {
+			return "daemon " + d.Name + " has a pidfile"
+		}
+	}
+	switch {
+	case slices.ContainsFunc(all, func(d Daemon) bool { return d.Isolate == IsolateOff }):
+		return "daemon-pid-namespace is off"
+	case !hasSysAdmin:
+		return "the node lacks CAP_SYS_ADMIN"
+	}
+	return `the namespace could not be created (see "PID namespace unavailable" in the node's log)`
 }
 
 // Lines returns up to n of the most recent output lines of the named daemon, oldest first.

@@ -146,5 +146,6 @@ func daemonReport(d daemons.Status, h health.DaemonReport) clusterhealth.Daemon 
 	}
 	return clusterhealth.Daemon{
 		Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, State: d.State.String(), Health: string(h.State), Restarts: d.Restarts, Failure: runs.Failure(),
+		NotIsolated: d.NotIsolated,
 	}
 }

@@ -178,7 +178,7 @@ func (n *Node) daemonStatus(all []daemons.Status) []api.Daemon {
 	for _, d := range all {
 		h := n.health.monitor.Daemon(d.Name, d.Epoch)
 		out = append(out, api.Daemon{
-			Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, Command: d.Command, State: d.State.String(), PID: d.PID, Isolated: d.Isolated,
+			Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, Command: d.Command, State: d.State.String(), PID: d.PID, Isolated: d.Isolated, NotIsolated: d.NotIsolated,
 			Since: d.Since, Restarts: d.Restarts, LastExit: d.LastExit, Output: d.LastLines,
 			Health: string(h.State), HealthError: h.Error, FailedRuns: h.FailedRuns,
 		})

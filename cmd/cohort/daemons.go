@@ -45,6 +45,7 @@ names that node and exits with code 3.`,
 				fmt.Fprintln(w, "no reachable node is running a daemon; a legion's daemons run on its lord")
 			}
 			printDaemons(w, s)
+			printNotIsolated(w, s)
 			printCommands(w, s)
 			if lines {
 				printDaemonOutput(w, s)
@@ -55,6 +56,14 @@ names that node and exits with code 3.`,
 	cmd.Flags().BoolVar(&lines, "lines", false, "also print each daemon's recent output")
 	cmd.AddCommand(c.restartDaemonCommand())
 	return cmd
+}
+
+func printNotIsolated(w io.Writer, s api.Status) {
+	for _, d := range s.Daemons {
+		if d.NotIsolated != "" {
+			fmt.Fprintf(w, "%s is not isolated in a PID namespace: %s\n", d.Name, d.NotIsolated)
+		}
+	}
 }
 
 func printDaemonOutput(w io.Writer, s api.Status) {

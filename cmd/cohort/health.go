@@ -177,4 +177,9 @@ func printLegionHealth(w io.Writer, s api.Status) {
 		slices.Sort(daemons)
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", l.Name, cmp.Or(l.Lord, "NONE"), orDash(l.Epoch), orDash(strings.Join(l.Members, " ")), orDash(l.Quorum), l.FailureTolerance, orDash(strings.Join(daemons, ", ")))
 	}
+	for _, l := range s.Health.Legions {
+		if l.Notice != "" {
+			printWrapped(w, "notice   ", l.Notice)
+		}
+	}
 }

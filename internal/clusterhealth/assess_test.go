@@ -152,13 +152,26 @@ func TestAssessIgnoresClientThatIsDownUnlessItIsInLegion(t *testing.T) {
 	}
 }
 
+func TestAssessGivesNoticeForDaemonsThatAreNotIsolated(t *testing.T) {
+	nodes := healthyNodes(3)
+	if got := assess(nodes, "").Legions[0].Notice; got != "" {
+		t.Errorf("notice = %q, want none", got)
+	}
+	nodes[2].report.Daemons[0].NotIsolated = "the node lacks CAP_SYS_ADMIN"
+	h := assess(nodes, "")
+	want := "the daemons of legion web on n3 are not isolated in a PID namespace, because the node lacks CAP_SYS_ADMIN."
+	if got := h.Legions[0].Notice; !strings.HasPrefix(got, want) || brief(h) != "healthy 1" {
+		t.Errorf("assess = %s with the notice %q, want healthy and %q", brief(h), got, want)
+	}
+}
+
 func TestAssessDescribesLegionOfOtherNodesAndRequiredNodes(t *testing.T) {
 	nodes := healthyNodes(3)
 	nodes[0].report.Legions = nil
 	eachLegion(nodes[1:], func(l *Legion) { l.Members = l.Members[1:] })
 	nodes[2].report.Groups[0].Followers[0] = Follower{ID: "id1", Lag: 40, Stalled: time.Minute}
 	h := assess(nodes, "")
-	if got, want := fmt.Sprint(h.Legions), "[{web n3 7 [n2 n3] 2 0 [{app running  0}]}]"; got != want {
+	if got, want := fmt.Sprint(h.Legions), "[{web n3 7 [n2 n3] 2 0 [{app running  0}] }]"; got != want {
 		t.Errorf("legions = %s, want %s", got, want)
 	}
 	if n := h.Nodes[0]; n.State != api.NodeFaulty || len(n.RequiredFor) > 0 || *n.Groups[0].Lag != 40 || *n.Groups[0].SyncLatency != time.Millisecond {
@@ -201,7 +214,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Unhealthy: "unhealthy",
 			Members: []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 		}},
-		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Failure: "failure"}},
+		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Failure: "failure", NotIsolated: "reason"}},
 		Problems: []Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},
 	})
 }

@@ -75,6 +75,8 @@ type Daemon struct {
 	Health   string `json:"health,omitempty"`
 	Restarts int    `json:"restarts,omitempty"`
 	Failure  string `json:"failure,omitempty"` // why it provides no service; empty if it does, or is starting
+
+	NotIsolated string `json:"not_isolated,omitempty"` // why a legion's daemon runs outside a PID namespace
 }
 
 func (r Report) group(name string) (Group, bool) {

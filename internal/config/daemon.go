@@ -118,7 +118,7 @@ func (p *daemonParser) daemonName(command string) string {
 // ProgramName returns the base name of the executable in the command of a daemon or job, or "sh" if only a shell can
 // determine it. Unlike the command, it may be shown to anyone.
 func ProgramName(command string) string {
-	if writesOwnPidfile(daemons.Daemon{Command: command}) {
+	if daemons.WritesOwnPidfile(daemons.Daemon{Command: command}) {
 		_, command, _ = strings.Cut(command, "; exec /bin/sh -c ")
 		command = strings.TrimPrefix(command, "'")
 	}
@@ -207,7 +207,7 @@ func (p *daemonParser) reloadMercy() time.Duration {
 
 // noteSmartDaemon adds the notices for a daemon with a pidfile. It does nothing for other daemons.
 func (p *daemonParser) noteSmartDaemon(d daemons.Daemon) {
-	if d.Pidfile == "" && !writesOwnPidfile(d) {
+	if d.Pidfile == "" && !daemons.WritesOwnPidfile(d) {
 		return
 	}
 	at := p.definedAt[d.Where]

@@ -60,23 +60,8 @@ func (p *daemonParser) addForegroundDaemon(e entry, legion, rest string) error {
 	if err := p.addDaemon(e, legion, command); err != nil {
 		return err
 	}
-	wrapWithPidfile(p.lastDaemon(), file)
+	daemons.WrapWithPidfile(p.lastDaemon(), file)
 	return nil
-}
-
-// wrapWithPidfile changes the command of d so that its shell writes its PID to file. It disables the PID namespace, so
-// that the PID is valid on the host.
-func wrapWithPidfile(d *daemons.Daemon, file string) {
-	d.Command = pidfileWrapper + daemons.ShellQuote(file) + "; exec /bin/sh -c " + daemons.ShellQuote(d.Command)
-	d.Isolate = daemons.IsolateOff
-}
-
-const pidfileWrapper = "echo $$ >"
-
-// writesOwnPidfile reports whether wrapWithPidfile was applied to d. A command that the operator wrote can begin in the
-// same way, but does not end with a second shell.
-func writesOwnPidfile(d daemons.Daemon) bool {
-	return strings.HasPrefix(d.Command, pidfileWrapper) && strings.Contains(d.Command, "; exec /bin/sh -c ")
 }
 
 func (p *daemonParser) setKeyedLegionDaemon(e entry) error {
@@ -184,7 +169,7 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 	}
 	if d.Pidfile = k.pidfile; k.foreground {
 		d.Pidfile = ""
-		wrapWithPidfile(d, k.pidfile)
+		daemons.WrapWithPidfile(d, k.pidfile)
 	}
 	return p.addDaemonCheck(d.Name, k)
 }

@@ -27,7 +27,7 @@ func TestProgramNameNeverComesFromVariableValue(t *testing.T) {
 func TestProgramNameSkipsPidfileWrapper(t *testing.T) {
 	for command, want := range map[string]string{`/bin/worker -phorse`: "worker", `worker`: "worker", `export COHORT_SOCKET=/s; rm -f /s; worker -x`: "worker", `TOKEN='a horse' worker`: "sh"} {
 		d := daemons.Daemon{Command: command}
-		wrapWithPidfile(&d, "/run/a.pid")
+		daemons.WrapWithPidfile(&d, "/run/a.pid")
 		if got := ProgramName(d.Command); got != want {
 			t.Errorf("ProgramName(%q) = %q, want %q", d.Command, got, want)
 		}

@@ -3,13 +3,15 @@ package config
 import (
 	"maps"
 	"slices"
+
+	"github.com/cohortd/cohort/daemons"
 )
 
 // RestartedByTouch returns the names of the daemons that touch-reload restarts. As in uWSGI, these are all daemons except
 // the smart ones that belong to no legion.
 func (c *Config) RestartedByTouch() (names []string) {
 	for _, d := range c.Daemons {
-		if d.Legion != "" || d.Pidfile == "" && !writesOwnPidfile(d) {
+		if d.Legion != "" || d.Pidfile == "" && !daemons.WritesOwnPidfile(d) {
 			names = append(names, d.Name)
 		}
 	}

@@ -85,7 +85,7 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 					Groups: []api.ReplicaHealth{{Group: "control", Leader: true, Lag: new(uint64(1)), LastContact: new(time.Second), SyncLatency: new(time.Millisecond)}},
 				}},
 				Legions: []api.LegionHealth{{
-					Name: "web", Lord: "node-a", Epoch: 7, Members: []string{"node-a"}, Quorum: 1, FailureTolerance: 1,
+					Name: "web", Lord: "node-a", Epoch: 7, Members: []string{"node-a"}, Quorum: 1, FailureTolerance: 1, Notice: "notice",
 					Daemons: []api.DaemonHealth{{Name: "app", State: "running", Health: "healthy", Restarts: 1}},
 				}},
 			},
