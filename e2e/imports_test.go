@@ -54,7 +54,7 @@ var layers = map[string][]string{
 	"cachefsm":         {"cachefsm/op", "cachefsm/cache", "cachefsm/davlock", "internal/clock", "internal/atomicfile", "internal/damage", "cachefsm/internal/filecheck"},
 	"legion":           {"cachefsm/history", "cachefsm/lord", "cachefsm/op", "internal/clock"}, // its tests may also import daemons/deadline
 	"daemons":          {"internal/capability", "internal/vip", "daemons/deadline", "daemons/internal/guardian", "daemons/internal/proc", "daemons/internal/protocol", "daemons/internal/fakevoter", "internal/clock", "internal/atomicfile"},
-	"internal/gateway": {"internal/connlimit", "router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/spool", "internal/gateway/static"},
+	"internal/gateway": {"internal/connlimit", "router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/relay", "internal/gateway/spool", "internal/gateway/static"},
 	"internal/webdav":  {"internal/webdav/davxml", "internal/webdav/lock", "internal/webdav/vobject", "cachefsm/davlock"},
 	"internal/stats":   {"internal/connlimit"},
 	// Packages that the components use.
