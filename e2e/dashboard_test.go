@@ -1,0 +1,313 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/e2e/heartbeat"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+var screenshotDir = flag.String("screenshots", "", "save screenshots of the dashboard in this `directory`, and update docs/dashboard.png")
+
+const dashboardConfig = `[cohort]
+api-token = admin:admin-secret
+api-token = read:read-secret
+limit = name=api,rate=20/s
+limit = name=plan,key=${HTTP_X_API_KEY},rate=600/m
+legion-attach-daemon2 = jobs cmd=exec ./scheduler,name=scheduler
+`
+
+// schedulerScript prints the file "output", so that the test chooses the output of the next process.
+const schedulerScript = "#!/bin/sh\ncat output\nexec sleep 3600\n"
+
+const schedulerOutput = `loaded 14 schedules
+send-invoices: finished in 1.2s, 38 sent
+refresh-search-index: finished in 4.7s
+expire-sessions: finished in 0.3s, 112 removed
+`
+
+// newLordBound is the time from an election until the page shows the new lord.
+var newLordBound = timeBound{time.Second, time.Second}
+
+// TestDashboardInBrowser operates a cluster through the dashboard of a node that is never the lord.
+//
+// To update the image of the README:
+//
+//	go test -tags integration -run TestDashboardInBrowser ./e2e -screenshots /tmp/screenshots
+func TestDashboardInBrowser(t *testing.T) {
+	b := startBrowser(t)
+	addr := testenv.FreeAddr(t)
+	c := newTestCluster(t, 3, dashboardConfig, func(i int) []string { return []string{"--legion", fmt.Sprint("jobs ", 100*(i+1))} })
+	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	n1.args = append(n1.args, "--api", addr)
+	if err := os.WriteFile(filepath.Join(c.dir, "scheduler"), []byte(schedulerScript), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, filepath.Join(c.dir, "output"), schedulerOutput)
+	c.startAll()
+	c.awaitReady()
+	ctx, client := t.Context(), api.NewClient(n1.data)
+	stopTraffic := sendLimitChecks(ctx, client, api.NewClient(n2.data))
+	defer stopTraffic()
+
+	logIn := func(scope string) {
+		t.Helper()
+		b.await("#token", "").MustInput(scope + "-secret")
+		b.click("#login-submit")
+		b.await("#scope[data-scope="+scope+"]", "")
+	}
+	act := func(button string) {
+		t.Helper()
+		b.click(button)
+		b.click("#confirm-ok")
+		waitUntil(t, "the result of "+button, func() bool { return b.count("#confirm[open]") == 0 || b.count("#confirm-error:not([hidden])") > 0 })
+		if b.count("#confirm[open]") > 0 {
+			t.Fatalf("%s: %s", button, b.await("#confirm-error", "").MustText())
+		}
+	}
+	awaitLord := func(p *nodeProcess) (daemon api.Daemon) {
+		t.Helper()
+		b.await("[data-legion=jobs][data-lord="+p.name+"] .lord-name", p.name)
+		waitUntil(t, "the daemon runs on "+p.name, func() bool {
+			s, err := p.status()
+			if err == nil && len(s.Daemons) == 1 {
+				daemon = s.Daemons[0]
+			}
+			return daemon.State == "running"
+		})
+		b.await(fmt.Sprintf(`[data-daemon=scheduler] [data-instance=%s][data-pid="%d"]`, p.name, daemon.PID), "")
+		return daemon
+	}
+	wantNoErrors := func(when string) {
+		t.Helper()
+		if all := b.takeErrors(); len(all) > 0 {
+			t.Errorf("console errors %s: %q", when, all)
+		}
+	}
+
+	b.page.MustNavigate("http://" + addr + "/")
+	logIn("admin")
+	b.await("#health [data-health=healthy]", "")
+	awaitLord(n3)
+	waitUntil(t, "the page shows admitted and refused requests", func() bool {
+		nonzero := func(rate string) bool {
+			return strings.ContainsAny(b.await("[data-limit=api] "+rate, "").MustText(), "123456789")
+		}
+		return nonzero(".rate-admitted") && nonzero(".rate-refused")
+	})
+
+	t.Log("the lord crashes")
+	b.page.MustEval(`() => new MutationObserver(() => {
+		if (document.querySelector("[data-legion=jobs][data-lord=n2]")) window.newLordShown ??= Date.now()
+	}).observe(document.body, {subtree: true, childList: true, attributes: true}) ?? null`)
+	before, err := client.Events(ctx, api.EventsRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	killed := heartbeat.Now()
+	n3.kill()
+	awaitLord(n2)
+	var election api.Event
+	waitUntil(t, "the election is in the history", func() bool {
+		list, _ := client.Events(ctx, api.EventsRequest{After: before.Cursor}) // an error leaves the list empty
+		i := slices.IndexFunc(list.Events, func(e api.Event) bool { return e.NewLord == n2.name })
+		if i >= 0 {
+			election = list.Events[i]
+		}
+		return i >= 0
+	})
+	delay := time.UnixMilli(int64(b.page.MustEval(`() => window.newLordShown`).Num())).Sub(election.Time)
+	t.Logf("the page showed the new lord %v after its election", delay)
+	if limit := newLordBound.during(killed, heartbeat.Now()); delay.Abs() > limit {
+		t.Errorf("the page showed the new lord %v after its election, want at most %v", delay, limit)
+	}
+	b.await("[data-legion=jobs] [data-cause="+election.Cause+"]", n2.name)
+	b.await("[data-node=n3][data-state=down]", "")
+	b.await("#health [data-health=degraded]", "")
+	b.await("[data-problem]", n3.name)
+	saveScreenshots(b, "degraded")
+
+	n3.start()
+	awaitLord(n3)
+	b.await("#health [data-health=healthy]", "")
+	if *screenshotDir != "" {
+		time.Sleep(40 * time.Second) // fills the charts
+		writeImage(t, "../docs/dashboard.png", b.screenshot())
+		saveScreenshots(b, "healthy")
+	}
+	stopTraffic()
+
+	t.Log("restart the daemon, which then prints markup")
+	const hostile = `<hr><img src=x onerror="console.error('injected')"><script>console.error('injected')</script>`
+	writeFile(t, filepath.Join(c.dir, "output"), hostile+"\n")
+	old := awaitLord(n3)
+	b.click("[data-daemon=scheduler] [data-action=restart]")
+	b.click("#confirm-cancel")
+	if pid := awaitLord(n3).PID; pid != old.PID {
+		t.Errorf("the pid changed from %d to %d without a confirmation", old.PID, pid)
+	}
+	act("[data-daemon=scheduler] [data-action=restart]")
+	if awaitLord(n3).PID == old.PID {
+		t.Errorf("the daemon still has the pid %d", old.PID)
+	}
+	b.await("[data-daemon=scheduler] .output", hostile)
+
+	t.Log("reset a key whose visible part is markup")
+	key, other := api.LimitKey{Key: hostile}, api.NewClient(n2.data)
+	if err := other.SetLimitKey(ctx, "plan", api.LimitSetRequest{LimitKey: key, Rates: []string{"1/h"}}); err != nil {
+		t.Fatal(err)
+	}
+	for range 2000 { // more refusals than any other key
+		if _, err := other.CheckLimit(ctx, "plan", api.LimitCheckRequest{LimitKey: key}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	blocked := func() bool {
+		s, err := other.ShowLimitKey(ctx, "plan", key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s.Blocked
+	}
+	b.await("[data-limit=plan] [data-top-key]:first-of-type .key", "<hr>…")
+	if n := b.count("[data-top-key] hr, .output hr, .output img, .output script"); n > 0 || !blocked() {
+		t.Errorf("the hostile text created %d elements, and its key is blocked: %v; want 0 and true", n, blocked())
+	}
+	act("[data-limit=plan] [data-top-key]:first-of-type [data-action=reset]")
+	waitUntil(t, "the key is reset", func() bool { return !blocked() })
+
+	t.Log("drain the lord, undrain it, and step down")
+	act("[data-node=n3] [data-action=drain]")
+	b.await("[data-node=n3][data-draining=true]", "")
+	awaitLord(n2)
+	act("[data-node=n3] [data-action=undrain]")
+	awaitLord(n3)
+	act("[data-legion=jobs] [data-action=step-down]")
+	old = awaitLord(n2)
+	wantNoErrors("while connected")
+
+	t.Log("the page's node stops and returns")
+	n1.stop()
+	b.await("#connection", "")
+	n1.start()
+	b.await("body[data-connection=live] #health [data-health=healthy]", "")
+	if b.count("#connection[hidden]") != 1 {
+		t.Error("the page still says that it has lost its connection")
+	}
+	if all := slices.DeleteFunc(b.takeErrors(), func(e browserError) bool { return e.source == "network" }); len(all) > 0 {
+		t.Errorf("console errors while disconnected: %q", all)
+	}
+
+	t.Log("a read token cannot act")
+	b.click("#logout")
+	logIn("read")
+	awaitLord(n2)
+	b.await("[data-limit=plan] svg.plot", "")
+	if n := b.count("[data-action], [data-top-key]"); n > 0 || strings.Contains(b.page.MustHTML(), "injected") {
+		t.Errorf("with a read token, the page has %d actions and keys, or the daemon's output", n)
+	}
+	for _, path := range []string{"legions/jobs/step-down", "members/n2/drain", "drain", "daemons/scheduler/restart", "limits/plan/reset"} {
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addr+"/v1/"+path, strings.NewReader(`{"key":"k"}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Authorization", "Bearer read-secret")
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		resp.Body.Close()
+		if resp.StatusCode != http.StatusForbidden {
+			t.Errorf("POST /v1/%s with a read token = %d, want 403", path, resp.StatusCode)
+		}
+	}
+	if pid := awaitLord(n2).PID; pid != old.PID {
+		t.Errorf("the pid changed from %d to %d", old.PID, pid)
+	}
+	wantNoErrors("with a read token")
+
+	t.Log("log in from the URL")
+	b.page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin-secret")
+	b.await("#scope[data-scope=admin]", "")
+	if url := b.page.MustEval(`() => location.href`).Str(); strings.Contains(url, "secret") {
+		t.Errorf("the address bar still shows the token: %s", url)
+	}
+	wantNoErrors("after logging in from the URL")
+
+	// As a control, the test must detect a violation of the policy.
+	b.page.MustEval(`() => { new Image().src = "http://127.0.0.1:1/image" }`)
+	waitUntil(t, "the browser reports a violation", func() bool {
+		return slices.ContainsFunc(b.takeErrors(), func(e browserError) bool { return e.source == "security" })
+	})
+}
+
+// sendLimitChecks sends varying traffic to the nodes until stop is called. One address and one key exceed their limits.
+func sendLimitChecks(ctx context.Context, nodes ...*api.Client) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	for i, client := range []struct {
+		limit, key string
+		rate       float64 // mean requests per second
+	}{
+		{"api", "203.0.113.7", 40},
+		{"api", "198.51.100.24", 14},
+		{"api", "192.0.2.61", 9},
+		{"api", "2001:db8:4::1", 5},
+		{"plan", "acme_7f3a9c1e5b2d8f40", 13},
+		{"plan", "beta_91c4e7a20d6b3f85", 7},
+		{"plan", "demo_5e08b6d3a1f97c24", 3},
+	} {
+		wg.Go(func() {
+			for start := time.Now(); ctx.Err() == nil; {
+				rate := client.rate * (1 + 0.45*math.Sin(time.Since(start).Seconds()/6+float64(i)/2))
+				time.Sleep(time.Duration((0.5 + rand.Float64()) / rate * float64(time.Second)))
+				wg.Go(func() { // fails while a node is down
+					_, _ = nodes[rand.N(len(nodes))].CheckLimit(ctx, client.limit, api.LimitCheckRequest{LimitKey: api.LimitKey{Key: client.key}})
+				})
+			}
+		})
+	}
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+// saveScreenshots saves the page at the widths of a phone and a desktop, in both themes, if the flag is set.
+func saveScreenshots(b *browser, state string) {
+	if *screenshotDir == "" {
+		return
+	}
+	for _, width := range []int{375, 1280} {
+		for _, scheme := range []string{"dark", "light"} { // ends with the browser's initial settings
+			b.emulate(width, scheme)
+			writeImage(b.t, filepath.Join(*screenshotDir, state+"-"+strconv.Itoa(width)+"-"+scheme+".png"), b.screenshot())
+		}
+	}
+}
+
+func writeImage(t *testing.T, path string, image []byte) {
+	t.Helper()
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, image, 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
