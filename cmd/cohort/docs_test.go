@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"flag"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -49,6 +50,40 @@ func TestOptionsExample(t *testing.T) {
 	}
 	if c, err := config.Load(filepath.Join(dir, "node.ini"), nil, os.LookupEnv); err != nil || len(c.Notices) > 0 {
 		t.Errorf("Load = %v, notices %q", err, c.Notices)
+	}
+}
+
+// The README's init command writes a configuration that, with the README's lines added, loads without notices.
+func TestReadmeQuickStartLoads(t *testing.T) {
+	page, err := os.ReadFile("../../README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	command := regexp.MustCompile(`(?m)^sudo cohort (init .*)`).FindSubmatch(page)
+	if command == nil {
+		t.Fatal("the README has no cohort init command")
+	}
+	dir := t.TempDir()
+	root := newRootCommand()
+	root.SetArgs(append(strings.Fields(string(command[1])), "--dir", dir))
+	root.SetOut(io.Discard)
+	if err := root.Execute(); err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(dir, initConfigFile)
+	ini, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(file, append(ini, fencedBlocks(t, string(page), "ini")[0]...), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c, err := config.Load(file, nil, os.LookupEnv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(c.Notices) > 0 || c.Cluster.Expect != 3 || len(c.Legions) != 1 || len(c.Gateway.Listen) != 1 {
+		t.Errorf("Load = %+v, want three nodes, one legion, one listener and no notices", c)
 	}
 }
 

@@ -29,27 +29,6 @@ func TestExamplesFormSingleNodeCluster(t *testing.T) {
 	}
 }
 
-// The first INI example in the README loads without notices.
-func TestReadmeINILoads(t *testing.T) {
-	text, err := os.ReadFile("../../README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, ini, _ := strings.Cut(string(text), "```ini\n")
-	ini, _, found := strings.Cut(ini, "```")
-	file := filepath.Join(t.TempDir(), "node.ini")
-	if err := os.WriteFile(file, []byte(ini), 0o600); err != nil || !found {
-		t.Fatalf("README has no INI example, or writing it failed: %v", err)
-	}
-	c, err := Load(file, []string{"--cluster-secret", strings.Repeat("s", 32)}, os.LookupEnv)
-	if err != nil || len(c.Notices) > 0 {
-		t.Fatalf("Load = %v, notices %q", err, c.Notices)
-	}
-	if len(c.Cluster.Join) != c.Cluster.Expect || len(c.Legions) != 1 || c.Legions[0].Secret != "" {
-		t.Errorf("Load = %+v, want one join address per expected node, and the documented legion secret", c)
-	}
-}
-
 // The command lines in the comments of each starter example form a three-node cluster.
 func TestExamplesAsThreeNodes(t *testing.T) {
 	for _, file := range starterExamples {
