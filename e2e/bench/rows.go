@@ -15,10 +15,10 @@ func absolute(value float64) benchreport.Goal { return benchreport.Goal{Value: v
 
 // The loads on rate limiters, and limits that they stay far below.
 var (
-	oneKey   = httpLoad{connections: 64, keys: 1}
-	manyKeys = httpLoad{connections: 64, keys: 50_000}
-	crowd    = httpLoad{connections: 512, keys: 50_000}
-	refusals = httpLoad{connections: 64, keys: 1, refused: true}
+	oneKey    = httpLoad{connections: 64, keys: 1}
+	manyKeys  = httpLoad{connections: 64, keys: 50_000}
+	manyConns = httpLoad{connections: 512, keys: 50_000}
+	refusals  = httpLoad{connections: 64, keys: 1, refused: true}
 )
 
 const (
@@ -44,7 +44,7 @@ var mainRows = []row{
 		},
 	},
 	manyKeysRow("main/keys-64", "Admitted, 50,000 keys", manyKeys, 0.5),
-	manyKeysRow("main/keys-512", "Admitted, 50,000 keys, 512 connections", crowd, 0.75),
+	manyKeysRow("main/keys-512", "Admitted, 50,000 keys, 512 connections", manyConns, 0.75),
 	{
 		id: "main/seven-nodes", title: "Admitted, 50,000 keys, seven nodes", unit: "/s", goal: times(0.6, "three nodes"),
 		cohort:  manyKeys.on(cohortLimiter(7, coldLimit)),
