@@ -75,8 +75,8 @@ other user can. If one of the files exists or cannot be written, it writes none.
 			if err != nil {
 				return usageError{err}
 			}
-			if dir == "" {
-				return usageError{errors.New("--dir is empty")}
+			if err := checkInitDir(dir); err != nil {
+				return usageError{err}
 			}
 			r, err := initCluster(cmd.Context(), dir, hosts, port)
 			if err != nil {
@@ -90,19 +90,46 @@ other user can. If one of the files exists or cannot be written, it writes none.
 			return c.show(cmd, r, r.print)
 		},
 	}
-	cmd.Flags().StringSliceVar(&nodes, "nodes", nil, "`addresses` or host names of all machines, separated by commas; each may have a port (default 7400), as in HOST:PORT or [IPV6]:PORT")
+	// StringSliceVar would parse the value as CSV, and discard every line but the first.
+	cmd.Flags().StringArrayVar(&nodes, "nodes", nil, "`addresses` or host names of all machines, separated by commas or whitespace; each may have a port (default 7400), as in HOST:PORT or [IPV6]:PORT")
 	cmd.Flags().StringVar(&dir, "dir", serviceConfigDir, "`directory` for the files")
 	_ = cmd.MarkFlagDirname("dir") // fails only for an unknown flag
 	return cmd
 }
 
-// parseInitNodes returns the hosts of --nodes in canonical form, and their common port.
-func parseInitNodes(nodes []string) (hosts []string, port int, err error) {
-	if len(nodes) == 0 {
+// checkInitDir returns an error if the configuration cannot refer to files in dir. The absolute path replaces %d before
+// the configuration parser expands references, and the parser replaces a newline in it with a space.
+func checkInitDir(dir string) error {
+	if dir == "" {
+		return errors.New("--dir is empty")
+	}
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return fmt.Errorf("--dir: %w", err)
+	}
+	for _, special := range []string{"@(", "$(", "%(", "\n"} {
+		if strings.Contains(dir, special) {
+			return fmt.Errorf("--dir: %q contains %q, which the configuration parser would replace; choose another directory", dir, special)
+		}
+	}
+	return nil
+}
+
+// nodeSeparator matches a comma with the whitespace around it, or only whitespace.
+var nodeSeparator = regexp.MustCompile(`\s*,\s*|\s+`)
+
+// parseInitNodes returns the hosts in the values of --nodes in canonical form, and their common port. An empty item is
+// an error, because it often comes from an unset shell variable.
+func parseInitNodes(values []string) (hosts []string, port int, err error) {
+	var nodes []string
+	for _, value := range values {
+		nodes = append(nodes, nodeSeparator.Split(strings.Join(strings.Fields(value), " "), -1)...)
+	}
+	if strings.Join(nodes, "") == "" {
 		return nil, 0, errors.New("--nodes is required: list all machines, as in cohort init --nodes 10.0.0.1,10.0.0.2,10.0.0.3")
 	}
 	for _, node := range nodes {
-		host, p, err := parseInitNode(strings.TrimSpace(node))
+		host, p, err := parseInitNode(node)
 		switch {
 		case err != nil:
 			return nil, 0, fmt.Errorf("--nodes: %q %w", node, err)

@@ -20,6 +20,14 @@ func TestParseInitNodes(t *testing.T) {
 		{nodes: "10.0.0.1, Web-2.example.com,3a:7400", hosts: "10.0.0.1 web-2.example.com 3a", port: 7400},
 		{nodes: "fd00::1,[FD00:0::2],[fd00::3]:7400", hosts: "fd00::1 fd00::2 fd00::3", port: 7400},
 		{nodes: "a:7500,[fd00::2]:7500", hosts: "a fd00::2", port: 7500},
+		{nodes: "a\nb\r\nc\n", hosts: "a b c", port: 7400},
+		{nodes: " a b\tc ,\n d\u00a0e", hosts: "a b c d e", port: 7400},
+		{nodes: " \n", error: "--nodes is required"},
+		{nodes: "a,b,", error: "not an IP address or a host name"},
+		{nodes: "@(a)", error: "not an IP address or a host name"},
+		{nodes: "$(a)", error: "not an IP address or a host name"},
+		{nodes: "%(a)", error: "not an IP address or a host name"},
+		{nodes: "[fd00::1%$(a)]", error: "link-local"},
 		{nodes: "a:7500,b", error: "a has port 7500, but b has port 7400"},
 		{nodes: "a,b,A:7400", error: "a is listed twice"},
 		{nodes: "a:1,a:2", error: "a is listed twice"},
@@ -37,13 +45,29 @@ func TestParseInitNodes(t *testing.T) {
 		{nodes: "0.0.0.0", error: "wildcard"},
 		{nodes: "fd00::1%eth0", error: "link-local"},
 	} {
-		hosts, port, err := parseInitNodes(strings.Split(tt.nodes, ","))
+		hosts, port, err := parseInitNodes([]string{tt.nodes})
 		if (err == nil) != (tt.error == "") || err != nil && !strings.Contains(err.Error(), tt.error) {
 			t.Errorf("%q: error %v, want %q", tt.nodes, err, tt.error)
 		}
 		if strings.Join(hosts, " ") != tt.hosts || port != tt.port {
 			t.Errorf("%q = %q, %d; want %q, %d", tt.nodes, hosts, port, tt.hosts, tt.port)
 		}
+	}
+}
+
+func TestCheckInitDirRefusesPathsThatTheParserChanges(t *testing.T) {
+	for dir, valid := range map[string]bool{"a@(b)": false, "$(HOME)": false, "%(b)": false, "a\nb": false, "": false, "a (b) 5% @$": true} {
+		if err := checkInitDir(dir); (err == nil) != valid {
+			t.Errorf("checkInitDir(%q) = %v, want valid: %t", dir, err, valid)
+		}
+	}
+	parent := filepath.Join(t.TempDir(), "$(HOME)")
+	if err := os.Mkdir(parent, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(parent)
+	if checkInitDir("conf") == nil {
+		t.Errorf("checkInitDir accepted a relative path in %s", parent)
 	}
 }
 
