@@ -222,9 +222,10 @@ func printLimits(w io.Writer, s api.Status) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\n", l.Name, rates, cmp.Or(l.Key, "address"), l.Mode, l.Keys, l.Allowed, l.Refused)
 	}
+	fmt.Fprintln(w, "ALLOWED and REFUSED count this node only; `cohort limit top` sums all nodes")
 	for _, l := range s.Limits {
 		if l.ShadowRefused > 0 {
-			fmt.Fprintf(w, "limit %s: would have refused %s\n", l.Name, pluralize(int(l.ShadowRefused), "request"))
+			fmt.Fprintf(w, "limit %s: would have refused %s on this node\n", l.Name, pluralize(int(l.ShadowRefused), "request"))
 		}
 		switch {
 		case l.Error != "":
