@@ -277,8 +277,8 @@ func TestDevWithoutMemcached(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, t.TempDir(), "--log-debug") // the daemon prints its line during startup
 	s.waitForLine("memcached is not installed: the lord runs a placeholder daemon instead")
-	s.waitForLine(`n\d, the lord, runs cohort \(pid \d+\)`)
-	s.waitForLine(`cohort \| "placeholder for memcached: legion dev, node n\d, epoch \d+"`)
+	s.waitForLine(`n\d, the lord, runs placeholder-daemon \(pid \d+\)`)
+	s.waitForLine(`placeholder-daemon \| "placeholder for memcached: legion dev, node n\d, epoch \d+"`)
 	for range 2 {
 		if err := syscall.Kill(-s.cmd.Process.Pid, syscall.SIGINT); err != nil {
 			t.Fatal(err)
