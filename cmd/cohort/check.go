@@ -73,7 +73,7 @@ Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
 		ValidArgsFunction:  completeConfigFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.withConfig(cmd, args, func(args []string, cfg *config.Config, loadErr error) error {
-				file := configName(args)
+				file := config.NameOf(args)
 				r, err := checkConfig(file, cfg, loadErr)
 				return errors.Join(c.showReport(cmd, file, r), err)
 			})

@@ -36,6 +36,7 @@ An option that is "name = value" in a file is --name value or --name=value on
 the command line, where it overrides the files:
   cohort run node.ini --node n1 --http-socket :8080 --legion "web 100"
 A boolean flag means yes on its own, and also accepts a value: --log-debug no.
+It can come before the file: cohort run --log-debug node.ini
 
 Files can be INI, .yaml, .json or .xml. --ini FILE also names a file, and
 FILE:SECTION selects one section.
@@ -105,7 +106,7 @@ func runNode(cmd *cobra.Command, args []string) error {
 		Version: versionText(), Args: args, Handoff: handoff, Process: procState,
 	})
 	if err != nil {
-		return newConfigErrors(configName(args), err)
+		return newConfigErrors(config.NameOf(args), err)
 	}
 	defer runtime.KeepAlive(gcBallast())
 	err = serve(cmd.Context(), n, notifier, signals, pipe, log, func() { log.Info("node ready", "node", cfg.Node, "http", n.ListenAddrs()) })
@@ -167,26 +168,15 @@ func wantsHelp(args []string) bool {
 }
 
 func loadConfig(cmd *cobra.Command, args []string, texts map[string][]byte) (*config.Config, error) {
-	if len(args) == 0 || strings.HasPrefix(args[0], "-") && !config.NamesFile(args) {
+	path, rest := config.SplitArgs(args)
+	if (path == "" || strings.HasPrefix(path, "-")) && !config.NamesFile(args) {
 		return nil, usageError{fmt.Errorf("missing configuration file; usage: %s", cmd.UseLine())}
-	}
-	path, rest := "", args
-	if !strings.HasPrefix(args[0], "--") {
-		path, rest = args[0], args[1:]
 	}
 	cfg, err := config.Reload(path, rest, os.LookupEnv, texts)
 	if err != nil {
-		return cfg, newConfigErrors(configName(args), err)
+		return cfg, newConfigErrors(config.NameOf(args), err)
 	}
 	return cfg, nil
-}
-
-// configName returns the name of the configuration for messages: the first file in args, or "command line".
-func configName(args []string) string {
-	if strings.HasPrefix(args[0], "--") {
-		return "command line"
-	}
-	return args[0]
 }
 
 // newLogger returns the node's logger, which writes one text line per record, or JSON if log-json is set.

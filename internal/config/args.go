@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -35,6 +36,9 @@ func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 		if !given && i+1 < len(args) && pp.takesValue(key, args[i+1]) {
 			i++
 			value = args[i]
+			if lookupUWSGIOption(key).class != classUnknown && isFileName(value) {
+				pp.notice(at, "%s is read as the value of --%s; if it is a configuration file, put it before the options", truncate(value), key)
+			}
 		}
 		previous = key
 		list = append(list, commandLineArg{entry: entry{position: at, key: key, value: value}})
@@ -121,4 +125,70 @@ func NamesFile(args []string) bool {
 		}
 	}
 	return false
+}
+
+// SplitArgs splits the arguments of a subcommand into the path and the args of [Load]. The path is the first argument,
+// unless that is an option. It is then empty, except for a file that Load would not recognize among the options:
+//
+//   - a file without a known extension that follows a boolean option, and
+//   - the only file, if it follows an option that cohort does not define, such as uWSGI's --enable-threads.
+func SplitArgs(args []string) (path string, rest []string) {
+	if len(args) > 0 && !strings.HasPrefix(args[0], "--") {
+		return args[0], args[1:]
+	}
+	ld := newLoader(nil)
+	first, hasFile := ld.firstFile(args)
+	for i := 1; i < len(args) && (!hasFile || i+1 < first.line); i++ {
+		key, isFlag := strings.CutPrefix(args[i-1], "--")
+		word := args[i]
+		if !isFlag || strings.HasPrefix(word, "-") {
+			continue
+		}
+		key, value, hasValue := strings.Cut(key, "=")
+		flag := i - 1
+		if _, err := parseStrictBool(word); err == nil && !hasValue {
+			if i+1 == len(args) || strings.HasPrefix(args[i+1], "-") || hasFile && i+2 == first.line {
+				continue
+			}
+			i++
+			value, hasValue, word = word, true, args[i]
+		}
+		o, isOption := ld.options[key]
+		file, _ := splitSection(word)
+		var isMain bool
+		switch {
+		case !isOption:
+			isMain = !hasFile && isFileName(word)
+		case o.kind != kindBool:
+		case o.acceptsText && !hasValue:
+			isMain = !hasFile && exists(file)
+		default:
+			isMain = !hasFile || exists(file)
+		}
+		if isMain {
+			// The equals sign keeps the option from consuming the argument that now follows it.
+			return word, slices.Concat(args[:flag], []string{"--" + key + "=" + value}, args[i+1:])
+		}
+	}
+	return "", args
+}
+
+// NameOf returns the name of a configuration for messages: the first file in the arguments of a subcommand, or
+// "command line" if there is none.
+func NameOf(args []string) string {
+	if path, _ := SplitArgs(args); path != "" {
+		return path
+	}
+	first, _ := newLoader(nil).firstFile(args)
+	return cmp.Or(first.file, first.value, commandLine)
+}
+
+// firstFile returns the first argument that names a configuration file, directly or with an option such as --ini FILE.
+func (pp *preprocessor) firstFile(args []string) (commandLineArg, bool) {
+	for _, a := range pp.parseArgs(args) {
+		if a.file != "" || slices.Contains(includeDirectives, pp.options[a.key].name) {
+			return a, true
+		}
+	}
+	return commandLineArg{}, false
 }

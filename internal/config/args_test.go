@@ -49,3 +49,40 @@ func TestStrayArgumentAdviceFitsTheOption(t *testing.T) {
 		}
 	}
 }
+
+func TestSplitArgsFindsFileAfterBooleanFlag(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("node.conf", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct{ args, path, rest, name string }{
+		{"a.ini --master", "a.ini", "--master", "a.ini"},
+		{"--log-debug a.ini", "", "--log-debug a.ini", "a.ini"},
+		{"--node n1 --ini a.ini b.ini", "", "--node n1 --ini a.ini b.ini", "a.ini"},
+		{"--log-debug node.conf b.ini", "node.conf", "--log-debug= b.ini", "node.conf"},
+		{"--log-debug=no missing.conf", "missing.conf", "--log-debug=no", "missing.conf"},
+		{"--log-debug no node.conf", "node.conf", "--log-debug=no", "node.conf"},
+		{"--chmod-socket node.conf", "node.conf", "--chmod-socket=", "node.conf"},
+		{"--chmod-socket 660", "", "--chmod-socket 660", "command line"},
+		{"--log-debug flase a.ini", "", "--log-debug flase a.ini", "a.ini"},
+		{"--enable-threads a.ini --node n1", "a.ini", "--enable-threads= --node n1", "a.ini"},
+		{"--fallback-config b.ini a.ini", "", "--fallback-config b.ini a.ini", "a.ini"},
+		{"--pidfile node.conf", "", "--pidfile node.conf", "command line"},
+	} {
+		args := strings.Fields(tt.args)
+		path, rest := SplitArgs(args)
+		if name := NameOf(args); path != tt.path || strings.Join(rest, " ") != tt.rest || name != tt.name {
+			t.Errorf("%s: path %q, rest %q, name %q; want %q, %q, %q", tt.args, path, rest, name, tt.path, tt.rest, tt.name)
+		}
+	}
+	for name, o := range newLoader(nil).options {
+		if o.kind != kindBool {
+			continue
+		}
+		for _, file := range []string{"a.ini", "node.conf"} {
+			if got := NameOf([]string{"--" + name, file}); got != file {
+				t.Errorf("NameOf(--%s %s) = %q", name, file, got)
+			}
+		}
+	}
+}
