@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -230,16 +231,30 @@ restarts. The command returns when other nodes have taken over, so the node can
 then be stopped safely.
 
 The drain is refused if the cluster is degraded and stopping this node would
-lose the quorum of a Raft group or a legion.`,
+lose the quorum of a Raft group or a legion.
+
+If no other member of a legion can become lord, the legion's daemons stop in the
+whole cluster. The command then prints a warning, and still drains the node.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			node, err := c.dial()
 			if err != nil {
 				return err
 			}
+			var warnings []string
+			if !off {
+				s, _ := node.Status(cmd.Context()) // a failure must not prevent the drain, which reports its own errors
+				warnings = drainWarnings(s)
+			}
 			if force && !off {
 				err = node.ForceDrain(cmd.Context())
 			} else {
 				err = node.Drain(cmd.Context(), !off)
+			}
+			// A conflict means that the drain was refused. After other errors, it may have taken effect.
+			if refusal := (*api.Error)(nil); !errors.As(err, &refusal) || refusal.Kind != api.Conflict {
+				for _, w := range warnings {
+					fmt.Fprintln(cmd.ErrOrStderr(), "warning:", w)
+				}
 			}
 			if err != nil {
 				return err
@@ -256,6 +271,29 @@ lose the quorum of a Raft group or a legion.`,
 	cmd.Flags().BoolVar(&off, "off", false, "cancel the drain")
 	cmd.Flags().BoolVar(&force, "force", false, "drain even if stopping the node would lose a quorum")
 	return cmd
+}
+
+// drainWarnings returns a warning for each legion in which no other member can be lord. It takes the drain flags from the
+// node's own view of its legions, which is more recent than LegionHealth.Candidates but includes members that are down.
+func drainWarnings(s api.Status) (warnings []string) {
+	isUp := func(name string) bool {
+		return slices.ContainsFunc(s.Health.Nodes, func(n api.NodeHealth) bool { return n.Name == name && n.State == api.NodeOK })
+	}
+	for _, l := range s.Legions {
+		var eligible, replaceable bool
+		for _, m := range l.Members {
+			if m.Node == s.Node && !m.External {
+				eligible = !m.Arbiter
+			} else if !m.Arbiter && !m.Draining && (m.External || isUp(m.Node)) {
+				replaceable = true
+			}
+		}
+		if eligible && !replaceable {
+			warnings = append(warnings, fmt.Sprintf("no other member of legion %s can become lord, so its daemons stop in the whole cluster; "+
+				"start or undrain another member, or run `cohort drain --off`", l.Name))
+		}
+	}
+	return warnings
 }
 
 func (c *cli) forgetCommand() *cobra.Command {

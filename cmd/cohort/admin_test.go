@@ -54,3 +54,23 @@ func TestLogStatusRedactsPasswords(t *testing.T) {
 		t.Errorf("passwords are not redacted in the log: %s", text)
 	}
 }
+
+func TestDrainWarnsIfNoOtherMemberCanBeLord(t *testing.T) {
+	self := api.LegionMember{Node: "n1"}
+	health := api.Health{Nodes: []api.NodeHealth{{Name: "n2", State: api.NodeOK}, {Name: "n3", State: api.NodeOK}, {Name: "n4", State: api.NodeDown}}}
+	for name, tt := range map[string]struct {
+		members []api.LegionMember
+		warns   bool
+	}{
+		"the others are down":    {[]api.LegionMember{self, {Node: "n4"}}, true},
+		"an arbiter and a drain": {[]api.LegionMember{self, {Node: "n2", Arbiter: true}, {Node: "n3", Draining: true}}, true},
+		"another candidate":      {[]api.LegionMember{self, {Node: "n2", Arbiter: true}, {Node: "n3"}}, false},
+		"a uWSGI candidate":      {[]api.LegionMember{self, {Node: "n1", External: true}}, false},
+		"the node is an arbiter": {[]api.LegionMember{{Node: "n1", Arbiter: true}}, false},
+	} {
+		got := drainWarnings(api.Status{Node: "n1", Health: health, Legions: []api.Legion{{Name: "web", Members: tt.members}}})
+		if (len(got) == 1 && strings.Contains(got[0], "legion web")) != tt.warns {
+			t.Errorf("%s: drainWarnings = %q, want a warning: %t", name, got, tt.warns)
+		}
+	}
+}
