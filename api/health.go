@@ -87,7 +87,9 @@ type LegionHealth struct {
 	Lord    string   `json:"lord"` // empty if there is none
 	Epoch   uint64   `json:"epoch"`
 	Members []string `json:"members"` // the members that are up
-	Quorum  int      `json:"quorum"`
+	// Candidates lists the members that are up and can be lord, which excludes arbiters and drained or faulty nodes.
+	Candidates []string `json:"candidates,omitempty"`
+	Quorum     int      `json:"quorum"`
 	// FailureTolerance is the number of further members that can fail before the legion loses its quorum or its last
 	// candidate.
 	FailureTolerance int            `json:"failure_tolerance"`

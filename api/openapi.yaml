@@ -976,6 +976,10 @@ components:
           type: array
           items: {type: string}
           description: the members that are up
+        candidates:
+          type: array
+          items: {type: string}
+          description: the members that are up and can be lord, which excludes arbiters and drained or faulty nodes; absent if there is none
         quorum: {type: integer, format: int64}
         failure_tolerance:
           type: integer

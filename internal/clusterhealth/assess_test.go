@@ -171,7 +171,7 @@ func TestAssessDescribesLegionOfOtherNodesAndRequiredNodes(t *testing.T) {
 	eachLegion(nodes[1:], func(l *Legion) { l.Members = l.Members[1:] })
 	nodes[2].report.Groups[0].Followers[0] = Follower{ID: "id1", Lag: 40, Stalled: time.Minute}
 	h := assess(nodes, "")
-	if got, want := fmt.Sprint(h.Legions), "[{web n3 7 [n2 n3] 2 0 [{app running  0}] }]"; got != want {
+	if got, want := fmt.Sprint(h.Legions), "[{web n3 7 [n2 n3] [n2 n3] 2 0 [{app running  0}] }]"; got != want {
 		t.Errorf("legions = %s, want %s", got, want)
 	}
 	if n := h.Nodes[0]; n.State != api.NodeFaulty || len(n.RequiredFor) > 0 || *n.Groups[0].Lag != 40 || *n.Groups[0].SyncLatency != time.Millisecond {

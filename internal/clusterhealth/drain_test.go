@@ -28,3 +28,13 @@ func TestCheckDrainRefusesRequiredNodeOfDegradedCluster(t *testing.T) {
 		}
 	}
 }
+
+func TestCandidatesExcludeMembersThatCannotBeLord(t *testing.T) {
+	nodes := healthyNodes(5)
+	eachLegion(nodes, func(l *Legion) { l.Members[0].Ineligible = true })
+	nodes[1].Alive = false
+	nodes[2].Draining = true // gossip is ahead of the reports
+	if got := strings.Join(assess(nodes, "").Legions[0].Candidates, " "); got != "n4 n5" {
+		t.Errorf("candidates are %q, want n4 and n5", got)
+	}
+}

@@ -104,7 +104,6 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		return cmp.Or(cmp.Compare(len(x.Members), len(y.Members)), cmp.Compare(a.authority(x), a.authority(y)))
 	})
 	var working []observed
-	candidates := 0
 	for _, m := range widest.Members {
 		o := a.node(m.ID)
 		if !o.Alive {
@@ -115,13 +114,14 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 			a.checkStandby(widest, o, m)
 		}
 		if a.counts(o) {
-			if working = append(working, o); !m.Ineligible {
-				candidates++
+			if working = append(working, o); !m.Ineligible && !o.Draining {
+				out.Candidates = append(out.Candidates, o.Name)
 			}
 		}
 	}
 	slices.Sort(out.Members)
-	out.FailureTolerance = min(a.spare("legion "+name, working, v.Quorum), max(candidates-1, 0))
+	slices.Sort(out.Candidates)
+	out.FailureTolerance = min(a.spare("legion "+name, working, v.Quorum), max(len(out.Candidates)-1, 0))
 	return out
 }
 

@@ -86,7 +86,8 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 				}},
 				Legions: []api.LegionHealth{{
 					Name: "web", Lord: "node-a", Epoch: 7, Members: []string{"node-a"}, Quorum: 1, FailureTolerance: 1, Notice: "notice",
-					Daemons: []api.DaemonHealth{{Name: "app", State: "running", Health: "healthy", Restarts: 1}},
+					Candidates: []string{"node-a"},
+					Daemons:    []api.DaemonHealth{{Name: "app", State: "running", Health: "healthy", Restarts: 1}},
 				}},
 			},
 		},
