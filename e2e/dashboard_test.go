@@ -199,6 +199,29 @@ func TestDashboardInBrowser(t *testing.T) {
 	act("[data-node=n3] [data-action=undrain]")
 	awaitLord(n3)
 	act("[data-legion=jobs] [data-action=step-down]")
+	awaitLord(n2)
+
+	t.Log("drain the last candidate")
+	for _, name := range []string{"n1", "n3"} {
+		b.click("[data-node=" + name + "] [data-action=drain]")
+		if b.count("#confirm-warning[hidden]") != 1 {
+			t.Errorf("the dialog warns about a drain of %s, although n2 can be lord", name)
+		}
+		b.click("#confirm-cancel")
+		act("[data-node=" + name + "] [data-action=drain]")
+		b.await("[data-node="+name+"][data-draining=true]", "")
+	}
+	b.click("[data-node=n2] [data-action=drain]")
+	b.await("#confirm-warning", "legion jobs will stop in the whole cluster")
+	saveScreenshots(b, "drain")
+	b.click("#confirm-cancel")
+	act("[data-node=n2] [data-action=drain]")
+	b.await("[data-health=unavailable] .verdict", "legion jobs has no lord")
+	for _, term := range []string{"Raft leader", "Epoch", "Arbiter"} {
+		b.await(".terms dfn", term)
+	}
+	saveScreenshots(b, "unavailable")
+	act("[data-node=n2] [data-action=undrain]") // n2 is now the only candidate
 	old = awaitLord(n2)
 	wantNoErrors("while connected")
 
@@ -249,6 +272,14 @@ func TestDashboardInBrowser(t *testing.T) {
 		t.Errorf("the address bar still shows the token: %s", url)
 	}
 	wantNoErrors("after logging in from the URL")
+
+	t.Log("a token with its scope gets a hint")
+	b.page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=admin:admin-secret")
+	b.await("#login-error", "Leave out the prefix “admin:”")
+	saveScreenshots(b, "login")
+	b.await("#token", "").MustInput("read:read-secret")
+	b.click("#login-submit")
+	b.await("#login-error", "Leave out the prefix “read:”")
 
 	// As a control, the test must detect a violation of the policy.
 	b.page.MustEval(`() => { new Image().src = "http://127.0.0.1:1/image" }`)

@@ -12,6 +12,7 @@ let toastTimer;
 //
 //   name, label, subject   its identifier, the text of the button, and what it applies to
 //   title, text, done      the question, the consequences, and the message after a success
+//   warning                a consequence that needs attention, if there is one
 //   url, body              the request
 //   unavailable            why it cannot be used now, if so
 export function actionButton(cluster, action) {
@@ -30,6 +31,8 @@ function confirm(cluster, action) {
   shown = action;
   patch($("#confirm-title"), action.title);
   patch($("#confirm-text"), action.text);
+  patch($("#confirm-warning"), action.warning);
+  $("#confirm-warning").hidden = !action.warning;
   $("#confirm-error").hidden = true;
   $("#confirm-cancel").onclick = () => $("#confirm").close();
   offer(cluster, action);

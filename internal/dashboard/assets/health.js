@@ -15,6 +15,8 @@ export function renderHealth(element, cluster) {
   const { tone, text } = cluster.lost
     ? { tone: "idle", text: "The current state is unknown." }
     : (states[health.state] ?? states.degraded);
+  // The problems are sorted by severity.
+  const cause = !cluster.lost && health.state === "unavailable" && health.problems[0]?.cause;
   const up = health.nodes.filter((n) => n.state === "ok").length;
   patch(element, h(`div.card.health.${tone}`, { "data-health": health.state },
     h("div.summary", null,
@@ -22,7 +24,7 @@ export function renderHealth(element, cluster) {
         icon(tone),
         h("div", null,
           h("h2", null, cluster.lost ? `Last seen ${health.state}` : capitalize(health.state)),
-          h("p.muted", null, text))),
+          h("p.muted", null, cause ? ["Cause: ", prose(cause)] : text))),
       h("dl.figures", null,
         figure("Nodes up", up, ` of ${health.nodes.length}`),
         legions.length > 0 && figure("Legions with a lord", legions.filter((l) => l.lord).length, ` of ${legions.length}`),

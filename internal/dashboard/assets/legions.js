@@ -53,7 +53,7 @@ function card(cluster, legion) {
           legion.lord ? h("strong.lord-name", null, legion.lord) : badge("bad", "No lord"),
           Boolean(legion.lord) && h("span.muted", null,
             elected && ["for ", age(cluster.now - Date.parse(elected.time)), " · "],
-            h("span", { title: "Increases with each new lord; daemons can use it as a fencing token" }, `epoch ${legion.epoch}`))),
+            `epoch ${legion.epoch}`)),
         [legion.reason, legion.unhealthy, legion.warning].map((text) => Boolean(text) && notice(prose(text))),
         events.length > 0 && timeline(cluster, legion, events.slice(-chartedChanges))),
       h("div.pane", null, h("h4", null, "Changes of lord"), changes(cluster, events))));

@@ -11,7 +11,7 @@ import { renderNodes } from "./nodes.js";
 import { capitalize, icon, loading, time } from "./ui.js";
 
 const storageKey = "cohort-token";
-const wrongToken = "This node does not accept that token. If it starts with a scope such as “admin:”, leave that out.";
+const wrongToken = "This node does not accept that token.";
 const revokedToken = "This node no longer accepts your token. Log in with a current one.";
 const sections = { health: renderHealth, nodes: renderNodes, legions: renderLegions, daemons: renderDaemons, limits: renderLimits };
 
@@ -42,6 +42,12 @@ async function logIn(token, ifRejected) {
     onRevoked: () => logOut(revokedToken),
     onNewScope: () => logIn(token, revokedToken),
   });
+}
+
+// withScopeHint adds advice to the message for a rejected token that was copied from the configuration with its scope.
+function withScopeHint(message, token) {
+  const prefix = token.match(/^(admin|use|read):/)?.[0];
+  return prefix ? `${message} Leave out the prefix “${prefix}”: the token is only the part after the colon.` : message;
 }
 
 // logOut forgets the token and the data, and shows the login form with an optional message.
@@ -91,13 +97,14 @@ function logInFromFragment() {
   if (!location.hash.startsWith("#token=")) return false;
   const token = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B")).get("token");
   history.replaceState(null, "", location.pathname + location.search);
-  logIn(token, "This node does not accept the token in the link.");
+  logIn(token, withScopeHint("This node does not accept the token in the link.", token));
   return true;
 }
 
 $("#login").onsubmit = (event) => {
   event.preventDefault();
-  logIn($("#token").value.trim(), wrongToken);
+  const token = $("#token").value.trim();
+  logIn(token, withScopeHint(wrongToken, token));
 };
 $("#logout").onclick = () => logOut();
 $("#login-insecure").hidden = isSecureContext;

@@ -31,7 +31,7 @@ function row(cluster, node) {
     cell("Lag", lag(node)),
     cell("Version", node.version || unknown("unknown")),
     cluster.admin && h("td.action", null, actionButton(cluster, {
-      ...(node.draining ? undrain(node) : drain(node, legions)),
+      ...(node.draining ? undrain(node) : drain(cluster, node, legions)),
       subject: node.name,
       unavailable: node.state === "down" && "The node is down.",
     })));
@@ -45,15 +45,29 @@ function lag(node) {
   return known.length > 0 && node.state !== "down" ? plural(Math.max(...known), "entry", "entries") : unknown("unknown");
 }
 
-function drain(node, legions) {
-  const handover = legions.length > 0
-    ? `${node.name} stops the daemons of ${list(legions)}, and another member takes over if one can. `
-    : `${node.name} is not lord of any legion, so no daemon moves. `;
+// isLastCandidate reports whether node can be lord of the legion, and no other member can.
+function isLastCandidate(cluster, node, legion) {
+  const { candidates = [] } = legion;
+  const members = cluster.status.legions.find((l) => l.name === legion.name)?.members ?? [];
+  return (legion.lord === node.name || candidates.includes(node.name)) &&
+    candidates.every((name) => name === node.name) &&
+    !members.some((m) => m.external && !m.arbiter); // uWSGI's members are not among the candidates
+}
+
+function drain(cluster, node, legions) {
+  const stopped = cluster.legions.filter((l) => isLastCandidate(cluster, node, l)).map((l) => l.name);
+  const moved = legions.filter((name) => !stopped.includes(name));
+  let handover = "";
+  if (moved.length > 0) handover = `${node.name} stops the daemons of ${list(moved)}, and another member takes over if one can. `;
+  else if (stopped.length === 0) handover = `${node.name} is not lord of any legion, so no daemon moves. `;
   return {
     name: "drain",
     label: "Drain",
     title: `Drain ${node.name}?`,
-    text: `${handover}It keeps running and voting, but takes no leadership until you undrain it, even after a restart.`,
+    warning: stopped.length > 0 &&
+      `The daemons of ${stopped.length > 1 ? "legions" : "legion"} ${list(stopped)} will stop in the whole cluster. No other ` +
+      "member can become lord: any others are drained, down, faulty or arbiters (members that only vote).",
+    text: `${handover}${node.name} keeps running and voting, but takes no leadership until you undrain it, even after a restart.`,
     done: `${node.name} is drained.`,
     url: path`v1/members/${node.id}/drain`,
   };
