@@ -20,8 +20,10 @@ const (
 
 	// probeResignAfter is how long probes are lost before the leader steps down. The health report names it first.
 	probeResignAfter = ReplicationStallThreshold + 2*time.Second
-	// probeResignInterval limits how often a node steps down for lost probes alone. If every path has the fault, no
-	// other leader is better, and small entries still commit.
+	// A node steps down for lost probes alone at most maxProbeResigns times in probeResignInterval. If every path has
+	// the fault, no other leader is better, and small entries still commit. Once is not enough, because the node may be
+	// elected again.
+	maxProbeResigns     = 3
 	probeResignInterval = 10 * time.Minute
 )
 
@@ -106,7 +108,7 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 		Stream: dialOnlyLayer{g.layer, make(chan struct{})}, MaxPool: 1, Timeout: 4 * g.o.Timeout, Logger: newRaftLogger(g.log),
 	})
 	defer probes.Close()
-	var resigned time.Time
+	var resigned [maxProbeResigns]time.Time // the latest step-downs, oldest first
 	tick := time.NewTicker(probeInterval / 3)
 	defer tick.Stop()
 	for {
@@ -122,10 +124,12 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 		}
 		members := g.raft.GetConfiguration().Configuration().Servers
 		t.followers.retain(members)
-		countProbes := resigned.IsZero() || time.Since(resigned) > probeResignInterval
+		countProbes := resigned[0].IsZero() || time.Since(resigned[0]) > probeResignInterval
 		if t.followers.cannotReachMajority(members, g.o.ID, term, countProbes) && t.resignedTerm.Swap(term) != term {
-			resigned = time.Now()
+			copy(resigned[:], resigned[1:])
+			resigned[maxProbeResigns-1] = time.Now()
 			g.log.Warn("raft leader cannot replicate to a majority although heartbeats succeed; stepping down", "term", term)
+			g.nominate(t.followers.bestSuccessor(members, g.o.ID, term))
 		}
 		for _, m := range members {
 			if string(m.ID) != g.o.ID && t.followers.beginProbe(m.ID, term) {
@@ -133,6 +137,37 @@ func (g *Group) probePaths(ctx context.Context, t *raftTransport) {
 			}
 		}
 	}
+}
+
+// nominate makes the voter id, if it is not "", start an election at once. Without this head start, a leader that has
+// stepped down often wins the next election, because its log is the longest. Unlike TransferTo, nominate does not wait
+// for the voter to catch up; the entries that a majority lacks are not committed.
+func (g *Group) nominate(id string) {
+	if id == "" {
+		return
+	}
+	g.rpcs.Go(func() {
+		if err := retryOnBrokenConn(func() error { return g.timeoutNow(id) }); err != nil {
+			g.log.Debug("failed to nominate the next raft leader", "voter", g.o.NodeName(id), "err", err)
+		}
+	})
+}
+
+// bestSuccessor returns the voter other than self that has stored the most entries, among those that still reply to
+// heartbeats, or "" if there is none.
+func (t *followerTracker) bestSuccessor(members []raft.Server, self string, term uint64) (best string) {
+	var bestMatch uint64
+	for _, m := range members {
+		if m.Suffrage != raft.Voter || string(m.ID) == self {
+			continue
+		}
+		t.update(m.ID, term, func(s *followerState) {
+			if time.Since(s.contact) < probeInterval && (best == "" || s.match > bestMatch) {
+				best, bestMatch = string(m.ID), s.match
+			}
+		})
+	}
+	return best
 }
 
 // sendPathProbe sends a padded AppendEntries request of term 0, which every version of raft rejects without any effect.

@@ -168,6 +168,46 @@ func TestReelectedLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
 	})
 }
 
+// Small entries still commit, so only the lost probes reveal the fault in the leader's second term.
+func TestIdleLeaderBehindMTUBlackHoleIsReplacedAgainAfterReelection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
+		old := r.waitLeader()
+		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
+		time.Sleep(20 * time.Second)
+		if r.waitLeader() == old {
+			t.Fatalf("%s still leads", old.id)
+		}
+		if err := old.g.Campaign(); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "the leader is elected again", func() bool { return r.leader() == old })
+		time.Sleep(20 * time.Second)
+		if r.waitLeader() == old {
+			t.Errorf("%s still leads in its second term", old.id)
+		}
+	})
+}
+
+// A successor that is elected before any heartbeat timeout expires does not compete with the former leader.
+func TestLeaderBehindMTUBlackHoleNominatesSuccessor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
+		old := r.waitLeader()
+		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
+		resigned := &old.g.trans.(*raftTransport).resignedTerm
+		for start := time.Now(); resigned.Load() == 0; time.Sleep(old.g.o.Timeout / 10) {
+			if time.Since(start) > 20*time.Second {
+				t.Fatalf("%s did not step down", old.id)
+			}
+		}
+		time.Sleep(old.g.o.Timeout / 4)
+		if next := r.leader(); next == nil || next == old {
+			t.Error("no other node leads right after the step-down")
+		}
+	})
+}
+
 func TestLostProbesDoNotStopSmallWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
@@ -175,7 +215,7 @@ func TestLostProbesDoNotStopSmallWrites(t *testing.T) {
 		r.w.setLatency(20 * time.Millisecond) // heartbeats and appends overlap, so each has a pooled connection
 		time.Sleep(10 * time.Second)
 		r.w.change(func() { r.w.maxWrite, r.w.largeHandshakes = map[string]int{"n1": 1400, "n2": 1400, "n3": 1400}, true })
-		time.Sleep(time.Minute) // the leader steps down once, and only it has the connections to be elected
+		time.Sleep(time.Minute) // the leader steps down maxProbeResigns times, and only it has the connections to be elected
 		term := r.waitLeader().g.Signals().Term
 		time.Sleep(30 * time.Second)
 		if s := leader.g.Signals(); !s.Leading || s.Term != term {
