@@ -32,6 +32,7 @@ func TestLordKilledDuringHook(t *testing.T) {
 		"unlord": {clusterSetup{
 			ini: "legion-unlord = l cmd:timeout -s KILL 2 BEATD no-term; echo $COHORT_EPOCH >> undone\n", run: []string{"plain"},
 		}, func(f *faultCluster, epoch uint64) {
+			f.awaitHealthy() // a drain is refused until then
 			drain := exec.Command(binary, "drain", "--data", f.nodes[0].data)
 			if err := drain.Start(); err != nil {
 				f.t.Fatal(err)
@@ -55,6 +56,10 @@ func TestLordKilledDuringHook(t *testing.T) {
 				t.Errorf("the next lord's first process started after %v, want at most %v", took, limit)
 			}
 			f.nodes[0].start()
+			waitUntil(t, "the drain, which persists across restarts, is canceled", func() bool {
+				_, code := f.cohort("drain", "--off", "--data", f.nodes[0].data)
+				return code == 0
+			})
 			f.awaitLord(f.nodes[0])
 			if n := f.unlordRuns()[epoch]; n != 1 {
 				t.Errorf("the unlord hook of epoch %d ran %d times, want once", epoch, n)

@@ -99,7 +99,9 @@ var commandFormsSetup = clusterSetup{
 	},
 }
 
+// drain drains the first node and returns a function that cancels the drain.
 func drain(f *faultCluster) func() {
+	f.awaitHealthy() // a lord may be elected before the cache group has a leader, and a drain is refused until then
 	if out, code := f.cohort("drain", "--data", f.nodes[0].data); code != 0 {
 		f.t.Errorf("drain exited with %d: %s", code, out)
 	}
