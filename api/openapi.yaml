@@ -1565,6 +1565,10 @@ components:
           type: array
           items: {type: string}
           description: legions whose epoch ends because their lord's workload was reconfigured
+        changed_daemons:
+          type: array
+          items: {type: string}
+          description: daemons of no legion that are stopped because they were changed or removed in the configuration
     Error:
       type: object
       description: The body of every error response. Programs should act on the kind; the wording of the message may change.

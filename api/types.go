@@ -411,6 +411,9 @@ type UpgradeStatus struct {
 	Ready   bool          `json:"ready"`             // all components have restarted
 	Gap     time.Duration `json:"gap_ns"`            // time from the start of the old binary's shutdown until Ready
 	Changed []string      `json:"changed,omitempty"` // legions whose epoch ends because their lord's workload was reconfigured
+	// ChangedDaemons lists the daemons of no legion that are stopped because they were changed or removed in the
+	// configuration.
+	ChangedDaemons []string `json:"changed_daemons,omitempty"`
 }
 
 // ErrorKind is the machine-readable category of an [Error]. Later versions may add kinds; treat an unknown kind like

@@ -67,7 +67,17 @@ func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, 
 // Daemons with an unchanged configuration keep running. Changed daemons that belong to a group get a rolling restart.
 // All other guardians are stopped before anything new is started. After Adopt, a daemon that fails to start is retried
 // instead of failing Run.
-func (s *Supervisor) Adopt(guardians []*Guardian) { s.upgraded, s.adopted = true, guardians }
+//
+// Adopt returns the names of the daemons that were changed or removed in the configuration.
+func (s *Supervisor) Adopt(guardians []*Guardian) (changed []string) {
+	s.upgraded, s.adopted = true, guardians
+	for _, g := range guardians {
+		if !slices.ContainsFunc(s.daemons, func(d Daemon) bool { return g.MatchesSpec(s.specFor(d)) }) {
+			changed = append(changed, g.Status()[0].Name)
+		}
+	}
+	return changed
+}
 
 // PrepareHandoff makes Run detach the guardians instead of stopping them when its context is canceled, so that the new
 // binary can adopt them. See Handoffs.

@@ -209,7 +209,7 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 	}
 	n.supervisor = daemons.NewSupervisor(n.cfg.Daemons, n.cfg.Node, n.id.Incarnation(), n.guardianDir(), n.deps.Binary, n.log)
 	if h != nil {
-		n.supervisor.Adopt(n.upgrader.adoptedDaemons)
+		n.upgrader.changedDaemons = n.supervisor.Adopt(n.upgrader.adoptedDaemons)
 	}
 	n.supervisor.OnOutput(n.daemonService.Output.Add)
 	n.supervisor.SetRestartWrapper(n.replaceWorker)

@@ -55,6 +55,7 @@ type upgrader struct {
 	count          int              // number of upgrades in this incarnation
 	adopted        []adoptedWorkload
 	changedLegions []string            // legions whose adopted epoch ends because its daemons or hooks were reconfigured
+	changedDaemons []string            // daemons of no legion that were changed or removed in the configuration
 	adoptedDaemons []*daemons.Guardian // guardians of daemons that belong to no legion
 	adoptedJobs    []*daemons.Guardian // guardians of jobs that belong to no legion
 	stoppingEpochs atomic.Int32        // adopted epochs of removed legions that are still stopping
@@ -394,7 +395,9 @@ func (u *upgrader) reportResumed() {
 		n.log.Error("failed to execute new binary; continuing with the previous one", "err", h.ExecError)
 	}
 	now := n.deps.Clock.Now()
-	u.lastStatus.Store(&api.UpgradeStatus{Count: h.Count, From: h.Version, Gap: now.MaxSince(h.StopBegan), Ready: true, Changed: u.changedLegions})
+	u.lastStatus.Store(&api.UpgradeStatus{
+		Count: h.Count, From: h.Version, Gap: now.MaxSince(h.StopBegan), Ready: true, Changed: u.changedLegions, ChangedDaemons: u.changedDaemons,
+	})
 	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.MaxSince(h.StopBegan), "stopping", h.StopFinished.MaxSince(h.StopBegan),
 		"starting", now.MaxSince(h.StopFinished), "legions", len(u.adopted)-len(u.removedLegions()), "daemons", len(h.Guardians))
 }

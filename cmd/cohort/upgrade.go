@@ -164,9 +164,10 @@ func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult 
 	lost := func(text string, args ...any) { out.Lost = append(out.Lost, fmt.Sprintf(text, args...)) }
 	changed := func(text string, args ...any) { out.Changed = append(out.Changed, fmt.Sprintf(text, args...)) }
 	var reconfigured []string // legions whose workload was changed or removed
+	var changedDaemons []string
 	if after.Upgrade != nil {
 		out.Gap = after.Upgrade.Gap
-		reconfigured = slices.Clone(after.Upgrade.Changed)
+		reconfigured, changedDaemons = slices.Clone(after.Upgrade.Changed), after.Upgrade.ChangedDaemons
 	}
 	if after.Incarnation != before.Incarnation {
 		lost("the new binary could not resume and restarted the node (start %d); see the node's log", after.Incarnation)
@@ -194,18 +195,13 @@ func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult 
 		case d.PID == 0:
 		case slices.ContainsFunc(after.Daemons, func(o api.Daemon) bool { return o.PID == d.PID && o.Name == d.Name }):
 			out.Daemons++
-		case after.Incarnation == before.Incarnation && (slices.Contains(reconfigured, d.Legion) || d.Legion == "" && !hasNodeDaemon(after, d)):
+		case after.Incarnation == before.Incarnation && (slices.Contains(reconfigured, d.Legion) || d.Legion == "" && slices.Contains(changedDaemons, d.Name)):
 			changed("daemon %s, process %d, was stopped", d.Name, d.PID)
 		default:
 			lost("daemon %s, process %d, exited", d.Name, d.PID)
 		}
 	}
 	return out
-}
-
-// hasNodeDaemon reports whether s has a per-node daemon with the same name and command as d.
-func hasNodeDaemon(s api.Status, d api.Daemon) bool {
-	return slices.ContainsFunc(s.Daemons, func(o api.Daemon) bool { return o.Legion == "" && o.Name == d.Name && o.Command == d.Command })
 }
 
 func printUpgradeResult(w io.Writer, u upgradeResult) {

@@ -32,8 +32,8 @@ func TestDiffUpgrade(t *testing.T) {
 		"legion daemons reconfigured": {func(s *api.Status) {
 			s.Legions[0].IsLord, s.Upgrade.Changed, s.Daemons = false, []string{"web"}, s.Daemons[:1]
 		}, nil, 1, []string{"legion web: epoch 9 ends", "daemon b, process 12"}, nil},
-		"daemon removed":               {func(s *api.Status) { s.Daemons = s.Daemons[1:] }, []string{"web"}, 1, []string{"daemon a, process 11"}, nil},
-		"daemon command changed":       {func(s *api.Status) { s.Daemons[0].PID, s.Daemons[0].Command = 21, "new" }, []string{"web"}, 1, []string{"daemon a"}, nil},
+		"daemon removed":               {func(s *api.Status) { s.Daemons, s.Upgrade.ChangedDaemons = s.Daemons[1:], []string{"a"} }, []string{"web"}, 1, []string{"daemon a, process 11"}, nil},
+		"daemon reconfigured":          {func(s *api.Status) { s.Daemons[0].PID, s.Upgrade.ChangedDaemons = 21, []string{"a"} }, []string{"web"}, 1, []string{"daemon a"}, nil},
 		"daemon restarted":             {func(s *api.Status) { s.Daemons[0].PID = 21 }, []string{"web"}, 1, nil, []string{"daemon a, process 11"}},
 		"legion daemon restarted":      {func(s *api.Status) { s.Daemons[1].PID = 21 }, []string{"web"}, 1, nil, []string{"daemon b, process 12"}},
 		"pid reused by another daemon": {func(s *api.Status) { s.Daemons[1].Name = "c" }, []string{"web"}, 1, nil, []string{"daemon b, process 12"}},
