@@ -18,6 +18,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -33,11 +34,19 @@ import (
 	"github.com/cohortd/cohort/internal/testservers"
 )
 
-// concurrentLogins is the number of logins in flight at once.
-const concurrentLogins = 10_000
+// concurrentLogins is the number of logins in flight at once: 10,000, or as many as the descriptor limit allows. The
+// gateway gets more than half of the limit, counts three descriptors for each request in flight, and returns 503 beyond
+// that (see "Connection limits" in docs/running.md).
+var concurrentLogins = func() int {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		panic(err)
+	}
+	return int(min(10_000, limit.Max/6))
+}()
 
-// TestLoginBurstDoesNotDelayOtherRequests logs in 10,000 clients at once, each on its own connection. All logins must
-// succeed, and must not delay other requests much more than an unauthenticated burst of the same size does.
+// TestLoginBurstDoesNotDelayOtherRequests logs in thousands of clients at once, each on its own connection. All logins
+// must succeed, and must not delay other requests much more than an unauthenticated burst of the same size does.
 func TestLoginBurstDoesNotDelayOtherRequests(t *testing.T) {
 	t.Run("basic", func(t *testing.T) {
 		const users = 100
