@@ -25,6 +25,11 @@ func gatewayMutants() []mutant {
 			gatewayTest("TestDotSegmentsAreRejectedOnEveryListener"),
 		},
 		{
+			"a path with dot segments bypasses a deny rule",
+			one("router/path.go", "hasDotSegment(raw, percentEncoded) || hasSlashInParams(raw)", "hasSlashInParams(raw)"),
+			gatewayTest("TestDotSegmentsAreRejectedOnEveryListener"),
+		},
+		{
 			"an upstream decodes captured text a second time",
 			one("router/filename.go", "result = t.expandURL(r, urlPath)", "result = t.Expand(r)"),
 			gatewayTest("TestUpstreamDecodesTheSamePathAsTheRules"),

@@ -36,6 +36,13 @@ func writeHTTPTestCertificate(t *testing.T) TLS {
 }
 
 func TestDotSegmentsAreRejectedOnEveryListener(t *testing.T) {
+	// A rule that denies requests enables a stricter check, so both configurations are needed.
+	t.Run("with a deny rule", func(t *testing.T) { checkDotSegmentsAreRejected(t, "route = ^/admin return:403", 403) })
+	t.Run("without a deny rule", func(t *testing.T) { checkDotSegmentsAreRejected(t, "route = ^/admin addheader:X-Area: admin", 200) })
+}
+
+// checkDotSegmentsAreRejected starts a gateway with the given rule, under which /admin/x must have adminStatus.
+func checkDotSegmentsAreRejected(t *testing.T, rule string, adminStatus int) {
 	var served atomic.Int64
 	app := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { served.Add(1) })
 	upstream := httptest.NewServer(app)
@@ -53,7 +60,7 @@ func TestDotSegmentsAreRejectedOnEveryListener(t *testing.T) {
 		HTTPTo:   []proxy.UpstreamConfig{{Target: "http:" + upstream.Listener.Addr().String()}},
 		Handlers: map[string]http.Handler{"/go": app},
 	}
-	site, _ := newSite(t, cfg, "route = ^/admin return:403")
+	site, _ := newSite(t, cfg, rule)
 	g, _ := start(t, cfg, site)
 	at := func(i int) string { return g.Addrs()[i].String() }
 	expect := func(want int, listener, request, response string) {
@@ -75,7 +82,7 @@ func TestDotSegmentsAreRejectedOnEveryListener(t *testing.T) {
 		expect(want, "SCGI", value, rawRequestEOF(t, at(4), string(scgi.AppendRequest(nil, 0, vars))))
 	}
 	for target, want := range map[string]int{
-		"/x": 200, "/go/x": 200, "/admin/x": 403,
+		"/x": 200, "/go/x": 200, "/admin/x": adminStatus,
 		"/admin/../x": 400, "/admin/users/bob%2f..%2f..%2f..%2fx": 400, "/admin/%2e%2E/x": 400, "/x/..;/admin": 400, "/x/..%5cadmin": 400,
 		"/./x": 400, "/admin/../go/x": 400,
 	} {
