@@ -9,7 +9,7 @@ SLOWEST  = | $(GO) run ./e2e/slowest
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist run lint lint-workflows test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools clean
+.PHONY: build dist run lint lint-workflows vulncheck test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools clean
 
 build: ## the static binary
 	$(BUILD) -o cohort ./cmd/cohort
@@ -29,6 +29,9 @@ lint:
 
 lint-workflows: ## the GitHub Actions workflows; separate from lint because it downloads and builds actionlint
 	CGO_ENABLED=0 $(GO) run -trimpath github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 .github/workflows/*.yml
+
+vulncheck: ## known vulnerabilities in the code that the binary calls; needs the internet
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./cmd/cohort
 
 test: ## the quick tier: needs only Go
 	$(GO) test ./...

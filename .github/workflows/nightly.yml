@@ -47,3 +47,17 @@ jobs:
       - name: Provide the docker-compose command
         run: printf '#!/bin/sh\nexec docker compose "$@"\n' | sudo install /dev/stdin /usr/local/bin/docker-compose
       - run: sudo --preserve-env=CI env "PATH=$PATH" make compose-test
+
+  vulncheck:
+    name: make vulncheck
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true
+      - run: make vulncheck

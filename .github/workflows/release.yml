@@ -27,6 +27,7 @@ jobs:
           go-version: "1.26"
           check-latest: true
           cache: false # a release is built from source only
+      - run: make vulncheck
       - run: make dist VERSION="$GITHUB_REF_NAME"
       - name: Create the draft
         env:
