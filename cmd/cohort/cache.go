@@ -34,7 +34,7 @@ const maxValueBytes = 1<<20 + 1
 type cacheOptions struct {
 	api.CacheRequest
 	from string // file to read the value from
-	raw  bool   // print the value without a trailing newline
+	raw  bool   // print the exact value, without a trailing newline
 }
 
 func (c *cli) cacheCommand() *cobra.Command {
@@ -61,7 +61,7 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 		}
 		switch v.name {
 		case "get":
-			verb.Flags().BoolVar(&opts.raw, "raw", false, "print the value without a trailing newline")
+			verb.Flags().BoolVar(&opts.raw, "raw", false, "print the exact value, without a trailing newline; control characters are escaped only on a terminal")
 			fallthrough
 		case "exists":
 			verb.Flags().BoolVar(&opts.Local, "local", false, "read this node's copy, which may be stale")
@@ -162,7 +162,9 @@ func (c *cli) showItem(cmd *cobra.Command, opts cacheOptions, a api.CacheRespons
 	case opts.Verb != "get":
 		return nil
 	}
-	if !opts.raw {
+	if opts.raw {
+		out = dataOutput(out)
+	} else {
 		a.Value = append(a.Value, '\n')
 	}
 	_, err := out.Write(a.Value) // bypass tabwriter to preserve tabs and spaces

@@ -45,7 +45,7 @@ the same options and applications as the input, and 2 otherwise.`,
 					fmt.Fprintf(cmd.ErrOrStderr(), "%s:%d: %s: %s: %s\n", args[0], r.Line, r.Option, r.Action, r.Reason)
 				}
 				if output == "" {
-					fmt.Fprint(cmd.OutOrStdout(), result.Text) // bypass tabwriter, since values may contain tabs
+					fmt.Fprint(dataOutput(cmd.OutOrStdout()), result.Text) // bypass tabwriter, since values may contain tabs
 				}
 			})
 			switch {

@@ -13,7 +13,8 @@ import (
 	"unicode"
 )
 
-// console serializes the output of "cohort dev" and optionally colors it.
+// console serializes the output of "cohort dev" and optionally colors it. Colors must bypass escapingWriter, so text
+// from the nodes is escaped before it is colored.
 type console struct {
 	mu       sync.Mutex
 	out      io.Writer
@@ -30,13 +31,13 @@ type heldLine struct {
 // newConsole returns a console that writes to out. It uses color if out is a terminal and NO_COLOR is not set
 // (no-color.org).
 func newConsole(out io.Writer) *console {
-	return &console{out: out, useColor: asTerminal(out) != nil && os.Getenv("NO_COLOR") == ""}
+	return &console{out: unescaped(out), useColor: asTerminal(out) != nil && os.Getenv("NO_COLOR") == ""}
 }
 
 func (s *console) printf(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	fmt.Fprintf(s.out, format, args...)
+	fmt.Fprintf(escapingWriter{s.out}, format, args...)
 }
 
 // logf prints a log line, or keeps it while the logs are held. Warnings, errors and crashes are important.
@@ -130,7 +131,7 @@ func (f *logPrinter) flush() {
 func (f *logPrinter) show(line []byte) {
 	r, ok := parseRecord(line)
 	if !ok {
-		text := strings.TrimSpace(string(line))
+		text := escapeControls(strings.TrimSpace(string(line)))
 		if text == "" {
 			return
 		}
@@ -175,9 +176,9 @@ func parseRecord(line []byte) (r logRecord, ok bool) {
 		case key == "level" && r.level == "":
 			r.level = text
 		case key == "msg" && r.message == "":
-			r.message = text
+			r.message = escapeControls(text)
 		default:
-			r.attrs = append(r.attrs, logAttr{fmt.Sprint(key), formatAttrValue(value)})
+			r.attrs = append(r.attrs, logAttr{escapeControls(fmt.Sprint(key)), escapeControls(formatAttrValue(value))})
 		}
 	}
 	return r, r.message != ""

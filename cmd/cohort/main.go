@@ -36,11 +36,13 @@ func run(args []string) int {
 	}
 	ctx, watcher := watchShutdownSignals(ctx, signals)
 	defer watcher.stop()
+	root.SetOut(escapingWriter{os.Stdout})
+	root.SetErr(escapingWriter{os.Stderr})
 	root.SetArgs(escapeNegativeNumbers(root, args))
 	err := root.ExecuteContext(ctx)
 	if err != nil {
 		stderr := logger.Stderr(nil) // a stalled reader of stderr must not prevent the exit
-		printError(stderr, err)
+		printError(escapingWriter{stderr}, err)
 		stderr.Close() // never fails
 	}
 	return exitCode(err)

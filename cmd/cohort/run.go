@@ -186,7 +186,7 @@ func newLogger(w io.Writer, cfg *config.Config) *slog.Logger {
 		opts.Level = slog.LevelDebug
 	}
 	if cfg.LogJSON {
-		return slog.New(slog.NewJSONHandler(w, opts))
+		return slog.New(slog.NewJSONHandler(escapingWriter{w}, opts)) // unlike the text handler, it passes DEL and C1 controls
 	}
 	return slog.New(slog.NewTextHandler(w, opts))
 }

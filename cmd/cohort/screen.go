@@ -22,14 +22,19 @@ const (
 
 // asTerminal returns w as a file if it is a terminal that supports control sequences, and nil otherwise.
 func asTerminal(w io.Writer) *os.File {
+	if w = unescaped(w); !isTerminal(w) || os.Getenv("TERM") == "dumb" {
+		return nil
+	}
+	return w.(*os.File)
+}
+
+func isTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
-	if !ok || os.Getenv("TERM") == "dumb" {
-		return nil
+	if !ok {
+		return false
 	}
-	if _, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS); err != nil {
-		return nil
-	}
-	return f
+	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
+	return err == nil
 }
 
 // screen shows text that fills a terminal's window.
@@ -90,7 +95,7 @@ func (s *screen) draw(text string) error {
 }
 
 // fitText returns exactly height rows of at most width characters, and marks where it cut text. It replaces control
-// characters, which can come from a daemon.
+// characters, which can come from a daemon, because the screen bypasses escapingWriter.
 func fitText(text string, width, height int) []string {
 	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	if len(lines) > height && height > 1 {

@@ -1,0 +1,61 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// escapingWriter escapes the control characters in everything that is written to it, so that text from daemons, clients
+// and peers cannot send commands to the operator's terminal. It wraps the standard output and error of every command.
+// Each write must end at a character boundary.
+type escapingWriter struct{ io.Writer }
+
+func (w escapingWriter) Write(p []byte) (int, error) {
+	if _, err := io.WriteString(w.Writer, escapeControls(string(p))); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// unescaped returns the writer that w wraps if w is an escapingWriter, and w otherwise.
+func unescaped(w io.Writer) io.Writer {
+	if e, ok := w.(escapingWriter); ok {
+		return e.Writer
+	}
+	return w
+}
+
+// dataOutput returns the writer for data that a file or pipe must receive unchanged. A terminal still gets it escaped.
+func dataOutput(w io.Writer) io.Writer {
+	if isTerminal(unescaped(w)) {
+		return w
+	}
+	return unescaped(w)
+}
+
+// escapeControls replaces C0 and C1 controls other than newline and tab, DEL, and bidirectional controls with \uXXXX.
+// That is JSON's notation, so JSON output keeps its meaning. Bytes that are not UTF-8 become \xXX, because a terminal
+// may read them as C1 controls.
+func escapeControls(text string) string {
+	var b strings.Builder
+	b.Grow(len(text))
+	for text != "" {
+		r, size := utf8.DecodeRuneInString(text)
+		switch {
+		case r == utf8.RuneError && size == 1:
+			fmt.Fprintf(&b, `\x%02x`, text[0])
+		case unicode.IsControl(r) && r != '\n' && r != '\t', r > unicode.MaxLatin1 && unicode.Is(unicode.Bidi_Control, r):
+			fmt.Fprintf(&b, `\u%04x`, r)
+		default:
+			b.WriteString(text[:size])
+		}
+		text = text[size:]
+	}
+	return b.String()
+}
+
+// escapeField escapes newlines and tabs, which escapingWriter passes, so that a value cannot forge a row or a column.
+var escapeField = strings.NewReplacer("\n", `\u000a`, "\t", `\u0009`).Replace
