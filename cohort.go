@@ -67,7 +67,8 @@ type Node struct {
 // If the configuration is invalid, the error has one line per problem, each with its location.
 //
 // New also applies the options that affect the whole process (chdir, env, umask, uid and gid) and runs the start-up
-// hooks. Call it once, at the start of main.
+// hooks. It unsets the environment variables that supplied secrets to the configuration. Call it once, at the start of
+// main.
 func New(args ...string) (*Node, error) {
 	path := ""
 	if len(args) > 0 && !strings.HasPrefix(args[0], "--") {

@@ -207,7 +207,8 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	gatewayCfg := cfg.Gateway
+	gatewayCfg, protected := cfg.Gateway, protectedFiles(cfg)
+	gatewayCfg.Static.Protected, gatewayCfg.CGI.Protected = protected, protected
 	gatewayCfg.MaxDescriptors, gatewayCfg.MaxIdleUpstreamConns = n.descriptors.gateway, n.descriptors.idleUpstreams
 	if n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(gatewayCfg)), n.log.With("component", "gateway")); err != nil {
 		return nil, err
@@ -215,13 +216,16 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if cfg.Cluster.Bind != "" {
 		n.locks = lock.NewCluster(cfg.WebDAV.LocalLockCheck())
 	}
-	if err = n.openShares(); err != nil {
+	if err = n.openShares(protected); err != nil {
 		return nil, err
 	}
 	if n.mules, err = newMuleService(cfg.Mules, deps.Embedding.Mules, n.upgrader.pending, n.log); err != nil {
 		return nil, err
 	}
 	if n.router, err = n.compileRules(); err != nil {
+		return nil, err
+	}
+	if err = n.completeProtected(protected); err != nil {
 		return nil, err
 	}
 	n.notices = append(n.notices, pythonNotices...)

@@ -6,17 +6,22 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/router"
 )
 
 // openShares builds the WebDAV server, if any share is configured, and registers it for the WebDAV modifier.
-func (n *Node) openShares() (err error) {
+func (n *Node) openShares(protected *pathutil.Protected) (err error) {
 	n.lockManager = n.newLockManager()
 	if len(n.cfg.WebDAV.Mounts) == 0 {
 		return nil
 	}
 	d := webdav.Deps{Locks: n.lockManager, Clustered: n.locks != nil, ContentType: n.handlers.ContentType, Log: n.log.With("component", "webdav")}
+	d.IsProtected = func(path string) bool {
+		_, overlaps := protected.Overlap(path)
+		return overlaps || protected.ContainsPath(path)
+	}
 	n.shares, err = webdav.New(n.cfg.WebDAV, d)
 	if err == nil {
 		n.handlers.RegisterModifier(gateway.ModifierWebDAV, n.serveShare)

@@ -95,6 +95,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		if s.published != nil {
 			c.published = append(c.published, publishedValue{i, s.passes, s.published})
 		}
+		rt.secretFiles = append(rt.secretFiles, s.secretFiles...)
 		rt.strippedHeaders = append(rt.strippedHeaders, s.strippedHeaders...)
 		rt.canonicalPaths = rt.canonicalPaths || s.canonicalPaths
 		rt.hasDenyRule = rt.hasDenyRule || name == "route" && s.access == accessDeny
@@ -126,6 +127,7 @@ type RuleScope struct {
 	groups          bool // a template of the rule uses $0 to $9
 	maskGroups      bool // the action needs the decodedMask of the capture groups
 	notices         []string
+	secretFiles     []string
 	errs            []error
 	readVars        []string // variables that the rule reads and that requests do not supply
 	setVars         []string

@@ -36,6 +36,13 @@ func (s *RuleScope) parseFileTemplate(text string) func(r *Request) (string, err
 	}
 }
 
+// AddSecretFiles records that the rule reads secrets, such as passwords or keys, from these files. The node never serves
+// them. Empty paths are ignored.
+func (s *RuleScope) AddSecretFiles(paths ...string) { s.secretFiles = append(s.secretFiles, paths...) }
+
+// SecretFiles returns the paths that the rules have passed to [RuleScope.AddSecretFiles].
+func (rt *Router) SecretFiles() []string { return rt.secretFiles }
+
 // countDotDot returns the number of ".." segments in a file name.
 func countDotDot(name string) (n int) {
 	if !strings.Contains(name, "..") {

@@ -58,6 +58,7 @@ type Router struct {
 	host                 string
 	log                  *slog.Logger
 	notices              []string
+	secretFiles          []string
 	observer             Observer                     // may be nil
 	onError              func(*Request, RequestError) // may be nil
 	setFileHeaders       func(http.Header, string)    // may be nil

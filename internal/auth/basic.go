@@ -70,6 +70,7 @@ func buildHtpasswd(realm, arg string, s *router.RuleScope, hashSem *semaphore) (
 	if err != nil {
 		return nil, err
 	}
+	s.AddSecretFiles(path)
 	read := func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, maxCost) }
 	h := &htpasswdBackend{denyAllBackend{realm}, common, path, router.WatchFile(path, read), hashSem}
 	table, err := h.file.Value()

@@ -63,9 +63,6 @@ func (p *apiParser) setListen(e entry) error {
 }
 
 func (p *apiParser) setToken(e entry) error {
-	if _, found := firstUnresolved(e.value); found {
-		return errors.New("the token contains a reference that is not defined")
-	}
 	return p.addToken(e, e.value)
 }
 
@@ -105,6 +102,7 @@ func (p *apiParser) setTokenFile(e entry) error {
 	if info.Mode()&0o044 != 0 {
 		p.notice(e.position, "api-token-file: %s is readable by other users; run chmod 600 on it", e.value)
 	}
+	p.config.addSecretFile(e.value)
 	empty := true
 	for i, line := range strings.Split(string(data), "\n") {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {

@@ -15,6 +15,8 @@ type controlBlock struct {
 	loop   []string // for: the value of %(_) in each iteration; nil for an if
 	item   *string  // if: the value of %(_), or nil
 	nested int      // depth of nested blocks, which are errors
+
+	origins []origin // if: where item came from
 }
 
 // expand returns the entries that one line inside the block produces.
@@ -23,18 +25,25 @@ func (b *controlBlock) expand(e entry) []entry {
 	case b.loop != nil:
 		derived := make([]entry, 0, len(b.loop))
 		for _, item := range b.loop {
-			derived = append(derived, withItem(e, item))
+			origins := b.opener.origins
+			if b.opener.key == "for-readline" {
+				origins = []origin{{file: b.opener.value, text: item}}
+			}
+			derived = append(derived, withItem(e, item, origins))
 		}
 		return derived
 	case !b.active:
 		return nil
 	case b.item != nil:
-		e = withItem(e, *b.item)
+		e = withItem(e, *b.item, b.origins)
 	}
 	return []entry{e}
 }
 
-func withItem(e entry, item string) entry {
+func withItem(e entry, item string, origins []origin) entry {
+	if strings.Contains(e.value, "%(_)") {
+		e.origins = withOrigins(e.origins, origins...)
+	}
 	e.value = strings.ReplaceAll(e.value, "%(_)", item)
 	return e
 }

@@ -20,9 +20,9 @@ func (p *clusterParser) options() []option {
 		{name: "cluster-advertise", help: "IP:PORT: address at which other nodes reach this node", group: groupCluster, defaultText: "the value of cluster", set: setAddress(&c.Cluster.Advertise, false)},
 		{name: "cluster-join", help: "HOST:PORT,...: addresses of other nodes to contact; every node can use the same list", group: groupCluster, kind: kindAddressList, set: p.setJoin},
 		{name: "cluster-expect", help: "N: total number of nodes. A new cluster bootstraps when this many have found each other, and a legion needs a majority of them by default", group: groupCluster, set: setInt(&c.Cluster.Expect, 1, 1000)},
-		{name: "cluster-secret", help: "TEXT: shared secret that authenticates nodes, at least 32 characters; required unless the cluster address is loopback, where the user's nodes share a generated one. `cohort secret` generates one", group: groupCluster, slot: "secret", mask: maskAll, set: setSecret(&c.Cluster.Secret)},
+		{name: "cluster-secret", help: "TEXT: shared secret that authenticates nodes, at least 32 characters; required unless the cluster address is loopback, where the user's nodes share a generated one. `cohort secret` generates one", group: groupCluster, slot: "secret", mask: maskAll, set: setString(&c.Cluster.Secret)},
 		{name: "cluster-secret-file", help: "FILE: read cluster-secret from this file, which should be readable only by its owner", group: groupCluster, slot: "secret", set: p.setSecretFile(&c.Cluster.Secret)},
-		{name: "cluster-old-secret", help: "TEXT: a second accepted secret, for rotating the cluster secret (see running.md)", group: groupCluster, slot: "old-secret", mask: maskAll, set: setSecret(&c.Cluster.OldSecret)},
+		{name: "cluster-old-secret", help: "TEXT: a second accepted secret, for rotating the cluster secret (see running.md)", group: groupCluster, slot: "old-secret", mask: maskAll, set: setString(&c.Cluster.OldSecret)},
 		{name: "cluster-old-secret-file", help: "FILE: read cluster-old-secret from this file, which should be readable only by its owner", group: groupCluster, slot: "old-secret", set: p.setSecretFile(&c.Cluster.OldSecret)},
 		{name: "cluster-name", help: "NAME: name of the cluster; it is an input to key derivation", group: groupCluster, defaultText: "cohort", set: setName(&c.Cluster.Name)},
 		{name: "cluster-role", help: "voter|client: a client does not vote and stores no Raft log", group: groupCluster, defaultText: "voter", set: setChoice(&c.Cluster.Client, "voter", "client")},
@@ -79,6 +79,7 @@ func (p *clusterParser) readSecretFile(e entry, secret *string) error {
 		p.notice(e.position, "%s: %s is readable by other users; run chmod 600 on it", e.key, e.value)
 	}
 	*secret = value
+	p.config.addSecretFile(e.value)
 	return nil
 }
 

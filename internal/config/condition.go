@@ -99,7 +99,23 @@ func (pp *preprocessor) conditionDirective(c condition, not bool) func(*sourceFi
 			pp.fail(e.position, fmt.Errorf("%s: %w", e.key, err))
 		}
 		s.block = &controlBlock{opener: e, active: err == nil && matched != not, item: item}
+		if name, _, _ := strings.Cut(e.value, "="); item != nil {
+			s.block.origins = pp.itemOrigins(c, name, *item)
+		}
 	}
+}
+
+// itemOrigins returns the origins of item, the value that the condition c has found for name.
+func (pp *preprocessor) itemOrigins(c condition, name, item string) []origin {
+	switch c.name {
+	case "env":
+		return []origin{{variable: name, text: item}}
+	case "opt":
+		if i := slices.IndexFunc(pp.entries, func(e entry) bool { return e.key == name }); i >= 0 {
+			return pp.entries[i].origins
+		}
+	}
+	return nil
 }
 
 // splitHelp splits the help text into the "ARGUMENT: " prefix, if any, and the description.

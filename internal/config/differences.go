@@ -70,7 +70,9 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 			return "applies only to the Python application, unlike in uWSGI; relative paths in routing rules and cgi do not depend on it"
 		}
 	case "mount":
-		if !has.manageScriptName && slices.ContainsFunc(ld.parsers.python.mounts, func(m pythonMount) bool { return m.entry == e && m.Prefix != "" }) {
+		if !has.manageScriptName && slices.ContainsFunc(ld.parsers.python.mounts, func(m pythonMount) bool {
+			return m.entry.position == e.position && m.entry.key == e.key && m.entry.value == e.value && m.Prefix != ""
+		}) {
 			return "the application is selected by the path, and its prefix moves from PATH_INFO to SCRIPT_NAME; uWSGI does this only with manage-script-name = true"
 		}
 	case "cgi":

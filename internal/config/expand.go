@@ -13,7 +13,9 @@ import (
 func (pp *preprocessor) expandReferences(entries []entry) []entry {
 	for _, pass := range pp.expanders(entries) {
 		for i, e := range entries {
+			pass.origins = e.origins
 			entries[i].value = pass.expand(e, e.value)
+			entries[i].origins = pass.origins
 		}
 	}
 	return entries
@@ -30,7 +32,8 @@ func (pp *preprocessor) expanders(entries []entry) iter.Seq2[int, *referenceExpa
 // envExpander returns the pass that replaces $(NAME) with an environment variable. References to unset variables are
 // left unchanged.
 func (pp *preprocessor) envExpander() *referenceExpander {
-	return pp.newExpander("$(", func(e entry, name string) (string, bool) {
+	s := pp.newExpander("$(")
+	s.lookup = func(e entry, name string) (string, bool) {
 		if key, ok := keyOfVariable(name); ok {
 			pp.used[key] = true // not an unknown option
 		}
@@ -38,13 +41,18 @@ func (pp *preprocessor) envExpander() *referenceExpander {
 		if !found && pp.warnIfUndefined(e, name) {
 			pp.noticeOnce("$("+name, e.position, "environment variable %s is not set; $(%s) is left unexpanded", name, name)
 		}
+		if found {
+			s.addOrigins(origin{variable: name, text: value})
+		}
 		return value, found
-	})
+	}
+	return s
 }
 
 // fileExpander returns the pass that replaces @(FILE) with the contents of the file, without the final newline.
 func (pp *preprocessor) fileExpander() *referenceExpander {
-	return pp.newExpander("@(", func(e entry, file string) (string, bool) {
+	s := pp.newExpander("@(")
+	s.lookup = func(e entry, file string) (string, bool) {
 		if strings.Contains(file, "://") {
 			pp.failOnce("@("+file, e.position, fmt.Errorf("%s: %s %w", syntax.Label(e.key), truncate(file), errURL))
 			return "", false
@@ -55,27 +63,30 @@ func (pp *preprocessor) fileExpander() *referenceExpander {
 			return "", false
 		}
 		text = strings.TrimSuffix(strings.TrimSuffix(text, "\n"), "\r")
+		s.addOrigins(origin{file: file, text: text})
 		return text, true
-	})
+	}
+	return s
 }
 
 // placeholderExpander returns the pass that replaces %(name) with the first value of the key name, wherever it appears.
 // Command-line values take precedence over files. References to undefined names are left unchanged.
 func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander {
-	first := make(map[string]string, len(entries))
+	first := make(map[string]entry, len(entries))
 	for _, fromCommandLine := range []bool{true, false} {
 		for _, e := range entries {
 			if _, found := first[e.key]; !found && e.fromCommandLine() == fromCommandLine {
-				first[e.key] = e.value
+				first[e.key] = e
 			}
 		}
 	}
+	names := pp.newExpander("%(")
 	lookup := func(name string) (string, bool) {
 		pp.used[name] = true
-		value, found := first[name]
-		return value, found
+		definition, found := first[name]
+		names.addOrigins(definition.origins...)
+		return definition.value, found
 	}
-	names := pp.newExpander("%(", nil)
 	names.lookup = func(e entry, name string) (string, bool) {
 		if strings.Contains(name, " ") {
 			return evalArithmetic(name, func(operand string) (string, bool) {
@@ -109,14 +120,24 @@ type referenceExpander struct {
 	*preprocessor
 	prefix        string // "$(", "@(" or "%("
 	lookup        func(e entry, name string) (string, bool)
-	cache         map[string]string
+	cache         map[string]expansion
+	origins       []origin        // of the value that is being expanded
 	inProgress    map[string]bool // names being expanded, for cycle detection
 	insertedBytes int             // total size of all substitutions
 }
 
-func (pp *preprocessor) newExpander(open string, raw func(e entry, name string) (string, bool)) *referenceExpander {
-	return &referenceExpander{preprocessor: pp, prefix: open, lookup: raw, cache: map[string]string{}, inProgress: map[string]bool{}}
+// expansion is the fully expanded value of a reference.
+type expansion struct {
+	value   string
+	origins []origin
 }
+
+// newExpander returns an expander whose lookup the caller must set.
+func (pp *preprocessor) newExpander(open string) *referenceExpander {
+	return &referenceExpander{preprocessor: pp, prefix: open, cache: map[string]expansion{}, inProgress: map[string]bool{}}
+}
+
+func (s *referenceExpander) addOrigins(more ...origin) { s.origins = withOrigins(s.origins, more...) }
 
 // expand replaces every reference in value, innermost first. Errors are reported at the position of e.
 func (s *referenceExpander) expand(e entry, value string) string {
@@ -177,8 +198,9 @@ func closingParen(value string, start, end int) int {
 
 // resolve returns the fully expanded value of name, and whether name is defined.
 func (s *referenceExpander) resolve(e entry, name string) (string, bool) {
-	if value, found := s.cache[name]; found {
-		return value, true
+	if known, found := s.cache[name]; found {
+		s.addOrigins(known.origins...)
+		return known.value, true
 	}
 	if s.inProgress[name] {
 		s.failOnce("endless "+name, e.position, fmt.Errorf("%s: %s%s) refers to itself", syntax.Label(e.key), s.prefix, truncate(name)))
@@ -190,25 +212,16 @@ func (s *referenceExpander) resolve(e entry, name string) (string, bool) {
 	}
 	s.inProgress[name] = true
 	defer delete(s.inProgress, name)
+	outer := s.origins
+	s.origins = nil
+	defer func() { s.origins = withOrigins(outer, s.origins...) }()
 	value, found := s.lookup(e, name)
 	if !found {
 		return "", false
 	}
 	value = s.expand(e, value)
-	s.cache[name] = value
+	s.cache[name] = expansion{value, s.origins}
 	return value, true
-}
-
-// firstUnresolved returns the first $(NAME) or %(name) reference that remains in an expanded value.
-func firstUnresolved(value string) (reference string, found bool) {
-	for _, open := range []string{"$(", "%("} {
-		if _, rest, ok := strings.Cut(value, open); ok {
-			if name, _, closed := strings.Cut(rest, ")"); closed && syntax.IsName(name) {
-				return open + name + ")", true
-			}
-		}
-	}
-	return "", false
 }
 
 func quoteName(s string) string {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -39,15 +40,89 @@ func (p *legionParser) setForward(e entry) error {
 	return nil
 }
 
-// checkForwards rejects each forward that would connect to a forwarding listener while this node is lord.
-func (c *Config) checkForwards() error {
-	host := StandaloneHost
-	if c.Cluster.Bind != "" {
-		host = cmp.Or(c.Cluster.Advertise, c.Cluster.Bind)
-		if h, _, err := net.SplitHostPort(host); err == nil {
-			host = h
+// lordHost returns the host that forwards connect to while this node is lord, as it is configured.
+func (c *Config) lordHost() string {
+	if c.Cluster.Bind == "" {
+		return StandaloneHost
+	}
+	return hostOf(cmp.Or(c.Cluster.Advertise, c.Cluster.Bind))
+}
+
+func hostOf(addr string) string {
+	if host, _, err := net.SplitHostPort(addr); err == nil {
+		return host
+	}
+	return addr
+}
+
+// nodeAddresses returns the IP addresses that this node may have as a member, and those of the peers that cluster-join
+// gives by address. If the node selects its address at startup, every global address of the machine counts.
+func (c *Config) nodeAddresses() (own, peers []netip.Addr) {
+	parse := func(host string) (netip.Addr, bool) {
+		if host == "localhost" {
+			host = StandaloneHost
+		}
+		ip, err := netip.ParseAddr(host)
+		return ip.Unmap().WithZone(""), err == nil && !ip.IsUnspecified()
+	}
+	for _, peer := range c.Cluster.Join {
+		if ip, ok := parse(hostOf(peer)); ok {
+			peers = append(peers, ip)
 		}
 	}
+	if ip, ok := parse(c.lordHost()); ok {
+		return []netip.Addr{ip}, peers
+	}
+	local, _ := net.InterfaceAddrs() // on error only the peers are known
+	for _, a := range local {
+		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
+			own = append(own, p.Addr())
+		}
+	}
+	return own, peers
+}
+
+// noticeTrustedForwards reports each forward that leads to a listener which trusts the nodes' addresses. Forwarded
+// connections come from those addresses, so every client of the forward gets that trust.
+func (ld *loader) noticeTrustedForwards() {
+	c := ld.config
+	if len(c.Forwards) == 0 {
+		return
+	}
+	own, peers := c.nodeAddresses()
+	nodes := slices.Concat(own, peers)
+	proxy := slices.IndexFunc(nodes, func(ip netip.Addr) bool { return c.Router.TrustedProxies.Trusts(ip.String()) })
+	for _, f := range c.Forwards {
+		leadsTo := func(addr string) bool {
+			listener := tcpforward.Config{Addr: addr}
+			return listener.Accepts(c.lordHost(), f.Port) || slices.ContainsFunc(own, func(ip netip.Addr) bool { return listener.Accepts(ip.String(), f.Port) })
+		}
+		notice := func(where, consequence string) {
+			at, err := ld.locateError(fmt.Errorf("%s: legion-forward: port %d is the listener at %s, %s", f.Where, f.Port, where, consequence), ld.seen["legion-forward"])
+			ld.notice(at, "%v", err)
+		}
+		for _, l := range c.Gateway.Listen {
+			switch {
+			case !leadsTo(l.Addr), l.ToHTTPS:
+			case l.Protocol != "":
+				notice(l.Where, "which trusts every peer, so clients of the forward can forge request variables such as REMOTE_ADDR; admit only your proxy to "+f.Addr)
+			case l.ProxyProtocol || c.Gateway.ProxyProtocol:
+				notice(l.Where, "which trusts the PROXY protocol header, so clients of the forward can forge their address; admit only your proxy to "+f.Addr)
+			case proxy >= 0:
+				notice(l.Where, fmt.Sprintf("and trusted-proxies includes the node address %s, so clients of the forward can forge X-Forwarded-For; remove the nodes from trusted-proxies, or admit only your proxy to %s", nodes[proxy], f.Addr))
+			}
+		}
+		for _, m := range c.Memcached {
+			if i := slices.IndexFunc(nodes, m.Allows); i >= 0 && leadsTo(m.Addr) {
+				notice(m.Where, fmt.Sprintf("which allows the node address %s, so every client that reaches %s can read and change the cache", nodes[i], f.Addr))
+			}
+		}
+	}
+}
+
+// checkForwards rejects each forward that would connect to a forwarding listener while this node is lord.
+func (c *Config) checkForwards() error {
+	host := c.lordHost()
 	var errs []error
 	for _, f := range c.Forwards {
 		for _, to := range c.Forwards {

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -85,7 +84,7 @@ func (p *legionParser) setLegion(e entry) error {
 		return fmt.Errorf("valor %d is out of range (0 to %d)", n, maxValor)
 	}
 	if !derived {
-		if err := cmp.Or(checkCipher(cipher), checkSecret(secret)); err != nil {
+		if err := checkCipher(cipher); err != nil {
 			return err
 		}
 	}
@@ -151,9 +150,6 @@ func (p *legionParser) cutLegion(value string) (*legion.Config, string, error) {
 
 func (p *legionParser) setLegionOldSecret(e entry) error {
 	l, value, err := p.cutLegion(e.value)
-	if err == nil {
-		err = checkSecret(value)
-	}
 	if err != nil {
 		return err
 	}

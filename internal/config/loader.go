@@ -84,6 +84,7 @@ func (ld *loader) steps() []func([]entry) []entry {
 		ld.includeInherited,
 		ld.hoistEarlyEntries,
 		ld.expandReferences,
+		ld.recordSecretOrigins,
 		ld.dropOverridden,
 		ld.dropNumberComments,
 	}
@@ -122,6 +123,10 @@ func (ld *loader) apply(o option, e entry) {
 		ld.fail(e.position, fmt.Errorf("%s: missing value: expected %s", e.key, o.argument()))
 		return
 	}
+	if err := o.checkSecrets(e); err != nil {
+		ld.fail(e.position, fmt.Errorf("%s: %w", e.key, err))
+		return
+	}
 	hint := ""
 	if strings.Contains(e.value, " ;") || strings.Contains(e.value, " #") {
 		hint = "; inline comments are part of the value, so put the comment on its own line"
@@ -131,10 +136,12 @@ func (ld *loader) apply(o option, e entry) {
 	}
 }
 
+const defaultDataParent = "cohort-data"
+
 // defaultDataDir returns the data directory to use if the data option is not set: ./cohort-data/NODE if it exists,
 // otherwise $COHORT_DATA if set, otherwise ./cohort-data/NODE.
 func (ld *loader) defaultDataDir() string {
-	dir := "." + string(filepath.Separator) + filepath.Join("cohort-data", ld.config.Node)
+	dir := "." + string(filepath.Separator) + filepath.Join(defaultDataParent, ld.config.Node)
 	envDir, given := ld.env("COHORT_DATA")
 	if _, err := os.Stat(dir); given && envDir != "" && err != nil {
 		return envDir

@@ -52,7 +52,7 @@ var (
 	ldapPassword = regexp.MustCompile(`(\bldapauth(?:-next)?:.*?\bbindpw=)(?:\\.|[^;\\])*`)
 	headerLine   = regexp.MustCompile(`(?i)((?:authorization|cookie):\s*)\S.*`)
 	userInURL    = regexp.MustCompile(`(://[^/@:\s]*:)[^/@\s]+@`)
-	basicauth    = regexp.MustCompile(`(basicauth(?:-next)?:[^,]*,[^,/:\s][^,:]*:).+`)
+	basicauth    = regexp.MustCompile(`(basicauth(?:-next)?:[^,]*,[^:]*:).+`)
 )
 
 // MaskCommand returns a shell command with apparent passwords and tokens redacted. The detection is heuristic.
@@ -60,10 +60,13 @@ func MaskCommand(command string) string { return maskPasswords(command) }
 
 // maskPasswords redacts text that looks like a password in a routing rule or a command.
 func maskPasswords(value string) string {
+	return alarm.Mask(headerLine.ReplaceAllString(maskLogins(value), "${1}"+redacted), redacted)
+}
+
+// maskLogins redacts the passwords in login actions and URLs.
+func maskLogins(value string) string {
 	value = radiusSecret.ReplaceAllString(value, "${1}"+redacted)
 	value = ldapPassword.ReplaceAllString(value, "${1}"+redacted)
-	value = headerLine.ReplaceAllString(value, "${1}"+redacted)
-	value = alarm.Mask(value, redacted)
 	value = userInURL.ReplaceAllString(value, "${1}"+redacted+"@")
 	return basicauth.ReplaceAllString(value, "${1}"+redacted)
 }

@@ -43,6 +43,8 @@ type Process struct {
 	FIFO                []string // master FIFOs for one-letter commands; the first is active at startup
 	TouchReload         []string // touching one of these files reloads the configuration
 	TouchStop           []string // touching one of these files shuts the node down
+
+	SecretEnv []string // names of the variables that supplied secrets; they are unset before Env is applied
 }
 
 // processOptions returns the option definitions for credentials, environment, pidfiles and process control.
@@ -140,6 +142,7 @@ func (p *processParser) setEnvDir(e entry) error {
 	if err != nil {
 		return err
 	}
+	p.config.addSecretFile(e.value) // applications commonly get their passwords this way
 	for _, f := range files {
 		if strings.HasPrefix(f.Name(), ".") || strings.Contains(f.Name(), "=") {
 			continue

@@ -40,24 +40,6 @@ func setName(p *string) func(entry) error {
 	}
 }
 
-// setSecret returns a setter for a secret. Its errors never contain the secret.
-func setSecret(p *string) func(entry) error {
-	return func(e entry) error {
-		if err := checkSecret(e.value); err != nil {
-			return err
-		}
-		*p = e.value
-		return nil
-	}
-}
-
-func checkSecret(value string) error {
-	if reference, found := firstUnresolved(value); found {
-		return fmt.Errorf("%s is not defined, and an unexpanded reference cannot be used as a secret", reference)
-	}
-	return nil
-}
-
 func setAddress(p *string, emptyHost bool) func(entry) error {
 	return func(e entry) error {
 		if err := checkHostPort(e.value, emptyHost); err != nil {

@@ -46,7 +46,7 @@ func (p *gatewayParser) setSubscribe(e entry) (err error) {
 		}
 	}
 	if len(fields) > 2 {
-		if s.Key, err = subscription.ReadKey(fields[2]); err != nil {
+		if s.Key, err = p.readSigningKey(fields[2]); err != nil {
 			return err
 		}
 	}
@@ -74,7 +74,7 @@ func (p *gatewayParser) setSubscribe2(e entry) error {
 		case "modifier2":
 			s.Server.Modifier2, err = parseByte(kv.value)
 		case "sign":
-			s.Key, err = subscription.ReadKey(kv.value)
+			s.Key, err = p.readSigningKey(kv.value)
 		default:
 			err = fmt.Errorf("unknown key %s; valid keys are server, key, addr, weight, modifier1, modifier2 and sign", quoteName(kv.key))
 		}
@@ -83,6 +83,15 @@ func (p *gatewayParser) setSubscribe2(e entry) error {
 		}
 	}
 	return p.subscribe(e, s)
+}
+
+// readSigningKey loads the key that DIGEST:FILE names.
+func (p *gatewayParser) readSigningKey(text string) (*subscription.Key, error) {
+	key, err := subscription.ReadKey(text)
+	if _, file, _ := strings.Cut(text, ":"); err == nil {
+		p.config.addSecretFile(file)
+	}
+	return key, err
 }
 
 func parseByte(text string) (uint8, error) {

@@ -34,6 +34,8 @@ func (ld *loader) validate() {
 	ld.reportAll(c.checkForwardAddresses(), ld.seen["legion-forward"], failedAt)
 	ld.reportAll(c.WebDAV.Check(), ld.seen["webdav-mount"], failedAt)
 	ld.noticeSandboxedStaticDirs()
+	ld.noticeStaticDirsInData()
+	ld.noticeTrustedForwards()
 	for _, err := range flattenErrors(c.allListeners().CheckCertValidity()) {
 		at, err := ld.locateError(err, ld.seen["http-socket"])
 		ld.notice(at, "%v", err)

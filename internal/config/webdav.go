@@ -73,21 +73,28 @@ func (p *webdavParser) setShare(e entry) error {
 // noticeSandboxedStaticDirs reports static directories that overlap a writable share, because a site that is published
 // this way cannot run its scripts.
 func (ld *loader) noticeSandboxedStaticDirs() {
-	dirs := slices.Clone(ld.config.Gateway.Static.CheckDirs)
-	for _, m := range ld.config.Gateway.Static.Maps {
-		dirs = append(dirs, m.Dir)
-	}
-	within := func(dir, path string) bool {
-		rest, err := filepath.Rel(dir, path)
-		return err == nil && filepath.IsLocal(rest)
-	}
 	for _, share := range ld.config.WebDAV.WritableDirs() {
-		for _, dir := range dirs {
+		for _, dir := range ld.config.staticDirs() {
 			if abs, err := filepath.Abs(dir); err == nil && (within(share, abs) || within(abs, share)) {
 				ld.notice(ld.seen["webdav-mount"], "webdav-mount: the writable share %s overlaps the static directory %s; its files are sent with Content-Security-Policy: sandbox, so browsers do not run their scripts", share, dir)
 			}
 		}
 	}
+}
+
+// staticDirs returns the directories of check-static and static-map.
+func (c *Config) staticDirs() []string {
+	dirs := slices.Clone(c.Gateway.Static.CheckDirs)
+	for _, m := range c.Gateway.Static.Maps {
+		dirs = append(dirs, m.Dir)
+	}
+	return dirs
+}
+
+// within reports whether path is dir or is below it.
+func within(dir, path string) bool {
+	rest, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(rest)
 }
 
 func addLine(p *[]webdav.OptionValue) func(entry) error {

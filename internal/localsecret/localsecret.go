@@ -42,9 +42,20 @@ func Load(dataDir string) (Secret, error) {
 	return s, nil
 }
 
+// SharedFile returns the path of the secret in the user's state directory, or "" if it does not exist.
+func SharedFile() string {
+	dir := stateDir(os.Geteuid(), os.Getenv, homeOf)
+	if dir == "" || !exists(sharedFile(dir)) {
+		return ""
+	}
+	return sharedFile(dir)
+}
+
+func sharedFile(stateDir string) string { return filepath.Join(stateDir, "cohort", fileName) }
+
 func load(stateDir, dataDir string, uid int) (s Secret, err error) {
 	s.Path = filepath.Join(dataDir, fileName)
-	if shared := filepath.Join(stateDir, "cohort", fileName); !exists(s.Path) && stateDir != "" && ensure(shared) == nil {
+	if shared := sharedFile(stateDir); !exists(s.Path) && stateDir != "" && ensure(shared) == nil {
 		s.Path, s.Shared = shared, true
 	} else if err := ensure(s.Path); err != nil {
 		return s, fmt.Errorf("%w; make the data directory writable, or set cluster-secret-file", err)

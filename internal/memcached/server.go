@@ -48,6 +48,11 @@ type Config struct {
 	MaxConns int // default MaxConns
 }
 
+// Allows reports whether clients may connect from addr.
+func (c Config) Allows(addr netip.Addr) bool {
+	return addr.IsLoopback() || slices.ContainsFunc(c.Allow, func(n netip.Prefix) bool { return n.Contains(addr) })
+}
+
 // Store executes the encoded operations of package cache.
 type Store interface {
 	Do(ctx context.Context, op []byte) (op.Result, error)
@@ -121,8 +126,7 @@ func (s *Server) allows(peer net.Addr) bool {
 	case *net.UnixAddr:
 		return true
 	case *net.TCPAddr:
-		addr := peer.AddrPort().Addr().WithZone("").Unmap()
-		return addr.IsLoopback() || slices.ContainsFunc(s.cfg.Allow, func(n netip.Prefix) bool { return n.Contains(addr) })
+		return s.cfg.Allows(peer.AddrPort().Addr().WithZone("").Unmap())
 	}
 	return false
 }

@@ -33,7 +33,8 @@ type State struct {
 
 // Apply sets the working directory, environment, umask and user of the process according to cfg, and runs the start-up
 // hooks between these steps. It binds the client listeners before it drops privileges. It may make paths in cfg
-// absolute. Unless the process is root, programs no longer inherit its capabilities afterwards.
+// absolute. Unless the process is root, programs no longer inherit its capabilities afterwards. It unsets the variables
+// that supplied secrets, so that no program inherits them, however it is started.
 //
 // Apply changes process-wide state, so nothing else may be running yet. resumed is true after an in-place upgrade; the
 // start-up hooks have then already run, and only those that change the directory are repeated.
@@ -54,6 +55,10 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if len(chdirSteps.Asap)+len(chdirSteps.AsRoot)+len(chdirSteps.AsUser) > 0 {
 		makePathsAbsolute(cfg)
 	}
+	s.env = map[string]*string{}
+	if err := s.changeEnv(p.SecretEnv); err != nil { // before the first program starts
+		return s, err
+	}
 	runner := newHookRunner(cfg, log)
 	if err := runner.Run(ctx, steps.Asap); err != nil {
 		return s, err
@@ -61,21 +66,7 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if err := Chdir(cfg); err != nil {
 		return s, err
 	}
-	s.env = map[string]*string{}
-	for _, v := range p.Env {
-		name, value, ok := strings.Cut(v, "=")
-		if _, seen := s.env[name]; !seen {
-			s.env[name] = nil
-			if old, had := os.LookupEnv(name); had {
-				s.env[name] = &old
-			}
-		}
-		if ok {
-			err = errors.Join(err, os.Setenv(name, value))
-		} else {
-			err = errors.Join(err, os.Unsetenv(name))
-		}
-	}
+	err = s.changeEnv(p.Env)
 	s.umask = -1
 	if p.Umask >= 0 {
 		s.umask = syscall.Umask(p.Umask)
@@ -95,6 +86,25 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 		err = runner.Run(ctx, steps.AsUser)
 	}
 	return s, err
+}
+
+// changeEnv sets each NAME=VALUE and unsets each NAME, and records the original values.
+func (s *State) changeEnv(changes []string) (err error) {
+	for _, v := range changes {
+		name, value, ok := strings.Cut(v, "=")
+		if _, seen := s.env[name]; !seen {
+			s.env[name] = nil
+			if old, had := os.LookupEnv(name); had {
+				s.env[name] = &old
+			}
+		}
+		if ok {
+			err = errors.Join(err, os.Setenv(name, value))
+		} else {
+			err = errors.Join(err, os.Unsetenv(name))
+		}
+	}
+	return err
 }
 
 // newHookRunner returns a runner for the hooks that run before the node exists.

@@ -52,19 +52,21 @@ type Deps struct {
 	Locks       lock.Manager             // nil: private in-memory locks
 	Clustered   bool                     // other nodes share Locks, so lock keys use share prefixes instead of directories
 	ContentType func(name string) string // returns the media type for a file name, or ""; may be nil
+	IsProtected func(path string) bool   // reports files that a followed symlink must not lead to; may be nil
 	Log         *slog.Logger             // nil discards logs
 }
 
 // mount is the runtime state of one share.
 type mount struct {
 	Mount
-	prefix     string // no trailing slash; empty matches every path
-	escaped    string // prefix, percent-encoded
-	readOnly   bool
-	props      string
-	links      string
-	clusterKey string // lock key of the share's root, the same on every node
-	quota      int64  // in bytes; 0 means unlimited
+	isProtected func(path string) bool
+	prefix      string // no trailing slash; empty matches every path
+	escaped     string // prefix, percent-encoded
+	readOnly    bool
+	props       string
+	links       string
+	clusterKey  string // lock key of the share's root, the same on every node
+	quota       int64  // in bytes; 0 means unlimited
 
 	mu      sync.Mutex
 	tree    *shareFS
@@ -97,7 +99,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 		s.hasQuotas = s.hasQuotas || quota > 0 || len(s.cfg.HomeQuotas) > 0
 		s.mounts = append(s.mounts, &mount{
 			Mount: m, prefix: prefix, escaped: string(appendEscaped(nil, prefix)), readOnly: readOnly,
-			props: s.cfg.Props, links: s.cfg.Symlinks, clusterKey: s.cfg.clusterKey(m.Dir), quota: quota,
+			props: s.cfg.Props, links: s.cfg.Symlinks, clusterKey: s.cfg.clusterKey(m.Dir), quota: quota, isProtected: deps.IsProtected,
 		})
 	}
 	slices.SortStableFunc(s.mounts, func(a, b *mount) int { return len(b.prefix) - len(a.prefix) })
@@ -136,6 +138,7 @@ func (m *mount) open() (*shareFS, error) {
 	if err != nil {
 		return nil, err
 	}
+	t.isProtected = m.isProtected
 	if !m.readOnly {
 		t.probe()
 	}

@@ -25,6 +25,7 @@ type shareFS struct {
 	caseInsensitive bool // the file system is case-insensitive
 	xattr           bool // the file system supports extended attributes
 	info            fs.FileInfo
+	isProtected     func(path string) bool // see Deps.IsProtected
 
 	probed bool // caseInsensitive and xattr have been verified
 }
@@ -76,7 +77,11 @@ func (t *shareFS) resolve(name string, last bool) (string, error) {
 	case linksDeny:
 		return name, t.rejectSymlinks(name)
 	case linksFollow:
-		return t.evalSymlinks(name, last)
+		at, err := t.evalSymlinks(name, last)
+		if err == nil && t.isProtected != nil && t.isProtected("/"+at) {
+			return "", errSymlinkDenied
+		}
+		return at, err
 	}
 	return name, nil
 }

@@ -55,6 +55,7 @@ func New(args string, s *router.RuleScope) (auth.Authenticator, error) {
 	if _, ok := keys["loglevel"]; ok {
 		s.Noticef("%s: loglevel= is ignored; all authentication backends log logins in the same way", s.Name)
 	}
+	s.AddSecretFiles(keys["bindpw_file"], keys["keytab"], keys["key"])
 	d := &ldapBackend{realm: realm}
 	d.BackendOptions, err = auth.ParseBackendOptions(keys)
 	if err := errors.Join(err, d.parseSearchOptions(keys), d.parseGroupOptions(keys), d.parsePoolOptions(keys, s)); err != nil {

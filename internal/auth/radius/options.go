@@ -53,7 +53,7 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	b = &Backend{}
+	b = &Backend{secretFiles: []string{opts["secret_file"], opts["key"]}}
 	if b.BackendOptions, err = auth.ParseBackendOptions(opts); err != nil {
 		return nil, nil, err
 	}

@@ -25,6 +25,7 @@ func build(args string, s *router.RuleScope) (auth.Authenticator, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.AddSecretFiles(b.secretFiles...)
 	for _, n := range notices {
 		s.Noticef("%s: %s", s.Name, n)
 	}
@@ -36,7 +37,8 @@ func build(args string, s *router.RuleScope) (auth.Authenticator, error) {
 type Backend struct {
 	auth.BackendOptions
 	ruleOptions
-	servers []*radiusServer
+	servers     []*radiusServer
+	secretFiles []string
 }
 
 // Scheme implements auth.Authenticator.

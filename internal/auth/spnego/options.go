@@ -52,6 +52,7 @@ func newBackend(args string, local *LocalReplayCache, shared ReplayCache) (*Back
 		return nil, err
 	}
 	path := keytabPath(opts)
+	b.keytabFile = path
 	b.keytab = router.WatchFile(path, func(text []byte) (serviceKeys, error) { return loadServiceKeys(path, text, b.service, b.weak) })
 	if _, err := b.keytab.Value(); err != nil {
 		return nil, fmt.Errorf("keytab: %w", err)

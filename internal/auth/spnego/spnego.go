@@ -23,6 +23,7 @@ func Registry(s *auth.Stack, shared ReplayCache, plaintextAddrs []string) router
 		if err != nil {
 			return nil, err
 		}
+		scope.AddSecretFiles(b.keytabFile)
 		if len(plaintextAddrs) > 0 {
 			scope.Noticef("%s: %s is HTTP without TLS, so an eavesdropper can steal and use a client's Kerberos token; use https-socket or a TLS-terminating proxy", scope.Name, strings.Join(plaintextAddrs, ", "))
 		}
@@ -40,6 +41,7 @@ type Backend struct {
 	acceptor
 	realm          string // required client realm; "" accepts any that the KDC trusts
 	stripRealm     bool   // omit the realm from REMOTE_USER
+	keytabFile     string
 	keytab         *router.WatchedFile[serviceKeys]
 	replays        ReplayCache     // local to this node
 	shared         ReplayCache     // cluster-wide; nil on a standalone node

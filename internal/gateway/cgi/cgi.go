@@ -30,6 +30,8 @@ type Config struct {
 	Env        []string      // extra environment variables, as NAME=VALUE
 	Unset      []string      // variables to remove from the script's environment
 	Safe       []string      // directories that symlinks may point into, besides the script directory
+
+	Protected *pathutil.Protected // files that are never run; an interpreter such as PHP would print them
 }
 
 // Dir maps the URL paths under a prefix to a directory of scripts or to a single script.

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/capability"
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
 	"github.com/cohortd/cohort/router"
@@ -30,6 +31,10 @@ const defaultPath = "/usr/local/bin:/usr/bin:/bin"
 // execute runs a script in its own process group and relays its response. The group is killed if the client disconnects
 // or the script produces no output within the timeout. execute returns after the script has exited.
 func (h *Handler) execute(r *router.Request, c *resolvedScript) {
+	if h.Protected.ContainsPath(c.file) {
+		notFound(r, fmt.Errorf("cgi: %s: %w", c.file, pathutil.ErrProtected))
+		return
+	}
 	body, err := h.spool.Load(r)
 	if err != nil {
 		r.Abort(err)

@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 )
 
 // Files of up to MaxCachedFileSize bytes are cached in memory, together with their header values.
@@ -67,6 +69,7 @@ func (p fileLocation) path() string {
 type fileCache struct {
 	limit     int64
 	untrusted untrustedDirs
+	protected *pathutil.Protected
 	now       func() time.Time
 
 	mu    sync.RWMutex
@@ -95,7 +98,7 @@ func (m *fileCache) lookup(p fileLocation, safe []*rootDir, cacheMiss bool) *fil
 	if h != nil && now.UnixNano()-h.checked.Load() < int64(recheckInterval) {
 		return h.fileEntry
 	}
-	s := readFile(p, safe, now)
+	s := readFile(p, safe, m.protected, now)
 	s.untrusted = s.err == nil && m.untrusted.contain(p.path())
 	if h != nil && h.err == nil && s.err == nil && s.data != nil && h.untrusted == s.untrusted && sameFile(h.info, s.info) && bytes.Equal(h.data, s.data) {
 		h.checked.Store(now.UnixNano())
@@ -142,7 +145,7 @@ var (
 )
 
 // readFile opens the file at p and, if it is small, reads it into memory.
-func readFile(p fileLocation, safe []*rootDir, now time.Time) *fileEntry {
+func readFile(p fileLocation, safe []*rootDir, protected *pathutil.Protected, now time.Time) *fileEntry {
 	var f *os.File
 	var err error
 	if p.root != nil {
@@ -161,6 +164,8 @@ func readFile(p fileLocation, safe []*rootDir, now time.Time) *fileEntry {
 		s.err = errDirectory
 	case !s.info.Mode().IsRegular():
 		s.err = fmt.Errorf("%s: %w", p.name, errNotRegular)
+	case protected.Contains(f, s.info):
+		s.err = fmt.Errorf("%s: %w", p.path(), pathutil.ErrProtected)
 	}
 	if s.err == nil && s.info.Size() <= MaxCachedFileSize {
 		s.data, s.err = readAll(f, s.info.Size())

@@ -37,6 +37,8 @@ type Config struct {
 	Expires       []Expires
 	Precompressed Precompressed
 	CacheBytes    int64 // size of the in-memory file cache in bytes; 0 means 32 MiB, negative disables it
+
+	Protected *pathutil.Protected // files that are never served
 }
 
 // Map maps the URL paths under a prefix to a directory, or one path to a file.
@@ -190,6 +192,8 @@ func (srv *Server) findFile(r *router.Request, p fileLocation) *fileEntry {
 				return file
 			}
 		}
+	case errors.Is(file.err, pathutil.ErrProtected):
+		srv.warn("security: blocked a request for the data directory or a secret file", "file", p.path())
 	case errors.Is(file.err, errOutsideRoot):
 		srv.warn("security: blocked a request for a file outside the static directory", "err", file.err)
 	}

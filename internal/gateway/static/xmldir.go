@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strconv"
 
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -23,10 +25,14 @@ func (srv *Server) xmlDirAction(args string, s *router.RuleScope) (router.Action
 		if err != nil {
 			return notFound(r, err)
 		}
+		if srv.cfg.Protected.ContainsPath(name) {
+			return notFound(r, fmt.Errorf("%s: %w", name, pathutil.ErrProtected))
+		}
 		entries, err := os.ReadDir(name)
 		if err != nil {
 			return notFound(r, err)
 		}
+		entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return srv.cfg.Protected.ContainsPath(name + "/" + e.Name()) })
 		path, _ := r.Var("PATH_INFO")
 		body := xmlListing(path, entries)
 		r.StartResponse(http.StatusOK, "")

@@ -1,0 +1,147 @@
+package pathutil
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// ErrProtected is the error for a file that [Protected] contains. Clients get the response for a missing file.
+var ErrProtected = fmt.Errorf("security: file is in the data directory or holds a secret: %w", fs.ErrNotExist)
+
+// Protected is a set of files and directories that are never served. A nil *Protected is empty.
+//
+// Files are compared by device and inode, so links and bind mounts make no difference. The paths are examined on every
+// call, because a secret file can be created or replaced at any time. The methods are safe for concurrent use once the
+// set is complete.
+type Protected struct {
+	paths  []string
+	keyDir string
+}
+
+// Add adds files, and directories with everything below them. They need not exist. Empty paths are ignored.
+func (p *Protected) Add(paths ...string) {
+	for _, path := range paths {
+		if abs := Abs(path); path != "" && !slices.Contains(p.paths, abs) {
+			p.paths = append(p.paths, abs)
+		}
+	}
+}
+
+// SetKeyDir adds the files named *.key in dir, unless dir is empty.
+func (p *Protected) SetKeyDir(dir string) {
+	if dir != "" {
+		p.keyDir = Abs(dir)
+	}
+}
+
+// ContainsPath reports whether the file that path leads to exists and is protected.
+func (p *Protected) ContainsPath(path string) bool {
+	if p == nil {
+		return false
+	}
+	f, err := os.OpenFile(path, unix.O_PATH, 0)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	return err != nil || p.Contains(f, info)
+}
+
+// Contains reports whether the open file f, which info describes, is protected. It takes the file's location from the
+// kernel, so a symlink that changes after f was opened does not affect the result.
+func (p *Protected) Contains(f *os.File, info fs.FileInfo) bool {
+	if p == nil {
+		return false
+	}
+	protected := statAll(p.paths...)
+	if protected.contain(info) {
+		return true
+	}
+	real, err := os.Readlink("/proc/self/fd/" + strconv.Itoa(int(f.Fd())))
+	if err != nil {
+		return true
+	}
+	real, unlinked := strings.CutSuffix(real, " (deleted)")
+	if unlinked && slices.ContainsFunc(p.paths, func(path string) bool { return resolve(path) == real }) {
+		return true // a secret file that was replaced after f was opened
+	}
+	return p.isKey(real) || p.isKey(f.Name()) || protected.containAncestor(filepath.Dir(real))
+}
+
+func (p *Protected) isKey(path string) bool {
+	if p.keyDir == "" || !strings.HasSuffix(path, ".key") {
+		return false
+	}
+	info, err := os.Stat(path)
+	return err == nil && statAll(filepath.Join(p.keyDir, filepath.Base(path))).contain(info)
+}
+
+// Overlap returns a protected path that is dir, is below it or contains it. Neither needs to exist.
+func (p *Protected) Overlap(dir string) (path string, found bool) {
+	dir = resolve(Abs(dir))
+	for _, path := range p.paths {
+		if isBelow(dir, resolve(path)) || leadsThrough(path, dir) {
+			return path, true
+		}
+	}
+	return p.keyDir, p.keyDir != "" && leadsThrough(p.keyDir, dir)
+}
+
+// leadsThrough reports whether path, or a symlink on the way to it, is dir or is below it.
+func leadsThrough(path, dir string) bool {
+	return isBelow(path, dir) || isBelow(resolve(path), dir)
+}
+
+func isBelow(path, dir string) bool {
+	_, within := Within(dir, path)
+	return within || statAll(dir).containAncestor(path)
+}
+
+// resolve follows the symlinks in the part of an absolute path that exists.
+func resolve(path string) string {
+	real, err := filepath.EvalSymlinks(path)
+	switch {
+	case err == nil:
+		return real
+	case errors.Is(err, fs.ErrNotExist) && path != filepath.Dir(path):
+		return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
+	}
+	return path
+}
+
+// fileSet identifies existing files.
+type fileSet []fs.FileInfo
+
+func statAll(paths ...string) (set fileSet) {
+	for _, path := range paths {
+		if info, err := os.Stat(path); err == nil {
+			set = append(set, info)
+		}
+	}
+	return set
+}
+
+func (s fileSet) contain(info fs.FileInfo) bool {
+	return slices.ContainsFunc(s, func(other fs.FileInfo) bool { return os.SameFile(info, other) })
+}
+
+// containAncestor reports whether path or one of its ancestors is in s.
+func (s fileSet) containAncestor(path string) bool {
+	for ; ; path = filepath.Dir(path) {
+		if info, err := os.Stat(path); err == nil && s.contain(info) {
+			return true
+		}
+		if path == filepath.Dir(path) {
+			return false
+		}
+	}
+}

@@ -1,0 +1,32 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway/pathutil"
+	"github.com/cohortd/cohort/internal/localsecret"
+)
+
+// protectedFiles returns the files that no handler may serve, except those that the rules name.
+func protectedFiles(cfg *config.Config) *pathutil.Protected {
+	p := new(pathutil.Protected)
+	p.Add(cfg.PrivatePaths()...)
+	p.Add(localsecret.SharedFile())
+	p.SetKeyDir(cfg.Gateway.SNIDir.Path)
+	return p
+}
+
+// completeProtected adds the secret files of the compiled rules to p. It rejects a WebDAV share that overlaps p, because
+// clients could also move or delete the directory that holds a protected file.
+func (n *Node) completeProtected(p *pathutil.Protected) error {
+	p.Add(n.router.SecretFiles()...)
+	var errs []error
+	for _, m := range n.cfg.WebDAV.Mounts {
+		if path, found := p.Overlap(m.Dir); found {
+			errs = append(errs, fmt.Errorf("%s: webdav-mount: the share %s would expose %s, which holds the node's data, configuration or secrets; use separate directories", m.Where, m.Dir, path))
+		}
+	}
+	return errors.Join(errs...)
+}
