@@ -43,7 +43,7 @@ func (o origin) supplied(value, masked string) bool {
 
 var (
 	expandable = regexp.MustCompile(`[$@%]\(`)
-	// reference matches $(NAME), %(name), and ${NAME}, which is a common mistake for the first.
+	// reference matches $(NAME), %(name), and ${NAME}, which is often written instead of $(NAME).
 	reference  = regexp.MustCompile(`[$%]\([\w.-]+\)|\$\{\w+\}`)
 	secretName = regexp.MustCompile(`(?i)secret|token|password|(?:api|access|private)[_-]?key`)
 )
