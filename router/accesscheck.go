@@ -14,6 +14,7 @@ const (
 	accessNone      accessKind = iota
 	accessDeny                 // refuses requests without asking for credentials
 	accessNotFound             // responds with 404; becomes accessDeny if the rule selects paths, otherwise accessNone
+	accessLimit                // refuses some of the requests that it counts; becomes accessNone unless the rule selects paths
 	accessLogin                // refuses requests that it cannot authenticate
 	accessLoginNext            // passes requests with rejected credentials to the next rule
 )
@@ -38,6 +39,13 @@ func (s *RuleScope) DeclareAuthentication(next bool) {
 	}
 }
 
+// DeclareLimit marks the rule's action as one that counts requests and may refuse them. The rule's test then matches
+// paths as strictly as that of a rule that denies requests.
+func (s *RuleScope) DeclareLimit() { s.access = accessLimit }
+
+// refuses reports whether a client gains from spelling a path so that the rule does not match.
+func (k accessKind) refuses() bool { return k == accessDeny || k == accessLimit }
+
 // ruleRole is a rule together with what its builder declared about the action.
 type ruleRole struct {
 	Rule
@@ -52,7 +60,7 @@ func accessNotices(rules []ruleRole) (notices []string) {
 	rewrite := slices.IndexFunc(rules, func(u ruleRole) bool { return u.rewritesPath })
 	setURI := slices.IndexFunc(rules, func(u ruleRole) bool { return u.rewritesURI })
 	for i, u := range rules {
-		if u.access == accessNone {
+		if u.access == accessNone || u.access == accessLimit { // a limit may be meant for the rewritten path
 			continue
 		}
 		name, _, _ := strings.Cut(u.Action, ":")

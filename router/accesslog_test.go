@@ -19,14 +19,13 @@ func TestLogFormat(t *testing.T) {
 	} {
 		var log strings.Builder
 		rt, err := New(parseRules(t, "route-run = logvar:item=old", "route-run = logvar:item=x-y", "route-run = setuser:joe", "route-run = addvar:MINE=mine",
-			"route-run = logvar:evil=${HTTP_EVIL}", "route-run = setmodifier1:9"),
-			Config{LogFormat: format, Metrics: []MetricSpec{{Name: "hits", Initial: 7}}}, Builtins(), slog.New(slog.NewTextHandler(&log, nil)))
+			"route-run = logvar:evil=${EVIL}", "route-run = setmodifier1:9"),
+			Config{LogFormat: format, DefaultVars: [][2]string{{"EVIL", "a\nb"}}, Metrics: []MetricSpec{{Name: "hits", Initial: 7}}}, Builtins(), slog.New(slog.NewTextHandler(&log, nil)))
 		if err != nil {
 			t.Fatal(err)
 		}
 		req := httptest.NewRequest("GET", "/a?b", nil)
 		req.Header.Set("User-Agent", "curl")
-		req.Header["Evil"] = []string{"a\nb"}
 		rt.ServeHTTP(httptest.NewRecorder(), req)
 		if !strings.Contains(log.String(), `line="`+want+`"`) && !strings.Contains(log.String(), "line="+want) {
 			t.Errorf("log-format %s writes %s, want %s", format, log.String(), want)

@@ -97,7 +97,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		}
 		rt.strippedHeaders = append(rt.strippedHeaders, s.strippedHeaders...)
 		rt.canonicalPaths = rt.canonicalPaths || s.canonicalPaths
-		rt.hasDenyRule = rt.hasDenyRule || name == "route" && s.access == accessDeny
+		rt.hasDenyRule = rt.hasDenyRule || name == "route" && s.access.refuses()
 		rt.internalCookies = rt.internalCookies || s.internalCookies
 	}
 	if name == "route" {
@@ -170,7 +170,10 @@ func (s *RuleScope) compile(rule Rule) (Action, error) {
 			s.access = accessDeny
 		}
 	}
-	if s.access == accessDeny && s.testsPath {
+	if s.access == accessLimit && !s.testsPath && !s.testsURI {
+		s.access = accessNone
+	}
+	if s.access.refuses() && s.testsPath {
 		test = inEitherPathForm(test, want)
 	}
 	s.passes = passesTest(test, want)

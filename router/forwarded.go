@@ -15,7 +15,7 @@ func (r *Request) applyForwardedVars(forwarded *ForwardedVars) {
 	r.Modifier1, r.Modifier2 = forwarded.Modifier1, forwarded.Modifier2
 	for _, v := range forwarded.Vars {
 		if (v[0] == "PATH_INFO" || v[0] == "SCRIPT_NAME") && hasDotSegment(v[1], decoded) {
-			r.invalidPath = true
+			r.malformed = true
 		}
 		switch {
 		case v[0] == "PATH_INFO":

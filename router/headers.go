@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/textproto"
 	"strings"
+
+	"golang.org/x/net/http/httpguts"
 )
 
 // addHeader builds addheader:Name: value, which appends a response header.
@@ -28,15 +30,7 @@ func addHeader(args string, s *RuleScope) (Action, error) {
 }
 
 // isToken reports whether name is a valid header name (RFC 9110, section 5.6.2).
-func isToken(name string) bool {
-	for _, c := range []byte(name) {
-		letter := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9'
-		if !letter && !strings.ContainsRune("!#$%&'*+-.^_`|~", rune(c)) {
-			return false
-		}
-	}
-	return name != ""
-}
+func isToken(name string) bool { return httpguts.ValidHeaderFieldName(name) }
 
 // delHeader builds delheader:NAME, which removes a response header whether it is set before or after this rule. Headers
 // queued by addheader: are kept.

@@ -1,14 +1,17 @@
 package router
 
 import (
+	"encoding/base64"
+	"errors"
 	"fmt"
-	"net/url"
+	"net/http"
 	"strings"
+	"unicode"
 )
 
-// An Identifier is a Template for a value that the router and the application must agree on, such as an API key.
-// Applications differ in which of several values they use, so an Identifier detects requests that supply more than one.
-// It also decodes query parameters and cookies, so that one value cannot be spelled in many ways.
+// An Identifier is a Template for a value that the router and the application must agree on, such as an API key. It
+// decodes query parameters, cookies and the Authorization header, so that one value cannot be spelled in many ways, and
+// detects requests from which applications would read different values.
 type Identifier struct {
 	Template
 	checks []func(*Request) error
@@ -23,7 +26,8 @@ func (s *RuleScope) ParseIdentifier(src string) Identifier {
 	return id
 }
 
-// Check returns an error if r repeats a header, query parameter or cookie that the template reads.
+// Check returns an error if the application might read another value from r than the template does, for example because
+// r repeats a header, query parameter or cookie.
 func (id Identifier) Check(r *Request) error {
 	for _, check := range id.checks {
 		if err := check(r); err != nil {
@@ -33,14 +37,16 @@ func (id Identifier) Check(r *Request) error {
 	return nil
 }
 
-// addVariable adds the check for a request variable, if it comes from a header. Other spellings of the header's name
-// are rejected even on their own: the router ignores them, but an application may not.
-func (id *Identifier) addVariable(name string) {
+// addVariable adds the checks for a request variable, if it comes from a header, and returns a VarFunc for the value
+// that get reads. Other spellings of the header's name are rejected even on their own: the router ignores them, but an
+// application may not.
+func (id *Identifier) addVariable(name string, get VarFunc) VarFunc {
 	field, isHeader := strings.CutPrefix(name, "HTTP_")
 	if !isHeader && name != "CONTENT_TYPE" {
-		return
+		return get
 	}
-	field = strings.Map(hyphenate, field)
+	field = http.CanonicalHeaderKey(strings.Map(hyphenate, field))
+	id.requireEndToEnd(name, field)
 	id.checks = append(id.checks, func(r *Request) error {
 		if r.HasAddedVar(name) {
 			return nil
@@ -56,6 +62,11 @@ func (id *Identifier) addVariable(name string) {
 		}
 		return nil
 	})
+	if !isAuthorization(field) {
+		return get
+	}
+	id.checks = append(id.checks, func(r *Request) error { return checkCredentials(get(r)) })
+	return func(r *Request) string { return AuthorizationIdentifier(get(r)) }
 }
 
 func hyphenate(c rune) rune {
@@ -65,34 +76,86 @@ func hyphenate(c rune) rune {
 	return c
 }
 
+// requireEndToEnd adds the check that the upstream receives a field as the rules saw it. Proxies remove the headers that
+// Connection names, and some servers merge trailers into the headers.
+func (id *Identifier) requireEndToEnd(variable, field string) {
+	connection := headerVar("Connection")
+	id.checks = append(id.checks, func(r *Request) error {
+		if r.HasAddedVar(variable) {
+			return nil
+		}
+		if _, announced := r.HTTP.Trailer[field]; announced {
+			return fmt.Errorf("%s must not be a trailer", field)
+		}
+		options, _ := r.lookup("HTTP_CONNECTION", connection) // a variable on uwsgi, FastCGI and SCGI listeners
+		for option := range strings.SplitSeq(options, ",") {
+			if sameHeader(strings.TrimSpace(option), field) {
+				return fmt.Errorf("the header Connection must not name %s", field)
+			}
+		}
+		return nil
+	})
+}
+
+// AuthorizationIdentifier returns the text to which an [Identifier] expands a value of the Authorization header: the
+// scheme with only its first letter in upper case, one space, and the credentials.
+func AuthorizationIdentifier(value string) string {
+	value = normalizeAuthorization(trimPadding(value))
+	scheme, credentials, ok := strings.Cut(value, " ")
+	if !ok || scheme == "Basic" || scheme == "Bearer" || !isToken(scheme) {
+		return value
+	}
+	return upperText(scheme[:1]) + lowerText(scheme[1:]) + " " + credentials
+}
+
+// checkCredentials rejects a normalized Authorization value with parts that applications may ignore. Python's base64
+// decoder, for example, skips unknown characters and unused bits.
+func checkCredentials(value string) error {
+	scheme, credentials, _ := strings.Cut(value, " ")
+	switch {
+	case strings.ContainsFunc(value, func(c rune) bool { return c > unicode.MaxASCII }):
+		return errors.New("the credentials must be ASCII")
+	case scheme == "Bearer" && strings.ContainsAny(credentials, " \t"):
+		return errors.New("the bearer token contains white space")
+	case scheme == "Basic":
+		if _, err := strictBase64.DecodeString(credentials); err != nil {
+			return errors.New("the Basic credentials are not canonical base64")
+		}
+	}
+	return nil
+}
+
+var strictBase64 = base64.StdEncoding.Strict()
+
 // pairFormat describes a request variable that holds NAME=VALUE pairs.
 type pairFormat struct {
-	variable, noun, separators string
-	unescape                   func(string) (string, error)
+	variable, noun string
+	field          string // the header that supplies the variable, if any
+	separator      string
+	ambiguous      string // a character that only some applications interpret
+	plusIsSpace    bool
 }
 
 var (
-	queryFormat  = pairFormat{"QUERY_STRING", "query parameter", "&;", url.QueryUnescape} // some applications still split at ;
-	cookieFormat = pairFormat{"HTTP_COOKIE", "cookie", ";", url.PathUnescape}
+	// Some applications still split a query at semicolons.
+	queryFormat = pairFormat{variable: "QUERY_STRING", noun: "query parameter", separator: "&", ambiguous: ";", plusIsSpace: true}
+	// Flask and Django decode backslash escapes: they read "\141bc" as abc.
+	cookieFormat = pairFormat{variable: "HTTP_COOKIE", noun: "cookie", field: "Cookie", separator: ";", ambiguous: `\`}
 )
 
-// addPair adds the check for a query parameter or cookie, and returns a VarFunc for its decoded value.
+// addPair adds the checks for a query parameter or cookie, and returns a VarFunc for its decoded value.
 func (id *Identifier) addPair(f pairFormat, name string) VarFunc {
 	base := baseVar(f.variable)
-	find := func(r *Request) (value string, count int) {
+	find := func(r *Request) (string, error) {
 		text, _ := r.lookup(f.variable, base)
-		for pair := range strings.FieldsFuncSeq(text, func(c rune) bool { return strings.ContainsRune(f.separators, c) }) {
-			if k, v, _ := strings.Cut(pair, "="); strings.EqualFold(f.decode(k), name) {
-				value, count = f.decode(v), count+1
-			}
-		}
-		return value, count
+		return f.find(text, name)
+	}
+	if f.field != "" {
+		id.requireEndToEnd(f.variable, f.field)
 	}
 	id.checks = append(id.checks, func(r *Request) error {
-		if _, count := find(r); count > 1 {
-			return fmt.Errorf("the %s %s is repeated", f.noun, name)
-		}
-		return nil
+		_, err := find(r)
+		return err
 	})
 	return func(r *Request) string {
 		value, _ := find(r)
@@ -100,11 +163,34 @@ func (id *Identifier) addPair(f pairFormat, name string) VarFunc {
 	}
 }
 
-// decode removes surrounding spaces and quotes, and valid percent-encoding.
-func (f pairFormat) decode(text string) string {
-	text = strings.Trim(text, " \t\"")
-	if decoded, err := f.unescape(text); err == nil {
-		return decoded
+// find returns the decoded value of the named pair in text, and an error if applications may disagree about it.
+func (f pairFormat) find(text, name string) (value string, err error) {
+	found := false
+	for part := range strings.SplitSeq(text, f.separator) {
+		for pair := range strings.SplitSeq(part, ";") {
+			k, v, _ := strings.Cut(pair, "=")
+			switch {
+			case !strings.EqualFold(f.decode(k), name):
+				continue
+			case found:
+				err = fmt.Errorf("the %s %s is repeated", f.noun, name)
+			case strings.Contains(part, f.ambiguous):
+				err = fmt.Errorf("the %s %s is ambiguous because of the character %s", f.noun, name, f.ambiguous)
+			}
+			value, found = f.decode(v), true
+		}
 	}
-	return text
+	return value, err
+}
+
+// decode decodes the valid percent escapes, and removes surrounding quotes and white space. Django strips all Unicode
+// white space from the names and values of cookies.
+func (f pairFormat) decode(text string) string {
+	if f.plusIsSpace {
+		text = strings.ReplaceAll(text, "+", " ")
+	}
+	if strings.Contains(text, "%") {
+		text = string(appendDecoded(nil, text, false))
+	}
+	return strings.TrimFunc(text, func(c rune) bool { return c == '"' || unicode.IsSpace(c) })
 }

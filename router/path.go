@@ -59,7 +59,7 @@ func (r *Request) pathForMatching(path string) string {
 // matchesCanonicalPath reports whether the running test sees the canonical form of the path.
 func (r *Request) matchesCanonicalPath() bool { return r.router.canonicalPaths != r.otherPathForm }
 
-// inEitherPathForm wraps the test of a rule that denies requests, so that it yields want if it does so for the path
+// inEitherPathForm wraps the test of a rule that denies or limits requests, so that it yields want if it does so for the path
 // with or without its parameters and alternative separators. Neither form is enough: Tomcat serves /admin;x/ as
 // /admin/, whereas PHP runs /uploads/a;.php as a script.
 func inEitherPathForm(test Condition, want bool) Condition {

@@ -53,7 +53,7 @@ type Request struct {
 
 	otherPathForm bool // see inEitherPathForm
 	uncounted     bool // set by donotcount:
-	invalidPath   bool // a front-end web server sent a path variable with a dot segment
+	malformed     bool // see normalizeRequest; also set if a front-end web server sent a path variable with a dot segment
 
 	responseState
 }
@@ -79,6 +79,7 @@ func (r *Request) runDeferred() {
 func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
 	r.router, r.HTTP, r.started = rt, req, time.Now()
 	r.Modifier1, r.Modifier2 = rt.modifier1, rt.modifier2
+	r.malformed = !normalizeRequest(req)
 	rt.stripHeaders(req.Header)
 	delete(req.Header, "Proxy") // httpoxy: CGI libraries would use HTTP_PROXY as their outgoing proxy (CVE-2016-5385)
 	r.cookies = rt.extractInternalCookies(req.Header)

@@ -46,7 +46,7 @@ type Router struct {
 	serverNameFromHost   bool // take SERVER_NAME from the Host header
 	keepSlashes          bool // leave %2f encoded in PATH_INFO
 	canonicalPaths       bool // see RuleScope.RequireCanonicalPaths
-	hasDenyRule          bool // a rule of the route chain is of kind accessDeny
+	hasDenyRule          bool // a rule of the route chain is of kind accessDeny or accessLimit
 	exportCert           bool // provide the client certificate as HTTPS_CC
 	vars                 [][2]string
 	proxies              forwarded.Proxies
@@ -128,7 +128,7 @@ func (rt *Router) runProtected(r *Request, stage func(*Request)) (complete bool)
 
 func (rt *Router) handle(r *Request) {
 	switch {
-	case r.invalidPath || rt.invalidTarget(r.HTTP):
+	case r.malformed || rt.invalidTarget(r.HTTP):
 		r.StartResponse(http.StatusBadRequest, "")
 		r.WriteString(ReasonPhrase(http.StatusBadRequest)) // a write error means that the client disconnected
 	case rt.request.run(r) != Break:

@@ -77,8 +77,6 @@ func (s *RuleScope) requestVar(name string) VarFunc {
 	base := baseVar(name)
 	if base == nil {
 		s.readVars = append(s.readVars, name)
-	} else if s.identifier != nil {
-		s.identifier.addVariable(name)
 	}
 	if s.inCondition && name == "PATH_INFO" {
 		return func(r *Request) string {
@@ -86,10 +84,14 @@ func (s *RuleScope) requestVar(name string) VarFunc {
 			return r.pathForMatching(value)
 		}
 	}
-	return func(r *Request) string {
+	get := func(r *Request) string {
 		value, _ := r.lookup(name, base)
 		return value
 	}
+	if base != nil && s.identifier != nil {
+		return s.identifier.addVariable(name, get)
+	}
+	return get
 }
 
 // Constant returns the template's text and true if it contains no capture groups or variables. Builders use it to

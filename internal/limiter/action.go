@@ -90,6 +90,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 	if !s.BeforeHandler() {
 		return nil, errors.New("this chain runs too late to refuse a request; use a route rule, with refund-on= to count only some statuses")
 	}
+	s.DeclareLimit()
 	if where := s.UnreachableAfter(); where != "" {
 		s.Noticef("limit:%s never runs, because no request gets past the rule at %s; move it before that rule", args, where)
 	}
@@ -199,7 +200,7 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	}
 	l.forwarded.ServeHTTP(discardResponse{}, req)
 	if !call.done {
-		return Decision{}, fmt.Errorf("%w: cannot derive a key from the forwarded request", ErrInvalid)
+		return Decision{}, fmt.Errorf("%w: the forwarded request is malformed, or its path has a dot segment", ErrInvalid)
 	}
 	return l.decideOnce(ctx, call.charges)
 }

@@ -34,7 +34,7 @@ func (lim *limit) resolve(key Key) (identity, netip.Addr, error) {
 			return identity{}, netip.Addr{}, fmt.Errorf("%w: the key is not an IP address", ErrInvalid)
 		}
 	}
-	return identity{namespace: variableNamespace, text: key.Value}, netip.Addr{}, nil
+	return lim.variableIdentity(key.Value), netip.Addr{}, nil
 }
 
 // Check debits cost from all of the comma-separated limits, or from none. A cost of 0 selects each limit's constant

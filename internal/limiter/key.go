@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/router"
 )
 
 // addressVariable is the client address in a key= template.
@@ -56,6 +57,15 @@ func (d *Definition) addressIdentity(addr netip.Addr, text string) identity {
 		bits = d.IPv6Prefix
 	}
 	return identity{namespace: addressNamespace, prefix: netip.PrefixFrom(addr, bits).Masked()}
+}
+
+// variableIdentity returns the identity of a key that was given to the admin API. An Authorization value may be spelled
+// in any way that a request could spell it.
+func (d *Definition) variableIdentity(text string) identity {
+	if d.Key == "${HTTP_AUTHORIZATION}" {
+		text = router.AuthorizationIdentifier(text)
+	}
+	return identity{namespace: variableNamespace, text: text}
 }
 
 func (d *Definition) exempts(addr netip.Addr) bool {
