@@ -60,21 +60,30 @@ func ParseToken(text string) (Token, error) {
 // Access determines what clients on the network may do. The zero value denies every request that needs a token.
 type Access struct {
 	Tokens []Token
-	// TrustsProxy reports whether peer, an http.Request.RemoteAddr, may use forward-auth without a token. It may be nil.
-	TrustsProxy func(peer string) bool
 	// Dashboard serves GET and HEAD requests for / and /assets/, which need no token. It must serve only static files.
 	// It may be nil.
 	Dashboard http.Handler
 }
 
-// tokenScope returns the scope of the request's bearer token, or 0. It compares fixed-size digests with all tokens, so
-// its duration reveals neither a token's content or length nor which token matched.
-func (a Access) tokenScope(r *http.Request) Scope {
-	scheme, secret, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+// proxyTokenHeader carries the token of a forward-auth subrequest, as its whole value.
+const proxyTokenHeader = "Cohort-Token"
+
+// bearerToken returns the token in the Authorization header, or "".
+func bearerToken(h http.Header) string {
+	scheme, secret, _ := strings.Cut(h.Get("Authorization"), " ")
 	if !strings.EqualFold(scheme, "Bearer") {
+		return ""
+	}
+	return strings.TrimLeft(secret, " ")
+}
+
+// tokenScope returns the scope of a token, or 0. It compares fixed-size digests with all tokens, so its duration
+// reveals neither a token's content or length nor which token matched.
+func (a Access) tokenScope(secret string) Scope {
+	if secret == "" {
 		return 0
 	}
-	digest := sha256.Sum256([]byte(strings.TrimLeft(secret, " ")))
+	digest := sha256.Sum256([]byte(secret))
 	scope := 0
 	for _, t := range a.Tokens {
 		scope = subtle.ConstantTimeSelect(subtle.ConstantTimeCompare(digest[:], t.Digest[:]), int(t.Scope), scope)
@@ -82,15 +91,27 @@ func (a Access) tokenScope(r *http.Request) Scope {
 	return min(Scope(scope), ScopeAdmin)
 }
 
-// authenticate returns the scope of a network client for one route. It removes a token from r, so that a rate limit
-// cannot use it as a key. The Authorization header of a proxy's subrequest belongs to the proxy's client, and is kept.
+// authenticate returns the scope of a network client for one route. The client's address grants nothing, because a
+// proxy may also pass on the requests of its own clients.
 func (a Access) authenticate(r *http.Request, rt route) Scope {
-	if rt.public || rt.openToProxies && a.TrustsProxy != nil && a.TrustsProxy(r.RemoteAddr) {
+	switch {
+	case rt.public:
 		return rt.scope
+	case rt.forProxies:
+		return a.tokenScope(strings.Join(r.Header[proxyTokenHeader], ", ")) // no token contains a space
 	}
-	scope := a.tokenScope(r)
-	r.Header.Del("Authorization")
-	return scope
+	return a.tokenScope(bearerToken(r.Header))
+}
+
+// writeDenial responds with err, the result of authorize. If the route does not take a bearer token, it names the
+// header that the route does take.
+func (rt route) writeDenial(w http.ResponseWriter, granted Scope, err error) {
+	if !rt.forProxies || granted > 0 {
+		writeError(w, err)
+		return
+	}
+	w.Header().Set("WWW-Authenticate", proxyTokenHeader+` realm="cohort"`)
+	writeJSON(w, http.StatusUnauthorized, &Error{Unauthorized, "missing or invalid token: the proxy must send the header " + proxyTokenHeader + ": TOKEN"})
 }
 
 // authorize returns an error unless granted includes required. what names the operation.

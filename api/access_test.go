@@ -10,13 +10,11 @@ import (
 	"testing"
 )
 
-const trustedPeer = "10.0.0.1:4000"
-
-// testAccess has the tokens read-secret, use-secret and admin-secret, and trusts trustedPeer. Its dashboard
+// testAccess has the tokens read-secret, use-secret and admin-secret. Its dashboard
 // has every file whose name does not contain "missing".
 func testAccess(t *testing.T) Access {
 	t.Helper()
-	a := Access{TrustsProxy: func(peer string) bool { return peer == trustedPeer }}
+	a := Access{}
 	a.Dashboard = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.Contains(r.URL.Path, "missing") {
 			http.NotFound(w, r)
@@ -34,7 +32,7 @@ func testAccess(t *testing.T) Access {
 	return a
 }
 
-// sendAs sends a request from an untrusted peer with the token of the named scope, or with none if scope is empty.
+// sendAs sends a request with the bearer token of the named scope, or with none if scope is empty.
 func sendAs(h http.Handler, scope, method, path, body string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	if scope != "" {
@@ -50,7 +48,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 	const read, use, admin, nobody = "read use admin", "use admin", "admin", ""
 	permitted := map[string]string{
 		"/v1/status": read, "/metrics": read, "/livez": read, "/readyz": read, "/v1/limits": read,
-		"/v1/cache": use, "/v1/limits/{name}/check": use, "/v1/forward-auth/{name}": use + " proxy",
+		"/v1/cache": use, "/v1/limits/{name}/check": use, "/v1/forward-auth/{name}": use,
 		"/v1/limits/top": admin, "/v1/limits/{name}/show": admin, "/v1/limits/{name}/reset": admin,
 		"/v1/limits/{name}/set": admin, "/v1/limits/{name}/unset": admin,
 		"/v1/drain": admin, "/v1/legions/{name}/step-down": admin, "/v1/members/{name}/forget": admin,
@@ -58,7 +56,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/backup":               admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
 		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
 		"/v1/events": read, "/v1/daemons": read, "/v1/daemons/{name}/logs": admin, "/v1/daemons/{name}/restart": admin,
-		"/v1/legions/{name}/lord":   read + " anonymous wrong proxy",
+		"/v1/legions/{name}/lord":   read + " anonymous wrong",
 		"/v1/upgrade":               nobody,
 		"/v1/members/{name}/status": nobody, "/v1/members/{name}/reload": nobody, "/v1/leave": admin,
 		"/v1/token": read, "/v1/limits/counts": read, "/v1/members/{name}/drain": admin,
@@ -78,17 +76,19 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		if !ok {
 			t.Errorf("%s is not listed in this test", rt.path)
 		}
-		for _, client := range []string{"anonymous", "wrong", "proxy", "read", "use", "admin"} {
+		for _, client := range []string{"anonymous", "wrong", "read", "use", "admin"} {
 			r := httptest.NewRequest(rt.method, strings.Replace(rt.path, "{name}", "x", 1), nil)
 			want := http.StatusUnauthorized
 			switch client {
-			case "proxy":
-				r.RemoteAddr = trustedPeer
 			case "read", "use", "admin":
 				want = http.StatusForbidden
 				fallthrough
 			case "wrong":
-				r.Header.Set("Authorization", "Bearer "+client+"-secret")
+				if strings.HasPrefix(rt.path, "/v1/forward-auth/") {
+					r.Header.Set("Cohort-Token", client+"-secret")
+				} else {
+					r.Header.Set("Authorization", "Bearer "+client+"-secret")
+				}
 			}
 			if strings.Contains(clients, client) {
 				want = http.StatusOK
@@ -169,7 +169,7 @@ func TestAuthorizationHeaderForms(t *testing.T) {
 		"": 0, "Bearer": 0, "Bearer ": 0, "use-secret": 0, "Basic use-secret": 0, "Bearer use-secre": 0,
 		"Bearer use-secrets": 0, "Bearer USE-SECRET": 0, "Bearer use:use-secret": 0,
 	} {
-		if got := access.tokenScope(&http.Request{Header: http.Header{"Authorization": {header}}}); got != want {
+		if got := access.tokenScope(bearerToken(http.Header{"Authorization": {header}})); got != want {
 			t.Errorf("Authorization: %s has the scope %s, want %s", header, got, want)
 		}
 	}
@@ -228,7 +228,7 @@ func FuzzParseToken(f *testing.F) {
 			return
 		}
 		name, secret, _ := strings.Cut(text, ":")
-		got := Access{Tokens: []Token{token}}.tokenScope(&http.Request{Header: http.Header{"Authorization": {"Bearer " + secret}}})
+		got := Access{Tokens: []Token{token}}.tokenScope(bearerToken(http.Header{"Authorization": {"Bearer " + secret}}))
 		if got.String() != name || got < ScopeRead || got > ScopeAdmin {
 			t.Errorf("ParseToken(%q) authenticates with the scope %s", text, got)
 		}
@@ -263,16 +263,28 @@ func (fakeLimiter) ResetID(context.Context, string, string) error      { return 
 func (fakeLimiter) Set(context.Context, string, LimitSetRequest) error { return nil }
 func (fakeLimiter) Unset(context.Context, string, LimitKey) error      { return nil }
 
-func TestForwardAuthPassesOnlyClientsAuthorizationToLimiter(t *testing.T) {
+func TestForwardAuthTakesItsTokenOnlyFromCohortToken(t *testing.T) {
 	h := NetworkHandler(&fakeNode{}, testAccess(t))
-	if w := sendAs(h, "use", http.MethodGet, "/v1/forward-auth/full", ""); w.Body.String() != "{}" {
-		t.Errorf("with an API token, the limiter received the header %s", w.Body)
-	}
-	r, w := httptest.NewRequest(http.MethodGet, "/v1/forward-auth/full", nil), httptest.NewRecorder()
-	r.RemoteAddr = trustedPeer
-	r.Header.Set("Authorization", "Bearer customer")
-	if h.ServeHTTP(w, r); !strings.Contains(w.Body.String(), "Bearer customer") {
-		t.Errorf("from a trusted proxy, the limiter received the header %s", w.Body)
+	const path, advice = "/v1/forward-auth/full", "Cohort-Token: TOKEN"
+	for _, tt := range []struct {
+		path   string
+		header http.Header
+		status int
+		body   string // of a 429: the whole header that the limiter received
+	}{
+		{path, http.Header{"Cohort-Token": {"use-secret"}}, 429, "{}"},
+		{path, http.Header{"Cohort-Token": {"use-secret"}, "Authorization": {"Bearer customer"}}, 429, `{"Authorization":["Bearer customer"]}`},
+		{path, http.Header{"Cohort-Token": {"read-secret"}, "Authorization": {"Bearer admin-secret"}}, 403, "scope use"},
+		{path, http.Header{"Authorization": {"Bearer admin-secret"}}, 401, advice},
+		{path, http.Header{"Cohort-Token": {"Bearer use-secret"}}, 401, advice},
+		{path, http.Header{"Cohort-Token": {"use-secret", "other"}}, 401, advice},
+		{"/v1/status", http.Header{"Cohort-Token": {"admin-secret"}}, 401, "Authorization: Bearer TOKEN"},
+	} {
+		r, w := httptest.NewRequest(http.MethodGet, tt.path, nil), httptest.NewRecorder()
+		r.Header = tt.header.Clone()
+		if h.ServeHTTP(w, r); w.Code != tt.status || !strings.Contains(w.Body.String(), tt.body) {
+			t.Errorf("%s with %v = %d %s, want %d and %s", tt.path, tt.header, w.Code, w.Body, tt.status, tt.body)
+		}
 	}
 }
 

@@ -249,6 +249,7 @@ func handleForwardAuth(ctx context.Context, r *http.Request, n Node) (any, error
 	if style != "" && style != "nginx" {
 		return nil, &Error{Kind: BadRequest, Message: "unknown style; use style=nginx or omit the parameter"}
 	}
+	r.Header.Del(proxyTokenHeader) // not part of the original request, so a limit must not use it as a key
 	d, err := n.Limiter().CheckForwarded(ctx, r.PathValue("name"), r)
 	if err != nil {
 		return nil, err

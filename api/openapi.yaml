@@ -45,7 +45,10 @@ paths:
     get:
       operationId: forwardAuth
       summary: Count the request that a reverse proxy describes
-      description: Accepts every method. Peers in trusted-proxies need no token.
+      description: Accepts every method. The token is the whole value of Cohort-Token. Authorization belongs to the proxy's
+        client, and a limit may use it as a key.
+      security:
+        - proxyToken: []
       x-scope: use
       parameters:
         - name: name
@@ -115,9 +118,6 @@ paths:
             X-RateLimit-Reset:
               schema: {type: string}
         default: {$ref: '#/components/responses/Error'}
-      security:
-        - token: []
-        - {}
   /v1/limits:
     get:
       operationId: listLimits
@@ -756,6 +756,7 @@ paths:
 components:
   securitySchemes:
     token: {type: http, scheme: bearer}
+    proxyToken: {type: apiKey, in: header, name: Cohort-Token}
   responses:
     Error:
       description: 'An error: 400 bad-request, 401 unauthorized, 403 forbidden, 404 not-found, 409 conflict, 500 failed

@@ -51,12 +51,12 @@ const (
 // route is one API endpoint. Its handle function returns a value to encode as JSON, or an http.Handler that writes the
 // response.
 type route struct {
-	method, path  string // an empty method matches all
-	scope         Scope  // smallest scope that may use the route; without one, every client is denied
-	openToProxies bool   // trusted proxies need no token
-	public        bool   // no client needs a token
-	timeout       time.Duration
-	handle        func(ctx context.Context, r *http.Request, n Node) (any, error)
+	method, path string // an empty method matches all
+	scope        Scope  // smallest scope that may use the route; without one, every client is denied
+	forProxies   bool   // the token is in proxyTokenHeader, because Authorization belongs to the proxy's client
+	public       bool   // no client needs a token
+	timeout      time.Duration
+	handle       func(ctx context.Context, r *http.Request, n Node) (any, error)
 }
 
 // routes returns all endpoints. Keep openapi.yaml in step with it.
@@ -78,7 +78,7 @@ func routes(monitoring http.Handler) []route {
 
 		{method: post, path: "/v1/cache", scope: ScopeUse, timeout: defaultTimeout, handle: handleCache}, // see also cacheScope
 		{method: post, path: "/v1/limits/{name}/check", scope: ScopeUse, timeout: limitTimeout, handle: handleLimitCheck},
-		{path: "/v1/forward-auth/{name}", scope: ScopeUse, openToProxies: true, timeout: limitTimeout, handle: handleForwardAuth},
+		{path: "/v1/forward-auth/{name}", scope: ScopeUse, forProxies: true, timeout: limitTimeout, handle: handleForwardAuth},
 
 		{method: get, path: "/v1/limits/top", scope: ScopeAdmin, timeout: limitTimeout, handle: handleLimitTop},
 		{method: post, path: "/v1/limits/{name}/show", scope: ScopeAdmin, timeout: limitTimeout, handle: handleLimitShow},
@@ -274,7 +274,7 @@ func newHandler(n Node, table []route, authenticate func(*http.Request, route) S
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			granted := authenticate(r, rt)
 			if err := authorize(granted, rt.scope, r.URL.Path); err != nil {
-				writeError(w, err)
+				rt.writeDenial(w, granted, err)
 				return
 			}
 			serve(w, r.WithContext(context.WithValue(r.Context(), scopeKey{}, granted)))

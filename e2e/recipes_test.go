@@ -17,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -29,6 +30,7 @@ import (
 type recipeCluster struct {
 	*testCluster
 	front     string            // address for nginx or Caddy
+	token     string            // with the scope use, if the recipe has an API
 	served    atomic.Int64      // requests that reached the application
 	localizer *strings.Replacer // replaces the page's addresses and paths with those of the test
 }
@@ -40,6 +42,9 @@ func startRecipe(t *testing.T, section string) *recipeCluster {
 	c := &recipeCluster{testCluster: newTestCluster(t, 3, "", nil), front: testenv.FreeAddr(t)}
 	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c.served.Add(1)
+		if token := r.Header.Get("Cohort-Token"); token != "" && token != "forged" {
+			t.Error("the application received the proxy's token")
+		}
 		body, _ := io.ReadAll(r.Body) // the client checks the echo
 		switch r.URL.RawQuery {
 		case "wrong":
@@ -67,6 +72,12 @@ func startRecipe(t *testing.T, section string) *recipeCluster {
 	c.localizer = strings.NewReplacer(pairs...)
 	if usesAPI {
 		c.shell("Forward authentication")
+		tokens, err := os.ReadFile(filepath.Join(c.dir, "tokens"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.token = strings.TrimSpace(strings.TrimPrefix(string(tokens), "use:"))
+		c.localizer = strings.NewReplacer(append(pairs, `"TOKEN"`, `"`+c.token+`"`)...)
 	}
 	writeFile(t, c.file, "[cohort]\n"+c.block(section, "ini"))
 	c.startAll()
@@ -210,7 +221,7 @@ func (c *recipeCluster) checkProxyAdmitsExactlyTheLimit() {
 		return func(i int) *http.Response {
 			forged := fmt.Sprintf("203.0.113.%d", i%256)
 			return postFrom(t, source, url+"?style=nginx", "X-Forwarded-For", forged, "X-Real-IP", forged,
-				"X-Forwarded-Uri", "%", "Authorization", "Bearer a-token-of-the-application")
+				"X-Forwarded-Uri", "%", "Cohort-Token", "forged", "Authorization", "Bearer a-token-of-the-application")
 		}
 	}
 	expectStatuses(t, "a client that forges its address", statusCounts{200: 100, 429: 200}, forger("127.0.0.2"))
@@ -256,6 +267,26 @@ func TestRecipeCaddyForwardAuth(t *testing.T) {
 	c.checkProxyAdmitsExactlyTheLimit()
 }
 
+// A stopped node accepts connections but never responds. The leader is the worst case, because the other nodes cannot
+// respond either until they have elected a new one.
+func TestForwardAuthRecipesSurviveStoppedNode(t *testing.T) {
+	for section, startProxy := range map[string]func(*recipeCluster, string){
+		"nginx auth_request": (*recipeCluster).startNginx,
+		"Caddy forward_auth": (*recipeCluster).startCaddy,
+	} {
+		t.Run(section, func(t *testing.T) {
+			c := startRecipe(t, "Forward authentication")
+			startProxy(c, section)
+			send := func(int) *http.Response { return postFrom(t, "127.0.0.2", "http://"+c.front+"/orders") }
+			expectStatuses(t, "with three nodes", statusCounts{200: 32}, send) // leaves idle connections to the nodes
+			leader := c.leader("cache")
+			leader.signal(syscall.SIGSTOP)
+			defer leader.kill()
+			expectStatuses(t, "with the leader stopped", statusCounts{200: 68, 429: 60}, send)
+		})
+	}
+}
+
 func TestRecipeAPIKeysWithPlans(t *testing.T) {
 	const section = "API keys with plans"
 	c := startRecipe(t, section)
@@ -291,13 +322,8 @@ func TestRecipeApplicationOnAnotherHost(t *testing.T) {
 	const section = "An application on another host"
 	testenv.RequireProgram(t, "curl")
 	c := startRecipe(t, section)
-	tokens, err := os.ReadFile(filepath.Join(c.dir, "tokens"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	env := "TOKEN=" + strings.TrimSpace(strings.TrimPrefix(string(tokens), "use:"))
 	for i := range 12 {
-		out := c.shell(section, env)
+		out := c.shell(section, "TOKEN="+c.token)
 		if want := c.block(section, "json"); i == 0 && strings.Join(strings.Fields(out), "") != strings.TrimSpace(want) {
 			t.Errorf("first response = %s, want %s", out, want)
 		}

@@ -42,7 +42,7 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 }
 
 func (s *apiServer) access() api.Access {
-	return api.Access{Tokens: s.n.cfg.API.Tokens, TrustsProxy: s.n.cfg.Router.TrustedProxies.Trusts, Dashboard: dashboard.Handler()}
+	return api.Access{Tokens: s.n.cfg.API.Tokens, Dashboard: dashboard.Handler()}
 }
 
 // listenOrInherit returns a listener for the inherited socket and closes that file. If inherited is nil, it binds cfg.

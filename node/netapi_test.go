@@ -90,7 +90,7 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 		all, sent := startNetAPI(w), 0
 		expect := func(want int, peer, target string, header ...string) *httptest.ResponseRecorder {
 			t.Helper()
-			r := apiRequest("GET /v1/forward-auth/"+target, "", header...)
+			r := apiRequest("GET /v1/forward-auth/"+target, "", append([]string{"Cohort-Token", "admin-secret"}, header...)...)
 			r.RemoteAddr = peer + ":4000"
 			sent++
 			got := all[sent%3].serveAPI(r)
@@ -113,8 +113,8 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 		if h := expect(200, proxy, "api?style=nginx", xff, "203.0.113.7").Header(); h.Get("X-RateLimit-Remaining") != "9" {
 			t.Errorf("another client got the header %v", h)
 		}
-		expect(401, untrusted, "api", xff, proxy)
-		expect(429, untrusted, "api", xff, "2001:db8::1", "Authorization", "Bearer admin-secret")
+		expect(401, proxy, "api", xff, "203.0.113.7", "Cohort-Token", "") // a trusted proxy needs the token too
+		expect(429, untrusted, "api", xff, "2001:db8::1")
 
 		plan := func(want int, key, method, uri string) {
 			t.Helper()
@@ -122,6 +122,8 @@ func TestForwardAuthDerivesKeyFromForwardedRequest(t *testing.T) {
 		}
 		plan(200, "a", "PUT", "/x")
 		plan(429, "a", "PUT", "/x?y")
+		plan(429, "a\xa0 ", "PUT", "/x")
+		plan(400, "a", "A B", "/x")
 		plan(200, "b", "PUT", "/x")
 		plan(200, "a", "GET", "/x")
 		plan(200, "a", "PUT", "/y")
@@ -226,7 +228,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		node, token, called := all[2], "admin-secret", map[string]bool{}
 		expect := func(want int, line, body string) {
 			t.Helper()
-			r := apiRequest(line, body, "Authorization", "Bearer "+token)
+			r := apiRequest(line, body, "Authorization", "Bearer "+token, "Cohort-Token", token)
 			got := node.serveAPI(r)
 			if got.Code != want {
 				t.Errorf("%s = %d %s, want %d", line, got.Code, got.Body, want)
