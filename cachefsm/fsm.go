@@ -40,6 +40,8 @@ type fsm struct {
 	at         time.Duration
 	cluster    string // cluster ID, once committed
 	restoreErr error  // why the snapshot could not be restored in the background; the state is unusable then
+	// replayed is the last entry that Group.replayLocked has applied ahead of raft. It is 0 once raft has caught up.
+	replayed uint64
 
 	timed   atomic.Bool
 	digests digestLog
@@ -71,12 +73,23 @@ func (o *applyResult) chunk(i int) []op.Result {
 
 // Apply implements raft.FSM. raft calls it for each committed entry, in order.
 func (m *fsm) Apply(l *raft.Log) any {
-	out := &applyResult{}
+	defer m.notify()
 	m.mu.Lock()
-	if m.restoreErr != nil {
-		m.mu.Unlock()
+	defer m.mu.Unlock()
+	switch {
+	case m.restoreErr != nil:
 		return nil
+	case l.Index > m.replayed:
+		return m.applyLocked(l)
+	case l.Index == m.replayed:
+		m.replayed = 0
 	}
+	return &applyResult{} // the entry is from before the reload, so no caller waits for its results
+}
+
+// applyLocked applies one entry. It requires m.mu.
+func (m *fsm) applyLocked(l *raft.Log) *applyResult {
+	out := &applyResult{}
 	if e, ok := op.ParseEntry(l.Data); ok {
 		before := m.at
 		m.at = max(m.at, e.Timestamp)
@@ -88,8 +101,6 @@ func (m *fsm) Apply(l *raft.Log) any {
 		m.timed.Store(m.state.Timed())
 		m.noteApplied(l.Index, before)
 	}
-	m.mu.Unlock()
-	m.notify()
 	return out
 }
 
@@ -213,7 +224,15 @@ type fsmSnapshot struct {
 }
 
 // Snapshot implements raft.FSM. raft calls it between two entries.
-func (m *fsm) Snapshot() (raft.FSMSnapshot, error) { return m.capture(), nil }
+func (m *fsm) Snapshot() (raft.FSMSnapshot, error) {
+	m.mu.RLock()
+	ahead := m.replayed != 0
+	m.mu.RUnlock()
+	if ahead { // raft would label the state with an earlier index, and later apply the entries in between again
+		return nil, raft.ErrNothingNewToSnapshot
+	}
+	return m.capture(), nil
+}
 
 func (m *fsm) capture() *fsmSnapshot {
 	m.mu.Lock() // StateMachine.Read must not run concurrently with StateMachine.Snapshot
@@ -281,6 +300,7 @@ func (m *fsm) decode(r io.Reader) (adopt func(), err error) {
 		adoptState()
 		m.digests.reset()
 		m.cluster, m.at, m.sessions = id, at, sessions
+		m.replayed = 0
 		m.timed.Store(m.state.Timed())
 	}, nil
 }

@@ -82,6 +82,10 @@ type Options struct {
 	// RestoreInBackground makes Open return before the latest snapshot is loaded. Ops and reads wait for it. If it
 	// cannot be loaded, Run fails.
 	RestoreInBackground bool
+	// LastApplied is the result of Group.LastApplied before a reload. With RestoreInBackground, the entries up to it are
+	// applied right after the snapshot. raft applies them only once it has a leader, so without a quorum the replica
+	// would otherwise go back to the snapshot.
+	LastApplied uint64
 
 	// DataDir is the node's data directory, which holds RebuildMarker. If it is empty, no marker is read or written.
 	DataDir string
@@ -170,6 +174,7 @@ type Group struct {
 	lastQuorum  atomic.Pointer[time.Time] // when this node last had a leader or reached a majority of the voters
 	refusedTerm atomic.Uint64             // the term whose leader refused this node's last connection, or 0
 	leaving     atomic.Bool               // the leader is serving a Leave
+	loading     atomic.Bool               // the state is being restored in the background
 	restoring   sync.WaitGroup            // the goroutine that loads the snapshot; Close waits for it
 	raftWaiters sync.WaitGroup            // goroutines that wait on raft futures, which may never resolve after raft shuts down
 	rpcs        sync.WaitGroup            // RPCs that may outlive their caller; Run waits for them
@@ -394,6 +399,10 @@ func (g *Group) Read(ctx context.Context, o []byte, linearizable bool) (op.Resul
 // Applied returns a channel that is closed when this node next applies an entry. To avoid missing a change, call it
 // before reading the state machine.
 func (g *Group) Applied() <-chan struct{} { return g.fsm.applied() }
+
+// LastApplied returns the index of the last entry that this replica has applied, or 0 if it has applied none since it
+// restored a snapshot.
+func (g *Group) LastApplied() uint64 { return g.fsm.digests.index.Load() }
 
 // Time returns the state machine's clock, which is the timestamp of the last entry applied on this node. While an
 // expiry is pending it lags by at most about a second. Without a quorum it does not advance.

@@ -8,9 +8,10 @@ import (
 )
 
 // WithoutQuorum returns the time since this node's last contact with a leader or with a majority of the voters. It is 0
-// while a leader is known, however slow that leader is. Without Options.ProbeQuorum, only a leader counts.
+// while a leader is known, however slow that leader is. Without Options.ProbeQuorum, only a leader counts. It is also 0
+// while the state is restored in the background, so that callers do not fall back on an incomplete replica.
 func (g *Group) WithoutQuorum() time.Duration {
-	if g.Leader() != "" {
+	if g.Leader() != "" || g.loading.Load() {
 		return 0
 	}
 	return time.Since(*g.lastQuorum.Load())

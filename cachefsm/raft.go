@@ -65,8 +65,14 @@ func (g *Group) startRaft() (err error) {
 		return err
 	}
 	config, latest := raftConfig(&g.o, logger), g.disk.latestSnapshot.Load()
-	if config.NoSnapshotRestoreOnStart = g.o.RestoreInBackground && latest != nil; config.NoSnapshotRestoreOnStart {
-		g.fsm.mu.Lock() // until the snapshot is restored
+	lastStored, err := g.disk.LastIndex()
+	if err != nil {
+		return err
+	}
+	lastApplied := min(g.o.LastApplied, lastStored) // a log in memory does not survive a reload
+	if config.NoSnapshotRestoreOnStart = g.o.RestoreInBackground && (latest != nil || lastApplied > 0); config.NoSnapshotRestoreOnStart {
+		g.loading.Store(true)
+		g.fsm.mu.Lock() // until the state is restored
 	}
 	g.raft, err = newRaft(config, g.fsm, cached, g.disk, guardedSnapshotStore{g.disk.snapshots, 4 * g.o.Timeout, g.closeInbound, g.disk}, g.trans)
 	if err != nil {
@@ -77,7 +83,14 @@ func (g *Group) startRaft() (err error) {
 	g.raft.RegisterObserver(raft.NewObserver(nil, false, g.observe))
 	if config.NoSnapshotRestoreOnStart {
 		g.restoring.Go(func() {
-			g.fsm.restoreErr = g.disk.fail("restore snapshot "+latest.ID, g.restoreLocked(latest.ID))
+			next := uint64(1)
+			if latest != nil {
+				g.fsm.restoreErr, next = g.disk.fail("restore snapshot "+latest.ID, g.restoreLocked(latest.ID)), latest.Index+1
+			}
+			if g.fsm.restoreErr == nil {
+				g.fsm.restoreErr = g.disk.fail("replay log", g.replayLocked(next, lastApplied))
+			}
+			g.loading.Store(false)
 			g.fsm.mu.Unlock()
 			g.fsm.notify()
 		})
@@ -111,6 +124,21 @@ func (g *Group) restoreLocked(id string) error {
 		return err
 	}
 	adopt()
+	return nil
+}
+
+// replayLocked applies the entries from first to last, which must be committed. It requires the state machine's lock.
+func (g *Group) replayLocked(first, last uint64) error {
+	for index := first; index <= last; index++ {
+		var l raft.Log
+		if err := g.disk.GetLog(index, &l); err != nil {
+			return err
+		}
+		if l.Type == raft.LogCommand {
+			g.fsm.applyLocked(&l)
+			g.fsm.replayed = index
+		}
+	}
 	return nil
 }
 

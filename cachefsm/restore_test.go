@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
@@ -80,4 +81,41 @@ func TestRestoreInBackgroundDelaysOpsButNotOpen(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
+}
+
+func TestReloadReplaysAppliedEntriesOnceAndWithoutLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := Options{Name: "cache", ID: "n1", Dir: t.TempDir(), Timeout: time.Second, RestoreInBackground: true}
+		for round := range int64(3) { // the second round replays the whole log, and the third what follows a snapshot
+			o.Incarnation, o.StateMachine = o.Incarnation+1, cache.New()
+			g, err := Open(o)
+			mustSucceed(t, err)
+			g.restoring.Wait()
+			if got := g.LastApplied(); got != o.LastApplied || g.Leader() != "" {
+				t.Errorf("round %d: applied up to %d with leader %q, want %d and none", round, got, g.Leader(), o.LastApplied)
+			}
+			if _, err := g.fsm.Snapshot(); round > 0 && err == nil {
+				t.Errorf("round %d: a state that is ahead of raft was captured for a snapshot", round)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			done := make(chan error, 1)
+			go func() { done <- g.Run(ctx, func() {}) }()
+			if round == 0 {
+				mustSucceed(t, g.Bootstrap([]string{"n1"}))
+				_, err = g.Do(ctx, cache.Define(cache.Spec{Name: "c", Items: 10}))
+				mustSucceed(t, err)
+			}
+			for i := range int64(2) {
+				if r, err := g.Do(ctx, inc("k")); err != nil || r.Num != 2*round+i+1 {
+					t.Errorf("round %d: increment %d returned %+v, %v", round, i+1, r, err)
+				}
+				if round == 1 && i == 0 {
+					mustSucceed(t, g.raft.Snapshot().Error())
+				}
+			}
+			cancel()
+			mustSucceed(t, <-done)
+			o.LastApplied = g.LastApplied()
+		}
+	})
 }
