@@ -128,7 +128,7 @@ type LimitResetRequest struct {
 // LimitSetRequest is the body of POST /v1/limits/NAME/set.
 type LimitSetRequest struct {
 	LimitKey
-	Rates []string `json:"rates"` // replace all rates of the limit; each has the form N/PERIOD
+	Rates []string `json:"rates"` // each has the form N/PERIOD; the limit's rates with other periods still apply
 }
 
 // LimitResponse names the limit in which a key was changed.

@@ -1734,7 +1734,7 @@ components:
         rates:
           type: array
           items: {type: string}
-          description: replace all rates of the limit; each has the form N/PERIOD
+          description: each has the form N/PERIOD; the limit's rates with other periods still apply
     LimitResponse:
       type: object
       description: Names the limit in which a key was changed.

@@ -43,6 +43,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		identityState{n},
 		clusterState{n},
 		raftState{n},
+		limiterState{n},
 		eventHost{n},
 		n.adminServer,
 		n.apiServer, // before the gateway, which takes all remaining sockets
@@ -188,13 +189,15 @@ func (s clusterState) export(h *upgrade.Handoff) error {
 	return nil
 }
 
-// raftState carries the request sequence numbers of both raft groups across an upgrade.
+// raftState carries the request sequence numbers of both raft groups, and the position of the cache replica, across
+// an upgrade.
 type raftState struct{ n *Node }
 
 func (s raftState) resume(h *upgrade.Handoff) error { return s.n.openGroups(h) }
 
 func (s raftState) export(h *upgrade.Handoff) error {
 	h.ControlSeq, h.CacheSeq = s.n.control.Sequence(), s.n.cache.Sequence()
+	h.CacheApplied = s.n.cache.LastApplied()
 	return nil
 }
 

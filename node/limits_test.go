@@ -133,6 +133,49 @@ func TestLimitAppliesUnavailablePolicyWithoutQuorum(t *testing.T) {
 	})
 }
 
+func TestLimitLocalShareSurvivesReloadsWithoutQuorum(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=a,rate=6/month", "name=b,rate=3/m")
+		all := w.startReady(3, withDisk)
+		b := all[2]
+		b.wantStatuses("/a/before", "200 200 200 200 200")
+		b.wantStatuses("/a/after", "200 200 200 200 200")
+		b.wantStatuses("/a/blocked", "200 200 200 200 200 200")
+		time.Sleep(time.Second)
+		all[0].kill()
+		all[1].kill()
+		time.Sleep(8 * time.Second)
+		b.wantStatuses("/a/before", "200 429")
+		b.wantStatuses("/a/new", "200")
+		b.wantStatuses("/b/k", "200 429")
+		windowEnd := time.Now().Add(time.Minute)
+		for _, statuses := range []string{"200 429", "429", "429", "429"} {
+			b.upgrade(100 * time.Millisecond)
+			b.wantStatuses("/a/new", statuses)
+			b.wantStatuses("/a/after", statuses)
+			for _, path := range []string{"/a/before", "/a/blocked", "/b/k"} {
+				b.wantStatuses(path, "429")
+			}
+		}
+		time.Sleep(time.Until(windowEnd) + time.Second)
+		b.wantStatuses("/b/k", "200 429")
+	})
+}
+
+func TestLimitTopKeepsRefusedKeysAcrossReload(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.expect, w.rules = 1, withLimits("name=a,rate=1/h,mode=shadow")
+		b := w.startReady(1, withDisk)[0]
+		b.wantStatuses("/a/0123456789abcdef", "200 200 200")
+		b.upgrade(0)
+		b.wantStatuses("/a/0123456789abcdef", "200")
+		top, err := b.running().limiter.Top(w.t.Context(), "a", 9)
+		if err != nil || len(top.Keys) != 1 || !strings.HasPrefix(top.Keys[0].Key, "0123…") || top.Keys[0].Allowed != 1 || top.Keys[0].Refused != 3 {
+			w.t.Errorf("top: %+v, %v; want 1 allowed and 3 refused requests", top, err)
+		}
+	})
+}
+
 func TestLimitRefusalsAddNoLogEntries(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.rules = withLimits("name=a,rate=3/m")

@@ -179,6 +179,9 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		o.Kinds.Acks, o.Kinds.NameConflict = uint8(cacheAcksFrame), uint8(cacheNameFrame)
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
 		o.ProbeQuorum, o.RestoreInBackground = true, n.upgrader.resumed != nil
+		if h := n.upgrader.resumed; h != nil {
+			o.LastApplied = h.CacheApplied
+		}
 		o.DetectLeaderExit = true // the control group uses release tickets for this (R32)
 		o.PreferredVoters = func() []string {
 			voters, _ := n.control.Members()

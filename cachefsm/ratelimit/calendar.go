@@ -37,6 +37,29 @@ func (c calendar) end(k Kind) int64 {
 	return c.monthEnd
 }
 
+// quotaGrace returns how long the entry of a Day or Month rate outlives its period. Two periods whose ends are closer
+// than this are the same period in different time zones; no two zones are more than 26 hours apart. A node whose wall
+// clock is behind by less than this cannot start a period again.
+func quotaGrace(k Kind) time.Duration {
+	if k == Day {
+		return 12 * time.Hour
+	}
+	return 27 * time.Hour
+}
+
+// left returns how much longer the entries of the calendar series s count. It is not positive if their period is over.
+//
+// A period never ends before its recorded end, even if the proposer's clock is behind or its time zone is further east.
+// If the same period ends later in the proposer's zone, it lasts until then; otherwise the hours in between would be a
+// period with a quota of its own.
+func (c calendar) left(s series) time.Duration {
+	recorded, current := c.until(s.param()), c.until(c.end(s.kind()))
+	if recorded > current-quotaGrace(s.kind()) {
+		return max(recorded, current)
+	}
+	return recorded
+}
+
 // until returns the time until the given Unix second.
 func (c calendar) until(end int64) time.Duration {
 	return time.Duration(end*1000-c.now) * time.Millisecond

@@ -68,29 +68,6 @@ func NewClient(g Group, r *Replica, outdated func() string, log *slog.Logger) *C
 	return &Client{group: g, replica: r, outdated: outdated, log: log, held: map[*Receipt]time.Time{}}
 }
 
-// NewLocalClient returns a client that counts in this process's memory only. Its methods never wait.
-func NewLocalClient() *Client {
-	r := NewReplica()
-	return NewClient(&localGroup{replica: r, start: time.Now()}, r, nil, nil)
-}
-
-// localGroup applies ops directly, with the monotonic clock as cluster time.
-type localGroup struct {
-	mu      sync.Mutex
-	replica *Replica
-	start   time.Time
-	index   uint64
-}
-
-func (g *localGroup) Do(_ context.Context, o []byte) (op.Result, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	at := time.Since(g.start)
-	g.index++
-	g.replica.Advance(at)
-	return g.replica.Apply(g.index, at, o), nil
-}
-
 // Run renews the concurrency slots of unfinished receipts until ctx is done, and logs once if the replica has diverged.
 func (c *Client) Run(ctx context.Context, ready func()) error {
 	ready()
@@ -334,8 +311,8 @@ func (c *Client) Reset(ctx context.Context, limit string, key Key) (found bool, 
 	return err == nil && code == op.OK, err
 }
 
-// Set overrides all rates of a limit for one key. It keeps the counts of unchanged periods, and a window with a new
-// period takes over the unexpired counts of the window that it replaces.
+// Set overrides rates of a limit for one key, as WithOverride describes, and replaces any earlier override. The key
+// keeps its counts. While it has an override, it is never evicted and does not count against Check.MaxKeys.
 func (c *Client) Set(ctx context.Context, limit string, key Key, rates []Rate) error {
 	if err := ValidateRates(rates); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)

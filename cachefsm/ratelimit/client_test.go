@@ -54,7 +54,7 @@ func TestPeekDoesNotRefuseWhileTheReplicaLacksOwnRelease(t *testing.T) {
 
 func TestSlotsLastWhileRenewedAndExpireAfterTheNodeStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := NewLocalClient()
+		c := NewLocal().NewClient()
 		running, stop := context.WithCancel(t.Context())
 		defer stop()
 		go c.Run(running, func() {})

@@ -10,9 +10,6 @@ const (
 	// windowBuckets+1 entries and counts a request for at most 1/windowBuckets of a period too long. Prefetched tokens
 	// are counted in the future, which adds up to two entries.
 	windowBuckets = 16
-	// quotaGrace is how long a calendar entry outlives its period. A node whose wall clock is behind by less than this
-	// cannot start the period again.
-	quotaGrace = time.Hour
 	// slotTTL is how long a concurrency slot lasts without a renewal. Together with the cluster time that an election
 	// loses, it bounds how long a dead node holds its slots.
 	slotTTL = 8 * time.Second
@@ -130,11 +127,9 @@ func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, res
 			}
 		}
 	case Day, Month:
-		end := cal.end(r.Kind)
-		reset = cal.until(end)
-		// An entry for a later period counts too: periods never move backwards, even if the proposer's clock is behind.
-		if i := es.findQuota(r.Kind); i >= 0 && es[i].series.param() >= end {
-			used, reset = es[i].value, min(cal.until(es[i].series.param()), es[i].expires-at)
+		reset = cal.until(cal.end(r.Kind))
+		if i := es.findQuota(r.Kind); i >= 0 && cal.left(es[i].series) > 0 {
+			used, reset = es[i].value, min(cal.left(es[i].series), es[i].expires-at)
 		}
 	case Concurrency:
 		for _, e := range es {
@@ -196,12 +191,12 @@ func (es entries) debit(r Rate, cost, slotID int64, at time.Duration, cal calend
 	}
 	end := cal.end(r.Kind)
 	// Cluster time is never faster than real time, so the entry cannot expire before the period ends.
-	current := entry{newSeries(r.Kind, end), at + cal.until(end) + quotaGrace, cost}
+	current := entry{newSeries(r.Kind, end), at + cal.until(end) + quotaGrace(r.Kind), cost}
 	i := es.findQuota(r.Kind)
 	switch {
 	case i < 0:
 		return append(es, current), current.series
-	case es[i].series.param() < end:
+	case cal.left(es[i].series) <= 0:
 		es[i] = current
 	case es[i].series.param() == end:
 		es[i].value += cost

@@ -33,6 +33,7 @@ package ratelimit
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -101,13 +102,28 @@ func ValidateRates(rates []Rate) error {
 	return nil
 }
 
+// WithOverride returns the rates of a key that has an override. Each rate of the override replaces the configured rate
+// of the same kind and period, or is appended if there is none. The result can have more than MaxRates rates; the state
+// machine ignores the excess.
+func WithOverride(configured, override []Rate) []Rate {
+	rates := slices.Clone(configured)
+	for _, o := range override {
+		if i := slices.IndexFunc(rates, func(r Rate) bool { return r.Kind == o.Kind && r.Period == o.Period }); i >= 0 {
+			rates[i] = o
+		} else {
+			rates = append(rates, o)
+		}
+	}
+	return rates
+}
+
 // Check is one limit's part of a decision.
 type Check struct {
 	Limit   string
 	Key     Key
-	Rates   []Rate // the configured rates; an override for Key replaces all of them
+	Rates   []Rate // the configured rates; see WithOverride for a Key that has an override
 	Cost    int64
-	MaxKeys int       // size of the limit's table, above which a new key evicts another
+	MaxKeys int       // number of keys without an override, above which a new key evicts another
 	Now     time.Time // the wall clock in the limit's time zone; always required, because an override may be a quota
 	Shadow  bool      // if the limit is exceeded, it is not debited and does not refuse the request
 }
@@ -123,7 +139,7 @@ type Decision struct {
 type Status struct {
 	Over        bool          // the cost does not fit in at least one rate
 	CostTooHigh bool          // the cost exceeds the N of a rate and can never fit; implies Over
-	Overridden  bool          // Rates come from an override
+	Overridden  bool          // Rates include an override
 	RetryAfter  time.Duration // if Over: time until the cost fits in all rates; 0 if CostTooHigh
 	Rates       []RateStatus
 }
@@ -139,7 +155,7 @@ type RateStatus struct {
 
 // Stats describes the table of one limit.
 type Stats struct {
-	Keys      int // includes expired keys that have not been swept yet
+	Keys      int // those without an override, including expired keys that have not been swept yet
 	Overrides int
 	Evictions uint64 // keys that were removed before they expired, to make room
 }

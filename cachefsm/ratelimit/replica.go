@@ -36,6 +36,16 @@ func (r *Replica) Advance(at time.Duration) {
 	r.clock.observe(at)
 }
 
+// sweepAll removes all expired keys. It must not be called on a replica that has peers.
+func (r *Replica) sweepAll() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, t := range r.state.tables {
+		t.cursor = 0
+		t.sweep(t.len, r.state.at)
+	}
+}
+
 // Read returns op.Invalid, because there are no read-only ops. Use Client.Peek.
 func (r *Replica) Read([]byte) op.Result { return op.Result{Code: op.Invalid} }
 
@@ -111,7 +121,7 @@ func (r *Replica) stats(limit string) Stats {
 	if t == nil {
 		return Stats{}
 	}
-	return Stats{Keys: t.len, Overrides: len(t.overrides), Evictions: t.evictions}
+	return Stats{Keys: t.evictable(), Overrides: len(t.overrides), Evictions: t.evictions}
 }
 
 // identity returns the salt and its epoch, which is 0 if there is no salt.

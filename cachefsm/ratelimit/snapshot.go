@@ -179,7 +179,7 @@ func readGrant(in snapshotReader) grant {
 
 func readTable(in snapshotReader) *table {
 	t := newTable(in.String(MaxName))
-	t.cursor, t.evictions = in.Count(MaxKeys), in.Uvarint()
+	t.cursor, t.evictions = in.Count(MaxKeys+MaxOverrides), in.Uvarint()
 	var key Key
 	for n := in.Count(MaxOverrides); n > 0 && in.Err() == nil; n-- {
 		in.fill(key[:])
@@ -191,7 +191,7 @@ func readTable(in snapshotReader) *table {
 		t.overrides[key] = rates
 	}
 	var es entries
-	for n := in.Count(MaxKeys); n > 0; n-- {
+	for n := in.Count(MaxKeys + MaxOverrides); n > 0; n-- {
 		in.fill(key[:])
 		generation := in.Uvarint()
 		es = es[:0]
@@ -202,6 +202,10 @@ func readTable(in snapshotReader) *table {
 		}
 		if in.require(len(es) > 0); in.Err() != nil {
 			return t
+		}
+		if t.overrides[key] != nil {
+			in.require(t.pinned == t.len)
+			t.pinned++
 		}
 		t.push(key, generation, es)
 	}

@@ -214,24 +214,24 @@ func (s *state) debitLimit(token []byte, c *debitItem, rates []Rate, es entries,
 		t.store(pos, es)
 		return es, token
 	}
-	for i := uint64(0); i < maxEvictions && t.len >= c.maxKeys; i++ {
+	for i := uint64(0); i < maxEvictions && t.evictable() >= c.maxKeys && t.overrides[c.key] == nil; i++ {
 		s.evict(t, c, serial*maxEvictions+i)
 	}
 	t.insert(c.key, generation, es)
 	return es, token
 }
 
-// evict removes one key from a sample: an expired key if there is one, and otherwise the key with the lowest load.
-// The sample is a pseudo-random function of seed, so it is the same on every replica.
+// evict removes one key from a sample of those without an override: an expired key if there is one, and otherwise the
+// key with the lowest load. The sample is a pseudo-random function of seed, so it is the same on every replica.
 func (s *state) evict(t *table, c *debitItem, seed uint64) {
 	victim, lowest := 0, int64(math.MaxInt64)
-	for i := range min(t.len, maxEvictionSample) {
-		pos := i // a small table is searched completely
-		if t.len > maxEvictionSample {
+	for i := range min(t.evictable(), maxEvictionSample) {
+		pos := t.pinned + i // a small table is searched completely
+		if t.evictable() > maxEvictionSample {
 			if i >= evictionSample && lowest < blockedLoad {
 				break
 			}
-			pos = int(mix(seed*maxEvictionSample+uint64(i)) % uint64(t.len))
+			pos = t.pinned + int(mix(seed*maxEvictionSample+uint64(i))%uint64(t.evictable()))
 		}
 		load, counts := s.load(t, pos, c)
 		if !counts {
@@ -249,9 +249,8 @@ func (s *state) evict(t *table, c *debitItem, seed uint64) {
 // load returns the used share of a key's fullest rate, scaled to blockedLoad. counts is false if the key uses nothing
 // of any rate.
 func (s *state) load(t *table, pos int, c *debitItem) (load int64, counts bool) {
-	rates, _ := t.rates(t.record(pos).key, c.rates)
-	s.scratch = t.load(s.scratch[:0], pos, s.at).inherit(rates, s.at)
-	for _, r := range rates {
+	s.scratch = t.load(s.scratch[:0], pos, s.at).inherit(c.rates, s.at)
+	for _, r := range c.rates {
 		used, _ := s.scratch.usage(r, s.at, c.cal)
 		load, counts = max(load, min(used, r.N)*blockedLoad/r.N), counts || used > 0
 	}
@@ -339,6 +338,7 @@ func (s *state) set(d *decoder) op.Code {
 		return op.Full
 	}
 	t.overrides[target.key] = rates
+	t.pin(t.find(target.key))
 	return op.OK
 }
 
@@ -353,5 +353,6 @@ func (s *state) unset(d *decoder) op.Code {
 		return op.NotFound
 	}
 	delete(t.overrides, target.key)
+	t.unpin(t.find(target.key))
 	return op.OK
 }

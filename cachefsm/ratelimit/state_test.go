@@ -186,14 +186,57 @@ func TestChangedRateKeepsTheCounts(t *testing.T) {
 	g.want(g.check(1, 20, window(20, time.Minute)), false, 18)
 }
 
-func TestOverrideReplacesTheRatesOfOneKey(t *testing.T) {
+func TestChangedZoneKeepsTheQuotaUntilThePeriodEndsInBothZones(t *testing.T) {
+	for _, c := range []struct {
+		kind          Kind
+		from, to      int           // hours east of UTC; the test starts on 30 January at 12:00 UTC
+		blocked, next time.Duration // the rest of the current period, and the length of the next
+	}{
+		{Month, 0, -5, 41 * time.Hour, 28 * 24 * time.Hour},
+		{Month, 0, 9, 36 * time.Hour, (28*24 - 9) * time.Hour},
+		{Month, 14, -12, 48 * time.Hour, 28 * 24 * time.Hour},
+		{Day, 0, -5, 17 * time.Hour, 24 * time.Hour},
+		{Day, 0, 9, 12 * time.Hour, 15 * time.Hour},
+		{Day, 9, -5, 3 * time.Hour, 14 * time.Hour},
+		{Day, 11, 13, 1 * time.Hour, 22 * time.Hour},
+	} {
+		g, quota := newTestGroup(t), Rate{Kind: c.kind, N: 10}
+		g.wall = g.wall.In(time.FixedZone("", c.from*3600))
+		refunded := g.want(g.check(1, 1, quota), true, 9)
+		g.want(g.check(1, 9, quota), true, 0)
+		g.want(g.check(2, 10, quota), true, 0) // this key has no later write that could extend its entry
+		g.wall = g.wall.In(time.FixedZone("", c.to*3600))
+		if d := g.want(g.check(1, 1, quota), false, 0); d.Limits[0].RetryAfter != c.blocked {
+			t.Errorf("%+v: RetryAfter = %v", c, d.Limits[0].RetryAfter)
+		}
+		g.finish(refunded, 1)
+		g.want(g.check(1, 1, quota), true, 0)
+		g.pass(c.blocked - time.Second)
+		g.want(g.check(2, 1, quota), false, 0)
+		g.pass(time.Second)
+		if d := g.want(g.check(1, 10, quota), true, 0); d.Limits[0].Rates[0].Reset != c.next {
+			t.Errorf("%+v: the next period lasts %v", c, d.Limits[0].Rates[0].Reset)
+		}
+	}
+}
+
+func TestOverrideChangesOnlyTheRatesThatItNames(t *testing.T) {
 	g, rate := newTestGroup(t), window(1, time.Minute)
 	g.want(g.check(1, 1, rate), true, 0)
-	if err := g.Set(t.Context(), "api", testKey(1), []Rate{window(5, time.Hour), {Kind: Day, N: 100}}); err != nil {
+	if err := g.Set(t.Context(), "api", testKey(1), []Rate{{Kind: Day, N: 100}, window(5, time.Minute)}); err != nil {
 		t.Fatal(err)
 	}
-	if st := g.want(g.check(1, 2, rate), true, 2).Limits[0]; !st.Overridden || st.Rates[1].Reset != 12*time.Hour {
-		t.Errorf("got %+v", st)
+	month := Rate{Kind: Month, N: 7}
+	st := g.want(g.check(1, 2, rate, month), true, 2).Limits[0]
+	if !st.Overridden || len(st.Rates) != 3 || st.Rates[1].Rate != month || st.Rates[2].Reset != 12*time.Hour {
+		t.Errorf("got %+v, want the new window, the configured month and the added day", st)
+	}
+	var full []Rate
+	for i := range MaxRates {
+		full = append(full, window(1, time.Duration(i+1)*time.Minute))
+	}
+	if st := g.want(g.check(1, 1, full...), true, 1).Limits[0]; len(st.Rates) != MaxRates {
+		t.Errorf("got %d rates, want %d", len(st.Rates), MaxRates)
 	}
 	g.want(g.check(2, 1, rate), true, 0)
 	for _, want := range []bool{true, false} {
@@ -231,6 +274,37 @@ func TestFullTableAdmitsNewKeysAndKeepsBlockedOnes(t *testing.T) {
 	}
 	if got := g.Stats("api").Keys; got != 100 {
 		t.Errorf("%d keys after lowering max-keys to 100", got)
+	}
+}
+
+func TestKeysWithOverrideAreNotEvictedAndDoNotFillTheTable(t *testing.T) {
+	for _, maxKeys := range []int{1, 200} {
+		const customers, flood = 300, 600
+		g, free, paid := newTestGroup(t), Rate{Kind: Month, N: 2}, Rate{Kind: Month, N: 1e6}
+		g.maxKeys = maxKeys
+		for key := range customers {
+			if key%2 == 0 { // the key is in the table before it gets its override
+				g.debit(g.check(key, 1, free))
+			}
+			if err := g.Set(t.Context(), "api", testKey(key), []Rate{paid}); err != nil {
+				t.Fatal(err)
+			}
+			g.want(g.check(key, int64(1+key%2), free), true, paid.N-2)
+			g.debit(g.check(1000+key, 1, free))
+		}
+		g.replicas = append(g.replicas, restored(t, snapshotOf(t, g.replica)))
+		for key := range flood {
+			g.want(g.check(2000+key, 1, free), true, 1)
+		}
+		for key := range customers {
+			g.want(g.check(key, 1, free), true, paid.N-3)
+			if _, err := g.Unset(t.Context(), "api", testKey(key)); err != nil {
+				t.Fatal(err)
+			}
+			if got := g.Stats("api").Keys; got != maxKeys+key+1 {
+				t.Fatalf("max-keys=%d: %d keys after removing %d overrides", maxKeys, got, key+1)
+			}
+		}
 	}
 }
 

@@ -34,10 +34,12 @@ type page struct {
 //
 // The records are a dense array: a new record is appended, and the last record fills the place of a removed one.
 // Sweeping and eviction depend only on this order, which a snapshot preserves. The hash index never affects a result.
+// The records of keys with an override come first, so that eviction can sample the others however few they are.
 type table struct {
 	name      string
 	pages     []page
 	len       int
+	pinned    int      // number of records whose key has an override
 	index     []uint32 // open addressing with linear probing; holds position+1, or 0 if free; at most half full
 	overrides map[Key][]Rate
 	cursor    int // position at which the sweep continues
@@ -101,11 +103,12 @@ func (t *table) find(key Key) int {
 	return int(t.index[t.slot(key)]) - 1
 }
 
-// rates returns the override for key if there is one, and otherwise the configured rates. t may be nil.
+// rates returns the configured rates, changed by the override for key if there is one. t may be nil.
 func (t *table) rates(key Key, configured []Rate) (rates []Rate, overridden bool) {
 	if t != nil {
 		if override, ok := t.overrides[key]; ok {
-			return override, true
+			rates = WithOverride(configured, override)
+			return rates[:min(len(rates), MaxRates)], true
 		}
 	}
 	return configured, false
@@ -185,23 +188,55 @@ func (t *table) insert(key Key, generation uint64, es entries) {
 	t.push(key, generation, es)
 	if 2*t.len > len(t.index) {
 		t.reindex()
-		return
+	} else {
+		t.index[t.slot(key)] = uint32(t.len)
 	}
-	t.index[t.slot(key)] = uint32(t.len)
+	if t.overrides[key] != nil {
+		t.pin(t.len - 1)
+	}
 }
 
-// remove deletes a record and moves the last record to its position.
-func (t *table) remove(pos int) {
-	t.unindex(t.slot(t.record(pos).key))
-	last := t.len - 1
-	lastPage := t.writablePage(last) // first, so that the entries that move are not shared with a snapshot
-	if pos != last {
-		t.index[t.slot(t.record(last).key)] = uint32(pos + 1)
-		p := t.writablePage(pos)
-		p.records[pos%pageSize] = *t.record(last)
-		p.setRest(pos, t.rest(last))
+// evictable returns the number of records that count against max-keys. They follow the pinned records.
+func (t *table) evictable() int { return t.len - t.pinned }
+
+// pin protects a record from eviction. A negative position is ignored.
+func (t *table) pin(pos int) {
+	if pos >= t.pinned {
+		t.swap(pos, t.pinned)
+		t.pinned++
 	}
-	lastPage.setRest(last, nil)
+}
+
+// unpin makes a record evictable and returns its new position. A negative position is ignored.
+func (t *table) unpin(pos int) int {
+	if pos < 0 || pos >= t.pinned {
+		return pos
+	}
+	t.pinned--
+	t.swap(pos, t.pinned)
+	return t.pinned
+}
+
+// swap exchanges the positions of two records.
+func (t *table) swap(i, j int) {
+	if i == j {
+		return
+	}
+	pageI, pageJ := t.writablePage(i), t.writablePage(j) // first, so that the entries that move are not shared with a snapshot
+	a, b := t.record(i), t.record(j)
+	slotA, slotB, restA, restB := t.slot(a.key), t.slot(b.key), t.rest(i), t.rest(j)
+	t.index[slotA], t.index[slotB] = uint32(j+1), uint32(i+1)
+	*a, *b = *b, *a
+	pageI.setRest(i, restB)
+	pageJ.setRest(j, restA)
+}
+
+// remove deletes a record and moves a later record to its position.
+func (t *table) remove(pos int) {
+	last := t.len - 1
+	t.swap(t.unpin(pos), last)
+	t.unindex(t.slot(t.record(last).key))
+	t.writablePage(last).setRest(last, nil)
 	t.len = last
 	if needed := t.len/pageSize + 2; len(t.pages) > needed { // a spare page avoids allocations at a page boundary
 		t.pages = slices.Delete(t.pages, needed, len(t.pages))

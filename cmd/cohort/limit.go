@@ -68,7 +68,10 @@ func (c *cli) limitTopCommand() *cobra.Command {
 		Use: "top [LIMIT]", Short: "List the busiest keys in the cluster", Args: rangeArgs(0, 1),
 		Long: `Lists the busiest keys of one limit or of all limits, with the most refused
 first. The counts are approximate and summed over the reachable nodes. Keys
-other than addresses are masked; "cohort limit show" prints the same mask.`,
+other than addresses are masked; "cohort limit show" prints the same mask.
+
+The most refused keys are kept for 24 hours after their last refusal, also across
+reloads. Other keys leave the list after some idle minutes.`,
 		ValidArgsFunction: c.completeFromStatus(limitNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
@@ -161,25 +164,22 @@ func (c *cli) limitResetCommand() *cobra.Command {
 	})
 }
 
-const keptCountsHelp = `Counts are kept for each period that the old and the new rates share. A window
-with a new period takes over the unexpired counts of the window that it
-replaces, so a shorter window forgets older requests for good. Counts do not
-move between windows, day and month.`
-
 func (c *cli) limitSetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set LIMIT KEY RATE...", Short: "Override the rates of a key", Args: rangeArgs(3, math.MaxInt),
-		Long: `Replaces all rates of the limit for one key, on all nodes, until "cohort limit
-unset". Each RATE has the form N/PERIOD, as in rate=.
+		Long: `Overrides rates of the limit for one key, on all nodes, until "cohort limit
+unset" or the next "set". Each RATE has the form N/PERIOD, as in rate=.
 
-` + keptCountsHelp,
+A RATE replaces the limit's rate with the same period, and keeps its counts. If
+the limit has no such rate, it is added. The limit's other rates and its
+concurrency= still apply. The key is never evicted.`,
 		Example: `  cohort limit set plan "$api_key" 500/s 1000000/day`,
 	}
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, rates []string) error {
 		if err := node.SetLimitKey(cmd.Context(), limit, api.LimitSetRequest{LimitKey: key, Rates: rates}); err != nil {
 			return err
 		}
-		return c.showLimitChange(cmd, limit, "the key is now limited to "+strings.Join(rates, " and "))
+		return c.showLimitChange(cmd, limit, "the key is now limited to "+strings.Join(rates, " and ")+"; rates with other periods still apply")
 	})
 }
 
@@ -187,8 +187,7 @@ func (c *cli) limitUnsetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "unset LIMIT KEY", Short: "Remove the override of a key", Args: exactArgs(2),
 		Long: `Returns a key to the configured rates. It is not an error if it has no override.
-
-` + keptCountsHelp,
+The key keeps its counts.`,
 	}
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
 		if err := node.UnsetLimitKey(cmd.Context(), limit, key); err != nil {

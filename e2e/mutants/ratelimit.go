@@ -31,7 +31,7 @@ func rateLimitMutants() []mutant {
 		},
 		{
 			"limits: a calendar period moves backwards",
-			one(dir+"entries.go", "es[i].series.param() >= end {", "es[i].series.param() == end {"),
+			one(dir+"entries.go", "cal.left(es[i].series) > 0 {", "es[i].series.param() == cal.end(r.Kind) {"),
 			unit("TestQuotaFollowsTheWallClockAndNeverMovesBackwards"),
 		},
 		{

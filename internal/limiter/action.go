@@ -201,7 +201,7 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	if !call.done {
 		return Decision{}, fmt.Errorf("%w: cannot derive a key from the forwarded request", ErrInvalid)
 	}
-	return l.decideOnce(ctx, call.charges)
+	return l.decide(ctx, call.charges)
 }
 
 // discardResponse is the ResponseWriter of the private router.

@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -59,7 +60,7 @@ func (l *Limiter) Check(ctx context.Context, names string, key Key, cost int64) 
 			charges = append(charges, charge{limit: lim, id: id, cost: cost})
 		}
 	}
-	return l.decideOnce(ctx, charges)
+	return l.decide(ctx, charges)
 }
 
 func (l *Limiter) findCheckable(names string) ([]*limit, error) {
@@ -73,16 +74,6 @@ func (l *Limiter) findCheckable(names string) ([]*limit, error) {
 		}
 	}
 	return limits, err
-}
-
-// decideOnce is decide for a request whose end is not reported. An override that was set under an earlier definition
-// may still take a concurrency slot, which is freed at once.
-func (l *Limiter) decideOnce(ctx context.Context, charges []charge) (Decision, error) {
-	d, err := l.decide(ctx, charges)
-	if d.needsFinish() {
-		l.finish(ctx, &d, 0)
-	}
-	return d, err
 }
 
 // Status describes one limit on this node.
@@ -140,7 +131,7 @@ type KeyState struct {
 	Limit, Key            string // Key is an address or masked
 	Rates                 []RateState
 	InFlight, Concurrency int64
-	Override              bool // Rates come from Set
+	Override              bool // Set has changed Rates
 	Blocked               bool
 	RetryAfter            time.Duration
 }
@@ -201,8 +192,8 @@ func (l *Limiter) ResetID(ctx context.Context, name, id string) error {
 	return nil
 }
 
-// Set replaces the rates of one key on all nodes. Each rate has the form N/PERIOD. The key keeps the limit's current
-// concurrency=, and the counts that ratelimit.Client.Set keeps.
+// Set overrides rates of one key on all nodes, and replaces any earlier override. Each rate has the form N/PERIOD. The
+// limit's rates with other periods and its concurrency= still apply.
 func (l *Limiter) Set(ctx context.Context, name string, key Key, rates []string) error {
 	lim, err := l.find(name)
 	if err != nil {
@@ -219,10 +210,8 @@ func (l *Limiter) Set(ctx context.Context, name string, key Key, rates []string)
 		}
 		override = append(override, r)
 	}
-	if n := lim.concurrency(); n > 0 {
-		override = append(override, ratelimit.Rate{Kind: ratelimit.Concurrency, N: n})
-	}
-	if err := ratelimit.ValidateRates(override); err != nil {
+	merged := ratelimit.WithOverride(lim.Rates, override)
+	if err := cmp.Or(ratelimit.ValidateRates(override), ratelimit.ValidateRates(merged)); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	return l.update(ctx, "set", name, key, func(ctx context.Context, hash ratelimit.Key) error {

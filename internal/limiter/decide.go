@@ -88,12 +88,12 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, err
 	counts, start := l.cluster.Counts, time.Now()
 	salt, known := counts.KnownSalt()
 	var err error
-	if !known { // only before the first decision in the life of a cluster
-		err = l.await(ctx, start, func(ctx context.Context) (err error) {
-			salt, err = counts.Salt(ctx)
+	if !known { // before the first decision in the life of a cluster, or while the replica is loading
+		err = l.await(ctx, start, func(ctx context.Context) error {
+			_, err := counts.Salt(ctx)
 			return err
 		})
-		if err != nil {
+		if salt, known = counts.KnownSalt(); !known { // a replica that was loading may have supplied it despite an error
 			salt = l.localSalt
 		}
 	}
@@ -199,7 +199,8 @@ func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratel
 	for _, c := range charges {
 		c.limit.fallbacks.Add(1)
 	}
-	// Look again, because the replica may have advanced while the request waited. This also yields the overrides.
+	// Look again, because the replica may have advanced while the request waited. This also yields the overrides and
+	// the remainders.
 	seen := l.cluster.Counts.Peek(checks)
 	if !seen.Allowed {
 		return l.conclude(charges, checks, seen, nil)
@@ -218,11 +219,18 @@ func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratel
 		check.Rates = nil
 		for _, r := range seen.Limits[i].Rates {
 			r.N = share(r.N, voters)
-			if r.Kind != ratelimit.Concurrency && c.cost > r.N && !check.Shadow {
+			needed := c.cost
+			if r.Kind == ratelimit.Concurrency {
+				needed = 1
+			}
+			if needed > r.N && !check.Shadow {
 				return Decision{}, fmt.Errorf("%w: the cost exceeds this node's share of limit %s: %w", ErrUnavailable, c.limit.Name, cause)
 			}
+			// The remainder is below what is needed only in shadow mode, or if the replica has yet to apply a refund.
+			r.N = min(r.N, max(r.Remaining, needed))
 			check.Rates = append(check.Rates, r.Rate)
 		}
+		l.pinLocally(ctx, check, seen.Limits[i].Overridden)
 		localCharges, localChecks = append(localCharges, c), append(localChecks, check)
 	}
 	d := Decision{Allowed: true, Remaining: -1}
@@ -242,6 +250,16 @@ func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratel
 	}
 	d.Fallback = true
 	return d, nil
+}
+
+// pinLocally gives a key an override in the local counts if it has one in the cluster, so that it is not evicted from
+// them either. The override repeats the rates of check. If it cannot be stored, the key is merely evictable.
+func (l *Limiter) pinLocally(ctx context.Context, check ratelimit.Check, overridden bool) {
+	if overridden {
+		_ = l.local.Set(ctx, check.Limit, check.Key, check.Rates)
+	} else {
+		_, _ = l.local.Unset(ctx, check.Limit, check.Key)
+	}
 }
 
 // conclude updates the statistics and builds the Decision. counts is the client that made the debit, or nil if result

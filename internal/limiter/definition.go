@@ -331,14 +331,16 @@ func (d Definition) Summary(nodes, voters int) string {
 	case d.Unavailable == Open:
 		return s + "unlimited"
 	case nodes == 0:
-		return s + "that, plus that divided by the number of voters on each node"
+		return s + "that, plus that divided by the number of voters on each node and again after each restart"
 	}
-	// The cluster may admit the full rate just before every node starts to count its own share from zero.
-	worst := slices.Clone(d.Rates)
-	for i, r := range worst {
-		worst[i].N += int64(nodes) * share(r.N, voters)
+	// Every node may admit its share, and the cluster the full rate afterwards, because local counts are not added to its
+	// own. A reload keeps the local counts, but a restart loses them.
+	worst, shares := slices.Clone(d.Rates), slices.Clone(d.Rates)
+	for i, r := range d.Rates {
+		shares[i].N = share(r.N, voters)
+		worst[i].N += int64(nodes) * shares[i].N
 	}
-	return s + fmt.Sprintf("%s with %d nodes", formatRates(worst), nodes)
+	return s + fmt.Sprintf("%s with %d nodes, plus %s for each restart of a node", formatRates(worst), nodes, formatRates(shares))
 }
 
 // share returns one node's part of n under unavailable=local.

@@ -64,9 +64,9 @@ func TestSummaryStatesWorstCase(t *testing.T) {
 		nodes, voters int
 		want          string
 	}{
-		{"", 3, 3, "limit a: 10/30s per client address; worst case during a partition (unavailable=local): 22/30s with 3 nodes"},
-		{"concurrency=1", 9, 7, "28/30s and 10 in flight with 9 nodes"},
-		{"", 0, 0, "divided by the number of voters on each node"},
+		{"", 3, 3, "limit a: 10/30s per client address; worst case during a partition (unavailable=local): 22/30s with 3 nodes, plus 4/30s for each restart of a node"},
+		{"concurrency=1", 9, 7, "28/30s and 10 in flight with 9 nodes, plus 2/30s and 1 in flight for each restart of a node"},
+		{"", 0, 0, "divided by the number of voters on each node and again after each restart"},
 		{"", 1, 1, "cannot be partitioned"},
 		{"unavailable=open", 3, 3, "unlimited"},
 		{"unavailable=closed", 3, 3, "503 from nodes without a quorum"},

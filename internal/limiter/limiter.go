@@ -69,12 +69,13 @@ type Cluster struct {
 
 // Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect.
 type Limiter struct {
-	limits    []*limit
-	log       *slog.Logger
-	cluster   Cluster
-	local     *ratelimit.Client // counts for unavailable=local
-	localSalt ratelimit.Salt    // used by a node that has never learned the cluster's salt
-	forwarded *router.Router    // evaluates key= and cost= for CheckForwarded
+	limits     []*limit
+	log        *slog.Logger
+	cluster    Cluster
+	localGroup *ratelimit.Local  // counts for unavailable=local
+	local      *ratelimit.Client // of localGroup
+	localSalt  ratelimit.Salt    // used by a node that has never learned the cluster's salt
+	forwarded  *router.Router    // evaluates key= and cost= for CheckForwarded
 
 	prefetcher  prefetcher
 	unusableLog logThrottle
@@ -97,7 +98,8 @@ type limit struct {
 // New returns a Limiter for definitions, whose names must be distinct. Rules can be compiled at once, but no decision
 // can be made before Connect.
 func New(definitions []Definition, log *slog.Logger) *Limiter {
-	l := &Limiter{log: log, local: ratelimit.NewLocalClient()}
+	l := &Limiter{log: log, localGroup: ratelimit.NewLocal()}
+	l.local = l.localGroup.NewClient()
 	l.prefetcher.wake, l.prefetcher.sending = make(chan struct{}, 1), make(chan struct{}, 1)
 	rand.Read(l.localSalt[:])
 	for _, d := range definitions {

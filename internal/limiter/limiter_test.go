@@ -403,6 +403,81 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 	})
 }
 
+func TestOverrideFollowsLaterChangesToTheRestOfTheLimit(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m,rate=5/day,concurrency=2", func(t *testing.T, f *fixture) {
+		if err := f.Set(t.Context(), "a", Key{Value: alice}, []string{"9/m"}); err != nil {
+			t.Fatal(err)
+		}
+		f.limits[0].Definition = mustParse(t, "name=a,rate=2/m,rate=6/day,concurrency=20")
+		got, err := f.Show(t.Context(), "a", Key{Value: alice})
+		if err != nil || got.Concurrency != 20 || len(got.Rates) != 2 || got.Rates[0].Rate != "9/m" || got.Rates[1].Rate != "6/day" {
+			t.Errorf("Show: %+v, %v; want 9/m, 6/day and a concurrency of 20", got, err)
+		}
+		if err := f.Set(t.Context(), "a", Key{Value: alice}, strings.Fields("1/1s 1/2s 1/3s 1/4s 1/5s 1/6s")); !errors.Is(err, ErrInvalid) {
+			t.Errorf("an override that results in 9 rates: %v, want ErrInvalid", err)
+		}
+	})
+}
+
+func TestLocalShareIsCappedByTheKnownRemainder(t *testing.T) {
+	runFixture(t, "name=a,rate=9/m,cost=${HTTP_COST}", func(t *testing.T, f *fixture) {
+		f.want("200", "/a/200", alice, "Cost", "7")
+		f.loseQuorum()
+		f.want("200", "/a/200", alice, "Cost", "1")
+		f.want("429", "/a/200", alice, "Cost", "2")
+		f.want("429", "/a/200", alice, "Cost", "3")
+		f.want("200 429", "/a/200", alice, "Cost", "1")
+		time.Sleep(58 * time.Second) // the cluster's count has expired, but the local one has not
+		f.want("200 429", "/a/200", alice, "Cost", "1")
+	})
+}
+
+func TestLocalCountOfKeyWithOverrideIsNotEvicted(t *testing.T) {
+	runFixture(t, "name=a,rate=3/h,max-keys=2", func(t *testing.T, f *fixture) {
+		if err := f.Set(t.Context(), "a", Key{Value: alice}, []string{"9/h"}); err != nil {
+			t.Fatal(err)
+		}
+		f.loseQuorum()
+		f.want("200", "/a/200", alice)
+		for i := range 5 {
+			f.want("200", "/a/200", fmt.Sprint("198.51.100.", i))
+		}
+		f.want("200 200 429", "/a/200", alice)
+	})
+}
+
+func TestTopKeepsMostRefusedKeyFor24HoursDuringFlood(t *testing.T) {
+	runFixture(t, "name=a,rate=1/h,mode=shadow", func(t *testing.T, f *fixture) {
+		refuse := func(client string, times int) {
+			for range 1 + times {
+				if _, err := f.Check(t.Context(), "a", Key{Value: client}, 1); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		flood := func(name string) {
+			for i := range 2000 {
+				refuse(fmt.Sprint(name, i), 1)
+			}
+		}
+		flood("before")
+		refuse(alice, 200)
+		flood("after")
+		for range 24*60 - 1 {
+			time.Sleep(decayInterval)
+			f.limits[0].top.decay()
+		}
+		keys := f.localTop("a")
+		if top := mergeTop(keys, 1); len(top) == 0 || top[0].Key != alice || top[0].Refused < 195 || len(keys) > summaryBuckets*summarySlots {
+			t.Errorf("the first of %d keys is %+v, want %s with about 200 refusals", len(keys), top, alice)
+		}
+		time.Sleep(decayInterval)
+		if f.limits[0].top.decay(); len(f.localTop("a")) > 0 {
+			t.Error("keys remain after 24 hours")
+		}
+	})
+}
+
 func TestRulesCheckAndForwardAuthShareOneBudget(t *testing.T) {
 	runFixture(t, "name=a,rate=3/m,key=${HTTP_KEY}", func(t *testing.T, f *fixture) {
 		for key, header := range map[Key][]string{{Value: "k"}: {"Key", "k"}, {Value: "2001:db8::2", Address: true}: nil} {

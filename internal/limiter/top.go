@@ -5,85 +5,164 @@ import (
 	"encoding/hex"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 )
 
 const (
 	summaryBuckets = 64
-	summarySlots   = 4 // per bucket
+	summarySlots   = 4 // of each kind, per bucket
+
+	// refusedRetention is how long after its last refusal a key stays among the most refused.
+	refusedRetention = 24 * time.Hour
 )
 
-// summary tracks the busiest keys of one limit on this node in constant memory. Each bucket is a Misra-Gries summary:
-// a key without a slot lowers the weight of every slot and takes the first that reaches zero, so a flood of one-off
-// keys cannot displace a key with more than a fifth of its bucket's requests.
+// summary tracks the busiest and the most refused keys of one limit on this node in constant memory.
 type summary struct {
-	buckets [summaryBuckets]struct {
-		mu    sync.Mutex
-		slots [summarySlots]summarySlot
-	}
+	buckets [summaryBuckets]summaryBucket
 }
 
-type summarySlot struct {
+// summaryBucket holds a key in at most one of its two arrays.
+type summaryBucket struct {
+	mu sync.Mutex
+	// busy is a Misra-Gries summary: a key without a slot lowers the weight of every slot and takes the first that
+	// reaches zero, so a flood of one-off keys cannot displace a key with more than a fifth of its bucket's requests.
+	busy [summarySlots]busySlot
+	// refused holds the keys with the most refusals. Only a key with more refusals displaces one before it expires.
+	refused [summarySlots]refusedSlot
+}
+
+type busySlot struct {
 	key              ratelimit.Key
 	label            label
 	weight           uint64 // 0 if the slot is free
 	allowed, refused uint64 // since the key took the slot
 }
 
+// refusedSlot is part of the handoff format.
+type refusedSlot struct {
+	Key     ratelimit.Key `json:"key"`
+	Label   string        `json:"label"`
+	Allowed uint64        `json:"allowed"`
+	Refused uint64        `json:"refused"` // 0 if the slot is free
+	Last    time.Time     `json:"last"`    // the latest refusal
+}
+
+func (s *summary) bucket(key ratelimit.Key) *summaryBucket {
+	return &s.buckets[key[len(key)-1]%summaryBuckets]
+}
+
 func (s *summary) record(key ratelimit.Key, id *identity, refused bool) {
-	b := &s.buckets[key[len(key)-1]%summaryBuckets]
+	b := s.bucket(key)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	var slot *summarySlot
-	for i := range b.slots {
-		if c := &b.slots[i]; c.weight > 0 && c.key == key {
-			slot = c
-			break
-		} else if c.weight == 0 {
-			slot = c
+	for i := range b.refused {
+		switch slot := &b.refused[i]; {
+		case slot.Refused == 0 || slot.Key != key:
+		case refused:
+			slot.Refused, slot.Last = slot.Refused+1, time.Now()
+			return
+		default:
+			slot.Allowed++
+			return
 		}
 	}
+	slot := b.busySlot(key, id)
 	if slot == nil {
-		for i := range b.slots {
-			b.slots[i].weight--
-		}
-		return
-	}
-	if slot.weight == 0 {
-		*slot = summarySlot{key: key, label: id.label()}
+		slot = &busySlot{} // the key can still take a free slot among the refused keys
 	}
 	slot.weight++
-	if refused {
-		slot.refused++
-	} else {
+	if !refused {
 		slot.allowed++
+		return
+	}
+	slot.refused++
+	if least := b.leastRefused(); slot.refused > least.Refused {
+		*least = refusedSlot{key, id.label().format(key), slot.allowed, slot.refused, time.Now()}
+		slot.weight = 0
 	}
 }
 
-// decay halves all weights, so that keys that have become idle leave the summary.
+// busySlot returns the slot of a key, which may be new. If none is free, it lowers all weights and returns nil.
+func (b *summaryBucket) busySlot(key ratelimit.Key, id *identity) (free *busySlot) {
+	for i := range b.busy {
+		if slot := &b.busy[i]; slot.weight == 0 {
+			free = slot
+		} else if slot.key == key {
+			return slot
+		}
+	}
+	if free != nil {
+		*free = busySlot{key: key, label: id.label()}
+		return free
+	}
+	for i := range b.busy {
+		b.busy[i].weight--
+	}
+	return nil
+}
+
+func (b *summaryBucket) leastRefused() *refusedSlot {
+	least := &b.refused[0]
+	for i := range b.refused {
+		if b.refused[i].Refused < least.Refused {
+			least = &b.refused[i]
+		}
+	}
+	return least
+}
+
+// decay halves all weights, so that keys that have become idle leave the summary, and removes the refused keys that
+// have expired.
 func (s *summary) decay() {
 	for i := range s.buckets {
 		b := &s.buckets[i]
 		b.mu.Lock()
-		for j := range b.slots {
-			b.slots[j].weight /= 2
+		for j := range summarySlots {
+			b.busy[j].weight /= 2
+			if time.Since(b.refused[j].Last) >= refusedRetention {
+				b.refused[j] = refusedSlot{}
+			}
 		}
 		b.mu.Unlock()
 	}
 }
 
-func (s *summary) appendKeys(keys []TopKey, limit string) []TopKey {
+// slots returns a copy of the slots that are in use.
+func (s *summary) slots() (busy []busySlot, refused []refusedSlot) {
 	for i := range s.buckets {
 		b := &s.buckets[i]
 		b.mu.Lock()
-		slots := b.slots
-		b.mu.Unlock()
-		for _, slot := range slots {
-			if slot.weight > 0 {
-				keys = append(keys, TopKey{Limit: limit, Key: slot.label.format(slot.key), ID: hex.EncodeToString(slot.key[:]), Allowed: slot.allowed, Refused: slot.refused})
+		for j := range summarySlots {
+			if b.busy[j].weight > 0 {
+				busy = append(busy, b.busy[j])
+			}
+			if b.refused[j].Refused > 0 {
+				refused = append(refused, b.refused[j])
 			}
 		}
+		b.mu.Unlock()
+	}
+	return busy, refused
+}
+
+// restore adds the refused keys of an earlier summary. It must be called before any other method.
+func (s *summary) restore(refused []refusedSlot) {
+	for _, slot := range refused {
+		if time.Since(slot.Last) < refusedRetention {
+			*s.bucket(slot.Key).leastRefused() = slot
+		}
+	}
+}
+
+func (s *summary) appendKeys(keys []TopKey, limit string) []TopKey {
+	busy, refused := s.slots()
+	for _, slot := range busy {
+		keys = append(keys, TopKey{limit, slot.label.format(slot.key), hex.EncodeToString(slot.key[:]), slot.allowed, slot.refused})
+	}
+	for _, slot := range refused {
+		keys = append(keys, TopKey{limit, slot.Label, hex.EncodeToString(slot.Key[:]), slot.Allowed, slot.Refused})
 	}
 	return keys
 }

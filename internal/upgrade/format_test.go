@@ -54,6 +54,8 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 
 		GeneratedSecret: "secret",
 
+		CacheApplied: 42, Limiter: 43,
+
 		UWSGILegions: map[string]*uwsgilegion.State{"web": &election},
 
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,

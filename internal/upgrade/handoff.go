@@ -11,6 +11,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -87,6 +88,9 @@ type Handoff struct {
 	Counters map[string]uint64 `json:"Counters,omitempty"` // totals of the counters in the status
 	Metrics  stats.Totals      `json:"Metrics,omitempty"`  // totals of the Prometheus counters and histograms
 
+	CacheApplied uint64 `json:"CacheApplied,omitempty"` // index of the last entry that was applied in the cache group
+	Limiter      int    `json:"Limiter,omitempty"`      // descriptor of a memfd with the state of the limiter, which can be large; 0 means none
+
 	RestartDaemons []string `json:"RestartDaemons,omitempty"` // daemons that the new binary must restart even if they are unchanged
 
 	// File descriptors; 0 means none.
@@ -132,7 +136,7 @@ func (h *Handoff) Error() string { return "node stopped for an in-place upgrade"
 
 // fds returns the sorted file descriptors that h still owns.
 func (h *Handoff) fds() []int {
-	all := []int{h.Lock, h.Admin, h.TCP, h.UDP}
+	all := []int{h.Lock, h.Admin, h.TCP, h.UDP, h.Limiter}
 	for _, fd := range h.HTTP {
 		all = append(all, fd)
 	}
@@ -153,6 +157,7 @@ func (h *Handoff) Close() {
 		unix.Close(fd)
 	}
 	h.Lock, h.Admin, h.TCP, h.UDP, h.HTTP, h.Mules, h.Guardians, h.Jobs, h.AlarmFDs = 0, 0, 0, 0, nil, nil, nil, nil, nil
+	h.Limiter = 0
 }
 
 // HasAlarmFile reports whether the previous binary passed on the alarm-fd descriptor fd. h may be nil.
@@ -192,6 +197,24 @@ func TakeFile(fd *int, name string) *os.File {
 	f := os.NewFile(uintptr(*fd), name)
 	*fd = 0
 	return f
+}
+
+// TransferData returns the descriptor of a new memfd with the output of write, for storing in a Handoff. It is for state
+// that could exceed the size limit of the Handoff itself. The file offset is at the start.
+func TransferData(name string, write func(io.Writer) error) (int, error) {
+	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
+	if err != nil {
+		return 0, os.NewSyscallError("memfd_create", err)
+	}
+	f := os.NewFile(uintptr(fd), name)
+	defer f.Close()
+	if err := write(f); err != nil {
+		return 0, err
+	}
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return 0, err
+	}
+	return DupFile(f)
 }
 
 // AddSocket stores the client listener f under addr, and closes f.

@@ -1,0 +1,48 @@
+package limiter
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+)
+
+// handoffHeader is the first line of the exported state. A snapshot of the local counts follows it. upgrade.Format is
+// the version of both.
+type handoffHeader struct {
+	LocalSalt ratelimit.Salt           `json:"local_salt"`
+	Refused   map[string][]refusedSlot `json:"refused"` // by limit
+}
+
+// Export writes the state that only this node has and that must survive a reload: the counts of unavailable=local and
+// the most refused keys.
+func (l *Limiter) Export(w io.Writer) error {
+	h := handoffHeader{LocalSalt: l.localSalt, Refused: map[string][]refusedSlot{}}
+	for _, lim := range l.limits {
+		_, h.Refused[lim.Name] = lim.top.slots()
+	}
+	if err := json.NewEncoder(w).Encode(h); err != nil {
+		return fmt.Errorf("write limiter state: %w", err)
+	}
+	return l.localGroup.Save(w)
+}
+
+// Resume reads the state that Export wrote. It must be called before the first request and before Run.
+func (l *Limiter) Resume(r io.Reader) error {
+	in := bufio.NewReader(r)
+	var h handoffHeader
+	line, err := in.ReadBytes('\n')
+	if err == nil {
+		err = json.Unmarshal(line, &h)
+	}
+	if err != nil {
+		return fmt.Errorf("read limiter state: %w", err)
+	}
+	l.localSalt = h.LocalSalt
+	for _, lim := range l.limits {
+		lim.top.restore(h.Refused[lim.Name])
+	}
+	return l.localGroup.Load(in)
+}
