@@ -202,7 +202,7 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	if !call.done {
 		return Decision{}, fmt.Errorf("%w: the forwarded request is malformed, or its path has a dot segment", ErrInvalid)
 	}
-	return l.decideOnce(ctx, call.charges)
+	return l.decide(ctx, call.charges)
 }
 
 // discardResponse is the ResponseWriter of the private router.
