@@ -66,23 +66,29 @@ func ServeNetwork(ctx context.Context, l net.Listener, n Node, access Access, ma
 	return runServer(ctx, l, NetworkHandler(n, access), maxConns, log)
 }
 
-// connSet tracks and limits the connections of a server. At the limit it closes the connection that has been outside a
-// handler for the longest time. Handlers refuse a client without a token at once, so such clients cannot lock out
-// others by holding connections open.
+// connSet tracks and limits the connections of a server. At the limit it closes the connection that has waited longest
+// since its last request. Only a request that a token has authorized protects its connection, so clients without one
+// cannot lock out others, wherever their requests block.
 type connSet struct {
 	limit int
 	log   *slog.Logger
 	open  sync.WaitGroup // connections whose goroutine is running
 
 	mu      sync.Mutex
-	conns   map[net.Conn]*list.Element // the element is nil while a handler runs
+	conns   map[net.Conn]*list.Element // the element is nil while an authorized request runs
 	waiting list.List                  // of net.Conn, longest wait first
 	evicted uint64
 	warned  time.Time // time of the last warning about the limit
 }
 
-// connKey is the context key for the connection of a request.
+// connKey is the context key for the trackedConn of a request.
 type connKey struct{}
+
+// trackedConn is a connection and the set that it belongs to.
+type trackedConn struct {
+	set  *connSet
+	conn net.Conn
+}
 
 // add registers a new connection. It is an http.Server.ConnContext.
 func (s *connSet) add(ctx context.Context, c net.Conn) context.Context {
@@ -102,32 +108,36 @@ func (s *connSet) add(ctx context.Context, c net.Conn) context.Context {
 			s.log.Warn("connection limit reached; closing idle connections first", "max_descriptors", s.limit, "closed_total", s.evicted)
 		}
 	}
-	return context.WithValue(ctx, connKey{}, c)
+	return context.WithValue(ctx, connKey{}, trackedConn{s, c})
 }
 
-// observe removes a closed connection. It is an http.Server.ConnState.
+// observe moves a connection that has sent a request to the end of the eviction order, and removes a closed one. It is an
+// http.Server.ConnState.
 func (s *connSet) observe(c net.Conn, state http.ConnState) {
-	if state != http.StateClosed {
-		return
-	}
-	defer s.open.Done()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if e := s.conns[c]; e != nil {
-		s.waiting.Remove(e)
+	switch e := s.conns[c]; {
+	case state == http.StateActive && e != nil:
+		s.waiting.MoveToBack(e)
+	case state == http.StateClosed:
+		if e != nil {
+			s.waiting.Remove(e)
+		}
+		delete(s.conns, c)
+		s.open.Done()
 	}
-	delete(s.conns, c)
 }
 
-// protect returns a handler that keeps its connection from being evicted while next runs. Requests for the dashboard's
-// files are not protected: they need no token, and a client can block the handler by not reading the response.
-func (s *connSet) protect(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if isDashboardRequest(r) {
-			next.ServeHTTP(w, r)
+// protectConn returns a handler that keeps its connection from being evicted while next runs. It must be called only for
+// authorized requests.
+func protectConn(next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		tracked, ok := r.Context().Value(connKey{}).(trackedConn)
+		if !ok { // the server is not runServer
+			next(w, r)
 			return
 		}
-		c := r.Context().Value(connKey{}).(net.Conn)
+		s, c := tracked.set, tracked.conn
 		s.mu.Lock()
 		e := s.conns[c]
 		if e == nil { // evicted: the client would never learn the result
@@ -142,6 +152,6 @@ func (s *connSet) protect(next http.Handler) http.Handler {
 			defer s.mu.Unlock()
 			s.conns[c] = s.waiting.PushBack(c)
 		}()
-		next.ServeHTTP(w, r)
-	})
+		next(w, r)
+	}
 }

@@ -156,15 +156,25 @@ func TestNetworkServesConnectedClientsAtShutdown(t *testing.T) {
 	})
 }
 
-func TestUnreadDashboardFilesDoNotLockOutClients(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l, _ := startNetwork(t, &fakeNode{})
-		for range MaxConns {
-			io.WriteString(l.dial(), "GET / HTTP/1.1\r\nHost: n\r\n\r\n")
-		}
-		synctest.Wait()
-		if got := exchange(l.dial(), statusRequest).StatusCode; got != http.StatusOK {
-			t.Errorf("a client with a token got the status %d, want 200", got)
-		}
-	})
+// net/http reads the rest of a declared body before it sends a large response, so the handler of a redirect blocks.
+func TestRequestsWithoutTokenDoNotLockOutClients(t *testing.T) {
+	const missingBody = " HTTP/1.1\r\nHost: n\r\nContent-Length: 10\r\n\r\n"
+	long := strings.Repeat("a", 3000)
+	for name, text := range map[string]string{
+		"unread dashboard file": "GET / HTTP/1.1\r\nHost: n\r\n\r\n",
+		"redirect":              "GET //" + long + missingBody,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l, _ := startNetwork(t, &fakeNode{})
+				for range MaxConns {
+					io.WriteString(l.dial(), text)
+				}
+				synctest.Wait()
+				if got := exchange(l.dial(), statusRequest).StatusCode; got != http.StatusOK {
+					t.Errorf("a client with a token got the status %d, want 200", got)
+				}
+			})
+		})
+	}
 }

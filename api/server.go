@@ -271,6 +271,9 @@ func Handler(n Node) http.Handler {
 func newHandler(n Node, table []route, authenticate func(*http.Request, route) Scope) http.Handler {
 	mux := http.NewServeMux()
 	register := func(pattern string, rt route, serve http.HandlerFunc) {
+		if !rt.public {
+			serve = protectConn(serve)
+		}
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			granted := authenticate(r, rt)
 			if err := authorize(granted, rt.scope, r.URL.Path); err != nil {
@@ -332,12 +335,12 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 	defer cancelRequests()
 	conns := &connSet{limit: connLimit, log: logger, conns: map[net.Conn]*list.Element{}}
 	srv := &http.Server{
-		Handler: conns.protect(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if ctx.Err() != nil {
 				w.Header().Set("Connection", "close")
 			}
 			handler.ServeHTTP(w, r)
-		})),
+		}),
 		BaseContext:       func(net.Listener) context.Context { return requests },
 		ConnContext:       conns.add,
 		ConnState:         conns.observe,
