@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
@@ -35,9 +34,6 @@ const replyVersion = "VERSION 1.6.0-cohort"
 
 // maxRelativeExptime is the largest exptime that is a number of seconds from now. Larger values are Unix times.
 const maxRelativeExptime = 30 * 24 * 60 * 60
-
-// parallelReads is how many keys of one get are read concurrently. Concurrent reads share a round trip to the leader.
-const parallelReads = 16
 
 var errLineTooLong = errors.New("line too long")
 
@@ -135,41 +131,33 @@ func (s *session) reply(line string) {
 	}
 }
 
-// get runs "get KEY...". An error ends the reply in place of END.
+// get runs "get KEY...". An error ends the reply in place of END. Each value is written before the next is read, so a
+// client that does not read holds only one in memory.
 func (s *session) get(ctx context.Context, keys []string) {
 	if slices.ContainsFunc(keys, func(key string) bool { return len(key) > maxKeyBytes }) {
 		s.reply(replyBadFormat)
 		return
 	}
-	for batch := range slices.Chunk(keys, parallelReads) {
-		results, errs := s.readAll(ctx, batch)
-		for i, r := range results {
-			switch {
-			case errs[i] != nil || r.Code != op.OK && r.Code != op.NotFound:
-				s.reply(s.errorReply(r, errs[i]))
+	for _, key := range keys {
+		switch r, err := s.read(ctx, key); {
+		case err != nil || r.Code != op.OK && r.Code != op.NotFound:
+			s.reply(s.errorReply(r, err))
+			return
+		case r.Code == op.OK:
+			fmt.Fprintf(s.out, "VALUE %s %d %d\r\n", key, cache.Flags(r), len(r.Bytes))
+			s.out.Write(r.Bytes)
+			if _, err := s.out.WriteString("\r\n"); err != nil {
 				return
-			case r.Code == op.OK:
-				fmt.Fprintf(s.out, "VALUE %s %d %d\r\n", batch[i], cache.Flags(r), len(r.Bytes))
-				s.out.Write(r.Bytes)
-				if _, err := s.out.WriteString("\r\n"); err != nil {
-					return
-				}
 			}
 		}
 	}
 	s.reply("END")
 }
 
-func (s *session) readAll(ctx context.Context, keys []string) ([]op.Result, []error) {
+func (s *session) read(ctx context.Context, key string) (op.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
-	results, errs := make([]op.Result, len(keys)), make([]error, len(keys))
-	var reads sync.WaitGroup
-	for i, key := range keys {
-		reads.Go(func() { results[i], errs[i] = s.store.Read(ctx, cache.Get(s.cfg.Cache, key), true) })
-	}
-	reads.Wait()
-	return results, errs
+	return s.store.Read(ctx, cache.Get(s.cfg.Cache, key), true)
 }
 
 // storeItem runs "set|add|replace KEY FLAGS EXPTIME SIZE". It returns false if the connection must be closed.

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -145,6 +146,31 @@ func TestServerFinishesRunningCommandAtShutdown(t *testing.T) {
 		}
 		if got := request(idle, "get a|"); got != "" {
 			t.Errorf("a command after shutdown got %q", got)
+		}
+	})
+}
+
+// largeValueStore returns 1 MiB for every key, and counts the reads.
+type largeValueStore struct {
+	Store
+	reads atomic.Int64
+}
+
+func (s *largeValueStore) Read(context.Context, []byte, bool) (op.Result, error) {
+	s.reads.Add(1)
+	return op.Result{Code: op.OK, Bytes: make([]byte, 1<<20)}, nil
+}
+
+func TestServerHoldsOneValueForClientThatDoesNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := new(largeValueStore)
+		client, server := net.Pipe()
+		defer client.Close()
+		go newServer(store).serveConn(t.Context(), t.Context(), server, nil)
+		io.WriteString(client, crlf("get"+strings.Repeat(" a", 100)+"|get a|"))
+		synctest.Wait()
+		if n := store.reads.Load(); n != 1 {
+			t.Errorf("%d values were read, want 1", n)
 		}
 	})
 }
