@@ -238,7 +238,7 @@ func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 	g := newHandle(e.assignment.Spec, opt, log)
 	g.token, g.cgroup, g.stateFile = e.assignment.Token, proc.Cgroup(e.assignment.Cgroup), e.assignment.StateFile
 	g.deadline.Since = e.since
-	g.tree = proc.Tree{PID: e.pid, StartTime: e.startTime, Cgroup: g.cgroup, Token: g.token}
+	g.tree = proc.Tree{PID: e.pid, StartTime: e.startTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(e.pid)}
 	g.status, g.handoff.unparsed = e.status, e.unparsed
 	if len(e.status) > 0 {
 		g.restartsAtAdoption = e.status[0].Restarts

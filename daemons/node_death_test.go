@@ -268,8 +268,21 @@ func TestSweepCleansUpAfterNodeAndGuardianAreKilled(t *testing.T) {
 // The sweep also finds a process that has cleared its environment, by its rlimit tag.
 func TestSweepFindsProcessByRlimitTag(t *testing.T) {
 	t.Parallel()
+	testSweepFindsHiddenProcess(t, "")
+}
+
+// A daemon that runs as root can become a user that no option names.
+func TestSweepFindsProcessThatChangedUser(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		testenv.SkipOrFail(t, "requires root")
+	}
+	testSweepFindsHiddenProcess(t, testenv.RequireProgram(t, "setpriv")+" --reuid=64003 ")
+}
+
+func testSweepFindsHiddenProcess(t *testing.T, wrapper string) {
 	f := newFixture(t)
-	c := withIsolation(f.leasedSpec("(setsid env -i sh -c 'while :; do sleep 0.05; done' "+f.envMarker+" &); exec sleep 999"), IsolateOff)
+	c := withIsolation(f.leasedSpec("(setsid "+wrapper+"env -i sh -c 'while :; do sleep 0.05; done' "+f.envMarker+" &); exec sleep 999"), IsolateOff)
 	n := f.startNode(c, true, 50*time.Millisecond)
 	hidden := func() []proc.Process {
 		all, err := proc.List()

@@ -193,8 +193,19 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 		return nil, err
 	}
 	p, err := proc.Stat(g.process.Pid) // not reaped yet, so the PID cannot have been reused
-	g.tree = proc.Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token}
+	g.tree = proc.Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(g.process.Pid)}
 	return conn.(*net.UnixConn), errors.Join(err, g.openPidfd())
+}
+
+// reachableUsers returns the users that the programs of the guardian process pid can become, or nil for all users.
+func (g *Guardian) reachableUsers(pid int) []uint32 {
+	var configured []uint32
+	for _, d := range g.spec.Daemons {
+		if c := d.ProcAttr.Credential; c != nil {
+			configured = append(configured, c.Uid)
+		}
+	}
+	return proc.ReachableUsers(pid, configured)
 }
 
 // checkCanKill verifies that the guardian can kill daemons that run as another user. If it cannot, that is an error for
@@ -248,7 +259,7 @@ func (g *Guardian) writeStateFile() error {
 	g.stateFile = path
 	c := &g.spec
 	n := stateFile{
-		Token: g.token, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
+		Token: g.token, Users: g.tree.Users, PID: g.tree.PID, StartTime: g.tree.StartTime, KernelBootID: kernelBootID(),
 		Legion: c.Legion, Epoch: c.Epoch, Node: c.Node, Incarnation: c.Incarnation, Cgroup: g.cgroup,
 		VIPs: c.VIPs, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		ShutdownTimeout: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,

@@ -27,6 +27,7 @@ type stateFile struct {
 	Node            string        `json:"Node"`
 	Incarnation     uint64        `json:"Boot"`
 	Cgroup          proc.Cgroup   `json:"Leaf"`
+	Users           []uint32      `json:"Users,omitempty"` // see proc.Tree; the next run may have other privileges
 	VIPs            []vip.Address `json:"VIPs,omitempty"`
 	UnlordHooks     []string      `json:"UnlordHooks,omitempty"`
 	HookTimeout     time.Duration `json:"HookTimeout,omitempty"`

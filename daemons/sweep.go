@@ -114,7 +114,7 @@ func killGroup(ctx context.Context, group []*sweepEntry, log *slog.Logger) []*sw
 func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error {
 	n := l.state
 	if n.KernelBootID == kernelBootID() {
-		r := proc.Tree{PID: n.PID, StartTime: n.StartTime, Cgroup: n.Cgroup, Token: n.Token, Adopted: proc.AdoptedPath(l.path)}
+		r := proc.Tree{PID: n.PID, StartTime: n.StartTime, Cgroup: n.Cgroup, Token: n.Token, Users: n.Users, Adopted: proc.AdoptedPath(l.path)}
 		if err := r.AwaitGuardian(ctx, l.path, n.ShutdownTimeout+sweepMargin, log); err != nil {
 			return err
 		}

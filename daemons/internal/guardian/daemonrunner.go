@@ -377,7 +377,7 @@ func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 	}
 	matched := map[int]bool{}
 	for _, p := range proc.Descendants(g.self) { // parents come first
-		if !matched[p.PPID] && !slices.Contains(sessions, p.Session) && !p.HasTag(g.assignment.Token, tag) {
+		if !matched[p.PPID] && !slices.Contains(sessions, p.Session) && !p.HasTag(g.assignment.Token, tag, nil) {
 			continue
 		}
 		matched[p.PID] = true

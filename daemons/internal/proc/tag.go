@@ -5,6 +5,7 @@ import (
 	"errors"
 	"hash/crc32"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -40,8 +41,9 @@ func SetRlimitTag(env []string) {
 }
 
 // HasTag reports whether p was started by the guardian with this token, for the daemon, hook or job that tag
-// identifies. An empty tag matches all of them.
-func (p Process) HasTag(token, tag string) bool {
+// identifies. An empty tag matches all of them. Any user can copy an rlimit tag, so it counts only if the real user of p
+// is in users; nil stands for all users. See [ReachableUsers].
+func (p Process) HasTag(token, tag string, users []uint32) bool {
 	dir := "/proc/" + strconv.Itoa(p.PID)
 	b, _ := os.ReadFile(dir + "/environ") // if unreadable, fall back to the rlimit tag
 	b = append([]byte{0}, b...)
@@ -57,7 +59,37 @@ func (p Process) HasTag(token, tag string) bool {
 	got, err := strconv.ParseUint(soft, 10, 64)
 	want := RlimitTag(token, tag)
 	ours := err == nil && (got == want || tag == "" && got>>rlimitTagBits == want>>rlimitTagBits)
+	if ours && users != nil {
+		uids := userIDs(p.PID)
+		ours = len(uids) == 0 || slices.Contains(users, uids[0]) // if in doubt, the process is ours
+	}
 	return ours && !errors.Is(p.Signal(0), unix.EPERM) // skip what cannot be killed (started by sudo), or the caller would wait forever
+}
+
+// ReachableUsers returns the users that the programs of a guardian can become, given those that it starts them as in
+// addition to its own. It returns nil if they can become any user: root can, and so can everyone else through su or
+// sudo, unless no_new_privs is set. Programs inherit that flag from the guardian, but none of its capabilities.
+func ReachableUsers(guardian int, configured []uint32) []uint32 {
+	own := userIDs(guardian)
+	users := slices.Concat(own, configured)
+	if len(own) == 0 || slices.Contains(users, 0) || statusField(guardian, "NoNewPrivs") != "1" {
+		return nil
+	}
+	slices.Sort(users)
+	return slices.Compact(users)
+}
+
+// userIDs returns the real, effective, saved and file system user IDs of a process, or nil if they cannot be read.
+func userIDs(pid int) []uint32 {
+	var ids []uint32
+	for field := range strings.FieldsSeq(statusField(pid, "Uid")) {
+		id, err := strconv.ParseUint(field, 10, 32)
+		if err != nil {
+			return nil
+		}
+		ids = append(ids, uint32(id))
+	}
+	return ids
 }
 
 // EnvTag is the environment variable that holds the environment tag.

@@ -20,6 +20,7 @@ type Tree struct {
 	StartTime uint64
 	Cgroup    Cgroup
 	Token     string
+	Users     []uint32       // that the programs can become; see ReachableUsers
 	Sessions  []int          // of the programs as last reported, and of the guardian once it has exited
 	Adopted   string         // path of the guardian's list of adopted processes; see AdoptedPath
 	killed    map[int]uint64 // start times, by PID, of the processes that were sent SIGKILL
@@ -125,7 +126,7 @@ func (t *Tree) find() ([]Process, error) {
 		return nil, err
 	}
 	for _, p := range all {
-		if p.HasTag(t.Token, "") {
+		if p.HasTag(t.Token, "", t.Users) {
 			inTree[p.PID] = true
 		}
 	}
