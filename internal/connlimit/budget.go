@@ -1,7 +1,8 @@
-// Package connlimit keeps clients from exhausting the file descriptors of a node.
+// Package connlimit keeps clients from exhausting the file descriptors and the memory of a node.
 //
 // [Divide] splits the descriptor limit into a reserve and one share per server. A [Budget] enforces one share: when it
-// is used up, the connection that has been idle for the longest time is closed to make room.
+// is used up, the connection that has been idle for the longest time is closed to make room. A [MemoryBudget] limits
+// the memory that connections hold.
 package connlimit
 
 import (

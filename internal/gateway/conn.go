@@ -51,6 +51,13 @@ type clientConn struct {
 	slot    *connlimit.Slot
 	evicted atomic.Bool // closed to free its descriptor; a request that was already read must not run
 
+	memory         *connlimit.Account
+	maxHeaderBytes int
+	prefaceLeft    string                     // the rest of the HTTP/2 preface, while all bytes have matched it
+	http2          atomic.Pointer[http2Meter] // nil for HTTP/1
+	headersRead    atomic.Bool                // the handler of the current HTTP/1 request has started
+	headerMemory   atomic.Int64               // the part of memory that is for the headers of that request
+
 	coalesceBuf  *[]byte // start of a response that is buffered to be sent in one write
 	coalesceLeft int     // bytes still missing from that response
 }
@@ -61,6 +68,9 @@ var coalesceBuffers = sync.Pool{New: func() any { b := make([]byte, 0, 16<<10); 
 // beginRequest resets c for a new request and returns the ResponseWriter for it.
 func (c *clientConn) beginRequest(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 	c.phrase = ""
+	if c.tlsConn != nil {
+		c.SetWriteDeadline(time.Time{}) // replace the WriteTimeout of the server with the rolling timeout
+	}
 	c.sawRequestLine.Store(false)
 	c.lastRequest = mayHaveAmbiguousFraming(r)
 	c.body = spool.Body{}
@@ -112,6 +122,8 @@ func (c *clientConn) bodyPending() bool {
 // unread data sends a TCP reset, which can discard the response before the client reads it.
 func (c *clientConn) Close() error {
 	defer c.slot.Release()
+	c.releaseHeaders()
+	c.http2.Load().close()
 	if c.noReuse.Load() && c.CloseWrite() == nil {
 		c.slot.SetIdle()
 		c.linger()
@@ -189,6 +201,7 @@ func (c *clientConn) Read(p []byte) (int, error) {
 		}
 	}
 	n, err := c.readRequest(p)
+	c.meterRead(p[:n])
 	if !c.sawRequestLine.Load() && bytes.IndexByte(p[:n], '\n') >= 0 {
 		c.sawRequestLine.Store(true)
 	}
@@ -235,6 +248,11 @@ const handshakeWriteTimeout = 5 * time.Second
 // Write sends response bytes to the client. It replaces the reason phrase if one was set, and turns the 431 response of
 // net/http into 414 if the request line itself was too long.
 func (c *clientConn) Write(p []byte) (int, error) {
+	if m := c.http2.Load(); m != nil {
+		n, err := c.send(p)
+		m.sent(p[:n])
+		return n, err
+	}
 	if c.coalesceLeft > 0 {
 		return c.coalesce(p)
 	}

@@ -6,7 +6,7 @@ import "net/http"
 // upstream or the file, and one for a buffered body. Each HTTP/2 stream counts.
 const requestDescriptors = 2
 
-// updateSlot reports a change of state to the descriptor budget. A connection is idle until the headers of a request are
+// updateSlot reports a change of state to the descriptor and memory budgets. A connection is idle until the headers of a request are
 // complete, which includes the TLS handshake, and while it lingers in Close. A hijacked connection stays busy until it
 // is closed.
 func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
@@ -19,6 +19,7 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 		if t, ok := socket.(*transcodingConn); ok {
 			socket = t.Conn // its Close writes the end of the response
 		}
+		c.memory, c.maxHeaderBytes, c.prefaceLeft = g.memory.Open(socket), g.cfg.MaxHeaderBytes, http2Preface
 		if c.slot = g.budget.Admit(socket, 1); c.slot == nil {
 			c.evicted.Store(true)
 			socket.Close()
@@ -29,5 +30,7 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 		}
 	case http.StateIdle:
 		c.slot.SetIdle()
+		c.releaseHeaders()
+		c.headersRead.Store(false)
 	}
 }

@@ -36,6 +36,7 @@ type Gateway struct {
 	log     *slog.Logger
 	sni     sniMatchers // one matcher per entry of cfg.SNI
 	budget  *connlimit.Budget
+	memory  *connlimit.MemoryBudget
 
 	keepSockets  atomic.Bool         // Run leaves the sockets bound when it returns
 	sockets      map[string]*os.File // by address: inherited sockets before Run, sockets to hand off after it
@@ -55,7 +56,8 @@ type Gateway struct {
 // New returns a Gateway that passes requests to handler. It does not bind any address until Run is called.
 func New(cfg Config, handler http.Handler, log *slog.Logger) *Gateway {
 	budget := connlimit.NewBudget(cmp.Or(cfg.MaxDescriptors, math.MaxInt), log)
-	return &Gateway{cfg: cfg.withDefaults(), handler: handler, log: log, budget: budget, received: make([]atomic.Uint64, len(cfg.Listen))}
+	memory := connlimit.NewMemoryBudget(memoryCapacity, memoryAllowance, log)
+	return &Gateway{cfg: cfg.withDefaults(), handler: handler, log: log, budget: budget, memory: memory, received: make([]atomic.Uint64, len(cfg.Listen))}
 }
 
 // Stats holds the connection and request counters of a Gateway.
@@ -155,9 +157,14 @@ func (g *Gateway) newServer(requests context.Context, secure bool) *http.Server 
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(secure)
+	var writeTimeout time.Duration
+	if secure { // limits the HTTP/2 responses that no http2Writer sends, including those of net/http itself
+		writeTimeout = g.cfg.SocketTimeout
+	}
 	return &http.Server{
 		Protocols:                    protocols,
-		HTTP2:                        &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams},
+		HTTP2:                        &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams, MaxReadFrameSize: http2MaxFrameSize, MaxReceiveBufferPerConnection: http2Window},
+		WriteTimeout:                 writeTimeout,
 		Handler:                      http.HandlerFunc(g.serve),
 		ReadHeaderTimeout:            g.cfg.HeaderTimeout,
 		IdleTimeout:                  g.cfg.IdleTimeout,
@@ -213,6 +220,12 @@ type connKey struct{}
 // serve rejects invalid and oversized requests, and passes the rest to the handler.
 func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	c, ours := r.Context().Value(connKey{}).(*clientConn)
+	if ours {
+		c.headersRead.Store(true)
+		m := c.http2.Load()
+		m.handlerStarted()
+		defer m.handlerReturned()
+	}
 	if ours && c.tlsState != nil {
 		r.TLS = c.tlsState
 	}
@@ -238,7 +251,7 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	case g.cfg.LimitPost > 0 && r.Body != http.NoBody: // leave NoBody unwrapped, so that net/http does not wait for a body
 		r.Body = http.MaxBytesReader(w, r.Body, g.cfg.LimitPost)
 	}
-	if ours && c.evicted.Load() || !g.budget.Acquire(requestDescriptors) {
+	if ours && (c.evicted.Load() || !c.memory.HasRoom()) || !g.budget.Acquire(requestDescriptors) {
 		g.reject(w, r, http.StatusServiceUnavailable)
 		return
 	}
@@ -246,7 +259,7 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !ours:
 	case r.ProtoMajor > 1:
-		s := newHTTP2Writer(w, r, g.cfg.SocketTimeout, c.received)
+		s := newHTTP2Writer(w, r, c)
 		w = s
 		defer s.endRequest()
 	default:

@@ -3,9 +3,9 @@ package gateway
 import (
 	"net/http"
 	"strconv"
-	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/spool"
 )
@@ -18,15 +18,19 @@ type http2Writer struct {
 	timeout     time.Duration
 	wroteHeader bool
 	body        *spool.Body // nil if the request has no body
+	memory      *connlimit.Account
+	cost        int64 // added to memory until the handler returns
 }
 
-func newHTTP2Writer(w http.ResponseWriter, r *http.Request, timeout time.Duration, received *atomic.Uint64) *http2Writer {
+func newHTTP2Writer(w http.ResponseWriter, r *http.Request, c *clientConn) *http2Writer {
 	if r.ContentLength >= 0 && r.Header["Content-Length"] != nil { // net/http keeps the header even if the body is empty or the header is repeated
 		r.Header["Content-Length"] = []string{strconv.FormatInt(r.ContentLength, 10)}
 	}
-	s := &http2Writer{ResponseWriter: w, control: http.NewResponseController(w), timeout: timeout}
+	s := &http2Writer{ResponseWriter: w, control: http.NewResponseController(w), timeout: c.timeout, memory: c.memory, cost: handlerCost(r)}
+	s.memory.Add(s.cost)
+	s.control.SetWriteDeadline(time.Time{}) // clear the WriteTimeout of the server
 	if r.Body != nil && r.Body != http.NoBody {
-		s.body = &spool.Body{ReadCloser: r.Body, Control: s.control, Timeout: timeout, Received: received, HTTP2: true}
+		s.body = &spool.Body{ReadCloser: r.Body, Control: s.control, Timeout: c.timeout, Received: c.received, HTTP2: true}
 		r.Body = s.body
 	}
 	return s
@@ -35,6 +39,7 @@ func newHTTP2Writer(w http.ResponseWriter, r *http.Request, timeout time.Duratio
 // endRequest is called after the handler has returned. It sets a deadline for sending the buffered rest of the
 // response.
 func (s *http2Writer) endRequest() {
+	s.memory.Add(-s.cost)
 	if s.body != nil {
 		s.body.Finish()
 	}
@@ -81,6 +86,8 @@ func (s *http2Writer) FlushError() error {
 // withDeadline calls write under the write timeout. It clears the deadline afterwards, because an expired deadline
 // resets the stream even when no write is in progress.
 func (s *http2Writer) withDeadline(write func() (int, error)) (int, error) {
+	s.memory.Add(writeCost)
+	defer s.memory.Add(-writeCost)
 	s.control.SetWriteDeadline(time.Now().Add(s.timeout))
 	defer s.control.SetWriteDeadline(time.Time{})
 	return write()

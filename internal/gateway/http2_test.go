@@ -19,29 +19,9 @@ import (
 	"time"
 )
 
-// The HTTP/2 frame types and flags (RFC 9113, section 6) that these tests use.
 const (
-	frameData         = 0
-	frameHeaders      = 1
-	frameReset        = 3
-	frameSettings     = 4
-	frameGoAway       = 7
-	frameContinuation = 9
-
-	endStream  = 1
-	endHeaders = 4
-)
-
-func frame(kind, flags byte, stream uint32, payload string) []byte {
-	header := binary.BigEndian.AppendUint32(nil, uint32(len(payload)))[1:]
-	header = append(header, kind, flags)
-	return append(binary.BigEndian.AppendUint32(header, stream), payload...)
-}
-
-// HPACK-encoded request headers (RFC 7541): the method, :scheme https, :path / and :authority localhost.
-const (
-	getHeaders  = "\x82\x87\x84\x41\x09localhost"
-	postHeaders = "\x83\x87\x84\x41\x09localhost"
+	frameSettings = 4
+	frameGoAway   = 7
 )
 
 // rawH2Conn is an HTTP/2 client connection that sends hand-written frames.
@@ -333,5 +313,54 @@ func TestHTTP2ShutdownFinishesStreamsAndSendsGoAway(t *testing.T) {
 	}
 	if err := <-done; err != nil {
 		t.Errorf("Run = %v", err)
+	}
+}
+
+// The write timeout also applies to refusals, whether the gateway or net/http sends them.
+func TestHTTP2UnreadRefusalsTimeOut(t *testing.T) {
+	a, _, addr := startTLS(t, Config{SocketTimeout: 500 * time.Millisecond, MaxVars: 1}, func(http.ResponseWriter, *http.Request) {})
+	h := dialRawH2(t, a, addr, "\x00\x04\x00\x00\x00\x00")
+	h.send(frame(frameHeaders, endStream|endHeaders, 1, getHeaders+"\x00\x01a\x00\x00\x01b\x00"), frame(frameHeaders, endStream|endHeaders, 3, getHeaders+"\x00\x02te\x01x"))
+	for range 2 {
+		if _, _, ok := h.next(frameReset); !ok {
+			t.Fatal("a refused stream was not reset")
+		}
+	}
+}
+
+// Completed requests return their memory, so a connection can carry more than the whole budget.
+func TestCompletedRequestsReturnTheirMemory(t *testing.T) {
+	a, g, addr := startTLS(t, Config{}, func(w http.ResponseWriter, r *http.Request) { io.CopyN(w, r.Body, 1000) })
+	for _, h2 := range []bool{false, true} {
+		client := &http.Client{Transport: &http.Transport{TLSClientConfig: a.client(t), ForceAttemptHTTP2: h2}}
+		defer client.CloseIdleConnections()
+		for i := range memoryCapacity / 100_000 {
+			r, _ := http.NewRequest("POST", "https://"+addr, strings.NewReader("body"))
+			r.Header.Set("X", strings.Repeat("x", 60_000))
+			r.GetBody = nil // no retries
+			resp, err := client.Do(r)
+			must(t, err)
+			if body, _ := io.ReadAll(resp.Body); string(body) != "body" {
+				t.Fatalf("request %d over %s: %q", i, resp.Proto, body)
+			}
+			resp.Body.Close()
+		}
+	}
+	if n := g.Stats().Connections; n != 2 {
+		t.Errorf("%d connections are open, want 2", n)
+	}
+}
+
+// A handler may take longer than socket-timeout before its first write.
+func TestTLSHandlerMayPauseBeforeWriting(t *testing.T) {
+	t.Parallel()
+	a, _, addr := startTLS(t, Config{SocketTimeout: 500 * time.Millisecond}, func(w http.ResponseWriter, _ *http.Request) {
+		time.Sleep(time.Second)
+		io.WriteString(w, "late")
+	})
+	for _, version := range []string{"--http1.1", "--http2"} {
+		if got := a.curl(t, version, "https://"+strings.Replace(addr, "127.0.0.1", "localhost", 1)); !strings.HasPrefix(got, "late [200") {
+			t.Errorf("%s: response %q", version, got)
+		}
 	}
 }

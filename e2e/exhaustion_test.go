@@ -1,0 +1,172 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// stalledStreams returns the start of an HTTP/2 connection with a zero window and 100 requests. Each request repeats an
+// indexed cookie of 4,000 bytes.
+func stalledStreams(path string, cookies int) []byte {
+	out := bytes.NewBufferString(http2.ClientPreface)
+	framer := http2.NewFramer(out, nil)
+	framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
+	var block bytes.Buffer
+	encoder := hpack.NewEncoder(&block)
+	for i := range uint32(100) {
+		block.Reset()
+		for _, f := range [][2]string{{":method", "GET"}, {":scheme", "https"}, {":path", path}, {":authority", "a"}} {
+			encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1], Sensitive: true})
+		}
+		for range cookies {
+			encoder.WriteField(hpack.HeaderField{Name: "cookie", Value: strings.Repeat("c", 4000)})
+		}
+		framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 2*i + 1, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+	}
+	return out.Bytes()
+}
+
+// TestUnfinishedRequestsUseBoundedMemory measures the peak resident memory of a node under 200 hostile connections.
+func TestUnfinishedRequestsUseBoundedMemory(t *testing.T) {
+	tlsServer := httptest.NewTLSServer(nil)
+	tlsServer.Close()
+	cert, key := writeKeyPair(t, tlsServer.TLS.Certificates[0])
+	manyFields := []byte("GET / HTTP/1.1\r\n")
+	for i := range int64(8000) {
+		manyFields = fmt.Appendf(manyFields, "%x:\n", i)
+	}
+	for _, tt := range []struct {
+		name, protocol string
+		conns          int
+		text           []byte
+	}{
+		{"served", "h2", 200, stalledStreams("/large", 15)},
+		{"served with small headers", "h2", 200, stalledStreams("/large", 0)},
+		{"refused by a rule", "h2", 200, stalledStreams("/refused", 15)},
+		{"refused by the gateway", "h2", 200, stalledStreams("/%00", 15)},
+		{"refused by net/http", "h2", 200, stalledStreams("/large", 17)},
+		{"incomplete HTTP/1 headers", "http/1.1", 600, manyFields},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			addr := testenv.FreeAddr(t)
+			c := newTestCluster(t, 1, "[cohort]\ndisable-logging = true\nhttps = "+addr+","+cert+","+key+`
+route = ^/refused return:403
+route = ^/ file:filename=%dlarge
+`, nil)
+			const size = 100_000
+			writeFile(t, c.dir+"/large", strings.Repeat("x", size))
+			c.nodes[0].http = "" // the option would replace the listener of the file
+			c.startAll()
+			waitUntil(t, "the listener responds", func() bool { return strings.Contains(exchangeLine(addr, "GET / HTTP/1.0\r\n\r\n"), "400 Bad Request") })
+			peakMiB := func() (kiB int) {
+				status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.nodes[0].cmd.Process.Pid))
+				if _, err := fmt.Sscan(procStatusField(status, "VmHWM"), &kiB); err != nil {
+					t.Fatal(err)
+				}
+				return kiB >> 10
+			}
+			before := peakMiB()
+			check := func() int {
+				added := peakMiB() - before
+				if added >= 256 {
+					t.Fatalf("the connections added %d MiB, want less than 256", added)
+				}
+				return added
+			}
+			for range tt.conns {
+				conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{tt.protocol}})
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer conn.Close()
+				conn.Write(tt.text) // the node may close the connection
+				check()
+			}
+			time.Sleep(500 * time.Millisecond) // let the node read the last requests
+			for _, h2 := range []bool{false, true} {
+				client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: h2}}
+				defer client.CloseIdleConnections()
+				resp, err := client.Get("https://" + addr + "/large")
+				if err != nil {
+					t.Fatal(err)
+				}
+				if n, err := io.Copy(io.Discard, resp.Body); n != size {
+					t.Errorf("another client got %s and %d bytes over %s: %v", resp.Status, n, resp.Proto, err)
+				}
+				resp.Body.Close()
+			}
+			t.Logf("the connections added %d MiB", check())
+		})
+	}
+}
+
+// After a crash, a node kills the daemons that only their rlimit tag identifies, but not a stranger with a copy of it.
+func TestSweepIgnoresRlimitTagOfUnreachableUser(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1, fmt.Sprintf(`[cohort]
+daemon-pid-namespace = off
+attach-daemon2 = name=own,cmd=(setsid env -i sleep 90101 &); exec sleep 90102
+attach-daemon2 = name=other,uid=%[1]d,gid=%[1]d,cmd=(setsid env -i sleep 90103 &); exec sleep 90104
+`, daemonUID), nil)
+	runAsServiceUser(c, unitCapabilities)
+	c.startAll()
+	c.awaitReady()
+	find := func(prefixes ...string) []clusterProcess {
+		return slices.DeleteFunc(c.processes(), func(p clusterProcess) bool {
+			return !slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(p.command, prefix) })
+		})
+	}
+	var detached []clusterProcess
+	waitUntil(t, "the daemons run", func() bool { detached = find("sleep 90101", "sleep 90103"); return len(detached) == 2 })
+	limits, _ := os.ReadFile(fmt.Sprintf("/proc/%d/limits", detached[0].pid))
+	_, tag, _ := strings.Cut(string(limits), "Max realtime timeout")
+	stranger := exec.Command(testenv.RequireProgram(t, "prlimit"), "--rttime="+strings.Fields(tag)[0]+":", "sleep", "90105")
+	stranger.Dir, stranger.SysProcAttr = c.dir, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: daemonUID + 1}}
+	if err := stranger.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer stranger.Wait()
+	defer stranger.Process.Kill()
+	waitUntil(t, "the stranger runs", func() bool { return len(find("sleep 90105")) == 1 })
+
+	guardians := find("cohort-guardian")
+	for _, g := range guardians {
+		unix.Kill(g.pid, unix.SIGSTOP)
+	}
+	c.nodes[0].kill()
+	for _, g := range guardians {
+		unix.Kill(g.pid, unix.SIGKILL)
+	}
+	old := append(find("sleep 90102", "sleep 90104"), detached...)
+	c.startAll()
+	waitUntil(t, "the daemons run again", func() bool {
+		return len(slices.DeleteFunc(find("sleep 90102", "sleep 90104"), func(p clusterProcess) bool { return slices.Contains(old, p) })) == 2
+	})
+	for _, p := range c.processes() {
+		if slices.Contains(old, p) {
+			t.Errorf("%s survived the sweep", p.command)
+		}
+	}
+	if len(find("sleep 90105")) != 1 {
+		t.Error("the sweep killed the process of another user")
+	}
+}

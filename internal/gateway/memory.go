@@ -1,0 +1,58 @@
+package gateway
+
+import (
+	"bytes"
+	"net/http"
+)
+
+// The memory budget for unfinished requests, and the estimates that are counted against it, in bytes. See
+// decision 0064.
+const (
+	memoryCapacity  = 128 << 20
+	memoryAllowance = 128 << 10 // per connection; enough for one ordinary request in any protocol
+
+	streamCost = 16 << 10 // the goroutine and the response buffer of an HTTP/2 stream
+	writeCost  = 64 << 10 // the buffers of a handler while it writes to an HTTP/2 stream
+
+	http2MaxFrameSize = 16 << 10  // net/http keeps a buffer as large as the largest frame, by default 1 MiB
+	http2Window       = 256 << 10 // unread request bodies on one connection
+)
+
+// headerCost estimates the memory for header fields with a total of size bytes.
+func headerCost(size, fields int) int64 { return int64(2*size + 192*fields) }
+
+// handlerCost estimates the memory that the handler of r holds because of its headers. The handler copies them for the
+// upstream, and can outlive its stream or connection.
+func handlerCost(r *http.Request) int64 {
+	size, fields := len(r.Method)+len(r.Host)+len(r.RequestURI), 0
+	for name, values := range r.Header {
+		size, fields = size+len(name), fields+len(values)
+		for _, v := range values {
+			size += len(v)
+		}
+	}
+	return headerCost(size, fields)
+}
+
+// meterRead counts bytes that were read from the client against the memory budget.
+func (c *clientConn) meterRead(p []byte) {
+	if c.tlsConn != nil && c.prefaceLeft != "" { // net/http accepts the preface only at the start of a connection
+		n := min(len(p), len(c.prefaceLeft))
+		if string(p[:n]) != c.prefaceLeft[:n] {
+			c.prefaceLeft = ""
+		} else if c.prefaceLeft = c.prefaceLeft[n:]; c.prefaceLeft == "" {
+			c.http2.Store(newHTTP2Meter(c.memory, c.maxHeaderBytes))
+			p = p[n:]
+		}
+	}
+	if m := c.http2.Load(); m != nil {
+		m.received(p)
+	} else if !c.headersRead.Load() {
+		cost := headerCost(len(p), bytes.Count(p, []byte{'\n'}))
+		c.headerMemory.Add(cost)
+		c.memory.Add(cost)
+	}
+}
+
+// releaseHeaders returns the memory of an HTTP/1 request that has ended.
+func (c *clientConn) releaseHeaders() { c.memory.Add(-c.headerMemory.Swap(0)) }
