@@ -50,6 +50,7 @@ type Request struct {
 	client    string // client address that a trusted proxy supplied, if any
 	timeout   requestTimeout
 	lastError RequestError // most recent error
+	outcome   *Outcome     // nil unless an action has requested it
 
 	otherPathForm bool // see inEitherPathForm
 	uncounted     bool // set by donotcount:
@@ -62,7 +63,7 @@ type Request struct {
 type variable struct{ name, value string }
 
 // Context returns the request's context. It is canceled when the client disconnects, the request times out or the
-// gateway stops.
+// gateway stops. [Request.AwaitResponse] delays the effect of a disconnect.
 func (r *Request) Context() context.Context { return r.HTTP.Context() }
 
 // Defer schedules f to run when the request ends, after the final rules. It also runs if the handler panics or the

@@ -25,6 +25,7 @@ type responseState struct {
 	dropped         []string   // canonical names of headers to remove, from delheader:
 	added           []variable // headers to append after all others, from addheader:; the names are canonical
 	length          int64      // Content-Length forced by forcecl:, or negative if none
+	retryAfter      string     // see SetRetryAfter
 	headersDisabled bool       // set by disableheaders:
 
 	filters   []Filter
@@ -83,11 +84,11 @@ func (r *Request) Fail(err error) Verdict {
 	}
 	r.discardFilters() // drop any partial body held by filters
 	r.size, r.wroteHeader = 0, false
-	r.StartResponse(status, "")
+	r.retryAfter = ""
 	if wait > 0 {
-		seconds := int64((wait + time.Second - 1) / time.Second)
-		r.Header().Set("Retry-After", strconv.FormatInt(seconds, 10))
+		r.retryAfter = strconv.FormatInt(int64((wait+time.Second-1)/time.Second), 10)
 	}
+	r.StartResponse(status, "")
 	r.writeErrorPage(status)
 	return Break
 }
@@ -185,6 +186,9 @@ func (r *Request) setStatus(status int, phrase string) {
 		phrase = ReasonPhrase(status)
 	}
 	r.status, r.phrase = status, phrase
+	if r.outcome != nil {
+		r.outcome.statusSet(status)
+	}
 	if r.inErrorRules {
 		return
 	}
@@ -203,6 +207,10 @@ func (r *Request) runResponseRules() {
 		r.status, r.phrase = http.StatusOK, ReasonPhrase(http.StatusOK)
 	}
 	r.ranResponseRules = true
+	if r.outcome != nil {
+		r.outcome.grpc.readHeader(r.w.Header())
+	}
+	r.applyRetryAfter()
 	r.collectHeaders()
 	if r.router.response.run(r) == Break {
 		r.discardOutput = true
@@ -214,6 +222,9 @@ func (r *Request) runResponseRules() {
 func (r *Request) Write(p []byte) (int, error) {
 	if !r.beginBody() {
 		return len(p), nil
+	}
+	if r.scansBody() {
+		r.outcome.grpc.readBody(p)
 	}
 	if len(r.filters) == 0 {
 		return r.writeToClient(p)
@@ -247,8 +258,8 @@ func (r *Request) WriteString(text string) (int, error) {
 	if !r.beginBody() {
 		return len(text), nil
 	}
-	if len(r.filters) > 0 {
-		return r.writeToFilter(0, []byte(text))
+	if len(r.filters) > 0 || r.scansBody() {
+		return r.Write([]byte(text))
 	}
 	r.sendHeaders()
 	if !r.hasBody() {
@@ -267,7 +278,7 @@ func (r *Request) ReadFrom(src io.Reader) (int64, error) {
 		return 0, nil // output is being discarded
 	}
 	direct, ok := r.w.(io.ReaderFrom)
-	if len(r.filters) > 0 || !ok || !r.hasBody() {
+	if len(r.filters) > 0 || !ok || !r.hasBody() || r.scansBody() {
 		return copyBody(r, src)
 	}
 	r.sendHeaders()
@@ -342,6 +353,9 @@ func (r *Request) Hijack(status int) (net.Conn, *bufio.ReadWriter, error) {
 	}
 	r.discardFilters()
 	r.status, r.phrase = status, ReasonPhrase(status)
+	if r.outcome != nil {
+		r.outcome.statusSet(status)
+	}
 	r.headersSent, r.discardOutput, r.ranResponseRules = true, true, true
 	return conn, buf, nil
 }
@@ -352,6 +366,7 @@ func (r *Request) sendHeaders() {
 		return
 	}
 	r.headersSent = true
+	r.applyRetryAfter()
 	header := r.w.Header()
 	if r.headersDisabled {
 		clear(header)
@@ -394,6 +409,18 @@ func (r *Request) ReplaceHeader(name, value string) {
 	name = textproto.CanonicalMIMEHeaderKey(name)
 	r.added = append(slices.DeleteFunc(r.added, func(v variable) bool { return v.name == name }), variable{name, value})
 	r.dropped = append(r.dropped, name)
+}
+
+// SetRetryAfter sets the Retry-After header so that it survives an error rule that replaces the response. Call it before
+// StartResponse, which runs those rules. A rule can still set or remove the header. An empty value sets no header.
+func (r *Request) SetRetryAfter(value string) { r.retryAfter = value }
+
+// applyRetryAfter sets the header to the value of SetRetryAfter, unless the response has its own.
+func (r *Request) applyRetryAfter() {
+	const name = "Retry-After"
+	if r.retryAfter != "" && r.w.Header()[name] == nil && !slices.ContainsFunc(r.added, func(v variable) bool { return v.name == name }) {
+		r.w.Header()[name] = []string{r.retryAfter}
+	}
 }
 
 // Common header values, shared to avoid an allocation per response.

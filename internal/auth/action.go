@@ -374,13 +374,11 @@ func respondThrottled(r *router.Request, h throttleDecision) router.Verdict {
 
 func respondPlainText(r *router.Request, status int, retryAfter string) router.Verdict {
 	text := router.ReasonPhrase(status)
+	r.SetRetryAfter(retryAfter)
 	r.StartResponse(status, "")
 	header := r.Header()
 	header.Set("Content-Type", "text/plain")
 	header.Set("Content-Length", strconv.Itoa(len(text)))
-	if retryAfter != "" {
-		header.Set("Retry-After", retryAfter)
-	}
 	r.WriteString(text) // a write error only means that the client has disconnected
 	return router.Break
 }

@@ -27,6 +27,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
+	"github.com/cohortd/cohort/router"
 )
 
 // Gateway serves HTTP on the listeners of its Config.
@@ -164,7 +165,7 @@ func (g *Gateway) newServer(requests context.Context, secure bool) *http.Server 
 		MaxHeaderBytes:               g.cfg.MaxHeaderBytes,
 		DisableGeneralOptionsHandler: true, // pass OPTIONS * to the routing rules
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
-		BaseContext:                  func(net.Listener) context.Context { return requests },
+		BaseContext:                  func(net.Listener) context.Context { return router.ServerContext(requests) },
 		ConnContext:                  func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ConnState:                    g.trackConnState,
 	}

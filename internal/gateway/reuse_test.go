@@ -8,6 +8,8 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,7 +42,7 @@ func scriptedUpstream(t *testing.T, scheme string, script func(net.Conn)) string
 					case r.URL.Path == "/script":
 						script(c)
 					default:
-						fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n%d", number)
+						fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%d", len(fmt.Sprint(number)), number)
 					}
 				}
 			}(number)
@@ -63,12 +65,15 @@ func TestUpstreamConnectionIsReusedOnlyAfterCleanResponse(t *testing.T) {
 		{"length", "GET", ok + "Content-Length: 2\r\n\r\nok", 200, "1"},
 		{"trailers", "GET", ok + chunked + "2\r\nok\r\n0\r\nX-Sum: 1\r\n\r\n", 200, "1"},
 		{"HEAD", "HEAD", ok + "Content-Length: 2\r\n\r\n", 200, "1"},
-		{"early hints", "GET", "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n", 204, "1"},
+		{"early hints", "GET", "HTTP/1.1 103 Early Hints\r\n\r\n" + ok + "Content-Length: 0\r\n\r\n", 200, "1"},
+		{"204 with length 0", "GET", "HTTP/1.1 204 No Content\r\nContent-Length: 0\r\n\r\n", 204, "1"},
+		{"204 without a length", "GET", "HTTP/1.1 204 No Content\r\n\r\n", 204, "2"},
+		{"304 with a length", "GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 2\r\n\r\n", 304, "2"},
 		{"close", "GET", ok + "Connection: close\r\nContent-Length: 2\r\n\r\nok", 200, "2"},
 		{"HTTP/1.0", "GET", "HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok", 200, "2"},
 		{"second response", "GET", ok + "Content-Length: 2\r\n\r\nok" + unsolicitedResponse, 200, "2"},
 		{"second response after a long body", "GET", ok + "Content-Length: 12000\r\n\r\n" + strings.Repeat("x", 12000) + unsolicitedResponse, 200, "2"},
-		{"HEAD with a body", "HEAD", ok + "Content-Length: 44\r\n\r\n" + unsolicitedResponse, 200, "2"},
+		{"HEAD with a body", "HEAD", ok + "Content-Length: 44\r\n\r\n" + unsolicitedResponse, 200, "1"}, // HEAD has its own connection
 		{"unrequested upgrade", "GET", "HTTP/1.1 101 Switching Protocols\r\n\r\n", 502, "2"},
 		{"invalid chunk", "GET", "HTTP/1.1 404 Not Found\r\n" + chunked + "x\r\n", 502, "2"},
 		{"invalid status line is not retried", "GET", "nonsense\r\n", 502, "2"},
@@ -120,5 +125,89 @@ func TestSlowHeadersOnReusedConnectionTimeOut(t *testing.T) {
 				t.Errorf("status %d after %d requests, want 504 after one", got, len(requests))
 			}
 		})
+	}
+}
+
+// Bytes after the end of a response must not reach a concurrent request, which gets the connection as soon as it is idle.
+func TestExtraBytesNeverReachAnotherClient(t *testing.T) {
+	for name, tc := range map[string]struct{ method, first, late string }{
+		"HEAD":      {"HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 44\r\n\r\n", unsolicitedResponse},
+		"204":       {"GET", "HTTP/1.1 204 No Content\r\n\r\n", unsolicitedResponse},
+		"304":       {"GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 44\r\n\r\n", unsolicitedResponse},
+		"long body": {"GET", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok" + unsolicitedResponse, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			upstream := scriptedUpstream(t, "http", func(c net.Conn) {
+				io.WriteString(c, tc.first)
+				time.Sleep(2 * time.Millisecond)
+				io.WriteString(c, tc.late)
+			})
+			site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+upstream)
+			var clients sync.WaitGroup
+			for range 8 {
+				clients.Go(func() {
+					for range 20 {
+						gatewaytest.Do(site, tc.method, "/script")
+						if got := gatewaytest.Do(site, "GET", "/"); got.Code != http.StatusOK || got.Body.String() == "secret" {
+							t.Errorf("another client got %d %q", got.Code, got.Body)
+							return
+						}
+					}
+				})
+			}
+			clients.Wait()
+		})
+	}
+}
+
+func TestRequestIsResentOnceOnANewConnection(t *testing.T) {
+	const idle = 8
+	var arrived sync.WaitGroup
+	arrived.Add(idle)
+	var pooled sync.Map
+	var onPooled, onNew atomic.Int32
+	upstream := schemeUpstream(t, "http", func(_ http.ResponseWriter, r *http.Request) {
+		switch _, reused := pooled.LoadOrStore(r.RemoteAddr, true); {
+		case r.URL.Path == "/fill":
+			arrived.Done()
+			arrived.Wait()
+			return
+		case reused:
+			onPooled.Add(1)
+		default:
+			onNew.Add(1)
+		}
+		panic(http.ErrAbortHandler)
+	})
+	site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+upstream)
+	var clients sync.WaitGroup
+	for range idle {
+		clients.Go(func() { gatewaytest.Do(site, "GET", "/fill") })
+	}
+	clients.Wait()
+	if got := gatewaytest.Do(site, "GET", "/").Code; got != http.StatusBadGateway || onPooled.Load() != 1 || onNew.Load() != 1 {
+		t.Errorf("status %d after %d deliveries on idle and %d on new connections, want 502 after one each", got, onPooled.Load(), onNew.Load())
+	}
+}
+
+func TestAuthenticatedConnectionIsNotShared(t *testing.T) {
+	for _, scheme := range []string{"http", "https", "h2c"} {
+		upstream := schemeUpstream(t, scheme, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.RemoteAddr) })
+		site, _ := newSite(t, loopbackConfig(), "route-run = proxy:"+upstream)
+		connOf := func(headers ...string) string { return gatewaytest.Do(site, "GET", "/", headers...).Body.String() }
+		shared := connOf()
+		for _, headers := range [][]string{
+			{"Authorization: NTLM abc"},
+			{"Authorization: negotiate\tabc"},
+			{"Authorization: Basic abc", "Authorization: Negotiate abc"},
+			{"Proxy-Authorization: NTLM abc"},
+		} {
+			if private, again := connOf(headers...), connOf(headers...); private == shared || private == again {
+				t.Errorf("%s: %q used a shared connection", scheme, headers)
+			}
+		}
+		if got := connOf("Authorization: Bearer ntlm"); got != shared {
+			t.Errorf("%s: the next client used connection %s, want %s", scheme, got, shared)
+		}
 	}
 }

@@ -120,7 +120,11 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 		}
 		if d.needsFinish() {
 			admitted := d // a copy, so that only these requests move a Decision to the heap
-			r.Defer(func() { l.finish(r.Context(), &admitted, r.Status()) })
+			outcome := r.Outcome()
+			if d.receipt.HoldsSlots() {
+				r.AwaitResponse()
+			}
+			r.Defer(func() { l.finish(r.Context(), &admitted, outcome.Status()) })
 		}
 		return router.Next
 	}, nil
@@ -129,12 +133,10 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 var textPlain = []string{"text/plain"}
 
 func respond(r *router.Request, status int, body, retryAfter string) router.Verdict {
+	r.SetRetryAfter(retryAfter)
 	r.StartResponse(status, "")
-	h, values := r.Header(), []string{strconv.Itoa(len(body)), retryAfter}
-	h["Content-Type"], h["Content-Length"] = textPlain, values[:1:1]
-	if retryAfter != "" {
-		h[headerRetryAfter] = values[1:]
-	}
+	h := r.Header()
+	h["Content-Type"], h["Content-Length"] = textPlain, []string{strconv.Itoa(len(body))}
 	_, _ = r.WriteString(body) // fails only if the client has disconnected
 	return router.Break
 }

@@ -2,6 +2,7 @@ package cgi
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,9 +28,10 @@ var inheritedEnv = []string{"PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ"}
 
 const defaultPath = "/usr/local/bin:/usr/bin:/bin"
 
-// execute runs a script in its own process group and relays its response. The group is killed if the client disconnects
+// execute runs a script in its own process group and relays its response. The group is killed if the request is canceled
 // or the script produces no output within the timeout. execute returns after the script has exited.
 func (h *Handler) execute(r *router.Request, c *resolvedScript) {
+	r.BeginUpstream()
 	body, err := h.spool.Load(r)
 	if err != nil {
 		r.Abort(err)
@@ -49,7 +51,7 @@ func (h *Handler) execute(r *router.Request, c *resolvedScript) {
 	p.wait(r, body)
 	unwatch()
 	if relayed != nil {
-		r.Abort(relay.UpstreamError(r.Context(), c.file, relayed))
+		r.Abort(relay.UpstreamError(r.Context(), c.file, cmp.Or(spool.UploadError(r), relayed)))
 	}
 }
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/cohortd/cohort/internal/gateway/spool"
@@ -19,8 +19,7 @@ import (
 // the connection. The read timeout limits that wait.
 type uploadConn struct {
 	*timeoutConn
-	once   sync.Once
-	closed chan struct{}
+	upload atomic.Pointer[spool.Body] // the client's body, if it is streamed
 }
 
 func (c *uploadConn) Write(p []byte) (int, error) {
@@ -31,8 +30,12 @@ func (c *uploadConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// Close records whether the connection ended while the gateway was waiting for the client. The transport reports the
+// failure only after that wait.
 func (c *uploadConn) Close() error {
-	c.once.Do(func() { close(c.closed) })
+	if body := c.upload.Load(); body != nil {
+		body.CheckStalled()
+	}
 	return c.timeoutConn.Close()
 }
 
@@ -40,7 +43,7 @@ func (c *uploadConn) Close() error {
 // which the upstream refused an upload. endsAtClose is true if the response has no framing, so that the reset is its
 // regular end. keepRefusal returns nil if the response can be completed, and otherwise err.
 func keepRefusal(r *router.Request, status int, endsAtClose bool, err error) error {
-	refused := status >= http.StatusBadRequest && status < http.StatusInternalServerError && r.HTTP.ContentLength != 0
+	refused := status >= http.StatusBadRequest && status < http.StatusInternalServerError && r.HTTP.ContentLength != 0 && spool.UploadError(r) == nil
 	if !refused || !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return err
 	}

@@ -15,6 +15,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/net/http/httpguts"
+
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
@@ -66,6 +68,7 @@ func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
 // returns nil once the response has been relayed, even if the client disconnected early.
 func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host, target string) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
+	r.BeginUpstream()
 	scheme, _ := splitScheme(addr)
 	if scheme == schemeH2C {
 		mode = modePooled
@@ -219,6 +222,25 @@ func (q *upstreamRequest) setUserHeaders(r *router.Request) {
 	}
 }
 
+// validate rejects a request that net/http would refuse to send, because its error would look like a failure of the
+// upstream.
+func (q *upstreamRequest) validate() error {
+	if !httpguts.ValidHeaderFieldName(q.method) { // both are tokens
+		return fmt.Errorf("invalid request method %q", q.method)
+	}
+	if host, err := httpguts.PunycodeHostPort(q.host); err != nil || !httpguts.ValidHostHeader(host) {
+		return fmt.Errorf("invalid request host %q", q.host)
+	}
+	for name, lines := range q.header {
+		for _, line := range lines {
+			if !httpguts.ValidHeaderFieldValue(line) {
+				return fmt.Errorf("invalid value of request header %s", name)
+			}
+		}
+	}
+	return nil
+}
+
 // bytes returns the request line and headers in wire format.
 func (q *upstreamRequest) bytes() []byte {
 	b := make([]byte, 0, 512)
@@ -239,19 +261,9 @@ func (q *upstreamRequest) bytes() []byte {
 	return append(b, "\r\n"...)
 }
 
-// roundTripHTTP1 sends req on a pooled or a new connection. An upstream may close an idle connection just as it is
-// reused. A read-only request is then sent again, but any other request may already have had an effect, so it always
-// gets a new connection.
-func (p *Proxy) roundTripHTTP1(ctx context.Context, addr string, req *http.Request) (*http.Response, error) {
-	if req.Body == nil && slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, req.Method) {
-		return p.roundTripPooled(ctx, addr, req)
-	}
-	return p.unpooled.RoundTrip(req.WithContext(context.WithValue(ctx, addrKey{}, addr)))
-}
-
 // forwardPooled forwards a request in HTTP/1.1 or HTTP/2, reusing a connection where that is safe.
 func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest) error {
-	ctx := r.Context()
+	ctx := context.WithValue(r.Context(), addrKey{}, addr)
 	to, err := url.ParseRequestURI("/" + strings.TrimLeft(q.target, "/"))
 	if err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
@@ -271,20 +283,23 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	if _, ok := q.header["User-Agent"]; !ok {
 		q.header["User-Agent"] = nil // suppresses the default User-Agent of net/http
 	}
+	if err := q.validate(); err != nil {
+		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
+	}
 	if req.Body, err = p.transportBody(r); err != nil {
 		return err
 	}
 	req.ContentLength = r.HTTP.ContentLength
 	forwardTrailers(r, req)
 	if scheme == schemeH2C || scheme == schemeHTTPS && isGRPC(q.header) {
-		return p.forwardHTTP2(context.WithValue(ctx, addrKey{}, addr), r, addr, req)
+		return p.forwardHTTP2(ctx, r, addr, req)
 	}
 	if body, ok := req.Body.(*borrowedBody); ok {
 		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: body.gotConn})
 		defer body.reclaim()
 	}
 	start := time.Now()
-	resp, err := p.roundTripHTTP1(ctx, addr, req)
+	resp, err := p.roundTripHTTP1(ctx, req)
 	if err != nil {
 		return p.noResponse(r, addr, relay.AnnotateTimeout(err, "http-timeout", p.timeout), !isDialError(err))
 	}
@@ -329,7 +344,7 @@ func (p *Proxy) transportBody(r *router.Request) (io.ReadCloser, error) {
 	if timed, ok := body.(*spool.Body); ok {
 		timed.EnableFullDuplex()
 	}
-	return newBorrowedBody(body), nil
+	return &borrowedBody{Reader: body, body: body, closed: make(chan struct{}), awaitsResponse: r.AwaitsResponse()}, nil
 }
 
 // borrowedBody is a request body that is being read by http.Transport. The transport may keep reading after RoundTrip
@@ -339,15 +354,17 @@ type borrowedBody struct {
 	body   io.ReadCloser
 	once   sync.Once
 	closed chan struct{}
-}
 
-func newBorrowedBody(body io.ReadCloser) *borrowedBody {
-	return &borrowedBody{Reader: body, body: body, closed: make(chan struct{})}
+	awaitsResponse bool // see router.Request.AwaitResponse
 }
 
 // gotConn is the httptrace hook that learns which upstream connection the body is sent on.
 func (l *borrowedBody) gotConn(to httptrace.GotConnInfo) {
-	l.Reader = uploadReader{l.Reader, to.Conn.(*uploadConn).timeoutConn}
+	conn := to.Conn.(*uploadConn)
+	l.Reader = uploadReader{l.Reader, conn.timeoutConn, l.awaitsResponse}
+	if timed, ok := l.body.(*spool.Body); ok {
+		conn.upload.Store(timed)
+	}
 }
 
 // Close records that the transport has finished reading. The underlying body belongs to the HTTP server and stays open.

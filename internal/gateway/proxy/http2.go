@@ -3,11 +3,14 @@ package proxy
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -88,10 +91,11 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 		if context.Cause(ctx) == os.ErrDeadlineExceeded {
 			return relay.AnnotateTimeout(os.ErrDeadlineExceeded, "http-timeout", p.timeout)
 		}
-		return cmp.Or(ctx.Err(), err)
+		return cmp.Or(context.Cause(ctx), err)
 	}
 	if body, ok := req.Body.(*borrowedBody); ok {
 		upload := newPipedBody(body.Reader, timeout)
+		upload.awaitsResponse = body.awaitsResponse
 		if timed, ok := body.body.(*spool.Body); ok {
 			upload.interrupt = timed.Cancel
 			if grpc {
@@ -105,12 +109,16 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 	if req.URL.Scheme == schemeHTTPS {
 		transport = p.h2
 	}
+	if authenticatesConnection(req.Header) {
+		transport = p.newHTTP2Transport(req.URL.Scheme == schemeHTTPS)
+		transport.DisableKeepAlives = true
+	}
 	start := time.Now()
 	timeout.set(&timeout.awaitingUpstream, true)
-	resp, err := transport.RoundTrip(req.WithContext(ctx))
+	resp, err := transport.RoundTrip(req.WithContext(limitResends(ctx, cancel)))
 	timeout.set(&timeout.awaitingUpstream, false)
 	if err != nil {
-		return p.noResponse(r, addr, explain(err), !isDialError(err))
+		return p.noResponse(r, addr, classifyRejection(explain(err)), !isDialError(err))
 	}
 	body := &timedResponseBody{body: resp.Body, timeout: timeout}
 	defer body.Close()
@@ -129,6 +137,44 @@ func (p *Proxy) forwardHTTP2(ctx context.Context, r *router.Request, addr string
 		return relay.UpstreamError(r.Context(), addr, explain(err))
 	}
 	return nil
+}
+
+// errRejected reports that an HTTP/2 upstream does not accept one particular request.
+var errRejected = errors.New("the upstream rejected the request as malformed")
+
+// classifyRejection recognizes the errors of the HTTP/2 transport that the request caused. net/http does not export them.
+func classifyRejection(err error) error {
+	switch text := err.Error(); {
+	case strings.Contains(text, "request header list larger than peer's advertised limit"):
+		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
+	case strings.Contains(text, "PROTOCOL_ERROR; received from peer"): // RFC 9113, section 8.1.1
+		return fmt.Errorf("%w: %w", errRejected, err)
+	}
+	return err
+}
+
+// limitResends returns a context that cancels a request before it is sent on a third connection. When an upstream resets
+// a stream with PROTOCOL_ERROR, the transport would resend a request without a body on new connections for a minute.
+func limitResends(ctx context.Context, cancel context.CancelCauseFunc) context.Context {
+	var mu sync.Mutex
+	var current net.Conn
+	var used []net.Conn
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GotConn: func(info httptrace.GotConnInfo) {
+			mu.Lock()
+			defer mu.Unlock()
+			if current = info.Conn; len(used) == 2 && current != used[1] {
+				cancel(errRejected)
+			}
+		},
+		WroteHeaders: func() {
+			mu.Lock()
+			defer mu.Unlock()
+			if !slices.Contains(used, current) {
+				used = append(used, current)
+			}
+		},
+	})
 }
 
 // streamTimeout applies http-timeout to one HTTP/2 stream. Its timer runs while the gateway waits for the upstream, and
@@ -184,6 +230,10 @@ type pipedBody struct {
 	interrupt func() // interrupts a Read of source; nil if that never blocks
 	start     sync.Once
 	done      chan struct{} // closed when copy returns; nil if it has not started
+
+	// awaitsResponse leaves the stream open after a failed upload, until the upstream responds or times out. HTTP/2 can
+	// signal a truncated body only with a reset, after which the end of the upstream's work could not be observed.
+	awaitsResponse bool
 }
 
 func newPipedBody(source io.Reader, timeout *streamTimeout) *pipedBody {
@@ -222,7 +272,9 @@ func (b *pipedBody) copy() {
 			return
 		}
 		if err != nil {
-			b.out.CloseWithError(spool.BodyError(err))
+			if !b.awaitsResponse {
+				b.out.CloseWithError(spool.BodyError(err))
+			}
 			return
 		}
 	}

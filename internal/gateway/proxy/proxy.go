@@ -45,7 +45,7 @@ type Proxy struct {
 	timeout        time.Duration // max time for one read or write
 	harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
 	spool          *spool.Spool
-	idle           connPool        // HTTP/1 connections for requests that are safe to repeat
+	pooled         *http.Transport // HTTP/1 connections for requests that are safe to repeat
 	unpooled       *http.Transport // HTTP/1 with a new connection for each request
 	h2, h2c        *http.Transport // HTTP/2 with and without TLS
 	tlsSessions    tls.ClientSessionCache
@@ -66,39 +66,35 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri,
 		spool: s, warn: warn, counters: map[string]*upstreamCounters{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
 	}
-	p.idle = connPool{maxIdle: cfg.MaxIdleConns, idleTimeout: cfg.Timeout / 2, byAddr: map[string][]*pooledConn{}}
-	p.unpooled = &http.Transport{
-		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
-			if real, ok := ctx.Value(addrKey{}).(string); ok {
-				addr = real
-			}
-			conn, err := p.connectHTTP(ctx, addr)
-			if err != nil {
-				return nil, err
-			}
-			return &uploadConn{timeoutConn: conn, closed: make(chan struct{})}, nil
-		},
-		DisableCompression:     true,
-		DisableKeepAlives:      true,
-		ResponseHeaderTimeout:  cfg.Timeout,
-		MaxResponseHeaderBytes: relay.MaxHeaderBytes,
-		ExpectContinueTimeout:  time.Second,
-	}
-	p.unpooled.DialTLSContext = p.unpooled.DialContext // connect performs the handshake
+	p.pooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })
+	p.pooled.MaxIdleConns, p.pooled.MaxIdleConnsPerHost, p.pooled.IdleConnTimeout = cfg.MaxIdleConns, maxIdlePerUpstream, cfg.Timeout/2
+	p.pooled.Proxy = preventResend
+	p.unpooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return &uploadConn{timeoutConn: conn} })
+	p.unpooled.DisableKeepAlives = true
 	p.h2, p.h2c = p.newHTTP2Transport(true), p.newHTTP2Transport(false)
 	p.tlsSessions = tls.NewLRUClientSessionCache(0)
 	return p
 }
 
-// connectHTTP is like connect, for a caller that limits the size and the duration of the response headers itself.
-func (p *Proxy) connectHTTP(ctx context.Context, addr string) (*timeoutConn, error) {
-	conn, err := p.connect(ctx, addr)
-	if err != nil {
-		return nil, err
+// newHTTP1Transport returns an HTTP/1 transport that passes each new connection through wrap.
+func (p *Proxy) newHTTP1Transport(wrap func(*timeoutConn) net.Conn) *http.Transport {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		conn, err := p.connect(ctx, ctx.Value(addrKey{}).(string))
+		if err != nil {
+			return nil, err
+		}
+		conn.headerBytesLeft.Store(-1) // the transport limits the header size itself
+		conn.timeout += p.timeout / 4  // let the transport time out first: it would resend after a connection error
+		return wrap(conn), nil
 	}
-	conn.headerBytesLeft.Store(-1)
-	conn.timeout += p.timeout / 4 // let the caller's timeout expire first
-	return conn, nil
+	return &http.Transport{
+		DialContext:            dial,
+		DialTLSContext:         dial, // connect performs the handshake
+		DisableCompression:     true,
+		ResponseHeaderTimeout:  p.timeout,
+		MaxResponseHeaderBytes: relay.MaxHeaderBytes,
+		ExpectContinueTimeout:  time.Second,
+	}
 }
 
 // addrKey is the context key that passes the upstream address to the dialer.
@@ -108,7 +104,7 @@ type addrKey struct{}
 func (p *Proxy) Close() {
 	p.h2.CloseIdleConnections()
 	p.h2c.CloseIdleConnections()
-	p.idle.closeIdle()
+	p.pooled.CloseIdleConnections()
 	p.unpooled.CloseIdleConnections() // connections dialed for a client that disconnected in the meantime
 }
 
@@ -241,6 +237,7 @@ func (p *Proxy) IsDown(addr string) bool {
 func (p *Proxy) dialUpstream(r *router.Request, addr string) (*roundTrip, error) {
 	rt, err := p.dial(r.Context(), addr)
 	if err == nil {
+		rt.awaitsResponse = r.AwaitsResponse()
 		return rt, nil
 	}
 	return nil, p.noResponse(r, addr, err, false)

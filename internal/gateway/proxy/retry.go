@@ -1,11 +1,14 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"sync/atomic"
+	"syscall"
+	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
@@ -21,11 +24,35 @@ type noResponseError struct {
 
 func (u noResponseError) Unwrap() error { return u.error }
 
-// noResponse wraps err in a noResponseError and marks the upstream as down, so that it is tried last for a while.
+// blamelessError is a failed attempt that the client, the request or this node caused. It does not count against the
+// upstream, and is not retried.
+type blamelessError struct{ error }
+
+func (e blamelessError) Unwrap() error { return e.error }
+
+// noResponse classifies err, which ended an attempt before the response. If the upstream caused it, noResponse returns a
+// noResponseError and marks the upstream as down, so that it is tried last for a while.
 func (p *Proxy) noResponse(r *router.Request, addr string, err error, delivered bool) error {
-	err = relay.UpstreamError(r.Context(), addr, err)
-	if e, ok := errors.AsType[*router.StatusError](err); ok && e.Status >= http.StatusInternalServerError && r.Context().Err() == nil {
-		p.markDown(addr) // otherwise the client caused the failure
+	ctx := r.Context()
+	body, _ := r.HTTP.Body.(*spool.Body)
+	stalled := delivered && body != nil && body.CheckStalled()
+	if uploadErr := spool.UploadError(r); uploadErr != nil {
+		if delivered && r.AwaitsResponse() { // some servers close the connection at once, but let the application continue
+			select {
+			case <-time.After(time.Until(body.FailedAt().Add(p.timeout))):
+			case <-ctx.Done():
+			}
+		}
+		return blamelessError{relay.UpstreamError(ctx, addr, uploadErr)}
+	}
+	err = relay.UpstreamError(ctx, addr, err)
+	e, ok := errors.AsType[*router.StatusError](err)
+	switch {
+	case stalled, !ok, e.Status < http.StatusInternalServerError, errors.Is(ctx.Err(), context.Canceled),
+		errors.Is(err, errRejected), errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE):
+		return blamelessError{err}
+	case ctx.Err() == nil: // the request's deadline may have left the upstream little time
+		p.markDown(addr)
 	}
 	return noResponseError{err, delivered}
 }

@@ -21,6 +21,8 @@ type timeoutConn struct {
 	net.Conn
 	timeout         time.Duration // 0 means no timeout
 	headerBytesLeft atomic.Int64  // bytes left before the response headers must be complete; negative means no limit
+	closed          chan struct{} // closed by Close
+	closeOnce       sync.Once
 
 	mu             sync.Mutex
 	awaitingClient bool // the gateway is waiting for request body from the client, so the read timeout is suspended
@@ -45,21 +47,33 @@ func (c *timeoutConn) setAwaitingClient(idle bool) {
 	c.resetReadDeadline()
 }
 
+func (c *timeoutConn) Close() error {
+	c.closeOnce.Do(func() { close(c.closed) })
+	return c.Conn.Close()
+}
+
 // uploadReader reads a request body that is being streamed to an upstream. It suspends the read timeout of the upstream
 // connection while it waits for the client.
 type uploadReader struct {
 	io.Reader
-	conn *timeoutConn
+	conn           *timeoutConn
+	awaitsResponse bool // see router.Request.AwaitResponse
 }
 
+// Read reads from the client. An error makes the caller close the connection. If the response must be awaited, Read
+// instead shows the upstream that the body is truncated with a half-close, and returns when the exchange has ended.
 func (u uploadReader) Read(p []byte) (int, error) {
 	u.conn.setAwaitingClient(true)
-	defer u.conn.setAwaitingClient(false)
 	n, err := u.Reader.Read(p)
-	if err != nil && !errors.Is(err, io.EOF) {
-		err = spool.BodyError(err)
+	u.conn.setAwaitingClient(false)
+	if err == nil || errors.Is(err, io.EOF) {
+		return n, err
 	}
-	return n, err
+	if u.awaitsResponse {
+		u.conn.Conn.(interface{ CloseWrite() error }).CloseWrite() // if this fails, so does the read of the response
+		<-u.conn.closed
+	}
+	return n, spool.BodyError(err)
 }
 
 func (c *timeoutConn) Read(p []byte) (int, error) {
@@ -94,6 +108,7 @@ type roundTrip struct {
 	in                *bufio.Reader
 	payload           *spool.Payload
 	addr              string
+	awaitsResponse    bool        // see router.Request.AwaitResponse
 	start             time.Time   // when dialing started
 	stopCloseOnCancel func() bool // stops closing the connection on context cancellation
 	sent              chan error  // result of sendBody; nil if the body was sent together with the headers
@@ -122,7 +137,7 @@ func (p *Proxy) connect(ctx context.Context, addr string) (*timeoutConn, error) 
 	if err != nil {
 		return nil, err
 	}
-	c := &timeoutConn{Conn: conn, timeout: p.timeout}
+	c := &timeoutConn{Conn: conn, timeout: p.timeout, closed: make(chan struct{})}
 	c.headerBytesLeft.Store(relay.MaxHeaderBytes)
 	return c, nil
 }
@@ -167,7 +182,7 @@ func (nopWriteCloser) Close() error { return nil }
 // from the client fails, sendBody closes the connection so that the upstream does not accept a truncated body as
 // complete.
 func (rt *roundTrip) sendBody(w io.WriteCloser) {
-	source := &errTrackingReader{r: io.LimitReader(uploadReader{rt.payload, rt.conn}, rt.payload.Length)}
+	source := &errTrackingReader{r: io.LimitReader(uploadReader{rt.payload, rt.conn, rt.awaitsResponse}, rt.payload.Length)}
 	n, err := io.Copy(struct{ io.Writer }{w}, source)
 	if source.err == nil && err == nil && n < rt.payload.Length {
 		source.err = spool.BodyError(io.ErrUnexpectedEOF)

@@ -70,10 +70,12 @@ func (p *Proxy) register(addr string) {
 // or by a full spool are not counted.
 func (p *Proxy) recordResult(r *router.Request, addr string, err error) error {
 	u := p.counters[addr]
+	_, blameless := errors.AsType[blamelessError](err)
 	switch e, ok := errors.AsType[*router.StatusError](err); {
-	case u == nil, errors.Is(err, spool.ErrFull):
+	case u == nil, blameless, errors.Is(err, spool.ErrFull):
 	case err == nil:
 		u.responses.Add(1)
+	case spool.UploadError(r) != nil:
 	case ok && e.Status >= http.StatusInternalServerError && !errors.Is(r.Context().Err(), context.Canceled):
 		u.failed.Add(1)
 	}

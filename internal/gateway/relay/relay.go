@@ -22,9 +22,16 @@ type Upstream struct {
 }
 
 // Response streams an upstream response to the client, without its hop-by-hop headers. length is the size of the body
-// in bytes, or -1 if unknown. Response returns only errors from reading the body; a client disconnect is not an error.
+// in bytes, or -1 if unknown. Response returns only errors from reading the body, or the error of an upload that has
+// already failed; a client disconnect is not an error.
 func Response(r *router.Request, status int, phrase string, header http.Header, body io.Reader, length int64, from Upstream) error {
+	if err := spool.UploadError(r); err != nil {
+		return err
+	}
 	httpmsg.DropHopByHop(header)
+	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {
+		r.SetRetryAfter(header.Get("Retry-After"))
+	}
 	r.StartResponse(status, phrase)
 	out := r.Header()
 	for name, lines := range header {

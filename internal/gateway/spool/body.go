@@ -29,6 +29,9 @@ type Body struct {
 	canceled       bool
 	sawEOF         bool      // the body was read to EOF
 	reading        bool      // a read of the underlying body is in progress
+	stalled        bool      // see CheckStalled
+	err            error     // see Err
+	failedAt       time.Time // when err was set
 	arrived        []byte    // bytes that TakeArrived has read and Read has not yet returned
 	deadline       time.Time // deadline of the whole request; zero means none
 	ExpectContinue bool      // the client waits for 100 Continue; net/http cannot see that through this wrapper and would wait for the body
@@ -116,13 +119,47 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 	if b.sawEOF || b.HTTP2 && !b.canceled {
 		b.Control.SetReadDeadline(time.Time{}) // clear the deadline so that the connection can wait for its next request
 	}
-	if err != nil && !b.HTTP2 && !b.sawEOF {
+	if err != nil && !b.sawEOF {
 		err = classifyReadError(err)
+		if now := time.Now(); b.err == nil && (!b.canceled || now.After(deadline)) {
+			b.err, b.failedAt = BodyError(err), now
+		}
 	}
 	return n, err
 }
 
-// classifyReadError makes an error in the chunked encoding match io.ErrUnexpectedEOF, so that readers treat it like a
+// Err returns the error with which the client's upload has failed, or nil. A read that Cancel interrupts is not a failure.
+func (b *Body) Err() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.err
+}
+
+// FailedAt returns the time at which the upload failed. It is valid if Err is not nil.
+func (b *Body) FailedAt() time.Time {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.failedAt
+}
+
+// CheckStalled reports whether a read is waiting for the client, or was during an earlier call. Call it when an upstream
+// fails: a client that pauses its upload can make the upstream time out.
+func (b *Body) CheckStalled() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.stalled = b.stalled || b.reading
+	return b.stalled
+}
+
+// UploadError returns the error with which the upload of r has failed, or nil.
+func UploadError(r *router.Request) error {
+	if body, ok := r.HTTP.Body.(*Body); ok {
+		return body.Err()
+	}
+	return nil
+}
+
+// classifyReadError makes a framing error or a stream reset match io.ErrUnexpectedEOF, so that readers treat it like a
 // truncated body: as the client's fault. net/http does not export these errors, so they are found by elimination.
 func classifyReadError(err error) error {
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge || IsTimeout(err) || errors.Is(err, io.ErrUnexpectedEOF) {
