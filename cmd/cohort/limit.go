@@ -70,8 +70,8 @@ func (c *cli) limitTopCommand() *cobra.Command {
 first. The counts are approximate and summed over the reachable nodes. Keys
 other than addresses are masked; "cohort limit show" prints the same mask.
 
-The most refused keys are kept for 24 hours after their last refusal, also across
-reloads. Other keys leave the list after some idle minutes.`,
+The most refused keys are kept for 24 hours after their last refusal, also
+across reloads. Other keys leave the list after some idle minutes.`,
 		ValidArgsFunction: c.completeFromStatus(limitNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
