@@ -310,6 +310,24 @@ func TestShutdownCancelsAwaitedRequest(t *testing.T) {
 	receive(t, closed, "the upstream connection is closed")
 }
 
+// A reload shuts the gateway down. An HTTP/2 request outlives its stream, so its connection no longer counts as active.
+func TestShutdownWaitsForAwaitedRequest(t *testing.T) {
+	for _, d := range []departure{departures[0], {"RST_STREAM", true, overHTTP2("2", "ab", true, resetStream)}} {
+		started := make(chan struct{})
+		upstream := rawApp(t, "HTTP/1.0", func() { close(started); time.Sleep(50 * time.Millisecond) })
+		var s *accountedSite
+		t.Run(d.name, func(t *testing.T) { // its cleanup shuts the gateway down
+			s = startAccounted(t, Config{StopGrace: 10 * time.Second}, true, "route-run = proxy:"+upstream)
+			leave := d.send(t, s)
+			receive(t, started, "the application has the request")
+			leave()
+		})
+		if got := receive(t, s.outcomes, "the request has ended"); got != http.StatusServiceUnavailable {
+			t.Errorf("%s: outcome %d, want the application's 503", d.name, got)
+		}
+	}
+}
+
 func TestStreamEndsWhenClientCloses(t *testing.T) {
 	for status, response := range map[int]string{
 		200: "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n",

@@ -74,9 +74,10 @@ func (g *Gateway) drain() bool {
 	start := time.Now()
 	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
-	for g.activeConns.Load() > 0 || g.newConns.Load() > 0 && time.Since(start) < firstRequestTimeout {
+	busy := func() bool { return g.activeConns.Load() > 0 || g.streams.Load() > 0 }
+	for busy() || g.newConns.Load() > 0 && time.Since(start) < firstRequestTimeout {
 		if time.Since(start) > g.cfg.StopGrace {
-			return g.activeConns.Load() == 0
+			return !busy()
 		}
 		<-tick.C
 	}

@@ -49,6 +49,7 @@ type Gateway struct {
 	newConns     atomic.Int64 // open connections that have not sent a request yet
 	activeConns  atomic.Int64 // open connections with a request in flight
 	idleConns    atomic.Int64 // open connections that wait for their next request
+	streams      atomic.Int64 // running HTTP/2 handlers, which can outlive their stream and connection
 	shuttingDown atomic.Bool  // close each connection after its current response
 	addrs        atomic.Pointer[[]net.Addr]
 	bound        atomic.Pointer[[]net.Listener] // in Config order
@@ -260,6 +261,8 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !ours:
 	case r.ProtoMajor > 1:
+		g.streams.Add(1)
+		defer g.streams.Add(-1)
 		s := newHTTP2Writer(w, r, c)
 		w = s
 		defer s.endRequest()
