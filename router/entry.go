@@ -3,6 +3,7 @@ package router
 import (
 	"net/http"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"golang.org/x/net/http/httpguts"
@@ -36,16 +37,20 @@ func normalizeRequest(req *http.Request) (valid bool) {
 // which 0x85 and 0xa0 are white space.
 func isPadding(c byte) bool { return c == ' ' || c == '\t' || c == 0x85 || c == 0xa0 }
 
-// trimPadding removes the padding around a header value. It keeps a final byte that belongs to a UTF-8 sequence.
+// trimPadding removes the padding around a header value, including the Unicode white space that an application strips
+// if it decodes the value as UTF-8. It keeps a byte that is part of another UTF-8 character.
 func trimPadding(value string) string {
-	for value != "" && isPadding(value[0]) {
-		value = value[1:]
-	}
-	for value != "" && isPadding(value[len(value)-1]) {
-		if _, size := utf8.DecodeLastRuneInString(value); size > 1 {
-			break
+	for value != "" {
+		first, firstSize := utf8.DecodeRuneInString(value)
+		last, lastSize := utf8.DecodeLastRuneInString(value)
+		switch {
+		case isPadding(value[0]) || firstSize > 1 && unicode.IsSpace(first):
+			value = value[firstSize:]
+		case lastSize == 1 && isPadding(value[len(value)-1]) || lastSize > 1 && unicode.IsSpace(last):
+			value = value[:len(value)-lastSize]
+		default:
+			return value
 		}
-		value = value[:len(value)-1]
 	}
 	return value
 }

@@ -13,9 +13,9 @@ func TestSpellingsOfAKeyAreCountedOrRejected(t *testing.T) {
 		key, field, first string // an empty field means the query string
 		want              map[string]int
 	}{
-		{"${HTTP_X_KEY}", "X-Key", "k", map[string]int{"k  ": 429, "\tk": 429, "\xa0k \x85\t": 429, "kà": 200, "k\n": 400}},
+		{"${HTTP_X_KEY}", "X-Key", "k", map[string]int{"k  ": 429, "\tk": 429, "\xa0k \x85\t": 429, "\u2003k\u00a0": 429, "kà": 200, "k\n": 400}},
 		{"${HTTP_AUTHORIZATION}", "Authorization", "Bearer k", map[string]int{
-			"Bearer   k": 429, "bEARER\tk": 429, "Bearer\xa0 k": 429, "Bearer K": 200, "Bearer k x": 400, "Bearer \u2003k": 400,
+			"Bearer   k": 429, "bEARER\tk": 429, "Bearer\xa0 k": 429, "Bearer K": 200, "Bearer k x": 400, "Bearer \u2003k": 429,
 		}},
 		{"${base64[HTTP_AUTHORIZATION]}", "Authorization", "Token k", map[string]int{"TOKEN  k": 429, "token k": 429, "Token K": 200}},
 		{"${HTTP_AUTHORIZATION}", "Authorization", "Basic dTpwdw==", map[string]int{
