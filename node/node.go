@@ -42,6 +42,7 @@ import (
 	"github.com/cohortd/cohort/internal/events"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/membersvc"
 	"github.com/cohortd/cohort/internal/procsetup"
@@ -89,6 +90,7 @@ type Node struct {
 	cfg     *config.Config
 	deps    Deps
 	log     *slog.Logger
+	host    *host.Host
 	started clock.Reading // start of this incarnation
 
 	generatedSecret string // the cluster secret, if none is configured
@@ -184,7 +186,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if deps.Clock == nil {
 		deps.Clock = clock.System{}
 	}
-	n := &Node{cfg: cfg, deps: deps, started: deps.Clock.Now()}
+	n := &Node{cfg: cfg, deps: deps, host: host.New(), started: deps.Clock.Now()}
 	n.descriptors = divideDescriptors(cfg, connlimit.DescriptorLimit())
 	n.upgrader = &upgrader{n: n}
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
@@ -356,6 +358,7 @@ func (n *Node) open() (err error) {
 	n.openLockService()
 	n.shareLoginFailures()
 	n.connectLimiter()
+	n.limiter.Register(n.host)
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.SetCookieKey(n.keys.Derive("login cookies"))
 	}

@@ -1,0 +1,22 @@
+// Package host is what a feature registers with: its API routes, peer RPCs, counters, events and handoff state.
+//
+// A node creates one [Host] and passes it to the Register method of each feature, before any component starts. The
+// feature defines what it offers next to the code that implements it, so the node only constructs and orders features.
+package host
+
+// Host collects what the features of one node offer. Registration is not safe for concurrent use, and must be complete
+// before the node starts. A duplicate name is a programming error and panics.
+type Host struct {
+	// API routes; see routes.go.
+
+	// Peer RPCs and members; see peers.go.
+
+	// Counters and metrics; see counters.go.
+
+	// Events; see events.go.
+
+	// Handoff state; see state.go.
+}
+
+// New returns a host on which nothing is registered.
+func New() *Host { return &Host{} }
