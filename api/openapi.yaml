@@ -768,7 +768,7 @@ components:
     Status:
       type: object
       description: One node's view of itself and of the cluster.
-      required: [node, id, version, boot, uptime_ns, cluster, http_addresses, draining, members, raft_groups, legions, daemons,
+      required: [node, id, version, incarnation, uptime_ns, cluster, http_addresses, draining, members, raft_groups, legions, daemons,
         health, crons, caches, limits, auth, alarms, counters]
       properties:
         node: {type: string, description: node name}
@@ -777,7 +777,7 @@ components:
           description: generated at the first start and stored in the data directory
         pid: {type: integer, format: int64}
         version: {type: string}
-        boot:
+        incarnation:
           type: integer
           format: int64
           description: number of times this node has started; upgrades do not count
@@ -856,7 +856,7 @@ components:
     Member:
       type: object
       description: A cluster member, as seen by the queried node.
-      required: [name, id, address, alive, self, role, boot]
+      required: [name, id, address, alive, self, role, incarnation]
       properties:
         name: {type: string}
         id: {type: string}
@@ -868,7 +868,7 @@ components:
         role:
           type: string
           description: '"voter", "client" (a permanent non-voter) or "joining"'
-        boot: {type: integer, format: int64}
+        incarnation: {type: integer, format: int64}
     Health:
       type: object
       description: The health of the whole cluster, as assessed by the queried node.
@@ -1246,23 +1246,23 @@ components:
     CronRun:
       type: object
       description: One run of a cron job.
-      required: [node, began, ended, took_ns, good, code]
+      required: [node, started, finished, duration_ns, success, exit_code]
       properties:
         node: {type: string}
         scheduled:
           type: string
           format: date-time
           description: scheduled time; absent for a manual run
-        began: {type: string, format: date-time}
-        ended: {type: boolean}
-        took_ns: {type: integer, format: int64}
-        good: {type: boolean, description: the run has finished and succeeded}
-        code:
+        started: {type: string, format: date-time}
+        finished: {type: boolean}
+        duration_ns: {type: integer, format: int64}
+        success: {type: boolean, description: the run has finished and succeeded}
+        exit_code:
           type: integer
           format: int64
           description: exit code of the command
-        why: {type: string}
-        lines:
+        error: {type: string}
+        output:
           type: array
           items: {type: string}
           description: most recent lines of output

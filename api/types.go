@@ -81,7 +81,7 @@ type Status struct {
 	ID              string         `json:"id"`   // generated at the first start and stored in the data directory
 	PID             int            `json:"pid,omitempty"`
 	Version         string         `json:"version"`
-	Incarnation     uint32         `json:"boot"` // number of times this node has started; upgrades do not count
+	Incarnation     uint32         `json:"incarnation"` // number of times this node has started; upgrades do not count
 	Uptime          time.Duration  `json:"uptime_ns"`
 	Cluster         string         `json:"cluster"`                    // cluster ID; empty before the cluster is bootstrapped
 	BootstrapStatus string         `json:"bootstrap_status,omitempty"` // what bootstrap is waiting for; empty once there is a cluster
@@ -127,7 +127,7 @@ type Member struct {
 	Alive       bool   `json:"alive"`
 	Self        bool   `json:"self"` // whether this is the queried node
 	Role        string `json:"role"` // "voter", "client" (a permanent non-voter) or "joining"
-	Incarnation uint32 `json:"boot"`
+	Incarnation uint32 `json:"incarnation"`
 }
 
 // RaftGroup is the state of a Raft group, as seen by the queried node.
@@ -227,13 +227,13 @@ type CronJob struct {
 type CronRun struct {
 	Node      string        `json:"node"`
 	Scheduled time.Time     `json:"scheduled,omitzero"` // scheduled time; zero for a manual run
-	Started   time.Time     `json:"began"`
-	Finished  bool          `json:"ended"`
-	Duration  time.Duration `json:"took_ns"`
-	Success   bool          `json:"good"` // the run has finished and succeeded
-	ExitCode  int           `json:"code"` // exit code of the command
-	Error     string        `json:"why,omitempty"`
-	Output    []string      `json:"lines,omitempty"` // most recent lines of output
+	Started   time.Time     `json:"started"`
+	Finished  bool          `json:"finished"`
+	Duration  time.Duration `json:"duration_ns"`
+	Success   bool          `json:"success"`   // the run has finished and succeeded
+	ExitCode  int           `json:"exit_code"` // exit code of the command
+	Error     string        `json:"error,omitempty"`
+	Output    []string      `json:"output,omitempty"` // most recent lines of output
 }
 
 // Cache is the size of a cache, according to the queried node's copy.

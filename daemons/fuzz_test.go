@@ -16,8 +16,8 @@ import (
 // A state file determines what is killed at the next start. Any file that is accepted must have a usable token and must
 // survive a round trip.
 func FuzzStateFile(f *testing.F) {
-	f.Add([]byte(`{"Token":"0123456789abcdef","PID":12,"Start":3,"Legion":"blue","Epoch":7,"Leaf":"/sys/fs/cgroup/` + proc.CgroupPrefix + `1","UnlordHooks":["true"],"EndsIn":5}`))
-	f.Add([]byte(`{"Token":"0123456789abcdef"}{}`))
+	f.Add([]byte(`{"token":"0123456789abcdef","pid":12,"start_time":3,"legion":"blue","epoch":7,"cgroup":"/sys/fs/cgroup/` + proc.CgroupPrefix + `1","unlord_hooks":["true"],"shutdown_timeout":5}`))
+	f.Add([]byte(`{"token":"0123456789abcdef"}{}`))
 	f.Add([]byte(`null`))
 	path := filepath.Join(f.TempDir(), "x"+stateFileSuffix)
 	f.Fuzz(func(t *testing.T, b []byte) {

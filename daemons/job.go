@@ -183,9 +183,9 @@ func (g *Guardian) SupportsJobs() bool { return g.supportsJobs }
 
 // UnfinishedJob identifies a job whose result a guardian has not reported yet. It is part of the upgrade handoff.
 type UnfinishedJob struct {
-	ID      uint64 `json:"ID"`
-	Name    string `json:"Name"`
-	Command string `json:"Command"`
+	ID      uint64 `json:"id"`
+	Name    string `json:"name"`
+	Command string `json:"command"`
 }
 
 // InheritedJobs returns the jobs that a previous binary started under this guardian and that are still running.

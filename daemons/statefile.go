@@ -18,20 +18,20 @@ import (
 // may start anything, and removed once all processes have exited and the unlord hooks have succeeded. It contains no
 // secrets; in particular, it omits the release ticket.
 type stateFile struct {
-	Token           string        `json:"Token"`
-	PID             int           `json:"PID"`    // of the guardian
-	StartTime       uint64        `json:"Start"`  // of the guardian; see proc.Process
-	KernelBootID    string        `json:"Kernel"` // PID and StartTime are meaningless after a reboot
-	Legion          string        `json:"Legion"`
-	Epoch           uint64        `json:"Epoch"`
-	Node            string        `json:"Node"`
-	Incarnation     uint64        `json:"Boot"`
-	Cgroup          proc.Cgroup   `json:"Leaf"`
-	Users           []uint32      `json:"Users,omitempty"` // see proc.Tree; the next run may have other privileges
-	VIPs            []vip.Address `json:"VIPs,omitempty"`
-	UnlordHooks     []string      `json:"UnlordHooks,omitempty"`
-	HookTimeout     time.Duration `json:"HookTimeout,omitempty"`
-	ShutdownTimeout time.Duration `json:"EndsIn"` // longest time the guardian needs after the node dies
+	Token           string        `json:"token"`
+	PID             int           `json:"pid"`            // of the guardian
+	StartTime       uint64        `json:"start_time"`     // of the guardian; see proc.Process
+	KernelBootID    string        `json:"kernel_boot_id"` // PID and StartTime are meaningless after a reboot
+	Legion          string        `json:"legion"`
+	Epoch           uint64        `json:"epoch"`
+	Node            string        `json:"node"`
+	Incarnation     uint64        `json:"incarnation"`
+	Cgroup          proc.Cgroup   `json:"cgroup"`
+	Users           []uint32      `json:"users,omitempty"` // see proc.Tree; the next run may have other privileges
+	VIPs            []vip.Address `json:"vips,omitempty"`
+	UnlordHooks     []string      `json:"unlord_hooks,omitempty"`
+	HookTimeout     time.Duration `json:"hook_timeout,omitempty"`
+	ShutdownTimeout time.Duration `json:"shutdown_timeout"` // longest time the guardian needs after the node dies
 }
 
 const stateFileSuffix = ".guardian"

@@ -161,7 +161,7 @@ alarm = page cmd:true hunter12
 	waitUntil(t, "the job has run, and the daemons and the check have failed", func() bool {
 		c.cohort("cron", "run", "ls", "--data", c.nodes[0].data)
 		text := page(stats)
-		return strings.Contains(text, `"took_ns"`) && strings.Count(text, `"last_exit"`) == 3 && strings.Contains(text, "legion-check failed")
+		return strings.Contains(text, `"exit_code"`) && strings.Count(text, `"last_exit"`) == 3 && strings.Contains(text, "legion-check failed")
 	})
 	for _, text := range []string{page(stats), page(metrics)} {
 		if strings.Contains(text, "hunter") || !strings.Contains(text, `"mysqldump"`) || !strings.Contains(text, `"cat"`) {

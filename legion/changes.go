@@ -11,8 +11,8 @@ import (
 
 // KnownLord is the lord that a node last reported. ID is empty if the legion had none.
 type KnownLord struct {
-	ID    string `json:"ID"`
-	Epoch uint64 `json:"Epoch"`
+	ID    string `json:"id"`
+	Epoch uint64 `json:"epoch"`
 }
 
 // changeReporter decides which changes of the local lease state are news. A node that starts, joins or reloads first

@@ -85,7 +85,7 @@ func checkTiming(n lord.LeaseTiming, raft RaftTimeouts) error {
 		}
 	}
 	reelection := raft.ReelectionTime()
-	must(n.Rho > 0 && n.Rho <= 0.1, "clock rate error %g is not between 0 and 0.1", n.Rho)
+	must(n.MaxDrift > 0 && n.MaxDrift <= 0.1, "clock rate error %g is not between 0 and 0.1", n.MaxDrift)
 	must(n.Stall+n.Reap <= n.Kill,
 		"stall %v + reap %v must be at most kill %v: otherwise daemons could outlive the lease", n.Stall, n.Reap, n.Kill)
 	must(n.Kill+stopMargin <= n.Soft,

@@ -36,7 +36,7 @@ func TestCheckReportsInvalidConfig(t *testing.T) {
 		"renewal after soft deadline": {func(c *Config) { c.Timing.Renew = 4 * time.Second }, half, []string{"lease 5s - renew 4s must be at least soft 1.5s + 500ms"}},
 		"retry above renew":           {func(c *Config) { c.Timing.Retry = time.Second }, half, []string{"retry 1s must be above zero and at most renew 500ms"}},
 		"raft's leader lease":         {func(*Config) {}, RaftTimeouts{500 * time.Millisecond, 500 * time.Millisecond, 250 * time.Millisecond}, []string{"leader lease 250ms must equal its heartbeat timeout 500ms"}},
-		"clock rate error too large":  {func(c *Config) { c.Timing.Rho = 0.3 }, half, []string{"clock rate error 0.3"}},
+		"clock rate error too large":  {func(c *Config) { c.Timing.MaxDrift = 0.3 }, half, []string{"clock rate error 0.3"}},
 		"all fields at once":          {func(c *Config) { c.Name, c.Valor, c.Quorum = "", -1, -2 }, half, []string{"name", "valor -1", "quorum -2"}},
 		"scroll too long":             {func(c *Config) { c.Scroll = strings.Repeat("x", maxScroll+1) }, half, []string{"65537 bytes"}},
 		"preempt delay":               {func(c *Config) { c.PreemptDelay = -1 }, half, []string{"preempt delay -1ns"}},

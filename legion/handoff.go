@@ -15,34 +15,34 @@ const handoffTimeout = 2 * time.Second
 // Handoff is the state that a legion passes to the new binary in an in-place upgrade. The new binary continues as the
 // same incarnation (R29).
 type Handoff struct {
-	AnnounceSeq   uint64                 `json:"Sequence"` // of the last announcement; peers accept only higher numbers
-	EndedEpoch    uint64                 `json:"Over"`     // this node is done with epochs up to this one, whatever the replicated state shows
-	Epoch         uint64                 `json:"Epoch"`    // epoch in which this node is lord; 0 if it is not lord
-	Timing        lord.LeaseTiming       `json:"Numbers"`  // lease timing of Epoch
-	RenewSeq      uint64                 `json:"Seq"`      // sequence number of the last renewal sent
-	LeaseStart    clock.Reading          `json:"Since"`    // the lease expires Timing.Lease after this time
-	SteppedDown   bool                   `json:"Stepped"`  // the node stepped down at SteppedDownAt
-	SteppedDownAt clock.Reading          `json:"SteppedAt"`
-	Joined        bool                   `json:"Joined"`                 // the join hooks have run
-	Present       []string               `json:"Present"`                // IDs of the members whose node-joined hooks have run
-	Announcements []ReceivedAnnouncement `json:"Heard"`                  // latest announcement of each other node
-	HoldDown      *TimedHoldDown         `json:"HoldDown,omitempty"`     // the latest hold-down, if any
-	Lord          *KnownLord             `json:"Lord,omitempty"`         // the lord that was last logged
-	ExternalLord  string                 `json:"ExternalLord,omitempty"` // ID of the external lord that was last logged
-	Losses        map[string]Losses      `json:"Losses,omitempty"`       // by node ID
+	AnnounceSeq   uint64                 `json:"announce_seq"` // of the last announcement; peers accept only higher numbers
+	EndedEpoch    uint64                 `json:"ended_epoch"`  // this node is done with epochs up to this one, whatever the replicated state shows
+	Epoch         uint64                 `json:"epoch"`        // epoch in which this node is lord; 0 if it is not lord
+	Timing        lord.LeaseTiming       `json:"timing"`       // lease timing of Epoch
+	RenewSeq      uint64                 `json:"renew_seq"`    // sequence number of the last renewal sent
+	LeaseStart    clock.Reading          `json:"lease_start"`  // the lease expires Timing.Lease after this time
+	SteppedDown   bool                   `json:"stepped_down"` // the node stepped down at SteppedDownAt
+	SteppedDownAt clock.Reading          `json:"stepped_down_at"`
+	Joined        bool                   `json:"joined"`                  // the join hooks have run
+	Present       []string               `json:"present"`                 // IDs of the members whose node-joined hooks have run
+	Announcements []ReceivedAnnouncement `json:"announcements"`           // latest announcement of each other node
+	HoldDown      *TimedHoldDown         `json:"hold_down,omitempty"`     // the latest hold-down, if any
+	Lord          *KnownLord             `json:"lord,omitempty"`          // the lord that was last logged
+	ExternalLord  string                 `json:"external_lord,omitempty"` // ID of the external lord that was last logged
+	Losses        map[string]Losses      `json:"losses,omitempty"`        // by node ID
 }
 
 // TimedHoldDown identifies a hold-down of this node and the time from which it counts.
 type TimedHoldDown struct {
-	Count uint64        `json:"Count"`
-	Epoch uint64        `json:"Epoch"`
-	Since clock.Reading `json:"Since"`
+	Count uint64        `json:"count"`
+	Epoch uint64        `json:"epoch"`
+	Since clock.Reading `json:"since"`
 }
 
 // ReceivedAnnouncement is a sealed announcement with the time at which this node received it.
 type ReceivedAnnouncement struct {
-	At     clock.Reading `json:"At"`
-	Sealed []byte        `json:"Sealed"`
+	At     clock.Reading `json:"at"`
+	Sealed []byte        `json:"sealed"`
 }
 
 // PrepareHandoff makes Run keep the lease and the workload when it returns, for an in-place upgrade. Run then releases

@@ -73,10 +73,10 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 
 // Losses is the number of recent losses of one member, as it is passed to the new binary in an upgrade.
 type Losses struct {
-	Count   uint64        `json:"Count"`
-	Present bool          `json:"Present"`
-	Excused bool          `json:"Excused"`
-	Since   clock.Reading `json:"Since"`
+	Count   uint64        `json:"count"`
+	Present bool          `json:"present"`
+	Excused bool          `json:"excused"`
+	Since   clock.Reading `json:"since"`
 }
 
 func (c *lossCounter) export() map[string]Losses {

@@ -200,7 +200,7 @@ func TestLeaseTimingComesFromGrant(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
 		long := func(c *Config) {
-			c.Timing.Lease, c.Timing.Soft, c.Timing.Rho, c.PreemptDelay = 12*time.Second, 3*time.Second, 0.05, time.Second
+			c.Timing.Lease, c.Timing.Soft, c.Timing.MaxDrift, c.PreemptDelay = 12*time.Second, 3*time.Second, 0.05, time.Second
 		}
 		slow := func(c *Config) { c.Timing.Renew, c.PreemptDelay = 800*time.Millisecond, time.Second }
 		a, b, c := w.add(nodeA, 10, long), w.add(nodeB, 20), w.add(nodeC, 30, slow)

@@ -38,22 +38,22 @@ func (ts *touchService) resume(h *upgrade.Handoff) error {
 	}
 	// These names are part of the keys in upgrade.Handoff.Touched, so they must not change.
 	add("cohort reload", ts.reload, n.cfg.Process.TouchReload...)
-	add("open logs anew", logAction(n.deps.Reopen), n.cfg.Logs.TouchReopen...)
-	add("put logs aside", logAction(n.deps.Rotate), n.cfg.Logs.TouchRotate...)
+	add("reopen logs", logAction(n.deps.Reopen), n.cfg.Logs.TouchReopen...)
+	add("rotate logs", logAction(n.deps.Rotate), n.cfg.Logs.TouchRotate...)
 	add("stop the node", ts.stopNode, n.cfg.Process.TouchStop...)
 	for path := range ts.sharedFiles() {
-		add("tell all nodes of "+path, ts.broadcastAction(path), path)
+		add("broadcast touch of "+path, ts.broadcastAction(path), path)
 	}
 	for _, t := range n.cfg.Hooks.Touch {
 		add(t.Step.Where+" "+t.Step.Handler+":"+t.Step.Args, ts.hookAction(t.Step), t.File)
 	}
 	for _, app := range n.cfg.Apps {
 		if app.Touch != "" {
-			add("new processes of "+app.Name, ts.restartAction(app.Name), app.Touch)
+			add("restart "+app.Name, ts.restartAction(app.Name), app.Touch)
 		}
 	}
 	for _, d := range n.cfg.Daemons {
-		if name := "new processes of " + d.Group; len(d.Touch) > 0 && actions[name] == nil {
+		if name := "restart " + d.Group; len(d.Touch) > 0 && actions[name] == nil {
 			add(name, ts.restartAction(d.Group), d.Touch...)
 		}
 	}

@@ -46,15 +46,15 @@ func (r *decoder) count(limit int) int {
 
 func (r *decoder) done() bool { return r.Done() && !r.invalid }
 
-// rhoUnit scales the clock rate error to parts per million, because the encoding has only integers. No clock needs more
+// driftUnit scales the clock rate error to parts per million, because the encoding has only integers. No clock needs more
 // precision.
-const rhoUnit = 1e6
+const driftUnit = 1e6
 
 func appendTiming(b []byte, n LeaseTiming) []byte {
 	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Soft, n.Kill, n.Stall, n.Reap, n.Grace, n.StopGrace, n.Offer} {
 		b = op.AppendUvarint(b, uint64(max(d, 0)))
 	}
-	return op.AppendUvarint(b, uint64(math.Round(min(max(n.Rho, 0), 1)*rhoUnit)))
+	return op.AppendUvarint(b, uint64(math.Round(min(max(n.MaxDrift, 0), 1)*driftUnit)))
 }
 
 func (r *decoder) timing() LeaseTiming {
@@ -62,7 +62,7 @@ func (r *decoder) timing() LeaseTiming {
 		Lease: r.duration(), Renew: r.duration(), Retry: r.duration(), Soft: r.duration(), Kill: r.duration(),
 		Stall: r.duration(), Reap: r.duration(), Grace: r.duration(), StopGrace: r.duration(), Offer: r.duration(),
 	}
-	n.Rho = float64(min(r.Uvarint(), rhoUnit)) / rhoUnit
+	n.MaxDrift = float64(min(r.Uvarint(), driftUnit)) / driftUnit
 	return n
 }
 

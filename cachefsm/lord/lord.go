@@ -20,17 +20,17 @@ import (
 // grant, never their local configuration, so that differently configured nodes agree on when a lease expires. The
 // letters are the symbols used in docs/lease.md.
 type LeaseTiming struct {
-	Lease     time.Duration `json:"Lease"`     // L: a renewal sent at t is valid until t+L
-	Renew     time.Duration `json:"Renew"`     // R: interval between renewals
-	Retry     time.Duration `json:"Retry"`     // interval between retries of an unconfirmed renewal
-	Soft      time.Duration `json:"Soft"`      // G: this long before expiry the holder stops being lord and stops its daemons
-	Kill      time.Duration `json:"Kill"`      // K: this long before expiry the daemons get SIGKILL
-	Stall     time.Duration `json:"Stall"`     // S: maximum scheduling delay of the process that sends SIGKILL
-	Reap      time.Duration `json:"Reap"`      // Kd: maximum time from SIGKILL until a process is reaped
-	Grace     time.Duration `json:"Grace"`     // crash-grace: SIGTERM to SIGKILL after the main process died
-	StopGrace time.Duration `json:"StopGrace"` // stop-grace: SIGTERM to SIGKILL in a graceful stop
-	Offer     time.Duration `json:"Offer"`     // offer-timeout: maximum time from a grant to its first renewal
-	Rho       float64       `json:"Rho"`       // maximum clock rate error, as a fraction
+	Lease     time.Duration `json:"lease"`      // L: a renewal sent at t is valid until t+L
+	Renew     time.Duration `json:"renew"`      // R: interval between renewals
+	Retry     time.Duration `json:"retry"`      // interval between retries of an unconfirmed renewal
+	Soft      time.Duration `json:"soft"`       // G: this long before expiry the holder stops being lord and stops its daemons
+	Kill      time.Duration `json:"kill"`       // K: this long before expiry the daemons get SIGKILL
+	Stall     time.Duration `json:"stall"`      // S: maximum scheduling delay of the process that sends SIGKILL
+	Reap      time.Duration `json:"reap"`       // Kd: maximum time from SIGKILL until a process is reaped
+	Grace     time.Duration `json:"grace"`      // crash-grace: SIGTERM to SIGKILL after the main process died
+	StopGrace time.Duration `json:"stop_grace"` // stop-grace: SIGTERM to SIGKILL in a graceful stop
+	Offer     time.Duration `json:"offer"`      // offer-timeout: maximum time from a grant to its first renewal
+	MaxDrift  float64       `json:"max_drift"`  // maximum clock rate error, as a fraction
 }
 
 // Defaults returns the lease timing for ordinary hosts. With it the lord keeps its lease through raft elections and
@@ -47,7 +47,7 @@ func Defaults() LeaseTiming {
 		Grace:     500 * time.Millisecond,
 		StopGrace: 10 * time.Second,
 		Offer:     500 * time.Millisecond,
-		Rho:       0.01,
+		MaxDrift:  0.01,
 	}
 }
 
@@ -70,21 +70,21 @@ func (n LeaseTiming) WithDefaults() LeaseTiming {
 			*f.have = *f.want
 		}
 	}
-	if n.Rho == 0 {
-		n.Rho = d.Rho
+	if n.MaxDrift == 0 {
+		n.MaxDrift = d.MaxDrift
 	}
 	return n
 }
 
 // ExpiryWait returns W, the time that the granter waits on its own clock after it saw the last renewal applied. The
-// holder's lease has expired by then, even if both clocks drift by Rho in the worst direction.
+// holder's lease has expired by then, even if both clocks drift by MaxDrift in the worst direction.
 func (n LeaseTiming) ExpiryWait() time.Duration {
-	return time.Duration(math.Ceil(float64(n.Lease) * (1 + n.Rho) / (1 - n.Rho)))
+	return time.Duration(math.Ceil(float64(n.Lease) * (1 + n.MaxDrift) / (1 - n.MaxDrift)))
 }
 
 const (
-	maxDuration = time.Hour
-	maxRho      = 0.5 // largest clock rate error accepted in a grant
+	maxDuration   = time.Hour
+	maxDriftLimit = 0.5 // largest clock rate error accepted in a grant
 )
 
 // valid reports whether the timing is within the bounds that the state machine enforces on untrusted commands. Stricter
@@ -100,5 +100,5 @@ func (n LeaseTiming) valid() bool {
 			return false
 		}
 	}
-	return n.Rho >= 0 && n.Rho <= maxRho && n.Kill < n.Soft && n.Soft < n.Lease && n.Renew < n.Lease && n.Retry <= n.Renew
+	return n.MaxDrift >= 0 && n.MaxDrift <= maxDriftLimit && n.Kill < n.Soft && n.Soft < n.Lease && n.Renew < n.Lease && n.Retry <= n.Renew
 }

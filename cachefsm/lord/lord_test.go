@@ -207,7 +207,7 @@ func TestInvalidCommandsAreRejected(t *testing.T) {
 	bad := Defaults()
 	bad.Lease = 0
 	wild := Defaults()
-	wild.Rho = 0.9
+	wild.MaxDrift = 0.9
 	for name, cmd := range map[string][]byte{
 		"nothing":                nil,
 		"another version":        {9, kindGrant},

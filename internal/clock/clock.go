@@ -14,9 +14,9 @@ import (
 // Reading is one instant on this machine's three monotonic clocks. Readings from different machines, or from before and
 // after a reboot, are not comparable.
 type Reading struct {
-	Boot time.Duration `json:"Boot"` // CLOCK_BOOTTIME: counts during suspend; slewed
-	Mono time.Duration `json:"Mono"` // CLOCK_MONOTONIC: stops during suspend; slewed
-	Raw  time.Duration `json:"Raw"`  // CLOCK_MONOTONIC_RAW: stops during suspend; never slewed
+	Boot time.Duration `json:"boot"` // CLOCK_BOOTTIME: counts during suspend; slewed
+	Mono time.Duration `json:"mono"` // CLOCK_MONOTONIC: stops during suspend; slewed
+	Raw  time.Duration `json:"raw"`  // CLOCK_MONOTONIC_RAW: stops during suspend; never slewed
 }
 
 // Clock is the time source of components that hold or grant leases. Production code uses System.

@@ -77,8 +77,8 @@ func deriveRoot(secret, clusterName string) []byte {
 // RootKey is the key derived from a secret, for passing to the new binary in an upgrade. It is as sensitive as the
 // secret. Proof lets the holder check which secret and cluster name it belongs to.
 type RootKey struct {
-	Root  []byte `json:"Root"`
-	Proof []byte `json:"Proof"`
+	Root  []byte `json:"root"`
+	Proof []byte `json:"proof"`
 }
 
 // Roots returns the root keys of the current and, if set, the old secret.

@@ -27,7 +27,7 @@ type Stats struct {
 	Dials            uint64 `json:"dials"`             // frame connections established
 	DialsFailed      uint64 `json:"dials_failed"`      // failed attempts to establish one
 	GossipIn         uint64 `json:"gossip_in"`         // announcements received
-	GossipNew        uint64 `json:"gossip_news"`       // received announcements that were new to this node
+	GossipNew        uint64 `json:"gossip_new"`        // received announcements that were new to this node
 }
 
 type portCounters struct {

@@ -297,7 +297,7 @@ func (p *legionParser) setTiming(e entry) error {
 		field := times[kv.key]
 		switch {
 		case kv.key == "rho":
-			n.Rho, err = parseFraction(kv.value)
+			n.MaxDrift, err = parseFraction(kv.value)
 		case field != nil:
 			*field, err = parseDuration(kv.value)
 		default:

@@ -15,16 +15,16 @@ import (
 
 // RunRecord is the history entry for one run of a job.
 type RunRecord struct {
-	Node      string        `json:"Node"`
-	Scheduled time.Time     `json:"Scheduled"` // zero if the run was started manually
-	Started   time.Time     `json:"Began"`
-	Finished  bool          `json:"Ended"`
-	Duration  time.Duration `json:"Took"`
-	Code      int           `json:"Code"`    // exit code
-	Signal    string        `json:"Signal"`  // signal that terminated the command
-	TimedOut  bool          `json:"Limited"` // the run exceeded the job's timeout
-	Error     string        `json:"Error"`   // why the command could not be run
-	Lines     []string      `json:"Lines"`
+	Node      string        `json:"node"`
+	Scheduled time.Time     `json:"scheduled"` // zero if the run was started manually
+	Started   time.Time     `json:"started"`
+	Finished  bool          `json:"finished"`
+	Duration  time.Duration `json:"duration"`
+	Code      int           `json:"code"`      // exit code
+	Signal    string        `json:"signal"`    // signal that terminated the command
+	TimedOut  bool          `json:"timed_out"` // the run exceeded the job's timeout
+	Error     string        `json:"error"`     // why the command could not be run
+	Lines     []string      `json:"lines"`
 }
 
 // Limits on the output that is stored for a run.
@@ -86,8 +86,8 @@ func (j *jobState) removeRun(run *RunRecord) {
 
 // historyFile is the JSON format in which a job's last scheduled time and recent runs are stored on disk.
 type historyFile struct {
-	Last time.Time    `json:"Last"`
-	Runs []*RunRecord `json:"Runs"`
+	Last time.Time    `json:"last"`
+	Runs []*RunRecord `json:"runs"`
 }
 
 func (r *Runner) historyPath(j *jobState) string { return filepath.Join(r.deps.Dir, j.Key()+".json") }

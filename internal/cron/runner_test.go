@@ -222,7 +222,7 @@ func TestHistorySurvivesRestart(t *testing.T) {
 			t.Errorf("after a stop: %+v", s.Runs)
 		}
 		stop()
-		for text, want := range map[string]int{string(asOfDeath): 1, "": 0, `{"Runs":[null]}`: 0, "[": 0} {
+		for text, want := range map[string]int{string(asOfDeath): 1, "": 0, `{"runs":[null]}`: 0, "[": 0} {
 			if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}

@@ -12,8 +12,8 @@ import (
 
 // Owner is a user ID and a group ID. A value of -1 leaves that ID unchanged.
 type Owner struct {
-	UID int `json:"UID"`
-	GID int `json:"GID"`
+	UID int `json:"uid"`
+	GID int `json:"gid"`
 }
 
 // ParseOwner parses USER, USER:GROUP or :GROUP. Each part may be a name or a numeric ID.

@@ -11,9 +11,9 @@ import (
 
 // Total is the value of one Prometheus counter or histogram, as it is passed to the new binary in an upgrade or reload.
 type Total struct {
-	Value   uint64        `json:"Value,omitempty"`
-	Buckets []uint64      `json:"Buckets,omitempty"` // not cumulative
-	Sum     time.Duration `json:"Sum,omitempty"`
+	Value   uint64        `json:"value,omitempty"`
+	Buckets []uint64      `json:"buckets,omitempty"` // not cumulative
+	Sum     time.Duration `json:"sum,omitempty"`
 }
 
 // Totals holds totals by series. A key is the metric name and its label names and values, separated by NUL bytes.

@@ -42,9 +42,9 @@ func ParseEvent(name string) Event {
 
 // Stamp is the file metadata that is compared to detect a change. The zero value means that the file does not exist.
 type Stamp struct {
-	Inode uint64 `json:"Inode,omitempty"`
-	Size  int64  `json:"Size,omitempty"`
-	Time  int64  `json:"Time,omitempty"` // modification time in Unix nanoseconds
+	Inode uint64 `json:"inode,omitempty"`
+	Size  int64  `json:"size,omitempty"`
+	Time  int64  `json:"time,omitempty"` // modification time in Unix nanoseconds
 }
 
 // stampOf returns the file's Stamp. Any stat error is treated as a missing file.

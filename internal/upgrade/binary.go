@@ -163,7 +163,7 @@ type ConfigProbe struct {
 
 	LegionAddresses map[string]netip.AddrPort `json:"legion_addresses,omitempty"` // UDP addresses of uWSGI's election, by legion
 
-	ConfigFiles map[string][]byte `json:"texts,omitempty"` // configuration files by path; only if ProbeEnv is set
+	ConfigFiles map[string][]byte `json:"config_files,omitempty"` // configuration files by path; only if ProbeEnv is set
 }
 
 // NewConfigProbe extracts the ConfigProbe from cfg.

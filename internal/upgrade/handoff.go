@@ -47,62 +47,62 @@ const Format = 1
 // Across execve(2) it travels in a sealed memfd that COHORT_HANDOFF names. The memfd holds a format line, a SHA-256
 // digest and this struct as JSON. The JSON keys are read by other versions and must not change.
 type Handoff struct {
-	Version      string        `json:"Version"` // version of the old binary
-	Count        int           `json:"Count"`   // upgrades in this incarnation, including this one
-	Node         string        `json:"Node"`
-	ID           string        `json:"ID"`
-	Incarnation  uint64        `json:"Boot"`
-	Started      clock.Reading `json:"Began"`   // start of the incarnation
-	StopBegan    clock.Reading `json:"Stopped"` // when the old binary began to stop
-	StopFinished clock.Reading `json:"Left"`    // when it had stopped
+	Version      string        `json:"version"` // version of the old binary
+	Count        int           `json:"count"`   // upgrades in this incarnation, including this one
+	Node         string        `json:"node"`
+	ID           string        `json:"id"`
+	Incarnation  uint64        `json:"incarnation"`
+	Started      clock.Reading `json:"started"`       // start of the incarnation
+	StopBegan    clock.Reading `json:"stop_began"`    // when the old binary began to stop
+	StopFinished clock.Reading `json:"stop_finished"` // when it had stopped
 
-	GeneratedSecret string `json:"GeneratedSecret,omitempty"` // the cluster secret, if none is configured
+	GeneratedSecret string `json:"generated_secret,omitempty"` // the cluster secret, if none is configured
 
-	Keys       []cluster.RootKey          `json:"Keys"`
-	Draining   bool                       `json:"Draining"`
-	ControlSeq uint64                     `json:"Control"`        // request sequence number in the control group
-	CacheSeq   uint64                     `json:"Cache"`          // request sequence number in the cache group
-	Peers      []string                   `json:"Peers"`          // addresses of the other live nodes
-	Self       string                     `json:"Self,omitempty"` // advertised address of this node
-	Legions    map[string]*legion.Handoff `json:"Legions"`
-	Guardians  []Guardian                 `json:"Guardians"` // for the epochs in Legions, and for daemons of no legion
+	Keys       []cluster.RootKey          `json:"keys"`
+	Draining   bool                       `json:"draining"`
+	ControlSeq uint64                     `json:"control_seq"`    // request sequence number in the control group
+	CacheSeq   uint64                     `json:"cache_seq"`      // request sequence number in the cache group
+	Peers      []string                   `json:"peers"`          // addresses of the other live nodes
+	Self       string                     `json:"self,omitempty"` // advertised address of this node
+	Legions    map[string]*legion.Handoff `json:"legions"`
+	Guardians  []Guardian                 `json:"guardians"` // for the epochs in Legions, and for daemons of no legion
 
 	// A binary that predates these fields ignores them. The jobs are then stopped when its node exits.
-	Jobs     []Guardian             `json:"Jobs,omitempty"`    // running one-shot commands of no legion
-	Touched  map[string]touch.Stamp `json:"Touched,omitempty"` // state of each watched file when its command last ran
-	AlarmFDs []int                  `json:"Alarms,omitempty"`  // alarm-fd descriptors
-	Health   *health.Snapshot       `json:"Health,omitempty"`  // state of the health checks, and the counts of failed runs
+	Jobs     []Guardian             `json:"jobs,omitempty"`      // running one-shot commands of no legion
+	Touched  map[string]touch.Stamp `json:"touched,omitempty"`   // state of each watched file when its command last ran
+	AlarmFDs []int                  `json:"alarm_fds,omitempty"` // alarm-fd descriptors
+	Health   *health.Snapshot       `json:"health,omitempty"`    // state of the health checks, and the counts of failed runs
 
-	UWSGILegions map[string]*uwsgilegion.State `json:"UWSGILegions,omitempty"` // by legion, for those that have an address
+	UWSGILegions map[string]*uwsgilegion.State `json:"uwsgi_legions,omitempty"` // by legion, for those that have an address
 
-	ClusterHealth *clusterhealth.Snapshot `json:"ClusterHealth,omitempty"` // the latest assessment, and the logged problems
+	ClusterHealth *clusterhealth.Snapshot `json:"cluster_health,omitempty"` // the latest assessment, and the logged problems
 
-	PendingSignals []syscall.Signal          `json:"Wishes,omitempty"`     // received signals that have not been handled yet
-	ConfigFiles    map[string][]byte         `json:"Texts,omitempty"`      // configuration files as the new binary validated them, by path
-	Messages       map[string][][]byte       `json:"Messages,omitempty"`   // pending messages, by mule name
-	Subscribed     []subscription.Server     `json:"Subscribed,omitempty"` // upstreams that have subscribed to this node
-	Output         map[string]daemonsvc.Tail `json:"Output,omitempty"`     // recent output, by daemon name
+	PendingSignals []syscall.Signal          `json:"pending_signals,omitempty"` // received signals that have not been handled yet
+	ConfigFiles    map[string][]byte         `json:"config_files,omitempty"`    // configuration files as the new binary validated them, by path
+	Messages       map[string][][]byte       `json:"messages,omitempty"`        // pending messages, by mule name
+	Subscribed     []subscription.Server     `json:"subscribed,omitempty"`      // upstreams that have subscribed to this node
+	Output         map[string]daemonsvc.Tail `json:"output,omitempty"`          // recent output, by daemon name
 
-	Reload   bool              `json:"Reload,omitempty"`   // the operator requested a reload rather than an upgrade
-	Events   []history.Event   `json:"Events,omitempty"`   // events that are not known to be committed
-	Counters map[string]uint64 `json:"Counters,omitempty"` // totals of the counters in the status
-	Metrics  stats.Totals      `json:"Metrics,omitempty"`  // totals of the Prometheus counters and histograms
+	Reload   bool              `json:"reload,omitempty"`   // the operator requested a reload rather than an upgrade
+	Events   []history.Event   `json:"events,omitempty"`   // events that are not known to be committed
+	Counters map[string]uint64 `json:"counters,omitempty"` // totals of the counters in the status
+	Metrics  stats.Totals      `json:"metrics,omitempty"`  // totals of the Prometheus counters and histograms
 
-	CacheApplied uint64 `json:"CacheApplied,omitempty"` // index of the last entry that was applied in the cache group
-	Limiter      int    `json:"Limiter,omitempty"`      // descriptor of a memfd with the state of the limiter, which can be large; 0 means none
+	CacheApplied uint64 `json:"cache_applied,omitempty"` // index of the last entry that was applied in the cache group
+	Limiter      int    `json:"limiter,omitempty"`       // descriptor of a memfd with the state of the limiter, which can be large; 0 means none
 
-	RestartDaemons []string `json:"RestartDaemons,omitempty"` // daemons that the new binary must restart even if they are unchanged
+	RestartDaemons []string `json:"restart_daemons,omitempty"` // daemons that the new binary must restart even if they are unchanged
 
 	// File descriptors; 0 means none.
-	Lock  int            `json:"Lock,omitempty"`
-	Admin int            `json:"Admin,omitempty"`
-	TCP   int            `json:"TCP,omitempty"`
-	UDP   int            `json:"UDP,omitempty"`
-	HTTP  map[string]int `json:"HTTP,omitempty"`  // client listeners, by address
-	Mules map[string]int `json:"Mules,omitempty"` // mule sockets, by mule name
+	Lock  int            `json:"lock,omitempty"`
+	Admin int            `json:"admin,omitempty"`
+	TCP   int            `json:"tcp,omitempty"`
+	UDP   int            `json:"udp,omitempty"`
+	HTTP  map[string]int `json:"http,omitempty"`  // client listeners, by address
+	Mules map[string]int `json:"mules,omitempty"` // mule sockets, by mule name
 
-	ExecError     string `json:"Failed"` // why the new binary failed to execute, if the old one was re-executed
-	ExitRequested bool   `json:"Ending"` // a shutdown was requested during the upgrade; the new binary must exit
+	ExecError     string `json:"exec_error"`     // why the new binary failed to execute, if the old one was re-executed
+	ExitRequested bool   `json:"exit_requested"` // a shutdown was requested during the upgrade; the new binary must exit
 
 	next          *Binary           // outgoing: the binary to execute
 	fallbackFiles map[string][]byte // outgoing: the configuration files of the old binary
@@ -111,12 +111,12 @@ type Handoff struct {
 
 // Guardian is the serialized form of a daemons.Handoff: the state and the control socket of one guardian process.
 type Guardian struct {
-	State   []byte `json:"State"`
-	Control int    `json:"Control,omitempty"`
-	Jobs    bool   `json:"Jobs,omitempty"`
-	Restart bool   `json:"Restart,omitempty"`
+	State   []byte `json:"state"`
+	Control int    `json:"control,omitempty"`
+	Jobs    bool   `json:"jobs,omitempty"`
+	Restart bool   `json:"restart,omitempty"`
 
-	Unfinished []daemons.UnfinishedJob `json:"Unfinished,omitempty"`
+	Unfinished []daemons.UnfinishedJob `json:"unfinished,omitempty"`
 }
 
 // Take converts g to a daemons.Handoff, which takes ownership of the control socket.
