@@ -11,9 +11,22 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"syscall"
 	"time"
 	"unicode/utf8"
+)
+
+// SocketName is the file name of the admin socket in a node's data directory.
+const SocketName = "cohort.sock"
+
+// The time that a node allows for a request. Without a quorum, it then returns an error instead of hanging.
+const (
+	DefaultTimeout  = 5 * time.Second
+	LimitTimeout    = 6 * time.Second  // limit operations, which wait up to 5 seconds for an election
+	TestTimeout     = 30 * time.Second // authentication and alarm tests, which wait for remote servers
+	HandoverTimeout = time.Minute      // operations that wait for daemons to stop, such as drain and upgrade
+	BackupTimeout   = 10 * time.Minute // includes the transfer
 )
 
 // clientTimeoutMargin is added to the server's timeout to obtain the client's. The client needs its own timeout because
@@ -41,18 +54,20 @@ func NewClient(dir string) *Client {
 	return c
 }
 
-func (c *Client) dial(ctx context.Context, _, _ string) (conn net.Conn, err error) {
-	err = withShortSocketPath(c.dir, func(shortPath string) error {
-		conn, err = new(net.Dialer).DialContext(ctx, "unix", shortPath)
-		return err
-	})
-	return conn, err
+// dial connects through /proc/self/fd, so that the path fits the 108 bytes of sockaddr_un however long c.dir is.
+func (c *Client) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	dir, err := os.Open(c.dir)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+	return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), SocketName))
 }
 
 // Status returns the node's view of itself and of the cluster. It does not need a quorum.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	var s Status
-	return s, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/status", nil, &s)
+	return s, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/status", nil, &s)
 }
 
 // Cache performs one cache operation. After an error of kind [NoQuorum] or [Unreachable], a write may still have been
@@ -62,7 +77,7 @@ func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheResponse, erro
 	if err := checkUTF8(r.Key, r.Cache); err != nil {
 		return a, err
 	}
-	return a, c.do(ctx, defaultTimeout, http.MethodPost, "/v1/cache", r, &a)
+	return a, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/cache", r, &a)
 }
 
 // checkUTF8 returns a BadRequest error if any string is not valid UTF-8. JSON encoding would replace the invalid bytes
@@ -84,12 +99,12 @@ func (c *Client) Drain(ctx context.Context, on bool) error {
 	if !on {
 		path += "?off=1"
 	}
-	return c.do(ctx, handoverTimeout, http.MethodPost, path, nil, nil)
+	return c.do(ctx, HandoverTimeout, http.MethodPost, path, nil, nil)
 }
 
 // ForceDrain is like Drain with on set to true, but is never refused.
 func (c *Client) ForceDrain(ctx context.Context) error {
-	return c.do(ctx, handoverTimeout, http.MethodPost, "/v1/drain?force=1", nil, nil)
+	return c.do(ctx, HandoverTimeout, http.MethodPost, "/v1/drain?force=1", nil, nil)
 }
 
 // StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits up
@@ -99,37 +114,37 @@ func (c *Client) StepDown(ctx context.Context, legion, to string) error {
 	if to != "" {
 		path += "?to=" + url.QueryEscape(to)
 	}
-	return c.do(ctx, handoverTimeout, http.MethodPost, path, nil, nil)
+	return c.do(ctx, HandoverTimeout, http.MethodPost, path, nil, nil)
 }
 
 // ClearLegion deletes a legion's hold-downs and the result of its last step-down, so that valor decides again.
 func (c *Client) ClearLegion(ctx context.Context, legion string) error {
-	return c.do(ctx, defaultTimeout, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/clear", nil, nil)
+	return c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/clear", nil, nil)
 }
 
 // Forget removes a permanently lost node, given by name or ID, from the Raft groups. It fails if that node is alive.
 func (c *Client) Forget(ctx context.Context, node string) error {
-	return c.do(ctx, defaultTimeout, http.MethodPost, "/v1/members/"+url.PathEscape(node)+"/forget", nil, nil)
+	return c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/members/"+url.PathEscape(node)+"/forget", nil, nil)
 }
 
 // CronHistory returns the recent runs of a cron job, newest first. For a legion's job, it includes runs on the other
 // reachable nodes.
 func (c *Client) CronHistory(ctx context.Context, job string) ([]CronRun, error) {
 	var runs []CronRun
-	return runs, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
+	return runs, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
 }
 
 // StartCronJob starts a cron job now and returns without waiting for it. Poll [Client.CronHistory] for the result.
 func (c *Client) StartCronJob(ctx context.Context, job string) (CronRun, error) {
 	var run CronRun
-	return run, c.do(ctx, defaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
+	return run, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
 }
 
 // Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary
 // and configuration, which may take up to a minute. Poll [Client.Status] for completion.
 func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error) {
 	var u UpgradeAccepted
-	return u, c.do(ctx, handoverTimeout, http.MethodPost, "/v1/upgrade", r, &u)
+	return u, c.do(ctx, HandoverTimeout, http.MethodPost, "/v1/upgrade", r, &u)
 }
 
 // TestAuth tests credentials against the node's authentication rules, waiting up to 30 seconds. A rejected login is not
@@ -139,7 +154,7 @@ func (c *Client) TestAuth(ctx context.Context, r AuthTestRequest) (AuthTestRespo
 	if err := checkUTF8(r.Route, r.User); err != nil {
 		return t, err
 	}
-	return t, c.do(ctx, authTestTimeout, http.MethodPost, "/v1/auth/test", r, &t)
+	return t, c.do(ctx, TestTimeout, http.MethodPost, "/v1/auth/test", r, &t)
 }
 
 // RaiseAlarm raises the named alarm with the given text. It does not wait for delivery.
@@ -147,13 +162,13 @@ func (c *Client) RaiseAlarm(ctx context.Context, name, text string) error {
 	if err := checkUTF8(name, text); err != nil {
 		return err
 	}
-	return c.do(ctx, defaultTimeout, http.MethodPost, "/v1/alarms/"+url.PathEscape(name), AlarmRequest{text}, nil)
+	return c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/alarms/"+url.PathEscape(name), AlarmRequest{text}, nil)
 }
 
 // TestAlarm sends a test message through the named alarm and waits up to 30 seconds. It returns an error if delivery
 // fails.
 func (c *Client) TestAlarm(ctx context.Context, name string) error {
-	return c.do(ctx, alarmTestTimeout, http.MethodPost, "/v1/alarms/"+url.PathEscape(name)+"/test", nil, nil)
+	return c.do(ctx, TestTimeout, http.MethodPost, "/v1/alarms/"+url.PathEscape(name)+"/test", nil, nil)
 }
 
 // Backup writes a tar archive of the cluster's committed state to w, taking up to 10 minutes. If stale is true, it
@@ -163,7 +178,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, stale bool) error {
 	if stale {
 		path += "?stale=1"
 	}
-	ctx, cancel := context.WithTimeout(ctx, backupTimeout+clientTimeoutMargin)
+	ctx, cancel := context.WithTimeout(ctx, BackupTimeout+clientTimeoutMargin)
 	defer cancel()
 	resp, err := c.send(ctx, http.MethodGet, path, nil)
 	if err != nil {

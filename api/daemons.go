@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -11,17 +10,6 @@ import (
 
 // DefaultLogLines is the number of lines that a request for a daemon's output returns unless it specifies one.
 const DefaultLogLines = 100
-
-// Daemons gives access to the daemons of all nodes. It needs no quorum.
-type Daemons interface {
-	// List returns the daemons of every node that responds.
-	List(ctx context.Context) DaemonList
-	// Logs returns recent output of a daemon, from every node on which it has run.
-	Logs(ctx context.Context, r DaemonLogsRequest) (DaemonLogs, error)
-	// Restart restarts a daemon wherever it runs, one node at a time, and waits for each new process. If node is not
-	// empty, it restarts the daemon only there.
-	Restart(ctx context.Context, name, node string) (DaemonList, error)
-}
 
 // DaemonList is the response of GET /v1/daemons and of a restart.
 type DaemonList struct {
@@ -59,46 +47,22 @@ type LogLine struct {
 	Text   string    `json:"text"`
 }
 
-func handleDaemons(ctx context.Context, _ *http.Request, n Node) (any, error) {
-	list := n.Daemons().List(ctx)
-	if !grantedScope(ctx).permits(ScopeAdmin) {
-		list.Daemons = Status{Daemons: list.Daemons}.withoutProcessDetails().Daemons
-	}
-	return list, nil
-}
-
-func handleDaemonLogs(ctx context.Context, r *http.Request, n Node) (any, error) {
-	q := r.URL.Query()
-	req := DaemonLogsRequest{Name: r.PathValue("name"), Node: q.Get("node"), Lines: DefaultLogLines, Cursor: q.Get("cursor")}
-	if text := q.Get("n"); text != "" {
-		var err error
-		if req.Lines, err = strconv.Atoi(text); err != nil || req.Lines < 0 {
-			return nil, &Error{BadRequest, fmt.Sprintf("invalid number of lines %q: must be 0 or more", text)}
-		}
-	}
-	return n.Daemons().Logs(ctx, req)
-}
-
-func handleDaemonRestart(ctx context.Context, r *http.Request, n Node) (any, error) {
-	return n.Daemons().Restart(ctx, r.PathValue("name"), r.URL.Query().Get("node"))
-}
-
 // Daemons returns the daemons of the whole cluster. A node that does not respond is not an error; see the response.
 func (c *Client) Daemons(ctx context.Context) (DaemonList, error) {
 	var list DaemonList
-	return list, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/daemons", nil, &list)
+	return list, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/daemons", nil, &list)
 }
 
 // DaemonLogs returns recent output of a daemon. To follow the output, repeat the call with the last response's cursor.
 func (c *Client) DaemonLogs(ctx context.Context, r DaemonLogsRequest) (DaemonLogs, error) {
 	var logs DaemonLogs
 	q := url.Values{"node": {r.Node}, "n": {strconv.Itoa(r.Lines)}, "cursor": {r.Cursor}}
-	return logs, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/daemons/"+url.PathEscape(r.Name)+"/logs?"+q.Encode(), nil, &logs)
+	return logs, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/daemons/"+url.PathEscape(r.Name)+"/logs?"+q.Encode(), nil, &logs)
 }
 
 // RestartDaemon restarts a daemon wherever it runs, or only on node if that is not empty. It waits up to a minute, and
 // returns the new processes.
 func (c *Client) RestartDaemon(ctx context.Context, name, node string) (DaemonList, error) {
 	var list DaemonList
-	return list, c.do(ctx, handoverTimeout, http.MethodPost, "/v1/daemons/"+url.PathEscape(name)+"/restart?node="+url.QueryEscape(node), nil, &list)
+	return list, c.do(ctx, HandoverTimeout, http.MethodPost, "/v1/daemons/"+url.PathEscape(name)+"/restart?node="+url.QueryEscape(node), nil, &list)
 }

@@ -55,23 +55,6 @@ func ParseSince(text string, now time.Time) (time.Time, error) {
 	return t, nil
 }
 
-func handleEvents(ctx context.Context, r *http.Request, n Node) (any, error) {
-	var req EventsRequest
-	var err error
-	q := r.URL.Query()
-	if text := q.Get("since"); text != "" {
-		if req.Since, err = ParseSince(text, time.Now()); err != nil {
-			return nil, &Error{BadRequest, "since: " + err.Error()}
-		}
-	}
-	if text := q.Get("after"); text != "" {
-		if req.After, err = strconv.ParseUint(text, 10, 64); err != nil {
-			return nil, &Error{BadRequest, fmt.Sprintf("after: invalid sequence number %q", text)}
-		}
-	}
-	return n.Events(ctx, req), nil
-}
-
 // Events returns events of the cluster's history. To follow it, repeat the call with the last response's cursor.
 func (c *Client) Events(ctx context.Context, r EventsRequest) (EventList, error) {
 	var list EventList
@@ -79,5 +62,5 @@ func (c *Client) Events(ctx context.Context, r EventsRequest) (EventList, error)
 	if !r.Since.IsZero() {
 		q.Set("since", r.Since.UTC().Format(time.RFC3339Nano))
 	}
-	return list, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/events?"+q.Encode(), nil, &list)
+	return list, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/events?"+q.Encode(), nil, &list)
 }

@@ -2,46 +2,11 @@ package api
 
 import (
 	"context"
-	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"strconv"
 	"time"
 )
-
-const (
-	// limitTimeout applies to limit operations. It exceeds the 5 seconds for which the limiter waits for an election.
-	limitTimeout = 6 * time.Second
-	// defaultTopKeys and maxTopKeys bound the length of a [LimitTop].
-	defaultTopKeys, maxTopKeys = 20, 1000
-)
-
-// Limiter is the part of a [Node] that serves rate limits. Errors follow the rules of Node. Where a parameter is named
-// limits, it is a comma-separated list.
-type Limiter interface {
-	// List returns the limits in configuration order.
-	List() []Limit
-	// Counts returns the request counts of every node that responds promptly.
-	Counts(ctx context.Context) LimitCounts
-	// Top returns the n busiest keys of a limit, or of all limits if limit is empty.
-	Top(ctx context.Context, limit string, n int) (LimitTop, error)
-	// Check debits all of the limits or none. A refusal is not an error.
-	Check(ctx context.Context, limits string, r LimitCheckRequest) (LimitDecision, error)
-	// CheckForwarded is like Check for the request that a reverse proxy describes in its subrequest sub. The sender of
-	// sub has been authorized.
-	CheckForwarded(ctx context.Context, limits string, sub *http.Request) (ForwardAuthDecision, error)
-	// Show returns the state of a key without debiting it.
-	Show(ctx context.Context, limit string, key LimitKey) (LimitKeyState, error)
-	// Reset clears the counts of a key on all nodes.
-	Reset(ctx context.Context, limit string, key LimitKey) error
-	// ResetID is like Reset for the key with the given [LimitTopKey] ID.
-	ResetID(ctx context.Context, limit, id string) error
-	// Set overrides the rates of a key on all nodes.
-	Set(ctx context.Context, limit string, r LimitSetRequest) error
-	// Unset removes the override of a key, if it has one.
-	Unset(ctx context.Context, limit string, key LimitKey) error
-}
 
 // Limit is a rate limit and its state on the queried node. The request counts cover that node since it last started or
 // reloaded.
@@ -111,13 +76,6 @@ type LimitDecision struct {
 	Fallback   bool          `json:"fallback,omitempty"` // decided by the unavailable policy instead of the cluster
 }
 
-// ForwardAuthDecision is the result of [Limiter.CheckForwarded].
-type ForwardAuthDecision struct {
-	Allowed bool
-	Header  http.Header // rate limit headers for the proxy's client
-	Body    string      // text of a refusal
-}
-
 // LimitResetRequest is the body of POST /v1/limits/NAME/reset. It has either the fields of a [LimitKey] or an ID.
 type LimitResetRequest struct {
 	Key     string `json:"key,omitempty"`
@@ -171,117 +129,17 @@ type LimitTopKey struct {
 	Refused uint64 `json:"refused"`
 }
 
-func handleLimits(_ context.Context, _ *http.Request, n Node) (any, error) {
-	return n.Limiter().List(), nil
-}
-
-func handleLimitCounts(ctx context.Context, _ *http.Request, n Node) (any, error) {
-	return n.Limiter().Counts(ctx), nil
-}
-
-func handleLimitTop(ctx context.Context, r *http.Request, n Node) (any, error) {
-	query, count := r.URL.Query(), defaultTopKeys
-	if query.Has("n") {
-		var err error
-		if count, err = strconv.Atoi(query.Get("n")); err != nil || count < 1 || count > maxTopKeys {
-			return nil, &Error{BadRequest, fmt.Sprintf("invalid number of keys n=%s: must be from 1 to %d", query.Get("n"), maxTopKeys)}
-		}
-	}
-	return n.Limiter().Top(ctx, query.Get("limit"), count)
-}
-
-func handleLimitCheck(ctx context.Context, r *http.Request, n Node) (any, error) {
-	var req LimitCheckRequest
-	if err := decode(r.Body, &req); err != nil {
-		return nil, err
-	}
-	if req.Cost != nil && *req.Cost < 1 {
-		return nil, &Error{BadRequest, fmt.Sprintf("invalid cost %d: must be at least 1", *req.Cost)}
-	}
-	return n.Limiter().Check(ctx, r.PathValue("name"), req)
-}
-
-func handleLimitShow(ctx context.Context, r *http.Request, n Node) (any, error) {
-	var key LimitKey
-	if err := decode(r.Body, &key); err != nil {
-		return nil, err
-	}
-	return n.Limiter().Show(ctx, r.PathValue("name"), key)
-}
-
-func handleLimitReset(ctx context.Context, r *http.Request, n Node) (any, error) {
-	var req LimitResetRequest
-	if err := decode(r.Body, &req); err != nil {
-		return nil, err
-	}
-	name, key := r.PathValue("name"), LimitKey{req.Key, req.Address}
-	switch {
-	case req.ID == "":
-		return LimitResponse{name}, n.Limiter().Reset(ctx, name, key)
-	case key != LimitKey{}:
-		return nil, &Error{BadRequest, "id cannot be combined with key or address"}
-	}
-	return LimitResponse{name}, n.Limiter().ResetID(ctx, name, req.ID)
-}
-
-func handleLimitSet(ctx context.Context, r *http.Request, n Node) (any, error) {
-	var req LimitSetRequest
-	if err := decode(r.Body, &req); err != nil {
-		return nil, err
-	}
-	name := r.PathValue("name")
-	return LimitResponse{name}, n.Limiter().Set(ctx, name, req)
-}
-
-func handleLimitUnset(ctx context.Context, r *http.Request, n Node) (any, error) {
-	var key LimitKey
-	if err := decode(r.Body, &key); err != nil {
-		return nil, err
-	}
-	name := r.PathValue("name")
-	return LimitResponse{name}, n.Limiter().Unset(ctx, name, key)
-}
-
-// handleForwardAuth responds to a reverse proxy's subrequest. Unknown query parameters are ignored, because
-// Caddy passes on the query of the original request.
-func handleForwardAuth(ctx context.Context, r *http.Request, n Node) (any, error) {
-	style := r.URL.Query().Get("style")
-	if style != "" && style != "nginx" {
-		return nil, &Error{Kind: BadRequest, Message: "unknown style; use style=nginx or omit the parameter"}
-	}
-	r.Header.Del(proxyTokenHeader) // not part of the original request, so a limit must not use it as a key
-	d, err := n.Limiter().CheckForwarded(ctx, r.PathValue("name"), r)
-	if err != nil {
-		return nil, err
-	}
-	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		for name, values := range d.Header {
-			w.Header()[name] = values
-		}
-		if d.Allowed {
-			return
-		}
-		status := http.StatusTooManyRequests
-		if style == "nginx" {
-			status = http.StatusForbidden // auth_request turns a 429 into a 500
-		}
-		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-		w.WriteHeader(status)
-		_, _ = io.WriteString(w, d.Body) // fails only if the proxy has disconnected
-	}), nil
-}
-
 // Limits returns the node's rate limits in configuration order. It does not need a quorum.
 func (c *Client) Limits(ctx context.Context) ([]Limit, error) {
 	var limits []Limit
-	err := c.do(ctx, defaultTimeout, http.MethodGet, "/v1/limits", nil, &limits)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/limits", nil, &limits)
 	return limits, err
 }
 
 // LimitCounts returns the request counts of all nodes. A node that does not respond is not an error; see the response.
 func (c *Client) LimitCounts(ctx context.Context) (LimitCounts, error) {
 	var counts LimitCounts
-	err := c.do(ctx, defaultTimeout, http.MethodGet, "/v1/limits/counts", nil, &counts)
+	err := c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/limits/counts", nil, &counts)
 	return counts, err
 }
 
@@ -289,7 +147,7 @@ func (c *Client) LimitCounts(ctx context.Context) (LimitCounts, error) {
 func (c *Client) TopLimitKeys(ctx context.Context, limit string, n int) (LimitTop, error) {
 	var top LimitTop
 	query := url.Values{"limit": {limit}, "n": {strconv.Itoa(n)}}
-	err := c.do(ctx, limitTimeout, http.MethodGet, "/v1/limits/top?"+query.Encode(), nil, &top)
+	err := c.do(ctx, LimitTimeout, http.MethodGet, "/v1/limits/top?"+query.Encode(), nil, &top)
 	return top, err
 }
 
@@ -336,5 +194,5 @@ func (c *Client) postLimit(ctx context.Context, limit, verb, key string, body, i
 	if err := checkUTF8(key); err != nil {
 		return err
 	}
-	return c.do(ctx, limitTimeout, http.MethodPost, "/v1/limits/"+url.PathEscape(limit)+"/"+verb, body, into)
+	return c.do(ctx, LimitTimeout, http.MethodPost, "/v1/limits/"+url.PathEscape(limit)+"/"+verb, body, into)
 }

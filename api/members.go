@@ -6,19 +6,6 @@ import (
 	"net/url"
 )
 
-// Members is the part of a [Node] that changes its membership, and that acts on any member of the cluster. A node is
-// given by name or ID.
-type Members interface {
-	// Leave removes this node from the cluster permanently. If it returns nil, the node has begun to stop.
-	Leave(ctx context.Context) (LeaveResponse, error)
-	// Status returns the status of a node.
-	Status(ctx context.Context, node string) (Status, error)
-	// Drain is like [Node.Drain] on any node. Unless force is true, that node first runs [Node.CheckDrain].
-	Drain(ctx context.Context, node string, on, force bool) error
-	// Reload starts a configuration reload on a node. If checkOnly is true, the node only validates its configuration.
-	Reload(ctx context.Context, node string, checkOnly bool) (UpgradeAccepted, error)
-}
-
 // LeaveResponse is the response of POST /v1/leave.
 type LeaveResponse struct {
 	Node    string   `json:"node"`
@@ -26,46 +13,18 @@ type LeaveResponse struct {
 	Warning string   `json:"warning,omitempty"` // set if the departure could not be recorded in the data directory
 }
 
-func handleLeave(ctx context.Context, _ *http.Request, n Node) (any, error) {
-	return n.Members().Leave(ctx)
-}
-
-func handleMemberStatus(ctx context.Context, r *http.Request, n Node) (any, error) {
-	return n.Members().Status(ctx, r.PathValue("name"))
-}
-
-func handleMemberDrain(ctx context.Context, r *http.Request, n Node) (any, error) {
-	off, err := boolParam(r, "off")
-	if err != nil {
-		return nil, err
-	}
-	force, err := boolParam(r, "force")
-	if err != nil {
-		return nil, err
-	}
-	return DrainResponse{!off}, n.Members().Drain(ctx, r.PathValue("name"), !off, force)
-}
-
-func handleMemberReload(ctx context.Context, r *http.Request, n Node) (any, error) {
-	checkOnly, err := boolParam(r, "check")
-	if err != nil {
-		return nil, err
-	}
-	return n.Members().Reload(ctx, r.PathValue("name"), checkOnly)
-}
-
 // Leave makes the node hand over its roles, leave the cluster permanently and stop. It waits up to a minute. It fails
 // if the node is the last voter, or if the remaining nodes would have no quorum.
 func (c *Client) Leave(ctx context.Context) (LeaveResponse, error) {
 	var r LeaveResponse
-	return r, c.do(ctx, handoverTimeout, http.MethodPost, "/v1/leave", nil, &r)
+	return r, c.do(ctx, HandoverTimeout, http.MethodPost, "/v1/leave", nil, &r)
 }
 
 // MemberStatus returns the status of any node of the cluster, given by name or ID. It does not need a quorum. If that
 // node does not respond, the kind of the error is [NoQuorum].
 func (c *Client) MemberStatus(ctx context.Context, node string) (Status, error) {
 	var s Status
-	return s, c.do(ctx, defaultTimeout, http.MethodGet, "/v1/members/"+url.PathEscape(node)+"/status", nil, &s)
+	return s, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/members/"+url.PathEscape(node)+"/status", nil, &s)
 }
 
 // DrainMember is like [Client.Drain] for any node of the cluster, given by name or ID. If force is true, the node does
@@ -78,7 +37,7 @@ func (c *Client) DrainMember(ctx context.Context, node string, on, force bool) e
 	case force:
 		path += "?force=1"
 	}
-	return c.do(ctx, handoverTimeout, http.MethodPost, path, nil, nil)
+	return c.do(ctx, HandoverTimeout, http.MethodPost, path, nil, nil)
 }
 
 // ReloadMember starts a configuration reload on any node of the cluster, given by name or ID, like [Client.Upgrade]. If
@@ -90,5 +49,5 @@ func (c *Client) ReloadMember(ctx context.Context, node string, checkOnly bool) 
 		path += "?check=1"
 	}
 	var u UpgradeAccepted
-	return u, c.do(ctx, handoverTimeout, http.MethodPost, path, nil, &u)
+	return u, c.do(ctx, HandoverTimeout, http.MethodPost, path, nil, &u)
 }

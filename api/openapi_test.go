@@ -1,9 +1,7 @@
 package api
 
 import (
-	"cmp"
 	"maps"
-	"net/http"
 	"reflect"
 	"slices"
 	"strings"
@@ -13,7 +11,7 @@ import (
 	"github.com/getkin/kin-openapi/openapi3"
 )
 
-// The tests in this file compare openapi.yaml with the code. Package node validates real responses against it.
+// The tests in this file compare openapi.yaml with the types. Package node compares it with real routes and responses.
 
 func loadOpenAPI(t *testing.T) *openapi3.T {
 	t.Helper()
@@ -25,21 +23,6 @@ func loadOpenAPI(t *testing.T) *openapi3.T {
 		t.Fatal(err)
 	}
 	return doc
-}
-
-func TestOpenAPIListsEveryRouteWithItsScope(t *testing.T) {
-	documented, served := map[string]any{}, map[string]any{}
-	for path, item := range loadOpenAPI(t).Paths.Map() {
-		for method, op := range item.Operations() {
-			documented[method+" "+path] = op.Extensions["x-scope"]
-		}
-	}
-	for _, rt := range routes(nil) {
-		served[cmp.Or(rt.method, http.MethodGet)+" "+rt.path] = rt.scope.String()
-	}
-	if !maps.Equal(documented, served) {
-		t.Errorf("openapi.yaml has\n%v\nbut the server has\n%v", documented, served)
-	}
 }
 
 // Real responses omit empty fields, so this test covers the fields that they do not show.

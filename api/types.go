@@ -1,9 +1,9 @@
-// Package api implements cohort's admin API: a client, a server, and the JSON types that they exchange.
+// Package api is the client of cohort's admin API, and defines the JSON types that it exchanges with a node.
 //
 // Every node serves the API over HTTP on a unix socket in its data directory. Only the node's user and root can
 // connect. Most programs need only [NewClient] and the methods of [Client]; the cohort command uses the same client.
-// [Node], [Listen], [Serve] and [Handler] are the server side. [ServeNetwork] serves the same API over TCP to clients
-// with a [Token]; openapi.yaml in this directory describes it for other languages.
+// A node can also serve the API over TCP to clients with a token; openapi.yaml in this directory describes it for other
+// languages.
 //
 // # Terms
 //
@@ -18,62 +18,10 @@
 package api
 
 import (
-	"context"
-	"io"
+	"fmt"
 	"net/http"
 	"time"
 )
-
-// Node is the backend that [Handler] and [Serve] expose. Implementations must be safe for concurrent use.
-//
-// A method returns an [*Error] to choose the kind of a failure. Context errors are reported to the client as
-// [NoQuorum], and all other errors as [Failed].
-type Node interface {
-	// Status returns the node's current view of itself and of the cluster.
-	Status() Status
-	// Cache performs one cache operation. Without a quorum, it returns an error of kind NoQuorum before ctx expires.
-	Cache(ctx context.Context, r CacheRequest) (CacheResponse, error)
-	// Drain, if on is true, hands over all of the node's leadership roles and makes it ineligible for new ones. If on
-	// is false, it makes the node eligible again.
-	Drain(ctx context.Context, on bool) error
-	// CheckDrain returns an error if the cluster is degraded and stopping the node would lose a quorum.
-	CheckDrain() error
-	// StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "".
-	StepDown(ctx context.Context, legion, to string) error
-	// ClearLegion deletes a legion's hold-downs and the result of its last step-down.
-	ClearLegion(ctx context.Context, legion string) error
-	// IsHealthyLord reports whether the node is lord of the legion and all daemons of that legion are healthy.
-	IsHealthyLord(legion string) bool
-	// Forget removes a permanently lost node, given by name or ID, from the Raft groups. It refuses to remove a node
-	// that is alive.
-	Forget(ctx context.Context, node string) error
-	// Members returns the operations on this node's membership and on the other members.
-	Members() Members
-	// Upgrade replaces the node's binary in place, in the same process. If it returns nil, the current binary has begun
-	// to stop. Otherwise nothing has changed.
-	Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error)
-	// Backup returns a tar archive of the cluster's committed state and its size in bytes. The caller must close r. If
-	// stale is true, it returns this node's copy of the state and needs no quorum.
-	Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error)
-	// TestAuth tests credentials against the node's authentication rules.
-	TestAuth(ctx context.Context, r AuthTestRequest) (AuthTestResponse, error)
-	// Daemons returns the daemons of the whole cluster.
-	Daemons() Daemons
-	// Events returns events of the cluster's history. Without a quorum, it returns the node's local copy.
-	Events(ctx context.Context, r EventsRequest) EventList
-	// Limiter returns the rate limits of the node.
-	Limiter() Limiter
-	// MonitoringHandler returns the handler for /metrics, /livez and /readyz.
-	MonitoringHandler() http.Handler
-	// RaiseAlarm raises the named alarm with the given text. It does not wait for delivery.
-	RaiseAlarm(ctx context.Context, name, text string) error
-	// TestAlarm sends a test message through the named alarm and waits until delivery succeeds or fails.
-	TestAlarm(ctx context.Context, name string) error
-	// CronHistory returns the recent runs of a cron job, newest first.
-	CronHistory(ctx context.Context, job string) ([]CronRun, error)
-	// StartCronJob starts a cron job regardless of its schedule. It does not wait for the job to finish.
-	StartCronJob(ctx context.Context, job string) (CronRun, error)
-}
 
 // Status is one node's view of itself and of the cluster. It is the response of GET /v1/status.
 type Status struct {
@@ -334,6 +282,11 @@ type CacheResponse struct {
 	Number *int64 `json:"number,omitempty"` // set if get finds a number, and by num and arithmetic
 }
 
+// TokenResponse is the response of GET /v1/token.
+type TokenResponse struct {
+	Scope string `json:"scope"` // "read", "use" or "admin"; "local" on the unix socket
+}
+
 // DrainResponse is the response of POST /v1/drain. Draining is true after a drain and false after it is canceled.
 type DrainResponse struct {
 	Draining bool `json:"draining"`
@@ -476,3 +429,8 @@ type Error struct {
 
 // Error returns the message.
 func (e *Error) Error() string { return e.Message }
+
+// Errorf returns an error of the given kind with a formatted message.
+func Errorf(kind ErrorKind, format string, args ...any) *Error {
+	return &Error{kind, fmt.Sprintf(format, args...)}
+}

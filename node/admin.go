@@ -5,14 +5,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
+	"net/http"
 	"os"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/internal/apigate"
+	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/backup"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/host/apiserver"
+	"github.com/cohortd/cohort/internal/membersvc"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
 )
@@ -20,31 +24,67 @@ import (
 // adminServer serves the admin API on the Unix socket in the data directory.
 type adminServer struct {
 	dir       string
-	node      api.Node
-	inherited *os.File      // socket of the previous binary; nil on a cold start
-	listener  net.Listener  // nil until run has been called
-	gate      *apigate.Gate // nil if there are no caches and no limits
+	routes    []host.Route
+	inherited *os.File        // socket of the previous binary; nil on a cold start
+	listener  net.Listener    // nil until run has been called
+	gate      *apiserver.Gate // nil if there are no caches and no limits
 }
 
-// openAdminGate puts the gate in front of the admin socket. The handoff must have been resumed.
-func (n *Node) openAdminGate() {
-	if s := n.adminServer; len(n.cfg.Caches)+len(n.cfg.Limits) > 0 {
-		s.gate = apigate.New(s.node, n.upgrader.resumed != nil, n.upgrader.pending)
-		s.node = s.gate
+// openAdminServer gives the admin socket its routes. The handoff must have been resumed, and all features registered.
+func (n *Node) openAdminServer() {
+	s := n.adminServer
+	if s.routes = n.host.Routes(); len(n.cfg.Caches)+len(n.cfg.Limits) > 0 {
+		s.gate = apiserver.NewGate(n.upgrader.resumed != nil, n.upgrader.pending)
+		s.routes = s.gate.Guard(s.routes)
 	}
+}
+
+// registerAPI registers the features, and the routes that span several of them.
+func (n *Node) registerAPI() {
+	h := n.host
+	h.AddStatus(n.fillStatus)
+	n.limiter.Register(h)
+	n.caches.Register(h)
+	n.daemonService.Register(h)
+	n.members.Register(h)
+	n.events.Register(h)
+	n.alarms.Register(h)
+	auth.Admin{Stack: n.auth, Router: n.router, Log: n.log}.Register(h)
+	n.backupSource().Register(h)
+	adminAPI{n}.register(h)
+	h.AddStatus(counterTotals{n}.addTo)
+
+	monitoring := host.Serve(n.stats.httpHandler())
+	drain := func(r *host.Request, on, force bool) error { return n.checkAndDrain(r.Context(), on, force) }
+	upgrade := func(r *host.Request, req api.UpgradeRequest) (any, error) { return n.upgrade(r.Context(), req, nil) }
+	h.AddRoutes([]host.Route{
+		{Pattern: "/metrics", Scope: host.ScopeRead, Timeout: 30 * time.Second, Handle: monitoring},
+		{Pattern: "/livez", Scope: host.ScopeRead, Handle: monitoring},
+		{Pattern: "/readyz", Scope: host.ScopeRead, Handle: monitoring},
+		{Pattern: "POST /v1/drain", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, Handle: membersvc.DrainHandler(drain)},
+		{Pattern: "POST /v1/upgrade", Scope: host.ScopeLocal, Timeout: api.HandoverTimeout, Handle: host.WithBody(upgrade)}, // executes any file
+	})
+}
+
+func (n *Node) backupSource() backup.Source {
+	src := backup.Source{Node: n.cfg.Node, Version: n.deps.Version, Control: n.control, Cache: n.cache}
+	if !n.deps.Memory {
+		src.TempDir = n.cfg.Data // private, and known to have space for the state
+	}
+	return src
 }
 
 func (s *adminServer) run(ctx context.Context, ready func()) (err error) {
 	if s.inherited != nil {
-		s.listener, err = api.ResumeListener(s.dir, s.inherited)
+		s.listener, err = apiserver.ResumeListener(s.dir, s.inherited)
 	} else {
-		s.listener, err = api.Listen(s.dir)
+		s.listener, err = apiserver.Listen(s.dir)
 	}
 	if err != nil {
 		return err
 	}
 	ready()
-	return api.Serve(ctx, s.listener, s.node)
+	return apiserver.Serve(ctx, s.listener, s.routes)
 }
 
 func (s *adminServer) resume(h *upgrade.Handoff) error {
@@ -58,7 +98,7 @@ func (s *adminServer) dupFiles(h *upgrade.Handoff) error {
 	if s.listener == nil {
 		return nil
 	}
-	f, err := api.ExportListener(s.listener)
+	f, err := apiserver.ExportListener(s.listener)
 	if err != nil {
 		return err
 	}
@@ -70,69 +110,13 @@ func (s *adminServer) dupFiles(h *upgrade.Handoff) error {
 
 func (s *adminServer) export(*upgrade.Handoff) error { return nil }
 
-// adminAPI implements the admin API (api.Node) on top of a Node.
+// adminAPI serves the routes of the legions and the cron jobs.
 type adminAPI struct{ n *Node }
-
-// Admin returns the node's implementation of the admin API. It must not be used before Run has called up.
-func (n *Node) Admin() api.Node { return adminAPI{n} }
 
 // StatusViaSocket fetches the node's status through its admin socket, as an external client would. It serves as a
 // liveness check.
 func (n *Node) StatusViaSocket(ctx context.Context) (api.Status, error) {
 	return api.NewClient(n.cfg.Data).Status(ctx)
-}
-
-func (a adminAPI) Cache(ctx context.Context, r api.CacheRequest) (api.CacheResponse, error) {
-	return a.n.caches.Do(ctx, r)
-}
-
-// Drain turns draining on or off. Turning it on hands over the lordship of every legion and then the leadership of both
-// raft groups. Drain returns when the handover is complete or ctx is done.
-func (a adminAPI) Drain(ctx context.Context, on bool) error {
-	n := a.n
-	saveErr := n.applyDrain(on)
-	if !on {
-		return saveErr
-	}
-	for _, l := range n.legions {
-		if err := waitUntilNotLord(ctx, l); err != nil {
-			return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("legion %s was not handed over in time; the drain continues: %v", l.Name(), err)}
-		}
-	}
-	a.transferLeadership(ctx)
-	return saveErr
-}
-
-func waitUntilNotLord(ctx context.Context, l *legion.Legion) error {
-	for {
-		changed := l.Changed()
-		if l.View().Lord != l.View().Self && !l.IsLord() { // the view lags slightly behind IsLord
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// transferLeadership hands the leadership of both raft groups to any other live voter that is not draining. If that
-// fails, the next election moves the leadership.
-func (a adminAPI) transferLeadership(ctx context.Context) {
-	n := a.n
-	for _, g := range []*cachefsm.Group{n.control, n.cache} {
-		if _, leads := g.Leading(); !leads {
-			continue
-		}
-		voters, _ := g.Members()
-		alive := n.aliveMembers()
-		for _, id := range voters {
-			if m, ok := alive[id]; ok && id != n.id.ID && !m.Meta.Draining && g.TransferTo(ctx, id) == nil {
-				break
-			}
-		}
-	}
 }
 
 // StepDown moves a legion to the node with the name or ID to, or to the best other member if to is "".
@@ -233,12 +217,27 @@ func operatorError(err error) error {
 	return err
 }
 
-// Backup returns the replicated state as a tar archive; see backup.Create.
-func (a adminAPI) Backup(ctx context.Context, stale bool) (size int64, r io.ReadCloser, err error) {
-	n := a.n
-	dir := ""
-	if !n.deps.Memory {
-		dir = n.cfg.Data // private, and known to have space for the state
+func (a adminAPI) register(h *host.Host) {
+	h.AddRoutes([]host.Route{
+		{Pattern: "GET /v1/legions/{name}/lord", Scope: host.ScopeRead, Public: true, Handle: host.Serve(http.HandlerFunc(a.serveLord))},
+		{Pattern: "POST /v1/legions/{name}/step-down", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, Handle: func(r *host.Request) (any, error) {
+			return api.StepDownResponse{Legion: r.Name()}, a.StepDown(r.Context(), r.Name(), r.Query("to"))
+		}},
+		{Pattern: "POST /v1/legions/{name}/clear", Scope: host.ScopeAdmin, Handle: func(r *host.Request) (any, error) {
+			return api.ClearLegionResponse{Legion: r.Name()}, a.ClearLegion(r.Context(), r.Name())
+		}},
+		{Pattern: "GET /v1/crons/{name}/runs", Scope: host.ScopeAdmin, Handle: func(r *host.Request) (any, error) { return a.CronHistory(r.Context(), r.Name()) }},
+		{Pattern: "POST /v1/crons/{name}/run", Scope: host.ScopeAdmin, Handle: func(r *host.Request) (any, error) { return a.StartCronJob(r.Context(), r.Name()) }},
+	})
+}
+
+// serveLord serves the health check of a load balancer. It needs no token, so an unknown legion gets the same response
+// as one with another lord.
+func (a adminAPI) serveLord(w http.ResponseWriter, r *http.Request) {
+	l, status := a.n.legion(r.PathValue("name")), http.StatusServiceUnavailable
+	if l != nil && l.IsHealthyLord() {
+		status = http.StatusOK
 	}
-	return backup.Create(ctx, backup.Source{Node: n.cfg.Node, Version: n.deps.Version, Control: n.control, Cache: n.cache, TempDir: dir}, stale)
+	w.Header().Set("Cache-Control", "no-store")
+	host.WriteJSON(w, status, api.LordResponse{HealthyLord: status == http.StatusOK})
 }

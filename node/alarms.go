@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -10,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/alarm/report"
 	"github.com/cohortd/cohort/internal/config"
@@ -18,7 +16,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// alarmService connects the alarm system to the routing rules, the admin API and the alarm-fd descriptors.
+// alarmService connects the alarm system to the routing rules and the alarm-fd descriptors.
 type alarmService struct {
 	*alarm.Manager
 	cfg       alarm.Config
@@ -120,41 +118,6 @@ func requestReport(r *router.Request) *report.Request {
 		}
 	}
 	return out
-}
-
-// status returns the configuration and counters of each alarm for the admin API.
-func (a *alarmService) status() []api.Alarm {
-	out := []api.Alarm{}
-	for _, s := range a.Status() {
-		out = append(out, api.Alarm{
-			Name: s.Name, Action: s.Action, Destination: s.Destination, Events: append([]string{}, s.Events...),
-			Raised: s.Stats.Raised, Delivered: s.Stats.Delivered, Repeated: s.Stats.Repeated, Dropped: s.Stats.Dropped, Failed: s.Stats.Failed,
-		})
-	}
-	return out
-}
-
-// RaiseAlarm raises the named alarm on behalf of an admin API client.
-func (a adminAPI) RaiseAlarm(_ context.Context, name, text string) error {
-	if strings.TrimSpace(text) == "" {
-		return &api.Error{Kind: api.BadRequest, Message: "the alarm text is empty"}
-	}
-	return alarmError(a.n.alarms.Raise(name, report.Event{Kind: "api", Text: text}))
-}
-
-// TestAlarm sends a test message through the named alarm and waits for the result.
-func (a adminAPI) TestAlarm(ctx context.Context, name string) error {
-	return alarmError(a.n.alarms.Test(ctx, name))
-}
-
-func alarmError(err error) error {
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, alarm.ErrUnknown):
-		return &api.Error{Kind: api.NotFound, Message: err.Error()}
-	}
-	return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("alarm was not delivered: %v", err)}
 }
 
 // resume takes ownership of the alarm-fd descriptors, which stay open across upgrades. An unusable descriptor is an

@@ -35,7 +35,7 @@ func (w *simCluster) awaitDegradedBy(kind clusterhealth.Kind, faulty *simMachine
 func (w *simCluster) awaitHealth(within time.Duration, on []*simMachine, wanted func(api.Health) bool) {
 	w.t.Helper()
 	for until := time.Now().Add(within); ; time.Sleep(100 * time.Millisecond) {
-		i := slices.IndexFunc(on, func(b *simMachine) bool { return !wanted(adminAPI{b.running()}.Status().Health) })
+		i := slices.IndexFunc(on, func(b *simMachine) bool { return !wanted(b.running().Status().Health) })
 		if i < 0 {
 			return
 		}

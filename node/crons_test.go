@@ -166,7 +166,7 @@ func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
 		if _, err := (adminAPI{all[0].running()}).CronHistory(w.t.Context(), "nosuch"); !errors.As(err, &failed) || failed.Kind != api.NotFound {
 			w.t.Errorf("CronRuns of an unknown job = %v, want NotFound", err)
 		}
-		if s := (adminAPI{all[0].running()}).Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].LastRun == nil || s[0].NextRun.IsZero() {
+		if s := all[0].running().Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].LastRun == nil || s[0].NextRun.IsZero() {
 			w.t.Errorf("status: %+v", s)
 		}
 		e.mu.Lock()

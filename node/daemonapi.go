@@ -16,8 +16,6 @@ import (
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-func (a adminAPI) Daemons() api.Daemons { return a.n.daemonService }
-
 // newDaemonService returns the service behind `cohort daemons` and `cohort logs`. It restores the previous binary's
 // output at once, because guardians deliver new lines as soon as they are adopted.
 func newDaemonService(n *Node) *daemonsvc.Service {

@@ -1,10 +1,10 @@
 package node
 
 import (
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/connlimit"
+	"github.com/cohortd/cohort/internal/host/apiserver"
 	"github.com/cohortd/cohort/internal/memcached"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/tcpforward"
@@ -29,7 +29,7 @@ func divideDescriptors(cfg *config.Config, limit int) descriptorShares {
 	add(len(cfg.Gateway.Listen) > 0, 1, 24, limit, &s.gateway)
 	add(len(cfg.Gateway.Listen) > 0, 1, 2, limit, &s.idleUpstreams)
 	add(cfg.Cluster.Bind != "", 1, 2, cluster.MaxPendingHandshakes, &s.handshakes)
-	add(cfg.API.Listen.Addr != "", 1, 4, api.MaxConns, &s.api)
+	add(cfg.API.Listen.Addr != "", 1, 4, apiserver.MaxConns, &s.api)
 	add(cfg.Stats.Addr != "" || cfg.Stats.MetricsAddr != "", 2, 1, stats.MaxConns, &s.monitoring)
 	add(len(cfg.Memcached) > 0, len(cfg.Memcached), 4, memcached.MaxConns, &s.memcached)
 	add(len(cfg.Forwards) > 0, len(cfg.Forwards), 8, tcpforward.MaxDescriptors, &s.forward)

@@ -1,15 +1,19 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/legion"
 )
 
 // drainMarker is an empty file in the data directory that exists while the node is drained.
@@ -79,4 +83,62 @@ func (n *Node) applyDrain(on bool) error {
 		return fmt.Errorf("the change is in effect, but will not survive a restart: %w", err)
 	}
 	return nil
+}
+
+// checkAndDrain is like Drain. Unless force is true, it refuses if the cluster is degraded and stopping this node would
+// lose a quorum.
+func (n *Node) checkAndDrain(ctx context.Context, on, force bool) error {
+	if on && !force {
+		if err := clusterhealth.CheckDrain(n.clusterHealth.Current(), n.id.ID); err != nil {
+			return err
+		}
+	}
+	return n.Drain(ctx, on)
+}
+
+// Drain turns draining on or off. Turning it on hands over the lordship of every legion and then the leadership of both
+// raft groups. Drain returns when the handover is complete or ctx is done.
+func (n *Node) Drain(ctx context.Context, on bool) error {
+	saveErr := n.applyDrain(on)
+	if !on {
+		return saveErr
+	}
+	for _, l := range n.legions {
+		if err := waitUntilNotLord(ctx, l); err != nil {
+			return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("legion %s was not handed over in time; the drain continues: %v", l.Name(), err)}
+		}
+	}
+	n.transferLeadership(ctx)
+	return saveErr
+}
+
+func waitUntilNotLord(ctx context.Context, l *legion.Legion) error {
+	for {
+		changed := l.Changed()
+		if l.View().Lord != l.View().Self && !l.IsLord() { // the view lags slightly behind IsLord
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// transferLeadership hands the leadership of both raft groups to any other live voter that is not draining. If that
+// fails, the next election moves the leadership.
+func (n *Node) transferLeadership(ctx context.Context) {
+	for _, g := range []*cachefsm.Group{n.control, n.cache} {
+		if _, leads := g.Leading(); !leads {
+			continue
+		}
+		voters, _ := g.Members()
+		alive := n.aliveMembers()
+		for _, id := range voters {
+			if m, ok := alive[id]; ok && id != n.id.ID && !m.Meta.Draining && g.TransferTo(ctx, id) == nil {
+				break
+			}
+		}
+	}
 }

@@ -85,7 +85,7 @@ func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
 		}
 		w.wantLord(time.Second, all[0])
 		w.wantStableLord(5*time.Second, all[0])
-		if m := (adminAPI{all[1].running()}).Status().Legions[0].Members[0]; !m.Preferred {
+		if m := all[1].running().Status().Legions[0].Members[0]; !m.Preferred {
 			w.t.Errorf("status shows %+v, want n1 as preferred", m)
 		}
 		all[1].blue().Drain(true)
@@ -123,12 +123,12 @@ func TestDrainSurvivesRestartUntilCanceled(t *testing.T) {
 		w.expect = 1
 		b := w.startReady(1, withDisk)[0]
 		drainAndRestart := func(on bool) {
-			if err := (adminAPI{b.running()}).Drain(w.t.Context(), on); err != nil {
+			if err := b.running().Drain(w.t.Context(), on); err != nil {
 				w.t.Fatal(err)
 			}
 			b.kill()
 			b.start()
-			if got := (adminAPI{b.running()}).Status().Draining; got != on {
+			if got := b.running().Status().Draining; got != on {
 				w.t.Errorf("after a restart, Draining = %t, want %t", got, on)
 			}
 		}

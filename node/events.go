@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/cluster"
@@ -18,11 +17,6 @@ import (
 
 // historyProtocol is the first cluster protocol version that replicates the event history.
 const historyProtocol = 5
-
-// Events implements api.Node.
-func (a adminAPI) Events(ctx context.Context, r api.EventsRequest) api.EventList {
-	return a.n.events.List(ctx, r)
-}
 
 // eventHost adapts the node to events.Node, and carries the uncommitted events across an upgrade.
 type eventHost struct{ n *Node }

@@ -14,7 +14,7 @@ import (
 )
 
 func (b *simMachine) events() api.EventList {
-	return adminAPI{b.running()}.Events(b.w.t.Context(), api.EventsRequest{})
+	return b.running().events.List(b.w.t.Context(), api.EventsRequest{})
 }
 
 // eventsOf returns the events of the given kinds.
@@ -63,10 +63,10 @@ func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
 		expect(n2, "n3 n2 step-down", 0, time.Second)
 		must(admin.ClearLegion(ctx, "blue"))
 		expect(n3, "n2 n3 preemption", 0, time.Second)
-		must(adminAPI{n3.running()}.Drain(ctx, true))
+		must(n3.running().Drain(ctx, true))
 		expect(n2, "n3 n2 drain", 0, time.Second)
-		must(adminAPI{n3.running()}.Drain(ctx, true))
-		must(adminAPI{n3.running()}.Drain(ctx, false))
+		must(n3.running().Drain(ctx, true))
+		must(n3.running().Drain(ctx, false))
 		expect(n3, "n2 n3 preemption", 0, time.Second)
 		n3.stop()
 		expect(n2, "n3 n2 shutdown", 0, time.Second)
@@ -93,7 +93,7 @@ func TestEventsSurviveRestartQuorumLossAndForget(t *testing.T) {
 		n3.crash()
 		w.wantLord(20*time.Second, n2)
 		w.eventually(time.Minute, "n3 is down", func() bool { return len(n1.eventsOf("node-down")) > 0 })
-		w.eventually(20*time.Second, "n3 is forgotten", func() bool { return adminAPI{n1.running()}.Forget(w.t.Context(), "n3") == nil })
+		w.eventually(20*time.Second, "n3 is forgotten", func() bool { return n1.running().members.Forget(w.t.Context(), "n3") == nil })
 		const kinds = "lord-changed node-down member-added member-removed"
 		want := []string{"lord-changed n3 first-election", "lord-changed n3 n2 lease-expired", "node-down n3", "member-removed n3"}
 		if n1.eventsOf("lord-changed", "node-down")[1].Kind == "node-down" {
@@ -159,7 +159,7 @@ func TestHistoryPausesWhileNodeIsOutdated(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		speak(historyProtocol - 1)
-		if err := (adminAPI{all[2].running()}).Drain(w.t.Context(), true); err != nil {
+		if err := all[2].running().Drain(w.t.Context(), true); err != nil {
 			w.t.Fatal(err)
 		}
 		w.wantLord(5*time.Second, all[1])

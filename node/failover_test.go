@@ -62,17 +62,17 @@ func TestDrainTransfersLordshipAndLeadership(t *testing.T) {
 				w.measureFailover(time.Second, func(*simMachine) {
 					ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 					defer cancel()
-					if err := (adminAPI{n}).Drain(ctx, true); err != nil {
+					if err := n.Drain(ctx, true); err != nil {
 						w.t.Errorf("Drain = %v, want no error", err)
 					}
 				})
 				if w.leader("control") == old || w.leader("cache") == old {
 					w.t.Errorf("the drained node still leads\n%s", w.state())
 				}
-				if !(adminAPI{n}).Status().Draining {
+				if !n.Status().Draining {
 					w.t.Error("status does not show the drain")
 				}
-				if err := (adminAPI{n}).Drain(context.Background(), false); err != nil {
+				if err := n.Drain(context.Background(), false); err != nil {
 					w.t.Errorf("Drain off = %v, want no error", err)
 				}
 				w.wantLord(3*time.Second, old)

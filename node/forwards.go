@@ -55,11 +55,6 @@ func (n *Node) lordVariable() router.Registry {
 	})}}
 }
 
-func (a adminAPI) IsHealthyLord(name string) bool {
-	l := a.n.legion(name)
-	return l != nil && l.IsHealthyLord()
-}
-
 // forwardService runs the listeners of legion-forward. Across an upgrade, their sockets travel like that of apiServer.
 // The slices are parallel to Config.Forwards.
 type forwardService struct {

@@ -13,11 +13,12 @@ import (
 
 // connectLimiter connects the limiter to the cache group and to the limiters of the other nodes.
 func (n *Node) connectLimiter() {
-	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock, PrefetchSupported: n.prefetchSupported}
+	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Self: limiter.Peer{ID: n.id.ID, Name: n.cfg.Node}, Clock: n.deps.Clock, PrefetchSupported: n.prefetchSupported}
 	if n.cluster != nil {
 		c.Peers = limiterPeers{n}
 		n.cluster.Handle(limiterFrame, n.limiter.HandlePeer)
 	}
+	n.limiter.TrustProxies(n.cfg.Router.TrustedProxies)
 	n.limiter.Connect(c)
 }
 

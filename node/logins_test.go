@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/router"
 )
@@ -29,6 +30,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	admin := auth.Admin{Stack: n.auth, Router: n.router, Log: n.log}
 	for _, tt := range []struct {
 		route, client, want string
 		kind                api.ErrorKind
@@ -48,7 +50,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 		{"http://[/", "", "", api.BadRequest},
 		{"/a", "somewhere", "", api.BadRequest},
 	} {
-		resp, err := (adminAPI{n}).TestAuth(context.Background(), api.AuthTestRequest{Route: tt.route, User: "u", Password: []byte("2"), Client: tt.client})
+		resp, err := admin.Test(context.Background(), api.AuthTestRequest{Route: tt.route, User: "u", Password: []byte("2"), Client: tt.client})
 		got := ""
 		for _, r := range resp.Rules {
 			got += strings.Trim(strings.TrimPrefix(r.Challenge, "Basic realm="), `"`)
@@ -62,7 +64,7 @@ func TestAuthTestSelectsRulesByRoute(t *testing.T) {
 			t.Errorf("AuthTest of %q = %+v, want the request to continue unauthenticated", tt.route, resp)
 		}
 	}
-	if all := (adminAPI{n}).authStatus(); len(all) != 5 || all[0].Rules[0] != "a.ini:1" {
-		t.Errorf("authStatus = %+v, want 5 rules starting with a.ini:1", all)
+	if all := admin.Status(); len(all) != 5 || all[0].Rules[0] != "a.ini:1" {
+		t.Errorf("Status = %+v, want 5 rules starting with a.ini:1", all)
 	}
 }

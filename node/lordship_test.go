@@ -132,7 +132,7 @@ func TestFailoverWhenLeaderReloadsWithOtherLegionSecret(t *testing.T) {
 		all[0].upgrade(200 * time.Millisecond)
 		w.makeLeader("control", all[0])
 		w.wantStableLord(20*time.Second, all[2])
-		if err := (adminAPI{all[2].running()}).Drain(w.t.Context(), true); err != nil {
+		if err := all[2].running().Drain(w.t.Context(), true); err != nil {
 			w.t.Fatal(err)
 		}
 		w.wantLord(20*time.Second, all[1])

@@ -16,12 +16,6 @@ import (
 // ErrLeft is wrapped by the error of Run if the node has left its cluster, in this run or an earlier one.
 var ErrLeft = membersvc.ErrLeft
 
-func (a adminAPI) Members() api.Members { return a.n.members }
-
-func (a adminAPI) Forget(ctx context.Context, node string) error {
-	return a.n.members.Forget(ctx, node)
-}
-
 func newMemberService(n *Node) *membersvc.Service {
 	s := &membersvc.Service{Node: memberHost{n}, Log: n.log}
 	if !n.deps.Memory {
@@ -53,7 +47,7 @@ func (h memberHost) export(*upgrade.Handoff) error { return nil }
 
 func (h memberHost) ID() string                { return h.n.id.ID }
 func (h memberHost) Groups() []membersvc.Group { return []membersvc.Group{h.n.control, h.n.cache} }
-func (h memberHost) Status() api.Status        { return adminAPI(h).Status() }
+func (h memberHost) Status() api.Status        { return h.n.Status() }
 func (h memberHost) Stop()                     { h.n.shutdown() }
 
 func (h memberHost) Gossiped() []cluster.Member {
@@ -70,7 +64,7 @@ func (h memberHost) Call(ctx context.Context, id string, request []byte) ([]byte
 func (h memberHost) Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error) {
 	n, r := h.n, api.UpgradeRequest{Reload: true}
 	if !checkOnly {
-		return adminAPI(h).Upgrade(ctx, r)
+		return n.upgrade(ctx, r, nil)
 	}
 	binary, version, err := n.upgrader.probe(ctx, r)
 	if err != nil {
@@ -84,12 +78,7 @@ func (h memberHost) Drain(ctx context.Context, on, force bool) error {
 	if !h.n.up.Load() {
 		return &api.Error{Kind: api.NotReady, Message: fmt.Sprintf("node %s is starting or reloading; retry shortly", h.n.cfg.Node)}
 	}
-	if on && !force {
-		if err := adminAPI(h).CheckDrain(); err != nil {
-			return err
-		}
-	}
-	return adminAPI(h).Drain(ctx, on)
+	return h.n.checkAndDrain(ctx, on, force)
 }
 
 func (h memberHost) Legions() (out []membersvc.Legion) {

@@ -37,7 +37,7 @@ func (b *simMachine) tryLeave() error {
 // memberRows returns the rows of `cohort members`.
 func (b *simMachine) memberRows() string {
 	var rows []string
-	for _, m := range b.running().Admin().Status().Members {
+	for _, m := range b.running().Status().Members {
 		rows = append(rows, fmt.Sprintf("%s %t %s", m.Name, m.Alive, m.Role))
 	}
 	return strings.Join(rows, ", ")
@@ -75,7 +75,7 @@ func TestLeaveShrinksToOneNodeWithoutOutage(t *testing.T) {
 				w.t.Fatal(err)
 			}
 			w.wantStableLord(8*time.Second, next)
-			if h := all[0].running().Admin().Status().Health; h.State != api.Healthy {
+			if h := all[0].running().Status().Health; h.State != api.Healthy {
 				w.t.Errorf("after %s left: problems %+v", b.name, h.Problems)
 			}
 			if got := w.voters(all[:size-1]...); got != size-1 || strings.Contains(all[0].memberRows(), b.name) {
@@ -140,12 +140,12 @@ func TestSimultaneousLeavesKeepOneVoter(t *testing.T) {
 func TestShrinkRefusalsNameTheProcedure(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk, defaultQuorum)
-		admin, ctx := all[0].running().Admin(), w.t.Context()
+		admin, ctx := all[0].running(), w.t.Context()
 		all[2].stop()
 		time.Sleep(3 * time.Second)
 		wantAPIError(w.t, all[1].tryLeave(), api.Conflict, "down: n3", "cohort forget")
 		for range 2 { // the second call finds a node that only gossip remembers
-			if err := admin.Forget(ctx, "n3"); err != nil {
+			if err := admin.members.Forget(ctx, "n3"); err != nil {
 				w.t.Fatal(err)
 			}
 		}
@@ -153,10 +153,10 @@ func TestShrinkRefusalsNameTheProcedure(t *testing.T) {
 		if got, want := all[0].memberRows(), "n1 true voter, n2 true voter"; got != want {
 			w.t.Errorf("members = %s, want %s", got, want)
 		}
-		wantAPIError(w.t, admin.Forget(ctx, "n2"), api.Conflict, "cohort leave", "Do not stop it first")
+		wantAPIError(w.t, admin.members.Forget(ctx, "n2"), api.Conflict, "cohort leave", "Do not stop it first")
 		all[1].stop()
 		time.Sleep(8 * time.Second)
-		wantAPIError(w.t, admin.Forget(ctx, "n2"), api.NoQuorum, "cohort leave", "cohort recover")
+		wantAPIError(w.t, admin.members.Forget(ctx, "n2"), api.NoQuorum, "cohort leave", "cohort recover")
 		if reason := admin.Status().Legions[0].Reason; !strings.Contains(reason, "cohort leave") || !strings.Contains(reason, "cohort recover") {
 			w.t.Errorf("reason = %q, want both ways out", reason)
 		}
@@ -180,8 +180,8 @@ func TestReplacedNodeLeavesNoDeadRow(t *testing.T) {
 		w.eventually(20*time.Second, "there are only three live voters", func() bool {
 			return all[1].memberRows() == "n1 true voter, n2 true voter, n3 true voter"
 		})
-		w.eventually(10*time.Second, "the wait of a rolling restart ends", func() bool { return all[1].running().Admin().Status().Health.State == api.Healthy })
-		if err := all[1].running().Admin().Forget(w.t.Context(), old); err != nil {
+		w.eventually(10*time.Second, "the wait of a rolling restart ends", func() bool { return all[1].running().Status().Health.State == api.Healthy })
+		if err := all[1].running().members.Forget(w.t.Context(), old); err != nil {
 			w.t.Errorf("Forget of the replaced node = %v", err)
 		}
 	})
@@ -198,7 +198,7 @@ func TestTwoWipedNodesOfThreeNameRecover(t *testing.T) {
 		all[1].start()
 		time.Sleep(15 * time.Second)
 		for _, b := range all {
-			if problems := fmt.Sprint(b.running().Admin().Status().Health.Problems); !strings.Contains(problems, "`cohort recover`") {
+			if problems := fmt.Sprint(b.running().Status().Health.Problems); !strings.Contains(problems, "`cohort recover`") {
 				w.t.Errorf("%s reports %s, want a mention of cohort recover", b.name, problems)
 			}
 		}

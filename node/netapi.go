@@ -7,9 +7,9 @@ import (
 	"net"
 	"os"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/dashboard"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/host/apiserver"
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
@@ -38,11 +38,11 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 	}
 	log.Info("listening", "addr", l.Addr().String(), "tls", cfg.API.Listen.TLS != nil)
 	ready()
-	return api.ServeNetwork(ctx, l, adminAPI{s.n}, s.access(), s.n.descriptors.api, log)
+	return apiserver.ServeNetwork(ctx, l, s.n.host.Routes(), s.access(), s.n.descriptors.api, log)
 }
 
-func (s *apiServer) access() api.Access {
-	return api.Access{Tokens: s.n.cfg.API.Tokens, Dashboard: dashboard.Handler()}
+func (s *apiServer) access() apiserver.Access {
+	return apiserver.Access{Tokens: s.n.cfg.API.Tokens, Dashboard: dashboard.Handler()}
 }
 
 // listenOrInherit returns a listener for the inherited socket and closes that file. If inherited is nil, it binds cfg.

@@ -20,10 +20,12 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/host/apiserver"
 )
 
 const netAPIConfig = `[cohort]
 api-token = admin:admin-secret
+api-token = use:use-secret
 api-token = read:read-secret
 trusted-proxies = 10.9.0.0/16
 limit = name=api,rate=10/30s
@@ -65,7 +67,7 @@ func apiRequest(line, body string, header ...string) *http.Request {
 
 func (b *simMachine) serveAPI(r *http.Request) *httptest.ResponseRecorder {
 	n, w := b.running(), httptest.NewRecorder()
-	api.NetworkHandler(n.Admin(), n.apiServer.access()).ServeHTTP(w, r)
+	apiserver.NetworkHandler(n.host.Routes(), n.apiServer.access()).ServeHTTP(w, r)
 	return w
 }
 
@@ -295,6 +297,9 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "POST /v1/legions/blue/step-down", "")
 		expect(200, "POST /v1/legions/blue/clear", "")
 		expect(200, "POST /v1/legions/blue/clear", "")
+		expect(400, "POST /v1/drain?off=maybe", "")
+		expect(404, "POST /v1/alarms/nothing", `{"text":"disk full"}`)
+		expect(404, "POST /v1/alarms/nothing/test", "")
 		expect(200, "POST /v1/drain", "")
 		expect(503, "GET /readyz", "")
 		expect(409, "POST /v1/members/n1/forget", "")

@@ -192,7 +192,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
 	n.clusterHealth = newClusterHealth(n)
-	n.adminServer = &adminServer{dir: cfg.Data, node: adminAPI{n}}
+	n.adminServer = &adminServer{dir: cfg.Data}
 	n.apiServer = &apiServer{n: n}
 	n.health = &healthService{n: n}
 	n.members = newMemberService(n)
@@ -350,7 +350,6 @@ func (n *Node) open() (err error) {
 		}
 	}
 	n.openReadiness()
-	n.openAdminGate()
 	n.clusterHealth.OnChange(n.raiseHealthAlarm)
 	if n.upgrader.resumedWithoutQuorum() { // clients are waiting on the inherited sockets
 		n.caches.SkipQuorumWait()
@@ -358,7 +357,8 @@ func (n *Node) open() (err error) {
 	n.openLockService()
 	n.shareLoginFailures()
 	n.connectLimiter()
-	n.limiter.Register(n.host)
+	n.registerAPI()
+	n.openAdminServer()
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.SetCookieKey(n.keys.Derive("login cookies"))
 	}

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/limiter"
 )
 
 // prefetchedTokens returns the number of tokens that the running nodes have spent since they started.
@@ -169,7 +169,7 @@ func TestPrefetchWaitsForOutdatedReplicaAndReturnsTokensOnUpgrade(t *testing.T) 
 
 		b.upgrade(0)
 		time.Sleep(5 * time.Second)
-		s, err := old.running().limiter.Show(context.Background(), "a", limiter.Key{Value: "k"})
+		s, err := old.running().limiter.Show(context.Background(), "a", api.LimitKey{Key: "k"})
 		if err != nil || admitted != 100 || s.Rates[0].Remaining != 900 {
 			w.t.Errorf("after %d admissions: %+v, %v", admitted, s, err)
 		}

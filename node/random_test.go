@@ -201,9 +201,9 @@ func (s *faultSchedule) adminAction(b *simMachine) {
 		l.SetValor(int64(s.rng.IntN(60)))
 	case 1:
 		s.logf("%s is drained", b.name)
-		_ = adminAPI{n}.Drain(ctx, true) // only the invariants matter
+		_ = n.Drain(ctx, true) // only the invariants matter
 	case 2:
-		_ = adminAPI{n}.Drain(ctx, false)
+		_ = n.Drain(ctx, false)
 	default:
 		s.logf("%s steps down", b.name)
 		_ = adminAPI{n}.StepDown(ctx, "blue", "")
@@ -220,7 +220,7 @@ func (s *faultSchedule) healAll() {
 		if b.running() == nil {
 			b.start()
 		}
-		_ = adminAPI{b.running()}.Drain(context.Background(), false) // undraining does not block
+		_ = b.running().Drain(context.Background(), false) // undraining does not block
 		b.blue().SetValor(int64(10 * (i + 1)))
 	}
 }

@@ -17,7 +17,7 @@ import (
 // wantNoRecoverAdvice checks that neither the status nor the log of b names cohort recover.
 func wantNoRecoverAdvice(b *simMachine, log *logBuffer) {
 	b.w.t.Helper()
-	status := adminAPI{b.running()}.Status()
+	status := b.running().Status()
 	if len(problemNodes(b, clusterhealth.NoQuorum)) == 0 {
 		b.w.t.Errorf("%s reports %+v, want no-quorum", b.name, status.Health.Problems)
 	}
@@ -132,7 +132,7 @@ func TestFormerLordWithHoldDownOnRecordIsProblemUntilCleared(t *testing.T) {
 				return p.Kind == string(clusterhealth.StandbyUnhealthy) && p.Node == "n3" && strings.Contains(p.Remedy, "`cohort legion clear blue`")
 			})
 		})
-		if err := (adminAPI{all[1].running()}).CheckDrain(); err != nil {
+		if err := clusterhealth.CheckDrain(all[1].running().Status().Health, all[1].running().id.ID); err != nil {
 			w.t.Errorf("CheckDrain = %v, want the record not to prevent a drain", err)
 		}
 		if err := (adminAPI{n}).ClearLegion(ctx, "blue"); err != nil {

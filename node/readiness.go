@@ -2,7 +2,6 @@ package node
 
 import (
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/monitor"
 	"github.com/cohortd/cohort/internal/readiness"
 	"github.com/cohortd/cohort/internal/stats"
@@ -21,11 +20,6 @@ func (n *Node) openReadiness() {
 // raiseHealthAlarm publishes the alarm event of a health problem that was detected or has cleared.
 func (n *Node) raiseHealthAlarm(p api.Problem, active bool) {
 	n.alarms.Publish(monitor.HealthEvent(p, active))
-}
-
-// CheckDrain implements api.Node.
-func (a adminAPI) CheckDrain() error {
-	return clusterhealth.CheckDrain(a.n.clusterHealth.Current(), a.n.id.ID)
 }
 
 // healthStats converts the health of the cluster to statistics.

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/host/apiserver"
 )
 
 func (b *simMachine) readyz() (int, string) {
@@ -58,7 +58,7 @@ func TestLeaderWithHungDiskIsReplacedAndNotReady(t *testing.T) {
 			return leader != "" && leader != old.id
 		})
 		w.wantStaysReady(10*time.Second, w.others(old)...)
-		if err := (adminAPI{n}).Drain(w.t.Context(), false); err == nil || !strings.Contains(err.Error(), "will not survive a restart") {
+		if err := n.Drain(w.t.Context(), false); err == nil || !strings.Contains(err.Error(), "will not survive a restart") {
 			t.Errorf("Drain = %v, want an error that says that the change was not saved", err)
 		}
 		old.resumeDisk()
@@ -125,7 +125,7 @@ func TestDegradedClusterRefusesDrainAndRaisesAlarm(t *testing.T) {
 		drain := func(b *simMachine, query string, code int, text string) {
 			t.Helper()
 			got := httptest.NewRecorder()
-			api.Handler(adminAPI{b.running()}).ServeHTTP(got, httptest.NewRequest(http.MethodPost, "/v1/drain"+query, nil))
+			apiserver.Handler(b.running().host.Routes()).ServeHTTP(got, httptest.NewRequest(http.MethodPost, "/v1/drain"+query, nil))
 			if got.Code != code || !strings.Contains(got.Body.String(), text) {
 				t.Errorf("drain%s of %s = %d %s, want %d and %q", query, b.name, got.Code, got.Body, code, text)
 			}

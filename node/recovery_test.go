@@ -93,7 +93,7 @@ func (w *simCluster) currentLord() *simMachine {
 // backupOf returns a backup taken through b.
 func (w *simCluster) backupOf(b *simMachine) []byte {
 	w.t.Helper()
-	size, r, err := adminAPI{b.running()}.Backup(w.t.Context(), false)
+	size, r, err := backup.Create(w.t.Context(), b.running().backupSource(), false)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -181,12 +181,12 @@ func TestBackupWithoutQuorumRequiresStale(t *testing.T) {
 		all := w.startReady(3, withDisk)
 		all[0].kill()
 		all[1].kill()
-		_, _, err := adminAPI{all[2].running()}.Backup(w.t.Context(), false)
+		_, _, err := backup.Create(w.t.Context(), all[2].running().backupSource(), false)
 		var e *api.Error
 		if !errors.As(err, &e) || e.Kind != api.NoQuorum {
 			w.t.Errorf("Backup = %v, want NoQuorum", err)
 		}
-		if size, r, err := (adminAPI{all[2].running()}).Backup(w.t.Context(), true); err != nil || size == 0 {
+		if size, r, err := backup.Create(w.t.Context(), all[2].running().backupSource(), true); err != nil || size == 0 {
 			w.t.Errorf("stale backup: %d bytes, %v", size, err)
 		} else {
 			r.Close()

@@ -204,7 +204,7 @@ func TestForgetRemovesDeadVoter(t *testing.T) {
 		<-all[0].done
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
-		ask := adminAPI{all[1].running()}
+		ask := all[1].running().members
 		if err := ask.Forget(ctx, "n3"); kindOf(err) != api.Conflict {
 			w.t.Errorf("Forget of a live node = %v, want Conflict", err)
 		}

@@ -143,9 +143,6 @@ func (ss *statsService) httpHandler() http.Handler {
 	return stats.MonitoringHandler(ss.snapshot, ss.n.notReadyReason)
 }
 
-// MonitoringHandler implements api.Node.
-func (a adminAPI) MonitoringHandler() http.Handler { return a.n.stats.httpHandler() }
-
 // registry provides the routing actions health: and countas:. health: serves readiness probes on the client listeners;
 // these are not counted as requests.
 func (ss *statsService) registry() router.Registry {
@@ -197,7 +194,7 @@ func (ss *statsService) listen(ctx context.Context, part, addr, where string) (n
 // snapshot returns the node's current statistics. It reads only local state and never waits for other nodes.
 func (ss *statsService) snapshot() stats.Snapshot {
 	n := ss.n
-	status := publicStatus(adminAPI{n}.Status())
+	status := publicStatus(n.Status())
 	dir, _ := os.Getwd() // empty if the directory was removed
 	requests, clients, upstreams := n.router.Stats(), n.gateway.Stats(), n.handlers.Stats()
 	t := stats.Snapshot{

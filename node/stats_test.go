@@ -146,7 +146,7 @@ func TestReadinessFailsWhileDrained(t *testing.T) {
 		w.eventually(time.Second, "the node is ready", func() bool { return n.notReadyReason() == "" })
 		for _, drained := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
-			if err := (adminAPI{n}).Drain(ctx, drained); err != nil {
+			if err := n.Drain(ctx, drained); err != nil {
 				w.t.Fatal(err)
 			}
 			cancel()

@@ -16,14 +16,18 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-func (a adminAPI) Status() api.Status {
-	n := a.n
-	s := api.Status{
+// Status returns the node's view of itself and of the cluster. It must not be used before Run has called up.
+func (n *Node) Status() api.Status { return n.host.Status() }
+
+// fillStatus fills in the fields that belong to no feature. It runs first, so it replaces all of s.
+func (n *Node) fillStatus(s *api.Status) {
+	a := adminAPI{n}
+	*s = api.Status{
 		Node: n.cfg.Node, ID: n.id.ID, Version: n.deps.Version, Incarnation: n.id.StartCount, PID: os.Getpid(), Uptime: n.deps.Clock.Now().Boot - n.started.Boot, Upgrade: n.upgrader.status(),
 		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), BootstrapStatus: n.bootstrap.WaitReason(), JoinFailures: a.joinFailures(), Address: n.advertisedAddr(), HTTPAddresses: n.ListenAddrs(), Draining: n.draining.Load(),
 		Members: a.members(), RaftGroups: []api.RaftGroup{a.groupStatus(n.control, "control"), a.groupStatus(n.cache, "cache")},
-		Legions: []api.Legion{}, Daemons: []api.Daemon{}, Crons: n.crons.status(), Caches: a.cacheStatus(), Auth: a.authStatus(), Alarms: n.alarms.status(), Counters: a.counters(),
-		Limits: a.Limiter().List(), APIAddress: n.cfg.API.Listen.Addr, Health: n.clusterHealth.Current(),
+		Legions: []api.Legion{}, Crons: n.crons.status(), Counters: a.counters(),
+		APIAddress: n.cfg.API.Listen.Addr, Health: n.clusterHealth.Current(),
 	}
 	for _, server := range n.handlers.Subscribers() {
 		s.Subscriptions = append(s.Subscriptions, api.Subscription{Host: server.Host, Address: server.Address, Weight: server.Weight})
@@ -31,9 +35,6 @@ func (a adminAPI) Status() api.Status {
 	for _, l := range n.legions {
 		s.Legions = append(s.Legions, a.legionStatus(l))
 	}
-	s.Daemons = append(s.Daemons, n.daemonStatus(n.allDaemons())...)
-	counterTotals{n}.addTo(&s)
-	return s
 }
 
 // allDaemons returns the status of all daemons: those of the legions that this node is lord of, and those that belong
@@ -183,15 +184,5 @@ func (n *Node) daemonStatus(all []daemons.Status) []api.Daemon {
 			Health: string(h.State), HealthError: h.Error, FailedRuns: h.FailedRuns,
 		})
 	}
-	return out
-}
-
-// cacheStatus returns the size and scope of each cache for the admin API, sorted by name.
-func (a adminAPI) cacheStatus() []api.Cache {
-	out := []api.Cache{}
-	for i, scope := range a.n.caches.Infos() {
-		out = append(out, api.Cache{Name: i.Spec.Name, Scope: scope, Items: i.Items, MaxItems: i.Spec.Items})
-	}
-	slices.SortFunc(out, func(a, b api.Cache) int { return cmp.Compare(a.Name, b.Name) })
 	return out
 }

@@ -18,8 +18,8 @@ func TestStatusOfSoleRestartedNodeListsJoinFailures(t *testing.T) {
 		inParallel(all, (*simMachine).kill)
 		inParallel(all, func(b *simMachine) { <-b.done })
 		all[0].start()
-		w.eventually(20*time.Second, "n1 reports two join failures", func() bool { return len(all[0].running().Admin().Status().JoinFailures) == 2 })
-		s := all[0].running().Admin().Status()
+		w.eventually(20*time.Second, "n1 reports two join failures", func() bool { return len(all[0].running().Status().JoinFailures) == 2 })
+		s := all[0].running().Status()
 		if s.Cluster != id || s.BootstrapStatus != "" || s.RaftGroups[0].Leader != "" {
 			t.Errorf("Status = %+v, want cluster %s without a leader", s, id)
 		}
@@ -31,12 +31,12 @@ func TestStatusShowsNoLordAfterQuorumLoss(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3)
 		n := all[0].running()
-		if s := n.Admin().Status().Legions[0]; s.Lord != "n3" {
+		if s := n.Status().Legions[0]; s.Lord != "n3" {
 			t.Errorf("%+v, want n3 as lord", s)
 		}
 		inParallel(all[1:], (*simMachine).kill)
-		w.eventually(10*time.Second, "the status shows no lord", func() bool { return n.Admin().Status().Legions[0].Lord == "" })
-		if reason := n.Admin().Status().Legions[0].Reason; !strings.Contains(reason, "has no leader") {
+		w.eventually(10*time.Second, "the status shows no lord", func() bool { return n.Status().Legions[0].Lord == "" })
+		if reason := n.Status().Legions[0].Reason; !strings.Contains(reason, "has no leader") {
 			t.Errorf("reason %q, want it to mention the missing leader", reason)
 		}
 	})

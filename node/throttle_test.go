@@ -74,7 +74,7 @@ func TestFailedLoginsAreCountedClusterWide(t *testing.T) {
 			w.wantLogin(b, "10.9.0.1", 429)
 			w.wantLogin(b, "10.9.0.2", 200)
 		}
-		for _, s := range (adminAPI{all[0].running()}).Status().Caches {
+		for _, s := range all[0].running().Status().Caches {
 			if s.Name != "c" {
 				w.t.Errorf("status lists the internal cache %q", s.Name)
 			}

@@ -18,7 +18,7 @@ func (counterTotals) resume(*upgrade.Handoff) error { return nil }
 func (c counterTotals) export(h *upgrade.Handoff) error {
 	snapshot := c.n.stats.snapshot()
 	h.Metrics, h.Counters = snapshot.Totals(), map[string]uint64{}
-	status := adminAPI(c).Status()
+	status := c.n.Status()
 	eachCounter(&status, func(key string, value *uint64) { h.Counters[key] = *value })
 	return nil
 }

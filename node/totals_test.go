@@ -10,12 +10,13 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
 // allCounts returns the counters of the node's status, and its Prometheus counters and histograms.
 func (b *simMachine) allCounts() map[string]float64 {
 	counts, n := map[string]float64{}, b.running()
-	status := adminAPI{n}.Status()
+	status := n.Status()
 	for _, c := range status.Counters {
 		counts[c.Name] = float64(c.Value)
 	}
@@ -40,12 +41,12 @@ func TestReloadNeitherResetsNorRepeatsCounts(t *testing.T) {
 		}
 		w.rules = withLimits("name=api,rate=10/1m")
 		b := w.startReady(3, withDisk, func(b *simMachine) { b.cfg.Alarm.Alarms = []alarm.Spec{ops} })[2]
-		admin := adminAPI{b.running()}
+		n := b.running()
 		b.running().Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
-		if _, err := admin.Limiter().Check(w.t.Context(), "api", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}}); err != nil {
+		if _, err := n.limiter.Check(w.t.Context(), "api", api.LimitKey{Key: "k"}, 0); err != nil {
 			w.t.Fatal(err)
 		}
-		if err := admin.RaiseAlarm(w.t.Context(), "ops", "test"); err != nil {
+		if err := n.alarms.Raise("ops", report.Event{Kind: "api", Text: "test"}); err != nil {
 			w.t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)

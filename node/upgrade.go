@@ -95,12 +95,8 @@ func (n *Node) reload(ctx context.Context, restart []string) error {
 	return daemons.ErrUpgrading
 }
 
-// Upgrade replaces the node's binary in place. If it returns an error, the node continues unchanged. Otherwise Run is
+// upgrade replaces the node's binary in place. If it returns an error, the node continues unchanged. Otherwise Run is
 // about to return the handoff.
-func (a adminAPI) Upgrade(ctx context.Context, r api.UpgradeRequest) (api.UpgradeAccepted, error) {
-	return a.n.upgrade(ctx, r, nil)
-}
-
 func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []string) (api.UpgradeAccepted, error) {
 	if !n.upgrader.inProgress.TryLock() {
 		return api.UpgradeAccepted{}, errUpgrading

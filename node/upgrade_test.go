@@ -30,7 +30,7 @@ func TestUpgradeKeepsLordshipAndEpoch(t *testing.T) {
 		}
 		w.wantStableLord(10*time.Second, lord)
 		stop().check(w, w.count(all[0], "n"))
-		if got := (adminAPI{lord.running()}).Status().Upgrade; got == nil || got.Count != 5 || !got.Ready || got.Gap <= 0 {
+		if got := lord.running().Status().Upgrade; got == nil || got.Count != 5 || !got.Ready || got.Gap <= 0 {
 			t.Errorf("Upgrade = %+v, want the fifth", got)
 		}
 		lord.kill()
@@ -93,16 +93,16 @@ func TestSlowUpgradeLosesLease(t *testing.T) {
 func TestUpgradeKeepsNodeDrained(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
-		if err := (adminAPI{all[2].running()}).Drain(context.Background(), true); err != nil {
+		if err := all[2].running().Drain(context.Background(), true); err != nil {
 			t.Fatal(err)
 		}
 		w.wantLord(10*time.Second, all[1])
 		all[2].upgrade(200 * time.Millisecond)
 		w.wantStableLord(30*time.Second, all[1])
-		if !(adminAPI{all[2].running()}).Status().Draining {
+		if !all[2].running().Status().Draining {
 			t.Error("node is no longer draining after the upgrade")
 		}
-		if err := (adminAPI{all[2].running()}).Drain(context.Background(), false); err != nil {
+		if err := all[2].running().Drain(context.Background(), false); err != nil {
 			t.Fatal(err)
 		}
 		w.wantLord(20*time.Second, all[2])

@@ -87,7 +87,7 @@ func (e *externalMember) valors() string {
 	return strings.Join(all, " ")
 }
 
-func (b *simMachine) legionStatus() api.Legion { return adminAPI{b.running()}.Status().Legions[0] }
+func (b *simMachine) legionStatus() api.Legion { return b.running().Status().Legions[0] }
 
 // wantShownLord waits until the status of every live machine names the given lord.
 func (w *simCluster) wantShownLord(name string) {
@@ -100,7 +100,7 @@ func (w *simCluster) wantShownLord(name string) {
 func (w *simCluster) wantEvent(b *simMachine, kind, text string) {
 	w.t.Helper()
 	w.eventually(10*time.Second, "the history has "+kind+" "+text, func() bool {
-		return slices.ContainsFunc(adminAPI{b.running()}.Events(w.t.Context(), api.EventsRequest{}).Events, func(e api.Event) bool {
+		return slices.ContainsFunc(b.running().events.List(w.t.Context(), api.EventsRequest{}).Events, func(e api.Event) bool {
 			return e.Kind == kind && strings.Contains(e.Message, text)
 		})
 	})
@@ -124,7 +124,7 @@ func TestOnlyTheNextLeaseHolderAnnouncesItsValor(t *testing.T) {
 			}
 		}
 		wantOnly(n3, "n1=0 n2=0 n3=30 n4=0") // n4 has the highest valor, but is unhealthy
-		if err := (adminAPI{n3.running()}).Drain(w.t.Context(), true); err != nil {
+		if err := n3.running().Drain(w.t.Context(), true); err != nil {
 			w.t.Fatal(err)
 		}
 		wantOnly(n2, "n1=0 n2=20 n3=0 n4=0")
@@ -157,7 +157,7 @@ func TestExternalLordIsShownAndReplaced(t *testing.T) {
 		w.wantShownLord("old")
 		w.wantNoLord(12*time.Second, all...)
 		for _, b := range all {
-			s := adminAPI{b.running()}.Status()
+			s := b.running().Status()
 			l := s.Legions[0]
 			if !l.LordIsExternal || l.Election != api.ElectionUWSGIAndLease || l.Reason != "" || len(l.Members) != 4 {
 				w.t.Errorf("%s: legion = %+v, want an external lord and 4 members", b.name, l)
@@ -271,7 +271,7 @@ func TestUWSGIElectionDecidesWithoutCluster(t *testing.T) {
 			drain bool
 			lord  *simMachine
 		}{{true, n1}, {false, n2}} {
-			if err := (adminAPI{n2.running()}).Drain(w.t.Context(), step.drain); err != nil {
+			if err := n2.running().Drain(w.t.Context(), step.drain); err != nil {
 				w.t.Fatal(err)
 			}
 			w.wantLord(10*time.Second, step.lord)

@@ -65,7 +65,7 @@ func (w signalQueue) run(ctx context.Context, n *node.Node, notifier serviceNoti
 		select {
 		case s := <-w:
 			if s != syscall.SIGHUP {
-				handleControlSignal(ctx, s, n.Admin(), log)
+				handleControlSignal(ctx, s, n, log)
 				continue
 			}
 			notifier.notifyReloading()
@@ -92,18 +92,18 @@ func (w signalQueue) requeue(s os.Signal) {
 	}
 }
 
-func handleControlSignal(ctx context.Context, s os.Signal, node api.Node, log *nodeLogs) {
+func handleControlSignal(ctx context.Context, s os.Signal, n *node.Node, log *nodeLogs) {
 	switch s {
 	case syscall.SIGUSR1:
-		logStatus(log.Logger, node.Status())
+		logStatus(log.Logger, n.Status())
 	case syscall.SIGUSR2:
 		log.reopen() //nolint:errcheck // reopen logs its errors
 	case syscall.SIGTSTP:
-		drain := !node.Status().Draining
+		drain := !n.Status().Draining
 		log.Info("toggling drain on signal", "draining", drain)
 		ctx, cancel := context.WithTimeout(ctx, signalDrainTimeout)
 		defer cancel()
-		if err := node.Drain(ctx, drain); err != nil {
+		if err := n.Drain(ctx, drain); err != nil {
 			log.Warn("drain did not complete", "err", err)
 		}
 	}

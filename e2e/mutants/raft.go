@@ -383,13 +383,13 @@ func requestMutants() []mutant {
 		},
 		{
 			"any user may use the admin socket",
-			one("api/socket.go", "{ return peer == 0 || int64(peer) == int64(own) }", "{ return peer == 0 || int64(peer) >= 0 || own >= 0 }"),
-			suite{pkg: "./api", run: "TestIsAuthorizedUID"},
+			one("internal/host/apiserver/socket.go", "{ return peer == 0 || int64(peer) == int64(own) }", "{ return peer == 0 || int64(peer) >= 0 || own >= 0 }"),
+			suite{pkg: "./internal/host/apiserver", run: "TestIsAuthorizedUID"},
 		},
 		{
 			"unknown keys in an admin request are ignored",
-			one("api/server.go", "	d.DisallowUnknownFields()\n", ""),
-			suite{pkg: "./api", run: "TestHandlerRejectsInvalidRequests"},
+			one("internal/host/routes.go", "	d.DisallowUnknownFields()\n", ""),
+			suite{pkg: "./internal/host/apiserver", run: "TestHandlerRejectsInvalidRequests"},
 		},
 		{
 			"control characters in a path are accepted",

@@ -12,7 +12,6 @@ package alarm
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -23,6 +22,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/alarm/report"
 )
 
@@ -89,7 +89,7 @@ func (s *Manager) Publish(e report.Event) {
 }
 
 // ErrUnknown is returned, wrapped, for an alarm name that is not configured.
-var ErrUnknown = errors.New("unknown alarm")
+var ErrUnknown error = api.Errorf(api.NotFound, "unknown alarm")
 
 // Raise raises the named alarm without blocking. The only possible error is ErrUnknown.
 func (s *Manager) Raise(name string, e report.Event) error {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
 )
@@ -20,9 +19,17 @@ const (
 	importWriters = 64          // concurrent writes are batched into one raft entry
 )
 
+// ImportSource describes a cache to import from a running uWSGI server.
+type ImportSource struct {
+	Addr       string
+	RemoteName string // cache name in uWSGI; empty for its first cache
+	Cache      string // name of the local cache
+	Spec       cache.Spec
+}
+
 // Import copies caches from running uWSGI servers (the cache-sync option), once per cluster. node is this node's name.
 // A failed import is logged and tried again at the next start.
-func (c *Service) Import(ctx context.Context, sources []config.CacheSync, node string) {
+func (c *Service) Import(ctx context.Context, sources []ImportSource, node string) {
 	for _, s := range sources {
 		importCtx, cancel := context.WithTimeout(ctx, importTimeout)
 		count, err := c.importCache(importCtx, s, node)
@@ -38,7 +45,7 @@ func (c *Service) Import(ctx context.Context, sources []config.CacheSync, node s
 
 // importCache imports one cache and returns the number of items. Only the first node that stores a marker item in the
 // cache performs the import; for all others, now or later, count is -1.
-func (c *Service) importCache(ctx context.Context, s config.CacheSync, node string) (count int, err error) {
+func (c *Service) importCache(ctx context.Context, s ImportSource, node string) (count int, err error) {
 	store, name, _ := c.find(s.Cache)
 	marker := "cache-sync " + s.Addr
 	r, err := store.Do(ctx, cache.Set(name, marker, []byte(node), 2*importTimeout)) // expires if this node dies during the import

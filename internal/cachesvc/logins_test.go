@@ -5,9 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"log/slog"
-	"os"
-	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -17,23 +14,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/auth"
-	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/memnet"
 )
-
-// The configuration cannot define a cache with the name of the login failure cache.
-func TestFailuresCacheNameIsReserved(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "node.ini")
-	if err := os.WriteFile(file, []byte("[cohort]\ncache2 = name="+failuresCache.Name+",items=1\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := config.Load(file, nil, os.LookupEnv); err == nil || !strings.Contains(err.Error(), "invalid name") {
-		t.Errorf("a cache named %s is loaded: %v", failuresCache.Name, err)
-	}
-	if err := failuresCache.Check(); err != nil {
-		t.Error(err)
-	}
-}
 
 // slowStore is a Group whose writes take latency, and block completely between block and unblock.
 type slowStore struct {

@@ -8,14 +8,14 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/host/apiserver"
 )
 
 // API configures the admin API's network listener.
 type API struct {
 	Listen gateway.ListenerConfig // Addr is empty if the API is served only on the unix socket
-	Tokens []api.Token
+	Tokens []apiserver.Token
 }
 
 const (
@@ -40,7 +40,7 @@ func (p *apiParser) options() []option {
 
 // maskToken redacts the secret in SCOPE:TOKEN, or all of a malformed value.
 func maskToken(value string) string {
-	if t, err := api.ParseToken(value); err == nil {
+	if t, err := apiserver.ParseToken(value); err == nil {
 		return t.Scope.String() + ":" + redacted
 	}
 	return redacted
@@ -68,7 +68,7 @@ func (p *apiParser) setToken(e entry) error {
 
 // addToken adds SCOPE:TOKEN. Its errors and notices never contain the token.
 func (p *apiParser) addToken(e entry, text string) error {
-	t, err := api.ParseToken(text)
+	t, err := apiserver.ParseToken(text)
 	if err != nil {
 		return err
 	}

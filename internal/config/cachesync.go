@@ -6,16 +6,8 @@ import (
 	"net"
 	"strings"
 
-	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/internal/cachesvc"
 )
-
-// CacheSync describes a cache to import from a running uWSGI server.
-type CacheSync struct {
-	Addr       string
-	RemoteName string // cache name in uWSGI; empty for its first cache
-	Cache      string // name of the local cache
-	Spec       cache.Spec
-}
 
 func (p *cacheParser) setCacheSync(e entry) error {
 	addr, name, named := strings.Cut(e.value, ",")
@@ -24,7 +16,7 @@ func (p *cacheParser) setCacheSync(e entry) error {
 	}
 	for _, s := range p.config.Caches {
 		if s.Name == name || !named {
-			p.config.CacheSync = append(p.config.CacheSync, CacheSync{Addr: addr, RemoteName: name, Cache: s.Name, Spec: s})
+			p.config.CacheSync = append(p.config.CacheSync, cachesvc.ImportSource{Addr: addr, RemoteName: name, Cache: s.Name, Spec: s})
 			return nil
 		}
 	}

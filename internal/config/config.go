@@ -25,6 +25,7 @@ import (
 	routercache "github.com/cohortd/cohort/internal/actions/cache"
 	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/cron"
@@ -78,7 +79,7 @@ type Config struct {
 	Stats        stats.Config
 	Notices      []string // non-fatal warnings, as "file:line: text"
 
-	CacheSync []CacheSync // uWSGI caches to import
+	CacheSync []cachesvc.ImportSource // uWSGI caches to import
 
 	Options      []Setting         // the effective options after expansion
 	FileContents map[string][]byte // contents of the files that were read, by absolute path

@@ -46,7 +46,7 @@ type Node interface {
 	Restart(name string) error
 }
 
-// Service implements api.Daemons. It is safe for concurrent use.
+// Service gives access to the daemons of all nodes, without a quorum. It is safe for concurrent use.
 type Service struct {
 	Node       Node
 	Configured []string // names of the daemons in this node's configuration, whether or not they run here now

@@ -54,7 +54,7 @@ func (n nodeOf) Call(ctx context.Context, id string, request []byte) ([]byte, er
 }
 
 func (n nodeOf) Daemons() []api.Daemon {
-	d := api.Daemon{Name: "web", State: "running", PID: n.f.pid, Since: n.f.restartedAt}
+	d := api.Daemon{Name: "web", State: "running", PID: n.f.pid, Since: n.f.restartedAt, Command: "serve hunter2", Output: []string{"hunter2"}}
 	switch {
 	case d.PID == 0:
 		return nil

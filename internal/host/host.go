@@ -4,10 +4,14 @@
 // feature defines what it offers next to the code that implements it, so the node only constructs and orders features.
 package host
 
+import "github.com/cohortd/cohort/api"
+
 // Host collects what the features of one node offer. Registration is not safe for concurrent use, and must be complete
 // before the node starts. A duplicate name is a programming error and panics.
 type Host struct {
 	// API routes; see routes.go.
+	routes []Route
+	status []func(*api.Status)
 
 	// Peer RPCs and members; see peers.go.
 

@@ -9,39 +9,34 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 )
 
-// Key names a client in the admin API. For a limit without key=, a Value that is an IP address or prefix is a client
-// address. For a limit with key=, Value is the expanded key unless Address is set.
-type Key struct {
-	Value   string
-	Address bool
-}
-
-// resolve returns the identity that key names, and its address if it has one.
-func (lim *limit) resolve(key Key) (identity, netip.Addr, error) {
-	if key.Value == "" {
+// resolve returns the identity that key names, and its address if it has one. For a limit without key=, a key that is
+// an IP address or prefix is a client address. For a limit with key=, it is the expanded key unless Address is set.
+func (lim *limit) resolve(key api.LimitKey) (identity, netip.Addr, error) {
+	if key.Key == "" {
 		return identity{}, netip.Addr{}, fmt.Errorf("%w: the key is empty", ErrInvalid)
 	}
 	if key.Address || lim.Key == "" {
-		p, ok := parsePrefix(key.Value)
-		switch id := lim.addressIdentity(p.Addr(), key.Value); {
+		p, ok := parsePrefix(key.Key)
+		switch id := lim.addressIdentity(p.Addr(), key.Key); {
 		case ok && p.Bits() < id.prefix.Bits():
 			return identity{}, netip.Addr{}, fmt.Errorf("%w: %s covers more than one client of limit %s", ErrInvalid, p, lim.Name)
-		case ok, key.Value == "unix:": // REMOTE_ADDR of all clients on Unix sockets
+		case ok, key.Key == "unix:": // REMOTE_ADDR of all clients on Unix sockets
 			return id, p.Addr(), nil
 		case key.Address:
 			return identity{}, netip.Addr{}, fmt.Errorf("%w: the key is not an IP address", ErrInvalid)
 		}
 	}
-	return lim.variableIdentity(key.Value), netip.Addr{}, nil
+	return lim.variableIdentity(key.Key), netip.Addr{}, nil
 }
 
 // Check debits cost from all of the comma-separated limits, or from none. A cost of 0 selects each limit's constant
 // cost=. A refusal is not an error. Nothing reports the end of the caller's request, so limits with concurrency= or
 // refund-on= are rejected.
-func (l *Limiter) Check(ctx context.Context, names string, key Key, cost int64) (Decision, error) {
+func (l *Limiter) Check(ctx context.Context, names string, key api.LimitKey, cost int64) (Decision, error) {
 	limits, err := l.findCheckable(names)
 	if err != nil {
 		return Decision{}, err
@@ -78,26 +73,9 @@ func (l *Limiter) findCheckable(names string) ([]*limit, error) {
 
 // Status describes one limit on this node.
 type Status struct {
-	Name        string
-	Definition  string   // canonical form of the option value
-	Rates       []string // as in rate=
-	Concurrency int64
-	Key         string // empty for the client address
-	Mode        string // enforce or shadow
-	Unavailable string // local, open or closed
-	MaxKeys     int64
-	Keys        int64  // in this node's replica
-	Evictions   uint64 // in the whole cluster
-
-	// Requests on this node since it started. Refused includes RefusedFromMemory. A request in Fallbacks is also counted
-	// under its outcome.
-	Allowed, Refused, RefusedFromMemory, ShadowRefused, Exempt, Fallbacks, Errors uint64
+	api.Limit
 	// Prefetched counts the allowed requests that spent a prefetched token, and Prefetches the batches of tokens.
 	Prefetched, Prefetches uint64
-
-	Fallback bool     // this node is applying unavailable=
-	Differs  []string // names of the nodes that define the limit differently
-	Error    string   // why this node's replica cannot be used; normally empty
 }
 
 // List returns the status of all limits in configuration order.
@@ -105,13 +83,12 @@ func (l *Limiter) List() []Status {
 	var all []Status
 	for _, lim := range l.limits {
 		stats := l.cluster.Counts.Stats(lim.Name)
-		s := Status{
+		s := api.Limit{
 			Name: lim.Name, Definition: lim.String(), Concurrency: lim.concurrency(), Key: lim.Key, Mode: lim.mode(), Unavailable: string(lim.Unavailable),
 			MaxKeys: int64(lim.MaxKeys), Keys: int64(stats.Keys), Evictions: stats.Evictions,
 			Allowed: lim.allowed.Load(), Refused: lim.refused.Load(), RefusedFromMemory: lim.refusedFromMemory.Load(),
 			ShadowRefused: lim.shadowRefused.Load(), Exempt: lim.exempt.Load(), Fallbacks: lim.fallbacks.Load(), Errors: lim.errors.Load(),
-			Prefetched: lim.prefetched.Load(), Prefetches: lim.prefetches.Load(),
-			Fallback: l.lostQuorum(), Differs: lim.differingNodes(),
+			Fallback: l.lostQuorum(), Differs: lim.differingNodes(), Rates: []string{},
 		}
 		if err := l.cluster.Counts.Err(); err != nil {
 			s.Error, s.Fallback = err.Error(), true
@@ -121,57 +98,40 @@ func (l *Limiter) List() []Status {
 				s.Rates = append(s.Rates, formatRate(r))
 			}
 		}
-		all = append(all, s)
+		all = append(all, Status{s, lim.prefetched.Load(), lim.prefetches.Load()})
 	}
 	return all
 }
 
-// KeyState is the state of one key under one limit.
-type KeyState struct {
-	Limit, Key            string // Key is an address or masked
-	Rates                 []RateState
-	InFlight, Concurrency int64
-	Override              bool // Set has changed Rates
-	Blocked               bool
-	RetryAfter            time.Duration
-}
-
-// RateState is the state of one key under one rate.
-type RateState struct {
-	Rate             string
-	Limit, Remaining int64
-	Reset            time.Duration // until Remaining next grows
-}
-
 // Show returns the state of one key in this node's replica, without debiting it. It needs no quorum.
-func (l *Limiter) Show(_ context.Context, name string, key Key) (KeyState, error) {
+func (l *Limiter) Show(_ context.Context, name string, key api.LimitKey) (api.LimitKeyState, error) {
 	c, err := l.findKey(name, key)
 	if err != nil {
-		return KeyState{}, err
+		return api.LimitKeyState{}, err
 	}
 	salt, _ := l.cluster.Counts.KnownSalt() // without a salt, no key has been counted yet
 	check := c.check(&salt, time.Now())
 	s := l.cluster.Counts.Peek([]ratelimit.Check{check}).Limits[0]
-	state := KeyState{Limit: name, Key: c.id.label().format(check.Key), Override: s.Overridden, Blocked: s.Over, RetryAfter: s.RetryAfter}
+	state := api.LimitKeyState{Limit: name, Rates: []api.LimitRateState{}, Key: c.id.label().format(check.Key), Override: s.Overridden, Blocked: s.Over, RetryAfter: s.RetryAfter}
 	for _, r := range s.Rates {
 		if r.Kind == ratelimit.Concurrency {
 			state.InFlight, state.Concurrency = r.N-r.Remaining, r.N
 			continue
 		}
-		state.Rates = append(state.Rates, RateState{Rate: formatRate(r.Rate), Limit: r.N, Remaining: r.Remaining, Reset: r.Reset})
+		state.Rates = append(state.Rates, api.LimitRateState{Rate: formatRate(r.Rate), Limit: r.N, Remaining: r.Remaining, Reset: r.Reset})
 	}
 	return state, nil
 }
 
 // Reset clears the counts of one key on all nodes. It keeps an override.
-func (l *Limiter) Reset(ctx context.Context, name string, key Key) error {
+func (l *Limiter) Reset(ctx context.Context, name string, key api.LimitKey) error {
 	return l.update(ctx, "reset", name, key, func(ctx context.Context, hash ratelimit.Key) error {
 		_, err := l.cluster.Counts.Reset(ctx, name, hash)
 		return err
 	})
 }
 
-// ResetID is like Reset for the key with the given TopKey.ID.
+// ResetID is like Reset for the key with the given ID from Top.
 func (l *Limiter) ResetID(ctx context.Context, name, id string) error {
 	if _, err := l.find(name); err != nil {
 		return err
@@ -194,7 +154,7 @@ func (l *Limiter) ResetID(ctx context.Context, name, id string) error {
 
 // Set overrides rates of one key on all nodes, and replaces any earlier override. Each rate has the form N/PERIOD. The
 // limit's rates with other periods and its concurrency= still apply.
-func (l *Limiter) Set(ctx context.Context, name string, key Key, rates []string) error {
+func (l *Limiter) Set(ctx context.Context, name string, key api.LimitKey, rates []string) error {
 	lim, err := l.find(name)
 	if err != nil {
 		return err
@@ -220,14 +180,14 @@ func (l *Limiter) Set(ctx context.Context, name string, key Key, rates []string)
 }
 
 // Unset removes the override of one key, if it has one.
-func (l *Limiter) Unset(ctx context.Context, name string, key Key) error {
+func (l *Limiter) Unset(ctx context.Context, name string, key api.LimitKey) error {
 	return l.update(ctx, "unset", name, key, func(ctx context.Context, hash ratelimit.Key) error {
 		_, err := l.cluster.Counts.Unset(ctx, name, hash)
 		return err
 	})
 }
 
-func (l *Limiter) findKey(name string, key Key) (charge, error) {
+func (l *Limiter) findKey(name string, key api.LimitKey) (charge, error) {
 	lim, err := l.find(name)
 	if err != nil {
 		return charge{}, err
@@ -237,7 +197,7 @@ func (l *Limiter) findKey(name string, key Key) (charge, error) {
 }
 
 // update runs an operator's change to one key and logs it.
-func (l *Limiter) update(ctx context.Context, command, name string, key Key, op func(context.Context, ratelimit.Key) error) error {
+func (l *Limiter) update(ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Key) error) error {
 	c, err := l.findKey(name, key)
 	if err != nil {
 		return err

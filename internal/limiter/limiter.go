@@ -17,7 +17,6 @@ package limiter
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -26,17 +25,19 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/forwarded"
 	"github.com/cohortd/cohort/internal/suggest"
 	"github.com/cohortd/cohort/router"
 )
 
 // The methods of Limiter wrap these errors.
 var (
-	ErrUnknownLimit = errors.New("unknown limit")
-	ErrInvalid      = errors.New("invalid limit request")
-	ErrUnavailable  = errors.New("rate limiter unavailable")
+	ErrUnknownLimit error = api.Errorf(api.NotFound, "unknown limit")
+	ErrInvalid      error = api.Errorf(api.BadRequest, "invalid limit request")
+	ErrUnavailable  error = api.Errorf(api.NoQuorum, "rate limiter unavailable")
 )
 
 const (
@@ -61,6 +62,7 @@ type Quorum interface {
 type Cluster struct {
 	Counts *ratelimit.Client
 	Quorum Quorum
+	Self   Peer
 	Peers  Peers       // nil for a standalone node
 	Clock  clock.Clock // measures the age of prefetched tokens
 	// PrefetchSupported reports whether every replica is known to run a version that can apply a prefetch.
@@ -76,6 +78,7 @@ type Limiter struct {
 	local      *ratelimit.Client // of localGroup
 	localSalt  ratelimit.Salt    // used by a node that has never learned the cluster's salt
 	forwarded  *router.Router    // evaluates key= and cost= for CheckForwarded
+	proxies    forwarded.Proxies // may name the client of a forward-auth request
 
 	prefetcher  prefetcher
 	unusableLog logThrottle
@@ -107,6 +110,9 @@ func New(definitions []Definition, log *slog.Logger) *Limiter {
 	}
 	return l
 }
+
+// TrustProxies sets the proxies whose forwarding headers count in a forward-auth request. Call it before Register.
+func (l *Limiter) TrustProxies(p forwarded.Proxies) { l.proxies = p }
 
 // Connect supplies the cluster. It must be called once, before the first request and before Run.
 func (l *Limiter) Connect(c Cluster) { l.cluster = c }

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/router"
@@ -243,7 +244,7 @@ func TestConcurrencySlotIsHeldUntilTheRequestEnds(t *testing.T) {
 			panic("a failing handler frees its slot too")
 		}
 		f.want("500 200 200", "/a/200", alice)
-		if _, err := f.Check(t.Context(), "a", Key{Value: alice}, 1); !errors.Is(err, ErrInvalid) {
+		if _, err := f.Check(t.Context(), "a", api.LimitKey{Key: alice}, 1); !errors.Is(err, ErrInvalid) {
 			t.Errorf("Check of a concurrency limit: %v, want ErrInvalid", err)
 		}
 	})
@@ -309,7 +310,7 @@ func TestClientDisconnectIsNotCountedAsAnError(t *testing.T) {
 		f.stalled.Store(true)
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		if _, err := f.Check(ctx, "a", Key{Value: alice}, 1); !errors.Is(err, context.Canceled) || f.List()[0].Errors != 0 {
+		if _, err := f.Check(ctx, "a", api.LimitKey{Key: alice}, 1); !errors.Is(err, context.Canceled) || f.List()[0].Errors != 0 {
 			t.Errorf("got %v and %d errors, want context.Canceled and none", err, f.List()[0].Errors)
 		}
 	})
@@ -374,12 +375,12 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		ctx, key := t.Context(), Key{Value: "2001:db8::/64"}
+		ctx, key := t.Context(), api.LimitKey{Key: "2001:db8::/64"}
 		must(f.Set(ctx, "a", key, []string{"2/m"}))
 		f.want("200 200 429", "/a/200", "2001:db8::7")
 		f.want("200 429", "/a/200", bob)
-		got, err := f.Show(ctx, "a", Key{Value: "2001:db8::9"})
-		want := KeyState{Limit: "a", Key: key.Value, Rates: []RateState{{"2/m", 2, 0, time.Minute}}, Override: true, Blocked: true, RetryAfter: time.Minute}
+		got, err := f.Show(ctx, "a", api.LimitKey{Key: "2001:db8::9"})
+		want := api.LimitKeyState{Limit: "a", Key: key.Key, Rates: []api.LimitRateState{{Rate: "2/m", Limit: 2, Reset: time.Minute}}, Override: true, Blocked: true, RetryAfter: time.Minute}
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("Show: %+v, %v; want %+v", got, err, want)
 		}
@@ -388,13 +389,13 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 		must(f.Unset(ctx, "a", key))
 		f.want("429", "/a/200", "2001:db8::7")
 
-		must(f.Set(ctx, "a", Key{Value: alice}, []string{"7/m"}))
+		must(f.Set(ctx, "a", api.LimitKey{Key: alice}, []string{"7/m"}))
 		f.loseQuorum()
 		f.want("200 200 200 429", "/a/200", alice)
 		for want, err := range map[error]error{
 			ErrUnavailable:  f.Reset(ctx, "a", key),
 			ErrUnknownLimit: f.Reset(ctx, "b", key),
-			ErrInvalid:      f.Reset(ctx, "a", Key{Value: "10.0.0.0/8"}),
+			ErrInvalid:      f.Reset(ctx, "a", api.LimitKey{Key: "10.0.0.0/8"}),
 		} {
 			if !errors.Is(err, want) {
 				t.Errorf("got %v, want %v", err, want)
@@ -405,15 +406,15 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 
 func TestOverrideFollowsLaterChangesToTheRestOfTheLimit(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,rate=5/day,concurrency=2", func(t *testing.T, f *fixture) {
-		if err := f.Set(t.Context(), "a", Key{Value: alice}, []string{"9/m"}); err != nil {
+		if err := f.Set(t.Context(), "a", api.LimitKey{Key: alice}, []string{"9/m"}); err != nil {
 			t.Fatal(err)
 		}
 		f.limits[0].Definition = mustParse(t, "name=a,rate=2/m,rate=6/day,concurrency=20")
-		got, err := f.Show(t.Context(), "a", Key{Value: alice})
+		got, err := f.Show(t.Context(), "a", api.LimitKey{Key: alice})
 		if err != nil || got.Concurrency != 20 || len(got.Rates) != 2 || got.Rates[0].Rate != "9/m" || got.Rates[1].Rate != "6/day" {
 			t.Errorf("Show: %+v, %v; want 9/m, 6/day and a concurrency of 20", got, err)
 		}
-		if err := f.Set(t.Context(), "a", Key{Value: alice}, strings.Fields("1/1s 1/2s 1/3s 1/4s 1/5s 1/6s")); !errors.Is(err, ErrInvalid) {
+		if err := f.Set(t.Context(), "a", api.LimitKey{Key: alice}, strings.Fields("1/1s 1/2s 1/3s 1/4s 1/5s 1/6s")); !errors.Is(err, ErrInvalid) {
 			t.Errorf("an override that results in 9 rates: %v, want ErrInvalid", err)
 		}
 	})
@@ -434,7 +435,7 @@ func TestLocalShareIsCappedByTheKnownRemainder(t *testing.T) {
 
 func TestLocalCountOfKeyWithOverrideIsNotEvicted(t *testing.T) {
 	runFixture(t, "name=a,rate=3/h,max-keys=2", func(t *testing.T, f *fixture) {
-		if err := f.Set(t.Context(), "a", Key{Value: alice}, []string{"9/h"}); err != nil {
+		if err := f.Set(t.Context(), "a", api.LimitKey{Key: alice}, []string{"9/h"}); err != nil {
 			t.Fatal(err)
 		}
 		f.loseQuorum()
@@ -450,7 +451,7 @@ func TestTopKeepsMostRefusedKeyFor24HoursDuringFlood(t *testing.T) {
 	runFixture(t, "name=a,rate=1/h,mode=shadow", func(t *testing.T, f *fixture) {
 		refuse := func(client string, times int) {
 			for range 1 + times {
-				if _, err := f.Check(t.Context(), "a", Key{Value: client}, 1); err != nil {
+				if _, err := f.Check(t.Context(), "a", api.LimitKey{Key: client}, 1); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -480,7 +481,7 @@ func TestTopKeepsMostRefusedKeyFor24HoursDuringFlood(t *testing.T) {
 
 func TestRulesCheckAndForwardAuthShareOneBudget(t *testing.T) {
 	runFixture(t, "name=a,rate=3/m,key=${HTTP_KEY}", func(t *testing.T, f *fixture) {
-		for key, header := range map[Key][]string{{Value: "k"}: {"Key", "k"}, {Value: "2001:db8::2", Address: true}: nil} {
+		for key, header := range map[api.LimitKey][]string{{Key: "k"}: {"Key", "k"}, {Key: "2001:db8::2", Address: true}: nil} {
 			f.want("200", "/a/200", "2001:db8::1", header...)
 			if d, err := f.Check(t.Context(), "a", key, 0); err != nil || !d.Allowed || d.Remaining != 1 {
 				t.Errorf("Check: %+v, %v", d, err)
@@ -618,7 +619,7 @@ func TestEncodingsOfAKeyShareOneBudget(t *testing.T) {
 
 func TestCheckAndForwardAuthRejectRefunds(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,refund-on=2xx", func(t *testing.T, f *fixture) {
-		_, checkErr := f.Check(t.Context(), "a", Key{Value: "k"}, 0)
+		_, checkErr := f.Check(t.Context(), "a", api.LimitKey{Key: "k"}, 0)
 		_, forwardErr := f.CheckForwarded(t.Context(), "a", request("/", alice))
 		if !errors.Is(checkErr, ErrInvalid) || !errors.Is(forwardErr, ErrInvalid) {
 			t.Errorf("got %v and %v, want ErrInvalid", checkErr, forwardErr)
@@ -646,12 +647,12 @@ func TestPeerCountsTellOlderNodeFromNodeWithoutLimits(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
 		peer := limiterPeer{New(nil, f.log)}
 		f.cluster.Peers = peer
-		if _, counts := f.PeerCounts(t.Context()); counts[0] == nil {
+		if len(f.Counts(t.Context()).Unreachable) > 0 {
 			t.Error("a node without limits is reported as unreachable")
 		}
 		f.cluster.Peers = olderPeer{peer}
-		if _, counts := f.PeerCounts(t.Context()); counts[0] != nil {
-			t.Errorf("an older node has the counts %v, want nil", counts[0])
+		if counts := f.Counts(t.Context()); len(counts.Unreachable) == 0 {
+			t.Errorf("an older node has the counts %v, want none", counts)
 		}
 	})
 }

@@ -1,12 +1,15 @@
 package limiter
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/api"
 )
 
 // Peers connects the limiter to the limiters of the other nodes.
@@ -43,8 +46,8 @@ type peerRequest struct {
 type peerReply struct {
 	Version     int               `json:"version"`
 	Definitions map[string]string `json:"definitions,omitempty"` // canonical form by name
-	Keys        []TopKey          `json:"keys,omitempty"`
-	Counts      []Count           `json:"counts,omitzero"` // empty, but not nil, on a node without limits
+	Keys        []api.LimitTopKey `json:"keys,omitempty"`
+	Counts      []api.LimitCount  `json:"counts,omitzero"` // empty, but not nil, on a node without limits
 }
 
 // HandlePeer serves a request from the limiter of another node.
@@ -58,7 +61,7 @@ func (l *Limiter) HandlePeer(_ context.Context, _ string, payload []byte) ([]byt
 	}
 	reply := peerReply{Version: peerVersion, Definitions: map[string]string{}}
 	if req.Counts {
-		reply.Counts = l.LocalCounts()
+		reply.Counts = l.localCounts()
 		return json.Marshal(reply)
 	}
 	if req.Top {
@@ -112,52 +115,45 @@ func (l *Limiter) queryPeers(ctx context.Context, req peerRequest) (peers []Peer
 	return peers, replies
 }
 
-// Count holds the requests of one limit on one node since it started.
-type Count struct {
-	Limit   string `json:"limit"`
-	Allowed uint64 `json:"allowed"`
-	Refused uint64 `json:"refused"`
-}
-
-// LocalCounts returns the counts of this node in configuration order. The result is never nil.
-func (l *Limiter) LocalCounts() []Count {
-	counts := make([]Count, len(l.limits))
+// localCounts returns the counts of this node in configuration order. The result is never nil.
+func (l *Limiter) localCounts() []api.LimitCount {
+	counts := make([]api.LimitCount, len(l.limits))
 	for i, lim := range l.limits {
-		counts[i] = Count{lim.Name, lim.allowed.Load(), lim.refused.Load()}
+		counts[i] = api.LimitCount{Name: lim.Name, Allowed: lim.allowed.Load(), Refused: lim.refused.Load()}
 	}
 	return counts
 }
 
-// PeerCounts returns the other nodes and their counts. counts[i] is nil if peers[i] is down, did not reply in time, or
-// runs an earlier version.
-func (l *Limiter) PeerCounts(ctx context.Context) (peers []Peer, counts [][]Count) {
+// Counts returns the request counts of every node that responds promptly.
+func (l *Limiter) Counts(ctx context.Context) api.LimitCounts {
 	ctx, cancel := context.WithTimeout(ctx, countsTimeout)
 	defer cancel()
+	self := api.NodeLimitCounts{Node: l.cluster.Self.Name, ID: l.cluster.Self.ID, Limits: l.localCounts()}
+	out := api.LimitCounts{Nodes: []api.NodeLimitCounts{self}, Unreachable: []string{}}
 	peers, replies := l.queryPeers(ctx, peerRequest{Counts: true})
-	counts = make([][]Count, len(peers))
-	for i, reply := range replies {
-		if reply != nil {
-			counts[i] = reply.Counts
+	for i, p := range peers {
+		if replies[i] == nil || replies[i].Counts == nil {
+			out.Unreachable = append(out.Unreachable, p.Name)
+			continue
 		}
+		out.Nodes = append(out.Nodes, api.NodeLimitCounts{Node: p.Name, ID: p.ID, Limits: replies[i].Counts})
 	}
-	return peers, counts
-}
-
-// Top is the result of Limiter.Top.
-type Top struct {
-	Keys        []TopKey
-	Unreachable []string // names of the nodes whose requests are not included
+	slices.Sort(out.Unreachable)
+	slices.SortFunc(out.Nodes, func(a, b api.NodeLimitCounts) int {
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.ID, b.ID))
+	})
+	return out
 }
 
 // Top merges the summaries of all reachable nodes and returns the n busiest keys of the named limit, or of all limits
 // if name is empty.
-func (l *Limiter) Top(ctx context.Context, name string, n int) (Top, error) {
+func (l *Limiter) Top(ctx context.Context, name string, n int) (api.LimitTop, error) {
 	if name != "" {
 		if _, err := l.find(name); err != nil {
-			return Top{}, err
+			return api.LimitTop{}, err
 		}
 	}
-	top := Top{Keys: l.localTop(name)}
+	top := api.LimitTop{Keys: l.localTop(name)}
 	peers, replies := l.queryPeers(ctx, peerRequest{Top: true, Limit: name})
 	for i, reply := range replies {
 		if reply == nil {
@@ -171,7 +167,7 @@ func (l *Limiter) Top(ctx context.Context, name string, n int) (Top, error) {
 	return top, nil
 }
 
-func (l *Limiter) localTop(name string) (keys []TopKey) {
+func (l *Limiter) localTop(name string) (keys []api.LimitTopKey) {
 	for _, lim := range l.limits {
 		if name == "" || name == lim.Name {
 			keys = lim.top.appendKeys(keys, lim.Name)

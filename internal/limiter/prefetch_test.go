@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/clock"
@@ -211,7 +212,7 @@ func (c *hotCluster) node() (l *Limiter, stop func()) {
 // send checks one key n times, and returns the number of admissions.
 func (c *hotCluster) send(l *Limiter, limits string, n int) (admitted int) {
 	for range n {
-		d, err := l.Check(context.Background(), limits, Key{Value: alice}, 0)
+		d, err := l.Check(context.Background(), limits, api.LimitKey{Key: alice}, 0)
 		if err != nil {
 			c.t.Errorf("Check: %v", err)
 		} else if d.Allowed {
@@ -222,7 +223,7 @@ func (c *hotCluster) send(l *Limiter, limits string, n int) (admitted int) {
 }
 
 func (c *hotCluster) used(l *Limiter, limit string) int64 {
-	s, err := l.Show(context.Background(), limit, Key{Value: alice})
+	s, err := l.Show(context.Background(), limit, api.LimitKey{Key: alice})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -273,7 +274,7 @@ func TestHeadersCountDownAcrossPrefetchedTokens(t *testing.T) {
 	runHot(t, func(t *testing.T, c *hotCluster) {
 		l, _ := c.node()
 		for i := 1; i <= hotDemand+10; i++ {
-			d, _ := l.Check(t.Context(), "a", Key{Value: alice}, 0)
+			d, _ := l.Check(t.Context(), "a", api.LimitKey{Key: alice}, 0)
 			h := http.Header{}
 			d.SetHeaders(h)
 			if got, want := h.Get("RateLimit"), fmt.Sprintf(`"a";r=%d;t=60`, 10_000-i); got != want {
@@ -351,7 +352,7 @@ func TestTokensAreReturnedAfterADisconnectAndOnShutdown(t *testing.T) {
 		c.send(l, "a", hotDemand)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		l.Check(ctx, "a", Key{Value: alice}, 0)
+		l.Check(ctx, "a", api.LimitKey{Key: alice}, 0)
 		c.send(l, "a", 2)
 		if got := c.used(l, "a"); got != 2*hotDemand+1 {
 			t.Errorf("%d used with a batch, want %d", got, 2*hotDemand+1)
@@ -371,7 +372,7 @@ func TestUnansweredPrefetchDelaysOnlyItsOwnRequest(t *testing.T) {
 		c.delay.Store(int64(time.Hour))
 		result := make(chan error)
 		go func() {
-			_, err := l.Check(t.Context(), "a", Key{Value: alice}, 0)
+			_, err := l.Check(t.Context(), "a", api.LimitKey{Key: alice}, 0)
 			result <- err
 		}()
 		synctest.Wait()

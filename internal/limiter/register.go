@@ -1,10 +1,14 @@
 package limiter
 
-import "github.com/cohortd/cohort/internal/host"
+import (
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+)
 
 // Register adds what the limiter offers to h.
 func (l *Limiter) Register(h *host.Host) {
-	// API routes.
+	h.AddRoutes(l.routes())
+	h.AddStatus(func(s *api.Status) { s.Limits = l.limitStatus() })
 
 	// Peer RPCs.
 

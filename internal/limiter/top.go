@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 )
 
@@ -156,31 +157,21 @@ func (s *summary) restore(refused []refusedSlot) {
 	}
 }
 
-func (s *summary) appendKeys(keys []TopKey, limit string) []TopKey {
+func (s *summary) appendKeys(keys []api.LimitTopKey, limit string) []api.LimitTopKey {
 	busy, refused := s.slots()
 	for _, slot := range busy {
-		keys = append(keys, TopKey{limit, slot.label.format(slot.key), hex.EncodeToString(slot.key[:]), slot.allowed, slot.refused})
+		keys = append(keys, api.LimitTopKey{Limit: limit, Key: slot.label.format(slot.key), ID: hex.EncodeToString(slot.key[:]), Allowed: slot.allowed, Refused: slot.refused})
 	}
 	for _, slot := range refused {
-		keys = append(keys, TopKey{limit, slot.Label, hex.EncodeToString(slot.Key[:]), slot.Allowed, slot.Refused})
+		keys = append(keys, api.LimitTopKey{Limit: limit, Key: slot.Label, ID: hex.EncodeToString(slot.Key[:]), Allowed: slot.Allowed, Refused: slot.Refused})
 	}
 	return keys
 }
 
-// TopKey is one of the busiest keys. Its counts are lower bounds. In shadow mode, Refused counts the requests that
-// would have been refused.
-type TopKey struct {
-	Limit   string `json:"limit"`
-	Key     string `json:"key"`          // an address, a prefix or a masked key
-	ID      string `json:"id,omitempty"` // the salted hash of the key, for ResetID; earlier versions do not send it
-	Allowed uint64 `json:"allowed"`
-	Refused uint64 `json:"refused"`
-}
-
 // mergeTop adds up the counts of equal keys and returns the n busiest, with the most refusals first.
-func mergeTop(keys []TopKey, n int) []TopKey {
+func mergeTop(keys []api.LimitTopKey, n int) []api.LimitTopKey {
 	index := map[[2]string]int{}
-	var merged []TopKey
+	merged := []api.LimitTopKey{}
 	for _, k := range keys {
 		if i, ok := index[[2]string{k.Limit, k.Key}]; ok {
 			merged[i].ID = cmp.Or(merged[i].ID, k.ID)
@@ -191,7 +182,7 @@ func mergeTop(keys []TopKey, n int) []TopKey {
 		index[[2]string{k.Limit, k.Key}] = len(merged)
 		merged = append(merged, k)
 	}
-	slices.SortFunc(merged, func(a, b TopKey) int {
+	slices.SortFunc(merged, func(a, b api.LimitTopKey) int {
 		return cmp.Or(cmp.Compare(b.Refused, a.Refused), cmp.Compare(b.Allowed, a.Allowed), cmp.Compare(a.Limit, b.Limit), cmp.Compare(a.Key, b.Key))
 	})
 	return merged[:min(max(n, 0), len(merged))]

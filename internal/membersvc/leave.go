@@ -48,7 +48,9 @@ func (s *Service) CheckMarker() error {
 // HasLeft reports whether Leave has succeeded.
 func (s *Service) HasLeft() bool { return s.left.Load() }
 
-// Leave implements api.Members. After an error the node keeps running, and the leaders add it again to a group that had
+// Leave removes this node from the cluster permanently. If it returns nil, the node has begun to stop.
+//
+// After an error the node keeps running, and the leaders add it again to a group that had
 // already removed it.
 func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
 	self, members, groups := s.Node.ID(), s.Current(), s.Node.Groups()

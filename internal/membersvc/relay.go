@@ -38,13 +38,13 @@ type reply struct {
 	Accepted api.UpgradeAccepted `json:"accepted,omitzero"`
 }
 
-// Status implements api.Members.
+// Status returns the status of a node.
 func (s *Service) Status(ctx context.Context, node string) (api.Status, error) {
 	r, err := s.call(ctx, node, opStatus)
 	return r.Status, err
 }
 
-// Reload implements api.Members.
+// Reload starts a configuration reload on a node. If checkOnly is true, the node only validates its configuration.
 func (s *Service) Reload(ctx context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
 	op := opReload
 	if checkOnly {
@@ -54,7 +54,7 @@ func (s *Service) Reload(ctx context.Context, node string, checkOnly bool) (api.
 	return r.Accepted, err
 }
 
-// Drain implements api.Members.
+// Drain turns draining of a node on or off. Unless force is true, that node refuses a drain that is not safe.
 func (s *Service) Drain(ctx context.Context, node string, on, force bool) error {
 	op := opDrain
 	switch {

@@ -51,7 +51,7 @@ type Node interface {
 	Stop()
 }
 
-// Service implements api.Members. It is safe for concurrent use.
+// Service changes the membership of its node, and acts on any member, given by name or ID. It is safe for concurrent use.
 type Service struct {
 	Node Node
 	Dir  string // data directory; "" writes no marker

@@ -1,4 +1,4 @@
-package api
+package apiserver
 
 import (
 	"errors"
@@ -9,10 +9,9 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
-)
 
-// SocketName is the file name of the admin socket in a node's data directory.
-const SocketName = "cohort.sock"
+	"github.com/cohortd/cohort/api"
+)
 
 // Listen creates the admin socket in dir. The caller must have exclusive use of dir, because an existing socket is
 // assumed to be stale and is replaced. Closing the listener removes the socket.
@@ -22,7 +21,7 @@ const SocketName = "cohort.sock"
 func Listen(dir string) (net.Listener, error) {
 	var l net.Listener
 	err := withShortSocketPath(dir, func(shortPath string) error {
-		if err := os.Remove(filepath.Join(dir, SocketName)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := os.Remove(filepath.Join(dir, api.SocketName)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 		ul, err := net.ListenUnix("unix", &net.UnixAddr{Name: shortPath, Net: "unix"})
@@ -30,7 +29,7 @@ func Listen(dir string) (net.Listener, error) {
 			return err
 		}
 		ul.SetUnlinkOnClose(false) // shortPath is invalid by the time the listener closes
-		l = &peerCredListener{UnixListener: ul, path: filepath.Join(dir, SocketName)}
+		l = &peerCredListener{UnixListener: ul, path: filepath.Join(dir, api.SocketName)}
 		return os.Chmod(shortPath, 0o600)
 	})
 	if err != nil {
@@ -65,7 +64,7 @@ func ResumeListener(dir string, socket *os.File) (net.Listener, error) {
 		l.Close()
 		return nil, fmt.Errorf("resume admin socket in %s: inherited descriptor is not a unix socket", dir)
 	}
-	return &peerCredListener{UnixListener: ul, path: filepath.Join(dir, SocketName)}, nil
+	return &peerCredListener{UnixListener: ul, path: filepath.Join(dir, api.SocketName)}, nil
 }
 
 // withShortSocketPath calls f with a path to the socket in dir that fits the 108 bytes of sockaddr_un, however long dir
@@ -76,7 +75,7 @@ func withShortSocketPath(dir string, f func(shortPath string) error) error {
 		return err
 	}
 	defer d.Close()
-	return f(fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), SocketName))
+	return f(fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), api.SocketName))
 }
 
 // peerCredListener is a unix listener that accepts connections only from this process's user and from root.

@@ -1,4 +1,4 @@
-package api
+package apiserver
 
 import (
 	"container/list"
@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const (
@@ -20,8 +22,8 @@ const (
 )
 
 // NetworkHandler is like [Handler], but serves only the requests that access permits, and never an upgrade.
-func NetworkHandler(n Node, access Access) http.Handler {
-	h := newHandler(n, routes(n.MonitoringHandler()), access.authenticate)
+func NetworkHandler(routes []host.Route, access Access) http.Handler {
+	h := newHandler(routes, access.authenticate)
 	if access.Dashboard == nil {
 		return h
 	}
@@ -62,8 +64,8 @@ func (f *notFoundFilter) Write(b []byte) (int, error) {
 // ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [tls.NewListener]. It serves
 // [NetworkHandler] over HTTP/1.1 on at most maxConns connections. Connection errors are logged at debug level, because
 // anyone who can reach the port can cause them.
-func ServeNetwork(ctx context.Context, l net.Listener, n Node, access Access, maxConns int, log *slog.Logger) error {
-	return runServer(ctx, l, NetworkHandler(n, access), maxConns, log)
+func ServeNetwork(ctx context.Context, l net.Listener, routes []host.Route, access Access, maxConns int, log *slog.Logger) error {
+	return runServer(ctx, l, NetworkHandler(routes, access), maxConns, log)
 }
 
 // connSet tracks and limits the connections of a server. At the limit it closes the connection that has waited longest

@@ -1,15 +1,13 @@
-// Package apigate gives the cache operations and limit checks on the admin socket a definite outcome during a reload.
-//
-// The socket is served from before the Raft groups start until after they stop. Without the gate, a write that arrives
-// near a reload fails with an unknown outcome, and the client can neither repeat it nor rely on it.
-package apigate
+package apiserver
 
 import (
 	"context"
+	"io"
 	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // drainTimeout limits how long operations in flight delay a reload. They take longer only without a quorum.
@@ -17,9 +15,11 @@ const drainTimeout = time.Second
 
 var errReloading = &api.Error{Kind: api.NotReady, Message: "the node is reloading; nothing was applied, so retry shortly"}
 
-// Gate is an [api.Node] that holds or refuses cache operations and limit checks during a reload.
+// Gate gives the requests to gated routes a definite outcome during a reload, by holding or refusing them.
+//
+// The admin socket is served from before the Raft groups start until after they stop. Without the gate, a write that
+// arrives near a reload fails with an unknown outcome, and the client can neither repeat it nor rely on it.
 type Gate struct {
-	api.Node
 	reloading func() bool
 	opened    chan struct{}
 	open      func()
@@ -30,10 +30,10 @@ type Gate struct {
 	inFlight int
 }
 
-// New returns a gate in front of n. reloading reports whether the node is stopping for a reload or an upgrade. If
+// NewGate returns a gate. reloading reports whether the node is stopping for a reload or an upgrade. If
 // resumed is true, operations wait until Run is called. On a cold start they do not, because start hooks run earlier.
-func New(n api.Node, resumed bool, reloading func() bool) *Gate {
-	g := &Gate{Node: n, reloading: reloading, opened: make(chan struct{}), drained: make(chan struct{})}
+func NewGate(resumed bool, reloading func() bool) *Gate {
+	g := &Gate{reloading: reloading, opened: make(chan struct{}), drained: make(chan struct{})}
 	g.open = sync.OnceFunc(func() { close(g.opened) })
 	if !resumed {
 		g.open()
@@ -86,27 +86,20 @@ func (g *Gate) leave() {
 	}
 }
 
-// Cache implements api.Node.
-func (g *Gate) Cache(ctx context.Context, r api.CacheRequest) (api.CacheResponse, error) {
-	if err := g.enter(ctx); err != nil {
-		return api.CacheResponse{}, err
+// Guard returns a copy of routes in which the gated ones pass through g.
+func (g *Gate) Guard(routes []host.Route) (guarded []host.Route) {
+	for _, rt := range routes {
+		if next := rt.Handle; rt.Gated {
+			rt.Handle = func(r *host.Request) (any, error) {
+				if err := g.enter(r.Context()); err != nil {
+					_, _ = io.Copy(io.Discard, r.Body) // a client that is still sending would miss the response
+					return nil, err
+				}
+				defer g.leave()
+				return next(r)
+			}
+		}
+		guarded = append(guarded, rt)
 	}
-	defer g.leave()
-	return g.Node.Cache(ctx, r)
-}
-
-// Limiter implements api.Node.
-func (g *Gate) Limiter() api.Limiter { return limiter{g.Node.Limiter(), g} }
-
-type limiter struct {
-	api.Limiter
-	gate *Gate
-}
-
-func (l limiter) Check(ctx context.Context, limits string, r api.LimitCheckRequest) (api.LimitDecision, error) {
-	if err := l.gate.enter(ctx); err != nil {
-		return api.LimitDecision{}, err
-	}
-	defer l.gate.leave()
-	return l.Limiter.Check(ctx, limits, r)
+	return guarded
 }

@@ -1,6 +1,6 @@
 //go:build integration
 
-package api
+package apiserver
 
 import (
 	"errors"
@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -25,7 +26,7 @@ func TestListenerRejectsOtherUsers(t *testing.T) {
 	}
 	t.Cleanup(func() { os.RemoveAll(base) })
 	serveIn(t, base, &fakeNode{})
-	path := filepath.Join(base, SocketName)
+	path := filepath.Join(base, api.SocketName)
 	for name, mode := range map[string]os.FileMode{base: 0o755, path: 0o666} {
 		if err := os.Chmod(name, mode); err != nil {
 			t.Fatal(err)

@@ -1,4 +1,4 @@
-package api
+package apiserver
 
 import (
 	"context"
@@ -17,16 +17,18 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/api"
 )
 
 // serve serves n in a new directory for the duration of the test.
-func serve(t *testing.T, n Node) (dir string, stop func() error) {
+func serve(t *testing.T, n *fakeNode) (dir string, stop func() error) {
 	t.Helper()
 	dir = t.TempDir()
 	return dir, serveIn(t, dir, n)
 }
 
-func serveIn(t *testing.T, dir string, n Node) (stop func() error) {
+func serveIn(t *testing.T, dir string, n *fakeNode) (stop func() error) {
 	t.Helper()
 	l, err := Listen(dir)
 	if err != nil {
@@ -34,7 +36,7 @@ func serveIn(t *testing.T, dir string, n Node) (stop func() error) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- Serve(ctx, l, n) }()
+	go func() { done <- Serve(ctx, l, n.routes()) }()
 	stop = sync.OnceValue(func() error {
 		cancel()
 		return <-done
@@ -47,8 +49,8 @@ func serveIn(t *testing.T, dir string, n Node) (stop func() error) {
 	return stop
 }
 
-func kindOf(err error) ErrorKind {
-	var e *Error
+func kindOf(err error) api.ErrorKind {
+	var e *api.Error
 	if errors.As(err, &e) {
 		return e.Kind
 	}
@@ -69,7 +71,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	waiting, err := NewClient(dir).dial(t.Context(), "", "")
+	waiting, err := net.Dial("unix", filepath.Join(dir, api.SocketName))
 	if err != nil {
 		t.Fatalf("connect during the handoff: %v", err)
 	}
@@ -83,7 +85,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- Serve(ctx, next, &fakeNode{}) }()
+	go func() { done <- Serve(ctx, next, new(fakeNode).routes()) }()
 	if response, err := io.ReadAll(waiting); err != nil || !strings.Contains(string(response), "200 OK") {
 		t.Errorf("a request sent during the handoff got %q, %v", response, err)
 	}
@@ -91,7 +93,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
-	if _, err := os.Stat(filepath.Join(dir, SocketName)); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(dir, api.SocketName)); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the socket still exists after shutdown: %v", err)
 	}
 	null, err := os.Open(os.DevNull)
@@ -106,7 +108,7 @@ func TestSocketSurvivesUpgradeHandoff(t *testing.T) {
 func TestClientRoundTripsRequests(t *testing.T) {
 	n := &fakeNode{}
 	dir, _ := serve(t, n)
-	c := NewClient(dir)
+	c := api.NewClient(dir)
 	ctx := t.Context()
 	if s, err := c.Status(ctx); err != nil || s.Node != "n1" || s.Uptime != 90*time.Second {
 		t.Errorf("Status() = %+v, %v", s, err)
@@ -123,55 +125,55 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	if s, err := c.Status(ctx); err != nil || s.Draining {
 		t.Errorf("Status() after canceling the drain = %+v, %v", s, err)
 	}
-	if u, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/new"}); err != nil || u != (UpgradeAccepted{"n1", "1", "2", "/new"}) {
+	if u, err := c.Upgrade(ctx, api.UpgradeRequest{Binary: "/new"}); err != nil || u != (api.UpgradeAccepted{Node: "n1", From: "1", To: "2", Binary: "/new"}) {
 		t.Errorf("Upgrade() = %+v, %v", u, err)
 	}
-	if a, err := c.TestAuth(ctx, AuthTestRequest{Route: "/", User: "u", Password: []byte("right\xff")}); err != nil || !a.Allowed {
+	if a, err := c.TestAuth(ctx, api.AuthTestRequest{Route: "/", User: "u", Password: []byte("right\xff")}); err != nil || !a.Allowed {
 		t.Errorf("AuthTest() = %+v, %v; the password was altered in transit", a, err)
 	}
-	if _, err := c.TestAuth(ctx, AuthTestRequest{Route: "/", User: "\xff"}); kindOf(err) != BadRequest {
+	if _, err := c.TestAuth(ctx, api.AuthTestRequest{Route: "/", User: "\xff"}); kindOf(err) != api.BadRequest {
 		t.Errorf("AuthTest() with a non-UTF-8 user = %v, want a bad request", err)
 	}
 	if err := c.RaiseAlarm(ctx, "ops", "disk full"); err != nil {
 		t.Errorf("RaiseAlarm() = %v", err)
 	}
-	if err := c.RaiseAlarm(ctx, "ops", "\xff"); kindOf(err) != BadRequest {
+	if err := c.RaiseAlarm(ctx, "ops", "\xff"); kindOf(err) != api.BadRequest {
 		t.Errorf("RaiseAlarm() with non-UTF-8 text = %v, want a bad request", err)
 	}
-	if good, bad := c.TestAlarm(ctx, "ops"), c.TestAlarm(ctx, "a/b"); good != nil || kindOf(bad) != Failed {
+	if good, bad := c.TestAlarm(ctx, "ops"), c.TestAlarm(ctx, "a/b"); good != nil || kindOf(bad) != api.Failed {
 		t.Errorf("TestAlarm() = %v for a working alarm and %v for a failing one", good, bad)
 	}
-	if _, err := c.Upgrade(ctx, UpgradeRequest{Binary: "/not/ours"}); kindOf(err) != Conflict {
+	if _, err := c.Upgrade(ctx, api.UpgradeRequest{Binary: "/not/ours"}); kindOf(err) != api.Conflict {
 		t.Errorf("Upgrade() with an invalid binary = %v, want a conflict", err)
 	}
 	var requested string
 	n.stepDown = func(_ context.Context, legion string) error {
 		requested = legion
-		return &Error{Conflict, "not lord"}
+		return &api.Error{Kind: api.Conflict, Message: "not lord"}
 	}
 	const name = "a/b c?d%"
-	if err := c.StepDown(ctx, name, "n&2"); kindOf(err) != Conflict || requested != name+"n&2" {
+	if err := c.StepDown(ctx, name, "n&2"); kindOf(err) != api.Conflict || requested != name+"n&2" {
 		t.Errorf("StepDown with a successor = %v, and the node received %q", err, requested)
 	}
-	if err := c.ClearLegion(ctx, name); kindOf(err) != Conflict || requested != "clear "+name {
+	if err := c.ClearLegion(ctx, name); kindOf(err) != api.Conflict || requested != "clear "+name {
 		t.Errorf("ClearLegion(%q) = %v, and the node received %q", name, err, requested)
 	}
-	if err := c.StepDown(ctx, name, ""); kindOf(err) != Conflict || err.Error() != "not lord" || requested != name {
+	if err := c.StepDown(ctx, name, ""); kindOf(err) != api.Conflict || err.Error() != "not lord" || requested != name {
 		t.Errorf("StepDown(%q) = %v, and the node received %q", name, err, requested)
 	}
 	amount := int64(-9223372036854775808)
-	want := CacheRequest{Verb: "inc", Cache: "c", Key: "ключ\x00\n", Amount: &amount, Expires: time.Second, Local: true}
-	n.cache = func(_ context.Context, r CacheRequest) (CacheResponse, error) {
+	want := api.CacheRequest{Verb: "inc", Cache: "c", Key: "ключ\x00\n", Amount: &amount, Expires: time.Second, Local: true}
+	n.cache = func(_ context.Context, r api.CacheRequest) (api.CacheResponse, error) {
 		if r.Verb != want.Verb || r.Cache != want.Cache || r.Key != want.Key || *r.Amount != amount || r.Expires != want.Expires || !r.Local {
 			t.Errorf("the node received %+v, want %+v", r, want)
 		}
-		return CacheResponse{Found: true, Value: []byte("\x00\xff"), Number: r.Amount}, nil
+		return api.CacheResponse{Found: true, Value: []byte("\x00\xff"), Number: r.Amount}, nil
 	}
 	if a, err := c.Cache(ctx, want); err != nil || !a.Found || *a.Number != amount || string(a.Value) != "\x00\xff" {
 		t.Errorf("Cache(%+v) = %+v, %v", want, a, err)
 	}
-	if _, err := c.Cache(ctx, CacheRequest{Verb: "get", Key: "\xff"}); kindOf(err) != BadRequest {
-		t.Errorf("Cache with a non-UTF-8 key = %v, want %s", err, BadRequest)
+	if _, err := c.Cache(ctx, api.CacheRequest{Verb: "get", Key: "\xff"}); kindOf(err) != api.BadRequest {
+		t.Errorf("Cache with a non-UTF-8 key = %v, want %s", err, api.BadRequest)
 	}
 }
 
@@ -184,9 +186,9 @@ func TestServeHandlesConcurrentClients(t *testing.T) {
 	seen := map[int64]bool{}
 	for range clients {
 		wg.Go(func() {
-			c := NewClient(dir)
+			c := api.NewClient(dir)
 			for range each {
-				a, err := c.Cache(t.Context(), CacheRequest{Verb: "inc", Key: "a"})
+				a, err := c.Cache(t.Context(), api.CacheRequest{Verb: "inc", Key: "a"})
 				if err != nil {
 					t.Errorf("Cache: %v", err)
 					return
@@ -209,31 +211,31 @@ func TestListenSupportsLongDirectoryPath(t *testing.T) {
 		t.Fatal(err)
 	}
 	stop := serveIn(t, dir, &fakeNode{})
-	if _, err := NewClient(dir).Status(t.Context()); err != nil {
+	if _, err := api.NewClient(dir).Status(t.Context()); err != nil {
 		t.Errorf("Status of a node in a directory of %d characters: %v", len(dir), err)
 	}
 	if err := stop(); err != nil {
 		t.Errorf("Serve = %v", err)
 	}
-	if _, err := os.Lstat(filepath.Join(dir, SocketName)); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Lstat(filepath.Join(dir, api.SocketName)); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the socket after shutdown: %v, want it gone", err)
 	}
 }
 
 func TestStaleSocketIsReplaced(t *testing.T) {
 	dir := t.TempDir()
-	path := filepath.Join(dir, SocketName)
+	path := filepath.Join(dir, api.SocketName)
 	stale, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	stale.SetUnlinkOnClose(false) // as after kill -9
 	stale.Close()
-	if _, err := NewClient(dir).Status(t.Context()); kindOf(err) != Unreachable || !strings.Contains(err.Error(), "no node is running") {
-		t.Errorf("Status of a killed node = %v, want %s", err, Unreachable)
+	if _, err := api.NewClient(dir).Status(t.Context()); kindOf(err) != api.Unreachable || !strings.Contains(err.Error(), "no node is running") {
+		t.Errorf("Status of a killed node = %v, want %s", err, api.Unreachable)
 	}
 	serveIn(t, dir, &fakeNode{})
-	if _, err := NewClient(dir).Status(t.Context()); err != nil {
+	if _, err := api.NewClient(dir).Status(t.Context()); err != nil {
 		t.Errorf("Status after the restart: %v", err)
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
@@ -247,9 +249,9 @@ func TestClientReportsMissingNodeAsUnreachable(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{filepath.Join(t.TempDir(), "nothing"), t.TempDir(), file} {
-		_, err := NewClient(dir).Status(t.Context())
-		if kindOf(err) != Unreachable || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "--data") {
-			t.Errorf("Status with data in %s = %v, want %s that names it", dir, err, Unreachable)
+		_, err := api.NewClient(dir).Status(t.Context())
+		if kindOf(err) != api.Unreachable || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "--data") {
+			t.Errorf("Status with data in %s = %v, want %s that names it", dir, err, api.Unreachable)
 		}
 	}
 	if _, err := Listen(file); err == nil {
@@ -307,16 +309,16 @@ func getStatusRaw(path string) (string, error) {
 
 func TestServeWaitsForRequests(t *testing.T) {
 	started, finished := make(chan struct{}), false
-	n := &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheResponse, error) {
+	n := &fakeNode{cache: func(ctx context.Context, _ api.CacheRequest) (api.CacheResponse, error) {
 		close(started)
 		<-ctx.Done() // shutdown cancels a request that takes too long
 		finished = true
-		return CacheResponse{}, ctx.Err()
+		return api.CacheResponse{}, ctx.Err()
 	}}
 	dir, stop := serve(t, n)
 	result := make(chan error, 1)
 	go func() {
-		_, err := NewClient(dir).Cache(context.WithoutCancel(t.Context()), CacheRequest{Verb: "get", Key: "a"})
+		_, err := api.NewClient(dir).Cache(context.WithoutCancel(t.Context()), api.CacheRequest{Verb: "get", Key: "a"})
 		result <- err
 	}()
 	<-started
@@ -326,8 +328,8 @@ func TestServeWaitsForRequests(t *testing.T) {
 	if !finished {
 		t.Error("Serve returned before the in-flight request finished")
 	}
-	if err := <-result; kindOf(err) != NoQuorum || !strings.Contains(err.Error(), "stopping") {
-		t.Errorf("request canceled by shutdown = %v, want %s", err, NoQuorum)
+	if err := <-result; kindOf(err) != api.NoQuorum || !strings.Contains(err.Error(), "stopping") {
+		t.Errorf("request canceled by shutdown = %v, want %s", err, api.NoQuorum)
 	}
 }
 
@@ -337,20 +339,20 @@ func TestServeReturnsListenerError(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.Close()
-	if err := Serve(t.Context(), l, &fakeNode{}); err == nil || !strings.Contains(err.Error(), "admin API") {
+	if err := Serve(t.Context(), l, new(fakeNode).routes()); err == nil || !strings.Contains(err.Error(), "admin API") {
 		t.Errorf("Serve on a closed listener = %v, want an error", err)
 	}
 }
 
 func TestClientReportsCanceledContextAsUnreachable(t *testing.T) {
-	dir, _ := serve(t, &fakeNode{cache: func(ctx context.Context, _ CacheRequest) (CacheResponse, error) {
+	dir, _ := serve(t, &fakeNode{cache: func(ctx context.Context, _ api.CacheRequest) (api.CacheResponse, error) {
 		<-ctx.Done()
-		return CacheResponse{}, ctx.Err()
+		return api.CacheResponse{}, ctx.Err()
 	}})
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := NewClient(dir).Cache(ctx, CacheRequest{Verb: "get", Key: "a"}); kindOf(err) != Unreachable {
-		t.Errorf("Cache with a canceled context = %v, want %s", err, Unreachable)
+	if _, err := api.NewClient(dir).Cache(ctx, api.CacheRequest{Verb: "get", Key: "a"}); kindOf(err) != api.Unreachable {
+		t.Errorf("Cache with a canceled context = %v, want %s", err, api.Unreachable)
 	}
 }
 
@@ -358,14 +360,14 @@ func TestClientReportsCanceledContextAsUnreachable(t *testing.T) {
 func TestClientHandlesMalformedResponses(t *testing.T) {
 	for name, tt := range map[string]struct {
 		response string
-		want     ErrorKind
+		want     api.ErrorKind
 	}{
-		"closes at once":        {"", Unreachable},
-		"not HTTP":              {"hello\r\n\r\n", Unreachable},
-		"truncated":             {"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{", Unreachable},
-		"no JSON":               {"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", Failed},
-		"error without JSON":    {"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 2\r\n\r\nno", Failed},
-		"error without kind":    {"HTTP/1.1 503 No\r\nContent-Length: 2\r\n\r\n{}", Failed},
+		"closes at once":        {"", api.Unreachable},
+		"not HTTP":              {"hello\r\n\r\n", api.Unreachable},
+		"truncated":             {"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{", api.Unreachable},
+		"no JSON":               {"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", api.Failed},
+		"error without JSON":    {"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 2\r\n\r\nno", api.Failed},
+		"error without kind":    {"HTTP/1.1 503 No\r\nContent-Length: 2\r\n\r\n{}", api.Failed},
 		"error of another kind": {"HTTP/1.1 500 No\r\nContent-Length: 30\r\n\r\n" + `{"kind":"moved","error":"abc"}`, "moved"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -386,7 +388,7 @@ func TestClientHandlesMalformedResponses(t *testing.T) {
 				}
 				_, _ = c.Write([]byte(tt.response))
 			})
-			if _, err := NewClient(dir).Status(t.Context()); kindOf(err) != tt.want {
+			if _, err := api.NewClient(dir).Status(t.Context()); kindOf(err) != tt.want {
 				t.Errorf("Status = %v of kind %q, want %q", err, kindOf(err), tt.want)
 			}
 			l.Close()

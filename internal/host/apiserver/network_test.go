@@ -1,4 +1,4 @@
-package api
+package apiserver
 
 import (
 	"bufio"
@@ -13,6 +13,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cohortd/cohort/api"
 )
 
 // pipeListener is a listener for in-memory connections, which work in virtual time.
@@ -41,11 +43,11 @@ func (l *pipeListener) dial() net.Conn {
 }
 
 // startNetwork runs ServeNetwork until stop is called or the test ends.
-func startNetwork(t *testing.T, n Node) (l *pipeListener, stop func()) {
+func startNetwork(t *testing.T, n *fakeNode) (l *pipeListener, stop func()) {
 	l = &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 	ctx, stop := context.WithCancel(t.Context())
 	access, done := testAccess(t), make(chan error, 1)
-	go func() { done <- ServeNetwork(ctx, l, n, access, MaxConns, slog.New(slog.DiscardHandler)) }()
+	go func() { done <- ServeNetwork(ctx, l, n.routes(), access, MaxConns, slog.New(slog.DiscardHandler)) }()
 	t.Cleanup(func() {
 		if err := <-done; err != nil {
 			t.Errorf("ServeNetwork = %v", err)
@@ -110,9 +112,9 @@ func TestNetworkRejectsOversizedRequests(t *testing.T) {
 func TestConnectionFloodEvictsOnlyWaitingConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
-		l, _ := startNetwork(t, &fakeNode{cache: func(context.Context, CacheRequest) (CacheResponse, error) {
+		l, _ := startNetwork(t, &fakeNode{cache: func(context.Context, api.CacheRequest) (api.CacheResponse, error) {
 			<-release
-			return CacheResponse{}, nil
+			return api.CacheResponse{}, nil
 		}})
 		busy, body := l.dial(), `{"verb":"inc"}`
 		fmt.Fprintf(busy, cacheHeader+body, len(body))

@@ -1,0 +1,3 @@
+package cachesvc
+
+var FailuresCache = failuresCache

@@ -1,0 +1,181 @@
+// Package apiserver serves the routes of a [host.Host]: on the admin socket to the node's user, and over TCP to clients
+// with a [Token]. It owns what all routes share: access control, timeouts, size and connection limits, and the encoding
+// of results and errors.
+package apiserver
+
+import (
+	"cmp"
+	"container/list"
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"log/slog"
+	"math"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+)
+
+// maxRequestBytes limits the size of a request body. The largest cache value is 1 MiB, or 1.4 MiB in base64; the rest
+// is for the key and the JSON syntax.
+const maxRequestBytes = 2 << 20
+
+const (
+	// writeTimeout limits the time to send a response. It is added to the timeout of the route.
+	writeTimeout = 10 * time.Second
+	// idleTimeout exceeds that of common proxies (at most 2 minutes), so that the client closes an idle connection first.
+	idleTimeout = 3 * time.Minute
+	// keepAliveGrace is how long an idle connection may send one last request at shutdown.
+	keepAliveGrace = 250 * time.Millisecond
+	// readHeaderTimeout and readTimeout limit the time to read a request.
+	readHeaderTimeout, readTimeout = 5 * time.Second, 30 * time.Second
+	// shutdownTimeout is how long in-flight requests may continue at shutdown, and again how long they may take to
+	// return after being canceled.
+	shutdownTimeout = time.Second
+)
+
+// Handler returns an HTTP handler that serves routes. It does not authenticate clients; the listener from [Listen] does.
+func Handler(routes []host.Route) http.Handler {
+	return newHandler(routes, func(*http.Request, host.Route) host.Scope { return host.ScopeLocal })
+}
+
+// newHandler returns a handler that serves routes. Every request passes through authenticate, which returns the scope of
+// its client.
+func newHandler(routes []host.Route, authenticate func(*http.Request, host.Route) host.Scope) http.Handler {
+	mux := http.NewServeMux()
+	register := func(rt host.Route) {
+		mux.HandleFunc(rt.Pattern, func(w http.ResponseWriter, r *http.Request) {
+			granted := authenticate(r, rt)
+			if err := granted.Authorize(rt.Scope, r.URL.Path); err != nil {
+				writeDenial(w, rt, granted, err)
+				return
+			}
+			next := func(w http.ResponseWriter, r *http.Request) { serveRoute(w, r, rt, granted) }
+			if !rt.Public {
+				next = protectConn(next)
+			}
+			next(w, r)
+		})
+	}
+	for _, rt := range routes {
+		register(rt)
+		if method, path, ok := strings.Cut(rt.Pattern, " "); ok {
+			register(host.Route{Pattern: path, Scope: host.ScopeRead, Handle: host.Serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Allow", method)
+				host.WriteJSON(w, http.StatusMethodNotAllowed, api.Errorf(api.BadRequest, "%s requires method %s, not %s", r.URL.Path, method, r.Method))
+			}))})
+		}
+	}
+	register(host.Route{Pattern: "/", Scope: host.ScopeRead, Handle: func(r *host.Request) (any, error) {
+		return nil, api.Errorf(api.NotFound, "no such endpoint: %s", r.URL.Path)
+	}})
+	return mux
+}
+
+// serveRoute responds to an authorized request.
+func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted host.Scope) {
+	timeout := cmp.Or(rt.Timeout, api.DefaultTimeout)
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(timeout + writeTimeout)) // not every writer has one
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+	req := &host.Request{Request: r.WithContext(ctx), Scope: granted}
+	req.Body = http.MaxBytesReader(w, r.Body, maxRequestBytes)
+	req.Header.Del(proxyTokenHeader) // not part of the request that a proxy describes, so a limit must not use it as a key
+	result, err := rt.Handle(req)
+	if err != nil {
+		writeError(w, err)
+	} else if h, ok := result.(http.Handler); ok {
+		h.ServeHTTP(w, r)
+	} else {
+		host.WriteJSON(w, http.StatusOK, result)
+	}
+}
+
+// Serve serves routes on l until ctx is done, and closes l. In-flight requests then have one second to finish
+// before they are canceled. No handler is running when Serve returns. It returns an error only if the listener fails.
+func Serve(ctx context.Context, l net.Listener, routes []host.Route) error {
+	return runServer(ctx, l, Handler(routes), math.MaxInt, nil)
+}
+
+// runServer implements [Serve] with a limit on open connections. It does not use http.Server.Shutdown, which drops the
+// request of a connection that has just been accepted.
+func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLimit int, logger *slog.Logger) error {
+	var errorLog *log.Logger
+	if logger != nil { // nil only without a limit
+		errorLog = slog.NewLogLogger(logger.Handler(), slog.LevelDebug)
+	}
+	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancelRequests()
+	conns := &connSet{limit: connLimit, log: logger, conns: map[net.Conn]*list.Element{}}
+	srv := &http.Server{
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if ctx.Err() != nil {
+				w.Header().Set("Connection", "close")
+			}
+			handler.ServeHTTP(w, r)
+		}),
+		BaseContext:       func(net.Listener) context.Context { return requests },
+		ConnContext:       conns.add,
+		ConnState:         conns.observe,
+		ReadHeaderTimeout: readHeaderTimeout,
+		ReadTimeout:       readTimeout,
+		WriteTimeout:      writeTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+		ErrorLog:          errorLog,
+	}
+	accepting := make(chan error, 1)
+	go func() { accepting <- srv.Serve(l) }()
+	var err error
+	select {
+	case err = <-accepting:
+		err = fmt.Errorf("serve admin API: %w", err)
+	case <-ctx.Done():
+		l.Close()
+		<-accepting // net.ErrClosed
+	}
+
+	closed := make(chan struct{})
+	go func() {
+		conns.open.Wait()
+		close(closed)
+	}()
+	wait := func(d time.Duration) {
+		select {
+		case <-closed:
+		case <-time.After(d):
+		}
+	}
+	wait(keepAliveGrace)            // closing an idle connection would race with the client's next request
+	srv.SetKeepAlivesEnabled(false) // closes idle connections
+	wait(shutdownTimeout - keepAliveGrace)
+	cancelRequests()
+	wait(shutdownTimeout)
+	srv.Close()
+	<-closed
+	return err
+}
+
+// writeError writes err as an error response. It is the only place that maps errors to kinds.
+func writeError(w http.ResponseWriter, err error) {
+	var e *api.Error
+	switch {
+	case errors.As(err, &e):
+		e = &api.Error{Kind: e.Kind, Message: err.Error()}
+	case errors.Is(err, context.DeadlineExceeded):
+		e = &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("operation timed out, but may still be applied: %v", err)}
+	case errors.Is(err, context.Canceled):
+		e = &api.Error{Kind: api.NoQuorum, Message: "the node is stopping; the operation may still be applied"}
+	default:
+		e = &api.Error{Kind: api.Failed, Message: err.Error()}
+	}
+	if e.Kind == api.Unauthorized {
+		w.Header().Set("WWW-Authenticate", `Bearer realm="cohort"`)
+	}
+	host.WriteJSON(w, e.Kind.HTTPStatus(), e)
+}

@@ -1,0 +1,153 @@
+package host
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// Route is one endpoint of the admin API. api/openapi.yaml must list it with the same scope.
+type Route struct {
+	Pattern string        // "METHOD PATH" as for http.ServeMux, or only a path for all methods
+	Scope   Scope         // smallest scope that may use the route; without one, every client is denied
+	Timeout time.Duration // deadline of the request's context; 0 means api.DefaultTimeout
+	Handle  Handler
+
+	Public     bool // no client needs a token
+	ForProxies bool // the token is in the Cohort-Token header, because Authorization belongs to the proxy's client
+	Gated      bool // on the admin socket, a reload completes or refuses the request instead of interrupting it
+}
+
+// Handler serves a route, and must be safe for concurrent use. Its result is encoded as JSON, unless it is an
+// http.Handler, which then writes the response.
+//
+// An error that is or wraps an [*api.Error] has that kind. Context errors are reported as [api.NoQuorum], and all others
+// as [api.Failed].
+type Handler func(*Request) (any, error)
+
+// AddRoutes registers endpoints of the admin API.
+func (h *Host) AddRoutes(routes []Route) {
+	for _, rt := range routes {
+		if slices.ContainsFunc(h.Routes(), func(other Route) bool { return other.Pattern == rt.Pattern }) {
+			panic("host: duplicate route " + rt.Pattern)
+		}
+		h.routes = append(h.routes, rt)
+	}
+}
+
+// Routes returns the registered routes and the two that belong to no feature.
+func (h *Host) Routes() []Route {
+	return append([]Route{
+		{Pattern: "GET /v1/status", Scope: ScopeRead, Handle: func(r *Request) (any, error) { return r.Redact(h.Status()), nil }},
+		{Pattern: "GET /v1/token", Scope: ScopeRead, Handle: func(r *Request) (any, error) { return api.TokenResponse{Scope: r.Scope.String()}, nil }},
+	}, h.routes...)
+}
+
+// AddStatus registers a function that fills in a feature's fields of the node's status.
+func (h *Host) AddStatus(fill func(*api.Status)) { h.status = append(h.status, fill) }
+
+// Status calls the functions of AddStatus in order, and returns the result.
+func (h *Host) Status() (s api.Status) {
+	for _, fill := range h.status {
+		fill(&s)
+	}
+	return s
+}
+
+// Request is an authorized request to a route.
+type Request struct {
+	*http.Request
+	Scope Scope // of the client
+}
+
+// Name returns the value of the wildcard {name} in the route's path.
+func (r *Request) Name() string { return r.PathValue("name") }
+
+// Query returns the value of a query parameter, or "".
+func (r *Request) Query(name string) string { return r.URL.Query().Get(name) }
+
+// Flag parses a query parameter that must be 0, 1 or absent.
+func (r *Request) Flag(name string) (bool, error) {
+	switch v := r.Query(name); v {
+	case "", "0":
+		return false, nil
+	case "1":
+		return true, nil
+	default:
+		return false, api.Errorf(api.BadRequest, "invalid query parameter %s=%s: must be 0 or 1", name, v)
+	}
+}
+
+// Decode parses the request body, which must contain exactly one JSON value. Unknown fields are rejected: if a misspelled
+// "amount" were ignored, inc would silently add 1.
+func (r *Request) Decode(into any) error {
+	b, err := io.ReadAll(r.Body)
+	var tooLarge *http.MaxBytesError
+	switch {
+	case errors.As(err, &tooLarge):
+		return api.Errorf(api.BadRequest, "request body is longer than %d bytes", tooLarge.Limit)
+	case err != nil:
+		return api.Errorf(api.BadRequest, "read request body: %v", err)
+	case !utf8.Valid(b): // the decoder would substitute U+FFFD, which could merge two keys
+		return &api.Error{Kind: api.BadRequest, Message: "request body is not valid UTF-8"}
+	}
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.DisallowUnknownFields()
+	if err := d.Decode(into); err != nil {
+		return api.Errorf(api.BadRequest, "invalid JSON in request body: %v", err)
+	}
+	if _, err := d.Token(); err != io.EOF { //nolint:errorlint // the decoder returns io.EOF unwrapped
+		return &api.Error{Kind: api.BadRequest, Message: "request body has trailing data after the JSON value"}
+	}
+	return nil
+}
+
+// Redact returns s as the client may see it. Below ScopeAdmin, that is a copy without the command lines and output of
+// daemons and cron jobs, which may contain secrets.
+func (r *Request) Redact(s api.Status) api.Status {
+	if r.Scope.Permits(ScopeAdmin) {
+		return s
+	}
+	s.Daemons, s.Crons = slices.Clone(s.Daemons), slices.Clone(s.Crons)
+	for i := range s.Daemons {
+		s.Daemons[i].Command, s.Daemons[i].Output = "", nil
+	}
+	for i := range s.Crons {
+		job := &s.Crons[i]
+		job.Command = ""
+		if job.LastRun != nil {
+			run := *job.LastRun
+			run.Output = nil
+			job.LastRun = &run
+		}
+	}
+	return s
+}
+
+// WithBody returns a Handler that decodes the request body and passes it to handle.
+func WithBody[T any](handle func(r *Request, body T) (any, error)) Handler {
+	return func(r *Request) (any, error) {
+		var body T
+		if err := r.Decode(&body); err != nil {
+			return nil, err
+		}
+		return handle(r, body)
+	}
+}
+
+// Serve returns a Handler that leaves the response to h.
+func Serve(h http.Handler) Handler { return func(*Request) (any, error) { return h, nil } }
+
+// WriteJSON writes a response with the given status and v as its body.
+func WriteJSON(w http.ResponseWriter, status int, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client has disconnected
+}

@@ -1,0 +1,45 @@
+package host
+
+import (
+	"fmt"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// Scope is a level of access to the API. Each scope includes the smaller ones. The zero Scope permits nothing.
+type Scope int
+
+// The scopes, from smallest to largest.
+const (
+	ScopeRead  Scope = iota + 1 // status and metrics
+	ScopeUse                    // limit checks and cache arithmetic
+	ScopeAdmin                  // everything except upgrades
+	ScopeLocal                  // clients of the unix socket; no token has this scope
+)
+
+var scopeNames = [...]string{"none", "read", "use", "admin", "local"}
+
+// String returns the name of the scope, as written in the api-token option.
+func (s Scope) String() string {
+	if s < 0 || int(s) >= len(scopeNames) {
+		return fmt.Sprintf("Scope(%d)", int(s))
+	}
+	return scopeNames[s]
+}
+
+// Permits reports whether s includes required. Nothing includes the zero Scope, so a route that declares no scope is
+// denied to every client.
+func (s Scope) Permits(required Scope) bool { return required > 0 && s >= required }
+
+// Authorize returns an error unless s includes required. what names the operation.
+func (s Scope) Authorize(required Scope, what string) error {
+	switch {
+	case s.Permits(required):
+		return nil
+	case s <= 0:
+		return &api.Error{Kind: api.Unauthorized, Message: "missing or invalid token: send the header Authorization: Bearer TOKEN"}
+	case required == ScopeLocal:
+		return &api.Error{Kind: api.Forbidden, Message: what + " is available only on the node's unix socket"}
+	}
+	return &api.Error{Kind: api.Forbidden, Message: fmt.Sprintf("%s requires the scope %s, but the token has the scope %s", what, required, s)}
+}

@@ -1,0 +1,42 @@
+package membersvc
+
+import (
+	"cmp"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+)
+
+// Register adds what the service offers to h.
+func (s *Service) Register(h *host.Host) {
+	const admin, local, handover = host.ScopeAdmin, host.ScopeLocal, api.HandoverTimeout
+	h.AddRoutes([]host.Route{
+		{Pattern: "POST /v1/members/{name}/drain", Scope: admin, Timeout: handover, Handle: DrainHandler(func(r *host.Request, on, force bool) error {
+			return s.Drain(r.Context(), r.Name(), on, force)
+		})},
+		{Pattern: "POST /v1/members/{name}/forget", Scope: admin, Handle: func(r *host.Request) (any, error) {
+			return api.ForgetResponse{Node: r.Name()}, s.Forget(r.Context(), r.Name())
+		}},
+		{Pattern: "POST /v1/leave", Scope: admin, Timeout: handover, Handle: func(r *host.Request) (any, error) { return s.Leave(r.Context()) }},
+		{Pattern: "GET /v1/members/{name}/status", Scope: local, Handle: func(r *host.Request) (any, error) { return s.Status(r.Context(), r.Name()) }},
+		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, Handle: func(r *host.Request) (any, error) {
+			checkOnly, err := r.Flag("check")
+			if err != nil {
+				return nil, err
+			}
+			return s.Reload(r.Context(), r.Name(), checkOnly)
+		}},
+	})
+}
+
+// DrainHandler returns the handler of a drain request, with its parameters off and force.
+func DrainHandler(drain func(r *host.Request, on, force bool) error) host.Handler {
+	return func(r *host.Request) (any, error) {
+		off, offErr := r.Flag("off")
+		force, forceErr := r.Flag("force")
+		if err := cmp.Or(offErr, forceErr); err != nil {
+			return nil, err
+		}
+		return api.DrainResponse{Draining: !off}, drain(r, !off, force)
+	}
+}

@@ -1,0 +1,179 @@
+package node
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/getkin/kin-openapi/openapi3"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/host/apiserver"
+)
+
+// routesOfNode returns the routes that a running node has registered, and the tokens of netAPIConfig.
+func routesOfNode(t *testing.T) (routes []host.Route, access apiserver.Access) {
+	runSim(t, func(w *simCluster) {
+		n := startNetAPI(w)[0].running()
+		routes, access = n.host.Routes(), n.apiServer.access()
+	})
+	return routes, access
+}
+
+// methodAndPath splits the pattern of rt. A route for all methods counts as GET.
+func methodAndPath(rt host.Route) (method, path string) {
+	if method, path, ok := strings.Cut(rt.Pattern, " "); ok {
+		return method, path
+	}
+	return http.MethodGet, rt.Pattern
+}
+
+// The expected scopes are written out, so that a new or changed route fails until its access has been reviewed.
+func TestEveryRouteRequiresItsScope(t *testing.T) {
+	const read, use, admin, nobody = "read use admin", "use admin", "admin", ""
+	permitted := map[string]string{
+		"/v1/status": read, "/metrics": read, "/livez": read, "/readyz": read, "/v1/limits": read,
+		"/v1/cache": use, "/v1/limits/{name}/check": use, "/v1/forward-auth/{name}": use,
+		"/v1/limits/top": admin, "/v1/limits/{name}/show": admin, "/v1/limits/{name}/reset": admin,
+		"/v1/limits/{name}/set": admin, "/v1/limits/{name}/unset": admin,
+		"/v1/drain": admin, "/v1/legions/{name}/step-down": admin, "/v1/members/{name}/forget": admin,
+		"/v1/legions/{name}/clear": admin,
+		"/v1/backup":               admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
+		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
+		"/v1/events": read, "/v1/daemons": read, "/v1/daemons/{name}/logs": admin, "/v1/daemons/{name}/restart": admin,
+		"/v1/legions/{name}/lord":   read + " anonymous wrong",
+		"/v1/upgrade":               nobody,
+		"/v1/members/{name}/status": nobody, "/v1/members/{name}/reload": nobody, "/v1/leave": admin,
+		"/v1/token": read, "/v1/limits/counts": read, "/v1/members/{name}/drain": admin,
+		"/v1/undeclared": nobody,
+	}
+	table, access := routesOfNode(t)
+	table = append(table, host.Route{Pattern: "GET /v1/undeclared"})
+	if len(table) != len(permitted) {
+		t.Errorf("the table has %d routes, but the test expects %d", len(table), len(permitted))
+	}
+	var reached bool
+	for i := range table {
+		table[i].Handle = func(*host.Request) (any, error) { reached = true; return nil, nil }
+	}
+	h := apiserver.NetworkHandler(table, access)
+	for _, rt := range table {
+		method, path := methodAndPath(rt)
+		clients, ok := permitted[path]
+		if !ok {
+			t.Errorf("%s is not listed in this test", path)
+		}
+		for _, client := range []string{"anonymous", "wrong", "read", "use", "admin"} {
+			r := httptest.NewRequest(method, strings.Replace(path, "{name}", "x", 1), nil)
+			want := http.StatusUnauthorized
+			switch client {
+			case "read", "use", "admin":
+				want = http.StatusForbidden
+				fallthrough
+			case "wrong":
+				if strings.HasPrefix(path, "/v1/forward-auth/") {
+					r.Header.Set("Cohort-Token", client+"-secret")
+				} else {
+					r.Header.Set("Authorization", "Bearer "+client+"-secret")
+				}
+			}
+			if strings.Contains(clients, client) {
+				want = http.StatusOK
+			}
+			w := httptest.NewRecorder()
+			reached = false
+			h.ServeHTTP(w, r)
+			if w.Code != want || reached != (want == http.StatusOK) {
+				t.Errorf("%s as %s: status %d, handler called: %v; want %d", path, client, w.Code, reached, want)
+			}
+			if challenged := w.Header().Get("WWW-Authenticate") != ""; challenged != (want == http.StatusUnauthorized) {
+				t.Errorf("%s as %s: status %d with challenge: %v", path, client, w.Code, challenged)
+			}
+		}
+	}
+}
+
+func TestOpenAPIListsEveryRouteWithItsScope(t *testing.T) {
+	doc, err := openapi3.NewLoader().LoadFromFile("../api/openapi.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	documented, served := map[string]any{}, map[string]any{}
+	for path, item := range doc.Paths.Map() {
+		for method, op := range item.Operations() {
+			documented[method+" "+path] = op.Extensions["x-scope"]
+		}
+	}
+	routes, _ := routesOfNode(t)
+	for _, rt := range routes {
+		method, path := methodAndPath(rt)
+		served[method+" "+path] = rt.Scope.String()
+	}
+	if !maps.Equal(documented, served) {
+		t.Errorf("openapi.yaml has\n%v\nbut the server has\n%v", documented, served)
+	}
+}
+
+// The client waits slightly longer than these timeouts.
+func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
+	want := map[time.Duration]string{
+		api.LimitTimeout:    "check forward-auth reset set show top unset",
+		api.TestTimeout:     "metrics test test",
+		api.HandoverTimeout: "drain drain leave reload restart step-down upgrade",
+		api.BackupTimeout:   "backup",
+	}
+	routes, _ := routesOfNode(t)
+	names, gated := map[time.Duration][]string{}, []string{}
+	for _, rt := range routes {
+		name := filepath.Base(strings.TrimSuffix(rt.Pattern, "/{name}"))
+		if names[rt.Timeout] = append(names[rt.Timeout], name); rt.Gated {
+			gated = append(gated, name)
+		}
+	}
+	sorted := func(names []string) string { return strings.Join(slices.Sorted(slices.Values(names)), " ") }
+	for timeout, want := range want {
+		if got := sorted(names[timeout]); got != want {
+			t.Errorf("routes with the timeout %v: %s, want %s", timeout, got, want)
+		}
+	}
+	if got := sorted(gated); got != "cache check" {
+		t.Errorf("gated routes: %s, want cache check", got)
+	}
+}
+
+func TestLordEndpointNeedsNoToken(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		lord := startNetAPI(w)[2]
+		w.wantLord(20*time.Second, lord)
+		for legion, want := range map[string]int{"blue": http.StatusOK, "other": http.StatusServiceUnavailable} {
+			for _, method := range []string{http.MethodGet, http.MethodHead} {
+				if got := lord.serveAPI(apiRequest(method+" /v1/legions/"+legion+"/lord", "")); got.Code != want {
+					t.Errorf("%s for legion %s = %d, want %d", method, legion, got.Code, want)
+				}
+			}
+		}
+	})
+}
+
+func TestUseScopePermitsOnlyCacheArithmetic(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		b := startNetAPI(w)[0]
+		for verbs, want := range map[string]bool{"inc dec mul div": false, "get exists set update num del clear INC new": true} {
+			for verb := range strings.FieldsSeq(verbs) {
+				for scope, forbidden := range map[string]bool{"use": want, "admin": false} {
+					got := b.serveAPI(apiRequest("POST /v1/cache", fmt.Sprintf(`{"verb":%q,"key":"k"}`, verb), "Authorization", "Bearer "+scope+"-secret"))
+					if (got.Code == http.StatusForbidden) != forbidden || got.Code == http.StatusUnauthorized {
+						t.Errorf("%s with the scope %s = %d, want 403: %v", verb, scope, got.Code, forbidden)
+					}
+				}
+			}
+		}
+	})
+}
