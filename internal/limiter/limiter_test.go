@@ -524,7 +524,7 @@ func TestTopKeepsBusyKeyDuringFloodAndMasksIt(t *testing.T) {
 var peerExchanges = map[string]string{
 	`{"version":1}`:                        `{"version":1,"definitions":{"a":"name=a,rate=1/m"}}`,
 	`{"version":1,"top":true,"limit":"a"}`: `{"version":1,"keys":[{"limit":"a","key":"192.0.2.1","id":"ID","allowed":1,"refused":2}]}`,
-	`{"version":1,"counts":true}`:          `{"version":1,"counts":[{"limit":"a","allowed":1,"refused":2}]}`,
+	`{"version":1,"counts":true}`:          `{"version":1,"counts":[{"name":"a","allowed":1,"refused":2}]}`,
 	`{"version":2}`:                        ``,
 }
 
