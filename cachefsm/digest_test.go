@@ -58,7 +58,7 @@ func (l *randomLog) Do(_ context.Context, o []byte) (op.Result, error) {
 // cacheWorkload returns a state machine as in the cache group, and a function that commits one random op to l.
 func cacheWorkload(l *randomLog) (StateMachine, func()) {
 	locks, limits := davlock.New(), ratelimit.NewReplica()
-	client := ratelimit.NewClient(l, limits, nil, nil)
+	client := ratelimit.NewClient(l, limits, nil)
 	var receipt *ratelimit.Receipt
 	return Combine(Combine(cache.New(), davlock.FirstKind, locks), ratelimit.FirstKind, limits), func() {
 		ctx, name, key := l.t.Context(), pick(l, "a", "a", "b"), fmt.Sprint("k", l.IntN(80))

@@ -64,7 +64,7 @@ func FuzzParseHandoffState(f *testing.F) {
 		if err != nil {
 			return
 		}
-		c := protocol.Codec{Buf: []byte{procAttrStateVersion}}
+		c := protocol.Codec{Buf: []byte{protocol.Version}}
 		e.transcode(&c)
 		again, err := parseHandoffState(c.Buf)
 		if err != nil || len(again.status) != len(e.status) || again.pid != e.pid || again.since != e.since {

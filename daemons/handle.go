@@ -34,8 +34,6 @@ type Guardian struct {
 	ended              chan struct{}
 	down               chan struct{}
 	dropped            atomic.Uint64 // output lines dropped, here or in the guardian
-	supportsJobs       bool          // the guardian's binary understands job messages
-	supportsRestart    bool          // the guardian's binary understands the restart message
 	restartsAtAdoption int           // restart count of the first daemon when the guardian was adopted
 	tree               proc.Tree     // used only by the run goroutine
 	handoff            handoffIO

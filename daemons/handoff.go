@@ -23,11 +23,9 @@ import (
 // Handoff carries a guardian from the previous binary to the new one during an in-place upgrade. The node keeps its PID
 // across exec, so the guardian remains its child and is unaffected.
 type Handoff struct {
-	State           []byte   // opaque input for Adopt; secret, because it contains the release ticket
-	Control         *os.File // control socket; when its last copy is closed, the guardian assumes that the node died
-	SupportsJobs    bool     // false for older guardians, which treat a job message as a protocol error
-	SupportsRestart bool     // likewise for the restart message
-	Unfinished      []UnfinishedJob
+	State      []byte   // opaque input for Adopt; secret, because it contains the release ticket
+	Control    *os.File // control socket; when its last copy is closed, the guardian assumes that the node died
+	Unfinished []UnfinishedJob
 }
 
 var (
@@ -82,7 +80,7 @@ func (g *Guardian) Detach() (*Handoff, error) {
 		control.Close()
 		return nil, err
 	}
-	return &Handoff{State: state, Control: control, SupportsJobs: g.supportsJobs, SupportsRestart: g.supportsRestart, Unfinished: g.unfinished}, nil
+	return &Handoff{State: state, Control: control, Unfinished: g.unfinished}, nil
 }
 
 // awaitExit waits for the guardian process to exit and reaps it. It returns false if the handle is detached first.
@@ -117,10 +115,6 @@ func (g *Guardian) openPidfd() error {
 	g.handoff.pidfd = os.NewFile(uintptr(fd), "guardian")
 	return nil
 }
-
-// procAttrStateVersion is the version byte of a handoff state in which some daemon has a ProcAttr. Other states use
-// protocol.Version, so that older binaries can still read them.
-const procAttrStateVersion = protocol.Version + 1
 
 // handoffState is the part of a Guardian handle that is serialized into Handoff.State for an upgrade.
 type handoffState struct {
@@ -161,7 +155,6 @@ func (e *handoffState) transcode(c *protocol.Codec) {
 		c.Text(&text)
 		*b = []byte(text)
 	}
-	c.TrailingVIPs(&e.assignment.Spec.VIPs)
 }
 
 // encodeHandoffState serializes the handle. The handle's goroutines must have finished.
@@ -176,20 +169,17 @@ func (g *Guardian) encodeHandoffState() ([]byte, error) {
 	for _, s := range g.status {
 		e.lines = append(e.lines, g.lastLines(s.Name, protocol.TailLines))
 	}
-	c := protocol.Codec{Buf: []byte{protocol.Version}, OmitProcAttr: !slices.ContainsFunc(g.spec.Daemons, func(d Daemon) bool { return !d.ProcAttr.IsZero() })}
-	if !c.OmitProcAttr {
-		c.Buf[0] = procAttrStateVersion
-	}
+	c := protocol.Codec{Buf: []byte{protocol.Version}}
 	e.transcode(&c)
 	return c.Buf, c.Err
 }
 
 func parseHandoffState(b []byte) (*handoffState, error) {
-	if len(b) == 0 || b[0] != protocol.Version && b[0] != procAttrStateVersion {
+	if len(b) == 0 || b[0] != protocol.Version {
 		return nil, errInvalidHandoffState
 	}
 	e := &handoffState{}
-	c := protocol.Codec{Buf: b[1:], Decoding: true, OmitProcAttr: b[0] == protocol.Version}
+	c := protocol.Codec{Buf: b[1:], Decoding: true}
 	e.transcode(&c)
 	if c.Err != nil || len(c.Buf) > 0 {
 		return nil, errInvalidHandoffState
@@ -217,7 +207,7 @@ func Adopt(h Handoff, binary string, log *slog.Logger) (*Guardian, error) {
 	if err != nil {
 		return nil, fmt.Errorf("adopt guardian %d: %w", e.pid, err)
 	}
-	g.handoff.conn, g.supportsJobs, g.supportsRestart = conn, h.SupportsJobs, h.SupportsRestart
+	g.handoff.conn = conn
 	g.unfinished = slices.Clone(h.Unfinished)
 	g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: e.since}) // may still have been unsent
 	go g.run(conn, e.unsent)                                                                 // closes down once everything has exited
@@ -285,10 +275,9 @@ func (g *Guardian) MatchesSpec(c Spec) bool {
 
 // configFingerprint encodes the fields of c that come from the configuration file, for comparison.
 func configFingerprint(c *Spec) []byte {
-	o := protocol.Assignment{Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout}}
+	o := protocol.Assignment{Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout, VIPs: c.VIPs}}
 	w := protocol.Codec{}
 	o.Transcode(&w)
-	w.TrailingVIPs(&c.VIPs)
 	return w.Buf
 }
 

@@ -25,10 +25,9 @@ var (
 	// ErrStillRunning means that a job continues across an in-place upgrade. The new binary logs its result.
 	ErrStillRunning = errors.New("daemons: job is still running while the node upgrades or reloads")
 
-	errJobInterrupted  = errors.New("daemons: job was interrupted")
-	errGuardianGone    = errors.New("daemons: the job's guardian exited before reporting a result")
-	errJobsUnsupported = errors.New("daemons: the legion's guardian was started by an older cohort version that cannot run jobs; run `cohort step-down` to start a new one")
-	errInvalidCommand  = errors.New("daemons: command is empty, contains a NUL byte or is too long")
+	errJobInterrupted = errors.New("daemons: job was interrupted")
+	errGuardianGone   = errors.New("daemons: the job's guardian exited before reporting a result")
+	errInvalidCommand = errors.New("daemons: command is empty, contains a NUL byte or is too long")
 )
 
 // JobRunner runs one-off commands. A legion's job runs under the guardian of the current epoch, so it is stopped with
@@ -85,11 +84,8 @@ func (r *JobRunner) Run(ctx context.Context, j Job) JobResult {
 
 func (r *JobRunner) runAsLord(ctx context.Context, j Job) JobResult {
 	g := r.lordGuardian(j.Legion)
-	switch {
-	case g == nil:
+	if g == nil {
 		return notStarted(ErrDeferredToNextLord)
-	case !g.supportsJobs:
-		return notStarted(errJobsUnsupported)
 	}
 	o := r.runUnder(ctx, g, j)
 	if o.Err != nil && ctx.Err() == nil && (errors.Is(o.Err, errJobInterrupted) || errors.Is(o.Err, errGuardianGone)) {
@@ -177,9 +173,6 @@ func (r *JobRunner) detach(g *Guardian) bool {
 	r.handoffs = append(r.handoffs, h)
 	return true
 }
-
-// SupportsJobs reports whether the guardian can run jobs. One that an older binary started may not.
-func (g *Guardian) SupportsJobs() bool { return g.supportsJobs }
 
 // UnfinishedJob identifies a job whose result a guardian has not reported yet. It is part of the upgrade handoff.
 type UnfinishedJob struct {

@@ -299,20 +299,3 @@ func TestAdoptedJobStopsAtShutdown(t *testing.T) {
 		t.Errorf("%d processes are still alive", n)
 	}
 }
-
-// An older guardian would treat a job message as a protocol error and end the epoch, so none is sent to it.
-func TestJobIsRejectedByGuardianWithoutJobSupport(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	c := f.spec("sleep 1000")
-	c.Legion = "blue"
-	relay := f.startHandoffChain(c, startOptions{})
-	relay.awaitRunning()
-	h := relay.detach()
-	h.SupportsJobs = false
-	relay.adopt(h)
-	if o := f.runner(relay.Guardian).Run(t.Context(), Job{Name: "once", Legion: "blue", Command: "true"}); !errors.Is(o.Err, errJobsUnsupported) {
-		t.Errorf("Run = %+v, want errJobsUnsupported", o)
-	}
-	relay.awaitRunning()
-}

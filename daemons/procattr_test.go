@@ -15,7 +15,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -53,21 +52,16 @@ func TestProcAttrSetsUserDirectoryAndEnvironment(t *testing.T) {
 	})
 }
 
-// A handoff state without ProcAttr uses the format of older binaries. One with ProcAttr has its own version byte.
-func TestHandoffStateVersionDependsOnProcAttr(t *testing.T) {
+func TestHandoffStateKeepsProcAttr(t *testing.T) {
 	for _, m := range []ProcAttr{{}, {Dir: "/x"}, {Env: []string{"A=b"}}, {Credential: &syscall.Credential{Uid: 1, Gid: 2, Groups: []uint32{3}}}} {
 		g := newHandle(Spec{Daemons: []Daemon{{Name: "a", Command: "b", ProcAttr: m}}}, startOptions{}, testLog(t))
 		b, err := g.encodeHandoffState()
 		if err != nil {
 			t.Fatal(err)
 		}
-		want := byte(protocol.Version)
-		if !m.IsZero() {
-			want = procAttrStateVersion
-		}
 		e, err := parseHandoffState(b)
-		if err != nil || b[0] != want {
-			t.Errorf("a state with %+v begins with %d, want %d (%v)", m, b[0], want, err)
+		if err != nil {
+			t.Errorf("a state with %+v: %v", m, err)
 			continue
 		}
 		if diff := cmp.Diff(m, e.assignment.Spec.Daemons[0].ProcAttr); diff != "" {

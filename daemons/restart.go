@@ -10,33 +10,23 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
 
-var (
-	// ErrUnknownDaemon means that no daemon of that name runs under the guardian or supervisor.
-	ErrUnknownDaemon = errors.New("daemons: no such daemon")
-	// ErrRestartUnsupported means that the guardian was adopted from a binary that cannot restart a single daemon.
-	ErrRestartUnsupported = errors.New("daemons: the legion's guardian was started by an older cohort version that cannot restart a daemon; run `cohort step-down` to start a new one")
-)
-
-// SupportsRestart reports whether the guardian can restart a single daemon. One that an older binary started may not.
-func (g *Guardian) SupportsRestart() bool { return g.supportsRestart }
+// ErrUnknownDaemon means that no daemon of that name runs under the guardian or supervisor.
+var ErrUnknownDaemon = errors.New("daemons: no such daemon")
 
 // Restart asks the guardian to stop the named daemon gracefully and to start it again once its processes have exited.
 // A daemon in Backoff starts immediately. The epoch and the other daemons are unaffected. Restart does not wait:
 // Status.Restarts increases when the new process has started.
 func (g *Guardian) Restart(name string) error {
 	i := slices.IndexFunc(g.spec.Daemons, func(d Daemon) bool { return d.Name == name })
-	switch {
-	case i < 0:
+	if i < 0 {
 		return ErrUnknownDaemon
-	case !g.supportsRestart:
-		return ErrRestartUnsupported
 	}
 	g.send(protocol.Message{Kind: protocol.KindRestart, DaemonIndex: i})
 	return nil
 }
 
-// Restart restarts the named daemon without waiting for it. It replaces the guardian if that cannot restart a daemon,
-// or if the daemon is required, because a restart under the same guardian would count as its exit.
+// Restart restarts the named daemon without waiting for it. It replaces the guardian if the daemon is required,
+// because a restart under the same guardian would count as its exit.
 func (s *Supervisor) Restart(name string) error {
 	i := slices.IndexFunc(s.daemons, func(d Daemon) bool { return d.Name == name })
 	if i < 0 {
@@ -45,8 +35,12 @@ func (s *Supervisor) Restart(name string) error {
 	s.mu.Lock()
 	g := s.guardians[i]
 	s.mu.Unlock()
-	if g != nil && (s.daemons[i].Required || g.Restart(name) != nil) {
+	switch {
+	case g == nil:
+	case s.daemons[i].Required:
 		g.Stop(0)
+	default:
+		return g.Restart(name)
 	}
 	return nil
 }

@@ -40,16 +40,3 @@ func TestGuardianRestartsOnlyTheNamedDaemons(t *testing.T) {
 		t.Errorf("Restart(other) = %v", err)
 	}
 }
-
-func TestOlderGuardianIsNotSentRestartMessage(t *testing.T) {
-	f := newFixture(t)
-	r := f.startHandoffChain(f.leasedSpec("sleep 1000"), startOptions{})
-	r.awaitRunning()
-	h := r.detach()
-	h.SupportsRestart = false
-	r.adopt(h)
-	r.adopt(r.detach()) // a second upgrade must not forget it
-	if err := r.Restart("d0"); !errors.Is(err, ErrRestartUnsupported) {
-		t.Errorf("Restart = %v, want ErrRestartUnsupported", err)
-	}
-}

@@ -46,7 +46,6 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 		return nil, fmt.Errorf("start guardian: %w", err)
 	}
 	g := newGuardian(c, opt, log)
-	g.supportsJobs, g.supportsRestart = true, true
 	conn, err := g.fork(binary)
 	if err == nil {
 		err = g.checkCanKill()

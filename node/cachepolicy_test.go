@@ -6,7 +6,6 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/cache"
-	"github.com/cohortd/cohort/internal/cluster"
 )
 
 func withPolicyCaches(b *simMachine) {
@@ -43,29 +42,5 @@ func TestReadProtectsItemFromEviction(t *testing.T) {
 				w.t.Errorf("cache %s, read on %s: a exists: %v, b exists: %v; want only a", tt.cache, tt.reader.name, a.Found, b.Found)
 			}
 		}
-	})
-}
-
-func TestCachePolicyWaitsForOutdatedNode(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3, withDisk)
-		speak := func(version uint8) {
-			all[0].running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = version })
-			time.Sleep(5 * time.Second)
-		}
-		wantFirst := func(key string, want int64) {
-			w.t.Helper()
-			if got := *all[1].cacheOp("inc", "c", key).Number; got != want {
-				w.t.Errorf("first increment of %s = %d, want %d", key, got, want)
-			}
-		}
-		speak(cachePolicyProtocol - 1)
-		all[2].stop()
-		withPolicyCaches(all[2])
-		all[2].start()
-		time.Sleep(10 * time.Second)
-		wantFirst("old", 1)
-		speak(cachePolicyProtocol)
-		wantFirst("new", 101)
 	})
 }

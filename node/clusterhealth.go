@@ -15,11 +15,7 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-const (
-	healthFrame cluster.FrameKind = 35
-	// healthProtocol is the first cluster protocol version in which nodes exchange health reports.
-	healthProtocol = 5
-)
+const healthFrame cluster.FrameKind = 35
 
 // healthReporter supplies the cluster health monitor with the state of the node, and carries the monitor's state across
 // an upgrade. Its methods must not wait for the disk or for a raft group.
@@ -69,7 +65,7 @@ func (r healthReporter) members() (out []clusterhealth.Member) {
 		}
 		m := clusterhealth.Member{
 			ID: id, Name: n.nodeName(id), Address: gossip.Addr, Role: "joining", Self: id == n.id.ID,
-			Alive: gossip.Alive, Draining: gossip.Meta.Draining, Reports: gossip.Meta.Protocol >= healthProtocol,
+			Alive: gossip.Alive, Draining: gossip.Meta.Draining,
 			Client: gossip.Meta.Client, Leaving: gossip.Meta.Leaving,
 		}
 		if m.Name == id {

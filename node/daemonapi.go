@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"net"
 	"slices"
@@ -78,10 +77,7 @@ func (d daemonHost) Daemons() []api.Daemon { return d.n.daemonStatus(d.n.allDaem
 func (d daemonHost) Restart(name string) error {
 	d.n.log.Info("daemon restart requested", "daemon", name)
 	for _, g := range d.n.guardians.all() {
-		switch err := g.Restart(name); {
-		case errors.Is(err, daemons.ErrRestartUnsupported):
-			return fmt.Errorf("%w; use `cohort step-down %s` instead", err, g.Legion())
-		case !errors.Is(err, daemons.ErrUnknownDaemon):
+		if err := g.Restart(name); !errors.Is(err, daemons.ErrUnknownDaemon) {
 			return err
 		}
 	}

@@ -2,9 +2,7 @@ package node
 
 import (
 	"context"
-	"errors"
 
-	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
@@ -19,9 +17,5 @@ func (n *Node) openLockService() {
 }
 
 func (n *Node) callLockService(ctx context.Context, to string, request []byte) ([]byte, error) {
-	b, err := n.cluster.Call(ctx, to, lockFrame, request)
-	if errors.Is(err, cluster.ErrNoHandler) {
-		return nil, lock.ErrPeerOutdated
-	}
-	return b, err
+	return n.cluster.Call(ctx, to, lockFrame, request)
 }

@@ -105,7 +105,7 @@ func exportGuardians(list *[]upgrade.Guardian, guardians []*daemons.Handoff) err
 	var errs []error
 	for _, g := range guardians {
 		fd, err := upgrade.TransferFile(g.Control)
-		*list = append(*list, upgrade.Guardian{State: g.State, Control: fd, Jobs: g.SupportsJobs, Restart: g.SupportsRestart, Unfinished: g.Unfinished})
+		*list = append(*list, upgrade.Guardian{State: g.State, Control: fd, Unfinished: g.Unfinished})
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)

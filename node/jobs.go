@@ -3,12 +3,10 @@ package node
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/alarm/report"
-	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/internal/upgrade"
@@ -98,16 +96,6 @@ func (js *jobService) awaitLordGuardian(name string) *daemons.Guardian {
 			return nil
 		}
 	}
-}
-
-// hasJobs reports whether any cron job or touch command is configured to run on the lord of legion.
-func (js *jobService) hasJobs(legion string) bool {
-	for _, f := range js.n.cfg.Touch.Files {
-		if f.Legion == legion {
-			return true
-		}
-	}
-	return slices.ContainsFunc(js.n.cfg.Crons, func(j cron.Job) bool { return j.Legion == legion })
 }
 
 // runStartAndExitHooks runs the pre-app hooks before any daemon starts, and the exit hooks after all have stopped.

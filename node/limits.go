@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
@@ -13,7 +12,7 @@ import (
 
 // connectLimiter connects the limiter to the cache group and to the limiters of the other nodes.
 func (n *Node) connectLimiter() {
-	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Self: limiter.Peer{ID: n.id.ID, Name: n.cfg.Node}, Clock: n.deps.Clock, PrefetchSupported: n.prefetchSupported}
+	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Self: limiter.Peer{ID: n.id.ID, Name: n.cfg.Node}, Clock: n.deps.Clock}
 	if n.cluster != nil {
 		c.Peers = limiterPeers{n}
 		n.cluster.Handle(limiterFrame, n.limiter.HandlePeer)
@@ -46,23 +45,6 @@ func (s limiterState) export(h *upgrade.Handoff) (err error) {
 		s.n.log.Warn("failed to hand over the limiter; local counts start from zero", "err", err)
 	}
 	return nil
-}
-
-// prefetchSupported reports whether every replica of the cache group is known to apply prefetch ops. A replica that is
-// down replays the log when it returns, so one whose version is unknown counts as too old.
-func (n *Node) prefetchSupported() bool {
-	if n.cluster == nil {
-		return true
-	}
-	current := map[string]bool{n.id.ID: true}
-	for _, m := range n.cluster.Members() {
-		if m.Meta.Protocol >= prefetchProtocol {
-			current[m.ID] = true
-		} else if m.Alive { // it may be about to join the group
-			return false
-		}
-	}
-	return !slices.ContainsFunc(slices.Concat(n.cache.Members()), func(id string) bool { return !current[id] })
 }
 
 // limiterQuorum adapts the cache group to the limiter.

@@ -16,8 +16,6 @@ func (n *Node) serveMemcached(cfg memcached.Config) func(context.Context, func()
 			return err
 		}
 		ready()
-		// The cache operations for memcached were added in the same protocol version as rate limits.
-		store := n.caches.MemcachedStore(cfg.Cache, func() string { return n.nodeOlderThan(limitProtocol) })
-		return memcached.New(cfg, store, n.log).Serve(ctx, l)
+		return memcached.New(cfg, n.caches.MemcachedStore(cfg.Cache), n.log).Serve(ctx, l)
 	}
 }

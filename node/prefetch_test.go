@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/cluster"
 )
 
 // prefetchedTokens returns the number of tokens that the running nodes have spent since they started.
@@ -139,38 +138,25 @@ func TestSaturatingClientGetsMostOfItsRateWithPrefetch(t *testing.T) {
 	}
 }
 
-func TestPrefetchWaitsForOutdatedReplicaAndReturnsTokensOnUpgrade(t *testing.T) {
+func TestPrefetchedTokensAreReturnedOnUpgrade(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		w.rules = withLimits("name=a,rate=1000/h")
 		all := w.startReady(3, withDisk)
-		old, b := all[0], all[1]
-		admitted := 0
-		wantPrefetch := func(when string, want bool) {
-			w.t.Helper()
-			time.Sleep(10 * time.Second)
-			for range 25 {
-				if b.get("/a/k") == http.StatusOK {
-					admitted++
-				}
-			}
-			if got := prefetchedTokens(b) > 0; got != want {
-				w.t.Errorf("%s: prefetched is %t, want %t", when, got, want)
+		b, admitted := all[1], 0
+		time.Sleep(10 * time.Second)
+		for range 25 {
+			if b.get("/a/k") == http.StatusOK {
+				admitted++
 			}
 		}
-		old.running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = prefetchProtocol - 1 })
-		wantPrefetch("with an old replica", false)
-		old.kill()
-		wantPrefetch("while it is down", false)
-		b.stop()
-		b.start()
-		wantPrefetch("while its version is unknown", false)
-		old.start()
-		wantPrefetch("after its upgrade", true)
+		if prefetchedTokens(b) == 0 {
+			w.t.Error("no tokens were prefetched")
+		}
 
 		b.upgrade(0)
 		time.Sleep(5 * time.Second)
-		s, err := old.running().limiter.Show(context.Background(), "a", api.LimitKey{Key: "k"})
-		if err != nil || admitted != 100 || s.Rates[0].Remaining != 900 {
+		s, err := all[0].running().limiter.Show(context.Background(), "a", api.LimitKey{Key: "k"})
+		if err != nil || admitted != 25 || s.Rates[0].Remaining != 975 {
 			w.t.Errorf("after %d admissions: %+v, %v", admitted, s, err)
 		}
 	})

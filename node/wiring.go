@@ -53,17 +53,8 @@ const (
 // protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
 const protocol = 6
 
-// prefetchProtocol is the first cluster protocol version that replicates prefetched rate limit tokens.
-const prefetchProtocol = 6
-
-// cachePolicyProtocol is the first cluster protocol version that replicates math_initial and purge_lru.
-const cachePolicyProtocol = 5
-
 // standingProtocol is the first cluster protocol version that replicates hold-downs and the result of a step-down.
 const standingProtocol = 4
-
-// limitProtocol is the first cluster protocol version that replicates rate limits.
-const limitProtocol = 3
 
 // nodeOlderThan returns the name of a live node whose protocol version is below version, or "" if there is none.
 func (n *Node) nodeOlderThan(version uint8) string {
@@ -72,20 +63,6 @@ func (n *Node) nodeOlderThan(version uint8) string {
 	}
 	for _, m := range n.aliveMembers() {
 		if m.Meta.Protocol < version {
-			return m.Name
-		}
-	}
-	return ""
-}
-
-// memberOlderThan is like nodeOlderThan, but includes the nodes that are down, as far as their version is known. They
-// replay the log when they return.
-func (n *Node) memberOlderThan(version uint8) string {
-	if n.cluster == nil {
-		return ""
-	}
-	for _, m := range n.cluster.Members() {
-		if m.Meta.Protocol < version && (m.Alive || m.Meta.Protocol != 0) {
 			return m.Name
 		}
 	}
@@ -137,8 +114,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	if err != nil {
 		return err
 	}
-	n.limitClient = ratelimit.NewClient(n.cache, limits, func() string { return n.nodeOlderThan(limitProtocol) }, n.log.With("component", "limiter"))
-	n.caches.SetOutdated(func() string { return n.memberOlderThan(cachePolicyProtocol) })
+	n.limitClient = ratelimit.NewClient(n.cache, limits, n.log.With("component", "limiter"))
 	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
 	if n.sharedMetrics != nil {
 		n.sharedMetrics.SetGroup(n.cache)
@@ -386,8 +362,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 		if h != nil && h.Legions[cfg.Name] != nil {
 			d.Resume, d.Workload = h.Legions[cfg.Name], n.upgrader.adoptedFor(cfg.Name)
 			if w, ok := d.Workload.(guardianWorkload); ok {
-				d.WorkloadChanged = !n.guardians.matchesConfig(w, cfg) || n.jobs.hasJobs(cfg.Name) && !w.SupportsJobs() ||
-					n.health.monitor.RestartsDaemonsOf(cfg.Name) && !w.SupportsRestart()
+				d.WorkloadChanged = !n.guardians.matchesConfig(w, cfg)
 				if d.WorkloadChanged {
 					n.upgrader.changedLegions = append(n.upgrader.changedLegions, cfg.Name)
 				}

@@ -18,8 +18,6 @@ import (
 var (
 	// ErrInvalid is returned for arguments that are outside the bounds of this package.
 	ErrInvalid = errors.New("invalid rate limit operation")
-	// ErrOutdated is returned while a node runs a version without rate limits.
-	ErrOutdated = errors.New("a node runs a version without rate limits")
 	// ErrDiverged is returned if the replica of this node or of the raft leader has missed ops.
 	ErrDiverged = errors.New("a node lost its rate limit state while it ran an older version; " +
 		"upgrade it, move its data directory away and let it rejoin")
@@ -37,10 +35,9 @@ type Group interface {
 
 // Client submits ops to a raft group and reads the local replica. It is safe for concurrent use.
 type Client struct {
-	group    Group
-	replica  *Replica
-	outdated func() string
-	log      *slog.Logger
+	group   Group
+	replica *Replica
+	log     *slog.Logger
 
 	id atomic.Pointer[identity]
 	// relaxed holds, for each hash of a key, the serial number of this client's last op that may have unblocked the key.
@@ -56,16 +53,12 @@ type identity struct {
 	epoch uint64
 }
 
-// NewClient returns a client for the group g, in which r is this node's replica. outdated returns the name of a node
-// that runs a version without rate limits, or "". outdated and log may be nil.
-func NewClient(g Group, r *Replica, outdated func() string, log *slog.Logger) *Client {
-	if outdated == nil {
-		outdated = func() string { return "" }
-	}
+// NewClient returns a client for the group g, in which r is this node's replica. log may be nil.
+func NewClient(g Group, r *Replica, log *slog.Logger) *Client {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Client{group: g, replica: r, outdated: outdated, log: log, held: map[*Receipt]time.Time{}}
+	return &Client{group: g, replica: r, log: log, held: map[*Receipt]time.Time{}}
 }
 
 // Run renews the concurrency slots of unfinished receipts until ctx is done, and logs once if the replica has diverged.
@@ -116,8 +109,8 @@ func (c *Client) do(ctx context.Context, o []byte) (op.Result, error) {
 	switch {
 	case err != nil:
 		return r, err
-	case r.Code == op.Invalid: // the op was validated here, so the leader does not know its kind
-		return r, ErrOutdated
+	case r.Code == op.Invalid:
+		return r, ErrInvalid
 	case r.Code == op.Refused:
 		return r, ErrDiverged
 	}
@@ -134,14 +127,10 @@ func (c *Client) knownIdentity() *identity {
 	return c.id.Load()
 }
 
-// identity returns the salt and its epoch, and proposes a salt if none is known. No other op can be proposed before
-// that, so the log stays free of this package's ops until all running nodes understand them.
+// identity returns the salt and its epoch, and proposes a salt if none is known.
 func (c *Client) identity(ctx context.Context) (*identity, error) {
 	if id := c.knownIdentity(); id != nil {
 		return id, nil
-	}
-	if name := c.outdated(); name != "" {
-		return nil, fmt.Errorf("%w: upgrade node %s", ErrOutdated, name)
 	}
 	var proposal Salt
 	rand.Read(proposal[:])

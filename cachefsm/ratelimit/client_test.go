@@ -39,7 +39,7 @@ func TestPeekRefusesUntilAMonotonicDeadlineWithoutEntries(t *testing.T) {
 func TestPeekDoesNotRefuseWhileTheReplicaLacksOwnRelease(t *testing.T) {
 	g, follower := newTestGroup(t), NewReplica()
 	g.replicas = append(g.replicas, follower)
-	g.Client = NewClient(g, follower, nil, nil)
+	g.Client = NewClient(g, follower, nil)
 	checks := []Check{g.check(1, 1, Rate{Kind: Concurrency, N: 1})}
 	d := g.debit(checks...)
 	if g.Peek(checks).Allowed {
@@ -92,23 +92,18 @@ func TestFirstSaltWinsAndSurvivesASnapshot(t *testing.T) {
 	if err != nil || first == (Salt{}) {
 		t.Fatalf("Salt = %x, %v", first, err)
 	}
-	if second, err := NewClient(g, NewReplica(), nil, nil).Salt(t.Context()); second != first || err != nil {
+	if second, err := NewClient(g, NewReplica(), nil).Salt(t.Context()); second != first || err != nil {
 		t.Errorf("a second proposal returned %x, %v; want %x", second, err, first)
 	}
-	if got, _ := NewClient(nil, restored(t, snapshotOf(t, g.replica)), nil, nil).KnownSalt(); got != first {
+	if got, _ := NewClient(nil, restored(t, snapshotOf(t, g.replica)), nil).KnownSalt(); got != first {
 		t.Errorf("after a restore: %x, want %x", got, first)
 	}
 }
 
-func TestNothingIsProposedWhileANodeIsOutdated(t *testing.T) {
-	g := newTestGroup(t)
-	c := NewClient(g, g.replica, func() string { return "n2" }, nil)
-	if _, err := c.Debit(t.Context(), []Check{g.check(1, 1, window(1, time.Second))}); !errors.Is(err, ErrOutdated) || len(g.log) > 0 {
-		t.Errorf("Debit returned %v after %d ops", err, len(g.log))
-	}
-	oldLeader := groupFunc(func([]byte) op.Result { return op.Result{Code: op.Invalid} })
-	if _, err := NewClient(oldLeader, NewReplica(), nil, nil).Salt(t.Context()); !errors.Is(err, ErrOutdated) {
-		t.Errorf("with an outdated leader: %v", err)
+func TestOpThatLeaderRejectsIsAnError(t *testing.T) {
+	leader := groupFunc(func([]byte) op.Result { return op.Result{Code: op.Invalid} })
+	if _, err := NewClient(leader, NewReplica(), nil).Salt(t.Context()); !errors.Is(err, ErrInvalid) {
+		t.Errorf("Salt returned %v, want ErrInvalid", err)
 	}
 }
 
@@ -120,14 +115,14 @@ func TestReplicaThatMissedOpsReportsDivergence(t *testing.T) {
 		upgraded := restored(t, nil) // the snapshot of a version without rate limits
 		for _, o := range earlier {
 			upgraded.Apply(10, g.at, o)
-			if _, err := NewClient(g, upgraded, nil, nil).Debit(t.Context(), checks); !errors.Is(err, ErrDiverged) || g.Err() != nil {
+			if _, err := NewClient(g, upgraded, nil).Debit(t.Context(), checks); !errors.Is(err, ErrDiverged) || g.Err() != nil {
 				t.Errorf("%s: its own debit returned %v, and the healthy replica reports %v", name, err, g.Err())
 			}
 		}
 		if r := upgraded.Apply(11, g.at, encodeDebit(1, checks)); r.Code != op.Refused {
 			t.Errorf("%s: the debit returned %v", name, r.Code)
 		}
-		if err := NewClient(g, restored(t, snapshotOf(t, upgraded)), nil, nil).Err(); !errors.Is(err, ErrDiverged) {
+		if err := NewClient(g, restored(t, snapshotOf(t, upgraded)), nil).Err(); !errors.Is(err, ErrDiverged) {
 			t.Errorf("%s: after a restart, Err = %v", name, err)
 		}
 	}

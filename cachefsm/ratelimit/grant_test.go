@@ -187,7 +187,7 @@ func TestReturnAfterAChangeToTheKeyFreesNoOtherRequests(t *testing.T) {
 func TestRefusalEndsWhenTokensAreReturned(t *testing.T) {
 	g, follower := newTestGroup(t), NewReplica()
 	g.replicas = append(g.replicas, follower)
-	lagging := NewClient(g, follower, nil, nil)
+	lagging := NewClient(g, follower, nil)
 	rate := window(1857, time.Hour)
 	checks := []Check{g.check(1, 1, rate)}
 	grant := g.prefetch(100, 100, checks...)

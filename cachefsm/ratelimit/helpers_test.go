@@ -24,7 +24,7 @@ type testGroup struct {
 func newTestGroup(t testing.TB) *testGroup {
 	g := &testGroup{t: t, replicas: []*Replica{NewReplica()}, at: 16 * time.Hour, maxKeys: 1000}
 	g.wall = time.Date(2026, 1, 30, 12, 0, 0, 0, time.UTC)
-	g.Client = NewClient(g, g.replicas[0], nil, nil)
+	g.Client = NewClient(g, g.replicas[0], nil)
 	return g
 }
 

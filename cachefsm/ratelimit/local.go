@@ -23,7 +23,7 @@ type Local struct {
 func NewLocal() *Local { return &Local{replica: NewReplica(), start: time.Now()} }
 
 // NewClient returns a client of the group. Its methods never wait.
-func (g *Local) NewClient() *Client { return NewClient(g, g.replica, nil, nil) }
+func (g *Local) NewClient() *Client { return NewClient(g, g.replica, nil) }
 
 // Do applies an op directly.
 func (g *Local) Do(_ context.Context, o []byte) (op.Result, error) {

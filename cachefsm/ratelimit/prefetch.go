@@ -51,8 +51,6 @@ func (c *Client) CanPrefetch(checks []Check) bool {
 
 // Prefetch is like Debit, but also takes up to want tokens for further requests with the same checks. The Grant is nil
 // if there are none. want must be between 1 and MaxTokens.
-//
-// The caller must ensure that every replica knows this op. An older one discards its state.
 func (c *Client) Prefetch(ctx context.Context, checks []Check, want int64) (Decision, *Grant, error) {
 	if want < 1 || want > MaxTokens {
 		return Decision{}, nil, ErrInvalid

@@ -219,11 +219,6 @@ func raftMutants() []mutant {
 			suite{pkg: "./cachefsm/cache", run: "TestRestoredReplicaEvictsSameItems|TestPolicyFormatsAreStable"},
 		},
 		{
-			"a cache policy is committed while a node is outdated",
-			one("internal/cachesvc/define.go", "			s.Policy = cache.Policy{}\n", ""),
-			suite{pkg: "./node", run: "TestCachePolicyWaitsForOutdatedNode"},
-		},
-		{
 			"a digest depends on when idle sessions were swept",
 			one("cachefsm/digest.go", "return s.idle(at)", "return false"),
 			cacheTest("TestDigestAfterRestoreEqualsDigestAfterReplay"),

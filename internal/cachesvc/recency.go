@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
@@ -21,8 +20,6 @@ const (
 // hitQueue collects the keys that this node has read from a replicated purge_lru cache. Reads do not go through the raft
 // log, so the hits are committed afterwards, in batches. A lost hit only makes its item look older than it is.
 type hitQueue struct {
-	enabled atomic.Bool // purge_lru is committed, so every node can apply cache.Use
-
 	mu    sync.Mutex
 	last  map[string]uint64 // sequence number of the latest hit, by key
 	seq   uint64
@@ -64,7 +61,7 @@ func (c *Service) recordHit(ctx context.Context, s Store, name string, get []byt
 	case !ok:
 	case s == Store(c.local):
 		c.local.Do(ctx, cache.Use(name, key)) //nolint:errcheck // never fails
-	case q.enabled.Load():
+	default:
 		q.add(key)
 	}
 }

@@ -38,7 +38,6 @@ type Service struct {
 	specs      []cache.Spec              // the first is the default cache
 	usage      map[string]*usageCounters // by cache name
 	hits       map[string]*hitQueue      // by cache name; only caches with purge_lru
-	outdated   func() string             // see SetOutdated
 	warned     map[cache.Spec]bool       // specs that warnOnSpecMismatch has logged
 	local      *cachefsm.LocalStore
 	group      Store // set by SetGroup
@@ -54,7 +53,7 @@ type usageCounters struct {
 // New returns a Service for the configured caches. c is the clock by which items of node-local caches expire.
 func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
 	k := &Service{quorumWait: 5 * time.Second, specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocalStore(cache.New(), c), log: log}
-	k.hits, k.outdated = map[string]*hitQueue{}, func() string { return "" }
+	k.hits = map[string]*hitQueue{}
 	for _, s := range specs {
 		k.usage[s.Name] = new(usageCounters)
 		if s.PurgeLRU {
@@ -123,9 +122,8 @@ func (c *Service) Run(ctx context.Context, ready func()) error {
 	var background sync.WaitGroup
 	defer background.Wait()
 	background.Go(func() {
-		postponed := c.defineReplicated(ctx, c.specs)
+		c.defineReplicated(ctx)
 		close(defined)
-		c.defineAfterUpgrade(ctx, postponed)
 	})
 	for _, s := range c.specs {
 		if s.PurgeLRU && !s.NodeLocal {

@@ -29,7 +29,6 @@ type Member struct {
 	Self, Alive       bool
 	Draining          bool
 	Client, Leaving   bool // it is configured never to vote; it is leaving the cluster
-	Reports           bool // its protocol version includes health reports
 }
 
 // observed is a member with its latest report.

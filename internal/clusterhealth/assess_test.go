@@ -35,7 +35,7 @@ func healthyNodes(n int) (nodes []observed) {
 		if id == last {
 			r.Daemons = []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running"}}
 		}
-		nodes = append(nodes, observed{Member: Member{ID: id, Name: fmt.Sprint("n", i+1), Role: "voter", Self: i == 0, Alive: true, Reports: true}, report: r})
+		nodes = append(nodes, observed{Member: Member{ID: id, Name: fmt.Sprint("n", i+1), Role: "voter", Self: i == 0, Alive: true}, report: r})
 	}
 	return nodes
 }
@@ -88,7 +88,7 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 		{"a stalled disk", 3, func(n []observed) { n[1].report.Groups[0].SyncStalled = 3 * time.Second }, "degraded 0, disk-stalled n2"},
 		{"a slow disk", 3, func(n []observed) { n[1].report.Groups[1].SyncLatency = 400 * time.Millisecond }, "degraded 1, disk-slow n2"},
 		{"no reports", 3, func(n []observed) { n[1].age, n[1].silent = 9*time.Second, 9*time.Second }, "degraded 0, node-not-reporting n2"},
-		{"peers of the previous protocol", 3, func(n []observed) { n[1].report, n[2].report = nil, nil }, "healthy 1"},
+		{"peers that have not reported yet", 3, func(n []observed) { n[1].report, n[2].report = nil, nil }, "healthy 1"},
 		{"an election", 3, func(n []observed) { loseLeader(n[0], false); loseLeader(n[1], false); loseLeader(n[2], false) }, "healthy 1"},
 		{"an election that does not end", 3, func(n []observed) { loseLeader(n[0], true); loseLeader(n[1], true); loseLeader(n[2], true) }, "unavailable 0, no-quorum n1"},
 		{"a majority is down", 3, func(n []observed) {

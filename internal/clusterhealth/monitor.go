@@ -60,7 +60,7 @@ type Monitor struct {
 type peer struct {
 	report   *Report
 	received time.Time
-	expected time.Time // since when it has been alive with a version that sends reports; zero if it is not
+	expected time.Time // since when it has been alive; zero if it is not
 }
 
 type problemKey struct{ kind, node, subject string }
@@ -118,7 +118,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 func (m *Monitor) sendReport() {
 	var encoded []byte
 	for _, to := range m.deps.Members() {
-		if to.Alive && to.Reports && !to.Self {
+		if to.Alive && !to.Self {
 			if encoded == nil {
 				encoded = encodeReport(m.localReport())
 			}
@@ -193,12 +193,9 @@ func (m *Monitor) observe(members []Member, own *Report, now time.Time) (nodes [
 			continue
 		}
 		p := m.peer(member.ID)
-		if member.Alive && !member.Reports && now.Sub(p.received) > currentFor { // it was downgraded
-			p.report = nil
-		}
 		o := observed{Member: member, report: p.report, age: now.Sub(p.received)}
 		switch {
-		case !member.Alive || !member.Reports:
+		case !member.Alive:
 			p.expected = time.Time{}
 		case p.expected.IsZero():
 			p.expected = now
@@ -214,7 +211,7 @@ func (m *Monitor) observe(members []Member, own *Report, now time.Time) (nodes [
 // that were working. Until then it would report problems that do not exist, and omit others. m.mu must be held.
 func (m *Monitor) informed(nodes []observed, own Report) bool {
 	for _, o := range nodes {
-		if before, _ := m.latest.Node(o.ID); before.State == api.NodeOK && (!o.Alive || o.Reports && o.report == nil) {
+		if before, _ := m.latest.Node(o.ID); before.State == api.NodeOK && (!o.Alive || o.report == nil) {
 			return false
 		}
 	}

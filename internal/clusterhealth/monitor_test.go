@@ -13,12 +13,17 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// runMonitor runs the Monitor of n1, which is the only voter, until the end of the test. n2 is a client.
-func runMonitor(t *testing.T, peerReports bool, setUp func(*Monitor)) (m *Monitor, sent *atomic.Int64) {
+// runMonitor runs the Monitor of n1, which is the only voter, until the end of the test. The peer n2 is a client
+// that sends no reports.
+func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, sent *atomic.Int64) {
 	sent = new(atomic.Int64)
 	m = NewMonitor(Deps{
 		Members: func() []Member {
-			return []Member{healthyNodes(1)[0].Member, {ID: "id2", Name: "n2", Role: "client", Client: true, Alive: true, Reports: peerReports}}
+			members := []Member{healthyNodes(1)[0].Member}
+			if withPeer {
+				members = append(members, Member{ID: "id2", Name: "n2", Role: "client", Client: true, Alive: true})
+			}
+			return members
 		},
 		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
 		Send: func(string, []byte) { sent.Add(1) }, Stopping: func() bool { return false }, Log: slog.New(slog.DiscardHandler),
@@ -30,16 +35,14 @@ func runMonitor(t *testing.T, peerReports bool, setUp func(*Monitor)) (m *Monito
 	return m, sent
 }
 
-func TestMonitorNeitherSendsNorExpectsReportsOfPreviousProtocol(t *testing.T) {
-	for reports, want := range map[bool]string{false: "healthy 0", true: "degraded 0, node-not-reporting n2"} {
-		synctest.Test(t, func(t *testing.T) {
-			m, sent := runMonitor(t, reports, func(*Monitor) {})
-			time.Sleep(time.Minute)
-			if got := brief(m.Current()); got != want || (sent.Load() > 0) != reports {
-				t.Errorf("peer supports reports = %t: sent %d, health is %s, want %s", reports, sent.Load(), got, want)
-			}
-		})
-	}
+func TestMonitorSendsAndExpectsReports(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, sent := runMonitor(t, true, func(*Monitor) {})
+		time.Sleep(time.Minute)
+		if got, want := brief(m.Current()), "degraded 0, node-not-reporting n2"; got != want || sent.Load() == 0 {
+			t.Errorf("sent %d reports, health is %s, want %s", sent.Load(), got, want)
+		}
+	})
 }
 
 func TestMonitorAnnouncesLastingProblemOnce(t *testing.T) {

@@ -102,11 +102,6 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 // HasWork reports whether there is anything to monitor. If not, Run need not be called.
 func (m *Monitor) HasWork() bool { return len(m.daemons)+len(m.machine) > 0 }
 
-// RestartsDaemonsOf reports whether a daemon of the legion has a check, and so may have to be restarted.
-func (m *Monitor) RestartsDaemonsOf(legion string) bool {
-	return slices.ContainsFunc(m.daemons, func(w *watchedDaemon) bool { return w.legion == legion && w.check != nil })
-}
-
 // Snapshot returns the current state. Call it after Run has returned.
 func (m *Monitor) Snapshot() *Snapshot {
 	m.mu.Lock()

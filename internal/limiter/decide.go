@@ -123,7 +123,7 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, err
 		return l.conclude(charges, checks, result, counts)
 	}
 	switch {
-	case errors.Is(err, ratelimit.ErrOutdated), errors.Is(err, ratelimit.ErrDiverged):
+	case errors.Is(err, ratelimit.ErrDiverged):
 		if l.unusableLog.allow() {
 			l.log.Warn("cannot count cluster-wide; limits are applying their unavailable= policy", "err", err)
 		}

@@ -65,8 +65,6 @@ type Cluster struct {
 	Self   Peer
 	Peers  Peers       // nil for a standalone node
 	Clock  clock.Clock // measures the age of prefetched tokens
-	// PrefetchSupported reports whether every replica is known to run a version that can apply a prefetch.
-	PrefetchSupported func() bool
 }
 
 // Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect.

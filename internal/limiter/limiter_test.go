@@ -70,7 +70,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 	}
 	log, replica := slog.New(slog.DiscardHandler), ratelimit.NewReplica()
 	f := &fixture{Limiter: New(all, log), t: t, replica: replica, start: time.Now(), serve: func() {}}
-	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, nil, log), Quorum: f})
+	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, log), Quorum: f})
 	var rules []router.Rule
 	for _, names := range slices.Compact(append(actions, strings.Join(actions, ","))) {
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + names + "/", Action: "limit:" + names})

@@ -63,7 +63,7 @@ func (l *Limiter) decidePrefetched(ctx context.Context, start time.Time, charges
 	id := hotID(checks)
 	batches, want := keys.observe(id, start)
 	if want > 0 {
-		if l.cluster.Counts.CanPrefetch(checks) && l.cluster.PrefetchSupported() {
+		if l.cluster.Counts.CanPrefetch(checks) {
 			d, b, err := l.prefetch(ctx, start, charges, checks, want)
 			keys.fetched(id, b, start, time.Now())
 			return d, true, err

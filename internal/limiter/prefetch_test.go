@@ -144,8 +144,7 @@ type hotCluster struct {
 	replica     *ratelimit.Replica
 	start       time.Time
 	delay       atomic.Int64 // of the next result
-	outdated    atomic.Bool
-	lost        atomic.Bool // the quorum
+	lost        atomic.Bool  // the quorum
 
 	mu       sync.Mutex
 	ops      uint64
@@ -199,7 +198,7 @@ func (c *hotCluster) WithoutQuorum() time.Duration {
 // node starts a Limiter, and returns a function that stops it.
 func (c *hotCluster) node() (l *Limiter, stop func()) {
 	l = New(c.definitions, slog.New(slog.DiscardHandler))
-	l.Connect(Cluster{Counts: ratelimit.NewClient(c, c.replica, nil, nil), Quorum: c, Clock: c, PrefetchSupported: func() bool { return !c.outdated.Load() }})
+	l.Connect(Cluster{Counts: ratelimit.NewClient(c, c.replica, nil), Quorum: c, Clock: c})
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { l.Run(ctx, func() {}) })
@@ -287,14 +286,12 @@ func TestHeadersCountDownAcrossPrefetchedTokens(t *testing.T) {
 	}, "name=a,rate=10000/m")
 }
 
-func TestNothingIsPrefetchedForIneligibleLimitsOrOutdatedNodes(t *testing.T) {
+func TestNothingIsPrefetchedForIneligibleLimits(t *testing.T) {
 	runHot(t, func(t *testing.T, c *hotCluster) {
 		l, _ := c.node()
 		for _, limits := range []string{"small", "short", "large,quota"} {
 			c.send(l, limits, 200)
 		}
-		c.outdated.Store(true)
-		c.send(l, "large", 200)
 		for _, s := range l.List() {
 			if s.Prefetches > 0 || s.Allowed < 200 {
 				t.Errorf("got %+v", s)

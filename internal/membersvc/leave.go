@@ -21,9 +21,6 @@ var ErrLeft = errors.New("this node has left its cluster")
 // marker is an empty file in the data directory of a node that has left.
 const marker = "left"
 
-// leaveProtocol is the first cluster protocol version in which a leader removes a live node and does not add it again.
-const leaveProtocol = 5
-
 // Legion describes one of this node's legions, as far as it matters for leaving.
 type Legion struct {
 	Name            string
@@ -112,8 +109,6 @@ func checkVoters(self string, voters []string, members []cluster.Member) *api.Er
 			down = append(down, m.Name)
 		case m.Alive && m.Meta.Leaving:
 			return errorf(api.Conflict, "node %s is leaving; remove one node at a time", m.Name)
-		case m.Alive && m.Meta.Protocol < leaveProtocol:
-			return errorf(api.Conflict, "node %s runs an older version; upgrade it first", m.Name)
 		}
 	}
 	slices.Sort(down)

@@ -20,11 +20,11 @@ func wantRefusal(t *testing.T, name string, got *api.Error, want string) {
 
 func TestCheckVotersRefusesUnsafeLeave(t *testing.T) {
 	up := func(id string) cluster.Member {
-		return cluster.Member{ID: id, Name: id, Alive: true, Meta: cluster.Meta{Protocol: leaveProtocol}}
+		return cluster.Member{ID: id, Name: id, Alive: true}
 	}
 	a, b, c := up("a"), up("b"), up("c")
-	down, old, leaving := c, c, c
-	down.Alive, old.Meta.Protocol, leaving.Meta.Leaving = false, leaveProtocol-1, true
+	down, leaving := c, c
+	down.Alive, leaving.Meta.Leaving = false, true
 	for name, tt := range map[string]struct {
 		voters  string
 		members []cluster.Member
@@ -38,7 +38,6 @@ func TestCheckVotersRefusesUnsafeLeave(t *testing.T) {
 		"no cluster":        {"", []cluster.Member{a}, "not joined"},
 		"one of three down": {"a b c", []cluster.Member{a, b, down}, "cohort forget"},
 		"no quorum":         {"a c", []cluster.Member{a, down}, "cohort recover"},
-		"older version":     {"a b c", []cluster.Member{a, b, old}, "c runs an older version"},
 		"another leaves":    {"a b c", []cluster.Member{a, b, leaving}, "one node at a time"},
 	} {
 		wantRefusal(t, name, checkVoters("a", strings.Fields(tt.voters), tt.members), tt.want)

@@ -67,7 +67,6 @@ type Handoff struct {
 	Legions    map[string]*legion.Handoff `json:"legions"`
 	Guardians  []Guardian                 `json:"guardians"` // for the epochs in Legions, and for daemons of no legion
 
-	// A binary that predates these fields ignores them. The jobs are then stopped when its node exits.
 	Jobs     []Guardian             `json:"jobs,omitempty"`      // running one-shot commands of no legion
 	Touched  map[string]touch.Stamp `json:"touched,omitempty"`   // state of each watched file when its command last ran
 	AlarmFDs []int                  `json:"alarm_fds,omitempty"` // alarm-fd descriptors
@@ -113,15 +112,13 @@ type Handoff struct {
 type Guardian struct {
 	State   []byte `json:"state"`
 	Control int    `json:"control,omitempty"`
-	Jobs    bool   `json:"jobs,omitempty"`
-	Restart bool   `json:"restart,omitempty"`
 
 	Unfinished []daemons.UnfinishedJob `json:"unfinished,omitempty"`
 }
 
 // Take converts g to a daemons.Handoff, which takes ownership of the control socket.
 func (g *Guardian) Take() daemons.Handoff {
-	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), SupportsJobs: g.Jobs, SupportsRestart: g.Restart, Unfinished: g.Unfinished}
+	return daemons.Handoff{State: g.State, Control: TakeFile(&g.Control, "control"), Unfinished: g.Unfinished}
 }
 
 const (

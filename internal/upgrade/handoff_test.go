@@ -29,7 +29,7 @@ func sampleHandoff() *Handoff {
 			"blue": {AnnounceSeq: 12, EndedEpoch: 3, Epoch: 1<<40 | 5, Timing: lord.Defaults(), RenewSeq: 99, LeaseStart: now, Present: []string{"n2"}, Announcements: []legion.ReceivedAnnouncement{{At: now, Sealed: []byte{0, 1, 255}}}},
 			"red":  {EndedEpoch: 3},
 		},
-		Guardians: []Guardian{{State: []byte("\x00state\xff"), Control: 11, Jobs: true}},
+		Guardians: []Guardian{{State: []byte("\x00state\xff"), Control: 11}},
 		Jobs:      []Guardian{{State: []byte("state"), Control: 12}},
 		Touched:   map[string]touch.Stamp{" deploy ./deploy.sh": {Inode: 1 << 63, Size: 2, Time: -3}, " gone x": {}},
 		Lock:      5, Admin: 6, TCP: 7, UDP: 8, HTTP: map[string]int{":8080": 9, "/run/x.sock": 10},

@@ -40,14 +40,10 @@ const (
 	KindLog                          // a message for the node's log
 	KindShuttingDown                 // the shutdown has begun
 	KindDown                         // all processes have exited
-
-	// Guardians started by older binaries do not understand the job messages; see daemons.Handoff.
-	KindJob       // node to guardian: run a job
-	KindJobStop   // stop a job
-	KindJobExited // guardian to node: a job's result
-
-	// Guardians started by older binaries do not understand this message either.
-	KindRestart // node to guardian: stop one daemon and start it again
+	KindJob                          // node to guardian: run a job
+	KindJobStop                      // stop a job
+	KindJobExited                    // guardian to node: a job's result
+	KindRestart                      // node to guardian: stop one daemon and start it again
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -98,7 +94,6 @@ func (m *Message) Transcode(c *Codec) {
 	switch m.Kind {
 	case KindAssign:
 		m.Assignment.Transcode(c)
-		c.TrailingVIPs(&m.Assignment.Spec.VIPs)
 	case KindExtend:
 		c.Uint64(&m.Epoch)
 		c.ClockReading(&m.Since)
@@ -183,9 +178,7 @@ func (a *Assignment) Transcode(c *Codec) {
 		isolate := uint64(d.Isolate)
 		c.Uint64(&isolate)
 		d.Isolate = Isolation(isolate)
-		if !c.OmitProcAttr {
-			d.ProcAttr.transcode(c)
-		}
+		d.ProcAttr.transcode(c)
 	}
 	c.Texts(&spec.LordHooks)
 	c.Texts(&spec.UnlordHooks)
@@ -204,16 +197,16 @@ func (a *Assignment) Transcode(c *Codec) {
 	c.Text(&a.Cgroup)
 	c.Text(&a.StateFile)
 	c.bool(&a.UnlordOnly)
+	c.vips(&spec.VIPs)
 }
 
 // Codec is a bidirectional binary codec. Each method appends its argument to Buf or, if Decoding is set, consumes a
 // value from Buf into its argument. One function thus defines both directions of a format, so they cannot diverge. The
 // first error is kept in Err.
 type Codec struct {
-	Buf          []byte
-	Decoding     bool
-	OmitProcAttr bool // use the older format, in which daemons have no ProcAttr
-	Err          error
+	Buf      []byte
+	Decoding bool
+	Err      error
 }
 
 func (c *Codec) fail() {
@@ -320,22 +313,9 @@ func (c *Codec) Texts(v *[]string) {
 	}
 }
 
-// vipSectionVersion is the first field of the section that TrailingVIPs transcodes.
-const vipSectionVersion = 1
-
-// TrailingVIPs transcodes a list of floating IPs, which must be the last field. An empty list is omitted, so the
-// encoding is then that of older binaries. They reject any other list as trailing data instead of ignoring it.
-func (c *Codec) TrailingVIPs(v *[]vip.Address) {
-	if c.Decoding && len(c.Buf) == 0 || !c.Decoding && len(*v) == 0 {
-		return
-	}
-	version := uint64(vipSectionVersion)
-	c.Uint64(&version)
+// vips transcodes a length-prefixed list of floating IPs.
+func (c *Codec) vips(v *[]vip.Address) {
 	n := c.length(len(*v))
-	if version != vipSectionVersion || n == 0 {
-		c.fail()
-		return
-	}
 	for i := 0; i < n && c.Err == nil; i++ {
 		if !c.Decoding {
 			c.Text(new((*v)[i].String()))

@@ -16,9 +16,6 @@ type ProcAttr struct {
 	Credential *syscall.Credential // user and groups, which requires CAP_SETUID and CAP_SETGID; nil means those of the node
 }
 
-// IsZero reports whether no attribute is set.
-func (m *ProcAttr) IsZero() bool { return m.Dir == "" && len(m.Env) == 0 && m.Credential == nil }
-
 func (m *ProcAttr) transcode(c *Codec) {
 	c.Text(&m.Dir)
 	c.Texts(&m.Env)

@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/internal/vip"
 )
 
-func TestVIPSectionMatchesGolden(t *testing.T) {
+func TestVIPListMatchesGolden(t *testing.T) {
 	m := Message{Kind: KindAssign}
 	without, _ := AppendFrame(nil, &m)
 	m.Assignment.Spec.VIPs = []vip.Address{{Prefix: netip.MustParsePrefix("192.0.2.10/24"), Interface: "eth0"}}
@@ -16,14 +16,10 @@ func TestVIPSectionMatchesGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := string(without[frameHeaderSize:]) + "\x01\x01\x12192.0.2.10/24 eth0"; string(with[frameHeaderSize:]) != want {
+	if want := string(without[frameHeaderSize:len(without)-1]) + "\x01\x12192.0.2.10/24 eth0"; string(with[frameHeaderSize:]) != want {
 		t.Errorf("frame = %q, want %q", with[frameHeaderSize:], want)
 	}
 	if got, err := parseMessage(with[frameHeaderSize:]); err != nil || !slices.Equal(got.Assignment.Spec.VIPs, m.Assignment.Spec.VIPs) {
 		t.Errorf("decoded %v, %v, want %v", got.Assignment.Spec.VIPs, err, m.Assignment.Spec.VIPs)
-	}
-	with[len(without)]++
-	if _, err := parseMessage(with[frameHeaderSize:]); err == nil {
-		t.Error("a section with an unknown version was accepted")
 	}
 }

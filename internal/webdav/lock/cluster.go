@@ -29,8 +29,7 @@ type RaftGroup interface {
 type ClusterDeps struct {
 	Group RaftGroup
 	Table *davlock.StateMachine // this node's replica of the group's lock table
-	// Call sends an RPC to a node, which may be this one, and returns the reply of that node's HandleRPC. It returns
-	// ErrPeerOutdated if the node does not support lock RPCs.
+	// Call sends an RPC to a node, which may be this one, and returns the reply of that node's HandleRPC.
 	Call  func(ctx context.Context, to string, request []byte) ([]byte, error)
 	Clock clock.Clock
 	Log   *slog.Logger
@@ -88,8 +87,6 @@ var (
 	// ErrNoQuorum is returned when locks cannot be read or changed because no leader with a quorum is reachable. The
 	// operation may succeed if it is retried later.
 	ErrNoQuorum = errors.New("webdav: locks unavailable: no leader or no quorum")
-	// ErrPeerOutdated is returned while a node runs a version that does not support cluster-wide locks.
-	ErrPeerOutdated = errors.New("webdav: a node runs a version without cluster-wide locks")
 )
 
 var errLeaseLost = errors.New("write lease lost")
@@ -189,10 +186,8 @@ func (c *Cluster) acquireLease(ctx context.Context, claim Claim) (*writeLease, [
 			return nil, a.locks, nil
 		case err == nil && a.status == statusRetry:
 			lastContact = c.now()
-		case err == nil && a.status == statusOutdated:
-			err = ErrPeerOutdated
 		}
-		if ctx.Err() == nil && c.now()-lastContact < leaderTimeout && !errors.Is(err, ErrPeerOutdated) {
+		if ctx.Err() == nil && c.now()-lastContact < leaderTimeout {
 			sleep(ctx, backoff)
 			backoff = min(2*backoff, tickInterval)
 			continue

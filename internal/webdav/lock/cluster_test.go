@@ -88,31 +88,6 @@ func withLeader(t *testing.T, peerReply func() ([]byte, error), test func(t *tes
 	})
 }
 
-// A node with an older version ignores locks. While one is in the cluster, no write lease is granted and writers fail
-// immediately.
-func TestAcquireFailsWhilePeerIsOutdated(t *testing.T) {
-	var upgraded atomic.Bool
-	peerReply := func() ([]byte, error) {
-		if !upgraded.Load() {
-			return nil, ErrPeerOutdated
-		}
-		return encodeLeases(nil), nil
-	}
-	withLeader(t, peerReply, func(t *testing.T, c *Cluster) {
-		claim, start := Claim{Targets: []Target{{"/s", false, AccessWrite}}}, time.Now()
-		if _, _, err := c.Acquire(t.Context(), claim); !errors.Is(err, ErrNoQuorum) || !errors.Is(err, ErrPeerOutdated) || time.Since(start) > time.Second {
-			t.Errorf("Acquire: %v after %v", err, time.Since(start))
-		}
-		upgraded.Store(true)
-		time.Sleep(time.Second)
-		release, _, err := c.Acquire(t.Context(), claim)
-		if err != nil {
-			t.Fatal(err)
-		}
-		release()
-	})
-}
-
 // A release RPC can overtake the acquire RPC for the same lease. The leader must then not grant the lease.
 func TestReleaseBeforeAcquireGrantsNoLease(t *testing.T) {
 	withLeader(t, noLeases, func(t *testing.T, c *Cluster) {

@@ -2,11 +2,9 @@ package lock
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/davlock"
@@ -25,7 +23,6 @@ type leaseManager struct {
 	ctx          context.Context // canceled when the node stops being the leader of this term
 	cancel       context.CancelFunc
 	ready        chan struct{} // closed once existing leases are known and the token has been advanced
-	peerOutdated atomic.Bool   // a node does not support lock RPCs
 	reservations *reservationTable
 
 	mu        sync.Mutex
@@ -103,10 +100,7 @@ func (c *Cluster) HandleRPC(ctx context.Context, from string, request []byte) ([
 	ctx, cancel := context.WithTimeout(ctx, handlerTimeout)
 	defer cancel()
 	defer context.AfterFunc(o.ctx, cancel)()
-	a := leaseReply{status: statusOutdated}
-	if !o.peerOutdated.Load() {
-		a = do(ctx)
-	}
+	a := do(ctx)
 	a.term = o.term
 	return a.encode(), nil
 }
@@ -297,7 +291,6 @@ func (o *leaseManager) recoverLeases() {
 		wg.Go(func() { o.queryNode(id) })
 	}
 	wg.Wait()
-	o.peerOutdated.Store(false)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.recovered = true
@@ -316,10 +309,6 @@ func (o *leaseManager) queryNode(from string) {
 		case err == nil:
 			o.adopt(held)
 			return
-		case errors.Is(err, ErrPeerOutdated): // the node ignores locks, so keep waiting until it is upgraded
-			if !o.peerOutdated.Swap(true) {
-				o.c.Log.Warn("WebDAV writes are disabled until all nodes are upgraded", "node", from)
-			}
 		case o.c.now()-o.startedAt >= revokeAfter:
 			return
 		}

@@ -20,7 +20,6 @@ const (
 	statusBlocked   = 1 // locks block the claim; the reply lists them
 	statusRetry     = 2 // the path is busy, or the leader is still recovering leases
 	statusNotLeader = 3 // a quorum did not confirm this node as the leader
-	statusOutdated  = 4 // a node does not support lock RPCs
 )
 
 // noFence is returned instead of a fencing token for a lease that is no longer valid.
