@@ -33,7 +33,7 @@ type Event struct {
 	Legion  string    `json:"legion,omitempty"`
 	Daemon  string    `json:"daemon,omitempty"`
 	Epoch   uint64    `json:"epoch,omitempty"` // of the new lord, or of the daemon
-	Count   uint64    `json:"count,omitempty"` // number of daemon failures that the event summarizes
+	Count   uint64    `json:"count,omitempty"` // number of occurrences that an event about a daemon summarizes
 	Detail  string    `json:"detail,omitempty"`
 
 	OldLord  string        `json:"old_lord,omitempty"`

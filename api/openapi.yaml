@@ -1133,13 +1133,13 @@ components:
       properties:
         seq: {type: integer, format: int64, description: 'increases with each event, and is the same on every node'}
         time: {type: string, format: date-time}
-        kind: {type: string, description: 'such as "lord-changed" or "drain"; later versions may add kinds'}
+        kind: {type: string, description: 'such as "lord-changed", "node-down" or "daemon-crashloop"; later versions may add kinds'}
         message: {type: string, description: text for display; its wording may change}
         node: {type: string, description: the node concerned}
         legion: {type: string}
         daemon: {type: string}
         epoch: {type: integer, format: int64, description: 'epoch of the new lord, or of the daemon'}
-        count: {type: integer, format: int64, description: number of daemon failures that the event summarizes}
+        count: {type: integer, format: int64, description: number of occurrences that an event about a daemon summarizes}
         detail: {type: string}
         old_lord: {type: string}
         new_lord: {type: string}
@@ -1210,7 +1210,7 @@ components:
           description: most recent lines of output
         health:
           type: string
-          description: '"starting", "healthy" or "unhealthy"; empty for a daemon with neither a legion nor a health check'
+          description: '"starting", "healthy" or "unhealthy"'
         health_error: {type: string, description: why it is not healthy}
         failed_runs:
           type: integer

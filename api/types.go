@@ -151,7 +151,7 @@ type Daemon struct {
 	// NotIsolated is why a legion's daemon runs outside a PID namespace; see [LegionHealth.Notice].
 	NotIsolated string `json:"not_isolated,omitempty"`
 
-	Health      string `json:"health,omitempty"`       // "starting", "healthy" or "unhealthy"; empty for a daemon with neither a legion nor a health check
+	Health      string `json:"health,omitempty"`       // "starting", "healthy" or "unhealthy"
 	HealthError string `json:"health_error,omitempty"` // why it is not healthy
 	FailedRuns  int    `json:"failed_runs,omitempty"`  // consecutive runs that crashed early or never became healthy
 }

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -141,4 +142,44 @@ legion-attach-daemon2 = l cmd=sleep 1000,health=cmd:test ! -e broken,health-inte
 	if left := c.processes(); len(left) > 0 {
 		t.Errorf("the node stopped and left %v", left)
 	}
+}
+
+// TestCrashLoopThatCausesFailoverRaisesAlarm checks that the handover, which ends the crash loop on the old lord, does
+// not prevent its alarm, and that the alarm, the history and the log use the same name.
+func TestCrashLoopThatCausesFailoverRaisesAlarm(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3, `[cohort]
+legion-attach-daemon2 = l name=service,cmd=test -e $COHORT_NODE.broken && exit 3; exec sleep 1000
+alarm = ops cmd:cat >> alarms
+alarm-on = ops daemon-crashloop
+`, func(i int) []string { return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)} })
+	n1, n2 := c.nodes[0], c.nodes[1]
+	for _, p := range c.nodes {
+		p.http = ""
+	}
+	c.startAll()
+	c.awaitReady()
+	waitUntil(t, "the daemon is healthy on n1", func() bool { return daemonOf(n1).Health == "healthy" })
+
+	writeFile(t, filepath.Join(c.dir, "n1.broken"), "")
+	if out, code := c.cohort("daemons", "restart", "service", "--data", n1.data); code > 1 {
+		t.Fatalf("restart exited with %d: %s", code, out)
+	}
+	var events string
+	waitUntil(t, "the crash loop causes a failover", func() bool {
+		events, _ = c.cohort("events", "--data", n2.data)
+		return strings.Contains(events, "l: n1 -> n2")
+	})
+	alarms := func() string {
+		b, _ := os.ReadFile(filepath.Join(c.dir, "alarms")) // missing until the first alarm
+		return string(b)
+	}
+	waitUntil(t, "the alarm is raised", func() bool { return alarms() != "" })
+	if got := alarms(); strings.Count(got, "daemon service is in a crash loop") != 1 {
+		t.Errorf("alarms = %q, want one about the crash loop", got)
+	}
+	waitUntil(t, "the history has the crash loop", func() bool {
+		events, _ = c.cohort("events", "--data", n2.data)
+		return regexp.MustCompile(`daemon-crashloop +service on n1`).MatchString(events)
+	})
 }

@@ -2,7 +2,7 @@
 groups:
   - name: cohort
     rules:
-      - alert: CohortNodeGone
+      - alert: CohortScrapeFails
         expr: up{job="cohort"} == 0
         for: 1m
         annotations:
@@ -29,11 +29,11 @@ groups:
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} reports that one more failure loses a quorum; do not restart any node"
-      - alert: CohortNoLeader
-        expr: cohort_raft_has_leader == 0
+      - alert: CohortNoQuorum
+        expr: cohort_health_problems{kind="no-quorum"} > 0
         for: 30s
         annotations:
-          summary: "{{ $labels.instance }} has no leader for Raft group {{ $labels.group }}; a majority of voters must be up and connected"
+          summary: "{{ $labels.instance }} has no quorum; a majority of voters must be up and connected"
       - alert: CohortNoLord
         expr: sum by (legion) (cohort_legion_is_lord) == 0
         for: 30s
@@ -45,10 +45,11 @@ groups:
         for: 1m
         annotations:
           summary: "legion {{ $labels.legion }} has more than one lord"
-      - alert: CohortDaemonCrashes
-        expr: increase(cohort_daemon_starts_total[10m]) > 5
+      - alert: CohortDaemonCrashLoop
+        # The definition of daemon-crashloop. A failover can end it between two scrapes; the alarm of that name is reliable.
+        expr: cohort_daemon_failed_runs >= 3
         annotations:
-          summary: "{{ $labels.daemon }} on {{ $labels.instance }} is restarting repeatedly; cohort daemons shows its last output"
+          summary: "{{ $labels.daemon }} on {{ $labels.instance }} is in a crash loop; cohort daemons shows its last output"
       - alert: CohortDaemonDown
         expr: sum by (daemon, legion) (cohort_daemon_up) == 0
         for: 1m

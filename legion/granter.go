@@ -276,7 +276,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	}
 	switch {
 	case g.belowQuorum && now.MinSince(g.belowQuorumSince) > s.Timing.Lease:
-		return handover("", history.QuorumLost)
+		return handover("", history.TooFewVotes)
 	case holder.Draining:
 		return handover(g.candidate, history.Drained)
 	case holder.Valor <= 0:

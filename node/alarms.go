@@ -2,18 +2,14 @@ package node
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
-	"net/http"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/internal/alarm"
-	"github.com/cohortd/cohort/internal/alarm/report"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/monitor"
 	"github.com/cohortd/cohort/internal/upgrade"
-	"github.com/cohortd/cohort/router"
 )
 
 // alarmService connects the alarm system to the routing rules and the alarm-fd descriptors.
@@ -38,6 +34,15 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 	return &alarmService{Manager: system, cfg: cfg.Alarm, upgrading: upgrading, log: log}
 }
 
+// newMonitor returns the component that raises alarms for changes of the node's state.
+func newMonitor(n *Node) *monitor.Monitor {
+	return &monitor.Monitor{
+		Self: n.id.ID, Legions: n.legions, Gated: func(legion string) bool { return n.gates[legion] != nil },
+		Gateway: n.gateway, Listen: n.ListenAddrs(), Handlers: n.handlers, Stats: n.stats.snapshot, Router: n.router,
+		Config: n.cfg.Alarm, Alarms: n.alarms.Manager, Publish: n.host.Publish, Resumed: n.upgrader.resumed != nil, Upgrading: n.upgrader.pending, Log: n.log,
+	}
+}
+
 const (
 	// alarmFlushTimeout is how long a shutdown waits for pending alarms to be delivered.
 	alarmFlushTimeout = 2 * time.Second
@@ -53,71 +58,6 @@ func (a *alarmService) run(ctx context.Context, ready func()) error {
 		}
 		return alarmFlushTimeout
 	})
-}
-
-// registry provides the alarm: routing action and, if any alarm is configured, the callback for failed requests.
-func (a *alarmService) registry() router.Registry {
-	m := router.Registry{Actions: map[string]router.ActionBuilder{"alarm": a.alarmAction}}
-	if len(a.cfg.Alarms) > 0 {
-		m.OnError = a.reportRequestError
-	}
-	return m
-}
-
-// alarmAction builds the routing action "alarm:NAME MESSAGE". As in uWSGI, both arguments may contain variables.
-func (a *alarmService) alarmAction(args string, s *router.RuleScope) (router.Action, error) {
-	h, err := alarm.ParseHook(args)
-	if err == nil && !strings.Contains(h.Alarm, "$") {
-		err = a.CheckName(h.Alarm)
-	}
-	if err != nil {
-		return nil, err
-	}
-	name, text := s.ParseTemplate(h.Alarm), s.ParseTemplate(h.Text)
-	return func(r *router.Request) router.Verdict {
-		e := report.Event{Kind: "rule", Text: text.Expand(r), Verbatim: true, Request: requestReport(r)}
-		if err := a.Raise(name.Expand(r), e); err != nil {
-			r.Logger().Warn("failed to raise alarm", "err", err)
-		}
-		return router.Next
-	}, nil
-}
-
-// reportRequestError publishes an alarm event for a request that ended in a 5xx status, a panic or a timeout.
-func (a *alarmService) reportRequestError(r *router.Request, t router.RequestError) {
-	e := report.Event{Kind: alarm.ServerError, Location: t.Where, Request: requestReport(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
-	switch {
-	case t.Panic:
-		e.Kind, e.Text = alarm.Panic, t.Err.Error()
-		for _, f := range t.Stack {
-			e.Stack = append(e.Stack, report.Frame{Function: f.Function, File: f.File, Line: f.Line})
-		}
-	case t.TimedOut:
-		e.Kind, e.Text = alarm.Deadline, fmt.Sprintf("request timed out: %v", t.Err)
-	case t.Err != nil:
-		e.Text += ": " + t.Err.Error()
-	}
-	e.Key = alarm.DedupKey(e.Kind, e.Location, e.Text)
-	a.Publish(e)
-}
-
-// reportedHeaders are the request headers that an alarm includes. They help with diagnosis and contain no secrets.
-var reportedHeaders = []string{"User-Agent", "Referer", "Content-Type", "X-Request-Id", "Traceparent"}
-
-func requestReport(r *router.Request) *report.Request {
-	uri, _ := r.Var("REQUEST_URI")
-	client, _ := r.Var("REMOTE_ADDR")
-	scheme := "http://"
-	if r.HTTP.TLS != nil {
-		scheme = "https://"
-	}
-	out := &report.Request{Method: r.HTTP.Method, URL: scheme + r.HTTP.Host + uri, Client: client, Header: map[string]string{}}
-	for _, name := range reportedHeaders {
-		if value := r.HTTP.Header.Get(name); value != "" {
-			out.Header[name] = value
-		}
-	}
-	return out
 }
 
 // resume takes ownership of the alarm-fd descriptors, which stay open across upgrades. An unusable descriptor is an

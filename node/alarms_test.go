@@ -3,15 +3,21 @@ package node
 import (
 	"log/slog"
 	"net/http/httptest"
+	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/alarm"
+	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -72,20 +78,60 @@ func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 			withAlarm(t, c, "ops", "all")
 			c.Alarm.Hooks = []alarm.LegionHook{{Legion: "blue", Kind: "lord", Alarm: "ops", Text: "long live the lord"}}
 		}
-		all := w.startReady(3)
+		all := w.startReady(3, withDisk)
 		time.Sleep(5 * time.Second)
-		log.wantAlarms(t, "n3", "node n1 joined", "node n2 joined", "this node is lord of blue", "long live the lord")
+		log.wantAlarms(t, "n3", "this node is lord of blue", "long live the lord")
 		all[2].kill()
 		w.wantLord(time.Minute, all[1])
-		time.Sleep(5 * time.Second)
-		log.wantAlarms(t, "n2", "node n1 joined", "node n3 joined", "node n3 is unreachable")
-		if got := strings.Join(log.alarms("n2"), "\n"); strings.Contains(got, "quorum-lost") || !strings.Contains(got, "this node is lord of blue") {
-			t.Errorf("want a lord alarm and no quorum-lost alarm from n2, got\n%s", got)
+		time.Sleep(detectionTime)
+		log.wantAlarms(t, "n2", `kind=node-down text="voter n3 is down`, `kind=health-problem text="node-down on n3`)
+		all[1].wantEvents("node-down node-up", "node-down n3")
+		if got := strings.Join(log.alarms("n2"), "\n"); strings.Contains(got, "no-quorum") || !strings.Contains(got, "this node is lord of blue") {
+			t.Errorf("want a lord alarm and no no-quorum alarm from n2, got\n%s", got)
 		}
 		all[0].kill()
 		time.Sleep(20 * time.Second)
-		log.wantAlarms(t, "n2", "node n1 is unreachable", `kind=quorum-lost text="the control group has no leader`, "the cache group has no leader")
+		log.wantAlarms(t, "n2", `kind=node-down text="voter n1 is down`, `kind=no-quorum text="raft groups control and cache have no leader`)
+		all[0].start()
+		time.Sleep(20 * time.Second)
+		log.wantAlarms(t, "n2", "kind=node-up", "node n1 is reachable again", "no-quorum on n2 has cleared")
 	})
+}
+
+// The history and the alarms list names of their own, which must be those of the packages that decide the facts.
+func TestEachFactHasOneName(t *testing.T) {
+	for _, fact := range []struct {
+		name    string
+		event   history.Kind
+		problem clusterhealth.Kind
+	}{
+		{health.DaemonExited, history.DaemonExited, ""},
+		{health.DaemonCrashLoop, history.DaemonCrashLoop, clusterhealth.DaemonCrashLoop},
+		{health.DaemonUnhealthy, history.DaemonUnhealthy, clusterhealth.DaemonUnhealthy},
+		{health.DaemonUnhealthy, history.Kind(history.UnhealthyDaemon), ""},
+		{"node-down", history.NodeDown, clusterhealth.NodeDown},
+		{clusterhealth.NodeUp, history.NodeUp, ""},
+		{string(api.NoQuorum), "", clusterhealth.NoQuorum},
+	} {
+		if fact.event != "" && string(fact.event) != fact.name || fact.problem != "" && string(fact.problem) != fact.name {
+			t.Errorf("%s is the event %q and the problem %q", fact.name, fact.event, fact.problem)
+		}
+		if !slices.Contains(alarm.Kinds(), fact.name) {
+			t.Errorf("no alarm can subscribe to %s", fact.name)
+		}
+	}
+	if string(history.NoLord) != string(clusterhealth.NoLord) {
+		t.Errorf("the event %s is the problem %s", history.NoLord, clusterhealth.NoLord)
+	}
+	page, err := os.ReadFile("../docs/alarms.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, kind := range alarm.Kinds() {
+		if !strings.Contains(string(page), "`"+kind+"`") {
+			t.Errorf("docs/alarms.md does not describe %s", kind)
+		}
+	}
 }
 
 // After an upgrade, the new binary does not report existing peers and lordships as changes.
@@ -97,8 +143,8 @@ func TestUpgradeRaisesNoAlarms(t *testing.T) {
 		all := w.startReady(3, withDisk)
 		time.Sleep(5 * time.Second)
 		before := log.alarms("n3")
-		if len(before) != 3 {
-			t.Errorf("before the upgrade the alarms are %q, want two nodes and the lord", before)
+		if len(before) != 1 {
+			t.Errorf("before the upgrade the alarms are %q, want only the lord", before)
 		}
 		all[2].upgrade(300 * time.Millisecond)
 		time.Sleep(20 * time.Second)

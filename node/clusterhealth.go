@@ -4,15 +4,10 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"time"
 
-	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/clusterhealth"
-	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/upgrade"
-	"github.com/cohortd/cohort/legion"
 )
 
 const healthFrame cluster.FrameKind = 35
@@ -30,7 +25,7 @@ func newClusterHealth(n *Node) *clusterhealth.Monitor {
 	return clusterhealth.NewMonitor(clusterhealth.Deps{
 		Members: r.members, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
 		Send:     func(id string, report []byte) { n.cluster.Send(id, healthFrame, report) },
-		Stopping: n.stopping.Load, Log: n.log.With("component", "cluster-health"),
+		Stopping: n.stopping.Load, Publish: n.host.Publish,
 	}, previous)
 }
 
@@ -86,62 +81,20 @@ func (r healthReporter) members() (out []clusterhealth.Member) {
 
 func (r healthReporter) report() clusterhealth.Report {
 	n := r.n
-	out := clusterhealth.Report{Version: n.deps.Version, Groups: []clusterhealth.Group{r.groupReport("control", n.control), r.groupReport("cache", n.cache)}}
+	out := clusterhealth.Report{Version: n.deps.Version, Groups: []clusterhealth.Group{
+		clusterhealth.GroupReport("control", n.control, n.runningVoters), clusterhealth.GroupReport("cache", n.cache, n.runningVoters),
+	}}
 	for _, l := range n.legions {
-		out.Legions = append(out.Legions, r.legionReport(l))
+		v := l.View()
+		lord, epoch := n.lordOf(l, v)
+		report := clusterhealth.LegionReport(l.Name(), v, lord, epoch)
+		if lord == "" {
+			report.Reason = adminAPI(r).noLordReason(v)
+		}
+		out.Legions = append(out.Legions, report)
 	}
 	for _, d := range n.allDaemons() {
-		out.Daemons = append(out.Daemons, daemonReport(d, n.health.monitor.Daemon(d.Name, d.Epoch)))
+		out.Daemons = append(out.Daemons, clusterhealth.DaemonReport(d, n.health.monitor.Daemon(d.Name, d.Epoch)))
 	}
 	return out
-}
-
-func (r healthReporter) groupReport(name string, g *cachefsm.Group) clusterhealth.Group {
-	s := g.Signals()
-	out := clusterhealth.Group{Name: name, Term: s.Term, Leader: s.Leader, Voters: s.Voters, SyncLatency: s.Disk.SyncLatency}
-	out.MajorityRunning = r.n.runningVoters(s.Voters) > len(s.Voters)/2
-	if s.Disk.Stalled {
-		out.SyncStalled = s.Disk.SyncAge
-	}
-	for _, f := range s.Followers {
-		out.Followers = append(out.Followers, clusterhealth.Follower{ID: f.ID, Lag: f.Lag, LastContact: f.LastContact, Stalled: f.Stalled})
-	}
-	return out
-}
-
-func (r healthReporter) legionReport(l *legion.Legion) clusterhealth.Legion {
-	v := l.View()
-	out := clusterhealth.Legion{Name: l.Name(), Quorum: v.Quorum, Unhealthy: v.Unhealthy()}
-	if out.Lord, out.Epoch = r.n.lordOf(l, v); out.Lord == "" {
-		out.Reason = adminAPI(r).noLordReason(v)
-		external, _ := v.ExternalLord()
-		out.ExternalLord = external.Name
-	}
-	for _, m := range v.Members {
-		if m.Alive && m.Fresh {
-			member := clusterhealth.LegionMember{ID: m.ID, Ineligible: m.Arbiter() || m.Draining || m.Suspended, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown}
-			if m.Health.CheckFailing {
-				member.CheckError = cmp.Or(m.Health.Reason, "a legion-check fails")
-			}
-			out.Members = append(out.Members, member)
-		}
-	}
-	return out
-}
-
-func daemonReport(d daemons.Status, h health.DaemonReport) clusterhealth.Daemon {
-	runs := clusterhealth.DaemonRuns{Failed: d.State == daemons.Failed, Exits: d.UnplannedExits, LastUptime: d.LastUptime}
-	if h.State == health.Unhealthy {
-		runs.Unhealthy = cmp.Or(h.Error, "it is unhealthy")
-	}
-	if !d.ExitedSuccessfully() {
-		runs.LastError = d.LastExit
-	}
-	if d.State == daemons.Running {
-		runs.Uptime = time.Since(d.Since)
-	}
-	return clusterhealth.Daemon{
-		Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, State: d.State.String(), Health: string(h.State), Restarts: d.Restarts, Failure: runs.Failure(),
-		NotIsolated: d.NotIsolated,
-	}
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/statedigest"
 )
 
@@ -24,23 +23,7 @@ func (n *Node) openDigestChecker() {
 		},
 	}
 	n.cluster.Handle(digestFrame, n.digests.Handle)
-	n.clusterHealth.AddSource(n.digestProblems)
-}
-
-func (n *Node) digestProblems() (problems []clusterhealth.Problem) {
-	for _, d := range n.digests.Differences() {
-		p := clusterhealth.Problem{
-			Kind: clusterhealth.StateDiffers, Node: n.nodeName(d.Node), Subject: d.Group,
-			Cause:  fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", d.Group, d.Index),
-			Remedy: "check the node's memory and disk, move its data directory away, and start it again",
-		}
-		if !d.Outvoted {
-			p.Cause = fmt.Sprintf("the state of raft group %s differs from that of %s at index %d, and no majority agrees with either", d.Group, n.nodeName(d.Other), d.Index)
-			p.Remedy = "start all voters with the same version; if the problem remains, choose one node to keep and rebuild the other"
-		}
-		problems = append(problems, p)
-	}
-	return problems
+	n.digests.ReportTo(n.clusterHealth, n.nodeName)
 }
 
 // digestReplica adapts a raft group to the interface of the digest checker.

@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/atomicfile"
 	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -67,9 +68,9 @@ func (n *Node) applyDrain(on bool) error {
 	defer n.drainMu.Unlock()
 	switch was := n.draining.Load(); {
 	case on && !was:
-		n.events.Record(history.Event{Kind: history.Drain})
+		n.host.Publish(host.Event{Kind: string(history.Drain), Record: true})
 	case was && !on:
-		n.events.Record(history.Event{Kind: history.Undrain})
+		n.host.Publish(host.Event{Kind: string(history.Undrain), Record: true})
 	}
 	n.setDraining(on)
 	for _, l := range n.legions {

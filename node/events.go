@@ -5,13 +5,12 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/events"
-	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
@@ -23,13 +22,13 @@ type eventHost struct{ n *Node }
 
 func (e eventHost) resume(h *upgrade.Handoff) error {
 	n := e.n
-	n.events = &events.Service{Self: n.cfg.Node, Node: e, Group: n.control, History: n.history, Log: n.log.With("component", "events")}
+	n.events.Group, n.events.History = n.control, n.history
 	if !n.deps.Memory {
 		n.events.File = filepath.Join(n.cfg.Data, "events")
 	}
 	if h != nil {
 		n.events.Resume(h.Events)
-		n.events.Record(resumeEvent(h, n.deps.Version))
+		n.host.Publish(resumeEvent(h, n.deps.Version))
 	}
 	return nil
 }
@@ -40,10 +39,10 @@ func (e eventHost) export(h *upgrade.Handoff) error {
 }
 
 // resumeEvent describes the reload or upgrade that produced h.
-func resumeEvent(h *upgrade.Handoff, version string) history.Event {
-	e := history.Event{Kind: history.Upgrade, Detail: fmt.Sprintf("%s to %s", h.Version, version)}
+func resumeEvent(h *upgrade.Handoff, version string) host.Event {
+	e := host.Event{Kind: string(history.Upgrade), Record: true, Detail: fmt.Sprintf("%s to %s", h.Version, version)}
 	if h.Reload {
-		e = history.Event{Kind: history.Reload}
+		e.Kind, e.Detail = string(history.Reload), ""
 	}
 	if h.ExecError != "" {
 		e.Detail = "failed; the node continues unchanged"
@@ -61,16 +60,12 @@ func (e eventHost) Members() (out []events.Member) {
 	} else {
 		known[n.id.ID] = cluster.Member{Alive: true, Incarnation: n.id.Incarnation(), Meta: cluster.Meta{Protocol: protocol}}
 	}
-	silent := map[string]time.Duration{}
-	for _, f := range n.control.Signals().Followers {
-		silent[f.ID] = f.LastContact
-	}
 	voters, others := n.control.Members()
 	for i, id := range slices.Concat(voters, others) {
 		m := known[id]
 		out = append(out, events.Member{
 			ID: id, Name: e.Name(id), Voter: i < len(voters), Alive: m.Alive, Incarnation: m.Incarnation, Compatible: m.Meta.Protocol >= historyProtocol,
-			Silent: silent[id],
+			Down: n.clusterHealth.IsDown(n.nodeName(id)),
 		})
 	}
 	return out
@@ -84,16 +79,6 @@ func (e eventHost) Name(id string) string {
 		return name
 	}
 	return ""
-}
-
-func (e eventHost) Daemons() (out []events.Daemon) {
-	for _, d := range e.n.allDaemons() {
-		out = append(out, events.Daemon{
-			Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, Failures: d.UnplannedExits, LastExit: d.LastExit,
-			Unhealthy: e.n.health.monitor.Daemon(d.Name, d.Epoch).State == health.Unhealthy,
-		})
-	}
-	return out
 }
 
 // committedLease returns the lease of a legion as the control leader has it. It waits for a quorum until ctx is done.

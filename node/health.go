@@ -6,7 +6,6 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/upgrade"
-	"github.com/cohortd/cohort/legion"
 )
 
 // healthService connects the health monitor to the daemons and the legions, and carries its state across an upgrade.
@@ -32,6 +31,7 @@ func (s *healthService) resume(h *upgrade.Handoff) error {
 	s.monitor = health.NewMonitor(watched, n.cfg.HealthChecks, previous, health.Deps{
 		Probe: health.Prober{RunJob: runner.Run}.Probe, Daemons: n.allDaemons, Restart: s.restart,
 		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },
+		Publish:       n.host.Publish,
 		Log:           n.log.With("component", "health"),
 	})
 	return nil
@@ -53,19 +53,4 @@ func (s *healthService) restart(d daemons.Status) error {
 		}
 	}
 	return nil
-}
-
-// legionHealth returns the function that reports this node's health to the named legion.
-func (s *healthService) legionHealth(name string) func(epoch uint64) legion.Health {
-	return func(epoch uint64) legion.Health {
-		r := s.monitor.Legion(name, epoch)
-		out := legion.Health{CheckFailing: r.CheckFailing, Reason: r.Reason}
-		switch {
-		case r.Daemons == health.Starting, r.Retrying:
-			out.Daemons = legion.DaemonsStarting
-		case r.Daemons == health.Unhealthy:
-			out.Daemons = legion.DaemonsFailed
-		}
-		return out
-	}
 }

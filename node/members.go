@@ -9,6 +9,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/membersvc"
 	"github.com/cohortd/cohort/internal/upgrade"
 )
@@ -118,7 +119,7 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 		set(false)
 		n.upgrader.inProgress.Unlock()
 	}
-	n.events.Record(history.Event{Kind: history.Leave})
+	n.host.Publish(host.Event{Kind: string(history.Leave), Record: true})
 	set(true)
 	for _, l := range n.legions {
 		if err := waitUntilNotLord(ctx, l); err != nil {

@@ -191,6 +191,10 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.upgrader = &upgrader{n: n}
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
+	n.events = &events.Service{Self: cfg.Node, Node: eventHost{n}, Log: n.log.With("component", "events")}
+	n.host.Subscribe(n.events.HandleEvent)
+	n.host.Subscribe(n.alarms.HandleEvent)
+	n.host.Subscribe(host.LogEvents(n.log)) // last, because the log may block
 	n.clusterHealth = newClusterHealth(n)
 	n.adminServer = &adminServer{dir: cfg.Data}
 	n.apiServer = &apiServer{n: n}
@@ -350,7 +354,6 @@ func (n *Node) open() (err error) {
 		}
 	}
 	n.openReadiness()
-	n.clusterHealth.OnChange(n.raiseHealthAlarm)
 	if n.upgrader.resumedWithoutQuorum() { // clients are waiting on the inherited sockets
 		n.caches.SkipQuorumWait()
 	}

@@ -2,7 +2,6 @@ package node
 
 import (
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/monitor"
 	"github.com/cohortd/cohort/internal/readiness"
 	"github.com/cohortd/cohort/internal/stats"
 )
@@ -15,11 +14,6 @@ func (n *Node) openReadiness() {
 	if n.cluster != nil {
 		n.cluster.HandleDatagrams(n.readiness.Receive)
 	}
-}
-
-// raiseHealthAlarm publishes the alarm event of a health problem that was detected or has cleared.
-func (n *Node) raiseHealthAlarm(p api.Problem, active bool) {
-	n.alarms.Publish(monitor.HealthEvent(p, active))
 }
 
 // healthStats converts the health of the cluster to statistics.

@@ -6,6 +6,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/internal/uwsgigate"
 	"github.com/cohortd/cohort/internal/uwsgilegion"
@@ -61,7 +62,7 @@ func (n *Node) connectGate(name string, d *legion.Deps) {
 	if g := n.gates[name]; g != nil {
 		d.Gate = g
 		d.RecordExternalLord = func(m legion.ExternalMember) {
-			n.events.Record(history.Event{Kind: history.ExternalLord, Legion: name, Node: m.Name, Detail: m.Host})
+			n.host.Publish(host.Event{Kind: string(history.ExternalLord), Record: true, Legion: name, Node: m.Name, Detail: m.Host})
 		}
 	}
 }

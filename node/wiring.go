@@ -25,6 +25,7 @@ import (
 	"github.com/cohortd/cohort/internal/bootstrap"
 	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
@@ -132,7 +133,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	if err := n.bootstrap.Load(); err != nil {
 		return err
 	}
-	n.clusterHealth.AddSource(n.rebuildProblems)
+	n.clusterHealth.AddSource(clusterhealth.RebuildSource(n.nodeName, n.cache, n.control))
 	n.openTickets()
 	n.openDigestChecker()
 	return nil
@@ -345,7 +346,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			Swept:                 func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
 			FirstLocalIncarnation: n.id.FirstLocalStart,
 			Hook:                  n.jobs.runLegionHook,
-			Health:                n.health.legionHealth(cfg.Name),
+			Health:                func(epoch uint64) legion.Health { return n.health.monitor.Legion(cfg.Name, epoch).Health() },
 			AlignRenewals:         len(n.cfg.Legions) > 1,
 			MaxDefaultQuorum:      n.maxDefaultQuorum,
 			CommittedState:        func(ctx context.Context) (lord.State, error) { return n.committedLease(ctx, cfg.Name) },
@@ -414,7 +415,7 @@ func (n *Node) registry() router.Registry {
 		With(n.legionConditions()).
 		With(n.lordVariable()).
 		With(n.stats.registry()).
-		With(n.alarms.registry()).
+		With(n.alarms.Registry()).
 		With(router.Registry{Actions: map[string]router.ActionBuilder{"mule": n.mules.muleAction, "limit": n.limiter.Action}})
 }
 

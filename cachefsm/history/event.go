@@ -23,8 +23,10 @@ const (
 	NodeDown Kind = "node-down" // the control leader lost contact with a member
 	NodeUp   Kind = "node-up"   // a member is reachable again, or has restarted
 
-	DaemonFailed    Kind = "daemon-failed"    // a daemon exited unexpectedly or failed to start
-	DaemonUnhealthy Kind = "daemon-unhealthy" // a daemon failed its health check or is in a crash loop
+	// Package health decides these.
+	DaemonExited    Kind = "daemon-exited"
+	DaemonCrashLoop Kind = "daemon-crashloop"
+	DaemonUnhealthy Kind = "daemon-unhealthy"
 
 	Drain   Kind = "drain"
 	Undrain Kind = "undrain"
@@ -46,7 +48,7 @@ func (k Kind) class() class {
 		return class{"membership", 150}
 	case NodeDown, NodeUp:
 		return class{"reachability", 150}
-	case DaemonFailed, DaemonUnhealthy:
+	case DaemonExited, DaemonCrashLoop, DaemonUnhealthy:
 		return class{"daemons", 150}
 	}
 	return class{"operations", 150}
@@ -75,9 +77,9 @@ const (
 	Shutdown        Cause = "shutdown"
 	Restart         Cause = "restart" // the node stopped with the lease, and released it when it started again
 	Preemption      Cause = "preemption"
-	UnhealthyDaemon Cause = "unhealthy-daemon"
+	UnhealthyDaemon Cause = "daemon-unhealthy"
 	CheckFailed     Cause = "check-failed"
-	QuorumLost      Cause = "quorum-lost"
+	TooFewVotes     Cause = "too-few-votes"
 	Arbiter         Cause = "arbiter"
 	Reconfigured    Cause = "reconfigured"
 	GuardianExit    Cause = "guardian-exit"
@@ -95,7 +97,7 @@ type Event struct {
 	Legion string    `json:"legion"`
 	Daemon string    `json:"daemon"`
 	Epoch  uint64    `json:"epoch"`
-	Count  uint64    `json:"count"` // number of failures that the event summarizes
+	Count  uint64    `json:"count"` // for a daemon, the number of occurrences that the event summarizes
 	Detail string    `json:"detail"`
 
 	OldLord  string        `json:"old_lord"`

@@ -159,13 +159,13 @@ func TestRetriedRecordIsStoredOnce(t *testing.T) {
 func TestFloodEvictsOnlyItsOwnEvents(t *testing.T) {
 	r := started(t)
 	r.elect("quiet", "a")
-	r.must(Record(Event{Kind: DaemonFailed, Legion: "quiet", Daemon: "once", Time: origin}))
+	r.must(Record(Event{Kind: DaemonExited, Legion: "quiet", Daemon: "once", Time: origin}))
 	for range 600 {
 		epoch := r.elect("web", "a")
 		r.publish()
-		r.must(Record(Event{Kind: DaemonFailed, Legion: "web", Daemon: "looping", Time: origin}), lord.Release("web", epoch, 1, lord.Failed))
+		r.must(Record(Event{Kind: DaemonExited, Legion: "web", Daemon: "looping", Time: origin}), lord.Release("web", epoch, 1, lord.Failed))
 	}
-	got := []int{r.count(LordChanged, "quiet"), r.count(LordChanged, "web"), r.count(DaemonFailed, "quiet"), r.count(DaemonFailed, "web"), r.count(Started, "")}
+	got := []int{r.count(LordChanged, "quiet"), r.count(LordChanged, "web"), r.count(DaemonExited, "quiet"), r.count(DaemonExited, "web"), r.count(Started, "")}
 	if want := []int{1, 499, 1, 149, 1}; !slices.Equal(got, want) {
 		t.Errorf("retained %v, want %v", got, want)
 	}
@@ -185,7 +185,7 @@ func script(r *replica, step func()) {
 			r.must(SetMember(Member{ID: "b", Name: "n2", Incarnation: 2}, r.now()), RemoveMember("a", r.now()))
 		},
 		func() {
-			r.must(Record(Event{Kind: DaemonFailed, Token: 1, Time: r.now(), Node: "n2", Daemon: "d", Count: 2, Detail: "x\xff"}))
+			r.must(Record(Event{Kind: DaemonExited, Token: 1, Time: r.now(), Node: "n2", Daemon: "d", Count: 2, Detail: "x\xff"}))
 		},
 		func() { r.must(Pause(1)) },
 	} {
@@ -238,7 +238,7 @@ func TestSnapshotWithoutHistoryIsThatOfLeases(t *testing.T) {
 func TestFullHistoryFitsInSnapshotAndStartCommand(t *testing.T) {
 	r, long := started(t), strings.Repeat("x", 300)
 	for i := range 160 {
-		for _, kind := range []Kind{Leave, NodeUp, DaemonFailed, Drain} {
+		for _, kind := range []Kind{Leave, NodeUp, DaemonExited, Drain} {
 			r.must(Record(Event{Kind: kind, Time: origin, Node: fmt.Sprint(i, long), Legion: long, Daemon: long, Detail: long}))
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"regexp"
 	"slices"
@@ -24,6 +25,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // Deps holds the dependencies of a Manager.
@@ -86,6 +88,17 @@ func (s *Manager) Publish(e report.Event) {
 			a.raise(e)
 		}
 	}
+}
+
+// HandleEvent raises the alarms that subscribe to an event that a feature has published. It does not block.
+func (s *Manager) HandleEvent(e host.Event) {
+	if e.Text == "" {
+		return
+	}
+	tags := map[string]string{"legion": e.Legion, "daemon": e.Daemon}
+	maps.DeleteFunc(tags, func(_, value string) bool { return value == "" })
+	maps.Copy(tags, e.Tags)
+	s.Publish(report.Event{Kind: e.Kind, Text: e.Text, Key: e.Key, Tags: tags})
 }
 
 // ErrUnknown is returned, wrapped, for an alarm name that is not configured.

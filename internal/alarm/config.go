@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/suggest"
 )
 
 // Config holds the alarm options.
@@ -59,39 +62,32 @@ func ParseHook(text string) (LegionHook, error) {
 	return LegionHook{Alarm: name, Text: message}, nil
 }
 
-// The kinds of events that alarms can subscribe to.
+// The kinds of events that this package and package monitor detect.
 const (
-	Panic           = "panic"            // a request handler panicked
-	ServerError     = "5xx"              // a response had a 5xx status
-	Deadline        = "deadline"         // a request exceeded its deadline
-	DaemonCrash     = "daemon-crash"     // a daemon exited unexpectedly
-	DaemonCrashLoop = "daemon-crashloop" // a daemon is crashing repeatedly
-	QuorumLost      = "quorum-lost"      // a Raft group cannot commit
-	HealthProblem   = "health-problem"   // cohort status reports a new problem
-	HealthCleared   = "health-cleared"   // such a problem has ended
-	Backlog         = "backlog"          // a listen queue is full
-	UpstreamDown    = "upstream-down"    // an upstream server does not respond
-	Lord            = "lord"             // this node became lord
-	Unlord          = "unlord"           // this node stopped being lord
-	NodeJoined      = "node-joined"      // another node became reachable
-	NodeLeft        = "node-left"        // another node became unreachable
+	Panic        = "panic"         // a request handler panicked
+	ServerError  = "5xx"           // a response had a 5xx status
+	Deadline     = "deadline"      // a request exceeded its deadline
+	Backlog      = "backlog"       // a listen queue is full
+	UpstreamDown = "upstream-down" // an upstream server does not respond
+	Lord         = "lord"          // this node became lord
+	Unlord       = "unlord"        // this node stopped being lord
 )
 
 // ErrorKinds returns the event kinds that are errors. Error trackers subscribe to them by default.
 func ErrorKinds() []string {
-	return []string{Panic, ServerError, Deadline, DaemonCrash, DaemonCrashLoop, QuorumLost, HealthProblem}
+	return []string{Panic, ServerError, Deadline, health.DaemonExited, health.DaemonCrashLoop, string(clusterhealth.NoQuorum), clusterhealth.ProblemDetected}
 }
 
-// Kinds returns all event kinds.
+// Kinds returns the event kinds that an alarm can subscribe to.
 func Kinds() []string {
-	return append(ErrorKinds(), HealthCleared, Backlog, UpstreamDown, Lord, Unlord, NodeJoined, NodeLeft)
+	return append(ErrorKinds(), clusterhealth.ProblemCleared, health.DaemonUnhealthy, Backlog, UpstreamDown, Lord, Unlord, string(clusterhealth.NodeDown), clusterhealth.NodeUp)
 }
 
 func levelOf(kind string) report.Level {
 	switch {
 	case slices.Contains(ErrorKinds(), kind):
 		return report.Error
-	case kind == Lord, kind == NodeJoined, kind == HealthCleared:
+	case kind == Lord, kind == clusterhealth.NodeUp, kind == clusterhealth.ProblemCleared:
 		return report.Info
 	}
 	return report.Warning
@@ -111,10 +107,22 @@ func ParseKinds(list string) ([]string, error) {
 		case slices.Contains(Kinds(), word):
 			kinds = append(kinds, word)
 		default:
+			if similar := similarKinds(word); len(similar) > 0 {
+				return nil, fmt.Errorf("unknown event %q; did you mean %s?", word, strings.Join(similar, " or "))
+			}
 			return nil, fmt.Errorf("unknown event %q; expected %s, errors, all or none", word, strings.Join(Kinds(), ", "))
 		}
 	}
 	return slices.DeleteFunc(Kinds(), func(k string) bool { return !slices.Contains(kinds, k) }), nil
+}
+
+// similarKinds returns the kind that name is a misspelling of, or else the kinds that contain its first word.
+func similarKinds(name string) []string {
+	if near, ok := suggest.Nearest(name, Kinds(), 2); ok {
+		return []string{near}
+	}
+	first, _, _ := strings.Cut(name, "-")
+	return slices.DeleteFunc(Kinds(), func(k string) bool { return !slices.Contains(strings.Split(k, "-"), first) })
 }
 
 // Spec is the parsed definition of one alarm.

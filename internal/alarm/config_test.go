@@ -74,8 +74,8 @@ func TestParseKinds(t *testing.T) {
 		"lord":              "lord",
 		"unlord, lord,lord": "lord unlord",
 		"none":              "",
-		"errors,lord":       "panic 5xx deadline daemon-crash daemon-crashloop quorum-lost health-problem lord",
-		"all":               "panic 5xx deadline daemon-crash daemon-crashloop quorum-lost health-problem health-cleared backlog upstream-down lord unlord node-joined node-left",
+		"errors,lord":       "panic 5xx deadline daemon-exited daemon-crashloop no-quorum health-problem lord",
+		"all":               "panic 5xx deadline daemon-exited daemon-crashloop no-quorum health-problem health-cleared daemon-unhealthy backlog upstream-down lord unlord node-down node-up",
 	} {
 		if got, err := ParseKinds(list); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("ParseKinds(%q) = %q, %v, want %s", list, got, err, want)
@@ -83,6 +83,19 @@ func TestParseKinds(t *testing.T) {
 	}
 	if _, err := ParseKinds("lord,king"); err == nil || !strings.Contains(err.Error(), `unknown event "king"`) {
 		t.Errorf("ParseKinds(king) = %v", err)
+	}
+}
+
+func TestParseKindsSuggestsSimilarKinds(t *testing.T) {
+	for name, want := range map[string]string{
+		"daemon-crashlop": "daemon-crashloop",
+		"daemon-crash":    "daemon-exited or daemon-crashloop or daemon-unhealthy",
+		"quorum-lost":     "no-quorum",
+		"node-left":       "node-down or node-up",
+	} {
+		if _, err := ParseKinds(name); err == nil || !strings.HasSuffix(err.Error(), "did you mean "+want+"?") {
+			t.Errorf("ParseKinds(%q) = %v, want the suggestion %s", name, err, want)
+		}
 	}
 }
 

@@ -67,7 +67,7 @@ func TestDeduplicatorLimitsRateAndMemory(t *testing.T) {
 
 // A flood of client-triggered events leaves budget and queue capacity for other events.
 func TestClientEventsDoNotStarveOthers(t *testing.T) {
-	lost := report.Event{Kind: QuorumLost, Text: "quorum lost"}
+	lost := report.Event{Kind: "no-quorum", Text: "quorum lost"}
 	for name, event := range map[string]func(n int) report.Event{
 		"requests": func(n int) report.Event {
 			return report.Event{Kind: "rule", Text: fmt.Sprint("at host ", n), Request: &report.Request{}}

@@ -311,11 +311,11 @@ func (a *assessment) spare(name string, working []observed, quorum int) int {
 // checkDaemons reports the failing daemons of o, except those that have already made their legion unhealthy.
 func (a *assessment) checkDaemons(o observed) {
 	for _, d := range o.reportWithin(silentAfter).Daemons {
-		if d.Failure == "" || slices.ContainsFunc(a.problems, func(p api.Problem) bool { return Kind(p.Kind) == LegionUnhealthy && p.Subject == d.Legion }) {
+		if d.Fault == "" || slices.ContainsFunc(a.problems, func(p api.Problem) bool { return Kind(p.Kind) == LegionUnhealthy && p.Subject == d.Legion }) {
 			continue
 		}
 		a.add(o, Problem{
-			Kind: DaemonFailing, Subject: d.Name, Cause: fmt.Sprintf("daemon %s on %s is failing: %s", d.Name, o.Name, d.Failure),
+			Kind: d.Fault, Subject: d.Name, Cause: fmt.Sprintf("daemon %s on %s is failing: %s", d.Name, o.Name, d.Failure),
 			Remedy: fmt.Sprintf("read its output with `cohort logs %s`, and fix the daemon or what it depends on", d.Name),
 		})
 	}

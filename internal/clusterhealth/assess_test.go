@@ -109,11 +109,13 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 		}, "unavailable 0, no-lord n1, node-down n2"},
 		{"a crash loop on the lord", 3, func(n []observed) {
 			eachLegion(n, func(l *Legion) { l.Unhealthy = "daemon app: 3 failed runs in a row" })
-			n[2].report.Daemons[0].Failure = "3 failed runs in a row"
+			n[2].report.Daemons[0].Fault, n[2].report.Daemons[0].Failure = DaemonCrashLoop, "3 failed runs in a row"
 		}, "unavailable 1, legion-unhealthy n3"},
 		{"a former lord is held down", 3, func(n []observed) { eachLegion(n, func(l *Legion) { l.Members[1].HeldDown = true }) }, "degraded 1, standby-unhealthy n2"},
 		{"a check fails on a standby", 3, func(n []observed) { eachLegion(n, func(l *Legion) { l.Members[0].CheckError = "exit status 1" }) }, "degraded 1, standby-unhealthy n1"},
-		{"a failing daemon of no legion", 3, func(n []observed) { n[1].report.Daemons = []Daemon{{Name: "own", Failure: "it exits"}} }, "degraded 1, daemon-failing n2"},
+		{"a failing daemon of no legion", 3, func(n []observed) {
+			n[1].report.Daemons = []Daemon{{Name: "own", Fault: DaemonCrashLoop, Failure: "it exits"}}
+		}, "degraded 1, daemon-crashloop n2"},
 		{"a problem of a newer version, seen twice", 3, func(n []observed) {
 			n[1].report.Problems = []Problem{{Kind: "future", Cause: "c", Remedy: "r"}}
 			n[2].report.Problems = []Problem{{Kind: "future", Node: "n2", Cause: "c", Remedy: "r"}}
@@ -182,27 +184,6 @@ func TestAssessDescribesLegionOfOtherNodesAndRequiredNodes(t *testing.T) {
 	}
 }
 
-func TestDaemonRunsFailure(t *testing.T) {
-	for _, tt := range []struct {
-		runs    DaemonRuns
-		failing bool
-	}{
-		{DaemonRuns{Uptime: time.Hour}, false},
-		{DaemonRuns{Exits: 1, LastError: "exit status 1"}, false},
-		{DaemonRuns{Exits: 3, LastError: "exit status 1"}, true},
-		{DaemonRuns{Exits: 3, LastError: "exit status 1", Uptime: time.Second}, true},
-		{DaemonRuns{Exits: 3, LastError: "exit status 1", Uptime: briefRun}, false},
-		{DaemonRuns{Exits: 9, LastError: "exit status 1", LastUptime: time.Hour}, false},
-		{DaemonRuns{Exits: 9}, false},
-		{DaemonRuns{Failed: true}, true},
-		{DaemonRuns{Unhealthy: "health check failed", Uptime: time.Hour}, true},
-	} {
-		if got := tt.runs.Failure(); (got != "") != tt.failing {
-			t.Errorf("Failure of %+v = %q, want failing = %t", tt.runs, got, tt.failing)
-		}
-	}
-}
-
 func TestReportFormatMatchesGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "report", Report{
 		Format: reportVersion, Version: "v1.0.0",
@@ -214,7 +195,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Unhealthy: "unhealthy",
 			Members: []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 		}},
-		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Failure: "failure", NotIsolated: "reason"}},
+		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Fault: DaemonCrashLoop, Failure: "failure", NotIsolated: "reason"}},
 		Problems: []Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},
 	})
 }

@@ -150,33 +150,3 @@ func (a *assessment) checkStandby(v legionView, o observed, m LegionMember) {
 	}
 	a.add(v.from, p)
 }
-
-const (
-	// crashLoopExits is the number of unplanned exits from which a brief run is evidence of a crash loop.
-	crashLoopExits = 3
-	// briefRun is the uptime that ends a crash loop.
-	briefRun = 10 * time.Second
-)
-
-// DaemonRuns is the recent history of a daemon.
-type DaemonRuns struct {
-	Unhealthy  string        // the verdict of the health monitor, which does not watch every daemon
-	Failed     bool          // its guardian has died
-	Exits      int           // unplanned exits
-	LastError  string        // how the last run ended; empty if it succeeded
-	LastUptime time.Duration // of the last run
-	Uptime     time.Duration // of the current run; 0 if there is none
-}
-
-// Failure returns the value of Daemon.Failure.
-func (r DaemonRuns) Failure() string {
-	switch {
-	case r.Unhealthy != "":
-		return r.Unhealthy
-	case r.Failed:
-		return "its guardian has died"
-	case r.LastError != "" && r.Exits >= crashLoopExits && r.LastUptime < briefRun && r.Uptime < briefRun:
-		return fmt.Sprintf("it has exited %d times, last after %s (%s)", r.Exits, r.LastUptime.Round(time.Millisecond), r.LastError)
-	}
-	return ""
-}

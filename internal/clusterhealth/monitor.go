@@ -9,13 +9,13 @@ package clusterhealth
 
 import (
 	"context"
-	"log/slog"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const (
@@ -36,17 +36,16 @@ type Deps struct {
 	Report   func() Report   // this node's observations, without Problems
 	Waiting  func() string   // what the formation of the cluster waits for; "" once there is a cluster
 	Send     func(id string, report []byte)
-	Stopping func() bool // whether the node is shutting down
-	Log      *slog.Logger
+	Stopping func() bool      // whether the node is shutting down
+	Publish  func(host.Event) // may block
 }
 
-// Monitor exchanges reports with the other nodes, and logs the problems of the cluster. Its methods are safe for
+// Monitor exchanges reports with the other nodes, and publishes the problems of the cluster. Its methods are safe for
 // concurrent use, unless they say otherwise.
 type Monitor struct {
-	deps      Deps
-	started   time.Time
-	sources   []func() []Problem
-	observers []func(api.Problem, bool)
+	deps    Deps
+	started time.Time
+	sources []func() []Problem
 
 	mu         sync.Mutex
 	peers      map[string]*peer     // by ID
@@ -89,11 +88,7 @@ func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 // function is called concurrently and must not block, even if the disk does.
 func (m *Monitor) AddSource(source func() []Problem) { m.sources = append(m.sources, source) }
 
-// OnChange adds a function that is called when a problem is logged as detected or as cleared. It must be called before
-// Run.
-func (m *Monitor) OnChange(f func(p api.Problem, active bool)) { m.observers = append(m.observers, f) }
-
-// Run sends reports and logs problems until ctx is canceled.
+// Run sends reports and publishes problems until ctx is canceled.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	everyInterval := func(f func()) {
 		tick := time.NewTicker(reportInterval)
@@ -109,7 +104,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { everyInterval(m.logChanges) }) // the log may be on a stalled disk, which must not stop the reports
+	wg.Go(func() { everyInterval(m.publishChanges) }) // the log may be on a stalled disk, which must not stop the reports
 	ready()
 	everyInterval(m.sendReport)
 	return nil
@@ -241,23 +236,15 @@ func (m *Monitor) track(present []api.Problem, now time.Time) {
 	}
 }
 
-// logChanges logs the problems that have appeared or cleared, and passes them to the observers.
-func (m *Monitor) logChanges() {
+// publishChanges publishes the problems that have appeared or cleared.
+func (m *Monitor) publishChanges() {
 	if m.deps.Stopping() {
 		return
 	}
-	for _, t := range m.settled(m.Current()) {
-		log := m.deps.Log.With("kind", t.Kind, "affected_node", t.Node)
-		if t.Subject != "" {
-			log = log.With("subject", t.Subject)
-		}
-		if t.logged {
-			log.Warn("health problem detected", "cause", t.Cause, "remedy", t.Remedy)
-		} else {
-			log.Info("health problem cleared", "duration", seconds(t.gone.Sub(t.Since)))
-		}
-		for _, f := range m.observers {
-			f(t.Problem, t.logged)
+	h := m.Current()
+	for _, t := range m.settled(h) {
+		for _, e := range t.events(h) {
+			m.deps.Publish(e)
 		}
 	}
 }
@@ -270,7 +257,7 @@ func (m *Monitor) settled(h api.Health) (changed []trackedProblem) {
 		return nil
 	}
 	for _, p := range h.Problems {
-		if t := m.tracked[keyOf(p)]; t != nil && !t.logged && time.Since(t.Since) >= settleTime {
+		if t := m.tracked[keyOf(p)]; t != nil && !t.logged && time.Since(t.Since) >= settleTime && confirmed(p, h) {
 			t.logged = true
 			changed = append(changed, *t)
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // runMonitor runs the Monitor of n1, which is the only voter, until the end of the test. The peer n2 is a client
@@ -26,7 +27,7 @@ func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, 
 			return members
 		},
 		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
-		Send: func(string, []byte) { sent.Add(1) }, Stopping: func() bool { return false }, Log: slog.New(slog.DiscardHandler),
+		Send: func(string, []byte) { sent.Add(1) }, Stopping: func() bool { return false }, Publish: func(host.Event) {},
 	}, nil)
 	setUp(m)
 	var wg sync.WaitGroup
@@ -50,7 +51,7 @@ func TestMonitorAnnouncesLastingProblemOnce(t *testing.T) {
 		var present atomic.Bool
 		changes := make(chan bool, 10)
 		m, _ := runMonitor(t, false, func(m *Monitor) {
-			m.OnChange(func(_ api.Problem, active bool) { changes <- active })
+			m.deps.Publish = func(e host.Event) { changes <- e.Kind == ProblemDetected }
 			m.AddSource(func() []Problem {
 				if present.Load() {
 					return []Problem{{Kind: DiskSlow}}
@@ -97,7 +98,9 @@ func (l blockedLog) Write(b []byte) (int, error) {
 
 func TestMonitorKeepsReportingWhileLogIsBlocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, sent := runMonitor(t, true, func(m *Monitor) { m.deps.Log = slog.New(slog.NewTextHandler(blockedLog{t.Context}, nil)) })
+		m, sent := runMonitor(t, true, func(m *Monitor) {
+			m.deps.Publish = host.LogEvents(slog.New(slog.NewTextHandler(blockedLog{t.Context}, nil)))
+		})
 		time.Sleep(time.Minute)
 		if h := m.Current(); h.State != api.Degraded || sent.Load() < 60 {
 			t.Errorf("sent %d reports in a minute with health %s, want 60 and a problem", sent.Load(), brief(h))

@@ -3,6 +3,8 @@ package clusterhealth
 import (
 	"maps"
 	"slices"
+
+	"github.com/cohortd/cohort/internal/health"
 )
 
 // Problem is a fault that a node observes. Kind, Node and Subject identify it; Cause may change while it lasts.
@@ -58,5 +60,14 @@ var (
 	NoLord              = define("no-lord", Interrupts)
 	LegionUnhealthy     = define("legion-unhealthy", Interrupts)
 	StandbyUnhealthy    = define("standby-unhealthy", Degrades)
-	DaemonFailing       = define("daemon-failing", Degrades)
 )
+
+// The faults of a daemon, which package health detects.
+var (
+	DaemonCrashLoop = define(health.DaemonCrashLoop, Degrades)
+	DaemonUnhealthy = define(health.DaemonUnhealthy, Degrades)
+)
+
+// StateDiffers means that two replicas hold different state at the same log index. It does not disable a node, because
+// without a majority it is unknown which one is wrong, and with a majority that node stops.
+var StateDiffers = define("state-differs", Degrades)

@@ -74,7 +74,8 @@ type Daemon struct {
 	State    string `json:"state"`
 	Health   string `json:"health,omitempty"`
 	Restarts int    `json:"restarts,omitempty"`
-	Failure  string `json:"failure,omitempty"` // why it provides no service; empty if it does, or is starting
+	Fault    Kind   `json:"fault,omitempty"`   // DaemonCrashLoop, DaemonUnhealthy or empty
+	Failure  string `json:"failure,omitempty"` // describes Fault
 
 	NotIsolated string `json:"not_isolated,omitempty"` // why a legion's daemon runs outside a PID namespace
 }

@@ -21,7 +21,6 @@ func toAPI(e history.Event) api.Event {
 // describe returns one line of text for an operator.
 func describe(e history.Event) string {
 	text := e.Node
-	daemon := e.Daemon + " on " + e.Node
 	switch e.Kind {
 	case history.LordChanged:
 		text = fmt.Sprintf("%s: %s, epoch %d, cause %s", e.Legion, e.Node, e.Epoch, e.Cause)
@@ -40,12 +39,12 @@ func describe(e history.Event) string {
 		text = e.Legion + ": " + e.Node
 	case history.Started:
 		return e.Detail
-	case history.DaemonFailed:
-		if text = daemon; e.Count > 1 {
-			text += fmt.Sprintf(", %d times", e.Count)
-		}
-	case history.DaemonUnhealthy:
-		text = daemon
+	}
+	if e.Daemon != "" {
+		text = e.Daemon + " on " + e.Node
+	}
+	if e.Count > 1 {
+		text += fmt.Sprintf(", %d times", e.Count)
 	}
 	if e.Detail != "" {
 		text += " (" + e.Detail + ")"

@@ -9,10 +9,6 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 )
 
-// downAfter is how long a member must not have answered the raft leader before it is recorded as down. Gossip alone is
-// no evidence: it loses running nodes during a reload, and when the leader's own UDP traffic is blocked.
-const downAfter = 5 * time.Second
-
 func (s *Service) dueMembers() (all []command) {
 	recorded, members := s.History.Members(), s.Node.Members()
 	for _, m := range memberUpdates(recorded, members) {
@@ -34,7 +30,7 @@ func memberUpdates(recorded map[string]history.Member, members []Member) (out []
 		switch {
 		case m.Alive:
 			next.Down, next.Incarnation = false, m.Incarnation
-		case m.Silent >= downAfter:
+		case m.Down:
 			next.Down = true
 		}
 		if next != old {

@@ -19,6 +19,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const (
@@ -52,8 +53,8 @@ type Group interface {
 type Member struct {
 	ID, Name    string // Name is empty if it is unknown
 	Voter       bool
-	Alive       bool          // according to gossip
-	Silent      time.Duration // how long it has not answered this node as raft leader; 0 on other nodes
+	Alive       bool // according to gossip
+	Down        bool // according to package clusterhealth
 	Incarnation uint64
 	Compatible  bool // the node's version can apply the commands of the history
 }
@@ -65,12 +66,11 @@ type Node interface {
 	Outdated() bool
 	// Name returns the name of the node with the given ID, or "" if it is unknown.
 	Name(id string) string
-	Daemons() []Daemon
 	// Upgrading reports whether the node is stopping for an upgrade or reload, which keeps the queue.
 	Upgrading() bool
 }
 
-// Service records and lists events. Set the exported fields before calling any method other than Record.
+// Service records and lists events. Set the exported fields before calling any method other than HandleEvent.
 type Service struct {
 	Self    string // name of this node
 	File    string // holds a copy of the events; empty for none
@@ -79,11 +79,11 @@ type Service struct {
 	History *history.StateMachine
 	Log     *slog.Logger
 
-	mu    sync.Mutex
-	queue []history.Event
+	mu        sync.Mutex
+	queue     []history.Event
+	summaries summarizer
 
 	// Used only by Run.
-	daemons       daemonWatcher
 	savedSeq      uint64 // of the last event in File
 	outdatedSince time.Time
 	term          uint64 // in which this node last set the clock as leader
@@ -91,14 +91,33 @@ type Service struct {
 	vacantSince   map[history.Change]time.Time
 }
 
-// Record queues an event until it can be committed. It never blocks. Time and Node default to now and this node.
-func (s *Service) Record(e history.Event) {
-	if e.Time.IsZero() {
-		e.Time = time.Now()
+// HandleEvent queues an event that is meant for the history, until it can be committed. It never blocks.
+func (s *Service) HandleEvent(published host.Event) {
+	if !published.Record {
+		return
 	}
-	e.Node, e.Token = cmp.Or(e.Node, s.Self), rand.Uint64()|1
+	e := history.Event{
+		Time: time.Now(), Kind: history.Kind(published.Kind), Node: cmp.Or(published.Node, s.Self), Legion: published.Legion, Daemon: published.Daemon,
+		Epoch: published.Epoch, Detail: published.Detail,
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if e.Daemon == "" {
+		s.enqueue(e)
+		return
+	}
+	if s.summaries == nil {
+		s.summaries = summarizer{}
+	}
+	s.summaries.add(e)
+	for _, due := range s.summaries.take(e.Time, false) {
+		s.enqueue(due)
+	}
+}
+
+// enqueue adds e to the queue. s.mu must be held.
+func (s *Service) enqueue(e history.Event) {
+	e.Token = rand.Uint64() | 1
 	if len(s.queue) >= maxQueue { // drop the oldest daemon event, or else the oldest of all
 		i := max(slices.IndexFunc(s.queue, func(e history.Event) bool { return e.Daemon != "" }), 0)
 		s.queue = slices.Delete(s.queue, i, i+1)
@@ -113,8 +132,8 @@ func (s *Service) Queued() []history.Event {
 	return slices.Clone(s.queue)
 }
 
-// Resume continues with the queue of the previous binary. It must be called before Record and Run.
-func (s *Service) Resume(queue []history.Event) { s.queue, s.daemons.resumed = queue, true }
+// Resume continues with the queue of the previous binary. It must be called before HandleEvent and Run.
+func (s *Service) Resume(queue []history.Event) { s.queue = queue }
 
 var errNotRecording = errors.New("the event history is not recording until all nodes are upgraded")
 
@@ -151,14 +170,14 @@ func (s *Service) Explain(ctx context.Context, x history.Explanation) error {
 func (s *Service) Run(ctx context.Context, ready func()) error {
 	ready()
 	var wg sync.WaitGroup
-	wg.Go(func() { poll(ctx, func() { s.watchDaemons(false) }) }) // continues while a commit waits for a quorum
+	wg.Go(func() { poll(ctx, func() { s.queueSummaries(false) }) }) // continues while a commit waits for a quorum
 	wg.Go(func() {
 		s.savedSeq = lastSeq(s.savedEvents())
 		poll(ctx, func() { s.save(ctx) })
 	})
 	poll(ctx, func() { s.commit(ctx, commitTimeout) })
 	wg.Wait()
-	s.watchDaemons(true)
+	s.queueSummaries(true)
 	if !s.Node.Upgrading() {
 		s.commit(context.WithoutCancel(ctx), flushTimeout)
 		s.save(ctx)
@@ -179,9 +198,12 @@ func poll(ctx context.Context, f func()) {
 	}
 }
 
-func (s *Service) watchDaemons(final bool) {
-	for _, e := range s.daemons.observe(time.Now(), s.Node.Daemons(), final) {
-		s.Record(e)
+// queueSummaries queues the summaries that are due, or all of them.
+func (s *Service) queueSummaries(all bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, e := range s.summaries.take(time.Now(), all) {
+		s.enqueue(e)
 	}
 }
 

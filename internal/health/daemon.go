@@ -26,6 +26,7 @@ type daemonRecord struct {
 	Epoch      uint64 `json:"epoch"`
 	FailedRuns int    `json:"failed_runs"` // consecutive
 	Problem    string `json:"problem"`     // why the daemon is unhealthy; it persists across runs until one is healthy
+	Kind       string `json:"kind"`        // of Problem, if there is one: DaemonCrashLoop or DaemonUnhealthy
 
 	// The current or latest run.
 	Started    time.Time `json:"started"` // identifies the run
@@ -34,24 +35,31 @@ type daemonRecord struct {
 	WasHealthy bool      `json:"was_healthy"`
 	Counted    bool      `json:"counted"` // it is already included in FailedRuns
 
-	exitsSeen int // Status.UnplannedExits at the last observation; both restart at zero after an upgrade
+	exitsSeen    int  // Status.UnplannedExits at the last observation; both restart at zero after an upgrade
+	guardianDied bool // at the last observation
 
 	downSince time.Time // of the first unplanned exit after which there were only brief runs; zero if there is none
 	downError string    // set while the daemon awaits its restart, once downAfter has passed
 }
 
-// observe applies the daemon's status. c is nil if the daemon has no check.
-func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) {
+// observe applies the daemon's status, and returns the number of new unplanned exits. c is nil if the daemon has no
+// check.
+func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) (exits int) {
 	if s.UnplannedExits < d.exitsSeen { // the guardian was replaced
 		d.exitsSeen = 0
 	}
 	for ; d.exitsSeen < s.UnplannedExits; d.exitsSeen++ {
 		d.recordExit(s, c)
+		exits++
 	}
+	if s.State == daemons.Failed && !d.guardianDied {
+		exits++
+	}
+	d.guardianDied = s.State == daemons.Failed
 	d.observeDowntime(s, now)
 	d.Running = s.State == daemons.Running
 	if !d.Running {
-		return
+		return exits
 	}
 	if !s.Since.Equal(d.Started) {
 		d.Started, d.Check, d.WasHealthy, d.Counted = s.Since, tracker{}, false, false
@@ -65,6 +73,19 @@ func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) {
 	if now.Sub(s.Since) >= stableUptime && (c == nil || d.Check.State == Healthy) {
 		d.FailedRuns, d.Problem = 0, ""
 	}
+	return exits
+}
+
+// fault returns the kind and the description of what is wrong with the daemon, or empty strings. The death of its
+// guardian is a fault, but not a Problem: it ends a lordship in any case, and must not cause a hold-down.
+func (d *daemonRecord) fault() (kind, text string) {
+	switch {
+	case d.Problem != "":
+		return d.Kind, d.Problem
+	case d.guardianDied:
+		return DaemonUnhealthy, guardianDied
+	}
+	return "", ""
 }
 
 // observeDowntime detects a daemon that stays down, even if its exits are not failed runs. A restart by cohort does not
@@ -99,7 +120,7 @@ func (d *daemonRecord) recordExit(s daemons.Status, c *Check) {
 
 func (d *daemonRecord) recordFailedRun(cause string) {
 	if d.FailedRuns++; d.FailedRuns >= crashLoopRuns {
-		d.Problem = fmt.Sprintf("%d failed runs in a row (%s)", d.FailedRuns, cause)
+		d.Kind, d.Problem = DaemonCrashLoop, fmt.Sprintf("%d failed runs in a row (%s)", d.FailedRuns, cause)
 	}
 }
 
@@ -112,7 +133,7 @@ func (d *daemonRecord) recordProbe(c Check, now time.Time, err error) (changed b
 	case d.Check.State == Healthy:
 		d.WasHealthy, d.Problem = true, ""
 	case d.WasHealthy:
-		d.Problem = "health check failed: " + d.Check.Error
+		d.Kind, d.Problem = DaemonUnhealthy, "health check failed: "+d.Check.Error
 	case !d.Counted:
 		d.Counted = true
 		d.recordFailedRun("never became healthy: " + d.Check.Error)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/legion"
 )
 
 const (
@@ -27,11 +29,13 @@ type Deps struct {
 	Daemons       func() []daemons.Status            // the daemons on this node
 	Restart       func(daemons.Status) error         // restarts a daemon without waiting for it
 	WouldFailOver func(legion string) bool           // whether unhealthy daemons would cause a handover now
+	Publish       func(host.Event)
 	Log           *slog.Logger
 }
 
-// Monitor tracks the health of the machine, of the legions' daemons, and of the other daemons that have a check. It
-// restarts daemons that fail their check. Its methods are safe for concurrent use.
+// Monitor tracks the health of the machine and of its daemons. It alone decides that a daemon has exited, is in a crash
+// loop or is unhealthy, and publishes these facts. It restarts daemons that fail their check. Its methods are safe for
+// concurrent use.
 type Monitor struct {
 	deps Deps
 
@@ -52,6 +56,10 @@ type watchedDaemon struct {
 	record       daemonRecord
 	probes       schedule
 	restartedRun time.Time // daemonRecord.Started of the last run whose restart was requested
+
+	status    daemons.Status // at the last observation
+	exitedAt  time.Time      // when the last unplanned exit was observed
+	published string         // the kind of the fault that was last published; empty if it has ended
 }
 
 type machineCheck struct {
@@ -81,9 +89,8 @@ func NewMonitor(all []daemons.Daemon, checks []Check, previous *Snapshot, deps D
 		if i := slices.IndexFunc(checks, func(c Check) bool { return c.Daemon == d.Name }); i >= 0 {
 			w.check = &checks[i]
 		}
-		if w.check != nil || w.legion != "" {
-			m.daemons = append(m.daemons, w)
-		}
+		w.published, _ = w.record.fault()
+		m.daemons = append(m.daemons, w)
 	}
 	for _, c := range checks {
 		if c.Daemon != "" {
@@ -129,15 +136,20 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 		all := m.deps.Daemons()
 		for _, w := range m.daemons {
 			status := newestStatus(all, w.name)
-			m.observe(ctx, &probes, w, status)
-			m.restartIfUnhealthy(w, status)
+			m.observe(w, status)
+			if ctx.Err() == nil {
+				m.probeDaemon(ctx, &probes, w)
+				m.restartIfUnhealthy(w, status)
+			}
+		}
+		if ctx.Err() != nil { // after a last observation, so that an exit that stops the node is published
+			return nil
 		}
 		for _, mc := range m.machine {
 			m.probeMachine(ctx, &probes, mc)
 		}
 		select {
 		case <-ctx.Done():
-			return nil
 		case <-tick.C:
 		}
 	}
@@ -153,28 +165,37 @@ func newestStatus(all []daemons.Status, name string) (newest daemons.Status) {
 	return newest
 }
 
-// observe applies the status of a daemon to its record, and starts or cancels its probe.
-func (m *Monitor) observe(ctx context.Context, probes *sync.WaitGroup, w *watchedDaemon, s daemons.Status) {
+// observe applies the status of a daemon to its record, and publishes the changes. It does so before the record can be
+// replaced, so the failover that a fault causes cannot suppress its event.
+func (m *Monitor) observe(w *watchedDaemon, s daemons.Status) {
+	now := time.Now()
 	m.mu.Lock()
+	events := w.faultEvents() // from the result of a probe
 	if s.Epoch != w.record.Epoch {
-		w.record = daemonRecord{Epoch: s.Epoch}
+		w.record, w.published = daemonRecord{Epoch: s.Epoch}, ""
 	}
-	before := w.record
-	w.record.observe(s, w.check, time.Now())
-	after := w.record
-	if !after.Running || !after.Started.Equal(before.Started) {
+	w.status = s
+	started := w.record.Started
+	for range w.record.observe(s, w.check, now) {
+		events = append(events, w.exitEvent(now))
+	}
+	events = append(events, w.faultEvents()...)
+	if !w.record.Running || !w.record.Started.Equal(started) {
 		w.probes.reset()
 	}
-	if after.Running && w.check != nil {
+	m.mu.Unlock()
+	for _, e := range events {
+		m.deps.Publish(e)
+	}
+}
+
+func (m *Monitor) probeDaemon(ctx context.Context, probes *sync.WaitGroup, w *watchedDaemon) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if w.record.Running && w.check != nil {
 		m.probeIfDue(ctx, probes, &w.probes, *w.check, func(now time.Time, err error) bool {
 			return w.record.recordProbe(*w.check, now, err)
 		})
-	}
-	m.mu.Unlock()
-	if after.Problem != "" && after.FailedRuns > before.FailedRuns {
-		m.deps.Log.Warn("daemon is unhealthy", "daemon", w.name, "failed_runs", after.FailedRuns, "exit", s.LastExit)
-	} else if after.Problem == "" && before.Problem != "" {
-		m.deps.Log.Info("daemon is no longer unhealthy", "daemon", w.name)
 	}
 }
 
@@ -259,6 +280,7 @@ func (m *Monitor) restartIfUnhealthy(w *watchedDaemon, s daemons.Status) {
 // DaemonReport is the health of one daemon.
 type DaemonReport struct {
 	State      State  // empty if the daemon is not monitored
+	Fault      string // DaemonCrashLoop, DaemonUnhealthy or empty
 	Error      string // why it is not Healthy, if known
 	FailedRuns int    // consecutive
 }
@@ -269,7 +291,11 @@ func (m *Monitor) Daemon(name string, epoch uint64) DaemonReport {
 	defer m.mu.Unlock()
 	for _, w := range m.daemons {
 		if w.name == name {
-			return w.report(epoch)
+			r := w.report(epoch)
+			if r.Fault != "" {
+				r.State = Unhealthy
+			}
+			return r
 		}
 	}
 	return DaemonReport{}
@@ -280,8 +306,8 @@ func (w *watchedDaemon) report(epoch uint64) DaemonReport {
 		return DaemonReport{State: Starting}
 	}
 	r := DaemonReport{State: w.record.state(), FailedRuns: w.record.FailedRuns}
-	if r.State != Healthy {
-		r.Error = cmp.Or(w.record.Problem, w.record.downError, w.record.Check.Error)
+	if r.Fault, r.Error = w.record.fault(); r.State != Healthy {
+		r.Error = cmp.Or(r.Error, w.record.downError, w.record.Check.Error)
 	}
 	if r.State == Unhealthy && w.record.Running && w.check == nil {
 		r.Error += fmt.Sprintf("; running now, and counts as healthy after %.0f s", stableUptime.Seconds())
@@ -329,6 +355,18 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 				out.Reason = "daemon " + w.name + ": " + r.Error
 			}
 		}
+	}
+	return out
+}
+
+// Health returns r as a legion announces it.
+func (r LegionReport) Health() legion.Health {
+	out := legion.Health{CheckFailing: r.CheckFailing, Reason: r.Reason}
+	switch {
+	case r.Daemons == Starting, r.Retrying:
+		out.Daemons = legion.DaemonsStarting
+	case r.Daemons == Unhealthy:
+		out.Daemons = legion.DaemonsFailed
 	}
 	return out
 }

@@ -5,12 +5,14 @@ import (
 	"encoding/json"
 	"errors"
 	"log/slog"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -57,6 +59,7 @@ type fixture struct {
 	hang     bool
 	failOver bool
 	restarts []time.Time
+	events   []host.Event
 }
 
 func runFixture(t *testing.T, test func(f *fixture), checks ...Check) {
@@ -77,6 +80,7 @@ func (f *fixture) with(do func()) {
 func (f *fixture) start(previous *Snapshot) {
 	m := NewMonitor([]daemons.Daemon{{Name: "d", Legion: "l"}}, f.checks, previous, Deps{
 		Log:           slog.New(slog.DiscardHandler),
+		Publish:       func(e host.Event) { f.with(func() { f.events = append(f.events, e) }) },
 		Daemons:       func() (all []daemons.Status) { f.with(func() { all = append(all, f.status) }); return all },
 		WouldFailOver: func(string) (yes bool) { f.with(func() { yes = f.failOver }); return yes },
 		Restart: func(daemons.Status) error {
@@ -320,11 +324,95 @@ func TestStartPeriodOfMachineCheckProtectsOnlyALord(t *testing.T) {
 	}, defaultCheck("", "l"))
 }
 
+// wantEvents checks the kinds of the events since the last call. An exclamation mark follows those that raise an alarm.
+func (f *fixture) wantEvents(want string) {
+	f.t.Helper()
+	time.Sleep(pollInterval)
+	synctest.Wait()
+	var got []string
+	f.with(func() {
+		for _, e := range f.events {
+			got = append(got, e.Kind+map[bool]string{true: "!"}[e.Text != ""])
+		}
+		f.events = nil
+	})
+	if strings.Join(got, " ") != want {
+		f.t.Fatalf("events = %q, want %q", got, want)
+	}
+}
+
+func TestCrashLoopIsPublishedOnceWhenTheLegionSeesIt(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.exitAfter(0, "exit status 1")
+		f.exitAfter(0, "exit status 1")
+		f.wantEvents("daemon-exited! daemon-exited")
+		f.want(0, Healthy, 2, 0)
+		f.exitAfter(0, "exit status 1")
+		f.want(0, Unhealthy, 3, 0)
+		f.wantEvents("daemon-exited daemon-crashloop!")
+		f.exitAfter(0, "exit status 1")
+		f.wantEvents("daemon-exited")
+		f.reload()
+		f.wantEvents("")
+		if r := f.monitor.Daemon("d", 1); r.Fault != DaemonCrashLoop {
+			f.t.Errorf("after a reload: %+v", r)
+		}
+		f.exitAfter(2*stableUptime, "exit status 1")
+		f.wantEvents("daemon-recovered daemon-exited!")
+	})
+}
+
+func TestReloadDoesNotRepeatUnhealthyDaemon(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.want(3*time.Second, Healthy, 0, 0)
+		f.with(func() { f.result, f.failOver = errRefused, true })
+		f.want(6*time.Second, Unhealthy, 0, 0)
+		f.wantEvents("daemon-unhealthy!")
+		f.reload()
+		f.wantEvents("")
+	}, defaultCheck("d", ""))
+}
+
+func TestDeathOfGuardianIsAFaultButCausesNoHoldDown(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.with(func() { f.status.State = daemons.Failed })
+		f.want(time.Second, Starting, 0, 0)
+		f.wantEvents("daemon-exited! daemon-unhealthy!")
+		if r := f.monitor.Daemon("d", 1); r.Fault != DaemonUnhealthy || r.Error != guardianDied {
+			f.t.Errorf("got %+v", r)
+		}
+	})
+}
+
+func TestExitJustBeforeShutdownIsPublished(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		synctest.Wait()
+		f.with(func() {
+			f.status.State, f.status.LastExit, f.status.UnplannedExits = daemons.Backoff, "exit status 1", 1
+		})
+		f.stop()
+		f.wantEvents("daemon-exited!")
+	})
+}
+
+func TestOnlyPlainExitReasonsAreRecorded(t *testing.T) {
+	for exit, want := range map[string]string{
+		"signal: killed":                        "signal: killed",
+		"exec serve --token=hunter2: not found": "see the node's log",
+		"exit status 1\nhunter2":                "see the node's log",
+	} {
+		w := watchedDaemon{status: daemons.Status{LastExit: exit, LastLines: []string{"a", "b", "c", "d"}}}
+		if e := w.exitEvent(time.Unix(1e9, 0)); e.Detail != want || e.Tags["output_3"] != "d" {
+			t.Errorf("event for %q = %+v, want the detail %q and the last line of output", exit, e, want)
+		}
+	}
+}
+
 func TestSnapshotFormatMatchesGolden(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	check := tracker{Target: "tcp:127.0.0.1:1", State: Unhealthy, Since: at, Passed: true, Successes: 1, Failures: 2, Error: "refused"}
 	testenv.GoldenJSON(t, "snapshot", Snapshot{
 		Version: snapshotVersion, Machine: map[string][]tracker{"l": {check}},
-		Daemons: map[string]daemonRecord{"d": {Epoch: 3, FailedRuns: 4, Problem: "problem", Started: at, Running: true, Check: check, WasHealthy: true, Counted: true}},
+		Daemons: map[string]daemonRecord{"d": {Epoch: 3, FailedRuns: 4, Problem: "problem", Kind: DaemonCrashLoop, Started: at, Running: true, Check: check, WasHealthy: true, Counted: true}},
 	})
 }

@@ -17,7 +17,7 @@ type Host struct {
 
 	// Counters and metrics; see counters.go.
 
-	// Events; see events.go.
+	subscribers []func(Event) // see events.go
 
 	// Handoff state; see state.go.
 }

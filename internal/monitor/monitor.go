@@ -1,6 +1,6 @@
-// Package monitor polls the state of a node and turns changes into alarm events: a lost quorum, nodes that join or leave,
-// lord changes, daemon crashes, full listen queues and failed upstreams. Because it polls, the observed components need
-// not know about alarms.
+// Package monitor polls the legions, the gateway and the metrics of a node. It publishes events for this node's lordships,
+// full listen queues and failed upstreams, and raises the alarms of legion hooks and metric thresholds. Daemons are
+// judged by package health, and nodes and the quorum by package clusterhealth.
 package monitor
 
 import (
@@ -11,40 +11,40 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/alarm/report"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/stats"
+	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/router"
 )
 
 const (
-	pollInterval        = time.Second
-	quorumLostPolls     = 10 // polls without a leader before quorum-lost; normal elections are much shorter
-	crashLoopExits      = 5  // exits of a daemon that count as a crash loop
-	crashLoopResetPolls = 60 // polls without an exit that reset that count
-	upgradeGracePolls   = 10 // polls after an upgrade during which peers are being rediscovered
+	pollInterval      = time.Second
+	upgradeGracePolls = 10 // polls after an upgrade during which peers are being rediscovered
 )
 
-// Source is the node that a Monitor observes.
-type Source interface {
-	// Snapshot returns the current state of the node.
-	Snapshot() Snapshot
-	// CheckThresholds compares the node's metrics with the alarm-metric thresholds and raises their alarms.
-	CheckThresholds(now time.Time, t *alarm.ThresholdMonitor)
-	// Upgrading reports whether the node is stopping for an in-place upgrade rather than for good.
-	Upgrading() bool
-}
-
-// Monitor raises alarms for changes in the state of a node. Set all fields before calling Run.
+// Monitor reports changes in the state of a node. Set all fields before calling Run.
 type Monitor struct {
-	Config  alarm.Config
-	Source  Source
-	Alarms  *alarm.Manager
-	Resumed bool // the node has just been upgraded in place
-	Log     *slog.Logger
+	Self     string // ID of this node
+	Legions  []*legion.Legion
+	Gated    func(legion string) bool // whether the legion also takes part in uWSGI's election
+	Gateway  *gateway.Gateway
+	Listen   []string // the addresses of the gateway, in the order of its configuration
+	Handlers *gateway.Handlers
+	Stats    func() stats.Snapshot
+	Router   *router.Router
+
+	Config    alarm.Config
+	Alarms    *alarm.Manager
+	Publish   func(host.Event)
+	Resumed   bool        // the node has just been upgraded in place
+	Upgrading func() bool // whether the node is stopping for an in-place upgrade rather than for good
+	Log       *slog.Logger
 }
 
-// Run polls the source once per second and raises alarms for the changes, until ctx is done. It polls a last time
+// Run polls the node once per second and raises alarms for the changes, until ctx is done. It polls a last time
 // before it returns. Start it before the legions and stop it after them, so that a shutdown raises the unlord alarm.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	l := &changeDetector{resumed: m.Resumed}
@@ -58,11 +58,11 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 	for {
 		select {
 		case now := <-tick.C:
-			m.raise(l.changes(m.Source.Snapshot()))
-			m.Source.CheckThresholds(now, thresholds)
+			m.raise(l.changes(m.snapshot()))
+			m.checkThresholds(now, thresholds)
 		case <-ctx.Done():
-			m.raise(l.changes(m.Source.Snapshot()))
-			if !m.Source.Upgrading() {
+			m.raise(l.changes(m.snapshot()))
+			if !m.Upgrading() {
 				m.raise([]stateChange{{hook: "death"}})
 			}
 			return nil
@@ -74,7 +74,7 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 func (m *Monitor) raise(all []stateChange) {
 	for _, c := range all {
 		if c.event.Kind != "" {
-			m.Alarms.Publish(c.event)
+			m.Publish(c.event)
 		}
 		for _, h := range m.Config.Hooks {
 			switch {
@@ -90,12 +90,67 @@ func (m *Monitor) raise(all []stateChange) {
 
 // Snapshot is the state of a node at one poll.
 type Snapshot struct {
-	HasLeader     map[string]bool   // by raft group name
-	Nodes         map[string]string // names of the other reachable nodes, by ID
 	Legions       map[string]LegionSnapshot
-	Daemons       []daemons.Status
 	FullQueues    map[string]gateway.AcceptQueue // listen queues that are full, by address
 	DownUpstreams map[string]bool                // addresses of the upstreams that are down
+}
+
+func (m *Monitor) snapshot() Snapshot {
+	s := Snapshot{Legions: map[string]LegionSnapshot{}, FullQueues: map[string]gateway.AcceptQueue{}, DownUpstreams: map[string]bool{}}
+	for i, q := range m.Gateway.AcceptQueues() {
+		if q.Max > 0 && q.Waiting >= q.Max {
+			s.FullQueues[m.Listen[i]] = q
+		}
+	}
+	for _, u := range m.Handlers.Upstreams() {
+		if !u.Up {
+			s.DownUpstreams[u.Address] = true
+		}
+	}
+	for _, l := range m.Legions {
+		counts, view := l.Stats(), l.View()
+		ls := LegionSnapshot{Gained: counts.Gained, Lost: counts.Lost, Epoch: view.Epoch, Quorate: view.Quorate(), Members: map[string]string{}}
+		for _, member := range view.Members {
+			if member.ID != m.Self && member.Alive && member.Fresh {
+				ls.Members[member.ID] = member.Name
+			}
+		}
+		if m.Gated(l.Name()) {
+			ls.Quorate = view.Gate.Quorate
+		}
+		for _, member := range view.Gate.Members {
+			ls.Members[member.ID] = member.Name
+		}
+		s.Legions[l.Name()] = ls
+	}
+	return s
+}
+
+// checkThresholds raises the alarms of alarm-metric. A shared metric is checked on one node only, so that it raises one
+// alarm.
+func (m *Monitor) checkThresholds(now time.Time, t *alarm.ThresholdMonitor) {
+	if len(t.Thresholds) == 0 {
+		return
+	}
+	snapshot := m.Stats()
+	values := snapshot.MetricValues()
+	for _, metric := range snapshot.Metrics {
+		if !metric.Exported {
+			delete(values, metric.Name)
+		}
+	}
+	value := func(metric string) (int64, bool) {
+		v, ok := values[metric]
+		return v, ok
+	}
+	raise := func(name string, e report.Event) {
+		m.Alarms.Raise(name, e) //nolint:errcheck // the name was validated with the configuration
+	}
+	t.Check(now, value, raise, func(name string, to int64) {
+		if metric, ok := m.Router.Metrics().Metric(name); ok {
+			metric.Change(router.MetricSet, to)
+		}
+	})
 }
 
 // LegionSnapshot is the state of one legion at one poll.
@@ -108,43 +163,22 @@ type LegionSnapshot struct {
 
 // stateChange is one difference between two snapshots.
 type stateChange struct {
-	event        report.Event // not published if its Kind is empty
-	legion, hook string       // the legion hook to fire; an empty legion means all legions
+	event        host.Event // not published if its Kind is empty
+	legion, hook string     // the legion hook to fire; an empty legion means all legions
 }
 
 // changeDetector compares consecutive snapshots. It has no clock and measures time in polls.
 type changeDetector struct {
-	resumed bool // after an upgrade, earlier daemon exits are not reported again
+	resumed bool // the node has just been upgraded in place
 
-	polls           int
-	last            Snapshot
-	leaderlessPolls map[string]int // by raft group: polls since it last had a leader
-	joined          map[string]bool
-	daemons         map[string]exitHistory
-}
-
-// exitHistory tracks the exits of one daemon, to detect crash loops.
-type exitHistory struct {
-	seen       int // total exits at the last poll
-	recent     int
-	quietPolls int // polls since the last exit
+	polls  int
+	last   Snapshot
+	joined map[string]bool
 }
 
 func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
 	l.polls++
-	all = append(all, l.quorumChanges(now)...)
 	all = append(all, l.legionChanges(now)...)
-	for _, id := range slices.Sorted(maps.Keys(now.Nodes)) {
-		if _, was := l.last.Nodes[id]; !was && !l.inUpgradeGrace() {
-			all = append(all, stateChange{event: newEvent(alarm.NodeJoined, "node %s joined", now.Nodes[id])})
-		}
-	}
-	for _, id := range slices.Sorted(maps.Keys(l.last.Nodes)) {
-		if _, is := now.Nodes[id]; !is {
-			all = append(all, stateChange{event: newEvent(alarm.NodeLeft, "node %s is unreachable", l.last.Nodes[id])})
-		}
-	}
-	all = append(all, l.daemonExits(now)...)
 	for _, addr := range slices.Sorted(maps.Keys(now.FullQueues)) {
 		if _, was := l.last.FullQueues[addr]; !was {
 			q := now.FullQueues[addr]
@@ -164,28 +198,8 @@ func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
 // rediscovered.
 func (l *changeDetector) inUpgradeGrace() bool { return l.resumed && l.polls <= upgradeGracePolls }
 
-func newEvent(kind, format string, args ...any) report.Event {
-	return report.Event{Kind: kind, Text: fmt.Sprintf(format, args...)}
-}
-
-func (l *changeDetector) quorumChanges(now Snapshot) (all []stateChange) {
-	leaderless := map[string]int{}
-	for _, group := range slices.Sorted(maps.Keys(now.HasLeader)) {
-		before, known := l.leaderlessPolls[group]
-		switch {
-		case now.HasLeader[group]:
-			leaderless[group] = 0
-		case !known: // the group never had a leader: the cluster is still forming
-			continue
-		default:
-			leaderless[group] = before + 1
-		}
-		if leaderless[group] == quorumLostPolls {
-			all = append(all, stateChange{event: newEvent(alarm.QuorumLost, "the %s group has no leader: more than half of its voters must run and reach each other; `cohort status` shows the remedy", group)})
-		}
-	}
-	l.leaderlessPolls = leaderless
-	return all
+func newEvent(kind, format string, args ...any) host.Event {
+	return host.Event{Kind: kind, Text: fmt.Sprintf(format, args...)}
 }
 
 func (l *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
@@ -223,53 +237,4 @@ func (l *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
 		}
 	}
 	return all
-}
-
-// daemonExits reports daemons that have exited unexpectedly. A daemon in a crash loop is reported once as such, and
-// then not again until it has run for crashLoopResetPolls.
-func (l *changeDetector) daemonExits(now Snapshot) (all []stateChange) {
-	next := map[string]exitHistory{}
-	for _, d := range now.Daemons {
-		key := fmt.Sprint(d.Legion, "/", d.Epoch, "/", d.Name)
-		count := d.Restarts
-		if d.State == daemons.Backoff || d.State == daemons.Failed {
-			count++
-		}
-		e, known := l.daemons[key]
-		if !known && l.resumed {
-			e.seen = count
-		}
-		added := count - e.seen
-		e.seen = count
-		if added <= 0 {
-			if e.quietPolls++; e.quietPolls >= crashLoopResetPolls {
-				e.recent = 0
-			}
-			next[key] = e
-			continue
-		}
-		before := e.recent
-		e.recent, e.quietPolls = e.recent+added, 0
-		next[key] = e
-		kind, text := alarm.DaemonCrash, fmt.Sprintf("daemon %s exited: %s", d.Name, d.LastExit)
-		if e.recent >= crashLoopExits {
-			kind, text = alarm.DaemonCrashLoop, fmt.Sprintf("daemon %s is in a crash loop; last exit: %s", d.Name, d.LastExit)
-		}
-		if before < crashLoopExits {
-			all = append(all, stateChange{event: daemonEvent(kind, text, d)})
-		}
-	}
-	l.daemons = next
-	return all
-}
-
-func daemonEvent(kind, text string, d daemons.Status) report.Event {
-	e := report.Event{Kind: kind, Text: text, Tags: map[string]string{"daemon": d.Name}}
-	if d.Legion != "" {
-		e.Tags["legion"] = d.Legion
-	}
-	for i, line := range d.LastLines[max(len(d.LastLines)-3, 0):] {
-		e.Tags[fmt.Sprintf("output_%d", i+1)] = line
-	}
-	return e
 }

@@ -14,7 +14,7 @@ import (
 
 // Event is an occurrence that an alarm reports.
 type Event struct {
-	Kind     string // such as "panic", "5xx" or "daemon-crash"
+	Kind     string // such as "panic", "5xx" or "daemon-exited"
 	Text     string // one-sentence description
 	Verbatim bool   // Text was supplied by the user, so Line adds no request details
 	Level    Level

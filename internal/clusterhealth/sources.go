@@ -1,0 +1,117 @@
+package clusterhealth
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/legion"
+)
+
+// This file derives reports and problems from the packages that cannot import this one.
+
+// GroupReport describes this node's replica of a raft group. running returns how many of the voters appear to run.
+func GroupReport(name string, g *cachefsm.Group, running func(voters []string) int) Group {
+	s := g.Signals()
+	out := Group{Name: name, Term: s.Term, Leader: s.Leader, Voters: s.Voters, SyncLatency: s.Disk.SyncLatency}
+	out.MajorityRunning = running(s.Voters) > len(s.Voters)/2
+	if s.Disk.Stalled {
+		out.SyncStalled = s.Disk.SyncAge
+	}
+	for _, f := range s.Followers {
+		out.Followers = append(out.Followers, Follower{ID: f.ID, Lag: f.Lag, LastContact: f.LastContact, Stalled: f.Stalled})
+	}
+	return out
+}
+
+// LegionReport describes this node's view of a legion. lord is the ID of its lord, or empty. The caller sets Reason.
+func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion {
+	out := Legion{Name: name, Lord: lord, Epoch: epoch, Quorum: v.Quorum, Unhealthy: v.Unhealthy()}
+	if external, ok := v.ExternalLord(); ok && lord == "" {
+		out.ExternalLord = external.Name
+	}
+	for _, m := range v.Members {
+		if m.Alive && m.Fresh {
+			member := LegionMember{ID: m.ID, Ineligible: m.Arbiter() || m.Draining || m.Suspended, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown}
+			if m.Health.CheckFailing {
+				member.CheckError = cmp.Or(m.Health.Reason, "a legion-check fails")
+			}
+			out.Members = append(out.Members, member)
+		}
+	}
+	return out
+}
+
+// DaemonReport describes a daemon on this node.
+func DaemonReport(d daemons.Status, h health.DaemonReport) Daemon {
+	out := Daemon{Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, State: d.State.String(), Health: string(h.State), Restarts: d.Restarts, NotIsolated: d.NotIsolated}
+	if h.Fault != "" {
+		out.Fault, out.Failure = Kind(h.Fault), h.Error
+	}
+	return out
+}
+
+// RebuildRequired means that a node has left the cluster because its data cannot be trusted.
+var RebuildRequired = define("rebuild-required", DisablesNode)
+
+// RebuildSource returns the source of RebuildRequired. If groups give different causes for a node, the last one counts.
+func RebuildSource(nodeName func(id string) string, groups ...*cachefsm.Group) func() []Problem {
+	return func() (problems []Problem) {
+		causes := map[string]string{}
+		for _, g := range groups {
+			maps.Copy(causes, g.AwaitingRebuild())
+		}
+		for _, id := range slices.Sorted(maps.Keys(causes)) {
+			problems = append(problems, Problem{
+				Kind: RebuildRequired, Node: nodeName(id), Cause: nodeName(id) + " must be rebuilt: " + causes[id],
+				Remedy: "move the node's data directory away and start it again; see docs/recovery.md",
+			})
+		}
+		return problems
+	}
+}
+
+// LegionSecretSource returns the source of LegionSecretMismatch. self is the name of this node.
+func LegionSecretSource(self string, c *legion.SecretChecker) func() []Problem {
+	return func() (problems []Problem) {
+		for _, name := range slices.Sorted(maps.Keys(c.Keys)) {
+			different, same := c.Result(name)
+			problems = append(problems, PeerFault{Kind: LegionSecretMismatch, Legion: name, Self: self, Peers: different, Working: same}.Problems()...)
+		}
+		return problems
+	}
+}
+
+// PeerSource returns the source of wrong cluster secrets and blocked protocols.
+func PeerSource(c *cluster.Cluster) func() []Problem {
+	return func() (problems []Problem) {
+		self, faults, working := c.Self(), c.PeerFaults(), 0
+		for _, m := range c.Members() {
+			if m.Alive && m.ID != self.ID && !slices.ContainsFunc(faults, func(f cluster.PeerFault) bool { return f.Addr == m.Addr }) {
+				working++
+			}
+		}
+		for _, k := range []struct {
+			fault   cluster.FaultKind
+			problem Kind
+		}{
+			{cluster.SecretMismatch, ClusterSecretMismatch},
+			{cluster.UDPBlocked, UDPBlocked},
+			{cluster.TCPBlocked, TCPBlocked},
+			{cluster.InboundTCPFault, TCPBlocked},
+		} {
+			f := PeerFault{Kind: k.problem, Self: self.Name, Working: working, Inbound: k.fault == cluster.InboundTCPFault}
+			for _, fault := range faults {
+				if fault.Kind == k.fault {
+					f.Peers = append(f.Peers, cmp.Or(fault.Name, fault.Addr))
+				}
+			}
+			problems = append(problems, f.Problems()...)
+		}
+		return problems
+	}
+}
