@@ -44,6 +44,8 @@ func (n *Node) registerAPI() {
 	h := n.host
 	h.AddStatus(n.fillStatus)
 	n.limiter.Register(h)
+	n.handlers.Register(h)
+	n.mules.register(h)
 	n.caches.Register(h)
 	n.daemonService.Register(h)
 	n.members.Register(h)

@@ -7,20 +7,21 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
 const healthFrame cluster.FrameKind = 35
 
-// healthReporter supplies the cluster health monitor with the state of the node, and carries the monitor's state across
-// an upgrade. Its methods must not wait for the disk or for a raft group.
+// healthReporter supplies the cluster health monitor with the state of the node. Its methods must not wait for
+// the disk or for a raft group.
 type healthReporter struct{ n *Node }
 
 func newClusterHealth(n *Node) *clusterhealth.Monitor {
 	r := healthReporter{n}
-	var previous *clusterhealth.Snapshot
-	if h := n.deps.Handoff; h != nil {
-		previous = cmp.Or(h.ClusterHealth, &clusterhealth.Snapshot{})
+	previous, _ := host.State(n.host, "cluster_health", func() *clusterhealth.Snapshot { return n.clusterHealth.Snapshot() })
+	if n.deps.Handoff != nil {
+		previous = cmp.Or(previous, &clusterhealth.Snapshot{})
 	}
 	return clusterhealth.NewMonitor(clusterhealth.Deps{
 		Members: r.members, Report: r.report, Waiting: func() string { return n.bootstrap.WaitReason() },
@@ -33,11 +34,6 @@ func (r healthReporter) resume(*upgrade.Handoff) error {
 	if r.n.cluster != nil {
 		r.n.cluster.Handle(healthFrame, r.n.clusterHealth.HandleReport)
 	}
-	return nil
-}
-
-func (r healthReporter) export(h *upgrade.Handoff) error {
-	h.ClusterHealth = r.n.clusterHealth.Snapshot()
 	return nil
 }
 

@@ -45,9 +45,6 @@ func (cs *cronService) resume(*upgrade.Handoff) error {
 
 func (cs *cronService) keep() { cs.scheduler.StopScheduling() }
 
-// export has nothing to do: the run history is stored in the data directory.
-func (cs *cronService) export(*upgrade.Handoff) error { return nil }
-
 // inheritedRuns counts the runs of j that a previous binary started and that are still running. A reload may have changed
 // the job's command or its derived name, so either one identifies it.
 func (cs *cronService) inheritedRuns(j cron.Job) (count int) {

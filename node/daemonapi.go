@@ -22,26 +22,17 @@ func newDaemonService(n *Node) *daemonsvc.Service {
 	for _, d := range n.cfg.Daemons {
 		s.Configured = append(s.Configured, d.Name)
 	}
-	if h := n.deps.Handoff; h != nil {
-		maps.DeleteFunc(h.Output, func(name string, _ daemonsvc.Tail) bool { return !slices.Contains(s.Configured, name) })
-		s.Output.Restore(h.Output)
-		h.Output = nil
-	}
+	s.RegisterState(n.host)
 	return s
 }
 
-// daemonHost adapts the node to daemonsvc.Node, and carries the daemons' output across an upgrade.
+// daemonHost adapts the node to daemonsvc.Node.
 type daemonHost struct{ n *Node }
 
 func (d daemonHost) resume(*upgrade.Handoff) error {
 	if d.n.cluster != nil {
 		d.n.cluster.Handle(daemonsFrame, d.n.daemonService.HandlePeer)
 	}
-	return nil
-}
-
-func (d daemonHost) export(h *upgrade.Handoff) error {
-	h.Output = d.n.daemonService.Output.Export()
 	return nil
 }
 

@@ -17,25 +17,18 @@ import (
 // historyProtocol is the first cluster protocol version that replicates the event history.
 const historyProtocol = 5
 
-// eventHost adapts the node to events.Node, and carries the uncommitted events across an upgrade.
+// eventHost adapts the node to events.Node.
 type eventHost struct{ n *Node }
 
-func (e eventHost) resume(h *upgrade.Handoff) error {
-	n := e.n
+func (n *Node) openEvents() {
 	n.events.Group, n.events.History = n.control, n.history
 	if !n.deps.Memory {
 		n.events.File = filepath.Join(n.cfg.Data, "events")
 	}
-	if h != nil {
-		n.events.Resume(h.Events)
+	n.events.RegisterState(n.host)
+	if h := n.upgrader.resumed; h != nil {
 		n.host.Publish(resumeEvent(h, n.deps.Version))
 	}
-	return nil
-}
-
-func (e eventHost) export(h *upgrade.Handoff) error {
-	h.Events = e.n.events.Queued()
-	return nil
 }
 
 // resumeEvent describes the reload or upgrade that produced h.

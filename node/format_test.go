@@ -6,7 +6,12 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/daemonsvc"
+	"github.com/cohortd/cohort/internal/gateway/subscription"
 	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/internal/touch"
 )
 
 // Nodes send api.CronRun to each other, so it is a cluster format as well as an admin API type.
@@ -58,4 +63,36 @@ func sampleCounters[S any](t *testing.T, counters func(S) map[string]uint64) map
 		t.Errorf("%T has %d uint64 fields but %d counters", stats, fields, len(got))
 	}
 	return got
+}
+
+// The packages health, uwsgilegion and limiter have the golden files of their own state.
+func TestHandoffStateFormatsMatchGolden(t *testing.T) {
+	problem := api.Problem{
+		Kind: "disk-slow", Severity: api.Degraded, Node: "node-b", Subject: "control", Cause: "cause", Remedy: "remedy",
+		Since: time.Unix(1, 0).UTC(), ReportedBy: []string{"node-b"},
+	}
+	testenv.GoldenJSON(t, "state-cluster-health", &clusterhealth.Snapshot{
+		Version: 1, Logged: []api.Problem{problem},
+		Health: api.Health{
+			State: api.Degraded, FailureTolerance: 1, Problems: []api.Problem{problem},
+			Nodes: []api.NodeHealth{{
+				Name: "node-a", ID: "id-a", Address: "192.0.2.1:4000", Self: true, Role: "voter", State: api.NodeOK, Version: "v1.0.0",
+				Draining: true, LastContact: new(time.Second), RequiredFor: []string{"legion web"},
+				Groups: []api.ReplicaHealth{{Group: "control", Leader: true, Lag: new(uint64(1)), LastContact: new(time.Second), SyncLatency: new(time.Millisecond)}},
+			}},
+			Legions: []api.LegionHealth{{
+				Name: "web", Lord: "node-a", Epoch: 7, Members: []string{"node-a"}, Quorum: 1, FailureTolerance: 1, Notice: "notice",
+				Candidates: []string{"node-a"},
+				Daemons:    []api.DaemonHealth{{Name: "app", State: "running", Health: "healthy", Restarts: 1}},
+			}},
+		},
+	})
+	testenv.GoldenJSON(t, "state-events", []history.Event{{
+		Seq: 1, Token: 2, Time: time.Unix(3, 0).UTC(), Kind: history.Drain, Node: "node-a", Legion: "web", Daemon: "worker", Epoch: 4, Count: 5,
+		Detail: "detail", OldLord: "node-b", OldEpoch: 6, Cause: history.Crash, Gap: 7,
+	}})
+	testenv.GoldenJSON(t, "state-touch", map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}})
+	testenv.GoldenJSON(t, "state-mule-messages", map[string][][]byte{"mailer": {[]byte("message")}})
+	testenv.GoldenJSON(t, "state-daemon-output", map[string]daemonsvc.Tail{"web": {Lines: []daemonsvc.Line{{Time: 41, Stream: "stdout", Text: "up"}}, Dropped: 40}})
+	testenv.GoldenJSON(t, "state-subscriptions", []subscription.Server{{Host: "example.org", Address: "192.0.2.3:3031", Weight: 27, Modifier1: 28, Modifier2: 29}})
 }

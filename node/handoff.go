@@ -11,14 +11,26 @@ import (
 	"github.com/cohortd/cohort/legion"
 )
 
-// statefulComponent is a component that is built when the node opens and whose state survives an in-place upgrade. To add
-// one, implement this interface, give it fields in upgrade.Handoff, and list it in Node.statefulComponents.
+// statefulComponent is a component that is built when the node opens, and that may pass descriptors, leases or guardians
+// to the new binary in an in-place upgrade. Plain state needs no such type: a feature registers it with [host.State].
 //
-// An upgrade calls dupFiles (see fileHolder) and keep (see keeper) while the node is still running, stops all components,
-// and then calls export. The new binary calls resume before it starts any component.
+// An upgrade calls dupFiles (see fileHolder) and keep (see resourceKeeper) while the node is still running, stops all
+// components, and then calls export (see exporter). The new binary calls resume before it starts any component.
 type statefulComponent interface {
 	// resume builds the component from the state in h, and takes ownership of its files. h is nil on a cold start.
 	resume(h *upgrade.Handoff) error
+}
+
+// buildStep is a statefulComponent that uses no field of the handoff.
+type buildStep func()
+
+func (f buildStep) resume(*upgrade.Handoff) error {
+	f()
+	return nil
+}
+
+// exporter is a statefulComponent that has fields in the handoff.
+type exporter interface {
 	// export stores the state of the stopped component in h.
 	export(h *upgrade.Handoff) error
 }
@@ -43,8 +55,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		identityState{n},
 		clusterState{n},
 		raftState{n},
-		limiterState{n},
-		eventHost{n},
+		buildStep(n.openEvents),
 		n.adminServer,
 		n.apiServer, // before the gateway, which takes all remaining sockets
 		n.forwards,  // likewise
@@ -52,8 +63,8 @@ func (n *Node) statefulComponents() []statefulComponent {
 		memberHost{n: n},
 		supervisorState{n},
 		gatewayState{n},
-		n.mules, n.jobs, n.touches, n.crons,
-		n.health,
+		n.mules, n.jobs, buildStep(n.touches.open), n.crons,
+		buildStep(n.health.open),
 		healthReporter{n},
 		gateState{n},
 		legionState{n},
@@ -91,11 +102,14 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 	h.Reload = u.reload
 	h.SetNext(next, n.cfg.FileContents)
 	for _, c := range n.statefulComponents() {
-		if err := c.export(h); err != nil {
-			h.Close()
-			return nil, err
+		if c, ok := c.(exporter); ok {
+			if err := c.export(h); err != nil {
+				h.Close()
+				return nil, err
+			}
 		}
 	}
+	n.host.Export(h, n.log)
 	h.StopFinished = n.deps.Clock.Now()
 	return h, nil
 }
@@ -238,13 +252,12 @@ func (s supervisorState) export(h *upgrade.Handoff) error {
 	return exportGuardians(&h.Guardians, s.n.supervisor.Handoffs())
 }
 
-// gatewayState carries the listening sockets and the subscribed upstreams across an upgrade.
+// gatewayState carries the listening sockets across an upgrade.
 type gatewayState struct{ n *Node }
 
 func (s gatewayState) resume(h *upgrade.Handoff) error {
 	if h != nil {
 		s.n.gateway.AdoptSockets(h.TakeSockets())
-		s.n.handlers.RestoreSubscribers(h.Subscribed)
 	}
 	return nil
 }
@@ -257,7 +270,6 @@ func (s gatewayState) export(h *upgrade.Handoff) error {
 			return fmt.Errorf("hand over listener %s: %w", addr, err)
 		}
 	}
-	h.Subscribed = s.n.handlers.Subscribers()
 	return nil
 }
 

@@ -5,7 +5,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/health"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // healthService connects the health monitor to the daemons and the legions, and carries its state across an upgrade.
@@ -14,16 +14,13 @@ type healthService struct {
 	monitor *health.Monitor
 }
 
-func (s *healthService) resume(h *upgrade.Handoff) error {
+func (s *healthService) open() {
 	n := s.n
 	// Checks get their own runner, because an upgrade must stop them and because their output is logged only on failure.
 	runner := daemons.NewJobRunner(daemons.Spec{
 		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: health.CommandStopGrace},
 	}, n.deps.Binary, nil, slog.New(slog.DiscardHandler))
-	var previous *health.Snapshot
-	if h != nil {
-		previous = h.Health
-	}
+	previous, _ := host.State(n.host, "health", func() *health.Snapshot { return s.monitor.Snapshot() })
 	watched := n.cfg.Daemons
 	if n.deps.WorkloadStarter != nil { // a substitute for the guardians reports no daemons
 		watched = nil
@@ -34,12 +31,6 @@ func (s *healthService) resume(h *upgrade.Handoff) error {
 		Publish:       n.host.Publish,
 		Log:           n.log.With("component", "health"),
 	})
-	return nil
-}
-
-func (s *healthService) export(h *upgrade.Handoff) error {
-	h.Health = s.monitor.Snapshot()
-	return nil
 }
 
 // restart restarts a daemon, unless its epoch has ended.

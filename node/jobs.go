@@ -8,6 +8,7 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/alarm/report"
 	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/touch"
 	"github.com/cohortd/cohort/internal/upgrade"
 )
@@ -21,7 +22,7 @@ type jobService struct {
 }
 
 // resume builds the job runners and the file watcher, and attaches the jobs that the previous binary left running.
-func (js *jobService) resume(h *upgrade.Handoff) error {
+func (js *jobService) resume(*upgrade.Handoff) error {
 	n := js.n
 	common := daemons.Spec{
 		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: n.cfg.StopGrace},
@@ -35,10 +36,7 @@ func (js *jobService) resume(h *upgrade.Handoff) error {
 	if len(n.cfg.Touch.Files) == 0 {
 		return nil
 	}
-	var known map[string]touch.Stamp
-	if h != nil {
-		known = h.Touched
-	}
+	known, _ := host.State(n.host, "touch_commands", func() map[string]touch.Stamp { return js.watcher.Stamps() })
 	js.watcher = touch.New(n.cfg.Touch, js.runner.Run, known, n.log.With("component", "touch"))
 	return nil
 }
@@ -46,7 +44,6 @@ func (js *jobService) resume(h *upgrade.Handoff) error {
 func (js *jobService) keep() { js.runner.PrepareHandoff() }
 
 func (js *jobService) export(h *upgrade.Handoff) error {
-	exportStamps(h, js.watcher)
 	return exportGuardians(&h.Jobs, js.runner.Handoffs())
 }
 

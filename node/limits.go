@@ -7,7 +7,6 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/stats"
-	"github.com/cohortd/cohort/internal/upgrade"
 )
 
 // connectLimiter connects the limiter to the cache group and to the limiters of the other nodes.
@@ -19,32 +18,6 @@ func (n *Node) connectLimiter() {
 	}
 	n.limiter.TrustProxies(n.cfg.Router.TrustedProxies)
 	n.limiter.Connect(c)
-}
-
-// limiterState carries the counts of unavailable=local and the most refused keys across an upgrade. Losing them is
-// better than losing the node, so errors are only logged.
-type limiterState struct{ n *Node }
-
-func (s limiterState) resume(h *upgrade.Handoff) error {
-	if h == nil || h.Limiter == 0 {
-		return nil
-	}
-	f := upgrade.TakeFile(&h.Limiter, "limiter")
-	defer f.Close()
-	if err := s.n.limiter.Resume(f); err != nil {
-		s.n.log.Warn("failed to resume the limiter; local counts start from zero", "err", err)
-	}
-	return nil
-}
-
-func (s limiterState) export(h *upgrade.Handoff) (err error) {
-	if len(s.n.cfg.Limits) == 0 {
-		return nil
-	}
-	if h.Limiter, err = upgrade.TransferData("cohort-limiter", s.n.limiter.Export); err != nil {
-		s.n.log.Warn("failed to hand over the limiter; local counts start from zero", "err", err)
-	}
-	return nil
 }
 
 // limiterQuorum adapts the cache group to the limiter.

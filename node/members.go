@@ -44,8 +44,6 @@ func (h memberHost) resume(*upgrade.Handoff) error {
 	return nil
 }
 
-func (h memberHost) export(*upgrade.Handoff) error { return nil }
-
 func (h memberHost) ID() string                { return h.n.id.ID }
 func (h memberHost) Groups() []membersvc.Group { return []membersvc.Group{h.n.control, h.n.cache} }
 func (h memberHost) Status() api.Status        { return h.n.Status() }

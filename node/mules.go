@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/mule"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/router"
@@ -54,8 +55,7 @@ func newMuleService(processes []config.Mule, funcs []MuleFunc, upgrading func() 
 	return ms, nil
 }
 
-// resume binds the sockets of the mule processes. After an upgrade it reuses the inherited sockets and requeues the
-// pending messages.
+// resume binds the sockets of the mule processes. After an upgrade it reuses the inherited sockets.
 func (ms *muleService) resume(h *upgrade.Handoff) error {
 	if h == nil {
 		h = &upgrade.Handoff{}
@@ -70,7 +70,13 @@ func (ms *muleService) resume(h *upgrade.Handoff) error {
 	for name := range h.Mules { // mules that are no longer configured
 		h.TakeMule(name).Close()
 	}
-	for name, messages := range h.Messages {
+	return nil
+}
+
+// register requeues the pending messages of the previous binary.
+func (ms *muleService) register(h *host.Host) {
+	pending, _ := host.State(h, "mule_messages", ms.takeMessages)
+	for name, messages := range pending {
 		lost := len(messages)
 		if q := ms.queues[name]; q != nil {
 			for _, m := range messages {
@@ -83,8 +89,6 @@ func (ms *muleService) resume(h *upgrade.Handoff) error {
 			ms.log.Warn("mule messages dropped: the new configuration has no queue space for them", "mule", name, "messages", lost)
 		}
 	}
-	h.Messages = nil
-	return nil
 }
 
 func listenMule(path string, inherited *os.File) (*net.UnixListener, error) {
@@ -152,9 +156,9 @@ func (ms *muleService) dupFiles(h *upgrade.Handoff) error {
 // entirely.
 const maxHandoffMessageBytes = 64 << 20
 
-// export moves the pending messages into h. Messages beyond maxHandoffMessageBytes are dropped and logged.
-func (ms *muleService) export(h *upgrade.Handoff) error {
-	h.Messages = map[string][][]byte{}
+// takeMessages removes the pending messages, by mule. Messages beyond maxHandoffMessageBytes are dropped and logged.
+func (ms *muleService) takeMessages() map[string][][]byte {
+	pending := map[string][][]byte{}
 	size := 0
 	for name, q := range ms.queues {
 		lost := 0
@@ -164,13 +168,13 @@ func (ms *muleService) export(h *upgrade.Handoff) error {
 				continue
 			}
 			size += len(m)
-			h.Messages[name] = append(h.Messages[name], m)
+			pending[name] = append(pending[name], m)
 		}
 		if lost > 0 {
 			ms.log.Error("mule messages dropped: too many to hand over to the new binary", "mule", name, "messages", lost)
 		}
 	}
-	return nil
+	return pending
 }
 
 func (ms *muleService) close() {

@@ -3,8 +3,8 @@
 // decisions belong to the components.
 //
 // [New] builds whatever needs no I/O. [Node.Run] locks the data directory, builds the rest, starts the components in
-// dependency order, and stops them in reverse. Components whose state survives an in-place upgrade implement the
-// statefulComponent interface in handoff.go.
+// dependency order, and stops them in reverse. Components that pass descriptors, leases or guardians to a new binary
+// implement the statefulComponent interface in handoff.go.
 //
 // This package carries no compatibility promise: its API may change in any release. To embed a node, use the root
 // package, github.com/cohortd/cohort.
@@ -195,6 +195,9 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.host.Subscribe(n.events.HandleEvent)
 	n.host.Subscribe(n.alarms.HandleEvent)
 	n.host.Subscribe(host.LogEvents(n.log)) // last, because the log may block
+	if deps.Handoff != nil {
+		n.host.Inherit(deps.Handoff, n.log)
+	}
 	n.clusterHealth = newClusterHealth(n)
 	n.adminServer = &adminServer{dir: cfg.Data}
 	n.apiServer = &apiServer{n: n}
@@ -364,6 +367,9 @@ func (n *Node) open() (err error) {
 	n.openAdminServer()
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.SetCookieKey(n.keys.Derive("login cookies"))
+	}
+	if h := n.upgrader.resumed; h != nil {
+		h.DiscardState()
 	}
 	return nil
 }

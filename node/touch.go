@@ -3,15 +3,14 @@ package node
 import (
 	"context"
 	"errors"
-	"maps"
 	"path/filepath"
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/touch"
-	"github.com/cohortd/cohort/internal/upgrade"
 )
 
 // touchAction is a built-in reaction to a touched file. env holds the variables that an external command would receive.
@@ -24,9 +23,9 @@ type touchService struct {
 	watcher *touch.Watcher // nil if no such file is configured
 }
 
-// resume builds the watcher for all files that trigger a built-in action. The action names below are part of the keys
-// in upgrade.Handoff.Touched, so they must not change.
-func (ts *touchService) resume(h *upgrade.Handoff) error {
+// open builds the watcher for all files that trigger a built-in action. The action names below are part of the keys
+// in the handoff state, so they must not change.
+func (ts *touchService) open() {
 	n := ts.n
 	var cfg touch.Config
 	actions := map[string]touchAction{}
@@ -58,35 +57,15 @@ func (ts *touchService) resume(h *upgrade.Handoff) error {
 		}
 	}
 	if len(cfg.Files) == 0 {
-		return nil
+		return
 	}
-	var known map[string]touch.Stamp
-	if h != nil {
-		known = h.Touched
-	}
+	known, _ := host.State(n.host, "touch_actions", func() map[string]touch.Stamp { return ts.watcher.Stamps() })
 	dispatch := func(ctx context.Context, j daemons.Job) daemons.JobResult {
 		start := time.Now()
 		err := actions[j.Command](ctx, j.Env)
 		return daemons.JobResult{Err: err, Duration: time.Since(start)}
 	}
 	ts.watcher = touch.New(cfg, dispatch, known, n.log.With("component", "touch"))
-	return nil
-}
-
-func (ts *touchService) export(h *upgrade.Handoff) error {
-	exportStamps(h, ts.watcher)
-	return nil
-}
-
-// exportStamps adds the last seen state of the files that w watches to h, so that the new binary notices a touch that
-// happens during the upgrade. w may be nil.
-func exportStamps(h *upgrade.Handoff, w *touch.Watcher) {
-	if h.Touched == nil {
-		h.Touched = map[string]touch.Stamp{}
-	}
-	if w != nil {
-		maps.Copy(h.Touched, w.Stamps())
-	}
 }
 
 func (ts *touchService) reload(ctx context.Context, _ []string) error {

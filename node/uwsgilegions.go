@@ -17,7 +17,7 @@ import (
 // again; the election tolerates the datagrams that are lost meanwhile.
 type gateState struct{ n *Node }
 
-func (s gateState) resume(h *upgrade.Handoff) error {
+func (s gateState) resume(*upgrade.Handoff) error {
 	n := s.n
 	d := uwsgigate.Deps{Node: n.cfg.Node, Clock: n.deps.Clock, Log: n.log}
 	if n.deps.Network != nil {
@@ -30,10 +30,7 @@ func (s gateState) resume(h *upgrade.Handoff) error {
 	}
 	n.gates = map[string]*uwsgigate.Gate{}
 	for _, cfg := range n.cfg.UWSGILegions {
-		var previous *uwsgilegion.State
-		if h != nil {
-			previous = h.UWSGILegions[cfg.Legion]
-		}
+		previous, _ := host.State(n.host, "uwsgi_legion/"+cfg.Legion, func() *uwsgilegion.State { return n.gates[cfg.Legion].Export() })
 		g, err := uwsgigate.Open(cfg, d, previous)
 		if err != nil {
 			return err
@@ -47,14 +44,6 @@ func (s gateState) keep() {
 	for _, g := range s.n.gates {
 		g.Keep()
 	}
-}
-
-func (s gateState) export(h *upgrade.Handoff) error {
-	h.UWSGILegions = map[string]*uwsgilegion.State{}
-	for name, g := range s.n.gates {
-		h.UWSGILegions[name] = g.Export()
-	}
-	return nil
 }
 
 // connectGate adds uWSGI's election to the dependencies of the named legion, if the legion has an address.

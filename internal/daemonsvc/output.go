@@ -1,9 +1,12 @@
 package daemonsvc
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const (
@@ -102,3 +105,11 @@ func (o *Output) Export() map[string]Tail {
 
 // Restore takes ownership of the result of Export. Cursors from before the upgrade stay valid. Call it before Add.
 func (o *Output) Restore(tails map[string]Tail) { o.tails = tails }
+
+// RegisterState restores the previous binary's output of the configured daemons, and passes it on to the next one. It
+// must be called before any guardian is adopted, because guardians deliver new lines at once.
+func (s *Service) RegisterState(h *host.Host) {
+	tails, _ := host.State(h, "daemon_output", s.Output.Export)
+	maps.DeleteFunc(tails, func(name string, _ Tail) bool { return !slices.Contains(s.Configured, name) })
+	s.Output.Restore(tails)
+}

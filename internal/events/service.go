@@ -132,8 +132,11 @@ func (s *Service) Queued() []history.Event {
 	return slices.Clone(s.queue)
 }
 
-// Resume continues with the queue of the previous binary. It must be called before HandleEvent and Run.
-func (s *Service) Resume(queue []history.Event) { s.queue = queue }
+// RegisterState continues with the queue of the previous binary, and passes the queue on to the next one. It must be
+// called before HandleEvent and Run.
+func (s *Service) RegisterState(h *host.Host) {
+	s.queue, _ = host.State(h, "events", s.Queued)
+}
 
 var errNotRecording = errors.New("the event history is not recording until all nodes are upgraded")
 

@@ -19,7 +19,7 @@ type Host struct {
 
 	subscribers []func(Event) // see events.go
 
-	// Handoff state; see state.go.
+	states states // handoff state; see state.go
 }
 
 // New returns a host on which nothing is registered.

@@ -16,9 +16,9 @@ type handoffHeader struct {
 	Refused   map[string][]refusedSlot `json:"refused"` // by limit
 }
 
-// Export writes the state that only this node has and that must survive a reload: the counts of unavailable=local and
+// export writes the state that only this node has and that must survive a reload: the counts of unavailable=local and
 // the most refused keys.
-func (l *Limiter) Export(w io.Writer) error {
+func (l *Limiter) export(w io.Writer) error {
 	h := handoffHeader{LocalSalt: l.localSalt, Refused: map[string][]refusedSlot{}}
 	for _, lim := range l.limits {
 		_, h.Refused[lim.Name] = lim.top.slots()
@@ -29,8 +29,8 @@ func (l *Limiter) Export(w io.Writer) error {
 	return l.localGroup.Save(w)
 }
 
-// Resume reads the state that Export wrote. It must be called before the first request and before Run.
-func (l *Limiter) Resume(r io.Reader) error {
+// resume reads the state that export wrote. It must be called before the first request and before Run.
+func (l *Limiter) resume(r io.Reader) error {
 	in := bufio.NewReader(r)
 	var h handoffHeader
 	line, err := in.ReadBytes('\n')

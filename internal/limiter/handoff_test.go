@@ -25,11 +25,11 @@ func TestResumeKeepsUnexpiredLocalCountsOfNodeWithoutClusterSalt(t *testing.T) {
 		f.want("200", "/a/200", alice)
 		time.Sleep(20 * time.Second)
 		var state bytes.Buffer
-		if err := f.Export(&state); err != nil {
+		if err := f.export(&state); err != nil {
 			t.Fatal(err)
 		}
 		f = newFixture(t, definition)
-		if err := f.Resume(&state); err != nil {
+		if err := f.resume(&state); err != nil {
 			t.Fatal(err)
 		}
 		if keys := f.local.Stats("a").Keys; keys != 1 {

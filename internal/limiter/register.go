@@ -14,5 +14,7 @@ func (l *Limiter) Register(h *host.Host) {
 
 	// Counters and metrics.
 
-	// Handoff state.
+	if len(l.limits) > 0 {
+		h.Stream("limiter", l.resume, l.export)
+	}
 }

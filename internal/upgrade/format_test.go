@@ -3,60 +3,31 @@ package upgrade
 import (
 	"encoding/json"
 	"net/netip"
-	"os"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway"
-	"github.com/cohortd/cohort/internal/gateway/subscription"
-	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/touch"
-	"github.com/cohortd/cohort/internal/uwsgilegion"
 	"github.com/cohortd/cohort/legion"
 )
 
 func TestHandoffFormatMatchesGolden(t *testing.T) {
 	reading := func(d time.Duration) clock.Reading { return clock.Reading{Boot: d + 1, Mono: d + 2, Raw: d + 3} }
-	var checks health.Snapshot // its records are unexported, so reuse the sample of its own package
-	b, err := os.ReadFile("../health/testdata/snapshot.golden.json")
-	if err == nil {
-		err = json.Unmarshal(b, &checks)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	var election uwsgilegion.State // likewise
-	if b, err = os.ReadFile("../uwsgilegion/testdata/state.golden.json"); err == nil {
-		err = json.Unmarshal(b, &election)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	problem := api.Problem{
-		Kind: "disk-slow", Severity: api.Degraded, Node: "node-b", Subject: "control", Cause: "cause", Remedy: "remedy",
-		Since: time.Unix(1, 0).UTC(), ReportedBy: []string{"node-b"},
-	}
 	jobs := []daemons.UnfinishedJob{{ID: 1, Name: "backup", Command: "backup --all"}}
 	testenv.GoldenJSON(t, "handoff", Handoff{
 		RestartDaemons: []string{"web"},
 
 		GeneratedSecret: "secret",
 
-		CacheApplied: 42, Limiter: 43,
-
-		UWSGILegions: map[string]*uwsgilegion.State{"web": &election},
+		CacheApplied: 42,
+		State:        map[string]json.RawMessage{"feature": json.RawMessage("44")}, Streams: map[string]int{"limiter": 43},
 
 		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
 		Started: reading(100), StopBegan: reading(200), StopFinished: reading(300),
@@ -74,35 +45,13 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		}},
 		Guardians: []Guardian{{State: []byte("guardian"), Control: 21, Unfinished: jobs}},
 		Jobs:      []Guardian{{State: []byte("job"), Control: 22, Unfinished: jobs}},
-		Touched:   map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}},
-		AlarmFDs:  []int{26},
-		Health:    &checks,
-		ClusterHealth: &clusterhealth.Snapshot{
-			Version: 1, Logged: []api.Problem{problem},
-			Health: api.Health{
-				State: api.Degraded, FailureTolerance: 1, Problems: []api.Problem{problem},
-				Nodes: []api.NodeHealth{{
-					Name: "node-a", ID: "id-a", Address: "192.0.2.1:4000", Self: true, Role: "voter", State: api.NodeOK, Version: "v1.0.0",
-					Draining: true, LastContact: new(time.Second), RequiredFor: []string{"legion web"},
-					Groups: []api.ReplicaHealth{{Group: "control", Leader: true, Lag: new(uint64(1)), LastContact: new(time.Second), SyncLatency: new(time.Millisecond)}},
-				}},
-				Legions: []api.LegionHealth{{
-					Name: "web", Lord: "node-a", Epoch: 7, Members: []string{"node-a"}, Quorum: 1, FailureTolerance: 1, Notice: "notice",
-					Candidates: []string{"node-a"},
-					Daemons:    []api.DaemonHealth{{Name: "app", State: "running", Health: "healthy", Restarts: 1}},
-				}},
-			},
-		},
+
+		AlarmFDs:       []int{26},
 		PendingSignals: []syscall.Signal{syscall.SIGHUP},
 		ConfigFiles:    map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
-		Messages:       map[string][][]byte{"mailer": {[]byte("message")}},
-		Output:         map[string]daemonsvc.Tail{"web": {Lines: []daemonsvc.Line{{Time: 41, Stream: "stdout", Text: "up"}}, Dropped: 40}},
-		Subscribed:     []subscription.Server{{Host: "example.org", Address: "192.0.2.3:3031", Weight: 27, Modifier1: 28, Modifier2: 29}},
-		Lock:           30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
-		Reload: true, Events: []history.Event{{
-			Seq: 1, Token: 2, Time: time.Unix(3, 0).UTC(), Kind: history.Drain, Node: "node-a", Legion: "web", Daemon: "worker", Epoch: 4, Count: 5,
-			Detail: "detail", OldLord: "node-b", OldEpoch: 6, Cause: history.Crash, Gap: 7,
-		}},
+
+		Lock: 30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
+		Reload:    true,
 		Counters:  map[string]uint64{"counter/rules.requests": 8},
 		Metrics:   stats.Totals{"cohort_cache_hits_total\x00cache\x00c": {Value: 9, Buckets: []uint64{10}, Sum: 11}},
 		ExecError: "exec failed", ExitRequested: true,

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,18 +22,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/clusterhealth"
-	"github.com/cohortd/cohort/internal/daemonsvc"
-	"github.com/cohortd/cohort/internal/gateway/subscription"
-	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/stats"
-	"github.com/cohortd/cohort/internal/touch"
-	"github.com/cohortd/cohort/internal/uwsgilegion"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -67,30 +61,23 @@ type Handoff struct {
 	Legions    map[string]*legion.Handoff `json:"legions"`
 	Guardians  []Guardian                 `json:"guardians"` // for the epochs in Legions, and for daemons of no legion
 
-	Jobs     []Guardian             `json:"jobs,omitempty"`      // running one-shot commands of no legion
-	Touched  map[string]touch.Stamp `json:"touched,omitempty"`   // state of each watched file when its command last ran
-	AlarmFDs []int                  `json:"alarm_fds,omitempty"` // alarm-fd descriptors
-	Health   *health.Snapshot       `json:"health,omitempty"`    // state of the health checks, and the counts of failed runs
+	Jobs     []Guardian `json:"jobs,omitempty"`      // running one-shot commands of no legion
+	AlarmFDs []int      `json:"alarm_fds,omitempty"` // alarm-fd descriptors
 
-	UWSGILegions map[string]*uwsgilegion.State `json:"uwsgi_legions,omitempty"` // by legion, for those that have an address
-
-	ClusterHealth *clusterhealth.Snapshot `json:"cluster_health,omitempty"` // the latest assessment, and the logged problems
-
-	PendingSignals []syscall.Signal          `json:"pending_signals,omitempty"` // received signals that have not been handled yet
-	ConfigFiles    map[string][]byte         `json:"config_files,omitempty"`    // configuration files as the new binary validated them, by path
-	Messages       map[string][][]byte       `json:"messages,omitempty"`        // pending messages, by mule name
-	Subscribed     []subscription.Server     `json:"subscribed,omitempty"`      // upstreams that have subscribed to this node
-	Output         map[string]daemonsvc.Tail `json:"output,omitempty"`          // recent output, by daemon name
+	PendingSignals []syscall.Signal  `json:"pending_signals,omitempty"` // received signals that have not been handled yet
+	ConfigFiles    map[string][]byte `json:"config_files,omitempty"`    // configuration files as the new binary validated them, by path
 
 	Reload   bool              `json:"reload,omitempty"`   // the operator requested a reload rather than an upgrade
-	Events   []history.Event   `json:"events,omitempty"`   // events that are not known to be committed
 	Counters map[string]uint64 `json:"counters,omitempty"` // totals of the counters in the status
 	Metrics  stats.Totals      `json:"metrics,omitempty"`  // totals of the Prometheus counters and histograms
 
 	CacheApplied uint64 `json:"cache_applied,omitempty"` // index of the last entry that was applied in the cache group
-	Limiter      int    `json:"limiter,omitempty"`       // descriptor of a memfd with the state of the limiter, which can be large; 0 means none
 
 	RestartDaemons []string `json:"restart_daemons,omitempty"` // daemons that the new binary must restart even if they are unchanged
+
+	// What the features have registered with the host, by name.
+	State   map[string]json.RawMessage `json:"state,omitempty"`
+	Streams map[string]int             `json:"streams,omitempty"` // descriptors of memfds, for state that can be large
 
 	// File descriptors; 0 means none.
 	Lock  int            `json:"lock,omitempty"`
@@ -133,12 +120,9 @@ func (h *Handoff) Error() string { return "node stopped for an in-place upgrade"
 
 // fds returns the sorted file descriptors that h still owns.
 func (h *Handoff) fds() []int {
-	all := []int{h.Lock, h.Admin, h.TCP, h.UDP, h.Limiter}
-	for _, fd := range h.HTTP {
-		all = append(all, fd)
-	}
-	for _, fd := range h.Mules {
-		all = append(all, fd)
+	all := []int{h.Lock, h.Admin, h.TCP, h.UDP}
+	for _, named := range []map[string]int{h.HTTP, h.Mules, h.Streams} {
+		all = slices.AppendSeq(all, maps.Values(named))
 	}
 	for _, g := range slices.Concat(h.Guardians, h.Jobs) {
 		all = append(all, g.Control)
@@ -148,13 +132,13 @@ func (h *Handoff) fds() []int {
 	return slices.DeleteFunc(all, func(fd int) bool { return fd == 0 })
 }
 
-// Close closes all file descriptors that have not been taken.
+// Close discards all file descriptors and named state that have not been taken.
 func (h *Handoff) Close() {
 	for _, fd := range h.fds() {
 		unix.Close(fd)
 	}
 	h.Lock, h.Admin, h.TCP, h.UDP, h.HTTP, h.Mules, h.Guardians, h.Jobs, h.AlarmFDs = 0, 0, 0, 0, nil, nil, nil, nil, nil
-	h.Limiter = 0
+	h.State, h.Streams = nil, nil
 }
 
 // HasAlarmFile reports whether the previous binary passed on the alarm-fd descriptor fd. h may be nil.
@@ -196,22 +180,57 @@ func TakeFile(fd *int, name string) *os.File {
 	return f
 }
 
-// TransferData returns the descriptor of a new memfd with the output of write, for storing in a Handoff. It is for state
-// that could exceed the size limit of the Handoff itself. The file offset is at the start.
-func TransferData(name string, write func(io.Writer) error) (int, error) {
-	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
+// PutState implements host.Handoff.
+func (h *Handoff) PutState(name string, value []byte) {
+	if h.State == nil {
+		h.State = map[string]json.RawMessage{}
+	}
+	h.State[name] = value
+}
+
+// TakeState implements host.Handoff.
+func (h *Handoff) TakeState(name string) []byte {
+	defer delete(h.State, name)
+	return h.State[name]
+}
+
+// PutStream implements host.Handoff. It stores the output of write in a new memfd, with the file offset at the start.
+func (h *Handoff) PutStream(name string, write func(io.Writer) error) error {
+	fd, err := unix.MemfdCreate("cohort-"+name, unix.MFD_CLOEXEC)
 	if err != nil {
-		return 0, os.NewSyscallError("memfd_create", err)
+		return os.NewSyscallError("memfd_create", err)
 	}
 	f := os.NewFile(uintptr(fd), name)
 	defer f.Close()
 	if err := write(f); err != nil {
-		return 0, err
+		return err
 	}
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return 0, err
+		return err
 	}
-	return DupFile(f)
+	if fd, err = DupFile(f); err != nil {
+		return err
+	}
+	if h.Streams == nil {
+		h.Streams = map[string]int{}
+	}
+	h.Streams[name] = fd
+	return nil
+}
+
+// TakeStream implements host.Handoff.
+func (h *Handoff) TakeStream(name string) *os.File {
+	fd := h.Streams[name]
+	delete(h.Streams, name)
+	return TakeFile(&fd, name)
+}
+
+// DiscardState discards the named state that has not been taken, because its feature is no longer configured.
+func (h *Handoff) DiscardState() {
+	for _, fd := range h.Streams {
+		unix.Close(fd)
+	}
+	h.State, h.Streams = nil, nil
 }
 
 // AddSocket stores the client listener f under addr, and closes f.

@@ -3,6 +3,9 @@ package upgrade
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/json"
+	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -16,7 +19,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -31,8 +34,8 @@ func sampleHandoff() *Handoff {
 		},
 		Guardians: []Guardian{{State: []byte("\x00state\xff"), Control: 11}},
 		Jobs:      []Guardian{{State: []byte("state"), Control: 12}},
-		Touched:   map[string]touch.Stamp{" deploy ./deploy.sh": {Inode: 1 << 63, Size: 2, Time: -3}, " gone x": {}},
-		Lock:      5, Admin: 6, TCP: 7, UDP: 8, HTTP: map[string]int{":8080": 9, "/run/x.sock": 10},
+		State:     map[string]json.RawMessage{"feature": json.RawMessage(`{"a":1}`)}, Streams: map[string]int{"large": 13},
+		Lock: 5, Admin: 6, TCP: 7, UDP: 8, HTTP: map[string]int{":8080": 9, "/run/x.sock": 10},
 	}
 }
 
@@ -52,7 +55,7 @@ func TestHandoffRoundTripsThroughMemfd(t *testing.T) {
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil {
 		t.Error("the memfd was left open: it holds secrets")
 	}
-	if got := h.fds(); !slices.Equal(got, []int{5, 6, 7, 8, 9, 10, 11, 12}) {
+	if got := h.fds(); !slices.Equal(got, []int{5, 6, 7, 8, 9, 10, 11, 12, 13}) {
 		t.Errorf("fds = %v", got)
 	}
 }
@@ -174,4 +177,45 @@ func FuzzDecodeHandoff(f *testing.F) {
 			t.Fatalf("read again %+v, %v; want %+v", got, err, h)
 		}
 	})
+}
+
+func TestRegisteredStateSurvivesHandoff(t *testing.T) {
+	var logs, streamed bytes.Buffer
+	log := slog.New(slog.NewTextHandler(&logs, nil))
+	read := func(r io.Reader) error { _, err := streamed.ReadFrom(r); return err }
+	write := func(w io.Writer) error { _, err := io.WriteString(w, "many keys"); return err }
+
+	old, h := host.New(), &Handoff{}
+	if got, ok := host.State(old, "small", func() []int { return []int{1, 2} }); ok || got != nil {
+		t.Errorf("State = %v, %v on a cold start", got, ok)
+	}
+	host.State(old, "changed", func() []any { return []any{1, "text"} })
+	old.Stream("large", read, write)
+	old.Stream("removed", read, write)
+	old.Stream("failing", read, func(io.Writer) error { return io.ErrShortWrite })
+	old.Export(h, log)
+
+	next := host.New()
+	next.Inherit(h, log)
+	if got, ok := host.State[[]int](next, "small", nil); !ok || !slices.Equal(got, []int{1, 2}) {
+		t.Errorf("State = %v, %v; want 1 and 2", got, ok)
+	}
+	for _, name := range []string{"changed", "new"} {
+		if got, ok := host.State[[]int](next, name, nil); ok || got != nil {
+			t.Errorf("State(%s) = %v, %v; want nothing", name, got, ok)
+		}
+	}
+	next.Stream("large", read, nil)
+	next.Stream("failing", read, nil)
+	if streamed.String() != "many keys" {
+		t.Errorf("resumed from %q", &streamed)
+	}
+	if text := logs.String(); strings.Count(text, "\n") != 2 || !strings.Contains(text, "state=failing") || !strings.Contains(text, "state=changed") {
+		t.Errorf("log:\n%s", text)
+	}
+	fd := h.Streams["removed"]
+	h.DiscardState()
+	if _, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil {
+		t.Error("the stream of a removed feature was left open")
+	}
 }
