@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-const healthFrame cluster.FrameKind = 35
+const healthFrame cluster.FrameKind = 135
 
 // healthReporter supplies the cluster health monitor with the state of the node. Its methods must not wait for
 // the disk or for a raft group.

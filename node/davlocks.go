@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
 
@@ -13,9 +14,9 @@ func (n *Node) openLockService() {
 		return
 	}
 	n.locks.SetDeps(lock.ClusterDeps{Group: n.cache, Table: n.lockState, Call: n.callLockService, Clock: n.deps.Clock, Log: n.log.With("component", "webdav")})
-	n.cluster.Handle(lockFrame, n.locks.HandleRPC)
+	n.cluster.Handle(cluster.KindLocks, n.locks.HandleRPC)
 }
 
 func (n *Node) callLockService(ctx context.Context, to string, request []byte) ([]byte, error) {
-	return n.cluster.Call(ctx, to, lockFrame, request)
+	return n.cluster.Call(ctx, to, cluster.KindLocks, request)
 }

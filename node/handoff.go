@@ -59,8 +59,6 @@ func (n *Node) statefulComponents() []statefulComponent {
 		n.adminServer,
 		n.apiServer, // before the gateway, which takes all remaining sockets
 		n.forwards,  // likewise
-		daemonHost{n},
-		memberHost{n: n},
 		supervisorState{n},
 		gatewayState{n},
 		n.mules, n.jobs, buildStep(n.touches.open), n.crons,

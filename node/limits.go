@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
@@ -9,15 +8,10 @@ import (
 	"github.com/cohortd/cohort/internal/stats"
 )
 
-// connectLimiter connects the limiter to the cache group and to the limiters of the other nodes.
+// connectLimiter connects the limiter to the cache group.
 func (n *Node) connectLimiter() {
-	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Self: limiter.Peer{ID: n.id.ID, Name: n.cfg.Node}, Clock: n.deps.Clock}
-	if n.cluster != nil {
-		c.Peers = limiterPeers{n}
-		n.cluster.Handle(limiterFrame, n.limiter.HandlePeer)
-	}
 	n.limiter.TrustProxies(n.cfg.Router.TrustedProxies)
-	n.limiter.Connect(c)
+	n.limiter.Connect(limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock})
 }
 
 // limiterQuorum adapts the cache group to the limiter.
@@ -31,22 +25,6 @@ func (q limiterQuorum) Voters() int {
 		return voters
 	}
 	return max(cachefsm.VotersFor(q.n.cfg.Cluster.Expect), 1)
-}
-
-// limiterPeers adapts the gossip membership and the cluster's RPC frames to the limiter.
-type limiterPeers struct{ n *Node }
-
-func (p limiterPeers) Peers() (peers []limiter.Peer) {
-	for _, m := range p.n.members.Current() {
-		if m.ID != p.n.id.ID {
-			peers = append(peers, limiter.Peer{ID: m.ID, Name: m.Name, Alive: m.Alive})
-		}
-	}
-	return peers
-}
-
-func (p limiterPeers) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
-	return p.n.cluster.Call(ctx, id, limiterFrame, request)
 }
 
 func limitStats(limits []limiter.Status) (all []stats.Limit) {

@@ -11,7 +11,6 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/membersvc"
-	"github.com/cohortd/cohort/internal/upgrade"
 )
 
 // ErrLeft is wrapped by the error of Run if the node has left its cluster, in this run or an earlier one.
@@ -34,31 +33,12 @@ func (n *Node) maxDefaultQuorum() int {
 	return len(voters)/2 + 1
 }
 
-// memberHost adapts the node to membersvc.Node. It has no state to carry across an upgrade.
+// memberHost adapts the node to membersvc.Node.
 type memberHost struct{ n *Node }
 
-func (h memberHost) resume(*upgrade.Handoff) error {
-	if h.n.cluster != nil {
-		h.n.cluster.Handle(membersFrame, h.n.members.HandlePeer)
-	}
-	return nil
-}
-
-func (h memberHost) ID() string                { return h.n.id.ID }
 func (h memberHost) Groups() []membersvc.Group { return []membersvc.Group{h.n.control, h.n.cache} }
 func (h memberHost) Status() api.Status        { return h.n.Status() }
 func (h memberHost) Stop()                     { h.n.shutdown() }
-
-func (h memberHost) Gossiped() []cluster.Member {
-	if h.n.cluster == nil {
-		return []cluster.Member{h.n.aliveMembers()[h.n.id.ID]}
-	}
-	return h.n.cluster.Members()
-}
-
-func (h memberHost) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
-	return h.n.cluster.Call(ctx, id, membersFrame, request)
-}
 
 func (h memberHost) Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error) {
 	n, r := h.n, api.UpgradeRequest{Reload: true}

@@ -345,6 +345,7 @@ func (n *Node) open() (err error) {
 			n.close()
 		}
 	}()
+	n.host.SetSelf(cluster.Member{ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation()})
 	if err = n.installPythonLoader(); err != nil {
 		return err
 	}

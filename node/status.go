@@ -70,25 +70,9 @@ func (a adminAPI) joinFailures() []api.JoinFailure {
 }
 
 func (a adminAPI) members() []api.Member {
-	n := a.n
-	voters, _ := n.control.Members()
-	out := []api.Member{}
-	add := func(id, name, addr string, alive, client bool, boot uint64) {
-		role := "joining"
-		switch {
-		case slices.Contains(voters, id):
-			role = "voter"
-		case client:
-			role = "client"
-		}
-		out = append(out, api.Member{Name: name, ID: id, Address: addr, Alive: alive, Self: id == n.id.ID, Role: role, Incarnation: uint32(boot >> 32)})
-	}
-	if n.cluster == nil {
-		add(n.id.ID, n.cfg.Node, "", true, false, n.id.Incarnation())
-		return out
-	}
-	for _, m := range n.members.Current() {
-		add(m.ID, m.Name, m.Addr, m.Alive, m.Meta.Client, m.Incarnation)
+	var out []api.Member
+	for _, m := range a.n.host.Members() {
+		out = append(out, api.Member{Name: m.Name, ID: m.ID, Address: m.Addr, Alive: m.Alive, Self: m.Self, Role: m.Role(), Incarnation: uint32(m.Incarnation >> 32)})
 	}
 	slices.SortFunc(out, func(a, b api.Member) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
 	return out

@@ -31,21 +31,11 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-// Frame and stream kinds that multiplex the cluster port. These numbers are part of the wire protocol; never reuse one.
+// Stream kinds that multiplex the cluster port. They are part of the wire protocol.
 const (
-	controlFrames    cluster.FrameKind = 16 // 16 to 19: apply, read, term, forget
-	cacheFrames      cluster.FrameKind = 20
-	scrollFrame      cluster.FrameKind = 24
-	lockFrame        cluster.FrameKind = 25
-	runsFrame        cluster.FrameKind = 26
-	limiterFrame     cluster.FrameKind = 27
-	controlAcksFrame cluster.FrameKind = 32
-	cacheAcksFrame   cluster.FrameKind = 33
-	daemonsFrame     cluster.FrameKind = 31
-	digestFrame      cluster.FrameKind = 34
-	membersFrame     cluster.FrameKind = 38
-	controlNameFrame cluster.FrameKind = 46
-	cacheNameFrame   cluster.FrameKind = 47
+	scrollFrame cluster.FrameKind = 124
+	runsFrame   cluster.FrameKind = 126
+	digestFrame cluster.FrameKind = 134
 
 	controlStream byte = 'c'
 	cacheStream   byte = 'k'
@@ -90,6 +80,7 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 		return err
 	}
 	n.cluster = c
+	n.host.SetNetwork(c)
 	if h != nil {
 		c.Resume(h.Peers)
 	}
@@ -106,15 +97,16 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	}
 	n.leases, n.lockState = lord.New(), davlock.New()
 	n.history = history.New(n.leases)
-	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.history, controlStream, controlFrames)
+	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.history, controlStream, cluster.ControlKinds)
 	if err != nil {
 		return err
 	}
 	limits := ratelimit.NewReplica()
-	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(cache.New(), n.lockState, limits), cacheStream, cacheFrames)
+	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(cache.New(), n.lockState, limits), cacheStream, cluster.CacheKinds)
 	if err != nil {
 		return err
 	}
+	n.host.SetGroups(n.control, n.cache)
 	n.limitClient = ratelimit.NewClient(n.cache, limits, n.log.With("component", "limiter"))
 	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
 	if n.sharedMetrics != nil {
@@ -143,17 +135,15 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 // renewal would write five pages instead of four.
 const controlSnapshotEvery = 512
 
-func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table cachefsm.StateMachine, stream byte, frames cluster.FrameKind) (*cachefsm.Group, error) {
+func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table cachefsm.StateMachine, stream byte, kinds cluster.GroupKinds) (*cachefsm.Group, error) {
 	o := cachefsm.Options{
 		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
-		Kinds: cachefsm.FrameKinds{Apply: uint8(frames), Read: uint8(frames) + 1, Term: uint8(frames) + 2, Forget: uint8(frames) + 3},
+		Kinds: cachefsm.FrameKinds(kinds),
 		Log:   n.log, NodeName: n.nodeName, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
 		ProbeIdle: true, Running: n.runningVoters,
 	}
 	o.Joined, o.Resumed, o.BeforeWrite = n.id.ClusterID != "", n.upgrader.resumed != nil, n.deps.BeforeDiskWrite
-	o.Kinds.Acks, o.Kinds.NameConflict = uint8(controlAcksFrame), uint8(controlNameFrame)
 	if stream == cacheStream {
-		o.Kinds.Acks, o.Kinds.NameConflict = uint8(cacheAcksFrame), uint8(cacheNameFrame)
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
 		o.ProbeQuorum, o.RestoreInBackground = true, n.upgrader.resumed != nil
 		if h := n.upgrader.resumed; h != nil {
@@ -171,28 +161,21 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		o.DataDir, o.Dir = n.cfg.Data, filepath.Join(n.cfg.Data, name)
 	}
 	if n.cluster != nil {
-		o.Streams, o.RPC, o.Peers = n.cluster.Streams(stream), raftTransport{n.cluster}, raftPeers{n}
+		o.Streams, o.RPC, o.Peers = n.cluster.Streams(stream), n.cluster, raftPeers{n}
 	}
 	g, err := cachefsm.Open(o)
 	if err != nil {
 		return nil, err
 	}
 	if n.cluster != nil {
-		n.cluster.Handle(frames, g.HandleApply)
-		n.cluster.Handle(frames+1, g.HandleRead)
-		n.cluster.Handle(frames+2, g.HandleTerm)
-		n.cluster.Handle(frames+3, g.HandleForget)
-		n.cluster.Handle(cluster.FrameKind(o.Kinds.Acks), g.HandleAcks)
-		n.cluster.Handle(cluster.FrameKind(o.Kinds.NameConflict), g.HandleNameConflict)
+		n.cluster.Handle(kinds.Apply, g.HandleApply)
+		n.cluster.Handle(kinds.Read, g.HandleRead)
+		n.cluster.Handle(kinds.Term, g.HandleTerm)
+		n.cluster.Handle(kinds.Forget, g.HandleForget)
+		n.cluster.Handle(kinds.Acks, g.HandleAcks)
+		n.cluster.Handle(kinds.NameConflict, g.HandleNameConflict)
 	}
 	return g, nil
-}
-
-// raftTransport adapts the cluster's RPC frames to the transport interface of a raft group.
-type raftTransport struct{ *cluster.Cluster }
-
-func (l raftTransport) Call(ctx context.Context, to string, kind uint8, payload []byte) ([]byte, error) {
-	return l.Cluster.Call(ctx, to, cluster.FrameKind(kind), payload)
 }
 
 // raftPeers adapts the gossip membership to the peer list of a raft group.

@@ -97,9 +97,6 @@ func idleCohort(e *env) (store, error) {
 	return startCohort(e, 3, append(limitRules(coldLimit), "legion = web 100")...)
 }
 
-// applyFrame is the frame kind of a forwarded batch in the cluster protocol (see node/wiring.go).
-const applyFrame cluster.FrameKind = 20
-
 const (
 	relay    = 1 // flag that lets a follower relay a batch to the leader
 	noLeader = 1 // first byte of the reply when the node has no leader to relay to
@@ -118,7 +115,7 @@ func (c *cohortCluster) connect(node int) (writeFunc, error) {
 		seq++
 		chunk := op.AppendBytes(op.AppendChunkHeader([]byte{relay}, client, seq, 1), cache.Math("bench", key, cache.Inc, 1, 0))
 		for {
-			b, err := peer.Call(ctx, applyFrame, chunk)
+			b, err := peer.Call(ctx, cluster.CacheKinds.Apply, chunk)
 			if err != nil {
 				return err
 			}

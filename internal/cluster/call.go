@@ -11,16 +11,14 @@ var (
 	ErrClosed = errors.New("cluster: closed")
 	// ErrNoMember is returned when no node with the given ID is known.
 	ErrNoMember = errors.New("cluster: no such member")
-	// ErrNoHandler is returned when the remote node has no handler for the frame kind, because it runs an earlier
-	// version. Nodes of different versions compare the text of this error, so it must not change.
-	ErrNoHandler = errors.New("cluster: nobody answers frames of this kind")
+	// ErrNoHandler is returned when the remote node has no handler for the frame kind.
+	ErrNoHandler = errors.New("cluster: no handler for the frame kind")
 )
 
-// Handle registers the handler for a frame kind. It must be called before Run. It panics for kinds 0xF0 and above,
-// which are reserved.
-func (c *Cluster) Handle(kind FrameKind, h func(ctx context.Context, from string, payload []byte) ([]byte, error)) {
-	if kind >= firstReservedKind {
-		panic(fmt.Sprintf("cluster: frame kind %#x is reserved", kind))
+// Handle registers the handler for a frame kind. It must be called before Run. It panics if the kind has a handler.
+func (c *Cluster) Handle(kind FrameKind, h Handler) {
+	if c.handlers[kind] != nil {
+		panic(fmt.Sprintf("cluster: duplicate frame kind %d", kind))
 	}
 	c.handlers[kind] = h
 }
@@ -29,7 +27,7 @@ func (c *Cluster) Handle(kind FrameKind, h func(ctx context.Context, from string
 // returned slice.
 //
 // A *RemoteError carries the handler's error. After ErrConnectionLost or a context error, the handler may or may not
-// have run. After any other error the request was not sent.
+// have run. After any other error it did not run.
 func (c *Cluster) Call(ctx context.Context, to string, kind FrameKind, payload []byte) ([]byte, error) {
 	if to == c.id.ID {
 		return c.callSelf(ctx, kind, payload)
@@ -55,7 +53,7 @@ func (c *Cluster) callSelf(ctx context.Context, kind FrameKind, payload []byte) 
 	}
 	h := c.handlers[kind]
 	if h == nil {
-		return nil, &RemoteError{Text: ErrNoHandler.Error()}
+		return nil, ErrNoHandler
 	}
 	reply, err := h(ctx, c.id.ID, append([]byte(nil), payload...))
 	if err != nil {

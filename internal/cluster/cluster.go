@@ -125,8 +125,10 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.dialer = peerDialer{net: network, tls: tls, incarnation: id.Incarnation(), cluster: c.clusterID, conns: &c.conns}
 	c.transport = newMemberlistTransport(c)
-	c.handlers[kindGossip], c.handlers[kindIncarnation], c.handlers[kindLastIncarnation] = c.handleGossipFrame, c.handleIncarnation, c.handleLastIncarnation
-	c.handlers[kindProbe] = handleProbeFrame
+	c.Handle(kindGossip, c.handleGossipFrame)
+	c.Handle(kindIncarnation, c.handleIncarnation)
+	c.Handle(kindLastIncarnation, c.handleLastIncarnation)
+	c.Handle(kindProbe, handleProbeFrame)
 	c.queue.RetransmitMult, c.queue.NumNodes = retransmitMult, func() int { return len(c.Members()) }
 	if err := c.listen(network); err != nil {
 		return nil, fmt.Errorf("open cluster port: %w", err)

@@ -7,17 +7,6 @@ import (
 	"io"
 )
 
-// FrameKind selects the handler for a frame. Kinds 0xF0 and above are reserved for this package.
-type FrameKind uint8
-
-const (
-	firstReservedKind   FrameKind = 0xF0
-	kindGossip          FrameKind = 0xF0 // one announcement
-	kindIncarnation     FrameKind = 0xF1 // queries the receiver's incarnation
-	kindLastIncarnation FrameKind = 0xF2 // queries the latest incarnation of a node that the receiver knows
-	kindProbe           FrameKind = 0xF8 // tests the connection; see diagnose.go
-)
-
 // MaxFramePayload is the maximum payload of a request or reply, in bytes.
 const MaxFramePayload = 8 << 20
 
@@ -35,6 +24,7 @@ const (
 	frameError // a reply whose payload is an error message
 	framePing  // expects a pong, independently of running handlers
 	framePong
+	frameNoHandler // a reply to a request of a kind that has no handler
 )
 
 type frame struct {

@@ -89,8 +89,8 @@ func TestCallErrors(t *testing.T) {
 			if _, err := a.Call(w.t.Context(), to.id.ID, 2, nil); !errors.As(err, &remote) || remote.Text != "no luck" {
 				t.Errorf("%s: a handler's error = %v, want a RemoteError", to.name, err)
 			}
-			if _, err := a.Call(w.t.Context(), to.id.ID, 9, nil); !errors.As(err, &remote) {
-				t.Errorf("%s: a kind without a handler = %v, want a RemoteError", to.name, err)
+			if _, err := a.Call(w.t.Context(), to.id.ID, 9, nil); !errors.Is(err, ErrNoHandler) {
+				t.Errorf("%s: a kind without a handler = %v, want ErrNoHandler", to.name, err)
 			}
 			ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 			start := time.Now()

@@ -11,15 +11,10 @@ import (
 // readBufferSize is the size of a frame connection's read buffer.
 const readBufferSize = 64 << 10
 
-// RemoteError is an error returned by the handler on the remote node.
+// RemoteError is an error returned by the handler on the remote node. Its text is only for display.
 type RemoteError struct{ Text string }
 
 func (e *RemoteError) Error() string { return e.Text }
-
-// Is matches ErrNoHandler, which is transmitted as text.
-func (e *RemoteError) Is(target error) bool {
-	return target == ErrNoHandler && e.Text == ErrNoHandler.Error()
-}
 
 // frameClient is the client side of a frame connection. It multiplexes concurrent calls, whose replies may arrive in
 // any order.
@@ -64,6 +59,8 @@ func (c *frameClient) readLoop() {
 			c.deliver(f.id, f.payload, nil)
 		case frameError:
 			c.deliver(f.id, nil, &RemoteError{Text: string(f.payload)})
+		case frameNoHandler:
+			c.deliver(f.id, nil, ErrNoHandler)
 		}
 	}
 	c.failAll(c.failure())

@@ -106,7 +106,7 @@ func (s *frameServer) handleFrame(f frame) {
 	var ctx callContext
 	ctx.begin(s.ctx, f.timeout)
 	var payload []byte
-	err := ErrNoHandler
+	var err error
 	if h != nil {
 		payload, err = h(&ctx, s.from, f.payload)
 	}
@@ -118,7 +118,9 @@ func (s *frameServer) handleFrame(f frame) {
 	if err == nil && len(payload) > MaxFramePayload {
 		err = ErrTooLong
 	}
-	if err != nil {
+	if h == nil {
+		reply.typ = frameNoHandler
+	} else if err != nil {
 		reply.typ, reply.payload = frameError, []byte(err.Error())
 	}
 	for {

@@ -9,6 +9,7 @@ import (
 
 // Register adds what the service offers to h.
 func (s *Service) Register(h *host.Host) {
+	s.registerPeerMethods(h)
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/daemons", Scope: host.ScopeRead, Handle: s.handleList},
 		{Pattern: "GET /v1/daemons/{name}/logs", Scope: host.ScopeAdmin, Handle: s.handleLogs},

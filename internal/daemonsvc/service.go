@@ -18,28 +18,14 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // restartPollInterval is how often a restart checks for the new process.
 const restartPollInterval = 100 * time.Millisecond
 
-var (
-	errDown       = errors.New("the node is down or disconnected")
-	errNoResponse = errors.New("the node did not respond in time")
-)
-
-// Member is a node of the cluster.
-type Member struct {
-	ID, Name    string
-	Alive, Self bool
-}
-
 // Node is what a Service needs from its node.
 type Node interface {
-	// Members returns all nodes of the cluster, including this one and those that are down.
-	Members() []Member
-	// Call delivers a request to HandlePeer on another node.
-	Call(ctx context.Context, id string, request []byte) ([]byte, error)
 	// Daemons returns the daemons of this node, in a new slice.
 	Daemons() []api.Daemon
 	// Restart begins to restart a daemon of this node, without waiting for it.
@@ -51,25 +37,30 @@ type Service struct {
 	Node       Node
 	Configured []string // names of the daemons in this node's configuration, whether or not they run here now
 	Output     Output
+
+	host *host.Host
 }
 
-// members returns the members sorted by name: all of them, or those with the given name if it is not empty.
-func (s *Service) members(name string) ([]Member, error) {
-	all := slices.DeleteFunc(s.Node.Members(), func(m Member) bool { return name != "" && m.Name != name })
+// members returns the live nodes and the members of the control group, sorted by name. A name that is not empty selects
+// those that have it.
+func (s *Service) members(name string) ([]host.Member, error) {
+	all := slices.DeleteFunc(s.host.Members(), func(m host.Member) bool {
+		return !m.Alive && m.Control == host.Absent || name != "" && m.Name != name
+	})
 	if len(all) == 0 {
 		return nil, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("node %s is not a member of the cluster", name)}
 	}
-	slices.SortFunc(all, func(a, b Member) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(all, func(a, b host.Member) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
 	return all, nil
 }
 
 // List returns the daemons of every node that responds, and names the other nodes.
 func (s *Service) List(ctx context.Context) api.DaemonList {
 	members, _ := s.members("") // this node is always a member
-	replies, unreachable := s.callAll(ctx, members, func(Member) request { return request{Op: opList} })
+	replies, unreachable := splitReplies(listMethod.CallAll(ctx, s.host, members, ""))
 	list := api.DaemonList{Daemons: []api.Daemon{}, Unreachable: unreachable}
 	for _, r := range replies {
-		list.Daemons = append(list.Daemons, r.Daemons...)
+		list.Daemons = append(list.Daemons, r.Value.Daemons...)
 	}
 	slices.SortStableFunc(list.Daemons, func(a, b api.Daemon) int { return cmp.Compare(a.Name, b.Name) })
 	return list
@@ -88,20 +79,18 @@ func (s *Service) Logs(ctx context.Context, req api.DaemonLogsRequest) (api.Daem
 	if req.Cursor != "" {
 		req.Lines = math.MaxInt32
 	}
-	replies, unreachable := s.callAll(ctx, members, func(m Member) request {
-		return request{Op: opLogs, Name: req.Name, After: position[m.ID], Lines: req.Lines}
-	})
+	replies, unreachable := splitReplies(logsMethod.CallAll(ctx, s.host, members, logsRequest{req.Name, position, req.Lines}))
 	if len(unreachable) == 0 && !isConfigured(replies) {
 		return api.DaemonLogs{}, notConfigured(req.Name, req.Node)
 	}
 	logs := api.DaemonLogs{Lines: []api.LogLine{}, Unreachable: unreachable}
 	for _, r := range replies {
-		position[r.from.ID] = r.Tail.end()
-		if r.Truncated {
-			logs.Truncated = append(logs.Truncated, r.from.Name)
+		position[r.From.ID] = r.Value.Tail.end()
+		if r.Value.Truncated {
+			logs.Truncated = append(logs.Truncated, r.From.Name)
 		}
-		for _, l := range r.Tail.Lines {
-			logs.Lines = append(logs.Lines, api.LogLine{Time: time.Unix(0, l.Time).UTC(), Node: r.from.Name, Stream: l.Stream, Text: l.Text})
+		for _, l := range r.Value.Tail.Lines {
+			logs.Lines = append(logs.Lines, api.LogLine{Time: time.Unix(0, l.Time).UTC(), Node: r.From.Name, Stream: l.Stream, Text: l.Text})
 		}
 	}
 	slices.SortStableFunc(logs.Lines, func(a, b api.LogLine) int { return a.Time.Compare(b.Time) })
@@ -116,22 +105,22 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 	if err != nil {
 		return api.DaemonList{}, err
 	}
-	replies, unreachable := s.callAll(ctx, members, func(Member) request { return request{Op: opList, Name: name} })
+	replies, unreachable := splitReplies(listMethod.CallAll(ctx, s.host, members, name))
 	list := api.DaemonList{Unreachable: unreachable}
 	var done, missing []string
 	for _, r := range replies {
-		if len(r.Daemons) == 0 {
+		if len(r.Value.Daemons) == 0 {
 			continue
 		}
-		d, err := s.restartOn(ctx, r.from, name)
+		d, err := s.restartOn(ctx, r.From, name)
 		if err != nil {
-			text := fmt.Sprintf("restart %s on %s: %v", name, r.from.Name, err)
+			text := fmt.Sprintf("restart %s on %s: %v", name, r.From.Name, err)
 			if len(done) > 0 {
 				text += "; it was restarted only on " + strings.Join(done, ", ")
 			}
 			return api.DaemonList{}, &api.Error{Kind: api.Failed, Message: text}
 		}
-		list.Daemons, done = append(list.Daemons, d), append(done, r.from.Name)
+		list.Daemons, done = append(list.Daemons, d), append(done, r.From.Name)
 	}
 	for _, u := range unreachable {
 		missing = append(missing, u.Node)
@@ -150,13 +139,12 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 }
 
 // restartOn restarts a daemon on one node, and waits until a new process runs or has failed.
-func (s *Service) restartOn(ctx context.Context, m Member, name string) (api.Daemon, error) {
-	r, err := s.call(ctx, m, request{Op: opRestart, Name: name})
-	switch {
-	case err != nil:
+func (s *Service) restartOn(ctx context.Context, m host.Member, name string) (api.Daemon, error) {
+	r, err := restartMethod.Call(ctx, s.host, m.ID, name)
+	if _, refused := errors.AsType[*api.Error](err); refused {
+		return api.Daemon{}, err
+	} else if err != nil {
 		return api.Daemon{}, fmt.Errorf("%w; the restart may still happen", err)
-	case r.Refusal != "":
-		return api.Daemon{}, errors.New(r.Refusal)
 	}
 	before := r.Daemons
 	for len(before) > 0 {
@@ -165,7 +153,7 @@ func (s *Service) restartOn(ctx context.Context, m Member, name string) (api.Dae
 			return api.Daemon{}, errors.New("timed out waiting for the new process; the restart continues")
 		case <-time.After(restartPollInterval):
 		}
-		if r, err = s.call(ctx, m, request{Op: opList, Name: name}); err != nil {
+		if r, err = listMethod.Call(ctx, s.host, m.ID, name); err != nil {
 			return api.Daemon{}, fmt.Errorf("wait for the new process: %w", err)
 		}
 		if len(r.Daemons) == 0 {
@@ -185,8 +173,8 @@ func (s *Service) restartOn(ctx context.Context, m Member, name string) (api.Dae
 	return api.Daemon{}, errors.New("the node is no longer lord; run `cohort daemons` to find the daemon")
 }
 
-func isConfigured(replies []memberReply) bool {
-	return slices.ContainsFunc(replies, func(r memberReply) bool { return r.Configured })
+func isConfigured(replies []host.Reply[reply]) bool {
+	return slices.ContainsFunc(replies, func(r host.Reply[reply]) bool { return r.Value.Configured })
 }
 
 func notConfigured(name, node string) error {

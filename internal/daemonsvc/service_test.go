@@ -1,7 +1,6 @@
 package daemonsvc
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,14 +11,13 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host/hosttest"
 )
 
 // fakeNode runs at most one daemon, "web". A restart takes a second.
 type fakeNode struct {
 	Service
-	name        string
-	all         []*fakeNode
-	down, hung  bool
+	peer        *hosttest.Node
 	pid         int    // 0 if the daemon does not run here
 	exit        string // how a restarted daemon exits; empty if it keeps running
 	restartedAt time.Time
@@ -28,30 +26,19 @@ type fakeNode struct {
 // newCluster returns the nodes n1, n2 and so on, whose daemons have the given PIDs.
 func newCluster(pids ...int) []*fakeNode {
 	all := make([]*fakeNode, len(pids))
-	for i, pid := range pids {
-		all[i] = &fakeNode{name: fmt.Sprint("n", i+1), all: all, pid: pid}
+	var ids []string
+	for i := range pids {
+		ids = append(ids, fmt.Sprint("n", i+1))
+	}
+	for i, peer := range hosttest.New(ids...) {
+		all[i] = &fakeNode{peer: peer, pid: pids[i]}
 		all[i].Node, all[i].Configured = nodeOf{all[i]}, []string{"web"}
+		all[i].Register(peer.Host)
 	}
 	return all
 }
 
 type nodeOf struct{ f *fakeNode }
-
-func (n nodeOf) Members() (out []Member) {
-	for _, m := range n.f.all {
-		out = append(out, Member{ID: m.name, Name: m.name, Alive: !m.down, Self: m == n.f})
-	}
-	return out
-}
-
-func (n nodeOf) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
-	to := n.f.all[id[1]-'1']
-	if to.hung {
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}
-	return to.HandlePeer(ctx, n.f.name, request)
-}
 
 func (n nodeOf) Daemons() []api.Daemon {
 	d := api.Daemon{Name: "web", State: "running", PID: n.f.pid, Since: n.f.restartedAt, Command: "serve hunter2", Output: []string{"hunter2"}}
@@ -83,7 +70,7 @@ func describe(list api.DaemonList) string {
 func TestListNamesUnreachableNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := newCluster(10, 20, 30, 40)
-		all[1].down, all[3].hung = true, true
+		all[1].peer.Down, all[3].peer.Hung = true, true
 		want := "[n1=10 n3=30] [{n2 the node is down or disconnected} {n4 the node did not respond in time}]"
 		if got := describe(all[2].List(t.Context())); got != want {
 			t.Errorf("List = %s, want %s", got, want)
@@ -127,7 +114,7 @@ func TestRestartExplainsWhyNothingWasRestarted(t *testing.T) {
 		{"typo", "", true, api.NoQuorum, "unreachable: n2"},
 	} {
 		all := newCluster(0, 0)
-		all[1].down = c.down
+		all[1].peer.Down = c.down
 		_, err := all[0].Restart(t.Context(), c.name, c.node)
 		if e := new(api.Error); !errors.As(err, &e) || e.Kind != c.kind || !strings.Contains(e.Message, c.text) {
 			t.Errorf("%+v: got %#v", c, err)
@@ -163,10 +150,10 @@ func TestLogsReturnEachLineOnceAcrossFailoverReloadAndRestart(t *testing.T) {
 		expect("[] 0 []")
 
 		write(2, "d")
-		all[1].down = true
+		all[1].peer.Down = true
 		write(3, "e", "f", "g")
 		expect("[n3:e n3:f n3:g] 1 []")
-		all[1].down = false
+		all[1].peer.Down = false
 		expect("[n2:d] 0 []")
 
 		write(3, "h")
@@ -200,34 +187,30 @@ func TestLogsReportTruncation(t *testing.T) {
 	}
 }
 
-const goldenRequest = `{"version":1,"op":"logs","name":"web","after":5,"lines":7}`
-
 func TestWireFormat(t *testing.T) {
 	for want, v := range map[string]any{
-		goldenRequest: request{wireVersion, opLogs, "web", 5, 7},
+		`["daemons.list","daemons.restart","daemons.logs"]`: []string{listMethod.Name, restartMethod.Name, logsMethod.Name},
+		`{"name":"web","after":{"a":5},"lines":7}`:          logsRequest{"web", cursor{"a": 5}, 7},
 		`"1,a:5,b:0"`: cursor{"b": 0, "a": 5}.String(),
 		`{"configured":true,"daemons":[{"name":"web","command":"","state":"","since":"0001-01-01T00:00:00Z","restarts":0}],` +
-			`"tail":{"lines":[{"time":6,"stream":"stderr","text":"x"}],"dropped":5},"truncated":true,"refusal":"no"}`: reply{
-			true, []api.Daemon{{Name: "web"}}, Tail{[]Line{{6, "stderr", "x"}}, 5}, true, "no",
+			`"tail":{"lines":[{"time":6,"stream":"stderr","text":"x"}],"dropped":5},"truncated":true}`: reply{
+			true, []api.Daemon{{Name: "web"}}, Tail{[]Line{{6, "stderr", "x"}}, 5}, true,
 		},
 	} {
 		if got, err := json.Marshal(v); err != nil || string(got) != want {
 			t.Errorf("got %s, %v\nwant %s", got, err, want)
 		}
 	}
-	if _, err := newCluster(1)[0].HandlePeer(t.Context(), "", []byte(`{"version":2,"op":"list"}`)); err == nil {
-		t.Error("a request of a later version was accepted")
-	}
 }
 
-func FuzzHandlePeer(f *testing.F) {
-	f.Add([]byte(goldenRequest))
-	f.Add([]byte(`{"version":1,"op":"logs","name":"web","after":-1,"lines":-1}`))
-	f.Fuzz(func(t *testing.T, payload []byte) {
+func FuzzLogsRequest(f *testing.F) {
+	f.Add(int64(5), 7)
+	f.Add(int64(-1), -1)
+	f.Fuzz(func(t *testing.T, after int64, lines int) {
 		n := newCluster(1)[0]
 		n.Output.Add("web", "stdout", "x")
-		if b, err := n.HandlePeer(t.Context(), "", payload); err == nil && json.Unmarshal(b, new(reply)) != nil {
-			t.Errorf("invalid reply %q", b)
+		if _, err := logsMethod.Call(t.Context(), n.host, "n1", logsRequest{"web", cursor{"n1": after}, lines}); err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -13,7 +13,7 @@ type Host struct {
 	routes []Route
 	status []func(*api.Status)
 
-	// Peer RPCs and members; see peers.go.
+	peers peers // members and peer RPCs; see peers.go and rpc.go
 
 	// Counters and metrics; see counters.go.
 

@@ -29,6 +29,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/forwarded"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/suggest"
 	"github.com/cohortd/cohort/router"
 )
@@ -62,16 +63,16 @@ type Quorum interface {
 type Cluster struct {
 	Counts *ratelimit.Client
 	Quorum Quorum
-	Self   Peer
-	Peers  Peers       // nil for a standalone node
 	Clock  clock.Clock // measures the age of prefetched tokens
 }
 
-// Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect.
+// Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect
+// and Register.
 type Limiter struct {
 	limits     []*limit
 	log        *slog.Logger
 	cluster    Cluster
+	host       *host.Host
 	localGroup *ratelimit.Local  // counts for unavailable=local
 	local      *ratelimit.Client // of localGroup
 	localSalt  ratelimit.Salt    // used by a node that has never learned the cluster's salt

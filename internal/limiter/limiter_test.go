@@ -2,6 +2,7 @@ package limiter
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,6 +20,8 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/host/hosttest"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -71,6 +74,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 	log, replica := slog.New(slog.DiscardHandler), ratelimit.NewReplica()
 	f := &fixture{Limiter: New(all, log), t: t, replica: replica, start: time.Now(), serve: func() {}}
 	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, log), Quorum: f})
+	f.Register(host.New())
 	var rules []router.Rule
 	for _, names := range slices.Compact(append(actions, strings.Join(actions, ","))) {
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindMatch, Test: "^/" + names + "/", Action: "limit:" + names})
@@ -316,19 +320,19 @@ func TestClientDisconnectIsNotCountedAsAnError(t *testing.T) {
 	})
 }
 
-// differingPeer is a cluster with one other node, which has another rate for limit a.
-type differingPeer struct{}
-
-func (differingPeer) Peers() []Peer { return []Peer{{ID: "2", Name: "n2", Alive: true}} }
-
-func (differingPeer) Call(context.Context, string, []byte) ([]byte, error) {
-	return []byte(`{"version":1,"definitions":{"a":"name=a,rate=2/h"}}`), nil
+// connect makes the limiters the nodes n1 and n2 of a cluster.
+func connect(first, second *Limiter) []*hosttest.Node {
+	nodes := hosttest.New("n1", "n2")
+	first.Register(nodes[0].Host)
+	second.Register(nodes[1].Host)
+	return nodes
 }
 
 func TestEachConditionIsLoggedOnce(t *testing.T) {
 	runFixture(t, "name=a,rate=1/h,max-keys=2,mode=shadow", func(t *testing.T, f *fixture) {
 		var out strings.Builder
-		f.log, f.cluster.Peers = slog.New(slog.NewTextHandler(&out, nil)), differingPeer{}
+		f.log = slog.New(slog.NewTextHandler(&out, nil))
+		connect(f.Limiter, newFixture(t, "name=a,rate=2/h").Limiter)
 		monitor := f.newMonitor()
 		for i := range 5 {
 			f.want("200 200", "/a/200", fmt.Sprint("192.0.2.", i))
@@ -521,41 +525,33 @@ func TestTopKeepsBusyKeyDuringFloodAndMasksIt(t *testing.T) {
 	}
 }
 
-var peerExchanges = map[string]string{
-	`{"version":1}`:                        `{"version":1,"definitions":{"a":"name=a,rate=1/m"}}`,
-	`{"version":1,"top":true,"limit":"a"}`: `{"version":1,"keys":[{"limit":"a","key":"192.0.2.1","id":"ID","allowed":1,"refused":2}]}`,
-	`{"version":1,"counts":true}`:          `{"version":1,"counts":[{"name":"a","allowed":1,"refused":2}]}`,
-	`{"version":2}`:                        ``,
-}
-
 func TestPeerWireFormatIsStable(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
 		f.want("200 429 429", "/a/200", alice)
 		salt, _ := f.cluster.Counts.KnownSalt()
 		id := f.limits[0].addressIdentity(netip.MustParseAddr(alice), "")
-		for req, want := range peerExchanges {
-			want = strings.Replace(want, "ID", fmt.Sprintf("%x", id.hash(&salt)), 1)
-			if got, err := f.HandlePeer(t.Context(), "", []byte(req)); string(got) != want || (err != nil) != (want == "") {
-				t.Errorf("%s: got %s, %v; want %s", req, got, err, want)
+		caller := newFixture(t, "name=a,rate=1/m")
+		peer := connect(caller.Limiter, f.Limiter)[1]
+		peer.Record = true
+		for want, call := range map[string]func(){
+			`{"version":1,"method":"limiter.definitions","body":{}} {"body":{"a":"name=a,rate=1/m"}}`:                                      func() { caller.compareDefinitions(t.Context()) },
+			`{"version":1,"method":"limiter.top","body":"a"} {"body":[{"limit":"a","key":"192.0.2.1","id":"ID","allowed":1,"refused":2}]}`: func() { _, _ = caller.Top(t.Context(), "a", 1) },
+			`{"version":1,"method":"limiter.counts","body":{}} {"body":[{"name":"a","allowed":1,"refused":2}]}`:                            func() { caller.Counts(t.Context()) },
+		} {
+			call()
+			if got, want := peer.Request+" "+peer.Response, strings.Replace(want, "ID", fmt.Sprintf("%x", id.hash(&salt)), 1); got != want {
+				t.Errorf("got %s\nwant %s", got, want)
 			}
 		}
 	})
 }
 
-func FuzzPeerMessages(f *testing.F) {
-	for req, reply := range peerExchanges {
-		f.Add([]byte(req))
-		f.Add([]byte(reply))
-	}
-	l := New([]Definition{mustParse(f, "name=a,rate=1/m")}, slog.New(slog.DiscardHandler))
-	f.Fuzz(func(t *testing.T, payload []byte) {
-		if reply, err := parsePeerReply(payload); err == nil {
-			mergeTop(reply.Keys, 10)
-		}
-		if b, err := l.HandlePeer(t.Context(), "", payload); err == nil {
-			if _, err := parsePeerReply(b); err != nil {
-				t.Error(err)
-			}
+func FuzzMergeTop(f *testing.F) {
+	f.Add([]byte(`[{"limit":"a","key":"192.0.2.1","id":"00","allowed":1,"refused":2}]`))
+	f.Fuzz(func(t *testing.T, reply []byte) {
+		var keys []api.LimitTopKey
+		if json.Unmarshal(reply, &keys) == nil && len(mergeTop(keys, 10)) > 10 {
+			t.Error("mergeTop returned too many keys")
 		}
 	})
 }
@@ -627,32 +623,15 @@ func TestCheckAndForwardAuthRejectRefunds(t *testing.T) {
 	})
 }
 
-// limiterPeer is a Peers with one other node.
-type limiterPeer struct{ *Limiter }
-
-func (limiterPeer) Peers() []Peer { return []Peer{{ID: "2", Name: "n2", Alive: true}} }
-
-func (p limiterPeer) Call(ctx context.Context, id string, request []byte) ([]byte, error) {
-	return p.HandlePeer(ctx, id, request)
-}
-
-// olderPeer is a Peers with one other node, which ignores the field "counts".
-type olderPeer struct{ limiterPeer }
-
-func (p olderPeer) Call(ctx context.Context, id string, _ []byte) ([]byte, error) {
-	return p.HandlePeer(ctx, id, []byte(`{"version":1}`))
-}
-
-func TestPeerCountsTellOlderNodeFromNodeWithoutLimits(t *testing.T) {
+func TestCountsTellUnreachableNodeFromNodeWithoutLimits(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
-		peer := limiterPeer{New(nil, f.log)}
-		f.cluster.Peers = peer
-		if len(f.Counts(t.Context()).Unreachable) > 0 {
-			t.Error("a node without limits is reported as unreachable")
+		peer := connect(f.Limiter, New(nil, f.log))[1]
+		if c := f.Counts(t.Context()); len(c.Nodes) != 2 || c.Nodes[1].Limits == nil || len(c.Unreachable) != 0 {
+			t.Errorf("Counts = %+v, want an empty list for n2", c)
 		}
-		f.cluster.Peers = olderPeer{peer}
-		if counts := f.Counts(t.Context()); len(counts.Unreachable) == 0 {
-			t.Errorf("an older node has the counts %v, want none", counts)
+		peer.Hung = true
+		if c := f.Counts(t.Context()); len(c.Nodes) != 1 || !slices.Equal(c.Unreachable, []string{"n2"}) {
+			t.Errorf("Counts = %+v, want n2 to be unreachable", c)
 		}
 	})
 }
@@ -660,7 +639,8 @@ func TestPeerCountsTellOlderNodeFromNodeWithoutLimits(t *testing.T) {
 func TestDifferingDefinitionIsLoggedWithinThreeSeconds(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m", func(t *testing.T, f *fixture) {
 		var log strings.Builder
-		f.log, f.cluster.Peers = slog.New(slog.NewTextHandler(&log, nil)), limiterPeer{newFixture(t, "name=a,rate=2/m").Limiter}
+		f.log = slog.New(slog.NewTextHandler(&log, nil))
+		connect(f.Limiter, newFixture(t, "name=a,rate=2/m").Limiter)
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		_ = f.Run(ctx, func() {})

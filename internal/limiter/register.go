@@ -10,7 +10,7 @@ func (l *Limiter) Register(h *host.Host) {
 	h.AddRoutes(l.routes())
 	h.AddStatus(func(s *api.Status) { s.Limits = l.limitStatus() })
 
-	// Peer RPCs.
+	l.registerPeerMethods(h)
 
 	// Counters and metrics.
 

@@ -12,7 +12,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/atomicfile"
-	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // ErrLeft reports that the node stopped, or does not start, because it has left its cluster.
@@ -50,8 +50,8 @@ func (s *Service) HasLeft() bool { return s.left.Load() }
 // After an error the node keeps running, and the leaders add it again to a group that had
 // already removed it.
 func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
-	self, members, groups := s.Node.ID(), s.Current(), s.Node.Groups()
-	name := members[slices.IndexFunc(members, func(m cluster.Member) bool { return m.ID == self })].Name
+	self, members, groups := s.host.ID(), s.host.Members(), s.Node.Groups()
+	name := s.host.Name(self)
 	fail := func(e *api.Error) (api.LeaveResponse, error) {
 		return api.LeaveResponse{}, errorf(e.Kind, "node %s cannot leave: %s", name, e.Message)
 	}
@@ -98,7 +98,7 @@ func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
 }
 
 // checkVoters returns why the node self must not leave a raft group with the given voters, or nil if it may.
-func checkVoters(self string, voters []string, members []cluster.Member) *api.Error {
+func checkVoters(self string, voters []string, members []host.Member) *api.Error {
 	alive := map[string]bool{}
 	var down []string
 	for _, m := range members {
@@ -107,7 +107,7 @@ func checkVoters(self string, voters []string, members []cluster.Member) *api.Er
 		case m.ID == self:
 		case !m.Alive && slices.Contains(voters, m.ID):
 			down = append(down, m.Name)
-		case m.Alive && m.Meta.Leaving:
+		case m.Alive && m.Leaving:
 			return errorf(api.Conflict, "node %s is leaving; remove one node at a time", m.Name)
 		}
 	}

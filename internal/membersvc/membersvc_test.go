@@ -8,7 +8,8 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/host/hosttest"
 )
 
 func wantRefusal(t *testing.T, name string, got *api.Error, want string) {
@@ -19,26 +20,26 @@ func wantRefusal(t *testing.T, name string, got *api.Error, want string) {
 }
 
 func TestCheckVotersRefusesUnsafeLeave(t *testing.T) {
-	up := func(id string) cluster.Member {
-		return cluster.Member{ID: id, Name: id, Alive: true}
+	up := func(id string) host.Member {
+		return host.Member{ID: id, Name: id, Alive: true}
 	}
 	a, b, c := up("a"), up("b"), up("c")
 	down, leaving := c, c
-	down.Alive, leaving.Meta.Leaving = false, true
+	down.Alive, leaving.Leaving = false, true
 	for name, tt := range map[string]struct {
 		voters  string
-		members []cluster.Member
+		members []host.Member
 		want    string
 	}{
-		"three":             {"a b c", []cluster.Member{a, b, c}, ""},
-		"two":               {"a b", []cluster.Member{a, b}, ""},
-		"nonvoter":          {"b c d", []cluster.Member{a, b, down, up("d")}, ""},
-		"one of four down":  {"a b c d", []cluster.Member{a, b, down, up("d")}, ""},
-		"last voter":        {"a", []cluster.Member{a, b}, "last voter"},
-		"no cluster":        {"", []cluster.Member{a}, "not joined"},
-		"one of three down": {"a b c", []cluster.Member{a, b, down}, "cohort forget"},
-		"no quorum":         {"a c", []cluster.Member{a, down}, "cohort recover"},
-		"another leaves":    {"a b c", []cluster.Member{a, b, leaving}, "one node at a time"},
+		"three":             {"a b c", []host.Member{a, b, c}, ""},
+		"two":               {"a b", []host.Member{a, b}, ""},
+		"nonvoter":          {"b c d", []host.Member{a, b, down, up("d")}, ""},
+		"one of four down":  {"a b c d", []host.Member{a, b, down, up("d")}, ""},
+		"last voter":        {"a", []host.Member{a, b}, "last voter"},
+		"no cluster":        {"", []host.Member{a}, "not joined"},
+		"one of three down": {"a b c", []host.Member{a, b, down}, "cohort forget"},
+		"no quorum":         {"a c", []host.Member{a, down}, "cohort recover"},
+		"another leaves":    {"a b c", []host.Member{a, b, leaving}, "one node at a time"},
 	} {
 		wantRefusal(t, name, checkVoters("a", strings.Fields(tt.voters), tt.members), tt.want)
 	}
@@ -61,79 +62,54 @@ func TestCheckLegionsRefusesToLeaveLegionWithoutLord(t *testing.T) {
 	}
 }
 
-// relayNode is a Node whose calls reach peer. It records the last exchange.
-type relayNode struct {
-	Node
-	id             string
-	peer           *Service
-	request, reply string
-}
+// relayNode is a Node that reports how it was called.
+type relayNode struct{ Node }
 
-func (n *relayNode) ID() string      { return n.id }
-func (n *relayNode) Groups() []Group { return nil }
-
-func (n *relayNode) Gossiped() []cluster.Member {
-	return []cluster.Member{{ID: "a", Name: "n1", Alive: true}, {ID: "old", Name: "n2"}, {ID: "b", Name: "n2", Alive: true}}
-}
-
-func (n *relayNode) Call(ctx context.Context, _ string, request []byte) ([]byte, error) {
-	if n.peer == nil {
-		return nil, &cluster.RemoteError{Text: cluster.ErrNoHandler.Error()}
-	}
-	reply, err := n.peer.HandlePeer(ctx, n.id, request)
-	n.request, n.reply = string(request), string(reply)
-	return reply, err
-}
-
-func (n *relayNode) Reload(_ context.Context, checkOnly bool) (api.UpgradeAccepted, error) {
+func (relayNode) Reload(_ context.Context, checkOnly bool) (api.UpgradeAccepted, error) {
 	if checkOnly {
 		return api.UpgradeAccepted{}, errors.New("bad file")
 	}
-	return api.UpgradeAccepted{Node: n.id}, nil
+	return api.UpgradeAccepted{Node: "b"}, nil
 }
 
-func TestRelayWireFormat(t *testing.T) {
-	n := &relayNode{id: "a", peer: &Service{Node: &relayNode{id: "b"}}}
-	s := &Service{Node: n}
-	_, err := s.Reload(t.Context(), "n2", true)
-	if got, want := n.request+n.reply, `{"version":1,"op":"check"}{"error":{"kind":"conflict","error":"bad file"}}`; got != want || err == nil {
-		t.Errorf("check exchanged %s and returned %v, want %s and an error", got, err, want)
-	}
-	u, err := s.Reload(t.Context(), "n2", false)
-	if got, want := n.request+n.reply, `{"version":1,"op":"reload"}{"accepted":{"node":"b","from":"","to":"","binary":""}}`; got != want || err != nil || u.Node != "b" {
-		t.Errorf("reload exchanged %s and returned %+v, %v; want %s", got, u, err, want)
-	}
-	if _, err := n.peer.HandlePeer(t.Context(), "a", []byte(`{"version":2,"op":"reload"}`)); err == nil {
-		t.Error("a request of an unknown version was accepted")
-	}
-	n.peer = nil
-	if _, err := s.Status(t.Context(), "b"); err == nil || !strings.Contains(err.Error(), "n2 runs an older version") {
-		t.Errorf("Status of a node without the handler = %v", err)
-	}
-}
-
-func (n *relayNode) Drain(_ context.Context, on, force bool) error {
+func (relayNode) Drain(_ context.Context, on, force bool) error {
 	return fmt.Errorf("on=%v force=%v", on, force)
 }
 
-// olderNode is a relayNode whose peer has no drain operation.
-type olderNode struct{ relayNode }
+// newRelay returns the service of node a, and its peer n2. Two dead nodes have the same name, and n3 has no methods.
+func newRelay() (*Service, *hosttest.Node) {
+	nodes := hosttest.New("a", "a-old", "b", "b-old", "n3")
+	for i, n := range nodes[1:4] {
+		n.Name, n.Down, n.Record = "n2", i != 1, true
+	}
+	s := &Service{}
+	s.Register(nodes[0].Host)
+	(&Service{Node: relayNode{}}).Register(nodes[2].Host)
+	return s, nodes[2]
+}
 
-func (*olderNode) Call(context.Context, string, []byte) ([]byte, error) {
-	return []byte(`{"error":{"kind":"bad-request","error":"unknown operation \"drain\""}}`), nil
+func TestRelayWireFormat(t *testing.T) {
+	s, peer := newRelay()
+	_, err := s.Reload(t.Context(), "n2", true)
+	if got, want := peer.Request+peer.Response, `{"version":1,"method":"members.check","body":{}}{"error":{"kind":"conflict","error":"bad file"}}`; got != want || err == nil {
+		t.Errorf("check exchanged %s and returned %v, want %s and an error", got, err, want)
+	}
+	u, err := s.Reload(t.Context(), "n2", false)
+	if got, want := peer.Request+peer.Response, `{"version":1,"method":"members.reload","body":{}}{"body":{"node":"b","from":"","to":"","binary":""}}`; got != want || err != nil || u.Node != "b" {
+		t.Errorf("reload exchanged %s and returned %+v, %v; want %s", got, u, err, want)
+	}
+	if _, err := s.Status(t.Context(), "n3"); err == nil || !strings.Contains(err.Error(), "n3 runs an older version") {
+		t.Errorf("Status of a node without the method = %v", err)
+	}
 }
 
 func TestDrainWireFormat(t *testing.T) {
-	n := &relayNode{id: "a", peer: &Service{Node: &relayNode{id: "b"}}}
-	for op, tt := range map[string]struct{ on, force bool }{"drain": {true, false}, "force-drain": {true, true}, "undrain": {}} {
-		err := (&Service{Node: n}).Drain(t.Context(), "n2", tt.on, tt.force)
-		want := fmt.Sprintf(`{"version":1,"op":%q}{"error":{"kind":"failed","error":"on=%v force=%v"}}`, op, tt.on, tt.force)
-		if got := n.request + n.reply; got != want || err == nil {
+	s, peer := newRelay()
+	for _, tt := range []drainRequest{{true, false}, {true, true}, {}} {
+		err := s.Drain(t.Context(), "n2", tt.On, tt.Force)
+		want := fmt.Sprintf(`{"version":1,"method":"members.drain","body":{"on":%v,"force":%v}}{"error":{"kind":"failed","error":"on=%[1]v force=%[2]v"}}`, tt.On, tt.Force)
+		if got := peer.Request + peer.Response; got != want || err == nil {
 			t.Errorf("exchanged %s and returned %v, want %s and an error", got, err, want)
 		}
-	}
-	err := (&Service{Node: &olderNode{}}).Drain(t.Context(), "n2", true, false)
-	if err == nil || !strings.Contains(err.Error(), "n2 runs an older version") {
-		t.Errorf("Drain of a node without the operation = %v", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 // Register adds what the service offers to h.
 func (s *Service) Register(h *host.Host) {
+	s.registerPeerMethods(h)
 	const admin, local, handover = host.ScopeAdmin, host.ScopeLocal, api.HandoverTimeout
 	h.AddRoutes([]host.Route{
 		{Pattern: "POST /v1/members/{name}/drain", Scope: admin, Timeout: handover, Handle: DrainHandler(func(r *host.Request, on, force bool) error {

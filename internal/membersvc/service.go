@@ -14,23 +14,18 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // Group is this node's member of a raft group; see cachefsm.Group.
 type Group interface {
-	Members() (voters, nonvoters []string)
-	MemberName(id string) string
+	host.Group
 	Forget(ctx context.Context, id string) error
 	Leave(ctx context.Context) error
 }
 
 // Node is what a Service needs from its node.
 type Node interface {
-	// ID returns the ID of this node.
-	ID() string
-	// Gossiped returns the nodes that gossip knows, dead or alive, including this one.
-	Gossiped() []cluster.Member
 	// Groups returns the control group, followed by the cache group.
 	Groups() []Group
 	// Status returns the status of this node.
@@ -39,8 +34,6 @@ type Node interface {
 	Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error)
 	// Drain turns draining of this node on or off. Unless force is true, it refuses a drain that is not safe.
 	Drain(ctx context.Context, on, force bool) error
-	// Call delivers a request to HandlePeer on another node.
-	Call(ctx context.Context, id string, request []byte) ([]byte, error)
 
 	// Legions describes the legions that this node is a member of.
 	Legions() []Legion
@@ -57,38 +50,16 @@ type Service struct {
 	Dir  string // data directory; "" writes no marker
 	Log  *slog.Logger
 
+	host *host.Host
 	left atomic.Bool
-}
-
-// Current returns the members of the cluster: the live nodes and the members of the raft groups. Gossip alone is not
-// enough. It remembers nodes that were removed, and does not know those that were down when this node started.
-func (s *Service) Current() []cluster.Member {
-	names := map[string]string{} // of the raft members, by ID
-	for _, g := range s.Node.Groups() {
-		voters, nonvoters := g.Members()
-		for _, id := range slices.Concat(voters, nonvoters) {
-			names[id] = g.MemberName(id)
-		}
-	}
-	var out []cluster.Member
-	for _, m := range s.Node.Gossiped() {
-		if _, inRaft := names[m.ID]; inRaft || m.Alive {
-			out = append(out, m)
-		}
-		delete(names, m.ID)
-	}
-	for id, name := range names {
-		out = append(out, cluster.Member{ID: id, Name: name})
-	}
-	return out
 }
 
 // Forget removes every dead node with the given name or ID from the raft groups. It succeeds for a dead node that has
 // been removed already.
 func (s *Service) Forget(ctx context.Context, node string) error {
-	alive := map[string]bool{s.Node.ID(): true}
+	alive := map[string]bool{s.host.ID(): true}
 	var removed, matchesAlive, matchesDead bool
-	for _, m := range s.Node.Gossiped() {
+	for _, m := range s.host.Gossiped() {
 		alive[m.ID] = alive[m.ID] || m.Alive
 		if m.ID == node || m.Name == node {
 			matchesAlive, matchesDead = matchesAlive || alive[m.ID], matchesDead || !alive[m.ID]

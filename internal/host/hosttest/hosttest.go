@@ -1,0 +1,86 @@
+// Package hosttest connects hosts in memory, for the tests of features.
+package hosttest
+
+import (
+	"context"
+
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/host"
+)
+
+// Node is a host in a test cluster. Its fields must not change during a call.
+type Node struct {
+	*host.Host
+	Name string // initially the ID
+	Down bool   // gossip reports the node as dead, and calls to it fail
+	Hung bool   // calls to the node never return
+
+	// Intercept, if set, wraps each request that the node sends. The request is lost unless it calls deliver.
+	Intercept func(to string, deliver func())
+	// Request and Response are the last exchange that the node served for another node, if Record is set.
+	Record            bool
+	Request, Response string
+
+	all   []*Node
+	serve cluster.Handler
+}
+
+// New returns connected nodes with the given IDs. All of them are voters of both raft groups.
+func New(ids ...string) []*Node {
+	all := make([]*Node, len(ids))
+	for i, id := range ids {
+		n := &Node{Host: host.New(), Name: id, all: all}
+		n.SetSelf(cluster.Member{ID: id})
+		n.SetNetwork(network{n})
+		n.SetGroups(voters(ids), voters(ids))
+		all[i] = n
+	}
+	return all
+}
+
+type voters []string
+
+func (v voters) Members() (voters, nonvoters []string) { return v, nil }
+func (v voters) MemberName(string) string              { return "" }
+
+type network struct{ from *Node }
+
+func (w network) Changed() <-chan struct{}                      { return nil }
+func (w network) Handle(_ cluster.FrameKind, h cluster.Handler) { w.from.serve = h }
+
+func (w network) Members() (all []cluster.Member) {
+	for _, n := range w.from.all {
+		all = append(all, cluster.Member{ID: n.ID(), Name: n.Name, Incarnation: 1, Alive: !n.Down || n == w.from})
+	}
+	return all
+}
+
+func (w network) Call(ctx context.Context, to string, _ cluster.FrameKind, payload []byte) (reply []byte, err error) {
+	err = cluster.ErrConnectionLost
+	deliver := func() {
+		for _, n := range w.from.all {
+			switch {
+			case n.ID() != to || n.Down:
+			case n.Hung:
+				<-ctx.Done()
+				err = ctx.Err()
+			default:
+				if reply, err = n.serve(ctx, w.from.ID(), payload); n.Record {
+					n.Request, n.Response = string(payload), string(reply)
+				}
+			}
+		}
+	}
+	if w.from.Intercept == nil {
+		deliver()
+	} else {
+		w.from.Intercept(to, deliver)
+	}
+	return reply, err
+}
+
+func (w network) Send(to string, kind cluster.FrameKind, payload []byte) {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel() // a hung node must not block the sender
+	_, _ = w.Call(ctx, to, kind, payload)
+}
