@@ -20,7 +20,7 @@ type Limit struct {
 	Unavailable string   `json:"unavailable"`           // policy without a quorum: "local", "open" or "closed"
 	Keys        int64    `json:"keys"`                  // keys in this node's replica
 	MaxKeys     int64    `json:"max_keys"`
-	Evictions   uint64   `json:"evictions"` // keys evicted from a full table, in the whole cluster
+	Evictions   uint64   `json:"evictions" counter:"replicated"` // keys evicted from a full table, in the whole cluster
 
 	Allowed           uint64 `json:"allowed"`
 	Refused           uint64 `json:"refused"`

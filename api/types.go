@@ -206,13 +206,13 @@ type AuthStats struct {
 	Continued   uint64 `json:"continued"`   // a multi-step exchange continues: 401 with a token
 	Throttled   uint64 `json:"throttled"`   // too many failed logins: 429
 
-	CacheHits        uint64        `json:"cache_hits"`         // outcomes served from the credential cache
-	StaleHits        uint64        `json:"stale_hits"`         // of those, expired entries used because the backend was unavailable
-	BackendCalls     uint64        `json:"backend_calls"`      // calls to the authentication backend
-	BackendCallsShed uint64        `json:"backend_calls_shed"` // calls not made because too many were in flight
-	Panics           uint64        `json:"panics"`             // calls that panicked; the log has the details
-	InFlight         int64         `json:"in_flight"`          // current calls, including queued ones
-	BackendTime      time.Duration `json:"backend_time_ns"`    // total duration of all calls
+	CacheHits        uint64        `json:"cache_hits"`                    // outcomes served from the credential cache
+	StaleHits        uint64        `json:"stale_hits"`                    // of those, expired entries used because the backend was unavailable
+	BackendCalls     uint64        `json:"backend_calls"`                 // calls to the authentication backend
+	BackendCallsShed uint64        `json:"backend_calls_shed"`            // calls not made because too many were in flight
+	Panics           uint64        `json:"panics"`                        // calls that panicked; the log has the details
+	InFlight         int64         `json:"in_flight"`                     // current calls, including queued ones
+	BackendTime      time.Duration `json:"backend_time_ns" counter:"sum"` // total duration of all calls
 
 	Servers []AuthServer `json:"servers,omitempty"` // remote servers that the rules use
 }

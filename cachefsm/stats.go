@@ -5,14 +5,14 @@ import "time"
 // Stats holds a group's raft status and counters.
 type Stats struct {
 	Leader    string
-	Term      uint64
+	Term      uint64 `counter:"replicated"`
 	Leading   bool
 	State     string // Follower, Candidate, Leader or Shutdown
 	Voters    []string
 	Nonvoters []string
 
-	Applied     uint64        // index of the last entry applied on this node
-	Committed   uint64        // index of the last entry known to be committed
+	Applied     uint64        `counter:"replicated"` // index of the last entry applied on this node
+	Committed   uint64        `counter:"replicated"` // index of the last entry known to be committed
 	Time        time.Duration // the state machine's clock
 	LastContact time.Duration // time since the last contact with the leader; 0 on the leader
 

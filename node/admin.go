@@ -54,7 +54,12 @@ func (n *Node) registerAPI() {
 	auth.Admin{Stack: n.auth, Router: n.router, Log: n.log}.Register(h)
 	n.backupSource().Register(h)
 	adminAPI{n}.register(h)
-	h.AddStatus(counterTotals{n}.addTo)
+	n.gateway.Register(h)
+	n.clusterHealth.RegisterMetrics(h)
+	for _, l := range n.legions {
+		l.RegisterMetrics(h)
+	}
+	n.stats.register(h)
 
 	monitoring := host.Serve(n.stats.httpHandler())
 	drain := func(r *host.Request, on, force bool) error { return n.checkAndDrain(r.Context(), on, force) }

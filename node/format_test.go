@@ -1,7 +1,6 @@
 package node
 
 import (
-	"reflect"
 	"testing"
 	"time"
 
@@ -10,6 +9,7 @@ import (
 	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
+	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/internal/touch"
 )
@@ -21,48 +21,6 @@ func TestCronRunsFrameFormatMatchesGolden(t *testing.T) {
 		Node: "node-a", Scheduled: at, Started: at.Add(time.Minute), Finished: true, Duration: time.Second,
 		Success: true, ExitCode: 1, Error: "failed", Output: []string{"output"},
 	}})
-}
-
-func TestCounterNameFormatMatchesGolden(t *testing.T) {
-	testenv.GoldenJSON(t, "counters", map[string]map[string]uint64{
-		"legion":        sampleCounters(t, legionCounters),
-		"group":         sampleCounters(t, groupCounters),
-		"tickets":       sampleCounters(t, ticketCounters),
-		"rules":         sampleCounters(t, routerCounters),
-		"gateway":       sampleCounters(t, gatewayCounters),
-		"backends":      sampleCounters(t, backendCounters),
-		"auth.throttle": sampleCounters(t, throttleCounters),
-		"auth.cluster":  sampleCounters(t, loginFailureCounters),
-		"locks":         sampleCounters(t, lockCounters),
-		"alarm":         sampleCounters(t, alarmCounters),
-		"port":          sampleCounters(t, clusterCounters),
-	})
-}
-
-// sampleCounters numbers the uint64 fields of S in declaration order and returns the result of counters for that value.
-// It fails the test if a field has no counter.
-func sampleCounters[S any](t *testing.T, counters func(S) map[string]uint64) map[string]uint64 {
-	t.Helper()
-	var stats S
-	var fields uint64
-	var fill func(reflect.Value)
-	fill = func(v reflect.Value) {
-		switch v.Kind() {
-		case reflect.Uint64:
-			fields++
-			v.SetUint(fields)
-		case reflect.Struct:
-			for i := range v.NumField() {
-				fill(v.Field(i))
-			}
-		}
-	}
-	fill(reflect.ValueOf(&stats).Elem())
-	got := counters(stats)
-	if uint64(len(got)) != fields {
-		t.Errorf("%T has %d uint64 fields but %d counters", stats, fields, len(got))
-	}
-	return got
 }
 
 // The packages health, uwsgilegion and limiter have the golden files of their own state.
@@ -87,6 +45,7 @@ func TestHandoffStateFormatsMatchGolden(t *testing.T) {
 			}},
 		},
 	})
+	testenv.GoldenJSON(t, "state-metrics", stats.Totals{"cohort_cache_hits_total\x00cache\x00c": {Value: 9, Buckets: []uint64{10}, Sum: 11}})
 	testenv.GoldenJSON(t, "state-events", []history.Event{{
 		Seq: 1, Token: 2, Time: time.Unix(3, 0).UTC(), Kind: history.Drain, Node: "node-a", Legion: "web", Daemon: "worker", Epoch: 4, Count: 5,
 		Detail: "detail", OldLord: "node-b", OldEpoch: 6, Cause: history.Crash, Gap: 7,

@@ -98,14 +98,10 @@ func (s *forwardService) run(ctx context.Context, ready func()) error {
 	return errors.Join(errs...)
 }
 
-// counters returns the connection counters, summed over all forwards. It returns none if there is no forward.
-func (s *forwardService) counters() map[string]uint64 {
-	sum := map[string]uint64{}
+// stats returns the connection counters, summed over all forwards.
+func (s *forwardService) stats() (sum tcpforward.Stats) {
 	for _, f := range s.forwarders {
-		stats := f.Stats()
-		sum["forwarded"] += stats.Forwarded
-		sum["failed"] += stats.Failed
-		sum["refused"] += stats.Refused
+		sum = f.Stats().Plus(sum)
 	}
 	return sum
 }

@@ -67,7 +67,6 @@ func (n *Node) statefulComponents() []statefulComponent {
 		gateState{n},
 		legionState{n},
 		restartRequests{n},
-		counterTotals{n},
 	}
 }
 

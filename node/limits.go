@@ -5,7 +5,6 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/limiter"
-	"github.com/cohortd/cohort/internal/stats"
 )
 
 // connectLimiter connects the limiter to the cache group.
@@ -25,16 +24,4 @@ func (q limiterQuorum) Voters() int {
 		return voters
 	}
 	return max(cachefsm.VotersFor(q.n.cfg.Cluster.Expect), 1)
-}
-
-func limitStats(limits []limiter.Status) (all []stats.Limit) {
-	for _, s := range limits {
-		all = append(all, stats.Limit{
-			Name: s.Name, Keys: s.Keys, MaxKeys: s.MaxKeys, Evictions: s.Evictions,
-			Allowed: s.Allowed, Refused: s.Refused, RefusedFromMemory: s.RefusedFromMemory, ShadowRefused: s.ShadowRefused,
-			Exempt: s.Exempt, Errors: s.Errors, Fallbacks: s.Fallbacks, Fallback: s.Fallback, DifferingNodes: len(s.Differs),
-			Prefetched: s.Prefetched, Prefetches: s.Prefetches,
-		})
-	}
-	return all
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cachesvc"
@@ -21,6 +22,7 @@ import (
 	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
@@ -35,6 +37,39 @@ type statsService struct {
 	commitLatency   stats.LatencyRecorder             // commit latency of writes to replicated caches
 	upstreamLatency map[string]*stats.LatencyRecorder // response latency of the configured upstreams, by address
 	routes          []string                          // names used by countas: rules
+
+	groupTotals map[string]func() cachefsm.Stats // by raft group, including the counts of earlier binaries
+	carried     stats.Totals                     // Prometheus counters and histograms of earlier binaries
+}
+
+// register adds the counters and metrics of the components that do not import package host, and of those that have no
+// other use for it.
+func (ss *statsService) register(h *host.Host) {
+	n := ss.n
+	ss.carried, _ = host.State(h, "metrics", func() stats.Totals { return ss.snapshot().Totals() })
+	ss.groupTotals = map[string]func() cachefsm.Stats{}
+	for name, g := range map[string]*cachefsm.Group{"control": n.control, "cache": n.cache} {
+		ss.groupTotals[name] = host.Counters(h, "group."+name, g.Stats)
+		h.AddMetrics(func(m host.Metrics) {
+			s := g.Stats()
+			m.Gauge("cohort_raft_is_leader", "Whether this node is the leader of the Raft group.", host.Bool(g.Leader() == n.id.ID), "group", name)
+			m.Gauge("cohort_raft_has_leader", "Whether this node knows a leader of the Raft group. Nothing commits without one.", host.Bool(g.Leader() != ""), "group", name)
+			m.Gauge("cohort_raft_applied_index", "Index of the last Raft log entry applied on this node.", float64(s.Applied), "group", name)
+			m.Gauge("cohort_raft_peers", "Number of nodes in the Raft group, including this one.", float64(len(slices.Concat(g.Members()))), "group", name)
+		})
+	}
+	host.Counters(h, "rules", n.router.Stats)
+	host.Counters(h, "tickets", n.tickets.Stats)
+	if len(n.cfg.Forwards) > 0 {
+		host.Counters(h, "forward", n.forwards.stats)
+	}
+	if n.loginFailures != nil {
+		host.Counters(h, "auth.cluster", n.loginFailures.Stats)
+	}
+	if n.cluster != nil {
+		host.Counters(h, "port", n.cluster.Stats)
+		host.Counters(h, "locks", n.locks.Stats)
+	}
 }
 
 // requestObserver records the start and end of each request in the request statistics. It implements router.Observer.
@@ -196,15 +231,12 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	n := ss.n
 	status := publicStatus(n.Status())
 	dir, _ := os.Getwd() // empty if the directory was removed
-	requests, clients, upstreams := n.router.Stats(), n.gateway.Stats(), n.handlers.Stats()
+	requests := n.router.Stats()
 	t := stats.Snapshot{
 		Version: n.deps.Version, Ready: n.notReadyReason() == "", Started: time.Now().Add(-status.Uptime), Generation: n.upgrader.count + 1, Dir: dir,
-		VirtualBytes: router.ProcessMemory(0), ResidentBytes: router.ProcessMemory(1), Requests: ss.requests.Stats(), Rejected: clients.Refused, DeadlineExceeded: requests.Timeouts, DeadlineExceededMidResponse: requests.Truncated,
-		Connections: int(clients.Connections), Retries: stats.RetryCounts{ConnectError: upstreams.ConnectFailures, Timeout: upstreams.Timeouts, BadResponse: upstreams.BadResponses}, Sockets: ss.socketStats(), Caches: ss.cacheStats(),
-		RaftGroups: ss.groupStats(status.RaftGroups), Logins: loginStats(status.Auth), Metrics: ss.customMetrics(), Limits: limitStats(n.limiter.List()),
-	}
-	if h := n.upgrader.resumed; h != nil {
-		t.Carried = h.Metrics
+		VirtualBytes: router.ProcessMemory(0), ResidentBytes: router.ProcessMemory(1), Requests: ss.requests.Stats(), DeadlineExceeded: requests.Timeouts, DeadlineExceededMidResponse: requests.Truncated,
+		Sockets: ss.socketStats(), Caches: ss.cacheStats(), Metrics: ss.customMetrics(), Cohort: status,
+		UpstreamLatency: ss.upstreamLatency, CommitLatency: &ss.commitLatency, Collect: n.host.CollectMetrics, Carried: ss.carried,
 	}
 	for _, d := range n.allDaemons() {
 		entry := daemonStats(d, time.Now())
@@ -232,20 +264,9 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		}
 		t.Crons = append(t.Crons, entry)
 	}
-	for _, a := range status.Alarms {
-		t.Alarms = append(t.Alarms, stats.Alarm{Name: a.Name, Raised: a.Raised, Delivered: a.Delivered, Repeated: a.Repeated, Dropped: a.Dropped, Failed: a.Failed})
-	}
 	for _, l := range n.legions {
 		t.Legions = append(t.Legions, ss.legionStats(l))
 	}
-	for _, u := range n.handlers.Upstreams() {
-		t.Upstreams = append(t.Upstreams, stats.Upstream{Address: u.Address, Up: u.Up, Succeeded: u.Responses, Failed: u.Failed, Latency: ss.upstreamLatency[u.Address].Histogram()})
-	}
-	for _, c := range status.Counters {
-		t.Events = append(t.Events, stats.EventCount{Name: c.Name, Count: c.Value})
-	}
-	t.Health = healthStats(status.Health)
-	t.Cohort = status
 	return t
 }
 
@@ -309,36 +330,6 @@ func (ss *statsService) cacheStats() (all []stats.Cache) {
 	return all
 }
 
-func (ss *statsService) groupStats(status []api.RaftGroup) (all []stats.RaftGroup) {
-	for _, g := range status {
-		entry := stats.RaftGroup{Name: g.Name, IsLeader: g.Leader == ss.n.cfg.Node, HasLeader: g.Leader != "", Applied: g.AppliedIndex, Peers: len(g.Voters) + len(g.NonVoters)}
-		if g.Name == "cache" {
-			entry.CommitLatency = ss.commitLatency.Histogram()
-		}
-		all = append(all, entry)
-	}
-	return all
-}
-
-// loginStats returns one counter per authentication rule and result. Package stats sums the rules that use the same
-// action.
-func loginStats(status []api.AuthStats) (all []stats.LoginCount) {
-	for _, a := range status {
-		for _, r := range []stats.LoginCount{
-			{Result: "accepted", Count: a.Accepted},
-			{Result: "rejected", Count: a.Rejected},
-			{Result: "forbidden", Count: a.Forbidden},
-			{Result: "unavailable", Count: a.Unavailable},
-			{Result: "continued", Count: a.Continued},
-			{Result: "throttled", Count: a.Throttled},
-		} {
-			r.Method = a.Action
-			all = append(all, r)
-		}
-	}
-	return all
-}
-
 func (ss *statsService) customMetrics() (all []stats.CustomMetric) {
 	_, leads := ss.n.cache.Leading()
 	metrics := ss.n.router.Metrics()
@@ -352,15 +343,9 @@ func (ss *statsService) customMetrics() (all []stats.CustomMetric) {
 // legionStats returns the statistics of a legion. Times are converted to wall-clock time, as in uWSGI's stats.
 func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 	n := ss.n
-	v, now, wall, s := l.View(), n.deps.Clock.Now(), time.Now(), l.Stats()
+	v, now, wall := l.View(), n.deps.Clock.Now(), time.Now()
 	t := stats.Legion{
-		Name: l.Name(), Address: n.advertisedAddr(), ID: v.Self, ViewHash: uint32(v.Hash()), Quorum: v.Quorum, Lord: v.Lord, IsLord: l.IsLord(), LordSince: l.LordSince(), Epoch: v.Epoch, LordChanges: s.LordChanges,
-		Packets: []stats.PacketCount{
-			{Direction: "out", Result: "sent", Count: s.Announced},
-			{Direction: "in", Result: "accepted", Count: s.Received},
-			{Direction: "in", Result: "duplicate", Count: s.Rejected.Duplicate},
-			{Direction: "in", Result: "rejected", Count: s.Rejected.Foreign + s.Rejected.Malformed + s.Rejected.BadMAC + s.Rejected.OldIncarnation},
-		},
+		Name: l.Name(), Address: n.advertisedAddr(), ID: v.Self, ViewHash: uint32(v.Hash()), Quorum: v.Quorum, Lord: v.Lord, IsLord: l.IsLord(), LordSince: l.LordSince(), Epoch: v.Epoch,
 	}
 	if lord, ok := v.Member(v.Lord); ok {
 		t.LordValor = lord.Valor

@@ -26,7 +26,7 @@ func (n *Node) fillStatus(s *api.Status) {
 		Node: n.cfg.Node, ID: n.id.ID, Version: n.deps.Version, Incarnation: n.id.StartCount, PID: os.Getpid(), Uptime: n.deps.Clock.Now().Boot - n.started.Boot, Upgrade: n.upgrader.status(),
 		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), BootstrapStatus: n.bootstrap.WaitReason(), JoinFailures: a.joinFailures(), Address: n.advertisedAddr(), HTTPAddresses: n.ListenAddrs(), Draining: n.draining.Load(),
 		Members: a.members(), RaftGroups: []api.RaftGroup{a.groupStatus(n.control, "control"), a.groupStatus(n.cache, "cache")},
-		Legions: []api.Legion{}, Crons: n.crons.status(), Counters: a.counters(),
+		Legions: []api.Legion{}, Crons: n.crons.status(), Counters: n.host.CounterValues(),
 		APIAddress: n.cfg.API.Listen.Addr, Health: n.clusterHealth.Current(),
 	}
 	for _, server := range n.handlers.Subscribers() {
@@ -80,7 +80,7 @@ func (a adminAPI) members() []api.Member {
 
 func (a adminAPI) groupStatus(g *cachefsm.Group, name string) api.RaftGroup {
 	n := a.n
-	st := g.Stats()
+	st := n.stats.groupTotals[name]()
 	voters, others := g.Members()
 	out := api.RaftGroup{Name: name, Term: st.Term, AppliedIndex: st.Applied, Ops: st.Ops, Batches: st.Batches, Voters: n.nodeNames(voters), NonVoters: n.nodeNames(others)}
 	if leader := g.Leader(); leader != "" {

@@ -23,11 +23,29 @@ type Admin struct {
 	Log    *slog.Logger
 }
 
-// Register adds the login test and the status of the rules to h.
+// Register adds the login test, and the status and metrics of the rules, to h.
 func (a Admin) Register(h *host.Host) {
 	test := func(r *host.Request, req api.AuthTestRequest) (any, error) { return a.Test(r.Context(), req) }
 	h.AddRoutes([]host.Route{{Pattern: "POST /v1/auth/test", Scope: host.ScopeAdmin, Timeout: api.TestTimeout, Handle: host.WithBody(test)}})
-	h.AddStatus(func(s *api.Status) { s.Auth = a.Status() })
+	rules := host.Totals(h, "auth", a.Status, func(s api.AuthStats) string { return s.Action + "/" + s.Challenge })
+	h.AddStatus(func(s *api.Status) { s.Auth = rules() })
+	h.AddMetrics(func(m host.Metrics) { collectMetrics(m, a.Stack.Stats()) })
+	host.Counters(h, "auth.throttle", a.Stack.Throttled)
+}
+
+// collectMetrics reports the login counts, summed over all rules that use the same action.
+func collectMetrics(m host.Metrics, all []Stats) {
+	sums := map[[2]string]uint64{} // by action and result
+	for _, s := range all {
+		for result, count := range map[string]uint64{
+			"accepted": s.Accepted, "rejected": s.Rejected, "forbidden": s.Forbidden, "unavailable": s.Unavailable, "continued": s.Continued, "throttled": s.Throttled,
+		} {
+			sums[[2]string{s.Action, result}] += count
+		}
+	}
+	for key, count := range sums {
+		m.Counter("cohort_auth_attempts_total", "Login attempts, by authentication method and result.", count, "method", key[0], "result", key[1])
+	}
 }
 
 // Status returns the counters of each authentication rule for the admin API.

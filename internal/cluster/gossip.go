@@ -57,7 +57,7 @@ func (c *Cluster) receiveAnnouncement(msg []byte) {
 	}
 	c.counters.gossipIn.Add(1)
 	if key, isNew := c.gossip.Merge(msg); isNew {
-		c.counters.gossipNews.Add(1)
+		c.counters.gossipNew.Add(1)
 		c.enqueue(key, msg)
 	}
 }

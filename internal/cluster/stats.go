@@ -10,24 +10,24 @@ import (
 
 // Stats holds the counters of the cluster port since Open.
 type Stats struct {
-	PacketsRefused   uint64 `json:"packets_refused"`   // UDP packets that failed authentication
-	PacketsDropped   uint64 `json:"packets_dropped"`   // UDP packets dropped because the queue was full
-	Pending          int    `json:"pending"`           // handshakes currently in progress
-	HandshakesFailed uint64 `json:"handshakes_failed"` // wrong secret, or invalid TLS
-	Silent           uint64 `json:"silent"`            // connections that sent no data
-	Evicted          uint64 `json:"evicted"`           // connections closed because too many handshakes were pending
-	UnknownBytes     uint64 `json:"unknown_bytes"`     // connections that started with neither TLS nor a plain request
-	Foreign          uint64 `json:"foreign"`           // connections from a different cluster with the same secret
-	Plain            uint64 `json:"plain"`             // plain requests served
-	PlainRefused     uint64 `json:"plain_refused"`     // plain requests rejected
-	FramesOut        uint64 `json:"frames_out"`        // frames sent
-	WritesOut        uint64 `json:"writes_out"`        // writes that carried those frames
-	FramesIn         uint64 `json:"frames_in"`         // frames received
-	SendsDropped     uint64 `json:"sends_dropped"`     // one-way frames that could not be sent
-	Dials            uint64 `json:"dials"`             // frame connections established
-	DialsFailed      uint64 `json:"dials_failed"`      // failed attempts to establish one
-	GossipIn         uint64 `json:"gossip_in"`         // announcements received
-	GossipNew        uint64 `json:"gossip_new"`        // received announcements that were new to this node
+	PacketsRefused   uint64 // UDP packets that failed authentication
+	PacketsDropped   uint64 // UDP packets dropped because the queue was full
+	Pending          int    // handshakes currently in progress
+	HandshakesFailed uint64 // wrong secret, or invalid TLS
+	Silent           uint64 // connections that sent no data
+	Evicted          uint64 // connections closed because too many handshakes were pending
+	UnknownBytes     uint64 // connections that started with neither TLS nor a plain request
+	Foreign          uint64 // connections from a different cluster with the same secret
+	Plain            uint64 // plain requests served
+	PlainRefused     uint64 // plain requests rejected
+	FramesOut        uint64 // frames sent
+	WritesOut        uint64 // writes that carried those frames
+	FramesIn         uint64 // frames received
+	SendsDropped     uint64 // one-way frames that could not be sent
+	Dials            uint64 // frame connections established
+	DialsFailed      uint64 // failed attempts to establish one
+	GossipIn         uint64 // announcements received
+	GossipNew        uint64 // received announcements that were new to this node
 }
 
 type portCounters struct {
@@ -37,7 +37,7 @@ type portCounters struct {
 	plain, plainRefused              atomic.Uint64
 	framesOut, writesOut, framesIn   atomic.Uint64
 	sendsDropped, dials, dialsFailed atomic.Uint64
-	gossipIn, gossipNews             atomic.Uint64
+	gossipIn, gossipNew              atomic.Uint64
 }
 
 // Stats returns the current counters.
@@ -50,7 +50,7 @@ func (c *Cluster) Stats() Stats {
 		Plain: n.plain.Load(), PlainRefused: n.plainRefused.Load(),
 		FramesOut: n.framesOut.Load(), WritesOut: n.writesOut.Load(), FramesIn: n.framesIn.Load(),
 		SendsDropped: n.sendsDropped.Load(), Dials: n.dials.Load(), DialsFailed: n.dialsFailed.Load(),
-		GossipIn: n.gossipIn.Load(), GossipNew: n.gossipNews.Load(),
+		GossipIn: n.gossipIn.Load(), GossipNew: n.gossipNew.Load(),
 	}
 }
 

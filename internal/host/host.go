@@ -15,7 +15,7 @@ type Host struct {
 
 	peers peers // members and peer RPCs; see peers.go and rpc.go
 
-	// Counters and metrics; see counters.go.
+	counters counters // and metrics; see counters.go
 
 	subscribers []func(Event) // see events.go
 

@@ -8,13 +8,32 @@ import (
 // Register adds what the limiter offers to h.
 func (l *Limiter) Register(h *host.Host) {
 	h.AddRoutes(l.routes())
-	h.AddStatus(func(s *api.Status) { s.Limits = l.limitStatus() })
+	limits := host.Totals(h, "limit", l.limitStatus, func(s api.Limit) string { return s.Name })
+	h.AddStatus(func(s *api.Status) { s.Limits = limits() })
+	h.AddMetrics(l.collectMetrics)
 
 	l.registerPeerMethods(h)
 
-	// Counters and metrics.
-
 	if len(l.limits) > 0 {
 		h.Stream("limiter", l.resume, l.export)
+	}
+}
+
+func (l *Limiter) collectMetrics(m host.Metrics) {
+	for _, s := range l.List() {
+		for result, count := range map[string]uint64{
+			"allowed": s.Allowed, "refused": s.Refused, "shadow_refused": s.ShadowRefused, "exempt": s.Exempt, "error": s.Errors,
+		} {
+			m.Counter("cohort_limit_requests_total", "Requests checked against a limit on this node.", count, "limit", s.Name, "result", result)
+		}
+		m.Counter("cohort_limit_refused_from_memory_total", "Refusals that needed no raft write.", s.RefusedFromMemory, "limit", s.Name)
+		m.Counter("cohort_limit_prefetched_requests_total", "Allowed requests that spent a prefetched token and needed no raft write.", s.Prefetched, "limit", s.Name)
+		m.Counter("cohort_limit_prefetches_total", "Batches of tokens that were prefetched for hot keys.", s.Prefetches, "limit", s.Name)
+		m.Counter("cohort_limit_fallback_requests_total", "Requests decided by the unavailable= policy.", s.Fallbacks, "limit", s.Name)
+		m.Gauge("cohort_limit_fallback", "Whether this node is applying the unavailable= policy.", host.Bool(s.Fallback), "limit", s.Name)
+		m.Gauge("cohort_limit_keys", "Keys in the table of a limit.", float64(s.Keys), "limit", s.Name)
+		m.Gauge("cohort_limit_max_keys", "Capacity of the table of a limit.", float64(s.MaxKeys), "limit", s.Name)
+		m.PersistentCounter("cohort_limit_evictions_total", "Keys evicted from a full table; the same on every node.", s.Evictions, "limit", s.Name)
+		m.Gauge("cohort_limit_differing_nodes", "Other nodes that define the limit differently.", float64(len(s.Differs)), "limit", s.Name)
 	}
 }

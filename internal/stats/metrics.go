@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // snapshotCollector is a prometheus.Collector that converts a new Snapshot to metrics on each scrape. Label values come
@@ -32,70 +34,49 @@ func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 }
 
 func (f metricEmitter) all(n Snapshot) {
-	f.gauge("cohort_build_info", "Version of cohort and Go, as labels. The value is always 1.", 1, "version", n.Version, "goversion", runtime.Version())
-	f.gauge("cohort_node_ready", "Whether the node should receive traffic: it has started, is neither drained nor stopping, and has no fault of its own.", boolToFloat(n.Ready))
+	f.Gauge("cohort_build_info", "Version of cohort and Go, as labels. The value is always 1.", 1, "version", n.Version, "goversion", runtime.Version())
+	f.Gauge("cohort_node_ready", "Whether the node should receive traffic: it has started, is neither drained nor stopping, and has no fault of its own.", host.Bool(n.Ready))
 	f.http(n)
-	for _, u := range n.Upstreams {
-		f.gauge("cohort_upstream_up", "Whether the upstream is up, meaning that no connection attempt has failed recently.", boolToFloat(u.Up), "upstream", u.Address)
-		const help = "Requests proxied to the upstream, by whether it responded."
-		f.counter("cohort_upstream_requests_total", help, u.Succeeded, "upstream", u.Address, "result", "success")
-		f.counter("cohort_upstream_requests_total", help, u.Failed, "upstream", u.Address, "result", "failed")
-		if u.Latency != nil {
-			f.histogram("cohort_upstream_latency_seconds", "Time from connecting to the upstream until its response headers arrive.", *u.Latency, "upstream", u.Address)
-		}
+	for addr, latency := range n.UpstreamLatency {
+		f.histogram("cohort_upstream_latency_seconds", "Time from connecting to the upstream until its response headers arrive.", *latency.Histogram(), "upstream", addr)
 	}
-	for reason, count := range map[string]uint64{"connect_error": n.Retries.ConnectError, "timeout": n.Retries.Timeout, "bad_response": n.Retries.BadResponse} {
-		f.counter("cohort_upstream_retries_total", "Requests retried on another upstream, by the failure that caused the retry.", count, "reason", reason)
+	if n.CommitLatency != nil {
+		f.histogram("cohort_raft_commit_duration_seconds", "Commit latency of the writes submitted by this node.", *n.CommitLatency.Histogram(), "group", "cache")
 	}
 	f.legions(n.Legions)
-	for _, g := range n.RaftGroups {
-		f.gauge("cohort_raft_is_leader", "Whether this node is the leader of the Raft group.", boolToFloat(g.IsLeader), "group", g.Name)
-		f.gauge("cohort_raft_has_leader", "Whether this node knows a leader of the Raft group. Nothing commits without one.", boolToFloat(g.HasLeader), "group", g.Name)
-		f.gauge("cohort_raft_applied_index", "Index of the last Raft log entry applied on this node.", float64(g.Applied), "group", g.Name)
-		f.gauge("cohort_raft_peers", "Number of nodes in the Raft group, including this one.", float64(g.Peers), "group", g.Name)
-		if g.CommitLatency != nil {
-			f.histogram("cohort_raft_commit_duration_seconds", "Commit latency of the writes submitted by this node.", *g.CommitLatency, "group", g.Name)
-		}
-	}
-	f.health(n.Health)
 	f.caches(n.Caches)
-	f.limits(n.Limits)
 	f.daemons(n.Daemons)
 	f.crons(n.Crons)
-	f.alarms(n.Alarms)
-	f.logins(n.Logins)
 	for _, m := range n.Metrics {
 		if m.Exported {
-			f.gauge("cohort_metric", "Custom metrics updated by routing rules. Only one node exports a metric with cluster scope.", float64(m.Value), "name", m.Name, "scope", scopeLabel(m.Shared))
+			f.Gauge("cohort_metric", "Custom metrics updated by routing rules. Only one node exports a metric with cluster scope.", float64(m.Value), "name", m.Name, "scope", scopeLabel(m.Shared))
 		}
 	}
-	f.counter("cohort_log_dropped_total", "Log lines that could not be written.", n.DroppedLogLines)
-	for _, e := range n.Events {
-		f.counter("cohort_events_total", "Internal event counters, under their names in cohort status --json.", e.Count, "event", e.Name)
+	f.Counter("cohort_log_dropped_total", "Log lines that could not be written.", n.DroppedLogLines)
+	if n.Collect != nil {
+		n.Collect(f)
 	}
 }
 
 func (f metricEmitter) http(n Snapshot) {
 	const requestsHelp, routeRequestsHelp = "Completed HTTP requests.", "Completed HTTP requests, by the route name set with countas."
-	f.gauge("cohort_http_in_flight", "HTTP requests currently being handled.", float64(n.Requests.InFlight))
-	f.gauge("cohort_http_connections", "Open client connections.", float64(n.Connections))
-	f.counter("cohort_http_rejected_total", "Requests rejected before routing, with status 400, 413 or 431.", n.Rejected)
+	f.Gauge("cohort_http_in_flight", "HTTP requests currently being handled.", float64(n.Requests.InFlight))
 	const late = "Requests that exceeded their deadline, before or during the response."
-	f.counter("cohort_http_deadline_exceeded_total", late, n.DeadlineExceeded-min(n.DeadlineExceeded, n.DeadlineExceededMidResponse), "phase", "before_response")
-	f.counter("cohort_http_deadline_exceeded_total", late, n.DeadlineExceededMidResponse, "phase", "during_response")
+	f.Counter("cohort_http_deadline_exceeded_total", late, n.DeadlineExceeded-min(n.DeadlineExceeded, n.DeadlineExceededMidResponse), "phase", "before_response")
+	f.Counter("cohort_http_deadline_exceeded_total", late, n.DeadlineExceededMidResponse, "phase", "during_response")
 	for _, s := range n.Sockets {
-		f.counter("cohort_http_received_bytes_total", "Request body bytes read.", s.ReceivedBytes, "listener", s.Name)
+		f.Counter("cohort_http_received_bytes_total", "Request body bytes read.", s.ReceivedBytes, "listener", s.Name)
 	}
 	for _, l := range f.withCarriedListener(n.Requests.Listeners) {
 		for _, c := range l.Codes {
-			f.counter("cohort_http_requests_total", requestsHelp, c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
+			f.Counter("cohort_http_requests_total", requestsHelp, c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
 		}
-		f.counter("cohort_http_sent_bytes_total", "Response body bytes sent.", l.SentBytes, "listener", l.Listener)
+		f.Counter("cohort_http_sent_bytes_total", "Response body bytes sent.", l.SentBytes, "listener", l.Listener)
 		f.histogram("cohort_http_request_duration_seconds", "Time from receiving the request headers to the end of the response.", l.Histogram, "listener", l.Listener)
 	}
 	for _, r := range n.Requests.Routes {
 		for _, c := range r.Codes {
-			f.counter("cohort_route_requests_total", routeRequestsHelp, c.Count, "route", r.Name, "code", c.Status)
+			f.Counter("cohort_route_requests_total", routeRequestsHelp, c.Count, "route", r.Name, "code", c.Status)
 		}
 		f.histogram("cohort_route_request_duration_seconds", "Time from receiving the request headers to the end of the response.", r.Histogram, "route", r.Name)
 	}
@@ -105,66 +86,41 @@ func (f metricEmitter) http(n Snapshot) {
 
 func (f metricEmitter) legions(all []Legion) {
 	for _, l := range all {
-		f.gauge("cohort_legion_is_lord", "Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", boolToFloat(l.IsLord), "legion", l.Name)
-		f.gauge("cohort_legion_epoch", "Latest epoch (fencing token) of the legion that this node knows. It only increases.", float64(l.Epoch), "legion", l.Name)
-		f.counter("cohort_legion_lord_changes_total", "Changes of lord (leader) observed by this node.", l.LordChanges, "legion", l.Name)
+		f.Gauge("cohort_legion_is_lord", "Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", host.Bool(l.IsLord), "legion", l.Name)
+		f.Gauge("cohort_legion_epoch", "Latest epoch (fencing token) of the legion that this node knows. It only increases.", float64(l.Epoch), "legion", l.Name)
 		live := 1 // this node
 		for _, m := range l.Members {
 			live += boolToInt(m.Alive)
 		}
 		const help = "Legion members known to this node, including itself. Unreachable members have sent no recent announcement."
-		f.gauge("cohort_legion_members", help, float64(live), "legion", l.Name, "state", "alive")
-		f.gauge("cohort_legion_members", help, float64(1+len(l.Members)-live), "legion", l.Name, "state", "unreachable")
-		for _, p := range l.Packets {
-			f.counter("cohort_legion_packets_total", "Election announcements, by direction and result.", p.Count, "legion", l.Name, "direction", p.Direction, "result", p.Result)
-		}
-	}
-}
-
-// logins emits the login counts, summed over all rules that use the same action.
-func (f metricEmitter) logins(all []LoginCount) {
-	sums := map[LoginCount]uint64{} // keyed by method and result
-	for _, l := range all {
-		sums[LoginCount{Method: l.Method, Result: l.Result}] += l.Count
-	}
-	for l, count := range sums {
-		f.counter("cohort_auth_attempts_total", "Login attempts, by authentication method and result.", count, "method", l.Method, "result", l.Result)
+		f.Gauge("cohort_legion_members", help, float64(live), "legion", l.Name, "state", "alive")
+		f.Gauge("cohort_legion_members", help, float64(1+len(l.Members)-live), "legion", l.Name, "state", "unreachable")
 	}
 }
 
 func (f metricEmitter) caches(all []Cache) {
 	for _, c := range all {
 		labels := []string{"cache", c.Name, "scope", scopeLabel(c.Shared)}
-		f.gauge("cohort_cache_items", "Items in the cache.", float64(c.Items), labels...)
-		f.gauge("cohort_cache_bytes", "Size of the keys and values in the cache. A number counts as 8 bytes.", float64(c.Bytes), labels...)
-		f.gauge("cohort_cache_max_items", "Capacity of the cache, in items.", float64(c.MaxItems), labels...)
-		f.counter("cohort_cache_hits_total", "Cache hits on this node.", c.Hits, labels...)
-		f.counter("cohort_cache_misses_total", "Cache misses on this node.", c.Misses, labels...)
-		f.counter("cohort_cache_full_total", "Writes by this node that were rejected because the cache was full.", c.Full, labels...)
+		f.Gauge("cohort_cache_items", "Items in the cache.", float64(c.Items), labels...)
+		f.Gauge("cohort_cache_bytes", "Size of the keys and values in the cache. A number counts as 8 bytes.", float64(c.Bytes), labels...)
+		f.Gauge("cohort_cache_max_items", "Capacity of the cache, in items.", float64(c.MaxItems), labels...)
+		f.Counter("cohort_cache_hits_total", "Cache hits on this node.", c.Hits, labels...)
+		f.Counter("cohort_cache_misses_total", "Cache misses on this node.", c.Misses, labels...)
+		f.Counter("cohort_cache_full_total", "Writes by this node that were rejected because the cache was full.", c.Full, labels...)
 		const help = "Cache operations by this node."
-		f.counter("cohort_cache_ops_total", help, c.Hits+c.Misses, append(labels[:4:4], "op", "read")...)
-		f.counter("cohort_cache_ops_total", help, c.Writes, append(labels[:4:4], "op", "write")...)
+		f.Counter("cohort_cache_ops_total", help, c.Hits+c.Misses, append(labels[:4:4], "op", "read")...)
+		f.Counter("cohort_cache_ops_total", help, c.Writes, append(labels[:4:4], "op", "write")...)
 	}
 }
 
 func (f metricEmitter) crons(all []CronJob) {
 	for _, c := range all {
 		const help = "Runs of the cron job on this node, by result. A missed run was due but did not start."
-		f.counter("cohort_cron_runs_total", help, c.Succeeded, "cron", c.Name, "result", "success")
-		f.counter("cohort_cron_runs_total", help, c.Failed, "cron", c.Name, "result", "failed")
-		f.counter("cohort_cron_runs_total", help, c.Missed, "cron", c.Name, "result", "missed")
-		f.gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run on this node.", c.LastDuration.Seconds(), "cron", c.Name)
-		f.gauge("cohort_cron_running", "Whether the cron job is running on this node.", boolToFloat(c.Running), "cron", c.Name)
-	}
-}
-
-func (f metricEmitter) alarms(all []Alarm) {
-	for _, a := range all {
-		f.counter("cohort_alarm_raised_total", "Events that raised the alarm.", a.Raised, "alarm", a.Name)
-		f.counter("cohort_alarm_delivered_total", "Alarm messages delivered. One message can summarize many events.", a.Delivered, "alarm", a.Name)
-		f.counter("cohort_alarm_repeated_total", "Duplicate events that were reported only as a count.", a.Repeated, "alarm", a.Name)
-		f.counter("cohort_alarm_dropped_total", "Events dropped because of the alarm's rate or queue limit.", a.Dropped, "alarm", a.Name)
-		f.counter("cohort_alarm_failed_total", "Alarm messages that could not be delivered.", a.Failed, "alarm", a.Name)
+		f.Counter("cohort_cron_runs_total", help, c.Succeeded, "cron", c.Name, "result", "success")
+		f.Counter("cohort_cron_runs_total", help, c.Failed, "cron", c.Name, "result", "failed")
+		f.Counter("cohort_cron_runs_total", help, c.Missed, "cron", c.Name, "result", "missed")
+		f.Gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run on this node.", c.LastDuration.Seconds(), "cron", c.Name)
+		f.Gauge("cohort_cron_running", "Whether the cron job is running on this node.", host.Bool(c.Running), "cron", c.Name)
 	}
 }
 
@@ -192,24 +148,24 @@ func (f metricEmitter) daemons(all []Daemon) {
 	}
 	for _, k := range order {
 		s, labels := sums[k], []string{"daemon", k.name, "legion", k.legion}
-		f.gauge("cohort_daemon_up", "Whether the daemon is running on this node.", boolToFloat(s.Running), labels...)
-		f.gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", boolToFloat(s.Ready), labels...)
+		f.Gauge("cohort_daemon_up", "Whether the daemon is running on this node.", host.Bool(s.Running), labels...)
+		f.Gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", host.Bool(s.Ready), labels...)
 		if s.Monitored {
-			f.gauge("cohort_daemon_healthy", "Whether the daemon is running, passes its health check and is not in a crash loop.", boolToFloat(s.Healthy), labels...)
-			f.gauge("cohort_daemon_failed_runs", "Consecutive failed runs of the daemon.", float64(s.FailedRuns), labels...)
+			f.Gauge("cohort_daemon_healthy", "Whether the daemon is running, passes its health check and is not in a crash loop.", host.Bool(s.Healthy), labels...)
+			f.Gauge("cohort_daemon_failed_runs", "Consecutive failed runs of the daemon.", float64(s.FailedRuns), labels...)
 		}
-		f.gauge("cohort_daemon_backoff_seconds", "Time since the daemon exited while it awaits a restart, otherwise 0.", s.Backoff.Seconds(), labels...)
-		f.counter("cohort_daemon_starts_total", "Starts of the daemon by its current supervisor process.", uint64(starts[k]), labels...)
-		f.counter("cohort_daemon_restarts_total", "Restarts of the daemon, after it exited or on request.", uint64(s.Restarts), labels...)
+		f.Gauge("cohort_daemon_backoff_seconds", "Time since the daemon exited while it awaits a restart, otherwise 0.", s.Backoff.Seconds(), labels...)
+		f.PersistentCounter("cohort_daemon_starts_total", "Starts of the daemon by its current supervisor process.", uint64(starts[k]), labels...)
+		f.PersistentCounter("cohort_daemon_restarts_total", "Restarts of the daemon, after it exited or on request.", uint64(s.Restarts), labels...)
 		for reason, count := range map[string]uint64{"success": s.Succeeded, "failed": s.Failed, "killed": s.Killed} {
-			f.counter("cohort_daemon_exits_total", "Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count, append(labels[:4:4], "reason", reason)...)
+			f.Counter("cohort_daemon_exits_total", "Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count, append(labels[:4:4], "reason", reason)...)
 		}
-		f.gauge("cohort_daemon_rss_bytes", "Resident memory of the daemon and its descendants.", float64(s.ResidentBytes), labels...)
+		f.Gauge("cohort_daemon_rss_bytes", "Resident memory of the daemon and its descendants.", float64(s.ResidentBytes), labels...)
 		f.secondsCounter("cohort_daemon_cpu_seconds_total", "CPU time used by the daemon and its descendants since it started.", s.CPU, labels...)
 	}
 }
 
-// metricEmitter sends constant metrics to a Prometheus channel. Labels are given as alternating names and values. It
+// metricEmitter implements host.Metrics by sending constant metrics to a Prometheus channel. It
 // skips a metric whose name and labels duplicate an earlier one, because a duplicate would fail the whole scrape.
 type metricEmitter struct {
 	to   chan<- prometheus.Metric
@@ -219,14 +175,17 @@ type metricEmitter struct {
 	totals  Totals // receives the emitted totals, unless it is nil
 }
 
-func (f metricEmitter) gauge(name, help string, value float64, labels ...string) {
+func (f metricEmitter) Gauge(name, help string, value float64, labels ...string) {
 	f.emit(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
 		return prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, values...)
 	})
 }
 
-func (f metricEmitter) counter(name, help string, value uint64, labels ...string) {
-	value = f.carry(name, labels, Total{Value: value}).Value
+func (f metricEmitter) Counter(name, help string, value uint64, labels ...string) {
+	f.PersistentCounter(name, help, f.carry(name, labels, Total{Value: value}).Value, labels...)
+}
+
+func (f metricEmitter) PersistentCounter(name, help string, value uint64, labels ...string) {
 	f.emit(name, help, labels, func(d *prometheus.Desc, values []string) prometheus.Metric {
 		return prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(value), values...)
 	})
@@ -266,8 +225,6 @@ func (f metricEmitter) emit(name, help string, labels []string, build func(d *pr
 	f.seen[id] = true
 	f.to <- build(prometheus.NewDesc(name, help, names, nil), values)
 }
-
-func boolToFloat(cond bool) float64 { return float64(boolToInt(cond)) }
 
 func scopeLabel(shared bool) string {
 	if shared {

@@ -1,12 +1,16 @@
 // Package stats publishes a node's statistics: uWSGI-compatible JSON, Prometheus metrics, health endpoints, and pushes
-// to StatsDConfig and Graphite.
+// to StatsD and Graphite.
 //
-// The package imports no other component. The caller supplies a function that returns a [Snapshot] of plain values;
-// only HTTP requests are counted here, by [RequestRecorder]. The servers wait for their goroutines before they return.
+// The caller supplies a function that returns a [Snapshot] with what uWSGI's format needs. Features register their other
+// metrics with the host. Only HTTP requests are counted here, by [RequestRecorder]. The servers wait for their goroutines before they return.
 // They limit the number and lifetime of connections, so an idle or slow client cannot block others.
 package stats
 
-import "time"
+import (
+	"time"
+
+	"github.com/cohortd/cohort/internal/host"
+)
 
 // Config holds the statistics options.
 type Config struct {
@@ -34,27 +38,20 @@ type Snapshot struct {
 	VirtualBytes                int // virtual memory size
 	ResidentBytes               int // resident set size
 	Requests                    RequestStats
-	Rejected                    uint64 // requests rejected before routing
 	DeadlineExceeded            uint64 // requests that exceeded their deadline
 	DeadlineExceededMidResponse uint64 // of those, requests whose response had already started
-	Connections                 int    // open client connections
-	Retries                     RetryCounts
 	Sockets                     []Socket
 	Daemons                     []Daemon
-	Alarms                      []Alarm
 	Crons                       []CronJob
 	Caches                      []Cache
-	Limits                      []Limit
 	Legions                     []Legion
-	RaftGroups                  []RaftGroup
-	Health                      Health
-	Upstreams                   []Upstream
-	Logins                      []LoginCount
 	Metrics                     []CustomMetric
-	Events                      []EventCount
-	Carried                     Totals // counts of earlier binaries, which only the Prometheus metrics include
-	DroppedLogLines             uint64 // log lines that could not be written
-	Cohort                      any    // encoded as JSON under the key "cohort", for data that uWSGI has no key for
+	UpstreamLatency             map[string]*LatencyRecorder // time to the response headers, by configured address
+	CommitLatency               *LatencyRecorder            // of this node's writes in the cache group
+	Collect                     func(host.Metrics)          // reports the Prometheus metrics that the features define
+	Carried                     Totals                      // counts of earlier binaries, which only the Prometheus metrics include
+	DroppedLogLines             uint64                      // log lines that could not be written
+	Cohort                      any                         // encoded as JSON under the key "cohort", for data that uWSGI has no key for
 }
 
 // Socket holds the statistics of a listening socket.
@@ -78,12 +75,6 @@ type Daemon struct {
 	CPU                       time.Duration // including descendants
 	Succeeded, Failed, Killed uint64        // exits with code 0, with another code, and by signal
 	Backoff                   time.Duration // time since the last exit while awaiting a restart; otherwise 0
-}
-
-// Alarm holds the event and delivery counts of an alarm.
-type Alarm struct {
-	Name                                         string
-	Raised, Delivered, Repeated, Dropped, Failed uint64
 }
 
 // CronJob holds the statistics of a scheduled job.
@@ -119,9 +110,7 @@ type Legion struct {
 	IsLord            bool      // whether this node is lord
 	LordSince         time.Time // when this node became lord
 	Epoch             uint64
-	LordChanges       uint64
 	Members           []Member // excluding this node
-	Packets           []PacketCount
 }
 
 // Member is another node in a legion.
@@ -133,49 +122,10 @@ type Member struct {
 	Alive             bool
 }
 
-// PacketCount counts the legion announcements with one direction and result.
-type PacketCount struct {
-	Direction, Result string
-	Count             uint64
-}
-
-// RaftGroup is this node's view of a Raft group.
-type RaftGroup struct {
-	Name          string
-	IsLeader      bool // this node is the leader
-	HasLeader     bool // some node is the leader
-	Applied       uint64
-	Peers         int
-	CommitLatency *Histogram // commit latency of this node's writes; nil if not measured
-}
-
-// Upstream holds the statistics of an upstream server whose address is in the configuration.
-type Upstream struct {
-	Address           string
-	Up                bool // no connection attempt has failed recently
-	Succeeded, Failed uint64
-	Latency           *Histogram // time to the response headers; nil if not measured
-}
-
-// RetryCounts counts retries on another upstream, by the failure that caused them.
-type RetryCounts struct{ ConnectError, Timeout, BadResponse uint64 }
-
-// LoginCount counts the login attempts with one authentication method and result.
-type LoginCount struct {
-	Method, Result string
-	Count          uint64
-}
-
 // CustomMetric is a metric that is declared with the metric option and updated by routing rules.
 type CustomMetric struct {
 	Name     string
 	Value    int64
 	Shared   bool // shared across the cluster
 	Exported bool // this node exports the metric; only one node exports a shared metric
-}
-
-// EventCount is the value of one of the components' internal counters.
-type EventCount struct {
-	Name  string
-	Count uint64
 }

@@ -19,13 +19,6 @@ type Total struct {
 // Totals holds totals by series. A key is the metric name and its label names and values, separated by NUL bytes.
 type Totals map[string]Total
 
-// continuesElsewhere lists the prefixes of the counters whose values in a Snapshot already include earlier binaries.
-var continuesElsewhere = []string{
-	"cohort_events_total", "cohort_alarm_", "cohort_auth_attempts_total", // taken from the node's status
-	"cohort_daemon_starts_total", "cohort_daemon_restarts_total", // counted by the guardian
-	"cohort_limit_evictions_total", // replicated
-}
-
 // Totals returns the current values of the counters and histograms, to be used as Carried by the next binary.
 func (n Snapshot) Totals() Totals {
 	metrics, totals := make(chan prometheus.Metric), Totals{}
@@ -44,9 +37,6 @@ func seriesKey(name string, labels []string) string {
 
 // carry returns t plus the total of the same series in earlier binaries, and records the sum.
 func (f metricEmitter) carry(name string, labels []string, t Total) Total {
-	if slices.ContainsFunc(continuesElsewhere, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
-		return t
-	}
 	key := seriesKey(name, labels)
 	before := f.carried[key]
 	t.Value, t.Sum = t.Value+before.Value, t.Sum+before.Sum
@@ -65,7 +55,7 @@ func (f metricEmitter) carry(name string, labels []string, t Total) Total {
 func (f metricEmitter) carriedCounters(name, help string) {
 	for _, key := range slices.Sorted(maps.Keys(f.carried)) {
 		if parts := strings.Split(key, "\x00"); parts[0] == name && len(parts)%2 == 1 {
-			f.counter(name, help, 0, parts[1:]...)
+			f.Counter(name, help, 0, parts[1:]...)
 		}
 	}
 }

@@ -18,26 +18,18 @@ func fullSnapshot() Snapshot {
 	first, second := q.Begin(0, now), q.Begin(0, now)
 	q.End(first, now, RequestResult{Method: "GET", Status: 200, Size: 1000, Duration: 3 * time.Millisecond, FromFile: true, Route: 1})
 	q.SetVars(second, []string{"REQUEST_METHOD=GET"})
+	latency := new(LatencyRecorder)
+	latency.Add(time.Second)
 	return Snapshot{
+		CommitLatency: latency, UpstreamLatency: map[string]*LatencyRecorder{"127.0.0.1:8000": latency},
 		Version: "1.2", Ready: true, Started: now, Generation: 1, Dir: "/srv/app", VirtualBytes: 1 << 30, ResidentBytes: 1 << 24, Requests: q.Stats(),
-		Sockets:    []Socket{{":8080", "http", 1, 100, 700}},
-		Crons:      []CronJob{{Fields: []int{30, 2, -1, -1, -1}, Command: "save", Unique: true, Running: true, Name: "backup", Succeeded: 4, Failed: 2, Missed: 1, LastDuration: 1500 * time.Millisecond}},
-		Daemons:    []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, true, true, 0, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, true, false, 2, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
-		Alarms:     []Alarm{{"ops", 9, 2, 5, 1, 3}},
-		Limits:     []Limit{{Name: "api", Keys: 3, MaxKeys: 10, Allowed: 7, Refused: 2}},
-		Caches:     []Cache{{Name: "limits", Shared: true, Items: 95, Bytes: 4000, MaxItems: 100, KeySize: 64, BlockSize: 8, Hits: 5, Misses: 2, Full: 1, Writes: 3, LastWrite: now}},
-		Legions:    []Legion{{Name: "l1", Address: "10.0.0.1:7400", ID: "a", Valor: 200, ViewHash: 4839, Quorum: 2, Lord: "a", LordValor: 200, IsLord: true, LordSince: now, Epoch: 7, LordChanges: 2, Members: []Member{{"node-b", "b", "10.0.0.2:7400", 100, 4839, now, true}}, Packets: []PacketCount{{"in", "accepted", 9}}}},
-		RaftGroups: []RaftGroup{{"control", true, true, 100, 3, nil}, {"cache", true, true, 100, 3, &Histogram{Sum: time.Second}}},
-		Upstreams:  []Upstream{{"127.0.0.1:8000", true, 10, 1, &Histogram{Sum: time.Second}}},
-		Health: Health{
-			State: "degraded", FailureTolerance: 1, Problems: []Problem{{"voter-not-replicating", "n3"}, {"voter-not-replicating", "n3"}},
-			Replicas: []Replica{{"n3", "cache", new(uint64(40)), new(2 * time.Second), new(5 * time.Millisecond)}, {Node: "n4", Group: "cache"}},
-		},
-		Retries:         RetryCounts{1, 2, 3},
+		Sockets:         []Socket{{":8080", "http", 1, 100, 700}},
+		Crons:           []CronJob{{Fields: []int{30, 2, -1, -1, -1}, Command: "save", Unique: true, Running: true, Name: "backup", Succeeded: 4, Failed: 2, Missed: 1, LastDuration: 1500 * time.Millisecond}},
+		Daemons:         []Daemon{{"memcached", "l1", "exec memcached", 27114, true, true, true, true, 0, 3, 1 << 20, time.Second, 1, 2, 0, 0}, {"memcached", "l1", "exec memcached", 27115, false, false, true, false, 2, 0, 1 << 20, 0, 0, 0, 1, 3 * time.Second}},
+		Caches:          []Cache{{Name: "limits", Shared: true, Items: 95, Bytes: 4000, MaxItems: 100, KeySize: 64, BlockSize: 8, Hits: 5, Misses: 2, Full: 1, Writes: 3, LastWrite: now}},
+		Legions:         []Legion{{Name: "l1", Address: "10.0.0.1:7400", ID: "a", Valor: 200, ViewHash: 4839, Quorum: 2, Lord: "a", LordValor: 200, IsLord: true, LordSince: now, Epoch: 7, Members: []Member{{"node-b", "b", "10.0.0.2:7400", 100, 4839, now, true}}}},
 		DroppedLogLines: 6,
-		Logins:          []LoginCount{{"basicauth", "accepted", 4}, {"basicauth", "accepted", 5}},
 		Metrics:         []CustomMetric{{"mymetric", 5, false, true}, {"shared", 6, true, false}},
-		Events:          []EventCount{{"gateway.refused", 8}},
 		Cohort:          map[string]any{"node": "one"},
 	}
 }

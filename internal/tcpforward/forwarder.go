@@ -62,6 +62,11 @@ type Stats struct {
 	Refused   uint64 // exceeded the connection limit
 }
 
+// Plus returns the sum of s and t.
+func (s Stats) Plus(t Stats) Stats {
+	return Stats{s.Forwarded + t.Forwarded, s.Failed + t.Failed, s.Refused + t.Refused}
+}
+
 // Forwarder forwards the connections of one listener.
 type Forwarder struct {
 	cfg    Config

@@ -13,7 +13,6 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
-	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/legion"
 )
@@ -52,8 +51,6 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 
 		Lock: 30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
 		Reload:    true,
-		Counters:  map[string]uint64{"counter/rules.requests": 8},
-		Metrics:   stats.Totals{"cohort_cache_hits_total\x00cache\x00c": {Value: 9, Buckets: []uint64{10}, Sum: 11}},
 		ExecError: "exec failed", ExitRequested: true,
 	})
 }

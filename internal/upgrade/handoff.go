@@ -26,7 +26,6 @@ import (
 	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/stats"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -67,9 +66,7 @@ type Handoff struct {
 	PendingSignals []syscall.Signal  `json:"pending_signals,omitempty"` // received signals that have not been handled yet
 	ConfigFiles    map[string][]byte `json:"config_files,omitempty"`    // configuration files as the new binary validated them, by path
 
-	Reload   bool              `json:"reload,omitempty"`   // the operator requested a reload rather than an upgrade
-	Counters map[string]uint64 `json:"counters,omitempty"` // totals of the counters in the status
-	Metrics  stats.Totals      `json:"metrics,omitempty"`  // totals of the Prometheus counters and histograms
+	Reload bool `json:"reload,omitempty"` // the operator requested a reload rather than an upgrade
 
 	CacheApplied uint64 `json:"cache_applied,omitempty"` // index of the last entry that was applied in the cache group
 

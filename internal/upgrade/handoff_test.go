@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/json"
+	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -20,6 +22,7 @@ import (
 	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -218,4 +221,36 @@ func TestRegisteredStateSurvivesHandoff(t *testing.T) {
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil {
 		t.Error("the stream of a removed feature was left open")
 	}
+}
+
+func TestCounterTotalsSurviveHandoff(t *testing.T) {
+	type stats struct {
+		Name     string
+		FramesIn uint64
+		Rejected struct{ BadMAC uint64 }
+		Term     uint64        `counter:"replicated"`
+		Elapsed  time.Duration `counter:"sum"`
+	}
+	one := stats{"a", 1, struct{ BadMAC uint64 }{2}, 3, 4}
+	h, log := &Handoff{}, slog.New(slog.DiscardHandler)
+	for n := uint64(1); n <= 3; n++ {
+		node := host.New()
+		node.Inherit(h, log)
+		total := host.Counters(node, "port", func() stats { return one })
+		list := host.Totals(node, "list", func() []stats { return []stats{{Name: "a"}, one} }, func(s stats) string { return s.Name })
+		want := stats{"a", n, struct{ BadMAC uint64 }{2 * n}, 3, time.Duration(4 * n)}
+		if total() != want || !slices.Equal(list(), []stats{{Name: "a"}, want}) {
+			t.Errorf("binary %d: totals %v and %v, want %v", n, total(), list(), want)
+		}
+		if got, want := fmt.Sprint(node.CounterValues()), fmt.Sprintf("[{port.elapsed %d} {port.frames_in %d} {port.rejected.bad_mac %d} {port.term 3}]", 4*n, n, 2*n); got != want {
+			t.Errorf("binary %d: counters %s, want %s", n, got, want)
+		}
+		node.Export(h, log)
+	}
+	var totals map[string]uint64
+	if err := json.Unmarshal(h.State["counters"], &totals); err != nil {
+		t.Fatal(err)
+	}
+	maps.DeleteFunc(totals, func(_ string, value uint64) bool { return value == 0 })
+	testenv.GoldenJSON(t, "counters", totals)
 }

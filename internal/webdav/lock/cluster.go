@@ -83,11 +83,9 @@ const (
 	commitTimeout  = 10 * time.Second       // time allowed for a fenced command, even if the client disconnects
 )
 
-var (
-	// ErrNoQuorum is returned when locks cannot be read or changed because no leader with a quorum is reachable. The
-	// operation may succeed if it is retried later.
-	ErrNoQuorum = errors.New("webdav: locks unavailable: no leader or no quorum")
-)
+// ErrNoQuorum is returned when locks cannot be read or changed because no leader with a quorum is reachable. The
+// operation may succeed if it is retried later.
+var ErrNoQuorum = errors.New("webdav: locks unavailable: no leader or no quorum")
 
 var errLeaseLost = errors.New("write lease lost")
 
@@ -541,7 +539,7 @@ func (c *Cluster) applyByToken(ctx context.Context, o []byte) error {
 
 // ClusterStats holds the counters of a Cluster.
 type ClusterStats struct {
-	Locks           uint64 // locks that currently exist in the cluster
+	Locks           uint64 `counter:"replicated"` // locks that currently exist in the cluster
 	LeasesRequested uint64 // write leases that this node requested from the leader
 	LeasesLost      uint64 // write leases lost before the write finished
 }
