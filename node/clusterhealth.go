@@ -82,11 +82,9 @@ func (r healthReporter) report() clusterhealth.Report {
 	}}
 	for _, l := range n.legions {
 		v := l.View()
-		lord, epoch := n.lordOf(l, v)
+		lord, epoch, reason := n.legionAdmin().Lord(l, v)
 		report := clusterhealth.LegionReport(l.Name(), v, lord, epoch)
-		if lord == "" {
-			report.Reason = adminAPI(r).noLordReason(v)
-		}
+		report.Reason = reason
 		out.Legions = append(out.Legions, report)
 	}
 	for _, d := range n.allDaemons() {

@@ -151,19 +151,20 @@ func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
 		w.wantLord(5*time.Second, all[0])
 		time.Sleep(6 * time.Second)
 		for _, b := range all {
-			runs, err := adminAPI{b.running()}.CronHistory(w.t.Context(), "job0")
+			var runs []api.CronRun
+			err := b.callAPI("GET /v1/crons/job0/runs", &runs)
 			if err != nil || len(runs) < 2 || runs[0].Node != "n1" || runs[len(runs)-1].Node != "n3" || !runs[0].Success || !slices.Equal(runs[0].Output, []string{"output of n1"}) {
 				w.t.Errorf("%s: CronRuns = %+v, %v; want the runs of n1 before those of n3", b.name, runs, err)
 			}
 		}
 		var failed *api.Error
-		if _, err := (adminAPI{all[1].running()}).StartCronJob(w.t.Context(), "job0"); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Message, "current lord is n1") {
+		if err := all[1].callAPI("POST /v1/crons/job0/run", new(api.CronRun)); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Message, "current lord is n1") {
 			w.t.Errorf("CronRun on a non-lord = %v, want Conflict", err)
 		}
-		if _, err := (adminAPI{all[0].running()}).StartCronJob(w.t.Context(), "job0"); err != nil {
+		if err := all[0].callAPI("POST /v1/crons/job0/run", new(api.CronRun)); err != nil {
 			w.t.Errorf("CronRun on the lord: %v", err)
 		}
-		if _, err := (adminAPI{all[0].running()}).CronHistory(w.t.Context(), "nosuch"); !errors.As(err, &failed) || failed.Kind != api.NotFound {
+		if err := all[0].callAPI("GET /v1/crons/nosuch/runs", new([]api.CronRun)); !errors.As(err, &failed) || failed.Kind != api.NotFound {
 			w.t.Errorf("CronRuns of an unknown job = %v, want NotFound", err)
 		}
 		if s := all[0].running().Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].LastRun == nil || s[0].NextRun.IsZero() {

@@ -14,7 +14,6 @@ import (
 	"github.com/cohortd/cohort/internal/atomicfile"
 	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/legion"
 )
 
 // drainMarker is an empty file in the data directory that exists while the node is drained.
@@ -105,26 +104,12 @@ func (n *Node) Drain(ctx context.Context, on bool) error {
 		return saveErr
 	}
 	for _, l := range n.legions {
-		if err := waitUntilNotLord(ctx, l); err != nil {
+		if err := l.WaitUntilNotLord(ctx); err != nil {
 			return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("legion %s was not handed over in time; the drain continues: %v", l.Name(), err)}
 		}
 	}
 	n.transferLeadership(ctx)
 	return saveErr
-}
-
-func waitUntilNotLord(ctx context.Context, l *legion.Legion) error {
-	for {
-		changed := l.Changed()
-		if l.View().Lord != l.View().Self && !l.IsLord() { // the view lags slightly behind IsLord
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
 }
 
 // transferLeadership hands the leadership of both raft groups to any other live voter that is not draining. If that

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -76,7 +75,7 @@ func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
 		outsider := w.add(4, func(b *simMachine) { b.cfg.Legions[0].Name = "red" })
 		outsider.start()
 		w.eventually(20*time.Second, "n4 has caught up", func() bool { return outsider.epoch() == all[2].epoch() })
-		admin, ctx := adminAPI{outsider.running()}, w.t.Context()
+		admin, ctx := outsider.running().legionAdmin(), w.t.Context()
 		w.wantAPIError("StepDown of an unknown legion", admin.StepDown(ctx, "green", ""), api.NotFound)
 		w.wantAPIError("StepDown to an unknown node", admin.StepDown(ctx, "blue", "n9"), api.NotFound)
 		w.wantAPIError("StepDown to a node outside the legion", admin.StepDown(ctx, "blue", "n4"), api.Conflict)
@@ -90,31 +89,13 @@ func TestStepDownWorksFromAnyNodeAndHoldsUntilClear(t *testing.T) {
 		}
 		all[1].blue().Drain(true)
 		const refusal = "n2 cannot become lord of blue: it is drained"
-		if err := (adminAPI{all[1].running()}).StepDown(ctx, "blue", "n2"); err == nil || !strings.Contains(err.Error(), refusal) {
+		if err := all[1].running().legionAdmin().StepDown(ctx, "blue", "n2"); err == nil || !strings.Contains(err.Error(), refusal) {
 			w.t.Errorf("StepDown to a drained node = %v, want %q", err, refusal)
 		}
-		if err := admin.ClearLegion(ctx, "blue"); err != nil {
+		if err := admin.Clear(ctx, "blue"); err != nil {
 			w.t.Fatal(err)
 		}
 		w.wantLord(2*time.Second, all[2])
-	})
-}
-
-func TestStepDownIsTemporaryWhileNodeIsOutdated(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3)
-		all[0].running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = standingProtocol - 1 })
-		time.Sleep(3 * time.Second)
-		admin, ctx := adminAPI{all[2].running()}, w.t.Context()
-		w.wantAPIError("StepDown to n1", admin.StepDown(ctx, "blue", "n1"), api.Conflict)
-		w.wantAPIError("ClearLegion", admin.ClearLegion(ctx, "blue"), api.Conflict)
-		if err := admin.StepDown(ctx, "blue", ""); err != nil {
-			w.t.Fatal(err)
-		}
-		w.wantLord(time.Second, all[1])
-		if got := all[1].running().leases.State("blue").Standing.Preferred; got != "" {
-			w.t.Errorf("the step-down to %s was replicated", got)
-		}
 	})
 }
 

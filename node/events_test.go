@@ -39,7 +39,7 @@ func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all, ctx := w.startReady(3, withDisk), w.t.Context()
 		n1, n2, n3 := all[0], all[1], all[2]
-		admin := adminAPI{n1.running()}
+		admin := n1.running().legionAdmin()
 		must := func(err error) {
 			if err != nil {
 				w.t.Fatal(err)
@@ -61,7 +61,7 @@ func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
 		}
 		must(admin.StepDown(ctx, "blue", "n2"))
 		expect(n2, "n3 n2 step-down", 0, time.Second)
-		must(admin.ClearLegion(ctx, "blue"))
+		must(admin.Clear(ctx, "blue"))
 		expect(n3, "n2 n3 preemption", 0, time.Second)
 		must(n3.running().Drain(ctx, true))
 		expect(n2, "n3 n2 drain", 0, time.Second)
@@ -127,7 +127,7 @@ func TestReloadAndJoinDoNotLogOldLordChanges(t *testing.T) {
 		log := new(logBuffer)
 		w.log = slog.New(slog.NewTextHandler(log, nil))
 		all := w.startReady(3, withDisk)
-		if err := (adminAPI{all[0].running()}).StepDown(w.t.Context(), "blue", "n2"); err != nil {
+		if err := all[0].running().legionAdmin().StepDown(w.t.Context(), "blue", "n2"); err != nil {
 			w.t.Fatal(err)
 		}
 		time.Sleep(time.Second)

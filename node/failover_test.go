@@ -90,7 +90,7 @@ func TestStepDownFailsWithoutSuccessor(t *testing.T) {
 			}
 		})
 		var apiErr *api.Error
-		err := (adminAPI{all[2].running()}).StepDown(context.Background(), "blue", "")
+		err := all[2].running().legionAdmin().StepDown(context.Background(), "blue", "")
 		if !errors.As(err, &apiErr) || apiErr.Kind != api.Conflict {
 			w.t.Errorf("StepDown without a successor = %v, want a conflict", err)
 		}

@@ -100,7 +100,7 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 	n.host.Publish(host.Event{Kind: string(history.Leave), Record: true})
 	set(true)
 	for _, l := range n.legions {
-		if err := waitUntilNotLord(ctx, l); err != nil {
+		if err := l.WaitUntilNotLord(ctx); err != nil {
 			cancel()
 			return nil, fmt.Errorf("legion %s was not handed over in time: %w", l.Name(), err)
 		}

@@ -206,7 +206,7 @@ func (s *faultSchedule) adminAction(b *simMachine) {
 		_ = n.Drain(ctx, false)
 	default:
 		s.logf("%s steps down", b.name)
-		_ = adminAPI{n}.StepDown(ctx, "blue", "")
+		_ = n.legionAdmin().StepDown(ctx, "blue", "")
 	}
 }
 

@@ -123,7 +123,7 @@ func TestFormerLordWithHoldDownOnRecordIsProblemUntilCleared(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		w.awaitHealthy(1) // the record of a healthy lord is no problem
-		if err := (adminAPI{n}).StepDown(ctx, "blue", "n2"); err != nil {
+		if err := n.legionAdmin().StepDown(ctx, "blue", "n2"); err != nil {
 			w.t.Fatal(err)
 		}
 		time.Sleep(40 * time.Second)
@@ -135,7 +135,7 @@ func TestFormerLordWithHoldDownOnRecordIsProblemUntilCleared(t *testing.T) {
 		if err := clusterhealth.CheckDrain(all[1].running().Status().Health, all[1].running().id.ID); err != nil {
 			w.t.Errorf("CheckDrain = %v, want the record not to prevent a drain", err)
 		}
-		if err := (adminAPI{n}).ClearLegion(ctx, "blue"); err != nil {
+		if err := n.legionAdmin().Clear(ctx, "blue"); err != nil {
 			w.t.Fatal(err)
 		}
 		w.awaitHealthy(1)

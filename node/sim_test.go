@@ -308,7 +308,7 @@ func (w *simCluster) state() string {
 		v, table := b.blue().View(), n.leases.State("blue")
 		fmt.Fprintf(&s, "%s %s: lord %t, epoch %d %v by %s, best %s with %d of %d votes, cluster %q\n", b.name, b.id, b.isLord(),
 			table.Epoch, table.Phase, table.Holder, v.Best, v.Votes, v.Quorum, n.control.ClusterID())
-		for _, g := range []api.RaftGroup{adminAPI{n}.groupStatus(n.control, "control"), adminAPI{n}.groupStatus(n.cache, "cache")} {
+		for _, g := range []api.RaftGroup{n.groupStatus(n.control, "control"), n.groupStatus(n.cache, "cache")} {
 			fmt.Fprintf(&s, "    %s led by %s in term %d, applied %d, voters %v, others %v\n", g.Name, cmp.Or(g.Leader, "none"), g.Term, g.AppliedIndex, g.Voters, g.NonVoters)
 		}
 		if v.Gate.Quorum > 0 {

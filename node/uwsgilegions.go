@@ -3,7 +3,6 @@ package node
 import (
 	"slices"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/host"
@@ -53,31 +52,5 @@ func (n *Node) connectGate(name string, d *legion.Deps) {
 		d.RecordExternalLord = func(m legion.ExternalMember) {
 			n.host.Publish(host.Event{Kind: string(history.ExternalLord), Record: true, Legion: name, Node: m.Name, Detail: m.Host})
 		}
-	}
-}
-
-// addGateStatus adds the state of uWSGI's election to the status of a legion that has an address.
-func (n *Node) addGateStatus(out *api.Legion, v *legion.View) {
-	g := n.gates[v.Legion]
-	if g == nil {
-		return
-	}
-	out.Election, out.Warning = api.ElectionUWSGIAndLease, g.Warning()
-	if n.cluster == nil { // the votes for the lease say nothing, because this node is the only voter
-		out.Election, out.Votes, out.Quorum = api.ElectionUWSGI, v.Gate.Votes, v.Gate.Quorum
-		for i := range out.Members {
-			out.Members[i].Vote = v.Gate.Vote
-		}
-	}
-	if m, ok := v.ExternalLord(); ok && !out.IsLord {
-		out.Lord, out.LordIsExternal, out.Reason = m.Name, true, ""
-		for i := range out.Members {
-			out.Members[i].Lord = false
-		}
-	}
-	for _, m := range v.Gate.Members {
-		out.Members = append(out.Members, api.LegionMember{
-			Node: m.Name, Valor: m.Valor, Lord: m.Lord, Arbiter: m.Valor == 0, Vote: m.Vote, Scroll: m.Scroll, External: true,
-		})
 	}
 }

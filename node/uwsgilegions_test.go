@@ -128,7 +128,7 @@ func TestOnlyTheNextLeaseHolderAnnouncesItsValor(t *testing.T) {
 			w.t.Fatal(err)
 		}
 		wantOnly(n2, "n1=0 n2=20 n3=0 n4=0")
-		if err := (adminAPI{n4.running()}).StepDown(w.t.Context(), "blue", "n1"); err != nil {
+		if err := n4.running().legionAdmin().StepDown(w.t.Context(), "blue", "n1"); err != nil {
 			w.t.Fatal(err)
 		}
 		wantOnly(n1, "n1=10 n2=0 n3=0 n4=0")
@@ -171,7 +171,7 @@ func TestExternalLordIsShownAndReplaced(t *testing.T) {
 		}
 		w.wantEvent(all[0], "no-lord", "n3 has no successor in this cluster, cause outvoted")
 		w.wantEvent(all[0], "external-lord", "blue: old ("+externalIP+")")
-		w.wantAPIError("StepDown", adminAPI{all[0].running()}.StepDown(w.t.Context(), "blue", ""), api.Conflict)
+		w.wantAPIError("StepDown", all[0].running().legionAdmin().StepDown(w.t.Context(), "blue", ""), api.Conflict)
 
 		old.stop()
 		w.wantLord(10*time.Second, all[2])
@@ -182,7 +182,7 @@ func TestExternalLordIsShownAndReplaced(t *testing.T) {
 		w.wantStableLord(5*time.Second, all[2])
 		ctx, cancel := context.WithTimeout(w.t.Context(), 20*time.Second)
 		defer cancel()
-		if err := (adminAPI{all[0].running()}).StepDown(ctx, "blue", ""); err != nil {
+		if err := all[0].running().legionAdmin().StepDown(ctx, "blue", ""); err != nil {
 			w.t.Fatal(err)
 		}
 		w.wantShownLord("old")
@@ -252,7 +252,7 @@ func TestUWSGIElectionDecidesWithoutCluster(t *testing.T) {
 
 		stepDown := func(from, to *simMachine) {
 			w.t.Helper()
-			if err := (adminAPI{from.running()}).StepDown(w.t.Context(), "blue", ""); err != nil {
+			if err := from.running().legionAdmin().StepDown(w.t.Context(), "blue", ""); err != nil {
 				w.t.Fatal(err)
 			}
 			w.wantLord(10*time.Second, to)
@@ -262,7 +262,7 @@ func TestUWSGIElectionDecidesWithoutCluster(t *testing.T) {
 		w.wantEvent(n2, "no-lord", "cause step-down")
 		stepDown(n1, n2)
 		stepDown(n2, n1)
-		if err := (adminAPI{n2.running()}).ClearLegion(w.t.Context(), "blue"); err != nil {
+		if err := n2.running().legionAdmin().Clear(w.t.Context(), "blue"); err != nil {
 			w.t.Fatal(err)
 		}
 		w.wantLord(10*time.Second, n2)
@@ -279,7 +279,7 @@ func TestUWSGIElectionDecidesWithoutCluster(t *testing.T) {
 
 		n2.kill()
 		w.wantLord(10*time.Second, n1)
-		w.wantAPIError("StepDown of the last member", adminAPI{n1.running()}.StepDown(w.t.Context(), "blue", ""), api.Conflict)
+		w.wantAPIError("StepDown of the last member", n1.running().legionAdmin().StepDown(w.t.Context(), "blue", ""), api.Conflict)
 	})
 }
 

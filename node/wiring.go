@@ -34,7 +34,6 @@ import (
 // Stream kinds that multiplex the cluster port. They are part of the wire protocol.
 const (
 	scrollFrame cluster.FrameKind = 124
-	runsFrame   cluster.FrameKind = 126
 	digestFrame cluster.FrameKind = 134
 
 	controlStream byte = 'c'

@@ -2,6 +2,7 @@ package membersvc
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
@@ -27,6 +28,14 @@ func (s *Service) Register(h *host.Host) {
 			}
 			return s.Reload(r.Context(), r.Name(), checkOnly)
 		}},
+	})
+	h.AddStatus(func(status *api.Status) {
+		for _, m := range h.Members() {
+			status.Members = append(status.Members, api.Member{
+				Name: m.Name, ID: m.ID, Address: m.Addr, Alive: m.Alive, Self: m.Self, Role: m.Role(), Incarnation: uint32(m.Incarnation >> 32),
+			})
+		}
+		slices.SortStableFunc(status.Members, func(a, b api.Member) int { return cmp.Compare(a.Name, b.Name) })
 	})
 }
 

@@ -55,13 +55,10 @@ func Open(cfg Config, deps Deps, resume *uwsgilegion.State) (*Gate, error) {
 // Run takes part in the election until ctx is done. It then announces that this node has left, so ctx must outlast the
 // lord's daemons.
 func (g *Gate) Run(ctx context.Context, ready func()) error {
-	g.deps.Log.Warn("legion uses uWSGI's protocol", "legion", g.cfg.Legion, "addr", g.cfg.Addr, "warning", g.Warning())
+	g.deps.Log.Warn("legion uses uWSGI's protocol", "legion", g.cfg.Legion, "addr", g.cfg.Addr, "warning", Warning(g.deps.InCluster != nil))
 	ready()
 	return g.member.Run(ctx)
 }
-
-// Warning returns the result of the function Warning for this node.
-func (g *Gate) Warning() string { return Warning(g.deps.InCluster != nil) }
 
 // Close releases the socket of a Gate that was not run. After Run it has no effect.
 func (g *Gate) Close() { _ = g.member.Close() } // fails only if Run has closed the socket

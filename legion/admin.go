@@ -1,0 +1,241 @@
+package legion
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/host"
+)
+
+// Admin serves the admin API for the legions of a cluster, including those that this node is not a member of.
+type Admin struct {
+	Host       *host.Host
+	Legions    []*Legion // those that this node is a member of
+	Standalone bool      // the node has no cluster port
+	Control    func(legion string) ControlGroup
+	State      func(legion string) lord.State
+	// Blocked returns why the control group cannot grant a lease, or "" if it can.
+	Blocked     func() string
+	GateWarning string // when a legion with a Gate can have two lords
+}
+
+// Register adds the commands on legions and their status to h.
+func (a Admin) Register(h *host.Host) {
+	h.AddRoutes([]host.Route{
+		{Pattern: "GET /v1/legions/{name}/lord", Scope: host.ScopeRead, Public: true, Handle: host.Serve(http.HandlerFunc(a.serveLord))},
+		{Pattern: "POST /v1/legions/{name}/step-down", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, Handle: func(r *host.Request) (any, error) {
+			return api.StepDownResponse{Legion: r.Name()}, a.StepDown(r.Context(), r.Name(), r.Query("to"))
+		}},
+		{Pattern: "POST /v1/legions/{name}/clear", Scope: host.ScopeAdmin, Handle: func(r *host.Request) (any, error) {
+			return api.ClearLegionResponse{Legion: r.Name()}, a.Clear(r.Context(), r.Name())
+		}},
+	})
+	h.AddStatus(func(s *api.Status) {
+		s.Legions = []api.Legion{}
+		for _, l := range a.Legions {
+			s.Legions = append(s.Legions, a.Status(l))
+		}
+	})
+}
+
+// member returns the named legion, or nil if this node is not a member of it.
+func (a Admin) member(name string) *Legion {
+	if i := slices.IndexFunc(a.Legions, func(l *Legion) bool { return l.Name() == name }); i >= 0 {
+		return a.Legions[i]
+	}
+	return nil
+}
+
+// serveLord serves the health check of a load balancer. It needs no token, so an unknown legion gets the same response
+// as one with another lord.
+func (a Admin) serveLord(w http.ResponseWriter, r *http.Request) {
+	status := http.StatusServiceUnavailable
+	if l := a.member(r.PathValue("name")); l != nil && l.IsHealthyLord() {
+		status = http.StatusOK
+	}
+	w.Header().Set("Cache-Control", "no-store")
+	host.WriteJSON(w, status, api.LordResponse{HealthyLord: status == http.StatusOK})
+}
+
+// operator returns the operator of a legion that is configured on this node or has had a lord.
+func (a Admin) operator(name string) (Operator, error) {
+	o := Operator{Legion: name, Control: a.Control(name), State: a.State, Member: a.member(name)}
+	if o.Member == nil && a.State(name).Epoch == 0 {
+		return o, api.Errorf(api.NotFound, "legion %q is not configured on this node and has never had a lord", name)
+	}
+	return o, nil
+}
+
+// StepDown moves a legion to the node with the name or ID to, or to the best other member if to is "".
+func (a Admin) StepDown(ctx context.Context, name, to string) error {
+	operator, err := a.operator(name)
+	if err != nil {
+		return err
+	}
+	id := ""
+	for _, m := range a.Host.LiveMembers() {
+		if to != "" && (m.Name == to || m.ID == to) {
+			id = m.ID
+		}
+	}
+	l, view := operator.Member, &View{}
+	if l != nil {
+		view = l.View()
+	}
+	switch external, externalIsLord := view.ExternalLord(); {
+	case externalIsLord:
+		return api.Errorf(api.Conflict, "the lord of %s is %s, which is not a node of this cluster; step down there, or stop it", name, external.Name)
+	case to == "" && view.NeedsExternalSuccessor() && l.IsLord():
+		err = l.StepDownTemporarily(ctx)
+	case to != "" && id == "":
+		return api.Errorf(api.NotFound, "node %s is not a live member of the cluster", to)
+	default:
+		err = operator.StepDown(ctx, id)
+	}
+	switch other, moved := errors.AsType[*OtherLordError](err); {
+	case moved:
+		return api.Errorf(api.Conflict, "the lord of %s stepped down, but %s did not take over; %s is lord now", name, cmp.Or(to, "another member"), a.Host.Name(other.Lord))
+	case errors.Is(err, ErrNoLord), errors.Is(err, ErrNotLord):
+		return api.Errorf(api.Conflict, "legion %s has no lord, or its lord is already changing", name)
+	case errors.Is(err, ErrNoSuccessor) && to != "":
+		return api.Errorf(api.Conflict, "%s cannot become lord of %s: %s; run `cohort legion` to list the members", to, name, refusalReason(l, id))
+	case errors.Is(err, ErrNoSuccessor):
+		return api.Errorf(api.Conflict, "no other member can become lord of %s; run `cohort legion` to list the members", name)
+	}
+	return operatorError(err)
+}
+
+// refusalReason returns why a step-down to the node id was refused. l is nil if this node is not in the legion.
+func refusalReason(l *Legion, id string) string {
+	if l != nil {
+		switch m, ok := l.View().Member(id); {
+		case !ok:
+			return "it is not a member"
+		case m.Arbiter():
+			return "it is an arbiter"
+		case m.Draining:
+			return "it is drained"
+		case m.Health.CheckFailing:
+			return "its legion-check is failing"
+		case m.HeldDown:
+			return "it is held down"
+		case m.Suspended:
+			return "its lord hook failed recently"
+		}
+	}
+	return "it is not an eligible and healthy member"
+}
+
+// Clear deletes a legion's hold-downs and the result of its last step-down.
+func (a Admin) Clear(ctx context.Context, name string) error {
+	operator, err := a.operator(name)
+	if err != nil {
+		return err
+	}
+	if operator.Member != nil {
+		operator.Member.EndStepDown()
+	}
+	return operatorError(operator.Clear(ctx))
+}
+
+func operatorError(err error) error {
+	if errors.Is(err, cachefsm.ErrNoLeader) {
+		return api.Errorf(api.NoQuorum, "%v", err)
+	}
+	return err
+}
+
+// Status returns the state of l for an operator.
+func (a Admin) Status(l *Legion) api.Legion {
+	v := l.View()
+	out := api.Legion{
+		Name: l.Name(), Phase: v.Phase.String(), IsLord: l.IsLord(), ValidFor: v.ValidFor(l.deps.Clock.Now()),
+		Votes: v.Votes, Quorum: v.Quorum, Unhealthy: v.Unhealthy(), Members: []api.LegionMember{},
+	}
+	if out.Lord, out.Epoch, out.Reason = a.Lord(l, v); out.Lord != "" {
+		out.Lord = a.Host.Name(out.Lord)
+	}
+	for _, m := range v.Members {
+		vote := ""
+		if m.Vote != "" {
+			vote = a.Host.Name(m.Vote)
+		}
+		out.Members = append(out.Members, api.LegionMember{
+			Node: a.Host.Name(m.ID), Lord: out.Lord != "" && m.ID == v.Lord, Valor: m.Valor, Arbiter: m.Arbiter(), Draining: m.Draining, Vote: vote, Scroll: m.Scroll,
+			CheckFailing: m.Health.CheckFailing, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown, Preferred: m.Preferred,
+		})
+	}
+	if l.deps.Gate != nil {
+		a.addGateStatus(&out, v)
+	}
+	return out
+}
+
+// addGateStatus adds the state of uWSGI's election to the status of a legion.
+func (a Admin) addGateStatus(out *api.Legion, v *View) {
+	out.Election, out.Warning = api.ElectionUWSGIAndLease, a.GateWarning
+	if a.Standalone { // the votes for the lease say nothing, because this node is the only voter
+		out.Election, out.Votes, out.Quorum = api.ElectionUWSGI, v.Gate.Votes, v.Gate.Quorum
+		for i := range out.Members {
+			out.Members[i].Vote = v.Gate.Vote
+		}
+	}
+	if m, ok := v.ExternalLord(); ok && !out.IsLord {
+		out.Lord, out.LordIsExternal, out.Reason = m.Name, true, ""
+		for i := range out.Members {
+			out.Members[i].Lord = false
+		}
+	}
+	for _, m := range v.Gate.Members {
+		out.Members = append(out.Members, api.LegionMember{
+			Node: m.Name, Valor: m.Valor, Lord: m.Lord, Arbiter: m.Valor == 0, Vote: m.Vote, Scroll: m.Scroll, External: true,
+		})
+	}
+}
+
+// Lord returns the ID of the lord to show for the view v of l, and the latest epoch. If there is no lord, the ID is empty
+// and reason explains that to the operator.
+func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string) {
+	if _, epoch, ok := l.Lordship(); ok { // the view may lag slightly
+		return l.deps.ID, epoch, ""
+	}
+	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
+	// and still announces that it is lord.
+	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (l.deps.Control.Leader() != "" || m.Alive && m.Lord) {
+		return v.Lord, v.Epoch, ""
+	}
+	switch reason = a.Blocked(); {
+	case reason != "":
+	case v.Best == "":
+		reason = "no member is eligible: all are arbiters, drained, suspended or unreachable"
+	case !v.Quorate():
+		reason = fmt.Sprintf("%s has %d of the %d required votes", a.Host.Name(v.Best), v.Votes, v.Quorum)
+	case v.Phase == lord.Vacant:
+		reason = cmp.Or(v.Gate.Reason, "a lord is being elected")
+	default:
+		reason = "the previous lord's lease has not expired yet"
+	}
+	return "", v.Epoch, reason
+}
+
+// WaitUntilNotLord returns once this node is not lord, or with the error of ctx. It does not start a handover; see Drain.
+func (l *Legion) WaitUntilNotLord(ctx context.Context) error {
+	for {
+		changed := l.Changed()
+		if l.View().Lord != l.View().Self && !l.IsLord() { // the view lags slightly behind IsLord
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
