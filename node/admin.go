@@ -36,8 +36,8 @@ func (n *Node) openAdminServer() {
 	}
 }
 
-// registerAPI registers the features, and the routes that span several of them.
-func (n *Node) registerAPI() {
+// registerFeatures registers the features, and the routes that span several of them.
+func (n *Node) registerFeatures() {
 	h := n.host
 	h.AddStatus(n.fillStatus)
 	n.limiter.Register(h)

@@ -37,7 +37,6 @@ func (n *Node) maxDefaultQuorum() int {
 type memberHost struct{ n *Node }
 
 func (h memberHost) Groups() []membersvc.Group { return []membersvc.Group{h.n.control, h.n.cache} }
-func (h memberHost) Status() api.Status        { return h.n.Status() }
 func (h memberHost) Stop()                     { h.n.shutdown() }
 
 func (h memberHost) Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error) {

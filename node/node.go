@@ -364,7 +364,7 @@ func (n *Node) open() (err error) {
 	n.openLockService()
 	n.shareLoginFailures()
 	n.connectLimiter()
-	n.registerAPI()
+	n.registerFeatures()
 	n.openAdminServer()
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.SetCookieKey(n.keys.Derive("login cookies"))

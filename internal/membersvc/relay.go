@@ -23,7 +23,7 @@ type drainRequest struct {
 
 func (s *Service) registerPeerMethods(h *host.Host) {
 	s.host = h
-	statusMethod.Register(h, func(context.Context, string, host.None) (api.Status, error) { return s.Node.Status(), nil })
+	statusMethod.Register(h, func(context.Context, string, host.None) (api.Status, error) { return h.Status(), nil })
 	for _, m := range []host.Method[host.None, api.UpgradeAccepted]{reloadMethod, checkMethod} {
 		m.Register(h, func(ctx context.Context, _ string, _ host.None) (api.UpgradeAccepted, error) {
 			accepted, err := s.Node.Reload(ctx, m == checkMethod)

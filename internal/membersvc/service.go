@@ -28,8 +28,6 @@ type Group interface {
 type Node interface {
 	// Groups returns the control group, followed by the cache group.
 	Groups() []Group
-	// Status returns the status of this node.
-	Status() api.Status
 	// Reload starts a reload of this node, or only validates its configuration.
 	Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error)
 	// Drain turns draining of this node on or off. Unless force is true, it refuses a drain that is not safe.
