@@ -7,6 +7,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const releaseTimeout = time.Second // timeout of one attempt to commit a Release
@@ -114,8 +115,8 @@ func (l *Legion) renewalRoute(try int) string {
 		return ""
 	}
 	var voters []string
-	for _, p := range l.deps.Peers.Peers() {
-		if p.Voter && p.Alive && p.ID != l.deps.ID {
+	for _, p := range l.deps.Peers.LiveMembers() {
+		if p.Control == host.Voter && p.Alive && p.ID != l.deps.ID {
 			voters = append(voters, p.ID)
 		}
 	}

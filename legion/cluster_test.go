@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // testCluster runs real Legions against a fake control group in a synctest bubble. It continuously checks that at most
@@ -322,16 +323,20 @@ func (w *testCluster) peersChanged() {
 // fakePeers is the PeerSource of a testNode.
 type fakePeers testNode
 
-func (p *fakePeers) Peers() []Peer {
+func (p *fakePeers) LiveMembers() []host.Member {
 	n := (*testNode)(p)
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	var out []Peer
+	var out []host.Member
 	for _, o := range n.w.nodes {
 		alive := !o.dead || o.deathUndetected
-		out = append(out, Peer{ID: o.id, Name: o.id[:1], Incarnation: o.incarnation, Alive: alive, Voter: !o.client})
+		control := host.Voter
+		if o.client {
+			control = host.Nonvoter
+		}
+		out = append(out, host.Member{ID: o.id, Name: o.id[:1], Incarnation: o.incarnation, Alive: alive, Control: control})
 	}
-	slices.SortFunc(out, func(a, b Peer) int { return strings.Compare(a.ID, b.ID) })
+	slices.SortFunc(out, func(a, b host.Member) int { return strings.Compare(a.ID, b.ID) })
 	return out
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // A member that has the secret controls the plaintext. Any announcement that decodes must survive re-encoding
@@ -101,8 +102,8 @@ func (*refusingControl) Applied() <-chan struct{} { return nil }
 
 type noPeers struct{}
 
-func (noPeers) Peers() []Peer            { return nil }
-func (noPeers) Changed() <-chan struct{} { return nil }
+func (noPeers) LiveMembers() []host.Member { return nil }
+func (noPeers) Changed() <-chan struct{}   { return nil }
 
 // Tickets arrive on an unauthenticated port. A forged ticket must propose nothing, and an authentic one must release
 // only the epoch that it names.

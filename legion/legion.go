@@ -29,6 +29,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // ControlGroup is the raft group that commits lease commands.
@@ -51,17 +52,9 @@ type Gossip interface {
 	Spread(key string, msg []byte)
 }
 
-// Peer is a node of the cluster.
-type Peer struct {
-	ID, Name    string
-	Incarnation uint64
-	Alive       bool
-	Voter       bool // votes in the control group
-}
-
-// PeerSource lists the nodes of the cluster. The list may or may not include this node.
+// PeerSource lists the live nodes of the cluster. The list may or may not include this node. A host implements it.
 type PeerSource interface {
-	Peers() []Peer
+	LiveMembers() []host.Member
 	Changed() <-chan struct{} // returns a channel that is closed at the next change
 }
 
@@ -121,7 +114,7 @@ type Deps struct {
 	// AlignRenewals makes the legions of this node renew their leases at the same instants, so that the renewals share
 	// a log entry. It never makes the time between two renewals longer.
 	AlignRenewals bool
-	// Fetch requests a long scroll from another node's HandleScroll. If it is nil, long scrolls are not fetched.
+	// Fetch requests a long scroll from another node; see ScrollFetcher. If it is nil, long scrolls are not fetched.
 	Fetch func(ctx context.Context, node string, request []byte) ([]byte, error)
 	// Hook runs one node hook command and waits for it, killing it when ctx is done. No process that it starts may
 	// outlive the node.

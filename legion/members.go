@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // Member is this node's view of one member of a legion.
@@ -118,7 +119,7 @@ func (r *memberSet) freshAnnouncements(now clock.Reading, interval time.Duration
 
 // members returns the cluster peers that have sent an announcement and are not leaving, sorted by ID. This node is not
 // included.
-func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []Peer) []Member {
+func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []host.Member) []Member {
 	var out []Member
 	for _, p := range peers {
 		id, err := parseUUID(p.ID)
@@ -141,7 +142,7 @@ func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []P
 	return out
 }
 
-func (n *latestAnnouncement) peerMember(p Peer) Member {
+func (n *latestAnnouncement) peerMember(p host.Member) Member {
 	m := n.announcement.toMember(p.ID, n.incarnation)
 	m.Name, m.Alive = p.Name, p.Alive
 	return m

@@ -1,5 +1,7 @@
 package legion
 
+import "github.com/cohortd/cohort/internal/host"
+
 // ShouldPropose reports whether the node with the ID self should propose lease commands, such as grants, for this legion.
 // isLeader is true if that node leads the control group. Otherwise leader describes the current raft leader; its Alive
 // field is false if the leader is unknown or unreachable.
@@ -11,7 +13,7 @@ package legion
 // A node that receives announcements from less than a quorum (after a partition, or because its legion secret differs)
 // must not replace a lord that other members still vote for. A node that is alive but no longer announces itself has
 // been reloaded with a different secret.
-func (v *View) ShouldPropose(self string, isLeader bool, leader Peer) bool {
+func (v *View) ShouldPropose(self string, isLeader bool, leader host.Member) bool {
 	if isLeader {
 		m, known := v.Member(v.Lord)
 		return known && (m.Fresh || !m.Alive) || v.Lord == "" || v.Quorate()

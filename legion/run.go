@@ -170,7 +170,7 @@ func (l *Legion) quorum() int {
 // membersAndIntent returns the current members, including this node, and whether this node wants to decline or give up
 // the lease.
 func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, nodeIntent) {
-	peers := l.deps.Peers.Peers()
+	peers := l.deps.Peers.LiveMembers()
 	var epoch uint64
 	if h := l.run.holder; h.phase == phaseLord {
 		epoch = h.epoch

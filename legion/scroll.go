@@ -2,15 +2,39 @@ package legion
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const (
 	scrollFetchInterval = time.Second
 	scrollFetchTimeout  = 3 * time.Second
 )
+
+// scrollMethod calls HandleScroll on the legions of a node.
+var scrollMethod = host.Method[[]byte, []byte]{Name: "legion.scroll"}
+
+// ServeScrolls lets other nodes fetch the long scrolls of a node's legions.
+func ServeScrolls(h *host.Host, legions []*Legion) {
+	scrollMethod.Register(h, func(_ context.Context, _ string, request []byte) ([]byte, error) {
+		for _, l := range legions {
+			if scroll, ok := l.HandleScroll(request); ok {
+				return scroll, nil
+			}
+		}
+		return nil, errors.New("scroll not found on this node")
+	})
+}
+
+// ScrollFetcher returns the Deps.Fetch that reaches ServeScrolls on other nodes.
+func ScrollFetcher(h *host.Host) func(ctx context.Context, node string, request []byte) ([]byte, error) {
+	return func(ctx context.Context, node string, request []byte) ([]byte, error) {
+		return scrollMethod.Call(ctx, h, node, request)
+	}
+}
 
 // HandleScroll serves another node's request for this node's scroll, when it is too long to fit in an announcement. The
 // request must contain the scroll's digest, which proves that the requester could decrypt the announcement. ok is false

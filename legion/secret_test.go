@@ -1,10 +1,10 @@
 package legion
 
 import (
-	"context"
-	"errors"
 	"slices"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/host/hosttest"
 )
 
 func TestKeyIDsAreCompatibleOnlyIfBothSidesCanRead(t *testing.T) {
@@ -37,28 +37,23 @@ func TestOwnSecretExcludesTheClusterKeys(t *testing.T) {
 }
 
 func TestSecretCheckerReportsOnlySharedLegions(t *testing.T) {
-	other := &SecretChecker{Keys: map[string]KeyIDs{"db": {"aa"}, "web": {"bb", "cc"}}}
-	response, _ := other.HandleRequest(t.Context(), "", nil)
-	if want := `{"version":1,"legions":{"db":["aa"],"web":["bb","cc"]}}`; string(response) != want {
-		t.Errorf("HandleRequest = %s, want %s", response, want)
-	}
-	var failure error
-	peer := &checkedPeer{Peer: Peer{ID: nodeB, Name: "n2"}, rounds: map[string]int{}}
-	c := &SecretChecker{
-		Keys:    map[string]KeyIDs{"db": {"aa"}, "web": {"dd"}, "only-here": {"ee"}},
-		Request: func(context.Context, string) ([]byte, error) { return response, failure },
-		peers:   map[string]*checkedPeer{nodeB: peer},
-	}
-	mismatch := []string{"n2"}
+	nodes := hosttest.New("n1", "n2")
+	c, other := NewSecretChecker(nodes[0].Host, nil), NewSecretChecker(nodes[1].Host, nil)
+	c.Keys = map[string]KeyIDs{"db": {"aa"}, "web": {"dd"}, "only-here": {"ee"}}
+	other.Keys, nodes[1].Record = map[string]KeyIDs{"db": {"aa"}, "web": {"bb", "cc"}}, true
+	peer, mismatch := c.syncPeers()[0], []string{"n2"}
 	for i, step := range []struct {
-		err  error
+		down bool
 		want []string
-	}{{nil, nil}, {errors.New("timeout"), nil}, {nil, mismatch}, {errors.New("timeout"), mismatch}} {
-		failure = step.err
+	}{{false, nil}, {true, nil}, {false, mismatch}, {true, mismatch}} {
+		nodes[1].Down = step.down
 		c.check(t.Context(), peer)
 		if got, _ := c.Result("web"); !slices.Equal(got, step.want) {
 			t.Errorf("round %d: Result = %v, want %v", i, got, step.want)
 		}
+	}
+	if got, want := nodes[1].Request+nodes[1].Response, `{"version":1,"method":"legion.keys","body":{}}{"body":{"db":["aa"],"web":["bb","cc"]}}`; got != want {
+		t.Errorf("exchanged %s, want %s", got, want)
 	}
 	for legion, want := range map[string]int{"db": 1, "only-here": 0} {
 		if different, same := c.Result(legion); different != nil || same != want {

@@ -2,28 +2,28 @@ package legion
 
 import (
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const (
 	secretCheckInterval = 2 * time.Second
 	secretCheckRounds   = 2 // consecutive responses that establish a mismatch
-	keyListVersion      = 1
 )
+
+// keysMethod returns the key IDs of a node, by legion name.
+var keysMethod = host.Method[host.None, map[string]KeyIDs]{Name: "legion.keys", Timeout: secretCheckInterval}
 
 // SecretChecker finds the nodes that have one of this node's legions with a different secret. Announcements cannot
 // show that: one that is sealed with another secret looks like an announcement of another legion. The checker therefore
 // requests the key IDs of each live node over the authenticated cluster connection. It is safe for concurrent use.
 type SecretChecker struct {
-	Self  string            // this node's ID
-	Keys  map[string]KeyIDs // this node's keys, by legion name
-	Peers PeerSource
-	// Request calls HandleRequest on another node. It returns an error if that node's version has no such handler.
-	Request func(ctx context.Context, node string) ([]byte, error)
+	host *host.Host
+	Keys map[string]KeyIDs // this node's keys, by legion name
 
 	mu    sync.Mutex
 	peers map[string]*checkedPeer // by node ID
@@ -31,19 +31,18 @@ type SecretChecker struct {
 
 // checkedPeer holds the results for one incarnation of a node.
 type checkedPeer struct {
-	Peer
+	host.Member
 	rounds map[string]int // consecutive responses with a mismatch, for each legion that both nodes have
 }
 
-// keyList is the response of HandleRequest.
-type keyList struct {
-	Version int               `json:"version"`
-	Legions map[string]KeyIDs `json:"legions"`
-}
-
-// HandleRequest returns this node's key IDs for another node's checker.
-func (c *SecretChecker) HandleRequest(context.Context, string, []byte) ([]byte, error) {
-	return json.Marshal(keyList{Version: keyListVersion, Legions: c.Keys})
+// NewSecretChecker returns the checker for a node's legions, and lets other nodes request their key IDs.
+func NewSecretChecker(h *host.Host, legions []*Legion) *SecretChecker {
+	c := &SecretChecker{host: h, Keys: map[string]KeyIDs{}}
+	for _, l := range legions {
+		c.Keys[l.Name()] = l.KeyIDs()
+	}
+	keysMethod.Register(h, func(context.Context, string, host.None) (map[string]KeyIDs, error) { return c.Keys, nil })
+	return c
 }
 
 // Run checks all live nodes periodically until ctx is done.
@@ -67,15 +66,15 @@ func (c *SecretChecker) Run(ctx context.Context, ready func()) error {
 
 // syncPeers returns the other live nodes. It drops the results for nodes that have stopped or restarted.
 func (c *SecretChecker) syncPeers() []*checkedPeer {
-	peers := c.Peers.Peers()
+	peers := c.host.LiveMembers()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	live := map[string]*checkedPeer{}
 	for _, p := range peers {
-		if !p.Alive || p.ID == c.Self {
+		if p.Self {
 			continue
 		}
-		live[p.ID] = &checkedPeer{Peer: p, rounds: map[string]int{}}
+		live[p.ID] = &checkedPeer{Member: p, rounds: map[string]int{}}
 		if known := c.peers[p.ID]; known != nil && known.Incarnation == p.Incarnation {
 			live[p.ID].rounds = known.rounds
 		}
@@ -86,17 +85,14 @@ func (c *SecretChecker) syncPeers() []*checkedPeer {
 
 // check compares the keys of one node with this node's. Without a response, the previous result stays.
 func (c *SecretChecker) check(ctx context.Context, p *checkedPeer) {
-	ctx, cancel := context.WithTimeout(ctx, secretCheckInterval)
-	defer cancel()
-	response, err := c.Request(ctx, p.ID)
-	var theirs keyList
-	if err != nil || json.Unmarshal(response, &theirs) != nil || theirs.Version != keyListVersion {
+	theirs, err := keysMethod.Call(ctx, c.host, p.ID, host.None{})
+	if err != nil {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name, ours := range c.Keys {
-		switch keys, member := theirs.Legions[name]; {
+		switch keys, member := theirs[name]; {
 		case !member:
 			delete(p.rounds, name)
 		case ours.Compatible(keys):

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // Replies to a release ticket. A guardian resends its ticket to all voters until one replies TicketApplied.
@@ -136,8 +137,8 @@ func (t *TicketHandler) campaignIfLeaderDead(ctx context.Context, k ReleaseTicke
 		if t.Campaign == nil || t.Leader() != k.Node {
 			return false
 		}
-		peers := t.Peers.Peers()
-		i := slices.IndexFunc(peers, func(p Peer) bool { return p.ID == k.Node })
+		peers := t.Peers.LiveMembers()
+		i := slices.IndexFunc(peers, func(p host.Member) bool { return p.ID == k.Node })
 		return i < 0 || peers[i].Incarnation == k.Incarnation
 	}
 	if !leads() {
@@ -159,7 +160,7 @@ func (t *TicketHandler) campaignIfLeaderDead(ctx context.Context, k ReleaseTicke
 
 // nodeName returns the human-readable name of a node, or its ID if the name is unknown.
 func (t *TicketHandler) nodeName(id string) string {
-	for _, p := range t.Peers.Peers() {
+	for _, p := range t.Peers.LiveMembers() {
 		if p.ID == id && p.Name != "" {
 			return p.Name
 		}

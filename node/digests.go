@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"encoding/hex"
 	"fmt"
 
@@ -15,15 +14,11 @@ func (n *Node) openDigestChecker() {
 		return
 	}
 	n.digests = &statedigest.Checker{
-		ID:       n.id.ID,
 		Version:  fmt.Sprintf("%s protocol %d", n.deps.Version, protocol), // development builds may share a version
 		Replicas: map[string]statedigest.Replica{"control": digestReplica{n.control}, "cache": digestReplica{n.cache}},
-		Call: func(ctx context.Context, id string, request []byte) ([]byte, error) {
-			return n.cluster.Call(ctx, id, digestFrame, request)
-		},
 	}
-	n.cluster.Handle(digestFrame, n.digests.Handle)
-	n.digests.ReportTo(n.clusterHealth, n.nodeName)
+	n.digests.Register(n.host)
+	n.clusterHealth.AddSource(n.digests.Problems)
 }
 
 // digestReplica adapts a raft group to the interface of the digest checker.

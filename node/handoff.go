@@ -63,7 +63,6 @@ func (n *Node) statefulComponents() []statefulComponent {
 		gatewayState{n},
 		n.mules, n.jobs, buildStep(n.touches.open), n.crons,
 		buildStep(n.health.open),
-		healthReporter{n},
 		gateState{n},
 		legionState{n},
 		restartRequests{n},

@@ -1,28 +1,14 @@
 package node
 
 import (
-	"context"
-
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/legion"
 )
 
-// legionKeysFrame requests the key IDs of a node's legions.
-const legionKeysFrame cluster.FrameKind = 39
-
 // openPeerChecks reports wrong secrets and blocked protocols as health problems. It needs the cluster and the legions.
 func (n *Node) openPeerChecks() {
-	n.legionSecrets = &legion.SecretChecker{
-		Self: n.id.ID, Keys: map[string]legion.KeyIDs{}, Peers: legionPeers{n},
-		Request: func(ctx context.Context, node string) ([]byte, error) {
-			return n.cluster.Call(ctx, node, legionKeysFrame, nil)
-		},
-	}
-	for _, l := range n.legions {
-		n.legionSecrets.Keys[l.Name()] = l.KeyIDs()
-	}
-	n.cluster.Handle(legionKeysFrame, n.legionSecrets.HandleRequest)
+	n.legionSecrets = legion.NewSecretChecker(n.host, n.legions)
 	n.clusterHealth.AddSource(clusterhealth.LegionSecretSource(n.cfg.Node, n.legionSecrets))
 	n.clusterHealth.AddSource(clusterhealth.PeerSource(n.cluster))
 }

@@ -1,8 +1,6 @@
 package node
 
 import (
-	"context"
-	"errors"
 	"slices"
 
 	"github.com/cohortd/cohort/legion"
@@ -15,7 +13,7 @@ func (n *Node) openTickets() {
 	n.tickets = &legion.TicketHandler{
 		Keys:    n.ticketKeys(),
 		Control: legionControl{n.control, n, ""}, State: n.leases.State, Leader: n.control.Leader, Rank: n.voterRank,
-		Peers: legionPeers{n}, Campaign: n.control.Campaign, Log: n.log,
+		Peers: n.host, Campaign: n.control.Campaign, Log: n.log,
 	}
 	if n.cluster != nil {
 		n.tickets.Connected = n.cluster.Linked
@@ -34,17 +32,6 @@ func (n *Node) voterRank() int {
 	voters, _ := n.control.Members()
 	slices.Sort(voters)
 	return max(slices.Index(voters, n.id.ID), 0)
-}
-
-var errUnknownScroll = errors.New("scroll not found on this node")
-
-func (n *Node) handleScrollRequest(_ context.Context, _ string, request []byte) ([]byte, error) {
-	for _, l := range n.legions {
-		if scroll, ok := l.HandleScroll(request); ok {
-			return scroll, nil
-		}
-	}
-	return nil, errUnknownScroll
 }
 
 // legionConditions provides the routing condition "lord:NAME", which checks the lease on every evaluation.

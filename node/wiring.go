@@ -26,6 +26,7 @@ import (
 	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
@@ -33,9 +34,6 @@ import (
 
 // Stream kinds that multiplex the cluster port. They are part of the wire protocol.
 const (
-	scrollFrame cluster.FrameKind = 124
-	digestFrame cluster.FrameKind = 134
-
 	controlStream byte = 'c'
 	cacheStream   byte = 'k'
 )
@@ -190,27 +188,6 @@ func (p raftPeers) Peers() []cachefsm.Peer {
 	return out
 }
 
-// legionPeers adapts the gossip membership to the peer list of a legion. It lists only live nodes.
-type legionPeers struct{ n *Node }
-
-func (p legionPeers) Changed() <-chan struct{} {
-	if p.n.cluster == nil {
-		return nil
-	}
-	return p.n.cluster.Changed()
-}
-
-func (p legionPeers) Peers() []legion.Peer {
-	n := p.n
-	voters, _ := n.control.Members()
-	var out []legion.Peer
-	for id, m := range n.aliveMembers() {
-		out = append(out, legion.Peer{ID: id, Name: m.Name, Incarnation: m.Incarnation, Alive: true, Voter: slices.Contains(voters, id)})
-	}
-	slices.SortFunc(out, func(a, b legion.Peer) int { return cmp.Compare(a.ID, b.ID) })
-	return out
-}
-
 // aliveMembers returns the members that gossip considers reachable, including this node, by ID.
 func (n *Node) aliveMembers() map[string]cluster.Member {
 	out := map[string]cluster.Member{}
@@ -284,7 +261,7 @@ func (c legionControl) Leading() bool {
 	if l == nil {
 		return leads
 	}
-	v, leader := l.View(), legion.Peer{ID: c.Leader()}
+	v, leader := l.View(), host.Member{ID: c.Leader()}
 	if !leads {
 		m, alive := c.node.aliveMembers()[leader.ID]
 		leader.Incarnation, leader.Alive = m.Incarnation, alive
@@ -322,7 +299,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 	for _, cfg := range n.cfg.Legions {
 		d := legion.Deps{
 			ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation(), Clock: n.deps.Clock,
-			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: legionPeers{n}, Starter: guard,
+			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: n.host, Starter: guard,
 			TicketKey: n.keys.Derive(ticketKeyLabel), ClusterKeys: n.derivedKeys(legionKeyLabel + cfg.Name), Log: n.log,
 			// On a cold start, the sweep finishes before any legion runs.
 			Swept:                 func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
@@ -336,10 +313,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			OutdatedNode:          func() string { return n.nodeOlderThan(standingProtocol) },
 		}
 		if n.cluster != nil {
-			d.Gossip = n.cluster
-			d.Fetch = func(ctx context.Context, node string, request []byte) ([]byte, error) {
-				return n.cluster.Call(ctx, node, scrollFrame, request)
-			}
+			d.Gossip, d.Fetch = n.cluster, legion.ScrollFetcher(n.host)
 		}
 		n.connectGate(cfg.Name, &d)
 		if h != nil && h.Legions[cfg.Name] != nil {
@@ -361,7 +335,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 		n.legions = append(n.legions, l)
 	}
 	if n.cluster != nil {
-		n.cluster.Handle(scrollFrame, n.handleScrollRequest)
+		legion.ServeScrolls(n.host, n.legions)
 		n.openPeerChecks()
 	}
 	return nil

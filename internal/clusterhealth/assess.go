@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const (
@@ -22,18 +23,9 @@ const (
 	slowSync = 250 * time.Millisecond
 )
 
-// Member is a node that is in a raft configuration or alive, according to this node.
-type Member struct {
-	ID, Name, Address string
-	Role              string // as in api.Member
-	Self, Alive       bool
-	Draining          bool
-	Client, Leaving   bool // it is configured never to vote; it is leaving the cluster
-}
-
 // observed is a member with its latest report.
 type observed struct {
-	Member
+	host.Member
 	report *Report       // nil if none has arrived
 	age    time.Duration // of report
 	silent time.Duration // how long a report has been expected without arriving
@@ -121,7 +113,7 @@ func (a *assessment) node(id string) observed {
 	if i := slices.IndexFunc(a.nodes, func(o observed) bool { return o.ID == id }); i >= 0 {
 		return a.nodes[i]
 	}
-	return observed{Member: Member{ID: id, Name: id}}
+	return observed{Member: host.Member{ID: id, Name: id}}
 }
 
 // counts reports whether o counts toward a quorum.
@@ -152,9 +144,9 @@ func (g Group) follower(id string) (Follower, bool) {
 func (a *assessment) checkNode(o observed) {
 	if !o.Alive {
 		// Clients may come and go, unless a legion depends on them.
-		if o.Role == "voter" || o.report != nil && len(o.report.Legions) > 0 {
+		if o.Control == host.Voter || o.report != nil && len(o.report.Legions) > 0 {
 			a.add(a.self, Problem{
-				Kind: NodeDown, Node: o.Name, Cause: fmt.Sprintf("%s %s is down or unreachable", o.Role, o.Name),
+				Kind: NodeDown, Node: o.Name, Cause: fmt.Sprintf("%s %s is down or unreachable", o.Role(), o.Name),
 				Remedy: fmt.Sprintf("start %s or repair its network; if it is lost for good, run `cohort forget %[1]s`", o.Name),
 			})
 		}
@@ -323,7 +315,7 @@ func (a *assessment) checkDaemons(o observed) {
 
 func (a *assessment) describe(o observed) api.NodeHealth {
 	out := api.NodeHealth{
-		Name: o.Name, ID: o.ID, Address: o.Address, Self: o.Self, Role: o.Role, State: api.NodeOK, Draining: o.Draining,
+		Name: o.Name, ID: o.ID, Address: o.Addr, Self: o.Self, Role: o.Role(), State: api.NodeOK, Draining: o.Draining,
 		RequiredFor: append([]string{}, a.required[o.ID]...), Groups: []api.ReplicaHealth{},
 	}
 	if !o.Alive {

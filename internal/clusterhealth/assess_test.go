@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
@@ -35,7 +36,7 @@ func healthyNodes(n int) (nodes []observed) {
 		if id == last {
 			r.Daemons = []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running"}}
 		}
-		nodes = append(nodes, observed{Member: Member{ID: id, Name: fmt.Sprint("n", i+1), Role: "voter", Self: i == 0, Alive: true}, report: r})
+		nodes = append(nodes, observed{Member: host.Member{ID: id, Name: fmt.Sprint("n", i+1), Control: host.Voter, Self: i == 0, Alive: true}, report: r})
 	}
 	return nodes
 }
@@ -144,7 +145,7 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 }
 
 func TestAssessIgnoresClientThatIsDownUnlessItIsInLegion(t *testing.T) {
-	client := observed{Member: Member{ID: "id4", Name: "c", Role: "client"}, report: &Report{}}
+	client := observed{Member: host.Member{ID: "id4", Name: "c", Control: host.Nonvoter}, report: &Report{}}
 	if got := brief(assess(append(healthyNodes(3), client), "")); got != "healthy 1" {
 		t.Errorf("assess = %s, want no problem", got)
 	}
@@ -186,7 +187,7 @@ func TestAssessDescribesLegionOfOtherNodesAndRequiredNodes(t *testing.T) {
 
 func TestReportFormatMatchesGolden(t *testing.T) {
 	testenv.GoldenJSON(t, "report", Report{
-		Format: reportVersion, Version: "v1.0.0",
+		Version: "v1.0.0",
 		Groups: []Group{{
 			Name: "control", Term: 1, Leader: "id1", Voters: []string{"id1"}, Leaderless: true, SyncLatency: 2, SyncStalled: 3,
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},
@@ -198,12 +199,4 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Fault: DaemonCrashLoop, Failure: "failure", NotIsolated: "reason"}},
 		Problems: []Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},
 	})
-}
-
-func TestDecodeReportRejectsOtherFormats(t *testing.T) {
-	for _, text := range []string{``, `{}`, `{"format":2}`, `{"format":1,"groups":3}`} {
-		if _, err := decodeReport([]byte(text)); err == nil {
-			t.Errorf("decodeReport(%s) succeeded", text)
-		}
-	}
 }

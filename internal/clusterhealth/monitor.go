@@ -32,10 +32,10 @@ const (
 
 // Deps connects a Monitor to the node. The functions are called concurrently, and must not block.
 type Deps struct {
-	Members  func() []Member // includes this node
-	Report   func() Report   // this node's observations, without Problems
-	Waiting  func() string   // what the formation of the cluster waits for; "" once there is a cluster
-	Send     func(id string, report []byte)
+	Host     *host.Host
+	Report   func() Report    // this node's observations, without Problems
+	Waiting  func() string    // what the formation of the cluster waits for; "" once there is a cluster
+	Draining func() bool      // whether the node is draining
 	Stopping func() bool      // whether the node is shutting down
 	Publish  func(host.Event) // may block
 }
@@ -72,7 +72,7 @@ type trackedProblem struct {
 	gone   time.Time // when a logged problem disappeared; zero while it is present
 }
 
-// NewMonitor returns a Monitor. previous is nil on a cold start.
+// NewMonitor returns a Monitor that receives the reports of other nodes. previous is nil on a cold start.
 func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 	m := &Monitor{deps: deps, started: time.Now(), peers: map[string]*peer{}, lastLeader: map[string]time.Time{}, tracked: map[problemKey]*trackedProblem{}}
 	if m.resumed = previous != nil; m.resumed && previous.Version == snapshotVersion {
@@ -81,6 +81,7 @@ func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 			m.tracked[keyOf(p)] = &trackedProblem{Problem: p, logged: true}
 		}
 	}
+	reportMethod.Register(deps.Host, m.receiveReport)
 	return m
 }
 
@@ -111,28 +112,35 @@ func (m *Monitor) Run(ctx context.Context, ready func()) error {
 }
 
 func (m *Monitor) sendReport() {
-	var encoded []byte
-	for _, to := range m.deps.Members() {
-		if to.Alive && !to.Self {
-			if encoded == nil {
-				encoded = encodeReport(m.localReport())
-			}
-			m.deps.Send(to.ID, encoded)
-		}
+	if len(m.deps.Host.LiveMembers()) == 1 {
+		return
 	}
+	r := m.localReport()
+	for i := range r.Groups {
+		r.Groups[i].Voters = nil
+	}
+	_ = reportMethod.Broadcast(m.deps.Host, r) // a Report cannot fail to encode
 }
 
-// HandleReport receives the report of the node from.
-func (m *Monitor) HandleReport(_ context.Context, from string, payload []byte) ([]byte, error) {
-	r, err := decodeReport(payload)
-	if err != nil {
-		return nil, err
-	}
+func (m *Monitor) receiveReport(_ context.Context, from string, r Report) (host.None, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.peer(from)
-	p.report, p.received = r, time.Now()
-	return nil, nil
+	p.report, p.received = &r, time.Now()
+	return host.None{}, nil
+}
+
+// members returns the live nodes, the members of the control group and the voters of the cache group.
+func (m *Monitor) members() (out []host.Member) {
+	for _, o := range m.deps.Host.Members() {
+		if o.Self {
+			o.Draining = m.deps.Draining() // a standalone node has no gossip
+		}
+		if o.Alive || o.Control != host.Absent || o.Cache == host.Voter {
+			out = append(out, o)
+		}
+	}
+	return out
 }
 
 // peer returns the record of a node, and creates it if necessary. m.mu must be held.
@@ -161,7 +169,7 @@ func (m *Monitor) localReport() Report {
 
 // Current returns the health of the cluster. It does not block. The caller must not modify the result.
 func (m *Monitor) Current() api.Health {
-	members, own, waiting, stopping := m.deps.Members(), m.localReport(), m.deps.Waiting(), m.deps.Stopping()
+	members, own, waiting, stopping := m.members(), m.localReport(), m.deps.Waiting(), m.deps.Stopping()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if stopping && m.latest.State != "" { // the components that have stopped no longer update their state
@@ -178,9 +186,9 @@ func (m *Monitor) Current() api.Health {
 }
 
 // observe pairs the members with their reports, and deletes the reports of former members. m.mu must be held.
-func (m *Monitor) observe(members []Member, own *Report, now time.Time) (nodes []observed) {
+func (m *Monitor) observe(members []host.Member, own *Report, now time.Time) (nodes []observed) {
 	maps.DeleteFunc(m.peers, func(id string, p *peer) bool {
-		return now.Sub(p.received) > silentAfter && !slices.ContainsFunc(members, func(o Member) bool { return o.ID == id })
+		return now.Sub(p.received) > silentAfter && !slices.ContainsFunc(members, func(o host.Member) bool { return o.ID == id })
 	})
 	for _, member := range members {
 		if member.Self {

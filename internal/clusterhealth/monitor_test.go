@@ -12,22 +12,24 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/host/hosttest"
 )
 
 // runMonitor runs the Monitor of n1, which is the only voter, until the end of the test. The peer n2 is a client
 // that sends no reports.
 func runMonitor(t *testing.T, withPeer bool, setUp func(*Monitor)) (m *Monitor, sent *atomic.Int64) {
 	sent = new(atomic.Int64)
+	nodes := hosttest.New("id1")
+	if withPeer {
+		nodes = hosttest.New("id1", "id2")
+		nodes[1].Name, nodes[1].Meta.Client = "n2", true
+	}
+	nodes[0].Name, nodes[0].Intercept = "n1", func(string, func()) { sent.Add(1) }
+	nodes[0].SetGroups(hosttest.Voters{"id1"}, hosttest.Voters{"id1"})
 	m = NewMonitor(Deps{
-		Members: func() []Member {
-			members := []Member{healthyNodes(1)[0].Member}
-			if withPeer {
-				members = append(members, Member{ID: "id2", Name: "n2", Role: "client", Client: true, Alive: true})
-			}
-			return members
-		},
+		Host:   nodes[0].Host,
 		Report: func() Report { return *healthyNodes(1)[0].report }, Waiting: func() string { return "" },
-		Send: func(string, []byte) { sent.Add(1) }, Stopping: func() bool { return false }, Publish: func(host.Event) {},
+		Draining: func() bool { return false }, Stopping: func() bool { return false }, Publish: func(host.Event) {},
 	}, nil)
 	setUp(m)
 	var wg sync.WaitGroup

@@ -1,19 +1,17 @@
 package clusterhealth
 
 import (
-	"encoding/json"
-	"fmt"
-	"slices"
 	"time"
+
+	"github.com/cohortd/cohort/internal/host"
 )
 
-// reportVersion is the version of the encoding of a Report. New fields do not change it.
-const reportVersion = 1
+// reportMethod delivers the report of a node. It is sent without waiting for a reply.
+var reportMethod = host.Method[Report, host.None]{Name: "health.report"}
 
 // Report is one node's observations. It names other nodes by ID, except in Problems. It contains durations but no
 // timestamps, so the clocks of the nodes need not agree.
 type Report struct {
-	Format   int       `json:"format"`
 	Version  string    `json:"version"` // of the binary
 	Groups   []Group   `json:"groups"`
 	Legions  []Legion  `json:"legions,omitempty"` // those that the node is a member of
@@ -87,24 +85,4 @@ func (r Report) group(name string) (Group, bool) {
 		}
 	}
 	return Group{}, false
-}
-
-func encodeReport(r Report) []byte {
-	r.Format, r.Groups = reportVersion, slices.Clone(r.Groups)
-	for i := range r.Groups {
-		r.Groups[i].Voters = nil
-	}
-	b, _ := json.Marshal(r) // the types cannot fail to encode
-	return b
-}
-
-func decodeReport(b []byte) (*Report, error) {
-	r := new(Report)
-	if err := json.Unmarshal(b, r); err != nil {
-		return nil, fmt.Errorf("decode health report: %w", err)
-	}
-	if r.Format != reportVersion {
-		return nil, fmt.Errorf("decode health report: unknown format %d", r.Format)
-	}
-	return r, nil
 }

@@ -8,20 +8,19 @@ package statedigest
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/host"
 )
 
-const (
-	exchangeInterval = 10 * time.Second
-	exchangeTimeout  = 3 * time.Second
-	// reportFormat is the version of a report. A report with another format is ignored.
-	reportFormat = 1
-)
+const exchangeInterval = 10 * time.Second
+
+// exchangeMethod stores the caller's report and returns that of the called node.
+var exchangeMethod = host.Method[report, report]{Name: "digests.exchange", Timeout: 3 * time.Second}
 
 // Replica is this node's member of one raft group.
 type Replica interface {
@@ -35,22 +34,19 @@ type Replica interface {
 
 // report is both the request and the reply of an exchange.
 type report struct {
-	Format  int                 `json:"format"`
 	Version string              `json:"version"`
 	Groups  map[string][]Digest `json:"groups"`
 
 	sequence uint64 // number of reports stored from this peer
 }
 
-// Checker compares this node's replicas with those of other nodes. Set the exported fields before calling any method.
-// The methods are safe for concurrent use.
+// Checker compares this node's replicas with those of other nodes. Set the exported fields and call Register first.
+// The other methods are safe for concurrent use.
 type Checker struct {
-	ID       string             // ID of this node
 	Version  string             // digests are compared only between nodes with equal versions
 	Replicas map[string]Replica // by group name
-	// Call sends a request to the Handle method of another node.
-	Call func(ctx context.Context, id string, request []byte) ([]byte, error)
 
+	host  *host.Host
 	mu    sync.Mutex
 	peers map[string]report // latest report, by node ID
 }
@@ -84,7 +80,7 @@ func (c *Checker) check(ctx context.Context) {
 			members[id] = true
 		}
 	}
-	delete(voters, c.ID)
+	delete(voters, c.host.ID())
 	sent := c.localReport()
 	replies := c.exchange(ctx, sent, voters)
 
@@ -94,7 +90,7 @@ func (c *Checker) check(ctx context.Context) {
 
 	for group, r := range c.Replicas {
 		voting, _ := r.Members()
-		if index, ok := outvoted(c.ID, voting, c.comparable(group, sent, replies)); ok {
+		if index, ok := outvoted(c.host.ID(), voting, c.comparable(group, sent, replies)); ok {
 			r.RequireRebuild(fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", group, index))
 		}
 	}
@@ -102,23 +98,14 @@ func (c *Checker) check(ctx context.Context) {
 
 // exchange sends this node's report to the given nodes and returns their replies.
 func (c *Checker) exchange(ctx context.Context, local report, to map[string]bool) map[string]report {
-	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
-	defer cancel()
-	var (
-		wg      sync.WaitGroup
-		replies = map[string]report{}
-		request = local.encode()
-	)
+	var wg sync.WaitGroup
+	replies := map[string]report{}
 	for id := range to {
 		wg.Go(func() {
 			c.mu.Lock()
 			before := c.peers[id].sequence
 			c.mu.Unlock()
-			b, err := c.Call(ctx, id, request)
-			if err != nil {
-				return // the node is unreachable, or its version has no digests
-			}
-			r, err := decodeReport(b)
+			r, err := exchangeMethod.Call(ctx, c.host, id, local)
 			if err != nil {
 				return
 			}
@@ -134,36 +121,23 @@ func (c *Checker) exchange(ctx context.Context, local report, to map[string]bool
 	return replies
 }
 
-// Handle stores the report of another node and returns that of this node.
-func (c *Checker) Handle(_ context.Context, from string, request []byte) ([]byte, error) {
-	r, err := decodeReport(request)
-	if err != nil {
-		return nil, err
-	}
-	c.mu.Lock()
-	c.store(from, r)
-	c.mu.Unlock()
-	return c.localReport().encode(), nil
+// Register adds what the checker offers to h.
+func (c *Checker) Register(h *host.Host) {
+	c.host = h
+	exchangeMethod.Register(h, func(_ context.Context, from string, r report) (report, error) {
+		c.mu.Lock()
+		c.store(from, r)
+		c.mu.Unlock()
+		return c.localReport(), nil
+	})
 }
 
 func (c *Checker) localReport() report {
-	r := report{Format: reportFormat, Version: c.Version, Groups: map[string][]Digest{}}
+	r := report{Version: c.Version, Groups: map[string][]Digest{}}
 	for group, replica := range c.Replicas {
 		r.Groups[group] = replica.Digests()
 	}
 	return r
-}
-
-func (r report) encode() []byte {
-	b, _ := json.Marshal(r) // the type contains only strings and integers
-	return b
-}
-
-func decodeReport(b []byte) (r report, err error) {
-	if err := json.Unmarshal(b, &r); err != nil {
-		return r, fmt.Errorf("decode digest report: %w", err)
-	}
-	return r, nil
 }
 
 // store records a peer's report. The caller holds c.mu.
@@ -179,11 +153,11 @@ func (c *Checker) store(from string, r report) {
 func (c *Checker) comparable(group string, local report, peers map[string]report) map[string][]Digest {
 	digests := map[string][]Digest{}
 	for id, r := range peers {
-		if r.Format == reportFormat && r.Version == c.Version {
+		if r.Version == c.Version {
 			digests[id] = r.Groups[group]
 		}
 	}
-	digests[c.ID] = local.Groups[group]
+	digests[c.host.ID()] = local.Groups[group]
 	return digests
 }
 
@@ -195,7 +169,7 @@ func (c *Checker) Differences() (found []Difference) {
 	local := c.localReport()
 	for _, group := range slices.Sorted(maps.Keys(c.Replicas)) {
 		voters, nonvoters := c.Replicas[group].Members()
-		found = append(found, differences(group, c.ID, voters, slices.Concat(voters, nonvoters), c.comparable(group, local, peers))...)
+		found = append(found, differences(group, c.host.ID(), voters, slices.Concat(voters, nonvoters), c.comparable(group, local, peers))...)
 	}
 	return found
 }

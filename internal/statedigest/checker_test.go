@@ -2,11 +2,13 @@ package statedigest
 
 import (
 	"context"
-	"errors"
+	"encoding/json"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/host/hosttest"
 )
 
 type fakeReplica struct {
@@ -20,13 +22,19 @@ func (r *fakeReplica) Members() ([]string, []string) { return r.voters, r.nonvot
 func (r *fakeReplica) RequireRebuild(string)         { r.stopped = true }
 
 // fakeCluster maps node IDs to checkers. A node that is missing is unreachable.
-type fakeCluster map[string]*Checker
+type fakeCluster map[string]*fakeNode
+
+type fakeNode struct {
+	*Checker
+	peer *hosttest.Node
+}
 
 // newFakeCluster creates the nodes a, b, c and so on. Each spec has one letter for the digest at each index from 1, or
 // "-" for a skipped index. It may end in "/VERSION", and starts with "+" for a nonvoter.
 func newFakeCluster(specs ...string) fakeCluster {
 	all := fakeCluster{}
 	var voters, nonvoters []string
+	peers := hosttest.New(strings.Split("abcde"[:len(specs)], "")...)
 	for i, spec := range specs {
 		id, r := string(rune('a'+i)), &fakeReplica{}
 		spec, nonvoter := strings.CutPrefix(spec, "+")
@@ -41,12 +49,12 @@ func newFakeCluster(specs ...string) fakeCluster {
 				r.digests = append(r.digests, Digest{uint64(j + 1), string(sum)})
 			}
 		}
-		all[id] = &Checker{ID: id, Version: version, Replicas: map[string]Replica{"cache": r}}
-		all[id].Call = func(ctx context.Context, to string, request []byte) ([]byte, error) {
-			if all[to] == nil {
-				return nil, errors.New("unreachable")
+		all[id] = &fakeNode{&Checker{Version: version, Replicas: map[string]Replica{"cache": r}}, peers[i]}
+		all[id].Register(peers[i].Host)
+		peers[i].Intercept = func(to string, deliver func()) {
+			if all[to] != nil {
+				deliver()
 			}
-			return all[to].Handle(ctx, id, request)
 		}
 	}
 	for id := range all {
@@ -119,10 +127,10 @@ func TestCheckerDoesNotCountUnreachableVoters(t *testing.T) {
 // The majority must have the digest for which a node stops, or it cannot report the cause.
 func TestCheckerStopsOnlyForDigestThatItSent(t *testing.T) {
 	all := newFakeCluster("x", "x", "")
-	call, once := all["c"].Call, sync.Once{}
-	all["c"].Call = func(ctx context.Context, to string, request []byte) ([]byte, error) {
+	var once sync.Once
+	all["c"].peer.Intercept = func(_ string, deliver func()) {
 		once.Do(func() { all.replica("c").digests = []Digest{{1, "y"}} })
-		return call(ctx, to, request)
+		deliver()
 	}
 	for _, want := range []bool{false, true} {
 		all["c"].check(t.Context())
@@ -134,14 +142,12 @@ func TestCheckerStopsOnlyForDigestThatItSent(t *testing.T) {
 
 func TestDelayedReplyDoesNotReplaceLaterRequest(t *testing.T) {
 	all := newFakeCluster("x", "x", "")
-	call := all["a"].Call
-	all["a"].Call = func(ctx context.Context, to string, request []byte) ([]byte, error) {
-		reply, err := call(ctx, to, request)
+	all["a"].peer.Intercept = func(to string, deliver func()) {
+		deliver()
 		if to == "c" {
 			all.replica("c").digests = []Digest{{1, "y"}}
-			all["c"].check(ctx)
+			all["c"].check(t.Context())
 		}
-		return reply, err
 	}
 	all["a"].check(t.Context())
 	if got := all["a"].Differences(); len(got) != 1 || got[0].Node != "c" {
@@ -163,18 +169,25 @@ func TestDifferenceClearsWhenTheNodeIsRemoved(t *testing.T) {
 }
 
 func TestReportEncodingIsStable(t *testing.T) {
-	const want = `{"format":1,"version":"v1","groups":{"cache":[{"index":2,"sha256":"x"}]}}`
-	if got := string(newFakeCluster("-x/v1")["a"].localReport().encode()); got != want {
+	const want = `digests.exchange {"version":"v1","groups":{"cache":[{"index":2,"sha256":"x"}]}}`
+	encoded, _ := json.Marshal(newFakeCluster("-x/v1")["a"].localReport())
+	if got := exchangeMethod.Name + " " + string(encoded); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
 
-func FuzzHandle(f *testing.F) {
-	f.Add(newFakeCluster("xz")["a"].localReport().encode())
-	f.Add([]byte(`{"format":1,"groups":{"cache":[{"index":1,"sha256":"z"},{"index":1,"sha256":"z"}]}}`))
+func FuzzReport(f *testing.F) {
+	f.Add([]byte(`{"groups":{"cache":[{"index":1,"sha256":"x"},{"index":2,"sha256":"z"}]}}`))
+	f.Add([]byte(`{"groups":{"cache":[{"index":1,"sha256":"z"},{"index":1,"sha256":"z"}]}}`))
 	f.Fuzz(func(t *testing.T, request []byte) {
 		all := newFakeCluster("xy", "xy", "xy")
-		all["a"].Handle(t.Context(), "b", request) //nolint:errcheck // must not panic
+		var r report
+		if json.Unmarshal(request, &r) != nil {
+			return
+		}
+		if _, err := exchangeMethod.Call(t.Context(), all["b"].host, "a", r); err != nil {
+			t.Error(err)
+		}
 		for _, d := range all["a"].Differences() {
 			if d.Node == "a" && d.Outvoted {
 				t.Errorf("one peer outvoted this node: %+v", d)

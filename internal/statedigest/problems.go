@@ -6,20 +6,16 @@ import (
 	"github.com/cohortd/cohort/internal/clusterhealth"
 )
 
-// ReportTo makes m report each difference as a health problem.
-func (c *Checker) ReportTo(m *clusterhealth.Monitor, nodeName func(id string) string) {
-	m.AddSource(func() []clusterhealth.Problem { return c.problems(nodeName) })
-}
-
-func (c *Checker) problems(nodeName func(id string) string) (problems []clusterhealth.Problem) {
+// Problems describes each difference as a health problem.
+func (c *Checker) Problems() (problems []clusterhealth.Problem) {
 	for _, d := range c.Differences() {
 		p := clusterhealth.Problem{
-			Kind: clusterhealth.StateDiffers, Node: nodeName(d.Node), Subject: d.Group,
+			Kind: clusterhealth.StateDiffers, Node: c.host.Name(d.Node), Subject: d.Group,
 			Cause:  fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", d.Group, d.Index),
 			Remedy: "check the node's memory and disk, move its data directory away, and start it again",
 		}
 		if !d.Outvoted {
-			p.Cause = fmt.Sprintf("the state of raft group %s differs from that of %s at index %d, and no majority agrees with either", d.Group, nodeName(d.Other), d.Index)
+			p.Cause = fmt.Sprintf("the state of raft group %s differs from that of %s at index %d, and no majority agrees with either", d.Group, c.host.Name(d.Other), d.Index)
 			p.Remedy = "start all voters with the same version; if the problem remains, choose one node to keep and rebuild the other"
 		}
 		problems = append(problems, p)

@@ -12,8 +12,9 @@ import (
 type Node struct {
 	*host.Host
 	Name string // initially the ID
-	Down bool   // gossip reports the node as dead, and calls to it fail
-	Hung bool   // calls to the node never return
+	Meta cluster.Meta
+	Down bool // gossip reports the node as dead, and calls to it fail
+	Hung bool // calls to the node never return
 
 	// Intercept, if set, wraps each request that the node sends. The request is lost unless it calls deliver.
 	Intercept func(to string, deliver func())
@@ -32,16 +33,17 @@ func New(ids ...string) []*Node {
 		n := &Node{Host: host.New(), Name: id, all: all}
 		n.SetSelf(cluster.Member{ID: id})
 		n.SetNetwork(network{n})
-		n.SetGroups(voters(ids), voters(ids))
+		n.SetGroups(Voters(ids), Voters(ids))
 		all[i] = n
 	}
 	return all
 }
 
-type voters []string
+// Voters is a raft group that consists of the voters with these IDs.
+type Voters []string
 
-func (v voters) Members() (voters, nonvoters []string) { return v, nil }
-func (v voters) MemberName(string) string              { return "" }
+func (v Voters) Members() (voters, nonvoters []string) { return v, nil }
+func (v Voters) MemberName(string) string              { return "" }
 
 type network struct{ from *Node }
 
@@ -50,7 +52,7 @@ func (w network) Handle(_ cluster.FrameKind, h cluster.Handler) { w.from.serve =
 
 func (w network) Members() (all []cluster.Member) {
 	for _, n := range w.from.all {
-		all = append(all, cluster.Member{ID: n.ID(), Name: n.Name, Incarnation: 1, Alive: !n.Down || n == w.from})
+		all = append(all, cluster.Member{ID: n.ID(), Name: n.Name, Meta: n.Meta, Incarnation: 1, Alive: !n.Down || n == w.from})
 	}
 	return all
 }
