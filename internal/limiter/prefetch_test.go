@@ -16,6 +16,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 func testBatch(tokens int64) *batch {
@@ -199,6 +200,7 @@ func (c *hotCluster) WithoutQuorum() time.Duration {
 func (c *hotCluster) node() (l *Limiter, stop func()) {
 	l = New(c.definitions, slog.New(slog.DiscardHandler))
 	l.Connect(Cluster{Counts: ratelimit.NewClient(c, c.replica, nil), Quorum: c, Clock: c})
+	l.Register(host.New())
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { l.Run(ctx, func() {}) })
