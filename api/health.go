@@ -63,8 +63,7 @@ type NodeHealth struct {
 	State    string `json:"state"`             // NodeOK, NodeFaulty or NodeDown
 	Version  string `json:"version,omitempty"` // empty if the node has sent no report
 	Draining bool   `json:"draining"`
-	// LastContact is the age of the node's latest report. It is nil if there is none, as for a node that runs an older
-	// version.
+	// LastContact is the age of the node's latest report. It is nil if there is none.
 	LastContact *time.Duration `json:"last_contact_ns,omitempty"`
 	// RequiredFor lists the quorums that would be lost if the node stopped now, such as "raft group control" or
 	// "legion web".

@@ -38,7 +38,7 @@ type Limit struct {
 // LimitCounts is the response of GET /v1/limits/counts.
 type LimitCounts struct {
 	Nodes       []NodeLimitCounts `json:"nodes"`       // sorted by name
-	Unreachable []string          `json:"unreachable"` // names of the nodes that are down, slow or run an older version
+	Unreachable []string          `json:"unreachable"` // names of the nodes that are down or slow
 }
 
 // NodeLimitCounts holds the request counts of one node since it last started or reloaded.
@@ -123,8 +123,8 @@ type LimitTop struct {
 // LimitTopKey is one entry of a [LimitTop].
 type LimitTopKey struct {
 	Limit   string `json:"limit"`
-	Key     string `json:"key"`          // an address, or a masked key
-	ID      string `json:"id,omitempty"` // opaque name for a reset; empty if only nodes of an older version counted the key
+	Key     string `json:"key"` // an address, or a masked key
+	ID      string `json:"id"`  // opaque name for a reset
 	Allowed uint64 `json:"allowed"`
 	Refused uint64 `json:"refused"`
 }

@@ -1648,7 +1648,7 @@ components:
         unreachable:
           type: array
           items: {type: string}
-          description: names of the nodes that are down, slow or run an older version
+          description: names of the nodes that are down or slow
     NodeLimitCounts:
       type: object
       description: The request counts of one node since it last started or reloaded.
@@ -1787,10 +1787,10 @@ components:
     LimitTopKey:
       type: object
       description: One entry of a LimitTop.
-      required: [limit, key, allowed, refused]
+      required: [limit, key, id, allowed, refused]
       properties:
         limit: {type: string}
         key: {type: string, description: 'an address, or a masked key'}
-        id: {type: string, description: opaque name for a reset; absent if only nodes of an older version counted the key}
+        id: {type: string, description: opaque name for a reset}
         allowed: {type: integer, format: int64}
         refused: {type: integer, format: int64}

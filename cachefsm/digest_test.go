@@ -179,7 +179,7 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 		"flags":      apply(cache.Put("c", "k", []byte("v"), 1, 0, cache.Always)),
 		"cache spec": apply(cache.Define(cache.Spec{Name: "c", Items: 8})),
 		"lock":       apply(davlock.Create(0, davlock.Lock{Token: "t", Path: "p", TTL: time.Hour})),
-		"rate limit": apply(op.AppendBytes([]byte{ratelimit.FirstKind, 1, 0}, make([]byte, len(ratelimit.Salt{})))),
+		"rate limit": apply(op.AppendBytes([]byte{ratelimit.FirstKind, 1}, make([]byte, len(ratelimit.Salt{})))),
 		"session":    func(m *fsm) { m.sessions.all["client"].cacheResult(1, op.Result{}, 0) },
 		"cluster ID": func(m *fsm) { m.cluster = "other" },
 		"clock":      func(m *fsm) { m.at++ },

@@ -55,12 +55,17 @@ func (p *nodeProcess) upgrade(program string) (u upgradeResult, out string, code
 // flag.
 func buildBinary(t *testing.T, pkg string, set ...string) string {
 	t.Helper()
-	out := filepath.Join(t.TempDir(), filepath.Base(pkg))
 	flags := "-s -w"
 	for _, s := range set {
 		flags += " -X " + s
 	}
-	cmd := exec.Command("go", "build", "-trimpath", "-ldflags", flags, "-o", out, pkg)
+	return goBuild(t, pkg, "-ldflags", flags)
+}
+
+func goBuild(t *testing.T, pkg string, flags ...string) string {
+	t.Helper()
+	out := filepath.Join(t.TempDir(), filepath.Base(pkg))
+	cmd := exec.Command("go", slices.Concat([]string{"build", "-trimpath", "-o", out}, flags, []string{pkg})...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if output, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", pkg, err, output)
@@ -86,7 +91,12 @@ route-run = return:200
 
 func startUpgradeCluster(t *testing.T, n int) *testCluster {
 	t.Helper()
-	c := newTestCluster(t, n, upgradeIni, func(i int) []string {
+	return startUpgradeClusterWith(t, n, upgradeIni)
+}
+
+func startUpgradeClusterWith(t *testing.T, n int, ini string) *testCluster {
+	t.Helper()
+	c := newTestCluster(t, n, ini, func(i int) []string {
 		return []string{"--legion", fmt.Sprintf("l %d bf-cbc:abc", 30-10*i)}
 	})
 	c.startAll()
@@ -295,6 +305,88 @@ func TestUpgradeUnderLoadLosesNothing(t *testing.T) {
 	}
 	if left := c.processes(); len(left) > 0 {
 		t.Errorf("all nodes stopped and left %v", left)
+	}
+}
+
+// buildNextProtocol builds a cohort binary with the version "next" that announces cluster protocol 2.
+func buildNextProtocol(t *testing.T) string {
+	t.Helper()
+	const current, next = "const protocol = 1\n", "const protocol = 2\n"
+	path, err := filepath.Abs("../node/wiring.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	source, err := os.ReadFile(path)
+	if err != nil || !strings.Contains(string(source), current) {
+		t.Fatalf("%s does not contain %q: %v", path, current, err)
+	}
+	dir := t.TempDir()
+	changed, overlay := filepath.Join(dir, "wiring.go"), filepath.Join(dir, "overlay.json")
+	writeFile(t, changed, strings.Replace(string(source), current, next, 1))
+	writeFile(t, overlay, fmt.Sprintf(`{"Replace": {%q: %q}}`, path, changed))
+	return goBuild(t, "../cmd/cohort", "-overlay", overlay, "-ldflags", "-s -w -X main.version=next")
+}
+
+// TestRollingUpgradeToNextProtocolLosesNothing upgrades three nodes one at a time, the lord second, while all of them
+// serve requests that debit a limit and increment a counter. The daemons must keep running, and each request must be
+// counted exactly once.
+func TestRollingUpgradeToNextProtocolLosesNothing(t *testing.T) {
+	const quota = 1_000_000
+	next := buildNextProtocol(t)
+	ini := strings.Replace(upgradeIni, "route = ", fmt.Sprintf("limit = name=all,rate=%d/month,key=k\nroute-run = limit:all\nroute = ", quota), 1)
+	c := startUpgradeClusterWith(t, 3, ini)
+	spans := c.watchEpochOverlap()
+	lord := c.nodes[0]
+	before := c.awaitAllDaemons(lord)
+	var loads []*httpLoad
+	for _, p := range c.nodes {
+		loads = append(loads, startHTTPLoad(p.http, "/counted", 2, false))
+		defer loads[len(loads)-1].stop()
+	}
+	awaitRequests := func() {
+		for i, f := range loads {
+			want := f.succeeded.Load() + 20
+			waitUntil(t, c.nodes[i].name+" serves requests", func() bool { return f.succeeded.Load() >= want })
+		}
+	}
+	for _, p := range []*nodeProcess{c.nodes[1], lord, c.nodes[2]} {
+		start := heartbeat.Now()
+		awaitRequests()
+		u, out, code := p.upgrade(next)
+		awaitRequests()
+		after, err := lord.status()
+		if code != 0 || len(u.Lost) > 0 {
+			err = fmt.Errorf("upgrade exited with %d: %s", code, out)
+		} else if err == nil {
+			err = checkPreserved(before, after)
+		}
+		if err != nil && !c.excusedByStall(start, err) {
+			t.Fatalf("after the upgrade of %s: %v", p.name, err)
+		} else if err != nil {
+			waitUntil(t, "the node with the highest valor is lord", func() bool { return c.lord() == lord })
+			before = c.awaitAllDaemons(lord)
+		}
+	}
+	var served int64
+	for i, f := range loads {
+		if f.stop(); f.failed.Load() > 0 {
+			t.Errorf("%s: %d requests failed, the first with %s", c.nodes[i].name, f.failed.Load(), *f.firstFailure.Load())
+		}
+		served += f.succeeded.Load()
+	}
+	spans()
+	if got := c.cacheCounter("counted"); got != served {
+		t.Errorf("counter = %d after %d requests", got, served)
+	}
+	for _, p := range c.nodes {
+		waitUntil(t, p.name+" runs the next version in a healthy cluster", func() bool {
+			s, err := p.status()
+			return err == nil && s.Version == "next" && s.Health.State == api.Healthy
+		})
+		usage, err := api.NewClient(p.data).ShowLimitKey(t.Context(), "all", api.LimitKey{Key: "k"})
+		if err != nil || quota-usage.Rates[0].Remaining != served {
+			t.Errorf("%s: the limit shows %+v, %v after %d requests", p.name, usage, err, served)
+		}
 	}
 }
 

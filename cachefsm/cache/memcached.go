@@ -10,8 +10,7 @@ import (
 )
 
 // This file has the ops with memcached's semantics. Unlike uWSGI's, they allow empty values, store 32 bits of flags with
-// a value, and count in unsigned decimal text. Versions before these ops return op.Invalid for them, so they must not be
-// proposed while such a node is in the cluster.
+// a value, and count in unsigned decimal text.
 
 // Condition says when Put stores its item.
 type Condition uint8

@@ -56,10 +56,10 @@ func TestMemcachedOpsValidateAndShareItemsWithOtherOps(t *testing.T) {
 	}
 }
 
-func TestSnapshotUsesVersion2OnlyForFlags(t *testing.T) {
+func TestSnapshotKeepsFlags(t *testing.T) {
 	for flags, want := range map[uint32]string{
 		0:              "018080a8b1e39fe7cb17010163030804000101016b00ed",
-		math.MaxUint32: "028080a8b1e39fe7cb17010163030804000105016b00ffffffff0fed",
+		math.MaxUint32: "018080a8b1e39fe7cb17010163030804000105016b00ffffffff0fed",
 	} {
 		table := newTable(smallSpec("c"))
 		table.Apply(1, start, Put("c", "k", nil, flags, 0, Always))

@@ -12,16 +12,10 @@ import (
 )
 
 // A snapshot consists of the version, the clock and the number of caches; then each cache's spec, item count and items;
-// then an end marker. Expired items are omitted.
-//
-// Version 2 adds itemFlagged. It is written only if an item has flags, so that older nodes can read every other snapshot
-// and reject these. Version 3 adds the Policy of a spec, and is likewise written only if a cache has one. The items of a
-// cache with PurgeLRU are in the order of their last use.
+// then an end marker. Expired items are omitted. The items of a cache with PurgeLRU are in the order of their last use.
 const (
-	snapshotVersion       = 1
-	snapshotVersionFlags  = 2
-	snapshotVersionPolicy = 3
-	snapshotEnd           = 0xed
+	snapshotVersion = 1
+	snapshotEnd     = 0xed
 
 	itemBytes   = 1 // flag: the value is bytes, not a number
 	itemTimed   = 2 // flag: the item has an expiry
@@ -53,11 +47,7 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 	at, all := t.at, t.freeze()
 	return func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 256<<10)
-		version := byte(snapshotVersion)
-		for _, f := range all {
-			version = max(version, f.version())
-		}
-		b := op.AppendUvarint([]byte{version}, uint64(at))
+		b := op.AppendUvarint([]byte{snapshotVersion}, uint64(at))
 		b = op.AppendUvarint(b, uint64(len(all)))
 		for i := range all {
 			if _, err := bw.Write(b); err != nil {
@@ -102,19 +92,6 @@ func (f cacheSnapshot) items(yield func(*cacheItem) bool) {
 			}
 		}
 	}
-}
-
-// version returns the lowest snapshot version that can hold the cache.
-func (f cacheSnapshot) version() byte {
-	if f.spec.Policy != (Policy{}) {
-		return snapshotVersionPolicy
-	}
-	for it := range f.items {
-		if it.flags() != 0 {
-			return snapshotVersionFlags
-		}
-	}
-	return snapshotVersion
 }
 
 func (f cacheSnapshot) write(w *bufio.Writer) error {
@@ -164,7 +141,7 @@ func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 	if !ok {
 		s = op.NewStream(r)
 	}
-	if v := s.Byte(); s.Err() == nil && (v < snapshotVersion || v > snapshotVersionPolicy) {
+	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
 		return nil, fmt.Errorf("read caches: unsupported snapshot version %d", v)
 	}
 	fresh := New()

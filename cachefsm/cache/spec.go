@@ -30,8 +30,7 @@ type Spec struct {
 	Policy
 }
 
-// Policy holds the settings that cluster protocol 5 added. Older nodes return op.Invalid for a Define whose Policy is not
-// zero, so it must not be proposed while such a node is in the cluster.
+// Policy holds the settings that change how a cache treats missing items and a lack of space.
 type Policy struct {
 	MathInitial int64 // math_initial: the value from which Math starts for a missing item
 	PurgeLRU    bool  // purge_lru: a full cache evicts its least recently used item

@@ -25,7 +25,7 @@ func fill(keys int, rates ...Rate) (r *Replica, bytesPerKey float64) {
 }
 
 func benchDebit(key, maxKeys int, rates ...Rate) []byte {
-	return encodeDebit(1, []Check{{Limit: "api", Key: testKey(key), Rates: rates, Cost: 1, MaxKeys: maxKeys, Now: time.Unix(1e9, 0).UTC()}})
+	return encodeDebit([]Check{{Limit: "api", Key: testKey(key), Rates: rates, Cost: 1, MaxKeys: maxKeys, Now: time.Unix(1e9, 0).UTC()}})
 }
 
 func TestKeyWithOneEntryTakesAtMost100Bytes(t *testing.T) {

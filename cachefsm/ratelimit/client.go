@@ -18,8 +18,8 @@ import (
 var (
 	// ErrInvalid is returned for arguments that are outside the bounds of this package.
 	ErrInvalid = errors.New("invalid rate limit operation")
-	// ErrDiverged is returned if the replica of this node or of the raft leader has missed ops.
-	ErrDiverged = errors.New("a node lost its rate limit state while it ran an older version; " +
+	// ErrDiverged is returned if the replica of this node or of the raft leader has received an op of a later version.
+	ErrDiverged = errors.New("a node lost its rate limit state because it ran an older version than the cluster; " +
 		"upgrade it, move its data directory away and let it rejoin")
 	// ErrTooManyOverrides is returned by Set if the limit already has MaxOverrides overrides.
 	ErrTooManyOverrides = fmt.Errorf("a limit can have at most %d overrides", MaxOverrides)
@@ -39,18 +39,13 @@ type Client struct {
 	replica *Replica
 	log     *slog.Logger
 
-	id atomic.Pointer[identity]
+	salt atomic.Pointer[Salt]
 	// relaxed holds, for each hash of a key, the serial number of this client's last op that may have unblocked the key.
 	// A follower receives the result of an op before it applies the op, and must not refuse from memory in between.
 	relaxed [4096]atomic.Uint64
 
 	mu   sync.Mutex
 	held map[*Receipt]time.Time // unfinished receipts that hold slots, and when they were issued
-}
-
-type identity struct {
-	salt  Salt
-	epoch uint64
 }
 
 // NewClient returns a client for the group g, in which r is this node's replica. log may be nil.
@@ -117,50 +112,34 @@ func (c *Client) do(ctx context.Context, o []byte) (op.Result, error) {
 	return r, nil
 }
 
-func (c *Client) knownIdentity() *identity {
-	if id := c.id.Load(); id != nil {
-		return id
-	}
-	if id := c.replica.identity(); id.epoch != 0 {
-		c.id.CompareAndSwap(nil, &id)
-	}
-	return c.id.Load()
-}
-
-// identity returns the salt and its epoch, and proposes a salt if none is known.
-func (c *Client) identity(ctx context.Context) (*identity, error) {
-	if id := c.knownIdentity(); id != nil {
-		return id, nil
+// Salt returns the cluster's salt. If this node does not know it, Salt proposes one and waits like Debit.
+func (c *Client) Salt(ctx context.Context) (Salt, error) {
+	if s, ok := c.KnownSalt(); ok {
+		return s, nil
 	}
 	var proposal Salt
 	rand.Read(proposal[:])
 	r, err := c.do(ctx, encodeInit(proposal))
 	if err != nil {
-		return nil, err
-	}
-	if r.Code != op.OK || r.Num <= 0 || len(r.Bytes) != len(proposal) {
-		return nil, errors.New("malformed result of a salt proposal")
-	}
-	id := &identity{Salt(r.Bytes), uint64(r.Num)}
-	c.id.Store(id)
-	return id, nil
-}
-
-// Salt returns the cluster's salt. If this node does not know it, Salt proposes one and waits like Debit.
-func (c *Client) Salt(ctx context.Context) (Salt, error) {
-	id, err := c.identity(ctx)
-	if err != nil {
 		return Salt{}, err
 	}
-	return id.salt, nil
+	if r.Code != op.OK || len(r.Bytes) != len(proposal) {
+		return Salt{}, errors.New("malformed result of a salt proposal")
+	}
+	c.salt.Store(new(Salt(r.Bytes)))
+	return Salt(r.Bytes), nil
 }
 
 // KnownSalt returns the cluster's salt if this node knows it. It never waits.
-func (c *Client) KnownSalt() (s Salt, ok bool) {
-	if id := c.knownIdentity(); id != nil {
-		return id.salt, true
+func (c *Client) KnownSalt() (Salt, bool) {
+	if s := c.salt.Load(); s != nil {
+		return *s, true
 	}
-	return s, false
+	s, ok := c.replica.salt()
+	if ok {
+		c.salt.Store(new(s))
+	}
+	return s, ok
 }
 
 // Peek evaluates valid checks on the local replica, without a log entry or a debit. A refusal ends on this node's
@@ -204,15 +183,14 @@ func (c *Client) debit(ctx context.Context, checks []Check, want int64) (Decisio
 	if err := validateChecks(checks); err != nil {
 		return Decision{}, nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	id, err := c.identity(ctx)
-	if err != nil {
+	if _, err := c.Salt(ctx); err != nil {
 		return Decision{}, nil, err
 	}
 	var o []byte
 	if want > 0 {
-		o = encodePrefetch(id.epoch, checks, want)
+		o = encodePrefetch(checks, want)
 	} else {
-		o = encodeDebit(id.epoch, checks)
+		o = encodeDebit(checks)
 	}
 	r, err := c.do(ctx, o)
 	if err != nil {
@@ -224,14 +202,14 @@ func (c *Client) debit(ctx context.Context, checks []Check, want int64) (Decisio
 	}
 	c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
 	if result.Allowed {
-		result.Receipt = newReceipt(id.epoch, r.Num, checks, &result)
+		result.Receipt = newReceipt(r.Num, checks, &result)
 		if result.Receipt.HoldsSlots() {
 			c.mu.Lock()
 			c.held[result.Receipt] = time.Now()
 			c.mu.Unlock()
 		}
 	}
-	return result.Decision, newGrant(id.epoch, r.Num, checks, &result), nil
+	return result.Decision, newGrant(r.Num, checks, &result), nil
 }
 
 func validateChecks(checks []Check) error {
@@ -324,11 +302,10 @@ func (c *Client) changeKey(ctx context.Context, kind byte, limit string, key Key
 	if err := validateName(limit); err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	id, err := c.identity(ctx)
-	if err != nil {
+	if _, err := c.Salt(ctx); err != nil {
 		return 0, err
 	}
-	r, err := c.do(ctx, append(appendTarget(appendHeader(nil, kind, id.epoch), limit, key), args...))
+	r, err := c.do(ctx, append(appendTarget(appendHeader(nil, kind), limit, key), args...))
 	if err != nil {
 		return 0, err
 	}
@@ -339,7 +316,7 @@ func (c *Client) changeKey(ctx context.Context, kind byte, limit string, key Key
 // Stats describes the table of a limit in the local replica.
 func (c *Client) Stats(limit string) Stats { return c.replica.stats(limit) }
 
-// Err returns ErrDiverged if the local replica has missed ops, and nil otherwise.
+// Err returns ErrDiverged if the local replica has discarded its state, and nil otherwise.
 func (c *Client) Err() error {
 	if c.replica.diverged() {
 		return ErrDiverged

@@ -107,24 +107,18 @@ func TestOpThatLeaderRejectsIsAnError(t *testing.T) {
 	}
 }
 
-func TestReplicaThatMissedOpsReportsDivergence(t *testing.T) {
-	for name, earlier := range map[string][][]byte{"no salt": nil, "a later salt": {encodeInit(Salt{2})}} {
-		g := newTestGroup(t)
-		checks := []Check{g.check(1, 1, window(5, time.Second))}
-		g.debit(checks...)
-		upgraded := restored(t, nil) // the snapshot of a version without rate limits
-		for _, o := range earlier {
-			upgraded.Apply(10, g.at, o)
-			if _, err := NewClient(g, upgraded, nil).Debit(t.Context(), checks); !errors.Is(err, ErrDiverged) || g.Err() != nil {
-				t.Errorf("%s: its own debit returned %v, and the healthy replica reports %v", name, err, g.Err())
-			}
-		}
-		if r := upgraded.Apply(11, g.at, encodeDebit(1, checks)); r.Code != op.Refused {
-			t.Errorf("%s: the debit returned %v", name, r.Code)
-		}
-		if err := NewClient(g, restored(t, snapshotOf(t, upgraded)), nil).Err(); !errors.Is(err, ErrDiverged) {
-			t.Errorf("%s: after a restart, Err = %v", name, err)
-		}
+func TestReplicaThatReceivesLaterOpReportsDivergence(t *testing.T) {
+	g := newTestGroup(t)
+	checks := []Check{g.check(1, 1, window(5, time.Second))}
+	g.debit(checks...)
+	if r := g.replica.Apply(9, g.at, []byte{kindDebit, opVersion + 1}); r.Code != op.Refused {
+		t.Errorf("the op returned %v", r.Code)
+	}
+	if _, err := g.Debit(t.Context(), checks); !errors.Is(err, ErrDiverged) {
+		t.Errorf("Debit returned %v", err)
+	}
+	if err := NewClient(g, restored(t, snapshotOf(t, g.replica)), nil).Err(); !errors.Is(err, ErrDiverged) {
+		t.Errorf("after a restart, Err = %v", err)
 	}
 }
 
@@ -153,7 +147,7 @@ func TestInvalidChecksAreRejectedByClientAndStateMachine(t *testing.T) {
 		if _, err := g.Debit(t.Context(), []Check{valid, c}); !errors.Is(err, ErrInvalid) {
 			t.Errorf("%s: Debit returned %v", name, err)
 		}
-		if r := g.replica.Apply(9, g.at, encodeDebit(1, []Check{valid, c})); r.Code != op.Invalid {
+		if r := g.replica.Apply(9, g.at, encodeDebit([]Check{valid, c})); r.Code != op.Invalid {
 			t.Errorf("%s: Apply returned %v", name, r.Code)
 		}
 	}

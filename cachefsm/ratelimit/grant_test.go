@@ -95,9 +95,9 @@ func TestStateMachineRejectsPrefetchAndReturnOutOfRange(t *testing.T) {
 	grant := g.prefetch(10, 10, c)
 	var ops [][]byte
 	for _, n := range []int64{-1, math.MinInt64, math.MaxInt64, MaxTokens + 1} {
-		ops = append(ops, encodePrefetch(1, []Check{c}, n), encodeReturn([]Unused{{grant, 1}, {grant, n}}))
+		ops = append(ops, encodePrefetch([]Check{c}, n), encodeReturn([]Unused{{grant, 1}, {grant, n}}))
 	}
-	ops = append(ops, encodePrefetch(1, []Check{c}, 0), encodeReturn(slices.Repeat([]Unused{{grant, 1}}, maxReturns+1)))
+	ops = append(ops, encodePrefetch([]Check{c}, 0), encodeReturn(slices.Repeat([]Unused{{grant, 1}}, maxReturns+1)))
 	for i, o := range ops {
 		if r, _ := g.Do(t.Context(), o); r.Code != op.Invalid {
 			t.Errorf("op %d returned %v", i, r.Code)
@@ -151,7 +151,7 @@ func TestReturnFreesOnlyTheTokensOfItsGrantAndOnlyOnce(t *testing.T) {
 	g.giveBack(first, 30)
 	g.giveBack(first, 30)
 	g.wantUsed(c, 546)
-	g.giveBack(&Grant{epoch: 1, serial: 999}, 100)
+	g.giveBack(&Grant{serial: 999}, 100)
 	g.giveBack(second, MaxTokens)
 	g.wantUsed(c, 346)
 	g.pass(TokenLifetime + returnGrace)
@@ -260,8 +260,8 @@ func TestGrantsSurviveASnapshotUntilTheyExpire(t *testing.T) {
 		t.Error("the replicas differ")
 	}
 	g.replica.Advance(g.at + TokenLifetime + returnGrace)
-	if version := snapshotOf(t, g.replica)[0]; snapshot[0] != 2 || version != 1 {
-		t.Errorf("version %d with grants and %d without, want 2 and 1", snapshot[0], version)
+	if left := g.replica.state.grants.list; len(left) > 0 {
+		t.Errorf("%d grants are left after their lifetime", len(left))
 	}
 }
 
@@ -274,5 +274,5 @@ func TestPrefetchEncodingMatchesGoldenFile(t *testing.T) {
 		fmt.Fprintf(&got, "op       %x\nresult   %x\n", o, op.AppendResult(nil, r.Apply(uint64(i+1), g.at, o)))
 	}
 	fmt.Fprintf(&got, "snapshot %x\n", snapshotOf(t, r))
-	wantGolden(t, "testdata/v2.golden", got.Bytes())
+	wantGolden(t, "testdata/prefetch.golden", got.Bytes())
 }

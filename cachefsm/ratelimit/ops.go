@@ -9,7 +9,7 @@ import (
 
 // The encoding of ops and results. Numbers are unsigned varints; names, keys and tokens have a length prefix.
 //
-//	op       = kind version epoch body
+//	op       = kind version body
 //	init     = salt
 //	debit    = count { limit key shadow cost max-keys now day-left month-left rates }
 //	finish   = count { limit key slot refund token }
@@ -22,7 +22,7 @@ import (
 //	rates    = count { kind n period }
 //	token    = generation time { series }
 //
-// The result of init has the epoch in Num and the salt in Bytes. The other results have the op's serial number in Num.
+// The result of init has the salt in Bytes. The other results have the op's serial number in Num.
 // A debit also returns, in Bytes:
 //
 //	time allowed { flags retry-after count { kind n period remaining reset } token }
@@ -44,9 +44,9 @@ const (
 	kindPrefetch = 135
 	kindReturn   = 136
 
-	// opVersion is the latest version of an op, which is its second byte. A replica that receives a later version cannot
-	// compute the same state as its peers, and reports that it has diverged.
-	opVersion = 2
+	// opVersion is the second byte of an op. A replica that receives a later version cannot compute
+	// the same state as its peers, and reports that it has diverged.
+	opVersion = 1
 
 	maxRenewals = 1024 // slots in one renew op
 	maxReturns  = 1024 // grants in one return op
@@ -59,18 +59,7 @@ const (
 	flagOverridden
 )
 
-// versionOf returns the version that introduced a kind of op. Ops carry it, so that older replicas can apply the kinds
-// that they know.
-func versionOf(kind byte) byte {
-	if kind >= kindPrefetch {
-		return 2
-	}
-	return 1
-}
-
-func appendHeader(b []byte, kind byte, epoch uint64) []byte {
-	return op.AppendUvarint(append(b, kind, versionOf(kind)), epoch)
-}
+func appendHeader(b []byte, kind byte) []byte { return append(b, kind, opVersion) }
 
 func appendInt[T ~int | ~int64](b []byte, v T) []byte { return op.AppendUvarint(b, uint64(v)) }
 
@@ -97,14 +86,14 @@ func bitIf(set bool, value byte) byte {
 	return 0
 }
 
-func encodeInit(salt Salt) []byte { return op.AppendBytes(appendHeader(nil, kindInit, 0), salt[:]) }
+func encodeInit(salt Salt) []byte { return op.AppendBytes(appendHeader(nil, kindInit), salt[:]) }
 
-func encodeDebit(epoch uint64, checks []Check) []byte {
-	return appendChecks(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit, epoch), checks)
+func encodeDebit(checks []Check) []byte {
+	return appendChecks(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit), checks)
 }
 
-func encodePrefetch(epoch uint64, checks []Check, want int64) []byte {
-	return appendChecks(appendInt(appendHeader(nil, kindPrefetch, epoch), want), checks)
+func encodePrefetch(checks []Check, want int64) []byte {
+	return appendChecks(appendInt(appendHeader(nil, kindPrefetch), want), checks)
 }
 
 func appendChecks(b []byte, checks []Check) []byte {

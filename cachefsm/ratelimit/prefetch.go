@@ -11,9 +11,9 @@ import (
 type Grant struct {
 	Tokens int64
 
-	epoch, serial uint64
-	debits        []receiptItem // for one token
-	limits        []Status      // before the tokens were taken
+	serial uint64
+	debits []receiptItem // for one token
+	limits []Status      // before the tokens were taken
 }
 
 // Covers reports whether the tokens are for these limits, keys and costs.
@@ -26,7 +26,7 @@ func (g *Grant) Covers(checks []Check) bool {
 // Decision returns the decision for the request that spends the nth token, counted from 1, when the grant has the given
 // age. Its remainders leave out what other nodes have admitted since the grant.
 func (g *Grant) Decision(n int64, age time.Duration) Decision {
-	d := Decision{Allowed: true, Limits: slices.Clone(g.limits), Receipt: &Receipt{epoch: g.epoch, debits: g.debits}}
+	d := Decision{Allowed: true, Limits: slices.Clone(g.limits), Receipt: &Receipt{debits: g.debits}}
 	for i := range d.Limits {
 		rates := slices.Clone(d.Limits[i].Rates)
 		for j := range rates {
@@ -59,11 +59,11 @@ func (c *Client) Prefetch(ctx context.Context, checks []Check, want int64) (Deci
 }
 
 // newGrant returns the grant in the result of the prefetch op with the given serial number, or nil.
-func newGrant(epoch uint64, serial int64, checks []Check, result *debitResult) *Grant {
+func newGrant(serial int64, checks []Check, result *debitResult) *Grant {
 	if result.granted == 0 {
 		return nil
 	}
-	g := &Grant{Tokens: result.granted, epoch: epoch, serial: uint64(serial), limits: result.Limits}
+	g := &Grant{Tokens: result.granted, serial: uint64(serial), limits: result.Limits}
 	for i, c := range checks {
 		g.debits = append(g.debits, receiptItem{limit: c.Limit, key: c.Key, cost: c.Cost, token: result.grantTokens[i]})
 	}
@@ -94,7 +94,7 @@ func (c *Client) Return(ctx context.Context, unused []Unused) error {
 }
 
 func encodeReturn(unused []Unused) []byte {
-	b := appendInt(appendHeader(nil, kindReturn, unused[0].Grant.epoch), len(unused))
+	b := appendInt(appendHeader(nil, kindReturn), len(unused))
 	for _, u := range unused {
 		b = appendInt(appendInt(b, int64(u.Grant.serial)), u.Tokens)
 	}

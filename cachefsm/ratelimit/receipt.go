@@ -9,7 +9,6 @@ import (
 
 // Receipt identifies what one admitted request was debited, so that Client.Finish can return it.
 type Receipt struct {
-	epoch    uint64
 	debits   []receiptItem // one for each check
 	finished atomic.Bool
 }
@@ -23,8 +22,8 @@ type receiptItem struct {
 }
 
 // newReceipt returns the receipt for an allowed debit op with the given serial number.
-func newReceipt(epoch uint64, serial int64, checks []Check, result *debitResult) *Receipt {
-	r := &Receipt{epoch: epoch, debits: make([]receiptItem, len(checks))}
+func newReceipt(serial int64, checks []Check, result *debitResult) *Receipt {
+	r := &Receipt{debits: make([]receiptItem, len(checks))}
 	for i := range checks {
 		d := &r.debits[i]
 		// Only a limit without counted rates admits a cost above MaxCount, and it has nothing to refund.
@@ -58,7 +57,7 @@ func encodeFinish(r *Receipt, refund uint) []byte {
 	if count == 0 {
 		return nil
 	}
-	return append(appendInt(appendHeader(nil, kindFinish, r.epoch), count), body...)
+	return append(appendInt(appendHeader(nil, kindFinish), count), body...)
 }
 
 // encodeRenew returns the op that renews the slots of receipts, each of which must hold at least one.
@@ -73,5 +72,5 @@ func encodeRenew(receipts []*Receipt) []byte {
 			}
 		}
 	}
-	return append(appendInt(appendHeader(nil, kindRenew, receipts[0].epoch), count), body...)
+	return append(appendInt(appendHeader(nil, kindRenew), count), body...)
 }

@@ -21,11 +21,11 @@ type Replica struct {
 // NewReplica returns a replica without any state.
 func NewReplica() *Replica { return &Replica{state: &state{}} }
 
-// Apply applies the op o of the log entry with the given index.
-func (r *Replica) Apply(index uint64, _ time.Duration, o []byte) op.Result {
+// Apply applies the op o.
+func (r *Replica) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.state.apply(index, o)
+	return r.state.apply(o)
 }
 
 // Advance moves the clock to at and removes a bounded number of expired keys.
@@ -76,8 +76,7 @@ func (r *Replica) Digest() func(context.Context, io.Writer) error {
 	}
 }
 
-// Restore decodes a snapshot and returns a function that replaces the state with it. An empty input yields an empty
-// state.
+// Restore decodes a snapshot and returns a function that replaces the state with it.
 func (r *Replica) Restore(from io.Reader) (adopt func(), err error) {
 	s, err := readState(from)
 	if err != nil {
@@ -124,11 +123,11 @@ func (r *Replica) stats(limit string) Stats {
 	return Stats{Keys: t.evictable(), Overrides: len(t.overrides), Evictions: t.evictions}
 }
 
-// identity returns the salt and its epoch, which is 0 if there is no salt.
-func (r *Replica) identity() identity {
+// salt returns the salt, if one has been set.
+func (r *Replica) salt() (s Salt, ok bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return identity{r.state.salt, r.state.epoch}
+	return r.state.salt, r.state.salted
 }
 
 func (r *Replica) diverged() bool {

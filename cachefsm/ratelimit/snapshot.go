@@ -15,31 +15,21 @@ import (
 
 // The encoding of a snapshot, with the conventions of the ops:
 //
-//	snapshot = version diverged time epoch serial salt count { table } [ count { grant } ] end
+//	snapshot = version diverged time salted serial salt count { table } count { grant } end
 //	table    = name cursor evictions count { key rates } count { key generation count { series expires value } }
 //	grant    = serial time tokens count { limit key cost count { series } }
 //
-// Tables are sorted by name and overrides by key. Records keep their order. A state without a salt is encoded as no
-// bytes at all, which is also what an earlier version wrote in its place.
-//
-// Version 2 added the grants. A state without any is written as version 1, so that older replicas can restore it and
-// compute the same digest.
+// Tables are sorted by name and overrides by key. Records keep their order.
 const (
-	snapshotVersion = 2
+	snapshotVersion = 1
 	snapshotEnd     = 0xed
 )
 
 // snapshot captures the state and returns a function that encodes it. The function may run concurrently with later ops.
 func (s *state) snapshot() func(io.Writer) error {
-	if s.epoch == 0 && !s.diverged {
-		return func(io.Writer) error { return nil }
-	}
-	version, tail := byte(1), []byte(nil)
-	if len(s.grants.list) > 0 {
-		version, tail = snapshotVersion, appendGrants(nil, s.grants.list)
-	}
-	head := appendInt([]byte{version, bitIf(s.diverged, 1)}, s.at)
-	head = op.AppendBytes(op.AppendUvarint(op.AppendUvarint(head, s.epoch), s.serial), s.salt[:])
+	tail := appendGrants(nil, s.grants.list)
+	head := appendInt([]byte{snapshotVersion, bitIf(s.diverged, 1)}, s.at)
+	head = op.AppendBytes(op.AppendUvarint(append(head, bitIf(s.salted, 1)), s.serial), s.salt[:])
 	head = appendInt(head, len(s.tables))
 	var tables []*table
 	for _, t := range s.tables {
@@ -105,9 +95,7 @@ func readState(from io.Reader) (*state, error) {
 		in = op.NewStream(from)
 	}
 	s := &state{}
-	if in.More() {
-		s.read(snapshotReader{in})
-	}
+	s.read(snapshotReader{in})
 	if in.Err() != nil {
 		return nil, fmt.Errorf("read rate limit snapshot: %w", in.Err())
 	}
@@ -133,13 +121,12 @@ func (in snapshotReader) int() int64 {
 func (in snapshotReader) fill(b []byte) { in.require(copy(b, in.Bytes(len(b))) == len(b)) }
 
 func (s *state) read(in snapshotReader) {
-	version := in.Byte()
-	if version < 1 || version > snapshotVersion {
+	if version := in.Byte(); version != snapshotVersion {
 		in.Fail(fmt.Errorf("unsupported version %d", version))
 	}
 	s.diverged, s.at = in.Count(1) == 1, time.Duration(in.int())
-	s.epoch, s.serial = uint64(in.int()), uint64(in.int())
-	in.require(s.diverged == (s.epoch == 0))
+	s.salted, s.serial = in.Count(1) == 1, uint64(in.int())
+	in.require(!s.diverged || !s.salted)
 	in.fill(s.salt[:])
 	previous := ""
 	for n := in.int(); n > 0 && in.Err() == nil; n-- {
@@ -147,14 +134,12 @@ func (s *state) read(in snapshotReader) {
 		in.require(t.name > previous)
 		s.tables, previous = append(s.tables, t), t.name
 	}
-	if version > 1 {
-		last := uint64(0)
-		for n := in.Count(maxGrants); n > 0 && in.Err() == nil; n-- {
-			g := readGrant(in)
-			in.require(g.serial > last)
-			s.grants.add(g)
-			last = g.serial
-		}
+	last := uint64(0)
+	for n := in.Count(maxGrants); n > 0 && in.Err() == nil; n-- {
+		g := readGrant(in)
+		in.require(g.serial > last)
+		s.grants.add(g)
+		last = g.serial
 	}
 	in.require(in.Byte() == snapshotEnd)
 }

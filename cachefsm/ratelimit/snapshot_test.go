@@ -123,7 +123,7 @@ func wantGolden(t *testing.T, path string, got []byte) {
 
 func TestRestoreRejectsTruncatedAndLaterSnapshots(t *testing.T) {
 	b := snapshotOf(t, goldenGroup(t).replica)
-	for n := 1; n < len(b); n++ {
+	for n := range b {
 		if _, err := NewReplica().Restore(bytes.NewReader(b[:n])); err == nil {
 			t.Fatalf("the first %d of %d bytes were accepted", n, len(b))
 		}

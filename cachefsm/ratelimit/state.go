@@ -28,13 +28,11 @@ const (
 
 // state is the replicated state. It depends only on the applied ops and their timestamps.
 type state struct {
-	at   time.Duration
-	salt Salt
-	// epoch is the log index of the op that set the salt, or 0. Every other op carries its proposer's epoch, which
-	// reveals a replica that ignored the earlier ops because it ran a version without this package.
-	epoch    uint64
+	at       time.Duration
+	salt     Salt
+	salted   bool // the salt has been set
 	diverged bool
-	serial   uint64   // number of ops applied in this epoch
+	serial   uint64   // number of ops applied since the salt was set
 	tables   []*table // sorted by name
 	grants   grants
 
@@ -78,24 +76,22 @@ func (s *state) advance(at time.Duration) {
 	})
 }
 
-// apply applies one op. A malformed op returns op.Invalid and changes nothing. If this replica or the proposer has
-// diverged, the result is op.Refused.
-func (s *state) apply(index uint64, o []byte) op.Result {
+// apply applies one op. A malformed op returns op.Invalid and changes nothing. If this replica has diverged,
+// the result is op.Refused.
+func (s *state) apply(o []byte) op.Result {
 	d := newDecoder(o)
-	kind, version, epoch := d.Byte(), d.Byte(), d.Uvarint()
+	kind, version := d.Byte(), d.Byte()
 	switch {
 	case version > opVersion:
 		return s.diverge()
-	case !d.OK() || version != versionOf(kind) || kind < kindInit || kind > kindReturn || (kind == kindInit) != (epoch == 0):
+	case !d.OK() || version != opVersion || kind < kindInit || kind > kindReturn:
 		return op.Result{Code: op.Invalid}
 	case s.diverged:
 		return op.Result{Code: op.Refused}
 	case kind == kindInit:
-		return s.init(&d, index)
-	case s.epoch == 0 || epoch < s.epoch: // this replica missed the first init op
-		return s.diverge()
-	case epoch > s.epoch: // the proposer's replica missed it
-		return op.Result{Code: op.Refused}
+		return s.init(&d)
+	case !s.salted:
+		return op.Result{Code: op.Invalid}
 	}
 	var r op.Result
 	serial := s.serial + 1
@@ -131,15 +127,15 @@ func (s *state) diverge() op.Result {
 }
 
 // init sets the salt. The first proposal wins, and every proposal returns the winner.
-func (s *state) init(d *decoder, index uint64) op.Result {
+func (s *state) init(d *decoder) op.Result {
 	salt := d.Bytes()
 	if !d.done() || len(salt) != len(s.salt) {
 		return op.Result{Code: op.Invalid}
 	}
-	if s.epoch == 0 {
-		s.salt, s.epoch = Salt(salt), index
+	if !s.salted {
+		s.salt, s.salted = Salt(salt), true
 	}
-	return op.Result{Num: int64(s.epoch), Bytes: slices.Clone(s.salt[:])}
+	return op.Result{Bytes: slices.Clone(s.salt[:])}
 }
 
 // debit checks all limits of the op, and debits them only if none refuses the request. It then grants up to want

@@ -203,17 +203,6 @@ func lordProblems(s api.Status) []string {
 	return out
 }
 
-// healthProblems returns a message, with the reason, for each legion whose lord is unhealthy.
-func healthProblems(s api.Status) []string {
-	var out []string
-	for _, l := range s.Legions {
-		if l.Unhealthy != "" {
-			out = append(out, fmt.Sprintf("legion %s is unhealthy: %s", l.Name, l.Unhealthy))
-		}
-	}
-	return out
-}
-
 func noQuorumError(problems []string) error {
 	if len(problems) == 0 {
 		return nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/procsetup"
 	"github.com/cohortd/cohort/internal/upgrade"
@@ -98,6 +99,7 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 		loadErr = procsetup.CheckAsOwner(cfg)
 	}
 	notices, err := node.Check(cfg)
+	err = errors.Join(err, cluster.CheckFormat(cfg.Data)) // this also refuses an in-place upgrade
 	if isProbe {
 		r.ConfigFiles, err = cfg.FileContents, errors.Join(err, procsetup.CheckReload(cfg))
 	}

@@ -17,13 +17,7 @@ type degradedError struct{ error }
 // statusError returns the error that gives "cohort status" its exit code.
 func statusError(s api.Status) error {
 	h := s.Health
-	switch h.State {
-	case "": // the node runs an older version
-		if none := leaderProblems(s); len(none) > 0 { // report only this, since it is also why there is no lord
-			return noQuorumError(none)
-		}
-		return noQuorumError(append(lordProblems(s), healthProblems(s)...))
-	case api.Healthy:
+	if h.State == api.Healthy || len(h.Problems) == 0 {
 		return nil
 	}
 	worst := h.Problems[0].Cause
@@ -109,8 +103,7 @@ func printWrapped(w io.Writer, label, text string) {
 
 // printNodeHealth prints a row for each node. A measurement is the worst of the node's Raft groups.
 func printNodeHealth(w io.Writer, s api.Status) {
-	if len(s.Health.Nodes) == 0 { // the node runs an older version
-		printMembers(w, s)
+	if len(s.Health.Nodes) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "NODE\tADDRESS\tSTATE\tROLE\tLAG\tCONTACT\tDISK SYNC\tVERSION")

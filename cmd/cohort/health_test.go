@@ -18,7 +18,7 @@ func TestStatusExitCodeFollowsHealth(t *testing.T) {
 	for want, s := range map[int][]api.Status{
 		0: {{Health: api.Health{State: api.Healthy}}, {}},
 		5: {{Health: api.Health{State: api.Degraded, Problems: problems}}},
-		4: {{Health: api.Health{State: api.Unavailable, Problems: problems}}, {RaftGroups: []api.RaftGroup{{Name: "of an older node"}}}},
+		4: {{Health: api.Health{State: api.Unavailable, Problems: problems}}},
 	} {
 		for _, s := range s {
 			if got := exitCode(statusError(s)); got != want {

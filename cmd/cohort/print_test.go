@@ -95,19 +95,23 @@ func TestPrintStatus(t *testing.T) {
 			{Address: "10.0.0.1:1812", Error: "no answer in 1s\nat all", Since: time.Now().Add(time.Second/2 - time.Hour)}, {Address: "10.0.0.2:1812"},
 		}}},
 	}
-	if err := new(cli).show(cmd, status, func(w io.Writer) { printStatus(w, status) }); err != nil {
+	if err := new(cli).show(cmd, status, func(w io.Writer) {
+		printMembers(w, status)
+		fmt.Fprintln(w)
+		printStatus(w, status)
+	}); err != nil {
 		t.Fatal(err)
 	}
-	want := `node n1     draining, up 1m1s, start 2, pid 4711, cohort v1
+	want := `NODE         ADDRESS        STATE  ROLE    STARTS  ID
+n1 (self)    10.0.0.1:7400  alive  voter   2       a833ae53
+n1           10.0.0.3:7400  alive  voter   1       id-3
+longer-name  10.0.0.2:7400  dead   client  11      id-2
+
+node n1     draining, up 1m1s, start 2, pid 4711, cohort v1
 cluster     c-id
 not joined  10.0.0.2:7400: connect: connection refused
 error       2 nodes are named n1: set a unique name with the node option
 http        :8080 /run/http.sock
-
-NODE         ADDRESS        STATE  ROLE    STARTS  ID
-n1 (self)    10.0.0.1:7400  alive  voter   2       a833ae53
-n1           10.0.0.3:7400  alive  voter   1       id-3
-longer-name  10.0.0.2:7400  dead   client  11      id-2
 
 GROUP    LEADER  VOTERS  NON-VOTERS  TERM  APPLIED  OPS  BATCHES
 control  -       n1 n3   -           7     1234     0    0

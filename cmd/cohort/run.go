@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -68,7 +69,7 @@ func runNode(cmd *cobra.Command, args []string) error {
 	notifier, signals := newServiceNotifier(), cmd.Context().Value(signalQueueKey{}).(signalQueue)
 	var checked map[string][]byte                   // configuration files as validated before the upgrade; they may have changed on disk since
 	if handoff != nil && handoff.Incarnation != 0 { // otherwise the handoff was unreadable and this is a fresh start
-		checked = map[string][]byte{} // earlier versions hand over no files
+		checked = map[string][]byte{} // not nil, even without files
 		maps.Copy(checked, handoff.ConfigFiles)
 		for _, s := range handoff.PendingSignals {
 			signals.requeue(s)
@@ -79,7 +80,7 @@ func runNode(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	if handoff == nil { // check before taking over the pidfile or FIFO of a running node
-		if err := cluster.CheckNotInUse(cfg.Data); err != nil {
+		if err := cmp.Or(cluster.CheckNotInUse(cfg.Data), cluster.CheckFormat(cfg.Data)); err != nil {
 			return err
 		}
 	}

@@ -7,8 +7,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// datagramPrefix distinguishes a datagram from an announcement. A node of an earlier version discards a datagram as a
-// malformed announcement.
+// datagramPrefix distinguishes a datagram from an announcement.
 const datagramPrefix = "cohort datagram\x00"
 
 // HandleDatagrams sets the handler for the payloads of SendDatagram. It must be called before Run. The handler must not

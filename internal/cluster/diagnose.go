@@ -65,7 +65,6 @@ type probeResult struct {
 	udp           bool   // a UDP probe was acknowledged
 	inboundFailed bool   // according to the acknowledgment, the peer cannot connect to this node
 	tcpErr        error  // nil if the peer responded over TCP
-	acksProbes    bool   // the peer's version acknowledges UDP probes; known only if tcpErr is nil
 }
 
 // classify returns the fault that the result indicates. member is the ID of the member with the probed address, or "".
@@ -78,7 +77,7 @@ func (r probeResult) classify(member string) FaultKind {
 		return noFault // reported by the join loop
 	case r.tcpErr != nil && r.udp:
 		return TCPBlocked
-	case r.tcpErr == nil && !r.udp && r.acksProbes && r.id == member: // a join address may be a TCP-only load balancer
+	case r.tcpErr == nil && !r.udp && r.id == member: // a join address may be a TCP-only load balancer
 		return UDPBlocked
 	case r.inboundFailed:
 		return InboundTCPFault
@@ -198,10 +197,7 @@ func (c *Cluster) diagnose(target probeTarget) {
 	wg.Go(func() { ack, r.udp = c.probeUDP(target.Addr) })
 	r.id, r.tcpErr = c.probeTCP(target)
 	wg.Wait()
-	r.acksProbes, r.inboundFailed = r.tcpErr == nil, ack.cannotConnect
-	if errors.Is(r.tcpErr, ErrNoHandler) {
-		r.tcpErr = nil
-	}
+	r.inboundFailed = ack.cannotConnect
 	if r.udp {
 		r.id = ack.node
 	}
@@ -220,8 +216,8 @@ func (c *Cluster) probeTCP(target probeTarget) (id string, err error) {
 	if target.Alive && !target.dialFailed {
 		ctx, cancel := context.WithTimeout(ctx, diagnoseCall)
 		defer cancel()
-		if _, err := c.Call(ctx, target.ID, kindProbe, nil); err == nil || errors.Is(err, ErrNoHandler) {
-			return target.ID, err
+		if _, err := c.Call(ctx, target.ID, kindProbe, nil); err == nil {
+			return target.ID, nil
 		}
 	}
 	conn, err := c.dialer.dial(ctx, target.Addr, kindFrames, "")
@@ -235,7 +231,7 @@ func (c *Cluster) probeTCP(target probeTarget) (id string, err error) {
 	return peer.ID(), err
 }
 
-// handleProbeFrame responds to a probe frame. The response also shows that this version acknowledges UDP probes.
+// handleProbeFrame responds to a probe frame.
 func handleProbeFrame(context.Context, string, []byte) ([]byte, error) { return nil, nil }
 
 // probeUDP sends UDP probes to addr until one is acknowledged or diagnoseInterval has passed.
@@ -285,8 +281,7 @@ func (c *Cluster) handleProbePacket(p probePacket, from net.Addr) {
 //
 //	0xC0 | version | flags | nonce (8 bytes) | node length | node
 //
-// The first byte is not a memberlist message type, so earlier versions discard the packet. Later versions may append
-// fields.
+// The first byte is not a memberlist message type. Later versions may append fields.
 const (
 	probeMarker    = 0xC0
 	probeVersion   = 1

@@ -113,18 +113,6 @@ func TestPartitionAndPacketLossAreNotFaults(t *testing.T) {
 	})
 }
 
-// An earlier version has no handler for the probe frame and does not acknowledge UDP probes.
-func TestEarlierVersionIsNotReportedAsBlocked(t *testing.T) {
-	inBubble(t, func(w *testCluster) {
-		old := w.node(2)
-		old.handlers[kindProbe] = nil
-		n := w.node(1).run()
-		w.wantAlive(3*time.Second, "n1 n2", n, old.run())
-		w.net.DropUDP("n2", "n1")
-		w.wantNoFaults(faultDeadline, n)
-	})
-}
-
 type lockedBuffer struct {
 	mu sync.Mutex
 	b  strings.Builder
@@ -188,7 +176,7 @@ func TestUnauthenticatedTrafficCausesNoFault(t *testing.T) {
 }
 
 func TestJoinAddressWithoutUDPIsNotAFault(t *testing.T) {
-	if got := (probeResult{id: "a", acksProbes: true}).classify(""); got != noFault {
+	if got := (probeResult{id: "a"}).classify(""); got != noFault {
 		t.Errorf("classify = %v, want no fault for an address that no member advertises", got)
 	}
 }

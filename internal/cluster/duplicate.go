@@ -73,7 +73,7 @@ func (c *Cluster) checkDataDirCurrent(ctx context.Context) error {
 	for _, m := range others {
 		c.wg.Go(func() {
 			b, err := c.Call(ctx, m.ID, kindLastIncarnation, binary.BigEndian.AppendUint64([]byte(c.id.ID), c.id.Incarnation()))
-			if err != nil || len(b) != 8 { // the peer may run a version without this request
+			if err != nil || len(b) != 8 {
 				b = nil
 			}
 			replies <- lastIncarnationReply{m.Name, b}

@@ -86,13 +86,13 @@ func FuzzMemberView(f *testing.F) {
 
 // Any identity file that parses is usable: its cluster ID fits in a hello, and it survives a round trip.
 func FuzzIdentity(f *testing.F) {
-	f.Add("id = 00000000-0000-4000-8000-000000000001\nboot = 4\ncluster = blue\n")
-	f.Add("id = 00000000-0000-4000-8000-000000000001\nboot = 4294967295\n")
-	f.Add("boot = 1\nboot = 0\r\nid = \n")
-	f.Add("id = 00000000-0000-4000-8000-000000000001\nboot = 1\ncluster = " + strings.Repeat("x", 300))
+	f.Add("id = 00000000-0000-4000-8000-000000000001\nstarts = 4\ncluster = blue\n")
+	f.Add("id = 00000000-0000-4000-8000-000000000001\nstarts = 4294967295\n")
+	f.Add("starts = 1\nstarts = 0\r\nid = \n")
+	f.Add("id = 00000000-0000-4000-8000-000000000001\nstarts = 1\ncluster = " + strings.Repeat("x", 300))
 	f.Fuzz(func(t *testing.T, text string) {
 		i := &Identity{}
-		if i.parse([]byte(text)) != nil {
+		if i.parse([]byte(withChecksum(text))) != nil {
 			return
 		}
 		h := helloMessage{kind: kindFrames, incarnation: i.Incarnation(), cluster: i.ClusterID}
@@ -101,7 +101,7 @@ func FuzzIdentity(f *testing.F) {
 		}
 		again := &Identity{}
 		if err := again.parse([]byte(i.text())); err != nil || again.ID != i.ID || again.StartCount != i.StartCount || again.ClusterID != i.ClusterID {
-			t.Errorf("%q is written as %q, which parses as id %q, boot %d, cluster %q, %v", text, i.text(), again.ID, again.StartCount, again.ClusterID, err)
+			t.Errorf("%q is written as %q, which parses as id %q, starts %d, cluster %q, %v", text, i.text(), again.ID, again.StartCount, again.ClusterID, err)
 		}
 	})
 }

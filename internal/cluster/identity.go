@@ -48,6 +48,9 @@ const (
 	lockFile     = "lock"
 )
 
+// dataFormat is the version of the layout of a data directory and of all files in it. The identity file records it.
+const dataFormat = "1"
+
 // NewIdentity returns an in-memory identity, for tests. If id is empty, it generates one.
 func NewIdentity(id string, counter uint32) *Identity {
 	if id == "" {
@@ -60,6 +63,9 @@ func NewIdentity(id string, counter uint32) *Identity {
 // is synced to disk before it returns, so an incarnation is never reused. The directory is made accessible to its owner
 // only.
 func OpenIdentity(dir string) (*Identity, error) {
+	if err := CheckFormat(dir); err != nil {
+		return nil, err
+	}
 	i := &Identity{dir: dir, Random: random32()}
 	if err := i.open(); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
@@ -117,6 +123,9 @@ func (i *Identity) resume(id string, counter uint32) error {
 func LockIdentity(dir string) (*Identity, error) {
 	if _, err := os.Stat(filepath.Join(dir, identityFile)); err != nil {
 		return nil, fmt.Errorf("no node data in %s: %w", dir, err)
+	}
+	if err := CheckFormat(dir); err != nil {
+		return nil, err
 	}
 	i := &Identity{dir: dir}
 	var err error
@@ -299,6 +308,21 @@ func CheckNotInUse(dir string) error {
 	return nil
 }
 
+// CheckFormat returns an error if this version cannot read the data directory dir. It modifies nothing. A missing or
+// damaged identity file is left for OpenIdentity to report.
+func CheckFormat(dir string) error {
+	b, _ := os.ReadFile(filepath.Join(dir, identityFile))
+	_, rest, _ := bytes.Cut(b, []byte("\nformat = "))
+	format, _, _ := strings.Cut(string(rest), "\n")
+	switch {
+	case format == dataFormat, !matchesChecksum(b) && !bytes.HasPrefix(b, []byte("id = ")): // the first builds wrote no checksum
+		return nil
+	case format == "":
+		return fmt.Errorf("data directory %s was written by a development build, which this version cannot read: start a new cluster with empty data directories", dir)
+	}
+	return fmt.Errorf("data directory %s has format %s, but this version reads format %s: run the version that wrote it", dir, format, dataFormat)
+}
+
 // read loads the identity file. If there is none, it generates a new ID.
 func (i *Identity) read() error {
 	b, err := os.ReadFile(filepath.Join(i.dir, identityFile))
@@ -316,13 +340,18 @@ func (i *Identity) read() error {
 }
 
 // checksumLine returns the first line of an identity file whose other lines are rest. It comes first so that truncation
-// cannot remove it. Earlier versions ignore it and do not write it.
+// cannot remove it.
 func checksumLine(rest []byte) string {
 	return fmt.Sprintf("checksum = %08x\n", crc32.ChecksumIEEE(rest))
 }
 
+func matchesChecksum(file []byte) bool {
+	first, rest, _ := bytes.Cut(file, []byte("\n"))
+	return string(first)+"\n" == checksumLine(rest)
+}
+
 func (i *Identity) parse(b []byte) error {
-	if first, rest, _ := bytes.Cut(b, []byte("\n")); !bytes.HasPrefix(first, []byte("id = ")) && string(first)+"\n" != checksumLine(rest) {
+	if !matchesChecksum(b) {
 		return errors.New("it does not match its checksum")
 	}
 	lines := bufio.NewScanner(bytes.NewReader(b))
@@ -331,26 +360,26 @@ func (i *Identity) parse(b []byte) error {
 		switch key {
 		case "id":
 			i.ID = value
-		case "boot":
+		case "starts":
 			n, err := strconv.ParseUint(value, 10, 32)
 			if err != nil {
-				return fmt.Errorf("invalid boot value %q", value)
+				return fmt.Errorf("invalid starts value %q", value)
 			}
 			i.StartCount = uint32(n)
 		case "cluster":
 			i.ClusterID = value
-		case "place":
-			since, place, _ := strings.Cut(value, " ")
+		case "location":
+			since, location, _ := strings.Cut(value, " ")
 			n, err := strconv.ParseUint(since, 10, 32)
 			if err != nil {
-				return fmt.Errorf("invalid place value %q", value)
+				return fmt.Errorf("invalid location value %q", value)
 			}
-			i.FirstLocalStart, i.location = uint32(n), place
+			i.FirstLocalStart, i.location = uint32(n), location
 		}
 	}
 	switch {
 	case !isUUID(i.ID) || i.StartCount == 0:
-		return errors.New("missing or invalid id or boot value")
+		return errors.New("missing or invalid id or starts value")
 	case i.ClusterID != "" && !isClusterID(i.ClusterID):
 		return fmt.Errorf("invalid cluster value %q", i.ClusterID)
 	}
@@ -364,12 +393,12 @@ func isClusterID(id string) bool {
 
 // text returns the contents of the identity file, in the format that parse reads.
 func (i *Identity) text() string {
-	text := fmt.Sprintf("id = %s\nboot = %d\n", i.ID, i.StartCount-i.uncounted)
+	text := fmt.Sprintf("format = %s\nid = %s\nstarts = %d\n", dataFormat, i.ID, i.StartCount-i.uncounted)
 	if i.ClusterID != "" {
 		text += "cluster = " + i.ClusterID + "\n"
 	}
 	if i.location != "" {
-		text += fmt.Sprintf("place = %d %s\n", i.FirstLocalStart, i.location)
+		text += fmt.Sprintf("location = %d %s\n", i.FirstLocalStart, i.location)
 	}
 	return checksumLine([]byte(text)) + text
 }

@@ -11,7 +11,7 @@ import (
 )
 
 func TestIdentityDetectsEveryTruncationAndBitFlip(t *testing.T) {
-	const want = "checksum = a2bb3a42\nid = 00000000-0000-4000-8000-000000000001\nboot = 12\ncluster = blue\n"
+	const want = "checksum = 913aef1f\nformat = 1\nid = 00000000-0000-4000-8000-000000000001\nstarts = 12\ncluster = blue\n"
 	text := (&Identity{ID: "00000000-0000-4000-8000-000000000001", StartCount: 12, ClusterID: "blue"}).text()
 	if err := new(Identity).parse([]byte(text)); err != nil || text != want {
 		t.Fatalf("identity file is %q, %v; want %q", text, err, want)
@@ -28,7 +28,7 @@ func TestIdentityDetectsEveryTruncationAndBitFlip(t *testing.T) {
 		}
 	}
 
-	dir, damaged := t.TempDir(), strings.Replace(text, "boot = 12", "boot = 10", 1)
+	dir, damaged := t.TempDir(), strings.Replace(text, "starts = 12", "starts = 10", 1)
 	path := filepath.Join(dir, identityFile)
 	write(t, path, damaged)
 	for _, open := range []func(string) (*Identity, error){OpenIdentity, LockIdentity} {

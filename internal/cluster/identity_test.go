@@ -65,17 +65,26 @@ func TestOpenIdentityErrors(t *testing.T) {
 			t.Cleanup(func() { i.Close() })
 		}, "in use by another cohort (pid "},
 		"damaged": {func(t *testing.T, dir string) {
-			write(t, filepath.Join(dir, identityFile), "id = nonsense\nboot = 3\n")
+			writeIdentity(t, dir, "id = nonsense\nstarts = 3\n")
 		}, "is damaged"},
 		"empty": {func(t *testing.T, dir string) {
 			write(t, filepath.Join(dir, identityFile), "")
 		}, "is damaged"},
 		"no number": {func(t *testing.T, dir string) {
-			write(t, filepath.Join(dir, identityFile), "id = "+newUUID()+"\nboot = x\n")
+			writeIdentity(t, dir, "id = "+newUUID()+"\nstarts = x\n")
 		}, "is damaged"},
 		"counter overflow": {func(t *testing.T, dir string) {
-			write(t, filepath.Join(dir, identityFile), "id = "+newUUID()+"\nboot = 4294967295\n")
+			writeIdentity(t, dir, "id = "+newUUID()+"\nstarts = 4294967295\n")
 		}, "4 billion"},
+		"development build": {func(t *testing.T, dir string) {
+			write(t, filepath.Join(dir, identityFile), withChecksum("id = "+newUUID()+"\nboot = 1\n"))
+		}, "development build"},
+		"development build without checksums": {func(t *testing.T, dir string) {
+			write(t, filepath.Join(dir, identityFile), "id = "+newUUID()+"\nboot = 1\n")
+		}, "development build"},
+		"later format": {func(t *testing.T, dir string) {
+			write(t, filepath.Join(dir, identityFile), withChecksum("format = 2\n"))
+		}, "has format 2"},
 		"shared directory": {func(t *testing.T, dir string) {
 			if err := os.Chmod(dir, 0o777|os.ModeSticky); err != nil {
 				t.Fatal(err)
@@ -94,6 +103,14 @@ func TestOpenIdentityErrors(t *testing.T) {
 			}
 		})
 	}
+}
+
+func withChecksum(lines string) string { return checksumLine([]byte(lines)) + lines }
+
+// writeIdentity writes an identity file of the current format with the given lines.
+func writeIdentity(t *testing.T, dir, lines string) {
+	t.Helper()
+	write(t, filepath.Join(dir, identityFile), withChecksum("format = "+dataFormat+"\n"+lines))
 }
 
 // A partial temporary file left by a crash is ignored.

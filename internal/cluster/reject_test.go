@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -85,7 +84,7 @@ func TestStaleDataDirIsRejected(t *testing.T) {
 					if alive && !errors.As(err, &clone) || !alive && (!errors.As(err, &past) || past.PeerStarts != 7) {
 						t.Errorf("Run with old data = %v", err)
 					}
-					if want := fmt.Sprintf("boot = %d\n", counter-1); !alive && !strings.Contains(old.text(), want) {
+					if want := fmt.Sprintf("starts = %d\n", counter-1); !alive && !strings.Contains(old.text(), want) {
 						t.Errorf("identity file = %q, want it to keep %q", old.text(), want)
 					}
 					if !alive {
@@ -129,7 +128,7 @@ func TestRestartedCopyDoesNotAppearNewer(t *testing.T) {
 		node := w.node(3, withIdentity(identityAt(3, 7))).run()
 		w.wantAlive(3*time.Second, "n1 n2 n3", node)
 		dir, tries := w.t.TempDir(), 0
-		write(w.t, filepath.Join(dir, identityFile), fmt.Sprintf("id = %s\nboot = 3\n", node.id.ID))
+		writeIdentity(w.t, dir, fmt.Sprintf("id = %s\nstarts = 3\n", node.id.ID))
 		try := func() error {
 			id, err := OpenIdentity(dir)
 			if err != nil {

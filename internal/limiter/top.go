@@ -174,7 +174,6 @@ func mergeTop(keys []api.LimitTopKey, n int) []api.LimitTopKey {
 	merged := []api.LimitTopKey{}
 	for _, k := range keys {
 		if i, ok := index[[2]string{k.Limit, k.Key}]; ok {
-			merged[i].ID = cmp.Or(merged[i].ID, k.ID)
 			merged[i].Allowed += k.Allowed
 			merged[i].Refused += k.Refused
 			continue

@@ -111,11 +111,11 @@ function topKeys(cluster, limit) {
 
 function keyRow(cluster, key) {
   const count = (n) => h("td", { title: number(n) }, n < 100000 ? number(n) : shortNumber(n));
-  return h("tr", { key: key.id ?? key.key, "data-top-key": "" },
+  return h("tr", { key: key.id, "data-top-key": "" },
     h("th.key", { scope: "row" }, key.key),
     count(key.allowed),
     count(key.refused),
-    h("td.action", null, Boolean(key.id) && actionButton(cluster, {
+    h("td.action", null, actionButton(cluster, {
       name: "reset",
       label: "Reset",
       subject: key.key,
