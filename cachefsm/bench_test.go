@@ -158,7 +158,7 @@ func (l *tcpLink) call(ctx context.Context, kind uint8, payload []byte) ([]byte,
 }
 
 // diskCluster starts three nodes in this process, with on-disk stores and loopback TCP.
-func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
+func diskCluster(b *testing.B) (leader, follower *Group) {
 	b.Helper()
 	registry := &tcpRegistry{addrs: map[string]string{}, group: map[string]*Group{}, links: map[string]*tcpLink{}}
 	ids := []string{"n1", "n2", "n3"}
@@ -173,7 +173,7 @@ func diskCluster(b *testing.B, wal bool) (leader, follower *Group) {
 		t := &tcpTransport{ln, registry, id}
 		registry.addrs[id] = ln.Addr().String()
 		g, err := Open(Options{
-			Name: "cache", ID: id, Incarnation: 1, Dir: filepath.Join(b.TempDir(), id), WAL: wal, Timeout: 2 * time.Second,
+			Name: "cache", ID: id, Incarnation: 1, Dir: filepath.Join(b.TempDir(), id), Timeout: 2 * time.Second,
 			StateMachine: cache.New(), Streams: t, RPC: t, Kinds: kinds,
 		})
 		if err != nil {
@@ -241,37 +241,32 @@ func runCallers(b *testing.B, n int, do func(i int) error) {
 // BenchmarkWrites measures replicated writes: batched by Do on the leader and on a follower, and unbatched with one
 // entry per op.
 func BenchmarkWrites(b *testing.B) {
-	for _, wal := range []bool{false, true} {
-		name := map[bool]string{false: "bolt", true: "wal"}[wal]
-		b.Run(name, func(b *testing.B) {
-			leader, follower := diskCluster(b, wal)
-			ops := make([][]byte, 1000)
-			for i := range ops {
-				ops[i] = inc(fmt.Sprintf("client-%013d", i))
-			}
-			do := func(g *Group) func(int) error {
-				return func(i int) error {
-					_, err := g.Do(b.Context(), ops[i%len(ops)])
-					return err
-				}
-			}
-			single := func(i int) error {
-				chunk := chunkOf(leader.client, leader.seq.Add(1), ops[i%len(ops)])
-				return leader.raft.Apply(entryOf(time.Duration(i), chunk), 0).Error()
-			}
-			for _, n := range []int{1, 64, 1024} {
-				b.Run(fmt.Sprintf("packed/callers=%d", n), func(b *testing.B) { runCallers(b, n, do(leader)) })
-				b.Run(fmt.Sprintf("follower/callers=%d", n), func(b *testing.B) { runCallers(b, n, do(follower)) })
-				b.Run(fmt.Sprintf("single/callers=%d", n), func(b *testing.B) { runCallers(b, n, single) })
-			}
-		})
+	leader, follower := diskCluster(b)
+	ops := make([][]byte, 1000)
+	for i := range ops {
+		ops[i] = inc(fmt.Sprintf("client-%013d", i))
+	}
+	do := func(g *Group) func(int) error {
+		return func(i int) error {
+			_, err := g.Do(b.Context(), ops[i%len(ops)])
+			return err
+		}
+	}
+	single := func(i int) error {
+		chunk := chunkOf(leader.client, leader.seq.Add(1), ops[i%len(ops)])
+		return leader.raft.Apply(entryOf(time.Duration(i), chunk), 0).Error()
+	}
+	for _, n := range []int{1, 64, 1024} {
+		b.Run(fmt.Sprintf("packed/callers=%d", n), func(b *testing.B) { runCallers(b, n, do(leader)) })
+		b.Run(fmt.Sprintf("follower/callers=%d", n), func(b *testing.B) { runCallers(b, n, do(follower)) })
+		b.Run(fmt.Sprintf("single/callers=%d", n), func(b *testing.B) { runCallers(b, n, single) })
 	}
 }
 
 // BenchmarkPackedOverSingle reports the throughput ratio of batched to unbatched writes with 1024 callers, measured
 // alternately.
 func BenchmarkPackedOverSingle(b *testing.B) {
-	leader, _ := diskCluster(b, false)
+	leader, _ := diskCluster(b)
 	o := inc("client-192.168.100.7")
 	run := func(n int, do func() error) float64 {
 		var all sync.WaitGroup
@@ -308,7 +303,7 @@ func BenchmarkPackedOverSingle(b *testing.B) {
 }
 
 func BenchmarkLinearizableReads(b *testing.B) {
-	leader, follower := diskCluster(b, false)
+	leader, follower := diskCluster(b)
 	if _, err := leader.Do(b.Context(), inc("k")); err != nil {
 		b.Fatal(err)
 	}

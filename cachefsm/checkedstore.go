@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -14,8 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
-	walfs "github.com/hashicorp/raft-wal/fs"
-	"github.com/hashicorp/raft-wal/types"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/cohortd/cohort/cachefsm/internal/filecheck"
 	"github.com/cohortd/cohort/internal/atomicfile"
@@ -40,19 +38,12 @@ func entryChecksum(l *raft.Log) []byte {
 	return checksum(append(binary.BigEndian.AppendUint64(header, l.Term), byte(l.Type)), l.Data)
 }
 
-// fileStore is a log store that is kept in files.
-type fileStore interface {
-	raft.LogStore
-	raft.StableStore
-	io.Closer
-}
-
 // checkedStore wraps a store to add checksums, and to report damage as a *damage.Error instead of a crash.
 //
 // The checksum of an entry is in its Extensions field, only on disk. The checksum of a number follows its eight bytes.
 // Earlier versions ignore both, and what they wrote has no checksum.
 type checkedStore struct {
-	store   fileStore
+	store   *raftboltdb.BoltStore
 	path    string
 	fail    func(action string, err error) error
 	crashed atomic.Pointer[damage.Error] // the store has panicked and may still hold its locks
@@ -229,22 +220,4 @@ func createAtomically(path string, create func(path string) error) error {
 		return err
 	}
 	return atomicfile.SyncDir(filepath.Dir(path))
-}
-
-// atomicSegmentFS is raft-wal's file system, except that a segment appears only once it has its full size.
-type atomicSegmentFS struct{ *walfs.FS }
-
-// Create implements types.VFS.
-func (v atomicSegmentFS) Create(dir, name string, size uint64) (types.WritableFile, error) {
-	err := createAtomically(filepath.Join(dir, name), func(path string) error {
-		f, err := v.FS.Create(dir, filepath.Base(path), size)
-		if err != nil {
-			return err
-		}
-		return errors.Join(f.Sync(), f.Close())
-	})
-	if err != nil {
-		return nil, err
-	}
-	return v.OpenWriter(dir, name)
 }

@@ -8,7 +8,6 @@ import (
 
 // Config holds the configuration options of the control and cache raft groups.
 type Config struct {
-	WAL            bool          // store the log in raft-wal instead of bolt (raft-log = wal)
 	ReapAfter      time.Duration // how long a dead voter stays a member; default 24 h
 	ControlTimeout time.Duration // heartbeat, election and leader lease timeout of the control group; default 500 ms
 	CacheTimeout   time.Duration // the same timeouts for the cache group; default 1 s

@@ -29,11 +29,11 @@ func mustSucceed(t *testing.T, errs ...error) {
 	}
 }
 
-func openQuietly(dir string, useWAL bool) (*raftStorage, error) {
-	return openStorage(dir, useWAL, newRaftLogger(slog.New(slog.DiscardHandler)))
+func openQuietly(dir string) (*raftStorage, error) {
+	return openStorage(dir, newRaftLogger(slog.New(slog.DiscardHandler)))
 }
 
-// storedFile is the contents of a file without its trailing zeros, which take megabytes in a WAL segment.
+// storedFile is the contents of a file without its trailing zeros.
 type storedFile struct {
 	data []byte
 	size int64
@@ -49,10 +49,10 @@ const (
 
 // newStoredGroup returns the files of a group with a term, a vote, a snapshot and a compacted log. The last entries are
 // written one at a time.
-func newStoredGroup(t *testing.T, useWAL bool) storedGroup {
+func newStoredGroup(t *testing.T) storedGroup {
 	t.Helper()
 	dir := t.TempDir()
-	d, err := openQuietly(dir, useWAL)
+	d, err := openQuietly(dir)
 	mustSucceed(t, err)
 	mustSucceed(t, d.SetUint64(keyTerm, 3), d.SetUint64(keyVoteTerm, 3), d.Set(keyVote, []byte("n1")))
 	var batch []*raft.Log
@@ -155,7 +155,7 @@ func TestOpenReportsDamagedFile(t *testing.T) {
 	overwrite := func(from, to int) func(*storedFile) {
 		return func(f *storedFile) { _, _ = rand.NewChaCha8([32]byte{}).Read(f.data[from:min(to, len(f.data))]) }
 	}
-	groups := map[bool]storedGroup{false: newStoredGroup(t, false), true: newStoredGroup(t, true)}
+	stored := newStoredGroup(t)
 	for _, c := range []struct {
 		file, name string
 		change     func(*storedFile)
@@ -172,17 +172,6 @@ func TestOpenReportsDamagedFile(t *testing.T) {
 		{"term.db", "bit in the term", flipIn("CurrentTerm\x00\x00\x00\x00\x00\x00\x00\x03")},
 		{"term.db", "bit in the key of the term", flipIn("CurrentTerm")},
 		{"term.db", "bit in the key of the vote", flipIn("LastVoteCand")},
-		{".wal", "empty", truncate(0)},
-		{".wal", "truncated", truncate(8192)},
-		{".wal", "random page", overwrite(4096, 8192)},
-		{".wal", "all random", overwrite(0, 1<<20)},
-		{".wal", "zeroed page", func(f *storedFile) { clear(f.data[4096:8192]) }},
-		{".wal", "bit in an entry", flipIn("entry 42;")},
-		{".wal", "bit in the last entry", flipIn("entry 60;")},
-		{"wal-meta.db", "empty", truncate(0)},
-		{"wal-meta.db", "missing", remove},
-		{"wal-meta.db", "random pages", overwrite(8192, 1<<20)},
-		{"wal-meta.db", "bit in a segment ID", flipIn(`"ID":0`)},
 		{"state.bin", "truncated", truncate(100)},
 		{"state.bin", "missing", remove},
 		{"state.bin", "bit", flipIn("state")},
@@ -192,10 +181,9 @@ func TestOpenReportsDamagedFile(t *testing.T) {
 		{"meta.json", "bit in a voter", flipIn(`"ID":"n1`)},
 	} {
 		t.Run(c.file+"/"+c.name, func(t *testing.T) {
-			useWAL := strings.Contains(c.file, "wal")
-			dir, path := groups[useWAL].write(t, c.file, c.change)
+			dir, path := stored.write(t, c.file, c.change)
 			before := readStoredGroup(t, dir)
-			o := Options{Name: "cache", ID: "n1", Dir: dir, WAL: useWAL, StateMachine: cache.New()}
+			o := Options{Name: "cache", ID: "n1", Dir: dir, StateMachine: cache.New()}
 			_, err := OpenOffline(o)
 			wantDamage(t, err, path)
 			_, err = Open(o)
@@ -214,29 +202,23 @@ var damageSeeds = flag.Uint64("damage.seeds", 30, "number of times to damage eac
 
 // Random damage is either reported, or changes nothing that raft reads.
 func TestOpenDetectsRandomDamage(t *testing.T) {
-	groups := map[bool]storedGroup{false: newStoredGroup(t, false), true: newStoredGroup(t, true)}
-	for _, file := range []string{"log.db", "term.db", ".wal", "wal-meta.db", "state.bin", "meta.json", "members.crc"} {
-		useWAL := strings.Contains(file, "wal")
-		dir, _ := groups[useWAL].write(t, "", nil)
-		d, err := openQuietly(dir, useWAL)
+	stored := newStoredGroup(t)
+	for _, file := range []string{"log.db", "term.db", "state.bin", "meta.json", "members.crc"} {
+		dir, _ := stored.write(t, "", nil)
+		d, err := openQuietly(dir)
 		mustSucceed(t, err)
 		want := describeStorage(t, d)
 		mustSucceed(t, d.close())
 		for seed := range *damageSeeds {
 			t.Run(fmt.Sprint(file, "/", seed), func(t *testing.T) {
-				var inLastWrites bool
-				dir, path := groups[useWAL].write(t, file, func(f *storedFile) {
-					end := damageRandomly(rand.New(rand.NewPCG(seed, 0)), f)
-					inLastWrites = file == ".wal" && !bytes.Contains(f.data[end:], []byte("entry 59;"))
-				})
-				d, err := openQuietly(dir, useWAL)
+				dir, path := stored.write(t, file, func(f *storedFile) { damageRandomly(rand.New(rand.NewPCG(seed, 0)), f) })
+				d, err := openQuietly(dir)
 				if err != nil {
 					wantDamage(t, err, path)
 					return
 				}
 				defer d.close()
-				// Damage at the end of a WAL may look like an interrupted write.
-				if got := describeStorage(t, d); got != want && !(inLastWrites && strings.HasPrefix(want, got)) {
+				if got := describeStorage(t, d); got != want {
 					t.Errorf("the contents changed without an error:\n%.300s", got)
 				}
 			})
@@ -244,18 +226,16 @@ func TestOpenDetectsRandomDamage(t *testing.T) {
 	}
 }
 
-// damageRandomly damages f and returns the offset at which the overwritten bytes end.
-func damageRandomly(r *rand.Rand, f *storedFile) (end int) {
-	at := r.IntN(len(f.data))
+func damageRandomly(r *rand.Rand, f *storedFile) {
+	at, end := r.IntN(len(f.data)), 0
 	page := at &^ 4095
 	switch r.IntN(6) {
 	case 0:
 		f.size = int64(at)
-		return 0
+		return
 	case 1:
-		end = min(page+4096, len(f.data))
-		clear(f.data[page:end])
-		return end
+		clear(f.data[page:min(page+4096, len(f.data))])
+		return
 	case 2:
 		at, end = page, page+4096
 	case 3:
@@ -265,67 +245,46 @@ func damageRandomly(r *rand.Rand, f *storedFile) (end int) {
 		fallthrough
 	default:
 		f.data[at] ^= 1 << r.IntN(8)
-		return at + 1
+		return
 	}
 	for end = min(end, len(f.data)); at < end; at++ {
 		f.data[at] = byte(r.Uint32())
 	}
-	return end
 }
 
 // Appending, truncating at either end and emptying the log never produce a file that counts as damaged.
 func TestOpenAcceptsIntactLog(t *testing.T) {
-	for _, useWAL := range []bool{false, true} {
-		dir, r := t.TempDir(), rand.New(rand.NewPCG(1, 0))
-		_, trans := raft.NewInmemTransport("n1")
-		first, next := uint64(1), uint64(1)
-		for range 25 {
-			d, err := openQuietly(dir, useWAL)
-			mustSucceed(t, err)
-			var batch []*raft.Log
-			for range 1 + r.IntN(600) {
-				batch = append(batch, &raft.Log{Index: next, Term: 1, Data: make([]byte, r.IntN(1<<r.IntN(15)))})
-				next++
-			}
-			mustSucceed(t, d.StoreLogs(batch))
-			switch at, action := first+r.Uint64N(next-first), r.IntN(4); action {
-			case 0:
-				mustSucceed(t, d.DeleteRange(at, next-1))
-				next = at
-			case 1:
-				at = next - 1
-				fallthrough
-			case 2:
-				sink, err := d.snapshots.Create(raft.SnapshotVersionMax, at, 1, singleVoterConfig("n1", "n1"), 1, trans)
-				mustSucceed(t, err)
-				mustSucceed(t, sink.Close(), d.DeleteRange(first, at))
-				first = at + 1
-			}
-			mustSucceed(t, d.close())
-		}
-	}
-}
-
-func TestOpenAcceptsInterruptedWALWrite(t *testing.T) {
-	for name, change := range map[string]func(*storedFile){
-		"end not written": func(f *storedFile) { f.data = f.data[:len(f.data)-100] },
-		"first sector not written": func(f *storedFile) {
-			start := bytes.Index(f.data, []byte("entry 60;"))&^7 - 8
-			clear(f.data[start:min(start|511+1, len(f.data))])
-		},
-	} {
-		dir, _ := newStoredGroup(t, true).write(t, ".wal", change)
-		d, err := openQuietly(dir, true)
+	dir, r := t.TempDir(), rand.New(rand.NewPCG(1, 0))
+	_, trans := raft.NewInmemTransport("n1")
+	first, next := uint64(1), uint64(1)
+	for range 25 {
+		d, err := openQuietly(dir)
 		mustSucceed(t, err)
-		if last, err := d.LastIndex(); last != storedEntries-1 {
-			t.Errorf("%s: last index = %d, %v", name, last, err)
+		var batch []*raft.Log
+		for range 1 + r.IntN(600) {
+			batch = append(batch, &raft.Log{Index: next, Term: 1, Data: make([]byte, r.IntN(1<<r.IntN(15)))})
+			next++
+		}
+		mustSucceed(t, d.StoreLogs(batch))
+		switch at, action := first+r.Uint64N(next-first), r.IntN(4); action {
+		case 0:
+			mustSucceed(t, d.DeleteRange(at, next-1))
+			next = at
+		case 1:
+			at = next - 1
+			fallthrough
+		case 2:
+			sink, err := d.snapshots.Create(raft.SnapshotVersionMax, at, 1, singleVoterConfig("n1", "n1"), 1, trans)
+			mustSucceed(t, err)
+			mustSucceed(t, sink.Close(), d.DeleteRange(first, at))
+			first = at + 1
 		}
 		mustSucceed(t, d.close())
 	}
 }
 
 func TestOpenReportsMissingSnapshot(t *testing.T) {
-	dir, _ := newStoredGroup(t, false).write(t, "", nil)
+	dir, _ := newStoredGroup(t).write(t, "", nil)
 	mustSucceed(t, os.RemoveAll(filepath.Join(dir, "snapshots")))
 	for _, reload := range []bool{false, true} {
 		_, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, StateMachine: cache.New(), RestoreInBackground: reload})
@@ -335,7 +294,7 @@ func TestOpenReportsMissingSnapshot(t *testing.T) {
 
 // A reload does not read the entries and the snapshot in advance.
 func TestReloadReportsDamagedFile(t *testing.T) {
-	stored := newStoredGroup(t, false)
+	stored := newStoredGroup(t)
 	for file, text := range map[string]string{"log.db": "entry 42;", "state.bin": "state"} {
 		dir, path := stored.write(t, file, flipIn(text))
 		g, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, StateMachine: cache.New(), RestoreInBackground: true})
@@ -370,7 +329,7 @@ func TestChecksumsAreCompatibleWithPlainStore(t *testing.T) {
 	mustSucceed(t, err)
 	mustSucceed(t, plain.StoreLog(&raft.Log{Index: 1, Term: 1, Data: []byte("old")}), plain.SetUint64(keyTerm, 1), plain.Close())
 
-	d, err := openQuietly(dir, false)
+	d, err := openQuietly(dir)
 	mustSucceed(t, err)
 	mustSucceed(t, d.StoreLog(&raft.Log{Index: 2, Term: 7, Data: []byte("new")}), d.logs.(*checkedStore).SetUint64(keyTerm, 7), d.close())
 

@@ -52,7 +52,6 @@ type Options struct {
 	Incarnation  uint64        // unique for each start of this ID, unless Seq continues from an earlier Group
 	Seq          uint64        // Sequence of the previous Group of this incarnation; 0 for the first
 	Dir          string        // directory for the log and snapshots; empty keeps them in memory, for tests
-	WAL          bool          // store the log in raft-wal instead of bolt
 	Timeout      time.Duration // heartbeat, election and leader lease timeout; default 1 s, at most 100 ms in a single-node cluster
 	StateMachine StateMachine
 

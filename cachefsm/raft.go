@@ -10,14 +10,9 @@ import (
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	wal "github.com/hashicorp/raft-wal"
-	walfs "github.com/hashicorp/raft-wal/fs"
-	"github.com/hashicorp/raft-wal/metadb"
-	"github.com/hashicorp/raft-wal/segment"
 	"go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/cachefsm/internal/filecheck"
 	"github.com/cohortd/cohort/internal/atomicfile"
 	"github.com/cohortd/cohort/internal/damage"
 )
@@ -264,16 +259,13 @@ func (g *Group) Members() (voters, nonvoters []string) {
 	return voters, nonvoters
 }
 
-// open opens or creates the stores in dir. The term and vote are always kept in bolt. It returns a *damage.Error, and
-// removes nothing, if a file is damaged. With lazy, the snapshot and the entries are verified only when they are read.
-func (d *raftStorage) open(dir string, useWAL, lazy bool, logger *raftLogger) error {
+// open opens or creates the stores in dir. It returns a *damage.Error, and removes nothing, if a file is damaged.
+// With lazy, the snapshot and the entries are verified only when they are read.
+func (d *raftStorage) open(dir string, lazy bool, logger *raftLogger) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	boltLog, walDir, snapshotDir := filepath.Join(dir, "log.db"), filepath.Join(dir, "wal"), filepath.Join(dir, "snapshots")
-	if err := checkLogBackend(useWAL, boltLog, walDir); err != nil {
-		return err
-	}
+	snapshotDir := filepath.Join(dir, "snapshots")
 	snapshot, err := checkSnapshots(snapshotDir, !lazy)
 	if err != nil {
 		return err
@@ -281,12 +273,7 @@ func (d *raftStorage) open(dir string, useWAL, lazy bool, logger *raftLogger) er
 	if d.stable, err = d.openBolt(filepath.Join(dir, "term.db")); err != nil {
 		return err
 	}
-	var logs *checkedStore
-	if useWAL {
-		logs, err = d.openWAL(walDir, logger)
-	} else {
-		logs, err = d.openBolt(boltLog)
-	}
+	logs, err := d.openBolt(filepath.Join(dir, "log.db"))
 	if err == nil {
 		err = logs.checkEntries(snapshot, lazy)
 	}
@@ -362,18 +349,6 @@ func (d *raftStorage) repairAfterCrash() error {
 // The keys that hashicorp/raft uses in the stable store.
 var keyTerm, keyVote, keyVoteTerm = []byte("CurrentTerm"), []byte("LastVoteCand"), []byte("LastVoteTerm")
 
-// checkLogBackend returns an error if a log of the other backend exists, because its entries would be lost.
-func checkLogBackend(useWAL bool, boltLog, walDir string) error {
-	other, want := boltLog, "bolt"
-	if !useWAL {
-		other, want = walDir, "wal"
-	}
-	if _, err := os.Stat(other); err == nil {
-		return fmt.Errorf("%s contains this node's raft log: set raft-log = %s, or move the whole data directory away to rejoin as a new node", other, want)
-	}
-	return nil
-}
-
 // openBolt verifies and opens the bolt file at path, or creates it.
 func (d *raftStorage) openBolt(path string) (*checkedStore, error) {
 	err := checkBolt(path)
@@ -411,22 +386,4 @@ func evictFromPageCache(path string) {
 		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // only a hint
 		_ = f.Close()
 	}
-}
-
-// openWAL verifies and opens the raft-wal directory dir, or creates it.
-func (d *raftStorage) openWAL(dir string, logger *raftLogger) (*checkedStore, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
-	}
-	if err := filecheck.WAL(dir); err != nil {
-		return nil, err
-	}
-	meta := &metadb.BoltMetaDB{} // created here because raft-wal does not close its own meta store
-	w, err := wal.Open(dir, wal.WithLogger(logger), wal.WithMetaStore(meta), wal.WithSegmentFiler(segment.NewFiler(dir, atomicSegmentFS{walfs.New()})))
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open %s: %w", dir, err), meta.Close())
-	}
-	s := &checkedStore{store: w, path: dir, fail: d.fail}
-	d.files = append(d.files, s, meta)
-	return s, nil
 }

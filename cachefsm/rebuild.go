@@ -132,7 +132,7 @@ func (o *Options) checkDataDir() error {
 	if _, err := os.Stat(filepath.Join(o.Dir, restoredMarker)); err == nil {
 		return nil
 	}
-	if path := missingStore(o.Dir, o.WAL); path != "" {
+	if path := missingStore(o.Dir); path != "" {
 		return &RebuildError{o.DataDir, "it has been in a cluster, but " + path + " is missing"}
 	}
 	return nil
@@ -153,7 +153,7 @@ func (o *Options) clearRestoredMarker() error {
 // FindState returns the path of a raft store of one of the given groups in a data directory, or "" if there is none.
 func FindState(dataDir string, groups ...string) string {
 	for _, group := range groups {
-		for _, name := range []string{"log.db", "wal", "term.db", "snapshots"} {
+		for _, name := range []string{"log.db", "term.db", "snapshots"} {
 			path := filepath.Join(dataDir, group, name)
 			if _, err := os.Stat(path); err == nil {
 				return path
@@ -165,18 +165,9 @@ func FindState(dataDir string, groups ...string) string {
 
 // missingStore returns the path of a raft store that is missing from dir, or "" if the log and the term store exist. It
 // tests files and not entries, because a node that is joining may not have received any entry of this group yet.
-func missingStore(dir string, useWAL bool) string {
-	boltLog, walDir := filepath.Join(dir, "log.db"), filepath.Join(dir, "wal")
-	if checkLogBackend(useWAL, boltLog, walDir) != nil {
-		return "" // opening the stores reports the wrong backend
-	}
-	files := []string{filepath.Join(dir, "term.db")}
-	if !useWAL {
-		files = append(files, boltLog)
-	} else if segments, err := fs.Glob(os.DirFS(walDir), "*.wal"); err == nil && len(segments) == 0 {
-		return filepath.Join(walDir, "*.wal")
-	}
-	for _, path := range files {
+func missingStore(dir string) string {
+	for _, name := range []string{"term.db", "log.db"} {
+		path := filepath.Join(dir, name)
 		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 			return path
 		}

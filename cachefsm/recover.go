@@ -28,19 +28,16 @@ type LogPosition struct {
 	Nonvoters []string `json:"non_voters"` // names of the nonvoters
 }
 
-// OpenOffline opens the stores in o.Dir and detects the log backend. It uses only the options Name, ID, Dir,
-// StateMachine and Log.
+// OpenOffline opens the stores in o.Dir. It uses only the options Name, ID, Dir, StateMachine and Log.
 func OpenOffline(o Options) (*OfflineGroup, error) {
 	o.setDefaults()
 	if _, err := os.Stat(filepath.Join(o.Dir, "term.db")); err != nil {
 		return nil, fmt.Errorf("no raft state in %s: %w", o.Dir, err)
 	}
-	_, err := os.Stat(filepath.Join(o.Dir, "wal"))
-	o.WAL = err == nil
-	if path := missingStore(o.Dir, o.WAL); path != "" { // opening would create it, and the node could then start
+	if path := missingStore(o.Dir); path != "" { // opening would create it, and the node could then start
 		return nil, fmt.Errorf("%s is missing; use another node's data directory, or restore a backup", path)
 	}
-	d, err := openStorage(o.Dir, o.WAL, newRaftLogger(o.Log))
+	d, err := openStorage(o.Dir, newRaftLogger(o.Log))
 	if err != nil {
 		return nil, fmt.Errorf("open raft state of group %s: %w", o.Name, err)
 	}
@@ -177,8 +174,7 @@ func (r *recoveryFSM) Snapshot() (raft.FSMSnapshot, error) {
 }
 
 // Restore creates a single-node group in o.Dir, which must not exist, from the data and index produced by Backup.
-// cluster and first are as for Recover. It uses only the options Name, ID, Dir, StateMachine and Log. The group can
-// then be opened with either log backend.
+// cluster and first are as for Recover. It uses only the options Name, ID, Dir, StateMachine and Log.
 func Restore(o Options, backup io.Reader, index uint64, cluster string, first []byte) error {
 	o.setDefaults()
 	if err := restore(&o, backup, index, cluster, first); err != nil {

@@ -2,7 +2,6 @@ package cachefsm
 
 import (
 	"bytes"
-	"fmt"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -13,10 +12,10 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// onDisk gives each node a data directory with the chosen log backend.
-func onDisk(dir string, wal bool, snapshotEvery int) func(*Options) {
+// onDisk gives each node a data directory.
+func onDisk(dir string, snapshotEvery int) func(*Options) {
 	return func(o *Options) {
-		o.Dir, o.WAL, o.SnapshotEvery = filepath.Join(dir, o.ID), wal, snapshotEvery
+		o.Dir, o.SnapshotEvery = filepath.Join(dir, o.ID), snapshotEvery
 		o.NodeName = func(id string) string { return "node-" + id }
 	}
 }
@@ -36,20 +35,17 @@ func (r *testCluster) openOffline(id string) *OfflineGroup {
 // The last survivor of three nodes continues alone with every acknowledged write, and other nodes can be added again.
 func TestRecoverKeepsAcknowledgedWrites(t *testing.T) {
 	for name, tt := range map[string]struct {
-		wal           bool
 		snapshotEvery int
 		times         int // how often to run the recovery, as after an interruption
 	}{
-		"bolt":                    {false, 0, 1},
-		"bolt with snapshots":     {false, 20, 1},
-		"bolt, repeated":          {false, 20, 3},
-		"raft-wal":                {true, 0, 1},
-		"raft-wal with snapshots": {true, 20, 2},
+		"log only":       {0, 1},
+		"with snapshots": {20, 1},
+		"repeated":       {20, 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
-				r := startCluster(t, 3, onDisk(dir, tt.wal, tt.snapshotEvery))
+				r := startCluster(t, 3, onDisk(dir, tt.snapshotEvery))
 				if _, err := r.nodes["n1"].g.ProposeClusterID(t.Context(), "before"); err != nil {
 					t.Fatal(err)
 				}
@@ -133,7 +129,7 @@ func TestRecoverFailsWithoutState(t *testing.T) {
 func TestBackupAndRestore(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := startCluster(t, 3, onDisk(dir, false, 0))
+		r := startCluster(t, 3, onDisk(dir, 0))
 		f := r.follower()
 		r.w.setSlowNode(f.id, 500*time.Millisecond)
 		leader := r.waitLeader()
@@ -146,30 +142,28 @@ func TestBackupAndRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.stop()
-		for round := range 2 {
-			o := Options{Name: "cache", ID: fmt.Sprintf("n%d", 7+round), StateMachine: cache.New()}
-			r.configure(&o)
-			if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err != nil {
-				t.Fatal(err)
-			}
-			if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err == nil {
-				t.Error("a backup was restored over another")
-			}
-			r.configure = onDisk(dir, round == 1, 20) // both log backends can start from the restored snapshot
-			r.start(o.ID)
-			leader := r.waitLeader()
-			for range 50 {
-				r.do(leader.id, inc("k"))
-			}
-			r.kill(o.ID)
-			r.start(o.ID)
-			r.waitLeader()
-			if got := r.read(o.ID, cache.Get("c", "k"), true).Num; got != 100 || r.nodes[o.ID].g.ClusterID() != "after" {
-				t.Errorf("counter = %d in cluster %q, want 100 in another", got, r.nodes[o.ID].g.ClusterID())
-			}
-			r.kill(o.ID)
+		o := Options{Name: "cache", ID: "n7", StateMachine: cache.New()}
+		r.configure(&o)
+		if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err != nil {
+			t.Fatal(err)
 		}
-		o := Options{Name: "cache", ID: "n9", StateMachine: cache.New()}
+		if err := Restore(o, bytes.NewReader(b.Bytes()), index, "after", nil); err == nil {
+			t.Error("a backup was restored over another")
+		}
+		r.configure = onDisk(dir, 20)
+		r.start(o.ID)
+		leader = r.waitLeader()
+		for range 50 {
+			r.do(leader.id, inc("k"))
+		}
+		r.kill(o.ID)
+		r.start(o.ID)
+		r.waitLeader()
+		if got := r.read(o.ID, cache.Get("c", "k"), true).Num; got != 100 || r.nodes[o.ID].g.ClusterID() != "after" {
+			t.Errorf("counter = %d in cluster %q, want 100 in another", got, r.nodes[o.ID].g.ClusterID())
+		}
+		r.kill(o.ID)
+		o = Options{Name: "cache", ID: "n9", StateMachine: cache.New()}
 		r.configure(&o)
 		if err := Restore(o, bytes.NewReader(b.Bytes()[:b.Len()/2]), index, "after", nil); err == nil {
 			t.Error("half a backup was restored")

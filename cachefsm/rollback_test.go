@@ -128,12 +128,12 @@ func (a ackRouter) Call(ctx context.Context, to string, kind uint8, payload []by
 
 // startAckCluster starts three groups that detect rollbacks. It returns their parent directory and a function that sets
 // the delay of ack exchanges.
-func startAckCluster(t *testing.T, useWAL bool) (r *testCluster, dir string, setDelay func(time.Duration)) {
+func startAckCluster(t *testing.T) (r *testCluster, dir string, setDelay func(time.Duration)) {
 	dir, delay := t.TempDir(), new(time.Duration)
 	r = newTestCluster(t, nil)
 	r.configure = func(o *Options) {
 		o.DataDir, o.Dir = filepath.Join(dir, o.ID), filepath.Join(dir, o.ID, "cache")
-		o.WAL, o.Timeout, o.SnapshotEvery, o.Kinds.Acks = useWAL, 100*time.Millisecond, 8, acksKind
+		o.Timeout, o.SnapshotEvery, o.Kinds.Acks = 100*time.Millisecond, 8, acksKind
 		o.RPC = ackRouter{o.RPC.(*testHost), o.ID, delay, r.w}
 	}
 	ids := []string{"n1", "n2", "n3"}
@@ -150,7 +150,7 @@ func startAckCluster(t *testing.T, useWAL bool) (r *testCluster, dir string, set
 // n1 is the only witness of n3's rollback, and its reply takes several election timeouts.
 func TestRolledBackVoterDoesNotVoteWhileWitnessIsSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, dir, setDelay := startAckCluster(t, false)
+		r, dir, setDelay := startAckCluster(t)
 		r.waitSameIndex()
 		r.kill("n2")
 		synctest.Wait()
@@ -185,7 +185,7 @@ func TestRolledBackVoterDoesNotVoteWhileWitnessIsSlow(t *testing.T) {
 
 func TestRebuildReportClearsWhenNodeReturnsWithIntactData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, dir, _ := startAckCluster(t, false)
+		r, dir, _ := startAckCluster(t)
 		r.waitSameIndex()
 		n3 := r.nodes["n3"]
 		delete(r.nodes, "n3")
@@ -208,39 +208,35 @@ func TestRebuildReportClearsWhenNodeReturnsWithIntactData(t *testing.T) {
 }
 
 func TestSnapshotInstallIsNotRollback(t *testing.T) {
-	for _, useWAL := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			r, _, _ := startAckCluster(t, useWAL)
-			id, leader := r.follower().id, r.waitLeader()
-			r.kill(id)
-			for range 20 {
-				r.do(leader.id, inc("k"))
+	synctest.Test(t, func(t *testing.T) {
+		r, _, _ := startAckCluster(t)
+		id, leader := r.follower().id, r.waitLeader()
+		r.kill(id)
+		for range 20 {
+			r.do(leader.id, inc("k"))
+		}
+		r.waitSameIndex()
+		for _, other := range slices.Sorted(maps.Keys(r.nodes)) {
+			if err := r.nodes[other].g.raft.Snapshot().Error(); err != nil {
+				t.Fatal(err)
 			}
+		}
+		r.waitLeader()
+		for range 2 { // the second start has only the snapshot and the entries after it
+			g := r.start(id).g
 			r.waitSameIndex()
-			for _, other := range slices.Sorted(maps.Keys(r.nodes)) {
-				if err := r.nodes[other].g.raft.Snapshot().Error(); err != nil {
-					t.Fatal(err)
-				}
-				r.kill(other) // raft-wal serves compacted entries of its last segment until it is reopened
-				r.start(other)
+			time.Sleep(2 * ackExchangeInterval)
+			if g.disk.latestSnapshot.Load() == nil {
+				t.Fatal("no snapshot was installed")
 			}
-			r.waitLeader()
-			for range 2 { // the second start has only the snapshot and the entries after it
-				g := r.start(id).g
-				r.waitSameIndex()
-				time.Sleep(2 * ackExchangeInterval)
-				if g.disk.latestSnapshot.Load() == nil {
-					t.Fatal("no snapshot was installed")
-				}
-				r.kill(id) // fails if Run returns an error
-			}
-		})
-	}
+			r.kill(id) // fails if Run returns an error
+		}
+	})
 }
 
 func TestUnresponsivePeersDelayStartByOneTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, _, setDelay := startAckCluster(t, false)
+		r, _, setDelay := startAckCluster(t)
 		r.kill("n3")
 		setDelay(time.Hour)
 		g := r.start("n3").g
@@ -253,7 +249,7 @@ func TestUnresponsivePeersDelayStartByOneTimeout(t *testing.T) {
 
 func TestIdleGroupDoesNotRewriteAcks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, dir, _ := startAckCluster(t, false)
+		_, dir, _ := startAckCluster(t)
 		time.Sleep(ackSaveInterval + time.Second)
 		path := filepath.Join(dir, "n1", "cache", ackFile)
 		if err := os.Remove(path); err != nil {

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	wal "github.com/hashicorp/raft-wal"
 
 	"github.com/cohortd/cohort/internal/damage"
 )
@@ -51,8 +50,8 @@ type raftStorage struct {
 }
 
 // openStorage opens the raft stores in dir, or in memory if dir is empty.
-func openStorage(dir string, useWAL bool, logger *raftLogger) (*raftStorage, error) {
-	return openStorageFor(&Options{Dir: dir, WAL: useWAL}, logger)
+func openStorage(dir string, logger *raftLogger) (*raftStorage, error) {
+	return openStorageFor(&Options{Dir: dir}, logger)
 }
 
 // openStorageFor is like openStorage. With o.RestoreInBackground a lease is waiting to be renewed, so it does not read
@@ -64,7 +63,7 @@ func openStorageFor(o *Options, logger *raftLogger) (*raftStorage, error) {
 		d.logs, d.stable, d.snapshots = memory, memory, newMemorySnapshotStore()
 		return d, nil
 	}
-	if err := d.open(o.Dir, o.WAL, o.RestoreInBackground, logger); err != nil {
+	if err := d.open(o.Dir, o.RestoreInBackground, logger); err != nil {
 		return nil, errors.Join(err, d.close())
 	}
 	return d, nil
@@ -91,11 +90,7 @@ func (d *raftStorage) fail(action string, err error) error {
 			d.log.Error("raft storage is damaged; leaving the group", "op", action, "err", err)
 			return
 		}
-		remedy := "free disk space or repair the disk, then restart the node"
-		if errors.Is(err, wal.ErrSealed) {
-			remedy = "a crash during a write left the raft log sealed; restart with an empty data directory to rejoin as a new node"
-		}
-		d.log.Error("raft storage failed; leaving the group: "+remedy, "op", action, "err", err)
+		d.log.Error("raft storage failed; leaving the group: free disk space or repair the disk, then restart the node", "op", action, "err", err)
 	})
 	return err
 }

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -164,62 +163,51 @@ func TestBootstrapFailsOnFullDisk(t *testing.T) {
 
 // A group with on-disk stores recovers its state, including client sessions, after a restart.
 func TestGroupRecoversStateAfterRestart(t *testing.T) {
-	for _, wal := range []bool{false, true} {
-		t.Run(fmt.Sprintf("wal=%v", wal), func(t *testing.T) {
-			dir := filepath.Join(t.TempDir(), "cache")
-			open := func(boot uint64) (*Group, func()) {
-				g, err := Open(Options{Name: "cache", ID: "n1", Incarnation: boot, Dir: dir, WAL: wal, Timeout: 100 * time.Millisecond, StateMachine: cache.New(), SnapshotEvery: 50})
-				if err != nil {
-					t.Fatal(err)
-				}
-				ctx, cancel := context.WithCancel(context.Background())
-				var running sync.WaitGroup
-				running.Go(func() {
-					if err := g.Run(ctx, func() {}); err != nil {
-						t.Errorf("Run = %v", err)
-					}
-				})
-				return g, func() { cancel(); running.Wait() }
-			}
-			must := func(r op.Result, err error) op.Result {
-				t.Helper()
-				if err != nil {
-					t.Fatal(err)
-				}
-				return r
-			}
-			for boot := range uint64(3) {
-				g, stop := open(boot + 1)
-				if g.HasState() != (boot > 0) {
-					t.Errorf("boot %d: HasState = %v", boot, g.HasState())
-				}
-				if err := g.Bootstrap([]string{"n1"}); err != nil {
-					t.Fatal(err)
-				}
-				must(g.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10})))
-				for i := range 60 {
-					if r := must(g.Do(t.Context(), inc("k"))); r.Num != int64(boot)*60+int64(i)+1 {
-						t.Fatalf("boot %d: increment %d = %+v", boot, i, r)
-					}
-				}
-				if boot == 0 {
-					if err := g.raft.Snapshot().Error(); err != nil {
-						t.Fatal(err)
-					}
-				}
-				if r := must(g.Read(t.Context(), cache.Get("c", "k"), true)); r.Num != int64(boot+1)*60 {
-					t.Errorf("boot %d: Get = %+v", boot, r)
-				}
-				stop()
-			}
-			other, err := Open(Options{Name: "cache", ID: "n1", Dir: dir, WAL: !wal, StateMachine: cache.New()})
-			if err == nil {
-				other.Close()
-			}
-			if err == nil || !strings.Contains(err.Error(), "raft-log") {
-				t.Errorf("Open with the other kind of log = %v, want an error that names raft-log", err)
+	dir := filepath.Join(t.TempDir(), "cache")
+	open := func(boot uint64) (*Group, func()) {
+		g, err := Open(Options{Name: "cache", ID: "n1", Incarnation: boot, Dir: dir, Timeout: 100 * time.Millisecond, StateMachine: cache.New(), SnapshotEvery: 50})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(context.Background())
+		var running sync.WaitGroup
+		running.Go(func() {
+			if err := g.Run(ctx, func() {}); err != nil {
+				t.Errorf("Run = %v", err)
 			}
 		})
+		return g, func() { cancel(); running.Wait() }
+	}
+	must := func(r op.Result, err error) op.Result {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r
+	}
+	for boot := range uint64(3) {
+		g, stop := open(boot + 1)
+		if g.HasState() != (boot > 0) {
+			t.Errorf("boot %d: HasState = %v", boot, g.HasState())
+		}
+		if err := g.Bootstrap([]string{"n1"}); err != nil {
+			t.Fatal(err)
+		}
+		must(g.Do(t.Context(), cache.Define(cache.Spec{Name: "c", Items: 10})))
+		for i := range 60 {
+			if r := must(g.Do(t.Context(), inc("k"))); r.Num != int64(boot)*60+int64(i)+1 {
+				t.Fatalf("boot %d: increment %d = %+v", boot, i, r)
+			}
+		}
+		if boot == 0 {
+			if err := g.raft.Snapshot().Error(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if r := must(g.Read(t.Context(), cache.Get("c", "k"), true)); r.Num != int64(boot+1)*60 {
+			t.Errorf("boot %d: Get = %+v", boot, r)
+		}
+		stop()
 	}
 }
 
@@ -245,7 +233,7 @@ func TestStorageFailureIsPermanent(t *testing.T) {
 		"cut":  func(d *raftStorage) error { return d.DeleteRange(1, 1) },
 		"vote": func(d *raftStorage) error { return d.Set([]byte("vote"), []byte("n1")) },
 	} {
-		d, err := openStorage("", false, nil)
+		d, err := openStorage("", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -311,7 +299,7 @@ func TestPartialSnapshotKeepsPreviousSnapshot(t *testing.T) {
 	}
 }
 
-// forEachStore runs test in a synctest bubble for each named log store: memory, bolt or wal. The function keep
+// forEachStore runs test in a synctest bubble for each named log store: memory or bolt. The function keep
 // configures a node to use that store.
 func forEachStore(t *testing.T, names []string, test func(t *testing.T, keep func(*Options))) {
 	for _, name := range names {
@@ -319,7 +307,7 @@ func forEachStore(t *testing.T, names []string, test func(t *testing.T, keep fun
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
 				test(t, func(o *Options) {
-					if o.WAL = name == "wal"; name != "memory" {
+					if name != "memory" {
 						o.Dir = filepath.Join(dir, o.ID)
 					}
 				})
@@ -330,7 +318,7 @@ func forEachStore(t *testing.T, names []string, test func(t *testing.T, keep fun
 
 // If a node crashes during bootstrap, between storing the term and the first entry, the next start can bootstrap again.
 func TestBootstrapSucceedsAfterInterruptedAttempt(t *testing.T) {
-	forEachStore(t, []string{"bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
+	forEachStore(t, []string{"bolt"}, func(t *testing.T, keep func(*Options)) {
 		disks := map[string]*fullDisk{}
 		full := withFullDisks(disks)
 		r := newTestCluster(t, func(o *Options) { keep(o); full(o) })
@@ -366,7 +354,7 @@ func TestOpenStorageRemovesPartialFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	d, err := openStorage(dir, false, newRaftLogger(slog.New(slog.DiscardHandler)))
+	d, err := openStorage(dir, newRaftLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -379,37 +367,35 @@ func TestOpenStorageRemovesPartialFiles(t *testing.T) {
 // A node that crashes while installing a snapshot may still have its old log, with uncommitted entries of a deposed
 // leader.
 func TestOpenStorageDiscardsLogOlderThanSnapshot(t *testing.T) {
-	for _, useWAL := range []bool{false, true} {
-		dir, quiet := t.TempDir(), newRaftLogger(slog.New(slog.DiscardHandler))
-		d, err := openStorage(dir, useWAL, quiet)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := d.StoreLogs([]*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}}); err != nil {
-			t.Fatal(err)
-		}
-		for _, index := range []uint64{2, 9} {
-			_, trans := raft.NewInmemTransport("n1")
-			sink, err := d.snapshots.Create(raft.SnapshotVersionMax, index, 1, singleVoterConfig("n1", "n1"), 1, trans)
-			if err := errors.Join(err, sink.Close(), d.close()); err != nil {
-				t.Fatal(err)
-			}
-			if d, err = openStorage(dir, useWAL, quiet); err != nil {
-				t.Fatal(err)
-			}
-			if last, err := d.LastIndex(); err != nil || (last == 0) != (index == 9) {
-				t.Errorf("wal %t: last index = %d with a snapshot at %d, %v", useWAL, last, index, err)
-			}
-		}
-		d.close()
+	dir, quiet := t.TempDir(), newRaftLogger(slog.New(slog.DiscardHandler))
+	d, err := openStorage(dir, quiet)
+	if err != nil {
+		t.Fatal(err)
 	}
+	if err := d.StoreLogs([]*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	for _, index := range []uint64{2, 9} {
+		_, trans := raft.NewInmemTransport("n1")
+		sink, err := d.snapshots.Create(raft.SnapshotVersionMax, index, 1, singleVoterConfig("n1", "n1"), 1, trans)
+		if err := errors.Join(err, sink.Close(), d.close()); err != nil {
+			t.Fatal(err)
+		}
+		if d, err = openStorage(dir, quiet); err != nil {
+			t.Fatal(err)
+		}
+		if last, err := d.LastIndex(); err != nil || (last == 0) != (index == 9) {
+			t.Errorf("last index = %d with a snapshot at %d, %v", last, index, err)
+		}
+	}
+	d.close()
 }
 
 // Earlier versions left old entries before a snapshot and appended after it. The later entries were acknowledged and
 // must be kept.
 func TestOpenStorageKeepsEntriesAfterLogGap(t *testing.T) {
 	dir, quiet := t.TempDir(), newRaftLogger(slog.New(slog.DiscardHandler))
-	d, err := openStorage(dir, false, quiet)
+	d, err := openStorage(dir, quiet)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -422,7 +408,7 @@ func TestOpenStorageKeepsEntriesAfterLogGap(t *testing.T) {
 	if err := errors.Join(sink.Close(), d.StoreLogs(entries), d.close()); err != nil {
 		t.Fatal(err)
 	}
-	if d, err = openStorage(dir, false, quiet); err != nil {
+	if d, err = openStorage(dir, quiet); err != nil {
 		t.Fatal(err)
 	}
 	defer d.close()
@@ -435,7 +421,7 @@ func TestOpenStorageKeepsEntriesAfterLogGap(t *testing.T) {
 
 // A deposed leader has uncommitted entries. After they are truncated, it must be able to restart repeatedly.
 func TestDeposedLeaderRestartsAfterLogTruncation(t *testing.T) {
-	forEachStore(t, []string{"bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
+	forEachStore(t, []string{"bolt"}, func(t *testing.T, keep func(*Options)) {
 		r := startCluster(t, 3, keep)
 		old, other := r.waitLeader(), r.follower()
 		r.w.isolate(old.id)
@@ -476,7 +462,7 @@ func TestCatchUpProgressRequiresShrinkingLag(t *testing.T) {
 // A snapshot that does not fit on the disk must free its space at once, or the log could not be written either.
 func TestCanceledSnapshotFreesSpaceOnFullDisk(t *testing.T) {
 	dir := t.TempDir()
-	d, err := openStorage(dir, false, newRaftLogger(slog.New(slog.DiscardHandler)))
+	d, err := openStorage(dir, newRaftLogger(slog.New(slog.DiscardHandler)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -528,8 +514,6 @@ func redirectToDevFull(t *testing.T, path string) {
 // A deposed leader may be elected again. A snapshot must have cleared its uncommitted entries by then, or it would
 // replicate them.
 func TestSnapshotInstallDiscardsUncommittedEntries(t *testing.T) {
-	// raft-wal is skipped: it can still read truncated entries, so this few entries would not cause a snapshot
-	// transfer.
 	forEachStore(t, []string{"memory", "bolt"}, func(t *testing.T, keep func(*Options)) {
 		r := startCluster(t, 3, func(o *Options) { o.SnapshotEvery = 40; keep(o) })
 		old, other := r.waitLeader(), r.follower()
@@ -559,7 +543,7 @@ func TestSnapshotInstallDiscardsUncommittedEntries(t *testing.T) {
 // An abandoned connection may deliver its snapshot long after a newer connection did, and the entries acknowledged
 // since must survive. A delayed snapshot of the same term is discarded; one of the next term is read.
 func TestDelayedSnapshotKeepsAcknowledgedEntries(t *testing.T) {
-	forEachStore(t, []string{"memory", "bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
+	forEachStore(t, []string{"memory", "bolt"}, func(t *testing.T, keep func(*Options)) {
 		r := startCluster(t, 3, keep)
 		for later := range uint64(2) {
 			leader, f := r.waitLeader(), r.follower()
@@ -579,7 +563,7 @@ func TestDelayedSnapshotKeepsAcknowledgedEntries(t *testing.T) {
 
 // A duplicate or older snapshot is also harmless to a follower whose log starts after an installed snapshot.
 func TestDuplicateSnapshotIsHarmless(t *testing.T) {
-	forEachStore(t, []string{"memory", "bolt", "wal"}, func(t *testing.T, keep func(*Options)) {
+	forEachStore(t, []string{"memory", "bolt"}, func(t *testing.T, keep func(*Options)) {
 		r := startCluster(t, 3, func(o *Options) {
 			if o.ID == "n1" { // the other nodes take no snapshots, which could be newer than those they receive
 				o.SnapshotEvery = 40

@@ -277,7 +277,7 @@ func TestDelayedVotesDoNotElectInNewerTerm(t *testing.T) {
 
 // A failed vote write must not leave the new term with the old vote, which would then count again.
 func TestFailedVoteWriteKeepsOldVoteTerm(t *testing.T) {
-	d, err := openStorage("", false, nil)
+	d, err := openStorage("", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -35,7 +35,7 @@ func TestSmallAppendWritesFourPages(t *testing.T) {
 		t.Skip("btrfs writes its own trees at every sync")
 	}
 	for _, state := range []string{"new file", "cold page cache"} {
-		d, err := openStorage(dir, false, newRaftLogger(slog.New(slog.DiscardHandler)))
+		d, err := openStorage(dir, newRaftLogger(slog.New(slog.DiscardHandler)))
 		if err != nil {
 			t.Fatal(err)
 		}

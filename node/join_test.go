@@ -200,10 +200,10 @@ func TestDamagedLogErrorNamesGroupOnce(t *testing.T) {
 		w.expect = 1
 		b := w.startReady(1, withDisk)[0]
 		b.stop()
-		if err := os.Truncate(b.logPath("cache"), 100); err != nil {
+		if err := os.Truncate(filepath.Join(b.cfg.Data, "cache", "log.db"), 100); err != nil {
 			w.t.Fatal(err)
 		}
-		if err := b.tryStart(); err == nil || !strings.HasPrefix(err.Error(), "open group cache: "+b.logPath("cache")) {
+		if err := b.tryStart(); err == nil || !strings.HasPrefix(err.Error(), "open group cache: "+filepath.Join(b.cfg.Data, "cache", "log.db")) {
 			w.t.Errorf("start = %v, want the group and then the file", err)
 		}
 	})

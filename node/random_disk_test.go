@@ -49,7 +49,7 @@ func (s *faultSchedule) loseDisk(b *simMachine) {
 	<-b.done
 	if s.rng.IntN(2) == 0 {
 		s.logf("%s loses a log", b.name)
-		if err := os.RemoveAll(b.logPath(s.randomGroup())); err != nil {
+		if err := os.RemoveAll(filepath.Join(b.cfg.Data, s.randomGroup(), "log.db")); err != nil {
 			s.t.Fatal(err)
 		}
 		if b.tryStart() == nil {
@@ -64,11 +64,7 @@ func (s *faultSchedule) loseDisk(b *simMachine) {
 func (s *faultSchedule) corruptDisk(b *simMachine) {
 	b.kill()
 	<-b.done
-	var files []string
-	for _, pattern := range []string{"*.db", "wal/*"} {
-		found, _ := filepath.Glob(filepath.Join(b.cfg.Data, s.randomGroup(), pattern)) // the pattern is valid
-		files = append(files, found...)
-	}
+	files, _ := filepath.Glob(filepath.Join(b.cfg.Data, s.randomGroup(), "*.db")) // the pattern is valid
 	path := files[s.rng.IntN(len(files))]
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -50,9 +50,7 @@ func (s *faultSchedule) run() {
 	}
 	s.net.Seed(s.rng.Uint64())
 	s.expect, s.legion.Quorum = n, 1+s.rng.IntN(2)
-	useWAL := s.seed%2 == 0
 	s.all = s.startReady(n, withDisk, func(b *simMachine) {
-		b.cfg.Raft.WAL = useWAL
 		b.clock.SetRate(0.99 + 0.02*s.rng.Float64())
 	})
 	stop := s.flood(2*n, "n", s.all...)

@@ -20,17 +20,12 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-// forEachLogStore runs f on a ready cluster of three machines with disks, once for each log store.
-func forEachLogStore(t *testing.T, f func(w *simCluster, all []*simMachine, errs *errorLog)) {
-	t.Parallel()
-	for _, store := range []string{"bolt", "wal"} {
-		t.Run(store, func(t *testing.T) {
-			runSim(t, func(w *simCluster) {
-				errs := w.recordErrors()
-				f(w, w.startReady(3, withDisk, func(b *simMachine) { b.cfg.Raft.WAL = store == "wal" }), errs)
-			})
-		})
-	}
+// withDiskCluster runs f on a ready cluster of three machines with disks.
+func withDiskCluster(t *testing.T, f func(w *simCluster, all []*simMachine, errs *errorLog)) {
+	runSim(t, func(w *simCluster) {
+		errs := w.recordErrors()
+		f(w, w.startReady(3, withDisk), errs)
+	})
 }
 
 // errorLog collects the errors that the nodes log.
@@ -64,14 +59,6 @@ func (l *errorLog) want(t *testing.T, phrases ...string) {
 	}
 }
 
-// logPath returns the file or directory that holds the raft log of a group.
-func (b *simMachine) logPath(group string) string {
-	if b.cfg.Raft.WAL {
-		return filepath.Join(b.cfg.Data, group, "wal")
-	}
-	return filepath.Join(b.cfg.Data, group, "log.db")
-}
-
 // acknowledgeWrite commits a write through b, and waits until b has acknowledged it as committed.
 func (w *simCluster) acknowledgeWrite(b *simMachine) {
 	w.t.Helper()
@@ -98,13 +85,12 @@ func (b *simMachine) wantRefusal(cause string) {
 }
 
 func TestNodeWithoutRaftStoreRefusesToStart(t *testing.T) {
-	forEachLogStore(t, func(w *simCluster, all []*simMachine, _ *errorLog) {
+	withDiskCluster(t, func(w *simCluster, all []*simMachine, _ *errorLog) {
 		b := all[0]
 		b.stop()
 		for _, group := range []string{"control", "cache"} {
 			dir := filepath.Join(b.cfg.Data, group)
-			segments, _ := filepath.Glob(filepath.Join(dir, "wal", "*.wal"))
-			for _, path := range append(segments, b.logPath(group), filepath.Join(dir, "term.db"), dir) {
+			for _, path := range []string{filepath.Join(dir, "log.db"), filepath.Join(dir, "term.db"), dir} {
 				if err := os.Rename(path, path+".away"); err != nil {
 					w.t.Fatal(err)
 				}
@@ -126,7 +112,7 @@ func TestNodeWithoutRaftStoreRefusesToStart(t *testing.T) {
 // n1 and n3 commit writes while n2 is down, and n3 then loses them. n1 is the only witness. It cannot reach n2, so n2
 // stays behind, and n2 and n3 could elect a leader without the writes.
 func TestRolledBackVoterExitsBeforeItVotes(t *testing.T) {
-	forEachLogStore(t, func(w *simCluster, all []*simMachine, errs *errorLog) {
+	withDiskCluster(t, func(w *simCluster, all []*simMachine, errs *errorLog) {
 		n1, n2, n3 := all[0], all[1], all[2]
 		image := n3.imageDisk()
 		n2.stop()
@@ -166,7 +152,7 @@ func TestRolledBackVoterExitsBeforeItVotes(t *testing.T) {
 
 // The rollback cannot be detected while n1 is down. n1 crashes, so it knows only what it saved periodically.
 func TestRollbackIsReportedWhenWitnessReturns(t *testing.T) {
-	forEachLogStore(t, func(w *simCluster, all []*simMachine, errs *errorLog) {
+	withDiskCluster(t, func(w *simCluster, all []*simMachine, errs *errorLog) {
 		n1, n2, n3 := all[0], all[1], all[2]
 		n2.stop() // before the image, so that n2 is not a witness
 		image := n3.imageDisk()
@@ -234,7 +220,7 @@ func TestStaleStartCountMarksDataDir(t *testing.T) {
 
 // Ordinary events shorten or replace a log, or leave old records with the peers. None of them is a rollback.
 func TestOrdinaryRestartsAreNotRollbacks(t *testing.T) {
-	forEachLogStore(t, func(w *simCluster, all []*simMachine, _ *errorLog) {
+	withDiskCluster(t, func(w *simCluster, all []*simMachine, _ *errorLog) {
 		rejoin := func(b *simMachine) {
 			w.t.Helper()
 			b.start()

@@ -134,7 +134,7 @@ const controlSnapshotEvery = 512
 
 func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table cachefsm.StateMachine, stream byte, kinds cluster.GroupKinds) (*cachefsm.Group, error) {
 	o := cachefsm.Options{
-		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, WAL: n.cfg.Raft.WAL, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
+		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.FrameKinds(kinds),
 		Log:   n.log, NodeName: n.nodeName, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
 		ProbeIdle: true, Running: n.runningVoters,

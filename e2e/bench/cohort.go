@@ -78,18 +78,16 @@ func cohortGateway(n int, lines ...string) server {
 	}
 }
 
-// cohortStore is three nodes with a replicated cache on the given log store.
-func cohortStore(raftLog string) storeFunc {
-	return func(e *env) (store, error) {
-		c, err := startCohort(e, 3, benchCache, "raft-log = "+raftLog)
-		if err != nil {
-			return nil, err
-		}
-		if c.keys, err = cluster.DeriveKeys(benchSecret, "", "cohort"); err != nil {
-			return nil, err
-		}
-		return c, e.await(func(ctx context.Context) error { return c.write(ctx, 0) })
+// cohortStore is three nodes with a replicated cache.
+func cohortStore(e *env) (store, error) {
+	c, err := startCohort(e, 3, benchCache)
+	if err != nil {
+		return nil, err
 	}
+	if c.keys, err = cluster.DeriveKeys(benchSecret, "", "cohort"); err != nil {
+		return nil, err
+	}
+	return c, e.await(func(ctx context.Context) error { return c.write(ctx, 0) })
 }
 
 // idleCohort is three nodes with a legion and a limit.

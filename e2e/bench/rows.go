@@ -58,10 +58,10 @@ var mainRows = []row{
 		cohort: plain.on(cohortProxy),
 		others: []side{{"nginx", plain.on(nginxProxy)}, {"Caddy", plain.on(caddyProxy)}},
 	},
-	incrementsRow("main/increments", "Replicated increments", 64, "bolt", times(2.5, "etcd")),
+	incrementsRow("main/increments", "Replicated increments", 64, times(2.5, "etcd")),
 	{
 		id: "main/failover", title: "Leader killed, until the next write", unit: "s", lowerIsBetter: true, goal: absolute(1),
-		cohort:  failover(cohortStore("bolt")),
+		cohort:  failover(cohortStore),
 		others:  []side{{"etcd", failover(etcdStore())}},
 		restart: true, noWarmUp: true,
 	},
@@ -79,8 +79,7 @@ var mainRows = []row{
 
 // otherRows are only printed.
 var otherRows = []row{
-	incrementsRow("counter/wal", "Replicated increments on raft-wal", 64, "wal", times(1.5, "etcd")),
-	incrementsRow("counter/1024", "Replicated increments, 1024 connections", 1024, "bolt", benchreport.Goal{}),
+	incrementsRow("counter/1024", "Replicated increments, 1024 connections", 1024, benchreport.Goal{}),
 	{
 		id: "counter/batching", title: "Batched operations / one per log entry, 1024 callers", goal: absolute(10),
 		cohort:     goBenchmark("./cachefsm", "^BenchmarkPackedOverSingle$", "3x", "packed/single"),
@@ -170,10 +169,10 @@ func overAdmissionRow(id, title string, limit int) row {
 	}
 }
 
-func incrementsRow(id, title string, connections int, raftLog string, goal benchreport.Goal) row {
+func incrementsRow(id, title string, connections int, goal benchreport.Goal) row {
 	return row{
 		id: id, title: title, unit: "/s", goal: goal,
-		cohort: writes(cohortStore(raftLog), connections),
+		cohort: writes(cohortStore, connections),
 		// With its default timeouts, etcd could hold elections under this load.
 		others: []side{{"etcd", writes(etcdStore("--heartbeat-interval", "500", "--election-timeout", "5000"), connections)}},
 	}

@@ -29,7 +29,6 @@ func (p *clusterParser) options() []option {
 		{name: "cluster-reap", help: "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately", group: groupCluster, defaultText: "24h", set: setPositiveDuration(&c.Raft.ReapAfter)},
 		{name: "control-timeout", help: "TIME: heartbeat, election and leader lease timeout of the Raft group that elects lords", group: groupCluster, defaultText: "500ms", set: setPositiveDuration(&c.Raft.ControlTimeout)},
 		{name: "cache-timeout", help: "TIME: heartbeat, election and leader lease timeout of the Raft group that replicates caches", group: groupCluster, defaultText: "1s", set: setPositiveDuration(&c.Raft.CacheTimeout)},
-		{name: "raft-log", help: "bolt|wal: storage backend of the Raft logs", group: groupCluster, defaultText: "bolt", set: setChoice(&c.Raft.WAL, "bolt", "wal")},
 	}
 }
 

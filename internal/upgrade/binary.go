@@ -136,7 +136,6 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 		{"data", process.Abs(r.Data), procsetup.State{}.Abs(current.Data)},
 		{"cluster", r.Cluster, current.Cluster},
 		{"cluster-advertise", r.Advertise, current.Advertise},
-		{"raft-log", cmp.Or(r.RaftLog, current.RaftLog), current.RaftLog}, // older versions do not report it
 	} {
 		if m.next != m.current {
 			errs = append(errs, fmt.Errorf("changing %s from %q to %q requires a restart", m.option, m.current, m.next))
@@ -154,7 +153,6 @@ type ConfigProbe struct {
 	Data      string `json:"data"`
 	Cluster   string `json:"cluster"`
 	Advertise string `json:"advertise"`
-	RaftLog   string `json:"raft_log"`
 
 	Addresses     []config.Address `json:"addresses"` // new ones are test-bound
 	Subscriptions string           `json:"subscriptions"`
@@ -168,16 +166,12 @@ type ConfigProbe struct {
 
 // NewConfigProbe extracts the ConfigProbe from cfg.
 func NewConfigProbe(cfg *config.Config) ConfigProbe {
-	log := "bolt"
-	if cfg.Raft.WAL {
-		log = "wal"
-	}
 	legions := map[string]netip.AddrPort{}
 	for _, l := range cfg.UWSGILegions {
 		legions[l.Legion], _ = uwsgilegion.ParseAddr(l.Addr) // the parser has validated it
 	}
 	return ConfigProbe{
-		Data: cfg.Data, Cluster: cfg.Cluster.Bind, Advertise: cfg.Cluster.Advertise, RaftLog: log, Addresses: cfg.Addresses(),
+		Data: cfg.Data, Cluster: cfg.Cluster.Bind, Advertise: cfg.Cluster.Advertise, Addresses: cfg.Addresses(),
 		Subscriptions: cfg.Gateway.Subscriptions.Addr, SocketMode: cfg.Gateway.SocketMode, SocketOwner: cfg.Gateway.SocketOwner,
 		LegionAddresses: legions,
 	}

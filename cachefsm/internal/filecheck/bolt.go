@@ -1,8 +1,7 @@
-// Package filecheck verifies the structure of bbolt and raft-wal files before those libraries open them. It only reads.
+// Package filecheck verifies the structure of a bbolt file before bbolt opens it. It only reads.
 //
 // bbolt maps a file into memory and trusts its contents. A damaged file causes SIGBUS, an endless recursion, or a panic
-// on a goroutine that the caller cannot recover. raft-wal treats any damage as the end of the log, and deletes the
-// segments that its metadata does not list.
+// on a goroutine that the caller cannot recover.
 package filecheck
 
 import (
