@@ -24,7 +24,7 @@ import (
 const (
 	snapshotStateFile    = "state.bin"
 	snapshotMetaFile     = "meta.json"
-	snapshotChecksumFile = "members.crc" // missing in snapshots of earlier versions
+	snapshotChecksumFile = "members.crc"
 )
 
 // checkedSnapshots wraps raft's file snapshot store to add a checksum of the membership, and to report damage.
@@ -134,11 +134,12 @@ func checkSnapshot(dir string, readState bool) error {
 	if meta.Version != raft.SnapshotVersionMax {
 		return damage.Errorf(metaPath, "unknown version %d", meta.Version)
 	}
-	sum, err := os.ReadFile(filepath.Join(dir, snapshotChecksumFile))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	sumPath := filepath.Join(dir, snapshotChecksumFile)
+	sum, err := os.ReadFile(sumPath)
+	if err != nil {
+		return asDamage(sumPath, err)
 	}
-	if err == nil && !bytes.Equal(sum, membersChecksum(meta.Configuration, meta.ConfigurationIndex)) {
+	if !bytes.Equal(sum, membersChecksum(meta.Configuration, meta.ConfigurationIndex)) {
 		return damage.Errorf(metaPath, "it does not match the checksum in %s", snapshotChecksumFile)
 	}
 	state, err := os.Open(statePath)

@@ -41,7 +41,6 @@ func entryChecksum(l *raft.Log) []byte {
 // checkedStore wraps a store to add checksums, and to report damage as a *damage.Error instead of a crash.
 //
 // The checksum of an entry is in its Extensions field, only on disk. The checksum of a number follows its eight bytes.
-// Earlier versions ignore both, and what they wrote has no checksum.
 type checkedStore struct {
 	store   *raftboltdb.BoltStore
 	path    string
@@ -93,10 +92,8 @@ func (s *checkedStore) GetLog(index uint64, l *raft.Log) error {
 			return err
 		case err != nil:
 			return damage.Errorf(s.path, "read entry %d: %w", index, err)
-		case l.Index != index || l.Type > raft.LogConfiguration || len(l.Extensions) > 0 && !bytes.Equal(l.Extensions, entryChecksum(l)):
+		case l.Index != index || !bytes.Equal(l.Extensions, entryChecksum(l)):
 			return damage.Errorf(s.path, "entry %d does not match its checksum", index)
-		case len(l.Extensions) == 0 && l.Type == raft.LogConfiguration:
-			raft.DecodeConfiguration(l.Data) // panics here instead of in raft
 		}
 		l.Extensions = nil
 		return nil
@@ -151,8 +148,8 @@ func (s *checkedStore) Close() error {
 	return s.guard(s.store.Close)
 }
 
-// checkEntries reads the log. Every entry after the snapshot at index snapshot must exist. Earlier versions may have
-// left a gap before that. With lazy, it checks only that the log continues the snapshot.
+// checkEntries verifies that the log continues the snapshot at index snapshot. Unless lazy is set, it also reads every
+// entry.
 func (s *checkedStore) checkEntries(snapshot uint64, lazy bool) error {
 	first, err := s.FirstIndex()
 	if err != nil {
@@ -162,23 +159,16 @@ func (s *checkedStore) checkEntries(snapshot uint64, lazy bool) error {
 	if err != nil {
 		return err
 	}
-	if lazy && first <= snapshot+1 {
-		return nil
+	if first > snapshot+1 {
+		return damage.Errorf(s.path, "entry %d is missing, and no snapshot contains it", first-1)
 	}
 	var l raft.Log
-	for i := last; i > 0 && (i >= first || i > snapshot); i-- {
-		switch err := s.GetLog(i, &l); {
-		case !errors.Is(err, raft.ErrLogNotFound):
-			if err != nil {
-				return err
-			}
-		case i > snapshot || i == last:
-			return damage.Errorf(s.path, "entry %d is missing, and no snapshot contains it", i)
-		default:
-			return nil
+	for i := max(first, 1); i <= last && !lazy && err == nil; i++ {
+		if err = s.GetLog(i, &l); errors.Is(err, raft.ErrLogNotFound) {
+			return damage.Errorf(s.path, "entry %d is missing", i)
 		}
 	}
-	return nil
+	return err
 }
 
 // checkBolt verifies the structure of a raft-boltdb file, and the term and vote in it.
@@ -192,9 +182,8 @@ func checkBolt(path string) error {
 			return nil
 		}
 		stable[string(key)] = true
-		isTerm := bytes.Equal(key, keyTerm) || bytes.Equal(key, keyVoteTerm)
-		hasChecksum := len(value) > 8 && bytes.HasPrefix(value[8:], []byte(checksumTag))
-		if hasChecksum && !bytes.Equal(value[8:], checksum(key, value[:8])) || isTerm && !hasChecksum && len(value) != 8 {
+		// Everything but the vote is a number, so a damaged key is detected too.
+		if !bytes.Equal(key, keyVote) && (len(value) < 8 || !bytes.Equal(value[8:], checksum(key, value[:8]))) {
 			return fmt.Errorf("the value of %q does not match its checksum", key)
 		}
 		return nil

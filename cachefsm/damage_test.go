@@ -175,6 +175,7 @@ func TestOpenReportsDamagedFile(t *testing.T) {
 		{"state.bin", "truncated", truncate(100)},
 		{"state.bin", "missing", remove},
 		{"state.bin", "bit", flipIn("state")},
+		{"members.crc", "missing", remove},
 		{"meta.json", "empty", truncate(0)},
 		{"meta.json", "missing", remove},
 		{"meta.json", "bit in the index", flipIn(`"Index":20`)},
@@ -321,19 +322,36 @@ func TestRunReportsLogTruncatedWhileOpen(t *testing.T) {
 	wantDamage(t, <-done, path)
 }
 
-// The checksums have a fixed format, and a version without them can share a file with this one.
-func TestChecksumsAreCompatibleWithPlainStore(t *testing.T) {
-	dir := t.TempDir()
-	path := filepath.Join(dir, "log.db")
-	plain, err := raftboltdb.NewBoltStore(path)
-	mustSucceed(t, err)
-	mustSucceed(t, plain.StoreLog(&raft.Log{Index: 1, Term: 1, Data: []byte("old")}), plain.SetUint64(keyTerm, 1), plain.Close())
+func TestOpenReportsMissingChecksumOrEntry(t *testing.T) {
+	stored := newStoredGroup(t)
+	for _, c := range []struct {
+		file, name string
+		change     func(*raftboltdb.BoltStore) error
+	}{
+		{"term.db", "term", func(s *raftboltdb.BoltStore) error { return s.SetUint64(keyTerm, 3) }},
+		{"term.db", "term of the vote", func(s *raftboltdb.BoltStore) error { return s.SetUint64(keyVoteTerm, 3) }},
+		{"log.db", "entry", func(s *raftboltdb.BoltStore) error { return s.StoreLog(&raft.Log{Index: 42, Term: 2}) }},
+		{"log.db", "gap before the snapshot", func(s *raftboltdb.BoltStore) error { return s.DeleteRange(15, 15) }},
+		{"log.db", "gap after the snapshot", func(s *raftboltdb.BoltStore) error { return s.DeleteRange(42, 42) }},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			dir, _ := stored.write(t, "", nil)
+			plain, err := raftboltdb.NewBoltStore(filepath.Join(dir, c.file))
+			mustSucceed(t, err)
+			mustSucceed(t, c.change(plain), plain.Close())
+			_, err = openQuietly(dir)
+			wantDamage(t, err, c.file)
+		})
+	}
+}
 
+func TestChecksumFormat(t *testing.T) {
+	dir := t.TempDir()
 	d, err := openQuietly(dir)
 	mustSucceed(t, err)
 	mustSucceed(t, d.StoreLog(&raft.Log{Index: 2, Term: 7, Data: []byte("new")}), d.logs.(*checkedStore).SetUint64(keyTerm, 7), d.close())
 
-	plain, err = raftboltdb.NewBoltStore(path)
+	plain, err := raftboltdb.NewBoltStore(filepath.Join(dir, "log.db"))
 	mustSucceed(t, err)
 	defer plain.Close()
 	var l raft.Log

@@ -19,7 +19,7 @@ const (
 	inboundTransferInterval = 10 * time.Second
 )
 
-// callbackRequest is a frame of kind FrameKinds.Term. Earlier versions reject it, which counts as no complaint.
+// callbackRequest is a frame of kind FrameKinds.Term.
 var callbackRequest = []byte{op.Version, 1}
 
 // The one-byte replies to callbackRequest.

@@ -17,7 +17,7 @@ import (
 // leader, a partition and an in-place upgrade do not have that effect, so the followers need not wait for the heartbeat
 // timeout. Only the time of the election changes: raft's rules for votes still decide it.
 
-// exitQuery is a frame of kind FrameKinds.Term that requests an exitReport. Earlier versions reject it.
+// exitQuery is a frame of kind FrameKinds.Term that requests an exitReport.
 var exitQuery = []byte{op.Version, 2}
 
 // exitReport is a voter's reply to exitQuery. On the wire a version byte precedes the fields.

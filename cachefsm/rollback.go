@@ -192,7 +192,7 @@ func (g *Group) saveAcks() {
 }
 
 // exchangeAcks exchanges tables with the live voters that do not have the current one. It returns when all have replied
-// or failed. A node of an earlier version fails at once, because it has no handler.
+// or failed.
 func (g *Group) exchangeAcks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ackExchangeTimeout)
 	defer cancel()

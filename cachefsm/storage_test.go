@@ -391,34 +391,6 @@ func TestOpenStorageDiscardsLogOlderThanSnapshot(t *testing.T) {
 	d.close()
 }
 
-// Earlier versions left old entries before a snapshot and appended after it. The later entries were acknowledged and
-// must be kept.
-func TestOpenStorageKeepsEntriesAfterLogGap(t *testing.T) {
-	dir, quiet := t.TempDir(), newRaftLogger(slog.New(slog.DiscardHandler))
-	d, err := openStorage(dir, quiet)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, trans := raft.NewInmemTransport("n1")
-	sink, err := d.snapshots.Create(raft.SnapshotVersionMax, 9, 1, singleVoterConfig("n1", "n1"), 1, trans)
-	if err != nil {
-		t.Fatal(err)
-	}
-	entries := []*raft.Log{{Index: 2, Term: 1}, {Index: 10, Term: 1}, {Index: 11, Term: 1}}
-	if err := errors.Join(sink.Close(), d.StoreLogs(entries), d.close()); err != nil {
-		t.Fatal(err)
-	}
-	if d, err = openStorage(dir, quiet); err != nil {
-		t.Fatal(err)
-	}
-	defer d.close()
-	for _, l := range entries[1:] {
-		if err := d.GetLog(l.Index, new(raft.Log)); err != nil {
-			t.Errorf("entry %d: %v", l.Index, err)
-		}
-	}
-}
-
 // A deposed leader has uncommitted entries. After they are truncated, it must be able to restart repeatedly.
 func TestDeposedLeaderRestartsAfterLogTruncation(t *testing.T) {
 	forEachStore(t, []string{"bolt"}, func(t *testing.T, keep func(*Options)) {
