@@ -76,7 +76,7 @@ test-simulation: ## the randomized tests with more seeds than the quick tier
 	$(GO) test -count=1 -run 'UnderRandomFaults' ./node -seeds=50 -limit.seeds=3 -window.seeds=200
 	$(GO) test -count=1 -run 'TestFlappingLink' ./node -flap=10m
 	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=20
-	$(GO) test -count=1 -run RandomDamage ./cachefsm -damage.seeds=2000
+	$(GO) test -count=1 -run RandomDamage ./cachefsm/internal/store -damage.seeds=2000
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test
 

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
@@ -23,7 +24,7 @@ var chaosSeeds = flag.Int("chaos.seeds", 20, "number of 1,000-operation historie
 // stallableDisk is an in-memory store that survives a restart of its node. While it is stalled, writes block.
 type stallableDisk struct {
 	*raft.InmemStore
-	snapshots *memorySnapshotStore
+	snapshots raft.SnapshotStore
 	mu        sync.Mutex
 	resume    chan struct{} // closed when the stall ends; nil if not stalled
 }
@@ -84,13 +85,13 @@ type chaosCluster struct {
 func newChaosCluster(t *testing.T, seed uint64) *chaosCluster {
 	f := &chaosCluster{random: rand.New(rand.NewPCG(seed, 1)), disks: map[string]*stallableDisk{}, up: map[string]*testNode{}}
 	for _, id := range chaosNodeIDs {
-		f.disks[id] = &stallableDisk{InmemStore: raft.NewInmemStore(), snapshots: newMemorySnapshotStore()}
+		f.disks[id] = &stallableDisk{InmemStore: raft.NewInmemStore(), snapshots: store.NewMemorySnapshots()}
 	}
 	f.testCluster = startCluster(t, 3, func(o *Options) {
 		d := f.disks[o.ID]
 		o.SnapshotEvery, o.DetectLeaderExit = 40, true
 		o.StateMachine = restoreCounter{o.StateMachine.(*cache.StateMachine), &f.running}
-		o.faults = func(disk *raftStorage) { disk.logs, disk.stable, disk.snapshots = d, d, d.snapshots }
+		o.faults = func(disk *store.Backends) { disk.LogStore, disk.StableStore, disk.Snapshots = d, d, d.snapshots }
 	})
 	for id, m := range f.nodes {
 		f.up[id] = m

@@ -26,6 +26,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/cohortd/cohort/cachefsm/internal/probe"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/clock"
 )
@@ -101,7 +103,7 @@ type Options struct {
 	BatchBytes    int // maximum bytes per batch; default 256 KiB
 	SnapshotEvery int // log entries between snapshots; default 2048
 
-	faults func(*raftStorage) // lets tests replace the stores with faulty ones
+	faults func(*store.Backends) // lets tests replace the stores with faulty ones
 
 	// PreferredVoters, if set, returns the IDs of the voters of another group. When there are more nodes than voters, the
 	// leader swaps voters until this group has the same ones. It must not block.
@@ -151,11 +153,12 @@ type Group struct {
 	o     Options
 	log   *slog.Logger
 	fsm   *fsm
-	disk  *raftStorage
+	disk  *store.Store
 	layer *raftStreamLayer // nil in a single-node cluster
 	trans raft.Transport
 	raft  *raft.Raft
 
+	prober   *probe.Prober
 	gate     raftGate
 	rollback rollbackDetector
 
@@ -166,17 +169,13 @@ type Group struct {
 	reads       *batcher
 	view        atomic.Pointer[leaderView]
 	observed    chan struct{}
-	probeNow    chan chan struct{}        // requests a disk probe; the inner channel is closed when it has finished
-	lastAppend  time.Time                 // time of the last entry appended here; used only by the write batcher
-	stamps      stampClock                // used only by the write batcher
-	suspecting  atomic.Bool               // the leader is silent or lost, and lastQuorum has been set for that
-	lastQuorum  atomic.Pointer[time.Time] // when this node last had a leader or reached a majority of the voters
-	refusedTerm atomic.Uint64             // the term whose leader refused this node's last connection, or 0
-	leaving     atomic.Bool               // the leader is serving a Leave
-	loading     atomic.Bool               // the state is being restored in the background
-	restoring   sync.WaitGroup            // the goroutine that loads the snapshot; Close waits for it
-	raftWaiters sync.WaitGroup            // goroutines that wait on raft futures, which may never resolve after raft shuts down
-	rpcs        sync.WaitGroup            // RPCs that may outlive their caller; Run waits for them
+	lastAppend  time.Time      // time of the last entry appended here; used only by the write batcher
+	stamps      stampClock     // used only by the write batcher
+	leaving     atomic.Bool    // the leader is serving a Leave
+	loading     atomic.Bool    // the state is being restored in the background
+	restoring   sync.WaitGroup // the goroutine that loads the snapshot; Close waits for it
+	raftWaiters sync.WaitGroup // goroutines that wait on raft futures, which may never resolve after raft shuts down
+	rpcs        sync.WaitGroup // RPCs that may outlive their caller; Run waits for them
 
 	ticks, readRounds, lateHeartbeats atomic.Uint64
 	closeOnce                         sync.Once
@@ -188,9 +187,7 @@ type Group struct {
 func Open(o Options) (*Group, error) {
 	o.setDefaults()
 	g := &Group{o: o, log: o.Log.With("group", o.Name), fsm: newFSM(o.StateMachine), observed: make(chan struct{}, 1)}
-	g.probeNow = make(chan chan struct{})
 	g.seq.Store(o.Seq)
-	g.noteQuorum(time.Now())
 	g.client = string(binary.BigEndian.AppendUint64([]byte(o.ID), o.Incarnation))
 	g.view.Store(&leaderView{changed: make(chan struct{})})
 	g.writes = &batcher{
@@ -210,6 +207,7 @@ func Open(o Options) (*Group, error) {
 	if err := g.startRaft(); err != nil {
 		return nil, fmt.Errorf("open group %s: %w", o.Name, err)
 	}
+	g.prober = g.newProber()
 	return g, nil
 }
 
@@ -228,18 +226,18 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 		g.raftWaiters.Go(func() { g.computeDigests(inner) })
 	}
 	if g.o.ProbeQuorum {
-		g.raftWaiters.Go(func() { g.probeQuorum(inner) })
+		g.raftWaiters.Go(func() { g.prober.WatchQuorum(inner) })
 	}
 	if g.o.DetectLeaderExit && g.o.RPC != nil {
-		g.raftWaiters.Go(func() { g.detectLeaderExit(inner) })
+		g.raftWaiters.Go(func() { g.prober.WatchLeaderExit(inner) })
 	}
 	if g.o.ProbeIdle {
-		g.rpcs.Go(func() { g.probeDisk(inner) })
+		g.rpcs.Go(func() { g.disk.RunProbe(inner) })
 		if t, ok := g.trans.(*raftTransport); ok {
 			g.raftWaiters.Go(func() { g.probePaths(inner, t) })
 		}
 		if g.o.RPC != nil {
-			g.raftWaiters.Go(func() { g.probeInbound(inner) })
+			g.raftWaiters.Go(func() { g.prober.WatchInbound(inner) })
 		}
 	}
 	if g.rollback.enabled {
@@ -250,8 +248,8 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	select {
 	case <-ctx.Done():
 		g.transferBeforeShutdown()
-	case <-g.disk.failed:
-		err = g.disk.cause()
+	case <-g.disk.Failed():
+		err = g.disk.Err()
 	case <-g.gate.shut:
 	}
 	if rebuild := g.rebuildError(); rebuild != nil {
@@ -263,7 +261,7 @@ func (g *Group) Run(ctx context.Context, ready func()) error {
 	cancel()
 	g.waitForRaftFutures()
 	err = errors.Join(err, g.Close())
-	if g.rollback.enabled && !g.disk.isFailed() {
+	if g.rollback.enabled && g.disk.Err() == nil {
 		g.saveAcks()
 	}
 	g.rpcs.Wait()

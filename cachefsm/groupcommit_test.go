@@ -10,11 +10,12 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 )
 
 // withSlowLog makes each append to the log take a millisecond.
 func withSlowLog(o *Options) {
-	o.faults = func(d *raftStorage) { d.logs = slowDisk{LogStore: d.logs, latency: time.Millisecond} }
+	o.faults = func(d *store.Backends) { d.LogStore = slowDisk{LogStore: d.LogStore, latency: time.Millisecond} }
 }
 
 func TestClosedLoopCallersShareEntries(t *testing.T) {

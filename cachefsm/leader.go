@@ -51,8 +51,8 @@ func (g *Group) watchLeader(ctx context.Context) {
 // adjustElectionTimeout extends the election timeout on a slow disk. A candidate and its voters each persist a term, a
 // vote and the vote's term in sequence. At 200 ms per write, no election would finish within the normal timeout.
 func (g *Group) adjustElectionTimeout() {
-	const writes, maxExtra = 12, 10 * time.Second                          // some of these writes cost as much as two log appends
-	steps := min(writes*g.disk.latency.baseline(), maxExtra) / g.o.Timeout // rounded to whole timeouts, so that the setting rarely changes
+	const writes, maxExtra = 12, 10 * time.Second                         // some of these writes cost as much as two log appends
+	steps := min(writes*g.disk.BaselineLatency(), maxExtra) / g.o.Timeout // rounded to whole timeouts, so that the setting rarely changes
 	c := g.raft.ReloadableConfig()
 	if want := g.o.Timeout * (1 + steps); c.ElectionTimeout != want {
 		c.ElectionTimeout = want
@@ -60,7 +60,7 @@ func (g *Group) adjustElectionTimeout() {
 			g.log.Debug("failed to change the election timeout", "err", err)
 			return
 		}
-		g.log.Debug("adjusted the election timeout to the disk write latency", "election_timeout", want, "write_latency", g.disk.latency.baseline())
+		g.log.Debug("adjusted the election timeout to the disk write latency", "election_timeout", want, "write_latency", g.disk.BaselineLatency())
 	}
 }
 
@@ -87,7 +87,7 @@ func (g *Group) refreshView(ctx context.Context) {
 func (g *Group) publish(v leaderView) {
 	v.changed = make(chan struct{})
 	if leader := g.Leader(); leader != "" && v.leader == "" {
-		g.suspectLeader(leader) // before the swap, so that WithoutQuorum never sees the new view with an old time
+		g.prober.SuspectLeader(leader) // before the swap, so that WithoutQuorum never sees the new view with an old time
 	}
 	old := g.view.Swap(&v)
 	close(old.changed)
@@ -104,7 +104,7 @@ func (g *Group) establishLeadership(ctx context.Context, v leaderView) {
 		return
 	}
 	v.stamp = g.fsm.time() // waits for a snapshot that is restored in the background
-	if ctx.Err() != nil || g.disk.isFailed() || g.raft.State() != raft.Leader || g.raft.CurrentTerm() != v.term {
+	if ctx.Err() != nil || g.disk.Err() != nil || g.raft.State() != raft.Leader || g.raft.CurrentTerm() != v.term {
 		return
 	}
 	v.leading, v.since = true, g.o.Clock.Now()

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/cohortd/cohort/cachefsm/internal/probe"
 )
 
 // ErrAlive is returned by Forget for a member that is running.
@@ -145,31 +147,7 @@ func (g *Group) handleLeave(ctx context.Context, id string) ([]byte, error) {
 func (g *Group) majorityStores(ctx context.Context, voters []string, index uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, 3*g.o.Timeout)
 	defer cancel()
-	stored := make(chan struct{}, len(voters))
-	for _, id := range voters {
-		if id == g.o.ID {
-			stored <- struct{}{}
-			continue
-		}
-		g.rpcs.Go(func() {
-			for ctx.Err() == nil {
-				if a, err := g.queryTerm(ctx, id); err == nil && a.last >= index {
-					stored <- struct{}{}
-					return
-				}
-				select {
-				case <-time.After(leaveRetry):
-				case <-ctx.Done():
-				}
-			}
-		})
-	}
-	for range len(voters)/2 + 1 {
-		select {
-		case <-stored:
-		case <-ctx.Done():
-			return false
-		}
-	}
-	return true
+	return probe.Gather(ctx, &g.rpcs, voters, len(voters)/2+1, func(id string) bool {
+		return id == g.o.ID || g.waitForLog(ctx, id, leaveRetry, func() uint64 { return index })
+	}) != nil
 }

@@ -12,19 +12,17 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 )
 
-// raftLogger forwards the log output of raft and its stores to slog. Errors about peers only reflect raft's retries and
-// are logged at debug level; the Group logs leader changes itself. Other errors, mainly disk errors, become
+// newRaftLogger forwards the log output of raft and its stores to slog. Errors about peers only reflect raft's retries
+// and are logged at debug level; the Group logs leader changes itself. Other errors, mainly disk errors, become
 // rate-limited warnings.
-type raftLogger struct {
-	hclog.InterceptLogger
-}
-
-func newRaftLogger(log *slog.Logger) *raftLogger {
+func newRaftLogger(log *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
 	l.RegisterSink(&slogSink{log: log, lastWarned: map[string]time.Time{}})
-	return &raftLogger{l}
+	return l
 }
 
 const warnInterval = 30 * time.Second
@@ -68,7 +66,7 @@ func isRoutineError(msg string, args []any) bool {
 			if ok && errors.Is(err, raft.ErrLogNotFound) { // the entry was compacted, so the follower gets a snapshot instead
 				return true
 			}
-			if ok && strings.HasSuffix(err.Error(), errShuttingDown.Error()) { // raft does not wrap this error
+			if ok && strings.HasSuffix(err.Error(), store.ErrShuttingDown.Error()) { // raft does not wrap this error
 				return true
 			}
 		}

@@ -3,39 +3,36 @@ package cachefsm
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
-	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/internal/damage"
 )
 
+// storeOptions returns the options of the group's stores. With RestoreInBackground a lease is waiting to be renewed, so
+// the snapshot and the entries are not read in advance.
+func (o *Options) storeOptions() store.Options {
+	log := o.Log.With("group", o.Name)
+	return store.Options{Dir: o.Dir, Lazy: o.RestoreInBackground, Log: log, RaftLog: newRaftLogger(log), BeforeWrite: o.BeforeWrite, Wrap: o.faults}
+}
+
 // startRaft opens the stores and starts raft on them.
 func (g *Group) startRaft() (err error) {
-	logger := newRaftLogger(g.log)
-	if g.disk, err = openStorageFor(&g.o, logger); err != nil {
+	stores := g.o.storeOptions()
+	logger := stores.RaftLog
+	if g.disk, err = store.Open(stores); err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil {
-			_ = g.disk.close() // report the first error only
+			_ = g.disk.Close() // report the first error only
 		}
 	}()
-	g.disk.log, g.disk.beforeWrite = g.log, g.o.BeforeWrite
-	if g.o.faults != nil {
-		g.o.faults(g.disk)
-	}
-	if all, err := g.disk.snapshots.List(); err == nil && len(all) > 0 {
-		g.disk.latestSnapshot.Store(all[0])
-	}
-	if g.hadState, err = raft.HasExistingState(g.disk.logs, g.disk.stable, g.disk.snapshots); err != nil {
+	if g.hadState, err = raft.HasExistingState(g.disk.LogStore, g.disk.StableStore, g.disk.Snapshots); err != nil {
 		return err
 	}
 	if err := errors.Join(g.o.clearRestoredMarker(), g.openRollbackDetector()); err != nil {
@@ -51,7 +48,7 @@ func (g *Group) startRaft() (err error) {
 			// heartbeats hide it (hashicorp/raft issue 612). Only one batch is in flight anyway.
 			MaxRPCsInFlight: 1,
 		}), g.disk, &g.gate, g.rollback.table)
-		g.trans, g.disk.firstNeededIndex = trans, trans.firstNeededIndex
+		g.trans, g.disk.FirstNeededIndex = trans, trans.firstNeededIndex
 		defer func() { trans.raft.Store(g.raft) }()
 	}
 	// Cached entries may be hundreds of kilobytes each, so cache only enough for followers that keep up.
@@ -59,7 +56,7 @@ func (g *Group) startRaft() (err error) {
 	if err != nil {
 		return err
 	}
-	config, latest := raftConfig(&g.o, logger), g.disk.latestSnapshot.Load()
+	config, latest := raftConfig(&g.o, logger), g.disk.LatestSnapshot()
 	lastStored, err := g.disk.LastIndex()
 	if err != nil {
 		return err
@@ -69,21 +66,21 @@ func (g *Group) startRaft() (err error) {
 		g.loading.Store(true)
 		g.fsm.mu.Lock() // until the state is restored
 	}
-	g.raft, err = newRaft(config, g.fsm, cached, g.disk, guardedSnapshotStore{g.disk.snapshots, 4 * g.o.Timeout, g.closeInbound, g.disk}, g.trans)
+	g.raft, err = newRaft(config, g.fsm, cached, g.disk, g.disk.GuardedSnapshots(4*g.o.Timeout, g.closeInbound), g.trans)
 	if err != nil {
 		g.closeTransport()
 		return fmt.Errorf("start raft: %w", err)
 	}
-	g.disk.raftStarted.Store(true)
+	g.disk.RaftStarted()
 	g.raft.RegisterObserver(raft.NewObserver(nil, false, g.observe))
 	if config.NoSnapshotRestoreOnStart {
 		g.restoring.Go(func() {
 			next := uint64(1)
 			if latest != nil {
-				g.fsm.restoreErr, next = g.disk.fail("restore snapshot "+latest.ID, g.restoreLocked(latest.ID)), latest.Index+1
+				g.fsm.restoreErr, next = g.disk.Fail("restore snapshot "+latest.ID, g.restoreLocked(latest.ID)), latest.Index+1
 			}
 			if g.fsm.restoreErr == nil {
-				g.fsm.restoreErr = g.disk.fail("replay log", g.replayLocked(next, lastApplied))
+				g.fsm.restoreErr = g.disk.Fail("replay log", g.replayLocked(next, lastApplied))
 			}
 			g.loading.Store(false)
 			g.fsm.mu.Unlock()
@@ -109,7 +106,7 @@ func newRaft(c *raft.Config, m raft.FSM, logs raft.LogStore, stable raft.StableS
 
 // restoreLocked loads a snapshot into the state machine. It requires the state machine's lock.
 func (g *Group) restoreLocked(id string) error {
-	_, r, err := g.disk.snapshots.Open(id)
+	_, r, err := g.disk.Snapshots.Open(id)
 	if err != nil {
 		return err
 	}
@@ -137,7 +134,7 @@ func (g *Group) replayLocked(first, last uint64) error {
 	return nil
 }
 
-func raftConfig(o *Options, logger *raftLogger) *raft.Config {
+func raftConfig(o *Options, logger hclog.Logger) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(o.ID)
 	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = o.Timeout, o.Timeout, o.Timeout
@@ -169,14 +166,14 @@ func (g *Group) observe(o *raft.Observation) bool {
 // Close shuts raft down and closes its stores. Run calls it before returning; further calls have no effect.
 func (g *Group) Close() error {
 	g.closeOnce.Do(func() {
-		g.disk.shuttingDown.Store(true)
+		g.disk.RaftStopping()
 		done := g.raft.Shutdown()
 		g.closeTransport() // before waiting: raft goroutines may be blocked reading from a partitioned peer
 		if err := done.Error(); err != nil {
 			g.closeErr = fmt.Errorf("stop raft: %w", err)
 		}
 		g.restoring.Wait()
-		if err := g.disk.close(); err != nil {
+		if err := g.disk.Close(); err != nil {
 			g.closeErr = errors.Join(g.closeErr, fmt.Errorf("close group %s: %w", g.o.Name, err))
 		}
 	})
@@ -210,8 +207,8 @@ func (g *Group) Bootstrap(voters []string) error {
 	var err error
 	select {
 	case err = <-result:
-	case <-g.disk.failed:
-		err = g.disk.cause()
+	case <-g.disk.Failed():
+		err = g.disk.Err()
 	}
 	if errors.Is(err, raft.ErrCantBootstrap) {
 		return nil
@@ -257,133 +254,4 @@ func (g *Group) Members() (voters, nonvoters []string) {
 		}
 	}
 	return voters, nonvoters
-}
-
-// open opens or creates the stores in dir. It returns a *damage.Error, and removes nothing, if a file is damaged.
-// With lazy, the snapshot and the entries are verified only when they are read.
-func (d *raftStorage) open(dir string, lazy bool, logger *raftLogger) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	snapshotDir := filepath.Join(dir, "snapshots")
-	snapshot, err := checkSnapshots(snapshotDir, !lazy)
-	if err != nil {
-		return err
-	}
-	if d.stable, err = d.openBolt(filepath.Join(dir, "term.db")); err != nil {
-		return err
-	}
-	logs, err := d.openBolt(filepath.Join(dir, "log.db"))
-	if err == nil {
-		err = logs.checkEntries(snapshot, lazy)
-	}
-	if err != nil {
-		return err
-	}
-	d.logs, d.dir = logs, dir
-	if err := d.removePartialSnapshots(""); err != nil {
-		return err
-	}
-	snapshots, err := raft.NewFileSnapshotStoreWithLogger(dir, 2, logger)
-	if err != nil {
-		return fmt.Errorf("open snapshots in %s: %w", dir, err)
-	}
-	d.snapshots = checkedSnapshots{snapshots, snapshotDir, d.fail}
-	if err := d.repairAfterCrash(); err != nil {
-		return fmt.Errorf("repair raft state in %s after a crash: %w", dir, err)
-	}
-	return atomicfile.SyncDir(dir)
-}
-
-// removePartialSnapshots removes the unfinished snapshot id, or all unfinished snapshots if id is "". raft ignores them
-// but never deletes them.
-func (d *raftStorage) removePartialSnapshots(id string) error {
-	dir := filepath.Join(d.dir, "snapshots")
-	all, err := os.ReadDir(dir)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-	for _, part := range all {
-		if of, unfinished := strings.CutSuffix(part.Name(), ".tmp"); unfinished && (id == "" || id == of) {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, part.Name())))
-		}
-	}
-	return err
-}
-
-// repairAfterCrash completes two multi-step operations that raft does not resume after a crash: installing a snapshot
-// and bootstrapping.
-func (d *raftStorage) repairAfterCrash() error {
-	last, err := d.logs.LastIndex()
-	if err != nil {
-		return err
-	}
-	if last > 0 { // the node may have crashed after installing a snapshot, before discarding the old log
-		if !d.IsMonotonic() {
-			return nil
-		}
-		first, err := d.logs.FirstIndex()
-		if err != nil {
-			return err
-		}
-		return d.logs.DeleteRange(first, last)
-	}
-	// If a bootstrap crashed between storing term 1 and the first entry, reset the term so that it can be retried. No
-	// votes are cast in term 1.
-	term, err := d.stable.GetUint64(keyTerm)
-	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
-		return nil
-	}
-	if err != nil || term != 1 {
-		return err
-	}
-	if all, err := d.snapshots.List(); err != nil || len(all) > 0 {
-		return err
-	}
-	if _, err := d.stable.Get(keyVote); err == nil {
-		return nil
-	}
-	return d.stable.SetUint64(keyTerm, 0)
-}
-
-// The keys that hashicorp/raft uses in the stable store.
-var keyTerm, keyVote, keyVoteTerm = []byte("CurrentTerm"), []byte("LastVoteCand"), []byte("LastVoteTerm")
-
-// openBolt verifies and opens the bolt file at path, or creates it.
-func (d *raftStorage) openBolt(path string) (*checkedStore, error) {
-	err := checkBolt(path)
-	if errors.Is(err, os.ErrNotExist) {
-		err = createAtomically(path, func(temporary string) error {
-			b, err := bbolt.Open(temporary, 0o600, nil)
-			if err != nil {
-				return fmt.Errorf("create %s: %w", path, err)
-			}
-			defer evictFromPageCache(temporary)
-			return b.Close()
-		})
-	}
-	if err != nil {
-		return nil, err
-	}
-	b, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{
-		Timeout:      time.Second, // fail instead of waiting if another process has the file open
-		FreelistType: bbolt.FreelistMapType,
-		// Otherwise every commit writes the freelist, which takes megabytes once the log has been large.
-		NoFreelistSync: true,
-	}})
-	if err != nil {
-		return nil, fmt.Errorf("open %s: %w", path, err)
-	}
-	s := &checkedStore{store: b, path: path, fail: d.fail}
-	d.files = append(d.files, s)
-	return s, nil
-}
-
-// evictFromPageCache asks the kernel to drop the cached pages of a file. bbolt creates its first four pages with one
-// write, so Linux may cache them in one folio, and would count all four as written at every update of a meta page.
-func evictFromPageCache(path string) {
-	if f, err := os.Open(path); err == nil {
-		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // only a hint
-		_ = f.Close()
-	}
 }

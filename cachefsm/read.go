@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/cohortd/cohort/cachefsm/internal/probe"
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
@@ -101,20 +102,20 @@ func parseTermReply(b []byte) (termReply, error) {
 }
 
 // HandleTerm serves frames of kind FrameKinds.Term: it returns this node's current term and log position. raft persists
-// a term before the node can vote in it. It also serves a leader's request to call it back, and exitQuery.
+// a term before the node can vote in it. It also serves a leader's request to call it back, and probe.ExitQuery.
 func (g *Group) HandleTerm(ctx context.Context, from string, payload []byte) ([]byte, error) {
-	if slices.Equal(payload, callbackRequest) {
-		return []byte{g.callBack(ctx, from)}, nil
+	if slices.Equal(payload, probe.CallbackRequest) {
+		return []byte{g.prober.CallBack(ctx, from)}, nil
 	}
-	isExitQuery := slices.Equal(payload, exitQuery)
+	isExitQuery := slices.Equal(payload, probe.ExitQuery)
 	if !isExitQuery && (len(payload) != 1 || payload[0] != op.Version) {
 		return nil, errors.New("malformed term query")
 	}
-	if g.disk.isFailed() || !g.gate.isOpen() { // a term that was rolled back must not confirm a deposed leader
+	if g.disk.Err() != nil || !g.gate.isOpen() { // a term that was rolled back must not confirm a deposed leader
 		return nil, ErrClosed
 	}
 	if isExitQuery {
-		return g.exitReport().encode(), nil
+		return g.prober.ExitReply(), nil
 	}
 	b := op.AppendUvarint([]byte{op.Version}, g.raft.CurrentTerm())
 	return op.AppendUvarint(op.AppendUvarint(b, g.raft.AppliedIndex()), g.raft.LastIndex()), nil

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
@@ -132,7 +133,7 @@ func (o *Options) checkDataDir() error {
 	if _, err := os.Stat(filepath.Join(o.Dir, restoredMarker)); err == nil {
 		return nil
 	}
-	if path := missingStore(o.Dir); path != "" {
+	if path := store.Missing(o.Dir); path != "" {
 		return &RebuildError{o.DataDir, "it has been in a cluster, but " + path + " is missing"}
 	}
 	return nil
@@ -151,26 +152,4 @@ func (o *Options) clearRestoredMarker() error {
 }
 
 // FindState returns the path of a raft store of one of the given groups in a data directory, or "" if there is none.
-func FindState(dataDir string, groups ...string) string {
-	for _, group := range groups {
-		for _, name := range []string{"log.db", "term.db", "snapshots"} {
-			path := filepath.Join(dataDir, group, name)
-			if _, err := os.Stat(path); err == nil {
-				return path
-			}
-		}
-	}
-	return ""
-}
-
-// missingStore returns the path of a raft store that is missing from dir, or "" if the log and the term store exist. It
-// tests files and not entries, because a node that is joining may not have received any entry of this group yet.
-func missingStore(dir string) string {
-	for _, name := range []string{"term.db", "log.db"} {
-		path := filepath.Join(dir, name)
-		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-			return path
-		}
-	}
-	return ""
-}
+func FindState(dataDir string, groups ...string) string { return store.Find(dataDir, groups) }

@@ -10,13 +10,14 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/internal/atomicfile"
 )
 
 // OfflineGroup gives access to the stored state of a raft group that is not running.
 type OfflineGroup struct {
 	o Options
-	d *raftStorage
+	d *store.Store
 }
 
 // LogPosition describes the end of a group's stored log. Among surviving nodes, the one with the highest term, and then
@@ -34,10 +35,10 @@ func OpenOffline(o Options) (*OfflineGroup, error) {
 	if _, err := os.Stat(filepath.Join(o.Dir, "term.db")); err != nil {
 		return nil, fmt.Errorf("no raft state in %s: %w", o.Dir, err)
 	}
-	if path := missingStore(o.Dir); path != "" { // opening would create it, and the node could then start
+	if path := store.Missing(o.Dir); path != "" { // opening would create it, and the node could then start
 		return nil, fmt.Errorf("%s is missing; use another node's data directory, or restore a backup", path)
 	}
-	d, err := openStorage(o.Dir, newRaftLogger(o.Log))
+	d, err := store.Open(o.storeOptions())
 	if err != nil {
 		return nil, fmt.Errorf("open raft state of group %s: %w", o.Name, err)
 	}
@@ -45,7 +46,7 @@ func OpenOffline(o Options) (*OfflineGroup, error) {
 }
 
 // Close closes the stores.
-func (f *OfflineGroup) Close() error { return f.d.close() }
+func (f *OfflineGroup) Close() error { return f.d.Close() }
 
 // LogPosition returns the last log position and the membership. The index of an empty group is 0. It
 // modifies nothing.
@@ -73,20 +74,20 @@ func (f *OfflineGroup) LogPosition() (LogPosition, error) {
 
 // readPosition finds the last entry and the last configuration in the newest snapshot and the log that follows it.
 func (f *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err error) {
-	snapshots, err := f.d.snapshots.List()
+	snapshots, err := f.d.Snapshots.List()
 	if err != nil {
 		return s, c, err
 	}
 	if len(snapshots) > 0 {
 		s.Index, s.Term, c = snapshots[0].Index, snapshots[0].Term, snapshots[0].Configuration
 	}
-	last, err := f.d.logs.LastIndex()
+	last, err := f.d.LastIndex()
 	if err != nil {
 		return s, c, err
 	}
 	for i := s.Index + 1; i <= last; i++ {
 		var l raft.Log
-		if err := f.d.logs.GetLog(i, &l); err != nil {
+		if err := f.d.LogStore.GetLog(i, &l); err != nil {
 			return s, c, fmt.Errorf("entry %d: %w", i, err)
 		}
 		s.Index, s.Term = l.Index, l.Term
@@ -108,7 +109,7 @@ func (f *OfflineGroup) IsMember() (bool, error) {
 func (f *OfflineGroup) InitIfEmpty() error {
 	s, _, err := f.readPosition()
 	if err == nil && s.Index == 0 {
-		err = f.d.logs.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogNoop})
+		err = f.d.LogStore.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogNoop})
 	}
 	if err != nil {
 		return fmt.Errorf("initialize group %s: %w", f.o.Name, err)
@@ -143,7 +144,7 @@ func (f *OfflineGroup) recover(cluster string, first []byte) error {
 	}
 	m := &recoveryFSM{newFSM(f.o.StateMachine), s.Index, cluster, first}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(f.o.ID))
-	return raft.RecoverCluster(raftConfig(&f.o, newRaftLogger(f.o.Log)), m, f.d.logs, f.d.stable, f.d.snapshots, trans, singleVoterConfig(f.o.ID, nodeName))
+	return raft.RecoverCluster(raftConfig(&f.o, newRaftLogger(f.o.Log)), m, f.d.LogStore, f.d.StableStore, f.d.Snapshots, trans, singleVoterConfig(f.o.ID, nodeName))
 }
 
 // singleVoterConfig returns a raft configuration with one voter.
@@ -194,14 +195,13 @@ func restore(o *Options, backup io.Reader, index uint64, cluster string, first [
 	if err := os.Mkdir(o.Dir, 0o700); err != nil {
 		return err // never mix a backup with existing state
 	}
-	snapshots, err := raft.NewFileSnapshotStoreWithLogger(o.Dir, 2, newRaftLogger(o.Log))
+	snapshots, err := store.OpenSnapshots(o.Dir, newRaftLogger(o.Log), nil) // no snapshot is read
 	if err != nil {
 		return err
 	}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(o.ID))
 	// The new log starts after the snapshot, in term 1.
-	checked := checkedSnapshots{FileSnapshotStore: snapshots, dir: filepath.Join(o.Dir, "snapshots")}
-	sink, err := checked.Create(raft.SnapshotVersionMax, m.index, 1, singleVoterConfig(o.ID, o.ID), 1, trans)
+	sink, err := snapshots.Create(raft.SnapshotVersionMax, m.index, 1, singleVoterConfig(o.ID, o.ID), 1, trans)
 	if err != nil {
 		return err
 	}

@@ -89,7 +89,7 @@ func (g *Group) openRollbackDetector() error {
 	if !d.enabled {
 		return nil
 	}
-	if s := g.disk.latestSnapshot.Load(); s != nil {
+	if s := g.disk.LatestSnapshot(); s != nil {
 		d.atOpen = logEnd{s.Index, s.Term}
 	}
 	last, err := g.disk.LastIndex()
@@ -276,7 +276,7 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 		l := localLog{atOpen: d.atOpen, lastIndex: g.raft.LastIndex(), observed: d.table.hasObserved(a.leadership)}
 		// The log can still hold a deposed leader's entries at indexes that an installed snapshot covers.
 		var entry raft.Log
-		if s := g.disk.latestSnapshot.Load(); (s == nil || s.Index < a.Index) && g.disk.logs.GetLog(a.Index, &entry) == nil {
+		if s := g.disk.LatestSnapshot(); (s == nil || s.Index < a.Index) && g.disk.LogStore.GetLog(a.Index, &entry) == nil {
 			l.termAt = entry.Term
 		}
 		if l.hasLost(a) {

@@ -226,7 +226,7 @@ func TestSnapshotInstallIsNotRollback(t *testing.T) {
 			g := r.start(id).g
 			r.waitSameIndex()
 			time.Sleep(2 * ackExchangeInterval)
-			if g.disk.latestSnapshot.Load() == nil {
+			if g.disk.LatestSnapshot() == nil {
 				t.Fatal("no snapshot was installed")
 			}
 			r.kill(id) // fails if Run returns an error

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/internal/probe"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 )
 
 func signalsOf(t *testing.T, leader *testNode, id string) FollowerSignals {
@@ -68,7 +70,7 @@ func TestSignalsShowFollowerThatAnswersOnlyHeartbeats(t *testing.T) {
 				for range c.writes {
 					r.do(leader.id, cache.Math("c", strings.Repeat("k", 2000), cache.Inc, 1, 0))
 				}
-				time.Sleep(probeInterval + ReplicationStallThreshold + time.Second)
+				time.Sleep(probe.PathInterval + ReplicationStallThreshold + time.Second)
 				if got := signalsOf(t, leader, f.id); got.Stalled <= ReplicationStallThreshold || got.Lag != c.writes || got.LastContact > time.Second {
 					t.Errorf("follower = %+v, want it stalled but in contact, with a lag of %d", got, c.writes)
 				}
@@ -117,7 +119,7 @@ func TestSignalsOfLeaderWithHungDisk(t *testing.T) {
 func TestSignalsReportSyncLatency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := startCluster(t, 1, func(o *Options) {
-			o.faults = func(d *raftStorage) { d.logs = slowDisk{d.logs, d.stable, 30 * time.Millisecond} }
+			o.faults = func(d *store.Backends) { d.LogStore = slowDisk{d.LogStore, d.StableStore, 30 * time.Millisecond} }
 		})
 		for range 4 {
 			r.do("n1", inc("k"))
@@ -129,7 +131,7 @@ func TestSignalsReportSyncLatency(t *testing.T) {
 }
 
 func TestLeaderBehindMTUBlackHoleIsReplaced(t *testing.T) {
-	for name, limit := range map[string]time.Duration{"idle": 20 * time.Second, "large write": probeResignAfter} {
+	for name, limit := range map[string]time.Duration{"idle": 20 * time.Second, "large write": probe.ResignAfter} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
@@ -195,7 +197,7 @@ func TestLeaderBehindMTUBlackHoleNominatesSuccessor(t *testing.T) {
 		r := startCluster(t, 3, func(o *Options) { o.ProbeIdle = true })
 		old := r.waitLeader()
 		r.w.change(func() { r.w.maxWrite = map[string]int{old.id: 1400} })
-		resigned := &old.g.trans.(*raftTransport).resignedTerm
+		resigned := &old.g.trans.(*raftTransport).followers.ResignedTerm
 		for start := time.Now(); resigned.Load() == 0; time.Sleep(old.g.o.Timeout / 10) {
 			if time.Since(start) > 20*time.Second {
 				t.Fatalf("%s did not step down", old.id)
@@ -215,7 +217,7 @@ func TestLostProbesDoNotStopSmallWrites(t *testing.T) {
 		r.w.setLatency(20 * time.Millisecond) // heartbeats and appends overlap, so each has a pooled connection
 		time.Sleep(10 * time.Second)
 		r.w.change(func() { r.w.maxWrite, r.w.largeHandshakes = map[string]int{"n1": 1400, "n2": 1400, "n3": 1400}, true })
-		time.Sleep(time.Minute) // the leader steps down maxProbeResigns times, and only it has the connections to be elected
+		time.Sleep(time.Minute) // the leader steps down three times, and only it has the connections to be elected
 		term := r.waitLeader().g.Signals().Term
 		time.Sleep(30 * time.Second)
 		if s := leader.g.Signals(); !s.Leading || s.Term != term {

@@ -5,12 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"math"
-	"os"
 	"path/filepath"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -18,9 +14,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
@@ -58,9 +54,9 @@ func (d *fullDisk) SetUint64(key []byte, val uint64) error {
 func withFullDisks(disks map[string]*fullDisk) func(*Options) {
 	return func(o *Options) {
 		id := o.ID
-		o.faults = func(d *raftStorage) {
-			disks[id] = &fullDisk{LogStore: d.logs, StableStore: d.stable}
-			d.logs, d.stable = disks[id], disks[id]
+		o.faults = func(d *store.Backends) {
+			disks[id] = &fullDisk{LogStore: d.LogStore, StableStore: d.StableStore}
+			d.LogStore, d.StableStore = disks[id], disks[id]
 		}
 	}
 }
@@ -225,80 +221,6 @@ func TestOpenFailsWhenDirectoryIsInUse(t *testing.T) {
 	}
 }
 
-// After one failed write, all writes fail even if space is freed, because the disk's contents are unknown.
-func TestStorageFailureIsPermanent(t *testing.T) {
-	entry := []*raft.Log{{Index: 1, Data: []byte("x")}}
-	for name, write := range map[string]func(*raftStorage) error{
-		"log":  func(d *raftStorage) error { return d.StoreLogs(entry) },
-		"cut":  func(d *raftStorage) error { return d.DeleteRange(1, 1) },
-		"vote": func(d *raftStorage) error { return d.Set([]byte("vote"), []byte("n1")) },
-	} {
-		d, err := openStorage("", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		full := &fullDisk{LogStore: d.logs, StableStore: d.stable}
-		d.logs, d.stable, d.log = full, full, slog.New(slog.DiscardHandler)
-		if err := write(d); err != nil {
-			t.Errorf("%s: write to a good disk = %v", name, err)
-		}
-		d.raftStarted.Store(true)
-		full.log.Store(true)
-		if err := d.StoreLogs(entry); !errors.Is(err, errFull) || !d.isFailed() {
-			t.Errorf("%s: write to a full disk = %v, failed = %v", name, err, d.isFailed())
-		}
-		full.log.Store(false)
-		if err := write(d); !errors.Is(err, errFull) {
-			t.Errorf("%s: write after a failed one = %v, want the first error", name, err)
-		}
-		stored := make(chan bool, 1)
-		go func() {
-			defer close(stored)
-			stored <- d.SetUint64([]byte("term"), 9) == nil
-		}()
-		if <-stored {
-			t.Errorf("%s: a term was stored after a failed write", name)
-		}
-	}
-}
-
-// A node that crashes while receiving a snapshot restarts with its previous snapshot.
-func TestPartialSnapshotKeepsPreviousSnapshot(t *testing.T) {
-	files, err := raft.NewFileSnapshotStore(t.TempDir(), 2, io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, trans := raft.NewInmemTransport("n1")
-	for name, store := range map[string]raft.SnapshotStore{"in files": files, "in memory": newMemorySnapshotStore()} {
-		write := func(index uint64, text string) raft.SnapshotSink {
-			sink, err := store.Create(raft.SnapshotVersionMax, index, 1, singleVoterConfig("n1", "n1"), 1, trans)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if _, err := io.WriteString(sink, text); err != nil {
-				t.Fatal(err)
-			}
-			return sink
-		}
-		if err := write(5, "whole").Close(); err != nil {
-			t.Fatal(err)
-		}
-		half := write(9, "ha")
-		for range 2 {
-			if all, err := store.List(); err != nil || len(all) != 1 || all[0].Index != 5 {
-				t.Fatalf("%s: %v, %v; want only the snapshot at index 5", name, all, err)
-			} else if _, from, err := store.Open(all[0].ID); err != nil {
-				t.Fatalf("%s: %v", name, err)
-			} else if got, err := io.ReadAll(from); err != nil || string(got) != "whole" {
-				t.Errorf("%s: %q, %v", name, got, err)
-			}
-			if err := half.Cancel(); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-}
-
 // forEachStore runs test in a synctest bubble for each named log store: memory or bolt. The function keep
 // configures a node to use that store.
 func forEachStore(t *testing.T, names []string, test func(t *testing.T, keep func(*Options))) {
@@ -342,55 +264,6 @@ func TestBootstrapSucceedsAfterInterruptedAttempt(t *testing.T) {
 	})
 }
 
-// Partial files left by a full disk or a power loss are removed and do not prevent startup.
-func TestOpenStorageRemovesPartialFiles(t *testing.T) {
-	dir := t.TempDir()
-	part := filepath.Join(dir, "snapshots", "2-9-1.tmp")
-	if err := os.MkdirAll(part, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range []string{"term.db.new", "log.db.new"} {
-		if err := os.WriteFile(filepath.Join(dir, name), make([]byte, 4096), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	d, err := openStorage(dir, newRaftLogger(slog.New(slog.DiscardHandler)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer d.close()
-	if _, err := os.Stat(part); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("partial snapshot was not removed: %v", err)
-	}
-}
-
-// A node that crashes while installing a snapshot may still have its old log, with uncommitted entries of a deposed
-// leader.
-func TestOpenStorageDiscardsLogOlderThanSnapshot(t *testing.T) {
-	dir, quiet := t.TempDir(), newRaftLogger(slog.New(slog.DiscardHandler))
-	d, err := openStorage(dir, quiet)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := d.StoreLogs([]*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}}); err != nil {
-		t.Fatal(err)
-	}
-	for _, index := range []uint64{2, 9} {
-		_, trans := raft.NewInmemTransport("n1")
-		sink, err := d.snapshots.Create(raft.SnapshotVersionMax, index, 1, singleVoterConfig("n1", "n1"), 1, trans)
-		if err := errors.Join(err, sink.Close(), d.close()); err != nil {
-			t.Fatal(err)
-		}
-		if d, err = openStorage(dir, quiet); err != nil {
-			t.Fatal(err)
-		}
-		if last, err := d.LastIndex(); err != nil || (last == 0) != (index == 9) {
-			t.Errorf("last index = %d with a snapshot at %d, %v", last, index, err)
-		}
-	}
-	d.close()
-}
-
 // A deposed leader has uncommitted entries. After they are truncated, it must be able to restart repeatedly.
 func TestDeposedLeaderRestartsAfterLogTruncation(t *testing.T) {
 	forEachStore(t, []string{"bolt"}, func(t *testing.T, keep func(*Options)) {
@@ -429,58 +302,6 @@ func TestCatchUpProgressRequiresShrinkingLag(t *testing.T) {
 			t.Errorf("%+v: catching up does not count as progress", p)
 		}
 	})
-}
-
-// A snapshot that does not fit on the disk must free its space at once, or the log could not be written either.
-func TestCanceledSnapshotFreesSpaceOnFullDisk(t *testing.T) {
-	dir := t.TempDir()
-	d, err := openStorage(dir, newRaftLogger(slog.New(slog.DiscardHandler)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer d.close()
-	_, trans := raft.NewInmemTransport("n1")
-	sink, err := guardedSnapshotStore{d.snapshots, time.Minute, func() {}, d}.Create(raft.SnapshotVersionMax, 1, 1, singleVoterConfig("n1", "n1"), 1, trans)
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Make further writes fail, as on a full disk.
-	state, err := filepath.EvalSymlinks(filepath.Join(dir, "snapshots", sink.ID()+".tmp", "state.bin"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	redirectToDevFull(t, state)
-	if _, err := sink.Write(make([]byte, 1<<20)); err == nil {
-		t.Fatal("Write succeeded on a full disk")
-	}
-	sink.Cancel() //nolint:errcheck // it may report the write error
-	if left, err := os.ReadDir(filepath.Join(dir, "snapshots")); len(left) > 0 || err != nil {
-		t.Errorf("files left after Cancel: %v, %v", left, err)
-	}
-}
-
-// redirectToDevFull points this process's file descriptor for path at /dev/full.
-func redirectToDevFull(t *testing.T, path string) {
-	t.Helper()
-	all, err := os.ReadDir("/proc/self/fd")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, f := range all {
-		if to, _ := os.Readlink("/proc/self/fd/" + f.Name()); to == path {
-			full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer full.Close()
-			fd, _ := strconv.Atoi(f.Name())
-			if err := unix.Dup3(int(full.Fd()), fd, unix.O_CLOEXEC); err != nil {
-				t.Fatal(err)
-			}
-			return
-		}
-	}
-	t.Fatalf("no open file descriptor for %s", path)
 }
 
 // A deposed leader may be elected again. A snapshot must have cleared its uncommitted entries by then, or it would
@@ -578,11 +399,11 @@ func (r *testCluster) takeSnapshot(on *testNode) {
 // later. later is added to the sender's term.
 func (r *testCluster) openSnapshot(leader *testNode) (send func(to *testNode, later uint64) error) {
 	r.t.Helper()
-	all, err := leader.g.disk.snapshots.List()
+	all, err := leader.g.disk.Snapshots.List()
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	meta, state, err := leader.g.disk.snapshots.Open(all[0].ID)
+	meta, state, err := leader.g.disk.Snapshots.Open(all[0].ID)
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/cohortd/cohort/cachefsm/internal/probe"
 )
 
 // TransferTo transfers leadership to the voter id, or to the most up-to-date voter if id is "". New writes wait during
@@ -76,30 +78,21 @@ func (g *Group) waitForTransferTarget(ctx context.Context, id string) (string, e
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	ready := make(chan string, len(candidates))
-	for _, c := range candidates {
-		g.rpcs.Go(func() {
-			if g.waitForFullLog(ctx, c) {
-				ready <- c
-			}
-		})
-	}
-	select {
-	case c := <-ready:
-		return c, nil
-	case <-ctx.Done():
+	ready := probe.Gather(ctx, &g.rpcs, candidates, 1, func(id string) bool { return g.waitForLog(ctx, id, minBackoff, g.raft.LastIndex) })
+	if ready == nil {
 		return "", fmt.Errorf("no voter caught up with the leader's log: %w", ctx.Err())
 	}
+	return ready[0], nil
 }
 
-// waitForFullLog polls a voter until it has the whole log. It returns false if ctx is done first.
-func (g *Group) waitForFullLog(ctx context.Context, id string) bool {
+// waitForLog polls a voter until it has the log up to index(). It returns false if ctx is done first.
+func (g *Group) waitForLog(ctx context.Context, id string, interval time.Duration, index func() uint64) bool {
 	for {
-		if a, err := g.queryTerm(ctx, id); err == nil && a.last >= g.raft.LastIndex() {
+		if a, err := g.queryTerm(ctx, id); err == nil && a.last >= index() {
 			return true
 		}
 		select {
-		case <-time.After(minBackoff):
+		case <-time.After(interval):
 		case <-ctx.Done():
 			return false
 		}

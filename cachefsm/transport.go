@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/cohortd/cohort/cachefsm/internal/probe"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 )
 
 var (
@@ -17,7 +20,6 @@ var (
 	// follower.
 	errFollowerWasUnreachable = errors.New("cachefsm: follower was unreachable; the request is outdated")
 	errResigned               = errors.New("cachefsm: the leader is stepping down")
-	errDiskStalled            = errors.New("cachefsm: local disk is stalled")
 )
 
 // raftTransport wraps raft.NetworkTransport and intercepts RPCs to correct raft behavior that could stall the group
@@ -27,7 +29,7 @@ var (
 //     of up to 10 s, so a follower that returned after minutes would not be replicated to for that long.
 //   - A leader whose disk is stalled stops sending heartbeats. raft would keep sending them, because they need no disk
 //     write: no entry commits, and no follower starts an election. So does a leader whose appends do not reach a
-//     majority (see cannotReachMajority).
+//     majority (see probe.Prober.WatchPaths).
 //   - A follower trusts the leader's commit index only as far as the request verifies its log (see sanitizeAppend), and
 //     ignores delayed snapshots (see isStaleSnapshot).
 //   - A voter may vote for a candidate that was added while the voter was down (see knownVoterID).
@@ -37,13 +39,12 @@ var (
 // It also records the committed entries that other nodes have, and holds RPCs back while the raftGate is not open.
 type raftTransport struct {
 	*raft.NetworkTransport
-	disk *raftStorage
+	disk *store.Store
 	gate *raftGate
 	acks *ackTable
 	raft atomic.Pointer[raft.Raft] // nil until raft has started
 
-	followers    followerTracker
-	resignedTerm atomic.Uint64 // a term in which this leader sends no more requests, so that it is replaced
+	followers probe.Followers
 
 	requests chan raft.RPC
 	closing  sync.Once
@@ -80,7 +81,7 @@ func (p catchUpProgress) advance(index, last uint64) catchUpProgress {
 // catchUpRetention is how long log compaction waits for a follower that makes no progress. It bounds the disk usage.
 const catchUpRetention = 5 * time.Minute
 
-func newRaftTransport(t *raft.NetworkTransport, d *raftStorage, gate *raftGate, acks *ackTable) *raftTransport {
+func newRaftTransport(t *raft.NetworkTransport, d *store.Store, gate *raftGate, acks *ackTable) *raftTransport {
 	own := &raftTransport{
 		NetworkTransport: t, disk: d, unreachable: map[raft.ServerID]heartbeatFailure{}, catchingUp: map[raft.ServerID]catchUpProgress{},
 		gate: gate, acks: acks, requests: make(chan raft.RPC), closed: make(chan struct{}),
@@ -183,7 +184,7 @@ func discardSnapshot(r raft.RPC) {
 // raft would otherwise reject because of them.
 func (t *raftTransport) sanitizeAppend(a *raft.AppendEntriesRequest) {
 	a.LeaderCommitIndex = min(a.LeaderCommitIndex, a.PrevLogEntry+uint64(len(a.Entries)))
-	if s := t.disk.latestSnapshot.Load(); s != nil && s.Index == a.PrevLogEntry && s.Term == a.PrevLogTerm {
+	if s := t.disk.LatestSnapshot(); s != nil && s.Index == a.PrevLogEntry && s.Term == a.PrevLogTerm {
 		a.PrevLogEntry, a.PrevLogTerm = 0, 0 // the snapshot is committed, so there is nothing to compare
 	}
 }
@@ -193,10 +194,10 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
-	if t.disk.isStalled() {
-		return errDiskStalled
+	if t.disk.IsStalled() {
+		return ErrDiskStalled
 	}
-	if args.Term == t.resignedTerm.Load() {
+	if args.Term == t.followers.ResignedTerm.Load() {
 		if isHeartbeat(args) {
 			t.recordHeartbeat(id, args.Term, false) // wakes a call that waits for the follower
 		}
@@ -204,7 +205,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	}
 	if isHeartbeat(args) {
 		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
-		t.followers.recordAppend(id, args, resp, err)
+		t.followers.RecordHeartbeat(id, args.Term, err)
 		t.recordHeartbeat(id, args.Term, err == nil)
 		return err
 	}
@@ -214,7 +215,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	committed := committedPrefix(args)
 	t.acks.observe(committed.leadership)
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
-	t.followers.recordAppend(id, args, resp, err)
+	t.followers.RecordAppend(id, args, resp, err)
 	if err == nil && resp.Success {
 		t.acks.record(string(id), committed)
 		t.recordReplicated(id, args.PrevLogEntry+uint64(len(args.Entries)))
@@ -266,6 +267,9 @@ func (t *raftTransport) isLeaderOf(id raft.ServerID, term uint64) bool {
 		slices.ContainsFunc(t.raft.Load().GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
 }
 
+// snapshotBuffering is how much of a snapshot the local buffers may accept although nothing reaches the follower.
+const snapshotBuffering = 512 << 10
+
 // InstallSnapshot implements raft.Transport.
 func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	if !t.gate.wait(t.closed) {
@@ -278,14 +282,14 @@ func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddr
 	t.catchingUp[id] = catchUpProgress{args.LastLogIndex, math.MaxUint64, time.Now()}
 	t.mu.Unlock()
 	sent := 0
-	err := t.NetworkTransport.InstallSnapshot(id, target, args, resp, readerFunc(func(b []byte) (int, error) {
+	err := t.NetworkTransport.InstallSnapshot(id, target, args, resp, store.ReaderFunc(func(b []byte) (int, error) {
 		// Abort early: the follower cannot accept another leader or vote until the transfer ends.
-		if t.disk.isStalled() || !t.inState(raft.Leader, args.Term) {
-			return 0, errDiskStalled
+		if t.disk.IsStalled() || !t.inState(raft.Leader, args.Term) {
+			return 0, ErrDiskStalled
 		}
 		n, err := data.Read(b)
 		if sent += n; sent > snapshotBuffering {
-			t.followers.recordSnapshotData(id, args.Term)
+			t.followers.RecordSnapshotData(id, args.Term)
 		}
 		t.mu.Lock()
 		if _, ok := t.catchingUp[id]; ok {

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
@@ -18,10 +19,10 @@ func withStallableDisks(disks map[string]*stallableDisk) func(*Options) {
 	return func(o *Options) {
 		d := disks[o.ID]
 		if d == nil {
-			d = &stallableDisk{InmemStore: raft.NewInmemStore(), snapshots: newMemorySnapshotStore()}
+			d = &stallableDisk{InmemStore: raft.NewInmemStore(), snapshots: store.NewMemorySnapshots()}
 			disks[o.ID] = d
 		}
-		o.faults = func(disk *raftStorage) { disk.logs, disk.stable, disk.snapshots = d, d, d.snapshots }
+		o.faults = func(disk *store.Backends) { disk.LogStore, disk.StableStore, disk.Snapshots = d, d, d.snapshots }
 	}
 }
 
@@ -38,7 +39,7 @@ func TestLeaderWithStalledDiskIsReplaced(t *testing.T) {
 		if got := r.do(other.id, inc("k")).Num; got < 1 {
 			t.Errorf("the counter is %d", got)
 		}
-		if took := time.Since(start); took > stallThreshold+4*time.Second {
+		if took := time.Since(start); took > store.StallThreshold+4*time.Second {
 			t.Errorf("an increment took %v", took)
 		}
 		time.Sleep(10 * time.Second)
@@ -102,9 +103,9 @@ func TestElectionSucceedsOnSlowDisks(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := startCluster(t, 3, func(o *Options) {
 					o.Timeout = 500 * time.Millisecond
-					o.faults = func(d *raftStorage) {
-						slow := slowDisk{d.logs, d.stable, latency}
-						d.logs, d.stable = slow, slow
+					o.faults = func(d *store.Backends) {
+						slow := slowDisk{d.LogStore, d.StableStore, latency}
+						d.LogStore, d.StableStore = slow, slow
 					}
 				})
 				for range 3 {
@@ -275,32 +276,6 @@ func TestDelayedVotesDoNotElectInNewerTerm(t *testing.T) {
 	})
 }
 
-// A failed vote write must not leave the new term with the old vote, which would then count again.
-func TestFailedVoteWriteKeepsOldVoteTerm(t *testing.T) {
-	d, err := openStorage("", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	disk := &fullDisk{LogStore: d.logs, StableStore: d.stable}
-	d.logs, d.stable = disk, disk
-	vote := func(term uint64, candidate string) error {
-		if err := d.SetUint64(keyVoteTerm, term); err != nil {
-			return err
-		}
-		return d.Set(keyVote, []byte(candidate))
-	}
-	if err := vote(5, "n2"); err != nil {
-		t.Fatal(err)
-	}
-	disk.stable.Store(true)
-	if err := vote(9, "n3"); err == nil {
-		t.Fatal("storing a vote on a full disk succeeded")
-	}
-	if term, err := disk.GetUint64(keyVoteTerm); err != nil || term != 5 {
-		t.Errorf("the vote for n2 counts in term %d, %v, want 5", term, err)
-	}
-}
-
 // A follower may have an entry of a deposed leader directly after the snapshot that it received.
 func TestFollowerOverwritesStaleEntryAfterSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -357,7 +332,7 @@ func TestShutdownAbortsSnapshotInProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun := make(chan struct{}, 1)
 		r := startCluster(t, 1, func(o *Options) {
-			o.faults = func(d *raftStorage) { d.snapshots = slowWriteSnapshotStore{d.snapshots, begun} }
+			o.faults = func(d *store.Backends) { d.Snapshots = slowWriteSnapshotStore{d.Snapshots, begun} }
 		})
 		for i := range 20 {
 			r.do("n1", cache.Set("c", fmt.Sprint(i), make([]byte, 60_000), 0))
@@ -400,9 +375,9 @@ func withSlowSnapshots(disks map[string]*stallableDisk, begun chan string) func(
 		keep(o)
 		o.SnapshotEvery = 20
 		puts := o.faults
-		o.faults = func(d *raftStorage) {
+		o.faults = func(d *store.Backends) {
 			puts(d)
-			d.snapshots = slowReadSnapshotStore{d.snapshots, o.ID, begun}
+			d.Snapshots = slowReadSnapshotStore{d.Snapshots, o.ID, begun}
 		}
 	}
 }

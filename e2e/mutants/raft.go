@@ -4,19 +4,21 @@ const (
 	fsmFile     = "cachefsm/fsm.go"
 	batcherFile = "cachefsm/batcher.go"
 	readFile    = "cachefsm/read.go"
+	storeFile   = "cachefsm/internal/store/store.go"
 	packetFile  = "internal/cluster/packet.go"
 )
 
 func cacheTest(run string) suite   { return suite{pkg: "./cachefsm", run: run} }
+func storeTest(run string) suite   { return suite{pkg: "./cachefsm/internal/store", run: run} }
 func clusterTest(run string) suite { return suite{pkg: "./internal/cluster", run: run} }
 
 // raftMutants returns the mutants of raft replication.
 func raftMutants() []mutant {
 	return []mutant{
 		{
-			"log entries are stored without a checksum",
-			one("cachefsm/checkedstore.go", "c.Extensions = entryChecksum(l)", "c.Extensions = nil"),
-			suite{pkg: "./cachefsm", run: "TestOpenReportsDamagedFile"},
+			"the checksum of a log entry is not verified",
+			one("cachefsm/internal/store/checked.go", " || !bytes.Equal(l.Extensions, entryChecksum(l))", ""),
+			storeTest("TestOpenReportsDamagedFile"),
 		},
 		{
 			"a rejoining voter waits for raft's replication backoff",
@@ -40,7 +42,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a leader with a stalled disk remains leader",
-			one("cachefsm/storage.go", "return age > stallThreshold && ", "return false && "),
+			one("cachefsm/internal/store/latency.go", "return age > StallThreshold && ", "return false && "),
 			cacheTest("TestLeaderWithStalledDiskIsReplaced"),
 		},
 		{
@@ -50,7 +52,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"the log is compacted during a snapshot transfer",
-			one("cachefsm/storage.go", "if to = min(to, d.firstNeededIndex()-1); to < from {", "if to < from {"),
+			one(storeFile, "if to = min(to, d.FirstNeededIndex()-1); to < from {", "if to < from {"),
 			cacheTest("TestCompactionWaitsForSlowSnapshotTransfer"),
 		},
 		{
@@ -135,12 +137,12 @@ func raftMutants() []mutant {
 		},
 		{
 			"uncommitted entries survive a snapshot install",
-			one("cachefsm/storage.go", "	var last raft.Log\n", "	return false\n	var last raft.Log\n"),
+			one(storeFile, "	var last raft.Log\n", "	return false\n	var last raft.Log\n"),
 			cacheTest("TestSnapshotInstallDiscardsUncommittedEntries"),
 		},
 		{
 			"a delayed snapshot discards acknowledged entries",
-			one("cachefsm/storage.go", "	var last raft.Log\n", "	return true\n	var last raft.Log\n"),
+			one(storeFile, "	var last raft.Log\n", "	return true\n	var last raft.Log\n"),
 			cacheTest("TestDelayedSnapshotKeepsAcknowledgedEntries"),
 		},
 		{
@@ -185,13 +187,13 @@ func raftMutants() []mutant {
 		},
 		{
 			"a failed disk write is acknowledged",
-			one("cachefsm/storage.go", "	if err == nil || !d.raftStarted.Load() || d.shuttingDown.Load() {\n		return err\n	}\n", "	if true {\n		return nil\n	}\n"),
+			one(storeFile, "	if err == nil || !d.raftStarted.Load() || d.shuttingDown.Load() {\n		return err\n	}\n", "	if true {\n		return nil\n	}\n"),
 			cacheTest("TestLeaderWithFullDiskLosesNoAcknowledgedWrite"),
 		},
 		{
 			"a failed disk is written to again",
-			one("cachefsm/storage.go", "	if d.isFailed() {\n		return d.err\n	}\n", ""),
-			cacheTest("TestStorageFailureIsPermanent"),
+			one(storeFile, "	case <-d.failed:\n		return d.err\n", ""),
+			storeTest("TestStorageFailureIsPermanent"),
 		},
 		{
 			"the state machine's clock follows each leader's wall clock",

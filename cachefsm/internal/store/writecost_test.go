@@ -1,8 +1,7 @@
-package cachefsm
+package store
 
 import (
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -35,7 +34,7 @@ func TestSmallAppendWritesFourPages(t *testing.T) {
 		t.Skip("btrfs writes its own trees at every sync")
 	}
 	for _, state := range []string{"new file", "cold page cache"} {
-		d, err := openStorage(dir, newRaftLogger(slog.New(slog.DiscardHandler)))
+		d, err := openQuietly(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -58,7 +57,7 @@ func TestSmallAppendWritesFourPages(t *testing.T) {
 			store(1)
 			pages[i] = (threadWriteBytes(t) - before) / os.Getpagesize()
 		}
-		if err := d.close(); err != nil {
+		if err := d.Close(); err != nil {
 			t.Fatal(err)
 		}
 		// Each of the two syncs may also write the inode, and an append that grows the file writes more.

@@ -1,8 +1,4 @@
-// Package filecheck verifies the structure of a bbolt file before bbolt opens it. It only reads.
-//
-// bbolt maps a file into memory and trusts its contents. A damaged file causes SIGBUS, an endless recursion, or a panic
-// on a goroutine that the caller cannot recover.
-package filecheck
+package store
 
 import (
 	"bytes"
@@ -40,10 +36,10 @@ const (
 
 var native = binary.NativeEndian
 
-// Bolt verifies the bbolt file at path. The file must contain exactly the given buckets, in sorted order, or none. Bolt
-// calls visit for each key, and visit must not retain its arguments. Damage, including an error from visit, is returned
-// as a *damage.Error.
-func Bolt(path string, buckets []string, visit func(bucket string, key, value []byte) error) error {
+// checkBolt verifies the structure of a raft-boltdb file, and the term and vote in it. It only reads. bbolt maps a file
+// into memory and trusts its contents, so damage causes SIGBUS, an endless recursion, or a panic on a goroutine that the
+// caller cannot recover.
+func checkBolt(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -55,7 +51,7 @@ func Bolt(path string, buckets []string, visit func(bucket string, key, value []
 	}
 	b := boltFile{file: f, used: map[uint64]bool{}, requested: map[uint64]bool{}}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // only a hint; see readAround
-	if err := b.check(uint64(info.Size()), buckets, visit); err != nil {
+	if err := b.check(uint64(info.Size())); err != nil {
 		return &damage.Error{Path: path, Cause: err}
 	}
 	return nil
@@ -80,7 +76,7 @@ func (b *boltFile) readAround(offset uint64) {
 
 type boltMeta struct{ pageSize, root, freelist, pages, txid uint64 }
 
-func (b *boltFile) check(size uint64, want []string, visit func(bucket string, key, value []byte) error) (err error) {
+func (b *boltFile) check(size uint64) (err error) {
 	if size < 4*4096 {
 		return fmt.Errorf("it is truncated to %d bytes", size)
 	}
@@ -100,17 +96,28 @@ func (b *boltFile) check(size uint64, want []string, visit func(bucket string, k
 		return fmt.Errorf("it is truncated to %d of %d bytes", size, b.pages*b.pageSize)
 	}
 	var found []string
+	var hasVote, hasVoteTerm bool
 	err = b.walk(b.root, 0, nil, nil, func(flags uint32, name, bucket []byte) error {
 		if flags != bucketElement || len(bucket) < bucketHeaderSize {
 			return errors.New("invalid bucket header")
 		}
-		bucketName := string(name)
-		found = append(found, bucketName)
+		found = append(found, string(name))
 		each := func(flags uint32, key, value []byte) error {
-			if flags != 0 {
+			switch {
+			case flags != 0:
 				return errors.New("unexpected nested bucket")
+			case string(name) == "logs":
+				if len(key) != 8 {
+					return errors.New("invalid entry index")
+				}
+			case bytes.Equal(key, keyVote):
+				hasVote = true
+			case len(value) < 8 || !bytes.Equal(value[8:], checksum(key, value[:8])): // a number; this also detects a damaged key
+				return fmt.Errorf("the value of %q does not match its checksum", key)
+			case bytes.Equal(key, keyVoteTerm):
+				hasVoteTerm = true
 			}
-			return visit(bucketName, key, value)
+			return nil
 		}
 		if root := native.Uint64(bucket); root != 0 {
 			return b.walk(root, 0, nil, nil, each)
@@ -124,8 +131,11 @@ func (b *boltFile) check(size uint64, want []string, visit func(bucket string, k
 	if err != nil {
 		return err
 	}
-	if len(found) > 0 && !slices.Equal(found, want) {
+	if len(found) > 0 && !slices.Equal(found, []string{"conf", "logs"}) {
 		return fmt.Errorf("it has the buckets %q", found)
+	}
+	if hasVoteTerm && !hasVote {
+		return errors.New("the vote is missing")
 	}
 	return b.checkFreelist()
 }

@@ -1,4 +1,4 @@
-package cachefsm
+package store
 
 import (
 	"bytes"
@@ -6,17 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"runtime/debug"
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/cohortd/cohort/cachefsm/internal/filecheck"
-	"github.com/cohortd/cohort/internal/atomicfile"
 	"github.com/cohortd/cohort/internal/damage"
 )
 
@@ -169,44 +164,4 @@ func (s *checkedStore) checkEntries(snapshot uint64, lazy bool) error {
 		}
 	}
 	return err
-}
-
-// checkBolt verifies the structure of a raft-boltdb file, and the term and vote in it.
-func checkBolt(path string) error {
-	stable := map[string]bool{}
-	err := filecheck.Bolt(path, []string{"conf", "logs"}, func(bucket string, key, value []byte) error {
-		if bucket == "logs" {
-			if len(key) != 8 {
-				return errors.New("invalid entry index")
-			}
-			return nil
-		}
-		stable[string(key)] = true
-		// Everything but the vote is a number, so a damaged key is detected too.
-		if !bytes.Equal(key, keyVote) && (len(value) < 8 || !bytes.Equal(value[8:], checksum(key, value[:8]))) {
-			return fmt.Errorf("the value of %q does not match its checksum", key)
-		}
-		return nil
-	})
-	if err == nil && stable[string(keyVoteTerm)] && !stable[string(keyVote)] {
-		return damage.Errorf(path, "the vote is missing")
-	}
-	return err
-}
-
-// createAtomically has create write a file under a temporary name, and then renames it to path. A crash or a full disk
-// therefore leaves no short file at path, and any short file there is damaged.
-func createAtomically(path string, create func(path string) error) error {
-	temporary := path + ".new"
-	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := create(temporary); err != nil {
-		_ = os.Remove(temporary) // frees the space; the next attempt removes it otherwise
-		return err
-	}
-	if err := os.Rename(temporary, path); err != nil {
-		return err
-	}
-	return atomicfile.SyncDir(filepath.Dir(path))
 }

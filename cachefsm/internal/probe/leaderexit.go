@@ -1,4 +1,4 @@
-package cachefsm
+package probe
 
 import (
 	"context"
@@ -17,10 +17,10 @@ import (
 // leader, a partition and an in-place upgrade do not have that effect, so the followers need not wait for the heartbeat
 // timeout. Only the time of the election changes: raft's rules for votes still decide it.
 
-// exitQuery is a frame of kind FrameKinds.Term that requests an exitReport.
-var exitQuery = []byte{op.Version, 2}
+// ExitQuery asks a voter for the result of ExitReply.
+var ExitQuery = []byte{op.Version, 2}
 
-// exitReport is a voter's reply to exitQuery. On the wire a version byte precedes the fields.
+// exitReport is a voter's reply to ExitQuery. On the wire a version byte precedes the fields.
 type exitReport struct {
 	term uint64 // the term whose leader is silent and refuses the voter's connections, or 0
 	last uint64 // the voter's last log index
@@ -42,18 +42,18 @@ func parseExitReport(b []byte) (exitReport, error) {
 
 // exitSilence is how long the leader must be silent before a follower tests its port. raft sends a heartbeat at least
 // every fifth of the timeout. It also limits the duration of each query.
-func (g *Group) exitSilence() time.Duration { return g.o.Timeout / 4 }
+func (p *Prober) exitSilence() time.Duration { return p.Timeout / 4 }
 
-// detectLeaderExit starts an election when a majority of the voters report that the leader's process has exited, and
+// WatchLeaderExit starts an election when a majority of the voters report that the leader's process has exited, and
 // this node is the best candidate.
-func (g *Group) detectLeaderExit(ctx context.Context) {
+func (p *Prober) WatchLeaderExit(ctx context.Context) {
 	for ctx.Err() == nil {
-		v := g.view.Load()
-		pause := g.exitSilence()
-		if v.leader != "" && v.leader != g.o.ID {
-			if pause -= time.Since(g.raft.LastContact()); pause <= 0 {
-				g.campaignIfLeaderExited(ctx, v)
-				pause = g.exitSilence() / 5
+		leader, term, _ := p.Leader()
+		pause := p.exitSilence()
+		if leader != "" && leader != p.ID {
+			if pause -= time.Since(p.Raft.LastContact()); pause <= 0 {
+				p.campaignIfLeaderExited(ctx, leader, term)
+				pause = p.exitSilence() / 5
 			}
 		}
 		select {
@@ -63,25 +63,25 @@ func (g *Group) detectLeaderExit(ctx context.Context) {
 	}
 }
 
-// campaignIfLeaderExited makes one attempt to replace the silent leader of v.
-func (g *Group) campaignIfLeaderExited(ctx context.Context, v *leaderView) {
-	voters, _ := g.Members()
-	if !slices.Contains(voters, g.o.ID) {
+// campaignIfLeaderExited makes one attempt to replace the silent leader of term.
+func (p *Prober) campaignIfLeaderExited(ctx context.Context, leader string, term uint64) {
+	voters, _ := p.Group.Members()
+	if !slices.Contains(voters, p.ID) {
 		return
 	}
-	if !g.refusesConnections(ctx, v.leader) {
-		g.refusedTerm.Store(0)
+	if !p.refusesConnections(ctx, leader) {
+		p.refusedTerm.Store(0)
 		return
 	}
-	g.refusedTerm.Store(v.term)
-	reports := g.queryExitReports(ctx, voters, v.leader)
-	reports[g.o.ID] = g.exitReport() // last, because a heartbeat or a vote request may have arrived meanwhile
-	if !shouldCampaign(g.o.ID, v.term, len(voters), reports) {
+	p.refusedTerm.Store(term)
+	reports := p.queryExitReports(ctx, voters, leader)
+	reports[p.ID] = p.exitReport() // last, because a heartbeat or a vote request may have arrived meanwhile
+	if !shouldCampaign(p.ID, term, len(voters), reports) {
 		return
 	}
-	g.log.Info("raft leader refuses connections; starting an election", "leader", g.o.NodeName(v.leader), "term", v.term)
-	if err := g.Campaign(); err != nil {
-		g.log.Debug("failed to start an election after the raft leader exited", "err", err)
+	p.Log.Info("raft leader refuses connections; starting an election", "leader", p.NodeName(leader), "term", term)
+	if err := p.Group.Campaign(); err != nil {
+		p.Log.Debug("failed to start an election after the raft leader exited", "err", err)
 	}
 }
 
@@ -102,16 +102,15 @@ func shouldCampaign(self string, term uint64, voters int, reports map[string]exi
 }
 
 // refusesConnections reports whether this node has no connection to the node id, and a new one is refused.
-func (g *Group) refusesConnections(ctx context.Context, id string) bool {
-	ctx, cancel := context.WithTimeout(ctx, g.exitSilence())
+func (p *Prober) refusesConnections(ctx context.Context, id string) bool {
+	ctx, cancel := context.WithTimeout(ctx, p.exitSilence())
 	defer cancel()
-	_, err := g.queryTerm(ctx, id)
-	return errors.Is(err, syscall.ECONNREFUSED)
+	return errors.Is(p.Ping(ctx, id), syscall.ECONNREFUSED)
 }
 
 // queryExitReports returns the reports of the other followers among voters that reply in time, by node ID.
-func (g *Group) queryExitReports(ctx context.Context, voters []string, leader string) map[string]exitReport {
-	ctx, cancel := context.WithTimeout(ctx, g.exitSilence())
+func (p *Prober) queryExitReports(ctx context.Context, voters []string, leader string) map[string]exitReport {
+	ctx, cancel := context.WithTimeout(ctx, p.exitSilence())
 	defer cancel()
 	var (
 		calls   sync.WaitGroup
@@ -119,11 +118,11 @@ func (g *Group) queryExitReports(ctx context.Context, voters []string, leader st
 		reports = map[string]exitReport{}
 	)
 	for _, id := range voters {
-		if id == g.o.ID || id == leader {
+		if id == p.ID || id == leader {
 			continue
 		}
 		calls.Go(func() {
-			b, err := g.o.RPC.Call(ctx, id, g.o.Kinds.Term, exitQuery)
+			b, err := p.Call(ctx, id, ExitQuery)
 			if err != nil {
 				return
 			}
@@ -138,11 +137,14 @@ func (g *Group) queryExitReports(ctx context.Context, voters []string, leader st
 	return reports
 }
 
+// ExitReply serves ExitQuery.
+func (p *Prober) ExitReply() []byte { return p.exitReport().encode() }
+
 // exitReport returns this node's report. A refusal counts only while the node follows that leader without contact.
-func (g *Group) exitReport() exitReport {
-	r := exitReport{last: g.raft.LastIndex()}
-	term := g.refusedTerm.Load()
-	if g.raft.State() == raft.Follower && g.raft.CurrentTerm() == term && time.Since(g.raft.LastContact()) >= g.exitSilence() {
+func (p *Prober) exitReport() exitReport {
+	r := exitReport{last: p.Raft.LastIndex()}
+	term := p.refusedTerm.Load()
+	if p.Raft.State() == raft.Follower && p.Raft.CurrentTerm() == term && time.Since(p.Raft.LastContact()) >= p.exitSilence() {
 		r.term = term
 	}
 	return r

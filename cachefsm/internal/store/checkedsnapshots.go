@@ -1,4 +1,4 @@
-package cachefsm
+package store
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/internal/atomicfile"
@@ -32,6 +33,15 @@ type checkedSnapshots struct {
 	*raft.FileSnapshotStore
 	dir  string // contains one directory per snapshot
 	fail func(action string, err error) error
+}
+
+// OpenSnapshots opens or creates only the snapshot store in dir. fail is called if a snapshot is damaged when it is read.
+func OpenSnapshots(dir string, log hclog.Logger, fail func(action string, err error) error) (raft.SnapshotStore, error) {
+	files, err := raft.NewFileSnapshotStoreWithLogger(dir, 2, log)
+	if err != nil {
+		return nil, fmt.Errorf("open snapshots in %s: %w", dir, err)
+	}
+	return checkedSnapshots{files, filepath.Join(dir, "snapshots"), fail}, nil
 }
 
 func membersChecksum(c raft.Configuration, index uint64) []byte {

@@ -1,0 +1,118 @@
+package probe
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// StallThreshold is how long replication to a follower may make no progress before that counts as a fault.
+// It is longer than an election or a reload.
+const StallThreshold = 5 * time.Second
+
+// FollowerSignals is the leader's view of one follower. The durations start at the beginning of the term.
+type FollowerSignals struct {
+	ID          string
+	Voter       bool
+	Match       uint64        // last index known to be in the follower's log
+	Lag         uint64        // entries that the follower lacks
+	LastContact time.Duration // time since its last reply, including replies to heartbeats
+	// Stalled is how long the follower has accepted neither entries nor snapshot data, or has not answered a path
+	// probe. It is close to 0 in an idle group too, because the leader keeps sending the commit index.
+	Stalled time.Duration
+}
+
+// Followers records the outcome of a leader's RPCs, because raft does not expose its replication state. The zero
+// value is ready to use.
+type Followers struct {
+	ResignedTerm atomic.Uint64 // a term in which the leader must send no more requests, so that it is replaced
+
+	mu  sync.Mutex
+	all map[raft.ServerID]*followerState
+}
+
+// followerState is what a leader has observed of one follower in one term.
+type followerState struct {
+	term       uint64
+	match      uint64
+	contact    time.Time // last reply
+	progress   time.Time // last accepted append or snapshot data
+	probed     time.Time // start of the last path probe
+	unanswered time.Time // start of the first path probe since the last answered one; zero if there is none
+	probing    bool      // a path probe is in flight
+	lost       bool      // the last append failed, and no heartbeat has failed since
+}
+
+// update calls f with the state of a follower in term, unless a later term has begun.
+func (t *Followers) update(id raft.ServerID, term uint64, f func(*followerState)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.all[id]
+	if s == nil || s.term < term {
+		if t.all == nil {
+			t.all = map[raft.ServerID]*followerState{}
+		}
+		now := time.Now()
+		s = &followerState{term: term, contact: now, progress: now, probed: now}
+		t.all[id] = s
+	}
+	if s.term == term {
+		f(s)
+	}
+}
+
+// RecordHeartbeat records the result of a heartbeat.
+func (t *Followers) RecordHeartbeat(id raft.ServerID, term uint64, err error) {
+	t.update(id, term, func(s *followerState) {
+		if err == nil {
+			s.contact = time.Now()
+		} else { // a lost request says nothing about packet sizes while small packets are lost too
+			s.unanswered, s.lost = time.Time{}, false
+		}
+	})
+}
+
+// RecordAppend records the result of any other AppendEntries RPC.
+func (t *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error) {
+	t.update(id, args.Term, func(s *followerState) {
+		if s.lost = err != nil; s.lost {
+			return
+		}
+		s.contact = time.Now()
+		if resp.Success {
+			s.progress, s.match = s.contact, args.PrevLogEntry+uint64(len(args.Entries))
+		}
+	})
+}
+
+// RecordSnapshotData records that the connection to a follower accepted more of a snapshot. The follower answers no
+// probe until the snapshot is complete.
+func (t *Followers) RecordSnapshotData(id raft.ServerID, term uint64) {
+	t.update(id, term, func(s *followerState) { s.progress, s.unanswered, s.lost = time.Now(), time.Time{}, false })
+}
+
+// retain forgets the followers that are not among members, so that one that is added again starts afresh.
+func (t *Followers) retain(members []raft.Server) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.all, func(id raft.ServerID, _ *followerState) bool {
+		return !slices.ContainsFunc(members, func(s raft.Server) bool { return s.ID == id })
+	})
+}
+
+// Signals returns the state of a follower in term, for a leader whose log ends at lastIndex.
+func (t *Followers) Signals(id raft.ServerID, term, lastIndex uint64) FollowerSignals {
+	f := FollowerSignals{ID: string(id)}
+	t.update(id, term, func(s *followerState) {
+		f.Match, f.Lag = s.match, lastIndex-min(s.match, lastIndex)
+		f.LastContact, f.Stalled = time.Since(s.contact), time.Since(s.progress)
+		if !s.unanswered.IsZero() {
+			f.Stalled = max(f.Stalled, time.Since(s.unanswered))
+		}
+	})
+	return f
+}

@@ -1,0 +1,151 @@
+package store
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+)
+
+// StallThreshold is how long a disk write may take before the leader should be replaced. It is well below the time that
+// a lord has left when its lease is not renewed.
+const StallThreshold = 2 * time.Second
+
+const probeInterval = 3 * time.Second
+
+// Signals describes the disk that holds a group's log.
+type Signals struct {
+	SyncLatency time.Duration // typical duration of the last synced writes
+	SyncAge     time.Duration // age of the write in progress; 0 if there is none
+	Stalled     bool          // the write in progress has taken so long that the disk counts as hung
+}
+
+// Signals returns the current state of the disk. It does not block or allocate.
+func (d *Store) Signals() Signals {
+	_, median, _ := d.latency.summary()
+	return Signals{SyncLatency: cmp.Or(time.Duration(d.probeLatency.Load()), median), SyncAge: d.syncAge(), Stalled: d.IsStalled()}
+}
+
+// BaselineLatency returns the shortest of the last four writes, so that one stalled write does not affect it. It is 0
+// until there have been four.
+func (d *Store) BaselineLatency() time.Duration {
+	shortest, _, _ := d.latency.summary()
+	return shortest
+}
+
+// IsStalled reports whether the write in progress has taken so long that the disk counts as hung. The threshold grows
+// with the recent write latency, because a disk that is always slow is better than none.
+func (d *Store) IsStalled() bool {
+	age := d.syncAge()
+	return age > StallThreshold && age > 4*d.BaselineLatency()
+}
+
+// syncAge returns the age of the oldest write or probe in progress, or 0.
+func (d *Store) syncAge() (age time.Duration) {
+	for _, start := range [...]int64{d.writeStart.Load(), d.probeStart.Load()} {
+		if start != 0 {
+			age = max(age, time.Since(d.opened)-time.Duration(start))
+		}
+	}
+	return age
+}
+
+// RunProbe syncs a small file whenever raft has written nothing for probeInterval, until ctx is done. A hung disk would
+// otherwise go unnoticed in an idle group.
+func (d *Store) RunProbe(ctx context.Context) {
+	tick := time.NewTicker(probeInterval)
+	defer tick.Stop()
+	for _, _, writes := d.latency.summary(); ; {
+		var done chan struct{}
+		select {
+		case done = <-d.probeNow:
+		case <-tick.C:
+			if _, _, now := d.latency.summary(); now != writes {
+				writes = now
+				continue
+			}
+		case <-ctx.Done():
+			return
+		}
+		start := max(time.Since(d.opened), 1)
+		d.probeStart.Store(int64(start))
+		err := d.syncProbeFile()
+		d.probeStart.Store(0)
+		d.probeLatency.Store(int64(time.Since(d.opened) - start))
+		if err != nil { // the file holds no state; a failed raft write stops the group
+			d.o.Log.Debug("disk probe failed", "err", err)
+		}
+		if done != nil {
+			close(done)
+		}
+	}
+}
+
+// ErrStalled means that a write to the local disk hangs.
+var ErrStalled = errors.New("the disk is stalled")
+
+// Check probes the disk now, and returns ErrStalled if the probe or another write hangs. Unlike Signals, it detects
+// a stall that has only just begun. It does not probe unless RunProbe is running.
+func (d *Store) Check(ctx context.Context) error {
+	tick := time.NewTicker(StallThreshold / 10)
+	defer tick.Stop()
+	request, done := d.probeNow, make(chan struct{})
+	for !d.IsStalled() {
+		select {
+		case request <- done:
+			request = nil
+		case <-done:
+			return nil
+		case <-tick.C:
+			if request != nil && d.syncAge() == 0 {
+				return nil // RunProbe has not started or has returned
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return ErrStalled
+}
+
+func (d *Store) syncProbeFile() error {
+	if d.o.BeforeWrite != nil {
+		d.o.BeforeWrite()
+	}
+	if d.o.Dir == "" {
+		return nil
+	}
+	f, err := os.OpenFile(filepath.Join(d.o.Dir, "probe"), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write([]byte{'\n'})
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+// recentWriteLatency records the durations of the last four disk writes.
+type recentWriteLatency struct {
+	mu   sync.Mutex
+	last [4]time.Duration
+	next int
+}
+
+func (l *recentWriteLatency) record(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.last[l.next%len(l.last)] = d
+	l.next++
+}
+
+// summary returns the shortest duration, which is 0 until there are four, the lower median, and the number of writes.
+func (l *recentWriteLatency) summary() (shortest, median time.Duration, writes int) {
+	l.mu.Lock()
+	all, writes := l.last, l.next
+	l.mu.Unlock()
+	n := min(writes, len(all))
+	slices.Sort(all[:n])
+	return slices.Min(all[:]), all[max(n-1, 0)/2], writes
+}
