@@ -17,10 +17,9 @@ type EventsRequest struct {
 
 // EventList is the response of GET /v1/events.
 type EventList struct {
-	Events    []Event `json:"events"`    // in the order of Seq
-	Cursor    uint64  `json:"cursor"`    // pass it as EventsRequest.After to get only later events
-	Stale     bool    `json:"stale"`     // this is the node's local copy, because it has no quorum; recent events may be missing
-	Recording bool    `json:"recording"` // false until all nodes run a version that has the history
+	Events []Event `json:"events"` // in the order of Seq
+	Cursor uint64  `json:"cursor"` // pass it as EventsRequest.After to get only later events
+	Stale  bool    `json:"stale"`  // this is the node's local copy, because it has no quorum; recent events may be missing
 }
 
 // Event is one entry of the cluster's history. Nodes are given by name. Fields that do not apply to a kind are empty.

@@ -1118,14 +1118,13 @@ components:
     EventList:
       type: object
       description: Events of the cluster's history, in the order of seq.
-      required: [events, cursor, stale, recording]
+      required: [events, cursor, stale]
       properties:
         events:
           type: array
           items: {$ref: '#/components/schemas/Event'}
         cursor: {type: integer, format: int64, description: the value of after for the next request}
         stale: {type: boolean, description: 'the node has no quorum, so recent events may be missing'}
-        recording: {type: boolean, description: false until all nodes run a version that has the history}
     Event:
       type: object
       description: One event. Nodes are given by name. Fields that do not apply to the kind are omitted.

@@ -119,7 +119,7 @@ func (m *fsm) captureDigest() digestCapture {
 }
 
 // computeDigests hashes captured states until ctx is done. It starts after one DigestInterval, so that it does not slow
-// down a start, and so that state which an earlier version did not replicate can be copied to this replica first.
+// down a start.
 func (g *Group) computeDigests(ctx context.Context) {
 	m, d := g.fsm, &g.fsm.digests
 	ticker := time.NewTicker(DigestInterval)
@@ -165,20 +165,8 @@ func stateDigest(s StateMachine) func(context.Context, io.Writer) error {
 	return func(_ context.Context, w io.Writer) error { return write(w) }
 }
 
-// Digest implements Digester.
-func (c *multiFSM) Digest() func(context.Context, io.Writer) error {
-	first, second := stateDigest(c.first), stateDigest(c.second)
-	return func(ctx context.Context, w io.Writer) error {
-		if err := first(ctx, w); err != nil {
-			return err
-		}
-		return second(ctx, w)
-	}
-}
-
 // digest captures the sessions and returns a function that writes them. It omits idle sessions, because the time at
-// which they are swept differs on a replica that restarted. It covers which ops were applied but not their results,
-// because a replica that ran an earlier version cached op.Invalid for the ops that it did not know.
+// which they are swept differs on a replica that restarted.
 func (t *sessionTable) digest(at time.Duration) func(io.Writer) error {
 	all := t.freeze()
 	return func(w io.Writer) error {
@@ -188,12 +176,7 @@ func (t *sessionTable) digest(at time.Duration) func(io.Writer) error {
 			if _, err := w.Write(b); err != nil {
 				return err
 			}
-			s := &active[i]
-			b = op.AppendUvarint(op.AppendUvarint(op.AppendBytes(b[:0], s.client), s.highestSeq), uint64(s.lastUsed))
-			for _, r := range s.resultsInWindow() {
-				b = op.AppendUvarint(b, r.seq)
-			}
-			b = append(b, 0) // no op has sequence number 0
+			b = appendSession(b[:0], &active[i])
 		}
 		_, err := w.Write(b)
 		return err

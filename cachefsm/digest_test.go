@@ -57,10 +57,11 @@ func (l *randomLog) Do(_ context.Context, o []byte) (op.Result, error) {
 
 // cacheWorkload returns a state machine as in the cache group, and a function that commits one random op to l.
 func cacheWorkload(l *randomLog) (StateMachine, func()) {
-	locks, limits := davlock.New(), ratelimit.NewReplica()
+	state := NewCacheState()
+	locks, limits := state.Locks, state.Limits
 	client := ratelimit.NewClient(l, limits, nil)
 	var receipt *ratelimit.Receipt
-	return Combine(Combine(cache.New(), davlock.FirstKind, locks), ratelimit.FirstKind, limits), func() {
+	return state, func() {
 		ctx, name, key := l.t.Context(), pick(l, "a", "a", "b"), fmt.Sprint("k", l.IntN(80))
 		value, ttl := []byte(fmt.Sprint(l.IntN(1000))), pick(l, 0, 0, time.Second, 2*time.Minute, 2*time.Hour)
 		n := l.IntN(12)
@@ -96,9 +97,9 @@ func cacheWorkload(l *randomLog) (StateMachine, func()) {
 
 // controlWorkload is like cacheWorkload, for the control group.
 func controlWorkload(l *randomLog) (StateMachine, func()) {
-	leases := lord.New()
-	events := history.New(leases)
-	return events, func() {
+	state := NewControlState()
+	leases, events := state.Leases, state.History
+	return state, func() {
 		legion, node, at := pick(l, "blue", "red"), pick(l, "a", "b", "c"), time.Unix(l.Int64N(100), 0)
 		s := leases.State(legion)
 		grant := lord.Grant(legion, node, l.Uint64N(3), s.VacancyIndex, lord.Defaults())
@@ -111,16 +112,13 @@ func controlWorkload(l *randomLog) (StateMachine, func()) {
 			lord.Prefer(legion, s.Epoch, node), lord.ClearStanding(legion, node), lord.NewEra(l.index),
 		}
 		now, member := time.Unix(1.8e9, int64(l.at)), history.Member{ID: node, Name: "node " + node, Voter: l.IntN(2) == 0, Down: l.IntN(2) == 0}
-		ops = append(ops, history.Pause(events.Status().Generation), history.SetClock(now), history.SetMember(member, now), history.RemoveMember(node, now),
+		ops = append(ops, history.SetClock(now), history.SetMember(member, now), history.RemoveMember(node, now),
 			history.Record(history.Event{Kind: history.Leave, Time: now, Node: node, Token: l.Uint64N(20)}),
-			history.Explain(history.Explanation{Legion: legion, Epoch: s.Epoch, Cause: history.Restart, ByLord: l.IntN(2) == 0}))
+			lord.WithCause(lord.Release(legion, s.Epoch, s.Incarnation, lord.Dead), string(history.Restart)))
 		for _, c := range events.Changes() {
 			ops = append(ops, history.Publish(c, now, "old", pick(l, "", "new")))
 		}
 		l.Do(l.t.Context(), pick(l, ops...))
-		if !events.Status().Recording {
-			l.Do(l.t.Context(), events.Start([]history.Member{member}, now))
-		}
 	}
 }
 
@@ -160,7 +158,7 @@ func TestDigestAfterRestoreEqualsDigestAfterReplay(t *testing.T) {
 
 func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 	newReplica := func() *fsm {
-		m := newFSM(Combine(Combine(cache.New(), davlock.FirstKind, davlock.New()), ratelimit.FirstKind, ratelimit.NewReplica()))
+		m := newFSM(NewCacheState())
 		m.apply(1, 1, chunkOf("client", 2, cache.Define(cache.Spec{Name: "c", Items: 9}), cache.Set("c", "k", []byte("v"), 0)))
 		return m
 	}
@@ -181,6 +179,7 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 		"lock":       apply(davlock.Create(0, davlock.Lock{Token: "t", Path: "p", TTL: time.Hour})),
 		"rate limit": apply(op.AppendBytes([]byte{ratelimit.FirstKind, 1}, make([]byte, len(ratelimit.Salt{})))),
 		"session":    func(m *fsm) { m.sessions.all["client"].cacheResult(1, op.Result{}, 0) },
+		"result":     func(m *fsm) { m.sessions.all["client"].cacheResult(2, op.Result{Code: op.Invalid}, 0) },
 		"cluster ID": func(m *fsm) { m.cluster = "other" },
 		"clock":      func(m *fsm) { m.at++ },
 	} {
@@ -191,27 +190,18 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 	}
 
 	m := newReplica()
-	m.sessions.all["client"].cacheResult(2, op.Result{Code: op.Invalid}, 0)
-	if hashOf(t, m.captureDigest()) != want {
-		t.Error("the result that an earlier version cached affects the digest")
-	}
 	apply([]byte{ratelimit.FirstKind, 0xff, 0})(m) // an op of a later version
 	if _, err := m.captureDigest().hash(t.Context()); !errors.Is(err, ratelimit.ErrDiverged) {
 		t.Errorf("digest of a replica that discarded its rate limits: error %v, want ErrDiverged", err)
 	}
 }
 
-// A replica that ran an earlier version has missed events. It must not be stopped for that.
-func TestControlDigestIgnoresHistory(t *testing.T) {
-	events, now := history.New(lord.New()), time.Unix(1.8e9, 0)
-	current, upgraded := newFSM(events), newFSM(history.New(lord.New()))
-	events.Apply(1, 0, events.Start(nil, now))
-	events.Apply(2, 1, history.Record(history.Event{Kind: history.Leave, Time: now}))
-	if len(events.Events()) != 2 {
-		t.Fatalf("events = %v, want two", events.Events())
-	}
-	if hashOf(t, upgraded.captureDigest()) != hashOf(t, current.captureDigest()) {
-		t.Error("the history affects the digest")
+func TestControlDigestCoversHistory(t *testing.T) {
+	m := newFSM(NewControlState())
+	before := hashOf(t, m.captureDigest())
+	m.state.Apply(1, 0, history.Record(history.Event{Kind: history.Leave, Time: time.Unix(1.8e9, 0)}))
+	if hashOf(t, m.captureDigest()) == before {
+		t.Error("an event does not affect the digest")
 	}
 }
 

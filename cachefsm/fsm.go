@@ -213,7 +213,7 @@ func (m *fsm) notify() {
 }
 
 // snapshotVersion is the first byte of a snapshot. The cluster ID, the clock, the sessions and the state machine
-// follow.
+// follow; see [sections] for the state machines of a node.
 const snapshotVersion = 1
 
 // fsmSnapshot is the state as of one log entry. raft persists it while later entries are applied.

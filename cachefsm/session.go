@@ -138,8 +138,10 @@ func appendSession(b []byte, s *clientSession) []byte {
 	b = op.AppendUvarint(op.AppendUvarint(b, s.highestSeq), uint64(s.lastUsed))
 	kept := s.resultsInWindow()
 	b = op.AppendUvarint(b, uint64(len(kept)))
+	var result []byte
 	for i := range kept {
-		b = op.AppendBytes(op.AppendUvarint(b, kept[i].seq), op.AppendResult(nil, kept[i].result))
+		result = op.AppendResult(result[:0], kept[i].result)
+		b = op.AppendBytes(op.AppendUvarint(b, kept[i].seq), result)
 	}
 	return b
 }

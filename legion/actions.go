@@ -128,15 +128,10 @@ func (l *Legion) renewalRoute(try int) string {
 
 func (l *Legion) sendRelease(a holderAction) {
 	r := &l.run
-	cmd := lord.Release(l.cfg.Name, a.epoch, a.incarnation, a.reason)
-	why := l.releaseExplanation(a)
+	cmd := lord.WithCause(lord.Release(l.cfg.Name, a.epoch, a.incarnation, a.reason), string(l.releaseCause(a)))
 	r.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(r.workCtx, releaseTimeout)
 		defer cancel()
-		if err := l.explain(ctx, why); err != nil {
-			l.log.Debug("lease release not committed", "epoch", a.epoch, "err", err)
-			return
-		}
 		res, err := l.deps.Control.Do(ctx, cmd, "")
 		if err != nil {
 			l.log.Debug("lease release not committed", "epoch", a.epoch, "err", err)

@@ -15,7 +15,7 @@ const (
 	flagDraining    announcementFlags = 1 << iota // gives up the lease and accepts no offer
 	flagSuspended                                 // its lord hook failed recently
 	flagLord                                      // holds a valid lease according to its own clock
-	flagSteppedDown                               // ranks last; also set while unhealthy, which is how earlier versions learn of that
+	flagSteppedDown                               // ranks last after a temporary step-down
 	flagLeaving                                   // is shutting down and is no longer a member
 	flagHeldDown                                  // it recently failed as lord
 	flagWasHeldDown                               // does not preempt
@@ -35,22 +35,19 @@ type announcement struct {
 	scrollLen     uint32
 	scrollDigest  [16]byte // truncated SHA-256 of the scroll
 	scroll        []byte   // present only up to maxInlineScroll bytes
-	health        Health   // follows the scroll, where earlier versions ignore it; omitted if zero
-	gateClosed    bool     // a byte that follows the health; omitted if false
+	health        Health   // its reason follows the scroll
+	gateClosed    bool
 }
 
 const (
-	announceSize      = 4 + 1 + 16 + 8 + 4 + 8 + 4 + 4 + 16
+	announceSize      = 4 + 1 + 16 + 8 + 4 + 8 + 4 + 4 + 16 + 4
 	maxInlineScroll   = 512      // bytes; longer scrolls are fetched from their node
 	maxScroll         = 64 << 10 // bytes; a longer scroll is a configuration error
 	maxValor          = 1<<32 - 1
 	leaseLeftUnit     = time.Millisecond
 	emptyScroll       = ""
 	scrollRequestSize = 8 + 16 // legion ID, scroll digest
-	healthVersion     = 1
-	healthSize        = 4 // version, check failing, daemon health, length of the reason
-	gateClosedMark    = 1
-	maxHealthReason   = 120 // bytes
+	maxHealthReason   = 120    // bytes
 )
 
 func hashScroll(scroll string) (d [16]byte) {
@@ -72,39 +69,19 @@ func (a announcement) encode() []byte {
 	b = binary.BigEndian.AppendUint32(b, a.scrollVersion)
 	b = binary.BigEndian.AppendUint32(b, a.scrollLen)
 	b = append(b, a.scrollDigest[:]...)
+	reason := a.health.Reason[:min(len(a.health.Reason), maxHealthReason)]
+	b = append(b, boolByte(a.gateClosed), boolByte(a.health.CheckFailing), byte(a.health.Daemons), byte(len(reason)))
 	if a.scrollLen <= maxInlineScroll {
 		b = append(b, a.scroll...)
 	}
-	if h := a.health; h != (Health{}) || a.gateClosed {
-		var failing byte
-		if h.CheckFailing {
-			failing = 1
-		}
-		reason := h.Reason[:min(len(h.Reason), maxHealthReason)]
-		b = append(append(b, healthVersion, failing, byte(h.Daemons), byte(len(reason))), reason...)
-	}
-	if a.gateClosed {
-		b = append(b, gateClosedMark)
-	}
-	return b
+	return append(b, reason...)
 }
 
-// decodeGateClosed parses the byte after the health. b holds the bytes after the scroll.
-func decodeGateClosed(b []byte) bool {
-	if len(b) < healthSize || b[0] != healthVersion {
-		return false
+func boolByte(v bool) byte {
+	if v {
+		return 1
 	}
-	end := healthSize + int(b[3])
-	return len(b) > end && b[end] == gateClosedMark
-}
-
-// decodeHealth parses the bytes after the scroll. If they are absent or not understood, the sender counts as healthy.
-func decodeHealth(b []byte) Health {
-	if len(b) < healthSize || b[0] != healthVersion || b[3] > maxHealthReason || len(b) < healthSize+int(b[3]) {
-		return Health{}
-	}
-	reason := string(b[healthSize:][:b[3]])
-	return Health{CheckFailing: b[1] != 0, Daemons: min(DaemonHealth(b[2]), DaemonsFailed), Reason: strings.ToValidUTF8(reason, "")}
+	return 0
 }
 
 // decodeAnnouncement parses the plaintext of an announcement. Bytes after the known fields are reserved for later versions
@@ -122,17 +99,18 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	a.scrollVersion = binary.BigEndian.Uint32(b[41:])
 	a.scrollLen = binary.BigEndian.Uint32(b[45:])
 	a.scrollDigest = [16]byte(b[49:65])
-	if a.scrollLen > maxScroll {
-		return announcement{}, false
-	}
-	rest := b[announceSize:]
+	a.gateClosed, a.health.CheckFailing, a.health.Daemons = b[65] != 0, b[66] != 0, min(DaemonHealth(b[67]), DaemonsFailed)
+	rest, reasonLen := b[announceSize:], int(b[68])
 	if a.scrollLen <= maxInlineScroll {
 		if uint32(len(rest)) < a.scrollLen {
 			return announcement{}, false
 		}
 		a.scroll, rest = rest[:a.scrollLen], rest[a.scrollLen:]
 	}
-	a.health, a.gateClosed = decodeHealth(rest), decodeGateClosed(rest)
+	if a.scrollLen > maxScroll || reasonLen > maxHealthReason || reasonLen > len(rest) {
+		return announcement{}, false
+	}
+	a.health.Reason = strings.ToValidUTF8(string(rest[:reasonLen]), "")
 	return a, true
 }
 

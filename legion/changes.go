@@ -1,7 +1,6 @@
 package legion
 
 import (
-	"context"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/history"
@@ -122,21 +121,13 @@ func (l *Legion) ownCause(detail string) history.Cause {
 	return ""
 }
 
-// releaseExplanation returns the explanation that precedes a Release. Its Cause is empty if there is none.
-func (l *Legion) releaseExplanation(a holderAction) history.Explanation {
-	x := history.Explanation{Legion: l.cfg.Name, Epoch: a.epoch, ByLord: true}
+// releaseCause returns the cause that a Release carries for the event history, or "".
+func (l *Legion) releaseCause(a holderAction) history.Cause {
 	switch {
 	case a.incarnation != l.deps.Incarnation:
-		x.Cause = history.Restart
+		return history.Restart
 	case a.epoch == l.run.lostEpoch:
-		x.Cause = l.run.lostCause
+		return l.run.lostCause
 	}
-	return x
-}
-
-func (l *Legion) explain(ctx context.Context, x history.Explanation) error {
-	if l.deps.Explain == nil || x.Cause == "" {
-		return nil
-	}
-	return l.deps.Explain(ctx, x)
+	return ""
 }

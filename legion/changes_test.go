@@ -1,9 +1,12 @@
 package legion
 
 import (
+	"bytes"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
@@ -17,6 +20,21 @@ func TestLordChangeDuringReloadIsReportedOnce(t *testing.T) {
 			t.Errorf("observe(%v) = %t, %t, want %t, false", step.lord, changed, first, step.want)
 		}
 	}
+}
+
+// The control group of this test has no event history, so a release cannot depend on a commit of it.
+func TestReleaseCarriesItsCause(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, _, b, c := newThreeNodes(t)
+		w.wantLord(c, 3*time.Second)
+		s := c.state("blue")
+		c.stop()
+		w.wantLord(b, time.Second)
+		want := lord.WithCause(lord.Release("blue", s.Epoch, s.Incarnation, lord.Planned), string(history.Shutdown))
+		if !slices.ContainsFunc(w.group.log(), func(cmd []byte) bool { return bytes.Equal(cmd, want) }) {
+			t.Error("the log has no release with the cause shutdown")
+		}
+	})
 }
 
 func TestLossCountsSurviveReloadUnchanged(t *testing.T) {

@@ -26,8 +26,6 @@ type testCluster struct {
 	runs  sync.WaitGroup
 	mute  bool // drop the announcements of nodes added from now on
 
-	outdated atomic.Bool // a node of an earlier version is in the cluster
-
 	mu         sync.Mutex
 	partitions map[[2]string]bool
 	alive      map[uint64]int // running daemons by epoch
@@ -174,12 +172,6 @@ func (n *testNode) startBinary(change func(*Deps)) {
 		ID: n.id, Name: n.id[:1], Incarnation: n.incarnation, Clock: n.clock, Control: n.control(), State: n.state,
 		Gossip: n.control(), Peers: (*fakePeers)(n), Starter: n.starter, TicketKey: ticketKey, Swept: func() bool { return true }, Log: n.log(),
 		Hook: n.runHook, Fetch: n.fetch, Health: n.reportHealth,
-		OutdatedNode: func() string {
-			if n.w.outdated.Load() {
-				return "old"
-			}
-			return ""
-		},
 	}
 	change(&d)
 	l, err := New(n.cfg, d)

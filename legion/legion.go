@@ -122,17 +122,12 @@ type Deps struct {
 	// Health reports this node's health. epoch is the epoch in which the node is lord, or 0. It is polled at least every
 	// 100 ms, must not block and must be safe for concurrent use. If it is nil, the node is always healthy.
 	Health func(epoch uint64) Health
-	// OutdatedNode returns the name of a live node whose version does not replicate lord.Standing, or "". While there
-	// is one, the standing is not changed, so that the replicas do not diverge. It may be nil.
-	OutdatedNode func() string
 	// MaxDefaultQuorum returns the upper limit of a default quorum, or 0 for none. It lets a cluster that has shrunk
 	// elect a lord before its configuration is changed. It may be nil.
 	MaxDefaultQuorum func() int
 	// CommittedState reads the legion's lease from the raft leader. Changes up to that state are not logged as new. If
 	// it is nil, all changes are.
 	CommittedState func(ctx context.Context) (lord.State, error)
-	// Explain commits the cause of a handover or release to the event history, before the lease command. It may be nil.
-	Explain func(ctx context.Context, x history.Explanation) error
 	// Gate is an external election that this node must also win to be lord. It may be nil.
 	Gate Gate
 	// RecordExternalLord adds a new lord outside the cluster to the event history. It may be nil.
@@ -192,7 +187,6 @@ type loopState struct {
 	lostCause         history.Cause
 	updatingStanding  bool
 	standingUpdatedAt clock.Reading
-	reportedOutdated  string // the outdated node that was last logged
 	workload          Workload
 	shuttingDown      bool
 	handingOff        bool           // exiting for an upgrade, keeping the lease and the workload
@@ -347,8 +341,8 @@ func (l *Legion) SetValor(valor int64) {
 const stepDownCooldown = 30 * time.Second
 
 // StepDownTemporarily hands the lease over to the next best member and waits until this node has stopped being lord.
-// For the next 30 seconds this node is elected only if no other member is eligible. Unlike [Operator.StepDown], it
-// works while nodes of an earlier version are in the cluster, and the successor may be an external member.
+// For the next 30 seconds this node is elected only if no other member is eligible. Unlike with
+// [Operator.StepDown], the successor may be an external member.
 //
 // It returns ErrNotLord or ErrNoSuccessor without stepping down. If ctx is done first, it returns the wrapped context
 // error and the handover continues.

@@ -152,7 +152,7 @@ func (a announcement) toMember(id string, incarnation uint64) Member {
 	return Member{
 		ID: id, Incarnation: incarnation, Valor: int64(a.valor),
 		Draining: a.flags&flagDraining != 0, Suspended: a.flags&flagSuspended != 0,
-		SteppedDown: a.flags&(flagSteppedDown|flagHeldDown) == flagSteppedDown && !a.health.CheckFailing,
+		SteppedDown: a.flags&flagSteppedDown != 0,
 		HeldDown:    a.flags&flagHeldDown != 0, WasHeldDown: a.flags&flagWasHeldDown != 0, Preferred: a.flags&flagPreferred != 0,
 		Lord: a.flags&flagLord != 0, Health: a.health, GateClosed: a.gateClosed,
 		Vote: a.vote.String(), Epoch: a.epoch, ViewHash: be64(a.viewHash), Scroll: string(a.scroll),

@@ -28,7 +28,7 @@ func (e *OtherLordError) Error() string {
 }
 
 // Operator performs an operator's commands on one legion. It uses only the control group, so it also works on a node
-// that is not a member of the legion. Every live node must be of a version that replicates lord.Standing.
+// that is not a member of the legion.
 type Operator struct {
 	Legion  string
 	Control ControlGroup

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/clock"
 )
@@ -176,8 +175,6 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 		epoch = h.epoch
 	}
 	health := l.health(epoch)
-	// Members of an earlier version vote by valor. Voting differently could leave the legion without a quorum.
-	mayPrefer := s.Preferred() == l.deps.ID && l.outdatedNode() == ""
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.steppedDown && l.stepDownEnded(now) {
@@ -192,7 +189,6 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 	}
 	self.Health, self.GateClosed = health, l.gateClosed()
 	l.run.standing.observe(now, s, &self)
-	self.Preferred = self.Preferred && mayPrefer
 	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
 	sortMembers(members)
 	return members, w
@@ -208,7 +204,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 		scrollLen: uint32(len(self.Scroll)), scrollDigest: hashScroll(self.Scroll), health: self.Health, gateClosed: self.GateClosed,
 	}
 	for f, on := range map[announcementFlags]bool{
-		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.ranksLast(), flagLord: self.Lord,
+		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.SteppedDown, flagLord: self.Lord,
 		flagHeldDown: self.HeldDown, flagWasHeldDown: self.WasHeldDown, flagPreferred: self.Preferred,
 	} {
 		if on {
@@ -275,13 +271,13 @@ func (l *Legion) propose(now clock.Reading, s lord.State) {
 	if !ok {
 		return
 	}
+	if p.kind == "handover" {
+		p.cmd = lord.WithCause(p.cmd, p.reason)
+	}
 	r.proposing = true
 	r.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(r.workCtx, proposeTimeout)
 		defer cancel()
-		if p.kind == "handover" {
-			_ = l.explain(ctx, history.Explanation{Legion: s.Legion, Epoch: s.Epoch, Cause: history.Cause(p.reason)}) // the handover matters more
-		}
 		res, err := l.deps.Control.Do(ctx, p.cmd, "")
 		l.post(func(now clock.Reading) {
 			r.proposing = false

@@ -12,23 +12,23 @@ import (
 	"golang.org/x/crypto/blowfish"
 )
 
-// Wire format of a sealed announcement, version 2 (uWSGI's format is version 1). Sizes are in bytes and integers are
+// Wire format of a sealed announcement. Sizes are in bytes and integers are
 // big-endian:
 //
-//	version 2 | legion 8 | node 16 | incarnation 8 | sequence 6 | Blowfish-CTR ciphertext | HMAC-SHA256 16
+//	version 1 | legion 8 | node 16 | incarnation 8 | sequence 6 | Blowfish-CTR ciphertext | HMAC-SHA256 16
 //
 // The legion field is a keyed hash of the legion's name. Each incarnation of each node has its own keys, so the counter
 // block (48-bit sequence number, 16-bit block number) never repeats under one key. The MAC covers all preceding bytes
 // and is verified before the replay check and decryption.
 const (
-	sealVersion     = 2
+	sealVersion     = 1
 	headerSize      = 1 + 8 + 16 + 8 + 6
 	macSize         = 16
 	maxSequence     = 1<<48 - 1
 	maxSealedSize   = 4096 // far above any real announcement; the block number allows 512 KiB
 	blowfishKeySize = 56
 	macKeySize      = 32
-	saltSecret      = "cohort legion 2"
+	saltSecret      = "cohort legion 1"
 	infoLegion      = "legion\x00"
 	infoAnnounce    = "announcement\x00"
 )

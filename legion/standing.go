@@ -91,14 +91,6 @@ func (k *standingKeeper) decide(now clock.Reading, s lord.State, self Member, g 
 	return nil
 }
 
-// outdatedNode returns the name of a live node that cannot replicate the standing, or "".
-func (l *Legion) outdatedNode() string {
-	if l.deps.OutdatedNode == nil {
-		return ""
-	}
-	return l.deps.OutdatedNode()
-}
-
 // updateStanding submits the standing keeper's next command. At most one is in flight.
 func (l *Legion) updateStanding(now clock.Reading, s lord.State, members []Member) {
 	r := &l.run
@@ -108,13 +100,6 @@ func (l *Legion) updateStanding(now clock.Reading, s lord.State, members []Membe
 	self, _ := findMember(members, l.deps.ID)
 	cmd := r.standing.decide(now, s, self, r.granter)
 	if cmd == nil {
-		return
-	}
-	if name := l.outdatedNode(); name != "" {
-		if name != r.reportedOutdated {
-			l.log.Warn("hold-downs are disabled until all nodes are upgraded", "outdated_node", name)
-		}
-		r.reportedOutdated = name
 		return
 	}
 	r.updatingStanding = true

@@ -1,7 +1,6 @@
 package legion
 
 import (
-	"encoding/hex"
 	"errors"
 	"slices"
 	"strings"
@@ -249,21 +248,6 @@ func TestStepDownHoldsUntilLordFails(t *testing.T) {
 	})
 }
 
-func TestStandingIsNotReplicatedWhileNodeIsOutdated(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		w, _, b, c := newThreeNodes(t)
-		w.wantLord(c, 3*time.Second)
-		w.outdated.Store(true)
-		c.setHealth(crashLoop)
-		w.wantStableLord(c, 2*time.Second)
-		if slices.ContainsFunc(w.group.log(), func(cmd []byte) bool { return cmd[1] > kindExpire }) {
-			t.Error("a command was committed that the outdated node ignores")
-		}
-		w.outdated.Store(false)
-		w.wantLord(b, time.Second)
-	})
-}
-
 func TestHoldDownDoublesUpToLimit(t *testing.T) {
 	for count, want := range map[uint64]time.Duration{1: 30 * time.Second, 2: time.Minute, 5: 8 * time.Minute, 6: 15 * time.Minute, lord.MaxHoldDownCount: 15 * time.Minute} {
 		k := standingKeeper{failover: true, first: firstHoldDown, limit: maxHoldDown}
@@ -344,19 +328,15 @@ func TestRepeatedLossesLengthenPreemptDelay(t *testing.T) {
 	}
 }
 
-// Earlier versions read an announcement up to the end of its scroll, and rank a member with flagSteppedDown last.
-func TestHealthFollowsTheEarlierAnnouncementFormat(t *testing.T) {
+func TestAnnouncementCarriesHealth(t *testing.T) {
 	for _, a := range []announcement{sampleAnnouncement, {scrollLen: maxScroll}} {
-		earlier := a.encode()
 		a.health = Health{CheckFailing: true, Daemons: DaemonsFailed, Reason: "web"}
-		if got, want := hex.EncodeToString(a.encode()), hex.EncodeToString(earlier)+"01010203776562"; got != want {
-			t.Errorf("encoded as %s, want %s", got, want)
-		}
-		if got, ok := decodeAnnouncement(a.encode()); !ok || got.health != a.health {
+		b := a.encode()
+		if got, ok := decodeAnnouncement(append(b, "a later field"...)); !ok || got.health != a.health {
 			t.Errorf("decoded health %+v, want %+v", got.health, a.health)
 		}
-		if got, ok := decodeAnnouncement(earlier); !ok || got.health != (Health{}) {
-			t.Errorf("the earlier format has health %+v", got.health)
+		if _, ok := decodeAnnouncement(b[:len(b)-1]); ok {
+			t.Error("a truncated reason was accepted")
 		}
 		a.health.Reason = "x" + strings.Repeat("é", 200)
 		if got, _ := decodeAnnouncement(a.encode()); got.health.Reason != a.health.Reason[:maxHealthReason-1] {
@@ -367,8 +347,8 @@ func TestHealthFollowsTheEarlierAnnouncementFormat(t *testing.T) {
 		_, a, _, c := newHeldDownCluster(t)
 		a.legion.mu.Lock()
 		defer a.legion.mu.Unlock()
-		if got := a.legion.memberSet.latest[mustUUID(t, c.id)].flags; got != 0x68 {
-			t.Errorf("flags of a held-down member = %#x, want 0x68", got)
+		if got := a.legion.memberSet.latest[mustUUID(t, c.id)].flags; got != 0x60 {
+			t.Errorf("flags of a held-down member = %#x, want 0x60", got)
 		}
 	})
 }

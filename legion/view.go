@@ -73,7 +73,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	v.successor, _ = elect(others, "", g.excluded)
 	hasSuccessor := g.healthySuccessor(l.deps.ID) != ""
 	v.needsExternalSuccessor = !hasSuccessor && v.Gate.HasCandidate()
-	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && (hasSuccessor || v.Gate.hasFitCandidate()) && l.outdatedNode() == ""
+	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && (hasSuccessor || v.Gate.hasFitCandidate())
 	old := l.view.Swap(v)
 	l.reportLord(s, v)
 	l.reportExternalLord(v)

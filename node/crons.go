@@ -83,14 +83,7 @@ func (l cronCoordinator) LastClaim(legion, job string, until time.Time) time.Tim
 	return l.n.leases.LastClaim(legion, job, until)
 }
 
-// cronProtocol is the first cluster protocol version that replicates cron runs. Older nodes would ignore these log
-// entries, and their state would diverge.
-const cronProtocol = 2
-
 func (l cronCoordinator) Claim(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error) {
-	if name := l.n.nodeOlderThan(cronProtocol); name != "" {
-		return false, fmt.Errorf("node %s runs a version without legion cron jobs; jobs are suspended until it is upgraded", name)
-	}
 	r, err := l.n.control.Do(ctx, lord.ClaimRun(legion, epoch, l.n.id.Incarnation(), job, at))
 	switch {
 	case err != nil:

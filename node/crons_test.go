@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/cron"
 )
@@ -176,35 +175,6 @@ func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
 			if len(runs) != 1 {
 				w.t.Errorf("%s ran %q", key, runs)
 			}
-		}
-	})
-}
-
-// Legion jobs are suspended while a node is too old to apply their claims, and resume once it is upgraded.
-func TestLegionCronJobsWaitForOutdatedNodes(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		e := w.withJobs("@every 5s x")
-		all := w.startReady(3)
-		speak := func(protocol uint8) {
-			all[0].running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = protocol })
-		}
-		speak(cronProtocol - 1)
-		time.Sleep(5 * time.Second)
-		e.mu.Lock()
-		clear(e.runs)
-		e.mu.Unlock()
-		time.Sleep(15 * time.Second)
-		e.mu.Lock()
-		if len(e.runs) > 0 {
-			w.t.Errorf("jobs ran although a node is outdated: %v", e.runs)
-		}
-		e.mu.Unlock()
-		speak(cronProtocol)
-		time.Sleep(10 * time.Second)
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		if len(e.runs) == 0 {
-			w.t.Error("no job ran after all nodes were upgraded")
 		}
 	})
 }

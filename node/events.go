@@ -14,9 +14,6 @@ import (
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-// historyProtocol is the first cluster protocol version that replicates the event history.
-const historyProtocol = 5
-
 // eventHost adapts the node to events.Node.
 type eventHost struct{ n *Node }
 
@@ -51,20 +48,18 @@ func (e eventHost) Members() (out []events.Member) {
 			known[m.ID] = m
 		}
 	} else {
-		known[n.id.ID] = cluster.Member{Alive: true, Incarnation: n.id.Incarnation(), Meta: cluster.Meta{Protocol: protocol}}
+		known[n.id.ID] = cluster.Member{Alive: true, Incarnation: n.id.Incarnation()}
 	}
 	voters, others := n.control.Members()
 	for i, id := range slices.Concat(voters, others) {
 		m := known[id]
 		out = append(out, events.Member{
-			ID: id, Name: e.Name(id), Voter: i < len(voters), Alive: m.Alive, Incarnation: m.Incarnation, Compatible: m.Meta.Protocol >= historyProtocol,
-			Down: n.clusterHealth.IsDown(n.nodeName(id)),
+			ID: id, Name: e.Name(id), Voter: i < len(voters), Alive: m.Alive, Incarnation: m.Incarnation, Down: n.clusterHealth.IsDown(n.nodeName(id)),
 		})
 	}
 	return out
 }
 
-func (e eventHost) Outdated() bool  { return e.n.nodeOlderThan(historyProtocol) != "" }
 func (e eventHost) Upgrading() bool { return e.n.upgrader.pending() }
 
 func (e eventHost) Name(id string) string {

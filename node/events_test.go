@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/cluster"
 )
 
 func (b *simMachine) events() api.EventList {
@@ -79,7 +78,7 @@ func TestEventsGiveCauseOfEachLordChange(t *testing.T) {
 		w.net.Isolate(n3.name)
 		expect(n2, "n3 n2 lease-expired", w.legion.Timing.Lease, 10*time.Second)
 		n1.wantEvents("drain undrain", "drain n3", "undrain n3")
-		if a, b := n1.events(), n2.events(); !reflect.DeepEqual(a, b) || a.Stale || !a.Recording {
+		if a, b := n1.events(), n2.events(); !reflect.DeepEqual(a, b) || a.Stale {
 			w.t.Errorf("n1 has %+v\nn2 has %+v\nwant the same current history", a, b)
 		}
 	})
@@ -94,7 +93,10 @@ func TestEventsSurviveRestartQuorumLossAndForget(t *testing.T) {
 		w.wantLord(20*time.Second, n2)
 		w.eventually(time.Minute, "n3 is down", func() bool { return len(n1.eventsOf("node-down")) > 0 })
 		w.eventually(20*time.Second, "n3 is forgotten", func() bool { return n1.running().members.Forget(w.t.Context(), "n3") == nil })
-		const kinds = "lord-changed node-down member-added member-removed"
+		if added := n1.eventsOf("member-added"); len(added) != 3 {
+			w.t.Errorf("member-added events = %+v, want one for each initial member", added)
+		}
+		const kinds = "lord-changed node-down member-removed"
 		want := []string{"lord-changed n3 first-election", "lord-changed n3 n2 lease-expired", "node-down n3", "member-removed n3"}
 		if n1.eventsOf("lord-changed", "node-down")[1].Kind == "node-down" {
 			want[1], want[2] = want[2], want[1]
@@ -145,34 +147,10 @@ func TestReloadAndJoinDoNotLogOldLordChanges(t *testing.T) {
 		if text := log.take(); strings.Contains(text, "lord changed") || strings.Contains(text, "has no lord") || strings.Count(text, "current lord") != 2 {
 			w.t.Errorf("want no lord change, and the current lord from the two nodes that started:\n%s", text)
 		}
-		all[0].wantEvents("lord-changed upgrade node-up member-added",
-			"lord-changed n3 first-election", "lord-changed n3 n2 step-down", "upgrade n1", "upgrade n2", "upgrade n3", "node-up n1", "member-added n4")
-	})
-}
-
-func TestHistoryPausesWhileNodeIsOutdated(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3)
-		speak := func(version uint8) {
-			all[0].running().cluster.SetMeta(func(m *cluster.Meta) { m.Protocol = version })
-			time.Sleep(6 * time.Second)
-		}
-		time.Sleep(time.Second)
-		speak(historyProtocol - 1)
-		if err := all[2].running().Drain(w.t.Context(), true); err != nil {
-			w.t.Fatal(err)
-		}
-		w.wantLord(5*time.Second, all[1])
-		const kinds = "history-started lord-changed drain"
-		want := []string{"history-started", "lord-changed n3 first-election"}
-		all[1].wantEvents(kinds, want...)
-		speak(historyProtocol)
-		var got []string
-		for _, e := range all[0].eventsOf(strings.Fields(kinds)...)[len(want):] {
-			got = append(got, e.Kind+" "+e.Node+" "+e.Cause)
-		}
-		if slices.Sort(got); !slices.Equal(got, []string{"drain n3 ", "history-started  ", "lord-changed n2 unknown"}) {
-			w.t.Errorf("events after the upgrade: %q", got)
+		all[0].wantEvents("lord-changed upgrade node-up",
+			"lord-changed n3 first-election", "lord-changed n3 n2 step-down", "upgrade n1", "upgrade n2", "upgrade n3", "node-up n1")
+		if added := all[0].eventsOf("member-added"); len(added) != 4 || added[3].Node != "n4" {
+			w.t.Errorf("member-added events = %+v, want the three initial members and n4", added)
 		}
 	})
 }

@@ -349,12 +349,11 @@ func (u *upgrader) stopRemovedLegions(ctx context.Context, ready func()) error {
 }
 
 func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) {
-	cmd := lord.Release(name, epoch, u.n.id.Incarnation(), lord.Planned)
+	cmd := lord.WithCause(lord.Release(name, epoch, u.n.id.Incarnation(), lord.Planned), string(history.Reconfigured))
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // the lease has expired by then
 	defer cancel()
 	for ctx.Err() == nil {
 		attempt, stop := context.WithTimeout(ctx, time.Second)
-		_ = u.n.events.Explain(attempt, history.Explanation{Legion: name, Epoch: epoch, Cause: history.Reconfigured, ByLord: true}) // the release matters more
 		r, err := u.n.control.Do(attempt, cmd)
 		stop()
 		if err == nil && (r.Code == op.OK || r.Code == op.Refused) {

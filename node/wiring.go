@@ -9,9 +9,6 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cachefsm/cache"
-	"github.com/cohortd/cohort/cachefsm/davlock"
-	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
@@ -23,7 +20,6 @@ import (
 	"github.com/cohortd/cohort/internal/auth/radius"
 	"github.com/cohortd/cohort/internal/auth/spnego"
 	"github.com/cohortd/cohort/internal/bootstrap"
-	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
@@ -40,22 +36,6 @@ const (
 
 // protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
 const protocol = 6
-
-// standingProtocol is the first cluster protocol version that replicates hold-downs and the result of a step-down.
-const standingProtocol = 4
-
-// nodeOlderThan returns the name of a live node whose protocol version is below version, or "" if there is none.
-func (n *Node) nodeOlderThan(version uint8) string {
-	if n.cluster == nil {
-		return ""
-	}
-	for _, m := range n.aliveMembers() {
-		if m.Meta.Protocol < version {
-			return m.Name
-		}
-	}
-	return ""
-}
 
 // defaultControlTimeout is the default raft timeout of the control group. It is shorter than that of the cache group,
 // because the control group has little traffic and lease renewals wait for its elections.
@@ -92,19 +72,18 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	if h != nil {
 		controlSeq, cacheSeq = h.ControlSeq, h.CacheSeq
 	}
-	n.leases, n.lockState = lord.New(), davlock.New()
-	n.history = history.New(n.leases)
-	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), n.history, controlStream, cluster.ControlKinds)
+	control, cache := cachefsm.NewControlState(), cachefsm.NewCacheState()
+	n.leases, n.history, n.lockState = control.Leases, control.History, cache.Locks
+	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), control, controlStream, cluster.ControlKinds)
 	if err != nil {
 		return err
 	}
-	limits := ratelimit.NewReplica()
-	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cachesvc.StateMachine(cache.New(), n.lockState, limits), cacheStream, cluster.CacheKinds)
+	n.cache, err = n.openGroup("cache", cacheSeq, n.cfg.Raft.CacheTimeout, cache, cacheStream, cluster.CacheKinds)
 	if err != nil {
 		return err
 	}
 	n.host.SetGroups(n.control, n.cache)
-	n.limitClient = ratelimit.NewClient(n.cache, limits, n.log.With("component", "limiter"))
+	n.limitClient = ratelimit.NewClient(n.cache, cache.Limits, n.log.With("component", "limiter"))
 	n.caches.SetGroup(timedStore{n.cache, &n.stats.commitLatency})
 	if n.sharedMetrics != nil {
 		n.sharedMetrics.SetGroup(n.cache)
@@ -309,8 +288,6 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			AlignRenewals:         len(n.cfg.Legions) > 1,
 			MaxDefaultQuorum:      n.maxDefaultQuorum,
 			CommittedState:        func(ctx context.Context) (lord.State, error) { return n.committedLease(ctx, cfg.Name) },
-			Explain:               n.events.Explain,
-			OutdatedNode:          func() string { return n.nodeOlderThan(standingProtocol) },
 		}
 		if n.cluster != nil {
 			d.Gossip, d.Fetch = n.cluster, legion.ScrollFetcher(n.host)

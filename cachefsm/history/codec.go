@@ -10,50 +10,30 @@ import (
 )
 
 const (
-	// commandPrefix is the first byte of every command. Lease commands start with their version, which is lower.
-	commandPrefix = 0x80
+	// FirstKind is the first byte of every command. Lease commands start with their version, which is lower.
+	FirstKind = 0x80
 	// version is the second byte of every command and the first byte of the encoded state.
 	version = 1
 )
 
 // Command kinds. The values are stored in the raft log and must never be reused.
 const (
-	kindStart   = 1
-	kindPause   = 2
-	kindRecord  = 3
-	kindExplain = 4
-	kindPublish = 5
-	kindMember  = 6
-	kindRemove  = 7
-	kindClock   = 8
+	kindRecord  = 1
+	kindPublish = 2
+	kindMember  = 3
+	kindRemove  = 4
+	kindClock   = 5
 	kindLastSeq = 64 // read-only; never written to the log
 )
 
 var errFormat = errors.New("history: malformed state or unknown format version")
 
-func newCommand(kind byte) []byte { return []byte{commandPrefix, version, kind} }
+func newCommand(kind byte) []byte { return []byte{FirstKind, version, kind} }
 
 func appendTime(b []byte, t time.Time) []byte { return op.AppendVarint(b, t.UnixMilli()) }
 
-// Pause encodes a command that stops recording, because a node cannot apply the commands of this package.
-func Pause(generation uint64) []byte { return op.AppendUvarint(newCommand(kindPause), generation) }
-
 // Record encodes a command that appends e, unless the history has an event with the same non-zero Token.
 func Record(e Event) []byte { return appendEvent(newCommand(kindRecord), e.normalized()) }
-
-// Explanation states why a lordship is about to end. It is used only if the lease then ends in a way that fits it.
-type Explanation struct {
-	Legion string
-	Epoch  uint64
-	Cause  Cause
-	ByLord bool // the lord knows more than the granter, so the granter cannot replace its explanation
-}
-
-// Explain encodes a command that stores an explanation. It must be committed before the lease is released.
-func Explain(x Explanation) []byte {
-	b := op.AppendUvarint(op.AppendBytes(newCommand(kindExplain), x.Legion), x.Epoch)
-	return appendBool(op.AppendBytes(b, string(x.Cause)), x.ByLord)
-}
 
 // Publish encodes a command that turns the pending change c into an event. It supplies what Apply cannot know: the
 // wall-clock time and the names of the nodes. A name is empty if it is unknown.
@@ -155,19 +135,19 @@ func (r *decoder) member() Member {
 func appendLordship(b []byte, l lordship) []byte {
 	b = appendNumbers(appendTexts(b, l.holder, l.name, string(l.explained), string(l.cause)), l.epoch)
 	b = op.AppendVarint(op.AppendVarint(b, int64(l.activeAt)), l.activeWall)
-	return appendBool(appendBool(b, l.explainedByLord), l.reported)
+	return appendBool(b, l.reported)
 }
 
 func (r *decoder) lordship() lordship {
 	return lordship{
 		holder: r.text(maxKey), name: r.text(maxName), explained: Cause(r.text(maxName)), cause: Cause(r.text(maxName)), epoch: r.Uvarint(),
-		activeAt: r.duration(), activeWall: r.Varint(), explainedByLord: r.bool(), reported: r.bool(),
+		activeAt: r.duration(), activeWall: r.Varint(), reported: r.bool(),
 	}
 }
 
 // encode returns the deterministic encoding of s.
 func (s *state) encode() []byte {
-	b := op.AppendVarint(appendBool(appendNumbers([]byte{version}, s.generation, s.lastSeq), s.recording), s.wallOffset)
+	b := op.AppendVarint(appendBool(appendNumbers([]byte{version}, s.lastSeq), s.clockSet), s.wallOffset)
 	b = op.AppendUvarint(b, uint64(len(s.events)))
 	for _, e := range s.events {
 		b = appendEvent(b, e)
@@ -192,7 +172,7 @@ func decodeState(b []byte) (state, error) {
 	if r.Byte() != version {
 		return state{}, errFormat
 	}
-	s.generation, s.lastSeq, s.recording, s.wallOffset = r.Uvarint(), r.Uvarint(), r.bool(), r.Varint()
+	s.lastSeq, s.clockSet, s.wallOffset = r.Uvarint(), r.bool(), r.Varint()
 	for range r.count(maxEvents) {
 		s.events = append(s.events, r.event())
 	}

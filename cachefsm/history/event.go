@@ -14,7 +14,6 @@ const (
 	NoLord       Kind = "no-lord"       // a lordship ended and no successor followed promptly
 	ExternalLord Kind = "external-lord" // a member outside the cluster became lord
 
-	Started       Kind = "history-started" // recording began, or resumed after an older node was upgraded
 	MemberAdded   Kind = "member-added"
 	MemberRemoved Kind = "member-removed"
 	MemberRole    Kind = "member-role" // a member became a voter or a non-voter
@@ -44,7 +43,7 @@ func (k Kind) class() class {
 	switch k {
 	case LordChanged, NoLord, ExternalLord:
 		return class{"lords", 500}
-	case Started, MemberAdded, MemberRemoved, MemberRole, Leave:
+	case MemberAdded, MemberRemoved, MemberRole, Leave:
 		return class{"membership", 150}
 	case NodeDown, NodeUp:
 		return class{"reachability", 150}
@@ -70,7 +69,7 @@ const (
 	Unknown       Cause = "unknown"        // the cause was not recorded
 )
 
-// Causes that the lord or the granter supplies in an Explanation.
+// Causes that the lord or the granter supplies with lord.WithCause.
 const (
 	StepDown        Cause = "step-down"
 	Drained         Cause = "drain"

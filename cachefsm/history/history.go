@@ -1,22 +1,19 @@
-// Package history is the replicated event history of a cluster. Its [StateMachine] wraps the lease state machine in
-// the control group, and passes lease commands through unchanged.
+// Package history is the replicated event history of a cluster. Its [StateMachine] is part of the control group, and
+// observes the lease state machine.
 //
 // Lord changes are derived from the lease commands themselves, so none is missed or recorded twice, whichever nodes
 // fail. Apply knows neither the wall clock nor node names; a change therefore stays pending until the leader publishes
 // it with both. Membership events are the differences from a replicated member list. All other events are recorded by
 // the node on which they happen.
 //
-// Nothing is recorded until a Start command, which is sent once every member can apply the commands of this package.
-// It carries a copy of the history, so it also repairs a replica that ran an older version in the meantime.
-//
 // This package is an implementation detail of cohort and carries no compatibility promise.
 package history
 
 import (
+	"fmt"
 	"io"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -28,14 +25,15 @@ const (
 	maxMembers = 256
 	maxLegions = 256
 	maxPending = 64
+
+	maxSnapshot = 16 << 20 // bytes; far above the size of a full history
 )
 
 // state is the replicated state of the history.
 type state struct {
-	generation uint64 // number of Start commands that took effect
-	recording  bool
 	lastSeq    uint64
 	wallOffset int64   // Unix time minus the log's clock, in milliseconds
+	clockSet   bool    // a leader has set wallOffset
 	events     []Event // by Seq
 	members    map[string]Member
 	lordships  map[string]lordship // the latest of each legion
@@ -80,68 +78,51 @@ func (s *state) add(e Event) {
 	}
 }
 
-// StateMachine is the state machine of the control group: the leases and the event history. Create it with New. The
-// methods that only read are safe for concurrent use.
+// StateMachine is the state machine of the event history. Create it with New. The methods that only read are safe for
+// concurrent use.
 type StateMachine struct {
-	leases *lord.StateMachine
-	at     time.Duration // timestamp of the lease command that is being applied
+	at time.Duration // timestamp of the log entry that is being applied
 
 	mu sync.RWMutex
 	state
 }
 
-// New returns a state machine with an empty history. All commands for leases must go through it from now on.
+// New returns an empty history that records the lord changes of leases. Both must be in the same raft group.
 func New(leases *lord.StateMachine) *StateMachine {
-	h := &StateMachine{leases: leases, state: newState()}
-	leases.Observe(func(before, after lord.State) {
+	h := &StateMachine{state: newState()}
+	leases.Observe(func(before, after lord.State, cause string) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if h.recording {
-			h.observeLease(before, after, h.at)
-		}
+		h.observeLease(before, after, Cause(clip(cause, maxName)), h.at)
 	})
 	return h
 }
 
-// Timed returns false: nothing in the control group expires by the log's clock.
+// Timed returns false: nothing in the history expires by the log's clock.
 func (h *StateMachine) Timed() bool { return false }
 
-// Advance does nothing; see Timed.
-func (h *StateMachine) Advance(time.Duration) {}
+// Advance sets the time of the lease changes in the next log entry.
+func (h *StateMachine) Advance(at time.Duration) { h.at = at }
 
-// Read executes LastSeq or a query of the lease state machine.
+// Read executes a LastSeq request. Any other command returns op.Invalid.
 func (h *StateMachine) Read(cmd []byte) op.Result {
-	if slices.Equal(cmd, LastSeq()) {
-		return op.Result{Num: int64(h.Status().LastSeq)}
-	}
-	return h.leases.Read(cmd)
-}
-
-// Apply applies one committed command. While the history is not recording, it refuses all its commands but Start.
-func (h *StateMachine) Apply(index uint64, at time.Duration, cmd []byte) op.Result {
-	if len(cmd) == 0 || cmd[0] != commandPrefix {
-		h.at = at
-		return h.leases.Apply(index, at, cmd)
-	}
-	r := &decoder{Reader: op.NewReader(cmd[1:])}
-	if r.Byte() != version {
+	if !slices.Equal(cmd, LastSeq()) {
 		return op.Result{Code: op.Invalid}
 	}
-	kind := r.Byte()
+	return op.Result{Num: int64(h.Seq())}
+}
+
+// Apply applies one committed command.
+func (h *StateMachine) Apply(_ uint64, at time.Duration, cmd []byte) op.Result {
+	r := &decoder{Reader: op.NewReader(cmd)}
+	if r.Byte() != FirstKind || r.Byte() != version {
+		return op.Result{Code: op.Invalid}
+	}
 	var apply func() op.Code // runs only if the whole command is well-formed
-	switch kind {
-	case kindStart:
-		now, copied := r.millis(), r.Bytes()
-		apply = func() op.Code { return h.start(copied, now, at) }
-	case kindPause:
-		generation := r.Uvarint()
-		apply = func() op.Code { return h.pause(generation) }
+	switch r.Byte() {
 	case kindRecord:
 		e := r.event()
 		apply = func() op.Code { return h.record(e) }
-	case kindExplain:
-		x := Explanation{Legion: r.text(maxKey), Epoch: r.Uvarint(), Cause: Cause(r.text(maxName)), ByLord: r.bool()}
-		apply = func() op.Code { return h.explain(x) }
 	case kindPublish:
 		now, legion, epoch, oldName, newName := r.millis(), r.text(maxKey), r.Uvarint(), r.text(maxName), r.text(maxName)
 		apply = func() op.Code {
@@ -163,62 +144,19 @@ func (h *StateMachine) Apply(index uint64, at time.Duration, cmd []byte) op.Resu
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.recording && kind != kindStart {
-		return op.Result{Code: op.Refused}
-	}
 	return op.Result{Code: apply()}
 }
 
-func (s *state) setClock(now int64, at time.Duration) { s.wallOffset = now - at.Milliseconds() }
+func (s *state) setClock(now int64, at time.Duration) {
+	s.wallOffset, s.clockSet = now-at.Milliseconds(), true
+}
 
-// wall converts a timestamp of the log to Unix milliseconds.
+// wall converts a timestamp of the log to Unix milliseconds. It returns 0 if the clock has not been set.
 func (s *state) wall(at time.Duration) int64 {
+	if !s.clockSet {
+		return 0
+	}
 	return min(max(s.wallOffset+at.Milliseconds(), 0), maxMillis)
-}
-
-// Start encodes a command that starts recording on every replica, from a copy of this replica's history. Of several
-// concurrent ones, the first takes effect. The first Start of a cluster adopts members without an event for each.
-func (h *StateMachine) Start(members []Member, now time.Time) []byte {
-	h.mu.RLock()
-	s := h.clone()
-	h.mu.RUnlock()
-	if s.generation == 0 {
-		for _, m := range members[:min(len(members), maxMembers)] {
-			s.members[m.ID] = m
-		}
-	}
-	s.generation++
-	return op.AppendBytes(appendTime(newCommand(kindStart), now), s.encode())
-}
-
-func (h *StateMachine) start(copied []byte, now int64, at time.Duration) op.Code {
-	s, err := decodeState(copied)
-	switch {
-	case err != nil:
-		return op.Invalid
-	case s.generation <= h.generation:
-		return op.Refused
-	}
-	h.state, h.recording = s, true
-	h.setClock(now, at)
-	var names []string
-	for _, m := range h.members {
-		names = append(names, m.Name)
-	}
-	slices.Sort(names)
-	h.add(Event{Kind: Started, Time: time.UnixMilli(now), Detail: "members: " + strings.Join(names, ", ")})
-	for _, legion := range h.leases.Legions() {
-		h.adoptLease(h.leases.State(legion), at)
-	}
-	return op.OK
-}
-
-func (s *state) pause(generation uint64) op.Code {
-	if generation != s.generation {
-		return op.Refused
-	}
-	s.recording = false
-	return op.OK
 }
 
 func (s *state) record(e Event) op.Code {
@@ -267,18 +205,11 @@ func (s *state) removeMember(id string, now time.Time) op.Code {
 	return op.OK
 }
 
-// Status summarizes the state of a history.
-type Status struct {
-	Recording  bool
-	Generation uint64 // 0 until recording first starts
-	LastSeq    uint64
-}
-
-// Status returns the status of this replica.
-func (h *StateMachine) Status() Status {
+// Seq returns the Seq of the latest event on this replica.
+func (h *StateMachine) Seq() uint64 {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	return Status{h.recording, h.generation, h.lastSeq}
+	return h.lastSeq
 }
 
 // Events returns the retained events in the order of Seq.
@@ -295,35 +226,28 @@ func (h *StateMachine) Members() map[string]Member {
 	return maps.Clone(h.members)
 }
 
-// Snapshot captures the state and returns a function that writes it. The history is an attachment of the lease
-// snapshot, so a version without a history can load it.
+// Snapshot captures the state and returns a function that writes it. Equal states produce equal bytes.
 func (h *StateMachine) Snapshot() func(io.Writer) error {
 	h.mu.RLock()
 	s := h.clone()
 	h.mu.RUnlock()
-	write := h.leases.SnapshotWithAttachment()
 	return func(w io.Writer) error {
-		if s.generation == 0 {
-			return write(w, nil)
-		}
-		return write(w, s.encode())
+		_, err := w.Write(s.encode())
+		return err
 	}
 }
 
-// Restore decodes a snapshot, with or without a history. Calling install replaces the state with it.
+// Restore decodes a snapshot without changing the state. Calling install replaces the state with it.
 func (h *StateMachine) Restore(from io.Reader) (install func(), err error) {
-	installLeases, attachment, err := h.leases.RestoreWithAttachment(from)
+	b, err := io.ReadAll(io.LimitReader(from, maxSnapshot))
+	if err != nil {
+		return nil, fmt.Errorf("history: read snapshot: %w", err)
+	}
+	s, err := decodeState(b)
 	if err != nil {
 		return nil, err
 	}
-	s := newState()
-	if len(attachment) > 0 {
-		if s, err = decodeState(attachment); err != nil {
-			return nil, err
-		}
-	}
 	return func() {
-		installLeases()
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.state = s

@@ -20,15 +20,19 @@ var origin = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 // replica applies commands 100 ms apart, and keeps them as a log.
 type replica struct {
 	*StateMachine
-	t   testing.TB
-	log [][]byte
+	leases *lord.StateMachine
+	t      testing.TB
+	log    [][]byte
 }
 
-func newReplica(t testing.TB) *replica { return &replica{StateMachine: New(lord.New()), t: t} }
+func newReplica(t testing.TB) *replica {
+	leases := lord.New()
+	return &replica{StateMachine: New(leases), leases: leases, t: t}
+}
 
 func started(t *testing.T) *replica {
 	r := newReplica(t)
-	r.must(r.Start([]Member{{ID: "a", Name: "n1", Voter: true, Incarnation: 1}}, r.now()))
+	r.must(SetMember(Member{ID: "a", Name: "n1", Voter: true, Incarnation: 1}, r.now()))
 	return r
 }
 
@@ -38,7 +42,12 @@ func (r *replica) now() time.Time {
 
 func (r *replica) do(cmd []byte) op.Code {
 	r.log = append(r.log, cmd)
-	return r.Apply(uint64(len(r.log)), time.Duration(len(r.log))*100*time.Millisecond, cmd).Code
+	index, at := uint64(len(r.log)), time.Duration(len(r.log))*100*time.Millisecond
+	r.Advance(at)
+	if len(cmd) > 0 && cmd[0] >= FirstKind {
+		return r.Apply(index, at, cmd).Code
+	}
+	return r.leases.Apply(index, at, cmd).Code
 }
 
 func (r *replica) must(cmds ...[]byte) {
@@ -85,6 +94,14 @@ func (r *replica) restored() *replica {
 		r.t.Fatal(err)
 	}
 	install()
+	var leases bytes.Buffer
+	if err = r.leases.Snapshot()(&leases); err == nil {
+		install, err = c.leases.Restore(&leases)
+	}
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	install()
 	c.log = slices.Clone(r.log)
 	return c
 }
@@ -96,21 +113,21 @@ func (r *replica) count(kind Kind, legion string) int {
 func TestCauseFollowsHowLeaseEnded(t *testing.T) {
 	const epoch = 2
 	release := func(reason lord.Reason) []byte { return lord.Release("web", epoch, 1, reason) }
-	granter := func(c Cause) []byte { return Explain(Explanation{"web", epoch, c, false}) }
-	holder := func(c Cause) []byte { return Explain(Explanation{"web", epoch, c, true}) }
+	granter := func(c Cause) []byte { return lord.WithCause(lord.Handover("web", epoch, ""), string(c)) }
+	holder := func(c Cause, reason lord.Reason) []byte { return lord.WithCause(release(reason), string(c)) }
 	for name, tt := range map[string]struct {
 		cmds   [][]byte
 		cause  Cause
 		detail string
 	}{
 		"handover":              {[][]byte{granter(UnhealthyDaemon), release(lord.Planned)}, UnhealthyDaemon, ""},
-		"later handover":        {[][]byte{granter(Preemption), granter(StepDown), release(lord.Planned)}, StepDown, ""},
-		"lord corrects granter": {[][]byte{granter(Drained), holder(Shutdown), granter(Drained), release(lord.Planned)}, Shutdown, ""},
-		"other epoch":           {[][]byte{Explain(Explanation{"web", 1, Drained, true}), release(lord.Planned)}, Unknown, ""},
+		"refused handover":      {[][]byte{granter(Preemption), granter(StepDown), release(lord.Planned)}, Preemption, ""},
+		"lord corrects granter": {[][]byte{granter(Drained), holder(Shutdown, lord.Planned)}, Shutdown, ""},
+		"other epoch":           {[][]byte{lord.WithCause(lord.Release("web", 1, 1, lord.Planned), string(Drained)), release(lord.Planned)}, Unknown, ""},
 		"crash in handover":     {[][]byte{granter(Drained), release(lord.Dead)}, Crash, "during a handover for drain"},
-		"restart":               {[][]byte{holder(Shutdown), holder(Restart), release(lord.Dead)}, Restart, ""},
-		"guardian":              {[][]byte{holder(GuardianExit), release(lord.Lost)}, GuardianExit, ""},
-		"hook":                  {[][]byte{holder(GuardianExit), release(lord.Failed)}, HookFailed, ""},
+		"restart":               {[][]byte{granter(Drained), holder(Restart, lord.Dead)}, Restart, ""},
+		"guardian":              {[][]byte{holder(GuardianExit, lord.Lost)}, GuardianExit, ""},
+		"hook":                  {[][]byte{holder(GuardianExit, lord.Failed)}, HookFailed, ""},
 		"late renewal":          {[][]byte{release(lord.Lost)}, LeaseExpired, ""},
 		"expiry":                {[][]byte{lord.Expire("web", epoch, 3)}, LeaseExpired, ""},
 		"recovery":              {[][]byte{lord.NewEra(1), lord.Expire("web", epoch, 6)}, Recovery, ""},
@@ -165,7 +182,7 @@ func TestFloodEvictsOnlyItsOwnEvents(t *testing.T) {
 		r.publish()
 		r.must(Record(Event{Kind: DaemonExited, Legion: "web", Daemon: "looping", Time: origin}), lord.Release("web", epoch, 1, lord.Failed))
 	}
-	got := []int{r.count(LordChanged, "quiet"), r.count(LordChanged, "web"), r.count(DaemonExited, "quiet"), r.count(DaemonExited, "web"), r.count(Started, "")}
+	got := []int{r.count(LordChanged, "quiet"), r.count(LordChanged, "web"), r.count(DaemonExited, "quiet"), r.count(DaemonExited, "web"), r.count(MemberAdded, "")}
 	if want := []int{1, 499, 1, 149, 1}; !slices.Equal(got, want) {
 		t.Errorf("retained %v, want %v", got, want)
 	}
@@ -175,10 +192,10 @@ func TestFloodEvictsOnlyItsOwnEvents(t *testing.T) {
 func script(r *replica, step func()) {
 	var epoch uint64
 	for _, part := range []func(){
-		func() { r.must(r.Start([]Member{{ID: "a", Name: "n1", Voter: true, Incarnation: 1}}, r.now())) },
+		func() { r.must(SetMember(Member{ID: "a", Name: "n1", Voter: true, Incarnation: 1}, r.now())) },
 		func() { epoch = r.elect("web", "a") },
 		func() { r.publish() },
-		func() { r.must(SetClock(r.now()), Explain(Explanation{"web", epoch, Drained, true})) },
+		func() { r.must(SetClock(r.now()), lord.WithCause(lord.Handover("web", epoch, "b"), string(Drained))) },
 		func() { r.must(lord.Release("web", epoch, 1, lord.Planned)) },
 		func() { r.elect("web", "b") },
 		func() {
@@ -187,7 +204,6 @@ func script(r *replica, step func()) {
 		func() {
 			r.must(Record(Event{Kind: DaemonExited, Token: 1, Time: r.now(), Node: "n2", Daemon: "d", Count: 2, Detail: "x\xff"}))
 		},
-		func() { r.must(Pause(1)) },
 	} {
 		part()
 		step()
@@ -213,29 +229,14 @@ func TestFormatMatchesGolden(t *testing.T) {
 	script(r, func() {})
 	var lines []string
 	for _, cmd := range r.log {
-		if cmd[0] == commandPrefix {
+		if cmd[0] == FirstKind {
 			lines = append(lines, hex.EncodeToString(cmd))
 		}
 	}
 	testenv.GoldenJSON(t, "format", append(lines, hex.EncodeToString(r.encode())))
 }
 
-func TestSnapshotWithoutHistoryIsThatOfLeases(t *testing.T) {
-	r := newReplica(t)
-	epoch := r.elect("web", "a")
-	r.must(lord.Renew("a", 1, lord.Renewal{Legion: "web", Epoch: epoch, Seq: 1000})) // elected long before the upgrade
-	var old bytes.Buffer
-	if err := r.leases.Snapshot()(&old); err != nil || !bytes.Equal(old.Bytes(), r.snapshot()) {
-		t.Fatalf("the snapshot differs from that of a version without a history (%v)", err)
-	}
-	r = r.restored()
-	r.must(r.Start(nil, r.now()))
-	if e := r.publish(); e.Kind != LordChanged || e.Epoch != epoch || e.Cause != Unknown || e.Gap != 0 {
-		t.Errorf("event = %+v, want the current lord with an unknown cause", e)
-	}
-}
-
-func TestFullHistoryFitsInSnapshotAndStartCommand(t *testing.T) {
+func TestFullHistoryFitsInSnapshot(t *testing.T) {
 	r, long := started(t), strings.Repeat("x", 300)
 	for i := range 160 {
 		for _, kind := range []Kind{Leave, NodeUp, DaemonExited, Drain} {
@@ -245,26 +246,8 @@ func TestFullHistoryFitsInSnapshotAndStartCommand(t *testing.T) {
 	for range 500 {
 		r.add(Event{Kind: LordChanged, Time: origin, Node: long, Legion: long, OldLord: long, Detail: long})
 	}
-	if c := r.restored(); len(r.events) != maxEvents || !reflect.DeepEqual(c.state, r.state) || len(c.leases.Legions()) != 0 {
-		t.Errorf("restored %d of %d events and the legions %q", len(c.events), len(r.events), c.leases.Legions())
-	}
-	if n := len(r.Start(nil, origin)); n > op.MaxOp {
-		t.Errorf("Start has %d bytes, more than an op may have", n)
-	}
-}
-
-func TestStartRepairsReplicaThatRanOlderVersion(t *testing.T) {
-	r := started(t)
-	old := r.restored()
-	for _, cmd := range [][]byte{Record(Event{Kind: Drain, Time: origin}), Pause(1)} {
-		r.must(cmd)
-		old.do(nil) // it does not know the command
-	}
-	start := r.Start(nil, r.now())
-	r.must(start)
-	old.must(start)
-	if !bytes.Equal(old.snapshot(), r.snapshot()) || r.do(start) != op.Refused {
-		t.Errorf("replicas differ, or Start took effect twice:\n%+v\n%+v", old.state, r.state)
+	if c := r.restored(); len(r.events) != maxEvents || !reflect.DeepEqual(c.state, r.state) {
+		t.Errorf("restored %d of %d events", len(c.events), len(r.events))
 	}
 }
 
@@ -284,12 +267,12 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
-// In a new cluster, the first election races with the start of the history.
-func TestFirstElectionBeforeStartKeepsItsCause(t *testing.T) {
+// In a new cluster, lords may come and go before a leader has set the clock.
+func TestChangesBeforeClockIsSetHaveCorrectTimes(t *testing.T) {
 	r := newReplica(t)
-	epoch := r.elect("web", "a")
-	r.must(r.Start(nil, r.now()))
-	if e := r.publish(); e.Kind != LordChanged || e.Epoch != epoch || e.Cause != FirstElection {
-		t.Errorf("event = %+v, want the first election", e)
+	r.must(lord.Release("web", r.elect("web", "a"), 1, lord.Dead))
+	r.elect("web", "b")
+	if e := r.publish(); r.events[0].Cause != FirstElection || e.Gap != 300*time.Millisecond || !e.Time.Equal(origin.Add(500*time.Millisecond)) {
+		t.Errorf("events = %+v, want the first election, and a change after 500ms with a gap of 300ms", r.events)
 	}
 }

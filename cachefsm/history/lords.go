@@ -16,14 +16,13 @@ type lordship struct {
 	epoch        uint64
 
 	// The last time at which the lord is known to have held the lease: its last renewal, or its planned release. It is
-	// kept on the log's clock and in Unix milliseconds. Both are 0 if it is unknown.
+	// kept on the log's clock and in Unix milliseconds. The second is 0 if the clock had not been set yet.
 	activeAt   time.Duration
 	activeWall int64
 
-	explained       Cause
-	explainedByLord bool
-	cause           Cause // why it ended; empty while it lasts
-	reported        bool  // a NoLord event was added
+	explained Cause // the cause in its handover or release
+	cause     Cause // why it ended; empty while it lasts
+	reported  bool  // a NoLord event was added
 }
 
 // election is a lord change that has not been published yet.
@@ -35,7 +34,7 @@ type election struct {
 }
 
 // observeLease follows one change of a lease. An offer that is missed or declined makes no lord, and is ignored.
-func (s *state) observeLease(before, after lord.State, at time.Duration) {
+func (s *state) observeLease(before, after lord.State, explained Cause, at time.Duration) {
 	if before.Phase == lord.Offered && after.Phase == lord.Held {
 		s.elect(after, at)
 		return
@@ -44,6 +43,7 @@ func (s *state) observeLease(before, after lord.State, at time.Duration) {
 	if !ok || l.epoch != after.Epoch || l.cause != "" {
 		return
 	}
+	l.explained = cmp.Or(explained, l.explained) // the lord releases last, and knows more than the granter
 	if after.Phase == lord.Vacant {
 		l.cause = endCause(before, after.Reason, l.explained)
 	}
@@ -90,62 +90,6 @@ func (s *state) putLordship(legion string, l lordship) {
 	s.lordships[legion] = l
 }
 
-// recentRenewals is the number of renewals up to which an election counts as recent. In a new cluster, the first election
-// races with the start of the history. In an upgraded one, it may have been long ago.
-const recentRenewals = 30
-
-// adoptLease catches up with a lease that may have changed while nothing was recorded.
-func (s *state) adoptLease(lease lord.State, at time.Duration) {
-	l, known := s.lordships[lease.Legion]
-	hasLord := lease.Phase != lord.Vacant && lease.Phase != lord.Offered
-	switch {
-	case known && l.epoch == lease.Epoch && (hasLord || l.cause != ""):
-		return
-	case !known && lease.Reason == lord.NoReason && lease.RenewSeq <= recentRenewals: // the first election is in progress, or just over
-		if hasLord {
-			s.elect(lease, at)
-		}
-		return
-	}
-	s.putLordship(lease.Legion, lordship{cause: Unknown, reported: true})
-	if hasLord {
-		s.elect(lease, at)
-	}
-}
-
-func (s *state) explain(x Explanation) op.Code {
-	l, ok := s.lordships[x.Legion]
-	if !ok || !l.accepts(x) {
-		return op.Refused
-	}
-	l.explained, l.explainedByLord = x.Cause, x.ByLord
-	s.lordships[x.Legion] = l
-	return op.OK
-}
-
-// accepts reports whether x would change l. Only a later incarnation of the lord can replace the lord's explanation.
-func (l lordship) accepts(x Explanation) bool {
-	switch {
-	case l.epoch != x.Epoch || l.cause != "":
-		return false
-	case l.explainedByLord:
-		return x.Cause == Restart && l.explained != Restart
-	}
-	return x.ByLord || l.explained != x.Cause
-}
-
-// NeedsExplanation reports whether x is worth committing. It is true if this replica has not seen the epoch yet, as
-// after a reload.
-func (h *StateMachine) NeedsExplanation(x Explanation) bool {
-	if h.leases.State(x.Legion).Epoch < x.Epoch {
-		return true
-	}
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	l := h.lordships[x.Legion]
-	return h.recording && l.accepts(x)
-}
-
 // Change is a lord change, or a lasting vacancy, that has no event yet.
 type Change struct {
 	Legion       string
@@ -176,7 +120,7 @@ func (s *state) publish(legion string, epoch uint64, oldName, newName string) op
 			return op.Refused
 		}
 		e := s.endOf(current, oldName)
-		e.Kind, e.Legion, e.Time = NoLord, legion, time.UnixMilli(min(max(current.activeWall, 0), maxMillis))
+		e.Kind, e.Legion, e.Time = NoLord, legion, s.lastActive(current)
 		s.add(e)
 		current.reported = true
 		s.lordships[legion] = current
@@ -187,8 +131,8 @@ func (s *state) publish(legion string, epoch uint64, oldName, newName string) op
 	e := s.endOf(p.previous, oldName)
 	e.Kind, e.Legion, e.Epoch, e.Time = LordChanged, legion, epoch, time.UnixMilli(s.wall(p.at))
 	e.Node = cmp.Or(newName, s.members[p.holder].Name, p.holder)
-	if p.previous.activeWall != 0 { // only the wall clock includes the time without a leader
-		e.Gap = max(p.at-p.previous.activeAt, e.Time.Sub(time.UnixMilli(p.previous.activeWall)), time.Millisecond).Round(time.Millisecond)
+	if p.previous.epoch != 0 { // only the wall clock includes the time without a leader
+		e.Gap = max(p.at-p.previous.activeAt, e.Time.Sub(s.lastActive(p.previous)), time.Millisecond).Round(time.Millisecond)
 	}
 	s.add(e)
 	if current.epoch == epoch {
@@ -196,6 +140,11 @@ func (s *state) publish(legion string, epoch uint64, oldName, newName string) op
 		s.lordships[legion] = current
 	}
 	return op.OK
+}
+
+// lastActive returns the wall-clock time at which the lord of l last held the lease.
+func (s *state) lastActive(l lordship) time.Time {
+	return time.UnixMilli(min(max(cmp.Or(l.activeWall, s.wall(l.activeAt)), 0), maxMillis))
 }
 
 // endOf returns an event with the fields that describe the end of l.

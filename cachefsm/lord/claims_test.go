@@ -76,12 +76,16 @@ func TestLastClaimIgnoresFutureTimes(t *testing.T) {
 	}
 }
 
-// No scheduled time is claimed twice, for any number and order of claims.
+// No scheduled time is claimed twice without an unclaim in between, for any number and order of claims.
 func TestNoTimeIsClaimedTwice(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		fsm, allowed := newHeldFSM(), map[int64]bool{}
 		for i := range uint64(rapid.IntRange(1, 5*maxClaims).Draw(r, "length")) {
 			at := rapid.Int64Range(0, 3*maxClaims).Draw(r, "at")
+			if rapid.IntRange(0, 3).Draw(r, "unclaim") == 0 && fsm.Apply(i+3, 0, UnclaimRun("blue", 1, "backup", minute(at))).Code == op.OK {
+				allowed[at] = false
+				continue
+			}
 			if fsm.Apply(i+3, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(at))).Code != op.OK {
 				continue
 			}
@@ -99,8 +103,7 @@ func TestUnclaimDoesNotReopenEvictedTimes(t *testing.T) {
 	fsm, index, last := newHeldFSM(), uint64(3), int64(maxClaims+9)
 	starts := func(n int64) bool {
 		index++
-		return fsm.LastClaim("blue", "backup", minute(n)).Before(minute(n)) &&
-			fsm.Apply(index, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(n))).Code == op.OK
+		return fsm.Apply(index, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(n))).Code == op.OK
 	}
 	for n := range last + 1 {
 		if !starts(n) {
@@ -108,7 +111,15 @@ func TestUnclaimDoesNotReopenEvictedTimes(t *testing.T) {
 		}
 	}
 	fsm.Apply(index+1, 0, UnclaimRun("blue", 1, "backup", minute(last)))
+	b := snapshot(fsm)
+	fsm = New()
+	if err := restore(fsm, bytes.NewReader(b)); err != nil {
+		t.Fatal(err)
+	}
 	for n := range last {
+		if got := fsm.LastClaim("blue", "backup", minute(n)); !got.Equal(minute(n)) {
+			t.Errorf("LastClaim until minute %d = %v", n, got)
+		}
 		if starts(n) {
 			t.Errorf("minute %d was claimed twice", n)
 		}
@@ -120,59 +131,18 @@ func TestUnclaimDoesNotReopenEvictedTimes(t *testing.T) {
 
 func TestJobsAreBounded(t *testing.T) {
 	fsm := newHeldFSM()
-	for i := range uint64(maxLegions + 10) {
+	for i := range uint64(maxJobs + 10) {
 		if r := fsm.Apply(i+3, 0, ClaimRun("blue", 1, incarnation1, fmt.Sprint("job", i), minute(5))); r.Code != op.OK {
 			t.Fatalf("job %d: %v", i, r.Code)
 		}
 	}
-	if n := len(fsm.jobs) + len(fsm.legions); n != maxLegions {
-		t.Errorf("%d names, want %d", n, maxLegions)
+	if n := len(fsm.jobs); n != maxJobs {
+		t.Errorf("%d jobs, want %d", n, maxJobs)
 	}
 	if fsm.LastClaim("blue", "job0", minute(9)) != (time.Time{}) || fsm.LastClaim("blue", "job1033", minute(9)) == (time.Time{}) {
 		t.Error("the evicted job is not the oldest")
 	}
-	// A job is evicted to make space for a legion.
 	if r := fsm.Apply(5000, 0, Grant("red", "a", incarnation1, 0, Defaults())); r.Code != op.OK {
 		t.Errorf("grant with the job limit reached: %v", r.Code)
 	}
-}
-
-// A version without cron support can restore a snapshot with jobs, and preserves them in its own snapshots.
-func TestSnapshotSurvivesVersionWithoutJobs(t *testing.T) {
-	fsm := newHeldFSM()
-	for i := range uint64(2 * maxClaims) {
-		fsm.Apply(i+3, 0, ClaimRun("blue", 1, incarnation1, "backup", minute(int64(i))))
-	}
-	b := snapshot(fsm)
-	old := restoreWithoutJobs(t, b)
-	if got := old.State("blue"); got.Holder != "a" || got.Epoch != 1 {
-		t.Errorf("blue is %+v in the old version", got)
-	}
-	again := New()
-	if err := restore(again, bytes.NewReader(snapshot(old))); err != nil {
-		t.Fatal(err)
-	}
-	if d := cmp.Diff(fsm.jobs, again.jobs, cmp.AllowUnexported(jobClaims{}, runClaim{})); d != "" {
-		t.Errorf("jobs after a version without jobs (-before +after):\n%s", d)
-	}
-}
-
-// restoreWithoutJobs decodes a snapshot as versions without cron support did, treating every entry as a legion.
-func restoreWithoutJobs(t *testing.T, b []byte) *StateMachine {
-	t.Helper()
-	r := newDecoder(b)
-	if r.Byte() != version {
-		t.Fatal("unexpected snapshot version")
-	}
-	fsm := New()
-	fsm.maxEpoch, fsm.era, fsm.eraIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
-	n := r.count(maxLegions)
-	for range n {
-		s := r.state()
-		fsm.legions[s.Legion] = s
-	}
-	if !r.done() || len(fsm.legions) != n {
-		t.Fatal("a version without jobs cannot restore this snapshot")
-	}
-	return fsm
 }

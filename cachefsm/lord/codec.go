@@ -29,6 +29,16 @@ func (r *decoder) text() string {
 	return string(b)
 }
 
+// cause reads the field that WithCause appends, if there is one.
+func (r *decoder) cause() string {
+	if r.Len() == 0 {
+		return ""
+	}
+	cause := r.text()
+	r.invalid = r.invalid || cause == ""
+	return cause
+}
+
 func (r *decoder) duration() time.Duration {
 	return time.Duration(min(r.Uvarint(), math.MaxInt64))
 }
@@ -66,7 +76,14 @@ func (r *decoder) timing() LeaseTiming {
 	return n
 }
 
-func sortedKeys(m map[string]uint64) []string { return slices.Sorted(maps.Keys(m)) }
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+func appendNumbers(b []byte, all ...uint64) []byte {
+	for _, v := range all {
+		b = op.AppendUvarint(b, v)
+	}
+	return b
+}
 
 func appendMarks(b []byte, m map[string]uint64) []byte {
 	b = op.AppendUvarint(b, uint64(len(m)))
@@ -89,6 +106,26 @@ func (r *decoder) marks() map[string]uint64 {
 	return m
 }
 
+func appendStanding(b []byte, s Standing) []byte {
+	b = appendNumbers(op.AppendBytes(b, s.Preferred), s.PreferredEpoch, uint64(len(s.HoldDowns)))
+	for _, node := range sortedKeys(s.HoldDowns) {
+		h, active := s.HoldDowns[node], byte(0)
+		if h.Active {
+			active = 1
+		}
+		b = append(appendNumbers(op.AppendBytes(b, node), h.Count, h.Epoch), active)
+	}
+	return b
+}
+
+func (r *decoder) standing() Standing {
+	s := Standing{Preferred: r.text(), PreferredEpoch: r.Uvarint()}
+	for range r.count(maxMarks) {
+		s.HoldDowns = withMark(s.HoldDowns, r.text(), HoldDown{Count: r.Uvarint(), Epoch: r.Uvarint(), Active: r.Byte() != 0})
+	}
+	return s
+}
+
 func appendState(b []byte, s State) []byte {
 	b = op.AppendBytes(b, s.Legion)
 	b = append(b, byte(s.Phase), byte(s.Reason))
@@ -97,11 +134,9 @@ func appendState(b []byte, s State) []byte {
 	b = op.AppendUvarint(b, s.Incarnation)
 	b = op.AppendBytes(b, s.Successor)
 	b = appendTiming(b, s.Timing)
-	for _, v := range []uint64{s.RenewIndex, s.RenewSeq, s.VacancyIndex} {
-		b = op.AppendUvarint(b, v)
-	}
+	b = appendNumbers(b, s.RenewIndex, s.RenewSeq, s.VacancyIndex)
 	b = appendMarks(appendMarks(b, s.Dead), s.Suspended)
-	return op.AppendUvarint(op.AppendUvarint(b, s.Era), s.EraIndex)
+	return appendNumbers(appendStanding(b, s.Standing), s.Era, s.EraIndex)
 }
 
 func (r *decoder) state() State {
@@ -114,7 +149,7 @@ func (r *decoder) state() State {
 	s.Successor = r.text()
 	s.Timing = r.timing()
 	s.RenewIndex, s.RenewSeq, s.VacancyIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
-	s.Dead, s.Suspended = r.marks(), r.marks()
+	s.Dead, s.Suspended, s.Standing = r.marks(), r.marks(), r.standing()
 	s.Era, s.EraIndex = r.Uvarint(), r.Uvarint()
 	if s.Phase > Revoked || s.Reason > Expired {
 		r.invalid = true

@@ -1,6 +1,8 @@
 package lord
 
 import (
+	"slices"
+
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
@@ -75,6 +77,15 @@ func Revoke(legion string, epoch uint64) []byte {
 func Release(legion string, epoch, incarnation uint64, reason Reason) []byte {
 	b := op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindRelease), legion), epoch), incarnation)
 	return append(b, byte(reason))
+}
+
+// WithCause adds to a Handover or Release command why the lordship ends, unless cause is empty. The cause has no effect
+// on the lease; it is only passed to the observer.
+func WithCause(cmd []byte, cause string) []byte {
+	if cause == "" {
+		return cmd
+	}
+	return op.AppendBytes(slices.Clip(cmd), cause[:min(len(cause), maxName)])
 }
 
 // Expire encodes a command that makes an expired lease vacant (R3d). renewIndex is the State.RenewIndex of the renewal

@@ -6,28 +6,18 @@ const (
 	// maxSeconds limits the effect of a clock that is far ahead. It is in the year 2083, and leaves room for 2^28 more
 	// eras below 2^53, the largest range of integers that a float64 represents exactly.
 	maxSeconds = 1<<31 - 1<<28
-
-	// firstMinuteEra is the first era whose epochs exceed 2^53. Only earlier versions, which numbered an era by the
-	// minutes since 2024, take a cluster there.
-	firstMinuteEra = 1 << (53 - eraShift)
-	// maxMinuteEra limits the effect of a clock on such an era, so that its epochs fit in an int64.
-	maxMinuteEra = 1<<(63-eraShift) - 1<<16
 )
 
-// nextEra returns the era that follows era, and a bound on the epochs of all earlier eras. maxEpoch is the highest epoch
-// in the surviving state. seconds and backupAge are as for NewEraFromBackup.
+// epochBound returns a bound on the epochs of all eras so far. maxEpoch is the highest epoch in the surviving
+// state. seconds and backupAge are as for NewEraFromBackup.
 //
 // The bound must also cover the grants that the state has lost:
 //   - In the same era, they were at most 2^22 above maxEpoch, or derived from a log index, which the next era exceeds.
 //   - In later eras, they were derived from an earlier reading of the clock.
 //   - If maxEpoch is ahead of the clock, earlier restores of the same backup added a lower backupAge to it.
-func nextEra(era, maxEpoch, seconds, backupAge uint64) (next, bound uint64) {
-	if era >= firstMinuteEra {
-		next = min(max(era+1, min(seconds/60, maxMinuteEra)), maxEra-1)
-		return next, max(maxEpoch, next<<eraShift|seconds%60<<(eraShift-6))
-	}
+func epochBound(maxEpoch, seconds, backupAge uint64) uint64 {
 	byClock := max(min(seconds, maxSeconds)<<secondShift, maxEpoch+(min(backupAge, maxSeconds)+1)<<secondShift)
-	return era + 1, max(min(byClock, maxSeconds<<secondShift), maxEpoch+1<<secondShift)
+	return max(min(byClock, maxSeconds<<secondShift), maxEpoch+1<<secondShift)
 }
 
 // GrantedInEra reports whether the latest grant of the lease was made in the current era. A new era revokes all leases,

@@ -68,17 +68,13 @@ func TestEpochsIncreaseAndStayExactWithAnyClock(t *testing.T) {
 }
 
 func TestEachRestoreOfOneBackupRaisesEpochs(t *testing.T) {
-	for name, tt := range map[string]struct {
-		prepare func(*eraCluster)
-		limit   uint64
-	}{
-		"first era":             {func(*eraCluster) {}, 1 << 53},
-		"clock was years ahead": {func(c *eraCluster) { c.apply(NewEra(5 * secondsIn2026)) }, 1 << 53},
-		"era in minutes":        {func(c *eraCluster) { c.fsm.era = secondsIn2026/60 - 10 }, 1 << 63},
+	for name, prepare := range map[string]func(*eraCluster){
+		"first era":             func(*eraCluster) {},
+		"clock was years ahead": func(c *eraCluster) { c.apply(NewEra(5 * secondsIn2026)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := &eraCluster{t: t, fsm: New()}
-			tt.prepare(c)
+			prepare(c)
 			c.grant()
 			restoreBackup := c.save()
 			for age := range uint64(130) {
@@ -86,24 +82,9 @@ func TestEachRestoreOfOneBackupRaisesEpochs(t *testing.T) {
 				c.grant()
 				c.grant()
 			}
-			if c.epoch >= tt.limit {
-				t.Errorf("epoch %d, want less than %d", c.epoch, tt.limit)
+			if c.epoch >= 1<<53 {
+				t.Errorf("epoch %d, want less than 2^53", c.epoch)
 			}
 		})
-	}
-}
-
-func TestEpochsOfAnEarlierVersionNeverDecrease(t *testing.T) {
-	c := &eraCluster{t: t, fsm: New()}
-	c.fsm.era = secondsIn2026 / 60
-	if c.grant(); c.epoch < 1.7e18 {
-		t.Fatalf("epoch %d, want the one that an earlier version computes", c.epoch)
-	}
-	for _, seconds := range []uint64{secondsIn2026, secondsIn2026, 0, math.MaxUint64, math.MaxUint64, secondsIn2026} {
-		recoverState := c.save()
-		c.index += 1 << 30
-		c.grant()
-		recoverState(NewEra(seconds))
-		c.grant()
 	}
 }

@@ -1,8 +1,6 @@
 package lord
 
 import (
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -11,18 +9,18 @@ import (
 
 // StateMachine is the replicated state machine that holds the leases of all legions. Create it with New.
 type StateMachine struct {
-	mu       sync.RWMutex         // Apply locks it only to write, since it is the only writer
-	legions  map[string]State     // by name; also the standing records, by standingKey
-	jobs     map[string]jobClaims // by jobKey
-	maxEpoch uint64               // no epoch granted so far is higher; a new era raises it
+	mu       sync.RWMutex     // Apply locks it only to write, since it is the only writer
+	legions  map[string]State // by name
+	jobs     map[jobKey]jobClaims
+	maxEpoch uint64 // no epoch granted so far is higher; a new era raises it
 	era      uint64
 	eraIndex uint64
-	observer func(before, after State)
+	observer func(before, after State, cause string)
 }
 
 // New returns an empty state machine.
 func New() *StateMachine {
-	return &StateMachine{legions: map[string]State{}, jobs: map[string]jobClaims{}}
+	return &StateMachine{legions: map[string]State{}, jobs: map[jobKey]jobClaims{}}
 }
 
 // Timed returns false: this state machine needs no log entries to advance time, because the granter measures lease
@@ -36,25 +34,7 @@ func (t *StateMachine) Advance(time.Duration) {}
 func (t *StateMachine) State(legion string) State {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	s := t.get(legion)
-	s.Standing = t.standing(legion)
-	return s
-}
-
-// Legions returns the sorted names of all legions whose lease was ever granted.
-func (t *StateMachine) Legions() []string {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return slices.DeleteFunc(t.names(), func(name string) bool { return strings.HasPrefix(name, standingKeyPrefix) })
-}
-
-func (t *StateMachine) names() []string {
-	names := make([]string, 0, len(t.legions))
-	for name := range t.legions {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
+	return t.get(legion)
 }
 
 func (t *StateMachine) get(legion string) State {
@@ -67,12 +47,12 @@ func (t *StateMachine) get(legion string) State {
 }
 
 // Observe makes Apply call f when an existing grant changes: when it is renewed, handed over, revoked, released or
-// expired. It must be called before Apply.
-func (t *StateMachine) Observe(f func(before, after State)) { t.observer = f }
+// expired. cause is that of WithCause, or "". Observe must be called before Apply.
+func (t *StateMachine) Observe(f func(before, after State, cause string)) { t.observer = f }
 
-func (t *StateMachine) put(s State) {
+func (t *StateMachine) put(s State, cause string) {
 	if t.observer != nil {
-		t.observer(t.get(s.Legion), s)
+		t.observer(t.get(s.Legion), s, cause)
 	}
 	t.mu.Lock()
 	t.legions[s.Legion] = s
@@ -128,14 +108,14 @@ func (t *StateMachine) Read(cmd []byte) op.Result {
 
 func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	legion, node, incarnation, vacancyIndex, timing := r.text(), r.text(), r.Uvarint(), r.Uvarint(), r.timing()
-	if !r.done() || legion == "" || strings.HasPrefix(legion, jobKeyPrefix) || strings.HasPrefix(legion, standingKeyPrefix) || node == "" || !timing.valid() {
+	if !r.done() || legion == "" || node == "" || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
 	s := t.get(legion)
 	if s.Phase != Vacant || s.VacancyIndex != vacancyIndex {
 		return op.Result{Code: op.Refused}
 	}
-	if _, ok := t.legions[legion]; !ok && !t.ensureCapacity() {
+	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {
 		return op.Result{Code: op.Full}
 	}
 	s.Phase, s.Holder, s.Incarnation, s.Successor, s.Timing = Offered, node, incarnation, "", timing
@@ -188,12 +168,12 @@ func (t *StateMachine) renewOne(index uint64, node string, incarnation uint64, o
 	if one.Seq >= clearSuspensionSeq {
 		s.Suspended = withoutMark(s.Suspended, node)
 	}
-	t.put(s)
+	t.put(s, "")
 	return op.OK
 }
 
 func (t *StateMachine) handover(r *decoder) op.Result {
-	legion, epoch, to := r.text(), r.Uvarint(), r.text()
+	legion, epoch, to, cause := r.text(), r.Uvarint(), r.text(), r.cause()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
@@ -202,7 +182,7 @@ func (t *StateMachine) handover(r *decoder) op.Result {
 		return op.Result{Code: op.Refused}
 	}
 	s.Phase, s.Successor = Releasing, to
-	t.put(s)
+	t.put(s, cause)
 	return op.Result{}
 }
 
@@ -216,12 +196,12 @@ func (t *StateMachine) revoke(r *decoder) op.Result {
 		return op.Result{Code: op.Refused}
 	}
 	s.Phase = Revoked
-	t.put(s)
+	t.put(s, "")
 	return op.Result{}
 }
 
 func (t *StateMachine) release(index uint64, r *decoder) op.Result {
-	legion, epoch, incarnation, reason := r.text(), r.Uvarint(), r.Uvarint(), Reason(r.Byte())
+	legion, epoch, incarnation, reason, cause := r.text(), r.Uvarint(), r.Uvarint(), Reason(r.Byte()), r.cause()
 	if !r.done() || reason == NoReason || reason > Declined {
 		return op.Result{Code: op.Invalid}
 	}
@@ -238,7 +218,7 @@ func (t *StateMachine) release(index uint64, r *decoder) op.Result {
 		s.Suspended = withoutMark(s.Suspended, s.Holder)
 	}
 	s.Phase, s.VacancyIndex, s.Reason, s.Successor = Vacant, index, reason, ""
-	t.put(s)
+	t.put(s, cause)
 	return op.Result{}
 }
 
@@ -256,7 +236,7 @@ func (t *StateMachine) expire(index uint64, r *decoder) op.Result {
 		s.Reason = Missed
 	}
 	s.Phase, s.VacancyIndex, s.Successor = Vacant, index, ""
-	t.put(s)
+	t.put(s, "")
 	return op.Result{}
 }
 
@@ -267,8 +247,7 @@ func (t *StateMachine) beginEra(index uint64, r *decoder) op.Result {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.era, t.maxEpoch = nextEra(t.era, t.maxEpoch, seconds, backupAge)
-	t.eraIndex = index
+	t.era, t.eraIndex, t.maxEpoch = t.era+1, index, epochBound(t.maxEpoch, seconds, backupAge)
 	for name, s := range t.legions {
 		if s.Phase == Vacant {
 			s.VacancyIndex = index

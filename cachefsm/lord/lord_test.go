@@ -221,13 +221,14 @@ func TestInvalidCommandsAreRejected(t *testing.T) {
 		"a very long name":       Grant(string(make([]byte, 300)), "a", 1, 0, Defaults()),
 		"release without reason": Release("blue", 1, 1, NoReason),
 		"a release as expiry":    Release("blue", 1, 1, Expired),
+		"an empty cause":         append(Release("blue", 1, 1, Planned), 0),
 		"a query":                Query("blue"),
 	} {
 		fsm := New()
 		if r := fsm.Apply(1, 0, cmd); r.Code != op.Invalid {
 			t.Errorf("%s: %v, want %v", name, r.Code, op.Invalid)
 		}
-		if l := fsm.Legions(); len(l) != 0 {
+		if l := fsm.legions; len(l) != 0 {
 			t.Errorf("%s made legions %v", name, l)
 		}
 	}
@@ -389,7 +390,7 @@ func TestLegionsAndMarksAreBounded(t *testing.T) {
 func FuzzApply(f *testing.F) {
 	for _, cmd := range [][]byte{
 		Grant("blue", "a", incarnation1, 0, Defaults()), Renew("a", incarnation1, Renewal{"blue", 1, 1}), Handover("blue", 1, "b"),
-		Revoke("blue", 1), Release("blue", 1, incarnation1, Dead), Expire("blue", 1, 1), NewEra(9), Query("blue"),
+		Revoke("blue", 1), WithCause(Release("blue", 1, incarnation1, Dead), "restart"), Expire("blue", 1, 1), NewEra(9), Query("blue"),
 		ClaimRun("blue", 1, incarnation1, "backup", time.Unix(60, 0)), UnclaimRun("blue", 1, "backup", time.Unix(60, 0)),
 		StartHoldDown("blue", 1, 1), EndHoldDown("blue", "a", HoldDown{Count: 1, Epoch: 1}), Prefer("blue", 1, "b"), ClearStanding("blue", ""),
 	} {

@@ -5,44 +5,37 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// maxSnapshot limits the bytes that Restore reads. It is far above the size of maxLegions legions with full dead and
-// suspended lists.
+// The encoding of a snapshot, in which legions and jobs are sorted by name and claims by time:
+//
+//	snapshot = version maxEpoch era eraIndex count { state } count { job }
+//	job      = legion name index floor count { time epoch }
+
+// maxSnapshot limits the bytes that Restore reads. It is far above the size of maxLegions legions with full lists of
+// nodes.
 const maxSnapshot = 512 << 20
 
 // Snapshot captures the current state and returns a function that writes it. The encoding is deterministic: equal
 // states produce equal bytes on every node.
 func (t *StateMachine) Snapshot() func(io.Writer) error {
-	write := t.SnapshotWithAttachment()
-	return func(w io.Writer) error { return write(w, nil) }
-}
-
-// SnapshotWithAttachment is like Snapshot, but the returned function also stores up to MaxAttachment bytes of opaque data.
-func (t *StateMachine) SnapshotWithAttachment() func(w io.Writer, attachment []byte) error {
 	t.mu.RLock()
 	snap := &StateMachine{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
 	t.mu.RUnlock()
-	return func(w io.Writer, attachment []byte) error {
-		if len(attachment) > MaxAttachment {
-			return fmt.Errorf("lord: snapshot attachment of %d bytes is too large", len(attachment))
-		}
-		records := attachmentRecords(attachment)
-		b := []byte{version}
-		for _, v := range []uint64{snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions) + len(snap.jobs) + len(records))} {
-			b = op.AppendUvarint(b, v)
-		}
-		for _, key := range slices.Sorted(maps.Keys(snap.jobs)) { // job keys sort before all legion names
-			b = appendState(b, snap.jobs[key].toState(key))
-		}
-		for _, name := range snap.names() {
+	return func(w io.Writer) error {
+		b := appendNumbers([]byte{version}, snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions)))
+		for _, name := range sortedKeys(snap.legions) {
 			b = appendState(b, snap.get(name))
 		}
-		for _, s := range records {
-			b = appendState(b, s)
+		b = appendNumbers(b, uint64(len(snap.jobs)))
+		for _, key := range slices.SortedFunc(maps.Keys(snap.jobs), jobKey.compare) {
+			j := snap.jobs[key]
+			b = appendNumbers(op.AppendBytes(op.AppendBytes(b, key.legion), key.name), j.index, j.floor, uint64(len(j.claims)))
+			for _, c := range j.claims {
+				b = appendNumbers(b, c.at, c.epoch)
+			}
 		}
 		_, err := w.Write(b)
 		return err
@@ -51,43 +44,44 @@ func (t *StateMachine) SnapshotWithAttachment() func(w io.Writer, attachment []b
 
 // Restore decodes a snapshot without changing the state. Calling install replaces the state with the snapshot.
 func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
-	install, _, err = t.RestoreWithAttachment(from)
-	return install, err
-}
-
-// RestoreWithAttachment is like Restore, but also returns the snapshot's attachment, if it has one.
-func (t *StateMachine) RestoreWithAttachment(from io.Reader) (install func(), attachment []byte, err error) {
 	b, err := io.ReadAll(io.LimitReader(from, maxSnapshot))
 	if err != nil {
-		return nil, nil, fmt.Errorf("lord: read snapshot: %w", err)
+		return nil, fmt.Errorf("lord: read snapshot: %w", err)
 	}
 	r := newDecoder(b)
 	if r.Byte() != version {
-		return nil, nil, errFormat
+		return nil, errFormat
 	}
-	floor, era, eraIndex := r.Uvarint(), r.Uvarint(), r.Uvarint()
-	n := r.count(maxLegions + maxAttachmentRecords)
-	legions, jobs := make(map[string]State, n), map[string]jobClaims{}
-	for range n {
+	maxEpoch, era, eraIndex := r.Uvarint(), r.Uvarint(), r.Uvarint()
+	legions, jobs := map[string]State{}, map[jobKey]jobClaims{}
+	legionCount := r.count(maxLegions)
+	for range legionCount {
 		s := r.state()
-		if strings.HasPrefix(s.Legion, jobKeyPrefix) {
-			j, ok := s.toJobClaims()
-			r.invalid = r.invalid || !ok
-			jobs[s.Legion] = j
-			continue
-		}
 		legions[s.Legion] = s
-		floor = max(floor, s.Epoch)
+		maxEpoch = max(maxEpoch, s.Epoch)
 	}
-	if !r.done() || len(legions)+len(jobs) != n || era >= maxEra {
-		return nil, nil, errFormat
+	jobCount := r.count(maxJobs)
+	for range jobCount {
+		key := jobKey{r.text(), r.text()}
+		jobs[key] = r.jobClaims()
 	}
-	if attachment = takeAttachment(legions); len(legions)+len(jobs) > maxLegions {
-		return nil, nil, errFormat
+	if !r.done() || len(legions) != legionCount || len(jobs) != jobCount || era >= maxEra {
+		return nil, errFormat
 	}
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.legions, t.jobs, t.maxEpoch, t.era, t.eraIndex = legions, jobs, floor, era, eraIndex
-	}, attachment, nil
+		t.legions, t.jobs, t.maxEpoch, t.era, t.eraIndex = legions, jobs, maxEpoch, era, eraIndex
+	}, nil
+}
+
+func (r *decoder) jobClaims() jobClaims {
+	j := jobClaims{index: r.Uvarint(), floor: r.Uvarint()}
+	earliest := j.floor
+	for range r.count(maxClaims) {
+		c := runClaim{r.Uvarint(), r.Uvarint()}
+		r.invalid = r.invalid || c.at < earliest || c.at > maxTime
+		j.claims, earliest = append(j.claims, c), c.at+1
+	}
+	return j
 }

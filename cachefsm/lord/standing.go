@@ -1,20 +1,14 @@
 package lord
 
 import (
-	"crypto/sha256"
-
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
 // AnyMember is the preferred node of a step-down that leaves the choice of the successor to the lord.
 const AnyMember = "*"
 
-const (
-	// standingKeyPrefix distinguishes the standing records from the legions. No legion name may start with it.
-	standingKeyPrefix = "\x01"
-	// MaxHoldDownCount is the highest HoldDown.Count.
-	MaxHoldDownCount = 1 << 16
-)
+// MaxHoldDownCount is the highest HoldDown.Count.
+const MaxHoldDownCount = 1 << 16
 
 // Standing is the replicated input of a legion's elections: the hold-downs and the result of the last step-down. It
 // affects which node is elected, but no lease command reads or changes it.
@@ -65,41 +59,19 @@ func ClearStanding(legion, node string) []byte {
 	return op.AppendBytes(op.AppendBytes(newCommand(kindClearStanding), legion), node)
 }
 
-// standingKey returns the key of a legion's standing record. The record is stored as a vacant legion, so a version
-// without hold-downs can load it and preserves it in its own snapshots. Holder and RenewIndex store the preferred node
-// and its epoch. For each hold-down, Dead stores Epoch, and Suspended stores Count<<1 | Active.
-func standingKey(legion string) string {
-	if len(legion) >= maxName {
-		sum := sha256.Sum256([]byte(legion))
-		return standingKeyPrefix + standingKeyPrefix + string(sum[:])
+// putStanding replaces the standing of a legion. A legion that was never granted has none.
+func (t *StateMachine) putStanding(legion string, standing Standing) op.Result {
+	if standing.Preferred == "" {
+		standing.PreferredEpoch = 0
 	}
-	return standingKeyPrefix + legion
-}
-
-func (t *StateMachine) standing(legion string) Standing {
-	record := t.legions[standingKey(legion)]
-	out := Standing{Preferred: record.Holder, PreferredEpoch: record.RenewIndex}
-	if len(record.Suspended) > 0 {
-		out.HoldDowns = make(map[string]HoldDown, len(record.Suspended))
+	if len(standing.HoldDowns) == 0 {
+		standing.HoldDowns = nil
 	}
-	for node, v := range record.Suspended {
-		out.HoldDowns[node] = HoldDown{Count: v >> 1, Epoch: record.Dead[node], Active: v&1 != 0}
-	}
-	return out
-}
-
-// putStanding stores a standing record, or deletes it if it is empty. A new record never evicts a job.
-func (t *StateMachine) putStanding(record State) op.Result {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	_, known := t.legions[record.Legion]
-	switch {
-	case record.Holder == "" && len(record.Suspended) == 0:
-		delete(t.legions, record.Legion)
-	case !known && len(t.legions)+len(t.jobs) >= maxLegions:
-		return op.Result{Code: op.Full}
-	default:
-		t.legions[record.Legion] = record
+	if s, known := t.legions[legion]; known {
+		s.Standing = standing
+		t.legions[legion] = s
 	}
 	return op.Result{}
 }
@@ -113,9 +85,8 @@ func (t *StateMachine) startHoldDown(r *decoder) op.Result {
 	if s.Phase == Vacant || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
-	record := t.get(standingKey(legion))
-	record.Dead, record.Suspended = withMark(record.Dead, s.Holder, epoch), withMark(record.Suspended, s.Holder, count<<1|1)
-	return t.putStanding(record)
+	s.Standing.HoldDowns = withMark(s.Standing.HoldDowns, s.Holder, HoldDown{Count: count, Epoch: epoch, Active: true})
+	return t.putStanding(legion, s.Standing)
 }
 
 func (t *StateMachine) endHoldDown(r *decoder) op.Result {
@@ -123,12 +94,12 @@ func (t *StateMachine) endHoldDown(r *decoder) op.Result {
 	if !r.done() || legion == "" || node == "" || count == 0 || count > MaxHoldDownCount {
 		return op.Result{Code: op.Invalid}
 	}
-	record := t.get(standingKey(legion))
-	if record.Dead[node] != epoch || record.Suspended[node] != count<<1|1 {
+	standing := t.get(legion).Standing
+	if standing.HoldDowns[node] != (HoldDown{Count: count, Epoch: epoch, Active: true}) {
 		return op.Result{Code: op.Refused}
 	}
-	record.Suspended = withMark(record.Suspended, node, count<<1)
-	return t.putStanding(record)
+	standing.HoldDowns = withMark(standing.HoldDowns, node, HoldDown{Count: count, Epoch: epoch})
+	return t.putStanding(legion, standing)
 }
 
 func (t *StateMachine) prefer(r *decoder) op.Result {
@@ -136,12 +107,12 @@ func (t *StateMachine) prefer(r *decoder) op.Result {
 	if !r.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
-	if s := t.get(legion); s.Phase != Held || epoch != s.Epoch {
+	s := t.get(legion)
+	if s.Phase != Held || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
-	record := t.get(standingKey(legion))
-	record.Holder, record.RenewIndex = node, epoch
-	return t.putStanding(record)
+	s.Standing.Preferred, s.Standing.PreferredEpoch = node, epoch
+	return t.putStanding(legion, s.Standing)
 }
 
 func (t *StateMachine) clearStanding(r *decoder) op.Result {
@@ -150,9 +121,9 @@ func (t *StateMachine) clearStanding(r *decoder) op.Result {
 		return op.Result{Code: op.Invalid}
 	}
 	if node == "" {
-		return t.putStanding(State{Legion: standingKey(legion)})
+		return t.putStanding(legion, Standing{})
 	}
-	record := t.get(standingKey(legion))
-	record.Dead, record.Suspended = withoutMark(record.Dead, node), withoutMark(record.Suspended, node)
-	return t.putStanding(record)
+	standing := t.get(legion).Standing
+	standing.HoldDowns = withoutMark(standing.HoldDowns, node)
+	return t.putStanding(legion, standing)
 }

@@ -41,7 +41,6 @@ func TestStandingCommands(t *testing.T) {
 		"prefer in a handover":   {[][]byte{Handover("blue", 1, ""), prefer}, op.Refused, Standing{}},
 		"clear one node":         {[][]byte{start, prefer, ClearStanding("blue", "a")}, op.OK, preferred},
 		"clear all":              {[][]byte{start, prefer, ClearStanding("blue", "")}, op.OK, Standing{}},
-		"grant of the record":    {[][]byte{Grant(standingKey("blue"), "a", 1, 0, Defaults())}, op.Invalid, Standing{}},
 	} {
 		fsm := heldInEpochOne("blue")
 		codes := applyAll(fsm, tt.cmds...)
@@ -51,10 +50,8 @@ func TestStandingCommands(t *testing.T) {
 	}
 }
 
-// A snapshot with a standing record has the format of earlier versions, which read the record as a vacant legion.
-func TestStandingFormatMatchesGolden(t *testing.T) {
+func TestStandingAndSnapshotFormatsMatchGolden(t *testing.T) {
 	fsm := heldInEpochOne("blue")
-	before := snapshot(fsm)
 	for _, tt := range []struct {
 		cmd  []byte
 		want string
@@ -63,20 +60,17 @@ func TestStandingFormatMatchesGolden(t *testing.T) {
 		{EndHoldDown("blue", "a", HoldDown{Count: 2, Epoch: 1}), "010b04626c756501610102"},
 		{StartHoldDown("blue", 1, 2), "010a04626c75650102"},
 		{Prefer("blue", 1, "b"), "010c04626c7565010162"},
+		{ClaimRun("blue", 1, incarnation1, "j", minute(1)), "010804626c7565018580808010016a3c"},
+		{WithCause(Handover("blue", 1, "b"), "drain"), "010304626c756501016205647261696e"},
 	} {
 		if got := hex.EncodeToString(tt.cmd); got != tt.want {
 			t.Errorf("command %s, want %s", got, tt.want)
 		}
 		fsm.Apply(3, 0, tt.cmd)
 	}
-	record := State{Legion: "\x01blue", Holder: "b", RenewIndex: 1, Dead: map[string]uint64{"a": 1}, Suspended: map[string]uint64{"a": 5}}
-	const header = 5 // version, highest epoch, era, era index, number of records
-	want := append(appendState([]byte{1, 1, 0, 0, 2}, record), before[header:]...)
-	if got := snapshot(fsm); !bytes.Equal(got, want) {
-		t.Errorf("snapshot %x, want %x", got, want)
-	}
-	if got := fsm.Legions(); !cmp.Equal(got, []string{"blue"}) {
-		t.Errorf("Legions = %q", got)
+	const want = "010100000104626c756503000101618580808010016280e497d01280cab5ee0180c2d72f80dea0cb058094ebdc0380cee4cd028084af5f80cab5ee0180c8afa02580cab5ee01904e020100000001620101016102010100000104626c7565016a0300013c01"
+	if got := hex.EncodeToString(snapshot(fsm)); got != want {
+		t.Errorf("snapshot %s, want %s", got, want)
 	}
 }
 

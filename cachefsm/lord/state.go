@@ -93,7 +93,7 @@ type State struct {
 	Dead      map[string]uint64 // node ID to the incarnation known to be dead
 	Suspended map[string]uint64 // node ID to the number of consecutive lord hook failures
 
-	Standing Standing // not included in the reply to a Query
+	Standing Standing
 
 	Era      uint64 // increases when the log is recovered or restored, after which indexes may repeat
 	EraIndex uint64 // log index at which the era began; 0 for the first era
@@ -105,9 +105,9 @@ func (s State) HeldBy(node string, incarnation, epoch uint64) bool {
 }
 
 const (
-	maxName            = 255     // bytes in a legion name or node ID
-	maxLegions         = 1024    // legions, standing records and jobs together
-	maxMarks           = 256     // dead or suspended nodes per legion
+	maxName            = 255 // bytes in a legion name or node ID
+	maxLegions         = 1024
+	maxMarks           = 256     // dead, suspended or held-down nodes per legion
 	eraShift           = 40      // an epoch is at least the era above this bit plus the log index below it
 	maxEra             = 1 << 24 // the remaining 24 bits
 	clearSuspensionSeq = 240     // this many renewals in one epoch reset the holder's failure count
@@ -115,9 +115,9 @@ const (
 )
 
 // withMark returns a copy of m with name set to value. If m already has maxMarks entries, the first name in sort order
-// is evicted. Losing a dead or suspended mark can slow down failover but does not affect safety.
-func withMark(m map[string]uint64, name string, value uint64) map[string]uint64 {
-	out := make(map[string]uint64, len(m)+1)
+// is evicted. Losing a mark or a hold-down can slow down failover but does not affect safety.
+func withMark[V any](m map[string]V, name string, value V) map[string]V {
+	out := make(map[string]V, len(m)+1)
 	maps.Copy(out, m)
 	if _, ok := out[name]; !ok && len(out) >= maxMarks {
 		delete(out, sortedKeys(out)[0])
@@ -126,7 +126,7 @@ func withMark(m map[string]uint64, name string, value uint64) map[string]uint64 
 	return out
 }
 
-func withoutMark(m map[string]uint64, name string) map[string]uint64 {
+func withoutMark[V any](m map[string]V, name string) map[string]V {
 	if _, ok := m[name]; !ok {
 		return m
 	}

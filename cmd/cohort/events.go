@@ -35,8 +35,6 @@ is one JSON object on one line.`,
 			}
 			if list.Stale {
 				cmd.PrintErrln("cohort: this node has no quorum; recent events may be missing from its copy of the history")
-			} else if !list.Recording {
-				cmd.PrintErrln("cohort: events are not recorded until every member has run this version of cohort")
 			}
 			switch {
 			case follow:

@@ -55,11 +55,6 @@ func electionMutants() []mutant {
 			legionTest("TestNoFailoverKeepsFailingLord"),
 		},
 		{
-			"hold-downs are replicated while a node is outdated",
-			one(standingFile, `name := l.outdatedNode(); name != ""`, `name := l.outdatedNode(); false`),
-			legionTest("TestStandingIsNotReplicatedWhileNodeIsOutdated"),
-		},
-		{
 			"valor overrides a step-down in progress",
 			one(grantFile, `case g.noPreempt, s.Preferred() != "",`, "case g.noPreempt,"),
 			legionTest("TestStepDownHoldsUntilLordFails"),

@@ -129,12 +129,12 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R12: the same scheduled run of a legion job can be claimed twice",
-			one("cachefsm/lord/claims.go", "if found || i == 0 && len(j.claims) >= maxClaims {", "if found && at > maxTime || i == 0 && len(j.claims) >= maxClaims {"),
+			one("cachefsm/lord/claims.go", "if found || at < j.floor {", "if found && at > maxTime || at < j.floor {"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
 			"R12: unclaiming a run allows evicted runs to be claimed again",
-			one("cachefsm/lord/claims.go", "	case len(j.claims) >= truncatedClaims:\n		return until\n", ""),
+			one("cachefsm/lord/claims.go", "jobClaims{index, j.floor, ", "jobClaims{index, 0, "),
 			lordTest("TestUnclaimDoesNotReopenEvictedTimes"),
 		},
 		{

@@ -37,8 +37,8 @@ func davLockMutants() []mutant {
 		},
 		{
 			"locks: snapshots omit the locks",
-			one("cachefsm/multifsm.go", "		return second(w)", "		return second(io.Discard)"),
-			cacheTest("TestCombinedStateMachineSnapshotsAreCompatible"),
+			one("cachefsm/sections.go", "write(sectionWriter{w})", `write(map[bool]io.Writer{false: sectionWriter{w}, true: io.Discard}[all[i].name == "locks"])`),
+			cacheTest("TestTruncatedSnapshotChangesNoSection"),
 		},
 	}
 }

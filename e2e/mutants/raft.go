@@ -221,6 +221,11 @@ func raftMutants() []mutant {
 			suite{pkg: "./cachefsm/cache", run: "TestRestoredReplicaEvictsSameItems|TestPolicyFormatsAreStable"},
 		},
 		{
+			"a snapshot section with unknown state is skipped",
+			one("cachefsm/sections.go", "case i < 0 && data.More():", "case false:"),
+			cacheTest("TestSectionsAreRestoredByName"),
+		},
+		{
 			"a digest depends on when idle sessions were swept",
 			one("cachefsm/digest.go", "return s.idle(at)", "return false"),
 			cacheTest("TestDigestAfterRestoreEqualsDigestAfterReplay"),

@@ -27,7 +27,7 @@ const Format = 1
 // Manifest describes a backup. A backup is a tar archive of three files, in this order: about.json, which holds the
 // manifest, and control and cache, which hold the state of each raft group as cachefsm writes it.
 type Manifest struct {
-	Format  int       `json:"format"`
+	Format  int       `json:"format_version"`
 	Node    string    `json:"node"`    // name of the node that created the backup
 	Cluster string    `json:"cluster"` // cluster ID
 	Version string    `json:"version"` // version of that node's binary
@@ -171,7 +171,10 @@ func Read(r io.Reader, use func(m Manifest, group string, p GroupInfo, body io.R
 	if err := json.NewDecoder(t).Decode(&manifest); err != nil {
 		return manifest, fmt.Errorf("read about.json from backup: %w", err)
 	}
-	if manifest.Format < 1 || manifest.Format > Format {
+	if manifest.Format < 1 {
+		return manifest, errors.New("backup has no format version: it is from a development build before the first release, and cannot be restored")
+	}
+	if manifest.Format > Format {
 		return manifest, fmt.Errorf("backup has format %d, but this binary supports up to %d; use cohort %s", manifest.Format, Format, manifest.Version)
 	}
 	for name, p := range map[string]GroupInfo{"control": manifest.Control, "cache": manifest.Cache} {

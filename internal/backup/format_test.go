@@ -1,6 +1,9 @@
 package backup
 
 import (
+	"archive/tar"
+	"bytes"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,4 +15,20 @@ func TestBackupManifestFormatMatchesGolden(t *testing.T) {
 		Format: 1, Node: "node-a", Cluster: "cluster-id", Version: "v1.0.0", At: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 		Control: GroupInfo{Index: 2, Bytes: 3, SHA256: "aa"}, Cache: GroupInfo{Index: 4, Bytes: 5, SHA256: "bb"},
 	})
+}
+
+func TestBackupOfUnknownFormatIsRefused(t *testing.T) {
+	for manifest, want := range map[string]string{
+		`{"format":1}`: "development build before the first release",
+		`{"format_version":2,"version":"v2.0.0"}`: "use cohort v2.0.0",
+	} {
+		var b bytes.Buffer
+		if err := tar.NewWriter(&b).WriteHeader(&tar.Header{Name: "about.json", Size: int64(len(manifest))}); err != nil {
+			t.Fatal(err)
+		}
+		b.WriteString(manifest)
+		if _, err := Read(&b, nil); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: error %v, want %q", manifest, err, want)
+		}
+	}
 }

@@ -9,14 +9,9 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/cachefsm/cache"
-	"github.com/cohortd/cohort/cachefsm/davlock"
-	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/atomicfile"
 	"github.com/cohortd/cohort/internal/bootstrap"
-	"github.com/cohortd/cohort/internal/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
 )
 
@@ -67,9 +62,9 @@ func lockDataDir(dir string) (*lockedDataDir, error) {
 }
 
 func groupOptions(dir, group, id string) cachefsm.Options {
-	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(dir, group), StateMachine: cachesvc.StateMachine(cache.New(), davlock.New(), ratelimit.NewReplica())}
+	o := cachefsm.Options{Name: group, ID: id, Dir: filepath.Join(dir, group), StateMachine: cachefsm.NewCacheState()}
 	if group == "control" {
-		o.StateMachine = history.New(lord.New())
+		o.StateMachine = cachefsm.NewControlState()
 	}
 	return o
 }

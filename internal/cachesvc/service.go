@@ -17,9 +17,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/cache"
-	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	routercache "github.com/cohortd/cohort/internal/actions/cache"
 	"github.com/cohortd/cohort/internal/clock"
 )
@@ -374,11 +372,6 @@ func apiError(err error) error {
 		return &api.Error{Kind: api.NoQuorum, Message: "no quorum: more than half of the voters must run and reach each other (cohort members shows them)"}
 	}
 	return err
-}
-
-// StateMachine combines the caches, WebDAV locks and rate limits into the state machine of the cache raft group.
-func StateMachine(items *cache.StateMachine, locks *davlock.StateMachine, limits *ratelimit.Replica) cachefsm.StateMachine {
-	return cachefsm.Combine(cachefsm.Combine(items, davlock.FirstKind, locks), ratelimit.FirstKind, limits)
 }
 
 // RuleSpecs describes the configured caches for the cache routing actions.

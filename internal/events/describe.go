@@ -37,8 +37,6 @@ func describe(e history.Event) string {
 		}
 	case history.ExternalLord:
 		text = e.Legion + ": " + e.Node
-	case history.Started:
-		return e.Detail
 	}
 	if e.Daemon != "" {
 		text = e.Daemon + " on " + e.Node

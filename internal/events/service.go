@@ -9,7 +9,6 @@ package events
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"math/rand/v2"
 	"slices"
@@ -31,9 +30,6 @@ const (
 	// noLordAfter is how long a lease must be vacant for a no-lord event. A shorter vacancy is only the gap of the next
 	// lord change.
 	noLordAfter = 3 * time.Second
-	// pauseAfter is how long an outdated node must be seen before recording pauses. Gossip may still show the previous
-	// version of a node that was just upgraded.
-	pauseAfter = 3 * time.Second
 	// clockInterval is how often the leader corrects the drift between the log's clock and the wall clock.
 	clockInterval = 10 * time.Minute
 )
@@ -56,14 +52,11 @@ type Member struct {
 	Alive       bool // according to gossip
 	Down        bool // according to package clusterhealth
 	Incarnation uint64
-	Compatible  bool // the node's version can apply the commands of the history
 }
 
 // Node is the node that a Service runs on.
 type Node interface {
 	Members() []Member
-	// Outdated reports whether any live node cannot apply the commands of the history.
-	Outdated() bool
 	// Name returns the name of the node with the given ID, or "" if it is unknown.
 	Name(id string) string
 	// Upgrading reports whether the node is stopping for an upgrade or reload, which keeps the queue.
@@ -84,11 +77,10 @@ type Service struct {
 	summaries summarizer
 
 	// Used only by Run.
-	savedSeq      uint64 // of the last event in File
-	outdatedSince time.Time
-	term          uint64 // in which this node last set the clock as leader
-	clockSetAt    time.Time
-	vacantSince   map[history.Change]time.Time
+	savedSeq    uint64 // of the last event in File
+	term        uint64 // in which this node last set the clock as leader
+	clockSetAt  time.Time
+	vacantSince map[history.Change]time.Time
 }
 
 // HandleEvent queues an event that is meant for the history, until it can be committed. It never blocks.
@@ -138,35 +130,17 @@ func (s *Service) RegisterState(h *host.Host) {
 	s.queue, _ = host.State(h, "events", s.Queued)
 }
 
-var errNotRecording = errors.New("the event history is not recording until all nodes are upgraded")
-
 // Flush commits the queued events. After an error, the remaining ones stay queued. It is safe for concurrent use.
 func (s *Service) Flush(ctx context.Context) error {
 	for _, e := range s.Queued() {
-		if !s.History.Status().Recording {
-			return errNotRecording
-		}
-		switch r, err := s.Group.Do(ctx, history.Record(e)); {
-		case err != nil:
+		if _, err := s.Group.Do(ctx, history.Record(e)); err != nil {
 			return err
-		case r.Code != op.OK && r.Code != op.Exists && s.Node.Outdated(), r.Code == op.Refused:
-			return errNotRecording
 		}
 		s.mu.Lock()
 		s.queue = slices.DeleteFunc(s.queue, func(q history.Event) bool { return q.Token == e.Token })
 		s.mu.Unlock()
 	}
 	return nil
-}
-
-// Explain commits the cause of a lord change that is about to happen. It returns nil at once if the history has no use
-// for it.
-func (s *Service) Explain(ctx context.Context, x history.Explanation) error {
-	if s.Node.Outdated() || !s.History.NeedsExplanation(x) {
-		return nil
-	}
-	_, err := s.Group.Do(ctx, history.Explain(x))
-	return err
 }
 
 // Run watches the node and commits events until ctx is done.
@@ -224,7 +198,7 @@ func (s *Service) commit(ctx context.Context, timeout time.Duration) {
 			return
 		}
 	}
-	if err := s.Flush(ctx); err != nil && !errors.Is(err, errNotRecording) {
+	if err := s.Flush(ctx); err != nil {
 		s.Log.Debug("events not committed", "err", err)
 	}
 }
@@ -234,27 +208,7 @@ type command func(now time.Time) []byte
 
 // due returns the commands that this node should send now.
 func (s *Service) due(now time.Time) (all []command) {
-	status := s.History.Status()
 	term, leading := s.Group.Leading()
-	if !status.Recording || !s.Node.Outdated() {
-		s.outdatedSince = now
-	}
-	switch {
-	case !status.Recording:
-		// After a pause, the leader's replica may be the one that missed it, so every node may restart the history.
-		if !leading && status.Generation == 0 {
-			return nil
-		}
-		members := s.Node.Members()
-		if len(members) == 0 || s.Node.Outdated() || slices.ContainsFunc(members, func(m Member) bool { return !m.Compatible }) {
-			return nil
-		}
-		return []command{func(now time.Time) []byte { return s.History.Start(memberUpdates(nil, members), now) }}
-	case s.outdatedSince.IsZero():
-		s.outdatedSince = now
-	case now.Sub(s.outdatedSince) >= pauseAfter:
-		return []command{func(time.Time) []byte { return history.Pause(status.Generation) }}
-	}
 	if !leading {
 		return nil
 	}
@@ -285,7 +239,7 @@ func (s *Service) dueChanges(now time.Time) (all []command) {
 // List returns the events that r selects. It waits briefly for this replica to catch up with the leader, and otherwise
 // returns the local copy, marked as stale.
 func (s *Service) List(ctx context.Context, r api.EventsRequest) api.EventList {
-	list := api.EventList{Events: []api.Event{}, Stale: !s.catchUp(ctx), Recording: s.History.Status().Recording, Cursor: r.After}
+	list := api.EventList{Events: []api.Event{}, Stale: !s.catchUp(ctx), Cursor: r.After}
 	events := s.History.Events()
 	if list.Stale {
 		if saved := s.savedEvents(); lastSeq(saved) > lastSeq(events) {
@@ -309,7 +263,7 @@ func (s *Service) catchUp(ctx context.Context) bool {
 	last, err := s.Group.Read(ctx, history.LastSeq(), true)
 	for err == nil {
 		applied := s.Group.Applied()
-		if s.History.Status().LastSeq >= uint64(last.Num) {
+		if s.History.Seq() >= uint64(last.Num) {
 			return true
 		}
 		select {

@@ -93,7 +93,6 @@ function changes(cluster, events) {
     items.length > 0 ? h("ol.changes", null, items.slice(0, recentChanges)) : hint(cluster.events ? "None recorded yet." : "Loading…"),
     earlier.length > 0 && h("details", null, h("summary", null, `${earlier.length} earlier`), h("ol.changes", null, earlier)),
     cluster.history?.stale && notice("This node has no quorum, so recent changes may be missing."),
-    cluster.history?.recording === false && hint("Changes are recorded once all nodes run a version that has the event history."),
     outdated(cluster, "events"),
   ];
 }

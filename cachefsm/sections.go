@@ -1,0 +1,175 @@
+package cachefsm
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// section is one of the state machines of a raft group.
+type section struct {
+	name      string // identifies its data in a snapshot, so it must never change
+	firstKind byte   // it receives the ops whose first byte is at least this, and below the firstKind of the next section
+	state     StateMachine
+}
+
+// sections is a StateMachine that consists of several others, in ascending order of firstKind. Its snapshot is:
+//
+//	snapshot = { length name { length data } 0 } 0
+//
+// The data comes in pieces, so that a large state is neither encoded twice nor buffered to learn its length.
+//
+// A missing section and an empty one are equivalent. A state machine that is added after the first release must
+// therefore write no bytes until its first op, and restore an empty input. Both versions of a rolling upgrade can then
+// read each other's snapshots. An unknown section that has data is an error, because the replica would lose state.
+type sections []section
+
+const maxSectionName = 64 // bytes
+
+func (all sections) route(o []byte) StateMachine {
+	i := len(all) - 1
+	for i > 0 && (len(o) == 0 || o[0] < all[i].firstKind) {
+		i--
+	}
+	return all[i].state
+}
+
+func (all sections) Apply(index uint64, at time.Duration, o []byte) op.Result {
+	return all.route(o).Apply(index, at, o)
+}
+
+func (all sections) Read(o []byte) op.Result { return all.route(o).Read(o) }
+
+func (all sections) Timed() bool {
+	return slices.ContainsFunc(all, func(s section) bool { return s.state.Timed() })
+}
+
+func (all sections) Advance(at time.Duration) {
+	for _, s := range all {
+		s.state.Advance(at)
+	}
+}
+
+// Digest implements Digester.
+func (all sections) Digest() func(context.Context, io.Writer) error {
+	var writers []func(context.Context, io.Writer) error
+	for _, s := range all {
+		writers = append(writers, stateDigest(s.state))
+	}
+	return func(ctx context.Context, w io.Writer) error {
+		for _, write := range writers {
+			if err := write(ctx, w); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+func (all sections) Snapshot() func(io.Writer) error {
+	var writers []func(io.Writer) error
+	for _, s := range all {
+		writers = append(writers, s.state.Snapshot())
+	}
+	return func(w io.Writer) error {
+		for i, write := range writers {
+			if _, err := w.Write(op.AppendBytes(nil, all[i].name)); err != nil {
+				return err
+			}
+			if err := write(sectionWriter{w}); err != nil {
+				return err
+			}
+			if _, err := w.Write([]byte{0}); err != nil {
+				return err
+			}
+		}
+		_, err := w.Write([]byte{0})
+		return err
+	}
+}
+
+func (all sections) Restore(r io.Reader) (adopt func(), err error) {
+	in, ok := r.(*op.Stream)
+	if !ok {
+		in = op.NewStream(r)
+	}
+	adopters := make([]func(), len(all))
+	for name := in.String(maxSectionName); name != ""; name = in.String(maxSectionName) {
+		data := op.NewStream(&sectionReader{in: in})
+		switch i := slices.IndexFunc(all, func(s section) bool { return s.name == name }); {
+		case i < 0 && data.More():
+			return nil, fmt.Errorf("snapshot has the unknown section %q; upgrade this node", name)
+		case i < 0: // empty, so nothing is lost
+		case adopters[i] != nil:
+			return nil, fmt.Errorf("snapshot has the section %q twice: %w", name, op.ErrCorrupt)
+		default:
+			if adopters[i], err = all[i].state.Restore(data); err != nil {
+				return nil, fmt.Errorf("snapshot section %q: %w", name, err)
+			}
+			if data.More() {
+				return nil, fmt.Errorf("snapshot section %q is too long: %w", name, op.ErrCorrupt)
+			}
+		}
+	}
+	if in.Err() != nil {
+		return nil, in.Err()
+	}
+	for i, s := range all {
+		if adopters[i] != nil {
+			continue
+		}
+		if adopters[i], err = s.state.Restore(bytes.NewReader(nil)); err != nil {
+			return nil, fmt.Errorf("snapshot lacks the section %q: %w", s.name, err)
+		}
+	}
+	return func() {
+		for _, adopt := range adopters {
+			adopt()
+		}
+	}, nil
+}
+
+// sectionWriter turns each write into one piece of a section.
+type sectionWriter struct{ w io.Writer }
+
+func (s sectionWriter) Write(b []byte) (int, error) {
+	if len(b) == 0 { // a length of 0 would end the section
+		return 0, nil
+	}
+	if _, err := s.w.Write(op.AppendUvarint(nil, uint64(len(b)))); err != nil {
+		return 0, err
+	}
+	return s.w.Write(b)
+}
+
+// sectionReader reads the data of one section. Its errors also fail the underlying stream.
+type sectionReader struct {
+	in   *op.Stream
+	left int // unread bytes of the current piece
+	done bool
+}
+
+func (s *sectionReader) Read(b []byte) (int, error) {
+	if s.left == 0 && !s.done {
+		s.left = s.in.Count(math.MaxInt)
+		s.done = s.left == 0
+	}
+	if !s.done && !s.in.More() {
+		s.in.Fail(op.ErrCorrupt)
+	}
+	switch {
+	case s.in.Err() != nil:
+		return 0, s.in.Err()
+	case s.done:
+		return 0, io.EOF
+	}
+	n, err := s.in.Read(b[:min(len(b), s.left)])
+	s.left -= n
+	return n, err
+}
