@@ -35,7 +35,7 @@ const (
 )
 
 // protocol is the cluster protocol version of this binary. A node interoperates with nodes one version below or above.
-const protocol = 6
+const protocol = 1
 
 // defaultControlTimeout is the default raft timeout of the control group. It is shorter than that of the cache group,
 // because the control group has little traffic and lease renewals wait for its elections.

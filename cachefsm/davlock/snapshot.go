@@ -44,16 +44,14 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 }
 
 // Restore decodes a snapshot without changing the table, and returns a function that replaces the table's state with
-// it. An empty input yields an empty table: it comes from a version that did not replicate locks.
+// it.
 func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	s, ok := from.(*op.Stream)
 	if !ok {
 		s = op.NewStream(from)
 	}
 	restored := New()
-	if s.More() {
-		restored.read(s)
-	}
+	restored.read(s)
 	if s.Err() != nil {
 		return nil, fmt.Errorf("read lock snapshot: %w", s.Err())
 	}
