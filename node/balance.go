@@ -43,9 +43,9 @@ func (n *Node) balanceLeadership(ctx context.Context, ready func()) error {
 		if to := n.leastLoadedVoter(); to != "" {
 			moved = time.Now()
 			if err := n.control.TransferTo(ctx, to); err != nil {
-				n.log.Debug("failed to transfer control group leadership", "to", n.nodeName(to), "err", err)
+				n.log.Debug("failed to transfer control group leadership", "to", n.host.Name(to), "err", err)
 			} else {
-				n.log.Info("transferred control group leadership away from the lord", "to", n.nodeName(to))
+				n.log.Info("transferred control group leadership away from the lord", "to", n.host.Name(to))
 			}
 		}
 	}

@@ -4,21 +4,15 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"slices"
 
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/events"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/upgrade"
 )
 
-// eventHost adapts the node to events.Node.
-type eventHost struct{ n *Node }
-
 func (n *Node) openEvents() {
-	n.events.Group, n.events.History = n.control, n.history
+	n.events.Group, n.events.History, n.events.IsDown = n.control, n.history, n.clusterHealth.IsDown
 	if !n.deps.Memory {
 		n.events.File = filepath.Join(n.cfg.Data, "events")
 	}
@@ -38,35 +32,6 @@ func resumeEvent(h *upgrade.Handoff, version string) host.Event {
 		e.Detail = "failed; the node continues unchanged"
 	}
 	return e
-}
-
-func (e eventHost) Members() (out []events.Member) {
-	n := e.n
-	known := n.aliveMembers()
-	if n.cluster != nil {
-		for _, m := range n.cluster.Members() {
-			known[m.ID] = m
-		}
-	} else {
-		known[n.id.ID] = cluster.Member{Alive: true, Incarnation: n.id.Incarnation()}
-	}
-	voters, others := n.control.Members()
-	for i, id := range slices.Concat(voters, others) {
-		m := known[id]
-		out = append(out, events.Member{
-			ID: id, Name: e.Name(id), Voter: i < len(voters), Alive: m.Alive, Incarnation: m.Incarnation, Down: n.clusterHealth.IsDown(n.nodeName(id)),
-		})
-	}
-	return out
-}
-
-func (e eventHost) Upgrading() bool { return e.n.upgrader.pending() }
-
-func (e eventHost) Name(id string) string {
-	if name := e.n.nodeName(id); name != id {
-		return name
-	}
-	return ""
 }
 
 // committedLease returns the lease of a legion as the control leader has it. It waits for a quorum until ctx is done.

@@ -191,7 +191,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.upgrader = &upgrader{n: n}
 	n.alarms = newAlarmService(cfg, deps, n.upgrader.pending)
 	n.log = n.alarms.log
-	n.events = &events.Service{Self: cfg.Node, Node: eventHost{n}, Log: n.log.With("component", "events")}
+	n.events = &events.Service{Self: cfg.Node, Host: n.host, Upgrading: n.upgrader.pending, Log: n.log.With("component", "events")}
 	n.host.Subscribe(n.events.HandleEvent)
 	n.host.Subscribe(n.alarms.HandleEvent)
 	n.host.Subscribe(host.LogEvents(n.log)) // last, because the log may block

@@ -363,7 +363,7 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 			continue
 		}
 		t.Members = append(t.Members, stats.Member{
-			Name: n.nodeName(m.ID), ID: m.ID, Address: alive[m.ID].Addr, Valor: m.Valor, ViewHash: uint32(m.ViewHash), LastSeen: wall.Add(m.LastSeen.Boot - now.Boot), Alive: m.Alive && m.Fresh,
+			Name: n.host.Name(m.ID), ID: m.ID, Address: alive[m.ID].Addr, Valor: m.Valor, ViewHash: uint32(m.ViewHash), LastSeen: wall.Add(m.LastSeen.Boot - now.Boot), Alive: m.Alive && m.Fresh,
 		})
 	}
 	return t

@@ -67,7 +67,7 @@ func (n *Node) groupStatus(g *cachefsm.Group, name string) api.RaftGroup {
 	voters, others := g.Members()
 	out := api.RaftGroup{Name: name, Term: st.Term, AppliedIndex: st.Applied, Ops: st.Ops, Batches: st.Batches, Voters: n.nodeNames(voters), NonVoters: n.nodeNames(others)}
 	if leader := g.Leader(); leader != "" {
-		out.Leader = n.nodeName(leader)
+		out.Leader = n.host.Name(leader)
 	}
 	return out
 }
@@ -75,7 +75,7 @@ func (n *Node) groupStatus(g *cachefsm.Group, name string) api.RaftGroup {
 func (n *Node) nodeNames(ids []string) []string {
 	out := []string{}
 	for _, id := range ids {
-		out = append(out, n.nodeName(id))
+		out = append(out, n.host.Name(id))
 	}
 	slices.Sort(out)
 	return out

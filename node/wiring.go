@@ -101,7 +101,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	if err := n.bootstrap.Load(); err != nil {
 		return err
 	}
-	n.clusterHealth.AddSource(clusterhealth.RebuildSource(n.nodeName, n.cache, n.control))
+	n.clusterHealth.AddSource(clusterhealth.RebuildSource(n.host.Name, n.cache, n.control))
 	n.openTickets()
 	n.openDigestChecker()
 	return nil
@@ -115,7 +115,7 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 	o := cachefsm.Options{
 		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.FrameKinds(kinds),
-		Log:   n.log, NodeName: n.nodeName, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
+		Log:   n.log, NodeName: n.host.Name, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
 		ProbeIdle: true, Running: n.runningVoters,
 	}
 	o.Joined, o.Resumed, o.BeforeWrite = n.id.ClusterID != "", n.upgrader.resumed != nil, n.deps.BeforeDiskWrite
@@ -170,34 +170,12 @@ func (p raftPeers) Peers() []cachefsm.Peer {
 // aliveMembers returns the members that gossip considers reachable, including this node, by ID.
 func (n *Node) aliveMembers() map[string]cluster.Member {
 	out := map[string]cluster.Member{}
-	if n.cluster == nil {
-		out[n.id.ID] = cluster.Member{ID: n.id.ID, Name: n.cfg.Node, Incarnation: n.id.Incarnation(), Alive: true}
-		return out
-	}
-	for _, m := range n.cluster.Members() {
+	for _, m := range n.host.Gossiped() {
 		if m.Alive {
 			out[m.ID] = m
 		}
 	}
 	return out
-}
-
-// nodeName returns the configured name of the node id, or id itself if the name is unknown.
-func (n *Node) nodeName(id string) string {
-	if id == n.id.ID {
-		return n.cfg.Node
-	}
-	if n.cluster != nil {
-		for _, m := range n.cluster.Members() {
-			if m.ID == id {
-				return m.Name
-			}
-		}
-	}
-	if n.control != nil {
-		return cmp.Or(n.control.MemberName(id), id)
-	}
-	return id
 }
 
 // legionGossip delivers gossip messages to the legions. Messages are encrypted per legion, so each one is offered to

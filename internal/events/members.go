@@ -7,15 +7,17 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 func (s *Service) dueMembers() (all []command) {
-	recorded, members := s.History.Members(), s.Node.Members()
-	for _, m := range memberUpdates(recorded, members) {
+	recorded := s.History.Members()
+	members := slices.DeleteFunc(s.Host.Members(), func(m host.Member) bool { return m.Control == host.Absent })
+	for _, m := range s.memberUpdates(recorded, members) {
 		all = append(all, func(now time.Time) []byte { return history.SetMember(m, now) })
 	}
 	for _, id := range slices.Sorted(maps.Keys(recorded)) {
-		if len(members) > 0 && !slices.ContainsFunc(members, func(m Member) bool { return m.ID == id }) {
+		if len(members) > 0 && !slices.ContainsFunc(members, func(m host.Member) bool { return m.ID == id }) {
 			all = append(all, func(now time.Time) []byte { return history.RemoveMember(id, now) })
 		}
 	}
@@ -23,14 +25,14 @@ func (s *Service) dueMembers() (all []command) {
 }
 
 // memberUpdates returns the members that differ from their records.
-func memberUpdates(recorded map[string]history.Member, members []Member) (out []history.Member) {
+func (s *Service) memberUpdates(recorded map[string]history.Member, members []host.Member) (out []history.Member) {
 	for _, m := range members {
 		old := recorded[m.ID]
-		next := history.Member{ID: m.ID, Name: history.ClipName(cmp.Or(m.Name, old.Name, m.ID)), Voter: m.Voter, Down: old.Down, Incarnation: old.Incarnation}
+		next := history.Member{ID: m.ID, Name: history.ClipName(cmp.Or(s.knownName(m.ID), old.Name, m.ID)), Voter: m.Control == host.Voter, Down: old.Down, Incarnation: old.Incarnation}
 		switch {
 		case m.Alive:
 			next.Down, next.Incarnation = false, m.Incarnation
-		case m.Down:
+		case s.IsDown(m.Name):
 			next.Down = true
 		}
 		if next != old {
@@ -38,4 +40,12 @@ func memberUpdates(recorded map[string]history.Member, members []Member) (out []
 		}
 	}
 	return out
+}
+
+// knownName returns the name of the node with the given ID, or "" if it is unknown.
+func (s *Service) knownName(id string) string {
+	if name := s.Host.Name(id); name != id {
+		return name
+	}
+	return ""
 }

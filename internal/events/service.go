@@ -45,32 +45,18 @@ type Group interface {
 	Applied() <-chan struct{}
 }
 
-// Member is a member of the control group, as this node sees it.
-type Member struct {
-	ID, Name    string // Name is empty if it is unknown
-	Voter       bool
-	Alive       bool // according to gossip
-	Down        bool // according to package clusterhealth
-	Incarnation uint64
-}
-
-// Node is the node that a Service runs on.
-type Node interface {
-	Members() []Member
-	// Name returns the name of the node with the given ID, or "" if it is unknown.
-	Name(id string) string
-	// Upgrading reports whether the node is stopping for an upgrade or reload, which keeps the queue.
-	Upgrading() bool
-}
-
 // Service records and lists events. Set the exported fields before calling any method other than HandleEvent.
 type Service struct {
 	Self    string // name of this node
 	File    string // holds a copy of the events; empty for none
-	Node    Node
+	Host    *host.Host
 	Group   Group
 	History *history.StateMachine
 	Log     *slog.Logger
+	// IsDown reports whether the named node is down according to package clusterhealth.
+	IsDown func(name string) bool
+	// Upgrading reports whether the node is stopping for an upgrade or reload, which keeps the queue.
+	Upgrading func() bool
 
 	mu        sync.Mutex
 	queue     []history.Event
@@ -155,7 +141,7 @@ func (s *Service) Run(ctx context.Context, ready func()) error {
 	poll(ctx, func() { s.commit(ctx, commitTimeout) })
 	wg.Wait()
 	s.queueSummaries(true)
-	if !s.Node.Upgrading() {
+	if !s.Upgrading() {
 		s.commit(context.WithoutCancel(ctx), flushTimeout)
 		s.save(ctx)
 	}
@@ -230,7 +216,7 @@ func (s *Service) dueChanges(now time.Time) (all []command) {
 				continue
 			}
 		}
-		all = append(all, func(now time.Time) []byte { return history.Publish(c, now, s.Node.Name(c.OldID), s.Node.Name(c.NewID)) })
+		all = append(all, func(now time.Time) []byte { return history.Publish(c, now, s.knownName(c.OldID), s.knownName(c.NewID)) })
 	}
 	s.vacantSince = vacant
 	return all
