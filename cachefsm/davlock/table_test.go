@@ -185,7 +185,7 @@ func TestFailedRestoreLeavesTableUnchanged(t *testing.T) {
 	table := New()
 	applyAll(table, 1, logEntry{1, Create(0, Lock{Token: "t", Path: "/s", TTL: time.Hour})})
 	whole := snapshotOf(t, table)
-	for i := 1; i < len(whole); i++ {
+	for i := range whole {
 		if err := restore(table, bytes.NewReader(whole[:i])); err == nil {
 			t.Errorf("restore of %d of %d bytes succeeded", i, len(whole))
 		}
