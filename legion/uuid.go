@@ -1,20 +1,18 @@
 package legion
 
 import (
-	"encoding/hex"
 	"fmt"
+
+	"github.com/google/uuid"
 )
 
 // nodeUUID is a node ID in the binary form used in announcements. The zero value means no node.
-type nodeUUID [16]byte
+type nodeUUID uuid.UUID
 
 // parseUUID parses a UUID in canonical form: 36 characters, lower case.
-func parseUUID(text string) (id nodeUUID, err error) {
-	if len(text) == 36 && text[8] == '-' && text[13] == '-' && text[18] == '-' && text[23] == '-' {
-		plain := text[:8] + text[9:13] + text[14:18] + text[19:23] + text[24:]
-		if _, err := hex.Decode(id[:], []byte(plain)); err == nil && id.String() == text {
-			return id, nil
-		}
+func parseUUID(text string) (nodeUUID, error) {
+	if id, err := uuid.Parse(text); err == nil && nodeUUID(id).String() == text {
+		return nodeUUID(id), nil
 	}
 	return nodeUUID{}, fmt.Errorf("legion: node ID %q is not a UUID", text)
 }
@@ -24,6 +22,5 @@ func (id nodeUUID) String() string {
 	if id == (nodeUUID{}) {
 		return ""
 	}
-	h := hex.EncodeToString(id[:])
-	return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:]
+	return uuid.UUID(id).String()
 }

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"crypto/rand"
 	"encoding/base64"
 	"fmt"
 	"net/http"
@@ -9,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/google/uuid"
 )
 
 // cookieVar builds ${cookie[name]}: the value of the first non-empty cookie with that name.
@@ -102,7 +103,7 @@ func uwsgiVar(name string, _ *RuleScope) VarFunc {
 		case "pid":
 			return strconv.Itoa(os.Getpid())
 		case "uuid":
-			return newUUID()
+			return uuid.NewString()
 		case "status":
 			return strconv.Itoa(r.Status())
 		case "rtime":
@@ -116,13 +117,4 @@ func uwsgiVar(name string, _ *RuleScope) VarFunc {
 		}
 		return ""
 	}
-}
-
-// newUUID returns a random UUID (RFC 9562, version 4).
-func newUUID() string {
-	var b [16]byte
-	rand.Read(b[:]) // never returns an error
-	b[6] = b[6]&0x0f | 0x40
-	b[8] = b[8]&0x3f | 0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }

@@ -4,7 +4,6 @@ package bootstrap
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,6 +16,8 @@ import (
 	"sync/atomic"
 	"time"
 	"unicode"
+
+	"github.com/google/uuid"
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/atomicfile"
@@ -337,9 +338,4 @@ func (b *Bootstrapper) bootstrapGroups(voters []string) error {
 }
 
 // NewClusterID returns a random UUID (RFC 9562, version 4).
-func NewClusterID() string {
-	var b [16]byte
-	rand.Read(b[:]) //nolint:errcheck // never fails
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
-}
+func NewClusterID() string { return uuid.NewString() }

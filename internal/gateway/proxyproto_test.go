@@ -2,15 +2,19 @@ package gateway
 
 import (
 	"bytes"
-	"net/netip"
+	"io"
+	"net"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/pires/go-proxyproto"
 )
 
 // Covers the header formats of HAProxy's specification, and invalid headers.
 func TestParseProxyHeader(t *testing.T) {
 	second := func(command, family byte, rest string) string {
-		return string(proxyV2Signature) + string([]byte{command, family, 0, byte(len(rest))}) + rest
+		return string(proxyproto.SIGV2) + string([]byte{command, family, 0, byte(len(rest))}) + rest
 	}
 	four, six := "\xc0\x00\x02\x07\x0a\x00\x00\x01\x00\x4d\x00\x50", " \x01\x0d\xb8"+strings.Repeat("\x00", 11)+"\x07"+strings.Repeat("\x00", 16)+"\x00\x4d\x00\x50"
 	for data, want := range map[string]string{
@@ -32,34 +36,42 @@ func TestParseProxyHeader(t *testing.T) {
 		"PROXY TCP4 192.0.2.7\r\n":                    "refused",
 		"PROXY " + strings.Repeat("x", 110):           "refused",
 	} {
-		for n := range len(data) {
-			if client, size, err := parseProxyHeader([]byte(data[:n])); want != "refused" && (size != 0 || err != nil) {
-				t.Errorf("parseProxyHeader(%q) = %v, %d, %v; want size 0 for an incomplete header", data[:n], client, size, err)
-			}
-		}
-		client, size, err := parseProxyHeader([]byte(data + "GET"))
-		got := client.String()
+		client, rest := readProxied([]byte(data + "GET"))
 		switch {
-		case err != nil:
-			got = "refused"
-		case size != len(data):
-			t.Errorf("parseProxyHeader(%q) ends at %d", data, size)
-		case !client.IsValid():
-			got = "no address"
+		case rest == "":
+			client = "refused"
+		case rest != "GET":
+			t.Errorf("after the header %q, read %q", data, rest)
 		}
-		if got != want {
-			t.Errorf("parseProxyHeader(%q) = %s, want %s", data, got, want)
+		if client != want {
+			t.Errorf("header %q: client %s, want %s", data, client, want)
 		}
 	}
 }
 
+// readProxied sends data through a proxyProtoConn. It returns the client address and the bytes that follow the header.
+func readProxied(data []byte) (client, rest string) {
+	proxy, server := net.Pipe()
+	defer server.Close()
+	go io.Copy(io.Discard, proxy)
+	go func() {
+		proxy.Write(data)
+		proxy.Close()
+	}()
+	c := &proxyProtoConn{Conn: server, timeout: time.Minute}
+	b, _ := io.ReadAll(c)
+	if c.RemoteAddr() == server.RemoteAddr() {
+		return "no address", string(b)
+	}
+	return c.RemoteAddr().String(), string(b)
+}
+
 func FuzzParseProxyHeader(f *testing.F) {
 	f.Add([]byte("PROXY TCP4 192.0.2.7 10.0.0.1 77 80\r\nGET"))
-	f.Add(append(bytes.Clone(proxyV2Signature), "\x21\x11\x00\x0c\xc0\x00\x02\x07\x0a\x00\x00\x01\x00\x4d\x00\x50"...))
+	f.Add(append(bytes.Clone(proxyproto.SIGV2), "\x21\x11\x00\x0c\xc0\x00\x02\x07\x0a\x00\x00\x01\x00\x4d\x00\x50"...))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		client, size, err := parseProxyHeader(data)
-		if size < 0 || size > len(data) || size > maxProxyHeaderBytes || (size == 0 || err != nil) && client != (netip.AddrPort{}) {
-			t.Errorf("parseProxyHeader(%q) = %v, %d, %v", data, client, size, err)
+		if _, rest := readProxied(data); rest != "" && (len(rest) >= len(data) || !bytes.HasSuffix(data, []byte(rest))) {
+			t.Errorf("input %q gives the request %q", data, rest)
 		}
 	})
 }

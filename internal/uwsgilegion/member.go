@@ -2,7 +2,6 @@ package uwsgilegion
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,6 +12,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/google/uuid"
 
 	"github.com/cohortd/cohort/internal/clock"
 )
@@ -75,7 +76,7 @@ func Open(cfg Config, deps Deps, resume *State) (*Member, error) {
 	if err != nil {
 		return nil, fmt.Errorf("legion %s: %w", cfg.Legion, err)
 	}
-	m.election = newElection(cfg, newUUID(), os.Getpid(), m.now())
+	m.election = newElection(cfg, uuid.NewString(), os.Getpid(), m.now())
 	if resume != nil {
 		m.election.State = resume.clone()
 		m.election.Valor = cfg.Valor
@@ -89,14 +90,6 @@ func (s State) clone() State {
 	maps.Copy(departed, s.Departed)
 	s.Peers, s.Departed = peers, departed
 	return s
-}
-
-// newUUID returns a random (version 4) UUID.
-func newUUID() string {
-	var b [16]byte
-	rand.Read(b[:])
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
 func (m *Member) now() instant { return instant{boot: m.clock.Now().Boot, unix: time.Now().Unix()} }

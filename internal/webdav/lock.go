@@ -1,15 +1,15 @@
 package webdav
 
 import (
-	"crypto/rand"
 	"errors"
-	"fmt"
 	"io/fs"
 	"net/http"
 	"os"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/google/uuid"
 
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/internal/webdav/davxml"
@@ -89,12 +89,7 @@ func (c *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
 }
 
 // newToken returns a random lock token: a version 4 UUID in the opaquelocktoken scheme (RFC 4918, appendix C).
-func newToken() string {
-	var b [16]byte
-	rand.Read(b[:]) // never fails
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("opaquelocktoken:%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
-}
+func newToken() string { return "opaquelocktoken:" + uuid.NewString() }
 
 // lockTimeout returns the first valid value of the Timeout header, capped at the configured maximum.
 func (c *davRequest) lockTimeout() time.Duration {
