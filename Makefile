@@ -89,7 +89,7 @@ tools: ## the Debian packages for the integration tests (as root)
 
 e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
-	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "integration long" ./e2e/... ./internal/actions/transform ./internal/auth/spnego $(SLOWEST)
+	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "integration long" ./e2e/... ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
 	$(GO) test -count=1 -timeout 30m -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
 	$(GO) test -count=1 -timeout 15m -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -limit.seeds=50 -quiet=2h
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200

@@ -39,8 +39,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/procsetup"
 	"github.com/cohortd/cohort/node"
+	"github.com/cohortd/cohort/node/procsetup"
 	"github.com/cohortd/cohort/router"
 )
 

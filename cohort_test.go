@@ -17,9 +17,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/memnet"
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/node"
 	"github.com/cohortd/cohort/router"

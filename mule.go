@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/cohortd/cohort/internal/mule"
+	"github.com/cohortd/cohort/internal/jobs/mule"
 	"github.com/cohortd/cohort/node"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/net/webdav"
 
-	"github.com/cohortd/cohort/internal/memnet"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 )
 
 const exclusiveLock = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>`

@@ -11,7 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 var kinds = FrameKinds{Apply: 1, Read: 2, Term: 3, Forget: 4}

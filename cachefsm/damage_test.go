@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/damage"
 	"github.com/cohortd/cohort/cachefsm/internal/store"
-	"github.com/cohortd/cohort/internal/damage"
 )
 
 func mustSucceed(t *testing.T, errs ...error) {

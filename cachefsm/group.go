@@ -29,7 +29,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/internal/probe"
 	"github.com/cohortd/cohort/cachefsm/internal/store"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // RPCClient sends a request frame to another node and returns the reply.

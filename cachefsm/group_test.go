@@ -13,7 +13,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 func TestWritesReplicateToAllNodes(t *testing.T) {

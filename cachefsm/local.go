@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // LocalStore runs a state machine on this node only. It accepts the same ops as a Group, but nothing is replicated or

@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/cohortd/cohort/cachefsm/damage"
 	"github.com/cohortd/cohort/cachefsm/internal/store"
-	"github.com/cohortd/cohort/internal/damage"
 )
 
 // storeOptions returns the options of the group's stores. With RestoreInBackground a lease is waiting to be renewed, so

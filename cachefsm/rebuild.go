@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"github.com/cohortd/cohort/cachefsm/internal/store"
-	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
 // RebuildMarker is the file that marks a data directory as unfit for use. It contains the cause as one line of text. No

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/internal/store"
-	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
 // OfflineGroup gives access to the stored state of a raft group that is not running.

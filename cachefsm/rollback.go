@@ -15,7 +15,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
 // Rollback detection. Raft assumes that a voter keeps what it has acknowledged. The transport records what each voter

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // This example runs one daemon of a legion for as long as the node holds the lease.

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/daemons/vip"
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/vip"
 )
 
 func TestStateFileFormatMatchesGolden(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/capability"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // Guardian is the node's handle on a guardian process. Its methods are safe for concurrent use, and none of them waits

@@ -17,7 +17,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // Handoff carries a guardian from the previous binary to the new one during an in-place upgrade. The node keeps its PID

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/internal/fakevoter"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // ignoreSIGTERM is a command that runs until it gets SIGKILL.

@@ -26,7 +26,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/guardian"
 	"github.com/cohortd/cohort/daemons/internal/proc"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // TestMain lets the test binary act as a daemon that writes heartbeats, or as a node that tests can kill.

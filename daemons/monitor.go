@@ -12,8 +12,8 @@ import (
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/clock"
-	"github.com/cohortd/cohort/internal/vip"
+	"github.com/cohortd/cohort/daemons/vip"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // run owns the handle's goroutines. It returns when the guardian has exited and its processes are cleaned up, or when

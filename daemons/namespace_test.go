@@ -16,7 +16,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/guardian"
 	"github.com/cohortd/cohort/daemons/internal/proc"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 

@@ -15,7 +15,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/fakevoter"
 	"github.com/cohortd/cohort/daemons/internal/proc"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/testenv"
 )
 

@@ -21,8 +21,8 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/guardian"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/capability"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // startOptions are variations of Start for tests and for running only the unlord hooks.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
-	"github.com/cohortd/cohort/internal/atomicfile"
-	"github.com/cohortd/cohort/internal/vip"
+	"github.com/cohortd/cohort/daemons/vip"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
 // stateFile is the on-disk record of one guardian, which Sweep reads after a crash. It is written before the guardian

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
-	"github.com/cohortd/cohort/internal/vip"
+	"github.com/cohortd/cohort/daemons/vip"
 )
 
 // sweepMargin is added to a leftover guardian's shutdown timeout before Sweep kills it.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/memnet"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 	"github.com/cohortd/cohort/node"
 )
 

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // Each spelling is first sent to gunicorn directly, to confirm that Flask or Django reads the credential from it.

@@ -6,6 +6,7 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,215 +17,147 @@ import (
 
 const module = "github.com/cohortd/cohort"
 
-// layers maps each package to the packages of this module that it may import. Components do not import each other; node
-// connects them. Every new package needs an entry.
-var layers = map[string][]string{
-	// The command: arguments, signals and exit codes.
-	"cmd/cohort": {"internal/atomicfile", "internal/pyclient", "node", "internal/config", "api", "internal/cluster", "daemons", "legion", "internal/logger", "internal/backup", "internal/procsetup", "internal/upgrade"},
-	// The embedding API. Its tests run three nodes in one process.
-	".":              {"node", "internal/config", "api", "daemons", "internal/mule", "legion", "router", "internal/cluster", "internal/clock", "internal/procsetup"},
-	"examples/hello": {"."},
-	"examples/shop":  {"."},
-	// The only package that imports every component.
-	"node": {"internal/gateway/pathutil", "internal/dashboard", "internal/damage", "internal/connlimit", "internal/uwsgigate", "internal/uwsgilegion", "internal/apigate", "internal/wsgi", "internal/events", "cachefsm/history", "internal/localsecret", "internal/membersvc", "internal/readiness", "internal/health", "internal/daemonsvc", "internal/tcpforward", "internal/limiter", "internal/statedigest", "internal/alarm", "internal/alarm/report", "internal/config", "internal/cluster", "internal/clusterhealth", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "cachefsm/op", "legion", "internal/atomicfile", "daemons", "internal/cron", "internal/mule", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/auth/ldap", "internal/auth/radius", "internal/auth/spnego", "internal/actions/cache", "internal/actions/remote", "internal/actions/transform", "internal/gateway", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/webdav", "internal/webdav/lock", "internal/stats", "api", "internal/clock", "internal/gateway/proxy", "internal/backup", "internal/bootstrap", "internal/cachesvc", "internal/monitor", "internal/procsetup", "internal/upgrade", "internal/forwarded", "internal/memcached"},
-	// Features that combine several components on behalf of node.
-	"internal/backup":    {"cachefsm/history", "api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/lord", "internal/atomicfile", "internal/bootstrap", "internal/cachesvc", "internal/cluster"},
-	"internal/bootstrap": {"cachefsm", "internal/atomicfile", "internal/cluster"},
-	"internal/cachesvc":  {"api", "cachefsm", "cachefsm/cache", "cachefsm/davlock", "cachefsm/ratelimit", "cachefsm/op", "internal/actions/cache", "internal/auth", "internal/clock", "internal/config", "internal/gateway", "internal/gateway/uwsgi", "internal/touch", "router"},
-	"internal/events":    {"api", "cachefsm/history", "cachefsm/op", "internal/atomicfile"},
-	"internal/daemonsvc": {"api"},
-	"internal/apigate":   {"api"},
-	"internal/membersvc": {"api", "cachefsm", "internal/atomicfile", "internal/cluster"},
-	"internal/readiness": {"cachefsm"},
-	"internal/monitor":   {"api", "daemons", "internal/alarm", "internal/alarm/report", "internal/gateway"},
-	"internal/limiter":   {"cachefsm/op", "cachefsm/ratelimit", "internal/clock", "internal/suggest", "router"},
-	"internal/procsetup": {"internal/capability", "daemons", "internal/config", "internal/gateway", "internal/hooks"},
-	"internal/uwsgigate": {"internal/clock", "internal/uwsgilegion", "legion"},
-	"internal/upgrade":   {"internal/capability", "internal/uwsgilegion", "internal/stats", "cachefsm/history", "internal/health", "api", "internal/daemonsvc", "cachefsm/lord", "daemons", "internal/clock", "internal/cluster", "internal/clusterhealth", "internal/config", "internal/gateway", "internal/gateway/subscription", "internal/procsetup", "internal/touch", "legion"},
-
-	"internal/clusterhealth": {"api", "cachefsm"},
-	"internal/localsecret":   {"internal/atomicfile", "internal/cluster"},
-	// Fills in each component's Config and has the component validate it.
-	"internal/config":        {"internal/wsgi", "internal/uwsgigate", "internal/uwsgilegion", "internal/health", "internal/vip", "internal/tcpforward", "api", "internal/limiter", "internal/config/syntax", "internal/alarm", "internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "legion", "daemons", "internal/cron", "internal/hooks", "internal/touch", "router", "internal/auth", "internal/actions/cache", "internal/gateway", "internal/gateway/subscription", "internal/webdav", "internal/stats", "internal/logger", "internal/suggest", "internal/gateway/cgi", "internal/gateway/proxy", "internal/gateway/static", "internal/forwarded", "internal/memcached"},
-	"internal/config/syntax": {},
-	// The components.
-	"internal/alarm":   {"internal/capability", "internal/alarm/report"},
-	"api":              {},
-	"internal/cluster": {"internal/damage", "internal/atomicfile"},
-	"cachefsm":         {"cachefsm/op", "cachefsm/cache", "cachefsm/davlock", "internal/clock", "internal/atomicfile", "internal/damage", "cachefsm/internal/filecheck"},
-	"legion":           {"cachefsm/history", "cachefsm/lord", "cachefsm/op", "internal/clock"}, // its tests may also import daemons/deadline
-	"daemons":          {"internal/capability", "internal/vip", "daemons/deadline", "daemons/internal/guardian", "daemons/internal/proc", "daemons/internal/protocol", "daemons/internal/fakevoter", "internal/clock", "internal/atomicfile"},
-	"internal/gateway": {"internal/connlimit", "router", "internal/gateway/subscription", "internal/gateway/uwsgi", "internal/gateway/fastcgi", "internal/gateway/scgi", "internal/gateway/cgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/proxy", "internal/gateway/relay", "internal/gateway/spool", "internal/gateway/static"},
-	"internal/webdav":  {"internal/webdav/davxml", "internal/webdav/lock", "internal/webdav/vobject", "cachefsm/davlock"},
-	"internal/stats":   {"internal/connlimit"},
-	// Packages that the components use.
-	"internal/alarm/report":         {},
-	"internal/actions/cache":        {"router"},
-	"internal/webdav/davxml":        {},
-	"internal/webdav/lock":          {"cachefsm/davlock", "cachefsm/op", "internal/clock"},
-	"internal/webdav/vobject":       {},
-	"internal/actions/transform":    {"router"},
-	"internal/cron":                 {"internal/atomicfile"},
-	"daemons/deadline":              {"internal/clock"},
-	"daemons/internal/guardian":     {"internal/capability", "internal/vip", "daemons/deadline", "daemons/internal/proc", "daemons/internal/protocol", "daemons/internal/fakevoter", "internal/clock"},
-	"daemons/internal/protocol":     {"internal/vip", "daemons/deadline", "internal/clock"},
-	"daemons/internal/proc":         {},
-	"daemons/internal/fakevoter":    {},
-	"internal/wsgi":                 {"internal/pyclient", "internal/atomicfile"},
-	"internal/mule":                 {},
-	"internal/health":               {"daemons"},
-	"internal/hooks":                {"daemons"},
-	"internal/touch":                {"daemons", "internal/atomicfile"},
-	"internal/gateway/static":       {"router", "internal/gateway/gatewaytest", "internal/gateway/pathutil"},
-	"internal/gateway/proxy":        {"router", "internal/gateway/fastcgi", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/relay", "internal/gateway/scgi", "internal/gateway/spool", "internal/gateway/uwsgi"},
-	"internal/gateway/cgi":          {"internal/capability", "router", "internal/gateway/gatewaytest", "internal/gateway/httpmsg", "internal/gateway/pathutil", "internal/gateway/relay", "internal/gateway/spool"},
-	"internal/gateway/relay":        {"router", "internal/gateway/httpmsg", "internal/gateway/spool"},
-	"internal/gateway/spool":        {"router"},
-	"internal/gateway/httpmsg":      {},
-	"internal/gateway/pathutil":     {"router"},
-	"internal/gateway/gatewaytest":  {"router"},
-	"internal/gateway/uwsgi":        {},
-	"internal/gateway/subscription": {"internal/gateway/uwsgi"},
-	"internal/gateway/fastcgi":      {},
-	"internal/gateway/scgi":         {},
-	"internal/auth":                 {"router", "internal/suggest"},
-	"internal/auth/krb5":            {"router"},
-	"internal/auth/ldap":            {"router", "internal/auth", "internal/auth/krb5"},
-	"internal/auth/radius":          {"router", "internal/auth"},
-	"internal/auth/spnego":          {"router", "internal/auth"},
-	"internal/actions/remote":       {"router"},
-	"router":                        {"internal/forwarded", "internal/suggest", "router/internal/pcre"},
-	"router/internal/pcre":          {},
-	"cachefsm/cache":                {"cachefsm/op"},
-	"cachefsm/davlock":              {"cachefsm/op"},
-	"cachefsm/ratelimit":            {"cachefsm/op"},
-	"cachefsm/lord":                 {"cachefsm/op"},
-	"cachefsm/history":              {"cachefsm/lord", "cachefsm/op"},
-	"cachefsm/op":                   {},
-	"internal/capability":           {},
-	"internal/clock":                {},
-	"internal/statedigest":          {},
-	"internal/vip":                  {},
-	"internal/pyclient":             {},
-	"internal/dashboard":            {},
-	"internal/connlimit":            {},
-	"internal/suggest":              {},
-	"internal/forwarded":            {},
-	"internal/memcached":            {"internal/connlimit", "cachefsm/cache", "cachefsm/op"},
-	"internal/tcpforward":           {"internal/connlimit"},
-	"internal/uwsgilegion":          {"internal/clock"},
-	"internal/damage":               {},
-	"cachefsm/internal/filecheck":   {"internal/damage"},
-	"internal/atomicfile":           {},
-	"internal/logger":               {},
-	// Tests and test support.
-	"e2e":                  {"internal/cluster", "cachefsm", "cachefsm/cache", "cachefsm/lord", "cachefsm/op", "api", "node", "internal/config", "internal/memnet", "e2e/heartbeat", "internal/clock"},
-	"internal/memnet":      {"internal/clock"},
-	"e2e/benchreport":      {},
-	"e2e/conformance":      {},
-	"e2e/heartbeat":        {},
-	"e2e/slowest":          {},
-	"internal/testenv":     {},
-	"internal/testservers": {"internal/testenv"},
-	"e2e/peers":            {"e2e/heartbeat"},
-	"e2e/mutants":          {},
-	"e2e/heartbeat/beatd":  {"e2e/heartbeat"},
+// layers lists the folders from the top down, as ARCHITECTURE.md does. A folder imports only folders of its own layer or
+// below. A folder that is not listed is a feature, so adding one does not change this file.
+var layers = [][]string{
+	{"e2e", "examples", "internal/testenv"}, // only tests may import these
+	{".", "cmd"},
+	{"node", "internal/config"},
+	featureLayer: nil,
+	{"internal/host", "internal/cluster"},
+	{"cachefsm", "daemons", "router", "api"},
+	{"internal/sys", "internal/suggest"},
 }
 
-// thirdPartyOwners maps a third-party import prefix to the one package tree whose non-test code may import it.
+const featureLayer = 3
+
+// thirdPartyOwners maps an import prefix to the one folder whose product code may import it.
 var thirdPartyOwners = map[string]string{
-	"github.com/hashicorp/memberlist":      "internal/cluster",
-	"github.com/hashicorp/raft":            "cachefsm",
-	"github.com/hashicorp/raft-boltdb":     "cachefsm",
-	"github.com/hashicorp/raft-wal":        "cachefsm",
-	"go.etcd.io/bbolt":                     "cachefsm",
-	"golang.org/x/crypto/blowfish":         "legion",
-	"golang.org/x/net/webdav":              "internal/webdav",
-	"github.com/dlclark/regexp2":           "router/internal/pcre",
-	"github.com/go-crypt/x":                "internal/auth",
-	"github.com/teambition/rrule-go":       "internal/webdav/vobject",
-	"github.com/go-ldap/ldap":              "internal/auth/ldap",
-	"github.com/jcmturner":                 "internal/auth",
-	"layeh.com/radius":                     "internal/auth/radius",
-	"github.com/vishvananda":               "internal/vip",
-	"github.com/spf13/cobra":               "cmd/cohort",
-	"go.yaml.in/yaml":                      "internal/config/syntax",
-	"github.com/andybalholm/brotli":        "internal/actions/transform",
-	"github.com/klauspost/compress":        "internal/actions/transform",
-	"github.com/fsnotify/fsnotify":         "internal/touch",
-	"github.com/ncruces/go-strftime":       "internal/logger",
-	"github.com/anishathalye/porcupine":    "cachefsm",
-	"github.com/prometheus":                "internal/stats",
-	"github.com/rogpeppe/go-internal/test": "cmd/cohort",
+	"github.com/hashicorp/memberlist": "internal/cluster",
+	"github.com/hashicorp/raft":       "cachefsm",
+	"go.etcd.io/bbolt":                "cachefsm",
+	"golang.org/x/crypto/blowfish":    "legion",
+	"golang.org/x/net/webdav":         "internal/webdav",
+	"github.com/teambition/rrule-go":  "internal/webdav",
+	"github.com/dlclark/regexp2":      "router",
+	"github.com/go-crypt/x":           "internal/auth",
+	"github.com/go-ldap/ldap":         "internal/auth",
+	"github.com/jcmturner":            "internal/auth",
+	"layeh.com/radius":                "internal/auth",
+	"github.com/vishvananda":          "daemons",
+	"github.com/spf13/cobra":          "cmd",
+	"go.yaml.in/yaml":                 "internal/config",
+	"github.com/andybalholm/brotli":   "internal/gateway",
+	"github.com/klauspost/compress":   "internal/gateway",
+	"github.com/pires/go-proxyproto":  "internal/gateway",
+	"github.com/fsnotify/fsnotify":    "internal/jobs",
+	"github.com/ncruces/go-strftime":  "internal/telemetry",
+	"github.com/prometheus":           "internal/telemetry",
 }
 
 func TestImportsFollowLayers(t *testing.T) {
-	root := ".."
-	seen := map[string]bool{}
-	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+	for _, imp := range productImports(t) {
+		if imp.to != "" && layerOf(imp.to) < layerOf(imp.from) {
+			t.Errorf("%s imports %s, which is in a higher layer", imp.file, imp.path)
+		}
+	}
+}
+
+func TestFoldersFormNoImportCycle(t *testing.T) {
+	imports := map[string]map[string]string{} // by importing and imported folder: one file that has the import
+	for _, imp := range productImports(t) {
+		if imports[imp.from] == nil {
+			imports[imp.from] = map[string]string{}
+		}
+		if imp.to != "" && imp.to != imp.from {
+			imports[imp.from][imp.to] = imp.file
+		}
+	}
+	done := map[string]bool{}
+	var visit func(folder string, path, files []string)
+	visit = func(folder string, path, files []string) {
+		if i := slices.Index(path, folder); i >= 0 {
+			t.Errorf("the folders %q form a cycle, through the imports of %q", path[i:], files[i:])
+			return
+		}
+		if done[folder] {
+			return
+		}
+		for _, next := range slices.Sorted(maps.Keys(imports[folder])) {
+			visit(next, append(path, folder), append(files, imports[folder][next]))
+		}
+		done[folder] = true
+	}
+	for _, folder := range slices.Sorted(maps.Keys(imports)) {
+		visit(folder, nil, nil)
+	}
+}
+
+func TestThirdPartyModulesHaveOneOwner(t *testing.T) {
+	for _, imp := range productImports(t) {
+		if imp.from == "." && imp.path == "golang.org/x/net/webdav" {
+			continue // its LockSystem is part of the public API
+		}
+		for prefix, owner := range thirdPartyOwners {
+			if strings.HasPrefix(imp.path, prefix) && imp.from != owner {
+				t.Errorf("%s imports %s, which only %s may import", imp.file, imp.path, owner)
+			}
+		}
+	}
+}
+
+// importEdge is one import declaration.
+type importEdge struct {
+	file, path string
+	from, to   string // folders; to is empty for a package of another module
+}
+
+// productImports returns the imports of all Go files that are not tests.
+func productImports(t *testing.T) (all []importEdge) {
+	root := os.DirFS("..")
+	err := fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && name != "." && (strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata" || name == "e2e"):
+			return fs.SkipDir
+		case !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go"):
+			return nil
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join("..", name), nil, parser.ImportsOnly)
 		if err != nil {
 			return err
 		}
-		if d.IsDir() {
-			if path != root && (strings.HasPrefix(d.Name(), ".") || d.Name() == "testdata") {
-				return filepath.SkipDir
+		for _, spec := range file.Imports {
+			imp := importEdge{file: name, from: folderOf(filepath.Dir(name))}
+			imp.path, _ = strconv.Unquote(spec.Path.Value) // the parser has checked it
+			if pkg, ok := strings.CutPrefix(imp.path+"/", module+"/"); ok {
+				imp.to = folderOf(filepath.Clean(pkg))
 			}
-			if path != root && exists(filepath.Join(path, "go.mod")) { // a separate module
-				return filepath.SkipDir
-			}
-			return nil
-		}
-		if strings.HasSuffix(path, ".go") {
-			pkg, _ := filepath.Rel(root, filepath.Dir(path))
-			seen[pkg] = true
-			checkImports(t, path, pkg)
+			all = append(all, imp)
 		}
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for pkg := range layers {
-		if !seen[pkg] {
-			t.Errorf("package %q is listed in layers but has no Go files", pkg)
-		}
-	}
+	return all
 }
 
-func checkImports(t *testing.T, path, pkg string) {
-	allowed, ok := layers[pkg]
-	if !ok {
-		t.Errorf("%s: package %q is missing from layers; add it with the imports that it needs", path, pkg)
-		return
+// folderOf returns the top-level directory of a package or, below internal, the first two.
+func folderOf(pkg string) string {
+	dirs := strings.Split(pkg, "/")
+	if dirs[0] == "internal" {
+		return dirs[0] + "/" + dirs[1]
 	}
-	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
-	if err != nil {
-		t.Fatal(err)
+	return dirs[0]
+}
+
+func layerOf(folder string) int {
+	if i := slices.IndexFunc(layers, func(l []string) bool { return slices.Contains(l, folder) }); i >= 0 {
+		return i
 	}
-	test := strings.HasSuffix(path, "_test.go")
-	for _, imp := range file.Imports {
-		imported, _ := strconv.Unquote(imp.Path.Value)
-		if imported == module {
-			imported += "/."
-		}
-		if inner, ok := strings.CutPrefix(imported, module+"/"); ok {
-			if inner != pkg && !slices.Contains(allowed, inner) && !(test && (inner == "internal/memnet" || inner == "internal/testenv" || inner == "internal/testservers" || pkg == "legion" && inner == "daemons/deadline" || pkg == "cachefsm" && strings.HasPrefix(inner, "cachefsm/"))) {
-				t.Errorf("%s imports %s: %q may import only %q", path, inner, pkg, allowed)
-			}
-			continue
-		}
-		if pkg == "." && imported == "golang.org/x/net/webdav" {
-			continue // its LockSystem is part of the public API
-		}
-		if pkg == "internal/uwsgilegion" && imported == "golang.org/x/crypto/blowfish" {
-			continue // uWSGI's wire format is separate from that of package legion
-		}
-		for prefix, owner := range thirdPartyOwners {
-			if strings.HasPrefix(imported, prefix) && pkg != owner && !strings.HasPrefix(pkg, owner+"/") && !test {
-				t.Errorf("%s imports %s, which only %q may import", path, imported, owner)
-			}
-		}
-	}
+	return featureLayer
 }
 
 func exists(path string) bool {

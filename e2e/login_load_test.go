@@ -31,7 +31,7 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // concurrentLogins is the number of logins in flight at once: 10,000, or as many as the descriptor limit allows. The

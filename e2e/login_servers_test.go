@@ -11,7 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // TestAuthServerOutageIsReportedOnce checks that the log and the status report an authentication server's outage and

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // startAuthServer starts a third-party server for the duration of the test and returns its address.

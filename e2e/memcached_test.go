@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // Each of three Flask applications uses the memcached socket of a different node. The first requests race to create

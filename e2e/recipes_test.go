@@ -23,7 +23,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // recipeCluster is three nodes and an application, configured by a recipe in docs/rate-limit-recipes.md.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // KnownLord is the lord that a node last reported. ID is empty if the legion had none.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // testCluster runs real Legions against a fake control group in a synctest bubble. It continuously checks that at most

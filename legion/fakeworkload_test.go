@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // fakeStarter is a WorkloadStarter that models guardians, whose daemons exit a configurable time after SIGTERM.

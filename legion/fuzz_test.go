@@ -9,8 +9,8 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // A member that has the secret controls the plaintext. Any announcement that decodes must survive re-encoding

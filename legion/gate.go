@@ -6,7 +6,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // Gate connects a legion to an external election, which has members outside the cluster. A node with a Gate is lord

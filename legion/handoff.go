@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // handoffTimeout is how long Run waits, after PrepareHandoff and the cancellation of its context, for work that cannot

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // holderPhase is the state of this node in the life cycle of one lease epoch.

@@ -28,8 +28,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // ControlGroup is the raft group that commits lease commands.

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // Member is this node's view of one member of a legion.

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // noopWorkload is the Workload of a legion without daemons or hooks. It is down as soon as it is stopped.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // pendingRenewal is a lease renewal that was sent and has no reply yet.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (

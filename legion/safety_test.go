@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // manualClock is a Clock that advances only when the test moves it.

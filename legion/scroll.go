@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (

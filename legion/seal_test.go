@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 var sampleAnnouncement = announcement{

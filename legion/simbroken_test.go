@@ -5,7 +5,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // brokenRuleSet selects safety rules to disable, or faults outside the guarantee to inject, in order to test that the

@@ -3,7 +3,7 @@ package legion
 import (
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // simQueue is the simulation's event queue: a 4-ary heap ordered by time, then by insertion order.

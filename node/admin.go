@@ -9,13 +9,13 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/auth"
-	"github.com/cohortd/cohort/internal/backup"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/host/apiserver"
-	"github.com/cohortd/cohort/internal/membersvc"
-	"github.com/cohortd/cohort/internal/upgrade"
-	"github.com/cohortd/cohort/internal/uwsgigate"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/uwsgigate"
+	"github.com/cohortd/cohort/node/backup"
+	"github.com/cohortd/cohort/node/internal/membersvc"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // adminServer serves the admin API on the Unix socket in the data directory.

@@ -6,10 +6,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/monitor"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/telemetry/alarm"
+	"github.com/cohortd/cohort/internal/telemetry/monitor"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // alarmService connects the alarm system to the routing rules and the alarm-fd descriptors.

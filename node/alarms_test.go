@@ -14,10 +14,10 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
-	"github.com/cohortd/cohort/internal/alarm"
-	"github.com/cohortd/cohort/internal/clusterhealth"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/wsgi"
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
 )
 
 // installPythonLoader writes the files that the server of a Python application imports, if there is one.

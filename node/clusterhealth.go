@@ -3,7 +3,7 @@ package node
 import (
 	"cmp"
 
-	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 )
 

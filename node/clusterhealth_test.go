@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 )
 
 // detectionTime is the time within which every node must report a fault.

@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {

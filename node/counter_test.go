@@ -10,7 +10,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	routercache "github.com/cohortd/cohort/internal/actions/cache"
+	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
 )
 
 // inc increments a counter through this machine's node, as a routing rule would.

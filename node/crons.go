@@ -11,8 +11,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/cron"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/jobs/cron"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // cronService connects the cron scheduler to the job runner and the legions.

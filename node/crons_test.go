@@ -14,7 +14,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/jobs/cron"
 )
 
 // jobRecorder replaces job execution and records every run on every machine.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/daemonsvc"
+	"github.com/cohortd/cohort/internal/jobs/daemonsvc"
 )
 
 // newDaemonService returns the service behind `cohort daemons` and `cohort logs`. It restores the previous binary's

@@ -16,10 +16,10 @@ import (
 
 	xwebdav "golang.org/x/net/webdav"
 
-	"github.com/cohortd/cohort/internal/backup"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/internal/webdav/lock"
+	"github.com/cohortd/cohort/node/backup"
 	"github.com/cohortd/cohort/router"
 )
 

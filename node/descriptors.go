@@ -1,13 +1,13 @@
 package node
 
 import (
+	"github.com/cohortd/cohort/internal/cache/memcached"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/host/apiserver"
-	"github.com/cohortd/cohort/internal/memcached"
-	"github.com/cohortd/cohort/internal/stats"
-	"github.com/cohortd/cohort/internal/tcpforward"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
+	"github.com/cohortd/cohort/internal/telemetry/stats"
+	"github.com/cohortd/cohort/legion/tcpforward"
 )
 
 // descriptorShares holds the number of file descriptors that the clients of each server may use. Servers do not borrow

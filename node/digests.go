@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/internal/statedigest"
+	"github.com/cohortd/cohort/internal/health/statedigest"
 )
 
 // openDigestChecker connects both raft groups to the comparison of state digests.

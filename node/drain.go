@@ -7,7 +7,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/history"
-	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 )
 

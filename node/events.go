@@ -8,7 +8,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 func (n *Node) openEvents() {

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/clock"
-	"github.com/cohortd/cohort/internal/memnet"
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 	"github.com/cohortd/cohort/legion"
 )
 

@@ -6,12 +6,12 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
-	"github.com/cohortd/cohort/internal/clusterhealth"
-	"github.com/cohortd/cohort/internal/daemonsvc"
 	"github.com/cohortd/cohort/internal/gateway/subscription"
-	"github.com/cohortd/cohort/internal/stats"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/jobs/daemonsvc"
+	"github.com/cohortd/cohort/internal/jobs/touch"
+	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/touch"
 )
 
 // Nodes send api.CronRun to each other, so it is a cluster format as well as an admin API type.

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/forwarded"
 	"github.com/cohortd/cohort/router"
+	"github.com/cohortd/cohort/router/forwarded"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
-	"github.com/cohortd/cohort/internal/tcpforward"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/legion/tcpforward"
+	"github.com/cohortd/cohort/node/upgrade"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // statefulComponent is a component that is built when the node opens, and that may pass descriptors, leases or guardians

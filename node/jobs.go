@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/alarm/report"
-	"github.com/cohortd/cohort/internal/hooks"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/touch"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/jobs/hooks"
+	"github.com/cohortd/cohort/internal/jobs/touch"
+	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // jobService runs one-shot commands under guardians: cron jobs, touch commands, lifecycle hooks and legion hooks.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/internal/backup"
-	"github.com/cohortd/cohort/internal/damage"
+	"github.com/cohortd/cohort/cachefsm/damage"
+	"github.com/cohortd/cohort/node/backup"
 )
 
 func controlGroup(n *Node) *cachefsm.Group { return n.control }

@@ -1,8 +1,8 @@
 package node
 
 import (
+	"github.com/cohortd/cohort/internal/cluster/localsecret"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/localsecret"
 )
 
 // generateSecret sets the cluster secret in cfg if the node has a cluster port and no configured secret, and returns

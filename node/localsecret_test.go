@@ -7,7 +7,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 func TestNewGeneratesSecretOnlyForClusterWithoutOne(t *testing.T) {

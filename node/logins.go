@@ -2,7 +2,7 @@ package node
 
 import (
 	"github.com/cohortd/cohort/internal/auth/spnego"
-	"github.com/cohortd/cohort/internal/cachesvc"
+	"github.com/cohortd/cohort/internal/cache/cachesvc"
 )
 
 // shareLoginFailures makes login throttling cluster-wide, if that is enabled and the node is in a cluster.

@@ -8,13 +8,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/cron"
-	"github.com/cohortd/cohort/internal/memnet"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/jobs/cron"
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // simMachine is one simulated machine. It can be stopped and restarted, and keeps its disk if it has one.

@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/membersvc"
+	"github.com/cohortd/cohort/node/internal/membersvc"
 )
 
 // ErrLeft is wrapped by the error of Run if the node has left its cluster, in this run or an earlier one.

@@ -3,8 +3,8 @@ package node
 import (
 	"context"
 
+	"github.com/cohortd/cohort/internal/cache/memcached"
 	"github.com/cohortd/cohort/internal/gateway"
-	"github.com/cohortd/cohort/internal/memcached"
 )
 
 // serveMemcached returns the component that runs one memcached listener.

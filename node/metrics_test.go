@@ -9,10 +9,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/stats"
+	"github.com/cohortd/cohort/internal/telemetry/alarm"
+	"github.com/cohortd/cohort/internal/telemetry/stats"
 )
 
 // fullScrape returns the metrics of a node on which every feature that has metrics or counters is in use.

@@ -14,8 +14,8 @@ import (
 
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/mule"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/jobs/mule"
+	"github.com/cohortd/cohort/node/upgrade"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -7,10 +7,10 @@ import (
 	"net"
 	"os"
 
-	"github.com/cohortd/cohort/internal/dashboard"
+	"github.com/cohortd/cohort/api/dashboard"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/host/apiserver"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // apiServer serves the admin API on the TCP address of the api option. Across an upgrade, its socket travels with the

@@ -19,8 +19,8 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/cron"
 	"github.com/cohortd/cohort/internal/host/apiserver"
+	"github.com/cohortd/cohort/internal/jobs/cron"
 )
 
 const netAPIConfig = `[cohort]

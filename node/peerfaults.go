@@ -2,7 +2,7 @@ package node
 
 import (
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/legion"
 )
 

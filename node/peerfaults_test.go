@@ -10,7 +10,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 )
 
 const nextTestSecret = "another secret of the tests, long enough"

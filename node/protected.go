@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/cohortd/cohort/internal/cluster/localsecret"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
-	"github.com/cohortd/cohort/internal/localsecret"
 )
 
 // protectedFiles returns the files that no handler may serve, except those that the rules name.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/internal/bootstrap"
+	"github.com/cohortd/cohort/node/internal/bootstrap"
 )
 
 var quietFor = flag.Duration("quiet", 2*time.Minute, "virtual time of TestQuietClusterLogsNothing")

@@ -11,7 +11,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clusterhealth"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 )
 
 // wantNoRecoverAdvice checks that neither the status nor the log of b names cohort recover.

@@ -1,7 +1,7 @@
 package node
 
 import (
-	"github.com/cohortd/cohort/internal/readiness"
+	"github.com/cohortd/cohort/internal/health/readiness"
 )
 
 // openReadiness connects the readiness monitor to the raft groups and the cluster port.

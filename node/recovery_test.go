@@ -12,7 +12,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/internal/backup"
+	"github.com/cohortd/cohort/node/backup"
 )
 
 // today is an arbitrary recent time. The synctest clock starts before the first era.

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // restartRequests carries the names of the daemons that must be restarted across a reload. The new binary restarts

@@ -15,9 +15,9 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
-	"github.com/cohortd/cohort/internal/backup"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/node/backup"
 )
 
 // withDiskCluster runs f on a ready cluster of three machines with disks.

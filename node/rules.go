@@ -5,8 +5,8 @@ import (
 	"errors"
 	"slices"
 
-	routercache "github.com/cohortd/cohort/internal/actions/cache"
-	"github.com/cohortd/cohort/internal/cachesvc"
+	"github.com/cohortd/cohort/internal/cache/cachesvc"
+	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
 	"github.com/cohortd/cohort/router"
 )
 

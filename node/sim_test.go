@@ -19,8 +19,8 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/cron"
-	"github.com/cohortd/cohort/internal/memnet"
+	"github.com/cohortd/cohort/internal/jobs/cron"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 	"github.com/cohortd/cohort/legion"
 )
 

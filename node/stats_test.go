@@ -15,10 +15,10 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/alarm/report"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/cron"
-	"github.com/cohortd/cohort/internal/stats"
+	"github.com/cohortd/cohort/internal/jobs/cron"
+	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
+	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/router"
 )
 

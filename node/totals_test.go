@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/alarm"
-	"github.com/cohortd/cohort/internal/alarm/report"
+	"github.com/cohortd/cohort/internal/telemetry/alarm"
+	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
 )
 
 // allCounts returns the counters of the node's status, and its Prometheus counters and histograms.

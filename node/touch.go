@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/cachesvc"
-	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/cache/cachesvc"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/jobs/hooks"
+	"github.com/cohortd/cohort/internal/jobs/touch"
 )
 
 // touchAction is a built-in reaction to a touched file. env holds the variables that an external command would receive.

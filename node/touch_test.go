@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/cachesvc"
-	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/cache/cachesvc"
+	"github.com/cohortd/cohort/internal/jobs/touch"
 )
 
 // Touching a file on one node runs the command once on every node, including one that was partitioned at the time.

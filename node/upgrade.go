@@ -15,10 +15,10 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/cluster"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // idleTimeout is how long an upgrade waits for the node to become idle, for example for a lordship to finish starting

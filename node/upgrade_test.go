@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // Across five upgrades of the lord, the epoch and the workload stay the same, no node sees a lord change, and no

@@ -6,10 +6,10 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/upgrade"
-	"github.com/cohortd/cohort/internal/uwsgigate"
-	"github.com/cohortd/cohort/internal/uwsgilegion"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/uwsgigate"
+	"github.com/cohortd/cohort/legion/uwsgilegion"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // gateState carries this node's membership in uWSGI's elections across an upgrade. The new binary binds the addresses

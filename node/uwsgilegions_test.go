@@ -12,8 +12,8 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/health"
-	"github.com/cohortd/cohort/internal/uwsgigate"
-	"github.com/cohortd/cohort/internal/uwsgilegion"
+	"github.com/cohortd/cohort/legion/uwsgigate"
+	"github.com/cohortd/cohort/legion/uwsgilegion"
 )
 
 const externalIP = "10.0.0.9"

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/internal/forwarded"
+	"github.com/cohortd/cohort/router/forwarded"
 )
 
 // Config holds the router's settings other than the rules. The zero value is valid.

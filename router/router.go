@@ -30,7 +30,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cohortd/cohort/internal/forwarded"
+	"github.com/cohortd/cohort/router/forwarded"
 )
 
 // Router is an http.Handler that runs compiled routing rules for each request. It is safe for concurrent use.

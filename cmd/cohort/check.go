@@ -14,9 +14,9 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/procsetup"
-	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/node"
+	"github.com/cohortd/cohort/node/procsetup"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // configErrors lists all errors in a configuration. Each is one line that starts with its location.

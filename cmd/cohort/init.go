@@ -21,8 +21,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cohortd/cohort/internal/atomicfile"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/logger"
+	"github.com/cohortd/cohort/internal/telemetry/logger"
 )
 
 // nodeLogs holds a node's logger and the destinations of its main log and request log.

@@ -18,9 +18,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/logger"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/internal/telemetry/logger"
 	"github.com/cohortd/cohort/node"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // version is set by the linker in release builds. If it is empty, the module version is used.

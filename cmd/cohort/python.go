@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cohortd/cohort/internal/pyclient"
+	"github.com/cohortd/cohort/internal/gateway/pyclient"
 )
 
 func pythonModuleCommand(c *cli) *cobra.Command {

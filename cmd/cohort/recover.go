@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/backup"
+	"github.com/cohortd/cohort/node/backup"
 )
 
 func (c *cli) backupCommand() *cobra.Command {

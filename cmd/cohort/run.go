@@ -18,9 +18,9 @@ import (
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/procsetup"
-	"github.com/cohortd/cohort/internal/upgrade"
 	"github.com/cohortd/cohort/node"
+	"github.com/cohortd/cohort/node/procsetup"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // configHelpTemplate is the help template for subcommands whose flags are configuration options.

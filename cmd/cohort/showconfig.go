@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/internal/config"
-	"github.com/cohortd/cohort/internal/upgrade"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 func showConfigCommand(c *cli) *cobra.Command {

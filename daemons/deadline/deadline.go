@@ -6,7 +6,7 @@ package deadline
 import (
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // StartMargin is the minimum time before the soft deadline at which a program may still be started.

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // at returns a reading in which all clocks show d.

@@ -2,7 +2,7 @@ package main
 
 import (
 	"github.com/cohortd/cohort/e2e/benchreport"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // times is a goal for cohort's value divided by that of another side.

@@ -3,7 +3,7 @@ package main
 const (
 	parseFile   = "internal/auth/parse.go"
 	guardFile   = "internal/auth/action.go"
-	sharedFile  = "internal/cachesvc/replays.go"
+	sharedFile  = "internal/cache/cachesvc/replays.go"
 	radiusFile  = "internal/auth/radius/packet.go"
 	ldapFile    = "internal/auth/ldap/ldap.go"
 	acceptFile  = "internal/auth/spnego/acceptor.go"

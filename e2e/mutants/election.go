@@ -11,7 +11,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"a node becomes lord while uWSGI claims to be lord",
-			one("internal/uwsgigate/gate.go", " && !v.UWSGILord", ""),
+			one("legion/uwsgigate/gate.go", " && !v.UWSGILord", ""),
 			nodeTest("TestNoDaemonStartsWhileUWSGIClaimsToBeLord"),
 		},
 		{

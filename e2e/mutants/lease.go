@@ -149,13 +149,13 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R12: a run that can no longer start is not unclaimed",
-			one("internal/cron/runner.go", "		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
-			suite{pkg: "./internal/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
+			one("internal/jobs/cron/runner.go", "		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
+			suite{pkg: "./internal/jobs/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
 			"R12: runs that waited for a failed lord hook are not unclaimed",
-			one("internal/cron/runner.go", "		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
-			suite{pkg: "./internal/cron", run: "TestClaimedButUnstartedRunIsUnclaimed"},
+			one("internal/jobs/cron/runner.go", "		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
+			suite{pkg: "./internal/jobs/cron", run: "TestClaimedButUnstartedRunIsUnclaimed"},
 		},
 		{
 			"R16: a failed lord hook is not reported when the unlord hook also fails",
@@ -164,8 +164,8 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R12: a run whose claim is confirmed too late is not unclaimed",
-			one("internal/cron/runner.go", "			defer r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n", ""),
-			suite{pkg: "./internal/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
+			one("internal/jobs/cron/runner.go", "			defer r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n", ""),
+			suite{pkg: "./internal/jobs/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
 			"R33: the lease of an external lord expires",
@@ -320,17 +320,17 @@ func granterMutants() []mutant {
 		},
 		{
 			"R28: a recovery does not start a new era",
-			one("internal/backup/recovery.go", "r.control.Recover(id, eraCommand(at))", "r.control.Recover(id, nil)"),
+			one("node/backup/recovery.go", "r.control.Recover(id, eraCommand(at))", "r.control.Recover(id, nil)"),
 			nodeTest("TestRecoverWaitsForLeaseOfOldLord"),
 		},
 		{
 			"R28: a restore does not start a new era",
-			one("internal/backup/recovery.go", "result.Cluster, restoredEraCommand(at, m.At))", "result.Cluster, nil)"),
+			one("node/backup/recovery.go", "result.Cluster, restoredEraCommand(at, m.At))", "result.Cluster, nil)"),
 			nodeTest("TestEachRestoreCreatesNewClusterAndEra"),
 		},
 		{
 			"a recovered cluster keeps its cluster ID",
-			one("internal/backup/recovery.go", "	id := bootstrap.NewClusterID()\n", "	id := r.id.ClusterID\n	_ = bootstrap.NewClusterID\n"),
+			one("node/backup/recovery.go", "	id := bootstrap.NewClusterID()\n", "	id := r.id.ClusterID\n	_ = bootstrap.NewClusterID\n"),
 			nodeTest("TestRecoverWaitsForLeaseOfOldLord"),
 		},
 		{

@@ -232,8 +232,8 @@ func raftMutants() []mutant {
 		},
 		{
 			"a node stops although no majority agrees on another digest",
-			one("internal/statedigest/compare.go", "> len(voters)/2", ">= len(voters)/2"),
-			suite{pkg: "./internal/statedigest", run: "TestCheckerStopsOnlyAnOutvotedReplica"},
+			one("internal/health/statedigest/compare.go", "> len(voters)/2", ">= len(voters)/2"),
+			suite{pkg: "./internal/health/statedigest", run: "TestCheckerStopsOnlyAnOutvotedReplica"},
 		},
 		{
 			"items do not expire without writes",
@@ -257,7 +257,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a node that has seen a cluster bootstraps another",
-			one("internal/bootstrap/bootstrap.go", "(b.Cluster == nil || b.seen.Load() == nil)", "true"),
+			one("node/internal/bootstrap/bootstrap.go", "(b.Cluster == nil || b.seen.Load() == nil)", "true"),
 			nodeTest("TestPartlyJoinedNodePreventsBootstrap"),
 		},
 		{
@@ -370,18 +370,18 @@ func requestMutants() []mutant {
 	return []mutant{
 		{
 			"each node counts requests separately",
-			one("internal/cachesvc/service.go", "			if s.NodeLocal {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
+			one("internal/cache/cachesvc/service.go", "			if s.NodeLocal {\n				return c.local, s.Name, true\n			}\n			return c.group, s.Name, true", "			return c.local, s.Name, true"),
 			nodeTest("TestRateLimitIsExactAcrossThreeNodes"),
 		},
 		{
 			"a request is allowed when its counter cannot be updated",
-			one("internal/actions/cache/accessor.go", "	if a.failOpen {\n		return nil\n	}\n", "	if true {\n		return nil\n	}\n"),
-			suite{pkg: "./internal/actions/cache", run: "TestFullCacheIsTemporaryError"},
+			one("internal/gateway/actions/cache/accessor.go", "	if a.failOpen {\n		return nil\n	}\n", "	if true {\n		return nil\n	}\n"),
+			suite{pkg: "./internal/gateway/actions/cache", run: "TestFullCacheIsTemporaryError"},
 		},
 		{
 			"rules read from the local replica by default",
-			one("internal/actions/cache/accessor.go", "fresh: true, timeout: defaultTimeout}", "fresh: false, timeout: defaultTimeout}"),
-			suite{pkg: "./internal/actions/cache", run: "TestReadsAreLinearizableByDefault"},
+			one("internal/gateway/actions/cache/accessor.go", "fresh: true, timeout: defaultTimeout}", "fresh: false, timeout: defaultTimeout}"),
+			suite{pkg: "./internal/gateway/actions/cache", run: "TestReadsAreLinearizableByDefault"},
 		},
 		{
 			"any user may use the admin socket",

@@ -2,8 +2,8 @@ package main
 
 // uwsgiLegionMutants returns the mutants of the rules that avoid a second lord under uWSGI's legion protocol.
 func uwsgiLegionMutants() []mutant {
-	const electionFile, announceFile = "internal/uwsgilegion/election.go", "internal/uwsgilegion/announce.go"
-	test := func(run string) suite { return suite{pkg: "./internal/uwsgilegion", run: run} }
+	const electionFile, announceFile = "legion/uwsgilegion/election.go", "legion/uwsgilegion/announce.go"
+	test := func(run string) suite { return suite{pkg: "./legion/uwsgilegion", run: run} }
 	return []mutant{
 		{
 			"uWSGI protocol: members announce on independent timers",

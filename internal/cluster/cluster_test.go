@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/internal/memnet"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 )
 
 func TestNodesJoin(t *testing.T) {

@@ -20,8 +20,8 @@ import (
 	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/internal/atomicfile"
-	"github.com/cohortd/cohort/internal/damage"
+	"github.com/cohortd/cohort/cachefsm/damage"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
 // Identity identifies this node: an ID stored in its data directory, and the incarnation of the current start. An

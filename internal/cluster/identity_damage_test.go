@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cohortd/cohort/internal/damage"
+	"github.com/cohortd/cohort/cachefsm/damage"
 )
 
 func TestIdentityDetectsEveryTruncationAndBitFlip(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cohortd/cohort/internal/memnet"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
 )
 
 // testKeys derives the keys once for all tests, because derivation is deliberately slow.

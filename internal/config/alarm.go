@@ -8,9 +8,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/config/syntax"
-	"github.com/cohortd/cohort/internal/stats"
+	"github.com/cohortd/cohort/internal/telemetry/alarm"
+	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/router"
 )
 

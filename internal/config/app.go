@@ -10,7 +10,7 @@ import (
 	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
-	"github.com/cohortd/cohort/internal/wsgi"
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
 )
 
 // App is an application that the node keeps running as daemons. The gateway proxies the requests under a path prefix to

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
-	routercache "github.com/cohortd/cohort/internal/actions/cache"
+	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
 )
 
 // cacheParser parses the options for caches.

@@ -6,7 +6,7 @@ import (
 	"net"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/cachesvc"
+	"github.com/cohortd/cohort/internal/cache/cachesvc"
 )
 
 func (p *cacheParser) setCacheSync(e entry) error {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/internal/cron"
+	"github.com/cohortd/cohort/internal/jobs/cron"
 )
 
 // cronParser parses the options for scheduled jobs.

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/tcpforward"
+	"github.com/cohortd/cohort/legion/tcpforward"
 )
 
 // StandaloneHost is the lord's host on a node that has no cluster address.

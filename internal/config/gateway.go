@@ -9,12 +9,12 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/forwarded"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/cgi"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/static"
-	"github.com/cohortd/cohort/internal/wsgi"
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
+	"github.com/cohortd/cohort/router/forwarded"
 )
 
 // gatewayParser parses the options for listeners, proxying, static files and CGI.

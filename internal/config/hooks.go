@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/internal/hooks"
+	"github.com/cohortd/cohort/internal/jobs/hooks"
 )
 
 // hookParser parses the options for startup and shutdown hooks.

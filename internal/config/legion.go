@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
-	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/config/syntax"
-	"github.com/cohortd/cohort/internal/uwsgigate"
+	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/uwsgigate"
 )
 
 // legionParser parses the options for legions.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/auth"
-	"github.com/cohortd/cohort/internal/logger"
+	"github.com/cohortd/cohort/internal/telemetry/logger"
 	"github.com/cohortd/cohort/router"
 )
 

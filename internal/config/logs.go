@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/logger"
+	"github.com/cohortd/cohort/internal/telemetry/logger"
 	"github.com/cohortd/cohort/router"
 )
 

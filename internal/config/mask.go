@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/alarm"
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/telemetry/alarm"
 )
 
 // redacted replaces a secret in output.

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
-	"github.com/cohortd/cohort/internal/forwarded"
-	"github.com/cohortd/cohort/internal/memcached"
+	"github.com/cohortd/cohort/internal/cache/memcached"
+	"github.com/cohortd/cohort/router/forwarded"
 )
 
 // setMemcached parses ADDRESS[,cache=NAME][,allow=CIDR;CIDR]. The caches are known by now, because cache2 has priority.

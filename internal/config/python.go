@@ -13,7 +13,7 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
-	"github.com/cohortd/cohort/internal/wsgi"
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
 )
 
 // pythonParser parses the options that define Python applications. All of them run in one server, which is one managed

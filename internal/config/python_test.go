@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cohortd/cohort/internal/wsgi"
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
 )
 
 func noEnvironment(string) (string, bool) { return "", false }

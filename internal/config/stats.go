@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway"
-	"github.com/cohortd/cohort/internal/stats"
-	"github.com/cohortd/cohort/internal/tcpforward"
+	"github.com/cohortd/cohort/internal/telemetry/stats"
+	"github.com/cohortd/cohort/legion/tcpforward"
 )
 
 // statsParser parses the options for statistics and metrics.

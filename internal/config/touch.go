@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
-	"github.com/cohortd/cohort/internal/touch"
+	"github.com/cohortd/cohort/internal/jobs/touch"
 )
 
 // touchParser parses the options for commands that run when a file changes.

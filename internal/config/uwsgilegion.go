@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/internal/uwsgigate"
-	"github.com/cohortd/cohort/internal/uwsgilegion"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/uwsgigate"
+	"github.com/cohortd/cohort/legion/uwsgilegion"
 )
 
 // udpSettings holds the options that apply to every legion that has an address. 0 selects the default.

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/cohortd/cohort/internal/vip"
+	"github.com/cohortd/cohort/daemons/vip"
 	"github.com/cohortd/cohort/legion"
 )
 

@@ -3,7 +3,7 @@ package config
 import (
 	"fmt"
 
-	"github.com/cohortd/cohort/internal/vip"
+	"github.com/cohortd/cohort/daemons/vip"
 )
 
 // LegionVIP is a floating IP address that the lord of a legion holds.

@@ -13,9 +13,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -5,9 +5,9 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/cohortd/cohort/internal/connlimit"
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // http2Writer is the ResponseWriter for an HTTP/2 request. Streams share a connection, so it applies the write timeout

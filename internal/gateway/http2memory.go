@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/net/http2/hpack"
 
-	"github.com/cohortd/cohort/internal/connlimit"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // The parts of HTTP/2 (RFC 9113) that http2Meter needs.

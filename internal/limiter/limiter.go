@@ -27,11 +27,11 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
-	"github.com/cohortd/cohort/internal/clock"
-	"github.com/cohortd/cohort/internal/forwarded"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/suggest"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/router"
+	"github.com/cohortd/cohort/router/forwarded"
 )
 
 // The methods of Limiter wrap these errors.

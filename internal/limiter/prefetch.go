@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (

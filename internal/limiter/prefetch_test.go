@@ -15,8 +15,8 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
-	"github.com/cohortd/cohort/internal/clock"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 func testBatch(tokens int64) *batch {

@@ -17,8 +17,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/cohortd/cohort/internal/atomicfile"
-	"github.com/cohortd/cohort/internal/damage"
+	"github.com/cohortd/cohort/cachefsm/damage"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
 // The files of a snapshot. raft writes the first two, and its checksum covers only the state.

@@ -18,7 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/cohortd/cohort/internal/damage"
+	"github.com/cohortd/cohort/cachefsm/damage"
 )
 
 func mustSucceed(t *testing.T, errs ...error) {

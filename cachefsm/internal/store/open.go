@@ -15,7 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
-	"github.com/cohortd/cohort/internal/atomicfile"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
 
 // Open opens or creates the stores. It returns a *damage.Error, and removes nothing, if a file is damaged.

@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/cohortd/cohort/internal/damage"
+	"github.com/cohortd/cohort/cachefsm/damage"
 )
 
 // Options configures a Store.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // familyRefreshInterval is how often the guardian looks for new workers of a daemon that it did not start.

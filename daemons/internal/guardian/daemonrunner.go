@@ -13,7 +13,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // hookTag is the process tag of hooks and the prefix of the tags of jobs. A daemon's tag is its index in the Spec.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/capability"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // The guardian may be paused between any two instructions, including between checking the lease and starting a program.

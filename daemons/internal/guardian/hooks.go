@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // hookSequence runs a list of lord or unlord hook commands, one at a time.

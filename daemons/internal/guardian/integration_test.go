@@ -15,7 +15,7 @@ import (
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // A guardian accepts only renewals of its own epoch. A renewal of another epoch does not extend its lease.

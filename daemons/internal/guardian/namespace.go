@@ -14,7 +14,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/capability"
+	"github.com/cohortd/cohort/internal/sys/capability"
 )
 
 const (

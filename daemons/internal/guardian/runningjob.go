@@ -9,7 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (

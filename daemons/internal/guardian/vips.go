@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/deadline"
-	"github.com/cohortd/cohort/internal/vip"
+	"github.com/cohortd/cohort/daemons/vip"
 )
 
 // floatingIPs connects the event loop to the vip.Keeper of the epoch. The addresses are added before the first lord

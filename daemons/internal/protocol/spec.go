@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/deadline"
-	"github.com/cohortd/cohort/internal/clock"
-	"github.com/cohortd/cohort/internal/vip"
+	"github.com/cohortd/cohort/daemons/vip"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // Timing holds the durations of one lease. A guardian uses those of its grant, never those of the configuration file.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/cohortd/cohort/internal/vip"
+	"github.com/cohortd/cohort/daemons/vip"
 )
 
 func TestVIPListMatchesGolden(t *testing.T) {

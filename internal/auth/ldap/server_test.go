@@ -25,7 +25,7 @@ import (
 	goldap "github.com/go-ldap/ldap/v3"
 
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // slapd is an OpenLDAP test server with its own address and a temporary directory for its certificates, configuration

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 )
 
 // users is the FreeRADIUS users file. The attributes after each password are sent in the response.

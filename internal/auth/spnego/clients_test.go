@@ -15,7 +15,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/testenv"
-	"github.com/cohortd/cohort/internal/testservers"
+	"github.com/cohortd/cohort/internal/testenv/testservers"
 	"github.com/cohortd/cohort/router"
 )
 

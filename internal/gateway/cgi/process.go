@@ -17,10 +17,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cohortd/cohort/internal/capability"
 	"github.com/cohortd/cohort/internal/gateway/pathutil"
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/router"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // RaftGroup is the raft group that replicates the locks. *cachefsm.Group implements it.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/clock"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // fakeGroup is an in-memory RaftGroup of two nodes, in which n1 is always the leader. Tests with real clusters and

@@ -1,0 +1,176 @@
+package memcached
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"net"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/testenv/memnet"
+)
+
+// startServer serves store on a simulated network, and allows the clients in 10.0.1.0/24. stop waits for Serve to return.
+func startServer(t *testing.T, store Store) (dial func(from string) net.Conn, stop func()) {
+	network := memnet.New(t)
+	l, err := network.Host("server", "10.0.0.1").Listen("10.0.0.1:11211")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := newServer(store)
+	s.cfg.Allow = []netip.Prefix{netip.MustParsePrefix("10.0.1.0/24")}
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := s.Serve(ctx, l); err != nil {
+			t.Error(err)
+		}
+	}()
+	stop = func() { cancel(); <-done }
+	t.Cleanup(stop)
+	hosts := map[string]*memnet.Host{"allowed": network.Host("allowed", "10.0.1.1"), "other": network.Host("other", "10.0.2.1")}
+	return func(from string) net.Conn {
+		c, err := hosts[from].Dial(t.Context(), "10.0.0.1:11211")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { c.Close() })
+		synctest.Wait()
+		return c
+	}, stop
+}
+
+// request sends text and returns the first line of the reply, or "" if the connection is closed.
+func request(c net.Conn, text string) string {
+	io.WriteString(c, crlf(text))
+	line, _ := bufio.NewReader(c).ReadString('\n')
+	return strings.TrimSpace(line)
+}
+
+func TestServerClosesConnectionsFromOutsideAllow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial, _ := startServer(t, newMemoryStore(1))
+		if got := request(dial("other"), "set a 0 0 1|A|"); got != "" {
+			t.Errorf("a peer outside allow= got %q", got)
+		}
+		if got := request(dial("allowed"), "get a|"); got != "END" {
+			t.Errorf("a peer inside allow= got %q", got)
+		}
+	})
+}
+
+func TestServerLimitsConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial, _ := startServer(t, newMemoryStore(1))
+		idle := dial("allowed")
+		request(idle, "get a|")
+		for range MaxConns - 1 {
+			io.WriteString(dial("allowed"), "get") // in the middle of a command
+		}
+		last := dial("allowed")
+		if got := request(last, "get a|"); got != "END" {
+			t.Errorf("the connection that replaces an idle one got %q", got)
+		}
+		if got := request(idle, "get a|"); got != "" {
+			t.Errorf("the idle connection got %q, want it to be closed", got)
+		}
+		io.WriteString(last, "get")
+		time.Sleep(time.Second)
+		if got := request(dial("allowed"), ""); got != "ERROR Too many open connections" {
+			t.Errorf("a connection over the limit got %q", got)
+		}
+		last.Close()
+		time.Sleep(time.Second)
+		if got := request(dial("allowed"), "get a|"); got != "END" {
+			t.Errorf("after one connection was closed, a new one got %q", got)
+		}
+	})
+}
+
+func TestServerClosesStalledCommandsAndKeepsIdleConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial, _ := startServer(t, newMemoryStore(1))
+		idle, stalled := dial("allowed"), dial("allowed")
+		request(idle, "get a|")
+		io.WriteString(stalled, crlf("set a 0 0 2|A"))
+		time.Sleep(time.Hour)
+		if got := request(stalled, "B|"); got != "" {
+			t.Errorf("a command that stalled for an hour got %q", got)
+		}
+		if got := request(idle, "get a|"); got != "END" {
+			t.Errorf("a connection that was idle for an hour got %q", got)
+		}
+	})
+}
+
+// slowStore commits after a delay.
+type slowStore struct {
+	*memoryStore
+	delay time.Duration
+}
+
+func (s slowStore) Do(ctx context.Context, o []byte) (op.Result, error) {
+	select {
+	case <-time.After(s.delay):
+		return s.memoryStore.Do(ctx, o)
+	case <-ctx.Done():
+		return op.Result{}, ctx.Err()
+	}
+}
+
+func TestServerFailsCommandsWithoutAQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial, _ := startServer(t, slowStore{newMemoryStore(1), time.Hour})
+		if got := request(dial("allowed"), "incr a 1|"); !strings.HasPrefix(got, "SERVER_ERROR ") {
+			t.Errorf("reply is %q", got)
+		}
+	})
+}
+
+func TestServerFinishesRunningCommandAtShutdown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial, stop := startServer(t, slowStore{newMemoryStore(1), stopGrace / 2})
+		idle, busy := dial("allowed"), dial("allowed")
+		io.WriteString(busy, crlf("set a 0 0 1|A|"))
+		time.Sleep(stopGrace / 4)
+		stop()
+		if got := request(busy, ""); got != "STORED" {
+			t.Errorf("the running command got %q", got)
+		}
+		if got := request(idle, "get a|"); got != "" {
+			t.Errorf("a command after shutdown got %q", got)
+		}
+	})
+}
+
+// largeValueStore returns 1 MiB for every key, and counts the reads.
+type largeValueStore struct {
+	Store
+	reads atomic.Int64
+}
+
+func (s *largeValueStore) Read(context.Context, []byte, bool) (op.Result, error) {
+	s.reads.Add(1)
+	return op.Result{Code: op.OK, Bytes: make([]byte, 1<<20)}, nil
+}
+
+func TestServerHoldsOneValueForClientThatDoesNotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := new(largeValueStore)
+		client, server := net.Pipe()
+		defer client.Close()
+		go newServer(store).serveConn(t.Context(), t.Context(), server, nil)
+		io.WriteString(client, crlf("get"+strings.Repeat(" a", 100)+"|get a|"))
+		synctest.Wait()
+		if n := store.reads.Load(); n != 1 {
+			t.Errorf("%d values were read, want 1", n)
+		}
+	})
+}

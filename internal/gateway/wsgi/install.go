@@ -1,0 +1,46 @@
+package wsgi
+
+import (
+	_ "embed"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/cohortd/cohort/internal/gateway/pyclient"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
+)
+
+var (
+	//go:embed cohort_loader.py
+	loader []byte
+	//go:embed cohort_gunicorn.py
+	gunicornConfig []byte
+)
+
+const gunicornConfigFile = "cohort_gunicorn.py"
+
+// clientAlias provides "import cohort". The loader imports the client under another name, so that an application can
+// have a package named cohort.
+const clientAlias = "import sys\n\nimport cohort_client\n\nsys.modules[__name__] = cohort_client\n"
+
+// files returns the contents of the Python files that a server needs, by file name.
+func files() map[string][]byte {
+	return map[string][]byte{
+		"cohort_loader.py": loader, gunicornConfigFile: gunicornConfig,
+		"cohort_client.py": []byte(pyclient.Source), "cohort.py": []byte(clientAlias),
+	}
+}
+
+// Install writes the loader and its supporting files to dir. Each file is replaced atomically, because a running server
+// may import it at any time.
+func Install(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("install the Python loader: %w", err)
+	}
+	for name, text := range files() {
+		if err := atomicfile.Write(filepath.Join(dir, name), text); err != nil {
+			return fmt.Errorf("install the Python loader: %w", err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,28 @@
+package clusterhealth
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestTroubleshootingPageDescribesEveryKind(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/troubleshooting.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	sections := map[Kind]string{}
+	for _, section := range strings.Split(string(page), "\n### ")[1:] {
+		title, text, _ := strings.Cut(section, "\n")
+		sections[Kind(title)], _, _ = strings.Cut(text, "\n## ")
+	}
+	for _, kind := range Kinds() {
+		if text := sections[kind]; !strings.Contains(text, "**Cause.**") || !strings.Contains(text, "**Remedy.**") {
+			t.Errorf(`docs/troubleshooting.md needs a section "### %s" with "**Cause.**" and "**Remedy.**"`, kind)
+		}
+		delete(sections, kind)
+	}
+	for title := range sections {
+		t.Errorf("docs/troubleshooting.md has a section %q, which is not a kind of problem", title)
+	}
+}

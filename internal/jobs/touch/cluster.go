@@ -1,0 +1,152 @@
+package touch
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
+)
+
+// Counter provides the cluster-wide number of times that each file was touched, by path.
+type Counter interface {
+	LocalCount(path string) int64                                   // reads this node's replica without blocking; may be stale
+	CommittedCount(ctx context.Context, path string) (int64, error) // linearizable read
+}
+
+// ClusterRunner runs the commands of Config.Shared on this node when their files are touched on any node. A Watcher on
+// each node increments the cluster-wide counts.
+//
+// The handled count is saved before a command starts. Each touch is therefore handled once per node, even if the node
+// is killed or was down at the time. Touches during a command run it once more. All goroutines have exited when Run
+// returns.
+type ClusterRunner struct {
+	commandRunner
+	files     []File
+	counts    Counter
+	statePath string // file that stores the handled counts; empty disables persistence
+
+	mu    sync.Mutex
+	done  map[string]int64 // handled touch count, by File.key
+	dirty bool             // the last write of the state file failed
+}
+
+// NewClusterRunner returns a ClusterRunner for cfg.Shared.
+func NewClusterRunner(cfg Config, run func(context.Context, daemons.Job) daemons.JobResult, counts Counter, statePath string, log *slog.Logger) *ClusterRunner {
+	return &ClusterRunner{commandRunner: commandRunner{run, cfg.Timeout, log}, files: cfg.Shared, counts: counts, statePath: statePath, done: map[string]int64{}}
+}
+
+// Run runs commands for cluster-wide touches until ctx is canceled, and then stops any running commands.
+func (s *ClusterRunner) Run(ctx context.Context, ready func()) error {
+	saved := s.load()
+	for _, f := range s.files { // restore all counts before the state file is first rewritten
+		if last, known := saved[f.key()]; known {
+			s.done[f.key()] = last
+		}
+	}
+	ready()
+	var wg sync.WaitGroup
+	for _, f := range s.files {
+		last, known := saved[f.key()]
+		wg.Go(func() { s.follow(ctx, f, last, known) })
+	}
+	s.retrySave(ctx)
+	wg.Wait()
+	return nil
+}
+
+// follow runs one file's command whenever its touch count increases. It starts with a linearizable read, because at
+// startup the local replica may be older than the state file.
+func (s *ClusterRunner) follow(ctx context.Context, f File, done int64, known bool) {
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	committed, err := s.counts.CommittedCount(ctx, f.Path)
+	for ; err != nil; committed, err = s.counts.CommittedCount(ctx, f.Path) { // retry until the cluster has a quorum
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+	if !known || done > committed { // a new entry ignores earlier touches; a lower count means that the cluster was reset
+		done = committed
+	}
+	for s.markHandled(f, done); ctx.Err() == nil; {
+		if now := s.counts.LocalCount(f.Path); now > done {
+			s.markHandled(f, now)
+			if !s.runCommand(ctx, f, "touch") {
+				s.markHandled(f, done)
+				return
+			}
+			done = now
+			continue
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// markHandled saves the handled touch count of a file. If the write fails, the command still runs and retrySave tries
+// again.
+func (s *ClusterRunner) markHandled(f File, done int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.done[f.key()] = done
+	s.save()
+}
+
+// save writes the state file. The caller must hold mu.
+func (s *ClusterRunner) save() {
+	if s.statePath == "" {
+		return
+	}
+	b, err := json.Marshal(s.done)
+	if err == nil {
+		err = atomicfile.Write(s.statePath, b)
+	}
+	if err != nil && !s.dirty {
+		s.log.Warn("failed to save touch state; commands may run again after a restart", "err", err)
+	}
+	s.dirty = err != nil
+}
+
+// retrySave retries failed writes of the state file until ctx is canceled.
+func (s *ClusterRunner) retrySave(ctx context.Context) {
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		s.mu.Lock()
+		if s.dirty {
+			s.save()
+		}
+		s.mu.Unlock()
+	}
+}
+
+// load reads the state file. Entries that are no longer configured are dropped at the next save.
+func (s *ClusterRunner) load() (saved map[string]int64) {
+	if s.statePath == "" {
+		return nil
+	}
+	b, err := os.ReadFile(s.statePath)
+	if err == nil {
+		err = json.Unmarshal(b, &saved)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.log.Warn("failed to load touch state; skipping touches that occurred while the node was down", "err", err)
+	}
+	return saved
+}

@@ -1,0 +1,158 @@
+package alarm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
+)
+
+// sendFunc makes one attempt to deliver an event. It can return a *deliveryError to control retries.
+type sendFunc func(ctx context.Context, e report.Event) error
+
+// senderDeps holds the dependencies of a sendFunc.
+type senderDeps struct {
+	name string // name of the alarm
+	log  *slog.Logger
+	dial func(ctx context.Context, network, addr string) (net.Conn, error)
+}
+
+// deliveryError is a failed delivery attempt, with instructions for retrying it.
+type deliveryError struct {
+	err        error
+	retryAfter time.Duration // delay requested by the server; 0 if none
+	permanent  bool          // a retry cannot succeed
+}
+
+func (r *deliveryError) Error() string { return r.err.Error() }
+func (r *deliveryError) Unwrap() error { return r.err }
+
+// actionParsers returns the argument parser of each alarm action, by action name.
+func actionParsers() map[string]func(args string) (Spec, error) {
+	return map[string]func(string) (Spec, error){
+		"log":      parseLogAction,
+		"cmd":      parseCommandAction,
+		"http":     httpActionParser("http", postJSON),
+		"https":    httpActionParser("https", postJSON),
+		"curl":     parseCurlAction,
+		"smtp":     mailActionParser("smtp"),
+		"smtps":    mailActionParser("smtps"),
+		"airbrake": parseAirbrakeAction,
+		"sentry":   parseSentryAction,
+
+		"signal": undeliverableAction("signal"),
+		"mule":   undeliverableAction("mule"),
+		"xmpp":   rejectedAction("XMPP is not supported: use cmd:COMMAND with an XMPP client, or http:URL with an XMPP gateway"),
+		"speech": rejectedAction("speech output is not supported: use cmd:COMMAND with a program such as espeak"),
+	}
+}
+
+// UnsupportedReason explains why an action is accepted but cannot deliver anything, and suggests an alternative. It
+// returns "" for all other actions.
+func UnsupportedReason(action string) (reason string) {
+	switch action {
+	case "signal":
+		return "cohort has no uWSGI workers to signal: use cmd:COMMAND"
+	case "mule":
+		return "alarms cannot be sent to mules: use cmd:COMMAND, or http:URL with a service that receives them"
+	}
+	return ""
+}
+
+// undeliverableAction returns a parser that accepts a uWSGI action that cohort cannot perform, so that the node still
+// starts. Each event is logged and counted as a failed delivery.
+func undeliverableAction(action string) func(string) (Spec, error) {
+	return func(string) (Spec, error) {
+		return Spec{newSender: func(senderDeps) sendFunc {
+			return func(context.Context, report.Event) error {
+				return &deliveryError{err: errors.New(action + ": " + UnsupportedReason(action)), permanent: true}
+			}
+		}}, nil
+	}
+}
+
+func rejectedAction(reason string) func(string) (Spec, error) {
+	return func(string) (Spec, error) { return Spec{}, errors.New(reason) }
+}
+
+func parseLogAction(string) (Spec, error) {
+	return Spec{newSender: func(o senderDeps) sendFunc {
+		return func(ctx context.Context, e report.Event) error {
+			level := slog.LevelWarn
+			switch e.Level {
+			case report.Error:
+				level = slog.LevelError
+			case report.Info:
+				level = slog.LevelInfo
+			}
+			o.log.Log(ctx, level, "alarm", "kind", e.Kind, "text", e.Line())
+			return nil
+		}
+	}}, nil
+}
+
+// commandTimeout limits the run time of an alarm's command.
+const commandTimeout = 30 * time.Second
+
+// parseCommandAction parses cmd:COMMAND, which passes the message to a shell command on stdin. A failed command is not
+// retried, because it may have had side effects.
+func parseCommandAction(command string) (Spec, error) {
+	if strings.TrimSpace(command) == "" {
+		return Spec{}, errors.New("the command is missing")
+	}
+	return Spec{newSender: func(o senderDeps) sendFunc {
+		return func(ctx context.Context, e report.Event) error {
+			output, err := runShell(ctx, command, e.Line()+"\n", "COHORT_ALARM="+o.name, "COHORT_EVENT="+e.Kind, "COHORT_NODE="+e.Node)
+			if output != "" {
+				o.log.Info("alarm command output", "output", output)
+			}
+			if err != nil {
+				return &deliveryError{err: err, permanent: true}
+			}
+			return nil
+		}
+	}}, nil
+}
+
+// runShell runs a command in its own process group and returns the start of its output. On timeout it kills the whole
+// group.
+func runShell(ctx context.Context, command, input string, env ...string) (output string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	var out prefixBuffer
+	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", command)
+	cmd.Env = append(os.Environ(), env...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(input), &out, &out
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = time.Second
+	if err = capability.Start(cmd); err == nil {
+		err = cmd.Wait()
+	}
+	switch {
+	case ctx.Err() != nil:
+		err = fmt.Errorf("command timed out: %w", ctx.Err())
+	case errors.Is(err, exec.ErrWaitDelay): // a background process still holds the output pipe
+		err = nil
+	}
+	return strings.TrimSpace(string(out.buf)), err
+}
+
+// prefixBuffer is a writer that keeps the first maxOutputBytes bytes and discards the rest.
+type prefixBuffer struct{ buf []byte }
+
+const maxOutputBytes = 4 << 10
+
+func (h *prefixBuffer) Write(p []byte) (int, error) {
+	h.buf = append(h.buf, p[:min(len(p), maxOutputBytes-len(h.buf))]...)
+	return len(p), nil
+}

@@ -1,0 +1,208 @@
+// Package alarm sends notifications through the log, a command, HTTP, email or an error tracker.
+//
+// An alarm is a named notification channel. It is raised by name, or by an event of a kind that it subscribes to.
+// Raising never blocks: the first of a series of identical events is queued and the rest are only counted. One
+// goroutine per alarm, owned by [Manager.Run], delivers the queue in order. Events that exceed the rate or queue limit
+// are dropped and counted in [Stats].
+//
+// [Manager.WrapLogHandler] raises alarms for matching log lines. This package's own log output bypasses that handler,
+// so an alarm cannot raise another alarm. uWSGI compares message texts instead (core/alarm.c), which lets one line turn
+// into hundreds.
+package alarm
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
+)
+
+// Deps holds the dependencies of a Manager.
+type Deps struct {
+	Log     *slog.Logger // must not be wrapped by WrapLogHandler
+	Node    string
+	Version string
+	Secrets []string                                                                   // redacted from every message
+	Dial    func(ctx context.Context, network, addr string) (conn net.Conn, err error) // nil uses net.Dialer
+}
+
+// Manager owns all alarms of a node. It is safe for concurrent use.
+type Manager struct {
+	cfg      Config
+	deps     Deps
+	redactor report.Redactor
+	alarms   []*alarm
+}
+
+// New returns a Manager for a validated Config. Raised events are queued until Run is called.
+func New(cfg Config, deps Deps) *Manager {
+	if deps.Dial == nil {
+		deps.Dial = new(net.Dialer).DialContext
+	}
+	cfg = cfg.withDefaults()
+	s := &Manager{cfg: cfg, deps: deps}
+	secrets := slices.Clone(deps.Secrets)
+	for _, spec := range cfg.Alarms {
+		secrets = append(secrets, spec.secrets...)
+		s.alarms = append(s.alarms, &alarm{
+			spec: spec, send: spec.newSender(senderDeps{spec.Name, deps.Log.With("alarm", spec.Name), deps.Dial}), prepare: s.prepare, log: deps.Log,
+			dedup: newDeduplicator(cfg.Freq), queue: make(chan report.Event, maxQueued),
+		})
+	}
+	s.redactor = report.NewRedactor(secrets...)
+	return s
+}
+
+// Run delivers events until ctx is done, and calls ready once it has started. At shutdown it continues to deliver
+// queued events for at most the duration that flushTimeout returns. It always returns nil.
+func (s *Manager) Run(ctx context.Context, ready func(), flushTimeout func() time.Duration) error {
+	flushCtx, cancelFlush := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancelFlush()
+	var wg sync.WaitGroup
+	for _, a := range s.alarms {
+		wg.Go(func() { a.run(ctx, flushCtx) })
+	}
+	ready()
+	<-ctx.Done()
+	timer := time.AfterFunc(flushTimeout(), cancelFlush)
+	defer timer.Stop()
+	wg.Wait()
+	return nil
+}
+
+// Publish raises every alarm that subscribes to events of e's kind. It does not block.
+func (s *Manager) Publish(e report.Event) {
+	for _, a := range s.alarms {
+		if slices.Contains(a.spec.Events, e.Kind) {
+			a.raise(e)
+		}
+	}
+}
+
+// HandleEvent raises the alarms that subscribe to an event that a feature has published. It does not block.
+func (s *Manager) HandleEvent(e host.Event) {
+	if e.Text == "" {
+		return
+	}
+	tags := map[string]string{"legion": e.Legion, "daemon": e.Daemon}
+	maps.DeleteFunc(tags, func(_, value string) bool { return value == "" })
+	maps.Copy(tags, e.Tags)
+	s.Publish(report.Event{Kind: e.Kind, Text: e.Text, Key: e.Key, Tags: tags})
+}
+
+// ErrUnknown is returned, wrapped, for an alarm name that is not configured.
+var ErrUnknown error = api.Errorf(api.NotFound, "unknown alarm")
+
+// Raise raises the named alarm without blocking. The only possible error is ErrUnknown.
+func (s *Manager) Raise(name string, e report.Event) error {
+	a, err := s.lookup(name)
+	if err == nil {
+		a.raise(e)
+	}
+	return err
+}
+
+// CheckName returns nil if the named alarm exists. Otherwise it returns ErrUnknown, with a list of the configured
+// alarms.
+func (s *Manager) CheckName(name string) error {
+	_, err := s.lookup(name)
+	return err
+}
+
+// Test sends a test message through the named alarm and returns the delivery error. It bypasses the queue and does not
+// retry.
+func (s *Manager) Test(ctx context.Context, name string) error {
+	a, err := s.lookup(name)
+	if err != nil {
+		return err
+	}
+	return a.send(ctx, s.prepare(report.Event{Kind: "test", Text: fmt.Sprintf("test of the alarm %s on node %s", name, s.deps.Node), Level: report.Info}))
+}
+
+func (s *Manager) lookup(name string) (*alarm, error) {
+	var names []string
+	for _, a := range s.alarms {
+		if a.spec.Name == name {
+			return a, nil
+		}
+		names = append(names, a.spec.Name)
+	}
+	if len(names) == 0 {
+		return nil, fmt.Errorf("%w: %q; no alarms are configured (add one with alarm = NAME ACTION:ARGS)", ErrUnknown, name)
+	}
+	return nil, fmt.Errorf("%w: %q; configured alarms: %s", ErrUnknown, name, strings.Join(names, ", "))
+}
+
+// prepare returns e ready for delivery: with node details and defaults filled in, secrets redacted and the text
+// truncated. Redaction is slow, so it is done at delivery and not when the alarm is raised.
+func (s *Manager) prepare(e report.Event) report.Event {
+	e.Node, e.Version = s.deps.Node, s.deps.Version
+	if e.Time.IsZero() {
+		e.Time = time.Now()
+	}
+	if e.Level == "" {
+		e.Level = levelOf(e.Kind)
+	}
+	e = s.redactor.Event(e)
+	e.Text = truncate(e.Text, s.cfg.MaxMessageBytes)
+	return e
+}
+
+// truncate shortens text to at most limit bytes, at a rune boundary, and marks the cut with "...".
+func truncate(text string, limit int) string {
+	const ellipsis = "..."
+	if len(text) <= limit {
+		return text
+	}
+	end := max(limit-len(ellipsis), 0)
+	for end > 0 && !utf8.RuneStart(text[end]) {
+		end--
+	}
+	return text[:end] + ellipsis
+}
+
+// Stats holds the event and delivery counts of one alarm since the Manager was created.
+type Stats struct {
+	Raised    uint64
+	Delivered uint64 // messages delivered; one message can summarize many events
+	Repeated  uint64 // duplicate events that were reported only as a count
+	Dropped   uint64 // events dropped because of overload
+	Failed    uint64 // messages that could not be delivered
+}
+
+// Status describes one alarm and its counters.
+type Status struct {
+	Name        string
+	Action      string
+	Destination string   // host that receives the messages, if any
+	Events      []string // kinds of events that raise the alarm
+	Stats       Stats
+}
+
+// Status returns the status of each alarm, in configuration order.
+func (s *Manager) Status() []Status {
+	var all []Status
+	for _, a := range s.alarms {
+		all = append(all, Status{a.spec.Name, a.spec.Action, a.spec.Destination, a.spec.Events, Stats{
+			Raised: a.raised.Load(), Delivered: a.delivered.Load(), Repeated: a.repeated.Load(), Dropped: a.dropped.Load(), Failed: a.failed.Load(),
+		}})
+	}
+	return all
+}
+
+// digits matches the numbers, such as times, PIDs and ports, that vary between otherwise identical messages.
+var digits = regexp.MustCompile(`\d+`)
+
+// DedupKey returns an event key under which texts that differ only in numbers count as duplicates.
+func DedupKey(parts ...string) string { return digits.ReplaceAllString(strings.Join(parts, " "), "0") }

@@ -1,0 +1,137 @@
+package alarm
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
+)
+
+// maxQueued is the capacity of an alarm's delivery queue.
+const maxQueued = 256
+
+// alarm is one notification channel at run time, with its deduplicator, delivery queue and counters.
+type alarm struct {
+	spec    Spec
+	send    sendFunc
+	prepare func(report.Event) report.Event
+	log     *slog.Logger
+
+	mu    sync.Mutex
+	dedup *deduplicator
+
+	queue chan report.Event
+
+	raised, delivered, repeated, dropped, failed atomic.Uint64
+}
+
+func (a *alarm) raise(e report.Event) {
+	a.raised.Add(1)
+	if e.Time.IsZero() {
+		e.Time = time.Now()
+	}
+	a.mu.Lock()
+	verdict := a.dedup.admit(time.Now(), e)
+	a.mu.Unlock()
+	switch verdict {
+	case admitted:
+		a.enqueue(e)
+	case duplicate:
+		a.repeated.Add(1)
+	case overLimit:
+		a.dropped.Add(1)
+	}
+}
+
+func (a *alarm) enqueue(e report.Event) {
+	if isClientTriggered(e) && len(a.queue) >= maxQueued/2 { // reserve half of the queue for events that clients cannot trigger
+		a.dropped.Add(1)
+		return
+	}
+	select {
+	case a.queue <- e:
+	default:
+		a.dropped.Add(1)
+	}
+}
+
+// run delivers queued events. After ctx is done, it continues until the queue is empty or flushCtx is done.
+func (a *alarm) run(ctx, flushCtx context.Context) {
+	timer := time.NewTimer(time.Hour)
+	defer timer.Stop()
+	for flushCtx.Err() == nil {
+		stopping := ctx.Err() != nil
+		timer.Reset(a.enqueueSummaries(stopping))
+		if stopping && len(a.queue) == 0 {
+			return
+		}
+		select {
+		case e := <-a.queue:
+			a.deliver(ctx, flushCtx, e)
+		case <-timer.C:
+		case <-ctx.Done():
+		}
+	}
+	if n := len(a.queue); n > 0 {
+		a.dropped.Add(uint64(n))
+		a.log.Warn("dropped undelivered alarm events at shutdown", "alarm", a.spec.Name, "events", n)
+	}
+}
+
+// enqueueSummaries queues the duplicate summaries that are due, or all of them, and returns the time until the next
+// one.
+func (a *alarm) enqueueSummaries(all bool) time.Duration {
+	now := time.Now()
+	a.mu.Lock()
+	summaries, next := a.dedup.dueSummaries(now, all)
+	a.mu.Unlock()
+	for _, e := range summaries {
+		a.enqueue(e)
+	}
+	return next
+}
+
+const (
+	maxAttempts    = 8
+	initialBackoff = time.Second
+	maxBackoff     = time.Minute // caps the backoff; a server can request a longer delay
+)
+
+// deliver sends one event, retrying with exponential backoff. Once ctx is done, it starts at most one more attempt.
+func (a *alarm) deliver(ctx, flushCtx context.Context, e report.Event) {
+	e = a.prepare(e)
+	wait := initialBackoff
+	for attempt := 1; ; attempt++ {
+		stopping := ctx.Err() != nil
+		err := a.send(flushCtx, e)
+		var failure *deliveryError
+		hasHint := errors.As(err, &failure)
+		switch {
+		case err == nil:
+			a.delivered.Add(1)
+			return
+		case attempt == maxAttempts, hasHint && failure.permanent, stopping, flushCtx.Err() != nil:
+			a.failed.Add(1)
+			a.log.Warn("alarm not delivered", "alarm", a.spec.Name, "err", err, "attempts", attempt, "text", e.Text)
+			return
+		case hasHint && failure.retryAfter > 0:
+			sleepContext(ctx, failure.retryAfter)
+		default:
+			sleepContext(ctx, wait)
+		}
+		wait = min(2*wait, maxBackoff)
+	}
+}
+
+func sleepContext(ctx context.Context, d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,164 @@
+package stats
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
+)
+
+const (
+	// MaxConns is the most concurrent connections that one address needs.
+	MaxConns = 32
+	// connTimeout limits the time that a client may take.
+	connTimeout = 5 * time.Second
+)
+
+// Serve runs a uWSGI stats server on l until ctx is done. It writes the statistics to each connection and then closes
+// it.
+func (c Config) Serve(ctx context.Context, l net.Listener, budget *connlimit.Budget, snapshot func() Snapshot) error {
+	limited := &limitListener{Listener: l, budget: budget}
+	defer context.AfterFunc(ctx, limited.closeAll)()
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
+	defer limited.closeAll()
+	for {
+		conn, err := limited.Accept()
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case errors.Is(err, net.ErrClosed):
+			return fmt.Errorf("stats: accept: %w", err)
+		case err != nil: // temporary, such as too many open files
+			select {
+			case <-time.After(100 * time.Millisecond):
+			case <-ctx.Done():
+			}
+			continue
+		}
+		handlers.Go(func() {
+			defer conn.Close()
+			c.serveConn(conn, snapshot)
+		})
+	}
+}
+
+// httpResponseHeader is the header that uWSGI sends with stats-http.
+const httpResponseHeader = "HTTP/1.0 200 OK\r\nConnection: close\r\nAccess-Control-Allow-Origin: *\r\nContent-Type: application/json\r\n\r\n"
+
+func (c Config) serveConn(conn net.Conn, snapshot func() Snapshot) {
+	conn.SetDeadline(time.Now().Add(connTimeout))
+	header := ""
+	if c.HTTP {
+		if _, err := conn.Read(make([]byte, 16<<10)); err != nil { // every request gets the same response, so it is not parsed
+			return
+		}
+		header = httpResponseHeader
+	}
+	text, err := c.JSON(snapshot())
+	if err != nil {
+		return // encoding can fail only because of a bug
+	}
+	conn.Write(append([]byte(header), text...)) // fails only if the client has disconnected
+}
+
+// MonitoringHandler returns a handler for /metrics, /livez and /readyz. The function unready returns the reason why the
+// node should not receive traffic, or "" if it is ready.
+func MonitoringHandler(snapshot func() Snapshot, unready func() string) http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", metricsHandler(snapshot))
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok\n") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if reason := unready(); reason != "" {
+			http.Error(w, reason, http.StatusServiceUnavailable)
+			return
+		}
+		io.WriteString(w, "ok\n")
+	})
+	return mux
+}
+
+// ServeMonitoring serves HTTP on l until ctx is done. No handler is running when it returns.
+func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budget, pages http.Handler, log *slog.Logger) error {
+	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
+	server := &http.Server{
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if inFlight.TryRLock() {
+				defer inFlight.RUnlock()
+				pages.ServeHTTP(w, r)
+			}
+		}),
+		ReadTimeout: connTimeout, WriteTimeout: 2 * connTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 16 << 10,
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+	}
+	defer context.AfterFunc(ctx, func() { server.Close() })()
+	err := server.Serve(&limitListener{Listener: l, budget: budget})
+	server.Close()
+	inFlight.Lock()
+	if ctx.Err() == nil {
+		return fmt.Errorf("stats: serve %s: %w", l.Addr(), err)
+	}
+	return nil
+}
+
+// limitListener limits the number of open connections. At the limit it closes the oldest one, so idle clients cannot
+// block new ones.
+type limitListener struct {
+	net.Listener
+	budget *connlimit.Budget
+	mu     sync.Mutex
+	conns  []*trackedConn
+	closed bool
+}
+
+type trackedConn struct {
+	net.Conn
+	listener *limitListener
+	slot     *connlimit.Slot
+}
+
+// Accept implements net.Listener.
+func (g *limitListener) Accept() (net.Conn, error) {
+	conn, err := g.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closed {
+		conn.Close()
+		return nil, net.ErrClosed
+	}
+	c := &trackedConn{conn, g, g.budget.Admit(conn, 1)} // succeeds, because no connection is marked busy
+	g.conns = append(g.conns, c)
+	return c, nil
+}
+
+// Close implements net.Conn.
+func (c *trackedConn) Close() error {
+	defer c.slot.Release()
+	g := c.listener
+	g.mu.Lock()
+	g.conns = slices.DeleteFunc(g.conns, func(o *trackedConn) bool { return o == c })
+	g.mu.Unlock()
+	return c.Conn.Close()
+}
+
+// closeAll closes the listener and all of its connections.
+func (g *limitListener) closeAll() {
+	g.Listener.Close()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.closed = true
+	for _, c := range g.conns {
+		c.Conn.Close()
+	}
+}

@@ -1,0 +1,326 @@
+// Package procsetup applies the process-wide part of the configuration before a node starts: working directory,
+// environment, umask, start-up hooks, and the switch from root to the configured user.
+package procsetup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/jobs/hooks"
+	"github.com/cohortd/cohort/internal/sys/capability"
+)
+
+// State records what Apply changed, so that Restore can undo it before an upgrade, and holds the sockets that Apply
+// bound.
+type State struct {
+	dir     string              // original working directory
+	umask   int                 // original umask; -1 if it was not changed
+	env     map[string]*string  // original values of changed variables; nil if unset
+	sockets map[string]*os.File // bound before dropping privileges, or by socket activation
+}
+
+// Apply sets the working directory, environment, umask and user of the process according to cfg, and runs the start-up
+// hooks between these steps. It binds the client listeners before it drops privileges. It may make paths in cfg
+// absolute. Unless the process is root, programs no longer inherit its capabilities afterwards. It unsets the variables
+// that supplied secrets, so that no program inherits them, however it is started.
+//
+// Apply changes process-wide state, so nothing else may be running yet. resumed is true after an in-place upgrade; the
+// start-up hooks have then already run, and only those that change the directory are repeated.
+func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logger) (s State, err error) {
+	if err := capability.ConfineProcess(); err != nil {
+		return s, fmt.Errorf("clear inheritable capabilities: %w", err)
+	}
+	if !resumed { // after an upgrade they are in the handoff
+		s.sockets = gateway.ActivatedSockets()
+	}
+	if s.dir, err = os.Getwd(); err != nil {
+		return s, err
+	}
+	p, steps, chdirSteps := cfg.Process, cfg.Hooks, cfg.Hooks.ChdirSteps()
+	if resumed {
+		steps = chdirSteps
+	}
+	if len(chdirSteps.Asap)+len(chdirSteps.AsRoot)+len(chdirSteps.AsUser) > 0 {
+		makePathsAbsolute(cfg)
+	}
+	s.env = map[string]*string{}
+	if err := s.changeEnv(p.SecretEnv); err != nil { // before the first program starts
+		return s, err
+	}
+	runner := newHookRunner(cfg, log)
+	if err := runner.Run(ctx, steps.Asap); err != nil {
+		return s, err
+	}
+	if err := Chdir(cfg); err != nil {
+		return s, err
+	}
+	err = s.changeEnv(p.Env)
+	s.umask = -1
+	if p.Umask >= 0 {
+		s.umask = syscall.Umask(p.Umask)
+	}
+	if err != nil {
+		return s, err
+	}
+	if os.Getuid() == 0 {
+		err = runner.Run(ctx, steps.AsRoot)
+	} else if len(steps.AsRoot) > 0 {
+		log.Warn("not running as root; skipping as-root hooks", "steps", len(steps.AsRoot))
+	}
+	if err == nil && p.Owner != nil {
+		err = s.dropPrivileges(cfg, resumed)
+	}
+	if err == nil {
+		err = runner.Run(ctx, steps.AsUser)
+	}
+	return s, err
+}
+
+// changeEnv sets each NAME=VALUE and unsets each NAME, and records the original values.
+func (s *State) changeEnv(changes []string) (err error) {
+	for _, v := range changes {
+		name, value, ok := strings.Cut(v, "=")
+		if _, seen := s.env[name]; !seen {
+			s.env[name] = nil
+			if old, had := os.LookupEnv(name); had {
+				s.env[name] = &old
+			}
+		}
+		if ok {
+			err = errors.Join(err, os.Setenv(name, value))
+		} else {
+			err = errors.Join(err, os.Unsetenv(name))
+		}
+	}
+	return err
+}
+
+// newHookRunner returns a runner for the hooks that run before the node exists.
+func newHookRunner(cfg *config.Config, log *slog.Logger) hooks.Runner {
+	common := daemons.Spec{Node: cfg.Node, Timing: daemons.Timing{StopGrace: cfg.StopGrace}}
+	return hooks.Runner{RunJob: daemons.NewJobRunner(common, "", nil, log).Run, Log: log, WaitTimeout: cfg.Hooks.WaitTimeout}
+}
+
+// Chdir changes to the directory of the chdir option, if it is set. It first makes the affected paths in cfg absolute.
+func Chdir(cfg *config.Config) error {
+	if cfg.Process.Dir == "" {
+		return nil
+	}
+	makePathsAbsolute(cfg)
+	if err := os.Chdir(cfg.Process.Dir); err != nil {
+		return fmt.Errorf("chdir: %w", err)
+	}
+	return nil
+}
+
+// makePathsAbsolute resolves the data directory and the TLS file paths against the current directory, so that they stay
+// valid after a chdir.
+func makePathsAbsolute(cfg *config.Config) {
+	files := []*string{&cfg.Data, &cfg.Gateway.SNIDir.Path}
+	add := func(t *gateway.TLS) { files = append(files, &t.Cert, &t.Key, &t.ClientCA) }
+	for i := range cfg.Gateway.Listen {
+		if t := cfg.Gateway.Listen[i].TLS; t != nil {
+			add(t)
+		}
+	}
+	if t := cfg.API.Listen.TLS; t != nil {
+		add(t)
+	}
+	for i := range cfg.Gateway.SNI {
+		add(&cfg.Gateway.SNI[i].TLS)
+	}
+	for _, file := range files {
+		if name, required := strings.CutPrefix(*file, "!"); name != "" {
+			*file = absolute(name)
+			if required {
+				*file = "!" + *file
+			}
+		}
+	}
+}
+
+// CheckAsOwner permanently drops root privileges to the configured user, and then checks that the gateway's files are
+// still readable. Later checks in this process also run as that user. It does nothing if the process is not root or no
+// user is configured.
+func CheckAsOwner(cfg *config.Config) error {
+	if cfg.Process.Owner == nil || os.Getuid() != 0 {
+		return nil
+	}
+	o, groups, err := resolveOwner(*cfg.Process.Owner)
+	if err == nil {
+		err = setCredentials(o, append(groups, cfg.Process.Groups...))
+	}
+	if err != nil {
+		return err
+	}
+	all := cfg.Gateway
+	if cfg.API.Listen.TLS != nil {
+		all.Listen = append(slices.Clone(all.Listen), cfg.API.Listen)
+	}
+	if err = all.Check(); err != nil { // the check may have passed as root
+		err = fmt.Errorf("%w (checked as user %d, which the node runs as)", err, o.UID)
+	}
+	return err
+}
+
+// dropPrivileges binds the client listeners, creates the data directory, and permanently switches to the configured
+// user.
+func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
+	o, groups, err := resolveOwner(*cfg.Process.Owner)
+	switch {
+	case err != nil:
+		return err
+	case os.Getuid() == o.UID && os.Getgid() == o.GID:
+		return nil
+	case os.Getuid() != 0:
+		return fmt.Errorf("uid, gid: only root can switch to user %d and group %d; start the node as root or as that user", o.UID, o.GID)
+	}
+	if cfg.Gateway.SocketOwner == nil {
+		cfg.Gateway.SocketOwner = &o
+	}
+	if !resumed { // after an upgrade they are inherited
+		if s.sockets, err = gateway.Bind(context.Background(), cfg.Gateway, s.sockets, slog.New(slog.DiscardHandler)); err != nil {
+			return err
+		}
+	}
+	if _, err := os.Stat(cfg.Data); errors.Is(err, os.ErrNotExist) {
+		if err := errors.Join(makeParents(cfg.Data), os.MkdirAll(cfg.Data, 0o700), os.Chown(cfg.Data, o.UID, o.GID)); err != nil {
+			return fmt.Errorf("create data directory: %w", err)
+		}
+	}
+	if err := setCredentials(o, append(groups, cfg.Process.Groups...)); err != nil {
+		return err
+	}
+	if _, err := os.Stat(cfg.Data); err != nil {
+		return fmt.Errorf("user %d cannot reach the data directory: %w; set data to a directory that this user can reach", o.UID, err)
+	}
+	return nil
+}
+
+// makeParents creates the missing parent directories of path. They stay owned by root, so every user may traverse them
+// regardless of the umask.
+func makeParents(path string) error {
+	parent := filepath.Dir(filepath.Clean(path))
+	if _, err := os.Stat(parent); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if err := makeParents(parent); err != nil {
+		return err
+	}
+	return errors.Join(os.MkdirAll(parent, 0o755), os.Chmod(parent, 0o755))
+}
+
+func setCredentials(o gateway.Owner, groups []int) error {
+	if err := errors.Join(syscall.Setgroups(groups), syscall.Setgid(o.GID), syscall.Setuid(o.UID)); err != nil {
+		return fmt.Errorf("uid, gid: switch to user %d and group %d: %w", o.UID, o.GID, err)
+	}
+	return nil
+}
+
+// resolveOwner fills in an unset UID with the current user and an unset GID with that user's primary group. It also
+// returns all groups of the user.
+func resolveOwner(o gateway.Owner) (gateway.Owner, []int, error) {
+	if o.UID < 0 {
+		o.UID = os.Getuid()
+	}
+	u, err := user.LookupId(strconv.Itoa(o.UID))
+	if err != nil {
+		if o.GID < 0 {
+			return o, nil, fmt.Errorf("uid: cannot look up the group of user %d; set gid", o.UID)
+		}
+		return o, []int{o.GID}, nil
+	}
+	if o.GID < 0 {
+		o.GID, _ = strconv.Atoi(u.Gid) // always numeric on Linux
+	}
+	groups := []int{o.GID}
+	ids, _ := u.GroupIds() // on error, use only the primary group
+	for _, id := range ids {
+		if n, err := strconv.Atoi(id); err == nil && !slices.Contains(groups, n) {
+			groups = append(groups, n)
+		}
+	}
+	return o, groups, nil
+}
+
+// Restore resets the working directory, environment and umask to their values before Apply; privileges cannot be
+// regained. Call it before an upgrade, because the new binary interprets the same arguments, possibly with a different
+// configuration.
+func (s State) Restore() {
+	os.Chdir(s.dir) //nolint:errcheck // upgrade.Binary.Check has already run in this directory
+	for name, old := range s.env {
+		if old != nil {
+			os.Setenv(name, *old) //nolint:errcheck // the value was valid before
+		} else {
+			os.Unsetenv(name) //nolint:errcheck // never fails
+		}
+	}
+	if s.umask >= 0 {
+		syscall.Umask(s.umask)
+	}
+}
+
+// Environ returns the environment as it would be after Restore.
+func (s State) Environ() []string {
+	env := slices.DeleteFunc(os.Environ(), func(v string) bool {
+		name, _, _ := strings.Cut(v, "=")
+		_, ours := s.env[name]
+		return ours
+	})
+	for name, old := range s.env {
+		if old != nil {
+			env = append(env, name+"="+*old)
+		}
+	}
+	return env
+}
+
+// Abs resolves path against the working directory that the process had before Apply. The zero State uses the current
+// directory.
+func (s State) Abs(path string) string {
+	if filepath.IsAbs(path) || s.dir == "" {
+		return absolute(path)
+	}
+	return filepath.Join(s.dir, path)
+}
+
+// CheckReload checks that a running node could switch to cfg without a restart. The calling process must have the
+// privileges of that node. The user and group cannot change, and the isolation that the daemons require must be
+// available, as must the capabilities and interfaces of the floating IPs.
+func CheckReload(cfg *config.Config) error {
+	var errs []error
+	if cfg.Process.Owner != nil {
+		o, _, err := resolveOwner(*cfg.Process.Owner)
+		if err == nil && (o.UID != os.Getuid() || o.GID != os.Getgid()) {
+			err = fmt.Errorf("uid, gid: the node runs as user %d and group %d; changing them requires a restart", os.Getuid(), os.Getgid())
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(append(errs, daemons.CheckIsolation(cfg.Daemons), cfg.CheckVIPHost())...)
+}
+
+func absolute(path string) string {
+	if abs, err := filepath.Abs(path); err == nil {
+		return abs
+	}
+	return path
+}
+
+// Dir returns the working directory that the process had before Apply.
+func (s State) Dir() string { return s.dir }
+
+// Sockets returns the listening sockets, by address, that were bound before privileges were dropped or that the service
+// manager passed in.
+func (s State) Sockets() map[string]*os.File { return s.sockets }

@@ -1,0 +1,235 @@
+package upgrade
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/sys/capability"
+	"github.com/cohortd/cohort/legion/uwsgilegion"
+	"github.com/cohortd/cohort/node/procsetup"
+)
+
+// probeTimeout limits each invocation of the new binary.
+const probeTimeout = 20 * time.Second
+
+// ProbeEnv is the environment variable that is set when a running node invokes `cohort check` on a new binary. The
+// check then also rejects whatever the node could not do with its current privileges.
+const ProbeEnv = "COHORT_AS_NEXT"
+
+// Binary is the executable that a node upgrades to. The file is held open, so the binary that was probed is the one
+// that is executed, even if its path is replaced in between.
+type Binary struct {
+	name        string // the requested path
+	fd          int
+	configFiles map[string][]byte // contents of the configuration files that Check validated, by path
+}
+
+// OpenBinary opens the executable that r selects: r.Binary if it is set, otherwise the file now at the path of the
+// running binary, or the running binary itself for a reload. The caller must close the result unless it passes it to
+// Handoff.SetNext.
+func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
+	name := r.Binary
+	if name == "" {
+		own, err := os.Executable()
+		if err != nil {
+			return nil, err
+		}
+		name = own // a new file may have been installed at this path
+	}
+	path := name
+	if r.Reload {
+		path = "/proc/self/exe" // the running file, even if its path was replaced
+	}
+	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open %s: %w", name, err)
+	}
+	return &Binary{name: name, fd: fd}, nil
+}
+
+// Name returns the path by which the binary was requested.
+func (b *Binary) Name() string { return b.name }
+
+// path returns a path that executes the open file.
+func (b *Binary) path() string { return fmt.Sprintf("/proc/self/fd/%d", b.fd) }
+
+// Close closes the executable.
+func (b *Binary) Close() { unix.Close(b.fd) }
+
+// run invokes the binary with args and returns its standard output. An empty dir or nil env is inherited from this
+// process. On failure, the error includes the binary's output.
+func (b *Binary) run(ctx context.Context, dir string, env []string, args ...string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, b.path(), args...)
+	cmd.Args[0], cmd.Dir, cmd.Env = "cohort", dir, env
+	cmd.SysProcAttr = &unix.SysProcAttr{AmbientCaps: capability.Granted()} // `check` tests for them
+	cmd.WaitDelay = time.Second
+	var out, errs bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &errs
+	if err := cmd.Run(); err != nil {
+		output := strings.TrimSpace(cmp.Or(errs.String(), out.String()))
+		if exit := (*exec.ExitError)(nil); args[0] == "check" && errors.As(err, &exit) && exit.ExitCode() == 2 && output != "" {
+			return nil, errors.New(output) // configuration errors, each prefixed with file and line
+		}
+		return nil, fmt.Errorf("%s %s: %w: %s", b.name, strings.Join(args[:min(2, len(args))], " "), cmp.Or(ctx.Err(), err), output)
+	}
+	return out.Bytes(), nil
+}
+
+// versionProbe is the part of the output of `cohort version --json` that a node reads from a new binary.
+type versionProbe struct {
+	Version string `json:"version"`
+	Handoff int    `json:"handoff"`
+}
+
+// Version runs `version --json` and returns the binary's version. It fails if the binary is not cohort or reads a
+// different handoff format.
+func (b *Binary) Version(ctx context.Context) (string, error) {
+	out, err := b.run(ctx, "", nil, "version", "--json")
+	if err != nil {
+		return "", err
+	}
+	var v versionProbe
+	if err := json.Unmarshal(out, &v); err != nil || v.Version == "" {
+		return "", fmt.Errorf("%s is not a cohort binary: `version --json` printed %.200q", b.name, out)
+	}
+	if v.Handoff != Format {
+		return "", fmt.Errorf("cannot upgrade in place to cohort %s: it reads handoff format %d, but this binary writes %d; restart the node instead", v.Version, v.Handoff, Format)
+	}
+	return v.Version, nil
+}
+
+// Check has the binary validate the configuration that it would load from args, in the directory and environment that
+// process.Restore would leave. cfg is the running configuration. Check fails if the new configuration is invalid,
+// changes an option that requires a restart, or adds an address that cannot be bound.
+func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetup.State, args []string) error {
+	out, err := b.run(ctx, process.Dir(), append(process.Environ(), ProbeEnv+"=1"), append([]string{"check", "--json"}, args...)...)
+	if err != nil {
+		return err
+	}
+	var r ConfigProbe
+	if err := json.Unmarshal(out, &r); err != nil {
+		return fmt.Errorf("%s is not a cohort binary: `check --json` printed %.200q", b.name, out)
+	}
+	b.configFiles = r.ConfigFiles
+	current := NewConfigProbe(cfg)
+	var errs []error
+	for _, m := range []struct{ option, next, current string }{
+		{"data", process.Abs(r.Data), procsetup.State{}.Abs(current.Data)},
+		{"cluster", r.Cluster, current.Cluster},
+		{"cluster-advertise", r.Advertise, current.Advertise},
+	} {
+		if m.next != m.current {
+			errs = append(errs, fmt.Errorf("changing %s from %q to %q requires a restart", m.option, m.current, m.next))
+		}
+	}
+	if len(errs) > 0 {
+		return errors.Join(errs...)
+	}
+	return errors.Join(probeListeners(ctx, cfg, r), probeLegionAddresses(current.LegionAddresses, r.LegionAddresses))
+}
+
+// ConfigProbe is the part of the output of `cohort check --json` that a node reads from a new binary: the settings that
+// an in-place upgrade must compare or test. Its JSON keys are a format shared between versions.
+type ConfigProbe struct {
+	Data      string `json:"data"`
+	Cluster   string `json:"cluster"`
+	Advertise string `json:"advertise"`
+
+	Addresses     []config.Address `json:"addresses"` // new ones are test-bound
+	Subscriptions string           `json:"subscriptions"`
+	SocketMode    os.FileMode      `json:"socket_mode"`
+	SocketOwner   *gateway.Owner   `json:"socket_owner"`
+
+	LegionAddresses map[string]netip.AddrPort `json:"legion_addresses,omitempty"` // UDP addresses of uWSGI's election, by legion
+
+	ConfigFiles map[string][]byte `json:"config_files,omitempty"` // configuration files by path; only if ProbeEnv is set
+}
+
+// NewConfigProbe extracts the ConfigProbe from cfg.
+func NewConfigProbe(cfg *config.Config) ConfigProbe {
+	legions := map[string]netip.AddrPort{}
+	for _, l := range cfg.UWSGILegions {
+		legions[l.Legion], _ = uwsgilegion.ParseAddr(l.Addr) // the parser has validated it
+	}
+	return ConfigProbe{
+		Data: cfg.Data, Cluster: cfg.Cluster.Bind, Advertise: cfg.Cluster.Advertise, Addresses: cfg.Addresses(),
+		Subscriptions: cfg.Gateway.Subscriptions.Addr, SocketMode: cfg.Gateway.SocketMode, SocketOwner: cfg.Gateway.SocketOwner,
+		LegionAddresses: legions,
+	}
+}
+
+// probeListeners briefly binds the addresses that r adds to cfg. If the new binary failed to bind one, the node would
+// exit.
+func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) error {
+	var added, kept []gateway.ListenerConfig
+	for _, a := range r.Addresses {
+		l := gateway.ListenerConfig{Addr: a.Addr, Where: a.Where}
+		has := slices.ContainsFunc(cfg.Addresses(), func(b config.Address) bool { return a.Addr == b.Addr && a.HTTP == b.HTTP })
+		if has && !l.SocketFileMissing() {
+			kept = append(kept, l)
+		} else {
+			added = append(added, l)
+		}
+	}
+	err := gateway.TryBind(ctx, gateway.Config{Listen: added, SocketMode: r.SocketMode, SocketOwner: r.SocketOwner}, kept)
+	ours := cfg.Gateway.Subscriptions.Addr
+	if r.Subscriptions == "" || r.Subscriptions == ours {
+		return err
+	}
+	conn, listenErr := new(net.ListenConfig).ListenPacket(ctx, "udp", r.Subscriptions)
+	switch {
+	case listenErr == nil:
+		conn.Close()
+	case !errors.Is(listenErr, unix.EADDRINUSE) || portOf(r.Subscriptions) != portOf(ours): // otherwise this process holds the port
+		err = errors.Join(err, fmt.Errorf("http-subscription-server: %w", listenErr))
+	}
+	return err
+}
+
+// probeLegionAddresses briefly binds the legion addresses in next, and checks that they do not conflict with each other.
+// This process holds those in current until the new binary starts.
+func probeLegionAddresses(current, next map[string]netip.AddrPort) error {
+	var errs []error
+	held, names := slices.Collect(maps.Values(current)), slices.Sorted(maps.Keys(next))
+	for i, name := range names {
+		addr := next[name]
+		for _, other := range names[:i] {
+			if uwsgilegion.Conflict(addr, next[other]) {
+				errs = append(errs, fmt.Errorf("legion %q: address %s conflicts with that of legion %q", name, addr, other))
+			}
+		}
+		if slices.Contains(held, addr) {
+			continue
+		}
+		err := uwsgilegion.TryListen(addr)
+		heldByUs := errors.Is(err, unix.EADDRINUSE) && slices.ContainsFunc(held, func(h netip.AddrPort) bool { return uwsgilegion.Conflict(addr, h) })
+		if err != nil && !heldByUs {
+			errs = append(errs, fmt.Errorf("legion %q: %w", name, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func portOf(addr string) string {
+	_, port, _ := net.SplitHostPort(addr)
+	return port
+}

@@ -1,0 +1,70 @@
+package upgrade
+
+import (
+	"encoding/json"
+	"net/netip"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/internal/testenv"
+	"github.com/cohortd/cohort/legion"
+)
+
+func TestHandoffFormatMatchesGolden(t *testing.T) {
+	reading := func(d time.Duration) clock.Reading { return clock.Reading{Boot: d + 1, Mono: d + 2, Raw: d + 3} }
+	jobs := []daemons.UnfinishedJob{{ID: 1, Name: "backup", Command: "backup --all"}}
+	testenv.GoldenJSON(t, "handoff", Handoff{
+		RestartDaemons: []string{"web"},
+
+		GeneratedSecret: "secret",
+
+		CacheApplied: 42,
+		State:        map[string]json.RawMessage{"feature": json.RawMessage("44")}, Streams: map[string]int{"limiter": 43},
+
+		Version: "v1.0.0", Count: 1, Node: "node-a", ID: "id-a", Incarnation: 2,
+		Started: reading(100), StopBegan: reading(200), StopFinished: reading(300),
+		Keys:     []cluster.RootKey{{Root: []byte("root"), Proof: []byte("proof")}},
+		Draining: true, ControlSeq: 3, CacheSeq: 4, Peers: []string{"192.0.2.2:4000"}, Self: "192.0.2.1:4000",
+		Legions: map[string]*legion.Handoff{"web": {
+			AnnounceSeq: 5, EndedEpoch: 6, Epoch: 7, RenewSeq: 8, LeaseStart: reading(400), SteppedDown: true, SteppedDownAt: reading(500),
+			Timing: lord.LeaseTiming{
+				Lease: 11, Renew: 12, Retry: 13, Soft: 14, Kill: 15, Stall: 16, Reap: 17, Grace: 18, StopGrace: 19, Offer: 20, MaxDrift: 0.5,
+			},
+			HoldDown: &legion.TimedHoldDown{Count: 21, Epoch: 22, Since: reading(550)},
+			Lord:     &legion.KnownLord{ID: "id-a", Epoch: 7}, Losses: map[string]legion.Losses{"id-b": {Count: 2, Present: true, Excused: true, Since: reading(560)}},
+			ExternalLord: "id-c",
+			Joined:       true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
+		}},
+		Guardians: []Guardian{{State: []byte("guardian"), Control: 21, Unfinished: jobs}},
+		Jobs:      []Guardian{{State: []byte("job"), Control: 22, Unfinished: jobs}},
+
+		AlarmFDs:       []int{26},
+		PendingSignals: []syscall.Signal{syscall.SIGHUP},
+		ConfigFiles:    map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
+
+		Lock: 30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
+		Reload:    true,
+		ExecError: "exec failed", ExitRequested: true,
+	})
+}
+
+func TestVersionProbeFormatMatchesGolden(t *testing.T) {
+	testenv.GoldenJSON(t, "version-probe", versionProbe{Version: "v1.0.0", Handoff: 1})
+}
+
+func TestCheckProbeFormatMatchesGolden(t *testing.T) {
+	testenv.GoldenJSON(t, "check-probe", ConfigProbe{
+		Data: "/var/lib/cohort", Cluster: ":4000", Advertise: "192.0.2.1:4000",
+		Addresses:     []config.Address{{Addr: ":80", Where: "cohort.ini:2", HTTP: true}},
+		Subscriptions: ":2626", SocketMode: 0o660, SocketOwner: &gateway.Owner{UID: 1, GID: 2},
+		LegionAddresses: map[string]netip.AddrPort{"web": netip.MustParseAddrPort("192.0.2.1:4242")},
+		ConfigFiles:     map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
+	})
+}
