@@ -24,8 +24,8 @@ run: ## three nodes on this machine, with commands to try
 
 lint:
 	@bad=$$($(TOOL) gofumpt -l .) && test -z "$$bad" || { echo "$$bad"; echo "gofumpt -w the files above"; exit 1; }
-	$(GO) vet -tags integration,compose ./...
-	$(TOOL) staticcheck -tags integration,compose ./...
+	$(GO) vet -tags integration,compose,simulation ./...
+	$(TOOL) staticcheck -tags integration,compose,simulation ./...
 
 lint-workflows: ## the GitHub Actions workflows; separate from lint because it downloads and builds actionlint
 	CGO_ENABLED=0 $(GO) run -trimpath github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 .github/workflows/*.yml
@@ -46,20 +46,12 @@ except   = $$($(GO) list $(1) | grep -vxF "$$($(GO) list $(2))")
 # A fixed seed keeps property tests repeatable; `make e2e` explores new inputs.
 RACE     = GORACE=atexit_sleep_ms=0 RAPID_SEED=1 $(GO) test -json -timeout 30m -race -shuffle=on
 
-# The race detector slows simulations down about tenfold. CI therefore leaves out those that cover many minutes of
-# virtual time, and runs each randomized one with one seed. `make test` and `make test-race` include them all.
-SOAK := TestClusterExpectMismatchIsLoggedOnce|TestReplicasWithDifferentPastsHaveEqualDigests|TestQuietClusterLogsNothing
-SOAK := $(SOAK)|TestLegionCronJobsRunAtMostOnceAcrossFailovers|TestDifferenceWithoutMajorityStopsNoNode
-SOAK := $(SOAK)|TestCompactionWaitsForSlowSnapshotTransfer|TestFlappingLinkCausesAtMostThreeLordChanges
-SOAK := $(SOAK)|TestRejoinedVoterCatchesUpImmediately/10m|TestReturningLordCausesOneHandover/10m
-SOAK := $(SOAK)|UnderRandomFaults/seed_[2-9]
-
 test-race-core: ## the quick tier of the core packages under the race detector
-	$(RACE) -cpu 1 -skip '$(SOAK)' $(CORE) $(SLOWEST)
+	$(RACE) -cpu 1 $(CORE) $(SLOWEST)
 
 test-race: tools ## every package under the race detector
 	status=0; \
-	$(RACE) -cpu 1 -tags integration $(call except,$(VIRTUAL),$(REALTIME) $(SERVERS)) $(SLOWEST) || status=1; \
+	$(RACE) -cpu 1 -tags integration,simulation $(call except,$(VIRTUAL),$(REALTIME) $(SERVERS)) $(SLOWEST) || status=1; \
 	$(RACE) -cpu 1 $(SERVERS) $(SLOWEST) || status=1; \
 	$(RACE) -tags integration $(call except,./...,$(VIRTUAL) $(REALTIME) $(SERVERS)) $(SLOWEST) || status=1; \
 	$(RACE) -p 1 -tags integration $(REALTIME) $(SLOWEST) || status=1; \
@@ -71,11 +63,12 @@ SERVERS = ./e2e/... ./internal/auth/ldap ./internal/auth/radius ./internal/auth/
 test-integration: tools ## real servers, clients, processes and deadlines
 	RAPID_SEED=1 bash e2e/tagged.sh integration -count=1 -json -timeout 30m $(SLOWEST)
 
-test-simulation: ## the randomized tests with more seeds than the quick tier
+test-simulation: ## simulations of many virtual minutes, and the randomized tests with more seeds than the quick tier
+	bash e2e/tagged.sh simulation -count=1 -timeout 30m
 	$(GO) test -count=1 -run 'TestSimulation$$' ./legion -sim.seeds=2000
-	$(GO) test -count=1 -run 'UnderRandomFaults' ./node -seeds=50 -limit.seeds=3 -window.seeds=200
-	$(GO) test -count=1 -run 'TestFlappingLink' ./node -flap=10m
-	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=20
+	$(GO) test -count=1 -timeout 30m -run 'UnderRandomFaults' ./node -seeds=50 -limit.seeds=20 -window.seeds=200
+	$(GO) test -count=1 -tags simulation -run 'TestFlappingLink' ./node -flap=10m
+	$(GO) test -count=1 -run 'UnderChaos' ./cachefsm -chaos.seeds=100
 	$(GO) test -count=1 -run RandomDamage ./cachefsm/internal/store -damage.seeds=2000
 
 PARTS = lint test test-race test-integration test-simulation mutants compose-test
@@ -89,9 +82,9 @@ tools: ## the Debian packages for the integration tests (as root)
 
 e2e: tools ## the long fault tests
 	sh e2e/tools.sh bench
-	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "integration long" ./e2e/... ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
-	$(GO) test -count=1 -timeout 30m -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
-	$(GO) test -count=1 -timeout 15m -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -limit.seeds=50 -quiet=2h
+	$(GO) test -count=1 -p 1 -json -timeout 60m -tags "integration simulation long" ./e2e/... ./internal/gateway/actions/transform ./internal/auth/spnego $(SLOWEST)
+	$(GO) test -count=1 -timeout 30m -tags simulation -run 'Simulation$$|LordStability' ./legion -v -sim.seeds=20000 -sim.hours=6
+	$(GO) test -count=1 -timeout 15m -tags simulation -run 'UnderRandomFaults|Quiet' ./node -v -seeds=50 -limit.seeds=50 -quiet=2h
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 

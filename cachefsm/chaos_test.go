@@ -19,7 +19,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-var chaosSeeds = flag.Int("chaos.seeds", 20, "number of 1,000-operation histories to run with partitioned, frozen, slow and restarted nodes")
+var chaosSeeds = flag.Int("chaos.seeds", 5, "number of 1,000-operation histories to run with partitioned, frozen, slow and restarted nodes")
 
 // stallableDisk is an in-memory store that survives a restart of its node. While it is stalled, writes block.
 type stallableDisk struct {

@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	simSeeds = flag.Int("sim.seeds", 300, "seeds of the lease simulation: two thirds with three voters, one with five")
+	simSeeds = flag.Int("sim.seeds", 60, "seeds of the lease simulation: two thirds with three voters, one with five")
 	simFirst = flag.Int("sim.first", 1, "first seed of the lease simulation")
 )
 

@@ -64,60 +64,6 @@ func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.RunRequest)
 	}
 }
 
-// 1,000 runs become due while the lord keeps changing, by handover and by crash, also just as runs start. No run
-// happens twice. A run may be lost only if its lord died between committing the claim and starting the job.
-func TestLegionCronJobsRunAtMostOnceAcrossFailovers(t *testing.T) {
-	const jobs, times, apart = 100, 10, 20 * time.Second
-	runSim(t, func(w *simCluster) {
-		e := w.withJobs(slices.Repeat([]string{fmt.Sprintf("@every %v x", apart)}, jobs)...)
-		all := w.startReady(3)
-		rng := rand.New(rand.NewPCG(1, 2))
-		first := time.Now().UTC().Truncate(apart).Add(2 * apart)
-		var deaths []time.Time
-		for i := range times {
-			// Change the lord once within about a millisecond or a second of the due time, and once later.
-			off := rng.NormFloat64() * float64([]time.Duration{time.Millisecond, time.Second}[i%2])
-			time.Sleep(time.Until(first.Add(time.Duration(i)*apart)) + time.Duration(off))
-			if i%4 == 3 {
-				deaths = append(deaths, time.Now())
-				e.killLord()
-			} else {
-				e.moveLord(rng)
-			}
-			time.Sleep(5*time.Second + time.Duration(rng.IntN(int(5*time.Second))))
-			e.moveLord(rng)
-			for _, b := range all {
-				if b.running() == nil {
-					b.start()
-				}
-			}
-		}
-		time.Sleep(time.Until(first.Add(times*apart)) - time.Second)
-
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		lost := 0
-		for i := range jobs * times {
-			due := first.Add(time.Duration(i/jobs) * apart)
-			key := fmt.Sprintf("job%d %s", i%jobs, due.Format(time.RFC3339))
-			switch runs := e.runs[key]; {
-			case len(runs) > 1:
-				w.t.Errorf("%s ran %q, want once", key, runs)
-			case len(runs) == 1:
-			case slices.ContainsFunc(deaths, func(d time.Time) bool { return !d.Before(due) && d.Sub(due) < 100*time.Millisecond }):
-				lost++
-			default:
-				w.t.Errorf("%s never ran", key)
-			}
-		}
-		lords := w.workloads.epochs()
-		w.t.Logf("%d runs due, %d lords, %d killed, %d runs lost with a lord", jobs*times, lords, len(deaths), lost)
-		if lords < times {
-			w.t.Errorf("only %d lords in %d rounds; the test did not exercise failover", lords, times)
-		}
-	})
-}
-
 // moveLord gives the highest valor to a random live machine, which may already be the lord.
 func (e *jobRecorder) moveLord(rng *rand.Rand) {
 	live := e.live()

@@ -2,7 +2,6 @@ package node
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -54,52 +53,4 @@ func TestNodeThatDiffersFromTheMajorityStops(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestDifferenceWithoutMajorityStopsNoNode(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3)
-		all[0].stop()
-		w.mustInc(all[1], "n")
-		all[2].damageState("cache")
-		time.Sleep(2*cachefsm.DigestInterval + 30*time.Second)
-		for _, b := range all[1:] {
-			if !all[1].reportsDifference(b, "cache") {
-				w.t.Errorf("no difference reported for %s: %+v", b.name, all[1].running().clusterHealth.Current().Problems)
-			}
-			w.mustInc(b, "n")
-		}
-	})
-}
-
-// The state machines are combined as in production. One replica applies the whole log, one reloads from its own
-// snapshot, and one receives a snapshot from the leader.
-func TestReplicasWithDifferentPastsHaveEqualDigests(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3, withDisk)
-		all[0].stop()
-		for i := range 2200 { // enough for a snapshot, with gaps among the items
-			r := api.CacheRequest{Verb: "inc", Key: fmt.Sprint("k", i%50)}
-			if i%7 == 0 {
-				r.Verb = "del"
-			}
-			all[2].running().caches.Do(w.t.Context(), r) //nolint:errcheck // a deleted key may be missing
-		}
-		time.Sleep(11 * time.Second)
-		all[0].start()
-		all[1].upgrade(200 * time.Millisecond)
-		for i := range 14 {
-			time.Sleep(10 * time.Second)
-			w.mustInc(all[2], fmt.Sprint("new", i))
-		}
-		time.Sleep(time.Second)
-		for _, b := range all {
-			n, first := b.running(), all[0].running()
-			for got, want := range map[*cachefsm.Group]*cachefsm.Group{n.control: first.control, n.cache: first.cache} {
-				if d := want.Digests(); len(d) == 0 || !slices.Contains(got.Digests(), d[len(d)-1]) {
-					w.t.Errorf("%s has digests %x, want the last of %x", b.name, got.Digests(), d)
-				}
-			}
-		}
-	})
 }

@@ -24,34 +24,6 @@ func (w *simCluster) wantAPIError(what string, err error, kind api.ErrorKind) {
 	}
 }
 
-// The link of the node with the highest valor is down for 7 s and up for 14 s.
-func TestFlappingLinkCausesAtMostThreeLordChanges(t *testing.T) {
-	runSim(t, func(w *simCluster) {
-		all := w.startReady(3, defaultElection)
-		changes, epoch := 0, all[2].epoch()
-		watch := func(d time.Duration) {
-			for end := w.now() + d; w.now() < end; time.Sleep(100 * time.Millisecond) {
-				if b := w.currentLord(); b != nil && b.epoch() != epoch {
-					changes, epoch = changes+1, b.epoch()
-					w.t.Logf("at %v: %s is lord", w.now(), b.name)
-				}
-			}
-		}
-		for end := w.now() + *flapFor; w.now() < end; {
-			w.net.Isolate(all[2].name)
-			watch(7 * time.Second)
-			w.net.Heal()
-			watch(14 * time.Second)
-			if w.currentLord() == nil {
-				w.t.Errorf("at %v: no lord", w.now())
-			}
-		}
-		if changes == 0 || changes > 3 {
-			w.t.Errorf("%d lord changes in %v, want 1 to 3", changes, *flapFor)
-		}
-	})
-}
-
 func TestReturningControlLeaderWaitsForPreemptDelay(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, defaultElection)

@@ -16,7 +16,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-var limitSeeds = flag.Int("limit.seeds", 3, "number of random fault schedules for the rate limit test")
+var limitSeeds = flag.Int("limit.seeds", 1, "number of random fault schedules for the rate limit test")
 
 // sharedLimitSize is the rate limit in these tests. Its window is longer than any test. The rules return 429 for a
 // request over the limit, to distinguish it from one that could not be counted, and put the counter value in X-N.

@@ -11,7 +11,7 @@ import (
 )
 
 var (
-	seeds  = flag.Int("seeds", 5, "how many random schedules to run")
+	seeds  = flag.Int("seeds", 2, "how many random schedules to run")
 	faults = flag.Duration("faults", 30*time.Second, "duration of each schedule, not counting its disk faults")
 	seed   = flag.Uint64("seed", 0, "run this schedule only, and print what it does")
 )

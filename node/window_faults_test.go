@@ -20,7 +20,7 @@ import (
 	"github.com/cohortd/cohort/router"
 )
 
-var windowSeeds = flag.Int("window.seeds", 2, "number of random fault schedules for the sliding window test")
+var windowSeeds = flag.Int("window.seeds", 1, "number of random fault schedules for the sliding window test")
 
 // admission is a request that was admitted and not refunded, as its client saw it.
 type admission struct{ sent, replied time.Duration }

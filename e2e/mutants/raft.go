@@ -23,7 +23,7 @@ func raftMutants() []mutant {
 		{
 			"a rejoining voter waits for raft's replication backoff",
 			one("cachefsm/transport.go", "if !ok || a.term != term", "if true || !ok || a.term != term"),
-			nodeTest("TestRejoinedVoterCatchesUpImmediately"),
+			nodeTest("TestRejoinedVoterCatchesUpImmediately|TestVoterCatchesUpImmediatelyAfterTenMinutesAway"),
 		},
 		{
 			"a follower applies entries beyond those verified by the leader",
@@ -73,7 +73,7 @@ func raftMutants() []mutant {
 		{
 			"a linearizable read is served from local state (chaos test)",
 			one("cachefsm/group.go", "if !linearizable || g.isStandaloneLeader() {", "if true {"),
-			cacheTest("TestHistoriesAreLinearizableUnderChaos"),
+			suite{pkg: "./cachefsm", run: "TestHistoriesAreLinearizableUnderChaos", flags: "-chaos.seeds=20"},
 		},
 		{
 			"a linearizable read does not confirm leadership",
@@ -103,7 +103,7 @@ func raftMutants() []mutant {
 		{
 			"a retry is applied twice (chaos test)",
 			one(fsmFile, "if p := s.slot(seq); p != nil && p.seq == seq {", "if p := s.slot(seq); p != nil && p.seq == seq && false {"),
-			cacheTest("TestHistoriesAreLinearizableUnderChaos"),
+			suite{pkg: "./cachefsm", run: "TestHistoriesAreLinearizableUnderChaos", flags: "-chaos.seeds=20"},
 		},
 		{
 			"a retry is applied twice (cluster test)",

@@ -39,7 +39,8 @@ func (b *testRunner) test(s suite, overlay string) testResult {
 	if overlay == "" {
 		timeout = baselineTimeout
 	}
-	args := []string{"test", "-count=1", "-vet=off", "-v", "-failfast", "-timeout=" + timeout, "-run=" + anchored(s.run), s.pkg}
+	// A later -tags in s.flags replaces this one.
+	args := []string{"test", "-tags=simulation", "-count=1", "-vet=off", "-v", "-failfast", "-timeout=" + timeout, "-run=" + anchored(s.run), s.pkg}
 	args = append(args, strings.Fields(s.flags)...)
 	cmd := isolatedCommand("go", args...)
 	cmd.Dir = b.root
