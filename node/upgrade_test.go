@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cohortd/cohort/node/upgrade"
@@ -16,6 +17,8 @@ func TestUpgradeKeepsLordshipAndEpoch(t *testing.T) {
 		all := w.startReady(3, withDisk)
 		lord := all[2]
 		epoch := lord.epoch()
+		w.eventually(time.Second, "n1 has applied the grant", func() bool { return all[0].blue().View().Epoch == epoch })
+		synctest.Wait() // n1 counts that first change
 		stop := w.flood(6, "n", all...)
 		changes := all[0].blue().Stats().LordChanges
 		for range 5 {
