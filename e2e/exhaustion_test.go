@@ -119,7 +119,7 @@ route = ^/ file:filename=%dlarge
 	}
 }
 
-// After a crash, a node kills the daemons that only their rlimit tag identifies, but not a stranger with a copy of it.
+// After a crash, a node kills the daemons that only their rlimit tag identifies, but not another user's process with a copy of it.
 func TestSweepIgnoresRlimitTagOfUnreachableUser(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1, fmt.Sprintf(`[cohort]
@@ -139,14 +139,14 @@ attach-daemon2 = name=other,uid=%[1]d,gid=%[1]d,cmd=(setsid env -i sleep 90103 &
 	waitUntil(t, "the daemons run", func() bool { detached = find("sleep 90101", "sleep 90103"); return len(detached) == 2 })
 	limits, _ := os.ReadFile(fmt.Sprintf("/proc/%d/limits", detached[0].pid))
 	_, tag, _ := strings.Cut(string(limits), "Max realtime timeout")
-	stranger := exec.Command(testenv.RequireProgram(t, "prlimit"), "--rttime="+strings.Fields(tag)[0]+":", "sleep", "90105")
-	stranger.Dir, stranger.SysProcAttr = c.dir, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: daemonUID + 1}}
-	if err := stranger.Start(); err != nil {
+	impostor := exec.Command(testenv.RequireProgram(t, "prlimit"), "--rttime="+strings.Fields(tag)[0]+":", "sleep", "90105")
+	impostor.Dir, impostor.SysProcAttr = c.dir, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: daemonUID + 1}}
+	if err := impostor.Start(); err != nil {
 		t.Fatal(err)
 	}
-	defer stranger.Wait()
-	defer stranger.Process.Kill()
-	waitUntil(t, "the stranger runs", func() bool { return len(find("sleep 90105")) == 1 })
+	defer impostor.Wait()
+	defer impostor.Process.Kill()
+	waitUntil(t, "the other user's process runs", func() bool { return len(find("sleep 90105")) == 1 })
 
 	guardians := find("cohort-guardian")
 	for _, g := range guardians {
