@@ -21,6 +21,7 @@ func (s *healthService) open() {
 		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: health.CommandStopGrace},
 	}, n.deps.Binary, nil, slog.New(slog.DiscardHandler))
 	previous, _ := host.State(n.host, "health", func() *health.Snapshot { return s.monitor.Snapshot() })
+	previous.Forget(n.upgrader.changedDaemons)
 	watched := n.cfg.Daemons
 	if n.deps.WorkloadStarter != nil { // a substitute for the guardians reports no daemons
 		watched = nil

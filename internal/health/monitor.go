@@ -75,6 +75,17 @@ type Snapshot struct {
 	Machine map[string][]tracker    `json:"machine"` // by legion
 }
 
+// Forget removes the named daemons, whose configuration has changed, so that the failed runs of the old configuration do
+// not count against the new one. A legion's daemons do not need this, because a change ends their epoch. s may be nil.
+func (s *Snapshot) Forget(names []string) {
+	if s == nil {
+		return
+	}
+	for _, name := range names {
+		delete(s.Daemons, name)
+	}
+}
+
 // snapshotVersion is the version of Snapshot. A snapshot of another version is ignored.
 const snapshotVersion = 1
 
