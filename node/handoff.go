@@ -94,7 +94,7 @@ func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
 	n, h := u.n, u.handoff
 	u.handoff = nil
 	h.Version, h.Count, h.Node = n.deps.Version, u.count+1, n.cfg.Node
-	h.Started, h.StopBegan, h.Draining, h.ExitRequested = n.started, u.stopBegan, n.draining.Load(), n.requiredDaemonExited.Load()
+	h.Started, h.StopStarted, h.Draining, h.ExitRequested = n.started, u.stopStarted, n.draining.Load(), n.requiredDaemonExited.Load()
 	h.Reload = u.reload
 	h.SetNext(next, n.cfg.FileContents)
 	for _, c := range n.statefulComponents() {

@@ -241,7 +241,7 @@ func (b *simMachine) upgrade(gap time.Duration) {
 	if err := n.upgrader.keep(); err != nil {
 		b.w.t.Fatal(err)
 	}
-	n.upgrader.stopBegan = n.deps.Clock.Now()
+	n.upgrader.stopStarted = n.deps.Clock.Now()
 	n.upgrader.next.Store(&upgrade.Binary{})
 	n.shutdown()
 	<-b.done

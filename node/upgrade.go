@@ -43,12 +43,12 @@ type upgrader struct {
 	transferer workloadTransferer // nil if guardians cannot be handed over
 
 	// Outgoing upgrade.
-	inProgress sync.Mutex                     // held from the start of an upgrade until it fails
-	next       atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
-	stopBegan  clock.Reading                  // when the shutdown of the components began
-	reload     bool                           // the upgrade only reloads the configuration
-	restart    []string                       // daemons that the new binary must restart
-	handoff    *upgrade.Handoff               // the part that is collected before the components stop
+	inProgress  sync.Mutex                     // held from the start of an upgrade until it fails
+	next        atomic.Pointer[upgrade.Binary] // set once the upgrade can no longer be cancelled
+	stopStarted clock.Reading                  // when the shutdown of the components began
+	reload      bool                           // the upgrade only reloads the configuration
+	restart     []string                       // daemons that the new binary must restart
+	handoff     *upgrade.Handoff               // the part that is collected before the components stop
 
 	// Incoming upgrade.
 	resumed        *upgrade.Handoff // from the previous binary; nil on a cold start
@@ -111,7 +111,7 @@ func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []stri
 	} else {
 		n.log.Info("upgrading to new binary", "version", to, "binary", next.Name())
 	}
-	n.upgrader.stopBegan = n.deps.Clock.Now()
+	n.upgrader.stopStarted = n.deps.Clock.Now()
 	n.upgrader.reload, n.upgrader.restart = r.Reload, restart
 	n.upgrader.next.Store(next)
 	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
@@ -369,7 +369,7 @@ func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) 
 func (u *upgrader) status() *api.UpgradeStatus {
 	last := u.lastStatus.Load()
 	if last == nil || !last.Ready || u.busyReason() == "" && (u.n.control.Leader() != "" && u.n.cache.Leader() != "" ||
-		u.resumedWithoutQuorum() || u.n.deps.Clock.Now().MaxSince(u.resumed.StopBegan) > last.Gap+leaderTimeout) {
+		u.resumedWithoutQuorum() || u.n.deps.Clock.Now().MaxSince(u.resumed.StopStarted) > last.Gap+leaderTimeout) {
 		return last
 	}
 	now := *last
@@ -391,9 +391,9 @@ func (u *upgrader) reportResumed() {
 	}
 	now := n.deps.Clock.Now()
 	u.lastStatus.Store(&api.UpgradeStatus{
-		Count: h.Count, From: h.Version, Gap: now.MaxSince(h.StopBegan), Ready: true, Changed: u.changedLegions, ChangedDaemons: u.changedDaemons,
+		Count: h.Count, From: h.Version, Gap: now.MaxSince(h.StopStarted), Ready: true, Changed: u.changedLegions, ChangedDaemons: u.changedDaemons,
 	})
-	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.MaxSince(h.StopBegan), "stopping", h.StopFinished.MaxSince(h.StopBegan),
+	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.MaxSince(h.StopStarted), "stopping", h.StopFinished.MaxSince(h.StopStarted),
 		"starting", now.MaxSince(h.StopFinished), "legions", len(u.adopted)-len(u.removedLegions()), "daemons", len(h.Guardians))
 }
 

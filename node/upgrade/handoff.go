@@ -46,7 +46,7 @@ type Handoff struct {
 	ID           string        `json:"id"`
 	Incarnation  uint64        `json:"incarnation"`
 	Started      clock.Reading `json:"started"`       // start of the incarnation
-	StopBegan    clock.Reading `json:"stop_began"`    // when the old binary began to stop
+	StopStarted  clock.Reading `json:"stop_started"`  // when the old binary began to stop
 	StopFinished clock.Reading `json:"stop_finished"` // when it had stopped
 
 	GeneratedSecret string `json:"generated_secret,omitempty"` // the cluster secret, if none is configured

@@ -29,7 +29,7 @@ import (
 func sampleHandoff() *Handoff {
 	now := clock.Reading{Boot: time.Hour, Mono: time.Minute, Raw: time.Second}
 	return &Handoff{
-		Version: "1.2.3", Count: 2, Node: "n1", ID: "00000000-0000-4000-8000-000000000001", Incarnation: 7<<32 | 9, Started: now, StopBegan: now, StopFinished: now,
+		Version: "1.2.3", Count: 2, Node: "n1", ID: "00000000-0000-4000-8000-000000000001", Incarnation: 7<<32 | 9, Started: now, StopStarted: now, StopFinished: now,
 		Keys: []cluster.RootKey{{Root: []byte("root"), Proof: []byte("proof")}}, Draining: true, ControlSeq: 4711, CacheSeq: 1 << 60, Peers: []string{"10.0.0.2:7400"},
 		Legions: map[string]*legion.Handoff{
 			"blue": {AnnounceSeq: 12, EndedEpoch: 3, Epoch: 1<<40 | 5, Timing: lord.Defaults(), RenewSeq: 99, LeaseStart: now, Present: []string{"n2"}, Announcements: []legion.ReceivedAnnouncement{{At: now, Sealed: []byte{0, 1, 255}}}},
