@@ -17,7 +17,7 @@ func raftMutants() []mutant {
 	return []mutant{
 		{
 			"the checksum of a log entry is not verified",
-			one("cachefsm/internal/store/checked.go", " || !bytes.Equal(l.Extensions, entryChecksum(l))", ""),
+			one("cachefsm/internal/store/checked.go", " || !bytes.Equal(l.Extensions, entryChecksum(l))", " || !bytes.Equal(nil, nil)"),
 			storeTest("TestOpenReportsDamagedFile"),
 		},
 		{

@@ -83,7 +83,7 @@ func corruptHandoff(value string) string {
 		head, rest, _ := bytes.Cut(b, []byte("\n"))
 		var content map[string]json.RawMessage
 		check(json.Unmarshal(rest[sha256.Size:], &content))
-		content["ID"] = []byte(`"00000000-0000-4000-8000-000000000000"`)
+		content["id"] = []byte(`"00000000-0000-4000-8000-000000000000"`)
 		text, err := json.Marshal(content)
 		check(err)
 		sum := sha256.Sum256(text)
