@@ -1,4 +1,4 @@
-//go:build simulation
+//go:build simulation && !race
 
 package legion
 

@@ -82,7 +82,7 @@ func (h *Host) serve(ctx context.Context, from string, payload []byte) ([]byte, 
 	return json.Marshal(resp)
 }
 
-// Call calls m on the node with the ID to, which may be this node. An [*api.Error] is the answer of that node, and
+// Call calls m on the node with the ID to, which may be this node. An [*api.Error] is the reply of that node, and
 // after [ErrUnknownMethod] no handler has run. After any other error, the handler may or may not have run.
 func (m Method[Req, Resp]) Call(ctx context.Context, h *Host, to string, req Req) (result Resp, err error) {
 	payload, err := json.Marshal(request[Req]{envelopeVersion, m.Name, req})
