@@ -33,8 +33,10 @@ lint-workflows: ## the GitHub Actions workflows; separate from lint because it d
 vulncheck: ## known vulnerabilities in the code that the binary calls; needs the internet
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./cmd/cohort
 
+# The linker and the tests are short-lived, so they collect garbage less often. One more package than there are
+# processors runs at a time, because some tests wait.
 test: ## the quick tier: needs only Go
-	$(GO) test ./...
+	GOGC=400 $(GO) test -p $$(($$(nproc) + 1)) ./...
 
 # Packages that use virtual time run on one processor under the race detector: Go 1.26 occasionally crashes when two
 # processors run the timers of one synctest bubble (golang/go#78156). Packages with real deadlines run one at a time.

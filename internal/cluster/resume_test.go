@@ -257,13 +257,21 @@ func TestResumeIdentity(t *testing.T) {
 
 func TestResumeKeys(t *testing.T) {
 	known := mustKeys("a secret that was derived before, long enough", "an older secret, which is long enough too").Roots()
+	roots := map[[2]string][]byte{}
+	deriveOnce := func(secret, name string) []byte {
+		key := [2]string{secret, name}
+		if roots[key] == nil {
+			roots[key] = deriveRoot(secret, name)
+		}
+		return roots[key]
+	}
 	at := func(secret, old, name string) {
 		t.Helper()
 		k, err := ResumeKeys(known, secret, old, name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if fresh, err := DeriveKeys(secret, old, name); err != nil || string(k.Derive("x")) != string(fresh.Derive("x")) || string(k.DeriveOld("x")) != string(fresh.DeriveOld("x")) {
+		if fresh, err := deriveKeys(secret, old, name, deriveOnce); err != nil || string(k.Derive("x")) != string(fresh.Derive("x")) || string(k.DeriveOld("x")) != string(fresh.DeriveOld("x")) {
 			t.Errorf("the keys of %q, %q in %q differ from those of DeriveKeys (%v)", secret, old, name, err)
 		}
 	}

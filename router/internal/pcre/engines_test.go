@@ -3,6 +3,7 @@ package pcre
 import (
 	"os"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -36,6 +37,8 @@ func TestEnginesAgree(t *testing.T) {
 
 // Patterns with catastrophic backtracking finish quickly on the linear engine, and time out on the backtracking engine.
 func TestCatastrophicBacktrackingIsBounded(t *testing.T) {
+	var backtracking sync.WaitGroup
+	defer backtracking.Wait()
 	for i, tt := range []struct{ pattern, text string }{
 		{`^(a+)+$`, strings.Repeat("a", 40) + "!"},
 		{`^(a|aa)+$`, strings.Repeat("a", 60) + "!"},
@@ -68,13 +71,15 @@ func TestCatastrophicBacktrackingIsBounded(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		begin = time.Now()
-		is, err := x.Match(tt.text, NewScratch())
-		if is || err != nil && err != ErrTimeout {
-			t.Errorf("(?=)%q: %v, %v, want no match or %v", tt.pattern, is, err, ErrTimeout)
-		}
-		if took := time.Since(begin); took > 30*time.Second {
-			t.Errorf("(?=)%q took %v", tt.pattern, took)
-		}
+		backtracking.Go(func() { // the cases wait for their timeouts concurrently
+			begin := time.Now()
+			is, err := x.Match(tt.text, NewScratch())
+			if is || err != nil && err != ErrTimeout {
+				t.Errorf("(?=)%q: %v, %v, want no match or %v", tt.pattern, is, err, ErrTimeout)
+			}
+			if took := time.Since(begin); took > 30*time.Second {
+				t.Errorf("(?=)%q took %v", tt.pattern, took)
+			}
+		})
 	}
 }
