@@ -1,0 +1,131 @@
+// Package external recognizes commands that start their work through an external supervisor, such as Docker or systemd.
+//
+// Such a command is only a client. The work runs as a child of the supervisor, where a guardian cannot stop it, so a
+// lease does not cover it. Recognition is a heuristic for warnings: it reads only the command line, and does not see
+// into scripts or variables.
+package external
+
+import (
+	"path"
+	"slices"
+	"strings"
+)
+
+// Warning explains the consequence and the remedy for the supervisor that [Find] returned. The caller prepends the
+// subject, such as "daemon web ".
+func Warning(supervisor string) string {
+	return "starts its work through " + supervisor + ", where cohort cannot stop it, so two copies can run at once after a failover. " +
+		"Make `cohort lock` the container's entry point or the unit's ExecStart instead; see docs/containers.md"
+}
+
+var (
+	containerVerbs = []string{"run", "start", "restart", "unpause", "exec", "up", "play", "deploy", "scale"}
+	// startVerbs lists the subcommands with which each supervisor's client starts work.
+	startVerbs = map[string][]string{
+		"docker": containerVerbs, "docker-compose": containerVerbs, "podman": containerVerbs, "podman-compose": containerVerbs,
+		"systemctl":     {"start", "restart", "reload-or-restart", "isolate"},
+		"supervisorctl": {"start", "restart"},
+	}
+	// verbGroups are subcommands that are followed by another subcommand.
+	verbGroups = []string{"container", "compose", "pod", "kube", "service", "stack"}
+
+	// shells run the argument of -c as a shell command.
+	shells = []string{"sh", "ash", "bash", "dash", "zsh", "su", "runuser", "flock"}
+	// wrappers are programs and shell keywords that run the rest of their arguments. operandWrappers take one operand first.
+	wrappers        = strings.Fields("sudo doas env exec nice ionice nohup setsid stdbuf time runuser if then else elif while until do ! {")
+	operandWrappers = []string{"timeout", "flock", "chroot", "gosu"}
+)
+
+// Find returns the name of the supervisor's client, such as "docker", through which a shell command starts work. It
+// returns "" if there is none, or if the command only queries, stops or reloads something.
+func Find(command string) string {
+	for _, argv := range splitCommands(command) {
+		if name := FindArgs(argv); name != "" {
+			return name
+		}
+	}
+	return ""
+}
+
+// FindArgs is like [Find] for a program and its arguments.
+func FindArgs(argv []string) string {
+	isValue := false // the word may be the value of a wrapper's option, rather than the program
+	for i, word := range argv {
+		name, args := path.Base(word), argv[i+1:]
+		if startsWork(name, args) {
+			return name
+		}
+		if c := slices.IndexFunc(args, isCommandOption); slices.Contains(shells, name) && c >= 0 && c+1 < len(args) {
+			return Find(args[c+1])
+		}
+		takesValue := mayTakeValue(word) || slices.Contains(operandWrappers, name)
+		isNumber := strings.IndexAny(word, "0123456789") == 0
+		if !isValue && !takesValue && !isNumber && !strings.ContainsAny(word, "=<>") && !slices.Contains(wrappers, name) {
+			break
+		}
+		isValue = takesValue
+	}
+	return ""
+}
+
+func mayTakeValue(word string) bool {
+	return strings.HasPrefix(word, "-") && !strings.Contains(word, "=")
+}
+
+// isCommandOption reports whether word is -c, alone or combined as in -ec.
+func isCommandOption(word string) bool {
+	return mayTakeValue(word) && !strings.HasPrefix(word, "--") && strings.Contains(word, "c")
+}
+
+func startsWork(program string, args []string) bool {
+	has := func(arg string) bool { return slices.Contains(args, arg) }
+	switch {
+	case program == "systemd-run":
+		return !has("--scope") // a scope's command remains a child of the caller
+	case program == "systemctl" && has("enable") && has("--now"):
+		return true
+	}
+	for i, arg := range args {
+		if slices.Contains(startVerbs[program], arg) {
+			return arg != "exec" || !has("reload") // as in docker exec proxy nginx -s reload
+		}
+		if !strings.HasPrefix(arg, "-") && !slices.Contains(verbGroups, arg) && (i == 0 || !mayTakeValue(args[i-1])) {
+			break // another subcommand
+		}
+	}
+	return false
+}
+
+// splitCommands splits a shell command into simple commands, and those into words without their quotes.
+func splitCommands(text string) [][]string {
+	commands := [][]string{nil}
+	var word []byte
+	var quote byte
+	endWord := func() {
+		if last := &commands[len(commands)-1]; len(word) > 0 {
+			*last, word = append(*last, string(word)), nil
+		}
+	}
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; {
+		case c == '\\' && quote != '\'' && i+1 < len(text):
+			i++
+			word = append(word, text[i])
+		case quote != 0 && c == quote:
+			quote = 0
+		case quote != 0:
+			word = append(word, c)
+		case c == '"' || c == '\'':
+			quote = c
+		case c == ' ' || c == '\t':
+			endWord()
+		case strings.IndexByte(";&|()`\n", c) >= 0:
+			endWord()
+			commands = append(commands, nil)
+		default:
+			word = append(word, c)
+		}
+	}
+	endWord()
+	return commands
+}
