@@ -20,7 +20,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/testenv/memnet"
-	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lease"
 	"github.com/cohortd/cohort/node"
 	"github.com/cohortd/cohort/router"
 )
@@ -195,7 +195,7 @@ func runCluster(t *testing.T, prepare func(i int, n *Node), test func(net *memne
 // noopStarter starts empty workloads, for a legion without daemons or hooks.
 type noopStarter struct{}
 
-func (noopStarter) Start(legion.WorkloadSpec) (legion.Workload, error) {
+func (noopStarter) Start(lease.WorkloadSpec) (lease.Workload, error) {
 	return &noopWorkload{gone: make(chan struct{})}, nil
 }
 
@@ -204,14 +204,14 @@ type noopWorkload struct {
 	gone chan struct{}
 }
 
-func (w *noopWorkload) finish()                         { w.once.Do(func() { close(w.gone) }) }
-func (w *noopWorkload) Extend(clock.Reading)            {}
-func (w *noopWorkload) Stop(time.Duration)              { w.finish() }
-func (w *noopWorkload) Abort()                          { w.finish() }
-func (w *noopWorkload) Kill()                           { w.finish() }
-func (w *noopWorkload) Ended() <-chan struct{}          { return w.gone }
-func (w *noopWorkload) Down() <-chan struct{}           { return w.gone }
-func (w *noopWorkload) Outcome() legion.WorkloadOutcome { return legion.WorkloadOutcome{Undone: true} }
+func (w *noopWorkload) finish()                        { w.once.Do(func() { close(w.gone) }) }
+func (w *noopWorkload) Extend(clock.Reading)           {}
+func (w *noopWorkload) Stop(time.Duration)             { w.finish() }
+func (w *noopWorkload) Abort()                         { w.finish() }
+func (w *noopWorkload) Kill()                          { w.finish() }
+func (w *noopWorkload) Ended() <-chan struct{}         { return w.gone }
+func (w *noopWorkload) Down() <-chan struct{}          { return w.gone }
+func (w *noopWorkload) Outcome() lease.WorkloadOutcome { return lease.WorkloadOutcome{Undone: true} }
 
 // Concurrent increments on three nodes return each value exactly once, without gaps.
 func TestIncIsLinearizableAcrossNodes(t *testing.T) {

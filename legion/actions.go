@@ -8,43 +8,44 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 const releaseTimeout = time.Second // timeout of one attempt to commit a Release
 
 // executeActions performs the actions that the lease holder returned. It first publishes the current lease, so that
 // IsLord reflects the change before any action takes effect.
-func (l *Legion) executeActions(actions []holderAction) {
+func (l *Legion) executeActions(actions []lease.Action) {
 	h := l.run.holder
-	if now := h.lease(); now == nil || l.lease.Load() == nil || *now != *l.lease.Load() {
+	if now := h.Snapshot(); now == nil || l.lease.Load() == nil || *now != *l.lease.Load() {
 		l.lease.Store(now)
 	}
 	for _, a := range actions {
-		switch a.kind {
-		case doRenew:
-			l.sendRenewal(a, h.timing)
-		case doStart:
-			l.startWorkload(a, h.timing)
-		case doExtend:
-			l.withWorkload(func(w Workload) { w.Extend(a.leaseStart) })
+		switch a.Kind {
+		case lease.DoRenew:
+			l.sendRenewal(a, h.Timing())
+		case lease.DoStart:
+			l.startWorkload(a, h.Timing())
+		case lease.DoExtend:
+			l.withWorkload(func(w lease.Workload) { w.Extend(a.LeaseStart) })
 			l.logRenewalGap()
-		case doStop:
-			l.withWorkload(func(w Workload) { w.Stop(h.timing.StopGrace) })
-		case doAbort:
-			l.withWorkload(Workload.Abort)
-		case doKill:
-			l.log.Warn("lease is about to expire; killing the lord's daemons and hooks", "epoch", a.epoch)
-			l.withWorkload(Workload.Kill)
-		case doRelease:
+		case lease.DoStop:
+			l.withWorkload(func(w lease.Workload) { w.Stop(h.Timing().StopGrace) })
+		case lease.DoAbort:
+			l.withWorkload(lease.Workload.Abort)
+		case lease.DoKill:
+			l.log.Warn("lease is about to expire; killing the lord's daemons and hooks", "epoch", a.Epoch)
+			l.withWorkload(lease.Workload.Kill)
+		case lease.DoRelease:
 			l.sendRelease(a)
-		case doBecomeLord:
-			l.becomeLord(a.epoch)
-		case doLoseLordship:
-			l.run.lostEpoch, l.run.lostCause = a.epoch, l.ownCause(a.detail)
-			l.loseLordship(a.epoch, a.detail)
-		case doAlarm:
+		case lease.DoBecomeLord:
+			l.becomeLord(a.Epoch)
+		case lease.DoLoseLordship:
+			l.run.lostEpoch, l.run.lostCause = a.Epoch, l.ownCause(a.Detail)
+			l.loseLordship(a.Epoch, a.Detail)
+		case lease.DoAlarm:
 			l.stats.alarms.Add(1)
-			l.log.Error("lord did not stop cleanly", "epoch", a.epoch, "reason", a.detail)
+			l.log.Error("lord did not stop cleanly", "epoch", a.Epoch, "reason", a.Detail)
 		}
 	}
 }
@@ -52,12 +53,12 @@ func (l *Legion) executeActions(actions []holderAction) {
 // logRenewalGap logs, once after an in-place upgrade, how long the lease went without a confirmed renewal.
 func (l *Legion) logRenewalGap() {
 	if r := &l.run; r.renewalGapStart != nil {
-		l.log.Info("lease renewed after upgrade", "epoch", r.holder.epoch, "since_last", l.deps.Clock.Now().MaxSince(*r.renewalGapStart))
+		l.log.Info("lease renewed after upgrade", "epoch", r.holder.Epoch(), "since_last", l.deps.Clock.Now().MaxSince(*r.renewalGapStart))
 		r.renewalGapStart = nil
 	}
 }
 
-func (l *Legion) withWorkload(do func(Workload)) {
+func (l *Legion) withWorkload(do func(lease.Workload)) {
 	if l.run.workload != nil {
 		do(l.run.workload)
 	}
@@ -84,10 +85,10 @@ func (l *Legion) loseLordship(epoch uint64, reason string) {
 
 // sendRenewal proposes a lease renewal in the background and passes the reply to the holder. The renewed lease counts
 // from the time at which the holder decided to send it, which is before the actual send.
-func (l *Legion) sendRenewal(a holderAction, n lord.LeaseTiming) {
+func (l *Legion) sendRenewal(a lease.Action, n lord.LeaseTiming) {
 	r := &l.run
-	cmd := lord.Renew(l.deps.ID, a.incarnation, lord.Renewal{Legion: l.cfg.Name, Epoch: a.epoch, Seq: a.seq})
-	via := l.renewalRoute(a.attempt)
+	cmd := lord.Renew(l.deps.ID, a.Incarnation, lord.Renewal{Legion: l.cfg.Name, Epoch: a.Epoch, Seq: a.Seq})
+	via := l.renewalRoute(a.Attempt)
 	l.stats.renewals.Add(1)
 	r.wg.Go(func() {
 		// A confirmation that arrives after this timeout would already be past its soft deadline.
@@ -96,14 +97,14 @@ func (l *Legion) sendRenewal(a holderAction, n lord.LeaseTiming) {
 		res, err := l.deps.Control.Do(ctx, cmd, via)
 		if err != nil {
 			l.stats.renewalsUnanswered.Add(1)
-			l.log.Debug("renewal not confirmed", "seq", a.seq, "via", via, "err", err)
+			l.log.Debug("renewal not confirmed", "seq", a.Seq, "via", via, "err", err)
 			return
 		}
 		code := res.Code
 		if codes := lord.RenewCodes(res); len(codes) == 1 {
 			code = codes[0]
 		}
-		l.post(func(now clock.Reading) { l.executeActions(r.holder.onRenewalReply(now, a.epoch, a.seq, code)) })
+		l.post(func(now clock.Reading) { l.executeActions(r.holder.OnRenewalReply(now, a.Epoch, a.Seq, code)) })
 	})
 }
 
@@ -126,22 +127,22 @@ func (l *Legion) renewalRoute(try int) string {
 	return voters[try/2%len(voters)]
 }
 
-func (l *Legion) sendRelease(a holderAction) {
+func (l *Legion) sendRelease(a lease.Action) {
 	r := &l.run
-	cmd := lord.WithCause(lord.Release(l.cfg.Name, a.epoch, a.incarnation, a.reason), string(l.releaseCause(a)))
+	cmd := lord.WithCause(lord.Release(l.cfg.Name, a.Epoch, a.Incarnation, a.Reason), string(l.releaseCause(a)))
 	r.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(r.workCtx, releaseTimeout)
 		defer cancel()
 		res, err := l.deps.Control.Do(ctx, cmd, "")
 		if err != nil {
-			l.log.Debug("lease release not committed", "epoch", a.epoch, "err", err)
+			l.log.Debug("lease release not committed", "epoch", a.Epoch, "err", err)
 			return
 		}
 		if res.Code == op.OK || res.Code == op.Refused {
-			l.log.Debug("lease released", "epoch", a.epoch, "reason", a.reason, "code", res.Code)
+			l.log.Debug("lease released", "epoch", a.Epoch, "reason", a.Reason, "code", res.Code)
 			l.post(func(clock.Reading) {
-				if a.incarnation == l.deps.Incarnation {
-					r.holder.onReleased(a.epoch)
+				if a.Incarnation == l.deps.Incarnation {
+					r.holder.OnReleased(a.Epoch)
 				}
 			})
 		}
@@ -149,33 +150,33 @@ func (l *Legion) sendRelease(a holderAction) {
 }
 
 // startWorkload starts the hooks and daemons of an epoch in the background and watches them until they have exited.
-func (l *Legion) startWorkload(a holderAction, n lord.LeaseTiming) {
+func (l *Legion) startWorkload(a lease.Action, n lord.LeaseTiming) {
 	r := &l.run
-	ticket, err := NewTicket(l.cfg.Name, l.deps.ID, l.deps.Incarnation, a.epoch).Seal(l.deps.TicketKey)
+	ticket, err := NewTicket(l.cfg.Name, l.deps.ID, l.deps.Incarnation, a.Epoch).Seal(l.deps.TicketKey)
 	if err != nil {
 		l.log.Error("failed to create release ticket; failover after a crash will wait for lease expiry", "err", err) // only slows down failover if this process dies
 	}
-	c := WorkloadSpec{
-		Legion: l.cfg.Name, Node: l.deps.ID, Epoch: a.epoch, Timing: n, Since: a.leaseStart,
+	c := lease.WorkloadSpec{
+		Legion: l.cfg.Name, Node: l.deps.ID, Epoch: a.Epoch, Timing: n, Since: a.LeaseStart,
 		LordHooks: l.cfg.Lord, UnlordHooks: l.cfg.Unlord, HookTimeout: l.cfg.HookTimeout, Ticket: ticket,
 	}
 	r.wg.Go(func() {
 		w, err := l.newWorkload(c)
 		l.post(func(now clock.Reading) {
 			if err != nil {
-				l.log.Error("failed to start the lord's daemons and hooks", "epoch", a.epoch, "err", err)
+				l.log.Error("failed to start the lord's daemons and hooks", "epoch", a.Epoch, "err", err)
 			} else {
 				r.workload = w
 			}
-			l.executeActions(r.holder.onWorkloadStarted(now, a.epoch, err == nil))
+			l.executeActions(r.holder.OnWorkloadStarted(now, a.Epoch, err == nil))
 		})
 		if err == nil {
-			l.watchWorkload(a.epoch, w)
+			l.watchWorkload(a.Epoch, w)
 		}
 	})
 }
 
-func (l *Legion) newWorkload(c WorkloadSpec) (Workload, error) {
+func (l *Legion) newWorkload(c lease.WorkloadSpec) (lease.Workload, error) {
 	if l.deps.Starter == nil {
 		return newNoopWorkload(), nil
 	}
@@ -183,11 +184,11 @@ func (l *Legion) newWorkload(c WorkloadSpec) (Workload, error) {
 }
 
 // watchWorkload notifies the holder when the workload begins to stop, and again when all its processes are reaped.
-func (l *Legion) watchWorkload(epoch uint64, w Workload) {
+func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 	r := &l.run
 	select {
 	case <-w.Ended():
-		l.post(func(now clock.Reading) { l.executeActions(r.holder.onWorkloadStopping(now, epoch)) })
+		l.post(func(now clock.Reading) { l.executeActions(r.holder.OnWorkloadStopping(now, epoch)) })
 	case <-w.Down():
 	case <-r.abandoned:
 		return
@@ -196,7 +197,7 @@ func (l *Legion) watchWorkload(epoch uint64, w Workload) {
 	case <-w.Down():
 		l.post(func(now clock.Reading) {
 			r.workload = nil
-			l.executeActions(r.holder.onWorkloadDown(now, epoch, w.Outcome()))
+			l.executeActions(r.holder.OnWorkloadDown(now, epoch, w.Outcome()))
 		})
 	case <-r.abandoned:
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // KnownLord is the lord that a node last reported. ID is empty if the legion had none.
@@ -97,23 +98,21 @@ func (l *Legion) reportLord(s lord.State, v *View) {
 	}
 }
 
-// Details of a doLoseLordship action that determine the cause in the event history.
+// Details of a lease.DoLoseLordship action that determine the cause in the event history.
 const (
-	detailQuit         = "node is draining or shutting down"
-	detailGuardianExit = "the guardian exited"
 	detailReconfigured = "daemon or hook configuration changed"
 )
 
 // ownCause returns the cause of a lost lordship that only the lord knows, or "".
 func (l *Legion) ownCause(detail string) history.Cause {
 	switch {
-	case detail == detailQuit && l.run.shuttingDown:
+	case detail == lease.DetailQuit && l.run.shuttingDown:
 		return history.Shutdown
-	case detail == detailQuit:
+	case detail == lease.DetailQuit:
 		return history.Drained
 	case detail == detailGateClosed:
 		return l.gateCause()
-	case detail == detailGuardianExit:
+	case detail == lease.DetailGuardianExit:
 		return history.GuardianExit
 	case detail == detailReconfigured:
 		return history.Reconfigured
@@ -122,11 +121,11 @@ func (l *Legion) ownCause(detail string) history.Cause {
 }
 
 // releaseCause returns the cause that a Release carries for the event history, or "".
-func (l *Legion) releaseCause(a holderAction) history.Cause {
+func (l *Legion) releaseCause(a lease.Action) history.Cause {
 	switch {
-	case a.incarnation != l.deps.Incarnation:
+	case a.Incarnation != l.deps.Incarnation:
 		return history.Restart
-	case a.epoch == l.run.lostEpoch:
+	case a.Epoch == l.run.lostEpoch:
 		return l.run.lostCause
 	}
 	return ""

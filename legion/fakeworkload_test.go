@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // fakeStarter is a WorkloadStarter that models guardians, whose daemons exit a configurable time after SIGTERM.
@@ -26,7 +27,7 @@ type fakeStarter struct {
 
 type fakeWorkload struct {
 	starter *fakeStarter
-	spec    WorkloadSpec
+	spec    lease.WorkloadSpec
 
 	mu      sync.Mutex
 	since   clock.Reading
@@ -35,7 +36,7 @@ type fakeWorkload struct {
 	final   bool // the workload has irreversibly begun to stop
 	killed  bool
 	running int
-	outcome WorkloadOutcome
+	outcome lease.WorkloadOutcome
 	tickets int
 
 	poke                chan struct{}
@@ -46,7 +47,7 @@ type fakeWorkload struct {
 
 var errStartFailed = errors.New("cannot fork")
 
-func (g *fakeStarter) Start(c WorkloadSpec) (Workload, error) {
+func (g *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.dead {
@@ -61,7 +62,7 @@ func (g *fakeStarter) Start(c WorkloadSpec) (Workload, error) {
 	}
 	w := &fakeWorkload{
 		starter: g, spec: c, since: c.Since, poke: make(chan struct{}, 1), ended: make(chan struct{}), down: make(chan struct{}),
-		allGone: make(chan struct{}), outcome: WorkloadOutcome{Undone: true},
+		allGone: make(chan struct{}), outcome: lease.WorkloadOutcome{Undone: true},
 	}
 	g.workloads = append(g.workloads, w)
 	w.spawn(exitDelays)
@@ -289,7 +290,7 @@ func (w *fakeWorkload) Kill() {
 
 func (w *fakeWorkload) Ended() <-chan struct{} { return w.ended }
 func (w *fakeWorkload) Down() <-chan struct{}  { return w.down }
-func (w *fakeWorkload) Outcome() WorkloadOutcome {
+func (w *fakeWorkload) Outcome() lease.WorkloadOutcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.outcome

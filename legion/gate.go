@@ -7,6 +7,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // Gate connects a legion to an external election, which has members outside the cluster. A node with a Gate is lord
@@ -79,7 +80,7 @@ func (g GateState) equivalent(o GateState) bool {
 // no other member can.
 const lastRankValor = 1
 
-// detailGateClosed is the detail of a doLoseLordship action that the Gate caused.
+// detailGateClosed is the detail of a lease.DoLoseLordship action that the Gate caused.
 const detailGateClosed = "this node no longer wins the external election"
 
 // applyGate reads the state of the Gate, and gives up an offer or a lease that the state does not allow. It runs before
@@ -91,12 +92,12 @@ func (l *Legion) applyGate(now clock.Reading) {
 	}
 	r.gate = l.deps.Gate.State()
 	h := r.holder
-	actions := h.checkDeadlines(now, nil)
+	actions := h.CheckDeadlines(now, nil)
 	switch {
-	case h.phase == phaseAccepting && !r.gate.MayStart:
-		actions = h.stopGracefully(lord.Declined, "offer declined", actions)
-	case h.phase == phaseLord && !r.gate.MayStay:
-		actions = h.stopGracefully(lord.Planned, detailGateClosed, actions)
+	case h.Phase() == lease.Accepting && !r.gate.MayStart:
+		actions = h.StopGracefully(lord.Declined, "offer declined", actions)
+	case h.Phase() == lease.Lord && !r.gate.MayStay:
+		actions = h.StopGracefully(lord.Planned, detailGateClosed, actions)
 	}
 	l.executeActions(actions)
 }
@@ -114,8 +115,8 @@ func (l *Legion) reportCandidacy(s lord.State, members []Member) {
 
 // candidacy decides with which valor self takes part in the external election. Only the node that holds the lease, or
 // is next to get it, has a valor. Any other node could win without becoming lord, and leave the legion without one.
-func candidacy(self Member, s lord.State, h *holder, g *granter, gate GateState) Candidacy {
-	active := h.phase == phaseAccepting || h.phase == phaseLord || h.workload != noWorkload || h.awaitingExpiry()
+func candidacy(self Member, s lord.State, h *lease.Holder, g *granter, gate GateState) Candidacy {
+	active := h.Phase() == lease.Accepting || h.Phase() == lease.Lord || h.HasWorkload() || h.AwaitingExpiry()
 	available := s.Phase == lord.Vacant || s.Phase == lord.Releasing || s.Phase == lord.Revoked || s.Holder == self.ID
 	next := available && g.candidate == self.ID && !g.leaderless
 	if !active && !next {

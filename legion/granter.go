@@ -7,6 +7,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // grantPolicy holds the configuration settings that the granter uses.
@@ -22,7 +23,6 @@ type grantPolicy struct {
 
 const (
 	missedOfferBackoff     = 3 * time.Second // no new offer for this long to a node that missed or declined one (R26)
-	revokeMargin           = 2 * time.Second // time after stop-grace until an unfinished handover is revoked (R3b)
 	maxSuspensionDoublings = 6               // limits a suspension to 64 times the first
 )
 
@@ -33,13 +33,8 @@ type granter struct {
 	grantPolicy
 	started, stateSeen bool
 	startedAt          clock.Reading // time of the first observation
-	renewal            renewalKey
-	renewedAt          clock.Reading // t_a: when this node saw that renewal applied (R6)
-	handoverEpoch      uint64        // latest epoch seen in the Releasing phase
-	handoverAt         clock.Reading
+	timer              lease.Timer
 	vacancy            uint64
-	era                uint64
-	eraAt              clock.Reading
 	missed             map[string]clock.Reading
 	failures           map[string]hookFailure
 	eligibleSince      map[string]clock.Reading // start of each member's preempt delay
@@ -55,9 +50,6 @@ type granter struct {
 	members            []Member
 	excluded           exclusions
 }
-
-// renewalKey uniquely identifies a renewal. The log index alone does not, because indexes may repeat after a restore.
-type renewalKey struct{ era, epoch, index uint64 }
 
 type hookFailure struct {
 	count uint64
@@ -107,18 +99,9 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 	}
 }
 
-// trackState records when this node first saw each change of the replicated lease state. State found at the first
-// observation is timed from that moment, which can only lengthen the wait after a restart or a snapshot install (R6).
+// trackState records when this node first saw each change of the replicated lease state.
 func (g *granter) trackState(now clock.Reading, s lord.State) {
-	if key := (renewalKey{s.Era, s.Epoch, s.RenewIndex}); !g.stateSeen || key != g.renewal {
-		g.renewal, g.renewedAt = key, now
-	}
-	if s.Phase == lord.Releasing && g.handoverEpoch != s.Epoch {
-		g.handoverEpoch, g.handoverAt = s.Epoch, now
-	}
-	if s.EraIndex != g.era || !g.stateSeen {
-		g.era, g.eraAt = s.EraIndex, now
-	}
+	g.timer.Observe(now, s)
 	if g.stateSeen && s.VacancyIndex != g.vacancy && (s.Reason == lord.Missed || s.Reason == lord.Declined) {
 		g.missed[s.Holder] = now
 	}
@@ -191,42 +174,21 @@ type proposal struct {
 
 // decide returns the lease command, if any, that is due now. Only the proposing node calls it.
 func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
-	waited := now.MinSince(g.renewedAt)
-	expired := s.Holder != lord.External && waited > s.Timing.ExpiryWait()
-	switch s.Phase {
-	case lord.Vacant:
+	switch verdict, reason := g.timer.Decide(now, s); {
+	case verdict == lease.Expire:
+		return proposal{lord.Expire(s.Legion, s.Epoch, s.RenewIndex), "expire", s.Holder, reason}, true
+	case verdict == lease.Revoke:
+		return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, reason}, true
+	case s.Phase == lord.Vacant:
 		return g.grant(now, s)
-	case lord.Offered:
-		// No renewal was committed, so the holder cannot be lord and there is no need to wait for lease expiry (R27).
-		if waited >= s.Timing.Offer {
-			return g.expire(s, "offer not accepted in time"), true
-		}
-	case lord.Held:
-		if expired {
-			return g.expire(s, "lease expired"), true
-		}
+	case s.Phase == lord.Held:
 		return g.decideHandover(now, s)
-	case lord.Releasing:
-		if expired {
-			return g.expire(s, "lease expired"), true
-		}
-		if now.MinSince(g.handoverAt) > s.Timing.StopGrace+revokeMargin {
-			return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, "holder did not stop in time"}, true
-		}
-	case lord.Revoked:
-		if expired {
-			return g.expire(s, "lease expired"), true
-		}
 	}
 	return proposal{}, false
 }
 
-func (g *granter) expire(s lord.State, reason string) proposal {
-	return proposal{lord.Expire(s.Legion, s.Epoch, s.RenewIndex), "expire", s.Holder, reason}
-}
-
 func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
-	if g.candidate == "" || !g.candidateStable(now, s) || g.inEraWait(now, s) {
+	if g.candidate == "" || !g.candidateStable(now, s) || g.timer.InEraWait(now, s, g.timing) {
 		return proposal{}, false
 	}
 	m, _ := findMember(g.members, g.candidate)
@@ -247,19 +209,6 @@ func (g *granter) candidateStable(now clock.Reading, s lord.State) bool {
 	default:
 		return now.MinSince(g.startedAt) >= g.announceInterval
 	}
-}
-
-// inEraWait reports whether grants must wait after a log recovery, because a lord elected in the lost entries may still
-// hold a valid lease (R28). A grant in the current era proves that the wait is over.
-func (g *granter) inEraWait(now clock.Reading, s lord.State) bool {
-	if s.EraIndex == 0 || (s.VacancyIndex > s.EraIndex && s.GrantedInEra()) {
-		return false
-	}
-	wait := g.timing.ExpiryWait()
-	if s.Epoch != 0 {
-		wait = max(wait, s.Timing.ExpiryWait())
-	}
-	return now.MinSince(g.eraAt) <= wait
 }
 
 // decideHandover returns a Handover proposal if the current holder should give up the lease.

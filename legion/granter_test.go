@@ -8,6 +8,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // readingAt returns a clock reading at offset d on which all three clocks agree.
@@ -205,7 +206,7 @@ func TestPreemptDelayRestartsAfterPause(t *testing.T) {
 func TestRevokeAfterStopGrace(t *testing.T) {
 	g := newGranter(testPolicy())
 	s := heldBy("c", lord.Releasing)
-	limit := s.Timing.StopGrace + revokeMargin
+	limit := s.Timing.StopGrace + lease.RevokeMargin
 	var when time.Duration
 	for step := time.Duration(0); when == 0 && step < time.Minute; step += 100 * time.Millisecond {
 		s.RenewIndex++ // the holder keeps renewing while it stops

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // handoffTimeout is how long Run waits, after PrepareHandoff and the cancellation of its context, for work that cannot
@@ -59,7 +60,7 @@ func (v *View) HandoffBlocker() string { return v.handoffBlocker }
 
 // handoffBlocker computes the current value of View.HandoffBlocker.
 func (l *Legion) handoffBlocker(now clock.Reading) string {
-	if reason := l.run.holder.handoffBlocker(now); reason != "" {
+	if reason := l.run.holder.HandoffBlocker(now); reason != "" {
 		return reason
 	}
 	if l.hooks.busy() {
@@ -70,7 +71,8 @@ func (l *Legion) handoffBlocker(now clock.Reading) string {
 
 // saveHandoff builds and stores the state that is passed to the new binary in an upgrade.
 func (l *Legion) saveHandoff() {
-	r, out := &l.run, l.run.holder.handoff()
+	r, h := &l.run, l.run.holder.Handoff()
+	out := &Handoff{EndedEpoch: h.EndedEpoch, Epoch: h.Epoch, Timing: h.Timing, RenewSeq: h.RenewSeq, LeaseStart: h.LeaseStart}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out.AnnounceSeq, out.SteppedDown, out.SteppedDownAt, out.Joined = l.sealer.seq, l.steppedDown, l.steppedDownAt, r.joined
@@ -112,7 +114,9 @@ func (l *Legion) resume(from *Handoff) {
 	now := l.deps.Clock.Now()
 	r.changes.known, r.externalLord = from.Lord, from.ExternalLord
 	r.granter.losses.resume(now, from.Losses)
-	actions := r.holder.resume(now, from)
+	actions := r.holder.Resume(now, lease.Handoff{
+		EndedEpoch: from.EndedEpoch, Epoch: from.Epoch, Timing: from.Timing, RenewSeq: from.RenewSeq, LeaseStart: from.LeaseStart,
+	})
 	if from.Epoch != 0 {
 		if r.workload = l.deps.Workload; r.workload == nil {
 			r.workload = newNoopWorkload()
@@ -120,52 +124,13 @@ func (l *Legion) resume(from *Handoff) {
 		workload := r.workload
 		r.wg.Go(func() { l.watchWorkload(from.Epoch, workload) })
 		l.startLordContext(from.Epoch)
-		l.log.Info("still lord after upgrade", "epoch", from.Epoch, "valid_for", max(r.holder.lease().validFor(now), 0))
+		l.log.Info("still lord after upgrade", "epoch", from.Epoch, "valid_for", max(r.holder.Snapshot().ValidFor(now), 0))
 	}
-	if from.Epoch != 0 && l.deps.WorkloadChanged && r.holder.phase == phaseLord {
-		actions = r.holder.stopGracefully(lord.Planned, detailReconfigured, actions)
+	if from.Epoch != 0 && l.deps.WorkloadChanged && r.holder.Phase() == lease.Lord {
+		actions = r.holder.StopGracefully(lord.Planned, detailReconfigured, actions)
 	}
 	l.executeActions(actions)
-	if r.holder.phase == phaseLord {
+	if r.holder.Phase() == lease.Lord {
 		r.renewalGapStart = &from.LeaseStart
 	}
-}
-
-// handoff returns the holder's state for the new binary in an upgrade. An epoch that is still starting or stopping is
-// not handed off and ends with this binary.
-func (h *holder) handoff() *Handoff {
-	if h.phase == phaseLord && h.workload == workloadUp {
-		return &Handoff{EndedEpoch: h.endedEpoch, Epoch: h.epoch, Timing: h.timing, RenewSeq: h.seq, LeaseStart: h.leaseStart}
-	}
-	return &Handoff{EndedEpoch: max(h.endedEpoch, h.epoch)}
-}
-
-// resume continues the epoch in which this node was lord before an upgrade. The lease counts from the last confirmed
-// renewal, and the next renewal is due immediately.
-func (h *holder) resume(now clock.Reading, from *Handoff) []holderAction {
-	h.endedEpoch = from.EndedEpoch
-	if from.Epoch == 0 {
-		return nil
-	}
-	h.phase, h.epoch, h.timing, h.workload = phaseLord, from.Epoch, from.Timing, workloadUp
-	// Replies to the previous binary's renewals are lost, so treat none of them as pending.
-	h.renewing, h.seq, h.confirmed, h.leaseStart = true, from.RenewSeq, from.RenewSeq, from.LeaseStart
-	return h.checkDeadlines(now, []holderAction{{kind: doExtend, epoch: h.epoch, leaseStart: h.leaseStart}})
-}
-
-// handoffBlocker returns why the holder's state cannot be handed to a new binary now, or "" if it can.
-func (h *holder) handoffBlocker(now clock.Reading) string {
-	switch {
-	case !h.busy():
-		return ""
-	case h.releasePendingFor(now) > shutdownReleaseTimeout: // there is no quorum; the lease is left to expire
-		return ""
-	case h.phase == phaseStopping:
-		return "the lord is releasing its lease"
-	case h.phase != phaseLord || h.workload != workloadUp:
-		return "the lord is still starting"
-	case h.leaseLeft(now) < h.timing.Lease-2*h.timing.Renew:
-		return "lease renewals are late"
-	}
-	return ""
 }

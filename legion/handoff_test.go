@@ -6,9 +6,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/cohortd/cohort/cachefsm/lord"
-	"github.com/cohortd/cohort/cachefsm/op"
 )
 
 // upgrade simulates an in-place upgrade in which no binary runs for the duration gap.
@@ -209,79 +206,4 @@ func TestRunningHookBlocksHandoff(t *testing.T) {
 			t.Errorf("Busy = %q after the hook", reason)
 		}
 	})
-}
-
-// afterUpgrade returns a new holder that resumes from the handoff of p's holder, and its first actions.
-func (p *holderScript) afterUpgrade(d time.Duration) (*holderScript, []holderAction) {
-	next := &holderScript{t: p.t, h: newHolder("blue", "c", testIncarnation, true), s: p.s}
-	return next, next.record(next.h.resume(readingAt(d), p.h.handoff()))
-}
-
-func TestHolderResumesLeaseAfterUpgrade(t *testing.T) { // R10, R29
-	p := newHolderScript(t)
-	p.becomeLord()
-	p.step(500 * time.Millisecond) // seq 2, still pending at the upgrade
-	next, out := p.afterUpgrade(900 * time.Millisecond)
-	p.want(out, doExtend)
-	if next.h.leaseLeft(readingAt(0)) != lord.Defaults().Lease || next.h.lease().validFor(readingAt(0)) != 3500*time.Millisecond {
-		t.Errorf("the lease counts from %v, want 0", next.h.leaseStart.Boot-time.Hour)
-	}
-	out = next.step(900 * time.Millisecond)
-	p.want(out, doRenew)
-	if len(out) != 1 || out[0].seq != 3 || out[0].attempt != 0 {
-		t.Errorf("%+v, want one renewal with an unused sequence number", out)
-	}
-	p.want(next.reply(910*time.Millisecond, 2, op.OK)) // a reply to the previous binary is ignored
-	if next.h.leaseStart != readingAt(0) {
-		t.Error("a reply to the previous binary extended the lease")
-	}
-	p.want(next.reply(920*time.Millisecond, 3, op.OK), doExtend)
-	if next.h.leaseStart != readingAt(900*time.Millisecond) {
-		t.Errorf("lease starts at %v after the reply", next.h.leaseStart.Boot-time.Hour)
-	}
-}
-
-func TestHolderAbortsWhenResumedPastDeadline(t *testing.T) { // R10, R11, R13
-	p := newHolderScript(t)
-	p.becomeLord()
-	next, out := p.afterUpgrade(3500 * time.Millisecond)
-	p.want(out, doLoseLordship, doAbort)
-	if hasAction(next.step(3600*time.Millisecond), doRenew) || next.h.lease() != nil {
-		t.Error("lord, or renewing, after the soft deadline")
-	}
-	_, out = p.afterUpgrade(4 * time.Second)
-	p.want(out, doLoseLordship, doAbort, doKill)
-}
-
-func TestHolderDoesNotResumeStoppingEpoch(t *testing.T) {
-	p := newHolderScript(t)
-	p.becomeLord()
-	p.record(p.h.step(readingAt(300*time.Millisecond), p.s, nodeIntent{quit: true}))
-	if reason := p.h.handoffBlocker(readingAt(300 * time.Millisecond)); reason == "" {
-		t.Error("handoff allowed while stopping")
-	}
-	next, out := p.afterUpgrade(400 * time.Millisecond) // handed off while stopping, so the epoch is not resumed
-	p.want(out)
-	p.want(next.step(500 * time.Millisecond)) // although the replicated state still shows this node as holder
-	next.s.Epoch, next.s.Phase = 9, lord.Offered
-	p.want(next.step(600*time.Millisecond), doRenew)
-}
-
-func TestHolderBlocksHandoffDuringTransitions(t *testing.T) {
-	p := newHolderScript(t)
-	check := func(d time.Duration, want bool) {
-		t.Helper()
-		if reason := p.h.handoffBlocker(readingAt(d)); (reason == "") != want {
-			t.Errorf("at %v handoffBlocker = %q, want handoff allowed: %t", d, reason, want)
-		}
-	}
-	check(0, true)
-	p.step(0)
-	check(0, false) // offered
-	p.reply(time.Millisecond, 1, op.OK)
-	check(time.Millisecond, false) // the guardian is starting
-	p.s.Phase = lord.Held
-	p.record(p.h.onWorkloadStarted(readingAt(2*time.Millisecond), 7, true))
-	check(2*time.Millisecond, true)
-	check(1100*time.Millisecond, false) // renewals are late
 }

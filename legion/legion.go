@@ -30,6 +30,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // ControlGroup is the raft group that commits lease commands.
@@ -58,40 +59,6 @@ type PeerSource interface {
 	Changed() <-chan struct{} // returns a channel that is closed at the next change
 }
 
-// WorkloadSpec describes what a guardian runs for one epoch, and under which lease.
-type WorkloadSpec struct {
-	Legion, Node           string
-	Epoch                  uint64
-	Timing                 lord.LeaseTiming
-	Since                  clock.Reading // the lease expires at Since + Timing.Lease
-	LordHooks, UnlordHooks []string
-	HookTimeout            time.Duration
-	Ticket                 []byte // sealed release ticket, which the guardian sends if this process dies
-}
-
-// WorkloadStarter starts the hooks and daemons of one epoch under a guardian, a separate process that kills them before
-// the lease expires.
-type WorkloadStarter interface {
-	Start(c WorkloadSpec) (Workload, error)
-}
-
-// Workload controls the hooks and daemons that the lord runs in one epoch. No method blocks.
-type Workload interface {
-	Extend(since clock.Reading) // moves the deadline after a confirmed renewal; the lease counts from since
-	Stop(grace time.Duration)   // stops gracefully: unlord hooks, SIGTERM, SIGKILL after grace
-	Abort()                     // sends SIGTERM, then SIGKILL after crash-grace or at the kill time
-	Kill()                      // sends SIGKILL to all processes now
-	Ended() <-chan struct{}     // closed when the workload irreversibly begins to stop, for any reason
-	Down() <-chan struct{}      // closed when all processes are reaped
-	Outcome() WorkloadOutcome   // valid after Down is closed
-}
-
-// WorkloadOutcome reports whether the hooks of a stopped workload succeeded.
-type WorkloadOutcome struct {
-	HookFailed bool // a lord hook failed, so another node should be elected
-	Undone     bool // every lord hook that ran was undone, so the next lord may start
-}
-
 // Deps holds the dependencies that a Legion needs from the rest of the node.
 type Deps struct {
 	ID, Name    string // the node's UUID and human-readable name
@@ -101,8 +68,8 @@ type Deps struct {
 	State       func(legion string) lord.State
 	Gossip      Gossip
 	Peers       PeerSource
-	Starter     WorkloadStarter // nil if the lord runs no daemons or hooks
-	TicketKey   []byte          // authenticates release tickets; derived from the cluster secret
+	Starter     lease.WorkloadStarter // nil if the lord runs no daemons or hooks
+	TicketKey   []byte                // authenticates release tickets; derived from the cluster secret
 	// ClusterKeys replace an empty Config.Secret. They are derived from the legion's name and the cluster secret: first
 	// the current secret, then the old one during a rotation.
 	ClusterKeys [][]byte
@@ -136,7 +103,7 @@ type Deps struct {
 	// workload of the resumed epoch, or nil if there is no Starter. WorkloadChanged means that the new configuration
 	// has different daemons or hooks; the resumed epoch is then stopped gracefully.
 	Resume          *Handoff
-	Workload        Workload
+	Workload        lease.Workload
 	WorkloadChanged bool
 	Log             *slog.Logger
 }
@@ -163,7 +130,7 @@ type Legion struct {
 	changed         chan struct{}
 
 	wakeCh           chan struct{}
-	lease            atomic.Pointer[lease]
+	lease            atomic.Pointer[lease.Snapshot]
 	view             atomic.Pointer[View]
 	lordCtx          atomic.Pointer[lordContext]
 	handoffRequested atomic.Bool // Run keeps the lease and the workload when it returns
@@ -177,7 +144,7 @@ type Legion struct {
 type loopState struct {
 	workCtx           context.Context // for background requests; canceled when the loop has exited
 	wg                sync.WaitGroup
-	holder            *holder
+	holder            *lease.Holder
 	granter           *granter
 	standing          standingKeeper
 	changes           changeReporter
@@ -187,7 +154,7 @@ type loopState struct {
 	lostCause         history.Cause
 	updatingStanding  bool
 	standingUpdatedAt clock.Reading
-	workload          Workload
+	workload          lease.Workload
 	shuttingDown      bool
 	handingOff        bool           // exiting for an upgrade, keeping the lease and the workload
 	renewalGapStart   *clock.Reading // the previous binary's last renewal, until a new one is confirmed
@@ -282,7 +249,7 @@ func (l *Legion) State() [][]byte {
 
 // IsLord reports whether this node is lord at this moment. Each call compares the lease with the clock; the result is
 // never cached (R10).
-func (l *Legion) IsLord() bool { return l.lease.Load().validFor(l.deps.Clock.Now()) > 0 }
+func (l *Legion) IsLord() bool { return l.lease.Load().ValidFor(l.deps.Clock.Now()) > 0 }
 
 // Lordship returns the current epoch and a context that is canceled when this node stops being lord. ok is false if the
 // node is not lord. Code that acts as lord in this process must use the context (R12).
@@ -306,7 +273,7 @@ func (l *Legion) LordSince() time.Time {
 // AssertLord returns an error that wraps ErrNotLord unless this node is currently lord of the given epoch.
 func (l *Legion) AssertLord(epoch uint64) error {
 	h := l.lease.Load()
-	if h.validFor(l.deps.Clock.Now()) <= 0 || h.epoch != epoch {
+	if h.ValidFor(l.deps.Clock.Now()) <= 0 || h.Epoch != epoch {
 		return fmt.Errorf("legion %s, epoch %d: %w", l.cfg.Name, epoch, ErrNotLord)
 	}
 	return nil

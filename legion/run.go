@@ -7,15 +7,15 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 const (
-	reconcileInterval      = 100 * time.Millisecond // maximum time between two reconcile calls
-	drainTimeout           = 2 * time.Second        // a draining lord stops after this long, even without a Handover
-	minAnnounceGap         = 20 * time.Millisecond  // minimum time between two announcements
-	proposeRetry           = 100 * time.Millisecond
-	shutdownReleaseTimeout = 2 * time.Second
-	proposeTimeout         = 2 * time.Second
+	reconcileInterval = 100 * time.Millisecond // maximum time between two reconcile calls
+	drainTimeout      = 2 * time.Second        // a draining lord stops after this long, even without a Handover
+	minAnnounceGap    = 20 * time.Millisecond  // minimum time between two announcements
+	proposeRetry      = 100 * time.Millisecond
+	proposeTimeout    = 2 * time.Second
 )
 
 // errWorkloadStuck is returned by Run when a process of the workload still exists long after it was killed.
@@ -32,9 +32,9 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r := &l.run
 	r.workCtx = work
 	r.abandoned = make(chan struct{})
-	r.holder = newHolder(l.cfg.Name, l.deps.ID, l.deps.Incarnation, l.deps.Swept())
-	r.holder.firstLocalIncarnation = uint64(l.deps.FirstLocalIncarnation)
-	r.holder.alignRenewals = l.deps.AlignRenewals
+	r.holder = lease.NewHolder(l.cfg.Name, l.deps.ID, l.deps.Incarnation, l.deps.Swept())
+	r.holder.FirstLocalIncarnation = uint64(l.deps.FirstLocalIncarnation)
+	r.holder.AlignRenewals = l.deps.AlignRenewals
 	r.granter = newGranter(grantPolicy{
 		quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, maxPreemptDelay: maxPreemptDelay, noPreempt: l.cfg.NoPreempt,
 		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing,
@@ -105,25 +105,25 @@ func (l *Legion) loop(ctx context.Context) error {
 }
 
 // shutdownComplete reports whether Run may return: this node holds no lease and, if it is the raft leader, it has
-// granted the lease to a successor. Both waits are limited by shutdownReleaseTimeout.
+// granted the lease to a successor. Both waits are limited by lease.ReleaseWait.
 func (l *Legion) shutdownComplete(now clock.Reading) bool {
 	h := l.run.holder
-	if h.busy() {
-		return h.releasePendingFor(now) > shutdownReleaseTimeout // the Release does not commit; let the lease expire
+	if h.Busy() {
+		return h.ReleasePendingFor(now) > lease.ReleaseWait // the Release does not commit; let the lease expire
 	}
 	if r := &l.run; !r.released {
 		r.released, r.releasedAt = true, now
 	}
 	v := l.View()
 	successor, _ := v.Member(v.successor) // its gate cannot open before this node has left
-	return !l.deps.Control.Leading() || v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant || now.MaxSince(l.run.releasedAt) > shutdownReleaseTimeout
+	return !l.deps.Control.Leading() || v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant || now.MaxSince(l.run.releasedAt) > lease.ReleaseWait
 }
 
 // shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease and
 // the next grant.
 func (l *Legion) shutdownTimeout() time.Duration {
-	n := l.run.holder.timing
-	return n.StopGrace + revokeMargin + 2*n.Lease + shutdownReleaseTimeout
+	n := l.run.holder.Timing()
+	return n.StopGrace + lease.RevokeMargin + 2*n.Lease + lease.ReleaseWait
 }
 
 // reconcile runs one iteration of the event loop: it handles queued events, advances the granter and the holder, sends
@@ -147,13 +147,13 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	r.granter.leaderless = l.deps.Control.Leader() == ""
 	r.granter.observe(now, s, members, l.deps.ID)
 	due := l.announceIfDue(now, s, members)
-	l.executeActions(r.holder.step(now, s, w))
+	l.executeActions(r.holder.Step(now, s, w))
 	l.reportCandidacy(s, members)
 	l.propose(now, s)
 	l.updateStanding(now, s, members)
 	l.publishView(now, s, members)
 	l.fetchScrolls(now)
-	return now, min(r.holder.nextWakeup(now, reconcileInterval), due)
+	return now, min(r.holder.NextWakeup(now, reconcileInterval), due)
 }
 
 // quorum returns the number of votes that a lord needs now.
@@ -168,11 +168,11 @@ func (l *Legion) quorum() int {
 
 // membersAndIntent returns the current members, including this node, and whether this node wants to decline or give up
 // the lease.
-func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, nodeIntent) {
+func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, lease.Intent) {
 	peers := l.deps.Peers.LiveMembers()
 	var epoch uint64
-	if h := l.run.holder; h.phase == phaseLord {
-		epoch = h.epoch
+	if h := l.run.holder; h.Phase() == lease.Lord {
+		epoch = h.Epoch()
 	}
 	health := l.health(epoch)
 	l.mu.Lock()
@@ -181,10 +181,10 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, no
 		l.steppedDown = false
 	}
 	draining := l.draining || l.run.shuttingDown
-	w := nodeIntent{decline: draining || l.run.handingOff, quit: l.run.shuttingDown || l.draining && now.MaxSince(l.drainingSince) >= drainTimeout}
+	w := lease.Intent{Decline: draining || l.run.handingOff, Quit: l.run.shuttingDown || l.draining && now.MaxSince(l.drainingSince) >= drainTimeout}
 	self := Member{
 		ID: l.deps.ID, Name: l.deps.Name, Incarnation: l.deps.Incarnation, Valor: l.valor, Draining: draining, SteppedDown: l.steppedDown,
-		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.phase == phaseLord,
+		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.Phase() == lease.Lord,
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
 	}
 	self.Health, self.GateClosed = health, l.gateClosed()
@@ -217,7 +217,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 	}
 	ago := now.MaxSince(r.announcedAt)
 	if !r.announced || ago >= l.cfg.AnnounceInterval || l.announcementChanged(a) && ago >= minAnnounceGap {
-		a.leaseLeft = l.lease.Load().validFor(now)
+		a.leaseLeft = l.lease.Load().ValidFor(now)
 		l.announce(now, a)
 		return l.cfg.AnnounceInterval
 	}

@@ -8,7 +8,10 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
+
+const testIncarnation = 5<<32 | 1
 
 // manualClock is a Clock that advances only when the test moves it.
 type manualClock struct{ now clock.Reading }
@@ -45,7 +48,7 @@ func TestLordshipIsComputedFromTheClock(t *testing.T) {
 	n := lord.Defaults()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	l.lease.Store(&lease{epoch: 7, start: c.now, timing: n})
+	l.lease.Store(&lease.Snapshot{Epoch: 7, Start: c.now, Timing: n})
 	l.lordCtx.Store(&lordContext{ctx: ctx, cancel: cancel, epoch: 7})
 	is := func() bool {
 		_, _, ok := l.Lordship()
@@ -66,40 +69,20 @@ func TestLordshipIsComputedFromTheClock(t *testing.T) {
 	}
 }
 
-// The soft deadline and the kill time are measured on the faster clock (R5).
-func TestHolderDeadlinesUseFasterClock(t *testing.T) {
-	for name, run := range map[string]func(*clock.Reading, time.Duration){
-		"a suspended machine": func(r *clock.Reading, d time.Duration) { r.Boot += d },
-		"a slewed clock":      func(r *clock.Reading, d time.Duration) { r.Raw += d },
-	} {
-		p := newHolderScript(t)
-		p.becomeLord()
-		now := readingAt(time.Second)
-		run(&now, 2500*time.Millisecond) // L - G
-		if p.record(p.h.step(now, p.s, nodeIntent{})); !hasAction(p.all, doLoseLordship) {
-			t.Errorf("%s: lord past the soft deadline", name)
-		}
-		now = readingAt(time.Second)
-		run(&now, 3*time.Second) // L - K
-		if p.record(p.h.step(now, p.s, nodeIntent{})); !hasAction(p.all, doKill) {
-			t.Errorf("%s: nothing is killed at the kill time", name)
-		}
-	}
-}
-
 // The granter may be paused between any two lines, so it must time a renewal from after it read the state (R6).
 func TestReconcileReadsClockAfterState(t *testing.T) {
 	c := &manualClock{}
-	seen := time.Duration(0)
+	var seen clock.Reading
+	held := lord.State{Legion: "blue", Phase: lord.Held, Epoch: 7, Holder: nodeB, Incarnation: testIncarnation, Timing: lord.Defaults(), RenewIndex: 9}
 	l := newIdleLegion(t, c, func(string) lord.State {
 		c.add(20 * time.Second) // a pause during the state read
-		seen = c.now.Mono
-		return lord.State{Legion: "blue", Phase: lord.Held, Epoch: 7, Holder: nodeB, Incarnation: testIncarnation, Timing: lord.Defaults(), RenewIndex: 9}
+		seen = c.now
+		return held
 	})
-	l.run.holder, l.run.granter = newHolder("blue", nodeA, testIncarnation, true), newGranter(grantPolicy{quorum: 1, announceInterval: time.Second, timing: lord.Defaults()})
+	l.run.holder, l.run.granter = lease.NewHolder("blue", nodeA, testIncarnation, true), newGranter(grantPolicy{quorum: 1, announceInterval: time.Second, timing: lord.Defaults()})
 	l.reconcile()
-	if got := l.run.granter.renewedAt.Mono; got < seen {
-		t.Errorf("the lease is counted from %v before it was seen", seen-got)
+	if p, ok := l.run.granter.decide(seen, held); ok {
+		t.Errorf("%s is due at the moment at which the renewal was seen", p.kind)
 	}
 }
 

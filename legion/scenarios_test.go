@@ -11,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // Each scenario in this file once broke the lease protocol, in simulation or in design review. testCluster continuously
@@ -312,8 +313,8 @@ func TestHandoverWaitsForDaemonExit(t *testing.T) {
 			time.Sleep(20 * time.Millisecond)
 		}
 		n := c.cfg.Timing
-		if d := time.Since(start); d < n.StopGrace || d > n.StopGrace+revokeMargin+n.Lease {
-			t.Errorf("killed after %v, want it revoked at %v and killed within a lease", d, n.StopGrace+revokeMargin)
+		if d := time.Since(start); d < n.StopGrace || d > n.StopGrace+lease.RevokeMargin+n.Lease {
+			t.Errorf("killed after %v, want it revoked at %v and killed within a lease", d, n.StopGrace+lease.RevokeMargin)
 		}
 		c.starter.setRunning(true)
 		w.wantLord(b, 6*time.Second)
@@ -536,7 +537,7 @@ func TestLordSurvivesPartitionFromLeaderOnly(t *testing.T) {
 				epoch := c.fsm.State("blue").Epoch
 				for range 300 {
 					time.Sleep(100 * time.Millisecond)
-					if !c.legion.IsLord() || c.legion.lease.Load().epoch != epoch {
+					if !c.legion.IsLord() || c.legion.lease.Load().Epoch != epoch {
 						t.Fatal("lordship lost")
 					}
 				}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 var simTrace = flag.Bool("sim.trace", false, "log every simulation event")
@@ -254,16 +255,16 @@ func (s *simulator) checkSingleLord() {
 		var lord *simMember
 		for _, n := range s.all {
 			p := n.legions[i]
-			if !n.up || p.holder.phase != phaseLord || p.holder.lease().validFor(n.readClock()) <= 0 {
+			if !n.up || p.holder.Phase() != lease.Lord || p.holder.Snapshot().ValidFor(n.readClock()) <= 0 {
 				continue
 			}
 			if lord != nil {
-				s.violate("I1", "%s and %s are valid lords, epochs %d and %d", lord.n.id, n.id, lord.holder.epoch, p.holder.epoch)
+				s.violate("I1", "%s and %s are valid lords, epochs %d and %d", lord.n.id, n.id, lord.holder.Epoch(), p.holder.Epoch())
 			}
 			lord = p
 		}
 		if s.healed && lord != nil {
-			c.recordLord(s.now, lord.holder.epoch)
+			c.recordLord(s.now, lord.holder.Epoch())
 		}
 	}
 }
@@ -305,7 +306,7 @@ func (s *simulator) checkLiveness() {
 		}
 		for _, n := range s.all {
 			p := n.legions[i]
-			if best := s.expectedLord(i); p.holder.lease() != nil && n != best && best.fsm.State(c.name).Standing.HoldDowns[best.id].Count == 0 {
+			if best := s.expectedLord(i); p.holder.Snapshot() != nil && n != best && best.fsm.State(c.name).Standing.HoldDowns[best.id].Count == 0 {
 				s.violate("I5", "%s: %s is lord at the end, want %s", c.name, n.id, best.id)
 			}
 		}
@@ -350,7 +351,7 @@ func (s *simulator) recordLateRenewal(cmd []byte) {
 	node, legion, epoch := parseRenew(cmd)
 	for _, n := range s.all {
 		for i, c := range s.legionStates {
-			if h := n.legions[i].holder; n.id == node && c.name == legion && (h.epoch != epoch || !h.renewing) {
+			if h := n.legions[i].holder; n.id == node && c.name == legion && (h.Epoch() != epoch || !h.Renewing()) {
 				c.lateRenewalAt = s.now
 			}
 		}

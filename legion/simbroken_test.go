@@ -6,6 +6,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // brokenRuleSet selects safety rules to disable, or faults outside the guarantee to inject, in order to test that the
@@ -109,8 +110,8 @@ func (b *brokenRuleSet) granterState(s lord.State) lord.State {
 
 // afterHolderStep implements lordOnGrant by confirming the first renewal without a reply.
 func (b *brokenRuleSet) afterHolderStep(p *simMember, now clock.Reading) {
-	if h := p.holder; b.lordOnGrant && h.phase == phaseAccepting && h.confirmed == 0 {
-		p.executeActions(h.onRenewalReply(now, h.epoch, h.seq, op.OK))
+	if h := p.holder; b.lordOnGrant && h.Phase() == lease.Accepting {
+		p.executeActions(h.OnRenewalReply(now, h.Epoch(), p.renewSeq, op.OK))
 	}
 }
 

@@ -1,6 +1,10 @@
 package legion
 
-import "time"
+import (
+	"time"
+
+	"github.com/cohortd/cohort/legion/lease"
+)
 
 // injectFault injects one random fault and schedules the next. Half of the faults target a lease holder.
 func (s *simulator) injectFault() {
@@ -85,7 +89,7 @@ func (s *simulator) changeHealth() {
 // hasEpoch reports whether the node is accepting, holding or releasing a lease.
 func (n *simNode) hasEpoch() bool {
 	for _, p := range n.legions {
-		if n.up && p.holder.phase != phaseIdle {
+		if n.up && p.holder.Phase() != lease.Idle {
 			return true
 		}
 	}
@@ -219,7 +223,7 @@ func (n *simNode) stop(restart time.Duration) {
 	}
 	s.tracef("%s is shutting down", n.id)
 	n.shuttingDown = true
-	life, until := n.generation, s.now+s.timing.StopGrace+revokeMargin+2*s.timing.Lease
+	life, until := n.generation, s.now+s.timing.StopGrace+lease.RevokeMargin+2*s.timing.Lease
 	var poll func()
 	poll = func() {
 		if n.generation != life {
@@ -273,7 +277,7 @@ func (n *simNode) upgrade(away time.Duration) {
 // canHandOff reports whether the state of every holder can be passed to a new binary.
 func (n *simNode) canHandOff() bool {
 	for _, p := range n.legions {
-		if p.holder.handoffBlocker(n.readClock()) != "" {
+		if p.holder.HandoffBlocker(n.readClock()) != "" {
 			return false
 		}
 	}
@@ -284,9 +288,9 @@ func (n *simNode) canHandOff() bool {
 func (n *simNode) handOff(away time.Duration) {
 	s := n.s
 	s.tracef("%s is down for an upgrade for %v", n.id, away)
-	var handoffs []*Handoff
+	var handoffs []lease.Handoff
 	for _, p := range n.legions {
-		from := p.holder.handoff()
+		from := p.holder.Handoff()
 		if s.broken.resetRenewSeq {
 			from.RenewSeq = 0
 		}
@@ -308,7 +312,7 @@ func (n *simNode) handOff(away time.Duration) {
 	})
 }
 
-func (n *simNode) resumeFrom(handoffs []*Handoff) {
+func (n *simNode) resumeFrom(handoffs []lease.Handoff) {
 	queued := n.pipeBuffer
 	n.resetProcess()
 	for i, p := range n.legions {
@@ -317,8 +321,8 @@ func (n *simNode) resumeFrom(handoffs []*Handoff) {
 		for _, w := range p.guardians {
 			w.generation = n.generation
 		}
-		actions := p.holder.resume(n.readClock(), handoffs[i])
-		if p.holder.phase != phaseIdle {
+		actions := p.holder.Resume(n.readClock(), handoffs[i])
+		if p.holder.Phase() != lease.Idle {
 			p.guardian = workload
 		}
 		p.executeActions(actions)

@@ -6,6 +6,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // simDaemons is the number of daemons that each lord runs.
@@ -67,8 +68,8 @@ type simDaemon struct {
 func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardian {
 	n, s := p.n, p.s
 	w := &simGuardian{
-		Deadline: deadline.Deadline{Timing: timingOf(p.holder.timing), Since: since},
-		s:        s, n: n, p: p, generation: n.generation, epoch: epoch, incarnation: n.incarnation, leaseTiming: p.holder.timing,
+		Deadline: deadline.Deadline{Timing: timingOf(p.holder.Timing()), Since: since},
+		s:        s, n: n, p: p, generation: n.generation, epoch: epoch, incarnation: n.incarnation, leaseTiming: p.holder.Timing(),
 		hookFails: n.hookFails, undoFails: n.undoFails, sweepAt: -1,
 	}
 	w.wake = newSimTimer(s, w.tick)
@@ -79,7 +80,9 @@ func newSimGuardian(p *simMember, epoch uint64, since clock.Reading) *simGuardia
 		w.phase, w.dead = simDown, true // the guardian fails to start
 	}
 	w.later(2*time.Millisecond, 30*time.Millisecond, func() {
-		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStarted(n.readClock(), epoch, w.phase != simDown) })
+		w.sendToMain(func(h *lease.Holder) []lease.Action {
+			return h.OnWorkloadStarted(n.readClock(), epoch, w.phase != simDown)
+		})
 		w.tick()
 	})
 	return w
@@ -114,14 +117,14 @@ func (w *simGuardian) sendToGuardian(do func()) {
 }
 
 // sendToMain delivers a report to the holder, if the main process that owns this guardian is still alive.
-func (w *simGuardian) sendToMain(do func(h *holder) []holderAction) {
+func (w *simGuardian) sendToMain(do func(h *lease.Holder) []lease.Action) {
 	n, p := w.n, w.p
 	w.later(0, time.Millisecond, func() {
 		deliver := func() {
 			p.executeActions(do(p.holder))
 			p.wakeNow()
 		}
-		if w.s.broken.ignoreGuardianExit && p.holder.phase == phaseLord && w.phase >= simStopping {
+		if w.s.broken.ignoreGuardianExit && p.holder.Phase() == lease.Lord && w.phase >= simStopping {
 			return
 		}
 		switch {
@@ -201,7 +204,7 @@ func (w *simGuardian) beginStop(reason deadline.Reason, grace time.Duration) {
 	first := w.phase < simStopping
 	if first {
 		w.phase, w.killAt = simStopping, killAt
-		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStopping(w.n.readClock(), w.epoch) })
+		w.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadStopping(w.n.readClock(), w.epoch) })
 		for i := range w.daemons {
 			if d := &w.daemons[i]; !d.ignoresTerm {
 				w.exitDaemon(d, 5*time.Millisecond, 80*time.Millisecond) // SIGTERM
@@ -392,8 +395,8 @@ func (w *simGuardian) finish(undone bool) {
 		w.sendTicket()
 	}
 	if !w.eof {
-		o := WorkloadOutcome{HookFailed: w.hookFails, Undone: undone}
-		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadDown(w.n.readClock(), w.epoch, o) })
+		o := lease.WorkloadOutcome{HookFailed: w.hookFails, Undone: undone}
+		w.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadDown(w.n.readClock(), w.epoch, o) })
 	}
 }
 
@@ -429,9 +432,9 @@ func (w *simGuardian) cleanUpAfterGuardian() {
 	now := w.n.readClock()
 	undone := !w.hookStarted || !w.undoFails && w.UntilKill(now) > deadline.StartMargin
 	w.later(5*time.Millisecond, 50*time.Millisecond, func() {
-		w.sendToMain(func(h *holder) []holderAction { return h.onWorkloadStopping(w.n.readClock(), w.epoch) })
-		w.sendToMain(func(h *holder) []holderAction {
-			return h.onWorkloadDown(w.n.readClock(), w.epoch, WorkloadOutcome{Undone: undone})
+		w.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadStopping(w.n.readClock(), w.epoch) })
+		w.sendToMain(func(h *lease.Holder) []lease.Action {
+			return h.OnWorkloadDown(w.n.readClock(), w.epoch, lease.WorkloadOutcome{Undone: undone})
 		})
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // simMember models a Legion: one node's membership in one legion, without goroutines, node hooks or encryption.
@@ -18,7 +19,7 @@ type simMember struct {
 	c *simLegion
 
 	valor            int64
-	holder           *holder
+	holder           *lease.Holder
 	granter          *granter
 	health           Health
 	standing         standingKeeper
@@ -28,6 +29,7 @@ type simMember struct {
 	lastAnnouncement simAnnouncement
 	announcedAt      clock.Reading
 	sequence         uint64 // announcement sequence number; not reset by a restart
+	renewSeq         uint64 // of the holder's latest renewal
 	proposing        bool
 	wake             *simTimer
 	guardian         *simGuardian // the most recently started
@@ -65,8 +67,8 @@ func (p *simMember) defaultValor() int64 {
 // reset initializes the member as Legion.Run does at startup.
 func (p *simMember) reset() {
 	n, s := p.n, p.s
-	p.holder = newHolder(p.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
-	p.holder.alignRenewals = len(s.legionStates) > 1
+	p.holder = lease.NewHolder(p.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
+	p.holder.AlignRenewals = len(s.legionStates) > 1
 	p.granter = newGranter(grantPolicy{
 		quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
 		announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
@@ -90,8 +92,8 @@ func (p *simMember) reconcile() {
 	p.granter.observe(now, st, members, n.id)
 	p.announceIfDue(now, st)
 	quit := n.shuttingDown || n.draining && p.s.now-n.drainingSince >= drainTimeout
-	w := nodeIntent{decline: n.shuttingDown || n.draining || n.handingOff, quit: quit}
-	p.executeActions(p.holder.step(now, p.s.broken.holderState(st), w))
+	w := lease.Intent{Decline: n.shuttingDown || n.draining || n.handingOff, Quit: quit}
+	p.executeActions(p.holder.Step(now, p.s.broken.holderState(st), w))
 	p.s.broken.afterHolderStep(p, now)
 	p.propose(now, st)
 	p.updateStanding(now, st)
@@ -103,14 +105,14 @@ func (p *simMember) reconcile() {
 	default:
 		maxWait *= 5
 	}
-	p.wake.set(p.s.now + p.holder.nextWakeup(now, maxWait))
+	p.wake.set(p.s.now + p.holder.NextWakeup(now, maxWait))
 }
 
 // refreshMembers updates this node's own entry and the freshness of all members, and returns them.
 func (p *simMember) refreshMembers(now clock.Reading, st lord.State) []Member {
 	n := p.n
 	self := Member{
-		ID: n.id, Incarnation: n.incarnation, Valor: p.valor, Draining: n.draining || n.shuttingDown, Lord: p.holder.phase == phaseLord,
+		ID: n.id, Incarnation: n.incarnation, Valor: p.valor, Draining: n.draining || n.shuttingDown, Lord: p.holder.Phase() == lease.Lord,
 		Vote: p.granter.best, Epoch: st.Epoch, Alive: true, LastSeen: now, Health: p.health,
 	}
 	if !self.Lord {
@@ -203,72 +205,73 @@ func (p *simMember) updateStanding(now clock.Reading, st lord.State) {
 }
 
 // executeActions mirrors Legion.executeActions.
-func (p *simMember) executeActions(actions []holderAction) {
+func (p *simMember) executeActions(actions []lease.Action) {
 	n, s := p.n, p.s
 	s.dirty = s.dirty || len(actions) > 0
 	for _, a := range actions {
-		switch a.kind {
-		case doRenew:
+		switch a.Kind {
+		case lease.DoRenew:
 			p.renew(a)
-		case doStart:
-			s.tracef("%s is lord of %s, epoch %d", n.id, p.c.name, a.epoch)
-			p.guardian = newSimGuardian(p, a.epoch, a.leaseStart)
+		case lease.DoStart:
+			s.tracef("%s is lord of %s, epoch %d", n.id, p.c.name, a.Epoch)
+			p.guardian = newSimGuardian(p, a.Epoch, a.LeaseStart)
 			p.guardians = append(p.guardians, p.guardian)
-		case doExtend:
+		case lease.DoExtend:
 			w := p.guardian
-			w.sendToGuardian(func() { w.extendDeadline(a.leaseStart) })
-		case doStop:
+			w.sendToGuardian(func() { w.extendDeadline(a.LeaseStart) })
+		case lease.DoStop:
 			w := p.guardian
 			w.sendToGuardian(func() { w.beginStop(deadline.Stop, w.leaseTiming.StopGrace) })
-		case doAbort:
+		case lease.DoAbort:
 			w := p.guardian
 			w.sendToGuardian(func() { w.beginStop(deadline.Abort, 0) })
-		case doKill:
+		case lease.DoKill:
 			if !s.broken.oneKiller {
 				p.guardian.killAll()
 			}
-		case doRelease:
+		case lease.DoRelease:
 			p.release(a)
-		case doLoseLordship:
-			s.tracef("%s is no longer lord of %s, epoch %d: %s", n.id, p.c.name, a.epoch, a.detail)
+		case lease.DoLoseLordship:
+			s.tracef("%s is no longer lord of %s, epoch %d: %s", n.id, p.c.name, a.Epoch, a.Detail)
 			if s.onLordshipLost != nil {
-				s.onLordshipLost(a.detail)
+				s.onLordshipLost(a.Detail)
 			}
-		case doAlarm:
-			s.tracef("%s: %s", n.id, a.detail)
+		case lease.DoAlarm:
+			s.tracef("%s: %s", n.id, a.Detail)
 		}
 	}
 }
 
-func (p *simMember) renew(a holderAction) {
+func (p *simMember) renew(a lease.Action) {
 	n, s := p.n, p.s
 	life, h := n.generation, p.holder
-	cmd := lord.Renew(n.id, a.incarnation, lord.Renewal{Legion: p.c.name, Epoch: a.epoch, Seq: a.seq})
+	p.renewSeq = a.Seq
+	cmd := lord.Renew(n.id, a.Incarnation, lord.Renewal{Legion: p.c.name, Epoch: a.Epoch, Seq: a.Seq})
 	onReply := func(r op.Result) {
 		s.broken.deliverReply(n, func() {
 			if n.generation == life {
-				seq := a.seq
+				seq := a.Seq
 				if s.broken.replyConfirmsNewest {
-					seq = h.seq
+					seq = p.renewSeq
 				}
-				p.executeActions(h.onRenewalReply(n.readClock(), a.epoch, seq, lord.RenewCodes(r)[0]))
+				p.executeActions(h.OnRenewalReply(n.readClock(), a.Epoch, seq, lord.RenewCodes(r)[0]))
 				p.wakeNow()
 			}
 		})
 	}
-	if a.attempt%2 == 1 {
-		n.proposeVia(s.all[(n.n+1+a.attempt/2%(s.nodes-1))%s.nodes], cmd, onReply)
+	if a.Attempt%2 == 1 {
+		n.proposeVia(s.all[(n.n+1+a.Attempt/2%(s.nodes-1))%s.nodes], cmd, onReply)
 		return
 	}
-	n.propose(cmd, h.timing.Lease-h.timing.Soft, onReply)
+	n.propose(cmd, h.Timing().Lease-h.Timing().Soft, onReply)
 }
 
-func (p *simMember) release(a holderAction) {
+func (p *simMember) release(a lease.Action) {
 	n := p.n
 	life := n.generation
-	n.propose(lord.Release(p.c.name, a.epoch, a.incarnation, a.reason), releaseTimeout, func(r op.Result) {
-		if n.generation == life && a.incarnation == n.incarnation && (r.Code == op.OK || r.Code == op.Refused) {
-			p.holder.onReleased(a.epoch)
+	n.propose(lord.Release(p.c.name, a.Epoch, a.Incarnation, a.Reason), releaseTimeout, func(r op.Result) {
+		if n.generation == life && a.Incarnation == n.incarnation && (r.Code == op.OK || r.Code == op.Refused) {
+			p.holder.OnReleased(a.Epoch)
 			p.wakeNow()
 		}
 	})

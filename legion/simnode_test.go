@@ -8,6 +8,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // simNode models one machine and its main process. Its guardians are modeled separately.
@@ -106,7 +107,7 @@ func (n *simNode) resume() {
 // isLord reports whether this node is lord of any legion.
 func (n *simNode) isLord() bool {
 	for _, p := range n.legions {
-		if p.holder != nil && p.holder.phase == phaseLord {
+		if p.holder != nil && p.holder.Phase() == lease.Lord {
 			return true
 		}
 	}

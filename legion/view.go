@@ -7,6 +7,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // View is an immutable snapshot of a legion's membership and lease as seen by one node.
@@ -26,7 +27,7 @@ type View struct {
 	successor              string // best candidate other than this node
 	wouldFailOver          bool
 	needsExternalSuccessor bool
-	lease                  *lease
+	lease                  *lease.Snapshot
 	handoffBlocker         string
 }
 
@@ -41,7 +42,7 @@ func (v *View) Hash() uint64 { return be64(viewHash(v.Members)) }
 
 // ValidFor returns how long after now this node remains lord under the lease in this view, or zero if it is not lord.
 // Later renewals appear only in later views.
-func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.lease.validFor(now), 0) }
+func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.lease.ValidFor(now), 0) }
 
 func (v *View) equivalent(o *View) bool {
 	return v.Best == o.Best && v.Votes == o.Votes && v.Quorum == o.Quorum && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&

@@ -14,6 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/testenv/memnet"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // workloadLog records when each legion workload ran, on all machines, to detect overlapping epochs.
@@ -101,7 +102,7 @@ const sigtermDelay = 50 * time.Millisecond
 // independently of the node.
 type fakeGuardian struct {
 	g       *fakeStarter
-	c       legion.WorkloadSpec
+	c       lease.WorkloadSpec
 	started time.Duration
 
 	mu      sync.Mutex
@@ -119,7 +120,7 @@ type fakeGuardian struct {
 
 var errDead = errors.New("the process is dead")
 
-func (g *fakeStarter) Start(c legion.WorkloadSpec) (legion.Workload, error) {
+func (g *fakeStarter) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.before != nil {
@@ -152,7 +153,7 @@ func (g *fakeStarter) Leave(legion string, epoch uint64) (*daemons.Handoff, erro
 	return nil, errDead
 }
 
-func (g *fakeStarter) Adopt(h daemons.Handoff) (legion.Workload, string, uint64, error) {
+func (g *fakeStarter) Adopt(h daemons.Handoff) (lease.Workload, string, uint64, error) {
 	for _, d := range g.guardians {
 		if string(h.State) == fmt.Sprintf("%s %d", d.c.Legion, d.c.Epoch) {
 			return d, d.c.Legion, d.c.Epoch, nil
@@ -235,10 +236,10 @@ func (d *fakeGuardian) Extend(since clock.Reading) {
 func (d *fakeGuardian) Stop(grace time.Duration) { d.ifConnected(func() { d.term(grace) }) }
 func (d *fakeGuardian) Abort()                   { d.ifConnected(func() { d.finish(d.c.Timing.Grace) }) }
 
-func (d *fakeGuardian) Kill()                           { d.ifConnected(func() { d.killed = true }) }
-func (d *fakeGuardian) Ended() <-chan struct{}          { return d.ended }
-func (d *fakeGuardian) Down() <-chan struct{}           { return d.down }
-func (d *fakeGuardian) Outcome() legion.WorkloadOutcome { return legion.WorkloadOutcome{Undone: true} }
+func (d *fakeGuardian) Kill()                          { d.ifConnected(func() { d.killed = true }) }
+func (d *fakeGuardian) Ended() <-chan struct{}         { return d.ended }
+func (d *fakeGuardian) Down() <-chan struct{}          { return d.down }
+func (d *fakeGuardian) Outcome() lease.WorkloadOutcome { return lease.WorkloadOutcome{Undone: true} }
 
 // orphan simulates the death of the node process: each guardian stops its daemons and then delivers its release ticket.
 func (g *fakeStarter) orphan(from *memnet.Host, voters []string) {

@@ -8,9 +8,10 @@ import (
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
-// guardianSet starts and tracks the guardian processes of the legions. It implements legion.WorkloadStarter: each epoch
+// guardianSet starts and tracks the guardian processes of the legions. It implements lease.WorkloadStarter: each epoch
 // in which this node is lord gets one guardian, which runs the legion's configured daemons.
 type guardianSet struct {
 	node *Node
@@ -24,7 +25,7 @@ func newGuardianSet(n *Node) *guardianSet {
 }
 
 // Start starts the guardian of one epoch.
-func (g *guardianSet) Start(c legion.WorkloadSpec) (legion.Workload, error) {
+func (g *guardianSet) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 	n := g.node
 	charge := g.spec(c)
 	guardian, err := daemons.Start(charge, n.deps.Binary, n.log.With("legion", c.Legion, "epoch", c.Epoch))
@@ -36,7 +37,7 @@ func (g *guardianSet) Start(c legion.WorkloadSpec) (legion.Workload, error) {
 	return guardianWorkload{guardian}, nil
 }
 
-func (g *guardianSet) spec(c legion.WorkloadSpec) daemons.Spec {
+func (g *guardianSet) spec(c lease.WorkloadSpec) daemons.Spec {
 	n := g.node
 	charge := daemons.Spec{
 		Legion: c.Legion, Epoch: c.Epoch, Node: n.cfg.Node, Incarnation: n.id.Incarnation(), Since: c.Since,
@@ -83,7 +84,7 @@ func (g *guardianSet) Leave(legion string, epoch uint64) (*daemons.Handoff, erro
 
 // Adopt attaches to a guardian that the previous binary detached, and returns its workload, legion and epoch. A
 // guardian that belongs to no legion is set aside for the supervisor, and all results are zero.
-func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Workload, string, uint64, error) {
+func (g *guardianSet) Adopt(h daemons.Handoff) (lease.Workload, string, uint64, error) {
 	n := g.node
 	guardian, err := daemons.Adopt(h, n.deps.Binary, n.log)
 	if err != nil {
@@ -101,7 +102,7 @@ func (g *guardianSet) Adopt(h daemons.Handoff) (legion.Workload, string, uint64,
 // matchesConfig reports whether an adopted workload runs the daemons and hooks that cfg now specifies.
 func (g *guardianSet) matchesConfig(w guardianWorkload, cfg legion.Config) bool {
 	cfg = cfg.WithDefaults()
-	return w.MatchesSpec(g.spec(legion.WorkloadSpec{
+	return w.MatchesSpec(g.spec(lease.WorkloadSpec{
 		Legion: cfg.Name, Timing: cfg.Timing, LordHooks: cfg.Lord, UnlordHooks: cfg.Unlord, HookTimeout: cfg.HookTimeout,
 	}))
 }
@@ -130,10 +131,10 @@ func (g *guardianSet) all() []*daemons.Guardian {
 	return slices.Collect(maps.Keys(g.running))
 }
 
-// guardianWorkload adapts a daemons.Guardian to legion.Workload.
+// guardianWorkload adapts a daemons.Guardian to lease.Workload.
 type guardianWorkload struct{ *daemons.Guardian }
 
-func (w guardianWorkload) Outcome() legion.WorkloadOutcome {
+func (w guardianWorkload) Outcome() lease.WorkloadOutcome {
 	o := w.Guardian.Outcome()
-	return legion.WorkloadOutcome{HookFailed: o.HookFailed, Undone: o.Undone}
+	return lease.WorkloadOutcome{HookFailed: o.HookFailed, Undone: o.Undone}
 }

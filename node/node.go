@@ -47,6 +47,7 @@ import (
 	"github.com/cohortd/cohort/internal/webdav"
 	"github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lease"
 	"github.com/cohortd/cohort/legion/uwsgigate"
 	"github.com/cohortd/cohort/node/backup"
 	"github.com/cohortd/cohort/node/internal/bootstrap"
@@ -60,19 +61,19 @@ import (
 type Deps struct {
 	Log             *slog.Logger
 	Version         string
-	Network         cluster.Network        // nil: the host's network, plus the admin socket
-	Clock           clock.Clock            // nil: the kernel's clocks
-	Keys            *cluster.Keys          // nil: derived from the cluster secret, which is slow
-	WorkloadStarter legion.WorkloadStarter // nil: guardian processes
-	RunJob          cronRunFunc            // nil: cron jobs run as processes
-	Binary          string                 // executable of the guardians; empty: this binary
-	ID              *cluster.Identity      // nil: read from the data directory
-	Memory          bool                   // keep no state on disk; for tests
-	BeforeDiskWrite func()                 // called before each raft write; for tests
-	Args            []string               // arguments of `cohort run`; required for upgrades and reloads
-	Handoff         *upgrade.Handoff       // result of upgrade.Inherit; nil on a cold start
-	Process         procsetup.State        // result of procsetup.Apply, if it was called
-	Embedding       Embedding              // extensions of the host application, if any
+	Network         cluster.Network       // nil: the host's network, plus the admin socket
+	Clock           clock.Clock           // nil: the kernel's clocks
+	Keys            *cluster.Keys         // nil: derived from the cluster secret, which is slow
+	WorkloadStarter lease.WorkloadStarter // nil: guardian processes
+	RunJob          cronRunFunc           // nil: cron jobs run as processes
+	Binary          string                // executable of the guardians; empty: this binary
+	ID              *cluster.Identity     // nil: read from the data directory
+	Memory          bool                  // keep no state on disk; for tests
+	BeforeDiskWrite func()                // called before each raft write; for tests
+	Args            []string              // arguments of `cohort run`; required for upgrades and reloads
+	Handoff         *upgrade.Handoff      // result of upgrade.Inherit; nil on a cold start
+	Process         procsetup.State       // result of procsetup.Apply, if it was called
+	Embedding       Embedding             // extensions of the host application, if any
 
 	Requests io.Writer    // request log; nil: requests are written to Log
 	Reopen   func() error // reopens the log files; nil if there are none

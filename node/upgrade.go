@@ -18,6 +18,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lease"
 	"github.com/cohortd/cohort/node/upgrade"
 )
 
@@ -28,12 +29,12 @@ const idleTimeout = 15 * time.Second
 // leaderTimeout is how long a node waits for raft leaders after an upgrade before it reports that it is ready anyway.
 const leaderTimeout = 10 * time.Second
 
-// workloadTransferer is a legion.WorkloadStarter whose workloads can be handed over to a new binary: the old binary
+// workloadTransferer is a lease.WorkloadStarter whose workloads can be handed over to a new binary: the old binary
 // calls Leave, and the new one Adopt.
 type workloadTransferer interface {
-	legion.WorkloadStarter
+	lease.WorkloadStarter
 	Leave(legion string, epoch uint64) (*daemons.Handoff, error)
-	Adopt(h daemons.Handoff) (ward legion.Workload, legion string, epoch uint64, err error)
+	Adopt(h daemons.Handoff) (ward lease.Workload, legion string, epoch uint64, err error)
 }
 
 // upgrader orchestrates in-place upgrades and reloads. It holds the state of both directions: the handoff that this binary
@@ -280,7 +281,7 @@ func (u *upgrader) releaseAdopted() {
 
 // adoptedWorkload is the running workload of one epoch, inherited from the previous binary.
 type adoptedWorkload struct {
-	legion.Workload
+	lease.Workload
 	legion string
 	epoch  uint64
 }
@@ -312,7 +313,7 @@ func (u *upgrader) adoptGuardians(h *upgrade.Handoff) error {
 }
 
 // adoptedFor returns the inherited workload of the named legion, or nil.
-func (u *upgrader) adoptedFor(name string) legion.Workload {
+func (u *upgrader) adoptedFor(name string) lease.Workload {
 	for _, w := range u.adopted {
 		if w.legion == name {
 			return w.Workload

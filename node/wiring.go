@@ -23,6 +23,7 @@ import (
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lease"
 	"github.com/cohortd/cohort/node/internal/bootstrap"
 	"github.com/cohortd/cohort/node/upgrade"
 	"github.com/cohortd/cohort/router"
@@ -244,7 +245,7 @@ func (n *Node) legion(name string) *legion.Legion {
 }
 
 func (n *Node) openLegions(h *upgrade.Handoff) error {
-	var guard legion.WorkloadStarter = n.guardians
+	var guard lease.WorkloadStarter = n.guardians
 	if n.deps.WorkloadStarter != nil {
 		guard = n.deps.WorkloadStarter
 	}

@@ -16,7 +16,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"a lord stays after it lost uWSGI's election",
-			one("legion/gate.go", "case h.phase == phaseLord && !r.gate.MayStay:", "case false:"),
+			one("legion/gate.go", "case h.Phase() == lease.Lord && !r.gate.MayStay:", "case false:"),
 			nodeTest("TestExternalLordIsShownAndReplaced"),
 		},
 		{

@@ -33,9 +33,10 @@ func simulatedRules() []string {
 
 const (
 	leaseFSMFile = "cachefsm/lord/fsm.go"
-	holdFile     = "legion/holder.go"
-	renewFile    = "legion/renew.go"
+	holdFile     = "legion/lease/holder.go"
+	renewFile    = "legion/lease/renew.go"
 	grantFile    = "legion/granter.go"
+	timerFile    = "legion/lease/timer.go"
 	actFile      = "legion/actions.go"
 	sealFile     = "legion/seal.go"
 	ticketFile   = "legion/tickethandler.go"
@@ -45,6 +46,7 @@ func one(file, old, new string) []edit { return []edit{{file, old, new}} }
 
 func lordTest(run string) suite   { return suite{pkg: "./cachefsm/lord", run: run} }
 func legionTest(run string) suite { return suite{pkg: "./legion", run: run} }
+func leaseTest(run string) suite  { return suite{pkg: "./legion/lease", run: run} }
 func nodeTest(run string) suite   { return suite{pkg: "./node", run: run} }
 
 // simulation selects the lease simulation, which stops at the first failing seed of each cluster size.
@@ -159,7 +161,7 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R16: a failed lord hook is not reported when the unlord hook also fails",
-			one("legion/holder.go", "		if !o.HookFailed {\n			h.closeEpoch()\n		}\n", "		h.closeEpoch()\n"),
+			one("legion/lease/holder.go", "		if !o.HookFailed {\n			h.closeEpoch()\n		}\n", "		h.closeEpoch()\n"),
 			legionTest("TestNodeIsSuspendedWhenBothHooksFail"),
 		},
 		{
@@ -186,29 +188,29 @@ func holderMutants() []mutant {
 		{
 			"R5: the holder's deadlines use only one clock",
 			one(renewFile, "return h.timing.Lease - now.MaxSince(h.leaseStart)", "return h.timing.Lease - (now.Boot - h.leaseStart.Boot)"),
-			legionTest("TestHolderDeadlinesUseFasterClock"),
+			leaseTest("TestHolderDeadlinesUseFasterClock"),
 		},
 		{
 			"R5: lease validity uses only one clock",
-			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.MaxSince(l.start)", "return l.timing.Lease - l.timing.Soft - (now.Boot - l.start.Boot)"),
-			legionTest("TestLeaseValidityUsesFasterClock"),
+			one(renewFile, "return l.Timing.Lease - l.Timing.Soft - now.MaxSince(l.Start)", "return l.Timing.Lease - l.Timing.Soft - (now.Boot - l.Start.Boot)"),
+			leaseTest("TestLeaseValidityUsesFasterClock"),
 		},
 		{
 			"R7: a node becomes lord before its first renewal",
-			one(holdFile, "		return h.stopGracefully(lord.Declined, \"offer declined\", out)\n	}\n	return out\n}",
-				"		return h.stopGracefully(lord.Declined, \"offer declined\", out)\n	}\n	h.phase, h.workload, h.leaseStart, h.confirmed = phaseLord, workloadStarting, now, 1\n"+
-					"	return append(out, holderAction{kind: doBecomeLord, epoch: h.epoch}, holderAction{kind: doStart, epoch: h.epoch, leaseStart: now})\n}"),
+			one(holdFile, "		return h.StopGracefully(lord.Declined, \"offer declined\", out)\n	}\n	return out\n}",
+				"		return h.StopGracefully(lord.Declined, \"offer declined\", out)\n	}\n	h.phase, h.workload, h.leaseStart, h.confirmed = Lord, workloadStarting, now, 1\n"+
+					"	return append(out, Action{Kind: DoBecomeLord, Epoch: h.epoch}, Action{Kind: DoStart, Epoch: h.epoch, LeaseStart: now})\n}"),
 			simulation("600"),
 		},
 		{
 			"R7: a late reply to the first renewal makes the node lord",
 			one(renewFile, "h.leaseLeft(now) >= h.timing.Soft+acceptMargin", "h.leaseLeft(now) > 0"),
-			legionTest("TestHolderIsNotLordAfterLateFirstReply"),
+			leaseTest("TestHolderIsNotLordAfterLateFirstReply"),
 		},
 		{
 			"R8: any reply confirms the newest renewal",
 			one(renewFile, "at, known = r.at, true", "at, known = h.pending[len(h.pending)-1].at, true"),
-			legionTest("TestReplyConfirmsOnlyItsOwnRenewal"),
+			leaseTest("TestReplyConfirmsOnlyItsOwnRenewal"),
 		},
 		{
 			"R9: renewals are sent only to the known leader",
@@ -217,37 +219,37 @@ func holderMutants() []mutant {
 		},
 		{
 			"R10: lease validity ignores the soft deadline",
-			one(renewFile, "return l.timing.Lease - l.timing.Soft - now.MaxSince(l.start)", "return l.timing.Lease - now.MaxSince(l.start)"),
+			one(renewFile, "return l.Timing.Lease - l.Timing.Soft - now.MaxSince(l.Start)", "return l.Timing.Lease - now.MaxSince(l.Start)"),
 			legionTest("TestLordshipIsComputedFromTheClock"),
 		},
 		{
 			"R10: lease validity is a stored flag instead of a clock check",
-			one("legion/legion.go", "return l.lease.Load().validFor(l.deps.Clock.Now()) > 0 }", "return l.lease.Load() != nil }"),
+			one("legion/legion.go", "return l.lease.Load().ValidFor(l.deps.Clock.Now()) > 0 }", "return l.lease.Load() != nil }"),
 			legionTest("TestLordshipIsComputedFromTheClock"),
 		},
 		{
 			"R11: a renewal confirmed after the soft deadline revives the lease",
 			one(holdFile, "if left <= h.timing.Soft && (h.phase", "if left <= 0 && (h.phase"),
-			legionTest("TestHolderAbortsAtSoftDeadline"),
+			leaseTest("TestHolderAbortsAtSoftDeadline"),
 		},
 		{
 			"R13: the node does not kill the workload at the kill deadline",
-			one(holdFile, "		out = append(out, holderAction{kind: doKill, epoch: h.epoch})\n	}\n	return out\n}\n\n// followState reacts to changes of the replicated lease state and of the node's intent.", "	}\n	return out\n}\n\n// followState reacts to changes of the replicated lease state and of the node's intent."),
+			one(holdFile, "		out = append(out, Action{Kind: DoKill, Epoch: h.epoch})\n	}\n	return out\n}\n\n// followState reacts to changes of the replicated lease state and of the node's intent.", "	}\n	return out\n}\n\n// followState reacts to changes of the replicated lease state and of the node's intent."),
 			simulation("150"),
 		},
 		{
 			"R14: a refused renewal is ignored",
 			one(renewFile, "return h.abortLostEpoch(\"a lease renewal was refused\", out)", "return out"),
-			legionTest("TestHolderAbortsWhenRenewalIsRefused"),
+			leaseTest("TestHolderAbortsWhenRenewalIsRefused"),
 		},
 		{
 			"R14: a log entry that closes the epoch is ignored",
 			one(holdFile, "	case ended:\n", "	case ended && false:\n"),
-			legionTest("TestHolderAbortsWhenStateEndsEpoch"),
+			leaseTest("TestHolderAbortsWhenStateEndsEpoch"),
 		},
 		{
 			"R15: renewals stop during a graceful handover",
-			one(holdFile, "h.phase, h.graceful, h.reason = phaseStopping, true, reason", "h.phase, h.graceful, h.renewing, h.reason = phaseStopping, true, false, reason"),
+			one(holdFile, "h.phase, h.graceful, h.reason = Stopping, true, reason", "h.phase, h.graceful, h.renewing, h.reason = Stopping, true, false, reason"),
 			legionTest("TestHandoverWaitsForDaemonExit"),
 		},
 		{
@@ -257,8 +259,8 @@ func holderMutants() []mutant {
 		},
 		{
 			"R20: the node remains lord after its guardian exits",
-			append(one(holdFile, "return h.abort(lord.Lost, detailGuardianExit, out)\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped.", "return out\n}\n\n// onWorkloadDown handles the report that all processes of the epoch have been reaped."),
-				one(holdFile, "		out = h.abort(lord.Lost, detailGuardianExit, out)\n", "")...),
+			append(one(holdFile, "return h.abort(lord.Lost, DetailGuardianExit, out)\n}\n\n// OnWorkloadDown handles the report that all processes of the epoch have been reaped.", "return out\n}\n\n// OnWorkloadDown handles the report that all processes of the epoch have been reaped."),
+				one(holdFile, "		out = h.abort(lord.Lost, DetailGuardianExit, out)\n", "")...),
 			legionTest("TestGuardianExitEndsEpoch"),
 		},
 		{
@@ -274,12 +276,12 @@ func granterMutants() []mutant {
 	return []mutant{
 		{
 			"R5: the granter uses only one clock",
-			one(grantFile, "waited := now.MinSince(g.renewedAt)", "waited := now.Boot - g.renewedAt.Boot"),
+			one(timerFile, "waited := now.MinSince(t.renewedAt)", "waited := now.Boot - t.renewedAt.Boot"),
 			legionTest("TestGranterUsesSlowerClock"),
 		},
 		{
 			"R6: observing a renewal does not restart the expiry wait",
-			one(grantFile, "g.renewal, g.renewedAt = key, now", "g.renewal = key"),
+			one(timerFile, "t.renewal, t.renewedAt = key, now", "t.renewal = key"),
 			simulation("60"),
 		},
 		{
@@ -305,17 +307,17 @@ func granterMutants() []mutant {
 		},
 		{
 			"R27: an unaccepted offer lasts a full lease period",
-			one(grantFile, "if waited >= s.Timing.Offer {", "if expired {"),
+			one(timerFile, "if waited >= s.Timing.Offer {", "if expired {"),
 			legionTest("TestUnacceptedOfferGoesToNextCandidate"),
 		},
 		{
 			"R27: a lease expires after half the wait",
-			one(grantFile, "waited > s.Timing.ExpiryWait()", "2*waited > s.Timing.ExpiryWait()"),
+			one(timerFile, "waited > s.Timing.ExpiryWait()", "2*waited > s.Timing.ExpiryWait()"),
 			simulation("60"),
 		},
 		{
 			"R28: a lease is granted immediately after a restore",
-			one(grantFile, "|| g.inEraWait(now, s) {", "{"),
+			one(grantFile, "|| g.timer.InEraWait(now, s, g.timing) {", "{"),
 			legionTest("TestNewEraDelaysGrantByExpiryWait"),
 		},
 		{

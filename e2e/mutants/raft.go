@@ -37,8 +37,8 @@ func raftMutants() []mutant {
 		},
 		{
 			"a cloned node releases the lease of the original",
-			one(holdFile, " && s.Incarnation>>32 >= h.firstLocalIncarnation", ""),
-			legionTest("TestOldIncarnationEpochIsReleasedNotRenewed"),
+			one(holdFile, " && s.Incarnation>>32 >= h.FirstLocalIncarnation", ""),
+			leaseTest("TestOldIncarnationEpochIsReleasedNotRenewed"),
 		},
 		{
 			"a leader with a stalled disk remains leader",

@@ -1,4 +1,4 @@
-package legion
+package lease
 
 import (
 	"time"
@@ -15,37 +15,37 @@ type pendingRenewal struct {
 }
 
 // leaseLeft returns the time until the lease expires, measured on the faster clock (R5).
-func (h *holder) leaseLeft(now clock.Reading) time.Duration {
+func (h *Holder) leaseLeft(now clock.Reading) time.Duration {
 	return h.timing.Lease - now.MaxSince(h.leaseStart)
 }
 
-// lease is an immutable snapshot of the lease that this node holds. IsLord compares it with the clock (R10).
-type lease struct {
-	epoch  uint64
-	start  clock.Reading
-	timing lord.LeaseTiming
+// Snapshot is an immutable snapshot of the lease that this node holds. Callers compare it with the clock (R10).
+type Snapshot struct {
+	Epoch  uint64
+	Start  clock.Reading
+	Timing lord.LeaseTiming
 }
 
-// validFor returns the time until the soft deadline, when this node stops being lord. A result of zero or less means
+// ValidFor returns the time until the soft deadline, when this node stops being lord. A result of zero or less means
 // that it is not lord. l may be nil.
-func (l *lease) validFor(now clock.Reading) time.Duration {
+func (l *Snapshot) ValidFor(now clock.Reading) time.Duration {
 	if l == nil {
 		return 0
 	}
-	return l.timing.Lease - l.timing.Soft - now.MaxSince(l.start)
+	return l.Timing.Lease - l.Timing.Soft - now.MaxSince(l.Start)
 }
 
-// lease returns a snapshot of the held lease, or nil if the holder is not in phaseLord.
-func (h *holder) lease() *lease {
-	if h.phase != phaseLord {
+// Snapshot returns a snapshot of the held lease, or nil if the holder is not in Lord.
+func (h *Holder) Snapshot() *Snapshot {
+	if h.phase != Lord {
 		return nil
 	}
-	return &lease{h.epoch, h.leaseStart, h.timing}
+	return &Snapshot{h.epoch, h.leaseStart, h.timing}
 }
 
 // renew requests a lease renewal if one is due: once per renewal interval, with retries until one is confirmed. Each
 // attempt has its own sequence number and send time.
-func (h *holder) renew(now clock.Reading, out []holderAction) []holderAction {
+func (h *Holder) renew(now clock.Reading, out []Action) []Action {
 	if !h.renewing {
 		return out
 	}
@@ -64,15 +64,15 @@ func (h *holder) renew(now clock.Reading, out []holderAction) []holderAction {
 		h.pending = h.pending[1:] // too old for its confirmation to extend the lease
 	}
 	h.pending = append(h.pending, pendingRenewal{h.seq, now})
-	return append(out, holderAction{kind: doRenew, epoch: h.epoch, incarnation: h.incarnation, seq: h.seq, attempt: h.attempt})
+	return append(out, Action{Kind: DoRenew, Epoch: h.epoch, Incarnation: h.incarnation, Seq: h.seq, Attempt: h.attempt})
 }
 
 // untilNextRound returns the time until the next round of renewals is due. That is one renewal interval after the start
-// of the last round or, with alignRenewals, when the monotonic clock reaches a multiple of the interval before that.
-func (h *holder) untilNextRound(now clock.Reading) time.Duration {
+// of the last round or, with AlignRenewals, when the monotonic clock reaches a multiple of the interval before that.
+func (h *Holder) untilNextRound(now clock.Reading) time.Duration {
 	interval := h.timing.Renew
 	left := interval - now.MaxSince(h.roundAt)
-	if h.alignRenewals {
+	if h.AlignRenewals {
 		left = min(left, h.roundAt.Mono.Truncate(interval)+interval-now.Mono)
 	}
 	return left
@@ -80,18 +80,18 @@ func (h *holder) untilNextRound(now clock.Reading) time.Duration {
 
 // retryInterval returns how soon an unconfirmed renewal is retried. After a whole lease duration without a
 // confirmation, retries slow down to the renewal interval.
-func (h *holder) retryInterval(now clock.Reading) time.Duration {
+func (h *Holder) retryInterval(now clock.Reading) time.Duration {
 	if now.MaxSince(h.roundAt) >= h.timing.Lease {
 		return h.timing.Renew
 	}
 	return h.timing.Retry
 }
 
-// onRenewalReply handles the reply to one renewal. A confirmation extends the lease only from the send time of that
+// OnRenewalReply handles the reply to one renewal. A confirmation extends the lease only from the send time of that
 // same request (R8).
-func (h *holder) onRenewalReply(now clock.Reading, epoch, seq uint64, code op.Code) []holderAction {
-	out := h.checkDeadlines(now, nil)
-	if epoch != h.epoch || h.phase == phaseIdle {
+func (h *Holder) OnRenewalReply(now clock.Reading, epoch, seq uint64, code op.Code) []Action {
+	out := h.CheckDeadlines(now, nil)
+	if epoch != h.epoch || h.phase == Idle {
 		return out
 	}
 	var at clock.Reading
@@ -112,11 +112,11 @@ func (h *holder) onRenewalReply(now clock.Reading, epoch, seq uint64, code op.Co
 	}
 	h.confirmed, h.leaseStart, h.killed = seq, at, false
 	if h.workload == workloadUp {
-		out = append(out, holderAction{kind: doExtend, epoch: h.epoch, leaseStart: at})
+		out = append(out, Action{Kind: DoExtend, Epoch: h.epoch, LeaseStart: at})
 	}
-	if h.phase == phaseAccepting && h.leaseLeft(now) >= h.timing.Soft+acceptMargin {
-		h.phase, h.workload = phaseLord, workloadStarting
-		out = append(out, holderAction{kind: doBecomeLord, epoch: h.epoch}, holderAction{kind: doStart, epoch: h.epoch, leaseStart: at})
+	if h.phase == Accepting && h.leaseLeft(now) >= h.timing.Soft+acceptMargin {
+		h.phase, h.workload = Lord, workloadStarting
+		out = append(out, Action{Kind: DoBecomeLord, Epoch: h.epoch}, Action{Kind: DoStart, Epoch: h.epoch, LeaseStart: at})
 	}
 	return out
 }
