@@ -1442,7 +1442,7 @@ components:
       description: The response of GET /v1/token.
       required: [scope]
       properties:
-        scope: {type: string, description: 'read, use or admin; local on the unix socket'}
+        scope: {type: string, description: 'read, use or admin; local on the admin socket, and app on the app socket'}
     DrainResponse:
       type: object
       description: Whether the node is draining.

@@ -284,7 +284,7 @@ type CacheResponse struct {
 
 // TokenResponse is the response of GET /v1/token.
 type TokenResponse struct {
-	Scope string `json:"scope"` // "read", "use" or "admin"; "local" on the unix socket
+	Scope string `json:"scope"` // "read", "use" or "admin"; "local" on the admin socket, and "app" on the app socket
 }
 
 // DrainResponse is the response of POST /v1/drain. Draining is true after a drain and false after it is canceled.
@@ -378,7 +378,7 @@ const (
 	Failed       ErrorKind = "failed"       // 500, exit 1: any other error
 	BadRequest   ErrorKind = "bad-request"  // 400, exit 2: the request is invalid, so a retry cannot succeed
 	Unauthorized ErrorKind = "unauthorized" // 401, exit 1: the token is missing or wrong; only over TCP
-	Forbidden    ErrorKind = "forbidden"    // 403, exit 1: the scope of the token is too small; only over TCP
+	Forbidden    ErrorKind = "forbidden"    // 403, exit 1: the scope of the token is too small, or the app socket does not permit the request
 	NotFound     ErrorKind = "not-found"    // 404, exit 1: no such item, cache, legion or path
 	Conflict     ErrorKind = "conflict"     // 409, exit 1: the current state does not allow the operation
 	Unreachable  ErrorKind = "unreachable"  // exit 3: the node did not respond; produced only by Client

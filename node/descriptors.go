@@ -13,8 +13,8 @@ import (
 // descriptorShares holds the number of file descriptors that the clients of each server may use. Servers do not borrow
 // from each other, so a flood on one port leaves the others working.
 type descriptorShares struct {
-	gateway, idleUpstreams, handshakes, api int
-	monitoring, memcached, forward          int // for each listener
+	gateway, idleUpstreams, handshakes, api, app int
+	monitoring, memcached, forward               int // for each listener
 }
 
 // divideDescriptors splits limit between the reserve and the servers that cfg enables.
@@ -30,6 +30,7 @@ func divideDescriptors(cfg *config.Config, limit int) descriptorShares {
 	add(len(cfg.Gateway.Listen) > 0, 1, 2, limit, &s.idleUpstreams)
 	add(cfg.Cluster.Bind != "", 1, 2, cluster.MaxPendingHandshakes, &s.handshakes)
 	add(cfg.API.Listen.Addr != "", 1, 4, apiserver.MaxConns, &s.api)
+	add(cfg.API.AppSocket != "", 1, 4, apiserver.MaxAppConns, &s.app)
 	add(cfg.Stats.Addr != "" || cfg.Stats.MetricsAddr != "", 2, 1, stats.MaxConns, &s.monitoring)
 	add(len(cfg.Memcached) > 0, len(cfg.Memcached), 4, memcached.MaxConns, &s.memcached)
 	add(len(cfg.Forwards) > 0, len(cfg.Forwards), 8, tcpforward.MaxDescriptors, &s.forward)

@@ -58,6 +58,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		buildStep(n.openEvents),
 		n.adminServer,
 		n.apiServer, // before the gateway, which takes all remaining sockets
+		n.appServer, // likewise
 		n.forwards,  // likewise
 		supervisorState{n},
 		gatewayState{n},

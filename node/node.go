@@ -143,6 +143,7 @@ type Node struct {
 	// Operations.
 	adminServer *adminServer
 	apiServer   *apiServer
+	appServer   *appServer
 	alarms      *alarmService
 	events      *events.Service
 	stats       *statsService
@@ -201,7 +202,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 	n.clusterHealth = newClusterHealth(n)
 	n.adminServer = &adminServer{dir: cfg.Data}
-	n.apiServer = &apiServer{n: n}
+	n.apiServer, n.appServer = &apiServer{n: n}, &appServer{n: n}
 	n.health = &healthService{n: n}
 	n.members = newMemberService(n)
 	n.forwards = newForwardService(n)
@@ -430,6 +431,7 @@ func (n *Node) components() (components []component) {
 	alarms, phases := len(n.cfg.Alarm.Alarms) > 0, n.cfg.Hooks
 
 	add(n.deps.Network == nil, "admin socket", n.adminServer.run)
+	add(n.cfg.API.AppSocket != "", "app socket", n.appServer.run) // stops late, because lock holders renew through it
 	add(n.cfg.Stats.Addr != "", "stats", n.upgrader.withRetry(n.stats.serveStats))
 	add(n.cfg.Stats.MetricsAddr != "", "metrics", n.upgrader.withRetry(n.stats.serveMetrics))
 	add(n.cfg.Stats.HasPushTargets(), "pushers", n.stats.pushStats)

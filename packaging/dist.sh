@@ -30,7 +30,7 @@ for shell in bash zsh fish; do
 	"$stage/$host" completion $shell >"$stage/cohort.$shell"
 done
 "$stage/$host" man-page | gzip -9n >"$stage/cohort.1.gz"
-install -m 644 LICENSE packaging/cohort.service packaging/nfpm.yaml packaging/{pre,post}{install,remove}.sh "$stage"
+install -m 644 LICENSE packaging/cohort.{service,tmpfiles} packaging/nfpm.yaml packaging/{pre,post}{install,remove}.sh "$stage"
 
 for arch in "$@"; do
 	binary "$arch"

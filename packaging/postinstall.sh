@@ -1,10 +1,12 @@
 #!/bin/sh
-# Prints the next step. It never starts or restarts a node: upgrading several machines at once would lose the quorum.
+# Creates the directory of the app socket, and prints the next step. It never starts or restarts a node:
+# upgrading several machines at once would lose the quorum.
 set -e
 case $1 in
 configure | [1-9]*) ;; # dpkg passes an action, and rpm the number of installed versions
 *) exit 0 ;;
 esac
+[ -d /run/cohort ] || install -d -m 2755 -o cohort -g cohort-apps /run/cohort # as cohort.tmpfiles does at boot
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
 fi

@@ -27,6 +27,7 @@ import (
 
 const (
 	serviceConfigDir = "/etc/cohort"
+	serviceAppSocket = "/run/cohort/app.sock" // packaging/cohort.tmpfiles creates its directory
 	serviceUser      = "cohort"
 
 	initClusterPort = 7400
@@ -191,8 +192,9 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 		r.Nodes = append(r.Nodes, net.JoinHostPort(host, strconv.Itoa(port)))
 	}
 	values := map[string]any{"Port": port, "Join": strings.Join(r.Nodes, ","), "Count": len(hosts), "API": fmt.Sprintf("127.0.0.1:%d", initAPIPort)}
+	values["AppSocket"] = "%drun/app.sock"
 	if dir == serviceConfigDir {
-		values["Data"] = serviceDataDir
+		values["Data"], values["AppSocket"] = serviceDataDir, serviceAppSocket
 	}
 	var ini strings.Builder
 	if err := template.Must(template.New("").Parse(initTemplate)).Execute(&ini, values); err != nil {

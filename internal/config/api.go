@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -12,10 +13,12 @@ import (
 	"github.com/cohortd/cohort/internal/host/apiserver"
 )
 
-// API configures the admin API's network listener.
+// API configures the admin API's network listener and the app socket.
 type API struct {
 	Listen gateway.ListenerConfig // Addr is empty if the API is served only on the unix socket
 	Tokens []apiserver.Token
+
+	AppSocket string // absolute path; empty if there is none
 }
 
 const (
@@ -25,7 +28,7 @@ const (
 	maxTokenFileSize = 64 << 10
 )
 
-// apiParser parses the options for the admin API's network listener.
+// apiParser parses the options for the admin API's network listener and the app socket.
 type apiParser struct {
 	*parserState
 }
@@ -35,6 +38,7 @@ func (p *apiParser) options() []option {
 		{name: "api", help: "HOST:PORT[,CERT,KEY]: serve the admin API on this TCP address, with TLS if a certificate and key are given; requires a token", group: groupNode, set: p.setListen},
 		{name: "api-token", help: "SCOPE:TOKEN: a bearer token for the api address. The scope is read (status and metrics), use (also limit checks and cache arithmetic) or admin (everything except upgrades). `cohort secret` generates a token", group: groupNode, kind: kindList, slot: "api-token", mask: maskToken, set: p.setToken},
 		{name: "api-token-file", help: "FILE: read one SCOPE:TOKEN per line from this file, which should be readable only by its owner", group: groupNode, kind: kindList, slot: "api-token", set: p.setTokenFile},
+		{name: "app-socket", help: "PATH: a second Unix socket, for applications and containers. It permits locks and what the scope use permits, and has mode 0660 and the group cohort-apps. Give it its own directory, which containers can mount", group: groupNode, set: p.setAppSocket},
 	}
 }
 
@@ -60,6 +64,14 @@ func (p *apiParser) setListen(e entry) error {
 	}
 	p.config.API.Listen = l
 	return nil
+}
+
+func (p *apiParser) setAppSocket(e entry) (err error) {
+	if e.value == "" || e.value[0] == '@' || strings.HasSuffix(e.value, "/") || strings.Contains(e.value, ":") {
+		return errors.New("expected the path of a socket file, such as /run/cohort/app.sock")
+	}
+	p.config.API.AppSocket, err = filepath.Abs(e.value)
+	return err
 }
 
 func (p *apiParser) setToken(e entry) error {
@@ -121,6 +133,11 @@ func (p *apiParser) setTokenFile(e entry) error {
 
 // finish requires a token for the listener, and adds notices for settings that are ineffective or risky.
 func (p *apiParser) finish() {
+	if path := p.config.API.AppSocket; path != "" {
+		if data, _ := filepath.Abs(p.config.Data); strings.HasPrefix(path, data+"/") {
+			p.fail(p.seen["app-socket"], errors.New("app-socket: the path is in the data directory, which applications must not access; use a directory such as /run/cohort"))
+		}
+	}
 	listenAt, hasListen := p.seen["api"]
 	tokenAt, hasToken := p.seen["api-token"]
 	switch l := p.config.API.Listen; {

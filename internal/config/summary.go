@@ -69,6 +69,9 @@ func (c *Config) Summary() []string {
 		}
 		lines = append(lines, fmt.Sprintf("%s, tokens: %d", line, len(c.API.Tokens)))
 	}
+	if c.API.AppSocket != "" {
+		lines = append(lines, "app socket on "+c.API.AppSocket)
+	}
 	if c.Stats.Addr != "" {
 		lines = append(lines, "stats on "+c.Stats.Addr)
 	}

@@ -175,8 +175,8 @@ func CheckAsOwner(cfg *config.Config) error {
 	return err
 }
 
-// dropPrivileges binds the client listeners, creates the data directory, and permanently switches to the configured
-// user.
+// dropPrivileges binds the client listeners, creates the directories of the data and the app socket, and permanently
+// switches to the configured user.
 func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 	o, groups, err := resolveOwner(*cfg.Process.Owner)
 	switch {
@@ -198,6 +198,11 @@ func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 	if _, err := os.Stat(cfg.Data); errors.Is(err, os.ErrNotExist) {
 		if err := errors.Join(makeParents(cfg.Data), os.MkdirAll(cfg.Data, 0o700), os.Chown(cfg.Data, o.UID, o.GID)); err != nil {
 			return fmt.Errorf("create data directory: %w", err)
+		}
+	}
+	if dir := filepath.Dir(cfg.API.AppSocket); cfg.API.AppSocket != "" && os.Mkdir(dir, 0o755) == nil { // the listener reports a failure
+		if err := errors.Join(os.Chmod(dir, 0o755), os.Chown(dir, o.UID, o.GID)); err != nil {
+			return fmt.Errorf("app-socket: %w", err)
 		}
 	}
 	if err := setCredentials(o, append(groups, cfg.Process.Groups...)); err != nil {

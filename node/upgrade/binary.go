@@ -21,6 +21,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/host/apiserver"
 	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/legion/uwsgilegion"
 	"github.com/cohortd/cohort/node/procsetup"
@@ -144,7 +145,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}
-	return errors.Join(probeListeners(ctx, cfg, r), probeLegionAddresses(current.LegionAddresses, r.LegionAddresses))
+	return errors.Join(probeListeners(ctx, cfg, r), probeAppSocket(current.AppSocket, r.AppSocket), probeLegionAddresses(current.LegionAddresses, r.LegionAddresses))
 }
 
 // ConfigProbe is the part of the output of `cohort check --json` that a node reads from a new binary: the settings that
@@ -156,6 +157,7 @@ type ConfigProbe struct {
 
 	Addresses     []config.Address `json:"addresses"` // new ones are test-bound
 	Subscriptions string           `json:"subscriptions"`
+	AppSocket     string           `json:"app_socket,omitempty"`
 	SocketMode    os.FileMode      `json:"socket_mode"`
 	SocketOwner   *gateway.Owner   `json:"socket_owner"`
 
@@ -173,7 +175,7 @@ func NewConfigProbe(cfg *config.Config) ConfigProbe {
 	return ConfigProbe{
 		Data: cfg.Data, Cluster: cfg.Cluster.Bind, Advertise: cfg.Cluster.Advertise, Addresses: cfg.Addresses(),
 		Subscriptions: cfg.Gateway.Subscriptions.Addr, SocketMode: cfg.Gateway.SocketMode, SocketOwner: cfg.Gateway.SocketOwner,
-		LegionAddresses: legions,
+		LegionAddresses: legions, AppSocket: cfg.API.AppSocket,
 	}
 }
 
@@ -203,6 +205,18 @@ func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) erro
 		err = errors.Join(err, fmt.Errorf("http-subscription-server: %w", listenErr))
 	}
 	return err
+}
+
+// probeAppSocket briefly binds the app socket next, unless it is the one that this process holds.
+func probeAppSocket(current, next string) error {
+	if _, err := os.Lstat(next); next == "" || next == current && err == nil {
+		return nil
+	}
+	l, err := apiserver.ListenApp(next)
+	if err != nil {
+		return err
+	}
+	return errors.Join(l.Close(), os.Remove(next))
 }
 
 // probeLegionAddresses briefly binds the legion addresses in next, and checks that they do not conflict with each other.

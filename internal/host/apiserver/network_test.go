@@ -149,7 +149,7 @@ func TestNetworkServesConnectedClientsAtShutdown(t *testing.T) {
 			t.Fatalf("before the shutdown: status %d, close %v", resp.StatusCode, resp.Close)
 		}
 		stop()
-		time.Sleep(keepAliveGrace / 2)
+		time.Sleep(shutdownTimeout / 8)
 		for name, c := range map[string]net.Conn{"fresh": fresh, "reused": reused} {
 			if resp := exchange(c, statusRequest); resp.StatusCode != http.StatusOK || !resp.Close {
 				t.Errorf("%s connection: status %d, close %v; want 200 and close", name, resp.StatusCode, resp.Close)

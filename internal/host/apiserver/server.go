@@ -1,6 +1,6 @@
-// Package apiserver serves the routes of a [host.Host]: on the admin socket to the node's user, and over TCP to clients
-// with a [Token]. It owns what all routes share: access control, timeouts, size and connection limits, and the encoding
-// of results and errors.
+// Package apiserver serves the routes of a [host.Host]: on the admin socket to the node's user, on the app socket to local
+// applications, and over TCP to clients with a [Token]. It owns what all routes share: access control, timeouts, size and
+// connection limits, and the encoding of results and errors.
 package apiserver
 
 import (
@@ -30,12 +30,10 @@ const (
 	writeTimeout = 10 * time.Second
 	// idleTimeout exceeds that of common proxies (at most 2 minutes), so that the client closes an idle connection first.
 	idleTimeout = 3 * time.Minute
-	// keepAliveGrace is how long an idle connection may send one last request at shutdown.
-	keepAliveGrace = 250 * time.Millisecond
 	// readHeaderTimeout and readTimeout limit the time to read a request.
 	readHeaderTimeout, readTimeout = 5 * time.Second, 30 * time.Second
 	// shutdownTimeout is how long in-flight requests may continue at shutdown, and again how long they may take to
-	// return after being canceled.
+	// return after being canceled. In the first quarter of it, an idle connection may send one last request.
 	shutdownTimeout = time.Second
 )
 
@@ -56,7 +54,7 @@ func newHandler(routes []host.Route, authenticate func(*http.Request, host.Route
 				return
 			}
 			next := func(w http.ResponseWriter, r *http.Request) { serveRoute(w, r, rt, granted) }
-			if !rt.Public {
+			if !rt.Public && granted != host.ScopeApp { // see ServeApp
 				next = protectConn(next)
 			}
 			next(w, r)
@@ -99,12 +97,12 @@ func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted h
 // Serve serves routes on l until ctx is done, and closes l. In-flight requests then have one second to finish
 // before they are canceled. No handler is running when Serve returns. It returns an error only if the listener fails.
 func Serve(ctx context.Context, l net.Listener, routes []host.Route) error {
-	return runServer(ctx, l, Handler(routes), math.MaxInt, nil)
+	return runServer(ctx, l, Handler(routes), math.MaxInt, shutdownTimeout, nil)
 }
 
 // runServer implements [Serve] with a limit on open connections. It does not use http.Server.Shutdown, which drops the
 // request of a connection that has just been accepted.
-func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLimit int, logger *slog.Logger) error {
+func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLimit int, stopTimeout time.Duration, logger *slog.Logger) error {
 	var errorLog *log.Logger
 	if logger != nil { // nil only without a limit
 		errorLog = slog.NewLogLogger(logger.Handler(), slog.LevelDebug)
@@ -151,11 +149,11 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 		case <-time.After(d):
 		}
 	}
-	wait(keepAliveGrace)            // closing an idle connection would race with the client's next request
+	wait(stopTimeout / 4)           // closing an idle connection would race with the client's next request
 	srv.SetKeepAlivesEnabled(false) // closes idle connections
-	wait(shutdownTimeout - keepAliveGrace)
+	wait(stopTimeout * 3 / 4)
 	cancelRequests()
-	wait(shutdownTimeout)
+	wait(stopTimeout)
 	srv.Close()
 	<-closed
 	return err

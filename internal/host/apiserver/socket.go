@@ -20,7 +20,7 @@ import (
 // and accepts only this process's user and root.
 func Listen(dir string) (net.Listener, error) {
 	var l net.Listener
-	err := withShortSocketPath(dir, func(shortPath string) error {
+	err := withShortSocketPath(dir, api.SocketName, func(shortPath string) error {
 		if err := os.Remove(filepath.Join(dir, api.SocketName)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
@@ -67,15 +67,15 @@ func ResumeListener(dir string, socket *os.File) (net.Listener, error) {
 	return &peerCredListener{UnixListener: ul, path: filepath.Join(dir, api.SocketName)}, nil
 }
 
-// withShortSocketPath calls f with a path to the socket in dir that fits the 108 bytes of sockaddr_un, however long dir
-// is. The path goes through /proc/self/fd and is valid only during the call.
-func withShortSocketPath(dir string, f func(shortPath string) error) error {
+// withShortSocketPath calls f with a path to the socket name in dir that fits the 108 bytes of sockaddr_un, however long
+// dir is. The path goes through /proc/self/fd and is valid only during the call.
+func withShortSocketPath(dir, name string, f func(shortPath string) error) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return err
 	}
 	defer d.Close()
-	return f(fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), api.SocketName))
+	return f(fmt.Sprintf("/proc/self/fd/%d/%s", d.Fd(), name))
 }
 
 // peerCredListener is a unix listener that accepts connections only from this process's user and from root.
