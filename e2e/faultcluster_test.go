@@ -20,36 +20,6 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// timeBound is a time limit in two parts: wait is deliberate waiting, such as a timeout, and work is CPU-bound time
-// that grows on a busy machine.
-type timeBound struct{ wait, work time.Duration }
-
-// scaled returns the limit for a machine that is slower than an idle one by the given factor.
-func (b timeBound) scaled(slowness float64) time.Duration {
-	return b.wait + time.Duration(float64(b.work)*slowness)
-}
-
-// during returns the limit adjusted for the load and stalls measured between from and to. A stall of more than 500 ms
-// can make the raft leader appear dead, so it adds the time of one election.
-func (b timeBound) during(from, to time.Duration) time.Duration {
-	limit, stall := b.scaled(slowdown(from, to)), longestStall(from, to)
-	if stall > 500*time.Millisecond {
-		limit += 1500 * time.Millisecond
-	}
-	return limit + max(stall-200*time.Millisecond, 0)
-}
-
-// Failover limits with the default timing. The wait part covers the stop grace period of daemons that ignore SIGTERM,
-// or lease expiry on the slowest clock. The work part covers an election (1.5 s at the 99th percentile) and starting
-// the daemons.
-var (
-	releaseFailoverBound = timeBound{500 * time.Millisecond, 1500 * time.Millisecond}
-	restartFailoverBound = timeBound{1000 * time.Millisecond, 2500 * time.Millisecond} // includes a node start
-	leaseFailoverBound   = timeBound{5100 * time.Millisecond, 2500 * time.Millisecond}
-	oneWayFailoverBound  = timeBound{8600 * time.Millisecond, 2500 * time.Millisecond} // a lord that can send but not receive continues for the lease minus the grace period
-	sweepBound           = timeBound{500 * time.Millisecond, 2500 * time.Millisecond}  // a node starts or resumes, and kills leftover processes
-)
-
 // faultCluster is a three-node cluster for fault injection, observed by a safetyChecker. It has one legion, "l", in
 // which n1 has the highest valor. By default the lord runs every kind of beatd daemon.
 type faultCluster struct {

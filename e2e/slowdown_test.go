@@ -1,4 +1,4 @@
-//go:build integration
+//go:build integration || compose
 
 package e2e
 
@@ -99,3 +99,33 @@ func slowdown(from, to time.Duration) float64 {
 	}
 	return max(1, float64(wall)/float64(cpu))
 }
+
+// timeBound is a time limit in two parts: wait is deliberate waiting, such as a timeout, and work is CPU-bound time
+// that grows on a busy machine.
+type timeBound struct{ wait, work time.Duration }
+
+// scaled returns the limit for a machine that is slower than an idle one by the given factor.
+func (b timeBound) scaled(slowness float64) time.Duration {
+	return b.wait + time.Duration(float64(b.work)*slowness)
+}
+
+// during returns the limit adjusted for the load and stalls measured between from and to. A stall of more than 500 ms
+// can make the raft leader appear dead, so it adds the time of one election.
+func (b timeBound) during(from, to time.Duration) time.Duration {
+	limit, stall := b.scaled(slowdown(from, to)), longestStall(from, to)
+	if stall > 500*time.Millisecond {
+		limit += 1500 * time.Millisecond
+	}
+	return limit + max(stall-200*time.Millisecond, 0)
+}
+
+// Failover limits with the default timing. The wait part covers the stop grace period of daemons that ignore SIGTERM,
+// or lease expiry on the slowest clock. The work part covers an election (1.5 s at the 99th percentile) and starting
+// the daemons.
+var (
+	releaseFailoverBound = timeBound{500 * time.Millisecond, 1500 * time.Millisecond}
+	restartFailoverBound = timeBound{1000 * time.Millisecond, 2500 * time.Millisecond} // includes a node start
+	leaseFailoverBound   = timeBound{5100 * time.Millisecond, 2500 * time.Millisecond}
+	oneWayFailoverBound  = timeBound{8600 * time.Millisecond, 2500 * time.Millisecond} // a lord that can send but not receive continues for the lease minus the grace period
+	sweepBound           = timeBound{500 * time.Millisecond, 2500 * time.Millisecond}  // a node starts or resumes, and kills leftover processes
+)

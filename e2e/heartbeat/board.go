@@ -124,12 +124,19 @@ func Now() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
+// HostProc is where a test mounts the host's /proc in a container or machine that has its own PID namespace, so that
+// its processes are recorded under their PIDs on the host.
+const HostProc = "/host/proc"
+
 // hostIdentity returns this process's PID and start time as the host sees them. In a guardian's PID namespace, the
 // host's /proc is hidden under that of the namespace. A thread with its own mounts uncovers it, which requires
 // CAP_SYS_ADMIN; a process without that capability returns its PID inside the namespace.
 func hostIdentity() (pid, start uint64, err error) {
+	if pid, start, err := procIdentity(HostProc); err == nil {
+		return pid, start, nil
+	}
 	if name, _ := os.ReadFile("/proc/1/comm"); string(name) != "cohort-init\n" {
-		return procIdentity()
+		return procIdentity("/proc")
 	}
 	done := make(chan struct{})
 	go func() {
@@ -138,28 +145,30 @@ func hostIdentity() (pid, start uint64, err error) {
 		if unix.Unshare(unix.CLONE_NEWNS) == nil && unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "") == nil {
 			unix.Unmount("/proc", unix.MNT_DETACH) //nolint:errcheck // the namespace's /proc is then used
 		}
-		pid, start, err = procIdentity()
+		pid, start, err = procIdentity("/proc")
 	}()
 	<-done
 	return pid, start, err
 }
 
-// procIdentity returns this process's PID and start time according to /proc.
-func procIdentity() (pid, start uint64, err error) {
-	link, err := os.Readlink("/proc/self")
+// procIdentity returns this process's PID and start time according to the proc file system at dir.
+func procIdentity(dir string) (pid, start uint64, err error) {
+	link, err := os.Readlink(dir + "/self")
 	if err != nil {
 		return 0, 0, err
 	}
 	if pid, err = strconv.ParseUint(link, 10, 64); err != nil {
 		return 0, 0, err
 	}
-	start, err = StartTime(int(pid))
+	start, err = startTime(dir, int(pid))
 	return pid, start, err
 }
 
 // StartTime returns a process's start time in clock ticks. Together with the PID it identifies the process uniquely.
-func StartTime(pid int) (uint64, error) {
-	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+func StartTime(pid int) (uint64, error) { return startTime("/proc", pid) }
+
+func startTime(dir string, pid int) (uint64, error) {
+	stat, err := os.ReadFile(dir + "/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
 		return 0, err
 	}
