@@ -38,20 +38,21 @@ type Guardian struct {
 	tree               proc.Tree     // used only by the run goroutine
 	handoff            handoffIO
 
-	mu           sync.Mutex
-	deadline     deadline.Deadline
-	unsent       []protocol.Message
-	status       []Status
-	output       map[string]*lineRing
-	onOutput     OutputFunc
-	jobs         map[uint64]chan JobResult // pending results by job ID; nil once no more results can arrive
-	unfinished   []UnfinishedJob           // submitted jobs without a result, including those of previous binaries
-	changed      chan struct{}
-	reason       deadline.Reason
-	result       GuardianResult
-	reportedDown bool
-	killNow      bool
-	stopDeadline time.Time // when a graceful stop is escalated to Kill
+	mu            sync.Mutex
+	deadline      deadline.Deadline
+	unsent        []protocol.Message
+	status        []Status
+	output        map[string]*lineRing
+	onOutput      OutputFunc
+	jobs          map[uint64]chan JobResult // pending results by job ID; nil once no more results can arrive
+	unfinished    []UnfinishedJob           // submitted jobs without a result, including those of previous binaries
+	changed       chan struct{}
+	reason        deadline.Reason
+	result        GuardianResult
+	programResult *ProgramResult
+	reportedDown  bool
+	killNow       bool
+	stopDeadline  time.Time // when a graceful stop is escalated to Kill
 }
 
 // Extend moves the lease deadline after a confirmed renewal. since is the time at which that renewal was sent. A
@@ -177,12 +178,12 @@ func (g *Guardian) lastLines(name string, n int) []string {
 	return nil
 }
 
-// send queues m for the guardian. It replaces a queued message with the same kind, job and daemon, so the queue stays
-// small even if the guardian stops reading.
+// send queues m for the guardian. It replaces a queued message with the same kind, job, daemon and signal, so the
+// queue stays small even if the guardian stops reading.
 func (g *Guardian) send(m protocol.Message) {
 	g.mu.Lock()
 	g.unsent = slices.DeleteFunc(g.unsent, func(old protocol.Message) bool {
-		return old.Kind == m.Kind && old.JobID == m.JobID && old.DaemonIndex == m.DaemonIndex
+		return old.Kind == m.Kind && old.JobID == m.JobID && old.DaemonIndex == m.DaemonIndex && old.Signal == m.Signal && old.Stops == m.Stops
 	})
 	g.unsent = append(g.unsent, m)
 	g.mu.Unlock()

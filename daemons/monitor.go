@@ -138,6 +138,10 @@ func (g *Guardian) handleMessage(m protocol.Message) {
 		g.setStatus(m)
 	case protocol.KindJobExited:
 		g.deliverJobResult(m)
+	case protocol.KindProgramExited:
+		g.mu.Lock()
+		g.programResult = &m.ProgramResult
+		g.mu.Unlock()
 	case protocol.KindShuttingDown:
 		g.markShuttingDown(m.Reason)
 	case protocol.KindDown:

@@ -81,7 +81,9 @@ func normalizeSpec(c *Spec) error {
 	if c.Env == nil {
 		c.Env = os.Environ()
 	}
-	c.Env = inheritableEnv(c.Env)
+	if c.Program.Path == "" {
+		c.Env = inheritableEnv(c.Env)
+	}
 	c.Daemons = slices.Clone(c.Daemons)
 	for i := range c.Daemons {
 		d := &c.Daemons[i]
@@ -182,17 +184,26 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	g.process, err = os.StartProcess(binary, []string{guardian.ProcessName, g.spec.Legion, fmt.Sprint(g.spec.Epoch)}, &os.ProcAttr{
+	attr := &os.ProcAttr{
 		Env:   guardianEnv(os.Environ()),
 		Files: []*os.File{null, null, os.Stderr, theirs},
 		Sys:   &syscall.SysProcAttr{Setsid: true, AmbientCaps: capability.Granted()},
-	})
+	}
+	program := g.spec.Program
+	if program.Path != "" {
+		attr.Files[0], attr.Files[1] = os.Stdin, os.Stdout
+	}
+	if program.Group != protocol.NewSession { // the program can use the controlling terminal only from this session
+		attr.Sys.Setsid, attr.Sys.Setpgid = false, true
+	}
+	g.process, err = os.StartProcess(binary, []string{guardian.ProcessName, g.spec.Legion, fmt.Sprint(g.spec.Epoch)}, attr)
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
 	p, err := proc.Stat(g.process.Pid) // not reaped yet, so the PID cannot have been reused
 	g.tree = proc.Tree{PID: g.process.Pid, StartTime: p.StartTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(g.process.Pid)}
+	g.tree.OnlyChild = program.Path != ""
 	return conn.(*net.UnixConn), errors.Join(err, g.openPidfd())
 }
 

@@ -65,6 +65,9 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 		if m.DaemonIndex >= 0 && m.DaemonIndex < len(g.daemons) {
 			g.daemons[m.DaemonIndex].restartRequested = true // left to step, because spawn also reads messages
 		}
+	case protocol.KindSignal:
+		g.readBarriers()
+		g.program.forward(m.Signal, m.Stops)
 	case protocol.KindJobStop:
 		for _, e := range g.jobs {
 			if e.id == m.JobID {
@@ -118,6 +121,7 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 		g.daemons = append(g.daemons, newDaemonRunner(i, d))
 	}
 	g.hooks = hookSequence{commands: c.LordHooks, label: "lord hook", timeout: c.HookTimeout}
+	g.program.pending = c.Program.Path != ""
 	g.phase = phaseLordHooks
 	g.armKillTimer()
 	g.startVIPs()

@@ -34,6 +34,7 @@ const (
 	exitTooLate    = 75
 	exitExecFailed = 127
 	execTooLate    = "late" // reported by the helper when its permit has expired
+	execProgram    = ""     // in place of the command line: the path and the arguments of a foreground program follow
 	endOfWarning   = "\x00" // ends a report of the helper that does not prevent the exec
 )
 
@@ -91,7 +92,10 @@ func execHelperMain(args []string) int {
 		os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.FormatInt(p.oomScoreAdj, 10)), 0) //nolint:errcheck // best effort
 	}
 	unix.Setpriority(unix.PRIO_PROCESS, 0, int(p.nice)) //nolint:errcheck // best effort
-	if os.Getppid() == 0 {                              // the guardian is outside this PID namespace
+	if args[1] == execProgram && len(args) > 3 {        // it keeps the caller's capabilities
+		return execWithPermit(p, args[2], args[3:])
+	}
+	if os.Getppid() == 0 { // the guardian is outside this PID namespace
 		if err := mountProc(); err != nil {
 			reportExecError("cannot mount /proc for the PID namespace; the daemon sees the host's /proc, where its PIDs differ: " + err.Error() + endOfWarning)
 		}
@@ -105,9 +109,14 @@ func execHelperMain(args []string) int {
 		return exitExecFailed
 	}
 	dieWithParent() // changing credentials cleared the setting
+	path, words := commandArgv(args[1], func(name string) string { return lookPath(name, os.Getenv("PATH")) })
+	return execWithPermit(p, path, words)
+}
+
+// execWithPermit executes the program if the guardian is alive and the permit is still valid.
+func execWithPermit(p execPermit, path string, words []string) int {
 	env := os.Environ()
 	proc.SetRlimitTag(env)
-	path, words := commandArgv(args[1], func(name string) string { return lookPath(name, proc.LookupEnv(env, "PATH")) })
 	if proc.IsReadable(controlFD) {
 		return exitTooLate // EOF: the guardian died, possibly before dieWithParent took effect
 	}

@@ -129,6 +129,7 @@ type guardianProcess struct {
 	daemons      []*daemonRunner
 	hooks        hookSequence
 	jobs         []*runningJob
+	program      foregroundProgram
 	pendingExecs []*childProcess
 	pipes        []*outputPipe
 	fds          []unix.PollFd
@@ -157,6 +158,7 @@ func newGuardianProcess(control int) (*guardianProcess, error) {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return nil, os.NewSyscallError("become subreaper", err)
 	}
+	g.program.ignoreHUP = signal.Ignored(unix.SIGHUP)
 	signals := make(chan os.Signal, 16)
 	// Install handlers instead of ignoring these signals, because child programs would inherit SIG_IGN.
 	signal.Notify(signals, unix.SIGCHLD, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGQUIT)
@@ -273,6 +275,7 @@ func (g *guardianProcess) reap() {
 		}
 		g.namespace.onChildExit(g, pid)
 		g.hooks.onChildExit(pid, ws)
+		g.program.onChildExit(g, pid, ws)
 		for _, k := range g.daemons {
 			k.onChildExit(g, pid, ws)
 		}

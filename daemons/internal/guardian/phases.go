@@ -28,6 +28,7 @@ func (g *guardianProcess) step(now clock.Reading) {
 	}
 	g.stepVIPs()
 	g.stepJobs(now)
+	g.program.step(g, now)
 	switch g.phase {
 	case phaseLordHooks:
 		g.stepLordHooks(now)
@@ -63,7 +64,9 @@ func (g *guardianProcess) checkShutdown(now clock.Reading) {
 	if g.eof && g.reason != deadline.NodeDied && g.reason != deadline.Expired {
 		g.beginShutdown(deadline.NodeDied, 0)
 	}
-	if g.gotSIGTERM.Load() && g.phase < phaseStopping {
+	// A service manager may signal all processes of a service. The parent of a foreground program's guardian then requests
+	// the stop, and keeps renewing during it.
+	if g.gotSIGTERM.Load() && g.phase < phaseStopping && !g.program.pending {
 		g.beginShutdown(deadline.Stop, 0)
 	}
 }
@@ -88,6 +91,7 @@ func (g *guardianProcess) beginShutdown(reason deadline.Reason, requestedGrace t
 		g.killAt = killAt
 		g.out.push(&protocol.Message{Kind: protocol.KindShuttingDown, Reason: reason})
 		g.hooks.stop(g)
+		g.program.stop()
 		for _, e := range g.jobs {
 			e.stop(g, now)
 		}
@@ -119,6 +123,7 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 		g.beginShutdown(deadline.HookFailed, 0)
 	case done && g.phase == phaseLordHooks:
 		g.phase = phaseRunning
+		g.program.step(g, now)
 		for _, k := range g.daemons {
 			k.step(g, now)
 		}
@@ -127,7 +132,7 @@ func (g *guardianProcess) stepLordHooks(now clock.Reading) {
 
 // stepStopping waits for the last child to be reaped, and escalates to SIGKILL when the grace period expires.
 func (g *guardianProcess) stepStopping(now clock.Reading) {
-	alive := slices.ContainsFunc(g.jobs, (*runningJob).isRunning)
+	alive := g.program.isRunning() || slices.ContainsFunc(g.jobs, (*runningJob).isRunning)
 	for _, k := range g.daemons {
 		k.stepStopping(g, now)
 		alive = alive || k.pid != 0

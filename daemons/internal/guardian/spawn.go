@@ -40,16 +40,21 @@ func (g *guardianProcess) spawn(command string, attr protocol.ProcAttr, tag, sou
 		return nil, err
 	}
 	defer unix.Close(stderr)
+	return g.forkHelper(append([]string{command}, attr.Args()...), &syscall.ProcAttr{
+		Env:   append(mergeEnv(g.env, attr.Env), proc.EnvTag+"="+g.assignment.Token+tag),
+		Files: []uintptr{uintptr(g.devNull), uintptr(stdout), uintptr(stderr)},
+		Sys:   &syscall.SysProcAttr{Setsid: true}, // no Pdeathsig: Go's parent check would compare PIDs of different namespaces
+	}, source, unlordHook)
+}
+
+// forkHelper starts the exec helper with args, and permits it to execute its program if the lease allows that.
+func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, source string, unlordHook bool) (*childProcess, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
 	}
-	env := append(mergeEnv(g.env, attr.Env), proc.EnvTag+"="+g.assignment.Token+tag)
-	pid, err := syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName, command}, attr.Args()...), &syscall.ProcAttr{
-		Env:   env,
-		Files: []uintptr{uintptr(g.devNull), uintptr(stdout), uintptr(stderr), uintptr(pair[1])},
-		Sys:   &syscall.SysProcAttr{Setsid: true}, // no Pdeathsig: Go's parent check would compare PIDs of different namespaces
-	})
+	attr.Files = append(attr.Files, uintptr(pair[1]))
+	pid, err := syscall.ForkExec("/proc/self/exe", append([]string{ExecHelperName}, args...), attr)
 	unix.Close(pair[1])
 	if err != nil {
 		unix.Close(pair[0])

@@ -23,6 +23,7 @@ type Tree struct {
 	Users     []uint32       // that the programs can become; see ReachableUsers
 	Sessions  []int          // of the programs as last reported, and of the guardian once it has exited
 	Adopted   string         // path of the guardian's list of adopted processes; see AdoptedPath
+	OnlyChild bool           // this process starts no child after the guardian, so every younger child is one of its orphans
 	killed    map[int]uint64 // start times, by PID, of the processes that were sent SIGKILL
 }
 
@@ -114,7 +115,7 @@ func (t *Tree) find() ([]Process, error) {
 		inTree[p.PID] = true
 	}
 	for _, p := range Descendants(self) {
-		if slices.Contains(t.Sessions, p.Session) {
+		if slices.Contains(t.Sessions, p.Session) || t.OnlyChild && p.PPID == self && p.StartTime >= t.StartTime {
 			inTree[p.PID] = true
 		}
 	}

@@ -29,21 +29,23 @@ const (
 type Kind uint8
 
 const (
-	KindAssign       Kind = iota + 1 // node to guardian: what to run
-	KindExtend                       // a newer lease renewal was confirmed
-	KindStop                         // shut down gracefully
-	KindAbort                        // shut down urgently
-	KindVoters                       // new addresses for the release ticket
-	KindState                        // guardian to node: a daemon's state changed
-	KindLine                         // a line of program output
-	KindDropped                      // number of output lines that were dropped
-	KindLog                          // a message for the node's log
-	KindShuttingDown                 // the shutdown has begun
-	KindDown                         // all processes have exited
-	KindJob                          // node to guardian: run a job
-	KindJobStop                      // stop a job
-	KindJobExited                    // guardian to node: a job's result
-	KindRestart                      // node to guardian: stop one daemon and start it again
+	KindAssign        Kind = iota + 1 // node to guardian: what to run
+	KindExtend                        // a newer lease renewal was confirmed
+	KindStop                          // shut down gracefully
+	KindAbort                         // shut down urgently
+	KindVoters                        // new addresses for the release ticket
+	KindState                         // guardian to node: a daemon's state changed
+	KindLine                          // a line of program output
+	KindDropped                       // number of output lines that were dropped
+	KindLog                           // a message for the node's log
+	KindShuttingDown                  // the shutdown has begun
+	KindDown                          // all processes have exited
+	KindJob                           // node to guardian: run a job
+	KindJobStop                       // stop a job
+	KindJobExited                     // guardian to node: a job's result
+	KindRestart                       // node to guardian: stop one daemon and start it again
+	KindSignal                        // send a signal to the foreground program
+	KindProgramExited                 // guardian to node: the foreground program's result
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -69,6 +71,10 @@ type Message struct {
 	JobID       uint64          // all job messages
 	Job         Job             // KindJob
 	JobResult   JobResult       // KindJobExited
+
+	Signal        syscall.Signal // KindSignal
+	Stops         bool           // KindSignal: the signal replaces the SIGTERM of a following stop
+	ProgramResult ProgramResult  // KindProgramExited
 }
 
 // Assignment is the first message to a guardian: the Spec to run, and the resources that the node has prepared for it.
@@ -138,6 +144,11 @@ func (m *Message) Transcode(c *Codec) {
 		c.Uint64(&m.JobID)
 	case KindRestart:
 		c.Int(&m.DaemonIndex)
+	case KindSignal:
+		c.signal(&m.Signal)
+		c.bool(&m.Stops)
+	case KindProgramExited:
+		m.ProgramResult.transcode(c)
 	case KindJobExited:
 		c.Uint64(&m.JobID)
 		c.Text(&m.Source)
@@ -197,6 +208,7 @@ func (a *Assignment) Transcode(c *Codec) {
 	c.Text(&a.Cgroup)
 	c.Text(&a.StateFile)
 	c.bool(&a.UnlordOnly)
+	spec.Program.transcode(c)
 	c.vips(&spec.VIPs)
 }
 

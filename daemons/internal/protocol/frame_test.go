@@ -25,6 +25,7 @@ func sampleMessages() []Message {
 					{Name: "a", Command: "sleep 5", StopSignal: syscall.SIGINT, StopGrace: time.Second, Isolate: IsolateOn},
 					{Name: "b", Command: "x", Pidfile: "/run/x", Freq: 3},
 				},
+				Program:   Program{Path: "/bin/x", Args: []string{"x", ""}, Group: NewForegroundGroup},
 				LordHooks: []string{"one"}, UnlordHooks: []string{"two", ""}, HookTimeout: time.Minute,
 				Timing: Timing{
 					Lease: 8 * time.Second, Soft: 4500 * time.Millisecond, Kill: 4 * time.Second,
@@ -49,6 +50,8 @@ func sampleMessages() []Message {
 		{Kind: KindJobStop, JobID: 3},
 		{Kind: KindJobExited, JobID: 3, Source: "a", Text: JobInterrupted, JobResult: JobResult{Code: -1, Signal: syscall.SIGTERM, TimedOut: true, Duration: time.Second, Tail: []string{"x", ""}}},
 		{Kind: KindRestart, DaemonIndex: 2},
+		{Kind: KindSignal, Signal: syscall.SIGINT, Stops: true},
+		{Kind: KindProgramExited, ProgramResult: ProgramResult{Started: true, Status: 7 << 8, Error: "a", Shutdown: deadline.Expired}},
 	}
 }
 

@@ -22,6 +22,7 @@ type Spec struct {
 	Node        string
 	Incarnation uint64 // identifies this start of the node; recorded for Sweep
 	Daemons     []Daemon
+	Program     Program       // instead of daemons and hooks
 	VIPs        []vip.Address // floating IPs, held from before the lord hooks until the daemons have exited
 	LordHooks   []string      // run in order before the daemons; a failure ends the epoch
 	UnlordHooks []string      // run once after the daemons have exited

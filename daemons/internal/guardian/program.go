@@ -1,0 +1,108 @@
+package guardian
+
+import (
+	"fmt"
+	"os/signal"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/sys/clock"
+)
+
+const programTag = "/program"
+
+// foregroundProgram is the guardian's state for Spec.Program. Like a job, the program runs outside a PID namespace.
+type foregroundProgram struct {
+	pending   bool // there is a program, and its result has not been reported
+	ignoreHUP bool // SIGHUP was ignored when the guardian started, as under nohup
+
+	child    *childProcess // nil until the program is started
+	exited   bool
+	status   unix.WaitStatus
+	stopSent bool // the program has received a signal that stands in for SIGTERM
+}
+
+func (p *foregroundProgram) isRunning() bool { return p.child != nil && !p.exited }
+
+// step starts the program, or reports how it ended. It runs after checkShutdown, so an exit that the guardian sees only
+// after the soft deadline does not count as a run that completed under the lease.
+func (p *foregroundProgram) step(g *guardianProcess, now clock.Reading) {
+	switch {
+	case !p.pending:
+	case p.exited:
+		p.finish(g, protocol.ProgramResult{Started: p.child.execError == "", Status: syscall.WaitStatus(p.status), Error: p.child.execError})
+	case p.child != nil:
+	case g.phase >= phaseStopping:
+		p.finish(g, protocol.ProgramResult{})
+	case g.mayStartJobs(now):
+		if err := p.start(g); err != nil {
+			p.finish(g, protocol.ProgramResult{Error: err.Error()})
+		}
+	}
+}
+
+func (p *foregroundProgram) start(g *guardianProcess) (err error) {
+	c := &g.assignment.Spec
+	sys := &syscall.SysProcAttr{Setpgid: true, Pgid: c.Program.Group}
+	switch c.Program.Group {
+	case protocol.NewSession:
+		sys = &syscall.SysProcAttr{Setsid: true}
+	case protocol.NewForegroundGroup:
+		sys = &syscall.SysProcAttr{Foreground: true, Ctty: 0}
+	}
+	if p.ignoreHUP {
+		signal.Ignore(unix.SIGHUP) // the program inherits this
+	}
+	env := mergeEnv(c.Env, []string{fmt.Sprintf("%s=%d", protocol.EnvEpoch, c.Epoch), proc.EnvTag + "=" + g.assignment.Token + programTag})
+	args := append([]string{execProgram, c.Program.Path}, c.Program.Args...)
+	p.child, err = g.forkHelper(args, &syscall.ProcAttr{Env: env, Files: []uintptr{0, 1, 2}, Sys: sys}, c.Program.Path, false)
+	return err
+}
+
+// finish reports the result and stops the processes that the program left behind. If the program ended on its own, they
+// get only the crash grace, because the next holder is waiting.
+func (p *foregroundProgram) finish(g *guardianProcess, r protocol.ProgramResult) {
+	p.pending, r.Shutdown = false, g.reason
+	g.out.push(&protocol.Message{Kind: protocol.KindProgramExited, ProgramResult: r})
+	if g.phase < phaseStopping {
+		g.beginShutdown(deadline.Stop, g.assignment.Spec.Timing.Grace)
+	}
+}
+
+// forward sends sig to the program's main process. It drops a signal that arrives before the program is executed.
+func (p *foregroundProgram) forward(sig unix.Signal, stops bool) {
+	if p.isRunning() && p.child.execFinished() {
+		unix.Kill(p.child.pid, sig) //nolint:errcheck // an unreaped child always exists
+		p.stopSent = p.stopSent || stops
+	}
+}
+
+// stop sends SIGTERM to the program's main process only, as a container runtime does. stepStopping signals the other
+// processes once it has exited.
+func (p *foregroundProgram) stop() {
+	if !p.isRunning() {
+		return
+	}
+	if !p.stopSent {
+		unix.Kill(p.child.pid, unix.SIGTERM) //nolint:errcheck // an unreaped child always exists
+	}
+	unix.Kill(p.child.pid, unix.SIGCONT) //nolint:errcheck // an unreaped child always exists
+}
+
+// onChildExit records the wait status if pid is the program's main process.
+func (p *foregroundProgram) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus) {
+	if !p.isRunning() || p.child.pid != pid {
+		return
+	}
+	g.readBarriers() // read any error that the exec helper reported before it exited
+	g.closeBarrier(p.child)
+	if p.child.execError == execTooLate {
+		p.child = nil // the program has not run; retry if enough of the lease is left
+		return
+	}
+	p.exited, p.status = true, ws
+}
