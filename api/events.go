@@ -31,8 +31,9 @@ type Event struct {
 	Node    string    `json:"node,omitempty"` // the node concerned
 	Legion  string    `json:"legion,omitempty"`
 	Daemon  string    `json:"daemon,omitempty"`
-	Epoch   uint64    `json:"epoch,omitempty"` // of the new lord, or of the daemon
-	Count   uint64    `json:"count,omitempty"` // number of occurrences that an event about a daemon summarizes
+	Lock    string    `json:"lock,omitempty"`
+	Epoch   uint64    `json:"epoch,omitempty"` // of the new lord, the daemon or the lock
+	Count   uint64    `json:"count,omitempty"` // number of occurrences that an event about a daemon or lock summarizes
 	Detail  string    `json:"detail,omitempty"`
 
 	OldLord  string        `json:"old_lord,omitempty"`

@@ -610,6 +610,91 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/EventList'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/locks:
+    get:
+      operationId: listLocks
+      summary: List the locks that have a holder or waiters
+      description: Without a quorum, the node returns its local copy and sets stale.
+      x-scope: read
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LockList'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/locks/acquire:
+    post:
+      operationId: acquireLock
+      summary: Wait up to 5 seconds for the offer of a lock
+      description: Available only on the unix sockets. Closing the connection leaves the queue. The status is 409 if there
+        are too many locks or waiters.
+      x-scope: app
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/AcquireLockRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/AcquireLockResponse'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
+  /v1/locks/renew:
+    post:
+      operationId: renewLock
+      summary: Accept the offer of a lock, or renew its lease
+      description: Available only on the unix sockets. A confirmed lease counts from a time before the request was sent.
+      x-scope: app
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/RenewLockRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/RenewLockResponse'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
+  /v1/locks/release:
+    post:
+      operationId: releaseLock
+      summary: Release a lock, or decline its offer
+      description: Available only on the unix sockets. All processes that acted under the lock must have exited.
+      x-scope: app
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ReleaseLockRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ReleaseLockResponse'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
+  /v1/clock:
+    get:
+      operationId: getClock
+      summary: Read the node's boot clock
+      description: Available only on the unix sockets. A lock client uses it to detect a different time namespace.
+      x-scope: app
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ClockResponse'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
   /v1/daemons:
     get:
       operationId: listDaemons
@@ -1137,14 +1222,101 @@ components:
         node: {type: string, description: the node concerned}
         legion: {type: string}
         daemon: {type: string}
-        epoch: {type: integer, format: int64, description: 'epoch of the new lord, or of the daemon'}
-        count: {type: integer, format: int64, description: number of occurrences that an event about a daemon summarizes}
+        lock: {type: string}
+        epoch: {type: integer, format: int64, description: 'epoch of the new lord, the daemon or the lock'}
+        count: {type: integer, format: int64, description: number of occurrences that an event about a daemon or lock summarizes}
         detail: {type: string}
         old_lord: {type: string}
         new_lord: {type: string}
         old_epoch: {type: integer, format: int64}
         cause: {type: string, description: 'why the epoch of the old lord ended, such as "step-down" or "crash"'}
         gap_ns: {type: integer, format: int64, description: time without a lord before this event}
+    LockList:
+      type: object
+      description: The locks of the cluster, sorted by name.
+      required: [locks, stale]
+      properties:
+        locks:
+          type: array
+          items: {$ref: '#/components/schemas/Lock'}
+        stale: {type: boolean, description: 'the node has no quorum, so the list may be out of date'}
+    Lock:
+      type: object
+      description: A lock that has a holder or waiters.
+      required: [name, holder, epoch, waiters]
+      properties:
+        name: {type: string}
+        holder: {type: string, description: name of the holder's node; empty between two holders}
+        epoch: {type: integer, format: int64, description: '0 between two holders'}
+        waiters: {type: integer, format: int64}
+    AcquireLockRequest:
+      type: object
+      description: A request to enter the queue of a lock, or to stay in it.
+      required: [name, client]
+      properties:
+        name: {type: string, description: 1 to 100 bytes of printable characters without spaces}
+        client: {type: integer, minimum: 1, description: 'a random, secret 64-bit number; the same in all requests of one client'}
+        after: {type: integer, format: int64, description: 'the last epoch that the client is done with'}
+        stop_grace_ns: {type: integer, format: int64, description: 'time that the client needs for a planned stop; at most an hour'}
+        nonblock: {type: boolean, description: do not wait for another holder}
+    AcquireLockResponse:
+      type: object
+      description: After offered, the client must renew at once. After waiting, it must repeat the request at once.
+      required: [status]
+      properties:
+        status: {type: string, enum: [offered, waiting, busy, draining], description: busy and draining occur only with nonblock}
+        epoch: {type: integer, format: int64, description: 'if offered'}
+        timing: {$ref: '#/components/schemas/LockTiming'}
+        holder: {type: string, description: 'if busy, the node of the holder'}
+    LockTiming:
+      type: object
+      description: The timing parameters of a grant, as docs/lease.md defines them.
+      required: [lease_ns, renew_ns, retry_ns, soft_ns, kill_ns, crash_grace_ns, stop_grace_ns]
+      properties:
+        lease_ns: {type: integer, format: int64}
+        renew_ns: {type: integer, format: int64}
+        retry_ns: {type: integer, format: int64}
+        soft_ns: {type: integer, format: int64}
+        kill_ns: {type: integer, format: int64}
+        crash_grace_ns: {type: integer, format: int64}
+        stop_grace_ns: {type: integer, format: int64}
+    RenewLockRequest:
+      type: object
+      description: One renewal of a lock's lease.
+      required: [name, client, epoch, seq]
+      properties:
+        name: {type: string}
+        client: {type: integer, minimum: 1, description: 'a random, secret 64-bit number; the same in all requests of one client'}
+        epoch: {type: integer, format: int64}
+        seq: {type: integer, format: int64, description: 'starts at 1 and increases with each request, including retries'}
+        attempt: {type: integer, format: int64, description: 'number of unconfirmed requests before this one; it selects the route'}
+    RenewLockResponse:
+      type: object
+      description: After releasing, the renewal is confirmed, but the client must stop and release. After lost, it is refused.
+      required: [status]
+      properties:
+        status: {type: string, enum: [held, releasing, lost]}
+    ReleaseLockRequest:
+      type: object
+      description: The assertion that all processes of an epoch have exited.
+      required: [name, client, epoch]
+      properties:
+        name: {type: string}
+        client: {type: integer, minimum: 1, description: 'a random, secret 64-bit number; the same in all requests of one client'}
+        epoch: {type: integer, format: int64}
+        hold_ns: {type: integer, format: int64, description: 'the node keeps the lock for this long before it releases it'}
+    ReleaseLockResponse:
+      type: object
+      description: The result of a release.
+      required: [released]
+      properties:
+        released: {type: boolean, description: false if the epoch had already ended}
+    ClockResponse:
+      type: object
+      description: One reading of the node's clock.
+      required: [boot_ns]
+      properties:
+        boot_ns: {type: integer, format: int64, description: 'CLOCK_BOOTTIME'}
     DaemonLogs:
       type: object
       description: Output of a daemon, oldest line first.

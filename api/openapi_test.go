@@ -58,6 +58,14 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		DaemonList{},
 		DaemonLogs{},
 		EventList{},
+		LockList{},
+		AcquireLockRequest{},
+		AcquireLockResponse{},
+		RenewLockRequest{},
+		RenewLockResponse{},
+		ReleaseLockRequest{},
+		ReleaseLockResponse{},
+		ClockResponse{},
 	} {
 		typ := reflect.TypeOf(v)
 		compareSchema(t, typ.Name(), typ, schemas[typ.Name()])

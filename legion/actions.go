@@ -6,7 +6,6 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
-	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/legion/lease"
 )
@@ -88,7 +87,7 @@ func (l *Legion) loseLordship(epoch uint64, reason string) {
 func (l *Legion) sendRenewal(a lease.Action, n lord.LeaseTiming) {
 	r := &l.run
 	cmd := lord.Renew(l.deps.ID, a.Incarnation, lord.Renewal{Legion: l.cfg.Name, Epoch: a.Epoch, Seq: a.Seq})
-	via := l.renewalRoute(a.Attempt)
+	via := lease.RenewalRoute(a.Attempt, l.deps.ID, l.deps.Peers.LiveMembers)
 	l.stats.renewals.Add(1)
 	r.wg.Go(func() {
 		// A confirmation that arrives after this timeout would already be past its soft deadline.
@@ -106,25 +105,6 @@ func (l *Legion) sendRenewal(a lease.Action, n lord.LeaseTiming) {
 		}
 		l.post(func(now clock.Reading) { l.executeActions(r.holder.OnRenewalReply(now, a.Epoch, a.Seq, code)) })
 	})
-}
-
-// renewalRoute returns the ID of the voter that forwards a renewal attempt, or "" to send it directly to the raft
-// leader. Attempts alternate, starting with the leader, so that a network partition between this node and only the
-// leader does not cost the lease (R9).
-func (l *Legion) renewalRoute(try int) string {
-	if try%2 == 0 {
-		return ""
-	}
-	var voters []string
-	for _, p := range l.deps.Peers.LiveMembers() {
-		if p.Control == host.Voter && p.Alive && p.ID != l.deps.ID {
-			voters = append(voters, p.ID)
-		}
-	}
-	if len(voters) == 0 {
-		return ""
-	}
-	return voters[try/2%len(voters)]
 }
 
 func (l *Legion) sendRelease(a lease.Action) {

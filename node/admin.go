@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/host/apiserver"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lock"
 	"github.com/cohortd/cohort/legion/uwsgigate"
 	"github.com/cohortd/cohort/node/backup"
 	"github.com/cohortd/cohort/node/internal/membersvc"
@@ -51,6 +52,11 @@ func (n *Node) registerFeatures() {
 	auth.Admin{Stack: n.auth, Router: n.router, Log: n.log}.Register(h)
 	n.backupSource().Register(h)
 	n.legionAdmin().Register(h)
+	n.lockService = &lock.Service{
+		Group: n.control, Leases: n.leases, Clock: n.deps.Clock, RaftTimeout: n.cfg.Raft.ControlTimeout,
+		Draining: n.draining.Load, Upgrading: n.upgrader.pending, Log: n.log.With("component", "lock"),
+	}
+	n.lockService.Register(h)
 	n.crons.scheduler.Register(h)
 	n.gateway.Register(h)
 	n.clusterHealth.RegisterMetrics(h)

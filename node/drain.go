@@ -63,7 +63,7 @@ func (n *Node) checkAndDrain(ctx context.Context, on, force bool) error {
 	return n.Drain(ctx, on)
 }
 
-// Drain turns draining on or off. Turning it on hands over the lordship of every legion and then the leadership of both
+// Drain turns draining on or off. Turning it on hands over every lordship and lock, and then the leadership of both
 // raft groups. Drain returns when the handover is complete or ctx is done.
 func (n *Node) Drain(ctx context.Context, on bool) error {
 	saveErr := n.applyDrain(on)
@@ -74,6 +74,9 @@ func (n *Node) Drain(ctx context.Context, on bool) error {
 		if err := l.WaitUntilNotLord(ctx); err != nil {
 			return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("legion %s was not handed over in time; the drain continues: %v", l.Name(), err)}
 		}
+	}
+	if err := n.lockService.WaitUntilReleased(ctx); err != nil {
+		return fmt.Errorf("%w; the drain continues", err)
 	}
 	n.transferLeadership(ctx)
 	return saveErr

@@ -104,6 +104,10 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 			return nil, fmt.Errorf("legion %s was not handed over in time: %w", l.Name(), err)
 		}
 	}
+	if err := n.lockService.WaitUntilReleased(ctx); err != nil {
+		cancel()
+		return nil, err
+	}
 	_ = n.events.Flush(ctx) // while this node is still a member; a failure must not prevent the leave
 	return cancel, nil
 }

@@ -231,7 +231,12 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect := func(want int, line, body string) {
 			t.Helper()
 			r := apiRequest(line, body, "Authorization", "Bearer "+token, "Cohort-Token", token)
-			got := node.serveAPI(r)
+			got := httptest.NewRecorder()
+			if token == "" { // the admin socket
+				apiserver.Handler(node.running().host.Routes()).ServeHTTP(got, r)
+			} else {
+				got = node.serveAPI(r)
+			}
 			if got.Code != want {
 				t.Errorf("%s = %d %s, want %d", line, got.Code, got.Body, want)
 			}
@@ -252,6 +257,21 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			}
 		}
 		const key = `{"key":"192.0.2.1"}`
+		expect(403, "POST /v1/locks/acquire", `{"name":"job","client":7}`)
+		token = ""
+		expect(200, "GET /v1/clock", "")
+		expect(200, "POST /v1/locks/acquire", `{"name":"job","client":7,"stop_grace_ns":1000}`)
+		grant := fmt.Sprintf(`{"name":"job","client":7,"epoch":%d`, node.running().leases.Lock("job").Epoch)
+		expect(200, "POST /v1/locks/renew", grant+`,"seq":1}`)
+		expect(400, "POST /v1/locks/renew", grant+`,"seq":0}`)
+		expect(200, "POST /v1/locks/acquire", `{"name":"job","client":8,"nonblock":true}`)
+		expect(400, "POST /v1/locks/acquire", `{"name":"a b","client":8}`)
+		expect(400, "POST /v1/locks/acquire", `{"name":"job","client":0}`)
+		expect(400, "POST /v1/locks/acquire", `{"name":"job","client":8,"stop_grace_ns":-1}`)
+		expect(200, "GET /v1/locks", "")
+		expect(400, "POST /v1/locks/release", grant+`,"hold_ns":-1}`)
+		expect(200, "POST /v1/locks/release", grant+"}")
+		token = "admin-secret"
 		expect(200, "GET /v1/limits/top", "")
 		expect(200, "POST /v1/limits/api,strict/check", `{"key":"192.0.2.1","cost":9}`)
 		expect(200, "GET /v1/forward-auth/api", "")

@@ -45,9 +45,10 @@ import (
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/internal/telemetry/events"
 	"github.com/cohortd/cohort/internal/webdav"
-	"github.com/cohortd/cohort/internal/webdav/lock"
+	webdavlock "github.com/cohortd/cohort/internal/webdav/lock"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/legion/lease"
+	"github.com/cohortd/cohort/legion/lock"
 	"github.com/cohortd/cohort/legion/uwsgigate"
 	"github.com/cohortd/cohort/node/backup"
 	"github.com/cohortd/cohort/node/internal/bootstrap"
@@ -115,6 +116,7 @@ type Node struct {
 
 	// Leader election and processes.
 	legions        []*legion.Legion
+	lockService    *lock.Service              // for `cohort lock`
 	gates          map[string]*uwsgigate.Gate // by legion, for those that have an address
 	tickets        *legion.TicketHandler
 	guardians      *guardianSet
@@ -134,11 +136,11 @@ type Node struct {
 	handlers *gateway.Handlers
 	limiter  *limiter.Limiter
 	forwards *forwardService
-	auth     *auth.Stack    // state shared by all authentication rules
-	shares   *webdav.Server // nil if no WebDAV share is configured
-	locks    *lock.Cluster  // WebDAV lock service; nil for a standalone node
+	auth     *auth.Stack         // state shared by all authentication rules
+	shares   *webdav.Server      // nil if no WebDAV share is configured
+	locks    *webdavlock.Cluster // WebDAV lock service; nil for a standalone node
 
-	lockManager lock.Manager // locks, or the local WebDAV locks of a standalone node
+	lockManager webdavlock.Manager // locks, or the local WebDAV locks of a standalone node
 
 	// Operations.
 	adminServer *adminServer
@@ -225,7 +227,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		return nil, err
 	}
 	if cfg.Cluster.Bind != "" {
-		n.locks = lock.NewCluster(cfg.WebDAV.LocalLockCheck())
+		n.locks = webdavlock.NewCluster(cfg.WebDAV.LocalLockCheck())
 	}
 	if err = n.openShares(protected); err != nil {
 		return nil, err
@@ -458,6 +460,7 @@ func (n *Node) components() (components []component) {
 		}
 		add(true, "legion "+l.Name(), l.Run)
 	}
+	add(true, "lock service", n.lockService.Run)
 	add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
 	add(true, "balance", n.balanceLeadership)

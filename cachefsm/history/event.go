@@ -27,6 +27,9 @@ const (
 	DaemonCrashLoop Kind = "daemon-crashloop"
 	DaemonUnhealthy Kind = "daemon-unhealthy"
 
+	LockAcquired Kind = "lock-acquired"
+	LockExpired  Kind = "lock-expired" // its holder stopped renewing it without a release
+
 	Drain   Kind = "drain"
 	Undrain Kind = "undrain"
 	Reload  Kind = "reload"
@@ -49,12 +52,14 @@ func (k Kind) class() class {
 		return class{"reachability", 150}
 	case DaemonExited, DaemonCrashLoop, DaemonUnhealthy:
 		return class{"daemons", 150}
+	case LockAcquired, LockExpired:
+		return class{"locks", 150}
 	}
 	return class{"operations", 150}
 }
 
 // maxEvents is the sum of the capacities of all classes.
-const maxEvents = 500 + 4*150
+const maxEvents = 500 + 5*150
 
 // Cause is the reason why a lordship ended. The values are stored and appear in the admin API, so they must not change.
 type Cause string
@@ -95,8 +100,9 @@ type Event struct {
 	Node   string    `json:"node"` // the node concerned; for LordChanged, the new lord
 	Legion string    `json:"legion"`
 	Daemon string    `json:"daemon"`
+	Lock   string    `json:"lock"`
 	Epoch  uint64    `json:"epoch"`
-	Count  uint64    `json:"count"` // for a daemon, the number of occurrences that the event summarizes
+	Count  uint64    `json:"count"` // for a daemon or lock, the number of occurrences that the event summarizes
 	Detail string    `json:"detail"`
 
 	OldLord  string        `json:"old_lord"`
@@ -108,6 +114,8 @@ type Event struct {
 // subject identifies what an event is about, for fair eviction within a class.
 func (e Event) subject() [2]string {
 	switch {
+	case e.Lock != "":
+		return [2]string{e.Lock, string(e.Kind)}
 	case e.Daemon != "":
 		return [2]string{e.Legion, e.Daemon}
 	case e.Legion != "":
@@ -127,7 +135,7 @@ func clip(s string, limit int) string { return strings.ToValidUTF8(s[:min(len(s)
 
 // normalized returns e as it is after encoding and decoding.
 func (e Event) normalized() Event {
-	for _, name := range []*string{&e.Node, &e.Legion, &e.Daemon, &e.OldLord} {
+	for _, name := range []*string{&e.Node, &e.Legion, &e.Daemon, &e.Lock, &e.OldLord} {
 		*name = clip(*name, maxName)
 	}
 	e.Kind, e.Cause, e.Detail = Kind(clip(string(e.Kind), maxName)), Cause(clip(string(e.Cause), maxName)), clip(e.Detail, maxDetail)

@@ -21,7 +21,9 @@ const (
 	kindEndHoldDown   = 11
 	kindPrefer        = 12
 	kindClearStanding = 13
+	kindLock          = 48 // followed by the kind of a command for a lock; see locks.go
 	kindQuery         = 64 // read-only; never written to the log
+	kindQueryLocks    = 65
 )
 
 // Renewal identifies one lease in a Renew command.

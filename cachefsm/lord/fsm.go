@@ -1,6 +1,7 @@
 package lord
 
 import (
+	"bytes"
 	"sync"
 	"time"
 
@@ -12,7 +13,10 @@ type StateMachine struct {
 	mu       sync.RWMutex     // Apply locks it only to write, since it is the only writer
 	legions  map[string]State // by name
 	jobs     map[jobKey]jobClaims
-	maxEpoch uint64 // no epoch granted so far is higher; a new era raises it
+	locks    map[string]Lock // by name
+	waiters  int             // in all locks
+	lockEra  uint64          // era of the latest grant of a lock
+	maxEpoch uint64          // no epoch granted so far is higher; a new era raises it
 	era      uint64
 	eraIndex uint64
 	observer func(before, after State, cause string)
@@ -20,7 +24,7 @@ type StateMachine struct {
 
 // New returns an empty state machine.
 func New() *StateMachine {
-	return &StateMachine{legions: map[string]State{}, jobs: map[jobKey]jobClaims{}}
+	return &StateMachine{legions: map[string]State{}, jobs: map[jobKey]jobClaims{}, locks: map[string]Lock{}}
 }
 
 // Timed returns false: this state machine needs no log entries to advance time, because the granter measures lease
@@ -65,19 +69,12 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resul
 	if r.Byte() != version {
 		return op.Result{Code: op.Invalid}
 	}
-	switch r.Byte() {
+	kind := r.Byte()
+	switch kind {
 	case kindGrant:
 		return t.grant(index, r)
-	case kindRenew:
-		return t.renew(index, r)
-	case kindHandover:
-		return t.handover(r)
-	case kindRevoke:
-		return t.revoke(r)
-	case kindRelease:
-		return t.release(index, r)
-	case kindExpire:
-		return t.expire(index, r)
+	case kindLock:
+		return t.applyLock(index, r)
 	case kindEra:
 		return t.beginEra(index, r)
 	case kindClaimRun:
@@ -93,11 +90,37 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resul
 	case kindClearStanding:
 		return t.clearStanding(r)
 	}
+	return applyLease(t, kind, index, r)
+}
+
+// leaseTable stores the leases of either the legions or the locks.
+type leaseTable interface {
+	get(name string) State
+	put(s State, cause string)
+}
+
+// applyLease applies one of the commands that legions and locks share.
+func applyLease(t leaseTable, kind byte, index uint64, r *decoder) op.Result {
+	switch kind {
+	case kindRenew:
+		return renew(t, index, r)
+	case kindHandover:
+		return handover(t, r)
+	case kindRevoke:
+		return revoke(t, r)
+	case kindRelease:
+		return release(t, index, r)
+	case kindExpire:
+		return expire(t, index, r)
+	}
 	return op.Result{Code: op.Invalid}
 }
 
-// Read executes a Query. Any other command returns op.Invalid.
+// Read executes a Query or QueryLocks. Any other command returns op.Invalid.
 func (t *StateMachine) Read(cmd []byte) op.Result {
+	if bytes.Equal(cmd, QueryLocks()) {
+		return op.Result{Bytes: appendLocks([]byte{version}, t.Locks().Locks)}
+	}
 	r := newDecoder(cmd)
 	v, kind, legion := r.Byte(), r.Byte(), r.text()
 	if v != version || kind != kindQuery || !r.done() {
@@ -123,7 +146,7 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 		s.Phase = Held
 	}
 	s.RenewIndex, s.RenewSeq = index, 0
-	s.Epoch = max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)
+	s.Epoch = t.nextEpoch(index)
 	t.mu.Lock()
 	t.maxEpoch = s.Epoch
 	t.legions[legion] = s
@@ -131,7 +154,12 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	return op.Result{Num: int64(s.Epoch)}
 }
 
-func (t *StateMachine) renew(index uint64, r *decoder) op.Result {
+// nextEpoch returns the epoch of a grant at the given log index (R1).
+func (t *StateMachine) nextEpoch(index uint64) uint64 {
+	return max(t.era<<eraShift|index&(1<<eraShift-1), t.maxEpoch+1)
+}
+
+func renew(t leaseTable, index uint64, r *decoder) op.Result {
 	node, incarnation := r.text(), r.Uvarint()
 	n := r.count(maxLegions)
 	list := make([]Renewal, n)
@@ -143,7 +171,7 @@ func (t *StateMachine) renew(index uint64, r *decoder) op.Result {
 	}
 	out := op.Result{Code: op.Refused, Bytes: make([]byte, n)}
 	for i, one := range list {
-		code := t.renewOne(index, node, incarnation, one)
+		code := renewOne(t, index, node, incarnation, one)
 		out.Bytes[i] = byte(code)
 		if code == op.OK {
 			out.Code = op.OK
@@ -152,7 +180,7 @@ func (t *StateMachine) renew(index uint64, r *decoder) op.Result {
 	return out
 }
 
-func (t *StateMachine) renewOne(index uint64, node string, incarnation uint64, one Renewal) op.Code {
+func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one Renewal) op.Code {
 	s := t.get(one.Legion)
 	if !s.HeldBy(node, incarnation, one.Epoch) || s.Phase == Revoked {
 		return op.Refused
@@ -172,7 +200,7 @@ func (t *StateMachine) renewOne(index uint64, node string, incarnation uint64, o
 	return op.OK
 }
 
-func (t *StateMachine) handover(r *decoder) op.Result {
+func handover(t leaseTable, r *decoder) op.Result {
 	legion, epoch, to, cause := r.text(), r.Uvarint(), r.text(), r.cause()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -186,7 +214,7 @@ func (t *StateMachine) handover(r *decoder) op.Result {
 	return op.Result{}
 }
 
-func (t *StateMachine) revoke(r *decoder) op.Result {
+func revoke(t leaseTable, r *decoder) op.Result {
 	legion, epoch := r.text(), r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -200,7 +228,7 @@ func (t *StateMachine) revoke(r *decoder) op.Result {
 	return op.Result{}
 }
 
-func (t *StateMachine) release(index uint64, r *decoder) op.Result {
+func release(t leaseTable, index uint64, r *decoder) op.Result {
 	legion, epoch, incarnation, reason, cause := r.text(), r.Uvarint(), r.Uvarint(), Reason(r.Byte()), r.cause()
 	if !r.done() || reason == NoReason || reason > Declined {
 		return op.Result{Code: op.Invalid}
@@ -222,7 +250,7 @@ func (t *StateMachine) release(index uint64, r *decoder) op.Result {
 	return op.Result{}
 }
 
-func (t *StateMachine) expire(index uint64, r *decoder) op.Result {
+func expire(t leaseTable, index uint64, r *decoder) op.Result {
 	legion, epoch, renewIndex := r.text(), r.Uvarint(), r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
@@ -256,5 +284,6 @@ func (t *StateMachine) beginEra(index uint64, r *decoder) op.Result {
 		}
 		t.legions[name] = s
 	}
+	t.revokeLocks(index)
 	return op.Result{Num: int64(t.era)}
 }

@@ -7,6 +7,7 @@
 //
 // The state machine also records the runs of cron jobs that must start at most once in the cluster; see [ClaimRun].
 // Hold-downs and the result of a step-down are stored beside the leases; see [Standing].
+// The locks of `cohort lock` are leases in a table of their own; see [Lock].
 //
 // One goroutine applies commands. Other goroutines may read the state concurrently.
 package lord

@@ -9,10 +9,11 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// The encoding of a snapshot, in which legions and jobs are sorted by name and claims by time:
+// The encoding of a snapshot, in which legions, jobs and locks are sorted by name and claims by time:
 //
-//	snapshot = version maxEpoch era eraIndex count { state } count { job }
+//	snapshot = version maxEpoch era eraIndex count { state } count { job } lockEra count { lock }
 //	job      = legion name index floor count { time epoch }
+//	lock     = state count { node client stopGrace mode }
 
 // maxSnapshot limits the bytes that Restore reads. It is far above the size of maxLegions legions with full lists of
 // nodes.
@@ -23,6 +24,7 @@ const maxSnapshot = 512 << 20
 func (t *StateMachine) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
 	snap := &StateMachine{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
+	snap.locks, snap.lockEra = maps.Clone(t.locks), t.lockEra
 	t.mu.RUnlock()
 	return func(w io.Writer) error {
 		b := appendNumbers([]byte{version}, snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions)))
@@ -37,7 +39,7 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 				b = appendNumbers(b, c.at, c.epoch)
 			}
 		}
-		_, err := w.Write(b)
+		_, err := w.Write(appendLocks(appendNumbers(b, snap.lockEra), snap.locks))
 		return err
 	}
 }
@@ -65,6 +67,8 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 		key := jobKey{r.text(), r.text()}
 		jobs[key] = r.jobClaims()
 	}
+	lockEra := r.Uvarint()
+	locks, waiters := r.locks()
 	if !r.done() || len(legions) != legionCount || len(jobs) != jobCount || era >= maxEra {
 		return nil, errFormat
 	}
@@ -72,6 +76,7 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.legions, t.jobs, t.maxEpoch, t.era, t.eraIndex = legions, jobs, maxEpoch, era, eraIndex
+		t.locks, t.waiters, t.lockEra = locks, waiters, lockEra
 	}, nil
 }
 

@@ -18,8 +18,9 @@ func (c *cli) eventsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "events", Short: "Show the history of lord changes and other events", Args: exactArgs(0),
 		Long: `Shows the cluster's history: lord changes with their cause, membership changes,
-daemon failures, drains, reloads and upgrades. Every node has the same history.
-A node without a quorum shows its own copy, and says so on standard error.
+daemon failures, locks, drains, reloads and upgrades. Every node has the same
+history. A node without a quorum shows its own copy, and says so on standard
+error.
 
 With -f, it prints new events until interrupted. With -f and --json, each event
 is one JSON object on one line.`,

@@ -133,7 +133,7 @@ Then:        cohort init           one configuration for all your machines
 		}
 	}
 	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
-	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.eventsCommand(), c.daemonsCommand(), c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
+	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.locksCommand(), c.eventsCommand(), c.daemonsCommand(), c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
 	add(groupManage, c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
 	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
 	add(groupOther, optionsCommand(c), pythonModuleCommand(c), secretCommand(c), versionCommand(c))

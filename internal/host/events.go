@@ -14,6 +14,7 @@ type Event struct {
 	Node   string // empty for this node
 	Legion string
 	Daemon string
+	Lock   string
 	Epoch  uint64
 
 	// For the log.
@@ -54,6 +55,9 @@ func LogEvents(log *slog.Logger) func(Event) {
 		}
 		if e.Daemon != "" {
 			attrs = append(attrs, "daemon", e.Daemon)
+		}
+		if e.Lock != "" {
+			attrs = append(attrs, "lock", e.Lock)
 		}
 		log.Log(context.Background(), e.Level, e.Message, append(attrs, e.Attrs...)...)
 	}

@@ -8,14 +8,15 @@ import (
 	"github.com/cohortd/cohort/cachefsm/history"
 )
 
-// summaryInterval is the minimum time between two recorded events of one kind for a daemon in one epoch. The events in
-// between are counted by the next one.
+// summaryInterval is the minimum time between two recorded events of one kind for a daemon in one epoch, or for a
+// lock. The events in between are counted by the next one.
 const summaryInterval = time.Minute
 
 type summaryKey struct {
 	kind   history.Kind
 	daemon string
 	epoch  uint64
+	lock   string
 }
 
 // summary is the latest event of a series. Its Count is the number of events that are not recorded yet.
@@ -24,11 +25,14 @@ type summary struct {
 	due time.Time // when the next event of the series may be recorded
 }
 
-// summarizer limits the rate of the events about daemons, without losing their count. It reads no clock.
+// summarizer limits the rate of the events about daemons and locks, without losing their count. It reads no clock.
 type summarizer map[summaryKey]summary
 
 func (s summarizer) add(e history.Event) {
-	key := summaryKey{e.Kind, e.Daemon, e.Epoch}
+	key := summaryKey{kind: e.Kind, daemon: e.Daemon, epoch: e.Epoch}
+	if e.Lock != "" {
+		key = summaryKey{kind: e.Kind, lock: e.Lock}
+	}
 	e.Count = s[key].Count + 1
 	s[key] = summary{e, s[key].due}
 }
@@ -44,6 +48,8 @@ func (s summarizer) take(now time.Time, all bool) (out []history.Event) {
 			out, s[key] = append(out, pending.Event), summary{due: now.Add(summaryInterval)}
 		}
 	}
-	slices.SortFunc(out, func(a, b history.Event) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Daemon, b.Daemon)) })
+	slices.SortFunc(out, func(a, b history.Event) int {
+		return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Daemon+a.Lock, b.Daemon+b.Lock))
+	})
 	return out
 }

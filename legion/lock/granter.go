@@ -1,0 +1,112 @@
+package lock
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
+)
+
+// dropWaitersAfter is how long a node must be down before its waiters lose their places.
+const dropWaitersAfter = 5 * time.Second
+
+// grantTiming returns the timing of locks. It is the default of legions, unless the control group's raft timeout is so
+// long that such a lease would not survive an election.
+func grantTiming(raftTimeout time.Duration) lord.LeaseTiming {
+	n := lord.Defaults()
+	n.Lease, n.Offer = max(n.Lease, 10*raftTimeout), max(n.Offer, raftTimeout)
+	return n
+}
+
+// granter decides when to offer, revoke and expire locks. Every node times the leases, and the control leader proposes
+// the commands. It does no I/O and reads no clock.
+type granter struct {
+	timing    lord.LeaseTiming
+	timers    map[string]*lease.Timer // by lock
+	era       lease.Timer
+	downSince map[string]clock.Reading // by node, for those that have waiters
+}
+
+// proposalKey is the subject of a command: a lock, the waiters of a lost node, or, if it is zero, the local waiters.
+type proposalKey struct{ lock, node string }
+
+type proposal struct {
+	key     proposalKey
+	cmd     []byte
+	expired lord.State // if cmd is an Expire
+}
+
+// observe times the leases in table, which must have been read before now.
+func (g *granter) observe(now clock.Reading, table lord.LockTable) {
+	g.era.Observe(now, lord.State{EraIndex: table.EraIndex})
+	maps.DeleteFunc(g.timers, func(name string, _ *lease.Timer) bool { return table.Locks[name].Phase == lord.Vacant })
+	for name, l := range table.Locks {
+		if l.Phase == lord.Vacant {
+			continue
+		}
+		if g.timers[name] == nil {
+			g.timers[name] = new(lease.Timer)
+		}
+		g.timers[name].Observe(now, l.State)
+	}
+}
+
+// expired reports whether the lease of l, which must be granted and have been observed, is due to expire.
+func (g *granter) expired(now clock.Reading, l lord.Lock) bool {
+	verdict, _ := g.timers[l.Legion].Decide(now, l.State)
+	return verdict == lease.Expire
+}
+
+// decide returns the commands that are due for the table last observed.
+func (g *granter) decide(now clock.Reading, table lord.LockTable, members []cluster.Member) (due []proposal) {
+	alive, down := map[string]bool{}, map[string]clock.Reading{}
+	for _, m := range members {
+		alive[m.ID] = m.Alive
+	}
+	// The wait covers every name, because the lost entries may have granted any lock (R28).
+	eraWait := g.era.InEraWait(now, lord.State{EraIndex: table.EraIndex}, g.timing)
+	for name, l := range table.Locks {
+		key := proposalKey{lock: name}
+		if l.Phase != lord.Vacant {
+			switch verdict, _ := g.timers[name].Decide(now, l.State); verdict {
+			case lease.Expire:
+				due = append(due, proposal{key, lord.ForLock(lord.Expire(name, l.Epoch, l.RenewIndex)), l.State})
+			case lease.Revoke:
+				due = append(due, proposal{key: key, cmd: lord.ForLock(lord.Revoke(name, l.Epoch))})
+			}
+		} else if w, ok := nextWaiter(l, alive); ok && !eraWait {
+			due = append(due, proposal{key: key, cmd: lord.GrantLock(name, w, g.timing)})
+		}
+		for _, w := range l.Waiters {
+			if !alive[w.Node] {
+				down[w.Node] = now
+			}
+		}
+	}
+	for node := range down {
+		if since, ok := g.downSince[node]; ok && now.MinSince(since) >= dropWaitersAfter {
+			due = append(due, proposal{key: proposalKey{node: node}, cmd: lord.DropWaiters(node)})
+		} else if ok {
+			down[node] = since
+		}
+	}
+	g.downSince = down
+	return due
+}
+
+// nextWaiter returns the first waiter that is not paused. Nodes that gossip considers down come last; they are not
+// excluded, because gossip may be wrong.
+func nextWaiter(l lord.Lock, alive map[string]bool) (lord.Waiter, bool) {
+	i := slices.IndexFunc(l.Waiters, func(w lord.Waiter) bool { return !w.Paused && alive[w.Node] })
+	if i < 0 {
+		i = slices.IndexFunc(l.Waiters, func(w lord.Waiter) bool { return !w.Paused })
+	}
+	if i < 0 {
+		return lord.Waiter{}, false
+	}
+	return l.Waiters[i], true
+}

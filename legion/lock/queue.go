@@ -1,0 +1,147 @@
+package lock
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/sys/clock"
+)
+
+// reconnectGrace is how long a waiter without a request keeps its place: between two requests, and after a reload or
+// restart of the node.
+const reconnectGrace = 3 * time.Second
+
+// localQueue matches the replicated waiters of this node with the requests of its clients. It reads no clock.
+type localQueue struct {
+	node     string
+	waiters  map[waiterKey]*localWaiter
+	arrivals uint64
+}
+
+type waiterKey struct {
+	lock   string
+	client uint64
+}
+
+type localWaiter struct {
+	arrival   uint64
+	request   api.AcquireLockRequest
+	reply     chan acquireReply // of the request in progress, or nil; it has room for the one reply
+	idleSince clock.Reading     // when the last request ended
+	gone      bool              // the client has disconnected, or was refused
+	queued    bool              // this replica has the waiter
+	offered   uint64            // epoch whose first renewal is awaited
+	sent      lord.WaiterMode   // in the last change
+	sentAt    clock.Reading
+}
+
+type acquireReply struct {
+	api.AcquireLockResponse
+	err error
+}
+
+func (q *localQueue) waiter(now clock.Reading, key waiterKey) *localWaiter {
+	if q.waiters[key] == nil {
+		q.arrivals++
+		q.waiters[key] = &localWaiter{arrival: q.arrivals, idleSince: now}
+	}
+	return q.waiters[key]
+}
+
+// attach begins a request. It replaces an earlier request of the same client.
+func (q *localQueue) attach(now clock.Reading, r api.AcquireLockRequest) *localWaiter {
+	w := q.waiter(now, waiterKey{r.Name, r.Client})
+	w.request, w.reply, w.gone = r, make(chan acquireReply, 1), false
+	return w
+}
+
+// finish ends the request in progress.
+func (w *localWaiter) finish(now clock.Reading, reply acquireReply, gone bool) {
+	w.reply <- reply
+	w.reply, w.idleSince, w.gone = nil, now, gone
+}
+
+// respond finishes the requests that table decides.
+func (q *localQueue) respond(now clock.Reading, table lord.LockTable, draining bool, nodeName func(id string) string) {
+	for key, w := range q.waiters {
+		if w.reply == nil {
+			continue
+		}
+		l := table.Locks[key.lock]
+		w.queued = l.Find(q.node, key.client) >= 0
+		var reply acquireReply
+		switch {
+		case draining && w.request.Nonblock:
+			reply.Status = api.LockDraining
+		case draining, !w.queued:
+			continue
+		case l.Phase == lord.Offered && l.Holder == q.node && l.Incarnation == key.client && l.Epoch > w.request.After:
+			reply.Status, reply.Epoch, reply.Timing, w.offered = api.LockOffered, l.Epoch, encodeTiming(l.Timing), l.Epoch
+		case w.request.Nonblock && l.Phase != lord.Vacant && l.Phase != lord.Offered:
+			// A state that contains the waiter is later than the client's first request, so the result is linearizable.
+			// An offer to another waiter decides nothing yet, because that waiter may be dead.
+			reply.Status, reply.Holder = api.LockBusy, nodeName(l.Holder)
+		default:
+			continue
+		}
+		w.finish(now, reply, reply.Status != api.LockOffered)
+	}
+}
+
+// changes returns what is missing in table, in order of arrival, and forgets the waiters that are no longer needed.
+func (q *localQueue) changes(now clock.Reading, table lord.LockTable, draining bool) (changes []lord.WaiterChange) {
+	replicated := map[waiterKey]lord.Waiter{}
+	for name, l := range table.Locks {
+		for _, w := range l.Waiters {
+			if key := (waiterKey{name, w.Client}); w.Node == q.node {
+				replicated[key] = w
+				q.waiter(now, key) // after a reload or restart, its client has yet to reconnect
+			}
+		}
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(q.waiters), func(a, b waiterKey) int { return cmp.Compare(q.waiters[a].arrival, q.waiters[b].arrival) }) {
+		w := q.waiters[key]
+		have, queued := replicated[key]
+		abandoned := w.reply == nil && now.MinSince(w.idleSince) > reconnectGrace
+		c := lord.WaiterChange{Lock: key.lock, Client: key.client, StopGrace: w.request.StopGrace}
+		switch {
+		case abandoned && !queued:
+			delete(q.waiters, key)
+		case queued && (abandoned || w.gone):
+			c.Mode = lord.WaiterGone
+		case w.reply == nil:
+			if queued && draining && !have.Paused {
+				c.Mode, c.StopGrace = lord.WaiterPaused, have.StopGrace
+			}
+		case queued && have.Paused == draining:
+		case draining:
+			c.Mode = lord.WaiterPaused
+		default:
+			c.Mode = lord.WaiterReady
+		}
+		// A follower applies a change shortly after its commit is confirmed, so it must not repeat the change at once.
+		if c.Mode != 0 && (c.Mode != w.sent || now.MaxSince(w.sentAt) >= commitRetry) && len(changes) < lord.MaxWaiters {
+			w.sent, w.sentAt = c.Mode, now
+			changes = append(changes, c)
+		}
+	}
+	return changes
+}
+
+// reject fails the requests whose changes exceeded the capacity, and returns their number.
+func (q *localQueue) reject(now clock.Reading, changes []lord.WaiterChange, res op.Result) (count uint64) {
+	for i, code := range res.Bytes {
+		c := changes[i]
+		if w := q.waiters[waiterKey{c.Lock, c.Client}]; op.Code(code) == op.Full && w != nil && w.reply != nil {
+			err := api.Errorf(api.Conflict, "cannot wait for lock %s: the cluster has reached its limit of %d locks or %d waiters; see `cohort locks`", c.Lock, lord.MaxLocks, lord.MaxWaiters)
+			w.finish(now, acquireReply{err: err}, true)
+			count++
+		}
+	}
+	return count
+}

@@ -1,0 +1,192 @@
+package lock
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/legion/lease"
+)
+
+// listTimeout is how long a listing waits for a quorum. It then serves the local copy.
+const listTimeout = time.Second
+
+// Register adds the routes, metrics and handoff state of the service to h.
+func (s *Service) Register(h *host.Host) {
+	s.host, s.wake, s.stopped, s.proposing = h, make(chan struct{}, 1), make(chan struct{}), map[proposalKey]bool{}
+	s.granter = granter{timing: grantTiming(s.RaftTimeout), timers: map[string]*lease.Timer{}}
+	s.queue = localQueue{node: h.ID(), waiters: map[waiterKey]*localWaiter{}}
+	if s.holds, _ = host.State(h, "lock-holds", func() map[string]*minHold { return s.holds }); s.holds == nil {
+		s.holds = map[string]*minHold{}
+	}
+	h.AddRoutes([]host.Route{
+		{Pattern: "GET /v1/locks", Scope: host.ScopeRead, Handle: s.list},
+		{Pattern: "POST /v1/locks/acquire", Scope: host.ScopeApp, Handle: host.WithBody(s.acquire)},
+		{Pattern: "POST /v1/locks/renew", Scope: host.ScopeApp, Handle: host.WithBody(s.renew)},
+		{Pattern: "POST /v1/locks/release", Scope: host.ScopeApp, Handle: host.WithBody(s.release)},
+		{Pattern: "GET /v1/clock", Scope: host.ScopeApp, Handle: func(*host.Request) (any, error) { return api.ClockResponse{Boot: s.Clock.Now().Boot}, nil }},
+	})
+	host.Counters(h, "lock", func() Stats {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.stats
+	})
+	h.AddMetrics(s.collectMetrics)
+}
+
+// collectMetrics reports totals only, because clients choose the names of locks.
+func (s *Service) collectMetrics(m host.Metrics) {
+	var held, waiters float64
+	for _, l := range s.Leases.Locks().Locks {
+		held += host.Bool(l.Holder == s.host.ID() && l.Phase != lord.Offered)
+		for _, w := range l.Waiters {
+			waiters += host.Bool(w.Node == s.host.ID())
+		}
+	}
+	m.Gauge("cohort_locks_held", "Locks that clients of this node hold.", held)
+	m.Gauge("cohort_lock_waiters", "Clients of this node that wait for a lock.", waiters)
+}
+
+func checkClient(name string, client uint64) error {
+	if client == 0 {
+		return api.Errorf(api.BadRequest, "client must be a random number other than 0")
+	}
+	return api.CheckLockName(name)
+}
+
+// acquire waits until the loop has a reply, or until the request times out.
+func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, error) {
+	if err := checkClient(req.Name, req.Client); err != nil {
+		return nil, err
+	}
+	if req.StopGrace < 0 || req.StopGrace > lord.MaxStopGrace {
+		return nil, api.Errorf(api.BadRequest, "stop grace must be between 0 and %v", lord.MaxStopGrace)
+	}
+	now := s.Clock.Now()
+	s.mu.Lock()
+	w := s.queue.attach(now, req)
+	replies := w.reply
+	s.mu.Unlock()
+	s.wakeUp()
+	defer s.wakeUp()
+
+	reply, disconnected := acquireReply{AcquireLockResponse: api.AcquireLockResponse{Status: api.LockWaiting}}, false
+	select {
+	case reply = <-replies:
+		return reply.AcquireLockResponse, reply.err
+	case <-s.stopped:
+		reply.err = api.Errorf(api.NotReady, "the node is stopping or reloading; retry shortly")
+	case <-r.Context().Done():
+		disconnected = errors.Is(r.Context().Err(), context.Canceled)
+	}
+	now = s.Clock.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if reply.err == nil && (!w.queued || s.Group.Leader() == "") {
+		reply.err = api.Errorf(api.NoQuorum, "cannot wait for lock %s: the cluster has no quorum, or this node does not reach it", req.Name)
+	}
+	if w.reply == replies {
+		w.finish(now, reply, disconnected)
+	}
+	select {
+	case reply = <-replies:
+	default: // a later request of the client has replaced this one
+	}
+	return reply.AcquireLockResponse, reply.err
+}
+
+// renew relays one renewal. The node keeps no record that it would need for the next one.
+func (s *Service) renew(r *host.Request, req api.RenewLockRequest) (any, error) {
+	if err := checkClient(req.Name, req.Client); err != nil {
+		return nil, err
+	}
+	if req.Seq == 0 || req.Attempt < 0 { // sequence number 0 would be confirmed as a duplicate, and leave an offer unaccepted
+		return nil, api.Errorf(api.BadRequest, "seq must be at least 1, and attempt must not be negative")
+	}
+	confirmed, err := s.commitRenewal(r.Context(), req)
+	if err != nil {
+		return nil, api.Errorf(api.NoQuorum, "renew lock %s: %v", req.Name, err)
+	}
+	if !confirmed {
+		return api.RenewLockResponse{Status: api.LockLost}, nil
+	}
+	if s.firstRenewal(req) {
+		s.host.Publish(host.Event{Kind: string(history.LockAcquired), Record: true, Lock: req.Name, Epoch: req.Epoch})
+	}
+	if l := s.Leases.Lock(req.Name); s.draining() || l.Epoch == req.Epoch && l.Phase == lord.Releasing {
+		return api.RenewLockResponse{Status: api.LockReleasing}, nil
+	}
+	return api.RenewLockResponse{Status: api.LockHeld}, nil
+}
+
+// firstRenewal reports whether the confirmed renewal req has accepted an offer, and counts it if so.
+func (s *Service) firstRenewal(req api.RenewLockRequest) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	w := s.queue.waiters[waiterKey{req.Name, req.Client}]
+	if w == nil || w.offered != req.Epoch {
+		return false
+	}
+	w.offered = 0
+	s.stats.Acquired++
+	return true
+}
+
+// release releases a lock, or begins to renew it for the rest of --min-hold. Only this request ends an epoch early (R39).
+func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, error) {
+	if err := checkClient(req.Name, req.Client); err != nil {
+		return nil, err
+	}
+	if req.Hold < 0 {
+		return nil, api.Errorf(api.BadRequest, "hold must not be negative")
+	}
+	if req.Hold == 0 {
+		res, err := s.Group.Do(r.Context(), lord.ForLock(lord.Release(req.Name, req.Epoch, req.Client, lord.Planned)))
+		if err != nil {
+			return nil, api.Errorf(api.NoQuorum, "release lock %s: %v", req.Name, err)
+		}
+		return api.ReleaseLockResponse{Released: res.Code == op.OK}, nil
+	}
+	// A renewal with the sequence number 0 changes nothing, but proves that the client is the holder.
+	hold := &minHold{Client: req.Client, Epoch: req.Epoch, Since: s.Clock.Now(), For: req.Hold}
+	holder, err := s.commitRenewal(r.Context(), api.RenewLockRequest{Name: req.Name, Client: req.Client, Epoch: req.Epoch})
+	if err != nil {
+		return nil, api.Errorf(api.NoQuorum, "keep lock %s: %v", req.Name, err)
+	}
+	defer s.wakeUp()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if old := s.holds[req.Name]; holder && (old == nil || old.Epoch <= req.Epoch) {
+		s.holds[req.Name] = hold
+	}
+	return api.ReleaseLockResponse{Released: holder}, nil
+}
+
+func (s *Service) list(r *host.Request) (any, error) {
+	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	defer cancel()
+	res, err := s.Group.Read(ctx, lord.QueryLocks(), true)
+	list := api.LockList{Locks: []api.Lock{}, Stale: err != nil}
+	locks := s.Leases.Locks().Locks
+	if !list.Stale {
+		if locks, err = lord.DecodeLocks(res.Bytes); err != nil {
+			return nil, err
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(locks)) {
+		l := locks[name]
+		entry := api.Lock{Name: name, Waiters: len(l.Waiters)}
+		if l.Phase != lord.Vacant && l.Phase != lord.Offered {
+			entry.Holder, entry.Epoch = s.host.Name(l.Holder), l.Epoch
+		}
+		list.Locks = append(list.Locks, entry)
+	}
+	return list, nil
+}
