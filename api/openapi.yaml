@@ -1076,7 +1076,7 @@ components:
           items: {$ref: '#/components/schemas/DaemonHealth'}
         notice:
           type: string
-          description: set if the daemons on the lord are not isolated in a PID namespace, with the reason and the consequence; it does not affect the health state
+          description: set if the daemons on the lord are not isolated in a PID namespace, or if a member starts the legion's work through another supervisor such as Docker, with the reason and the consequence; it does not affect the health state
     DaemonHealth:
       type: object
       description: A daemon on a legion's lord. The fields are those of Daemon.
@@ -1366,7 +1366,7 @@ components:
           description: runs in a PID namespace, which dies with the watchdog process (guardian)
         not_isolated:
           type: string
-          description: why a legion's daemon runs outside a PID namespace
+          description: why a legion's daemon, or the work that it starts, runs outside a PID namespace
         since:
           type: string
           format: date-time

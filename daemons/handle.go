@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons/deadline"
+	"github.com/cohortd/cohort/daemons/external"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/internal/sys/capability"
@@ -141,7 +142,13 @@ func (g *Guardian) Status() []Status {
 	out := slices.Clone(g.status)
 	for i := range out {
 		out[i].LastLines = g.lastLines(out[i].Name, protocol.TailLines)
-		if s := &out[i]; s.Legion != "" && s.PID != 0 && !s.Isolated {
+		s := &out[i]
+		if s.Legion == "" || s.PID == 0 {
+			continue
+		}
+		if supervisor := external.Find(s.Command); supervisor != "" {
+			s.Isolated, s.NotIsolated = false, "it starts its work through "+supervisor
+		} else if !s.Isolated {
 			s.NotIsolated = notIsolatedReason(g.spec.Daemons, capability.Has(unix.CAP_SYS_ADMIN))
 		}
 	}

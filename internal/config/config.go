@@ -79,6 +79,8 @@ type Config struct {
 	Stats        stats.Config
 	Notices      []string // non-fatal warnings, as "file:line: text"
 
+	LegionNotices map[string]string // by legion: one of its commands that the lease does not cover, for cohort status
+
 	CacheSync []cachesvc.ImportSource // uWSGI caches to import
 
 	Options      []Setting         // the effective options after expansion

@@ -149,6 +149,7 @@ func (p *cronParser) addCron(e entry, job cron.Job) error {
 		return fmt.Errorf("duplicate of the job at %s; to run it twice, use cron2 with a different name=", (*jobs)[i].Where)
 	}
 	*jobs = append(*jobs, job)
+	p.noteExternalSupervisor(e.position, job.Legion, "cron job "+job.Name, job.Command)
 	return job.Check()
 }
 

@@ -230,6 +230,7 @@ func (p *daemonParser) finishDaemons() {
 		}
 		d.StopGrace = cmp.Or(p.stopGrace, d.StopGrace)
 		p.noteSmartDaemon(*d)
+		p.noteExternalSupervisor(p.definedAt[d.Where], d.Legion, "daemon "+d.Name, d.Command)
 		outside := d.Pidfile != "" || d.Isolate == daemons.IsolateOff
 		switch {
 		case d.Isolate == daemons.IsolateOff:

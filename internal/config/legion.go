@@ -200,6 +200,9 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 			}
 			hooks := field(l)
 			*hooks = append(*hooks, command)
+			if hooks == &l.Lord {
+				p.noteExternalSupervisor(e.position, l.Name, "a lord hook", command)
+			}
 			return nil
 		case "alarm":
 			return p.hookAlarm(e, l.Name, command)

@@ -168,6 +168,16 @@ func TestAssessGivesNoticeForDaemonsThatAreNotIsolated(t *testing.T) {
 	}
 }
 
+func TestAssessGivesNoticeForExternalSupervisorOfAnyMember(t *testing.T) {
+	nodes := healthyNodes(3)
+	nodes[2].report.Daemons[0].NotIsolated = "the node lacks CAP_SYS_ADMIN"
+	nodes[1].report.Legions[0].Notice = "a lord hook starts a unit"
+	h := assess(nodes, "")
+	if got, want := h.Legions[0].Notice, "on n2, a lord hook starts a unit"; got != want || brief(h) != "healthy 1" {
+		t.Errorf("assess = %s with the notice %q, want healthy and %q", brief(h), got, want)
+	}
+}
+
 func TestAssessDescribesLegionOfOtherNodesAndRequiredNodes(t *testing.T) {
 	nodes := healthyNodes(3)
 	nodes[0].report.Legions = nil
@@ -193,7 +203,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},
 		}},
 		Legions: []Legion{{
-			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Unhealthy: "unhealthy",
+			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Unhealthy: "unhealthy", Notice: "notice",
 			Members: []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 		}},
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Fault: DaemonCrashLoop, Failure: "failure", NotIsolated: "reason"}},

@@ -99,6 +99,11 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		}
 	}
 
+	// Work that runs outside the lease overlaps after any fault, so this notice replaces the one about namespaces.
+	if i := slices.IndexFunc(views, func(v legionView) bool { return v.Notice != "" }); i >= 0 {
+		out.Notice = "on " + views[i].from.Name + ", " + views[i].Notice
+	}
+
 	// A member that has just started, or has the wrong secret, knows only some of the members.
 	widest := slices.MaxFunc(views, func(x, y legionView) int {
 		return cmp.Or(cmp.Compare(len(x.Members), len(y.Members)), cmp.Compare(a.authority(x), a.authority(y)))
