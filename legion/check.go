@@ -101,6 +101,7 @@ func checkTiming(n lord.LeaseTiming, raft RaftTimeouts) error {
 	must(n.Grace >= 0 && n.StopGrace >= 0, "crash-grace %v and stop-grace %v must not be negative", n.Grace, n.StopGrace)
 	must(n.Offer >= 50*time.Millisecond && n.Offer <= n.Lease, "offer-timeout %v is not between 50ms and lease %v", n.Offer, n.Lease)
 	must(n.Lease <= time.Hour && n.StopGrace <= time.Hour, "lease %v and stop-grace %v must be at most an hour", n.Lease, n.StopGrace)
+	must(n.Cleanup >= 0 && n.Cleanup <= time.Hour, "cleanup %v is not between 0 and an hour", n.Cleanup)
 	must(raft.LeaderLease == raft.Heartbeat,
 		"raft's leader lease %v must equal its heartbeat timeout %v", raft.LeaderLease, raft.Heartbeat)
 	return errors.Join(errs...)

@@ -19,6 +19,7 @@ type Config struct {
 	Lord, Unlord                             []string      // hook commands run by the guardian
 	Setup, Join, Death, NodeJoined, NodeLeft []string      // hook commands run by the main process
 	HookTimeout                              time.Duration // timeout of each hook; default 30 s
+	BlockOnStopFailure                       bool          // legion-on-stop-failure = block: keep the lease while an unlord hook fails
 	LordErrorBackoff                         time.Duration // legion-death-on-lord-error: first suspension after a failed lord hook; default 3 s
 	PreemptDelay                             time.Duration // how long a member with higher valor must be eligible before it takes over; default 10 s
 	NoPreempt                                bool
@@ -26,4 +27,20 @@ type Config struct {
 	AnnounceInterval                         time.Duration // time between announcements; default 1 s
 	Timing                                   lord.LeaseTiming
 	Where                                    string // file:line of the definition, for error messages
+}
+
+// hookMargin allows for starting the unlord hooks and reaping them.
+const hookMargin = time.Second
+
+// unlordTime returns how long it may take to run every unlord hook once.
+func (c Config) unlordTime() time.Duration {
+	return time.Duration(len(c.Unlord)) * (c.HookTimeout + hookMargin)
+}
+
+// LongestStop returns the longest time from the start of a planned stop of this node's lordship until the lease is
+// vacant. The daemons use up their stop-grace and each unlord hook its timeout, and then the lease and the cleanup time
+// run out. Only BlockOnStopFailure can prolong a stop further, and not in a shutdown.
+func (c Config) LongestStop() time.Duration {
+	c = c.WithDefaults()
+	return drainTimeout + c.Timing.StopGrace + c.unlordTime() + 2*time.Second + c.Timing.ExpiryWait()
 }

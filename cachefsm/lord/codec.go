@@ -61,7 +61,7 @@ func (r *decoder) done() bool { return r.Done() && !r.invalid }
 const driftUnit = 1e6
 
 func appendTiming(b []byte, n LeaseTiming) []byte {
-	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Soft, n.Kill, n.Stall, n.Reap, n.Grace, n.StopGrace, n.Offer} {
+	for _, d := range []time.Duration{n.Lease, n.Renew, n.Retry, n.Soft, n.Kill, n.Stall, n.Reap, n.Grace, n.StopGrace, n.Offer, n.Cleanup} {
 		b = op.AppendUvarint(b, uint64(max(d, 0)))
 	}
 	return op.AppendUvarint(b, uint64(math.Round(min(max(n.MaxDrift, 0), 1)*driftUnit)))
@@ -71,6 +71,7 @@ func (r *decoder) timing() LeaseTiming {
 	n := LeaseTiming{
 		Lease: r.duration(), Renew: r.duration(), Retry: r.duration(), Soft: r.duration(), Kill: r.duration(),
 		Stall: r.duration(), Reap: r.duration(), Grace: r.duration(), StopGrace: r.duration(), Offer: r.duration(),
+		Cleanup: r.duration(),
 	}
 	n.MaxDrift = float64(min(r.Uvarint(), driftUnit)) / driftUnit
 	return n
@@ -115,6 +116,10 @@ func appendStanding(b []byte, s Standing) []byte {
 		}
 		b = append(appendNumbers(op.AppendBytes(b, node), h.Count, h.Epoch), active)
 	}
+	b = appendNumbers(b, uint64(len(s.Unlord)))
+	for _, node := range sortedKeys(s.Unlord) {
+		b = op.AppendBytes(appendNumbers(op.AppendBytes(b, node), s.Unlord[node].Epoch), s.Unlord[node].Failure)
+	}
 	return b
 }
 
@@ -122,6 +127,9 @@ func (r *decoder) standing() Standing {
 	s := Standing{Preferred: r.text(), PreferredEpoch: r.Uvarint()}
 	for range r.count(maxMarks) {
 		s.HoldDowns = withMark(s.HoldDowns, r.text(), HoldDown{Count: r.Uvarint(), Epoch: r.Uvarint(), Active: r.Byte() != 0})
+	}
+	for range r.count(maxMarks) {
+		s.Unlord = withMark(s.Unlord, r.text(), UnlordResult{Epoch: r.Uvarint(), Failure: r.text()})
 	}
 	return s
 }
@@ -134,7 +142,7 @@ func appendState(b []byte, s State) []byte {
 	b = op.AppendUvarint(b, s.Incarnation)
 	b = op.AppendBytes(b, s.Successor)
 	b = appendTiming(b, s.Timing)
-	b = appendNumbers(b, s.RenewIndex, s.RenewSeq, s.VacancyIndex)
+	b = appendNumbers(b, uint64(s.UnlordTime), s.RenewIndex, s.RenewSeq, s.VacancyIndex)
 	b = appendMarks(appendMarks(b, s.Dead), s.Suspended)
 	return appendNumbers(appendStanding(b, s.Standing), s.Era, s.EraIndex)
 }
@@ -147,7 +155,7 @@ func (r *decoder) state() State {
 	s.Holder = r.text()
 	s.Incarnation = r.Uvarint()
 	s.Successor = r.text()
-	s.Timing = r.timing()
+	s.Timing, s.UnlordTime = r.timing(), r.duration()
 	s.RenewIndex, s.RenewSeq, s.VacancyIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	s.Dead, s.Suspended, s.Standing = r.marks(), r.marks(), r.standing()
 	s.Era, s.EraIndex = r.Uvarint(), r.Uvarint()

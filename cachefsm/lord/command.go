@@ -8,22 +8,24 @@ import (
 
 // Command kinds. The values are stored in the raft log and must never be reused.
 const (
-	kindGrant         = 1
-	kindRenew         = 2
-	kindHandover      = 3
-	kindRevoke        = 4
-	kindRelease       = 5
-	kindExpire        = 6
-	kindEra           = 7
-	kindClaimRun      = 8
-	kindUnclaimRun    = 9
-	kindStartHoldDown = 10
-	kindEndHoldDown   = 11
-	kindPrefer        = 12
-	kindClearStanding = 13
-	kindLock          = 48 // followed by the kind of a command for a lock; see locks.go
-	kindQuery         = 64 // read-only; never written to the log
-	kindQueryLocks    = 65
+	kindGrant             = 1
+	kindRenew             = 2
+	kindHandover          = 3
+	kindRevoke            = 4
+	kindRelease           = 5
+	kindExpire            = 6
+	kindEra               = 7
+	kindClaimRun          = 8
+	kindUnclaimRun        = 9
+	kindStartHoldDown     = 10
+	kindEndHoldDown       = 11
+	kindPrefer            = 12
+	kindClearStanding     = 13
+	kindReserveUnlordTime = 32
+	kindReportUnlord      = 33
+	kindLock              = 48 // followed by the kind of a command for a lock; see locks.go
+	kindQuery             = 64 // read-only; never written to the log
+	kindQueryLocks        = 65
 )
 
 // Renewal identifies one lease in a Renew command.

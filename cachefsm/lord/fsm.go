@@ -89,6 +89,10 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resul
 		return t.prefer(r)
 	case kindClearStanding:
 		return t.clearStanding(r)
+	case kindReserveUnlordTime:
+		return t.reserveUnlordTime(r)
+	case kindReportUnlord:
+		return t.reportUnlord(r)
 	}
 	return applyLease(t, kind, index, r)
 }
@@ -145,7 +149,7 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	if node == External {
 		s.Phase = Held
 	}
-	s.RenewIndex, s.RenewSeq = index, 0
+	s.RenewIndex, s.RenewSeq, s.UnlordTime = index, 0, 0
 	s.Epoch = t.nextEpoch(index)
 	t.mu.Lock()
 	t.maxEpoch = s.Epoch

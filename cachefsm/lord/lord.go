@@ -31,6 +31,7 @@ type LeaseTiming struct {
 	Grace     time.Duration `json:"grace"`      // crash-grace: SIGTERM to SIGKILL after the main process died
 	StopGrace time.Duration `json:"stop_grace"` // stop-grace: SIGTERM to SIGKILL in a graceful stop
 	Offer     time.Duration `json:"offer"`      // offer-timeout: maximum time from a grant to its first renewal
+	Cleanup   time.Duration `json:"cleanup"`    // C: how long unlord hooks may run, and the next lord waits, beyond the lease
 	MaxDrift  float64       `json:"max_drift"`  // maximum clock rate error, as a fraction
 }
 
@@ -78,9 +79,9 @@ func (n LeaseTiming) WithDefaults() LeaseTiming {
 }
 
 // ExpiryWait returns W, the time that the granter waits on its own clock after it saw the last renewal applied. The
-// holder's lease has expired by then, even if both clocks drift by MaxDrift in the worst direction.
+// holder's lease and its cleanup time have ended by then, even if both clocks drift by MaxDrift in the worst direction.
 func (n LeaseTiming) ExpiryWait() time.Duration {
-	return time.Duration(math.Ceil(float64(n.Lease) * (1 + n.MaxDrift) / (1 - n.MaxDrift)))
+	return time.Duration(math.Ceil(float64(n.Lease+n.Cleanup) * (1 + n.MaxDrift) / (1 - n.MaxDrift)))
 }
 
 const (
@@ -96,7 +97,7 @@ func (n LeaseTiming) valid() bool {
 			return false
 		}
 	}
-	for _, d := range []time.Duration{n.Soft, n.Stall, n.Reap, n.Grace, n.StopGrace} {
+	for _, d := range []time.Duration{n.Soft, n.Stall, n.Reap, n.Grace, n.StopGrace, n.Cleanup} {
 		if d < 0 || d > maxDuration {
 			return false
 		}

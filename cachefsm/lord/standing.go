@@ -13,9 +13,10 @@ const MaxHoldDownCount = 1 << 16
 // Standing is the replicated input of a legion's elections: the hold-downs and the result of the last step-down. It
 // affects which node is elected, but no lease command reads or changes it.
 type Standing struct {
-	HoldDowns      map[string]HoldDown // by node ID
-	Preferred      string              // node ID that an operator chose as lord, AnyMember or ""; see State.Preferred
-	PreferredEpoch uint64              // epoch in which Preferred was set
+	HoldDowns      map[string]HoldDown     // by node ID
+	Unlord         map[string]UnlordResult // by node ID; has no effect on elections
+	Preferred      string                  // node ID that an operator chose as lord, AnyMember or ""; see State.Preferred
+	PreferredEpoch uint64                  // epoch in which Preferred was set
 }
 
 // HoldDown records that a node's daemons or checks failed while it was lord. The zero value means that there is no record.
@@ -54,7 +55,7 @@ func Prefer(legion string, epoch uint64, node string) []byte {
 }
 
 // ClearStanding encodes a command that deletes the hold-down record of a node. If node is "", it deletes all records
-// and the preferred node.
+// and the preferred node, and resolves all failures of unlord hooks.
 func ClearStanding(legion, node string) []byte {
 	return op.AppendBytes(op.AppendBytes(newCommand(kindClearStanding), legion), node)
 }
@@ -121,7 +122,7 @@ func (t *StateMachine) clearStanding(r *decoder) op.Result {
 		return op.Result{Code: op.Invalid}
 	}
 	if node == "" {
-		return t.putStanding(legion, Standing{})
+		return t.putStanding(legion, Standing{Unlord: withoutFailures(t.get(legion).Standing.Unlord)})
 	}
 	standing := t.get(legion).Standing
 	standing.HoldDowns = withoutMark(standing.HoldDowns, node)

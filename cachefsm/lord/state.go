@@ -3,6 +3,7 @@ package lord
 import (
 	"fmt"
 	"maps"
+	"time"
 )
 
 // Phase is the stage of a legion's lease in its life cycle.
@@ -85,10 +86,11 @@ type State struct {
 	Incarnation  uint64 // the holder's incarnation
 	Successor    string // intended next holder during a handover; "" means any member
 	Timing       LeaseTiming
-	RenewIndex   uint64 // log index of the last renewal, or of the grant
-	RenewSeq     uint64 // highest renewal sequence number applied
-	VacancyIndex uint64 // log index at which the lease became vacant
-	Reason       Reason // why the last epoch ended
+	UnlordTime   time.Duration // how long the holder's unlord hooks may prolong a handover; see ReserveUnlordTime
+	RenewIndex   uint64        // log index of the last renewal, or of the grant
+	RenewSeq     uint64        // highest renewal sequence number applied
+	VacancyIndex uint64        // log index at which the lease became vacant
+	Reason       Reason        // why the last epoch ended
 
 	Dead      map[string]uint64 // node ID to the incarnation known to be dead
 	Suspended map[string]uint64 // node ID to the number of consecutive lord hook failures

@@ -38,19 +38,20 @@ func (p *legionParser) options() []option {
 		{name: "legion-forward", help: "NAME LISTEN_ADDR PORT: accept TCP connections on LISTEN_ADDR and forward them to PORT on the host of the lord", group: groupLegions, kind: kindList, set: p.setForward},
 		{name: "legion-vip", help: "NAME ADDRESS/PREFIX INTERFACE: a floating IPv4 or IPv6 address that only the lord holds; requires CAP_NET_ADMIN and CAP_NET_RAW (see high-availability.md)", group: groupLegions, kind: kindList, set: p.setVIP},
 		{name: "legion-lord", help: "NAME cmd:COMMAND: run the command when this node becomes lord", group: groupLegions, kind: kindList, set: p.addHook(hookLord)},
-		{name: "legion-unlord", help: "NAME cmd:COMMAND: run the command when this node stops being lord, to undo the local effects of legion-lord. After a crash it runs at the next start, when another node may already be lord", group: groupLegions, kind: kindList, set: p.addHook(hookUnlord)},
+		{name: "legion-unlord", help: "NAME cmd:COMMAND: run the command when this node stops being lord, to undo the local effects of legion-lord. It is retried until the lease and its cleanup time end, so it must be safe to repeat. After a crash it runs at the next start, when another node may already be lord", group: groupLegions, kind: kindList, set: p.addHook(hookUnlord)},
 		{name: "legion-setup", help: "NAME cmd:COMMAND: run the command when the node starts. As with all legion hooks, processes that it starts are killed when it exits; use attach-daemon for long-running processes", group: groupLegions, kind: kindList, set: p.addHook(hookSetup)},
 		{name: "legion-death", help: "NAME cmd:COMMAND: run the command when the node shuts down", group: groupLegions, kind: kindList, set: p.addHook(hookDeath)},
 		{name: "legion-join", help: "NAME cmd:COMMAND: run the command when the legion first reaches its quorum", group: groupLegions, kind: kindList, set: p.addHook(hookJoin)},
 		{name: "legion-node-joined", help: "NAME cmd:COMMAND: run the command when a member joins", group: groupLegions, kind: kindList, set: p.addHook(hookNodeJoined)},
 		{name: "legion-node-left", help: "NAME cmd:COMMAND: run the command when a member leaves", group: groupLegions, kind: kindList, set: p.addHook(hookNodeLeft)},
 		{name: "legion-hook-timeout", help: "[NAME] TIME: timeout for each legion hook", group: groupLegions, defaultText: "30s", kind: kindList, set: p.setLegionDuration(hookTimeout, false)},
+		{name: "legion-on-stop-failure", help: "[NAME] block|continue: whether a lord whose legion-unlord hook fails keeps the lease, so that there is no next lord until a retry succeeds or `cohort legion clear` is run. A shutdown, crash or partition of that node ends the block", group: groupLegions, defaultText: "continue", kind: kindList, set: p.setOnStopFailure},
 		{name: "legion-death-on-lord-error", help: "[NAME] TIME: how long a node is excluded from election after its legion-lord hook fails", group: groupLegions, defaultText: "3s", kind: kindList, set: p.setLegionDuration(lordErrorBackoff, true)},
 		{name: "legion-preempt-delay", help: "[NAME] TIME: how long a member with higher valor must be healthy before it replaces the lord", group: groupLegions, defaultText: "10s", kind: kindList, set: p.setLegionDuration(preemptDelay, true)},
 		{name: "legion-preempt", help: "[NAME] yes|no: whether a member with higher valor replaces a healthy lord", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setPreempt},
 		{name: "legion-failover", help: "[NAME] yes|no: whether a lord hands over to a healthy member when its daemon is in a crash loop or fails its health check", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setFailover},
 		{name: "legion-announce", help: "[NAME] TIME: interval between a member's announcements (heartbeats)", group: groupLegions, defaultText: "1s", kind: kindList, set: p.setLegionDuration(announceInterval, false)},
-		{name: "legion-timing", help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional", group: groupLegions, kind: kindList, set: p.setTiming},
+		{name: "legion-timing", help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,cleanup=0s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional. cleanup is extra time for the legion-unlord hooks of a lord that has lost its lease, by which the next lord may be delayed", group: groupLegions, kind: kindList, set: p.setTiming},
 	}, p.udpOptions()...)
 }
 
@@ -252,6 +253,14 @@ func (p *legionParser) setFailover(e entry) error {
 	return p.eachLegion(e, name, func(l *legion.Config) { l.NoFailover = !on })
 }
 
+func (p *legionParser) setOnStopFailure(e entry) error {
+	name, value := cutOptionalName(e.value)
+	if value != "block" && value != "continue" {
+		return fmt.Errorf("expected block or continue, got %s", quoteName(value))
+	}
+	return p.eachLegion(e, name, func(l *legion.Config) { l.BlockOnStopFailure = value == "block" })
+}
+
 func cutOptionalName(s string) (name, value string) {
 	if first, rest := cutWord(s); rest != "" {
 		return first, rest
@@ -294,7 +303,7 @@ func (p *legionParser) setTiming(e entry) error {
 	n := &l.Timing
 	times := map[string]*time.Duration{
 		"lease": &n.Lease, "renew": &n.Renew, "retry": &n.Retry, "soft": &n.Soft, "kill": &n.Kill, "stall": &n.Stall,
-		"reap": &n.Reap, "grace": &n.Grace, "stop-grace": &n.StopGrace, "offer": &n.Offer,
+		"reap": &n.Reap, "grace": &n.Grace, "stop-grace": &n.StopGrace, "cleanup": &n.Cleanup, "offer": &n.Offer,
 	}
 	for _, kv := range pairs {
 		field := times[kv.key]
@@ -304,7 +313,7 @@ func (p *legionParser) setTiming(e entry) error {
 		case field != nil:
 			*field, err = parseDuration(kv.value)
 		default:
-			return fmt.Errorf("unknown key %s; valid keys are lease, renew, retry, soft, kill, stall, reap, grace, stop-grace, offer and rho", quoteName(kv.key))
+			return fmt.Errorf("unknown key %s; valid keys are lease, renew, retry, soft, kill, stall, reap, grace, stop-grace, cleanup, offer and rho", quoteName(kv.key))
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", kv.key, err)

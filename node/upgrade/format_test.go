@@ -35,7 +35,7 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		Legions: map[string]*legion.Handoff{"web": {
 			AnnounceSeq: 5, EndedEpoch: 6, Epoch: 7, RenewSeq: 8, LeaseStart: reading(400), SteppedDown: true, SteppedDownAt: reading(500),
 			Timing: lord.LeaseTiming{
-				Lease: 11, Renew: 12, Retry: 13, Soft: 14, Kill: 15, Stall: 16, Reap: 17, Grace: 18, StopGrace: 19, Offer: 20, MaxDrift: 0.5,
+				Lease: 11, Renew: 12, Retry: 13, Soft: 14, Kill: 15, Stall: 16, Reap: 17, Grace: 18, StopGrace: 19, Offer: 20, Cleanup: 21, MaxDrift: 0.5,
 			},
 			HoldDown: &legion.TimedHoldDown{Count: 21, Epoch: 22, Since: reading(550)},
 			Lord:     &legion.KnownLord{ID: "id-a", Epoch: 7}, Losses: map[string]legion.Losses{"id-b": {Count: 2, Present: true, Excused: true, Since: reading(560)}},
