@@ -52,6 +52,9 @@ type Guardian struct {
 	result        GuardianResult
 	programResult *ProgramResult
 	reportedDown  bool
+	unlord        protocol.HookResults // empty until only the unlord hooks are left
+	substitute    *Guardian            // the latest guardian that runs the unlord hooks in place of this one
+	abandoned     bool                 // no further unlord hook may be started
 	killNow       bool
 	stopDeadline  time.Time // when a graceful stop is escalated to Kill
 }
@@ -60,8 +63,11 @@ type Guardian struct {
 // renewal that is not newer than the current one is ignored.
 func (g *Guardian) Extend(since clock.Reading) {
 	g.mu.Lock()
-	newer := g.deadline.Extend(since, g.clock.Now())
+	newer, substitute := g.deadline.Extend(since, g.clock.Now()), g.substitute
 	g.mu.Unlock()
+	if substitute != nil {
+		substitute.Extend(since)
+	}
 	if newer {
 		g.send(protocol.Message{Kind: protocol.KindExtend, Epoch: g.spec.Epoch, Since: since})
 	}
@@ -88,12 +94,34 @@ func (g *Guardian) Stop(grace time.Duration) {
 func (g *Guardian) Abort() { g.send(protocol.Message{Kind: protocol.KindAbort}) }
 
 // Kill sends SIGKILL to the guardian and everything it started. It works even if the guardian is paused or hung. The
-// handle does this automatically at the kill time.
+// handle does this automatically at the kill time. A guardian that only runs unlord hooks is spared until the end of
+// Timing.Cleanup, if that is set.
 func (g *Guardian) Kill() {
 	g.mu.Lock()
 	g.killNow = true
 	g.mu.Unlock()
 	notify(g.rearm)
+}
+
+// Abandon kills the guardian and its unlord hooks, and runs no more of them. It is for an operator's decision to
+// proceed without the hooks, so the outcome counts them as undone.
+func (g *Guardian) Abandon() {
+	g.mu.Lock()
+	g.abandoned = true
+	substitute := g.substitute
+	g.mu.Unlock()
+	if substitute != nil {
+		substitute.Abandon()
+	}
+	notify(g.rearm)
+}
+
+// UnlordFailure describes the first unlord hook whose latest run failed. It returns "" until all hooks have run once,
+// and after a retry has succeeded.
+func (g *Guardian) UnlordFailure() string {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.unlord.Failure()
 }
 
 // SetVoters updates the addresses to which the guardian sends its release ticket if the node dies.

@@ -2,7 +2,6 @@ package daemons
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net"
 	"os"
@@ -13,7 +12,6 @@ import (
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/daemons/vip"
-	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // run owns the handle's goroutines. It returns when the guardian has exited and its processes are cleaned up, or when
@@ -144,6 +142,8 @@ func (g *Guardian) handleMessage(m protocol.Message) {
 		g.mu.Unlock()
 	case protocol.KindShuttingDown:
 		g.markShuttingDown(m.Reason)
+	case protocol.KindUnlord:
+		g.setUnlordResults(m.Unlord)
 	case protocol.KindDown:
 		g.mu.Lock()
 		g.reportedDown, g.result = true, m.Result
@@ -244,6 +244,10 @@ func (g *Guardian) markShuttingDown(reason deadline.Reason) {
 	}
 }
 
+// catchUpDelay is the time that a node gets to read its guardian's messages before it kills the guardian. After a pause
+// of the node, they may show that only unlord hooks are left, which must not be interrupted.
+const catchUpDelay = 20 * time.Millisecond
+
 // enforceDeadline kills the guardian and its processes at the kill time, after an overdue Stop, or on Kill. It backs up
 // the guardian's own deadline handling. It returns when the guardian has exited or the handle is detached.
 func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
@@ -252,6 +256,10 @@ func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
 	killed := false
 	for {
 		next, kill := g.nextKillCheck()
+		if kill && !killed && g.spec.Timing.Cleanup > 0 {
+			time.Sleep(catchUpDelay)
+			next, kill = g.nextKillCheck()
+		}
 		if kill && !killed {
 			killed = true
 			g.log.Warn("killing guardian and all its processes", "pid", g.process.Pid)
@@ -278,13 +286,18 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	next = time.Hour
-	if g.killNow {
+	now := g.clock.Now()
+	switch onlyUnlordLeft := len(g.unlord) > 0 && !g.spec.Forever; {
+	case g.abandoned, g.killNow && (!onlyUnlordLeft || g.spec.Timing.Cleanup == 0):
 		return next, true
+	case onlyUnlordLeft: // retries may outlast stopDeadline
+		left := g.deadline.UntilCleanupEnds(now)
+		return deadline.TimerInterval(left, g.deadline.SoftExpired(now)), left <= 0
 	}
 	if !g.stopDeadline.IsZero() {
 		next = time.Until(g.stopDeadline)
 	}
-	if now := g.clock.Now(); !g.spec.Forever {
+	if !g.spec.Forever {
 		left := g.deadline.UntilKill(now)
 		kill = left <= 0
 		next = min(next, deadline.TimerInterval(left, g.deadline.SoftExpired(now)))
@@ -296,7 +309,7 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 // crashed guardian left, runs outstanding unlord hooks, and removes the cgroup and the state file.
 func (g *Guardian) cleanUp() {
 	g.mu.Lock()
-	reportedDown := g.reportedDown
+	reportedDown, abandoned := g.reportedDown, g.abandoned
 	g.tree.Adopted = proc.AdoptedPath(g.stateFile)
 	g.tree.Sessions = append(g.tree.Sessions, g.tree.PID)
 	for _, s := range g.status {
@@ -313,77 +326,38 @@ func (g *Guardian) cleanUp() {
 		vipErr = vip.Remove(g.spec.VIPs)
 	}
 	if !reportedDown {
-		g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
+		if !abandoned {
+			g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
+		}
 		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // cannot fail without a context deadline
-		g.recoverLost()
+		g.markFailed()
 	}
 	os.Remove(g.tree.Adopted) //nolint:errcheck // usually absent
 	if err := g.cgroup.Remove(); err != nil {
 		g.log.Warn("failed to remove cgroup", "err", err)
 	}
-	g.runLateUnlordHooks()
+	undone := (g.Outcome().Undone || g.finishUnlordHooks()) && vipErr == nil
 	if vipErr != nil {
 		g.log.Error("failed to remove floating IP; waiting for the lease to expire", "err", vipErr)
-		g.mu.Lock()
-		g.result.Undone = false
-		g.mu.Unlock()
 	}
-	if g.stateFile != "" && g.Outcome().Undone {
-		if err := os.Remove(g.stateFile); err != nil && !errors.Is(err, os.ErrNotExist) {
+	g.mu.Lock()
+	g.result.Undone = undone
+	g.mu.Unlock()
+	if g.stateFile != "" && undone {
+		if err := removeStateFile(g.stateFile); err != nil {
 			g.log.Warn("failed to remove guardian state file", "err", err)
 		}
 	}
 }
 
-// recoverLost marks the daemons of a crashed guardian as failed. If the lease leaves enough time, it runs the unlord
-// hooks under a new guardian.
-func (g *Guardian) recoverLost() {
-	cleanedUp := len(g.spec.UnlordHooks) == 0
-	g.mu.Lock()
-	for i := range g.status {
-		g.status[i].State, g.status[i].PID, g.status[i].Since = Failed, 0, time.Now()
-	}
-	d := g.deadline
-	g.notifyChanged()
-	g.mu.Unlock()
-	g.opt.stateFile = g.stateFile
-	if !cleanedUp && !g.opt.unlordOnly && (d.Forever || d.UntilKill(g.clock.Now()) > deadline.StartMargin) {
-		cleanedUp = runUnlordHooks(g.spec, d.Since, g.opt, g.log)
-	}
-	g.mu.Lock()
-	g.result = GuardianResult{Undone: cleanedUp}
-	g.mu.Unlock()
-}
-
-// runLateUnlordHooks runs the unlord hooks that did not finish within the lease, because the machine was paused or the
-// hooks are slow. Another node may already be lord, but an IP address configured on both nodes does more harm than a
-// hook that overlaps with the new lord's daemons. Sweep makes the same choice after a crash.
-func (g *Guardian) runLateUnlordHooks() {
-	g.mu.Lock()
-	c, d, cleanedUp := g.spec, g.deadline, g.result.Undone
-	g.mu.Unlock()
-	if cleanedUp || g.opt.unlordOnly || c.Forever || d.UntilKill(g.clock.Now()) > deadline.StartMargin {
-		return
-	}
-	g.log.Warn("running unlord hooks after the lease expired")
-	g.opt.stateFile = g.stateFile
-	c.Forever, c.Timing = true, Timing{}
-	cleanedUp = runUnlordHooks(c, clock.Reading{}, g.opt, g.log)
+// markFailed marks the daemons of a crashed guardian as failed.
+func (g *Guardian) markFailed() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.result.Undone = cleanedUp
-}
-
-// runUnlordHooks runs the unlord hooks of c under a new guardian and reports whether all succeeded. The new guardian's
-// state file replaces the old one, so a crash meanwhile leaves one state file and not two.
-func runUnlordHooks(c Spec, since clock.Reading, opt startOptions, log *slog.Logger) bool {
-	c.Daemons, c.LordHooks, c.VIPs, c.Ticket, c.Since = nil, nil, nil, nil, since
-	opt.unlordOnly = true
-	g, err := start(c, opt, log)
-	if err != nil {
-		log.Error("failed to run unlord hooks", "err", err)
-		return false
+	for i := range g.status {
+		if s := &g.status[i]; s.State != Stopped {
+			s.State, s.PID, s.Since = Failed, 0, time.Now()
+		}
 	}
-	<-g.Down()
-	return g.Outcome().Undone
+	g.notifyChanged()
 }

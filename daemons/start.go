@@ -27,10 +27,11 @@ import (
 
 // startOptions are variations of Start for tests and for running only the unlord hooks.
 type startOptions struct {
-	binary     string // executable to run as the guardian; empty means this one
-	noCgroup   bool   // behave as if no cgroup v2 were writable
-	unlordOnly bool   // run only the unlord hooks
-	stateFile  string // overrides the path derived from the token
+	binary    string               // executable to run as the guardian; empty means this one
+	noCgroup  bool                 // behave as if no cgroup v2 were writable
+	unlord    protocol.HookResults // if not empty, only continue with the unlord hooks from these results
+	parent    *Guardian            // the handle for which this guardian runs the unlord hooks, or nil
+	stateFile string               // overrides the path derived from the token
 }
 
 // Start starts a guardian process that runs c, and returns the handle on it. binary is the executable to run as the
@@ -56,7 +57,7 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 	var first []byte
 	if err == nil {
 		first, err = protocol.AppendFrame(nil, &protocol.Message{Kind: protocol.KindAssign, Assignment: protocol.Assignment{
-			Spec: c, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile, UnlordOnly: opt.unlordOnly,
+			Spec: c, Token: g.token, Cgroup: string(g.cgroup), StateFile: g.stateFile, Unlord: opt.unlord,
 		}})
 	}
 	if err != nil {
@@ -139,6 +140,7 @@ func newHandle(c Spec, opt startOptions, log *slog.Logger) *Guardian {
 	g := &Guardian{
 		spec: c, opt: opt, log: log, clock: clock.System{},
 		deadline:  deadline.Deadline{Timing: c.Timing, Since: c.Since, Forever: c.Forever},
+		unlord:    opt.unlord,
 		output:    map[string]*lineRing{},
 		jobs:      map[uint64]chan JobResult{},
 		changed:   make(chan struct{}),
@@ -274,7 +276,11 @@ func (g *Guardian) writeStateFile() error {
 		VIPs: c.VIPs, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		ShutdownTimeout: c.Timing.Grace + time.Duration(len(c.UnlordHooks))*c.HookTimeout,
 	}
-	if !c.Forever {
+	switch {
+	case c.Forever:
+	case len(c.UnlordHooks) > 0: // they may be retried
+		n.ShutdownTimeout = c.Timing.Lease + c.Timing.Cleanup
+	default:
 		n.ShutdownTimeout = min(n.ShutdownTimeout, c.Timing.Lease)
 	}
 	return n.write(g.stateFile)
@@ -284,7 +290,7 @@ func (g *Guardian) writeStateFile() error {
 // records unlord hooks that still have to run.
 func (g *Guardian) removeCgroupAndStateFile() error {
 	err := g.cgroup.Remove()
-	if g.stateFile != "" && !g.opt.unlordOnly {
+	if g.stateFile != "" && len(g.opt.unlord) == 0 {
 		if e := os.Remove(g.stateFile); !errors.Is(e, os.ErrNotExist) {
 			err = errors.Join(err, e)
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/daemons/vip"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
@@ -69,6 +70,15 @@ func readStateFile(path string) (*stateFile, error) {
 		return nil, fmt.Errorf("%s: %w", path, errInvalidStateFile)
 	}
 	return n, nil
+}
+
+// removeStateFile removes a state file and the record of failed hooks beside it. Neither needs to exist.
+func removeStateFile(path string) error {
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	os.Remove(protocol.FailurePath(path)) //nolint:errcheck // usually absent
+	return nil
 }
 
 // errInvalidStateFile means that a state file is corrupt. A power failure can cause this, because files without unlord

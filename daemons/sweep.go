@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons/internal/proc"
+	"github.com/cohortd/cohort/daemons/internal/protocol"
 	"github.com/cohortd/cohort/daemons/vip"
 )
 
@@ -27,7 +28,8 @@ type SweptEpoch struct {
 	Legion      string
 	Epoch       uint64
 	Incarnation uint64
-	Undone      bool // false if an unlord hook failed; it is retried at the next start
+	Undone      bool   // all unlord hooks have succeeded
+	Failure     string // which unlord hook failed and how, if one did; it is not run again
 }
 
 // Sweep kills the processes that guardians of previous runs of this node left behind, and waits until they have exited.
@@ -108,7 +110,7 @@ func killGroup(ctx context.Context, group []*sweepEntry, log *slog.Logger) []*sw
 		wg.Go(func() { l.err = l.killProcesses(ctx, log.With("legion", l.Legion, "epoch", l.Epoch)) })
 	}
 	wg.Wait()
-	return slices.DeleteFunc(group, func(l *sweepEntry) bool { return l.err != nil || l.Undone })
+	return slices.DeleteFunc(group, func(l *sweepEntry) bool { return l.err != nil || l.Undone || l.Failure != "" })
 }
 
 func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error {
@@ -130,6 +132,10 @@ func (l *sweepEntry) killProcesses(ctx context.Context, log *slog.Logger) error 
 	os.Remove(proc.AdoptedPath(l.path)) //nolint:errcheck // usually absent
 	_, err := os.Stat(l.path)
 	l.Undone = errors.Is(err, os.ErrNotExist) // the guardian ran its own unlord hooks and removed the file
+	if failure, _ := os.ReadFile(protocol.FailurePath(l.path)); len(failure) > 0 && !l.Undone {
+		l.Failure = string(failure)
+		return removeStateFile(l.path)
+	}
 	return nil
 }
 
@@ -145,9 +151,9 @@ func groupByUnlordHooks(all []sweepEntry) map[string][]*sweepEntry {
 	return groups
 }
 
-// cleanUpGroup runs the unlord hooks once, for the newest epoch of the group, and on success removes all its state
-// files. All epochs changed the same machine, so a hook that removes an IP address would fail on a second run, and the
-// other state files would never be removed.
+// cleanUpGroup runs the unlord hooks once, for the newest epoch of the group, and removes all its state files unless
+// the hooks were interrupted. All epochs changed the same machine, so a hook that removes an IP address would fail on a
+// second run.
 func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, log *slog.Logger) {
 	if len(group) == 0 {
 		return
@@ -156,28 +162,25 @@ func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, lo
 	if newest.err = ctx.Err(); newest.err != nil {
 		return
 	}
-	cleanedUp := newest.runUnlordHooks(opt, log)
+	results := newest.runUnlordHooks(opt, log)
 	for _, l := range group {
-		l.Undone = cleanedUp
-		log.Info("cleaned up after the previous run", "legion", l.Legion, "epoch", l.Epoch, "unlord_hooks_ok", cleanedUp)
-		if !cleanedUp {
-			continue
-		}
-		if err := os.Remove(l.path); err != nil && !errors.Is(err, os.ErrNotExist) {
-			l.err = err
+		l.Undone, l.Failure = results.Succeeded(), results.Failure()
+		log.Info("cleaned up after the previous run", "legion", l.Legion, "epoch", l.Epoch, "unlord_hooks_ok", l.Undone)
+		if l.Undone || l.Failure != "" {
+			l.err = removeStateFile(l.path)
 		}
 	}
 }
 
-func (l *sweepEntry) runUnlordHooks(opt startOptions, log *slog.Logger) bool {
+func (l *sweepEntry) runUnlordHooks(opt startOptions, log *slog.Logger) protocol.HookResults {
 	n := l.state
 	if len(n.UnlordHooks) > 0 {
 		c := Spec{
 			Legion: n.Legion, Epoch: n.Epoch, Node: n.Node, Incarnation: n.Incarnation,
 			UnlordHooks: n.UnlordHooks, HookTimeout: n.HookTimeout, Forever: true,
 		}
-		opt.stateFile = l.path
-		return runUnlordHooks(c, c.Since, opt, log.With("legion", n.Legion, "epoch", n.Epoch))
+		opt.stateFile, opt.unlord = l.path, make(protocol.HookResults, len(n.UnlordHooks))
+		return runUnlordHooks(c, opt, log.With("legion", n.Legion, "epoch", n.Epoch))
 	}
-	return true
+	return nil
 }

@@ -33,8 +33,13 @@ func (l *Legion) executeActions(actions []lease.Action) {
 		case lease.DoAbort:
 			l.withWorkload(lease.Workload.Abort)
 		case lease.DoKill:
-			l.log.Warn("lease is about to expire; killing the lord's daemons and hooks", "epoch", a.Epoch)
+			l.log.Warn("lease is about to expire; killing the lord's daemons and hooks", "epoch", a.Epoch, "time_left_for_unlord_hooks", h.Timing().Cleanup)
 			l.withWorkload(lease.Workload.Kill)
+		case lease.DoAbandon:
+			l.log.Warn("unlord failure was cleared; releasing the lease", "epoch", a.Epoch)
+			if w, ok := l.run.workload.(UnlordWorkload); ok {
+				w.Abandon()
+			}
 		case lease.DoRelease:
 			l.sendRelease(a)
 		case lease.DoBecomeLord:
@@ -176,6 +181,7 @@ func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 	select {
 	case <-w.Down():
 		l.post(func(now clock.Reading) {
+			l.pollUnlord()
 			r.workload = nil
 			l.executeActions(r.holder.OnWorkloadDown(now, epoch, w.Outcome()))
 		})

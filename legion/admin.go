@@ -102,6 +102,8 @@ func (a Admin) StepDown(ctx context.Context, name, to string) error {
 	switch other, moved := errors.AsType[*OtherLordError](err); {
 	case moved:
 		return api.Errorf(api.Conflict, "the lord of %s stepped down, but %s did not take over; %s is lord now", name, cmp.Or(to, "another member"), a.Host.Name(other.Lord))
+	case errors.Is(err, ErrBlocked), errors.Is(err, ErrNoLord) && a.State(name).Blocked():
+		return api.Errorf(api.Conflict, "legion %s has no lord: on %s, %v", name, a.Host.Name(a.State(name).Holder), ErrBlocked)
 	case errors.Is(err, ErrNoLord), errors.Is(err, ErrNotLord):
 		return api.Errorf(api.Conflict, "legion %s has no lord, or its lord is already changing", name)
 	case errors.Is(err, ErrNoSuccessor) && to != "":
@@ -206,6 +208,9 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 	if _, epoch, ok := l.Lordship(); ok { // the view may lag slightly
 		return l.deps.ID, epoch, ""
 	}
+	if v.Blocked {
+		return "", v.Epoch, fmt.Sprintf("on %s, %v", a.Host.Name(v.Lord), ErrBlocked)
+	}
 	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
 	// and still announces that it is lord.
 	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (l.deps.Control.Leader() != "" || m.Alive && m.Lord) {
@@ -225,12 +230,16 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 	return "", v.Epoch, reason
 }
 
-// WaitUntilNotLord returns once this node is not lord, or with the error of ctx. It does not start a handover; see Drain.
+// WaitUntilNotLord returns once this node is not lord, or with ErrBlocked or the error of ctx. It does not start a
+// handover; see Drain.
 func (l *Legion) WaitUntilNotLord(ctx context.Context) error {
 	for {
 		changed := l.Changed()
 		if l.View().Lord != l.View().Self && !l.IsLord() { // the view lags slightly behind IsLord
 			return nil
+		}
+		if l.View().Blocked {
+			return ErrBlocked
 		}
 		select {
 		case <-changed:

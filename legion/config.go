@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/legion/lease"
 )
 
 // Config is the configuration of one legion on this node.
@@ -37,10 +38,18 @@ func (c Config) unlordTime() time.Duration {
 	return time.Duration(len(c.Unlord)) * (c.HookTimeout + hookMargin)
 }
 
+// reservedUnlordTime returns the lord.State.UnlordTime that this node needs as holder.
+func (c Config) reservedUnlordTime() time.Duration {
+	if c.blocks() {
+		return lord.Unlimited
+	}
+	return c.unlordTime()
+}
+
 // LongestStop returns the longest time from the start of a planned stop of this node's lordship until the lease is
 // vacant. The daemons use up their stop-grace and each unlord hook its timeout, and then the lease and the cleanup time
 // run out. Only BlockOnStopFailure can prolong a stop further, and not in a shutdown.
 func (c Config) LongestStop() time.Duration {
 	c = c.WithDefaults()
-	return drainTimeout + c.Timing.StopGrace + c.unlordTime() + 2*time.Second + c.Timing.ExpiryWait()
+	return drainTimeout + c.Timing.StopGrace + c.unlordTime() + lease.RevokeMargin + c.Timing.ExpiryWait()
 }

@@ -30,6 +30,7 @@ type Handoff struct {
 	HoldDown      *TimedHoldDown         `json:"hold_down,omitempty"`     // the latest hold-down, if any
 	Lord          *KnownLord             `json:"lord,omitempty"`          // the lord that was last logged
 	ExternalLord  string                 `json:"external_lord,omitempty"` // ID of the external lord that was last logged
+	Unlord        lord.UnlordResult      `json:"unlord,omitzero"`         // may not be committed yet
 	Losses        map[string]Losses      `json:"losses,omitempty"`        // by node ID
 }
 
@@ -79,7 +80,7 @@ func (l *Legion) saveHandoff() {
 	if k := r.standing; k.timed.Active {
 		out.HoldDown = &TimedHoldDown{Count: k.timed.Count, Epoch: k.timed.Epoch, Since: k.since}
 	}
-	out.ExternalLord = r.externalLord
+	out.ExternalLord, out.Unlord = r.externalLord, r.standing.unlord
 	out.Lord, out.Losses = r.changes.known, r.granter.losses.export()
 	for id := range r.present {
 		out.Present = append(out.Present, id)
@@ -104,7 +105,7 @@ func (l *Legion) restoreMembers(from *Handoff) {
 // resume continues the lease and the workload that the previous binary handed off in an upgrade.
 func (l *Legion) resume(from *Handoff) {
 	r := &l.run
-	r.joined = from.Joined
+	r.joined, r.standing.unlord = from.Joined, from.Unlord
 	if h := from.HoldDown; h != nil {
 		r.standing.timed, r.standing.since = lord.HoldDown{Count: h.Count, Epoch: h.Epoch, Active: true}, h.Since
 	}

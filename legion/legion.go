@@ -78,6 +78,8 @@ type Deps struct {
 	// immediately (R31); otherwise the lease must expire.
 	Swept                 func() bool
 	FirstLocalIncarnation uint32 // start counter of the first incarnation that ran on this machine
+	// SweptFailure returns the latest unlord failure of an earlier incarnation. Run calls it once, unless it is nil.
+	SweptFailure func() lord.UnlordResult
 	// AlignRenewals makes the legions of this node renew their leases at the same instants, so that the renewals share
 	// a log entry. It never makes the time between two renewals longer.
 	AlignRenewals bool

@@ -62,6 +62,8 @@ func (o Operator) StepDown(ctx context.Context, to string) error {
 			return nil
 		case external != "" && s.Phase == lord.Vacant:
 			return &OtherLordError{Lord: external}
+		case s.Blocked():
+			return ErrBlocked
 		case s.Phase != lord.Held:
 		case s.Holder == to, to == "" && s.Holder != from.Holder:
 			return nil

@@ -39,7 +39,10 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 		quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, maxPreemptDelay: maxPreemptDelay, noPreempt: l.cfg.NoPreempt,
 		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing,
 	})
-	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown}
+	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown, unlordTime: l.cfg.reservedUnlordTime()}
+	if l.deps.SweptFailure != nil {
+		r.standing.unlord = l.deps.SweptFailure()
+	}
 	r.present = map[string]string{}
 	r.wg.Go(func() { l.hooks.serve(context.WithoutCancel(ctx)) })
 	l.readCommittedLease()
@@ -119,11 +122,11 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 	return !l.deps.Control.Leading() || v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant || now.MaxSince(l.run.releasedAt) > lease.ReleaseWait
 }
 
-// shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease and
-// the next grant.
+// shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease, a
+// late run of the unlord hooks and the next grant.
 func (l *Legion) shutdownTimeout() time.Duration {
 	n := l.run.holder.Timing()
-	return n.StopGrace + lease.RevokeMargin + 2*n.Lease + lease.ReleaseWait
+	return n.StopGrace + lease.RevokeMargin + 2*(n.Lease+l.cfg.unlordTime()) + n.Cleanup + lease.ReleaseWait
 }
 
 // reconcile runs one iteration of the event loop: it handles queued events, advances the granter and the holder, sends
@@ -143,6 +146,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 		event(now)
 	}
 	members, w := l.membersAndIntent(now, s)
+	w.Block, w.UnlordFailed = l.cfg.blocks() && !r.shuttingDown, l.pollUnlord()
 	r.granter.quorum = l.quorum()
 	r.granter.leaderless = l.deps.Control.Leader() == ""
 	r.granter.observe(now, s, members, l.deps.ID)

@@ -33,6 +33,9 @@ type standingKeeper struct {
 	failover     bool          // failed daemons cause a hold-down; a failing legion-check always does
 	first, limit time.Duration // duration of the first hold-down, and the maximum
 
+	unlordTime time.Duration     // what this node reserves in each of its epochs
+	unlord     lord.UnlordResult // the latest failure of this node's unlord hooks, or its resolution
+
 	timed        lord.HoldDown // the latest active hold-down of this node
 	since        clock.Reading // when the hold-down began, or when the node was last seen failing as lord
 	healthy      bool          // the node has been a healthy lord since healthySince
@@ -73,6 +76,10 @@ func (k *standingKeeper) decide(now clock.Reading, s lord.State, self Member, g 
 	h := s.Standing.HoldDowns[self.ID]
 	isLord := self.Lord && s.Holder == self.ID && s.Phase == lord.Held
 	switch {
+	case s.HeldBy(self.ID, self.Incarnation, s.Epoch) && s.UnlordTime < k.unlordTime:
+		return lord.ReserveUnlordTime(s.Legion, s.Epoch, k.unlordTime)
+	case k.unlord.Epoch <= s.Epoch && k.unlord.Supersedes(s.Standing.Unlord[self.ID]):
+		return lord.ReportUnlord(s.Legion, self.ID, k.unlord)
 	case isLord && k.failsAsLord(self) && (!h.Active || h.Epoch != s.Epoch):
 		return lord.StartHoldDown(s.Legion, s.Epoch, min(h.Count+1, lord.MaxHoldDownCount))
 	case h.Active && (!self.HeldDown || k.healthy):

@@ -24,6 +24,9 @@ type View struct {
 	Scroll  string    // the lord's scroll
 	Gate    GateState // zero without a Gate
 
+	UnlordFailures map[string]lord.UnlordResult // by node ID, until a retry succeeds or an operator clears them
+	Blocked        bool                         // Lord has stopped, but keeps the lease because of its entry in UnlordFailures
+
 	successor              string // best candidate other than this node
 	wouldFailOver          bool
 	needsExternalSuccessor bool
@@ -47,7 +50,7 @@ func (v *View) ValidFor(now clock.Reading) time.Duration { return max(v.lease.Va
 func (v *View) equivalent(o *View) bool {
 	return v.Best == o.Best && v.Votes == o.Votes && v.Quorum == o.Quorum && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&
 		v.Scroll == o.Scroll && v.successor == o.successor && v.handoffBlocker == o.handoffBlocker && (v.lease == nil) == (o.lease == nil) &&
-		v.Gate.equivalent(o.Gate) && slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
+		v.Blocked == o.Blocked && v.Gate.equivalent(o.Gate) && slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
 		a.LastSeen, b.LastSeen = clock.Reading{}, clock.Reading{}
 		return a == b
 	})
@@ -60,6 +63,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	v := &View{
 		Legion: l.cfg.Name, Self: l.deps.ID, Members: members, Best: g.best, Votes: g.votes, Quorum: g.quorum,
 		Phase: s.Phase, Epoch: s.Epoch, lease: l.lease.Load(), handoffBlocker: l.handoffBlocker(now), Gate: l.run.gate,
+		UnlordFailures: l.unlordFailures(s), Blocked: s.Blocked(),
 	}
 	if s.Phase != lord.Vacant && s.Phase != lord.Offered {
 		v.Lord = s.Holder

@@ -44,7 +44,7 @@ func (g *guardianSet) spec(c lease.WorkloadSpec) daemons.Spec {
 		VIPs: n.cfg.VIPsOf(c.Legion), LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout,
 		Timing: daemons.Timing{
 			Lease: c.Timing.Lease, Soft: c.Timing.Soft, Kill: c.Timing.Kill, Grace: c.Timing.Grace,
-			StopGrace: c.Timing.StopGrace, Wait: c.Timing.ExpiryWait(),
+			StopGrace: c.Timing.StopGrace, Cleanup: c.Timing.Cleanup, Wait: c.Timing.ExpiryWait(),
 		},
 		Ticket: c.Ticket, Voters: n.voterAddresses(), StateDir: n.guardianDir(),
 	}
@@ -133,6 +133,8 @@ func (g *guardianSet) all() []*daemons.Guardian {
 
 // guardianWorkload adapts a daemons.Guardian to lease.Workload.
 type guardianWorkload struct{ *daemons.Guardian }
+
+var _ legion.UnlordWorkload = guardianWorkload{}
 
 func (w guardianWorkload) Outcome() lease.WorkloadOutcome {
 	o := w.Guardian.Outcome()

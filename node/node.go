@@ -11,6 +11,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -120,8 +121,8 @@ type Node struct {
 	gates          map[string]*uwsgigate.Gate // by legion, for those that have an address
 	tickets        *legion.TicketHandler
 	guardians      *guardianSet
-	supervisor     *daemons.Supervisor // runs the daemons that belong to no legion; nil if there are none
-	uncleanLegions []string            // legions whose lord hooks from the previous run could not be undone by the sweep
+	supervisor     *daemons.Supervisor          // runs the daemons that belong to no legion; nil if there are none
+	uncleanLegions map[string]lord.UnlordResult // legions whose lord hooks from the previous run could not be undone by the sweep
 	health         *healthService
 	jobs           *jobService
 	crons          *cronService
@@ -521,11 +522,14 @@ func (n *Node) sweep(ctx context.Context, ready func()) error {
 	if err != nil {
 		return fmt.Errorf("clean up after previous run: %w", err)
 	}
+	n.uncleanLegions = map[string]lord.UnlordResult{}
 	for _, s := range swept {
 		log := n.log.With("legion", s.Legion, "epoch", s.Epoch)
 		if !s.Undone {
-			n.uncleanLegions = append(n.uncleanLegions, s.Legion)
-			log.Error("unlord hook of previous run failed again; waiting for its lease to expire; effects of the lord hooks may remain")
+			if s.Epoch > n.uncleanLegions[s.Legion].Epoch {
+				n.uncleanLegions[s.Legion] = lord.UnlordResult{Epoch: s.Epoch, Failure: cmp.Or(s.Failure, "the unlord hooks could not be run")}
+			}
+			log.Error("unlord hook of previous run failed; effects of the lord hooks may remain", "reason", s.Failure)
 			continue
 		}
 		log.Info("cleaned up processes of previous run")

@@ -5,7 +5,6 @@ import (
 	"context"
 	"net"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
@@ -260,7 +259,8 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			Control: legionControl{n.control, n, cfg.Name}, State: n.leases.State, Gossip: noopGossip{}, Peers: n.host, Starter: guard,
 			TicketKey: n.keys.Derive(ticketKeyLabel), ClusterKeys: n.derivedKeys(legionKeyLabel + cfg.Name), Log: n.log,
 			// On a cold start, the sweep finishes before any legion runs.
-			Swept:                 func() bool { return h == nil && !slices.Contains(n.uncleanLegions, cfg.Name) },
+			Swept:                 func() bool { return h == nil && n.uncleanLegions[cfg.Name].Epoch == 0 },
+			SweptFailure:          func() lord.UnlordResult { return n.uncleanLegions[cfg.Name] },
 			FirstLocalIncarnation: n.id.FirstLocalStart,
 			Hook:                  n.jobs.runLegionHook,
 			Health:                func(epoch uint64) legion.Health { return n.health.monitor.Legion(cfg.Name, epoch).Health() },
@@ -290,6 +290,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 		}
 		n.legions = append(n.legions, l)
 	}
+	n.clusterHealth.AddSource(clusterhealth.UnlordSource(n.host.Name, n.legions))
 	if n.cluster != nil {
 		legion.ServeScrolls(n.host, n.legions)
 		n.openPeerChecks()

@@ -249,6 +249,9 @@ func release(t leaseTable, index uint64, r *decoder) op.Result {
 	case Planned:
 		s.Suspended = withoutMark(s.Suspended, s.Holder)
 	}
+	if reason != Failed && s.Standing.Unlord[s.Holder].Epoch == epoch { // a retry succeeded, possibly after the node died
+		s.Standing.Unlord = withMark(s.Standing.Unlord, s.Holder, UnlordResult{Epoch: epoch})
+	}
 	s.Phase, s.VacancyIndex, s.Reason, s.Successor = Vacant, index, reason, ""
 	t.put(s, cause)
 	return op.Result{}

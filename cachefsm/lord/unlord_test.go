@@ -14,7 +14,7 @@ import (
 func TestUnlordFailureLastsUntilRetryOrClear(t *testing.T) {
 	failure, resolved := UnlordResult{Epoch: 1, Failure: "busy"}, UnlordResult{Epoch: 1}
 	fail, succeed, clear := ReportUnlord("blue", "a", failure), ReportUnlord("blue", "a", resolved), ClearStanding("blue", "")
-	block, release := ReserveUnlordTime("blue", 1, Unlimited), Release("blue", 1, incarnation1, Planned)
+	block, release := ReserveUnlordTime("blue", 1, Unlimited), Release("blue", 1, incarnation1, Failed)
 	for name, tt := range map[string]struct {
 		cmds    [][]byte
 		code    op.Code
@@ -28,6 +28,7 @@ func TestUnlordFailureLastsUntilRetryOrClear(t *testing.T) {
 		"future epoch":           {[][]byte{ReportUnlord("blue", "a", UnlordResult{Epoch: 2, Failure: "busy"})}, op.Refused, UnlordResult{}, false},
 		"no node":                {[][]byte{ReportUnlord("blue", "", failure)}, op.Invalid, UnlordResult{}, false},
 		"retry succeeds":         {[][]byte{block, fail, succeed}, op.OK, resolved, false},
+		"release ticket":         {[][]byte{fail, Release("blue", 1, incarnation1, Dead)}, op.OK, resolved, false},
 		"report overtaken":       {[][]byte{succeed, fail}, op.Refused, resolved, false},
 		"clear":                  {[][]byte{block, fail, clear}, op.OK, resolved, false},
 		"duplicate after clear":  {[][]byte{fail, clear, fail}, op.Refused, resolved, false},

@@ -12,6 +12,9 @@ import (
 // StartMargin is the minimum time before the soft deadline at which a program may still be started.
 const StartMargin = 200 * time.Millisecond
 
+// UnlordRetry is the delay before failed unlord hooks are run again.
+const UnlordRetry = time.Second
+
 // Timing holds the durations of one lease grant.
 type Timing struct {
 	Lease     time.Duration // L: a renewal sent at t is valid until t+L
@@ -19,7 +22,8 @@ type Timing struct {
 	Kill      time.Duration // K: programs get SIGKILL this long before expiry
 	Grace     time.Duration // stop signal to SIGKILL when the node died or aborted; default 500ms
 	StopGrace time.Duration // stop signal to SIGKILL in a graceful stop; default 10s
-	Wait      time.Duration // W: how long a release ticket is retried; slightly more than Lease
+	Cleanup   time.Duration // C: unlord hooks get SIGKILL this much later than other programs
+	Wait      time.Duration // W: how long a release ticket is retried; slightly more than Lease + Cleanup
 }
 
 // Deadline is a guardian's view of its lease.
@@ -52,6 +56,16 @@ func (d Deadline) UntilKill(now clock.Reading) time.Duration {
 // MustKill reports whether the kill time has been reached.
 func (d Deadline) MustKill(now clock.Reading) bool {
 	return !d.Forever && d.UntilKill(now) <= 0
+}
+
+// UntilCleanupEnds returns the time until the unlord hooks must be killed. It is meaningless if Forever is set.
+func (d Deadline) UntilCleanupEnds(now clock.Reading) time.Duration {
+	return d.UntilKill(now) + d.Timing.Cleanup
+}
+
+// MayUnlord reports whether enough of the lease and the cleanup time is left to start or retry the unlord hooks.
+func (d Deadline) MayUnlord(now clock.Reading) bool {
+	return d.Forever || d.UntilCleanupEnds(now) > StartMargin
 }
 
 // Extend applies a renewal that was sent at since, and reports whether it was accepted. An older renewal is ignored,

@@ -54,6 +54,7 @@ const (
 	DoBecomeLord                         // this node became lord of epoch
 	DoLoseLordship                       // this node is no longer lord of epoch; detail gives the cause
 	DoAlarm                              // report an error that needs an operator; uses detail
+	DoAbandon                            // end the retries of the unlord hooks, because an operator has cleared their failure
 )
 
 // Action is a side effect that the holder requests, with its arguments.
@@ -94,6 +95,8 @@ type Holder struct {
 	workload       workloadPhase
 	graceful       bool // the stop is graceful, so renewals continue
 	killed         bool // DoKill was issued for the current leaseStart
+	block          bool // the latest Intent.Block
+	abandoned      bool // DoAbandon was issued
 	reason         lord.Reason
 	undone         bool // all processes were reaped and the lord hooks were undone
 	releaseSent    bool // a Release was sent at least once
@@ -136,14 +139,17 @@ func (h *Holder) HasWorkload() bool { return h.workload != noWorkload }
 // Intent is the local node's request to refuse or give up the lease, for example because it is draining or shutting
 // down.
 type Intent struct {
-	Decline bool // decline offers
-	Quit    bool // give up a lease that is already held
+	Decline      bool // decline offers
+	Quit         bool // give up a lease that is already held
+	Block        bool // keep the lease until the unlord hooks have succeeded, or their failure is cleared
+	UnlordFailed bool // all unlord hooks of the workload have run, and one is being retried
 }
 
 // Step advances the holder to the current time and replicated state, and returns the actions to perform.
 func (h *Holder) Step(now clock.Reading, s lord.State, w Intent) []Action {
 	out := h.CheckDeadlines(now, nil)
 	out = h.followState(now, s, w, out)
+	out = h.followUnlord(s, w, out)
 	out = h.renew(now, out)
 	return h.release(now, out)
 }
@@ -186,6 +192,21 @@ func (h *Holder) followState(now clock.Reading, s lord.State, w Intent, out []Ac
 		out = h.StopGracefully(lord.Planned, DetailQuit, out)
 	case h.phase != Stopping && s.Epoch == h.epoch && s.Phase == lord.Releasing:
 		out = h.StopGracefully(lord.Planned, "handed over", out)
+	}
+	return out
+}
+
+// followUnlord decides how long a failed unlord hook is retried (R16). The guardian retries until the lease and the
+// cleanup time end, so the holder only has to stop renewing, or to continue.
+func (h *Holder) followUnlord(s lord.State, w Intent, out []Action) []Action {
+	h.block = w.Block
+	switch cleared := s.Standing.Unlord[h.node] == (lord.UnlordResult{Epoch: h.epoch}); {
+	case !w.UnlordFailed || h.phase != Stopping || h.workload != workloadUp:
+	case !w.Block:
+		h.renewing = false
+	case cleared && !h.abandoned:
+		h.abandoned = true
+		out = append(out, Action{Kind: DoAbandon, Epoch: h.epoch})
 	}
 	return out
 }
@@ -304,6 +325,9 @@ func (h *Holder) OnWorkloadStopping(now clock.Reading, epoch uint64) []Action {
 	if epoch != h.epoch || h.workload == noWorkload || h.phase == Stopping {
 		return out
 	}
+	if h.block { // keep renewing, in case an unlord hook fails
+		return h.StopGracefully(lord.Lost, DetailGuardianExit, out)
+	}
 	return h.abort(lord.Lost, DetailGuardianExit, out)
 }
 
@@ -341,7 +365,7 @@ func (h *Holder) AwaitingExpiry() bool {
 
 // release requests a Release once the workload is down, and repeats it until it is committed.
 func (h *Holder) release(now clock.Reading, out []Action) []Action {
-	if h.phase != Stopping || h.workload != noWorkload || h.AwaitingExpiry() && now.MinSince(h.leaseStart) < h.timing.Lease {
+	if h.phase != Stopping || h.workload != noWorkload || h.AwaitingExpiry() && now.MinSince(h.leaseStart) < h.timing.Lease+h.timing.Cleanup {
 		return out
 	}
 	if h.releaseSent && now.MaxSince(h.lastReleaseAt) < releaseRetry {
@@ -396,7 +420,7 @@ func (h *Holder) NextWakeup(now clock.Reading, maxWait time.Duration) time.Durat
 		sooner(releaseRetry - now.MaxSince(h.lastReleaseAt))
 	}
 	if h.AwaitingExpiry() && !h.releaseSent { // release before the granter expires the epoch and elects this node again
-		sooner(h.timing.Lease - now.MinSince(h.leaseStart))
+		sooner(h.timing.Lease + h.timing.Cleanup - now.MinSince(h.leaseStart))
 	}
 	return wait
 }

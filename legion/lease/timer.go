@@ -7,7 +7,7 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
-// RevokeMargin is the time after stop-grace until an unfinished handover is revoked (R3b).
+// RevokeMargin is the time after stop-grace and State.UnlordTime until an unfinished handover is revoked (R3b).
 const RevokeMargin = 2 * time.Second
 
 // Timer times one lease for the node that proposes its expiry. Every node runs one, so that a new proposer needs no
@@ -64,7 +64,7 @@ func (t *Timer) Decide(now clock.Reading, s lord.State) (v Verdict, reason strin
 		}
 	case expired:
 		return Expire, "lease expired"
-	case s.Phase == lord.Releasing && now.MinSince(t.handoverAt) > s.Timing.StopGrace+RevokeMargin:
+	case s.Phase == lord.Releasing && now.MinSince(t.handoverAt)-s.Timing.StopGrace-RevokeMargin > s.UnlordTime:
 		return Revoke, "holder did not stop in time"
 	}
 	return Keep, ""

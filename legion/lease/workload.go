@@ -27,9 +27,9 @@ type WorkloadStarter interface {
 // Workload controls the hooks and daemons that the lord runs in one epoch. No method blocks.
 type Workload interface {
 	Extend(since clock.Reading) // moves the deadline after a confirmed renewal; the lease counts from since
-	Stop(grace time.Duration)   // stops gracefully: unlord hooks, SIGTERM, SIGKILL after grace
+	Stop(grace time.Duration)   // stops gracefully: SIGTERM, SIGKILL after grace, then the unlord hooks
 	Abort()                     // sends SIGTERM, then SIGKILL after crash-grace or at the kill time
-	Kill()                      // sends SIGKILL to all processes now
+	Kill()                      // sends SIGKILL to all processes now; unlord hooks keep their cleanup time
 	Ended() <-chan struct{}     // closed when the workload irreversibly begins to stop, for any reason
 	Down() <-chan struct{}      // closed when all processes are reaped
 	Outcome() WorkloadOutcome   // valid after Down is closed

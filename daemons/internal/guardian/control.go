@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/daemons/deadline"
 	"github.com/cohortd/cohort/daemons/internal/proc"
 	"github.com/cohortd/cohort/daemons/internal/protocol"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // readControl reads and handles all pending messages from the node, without blocking.
@@ -78,11 +79,11 @@ func (g *guardianProcess) handleMessage(m *protocol.Message) {
 }
 
 // extend moves the lease deadline after a renewal. Once the guardian has seen the soft deadline pass, or any shutdown
-// other than a graceful stop has begun, renewals are ignored. A renewal that waited in the socket while the guardian
-// was paused still counts.
+// has begun other than a graceful stop or that after a failed lord hook, renewals are ignored. A renewal that waited in
+// the socket while the guardian was paused still counts.
 func (g *guardianProcess) extend(m *protocol.Message) {
 	now := g.clock.Now()
-	ended := g.phase >= phaseStopping && g.reason != deadline.Stop
+	ended := g.phase >= phaseStopping && g.reason != deadline.Stop && g.reason != deadline.HookFailed
 	if m.Epoch != g.assignment.Spec.Epoch || ended || g.deadline.Forever {
 		return
 	}
@@ -92,13 +93,22 @@ func (g *guardianProcess) extend(m *protocol.Message) {
 	}
 }
 
+// untilKill returns the time until the programs that are running now must be killed. The cleanup time counts only when
+// no daemon is left, so the kernel timer still kills the daemons of a paused guardian in time (R35).
+func (g *guardianProcess) untilKill(now clock.Reading) time.Duration {
+	if g.onlyUnlordLeft {
+		return g.deadline.UntilCleanupEnds(now)
+	}
+	return g.deadline.UntilKill(now)
+}
+
 // armKillTimer sets the kernel timer to kill this guardian Timing.Kill/2 after the guardian should have killed its
 // programs.
 func (g *guardianProcess) armKillTimer() {
 	if g.deadline.Forever {
 		return
 	}
-	left := g.deadline.UntilKill(g.clock.Now()) + g.deadline.Timing.Kill/2
+	left := g.untilKill(g.clock.Now()) + g.deadline.Timing.Kill/2
 	if err := g.killTimer.arm(left); err != nil {
 		g.sendLog("", "failed to arm the kernel kill timer: "+err.Error(), true)
 	}
@@ -122,10 +132,10 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	}
 	g.hooks = hookSequence{commands: c.LordHooks, label: "lord hook", timeout: c.HookTimeout}
 	g.program.pending = c.Program.Path != ""
-	g.phase = phaseLordHooks
+	g.phase, g.onlyUnlordLeft = phaseLordHooks, len(a.Unlord) > 0
 	g.armKillTimer()
 	g.startVIPs()
-	if a.UnlordOnly {
+	if g.onlyUnlordLeft {
 		g.started = true
 		g.beginShutdown(deadline.Stop, 0)
 	}

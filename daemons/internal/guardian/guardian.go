@@ -119,6 +119,7 @@ type guardianProcess struct {
 	phase           lifecyclePhase
 	reason          deadline.Reason
 	started         bool // a hook or daemon may have started, so the unlord hooks must run
+	onlyUnlordLeft  bool // every process except the unlord hooks is reaped, so the cleanup time applies
 	noTicket        bool // withhold the release ticket: the node may hold a newer renewal
 	killAt          time.Duration
 	orphansSignaled bool // processes left by the daemons have been sent SIGTERM
@@ -247,7 +248,7 @@ func (g *guardianProcess) armWakeTimer(now clock.Reading) {
 	next := g.nextWakeup(now)
 	if g.phase > phaseNew && g.phase < phaseDown && !g.deadline.Forever {
 		last := g.deadline.SoftExpired(now) || g.phase >= phaseStopping
-		left := g.deadline.UntilKill(now)
+		left := g.untilKill(now)
 		if g.phase < phaseStopping {
 			left = g.deadline.Remaining(now) - g.deadline.Timing.Soft
 		}

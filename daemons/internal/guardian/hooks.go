@@ -2,6 +2,8 @@ package guardian
 
 import (
 	"fmt"
+	"os"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -12,10 +14,11 @@ import (
 
 // hookSequence runs a list of lord or unlord hook commands, one at a time.
 type hookSequence struct {
-	commands        []string
-	label           string
-	timeout         time.Duration
-	continueOnError bool // run the remaining hooks after one has failed
+	commands []string
+	label    string
+	timeout  time.Duration
+	results  protocol.HookResults // only of unlord hooks, which continue after one has failed
+	retryAt  time.Duration        // when to run the failed unlord hooks again; 0 while hooks are running
 
 	next     int
 	current  *childProcess
@@ -38,12 +41,16 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 		g.killTagged(hookTag)
 		signalGroup(h.current.pid, unix.SIGKILL)
 	}
-	for h.current == nil && h.next < len(h.commands) && (h.continueOnError || !h.failed) && (unlord || g.deadline.MayStart(now)) {
+	for h.current == nil && h.next < len(h.commands) && (unlord || !h.failed && g.deadline.MayStart(now)) {
+		// Without a lease, a failed hook is not retried: another node may be lord.
+		if unlord && (h.results[h.next] == protocol.ExitSuccess || h.results[h.next] != "" && g.deadline.Forever) {
+			h.next++
+			continue
+		}
 		l, err := g.spawn(h.commands[h.next], protocol.ProcAttr{}, hookTag, h.name(), unlord)
 		h.next++
 		if err != nil {
-			g.sendLog(h.name(), "failed to start: "+err.Error(), true)
-			h.failed = true
+			h.record(g, "could not start: "+err.Error())
 			continue
 		}
 		h.current, h.exited, h.timedOut, h.killAt = l, false, false, now.Boot+h.timeout
@@ -53,18 +60,51 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 
 // finish records the result of the current hook.
 func (h *hookSequence) finish(g *guardianProcess) {
-	if h.current.execError == execTooLate && !h.continueOnError {
+	if h.current.execError == execTooLate && h.results == nil {
 		h.next-- // too little lease was left; retry after the next renewal
 		h.current = nil
 		return
 	}
-	succeeded := h.status.Exited() && h.status.ExitStatus() == 0 && !h.timedOut && h.current.execError == ""
-	if !succeeded {
-		h.failed = true
-		g.sendLog(h.name(), fmt.Sprintf("failed: %s %s", formatWaitStatus(h.status), h.current.execError), true)
+	switch {
+	case h.current.execError == execTooLate: // the hook did not run
+	case h.timedOut:
+		h.record(g, "timed out after "+h.timeout.String())
+	default:
+		h.record(g, strings.TrimSpace(formatWaitStatus(h.status)+" "+h.current.execError))
 	}
 	g.closeBarrier(h.current)
 	h.current = nil
+}
+
+// record stores the result of the hook that was started last. An unlord hook that keeps failing in the same way is
+// reported only once.
+func (h *hookSequence) record(g *guardianProcess, result string) {
+	if h.results != nil {
+		if h.results[h.next-1] == result {
+			return
+		}
+		h.results[h.next-1] = result
+		g.reportUnlord()
+	}
+	if result != protocol.ExitSuccess {
+		h.failed = true
+		g.sendLog(fmt.Sprintf("%s %d", h.label, h.next), "failed: "+result, true)
+	}
+}
+
+// reportUnlord sends the results of the unlord hooks to the node, and leaves a failure on disk in case the node is dead.
+func (g *guardianProcess) reportUnlord() {
+	if !g.eof {
+		g.out.push(&protocol.Message{Kind: protocol.KindUnlord, Unlord: g.hooks.results})
+	}
+	path := protocol.FailurePath(g.assignment.StateFile)
+	switch failure := g.hooks.results.Failure(); {
+	case g.assignment.StateFile == "":
+	case failure != "":
+		os.WriteFile(path, []byte(failure), 0o600) //nolint:errcheck // Sweep then runs the hooks again
+	case g.hooks.results.Succeeded():
+		os.Remove(path) //nolint:errcheck // usually absent
+	}
 }
 
 // onChildExit records the wait status if pid is the current hook.
@@ -93,8 +133,11 @@ func (h *hookSequence) name() string {
 	return fmt.Sprintf("%s %d", h.label, i)
 }
 
-// nextWakeup returns the time until the current hook times out.
+// nextWakeup returns the time until the current hook times out, or failed hooks are retried.
 func (h *hookSequence) nextWakeup(now clock.Reading) time.Duration {
+	if h.retryAt != 0 {
+		return h.retryAt - now.Boot
+	}
 	if h.current == nil || h.timedOut {
 		return time.Second
 	}

@@ -163,37 +163,47 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 
 // onAllReaped runs when no child is left. It starts the unlord hooks if they are needed and time remains.
 func (g *guardianProcess) onAllReaped(now clock.Reading) {
-	g.armKillTimer() // killAll may have shortened the timer
+	g.onlyUnlordLeft = true
+	g.armKillTimer()
 	hooks := g.assignment.Spec.UnlordHooks
 	switch {
 	case !g.started || len(hooks) == 0:
 		g.result.Undone = true
 		g.enterDown()
-	case g.deadline.MustKill(now):
+	case g.cleanupEnded(now):
 		g.sendLog("", "not enough lease time left to run unlord hooks", true)
 		g.enterDown()
 	default:
 		g.phase = phaseUnlordHooks
-		g.result.Undone = true
-		g.hooks = hookSequence{commands: hooks, label: "unlord hook", timeout: g.assignment.Spec.HookTimeout, continueOnError: true}
+		g.hooks = hookSequence{commands: hooks, label: "unlord hook", timeout: g.assignment.Spec.HookTimeout, results: make(protocol.HookResults, len(hooks))}
+		copy(g.hooks.results, g.assignment.Unlord)
+		g.reportUnlord()
 		g.stepUnlordHooks(now)
 	}
 }
 
-// stepUnlordHooks runs all unlord hooks, even after a failure, but not past the kill time.
+// cleanupEnded reports whether the unlord hooks must be killed.
+func (g *guardianProcess) cleanupEnded(now clock.Reading) bool {
+	return !g.deadline.Forever && g.deadline.UntilCleanupEnds(now) <= 0
+}
+
+// stepUnlordHooks runs all unlord hooks, even after a failure, and retries those that failed until the cleanup time
+// ends (R16). Each renewal postpones that end, so the node decides whether a failure blocks the next lord.
 func (g *guardianProcess) stepUnlordHooks(now clock.Reading) {
-	done, ok := g.hooks.step(g, now, true)
-	if !ok {
-		g.result.Undone = false
+	h := &g.hooks
+	if h.retryAt != 0 && now.Boot >= h.retryAt && g.deadline.MayUnlord(now) {
+		g.killTagged(hookTag) // what the last attempt left behind
+		h.next, h.retryAt = 0, 0
 	}
-	if g.deadline.MustKill(now) && !done {
-		g.result.Undone = false
-		done = true
-	}
-	if done {
-		g.hooks.stop(g)
+	done, _ := h.step(g, now, true)
+	g.result.Undone = h.results.Succeeded()
+	switch {
+	case g.cleanupEnded(now), done && (g.result.Undone || g.deadline.Forever || !g.deadline.MayUnlord(now)):
+		h.stop(g)
 		g.phase = phaseFinalKill
 		g.stepFinalKill(now)
+	case done && h.retryAt == 0:
+		h.retryAt = now.Boot + deadline.UnlordRetry
 	}
 }
 

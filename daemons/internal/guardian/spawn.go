@@ -25,7 +25,7 @@ type childProcess struct {
 func (l *childProcess) execFinished() bool { return l.barrier < 0 }
 
 // spawn starts a command through the exec helper; see exechelper.go for the protocol. Unlike other commands, an unlord
-// hook may be started during shutdown, until the kill time.
+// hook may be started during shutdown, until the cleanup time ends.
 func (g *guardianProcess) spawn(command string, attr protocol.ProcAttr, tag, source string, unlordHook bool) (*childProcess, error) {
 	if err := g.namespace.setForChildren(!strings.HasPrefix(tag, hookTag) && g.namespace.initPID != 0); err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	switch t := g.deadline.Timing; {
 	case g.deadline.Forever:
 	case unlordHook:
-		p.maxAge = t.Lease - t.Kill
+		p.maxAge = t.Lease - t.Kill + t.Cleanup
 	default:
 		p.maxAge = t.Lease - t.Soft - deadline.StartMargin
 	}

@@ -46,6 +46,7 @@ const (
 	KindRestart                       // node to guardian: stop one daemon and start it again
 	KindSignal                        // send a signal to the foreground program
 	KindProgramExited                 // guardian to node: the foreground program's result
+	KindUnlord                        // guardian to node: only unlord hooks are left; repeated with each result
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -71,6 +72,7 @@ type Message struct {
 	JobID       uint64          // all job messages
 	Job         Job             // KindJob
 	JobResult   JobResult       // KindJobExited
+	Unlord      HookResults     // KindUnlord
 
 	Signal        syscall.Signal // KindSignal
 	Stops         bool           // KindSignal: the signal replaces the SIGTERM of a following stop
@@ -79,11 +81,11 @@ type Message struct {
 
 // Assignment is the first message to a guardian: the Spec to run, and the resources that the node has prepared for it.
 type Assignment struct {
-	Spec       Spec
-	Token      string // random tag for every process that this guardian starts
-	Cgroup     string // cgroup directory; empty if there is none
-	StateFile  string
-	UnlordOnly bool // run only the unlord hooks, immediately
+	Spec      Spec
+	Token     string // random tag for every process that this guardian starts
+	Cgroup    string // cgroup directory; empty if there is none
+	StateFile string
+	Unlord    HookResults // if not empty, only continue with the unlord hooks from these results
 }
 
 // DaemonReport is the state of one daemon, as the guardian sends it to the node.
@@ -142,6 +144,8 @@ func (m *Message) Transcode(c *Codec) {
 		c.duration(&m.Job.Timeout)
 	case KindJobStop:
 		c.Uint64(&m.JobID)
+	case KindUnlord:
+		c.Texts((*[]string)(&m.Unlord))
 	case KindRestart:
 		c.Int(&m.DaemonIndex)
 	case KindSignal:
@@ -194,7 +198,7 @@ func (a *Assignment) Transcode(c *Codec) {
 	c.Texts(&spec.LordHooks)
 	c.Texts(&spec.UnlordHooks)
 	c.duration(&spec.HookTimeout)
-	for _, t := range []*time.Duration{&spec.Timing.Lease, &spec.Timing.Soft, &spec.Timing.Kill, &spec.Timing.Grace, &spec.Timing.StopGrace, &spec.Timing.Wait} {
+	for _, t := range []*time.Duration{&spec.Timing.Lease, &spec.Timing.Soft, &spec.Timing.Kill, &spec.Timing.Grace, &spec.Timing.StopGrace, &spec.Timing.Cleanup, &spec.Timing.Wait} {
 		c.duration(t)
 	}
 	c.ClockReading(&spec.Since)
@@ -207,7 +211,7 @@ func (a *Assignment) Transcode(c *Codec) {
 	c.Text(&a.Token)
 	c.Text(&a.Cgroup)
 	c.Text(&a.StateFile)
-	c.bool(&a.UnlordOnly)
+	c.Texts((*[]string)(&a.Unlord))
 	spec.Program.transcode(c)
 	c.vips(&spec.VIPs)
 }

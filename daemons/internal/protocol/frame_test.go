@@ -33,7 +33,7 @@ func sampleMessages() []Message {
 				},
 				Since: r, Ticket: []byte{0, 255}, Voters: []string{"10.0.0.1:7400"}, Env: []string{"A=b"},
 			},
-			Token: "t", Cgroup: "/sys/fs/cgroup/x", StateFile: "/var/x", UnlordOnly: true,
+			Token: "t", Cgroup: "/sys/fs/cgroup/x", StateFile: "/var/x", Unlord: HookResults{"", ExitSuccess},
 		}},
 		{Kind: KindExtend, Epoch: 7, Since: r},
 		{Kind: KindStop, Grace: -time.Second},

@@ -25,7 +25,7 @@ type Spec struct {
 	Program     Program       // instead of daemons and hooks
 	VIPs        []vip.Address // floating IPs, held from before the lord hooks until the daemons have exited
 	LordHooks   []string      // run in order before the daemons; a failure ends the epoch
-	UnlordHooks []string      // run once after the daemons have exited
+	UnlordHooks []string      // run after the daemons have exited; those that fail are retried until the cleanup time ends
 	HookTimeout time.Duration
 	Timing      Timing
 	Since       clock.Reading // when the renewal that the lease counts from was sent

@@ -9,7 +9,8 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// The kinds of events that a Monitor publishes. It also publishes the start of NodeDown and NoQuorum under those names.
+// The kinds of events that a Monitor publishes. It also publishes the start of NodeDown, NoQuorum and UnlordFailed
+// under those names.
 const (
 	ProblemDetected = "health-problem"
 	ProblemCleared  = "health-cleared"
@@ -45,7 +46,7 @@ func (t trackedProblem) events(h api.Health) []host.Event {
 
 	alive := slices.ContainsFunc(h.Nodes, func(n api.NodeHealth) bool { return n.Name == t.Node && n.State != api.NodeDown })
 	switch kind := Kind(t.Kind); {
-	case t.logged && (kind == NodeDown || kind == NoQuorum):
+	case t.logged && (kind == NodeDown || kind == NoQuorum || kind == UnlordFailed):
 		return []host.Event{e, {Kind: t.Kind, Node: t.Node, Text: t.Cause + "; remedy: " + t.Remedy, Tags: e.Tags}}
 	case kind == NodeDown && alive: // the problem also clears when the node is removed
 		return []host.Event{e, {Kind: NodeUp, Node: t.Node, Text: "node " + t.Node + " is reachable again", Tags: e.Tags}}

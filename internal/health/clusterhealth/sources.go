@@ -2,6 +2,7 @@ package clusterhealth
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -71,6 +72,27 @@ func RebuildSource(nodeName func(id string) string, groups ...*cachefsm.Group) f
 				Kind: RebuildRequired, Node: nodeName(id), Cause: nodeName(id) + " must be rebuilt: " + causes[id],
 				Remedy: "move the node's data directory away and start it again; see docs/recovery.md",
 			})
+		}
+		return problems
+	}
+}
+
+// UnlordFailed means that an unlord hook has failed, so the effects of the lord hooks may remain on a former lord.
+var UnlordFailed = define("unlord-failed", Degrades)
+
+// UnlordSource returns the source of UnlordFailed. Every member reports the failures of all members, so a failure stays
+// visible when its node is down.
+func UnlordSource(nodeName func(id string) string, legions []*legion.Legion) func() []Problem {
+	return func() (problems []Problem) {
+		for _, l := range legions {
+			failures := l.View().UnlordFailures
+			for _, id := range slices.Sorted(maps.Keys(failures)) {
+				problems = append(problems, Problem{
+					Kind: UnlordFailed, Node: nodeName(id), Subject: l.Name(),
+					Cause:  fmt.Sprintf("%s did not stop cleanly as lord of legion %s: %s", nodeName(id), l.Name(), failures[id].Failure),
+					Remedy: fmt.Sprintf("read the hook's output in the log of %s, undo there what the lord hooks did, then run `cohort legion clear %s`", nodeName(id), l.Name()),
+				})
+			}
 		}
 		return problems
 	}
