@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"path/filepath"
 	"syscall"
 	"time"
 	"unicode/utf8"
@@ -43,13 +44,23 @@ const maxResponseBytes = 64 << 20
 // has a timeout even if ctx has none: 2 seconds more than the server's, which is 5 seconds unless the method says
 // otherwise.
 type Client struct {
-	dir  string
-	http http.Client
+	dir    string
+	socket string // file name in dir
+	http   http.Client
 }
 
 // NewClient returns a client for the node whose data directory is dir. It does not connect until the first call.
 func NewClient(dir string) *Client {
-	c := &Client{dir: dir}
+	return newClient(dir, SocketName)
+}
+
+// NewSocketClient returns a client for the Unix socket at path, such as a node's app socket.
+func NewSocketClient(path string) *Client {
+	return newClient(filepath.Dir(path), filepath.Base(path))
+}
+
+func newClient(dir, socket string) *Client {
+	c := &Client{dir: dir, socket: socket}
 	c.http.Transport = &http.Transport{DialContext: c.dial, DisableKeepAlives: true}
 	return c
 }
@@ -61,7 +72,7 @@ func (c *Client) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 		return nil, err
 	}
 	defer dir.Close()
-	return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), SocketName))
+	return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), c.socket))
 }
 
 // Status returns the node's view of itself and of the cluster. It does not need a quorum.
@@ -253,6 +264,10 @@ func (c *Client) unreachable(ctx context.Context, err error) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		text = fmt.Sprintf("stopped waiting for the node in %s: %v", c.dir, ctx.Err())
+	case c.socket != SocketName && errors.Is(err, fs.ErrPermission):
+		text = fmt.Sprintf("permission denied: join the group that owns %s", filepath.Join(c.dir, c.socket))
+	case c.socket != SocketName && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)):
+		text = fmt.Sprintf("no node is listening on %s: start it, or check its app-socket option", filepath.Join(c.dir, c.socket))
 	case errors.Is(err, fs.ErrPermission):
 		text = fmt.Sprintf("permission denied: only the node's user and root can access the node in %s", c.dir)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOTDIR):

@@ -54,7 +54,8 @@ func isBoolLiteral(s string) bool { return s == "true" || s == "false" }
 // otherwise parse as a flag.
 func escapeNegativeNumbers(root *cobra.Command, args []string) []string {
 	verb, _, err := root.Find(args)
-	if err != nil || verb.DisableFlagParsing || !slices.ContainsFunc(args, isNegative) {
+	first := slices.IndexFunc(args, isNegative)
+	if err != nil || verb.DisableFlagParsing || first < 0 || slices.Contains(args[:first], "--") {
 		return args
 	}
 	var flags, rest []string

@@ -2,7 +2,8 @@
 //
 // Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 node unreachable, 4 no lord, an unhealthy
 // legion or no quorum, 5 a degraded cluster.
-// "cohort run" exits with code 6 if the node has left its cluster.
+// "cohort run" exits with code 6 if the node has left its cluster. "cohort lock" exits with its command's code,
+// 75 if the lock was not acquired, or 76 if it was lost.
 package main
 
 import (
@@ -31,11 +32,15 @@ func main() { os.Exit(run(os.Args[1:])) }
 func run(args []string) int {
 	root := newRootCommand()
 	ctx, signals := context.Background(), shutdownSignals()
-	if verb, _, err := root.Find(args); err == nil && verb.CommandPath() == "cohort run" { // --data may precede the subcommand
+	verb, _, _ := root.Find(args) // --data may precede the subcommand; ExecuteContext reports an error
+	if verb.CommandPath() == "cohort run" {
 		ctx, signals = watchControlSignals(ctx), nodeShutdownSignals()
 	}
-	ctx, watcher := watchShutdownSignals(ctx, signals)
-	defer watcher.stop()
+	if verb.CommandPath() != "cohort lock" { // it forwards signals to its command
+		var watcher *shutdownWatcher
+		ctx, watcher = watchShutdownSignals(ctx, signals)
+		defer watcher.stop()
+	}
 	root.SetOut(escapingWriter{os.Stdout})
 	root.SetErr(escapingWriter{os.Stderr})
 	root.SetArgs(escapeNegativeNumbers(root, args))
@@ -68,6 +73,7 @@ func exitCode(err error) int {
 	var usage usageError
 	var failed *api.Error
 	var hook node.Exit
+	var exit exitError
 	switch {
 	case err == nil:
 		return 0
@@ -79,6 +85,8 @@ func exitCode(err error) int {
 		return 5
 	case errors.As(err, &failed):
 		return failed.Kind.ExitCode()
+	case errors.As(err, &exit):
+		return exit.code
 	case errors.As(err, &hook):
 		return int(hook)
 	default:
@@ -134,7 +142,7 @@ Then:        cohort init           one configuration for all your machines
 	}
 	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
 	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.locksCommand(), c.eventsCommand(), c.daemonsCommand(), c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
-	add(groupManage, c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
+	add(groupManage, c.lockCommand(), c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
 	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
 	add(groupOther, optionsCommand(c), pythonModuleCommand(c), secretCommand(c), versionCommand(c))
 	root.AddCommand(devDaemonCommand(), manPageCommand())

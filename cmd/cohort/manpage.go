@@ -40,6 +40,14 @@ The cluster is degraded.
 .TP
 .B 6
 The node has left its cluster.
+.TP
+.B 75
+.B cohort lock
+did not acquire the lock. Otherwise it exits with the code of its command.
+.TP
+.B 76
+.B cohort lock
+lost the lock while its command ran.
 .SH FILES
 .TP
 .I /etc/cohort/cohort.ini

@@ -44,6 +44,7 @@ type Result struct {
 	Outcome Outcome
 	Epoch   uint64 // 0 if the lock was not acquired
 	Reason  string // why the lock was not acquired or was lost
+	Refused bool   // with Nonblock: another client holds the lock, or the node is drained
 }
 
 // ErrClockOffset is returned by [Hold] if the boot clocks of this process and the node differ.
@@ -101,6 +102,7 @@ type session struct {
 
 	acquiring   bool
 	unavailable error  // of the last request to acquire the lock, if it may be repeated
+	refused     bool   // see Result.Refused
 	refusal     string // why the client gave up
 	workload    lease.Workload
 	err         error
@@ -154,9 +156,9 @@ func (s *session) giveUp(reason string) {
 func (s *session) result() Result {
 	outcome, reason := s.contender.Outcome()
 	if outcome == NotAcquired {
-		return Result{Reason: s.refusal}
+		return Result{Reason: s.refusal, Refused: s.refused}
 	}
-	return Result{outcome, s.contender.Holder().Epoch(), reason}
+	return Result{Outcome: outcome, Epoch: s.contender.Holder().Epoch(), Reason: reason}
 }
 
 // post runs event in the loop, unless the loop has exited.
@@ -227,6 +229,7 @@ func (s *session) onAcquireReply(a api.AcquireLockResponse, err error) {
 		return
 	}
 	s.unavailable = nil
+	s.refused = a.Status == api.LockBusy || a.Status == api.LockDraining
 	switch {
 	case err != nil:
 		s.err = err
