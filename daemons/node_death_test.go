@@ -337,11 +337,9 @@ func TestSweepKillsPausedGuardian(t *testing.T) {
 		n.guardian.Signal(unix.SIGSTOP)
 		n.signal(unix.SIGKILL)
 		await(t, "node gone", longTimeout, func() bool { return !alivePid(n.cmd.Process.Pid) })
-		for range 2 { // a failed unlord hook is retried by every sweep
-			got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t))
-			if err != nil || len(got) != 1 || got[0].Undone {
-				t.Errorf("Sweep = %+v, %v; want one that is not undone", got, err)
-			}
+		got, err := sweep(t.Context(), c.StateDir, 1, opt, testLog(t))
+		if err != nil || len(got) != 1 || got[0].Undone || got[0].Failure != "unlord hook 1 failed: exit status 1" {
+			t.Errorf("Sweep = %+v, %v; want one whose hook failed", got, err)
 		}
 		if left := f.liveProcesses(); len(left) != 0 {
 			t.Errorf("%d processes are still alive after the sweep", len(left))

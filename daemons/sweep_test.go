@@ -40,8 +40,8 @@ func TestSweepRunsIdenticalUnlordHooksOnce(t *testing.T) {
 	if cleanedUp, failed := f.lines("undone"), f.lines("failed"); len(cleanedUp) != 1 || cleanedUp[0] != "50" || len(failed) != 1 || failed[0] != "3" {
 		t.Errorf("hooks ran for the epochs %q of blue and %q of red, want the newest of each", cleanedUp, failed)
 	}
-	if left, err := listStateFiles(dir); err != nil || len(left) != 3 {
-		t.Errorf("state files %q, %v; want those of red", left, err)
+	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
+		t.Errorf("files %v, %v; want none, because a failed hook is not run again", left, err)
 	}
 }
 
