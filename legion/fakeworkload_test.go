@@ -23,21 +23,25 @@ type fakeStarter struct {
 	startErr        error           // returned by Start
 	lordHookFails   bool
 	unlordHookFails bool
+	unlordTakes     time.Duration // duration of the unlord hook
+	retries         bool          // a failed unlord hook is retried
 }
 
 type fakeWorkload struct {
 	starter *fakeStarter
 	spec    lease.WorkloadSpec
 
-	mu      sync.Mutex
-	since   clock.Reading
-	orphan  bool // the main process is dead, so its calls are ignored
-	term    bool
-	final   bool // the workload has irreversibly begun to stop
-	killed  bool
-	running int
-	outcome lease.WorkloadOutcome
-	tickets int
+	mu        sync.Mutex
+	since     clock.Reading
+	orphan    bool // the main process is dead, so its calls are ignored
+	term      bool
+	final     bool // the workload has irreversibly begun to stop
+	killed    bool
+	running   int
+	outcome   lease.WorkloadOutcome
+	tickets   int
+	failing   bool // the unlord hook has failed
+	abandoned bool
 
 	poke                chan struct{}
 	ended, down         chan struct{}
@@ -185,9 +189,7 @@ func (w *fakeWorkload) finished() {
 	for w.stopped() { // a paused guardian cannot reap processes
 		time.Sleep(10 * time.Millisecond)
 	}
-	w.starter.mu.Lock()
-	failed := w.starter.unlordHookFails
-	w.starter.mu.Unlock()
+	failed := w.runUnlordHook()
 	w.mu.Lock()
 	w.outcome.Undone = w.outcome.Undone && !failed
 	ticket := w.orphan && w.outcome.Undone
@@ -197,6 +199,37 @@ func (w *fakeWorkload) finished() {
 	}
 	w.endedOnce.Do(func() { close(w.ended) })
 	w.downOnce.Do(func() { close(w.down) })
+}
+
+// runUnlordHook reports whether the unlord hook failed or ran out of time.
+func (w *fakeWorkload) runUnlordHook() (failed bool) {
+	for start := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+		w.starter.mu.Lock()
+		fails, retries, running := w.starter.unlordHookFails, w.starter.retries, time.Since(start) < w.starter.unlordTakes
+		w.starter.mu.Unlock()
+		w.mu.Lock()
+		w.failing = fails && !running
+		abandoned, late := w.abandoned, w.left() <= w.spec.Timing.Kill-w.spec.Timing.Cleanup
+		w.mu.Unlock()
+		if abandoned || late || !running && (!fails || !retries) {
+			return (fails || running) && !abandoned
+		}
+	}
+}
+
+func (w *fakeWorkload) UnlordFailure() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failing {
+		return "busy"
+	}
+	return ""
+}
+
+func (w *fakeWorkload) Abandon() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.abandoned = true
 }
 
 // sendTicket sends the release ticket to all voters until one reports it applied (R25).

@@ -28,16 +28,18 @@ const (
 
 // simSetup holds the parameters of one simulation run.
 type simSetup struct {
-	nodes    int // number of voters
-	legions  int
-	timing   lord.LeaseTiming
-	raft     RaftTimeouts
-	reap     time.Duration // maximum time from SIGKILL until a process is reaped
-	slew     float64       // rate error beyond rho, applied to both the boot and the monotonic clock
-	slow     bool          // messages and commits take up to half a second
-	noFaults bool          // healthy network and no random faults; the test injects its own
-	sickness bool          // members turn healthy and unhealthy at random
-	broken   brokenRuleSet
+	nodes      int // number of voters
+	legions    int
+	timing     lord.LeaseTiming
+	raft       RaftTimeouts
+	reap       time.Duration // maximum time from SIGKILL until a process is reaped
+	slew       float64       // rate error beyond rho, applied to both the boot and the monotonic clock
+	slow       bool          // messages and commits take up to half a second
+	noFaults   bool          // healthy network and no random faults; the test injects its own
+	slowUnlord time.Duration // unlord hooks may take this long, and often fail
+	block      bool          // legion-on-stop-failure = block
+	sickness   bool          // members turn healthy and unhealthy at random
+	broken     brokenRuleSet
 }
 
 // simTiming returns the default lease timing with a short stop-grace, so that a run contains many handovers.
@@ -293,7 +295,7 @@ func (s *simulator) recoveryTime() (d time.Duration) {
 // checkLiveness checks the invariants at the end of a run: the lord and its daemons recovered in time (I7), the lord
 // did not change afterwards (I6), and the best node is lord unless it was held down (I5).
 func (s *simulator) checkLiveness() {
-	limit := s.timing.ExpiryWait() + simMaxElection + time.Second
+	limit := s.timing.ExpiryWait() + simMaxElection + time.Second + s.slowUnlord
 	for i, c := range s.legionStates {
 		switch from := max(simFaultPeriod, c.lateRenewalAt); {
 		case c.recoveredAt == 0:

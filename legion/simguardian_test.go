@@ -42,6 +42,9 @@ type simGuardian struct {
 	unlord        *simActivity // the unlord hook's process
 	undoFails     bool
 	undone        bool
+	failing       bool // the latest run of the unlord hook failed
+	abandoned     bool
+	retryAt       time.Duration
 	killed        bool // SIGKILL was sent to all processes
 	sweepAt       time.Duration
 	ticketApplied bool // a voter reported the release ticket as applied
@@ -155,6 +158,9 @@ func (w *simGuardian) tick() {
 // arm sets the wakeup timer on the boot clock, as the real guardian does.
 func (w *simGuardian) arm(now clock.Reading) {
 	left := w.UntilKill(now)
+	if w.phase == simUndo {
+		left = w.UntilCleanupEnds(now)
+	}
 	if w.phase < simStopping {
 		left = w.Remaining(now) - w.Timing.Soft
 	}
@@ -170,7 +176,7 @@ func (w *simGuardian) arm(now clock.Reading) {
 
 // extendDeadline moves the deadline, unless a forced stop has begun (R19).
 func (w *simGuardian) extendDeadline(since clock.Reading) {
-	if w.phase < simStopping || w.reason == deadline.Stop {
+	if w.phase < simStopping || w.reason == deadline.Stop || w.reason == deadline.HookFailed {
 		w.Extend(since, w.n.readClock())
 	}
 }
@@ -347,7 +353,7 @@ func (w *simGuardian) stepStopping(now clock.Reading) {
 	case w.hasProcesses():
 	case !w.hookStarted:
 		w.finish(true)
-	case w.MustKill(now):
+	case w.UntilCleanupEnds(now) <= 0:
 		w.kill()
 		w.finish(false)
 	case w.s.broken.hookInMain && w.eof:
@@ -368,11 +374,17 @@ func (w *simGuardian) undo() {
 	if w.s.oneIn(30) {
 		maxDelay = time.Second
 	}
+	fails := w.undoFails && w.n.undoFails
+	if w.s.slowUnlord > 0 && !w.s.healed {
+		maxDelay, fails = w.s.slowUnlord, fails || w.s.oneIn(3)
+	}
 	w.later(time.Millisecond, maxDelay, func() {
 		if w.unlord == unlord {
 			w.endUnlord()
-			w.dropHook()
-			w.undone = !w.undoFails
+			w.undone, w.failing, w.retryAt = !fails, fails, w.s.now+deadline.UnlordRetry
+			if !fails {
+				w.dropHook()
+			}
 			w.tick()
 		}
 	})
@@ -380,11 +392,27 @@ func (w *simGuardian) undo() {
 
 func (w *simGuardian) stepUndo(now clock.Reading) {
 	switch {
-	case w.unlord == nil:
+	case w.unlord == nil && (w.undone || !w.MayUnlord(now)):
+		w.dropHook() // the effect of a hook that was never undone is outside the guarantee
 		w.finish(w.undone)
-	case w.MustKill(now):
+	case w.unlord == nil && w.s.now >= w.retryAt:
+		w.undo()
+	case w.UntilCleanupEnds(now) <= 0:
 		w.kill()
 	}
+}
+
+// killAtDeadline models the main process at the kill time, which spares unlord hooks during the cleanup time (R13).
+func (w *simGuardian) killAtDeadline() {
+	if w == nil || w.phase != simUndo || w.Timing.Cleanup == 0 || w.UntilCleanupEnds(w.n.readClock()) <= 0 {
+		w.killAll()
+		return
+	}
+	w.later(20*time.Millisecond, 20*time.Millisecond, func() {
+		if w.n.generation == w.generation {
+			w.n.onMain(w.killAtDeadline)
+		}
+	})
 }
 
 // finish is the guardian's last step, after all processes of the epoch have exited. It sends the ticket or reports to
@@ -430,7 +458,7 @@ func (w *simGuardian) cleanUpAfterGuardian() {
 	}
 	w.phase = simDown
 	now := w.n.readClock()
-	undone := !w.hookStarted || !w.undoFails && w.UntilKill(now) > deadline.StartMargin
+	undone := !w.hookStarted || w.abandoned || !w.undoFails && !w.failing && w.MayUnlord(now)
 	w.later(5*time.Millisecond, 50*time.Millisecond, func() {
 		w.sendToMain(func(h *lease.Holder) []lease.Action { return h.OnWorkloadStopping(w.n.readClock(), w.epoch) })
 		w.sendToMain(func(h *lease.Holder) []lease.Action {
@@ -480,5 +508,5 @@ func (w *simGuardian) crash() {
 
 // timingOf converts the lease timing of a grant to guardian deadlines, as package node does.
 func timingOf(n lord.LeaseTiming) deadline.Timing {
-	return deadline.Timing{Lease: n.Lease, Soft: n.Soft, Kill: n.Kill, Grace: n.Grace, StopGrace: n.StopGrace, Wait: n.ExpiryWait()}
+	return deadline.Timing{Lease: n.Lease, Soft: n.Soft, Kill: n.Kill, Grace: n.Grace, StopGrace: n.StopGrace, Cleanup: n.Cleanup, Wait: n.ExpiryWait()}
 }

@@ -73,7 +73,10 @@ func (p *simMember) reset() {
 		quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
 		announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
 	})
-	p.standing = standingKeeper{failover: true, first: 2 * time.Second, limit: 8 * time.Second}
+	p.standing = standingKeeper{failover: true, first: 2 * time.Second, limit: 8 * time.Second, unlordTime: s.slowUnlord}
+	if s.block {
+		p.standing.unlordTime = lord.Unlimited
+	}
 	p.members, p.latestSeq = nil, make([]uint64, s.nodes)
 	p.proposing, p.guardian = false, nil
 	p.lastAnnouncement, p.announcedAt = simAnnouncement{}, clock.Reading{}
@@ -93,6 +96,7 @@ func (p *simMember) reconcile() {
 	p.announceIfDue(now, st)
 	quit := n.shuttingDown || n.draining && p.s.now-n.drainingSince >= drainTimeout
 	w := lease.Intent{Decline: n.shuttingDown || n.draining || n.handingOff, Quit: quit}
+	w.Block, w.UnlordFailed = p.s.block && !n.shuttingDown, p.pollUnlord()
 	p.executeActions(p.holder.Step(now, p.s.broken.holderState(st), w))
 	p.s.broken.afterHolderStep(p, now)
 	p.propose(now, st)
@@ -106,6 +110,19 @@ func (p *simMember) reconcile() {
 		maxWait *= 5
 	}
 	p.wake.set(p.s.now + p.holder.NextWakeup(now, maxWait))
+}
+
+// pollUnlord mirrors Legion.pollUnlord. An operator occasionally clears the failure.
+func (p *simMember) pollUnlord() bool {
+	w := p.guardian
+	if w == nil || !w.failing || w.epoch != p.holder.Epoch() {
+		return false
+	}
+	p.standing.unlord = lord.UnlordResult{Epoch: w.epoch, Failure: "busy"}
+	if p.s.block && !p.s.healed && p.s.oneIn(100) {
+		p.n.propose(lord.ClearStanding(p.c.name, ""), proposeTimeout, func(op.Result) {})
+	}
+	return true
 }
 
 // refreshMembers updates this node's own entry and the freshness of all members, and returns them.
@@ -227,8 +244,11 @@ func (p *simMember) executeActions(actions []lease.Action) {
 			w.sendToGuardian(func() { w.beginStop(deadline.Abort, 0) })
 		case lease.DoKill:
 			if !s.broken.oneKiller {
-				p.guardian.killAll()
+				p.guardian.killAtDeadline()
 			}
+		case lease.DoAbandon:
+			p.guardian.abandoned = true
+			p.guardian.killAll()
 		case lease.DoRelease:
 			p.release(a)
 		case lease.DoLoseLordship:

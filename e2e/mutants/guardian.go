@@ -107,6 +107,21 @@ func guardianMutants() []mutant {
 			daemonsTest("TestSweepCleansUpAfterNodeAndGuardianAreKilled"),
 		},
 		{
+			"R35: the cleanup time delays the kernel timer while daemons are running",
+			one(controlFile, "	if g.onlyUnlordLeft {\n		return", "	if true {\n		return"),
+			daemonsTest("TestCleanupTimeDoesNotDelayKillTimerOfDaemons"),
+		},
+		{
+			"R13: the node spares daemons during the cleanup time",
+			one("daemons/monitor.go", "len(g.unlord) > 0 && !g.spec.Forever", "!g.spec.Forever"),
+			daemonsTest("TestKillSparesUnlordHooksButNotDaemonsDuringCleanupTime"),
+		},
+		{
+			"R16: a failed unlord hook runs again at the next start",
+			one("daemons/sweep.go", "len(failure) > 0 && !l.Undone", "len(failure) < 0"),
+			daemonsTest("TestFailedUnlordHookIsRetriedUntilCleanupTimeEnds"),
+		},
+		{
 			"R35: no kernel timer kills a paused guardian",
 			one("daemons/internal/guardian/killtimer.go", "return t.set(max(d, time.Millisecond))", "return t.set(0)"),
 			daemonsTest("TestKillTimerFiresWhenNodeAndGuardianArePaused"),

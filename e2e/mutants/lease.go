@@ -253,6 +253,21 @@ func holderMutants() []mutant {
 			legionTest("TestHandoverWaitsForDaemonExit"),
 		},
 		{
+			"W: the granter does not wait for the cleanup time",
+			one("cachefsm/lord/lord.go", "float64(n.Lease+n.Cleanup)", "float64(n.Lease)"),
+			legionTest("TestSimulationWithUnlordHooks"),
+		},
+		{
+			"R16: a handover is revoked while the unlord hooks run",
+			one(timerFile, "RevokeMargin > s.UnlordTime", "RevokeMargin > 0"),
+			legionTest("TestHandoverWaitsForSlowUnlordHook"),
+		},
+		{
+			"R16: a blocking holder stops renewing when an unlord hook fails",
+			one(holdFile, "	case !w.Block:\n", "	case true:\n"),
+			legionTest("TestBlockKeepsLeaseWhileUnlordHookFails"),
+		},
+		{
 			"R16: the epoch is released although the unlord hook failed",
 			one(holdFile, "h.renewing, h.undone = false, o.Undone\n	if !o.Undone {", "h.renewing, h.undone = false, true\n	if false {"),
 			legionTest("TestFailedUnlordHookDelaysFailoverUntilExpiry"),
