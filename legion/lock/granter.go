@@ -22,26 +22,32 @@ func grantTiming(raftTimeout time.Duration) lord.LeaseTiming {
 	return n
 }
 
-// granter decides when to offer, revoke and expire locks. Every node times the leases, and the control leader proposes
+// Granter decides when to offer, revoke and expire locks. Every node times the leases, and the control leader proposes
 // the commands. It does no I/O and reads no clock.
-type granter struct {
+type Granter struct {
 	timing    lord.LeaseTiming
 	timers    map[string]*lease.Timer // by lock
 	era       lease.Timer
 	downSince map[string]clock.Reading // by node, for those that have waiters
 }
 
+// NewGranter returns a Granter that grants leases with the given timing.
+func NewGranter(timing lord.LeaseTiming) *Granter {
+	return &Granter{timing: timing, timers: map[string]*lease.Timer{}}
+}
+
 // proposalKey is the subject of a command: a lock, the waiters of a lost node, or, if it is zero, the local waiters.
 type proposalKey struct{ lock, node string }
 
-type proposal struct {
+// Proposal is a command that is due.
+type Proposal struct {
 	key     proposalKey
-	cmd     []byte
-	expired lord.State // if cmd is an Expire
+	Cmd     []byte
+	expired lord.State // if Cmd is an Expire
 }
 
-// observe times the leases in table, which must have been read before now.
-func (g *granter) observe(now clock.Reading, table lord.LockTable) {
+// Observe times the leases in table, which must have been read before now.
+func (g *Granter) Observe(now clock.Reading, table lord.LockTable) {
 	g.era.Observe(now, lord.State{EraIndex: table.EraIndex})
 	maps.DeleteFunc(g.timers, func(name string, _ *lease.Timer) bool { return table.Locks[name].Phase == lord.Vacant })
 	for name, l := range table.Locks {
@@ -56,13 +62,13 @@ func (g *granter) observe(now clock.Reading, table lord.LockTable) {
 }
 
 // expired reports whether the lease of l, which must be granted and have been observed, is due to expire.
-func (g *granter) expired(now clock.Reading, l lord.Lock) bool {
+func (g *Granter) expired(now clock.Reading, l lord.Lock) bool {
 	verdict, _ := g.timers[l.Legion].Decide(now, l.State)
 	return verdict == lease.Expire
 }
 
-// decide returns the commands that are due for the table last observed.
-func (g *granter) decide(now clock.Reading, table lord.LockTable, members []cluster.Member) (due []proposal) {
+// Decide returns the commands that are due for the table last observed.
+func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []cluster.Member) (due []Proposal) {
 	alive, down := map[string]bool{}, map[string]clock.Reading{}
 	for _, m := range members {
 		alive[m.ID] = m.Alive
@@ -74,12 +80,12 @@ func (g *granter) decide(now clock.Reading, table lord.LockTable, members []clus
 		if l.Phase != lord.Vacant {
 			switch verdict, _ := g.timers[name].Decide(now, l.State); verdict {
 			case lease.Expire:
-				due = append(due, proposal{key, lord.ForLock(lord.Expire(name, l.Epoch, l.RenewIndex)), l.State})
+				due = append(due, Proposal{key, lord.ForLock(lord.Expire(name, l.Epoch, l.RenewIndex)), l.State})
 			case lease.Revoke:
-				due = append(due, proposal{key: key, cmd: lord.ForLock(lord.Revoke(name, l.Epoch))})
+				due = append(due, Proposal{key: key, Cmd: lord.ForLock(lord.Revoke(name, l.Epoch))})
 			}
 		} else if w, ok := nextWaiter(l, alive); ok && !eraWait {
-			due = append(due, proposal{key: key, cmd: lord.GrantLock(name, w, g.timing)})
+			due = append(due, Proposal{key: key, Cmd: lord.GrantLock(name, w, g.timing)})
 		}
 		for _, w := range l.Waiters {
 			if !alive[w.Node] {
@@ -89,7 +95,7 @@ func (g *granter) decide(now clock.Reading, table lord.LockTable, members []clus
 	}
 	for node := range down {
 		if since, ok := g.downSince[node]; ok && now.MinSince(since) >= dropWaitersAfter {
-			due = append(due, proposal{key: proposalKey{node: node}, cmd: lord.DropWaiters(node)})
+			due = append(due, Proposal{key: proposalKey{node: node}, Cmd: lord.DropWaiters(node)})
 		} else if ok {
 			down[node] = since
 		}

@@ -16,11 +16,16 @@ import (
 // restart of the node.
 const reconnectGrace = 3 * time.Second
 
-// localQueue matches the replicated waiters of this node with the requests of its clients. It reads no clock.
-type localQueue struct {
+// LocalQueue matches the replicated waiters of this node with the requests of its clients. It reads no clock.
+type LocalQueue struct {
 	node     string
-	waiters  map[waiterKey]*localWaiter
+	waiters  map[waiterKey]*LocalWaiter
 	arrivals uint64
+}
+
+// NewLocalQueue returns the empty queue of the node with the given ID.
+func NewLocalQueue(node string) *LocalQueue {
+	return &LocalQueue{node: node, waiters: map[waiterKey]*LocalWaiter{}}
 }
 
 type waiterKey struct {
@@ -28,10 +33,11 @@ type waiterKey struct {
 	client uint64
 }
 
-type localWaiter struct {
+// LocalWaiter is a client of this node that waits for a lock.
+type LocalWaiter struct {
 	arrival   uint64
 	request   api.AcquireLockRequest
-	reply     chan acquireReply // of the request in progress, or nil; it has room for the one reply
+	Reply     chan AcquireReply // of the request in progress, or nil; it has room for the one reply
 	idleSince clock.Reading     // when the last request ended
 	gone      bool              // the client has disconnected, or was refused
 	queued    bool              // this replica has the waiter
@@ -40,41 +46,42 @@ type localWaiter struct {
 	sentAt    clock.Reading
 }
 
-type acquireReply struct {
+// AcquireReply is the result of one request to acquire a lock.
+type AcquireReply struct {
 	api.AcquireLockResponse
 	err error
 }
 
-func (q *localQueue) waiter(now clock.Reading, key waiterKey) *localWaiter {
+func (q *LocalQueue) waiter(now clock.Reading, key waiterKey) *LocalWaiter {
 	if q.waiters[key] == nil {
 		q.arrivals++
-		q.waiters[key] = &localWaiter{arrival: q.arrivals, idleSince: now}
+		q.waiters[key] = &LocalWaiter{arrival: q.arrivals, idleSince: now}
 	}
 	return q.waiters[key]
 }
 
-// attach begins a request. It replaces an earlier request of the same client.
-func (q *localQueue) attach(now clock.Reading, r api.AcquireLockRequest) *localWaiter {
+// Attach begins a request. It replaces an earlier request of the same client.
+func (q *LocalQueue) Attach(now clock.Reading, r api.AcquireLockRequest) *LocalWaiter {
 	w := q.waiter(now, waiterKey{r.Name, r.Client})
-	w.request, w.reply, w.gone = r, make(chan acquireReply, 1), false
+	w.request, w.Reply, w.gone = r, make(chan AcquireReply, 1), false
 	return w
 }
 
-// finish ends the request in progress.
-func (w *localWaiter) finish(now clock.Reading, reply acquireReply, gone bool) {
-	w.reply <- reply
-	w.reply, w.idleSince, w.gone = nil, now, gone
+// Finish ends the request in progress.
+func (w *LocalWaiter) Finish(now clock.Reading, reply AcquireReply, gone bool) {
+	w.Reply <- reply
+	w.Reply, w.idleSince, w.gone = nil, now, gone
 }
 
-// respond finishes the requests that table decides.
-func (q *localQueue) respond(now clock.Reading, table lord.LockTable, draining bool, nodeName func(id string) string) {
+// Respond finishes the requests that table decides.
+func (q *LocalQueue) Respond(now clock.Reading, table lord.LockTable, draining bool, nodeName func(id string) string) {
 	for key, w := range q.waiters {
-		if w.reply == nil {
+		if w.Reply == nil {
 			continue
 		}
 		l := table.Locks[key.lock]
 		w.queued = l.Find(q.node, key.client) >= 0
-		var reply acquireReply
+		var reply AcquireReply
 		switch {
 		case draining && w.request.Nonblock:
 			reply.Status = api.LockDraining
@@ -89,12 +96,12 @@ func (q *localQueue) respond(now clock.Reading, table lord.LockTable, draining b
 		default:
 			continue
 		}
-		w.finish(now, reply, reply.Status != api.LockOffered)
+		w.Finish(now, reply, reply.Status != api.LockOffered)
 	}
 }
 
-// changes returns what is missing in table, in order of arrival, and forgets the waiters that are no longer needed.
-func (q *localQueue) changes(now clock.Reading, table lord.LockTable, draining bool) (changes []lord.WaiterChange) {
+// Changes returns what is missing in table, in order of arrival, and forgets the waiters that are no longer needed.
+func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining bool) (changes []lord.WaiterChange) {
 	replicated := map[waiterKey]lord.Waiter{}
 	for name, l := range table.Locks {
 		for _, w := range l.Waiters {
@@ -107,14 +114,14 @@ func (q *localQueue) changes(now clock.Reading, table lord.LockTable, draining b
 	for _, key := range slices.SortedFunc(maps.Keys(q.waiters), func(a, b waiterKey) int { return cmp.Compare(q.waiters[a].arrival, q.waiters[b].arrival) }) {
 		w := q.waiters[key]
 		have, queued := replicated[key]
-		abandoned := w.reply == nil && now.MinSince(w.idleSince) > reconnectGrace
+		abandoned := w.Reply == nil && now.MinSince(w.idleSince) > reconnectGrace
 		c := lord.WaiterChange{Lock: key.lock, Client: key.client, StopGrace: w.request.StopGrace}
 		switch {
 		case abandoned && !queued:
 			delete(q.waiters, key)
 		case queued && (abandoned || w.gone):
 			c.Mode = lord.WaiterGone
-		case w.reply == nil:
+		case w.Reply == nil:
 			if queued && draining && !have.Paused {
 				c.Mode, c.StopGrace = lord.WaiterPaused, have.StopGrace
 			}
@@ -134,12 +141,12 @@ func (q *localQueue) changes(now clock.Reading, table lord.LockTable, draining b
 }
 
 // reject fails the requests whose changes exceeded the capacity, and returns their number.
-func (q *localQueue) reject(now clock.Reading, changes []lord.WaiterChange, res op.Result) (count uint64) {
+func (q *LocalQueue) reject(now clock.Reading, changes []lord.WaiterChange, res op.Result) (count uint64) {
 	for i, code := range res.Bytes {
 		c := changes[i]
-		if w := q.waiters[waiterKey{c.Lock, c.Client}]; op.Code(code) == op.Full && w != nil && w.reply != nil {
+		if w := q.waiters[waiterKey{c.Lock, c.Client}]; op.Code(code) == op.Full && w != nil && w.Reply != nil {
 			err := api.Errorf(api.Conflict, "cannot wait for lock %s: the cluster has reached its limit of %d locks or %d waiters; see `cohort locks`", c.Lock, lord.MaxLocks, lord.MaxWaiters)
-			w.finish(now, acquireReply{err: err}, true)
+			w.Finish(now, AcquireReply{err: err}, true)
 			count++
 		}
 	}

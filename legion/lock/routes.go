@@ -12,7 +12,6 @@ import (
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/legion/lease"
 )
 
 // listTimeout is how long a listing waits for a quorum. It then serves the local copy.
@@ -21,8 +20,8 @@ const listTimeout = time.Second
 // Register adds the routes, metrics and handoff state of the service to h.
 func (s *Service) Register(h *host.Host) {
 	s.host, s.wake, s.stopped, s.proposing = h, make(chan struct{}, 1), make(chan struct{}), map[proposalKey]bool{}
-	s.granter = granter{timing: grantTiming(s.RaftTimeout), timers: map[string]*lease.Timer{}}
-	s.queue = localQueue{node: h.ID(), waiters: map[waiterKey]*localWaiter{}}
+	s.granter = NewGranter(grantTiming(s.RaftTimeout))
+	s.queue = NewLocalQueue(h.ID())
 	if s.holds, _ = host.State(h, "lock-holds", func() map[string]*minHold { return s.holds }); s.holds == nil {
 		s.holds = map[string]*minHold{}
 	}
@@ -71,13 +70,13 @@ func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, err
 	}
 	now := s.Clock.Now()
 	s.mu.Lock()
-	w := s.queue.attach(now, req)
-	replies := w.reply
+	w := s.queue.Attach(now, req)
+	replies := w.Reply
 	s.mu.Unlock()
 	s.wakeUp()
 	defer s.wakeUp()
 
-	reply, disconnected := acquireReply{AcquireLockResponse: api.AcquireLockResponse{Status: api.LockWaiting}}, false
+	reply, disconnected := AcquireReply{AcquireLockResponse: api.AcquireLockResponse{Status: api.LockWaiting}}, false
 	select {
 	case reply = <-replies:
 		return reply.AcquireLockResponse, reply.err
@@ -92,8 +91,8 @@ func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, err
 	if reply.err == nil && (!w.queued || s.Group.Leader() == "") {
 		reply.err = api.Errorf(api.NoQuorum, "cannot wait for lock %s: the cluster has no quorum, or this node does not reach it", req.Name)
 	}
-	if w.reply == replies {
-		w.finish(now, reply, disconnected)
+	if w.Reply == replies {
+		w.Finish(now, reply, disconnected)
 	}
 	select {
 	case reply = <-replies:

@@ -52,8 +52,8 @@ type Service struct {
 
 	mu        sync.Mutex
 	stats     Stats
-	granter   granter
-	queue     localQueue
+	granter   *Granter
+	queue     *LocalQueue
 	holds     map[string]*minHold // by lock
 	proposing map[proposalKey]bool
 }
@@ -132,16 +132,16 @@ func (s *Service) reconcile(ctx context.Context) (active, holders bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.granter.observe(now, table)
+	s.granter.Observe(now, table)
 	if leading && len(table.Locks) > 0 {
-		for _, p := range s.granter.decide(now, table, s.host.Gossiped()) {
-			s.propose(ctx, p.key, p.cmd, func(op.Result) { s.reportExpiry(p.expired) })
+		for _, p := range s.granter.Decide(now, table, s.host.Gossiped()) {
+			s.propose(ctx, p.key, p.Cmd, func(op.Result) { s.reportExpiry(p.expired) })
 		}
 	}
 
-	s.queue.respond(now, table, draining, s.host.Name)
+	s.queue.Respond(now, table, draining, s.host.Name)
 	if key := (proposalKey{}); !s.proposing[key] { // one at a time, so that the log has the order of arrival
-		if changes := s.queue.changes(now, table, draining); len(changes) > 0 {
+		if changes := s.queue.Changes(now, table, draining); len(changes) > 0 {
 			s.propose(ctx, key, lord.SetWaiters(s.host.ID(), changes), func(res op.Result) {
 				s.stats.Rejected += s.queue.reject(now, changes, res)
 			})
