@@ -30,6 +30,7 @@ const (
 type simSetup struct {
 	nodes      int // number of voters
 	legions    int
+	lock       bool // clients contend for a lock, and the faults target them and their nodes
 	timing     lord.LeaseTiming
 	raft       RaftTimeouts
 	reap       time.Duration // maximum time from SIGKILL until a process is reaped
@@ -68,6 +69,9 @@ type simulator struct {
 	log            simLog
 	all            []*simNode
 	legionStates   []*simLegion
+	lockState      *simLegion // nil without a lock
+	clients        []*simClient
+	clientIDs      uint64
 	partitions     [][]int // [from][to]: number of active faults that block this direction
 	digest         uint64  // hash of all event times, to check determinism
 	dirty          bool    // a node may have become lord since the last check
@@ -77,7 +81,7 @@ type simulator struct {
 	onLordshipLost func(reason string) // called whenever a node stops being lord
 }
 
-// simLegion is the invariant checker's state for one legion.
+// simLegion is the invariant checker's state for one legion, or for the lock.
 type simLegion struct {
 	name          string
 	alive         []*simActivity
@@ -116,8 +120,15 @@ func newSim(t testing.TB, seed uint64, setup simSetup) *simulator {
 	for _, n := range s.all {
 		n.boot(s.between(0, 300*time.Millisecond))
 	}
+	inject := s.injectFault
+	if setup.lock {
+		inject, s.lockState, s.clients = s.injectLockFault, &simLegion{name: "lock"}, make([]*simClient, setup.nodes+1)
+		for slot := range s.clients {
+			s.startClient(slot)
+		}
+	}
 	if !setup.noFaults {
-		s.after(s.between(time.Second, 4*time.Second), s.injectFault)
+		s.after(s.between(time.Second, 4*time.Second), inject)
 		s.at(simFaultPeriod, s.heal)
 	}
 	if setup.sickness {
@@ -253,6 +264,9 @@ func (c *simLegion) serving(epoch uint64) bool {
 // checks.
 func (s *simulator) checkSingleLord() {
 	s.dirty = false
+	if s.lock {
+		s.checkSingleHolder()
+	}
 	for i, c := range s.legionStates {
 		var lord *simMember
 		for _, n := range s.all {
@@ -284,8 +298,12 @@ func (c *simLegion) recordLord(now time.Duration, epoch uint64) {
 	}
 }
 
-// recoveryTime returns how long after the fault period every legion had a lord with running daemons again.
+// recoveryTime returns how long after the fault period every legion had a lord with running daemons again. With a lock,
+// it is the time until a holder ran its command.
 func (s *simulator) recoveryTime() (d time.Duration) {
+	if s.lockState != nil {
+		return s.lockState.recoveredAt - simFaultPeriod
+	}
 	for _, c := range s.legionStates {
 		d = max(d, c.recoveredAt-simFaultPeriod)
 	}
@@ -296,6 +314,9 @@ func (s *simulator) recoveryTime() (d time.Duration) {
 // did not change afterwards (I6), and the best node is lord unless it was held down (I5).
 func (s *simulator) checkLiveness() {
 	limit := s.timing.ExpiryWait() + simMaxElection + time.Second + s.slowUnlord
+	if s.lock {
+		s.checkLockLiveness(limit)
+	}
 	for i, c := range s.legionStates {
 		switch from := max(simFaultPeriod, c.lateRenewalAt); {
 		case c.recoveredAt == 0:
@@ -340,6 +361,8 @@ func (s *simulator) checkCommitted(index int, cmd []byte, r op.Result) {
 			s.violate("I3", "%s: epoch %d is granted after %d", c.name, r.Num, c.epoch)
 		}
 		c.epoch = uint64(r.Num)
+	case kindLock:
+		s.checkLockCommand(cmd[1:], r)
 	case kindRenew:
 		if s.healed {
 			s.recordLateRenewal(cmd)
@@ -377,6 +400,7 @@ const (
 	kindRevoke   = 4
 	kindRelease  = 5
 	kindExpire   = 6
+	kindLock     = 48 // followed by the kind of a command for a lock
 )
 
 // commandLegion returns the legion name in any command except Renew.

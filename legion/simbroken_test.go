@@ -29,6 +29,14 @@ type brokenRuleSet struct {
 	noEra               bool // R28: a recovered log does not start a new era
 	resetRenewSeq       bool // R29: renewal sequence numbers restart after an upgrade
 
+	// Rules of locks.
+	releaseOnClose        bool // the node releases the lock when a connection of its holder is closed
+	releaseOnRestart      bool // a restarted node releases the lock that its client holds, as in R31
+	nodeRenews            bool // the node renews for its client, whether or not the client does
+	confirmLocally        bool // the node confirms a renewal from its own replica, before it is committed
+	noEraWait             bool // R28: a lock that the recovered log lacks is granted at once
+	releaseBeforeChildren bool // the lock is released when the command has exited, although its child has not
+
 	// Faults that the guarantee does not cover.
 	bothStop     bool // the main process and the guardian are paused together
 	killStopped  bool // the main process may be killed while its guardian is paused
@@ -46,7 +54,7 @@ type brokenRuleSet struct {
 
 // rewriteCommand modifies a command before it is committed, to bypass the preconditions that are disabled.
 func (b *brokenRuleSet) rewriteCommand(all []*simNode, t *lord.StateMachine, cmd []byte) []byte {
-	if *b == (brokenRuleSet{}) || cmd[1] == kindRenew {
+	if *b == (brokenRuleSet{}) || cmd[1] == kindRenew || cmd[1] == kindLock {
 		return cmd
 	}
 	r := op.NewReader(cmd[2:])
@@ -115,6 +123,21 @@ func (b *brokenRuleSet) afterHolderStep(p *simMember, now clock.Reading) {
 	}
 }
 
+// afterRelayStep implements releaseOnRestart and nodeRenews.
+func (b *brokenRuleSet) afterRelayStep(r *simRelay, l lord.Lock) {
+	if l.Phase != lord.Held {
+		return
+	}
+	switch {
+	case !r.hasClient(l):
+	case b.releaseOnRestart && r.restarted:
+		r.proposeRelease(l)
+	case b.nodeRenews:
+		r.renewForClient(l, 0)
+	}
+	r.restarted = false
+}
+
 // injectExtraFaults injects the faults that the broken rules add to the usual ones.
 func (b *brokenRuleSet) injectExtraFaults(s *simulator, n *simNode) {
 	if (b.freeze || b.freezeClocks) && s.oneIn(3) {
@@ -129,6 +152,9 @@ func (b *brokenRuleSet) injectExtraFaults(s *simulator, n *simNode) {
 		}
 	}
 }
+
+// withLock replaces the legions with a lock.
+func withLock(s *simSetup) { s.lock, s.legions = true, 0 }
 
 // withSlewedClocks makes the adjustable clocks drift by one twelfth, which chrony's slewing can do.
 func withSlewedClocks(s *simSetup) { s.slew = 0.083 }
@@ -196,4 +222,13 @@ var brokenRules = []struct {
 	{"dead incarnation not marked", "R26", wantSafe, 20, brokenRuleSet{noDeadMark: true}, nil},
 	{"grant ignores vacancy index", "R1", wantSafe, 20, brokenRuleSet{uncheckedGrant: true}, nil},
 	{"old incarnation's epoch not released", "R31", wantSafe, 20, brokenRuleSet{keepStaleEpoch: true}, nil},
+	{"lock: nothing", "", wantClean, 10, brokenRuleSet{}, []func(*simSetup){withLock}},
+	{"lock: release on a closed connection", "R39", wantUnsafe, 100, brokenRuleSet{releaseOnClose: true}, []func(*simSetup){withLock}},
+	{"lock: a restarted node releases", "R39", wantUnsafe, 100, brokenRuleSet{releaseOnRestart: true}, []func(*simSetup){withLock}},
+	{"lock: release before the children have exited", "R39", wantUnsafe, 100, brokenRuleSet{releaseBeforeChildren: true}, []func(*simSetup){withLock}},
+	{"lock: the node renews on its own", "R38", wantSlow, 100, brokenRuleSet{nodeRenews: true}, []func(*simSetup){withLock}},
+	{"lock: the node confirms from its replica", "R38", wantUnsafe, 100, brokenRuleSet{confirmLocally: true}, []func(*simSetup){withLock}},
+	{"lock: only guardian kills", "R13, guardian stopped up to 20 s", wantUnsafe, 300, brokenRuleSet{oneKiller: true}, []func(*simSetup){withLock}},
+	{"lock: no wait after a recovery", "R28", wantUnsafe, 500, brokenRuleSet{noEraWait: true}, []func(*simSetup){withLock}},
+	{"lock: client and guardian both stopped", "not covered", wantUnsafe, 100, brokenRuleSet{bothStop: true}, []func(*simSetup){withLock}},
 }

@@ -86,14 +86,14 @@ func (s *simulator) changeHealth() {
 	s.tracef("%s has health %+v in %s", n.id, p.health, p.c.name)
 }
 
-// hasEpoch reports whether the node is accepting, holding or releasing a lease.
+// hasEpoch reports whether the node is accepting, holding or releasing a lease, itself or for a client.
 func (n *simNode) hasEpoch() bool {
 	for _, p := range n.legions {
 		if n.up && p.holder.Phase() != lease.Idle {
 			return true
 		}
 	}
-	return false
+	return n.up && n.relay != nil && n.relay.hasClient(n.fsm.Lock(simLockName))
 }
 
 func (s *simulator) partition(from, to *simNode) {
@@ -111,6 +111,7 @@ func (s *simulator) partition(from, to *simNode) {
 // heal clears all active faults and ends the fault period.
 func (s *simulator) heal() {
 	s.healed = true
+	s.healClients()
 	for _, n := range s.all {
 		clear(s.partitions[n.n])
 		n.pausedUntil, n.lateUntil = min(n.pausedUntil, s.now), min(n.lateUntil, s.now)
@@ -207,6 +208,7 @@ func (n *simNode) crash(restart time.Duration) {
 	n.s.tracef("machine of %s is lost", n.id)
 	n.exit()
 	n.crashes++
+	n.crashClients()
 	for _, p := range n.legions {
 		for _, w := range p.guardians {
 			w.crash()

@@ -20,6 +20,10 @@ type simNode struct {
 	rates   [3]float64
 	legions []*simMember
 
+	relay         *simRelay // nil without a lock
+	hold          simHold
+	lockGuardians []*simLockGuardian
+
 	up                       bool
 	booting, sweeping        bool
 	upgrading                bool // the main process is executing a new binary
@@ -60,6 +64,9 @@ func newSimNode(s *simulator, i int) *simNode {
 	n.voter.electionTimer = newSimTimer(s, func() { n.onMain(n.checkElectionTimeout) })
 	for _, c := range s.legionStates {
 		n.legions = append(n.legions, newSimMember(n, c))
+	}
+	if s.lock {
+		n.relay = newSimRelay(n)
 	}
 	return n
 }
@@ -146,6 +153,7 @@ func (n *simNode) sweep() {
 		n.counter++
 	}
 	n.incarnation = n.counter<<32 | uint64(n.n)
+	n.hold = simHold{}
 	n.resetProcess()
 	for _, p := range n.legions {
 		p.reset()
@@ -161,6 +169,9 @@ func (n *simNode) resetProcess() {
 	n.generation++
 	n.fsm, n.applied, n.logGeneration = lord.New(), 0, n.s.log.generation
 	n.batcher = simBatcher{}
+	if n.relay != nil {
+		n.relay.reset()
+	}
 	n.voter.knownLeader, n.voter.lastContact, n.voter.excludedUntil = nil, n.s.now, 0
 }
 
@@ -169,6 +180,9 @@ func (n *simNode) start() {
 	for _, p := range n.legions {
 		p.reconcile()
 	}
+	if n.relay != nil {
+		n.relay.reconcile()
+	}
 }
 
 // exit terminates the main process.
@@ -176,6 +190,11 @@ func (n *simNode) exit() {
 	n.up = false
 	n.generation++
 	n.deferred = nil
+	for _, c := range n.s.clients {
+		if c.n == n {
+			c.closeConnections()
+		}
+	}
 	if n.s.log.leader == n {
 		n.s.log.leader = nil
 	}
@@ -203,9 +222,7 @@ func (n *simNode) catchUp() {
 			done(r)
 		}
 	}
-	for _, p := range n.legions {
-		p.wakeNow()
-	}
+	n.wakeAll()
 }
 
 // installSnapshot replaces the node's state with a snapshot from the leader, skipping the entries that it has not
@@ -226,8 +243,16 @@ func (n *simNode) installSnapshot() {
 	adopt()
 	n.s.tracef("%s installs a snapshot", n.id)
 	n.applied, n.logGeneration = l.leader.applied, l.leader.logGeneration
+	n.wakeAll()
+}
+
+// wakeAll schedules a reconcile of everything that reads the state machine.
+func (n *simNode) wakeAll() {
 	for _, p := range n.legions {
 		p.wakeNow()
+	}
+	if n.relay != nil {
+		n.relay.wakeNow()
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	simSeeds = flag.Int("sim.seeds", 60, "seeds of the lease simulation: two thirds with three voters, one with five")
+	simSeeds = flag.Int("sim.seeds", 60, "seeds of the lease simulation: two thirds with three voters, one with five; locks get half as many")
 	simFirst = flag.Int("sim.first", 1, "first seed of the lease simulation")
 )
 
@@ -52,7 +52,7 @@ func simulate(t *testing.T, first, seeds int, setup func(seed uint64) simSetup) 
 		seed := uint64(first) + i - 1
 		s := newSim(t, seed, setup(seed))
 		s.run()
-		return &simulator{violations: s.violations, legionStates: s.legionStates}
+		return &simulator{violations: s.violations, legionStates: s.legionStates, lockState: s.lockState}
 	}) {
 		if len(s.violations) > 0 {
 			out.violations[uint64(first+i)] = s.violations
@@ -64,22 +64,33 @@ func simulate(t *testing.T, first, seeds int, setup func(seed uint64) simSetup) 
 
 // TestSimulation checks all lease invariants under random faults, for many seeds.
 func TestSimulation(t *testing.T) {
+	t.Run("legions", func(t *testing.T) {
+		checkSeeds(t, *simSeeds, "lord and daemons", func(seed uint64, nodes int) simSetup {
+			setup := faultySetup(seed, nodes)
+			setup.sickness = seed%2 == 1
+			return setup
+		})
+	})
+	t.Run("locks", func(t *testing.T) { checkSeeds(t, *simSeeds/2, "holder and command", lockSetup) })
+}
+
+// checkSeeds runs two thirds of the seeds with three voters and the rest with five, and logs the recovery times.
+func checkSeeds(t *testing.T, total int, recovered string, setup func(seed uint64, nodes int) simSetup) {
 	for _, nodes := range []int{3, 5} {
-		seeds := *simSeeds / 3
+		seeds := total / 3
 		if nodes == 3 {
-			seeds = *simSeeds - seeds
+			seeds = total - seeds
 		}
 		if testing.Short() {
 			seeds /= 10
 		}
+		if seeds == 0 {
+			continue
+		}
 		start := time.Now()
 		var back []time.Duration
 		for first := 0; first < seeds && !t.Failed(); first += 200 {
-			out := simulate(t, *simFirst+first, min(200, seeds-first), func(seed uint64) simSetup {
-				setup := faultySetup(seed, nodes)
-				setup.sickness = seed%2 == 1
-				return setup
-			})
+			out := simulate(t, *simFirst+first, min(200, seeds-first), func(seed uint64) simSetup { return setup(seed, nodes) })
 			for _, seed := range slices.Sorted(maps.Keys(out.violations)) {
 				t.Errorf("%d voters, seed %d: %v", nodes, seed, out.violations[seed])
 			}
@@ -87,8 +98,8 @@ func TestSimulation(t *testing.T) {
 		}
 		slices.Sort(back)
 		n := len(back)
-		t.Logf("%d voters: %d seeds in %v; lord and daemons back after p50 %v, p99 %v, max %v",
-			nodes, n, time.Since(start).Round(ms), back[n/2].Round(ms), back[n*99/100].Round(ms), back[n-1].Round(ms))
+		t.Logf("%d voters: %d seeds in %v; %s back after p50 %v, p99 %v, max %v",
+			nodes, n, time.Since(start).Round(ms), recovered, back[n/2].Round(ms), back[n*99/100].Round(ms), back[n-1].Round(ms))
 	}
 }
 
@@ -96,7 +107,11 @@ func TestSimulation(t *testing.T) {
 func TestSimulationIsDeterministic(t *testing.T) {
 	for seed := uint64(1); seed <= 10; seed++ {
 		digest := func() uint64 {
-			s := newSim(t, seed, faultySetup(seed, 3))
+			setup := faultySetup(seed, 3)
+			if seed%3 == 0 {
+				setup = lockSetup(seed, 3)
+			}
+			s := newSim(t, seed, setup)
 			s.run()
 			return s.digest
 		}

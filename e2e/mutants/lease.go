@@ -23,11 +23,19 @@ func simulatedRules() []string {
 		"no sweep",                             // R30
 		"granter waits half the lease",         // W
 		"guardian stalls up to 1.5 s, K 0.5 s", // S + Kd <= K
-		"kill takes 10 s",                      // from here on: cases that the guarantee excludes
+		"lock: release on a closed connection",
+		"lock: a restarted node releases",
+		"lock: release before the children have exited",
+		"lock: the node renews on its own",
+		"lock: the node confirms from its replica",
+		"lock: only guardian kills",
+		"lock: no wait after a recovery",
+		"kill takes 10 s", // from here on: cases that the guarantee excludes
 		"main and guardian both stopped",
 		"main and guardian both killed",
 		"machine frozen",
 		"machine and clocks frozen",
+		"lock: client and guardian both stopped",
 	}
 }
 

@@ -82,9 +82,9 @@ func (c *Contender) GiveUp() { c.intent.Decline = true }
 func (c *Contender) Stop() { c.intent = lease.Intent{Decline: true, Quit: true} }
 
 // OnOffer handles an offer. The next Step accepts it, unless the client has given up.
-func (c *Contender) OnOffer(epoch uint64, timing lord.LeaseTiming) {
+func (c *Contender) OnOffer(a api.AcquireLockResponse) {
 	if !c.started && c.holder.Phase() == lease.Idle {
-		c.state = lord.State{Phase: lord.Offered, Epoch: epoch, Incarnation: c.id, Timing: timing}
+		c.state = lord.State{Phase: lord.Offered, Epoch: a.Epoch, Incarnation: c.id, Timing: decodeTiming(a.Timing)}
 	}
 }
 

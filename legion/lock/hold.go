@@ -236,7 +236,7 @@ func (s *session) onAcquireReply(a api.AcquireLockResponse, err error) {
 		s.contender.GiveUp()
 	case a.Status == api.LockWaiting:
 	case a.Status == api.LockOffered:
-		s.contender.OnOffer(a.Epoch, decodeTiming(a.Timing))
+		s.contender.OnOffer(a)
 	case a.Status == api.LockBusy && a.Holder != "":
 		s.giveUp("it is held on node " + a.Holder)
 	case a.Status == api.LockBusy:
