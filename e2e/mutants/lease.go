@@ -45,7 +45,6 @@ const (
 	renewFile    = "legion/lease/renew.go"
 	grantFile    = "legion/granter.go"
 	timerFile    = "legion/lease/timer.go"
-	actFile      = "legion/actions.go"
 	sealFile     = "legion/seal.go"
 	ticketFile   = "legion/tickethandler.go"
 )
@@ -222,7 +221,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R9: renewals are sent only to the known leader",
-			one(actFile, "if try%2 == 0 {", "if true {"),
+			one("legion/lease/route.go", "if try%2 == 0 {", "if true {"),
 			legionTest("TestLordSurvivesPartitionFromLeaderOnly"),
 		},
 		{

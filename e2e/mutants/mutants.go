@@ -7,5 +7,6 @@ func mutants() []mutant {
 	return slices.Concat(
 		leaseFSMMutants(), holderMutants(), granterMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
 		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), electionMutants(), uwsgiLegionMutants(),
+		lockClientMutants(),
 	)
 }
