@@ -140,7 +140,6 @@ func TestFailedUnlordHookBlocksNextLord(t *testing.T) {
 			if newest, _ := f.checker.newestEpoch(); newest != epoch || code == 0 || !strings.Contains(out, "no-lord") {
 				t.Errorf("epoch %d follows %d, and status exited with %d, want no next lord:\n%s", newest, epoch, code, out)
 			}
-			t.Log(out)
 			at := heartbeat.Now()
 			if end == "clear" {
 				f.cohort("legion", "clear", "l", "--data", n2.data)

@@ -72,7 +72,7 @@ func (n *Node) Drain(ctx context.Context, on bool) error {
 	}
 	for _, l := range n.legions {
 		if err := l.WaitUntilNotLord(ctx); err != nil {
-			return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("legion %s was not handed over in time; the drain continues: %v", l.Name(), err)}
+			return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("legion %s was not handed over; the drain continues: %v", l.Name(), err)}
 		}
 	}
 	if err := n.lockService.WaitUntilReleased(ctx); err != nil {

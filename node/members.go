@@ -101,7 +101,7 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 	for _, l := range n.legions {
 		if err := l.WaitUntilNotLord(ctx); err != nil {
 			cancel()
-			return nil, fmt.Errorf("legion %s was not handed over in time: %w", l.Name(), err)
+			return nil, fmt.Errorf("legion %s was not handed over: %w", l.Name(), err)
 		}
 	}
 	if err := n.lockService.WaitUntilReleased(ctx); err != nil {
