@@ -37,7 +37,7 @@ func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 		for {
 			select {
 			case <-tick.C:
-				ReapChildren(ctx, zombieOrphans())
+				ReapChildren(ctx, zombieOrphans(unix.Getpgrp()))
 			case <-ctx.Done():
 				return
 			}
@@ -49,8 +49,17 @@ func reapOrphansEvery(ctx context.Context, every time.Duration) (stop func()) {
 	}
 }
 
-// zombieOrphans returns the zombie children that no code in this process can wait for.
-func zombieOrphans() (pids []int) {
+// ReapExitedOrphans reaps the orphans that have exited, including those in this process's own process group. It is for a
+// process that starts children only through package os, and does not block.
+func ReapExitedOrphans() {
+	for _, pid := range zombieOrphans(-1) {
+		unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // may have been reaped already
+	}
+}
+
+// zombieOrphans returns the zombie children that no code in this process can wait for, except those in the process group
+// exceptGroup.
+func zombieOrphans(exceptGroup int) (pids []int) {
 	self := os.Getpid()
 	var dead []proc.Process
 	for _, pid := range proc.Children(self) {
@@ -69,7 +78,7 @@ func zombieOrphans() (pids []int) {
 		group, err := unix.Getpgid(p.PID)
 		now, statErr := proc.Stat(p.PID)
 		// Check the process again: if it was reaped meanwhile, its PID may have been reused.
-		if err == nil && statErr == nil && now == p && !held[p.PID] && group != unix.Getpgrp() {
+		if err == nil && statErr == nil && now == p && !held[p.PID] && group != exceptGroup {
 			pids = append(pids, p.PID)
 		}
 	}

@@ -24,7 +24,7 @@ import (
 func TestDocExamplesAgainstRunningNode(t *testing.T) {
 	testenv.RequireProgram(t, "curl")
 	testenv.RequireProgram(t, "python3")
-	for _, page := range []string{"api", "stats", "alarms", "commands", "cron", "daemons", "applications", "logging"} {
+	for _, page := range []string{"api", "stats", "alarms", "commands", "cron", "daemons", "applications", "locks", "logging"} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
 			runPage(t, "../../docs/"+page+".md")

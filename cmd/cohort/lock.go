@@ -125,7 +125,6 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, args []s
 	if o.Nonblock { // the wait is short, and its failure is reported
 		o.Log = errorLog
 	}
-	defer daemons.ReapOrphans(context.WithoutCancel(ctx))()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	run := &lockedProgram{program: program, log: errorLog}
@@ -193,14 +192,18 @@ func (w programWorkload) Outcome() lease.WorkloadOutcome {
 }
 
 // forwardSignals passes signals to the program until the returned function is called. It calls stop for a signal that
-// ends the wait or begins a planned stop.
+// ends the wait or begins a planned stop. It also reaps the orphans that PID 1 of a container inherits.
 func (p *lockedProgram) forwardSignals(stop func()) (finish func()) {
-	signals := make(chan os.Signal, 16)
-	signal.Notify(signals, append(shutdownSignals(), syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGWINCH)...)
+	signals := make(chan os.Signal, 256) // a burst of SIGCHLD must not displace a SIGTERM
+	signal.Notify(signals, append(shutdownSignals(), syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGWINCH, syscall.SIGCHLD)...)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for s := range signals {
 			sig := s.(syscall.Signal)
+			if sig == syscall.SIGCHLD {
+				daemons.ReapExitedOrphans()
+				continue
+			}
 			stops := sig == syscall.SIGTERM || sig == syscall.SIGINT
 			p.mu.Lock()
 			if p.guardian != nil {

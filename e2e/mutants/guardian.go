@@ -23,6 +23,16 @@ func guardianMutants() []mutant {
 			daemonsTest("TestTicketIsSentAfterLastJobExits"),
 		},
 		{
+			"R22: cohort lock misses an untagged orphan of its killed guardian",
+			one("daemons/start.go", `g.tree.OnlyChild = program.Path != ""`, "g.tree.OnlyChild = false"),
+			suite{pkg: "./e2e", run: "TestLockKillsDescendantsBeforeNextHolder", flags: "-tags=integration"},
+		},
+		{
+			"cohort lock reports success for a command that the loss of the lock cut short",
+			one("daemons/internal/guardian/program.go", "p.pending, r.Shutdown = false, g.reason", "p.pending = false"),
+			suite{pkg: "./e2e", run: "TestLockKillsDescendantsBeforeNextHolder", flags: "-tags=integration"},
+		},
+		{
 			"R13: the node does not kill a paused guardian",
 			one("daemons/monitor.go", "kill = left <= 0", "kill = false"),
 			daemonsTest("TestNodeKillsPausedGuardian"),
