@@ -180,14 +180,14 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, line := range []string{"Type=notify", "User=cohort", "KillMode=mixed", "Delegate=yes", "ExecReload=/usr/bin/cohort reload --data /var/lib/cohort"} {
+		for _, line := range []string{"Type=notify", "User=cohort", "KillMode=process", "Delegate=yes", "ExecReload=/usr/bin/cohort reload --data /var/lib/cohort"} {
 			if !bytes.Contains(text, []byte("\n"+line+"\n")) {
 				t.Errorf("the unit lacks %s", line)
 			}
 		}
 		// systemd-analyze checks that the executable exists. It reports unknown settings without failing.
 		unit := filepath.Join(t.TempDir(), "cohort.service")
-		if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("=/usr/bin/cohort "), []byte("="+root+"/usr/bin/cohort ")), 0o644); err != nil {
+		if err := os.WriteFile(unit, bytes.ReplaceAll(text, []byte("/usr/bin/cohort "), []byte(root+"/usr/bin/cohort ")), 0o644); err != nil {
 			t.Fatal(err)
 		}
 		t.Setenv("MANPATH", root+"/usr/share/man")

@@ -145,7 +145,7 @@ Then:        cohort init           one configuration for all your machines
 	add(groupManage, c.lockCommand(), c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
 	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
 	add(groupOther, optionsCommand(c), pythonModuleCommand(c), secretCommand(c), versionCommand(c))
-	root.AddCommand(devDaemonCommand(), manPageCommand())
+	root.AddCommand(devDaemonCommand(), manPageCommand(), stopPostCommand())
 	root.SetHelpCommandGroupID(groupOther)
 	root.SetCompletionCommandGroupID(groupOther)
 	return root

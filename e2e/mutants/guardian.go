@@ -33,6 +33,16 @@ func guardianMutants() []mutant {
 			suite{pkg: "./e2e", run: "TestLockKillsDescendantsBeforeNextHolder", flags: "-tags=integration"},
 		},
 		{
+			"stop-post kills a running guardian",
+			one("daemons/service.go", "(name == guardian.ProcessName || name", "(name"),
+			daemonsTest("TestEndProcessesWaitsOnlyForRunningGuardians"),
+		},
+		{
+			"stop-post spares orphans while a guardian runs",
+			one("daemons/service.go", "case waiting && p.PPID != reaper:", "case waiting:"),
+			daemonsTest("TestEndProcessesWaitsOnlyForRunningGuardians"),
+		},
+		{
 			"R13: the node does not kill a paused guardian",
 			one("daemons/monitor.go", "kill = left <= 0", "kill = false"),
 			daemonsTest("TestNodeKillsPausedGuardian"),

@@ -163,6 +163,7 @@ func (g *guardianProcess) finishShutdown() {
 	if g.result.Undone && len(c.Ticket) > 0 && !g.noTicket {
 		ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(c.Timing.Wait, c.Timing.Lease+c.Timing.Lease/20, time.Second))
 		defer cancel()
+		setProcessName(TicketProcessName)
 		broadcastTicket(ctx, c.Voters, c.Ticket)
 	}
 }

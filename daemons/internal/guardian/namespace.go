@@ -248,5 +248,5 @@ func ProbePIDNamespace(binary string) error {
 func setProcessName(text string) {
 	name := [16]byte{}
 	copy(name[:15], text)
-	unix.Prctl(unix.PR_SET_NAME, uintptr(unsafe.Pointer(&name)), 0, 0, 0) //nolint:errcheck // cosmetic
+	unix.Prctl(unix.PR_SET_NAME, uintptr(unsafe.Pointer(&name)), 0, 0, 0) //nolint:errcheck // cannot fail with a valid pointer
 }

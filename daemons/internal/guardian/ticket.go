@@ -23,6 +23,9 @@ const (
 	ticketReplyTimeout  = 3 * time.Second // a voter may need this long to commit the release
 )
 
+// TicketProcessName is the command name of a guardian that has nothing left to do but send the release ticket.
+const TicketProcessName = "cohort-ticket"
+
 // broadcastTicket sends the release ticket to all voters, and retries until one replies that it was applied or ctx is
 // canceled. A ticket that was sent only once could be lost during a raft election.
 func broadcastTicket(ctx context.Context, voters []string, ticket []byte) (applied bool) {

@@ -41,6 +41,30 @@ func NewCgroup(name string) (Cgroup, error) {
 	return Cgroup(dir), nil
 }
 
+// ServiceCgroup returns the cgroup of the systemd service that started this process. Only Processes may be called on
+// it, because it can be in the v1 hierarchy.
+func ServiceCgroup() (Cgroup, error) {
+	mounts, mountsErr := os.ReadFile("/proc/self/mountinfo")
+	own, err := os.ReadFile("/proc/self/cgroup")
+	if err := errors.Join(mountsErr, err); err != nil {
+		return "", err
+	}
+	return findServiceCgroup(string(mounts), string(own))
+}
+
+func findServiceCgroup(mountinfo, cgroup string) (Cgroup, error) {
+	dir := findOwnCgroup(mountinfo, cgroup)
+	if _, rest, ok := strings.Cut(cgroup, ":name=systemd:"); ok && dir == "" {
+		path, _, _ := strings.Cut(rest, "\n")
+		dir = "/sys/fs/cgroup/systemd" + path
+	}
+	dir = strings.TrimSuffix(dir, "/.control") // with Delegate=yes, systemd runs ExecStopPost in this child
+	if !strings.HasSuffix(dir, ".service") {
+		return "", fmt.Errorf("cgroup %q is not that of a systemd service", dir)
+	}
+	return Cgroup(dir), nil
+}
+
 // findOwnCgroup returns the directory of this process's cgroup, given the contents of /proc/self/mountinfo and
 // /proc/self/cgroup; see proc(5) and cgroups(7). The v2 hierarchy may be mounted anywhere, for example at
 // /sys/fs/cgroup/unified, and the mount may cover only a subtree.
@@ -97,8 +121,8 @@ func (c Cgroup) CanKill() bool {
 		unix.Access(filepath.Join(filepath.Dir(string(c)), "cgroup.procs"), unix.W_OK) == nil
 }
 
-// processes lists the members of the cgroup and of its descendants.
-func (c Cgroup) processes() []Process {
+// Processes lists the members of the cgroup and of its descendants.
+func (c Cgroup) Processes() []Process {
 	if c == "" {
 		return nil
 	}

@@ -26,6 +26,26 @@ func TestParseStat(t *testing.T) {
 	}
 }
 
+func TestFindServiceCgroup(t *testing.T) {
+	const v2 = "31 23 0:28 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n"
+	for name, tt := range map[string]struct {
+		mountinfo, cgroup string
+		want              Cgroup // empty means an error
+	}{
+		"plain":           {v2, "0::/system.slice/cohort.service\n", "/sys/fs/cgroup/system.slice/cohort.service"},
+		"delegated":       {v2, "0::/system.slice/cohort.service/.control\n", "/sys/fs/cgroup/system.slice/cohort.service"},
+		"only v1":         {"", "2:cpu:/\n1:name=systemd:/system.slice/cohort.service/.control\n0::/\n", "/sys/fs/cgroup/systemd/system.slice/cohort.service"},
+		"login session":   {v2, "0::/user.slice/user-0.slice/session-1.scope\n", ""},
+		"below a service": {v2, "0::/user.slice/user@0.service/app.slice/terminal.scope\n", ""},
+		"container":       {v2, "0::/\n", ""},
+		"nothing":         {"", "", ""},
+	} {
+		if got, err := findServiceCgroup(tt.mountinfo, tt.cgroup); got != tt.want || (err != nil) != (tt.want == "") {
+			t.Errorf("%s: findServiceCgroup = %q, %v; want %q", name, got, err, tt.want)
+		}
+	}
+}
+
 func TestFindOwnCgroup(t *testing.T) {
 	for name, tt := range map[string]struct{ mountinfo, cgroup, want string }{
 		"plain":                 {"31 23 0:28 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw\n", "0::/system.slice/cohort.service\n", "/sys/fs/cgroup/system.slice/cohort.service"},

@@ -180,6 +180,9 @@ func (p Process) OpenPidfd() (fd int, err error) {
 	return fd, nil
 }
 
+// Name returns the command name of the process, or "" if it has exited.
+func Name(pid int) string { return statusField(pid, "Name") }
+
 // PIDNamespaceDepth returns the number of nested PID namespaces that contain the process, counting that of /proc.
 func PIDNamespaceDepth(pid int) int {
 	return len(strings.Fields(statusField(pid, "NSpid")))
@@ -194,7 +197,7 @@ func HasCapability(pid, capability int) bool {
 // statusField returns one field of /proc/PID/status, or "" if the process has exited.
 func statusField(pid int, name string) string {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
-	_, rest, _ := strings.Cut(string(b), "\n"+name+":")
+	_, rest, _ := strings.Cut("\n"+string(b), "\n"+name+":")
 	line, _, _ := strings.Cut(rest, "\n")
 	return strings.TrimSpace(line)
 }

@@ -111,7 +111,7 @@ func (t *Tree) kill(ps []Process) {
 func (t *Tree) find() ([]Process, error) {
 	self := os.Getpid()
 	inTree := map[int]bool{}
-	for _, p := range t.Cgroup.processes() {
+	for _, p := range t.Cgroup.Processes() {
 		inTree[p.PID] = true
 	}
 	for _, p := range Descendants(self) {
