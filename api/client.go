@@ -8,11 +8,13 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"net"
 	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"time"
 	"unicode/utf8"
@@ -26,7 +28,7 @@ const (
 	DefaultTimeout  = 5 * time.Second
 	LimitTimeout    = 6 * time.Second  // limit operations, which wait up to 5 seconds for an election
 	TestTimeout     = 30 * time.Second // authentication and alarm tests, which wait for remote servers
-	HandoverTimeout = time.Minute      // operations that wait for daemons to stop, such as drain and upgrade
+	HandoverTimeout = time.Minute      // operations that wait for daemons to stop, such as drain; longer if the stop may take longer
 	BackupTimeout   = 10 * time.Minute // includes the transfer
 )
 
@@ -42,7 +44,8 @@ const maxResponseBytes = 64 << 20
 //
 // All errors are of type [*Error]. If the node does not respond or ctx is done, the kind is [Unreachable]. Every call
 // has a timeout even if ctx has none: 2 seconds more than the server's, which is 5 seconds unless the method says
-// otherwise.
+// otherwise. A call that waits for programs to stop lasts as long as the node allows, provided that the node responds
+// to other calls.
 type Client struct {
 	dir    string
 	socket string // file name in dir
@@ -102,7 +105,7 @@ func checkUTF8(all ...string) error {
 	return nil
 }
 
-// Drain, if on is true, hands over all of the node's leadership roles and waits up to a minute for other nodes to take
+// Drain, if on is true, hands over all of the node's leadership roles and waits for other nodes to take
 // them. The node stays ineligible, even across restarts, until Drain is called with on set to false. The node
 // refuses to drain if the cluster is degraded and stopping the node would lose a quorum.
 func (c *Client) Drain(ctx context.Context, on bool) error {
@@ -110,22 +113,22 @@ func (c *Client) Drain(ctx context.Context, on bool) error {
 	if !on {
 		path += "?off=1"
 	}
-	return c.do(ctx, HandoverTimeout, http.MethodPost, path, nil, nil)
+	return c.postAndWait(ctx, path, nil, nil)
 }
 
 // ForceDrain is like Drain with on set to true, but is never refused.
 func (c *Client) ForceDrain(ctx context.Context) error {
-	return c.do(ctx, HandoverTimeout, http.MethodPost, "/v1/drain?force=1", nil, nil)
+	return c.postAndWait(ctx, "/v1/drain?force=1", nil, nil)
 }
 
-// StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits up
-// to a minute. The new lord stays until it fails, or until the next StepDown or ClearLegion.
+// StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits
+// for the handover. The new lord stays until it fails, or until the next StepDown or ClearLegion.
 func (c *Client) StepDown(ctx context.Context, legion, to string) error {
 	path := "/v1/legions/" + url.PathEscape(legion) + "/step-down"
 	if to != "" {
 		path += "?to=" + url.QueryEscape(to)
 	}
-	return c.do(ctx, HandoverTimeout, http.MethodPost, path, nil, nil)
+	return c.postAndWait(ctx, path, nil, nil)
 }
 
 // ClearLegion deletes a legion's hold-downs and the result of its last step-down, so that valor decides again.
@@ -152,10 +155,10 @@ func (c *Client) StartCronJob(ctx context.Context, job string) (CronRun, error) 
 }
 
 // Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary
-// and configuration, which may take up to a minute. Poll [Client.Status] for completion.
+// and configuration. Poll [Client.Status] for completion.
 func (c *Client) Upgrade(ctx context.Context, r UpgradeRequest) (UpgradeAccepted, error) {
 	var u UpgradeAccepted
-	return u, c.do(ctx, HandoverTimeout, http.MethodPost, "/v1/upgrade", r, &u)
+	return u, c.postAndWait(ctx, "/v1/upgrade", r, &u)
 }
 
 // TestAuth tests credentials against the node's authentication rules, waiting up to 30 seconds. A rejected login is not
@@ -200,6 +203,31 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, stale bool) error {
 		return &Error{Failed, fmt.Sprintf("download backup: %v", err)}
 	}
 	return nil
+}
+
+// postAndWait is like do, for an operation that waits for programs to stop. Only the node knows how long that may take,
+// so after HandoverTimeout the client keeps waiting while the node responds to other requests.
+func (c *Client) postAndWait(ctx context.Context, path string, body, into any) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	wg.Go(func() {
+		for pause := HandoverTimeout - DefaultTimeout; ; pause = DefaultTimeout {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(pause):
+			}
+			probe, stop := context.WithTimeout(ctx, DefaultTimeout+clientTimeoutMargin)
+			_ = c.do(probe, HandoverTimeout, http.MethodGet, "/v1/token", nil, nil) // any other failure also ends the operation
+			stop()
+			if errors.Is(probe.Err(), context.DeadlineExceeded) {
+				cancel(context.DeadlineExceeded)
+			}
+		}
+	})
+	return c.do(ctx, math.MaxInt64-clientTimeoutMargin, http.MethodPost, path, body, into)
 }
 
 // do sends body as JSON and decodes the response into the value that into points to. Either may be nil.
@@ -260,9 +288,10 @@ func (c *Client) send(ctx context.Context, method, path string, body any) (*http
 // unreachable converts a transport error to an Unreachable error that explains the likely cause.
 func (c *Client) unreachable(ctx context.Context, err error) error {
 	var dial *net.OpError
+	timedOut := errors.Is(context.Cause(ctx), context.DeadlineExceeded)
 	text := fmt.Sprintf("lost the connection to the node in %s before it responded: %v", c.dir, err)
 	switch {
-	case errors.Is(ctx.Err(), context.Canceled):
+	case errors.Is(ctx.Err(), context.Canceled) && !timedOut:
 		text = fmt.Sprintf("stopped waiting for the node in %s: %v", c.dir, ctx.Err())
 	case c.socket != SocketName && errors.Is(err, fs.ErrPermission):
 		text = fmt.Sprintf("permission denied: join the group that owns %s", filepath.Join(c.dir, c.socket))
@@ -274,7 +303,7 @@ func (c *Client) unreachable(ctx context.Context, err error) error {
 		text = fmt.Sprintf("no node is running with data in %s: start it, or select another directory with --data", c.dir)
 	case errors.As(err, &dial) && dial.Op == "dial":
 		text = fmt.Sprintf("connect to the node in %s: %v", c.dir, err)
-	case errors.Is(err, context.DeadlineExceeded):
+	case timedOut, errors.Is(err, context.DeadlineExceeded):
 		text = fmt.Sprintf("timed out waiting for the node in %s: it may be paused, or its machine overloaded", c.dir)
 	}
 	return &Error{Unreachable, text}

@@ -60,9 +60,9 @@ func (c *Client) DaemonLogs(ctx context.Context, r DaemonLogsRequest) (DaemonLog
 	return logs, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/daemons/"+url.PathEscape(r.Name)+"/logs?"+q.Encode(), nil, &logs)
 }
 
-// RestartDaemon restarts a daemon wherever it runs, or only on node if that is not empty. It waits up to a minute, and
+// RestartDaemon restarts a daemon wherever it runs, or only on node if that is not empty. It waits for the restart, and
 // returns the new processes.
 func (c *Client) RestartDaemon(ctx context.Context, name, node string) (DaemonList, error) {
 	var list DaemonList
-	return list, c.do(ctx, HandoverTimeout, http.MethodPost, "/v1/daemons/"+url.PathEscape(name)+"/restart?node="+url.QueryEscape(node), nil, &list)
+	return list, c.postAndWait(ctx, "/v1/daemons/"+url.PathEscape(name)+"/restart?node="+url.QueryEscape(node), nil, &list)
 }

@@ -13,11 +13,11 @@ type LeaveResponse struct {
 	Warning string   `json:"warning,omitempty"` // set if the departure could not be recorded in the data directory
 }
 
-// Leave makes the node hand over its roles, leave the cluster permanently and stop. It waits up to a minute. It fails
+// Leave makes the node hand over its roles, leave the cluster permanently and stop. It fails
 // if the node is the last voter, or if the remaining nodes would have no quorum.
 func (c *Client) Leave(ctx context.Context) (LeaveResponse, error) {
 	var r LeaveResponse
-	return r, c.do(ctx, HandoverTimeout, http.MethodPost, "/v1/leave", nil, &r)
+	return r, c.postAndWait(ctx, "/v1/leave", nil, &r)
 }
 
 // MemberStatus returns the status of any node of the cluster, given by name or ID. It does not need a quorum. If that
@@ -37,7 +37,7 @@ func (c *Client) DrainMember(ctx context.Context, node string, on, force bool) e
 	case force:
 		path += "?force=1"
 	}
-	return c.do(ctx, HandoverTimeout, http.MethodPost, path, nil, nil)
+	return c.postAndWait(ctx, path, nil, nil)
 }
 
 // ReloadMember starts a configuration reload on any node of the cluster, given by name or ID, like [Client.Upgrade]. If
@@ -49,5 +49,5 @@ func (c *Client) ReloadMember(ctx context.Context, node string, checkOnly bool) 
 		path += "?check=1"
 	}
 	var u UpgradeAccepted
-	return u, c.do(ctx, HandoverTimeout, http.MethodPost, path, nil, &u)
+	return u, c.postAndWait(ctx, path, nil, &u)
 }

@@ -867,6 +867,7 @@ components:
           format: int64
           description: number of times this node has started; upgrades do not count
         uptime_ns: {type: integer, format: int64}
+        longest_stop_ns: {type: integer, format: int64, description: 'how long its daemons, hooks and lock holders may take to stop'}
         cluster:
           type: string
           description: cluster ID; empty before the cluster is bootstrapped
@@ -1182,6 +1183,7 @@ components:
         held_down: {type: boolean, description: 'it recently failed as lord, so it ranks last'}
         was_held_down: {type: boolean, description: 'it has a hold-down on record, so it does not preempt'}
         preferred: {type: boolean, description: a step-down chose it as lord}
+        suspended_for_ns: {type: integer, format: int64, description: how long it stays ineligible after a failed lord hook}
     DaemonList:
       type: object
       description: Daemons of several nodes, sorted by name and node.

@@ -38,6 +38,7 @@ type Status struct {
 	HTTPAddresses   []string       `json:"http_addresses"`        // addresses of the HTTP listeners
 	APIAddress      string         `json:"api_address,omitempty"` // TCP address of the admin API, if it has one
 	Draining        bool           `json:"draining"`
+	LongestStop     time.Duration  `json:"longest_stop_ns"`   // how long its daemons, hooks and lock holders may take to stop
 	Upgrade         *UpgradeStatus `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
 	Health          Health         `json:"health"`
 	Members         []Member       `json:"members"`
@@ -131,6 +132,8 @@ type LegionMember struct {
 	WasHeldDown  bool `json:"was_held_down,omitempty"` // it has a hold-down on record, so it does not preempt
 	Preferred    bool `json:"preferred,omitempty"`     // a step-down chose it as lord
 	External     bool `json:"external,omitempty"`      // a member of uWSGI's election that is not a node of this cluster
+
+	SuspendedFor time.Duration `json:"suspended_for_ns,omitempty"` // how long it stays ineligible after a failed lord hook
 }
 
 // Daemon is an external process that the node supervises.

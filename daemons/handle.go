@@ -45,6 +45,8 @@ type Guardian struct {
 	status        []Status
 	output        map[string]*lineRing
 	onOutput      OutputFunc
+	onKill        KillFunc
+	failedHook    protocol.Message          // of the kind KindLordHookFailed, or zero
 	jobs          map[uint64]chan JobResult // pending results by job ID; nil once no more results can arrive
 	unfinished    []UnfinishedJob           // submitted jobs without a result, including those of previous binaries
 	changed       chan struct{}
@@ -141,6 +143,24 @@ func (g *Guardian) Outcome() GuardianResult {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.result
+}
+
+// FailedLordHook returns the number of the lord hook that failed, counting from 1, and how it failed. The number is 0 if
+// none has.
+func (g *Guardian) FailedLordHook() (number int, failure string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return int(g.failedHook.Count), g.failedHook.Text
+}
+
+// KillFunc receives a daemon that was killed because it had not exited grace after its stop signal.
+type KillFunc func(d Status, grace time.Duration)
+
+// OnKill sets the function that is called for each daemon that has to be killed.
+func (g *Guardian) OnKill(f KillFunc) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.onKill = f
 }
 
 // Reason returns the cause of the shutdown as text, or "" if the shutdown has not begun.

@@ -134,6 +134,17 @@ func (g *Guardian) handleMessage(m protocol.Message) {
 		g.dropped.Add(m.Count)
 	case protocol.KindState:
 		g.setStatus(m)
+	case protocol.KindKilled:
+		g.mu.Lock()
+		report := g.onKill
+		g.mu.Unlock()
+		if all := g.Status(); report != nil && m.DaemonIndex >= 0 && m.DaemonIndex < len(all) {
+			report(all[m.DaemonIndex], m.Grace)
+		}
+	case protocol.KindLordHookFailed:
+		g.mu.Lock()
+		g.failedHook = m
+		g.mu.Unlock()
 	case protocol.KindJobExited:
 		g.deliverJobResult(m)
 	case protocol.KindProgramExited:

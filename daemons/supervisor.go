@@ -29,6 +29,7 @@ type Supervisor struct {
 	restartWrapper func(ctx context.Context, d Daemon, stop func()) error // see SetRestartWrapper
 	onRequiredExit func(Status)                                           // see OnRequiredExit
 	onOutput       OutputFunc                                             // see OnOutput
+	onKill         KillFunc                                               // see OnKill
 
 	upgraded     bool        // this binary took over from a previous one
 	adopted      []*Guardian // guardians of the previous binary, consumed by Run
@@ -243,6 +244,9 @@ func (s *Supervisor) watchStatus(ctx context.Context, i int, g *Guardian) {
 	}
 }
 
+// OnKill calls [Guardian.OnKill] on the guardians that the Supervisor starts. Call it before Run.
+func (s *Supervisor) OnKill(f KillFunc) { s.onKill = f }
+
 // OnRequiredExit sets the function that is called when a required daemon exits unexpectedly. Call it before Run.
 func (s *Supervisor) OnRequiredExit(callback func(Status)) { s.onRequiredExit = callback }
 
@@ -271,6 +275,7 @@ func (s *Supervisor) start(i int) (*Guardian, error) {
 		return nil, err
 	}
 	g.OnOutput(s.onOutput)
+	g.OnKill(s.onKill)
 	s.mu.Lock()
 	s.guardians[i] = g
 	s.mu.Unlock()

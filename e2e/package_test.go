@@ -102,6 +102,7 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		"drwx------ cohort/cohort /var/lib/cohort",
 		"-rwxr-xr-x root/root /usr/bin/cohort",
 		"-rw-r--r-- root/root /usr/lib/systemd/system/cohort.service",
+		"-rw-r--r-- root/root /usr/lib/tmpfiles.d/cohort.conf",
 		"-rw-r--r-- root/root /usr/share/man/man1/cohort.1.gz",
 		"-rw-r--r-- root/root /usr/share/bash-completion/completions/cohort",
 		"-rw-r--r-- root/root /usr/share/fish/vendor_completions.d/cohort.fish",

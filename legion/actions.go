@@ -150,6 +150,7 @@ func (l *Legion) startWorkload(a lease.Action, n lord.LeaseTiming) {
 		l.post(func(now clock.Reading) {
 			if err != nil {
 				l.log.Error("failed to start the lord's daemons and hooks", "epoch", a.Epoch, "err", err)
+				r.hookFailure = "the guardian failed to start"
 			} else {
 				r.workload = w
 			}
@@ -182,7 +183,7 @@ func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 	case <-w.Down():
 		l.post(func(now clock.Reading) {
 			l.pollUnlord()
-			r.workload = nil
+			r.workload, r.hookFailure = nil, l.cfg.describeFailure(w.Outcome())
 			l.executeActions(r.holder.OnWorkloadDown(now, epoch, w.Outcome()))
 		})
 	case <-r.abandoned:

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
@@ -28,9 +29,10 @@ type Admin struct {
 
 // Register adds the commands on legions and their status to h.
 func (a Admin) Register(h *host.Host) {
+	stopTime := func(r *host.Request) time.Duration { return a.LongestStop(r.Name()) }
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/legions/{name}/lord", Scope: host.ScopeRead, Public: true, Handle: host.Serve(http.HandlerFunc(a.serveLord))},
-		{Pattern: "POST /v1/legions/{name}/step-down", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, Handle: func(r *host.Request) (any, error) {
+		{Pattern: "POST /v1/legions/{name}/step-down", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: func(r *host.Request) (any, error) {
 			return api.StepDownResponse{Legion: r.Name()}, a.StepDown(r.Context(), r.Name(), r.Query("to"))
 		}},
 		{Pattern: "POST /v1/legions/{name}/clear", Scope: host.ScopeAdmin, Handle: func(r *host.Request) (any, error) {
@@ -51,6 +53,18 @@ func (a Admin) member(name string) *Legion {
 		return a.Legions[i]
 	}
 	return nil
+}
+
+// LongestStop is like [Config.LongestStop] for the current epoch of a legion, whichever node is its lord.
+func (a Admin) LongestStop(name string) time.Duration {
+	s := a.State(name)
+	if s.UnlordTime == lord.Unlimited { // the lease does not record how long one attempt takes
+		s.UnlordTime = Config{Unlord: []string{""}}.WithDefaults().unlordTime()
+		if l := a.member(name); l != nil {
+			s.UnlordTime = l.cfg.unlordTime()
+		}
+	}
+	return Config{Timing: s.Timing}.LongestStop() + s.UnlordTime
 }
 
 // serveLord serves the health check of a load balancer. It needs no token, so an unknown legion gets the same response
@@ -135,7 +149,7 @@ func refusalReason(l *Legion, id string) string {
 	return "it is not an eligible and healthy member"
 }
 
-// Clear deletes a legion's hold-downs and the result of its last step-down.
+// Clear deletes a legion's hold-downs, its suspensions and the result of its last step-down.
 func (a Admin) Clear(ctx context.Context, name string) error {
 	operator, err := a.operator(name)
 	if err != nil {
@@ -172,6 +186,7 @@ func (a Admin) Status(l *Legion) api.Legion {
 		out.Members = append(out.Members, api.LegionMember{
 			Node: a.Host.Name(m.ID), Lord: out.Lord != "" && m.ID == v.Lord, Valor: m.Valor, Arbiter: m.Arbiter(), Draining: m.Draining, Vote: vote, Scroll: m.Scroll,
 			CheckFailing: m.Health.CheckFailing, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown, Preferred: m.Preferred,
+			SuspendedFor: roundUp(v.suspendedFor[m.ID]),
 		})
 	}
 	if l.deps.Gate != nil {
@@ -218,6 +233,11 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 	}
 	switch reason = a.Blocked(); {
 	case reason != "":
+	case v.NextAttempt() > 0:
+		reason = fmt.Sprintf("every candidate is suspended after a failure; the next attempt is in %v", v.NextAttempt())
+		if v.lastFailure != "" {
+			reason = fmt.Sprintf("on %s, %s; %s", a.Host.Name(v.lastHolder), v.lastFailure, reason)
+		}
 	case v.Best == "":
 		reason = "no member is eligible: all are arbiters, drained, suspended or unreachable"
 	case !v.Quorate():

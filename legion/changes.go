@@ -125,6 +125,8 @@ func (l *Legion) releaseCause(a lease.Action) history.Cause {
 	switch {
 	case a.Incarnation != l.deps.Incarnation:
 		return history.Restart
+	case a.Reason == lord.Failed:
+		return history.Cause(l.run.hookFailure)
 	case a.Epoch == l.run.lostEpoch:
 		return l.run.lostCause
 	}

@@ -18,6 +18,7 @@ type Config struct {
 	QuorumIsDefault                          bool   // Quorum was derived from the expected size of the cluster, so Deps.MaxDefaultQuorum limits it
 	Scroll                                   string
 	Lord, Unlord                             []string      // hook commands run by the guardian
+	LordNames                                []string      // the program of each of Lord, for messages that must not quote a command
 	Setup, Join, Death, NodeJoined, NodeLeft []string      // hook commands run by the main process
 	HookTimeout                              time.Duration // timeout of each hook; default 30 s
 	BlockOnStopFailure                       bool          // legion-on-stop-failure = block: keep the lease while an unlord hook fails

@@ -203,8 +203,9 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 // guardian, or its offer was missed, that wait would only delay failover; this node then only needs to have received
 // announcements for one interval.
 func (g *granter) candidateStable(now clock.Reading, s lord.State) bool {
-	switch s.Reason {
-	case lord.NoReason, lord.Expired:
+	switch {
+	case s.Reason == lord.NoReason, s.Reason == lord.Expired,
+		s.Reason == lord.Failed && len(s.Suspended) == 0: // after Clear, the members announce their eligibility one by one
 		return now.MinSince(g.candidateSince) >= g.announceInterval
 	default:
 		return now.MinSince(g.startedAt) >= g.announceInterval

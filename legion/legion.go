@@ -154,6 +154,7 @@ type loopState struct {
 	externalLord      string    // ID of the external lord that was last logged
 	lostEpoch         uint64    // the latest epoch in which this node stopped being lord
 	lostCause         history.Cause
+	hookFailure       string // why the last workload failed to start, or ""
 	updatingStanding  bool
 	standingUpdatedAt clock.Reading
 	workload          lease.Workload

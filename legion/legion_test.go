@@ -221,6 +221,33 @@ func TestNodeIsSuspendedWhenBothHooksFail(t *testing.T) {
 	})
 }
 
+func TestClearEndsSuspensionOfAllMembers(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w, a, b, c := newThreeNodes(t)
+		setFailure := func(err error) {
+			a.starter.set(func() { a.starter.startErr = err })
+			b.starter.set(func() { b.starter.startErr = err })
+			c.starter.set(func() { c.starter.startErr = err })
+		}
+		setFailure(errStartFailed)
+		for start := time.Now(); a.legion.View().NextAttempt() < 20*time.Second; time.Sleep(100 * time.Millisecond) {
+			if time.Since(start) > 2*time.Minute {
+				t.Fatal("the backoff did not reach 20s")
+			}
+		}
+		setFailure(nil)
+		before := a.legion.View().NextAttempt()
+		w.wantNoLord(5*time.Second, a, b, c)
+		if v := a.legion.View(); v.NextAttempt() != before-5*time.Second || v.lastFailure != "the guardian failed to start" {
+			t.Errorf("5s after a backoff of %v: %v, failure %q", before, v.NextAttempt(), v.lastFailure)
+		}
+		if err := (Operator{Legion: "blue", Control: a.legion.deps.Control}).Clear(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		w.wantLord(c, 1500*time.Millisecond)
+	})
+}
+
 func TestNodeIsSuspendedWhenGuardianFailsToStart(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w, _, b, c := newThreeNodes(t)

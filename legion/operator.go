@@ -99,7 +99,7 @@ func (o Operator) externalLord() (name string, changed <-chan struct{}) {
 // replicaLag is how long StepDown allows the local replica to apply a committed command.
 const replicaLag = 2 * time.Second
 
-// Clear deletes the legion's hold-downs and the result of its last step-down, so that valor decides again.
+// Clear deletes the legion's hold-downs, its suspensions and the result of its last step-down, so that valor decides again.
 func (o Operator) Clear(ctx context.Context) error {
 	return o.commit(ctx, lord.ClearStanding(o.Legion, ""))
 }

@@ -26,8 +26,12 @@ type View struct {
 
 	UnlordFailures map[string]lord.UnlordResult // by node ID, until a retry succeeds or an operator clears them
 	Blocked        bool                         // Lord has stopped, but keeps the lease because of its entry in UnlordFailures
+	Stopping       bool                         // this node's daemons or unlord hooks of an epoch that is ending are still running
 
-	successor              string // best candidate other than this node
+	suspendedFor           map[string]time.Duration // by node ID
+	lastFailure            string                   // see lord.State
+	lastHolder             string                   // ID of the node of the latest grant
+	successor              string                   // best candidate other than this node
 	wouldFailOver          bool
 	needsExternalSuccessor bool
 	lease                  *lease.Snapshot
@@ -64,6 +68,8 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 		Legion: l.cfg.Name, Self: l.deps.ID, Members: members, Best: g.best, Votes: g.votes, Quorum: g.quorum,
 		Phase: s.Phase, Epoch: s.Epoch, lease: l.lease.Load(), handoffBlocker: l.handoffBlocker(now), Gate: l.run.gate,
 		UnlordFailures: l.unlordFailures(s), Blocked: s.Blocked(),
+		suspendedFor: g.suspendedFor(now), lastFailure: s.LastFailure, lastHolder: s.Holder,
+		Stopping: l.run.holder.Phase() == lease.Stopping && l.run.holder.HasWorkload() && !s.Blocked(),
 	}
 	if s.Phase != lord.Vacant && s.Phase != lord.Offered {
 		v.Lord = s.Holder

@@ -68,12 +68,13 @@ func (n *Node) registerFeatures() {
 	monitoring := host.Serve(n.stats.httpHandler())
 	drain := func(r *host.Request, on, force bool) error { return n.checkAndDrain(r.Context(), on, force) }
 	upgrade := func(r *host.Request, req api.UpgradeRequest) (any, error) { return n.upgrade(r.Context(), req, nil) }
+	stopTime := func(*host.Request) time.Duration { return n.LongestStop() }
 	h.AddRoutes([]host.Route{
 		{Pattern: "/metrics", Scope: host.ScopeRead, Timeout: 30 * time.Second, Handle: monitoring},
 		{Pattern: "/livez", Scope: host.ScopeRead, Handle: monitoring},
 		{Pattern: "/readyz", Scope: host.ScopeRead, Handle: monitoring},
-		{Pattern: "POST /v1/drain", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, Handle: membersvc.DrainHandler(drain)},
-		{Pattern: "POST /v1/upgrade", Scope: host.ScopeLocal, Timeout: api.HandoverTimeout, Handle: host.WithBody(upgrade)}, // executes any file
+		{Pattern: "POST /v1/drain", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: membersvc.DrainHandler(drain)},
+		{Pattern: "POST /v1/upgrade", Scope: host.ScopeLocal, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: host.WithBody(upgrade)}, // executes any file
 	})
 }
 

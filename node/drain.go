@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
@@ -10,6 +11,19 @@ import (
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 )
+
+// LongestStop returns how long a shutdown may take if every program uses all the time that it is allowed. A drain takes no
+// longer. It may be called at any time.
+func (n *Node) LongestStop() time.Duration {
+	d := n.cfg.LongestStop()
+	if n.opened.Load() {
+		d += n.lockService.LongestStop()
+		for _, l := range n.cfg.Legions { // the current epoch may have been granted with another configuration
+			d += max(n.legionAdmin().LongestStop(l.Name)-l.LongestStop(), 0)
+		}
+	}
+	return d
+}
 
 // restoreDrain drains the node at startup if it was drained when it stopped.
 func (n *Node) restoreDrain() error {

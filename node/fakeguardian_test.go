@@ -197,7 +197,7 @@ func (d *fakeGuardian) step() (gone bool) {
 	case d.termed.IsZero():
 		return false
 	}
-	return now.Sub(d.termed) >= sigtermDelay || !now.Before(d.killAt)
+	return now.Sub(d.termed) >= sigtermDelay && !d.g.b.w.ignoreSIGTERM.Load() || !now.Before(d.killAt)
 }
 
 // finish starts an irrevocable termination. The caller must hold d.mu.

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/legion/lease"
 )
@@ -33,6 +34,7 @@ func (g *guardianSet) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 		return nil, err
 	}
 	guardian.OnOutput(n.daemonService.Output.Add)
+	guardian.OnKill(health.ReportKills(n.host.Publish))
 	g.add(guardian)
 	return guardianWorkload{guardian}, nil
 }
@@ -91,6 +93,7 @@ func (g *guardianSet) Adopt(h daemons.Handoff) (lease.Workload, string, uint64, 
 		return nil, "", 0, err
 	}
 	guardian.OnOutput(n.daemonService.Output.Add)
+	guardian.OnKill(health.ReportKills(n.host.Publish))
 	if guardian.Legion() == "" {
 		n.upgrader.adoptedDaemons = append(n.upgrader.adoptedDaemons, guardian)
 		return nil, "", 0, nil
@@ -138,5 +141,6 @@ var _ legion.UnlordWorkload = guardianWorkload{}
 
 func (w guardianWorkload) Outcome() lease.WorkloadOutcome {
 	o := w.Guardian.Outcome()
-	return lease.WorkloadOutcome{HookFailed: o.HookFailed, Undone: o.Undone}
+	number, failure := w.FailedLordHook()
+	return lease.WorkloadOutcome{HookFailed: o.HookFailed, Undone: o.Undone, FailedHook: number, Failure: failure}
 }

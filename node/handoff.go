@@ -7,6 +7,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cluster"
+	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/node/upgrade"
 )
@@ -226,6 +227,7 @@ func (s supervisorState) resume(h *upgrade.Handoff) error {
 		n.upgrader.changedDaemons = n.supervisor.Adopt(n.upgrader.adoptedDaemons)
 	}
 	n.supervisor.OnOutput(n.daemonService.Output.Add)
+	n.supervisor.OnKill(health.ReportKills(n.host.Publish))
 	n.supervisor.SetRestartWrapper(n.replaceWorker)
 	n.supervisor.OnRequiredExit(func(d daemons.Status) {
 		n.log.Error("required daemon exited; shutting down", "daemon", d.Name, "exit", d.LastExit)

@@ -25,6 +25,9 @@ func routesOfNode(t *testing.T) (routes []host.Route, access apiserver.Access) {
 	runSim(t, func(w *simCluster) {
 		n := startNetAPI(w)[0].running()
 		routes, access = n.host.Routes(), n.apiServer.access()
+		for i := range routes {
+			routes[i].StopTime = nil // it needs a running node
+		}
 	})
 	return routes, access
 }
@@ -111,6 +114,37 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 				t.Errorf("%s as %s: status %d with challenge: %v", path, client, w.Code, challenged)
 			}
 		}
+	}
+}
+
+// The permitted paths are written out, so that a new route cannot reach containers unnoticed. No token widens the access.
+func TestAppSocketPermitsOnlyLocksAndScopeUse(t *testing.T) {
+	permitted := strings.Fields(`/livez /metrics /readyz /v1/cache /v1/clock /v1/daemons /v1/events /v1/forward-auth/{name}
+		/v1/legions/{name}/lord /v1/limits /v1/limits/counts /v1/limits/{name}/check
+		/v1/locks /v1/locks/acquire /v1/locks/release /v1/locks/renew /v1/status /v1/token`)
+	table, _ := routesOfNode(t)
+	table = append(table, host.Route{Pattern: "GET /v1/undeclared"})
+	var reached []string
+	for i, rt := range table {
+		_, path := methodAndPath(rt)
+		table[i].Handle = func(r *host.Request) (any, error) {
+			if reached = append(reached, path); r.Scope.Permits(host.ScopeAdmin) {
+				t.Errorf("%s: the handler may reveal commands and stored values", path)
+			}
+			return nil, nil
+		}
+	}
+	h := apiserver.AppHandler(table)
+	for _, rt := range table {
+		method, path := methodAndPath(rt)
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, apiRequest(method+" "+strings.Replace(path, "{name}", "x", 1), "", "Authorization", "Bearer admin-secret", "Cohort-Token", "admin-secret"))
+		if !slices.Contains(permitted, path) && w.Code != http.StatusForbidden {
+			t.Errorf("%s: status %d, want 403", path, w.Code)
+		}
+	}
+	if slices.Sort(reached); !slices.Equal(reached, permitted) {
+		t.Errorf("the app socket permits\n%v\nwant\n%v", reached, permitted)
 	}
 }
 

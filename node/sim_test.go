@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -47,6 +48,8 @@ type simCluster struct {
 	workloads *workloadLog
 	runs      sync.WaitGroup
 	disks     []string
+
+	ignoreSIGTERM atomic.Bool // simulated daemons exit only when they are killed
 
 	mu    sync.Mutex
 	boxes []*simMachine // machine i is at index i-1; modified only by the test goroutine

@@ -22,8 +22,8 @@ import (
 	"github.com/cohortd/cohort/node/upgrade"
 )
 
-// idleTimeout is how long an upgrade waits for the node to become idle, for example for a lordship to finish starting
-// or stopping.
+// idleTimeout is how long an upgrade waits for the node to become idle, for example for a lordship to finish starting.
+// It does not count while programs are stopping.
 const idleTimeout = 15 * time.Second
 
 // leaderTimeout is how long a node waits for raft leaders after an upgrade before it reports that it is ready anyway.
@@ -160,17 +160,22 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 	return next, version, nil
 }
 
-// waitUntilIdle waits until no operation is in flight that only this binary could finish. After idleTimeout it returns
-// busyReason as an error.
+// waitUntilIdle waits until no operation is in flight that only this binary could finish. After idleTimeout, or when
+// ctx is done, it returns busyReason as an error.
 func (u *upgrader) waitUntilIdle(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, idleTimeout)
+	ctx, cancel := context.WithTimeout(ctx, idleTimeout+u.n.LongestStop())
 	defer cancel()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
-	for {
+	for since := time.Now(); ; {
 		reason := u.busyReason()
 		if reason == "" {
 			return nil
+		}
+		if u.stoppingDaemonsReason() != "" || slices.ContainsFunc(u.n.legions, func(l *legion.Legion) bool { return l.View().Stopping }) {
+			since = time.Now()
+		} else if time.Since(since) >= idleTimeout {
+			return errors.New(reason)
 		}
 		select {
 		case <-tick.C:

@@ -6,7 +6,7 @@ case $1 in
 configure | [1-9]*) ;; # dpkg passes an action, and rpm the number of installed versions
 *) exit 0 ;;
 esac
-[ -d /run/cohort ] || install -d -m 2755 -o cohort -g cohort-apps /run/cohort # as cohort.tmpfiles does at boot
+install -d -m 2755 -o cohort -g cohort-apps /run/cohort || true # as cohort.tmpfiles does at boot
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
 fi

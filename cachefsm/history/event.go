@@ -26,6 +26,7 @@ const (
 	DaemonExited    Kind = "daemon-exited"
 	DaemonCrashLoop Kind = "daemon-crashloop"
 	DaemonUnhealthy Kind = "daemon-unhealthy"
+	DaemonKilled    Kind = "daemon-killed"
 
 	LockAcquired Kind = "lock-acquired"
 	LockExpired  Kind = "lock-expired" // its holder stopped renewing it without a release
@@ -50,7 +51,7 @@ func (k Kind) class() class {
 		return class{"membership", 150}
 	case NodeDown, NodeUp:
 		return class{"reachability", 150}
-	case DaemonExited, DaemonCrashLoop, DaemonUnhealthy:
+	case DaemonExited, DaemonCrashLoop, DaemonUnhealthy, DaemonKilled:
 		return class{"daemons", 150}
 	case LockAcquired, LockExpired:
 		return class{"locks", 150}

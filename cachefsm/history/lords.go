@@ -45,6 +45,9 @@ func (s *state) observeLease(before, after lord.State, explained Cause, at time.
 	}
 	l.explained = cmp.Or(explained, l.explained) // the lord releases last, and knows more than the granter
 	if after.Phase == lord.Vacant {
+		if after.Reason == lord.Failed {
+			l.explained = explained
+		}
 		l.cause = endCause(before, after.Reason, l.explained)
 	}
 	if after.RenewSeq > before.RenewSeq || after.Phase == lord.Vacant && after.Reason == lord.Planned {
@@ -150,7 +153,9 @@ func (s *state) lastActive(l lordship) time.Time {
 // endOf returns an event with the fields that describe the end of l.
 func (s *state) endOf(l lordship, name string) Event {
 	e := Event{OldLord: cmp.Or(l.name, name, s.members[l.holder].Name, l.holder), OldEpoch: l.epoch, Cause: cmp.Or(l.cause, FirstElection)}
-	if l.explained != "" && l.explained != l.cause && l.explained != Restart && l.explained != GuardianExit {
+	if l.cause == HookFailed { // the release names the hook
+		e.Detail = string(l.explained)
+	} else if l.explained != "" && l.explained != l.cause && l.explained != Restart && l.explained != GuardianExit {
 		e.Detail = "during a handover for " + string(l.explained)
 	}
 	return e

@@ -143,7 +143,7 @@ func appendState(b []byte, s State) []byte {
 	b = op.AppendBytes(b, s.Successor)
 	b = appendTiming(b, s.Timing)
 	b = appendNumbers(b, uint64(s.UnlordTime), s.RenewIndex, s.RenewSeq, s.VacancyIndex)
-	b = appendMarks(appendMarks(b, s.Dead), s.Suspended)
+	b = op.AppendBytes(appendMarks(appendMarks(b, s.Dead), s.Suspended), s.LastFailure)
 	return appendNumbers(appendStanding(b, s.Standing), s.Era, s.EraIndex)
 }
 
@@ -157,7 +157,7 @@ func (r *decoder) state() State {
 	s.Successor = r.text()
 	s.Timing, s.UnlordTime = r.timing(), r.duration()
 	s.RenewIndex, s.RenewSeq, s.VacancyIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
-	s.Dead, s.Suspended, s.Standing = r.marks(), r.marks(), r.standing()
+	s.Dead, s.Suspended, s.LastFailure, s.Standing = r.marks(), r.marks(), r.text(), r.standing()
 	s.Era, s.EraIndex = r.Uvarint(), r.Uvarint()
 	if s.Phase > Revoked || s.Reason > Expired {
 		r.invalid = true

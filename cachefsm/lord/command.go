@@ -84,7 +84,7 @@ func Release(legion string, epoch, incarnation uint64, reason Reason) []byte {
 }
 
 // WithCause adds to a Handover or Release command why the lordship ends, unless cause is empty. The cause has no effect
-// on the lease; it is only passed to the observer.
+// on the lease; it is passed to the observer, and kept in State.LastFailure.
 func WithCause(cmd []byte, cause string) []byte {
 	if cause == "" {
 		return cmd

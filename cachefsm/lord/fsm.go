@@ -146,6 +146,7 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 		return op.Result{Code: op.Full}
 	}
 	s.Phase, s.Holder, s.Incarnation, s.Successor, s.Timing = Offered, node, incarnation, "", timing
+	s.LastFailure = ""
 	if node == External {
 		s.Phase = Held
 	}
@@ -246,6 +247,7 @@ func release(t leaseTable, index uint64, r *decoder) op.Result {
 		s.Dead = withMark(s.Dead, s.Holder, incarnation)
 	case Failed:
 		s.Suspended = withMark(s.Suspended, s.Holder, s.Suspended[s.Holder]+1)
+		s.LastFailure = cause
 	case Planned:
 		s.Suspended = withoutMark(s.Suspended, s.Holder)
 	}

@@ -55,7 +55,7 @@ func Prefer(legion string, epoch uint64, node string) []byte {
 }
 
 // ClearStanding encodes a command that deletes the hold-down record of a node. If node is "", it deletes all records
-// and the preferred node, and resolves all failures of unlord hooks.
+// and the preferred node, ends all suspensions, and resolves all failures of unlord hooks.
 func ClearStanding(legion, node string) []byte {
 	return op.AppendBytes(op.AppendBytes(newCommand(kindClearStanding), legion), node)
 }
@@ -122,6 +122,12 @@ func (t *StateMachine) clearStanding(r *decoder) op.Result {
 		return op.Result{Code: op.Invalid}
 	}
 	if node == "" {
+		t.mu.Lock()
+		if s, known := t.legions[legion]; known {
+			s.Suspended = nil
+			t.legions[legion] = s
+		}
+		t.mu.Unlock()
 		return t.putStanding(legion, Standing{Unlord: withoutFailures(t.get(legion).Standing.Unlord)})
 	}
 	standing := t.get(legion).Standing

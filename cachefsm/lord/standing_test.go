@@ -50,6 +50,21 @@ func TestStandingCommands(t *testing.T) {
 	}
 }
 
+func TestFailedReleaseIsRecordedUntilClearAndNextGrant(t *testing.T) {
+	fsm, restored := heldInEpochOne("blue"), New()
+	applyAll(fsm, WithCause(Release("blue", 1, incarnation1, Failed), "lord hook 1 failed"), ClearStanding("blue", "a"))
+	if err := restore(restored, bytes.NewReader(snapshot(fsm))); err != nil {
+		t.Fatal(err)
+	}
+	if s := restored.State("blue"); s.LastFailure != "lord hook 1 failed" || s.Suspended["a"] != 1 {
+		t.Errorf("after the release: failure %q, suspensions %v", s.LastFailure, s.Suspended)
+	}
+	applyAll(fsm, ClearStanding("blue", ""), Grant("blue", "b", incarnation1, fsm.State("blue").VacancyIndex, Defaults()))
+	if s := fsm.State("blue"); s.LastFailure != "" || len(s.Suspended) != 0 {
+		t.Errorf("after a clear and a grant: failure %q, suspensions %v", s.LastFailure, s.Suspended)
+	}
+}
+
 func TestStandingAndSnapshotFormatsMatchGolden(t *testing.T) {
 	fsm := heldInEpochOne("blue")
 	for _, tt := range []struct {
@@ -68,7 +83,7 @@ func TestStandingAndSnapshotFormatsMatchGolden(t *testing.T) {
 		}
 		fsm.Apply(3, 0, tt.cmd)
 	}
-	const want = "010100000104626c756503000101618580808010016280e497d01280cab5ee0180c2d72f80dea0cb058094ebdc0380cee4cd028084af5f80cab5ee0180c8afa02580cab5ee0100904e0002010000000162010101610201010000000104626c7565016a0300013c01"
+	const want = "010100000104626c756503000101618580808010016280e497d01280cab5ee0180c2d72f80dea0cb058094ebdc0380cee4cd028084af5f80cab5ee0180c8afa02580cab5ee0100904e000201000000000162010101610201010000000104626c7565016a0300013c010000"
 	if got := hex.EncodeToString(snapshot(fsm)); got != want {
 		t.Errorf("snapshot %s, want %s", got, want)
 	}

@@ -91,6 +91,7 @@ type State struct {
 	RenewSeq     uint64        // highest renewal sequence number applied
 	VacancyIndex uint64        // log index at which the lease became vacant
 	Reason       Reason        // why the last epoch ended
+	LastFailure  string        // the cause of the latest Release, if its reason was Failed and no grant has followed
 
 	Dead      map[string]uint64 // node ID to the incarnation known to be dead
 	Suspended map[string]uint64 // node ID to the number of consecutive lord hook failures

@@ -139,10 +139,11 @@ vote of each member. Exits with code 4 if a legion has no lord.`,
 
 func (c *cli) legionClearCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "clear [LEGION...]", Short: "Delete hold-downs and the result of step-down", Args: cobra.ArbitraryArgs,
+		Use: "clear [LEGION...]", Short: "Forget earlier failures and the result of step-down", Args: cobra.ArbitraryArgs,
 		Long: `Deletes the hold-downs of the named legions, or of all legions of this node, and
 the result of their last step-down. Valor then decides again, so the lord may
-change.`,
+change. It also ends the backoff after a failed lord hook, and clears the
+problem unlord-failed, which lets a blocked legion elect its next lord.`,
 		ValidArgsFunction: c.completeFromStatus(legionNames),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			node, err := c.dial()
@@ -166,7 +167,7 @@ change.`,
 				cleared = append(cleared, api.ClearLegionResponse{Legion: name})
 			}
 			return c.show(cmd, cleared, func(w io.Writer) {
-				fmt.Fprintf(w, "cleared the hold-downs and the step-down of %s\n", strings.Join(names, ", "))
+				fmt.Fprintf(w, "cleared the failures and the step-down of %s\n", strings.Join(names, ", "))
 			})
 		},
 	}

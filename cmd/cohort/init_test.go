@@ -93,6 +93,9 @@ func TestInitWritesValidConfiguration(t *testing.T) {
 		if err != nil || len(c.Notices) > 0 {
 			t.Fatalf("%s: Load = %v, notices %q", file, err, c.Notices)
 		}
+		if want := filepath.Join(moved, "run/app.sock"); c.API.AppSocket != want {
+			t.Errorf("%s: app socket %q, want %s", file, c.API.AppSocket, want)
+		}
 		join := []string{"192.0.2.1:7500", "192.0.2.2:7500", "[2001:db8::3]:7500"}
 		if c.Cluster.Bind != ":7500" || c.Cluster.Expect != 3 || !slices.Equal(c.Cluster.Join, join) || len(c.API.Tokens) != 1 || len(c.Legions) != legions {
 			t.Errorf("%s: cluster %+v, %d tokens, %d legions", file, c.Cluster, len(c.API.Tokens), len(c.Legions))

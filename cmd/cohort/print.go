@@ -171,6 +171,9 @@ func printLegions(w io.Writer, s api.Status) {
 			if m.CheckFailing {
 				notes = append(notes, "check failing")
 			}
+			if m.SuspendedFor > 0 {
+				notes = append(notes, "suspended for "+m.SuspendedFor.String())
+			}
 			if m.HeldDown {
 				notes = append(notes, "held down")
 			} else if m.WasHeldDown {

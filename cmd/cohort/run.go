@@ -147,12 +147,14 @@ func serve(ctx context.Context, n *node.Node, notifier serviceNotifier, signals 
 	defer wg.Wait()
 	runCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	untilExit, exited := context.WithCancel(context.WithoutCancel(ctx)) // a shutdown may outlast the watchdog
+	defer exited()
 	wg.Go(func() { releaseIdleMemory(runCtx) })
-	defer context.AfterFunc(ctx, func() { notifier.notify("STOPPING=1") })()
+	defer context.AfterFunc(ctx, func() { notifier.notifyStopping(n.LongestStop()) })()
 	return n.Run(ctx, func() {
 		onReady()
 		notifier.notify("READY=1")
-		wg.Go(func() { notifier.runWatchdog(runCtx, n.StatusViaSocket, log) })
+		wg.Go(func() { notifier.runWatchdog(untilExit, n.StatusViaSocket, log) })
 		wg.Go(func() { signals.run(runCtx, n, notifier, log) })
 		wg.Go(func() { pipe.readCommands(runCtx, signals) })
 	})

@@ -73,6 +73,15 @@ func (s serviceNotifier) notifyReloading() {
 	s.notify("RELOADING=1", fmt.Sprintf("MONOTONIC_USEC=%d", now.Nano()/1000), "WATCHDOG=1")
 }
 
+// stopMargin is how long the node itself may take to stop, after the programs that it waits for.
+const stopMargin = time.Minute
+
+// notifyStopping announces the shutdown, and extends the manager's stop timeout and watchdog to cover programs that take
+// longestStop to exit.
+func (s serviceNotifier) notifyStopping(longestStop time.Duration) {
+	s.notify("STOPPING=1", fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (longestStop+stopMargin).Microseconds()))
+}
+
 // runWatchdog periodically sends the node's status and a watchdog ping until ctx is done. getStatus must use the admin
 // socket as other clients do, so that a node that has stopped responding to them counts as hung.
 func (s serviceNotifier) runWatchdog(ctx context.Context, getStatus func(context.Context) (api.Status, error), log *nodeLogs) {

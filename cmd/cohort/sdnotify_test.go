@@ -62,7 +62,7 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 	conn, path := listenNotifySocket(t)
 	dir := t.TempDir()
 	file := filepath.Join(dir, "node.ini")
-	ini := "[cohort]\nnode = one\ndata = data\nhttp-socket = fd:web\nlegion = l 10 bf-cbc:abc\nroute-run = return:200\n"
+	ini := "[cohort]\nnode = one\ndata = data\nhttp-socket = fd:web\nlegion = l 10 bf-cbc:abc\nlegion-timing = l stop-grace=90s\nroute-run = return:200\n"
 	write := func(text string) {
 		t.Helper()
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -127,7 +127,7 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	waitForNotification(t, conn, `^STOPPING=1$`)
+	waitForNotification(t, conn, `^STOPPING=1\nEXTEND_TIMEOUT_USEC=1[5-9]\d{7}$`) // the stop-grace and over a minute
 	err = cmd.Wait()
 	if ended = true; err != nil {
 		t.Errorf("the node exited with %v", err)

@@ -137,7 +137,11 @@ func waitUpgraded(ctx context.Context, status func(context.Context) (api.Status,
 		case <-ctx.Done():
 			return after, ctx.Err()
 		}
-		if time.Since(since) > upgradeTimeout {
+		timeout := upgradeTimeout
+		if back { // it is not ready until the daemons of the old configuration have stopped
+			timeout += before.LongestStop
+		}
+		if time.Since(since) > timeout {
 			if back { // whatever has not resumed by now is reported as lost
 				return after, nil
 			}

@@ -1,13 +1,27 @@
 package main
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cohortd/cohort/api"
 )
+
+func TestWaitUpgradedAllowsForSlowStopOfOldDaemons(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		after, err := waitUpgraded(t.Context(), func(context.Context) (api.Status, error) {
+			return api.Status{Upgrade: &api.UpgradeStatus{Count: 1, Ready: time.Since(start) >= 90*time.Second}}, nil
+		}, api.Status{LongestStop: 100 * time.Second})
+		if err != nil || !after.Upgrade.Ready {
+			t.Errorf("gave up after %v with error %v, want to wait for 90s", time.Since(start), err)
+		}
+	})
+}
 
 func TestDiffUpgrade(t *testing.T) {
 	before := api.Status{

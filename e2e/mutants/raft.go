@@ -389,6 +389,16 @@ func requestMutants() []mutant {
 			suite{pkg: "./internal/host/apiserver", run: "TestIsAuthorizedUID"},
 		},
 		{
+			"the app socket permits administration",
+			one("internal/host/apiserver/app.go", "{ return host.ScopeApp }", "{ return host.ScopeLocal }"),
+			suite{pkg: "./node", run: "TestAppSocketPermitsOnlyLocksAndScopeUse"},
+		},
+		{
+			"slow clients of the app socket keep out renewals",
+			one("internal/host/apiserver/server.go", " && granted != host.ScopeApp {", " {"),
+			suite{pkg: "./internal/host/apiserver", run: "TestSlowAppClientsBlockNeitherRequestsNorShutdown"},
+		},
+		{
 			"unknown keys in an admin request are ignored",
 			one("internal/host/routes.go", "	d.DisallowUnknownFields()\n", ""),
 			suite{pkg: "./internal/host/apiserver", run: "TestHandlerRejectsInvalidRequests"},

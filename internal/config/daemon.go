@@ -11,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/gateway"
 )
 
 // daemonParser parses the options for daemons, apps and mules.
@@ -38,7 +39,7 @@ func (p *daemonParser) options() []option {
 		{name: "app", help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: run an application as a daemon and proxy the requests under PREFIX to it. It must listen on the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. With ready, it receives requests only after a request for PATH succeeds. instances sets the number of processes; they are restarted one at a time when FILE is touched or this option changes. module=MODULE or wsgi-file=FILE in place of cmd runs a Python application, like the options with those names", group: groupDaemons, kind: kindList, template: true, set: p.setApp},
 		{name: "mule", help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: run a background worker that receives the messages of the mule:NAME action. Each message goes to one process, which reads it by connecting to the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. queue is the maximum number of waiting messages", group: groupDaemons, kind: kindList, template: true, set: p.setMule},
 		{name: "touch-mules-reload", help: "FILE: restart all mule processes, one at a time, when this file is touched", group: groupDaemons, kind: kindList, set: appendString(&p.muleTouch)},
-		{name: "daemons-stop-grace", help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands. If it is not set, daemons get reload-mercy if that is set. For a legion's daemons, the stop-grace of legion-timing is the upper limit", group: groupDaemons, defaultText: "3s", set: setPositiveDuration(&p.stopGrace)},
+		{name: "daemons-stop-grace", help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands. If it is not set, a legion's daemons get the stop-grace of legion-timing, and otherwise reload-mercy, if these are set. If both this option and stop-grace are set, the shorter one applies", group: groupDaemons, defaultText: "3s", set: setPositiveDuration(&p.stopGrace)},
 		{name: pidNamespace, help: "auto|off|on: run daemons in a PID namespace, so that the kernel kills them and their background processes when their guardian exits; requires CAP_SYS_ADMIN. PIDs differ inside the namespace, so a pidfile written by a daemon is not valid outside it. auto applies to legion daemons, except in legions that have a smart daemon. on applies to all daemons, and startup fails if namespaces are unavailable. Hooks always run outside the namespace", group: groupDaemons, defaultText: "auto", set: p.setIsolation},
 	}, p.extendedOptions()...)
 }
@@ -219,6 +220,22 @@ func (p *daemonParser) noteSmartDaemon(d daemons.Daemon) {
 	} else {
 		p.notice(at, "smart daemon %s stops with the node", d.Name)
 	}
+}
+
+// LongestStop returns how long a shutdown may wait for requests, daemons, commands and hooks. They stop one kind after
+// another, and so do the legions.
+func (c *Config) LongestStop() time.Duration {
+	var longestDaemon time.Duration
+	for _, d := range c.Daemons {
+		if d.Legion == "" {
+			longestDaemon = max(longestDaemon, d.StopGrace)
+		}
+	}
+	sum := cmp.Or(c.Gateway.StopGrace, gateway.DefaultStopGrace) + c.StopGrace + longestDaemon + time.Duration(len(c.Hooks.Exit))*c.Hooks.ExitTimeout
+	for _, l := range c.Legions {
+		sum += l.LongestStop() + time.Duration(len(l.Death))*l.HookTimeout
+	}
+	return sum
 }
 
 func (p *daemonParser) finishDaemons() {

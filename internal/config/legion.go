@@ -3,12 +3,10 @@ package config
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/legion"
@@ -318,6 +316,9 @@ func (p *legionParser) setTiming(e entry) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", kv.key, err)
 		}
+		if field == &n.StopGrace {
+			p.seen["stop-grace "+l.Name] = e.position
+		}
 	}
 	return nil
 }
@@ -334,25 +335,37 @@ func (p *legionParser) finish(stopGrace time.Duration) {
 		if l.Quorum == 0 {
 			l.Quorum, l.QuorumIsDefault = p.defaultQuorum(), true
 		}
+		p.shareStopGrace(l, stopGrace)
 		*l = l.WithDefaults() // a configured 0 selects the default
+		for _, command := range l.Lord {
+			l.LordNames = append(l.LordNames, programName(command, "sh"))
+		}
 		at := p.definedAt[l.Name]
-		p.checkStopGrace(l, stopGrace)
 		if expect := p.config.Cluster.Expect; expect > 0 && l.Quorum > expect {
 			p.notice(at, "legion %q has a quorum of %d but cluster-expect is %d; no lord can be elected until more nodes join", l.Name, l.Quorum, expect)
 		}
 	}
 }
 
-// checkStopGrace adds a notice if the stop grace of a legion's daemons exceeds the legion's stop-grace, because the
-// legion's limit applies. stopGrace is the value of daemons-stop-grace; if it is 0, reload-mercy sets the grace.
-func (p *legionParser) checkStopGrace(l *legion.Config, stopGrace time.Duration) {
-	name, maxValue := "daemons-stop-grace", l.Timing.StopGrace
-	if _, set := p.seen["reload-mercy"]; set && stopGrace == 0 {
-		name, stopGrace = "reload-mercy", p.config.Gateway.StopGrace
+// shareStopGrace makes one setting enough for a slow stop. The legion's stop-grace is the default for its daemons and,
+// if it is not set, follows the daemon that needs longest. It adds a notice if two settings disagree.
+func (p *legionParser) shareStopGrace(l *legion.Config, daemonsStopGrace time.Duration) {
+	var explicit time.Duration
+	if _, set := p.seen["stop-grace "+l.Name]; set {
+		explicit = l.Timing.StopGrace
 	}
-	if stopGrace > maxValue && slices.ContainsFunc(p.config.Daemons, func(d daemons.Daemon) bool { return d.Legion == l.Name }) {
-		p.notice(p.seen[name], "%s: daemons of legion %q get %gs to stop instead of %gs, because the legion's stop-grace limits it; add legion-timing = %s stop-grace=%gs",
-			name, l.Name, maxValue.Seconds(), stopGrace.Seconds(), l.Name, stopGrace.Seconds())
+	for i := range p.config.Daemons {
+		switch d := &p.config.Daemons[i]; {
+		case d.Legion != l.Name:
+		case explicit == 0:
+			l.Timing.StopGrace = min(max(l.Timing.WithDefaults().StopGrace, d.StopGrace), time.Hour)
+		case daemonsStopGrace == 0:
+			d.StopGrace = explicit
+		case daemonsStopGrace != explicit:
+			p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: daemons of legion %q get %gs to stop, the shorter of this option (%gs) and the legion's stop-grace (%gs); one of the two is enough",
+				l.Name, min(explicit, daemonsStopGrace).Seconds(), daemonsStopGrace.Seconds(), explicit.Seconds())
+			return
+		}
 	}
 }
 

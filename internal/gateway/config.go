@@ -13,6 +13,9 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/static"
 )
 
+// DefaultStopGrace is the default of Config.StopGrace.
+const DefaultStopGrace = 10 * time.Second
+
 // Config is the gateway configuration. A duration or size of zero selects the default.
 type Config struct {
 	Listen            []ListenerConfig
@@ -141,7 +144,7 @@ func (c Config) uwsgiAddr() string {
 func (c Config) withDefaults() Config {
 	c.HeaderTimeout = cmp.Or(c.HeaderTimeout, 10*time.Second)
 	c.IdleTimeout = cmp.Or(c.IdleTimeout, 60*time.Second)
-	c.StopGrace = cmp.Or(c.StopGrace, 10*time.Second)
+	c.StopGrace = cmp.Or(c.StopGrace, DefaultStopGrace)
 	c.MaxHeaderBytes = cmp.Or(c.MaxHeaderBytes, 64<<10)
 	c.SocketTimeout = cmp.Or(c.SocketTimeout, 60*time.Second)
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, 5*time.Second)

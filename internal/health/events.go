@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -15,6 +16,7 @@ const (
 	DaemonExited    = "daemon-exited"    // it exited although cohort did not stop it, or it failed to start
 	DaemonCrashLoop = "daemon-crashloop" // crashLoopRuns runs in a row have failed
 	DaemonUnhealthy = "daemon-unhealthy" // it was healthy and now fails its check, or its guardian has died
+	DaemonKilled    = "daemon-killed"    // it did not exit in time after its stop signal
 )
 
 const (
@@ -26,6 +28,18 @@ const (
 // plainExit matches the exit reasons that are safe to record. Any other is the error of a failed start, which may
 // quote the command.
 var plainExit = regexp.MustCompile(`^(exit status \d+|signal: [a-zA-Z0-9/ -]+( \(core dumped\))?|` + guardianDied + `)$`)
+
+// ReportKills returns a function that publishes each daemon that had to be killed. A Monitor could miss these, because
+// the status of a daemon disappears with its guardian.
+func ReportKills(publish func(host.Event)) daemons.KillFunc {
+	return func(d daemons.Status, grace time.Duration) {
+		grace = grace.Round(100 * time.Millisecond)
+		publish(host.Event{
+			Kind: DaemonKilled, Legion: d.Legion, Daemon: d.Name, Epoch: d.Epoch, Record: true, Detail: fmt.Sprintf("still running %v after its stop signal", grace),
+			Level: slog.LevelWarn, Message: "daemon did not stop in time and was killed", Attrs: []any{"after", grace},
+		})
+	}
+}
 
 // event returns an event about the daemon, for the history and with the tags of an alarm.
 func (w *watchedDaemon) event(kind string) host.Event {

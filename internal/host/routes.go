@@ -20,6 +20,10 @@ type Route struct {
 	Timeout time.Duration // deadline of the request's context; 0 means api.DefaultTimeout
 	Handle  Handler
 
+	// StopTime returns how long the programs that the request stops may take to exit. If Timeout is too short for that,
+	// it is extended. StopTime may be nil.
+	StopTime func(*Request) time.Duration
+
 	Public     bool // no client needs a token
 	ForProxies bool // the token is in the Cohort-Token header, because Authorization belongs to the proxy's client
 	Gated      bool // on the admin socket, a reload completes or refuses the request instead of interrupting it

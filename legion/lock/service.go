@@ -192,6 +192,16 @@ func (s *Service) WaitUntilReleased(ctx context.Context) error {
 	}
 }
 
+// LongestStop returns how long it may take until the clients of this node have released their locks or lost them.
+func (s *Service) LongestStop() (d time.Duration) {
+	for _, l := range s.Leases.Locks().Locks {
+		if l.Phase != lord.Vacant && l.Holder == s.host.ID() {
+			d = max(d, l.Timing.StopGrace+lease.RevokeMargin+l.Timing.ExpiryWait())
+		}
+	}
+	return d
+}
+
 // continueHold renews a lock whose command has exited, or releases it. s.mu must be held.
 func (s *Service) continueHold(ctx context.Context, now clock.Reading, l lord.Lock, name string, h *minHold) {
 	over := now.MinSince(h.Since) >= h.For

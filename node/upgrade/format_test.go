@@ -40,7 +40,7 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 			HoldDown: &legion.TimedHoldDown{Count: 21, Epoch: 22, Since: reading(550)},
 			Lord:     &legion.KnownLord{ID: "id-a", Epoch: 7}, Losses: map[string]legion.Losses{"id-b": {Count: 2, Present: true, Excused: true, Since: reading(560)}},
 			ExternalLord: "id-c", Unlord: lord.UnlordResult{Epoch: 6, Failure: "busy"},
-			Joined:       true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
+			Joined: true, Present: []string{"id-b"}, Announcements: []legion.ReceivedAnnouncement{{At: reading(600), Sealed: []byte("sealed")}},
 		}},
 		Guardians: []Guardian{{State: []byte("guardian"), Control: 21, Unfinished: jobs}},
 		Jobs:      []Guardian{{State: []byte("job"), Control: 22, Unfinished: jobs}},

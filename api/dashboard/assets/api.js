@@ -1,7 +1,6 @@
 // The client of the admin API. Paths are relative, so that a reverse proxy may serve the page under a prefix.
 
 const pollTimeout = 8000; // exceeds the server's timeouts for reads
-const actionTimeout = 75000; // a handover may take a minute
 
 let clockOffset = 0;
 
@@ -37,14 +36,14 @@ export class Client {
   }
 
   post(url, body) {
-    return this.#request("POST", url, JSON.stringify(body), actionTimeout);
+    return this.#request("POST", url, JSON.stringify(body)); // only the node knows how long a handover may take
   }
 
   async #request(method, url, body, timeout) {
     let response, result;
     try {
       const headers = { Authorization: `Bearer ${this.#token}` };
-      response = await fetch(url, { method, headers, body, cache: "no-store", signal: AbortSignal.timeout(timeout) });
+      response = await fetch(url, { method, headers, body, cache: "no-store", signal: timeout && AbortSignal.timeout(timeout) });
       result = await response.json();
     } catch {
       if (response && !response.ok) throw new APIError(response.status, `The server responded with status ${response.status}.`);

@@ -39,6 +39,7 @@ type daemonRunner struct {
 	until     time.Duration // earliest next start, or the deadline for the pidfile to appear
 	nextPoll  time.Duration // when to read the pidfile, or to refresh external, again
 	killAt    time.Duration // when to send SIGKILL during a stop
+	stoppedAt time.Duration // when the stop signal was sent; 0 if it was not, or if the SIGKILL has been reported
 	failures  int
 	starts    int
 	lastExit  string
@@ -106,6 +107,7 @@ func (k *daemonRunner) beginRestart(g *guardianProcess, now clock.Reading) {
 func (k *daemonRunner) stepRestarting(g *guardianProcess, now clock.Reading) {
 	k.stepStopping(g, now)
 	if k.pid == 0 && (now.Boot >= k.killAt || g.signalTagged(k.tag(), 0) == 0) {
+		k.killRemaining(g, now)
 		k.scheduleStart(now, 0, protocol.Waiting)
 	}
 }
@@ -292,7 +294,7 @@ func (k *daemonRunner) closePidfd() {
 
 // stop sends the stop signal to the daemon's process group or, for a process adopted from a pidfile, to that process.
 func (k *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
-	k.killAt = now.Boot + k.spec.StopGrace
+	k.killAt, k.stoppedAt = now.Boot+k.spec.StopGrace, now.Boot
 	k.external.Refresh() // the workers cannot be found by descent once their master has exited
 	if k.usesPidfile() && k.state == protocol.Starting {
 		k.adoptFromPidfile(g) // prefer signaling the daemon to signaling its launcher
@@ -306,6 +308,7 @@ func (k *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
 		signalGroup(k.pid, k.spec.StopSignal)
 		signalGroup(k.pid, unix.SIGCONT)
 	default:
+		k.stoppedAt = 0
 		k.setState(protocol.Stopped)
 		return
 	}
@@ -321,12 +324,29 @@ func (k *daemonRunner) stepStopping(g *guardianProcess, now clock.Reading) {
 		return
 	}
 	g.killTagged(k.tag())
+	k.reportKilled(g, now)
 	k.killAt = now.Boot + killRetryInterval
 	if k.pidfd >= 0 {
 		unix.PidfdSendSignal(k.pidfd, unix.SIGKILL, nil, 0) //nolint:errcheck // the process may have exited
 		return
 	}
 	signalGroup(k.pid, unix.SIGKILL)
+}
+
+// killRemaining kills the processes that have outlived the daemon's main process in a stop.
+func (k *daemonRunner) killRemaining(g *guardianProcess, now clock.Reading) {
+	if k.stoppedAt != 0 && g.killTagged(k.tag()) > 0 {
+		k.reportKilled(g, now)
+	}
+	k.stoppedAt = 0
+}
+
+// reportKilled reports the first SIGKILL of a stop to the node.
+func (k *daemonRunner) reportKilled(g *guardianProcess, now clock.Reading) {
+	if k.stoppedAt != 0 && !g.eof {
+		g.out.push(&protocol.Message{Kind: protocol.KindKilled, DaemonIndex: k.index, Grace: now.Boot - k.stoppedAt})
+	}
+	k.stoppedAt = 0
 }
 
 // nextWakeup returns the time until step has work to do.

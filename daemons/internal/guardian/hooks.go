@@ -89,6 +89,12 @@ func (h *hookSequence) record(g *guardianProcess, result string) {
 	if result != protocol.ExitSuccess {
 		h.failed = true
 		g.sendLog(fmt.Sprintf("%s %d", h.label, h.next), "failed: "+result, true)
+		if h.results == nil {
+			if h.current == nil || h.current.execError != "" {
+				result = "could not start" // the error may quote the command
+			}
+			g.out.push(&protocol.Message{Kind: protocol.KindLordHookFailed, Count: uint64(h.next), Text: result})
+		}
 	}
 }
 

@@ -142,6 +142,11 @@ func (g *guardianProcess) stepStopping(now clock.Reading) {
 	case gone:
 		g.onAllReaped(now)
 	case now.Boot >= g.killAt || g.deadline.MustKill(now):
+		if g.reason == deadline.Stop && !g.deadline.MustKill(now) { // otherwise there is no time to identify the processes
+			for _, k := range g.daemons {
+				k.killRemaining(g, now)
+			}
+		}
 		g.killAll()
 	case alive:
 	case g.namespace.onlyInitLeft(g.self):

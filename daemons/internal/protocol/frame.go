@@ -29,24 +29,26 @@ const (
 type Kind uint8
 
 const (
-	KindAssign        Kind = iota + 1 // node to guardian: what to run
-	KindExtend                        // a newer lease renewal was confirmed
-	KindStop                          // shut down gracefully
-	KindAbort                         // shut down urgently
-	KindVoters                        // new addresses for the release ticket
-	KindState                         // guardian to node: a daemon's state changed
-	KindLine                          // a line of program output
-	KindDropped                       // number of output lines that were dropped
-	KindLog                           // a message for the node's log
-	KindShuttingDown                  // the shutdown has begun
-	KindDown                          // all processes have exited
-	KindJob                           // node to guardian: run a job
-	KindJobStop                       // stop a job
-	KindJobExited                     // guardian to node: a job's result
-	KindRestart                       // node to guardian: stop one daemon and start it again
-	KindSignal                        // send a signal to the foreground program
-	KindProgramExited                 // guardian to node: the foreground program's result
-	KindUnlord                        // guardian to node: only unlord hooks are left; repeated with each result
+	KindAssign         Kind = iota + 1 // node to guardian: what to run
+	KindExtend                         // a newer lease renewal was confirmed
+	KindStop                           // shut down gracefully
+	KindAbort                          // shut down urgently
+	KindVoters                         // new addresses for the release ticket
+	KindState                          // guardian to node: a daemon's state changed
+	KindLine                           // a line of program output
+	KindDropped                        // number of output lines that were dropped
+	KindLog                            // a message for the node's log
+	KindShuttingDown                   // the shutdown has begun
+	KindDown                           // all processes have exited
+	KindJob                            // node to guardian: run a job
+	KindJobStop                        // stop a job
+	KindJobExited                      // guardian to node: a job's result
+	KindRestart                        // node to guardian: stop one daemon and start it again
+	KindSignal                         // send a signal to the foreground program
+	KindProgramExited                  // guardian to node: the foreground program's result
+	KindUnlord                         // guardian to node: only unlord hooks are left; repeated with each result
+	KindKilled                         // guardian to node: a daemon did not exit after its stop signal, and received SIGKILL
+	KindLordHookFailed                 // guardian to node: lord hook number Count has failed, as Text describes
 )
 
 // errMalformedFrame means that the bytes received are not a valid message.
@@ -58,14 +60,14 @@ type Message struct {
 	Assignment  Assignment      // KindAssign
 	Epoch       uint64          // KindExtend
 	Since       clock.Reading   // KindExtend
-	Grace       time.Duration   // KindStop
+	Grace       time.Duration   // KindStop, KindKilled
 	Voters      []string        // KindVoters
 	Source      string          // KindLine, KindLog, KindJobExited: name of the daemon, hook or job
 	Stream      string          // KindLine: "stdout" or "stderr"
 	Text        string          // KindLine, KindLog; for KindJobExited, why the job did not complete
 	Warn        bool            // KindLog
 	Count       uint64          // KindDropped
-	DaemonIndex int             // KindState, KindRestart: index in Spec.Daemons
+	DaemonIndex int             // KindState, KindRestart, KindKilled: index in Spec.Daemons
 	Report      DaemonReport    // KindState
 	Reason      deadline.Reason // KindShuttingDown
 	Result      GuardianResult  // KindDown
@@ -105,6 +107,12 @@ func (m *Message) Transcode(c *Codec) {
 	case KindExtend:
 		c.Uint64(&m.Epoch)
 		c.ClockReading(&m.Since)
+	case KindKilled:
+		c.Int(&m.DaemonIndex)
+		c.duration(&m.Grace)
+	case KindLordHookFailed:
+		c.Uint64(&m.Count)
+		c.Text(&m.Text)
 	case KindStop:
 		c.duration(&m.Grace)
 	case KindAbort:

@@ -38,6 +38,8 @@ func sampleMessages() []Message {
 		{Kind: KindExtend, Epoch: 7, Since: r},
 		{Kind: KindStop, Grace: -time.Second},
 		{Kind: KindAbort},
+		{Kind: KindKilled, DaemonIndex: 2, Grace: time.Second},
+		{Kind: KindLordHookFailed, Count: 2, Text: "exit status 1"},
 		{Kind: KindVoters, Voters: []string{"a:1", "b:2"}},
 		{Kind: KindVoters},
 		{Kind: KindState, DaemonIndex: 3, Report: DaemonReport{State: Running, PID: 77, Restarts: 2, LastExit: "signal: killed", Isolated: true}},

@@ -25,7 +25,7 @@ func ParseToken(text string) (Token, error) {
 		scope--
 	}
 	switch {
-	case scope == 0, scope == host.ScopeApp:
+	case scope == 0:
 		return Token{}, errors.New("expected SCOPE:TOKEN, where SCOPE is read, use or admin")
 	case secret == "":
 		return Token{}, errors.New("the token is empty; generate one with `cohort secret`")

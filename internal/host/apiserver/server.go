@@ -28,6 +28,8 @@ const maxRequestBytes = 2 << 20
 const (
 	// writeTimeout limits the time to send a response. It is added to the timeout of the route.
 	writeTimeout = 10 * time.Second
+	// stopMargin is added to the StopTime of a route, for the work before and after the stop, such as an election.
+	stopMargin = 15 * time.Second
 	// idleTimeout exceeds that of common proxies (at most 2 minutes), so that the client closes an idle connection first.
 	idleTimeout = 3 * time.Minute
 	// readHeaderTimeout and readTimeout limit the time to read a request.
@@ -78,6 +80,9 @@ func newHandler(routes []host.Route, authenticate func(*http.Request, host.Route
 // serveRoute responds to an authorized request.
 func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted host.Scope) {
 	timeout := cmp.Or(rt.Timeout, api.DefaultTimeout)
+	if rt.StopTime != nil {
+		timeout = max(timeout, rt.StopTime(&host.Request{Request: r, Scope: granted})+stopMargin)
+	}
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(timeout + writeTimeout)) // not every writer has one
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()

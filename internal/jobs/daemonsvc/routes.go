@@ -2,6 +2,7 @@ package daemonsvc
 
 import (
 	"strconv"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
@@ -10,10 +11,13 @@ import (
 // Register adds what the service offers to h.
 func (s *Service) Register(h *host.Host) {
 	s.registerPeerMethods(h)
+	stopTime := func(*host.Request) time.Duration { // the nodes restart their copies one at a time
+		return h.Status().LongestStop * time.Duration(len(h.Members()))
+	}
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/daemons", Scope: host.ScopeRead, Handle: s.handleList},
 		{Pattern: "GET /v1/daemons/{name}/logs", Scope: host.ScopeAdmin, Handle: s.handleLogs},
-		{Pattern: "POST /v1/daemons/{name}/restart", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, Handle: func(r *host.Request) (any, error) {
+		{Pattern: "POST /v1/daemons/{name}/restart", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: func(r *host.Request) (any, error) {
 			return s.Restart(r.Context(), r.Name(), r.Query("node"))
 		}},
 	})

@@ -2,7 +2,9 @@ package membersvc
 
 import (
 	"cmp"
+	"context"
 	"slices"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
@@ -12,16 +14,22 @@ import (
 func (s *Service) Register(h *host.Host) {
 	s.registerPeerMethods(h)
 	const admin, local, handover = host.ScopeAdmin, host.ScopeLocal, api.HandoverTimeout
+	stopTime := func(r *host.Request) time.Duration { // of the node in the path, or else of this one
+		ctx, cancel := context.WithTimeout(r.Context(), api.DefaultTimeout)
+		defer cancel()
+		status, _ := s.Status(ctx, cmp.Or(r.Name(), h.ID())) // the handler reports a node that does not respond
+		return status.LongestStop
+	}
 	h.AddRoutes([]host.Route{
-		{Pattern: "POST /v1/members/{name}/drain", Scope: admin, Timeout: handover, Handle: DrainHandler(func(r *host.Request, on, force bool) error {
+		{Pattern: "POST /v1/members/{name}/drain", Scope: admin, Timeout: handover, StopTime: stopTime, Handle: DrainHandler(func(r *host.Request, on, force bool) error {
 			return s.Drain(r.Context(), r.Name(), on, force)
 		})},
 		{Pattern: "POST /v1/members/{name}/forget", Scope: admin, Handle: func(r *host.Request) (any, error) {
 			return api.ForgetResponse{Node: r.Name()}, s.Forget(r.Context(), r.Name())
 		}},
-		{Pattern: "POST /v1/leave", Scope: admin, Timeout: handover, Handle: func(r *host.Request) (any, error) { return s.Leave(r.Context()) }},
+		{Pattern: "POST /v1/leave", Scope: admin, Timeout: handover, StopTime: stopTime, Handle: func(r *host.Request) (any, error) { return s.Leave(r.Context()) }},
 		{Pattern: "GET /v1/members/{name}/status", Scope: local, Handle: func(r *host.Request) (any, error) { return s.Status(r.Context(), r.Name()) }},
-		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, Handle: func(r *host.Request) (any, error) {
+		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, StopTime: stopTime, Handle: func(r *host.Request) (any, error) {
 			checkOnly, err := r.Flag("check")
 			if err != nil {
 				return nil, err
