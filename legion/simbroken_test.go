@@ -125,17 +125,13 @@ func (b *brokenRuleSet) afterHolderStep(p *simMember, now clock.Reading) {
 
 // afterRelayStep implements releaseOnRestart and nodeRenews.
 func (b *brokenRuleSet) afterRelayStep(r *simRelay, l lord.Lock) {
-	if l.Phase != lord.Held {
-		return
-	}
 	switch {
-	case !r.hasClient(l):
-	case b.releaseOnRestart && r.restarted:
+	case l.Phase != lord.Held, !r.hasClient(l):
+	case b.releaseOnRestart && l.Epoch <= r.earlier:
 		r.proposeRelease(l)
 	case b.nodeRenews:
 		r.renewForClient(l, 0)
 	}
-	r.restarted = false
 }
 
 // injectExtraFaults injects the faults that the broken rules add to the usual ones.

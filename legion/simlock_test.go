@@ -34,7 +34,7 @@ type simRelay struct {
 	polls     []*simPoll
 	sentUntil map[string]time.Duration // by subject: no other command is proposed before then
 	wake      *simTimer
-	restarted bool // this process has not seen a held lock yet
+	earlier   uint64 // the last epoch that was granted before this incarnation started
 }
 
 // simPoll is a request to acquire the lock that awaits its reply.
@@ -61,7 +61,7 @@ func newSimRelay(n *simNode) *simRelay {
 // reset initializes the relay as Service.Register does.
 func (r *simRelay) reset() {
 	r.granter, r.queue = lock.NewGranter(r.s.timing), lock.NewLocalQueue(r.n.id)
-	r.polls, r.sentUntil, r.restarted = nil, map[string]time.Duration{}, true
+	r.polls, r.sentUntil = nil, map[string]time.Duration{}
 }
 
 func (r *simRelay) wakeNow() { r.wake.set(r.s.now) }

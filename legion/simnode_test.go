@@ -153,7 +153,9 @@ func (n *simNode) sweep() {
 		n.counter++
 	}
 	n.incarnation = n.counter<<32 | uint64(n.n)
-	n.hold = simHold{}
+	if n.relay != nil {
+		n.hold, n.relay.earlier = simHold{}, n.s.lockState.epoch
+	}
 	n.resetProcess()
 	for _, p := range n.legions {
 		p.reset()
