@@ -81,7 +81,7 @@ attach-daemon = sleep 1000
 		s.awaitHealthy()
 		wantUnlordOnce(t, m)
 	})
-	t.Run("watchdog signal", func(t *testing.T) {
+	t.Run("watchdog kills the node", func(t *testing.T) {
 		s := c.start(t, legion+unlord, with(files, dropInDir+"test.conf", "[Service]\nWatchdogSec=2\nWatchdogSignal=KILL\nRestart=no\n"))
 		m, _ := s.failover(releaseFailoverBound.plus(2*time.Second), kinds, s.script(pauseNode))
 		wantUnlordOnce(t, m)
@@ -230,12 +230,12 @@ legion-attach-daemon = jobs beatd BOARD plain
 			other := c.machines[(m.index+1)%3]
 			reported := func() bool {
 				status, err := other.status()
-				return err != nil || slices.ContainsFunc(status.Health.Problems, func(p api.Problem) bool {
+				return err == nil && slices.ContainsFunc(status.Health.Problems, func(p api.Problem) bool {
 					return p.Kind == "unlord-failed" && p.Node == m.name && p.Subject == "jobs"
 				})
 			}
 			m.run(t, "systemd-run --unit=app --service-type=exec --working-directory=/mnt sleep 1000")
-			m.run(t, "("+stepDown+" || true) >/var/tmp/step-down 2>&1 &")
+			m.run(t, stepDown+" >/dev/null 2>&1 &")
 			waitUntil(t, "another node reports unlord-failed", reported)
 			waitUntil(t, "the alarm is raised", func() bool {
 				return slices.ContainsFunc(c.machines, func(m *systemdMachine) bool {
@@ -253,10 +253,9 @@ legion-attach-daemon = jobs beatd BOARD plain
 				s.awaitCopy(epoch, "plain")
 			}
 			out, err := other.try("cohort status")
-			if err == nil || !strings.Contains(out, "unlord-failed on "+m.name) {
+			if err == nil || !strings.Contains(out, "unlord-failed (jobs) on "+m.name) {
 				t.Errorf("cohort status: %v, want a failure that names the problem:\n%s", err, out)
 			}
-			t.Logf("cohort status:\n%s\ncohort step-down:\n%s", out, m.run(t, "cat /var/tmp/step-down"))
 
 			m.run(t, "systemctl stop app")
 			if policy == "block" {
