@@ -204,7 +204,9 @@ func TestTicketIsWithheldUnlessNodeDiedAndCleanupSucceeded(t *testing.T) {
 			c := f.leasedSpec("sleep 1000")
 			// Leave ample time between the soft deadline and the kill time, even for a busy machine. After the kill
 			// time no process would be left to run the hooks.
-			c.Timing.Lease, c.Timing.Soft = testTiming.Lease+longTimeout, testTiming.Soft+longTimeout
+			if name != "unlord hook failed" { // that hook is retried until the kill time
+				c.Timing.Lease, c.Timing.Soft = testTiming.Lease+longTimeout, testTiming.Soft+longTimeout
+			}
 			c.UnlordHooks = []string{strings.ReplaceAll(tt.unlord, "$DIR", f.dir)}
 			c.Ticket, c.Voters = []byte("sealed"), []string{v.Addr}
 			n := f.startNode(c, false, 50*time.Millisecond)
