@@ -16,7 +16,9 @@ ARG DEBIAN_FRONTEND=noninteractive
 RUN apt-get update \
  && apt-get install -y --no-install-recommends memcached \
  && rm -rf /var/lib/apt/lists/* \
- && useradd --system --uid 7400 --home-dir /data cohort \
+ && groupadd --system --gid 7401 cohort-apps \
+ && useradd --system --uid 7400 --groups cohort-apps --home-dir /data cohort \
+ && install -d -m 2755 -o cohort -g cohort-apps /run/cohort \
  && mkdir /data /secret && chown cohort /data /secret && chmod 700 /data /secret
 COPY --from=build /cohort /usr/local/bin/cohort
 USER cohort

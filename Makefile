@@ -90,8 +90,8 @@ e2e: tools ## the long fault tests
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 
-COMPOSE_TEST ?= (TestCompose|TestSystemd|TestTutorial)
-compose-test: ## the shipped docker-compose.yml, with the lord killed, partitioned, paused and restarted; the package under systemd; and the tutorial
+COMPOSE_TEST ?= (TestCompose|TestSystemd|TestThreeHosts|TestTutorial)
+compose-test: ## the shipped docker-compose.yml, with the lord killed, partitioned, paused and restarted; examples/three-hosts; the package under systemd; and the tutorial
 	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
 	$(GO) test -count=1 -timeout 30m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e

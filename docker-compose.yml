@@ -15,8 +15,8 @@
 # Ports 11211, 11212 and 11213 all reach the lord's memcached, through n1, n2 and n3. They are published on 127.0.0.1
 # only, because memcached has no authentication. Set MEMCACHED_N1, MEMCACHED_N2 or MEMCACHED_N3 to change them.
 #
-# Set HTTP_N1, HTTP_N2 or HTTP_N3 to use other ports. Every node reads examples/compose.ini, and per-node settings
-# are below. In production, run each node on its own machine with its own address, and copy the secret file to each.
+# Set HTTP_N1, HTTP_N2 or HTTP_N3 to use other ports. Every node reads examples/compose/cohort.ini, and per-node
+# settings are below. This file is a demonstration on one host. For production, see examples/three-hosts.
 
 x-node: &node
   image: cohort # built only by the "secret" service, because concurrent builds of one image conflict
@@ -49,7 +49,7 @@ services:
     command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 300"]
     ports: ["${HTTP_N1:-8081}:8080", "127.0.0.1:${MEMCACHED_N1:-11211}:11211", "127.0.0.1:${DASHBOARD_N1:-7401}:7401"]
     volumes:
-      - ./examples/compose.ini:/etc/cohort/cohort.ini:ro
+      - ./examples/compose:/etc/cohort:ro
       - secret:/secret:ro
       - n1:/data
 
@@ -59,7 +59,7 @@ services:
     command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 200"]
     ports: ["${HTTP_N2:-8082}:8080", "127.0.0.1:${MEMCACHED_N2:-11212}:11211", "127.0.0.1:${DASHBOARD_N2:-7402}:7401"]
     volumes:
-      - ./examples/compose.ini:/etc/cohort/cohort.ini:ro
+      - ./examples/compose:/etc/cohort:ro
       - secret:/secret:ro
       - n2:/data
 
@@ -69,7 +69,7 @@ services:
     command: ["run", "/etc/cohort/cohort.ini", "--legion", "legion1 100"]
     ports: ["${HTTP_N3:-8083}:8080", "127.0.0.1:${MEMCACHED_N3:-11213}:11211", "127.0.0.1:${DASHBOARD_N3:-7403}:7401"]
     volumes:
-      - ./examples/compose.ini:/etc/cohort/cohort.ini:ro
+      - ./examples/compose:/etc/cohort:ro
       - secret:/secret:ro
       - n3:/data
 

@@ -65,6 +65,9 @@ for tier in "$@"; do
 		want debootstrap debootstrap
 		want docker docker.io
 		want docker-compose docker-compose
+		want curl curl
+		want ip iproute2
+		want pgrep procps
 		;;
 	bench)
 		want etcd etcd-server

@@ -83,7 +83,7 @@ func TestExamplesCommentedOptionsExist(t *testing.T) {
 // The Docker Compose example loads when the legion is given on the command line and the generated files exist. Its only
 // notice is that the API has no TLS.
 func TestExampleCompose(t *testing.T) {
-	ini, err := os.ReadFile("../../examples/compose.ini")
+	ini, err := os.ReadFile("../../examples/compose/cohort.ini")
 	if err != nil {
 		t.Fatal(err)
 	}
