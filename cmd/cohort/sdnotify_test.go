@@ -62,7 +62,7 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 	conn, path := listenNotifySocket(t)
 	dir := t.TempDir()
 	file := filepath.Join(dir, "node.ini")
-	ini := "[cohort]\nnode = one\ndata = data\nhttp-socket = fd:web\nlegion = l 10 bf-cbc:abc\nlegion-timing = l stop-grace=90s\nroute-run = return:200\n"
+	ini := "[cohort]\nnode = one\ndata = data\nhttp-socket = fd:web\nlegion = l 10 bf-cbc:abc\nlegion-timing = l stop-grace=90s\nexec-as-user-atexit = sleep 1.5\nroute-run = return:200\n"
 	write := func(text string) {
 		t.Helper()
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -128,6 +128,7 @@ func TestNodeNotifiesServiceManager(t *testing.T) {
 		t.Fatal(err)
 	}
 	waitForNotification(t, conn, `^STOPPING=1\nEXTEND_TIMEOUT_USEC=1[5-9]\d{7}$`) // the stop-grace and over a minute
+	waitForNotification(t, conn, `^WATCHDOG=1\n`)                                 // during the exit hook
 	err = cmd.Wait()
 	if ended = true; err != nil {
 		t.Errorf("the node exited with %v", err)
