@@ -393,12 +393,13 @@ func FuzzApply(f *testing.F) {
 		Revoke("blue", 1), WithCause(Release("blue", 1, incarnation1, Dead), "restart"), Expire("blue", 1, 1), NewEra(9), Query("blue"),
 		ClaimRun("blue", 1, incarnation1, "backup", time.Unix(60, 0)), UnclaimRun("blue", 1, "backup", time.Unix(60, 0)),
 		StartHoldDown("blue", 1, 1), EndHoldDown("blue", "a", HoldDown{Count: 1, Epoch: 1}), Prefer("blue", 1, "b"), ClearStanding("blue", ""),
+		setWaiter("b", 2, WaiterReady), grantTo("a", 1), renewLock("a", 1, 2), DropWaiters("a"), QueryLocks(),
 	} {
 		f.Add(cmd)
 	}
 	f.Fuzz(func(t *testing.T, cmd []byte) {
 		fsm := New()
-		applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), cmd, cmd)
+		applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), setWaiter("a", 1, WaiterReady), cmd, cmd)
 		fsm.Read(cmd)
 		again := New()
 		if err := restore(again, bytes.NewReader(snapshot(fsm))); err != nil {
@@ -414,6 +415,7 @@ func FuzzRestore(f *testing.F) {
 	f.Add(snapshot(fsm))
 	fsm = newHeldFSM()
 	fsm.Apply(3, 0, ClaimRun("blue", 1, incarnation1, "backup", time.Unix(60, 0)))
+	applyAll(fsm, setWaiter("a", 1, WaiterReady), grantTo("a", 1))
 	f.Add(snapshot(fsm))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fsm := New()

@@ -153,11 +153,13 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 		}
 		return api.ReleaseLockResponse{Released: res.Code == op.OK}, nil
 	}
-	// A renewal with the sequence number 0 changes nothing, but proves that the client is the holder.
 	hold := &minHold{Client: req.Client, Epoch: req.Epoch, Since: s.Clock.Now(), For: req.Hold}
-	holder, err := s.commitRenewal(r.Context(), api.RenewLockRequest{Name: req.Name, Client: req.Client, Epoch: req.Epoch})
-	if err != nil {
-		return nil, api.Errorf(api.NoQuorum, "keep lock %s: %v", req.Name, err)
+	holder := s.Leases.Lock(req.Name).HeldBy(s.host.ID(), req.Client, req.Epoch)
+	if !holder { // the replica may be behind; a renewal with the sequence number 0 changes nothing, but checks the holder
+		var err error
+		if holder, err = s.commitRenewal(r.Context(), api.RenewLockRequest{Name: req.Name, Client: req.Client, Epoch: req.Epoch}); err != nil {
+			return nil, api.Errorf(api.NoQuorum, "keep lock %s: %v", req.Name, err)
+		}
 	}
 	defer s.wakeUp()
 	s.mu.Lock()

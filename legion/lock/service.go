@@ -20,6 +20,10 @@ const (
 	checkInterval = 100 * time.Millisecond // maximum time between two reconcile calls while there are locks (R27)
 	commitTimeout = 2 * time.Second
 	commitRetry   = 100 * time.Millisecond // minimum time until a command is sent again
+
+	// firstHoldSeq is above the sequence numbers of any client. The node's own renewals add the elapsed time to it, so
+	// that they also increase across a reload.
+	firstHoldSeq = 1 << 48
 )
 
 // Group is the control group.
@@ -216,7 +220,7 @@ func (s *Service) continueHold(ctx context.Context, now clock.Reading, l lord.Lo
 		if h.attempt++; l.RenewSeq >= h.seq {
 			h.attempt = 0
 		}
-		h.seq, h.sentAt = max(h.seq, l.RenewSeq)+1, now
+		h.seq, h.sentAt = firstHoldSeq+uint64(now.MinSince(h.Since).Milliseconds()), now
 		req := api.RenewLockRequest{Name: name, Client: h.Client, Epoch: h.Epoch, Seq: h.seq, Attempt: h.attempt}
 		s.wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, commitTimeout)

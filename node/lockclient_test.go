@@ -1,0 +1,197 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host/apiserver"
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/legion/lease"
+	"github.com/cohortd/cohort/legion/lock"
+)
+
+// lockConn is the connection of one lock client to the node of its machine. It implements lock.Client.
+type lockConn struct {
+	b    *simMachine
+	open context.Context // when it is done, all requests are interrupted and no new ones arrive
+}
+
+func callLock[T any](ctx context.Context, c lockConn, line string, body any) (result T, err error) {
+	n, unreachable := c.b.running(), &api.Error{Kind: api.Unreachable, Message: "no node is running"}
+	if n == nil || c.open.Err() != nil {
+		return result, unreachable
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.open, cancel)()
+	text, _ := json.Marshal(body)
+	got := httptest.NewRecorder()
+	apiserver.Handler(n.host.Routes()).ServeHTTP(got, apiRequest(line, string(text)).WithContext(ctx))
+	switch {
+	case ctx.Err() != nil || c.b.running() != n:
+		return result, unreachable
+	case got.Code != http.StatusOK:
+		failure := new(api.Error)
+		_ = json.Unmarshal(got.Body.Bytes(), failure) // an empty error fails the test as well
+		return result, failure
+	}
+	return result, json.Unmarshal(got.Body.Bytes(), &result)
+}
+
+func (c lockConn) Clock(ctx context.Context) (api.ClockResponse, error) {
+	return callLock[api.ClockResponse](ctx, c, "GET /v1/clock", nil)
+}
+
+func (c lockConn) AcquireLock(ctx context.Context, r api.AcquireLockRequest) (api.AcquireLockResponse, error) {
+	return callLock[api.AcquireLockResponse](ctx, c, "POST /v1/locks/acquire", r)
+}
+
+func (c lockConn) RenewLock(ctx context.Context, r api.RenewLockRequest) (api.RenewLockResponse, error) {
+	return callLock[api.RenewLockResponse](ctx, c, "POST /v1/locks/renew", r)
+}
+
+func (c lockConn) ReleaseLock(ctx context.Context, r api.ReleaseLockRequest) (api.ReleaseLockResponse, error) {
+	return callLock[api.ReleaseLockResponse](ctx, c, "POST /v1/locks/release", r)
+}
+
+func (b *simMachine) lockConn() lockConn { return lockConn{b, context.Background()} }
+
+func (b *simMachine) lockList() api.LockList {
+	b.w.t.Helper()
+	var list api.LockList
+	if err := b.callAPI("GET /v1/locks", &list); err != nil {
+		b.w.t.Fatal(err)
+	}
+	return list
+}
+
+// lockUsers runs clients of one lock. It fails the test if two commands overlap or an epoch does not increase.
+type lockUsers struct {
+	w    *simCluster
+	name string
+
+	mu      sync.Mutex
+	current *lockUser
+	epoch   uint64
+	order   []string // of the commands that have started
+}
+
+// lockUser is one run of lock.Hold, and its command. The command ignores SIGTERM.
+type lockUser struct {
+	users      *lockUsers
+	label      string
+	runFor     time.Duration // 0: until exit is called
+	disconnect context.CancelFunc
+	cancel     context.CancelFunc
+	done       chan struct{} // closed when Hold has returned
+	result     lock.Result
+	down       chan struct{}
+	once       sync.Once
+}
+
+// start starts a client on b, and gives it time to reach the queue.
+func (us *lockUsers) start(b *simMachine, label string, runFor time.Duration, o lock.Options) *lockUser {
+	u := &lockUser{users: us, label: label, runFor: runFor, done: make(chan struct{}), down: make(chan struct{})}
+	conn := lockConn{b: b}
+	conn.open, u.disconnect = context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(context.Background())
+	u.cancel, o.Name, o.Clock = cancel, us.name, b.clock
+	go func() {
+		defer close(u.done)
+		var err error
+		if u.result, err = lock.Hold(ctx, conn, o, u); err != nil {
+			us.w.t.Errorf("%s: %v", label, err)
+		}
+	}()
+	us.w.t.Cleanup(func() {
+		cancel()
+		u.exit()
+		<-u.done
+	})
+	time.Sleep(5 * time.Millisecond)
+	return u
+}
+
+// hold starts a client on b and waits until its command runs.
+func (us *lockUsers) hold(b *simMachine, label string, o lock.Options) *lockUser {
+	us.w.t.Helper()
+	u := us.start(b, label, 0, o)
+	us.w.eventually(time.Second, label+" runs", u.running)
+	return u
+}
+
+// wantOrder waits until as many commands have started as want lists, and compares them.
+func (us *lockUsers) wantOrder(within time.Duration, want string) {
+	us.w.t.Helper()
+	var got []string
+	us.w.eventually(within, "the commands "+want+" have started", func() bool {
+		us.mu.Lock()
+		defer us.mu.Unlock()
+		got = slices.Clone(us.order)
+		return len(got) >= len(strings.Fields(want))
+	})
+	if !slices.Equal(got, strings.Fields(want)) {
+		us.w.t.Fatalf("commands started in the order %v, want %s", got, want)
+	}
+}
+
+func (u *lockUser) wantOutcome(within time.Duration, want lock.Outcome) {
+	u.users.w.t.Helper()
+	select {
+	case <-u.done:
+	case <-time.After(within):
+		u.users.w.t.Fatalf("%s has not returned after %v", u.label, within)
+	}
+	if u.result.Outcome != want {
+		u.users.w.t.Fatalf("%s returned %+v, want %v", u.label, u.result, want)
+	}
+}
+
+func (u *lockUser) running() bool {
+	u.users.mu.Lock()
+	defer u.users.mu.Unlock()
+	return u.users.current == u
+}
+
+func (u *lockUser) exit() {
+	u.once.Do(func() {
+		u.users.mu.Lock()
+		defer u.users.mu.Unlock()
+		if u.users.current == u {
+			u.users.current = nil
+		}
+		close(u.down)
+	})
+}
+
+func (u *lockUser) Start(spec lease.WorkloadSpec) (lease.Workload, error) {
+	us := u.users
+	us.mu.Lock()
+	defer us.mu.Unlock()
+	if us.current != nil {
+		us.w.t.Errorf("at %v: %s starts while %s runs", us.w.now(), u.label, us.current.label)
+	}
+	if spec.Epoch <= us.epoch {
+		us.w.t.Errorf("%s has epoch %d after %d", u.label, spec.Epoch, us.epoch)
+	}
+	us.current, us.epoch, us.order = u, spec.Epoch, append(us.order, u.label)
+	if u.runFor > 0 {
+		time.AfterFunc(u.runFor, u.exit)
+	}
+	return u, nil
+}
+
+func (u *lockUser) Extend(clock.Reading)           {}
+func (u *lockUser) Stop(grace time.Duration)       { time.AfterFunc(grace, u.exit) }
+func (u *lockUser) Abort()                         {} // the command lives until the kill time
+func (u *lockUser) Kill()                          { u.exit() }
+func (u *lockUser) Ended() <-chan struct{}         { return u.down }
+func (u *lockUser) Down() <-chan struct{}          { return u.down }
+func (u *lockUser) Outcome() lease.WorkloadOutcome { return lease.WorkloadOutcome{Undone: true} }
