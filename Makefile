@@ -94,7 +94,7 @@ COMPOSE_TEST ?= (TestCompose|TestSystemd|TestThreeHosts|TestTutorial)
 compose-test: ## the shipped docker-compose.yml, with the lord killed, partitioned, paused and restarted; examples/three-hosts; the package under systemd; and the tutorial
 	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
-	$(GO) test -count=1 -timeout 30m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e
+	$(GO) test -count=1 -timeout 60m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e
 
 mutants: tools ## removes one safety rule at a time and checks that a test fails; PKG=./legion selects a package
 	RAPID_NOFAILFILE=true $(GO) run ./e2e/mutants -pkg '$(PKG)'

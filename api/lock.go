@@ -31,7 +31,7 @@ const (
 	LockOffered  LockStatus = "offered"  // the client must renew at once; it holds the lock when a renewal is confirmed
 	LockWaiting  LockStatus = "waiting"  // the client must repeat the request at once to keep its place
 	LockBusy     LockStatus = "busy"     // only with Nonblock: another client held the lock during the request
-	LockDraining LockStatus = "draining" // only with Nonblock: the node is drained or shutting down
+	LockDraining LockStatus = "draining" // the node is drained or shutting down; without Nonblock, sent once and otherwise like LockWaiting
 )
 
 // The results of [Client.RenewLock].
@@ -40,6 +40,9 @@ const (
 	LockReleasing LockStatus = "releasing" // confirmed, but the client must stop its command, or not start it, and release
 	LockLost      LockStatus = "lost"      // refused: the epoch has ended
 )
+
+// MaxLockHold is the longest time for which a node keeps a lock after its release. It limits the effect of a mistake.
+const MaxLockHold = 24 * time.Hour
 
 // AcquireLockRequest is the body of POST /v1/locks/acquire.
 type AcquireLockRequest struct {

@@ -1266,7 +1266,7 @@ components:
       description: After offered, the client must renew at once. After waiting, it must repeat the request at once.
       required: [status]
       properties:
-        status: {type: string, enum: [offered, waiting, busy, draining], description: busy and draining occur only with nonblock}
+        status: {type: string, enum: [offered, waiting, busy, draining], description: 'busy occurs only with nonblock; without it, draining is sent once and the client keeps waiting'}
         epoch: {type: integer, format: int64, description: 'if offered'}
         timing: {$ref: '#/components/schemas/LockTiming'}
         holder: {type: string, description: 'if busy, the node of the holder'}
@@ -1306,7 +1306,7 @@ components:
         name: {type: string}
         client: {type: integer, minimum: 1, description: 'a random, secret 64-bit number; the same in all requests of one client'}
         epoch: {type: integer, format: int64}
-        hold_ns: {type: integer, format: int64, description: 'the node keeps the lock for this long before it releases it'}
+        hold_ns: {type: integer, format: int64, description: 'the node keeps the lock for this long, at most 24 hours, before it releases it'}
     ReleaseLockResponse:
       type: object
       description: The result of a release.

@@ -34,6 +34,7 @@ type Guardian struct {
 	rearm              chan struct{}
 	ended              chan struct{}
 	down               chan struct{}
+	killed             atomic.Bool   // the handle has killed the guardian
 	dropped            atomic.Uint64 // output lines dropped, here or in the guardian
 	restartsAtAdoption int           // restart count of the first daemon when the guardian was adopted
 	tree               proc.Tree     // used only by the run goroutine

@@ -117,7 +117,7 @@ func TestJobIsKilledWhenItsGuardianIsPaused(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() { o = r.Run(ctx, Job{Name: "once", Command: "exec sleep 1000"}) })
 	f.awaitRunning("sleep 1000", 1)
-	unix.Kill(f.liveProcesses()[0].PPID, unix.SIGSTOP) // the job's guardian
+	unix.Kill(f.awaitFirstProcess().PPID, unix.SIGSTOP) // the job's guardian
 	cancel()
 	wg.Wait()
 	if len(f.liveProcesses()) > 0 || !errors.Is(o.Err, context.Canceled) {

@@ -242,6 +242,14 @@ func (f *fixture) awaitRunning(what string, n int) {
 	await(f.t, fmt.Sprintf("%d processes with %q", n, what), longTimeout, func() bool { return f.countContaining(what) == n })
 }
 
+// awaitFirstProcess returns the first of liveProcesses. It waits, because a process has no environment during exec.
+func (f *fixture) awaitFirstProcess() proc.Process {
+	f.t.Helper()
+	var live []proc.Process
+	await(f.t, "a process", longTimeout, func() bool { live = f.liveProcesses(); return len(live) > 0 })
+	return live[0]
+}
+
 func (f *fixture) awaitNone(limit time.Duration) time.Duration {
 	f.t.Helper()
 	return await(f.t, "all processes to exit", limit, func() bool { return len(f.liveProcesses()) == 0 })

@@ -273,6 +273,7 @@ func (g *Guardian) enforceDeadline(exited <-chan struct{}) {
 		}
 		if kill && !killed {
 			killed = true
+			g.killed.Store(true)
 			g.log.Warn("killing guardian and all its processes", "pid", g.process.Pid)
 			g.tree.KillAll()
 			continue
@@ -320,7 +321,7 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 // crashed guardian left, runs outstanding unlord hooks, and removes the cgroup and the state file.
 func (g *Guardian) cleanUp() {
 	g.mu.Lock()
-	reportedDown, abandoned := g.reportedDown, g.abandoned
+	reportedDown := g.reportedDown
 	g.tree.Adopted = proc.AdoptedPath(g.stateFile)
 	g.tree.Sessions = append(g.tree.Sessions, g.tree.PID)
 	for _, s := range g.status {
@@ -337,7 +338,7 @@ func (g *Guardian) cleanUp() {
 		vipErr = vip.Remove(g.spec.VIPs)
 	}
 	if !reportedDown {
-		if !abandoned {
+		if !g.killed.Load() {
 			g.log.Error("guardian exited unexpectedly; killing its processes", "pid", g.process.Pid)
 		}
 		g.tree.KillUntilEmpty(context.Background(), g.log) //nolint:errcheck // cannot fail without a context deadline

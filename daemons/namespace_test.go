@@ -163,8 +163,8 @@ func TestHooksRunOutsidePIDNamespace(t *testing.T) {
 		if d := f.lines("daemon"); d[1] == host || d[0] == fmt.Sprint(s.PID) || !s.Isolated {
 			t.Errorf("daemon sees PID and namespace %q, host sees %d and %s, isolated: %v", d, s.PID, host, s.Isolated)
 		}
-		if f.liveProcesses()[0].PID != s.PID {
-			t.Errorf("Status has PID %d, want host PID %d", s.PID, f.liveProcesses()[0].PID)
+		if pid := f.awaitFirstProcess().PID; pid != s.PID {
+			t.Errorf("Status has PID %d, want host PID %d", s.PID, pid)
 		}
 		text, err := os.ReadFile("/proc/sys/kernel/pid_max")
 		if err != nil {

@@ -182,6 +182,7 @@ func TestLockExitCodes(t *testing.T) {
 		{"x true", 2, "usage"},
 		{"x --", 2, "usage"},
 		{"'a b' -- true", 2, "invalid lock name"},
+		{"x --min-hold=25h -- true", 2, "at most 24h"},
 		{"x --min-hold=-1s -- true", 2, "negative"},
 	} {
 		l := n.appCommand("sh", "-c", "exec cohort lock "+test.line).start()
@@ -295,6 +296,12 @@ func TestLockKillsDescendantsBeforeNextHolder(t *testing.T) {
 			t.Logf("the next holder finished after %v", time.Since(start).Round(time.Millisecond))
 			_ = l.Process.Signal(syscall.SIGCONT) // fails if it has exited
 			l.expect(test.code, test.message)
+			if stderr := l.stderr.String(); !strings.HasPrefix(name, "guardian") && strings.Contains(stderr, "exited unexpectedly") {
+				t.Errorf("the command reported a crash of its guardian: %s", stderr)
+			}
+			if name == "node drained" {
+				c.nodes[2].unprivileged(nil, "lock", "free", "--timeout", "3s", "--", "true").start().expect(75, "the node is drained")
+			}
 		})
 	}
 }
@@ -477,7 +484,12 @@ func TestThirtyLockClientsLoseNoIncrement(t *testing.T) {
 	for i := range clients {
 		all = append(all, c.nodes[i%3].appCommand("sh", "-c", script).start())
 	}
+	// The timeout applies to each increment, because the total time depends on the load of the machine.
 	for _, l := range all {
+		for !l.exited() {
+			before := c.fileText("count")
+			waitUntil(t, "the next increment", func() bool { return l.exited() || c.fileText("count") != before })
+		}
 		l.expect(0, "")
 	}
 	t.Logf("%v per increment", time.Since(start)/(clients*rounds))

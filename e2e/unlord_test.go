@@ -140,6 +140,14 @@ func TestFailedUnlordHookBlocksNextLord(t *testing.T) {
 			if newest, _ := f.checker.newestEpoch(); newest != epoch || code == 0 || !strings.Contains(out, "no-lord") {
 				t.Errorf("epoch %d follows %d, and status exited with %d, want no next lord:\n%s", newest, epoch, code, out)
 			}
+			if strings.Contains(out, "start the missing members") {
+				t.Errorf("status suggests the wrong remedy:\n%s", out)
+			}
+			if end == "clear" {
+				if out, code := f.cohort("reload", "--data", n1.data); code == 0 || !strings.Contains(out, "cohort legion clear") {
+					t.Errorf("reload of the blocking node exited with %d: %s", code, out)
+				}
+			}
 			at := heartbeat.Now()
 			if end == "clear" {
 				f.cohort("legion", "clear", "l", "--data", n2.data)

@@ -62,6 +62,9 @@ func (v *View) HandoffBlocker() string { return v.handoffBlocker }
 // handoffBlocker computes the current value of View.HandoffBlocker.
 func (l *Legion) handoffBlocker(now clock.Reading) string {
 	if reason := l.run.holder.HandoffBlocker(now); reason != "" {
+		if l.deps.State(l.cfg.Name).Blocked() {
+			return ErrBlocked.Error()
+		}
 		return reason
 	}
 	if l.hooks.busy() {

@@ -209,7 +209,8 @@ var brokenRules = []struct {
 	{"machine frozen", "not covered", wantUnsafe, 100, brokenRuleSet{freeze: true}, nil},
 	{"machine and clocks frozen", "not covered", wantUnsafe, 100, brokenRuleSet{freezeClocks: true}, nil},
 	{"kill takes 10 s", "not covered", wantUnsafe, 100, brokenRuleSet{}, []func(*simSetup){func(s *simSetup) { s.reap = 10 * time.Second }}},
-	{"clocks off by 8.3 %", "R5, one clock, K 1 s", wantClean, 20, brokenRuleSet{oneClock: true, stalls: true}, []func(*simSetup){withSlewedClocks}},
+	// Two such clocks can differ by 0.8 s over one lease, and K leaves only 0.1 s beside S and Kd.
+	{"clocks off by 8.3 %", "R5, one clock, K 1 s", wantRarelyUnsafe, 0, brokenRuleSet{oneClock: true, stalls: true}, []func(*simSetup){withSlewedClocks}},
 	{"the same, K 0.5 s", "", wantRarelyUnsafe, 0, brokenRuleSet{oneClock: true, stalls: true}, []func(*simSetup){withSlewedClocks, withKillTiming(500*ms, 300*ms, 200*ms)}},
 	{"the same, K 0.25 s", "", wantUnsafe, 500, brokenRuleSet{oneClock: true, stalls: true}, []func(*simSetup){withSlewedClocks, withKillTiming(250*ms, 50*ms, 200*ms)}},
 	{"the same, K 0.25 s, both clocks", "R5 kept", wantSafe, 20, brokenRuleSet{stalls: true}, []func(*simSetup){withSlewedClocks, withKillTiming(250*ms, 50*ms, 200*ms)}},

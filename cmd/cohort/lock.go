@@ -70,6 +70,9 @@ found, and 128+N if signal N killed it.`,
 			if min(o.Timeout, o.StopGrace, o.MinHold) < 0 {
 				return usageError{errors.New("--timeout, --stop-grace and --min-hold must not be negative")}
 			}
+			if o.MinHold > api.MaxLockHold {
+				return usageError{errors.New("--min-hold must be at most 24h")}
+			}
 			o.Name = args[0]
 			o.StopGrace = max(o.StopGrace, time.Millisecond) // zero would select the default
 			o.Nonblock = o.Nonblock || o.Timeout == 0 && cmd.Flags().Changed("timeout")

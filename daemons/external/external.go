@@ -82,6 +82,8 @@ func startsWork(program string, args []string) bool {
 	switch {
 	case program == "systemd-run":
 		return !has("--scope") // a scope's command remains a child of the caller
+	case program == "service":
+		return has("start") || has("restart")
 	case program == "systemctl" && has("enable") && has("--now"):
 		return true
 	}

@@ -21,12 +21,13 @@ var commands = map[string][]string{
 		"systemctl start app", "mount /srv && sudo /bin/systemctl --no-block restart app", "systemctl --user start app",
 		"systemctl enable --now app", "systemctl reload-or-restart app", "systemctl daemon-reload\nsystemctl start app",
 	},
+	"service":       {"sudo service app start"},
 	"systemd-run":   {"systemd-run --wait --unit=jobs worker"},
 	"supervisorctl": {"supervisorctl -c /etc/s.conf start jobs"},
 	"": {
 		"", "worker", "docker", "docker ps", "docker logs start", "docker compose -f a.yml ps", "docker stop jobs", "docker kill -s HUP proxy",
 		"docker exec proxy nginx -s reload", "systemctl reload nginx", "systemctl stop app", "systemctl is-active app", "systemctl enable app",
-		"supervisorctl status", "systemd-run --scope worker", "echo docker run jobs", "logger 'failed; docker run jobs'", `echo a\; docker run`,
+		"service nginx reload", "supervisorctl status", "systemd-run --scope worker", "echo docker run jobs", "logger 'failed; docker run jobs'", `echo a\; docker run`,
 		"sudo -u docker worker run", "worker --engine docker run", "dockerize run", "sh -c", "sh -c 'docker ps' docker run", "worker -c 'docker run'",
 	},
 }

@@ -218,7 +218,7 @@ func (s *session) noteReachable() {
 // noteUnavailable records err, and logs it if it is the first of an outage.
 func (s *session) noteUnavailable(err error) {
 	if s.unavailable == nil {
-		s.Log.Warn("the node is unavailable; still waiting for the lock", "lock", s.Name, "err", err)
+		s.Log.Warn("request to the node failed; still waiting for the lock", "lock", s.Name, "err", err)
 	}
 	s.unavailable = err
 }
@@ -229,7 +229,7 @@ func (s *session) onAcquireReply(a api.AcquireLockResponse, err error) {
 		return
 	}
 	s.unavailable = nil
-	s.refused = a.Status == api.LockBusy || a.Status == api.LockDraining
+	s.refused = s.Nonblock && (a.Status == api.LockBusy || a.Status == api.LockDraining)
 	switch {
 	case err != nil:
 		s.err = err
@@ -241,6 +241,8 @@ func (s *session) onAcquireReply(a api.AcquireLockResponse, err error) {
 		s.giveUp("it is held on node " + a.Holder)
 	case a.Status == api.LockBusy:
 		s.giveUp("another client holds it")
+	case a.Status == api.LockDraining && !s.Nonblock:
+		s.Log.Warn("the node is drained or shutting down; still waiting for the lock", "lock", s.Name)
 	case a.Status == api.LockDraining:
 		s.giveUp("the node is drained or shutting down")
 	default:

@@ -41,6 +41,7 @@ type LocalWaiter struct {
 	idleSince clock.Reading     // when the last request ended
 	gone      bool              // the client has disconnected, or was refused
 	queued    bool              // this replica has the waiter
+	drainSent bool              // the client has been notified of the current drain
 	offered   uint64            // epoch whose first renewal is awaited
 	sent      lord.WaiterMode   // in the last change
 	sentAt    clock.Reading
@@ -81,10 +82,15 @@ func (q *LocalQueue) Respond(now clock.Reading, table lord.LockTable, draining b
 		}
 		l := table.Locks[key.lock]
 		w.queued = l.Find(q.node, key.client) >= 0
+		w.drainSent = w.drainSent && draining
 		var reply AcquireReply
 		switch {
 		case draining && w.request.Nonblock:
 			reply.Status = api.LockDraining
+		case draining && w.queued && !w.drainSent:
+			reply.Status, w.drainSent = api.LockDraining, true
+			w.Finish(now, reply, false)
+			continue
 		case draining, !w.queued:
 			continue
 		case l.Phase == lord.Offered && l.Holder == q.node && l.Incarnation == key.client && l.Epoch > w.request.After:

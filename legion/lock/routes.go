@@ -143,8 +143,8 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 	if err := checkClient(req.Name, req.Client); err != nil {
 		return nil, err
 	}
-	if req.Hold < 0 {
-		return nil, api.Errorf(api.BadRequest, "hold must not be negative")
+	if req.Hold < 0 || req.Hold > api.MaxLockHold {
+		return nil, api.Errorf(api.BadRequest, "hold must be between 0 and %v", api.MaxLockHold)
 	}
 	if req.Hold == 0 {
 		res, err := s.Group.Do(r.Context(), lord.ForLock(lord.Release(req.Name, req.Epoch, req.Client, lord.Planned)))

@@ -75,10 +75,10 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	switch lord := a.node(v.Lord); {
 	case v.ExternalLord != "":
 		out.Lord = v.ExternalLord
-	case v.Lord == "" && v.Suspended:
+	case v.Lord == "" && (v.Suspended || v.Blocked):
 		a.add(v.from, Problem{
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
-			Remedy: fmt.Sprintf("find the failure in the log of that node and fix it, then run `cohort legion clear %s` to try again at once", name),
+			Remedy: fmt.Sprintf("find the failure in the log of that node and fix it, then run `cohort legion clear %s` to elect a lord at once", name),
 		})
 	case v.Lord == "":
 		a.addNoLord(v.from, name, v.Reason)

@@ -51,6 +51,7 @@ type Legion struct {
 	Epoch        uint64         `json:"epoch"`
 	Quorum       int            `json:"quorum"`
 	Reason       string         `json:"reason,omitempty"`    // why there is no lord
+	Blocked      bool           `json:"blocked,omitempty"`   // the last lord keeps the lease because an unlord hook fails
 	Suspended    bool           `json:"suspended,omitempty"` // every candidate is suspended after a failed lord hook
 	Unhealthy    string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy
 	Notice       string         `json:"notice,omitempty"`    // names a command in this member's configuration that the lease does not cover

@@ -32,7 +32,7 @@ func GroupReport(name string, g *cachefsm.Group, running func(voters []string) i
 // LegionReport describes this node's view of a legion. lord is the ID of its lord, or empty. The caller sets Reason
 // and Notice.
 func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion {
-	out := Legion{Name: name, Lord: lord, Epoch: epoch, Quorum: v.Quorum, Suspended: v.NextAttempt() > 0, Unhealthy: v.Unhealthy()}
+	out := Legion{Name: name, Lord: lord, Epoch: epoch, Quorum: v.Quorum, Suspended: v.NextAttempt() > 0, Blocked: v.Blocked, Unhealthy: v.Unhealthy()}
 	if external, ok := v.ExternalLord(); ok && lord == "" {
 		out.ExternalLord = external.Name
 	}
