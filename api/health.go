@@ -97,6 +97,9 @@ type LegionHealth struct {
 	// legion's work through another supervisor, such as Docker. It states the reason and the consequence. It
 	// is not a problem, and does not affect Health.State.
 	Notice string `json:"notice,omitempty"`
+
+	Stopped bool `json:"stopped,omitempty"` // an operator has stopped it, so no lord is elected
+	Paused  bool `json:"paused,omitempty"`  // an operator has suspended preemption and the effects of health checks
 }
 
 // DaemonHealth is the state of a daemon on a legion's lord. The fields are those of [Daemon].

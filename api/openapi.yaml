@@ -1078,6 +1078,8 @@ components:
         notice:
           type: string
           description: set if the daemons on the lord are not isolated in a PID namespace, or if a member starts the legion's work through another supervisor such as Docker, with the reason and the consequence; it does not affect the health state
+        stopped: {type: boolean, description: 'an operator has stopped it, so no lord is elected'}
+        paused: {type: boolean, description: an operator has suspended preemption and the effects of health checks}
     DaemonHealth:
       type: object
       description: A daemon on a legion's lord. The fields are those of Daemon.
@@ -1161,6 +1163,8 @@ components:
           type: string
           description: when such a legion can have two lords, and how to prevent that
         lord_is_external: {type: boolean, description: the lord is not a node of this cluster}
+        stopped: {type: boolean, description: 'an operator has stopped it, so no lord is elected'}
+        paused: {type: boolean, description: an operator has suspended preemption and the effects of health checks}
     LegionMember:
       type: object
       description: A node that takes part in a legion's elections.

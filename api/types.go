@@ -105,6 +105,9 @@ type Legion struct {
 	Unhealthy string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy; empty if it is not
 	Members   []LegionMember `json:"members"`
 
+	Stopped bool `json:"stopped,omitempty"` // an operator has stopped it, so no lord is elected
+	Paused  bool `json:"paused,omitempty"`  // an operator has suspended preemption and the effects of health checks
+
 	// These fields are set only for a legion that has an address, and so takes part in uWSGI's election.
 	Election       string `json:"election,omitempty"`         // ElectionUWSGI or ElectionUWSGIAndLease
 	Warning        string `json:"warning,omitempty"`          // when there can be two lords, and how to prevent that
