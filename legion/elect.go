@@ -1,5 +1,10 @@
 package legion
 
+import (
+	"bytes"
+	"crypto/sha256"
+)
+
 // exclusions lists the members that may not be elected for reasons other than their own announcements. It is derived
 // from the replicated lease state, so that all nodes vote alike.
 type exclusions struct {
@@ -27,11 +32,11 @@ func (b exclusions) isDead(m Member) bool {
 //
 // A member that votes differently only withholds its vote. In uWSGI (core/legion.c) it would block the election,
 // because all members must agree.
-func elect(members []Member, self string, b exclusions) (best string, votes int) {
+func elect(legion string, members []Member, self string, b exclusions) (best string, votes int) {
 	var first *Member
 	for i := range members {
 		m := &members[i]
-		if b.eligible(*m) && (first == nil || outranks(*m, *first)) {
+		if b.eligible(*m) && (first == nil || outranks(legion, *m, *first)) {
 			first = m
 		}
 	}
@@ -47,8 +52,8 @@ func elect(members []Member, self string, b exclusions) (best string, votes int)
 }
 
 // outranks reports whether a is a better candidate for lord than b. Health decides first, then an operator's choice,
-// valor and UUID.
-func outranks(a, b Member) bool {
+// valor and tieBreak.
+func outranks(legion string, a, b Member) bool {
 	if a.ranksLast() != b.ranksLast() {
 		return b.ranksLast()
 	}
@@ -58,7 +63,14 @@ func outranks(a, b Member) bool {
 	if a.Valor != b.Valor {
 		return a.Valor > b.Valor
 	}
-	return a.ID > b.ID
+	return bytes.Compare(tieBreak(legion, a.ID), tieBreak(legion, b.ID)) > 0
+}
+
+// tieBreak orders members with equal valor differently in each legion, which spreads the lords over the nodes. It is
+// part of the cluster protocol: members that order a tie differently split their votes.
+func tieBreak(legion, id string) []byte {
+	sum := sha256.Sum256([]byte(legion + "\x00" + id))
+	return sum[:]
 }
 
 func findMember(members []Member, id string) (Member, bool) {

@@ -1,6 +1,9 @@
 package legion
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+)
 
 func TestElectPicksBestEligibleMember(t *testing.T) {
 	m := func(id string, valor int64, change ...func(*Member)) Member {
@@ -24,7 +27,7 @@ func TestElectPicksBestEligibleMember(t *testing.T) {
 	}{
 		"no members":                       {nil, exclusions{}, "", 0},
 		"greatest valor":                   {[]Member{m("a", 10), m("b", 20), m("c", 30)}, exclusions{}, "c", 3},
-		"equal valor: greater uuid":        {[]Member{m("a", 30), m("c", 30), m("b", 30)}, exclusions{}, "c", 3},
+		"equal valor: greater hash":        {[]Member{m("a", 30), m("c", 30), m("b", 30)}, exclusions{}, "c", 3},
 		"arbiter votes but is not elected": {[]Member{m("b", 5, vote("b")), m("z", 0, vote("b"))}, exclusions{}, "b", 2},
 		"only arbiters":                    {[]Member{m("a", 0), m("b", 0)}, exclusions{}, "", 0},
 		"dissenting vote is not counted":   {[]Member{m("a", 10), m("b", 20, vote("b")), m("c", 30)}, exclusions{}, "c", 2},
@@ -46,10 +49,26 @@ func TestElectPicksBestEligibleMember(t *testing.T) {
 			if _, ok := findMember(tt.members, "a"); !ok {
 				self = ""
 			}
-			best, votes := elect(tt.members, self, tt.bars)
+			best, votes := elect("blue", tt.members, self, tt.bars)
 			if best != tt.best || votes != tt.votes {
 				t.Errorf("elect = %q with %d votes, want %q with %d", best, votes, tt.best, tt.votes)
 			}
 		})
+	}
+}
+
+// The expected winners are fixed, because nodes of different versions must break a tie alike.
+func TestTieBreakDependsOnLegionAndNode(t *testing.T) {
+	var members []Member
+	for i := range 3 {
+		members = append(members, liveMember(fmt.Sprintf("00000000-0000-4000-8000-%012d", i+1), 100))
+	}
+	got := ""
+	for i := range 20 {
+		best, _ := elect(fmt.Sprint("l", i), members, "", exclusions{})
+		got += best[len(best)-1:]
+	}
+	if want := "32211132132122333121"; got != want {
+		t.Errorf("winners of 20 legions = %s, want %s", got, want)
 	}
 }

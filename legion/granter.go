@@ -12,6 +12,7 @@ import (
 
 // grantPolicy holds the configuration settings that the granter uses.
 type grantPolicy struct {
+	legion           string
 	quorum           int
 	preemptDelay     time.Duration // how long a member with higher valor must be eligible before it takes over
 	maxPreemptDelay  time.Duration // limit of the delay after repeated losses
@@ -80,7 +81,7 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 	g.trackState(now, s)
 	b := g.computeExclusions(now, s)
 	g.excluded, g.members = b, members
-	g.best, g.votes = elect(members, self, b)
+	g.best, g.votes = elect(g.legion, members, self, b)
 	g.trackQuorum(now)
 	// A node without a quorum still sees itself as eligible. That time must not count if it becomes the proposer.
 	quorate := g.hasQuorum()
@@ -259,6 +260,6 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 // healthySuccessor returns the best eligible member other than self that does not rank last, or "" if there is none.
 func (g *granter) healthySuccessor(self string) string {
 	others := slices.DeleteFunc(slices.Clone(g.members), func(m Member) bool { return m.ID == self || m.ranksLast() })
-	best, _ := elect(others, "", g.excluded)
+	best, _ := elect(g.legion, others, "", g.excluded)
 	return best
 }

@@ -18,7 +18,7 @@ func readingAt(d time.Duration) clock.Reading {
 }
 
 func testPolicy() grantPolicy {
-	return grantPolicy{quorum: 1, preemptDelay: 10 * time.Second, announceInterval: time.Second, baseSuspension: 3 * time.Second, timing: lord.Defaults()}
+	return grantPolicy{legion: "blue", quorum: 1, preemptDelay: 10 * time.Second, announceInterval: time.Second, baseSuspension: 3 * time.Second, timing: lord.Defaults()}
 }
 
 func liveMember(id string, valor int64) Member {

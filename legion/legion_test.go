@@ -77,10 +77,13 @@ func TestEqualValorNeverPreempts(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newTestCluster(t)
 		w.add(nodeA, 10)
-		b := w.add(nodeB, 20)
-		w.wantLord(b, 3*time.Second)
-		w.add(nodeC, 20) // higher UUID
-		w.wantStableLord(b, time.Minute)
+		c := w.add(nodeC, 20)
+		w.wantLord(c, 3*time.Second)
+		w.add(nodeB, 20)
+		w.wantStableLord(c, time.Minute)
+		if best := c.legion.View().Best; best != nodeB {
+			t.Errorf("best candidate = %s, but the test needs the new member to win the tie", best)
+		}
 	})
 }
 

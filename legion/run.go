@@ -36,7 +36,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r.holder.FirstLocalIncarnation = uint64(l.deps.FirstLocalIncarnation)
 	r.holder.AlignRenewals = l.deps.AlignRenewals
 	r.granter = newGranter(grantPolicy{
-		quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, maxPreemptDelay: maxPreemptDelay, noPreempt: l.cfg.NoPreempt,
+		legion: l.cfg.Name, quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, maxPreemptDelay: maxPreemptDelay, noPreempt: l.cfg.NoPreempt,
 		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing,
 	})
 	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown, unlordTime: l.cfg.reservedUnlordTime()}

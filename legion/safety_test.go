@@ -89,7 +89,7 @@ func TestReconcileReadsClockAfterState(t *testing.T) {
 // An ineligible member is not elected, even if it is the only member.
 func TestElectNeverPicksIneligibleMember(t *testing.T) {
 	member := Member{ID: nodeA, Incarnation: 9, Valor: 10, Alive: true, Fresh: true}
-	if best, _ := elect([]Member{member}, "", exclusions{}); best != nodeA {
+	if best, _ := elect("blue", []Member{member}, "", exclusions{}); best != nodeA {
 		t.Fatalf("elect = %q, want %q", best, nodeA)
 	}
 	for name, change := range map[string]func(*Member, *exclusions){
@@ -104,7 +104,7 @@ func TestElectNeverPicksIneligibleMember(t *testing.T) {
 	} {
 		m, b := member, exclusions{}
 		change(&m, &b)
-		if best, votes := elect([]Member{m}, nodeB, b); best != "" || votes != 0 {
+		if best, votes := elect("blue", []Member{m}, nodeB, b); best != "" || votes != 0 {
 			t.Errorf("%s: elect = %q with %d votes, want no candidate", name, best, votes)
 		}
 	}

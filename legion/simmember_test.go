@@ -70,7 +70,7 @@ func (p *simMember) reset() {
 	p.holder = lease.NewHolder(p.c.name, n.id, n.incarnation, !s.broken.keepStaleEpoch)
 	p.holder.AlignRenewals = len(s.legionStates) > 1
 	p.granter = newGranter(grantPolicy{
-		quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
+		legion: p.c.name, quorum: s.nodes/2 + 1, preemptDelay: simPreempt, maxPreemptDelay: 2 * simPreempt,
 		announceInterval: time.Second, baseSuspension: 20 * time.Millisecond, timing: s.timing,
 	})
 	p.standing = standingKeeper{failover: true, first: 2 * time.Second, limit: 8 * time.Second, unlordTime: s.slowUnlord}

@@ -81,7 +81,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 		v.Scroll = m.Scroll
 	}
 	others := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.ID == l.deps.ID })
-	v.successor, _ = elect(others, "", g.excluded)
+	v.successor, _ = elect(g.legion, others, "", g.excluded)
 	hasSuccessor := g.healthySuccessor(l.deps.ID) != ""
 	v.needsExternalSuccessor = !hasSuccessor && v.Gate.HasCandidate()
 	v.wouldFailOver = !l.cfg.NoFailover && s.Holder == l.deps.ID && (hasSuccessor || v.Gate.hasFitCandidate())

@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"flag"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -89,5 +90,24 @@ func TestDrainSurvivesRestartUntilCanceled(t *testing.T) {
 		w.wantNoLord(10*time.Second, b)
 		drainAndRestart(false)
 		w.wantLord(10*time.Second, b)
+	})
+}
+
+func TestEqualValorSpreadsLegionsOverNodes(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, func(b *simMachine) {
+			for i := range 6 {
+				l := b.cfg.Legions[0]
+				l.Name, l.Valor, l.Quorum = fmt.Sprint("l", i), 100, 3
+				b.cfg.Legions = append(b.cfg.Legions, l)
+			}
+		})
+		w.eventually(10*time.Second, "the lords of l0 to l5 are n3, n2, n2, n1, n1 and n1", func() bool {
+			lords := ""
+			for i := range 6 {
+				lords += all[0].running().host.Name(all[0].running().leases.State(fmt.Sprint("l", i)).Holder)
+			}
+			return lords == "n3n2n2n1n1n1"
+		})
 	})
 }
