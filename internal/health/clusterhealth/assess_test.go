@@ -203,7 +203,7 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 			Followers: []Follower{{ID: "id2", Lag: 4, LastContact: 5, Stalled: 6}},
 		}},
 		Legions: []Legion{{
-			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Suspended: true, Unhealthy: "unhealthy", Notice: "notice",
+			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Unhealthy: "unhealthy", Notice: "notice",
 			Members: []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
 		}},
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Fault: DaemonCrashLoop, Failure: "failure", NotIsolated: "reason"}},
