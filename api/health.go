@@ -46,6 +46,12 @@ type Problem struct {
 	ReportedBy []string    `json:"reported_by"` // the nodes that observe it
 }
 
+// Notice describes a state of the cluster that may be intended, and therefore does not affect its health.
+type Notice struct {
+	Kind    string `json:"kind"` // "options-differ" or "too-few-voters"
+	Message string `json:"message"`
+}
+
 // The states of a node in [NodeHealth].
 const (
 	NodeOK     = "ok"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"time"
 )
 
 // LeaveResponse is the response of POST /v1/leave.
@@ -50,4 +51,18 @@ func (c *Client) ReloadMember(ctx context.Context, node string, checkOnly bool) 
 	}
 	var u UpgradeAccepted
 	return u, c.postAndWait(ctx, path, nil, &u)
+}
+
+// RolloutInterval is how often a client that reloads one node after another calls [Client.AnnounceRollout].
+const RolloutInterval = 10 * time.Second
+
+// Rollout is the result of [Client.AnnounceRollout].
+type Rollout struct {
+	Notices []Notice `json:"notices,omitempty"` // the options that differ between the nodes now
+}
+
+// AnnounceRollout keeps all nodes from raising the problem config-differs for the next three [RolloutInterval]s.
+func (c *Client) AnnounceRollout(ctx context.Context) (Rollout, error) {
+	var r Rollout
+	return r, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/rollout", nil, &r)
 }

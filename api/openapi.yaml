@@ -493,6 +493,20 @@ paths:
               schema: {$ref: '#/components/schemas/UpgradeAccepted'}
         default: {$ref: '#/components/responses/Error'}
       security: []
+  /v1/rollout:
+    post:
+      operationId: announceRollout
+      summary: Postpone the problem config-differs by 30 seconds, and compare the options of all nodes
+      description: Available only on the unix socket.
+      x-scope: local
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Rollout'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
   /v1/upgrade:
     post:
       operationId: upgrade
@@ -874,6 +888,9 @@ components:
         bootstrap_status:
           type: string
           description: what bootstrap is waiting for; empty once there is a cluster
+        notices:
+          type: array
+          items: {$ref: '#/components/schemas/Notice'}
         join_failures:
           type: array
           items: {$ref: '#/components/schemas/JoinFailure'}
@@ -976,6 +993,20 @@ components:
           type: array
           items: {$ref: '#/components/schemas/LegionHealth'}
           description: all legions, including those that the queried node is not a member of
+    Notice:
+      type: object
+      description: A state of the cluster that may be intended, and therefore does not affect its health.
+      required: [kind, message]
+      properties:
+        kind: {type: string, description: options-differ or too-few-voters}
+        message: {type: string}
+    Rollout:
+      type: object
+      properties:
+        notices:
+          type: array
+          items: {$ref: '#/components/schemas/Notice'}
+          description: the options that differ between the nodes now
     Problem:
       type: object
       description: One reason why a cluster is not healthy. kind, node and subject identify it.

@@ -41,6 +41,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		LeaveResponse{},
 		UpgradeRequest{},
 		UpgradeAccepted{},
+		Rollout{},
 		AuthTestRequest{},
 		AuthTestResponse{},
 		AlarmRequest{},

@@ -41,6 +41,7 @@ type Status struct {
 	LongestStop     time.Duration  `json:"longest_stop_ns"`   // how long its daemons, hooks and lock holders may take to stop
 	Upgrade         *UpgradeStatus `json:"upgrade,omitempty"` // latest upgrade or reload of this incarnation; nil if none
 	Health          Health         `json:"health"`
+	Notices         []Notice       `json:"notices,omitempty"`
 	Members         []Member       `json:"members"`
 	RaftGroups      []RaftGroup    `json:"raft_groups"`
 	Legions         []Legion       `json:"legions"`

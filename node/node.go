@@ -35,6 +35,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/health/configdiff"
 	"github.com/cohortd/cohort/internal/health/readiness"
 	"github.com/cohortd/cohort/internal/health/statedigest"
 	"github.com/cohortd/cohort/internal/host"
@@ -155,6 +156,7 @@ type Node struct {
 	members     *membersvc.Service
 
 	clusterHealth *clusterhealth.Monitor
+	configs       *configdiff.Checker
 	legionSecrets *legion.SecretChecker // nil without a cluster
 
 	// Lifecycle.
@@ -370,6 +372,8 @@ func (n *Node) open() (err error) {
 	n.shareLoginFailures()
 	n.connectLimiter()
 	n.registerFeatures()
+	n.configs = configdiff.NewChecker(n.host, n.cfg.Compared())
+	n.clusterHealth.AddSource(n.configs.Problems)
 	n.openAdminServer()
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.SetCookieKey(n.keys.Derive("login cookies"))
@@ -463,6 +467,7 @@ func (n *Node) components() (components []component) {
 	}
 	add(true, "lock service", n.lockService.Run)
 	add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)
+	add(n.cluster != nil, "configuration check", n.configs.Run)
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
 	add(true, "balance", n.balanceLeadership)
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)

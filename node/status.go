@@ -23,7 +23,7 @@ func (n *Node) fillStatus(s *api.Status) {
 		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), BootstrapStatus: n.bootstrap.WaitReason(), JoinFailures: n.joinFailures(), Address: n.advertisedAddr(), HTTPAddresses: n.ListenAddrs(), Draining: n.draining.Load(),
 		RaftGroups: []api.RaftGroup{n.groupStatus(n.control, "control"), n.groupStatus(n.cache, "cache")},
 		Counters:   n.host.CounterValues(),
-		APIAddress: n.cfg.API.Listen.Addr, Health: n.clusterHealth.Current(), LongestStop: n.LongestStop(),
+		APIAddress: n.cfg.API.Listen.Addr, Health: n.clusterHealth.Current(), LongestStop: n.LongestStop(), Notices: n.bootstrap.Notices(),
 	}
 	for _, server := range n.handlers.Subscribers() {
 		s.Subscriptions = append(s.Subscriptions, api.Subscription{Host: server.Host, Address: server.Address, Weight: server.Weight})

@@ -78,6 +78,14 @@ func printProblems(w io.Writer, s api.Status) {
 	}
 }
 
+func printStatusNotices(w io.Writer, s api.Status) { printNotices(w, s.Notices) }
+
+func printNotices(w io.Writer, notices []api.Notice) {
+	for _, n := range notices {
+		printWrapped(w, "notice   ", n.Message)
+	}
+}
+
 // printWrapped prints text after label, in lines of at most 80 columns. It does not break a command in backquotes.
 func printWrapped(w io.Writer, label, text string) {
 	var words []string

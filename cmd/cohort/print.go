@@ -43,7 +43,7 @@ func alignColumns(text func(w io.Writer)) string {
 
 func printStatus(w io.Writer, s api.Status) {
 	printNode(w, s)
-	for _, part := range []func(io.Writer, api.Status){printProblems, printNodeHealth, printLegionHealth, printGroups, printLegions, printDaemons, printCrons, printLimits, printCaches, printSubscriptions, printAuth, printAuthServers} {
+	for _, part := range []func(io.Writer, api.Status){printProblems, printStatusNotices, printNodeHealth, printLegionHealth, printGroups, printLegions, printDaemons, printCrons, printLimits, printCaches, printSubscriptions, printAuth, printAuthServers} {
 		var b bytes.Buffer
 		part(&b, s)
 		if b.Len() > 0 {

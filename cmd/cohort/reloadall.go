@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -50,15 +51,47 @@ func (c *cli) reloadAll(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
+	stop := announceRollout(cmd.Context(), client.AnnounceRollout)
 	nodes, err := reloadCluster(cmd.Context(), client, func(n nodeReload, nameWidth int) {
 		if !c.json {
 			printNodeReload(cmd.OutOrStdout(), n, nameWidth)
 		}
 	})
-	if c.json && nodes != nil {
-		err = errors.Join(err, c.show(cmd, map[string]any{"nodes": nodes}, nil))
+	stop()
+	notices := []api.Notice{}
+	if err == nil {
+		notices = append(notices, remainingDifferences(cmd.Context(), client, nodes)...)
+	}
+	if nodes != nil {
+		err = errors.Join(err, c.show(cmd, map[string]any{"nodes": nodes, "notices": notices}, func(w io.Writer) { printNotices(w, notices) }))
 	}
 	return err
+}
+
+// announceRollout calls announce periodically until stop is called.
+func announceRollout(ctx context.Context, announce func(context.Context) (api.Rollout, error)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for {
+			select {
+			case <-time.After(api.RolloutInterval):
+				_, _ = announce(ctx) // the local node may be reloading, and one announcement may be missed
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	return func() { cancel(); wg.Wait() }
+}
+
+// remainingDifferences returns the notices about the options that differ after a rollout.
+func remainingDifferences(ctx context.Context, client *api.Client, nodes []nodeReload) []api.Notice {
+	for _, n := range nodes { // the comparison skips a node that has not reconnected yet
+		_, _ = waitForStatus(ctx, client, n.ID, reconnectTimeout, func(api.Status) bool { return true })
+	}
+	r, _ := client.AnnounceRollout(ctx) // the rollout has succeeded, and cohort status shows the notices too
+	return r.Notices
 }
 
 // reloadCluster checks the configuration of every node, and then reloads one node at a time until one fails. It calls

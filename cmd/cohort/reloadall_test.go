@@ -83,3 +83,18 @@ func TestReloadAllStopsAtFirstFailure(t *testing.T) {
 		})
 	}
 }
+
+func TestRolloutIsAnnouncedUntilItEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		calls := 0
+		stop := announceRollout(t.Context(), func(context.Context) (api.Rollout, error) {
+			calls++
+			return api.Rollout{}, &api.Error{Kind: api.Unreachable}
+		})
+		time.Sleep(5*api.RolloutInterval + time.Second)
+		stop()
+		if time.Sleep(time.Minute); calls != 5 {
+			t.Errorf("%d announcements, want 5", calls)
+		}
+	})
+}

@@ -5,6 +5,11 @@ func electionMutants() []mutant {
 	const standingFile, preemptFile = "legion/standing.go", "legion/preempt.go"
 	return []mutant{
 		{
+			"the same node wins a tie in every legion",
+			one("legion/elect.go", `legion + "\x00" + id`, "id"),
+			legionTest("TestTieBreakDependsOnLegionAndNode"),
+		},
+		{
 			"every node announces its valor in uWSGI's election",
 			one("legion/gate.go", "if !active && !next {", "if !active && !next && false {"),
 			nodeTest("TestOnlyTheNextLeaseHolderAnnouncesItsValor"),

@@ -19,6 +19,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
@@ -238,6 +239,16 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 		nodes := len(voters) + len(others)
 		check("", nodes > 0 && local > nodes, "cluster-expect exceeds the number of nodes; start the missing nodes or lower it on all nodes", "nodes", nodes)
 	}
+}
+
+// Notices returns a notice if the cluster has fewer voters than cluster-expect nodes would give it.
+func (b *Bootstrapper) Notices() []api.Notice {
+	voters, _ := b.Control.Members()
+	if b.Cluster == nil || len(voters) == 0 || len(voters) >= cachefsm.VotersFor(b.Config.Expect) {
+		return nil
+	}
+	return []api.Notice{{Kind: "too-few-voters", Message: fmt.Sprintf(
+		"cluster-expect is %d, but the number of voters is %d; add the missing nodes, or lower it on all nodes", b.Config.Expect, len(voters))}}
 }
 
 // candidates converts the live members to the input of cachefsm.ShouldBootstrap. fresh is the result of IsNew.

@@ -1,0 +1,48 @@
+//go:build integration
+
+package e2e
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestDifferingConfigurationIsReportedAndRepaired rolls out a file that lacks the daemon and has a deny rule to one node.
+func TestDifferingConfigurationIsReportedAndRepaired(t *testing.T) {
+	const base, daemon = "[cohort]\nlegion = web 100\n", "legion-attach-daemon = web sleep 3600\n"
+	c := newTestCluster(t, 3, base+daemon, nil)
+	odd := c.nodes[2]
+	odd.config = filepath.Join(c.dir, "odd.ini")
+	writeFile(t, odd.config, base+daemon)
+	c.startAll()
+	c.awaitReady()
+	c.waitLord()
+	data := c.nodes[0].data
+
+	writeFile(t, odd.config, base+"route = ^/private break:403\n")
+	const notice = "notice   options differ between (n1, n2) and (n3): legion-attach-daemon, route\n"
+	if out, code := c.cohort("reload", "--all", "--data", data); code != 0 || !strings.HasSuffix(out, notice) {
+		t.Fatalf("reload --all exited with %d, want 0 and a notice:\n%s", code, out)
+	}
+	start := time.Now()
+	waitUntil(t, "the difference is logged", func() bool { return strings.Contains(c.nodes[0].log.String(), "config-differs") })
+	if took := time.Since(start); took > time.Minute {
+		t.Errorf("the problem was raised after %v", took)
+	}
+	out, code := c.cohort("status", "--data", data)
+	if code != 5 || !strings.Contains(out, "config-differs (web) on n3") || !strings.Contains(out, notice) || strings.Contains(out, "private") {
+		t.Errorf("status exited with %d, want 5, the problem and the notice:\n%s", code, out)
+	}
+	t.Log(out)
+
+	writeFile(t, odd.config, base+daemon)
+	if out, code := c.cohort("reload", "--all", "--data", data); code != 0 || strings.Contains(out, "options differ") {
+		t.Fatalf("the repairing reload --all exited with %d:\n%s", code, out)
+	}
+	waitUntil(t, "the cluster is healthy", func() bool {
+		s, err := c.nodes[0].status()
+		return err == nil && len(s.Health.Problems) == 0 && len(s.Notices) == 0
+	})
+}

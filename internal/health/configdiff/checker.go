@@ -1,0 +1,121 @@
+// Package configdiff compares the running configurations of the live nodes. Candidates of a legion that would run
+// different things as lord are a health problem. Any other difference may be intended, and is a notice.
+//
+// Option values can contain secrets. Nodes exchange only their HMACs, over the cluster connection and with a new key
+// for each comparison. Neither is stored, logged or returned by the API.
+package configdiff
+
+import (
+	"context"
+	"crypto/rand"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
+)
+
+const (
+	compareInterval = 5 * time.Second
+	// grace is how long a difference must last unchanged, with no rollout announced, before it is a problem.
+	grace = 3 * api.RolloutInterval
+)
+
+var summaryMethod = host.Method[request, summary]{Name: "config.summary", Timeout: 2 * time.Second}
+
+type request struct {
+	Key     string `json:"key"`
+	Rollout bool   `json:"rollout,omitempty"` // a rollout is in progress
+}
+
+// Checker compares this node's configuration with those of the other nodes. It is safe for concurrent use.
+type Checker struct {
+	host *host.Host
+
+	mu          sync.Mutex
+	legions     map[string]map[string][]string // the latest summary.Legions of each live node, by ID
+	differences map[string]difference          // by legion
+	notices     []api.Notice
+	lastRollout time.Time
+}
+
+type difference struct {
+	clusterhealth.Problem
+	since  time.Time
+	raised bool // it then remains a problem until the candidates agree, even during a rollout
+}
+
+// NewChecker returns a Checker for a node with the configuration local, and adds what it offers to h.
+func NewChecker(h *host.Host, local Config) *Checker {
+	c := &Checker{host: h}
+	summaryMethod.Register(h, func(_ context.Context, _ string, r request) (summary, error) {
+		if r.Rollout {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.lastRollout = time.Now()
+		}
+		return local.summarize(r.Key), nil
+	})
+	h.AddRoutes([]host.Route{{Pattern: "POST /v1/rollout", Scope: host.ScopeLocal, Handle: func(r *host.Request) (any, error) {
+		return api.Rollout{Notices: c.compare(r.Context(), true)}, nil
+	}}})
+	h.AddStatus(func(s *api.Status) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		s.Notices = append(s.Notices, c.notices...)
+	})
+	return c
+}
+
+// Run compares the configurations periodically until ctx is done.
+func (c *Checker) Run(ctx context.Context, ready func()) error {
+	ready()
+	for {
+		select {
+		case <-time.After(compareInterval):
+			c.compare(ctx, false)
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// compare requests the summaries of the live nodes, updates the differences, and returns the notices.
+func (c *Checker) compare(ctx context.Context, rollout bool) []api.Notice {
+	replies := summaryMethod.CallAll(ctx, c.host, c.host.LiveMembers(), request{rand.Text(), rollout})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	nodes, legions := map[string]summary{}, map[string]map[string][]string{}
+	for _, r := range replies {
+		if r.Err != nil { // a lost reply must not clear a problem
+			r.Value.Legions = c.legions[r.From.ID]
+		}
+		nodes[r.From.Name], legions[r.From.ID] = r.Value, r.Value.Legions
+	}
+	differences := map[string]difference{}
+	for _, p := range legionProblems(nodes) {
+		d := c.differences[p.Subject]
+		if d.Problem != p {
+			d.Problem, d.since = p, time.Now()
+		}
+		d.raised = d.raised || min(time.Since(d.since), time.Since(c.lastRollout)) >= grace
+		differences[p.Subject] = d
+	}
+	c.legions, c.differences, c.notices = legions, differences, optionNotices(nodes)
+	return c.notices
+}
+
+// Problems returns a problem for each legion whose candidates differ. It does not block.
+func (c *Checker) Problems() (problems []clusterhealth.Problem) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, legion := range slices.Sorted(maps.Keys(c.differences)) {
+		if d := c.differences[legion]; d.raised {
+			problems = append(problems, d.Problem)
+		}
+	}
+	return problems
+}

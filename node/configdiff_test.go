@@ -1,0 +1,56 @@
+package node
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/config"
+)
+
+func (w *simCluster) awaitNotices(want ...api.Notice) {
+	w.t.Helper()
+	for _, b := range w.live() {
+		w.eventually(10*time.Second, b.name+" has the expected notices", func() bool { return slices.Equal(b.running().Status().Notices, want) })
+	}
+}
+
+func TestDifferingOptionIsNoticeWithoutValue(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		all := w.startReady(3, func(b *simMachine) {
+			args := []string{"--node", b.name, "--http-socket", b.ip + ":80", "--legion", "blue 1" + b.name[1:]}
+			if b.name == "n2" {
+				args = append(args, "--route", "^/private break:403")
+			}
+			loaded, err := config.Load("", args, func(string) (string, bool) { return "", false })
+			if err != nil {
+				w.t.Fatal(err)
+			}
+			b.cfg.Options = loaded.Options
+		})
+		want := []api.Notice{{Kind: "options-differ", Message: "options differ between (n1, n3) and (n2): route"}}
+		var rollout api.Rollout
+		if err := all[0].callAPI("POST /v1/rollout", &rollout); err != nil || !slices.Equal(rollout.Notices, want) {
+			w.t.Errorf("notices of a rollout = %v, %v; want %v", rollout.Notices, err, want)
+		}
+		w.awaitNotices(want...)
+		w.awaitHealthy(1)
+		all[1].stop()
+		w.awaitNotices()
+	})
+}
+
+func TestFewerVotersThanExpectedIsNotice(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		for _, b := range w.startReady(3, withDisk) {
+			b.stop()
+			b.cfg.Cluster.Expect = 4
+			b.start()
+			w.awaitHealthy(1)
+		}
+		w.awaitNotices(api.Notice{Kind: "too-few-voters", Message: "cluster-expect is 4, but the number of voters is 3; add the missing nodes, or lower it on all nodes"})
+		w.add(4).start()
+		w.awaitNotices()
+	})
+}
