@@ -131,6 +131,13 @@ func (c *Client) StepDown(ctx context.Context, legion, to string) error {
 	return c.postAndWait(ctx, path, nil, nil)
 }
 
+// MaintainLegion stops, starts, pauses or resumes a legion in the whole cluster. [StopLegion] waits until the lord has
+// stopped or its lease has expired.
+func (c *Client) MaintainLegion(ctx context.Context, legion string, action LegionAction) (MaintenanceResponse, error) {
+	var r MaintenanceResponse
+	return r, c.postAndWait(ctx, "/v1/legions/"+url.PathEscape(legion)+"/"+string(action), nil, &r)
+}
+
 // ClearLegion deletes a legion's hold-downs and the result of its last step-down, so that valor decides again.
 func (c *Client) ClearLegion(ctx context.Context, legion string) error {
 	return c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/legions/"+url.PathEscape(legion)+"/clear", nil, nil)

@@ -371,6 +371,78 @@ paths:
           content:
             application/json:
               schema: {$ref: '#/components/schemas/LordResponse'}
+  /v1/legions/{name}/stop:
+    post:
+      operationId: stopLegion
+      summary: Stop a legion in the whole cluster, and wait until its lord has stopped or the lease has expired
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a legion.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/MaintenanceResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/legions/{name}/start:
+    post:
+      operationId: startLegion
+      summary: Let a stopped legion elect a lord again
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a legion.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/MaintenanceResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/legions/{name}/pause:
+    post:
+      operationId: pauseLegion
+      summary: Suspend a legion's preemption and the effects of its health checks
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a legion.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/MaintenanceResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/legions/{name}/resume:
+    post:
+      operationId: resumeLegion
+      summary: End the pause of a legion
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a legion.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/MaintenanceResponse'}
+        default: {$ref: '#/components/responses/Error'}
   /v1/legions/{name}/clear:
     post:
       operationId: clearLegion
@@ -1669,6 +1741,14 @@ components:
       required: [healthy_lord]
       properties:
         healthy_lord: {type: boolean}
+    MaintenanceResponse:
+      type: object
+      description: The state of a legion after it was stopped, started, paused or resumed.
+      required: [legion, stopped, paused]
+      properties:
+        legion: {type: string}
+        stopped: {type: boolean}
+        paused: {type: boolean}
     ClearLegionResponse:
       type: object
       description: Names the legion whose hold-downs were cleared.

@@ -37,6 +37,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		StepDownResponse{},
 		LordResponse{},
 		ClearLegionResponse{},
+		MaintenanceResponse{},
 		ForgetResponse{}, // with all nested types
 		LeaveResponse{},
 		UpgradeRequest{},

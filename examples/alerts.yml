@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no quorum; a majority of voters must be up and connected"
       - alert: CohortNoLord
-        expr: sum by (legion) (cohort_legion_is_lord) == 0
+        expr: sum by (legion) (cohort_legion_is_lord) == 0 unless on (legion) cohort_legion_stopped == 1
         for: 30s
         annotations:
           summary: "legion {{ $labels.legion }} has no lord; run cohort legion for the reason"

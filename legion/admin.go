@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // Admin serves the admin API for the legions of a cluster, including those that this node is not a member of.
@@ -22,6 +23,9 @@ type Admin struct {
 	Standalone bool      // the node has no cluster port
 	Control    func(legion string) ControlGroup
 	State      func(legion string) lord.State
+	// CommittedState reads a legion's lease from the raft leader.
+	CommittedState func(ctx context.Context, legion string) (lord.State, error)
+	Clock          clock.Clock
 	// Blocked returns why the control group cannot grant a lease, or "" if it can.
 	Blocked     func() string
 	GateWarning string // when a legion with a Gate can have two lords
@@ -39,6 +43,7 @@ func (a Admin) Register(h *host.Host) {
 			return api.ClearLegionResponse{Legion: r.Name()}, a.Clear(r.Context(), r.Name())
 		}},
 	})
+	a.registerMaintenance(h)
 	h.AddStatus(func(s *api.Status) {
 		s.Legions = []api.Legion{}
 		for _, l := range a.Legions {
@@ -78,10 +83,10 @@ func (a Admin) serveLord(w http.ResponseWriter, r *http.Request) {
 	host.WriteJSON(w, status, api.LordResponse{HealthyLord: status == http.StatusOK})
 }
 
-// operator returns the operator of a legion that is configured on this node or has had a lord.
+// operator returns the operator of a legion that is configured on this node or has a replicated state.
 func (a Admin) operator(name string) (Operator, error) {
 	o := Operator{Legion: name, Control: a.Control(name), State: a.State, Member: a.member(name)}
-	if o.Member == nil && a.State(name).Epoch == 0 {
+	if s := a.State(name); o.Member == nil && s.Epoch == 0 && s.Maintenance.Seq == 0 {
 		return o, api.Errorf(api.NotFound, "legion %q is not configured on this node and has never had a lord", name)
 	}
 	return o, nil
@@ -170,10 +175,11 @@ func operatorError(err error) error {
 
 // Status returns the state of l for an operator.
 func (a Admin) Status(l *Legion) api.Legion {
-	v := l.View()
+	v, maintenance := l.View(), l.Maintenance()
 	out := api.Legion{
 		Name: l.Name(), Phase: v.Phase.String(), IsLord: l.IsLord(), ValidFor: v.ValidFor(l.deps.Clock.Now()),
 		Votes: v.Votes, Quorum: v.Quorum, Unhealthy: v.Unhealthy(), Members: []api.LegionMember{},
+		Stopped: maintenance.Stopped, Paused: maintenance.Paused,
 	}
 	if out.Lord, out.Epoch, out.Reason = a.Lord(l, v); out.Lord != "" {
 		out.Lord = a.Host.Name(out.Lord)
@@ -233,6 +239,8 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 	}
 	switch reason = a.Blocked(); {
 	case reason != "":
+	case l.Maintenance().Stopped:
+		reason = "it is stopped"
 	case v.NextAttempt() > 0:
 		reason = fmt.Sprintf("every candidate is suspended after a failure; the next attempt is in %v", v.NextAttempt())
 		if v.lastFailure != "" {

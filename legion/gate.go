@@ -118,7 +118,7 @@ func (l *Legion) reportCandidacy(s lord.State, members []Member) {
 func candidacy(self Member, s lord.State, h *lease.Holder, g *granter, gate GateState) Candidacy {
 	active := h.Phase() == lease.Accepting || h.Phase() == lease.Lord || h.HasWorkload() || h.AwaitingExpiry()
 	available := s.Phase == lord.Vacant || s.Phase == lord.Releasing || s.Phase == lord.Revoked || s.Holder == self.ID
-	next := available && g.candidate == self.ID && !g.leaderless
+	next := available && g.candidate == self.ID && !g.leaderless && !s.Maintenance.Stopped
 	if !active && !next {
 		return Candidacy{}
 	}

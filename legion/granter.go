@@ -175,15 +175,24 @@ type proposal struct {
 
 // decide returns the lease command, if any, that is due now. Only the proposing node calls it.
 func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
-	switch verdict, reason := g.timer.Decide(now, s); {
-	case verdict == lease.Expire:
-		return proposal{lord.Expire(s.Legion, s.Epoch, s.RenewIndex), "expire", s.Holder, reason}, true
-	case verdict == lease.Revoke:
-		return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, reason}, true
-	case s.Phase == lord.Vacant:
+	switch p, due := expiry(&g.timer, now, s); {
+	case due:
+		return p, true
+	case s.Phase == lord.Vacant && !s.Maintenance.Stopped:
 		return g.grant(now, s)
 	case s.Phase == lord.Held:
 		return g.decideHandover(now, s)
+	}
+	return proposal{}, false
+}
+
+// expiry returns the Expire or Revoke command, if any, that is due now. t must have observed s.
+func expiry(t *lease.Timer, now clock.Reading, s lord.State) (proposal, bool) {
+	switch verdict, reason := t.Decide(now, s); verdict {
+	case lease.Expire:
+		return proposal{lord.Expire(s.Legion, s.Epoch, s.RenewIndex), "expire", s.Holder, reason}, true
+	case lease.Revoke:
+		return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, reason}, true
 	}
 	return proposal{}, false
 }
@@ -244,6 +253,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	follows := best.Epoch >= s.Epoch
 	switch {
 	case !follows, best.ranksLast(): // the lord stays unless a better member exists
+	case s.Maintenance.Paused && s.Preferred() != best.ID: // only a step-down moves it
 	case holder.Health.CheckFailing:
 		return handover(g.candidate, history.CheckFailed)
 	case holder.HeldDown && holder.Health.Daemons == DaemonsFailed:

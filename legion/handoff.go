@@ -32,6 +32,7 @@ type Handoff struct {
 	ExternalLord  string                 `json:"external_lord,omitempty"` // ID of the external lord that was last logged
 	Unlord        lord.UnlordResult      `json:"unlord,omitzero"`         // may not be committed yet
 	Losses        map[string]Losses      `json:"losses,omitempty"`        // by node ID
+	Maintenance   lord.Maintenance       `json:"maintenance,omitzero"`
 }
 
 // TimedHoldDown identifies a hold-down of this node and the time from which it counts.
@@ -77,6 +78,7 @@ func (l *Legion) handoffBlocker(now clock.Reading) string {
 func (l *Legion) saveHandoff() {
 	r, h := &l.run, l.run.holder.Handoff()
 	out := &Handoff{EndedEpoch: h.EndedEpoch, Epoch: h.Epoch, Timing: h.Timing, RenewSeq: h.RenewSeq, LeaseStart: h.LeaseStart}
+	out.Maintenance = l.Maintenance()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out.AnnounceSeq, out.SteppedDown, out.SteppedDownAt, out.Joined = l.sealer.seq, l.steppedDown, l.steppedDownAt, r.joined

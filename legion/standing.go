@@ -80,7 +80,7 @@ func (k *standingKeeper) decide(now clock.Reading, s lord.State, self Member, g 
 		return lord.ReserveUnlordTime(s.Legion, s.Epoch, k.unlordTime)
 	case k.unlord.Epoch <= s.Epoch && k.unlord.Supersedes(s.Standing.Unlord[self.ID]):
 		return lord.ReportUnlord(s.Legion, self.ID, k.unlord)
-	case isLord && k.failsAsLord(self) && (!h.Active || h.Epoch != s.Epoch):
+	case isLord && !s.Maintenance.Paused && k.failsAsLord(self) && (!h.Active || h.Epoch != s.Epoch):
 		return lord.StartHoldDown(s.Legion, s.Epoch, min(h.Count+1, lord.MaxHoldDownCount))
 	case h.Active && (!self.HeldDown || k.healthy):
 		return lord.EndHoldDown(s.Legion, self.ID, h)

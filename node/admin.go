@@ -82,7 +82,8 @@ func (n *Node) registerFeatures() {
 func (n *Node) legionAdmin() legion.Admin {
 	return legion.Admin{
 		Host: n.host, Legions: n.legions, Standalone: n.cluster == nil, State: n.leases.State, GateWarning: uwsgigate.Warning(n.cluster != nil),
-		Control: func(name string) legion.ControlGroup { return legionControl{n.control, n, name} },
+		Control:        func(name string) legion.ControlGroup { return legionControl{n.control, n, name} },
+		CommittedState: n.committedLease, Clock: n.deps.Clock,
 		Blocked: func() string {
 			switch {
 			case n.bootstrap.WaitReason() != "":

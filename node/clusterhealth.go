@@ -32,7 +32,7 @@ func (r healthReporter) report() clusterhealth.Report {
 		v := l.View()
 		lord, epoch, reason := n.legionAdmin().Lord(l, v)
 		report := clusterhealth.LegionReport(l.Name(), v, lord, epoch)
-		report.Reason, report.Notice = reason, n.cfg.LegionNotices[l.Name()]
+		report.Reason, report.Notice, report.Maintenance = reason, n.cfg.LegionNotices[l.Name()], l.Maintenance()
 		out.Legions = append(out.Legions, report)
 	}
 	for _, d := range n.allDaemons() {

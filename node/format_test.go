@@ -40,8 +40,8 @@ func TestHandoffStateFormatsMatchGolden(t *testing.T) {
 			}},
 			Legions: []api.LegionHealth{{
 				Name: "web", Lord: "node-a", Epoch: 7, Members: []string{"node-a"}, Quorum: 1, FailureTolerance: 1, Notice: "notice",
-				Candidates: []string{"node-a"},
-				Daemons:    []api.DaemonHealth{{Name: "app", State: "running", Health: "healthy", Restarts: 1}},
+				Candidates: []string{"node-a"}, Stopped: true, Paused: true,
+				Daemons: []api.DaemonHealth{{Name: "app", State: "running", Health: "healthy", Restarts: 1}},
 			}},
 		},
 	})

@@ -29,6 +29,7 @@ func (s *healthService) open() {
 	s.monitor = health.NewMonitor(watched, n.cfg.HealthChecks, previous, health.Deps{
 		Probe: health.Prober{RunJob: runner.Run}.Probe, Daemons: n.allDaemons, Restart: s.restart,
 		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },
+		Paused:        func(name string) bool { return n.legion(name).Maintenance().Paused },
 		Publish:       n.host.Publish,
 		Log:           n.log.With("component", "health"),
 	})

@@ -61,7 +61,8 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/limits/{name}/set": admin, "/v1/limits/{name}/unset": admin,
 		"/v1/drain": admin, "/v1/legions/{name}/step-down": admin, "/v1/members/{name}/forget": admin,
 		"/v1/legions/{name}/clear": admin,
-		"/v1/backup":               admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
+		"/v1/legions/{name}/stop":  admin, "/v1/legions/{name}/start": admin, "/v1/legions/{name}/pause": admin, "/v1/legions/{name}/resume": admin,
+		"/v1/backup": admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
 		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
 		"/v1/events": read, "/v1/daemons": read, "/v1/daemons/{name}/logs": admin, "/v1/daemons/{name}/restart": admin,
 		"/v1/legions/{name}/lord":   read + " anonymous wrong",
@@ -174,7 +175,7 @@ func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 	want := map[time.Duration]string{
 		api.LimitTimeout:    "check forward-auth reset set show top unset",
 		api.TestTimeout:     "metrics test test",
-		api.HandoverTimeout: "drain drain leave reload restart step-down upgrade",
+		api.HandoverTimeout: "drain drain leave pause reload restart resume start step-down stop upgrade",
 		api.BackupTimeout:   "backup",
 	}
 	routes, _ := routesOfNode(t)

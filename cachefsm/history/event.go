@@ -31,6 +31,11 @@ const (
 	LockAcquired Kind = "lock-acquired"
 	LockExpired  Kind = "lock-expired" // its holder stopped renewing it without a release
 
+	LegionStopped Kind = "legion-stopped"
+	LegionStarted Kind = "legion-started"
+	LegionPaused  Kind = "legion-paused"
+	LegionResumed Kind = "legion-resumed"
+
 	Drain   Kind = "drain"
 	Undrain Kind = "undrain"
 	Reload  Kind = "reload"
@@ -72,6 +77,7 @@ const (
 	LeaseExpired  Cause = "lease-expired"  // the lord did not renew its lease in time
 	HookFailed    Cause = "hook-failed"    // a lord hook failed, or the guardian could not be started
 	Recovery      Cause = "recovery"       // the cluster was recovered, or restored from a backup
+	Stopped       Cause = "legion-stopped" // an operator stopped the legion
 	Unknown       Cause = "unknown"        // the cause was not recorded
 )
 

@@ -35,6 +35,13 @@ type election struct {
 
 // observeLease follows one change of a lease. An offer that is missed or declined makes no lord, and is ignored.
 func (s *state) observeLease(before, after lord.State, explained Cause, at time.Duration) {
+	if before.Maintenance != after.Maintenance {
+		s.recordMaintenance(before.Maintenance, after.Maintenance, Event{Time: time.UnixMilli(s.wall(at)), Legion: after.Legion, Node: string(explained)})
+		if before.Phase == after.Phase {
+			return
+		}
+		explained = Stopped
+	}
 	if before.Phase == lord.Offered && after.Phase == lord.Held {
 		s.elect(after, at)
 		return
@@ -54,6 +61,18 @@ func (s *state) observeLease(before, after lord.State, explained Cause, at time.
 		l.activeAt, l.activeWall = at, s.wall(at)
 	}
 	s.lordships[after.Legion] = l
+}
+
+// recordMaintenance adds a copy of e, with its kind set, for each difference between before and after.
+func (s *state) recordMaintenance(before, after lord.Maintenance, e Event) {
+	if before.Stopped != after.Stopped {
+		e.Kind = map[bool]Kind{true: LegionStopped, false: LegionStarted}[after.Stopped]
+		s.add(e)
+	}
+	if before.Paused != after.Paused {
+		e.Kind = map[bool]Kind{true: LegionPaused, false: LegionResumed}[after.Paused]
+		s.add(e)
+	}
 }
 
 // endCause returns why a lordship ended. before is the last state of its lease.

@@ -144,7 +144,7 @@ func appendState(b []byte, s State) []byte {
 	b = appendTiming(b, s.Timing)
 	b = appendNumbers(b, uint64(s.UnlordTime), s.RenewIndex, s.RenewSeq, s.VacancyIndex)
 	b = op.AppendBytes(appendMarks(appendMarks(b, s.Dead), s.Suspended), s.LastFailure)
-	return appendNumbers(appendStanding(b, s.Standing), s.Era, s.EraIndex)
+	return appendNumbers(appendMaintenance(appendStanding(b, s.Standing), s.Maintenance), s.Era, s.EraIndex)
 }
 
 func (r *decoder) state() State {
@@ -158,7 +158,7 @@ func (r *decoder) state() State {
 	s.Timing, s.UnlordTime = r.timing(), r.duration()
 	s.RenewIndex, s.RenewSeq, s.VacancyIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	s.Dead, s.Suspended, s.LastFailure, s.Standing = r.marks(), r.marks(), r.text(), r.standing()
-	s.Era, s.EraIndex = r.Uvarint(), r.Uvarint()
+	s.Maintenance, s.Era, s.EraIndex = r.maintenance(), r.Uvarint(), r.Uvarint()
 	if s.Phase > Revoked || s.Reason > Expired {
 		r.invalid = true
 	}

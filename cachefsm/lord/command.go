@@ -21,6 +21,7 @@ const (
 	kindEndHoldDown       = 11
 	kindPrefer            = 12
 	kindClearStanding     = 13
+	kindSetMaintenance    = 14
 	kindReserveUnlordTime = 32
 	kindReportUnlord      = 33
 	kindLock              = 48 // followed by the kind of a command for a lock; see locks.go

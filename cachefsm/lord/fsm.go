@@ -51,7 +51,7 @@ func (t *StateMachine) get(legion string) State {
 }
 
 // Observe makes Apply call f when an existing grant changes: when it is renewed, handed over, revoked, released or
-// expired. cause is that of WithCause, or "". Observe must be called before Apply.
+// expired, and for SetMaintenance. cause is that of WithCause, or "". Observe must be called before Apply.
 func (t *StateMachine) Observe(f func(before, after State, cause string)) { t.observer = f }
 
 func (t *StateMachine) put(s State, cause string) {
@@ -89,6 +89,8 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resul
 		return t.prefer(r)
 	case kindClearStanding:
 		return t.clearStanding(r)
+	case kindSetMaintenance:
+		return t.setMaintenance(index, r)
 	case kindReserveUnlordTime:
 		return t.reserveUnlordTime(r)
 	case kindReportUnlord:
@@ -140,6 +142,9 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	}
 	s := t.get(legion)
 	if s.Phase != Vacant || s.VacancyIndex != vacancyIndex {
+		return op.Result{Code: op.Refused}
+	}
+	if s.Maintenance.Stopped { // R42
 		return op.Result{Code: op.Refused}
 	}
 	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {

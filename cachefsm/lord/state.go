@@ -96,7 +96,8 @@ type State struct {
 	Dead      map[string]uint64 // node ID to the incarnation known to be dead
 	Suspended map[string]uint64 // node ID to the number of consecutive lord hook failures
 
-	Standing Standing
+	Standing    Standing
+	Maintenance Maintenance
 
 	Era      uint64 // increases when the log is recovered or restored, after which indexes may repeat
 	EraIndex uint64 // log index at which the era began; 0 for the first era

@@ -119,7 +119,8 @@ func (c *cli) legionCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "legion", Short: "Show each legion's lord, members, valor and votes", Args: exactArgs(0),
 		Long: `Shows the lord (leader) of each legion, and the valor (election priority) and
-vote of each member. Exits with code 4 if a legion has no lord.`,
+vote of each member. Exits with code 4 if a legion has no lord and is not
+stopped.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := c.showStatus(cmd, func(s api.Status) any { return s.Legions }, func(w io.Writer, s api.Status) {
 				if len(s.Legions) == 0 {
@@ -133,7 +134,7 @@ vote of each member. Exits with code 4 if a legion has no lord.`,
 			return noQuorumError(lordProblems(s))
 		},
 	}
-	cmd.AddCommand(c.legionClearCommand())
+	cmd.AddCommand(append(c.maintenanceCommands(), c.legionClearCommand())...)
 	return cmd
 }
 
@@ -197,7 +198,7 @@ func leaderProblems(s api.Status) []string {
 func lordProblems(s api.Status) []string {
 	var out []string
 	for _, l := range s.Legions {
-		if l.Lord == "" {
+		if l.Lord == "" && !l.Stopped {
 			out = append(out, fmt.Sprintf("legion %s has no lord: %s", l.Name, l.Reason))
 		}
 	}
@@ -278,7 +279,7 @@ func drainWarnings(s api.Status) (warnings []string) {
 				replaceable = true
 			}
 		}
-		if eligible && !replaceable {
+		if eligible && !replaceable && !l.Stopped {
 			warnings = append(warnings, fmt.Sprintf("no other member of legion %s can become lord, so its daemons stop in the whole cluster; "+
 				"start or undrain another member, or run `cohort drain --off`", l.Name))
 		}

@@ -179,6 +179,7 @@ func printLegionHealth(w io.Writer, s api.Status) {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", l.Name, cmp.Or(l.Lord, "NONE"), orDash(l.Epoch), orDash(strings.Join(l.Members, " ")), orDash(l.Quorum), l.FailureTolerance, orDash(strings.Join(daemons, ", ")))
 	}
 	for _, l := range s.Health.Legions {
+		printMaintenance(w, "notice   ", l.Name, l.Stopped, l.Paused)
 		if l.Notice != "" {
 			printWrapped(w, "notice   ", l.Notice)
 		}

@@ -142,6 +142,7 @@ func printLegions(w io.Writer, s api.Status) {
 		default:
 			fmt.Fprintf(w, "legion %s: no lord: %s\n", l.Name, l.Reason)
 		}
+		printMaintenance(w, "notice: ", l.Name, l.Stopped, l.Paused)
 		if l.Unhealthy != "" {
 			fmt.Fprintf(w, "unhealthy: %s\n", l.Unhealthy)
 		}

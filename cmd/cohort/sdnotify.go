@@ -127,6 +127,8 @@ func statusSummary(s api.Status) string {
 		switch {
 		case l.IsLord:
 			parts = append(parts, "lord of "+l.Name)
+		case l.Stopped:
+			parts = append(parts, l.Name+" is stopped")
 		case l.Lord == "":
 			parts = append(parts, l.Name+" has no lord")
 		default:

@@ -3,11 +3,42 @@ package main
 // electionMutants returns the mutants of the rules that rank members by health and keep the lord stable.
 func electionMutants() []mutant {
 	const standingFile, preemptFile = "legion/standing.go", "legion/preempt.go"
+	const maintenanceFSMFile, maintenanceFile = "cachefsm/lord/maintenance.go", "legion/maintenance.go"
 	return []mutant{
 		{
 			"the same node wins a tie in every legion",
 			one("legion/elect.go", `legion + "\x00" + id`, "id"),
 			legionTest("TestTieBreakDependsOnLegionAndNode"),
+		},
+		{
+			"R42: a stopped legion is granted",
+			one(leaseFSMFile, "if s.Maintenance.Stopped {", "if false {"),
+			lordTest("TestMaintenanceCommands"),
+		},
+		{
+			"R42: an offer survives a stop",
+			one(maintenanceFSMFile, "case m.Stopped && s.Phase == Offered:", "case false:"),
+			lordTest("TestMaintenanceCommands"),
+		},
+		{
+			"R42: a delayed start undoes a stop",
+			one(maintenanceFSMFile, "if m.Seq != s.Maintenance.Seq+1 {", "if false {"),
+			lordTest("TestMaintenanceCommands"),
+		},
+		{
+			"R42: stop returns while the lease is held",
+			one(maintenanceFile, "case s.Phase == lord.Vacant && ", "case "),
+			nodeTest("TestStopWaitsForLeaseAndCleanupOfPartitionedLord"),
+		},
+		{
+			"R42: stop does not wait for a lord of the previous era",
+			one(maintenanceFile, " && !timer.InEraWait(now, s, o.nextTiming())", ""),
+			nodeTest("TestStoppedLegionSurvivesReloadRestartAndRestore"),
+		},
+		{
+			"the lord of a paused legion is replaced",
+			one(grantFile, "case s.Maintenance.Paused && s.Preferred() != best.ID:", "case false:"),
+			nodeTest("TestPausedLegionMovesOnlyForStepDownDrainAndLostLease"),
 		},
 		{
 			"every node announces its valor in uWSGI's election",

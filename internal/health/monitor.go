@@ -29,6 +29,7 @@ type Deps struct {
 	Daemons       func() []daemons.Status            // the daemons on this node
 	Restart       func(daemons.Status) error         // restarts a daemon without waiting for it
 	WouldFailOver func(legion string) bool           // whether unhealthy daemons would cause a handover now
+	Paused        func(legion string) bool           // whether its daemons must not be restarted
 	Publish       func(host.Event)
 	Log           *slog.Logger
 }
@@ -271,7 +272,7 @@ func (m *Monitor) restartIfUnhealthy(w *watchedDaemon, s daemons.Status) {
 	m.mu.Lock()
 	r := w.record
 	m.mu.Unlock()
-	if !r.Running || r.Check.State != Unhealthy || w.restartedRun.Equal(r.Started) {
+	if !r.Running || r.Check.State != Unhealthy || w.restartedRun.Equal(r.Started) || w.legion != "" && m.deps.Paused(w.legion) {
 		return
 	}
 	delay := r.restartDelay()

@@ -58,6 +58,7 @@ type fixture struct {
 	result   error
 	hang     bool
 	failOver bool
+	paused   bool
 	restarts []time.Time
 	events   []host.Event
 }
@@ -83,6 +84,7 @@ func (f *fixture) start(previous *Snapshot) {
 		Publish:       func(e host.Event) { f.with(func() { f.events = append(f.events, e) }) },
 		Daemons:       func() (all []daemons.Status) { f.with(func() { all = append(all, f.status) }); return all },
 		WouldFailOver: func(string) (yes bool) { f.with(func() { yes = f.failOver }); return yes },
+		Paused:        func(string) (yes bool) { f.with(func() { yes = f.paused }); return yes },
 		Restart: func(daemons.Status) error {
 			f.with(func() { f.restarts, f.status.Since = append(f.restarts, time.Now()), time.Now() })
 			return nil
@@ -138,6 +140,16 @@ func (f *fixture) want(after time.Duration, state State, failedRuns, restarts in
 	if l.Daemons != state || d.FailedRuns != failedRuns || restarted != restarts || (l.Reason != "") != (state == Unhealthy) {
 		f.t.Fatalf("got %+v, %+v and %d restarts, want %s, %d failed runs and %d restarts", l, d, restarted, state, failedRuns, restarts)
 	}
+}
+
+func TestUnhealthyDaemonOfPausedLegionIsRestartedOnlyAfterResume(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.want(5*time.Second, Healthy, 0, 0)
+		f.with(func() { f.paused, f.result = true, errRefused })
+		f.want(time.Minute, Unhealthy, 0, 0)
+		f.with(func() { f.paused = false })
+		f.want(time.Second, Unhealthy, 0, 1)
+	}, defaultCheck("d", ""))
 }
 
 func TestThreeFailedRunsAreACrashLoopUntilARunIsStable(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/testenv"
 )
@@ -184,7 +185,7 @@ func TestAssessDescribesLegionOfOtherNodesAndRequiredNodes(t *testing.T) {
 	eachLegion(nodes[1:], func(l *Legion) { l.Members = l.Members[1:] })
 	nodes[2].report.Groups[0].Followers[0] = Follower{ID: "id1", Lag: 40, Stalled: time.Minute}
 	h := assess(nodes, "")
-	if got, want := fmt.Sprint(h.Legions), "[{web n3 7 [n2 n3] [n2 n3] 2 0 [{app running  0}] }]"; got != want {
+	if got, want := fmt.Sprint(h.Legions), "[{web n3 7 [n2 n3] [n2 n3] 2 0 [{app running  0}]  false false}]"; got != want {
 		t.Errorf("legions = %s, want %s", got, want)
 	}
 	if n := h.Nodes[0]; n.State != api.NodeFaulty || len(n.RequiredFor) > 0 || *n.Groups[0].Lag != 40 || *n.Groups[0].SyncLatency != time.Millisecond {
@@ -192,6 +193,20 @@ func TestAssessDescribesLegionOfOtherNodesAndRequiredNodes(t *testing.T) {
 	}
 	if got, want := h.Nodes[1].RequiredFor, []string{"raft group control", "raft group cache", "legion web"}; !slices.Equal(got, want) {
 		t.Errorf("n2 is required for %q, want %q", got, want)
+	}
+}
+
+func TestAssessFindsNoProblemInStoppedLegion(t *testing.T) {
+	nodes := healthyNodes(3)
+	nodes[1].report.Legions[0].Maintenance = lord.Maintenance{Stopped: true, Seq: 1} // the other replicas are behind
+	for name, change := range map[string]func(*Legion){
+		"no lord":       func(l *Legion) { l.Lord = "" },
+		"failing check": func(l *Legion) { l.Lord, l.Members[0].CheckError = "", "refused" },
+	} {
+		eachLegion(nodes, change)
+		if h := assess(nodes, ""); h.State != api.Healthy || !h.Legions[0].Stopped {
+			t.Errorf("%s: %s with %+v and %+v, want it healthy and stopped", name, h.State, h.Problems, h.Legions)
+		}
 	}
 }
 
@@ -204,7 +219,8 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 		}},
 		Legions: []Legion{{
 			Name: "web", Lord: "id1", ExternalLord: "old", Epoch: 7, Quorum: 8, Reason: "reason", Blocked: true, Suspended: true, Unhealthy: "unhealthy", Notice: "notice",
-			Members: []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
+			Members:     []LegionMember{{ID: "id2", Ineligible: true, HeldDown: true, WasHeldDown: true, CheckError: "error"}},
+			Maintenance: lord.Maintenance{Stopped: true, Paused: true, Seq: 10},
 		}},
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Fault: DaemonCrashLoop, Failure: "failure", NotIsolated: "reason"}},
 		Problems: []Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},

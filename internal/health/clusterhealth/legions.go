@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/lord"
 )
 
 // legionView is a legion as one member reports it.
@@ -41,6 +42,18 @@ func (a *assessment) views(name string, maxAge time.Duration) (out []legionView)
 	return out
 }
 
+// maintenance returns the latest state of a legion in any report, including those of nodes that are down.
+func (a *assessment) maintenance(name string) (m lord.Maintenance) {
+	for _, o := range a.nodes {
+		for _, l := range cmp.Or(o.report, &Report{}).Legions {
+			if l.Name == name {
+				m = m.Latest(l.Maintenance)
+			}
+		}
+	}
+	return m
+}
+
 // authority ranks the views of one epoch. This node's own view is the most recent, unless its replica is cut off.
 func (a *assessment) authority(v legionView) int {
 	switch {
@@ -55,14 +68,15 @@ func (a *assessment) authority(v legionView) int {
 }
 
 func (a *assessment) checkLegion(name string) api.LegionHealth {
-	out := api.LegionHealth{Name: name, Members: []string{}, Daemons: []api.DaemonHealth{}}
+	maintenance := a.maintenance(name)
+	out := api.LegionHealth{Name: name, Stopped: maintenance.Stopped, Paused: maintenance.Paused, Members: []string{}, Daemons: []api.DaemonHealth{}}
 	views := a.views(name, currentFor)
 	if len(views) == 0 {
 		views = a.views(name, silentAfter)
 	}
 	if len(views) == 0 {
 		// A node that sends no reports may be a member, and lord.
-		if !slices.ContainsFunc(a.nodes, func(o observed) bool { return o.Alive && o.reportWithin(silentAfter).Groups == nil }) {
+		if !out.Stopped && !slices.ContainsFunc(a.nodes, func(o observed) bool { return o.Alive && o.reportWithin(silentAfter).Groups == nil }) {
 			a.addNoLord(a.self, name, "all of its members are down")
 		}
 		return out
@@ -75,6 +89,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	switch lord := a.node(v.Lord); {
 	case v.ExternalLord != "":
 		out.Lord = v.ExternalLord
+	case out.Stopped && (v.Lord == "" || !lord.Alive):
 	case v.Lord == "" && (v.Suspended || v.Blocked):
 		a.add(v.from, Problem{
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
@@ -120,7 +135,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 			continue
 		}
 		out.Members = append(out.Members, o.Name)
-		if m.ID != v.Lord {
+		if m.ID != v.Lord && !out.Stopped {
 			a.checkStandby(widest, o, m)
 		}
 		if a.counts(o) {

@@ -3,6 +3,7 @@ package clusterhealth
 import (
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -56,6 +57,8 @@ type Legion struct {
 	Unhealthy    string         `json:"unhealthy,omitempty"` // why the lord's service is unhealthy
 	Notice       string         `json:"notice,omitempty"`    // names a command in this member's configuration that the lease does not cover
 	Members      []LegionMember `json:"members"`             // those that take part in elections now
+
+	Maintenance lord.Maintenance `json:"maintenance,omitzero"`
 }
 
 // LegionMember is a live member of a legion.

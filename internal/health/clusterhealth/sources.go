@@ -29,8 +29,8 @@ func GroupReport(name string, g *cachefsm.Group, running func(voters []string) i
 	return out
 }
 
-// LegionReport describes this node's view of a legion. lord is the ID of its lord, or empty. The caller sets Reason
-// and Notice.
+// LegionReport describes this node's view of a legion. lord is the ID of its lord, or empty. The caller sets Reason,
+// Notice and Maintenance.
 func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion {
 	out := Legion{Name: name, Lord: lord, Epoch: epoch, Quorum: v.Quorum, Suspended: v.NextAttempt() > 0, Blocked: v.Blocked, Unhealthy: v.Unhealthy()}
 	if external, ok := v.ExternalLord(); ok && lord == "" {

@@ -37,6 +37,8 @@ func describe(e history.Event) string {
 		}
 	case history.ExternalLord:
 		text = e.Legion + ": " + e.Node
+	case history.LegionStopped, history.LegionStarted, history.LegionPaused, history.LegionResumed:
+		text = e.Legion + ", requested on " + e.Node
 	case history.LockAcquired, history.LockExpired:
 		text = fmt.Sprintf("%s on %s, epoch %d", e.Lock, e.Node, e.Epoch)
 	}

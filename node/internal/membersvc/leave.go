@@ -26,9 +26,9 @@ type Legion struct {
 	Name            string
 	Quorum          int
 	QuorumIsDefault bool // the quorum is at most a majority of the voters once nodes have been removed
-	HasLord         bool
-	Others          int // live members other than this node
-	Successors      int // those of Others that can become lord
+	HasLord         bool // or is stopped, and must be able to elect one later
+	Others          int  // live members other than this node
+	Successors      int  // those of Others that can become lord
 }
 
 // CheckMarker returns an error that wraps ErrLeft if the data directory belongs to a node that has left.

@@ -1,0 +1,70 @@
+package lord
+
+import "github.com/cohortd/cohort/cachefsm/op"
+
+// Maintenance is the state that an operator has given a legion. It lasts until an operator changes it.
+type Maintenance struct {
+	Stopped bool   `json:"stopped"` // every Grant is refused (R42)
+	Paused  bool   `json:"paused"`  // health checks and preemption do not move the lease
+	Seq     uint64 `json:"seq"`     // number of SetMaintenance commands applied so far
+}
+
+// Latest returns the more recent of m and other.
+func (m Maintenance) Latest(other Maintenance) Maintenance {
+	if other.Seq > m.Seq {
+		return other
+	}
+	return m
+}
+
+// SetMaintenance encodes a command that replaces a legion's Maintenance with m. It is refused unless m.Seq follows the
+// current one, so a delayed command cannot undo a later one. If m.Stopped is set, the command also withdraws an offer or
+// starts a handover (R42). node is the name of the node that received the request; it is passed to the observer.
+func SetMaintenance(legion string, m Maintenance, node string) []byte {
+	return WithCause(appendMaintenance(op.AppendBytes(newCommand(kindSetMaintenance), legion), m), node)
+}
+
+func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
+	legion, m, node := r.text(), r.maintenance(), r.cause()
+	if !r.done() || legion == "" {
+		return op.Result{Code: op.Invalid}
+	}
+	s := t.get(legion)
+	if m.Seq != s.Maintenance.Seq+1 {
+		return op.Result{Code: op.Refused}
+	}
+	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {
+		return op.Result{Code: op.Full}
+	}
+	switch s.Maintenance = m; {
+	case m.Stopped && s.Phase == Offered: // no node is lord before its first renewal
+		s.Phase, s.VacancyIndex, s.Reason = Vacant, index, Planned
+	case m.Stopped && s.Phase == Held:
+		s.Phase = Releasing
+	}
+	t.put(s, node)
+	return op.Result{}
+}
+
+// Bits of an encoded Maintenance.
+const (
+	flagStopped = 1
+	flagPaused  = 2
+)
+
+func appendMaintenance(b []byte, m Maintenance) []byte {
+	var flags byte
+	if m.Stopped {
+		flags |= flagStopped
+	}
+	if m.Paused {
+		flags |= flagPaused
+	}
+	return op.AppendUvarint(append(b, flags), m.Seq)
+}
+
+func (r *decoder) maintenance() Maintenance {
+	flags := r.Byte()
+	r.invalid = r.invalid || flags > flagStopped|flagPaused
+	return Maintenance{Stopped: flags&flagStopped != 0, Paused: flags&flagPaused != 0, Seq: r.Uvarint()}
+}
