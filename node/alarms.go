@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"sync"
-	"time"
 
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
@@ -15,9 +14,8 @@ import (
 // alarmService connects the alarm system to the routing rules and the alarm-fd descriptors.
 type alarmService struct {
 	*alarm.Manager
-	cfg       alarm.Config
-	upgrading func() bool
-	files     []alarm.FDSource // usable alarm-fd descriptors
+	cfg   alarm.Config
+	files []alarm.FDSource // usable alarm-fd descriptors
 
 	// log is the node's logger. Its records pass through the alarm system, so that log lines can raise alarms. The alarm
 	// system itself logs to the underlying handler, which prevents loops.
@@ -29,9 +27,11 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 	for _, l := range cfg.Legions {
 		secrets = append(secrets, l.Secret, l.OldSecret)
 	}
-	system := alarm.New(cfg.Alarm, alarm.Deps{Log: deps.Log.With("node", cfg.Node, "component", "alarms"), Node: cfg.Node, Version: deps.Version, Secrets: secrets})
+	system := alarm.New(cfg.Alarm, alarm.Deps{
+		Log: deps.Log.With("node", cfg.Node, "component", "alarms"), Node: cfg.Node, Version: deps.Version, Secrets: secrets, Upgrading: upgrading,
+	})
 	log := slog.New(system.WrapLogHandler(deps.Log.Handler())).With("node", cfg.Node)
-	return &alarmService{Manager: system, cfg: cfg.Alarm, upgrading: upgrading, log: log}
+	return &alarmService{Manager: system, cfg: cfg.Alarm, log: log}
 }
 
 // newMonitor returns the component that raises alarms for changes of the node's state.
@@ -41,23 +41,6 @@ func newMonitor(n *Node) *monitor.Monitor {
 		Gateway: n.gateway, Listen: n.ListenAddrs(), Handlers: n.handlers, Stats: n.stats.snapshot, Router: n.router,
 		Config: n.cfg.Alarm, Alarms: n.alarms.Manager, Publish: n.host.Publish, Resumed: n.upgrader.resumed != nil, Upgrading: n.upgrader.pending, Log: n.log,
 	}
-}
-
-const (
-	// alarmFlushTimeout is how long a shutdown waits for pending alarms to be delivered.
-	alarmFlushTimeout = 2 * time.Second
-	// alarmFlushTimeoutOnUpgrade replaces alarmFlushTimeout during an upgrade, when clients are waiting for the new
-	// binary.
-	alarmFlushTimeoutOnUpgrade = 200 * time.Millisecond
-)
-
-func (a *alarmService) run(ctx context.Context, ready func()) error {
-	return a.Run(ctx, ready, func() time.Duration {
-		if a.upgrading() {
-			return alarmFlushTimeoutOnUpgrade
-		}
-		return alarmFlushTimeout
-	})
 }
 
 // resume takes ownership of the alarm-fd descriptors, which stay open across upgrades. An unusable descriptor is an

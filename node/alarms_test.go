@@ -69,6 +69,20 @@ func (d *alarmLog) wantAlarms(t *testing.T, node string, want ...string) {
 	}
 }
 
+// wantOnce checks that each text occurs in exactly one alarm of all the given nodes.
+func (d *alarmLog) wantOnce(t *testing.T, nodes []*simMachine, want ...string) {
+	t.Helper()
+	var got string
+	for _, b := range nodes {
+		got += strings.Join(d.alarms(b.name), "\n") + "\n"
+	}
+	for _, w := range want {
+		if n := strings.Count(got, w); n != 1 {
+			t.Errorf("%d alarms contain %q, want 1:\n%s", n, w, got)
+		}
+	}
+}
+
 // Two of three nodes die, one after the other. The survivor raises one alarm for each event.
 func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 	runSim(t, func(w *simCluster) {
@@ -84,17 +98,17 @@ func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 		all[2].kill()
 		w.wantLord(time.Minute, all[1])
 		time.Sleep(detectionTime)
-		log.wantAlarms(t, "n2", `kind=node-down text="voter n3 is down`, `kind=health-problem text="node-down on n3`)
+		log.wantOnce(t, all, "node-down on n3", `kind=node-down text="node-down on n3: voter n3 is down`)
 		all[1].wantEvents("node-down node-up", "node-down n3")
 		if got := strings.Join(log.alarms("n2"), "\n"); strings.Contains(got, "no-quorum") || !strings.Contains(got, "this node is lord of blue") {
 			t.Errorf("want a lord alarm and no no-quorum alarm from n2, got\n%s", got)
 		}
 		all[0].kill()
 		time.Sleep(20 * time.Second)
-		log.wantAlarms(t, "n2", `kind=node-down text="voter n1 is down`, `kind=no-quorum text="raft groups control and cache have no leader`)
+		log.wantAlarms(t, "n2", `kind=node-down text="node-down on n1: voter n1 is down`, `kind=no-quorum text="no-quorum on n2: raft groups control and cache have no leader`)
 		all[0].start()
 		time.Sleep(20 * time.Second)
-		log.wantAlarms(t, "n2", "kind=node-up", "node n1 is reachable again", "no-quorum on n2 has cleared")
+		log.wantAlarms(t, "n2", `kind=node-up text="node-down on n1 has cleared`, "no-quorum on n2 has cleared")
 	})
 }
 

@@ -442,7 +442,7 @@ func (n *Node) components() (components []component) {
 	add(n.cfg.Stats.Addr != "", "stats", n.upgrader.withRetry(n.stats.serveStats))
 	add(n.cfg.Stats.MetricsAddr != "", "metrics", n.upgrader.withRetry(n.stats.serveMetrics))
 	add(n.cfg.Stats.HasPushTargets(), "pushers", n.stats.pushStats)
-	add(alarms, "alarms", n.alarms.run)
+	add(alarms, "alarms", n.alarms.Run)
 	add(n.cluster != nil, "cluster", n.cluster.Run)
 	add(true, "control group", n.control.Run)
 	add(true, "cache group", n.cache.Run)

@@ -152,11 +152,6 @@ func TestDegradedClusterRefusesDrainAndRaisesAlarm(t *testing.T) {
 
 		all[0].resumeDisk()
 		time.Sleep(20 * time.Second)
-		got := strings.Join(log.alarms("n2"), "\n")
-		for _, want := range []string{"disk-stalled on n1: ", "disk-stalled on n1 has cleared"} {
-			if !strings.Contains(got, want) {
-				t.Errorf("no alarm of n2 contains %q:\n%s", want, got)
-			}
-		}
+		log.wantOnce(t, all, "disk-stalled on n1: ", "disk-stalled on n1 has cleared")
 	})
 }

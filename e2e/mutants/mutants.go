@@ -5,7 +5,7 @@ import "slices"
 // mutants returns all mutants, grouped by component.
 func mutants() []mutant {
 	return slices.Concat(
-		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
+		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
 		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), electionMutants(), uwsgiLegionMutants(),
 		lockClientMutants(), configDiffMutants(),
 	)

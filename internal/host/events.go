@@ -24,8 +24,13 @@ type Event struct {
 
 	// For the alarms.
 	Text string            // one sentence; if it is empty, no alarm is raised
-	Key  string            // alarms with equal keys are duplicates; the default is Kind and Text
 	Tags map[string]string // further details
+
+	// For the alarms, if every node publishes the event because a problem of the cluster has begun or cleared.
+	Problem string   // names the problem, in the same way on every node
+	Alias   string   // a more specific kind, which replaces Kind for the alarms that subscribe to it
+	Clears  []string // if the problem has cleared, the kinds that reported it; their subscribers receive this event too
+	Local   bool     // there is no quorum, so each node sends its own alarm
 
 	// For the event history, which every node stores and a read token may list.
 	Record bool

@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// The kinds of events that a Monitor publishes. It also publishes the start of NodeDown, NoQuorum and UnlordFailed
+// The kinds of events that a Monitor publishes. An alarm can also subscribe to NodeDown, NoQuorum and UnlordFailed
 // under those names.
 const (
 	ProblemDetected = "health-problem"
@@ -27,31 +27,34 @@ func confirmed(p api.Problem, h api.Health) bool {
 	})
 }
 
-// events returns the events for a problem that has just been detected or has cleared. h is the current health.
-func (t trackedProblem) events(h api.Health) []host.Event {
-	name := t.Kind + " on " + t.Node
-	e := host.Event{Node: t.Node, Attrs: []any{"kind", t.Kind, "affected_node", t.Node}, Tags: map[string]string{"problem": t.Kind, "problem_node": t.Node}}
+// event returns the event for a problem that has just been detected or has cleared. h is the current health.
+func (t trackedProblem) event(h api.Health) host.Event {
+	e := host.Event{Node: t.Node, Problem: t.Kind, Attrs: []any{"kind", t.Kind, "affected_node", t.Node}, Tags: map[string]string{"problem": t.Kind}}
+	e.Local = slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return Kind(p.Kind) == NoQuorum })
+	kind := Kind(t.Kind)
+	if kind != NoLord { // its Node is the observer, which differs from node to node
+		e.Problem, e.Tags["problem_node"] = t.Kind+" on "+t.Node, t.Node
+	}
 	if t.Subject != "" {
-		name += " (" + t.Subject + ")"
+		e.Problem += " (" + t.Subject + ")"
 		e.Attrs, e.Tags["subject"] = append(e.Attrs, "subject", t.Subject), t.Subject
 	}
+	var alias string
+	if kind == NodeDown || kind == NoQuorum || kind == UnlordFailed {
+		alias = t.Kind
+	}
 	if t.logged {
-		e.Kind, e.Text = ProblemDetected, fmt.Sprintf("%s: %s; remedy: %s", name, t.Cause, t.Remedy)
+		e.Kind, e.Alias, e.Text = ProblemDetected, alias, fmt.Sprintf("%s: %s; remedy: %s", e.Problem, t.Cause, t.Remedy)
 		e.Level, e.Message, e.Attrs = slog.LevelWarn, "health problem detected", append(e.Attrs, "cause", t.Cause, "remedy", t.Remedy)
-	} else {
-		e.Kind, e.Text = ProblemCleared, name+" has cleared"
-		e.Message, e.Attrs = "health problem cleared", append(e.Attrs, "duration", seconds(t.gone.Sub(t.Since)))
+		return e
 	}
-	e.Key = e.Kind + " " + name // the cause may contain changing numbers
-
+	e.Kind, e.Clears, e.Text = ProblemCleared, []string{ProblemDetected, alias}, e.Problem+" has cleared"
+	e.Message, e.Attrs = "health problem cleared", append(e.Attrs, "duration", seconds(t.gone.Sub(t.Since)))
 	alive := slices.ContainsFunc(h.Nodes, func(n api.NodeHealth) bool { return n.Name == t.Node && n.State != api.NodeDown })
-	switch kind := Kind(t.Kind); {
-	case t.logged && (kind == NodeDown || kind == NoQuorum || kind == UnlordFailed):
-		return []host.Event{e, {Kind: t.Kind, Node: t.Node, Text: t.Cause + "; remedy: " + t.Remedy, Tags: e.Tags}}
-	case kind == NodeDown && alive: // the problem also clears when the node is removed
-		return []host.Event{e, {Kind: NodeUp, Node: t.Node, Text: "node " + t.Node + " is reachable again", Tags: e.Tags}}
+	if kind == NodeDown && alive { // the problem also clears when the node is removed
+		e.Alias = NodeUp
 	}
-	return []host.Event{e}
+	return e
 }
 
 // IsDown reports whether the named node has been published as down, and still is.

@@ -251,9 +251,7 @@ func (m *Monitor) publishChanges() {
 	}
 	h := m.Current()
 	for _, t := range m.settled(h) {
-		for _, e := range t.events(h) {
-			m.deps.Publish(e)
-		}
+		m.deps.Publish(t.event(h))
 	}
 }
 

@@ -3,7 +3,8 @@
 // An alarm is a named notification channel. It is raised by name, or by an event of a kind that it subscribes to.
 // Raising never blocks: the first of a series of identical events is queued and the rest are only counted. One
 // goroutine per alarm, owned by [Manager.Run], delivers the queue in order. Events that exceed the rate or queue limit
-// are dropped and counted in [Stats].
+// are dropped and counted in [Stats]. The problems of the cluster, which every node detects, take another path to the
+// queue: see problemOutbox.
 //
 // [Manager.WrapLogHandler] raises alarms for matching log lines. This package's own log output bypasses that handler,
 // so an alarm cannot raise another alarm. uWSGI compares message texts instead (core/alarm.c), which lets one line turn
@@ -35,6 +36,8 @@ type Deps struct {
 	Version string
 	Secrets []string                                                                   // redacted from every message
 	Dial    func(ctx context.Context, network, addr string) (conn net.Conn, err error) // nil uses net.Dialer
+
+	Upgrading func() bool // whether the node is stopping for a reload or an upgrade
 }
 
 // Manager owns all alarms of a node. It is safe for concurrent use.
@@ -43,6 +46,7 @@ type Manager struct {
 	deps     Deps
 	redactor report.Redactor
 	alarms   []*alarm
+	problems problemOutbox
 }
 
 // New returns a Manager for a validated Config. Raised events are queued until Run is called.
@@ -51,31 +55,46 @@ func New(cfg Config, deps Deps) *Manager {
 		deps.Dial = new(net.Dialer).DialContext
 	}
 	cfg = cfg.withDefaults()
-	s := &Manager{cfg: cfg, deps: deps}
+	s := &Manager{cfg: cfg, deps: deps, problems: problemOutbox{alarms: map[string]*alarm{}}}
 	secrets := slices.Clone(deps.Secrets)
 	for _, spec := range cfg.Alarms {
 		secrets = append(secrets, spec.secrets...)
 		s.alarms = append(s.alarms, &alarm{
 			spec: spec, send: spec.newSender(senderDeps{spec.Name, deps.Log.With("alarm", spec.Name), deps.Dial}), prepare: s.prepare, log: deps.Log,
-			dedup: newDeduplicator(cfg.Freq), queue: make(chan report.Event, maxQueued),
+			dedup: newDeduplicator(cfg.Freq), queue: make(chan queuedEvent, maxQueued),
 		})
+		s.problems.alarms[spec.Name+" "+spec.Action+" "+spec.Destination] = s.alarms[len(s.alarms)-1]
 	}
 	s.redactor = report.NewRedactor(secrets...)
 	return s
 }
 
+const (
+	// flushTimeout is how long a shutdown waits for queued events to be delivered.
+	flushTimeout = 2 * time.Second
+	// flushTimeoutOnUpgrade replaces flushTimeout during an upgrade, when clients are waiting for the new binary.
+	flushTimeoutOnUpgrade = 200 * time.Millisecond
+)
+
 // Run delivers events until ctx is done, and calls ready once it has started. At shutdown it continues to deliver
-// queued events for at most the duration that flushTimeout returns. It always returns nil.
-func (s *Manager) Run(ctx context.Context, ready func(), flushTimeout func() time.Duration) error {
+// queued events for at most flushTimeout. It always returns nil.
+func (s *Manager) Run(ctx context.Context, ready func()) error {
 	flushCtx, cancelFlush := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancelFlush()
+	runCtx, stop := context.WithCancel(flushCtx)
 	var wg sync.WaitGroup
 	for _, a := range s.alarms {
-		wg.Go(func() { a.run(ctx, flushCtx) })
+		wg.Go(func() { a.run(runCtx, flushCtx) })
 	}
 	ready()
-	<-ctx.Done()
-	timer := time.AfterFunc(flushTimeout(), cancelFlush)
+	s.problems.run(ctx)
+	timeout := flushTimeoutOnUpgrade
+	if !s.deps.Upgrading() { // otherwise the new binary sends the waiting messages
+		timeout = flushTimeout
+		s.problems.flush()
+	}
+	stop()
+	timer := time.AfterFunc(timeout, cancelFlush)
 	defer timer.Stop()
 	wg.Wait()
 	return nil
@@ -84,7 +103,7 @@ func (s *Manager) Run(ctx context.Context, ready func(), flushTimeout func() tim
 // Publish raises every alarm that subscribes to events of e's kind. It does not block.
 func (s *Manager) Publish(e report.Event) {
 	for _, a := range s.alarms {
-		if slices.Contains(a.spec.Events, e.Kind) {
+		if a.subscribes(e.Kind) {
 			a.raise(e)
 		}
 	}
@@ -95,10 +114,14 @@ func (s *Manager) HandleEvent(e host.Event) {
 	if e.Text == "" {
 		return
 	}
+	if e.Problem != "" {
+		s.problems.add(e)
+		return
+	}
 	tags := map[string]string{"legion": e.Legion, "daemon": e.Daemon}
 	maps.DeleteFunc(tags, func(_, value string) bool { return value == "" })
 	maps.Copy(tags, e.Tags)
-	s.Publish(report.Event{Kind: e.Kind, Text: e.Text, Key: e.Key, Tags: tags})
+	s.Publish(report.Event{Kind: e.Kind, Text: e.Text, Tags: tags})
 }
 
 // ErrUnknown is returned, wrapped, for an alarm name that is not configured.

@@ -93,11 +93,11 @@ func TestClientEventsDoNotStarveOthers(t *testing.T) {
 		if g.clients.tracked != 0 || g.others.tracked != 0 {
 			t.Errorf("%d and %d series are still tracked after the final summaries", g.clients.tracked, g.others.tracked)
 		}
-		a := &alarm{queue: make(chan report.Event, maxQueued)}
+		a := &alarm{queue: make(chan queuedEvent, maxQueued)}
 		for n := range 1000 {
-			a.enqueue(event(n))
+			a.enqueue(queuedEvent{Event: event(n)})
 		}
-		if a.enqueue(lost); a.dropped.Load() != 1000-maxQueued/2 {
+		if a.enqueue(queuedEvent{Event: lost}); a.dropped.Load() != 1000-maxQueued/2 {
 			t.Errorf("%d events were dropped after 1000 %s, want %d", a.dropped.Load(), name, 1000-maxQueued/2)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,10 +25,17 @@ type alarm struct {
 	mu    sync.Mutex
 	dedup *deduplicator
 
-	queue chan report.Event
+	queue chan queuedEvent
 
 	raised, delivered, repeated, dropped, failed atomic.Uint64
 }
+
+type queuedEvent struct {
+	report.Event
+	done func(messageState) // if it is set, it receives the result of the delivery
+}
+
+func (a *alarm) subscribes(kind string) bool { return slices.Contains(a.spec.Events, kind) }
 
 func (a *alarm) raise(e report.Event) {
 	a.raised.Add(1)
@@ -39,7 +47,7 @@ func (a *alarm) raise(e report.Event) {
 	a.mu.Unlock()
 	switch verdict {
 	case admitted:
-		a.enqueue(e)
+		a.enqueue(queuedEvent{Event: e})
 	case duplicate:
 		a.repeated.Add(1)
 	case overLimit:
@@ -47,15 +55,18 @@ func (a *alarm) raise(e report.Event) {
 	}
 }
 
-func (a *alarm) enqueue(e report.Event) {
-	if isClientTriggered(e) && len(a.queue) >= maxQueued/2 { // reserve half of the queue for events that clients cannot trigger
+// enqueue reports whether the queue had capacity for e.
+func (a *alarm) enqueue(e queuedEvent) bool {
+	if isClientTriggered(e.Event) && len(a.queue) >= maxQueued/2 { // reserve half of the queue for events that clients cannot trigger
 		a.dropped.Add(1)
-		return
+		return false
 	}
 	select {
 	case a.queue <- e:
+		return true
 	default:
 		a.dropped.Add(1)
+		return false
 	}
 }
 
@@ -71,7 +82,10 @@ func (a *alarm) run(ctx, flushCtx context.Context) {
 		}
 		select {
 		case e := <-a.queue:
-			a.deliver(ctx, flushCtx, e)
+			// A delivery that an upgrade interrupts has no result, so that the new binary repeats it.
+			if state := a.deliver(ctx, flushCtx, e.Event); e.done != nil && (state == delivered || ctx.Err() == nil) {
+				e.done(state)
+			}
 		case <-timer.C:
 		case <-ctx.Done():
 		}
@@ -90,7 +104,7 @@ func (a *alarm) enqueueSummaries(all bool) time.Duration {
 	summaries, next := a.dedup.dueSummaries(now, all)
 	a.mu.Unlock()
 	for _, e := range summaries {
-		a.enqueue(e)
+		a.enqueue(queuedEvent{Event: e})
 	}
 	return next
 }
@@ -102,7 +116,7 @@ const (
 )
 
 // deliver sends one event, retrying with exponential backoff. Once ctx is done, it starts at most one more attempt.
-func (a *alarm) deliver(ctx, flushCtx context.Context, e report.Event) {
+func (a *alarm) deliver(ctx, flushCtx context.Context, e report.Event) messageState {
 	e = a.prepare(e)
 	wait := initialBackoff
 	for attempt := 1; ; attempt++ {
@@ -113,11 +127,11 @@ func (a *alarm) deliver(ctx, flushCtx context.Context, e report.Event) {
 		switch {
 		case err == nil:
 			a.delivered.Add(1)
-			return
+			return delivered
 		case attempt == maxAttempts, hasHint && failure.permanent, stopping, flushCtx.Err() != nil:
 			a.failed.Add(1)
 			a.log.Warn("alarm not delivered", "alarm", a.spec.Name, "err", err, "attempts", attempt, "text", e.Text)
-			return
+			return unsent
 		case hasHint && failure.retryAfter > 0:
 			sleepContext(ctx, failure.retryAfter)
 		default:

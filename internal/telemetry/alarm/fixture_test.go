@@ -83,13 +83,14 @@ func runWithFixture(t *testing.T, cfg Config, f func(w *fixture)) {
 		base := slog.New(slog.NewTextHandler(&w.logs, nil))
 		w.Manager = New(cfg, Deps{
 			Log: base, Node: "n1", Version: "v1", Secrets: []string{"the secret of a legion", "abc"},
-			Dial: func(ctx context.Context, _, addr string) (net.Conn, error) { return own.Dial(ctx, addr) },
+			Upgrading: func() bool { return false },
+			Dial:      func(ctx context.Context, _, addr string) (net.Conn, error) { return own.Dial(ctx, addr) },
 		})
 		w.log = slog.New(w.WrapLogHandler(base.Handler()))
 		ctx, cancel := context.WithCancel(t.Context())
 		ready := make(chan struct{})
 		running.Go(func() {
-			if err := w.Run(ctx, func() { close(ready) }, func() time.Duration { return 2 * time.Second }); err != nil {
+			if err := w.Run(ctx, func() { close(ready) }); err != nil {
 				t.Errorf("Run = %v", err)
 			}
 		})

@@ -11,6 +11,7 @@ import (
 
 // Register adds what the alarms offer to h.
 func (s *Manager) Register(h *host.Host) {
+	s.problems.register(h)
 	h.AddRoutes([]host.Route{
 		{Pattern: "POST /v1/alarms/{name}", Scope: host.ScopeAdmin, Handle: host.WithBody(s.handleRaise)},
 		{Pattern: "POST /v1/alarms/{name}/test", Scope: host.ScopeAdmin, Timeout: api.TestTimeout, Handle: s.handleTest},
