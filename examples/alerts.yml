@@ -14,7 +14,8 @@ groups:
           summary: "{{ $labels.instance }} is not ready; GET /readyz on that node returns the reason"
       - alert: CohortHealthProblem
         # Every problem that cohort status reports. Each node reports the whole cluster, so merge the instances.
-        expr: max by (job, kind, node) (cohort_health_problems) > 0
+        # CohortCronFailed reports failed cron jobs, with their names.
+        expr: max by (job, kind, node) (cohort_health_problems{kind!="cron-failed"}) > 0
         for: 1m
         annotations:
           summary: "{{ $labels.kind }} on {{ $labels.node }}; cohort status shows the cause and the remedy"
@@ -72,3 +73,37 @@ groups:
         for: 5m
         annotations:
           summary: "more than 5% of responses from {{ $labels.instance }} are 5xx errors"
+      - alert: CohortLimitFallback
+        expr: cohort_limit_fallback == 1
+        for: 30s
+        annotations:
+          summary: "{{ $labels.instance }} has no quorum and applies unavailable= to limit {{ $labels.limit }}"
+      - alert: CohortLimitNearlyFull
+        # Every node reports the same table, so merge the instances.
+        expr: max by (job, limit) (cohort_limit_keys / cohort_limit_max_keys) > 0.9
+        for: 5m
+        annotations:
+          summary: "the table of limit {{ $labels.limit }} is nearly full; increase max-keys= in its limit option"
+      - alert: CohortLimitEvictsKeys
+        expr: max by (job, limit) (increase(cohort_limit_evictions_total[10m])) > 0
+        annotations:
+          summary: "limit {{ $labels.limit }} evicts keys, which resets their counts; increase max-keys= in its limit option"
+      - alert: CohortLimitDiffers
+        # The definitions differ briefly during a rollout.
+        expr: max by (job, limit) (cohort_limit_differing_nodes) > 0
+        for: 15m
+        annotations:
+          summary: "the nodes define limit {{ $labels.limit }} differently; run cohort limit list"
+      - alert: CohortCronMissed
+        expr: sum by (job, cron) (increase(cohort_cron_runs_total{result="missed"}[1h])) > 0
+        annotations:
+          summary: "cron job {{ $labels.cron }} missed a run; see cohort cron history {{ $labels.cron }}"
+      - alert: CohortCronFailed
+        expr: max by (job, cron) (cohort_cron_failed) == 1
+        annotations:
+          summary: "the last run of cron job {{ $labels.cron }} failed; see cohort cron history {{ $labels.cron }}"
+      - alert: CohortCronDisabled
+        expr: max by (job, cron) (cohort_cron_disabled) == 1
+        for: 1d
+        annotations:
+          summary: "cron job {{ $labels.cron }} has been disabled for a day; cohort cron enable {{ $labels.cron }} resumes it"
