@@ -37,7 +37,20 @@ type Digest struct {
 //
 // All replicas choose the same indexes without any message or write: the first entry of each DigestInterval on the
 // state machine's clock, and the last entry of a group that has become idle. A replica may skip an index.
-func (g *Group) Digests() []Digest { return g.fsm.digests.list() }
+// A node that was rolled back has none, because it would confirm the history that it should not have voted for.
+func (g *Group) Digests() []Digest {
+	if g.unresolved.local.Load() {
+		return nil
+	}
+	return g.fsm.digests.list()
+}
+
+// RequestDigest commits an empty op, after which every replica computes a digest. It returns the index of that entry. A
+// replica skips it only in favor of a later one.
+func (g *Group) RequestDigest(ctx context.Context) (index uint64, err error) {
+	r, err := g.Do(ctx, nil)
+	return uint64(r.Num), err
+}
 
 // digestCapture is a point-in-time view of the state that has not been hashed yet.
 type digestCapture struct {
@@ -56,7 +69,9 @@ func (c digestCapture) hash(ctx context.Context) (Digest, error) {
 type digestLog struct {
 	index    atomic.Uint64      // last applied entry; 0 after a restore, because a snapshot does not contain it
 	captures chan digestCapture // holds at most one capture
-	ready    atomic.Bool        // computeDigests is waiting for a capture; clearing it grants the right to send one
+	ready    atomic.Bool        // computeDigests is waiting for a capture; until then only requested ones are sent
+
+	requested bool // the entry being applied has the op of RequestDigest; guarded by the fsm's lock
 
 	mu       sync.Mutex
 	restores uint64
@@ -90,7 +105,10 @@ func (d *digestLog) reset() {
 // noteApplied records an applied entry, which moved the clock from before to m.at. It requires m.mu.
 func (m *fsm) noteApplied(index uint64, before time.Duration) {
 	m.digests.index.Store(index)
-	if m.at/DigestInterval != before/DigestInterval {
+	if m.digests.requested {
+		m.digests.requested = false
+		m.queueDigest()
+	} else if m.at/DigestInterval != before/DigestInterval {
 		m.requestDigest()
 	}
 }
@@ -99,8 +117,17 @@ func (m *fsm) noteApplied(index uint64, before time.Duration) {
 // Apply never waits. It requires m.mu.
 func (m *fsm) requestDigest() {
 	if m.digests.ready.CompareAndSwap(true, false) {
-		m.digests.captures <- m.captureDigest()
+		m.queueDigest()
 	}
+}
+
+// queueDigest passes the current state to computeDigests, in place of a capture that is still waiting. It requires m.mu.
+func (m *fsm) queueDigest() {
+	select {
+	case <-m.digests.captures:
+	default:
+	}
+	m.digests.captures <- m.captureDigest()
 }
 
 // captureDigest takes as long as capturing a snapshot. It requires m.mu.
@@ -118,8 +145,8 @@ func (m *fsm) captureDigest() digestCapture {
 	}}
 }
 
-// computeDigests hashes captured states until ctx is done. It starts after one DigestInterval, so that it does not slow
-// down a start.
+// computeDigests hashes captured states until ctx is done. Periodic digests start after one DigestInterval, so that
+// they do not slow down a start.
 func (g *Group) computeDigests(ctx context.Context) {
 	m, d := g.fsm, &g.fsm.digests
 	ticker := time.NewTicker(DigestInterval)

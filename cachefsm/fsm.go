@@ -140,7 +140,12 @@ func (m *fsm) applyOnce(s *clientSession, index, seq uint64, o []byte) op.Result
 	if p := s.slot(seq); p != nil && p.seq == seq {
 		return p.result
 	}
-	r := m.state.Apply(index, m.at, o)
+	r := op.Result{Num: int64(index)}
+	if len(o) == 0 { // see Group.RequestDigest
+		m.digests.requested = true
+	} else {
+		r = m.state.Apply(index, m.at, o)
+	}
 	s.cacheResult(seq, r, m.sessions.epoch)
 	return r
 }

@@ -95,6 +95,9 @@ type Options struct {
 	// Resumed states that this process had the group open until a reload, so the startup check for a rollback need not
 	// delay it.
 	Resumed bool
+	// OnRollback is called, possibly many times, when this node or a peer reports a rollback. It should pass it to
+	// RecordRollback of every group, because the groups share a disk. It may be nil.
+	OnRollback func(Rollback)
 	// BeforeWrite is called before each write to the log, the term store or the probe file, so that tests can stall the
 	// disk. It may be nil.
 	BeforeWrite func()
@@ -136,6 +139,9 @@ func (o *Options) setDefaults() {
 	if o.NodeName == nil {
 		o.NodeName = func(id string) string { return id }
 	}
+	if o.OnRollback == nil {
+		o.OnRollback = func(Rollback) {}
+	}
 	if o.ShuttingDown == nil {
 		o.ShuttingDown = func() bool { return false }
 	}
@@ -161,6 +167,8 @@ type Group struct {
 	prober   *probe.Prober
 	gate     raftGate
 	rollback rollbackDetector
+
+	unresolved unresolvedRollback
 
 	hadState    bool
 	seq         atomic.Uint64

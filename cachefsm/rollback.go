@@ -41,7 +41,8 @@ type ackMessage struct {
 	Acks    map[string][]ack `json:"acks"`              // by node ID
 	Rebuild string           `json:"rebuild,omitempty"` // why the sender must be rebuilt
 
-	Incarnation uint64 `json:"incarnation"` // of the sender
+	Incarnation uint64    `json:"incarnation"`          // of the sender
+	Unresolved  *Rollback `json:"unresolved,omitempty"` // see Group.UnresolvedRollback
 }
 
 func (m ackMessage) encode() []byte {
@@ -89,6 +90,7 @@ func (g *Group) openRollbackDetector() error {
 	if !d.enabled {
 		return nil
 	}
+	g.loadUnresolved()
 	if s := g.disk.LatestSnapshot(); s != nil {
 		d.atOpen = logEnd{s.Index, s.Term}
 	}
@@ -170,7 +172,7 @@ func (g *Group) checkAtStartup(ctx context.Context) {
 func (g *Group) ackMessage() (ackMessage, uint64) {
 	voters, _ := g.Members()
 	acks, revision := g.rollback.table.retain(voters)
-	m := ackMessage{Version: ackVersion, Acks: acks, Incarnation: g.o.Incarnation}
+	m := ackMessage{Version: ackVersion, Acks: acks, Incarnation: g.o.Incarnation, Unresolved: g.UnresolvedRollback()}
 	if isClosed(g.gate.shut) {
 		m.Rebuild = g.gate.cause
 	}
@@ -183,7 +185,7 @@ func (g *Group) saveAcks() {
 	if revision == g.rollback.saved {
 		return
 	}
-	m.Rebuild = ""
+	m.Rebuild, m.Unresolved = "", nil
 	if err := atomicfile.Write(filepath.Join(g.o.Dir, ackFile), m.encode()); err != nil {
 		g.log.Warn("failed to save the record of acknowledged entries", "err", err)
 		return
@@ -258,6 +260,9 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 	if err != nil {
 		return fmt.Errorf("parse acknowledged entries: %w", err)
 	}
+	if m.Unresolved != nil {
+		g.o.OnRollback(*m.Unresolved)
+	}
 	d := &g.rollback
 	d.mu.Lock()
 	report, known := d.rebuild[from]
@@ -280,6 +285,7 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 			l.termAt = entry.Term
 		}
 		if l.hasLost(a) {
+			g.o.OnRollback(Rollback{g.o.NodeName(g.o.ID), g.o.Incarnation})
 			g.RequireRebuild(fmt.Sprintf("its %s log was rolled back: %s knows that it acknowledged entry %d of term %d, but it started with entry %d of term %d",
 				g.o.Name, g.o.NodeName(from), a.Index, a.Term, d.atOpen.index, d.atOpen.term))
 			break

@@ -66,10 +66,10 @@ func TestAckTableKeepsHighestAckOfRecentLeaderships(t *testing.T) {
 	}
 }
 
-const goldenAckMessage = `{"version":1,"acks":{"n3":[{"index":47,"term":2,"leader":"n1","leader_term":3}]},"rebuild":"cause","incarnation":7}`
+const goldenAckMessage = `{"version":1,"acks":{"n3":[{"index":47,"term":2,"leader":"n1","leader_term":3}]},"rebuild":"cause","incarnation":7,"unresolved":{"name":"n2","incarnation":8}}`
 
 func TestAckMessageFormat(t *testing.T) {
-	want := ackMessage{ackVersion, map[string][]ack{"n3": {{47, 2, leadership{"n1", 3}}}}, "cause", 7}
+	want := ackMessage{ackVersion, map[string][]ack{"n3": {{47, 2, leadership{"n1", 3}}}}, "cause", 7, &Rollback{"n2", 8}}
 	if got := string(want.encode()); got != goldenAckMessage {
 		t.Errorf("encode = %s, want %s", got, goldenAckMessage)
 	}

@@ -41,6 +41,7 @@ type granter struct {
 	eligibleSince      map[string]clock.Reading // start of each member's preempt delay
 	losses             lossCounter
 	leaderless         bool          // this node knows no control leader; the caller sets it before observe
+	grantsSuspended    bool          // see Deps.GrantsSuspended; the caller sets it
 	observedAt         clock.Reading // time of the latest observation
 	candidate          string        // the best member, if its votes reach the quorum
 	candidateSince     clock.Reading
@@ -198,7 +199,7 @@ func expiry(t *lease.Timer, now clock.Reading, s lord.State) (proposal, bool) {
 }
 
 func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
-	if g.candidate == "" || !g.candidateStable(now, s) || g.timer.InEraWait(now, s, g.timing) {
+	if g.grantsSuspended || g.candidate == "" || !g.candidateStable(now, s) || g.timer.InEraWait(now, s, g.timing) {
 		return proposal{}, false
 	}
 	m, _ := findMember(g.members, g.candidate)
@@ -241,7 +242,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		return handover(g.candidate, history.Drained)
 	case holder.Valor <= 0:
 		return handover(g.candidate, history.Arbiter)
-	case g.candidate == "" || g.candidate == s.Holder:
+	case g.candidate == "" || g.candidate == s.Holder, g.grantsSuspended: // there would be no successor
 		return proposal{}, false
 	case holder.SteppedDown:
 		return handover(g.candidate, history.StepDown)

@@ -94,6 +94,8 @@ type Deps struct {
 	// MaxDefaultQuorum returns the upper limit of a default quorum, or 0 for none. It lets a cluster that has shrunk
 	// elect a lord before its configuration is changed. It may be nil.
 	MaxDefaultQuorum func() int
+	// GrantsSuspended reports whether this node must not propose a grant. It may be nil.
+	GrantsSuspended func() bool
 	// CommittedState reads the legion's lease from the raft leader. Changes up to that state are not logged as new. If
 	// it is nil, all changes are.
 	CommittedState func(ctx context.Context) (lord.State, error)

@@ -149,6 +149,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	members, w := l.membersAndIntent(now, s)
 	w.Block, w.UnlordFailed = l.cfg.blocks() && !r.shuttingDown, l.pollUnlord()
 	r.granter.quorum = l.quorum()
+	r.granter.grantsSuspended = l.deps.GrantsSuspended != nil && l.deps.GrantsSuspended()
 	r.granter.leaderless = l.deps.Control.Leader() == ""
 	r.granter.observe(now, s, members, l.deps.ID)
 	due := l.announceIfDue(now, s, members)

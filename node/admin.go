@@ -54,7 +54,7 @@ func (n *Node) registerFeatures() {
 	n.legionAdmin().Register(h)
 	n.lockService = &lock.Service{
 		Group: n.control, Leases: n.leases, Clock: n.deps.Clock, RaftTimeout: n.cfg.Raft.ControlTimeout,
-		Draining: n.draining.Load, Upgrading: n.upgrader.pending, Log: n.log.With("component", "lock"),
+		Draining: n.draining.Load, Upgrading: n.upgrader.pending, GrantsSuspended: n.grantsSuspended, Log: n.log.With("component", "lock"),
 	}
 	n.lockService.Register(h)
 	n.crons.scheduler.Register(h)
@@ -90,6 +90,8 @@ func (n *Node) legionAdmin() legion.Admin {
 				return "there is no cluster yet"
 			case n.control.Leader() == "":
 				return "the control group has no leader: more than half of the voters must run and reach each other; " + n.control.QuorumRemedy()
+			case n.grantsSuspended():
+				return "no lease is granted after a disk rollback; see the problem rollback-unresolved"
 			}
 			return ""
 		},

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/health/statedigest"
 )
 
@@ -14,12 +15,25 @@ func (n *Node) openDigestChecker() {
 		return
 	}
 	n.digests = &statedigest.Checker{
-		Version:  fmt.Sprintf("%s protocol %d", n.deps.Version, protocol), // development builds may share a version
-		Replicas: map[string]statedigest.Replica{"control": digestReplica{n.control}, "cache": digestReplica{n.cache}},
+		Version:   fmt.Sprintf("%s protocol %d", n.deps.Version, protocol), // development builds may share a version
+		Replicas:  map[string]statedigest.Replica{"control": digestReplica{n.control}, "cache": digestReplica{n.cache}},
+		LeaseWait: lord.Defaults().ExpiryWait(),
+	}
+	for _, l := range n.cfg.Legions {
+		n.digests.LeaseWait = max(n.digests.LeaseWait, l.Timing.ExpiryWait())
 	}
 	n.digests.Register(n.host)
 	n.clusterHealth.AddSource(n.digests.Problems)
 }
+
+func (n *Node) recordRollback(r cachefsm.Rollback) {
+	if n.digests.RecordRollback(r) {
+		n.log.Error("disk was rolled back; granting no leases until a majority of the voters has the same state", "peer", r.Name)
+	}
+}
+
+// grantsSuspended reports whether this node's lease table is in doubt after a rollback.
+func (n *Node) grantsSuspended() bool { return n.control.UnresolvedRollback() != nil }
 
 // digestReplica adapts a raft group to the interface of the digest checker.
 type digestReplica struct{ *cachefsm.Group }

@@ -116,7 +116,7 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.FrameKinds(kinds),
 		Log:   n.log, NodeName: n.host.Name, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
-		ProbeIdle: true, Running: n.runningVoters,
+		ProbeIdle: true, Running: n.runningVoters, OnRollback: n.recordRollback,
 	}
 	o.Joined, o.Resumed, o.BeforeWrite = n.id.ClusterID != "", n.upgrader.resumed != nil, n.deps.BeforeDiskWrite
 	if stream == cacheStream {
@@ -265,6 +265,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			Hook:                  n.jobs.runLegionHook,
 			Health:                func(epoch uint64) legion.Health { return n.health.monitor.Legion(cfg.Name, epoch).Health() },
 			AlignRenewals:         len(n.cfg.Legions) > 1,
+			GrantsSuspended:       n.grantsSuspended,
 			MaxDefaultQuorum:      n.maxDefaultQuorum,
 			CommittedState:        func(ctx context.Context) (lord.State, error) { return n.committedLease(ctx, cfg.Name) },
 		}

@@ -276,6 +276,41 @@ func raftMutants() []mutant {
 			cacheTest("TestRolledBackVoterDoesNotVoteWhileWitnessIsSlow"),
 		},
 		{
+			"a legion is granted after a rollback",
+			one("legion/granter.go", "if g.grantsSuspended || ", "if "),
+			suite{pkg: "./node", run: "TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback", flags: "-tags=simulation"},
+		},
+		{
+			"a lock is granted after a rollback",
+			one("legion/lock/granter.go", "!g.suspended && ", ""),
+			suite{pkg: "./node", run: "TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback", flags: "-tags=simulation"},
+		},
+		{
+			"a restart forgets a rollback",
+			one("cachefsm/rollback.go", "\tg.loadUnresolved()\n", "\tg.unresolved.seen = map[Rollback]bool{}\n"),
+			suite{pkg: "./node", run: "TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback", flags: "-tags=simulation"},
+		},
+		{
+			"a rolled-back node confirms a digest",
+			one("cachefsm/digest.go", "if g.unresolved.local.Load() {", "if false {"),
+			suite{pkg: "./node", run: "TestRolledBackNodeReportsNoDigests", flags: "-tags=simulation"},
+		},
+		{
+			"a digest from before a rollback resolves it",
+			one("internal/health/statedigest/rollback.go", "return d.Index < s.from", "return false"),
+			suite{pkg: "./internal/health/statedigest", run: "TestRollbackIsResolvedOnlyByMajorityOfNewDigests"},
+		},
+		{
+			"half of the voters resolve a rollback",
+			one("internal/health/statedigest/rollback.go", "agree > len(voters)/2", "agree >= len(voters)/2"),
+			suite{pkg: "./internal/health/statedigest", run: "TestRollbackIsResolvedOnlyByMajorityOfNewDigests"},
+		},
+		{
+			"grants resume while a lease of the other history may be valid",
+			one("internal/health/statedigest/rollback.go", " && time.Since(s.differed) > c.LeaseWait", ""),
+			suite{pkg: "./internal/health/statedigest", run: "TestRollbackIsResolvedOnlyByMajorityOfNewDigests"},
+		},
+		{
 			"a cluster bootstraps with fewer nodes than cluster-expect",
 			one("cachefsm/bootstrap.go", "if len(voters) < expect || voters[0] != self.ID {", "if voters[0] != self.ID {"),
 			nodeTest("TestNoBootstrapBelowClusterExpect"),

@@ -25,6 +25,7 @@ func grantTiming(raftTimeout time.Duration) lord.LeaseTiming {
 // Granter decides when to offer, revoke and expire locks. Every node times the leases, and the control leader proposes
 // the commands. It does no I/O and reads no clock.
 type Granter struct {
+	suspended bool // offer no lock
 	timing    lord.LeaseTiming
 	timers    map[string]*lease.Timer // by lock
 	era       lease.Timer
@@ -84,7 +85,7 @@ func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []clus
 			case lease.Revoke:
 				due = append(due, Proposal{key: key, Cmd: lord.ForLock(lord.Revoke(name, l.Epoch))})
 			}
-		} else if w, ok := nextWaiter(l, alive); ok && !eraWait {
+		} else if w, ok := nextWaiter(l, alive); !g.suspended && ok && !eraWait {
 			due = append(due, Proposal{key: key, Cmd: lord.GrantLock(name, w, g.timing)})
 		}
 		for _, w := range l.Waiters {

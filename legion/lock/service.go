@@ -48,6 +48,8 @@ type Service struct {
 	Draining    func() bool
 	Upgrading   func() bool // the node is stopping for an upgrade or reload, which keeps locks and waiters
 
+	GrantsSuspended func() bool // this node must not offer a lock
+
 	host     *host.Host
 	wake     chan struct{}
 	stopping atomic.Bool   // the node is shutting down
@@ -136,6 +138,7 @@ func (s *Service) reconcile(ctx context.Context) (active, holders bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	s.granter.suspended = s.GrantsSuspended()
 	s.granter.Observe(now, table)
 	if leading && len(table.Locks) > 0 {
 		for _, p := range s.granter.Decide(now, table, s.host.Gossiped()) {

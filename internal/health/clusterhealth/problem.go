@@ -74,3 +74,6 @@ var StateDiffers = define("state-differs", Degrades)
 
 // ConfigDiffers means that the candidates of a legion would run different things as lord.
 var ConfigDiffers = define("config-differs", Degrades)
+
+// RollbackUnresolved means that no lease is granted, because the replicas may differ after a voter's disk was rolled back.
+var RollbackUnresolved = define("rollback-unresolved", Degrades)

@@ -4,6 +4,9 @@
 // Each replica of a raft group hashes its state at the same log indexes. A [Checker] exchanges these digests with the
 // voters and reports every difference. It takes its own replica out of service only if a majority of all voters runs
 // the same version and agrees on another digest. It never stops another node.
+//
+// After a disk rollback the logs themselves may differ. The Checker then compares at once, and resolves the rollback when
+// a majority of the voters has the state of its replica.
 package statedigest
 
 import (
@@ -14,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -30,12 +34,20 @@ type Replica interface {
 	Members() (voters, nonvoters []string)
 	// RequireRebuild takes the replica out of service.
 	RequireRebuild(cause string)
+
+	// These methods are those of cachefsm.Group.
+	RequestDigest(ctx context.Context) (index uint64, err error)
+	RecordRollback(cachefsm.Rollback) bool
+	UnresolvedRollback() *cachefsm.Rollback
+	ResolveRollback(*cachefsm.Rollback)
 }
 
 // report is both the request and the reply of an exchange.
 type report struct {
 	Version string              `json:"version"`
 	Groups  map[string][]Digest `json:"groups"`
+	// RolledBack is the name of the node whose rollback the sender has not resolved, if any.
+	RolledBack string `json:"rolled_back,omitempty"`
 
 	sequence uint64 // number of reports stored from this peer
 }
@@ -45,24 +57,33 @@ type report struct {
 type Checker struct {
 	Version  string             // digests are compared only between nodes with equal versions
 	Replicas map[string]Replica // by group name
+	// LeaseWait is how long a lease may stay valid after its last renewal.
+	LeaseWait time.Duration
 
-	host  *host.Host
-	mu    sync.Mutex
-	peers map[string]report // latest report, by node ID
+	host       *host.Host
+	wake       chan struct{}
+	resolution resolution // used only by Run
+
+	mu       sync.Mutex
+	peers    map[string]report // latest report, by node ID
+	agreeing string            // the nodes with equal control state, as of the latest exchange after a rollback
 }
 
 // Run exchanges digests periodically until ctx is done.
 func (c *Checker) Run(ctx context.Context, ready func()) error {
 	ready()
-	ticker := time.NewTicker(exchangeInterval)
-	defer ticker.Stop()
 	for {
+		interval := exchangeInterval
+		if _, r := c.unresolved(); r != nil {
+			interval = rollbackInterval
+		}
 		select {
-		case <-ticker.C:
-			c.check(ctx)
+		case <-time.After(interval):
+		case <-c.wake:
 		case <-ctx.Done():
 			return nil
 		}
+		c.check(ctx)
 	}
 }
 
@@ -81,6 +102,10 @@ func (c *Checker) check(ctx context.Context) {
 		}
 	}
 	delete(voters, c.host.ID())
+	doubted, rollback := c.unresolved()
+	if rollback != nil {
+		c.resolution.requestDigest(ctx, c.Replicas[doubted], rollback)
+	}
 	sent := c.localReport()
 	replies := c.exchange(ctx, sent, voters)
 
@@ -90,9 +115,13 @@ func (c *Checker) check(ctx context.Context) {
 
 	for group, r := range c.Replicas {
 		voting, _ := r.Members()
-		if index, ok := outvoted(c.host.ID(), voting, c.comparable(group, sent, replies)); ok {
-			r.RequireRebuild(fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", group, index))
+		if index, ok := outvoted(c.host.ID(), voting, c.comparable(group, sent, replies)); ok && (rollback == nil || c.haveQuorums(replies)) {
+			r.RequireRebuild(fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", group, index) + afterRollback(sent.RolledBack))
 		}
+	}
+	if rollback != nil {
+		replies[c.host.ID()] = sent
+		c.resolve(doubted, replies)
 	}
 }
 
@@ -123,7 +152,7 @@ func (c *Checker) exchange(ctx context.Context, local report, to map[string]bool
 
 // Register adds what the checker offers to h.
 func (c *Checker) Register(h *host.Host) {
-	c.host = h
+	c.host, c.wake = h, make(chan struct{}, 1)
 	exchangeMethod.Register(h, func(_ context.Context, from string, r report) (report, error) {
 		c.mu.Lock()
 		c.store(from, r)
@@ -136,6 +165,12 @@ func (c *Checker) localReport() report {
 	r := report{Version: c.Version, Groups: map[string][]Digest{}}
 	for group, replica := range c.Replicas {
 		r.Groups[group] = replica.Digests()
+	}
+	if group, rollback := c.unresolved(); rollback != nil {
+		r.RolledBack = rollback.Name
+		if group == controlGroup { // otherwise each group could outvote another node, and the cluster would lose its quorum
+			delete(r.Groups, cacheGroup)
+		}
 	}
 	return r
 }

@@ -7,11 +7,15 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
+	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/host/hosttest"
 )
 
 type fakeReplica struct {
+	rollback          *cachefsm.Rollback
+	nextIndex         uint64 // result of RequestDigest
 	digests           []Digest
 	voters, nonvoters []string
 	stopped           bool
@@ -20,6 +24,15 @@ type fakeReplica struct {
 func (r *fakeReplica) Digests() []Digest             { return r.digests }
 func (r *fakeReplica) Members() ([]string, []string) { return r.voters, r.nonvoters }
 func (r *fakeReplica) RequireRebuild(string)         { r.stopped = true }
+
+func (r *fakeReplica) RequestDigest(context.Context) (uint64, error) { return r.nextIndex, nil }
+func (r *fakeReplica) UnresolvedRollback() *cachefsm.Rollback        { return r.rollback }
+func (r *fakeReplica) ResolveRollback(*cachefsm.Rollback)            { r.rollback = nil }
+
+func (r *fakeReplica) RecordRollback(rollback cachefsm.Rollback) bool {
+	r.rollback = &rollback
+	return true
+}
 
 // fakeCluster maps node IDs to checkers. A node that is missing is unreachable.
 type fakeCluster map[string]*fakeNode
@@ -194,4 +207,47 @@ func FuzzReport(f *testing.F) {
 			}
 		}
 	})
+}
+
+// The digests that count are those from index 2.
+func TestRollbackIsResolvedOnlyByMajorityOfNewDigests(t *testing.T) {
+	for name, tt := range map[string]struct {
+		specs    string
+		resolved bool
+		agreeing string
+	}{
+		"majority":            {"xx xx --", true, "[a b]"},
+		"other version":       {"xx xx/2 --", true, "[a b]"},
+		"only voter":          {"--", true, ""},
+		"no majority":         {"xx xy --", false, "[a] [b]"},
+		"only old digests":    {"x- x- x-", false, ""},
+		"nonvoter agrees":     {"xx xy -- +xx", false, "[a] [b]"},
+		"half of the voters":  {"xx xx -- --", false, "[a b]"},
+		"voter still differs": {"xx xy xx", false, "[a c] [b]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			all := newFakeCluster(strings.Fields(tt.specs)...)
+			a, replica := all["a"], all.replica("a")
+			a.LeaseWait, replica.nextIndex = time.Hour, 2
+			a.RecordRollback(cachefsm.Rollback{Name: "c"})
+			a.check(t.Context())
+			if resolved := replica.rollback == nil; resolved != tt.resolved || a.agreeing != tt.agreeing {
+				t.Errorf("resolved %t with %q, want %t with %q", resolved, a.agreeing, tt.resolved, tt.agreeing)
+			}
+		})
+	}
+}
+
+func TestOutvotedNodeStaysAfterRollbackWhileAnotherGroupNeedsIt(t *testing.T) {
+	all := newFakeCluster("y", "x", "x")
+	a, outvoted, other := all["a"], all.replica("a"), &fakeReplica{voters: []string{"a", "b", "gone"}}
+	a.Replicas["other"] = other
+	a.RecordRollback(cachefsm.Rollback{Name: "gone"})
+	if a.check(t.Context()); outvoted.stopped {
+		t.Fatal("the node stopped, although the other group has no quorum without it")
+	}
+	other.voters[2] = "c"
+	if a.check(t.Context()); !outvoted.stopped {
+		t.Error("the node did not stop")
+	}
 }

@@ -1,13 +1,28 @@
 package statedigest
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 )
 
-// Problems describes each difference as a health problem.
+// Problems describes each difference, and an unresolved rollback of the control group, as a health problem.
 func (c *Checker) Problems() (problems []clusterhealth.Problem) {
+	const procedure = `follow "Replicas that differ after a rollback" in docs/recovery.md`
+	c.mu.Lock()
+	peers, agreeing := maps.Clone(c.peers), c.agreeing
+	c.mu.Unlock()
+	if group, r := c.unresolved(); group == controlGroup {
+		problems = append(problems, clusterhealth.Problem{
+			Kind: clusterhealth.RollbackUnresolved, Node: r.Name,
+			Cause: fmt.Sprintf("the disk of %s was rolled back, so no lease is granted until a majority of the voters has the same state; nodes that agree: %s",
+				r.Name, cmp.Or(agreeing, "not known yet")),
+			Remedy: "start the other voters; if the problem remains, " + procedure,
+		})
+	}
+	local := c.localReport()
 	for _, d := range c.Differences() {
 		p := clusterhealth.Problem{
 			Kind: clusterhealth.StateDiffers, Node: c.host.Name(d.Node), Subject: d.Group,
@@ -17,6 +32,9 @@ func (c *Checker) Problems() (problems []clusterhealth.Problem) {
 		if !d.Outvoted {
 			p.Cause = fmt.Sprintf("the state of raft group %s differs from that of %s at index %d, and no majority agrees with either", d.Group, c.host.Name(d.Other), d.Index)
 			p.Remedy = "start all voters with the same version; if the problem remains, choose one node to keep and rebuild the other"
+		}
+		if name := cmp.Or(local.RolledBack, peers[d.Node].RolledBack, peers[d.Other].RolledBack); name != "" {
+			p.Cause, p.Remedy = p.Cause+afterRollback(name), procedure
 		}
 		problems = append(problems, p)
 	}
