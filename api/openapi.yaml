@@ -1795,6 +1795,18 @@ components:
           description: from and to are the old and the new version
         to: {type: string}
         binary: {type: string}
+        changes: {$ref: '#/components/schemas/Changes'}
+    Changes:
+      type: object
+      description: What a node's configuration files add to its running configuration, or change in it.
+      properties:
+        legions:
+          type: array
+          items: {type: string}
+        daemons:
+          type: array
+          items: {type: string}
+          description: those without a legion, including applications
     AuthTestRequest:
       type: object
       description: Credentials to test. The route is a path or URL, or selects one rule by its location, action or realm.

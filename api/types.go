@@ -350,6 +350,14 @@ type UpgradeAccepted struct {
 	From   string `json:"from"` // From and To are the old and the new version
 	To     string `json:"to"`
 	Binary string `json:"binary"`
+
+	Changes Changes `json:"changes,omitzero"`
+}
+
+// Changes names what a node's configuration files add to its running configuration, or change in it.
+type Changes struct {
+	Legions []string `json:"legions,omitempty"` // in their daemons, hooks, addresses or checks
+	Daemons []string `json:"daemons,omitempty"` // those without a legion, including applications
 }
 
 // AuthTestRequest is the body of POST /v1/auth/test: credentials to test against the authentication rules.

@@ -56,3 +56,15 @@ func (n *Node) daemonReady(d daemons.Status) bool {
 	_, socket := n.appOf(d.Name)
 	return d.State == daemons.Running && (socket == "" || n.handlers.Ready(socket))
 }
+
+// daemonServing is like daemonReady, but also requires that a Python server has loaded its applications.
+func (n *Node) daemonServing(d daemons.Status) (bool, error) {
+	for _, app := range n.cfg.Apps {
+		if app.Python != nil && app.Name == d.Name && d.State == daemons.Running {
+			if loaded, err := app.Python.Loaded(d.Since); !loaded {
+				return false, err
+			}
+		}
+	}
+	return n.daemonReady(d), nil
+}

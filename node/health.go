@@ -27,7 +27,7 @@ func (s *healthService) open() {
 		watched = nil
 	}
 	s.monitor = health.NewMonitor(watched, n.cfg.HealthChecks, previous, health.Deps{
-		Probe: health.Prober{RunJob: runner.Run}.Probe, Daemons: n.allDaemons, Restart: s.restart,
+		Probe: health.Prober{RunJob: runner.Run}.Probe, Daemons: n.allDaemons, Restart: s.restart, Serving: n.daemonServing,
 		WouldFailOver: func(name string) bool { return n.legion(name).View().WouldFailOver() },
 		Paused:        func(name string) bool { return n.legion(name).Maintenance().Paused },
 		Publish:       n.host.Publish,

@@ -49,7 +49,7 @@ func (h memberHost) Reload(ctx context.Context, checkOnly bool) (api.UpgradeAcce
 		return api.UpgradeAccepted{}, err
 	}
 	defer binary.Close()
-	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: version, Binary: binary.Name()}, nil
+	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: version, Binary: binary.Name(), Changes: binary.Changes()}, nil
 }
 
 func (h memberHost) Drain(ctx context.Context, on, force bool) error {

@@ -154,7 +154,7 @@ func (n *Node) notReadyReason() string {
 	case n.draining.Load():
 		return "the node is drained"
 	}
-	return n.readiness.Fault()
+	return cmp.Or(n.readiness.Fault(), n.health.monitor.LoadError())
 }
 
 // timedStore wraps a cache store and records the latency of successful writes.

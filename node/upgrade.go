@@ -116,7 +116,7 @@ func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []stri
 	n.upgrader.reload, n.upgrader.restart = r.Reload, restart
 	n.upgrader.next.Store(next)
 	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
-	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name()}, nil
+	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name(), Changes: next.Changes()}, nil
 }
 
 // prepare performs every step of an upgrade that can fail while the node is still running: it probes the new binary,

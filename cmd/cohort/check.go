@@ -65,8 +65,8 @@ func checkCommand(c *cli) *cobra.Command {
 		Use:   "check FILE.ini [--option value ...]",
 		Short: "Validate a configuration without starting a node",
 		Long: `Loads a configuration as "cohort run" would. Prints all errors with their file
-and line, notices about options that are ignored, and a summary of what the node
-would do.
+and line, notices about ignored options and missing programs, and a summary of
+what the node would do.
 
 Exits with code 0 if the node would start, and 2 otherwise. For JSON output, put
 --json before or after the file.`,
@@ -103,7 +103,8 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	if isProbe {
 		r.ConfigFiles, err = cfg.FileContents, errors.Join(err, procsetup.CheckReload(cfg))
 	}
-	r.Notices = append(r.Notices, notices...)
+	r.Notices = append(append(r.Notices, notices...), cfg.MissingPrograms(os.Environ())...)
+	r.Workloads = upgrade.DigestWorkloads(cfg) // after node.Check, which completes the command of a Python server
 	if loadErr == nil && err == nil {
 		r.OK, r.Summary = true, cfg.Summary()
 		return r, nil

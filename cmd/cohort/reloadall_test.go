@@ -43,6 +43,8 @@ func (f *fakeMembers) MemberStatus(_ context.Context, node string) (api.Status, 
 	return s, nil
 }
 
+func (f *fakeMembers) StepDown(context.Context, string, string) error { return nil }
+
 func (f *fakeMembers) ReloadMember(_ context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
 	switch fault := f.faults[node]; {
 	case fault == "has a bad file", fault == "is busy" && !checkOnly:
@@ -76,7 +78,9 @@ func TestReloadAllStopsAtFirstFailure(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := &fakeMembers{t: t, start: time.Now(), faults: map[string]string{tt.node: tt.fault}, reloaded: map[string]time.Time{}}
 			var states []string
-			_, err := reloadCluster(t.Context(), f, func(n nodeReload, _ int) { states = append(states, n.Node+" "+n.State) })
+			r := rollout{client: f, start: f.ReloadMember, gate: settleGate{settle: 10 * time.Second}}
+			r.report = func(n nodeReload, _ int) { states = append(states, n.Node+" "+n.State) }
+			_, err := r.run(t.Context())
 			if got := strings.Join(states, ", "); got != tt.want || len(f.reloaded) != tt.reloads || (err != nil) != strings.Contains(tt.want, "failed") {
 				t.Errorf("%s %s: %s after %d reloads, error %v; want %s after %d", tt.node, tt.fault, got, len(f.reloaded), err, tt.want, tt.reloads)
 			}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -52,6 +53,7 @@ daemon stopped although its configuration did not change.`,
 
 func (c *cli) reloadCommand() *cobra.Command {
 	var all bool
+	var settle time.Duration
 	cmd := &cobra.Command{
 		Use: "reload", Short: "Reload a node's configuration without downtime", Args: exactArgs(0),
 		Long: `Reloads a node's configuration, like SIGHUP. This is "cohort upgrade" with the
@@ -62,16 +64,23 @@ Returns when the node responds again. Exits with code 1 if an epoch ended or a
 daemon stopped although its configuration did not change.
 
 With --all, every node first checks its own configuration. If one fails or is
-unreachable, no node is reloaded. The nodes are then reloaded one at a time,
-starting with this one. The command stops at the first failure.`,
+unreachable, no node is reloaded. The nodes are then reloaded one at a time:
+first those that are not ready, then the lord of a changed legion, then this
+one. After each, the changed daemons and applications must stay healthy for the
+time of --settle. Otherwise the command stops, says how to go back, and exits
+with code 1.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if settle < 0 || !all && cmd.Flags().Changed("settle") {
+				return usageError{errors.New("--settle requires --all, and must not be negative")}
+			}
 			if all {
-				return c.reloadAll(cmd)
+				return c.reloadAll(cmd, settle)
 			}
 			return c.upgrade(cmd, api.UpgradeRequest{Reload: true})
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "reload every node of the cluster, one at a time")
+	cmd.Flags().DurationVar(&settle, "settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
 	return cmd
 }
 
@@ -188,10 +197,13 @@ func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult 
 			reconfigured = append(reconfigured, l.Name)
 		case slices.Contains(reconfigured, l.Name):
 			changed("legion %s: epoch %d ends; the next epoch uses the new configuration", l.Name, l.Epoch)
-		case !after.Legions[i].IsLord || after.Legions[i].Epoch != l.Epoch:
-			lost("legion %s: epoch %d has ended", l.Name, l.Epoch)
-		default:
+		case after.Legions[i].IsLord && after.Legions[i].Epoch == l.Epoch:
 			out.Legions = append(out.Legions, l.Name)
+		case l.Unhealthy != "":
+			changed("legion %s: epoch %d, which was unhealthy, has ended", l.Name, l.Epoch)
+			reconfigured = append(reconfigured, l.Name)
+		default:
+			lost("legion %s: epoch %d has ended", l.Name, l.Epoch)
 		}
 	}
 	for _, d := range before.Daemons {
@@ -201,6 +213,7 @@ func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult 
 			out.Daemons++
 		case after.Incarnation == before.Incarnation && (slices.Contains(reconfigured, d.Legion) || d.Legion == "" && slices.Contains(changedDaemons, d.Name)):
 			changed("daemon %s, process %d, was stopped", d.Name, d.PID)
+		case isUnhealthy(d): // it exits with or without a reload
 		default:
 			lost("daemon %s, process %d, exited", d.Name, d.PID)
 		}

@@ -7,6 +7,6 @@ func mutants() []mutant {
 	return slices.Concat(
 		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
 		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), electionMutants(), uwsgiLegionMutants(),
-		lockClientMutants(), configDiffMutants(),
+		lockClientMutants(), configDiffMutants(), rolloutMutants(),
 	)
 }

@@ -158,7 +158,7 @@ func (p *daemonParser) addInstance(a appSpec, name string) (string, error) {
 }
 
 // appCommand returns the shell command that runs one process of an app. It first removes a stale socket left by a
-// killed process, or the new process could not listen.
-func appCommand(socket, command string) string {
-	return "export COHORT_SOCKET=" + socket + "; rm -f " + socket + "; " + command
+// killed process, or the new process could not listen, and any other stale files.
+func appCommand(socket, command string, stale ...string) string {
+	return "export COHORT_SOCKET=" + socket + "; rm -f " + strings.Join(append(stale, socket), " ") + "; " + command
 }

@@ -118,18 +118,21 @@ func (p *daemonParser) daemonName(command string) string {
 
 // ProgramName returns the base name of the executable in the command of a daemon or job, or "sh" if only a shell can
 // determine it. Unlike the command, it may be shown to anyone.
-func ProgramName(command string) string {
+func ProgramName(command string) string { return programName(unwrapCommand(command), "sh") }
+
+// unwrapCommand removes what cohort has put in front of a configured command.
+func unwrapCommand(command string) string {
 	if daemons.WritesOwnPidfile(daemons.Daemon{Command: command}) {
 		_, command, _ = strings.Cut(command, "; exec /bin/sh -c ")
 		command = strings.TrimPrefix(command, "'")
 	}
 	if strings.HasPrefix(command, "export COHORT_SOCKET=") { // a mule or an application
-		var export string
-		export, command, _ = strings.Cut(command, "; ")
-		_, socket, _ := strings.Cut(export, "=")
-		command = strings.TrimPrefix(command, "rm -f "+socket+"; ")
+		_, command, _ = strings.Cut(command, "; ")
+		if strings.HasPrefix(command, "rm -f ") {
+			_, command, _ = strings.Cut(command, "; ")
+		}
 	}
-	return programName(command, "sh")
+	return command
 }
 
 // programName returns the base name of the executable in a shell command, or fallback if that is not a valid name.

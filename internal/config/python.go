@@ -241,13 +241,7 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 		return nil, nil
 	}
 	environ = slices.Concat(environ, c.Process.Env)
-	path := ""
-	for _, v := range environ {
-		if name, value, _ := strings.Cut(v, "="); name == "PATH" {
-			path = value
-		}
-	}
-	server, err := a.FindServer(path)
+	server, err := a.FindServer(searchPath(environ))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Where, err)
 	}
@@ -259,7 +253,7 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	for i, w := range words {
 		words[i] = daemons.ShellQuote(w)
 	}
-	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "))
+	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "), a.ResultFile())
 	d.StopSignal, d.ProcAttr.Env = server.StopSignal(), slices.Concat(a.Env(), server.HiddenEnv(environ), []string{"COHORT_DATA=" + data})
 	c.setPythonTarget(server.Protocol() + ":" + a.Socket)
 

@@ -24,9 +24,10 @@ const (
 // one start of the daemon to its exit.
 type daemonRecord struct {
 	Epoch      uint64 `json:"epoch"`
-	FailedRuns int    `json:"failed_runs"` // consecutive
-	Problem    string `json:"problem"`     // why the daemon is unhealthy; it persists across runs until one is healthy
-	Kind       string `json:"kind"`        // of Problem, if there is one: DaemonCrashLoop or DaemonUnhealthy
+	FailedRuns int    `json:"failed_runs"`          // consecutive
+	Problem    string `json:"problem"`              // why the daemon is unhealthy; it persists across runs until one is healthy
+	Kind       string `json:"kind"`                 // of Problem, if there is one: DaemonCrashLoop or DaemonUnhealthy
+	LoadError  string `json:"load_error,omitempty"` // why its application failed to load; it persists until a run serves
 
 	// The current or latest run.
 	Started    time.Time `json:"started"` // identifies the run
@@ -37,6 +38,7 @@ type daemonRecord struct {
 
 	exitsSeen    int  // Status.UnplannedExits at the last observation; both restart at zero after an upgrade
 	guardianDied bool // at the last observation
+	notServing   bool // likewise; see Deps.Serving
 
 	downSince time.Time // of the first unplanned exit after which there were only brief runs; zero if there is none
 	downError string    // set while the daemon awaits its restart, once downAfter has passed
@@ -84,8 +86,20 @@ func (d *daemonRecord) fault() (kind, text string) {
 		return d.Kind, d.Problem
 	case d.guardianDied:
 		return DaemonUnhealthy, guardianDied
+	case d.LoadError != "":
+		return DaemonUnhealthy, d.LoadError
 	}
 	return "", ""
+}
+
+// observeServing applies a result of Deps.Serving. A load error causes no restart, because the server may have other
+// applications that work.
+func (d *daemonRecord) observeServing(serving bool, err error) {
+	if d.notServing = !serving; serving {
+		d.LoadError = ""
+	} else if err != nil {
+		d.LoadError = err.Error()
+	}
 }
 
 // observeDowntime detects a daemon that stays down, even if its exits are not failed runs. A restart by cohort does not
@@ -159,7 +173,7 @@ func (d *daemonRecord) state() State {
 	switch {
 	case d.Problem != "":
 		return Unhealthy
-	case d.Running && (d.Check.Target == "" || d.Check.State == Healthy):
+	case d.Running && !d.notServing && (d.Check.Target == "" || d.Check.State == Healthy):
 		return Healthy
 	}
 	return Starting

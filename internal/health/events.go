@@ -15,7 +15,7 @@ import (
 const (
 	DaemonExited    = "daemon-exited"    // it exited although cohort did not stop it, or it failed to start
 	DaemonCrashLoop = "daemon-crashloop" // crashLoopRuns runs in a row have failed
-	DaemonUnhealthy = "daemon-unhealthy" // it was healthy and now fails its check, or its guardian has died
+	DaemonUnhealthy = "daemon-unhealthy" // it was healthy and now fails its check, its application failed to load, or its guardian has died
 	DaemonKilled    = "daemon-killed"    // it did not exit in time after its stop signal
 )
 

@@ -30,6 +30,7 @@ type Deps struct {
 	Restart       func(daemons.Status) error         // restarts a daemon without waiting for it
 	WouldFailOver func(legion string) bool           // whether unhealthy daemons would cause a handover now
 	Paused        func(legion string) bool           // whether its daemons must not be restarted
+	Serving       func(daemons.Status) (bool, error) // false while an application starts, with an error if it failed to load
 	Publish       func(host.Event)
 	Log           *slog.Logger
 }
@@ -181,12 +182,14 @@ func newestStatus(all []daemons.Status, name string) (newest daemons.Status) {
 // replaced, so the failover that a fault causes cannot suppress its event.
 func (m *Monitor) observe(w *watchedDaemon, s daemons.Status) {
 	now := time.Now()
+	serving, loadErr := m.deps.Serving(s)
 	m.mu.Lock()
 	events := w.faultEvents() // from the result of a probe
 	if s.Epoch != w.record.Epoch {
 		w.record, w.published = daemonRecord{Epoch: s.Epoch}, ""
 	}
 	w.status = s
+	w.record.observeServing(serving, loadErr)
 	started := w.record.Started
 	for range w.record.observe(s, w.check, now) {
 		events = append(events, w.exitEvent(now))
@@ -325,6 +328,18 @@ func (w *watchedDaemon) report(epoch uint64) DaemonReport {
 		r.Error += fmt.Sprintf("; running now, and counts as healthy after %.0f s", stableUptime.Seconds())
 	}
 	return r
+}
+
+// LoadError returns why an application on this node failed to load, or "" if none did.
+func (m *Monitor) LoadError() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, w := range m.daemons {
+		if w.record.LoadError != "" {
+			return w.record.LoadError
+		}
+	}
+	return ""
 }
 
 // LegionReport is this node's health as a member of one legion.

@@ -57,6 +57,8 @@ type fixture struct {
 	status   daemons.Status
 	result   error
 	hang     bool
+	loading  bool
+	loadErr  error
 	failOver bool
 	paused   bool
 	restarts []time.Time
@@ -80,9 +82,13 @@ func (f *fixture) with(do func()) {
 
 func (f *fixture) start(previous *Snapshot) {
 	m := NewMonitor([]daemons.Daemon{{Name: "d", Legion: "l"}}, f.checks, previous, Deps{
-		Log:           slog.New(slog.DiscardHandler),
-		Publish:       func(e host.Event) { f.with(func() { f.events = append(f.events, e) }) },
-		Daemons:       func() (all []daemons.Status) { f.with(func() { all = append(all, f.status) }); return all },
+		Log:     slog.New(slog.DiscardHandler),
+		Publish: func(e host.Event) { f.with(func() { f.events = append(f.events, e) }) },
+		Daemons: func() (all []daemons.Status) { f.with(func() { all = append(all, f.status) }); return all },
+		Serving: func(daemons.Status) (serving bool, err error) {
+			f.with(func() { serving, err = !f.loading && f.loadErr == nil, f.loadErr })
+			return serving, err
+		},
 		WouldFailOver: func(string) (yes bool) { f.with(func() { yes = f.failOver }); return yes },
 		Paused:        func(string) (yes bool) { f.with(func() { yes = f.paused }); return yes },
 		Restart: func(daemons.Status) error {
@@ -425,6 +431,31 @@ func TestSnapshotFormatMatchesGolden(t *testing.T) {
 	check := tracker{Target: "tcp:127.0.0.1:1", State: Unhealthy, Since: at, Passed: true, Successes: 1, Failures: 2, Error: "refused"}
 	testenv.GoldenJSON(t, "snapshot", Snapshot{
 		Version: snapshotVersion, Machine: map[string][]tracker{"l": {check}},
-		Daemons: map[string]daemonRecord{"d": {Epoch: 3, FailedRuns: 4, Problem: "problem", Kind: DaemonCrashLoop, Started: at, Running: true, Check: check, WasHealthy: true, Counted: true}},
+		Daemons: map[string]daemonRecord{"d": {Epoch: 3, LoadError: "application shop failed to load", FailedRuns: 4, Problem: "problem", Kind: DaemonCrashLoop, Started: at, Running: true, Check: check, WasHealthy: true, Counted: true}},
+	})
+}
+
+func TestLoadErrorLastsUntilApplicationServes(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		failed := errors.New("application shop failed to load")
+		for i, step := range []struct {
+			loading bool
+			err     error
+			want    State
+		}{{true, nil, Starting}, {false, failed, Unhealthy}, {true, nil, Unhealthy}, {false, nil, Healthy}} {
+			f.with(func() { f.loading, f.loadErr = step.loading, step.err })
+			time.Sleep(2 * stableUptime)
+			f.reload()
+			time.Sleep(time.Second)
+			got, text := f.monitor.Daemon("d", 1), f.monitor.LoadError()
+			if got.State != step.want || got.Error != text || (text == failed.Error()) != (step.want == Unhealthy) {
+				t.Errorf("step %d: %+v with load error %q, want %s", i, got, text, step.want)
+			}
+		}
+		f.with(func() {
+			if len(f.restarts) > 0 || len(f.events) != 2 || f.events[0].Kind != DaemonUnhealthy {
+				t.Errorf("restarts %v and events %v, want none, and one fault with its end", f.restarts, f.events)
+			}
+		})
 	})
 }

@@ -40,6 +40,7 @@ type Binary struct {
 	name        string // the requested path
 	fd          int
 	configFiles map[string][]byte // contents of the configuration files that Check validated, by path
+	changes     api.Changes       // found by Check
 }
 
 // OpenBinary opens the executable that r selects: r.Binary if it is set, otherwise the file now at the path of the
@@ -67,6 +68,9 @@ func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
 
 // Name returns the path by which the binary was requested.
 func (b *Binary) Name() string { return b.name }
+
+// Changes returns what the configuration that Check validated adds or changes.
+func (b *Binary) Changes() api.Changes { return b.changes }
 
 // path returns a path that executes the open file.
 func (b *Binary) path() string { return fmt.Sprintf("/proc/self/fd/%d", b.fd) }
@@ -130,7 +134,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	if err := json.Unmarshal(out, &r); err != nil {
 		return fmt.Errorf("%s is not a cohort binary: `check --json` printed %.200q", b.name, out)
 	}
-	b.configFiles = r.ConfigFiles
+	b.configFiles, b.changes = r.ConfigFiles, r.Workloads.changesSince(DigestWorkloads(cfg))
 	current := NewConfigProbe(cfg)
 	var errs []error
 	for _, m := range []struct{ option, next, current string }{
@@ -163,6 +167,7 @@ type ConfigProbe struct {
 
 	LegionAddresses map[string]netip.AddrPort `json:"legion_addresses,omitempty"` // UDP addresses of uWSGI's election, by legion
 
+	Workloads   Workloads         `json:"workloads,omitzero"`     // not set by NewConfigProbe
 	ConfigFiles map[string][]byte `json:"config_files,omitempty"` // configuration files by path; only if ProbeEnv is set
 }
 

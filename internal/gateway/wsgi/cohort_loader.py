@@ -23,6 +23,9 @@ import traceback
 import cohort_client
 
 _HIDDEN_PREFIX = "COHORT_HIDDEN_"  # of a variable that is meant for the application, but that the server would read
+_PUBLIC_ERRORS = (ImportError, SyntaxError, NameError, AttributeError, KeyError, FileNotFoundError)
+_RESULT_FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "load-result")
+_failures = []
 
 
 def _use_virtualenv(home):
@@ -88,15 +91,19 @@ def _load_mount(mount, default_callable):
     expression = mount.get("callable", default_callable)
     name = re.match(r"\w+", expression).group()
     if not hasattr(module, name):
-        raise RuntimeError(
+        raise ImportError(
             "%s does not define %r; set callable to the name of the application" % (mount.get("file") or mount["module"], name)
         )
     return eval(expression, {name: getattr(module, name)}, vars(module))
 
 
-def _failed_app(error):
-    """Logs the exception being handled, and returns an application that responds with 500."""
+def _failed_app(error, mounts):
+    """Logs and records the exception being handled, and returns an application that responds with 500."""
     traceback.print_exc()
+    names = ", ".join(mount.get("file") or mount["module"] for mount in mounts)
+    # Status is less protected than the log, and other messages may quote a password.
+    detail = error if isinstance(error, _PUBLIC_ERRORS) else "see the log"
+    _failures.append("application %s failed to load: %s: %s" % (names, type(error).__name__, detail))
     message = "the application failed to load; fix it and restart it: %s: %s\n" % (type(error).__name__, error)
     sys.stderr.write(message)
 
@@ -109,7 +116,18 @@ def _failed_app(error):
 
 
 def _load(settings):
-    """Returns the applications by mount prefix.
+    """Returns the applications by mount prefix, and writes the result to the file that App.Loaded reads."""
+    apps = _load_mounts(settings)
+    temporary = "%s.%d" % (_RESULT_FILE, os.getpid())
+    with contextlib.suppress(OSError):  # a full disk must not stop the application
+        with open(temporary, "w", encoding="utf-8", errors="replace") as file:
+            file.write("; ".join(_failures)[:500])
+        os.replace(temporary, _RESULT_FILE)
+    return apps
+
+
+def _load_mounts(settings):
+    """Imports the applications.
 
     With need-app, an error makes the server exit. Otherwise the server must keep running, because requests would wait
     for it while it is restarted again and again.
@@ -118,18 +136,18 @@ def _load(settings):
     try:
         _prepare(settings)
     except tolerated as error:
-        return dict.fromkeys((mount["prefix"] for mount in settings["mounts"]), _failed_app(error))
+        return dict.fromkeys((mount["prefix"] for mount in settings["mounts"]), _failed_app(error, settings["mounts"]))
     apps = {}
     for mount in settings["mounts"]:
         try:
             apps[mount["prefix"]] = _load_mount(mount, settings["callable"])
         except tolerated as error:
-            apps[mount["prefix"]] = _failed_app(error)
+            apps[mount["prefix"]] = _failed_app(error, [mount])
     if "dir_after_load" in settings:
         try:
             os.chdir(settings["dir_after_load"])
         except tolerated as error:
-            return dict.fromkeys(apps, _failed_app(error))
+            return dict.fromkeys(apps, _failed_app(error, settings["mounts"]))
     return apps
 
 

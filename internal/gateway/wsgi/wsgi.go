@@ -9,6 +9,8 @@ package wsgi
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"time"
@@ -43,6 +45,23 @@ type App struct {
 
 	Socket string // absolute path of the server's Unix socket
 	Dir    string // absolute path of the directory that Install writes
+}
+
+// ResultFile returns the file to which the loader writes its errors, if any, when it has imported the applications. With
+// Lazy, the latest worker replaces it. The command that starts the server must remove it first.
+func (a *App) ResultFile() string { return filepath.Join(a.Dir, "load-result") }
+
+// Loaded reports whether the server that was started at the given time has imported all applications. The error names
+// those that failed, and may be shown to any client.
+func (a *App) Loaded(started time.Time) (bool, error) {
+	if time.Since(started) < time.Second { // the file may still be that of the previous server
+		return false, nil
+	}
+	text, err := os.ReadFile(a.ResultFile())
+	if len(text) > 0 {
+		return false, errors.New(strings.Join(strings.Fields(string(text)), " "))
+	}
+	return err == nil, nil
 }
 
 // Mount is one application and its path prefix. Exactly one of Module and File is set.

@@ -1,0 +1,201 @@
+package main
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// modelCluster is a cluster of n1 (the local node), n2 and n3. The lord of the legion web runs the daemon job, and every
+// node runs the application wsgi. The configuration of each names how it behaves; see modelDaemon.
+type modelCluster struct {
+	files      modelConfig
+	nodes      map[string]*modelNode
+	lord       string
+	best       string // elected after a reconfigured lord, unless it is held down
+	epoch      uint64
+	epochStart time.Time
+	stopped    bool
+}
+
+type modelConfig struct{ job, wsgi string }
+
+type modelNode struct {
+	modelConfig
+	started  time.Time // of wsgi
+	upgrade  api.UpgradeStatus
+	heldDown bool
+}
+
+var modelNames = []string{"n1", "n2", "n3"}
+
+func newModelCluster() *modelCluster {
+	m := &modelCluster{nodes: map[string]*modelNode{}, best: "n3"}
+	m.elect("n3")
+	for _, name := range modelNames {
+		m.nodes[name] = &modelNode{started: time.Now()}
+	}
+	time.Sleep(time.Hour)
+	return m
+}
+
+func (m *modelCluster) elect(lord string) {
+	m.lord, m.epoch, m.epochStart = lord, m.epoch+1, time.Now()
+}
+
+func modelDaemon(name, behavior string, started time.Time) api.Daemon {
+	age := time.Since(started)
+	d := api.Daemon{Name: name, State: "running", Health: "healthy", PID: int(started.UnixMilli())}
+	switch {
+	case behavior == "fails" && age > 7*time.Second:
+		d.Health, d.HealthError = "unhealthy", "boom"
+	case behavior == "hangs", behavior == "slow" && age < time.Minute:
+		d.Health = "starting"
+	case behavior == "exits":
+		d.Restarts = int(age / (5 * time.Second))
+	}
+	return d
+}
+
+func (m *modelCluster) Status(context.Context) (api.Status, error) {
+	return api.Status{Members: []api.Member{{Name: "n1", ID: "n1", Self: true}, {Name: "n2", ID: "n2"}, {Name: "n3", ID: "n3"}}}, nil
+}
+
+func (m *modelCluster) MemberStatus(_ context.Context, name string) (api.Status, error) {
+	if lord := m.nodes[m.lord]; isUnhealthy(modelDaemon("job", lord.job, m.epochStart)) {
+		lord.heldDown = true
+		m.elect(find([]string{"n3", "n2", "n1"}, func(name string) bool { return !m.nodes[name].heldDown || name == "n1" }))
+	}
+	n := m.nodes[name]
+	l := api.Legion{Name: "web", Lord: m.lord, Epoch: m.epoch, IsLord: name == m.lord, ValidFor: time.Duration(time.Now().UnixNano())}
+	if m.stopped {
+		l = api.Legion{Name: "web", Stopped: true}
+	}
+	for _, name := range modelNames {
+		l.Members = append(l.Members, api.LegionMember{Node: name, HeldDown: m.nodes[name].heldDown})
+	}
+	s := api.Status{Node: name, ID: name, Upgrade: new(n.upgrade), Legions: []api.Legion{l}, Daemons: []api.Daemon{modelDaemon("wsgi", n.wsgi, n.started)}}
+	s.Health.Legions = []api.LegionHealth{{Name: "web", Lord: l.Lord, Candidates: modelNames}}
+	if l.IsLord {
+		s.Daemons = append(s.Daemons, modelDaemon("job", n.job, m.epochStart))
+		s.Daemons[1].Legion = "web"
+	}
+	return s, nil
+}
+
+func (m *modelCluster) StepDown(_ context.Context, _, to string) error {
+	m.elect(to)
+	return nil
+}
+
+func (m *modelCluster) reload(_ context.Context, name string, checkOnly bool) (u api.UpgradeAccepted, _ error) {
+	n := m.nodes[name]
+	if n.job != m.files.job {
+		u.Changes.Legions = []string{"web"}
+	}
+	if n.wsgi != m.files.wsgi {
+		u.Changes.Daemons = []string{"wsgi"}
+	}
+	if checkOnly {
+		return u, nil
+	}
+	time.Sleep(200 * time.Millisecond)
+	n.modelConfig, n.upgrade = m.files, api.UpgradeStatus{Count: n.upgrade.Count + 1, Ready: true, ChangedDaemons: u.Changes.Daemons}
+	if u.Changes.Daemons != nil {
+		n.started = time.Now()
+	}
+	if u.Changes.Legions != nil && name == m.lord {
+		n.upgrade.Changed = u.Changes.Legions
+		m.elect(find([]string{m.best, name}, func(c string) bool { return !m.nodes[c].heldDown || c == name }))
+	}
+	return u, nil
+}
+
+// rollOut returns the nodes that were reloaded in order, with "!" after one that failed, and all messages.
+func (m *modelCluster) rollOut(files modelConfig, settle time.Duration) (order, messages string) {
+	m.files = files
+	r := rollout{client: m, start: m.reload, gate: settleGate{settle: settle}, report: func(n nodeReload, _ int) {
+		order += map[string]string{stateReloaded: n.Node + " ", stateFailed: n.Node + "! "}[n.State]
+		messages += n.Error
+	}}
+	if _, err := r.run(context.Background()); err != nil {
+		messages += "\n" + err.Error()
+	}
+	return strings.TrimSpace(order), messages
+}
+
+func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
+	const s = time.Second
+	badJob, badApp := modelConfig{job: "fails"}, modelConfig{wsgi: "fails"}
+	after := func(files modelConfig) func(*modelCluster) { return func(m *modelCluster) { m.rollOut(files, 10*s) } }
+	brokenApp := func(m *modelCluster) { m.nodes["n2"].wsgi = "fails" }
+	for name, tt := range map[string]struct {
+		prepare       func(*modelCluster)
+		files         modelConfig
+		order, says   string
+		lord          string
+		atLeast, upTo time.Duration
+	}{
+		"no change":          {nil, modelConfig{}, "n1 n2 n3", "", "n3", 0, 2 * s},
+		"good legion":        {nil, modelConfig{job: "v2"}, "n3 n1 n2", "", "n3", 10 * s, 12 * s},
+		"good application":   {nil, modelConfig{wsgi: "v2"}, "n1 n2 n3", "", "n3", 30 * s, 32 * s},
+		"slow start":         {nil, modelConfig{job: "slow"}, "n3 n1 n2", "", "n3", 70 * s, 72 * s},
+		"lord moves":         {func(m *modelCluster) { m.elect("n2") }, modelConfig{job: "v2"}, "n2 n3 n1", "", "n3", 20 * s, 22 * s},
+		"stopped legion":     {func(m *modelCluster) { m.stopped = true }, badJob, "n1 n2 n3", "", "n3", 0, 2 * s},
+		"bad legion":         {nil, badJob, "n3!", "runs on n2, which has the old configuration\nto go back", "n2", 7 * s, 9 * s},
+		"bad legion again":   {after(badJob), badJob, "", "n3 has failed as lord", "n2", 0, s},
+		"bad legion undone":  {after(badJob), modelConfig{}, "n3 n1 n2", "", "n2", 10 * s, 22 * s},
+		"bad legion fixed":   {after(badJob), modelConfig{job: "v2"}, "n3 n2 n1", "", "n2", 10 * s, 22 * s},
+		"never healthy":      {nil, modelConfig{job: "hangs"}, "n3!", "runs on n1", "n1", 130 * s, 142 * s},
+		"keeps exiting":      {nil, modelConfig{wsgi: "exits"}, "n1!", "did not keep running", "n3", 130 * s, 270 * s},
+		"bad application":    {nil, badApp, "n1!", "daemon wsgi on n1 is not healthy: boom", "n3", 7 * s, 9 * s},
+		"application again":  {after(badApp), badApp, "n1!", "boom", "n3", 0, s},
+		"application repair": {brokenApp, modelConfig{}, "n2 n1 n3", "", "n3", 10 * s, 32 * s},
+		"unrelated fault": {
+			func(m *modelCluster) {
+				for _, n := range m.nodes {
+					n.wsgi = "fails"
+				}
+			}, modelConfig{job: "v2", wsgi: "fails"}, "n3 n1 n2", "", "n3", 10 * s, 12 * s,
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m := newModelCluster()
+			if tt.prepare != nil {
+				tt.prepare(m)
+			}
+			start := time.Now()
+			order, messages := m.rollOut(tt.files, 10*s)
+			if order != tt.order || m.lord != tt.lord || !strings.Contains(messages, tt.says) || (messages == "") != (tt.says == "") {
+				t.Errorf("%s: order %q, lord %s, messages %q; want %q, %s, %q", name, order, m.lord, messages, tt.order, tt.lord, tt.says)
+			}
+			if took := time.Since(start); took < tt.atLeast || took > tt.upTo {
+				t.Errorf("%s: took %v, want %v to %v", name, took, tt.atLeast, tt.upTo)
+			}
+		})
+	}
+}
+
+func TestRolloutWithoutSettleTimeDoesNotWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if order, messages := newModelCluster().rollOut(modelConfig{job: "hangs"}, 0); order != "n3 n1 n2" || messages != "" {
+			t.Errorf("order %q, messages %q; want all nodes", order, messages)
+		}
+	})
+}
+
+func TestSettleGateDoesNotJudgePreviousProcess(t *testing.T) {
+	changes := api.Changes{Daemons: []string{"app"}}
+	for _, health := range []string{"healthy", "unhealthy"} {
+		s := api.Status{Daemons: []api.Daemon{{Name: "app", PID: 7, State: "running", Health: health}}, Upgrade: &api.UpgradeStatus{ChangedDaemons: changes.Daemons}}
+		_, faults := changedNode{before: s, changes: changes}.inspect(s, changes)
+		if len(faults) == 0 || slices.ContainsFunc(faults, func(f *fault) bool { return f.final }) {
+			t.Errorf("previous process is %s: faults = %v, want one that is not final", health, faults)
+		}
+	}
+}

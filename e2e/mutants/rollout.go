@@ -1,0 +1,12 @@
+package main
+
+// rolloutMutants returns the mutants of "cohort reload --all".
+func rolloutMutants() []mutant {
+	const rollout, settle = "cmd/cohort/rollout.go", "cmd/cohort/settle.go"
+	test := suite{pkg: "./cmd/cohort", run: "TestRolloutStopsBadChangeAtOneNode"}
+	return []mutant{
+		{"rollout: the lord of a changed legion is not first", one(rollout, "rank += notLord", "_ = notLord"), test},
+		{"rollout: a failed rollout can be repeated", one(rollout, `legion != "" && r.gate.settle > 0`, "false"), test},
+		{"rollout: a restart does not reset the settle time", one(settle, "d.PID, d.Restarts)", "d.PID)"), test},
+	}
+}

@@ -1,0 +1,140 @@
+//go:build integration
+
+package e2e
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// startRolloutCluster starts three nodes that each have their own copy of ini. $(VALOR) is highest on n3.
+func startRolloutCluster(t *testing.T, ini string, files map[string]string) *testCluster {
+	c := newTestCluster(t, 3, "", nil)
+	for name, text := range files {
+		writeFile(t, filepath.Join(c.dir, name), text)
+	}
+	for i, p := range c.nodes {
+		p.config, p.wrapper = filepath.Join(c.dir, p.name, "cohort.ini"), []string{"env", fmt.Sprint("VALOR=", i+1)}
+		if err := os.Mkdir(filepath.Dir(p.config), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		writeFile(t, p.config, ini)
+	}
+	c.startAll()
+	c.awaitReady()
+	c.waitUntilHealthy()
+	return c
+}
+
+func (c *testCluster) waitUntilHealthy() {
+	c.t.Helper()
+	waitUntil(c.t, "the cluster is healthy", func() bool {
+		s, err := c.nodes[0].status()
+		return err == nil && s.Health.State == api.Healthy
+	})
+}
+
+// deploy runs the recipe of docs/running.md with ini, and checks its exit code and output. Its ssh runs the command
+// locally, with the directories of that node.
+func (c *testCluster) deploy(ini string, code int, patterns ...string) {
+	c.t.Helper()
+	recipe := regexp.MustCompile(`(?ms)^deploy\(\) \{.*?^\}$`).FindString(readPage(c.t, "docs/running.md"))
+	const ssh = `ssh() (
+		host=$1; shift
+		export VALOR=1 COHORT_DATA=$DATA/$host
+		eval "$(echo "$*" | sed "s,/etc/cohort,$host,g")"
+	)
+	sudo() { "$@"; }
+	cohort() { "$BINARY" "$@"; }
+	`
+	writeFile(c.t, filepath.Join(c.dir, "new.ini"), ini)
+	cmd := exec.Command("sh", "-c", ssh+recipe+"\ndeploy new.ini")
+	cmd.Dir, cmd.Env = c.dir, append(os.Environ(), "BINARY="+binary, "DATA="+filepath.Dir(c.nodes[0].data))
+	out, _ := cmd.CombinedOutput()
+	c.t.Logf("deploy:\n%s", out)
+	if got := cmd.ProcessState.ExitCode(); got != code {
+		c.t.Fatalf("exit code = %d, want %d", got, code)
+	}
+	for _, p := range patterns {
+		if !regexp.MustCompile("(?ms)" + p).Match(out) {
+			c.t.Fatalf("the output does not match %q", p)
+		}
+	}
+}
+
+func TestRolloutOfMisspelledDaemonStopsAtLord(t *testing.T) {
+	t.Parallel()
+	const good = "[cohort]\nlegion = web $(VALOR)\nlegion-attach-daemon = web /bin/sleep 1000\n"
+	bad := strings.Replace(good, "sleep", "slep", 1)
+	c := startRolloutCluster(t, good, nil)
+	n2, n3 := c.nodes[1], c.nodes[2]
+	waitUntil(t, "n3 is lord", func() bool { return c.lord() == n3 })
+
+	c.deploy(good+"no-such-option = 1\n", 2, "next.ini:4")
+	c.deploy(bad, 1, "notice: .*/bin/slep does not exist", "^n3  failed: .*slep.*^n1  skipped\nn2  skipped",
+		"legion web runs on n2, which has the old configuration", "to go back")
+	c.deploy(bad, 1, "no node was reloaded, because n3 has failed as lord")
+	s, err := n2.status()
+	if err != nil || s.Upgrade != nil || len(s.Daemons) != 1 || s.Daemons[0].Name != "sleep" || s.Daemons[0].PID == 0 {
+		t.Fatalf("n2 has the reload %+v and the daemons %+v (%v), want none and a running sleep", s.Upgrade, s.Daemons, err)
+	}
+
+	c.deploy(good, 0, "^n2  reloaded .*still lord of web")
+	if out, code := c.cohort("legion", "clear", "web", "--data", n2.data); code != 0 {
+		t.Fatal(out)
+	}
+	waitUntil(t, "n3 is lord again", func() bool { return c.lord() == n3 })
+	c.waitUntilHealthy()
+	c.deploy(strings.Replace(good, "1000", "2000", 1), 0, "^n3  reloaded .*^n1  reloaded .*^n2  reloaded ")
+}
+
+func TestRolloutOfBrokenPythonApplicationStopsAtOneNode(t *testing.T) {
+	t.Parallel()
+	for _, server := range []string{"gunicorn", "uwsgi"} {
+		t.Run(server, func(t *testing.T) {
+			t.Parallel()
+			testenv.RequireProgram(t, server)
+			good := "[cohort]\nwsgi-server = " + server + "\nhttp-socket = 127.0.0.1:8080\nmodule = shop\n"
+			bad := strings.Replace(good, "shop", "broken", 1)
+			c := startRolloutCluster(t, good, map[string]string{
+				"shop.py":   reportingApp("'shop'"),
+				"broken.py": "import time\ntime.sleep(2)\nimport nosuch\n",
+			})
+			expect := func(p *nodeProcess, page, ready int) {
+				t.Helper()
+				res, err := http.Get("http://" + p.http)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer res.Body.Close()
+				if body, _ := io.ReadAll(res.Body); res.StatusCode != page || p.readyz() != ready {
+					t.Errorf("%s responds with %d %q and /readyz with %d, want %d and %d", p.name, res.StatusCode, body, p.readyz(), page, ready)
+				}
+			}
+			const failure = "application broken failed to load: ModuleNotFoundError: No module named 'nosuch'"
+			for range 2 {
+				c.deploy(bad, 1, "^n1  failed: .*"+failure+".*^n2  skipped\nn3  skipped", "to go back")
+				expect(c.nodes[0], 500, 503)
+				expect(c.nodes[1], 200, 200)
+				expect(c.nodes[2], 200, 200)
+			}
+			waitUntil(t, "the status of n2 names the error", func() bool {
+				out, code := c.cohort("status", "--data", c.nodes[1].data)
+				return code == 5 && strings.Contains(strings.Join(strings.Fields(out), " "), "on n1 is failing: "+failure)
+			})
+			c.deploy(good, 0, "^n1  reloaded .*^n2  reloaded .*^n3  reloaded ")
+			expect(c.nodes[0], 200, 200)
+			c.waitUntilHealthy()
+		})
+	}
+}
