@@ -148,8 +148,7 @@ func (c *Client) Forget(ctx context.Context, node string) error {
 	return c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/members/"+url.PathEscape(node)+"/forget", nil, nil)
 }
 
-// CronHistory returns the recent runs of a cron job, newest first. For a legion's job, it includes runs on the other
-// reachable nodes.
+// CronHistory returns the recent runs of a cron job, newest first. For a legion's job, it includes runs on all nodes.
 func (c *Client) CronHistory(ctx context.Context, job string) ([]CronRun, error) {
 	var runs []CronRun
 	return runs, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/crons/"+url.PathEscape(job)+"/runs", nil, &runs)
@@ -159,6 +158,16 @@ func (c *Client) CronHistory(ctx context.Context, job string) ([]CronRun, error)
 func (c *Client) StartCronJob(ctx context.Context, job string) (CronRun, error) {
 	var run CronRun
 	return run, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+"/run", nil, &run)
+}
+
+// SetCronJobDisabled disables or enables the scheduled runs of a cron job on all nodes.
+func (c *Client) SetCronJobDisabled(ctx context.Context, job string, disabled bool) (CronJob, error) {
+	action := "/enable"
+	if disabled {
+		action = "/disable"
+	}
+	var out CronJob
+	return out, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/crons/"+url.PathEscape(job)+action, nil, &out)
 }
 
 // Upgrade starts an in-place upgrade or a configuration reload. It returns once the node has validated the new binary

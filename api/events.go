@@ -32,6 +32,7 @@ type Event struct {
 	Legion  string    `json:"legion,omitempty"`
 	Daemon  string    `json:"daemon,omitempty"`
 	Lock    string    `json:"lock,omitempty"`
+	Job     string    `json:"job,omitempty"`   // the cron job concerned
 	Epoch   uint64    `json:"epoch,omitempty"` // of the new lord, the daemon or the lock
 	Count   uint64    `json:"count,omitempty"` // number of occurrences that an event about a daemon or lock summarizes
 	Detail  string    `json:"detail,omitempty"`

@@ -883,6 +883,42 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/CronRun'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/crons/{name}/disable:
+    post:
+      operationId: disableCronJob
+      summary: Skip the scheduled runs of a cron job on all nodes
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a job.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/CronJob'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/crons/{name}/enable:
+    post:
+      operationId: enableCronJob
+      summary: Resume the scheduled runs of a disabled cron job
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a job.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/CronJob'}
+        default: {$ref: '#/components/responses/Error'}
   /metrics:
     get:
       operationId: getMetrics
@@ -1331,6 +1367,7 @@ components:
         node: {type: string, description: the node concerned}
         legion: {type: string}
         daemon: {type: string}
+        job: {type: string, description: the cron job concerned}
         lock: {type: string}
         epoch: {type: integer, format: int64, description: 'epoch of the new lord, the daemon or the lock'}
         count: {type: integer, format: int64, description: number of occurrences that an event about a daemon or lock summarizes}
@@ -1499,7 +1536,7 @@ components:
     CronJob:
       type: object
       description: A scheduled job and its state on the queried node.
-      required: [name, schedule, time_zone, fields, command, unique, running]
+      required: [name, schedule, time_zone, fields, command, unique, running, disabled, failed]
       properties:
         name: {type: string}
         schedule: {type: string, description: as written in the configuration}
@@ -1523,17 +1560,24 @@ components:
           format: int64
           description: number of runs in progress on this node
         last_run: {$ref: '#/components/schemas/CronRun'}
+        disabled: {type: boolean, description: an operator has disabled the job}
+        failed: {type: boolean, description: it has the health problem cron-failed}
     CronRun:
       type: object
-      description: One run of a cron job.
-      required: [node, started, finished, duration_ns, success, exit_code]
+      description: One run of a cron job, or consecutive scheduled times that it missed.
+      required: [node, started, outcome, finished, duration_ns, success, exit_code]
       properties:
         node: {type: string}
         scheduled:
           type: string
           format: date-time
           description: scheduled time; absent for a manual run
-        started: {type: string, format: date-time}
+        missed_until:
+          type: string
+          format: date-time
+          description: last of the missed times that begin at scheduled
+        started: {type: string, format: date-time, description: 'for missed times, when the record was made'}
+        outcome: {type: string, enum: [running, succeeded, failed, interrupted, missed, unknown]}
         finished: {type: boolean}
         duration_ns: {type: integer, format: int64}
         success: {type: boolean, description: the run has finished and succeeded}

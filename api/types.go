@@ -174,21 +174,24 @@ type CronJob struct {
 	Unique   bool      `json:"unique"`           // a run is skipped while the previous one is in progress
 	NextRun  time.Time `json:"next_run,omitzero"`
 	Running  int       `json:"running"`            // number of runs in progress on this node
-	LastRun  *CronRun  `json:"last_run,omitempty"` // latest run on this node; nil if none
+	LastRun  *CronRun  `json:"last_run,omitempty"` // latest record in the history; nil if none
+	Disabled bool      `json:"disabled"`           // an operator has disabled the job
+	Failed   bool      `json:"failed"`             // it has the health problem cron-failed
 }
 
-// CronRun is one run of a cron job. Nodes also send it to each other, so its JSON keys are part of the cluster
-// protocol.
+// CronRun is one run of a cron job, or consecutive scheduled times that it missed.
 type CronRun struct {
-	Node      string        `json:"node"`
-	Scheduled time.Time     `json:"scheduled,omitzero"` // scheduled time; zero for a manual run
-	Started   time.Time     `json:"started"`
-	Finished  bool          `json:"finished"`
-	Duration  time.Duration `json:"duration_ns"`
-	Success   bool          `json:"success"`   // the run has finished and succeeded
-	ExitCode  int           `json:"exit_code"` // exit code of the command
-	Error     string        `json:"error,omitempty"`
-	Output    []string      `json:"output,omitempty"` // most recent lines of output
+	Node        string        `json:"node"`
+	Scheduled   time.Time     `json:"scheduled,omitzero"`    // scheduled time; zero for a manual run
+	MissedUntil time.Time     `json:"missed_until,omitzero"` // last of the missed times that begin at Scheduled
+	Started     time.Time     `json:"started"`               // for missed times, when the record was made
+	Outcome     string        `json:"outcome"`               // running, succeeded, failed, interrupted, missed or unknown
+	Finished    bool          `json:"finished"`
+	Duration    time.Duration `json:"duration_ns"`
+	Success     bool          `json:"success"`   // the run has finished and succeeded
+	ExitCode    int           `json:"exit_code"` // exit code of the command
+	Error       string        `json:"error,omitempty"`
+	Output      []string      `json:"output,omitempty"` // most recent lines of output
 }
 
 // Cache is the size of a cache, according to the queried node's copy.

@@ -107,7 +107,9 @@ func controlWorkload(l *randomLog) (StateMachine, func()) {
 		ops := [][]byte{
 			grant, grant, grant, renew, renew, renew, lord.Handover(legion, s.Epoch, node), lord.Revoke(legion, s.Epoch),
 			lord.Release(legion, s.Epoch, s.Incarnation, pick(l, lord.Planned, lord.Dead, lord.Failed)), lord.Expire(legion, s.Epoch, s.RenewIndex),
-			lord.ClaimRun(legion, s.Epoch, s.Incarnation, node, at), lord.UnclaimRun(legion, s.Epoch, node, at),
+			lord.AddRun(legion, node, s.Incarnation, time.Time{}, lord.Run{Scheduled: at, Until: at, Started: at, Epoch: s.Epoch, Outcome: lord.RunRunning}),
+			lord.FinishRun(legion, node, lord.Run{Scheduled: at, Until: at, Started: at, Epoch: s.Epoch, Outcome: lord.RunFailed}),
+			lord.SetSchedule(legion, node, s.Epoch, 1, at), lord.DisableJob(legion, node, at.Unix()%2 == 0, at),
 			lord.StartHoldDown(legion, s.Epoch, 1), lord.EndHoldDown(legion, node, s.Standing.HoldDowns[node]),
 			lord.Prefer(legion, s.Epoch, node), lord.ClearStanding(legion, node), lord.NewEra(l.index),
 		}

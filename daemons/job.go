@@ -24,8 +24,9 @@ var (
 	ErrUpgrading = errors.New("daemons: job not started because the node is upgrading or reloading")
 	// ErrStillRunning means that a job continues across an in-place upgrade. The new binary logs its result.
 	ErrStillRunning = errors.New("daemons: job is still running while the node upgrades or reloads")
+	// ErrJobInterrupted means that the guardian stopped a job.
+	ErrJobInterrupted = errors.New("daemons: job was interrupted")
 
-	errJobInterrupted = errors.New("daemons: job was interrupted")
 	errGuardianGone   = errors.New("daemons: the job's guardian exited before reporting a result")
 	errInvalidCommand = errors.New("daemons: command is empty, contains a NUL byte or is too long")
 )
@@ -88,7 +89,7 @@ func (r *JobRunner) runAsLord(ctx context.Context, j Job) JobResult {
 		return notStarted(ErrDeferredToNextLord)
 	}
 	o := r.runUnder(ctx, g, j)
-	if o.Err != nil && ctx.Err() == nil && (errors.Is(o.Err, errJobInterrupted) || errors.Is(o.Err, errGuardianGone)) {
+	if o.Err != nil && ctx.Err() == nil && (errors.Is(o.Err, ErrJobInterrupted) || errors.Is(o.Err, errGuardianGone)) {
 		o.Err = ErrNotLord
 	}
 	return o
@@ -112,7 +113,7 @@ func (r *JobRunner) runUnder(ctx context.Context, g *Guardian, j Job) JobResult 
 		g.send(protocol.Message{Kind: protocol.KindJobStop, JobID: id})
 	}
 	o := <-result
-	if errors.Is(o.Err, errJobInterrupted) || j.Legion == "" && errors.Is(o.Err, errGuardianGone) {
+	if errors.Is(o.Err, ErrJobInterrupted) || j.Legion == "" && errors.Is(o.Err, errGuardianGone) {
 		o.Err = context.Cause(ctx)
 	}
 	return o
@@ -176,9 +177,10 @@ func (r *JobRunner) detach(g *Guardian) bool {
 
 // UnfinishedJob identifies a job whose result a guardian has not reported yet. It is part of the upgrade handoff.
 type UnfinishedJob struct {
-	ID      uint64 `json:"id"`
-	Name    string `json:"name"`
-	Command string `json:"command"`
+	ID      uint64   `json:"id"`
+	Name    string   `json:"name"`
+	Command string   `json:"command"`
+	Env     []string `json:"env"`
 }
 
 // InheritedJobs returns the jobs that a previous binary started under this guardian and that are still running.
@@ -193,6 +195,25 @@ func (g *Guardian) InheritedJobs() []UnfinishedJob {
 	return slices.DeleteFunc(slices.Clone(g.unfinished), func(j UnfinishedJob) bool { return g.jobs[j.ID] != nil })
 }
 
+// inheritedResult is the result of a job that a previous binary started.
+type inheritedResult struct {
+	env    []string
+	result JobResult
+}
+
+// TakeInheritedResult returns, once, the result of a job that a previous binary started with the given Env.
+func (g *Guardian) TakeInheritedResult(env []string) (JobResult, bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for i, r := range g.inherited {
+		if slices.Equal(r.env, env) {
+			g.inherited = slices.Delete(g.inherited, i, i+1)
+			return r.result, true
+		}
+	}
+	return JobResult{}, false
+}
+
 // submitJob sends a job to the guardian. The returned channel receives exactly one result.
 func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 	result := make(chan JobResult, 1)
@@ -200,7 +221,7 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 	accepting := g.jobs != nil
 	if accepting {
 		g.jobs[id] = result
-		g.unfinished = append(g.unfinished, UnfinishedJob{ID: id, Name: j.Name, Command: j.Command})
+		g.unfinished = append(g.unfinished, UnfinishedJob{ID: id, Name: j.Name, Command: j.Command, Env: j.Env})
 	}
 	g.mu.Unlock()
 	if !accepting && j.Legion != "" {
@@ -217,21 +238,26 @@ func (g *Guardian) submitJob(id uint64, j Job) <-chan JobResult {
 
 // deliverJobResult passes a job's result to the waiting caller, or logs it if the previous binary started the job.
 func (g *Guardian) deliverJobResult(m protocol.Message) {
-	g.mu.Lock()
-	result := g.jobs[m.JobID]
-	delete(g.jobs, m.JobID)
-	g.unfinished = slices.DeleteFunc(g.unfinished, func(j UnfinishedJob) bool { return j.ID == m.JobID })
-	g.mu.Unlock()
 	o := m.JobResult
 	switch m.Text {
 	case "":
 	case protocol.JobInterrupted:
-		o.Err = errJobInterrupted
+		o.Err = ErrJobInterrupted
 	case protocol.JobNotStarted:
 		o.Err = ErrDeferredToNextLord
 	default:
 		o.Err = errors.New("daemons: " + m.Text)
 	}
+	g.mu.Lock()
+	result := g.jobs[m.JobID]
+	delete(g.jobs, m.JobID)
+	if i := slices.IndexFunc(g.unfinished, func(j UnfinishedJob) bool { return j.ID == m.JobID }); i >= 0 {
+		if result == nil {
+			g.inherited = append(g.inherited, inheritedResult{g.unfinished[i].Env, o})
+		}
+		g.unfinished = slices.Delete(g.unfinished, i, i+1)
+	}
+	g.mu.Unlock()
 	if result == nil {
 		g.log.Info("command started before the upgrade or reload has exited", "command", m.Source, "result", o.String(), "duration", o.Duration)
 		return

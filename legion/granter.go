@@ -18,13 +18,15 @@ type grantPolicy struct {
 	maxPreemptDelay  time.Duration // limit of the delay after repeated losses
 	noPreempt        bool
 	announceInterval time.Duration
-	baseSuspension   time.Duration    // suspension after the first failed lord hook
-	timing           lord.LeaseTiming // used for the next grant
+	baseSuspension   time.Duration           // suspension after the first failed lord hook
+	timing           lord.LeaseTiming        // used for the next grant
+	jobsRunning      func(epoch uint64) bool // may be nil
 }
 
 const (
 	missedOfferBackoff     = 3 * time.Second // no new offer for this long to a node that missed or declined one (R26)
 	maxSuspensionDoublings = 6               // limits a suspension to 64 times the first
+	maxJobWait             = time.Hour       // how long running cron jobs can delay a preemption
 )
 
 // granter decides when to grant, expire, hand over or revoke the lease of one legion. Only one node proposes these
@@ -51,6 +53,13 @@ type granter struct {
 	votes              int
 	members            []Member
 	excluded           exclusions
+	jobWait            jobWait
+}
+
+// jobWait records since when cron jobs have delayed the preemption of an epoch. The zero value means that they do not.
+type jobWait struct {
+	epoch uint64
+	since clock.Reading
 }
 
 type hookFailure struct {
@@ -231,6 +240,8 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		}
 		return proposal{lord.Handover(s.Legion, s.Epoch, to), "handover", to, string(cause)}, true
 	}
+	wait := g.jobWait
+	g.jobWait = jobWait{} // it continues only while a preemption is due
 	holder, ok := findMember(g.members, s.Holder)
 	if !ok || holder.Incarnation != s.Incarnation {
 		return proposal{}, false // the holder sends no announcements but still renews; only expiry replaces it
@@ -263,7 +274,14 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		return handover(g.candidate, history.StepDown)
 	case g.noPreempt, s.Preferred() != "", best.WasHeldDown:
 	case best.Valor > holder.Valor && ok && now.MinSince(since) >= g.preemptDelayOf(best.ID):
-		return handover(g.candidate, history.Preemption)
+		if wait.epoch != s.Epoch {
+			wait = jobWait{s.Epoch, now}
+		}
+		if g.jobWait = wait; g.jobsRunning == nil || now.MinSince(wait.since) >= maxJobWait {
+			return handover(g.candidate, history.Preemption)
+		}
+		// The state machine checks again, because a job may start before the command commits.
+		return proposal{lord.Preempt(s.Legion, s.Epoch, g.candidate), "handover", g.candidate, string(history.Preemption)}, !g.jobsRunning(s.Epoch)
 	}
 	return proposal{}, false
 }

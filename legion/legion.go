@@ -91,6 +91,8 @@ type Deps struct {
 	// Health reports this node's health. epoch is the epoch in which the node is lord, or 0. It is polled at least every
 	// 100 ms, must not block and must be safe for concurrent use. If it is nil, the node is always healthy.
 	Health func(epoch uint64) Health
+	// JobsRunning reports whether a cron job of the epoch is running, which delays a preemption. It may be nil.
+	JobsRunning func(epoch uint64) bool
 	// MaxDefaultQuorum returns the upper limit of a default quorum, or 0 for none. It lets a cluster that has shrunk
 	// elect a lord before its configuration is changed. It may be nil.
 	MaxDefaultQuorum func() int

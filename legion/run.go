@@ -37,7 +37,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r.holder.AlignRenewals = l.deps.AlignRenewals
 	r.granter = newGranter(grantPolicy{
 		legion: l.cfg.Name, quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, maxPreemptDelay: maxPreemptDelay, noPreempt: l.cfg.NoPreempt,
-		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing,
+		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing, jobsRunning: l.deps.JobsRunning,
 	})
 	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown, unlordTime: l.cfg.reservedUnlordTime()}
 	if l.deps.SweptFailure != nil {

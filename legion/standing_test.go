@@ -352,3 +352,18 @@ func TestAnnouncementCarriesHealth(t *testing.T) {
 		}
 	})
 }
+
+func TestPreemptionWaitsForJobsForAtMostAnHour(t *testing.T) {
+	policy := testPolicy()
+	policy.preemptDelay, policy.jobsRunning = 0, func(uint64) bool { return true }
+	g, s := newGranter(policy), heldBy("b", lord.Held)
+	// The hour begins when the preemption becomes due, which is when the pause ends.
+	for now := time.Duration(0); now <= 3*maxJobWait; now += time.Second {
+		s.RenewIndex, s.Maintenance.Paused = uint64(now), now < 2*maxJobWait
+		g.observe(readingAt(now), s, []Member{liveMember("a", 10), liveMember("b", 20), liveMember("c", 30)}, "a")
+		p, ok := g.decide(readingAt(now), s)
+		if ok != (now == 3*maxJobWait) || ok && !slices.Equal(p.cmd, lord.Handover("blue", 7, "c")) {
+			t.Fatalf("at %v: decide = %+v, %t", now, p, ok)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/jobs/cron"
 )
 
@@ -23,6 +25,7 @@ type jobRecorder struct {
 	duration time.Duration
 
 	mu   sync.Mutex
+	code int                 // exit code of the runs that start from now on
 	runs map[string][]string // "job scheduled-time" -> "machine at start-time"
 }
 
@@ -49,16 +52,17 @@ func (e *jobRecorder) run(b *simMachine, ctx context.Context, o cron.RunRequest)
 			scheduled = text
 		}
 	}
+	e.mu.Lock()
+	code := e.code
 	if b.running() != nil { // otherwise the process is simulated as dead
-		e.mu.Lock()
 		key := o.Name + " " + scheduled
 		e.runs[key] = append(e.runs[key], fmt.Sprintf("%s at %v", b.name, e.now()))
-		e.mu.Unlock()
 	}
+	e.mu.Unlock()
 	start := time.Now()
 	select {
 	case <-time.After(e.duration):
-		return cron.RunResult{Duration: e.duration, Tail: []string{"output of " + b.name}}
+		return cron.RunResult{Code: code, Duration: e.duration, Tail: []string{"output of " + b.name}}
 	case <-ctx.Done():
 		return cron.RunResult{Signal: syscall.SIGTERM, Duration: time.Since(start)}
 	}
@@ -86,41 +90,284 @@ func (e *jobRecorder) killLord() {
 	}
 }
 
-// Every node returns the runs of a legion's job, whichever node was lord at the time.
-func TestCronHistoryIncludesRunsOnOtherNodes(t *testing.T) {
+func (e *jobRecorder) exitWith(code int) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.code = code
+}
+
+// cronHistory returns the records of job0, oldest first.
+func (b *simMachine) cronHistory() (runs []api.CronRun) {
+	b.w.t.Helper()
+	if err := b.callAPI("GET /v1/crons/job0/runs", &runs); err != nil {
+		b.w.t.Fatal(err)
+	}
+	slices.Reverse(runs)
+	return runs
+}
+
+func (b *simMachine) wantOutcomes(want ...string) {
+	b.w.t.Helper()
+	var got []string
+	for _, r := range b.cronHistory() {
+		got = append(got, r.Outcome+" "+r.Node)
+	}
+	if !slices.Equal(got, want) {
+		b.w.t.Fatalf("at %v: %s has the outcomes %q, want %q", b.w.now(), b.name, got, want)
+	}
+}
+
+// postJob calls an action of job0.
+func (b *simMachine) postJob(action string) {
+	b.w.t.Helper()
+	if err := b.callAPI("POST /v1/crons/job0/"+action, new(map[string]any)); err != nil {
+		b.w.t.Fatalf("%s on %s: %v", action, b.name, err)
+	}
+}
+
+func hasCronFailed(h api.Health) bool {
+	return slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return p.Kind == string(clusterhealth.CronFailed) })
+}
+
+// rarely is a schedule that is never due in a test.
+const rarely = "0 12 * * * x"
+
+// Any node starts a legion's job and lists its runs, even when the node that ran it is down.
+func TestCronRunAndHistoryWorkOnAnyNode(t *testing.T) {
 	runSim(t, func(w *simCluster) {
-		e := w.withJobs("@every 5s x")
+		w.withJobs(rarely)
 		all := w.startReady(3)
-		time.Sleep(6 * time.Second)
-		all[0].blue().SetValor(100)
-		w.wantLord(5*time.Second, all[0])
-		time.Sleep(6 * time.Second)
-		for _, b := range all {
-			var runs []api.CronRun
-			err := b.callAPI("GET /v1/crons/job0/runs", &runs)
-			if err != nil || len(runs) < 2 || runs[0].Node != "n1" || runs[len(runs)-1].Node != "n3" || !runs[0].Success || !slices.Equal(runs[0].Output, []string{"output of n1"}) {
-				w.t.Errorf("%s: CronRuns = %+v, %v; want the runs of n1 before those of n3", b.name, runs, err)
+		all[0].postJob("run")
+		if runs := all[0].cronHistory(); len(runs) != 1 {
+			w.t.Errorf("history right after the start: %+v", runs)
+		}
+		time.Sleep(time.Second)
+		all[2].crash()
+		for _, b := range all[:2] {
+			b.wantOutcomes("succeeded n3")
+			if s := b.running().Status().Crons[0]; s.LastRun == nil || !slices.Equal(s.LastRun.Output, []string{"output of n3"}) {
+				w.t.Errorf("status of %s: %+v", b.name, s)
 			}
 		}
 		var failed *api.Error
-		if err := all[1].callAPI("POST /v1/crons/job0/run", new(api.CronRun)); !errors.As(err, &failed) || failed.Kind != api.Conflict || !strings.Contains(failed.Message, "current lord is n1") {
-			w.t.Errorf("CronRun on a non-lord = %v, want Conflict", err)
-		}
-		if err := all[0].callAPI("POST /v1/crons/job0/run", new(api.CronRun)); err != nil {
-			w.t.Errorf("CronRun on the lord: %v", err)
-		}
 		if err := all[0].callAPI("GET /v1/crons/nosuch/runs", new([]api.CronRun)); !errors.As(err, &failed) || failed.Kind != api.NotFound {
-			w.t.Errorf("CronRuns of an unknown job = %v, want NotFound", err)
-		}
-		if s := all[0].running().Status().Crons; len(s) != 1 || s[0].Legion != "blue" || s[0].LastRun == nil || s[0].NextRun.IsZero() {
-			w.t.Errorf("status: %+v", s)
-		}
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		for key, runs := range e.runs {
-			if len(runs) != 1 {
-				w.t.Errorf("%s ran %q", key, runs)
-			}
+			w.t.Errorf("history of an unknown job = %v, want NotFound", err)
 		}
 	})
+}
+
+// A failure is an event, one alarm, and a problem until the job succeeds or is disabled.
+func TestFailedCronJobIsReported(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		log := &alarmLog{}
+		w.log = slog.New(slog.NewTextHandler(log, nil))
+		e := w.withJobs(rarely)
+		e.duration = time.Second
+		withJobs := w.rules
+		w.rules = func(c *config.Config) { withJobs(c); withAlarm(w.t, c, "ops", "errors") }
+		all := w.startReady(3)
+		n1 := all[0]
+		e.exitWith(3)
+		n1.postJob("run")
+		w.awaitHealth(detectionTime, all, hasCronFailed)
+		n1.wantEvents("cron-failed", "cron-failed n3")
+		time.Sleep(20 * time.Second)
+		if alarms := slices.Concat(log.alarms("n1"), log.alarms("n2"), log.alarms("n3")); len(alarms) != 1 || !strings.Contains(alarms[0], "kind=cron-failed") {
+			w.t.Errorf("alarms: %q, want one of the kind cron-failed", alarms)
+		}
+		e.exitWith(0)
+		n1.postJob("run")
+		w.awaitHealthy(1)
+
+		n1.postJob("run")
+		if err := n1.running().legionAdmin().StepDown(w.t.Context(), "blue", "n2"); err != nil {
+			w.t.Fatal(err)
+		}
+		w.awaitHealth(detectionTime, all, hasCronFailed)
+		n1.wantOutcomes("failed n3", "succeeded n3", "interrupted n3")
+		n1.postJob("disable")
+		w.awaitHealthy(1)
+	})
+}
+
+func TestPreemptionWaitsForRunningCronJob(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.withJobs(rarely).duration = 10 * time.Second
+		all := w.startReady(3)
+		all[0].postJob("run")
+		all[0].blue().SetValor(100)
+		w.wantStableLord(9*time.Second, all[2])
+		w.wantLord(3*time.Second, all[0])
+		all[0].wantOutcomes("succeeded n3")
+	})
+}
+
+// The due times of a disabled job, and those of a stopped legion, are recorded but are no failure.
+func TestDisabledJobAndStoppedLegionSkipRuns(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		const apart = 5 * time.Second
+		e := w.withJobs("@every 5s x", "@every 5s y")
+		withJobs := w.rules
+		w.rules = func(c *config.Config) { withJobs(c); c.Crons[1].Legion = "" }
+		all := w.startReady(3)
+		n1 := all[0]
+		afterDue := func(times time.Duration) {
+			time.Sleep(time.Until(time.Now().Truncate(apart).Add(times*apart + time.Second)))
+		}
+		switchJobs := func(action string) {
+			n1.postJob(action)
+			if err := n1.callAPI("POST /v1/crons/job1/"+action, new(api.CronJob)); err != nil {
+				w.t.Fatal(err)
+			}
+		}
+		started := func() int {
+			e.mu.Lock()
+			defer e.mu.Unlock()
+			return len(e.runs)
+		}
+		wantMissed := func(reason string) {
+			w.t.Helper()
+			runs := n1.cronHistory()
+			if r := runs[len(runs)-1]; r.Outcome != "missed" || r.Error != reason || r.MissedUntil.Sub(r.Scheduled) != apart || hasCronFailed(n1.clusterHealth()) {
+				w.t.Fatalf("latest record %+v and problems %+v; want two times missed because %s", r, n1.clusterHealth().Problems, reason)
+			}
+		}
+		afterDue(1)
+		switchJobs("disable")
+		before := started()
+		all[2].stop()
+		afterDue(2)
+		wantMissed("the job was disabled")
+		if s := all[1].running().Status().Crons; !s[0].Disabled || !s[1].Disabled {
+			w.t.Errorf("status: %+v", s)
+		}
+		switchJobs("enable")
+		if time.Sleep(2 * time.Second); started() != before {
+			w.t.Errorf("%d runs started while the jobs were disabled", started()-before)
+		}
+		if afterDue(1); started() != before+2 {
+			w.t.Errorf("%d runs started after the jobs were enabled, want 2", started()-before)
+		}
+
+		if err := n1.callAPI("POST /v1/legions/blue/stop", new(map[string]any)); err != nil {
+			w.t.Fatal(err)
+		}
+		afterDue(2)
+		wantMissed("the legion was stopped")
+		if err := n1.callAPI("POST /v1/legions/blue/start", new(map[string]any)); err != nil {
+			w.t.Fatal(err)
+		}
+		if afterDue(1); !n1.running().Status().Crons[0].LastRun.Success {
+			w.t.Errorf("history after the start: %+v", n1.cronHistory())
+		}
+		n1.wantEvents("cron-disabled cron-enabled cron-failed", "cron-disabled n1", "cron-disabled n1", "cron-enabled n1", "cron-enabled n1")
+	})
+}
+
+// outcomeLog collects the final records of job0, including those that the history later evicts.
+type outcomeLog struct {
+	*jobRecorder
+	apart    time.Duration
+	outcomes map[int64]string // by scheduled time
+}
+
+// collect reads the history of b. It fails the test if a time has two records, or if an outcome has changed.
+func (l *outcomeLog) collect(b *simMachine) {
+	seen := map[int64]bool{}
+	for _, r := range b.cronHistory() {
+		for at := r.Scheduled; !at.After(r.Scheduled) || !at.After(r.MissedUntil); at = at.Add(l.apart) {
+			if old, known := l.outcomes[at.Unix()]; seen[at.Unix()] || known && r.Finished && old != r.Outcome {
+				l.t.Errorf("at %v: %s has a second outcome for %v: %+v after %q", l.now(), b.name, at, r, old)
+			}
+			if seen[at.Unix()] = true; r.Finished {
+				l.outcomes[at.Unix()] = r.Outcome
+			}
+		}
+	}
+}
+
+// check verifies that each time from first to last has an outcome, and that it agrees with what was started.
+func (l *outcomeLog) check(first, last time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var all []string
+	for at := first; !at.After(last); at = at.Add(l.apart) {
+		outcome, runs := l.outcomes[at.Unix()], l.runs["job0 "+at.UTC().Format(time.RFC3339)]
+		allowed := map[string][]int{"succeeded": {1}, "interrupted": {1}, "missed": {0}, "unknown": {0, 1}}[outcome]
+		if all = append(all, outcome); !slices.Contains(allowed, len(runs)) {
+			l.t.Errorf("%v has the outcome %q and ran %q", at, outcome, runs)
+		}
+	}
+	l.t.Log(all)
+}
+
+func (w *simCluster) stopReceiving(b *simMachine) {
+	for _, other := range w.others(b) {
+		w.net.CutOneWay(other.name, b.name)
+	}
+}
+
+// The claim commits, but the lord never learns that. The next lord cannot tell whether the job started.
+func TestCronRunOfLordThatStopsReceivingHasOutcome(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		l := outcomeLog{w.withJobs("@every 20s x"), 20 * time.Second, map[int64]string{}}
+		all := w.startReady(3)
+		due := time.Now().Truncate(l.apart).Add(l.apart)
+		time.Sleep(time.Until(due) - 100*time.Millisecond)
+		w.stopReceiving(all[2])
+		time.Sleep(19 * time.Second)
+		l.collect(all[0])
+		l.check(due, due)
+		if outcome := l.outcomes[due.Unix()]; outcome != "succeeded" && !hasCronFailed(all[0].clusterHealth()) {
+			w.t.Errorf("the outcome is %s, but there is no problem", outcome)
+		}
+	})
+}
+
+// Faults hit the lord around the times at which a job starts and exits.
+func TestEveryDueTimeHasOneOutcomeUnderRandomFaults(t *testing.T) {
+	first, last := uint64(1), uint64(*seeds)
+	if *seed > 0 {
+		first, last = *seed, *seed
+	}
+	for s := first; s <= last; s++ {
+		t.Run(fmt.Sprint("seed ", s), func(t *testing.T) {
+			runSim(t, func(w *simCluster) { injectCronFaults(w, rand.New(rand.NewPCG(s, 85))) })
+		})
+	}
+}
+
+func injectCronFaults(w *simCluster, rng *rand.Rand) {
+	l := outcomeLog{w.withJobs("@every 3s x"), 3 * time.Second, map[int64]string{}}
+	l.duration = time.Second
+	all := w.startReady(3, withDisk)
+	first := time.Now().Truncate(l.apart).Add(l.apart)
+	wait := func(d time.Duration) {
+		time.Sleep(d)
+		for _, b := range w.live() {
+			l.collect(b)
+		}
+	}
+	for end := time.Now().Add(*faults); time.Now().Before(end); {
+		w.eventually(time.Minute, "there is a lord", func() bool { return len(w.lords()) == 1 })
+		b := all[slices.IndexFunc(all, (*simMachine).isLord)]
+		offset := time.Duration(rng.IntN(2))*l.duration + time.Duration(rng.NormFloat64()*float64([]time.Duration{time.Millisecond, 100 * time.Millisecond}[rng.IntN(2)]))
+		wait(time.Until(time.Now().Truncate(l.apart).Add(l.apart + offset)))
+		[]func(){
+			b.kill, b.crash, b.stop, func() { b.upgrade(time.Second) }, func() { l.moveLord(rng) },
+			func() { w.stopReceiving(b) }, func() { w.net.Isolate(b.name) },
+			func() { w.net.Isolate(b.name); w.others(b)[0].kill() },
+		}[rng.IntN(8)]()
+		wait(time.Duration(rng.Int64N(int64(12 * time.Second))))
+		w.net.Heal()
+		for _, b := range all {
+			if b.running() == nil {
+				b.start()
+			}
+		}
+	}
+	last := time.Now().Truncate(l.apart)
+	w.eventually(time.Minute, "there is a lord", func() bool { return len(w.lords()) == 1 })
+	wait(20 * time.Second)
+	l.check(first, last)
 }

@@ -14,15 +14,6 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-// Nodes send api.CronRun to each other, so it is a cluster format as well as an admin API type.
-func TestCronRunsFrameFormatMatchesGolden(t *testing.T) {
-	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	testenv.GoldenJSON(t, "cron-runs", []api.CronRun{{
-		Node: "node-a", Scheduled: at, Started: at.Add(time.Minute), Finished: true, Duration: time.Second,
-		Success: true, ExitCode: 1, Error: "failed", Output: []string{"output"},
-	}})
-}
-
 // The packages health, uwsgilegion and limiter have the golden files of their own state.
 func TestHandoffStateFormatsMatchGolden(t *testing.T) {
 	problem := api.Problem{
@@ -47,7 +38,7 @@ func TestHandoffStateFormatsMatchGolden(t *testing.T) {
 	})
 	testenv.GoldenJSON(t, "state-metrics", stats.Totals{"cohort_cache_hits_total\x00cache\x00c": {Value: 9, Buckets: []uint64{10}, Sum: 11}})
 	testenv.GoldenJSON(t, "state-events", []history.Event{{
-		Seq: 1, Token: 2, Time: time.Unix(3, 0).UTC(), Kind: history.Drain, Node: "node-a", Legion: "web", Daemon: "worker", Lock: "job", Epoch: 4, Count: 5,
+		Seq: 1, Token: 2, Time: time.Unix(3, 0).UTC(), Kind: history.Drain, Node: "node-a", Legion: "web", Daemon: "worker", Lock: "job", Job: "backup", Epoch: 4, Count: 5,
 		Detail: "detail", OldLord: "node-b", OldEpoch: 6, Cause: history.Crash, Gap: 7,
 	}})
 	testenv.GoldenJSON(t, "state-touch", map[string]touch.Stamp{"/run/trigger": {Inode: 23, Size: 24, Time: 25}})

@@ -302,6 +302,8 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "POST /v1/alarms/ops/test", "")
 		expect(200, "GET /v1/crons/backup/runs", "")
 		expect(200, "POST /v1/crons/backup/run", "")
+		expect(200, "POST /v1/crons/backup/disable", "")
+		expect(200, "POST /v1/crons/backup/enable", "")
 		expect(200, "GET /v1/backup", "")
 		expect(200, "GET /v1/events?since=1h&after=0", "")
 		expect(400, "GET /v1/events?since=yesterday", "")

@@ -63,7 +63,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/legions/{name}/clear": admin,
 		"/v1/legions/{name}/stop":  admin, "/v1/legions/{name}/start": admin, "/v1/legions/{name}/pause": admin, "/v1/legions/{name}/resume": admin,
 		"/v1/backup": admin, "/v1/auth/test": admin, "/v1/alarms/{name}": admin, "/v1/alarms/{name}/test": admin,
-		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin,
+		"/v1/crons/{name}/runs": admin, "/v1/crons/{name}/run": admin, "/v1/crons/{name}/disable": admin, "/v1/crons/{name}/enable": admin,
 		"/v1/events": read, "/v1/daemons": read, "/v1/daemons/{name}/logs": admin, "/v1/daemons/{name}/restart": admin,
 		"/v1/legions/{name}/lord":   read + " anonymous wrong",
 		"/v1/upgrade":               nobody,

@@ -21,7 +21,6 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/host"
-	"github.com/cohortd/cohort/internal/jobs/cron"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/internal/telemetry/stats"
 	"github.com/cohortd/cohort/legion"
@@ -254,13 +253,12 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	for i, c := range status.Crons {
 		entry := stats.CronJob{
 			Fields: c.Fields, Command: c.Command, Legion: c.Legion, Unique: c.Unique, Running: c.Running > 0,
-			Name: c.Name, Succeeded: jobs[i].Succeeded, Failed: jobs[i].Failed, Missed: jobs[i].Missed,
+			Name: c.Name, Succeeded: jobs[i].Succeeded, Failed: jobs[i].Failed, Missed: jobs[i].Missed, Failing: c.Failed, Disabled: c.Disabled,
 		}
-		if last := slices.IndexFunc(jobs[i].Runs, func(r cron.RunRecord) bool { return r.Finished }); last >= 0 {
-			entry.LastDuration = jobs[i].Runs[last].Duration
-		}
-		if c.LastRun != nil {
-			entry.LastStarted = c.LastRun.Started
+		for _, run := range jobs[i].State.Runs {
+			if !run.Outcome.IsMissed() {
+				entry.LastStarted, entry.LastDuration = run.Started, cmp.Or(run.Duration, entry.LastDuration)
+			}
 		}
 		t.Crons = append(t.Crons, entry)
 	}

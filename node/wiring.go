@@ -266,6 +266,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			Health:                func(epoch uint64) legion.Health { return n.health.monitor.Legion(cfg.Name, epoch).Health() },
 			AlignRenewals:         len(n.cfg.Legions) > 1,
 			GrantsSuspended:       n.grantsSuspended,
+			JobsRunning:           n.leases.JobsRunning,
 			MaxDefaultQuorum:      n.maxDefaultQuorum,
 			CommittedState:        func(ctx context.Context) (lord.State, error) { return n.committedLease(ctx, cfg.Name) },
 		}

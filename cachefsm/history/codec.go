@@ -111,7 +111,7 @@ func (r *decoder) done() bool              { return r.Done() && !r.invalid }
 
 func appendEvent(b []byte, e Event) []byte {
 	b = appendTime(appendNumbers(b, e.Seq, e.Token, e.Epoch, e.OldEpoch, e.Count), e.Time)
-	b = appendTexts(b, string(e.Kind), e.Node, e.Legion, e.Daemon, e.OldLord, string(e.Cause), e.Detail, e.Lock)
+	b = appendTexts(b, string(e.Kind), e.Node, e.Legion, e.Daemon, e.OldLord, string(e.Cause), e.Detail, e.Lock, e.Job)
 	return op.AppendVarint(b, int64(e.Gap))
 }
 
@@ -119,7 +119,7 @@ func (r *decoder) event() Event {
 	return Event{
 		Seq: r.Uvarint(), Token: r.Uvarint(), Epoch: r.Uvarint(), OldEpoch: r.Uvarint(), Count: r.Uvarint(), Time: time.UnixMilli(r.millis()).UTC(),
 		Kind: Kind(r.text(maxName)), Node: r.text(maxName), Legion: r.text(maxName), Daemon: r.text(maxName), OldLord: r.text(maxName),
-		Cause: Cause(r.text(maxName)), Detail: r.text(maxDetail), Lock: r.text(maxName), Gap: r.duration(),
+		Cause: Cause(r.text(maxName)), Detail: r.text(maxDetail), Lock: r.text(maxName), Job: r.text(maxName), Gap: r.duration(),
 	}
 }
 

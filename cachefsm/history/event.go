@@ -36,6 +36,10 @@ const (
 	LegionPaused  Kind = "legion-paused"
 	LegionResumed Kind = "legion-resumed"
 
+	CronFailed   Kind = "cron-failed"
+	CronDisabled Kind = "cron-disabled"
+	CronEnabled  Kind = "cron-enabled"
+
 	Drain   Kind = "drain"
 	Undrain Kind = "undrain"
 	Reload  Kind = "reload"
@@ -56,7 +60,7 @@ func (k Kind) class() class {
 		return class{"membership", 150}
 	case NodeDown, NodeUp:
 		return class{"reachability", 150}
-	case DaemonExited, DaemonCrashLoop, DaemonUnhealthy, DaemonKilled:
+	case DaemonExited, DaemonCrashLoop, DaemonUnhealthy, DaemonKilled, CronFailed:
 		return class{"daemons", 150}
 	case LockAcquired, LockExpired:
 		return class{"locks", 150}
@@ -108,8 +112,9 @@ type Event struct {
 	Legion string    `json:"legion"`
 	Daemon string    `json:"daemon"`
 	Lock   string    `json:"lock"`
+	Job    string    `json:"job"`
 	Epoch  uint64    `json:"epoch"`
-	Count  uint64    `json:"count"` // for a daemon or lock, the number of occurrences that the event summarizes
+	Count  uint64    `json:"count"` // for a daemon, lock or job, the number of occurrences that the event summarizes
 	Detail string    `json:"detail"`
 
 	OldLord  string        `json:"old_lord"`
@@ -121,8 +126,8 @@ type Event struct {
 // subject identifies what an event is about, for fair eviction within a class.
 func (e Event) subject() [2]string {
 	switch {
-	case e.Lock != "":
-		return [2]string{e.Lock, string(e.Kind)}
+	case e.Lock != "" || e.Job != "":
+		return [2]string{e.Lock + e.Job, string(e.Kind)}
 	case e.Daemon != "":
 		return [2]string{e.Legion, e.Daemon}
 	case e.Legion != "":
@@ -142,7 +147,7 @@ func clip(s string, limit int) string { return strings.ToValidUTF8(s[:min(len(s)
 
 // normalized returns e as it is after encoding and decoding.
 func (e Event) normalized() Event {
-	for _, name := range []*string{&e.Node, &e.Legion, &e.Daemon, &e.Lock, &e.OldLord} {
+	for _, name := range []*string{&e.Node, &e.Legion, &e.Daemon, &e.Lock, &e.Job, &e.OldLord} {
 		*name = clip(*name, maxName)
 	}
 	e.Kind, e.Cause, e.Detail = Kind(clip(string(e.Kind), maxName)), Cause(clip(string(e.Cause), maxName)), clip(e.Detail, maxDetail)

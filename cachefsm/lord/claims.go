@@ -9,19 +9,141 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
+// Limits of the state of cron jobs.
 const (
 	maxJobs   = 1024
-	maxClaims = 32 // kept per job; older ones are evicted
+	MaxRuns   = 32   // records kept per job
+	maxOutput = 2048 // bytes of output in a replicated record
+
+	// MaxClockRewind is how far the wall clock may be set back and still have been right before.
+	MaxClockRewind = time.Hour
 )
 
-// runClaim records that the lord of an epoch claimed one run of a cron job. at is the scheduled time in Unix seconds.
-type runClaim struct{ at, epoch uint64 }
+// Outcome is the state of a Run. Every outcome except Running is final. The values are stored and must not change.
+type Outcome string
 
-// jobClaims holds the recent run claims of one cron job. It is immutable, because snapshots share it.
-type jobClaims struct {
-	index  uint64     // log index of the last change
-	floor  uint64     // 1 + the latest evicted time; all earlier times count as claimed
-	claims []runClaim // sorted by scheduled time
+// Outcomes of a run.
+const (
+	RunRunning     Outcome = "running" // claimed, so it may have started
+	RunSucceeded   Outcome = "succeeded"
+	RunFailed      Outcome = "failed"
+	RunInterrupted Outcome = "interrupted"
+	RunUnknown     Outcome = "unknown" // its node reported no result
+	RunMissed      Outcome = "missed"
+	RunSkipped     Outcome = "skipped" // missed on purpose, so it is no failure
+)
+
+// IsFailure reports whether the outcome needs an operator's attention.
+func (o Outcome) IsFailure() bool {
+	return o == RunFailed || o == RunInterrupted || o == RunUnknown || o == RunMissed
+}
+
+// IsMissed reports whether the job is known not to have started.
+func (o Outcome) IsMissed() bool { return o == RunMissed || o == RunSkipped }
+
+// Run is the record of one run of a cron job, or of consecutive scheduled times at which the job did not start.
+type Run struct {
+	Scheduled time.Time     `json:"scheduled"` // the first scheduled time; zero for a manual run
+	Until     time.Time     `json:"until"`     // the last one
+	Started   time.Time     `json:"started"`   // when the record was made, on the clock of Node
+	Epoch     uint64        `json:"epoch"`
+	Node      string        `json:"node"` // name
+	Outcome   Outcome       `json:"outcome"`
+	Duration  time.Duration `json:"duration"`
+	Code      int           `json:"code"` // exit code
+	Error     string        `json:"error"`
+	Output    string        `json:"output"`
+}
+
+// SameClaim reports whether both records stem from the same attempt to start a run.
+func (r Run) SameClaim(other Run) bool {
+	return r.Epoch == other.Epoch && r.Scheduled.Equal(other.Scheduled) && r.Started.Equal(other.Started)
+}
+
+// isPremature reports whether r declares times missed that are still far ahead. The clock of its node was wrong, and
+// the record must not block the job until then.
+func (r Run) isPremature(now time.Time) bool {
+	return r.Outcome.IsMissed() && r.Until.After(now.Add(MaxClockRewind))
+}
+
+// Job is the recorded state of one cron job. Its methods never modify the array behind Runs, which copies share.
+type Job struct {
+	Runs     []Run     `json:"runs"`    // in the order in which they were added
+	Failure  Run       `json:"failure"` // the first since the job last succeeded or was disabled; zero if there is none
+	Disabled bool      `json:"disabled"`
+	Switched time.Time `json:"switched"` // when Disabled was last set; it only increases
+
+	Schedule uint64    `json:"-"` // identifies the schedule; see SetSchedule
+	Index    uint64    `json:"-"` // log index of the last change
+	since    time.Time // the schedule applies after this time
+	floor    time.Time // the latest evicted time; all earlier times count as recorded
+}
+
+// Last returns the scheduled time after which the next record must begin. It ignores the runs that a clock ahead of now
+// has claimed, until now reaches them.
+func (j *Job) Last(now time.Time) time.Time {
+	last := j.floor
+	if j.since.After(last) && !j.since.After(now) {
+		last = j.since
+	}
+	for _, r := range j.Runs {
+		if r.Until.After(last) && !r.Scheduled.After(now) && !r.isPremature(now) {
+			last = r.Until
+		}
+	}
+	return last
+}
+
+// Add appends a record, or extends the previous one if both were missed for the same reason. It evicts the earliest
+// final record beyond MaxRuns, and returns false if there is none.
+func (j *Job) Add(run Run) bool {
+	last := j.Last(run.Started)
+	j.Runs = slices.DeleteFunc(slices.Clone(j.Runs), func(r Run) bool { return r.isPremature(run.Started) })
+	j.noteOutcome(run)
+	i := slices.IndexFunc(j.Runs, func(r Run) bool { return r.Until.Equal(last) && r.Outcome == run.Outcome && r.Error == run.Error })
+	if i >= 0 && run.Outcome.IsMissed() {
+		j.Runs[i].Until = run.Until
+		return true
+	}
+	if len(j.Runs) >= MaxRuns {
+		final := slices.DeleteFunc(slices.Clone(j.Runs), func(r Run) bool { return r.Outcome == RunRunning })
+		if len(final) == 0 {
+			return false
+		}
+		oldest := slices.MinFunc(final, func(a, b Run) int { return cmp.Or(a.Until, a.Started).Compare(cmp.Or(b.Until, b.Started)) })
+		if oldest.Until.After(j.floor) {
+			j.floor = oldest.Until
+		}
+		i := slices.Index(j.Runs, oldest)
+		j.Runs = slices.Delete(j.Runs, i, i+1)
+	}
+	j.Runs = append(j.Runs, run)
+	return true
+}
+
+// Finish gives a claimed run its outcome. It returns false if the run is unknown or already has one. The outcome
+// RunMissed withdraws the claim so that the run can be claimed again, unless a later time has a record by now.
+func (j *Job) Finish(run Run) bool {
+	i := slices.IndexFunc(j.Runs, func(r Run) bool { return r.Outcome == RunRunning && r.SameClaim(run) })
+	if i < 0 {
+		return false
+	}
+	j.Runs = slices.Clone(j.Runs)
+	if run.Outcome == RunMissed && !slices.ContainsFunc(j.Runs, func(r Run) bool { return !run.Until.IsZero() && r.Until.After(run.Until) }) {
+		j.Runs = slices.Delete(j.Runs, i, i+1)
+		return true
+	}
+	j.Runs[i] = run
+	j.noteOutcome(run)
+	return true
+}
+
+func (j *Job) noteOutcome(run Run) {
+	if run.Outcome == RunSucceeded {
+		j.Failure = Run{}
+	} else if run.Outcome.IsFailure() && !j.Disabled && j.Failure.Outcome == "" {
+		j.Failure, j.Failure.Output = run, ""
+	}
 }
 
 type jobKey struct{ legion, name string }
@@ -30,93 +152,121 @@ func (k jobKey) compare(other jobKey) int {
 	return cmp.Or(cmp.Compare(k.legion, other.legion), cmp.Compare(k.name, other.name))
 }
 
-// find returns the position of a scheduled time in the claims, and whether it is present.
-func (j jobClaims) find(at uint64) (int, bool) {
-	return slices.BinarySearchFunc(j.claims, at, func(f runClaim, at uint64) int { return cmp.Compare(f.at, at) })
+func jobCommand(kind byte, legion, name string) []byte {
+	return op.AppendBytes(op.AppendBytes(newCommand(kind), legion), name)
 }
 
-// ClaimRun encodes a command that claims the run of a legion's cron job scheduled for at (R12). The caller starts the
-// job only if the result is op.OK. Later claims of the same time return op.Exists, whatever the nodes' clocks show.
-// Only the holder of the epoch may claim a run.
-func ClaimRun(legion string, epoch, incarnation uint64, name string, at time.Time) []byte {
-	b := op.AppendUvarint(op.AppendUvarint(op.AppendBytes(newCommand(kindClaimRun), legion), epoch), incarnation)
-	return op.AppendUvarint(op.AppendBytes(b, name), uint64(max(at.Unix(), 0)))
+// AddRun encodes a command that claims a run of a legion's job, or records missed times (R12). The caller starts the
+// job only if the result is op.OK. A time that already has a record returns op.Exists, whatever the nodes' clocks show.
+// The command is refused unless last is the job's Last(run.Started), so the records leave no gaps. Only the holder of
+// run.Epoch may send it, but any node may record the skipped times of a stopped legion.
+func AddRun(legion, name string, incarnation uint64, last time.Time, run Run) []byte {
+	return appendRun(appendTimes(op.AppendUvarint(jobCommand(kindAddRun, legion, name), incarnation), last), run)
 }
 
-// UnclaimRun encodes a command that withdraws a claim made in this epoch, so that the next lord can claim the run. The
-// caller guarantees that it did not start the job and never will.
-func UnclaimRun(legion string, epoch uint64, name string, at time.Time) []byte {
-	b := op.AppendBytes(op.AppendUvarint(op.AppendBytes(newCommand(kindUnclaimRun), legion), epoch), name)
-	return op.AppendUvarint(b, uint64(max(at.Unix(), 0)))
+// FinishRun encodes a command that calls Job.Finish. With RunMissed, the caller guarantees that it did not start the
+// job and never will.
+func FinishRun(legion, name string, run Run) []byte {
+	return appendRun(jobCommand(kindFinishRun, legion, name), run)
 }
 
-// LastClaim returns the latest claimed time of a job that is not after until, or the zero time if there is none. If the
-// claims from that period may have been evicted, it returns until itself. It is safe for concurrent use.
-func (t *StateMachine) LastClaim(legion, name string, until time.Time) time.Time {
+// SetSchedule encodes a command with which the lord of epoch declares that a job is due after since, on the identified
+// schedule. Earlier times need no record, so a new or edited job has missed nothing.
+func SetSchedule(legion, name string, epoch, schedule uint64, since time.Time) []byte {
+	return appendTimes(appendNumbers(jobCommand(kindSetSchedule, legion, name), epoch, schedule), since)
+}
+
+// DisableJob encodes a command that disables or enables a job. legion is empty for a job that runs on every node.
+func DisableJob(legion, name string, disabled bool, now time.Time) []byte {
+	return appendTimes(append(jobCommand(kindDisableJob, legion, name), bit(disabled)), now)
+}
+
+// Job returns the state of a cron job. It is safe for concurrent use.
+func (t *StateMachine) Job(legion, name string) Job {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	j := t.jobs[jobKey{legion, name}]
-	i, found := j.find(uint64(max(until.Unix(), 0)))
-	if found {
-		i++
-	}
-	switch {
-	case i > 0:
-		return time.Unix(int64(j.claims[i-1].at), 0)
-	case j.floor > uint64(max(until.Unix(), 0)):
-		return until
-	case j.floor > 0:
-		return time.Unix(int64(j.floor-1), 0)
-	}
-	return time.Time{}
+	return t.jobs[jobKey{legion, name}]
 }
 
-func (t *StateMachine) claimRun(index uint64, r *decoder) op.Result {
-	legion, epoch, incarnation, name, at := r.text(), r.Uvarint(), r.Uvarint(), r.text(), r.Uvarint()
-	key := jobKey{legion, name}
-	if !r.done() || legion == "" || name == "" || at > maxTime {
+// JobsRunning reports whether a run that was claimed in epoch has no outcome yet. It is safe for concurrent use.
+func (t *StateMachine) JobsRunning(epoch uint64) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, j := range t.jobs {
+		if slices.ContainsFunc(j.Runs, func(r Run) bool { return r.Outcome == RunRunning && r.Epoch == epoch }) {
+			return true
+		}
+	}
+	return false
+}
+
+// applyJob applies a command for a cron job. On success, the result's Num is the job's new Index.
+func (t *StateMachine) applyJob(kind byte, index uint64, r *decoder) op.Result {
+	key := jobKey{r.text(), r.text()}
+	j, s, code := t.jobs[key], t.get(key.legion), op.OK
+	switch kind {
+	case kindAddRun:
+		code = addRun(&j, s, r)
+	case kindFinishRun:
+		run := r.run()
+		r.invalid = r.invalid || run.Outcome == "" || run.Outcome == RunRunning || !run.Until.Equal(run.Scheduled)
+		if !j.Finish(run) {
+			code = op.Refused
+		}
+	case kindSetSchedule:
+		epoch := r.Uvarint()
+		j.Schedule, j.since = r.Uvarint(), r.time()
+		if s.Phase != Held || s.Epoch != epoch || j.since.IsZero() {
+			code = op.Refused
+		}
+	case kindDisableJob:
+		if j.Disabled = r.bool(); j.Disabled {
+			j.Failure = Run{}
+		}
+		j.Switched = slices.MaxFunc([]time.Time{r.time(), j.Switched.Add(1), time.Unix(0, 1)}, time.Time.Compare)
+	}
+	if !r.done() || key.name == "" {
 		return op.Result{Code: op.Invalid}
 	}
-	// Refuse a holder that is handing over, since it would kill the job immediately.
-	if s := t.get(legion); s.Phase != Held || s.Epoch != epoch || s.Incarnation != incarnation {
-		return op.Result{Code: op.Refused}
+	if code != op.OK {
+		return op.Result{Code: code}
 	}
-	j := t.jobs[key]
-	i, found := j.find(at)
-	if found || at < j.floor {
-		return op.Result{Code: op.Exists}
-	}
-	j.index, j.claims = index, slices.Concat(j.claims[:i], []runClaim{{at, epoch}}, j.claims[i:])
-	if len(j.claims) > maxClaims {
-		j.floor, j.claims = j.claims[0].at+1, j.claims[1:]
-	}
+	j.Index = index
 	t.putJob(key, j)
-	return op.Result{}
+	return op.Result{Num: int64(index)}
 }
 
-func (t *StateMachine) unclaimRun(index uint64, r *decoder) op.Result {
-	legion, epoch, name, at := r.text(), r.Uvarint(), r.text(), r.Uvarint()
-	if !r.done() {
-		return op.Result{Code: op.Invalid}
+func addRun(j *Job, s State, r *decoder) op.Code {
+	incarnation, last, run := r.Uvarint(), r.time(), r.run()
+	// A holder that is handing over does not count, since it would kill the job immediately.
+	isLord := s.Phase == Held && s.Epoch == run.Epoch && s.Incarnation == incarnation
+	isClaim, manual := run.Outcome == RunRunning && run.Until.Equal(run.Scheduled), run.Scheduled.IsZero()
+	switch {
+	case !isClaim && (manual || !run.Outcome.IsMissed()), run.Until.After(run.Started):
+		return op.Invalid
+	case !isLord && !(s.Maintenance.Stopped && run.Outcome == RunSkipped):
+		return op.Refused
+	case manual:
+	case !run.Scheduled.After(j.Last(run.Started)):
+		return op.Exists
+	case !last.Equal(j.Last(run.Started)), j.Disabled && isClaim:
+		return op.Refused
 	}
-	key := jobKey{legion, name}
-	j := t.jobs[key]
-	i, found := j.find(at)
-	if !found || j.claims[i].epoch != epoch {
-		return op.Result{Code: op.Refused}
+	if !j.Add(run) {
+		return op.Full
 	}
-	t.putJob(key, jobClaims{index, j.floor, slices.Concat(j.claims[:i], j.claims[i+1:])})
-	return op.Result{}
+	return op.OK
 }
 
 // putJob stores j. If there are too many jobs, it evicts the least recently changed one, whose next run is the farthest
-// from the claims that are lost.
-func (t *StateMachine) putJob(key jobKey, j jobClaims) {
+// from the claims that are lost. Disabled jobs go last.
+func (t *StateMachine) putJob(key jobKey, j Job) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if _, known := t.jobs[key]; !known && len(t.jobs) >= maxJobs {
 		delete(t.jobs, slices.MinFunc(slices.Collect(maps.Keys(t.jobs)), func(a, b jobKey) int {
-			return cmp.Or(cmp.Compare(t.jobs[a].index, t.jobs[b].index), a.compare(b))
+			x, y := t.jobs[a], t.jobs[b]
+			return cmp.Or(cmp.Compare(bit(x.Disabled), bit(y.Disabled)), cmp.Compare(x.Index, y.Index), a.compare(b))
 		}))
 	}
 	t.jobs[key] = j

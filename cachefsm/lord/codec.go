@@ -43,6 +43,36 @@ func (r *decoder) duration() time.Duration {
 	return time.Duration(min(r.Uvarint(), math.MaxInt64))
 }
 
+// time reads a time that appendTimes wrote.
+func (r *decoder) time() time.Time {
+	n := r.Uvarint()
+	if r.invalid = r.invalid || n > math.MaxInt64; n == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, int64(n))
+}
+
+// appendTimes appends times as Unix nanoseconds. A time before 1970, such as the zero time, becomes 0.
+func appendTimes(b []byte, all ...time.Time) []byte {
+	for _, t := range all {
+		b = op.AppendUvarint(b, uint64(max(t.Sub(time.Unix(0, 0)), 0)))
+	}
+	return b
+}
+
+func bit(set bool) byte {
+	if set {
+		return 1
+	}
+	return 0
+}
+
+func (r *decoder) bool() bool {
+	b := r.Byte()
+	r.invalid = r.invalid || b > 1
+	return b == 1
+}
+
 // count reads the length of a list. It rejects a length above limit or above the number of remaining bytes, since each
 // element takes at least one byte.
 func (r *decoder) count(limit int) int {
@@ -110,11 +140,8 @@ func (r *decoder) marks() map[string]uint64 {
 func appendStanding(b []byte, s Standing) []byte {
 	b = appendNumbers(op.AppendBytes(b, s.Preferred), s.PreferredEpoch, uint64(len(s.HoldDowns)))
 	for _, node := range sortedKeys(s.HoldDowns) {
-		h, active := s.HoldDowns[node], byte(0)
-		if h.Active {
-			active = 1
-		}
-		b = append(appendNumbers(op.AppendBytes(b, node), h.Count, h.Epoch), active)
+		h := s.HoldDowns[node]
+		b = append(appendNumbers(op.AppendBytes(b, node), h.Count, h.Epoch), bit(h.Active))
 	}
 	b = appendNumbers(b, uint64(len(s.Unlord)))
 	for _, node := range sortedKeys(s.Unlord) {
@@ -163,6 +190,25 @@ func (r *decoder) state() State {
 		r.invalid = true
 	}
 	return s
+}
+
+// appendRun appends run. It shortens texts that are too long, and keeps the end of the output.
+func appendRun(b []byte, run Run) []byte {
+	b = appendNumbers(appendTimes(b, run.Scheduled, run.Until, run.Started), run.Epoch, uint64(max(run.Duration, 0)))
+	for _, text := range []string{run.Node, string(run.Outcome), run.Error} {
+		b = op.AppendBytes(b, text[:min(len(text), maxName)])
+	}
+	return op.AppendBytes(op.AppendVarint(b, int64(run.Code)), run.Output[max(len(run.Output)-maxOutput, 0):])
+}
+
+func (r *decoder) run() Run {
+	run := Run{
+		Scheduled: r.time(), Until: r.time(), Started: r.time(), Epoch: r.Uvarint(), Duration: r.duration(),
+		Node: r.text(), Outcome: Outcome(r.text()), Error: r.text(), Code: int(int32(r.Varint())), Output: string(r.Bytes()),
+	}
+	known := run.Outcome.IsFailure() || slices.Contains([]Outcome{"", RunRunning, RunSucceeded, RunSkipped}, run.Outcome)
+	r.invalid = r.invalid || !known || len(run.Output) > maxOutput || run.Until.Before(run.Scheduled) || run.Scheduled.IsZero() != run.Until.IsZero()
+	return run
 }
 
 // DecodeState decodes the result of a Query. It returns an error if b is malformed or has an unknown version.

@@ -15,8 +15,6 @@ const (
 	kindRelease           = 5
 	kindExpire            = 6
 	kindEra               = 7
-	kindClaimRun          = 8
-	kindUnclaimRun        = 9
 	kindStartHoldDown     = 10
 	kindEndHoldDown       = 11
 	kindPrefer            = 12
@@ -24,6 +22,11 @@ const (
 	kindSetMaintenance    = 14
 	kindReserveUnlordTime = 32
 	kindReportUnlord      = 33
+	kindAddRun            = 36
+	kindFinishRun         = 37
+	kindSetSchedule       = 38
+	kindDisableJob        = 39
+	kindPreempt           = 40
 	kindLock              = 48 // followed by the kind of a command for a lock; see locks.go
 	kindQuery             = 64 // read-only; never written to the log
 	kindQueryLocks        = 65
@@ -69,6 +72,11 @@ func RenewCodes(r op.Result) []op.Code {
 // successor, or "" for any member.
 func Handover(legion string, epoch uint64, to string) []byte {
 	return op.AppendBytes(op.AppendUvarint(op.AppendBytes(newCommand(kindHandover), legion), epoch), to)
+}
+
+// Preempt is like Handover, but is refused while a cron job of the epoch is running.
+func Preempt(legion string, epoch uint64, to string) []byte {
+	return op.AppendBytes(op.AppendUvarint(op.AppendBytes(newCommand(kindPreempt), legion), epoch), to)
 }
 
 // Revoke encodes a command that blocks further renewals by a holder that has not completed a handover in time (R3b).

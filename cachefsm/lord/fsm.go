@@ -12,7 +12,7 @@ import (
 type StateMachine struct {
 	mu       sync.RWMutex     // Apply locks it only to write, since it is the only writer
 	legions  map[string]State // by name
-	jobs     map[jobKey]jobClaims
+	jobs     map[jobKey]Job
 	locks    map[string]Lock // by name
 	waiters  int             // in all locks
 	lockEra  uint64          // era of the latest grant of a lock
@@ -24,7 +24,7 @@ type StateMachine struct {
 
 // New returns an empty state machine.
 func New() *StateMachine {
-	return &StateMachine{legions: map[string]State{}, jobs: map[jobKey]jobClaims{}, locks: map[string]Lock{}}
+	return &StateMachine{legions: map[string]State{}, jobs: map[jobKey]Job{}, locks: map[string]Lock{}}
 }
 
 // Timed returns false: this state machine needs no log entries to advance time, because the granter measures lease
@@ -77,10 +77,13 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resul
 		return t.applyLock(index, r)
 	case kindEra:
 		return t.beginEra(index, r)
-	case kindClaimRun:
-		return t.claimRun(index, r)
-	case kindUnclaimRun:
-		return t.unclaimRun(index, r)
+	case kindAddRun, kindFinishRun, kindSetSchedule, kindDisableJob:
+		return t.applyJob(kind, index, r)
+	case kindPreempt:
+		if peek := *r; t.JobsRunning(t.get(peek.text()).Epoch) {
+			return op.Result{Code: op.Refused}
+		}
+		return handover(t, r)
 	case kindStartHoldDown:
 		return t.startHoldDown(r)
 	case kindEndHoldDown:

@@ -5,7 +5,7 @@
 // counting from when it saw the last renewal applied. Its Expire command names that renewal, so a newer renewal takes
 // precedence. docs/lease.md defines the rules that are cited here as R1, R2 and so on.
 //
-// The state machine also records the runs of cron jobs that must start at most once in the cluster; see [ClaimRun].
+// The state machine also records the runs of cron jobs that must start at most once in the cluster; see [AddRun].
 // Hold-downs and the result of a step-down are stored beside the leases; see [Standing].
 // The locks of `cohort lock` are leases in a table of their own; see [Lock].
 //

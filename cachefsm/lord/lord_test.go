@@ -293,7 +293,7 @@ func drawCommand(r *rapid.T, fsm *StateMachine) []byte {
 		}
 		return v
 	}
-	at := time.Unix(rapid.Int64Range(0, 2*maxClaims).Draw(r, "at"), 0)
+	at := time.Unix(rapid.Int64Range(0, 2*MaxRuns).Draw(r, "at"), 0)
 	switch rapid.IntRange(0, 14).Draw(r, "kind") {
 	case 11:
 		return StartHoldDown(legion, near(s.Epoch, "epoch"), near(1, "count"))
@@ -304,9 +304,9 @@ func drawCommand(r *rapid.T, fsm *StateMachine) []byte {
 	case 14:
 		return ClearStanding(legion, rapid.SampledFrom([]string{node, ""}).Draw(r, "cleared"))
 	case 8, 9:
-		return ClaimRun(legion, near(s.Epoch, "epoch"), near(s.Incarnation, "boot"), node, at)
+		return AddRun(legion, node, near(s.Incarnation, "boot"), time.Time{}, Run{Scheduled: at, Until: at, Started: at, Epoch: near(s.Epoch, "epoch"), Outcome: RunRunning})
 	case 10:
-		return UnclaimRun(legion, near(s.Epoch, "epoch"), node, at)
+		return FinishRun(legion, node, Run{Scheduled: at, Until: at, Started: at, Epoch: near(s.Epoch, "epoch"), Outcome: RunMissed})
 	case 0, 1:
 		return Grant(legion, node, rapid.Uint64Range(0, 3).Draw(r, "boot"), near(s.VacancyIndex, "vac"), Defaults())
 	case 2, 3:
@@ -391,7 +391,7 @@ func FuzzApply(f *testing.F) {
 	for _, cmd := range [][]byte{
 		Grant("blue", "a", incarnation1, 0, Defaults()), Renew("a", incarnation1, Renewal{"blue", 1, 1}), Handover("blue", 1, "b"),
 		Revoke("blue", 1), WithCause(Release("blue", 1, incarnation1, Dead), "restart"), Expire("blue", 1, 1), NewEra(9), Query("blue"),
-		ClaimRun("blue", 1, incarnation1, "backup", time.Unix(60, 0)), UnclaimRun("blue", 1, "backup", time.Unix(60, 0)),
+		claimAfter(0, 1), finishAt(1, RunFailed), SetSchedule("blue", "j", 1, 1, minute(1)), DisableJob("", "j", true, minute(1)), Preempt("blue", 1, "b"),
 		StartHoldDown("blue", 1, 1), EndHoldDown("blue", "a", HoldDown{Count: 1, Epoch: 1}), Prefer("blue", 1, "b"), ClearStanding("blue", ""),
 		setWaiter("b", 2, WaiterReady), grantTo("a", 1), renewLock("a", 1, 2), DropWaiters("a"), QueryLocks(),
 	} {
@@ -414,7 +414,7 @@ func FuzzRestore(f *testing.F) {
 	applyAll(fsm, Grant("blue", "a", incarnation1, 0, Defaults()), Release("blue", 1, incarnation1, Dead), Grant("red", "b", incarnation2, 0, Defaults()), NewEra(5))
 	f.Add(snapshot(fsm))
 	fsm = newHeldFSM()
-	fsm.Apply(3, 0, ClaimRun("blue", 1, incarnation1, "backup", time.Unix(60, 0)))
+	fsm.Apply(3, 0, claimAfter(0, 1))
 	applyAll(fsm, setWaiter("a", 1, WaiterReady), grantTo("a", 1))
 	f.Add(snapshot(fsm))
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -9,10 +9,10 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// The encoding of a snapshot, in which legions, jobs and locks are sorted by name and claims by time:
+// The encoding of a snapshot, in which legions, jobs and locks are sorted by name:
 //
 //	snapshot = version maxEpoch era eraIndex count { state } count { job } lockEra count { lock }
-//	job      = legion name index floor count { time epoch }
+//	job      = legion name floor since switched disabled failure index schedule count { run }
 //	lock     = state count { node client stopGrace mode }
 
 // maxSnapshot limits the bytes that Restore reads. It is far above the size of maxLegions legions with full lists of
@@ -34,9 +34,10 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 		b = appendNumbers(b, uint64(len(snap.jobs)))
 		for _, key := range slices.SortedFunc(maps.Keys(snap.jobs), jobKey.compare) {
 			j := snap.jobs[key]
-			b = appendNumbers(op.AppendBytes(op.AppendBytes(b, key.legion), key.name), j.index, j.floor, uint64(len(j.claims)))
-			for _, c := range j.claims {
-				b = appendNumbers(b, c.at, c.epoch)
+			b = appendTimes(op.AppendBytes(op.AppendBytes(b, key.legion), key.name), j.floor, j.since, j.Switched)
+			b = appendNumbers(appendRun(append(b, bit(j.Disabled)), j.Failure), j.Index, j.Schedule, uint64(len(j.Runs)))
+			for _, run := range j.Runs {
+				b = appendRun(b, run)
 			}
 		}
 		_, err := w.Write(appendLocks(appendNumbers(b, snap.lockEra), snap.locks))
@@ -55,7 +56,7 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 		return nil, errFormat
 	}
 	maxEpoch, era, eraIndex := r.Uvarint(), r.Uvarint(), r.Uvarint()
-	legions, jobs := map[string]State{}, map[jobKey]jobClaims{}
+	legions, jobs := map[string]State{}, map[jobKey]Job{}
 	legionCount := r.count(maxLegions)
 	for range legionCount {
 		s := r.state()
@@ -65,7 +66,7 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	jobCount := r.count(maxJobs)
 	for range jobCount {
 		key := jobKey{r.text(), r.text()}
-		jobs[key] = r.jobClaims()
+		jobs[key] = r.job()
 	}
 	lockEra := r.Uvarint()
 	locks, waiters := r.locks()
@@ -80,13 +81,10 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	}, nil
 }
 
-func (r *decoder) jobClaims() jobClaims {
-	j := jobClaims{index: r.Uvarint(), floor: r.Uvarint()}
-	earliest := j.floor
-	for range r.count(maxClaims) {
-		c := runClaim{r.Uvarint(), r.Uvarint()}
-		r.invalid = r.invalid || c.at < earliest || c.at > maxTime
-		j.claims, earliest = append(j.claims, c), c.at+1
+func (r *decoder) job() Job {
+	j := Job{floor: r.time(), since: r.time(), Switched: r.time(), Disabled: r.bool(), Failure: r.run(), Index: r.Uvarint(), Schedule: r.Uvarint()}
+	for range r.count(MaxRuns) {
+		j.Runs = append(j.Runs, r.run())
 	}
 	return j
 }

@@ -115,7 +115,6 @@ const (
 	eraShift           = 40      // an epoch is at least the era above this bit plus the log index below it
 	maxEra             = 1 << 24 // the remaining 24 bits
 	clearSuspensionSeq = 240     // this many renewals in one epoch reset the holder's failure count
-	maxTime            = 1 << 40 // latest scheduled time of a job, in Unix seconds
 )
 
 // withMark returns a copy of m with name set to value. If m already has maxMarks entries, the first name in sort order

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -25,16 +26,35 @@ func (c *cli) cronCommand() *cobra.Command {
 	cmd := commandGroup(&cobra.Command{Use: "cron", Short: "List, inspect and run cron jobs"})
 	cmd.RunE = list
 	cmd.AddCommand(
-		&cobra.Command{Use: "list", Short: "List the jobs with their next run and last local result", Args: exactArgs(0), RunE: list},
+		&cobra.Command{Use: "list", Short: "List the jobs with their next run and last result", Args: exactArgs(0), RunE: list},
 		c.cronHistoryCommand(),
+		c.cronSwitchCommand("disable", "Skip a job's scheduled runs on all nodes until it is enabled"),
+		c.cronSwitchCommand("enable", "Resume the scheduled runs of a disabled job"),
 		&cobra.Command{
 			Use: "run JOB", Short: "Run a job now and wait for it to finish", Args: exactArgs(1),
 			Long: `Runs a job now, regardless of its schedule, and prints its output. Exits with
-code 1 if the job fails. A legion's job can run only on the lord. Ctrl-C stops
+code 1 if the job fails. A legion's job runs on the lord. Ctrl-C stops
 waiting, but the job keeps running.`,
 			ValidArgsFunction: c.completeJobName, RunE: c.cronRun,
 		})
 	return cmd
+}
+
+func (c *cli) cronSwitchCommand(verb, short string) *cobra.Command {
+	return &cobra.Command{
+		Use: verb + " JOB", Short: short, Args: exactArgs(1), ValidArgsFunction: c.completeJobName,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			node, err := c.dial()
+			if err != nil {
+				return err
+			}
+			job, err := node.SetCronJobDisabled(cmd.Context(), args[0], verb == "disable")
+			if err != nil {
+				return err
+			}
+			return c.show(cmd, job, func(w io.Writer) { fmt.Fprintf(w, "%s is %sd on all nodes\n", job.Name, verb) })
+		},
+	}
 }
 
 func (c *cli) cronHistoryCommand() *cobra.Command {
@@ -42,7 +62,7 @@ func (c *cli) cronHistoryCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "history JOB", Short: "Show the recent runs of a job and the latest output", Args: exactArgs(1),
 		Long: `Lists the recent runs of a job, newest first, and the last output lines of the
-latest finished run. For a legion's job, includes runs on all reachable nodes.`,
+latest finished run. For a legion's job, includes runs on all nodes.`,
 		ValidArgsFunction: c.completeJobName,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node, err := c.dial()
@@ -118,10 +138,12 @@ func printCrons(w io.Writer, s api.Status) {
 	for _, j := range s.Crons {
 		last, result := "-", "-"
 		if j.LastRun != nil {
-			last, result = j.LastRun.Started.Format(time.DateTime), formatRunResult(*j.LastRun)
+			last, result = cmp.Or(j.LastRun.MissedUntil, j.LastRun.Started).Format(time.DateTime), formatRunResult(*j.LastRun)
 		}
 		next := "-"
-		if !j.NextRun.IsZero() {
+		if j.Disabled {
+			next = "disabled"
+		} else if !j.NextRun.IsZero() {
 			next = j.NextRun.Format(time.DateTime + " -0700")
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.Name, j.Schedule, next, orDash(j.Legion), last, result, firstLine(j.Command))
@@ -134,6 +156,8 @@ func formatRunResult(r api.CronRun) string {
 		return "running"
 	case r.Success:
 		return "ok"
+	case r.Outcome != "failed":
+		return r.Outcome + ": " + r.Error
 	}
 	return firstLine(r.Error)
 }
@@ -145,17 +169,22 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 	}
 	fmt.Fprintln(w, "STARTED\tSCHEDULED\tDURATION\tNODE\tRESULT")
 	for _, r := range runs {
-		scheduled, took := "manual", "-"
+		started, scheduled, took := r.Started.Format(time.DateTime), "manual", "-"
 		if !r.Scheduled.IsZero() {
 			scheduled = r.Scheduled.Format(time.DateTime)
 		}
-		if r.Finished {
+		if r.MissedUntil.After(r.Scheduled) {
+			scheduled += " to " + r.MissedUntil.Format(time.DateTime)
+		}
+		if !r.MissedUntil.IsZero() {
+			started = "-"
+		} else if r.Duration > 0 {
 			took = r.Duration.Round(time.Millisecond).String()
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", r.Started.Format(time.DateTime), scheduled, took, r.Node, formatRunResult(r))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", started, scheduled, took, r.Node, formatRunResult(r))
 	}
 	if !lines { // show the latest finished run, since unfinished runs have no output yet
-		latest := max(slices.IndexFunc(runs, func(r api.CronRun) bool { return r.Finished }), 0)
+		latest := max(slices.IndexFunc(runs, func(r api.CronRun) bool { return r.Finished && r.MissedUntil.IsZero() }), 0)
 		runs = runs[latest : latest+1]
 	}
 	for _, r := range runs {

@@ -138,32 +138,32 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R12: the same scheduled run of a legion job can be claimed twice",
-			one("cachefsm/lord/claims.go", "if found || at < j.floor {", "if found && at > maxTime || at < j.floor {"),
+			one("cachefsm/lord/claims.go", "case !run.Scheduled.After(j.Last(run.Started)):", "case run.Scheduled.Before(j.Last(run.Started)):"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
-			"R12: unclaiming a run allows evicted runs to be claimed again",
-			one("cachefsm/lord/claims.go", "jobClaims{index, j.floor, ", "jobClaims{index, 0, "),
+			"R12: evicted runs can be claimed again",
+			one("cachefsm/lord/claims.go", "			j.floor = oldest.Until\n", ""),
 			lordTest("TestUnclaimDoesNotReopenEvictedTimes"),
 		},
 		{
 			"R12: a former lord can claim a job run",
-			one("cachefsm/lord/claims.go", "s.Phase != Held || s.Epoch != epoch || s.Incarnation != incarnation {", "s.Phase == Vacant && epoch == 1<<63 && incarnation == 1<<63 {"),
+			one("cachefsm/lord/claims.go", "s.Phase == Held && s.Epoch == run.Epoch && s.Incarnation == incarnation", "incarnation != 0"),
 			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
 			"R12: a lord starts jobs without a committed claim",
-			one("node/crons.go", "	r, err := l.n.control.Do(ctx, lord.ClaimRun(legion, epoch, l.n.id.Incarnation(), job, at))\n", "	var r op.Result\n	var err error\n"),
-			nodeTest("TestLegionCronJobsRunAtMostOnceAcrossFailovers"),
+			one("internal/jobs/cron/history.go", "		_, err = r.do(ctx, cmd)\n", "		go r.do(ctx, cmd)\n"),
+			suite{pkg: "./internal/jobs/cron", run: "TestStartedRunIsNotUnclaimed"},
 		},
 		{
 			"R12: a run that can no longer start is not unclaimed",
-			one("internal/jobs/cron/runner.go", "		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n		return errTooLate", "		return errTooLate"),
+			one("internal/jobs/cron/runner.go", "	if err != nil { // the claim may", "	if err == errTooLate { // the claim may"),
 			suite{pkg: "./internal/jobs/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
 		},
 		{
 			"R12: runs that waited for a failed lord hook are not unclaimed",
-			one("internal/jobs/cron/runner.go", "		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n	}\n}", "	}\n}"),
+			one("internal/jobs/cron/runner.go", "		r.withdraw(j, run, last)\n	default:", "	default:"),
 			suite{pkg: "./internal/jobs/cron", run: "TestClaimedButUnstartedRunIsUnclaimed"},
 		},
 		{
@@ -173,8 +173,23 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R12: a run whose claim is confirmed too late is not unclaimed",
-			one("internal/jobs/cron/runner.go", "			defer r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)\n", ""),
+			one("internal/jobs/cron/runner.go", "		err = errTooLate\n	}\n	if err != nil { //", "		return errTooLate\n	}\n	if err != nil { //"),
 			suite{pkg: "./internal/jobs/cron", run: "TestLegionJobRunsOnceAndOnlyOnLord"},
+		},
+		{
+			"R12: a recorded outcome can be replaced or withdrawn",
+			one("cachefsm/lord/claims.go", "r.Outcome == RunRunning && r.SameClaim(run)", "r.SameClaim(run)"),
+			lordTest("TestClaimRunSucceedsOncePerTime"),
+		},
+		{
+			"R12: a stale lord leaves a gap in the records of a job",
+			one("cachefsm/lord/claims.go", "case !last.Equal(j.Last(run.Started)), ", "case last.After(run.Started), "),
+			lordTest("TestClaimRunSucceedsOncePerTime"),
+		},
+		{
+			"R12: a preemption commits after a job has started",
+			one(leaseFSMFile, "t.JobsRunning(t.get(peek.text()).Epoch) {", "peek.invalid {"),
+			lordTest("TestClaimRunSucceedsOncePerTime"),
 		},
 		{
 			"R33: the lease of an external lord expires",

@@ -15,6 +15,7 @@ type Event struct {
 	Legion string
 	Daemon string
 	Lock   string
+	Job    string
 	Epoch  uint64
 
 	// For the log.

@@ -9,8 +9,8 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// The kinds of events that a Monitor publishes. An alarm can also subscribe to NodeDown, NoQuorum and UnlordFailed
-// under those names.
+// The kinds of events that a Monitor publishes. An alarm can also subscribe to NodeDown, NoQuorum, UnlordFailed and
+// CronFailed under those names.
 const (
 	ProblemDetected = "health-problem"
 	ProblemCleared  = "health-cleared"
@@ -40,7 +40,7 @@ func (t trackedProblem) event(h api.Health) host.Event {
 		e.Attrs, e.Tags["subject"] = append(e.Attrs, "subject", t.Subject), t.Subject
 	}
 	var alias string
-	if kind == NodeDown || kind == NoQuorum || kind == UnlordFailed {
+	if kind == NodeDown || kind == NoQuorum || kind == UnlordFailed || kind == CronFailed {
 		alias = t.Kind
 	}
 	if t.logged {

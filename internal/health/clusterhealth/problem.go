@@ -77,3 +77,6 @@ var ConfigDiffers = define("config-differs", Degrades)
 
 // RollbackUnresolved means that no lease is granted, because the replicas may differ after a voter's disk was rolled back.
 var RollbackUnresolved = define("rollback-unresolved", Degrades)
+
+// CronFailed means that a cron job has failed since it last succeeded.
+var CronFailed = define("cron-failed", Degrades)

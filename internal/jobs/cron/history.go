@@ -1,6 +1,7 @@
 package cron
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,22 +11,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
 )
-
-// RunRecord is the history entry for one run of a job.
-type RunRecord struct {
-	Node      string        `json:"node"`
-	Scheduled time.Time     `json:"scheduled"` // zero if the run was started manually
-	Started   time.Time     `json:"started"`
-	Finished  bool          `json:"finished"`
-	Duration  time.Duration `json:"duration"`
-	Code      int           `json:"code"`      // exit code
-	Signal    string        `json:"signal"`    // signal that terminated the command
-	TimedOut  bool          `json:"timed_out"` // the run exceeded the job's timeout
-	Error     string        `json:"error"`     // why the command could not be run
-	Lines     []string      `json:"lines"`
-}
 
 // Limits on the output that is stored for a run.
 const (
@@ -33,61 +24,191 @@ const (
 	maxLineBytes   = 500
 )
 
-func (r *RunRecord) finish(o RunResult) {
-	r.Finished, r.Duration, r.Code, r.TimedOut = true, o.Duration, o.Code, o.TimedOut
-	if o.Signal != 0 {
-		r.Signal = o.Signal.String()
+// env returns the variables that a run adds to its environment.
+func (j Job) env(run lord.Run) []string {
+	env := []string{"COHORT_JOB=" + j.Name}
+	if !run.Scheduled.IsZero() {
+		env = append(env, "COHORT_SCHEDULED="+run.Scheduled.In(j.Zone).Format(time.RFC3339))
 	}
-	if o.Err != nil {
-		r.Error = o.Err.Error()
-	}
+	return env
+}
+
+// withResult returns run with the outcome that follows from o. canceled reports that the node stopped the command.
+func withResult(run lord.Run, o RunResult, canceled bool) lord.Run {
+	run.Outcome, run.Duration, run.Code = lord.RunFailed, o.Duration, o.Code
 	for _, line := range o.Tail[max(0, len(o.Tail)-maxOutputLines):] {
-		r.Lines = append(r.Lines, line[:min(len(line), maxLineBytes)])
+		run.Output += line[:min(len(line), maxLineBytes)] + "\n"
 	}
-}
-
-// Succeeded reports whether the run has finished without a failure.
-func (r *RunRecord) Succeeded() bool { return r.Finished && r.FailureReason() == "" }
-
-// FailureReason describes why the run failed. It returns "" if it has not failed.
-func (r *RunRecord) FailureReason() string {
 	switch {
-	case r.Error != "":
-		return r.Error
-	case r.TimedOut:
-		return "timed out"
-	case r.Signal != "":
-		return "signal: " + r.Signal
-	case r.Code != 0:
-		return fmt.Sprintf("exit code %d", r.Code)
-	}
-	return ""
-}
-
-// recordStart adds a new run to the job's history and drops the oldest finished runs beyond maxRuns. The caller holds
-// r.mu.
-func (r *Runner) recordStart(j *jobState, at time.Time) *RunRecord {
-	run := &RunRecord{Node: r.deps.Node, Scheduled: at, Started: time.Now()}
-	j.runs = append(j.runs, run)
-	for i := 0; len(j.runs) > maxRuns && i < len(j.runs); { // unfinished runs are never dropped
-		if !j.runs[i].Finished {
-			i++
-			continue
-		}
-		j.runs = append(j.runs[:i:i], j.runs[i+1:]...)
+	case o.Err == nil && !o.TimedOut && o.Signal == 0 && o.Code == 0:
+		run.Outcome = lord.RunSucceeded
+	case canceled || errors.Is(o.Err, context.Canceled):
+		run.Outcome, run.Error = lord.RunInterrupted, "the node shut down or stopped being lord"
+	case o.Err != nil:
+		run.Error = o.Err.Error()
+	case o.TimedOut:
+		run.Error = "timed out"
+	case o.Signal != 0:
+		run.Error = "signal: " + o.Signal.String()
+	default:
+		run.Error = fmt.Sprintf("exit code %d", o.Code)
 	}
 	return run
 }
 
-// removeRun deletes the history entry of a run that did not start.
-func (j *jobState) removeRun(run *RunRecord) {
-	j.runs = slices.DeleteFunc(j.runs, func(other *RunRecord) bool { return other == run })
+// state returns the recorded state of a job. The caller holds r.mu.
+func (r *Runner) state(j *jobState) lord.Job {
+	replicated := r.deps.Leases.Job(j.Legion, j.Key())
+	if j.Legion != "" {
+		return replicated
+	}
+	// After a restart the replica is behind until it has a leader, so the local history has a copy of the switch.
+	s := j.local
+	if replicated.Switched.After(s.Switched) {
+		s.Disabled, s.Switched = replicated.Disabled, replicated.Switched
+	}
+	if s.Disabled {
+		s.Failure = lord.Run{}
+	}
+	return s
 }
 
-// historyFile is the JSON format in which a job's last scheduled time and recent runs are stored on disk.
+// commit applies a command for a job, and waits until the local replica has it too.
+func (r *Runner) commit(ctx context.Context, j *jobState, cmd []byte) error {
+	result, err := r.do(ctx, cmd)
+	if err == nil {
+		r.await(ctx, j, func(s lord.Job) bool { return s.Index >= uint64(result.Num) })
+	}
+	return err
+}
+
+func (r *Runner) do(ctx context.Context, cmd []byte) (op.Result, error) {
+	result, err := r.deps.Group.Do(ctx, cmd)
+	if err == nil && result.Code != op.OK {
+		err = fmt.Errorf("the cluster did not accept the record: %v", result.Code)
+	}
+	return result, err
+}
+
+// await waits until the local replica of a job satisfies done, or ctx is done.
+func (r *Runner) await(ctx context.Context, j *jobState, done func(lord.Job) bool) {
+	for ctx.Err() == nil {
+		applied := r.deps.Group.Applied()
+		if done(r.deps.Leases.Job(j.Legion, j.Key())) {
+			return
+		}
+		select {
+		case <-applied:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// add records a claim or missed times. last is the scheduled time before them.
+func (r *Runner) add(ctx context.Context, j *jobState, run lord.Run, last time.Time) (err error) {
+	switch cmd := lord.AddRun(j.Legion, j.Key(), r.deps.Incarnation, last, run); {
+	case j.Legion == "":
+		r.updateLocal(j, func() {
+			if j.local.Add(run); !run.Until.IsZero() {
+				j.last = run.Until
+			}
+		})
+	case run.Outcome == lord.RunRunning: // the run need not wait for the local replica
+		_, err = r.do(ctx, cmd)
+	default:
+		err = r.commit(ctx, j, cmd)
+	}
+	if err == nil && run.Outcome.IsMissed() {
+		r.report(j, run)
+	}
+	return err
+}
+
+// withdraw removes the claim of a run that did not start. last is the scheduled time before it.
+func (r *Runner) withdraw(j *jobState, run lord.Run, last time.Time) {
+	r.mu.Lock()
+	if !run.Until.IsZero() && j.last.Equal(run.Until) {
+		j.last = last
+	}
+	r.mu.Unlock()
+	run.Outcome, run.Error = lord.RunMissed, reasonNotStarted
+	_ = r.finish(j, run) // there was no claim, or its outcome becomes unknown
+}
+
+// stopWait is how long a node that is stopping tries to commit an outcome.
+const stopWait = 2 * time.Second
+
+// finish records the outcome of a run, and removes it from j.active. Without a quorum it waits until the node stops.
+func (r *Runner) finish(j *jobState, run lord.Run) (err error) {
+	if j.Legion == "" {
+		r.updateLocal(j, func() { j.local.Finish(run) })
+	} else {
+		ctx, cancel := context.WithCancel(context.WithoutCancel(r.runCtx))
+		defer cancel()
+		defer context.AfterFunc(r.runCtx, func() { time.AfterFunc(stopWait, cancel) })()
+		err = r.commit(ctx, j, lord.FinishRun(j.Legion, j.Key(), run))
+	}
+	r.mu.Lock()
+	if i := slices.IndexFunc(j.active, run.SameClaim); i >= 0 {
+		j.active = slices.Delete(j.active, i, i+1)
+	}
+	kept := slices.ContainsFunc(r.state(j).Runs, run.SameClaim)
+	r.mu.Unlock()
+	if err == nil && (kept || !run.Outcome.IsMissed()) {
+		r.report(j, run)
+	}
+	return err
+}
+
+// report counts and logs an outcome that this node has recorded, and adds a failure to the event history. The alarm
+// is that of the health problem; see Problems.
+func (r *Runner) report(j *jobState, run lord.Run) {
+	r.mu.Lock()
+	switch {
+	case run.Outcome == lord.RunSucceeded:
+		j.Succeeded++
+	case run.Error == reasonDisabled || run.Error == reasonStopped: // an alert on missed runs must not fire
+	case run.Outcome.IsMissed():
+		j.Missed++
+	default:
+		j.Failed++
+	}
+	r.mu.Unlock()
+	log := r.deps.Log.With("job", j.Name, "outcome", run.Outcome, "duration", run.Duration.Round(time.Millisecond))
+	if !run.Until.IsZero() {
+		log = log.With("scheduled", run.Until)
+	}
+	switch {
+	case run.Outcome == lord.RunSucceeded:
+		log.Info("cron job finished")
+	case run.Outcome == lord.RunSkipped:
+		log.Info("cron job skipped", "reason", run.Error)
+	default:
+		log.Warn("cron job failed", "reason", run.Error)
+		r.deps.Publish(host.Event{Kind: string(history.CronFailed), Record: true, Node: run.Node, Legion: j.Legion, Job: j.Name, Detail: describe(run)})
+	}
+}
+
+// describe returns the outcome of a run without its error text, which may contain a command line.
+func describe(run lord.Run) string {
+	if run.Outcome == lord.RunFailed && run.Code > 0 {
+		return fmt.Sprintf("exit code %d", run.Code)
+	}
+	return string(run.Outcome)
+}
+
+// historyFile is the JSON format in which the state of a job without a legion is stored on disk.
 type historyFile struct {
-	Last time.Time    `json:"last"`
-	Runs []*RunRecord `json:"runs"`
+	Last time.Time `json:"last"`
+	lord.Job
+}
+
+// updateLocal calls change with r.mu held, and saves the job's history.
+func (r *Runner) updateLocal(j *jobState, change func()) {
+	r.mu.Lock()
+	change()
+	r.mu.Unlock()
+	r.save(j)
 }
 
 func (r *Runner) historyPath(j *jobState) string { return filepath.Join(r.deps.Dir, j.Key()+".json") }
@@ -101,7 +222,7 @@ func (r *Runner) save(j *jobState) {
 	j.saveMu.Lock()
 	defer j.saveMu.Unlock()
 	r.mu.Lock() // taken after saveMu, so that the last writer writes the latest state
-	b, err := json.Marshal(historyFile{j.last, j.runs})
+	b, err := json.Marshal(historyFile{j.last, j.local})
 	r.mu.Unlock()
 	if err == nil {
 		err = os.MkdirAll(r.deps.Dir, 0o700)
@@ -125,7 +246,7 @@ func (r *Runner) retrySaves() {
 
 // load reads a job's history from disk. A job without a readable file is treated as never having run.
 func (r *Runner) load(j *jobState) {
-	if r.deps.Dir == "" {
+	if r.deps.Dir == "" || j.Legion != "" {
 		return
 	}
 	var saved historyFile
@@ -139,14 +260,5 @@ func (r *Runner) load(j *jobState) {
 		}
 		return
 	}
-	for _, run := range saved.Runs {
-		if run == nil {
-			continue
-		}
-		if !run.Finished {
-			run.Finished, run.Error = true, "the node exited during the run"
-		}
-		j.runs = append(j.runs, run)
-	}
-	j.last = saved.Last
+	j.last, j.local = saved.Last, saved.Job
 }

@@ -2,7 +2,6 @@ package cron
 
 import (
 	"context"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,10 +56,12 @@ func TestHistoryIsSyncedBeforeJobStarts(t *testing.T) {
 		}
 		return RunResult{}
 	}
-	r := New([]Job{job}, Deps{Run: run, Dir: b.dir, Log: slog.New(slog.DiscardHandler)})
+	d := b.deps()
+	d.Run = run
+	r := New([]Job{job}, d)
 	r.runCtx = t.Context()
-	r.startScheduled(r.jobs[0], time.Now().Truncate(time.Minute))
-	if len(r.jobs[0].runs) != 1 {
+	r.startScheduled(r.jobs[0], b.claimOfThisMinute(), time.Time{})
+	if r.jobs[0].Succeeded != 1 {
 		t.Error("it did not run")
 	}
 }

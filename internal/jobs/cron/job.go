@@ -57,6 +57,13 @@ func (j Job) Key() string {
 	return hex.EncodeToString(sum[:8])
 }
 
+// scheduleID identifies the times at which the job is due.
+func (j Job) scheduleID() uint64 {
+	h := fnv.New64a()
+	fmt.Fprint(h, j.Schedule.String(), " ", j.Zone.String())
+	return h.Sum64()
+}
+
 // jitterDelay returns how long after its scheduled time a run starts on a node. The delay is a deterministic function
 // of the job, the time and the node.
 func (j Job) jitterDelay(at time.Time, node string) time.Duration {

@@ -3,106 +3,148 @@ package cron
 import (
 	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/history"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// runsMethod returns one node's history of the job with the given key.
-var runsMethod = host.Method[string, []api.CronRun]{Name: "cron.runs", Timeout: time.Second}
+// runMethod starts the named job on the called node.
+var runMethod = host.Method[string, lord.Run]{Name: "cron.run"}
 
 // Register adds what the runner offers to h.
 func (r *Runner) Register(h *host.Host) {
+	route := func(pattern string, handle func(context.Context, *host.Host, *jobState) (any, error)) host.Route {
+		return host.Route{Pattern: pattern, Scope: host.ScopeAdmin, Handle: func(req *host.Request) (any, error) {
+			j, err := r.find(req.Name())
+			if err != nil {
+				return nil, err
+			}
+			return handle(req.Context(), h, j)
+		}}
+	}
 	h.AddRoutes([]host.Route{
-		{Pattern: "GET /v1/crons/{name}/runs", Scope: host.ScopeAdmin, Handle: func(req *host.Request) (any, error) { return r.history(req.Context(), h, req.Name()) }},
-		{Pattern: "POST /v1/crons/{name}/run", Scope: host.ScopeAdmin, Handle: func(req *host.Request) (any, error) { return r.start(h, req.Name()) }},
+		route("GET /v1/crons/{name}/runs", r.history), route("POST /v1/crons/{name}/run", r.start),
+		route("POST /v1/crons/{name}/disable", r.setDisabled(true)), route("POST /v1/crons/{name}/enable", r.setDisabled(false)),
 	})
 	h.AddStatus(r.fillStatus)
-	runsMethod.Register(h, func(_ context.Context, _, key string) ([]api.CronRun, error) { return r.localRuns(key), nil })
+	runMethod.Register(h, func(ctx context.Context, _, name string) (lord.Run, error) {
+		j, err := r.find(name)
+		if err != nil {
+			return lord.Run{}, err
+		}
+		return r.runNow(ctx, j)
+	})
 }
 
 func (r *Runner) fillStatus(status *api.Status) {
 	status.Crons = []api.CronJob{}
 	for _, s := range r.Status() {
-		fields := s.Schedule.UWSGIFields()
-		job := api.CronJob{
-			Name: s.Name, Schedule: s.Schedule.String(), TimeZone: s.Zone.String(), Fields: fields[:], Command: s.Command,
-			Legion: s.Legion, Unique: s.Unique, NextRun: s.Next, Running: s.Running,
-		}
-		if len(s.Runs) > 0 {
-			job.LastRun = new(s.Runs[0].toAPI())
-		}
-		status.Crons = append(status.Crons, job)
+		status.Crons = append(status.Crons, s.toAPI())
 	}
 }
 
-func (r *RunRecord) toAPI() api.CronRun {
-	return api.CronRun{
-		Node: r.Node, Scheduled: r.Scheduled, Started: r.Started, Finished: r.Finished, Duration: r.Duration, Success: r.Succeeded(), ExitCode: r.Code,
-		Error: r.FailureReason(), Output: r.Lines,
+func (s Status) toAPI() api.CronJob {
+	fields := s.Schedule.UWSGIFields()
+	job := api.CronJob{
+		Name: s.Name, Schedule: s.Schedule.String(), TimeZone: s.Zone.String(), Fields: fields[:], Command: s.Command, Legion: s.Legion,
+		Unique: s.Unique, NextRun: s.Next, Running: s.Running, Disabled: s.State.Disabled, Failed: s.State.Failure.Outcome != "",
 	}
+	if runs := s.State.Runs; len(runs) > 0 {
+		job.LastRun = new(s.runToAPI(runs[len(runs)-1]))
+	}
+	return job
 }
 
-func (r *Runner) find(name string) (Job, error) {
+func (j Job) runToAPI(r lord.Run) api.CronRun {
+	out := api.CronRun{
+		Node: r.Node, Scheduled: r.Scheduled.In(j.Zone), Started: r.Started, Outcome: string(r.Outcome), Finished: r.Outcome != lord.RunRunning,
+		Duration: r.Duration, Success: r.Outcome == lord.RunSucceeded, ExitCode: r.Code, Error: r.Error,
+	}
+	if r.Outcome.IsMissed() {
+		out.Outcome, out.MissedUntil = string(lord.RunMissed), r.Until.In(j.Zone)
+	}
+	if r.Output != "" {
+		out.Output = strings.Split(strings.TrimSuffix(r.Output, "\n"), "\n")
+	}
+	return out
+}
+
+// Problems returns the health problem cron-failed for each job that has failed since it last succeeded. It names the
+// first failure, so that it remains the same problem when the legion moves.
+func (r *Runner) Problems() (problems []clusterhealth.Problem) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, j := range r.jobs {
+		if run := r.state(j).Failure; run.Outcome != "" {
+			problems = append(problems, clusterhealth.Problem{
+				Kind: clusterhealth.CronFailed, Node: run.Node, Subject: j.Name,
+				Cause:  fmt.Sprintf("cron job %s has not succeeded since its run of %s (%s)", j.Name, cmp.Or(run.Scheduled, run.Started).Format(time.RFC3339), describe(run)),
+				Remedy: fmt.Sprintf("read `cohort cron history %s`, fix the cause, then use `cohort cron run %[1]s`", j.Name),
+			})
+		}
+	}
+	return problems
+}
+
+func (r *Runner) find(name string) (*jobState, error) {
 	for _, j := range r.jobs { // the list and the definitions never change
 		if j.Name == name {
-			return j.Job, nil
+			return j, nil
 		}
 	}
-	return Job{}, api.Errorf(api.NotFound, "job %q is not configured on this node; run `cohort cron` to list the jobs", name)
+	return nil, api.Errorf(api.NotFound, "job %q is not configured on this node; run `cohort cron` to list the jobs", name)
 }
 
-// history returns the most recent runs of a job, newest first. A legion's job may have run on any former lord, so all
-// live nodes are queried. Those that do not reply are skipped.
-func (r *Runner) history(ctx context.Context, h *host.Host, name string) ([]api.CronRun, error) {
-	job, err := r.find(name)
-	if err != nil {
-		return nil, err
-	}
-	members := slices.DeleteFunc(h.LiveMembers(), func(m host.Member) bool { return job.Legion == "" && !m.Self })
+// history returns the most recent runs of a job, newest first.
+func (r *Runner) history(_ context.Context, _ *host.Host, j *jobState) (any, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	runs := []api.CronRun{}
-	for _, reply := range runsMethod.CallAll(ctx, h, members, job.Key()) {
-		if reply.Err != nil {
-			r.deps.Log.Debug("failed to fetch cron history from peer", "peer", reply.From.Name, "err", reply.Err)
-		}
-		runs = append(runs, reply.Value...)
+	for _, run := range slices.Backward(r.state(j).Runs) {
+		runs = append(runs, j.runToAPI(run))
 	}
-	slices.SortStableFunc(runs, func(a, b api.CronRun) int { return b.Started.Compare(a.Started) })
-	return runs[:min(len(runs), maxRuns)], nil
+	return runs, nil
 }
 
-func (r *Runner) localRuns(key string) (runs []api.CronRun) {
-	for _, s := range r.Status() {
-		if s.Key() == key {
-			for _, run := range s.Runs {
-				runs = append(runs, run.toAPI())
-			}
-		}
+// start runs a job now: on this node, or on the lord of its legion. It returns once the local history has the run.
+func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, error) {
+	if j.Legion == "" {
+		run, err := r.runNow(ctx, j)
+		return j.runToAPI(run), err
 	}
-	return runs
-}
-
-// start is RunNow with the errors of the admin API.
-func (r *Runner) start(h *host.Host, name string) (api.CronRun, error) {
-	job, err := r.find(name)
+	lease := r.deps.Leases.State(j.Legion)
+	if lease.Phase != lord.Held || lease.Holder == lord.External {
+		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s has no lord in this cluster", j.Name, j.Legion)
+	}
+	run, err := runMethod.Call(ctx, h, lease.Holder, j.Name)
 	if err != nil {
-		return api.CronRun{}, err
+		return nil, fmt.Errorf("start job %s on %s: %w", j.Name, h.Name(lease.Holder), err)
 	}
-	run, err := r.RunNow(name)
-	switch {
-	case errors.Is(err, ErrNotLord):
-		lord := ""
-		for _, l := range h.Status().Legions {
-			if l.Name == job.Legion {
-				lord = l.Lord
-			}
+	r.await(ctx, j, func(s lord.Job) bool { return slices.ContainsFunc(s.Runs, run.SameClaim) })
+	return j.runToAPI(run), nil
+}
+
+// setDisabled returns the handler that disables or enables a job on all nodes.
+func (r *Runner) setDisabled(disabled bool) func(context.Context, *host.Host, *jobState) (any, error) {
+	kind := history.CronEnabled
+	if disabled {
+		kind = history.CronDisabled
+	}
+	return func(ctx context.Context, h *host.Host, j *jobState) (any, error) {
+		if err := r.commit(ctx, j, lord.DisableJob(j.Legion, j.Key(), disabled, time.Now())); err != nil {
+			return nil, err
 		}
-		err = api.Errorf(api.Conflict, "job %s runs only on the lord of %s; the current lord is %s", name, job.Legion, cmp.Or(lord, "none"))
-	case errors.Is(err, ErrBusy):
-		err = api.Errorf(api.Conflict, "%s: %v", name, err)
+		if j.Legion == "" { // the other nodes do this at their next poll
+			r.updateLocal(j, func() { j.local = r.state(j) })
+		}
+		h.Publish(host.Event{Kind: string(kind), Record: true, Legion: j.Legion, Job: j.Name, Message: "cron job switched by an operator", Attrs: []any{"job", j.Name}})
+		return r.Status()[slices.Index(r.jobs, j)].toAPI(), nil
 	}
-	return run.toAPI(), err
 }

@@ -4,21 +4,26 @@
 // goroutines and returns after every job that it started has exited. It polls the wall clock once per second, so it
 // tolerates clock steps and system suspend.
 //
-// A job without a legion starts at most once per scheduled time on each node, which records that time on disk. A job
-// with a legion starts at most once per scheduled time in the whole cluster: the lord claims the run through the
-// [Coordinator] and then starts it. If the lord dies between these two steps, that run is skipped.
+// A job without a legion starts at most once per scheduled time on each node, which records its runs on disk. The runs
+// of a legion's job are recorded in the lease state machine instead: the lord claims a run, starts it, and commits its
+// outcome. It also records the times that were missed, and the outcome "unknown" for a claim whose node reports nothing.
 package cron
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // RunRequest describes a command that the Runner needs executed.
@@ -38,38 +43,36 @@ type RunResult struct {
 	Err      error    // the command could not be run
 }
 
-// Coordinator reports where this node is lord, and keeps the replicated record of which runs of legion jobs have been
-// claimed.
-type Coordinator interface {
-	// Lordship returns the current epoch and a context that is canceled when this node stops being lord. ok is false if
-	// the node is not lord.
-	Lordship(legion string) (ctx context.Context, epoch uint64, ok bool)
-	// Claim reserves the run scheduled for at on behalf of the lord of epoch. It returns false if the run is already
-	// claimed.
-	Claim(ctx context.Context, legion string, epoch uint64, job string, at time.Time) (bool, error)
-	// Unclaim withdraws the claim of a run that did not start. It may be called even if the claim did not commit.
-	Unclaim(legion string, epoch uint64, job string, at time.Time)
-	// LastClaim returns the latest claimed time of a job that is not after until, or the zero time if none is known.
-	LastClaim(legion, job string, until time.Time) time.Time
+// Group is the control group.
+type Group interface {
+	Do(ctx context.Context, cmd []byte) (op.Result, error)
+	Applied() <-chan struct{}
 }
 
 // Deps holds the dependencies that a Runner needs from the rest of the node.
 type Deps struct {
 	Node        string
+	Incarnation uint64
 	Run         func(ctx context.Context, o RunRequest) RunResult // returns when all its processes have exited; ctx stops them
-	Coordinator Coordinator                                       // may be nil if no job has a legion
-	Dir         string                                            // directory for job history; "" disables persistence
+	Group       Group
+	Leases      *lord.StateMachine // the local replica
+	Dir         string             // directory for job history; "" disables persistence
+	Publish     func(host.Event)
 	Log         *slog.Logger
 
-	// Inherited returns the number of runs of a job that began before an upgrade or reload and have not exited. It may
-	// be nil.
+	// Lordship returns the current epoch and a context that is canceled when this node stops being lord. ok is false if
+	// the node is not lord.
+	Lordship func(legion string) (ctx context.Context, epoch uint64, ok bool)
+	// Inherited returns the number of runs of a job that began before an upgrade or reload and have not exited.
 	Inherited func(Job) int
+	// InheritedResult returns, once, the result of such a run that has exited. env is that of its RunRequest.
+	InheritedResult func(env []string) (RunResult, bool)
 }
 
 // Runner schedules and runs the cron jobs of one node. Create it with New. It is safe for concurrent use.
 type Runner struct {
 	deps Deps
-	wake chan struct{} // capacity 1; signaled when a run finishes
+	wake chan struct{} // capacity 1; signaled when a record has been written
 	work sync.WaitGroup
 
 	mu      sync.Mutex
@@ -83,31 +86,26 @@ type jobState struct {
 	saveMu     sync.Mutex  // held while the history is written; acquired before Runner.mu
 	saveFailed atomic.Bool // the last write of the history failed
 	Job
-	last      time.Time // latest scheduled time that was started or skipped
-	since     time.Time // replaces last if that is unknown; this node ignores earlier times
-	next      time.Time // cached result of Schedule.Next(after)
-	after     time.Time
-	claiming  bool         // a run is being claimed
-	warnedFor time.Time    // scheduled time for which a delay warning was logged
-	runs      []*RunRecord // most recent runs, oldest first
+	last       time.Time // without a legion: latest scheduled time that was started or skipped
+	since      time.Time // replaces last if that is unknown; this node ignores earlier times
+	local      lord.Job  // without a legion: the history
+	next       time.Time // cached result of Schedule.Next(after)
+	after      time.Time
+	busy       bool       // a claim or another record is being written
+	warnedFor  time.Time  // scheduled time for which a delay warning was logged
+	overlapped time.Time  // latest scheduled time that had to wait for the previous run
+	abandoned  time.Time  // since when a run without an outcome has had no owner
+	active     []lord.Run // runs that this binary has claimed and not yet finished
 	RunCounts
 }
 
 // RunCounts counts the results of a job's runs since this binary started.
 type RunCounts struct {
 	Succeeded, Failed uint64 // finished runs
-	Missed            uint64 // skipped scheduled times; consecutive ones count once
+	Missed            uint64 // missed scheduled times; those that are noticed together count once
 }
 
-func (t *RunCounts) count(succeeded bool) {
-	if succeeded {
-		t.Succeeded++
-	} else {
-		t.Failed++
-	}
-}
-
-// maxRuns limits both the history length and the number of concurrent runs of a job.
+// maxRuns limits the number of concurrent runs of a job.
 const maxRuns = 20
 
 // New returns a Runner for jobs and loads their history from deps.Dir.
@@ -147,18 +145,73 @@ func (r *Runner) poll(now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, j := range r.jobs {
-		if !r.stopped && !j.claiming {
-			r.startIfDue(j, now)
+		if !r.stopped && !j.busy {
+			r.step(j, now)
 		}
 	}
 }
 
-// startIfDue starts a job if it is due, or records that it missed its time. The caller holds r.mu.
-func (r *Runner) startIfDue(j *jobState, now time.Time) {
-	last, ours := r.lastScheduled(j, now)
-	if !ours {
+// step begins the next thing that a job needs, if any. The caller holds r.mu.
+func (r *Runner) step(j *jobState, now time.Time) {
+	state := r.state(j)
+	if j.Legion == "" {
+		if state.Switched.After(j.local.Switched) {
+			j.local = state
+			r.work.Go(func() { r.save(j) })
+		}
+		if !r.finishAbandoned(j, state, now) {
+			r.startIfDue(j, state, j.lastScheduled(now), 0, now)
+		}
 		return
 	}
+	_, epoch, isLord := r.deps.Lordship(j.Legion)
+	last, lease := state.Last(now), r.deps.Leases.State(j.Legion)
+	switch scheduled := state.Schedule == j.scheduleID() && !last.IsZero(); {
+	case !isLord && !(scheduled && lease.Maintenance.Stopped && lease.Phase == lord.Vacant): // then every node keeps the records
+		j.abandoned = time.Time{}
+	case !scheduled:
+		since := now
+		if at := j.Schedule.Latest(now.Add(-startWindow-j.Jitter), now, j.Zone); !at.IsZero() {
+			since = at.Add(-1) // this time is still due
+		}
+		r.write(j, func(ctx context.Context) error {
+			return r.commit(ctx, j, lord.SetSchedule(j.Legion, j.Key(), epoch, j.scheduleID(), since))
+		})
+	case !r.finishAbandoned(j, state, now):
+		r.startIfDue(j, state, last, epoch, now)
+	}
+}
+
+// write calls f in the background. The job takes no other step until f returns, and the next one at once if f succeeds.
+// The caller holds r.mu.
+func (r *Runner) write(j *jobState, f func(context.Context) error) {
+	j.busy = true
+	r.work.Go(func() {
+		err := f(r.runCtx)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if j.busy = false; err == nil {
+			r.pollSoon()
+		}
+	})
+}
+
+func (r *Runner) pollSoon() {
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Reasons for a missed time.
+const (
+	reasonNotStarted = "no node could start it in time"
+	reasonDisabled   = "the job was disabled"
+	reasonStopped    = "the legion was stopped"
+)
+
+// startIfDue starts a job if it is due, or records the times after last that it has missed. The caller holds r.mu.
+func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch uint64, now time.Time) {
 	if !last.Equal(j.after) || j.after.IsZero() {
 		j.after, j.next = last, j.Schedule.Next(last, j.Zone)
 	}
@@ -166,108 +219,100 @@ func (r *Runner) startIfDue(j *jobState, now time.Time) {
 		return
 	}
 	at, late := j.due(last, now, r.deps.Node)
-	switch running := r.running(j); {
-	case at.IsZero():
-	case late && !j.CatchUp:
-		j.last = at
-		j.Missed++
-		r.deps.Log.Warn("cron job missed its scheduled time", "job", j.Name, "scheduled", at, "still_running", running > 0)
-	case running > 0 && j.Unique: // checked again when the current run finishes
-	case running >= maxRuns:
-		j.last = at
-		j.Missed++
-		r.deps.Log.Error("cron job skipped: too many concurrent runs; set harakiri or unique on the job", "job", j.Name, "scheduled", at, "running", running)
-	default:
-		j.claiming = true
-		r.work.Go(func() { r.startScheduled(j, at) })
+	if at.IsZero() {
+		return
 	}
+	running := r.running(j)
+	if running > 0 && j.Unique {
+		j.overlapped = at
+	}
+	run := lord.Run{Scheduled: j.next, Until: at, Started: now, Epoch: epoch, Node: r.deps.Node, Outcome: lord.RunMissed, Error: reasonNotStarted}
+	switch {
+	case state.Disabled:
+		run.Outcome, run.Error = lord.RunSkipped, reasonDisabled
+	case r.deps.Leases.State(j.Legion).Maintenance.Stopped:
+		run.Outcome, run.Error = lord.RunSkipped, reasonStopped
+	case running >= maxRuns:
+		run.Error = "too many concurrent runs; set harakiri or unique on the job"
+	case late && !j.CatchUp, j.Legion != "" && j.next.Before(at):
+		if !late || j.CatchUp { // the latest time is left for the next step
+			run.Until = j.Schedule.Latest(last, at.Add(-1), j.Zone)
+		}
+		if !j.overlapped.Before(run.Until) {
+			run.Outcome, run.Error = lord.RunSkipped, "the previous run was still in progress"
+		} else if j.Legion == "" { // a node that was down has been reported as such
+			run.Outcome, run.Error = lord.RunSkipped, "the node was not running"
+		}
+	case running > 0 && j.Unique: // checked again when the current run finishes
+		return
+	default:
+		run.Scheduled, run.Outcome, run.Error = at, lord.RunRunning, ""
+		j.busy, j.active = true, append(j.active, run)
+		r.work.Go(func() { r.startScheduled(j, run, last) })
+		return
+	}
+	r.write(j, func(ctx context.Context) error { return r.add(ctx, j, run, last) })
 }
 
-// maxClockRewind is how far the wall clock may be set back without repeating runs. After a larger step, the earlier
-// time is assumed to have been wrong.
-const maxClockRewind = time.Hour
-
-// lastScheduled returns the time after which the job's next run is due, and whether this node is responsible for
-// running it.
-func (r *Runner) lastScheduled(j *jobState, now time.Time) (last time.Time, responsible bool) {
+// lastScheduled returns the time after which the next run of a job without a legion is due.
+func (j *jobState) lastScheduled(now time.Time) (last time.Time) {
 	recent := now.Add(-startWindow - j.Jitter)
-	if last = j.last; last.After(now.Add(maxClockRewind)) { // keep j.last, which applies again if the clock is corrected
+	if last = j.last; last.After(now.Add(lord.MaxClockRewind)) { // keep j.last, which applies again if the clock is corrected
 		last, j.since = time.Time{}, recent
 	}
 	if j.since.IsZero() || j.since.After(now) {
 		j.since = recent
 	}
-	responsible = true
-	if j.Legion != "" {
-		if _, _, responsible = r.deps.Coordinator.Lordship(j.Legion); !responsible {
-			j.since = recent
-			return last, false
-		}
-		if claimed := r.deps.Coordinator.LastClaim(j.Legion, j.Key(), now); claimed.After(last) || last.After(now) {
-			last = claimed
-		}
-	}
 	if last.IsZero() {
 		last = j.since
 	}
-	return last, true
+	return last
 }
 
 // running returns the number of runs of j that are in progress on this node. The caller holds r.mu.
-func (r *Runner) running(j *jobState) (n int) {
-	if r.deps.Inherited != nil {
-		n = r.deps.Inherited(j.Job)
-	}
-	for _, run := range j.runs {
-		if !run.Finished {
-			n++
+func (r *Runner) running(j *jobState) int { return len(j.active) + r.deps.Inherited(j.Job) }
+
+// reportWait is how long a former lord has to report a run before its outcome becomes unknown.
+const reportWait = 5 * time.Second
+
+// finishAbandoned records the outcome of one run that a previous binary or lord left without one, and reports whether
+// it does. The caller holds r.mu.
+func (r *Runner) finishAbandoned(j *jobState, state lord.Job, now time.Time) bool {
+	since := j.abandoned
+	j.abandoned = time.Time{}
+	for _, run := range state.Runs {
+		if run.Outcome != lord.RunRunning || slices.ContainsFunc(j.active, run.SameClaim) {
+			continue
 		}
+		inherited := r.deps.Inherited(j.Job) // first, so that a run that exits now is found by one of the two calls
+		if o, ok := r.deps.InheritedResult(j.env(run)); ok {
+			run = withResult(run, o, false)
+		} else if inherited > 0 {
+			continue
+		} else if j.abandoned = cmp.Or(since, now); now.Sub(j.abandoned) >= reportWait {
+			run.Outcome, run.Error = lord.RunUnknown, "its node reported no result; the job may or may not have run"
+		} else {
+			continue
+		}
+		j.abandoned = time.Time{}
+		r.write(j, func(context.Context) error { return r.finish(j, run) })
+		return true
 	}
-	return n
+	return false
 }
 
-// startScheduled runs a job for one scheduled time, after claiming the run if the job has a legion. If the command does
-// not start, it undoes the history entry and the claim.
-func (r *Runner) startScheduled(j *jobState, at time.Time) {
-	ctx, cancel, epoch, err := r.runContext(j)
+// startScheduled claims and executes a run, which is in j.active. last is the scheduled time before it.
+func (r *Runner) startScheduled(j *jobState, run lord.Run, last time.Time) {
+	ctx, cancel := r.runContext(j, run.Epoch)
 	defer cancel()
-	if err == nil && j.Legion != "" {
-		err = r.claim(ctx, j, epoch, at)
-	}
+	err := r.claim(ctx, j, run, last)
 	r.mu.Lock()
-	j.claiming = false
-	if err == nil && (r.stopped || ctx.Err() != nil) { // do not record a run that would never start
-		err = errTooLate
-		if j.Legion != "" {
-			defer r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)
-		}
+	if j.busy = false; err != nil {
+		r.logDeferred(j, run.Scheduled, err)
 	}
-	if err != nil {
-		r.logDeferred(j, at, err)
-		r.mu.Unlock()
-		return
-	}
-	before := j.last
-	j.last = at
-	run := r.recordStart(j, at)
 	r.mu.Unlock()
-	if j.Legion == "" {
-		r.save(j)
-	} else { // the claim is replicated, so the run need not wait for the local disk
-		r.work.Go(func() { r.save(j) })
-	}
-	if ctx.Err() == nil && r.execute(ctx, j, run) {
-		return
-	}
-	r.mu.Lock()
-	if j.last.Equal(at) {
-		j.last = before
-	}
-	j.removeRun(run)
-	r.mu.Unlock()
-	r.save(j)
-	if j.Legion != "" {
-		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)
+	if err == nil {
+		r.execute(ctx, j, run, last)
 	}
 }
 
@@ -276,7 +321,7 @@ const warnAfter = 10 * time.Second
 
 // logDeferred logs that a due run could not start. The run is retried until its start window has passed.
 func (r *Runner) logDeferred(j *jobState, at time.Time, err error) {
-	if errors.Is(err, errAlreadyStarted) || time.Since(at) < warnAfter || j.warnedFor.Equal(at) {
+	if time.Since(at) < warnAfter || j.warnedFor.Equal(at) {
 		r.deps.Log.Debug("cron job not started", "job", j.Name, "scheduled", at, "reason", err)
 		return
 	}
@@ -285,123 +330,99 @@ func (r *Runner) logDeferred(j *jobState, at time.Time, err error) {
 }
 
 var (
-	// ErrNotLord is returned when a job belongs to a legion of which this node is not lord.
-	ErrNotLord = errors.New("cron: not the lord")
 	// ErrNotStarted is the error that Deps.Run reports when it did not attempt to start the command. The next lord, or
 	// the new binary after an upgrade, may then run it.
 	ErrNotStarted = errors.New("cron: command not started")
+	// ErrHandedOver is the error that Deps.Run reports when the command continues under the next binary.
+	ErrHandedOver = errors.New("cron: command still running")
+
+	errTooLate = errors.New("this node is stopping or is no longer lord")
 )
 
 // runContext returns the context for one run. It is canceled when Run returns or, for a legion job, when this node
-// stops being lord.
-func (r *Runner) runContext(j *jobState) (ctx context.Context, cancel context.CancelFunc, epoch uint64, err error) {
+// is no longer the lord of epoch.
+func (r *Runner) runContext(j *jobState, epoch uint64) (context.Context, context.CancelFunc) {
 	if j.Legion == "" {
-		ctx, cancel = context.WithCancel(r.runCtx)
-		return ctx, cancel, 0, nil
+		return context.WithCancel(r.runCtx)
 	}
-	lordship, epoch, ok := r.deps.Coordinator.Lordship(j.Legion)
-	if !ok {
-		return nil, func() {}, 0, ErrNotLord
+	lordship, current, ok := r.deps.Lordship(j.Legion)
+	if !ok || current != epoch {
+		ctx, cancel := context.WithCancel(r.runCtx)
+		cancel()
+		return ctx, cancel
 	}
-	ctx, cancelRun := context.WithCancel(lordship)
-	stop := context.AfterFunc(r.runCtx, cancelRun)
-	return ctx, func() { stop(); cancelRun() }, epoch, nil
+	ctx, cancel := context.WithCancel(lordship)
+	stop := context.AfterFunc(r.runCtx, cancel)
+	return ctx, func() { stop(); cancel() }
 }
 
-var (
-	errAlreadyStarted = errors.New("the run was already started on this or another node")
-	errTooLate        = errors.New("this node is stopping or is no longer lord")
-	// errInterrupted replaces context.Canceled in the history, where "context canceled" would not help an operator.
-	errInterrupted = errors.New("interrupted because the node shut down or stopped being lord")
-)
-
-// claim reserves a run in the cluster. If this node can no longer start the run, claim withdraws the reservation so
-// that the next lord can.
-func (r *Runner) claim(ctx context.Context, j *jobState, epoch uint64, at time.Time) error {
-	ok, err := r.deps.Coordinator.Claim(ctx, j.Legion, epoch, j.Key(), at)
-	switch {
-	case err == nil && !ok: // the previous binary may have run it in this epoch; Unclaim would repeat it
-		return errAlreadyStarted
-	case err != nil && (ctx.Err() != nil || r.isStopped()): // the claim may have committed despite the error
-		r.deps.Coordinator.Unclaim(j.Legion, epoch, j.Key(), at)
-		return errTooLate
+// claim records a run before it starts. If this node cannot start the run, claim withdraws the record so that the next
+// lord or binary can.
+func (r *Runner) claim(ctx context.Context, j *jobState, run lord.Run, last time.Time) error {
+	err := r.add(ctx, j, run, last)
+	if err == nil && (ctx.Err() != nil || r.isStopped()) {
+		err = errTooLate
+	}
+	if err != nil { // the claim may have committed despite the error
+		r.withdraw(j, run, last)
 	}
 	return err
 }
 
-// execute runs the command of a recorded run and stores the result. It returns false if a scheduled run did not start
-// and may be retried.
-func (r *Runner) execute(ctx context.Context, j *jobState, run *RunRecord) (started bool) {
-	env := []string{"COHORT_JOB=" + j.Name}
-	if !run.Scheduled.IsZero() {
-		env = append(env, "COHORT_SCHEDULED="+run.Scheduled.Format(time.RFC3339))
-	}
-	o := r.deps.Run(ctx, RunRequest{Name: j.Name, Command: j.Command, Legion: j.Legion, Env: env, Timeout: j.Timeout})
+// execute runs the command of a claimed run and records the outcome.
+func (r *Runner) execute(ctx context.Context, j *jobState, run lord.Run, last time.Time) {
+	o := r.deps.Run(ctx, RunRequest{Name: j.Name, Command: j.Command, Legion: j.Legion, Env: j.env(run), Timeout: j.Timeout})
 	switch {
+	case errors.Is(o.Err, ErrHandedOver): // the next binary records the outcome
 	case errors.Is(o.Err, ErrNotStarted) && !run.Scheduled.IsZero():
-		return false
-	case errors.Is(o.Err, context.Canceled):
-		o.Err = errInterrupted
-	}
-	r.mu.Lock()
-	run.finish(o)
-	j.RunCounts.count(run.Succeeded())
-	r.mu.Unlock()
-	r.save(j)
-	log := r.deps.Log.With("job", j.Name, "duration", o.Duration.Round(time.Millisecond))
-	switch {
-	case run.Succeeded():
-		log.Info("cron job finished")
-	case ctx.Err() != nil: // the node is shutting down or is no longer lord
-		log.Warn("cron job interrupted", "reason", run.FailureReason())
+		r.withdraw(j, run, last)
 	default:
-		log.Warn("cron job failed", "reason", run.FailureReason())
+		if err := r.finish(j, withResult(run, o, ctx.Err() != nil)); err != nil {
+			r.deps.Log.Warn("failed to record the outcome of a cron job", "job", j.Name, "exit_code", o.Code, "err", err)
+		}
+		r.pollSoon()
 	}
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
-	return true
 }
 
-var (
-	// ErrNoJob is returned by RunNow for an unknown job name.
-	ErrNoJob = errors.New("cron: no such job")
-	// ErrBusy is returned by RunNow when the job is already running, or the node is starting or stopping.
-	ErrBusy = errors.New("cron: busy")
-)
-
-// RunNow starts the named job in the background, regardless of its schedule, and returns the new history entry. Its
-// errors match ErrNoJob, ErrBusy or ErrNotLord.
-func (r *Runner) RunNow(name string) (RunRecord, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	i := slices.IndexFunc(r.jobs, func(j *jobState) bool { return j.Name == name })
-	if i < 0 {
-		return RunRecord{}, ErrNoJob
+// runNow starts a job on this node in the background, regardless of its schedule. It returns once the run is recorded.
+func (r *Runner) runNow(ctx context.Context, j *jobState) (lord.Run, error) {
+	run := lord.Run{Started: time.Now(), Node: r.deps.Node, Outcome: lord.RunRunning}
+	if j.Legion != "" {
+		_, run.Epoch, _ = r.deps.Lordship(j.Legion)
 	}
-	j := r.jobs[i]
+	r.mu.Lock()
+	var err error
+	claimed := make(chan error, 1)
 	switch running := r.running(j); {
 	case r.stopped || r.runCtx == nil:
-		return RunRecord{}, fmt.Errorf("%w: the node is starting or stopping", ErrBusy)
-	case j.Unique && j.claiming:
-		return RunRecord{}, fmt.Errorf("%w: a scheduled run is starting", ErrBusy)
-	case running > 0 && j.Unique && len(j.runs) == 0: // the job was edited, so its history has a new key
-		return RunRecord{}, fmt.Errorf("%w: the job has been running since before the last reload", ErrBusy)
-	case running > 0 && j.Unique, running >= maxRuns && len(j.runs) > 0:
-		return RunRecord{}, fmt.Errorf("%w: the job has been running since %s", ErrBusy, j.runs[len(j.runs)-1].Started.Format(time.DateTime))
+		err = errors.New("the node is starting or stopping")
+	case j.Legion != "" && run.Epoch == 0:
+		err = errTooLate
+	case running > 0 && j.Unique, running >= maxRuns:
+		err = errors.New("it is still running")
+	default:
+		j.active = append(j.active, run)
+		r.work.Go(func() {
+			ctx, cancel := r.runContext(j, run.Epoch)
+			defer cancel()
+			err := r.claim(ctx, j, run, time.Time{})
+			if claimed <- err; err == nil {
+				r.execute(ctx, j, run, time.Time{})
+			}
+		})
 	}
-	ctx, cancel, _, err := r.runContext(j)
+	r.mu.Unlock()
+	if err == nil {
+		select {
+		case err = <-claimed:
+		case <-ctx.Done():
+			return run, ctx.Err()
+		}
+	}
 	if err != nil {
-		return RunRecord{}, err
+		return run, api.Errorf(api.Conflict, "job %s was not started on %s: %v", j.Name, r.deps.Node, err)
 	}
-	run := r.recordStart(j, time.Time{})
-	r.work.Go(func() {
-		defer cancel()
-		r.save(j)
-		r.execute(ctx, j, run)
-	})
-	return *run, nil
+	return run, nil
 }
 
 // StopScheduling prevents new runs from starting. During an in-place upgrade, runs that become due are left to the new
@@ -418,12 +439,12 @@ func (r *Runner) isStopped() bool {
 	return r.stopped
 }
 
-// Status is the configuration, state and history of one job on this node.
+// Status is the configuration, state and history of one job.
 type Status struct {
 	Job
-	Next    time.Time   // next scheduled time; zero if there is none or it is not known yet
-	Running int         // runs in progress on this node
-	Runs    []RunRecord // runs on this node, newest first
+	Next    time.Time // next scheduled time; zero if there is none or it is not known yet
+	Running int       // runs in progress on this node
+	State   lord.Job
 	RunCounts
 }
 
@@ -434,11 +455,7 @@ func (r *Runner) Status() []Status {
 	now := time.Now()
 	out := make([]Status, 0, len(r.jobs))
 	for _, j := range r.jobs {
-		s := Status{Job: j.Job, Running: r.running(j), Next: j.Schedule.Next(now, j.Zone), RunCounts: j.RunCounts}
-		for _, run := range slices.Backward(j.runs) {
-			s.Runs = append(s.Runs, *run)
-		}
-		out = append(out, s)
+		out = append(out, Status{Job: j.Job, Running: r.running(j), Next: j.Schedule.Next(now, j.Zone), State: r.state(j), RunCounts: j.RunCounts})
 	}
 	return out
 }

@@ -2,7 +2,6 @@ package cron
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -15,6 +14,10 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // fixture runs a node's jobs with a fake executor. In a synctest bubble, time starts at midnight UTC on 1 January 2000.
@@ -22,14 +25,19 @@ type fixture struct {
 	t           *testing.T
 	dir         string
 	runDuration time.Duration // of each run
-	coordinator *fakeCoordinator
+	group       *fakeGroup
 
 	mu          sync.Mutex
-	refuseStart bool     // commands fail with ErrNotStarted
+	refuseStart bool // commands fail with ErrNotStarted
+	inherited   int
+	results     []RunResult // of inherited runs
+	events      []host.Event
 	runs        []string // "job scheduled started", with times as HH:MM:SS
 }
 
-func newFixture(t *testing.T) *fixture { return &fixture{t: t, dir: t.TempDir()} }
+func newFixture(t *testing.T) *fixture {
+	return &fixture{t: t, dir: t.TempDir(), group: &fakeGroup{leases: lord.New()}}
+}
 
 func (b *fixture) run(ctx context.Context, o RunRequest) RunResult {
 	start := time.Now()
@@ -71,14 +79,56 @@ func (b *fixture) job(line string, change ...func(*Job)) Job {
 	return j
 }
 
+func (b *fixture) deps() Deps {
+	return Deps{
+		Node: "n1", Incarnation: 1, Run: b.run, Dir: b.dir, Group: b.group, Leases: b.group.leases, Lordship: b.group.lordship, Log: slog.New(slog.DiscardHandler),
+		Publish: func(e host.Event) { b.locked(func() { b.events = append(b.events, e) }) },
+		Inherited: func(Job) (n int) {
+			b.locked(func() { n = b.inherited })
+			return n
+		},
+		InheritedResult: func([]string) (o RunResult, ok bool) {
+			b.locked(func() {
+				if ok = len(b.results) > 0; ok {
+					o, b.results = b.results[0], b.results[1:]
+				}
+			})
+			return o, ok
+		},
+	}
+}
+
+func (b *fixture) locked(f func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	f()
+}
+
+// wantRecords compares the history of the first job, oldest first, with lines of "outcome first[-last]".
+func (b *fixture) wantRecords(r *Runner, want ...string) {
+	b.t.Helper()
+	var got []string
+	for _, run := range r.Status()[0].State.Runs {
+		line := fmt.Sprint(run.Outcome, " ", run.Scheduled.UTC().Format(time.TimeOnly))
+		if run.Until.After(run.Scheduled) {
+			line += "-" + run.Until.UTC().Format(time.TimeOnly)
+		}
+		got = append(got, line)
+	}
+	if d := cmp.Diff(want, got); d != "" {
+		b.t.Errorf("records (-want +got):\n%s", d)
+	}
+}
+
+func runFirst(r *Runner) error {
+	_, err := r.runNow(context.Background(), r.jobs[0])
+	return err
+}
+
 // start runs jobs until the returned function is called.
 func (b *fixture) start(jobs ...Job) (*Runner, func()) {
 	ctx, cancel := context.WithCancel(b.t.Context())
-	d := Deps{Node: "n1", Run: b.run, Dir: b.dir, Log: slog.New(slog.DiscardHandler)}
-	if b.coordinator != nil {
-		d.Coordinator = b.coordinator
-	}
-	r := New(jobs, d)
+	r := New(jobs, b.deps())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := r.Run(ctx, func() {}); err != nil {
@@ -189,21 +239,21 @@ func TestRunsAreBounded(t *testing.T) {
 		b.runDuration = 24 * time.Hour
 		r, stop := b.start(b.job("* * * * * hangs"))
 		sleepUntil("01:00:30")
-		if s := r.Status()[0]; s.Running != maxRuns || len(s.Runs) != maxRuns {
-			t.Errorf("%d runs in progress, %d in the history; want %d", s.Running, len(s.Runs), maxRuns)
+		if s := r.Status()[0]; s.Running != maxRuns || len(s.State.Runs) != maxRuns+1 || s.State.Failure.Outcome != lord.RunMissed {
+			t.Errorf("%d runs in progress, %d records; want %d, and one record of the missed times", s.Running, len(s.State.Runs), maxRuns)
 		}
 		stop()
 		b.runDuration = 0
 		r, stop = b.start(b.job("@every 1s short"))
 		time.Sleep(time.Minute + time.Millisecond)
-		if s := r.Status()[0]; s.Running != 0 || len(s.Runs) != maxRuns || !s.Runs[0].Started.After(s.Runs[1].Started) {
-			t.Errorf("%d runs in progress, %d in the history; want the last %d, the latest first", s.Running, len(s.Runs), maxRuns)
+		if s := r.Status()[0]; s.Running != 0 || len(s.State.Runs) != lord.MaxRuns || time.Since(s.State.Runs[lord.MaxRuns-1].Started) > time.Second {
+			t.Errorf("%d runs in progress, %d in the history; want the last %d", s.Running, len(s.State.Runs), lord.MaxRuns)
 		}
 		stop()
 	})
 }
 
-// Job history survives a restart, and a run that was in progress when the node died is reported as failed.
+// Job history survives a restart, and a run that was in progress when the node died has an unknown outcome.
 func TestHistorySurvivesRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
@@ -218,18 +268,19 @@ func TestHistorySurvivesRestart(t *testing.T) {
 		}
 		stop()
 		r, stop := b.start(job)
-		if s := r.Status()[0]; len(s.Runs) != 1 || s.Runs[0].FailureReason() != errInterrupted.Error() {
-			t.Errorf("after a stop: %+v", s.Runs)
-		}
+		b.wantRecords(r, "interrupted 00:00:00")
 		stop()
-		for text, want := range map[string]int{string(asOfDeath): 1, "": 0, `{"runs":[null]}`: 0, "[": 0} {
+		sleepUntil("00:10:00")
+		for text, want := range map[string][]string{string(asOfDeath): {"unknown 00:00:00"}, "": nil, "[": nil} {
 			if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			s := New([]Job{job}, Deps{Dir: b.dir, Log: slog.New(slog.DiscardHandler)}).Status()[0]
-			if len(s.Runs) != want || want == 1 && s.Runs[0].FailureReason() != "the node exited during the run" {
-				t.Errorf("from %q: %+v, want %d runs", text, s.Runs, want)
+			r, stop := b.start(job)
+			time.Sleep(reportWait + 2*time.Second)
+			if b.wantRecords(r, want...); len(r.Problems()) != len(want) {
+				t.Errorf("problems: %+v", r.Problems())
 			}
+			stop()
 		}
 	})
 }
@@ -241,20 +292,17 @@ func TestRunNowStartsJobUnlessBusy(t *testing.T) {
 		sleepUntil("00:10:00")
 		r, stop := b.start(b.job("@daily on-demand", unique))
 		time.Sleep(time.Second)
-		if _, err := r.RunNow("nothing"); !errors.Is(err, ErrNoJob) {
-			t.Errorf("RunNow of an unknown job: %v", err)
-		}
-		if _, err := r.RunNow("on-demand"); err != nil {
+		if err := runFirst(r); err != nil {
 			t.Error(err)
 		}
-		if _, err := r.RunNow("on-demand"); !errors.Is(err, ErrBusy) {
-			t.Errorf("RunNow of a running unique job: %v", err)
+		if err := runFirst(r); err == nil {
+			t.Errorf("runNow of a running unique job: %v", err)
 		}
 		synctest.Wait()
 		stop()
 		b.want("on-demand manual 00:10:01")
-		if _, err := r.RunNow("on-demand"); !errors.Is(err, ErrBusy) {
-			t.Errorf("RunNow after Run returned: %v", err)
+		if err := runFirst(r); err == nil {
+			t.Errorf("runNow after Run returned: %v", err)
 		}
 	})
 }
@@ -268,8 +316,8 @@ func TestStopSchedulingLeavesDueJobsToNextBinary(t *testing.T) {
 		sleepUntil("00:00:59")
 		r.StopScheduling()
 		sleepUntil("00:01:03")
-		if _, err := r.RunNow("often"); !errors.Is(err, ErrBusy) {
-			t.Errorf("RunNow = %v, want ErrBusy", err)
+		if err := runFirst(r); err == nil {
+			t.Errorf("runNow = %v, want an error", err)
 		}
 		stop()
 		_, stop = b.start(job)
@@ -282,35 +330,40 @@ func TestStopSchedulingLeavesDueJobsToNextBinary(t *testing.T) {
 // A run that is left to the new binary is not recorded as started, however late that binary starts.
 func TestStopSchedulingDuringStartRecordsNoRun(t *testing.T) {
 	b := newFixture(t)
-	at := time.Now().Truncate(time.Minute)
+	b.group.setLord(true)
+	defer b.group.setLord(false)
 	for _, legion := range []string{"", "web"} {
-		b.coordinator = &fakeCoordinator{claims: map[time.Time]uint64{}}
-		b.coordinator.setLord(true)
-		defer b.coordinator.setLord(false)
-		r := New([]Job{b.job("* * * * * often", func(j *Job) { j.Legion = legion })}, Deps{Run: b.run, Coordinator: b.coordinator, Log: slog.New(slog.DiscardHandler)})
+		r := New([]Job{b.job("* * * * * often", func(j *Job) { j.Legion = legion })}, b.deps())
 		r.runCtx = t.Context()
 		r.StopScheduling()
-		r.startScheduled(r.jobs[0], at) // startIfDue decided on this before StopScheduling
-		if j := r.jobs[0]; !j.last.IsZero() || len(j.runs) > 0 || len(b.coordinator.claims) > 0 {
-			t.Errorf("legion %q: the new binary would consider %v done", legion, j.last)
+		r.startScheduled(r.jobs[0], b.claimOfThisMinute(), time.Time{}) // startIfDue decided on this before StopScheduling
+		if b.wantRecords(r); !r.jobs[0].last.IsZero() {
+			t.Errorf("legion %q: the new binary would consider %v done", legion, r.jobs[0].last)
 		}
 	}
+	b.want()
+}
+
+func (b *fixture) claimOfThisMinute() lord.Run {
+	now := time.Now()
+	return lord.Run{Scheduled: now.Truncate(time.Minute), Until: now.Truncate(time.Minute), Started: now, Epoch: b.group.epoch, Outcome: lord.RunRunning}
 }
 
 // The claim of a run that has already started is not withdrawn, or the next lord would repeat the run.
 func TestStartedRunIsNotUnclaimed(t *testing.T) {
-	b := newFixture(t)
-	at := time.Now().Truncate(time.Minute)
-	b.coordinator = &fakeCoordinator{claims: map[time.Time]uint64{at.UTC(): 1}}
-	b.coordinator.setLord(true)
-	defer b.coordinator.setLord(false)
-	r := New([]Job{b.job("* * * * * agreed", inLegion)}, Deps{Run: b.run, Coordinator: b.coordinator, Log: slog.New(slog.DiscardHandler)})
-	r.runCtx = t.Context()
-	r.StopScheduling()
-	r.startScheduled(r.jobs[0], at)
-	if len(b.coordinator.claims) != 1 {
-		t.Error("a run that the previous binary started in this epoch was unclaimed")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		b := newFixture(t)
+		b.group.setLord(true)
+		defer b.group.setLord(false)
+		job := b.job("* * * * * agreed", inLegion)
+		b.group.apply(lord.AddRun("web", job.Key(), 1, time.Time{}, b.claimOfThisMinute())) // by the previous binary
+		time.Sleep(time.Second)
+		r := New([]Job{job}, b.deps())
+		r.runCtx = t.Context()
+		r.startScheduled(r.jobs[0], b.claimOfThisMinute(), time.Time{})
+		b.wantRecords(r, "running 00:00:00")
+		b.want()
+	})
 }
 
 func TestJitterIsDeterministicAndBounded(t *testing.T) {
@@ -341,7 +394,7 @@ func TestJitterIsDeterministicAndBounded(t *testing.T) {
 		b := newFixture(t)
 		r, stop := b.start(b.job("@hourly late", func(j *Job) { j.Jitter = 10 * time.Minute }))
 		sleepUntil("01:30:00")
-		for _, run := range r.Status()[0].Runs {
+		for _, run := range r.Status()[0].State.Runs {
 			if d := run.Started.Sub(run.Scheduled); d <= 0 || d > 10*time.Minute+time.Second {
 				t.Errorf("a run for %v began %v later", run.Scheduled, d)
 			}
@@ -355,12 +408,12 @@ func TestJitterIsDeterministicAndBounded(t *testing.T) {
 
 // A clock that was years ahead does not block a job, and a clock that is set back a little does not repeat it.
 func TestClockStepsNeitherBlockNorRepeatJobs(t *testing.T) {
-	b := &fixture{t: t}
-	r := New([]Job{b.job("* * * * * minutely")}, Deps{Log: slog.New(slog.DiscardHandler)})
+	b := newFixture(t)
+	r := New([]Job{b.job("* * * * * minutely")}, b.deps())
 	j, now := r.jobs[0], time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	due := func(last time.Time) time.Time {
 		j.last = last
-		from, _ := r.lastScheduled(j, now)
+		from := j.lastScheduled(now)
 		at, _ := j.due(from, now, "n1")
 		return at
 	}
@@ -371,83 +424,71 @@ func TestClockStepsNeitherBlockNorRepeatJobs(t *testing.T) {
 		t.Errorf("after a clock that was five minutes ahead %v is due, want nothing until they are over", at)
 	}
 	j.last = now
-	r.lastScheduled(j, time.Unix(0, 0)) // some machines boot with the clock at 1970
-	if last, _ := r.lastScheduled(j, now); !last.Equal(now) {
+	j.lastScheduled(time.Unix(0, 0)) // some machines boot with the clock at 1970
+	if last := j.lastScheduled(now); !last.Equal(now) {
 		t.Errorf("after a clock that was behind for a while the last run is %v, want %v", last, now)
 	}
 }
 
-// fakeCoordinator is a Coordinator in which the test decides whether the node is lord. Each time can be claimed once.
-type fakeCoordinator struct {
+// fakeGroup is a control group of one node, in which the test decides whether that node is the lord of "web".
+type fakeGroup struct {
+	leases *lord.StateMachine
+
 	mu               sync.Mutex
+	index            uint64
 	lordCtx          context.Context
 	cancel           context.CancelFunc
 	epoch            uint64
-	replyDelay       time.Duration // delay of the reply to a claim
-	replyAfterCancel bool          // a claim returns its result even after the context is canceled
-	claims           map[time.Time]uint64
-	unclaims         int
+	replyDelay       time.Duration // delay of the reply to a command
+	replyAfterCancel bool          // a command returns its result even after the context is canceled
 }
 
-func (l *fakeCoordinator) setLord(on bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.cancel != nil {
-		l.cancel()
-	}
-	l.lordCtx, l.cancel = nil, nil
+func (g *fakeGroup) apply(cmd []byte) op.Result {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.index++
+	return g.leases.Apply(g.index, 0, cmd)
+}
+
+func (g *fakeGroup) setLord(on bool) {
+	_, epoch, _ := g.lordship("web")
+	g.apply(lord.Release("web", epoch, 1, lord.Planned))
 	if on {
-		l.epoch++
-		l.lordCtx, l.cancel = context.WithCancel(context.Background())
+		epoch = uint64(g.apply(lord.Grant("web", "n1", 1, g.leases.State("web").VacancyIndex, lord.Defaults())).Num)
+		g.apply(lord.Renew("n1", 1, lord.Renewal{Legion: "web", Epoch: epoch, Seq: 1}))
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.cancel != nil {
+		g.cancel()
+	}
+	g.lordCtx, g.cancel, g.epoch = nil, nil, epoch
+	if on {
+		g.lordCtx, g.cancel = context.WithCancel(context.Background())
 	}
 }
 
-func (l *fakeCoordinator) Lordship(string) (context.Context, uint64, bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.lordCtx, l.epoch, l.lordCtx != nil
+func (g *fakeGroup) lordship(string) (context.Context, uint64, bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.lordCtx, g.epoch, g.lordCtx != nil
 }
 
-func (l *fakeCoordinator) Claim(ctx context.Context, _ string, epoch uint64, _ string, at time.Time) (bool, error) {
-	l.mu.Lock()
-	if epoch != l.epoch {
-		l.mu.Unlock()
-		return false, errors.New("not the lord")
-	}
-	_, again := l.claims[at.UTC()]
-	if !again {
-		l.claims[at.UTC()] = epoch
-	}
-	delay, late := l.replyDelay, l.replyAfterCancel
-	l.mu.Unlock()
+func (g *fakeGroup) Applied() <-chan struct{} { return nil }
+
+func (g *fakeGroup) Do(ctx context.Context, cmd []byte) (op.Result, error) {
+	result := g.apply(cmd)
+	g.mu.Lock()
+	delay, late := g.replyDelay, g.replyAfterCancel
+	g.mu.Unlock()
 	select {
 	case <-time.After(delay):
 	case <-ctx.Done():
 		if !late {
-			return false, ctx.Err()
+			return op.Result{}, ctx.Err()
 		}
 	}
-	return !again, nil
-}
-
-func (l *fakeCoordinator) Unclaim(_ string, epoch uint64, _ string, at time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.claims[at.UTC()] == epoch {
-		delete(l.claims, at.UTC())
-		l.unclaims++
-	}
-}
-
-func (l *fakeCoordinator) LastClaim(_, _ string, until time.Time) (last time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for at := range l.claims {
-		if at.After(last) && !at.After(until) {
-			last = at
-		}
-	}
-	return last
+	return result, nil
 }
 
 func inLegion(j *Job) { j.Legion = "web" }
@@ -457,23 +498,20 @@ func inLegion(j *Job) { j.Legion = "web" }
 func TestClaimedButUnstartedRunIsUnclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
-		b.coordinator = &fakeCoordinator{claims: map[time.Time]uint64{}}
-		defer b.coordinator.setLord(false)
-		b.coordinator.setLord(true)
+		defer b.group.setLord(false)
+		b.group.setLord(true)
 		b.refuseStart = true
 		r, stop := b.start(b.job("* * * * * agreed", inLegion))
 		defer stop()
 		sleepUntil("00:01:10")
-		b.coordinator.setLord(false)
+		b.group.setLord(false)
 		synctest.Wait()
 		b.want()
-		if n := len(b.coordinator.claims); b.coordinator.unclaims == 0 || n != 0 || len(r.Status()[0].Runs) != 0 {
-			t.Errorf("%d claims withdrawn, %d kept, status %+v", b.coordinator.unclaims, n, r.Status()[0])
-		}
+		b.wantRecords(r, "missed 00:00:00")
 		b.mu.Lock()
 		b.refuseStart = false
 		b.mu.Unlock()
-		b.coordinator.setLord(true)
+		b.group.setLord(true)
 		sleepUntil("00:01:30")
 		b.want("agreed 00:01:00 00:01:11")
 	})
@@ -482,49 +520,140 @@ func TestClaimedButUnstartedRunIsUnclaimed(t *testing.T) {
 func TestLegionJobRunsOnceAndOnlyOnLord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFixture(t)
-		b.coordinator = &fakeCoordinator{claims: map[time.Time]uint64{}}
-		defer b.coordinator.setLord(false)
+		defer b.group.setLord(false)
 		b.runDuration = 40 * time.Second
 		r, stop := b.start(b.job("* * * * * agreed", inLegion))
 		defer stop()
 		sleepUntil("00:01:30")
 		time.Sleep(time.Millisecond)
 		b.want() // there is no lord
-		if _, err := r.RunNow("agreed"); !errors.Is(err, ErrNotLord) {
-			t.Errorf("RunNow without a lord: %v", err)
+		if err := runFirst(r); err == nil {
+			t.Errorf("runNow without a lord: %v", err)
 		}
-		b.coordinator.setLord(true)
+		b.group.setLord(true)
 		sleepUntil("00:02:10")
 		b.want("agreed 00:01:00 00:01:31", "agreed 00:02:00 00:02:00") // still within the start window
-		b.coordinator.setLord(false)
+		b.group.setLord(false)
 		synctest.Wait()
-		if s := r.Status()[0]; s.Running != 0 || s.Runs[0].Succeeded() {
-			t.Errorf("run after the lease was lost: %+v", s.Runs[0])
-		}
-		b.coordinator.setLord(true)
+		b.wantRecords(r, "interrupted 00:01:00", "interrupted 00:02:00")
+		b.group.setLord(true)
 		sleepUntil("00:02:50")
 		b.want() // this minute's run has already started
 
 		// The lease is lost while a claim is pending, or just as it returns. The claim is withdrawn and the next lord
 		// starts the run.
 		for i, late := range []bool{false, true} {
-			b.coordinator.mu.Lock()
-			b.coordinator.replyDelay, b.coordinator.replyAfterCancel = 200*time.Millisecond, late
-			b.coordinator.mu.Unlock()
+			b.group.mu.Lock()
+			b.group.replyDelay, b.group.replyAfterCancel = 200*time.Millisecond, late
+			b.group.mu.Unlock()
 			minute := fmt.Sprintf("00:%02d:", 3+i)
 			sleepUntil(minute + "00")
 			time.Sleep(100 * time.Millisecond)
-			b.coordinator.setLord(false)
+			b.group.setLord(false)
 			time.Sleep(5 * time.Second)
 			b.want()
-			b.coordinator.setLord(true)
+			b.group.setLord(true)
 			sleepUntil(minute + "50")
 			b.want("agreed " + minute + "00 " + minute + "06")
 		}
-		b.coordinator.mu.Lock()
-		defer b.coordinator.mu.Unlock()
-		if b.coordinator.unclaims != 2 {
-			t.Errorf("%d claims were withdrawn, want 2", b.coordinator.unclaims)
+		b.wantRecords(r, "interrupted 00:01:00", "interrupted 00:02:00", "succeeded 00:03:00", "succeeded 00:04:00")
+	})
+}
+
+// The lord records the times for which there was no lord, and catches up on the latest one if the job says so.
+func TestLordRecordsMissedTimes(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change  func(*Job)
+		want    []string
+		problem bool
+	}{
+		"skip":     {func(*Job) {}, []string{"succeeded 00:00:00", "missed 01:00:00-03:00:00"}, true},
+		"run-once": {runOnce, []string{"succeeded 00:00:00", "missed 01:00:00-02:00:00", "succeeded 03:00:00"}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newFixture(t)
+				job := b.job("@hourly x", inLegion, tt.change)
+				b.group.setLord(true)
+				defer b.group.setLord(false)
+				_, stop := b.start(job)
+				sleepUntil("00:00:05")
+				stop()
+				sleepUntil("03:30:00")
+				r, stop := b.start(job)
+				defer stop()
+				time.Sleep(5 * time.Second)
+				b.wantRecords(r, tt.want...)
+				if got := len(r.Problems()) > 0; got != tt.problem || len(b.events) != 1 {
+					t.Errorf("problems %+v, events %+v", r.Problems(), b.events)
+				}
+			})
+		})
+	}
+}
+
+// Neither a new schedule nor a unique job that outlasts its interval is a failure.
+func TestExpectedGapsAreNoFailures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFixture(t)
+		named := func(j *Job) { j.Named, j.Legion, j.Unique = true, "web", true }
+		b.group.setLord(true)
+		defer b.group.setLord(false)
+		_, stop := b.start(b.job("@daily x", named))
+		sleepUntil("00:10:30")
+		stop()
+		b.runDuration = 170 * time.Second
+		r, stop := b.start(b.job("* * * * * x", named))
+		defer stop()
+		sleepUntil("00:13:30")
+		b.wantRecords(r, "succeeded 00:00:00", "succeeded 00:10:00", "skipped 00:11:00-00:12:00", "running 00:13:00")
+		if len(b.events) > 0 {
+			t.Errorf("events: %+v", b.events)
 		}
+	})
+}
+
+// A run that continues across a reload gets its real outcome, however long it takes.
+func TestInheritedRunGetsItsOutcome(t *testing.T) {
+	for _, legion := range []string{"", "web"} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newFixture(t)
+			job := b.job("@daily x", func(j *Job) { j.Legion = legion })
+			b.group.setLord(true)
+			defer b.group.setLord(false)
+			d := b.deps()
+			d.Run = func(context.Context, RunRequest) RunResult { return RunResult{Err: ErrHandedOver} }
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			_ = New([]Job{job}, d).Run(ctx, func() {})
+			b.inherited = 1
+			r, stop := b.start(job)
+			defer stop()
+			time.Sleep(time.Minute)
+			b.wantRecords(r, "running 00:00:00")
+			b.locked(func() { b.inherited, b.results = 0, []RunResult{{}} })
+			time.Sleep(2 * time.Second)
+			b.wantRecords(r, "succeeded 00:00:00")
+			b.want()
+		})
+	}
+}
+
+// A node that restarts does not run a disabled job while its replica is still empty.
+func TestDisabledJobStaysDisabledBeforeReplicaCatchesUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFixture(t)
+		job := b.job("* * * * * x")
+		b.group.apply(lord.DisableJob("", job.Key(), true, time.Now()))
+		_, stop := b.start(job)
+		sleepUntil("00:00:30")
+		stop()
+		b.group = &fakeGroup{leases: lord.New()}
+		r, stop := b.start(job)
+		defer stop()
+		sleepUntil("00:01:30")
+		b.group.apply(lord.DisableJob("", job.Key(), false, time.Now()))
+		sleepUntil("00:02:30")
+		b.wantRecords(r, "skipped 00:00:00-00:01:00", "succeeded 00:02:00")
 	})
 }

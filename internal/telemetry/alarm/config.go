@@ -75,7 +75,7 @@ const (
 
 // ErrorKinds returns the event kinds that are errors. Error trackers subscribe to them by default.
 func ErrorKinds() []string {
-	return []string{Panic, ServerError, Deadline, health.DaemonExited, health.DaemonCrashLoop, string(clusterhealth.NoQuorum), string(clusterhealth.UnlordFailed), clusterhealth.ProblemDetected}
+	return []string{Panic, ServerError, Deadline, health.DaemonExited, health.DaemonCrashLoop, string(clusterhealth.NoQuorum), string(clusterhealth.UnlordFailed), string(clusterhealth.CronFailed), clusterhealth.ProblemDetected}
 }
 
 // Kinds returns the event kinds that an alarm can subscribe to.

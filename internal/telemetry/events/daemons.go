@@ -9,14 +9,14 @@ import (
 )
 
 // summaryInterval is the minimum time between two recorded events of one kind for a daemon in one epoch, or for a
-// lock. The events in between are counted by the next one.
+// lock or job. The events in between are counted by the next one.
 const summaryInterval = time.Minute
 
 type summaryKey struct {
 	kind   history.Kind
 	daemon string
 	epoch  uint64
-	lock   string
+	name   string // of a lock or job
 }
 
 // summary is the latest event of a series. Its Count is the number of events that are not recorded yet.
@@ -25,13 +25,18 @@ type summary struct {
 	due time.Time // when the next event of the series may be recorded
 }
 
-// summarizer limits the rate of the events about daemons and locks, without losing their count. It reads no clock.
+// summarized reports whether e is of a kind that can occur too often to record each one.
+func summarized(e history.Event) bool {
+	return e.Daemon != "" || e.Lock != "" || e.Kind == history.CronFailed
+}
+
+// summarizer limits the rate of the summarized events, without losing their count. It reads no clock.
 type summarizer map[summaryKey]summary
 
 func (s summarizer) add(e history.Event) {
 	key := summaryKey{kind: e.Kind, daemon: e.Daemon, epoch: e.Epoch}
-	if e.Lock != "" {
-		key = summaryKey{kind: e.Kind, lock: e.Lock}
+	if e.Daemon == "" {
+		key = summaryKey{kind: e.Kind, name: e.Lock + e.Job}
 	}
 	e.Count = s[key].Count + 1
 	s[key] = summary{e, s[key].due}
@@ -49,7 +54,7 @@ func (s summarizer) take(now time.Time, all bool) (out []history.Event) {
 		}
 	}
 	slices.SortFunc(out, func(a, b history.Event) int {
-		return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Daemon+a.Lock, b.Daemon+b.Lock))
+		return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.Daemon+a.Lock+a.Job, b.Daemon+b.Lock+b.Job))
 	})
 	return out
 }

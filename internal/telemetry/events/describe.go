@@ -10,7 +10,7 @@ import (
 func toAPI(e history.Event) api.Event {
 	out := api.Event{
 		Seq: e.Seq, Time: e.Time, Kind: string(e.Kind), Message: describe(e), Node: e.Node, Legion: e.Legion, Daemon: e.Daemon, Epoch: e.Epoch,
-		OldLord: e.OldLord, OldEpoch: e.OldEpoch, Cause: string(e.Cause), Gap: e.Gap, Count: e.Count, Detail: e.Detail, Lock: e.Lock,
+		OldLord: e.OldLord, OldEpoch: e.OldEpoch, Cause: string(e.Cause), Gap: e.Gap, Count: e.Count, Detail: e.Detail, Lock: e.Lock, Job: e.Job,
 	}
 	if e.Kind == history.LordChanged {
 		out.NewLord = e.Node
@@ -42,8 +42,8 @@ func describe(e history.Event) string {
 	case history.LockAcquired, history.LockExpired:
 		text = fmt.Sprintf("%s on %s, epoch %d", e.Lock, e.Node, e.Epoch)
 	}
-	if e.Daemon != "" {
-		text = e.Daemon + " on " + e.Node
+	if name := e.Daemon + e.Job; name != "" {
+		text = name + " on " + e.Node
 	}
 	if e.Count > 1 {
 		text += fmt.Sprintf(", %d times", e.Count)

@@ -76,11 +76,11 @@ func (s *Service) HandleEvent(published host.Event) {
 	}
 	e := history.Event{
 		Time: time.Now(), Kind: history.Kind(published.Kind), Node: cmp.Or(published.Node, s.Self), Legion: published.Legion, Daemon: published.Daemon,
-		Lock: published.Lock, Epoch: published.Epoch, Detail: published.Detail,
+		Lock: published.Lock, Job: published.Job, Epoch: published.Epoch, Detail: published.Detail,
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if e.Daemon == "" && e.Lock == "" {
+	if !summarized(e) {
 		s.enqueue(e)
 		return
 	}
@@ -96,8 +96,8 @@ func (s *Service) HandleEvent(published host.Event) {
 // enqueue adds e to the queue. s.mu must be held.
 func (s *Service) enqueue(e history.Event) {
 	e.Token = rand.Uint64() | 1
-	if len(s.queue) >= maxQueue { // drop the oldest event of a daemon or lock, or else the oldest of all
-		i := max(slices.IndexFunc(s.queue, func(e history.Event) bool { return e.Daemon != "" || e.Lock != "" }), 0)
+	if len(s.queue) >= maxQueue { // drop the oldest event that is summarized, or else the oldest of all
+		i := max(slices.IndexFunc(s.queue, summarized), 0)
 		s.queue = slices.Delete(s.queue, i, i+1)
 	}
 	s.queue = append(s.queue, e)

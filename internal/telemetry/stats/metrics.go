@@ -119,7 +119,9 @@ func (f metricEmitter) crons(all []CronJob) {
 		f.Counter("cohort_cron_runs_total", help, c.Succeeded, "cron", c.Name, "result", "success")
 		f.Counter("cohort_cron_runs_total", help, c.Failed, "cron", c.Name, "result", "failed")
 		f.Counter("cohort_cron_runs_total", help, c.Missed, "cron", c.Name, "result", "missed")
-		f.Gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run on this node.", c.LastDuration.Seconds(), "cron", c.Name)
+		f.Gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run.", c.LastDuration.Seconds(), "cron", c.Name)
+		f.Gauge("cohort_cron_failed", "Whether the cron job has failed since it last succeeded or was disabled.", host.Bool(c.Failing), "cron", c.Name)
+		f.Gauge("cohort_cron_disabled", "Whether an operator has disabled the cron job.", host.Bool(c.Disabled), "cron", c.Name)
 		f.Gauge("cohort_cron_running", "Whether the cron job is running on this node.", host.Bool(c.Running), "cron", c.Name)
 	}
 }

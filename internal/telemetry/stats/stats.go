@@ -85,6 +85,7 @@ type CronJob struct {
 	LastStarted     time.Time // start of the latest run; zero if there was none
 
 	Name                      string
+	Failing, Disabled         bool          // Failing: it has the health problem cron-failed
 	Succeeded, Failed, Missed uint64        // runs since the current binary started
 	LastDuration              time.Duration // duration of the latest finished run
 }
