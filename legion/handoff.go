@@ -134,6 +134,7 @@ func (l *Legion) resume(from *Handoff) {
 	}
 	if from.Epoch != 0 && l.deps.WorkloadChanged && r.holder.Phase() == lease.Lord {
 		actions = r.holder.StopGracefully(lord.Planned, detailReconfigured, actions)
+		r.standing.reconfigured = from.Epoch
 	}
 	l.executeActions(actions)
 	if r.holder.Phase() == lease.Lord {

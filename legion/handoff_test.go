@@ -207,3 +207,21 @@ func TestRunningHookBlocksHandoff(t *testing.T) {
 		}
 	})
 }
+
+// A rollout depends on this: if another member took over, the change would reach a second node before it ran anywhere.
+func TestReconfiguredLordWinsTheNextElectionOnly(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w := newTestCluster(t)
+		w.add(nodeA, 10)
+		c := w.add(nodeC, 20)
+		w.wantLord(c, 3*time.Second)
+		w.add(nodeB, 20) // wins the tie
+		w.wantStableLord(c, 5*time.Second)
+		c.upgrade(100*time.Millisecond, func(d *Deps) { d.WorkloadChanged = true })
+		time.Sleep(3 * time.Second)
+		w.wantLord(c, 0)
+		if best := c.legion.View().Best; best != nodeB || len(c.starter.started()) != 2 {
+			t.Errorf("best candidate %s and %d workloads, want %s and 2", best, len(c.starter.started()), nodeB)
+		}
+	})
+}

@@ -19,7 +19,7 @@ type Member struct {
 	SteppedDown bool // elected only if no other member is eligible
 	HeldDown    bool // it recently failed as lord, so it is elected only if no healthy member is eligible
 	WasHeldDown bool // has a hold-down on record, so it does not preempt
-	Preferred   bool // chosen as lord by a step-down
+	Preferred   bool // chosen as lord by a step-down, or restarting as lord after a reload
 	GateClosed  bool // it may not become lord yet, because it has not won the external election
 	Lord        bool // reports that it is lord
 	Health      Health

@@ -36,6 +36,10 @@ type standingKeeper struct {
 	unlordTime time.Duration     // what this node reserves in each of its epochs
 	unlord     lord.UnlordResult // the latest failure of this node's unlord hooks, or its resolution
 
+	// reconfigured is the epoch that a reload ended by changing its daemons or hooks. The node is preferred until the
+	// next epoch, so that a change runs on the first node that receives it.
+	reconfigured uint64
+
 	timed        lord.HoldDown // the latest active hold-down of this node
 	since        clock.Reading // when the hold-down began, or when the node was last seen failing as lord
 	healthy      bool          // the node has been a healthy lord since healthySince
@@ -62,7 +66,7 @@ func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) 
 	exempt := !k.failover && self.Lord && !self.Health.CheckFailing
 	self.HeldDown = !exempt && h.Active && now.MinSince(k.since) < doubled(k.first, k.limit, h.Count)
 	self.WasHeldDown = h.Count > 0
-	self.Preferred = s.Preferred() == self.ID
+	self.Preferred = s.Preferred() == self.ID || s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured
 	switch {
 	case s.Preferred() == "" || s.Holder != self.ID:
 		k.fallback = ""

@@ -8,5 +8,10 @@ func rolloutMutants() []mutant {
 		{"rollout: the lord of a changed legion is not first", one(rollout, "rank += notLord", "_ = notLord"), test},
 		{"rollout: a failed rollout can be repeated", one(rollout, `legion != "" && r.gate.settle > 0`, "false"), test},
 		{"rollout: a restart does not reset the settle time", one(settle, "d.PID, d.Restarts)", "d.PID)"), test},
+		{
+			"rollout: another member takes over from a reconfigured lord",
+			one("legion/handoff.go", "		r.standing.reconfigured = from.Epoch\n", ""),
+			suite{pkg: "./legion", run: "TestReconfiguredLordWinsTheNextElectionOnly"},
+		},
 	}
 }
