@@ -103,6 +103,8 @@ func TestEventsSurviveRestartQuorumLossAndForget(t *testing.T) {
 		}
 		n1.wantEvents(kinds, want...)
 
+		// A simulated crash still lets a leader append the release of its lease to its own log, which a real one does not.
+		w.makeLeader("control", n1)
 		n2.crash()
 		time.Sleep(5 * time.Second)
 		if !n1.events().Stale {

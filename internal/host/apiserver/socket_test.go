@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"reflect"
 	"runtime"
 	"strings"
 	"sync"
@@ -125,7 +126,7 @@ func TestClientRoundTripsRequests(t *testing.T) {
 	if s, err := c.Status(ctx); err != nil || s.Draining {
 		t.Errorf("Status() after canceling the drain = %+v, %v", s, err)
 	}
-	if u, err := c.Upgrade(ctx, api.UpgradeRequest{Binary: "/new"}); err != nil || u != (api.UpgradeAccepted{Node: "n1", From: "1", To: "2", Binary: "/new"}) {
+	if u, err := c.Upgrade(ctx, api.UpgradeRequest{Binary: "/new"}); err != nil || !reflect.DeepEqual(u, api.UpgradeAccepted{Node: "n1", From: "1", To: "2", Binary: "/new"}) {
 		t.Errorf("Upgrade() = %+v, %v", u, err)
 	}
 	if a, err := c.TestAuth(ctx, api.AuthTestRequest{Route: "/", User: "u", Password: []byte("right\xff")}); err != nil || !a.Allowed {
