@@ -66,7 +66,8 @@ func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) 
 	exempt := !k.failover && self.Lord && !self.Health.CheckFailing
 	self.HeldDown = !exempt && h.Active && now.MinSince(k.since) < doubled(k.first, k.limit, h.Count)
 	self.WasHeldDown = h.Count > 0
-	self.Preferred = s.Preferred() == self.ID || s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured
+	behind := s.Epoch < k.reconfigured // the replica is replaying the log, and the election does not wait for it
+	self.Preferred = behind || s.Preferred() == self.ID || s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured
 	switch {
 	case s.Preferred() == "" || s.Holder != self.ID:
 		k.fallback = ""
