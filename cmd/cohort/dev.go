@@ -38,8 +38,8 @@ and a daemon that runs only on the lord (leader). Prints some commands to try
 and a link to the dashboard, then follows the logs. Ctrl-C stops everything and
 removes the data.
 
-The nodes use 12 consecutive ports: three each for the dashboard, HTTP, cluster
-traffic and memcached, in that order. Several clusters can run side by side.`,
+The nodes use 10 consecutive ports: three each for the dashboard, HTTP and
+cluster traffic, then one for memcached. Several clusters can run side by side.`,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if cmd.Flags().Changed("base-port") && (d.basePort < 1 || d.basePort > maxBasePort) {
 				return usageError{fmt.Errorf("--base-port %d is out of range: use 1 to %d, because the nodes need %d consecutive ports", d.basePort, maxBasePort, devPortCount)}

@@ -8,8 +8,9 @@ import (
 )
 
 const (
-	// devPortCount is the number of consecutive ports that "cohort dev" uses: four for each of three nodes.
-	devPortCount = 12
+	// devPortCount is the number of consecutive ports that "cohort dev" uses: three for each of three nodes, and one for
+	// memcached, which runs on one node at a time.
+	devPortCount = 10
 	// maxBasePort is the highest base port at which all of those ports exist.
 	maxBasePort = 65535 - devPortCount + 1
 
@@ -62,9 +63,10 @@ func reserveRange(base int) (*portReservation, error) {
 // assign gives each node its addresses. Ports with the same purpose are adjacent.
 func (r *portReservation) assign(nodes []*devNode) {
 	for i, n := range nodes {
-		for purpose, addr := range []*string{&n.api, &n.http, &n.gossip, &n.cache} {
+		for purpose, addr := range []*string{&n.api, &n.http, &n.gossip} {
 			*addr = loopbackAddress(r.base + purpose*len(nodes) + i)
 		}
+		n.cache = loopbackAddress(r.base + devPortCount - 1)
 	}
 }
 

@@ -3,11 +3,21 @@ package main
 import (
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/cohortd/cohort/internal/testenv"
 )
+
+// A difference would be a permanent notice in the status.
+func TestDevNodesHaveTheSameDaemon(t *testing.T) {
+	d := &devCluster{memcached: "memcached", nodes: []*devNode{{}, {}, {}}}
+	(&portReservation{base: firstBasePort}).assign(d.nodes)
+	if first, last := d.daemonArgs(d.nodes[0]), d.daemonArgs(d.nodes[2]); !slices.Equal(first, last) {
+		t.Errorf("daemon options %q and %q differ", first, last)
+	}
+}
 
 // No node listens here, so only the locks keep the reservations apart.
 func TestReservePortsAvoidsOtherReservations(t *testing.T) {
