@@ -43,7 +43,7 @@ func (cs *cronService) keep() { cs.scheduler.StopScheduling() }
 func (cs *cronService) inheritedRuns(j cron.Job) (count int) {
 	for _, g := range slices.Concat(cs.n.upgrader.adoptedJobs, cs.n.guardians.all()) {
 		for _, run := range g.InheritedJobs() {
-			if run.Name == j.Name || run.Command == j.Command {
+			if run.Name == j.Name || run.Command == j.Command || j.Name == "" && g.Legion() == j.Legion {
 				count++
 			}
 		}

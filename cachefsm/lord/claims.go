@@ -190,14 +190,27 @@ func (t *StateMachine) Job(legion, name string) Job {
 
 // JobsRunning reports whether a run that was claimed in epoch has no outcome yet. It is safe for concurrent use.
 func (t *StateMachine) JobsRunning(epoch uint64) bool {
+	return slices.ContainsFunc(t.Claims(), func(c Claim) bool { return c.Run.Epoch == epoch })
+}
+
+// Claim is a run of a legion's job that has no outcome yet.
+type Claim struct {
+	Legion, Job string
+	Run         Run
+}
+
+// Claims returns the runs that have no outcome yet, in no particular order. It is safe for concurrent use.
+func (t *StateMachine) Claims() (claims []Claim) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	for _, j := range t.jobs {
-		if slices.ContainsFunc(j.Runs, func(r Run) bool { return r.Outcome == RunRunning && r.Epoch == epoch }) {
-			return true
+	for key, j := range t.jobs {
+		for _, r := range j.Runs {
+			if r.Outcome == RunRunning {
+				claims = append(claims, Claim{key.legion, key.name, r})
+			}
 		}
 	}
-	return false
+	return claims
 }
 
 // applyJob applies a command for a cron job. On success, the result's Num is the job's new Index.

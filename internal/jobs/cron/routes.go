@@ -83,10 +83,14 @@ func (r *Runner) Problems() (problems []clusterhealth.Problem) {
 	defer r.mu.Unlock()
 	for _, j := range r.jobs {
 		if run := r.state(j).Failure; run.Outcome != "" {
+			remedy := fmt.Sprintf("read `cohort cron history %s`, fix the cause, then use `cohort cron run %[1]s`", j.Name)
+			if j.Legion == "" { // the other nodes have their own history
+				remedy = "on " + run.Node + ", " + remedy
+			}
 			problems = append(problems, clusterhealth.Problem{
 				Kind: clusterhealth.CronFailed, Node: run.Node, Subject: j.Name,
 				Cause:  fmt.Sprintf("cron job %s has not succeeded since its run of %s (%s)", j.Name, cmp.Or(run.Scheduled, run.Started).Format(time.RFC3339), describe(run)),
-				Remedy: fmt.Sprintf("read `cohort cron history %s`, fix the cause, then use `cohort cron run %[1]s`", j.Name),
+				Remedy: remedy,
 			})
 		}
 	}
@@ -120,6 +124,9 @@ func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, err
 		return j.runToAPI(run), err
 	}
 	lease := r.deps.Leases.State(j.Legion)
+	if lease.Maintenance.Stopped {
+		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s is stopped until `cohort legion start %[2]s`", j.Name, j.Legion)
+	}
 	if lease.Phase != lord.Held || lease.Holder == lord.External {
 		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s has no lord in this cluster", j.Name, j.Legion)
 	}

@@ -63,7 +63,8 @@ type Deps struct {
 	// Lordship returns the current epoch and a context that is canceled when this node stops being lord. ok is false if
 	// the node is not lord.
 	Lordship func(legion string) (ctx context.Context, epoch uint64, ok bool)
-	// Inherited returns the number of runs of a job that began before an upgrade or reload and have not exited.
+	// Inherited returns the number of runs of a job that began before an upgrade or reload and have not exited. A Job
+	// without a name stands for all jobs of its legion.
 	Inherited func(Job) int
 	// InheritedResult returns, once, the result of such a run that has exited. env is that of its RunRequest.
 	InheritedResult func(env []string) (RunResult, bool)
@@ -131,6 +132,7 @@ func (r *Runner) Run(ctx context.Context, ready func()) error {
 	for {
 		now := time.Now()
 		r.poll(now)
+		r.finishRemoved()
 		r.retrySaves()
 		select {
 		case <-time.After(now.Truncate(time.Second).Add(time.Second).Sub(now)):
@@ -299,6 +301,20 @@ func (r *Runner) finishAbandoned(j *jobState, state lord.Job, now time.Time) boo
 		return true
 	}
 	return false
+}
+
+// finishRemoved gives an outcome to this lord's runs of jobs that a reload has removed or renamed, once they have exited.
+// They would otherwise delay preemption.
+func (r *Runner) finishRemoved() {
+	for _, c := range r.deps.Leases.Claims() {
+		if slices.ContainsFunc(r.jobs, func(j *jobState) bool { return j.Legion == c.Legion && j.Key() == c.Job }) {
+			continue
+		}
+		if _, epoch, ok := r.deps.Lordship(c.Legion); ok && epoch == c.Run.Epoch && r.deps.Inherited(Job{Legion: c.Legion}) == 0 {
+			c.Run.Outcome, c.Run.Error = lord.RunUnknown, "a reload removed the job while it ran"
+			r.work.Go(func() { _, _ = r.do(r.runCtx, lord.FinishRun(c.Legion, c.Job, c.Run)) }) // the next poll retries
+		}
+	}
 }
 
 // startScheduled claims and executes a run, which is in j.active. last is the scheduled time before it.

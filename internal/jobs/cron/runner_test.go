@@ -639,6 +639,42 @@ func TestInheritedRunGetsItsOutcome(t *testing.T) {
 	}
 }
 
+// A run without an outcome delays preemption, so it must get one even if a reload has removed its job.
+func TestRunOfRemovedJobGetsAnOutcome(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFixture(t)
+		job := b.job("@daily x", inLegion)
+		b.group.setLord(true)
+		defer b.group.setLord(false)
+		_, epoch, _ := b.group.lordship("web")
+		d := b.deps()
+		d.Run = func(context.Context, RunRequest) RunResult { return RunResult{Err: ErrHandedOver} }
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		_ = New([]Job{job}, d).Run(ctx, func() {})
+		b.inherited = 1
+		_, stop := b.start()
+		defer stop()
+		time.Sleep(time.Minute)
+		if !b.group.leases.JobsRunning(epoch) {
+			t.Error("the run has an outcome before it has exited")
+		}
+		b.locked(func() { b.inherited = 0 })
+		time.Sleep(2 * time.Second)
+		b.wantRecords(New([]Job{job}, d), "unknown 00:00:00")
+	})
+}
+
+// Each node has its own history of a job without a legion, so the remedy must name the node.
+func TestRemedyOfLocalJobNamesItsNode(t *testing.T) {
+	b := newFixture(t)
+	r := New([]Job{b.job("@daily x")}, b.deps())
+	r.jobs[0].local.Failure = lord.Run{Node: "n1", Outcome: lord.RunFailed}
+	if remedy := r.Problems()[0].Remedy; !strings.HasPrefix(remedy, "on n1, ") {
+		t.Errorf("remedy %q does not name the node", remedy)
+	}
+}
+
 // A node that restarts does not run a disabled job while its replica is still empty.
 func TestDisabledJobStaysDisabledBeforeReplicaCatchesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
