@@ -71,6 +71,10 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 		case s.Blocked():
 			return api.Errorf(api.Conflict, "legion %s has not stopped: on %s, %v", name, a.Host.Name(s.Holder), ErrBlocked)
 		case s.Phase == lord.Vacant && !timer.InEraWait(now, s, o.nextTiming()):
+			if r := s.Standing.Unlord[s.Holder]; r.Epoch == s.Epoch && r.Failure != "" {
+				return api.Errorf(api.Failed, "legion %s is stopped, but on %s, %s; undo there what the lord hooks did, then run `cohort legion clear %[1]s`",
+					name, a.Host.Name(s.Holder), r.Failure)
+			}
 			return nil
 		case due: // the legion may have no granter, because the lord was its only reachable member
 			_ = o.commit(ctx, p.cmd) // the next iteration sees the result, or retries

@@ -36,7 +36,8 @@ func (c *cli) maintenanceCommands() []*cobra.Command {
 	return []*cobra.Command{
 		command(api.StopLegion, "Stop a legion's daemons and jobs in the whole cluster", `Stops the daemons, jobs and addresses of a legion. No lord is elected until
 "cohort legion start", even if nodes restart. The command returns when the lord
-has stopped and run its unlord hooks, or when its lease has expired.`),
+has stopped and run its unlord hooks, or when its lease has expired. It exits
+with code 1 if an unlord hook has failed.`),
 		command(api.StartLegion, "Let a stopped legion elect a lord again", ""),
 		command(api.PauseLegion, "Keep the lord in place, so that a daemon can be debugged", `Until "cohort legion resume", health checks restart and move nothing, and no
 member preempts the lord. A lost lease, a drain or a step-down still stops the
