@@ -133,6 +133,7 @@ func TestPausedLegionMovesOnlyForStepDownDrainAndLostLease(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := w.startReady(3, withDisk)
 		all[0].maintain(api.PauseLegion)
+		w.eventually(time.Second, "n3 has applied the pause", func() bool { return all[2].blue().Maintenance().Paused })
 		failingCheck(all[2])
 		all[2].upgrade(100 * time.Millisecond)
 		if !all[2].blue().Maintenance().Paused {
