@@ -49,13 +49,14 @@ type ackTable struct {
 	self string
 
 	mu       sync.Mutex
-	acks     map[string][]ack    // by node ID, in order of LeaderTerm
-	revision uint64              // incremented when acks changes
-	seen     map[leadership]bool // leaderships in which this node has sent or received entries since Open
+	acks     map[string][]ack      // by node ID, in order of LeaderTerm
+	revision uint64                // incremented when acks changes
+	seen     map[leadership]bool   // leaderships in which this node has sent or received entries since Open
+	led      map[leadership]uint64 // highest committed index that this node has sent as the leader since Open
 }
 
 func newAckTable(self string) *ackTable {
-	return &ackTable{self: self, acks: map[string][]ack{}, seen: map[leadership]bool{}}
+	return &ackTable{self: self, acks: map[string][]ack{}, seen: map[leadership]bool{}, led: map[leadership]uint64{}}
 }
 
 // observe notes that this node takes part in l. It must be called before another node can record an ack in l.
@@ -69,6 +70,21 @@ func (t *ackTable) hasObserved(l leadership) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.seen[l]
+}
+
+// observeAsLeader is like observe for the committed entry of a request that this node sends.
+func (t *ackTable) observeAsLeader(a ack) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.seen[a.leadership], t.led[a.leadership] = true, max(t.led[a.leadership], a.Index)
+}
+
+// hasCommitted reports whether this process was the leader that committed the entry of a. If its log lacks that entry,
+// a leader that a rolled-back voter elected has replaced it. This node has that voter's acks, and so exposes it.
+func (t *ackTable) hasCommitted(a ack) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.led[a.leadership] >= a.Index
 }
 
 // record adds an ack of the node id, unless a higher one is known for the same leadership.

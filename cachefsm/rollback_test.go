@@ -183,6 +183,44 @@ func TestRolledBackVoterDoesNotVoteWhileWitnessIsSlow(t *testing.T) {
 	})
 }
 
+// The leader that a rolled-back voter helps to elect replaces entries that the previous leader has committed. The disk of
+// that node is intact, and its exit would cost the quorum.
+func TestLeaderWhoseEntriesWereReplacedIsNotRolledBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, dir, setDelay := startAckCluster(t)
+		r.waitSameIndex()
+		leader, behind := r.waitLeader(), r.follower().id
+		setDelay(time.Hour)
+		r.kill(behind)
+		voter := r.follower()
+		data, image := filepath.Join(dir, voter.id), filepath.Join(dir, "image")
+		synctest.Wait()
+		if err := os.CopyFS(image, os.DirFS(data)); err != nil {
+			t.Fatal(err)
+		}
+		r.do(leader.id, inc("k"))
+		time.Sleep(time.Second)
+		evidence, _ := voter.g.ackMessage()
+		r.kill(voter.id)
+		for _, id := range []string{behind, voter.id} {
+			r.w.blockOneWay(leader.id, id)
+			r.w.blockOneWay(id, leader.id)
+		}
+		if err := errors.Join(os.RemoveAll(data), os.Rename(image, data)); err != nil {
+			t.Fatal(err)
+		}
+		r.start(behind)
+		r.start(voter.id)
+		time.Sleep(3 * time.Second)
+		r.do(behind, inc("k"))
+		r.w.heal()
+		time.Sleep(3 * time.Second)
+		if err := leader.g.receiveAcks(voter.id, evidence.encode()); err != nil || len(leader.g.AwaitingRebuild()) > 0 {
+			t.Errorf("receiveAcks = %v, and these must be rebuilt: %v", err, leader.g.AwaitingRebuild())
+		}
+	})
+}
+
 func TestRebuildReportClearsWhenNodeReturnsWithIntactData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, dir, _ := startAckCluster(t)

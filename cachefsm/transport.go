@@ -213,7 +213,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 		return errFollowerWasUnreachable
 	}
 	committed := committedPrefix(args)
-	t.acks.observe(committed.leadership)
+	t.acks.observeAsLeader(committed)
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 	t.followers.RecordAppend(id, args, resp, err)
 	if err == nil && resp.Success {
