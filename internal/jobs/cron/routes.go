@@ -128,6 +128,11 @@ func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, err
 		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s is stopped until `cohort legion start %[2]s`", j.Name, j.Legion)
 	}
 	if lease.Phase != lord.Held || lease.Holder == lord.External {
+		for _, l := range h.Status().Legions {
+			if l.Name == j.Legion && l.Lord != "" && l.Election != "" { // elected with uWSGI's protocol
+				return nil, api.Errorf(api.Conflict, "job %s was not started: the lord of legion %s is %s, which is not in this cluster", j.Name, j.Legion, l.Lord)
+			}
+		}
 		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s has no lord in this cluster", j.Name, j.Legion)
 	}
 	run, err := runMethod.Call(ctx, h, lease.Holder, j.Name)
