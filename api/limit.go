@@ -22,7 +22,11 @@ type Limit struct {
 	MaxKeys     int64    `json:"max_keys"`
 	Evictions   uint64   `json:"evictions" counter:"replicated"` // keys evicted from a full table, in the whole cluster
 
+	Allowance int64 `json:"allowance"` // cost per key that one busy node may admit from memory; 0 if there is none
+	HeldBack  int64 `json:"held_back"` // cost that every key lacks now, because nodes were lost with their allowances
+
 	Allowed           uint64 `json:"allowed"`
+	AllowedFromMemory uint64 `json:"allowed_from_memory"` // admissions that did not wait for a Raft write; included in allowed
 	Refused           uint64 `json:"refused"`
 	RefusedFromMemory uint64 `json:"refused_from_memory"` // refusals that needed no Raft write; included in refused
 	ShadowRefused     uint64 `json:"shadow_refused"`      // requests that only shadow mode admitted
@@ -111,7 +115,8 @@ type LimitRateState struct {
 	Rate      string        `json:"rate"`
 	Limit     int64         `json:"limit"` // the N of N/PERIOD
 	Remaining int64         `json:"remaining"`
-	Reset     time.Duration `json:"reset_ns"` // time until the remainder next grows
+	HeldBack  int64         `json:"held_back,omitempty"` // neither used nor remaining; see [Limit]
+	Reset     time.Duration `json:"reset_ns"`            // time until the remainder next grows
 }
 
 // LimitTop lists the busiest keys of the cluster, with the most refused first. The counts are approximate.

@@ -1928,8 +1928,8 @@ components:
       type: object
       description: A rate limit and its state on the queried node. The request counts cover that node since it last started
         or reloaded.
-      required: [name, definition, rates, mode, unavailable, keys, max_keys, evictions, allowed, refused, refused_from_memory,
-        shadow_refused, exempt, fallbacks, errors, fallback]
+      required: [name, definition, rates, mode, unavailable, keys, max_keys, evictions, allowance, held_back, allowed,
+        allowed_from_memory, refused, refused_from_memory, shadow_refused, exempt, fallbacks, errors, fallback]
       properties:
         name: {type: string}
         definition: {type: string, description: canonical form of the limit option}
@@ -1957,7 +1957,19 @@ components:
           type: integer
           format: int64
           description: keys evicted from a full table, in the whole cluster
+        allowance:
+          type: integer
+          format: int64
+          description: cost per key that one busy node may admit from memory; 0 if there is none
+        held_back:
+          type: integer
+          format: int64
+          description: cost that every key lacks now, because nodes were lost with their allowances
         allowed: {type: integer, format: int64}
+        allowed_from_memory:
+          type: integer
+          format: int64
+          description: admissions that did not wait for a Raft write; included in allowed
         refused: {type: integer, format: int64}
         refused_from_memory:
           type: integer
@@ -2112,6 +2124,10 @@ components:
         rate: {type: string}
         limit: {type: integer, format: int64, description: the N of N/PERIOD}
         remaining: {type: integer, format: int64}
+        held_back:
+          type: integer
+          format: int64
+          description: neither used nor remaining, because nodes were lost with their allowances
         reset_ns:
           type: integer
           format: int64

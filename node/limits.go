@@ -10,7 +10,11 @@ import (
 // connectLimiter connects the limiter to the cache group.
 func (n *Node) connectLimiter() {
 	n.limiter.TrustProxies(n.cfg.Router.TrustedProxies)
-	n.limiter.Connect(limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock})
+	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock}
+	if !n.deps.Memory {
+		c.Dir = n.cfg.Data
+	}
+	n.limiter.Connect(c)
 }
 
 // limiterQuorum adapts the cache group to the limiter.

@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/jobs/cron"
+	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/testenv/memnet"
 	"github.com/cohortd/cohort/legion"
@@ -32,6 +34,7 @@ type simMachine struct {
 	disk     simDisk
 
 	standalone bool // it has no cluster port
+	killed     bool // the last run ended with kill or crash
 
 	mu                sync.Mutex
 	node              *Node // nil if the node is not running
@@ -75,6 +78,10 @@ func (b *simMachine) tryStart() error {
 		<-b.done
 		b.starter.sweep()
 	}
+	if b.killed && b.cfg.Data != "" { // the simulation shuts a killed node down, but a real one saves nothing
+		_ = os.Remove(filepath.Join(b.cfg.Data, limiter.ReportsFile))
+	}
+	b.killed = false
 	b.counter++
 	b.starter = &fakeStarter{b: b}
 	return b.tryStartBinary(nil)
@@ -229,6 +236,7 @@ func (b *simMachine) kill() {
 	b.w.net.Kill(b.name)
 	b.host = b.w.net.Host(b.name, b.ip)
 	b.starter.orphan(b.host, voters)
+	b.killed = true
 	b.cancel()
 }
 
@@ -271,6 +279,7 @@ func (b *simMachine) crash() {
 	b.w.net.Kill(b.name)
 	b.host = nil
 	b.starter.powerOff()
+	b.killed = true
 	b.cancel()
 }
 

@@ -94,6 +94,7 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 	}
 	cancel = func() {
 		set(false)
+		n.limiter.Allowances().Resume()
 		n.upgrader.inProgress.Unlock()
 	}
 	n.host.Publish(host.Event{Kind: string(history.Leave), Record: true})
@@ -108,6 +109,7 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 		cancel()
 		return nil, err
 	}
+	n.limiter.Allowances().Suspend(ctx)
 	_ = n.events.Flush(ctx) // while this node is still a member; a failure must not prevent the leave
 	return cancel, nil
 }

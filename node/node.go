@@ -482,7 +482,7 @@ func (n *Node) components() (components []component) {
 	add(len(n.cfg.Touch.Shared) > 0, "cluster-touch", n.touches.runClusterTouches)
 	add(true, "caches", n.caches.Run)
 	add(true, "limit slots", n.limitClient.Run)
-	add(len(n.cfg.Limits) > 0, "limiter", n.limiter.Run)
+	add(true, "limiter", n.limiter.Run)
 	add(n.adminServer.gate != nil, "admin gate", n.adminServer.gate.Run)
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)

@@ -143,7 +143,7 @@ func (c *Client) KnownSalt() (Salt, bool) {
 }
 
 // Peek evaluates valid checks on the local replica, without a log entry or a debit. A refusal ends on this node's
-// monotonic clock, whether or not there is a leader. A decision that is allowed admits nothing; only Debit does.
+// monotonic clock, whether or not there is a leader. A decision that is allowed admits nothing.
 //
 // A key is not reported as over while the replica has yet to apply this client's Finish, Reset, Set or Unset for it.
 func (c *Client) Peek(checks []Check) Decision {
@@ -171,45 +171,54 @@ func (c *Client) markRelaxed(key Key, r op.Result) {
 	}
 }
 
-// Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done. After
-// an error the debit may still be applied; a concurrency slot that is taken that way expires by itself.
+// Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done, and
+// near a limit for the reports of other nodes. After an error the debit may still be applied; a concurrency slot that is
+// taken that way expires by itself.
 func (c *Client) Debit(ctx context.Context, checks []Check) (Decision, error) {
-	d, _, err := c.debit(ctx, checks, 0)
-	return d, err
-}
-
-// debit submits a debit op, or a prefetch op if want is positive.
-func (c *Client) debit(ctx context.Context, checks []Check, want int64) (Decision, *Grant, error) {
 	if err := validateChecks(checks); err != nil {
-		return Decision{}, nil, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	if _, err := c.Salt(ctx); err != nil {
-		return Decision{}, nil, err
+		return Decision{}, err
 	}
-	var o []byte
-	if want > 0 {
-		o = encodePrefetch(checks, want)
-	} else {
-		o = encodeDebit(checks)
+	for o := encodeDebit(checks); ; {
+		r, err := c.do(ctx, o)
+		if err != nil {
+			return Decision{}, err
+		}
+		result, ok := decodeDebitResult(r.Bytes, len(checks))
+		if !ok {
+			return Decision{}, errors.New("malformed result of a rate limit debit")
+		}
+		c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
+		if !result.wait {
+			return c.issueReceipt(r.Num, checks, &result), nil
+		}
+		c.awaitAcknowledgements(ctx, checks, uint64(r.Num))
 	}
-	r, err := c.do(ctx, o)
-	if err != nil {
-		return Decision{}, nil, err
-	}
-	result, ok := decodeDebitResult(r.Bytes, len(checks), want)
-	if !ok {
-		return Decision{}, nil, errors.New("malformed result of a rate limit debit")
-	}
-	c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
+}
+
+// awaitAcknowledgements waits until the replica shows that the debit op with the given serial number could be decided
+// now. The wait is short, because the replica may be stalled.
+func (c *Client) awaitAcknowledgements(ctx context.Context, checks []Check, serial uint64) {
+	ctx, cancel := context.WithTimeout(ctx, debitRetry)
+	defer cancel()
+	c.replica.await(ctx, func() bool {
+		limits, applied := c.replica.peek(checks)
+		return applied >= serial && !slices.ContainsFunc(limits, func(st Status) bool { return st.undecided && !st.Over })
+	})
+}
+
+func (c *Client) issueReceipt(serial int64, checks []Check, result *debitResult) Decision {
 	if result.Allowed {
-		result.Receipt = newReceipt(r.Num, checks, &result)
+		result.Receipt = newReceipt(serial, checks, result)
 		if result.Receipt.HoldsSlots() {
 			c.mu.Lock()
 			c.held[result.Receipt] = time.Now()
 			c.mu.Unlock()
 		}
 	}
-	return result.Decision, newGrant(r.Num, checks, &result), nil
+	return result.Decision
 }
 
 func validateChecks(checks []Check) error {

@@ -7,8 +7,7 @@ import (
 
 const (
 	// windowBuckets is the number of buckets per period. Requests in one bucket share an entry, so a window has at most
-	// windowBuckets+1 entries and counts a request for at most 1/windowBuckets of a period too long. Prefetched tokens
-	// are counted in the future, which adds up to two entries.
+	// windowBuckets+1 entries and counts a request for at most 1/windowBuckets of a period too long.
 	windowBuckets = 16
 	// slotTTL is how long a concurrency slot lasts without a renewal. Together with the cluster time that an election
 	// loses, it bounds how long a dead node holds its slots.
@@ -21,7 +20,10 @@ const (
 // window, or the end of a calendar period in Unix seconds. It does not include N, so changing N keeps the counts.
 type series int64
 
-const slotSeries = series(Concurrency)
+const (
+	slotSeries      = series(Concurrency)
+	fenceKind  Kind = 5 // see account.fence
+)
 
 func newSeries(k Kind, param int64) series { return series(param<<3 | int64(k)) }
 
@@ -38,7 +40,7 @@ func (s series) bucket(at time.Duration) int64 {
 	return int64(at / ((s.period() + windowBuckets - 1) / windowBuckets))
 }
 
-// entry is one bucket of a window, one calendar period, or one concurrency slot.
+// entry is one bucket of a window, one calendar period, one concurrency slot, or a fence.
 type entry struct {
 	series  series
 	expires time.Duration // in cluster time; for a window, one period after the latest request
@@ -47,6 +49,9 @@ type entry struct {
 
 // latest returns the time of the latest request in a window entry.
 func (e entry) latest() time.Duration { return e.expires - e.series.period() }
+
+// add counts cost. Reports are counted without a test, so the sum is bounded here; it then fills any rate.
+func (e *entry) add(cost int64) { e.value = min(e.value+cost, MaxCount) }
 
 // entries is a working copy of the unexpired entries of one key. The entries of a window are in order of time.
 type entries []entry
@@ -67,17 +72,14 @@ func (es entries) findSlot(id int64) int {
 	return slices.IndexFunc(es, func(e entry) bool { return e.series == slotSeries && e.value == id })
 }
 
-// addToWindow counts cost at the time at. Entries of prefetched tokens can be later than that.
+// addToWindow counts cost at the time at, which must not be before the window's last entry.
 func (es entries) addToWindow(s series, at time.Duration, cost int64) entries {
 	i := es.findBucket(s, at)
 	if i < 0 {
-		if i = slices.IndexFunc(es, func(e entry) bool { return e.series == s && e.latest() > at }); i < 0 {
-			i = len(es)
-		}
-		return slices.Insert(es, i, entry{s, at + s.period(), cost})
+		return append(es, entry{s, at + s.period(), cost})
 	}
 	es[i].expires = max(es[i].expires, at+s.period())
-	es[i].value += cost
+	es[i].add(cost)
 	return es
 }
 
@@ -109,13 +111,6 @@ func (es entries) inherit(rates []Rate, at time.Duration) entries {
 	return es
 }
 
-// hasEmptyWindow reports whether one of rates is a window without entries.
-func (es entries) hasEmptyWindow(rates []Rate) bool {
-	return slices.ContainsFunc(rates, func(r Rate) bool {
-		return r.Kind == Window && !slices.ContainsFunc(es, func(e entry) bool { return e.series == windowSeries(r.Period) })
-	})
-}
-
 // usage returns how much of a rate is used, and the value of RateStatus.Reset.
 func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, reset time.Duration) {
 	switch r.Kind {
@@ -123,7 +118,7 @@ func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, res
 		s := windowSeries(r.Period)
 		for _, e := range slices.Backward(es) {
 			if e.series == s {
-				used, reset = used+e.value, min(e.expires-at, r.Period)
+				used, reset = used+e.value, e.expires-at
 			}
 		}
 	case Day, Month:
@@ -139,45 +134,6 @@ func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, res
 		}
 	}
 	return used, reset
-}
-
-// timeToFree returns the time until entries of window s with a total cost of at least excess have expired.
-func (es entries) timeToFree(s series, excess int64, at time.Duration) time.Duration {
-	for _, e := range es {
-		if e.series != s {
-			continue
-		}
-		if excess -= e.value; excess <= 0 {
-			return e.expires - at
-		}
-	}
-	return 0
-}
-
-// status reports whether cost fits in all rates. It appends Status.Rates to buf.
-func (es entries) status(buf []RateStatus, rates []Rate, cost int64, at time.Duration, cal calendar) Status {
-	st := Status{Rates: buf}
-	for _, r := range rates {
-		used, reset := es.usage(r, at, cal)
-		st.Rates = append(st.Rates, RateStatus{r, max(r.N-used, 0), reset})
-		switch {
-		case r.Kind == Concurrency:
-			if used >= r.N {
-				st.Over, st.RetryAfter = true, max(st.RetryAfter, slotRetryAfter)
-			}
-		case cost > r.N:
-			st.Over, st.CostTooHigh = true, true
-		case used+cost > r.N:
-			if r.Kind == Window {
-				reset = es.timeToFree(windowSeries(r.Period), used+cost-r.N, at)
-			}
-			st.Over, st.RetryAfter = true, max(st.RetryAfter, reset)
-		}
-	}
-	if st.CostTooHigh {
-		st.RetryAfter = 0
-	}
-	return st
 }
 
 // debit counts a request in one rate and returns the series that it was counted in.
@@ -199,10 +155,10 @@ func (es entries) debit(r Rate, cost, slotID int64, at time.Duration, cal calend
 	case cal.left(es[i].series) <= 0:
 		es[i] = current
 	case es[i].series.param() == end:
-		es[i].value += cost
+		es[i].add(cost)
 		es[i].expires = max(es[i].expires, current.expires)
 	default: // not extending the expiry limits the harm done by a clock that was far ahead
-		es[i].value += cost
+		es[i].add(cost)
 	}
 	return es, es[i].series
 }

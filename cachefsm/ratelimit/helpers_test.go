@@ -75,6 +75,18 @@ func (g *testGroup) finish(d Decision, refund uint) {
 	}
 }
 
+// report submits a report of one request for each key, which acknowledges all fences.
+func (g *testGroup) report(id, seq uint64, final bool, r Rate, keys ...int) op.Code {
+	o := reportOp{id: id, seq: seq, seen: g.replicas[0].serial(), voters: 3, final: final, leaseEnd: calendarAt(g.wall.Add(allowanceLease))}
+	o.limit, o.rates, o.maxKeys, o.cal = []byte("api"), []Rate{r}, g.maxKeys, calendarAt(g.wall)
+	for _, key := range keys {
+		o.admitted = append(o.admitted, keyCost{testKey(key), 1})
+	}
+	g.Salt(context.Background())
+	result, _ := g.Do(context.Background(), o.encode())
+	return result.Code
+}
+
 func testKey(n int) (k Key) {
 	binary.LittleEndian.PutUint64(k[:], uint64(n))
 	return k

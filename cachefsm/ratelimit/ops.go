@@ -11,45 +11,49 @@ import (
 //
 //	op       = kind version body
 //	init     = salt
-//	debit    = count { limit key shadow cost max-keys now day-left month-left rates }
+//	debit    = count { limit key shadow cost max-keys calendar rates }
 //	finish   = count { limit key slot refund token }
 //	renew    = count { limit key slot }
 //	reset    = limit key
 //	set      = limit key rates
 //	unset    = limit key
-//	prefetch = want debit
-//	return   = count { serial unused }
+//	report   = limit max-keys calendar calendar rates id seq seen voters final count { key cost }
+//	calendar = now day-left month-left
 //	rates    = count { kind n period }
 //	token    = generation time { series }
 //
 // The result of init has the salt in Bytes. The other results have the op's serial number in Num.
 // A debit also returns, in Bytes:
 //
-//	time allowed { flags retry-after count { kind n period remaining reset } token }
+//	time outcome { flags retry-after count { kind n period remaining reset } token }
 //
-// The token is empty if the limit was not debited. A prefetch returns the same, followed by the number of prefetched
-// tokens and, unless that is 0, by one token for each limit with which to refund a request that spends one.
+// The token is empty if the limit was not debited.
 const (
 	// FirstKind is the lowest first byte of an op of this package. Lower values belong to the other state machines of
 	// the raft group. A number must never be reused.
 	FirstKind = 128
 
-	kindInit     = 128
-	kindDebit    = 129
-	kindFinish   = 130
-	kindRenew    = 131
-	kindReset    = 132
-	kindSet      = 133
-	kindUnset    = 134
-	kindPrefetch = 135
-	kindReturn   = 136
+	kindInit   = 128
+	kindDebit  = 129
+	kindFinish = 130
+	kindRenew  = 131
+	kindReset  = 132
+	kindSet    = 133
+	kindUnset  = 134
+	kindReport = 135
 
 	// opVersion is the second byte of an op. A replica that receives a later version cannot compute
 	// the same state as its peers, and reports that it has diverged.
 	opVersion = 1
 
 	maxRenewals = 1024 // slots in one renew op
-	maxReturns  = 1024 // grants in one return op
+)
+
+// Outcomes of a debit.
+const (
+	outcomeRefused = iota
+	outcomeAllowed
+	outcomeWait // nothing was debited; repeat the op when the holders have acknowledged the fences
 )
 
 // Flags of a Status in the result of a debit.
@@ -88,23 +92,17 @@ func bitIf(set bool, value byte) byte {
 
 func encodeInit(salt Salt) []byte { return op.AppendBytes(appendHeader(nil, kindInit), salt[:]) }
 
+func appendCalendar(b []byte, cal calendar) []byte {
+	return appendInt(appendInt(appendInt(b, cal.now), cal.dayEnd-cal.now/1000), cal.monthEnd-cal.now/1000)
+}
+
 func encodeDebit(checks []Check) []byte {
-	return appendChecks(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit), checks)
-}
-
-func encodePrefetch(checks []Check, want int64) []byte {
-	return appendChecks(appendInt(appendHeader(nil, kindPrefetch), want), checks)
-}
-
-func appendChecks(b []byte, checks []Check) []byte {
-	b = appendInt(b, len(checks))
+	b := appendInt(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit), len(checks))
 	for i := range checks {
 		c := &checks[i]
 		b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1))
 		b = appendInt(appendInt(b, c.Cost), c.MaxKeys)
-		cal := calendarAt(c.Now)
-		b = appendInt(appendInt(appendInt(b, cal.now), cal.dayEnd-cal.now/1000), cal.monthEnd-cal.now/1000)
-		b = appendRates(b, c.Rates)
+		b = appendRates(appendCalendar(b, calendarAt(c.Now)), c.Rates)
 	}
 	return b
 }
@@ -149,12 +147,26 @@ type target struct {
 	key   Key
 }
 
-func (d *decoder) target() (t target) {
-	t.limit = d.Bytes()
-	key := d.Bytes()
-	d.require(len(t.limit) >= 1 && len(t.limit) <= MaxName && len(key) == len(t.key))
-	copy(t.key[:], key)
-	return t
+func (d *decoder) target() target { return target{d.limit(), d.key()} }
+
+func (d *decoder) limit() []byte {
+	name := d.Bytes()
+	d.require(len(name) >= 1 && len(name) <= MaxName)
+	return name
+}
+
+func (d *decoder) key() (key Key) {
+	b := d.Bytes()
+	d.require(len(b) == len(key))
+	copy(key[:], b)
+	return key
+}
+
+func (d *decoder) calendar() (cal calendar) {
+	cal.now = d.int(0, maxWallMillis)
+	cal.dayEnd = cal.now/1000 + d.int(1, int64(maxDayLeft/time.Second))
+	cal.monthEnd = cal.now/1000 + d.int(1, int64(maxMonthLeft/time.Second))
+	return cal
 }
 
 func (d *decoder) rate() Rate { return Rate{Kind(d.Byte()), d.int(1, MaxCount), d.duration()} }
@@ -184,10 +196,7 @@ func (d *decoder) debit(items *[MaxChecks]debitItem) int {
 		c := &items[i]
 		c.target, c.shadow = d.target(), d.int(0, 1) == 1
 		c.cost, c.maxKeys = d.int(1, math.MaxInt64), int(d.int(1, MaxKeys))
-		c.cal.now = d.int(0, maxWallMillis)
-		c.cal.dayEnd = c.cal.now/1000 + d.int(1, int64(maxDayLeft/time.Second))
-		c.cal.monthEnd = c.cal.now/1000 + d.int(1, int64(maxMonthLeft/time.Second))
-		c.rates = d.rates(c.rates[:0])
+		c.cal, c.rates = d.calendar(), d.rates(c.rates[:0])
 		for j := range i {
 			d.require(string(items[j].limit) != string(c.limit))
 		}
@@ -217,21 +226,20 @@ func (d *decoder) finishItem() finishItem {
 	return f
 }
 
-// debitResult is the decoded result of a debit or prefetch op.
+// debitResult is the decoded result of a debit op.
 type debitResult struct {
 	Decision
 	at     time.Duration
+	wait   bool
 	tokens [MaxChecks][]byte // alias the result
-
-	granted     int64 // number of prefetched tokens
-	grantTokens [][]byte
 }
 
-// decodeDebitResult decodes the result of a debit op with the given number of checks, or that of a prefetch
-// op if want is positive.
-func decodeDebitResult(b []byte, checks int, want int64) (r debitResult, ok bool) {
+// decodeDebitResult decodes the result of a debit op with the given number of checks.
+func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 	d := newDecoder(b)
-	r.at, r.Allowed = d.duration(), d.int(0, 1) == 1
+	r.at = d.duration()
+	outcome := d.int(outcomeRefused, outcomeWait)
+	r.Allowed, r.wait = outcome == outcomeAllowed, outcome == outcomeWait
 	r.Limits = make([]Status, checks)
 	for i := range r.Limits {
 		flags := d.int(0, flagOverridden<<1-1)
@@ -239,17 +247,9 @@ func decodeDebitResult(b []byte, checks int, want int64) (r debitResult, ok bool
 		st.RetryAfter = d.duration()
 		st.Rates = make([]RateStatus, d.int(1, MaxRates))
 		for j := range st.Rates {
-			st.Rates[j] = RateStatus{d.rate(), d.int(0, MaxCount), d.duration()}
+			st.Rates[j] = RateStatus{Rate: d.rate(), Remaining: d.int(0, MaxCount), Reset: d.duration()}
 		}
 		r.Limits[i], r.tokens[i] = st, d.Bytes()
-	}
-	if want > 0 {
-		r.granted = d.int(0, want)
-	}
-	if r.granted > 0 {
-		for range checks {
-			r.grantTokens = append(r.grantTokens, d.Bytes())
-		}
 	}
 	return r, d.done()
 }

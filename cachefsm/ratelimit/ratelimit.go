@@ -13,21 +13,32 @@
 //     last committed timestamp, which was taken before it was elected. Elections and restarts therefore lose time.
 //
 // Two admissions that are a period apart in cluster time are thus at least a period apart in real time, up to the rate
-// error of the leaders' clocks. A request is admitted only by the result of a committed debit. If the result is lost,
-// the debit remains and nothing is admitted.
+// error of the leaders' clocks. If the result of a debit is lost, the debit remains and nothing is admitted.
 //
-// # Prefetched tokens
+// # Allowances
 //
-// [Client.Prefetch] debits further requests in advance, which the node then admits from memory. It may do so for
-// [TokenLifetime], counted from before it sent the op and therefore from before the op's timestamp. The tokens use up
-// the rate at once, but expire as if they had been spent at the end of that time. A token thus stays counted for at
-// least one period after the request that spent it, like any other debit, however late the result arrives.
+// A busy node also admits requests from memory. This is escrow (O'Neil, "The Escrow Transactional Method", 1986),
+// applied to all keys of a limit at once. The node becomes a holder of a small allowance. For each key, it may admit that
+// much more than its replica shows, and it reports those admissions in batches. Let R be the sum of all allowances.
+//
+//   - A holder admits from memory only if used + R <= N in its replica, the key has no fence there, and its lease runs.
+//   - A debit admits only if used + cost + held <= N. held is R, less the allowances of the holders that have
+//     acknowledged the key's fence. A key near its limit is fenced, so it can still use all of N.
+//   - A report counts its admissions at its own timestamp, and acknowledges the fences that the holder's replica had.
+//   - A holder stays in R until one period after its lease, because it may have died with unreported admissions.
+//
+// Give each admission a log position: a debit has its own, and an admission from memory that of the replica that it
+// read. Of one holder's admissions of a key up to a position x, at most its allowance is missing from the log up to x,
+// and none if it has acknowledged a fence that exists at x. Now take the admission with the highest position x in any
+// interval of one period. Every other admission of that interval is either in the log up to x, with a timestamp that is
+// not earlier than the admission, and so in used. Or it is missing, and so in R or held. The test at x therefore covered
+// all of them. The argument does not depend on how far a replica lags, or on any delay.
 //
 // # Structure
 //
 // [Replica] is one node's copy of the state, and is what the raft group drives. [Client] encodes ops, decodes their
 // results and renews concurrency slots. Both read the local monotonic clock, but only for [Client.Peek] and renewals;
-// the replicated state never depends on it.
+// the replicated state never depends on it. [Allowances] is a holder's side of the rules above.
 package ratelimit
 
 import (
@@ -75,6 +86,8 @@ type Rate struct {
 	Period time.Duration
 }
 
+func (r Rate) samePeriod(other Rate) bool { return r.Kind == other.Kind && r.Period == other.Period }
+
 // ValidateRates returns an error if rates cannot be the rates of one limit.
 func ValidateRates(rates []Rate) error {
 	if len(rates) == 0 || len(rates) > MaxRates {
@@ -93,10 +106,8 @@ func ValidateRates(rates []Rate) error {
 		case r.Kind != Window && r.Period != 0:
 			return errors.New("only a sliding window has a period")
 		}
-		for _, earlier := range rates[:i] {
-			if earlier.Kind == r.Kind && earlier.Period == r.Period {
-				return errors.New("two rates have the same period")
-			}
+		if slices.ContainsFunc(rates[:i], r.samePeriod) {
+			return errors.New("two rates have the same period")
 		}
 	}
 	return nil
@@ -108,7 +119,7 @@ func ValidateRates(rates []Rate) error {
 func WithOverride(configured, override []Rate) []Rate {
 	rates := slices.Clone(configured)
 	for _, o := range override {
-		if i := slices.IndexFunc(rates, func(r Rate) bool { return r.Kind == o.Kind && r.Period == o.Period }); i >= 0 {
+		if i := slices.IndexFunc(rates, o.samePeriod); i >= 0 {
 			rates[i] = o
 		} else {
 			rates = append(rates, o)
@@ -128,6 +139,15 @@ type Check struct {
 	Shadow  bool      // if the limit is exceeded, it is not debited and does not refuse the request
 }
 
+// calendar returns the calendar periods of c.Now. It saves that work if the key has no quota in the table t.
+func (c *Check) calendar(t *table) calendar {
+	isQuota := func(r Rate) bool { return r.Kind == Day || r.Kind == Month }
+	if slices.ContainsFunc(c.Rates, isQuota) || t != nil && slices.ContainsFunc(t.overrides[c.Key], isQuota) {
+		return calendarAt(c.Now)
+	}
+	return calendar{}
+}
+
 // Decision is the outcome of a list of checks.
 type Decision struct {
 	Allowed bool     // no limit is over, other than shadow limits
@@ -142,12 +162,15 @@ type Status struct {
 	Overridden  bool          // Rates include an override
 	RetryAfter  time.Duration // if Over: time until the cost fits in all rates; 0 if CostTooHigh
 	Rates       []RateStatus
+
+	undecided bool // unless Over: the cost fits only if holders acknowledge a fence
 }
 
 // RateStatus is the state of one key in one rate.
 type RateStatus struct {
 	Rate
 	Remaining int64 // after the debit, if there was one
+	HeldBack  int64 // neither used nor remaining, because nodes were lost with their allowances; 0 after a debit
 	// Reset is the time until the oldest entry of a window expires, or until a calendar period ends. It is 0 for an
 	// empty window and for concurrency.
 	Reset time.Duration

@@ -13,19 +13,64 @@ import (
 
 // Replica is one node's copy of the state. It implements cachefsm.StateMachine and is safe for concurrent use.
 type Replica struct {
-	mu    sync.RWMutex
-	state *state
-	clock clockEstimate // not replicated; only peek reads it
+	mu      sync.RWMutex
+	state   *state
+	changed chan struct{} // closed and replaced after a report, a new fence or a restore
+	clock   clockEstimate // not replicated; only peek reads it
 }
 
 // NewReplica returns a replica without any state.
-func NewReplica() *Replica { return &Replica{state: &state{}} }
+func NewReplica() *Replica { return &Replica{state: &state{}, changed: make(chan struct{})} }
 
 // Apply applies the op o.
 func (r *Replica) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.state.apply(o)
+	result := r.state.apply(o)
+	if r.state.changed {
+		r.notify()
+	}
+	return result
+}
+
+func (r *Replica) notify() {
+	close(r.changed)
+	r.changed, r.state.changed = make(chan struct{}), false
+}
+
+// await waits until done returns true, and calls it again after each change that Replica.changed signals. It returns
+// false if ctx is done first.
+func (r *Replica) await(ctx context.Context, done func() bool) bool {
+	for {
+		r.mu.RLock()
+		changed := r.changed
+		r.mu.RUnlock()
+		if done() {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// serial returns the serial number of the last applied op.
+func (r *Replica) serial() uint64 {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.state.serial
+}
+
+// lastFence returns the serial number of the newest fence in a limit, and a channel that is closed when it may change.
+func (r *Replica) lastFence(limit string) (serial uint64, changed <-chan struct{}) {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if t := r.state.table(limit); t != nil {
+		serial = t.lastFence
+	}
+	return serial, r.changed
 }
 
 // Advance moves the clock to at and removes a bounded number of expired keys.
@@ -49,12 +94,12 @@ func (r *Replica) sweepAll() {
 // Read returns op.Invalid, because there are no read-only ops. Use Client.Peek.
 func (r *Replica) Read([]byte) op.Result { return op.Result{Code: op.Invalid} }
 
-// Timed reports whether any key or grant is stored. The leader's ticks then remove expired ones, and limit the cluster
+// Timed reports whether any key or holder is stored. The leader's ticks then remove expired ones, and limit the cluster
 // time that a change of leader loses.
 func (r *Replica) Timed() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return len(r.state.grants.list) > 0 || slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 })
+	return slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 || len(t.holders) > 0 })
 }
 
 // Snapshot captures the state and returns a function that writes it. The function may run concurrently with all methods.
@@ -87,6 +132,7 @@ func (r *Replica) Restore(from io.Reader) (adopt func(), err error) {
 		defer r.mu.Unlock()
 		r.state = s
 		r.clock.observe(s.at)
+		r.notify()
 	}, nil
 }
 
@@ -94,21 +140,15 @@ func (r *Replica) Restore(from io.Reader) (adopt func(), err error) {
 // the last applied op.
 func (r *Replica) peek(checks []Check) (limits []Status, serial uint64) {
 	limits = make([]Status, len(checks))
-	var buf [2 * (windowBuckets + 3)]entry
+	var buf [2 * (windowBuckets + 2)]entry
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	at := max(r.clock.now(), r.state.at)
 	for i := range checks {
 		c := &checks[i]
 		t := r.state.table(c.Limit)
-		rates, overridden := t.rates(c.Key, c.Rates)
-		var cal calendar
-		if slices.ContainsFunc(rates, func(r Rate) bool { return r.Kind == Day || r.Kind == Month }) {
-			cal = calendarAt(c.Now)
-		}
-		es := t.load(buf[:0], t.find(c.Key), at).inherit(rates, at)
-		limits[i] = es.status(make([]RateStatus, 0, len(rates)), rates, c.Cost, at, cal)
-		limits[i].Overridden, limits[i].RetryAfter = overridden, r.state.grants.retryAfter(c.Limit, c.Key, limits[i].RetryAfter)
+		k := r.state.account(buf[:], t, c.Key, c.Rates, at, c.calendar(t))
+		limits[i] = k.status(make([]RateStatus, 0, len(k.rates)), c.Cost)
 	}
 	return limits, r.state.serial
 }

@@ -15,11 +15,12 @@ import (
 
 // The encoding of a snapshot, with the conventions of the ops:
 //
-//	snapshot = version diverged time salted serial salt count { table } count { grant } end
-//	table    = name cursor evictions count { key rates } count { key generation count { series expires value } }
-//	grant    = serial time tokens count { limit key cost count { series } }
+//	snapshot = version diverged time salted serial salt count { table } end
+//	table    = name cursor evictions last-fence count { holder } count { key rates } count { record }
+//	holder   = id seq seen reported expires day-end month-end rates
+//	record   = key generation count { series expires value }
 //
-// Tables are sorted by name and overrides by key. Records keep their order.
+// Tables are sorted by name and overrides by key. Holders and records keep their order.
 const (
 	snapshotVersion = 1
 	snapshotEnd     = 0xed
@@ -27,7 +28,6 @@ const (
 
 // snapshot captures the state and returns a function that encodes it. The function may run concurrently with later ops.
 func (s *state) snapshot() func(io.Writer) error {
-	tail := appendGrants(nil, s.grants.list)
 	head := appendInt([]byte{snapshotVersion, bitIf(s.diverged, 1)}, s.at)
 	head = op.AppendBytes(op.AppendUvarint(append(head, bitIf(s.salted, 1)), s.serial), s.salt[:])
 	head = appendInt(head, len(s.tables))
@@ -41,7 +41,6 @@ func (s *state) snapshot() func(io.Writer) error {
 		for _, t := range tables {
 			t.write(w)
 		}
-		w.Write(tail)
 		w.WriteByte(snapshotEnd)
 		if err := w.Flush(); err != nil {
 			return fmt.Errorf("write rate limit snapshot: %w", err)
@@ -52,6 +51,11 @@ func (s *state) snapshot() func(io.Writer) error {
 
 func (t *table) write(w *bufio.Writer) {
 	b := op.AppendUvarint(appendInt(op.AppendBytes(nil, t.name), t.cursor), t.evictions)
+	b = appendInt(op.AppendUvarint(b, t.lastFence), len(t.holders))
+	for _, h := range t.holders {
+		b = appendInt(appendInt(op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, h.id), h.seq), h.seen), h.reported), h.expires)
+		b = appendRates(appendInt(appendInt(b, h.leaseEnd.dayEnd), h.leaseEnd.monthEnd), h.rates)
+	}
 	b = appendInt(b, len(t.overrides))
 	for _, key := range slices.SortedFunc(maps.Keys(t.overrides), func(a, b Key) int { return bytes.Compare(a[:], b[:]) }) {
 		b = appendRates(op.AppendBytes(b, key[:]), t.overrides[key])
@@ -72,20 +76,6 @@ func (t *table) write(w *bufio.Writer) {
 
 func appendEntry(b []byte, e entry) []byte {
 	return appendInt(appendInt(appendInt(b, e.series), e.expires), e.value)
-}
-
-func appendGrants(b []byte, list []grant) []byte {
-	b = appendInt(b, len(list))
-	for _, g := range list {
-		b = appendInt(appendInt(appendInt(op.AppendUvarint(b, g.serial), g.at), g.tokens), len(g.debits))
-		for _, d := range g.debits {
-			b = appendInt(appendInt(appendTarget(b, d.limit, d.key), d.cost), len(d.series))
-			for _, window := range d.series {
-				b = appendInt(b, window)
-			}
-		}
-	}
-	return b
 }
 
 // readState decodes a snapshot.
@@ -134,46 +124,31 @@ func (s *state) read(in snapshotReader) {
 		in.require(t.name > previous)
 		s.tables, previous = append(s.tables, t), t.name
 	}
-	last := uint64(0)
-	for n := in.Count(maxGrants); n > 0 && in.Err() == nil; n-- {
-		g := readGrant(in)
-		in.require(g.serial > last)
-		s.grants.add(g)
-		last = g.serial
-	}
 	in.require(in.Byte() == snapshotEnd)
 }
 
-func readGrant(in snapshotReader) grant {
-	g := grant{serial: in.Uvarint(), at: time.Duration(in.int()), tokens: int64(in.Count(MaxTokens))}
-	for range in.Count(MaxChecks) {
-		var d grantDebit
-		d.limit = in.String(MaxName)
-		in.fill(d.key[:])
-		d.cost = in.int()
-		in.require(d.cost <= MaxCount)
-		for range in.Count(MaxRates) {
-			window := series(in.int())
-			in.require(window.kind() == Window && window.valid())
-			d.series = append(d.series, window)
-		}
-		g.debits = append(g.debits, d)
+func (in snapshotReader) rates() []Rate {
+	rates := make([]Rate, in.Count(MaxRates))
+	for i := range rates {
+		rates[i] = Rate{Kind(in.Byte()), in.int(), time.Duration(in.int())}
 	}
-	return g
+	in.require(ValidateRates(rates) == nil)
+	return rates
 }
 
 func readTable(in snapshotReader) *table {
 	t := newTable(in.String(MaxName))
-	t.cursor, t.evictions = in.Count(MaxKeys+MaxOverrides), in.Uvarint()
+	t.cursor, t.evictions, t.lastFence = in.Count(MaxKeys+MaxOverrides), in.Uvarint(), in.Uvarint()
+	for n := in.Count(maxHolders); n > 0 && in.Err() == nil; n-- {
+		h := holder{id: in.Uvarint(), seq: in.Uvarint(), seen: in.Uvarint(), reported: time.Duration(in.int()), expires: time.Duration(in.int())}
+		h.leaseEnd.dayEnd, h.leaseEnd.monthEnd, h.rates = in.int(), in.int(), in.rates()
+		h.size = AllowanceSize(h.rates)
+		t.holders = append(t.holders, h)
+	}
 	var key Key
 	for n := in.Count(MaxOverrides); n > 0 && in.Err() == nil; n-- {
 		in.fill(key[:])
-		rates := make([]Rate, in.Count(MaxRates))
-		for i := range rates {
-			rates[i] = Rate{Kind(in.Byte()), in.int(), time.Duration(in.int())}
-		}
-		in.require(ValidateRates(rates) == nil)
-		t.overrides[key] = rates
+		t.overrides[key] = in.rates()
 	}
 	var es entries
 	for n := in.Count(MaxKeys + MaxOverrides); n > 0; n-- {
@@ -182,7 +157,7 @@ func readTable(in snapshotReader) *table {
 		es = es[:0]
 		for k := in.int(); k > 0 && in.Err() == nil; k-- {
 			e := entry{series(in.int()), time.Duration(in.int()), in.int()}
-			in.require(e.series.valid() && (e.series == slotSeries || e.value <= MaxCount))
+			in.require(e.series.kind() == fenceKind || e.series == slotSeries || e.series.valid() && e.value <= MaxCount)
 			es = append(es, e)
 		}
 		if in.require(len(es) > 0); in.Err() != nil {

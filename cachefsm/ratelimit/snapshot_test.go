@@ -27,10 +27,16 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 		{{Kind: Day, N: 6}},
 	}
 	var open []Decision
-	var grants []*Grant
+	busy := window(64, 2*time.Second)
 	for round := range 12 {
+		fencing := encodeDebit([]Check{g.check(5000+round, 64, busy)})
+		g.report(1, 1, false, busy)
+		g.Do(t.Context(), fencing)
 		want, write := snapshotOf(t, g.replica), g.replica.Snapshot()
 		g.replicas = append(g.replicas[:1], restored(t, want))
+		g.report(1, 2, false, busy)
+		g.Do(t.Context(), fencing)
+		g.report(1, 3, true, busy) // a debit would wait for the holder for ever, because the test controls the time
 		for range 1500 {
 			g.pass(time.Duration(rng.IntN(2000)) * time.Microsecond)
 			switch key := rng.IntN(1 + rng.IntN(3000)); rng.IntN(20) {
@@ -43,14 +49,7 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 					g.finish(open[len(open)-1-rng.IntN(min(len(open), 50))], uint(rng.IntN(2)))
 				}
 			case 5:
-				_, grant, _ := g.Prefetch(t.Context(), []Check{g.check(key, 1, window(5000, 2*time.Second))}, 50)
-				if grant != nil {
-					grants = append(grants, grant)
-				}
-			case 6:
-				if len(grants) > 0 {
-					g.giveBack(grants[len(grants)-1-rng.IntN(min(len(grants), 50))], rng.Int64N(60))
-				}
+				g.report(2, 1, true, busy, key, key+1)
 			default:
 				open = append(open, g.debit(g.check(key, 1+rng.Int64N(3), definitions[round%3]...)))
 			}
@@ -88,6 +87,9 @@ func goldenGroup(t testing.TB) *testGroup {
 	}
 	g.Unset(t.Context(), "api", testKey(3))
 	g.Reset(t.Context(), "api", testKey(4))
+	g.report(7, 1, false, window(64, time.Second))
+	g.report(7, 2, false, window(64, time.Second), 5, 6)
+	g.Do(t.Context(), encodeDebit([]Check{g.check(5, 63, window(64, time.Second))})) // creates a fence
 	return g
 }
 
@@ -101,6 +103,7 @@ func TestEncodingMatchesGoldenFile(t *testing.T) {
 	fmt.Fprintf(&got, "snapshot %x\n", snapshotOf(t, r))
 	// The sample of a large table is pseudo-random, and must be the same in every version.
 	g.maxKeys = 200
+	g.report(7, 3, true, window(64, time.Second))
 	for key := range 400 {
 		g.debit(g.check(10+key, int64(1+key%7), window(7, time.Minute)))
 	}
@@ -136,9 +139,6 @@ func TestRestoreRejectsTruncatedAndLaterSnapshots(t *testing.T) {
 
 func FuzzApply(f *testing.F) {
 	g := goldenGroup(f)
-	c := g.check(9, 1, window(10_000, time.Second))
-	g.giveBack(g.prefetch(20, 20, c), 7)
-	f.Add(encodeReturn([]Unused{{g.prefetch(20, 20, c), 5}}))
 	for _, o := range g.log {
 		f.Add(o)
 	}
@@ -159,8 +159,6 @@ func FuzzApply(f *testing.F) {
 func FuzzRestore(f *testing.F) {
 	g := goldenGroup(f)
 	f.Add(snapshotOf(f, g.replica))
-	withGrants, _ := prefetchGroup(f)
-	f.Add(snapshotOf(f, withGrants.replica))
 	f.Fuzz(func(t *testing.T, snapshot []byte) {
 		r := NewReplica()
 		adopt, err := r.Restore(bytes.NewReader(snapshot))
@@ -169,7 +167,7 @@ func FuzzRestore(f *testing.F) {
 		}
 		adopt()
 		restored(t, snapshotOf(t, r))
-		for _, o := range append(withGrants.log, g.log...) {
+		for _, o := range g.log {
 			r.Advance(g.at)
 			r.Apply(100, g.at, o)
 		}
@@ -180,7 +178,7 @@ func FuzzDecodeDebitResult(f *testing.F) {
 	g := goldenGroup(f)
 	f.Add(g.replica.Apply(100, g.at, g.log[1]).Bytes)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if r, ok := decodeDebitResult(b, 1, 0); ok && (len(r.Limits[0].Rates) == 0 || r.Limits[0].RetryAfter < 0) {
+		if r, ok := decodeDebitResult(b, 1); ok && (len(r.Limits[0].Rates) == 0 || r.Limits[0].RetryAfter < 0) {
 			t.Errorf("accepted %+v", r)
 		}
 	})

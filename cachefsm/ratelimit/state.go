@@ -34,7 +34,8 @@ type state struct {
 	diverged bool
 	serial   uint64   // number of ops applied since the salt was set
 	tables   []*table // sorted by name
-	grants   grants
+
+	changed bool // not replicated: a report was applied or a key was fenced since Replica last reset it
 
 	// Buffers that are reused between ops.
 	items   [MaxChecks]debitItem
@@ -67,12 +68,12 @@ func (s *state) openTable(name string) *table {
 func (s *state) advance(at time.Duration) {
 	n := minSweep + int(min(max(at-s.at, 0)/sweepInterval, maxSweep))
 	s.at = max(s.at, at)
-	s.grants.expire(s.at)
 	for _, t := range s.tables {
 		t.sweep(n, s.at)
+		t.holders = slices.DeleteFunc(t.holders, func(h holder) bool { return h.expires <= s.at })
 	}
 	s.tables = slices.DeleteFunc(s.tables, func(t *table) bool {
-		return t.len == 0 && len(t.overrides) == 0 && t.evictions == 0
+		return t.len == 0 && len(t.overrides) == 0 && t.evictions == 0 && len(t.holders) == 0
 	})
 }
 
@@ -84,7 +85,7 @@ func (s *state) apply(o []byte) op.Result {
 	switch {
 	case version > opVersion:
 		return s.diverge()
-	case !d.OK() || version != opVersion || kind < kindInit || kind > kindReturn:
+	case !d.OK() || version != opVersion || kind < kindInit || kind > kindReport:
 		return op.Result{Code: op.Invalid}
 	case s.diverged:
 		return op.Result{Code: op.Refused}
@@ -97,11 +98,9 @@ func (s *state) apply(o []byte) op.Result {
 	serial := s.serial + 1
 	switch kind {
 	case kindDebit:
-		r = s.debit(&d, serial, 0)
-	case kindPrefetch:
-		r = s.debit(&d, serial, d.int(1, MaxTokens))
-	case kindReturn:
-		r.Code = s.returnTokens(&d)
+		r = s.debit(&d, serial)
+	case kindReport:
+		r.Code = s.report(&d, serial)
 	case kindFinish:
 		r.Code = s.finish(&d)
 	case kindRenew:
@@ -138,83 +137,84 @@ func (s *state) init(d *decoder) op.Result {
 	return op.Result{Bytes: slices.Clone(s.salt[:])}
 }
 
-// debit checks all limits of the op, and debits them only if none refuses the request. It then grants up to want
-// tokens.
-func (s *state) debit(d *decoder, serial uint64, want int64) op.Result {
+// debit checks all limits of the op, and debits them only if none refuses the request. If the answer depends on
+// admissions that may be unreported, it fences those keys instead.
+func (s *state) debit(d *decoder, serial uint64) op.Result {
 	items := s.items[:d.debit(&s.items)]
 	if !d.done() {
 		return op.Result{Code: op.Invalid}
 	}
 	var rateBuf [MaxRates]RateStatus
-	var over [MaxChecks]bool
-	allowed := true
+	var accounts [MaxChecks]account
+	var over, undecided [MaxChecks]bool
+	outcome := byte(outcomeAllowed)
 	for i := range items {
 		c := &items[i]
-		t := s.table(string(c.limit))
-		rates, _ := t.rates(c.key, c.rates)
-		s.loaded[i] = t.load(s.loaded[i][:0], t.find(c.key), s.at)
-		if s.grants.hasOpen(string(c.limit), c.key) && s.loaded[i].hasEmptyWindow(rates) {
-			// The key was reset or evicted, or inherit may move or drop its tokens. A return would then free the counts of
-			// other requests.
-			s.grants.closeAll(limitKey{string(c.limit), c.key})
+		accounts[i] = s.account(s.loaded[i], s.table(string(c.limit)), c.key, c.rates, s.at, c.cal)
+		st := accounts[i].status(rateBuf[:0], c.cost)
+		switch over[i] = st.Over; {
+		case c.shadow: // neither refuses nor delays
+		case st.Over:
+			outcome = outcomeRefused
+		case st.undecided && outcome != outcomeRefused:
+			outcome, undecided[i] = outcomeWait, true
 		}
-		s.loaded[i] = s.loaded[i].inherit(rates, s.at)
-		over[i] = s.loaded[i].status(rateBuf[:0], rates, c.cost, s.at, c.cal).Over
-		allowed = allowed && (!over[i] || c.shadow)
 	}
 
-	b := append(appendInt(make([]byte, 0, 16+64*len(items)), s.at), bitIf(allowed, 1))
+	b := append(appendInt(make([]byte, 0, 16+64*len(items)), s.at), outcome)
 	for i := range items {
-		c := &items[i]
-		rates, overridden := s.table(string(c.limit)).rates(c.key, c.rates)
+		c, k := &items[i], &accounts[i]
 		var tokenBuf [(2 + MaxRates) * 10]byte
 		token := tokenBuf[:0]
-		if allowed && !over[i] {
-			s.loaded[i], token = s.debitLimit(token, c, rates, s.loaded[i], serial)
+		if outcome == outcomeAllowed && !over[i] {
+			token = s.debitLimit(token, c, k, serial)
+		} else if outcome == outcomeWait && undecided[i] {
+			k.extendFence(serial, ackWait+debitRetry)
+			s.save(k, c, serial, 0)
 		}
-		st := s.loaded[i].status(rateBuf[:0], rates, c.cost, s.at, c.cal)
+		st := k.status(rateBuf[:0], c.cost)
 		if !over[i] {
-			st = Status{Rates: st.Rates} // the result describes this request, not the next one
+			st = Status{Overridden: st.Overridden, Rates: st.Rates} // the result describes this request, not the next one
 		}
-		st.Overridden, st.RetryAfter = overridden, s.grants.retryAfter(string(c.limit), c.key, st.RetryAfter)
 		b = op.AppendBytes(appendStatus(b, st), token)
-	}
-	if want > 0 {
-		b = s.grantTokens(b, items, want, serial)
-	}
-	for i := range items {
-		items[i].limit = nil // do not keep the log entry in memory
+		s.loaded[i], c.limit = k.entries, nil // do not keep the log entry in memory
 	}
 	return op.Result{Bytes: b}
 }
 
-// debitLimit debits all rates of one limit and stores the key's entries es. It returns the updated entries, and
-// appends the token that a finish op needs to token.
-func (s *state) debitLimit(token []byte, c *debitItem, rates []Rate, es entries, serial uint64) (entries, []byte) {
-	t := s.table(string(c.limit))
-	if t == nil {
-		t = s.openTable(string(c.limit))
+// debitLimit debits all rates of one limit, and appends the token that a finish op needs to token.
+func (s *state) debitLimit(token []byte, c *debitItem, k *account, serial uint64) []byte {
+	if k.table == nil {
+		k.table = s.openTable(string(c.limit))
 	}
-	pos, generation := t.find(c.key), serial
-	if pos >= 0 {
-		generation = t.record(pos).generation
+	generation := serial
+	if k.pos >= 0 {
+		generation = k.table.record(k.pos).generation
 	}
 	token = appendInt(op.AppendUvarint(token, generation), s.at)
-	for _, r := range rates {
+	for _, r := range k.rates {
 		var debited series
-		if es, debited = es.debit(r, c.cost, int64(serial), s.at, c.cal); debited != slotSeries {
+		if k.entries, debited = k.debit(r, c.cost, int64(serial), s.at, c.cal); debited != slotSeries {
 			token = appendInt(token, debited)
 		}
 	}
-	if pos >= 0 {
-		t.store(pos, es)
-		return es, token
+	k.fenceIfNearLimit(serial)
+	s.save(k, c, serial, 0)
+	return token
+}
+
+// save stores the entries of the key of c, which is the nth key of its limit in the op. A new key may evict others.
+func (s *state) save(k *account, c *debitItem, serial, n uint64) {
+	t := k.table
+	s.changed = s.changed || t.lastFence == serial
+	if k.pos >= 0 {
+		t.store(k.pos, k.entries)
+		return
 	}
-	for i := uint64(0); i < maxEvictions && t.evictable() >= c.maxKeys && t.overrides[c.key] == nil; i++ {
-		s.evict(t, c, serial*maxEvictions+i)
+	for i := uint64(0); i < maxEvictions && t.evictable() >= c.maxKeys && k.override == nil; i++ {
+		s.evict(t, c, n<<40+serial*maxEvictions+i)
 	}
-	t.insert(c.key, generation, es)
-	return es, token
+	t.insert(c.key, serial, k.entries)
 }
 
 // evict removes one key from a sample of those without an override: an expired key if there is one, and otherwise the
@@ -345,7 +345,7 @@ func (s *state) unset(d *decoder) op.Code {
 		return op.Invalid
 	}
 	t := s.table(string(target.limit))
-	if _, overridden := t.rates(target.key, nil); !overridden {
+	if t == nil || t.overrides[target.key] == nil {
 		return op.NotFound
 	}
 	delete(t.overrides, target.key)

@@ -30,7 +30,7 @@ type page struct {
 	shared  bool               // a snapshot refers to the arrays, so they must be copied before a write
 }
 
-// table holds the keys and overrides of one limit.
+// table holds the keys, overrides and allowances of one limit.
 //
 // The records are a dense array: a new record is appended, and the last record fills the place of a removed one.
 // Sweeping and eviction depend only on this order, which a snapshot preserves. The hash index never affects a result.
@@ -44,6 +44,8 @@ type table struct {
 	overrides map[Key][]Rate
 	cursor    int // position at which the sweep continues
 	evictions uint64
+	holders   []holder
+	lastFence uint64 // serial number of the op that created the newest fence
 }
 
 func newTable(name string) *table {
@@ -103,15 +105,13 @@ func (t *table) find(key Key) int {
 	return int(t.index[t.slot(key)]) - 1
 }
 
-// rates returns the configured rates, changed by the override for key if there is one. t may be nil.
-func (t *table) rates(key Key, configured []Rate) (rates []Rate, overridden bool) {
-	if t != nil {
-		if override, ok := t.overrides[key]; ok {
-			rates = WithOverride(configured, override)
-			return rates[:min(len(rates), MaxRates)], true
-		}
+// rates returns the configured rates, changed by the override for key, and that override or nil. t may be nil.
+func (t *table) rates(key Key, configured []Rate) (rates, override []Rate) {
+	if t == nil || t.overrides[key] == nil {
+		return configured, nil
 	}
-	return configured, false
+	rates = WithOverride(configured, t.overrides[key])
+	return rates[:min(len(rates), MaxRates)], t.overrides[key]
 }
 
 // reindex rebuilds the index for the current number of records. It returns false if two records have the same key.
@@ -279,5 +279,6 @@ func (t *table) freeze() *table {
 	return &table{
 		name: t.name, pages: slices.Clone(t.pages), len: t.len,
 		overrides: maps.Clone(t.overrides), cursor: t.cursor, evictions: t.evictions,
+		holders: slices.Clone(t.holders), lastFence: t.lastFence,
 	}
 }

@@ -213,15 +213,19 @@ func printLimits(w io.Writer, s api.Status) {
 	if len(s.Limits) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "LIMIT\tRATES\tKEY\tMODE\tKEYS\tALLOWED\tREFUSED")
+	fmt.Fprintln(w, "LIMIT\tRATES\tKEY\tMODE\tKEYS\tALLOWED\tREFUSED\tFROM MEMORY")
 	for _, l := range s.Limits {
 		rates := strings.Join(l.Rates, " ")
 		if l.Concurrency > 0 {
 			rates = strings.TrimSpace(fmt.Sprintf("%s concurrency=%d", rates, l.Concurrency))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\n", l.Name, rates, cmp.Or(l.Key, "address"), l.Mode, l.Keys, l.Allowed, l.Refused)
+		fromMemory := "-"
+		if decided := l.Allowed + l.Refused; decided > 0 {
+			fromMemory = fmt.Sprintf("%d%%", 100*(l.AllowedFromMemory+l.RefusedFromMemory)/decided)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\n", l.Name, rates, cmp.Or(l.Key, "address"), l.Mode, l.Keys, l.Allowed, l.Refused, fromMemory)
 	}
-	fmt.Fprintln(w, "ALLOWED and REFUSED count this node only; `cohort limit top` sums all nodes")
+	fmt.Fprintln(w, "the last three columns count this node only; `cohort limit top` sums all nodes")
 	for _, l := range s.Limits {
 		if l.ShadowRefused > 0 {
 			fmt.Fprintf(w, "limit %s: would have refused %s on this node\n", l.Name, pluralize(int(l.ShadowRefused), "request"))
@@ -231,6 +235,9 @@ func printLimits(w io.Writer, s api.Status) {
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: %s\n", l.Name, l.Unavailable, l.Error)
 		case l.Fallback:
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: this node has no quorum\n", l.Name, l.Unavailable)
+		}
+		if l.HeldBack > 0 {
+			fmt.Fprintf(w, "limit %s: %d per key is held back for busy nodes that were lost, for up to one period\n", l.Name, l.HeldBack)
 		}
 		if len(l.Differs) > 0 {
 			fmt.Fprintf(w, "limit %s: defined differently on %s\n", l.Name, strings.Join(l.Differs, ", "))
@@ -267,10 +274,16 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 	fmt.Fprintln(w, "RATE\tUSED\tREMAINING\tMORE IN")
 	for _, r := range s.Rates {
 		wait := "-"
-		if r.Remaining < r.Limit {
+		used := r.Limit - r.Remaining - r.HeldBack
+		if used > 0 {
 			wait = formatWait(r.Reset)
 		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\n", r.Rate, r.Limit-r.Remaining, r.Remaining, wait)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\n", r.Rate, used, r.Remaining, wait)
+	}
+	for _, r := range s.Rates {
+		if r.HeldBack > 0 {
+			fmt.Fprintf(w, "%d of %s is held back for busy nodes that were lost\n", r.HeldBack, r.Rate)
+		}
 	}
 	if s.Concurrency > 0 {
 		fmt.Fprintf(w, "concurrency=%d\t%d\t%d\t-\n", s.Concurrency, s.InFlight, s.Concurrency-s.InFlight)

@@ -5,9 +5,6 @@ func rateLimitMutants() []mutant {
 	const dir = "cachefsm/ratelimit/"
 	underFaults := suite{pkg: "./node", run: "TestNoIntervalExceedsTheLimitUnderRandomFaults", flags: "-window.seeds=20"}
 	unit := func(run string) suite { return suite{pkg: "./" + dir, run: run} }
-	withPrefetch := suite{pkg: "./node", run: "TestNoIntervalExceedsTheLimitWithPrefetchUnderRandomFaults", flags: "-window.seeds=20"}
-	const hotKeys = "internal/limiter/hotkeys.go"
-	lateTokens := suite{pkg: "./internal/limiter", run: "TestTokensThatArriveLateAreNotSpent"}
 	return []mutant{
 		{
 			"limits: an entry expires one period after its first request",
@@ -39,55 +36,70 @@ func rateLimitMutants() []mutant {
 			one(dir+"table.go", "cursor: t.cursor, ", ""),
 			unit("TestReplicasFromSnapshotsStayIdentical"),
 		},
+	}
+}
+
+// allowanceMutants are the rules that keep admissions from memory within the limit.
+func allowanceMutants() []mutant {
+	const dir = "cachefsm/ratelimit/"
+	const account, holders, allowances, reports = dir + "account.go", dir + "holders.go", dir + "allowances.go", dir + "reports.go"
+	unit := func(run string) suite { return suite{pkg: "./" + dir, run: run} }
+	isolated := unit("TestDebitsReserveTheAllowanceOfAnIsolatedNodeUntilItReports")
+	fenced := unit("TestAcknowledgedFenceStopsAdmissionsUntilTheReplicaEndsIt")
+	lost := unit("TestLostAllowanceIsHeldBackForOnePeriodEvenAfterARestart")
+	lease := unit("TestLeaseRunsFromTheSendingOfAReport")
+	return []mutant{
+		{"allowances: a debit ignores them", one(account, "used+cost+reserve.held > r.N", "false"), isolated},
+		{"allowances: sending a report refills", one(allowances, "+own.sent[c.Key]", ""), isolated},
 		{
-			"prefetch: a token is spent after its deadline",
-			one(hotKeys, "if age >= spendLimit {", "if false {"),
-			lateTokens,
+			"allowances: the result of a report refills",
+			one(reports, "replica.serial() >= uint64(result.Num)", "true"),
+			unit("TestStalledReplicaGetsNoRefill"),
+		},
+		{"allowances: a holder ignores a fence", one(account, " && k.fence() == nil", ""), fenced},
+		{
+			"allowances: a report acknowledges the fences up to its commit",
+			one(holders, "min(o.seen, serial)", "serial"),
+			unit("TestReportAcknowledgesOnlyFencesThatItsReplicaHas"),
 		},
 		{
-			"prefetch: the deadline is counted from the arrival of the tokens",
-			one("internal/limiter/prefetch.go", "b = newBatch(grant, sent)", "sent = l.cluster.Clock.Now()\n	b = newBatch(grant, sent)"),
-			lateTokens,
+			"allowances: a new fence keeps the position of the previous one",
+			one(account, "newSeries(fenceKind, int64(serial))", "newSeries(fenceKind, int64(map[bool]uint64{true: serial, false: k.table.lastFence}[k.table.lastFence == 0]))"),
+			unit("TestNewFenceNeedsNewAcknowledgements"),
+		},
+		{"allowances: a fence ends on the holder's clock", one(allowances, "c.Rates, r.state.at,", "c.Rates, max(r.clock.now(), r.state.at),"), fenced},
+		{
+			"allowances: a holder reserves only its own",
+			one(account, "used+k.reserve(r).all > r.N", "used+h.size > r.N"),
+			unit("TestAdmissionFromMemoryReservesAllAllowances"),
+		},
+		{"allowances: a holder is forgotten when its lease ends", one(holders, "end+r.Period > at", "end > at"), lost},
+		{
+			"allowances: a restarted node replaces its lost holder",
+			one(holders, "		t = s.openTable(string(o.limit))\n", "		t = s.openTable(string(o.limit))\n		t.holders = slices.DeleteFunc(t.holders, func(h holder) bool { return s.at-h.reported > silentAfter })\n"),
+			lost,
 		},
 		{
-			"prefetch: a node keeps and spends tokens for seconds",
-			one(hotKeys, "ratelimit.TokenLifetime * 96 / 100", "ratelimit.TokenLifetime * 30"),
-			withPrefetch,
+			"allowances: a report is backdated",
+			one(holders, "		k.count(item.cost)\n", "		k.at -= time.Second\n		k.count(item.cost)\n"),
+			unit("TestLateReportIsCountedAtItsCommit"),
+		},
+		{"allowances: the lease is not checked", one(allowances, ">= admitFor {", ">= 1000*admitFor {"), lease},
+		{
+			"allowances: the lease runs from the result of a report",
+			one(reports, "		as.mu.Lock()\n		a.current, own.sent,", "		sent = as.cfg.Clock.Now()\n		as.mu.Lock()\n		a.current, own.sent,"),
+			lease,
 		},
 		{
-			"prefetch: tokens are counted at the start of their lifetime",
-			one(dir+"grant.go", "at: s.at + TokenLifetime,", "at: s.at,"),
-			unit("TestTokensExpireOnePeriodAfterTheirLifetime"),
+			"allowances: a quota forgets a lost holder",
+			one(holders, "h.leaseEnd.end(r.Kind))) > 0", "h.leaseEnd.end(r.Kind))) > 48*time.Hour"),
+			unit("TestLostAllowanceOfQuotaIsHeldBackUntilItsPeriodEnds"),
 		},
 		{
-			"prefetch: a debit shortens the entry of earlier tokens",
-			one(dir+"entries.go", "max(es[i].expires, at+s.period())", "at + s.period()"),
-			unit("TestTokensExpireOnePeriodAfterTheirLifetime"),
+			"allowances: an override does not scale the reserve",
+			one(account, "h.reserved(r, k.override,", "h.reserved(r, nil,"),
+			unit("TestOverrideScalesTheAllowance"),
 		},
-		{
-			"prefetch: a grant is not clamped to the remainder",
-			one(dir+"grant.go", "		n = min(n, (r.Remaining/cost-reservedRequests)/grantDivisor)\n", ""),
-			unit("TestGrantIsClampedToAShareOfTheTightestRate"),
-		},
-		{
-			"prefetch: the requested number of tokens is not checked",
-			one(dir+"state.go", "d.int(1, MaxTokens)", "int64(d.Uvarint())"),
-			unit("TestStateMachineRejectsPrefetchAndReturnOutOfRange"),
-		},
-		{
-			"prefetch: a return is not clamped to its grant",
-			one(dir+"grant.go", "min(u.tokens, g.tokens)", "u.tokens"),
-			unit("TestReturnFreesOnlyTheTokensOfItsGrantAndOnlyOnce"),
-		},
-		{
-			"prefetch: a return can be repeated",
-			one(dir+"grant.go", "		s.grants.close(g)\n", ""),
-			unit("TestReturnFreesOnlyTheTokensOfItsGrantAndOnlyOnce"),
-		},
-		{
-			"prefetch: a return reaches a key that was reset or given another period",
-			one(dir+"state.go", "			s.grants.closeAll(limitKey{string(c.limit), c.key})\n", ""),
-			unit("TestReturnAfterAChangeToTheKeyFreesNoOtherRequests"),
-		},
+		{"allowances: a repeated report is counted again", one(holders, "case o.seq <= h.seq:", "case false:"), unit("TestStopLosesNothingEvenWithoutAQuorum")},
 	}
 }

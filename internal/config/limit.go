@@ -16,7 +16,7 @@ type limitParser struct {
 // options returns the option definitions for rate limits.
 func (p *limitParser) options() []option {
 	return []option{
-		{name: "limit", help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: concurrency, key, cost, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers and mode (docs/rate-limiting.md)", group: groupRules, kind: kindList, set: p.setLimit},
+		{name: "limit", help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: concurrency, key, cost, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers, mode and allowance (docs/rate-limiting.md)", group: groupRules, kind: kindList, set: p.setLimit},
 	}
 }
 
@@ -48,6 +48,9 @@ func (c *Config) limitSummary() (lines []string) {
 	}
 	for _, d := range c.Limits {
 		lines = append(lines, d.Summary(nodes, cachefsm.VotersFor(nodes)))
+		if line := d.AllowanceSummary(cachefsm.VotersFor(nodes)); line != "" {
+			lines = append(lines, line)
+		}
 	}
 	return lines
 }

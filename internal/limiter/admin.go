@@ -71,16 +71,9 @@ func (l *Limiter) findCheckable(names string) ([]*limit, error) {
 	return limits, err
 }
 
-// Status describes one limit on this node.
-type Status struct {
-	api.Limit
-	// Prefetched counts the allowed requests that spent a prefetched token, and Prefetches the batches of tokens.
-	Prefetched, Prefetches uint64
-}
-
 // List returns the status of all limits in configuration order.
-func (l *Limiter) List() []Status {
-	var all []Status
+func (l *Limiter) List() []api.Limit {
+	all := []api.Limit{}
 	for _, lim := range l.limits {
 		stats := l.cluster.Counts.Stats(lim.Name)
 		s := api.Limit{
@@ -89,6 +82,11 @@ func (l *Limiter) List() []Status {
 			Allowed: lim.allowed.Load(), Refused: lim.refused.Load(), RefusedFromMemory: lim.refusedFromMemory.Load(),
 			ShadowRefused: lim.shadowRefused.Load(), Exempt: lim.exempt.Load(), Fallbacks: lim.fallbacks.Load(), Errors: lim.errors.Load(),
 			Fallback: l.lostQuorum(), Differs: lim.differingNodes(), Rates: []string{},
+			AllowedFromMemory: lim.allowedFromMemory.Load(), Allowance: lim.Allowance(),
+		}
+		unusedKey := ratelimit.Check{Limit: lim.Name, Rates: lim.Rates, Now: time.Now().In(lim.Zone)}
+		for _, r := range l.cluster.Counts.Peek([]ratelimit.Check{unusedKey}).Limits[0].Rates {
+			s.HeldBack = max(s.HeldBack, r.HeldBack)
 		}
 		if err := l.cluster.Counts.Err(); err != nil {
 			s.Error, s.Fallback = err.Error(), true
@@ -98,7 +96,7 @@ func (l *Limiter) List() []Status {
 				s.Rates = append(s.Rates, formatRate(r))
 			}
 		}
-		all = append(all, Status{s, lim.prefetched.Load(), lim.prefetches.Load()})
+		all = append(all, s)
 	}
 	return all
 }
@@ -118,7 +116,7 @@ func (l *Limiter) Show(_ context.Context, name string, key api.LimitKey) (api.Li
 			state.InFlight, state.Concurrency = r.N-r.Remaining, r.N
 			continue
 		}
-		state.Rates = append(state.Rates, api.LimitRateState{Rate: formatRate(r.Rate), Limit: r.N, Remaining: r.Remaining, Reset: r.Reset})
+		state.Rates = append(state.Rates, api.LimitRateState{Rate: formatRate(r.Rate), Limit: r.N, Remaining: r.Remaining, HeldBack: r.HeldBack, Reset: r.Reset})
 	}
 	return state, nil
 }

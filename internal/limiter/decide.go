@@ -83,7 +83,7 @@ func invalidCost(lim *limit) error {
 	return fmt.Errorf("%w: the cost for limit %s must be a number from 1 to its smallest rate", ErrInvalid, lim.Name)
 }
 
-// evaluate runs the three steps that the package comment describes.
+// evaluate runs the steps that the package comment describes.
 func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, error) {
 	counts, start := l.cluster.Counts, time.Now()
 	salt, known := counts.KnownSalt()
@@ -101,25 +101,30 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, err
 	for i := range charges {
 		checks[i] = charges[i].check(&salt, start)
 	}
+	if err == nil && !l.lostQuorum() {
+		if result, ok := l.allowances.Admit(checks); ok {
+			for _, c := range charges {
+				c.limit.allowedFromMemory.Add(1)
+			}
+			return l.conclude(charges, checks, result, nil)
+		}
+	}
+	seen := counts.Peek(checks)
+	// If only shadow limits apply and all are over, a debit would change nothing either.
+	if !seen.Allowed || !slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) {
+		return l.conclude(charges, checks, seen, nil)
+	}
 	var result ratelimit.Decision
-	hot := false
 	if err == nil {
-		result, hot, err = l.decidePrefetched(ctx, start, charges, checks)
-	}
-	if !hot {
-		seen := counts.Peek(checks)
-		// If only shadow limits apply and all are over, a debit would change nothing either.
-		if !seen.Allowed || !slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) {
-			return l.conclude(charges, checks, seen, nil)
-		}
-		if err == nil {
-			err = l.await(ctx, start, func(ctx context.Context) (err error) {
-				result, err = counts.Debit(ctx, checks)
-				return err
-			})
-		}
+		err = l.await(ctx, start, func(ctx context.Context) (err error) {
+			result, err = counts.Debit(ctx, checks)
+			return err
+		})
 	}
 	if err == nil {
+		if result.Allowed {
+			l.allowances.Debited(checks)
+		}
 		return l.conclude(charges, checks, result, counts)
 	}
 	switch {
@@ -263,7 +268,7 @@ func (l *Limiter) pinLocally(ctx context.Context, check ratelimit.Check, overrid
 }
 
 // conclude updates the statistics and builds the Decision. counts is the client that made the debit, or nil if result
-// was read from the local replica.
+// was decided from memory.
 func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ratelimit.Decision, counts *ratelimit.Client) (Decision, error) {
 	for i, s := range result.Limits {
 		if lim := charges[i].limit; s.CostTooHigh && !lim.Shadow {

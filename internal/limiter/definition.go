@@ -45,11 +45,13 @@ type Definition struct {
 	Unavailable Policy
 	Headers     string // both, draft, legacy or none
 	Shadow      bool
+	NoAllowance bool   // allowance=off
 	Where       string // "file:line" of the option, for error messages
 }
 
 var definitionKeys = []string{
 	"name", "rate", "concurrency", "key", "cost", "refund-on", "exempt", "ipv6-prefix", "max-keys", "tz", "unavailable", "headers", "mode",
+	"allowance",
 }
 
 // ParseDefinition parses the value of a limit option, such as "name=api,rate=10/30s".
@@ -136,6 +138,8 @@ func (d *Definition) set(key, value string) (err error) {
 		d.Headers, err = value, oneOf(value, "both", "draft", "legacy", "none")
 	case "mode":
 		d.Shadow, err = value == "shadow", oneOf(value, "enforce", "shadow")
+	case "allowance":
+		d.NoAllowance, err = value == "off", oneOf(value, "on", "off")
 	}
 	return err
 }
@@ -269,6 +273,15 @@ func (d *Definition) concurrency() int64 {
 	return 0
 }
 
+// Allowance returns the cost per key that one busy node may admit from memory. An admission from memory cannot be
+// refunded, so a limit with refund-on= has none.
+func (d *Definition) Allowance() int64 {
+	if d.NoAllowance || len(d.RefundOn) > 0 {
+		return 0
+	}
+	return ratelimit.AllowanceSize(d.Rates)
+}
+
 // String returns the option value in canonical form, without defaults. Nodes compare definitions in this form.
 func (d Definition) String() string {
 	var rates, exempt []string
@@ -300,6 +313,9 @@ func (d Definition) String() string {
 	add("unavailable", d.Unavailable, Local)
 	add("headers", d.Headers, "both")
 	add("mode", d.mode(), "enforce")
+	if d.NoAllowance {
+		items = append(items, "allowance=off")
+	}
 	return strings.Join(items, ",")
 }
 
@@ -341,6 +357,22 @@ func (d Definition) Summary(nodes, voters int) string {
 		worst[i].N += int64(nodes) * shares[i].N
 	}
 	return s + fmt.Sprintf("%s with %d nodes, plus %s for each restart of a node", formatRates(worst), nodes, formatRates(shares))
+}
+
+// AllowanceSummary describes what the loss of a busy node costs, for `cohort check`. It is empty if the limit has no
+// allowance. voters is as for Summary.
+func (d Definition) AllowanceSummary(voters int) string {
+	a := d.Allowance()
+	if a == 0 {
+		return ""
+	}
+	one, repeated := slices.Clone(d.Rates), slices.Clone(d.Rates)
+	for i, r := range d.Rates {
+		one[i].N -= a
+		repeated[i].N -= ratelimit.MaxReserve(r, int64(voters))
+	}
+	return fmt.Sprintf("limit %s: allowance %d; after a busy node is lost, keys get %s for one period (at least %s after repeated losses), "+
+		"and up to %[2]d per key may stay uncounted; allowance=off prevents both", d.Name, a, formatRates(one), formatRates(repeated))
 }
 
 // share returns one node's part of n under unavailable=local.

@@ -1,14 +1,12 @@
 // Package limiter implements the limit option and the limit: routing action on top of the replicated counts of package
 // ratelimit.
 //
-// A decision has up to three steps:
+// A decision has up to four steps:
 //
-//  1. The local replica is consulted. If it shows a key as over its limit, the request is refused without a log entry.
-//  2. All limits of the request are debited in one raft operation, which waits through leader elections.
-//  3. If the node has no quorum, each limit's unavailable= policy decides instead. Slowness alone never leads here.
-//
-// A key with a high request rate and a large remainder skips these steps: one of its requests also prefetches a batch of
-// tokens in step 2, and the following requests spend them from memory. See hotKeys for the policy.
+//  1. If this node is busy and its allowances cover the request, it is admitted from memory and reported later.
+//  2. The local replica is consulted. If it shows a key as over its limit, the request is refused without a log entry.
+//  3. All limits of the request are debited in one raft operation, which waits through leader elections.
+//  4. If the node has no quorum, each limit's unavailable= policy decides instead. Slowness alone never leads here.
 //
 // The package also derives keys from requests, formats the response headers, tracks the busiest keys, and compares
 // definitions with other nodes.
@@ -19,6 +17,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -51,6 +50,9 @@ const (
 	logInterval     = 10 * time.Second // between log lines that requests cause
 )
 
+// ReportsFile is the file in the data directory that keeps the reports of allowances which a shutdown could not commit.
+const ReportsFile = "allowances.json"
+
 // Quorum reports the state of the raft group that holds the counts.
 type Quorum interface {
 	// WithoutQuorum returns how long this node has had neither a leader nor contact with a majority of the voters.
@@ -63,7 +65,8 @@ type Quorum interface {
 type Cluster struct {
 	Counts *ratelimit.Client
 	Quorum Quorum
-	Clock  clock.Clock // measures the age of prefetched tokens
+	Clock  clock.Clock // measures the leases of allowances
+	Dir    string      // the data directory; empty if the node has none
 }
 
 // Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect
@@ -72,6 +75,7 @@ type Limiter struct {
 	limits     []*limit
 	log        *slog.Logger
 	cluster    Cluster
+	allowances *ratelimit.Allowances
 	host       *host.Host
 	localGroup *ratelimit.Local  // counts for unavailable=local
 	local      *ratelimit.Client // of localGroup
@@ -79,7 +83,6 @@ type Limiter struct {
 	forwarded  *router.Router    // evaluates key= and cost= for CheckForwarded
 	proxies    forwarded.Proxies // may name the client of a forward-auth request
 
-	prefetcher  prefetcher
 	unusableLog logThrottle
 }
 
@@ -89,8 +92,7 @@ type limit struct {
 	refusal string // body of a 429
 	routed  bool   // a routing rule uses the limit
 
-	allowed, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors atomic.Uint64
-	prefetched, prefetches                                                        atomic.Uint64
+	allowed, allowedFromMemory, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors atomic.Uint64
 
 	top       summary
 	differs   atomic.Pointer[[]string]
@@ -102,7 +104,6 @@ type limit struct {
 func New(definitions []Definition, log *slog.Logger) *Limiter {
 	l := &Limiter{log: log, localGroup: ratelimit.NewLocal()}
 	l.local = l.localGroup.NewClient()
-	l.prefetcher.wake, l.prefetcher.sending = make(chan struct{}, 1), make(chan struct{}, 1)
 	rand.Read(l.localSalt[:])
 	for _, d := range definitions {
 		l.limits = append(l.limits, &limit{Definition: d, refusal: fmt.Sprintf("Too Many Requests: limit %s exceeded\n", d.Name)})
@@ -114,15 +115,31 @@ func New(definitions []Definition, log *slog.Logger) *Limiter {
 func (l *Limiter) TrustProxies(p forwarded.Proxies) { l.proxies = p }
 
 // Connect supplies the cluster. It must be called once, before the first request and before Run.
-func (l *Limiter) Connect(c Cluster) { l.cluster = c }
+func (l *Limiter) Connect(c Cluster) {
+	cfg := ratelimit.AllowanceConfig{Clock: c.Clock, Voters: c.Quorum.Voters}
+	if c.Dir != "" {
+		cfg.File = filepath.Join(c.Dir, ReportsFile)
+	}
+	for _, lim := range l.limits {
+		if lim.Allowance() > 0 {
+			cfg.Limits = append(cfg.Limits, ratelimit.Limit{Name: lim.Name, Rates: lim.Rates, MaxKeys: lim.MaxKeys, Zone: lim.Zone})
+		}
+	}
+	l.cluster, l.allowances = c, c.Counts.NewAllowances(cfg)
+}
+
+// Allowances returns this node's allowances. It must be called after Connect.
+func (l *Limiter) Allowances() *ratelimit.Allowances { return l.allowances }
 
 // Run does the periodic work until ctx is done: it logs changes of state, compares definitions with other nodes, ages
-// the summaries of the busiest keys, and returns unused tokens. Tokens are prefetched only while it runs.
+// the summaries of the busiest keys, and reports admissions. Requests are admitted from memory only while it runs.
 func (l *Limiter) Run(ctx context.Context, ready func()) error {
+	if len(l.limits) == 0 { // the previous configuration may have left reports
+		return l.allowances.Run(ctx, ready)
+	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	l.prefetcher.keys.Store(new(hotKeys))
-	wg.Go(func() { l.prefetcher.run(ctx, l.cluster, l.log) })
+	wg.Go(func() { _ = l.local.Run(ctx, func() {}) }) // never fails
 	wg.Go(func() { every(ctx, monitorInterval, l.newMonitor()) })
 	wg.Go(func() { every(ctx, compareInterval, func() { l.compareDefinitions(ctx) }) })
 	wg.Go(func() {
@@ -132,7 +149,7 @@ func (l *Limiter) Run(ctx context.Context, ready func()) error {
 			}
 		})
 	})
-	return l.local.Run(ctx, ready)
+	return l.allowances.Run(ctx, ready)
 }
 
 func every(ctx context.Context, interval time.Duration, f func()) {

@@ -8,7 +8,7 @@ import (
 // Register adds what the limiter offers to h.
 func (l *Limiter) Register(h *host.Host) {
 	h.AddRoutes(l.routes())
-	limits := host.Totals(h, "limit", l.limitStatus, func(s api.Limit) string { return s.Name })
+	limits := host.Totals(h, "limit", l.List, func(s api.Limit) string { return s.Name })
 	h.AddStatus(func(s *api.Status) { s.Limits = limits() })
 	h.AddMetrics(l.collectMetrics)
 
@@ -27,8 +27,9 @@ func (l *Limiter) collectMetrics(m host.Metrics) {
 			m.Counter("cohort_limit_requests_total", "Requests checked against a limit on this node.", count, "limit", s.Name, "result", result)
 		}
 		m.Counter("cohort_limit_refused_from_memory_total", "Refusals that needed no raft write.", s.RefusedFromMemory, "limit", s.Name)
-		m.Counter("cohort_limit_prefetched_requests_total", "Allowed requests that spent a prefetched token and needed no raft write.", s.Prefetched, "limit", s.Name)
-		m.Counter("cohort_limit_prefetches_total", "Batches of tokens that were prefetched for hot keys.", s.Prefetches, "limit", s.Name)
+		m.Counter("cohort_limit_allowed_from_memory_total", "Admissions that did not wait for a raft write.", s.AllowedFromMemory, "limit", s.Name)
+		m.Gauge("cohort_limit_allowance", "Cost per key that one busy node may admit from memory.", float64(s.Allowance), "limit", s.Name)
+		m.Gauge("cohort_limit_held_back", "Cost per key that is reserved for nodes that were lost with an allowance.", float64(s.HeldBack), "limit", s.Name)
 		m.Counter("cohort_limit_fallback_requests_total", "Requests decided by the unavailable= policy.", s.Fallbacks, "limit", s.Name)
 		m.Gauge("cohort_limit_fallback", "Whether this node is applying the unavailable= policy.", host.Bool(s.Fallback), "limit", s.Name)
 		m.Gauge("cohort_limit_keys", "Keys in the table of a limit.", float64(s.Keys), "limit", s.Name)

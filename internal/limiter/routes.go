@@ -15,7 +15,7 @@ const defaultTopKeys, maxTopKeys = 20, 1000
 func (l *Limiter) routes() []host.Route {
 	const read, use, admin, timeout = host.ScopeRead, host.ScopeUse, host.ScopeAdmin, api.LimitTimeout
 	return []host.Route{
-		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return l.limitStatus(), nil }},
+		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return l.List(), nil }},
 		{Pattern: "GET /v1/limits/counts", Scope: read, Handle: func(r *host.Request) (any, error) { return l.Counts(r.Context()), nil }},
 		{Pattern: "POST /v1/limits/{name}/check", Scope: use, Timeout: timeout, Gated: true, Handle: host.WithBody(l.handleCheck)},
 		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: timeout, ForProxies: true, Handle: l.handleForwardAuth},
@@ -31,14 +31,6 @@ func (l *Limiter) routes() []host.Route {
 			return api.LimitResponse{Limit: r.Name()}, l.Unset(r.Context(), r.Name(), key)
 		})},
 	}
-}
-
-func (l *Limiter) limitStatus() []api.Limit {
-	out := []api.Limit{}
-	for _, s := range l.List() {
-		out = append(out, s.Limit)
-	}
-	return out
 }
 
 func (l *Limiter) handleTop(r *host.Request) (any, error) {

@@ -1,0 +1,161 @@
+package ratelimit
+
+import (
+	"slices"
+	"time"
+)
+
+// account is a working copy of one key in one limit, with everything that a decision about it needs.
+type account struct {
+	entries
+	table    *table // nil if the limit has no state
+	pos      int    // of the key's record, or -1
+	rates    []Rate // including the override
+	override []Rate
+	at       time.Duration // the time of the decision
+	applied  time.Duration // the time of the last log entry; Peek decides at a later one
+	cal      calendar
+}
+
+// account loads a key of the table t, which may be nil, into buf.
+func (s *state) account(buf entries, t *table, key Key, configured []Rate, at time.Duration, cal calendar) account {
+	k := account{table: t, pos: t.find(key), at: at, applied: s.at, cal: cal}
+	k.rates, k.override = t.rates(key, configured)
+	k.entries = t.load(buf[:0], k.pos, at).inherit(k.rates, at)
+	return k
+}
+
+// fence returns the key's fence, or nil. The parameter of its series is the serial number of the op that created it,
+// and its value is the time of that op.
+func (k *account) fence() *entry {
+	for i := range k.entries {
+		if k.entries[i].series.kind() == fenceKind {
+			return &k.entries[i]
+		}
+	}
+	return nil
+}
+
+// extendFence stops admissions of the key from memory for at least the duration d. serial is that of the current op.
+func (k *account) extendFence(serial uint64, d time.Duration) {
+	if f := k.fence(); f != nil {
+		f.expires = max(f.expires, k.at+d)
+		return
+	}
+	k.entries = append(k.entries, entry{newSeries(fenceKind, int64(serial)), k.at + d, int64(k.at)})
+	k.table.lastFence = serial
+}
+
+// reserve holds sums of the allowances for one key in one rate.
+type reserve struct {
+	all     int64 // of all holders
+	held    int64 // of those that have not acknowledged the key's fence; all if it has none
+	lost    int64 // the part of held that a debit does not wait for
+	largest int64 // of a single holder
+}
+
+func (k *account) reserve(r Rate) (sum reserve) {
+	if k.table == nil {
+		return sum
+	}
+	f := k.fence()
+	overdue := f != nil && k.applied-time.Duration(f.value) >= ackWait
+	for i := range k.table.holders {
+		h := &k.table.holders[i]
+		n := h.reserved(r, k.override, k.at, k.cal)
+		sum.all, sum.largest = sum.all+n, max(sum.largest, n)
+		if f != nil && h.seen >= uint64(f.series.param()) {
+			continue
+		}
+		sum.held += n
+		if overdue || k.applied-h.reported >= silentAfter {
+			sum.lost += n
+		}
+	}
+	return sum
+}
+
+// status reports whether cost fits in all rates. It appends Status.Rates to buf.
+func (k *account) status(buf []RateStatus, cost int64) Status {
+	st := Status{Rates: buf, Overridden: k.override != nil}
+	for _, r := range k.rates {
+		used, reset := k.usage(r, k.at, k.cal)
+		reserve := k.reserve(r)
+		free := max(r.N-used, 0)
+		st.Rates = append(st.Rates, RateStatus{r, max(free-reserve.lost, 0), min(reserve.lost, free), reset})
+		switch {
+		case r.Kind == Concurrency:
+			if used >= r.N {
+				st.Over, st.RetryAfter = true, max(st.RetryAfter, slotRetryAfter)
+			}
+		case cost > r.N:
+			st.Over, st.CostTooHigh = true, true
+		case used+cost+reserve.lost > r.N:
+			st.Over, st.RetryAfter = true, max(st.RetryAfter, k.timeToFree(r, used+cost+reserve.lost-r.N))
+		case used+cost+reserve.held > r.N:
+			st.undecided = true
+		}
+	}
+	if st.CostTooHigh {
+		st.RetryAfter = 0
+	}
+	return st
+}
+
+// timeToFree returns the time until the usage of a window or quota has fallen by excess, or one period if it is lower.
+func (k *account) timeToFree(r Rate, excess int64) time.Duration {
+	if r.Kind != Window {
+		_, reset := k.usage(r, k.at, k.cal)
+		return reset
+	}
+	for _, e := range k.entries {
+		if e.series != windowSeries(r.Period) {
+			continue
+		}
+		if excess -= e.value; excess <= 0 {
+			return e.expires - k.at
+		}
+	}
+	return r.Period
+}
+
+// count adds cost to all windows and quotas, without a test.
+func (k *account) count(cost int64) {
+	for _, r := range k.rates {
+		if r.Kind != Concurrency {
+			k.entries, _ = k.debit(r, cost, 0, k.at, k.cal)
+		}
+	}
+}
+
+// fenceIfNearLimit fences a key that is within one allowance of the reserve. Safety does not depend on it: it lets the
+// acknowledgements arrive before a debit needs them.
+func (k *account) fenceIfNearLimit(serial uint64) {
+	for _, r := range k.rates {
+		if reserve := k.reserve(r); reserve.all > 0 {
+			used, _ := k.usage(r, k.at, k.cal)
+			if excess := used + reserve.all + reserve.largest - r.N; excess > 0 {
+				k.extendFence(serial, k.timeToFree(r, excess))
+			}
+		}
+	}
+}
+
+// periodMargin is the time before the end of a calendar period in which nothing is admitted from memory, because the
+// report would count it in the next period.
+const periodMargin = 500 * time.Millisecond
+
+// permits reports whether h may have admitted requests with a total cost of pending that are not in the replica.
+func (k *account) permits(h *holder, pending int64) bool {
+	return pending <= h.allowance(k.override) && k.fence() == nil && !slices.ContainsFunc(k.rates, func(r Rate) bool {
+		if used, _ := k.usage(r, k.at, k.cal); used+k.reserve(r).all > r.N {
+			return true
+		}
+		if r.Kind == Window {
+			return false
+		}
+		// If the holder is lost, its allowance must be reserved in the period that would have counted the request.
+		end, i := k.cal.end(r.Kind), k.findQuota(r.Kind)
+		return k.cal.until(end) < periodMargin || end > h.leaseEnd.end(r.Kind) || i >= 0 && k.entries[i].series.param() > end
+	})
+}

@@ -1,0 +1,206 @@
+package ratelimit
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
+)
+
+const (
+	// admitFor is how long after it sent a report a holder admits requests. The margin covers a local clock that is 1 %
+	// slow together with a leader's clock that is 1 % fast, and a reading that is maxReadingAge old.
+	admitFor      = allowanceLease * 96 / 100
+	maxReadingAge = time.Millisecond
+
+	// A node is busy from busyAdmissions in one second until it has fewer in quietAfter. Below that rate a report would
+	// hold one request, and save nothing.
+	busyAdmissions = 20
+	quietAfter     = 5 * time.Second
+
+	// An allowance of at least minEarlyReport is reported as soon as one key has used half of it.
+	minEarlyReport = 8
+)
+
+// Limit describes a limit for which a node takes an allowance while it is busy. The fields are those of its checks.
+type Limit struct {
+	Name    string
+	Rates   []Rate // AllowanceSize must be positive
+	MaxKeys int
+	Zone    *time.Location
+}
+
+// AllowanceConfig is the configuration of Allowances.
+type AllowanceConfig struct {
+	Limits []Limit
+	Clock  clock.Clock // measures the leases
+	Voters func() int  // returns the number of voters of the raft group
+	File   string      // keeps the reports that a shutdown could not commit; empty to discard them
+}
+
+// Allowances admits requests from this node's memory, and reports them to the raft group. It holds allowances only
+// while Run is running. It is safe for concurrent use.
+type Allowances struct {
+	client   *Client
+	cfg      AllowanceConfig
+	limits   map[string]*allowance
+	readings readingCache
+
+	suspended atomic.Bool
+	holding   atomic.Int32 // number of limits whose allowance has not been returned
+
+	// mu guards allowance.current and its fields. It is held while the replica is read, so that a report contains every
+	// admission that was decided at an earlier position than the one that it acknowledges.
+	mu sync.Mutex
+}
+
+// allowance is this node's state for one limit.
+type allowance struct {
+	Limit
+	size     int64
+	admitted atomic.Int64  // requests that were, or could have been, admitted from memory; reset periodically
+	wake     chan struct{} // signals a change of admitted, or that a report is due early
+	current  *holding      // nil while requests cannot be admitted from memory
+}
+
+// holding is the volatile side of a holder.
+type holding struct {
+	id, seq      uint64
+	renewed      clock.Reading // taken before the last report that the local replica has applied was first sent
+	unsent, sent map[Key]int64 // the admitted costs that the local replica lacks; sent is the report in flight
+}
+
+// NewAllowances returns the allowances of the node that c belongs to.
+func (c *Client) NewAllowances(cfg AllowanceConfig) *Allowances {
+	as := &Allowances{client: c, cfg: cfg, limits: map[string]*allowance{}}
+	for _, l := range cfg.Limits {
+		as.limits[l.Name] = &allowance{Limit: l, size: AllowanceSize(l.Rates), wake: make(chan struct{}, 1)}
+	}
+	return as
+}
+
+// claim is one limit's part of an admission from memory.
+type claim struct {
+	*allowance
+	holding *holding
+	seq     uint64
+	renewed clock.Reading
+	early   bool // the report should not wait for its interval
+}
+
+// Admit admits a request with valid checks from memory, if the allowances of all its limits cover it. If ok is false,
+// the request needs a debit. The decision has no receipt, and its remainders omit what other nodes have yet to report.
+func (as *Allowances) Admit(checks []Check) (d Decision, ok bool) {
+	var buf [MaxChecks]claim
+	claims := buf[:len(checks)]
+	for i := range checks {
+		if claims[i].allowance = as.limits[checks[i].Limit]; claims[i].allowance == nil {
+			return d, false
+		}
+	}
+	limits := as.claim(checks, claims)
+	if limits == nil {
+		return d, false
+	}
+	now := as.readings.now(as.cfg.Clock) // after the replica, because the process can pause in between
+	for i := range claims {
+		if now.MaxSince(claims[i].renewed) >= admitFor {
+			as.withdraw(checks, claims)
+			return d, false
+		}
+	}
+	for i := range claims {
+		if claims[i].admitted.Add(1); claims[i].early {
+			claims[i].signal()
+		}
+	}
+	return Decision{Allowed: true, Limits: limits}, true
+}
+
+// claim adds the costs to the unsent admissions of all limits, or returns nil and changes nothing.
+func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
+	var buf [2 * (windowBuckets + 2)]entry
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	r := as.client.replica
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	for i := range checks {
+		c, own := &checks[i], claims[i].current
+		if own == nil || len(own.unsent) >= maxReportKeys {
+			return nil
+		}
+		t := r.state.table(c.Limit)
+		k := r.state.account(buf[:], t, c.Key, c.Rates, r.state.at, c.calendar(t)) // not the estimated time, at which a fence may be over
+		h, pending := t.holder(own.id), own.unsent[c.Key]+own.sent[c.Key]+min(c.Cost, MaxCount)
+		if h == nil || !k.permits(h, pending) {
+			return nil
+		}
+		size := h.allowance(k.override)
+		claims[i] = claim{claims[i].allowance, own, own.seq, own.renewed, size >= minEarlyReport && pending >= size/2}
+		k.count(pending)
+		st := k.status(make([]RateStatus, 0, len(k.rates)), 0)
+		limits = append(limits, Status{Overridden: st.Overridden, Rates: st.Rates})
+	}
+	for i := range checks {
+		claims[i].holding.unsent[checks[i].Key] += checks[i].Cost
+	}
+	return limits
+}
+
+// withdraw undoes claim. A cost that a report has taken in the meantime stays counted, which errs towards refusing.
+func (as *Allowances) withdraw(checks []Check, claims []claim) {
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	for i, c := range checks {
+		if own := claims[i].holding; own.seq == claims[i].seq {
+			if own.unsent[c.Key] -= c.Cost; own.unsent[c.Key] == 0 {
+				delete(own.unsent, c.Key)
+			}
+		}
+	}
+}
+
+// Debited records that a debit has admitted a request. Enough of those make the node take allowances.
+func (as *Allowances) Debited(checks []Check) {
+	for i := range checks {
+		if a := as.limits[checks[i].Limit]; a == nil || checks[i].Cost > a.size {
+			return // an allowance would not have helped
+		}
+	}
+	for i := range checks {
+		a := as.limits[checks[i].Limit]
+		if n := a.admitted.Add(1); n == 1 || n == busyAdmissions {
+			a.signal()
+		}
+	}
+}
+
+func (a *allowance) signal() {
+	select {
+	case a.wake <- struct{}{}:
+	default:
+	}
+}
+
+// readingCache saves the system calls of a clock reading for most requests. It is safe for concurrent use.
+type readingCache struct{ last atomic.Pointer[cachedReading] }
+
+type cachedReading struct {
+	clock.Reading
+	mono time.Time // taken before Reading
+	wall int64     // the same instant in Unix nanoseconds
+}
+
+// now returns a reading of c that is at most maxReadingAge old. Go's monotonic clock stops during a suspend, but the wall
+// clock does not, so a reading is reused only if it is recent on both. Setting the wall clock just causes a new reading.
+func (r *readingCache) now(c clock.Clock) clock.Reading {
+	recent := func(age time.Duration) bool { return age >= 0 && age < maxReadingAge }
+	last, t := r.last.Load(), time.Now()
+	if last == nil || !recent(t.Sub(last.mono)) || !recent(time.Duration(t.UnixNano()-last.wall)) {
+		last = &cachedReading{c.Now(), t, t.UnixNano()}
+		r.last.Store(last)
+	}
+	return last.Reading
+}

@@ -1,0 +1,251 @@
+package ratelimit
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/sys/atomicfile"
+)
+
+const (
+	reportInterval    = 50 * time.Millisecond
+	heartbeatInterval = time.Second
+	// finalTimeout is how long the final reports can delay a shutdown or a reload.
+	finalTimeout = 250 * time.Millisecond
+)
+
+// Run takes an allowance for each limit while this node is busy with it. When ctx is done it returns the allowances, or
+// saves their last reports for the next start.
+func (as *Allowances) Run(ctx context.Context, ready func()) error {
+	unfinished := make([][][]byte, 1+len(as.cfg.Limits))
+	var wg sync.WaitGroup
+	start := func(i int, run func() [][]byte) {
+		wg.Go(func() {
+			reports := run()
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalTimeout)
+			defer cancel()
+			unfinished[i] = as.submitAll(ctx, reports)
+		})
+	}
+	start(0, func() [][]byte { return as.submitAll(ctx, as.load()) })
+	for i, l := range as.cfg.Limits {
+		start(1+i, func() (reports [][]byte) {
+			for a := as.limits[l.Name]; a.awaitDemand(ctx); {
+				reports = as.hold(ctx, a)
+			}
+			return reports
+		})
+	}
+	ready()
+	<-ctx.Done()
+	wg.Wait()
+	if err := as.save(slices.Concat(unfinished...)); err != nil {
+		as.client.log.Warn("failed to save the final reports of allowances; they stay reserved for one period", "err", err)
+	}
+	return nil
+}
+
+// Suspend returns all allowances, and takes none until Resume. A node calls it before it leaves the raft group, after
+// which it could not return them. It waits until they are returned or ctx is done, but no longer than a lease.
+func (as *Allowances) Suspend(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, allowanceLease)
+	defer cancel()
+	as.suspended.Store(true)
+	for _, a := range as.limits {
+		a.signal()
+	}
+	for as.holding.Load() > 0 && sleep(ctx, reportInterval) {
+	}
+}
+
+// Resume undoes Suspend.
+func (as *Allowances) Resume() { as.suspended.Store(false) }
+
+// awaitDemand waits until the node is busy with the limit. It returns false once ctx is done. An idle limit has no timer.
+func (a *allowance) awaitDemand(ctx context.Context) bool {
+	var second <-chan time.Time
+	for a.admitted.Load() < busyAdmissions && ctx.Err() == nil {
+		if second == nil && a.admitted.Load() > 0 {
+			second = time.After(time.Second)
+		}
+		select {
+		case <-a.wake:
+		case <-second:
+			a.admitted.Store(0)
+			second = nil
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err() == nil
+}
+
+// hold takes an allowance, and reports its admissions until the node is quiet or the allowance is refused. One report is
+// in flight at a time. If ctx is done, hold returns the reports that remain to be committed, in order.
+func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]byte) {
+	own, replica := &holding{id: rand.Uint64()}, as.client.replica
+	as.holding.Add(1)
+	defer as.holding.Add(-1)
+	defer a.admitted.Store(0)
+	if as.suspended.Load() {
+		return nil
+	}
+	for sampled, final := time.Now(), false; ctx.Err() == nil; {
+		sent, sentAt := as.cfg.Clock.Now(), time.Now()
+		report, seen := as.nextReport(a, own, final)
+		result, err := as.submit(ctx, report)
+		if err != nil && ctx.Err() != nil {
+			unfinished = append(unfinished, report)
+			break
+		}
+		if final {
+			return nil
+		}
+		if err != nil || result.Code != op.OK {
+			as.client.log.Debug("allowance was refused; requests are debited", "limit", a.Name, "result", result.Code, "err", err)
+			as.mu.Lock()
+			a.current = nil
+			as.mu.Unlock()
+			sleep(ctx, time.Second)
+			return nil
+		}
+		// The result is not enough: until the local replica has the reported costs, its counts would omit them.
+		if !replica.await(ctx, func() bool { return replica.serial() >= uint64(result.Num) }) {
+			break
+		}
+		as.mu.Lock()
+		a.current, own.sent, own.renewed = own, nil, sent
+		as.mu.Unlock()
+		as.awaitReportDue(ctx, a, seen, sentAt)
+		if final = as.suspended.Load(); !final && time.Since(sampled) >= quietAfter {
+			sampled, final = time.Now(), a.admitted.Swap(0) < busyAdmissions
+		}
+	}
+	report, _ := as.nextReport(a, own, true)
+	return append(unfinished, report)
+}
+
+// nextReport moves the unsent admissions to a report, which acknowledges the fences up to the serial number seen.
+func (as *Allowances) nextReport(a *allowance, own *holding, final bool) (report []byte, seen uint64) {
+	as.mu.Lock()
+	if final {
+		a.current = nil
+	}
+	admitted := own.unsent
+	own.seq, own.sent, own.unsent = own.seq+1, admitted, make(map[Key]int64, len(admitted))
+	o := reportOp{id: own.id, seq: own.seq, seen: as.client.replica.serial(), final: final}
+	as.mu.Unlock()
+
+	now := time.Now().In(a.Zone)
+	o.limit, o.rates, o.maxKeys, o.voters = []byte(a.Name), a.Rates, a.MaxKeys, int64(min(as.cfg.Voters(), maxHolders))
+	o.cal, o.leaseEnd, o.admitted = calendarAt(now), calendarAt(now.Add(allowanceLease)), make([]keyCost, 0, len(admitted))
+	for key, cost := range admitted {
+		o.admitted = append(o.admitted, keyCost{key, cost})
+	}
+	return o.encode(), o.seen
+}
+
+// awaitReportDue waits until there are admissions to report, a fence to acknowledge or a heartbeat to send. seen and
+// sentAt describe the previous report.
+func (as *Allowances) awaitReportDue(ctx context.Context, a *allowance, seen uint64, sentAt time.Time) {
+	// The intervals follow the wall clock, so that the reports of all nodes and limits tend to share a log entry.
+	untilInterval := func() time.Duration { return reportInterval - time.Duration(time.Now().UnixNano())%reportInterval }
+	timer := time.NewTimer(untilInterval())
+	defer timer.Stop()
+	for {
+		lastFence, changed := as.client.replica.lastFence(a.Name)
+		if lastFence > seen {
+			return
+		}
+		select {
+		case <-changed:
+		case <-timer.C:
+			as.mu.Lock()
+			unsent := len(a.current.unsent)
+			as.mu.Unlock()
+			if unsent > 0 || time.Since(sentAt) >= heartbeatInterval {
+				return
+			}
+			timer.Reset(untilInterval())
+		case <-a.wake:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// submit repeats a report until it has a result or ctx is done. Each attempt ends after one lease, because it keeps the
+// other ops of its batch from being abandoned.
+func (as *Allowances) submit(ctx context.Context, report []byte) (op.Result, error) {
+	for {
+		attempt, cancel := context.WithTimeout(ctx, allowanceLease)
+		result, err := as.client.do(attempt, report)
+		cancel()
+		if err == nil || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDiverged) || !sleep(ctx, reportInterval) {
+			return result, err
+		}
+	}
+}
+
+// submitAll submits reports in order, and returns those that have no result when ctx is done.
+func (as *Allowances) submitAll(ctx context.Context, reports [][]byte) (unfinished [][]byte) {
+	for i, report := range reports {
+		if _, err := as.submit(ctx, report); err != nil && ctx.Err() != nil {
+			return reports[i:]
+		}
+	}
+	return nil
+}
+
+// sleep waits for d, and reports whether ctx is not done.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// savedReports is the content of AllowanceConfig.File. Submitting an outdated copy again has no effect.
+type savedReports struct {
+	Version int      `json:"version"` // opVersion
+	Reports [][]byte `json:"reports"`
+}
+
+func (as *Allowances) load() [][]byte {
+	var saved savedReports
+	b, err := os.ReadFile(as.cfg.File)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &saved)
+	}
+	// Any other op could change the state, or make the replicas discard it.
+	isOther := func(o []byte) bool { return len(o) < 2 || o[0] != kindReport || o[1] != opVersion }
+	if err == nil && (saved.Version != opVersion || slices.ContainsFunc(saved.Reports, isOther)) {
+		err = errors.New("unsupported format")
+	}
+	if err != nil {
+		as.client.log.Warn("cannot read the final reports of allowances; they stay reserved for one period", "file", as.cfg.File, "err", err)
+		return nil
+	}
+	return saved.Reports
+}
+
+func (as *Allowances) save(reports [][]byte) error {
+	if len(reports) == 0 || as.cfg.File == "" {
+		_ = os.Remove(as.cfg.File) // if it remains, it is outdated
+		return nil
+	}
+	b, _ := json.Marshal(savedReports{opVersion, reports})
+	return atomicfile.Write(as.cfg.File, b)
+}
