@@ -14,6 +14,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -186,13 +187,37 @@ func postFrom(t *testing.T, source, url string, headers ...string) *http.Respons
 // statusCounts is the number of responses by status code.
 type statusCounts map[int]int
 
-// expectStatuses sends as many requests as want counts, 16 at a time, and compares their statuses with want.
+// expectStatuses sends as many requests as want counts, and compares their statuses with want.
 func expectStatuses(t *testing.T, what string, want statusCounts, send func(i int) *http.Response) {
 	t.Helper()
 	total := 0
 	for _, n := range want {
 		total += n
 	}
+	if got := countStatuses(total, send); !maps.Equal(got, want) {
+		t.Errorf("%s: responses by status %v, want %v", what, got, want)
+	}
+}
+
+// expectRemainderAfterLoss sends the remaining requests of a client under the limit api, and 60 more. All of the
+// remainder must be admitted, unless the lost node was busy and its allowance of 1 is held back. It returns the number of
+// admitted requests.
+func (c *recipeCluster) expectRemainderAfterLoss(lost *nodeProcess, client string, remainder int, send func(i int) *http.Response) int {
+	c.t.Helper()
+	got := countStatuses(remainder+60, send)
+	if maps.Equal(got, statusCounts{200: remainder, 429: 60}) {
+		return remainder
+	}
+	survivor := c.nodes[(slices.Index(c.nodes, lost)+1)%len(c.nodes)]
+	s, err := api.NewClient(survivor.data).ShowLimitKey(c.t.Context(), "api", api.LimitKey{Key: client})
+	if err != nil || s.Rates[0].HeldBack != 1 || !maps.Equal(got, statusCounts{200: remainder - 1, 429: 61}) {
+		c.t.Errorf("without %s: responses by status %v, and the key shows %+v, %v; want %d admitted or held back", lost.name, got, s, err, remainder)
+	}
+	return got[200]
+}
+
+// countStatuses sends total requests, 16 at a time.
+func countStatuses(total int, send func(i int) *http.Response) statusCounts {
 	const senders = 16
 	got := statusCounts{}
 	var mu sync.Mutex
@@ -208,9 +233,7 @@ func expectStatuses(t *testing.T, what string, want statusCounts, send func(i in
 		})
 	}
 	wg.Wait()
-	if !maps.Equal(got, want) {
-		t.Errorf("%s: responses by status %v, want %v", what, got, want)
-	}
+	return got
 }
 
 // checkProxyAdmitsExactlyTheLimit checks a limit of 100 requests per address through the proxy, with three nodes and
@@ -241,11 +264,12 @@ func (c *recipeCluster) checkProxyAdmitsExactlyTheLimit() {
 		t.Errorf("another client got %d with headers %v, want the application's 403", got.StatusCode, got.Header)
 	}
 
-	c.leader("cache").kill()
-	expectStatuses(t, "a new client after the leader died", statusCounts{200: 100, 429: 50}, forger("127.0.0.4"))
+	leader := c.leader("cache")
+	leader.kill()
+	admitted := c.expectRemainderAfterLoss(leader, "127.0.0.4", 100, forger("127.0.0.4"))
 	expectStatuses(t, "the first client after the leader died", statusCounts{429: 10}, forger("127.0.0.2"))
-	if got := c.served.Load(); got != 201 {
-		t.Errorf("the application served %d requests, want 201", got)
+	if got := c.served.Load(); got != int64(101+admitted) {
+		t.Errorf("the application served %d requests, want %d", got, 101+admitted)
 	}
 }
 
@@ -282,7 +306,7 @@ func TestForwardAuthRecipesSurviveStoppedNode(t *testing.T) {
 			leader := c.leader("cache")
 			leader.signal(syscall.SIGSTOP)
 			defer leader.kill()
-			expectStatuses(t, "with the leader stopped", statusCounts{200: 68, 429: 60}, send)
+			c.expectRemainderAfterLoss(leader, "127.0.0.2", 68, send)
 		})
 	}
 }
@@ -339,8 +363,9 @@ func TestRecipeShadowRollout(t *testing.T) {
 	c := startRecipe(t, section)
 	send := func(i int) *http.Response { return postFrom(t, "127.0.0.2", c.nodeURL(i, "/")) }
 	expectStatuses(t, "shadow mode", statusCounts{200: 130}, send)
-	if out := c.shell(section); !regexp.MustCompile(`127\.0\.0\.2 +100 +30\n`).MatchString(out) {
-		t.Errorf("cohort limit top printed %q, want 100 allowed and 30 refused requests of 127.0.0.2", out)
+	// A shadow limit does not wait for reports, so each node's allowance of 1 can be counted as allowed too.
+	if out := c.shell(section); !regexp.MustCompile(`127\.0\.0\.2 +(100 +30|101 +29|102 +28|103 +27)\n`).MatchString(out) {
+		t.Errorf("cohort limit top printed %q, want 100 to 103 of the 130 requests of 127.0.0.2 allowed, and the rest refused", out)
 	}
 	writeFile(t, c.file, "[cohort]\n"+strings.Replace(c.block(section, "ini"), ",mode=shadow", "", 1))
 	for _, p := range c.nodes {

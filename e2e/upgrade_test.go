@@ -383,7 +383,12 @@ func TestRollingUpgradeToNextProtocolLosesNothing(t *testing.T) {
 			s, err := p.status()
 			return err == nil && s.Version == "next" && s.Health.State == api.Healthy
 		})
-		usage, err := api.NewClient(p.data).ShowLimitKey(t.Context(), "all", api.LimitKey{Key: "k"})
+		var usage api.LimitKeyState
+		var err error
+		waitUntil(t, p.name+" has the reports of all admissions", func() bool {
+			usage, err = api.NewClient(p.data).ShowLimitKey(t.Context(), "all", api.LimitKey{Key: "k"})
+			return err != nil || usage.Rates[0].HeldBack == 0 && quota-usage.Rates[0].Remaining >= served
+		})
 		if err != nil || quota-usage.Rates[0].Remaining != served {
 			t.Errorf("%s: the limit shows %+v, %v after %d requests", p.name, usage, err, served)
 		}

@@ -42,7 +42,11 @@ func (c *cli) limitListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List the limits and this node's request counts", Args: exactArgs(0),
 		Long: `Lists the limits. KEYS covers the cluster; ALLOWED and REFUSED count requests
-to this node since it last started or reloaded. Problems follow the table.`,
+to this node since it last started or reloaded. FROM MEMORY is the share of
+those that were decided without waiting for a Raft write.
+
+Problems follow the table, including any allowance that is held back from every
+key because a busy node was lost.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			node, err := c.dial()
 			if err != nil {
@@ -116,7 +120,8 @@ func (c *cli) limitShowCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show LIMIT KEY", Short: "Show what a key has left, without counting a request", Args: exactArgs(2),
 		Long: `Shows what a key has left of each rate, without counting a request. It reads
-this node's replica, so it works without a quorum.`,
+this node's replica, so it works without a quorum. Requests that busy nodes
+admitted from memory appear after about 100 ms.`,
 	}
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
 		s, err := node.ShowLimitKey(cmd.Context(), limit, key)

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"io"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 )
@@ -22,5 +24,47 @@ limit plan: applying unavailable=closed: the replica has diverged
 `
 	if got := out.String(); !strings.HasSuffix(got, want) || strings.Contains(got, "limit healthy") {
 		t.Errorf("status is\n%s\nwant it to end with%s", got, want)
+	}
+}
+
+func TestLimitListShowsShareFromMemoryAndHeldBackAllowance(t *testing.T) {
+	got := alignColumns(func(w io.Writer) {
+		printLimits(w, api.Status{Limits: []api.Limit{
+			{
+				Name: "api", Rates: []string{"1000/m"}, Mode: "enforce", Allowance: 15, HeldBack: 30,
+				Allowed: 150, AllowedFromMemory: 140, Refused: 50, RefusedFromMemory: 40,
+			},
+			{Name: "idle", Rates: []string{"1000/m"}, Mode: "enforce", Allowance: 15},
+		}})
+	})
+	const want = `LIMIT  RATES   KEY      MODE     KEYS  ALLOWED  REFUSED  FROM MEMORY
+api    1000/m  address  enforce  0     150      50       90%
+idle   1000/m  address  enforce  0     0        0        -
+the last three columns count this node only; ` + "`cohort limit top`" + ` sums all nodes
+limit api: 30 per key is held back for busy nodes that were lost, for up to one period
+`
+	if got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestLimitShowDoesNotCountHeldBackAllowanceAsUsed(t *testing.T) {
+	got := alignColumns(func(w io.Writer) {
+		printLimitKey(w, api.LimitKeyState{Limit: "api", Key: "203.0.113.7", Rates: []api.LimitRateState{
+			{Rate: "1000/s", Limit: 1000, Remaining: 1000},
+			{Rate: "5000/m", Limit: 5000, Remaining: 4985, HeldBack: 15},
+			{Rate: "90000/day", Limit: 90000, Remaining: 89885, HeldBack: 15, Reset: time.Hour},
+		}})
+	})
+	const want = `limit api, key 203.0.113.7: not blocked
+RATE       USED  REMAINING  MORE IN
+1000/s     0     1000       -
+5000/m     0     4985       -
+90000/day  100   89885      1h0m0s
+15 of 5000/m is held back for busy nodes that were lost
+15 of 90000/day is held back for busy nodes that were lost
+`
+	if got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }

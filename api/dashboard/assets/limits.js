@@ -120,7 +120,7 @@ function keyRow(cluster, key) {
       label: "Reset",
       subject: key.key,
       title: `Reset ${key.key}?`,
-      text: `This client gets its full allowance under the limit ${key.limit} again, on all nodes. The totals in the table ` +
+      text: `This client gets its full budget under the limit ${key.limit} again, on all nodes. The totals in the table ` +
         "are statistics, and do not change.",
       done: `${key.key} was reset.`,
       url: path`v1/limits/${key.limit}/reset`,
