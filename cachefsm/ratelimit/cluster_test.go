@@ -165,7 +165,7 @@ func (n *testNode) checks(key int, cost int64) []Check {
 
 // fromMemory sends up to limit requests to the allowance, and returns how many it admitted.
 func (n *testNode) fromMemory(key, limit int) (admitted int) {
-	for ; admitted < limit; admitted++ {
+	for synctest.Wait(); admitted < limit; admitted++ {
 		if _, ok := n.allowances.Admit(n.checks(key, 1)); !ok {
 			break
 		}
