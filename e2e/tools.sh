@@ -72,6 +72,7 @@ for tier in "$@"; do
 	bench)
 		want etcd etcd-server
 		want haproxy haproxy
+		want redis-server redis-server
 		want apache2 apache2-bin
 		;;
 	*)

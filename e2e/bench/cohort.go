@@ -92,7 +92,7 @@ func cohortStore(e *env) (store, error) {
 
 // idleCohort is three nodes with a legion and a limit.
 func idleCohort(e *env) (store, error) {
-	return startCohort(e, 3, append(limitRules(coldLimit), "legion = web 100")...)
+	return startCohort(e, 3, append(limitRules(coldLimit, "m"), "legion = web 100")...)
 }
 
 const (
@@ -135,8 +135,11 @@ func (c *cohortCluster) write(ctx context.Context, node int) error {
 	return err
 }
 
-func (c *cohortCluster) leader(ctx context.Context) (int, error) {
-	s, err := c.api(0).Status(ctx)
+func (c *cohortCluster) leader(ctx context.Context) (int, error) { return c.leaderKnownTo(ctx, 0) }
+
+// leaderKnownTo returns the leader of the cache group according to one node.
+func (c *cohortCluster) leaderKnownTo(ctx context.Context, node int) (int, error) {
+	s, err := c.api(node).Status(ctx)
 	if err != nil {
 		return 0, err
 	}

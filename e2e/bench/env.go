@@ -158,6 +158,18 @@ func procSum(pid int, file, pattern string) (float64, error) {
 	return sum, nil
 }
 
+// cpuSeconds returns the CPU time that commands and their descendants have used.
+func cpuSeconds(cmds ...*exec.Cmd) (seconds float64, err error) {
+	for _, cmd := range cmds {
+		ticks, err := procSum(cmd.Process.Pid, "stat", `\) (?:\S+ ){11}(\d+) (\d+)`) // utime and stime, in units of 10 ms
+		if err != nil {
+			return 0, err
+		}
+		seconds += ticks / 100
+	}
+	return seconds, nil
+}
+
 // capturedSum returns the sum of the numbers that the first match of pattern captures.
 func capturedSum(text []byte, pattern string) (sum float64, err error) {
 	m := regexp.MustCompile(pattern).FindSubmatch(text)

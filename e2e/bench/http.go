@@ -184,15 +184,12 @@ func (l httpLoad) wrk(e *env, addrs []string, d time.Duration, flags ...string) 
 func perCPUSecond(rate setup) setup {
 	return func(e *env) (measureFunc, error) {
 		measure, err := rate(e)
-		ticks := func() (float64, error) { // utime and stime, in units of 10 ms
-			return procSum(e.procs[0].Process.Pid, "stat", `\) (?:\S+ ){11}(\d+) (\d+)`)
-		}
 		return func(d time.Duration) (float64, error) {
-			first, err1 := ticks()
+			first, err1 := cpuSeconds(e.procs[0])
 			started := time.Now()
 			perSecond, err2 := measure(d)
-			last, err3 := ticks()
-			return perSecond * time.Since(started).Seconds() / ((last - first) / 100), errors.Join(err1, err2, err3)
+			last, err3 := cpuSeconds(e.procs[0])
+			return perSecond * time.Since(started).Seconds() / (last - first), errors.Join(err1, err2, err3)
 		}, err
 	}
 }

@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"slices"
@@ -15,16 +17,20 @@ import (
 // Every limiter in this file admits a given number of requests per minute for each value of this header.
 const keyHeader = "X-Key"
 
-// limitRules configures cohort. With unavailable=closed, no request is admitted by the local fallback.
-func limitRules(limit int) []string {
+// limitRules configures cohort with a limit per period, such as "m". With unavailable=closed, no request is admitted by
+// the local fallback.
+func limitRules(limit int, period string) []string {
 	return []string{
-		fmt.Sprintf("limit = name=bench,key=${HTTP_X_KEY},rate=%d/m,unavailable=closed", limit),
+		fmt.Sprintf("limit = name=bench,key=${HTTP_X_KEY},rate=%d/%s,unavailable=closed", limit, period),
 		"route-run = limit:bench",
 		"route-run = return:200",
 	}
 }
 
-func cohortLimiter(nodes, limit int) server { return cohortGateway(nodes, limitRules(limit)...) }
+func cohortLimiter(nodes, limit int) server { return cohortGateway(nodes, limitRules(limit, "m")...) }
+
+// cohortWithoutLimit is cohortLimiter without its limit.
+func cohortWithoutLimit(nodes int) server { return cohortGateway(nodes, "route-run = return:200") }
 
 // nginxLimiter is one nginx. Its leaky bucket holds the whole limit and drains as slowly as possible, so that it admits
 // exactly the limit during a measurement.
@@ -160,16 +166,74 @@ func overAdmission(start server, limit int) setup {
 	}
 }
 
-// neverAboveOne fails the row if any measurement of over-admission is above 1, whatever the median is.
-func neverAboveOne(overAdmission setup) setup {
+// cohortOverAdmission is overAdmission for three nodes that hold allowances when the requests begin. It fails the row,
+// whatever the median is, if a measurement is not exactly 1 or if no request was admitted from memory. An older binary
+// only has to stay within the limit.
+func cohortOverAdmission(limit int) setup {
 	return func(e *env) (measureFunc, error) {
-		measure, err := overAdmission(e)
-		return func(d time.Duration) (float64, error) {
-			ratio, err := measure(d)
+		c, err := startCohort(e, 3, limitRules(limit, "m")...)
+		if err != nil {
+			return nil, err
+		}
+		burst, err := overAdmission(func(e *env) ([]string, error) { return c.http, e.awaitListeners(c.http...) }, limit)(e)
+		withinLimit := func(d time.Duration) (float64, error) {
+			ratio, err := burst(d)
 			if ratio > 1 {
 				return 0, fmt.Errorf("THE LIMIT WAS EXCEEDED: admitted %g times the limit", ratio)
 			}
 			return ratio, err
+		}
+		if e.binary == *before {
+			return withinLimit, err
+		}
+		return func(d time.Duration) (float64, error) {
+			if err := e.await(c.makeBusy); err != nil {
+				return 0, err
+			}
+			first, err1 := c.allowedFromMemory(e.ctx)
+			ratio, err2 := withinLimit(d)
+			last, err3 := c.allowedFromMemory(e.ctx)
+			switch err := errors.Join(err1, err2, err3); {
+			case err != nil:
+				return 0, err
+			case ratio < 1:
+				return 0, fmt.Errorf("admitted only %g times the limit", ratio)
+			case slices.Equal(first, last):
+				return 0, errors.New("no request was admitted from memory, so the allowances were not tested")
+			}
+			return ratio, nil
 		}, err
 	}
+}
+
+// makeBusy sends each node enough requests for new keys that it takes an allowance, or keeps it. It returns nil if every
+// node admitted some of them from memory.
+func (c *cohortCluster) makeBusy(ctx context.Context) error {
+	const requests = 30 // per node
+	first, err1 := c.allowedFromMemory(ctx)
+	err2 := inParallel(requests*len(c.http), func(i int) error {
+		return expectStatus(ctx, c.http[i%len(c.http)], keyHeader, fmt.Sprintf("busy-%d", rand.Uint64()), http.StatusOK)
+	})
+	last, err3 := c.allowedFromMemory(ctx)
+	if err := errors.Join(err1, err2, err3); err != nil {
+		return err
+	}
+	for i, name := range c.names {
+		if first[i] == last[i] {
+			return fmt.Errorf("node %s admits no request from memory", name)
+		}
+	}
+	return nil
+}
+
+// allowedFromMemory returns the number of requests that each node has admitted from its allowance.
+func (c *cohortCluster) allowedFromMemory(ctx context.Context) (counts []uint64, err error) {
+	for i := range c.names {
+		s, err := c.api(i).Status(ctx)
+		if err != nil {
+			return nil, err
+		}
+		counts = append(counts, s.Limits[0].AllowedFromMemory)
+	}
+	return counts, nil
 }

@@ -43,6 +43,10 @@ var (
 
 func main() {
 	flag.Parse()
+	if flag.Arg(0) == redisFrontend {
+		fmt.Fprintln(os.Stderr, "bench:", serveRedisFrontend(flag.Arg(1), flag.Arg(2), flag.Arg(3)))
+		os.Exit(1)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	err := run(ctx)
 	stop()
@@ -79,27 +83,31 @@ func run(ctx context.Context) error {
 	load, _ := os.ReadFile("/proc/loadavg") // informational only
 	fmt.Printf("load average: %s", load)
 	var unmet []string
-	for _, r := range selected {
-		fmt.Printf("\n%s: %s\n", r.id, r.title)
-		result := benchreport.Row{
-			ID: r.id, Title: r.title, Unit: r.unit, LowerIsBetter: r.lowerIsBetter, Goal: r.goal,
-			Date: time.Now().Format(time.DateOnly), Cores: runtime.NumCPU(),
+	for _, group := range groups(selected) {
+		fmt.Println()
+		merged := group[0]
+		merged.others = nil
+		for _, r := range group {
+			fmt.Printf("%s: %s\n", r.id, r.title)
+			merged.others = append(merged.others, r.others...)
 		}
-		result.Sides, err = r.measure(ctx, binary)
+		sides, err := merged.measure(ctx, binary)
 		if ctx.Err() != nil {
 			return errors.New("interrupted")
 		}
 		if err != nil {
 			fmt.Printf("  %v\n", err)
 		}
-		verdict := result.Verdict()
-		fmt.Printf("  %s\n", result.Summary())
-		if verdict == benchreport.Missed || verdict == benchreport.Failed {
-			unmet = append(unmet, fmt.Sprintf("%s %s", r.id, verdict))
-		}
-		if *save && slices.Contains(mainIDs(), r.id) {
-			if err := benchreport.Update(docsDir, mainIDs(), result); err != nil {
-				return err
+		for _, r := range group {
+			result := r.result(sides)
+			fmt.Printf("  %s\n", result.Summary())
+			if verdict := result.Verdict(); verdict == benchreport.Missed || verdict == benchreport.Failed {
+				unmet = append(unmet, fmt.Sprintf("%s %s", r.id, verdict))
+			}
+			if *save && slices.Contains(mainIDs(), r.id) {
+				if err := benchreport.Update(docsDir, mainIDs(), result); err != nil {
+					return err
+				}
 			}
 		}
 	}
@@ -124,9 +132,38 @@ type row struct {
 	cohort          setup
 	others          []side
 
+	// Consecutive rows of one group are measured in the same rounds, and share the measurements of cohort. They must do
+	// the same work, and their other sides must have different names.
+	group string
+
 	fromSource bool // the row measures the source tree instead of a binary, so -before does not apply
 	restart    bool // each measurement gets new servers, and no other side is running meanwhile
 	noWarmUp   bool // otherwise the first measurement of new servers is discarded
+}
+
+// groups divides rows into those that are measured together.
+func groups(rows []row) (all [][]row) {
+	for i, r := range rows {
+		if i == 0 || r.group == "" || r.group != rows[i-1].group {
+			all = append(all, nil)
+		}
+		all[len(all)-1] = append(all[len(all)-1], r)
+	}
+	return all
+}
+
+// result returns the row with its own sides among those that were measured for its group.
+func (r row) result(measured []benchreport.Side) benchreport.Row {
+	result := benchreport.Row{
+		ID: r.id, Title: r.title, Unit: r.unit, LowerIsBetter: r.lowerIsBetter, Goal: r.goal,
+		Date: time.Now().Format(time.DateOnly), Cores: runtime.NumCPU(),
+	}
+	for _, m := range measured {
+		if m.Name == benchreport.Cohort || m.Name == benchreport.Before || slices.ContainsFunc(r.others, func(s side) bool { return s.name == m.Name }) {
+			result.Sides = append(result.Sides, m)
+		}
+	}
+	return result
 }
 
 type side struct {

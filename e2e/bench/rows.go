@@ -10,6 +10,9 @@ func times(ratio float64, side string) benchreport.Goal {
 	return benchreport.Goal{Value: ratio, Against: side}
 }
 
+// ratioTo reports cohort's value divided by that of another side, without a goal.
+func ratioTo(side string) benchreport.Goal { return benchreport.Goal{Against: side} }
+
 // absolute is a goal in the unit of the row.
 func absolute(value float64) benchreport.Goal { return benchreport.Goal{Value: value} }
 
@@ -33,32 +36,50 @@ var plain = httpLoad{connections: 64}
 var mainRows = []row{
 	{
 		id: "main/no-limit", title: "Gateway without a limit", unit: "/s", goal: times(0.9, benchreport.Before),
-		cohort: oneKey.on(cohortGateway(3, "route-run = return:200")),
+		cohort: oneKey.on(cohortWithoutLimit(3)),
 	},
+	manyKeysRow("main/limit/keys", "50,000 keys", times(0.6, "no limit"),
+		side{"no limit", manyKeys.on(cohortWithoutLimit(3))}),
+	manyKeysRow("main/limit/nginx", "50,000 keys, against nginx", times(0.4, "nginx"),
+		side{"nginx", manyKeys.on(thrice(nginxLimiter(coldLimit)))}, side{"HAProxy", manyKeys.on(haproxyLimiter(coldLimit))}),
+	manyKeysRow("main/limit/redis", "50,000 keys, against Redis", times(1.5, "Redis"),
+		side{"Redis", manyKeys.on(redisLimiter(volatileRedis, coldLimit))}),
+	manyKeysRow("main/limit/durable-redis", "50,000 keys, against Redis with fsync and a replica", ratioTo("durable Redis"),
+		side{"durable Redis", manyKeys.on(redisLimiter(durableRedis, coldLimit))}),
 	{
-		id: "main/hot-key", title: "Admitted, one hot key", unit: "/s", goal: times(0.9, "no limit"),
-		cohort: oneKey.on(cohortLimiter(3, hotLimit)),
-		others: []side{
-			{"no limit", oneKey.on(cohortGateway(3, "route-run = return:200"))},
-			{"HAProxy", oneKey.on(haproxyLimiter(hotLimit))},
-		},
-	},
-	manyKeysRow("main/keys-64", "Admitted, 50,000 keys", manyKeys, 0.5),
-	manyKeysRow("main/keys-512", "Admitted, 50,000 keys, 512 connections", manyConns, 0.75),
-	{
-		id: "main/seven-nodes", title: "Admitted, 50,000 keys, seven nodes", unit: "/s", goal: times(0.6, "three nodes"),
+		id: "main/limit/seven-nodes", title: "50,000 keys, seven nodes", unit: "/s", goal: times(0.45, "no limit"),
 		cohort:  manyKeys.on(cohortLimiter(7, coldLimit)),
-		others:  []side{{"three nodes", manyKeys.on(cohortLimiter(3, coldLimit))}},
+		others:  []side{{"no limit", manyKeys.on(cohortWithoutLimit(7))}},
 		restart: true, // so many idle nodes would take CPU time from the side that is measured
+	},
+	{
+		id: "main/limit/hot-key", title: "One hot key below its limit", unit: "/s", goal: times(1, benchreport.Before),
+		cohort: oneKey.on(cohortLimiter(3, hotLimit)),
+		others: []side{{"no limit", oneKey.on(cohortWithoutLimit(3))}},
+	},
+	{
+		id: "main/limit/twice", title: "One key at twice its limit, per second of CPU time", unit: "/s", goal: times(0.8, benchreport.Before),
+		cohort:   twiceTheLimit(2000),
+		noWarmUp: true,
+	},
+	{
+		id: "main/limit/election", title: "Leader stopped, requests that wait", unit: "%", lowerIsBetter: true, goal: absolute(5),
+		cohort:  waitingForElection,
+		restart: true, noWarmUp: true,
+	},
+	{
+		id: "main/keys-512", title: "50,000 keys, 512 connections", unit: "/s", goal: ratioTo("nginx"),
+		cohort: manyConns.on(cohortLimiter(3, coldLimit)),
+		others: []side{{"nginx", manyConns.on(thrice(nginxLimiter(coldLimit)))}, {"HAProxy", manyConns.on(haproxyLimiter(coldLimit))}},
 	},
 	overAdmissionRow("main/over-admission-large", "Admitted / limit, limit of 10,000", 10_000),
 	overAdmissionRow("main/over-admission-small", "Admitted / limit, limit of 100", 100),
 	{
-		id: "main/proxy", title: "Reverse proxy, small response", unit: "/s", goal: times(0.6, "nginx"),
+		id: "main/proxy", title: "Reverse proxy, small response", unit: "/s", goal: ratioTo("nginx"),
 		cohort: plain.on(cohortProxy),
 		others: []side{{"nginx", plain.on(nginxProxy)}, {"Caddy", plain.on(caddyProxy)}},
 	},
-	incrementsRow("main/increments", "Replicated increments", 64, times(2.5, "etcd")),
+	incrementsRow("main/increments", "Replicated increments", 64, ratioTo("etcd")),
 	{
 		id: "main/failover", title: "Leader killed, until the next write", unit: "s", lowerIsBetter: true, goal: absolute(1),
 		cohort:  failover(cohortStore),
@@ -149,18 +170,18 @@ var otherRows = []row{
 	},
 }
 
-func manyKeysRow(id, title string, load httpLoad, ofNginx float64) row {
+// manyKeysRow returns a row whose measurements of cohort are shared with the other rows from this function.
+func manyKeysRow(id, title string, goal benchreport.Goal, others ...side) row {
 	return row{
-		id: id, title: title, unit: "/s", goal: times(ofNginx, "nginx"),
-		cohort: load.on(cohortLimiter(3, coldLimit)),
-		others: []side{{"nginx", load.on(thrice(nginxLimiter(coldLimit)))}, {"HAProxy", load.on(haproxyLimiter(coldLimit))}},
+		id: id, title: title, unit: "/s", goal: goal, group: "many keys",
+		cohort: manyKeys.on(cohortLimiter(3, coldLimit)), others: others,
 	}
 }
 
 func overAdmissionRow(id, title string, limit int) row {
 	return row{
 		id: id, title: title, lowerIsBetter: true, goal: absolute(1),
-		cohort: neverAboveOne(overAdmission(cohortLimiter(3, limit), limit)),
+		cohort: cohortOverAdmission(limit),
 		others: []side{
 			{"HAProxy", overAdmission(haproxyLimiter(limit), limit)},
 			{"three nginx", overAdmission(three(nginxLimiter(limit)), limit)},

@@ -39,7 +39,7 @@ type Side struct {
 	Values []float64 `json:"values"` // one per round
 }
 
-// A Goal is a bound on cohort's median. The zero value means that there is no goal.
+// A Goal is a bound on cohort's median. If Value is 0 there is no goal, but a ratio is still reported.
 type Goal struct {
 	Value   float64 `json:"value"`
 	Against string  `json:"against,omitempty"` // if set, the bound is on the ratio to this side
@@ -119,16 +119,21 @@ func (r Row) goalText() string {
 	return bound + Format(r.Goal.Value, "") + " × " + r.Goal.Against
 }
 
-// resultText returns the verdict, with the median and range that it is based on.
+// resultText returns the verdict, with the median and range that it is based on. Without a goal it returns the ratio, if
+// the row has one.
 func (r Row) resultText() string {
 	verdict, judged, unit := r.Verdict(), r.judged(), r.Unit
-	if verdict == Failed || verdict == Reported {
+	if len(judged) == 0 || verdict == Reported && r.Goal.Against == "" {
 		return string(verdict)
+	}
+	spread := fmt.Sprintf(" (%s-%s)", Format(slices.Min(judged), ""), Format(slices.Max(judged), ""))
+	if verdict == Reported {
+		return Format(median(judged), "× "+r.Goal.Against) + spread
 	}
 	if r.Goal.Against != "" {
 		unit = "×"
 	}
-	return fmt.Sprintf("%s: %s (%s-%s)", verdict, Format(median(judged), unit), Format(slices.Min(judged), ""), Format(slices.Max(judged), ""))
+	return fmt.Sprintf("%s: %s%s", verdict, Format(median(judged), unit), spread)
 }
 
 func median(values []float64) float64 {

@@ -45,6 +45,13 @@ func TestVerdictComparesMedianWithGoal(t *testing.T) {
 	}
 }
 
+func TestRowWithoutGoalReportsItsRatio(t *testing.T) {
+	row := Row{Sides: []Side{{Cohort, []float64{10, 20, 30}}, {"peer", []float64{20, 10, 40}}}, Goal: Goal{Against: "peer"}}
+	if got, want := row.Summary(), "median: cohort 20.0, peer 20.0; goal: none; 0.75 × peer (0.50-2.00)"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 	docs := t.TempDir()
 	for name, text := range map[string]string{resultsFile: `{"version": 1}`, pageFile: "head\n" + tableStart + tableEnd + "tail\n"} {
