@@ -23,10 +23,13 @@ import (
 var windowSeeds = flag.Int("window.seeds", 1, "number of random fault schedules for the sliding window test")
 
 // admission is a request that was admitted and not refunded, as its client saw it.
-type admission struct{ sent, replied time.Duration }
+type admission struct {
+	sent, replied time.Duration
+	cost          int
+}
 
-// busiestInterval returns the largest number of admissions whose requests and replies all lie within one period, and
-// the start of that interval. It knows only what clients can observe, and shares no code with the limiter.
+// busiestInterval returns the largest total cost of admissions whose requests and replies all lie within one period,
+// and the start of that interval. It knows only what clients can observe, and shares no code with the limiter.
 func busiestInterval(history []admission, period time.Duration) (most int, start time.Duration) {
 	history = slices.SortedFunc(slices.Values(history), func(a, b admission) int { return cmp.Compare(a.sent, b.sent) })
 	for i, first := range history {
@@ -36,7 +39,7 @@ func busiestInterval(history []admission, period time.Duration) (most int, start
 				break
 			}
 			if a.replied <= end {
-				count++
+				count += a.cost
 			}
 		}
 		if count > most {
@@ -47,9 +50,9 @@ func busiestInterval(history []admission, period time.Duration) (most int, start
 }
 
 func TestBusiestIntervalCountsOnlyWholeExchanges(t *testing.T) {
-	history := []admission{{19, 20}, {0, 1}, {9, 10}, {10, 11}, {11, 30}, {18, 19}}
-	if most, start := busiestInterval(history, 10); most != 3 || start != 9 {
-		t.Errorf("got %d admissions from %d, want 3 from 9", most, start)
+	history := []admission{{19, 20, 1}, {0, 1, 1}, {9, 10, 1}, {10, 11, 2}, {11, 30, 1}, {18, 19, 1}}
+	if most, start := busiestInterval(history, 10); most != 4 || start != 9 {
+		t.Errorf("got a cost of %d from %d, want 4 from 9", most, start)
 	}
 }
 
@@ -174,7 +177,7 @@ func (c *windowClients) request(b *simMachine, path string) {
 	c.statuses[resp.Code]++
 	switch resp.Code {
 	case http.StatusOK:
-		c.admitted = append(c.admitted, admission{sent, c.now()})
+		c.admitted = append(c.admitted, admission{sent, c.now(), 1})
 	case http.StatusNoContent, http.StatusTooManyRequests, http.StatusServiceUnavailable:
 	default:
 		c.t.Errorf("at %v: %s responded with status %d", c.now(), b.name, resp.Code)

@@ -48,15 +48,20 @@ func allowanceMutants() []mutant {
 	fenced := unit("TestAcknowledgedFenceStopsAdmissionsUntilTheReplicaEndsIt")
 	lost := unit("TestLostAllowanceIsHeldBackForOnePeriodEvenAfterARestart")
 	lease := unit("TestLeaseRunsFromTheSendingOfAReport")
+	underFaults := suite{pkg: "./node", run: "TestNoIntervalExceedsTheLimitWithAllowancesUnderRandomFaults", flags: "-window.seeds=4"}
+	debitIgnores := one(account, "used+cost+reserve.held > r.N", "false")
+	resultRefills := one(reports, "replica.serial() >= uint64(result.Num)", "true")
+	fenceIgnored := one(account, " && k.fence() == nil", "")
+	quotaForgets := one(holders, "h.leaseEnd.end(r.Kind))) > 0", "h.leaseEnd.end(r.Kind))) > 48*time.Hour")
 	return []mutant{
-		{"allowances: a debit ignores them", one(account, "used+cost+reserve.held > r.N", "false"), isolated},
+		{"allowances under faults: a debit ignores them", debitIgnores, underFaults},
+		{"allowances under faults: the result of a report refills", resultRefills, underFaults},
+		{"allowances under faults: a holder ignores a fence", fenceIgnored, underFaults},
+		{"allowances under faults: a quota forgets a lost holder", quotaForgets, underFaults},
+		{"allowances: a debit ignores them", debitIgnores, isolated},
 		{"allowances: sending a report refills", one(allowances, "+own.sent[c.Key]", ""), isolated},
-		{
-			"allowances: the result of a report refills",
-			one(reports, "replica.serial() >= uint64(result.Num)", "true"),
-			unit("TestStalledReplicaGetsNoRefill"),
-		},
-		{"allowances: a holder ignores a fence", one(account, " && k.fence() == nil", ""), fenced},
+		{"allowances: the result of a report refills", resultRefills, unit("TestStalledReplicaGetsNoRefill")},
+		{"allowances: a holder ignores a fence", fenceIgnored, fenced},
 		{
 			"allowances: a report acknowledges the fences up to its commit",
 			one(holders, "min(o.seen, serial)", "serial"),
@@ -90,11 +95,7 @@ func allowanceMutants() []mutant {
 			one(reports, "		as.mu.Lock()\n		a.current, own.sent,", "		sent = as.cfg.Clock.Now()\n		as.mu.Lock()\n		a.current, own.sent,"),
 			lease,
 		},
-		{
-			"allowances: a quota forgets a lost holder",
-			one(holders, "h.leaseEnd.end(r.Kind))) > 0", "h.leaseEnd.end(r.Kind))) > 48*time.Hour"),
-			unit("TestLostAllowanceOfQuotaIsHeldBackUntilItsPeriodEnds"),
-		},
+		{"allowances: a quota forgets a lost holder", quotaForgets, unit("TestLostAllowanceOfQuotaIsHeldBackUntilItsPeriodEnds")},
 		{
 			"allowances: an override does not scale the reserve",
 			one(account, "h.reserved(r, k.override,", "h.reserved(r, nil,"),

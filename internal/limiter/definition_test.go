@@ -18,6 +18,8 @@ var canonicalForms = map[string]string{
 	"name=a,rate=10/1s,":                                       "name=a,rate=10/s",
 	"rate=5/90s, name=a, rate=1/500ms, rate=9/1440m":           "name=a,rate=1/500ms,rate=5/90s,rate=9/24h",
 	"name=a,rate=1/m,key=${REMOTE_ADDR},mode=enforce,tz=UTC":   "name=a,rate=1/m",
+	"name=a,rate=100/m,allowance=on":                           "name=a,rate=100/m",
+	"allowance=off,name=a,rate=100/m":                          "name=a,rate=100/m,allowance=off",
 	`name=a,rate=3/month,concurrency=2,key=${A}\,$1,cost=${C}`: `name=a,concurrency=2,rate=3/month,key=${A}\,$1,cost=${C}`,
 	"name=a,rate=9/day,cost=2,refund-on=404;2xx,exempt=::ffff:10.1.2.3/104;::1,ipv6-prefix=48,max-keys=7,unavailable=open,headers=none,mode=shadow": "" +
 		"name=a,rate=9/day,cost=2,refund-on=2xx;404,exempt=10.0.0.0/8;::1/128,ipv6-prefix=48,max-keys=7,unavailable=open,headers=none,mode=shadow",
@@ -51,6 +53,7 @@ func TestParseDefinitionExplainsErrors(t *testing.T) {
 		"name=a,rate=1/day,tz=Local":            "differ between nodes",
 		"name=a,rate=1/day,tz=Nowhere":          "unknown time zone",
 		"name=a,rate=1/s,unavailable=yes":       "local, open, closed",
+		"name=a,rate=100/m,allowance=5":         "on, off",
 	} {
 		if _, err := ParseDefinition(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got error %v, want one with %q", text, err, want)
@@ -74,6 +77,25 @@ func TestSummaryStatesWorstCase(t *testing.T) {
 	} {
 		if got := mustParse(t, "name=a,rate=10/30s,"+c.options).Summary(c.nodes, c.voters); !strings.HasSuffix(got, c.want) {
 			t.Errorf("got %q, want the suffix %q", got, c.want)
+		}
+	}
+}
+
+func TestAllowanceSummaryStatesWhatALostNodeCosts(t *testing.T) {
+	for options, want := range map[string]string{
+		"rate=1000/m": "limit a: allowance 15; after a busy node is lost, keys get 985/m for one period (at least 875/m after repeated losses), " +
+			"and up to 15 per key may stay uncounted; allowance=off prevents both",
+		"rate=1000000/month":        "allowance 244; after a busy node is lost, keys get 999756/month for one period (at least 875000/month ",
+		"rate=640/s,rate=10000/h":   "allowance 2; after a busy node is lost, keys get 638/s and 9998/h for one period (at least 560/s and 8750/h ",
+		"rate=64/m":                 "keys get 63/m for one period (at least 55/m ", // more voters than an eighth of N
+		"rate=63/m":                 "",
+		"rate=1000/500ms":           "",
+		"rate=1000/m,allowance=off": "",
+		"rate=1000/m,refund-on=5xx": "",
+		"rate=1000/m,concurrency=9": "",
+	} {
+		if got := mustParse(t, "name=a,"+options).AllowanceSummary(9); !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("%s: got %q, want %q", options, got, want)
 		}
 	}
 }

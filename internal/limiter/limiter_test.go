@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -22,6 +23,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/host/hosttest"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -33,6 +35,7 @@ type fixture struct {
 	router  *router.Router
 	replica *ratelimit.Replica
 	start   time.Time
+	mu      sync.Mutex // guards ops while the Limiter runs
 	ops     [][]byte
 	stalled atomic.Bool               // ops never complete
 	lostAt  atomic.Pointer[time.Time] // when the quorum was lost
@@ -44,10 +47,17 @@ func (f *fixture) Do(ctx context.Context, o []byte) (op.Result, error) {
 		<-ctx.Done()
 		return op.Result{}, ctx.Err()
 	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.ops = append(f.ops, slices.Clone(o))
 	at := time.Since(f.start) + time.Hour
 	f.replica.Advance(at)
 	return f.replica.Apply(uint64(len(f.ops)), at, o), nil
+}
+
+func (f *fixture) Now() clock.Reading {
+	d := time.Since(f.start)
+	return clock.Reading{Boot: d, Mono: d, Raw: d}
 }
 
 func (f *fixture) Voters() int { return 3 }
@@ -73,7 +83,7 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 	}
 	log, replica := slog.New(slog.DiscardHandler), ratelimit.NewReplica()
 	f := &fixture{Limiter: New(all, log), t: t, replica: replica, start: time.Now(), serve: func() {}}
-	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, log), Quorum: f})
+	f.Connect(Cluster{Counts: ratelimit.NewClient(f, replica, log), Quorum: f, Clock: f})
 	f.Register(host.New())
 	var rules []router.Rule
 	for _, names := range slices.Compact(append(actions, strings.Join(actions, ","))) {
