@@ -285,13 +285,13 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 		}
 		fmt.Fprintf(w, "%s\t%d\t%d\t%s\n", r.Rate, used, r.Remaining, wait)
 	}
+	if s.Concurrency > 0 {
+		fmt.Fprintf(w, "concurrency=%d\t%d\t%d\t-\n", s.Concurrency, s.InFlight, s.Concurrency-s.InFlight)
+	}
 	for _, r := range s.Rates {
 		if r.HeldBack > 0 {
 			fmt.Fprintf(w, "%d of %s is held back for busy nodes that were lost\n", r.HeldBack, r.Rate)
 		}
-	}
-	if s.Concurrency > 0 {
-		fmt.Fprintf(w, "concurrency=%d\t%d\t%d\t-\n", s.Concurrency, s.InFlight, s.Concurrency-s.InFlight)
 	}
 }
 
