@@ -22,8 +22,9 @@ type Limit struct {
 	MaxKeys     int64    `json:"max_keys"`
 	Evictions   uint64   `json:"evictions" counter:"replicated"` // keys evicted from a full table, in the whole cluster
 
-	Allowance int64 `json:"allowance"` // cost per key that one busy node may admit from memory; 0 if there is none
-	HeldBack  int64 `json:"held_back"` // cost that every key lacks now, because nodes were lost with their allowances
+	Allowance        int64 `json:"allowance"`                   // cost per key that one busy node may admit from memory; 0 if there is none
+	AllowanceRefused bool  `json:"allowance_refused,omitempty"` // when this node last asked, the other allowances left no room
+	HeldBack         int64 `json:"held_back"`                   // cost that every key lacks now, because nodes were lost with their allowances
 
 	Allowed           uint64 `json:"allowed"`
 	AllowedFromMemory uint64 `json:"allowed_from_memory"` // admissions that did not wait for a Raft write; included in allowed

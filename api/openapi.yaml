@@ -1961,6 +1961,9 @@ components:
           type: integer
           format: int64
           description: cost per key that one busy node may admit from memory; 0 if there is none
+        allowance_refused:
+          type: boolean
+          description: when this node last asked, the other allowances left no room
         held_back:
           type: integer
           format: int64

@@ -60,6 +60,7 @@ type allowance struct {
 	Limit
 	size     int64
 	admitted atomic.Int64  // requests that were, or could have been, admitted from memory; reset periodically
+	refused  atomic.Bool   // the last request for an allowance was refused, because the reserve is full
 	wake     chan struct{} // signals a change of admitted, or that a report is due early
 	current  *holding      // nil while requests cannot be admitted from memory
 }
@@ -175,6 +176,12 @@ func (as *Allowances) Debited(checks []Check) {
 			a.signal()
 		}
 	}
+}
+
+// Refused reports whether this node got no allowance for a limit when it last asked, because the sum of all allowances
+// would have exceeded MaxReserve.
+func (as *Allowances) Refused(limit string) bool {
+	return as.limits[limit] != nil && as.limits[limit].refused.Load()
 }
 
 func (a *allowance) signal() {

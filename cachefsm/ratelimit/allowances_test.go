@@ -217,6 +217,10 @@ func TestRepeatedCrashesHoldBackAtMostAnEighth(t *testing.T) {
 		n := c.busyNode()
 		want(c, "from memory", n.fromMemory(1, 1), 0)
 		want(c, "debited", n.exhaust(1), 280)
+		want(c, "refused", n.allowances.Refused("api"), true)
+		time.Sleep(2 * time.Minute)
+		n.becomeBusy()
+		want(c, "refused one period later", n.allowances.Refused("api"), false)
 	})
 }
 
@@ -280,9 +284,12 @@ func TestStopLosesNothingEvenWithoutAQuorum(t *testing.T) {
 			c.set(func() { n.isolated = !quorum })
 			n.stop()
 			want(c, "from memory after the stop", n.fromMemory(2, 1), 0)
-			_, err := os.Stat(n.file)
+			saved, err := os.ReadFile(n.file)
 			want(c, "saved", err == nil, !quorum)
 			c.node(n.file)
+			_, err = os.Stat(n.file)
+			want(c, "removed", err != nil, true)
+			os.WriteFile(n.file, saved, 0o600)
 			next := c.node(n.file) // a second submission has no effect
 			want(c, "holders", c.holders(), 0)
 			want(c, "debited", next.exhaust(1), 315)

@@ -35,7 +35,13 @@ func (as *Allowances) Run(ctx context.Context, ready func()) error {
 			unfinished[i] = as.submitAll(ctx, reports)
 		})
 	}
-	start(0, func() [][]byte { return as.submitAll(ctx, as.load()) })
+	start(0, func() [][]byte {
+		reports := as.submitAll(ctx, as.load())
+		if reports == nil {
+			_ = as.save(nil) // removes the file, and cannot fail
+		}
+		return reports
+	})
 	for i, l := range as.cfg.Limits {
 		start(1+i, func() (reports [][]byte) {
 			for a := as.limits[l.Name]; a.awaitDemand(ctx); {
@@ -108,8 +114,10 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 		if final {
 			return nil
 		}
+		if full := result.Code == op.Full; a.refused.Swap(full) != full && full {
+			as.client.log.Warn("no room for an allowance; each admission waits for a commit", "limit", a.Name)
+		}
 		if err != nil || result.Code != op.OK {
-			as.client.log.Debug("allowance was refused; requests are debited", "limit", a.Name, "result", result.Code, "err", err)
 			as.mu.Lock()
 			a.current = nil
 			as.mu.Unlock()

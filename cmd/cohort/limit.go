@@ -242,7 +242,10 @@ func printLimits(w io.Writer, s api.Status) {
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: this node has no quorum\n", l.Name, l.Unavailable)
 		}
 		if l.HeldBack > 0 {
-			fmt.Fprintf(w, "limit %s: %d per key is held back for busy nodes that were lost, for up to one period\n", l.Name, l.HeldBack)
+			fmt.Fprintf(w, "limit %s: %d per key is held back for busy nodes that stopped reporting, for up to one period\n", l.Name, l.HeldBack)
+		}
+		if l.AllowanceRefused {
+			fmt.Fprintf(w, "limit %s: no room for this node's allowance; each admission waits for a commit\n", l.Name)
 		}
 		if len(l.Differs) > 0 {
 			fmt.Fprintf(w, "limit %s: defined differently on %s\n", l.Name, strings.Join(l.Differs, ", "))
@@ -290,7 +293,7 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 	}
 	for _, r := range s.Rates {
 		if r.HeldBack > 0 {
-			fmt.Fprintf(w, "%d of %s is held back for busy nodes that were lost\n", r.HeldBack, r.Rate)
+			fmt.Fprintf(w, "%d of %s is held back for busy nodes that stopped reporting\n", r.HeldBack, r.Rate)
 		}
 	}
 }

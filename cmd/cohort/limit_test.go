@@ -31,7 +31,7 @@ func TestLimitListShowsShareFromMemoryAndHeldBackAllowance(t *testing.T) {
 	got := alignColumns(func(w io.Writer) {
 		printLimits(w, api.Status{Limits: []api.Limit{
 			{
-				Name: "api", Rates: []string{"1000/m"}, Mode: "enforce", Allowance: 15, HeldBack: 30,
+				Name: "api", Rates: []string{"1000/m"}, Mode: "enforce", Allowance: 15, HeldBack: 30, AllowanceRefused: true,
 				Allowed: 150, AllowedFromMemory: 140, Refused: 50, RefusedFromMemory: 40,
 			},
 			{Name: "idle", Rates: []string{"1000/m"}, Mode: "enforce", Allowance: 15},
@@ -41,7 +41,8 @@ func TestLimitListShowsShareFromMemoryAndHeldBackAllowance(t *testing.T) {
 api    1000/m  address  enforce  0     150      50       90%
 idle   1000/m  address  enforce  0     0        0        -
 the last three columns count this node only; ` + "`cohort limit top`" + ` sums all nodes
-limit api: 30 per key is held back for busy nodes that were lost, for up to one period
+limit api: 30 per key is held back for busy nodes that stopped reporting, for up to one period
+limit api: no room for this node's allowance; each admission waits for a commit
 `
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
@@ -61,8 +62,8 @@ RATE       USED  REMAINING  MORE IN
 1000/s     0     1000       -
 5000/m     0     4985       -
 90000/day  100   89885      1h0m0s
-15 of 5000/m is held back for busy nodes that were lost
-15 of 90000/day is held back for busy nodes that were lost
+15 of 5000/m is held back for busy nodes that stopped reporting
+15 of 90000/day is held back for busy nodes that stopped reporting
 `
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)

@@ -82,11 +82,7 @@ func (l *Limiter) List() []api.Limit {
 			Allowed: lim.allowed.Load(), Refused: lim.refused.Load(), RefusedFromMemory: lim.refusedFromMemory.Load(),
 			ShadowRefused: lim.shadowRefused.Load(), Exempt: lim.exempt.Load(), Fallbacks: lim.fallbacks.Load(), Errors: lim.errors.Load(),
 			Fallback: l.lostQuorum(), Differs: lim.differingNodes(), Rates: []string{},
-			AllowedFromMemory: lim.allowedFromMemory.Load(), Allowance: lim.Allowance(),
-		}
-		unusedKey := ratelimit.Check{Limit: lim.Name, Rates: lim.Rates, Now: time.Now().In(lim.Zone)}
-		for _, r := range l.cluster.Counts.Peek([]ratelimit.Check{unusedKey}).Limits[0].Rates {
-			s.HeldBack = max(s.HeldBack, r.HeldBack)
+			AllowedFromMemory: lim.allowedFromMemory.Load(), Allowance: lim.Allowance(), AllowanceRefused: l.allowances.Refused(lim.Name), HeldBack: l.heldBack(lim),
 		}
 		if err := l.cluster.Counts.Err(); err != nil {
 			s.Error, s.Fallback = err.Error(), true
@@ -99,6 +95,15 @@ func (l *Limiter) List() []api.Limit {
 		all = append(all, s)
 	}
 	return all
+}
+
+// heldBack returns the cost that a key without an override lacks, because nodes have stopped reporting.
+func (l *Limiter) heldBack(lim *limit) (cost int64) {
+	unusedKey := ratelimit.Check{Limit: lim.Name, Rates: lim.Rates, Now: time.Now().In(lim.Zone)}
+	for _, r := range l.cluster.Counts.Peek([]ratelimit.Check{unusedKey}).Limits[0].Rates {
+		cost = max(cost, r.HeldBack)
+	}
+	return cost
 }
 
 // Show returns the state of one key in this node's replica, without debiting it. It needs no quorum.

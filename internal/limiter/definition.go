@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -45,7 +46,7 @@ type Definition struct {
 	Unavailable Policy
 	Headers     string // both, draft, legacy or none
 	Shadow      bool
-	NoAllowance bool   // allowance=off
+	allowance   string // on, off, or empty if it was not given
 	Where       string // "file:line" of the option, for error messages
 }
 
@@ -139,7 +140,7 @@ func (d *Definition) set(key, value string) (err error) {
 	case "mode":
 		d.Shadow, err = value == "shadow", oneOf(value, "enforce", "shadow")
 	case "allowance":
-		d.NoAllowance, err = value == "off", oneOf(value, "on", "off")
+		d.allowance, err = value, oneOf(value, "on", "off")
 	}
 	return err
 }
@@ -274,12 +275,12 @@ func (d *Definition) concurrency() int64 {
 }
 
 // Allowance returns the cost per key that one busy node may admit from memory. An admission from memory cannot be
-// refunded, so a limit with refund-on= has none.
+// refunded, so a limit with refund-on= has none. Neither does one whose constant cost would not fit.
 func (d *Definition) Allowance() int64 {
-	if d.NoAllowance || len(d.RefundOn) > 0 {
-		return 0
+	if size := ratelimit.AllowanceSize(d.Rates); d.allowance != "off" && len(d.RefundOn) == 0 && size >= d.Cost {
+		return size
 	}
-	return ratelimit.AllowanceSize(d.Rates)
+	return 0
 }
 
 // String returns the option value in canonical form, without defaults. Nodes compare definitions in this form.
@@ -313,9 +314,7 @@ func (d Definition) String() string {
 	add("unavailable", d.Unavailable, Local)
 	add("headers", d.Headers, "both")
 	add("mode", d.mode(), "enforce")
-	if d.NoAllowance {
-		items = append(items, "allowance=off")
-	}
+	add("allowance", cmp.Or(d.allowance, "on"), "on")
 	return strings.Join(items, ",")
 }
 
@@ -360,10 +359,10 @@ func (d Definition) Summary(nodes, voters int) string {
 }
 
 // AllowanceSummary describes what the loss of a busy node costs, for `cohort check`. It is empty if the limit has no
-// allowance. voters is as for Summary.
+// allowance or refuses nothing. voters is as for Summary.
 func (d Definition) AllowanceSummary(voters int) string {
 	a := d.Allowance()
-	if a == 0 {
+	if a == 0 || d.Shadow {
 		return ""
 	}
 	one, repeated := slices.Clone(d.Rates), slices.Clone(d.Rates)

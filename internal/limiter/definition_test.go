@@ -93,9 +93,19 @@ func TestAllowanceSummaryStatesWhatALostNodeCosts(t *testing.T) {
 		"rate=1000/m,allowance=off": "",
 		"rate=1000/m,refund-on=5xx": "",
 		"rate=1000/m,concurrency=9": "",
+		"rate=1000/m,cost=20":       "",
+		"rate=1000/m,mode=shadow":   "",
 	} {
 		if got := mustParse(t, "name=a,"+options).AllowanceSummary(9); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", options, got, want)
+		}
+	}
+}
+
+func TestAllowanceWithoutEffectGetsNotice(t *testing.T) {
+	for options, want := range map[string]int{"rate=10/m,allowance=on": 1, "rate=10/m": 0, "rate=1000/m,allowance=on": 0} {
+		if d := mustParse(t, "name=a,"+options); len(d.Notices()) != want {
+			t.Errorf("%s: notices %q, want %d", options, d.Notices(), want)
 		}
 	}
 }

@@ -165,9 +165,10 @@ func every(ctx context.Context, interval time.Duration, f func()) {
 	}
 }
 
-// newMonitor returns a function that logs when the fallback starts or ends, and the first eviction from each limit.
+// newMonitor returns a function that logs when the fallback starts or ends, changes of what is held back, and the
+// first eviction from each limit.
 func (l *Limiter) newMonitor() func() {
-	inFallback, warned := false, make([]bool, len(l.limits))
+	inFallback, warned, heldBack := false, make([]bool, len(l.limits)), make([]int64, len(l.limits))
 	return func() {
 		switch now := l.lostQuorum(); {
 		case now && !inFallback:
@@ -178,6 +179,14 @@ func (l *Limiter) newMonitor() func() {
 			inFallback = false
 		}
 		for i, lim := range l.limits {
+			switch now := l.heldBack(lim); {
+			case now > heldBack[i]:
+				l.log.Warn("a busy node has stopped reporting; its allowance is held back from every key", "limit", lim.Name, "held_back", now)
+				heldBack[i] = now
+			case now < heldBack[i]:
+				l.log.Info("an allowance is no longer held back", "limit", lim.Name, "held_back", now)
+				heldBack[i] = now
+			}
 			// The eviction count is cumulative, so it is only news while the table is still nearly full.
 			if s := l.cluster.Counts.Stats(lim.Name); !warned[i] && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
 				warned[i] = true

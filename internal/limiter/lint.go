@@ -36,6 +36,9 @@ func (d *Definition) Notices() (notices []string) {
 	if m := forgeablePattern.FindStringSubmatch(d.Key); m != nil {
 		notices = append(notices, fmt.Sprintf("key: a client can forge %s to get a new budget; set trusted-proxies and use the default key", m[1]))
 	}
+	if d.allowance == "on" && d.Allowance() == 0 {
+		notices = append(notices, "allowance=on has no effect, because of a small rate, cost=, concurrency= or refund-on=; see Allowances in docs/rate-limiting.md")
+	}
 	for _, p := range d.Exempt {
 		if p.Bits() == 0 {
 			notices = append(notices, fmt.Sprintf("exempt: %s exempts every client of its address family", p))
