@@ -97,7 +97,7 @@ func TestComponentListFollowsConfig(t *testing.T) {
 		"alone": {
 			config.Config{},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "balance", "commands", "caches", "limit slots"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "balance", "commands", "caches", "limit slots", "limiter"},
 		},
 		"with everything": {
 			config.Config{
@@ -105,22 +105,22 @@ func TestComponentListFollowsConfig(t *testing.T) {
 				Daemons: []daemons.Daemon{{Name: "own", Command: "sleep 1000"}, {Name: "lord's", Command: "sleep 1000", Legion: "blue"}},
 			},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "legion blue", "lock service", "balance", "daemons", "health", "commands", "caches", "limit slots", "gateway"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "legion blue", "lock service", "balance", "daemons", "health", "commands", "caches", "limit slots", "limiter", "gateway"},
 		},
 		"with an alarm": { // the monitor stops after the legions
 			config.Config{Legions: []legion.Config{blue}, Alarm: alarm.Config{Alarms: []alarm.Spec{ops}}},
 			Deps{},
-			[]string{"admin socket", "alarms", "control group", "cache group", "bootstrap", "cluster health", "sweep", "monitor", "events", "legion blue", "lock service", "balance", "commands", "caches", "limit slots"},
+			[]string{"admin socket", "alarms", "control group", "cache group", "bootstrap", "cluster health", "sweep", "monitor", "events", "legion blue", "lock service", "balance", "commands", "caches", "limit slots", "limiter"},
 		},
 		"with daemons of a legion only": {
 			config.Config{Daemons: []daemons.Daemon{{Name: "lord's", Command: "sleep 1000", Legion: "blue"}}},
 			Deps{},
-			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "balance", "health", "commands", "caches", "limit slots"},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "balance", "health", "commands", "caches", "limit slots", "limiter"},
 		},
 		"simulated": {
 			config.Config{Legions: []legion.Config{blue}},
 			Deps{Network: noNetwork{}, WorkloadStarter: &fakeStarter{}, Memory: true, ID: cluster.NewIdentity("", 1)},
-			[]string{"control group", "cache group", "bootstrap", "cluster health", "events", "legion blue", "lock service", "balance", "commands", "caches", "limit slots"},
+			[]string{"control group", "cache group", "bootstrap", "cluster health", "events", "legion blue", "lock service", "balance", "commands", "caches", "limit slots", "limiter"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

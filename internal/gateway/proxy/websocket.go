@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -47,6 +48,7 @@ func relayWebSocket(ctx context.Context, client, upstream net.Conn, fromClient, 
 		disconnect()
 	case <-ctx.Done():
 		timeout := time.AfterFunc(webSocketCloseTimeout, disconnect) // also unblocks a write to a peer that is not reading
+		toClient.closing.Store(true)                                 // before the upstream can react to its close frame
 		wg.Go(toClient.goAway)
 		wg.Go(toUpstream.goAway)
 		wg.Wait()
@@ -61,8 +63,8 @@ type frameWriter struct {
 
 	mu      sync.Mutex
 	frames  frameScanner
-	closing bool // goAway was called
-	ended   bool // dst has received its last frame; further input is discarded
+	closing atomic.Bool // goAway was called
+	ended   bool        // dst has received its last frame; further input is discarded
 }
 
 // Write forwards p. After goAway, it returns io.EOF once the source has sent its own close frame.
@@ -70,7 +72,7 @@ func (w *frameWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := 0
-	for n < len(p) && !(w.closing && w.frames.atBoundary()) {
+	for n < len(p) && !(w.closing.Load() && w.frames.atBoundary()) {
 		n += w.frames.scan(p[n:])
 	}
 	if !w.ended {
@@ -92,13 +94,13 @@ func (w *frameWriter) Write(p []byte) (int, error) {
 func (w *frameWriter) goAway() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.closing = true
+	w.closing.Store(true)
 	w.endAtBoundary()
 }
 
 // endAtBoundary sends the close frame if it is due and no frame is in transit. The caller must hold w.mu.
 func (w *frameWriter) endAtBoundary() {
-	if !w.closing || w.ended || !w.frames.atBoundary() {
+	if !w.closing.Load() || w.ended || !w.frames.atBoundary() {
 		return
 	}
 	w.ended = true
