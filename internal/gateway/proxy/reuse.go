@@ -47,6 +47,7 @@ func authenticatesConnection(header http.Header) bool {
 type pooledAttempt struct {
 	started bool
 	conn    *pooledConn
+	clean   bool // conn has passed its checks
 }
 
 type attemptKey struct{}
@@ -70,13 +71,18 @@ func (p *Proxy) roundTripPooled(ctx context.Context, req *http.Request) (*http.R
 	ctx = httptrace.WithClientTrace(context.WithValue(ctx, attemptKey{}, a), &httptrace.ClientTrace{
 		GotConn: func(info httptrace.GotConnInfo) {
 			a.conn = info.Conn.(*pooledConn)
-			a.conn.awaitClean()
+			a.clean = a.conn.awaitClean()
 		},
 		PutIdleConn: func(error) { a.conn.idle = true },
 	})
 	resp, err := p.pooled.RoundTrip(req.WithContext(ctx))
 	switch {
 	case a.conn == nil:
+	case !a.clean: // closing does not discard what the transport has already read, which it takes for the response
+		if err == nil {
+			resp.Body.Close()
+		}
+		return nil, errResend
 	case err != nil, mayHaveLateBody(resp):
 		a.conn.Close()
 	default:
@@ -119,14 +125,16 @@ func (c *pooledConn) passed() {
 	}
 }
 
-// awaitClean waits until the previous response has passed both checks, or the connection is closed.
-func (c *pooledConn) awaitClean() {
+// awaitClean waits until the previous response has passed both checks. It returns false if the connection is closed.
+func (c *pooledConn) awaitClean() bool {
 	for range checksPerResponse {
 		select {
 		case <-c.checks:
 		case <-c.closed:
+			return false
 		}
 	}
+	return true
 }
 
 // Read reads from the upstream. After a response, the transport calls it only if its own buffer is empty, and otherwise
