@@ -41,7 +41,7 @@ const (
 	LockLost      LockStatus = "lost"      // refused: the epoch has ended
 )
 
-// MaxLockHold is the longest time for which a node keeps a lock after its release. It limits the effect of a mistake.
+// MaxLockHold is the longest time for which a node keeps a lock after its release. It limits the effect of a wrong value.
 const MaxLockHold = 24 * time.Hour
 
 // AcquireLockRequest is the body of POST /v1/locks/acquire.
