@@ -22,6 +22,11 @@ type Limit struct {
 	MaxKeys     int64    `json:"max_keys"`
 	Evictions   uint64   `json:"evictions" counter:"replicated"` // keys evicted from a full table, in the whole cluster
 
+	Plans        []LimitPlan    `json:"plans,omitempty"`         // in configuration order
+	UnknownPlans map[string]int `json:"unknown_plans,omitempty"` // number of keys assigned to each plan that this node does not define
+	Waiting      int64          `json:"waiting"`                 // requests that are waiting on this node now
+	Waited       uint64         `json:"waited"`                  // requests that had to wait; included in allowed or refused
+
 	Allowance        int64 `json:"allowance"`                   // cost per key that one busy node may admit from memory; 0 if there is none
 	AllowanceRefused bool  `json:"allowance_refused,omitempty"` // when this node last asked, the other allowances left no room
 	HeldBack         int64 `json:"held_back"`                   // cost that every key lacks now, because nodes were lost with their allowances
@@ -38,6 +43,14 @@ type Limit struct {
 	Fallback bool     `json:"fallback"`          // this node is applying the unavailable policy now
 	Differs  []string `json:"differs,omitempty"` // names of the nodes that define the limit differently
 	Error    string   `json:"error,omitempty"`   // why this node's replica cannot be used
+}
+
+// LimitPlan is one plan of a [Limit].
+type LimitPlan struct {
+	Name        string   `json:"name"`
+	Rates       []string `json:"rates"`
+	Concurrency int64    `json:"concurrency,omitempty"`
+	Keys        int      `json:"keys"` // number of keys that are assigned to the plan
 }
 
 // LimitCounts is the response of GET /v1/limits/counts.
@@ -62,36 +75,83 @@ type LimitCount struct {
 
 // LimitKey names a client of a limit. It travels in the request body because it may be a secret.
 type LimitKey struct {
-	Key     string `json:"key"`               // client address, or the value of the limit's key template
+	Key     string `json:"key,omitempty"`     // client address, or the value of the limit's key template
 	Address bool   `json:"address,omitempty"` // the key is a client address although the limit has a key template
+	ID      string `json:"id,omitempty"`      // instead of Key: from a [LimitTopKey] or a [LimitKeyState]; not for a check
 }
 
 // LimitCheckRequest is the body of POST /v1/limits/NAME/check.
 type LimitCheckRequest struct {
 	LimitKey
-	Cost *int64 `json:"cost,omitempty"` // at least 1; by default the limit's constant cost, or 1
+	Keys map[string]string `json:"keys,omitempty"`    // the key for each limit, by name; Key is for the other limits
+	Plan string            `json:"plan,omitempty"`    // the value of plan=, for the limits that have it
+	Cost *int64            `json:"cost,omitempty"`    // at least 1; by default the limit's constant cost, or 1
+	Wait *time.Duration    `json:"wait_ns,omitempty"` // longest delay until the request fits; by default the limit's wait=
+}
+
+// Bounds of the times in a [LimitReserveRequest].
+const (
+	MaxLimitWait          = 10 * time.Minute
+	DefaultReservationTTL = 10 * time.Minute
+	MaxReservationTTL     = time.Hour
+)
+
+// LimitReserveRequest is the body of POST /v1/limits/NAME/reserve.
+type LimitReserveRequest struct {
+	LimitCheckRequest
+	TTL time.Duration `json:"ttl_ns,omitempty"` // how long after its admission the reservation can be settled
+}
+
+// SettleRequest is the body of POST /v1/reservations/ID/settle.
+type SettleRequest struct {
+	Cost *int64 `json:"cost"` // the real cost; required; 0 cancels the reservation
+}
+
+// Settlement is the result of a [SettleRequest].
+type Settlement struct {
+	Cost     int64 `json:"cost"`     // with which the reservation was first settled
+	Repeated bool  `json:"repeated"` // it had been settled before, so this request changed nothing
 }
 
 // LimitDecision is the result of a [LimitCheckRequest].
 type LimitDecision struct {
 	Allowed    bool          `json:"allowed"`
-	Remaining  int64         `json:"remaining"`          // smallest remainder of all rates; -1 if nothing was counted
-	RetryAfter time.Duration `json:"retry_after_ns"`     // time until the same request fits; 0 if allowed
-	Limit      string        `json:"limit,omitempty"`    // the limit that refused, or in shadow mode would have
-	Fallback   bool          `json:"fallback,omitempty"` // decided by the unavailable policy instead of the cluster
-}
-
-// LimitResetRequest is the body of POST /v1/limits/NAME/reset. It has either the fields of a [LimitKey] or an ID.
-type LimitResetRequest struct {
-	Key     string `json:"key,omitempty"`
-	Address bool   `json:"address,omitempty"`
-	ID      string `json:"id,omitempty"` // from a LimitTopKey
+	Remaining  int64         `json:"remaining"`           // smallest remainder of all rates; -1 if nothing was counted
+	RetryAfter time.Duration `json:"retry_after_ns"`      // time until the same request fits; 0 if allowed
+	Limit      string        `json:"limit,omitempty"`     // the limit that refused, or in shadow mode would have
+	Fallback   bool          `json:"fallback,omitempty"`  // decided by the unavailable policy instead of the cluster
+	Waited     time.Duration `json:"waited_ns,omitempty"` // how long the request was delayed
+	ID         string        `json:"id,omitempty"`        // of the reservation; only if a [LimitReserveRequest] was allowed
 }
 
 // LimitSetRequest is the body of POST /v1/limits/NAME/set.
 type LimitSetRequest struct {
 	LimitKey
-	Rates []string `json:"rates"` // each has the form N/PERIOD; the limit's rates with other periods still apply
+	Rates []string `json:"rates"`           // each has the form N/PERIOD; the limit's rates with other periods still apply
+	Label string   `json:"label,omitempty"` // as in [LimitAssignment]
+}
+
+// LimitAssignment is the body of POST /v1/limits/NAME/assign.
+type LimitAssignment struct {
+	LimitKey
+	Plan  string `json:"plan"`
+	Label string `json:"label,omitempty"` // names the key in listings and is stored in clear; empty keeps the current label
+	Line  int    `json:"line,omitempty"`  // in an import: the position in the source, which errors quote
+}
+
+// MaxImportBatch is the largest number of assignments in a [LimitImportRequest].
+const MaxImportBatch = 1000
+
+// LimitImportRequest is the body of POST /v1/limits/NAME/import. All of its assignments are stored, or none.
+type LimitImportRequest struct {
+	Assignments []LimitAssignment `json:"assignments"`
+	DryRun      bool              `json:"dry_run,omitempty"` // only validate
+}
+
+// LimitKeyPage is the response of GET /v1/limits/NAME/keys: keys with an assignment or an override, sorted by ID.
+type LimitKeyPage struct {
+	Keys []LimitKeyState `json:"keys"`
+	Next string          `json:"next,omitempty"` // the parameter after= for the next page; empty on the last page
 }
 
 // LimitResponse names the limit in which a key was changed.
@@ -103,6 +163,10 @@ type LimitResponse struct {
 type LimitKeyState struct {
 	Limit       string           `json:"limit"`
 	Key         string           `json:"key"` // an address, or a masked key
+	ID          string           `json:"id"`  // see [LimitKey]
+	Label       string           `json:"label,omitempty"`
+	Plan        string           `json:"plan,omitempty"`         // to which the key is assigned
+	UnknownPlan bool             `json:"unknown_plan,omitempty"` // the node does not define Plan, so it has no effect
 	Blocked     bool             `json:"blocked"`
 	RetryAfter  time.Duration    `json:"retry_after_ns"` // 0 unless blocked
 	Override    bool             `json:"override"`       // the rates were set for this key
@@ -115,6 +179,7 @@ type LimitKeyState struct {
 type LimitRateState struct {
 	Rate      string        `json:"rate"`
 	Limit     int64         `json:"limit"` // the N of N/PERIOD
+	Used      int64         `json:"used"`  // includes waiting requests; above Limit after a settlement with a higher cost
 	Remaining int64         `json:"remaining"`
 	HeldBack  int64         `json:"held_back,omitempty"` // neither used nor remaining; see [Limit]
 	Reset     time.Duration `json:"reset_ns"`            // time until the remainder next grows
@@ -179,7 +244,7 @@ func (c *Client) ResetLimitKey(ctx context.Context, limit string, key LimitKey) 
 
 // ResetLimitKeyID is like [Client.ResetLimitKey] for a key from [Client.TopLimitKeys], which may be masked.
 func (c *Client) ResetLimitKeyID(ctx context.Context, limit, id string) error {
-	return c.postLimit(ctx, limit, "reset", id, LimitResetRequest{ID: id}, nil)
+	return c.postLimit(ctx, limit, "reset", id, LimitKey{ID: id}, nil)
 }
 
 // SetLimitKey overrides the rates of a key on all nodes, until [Client.UnsetLimitKey].

@@ -55,7 +55,7 @@ func (l *Limiter) handleCheck(r *host.Request, req api.LimitCheckRequest) (any, 
 	return api.LimitDecision{Allowed: d.Allowed, Remaining: d.Remaining, RetryAfter: d.RetryAfter, Limit: d.Limit, Fallback: d.Fallback}, err
 }
 
-func (l *Limiter) handleReset(r *host.Request, req api.LimitResetRequest) (any, error) {
+func (l *Limiter) handleReset(r *host.Request, req api.LimitKey) (any, error) {
 	done, key := api.LimitResponse{Limit: r.Name()}, api.LimitKey{Key: req.Key, Address: req.Address}
 	switch {
 	case req.ID == "":
