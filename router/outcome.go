@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
+	"strings"
+	"time"
 )
 
 // An Outcome follows a request for an action that accounts for it afterwards, such as a limit with refunds. It separates
@@ -19,6 +22,11 @@ type Outcome struct {
 
 	awaitedStatus int  // status that was set while the request ignored a disconnect, or 0
 	disconnected  bool // the current status was set after a disconnect had canceled the request
+
+	fields        map[string]string // values by name; see Request.AwaitField
+	hidden        http.Header       // trailers, and the handler's header map after a rule has replaced the response
+	awaitsTrailer bool              // see Request.AwaitsTrailer
+	abandon       func()            // starts the timeout for a response that the client no longer receives
 }
 
 // upload is implemented by the request bodies of the gateway.
@@ -59,7 +67,8 @@ func (o *Outcome) Status() int {
 
 func (r *Request) canceled() bool { return errors.Is(r.Context().Err(), context.Canceled) }
 
-// statusSet records that the request has a new status. From then on, a disconnect cancels the request again.
+// statusSet records that the request has a new status. From then on, a disconnect cancels the request again, unless
+// a field may still arrive as a trailer.
 func (o *Outcome) statusSet(status int) {
 	if o.upload != nil && status >= http.StatusInternalServerError {
 		o.upload.CheckStalled() // the application may have timed out while it waited for the body
@@ -71,7 +80,12 @@ func (o *Outcome) statusSet(status int) {
 	if !o.disconnected {
 		o.awaitedStatus = status
 	}
-	context.AfterFunc(o.client, o.cancel) // net/http cancels the context when the request ends
+	for _, value := range o.fields {
+		o.awaitsTrailer = o.awaitsTrailer || value == "" && status >= http.StatusOK
+	}
+	if !o.awaitsTrailer {
+		context.AfterFunc(o.client, o.cancel) // net/http cancels the context when the request ends
+	}
 	o.cancel = nil
 }
 
@@ -82,15 +96,82 @@ func (r *Request) AwaitResponse() { r.Outcome().await = true }
 // AwaitsResponse reports whether the request currently ignores a disconnect; see [Request.BeginUpstream].
 func (r *Request) AwaitsResponse() bool { return r.outcome != nil && r.outcome.cancel != nil }
 
+// AwaitField makes the response header or trailer with the given canonical name available to [Outcome.Field]. It must
+// precede the response, and implies AwaitResponse. If the header lacks the field, the response is read to its end even
+// if the client disconnects, but for no longer than the upstream's timeout after the disconnect.
+func (r *Request) AwaitField(name string) {
+	r.AwaitResponse()
+	o := r.outcome
+	if o.fields == nil {
+		o.fields, o.hidden = map[string]string{}, http.Header{}
+	}
+	o.fields[name] = ""
+}
+
+// AwaitsField reports whether AwaitField was called.
+func (r *Request) AwaitsField() bool { return r.outcome != nil && r.outcome.fields != nil }
+
+// AwaitsTrailer reports whether the response must be read to its end, even if the client does not receive it.
+func (r *Request) AwaitsTrailer() bool {
+	return r.outcome != nil && r.outcome.awaitsTrailer && r.Context().Err() == nil
+}
+
+// RecordFields saves the values that AwaitField has requested from the headers or trailers of a response. A handler that
+// uses StartResponse calls it first, because the error rules may replace the response.
+func (r *Request) RecordFields(header http.Header) {
+	if !r.AwaitsField() {
+		return
+	}
+	for _, prefix := range []string{"", http.TrailerPrefix} {
+		for name := range r.outcome.fields {
+			for key, lines := range header { // the name after the prefix need not be canonical
+				if len(lines) > 0 && strings.EqualFold(key, prefix+name) {
+					r.outcome.fields[name] = lines[len(lines)-1]
+				}
+			}
+		}
+	}
+}
+
+// Field returns the value of a field that was passed to AwaitField, as the upstream or handler sent it, or "" if it is
+// missing. A trailer takes precedence over a header. Call it from a function passed to [Request.Defer].
+func (o *Outcome) Field(name string) string {
+	r := o.request
+	late := r.w.Header().Clone() // a Go handler leaves its trailers in the header map
+	if slices.ContainsFunc(r.added, func(v variable) bool { return v.name == name && slices.Contains(late[name], v.value) }) {
+		delete(late, name) // set by a rule
+	}
+	r.RecordFields(late)
+	r.RecordFields(o.hidden)
+	return o.fields[name]
+}
+
+// BeginWait must be called before an action delays the request, and end afterwards. In between, a disconnect cancels
+// the request's context even if the body is unread, and the body must not be read. The timeouts of the connection apply
+// to each read and write, so the delay does not count against them. It does count against the timeout of the request.
+func (r *Request) BeginWait() (end func()) {
+	if w, ok := r.w.(interface{ WatchDisconnect() func() }); ok {
+		return w.WatchDisconnect()
+	}
+	return func() {}
+}
+
 // BeginUpstream must be called before the request is passed to another process. If AwaitResponse was called, it gives the
 // request a context that a disconnect does not cancel until a status is set. Timeouts and shutdown still cancel it.
-func (r *Request) BeginUpstream() {
+// timeout is that of the upstream; see [Request.AwaitField].
+func (r *Request) BeginUpstream(timeout time.Duration) {
 	o := r.outcome
 	if o == nil || !o.await || o.cancel != nil || r.discardOutput {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(o.client))
 	o.cancel = cancel
+	if o.fields != nil {
+		var abandoned context.Context
+		abandoned, o.abandon = context.WithCancel(o.client)
+		stop := context.AfterFunc(abandoned, func() { time.AfterFunc(timeout, cancel) })
+		r.Defer(func() { stop(); cancel() })
+	}
 	if server, ok := ctx.Value(serverContextKey{}).(context.Context); ok {
 		stop := context.AfterFunc(server, cancel)
 		r.Defer(func() { stop() })

@@ -147,10 +147,13 @@ func (r *Request) OutputDiscarded() bool { return r.discardOutput }
 // Header returns the response headers, as in [http.ResponseWriter]. The map does not include headers queued with
 // AddHeader.
 func (r *Request) Header() http.Header {
-	if r.discardOutput {
-		return http.Header{} // a rule replaced the response, so discard the handler's changes
+	switch {
+	case !r.discardOutput:
+		return r.w.Header()
+	case r.AwaitsField():
+		return r.outcome.hidden
 	}
-	return r.w.Header()
+	return http.Header{} // a rule replaced the response, so discard the handler's changes
 }
 
 // StartResponse starts a new response: it clears Header, sets the status and runs the error rules. Nothing is sent yet,
@@ -173,6 +176,7 @@ func (r *Request) WriteHeader(status int) {
 		r.w.WriteHeader(status) // informational, such as 103 Early Hints; the final response follows
 	default:
 		r.wroteHeader = true
+		r.RecordFields(r.w.Header())
 		r.setStatus(status, "")
 		r.runResponseRules()
 		if len(r.filters) == 0 {
@@ -209,6 +213,7 @@ func (r *Request) runResponseRules() {
 	r.ranResponseRules = true
 	if r.outcome != nil {
 		r.outcome.grpc.readHeader(r.w.Header())
+		r.RecordFields(r.w.Header())
 	}
 	r.applyRetryAfter()
 	r.collectHeaders()
@@ -258,7 +263,7 @@ func (r *Request) WriteString(text string) (int, error) {
 	if !r.beginBody() {
 		return len(text), nil
 	}
-	if len(r.filters) > 0 || r.scansBody() {
+	if len(r.filters) > 0 || r.scansBody() || r.AwaitsTrailer() {
 		return r.Write([]byte(text))
 	}
 	r.sendHeaders()
@@ -278,7 +283,7 @@ func (r *Request) ReadFrom(src io.Reader) (int64, error) {
 		return 0, nil // output is being discarded
 	}
 	direct, ok := r.w.(io.ReaderFrom)
-	if len(r.filters) > 0 || !ok || !r.hasBody() || r.scansBody() {
+	if len(r.filters) > 0 || !ok || !r.hasBody() || r.scansBody() || r.AwaitsTrailer() {
 		return copyBody(r, src)
 	}
 	r.sendHeaders()
@@ -303,6 +308,9 @@ func (r *Request) beginBody() bool {
 	if !r.discardOutput {
 		r.runResponseRules()
 	}
+	if r.discardOutput && r.AwaitsTrailer() {
+		r.outcome.abandon()
+	}
 	return !r.discardOutput
 }
 
@@ -320,6 +328,10 @@ func (r *Request) writeToClient(p []byte) (int, error) {
 	n, err := r.w.Write(p)
 	r.size += int64(n)
 	r.clientGone = r.clientGone || err != nil
+	if err != nil && r.AwaitsTrailer() {
+		r.outcome.abandon()
+		return len(p), nil
+	}
 	return n, err
 }
 

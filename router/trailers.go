@@ -12,6 +12,11 @@ import (
 // rules remove from the headers, and those that must not be trailers (RFC 9110, section 6.5.1). An HTTP/1 client
 // receives trailers only if the response is chunked.
 func (r *Request) WriteTrailers(trailers http.Header) {
+	if r.AwaitsField() {
+		for name, lines := range trailers {
+			r.outcome.hidden[http.TrailerPrefix+name] = lines
+		}
+	}
 	if len(trailers) == 0 || r.headersDisabled {
 		return
 	}

@@ -27,6 +27,7 @@ import (
 // it writes the headers, and the headers are sent before the next request starts.
 type clientConn struct {
 	net.Conn                              // the TLS connection on an HTTPS listener
+	socket           net.Conn             // the accepted connection, below TLS and the other protocols
 	listener         *ListenerConfig      // the listener that accepted it
 	shuttingDown     *atomic.Bool         // the gateway is shutting down; close after each response
 	received         *atomic.Uint64       // counts request body bytes
@@ -391,6 +392,7 @@ func (l clientListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	socket := c
 	if l.proxyProtoTimeout > 0 && l.config.Protocol == "" {
 		c = &proxyProtoConn{Conn: c, timeout: l.proxyProtoTimeout}
 	}
@@ -398,14 +400,14 @@ func (l clientListener) Accept() (net.Conn, error) {
 		c = &transcodingConn{Conn: c, protocol: l.config.Protocol, modifier1: l.modifier1, modifier2: l.modifier2}
 	}
 	if l.tls == nil {
-		plain := &clientConn{Conn: c, listener: l.config, timeout: l.timeout, shuttingDown: l.shuttingDown, received: l.received}
+		plain := &clientConn{Conn: c, socket: socket, listener: l.config, timeout: l.timeout, shuttingDown: l.shuttingDown, received: l.received}
 		if l.config.Protocol != "" {
 			plain.uwsgi = new(uwsgiRequest)
 		}
 		return plain, nil
 	}
 	secure := tls.Server(c, l.tls)
-	return &clientConn{Conn: secure, listener: l.config, timeout: l.timeout, tlsConn: secure, shuttingDown: l.shuttingDown, received: l.received}, nil
+	return &clientConn{Conn: secure, socket: socket, listener: l.config, timeout: l.timeout, tlsConn: secure, shuttingDown: l.shuttingDown, received: l.received}, nil
 }
 
 // responseWriter adds custom reason phrases to the ResponseWriter of net/http. Each clientConn has one and reuses it

@@ -49,6 +49,9 @@ func (h *Handlers) goHandler(name string) (func(*router.Request), error) {
 	for prefix, handler := range h.cfg.Handlers {
 		if goHandlerName(prefix) == goHandlerName(name) {
 			return func(r *router.Request) {
+				if r.AwaitsField() {
+					r.BeginUpstream(h.cfg.UpstreamTimeout)
+				}
 				w := &handlerWriter{r: r}
 				handler.ServeHTTP(w, proxy.LocalRequest(r))
 				w.sendHeaders(nil)

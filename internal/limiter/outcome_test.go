@@ -27,7 +27,7 @@ func (f *fixture) route(handler func(*router.Request), rules ...router.Rule) {
 
 // slowUpstream behaves like the proxy with an upstream that responds after six seconds.
 func slowUpstream(r *router.Request) {
-	r.BeginUpstream()
+	r.BeginUpstream(time.Minute)
 	select {
 	case <-time.After(6 * time.Second):
 		r.WriteHeader(http.StatusOK)

@@ -36,7 +36,7 @@ func (h *Handler) execute(r *router.Request, c *resolvedScript) {
 		notFound(r, fmt.Errorf("cgi: %s: %w", c.file, pathutil.ErrProtected))
 		return
 	}
-	r.BeginUpstream()
+	r.BeginUpstream(h.Timeout)
 	body, err := h.spool.Load(r)
 	if err != nil {
 		r.Abort(err)

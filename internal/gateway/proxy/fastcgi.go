@@ -32,7 +32,7 @@ func (p *Proxy) forwardFastCGI(r *router.Request, addr string) error {
 // returns the reader for the response, even if writing failed.
 func (p *Proxy) forwardScript(r *router.Request, addr string, send func(*roundTrip, *spool.Payload) (*bufio.Reader, error)) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
-	r.BeginUpstream()
+	r.BeginUpstream(p.timeout)
 	l, err := p.spool.Load(r)
 	if err != nil {
 		return err

@@ -68,7 +68,7 @@ func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
 // returns nil once the response has been relayed, even if the client disconnected early.
 func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host, target string) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
-	r.BeginUpstream()
+	r.BeginUpstream(p.timeout)
 	scheme, _ := splitScheme(addr)
 	if scheme == schemeH2C {
 		mode = modePooled

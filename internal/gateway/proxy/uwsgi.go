@@ -73,7 +73,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 // the client disconnected early.
 func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app string) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
-	r.BeginUpstream()
+	r.BeginUpstream(p.timeout)
 	l, err := p.spool.Load(r)
 	if err != nil {
 		return err

@@ -24,7 +24,7 @@ const (
 // HTTP they are all in one header, and no header of the client is sent as such, so a client cannot forge a variable.
 func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
-	r.BeginUpstream()
+	r.BeginUpstream(p.timeout)
 	l, err := p.spool.Load(r)
 	if err != nil {
 		return err

@@ -25,6 +25,7 @@ type Upstream struct {
 // in bytes, or -1 if unknown. Response returns only errors from reading the body, or the error of an upload that has
 // already failed; a client disconnect is not an error.
 func Response(r *router.Request, status int, phrase string, header http.Header, body io.Reader, length int64, from Upstream) error {
+	r.RecordFields(header)
 	if err := spool.UploadError(r); err != nil {
 		return err
 	}
@@ -73,7 +74,7 @@ var copyBuffers = sync.Pool{New: func() any { b := make([]byte, 32<<10); return 
 func copyBody(r *router.Request, src io.Reader, flush bool) error {
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)
-	for !r.OutputDiscarded() {
+	for !r.OutputDiscarded() || r.AwaitsTrailer() {
 		n, err := src.Read(*buf)
 		if n > 0 {
 			if _, err := r.Write((*buf)[:n]); err != nil {
