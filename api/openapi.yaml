@@ -46,7 +46,8 @@ paths:
       operationId: forwardAuth
       summary: Count the request that a reverse proxy describes
       description: Accepts every method. The token is the whole value of Cohort-Token. Authorization belongs to the proxy's
-        client, and a limit may use it as a key.
+        client, and a limit may use it as a key. With forward-auth-jwt, the response is 401 unless Authorization has a valid
+        bearer token, and 503 if there is no key set.
       security:
         - proxyToken: []
       x-scope: use
@@ -1106,7 +1107,7 @@ components:
       description: A state of the cluster that may be intended, and therefore does not affect its health.
       required: [kind, message]
       properties:
-        kind: {type: string, description: options-differ or too-few-voters}
+        kind: {type: string, description: "options-differ, too-few-voters or jwks-failing"}
         message: {type: string}
     Rollout:
       type: object

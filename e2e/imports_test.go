@@ -44,6 +44,7 @@ var thirdPartyOwners = map[string]string{
 	"github.com/go-ldap/ldap":         "internal/auth",
 	"github.com/jcmturner":            "internal/auth",
 	"layeh.com/radius":                "internal/auth",
+	"github.com/go-jose/":             "internal/auth",
 	"github.com/vishvananda":          "daemons",
 	"github.com/spf13/cobra":          "cmd",
 	"go.yaml.in/yaml":                 "internal/config",

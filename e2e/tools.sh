@@ -13,6 +13,7 @@ for tier in "$@"; do
 		want memcached memcached
 		/usr/bin/python3 -c 'import flask_limiter, pymemcache' 2>/dev/null || need="$need python3-flask-limiter python3-pymemcache"
 		/usr/bin/python3 -c 'import sentry_sdk' 2>/dev/null || need="$need python3-sentry-sdk"
+		/usr/bin/python3 -c 'import jwt, cryptography' 2>/dev/null || need="$need python3-jwt python3-cryptography"
 		want redis-server redis-server
 		want celery celery
 		/usr/bin/python3 -c 'import redis' 2>/dev/null || need="$need python3-redis"

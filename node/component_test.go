@@ -16,6 +16,7 @@ import (
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/node/upgrade"
+	"github.com/cohortd/cohort/router"
 )
 
 func TestComponentsStartInOrderAndStopInReverse(t *testing.T) {
@@ -116,6 +117,11 @@ func TestComponentListFollowsConfig(t *testing.T) {
 			config.Config{Daemons: []daemons.Daemon{{Name: "lord's", Command: "sleep 1000", Legion: "blue"}}},
 			Deps{},
 			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "balance", "health", "commands", "caches", "limit slots", "limiter"},
+		},
+		"with a key set": {
+			config.Config{ForwardAuthJWT: router.Rule{Chain: "route", Kind: router.KindRun, Action: "jwt:jwks=https://id.example/keys,iss=i,aud=a"}},
+			Deps{},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "balance", "commands", "caches", "limit slots", "limiter", "key sets"},
 		},
 		"simulated": {
 			config.Config{Legions: []legion.Config{blue}},

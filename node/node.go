@@ -30,6 +30,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/auth/jwt"
 	"github.com/cohortd/cohort/internal/cache/cachesvc"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
@@ -138,6 +139,7 @@ type Node struct {
 	handlers *gateway.Handlers
 	limiter  *limiter.Limiter
 	forwards *forwardService
+	jwt      *jwt.Service
 	auth     *auth.Stack         // state shared by all authentication rules
 	shares   *webdav.Server      // nil if no WebDAV share is configured
 	locks    *webdavlock.Cluster // WebDAV lock service; nil for a standalone node
@@ -214,6 +216,7 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.daemonService = newDaemonService(n)
 	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
+	n.jwt = &jwt.Service{Log: n.log.With("component", "jwt")}
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
 	n.limiter = limiter.New(cfg.Limits, n.log.With("component", "limiter"))
 	if err := n.validateEmbedding(); err != nil {
@@ -483,6 +486,7 @@ func (n *Node) components() (components []component) {
 	add(true, "caches", n.caches.Run)
 	add(true, "limit slots", n.limitClient.Run)
 	add(true, "limiter", n.limiter.Run)
+	add(n.jwt.InUse(), "key sets", n.jwt.Run)
 	add(n.adminServer.gate != nil, "admin gate", n.adminServer.gate.Run)
 	add(n.loginFailures != nil, "failed logins", n.loginFailures.Run)
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)

@@ -33,7 +33,7 @@ func (n *Node) compileRules() (*router.Router, error) {
 	if err = errors.Join(n.cfg.CacheActions.Validate(specs), err); err != nil {
 		return nil, err
 	}
-	limitNotices, err := n.limiter.CompileForwarded(registry)
+	limitNotices, err := n.limiter.CompileForwarded(registry, n.cfg.ForwardAuthJWT)
 	if n.cfg.API.Listen.Addr == "" {
 		limitNotices = append(limitNotices, n.limiter.UnusedNotices()...)
 	}

@@ -324,6 +324,7 @@ func (n *Node) registry() router.Registry {
 		With(radius.Registry(n.auth)).
 		With(ldap.Registry(n.auth)).
 		With(spnego.Registry(n.auth, n.sharedReplays(), n.plaintextAddrs())).
+		With(n.jwt.Registry()).
 		With(remote.Registry()).
 		With(transform.Registry(n.cfg.Gateway.MaxTransformBytes)).
 		With(n.handlers.Registry()).

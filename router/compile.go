@@ -79,7 +79,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 	}
 	var roles []ruleRole
 	for i, rule := range chainRules {
-		s := &RuleScope{registry: registry, chain: c, chainName: name, index: i, count: len(chainRules)}
+		s := &RuleScope{registry: registry, chain: c, chainName: name, index: i, count: len(chainRules), earlierVars: rt.varUsage.set}
 		c.reach.enter(i)
 		run, err := s.compile(rule)
 		c.reach.leave(rule, s.terminal)
@@ -131,6 +131,7 @@ type RuleScope struct {
 	errs            []error
 	readVars        []string // variables that the rule reads and that requests do not supply
 	setVars         []string
+	earlierVars     []string // the setVars of the rules that were compiled before
 	published       any
 	passes          func(*Request) bool // evaluates the rule's test
 	strippedHeaders []string

@@ -22,6 +22,9 @@ type varRead struct{ name, rule string }
 // declares its variables, so that rules which read them get no notice.
 func (s *RuleScope) DeclareVar(names ...string) { s.setVars = append(s.setVars, names...) }
 
+// DeclaredEarlier reports whether a rule that can run before this one has declared the variable.
+func (s *RuleScope) DeclaredEarlier(name string) bool { return slices.Contains(s.earlierVars, name) }
+
 func (u *varUsage) record(s *RuleScope, rule string) {
 	u.set = append(u.set, s.setVars...)
 	for i, name := range s.readVars {

@@ -9,6 +9,7 @@ const (
 	acceptFile  = "internal/auth/spnego/acceptor.go"
 	replaysFile = "internal/auth/spnego/spnego.go"
 	pacFile     = "internal/auth/spnego/pac.go"
+	jwtFile     = "internal/auth/jwt/jwt.go"
 	cookieFile  = "internal/auth/cookie.go"
 )
 
@@ -24,6 +25,21 @@ func ldapTest(run string) suite {
 // authMutants returns the mutants of authentication.
 func authMutants() []mutant {
 	return []mutant{
+		{
+			"a bearer token needs no expiry",
+			one(jwtFile, `if !time.Now().Before(`, `if registered.Expiry != nil && !time.Now().Before(`),
+			suite{pkg: "./internal/auth/jwt", run: "TestActionRefusesInvalidRequests"},
+		},
+		{
+			"a second Authorization header accompanies a verified token",
+			one(jwtFile, `errors.Join(err, header.Check(r))`, `errors.Join(err)`),
+			suite{pkg: "./internal/auth/jwt", run: "TestActionRefusesInvalidRequests"},
+		},
+		{
+			"a key set is fetched through a redirect without TLS",
+			one(jwtFile, `return checkURL(req.URL.String())`, `return nil`),
+			suite{pkg: "./internal/auth/jwt", run: "TestURLIsRefreshed"},
+		},
 		{
 			"an empty password is accepted",
 			one(parseFile, `case c.Password == "":`, `case c.Password == "" && false:`),

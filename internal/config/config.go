@@ -79,6 +79,8 @@ type Config struct {
 	Stats        stats.Config
 	Notices      []string // non-fatal warnings, as "file:line: text"
 
+	ForwardAuthJWT router.Rule // forward-auth-jwt as a jwt: rule; zero if it is not set
+
 	LegionNotices map[string]string // by legion: one of its commands that the lease does not cover, for cohort status
 
 	CacheSync []cachesvc.ImportSource // uWSGI caches to import

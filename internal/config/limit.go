@@ -6,6 +6,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/router"
 )
 
 // limitParser parses the option for rate limits.
@@ -17,7 +18,13 @@ type limitParser struct {
 func (p *limitParser) options() []option {
 	return []option{
 		{name: "limit", help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: concurrency, key, cost, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers, mode and allowance (docs/rate-limiting.md)", group: groupRules, kind: kindList, set: p.setLimit},
+		{name: "forward-auth-jwt", help: "jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE: require a valid bearer token in every forward-auth request, as the jwt: action does, so that limits can use ${jwt[CLAIM]}", group: groupRules, set: p.setForwardAuthJWT},
 	}
+}
+
+func (p *limitParser) setForwardAuthJWT(e entry) error {
+	p.config.ForwardAuthJWT = router.Rule{Chain: "route", Kind: router.KindRun, Action: "jwt:" + e.value, Where: e.position.String()}
+	return nil
 }
 
 func (p *limitParser) setLimit(e entry) error {

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -153,8 +154,9 @@ type forwardedCallKey struct{}
 
 // CompileForwarded prepares CheckForwarded. Only a router can evaluate templates, so this builds a private one with one
 // rule per limit, using the variables of registry. Call it after the routing rules have been compiled: it returns the
-// notices for the limits that no rule uses, which would otherwise go unchecked.
-func (l *Limiter) CompileForwarded(registry router.Registry) (notices []string, err error) {
+// notices for the limits that no rule uses, which would otherwise go unchecked. The login rules run first, and may refuse
+// a request with 401 or 503.
+func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rule) (notices []string, err error) {
 	callOf := func(r *router.Request) *forwardedCall { return r.Context().Value(forwardedCallKey{}).(*forwardedCall) }
 	build := func(name string, s *router.RuleScope) (router.Action, error) {
 		lim, err := l.find(name)
@@ -169,14 +171,15 @@ func (l *Limiter) CompileForwarded(registry router.Registry) (notices []string, 
 			return router.Next
 		}, nil
 	}
-	var rules []router.Rule
+	rules := slices.DeleteFunc(login, func(r router.Rule) bool { return r.Action == "" })
 	for _, lim := range l.limits {
 		if lim.isPlaceholder() {
 			continue
 		}
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "limit:" + lim.Name, Where: lim.Where})
 	}
-	private := router.Registry{Actions: map[string]router.ActionBuilder{"limit": build}, Vars: registry.Vars, Handler: func(r *router.Request) { callOf(r).done = true }}
+	private := router.Registry{Actions: registry.Actions, Vars: registry.Vars}.
+		With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": build}, Handler: func(r *router.Request) { callOf(r).done = true }})
 	if l.forwarded, err = router.Compile(rules, private, slog.New(slog.DiscardHandler)); err != nil {
 		return nil, errors.New(strings.ReplaceAll(err.Error(), ": route-run: ", ": "))
 	}
@@ -200,8 +203,13 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	if addr, err := netip.ParseAddr(req.RemoteAddr); err == nil {
 		req.RemoteAddr = netip.AddrPortFrom(addr, 0).String()
 	}
-	l.forwarded.ServeHTTP(discardResponse{}, req)
-	if !call.done {
+	w := &statusRecorder{discardResponse: discardResponse{}}
+	switch l.forwarded.ServeHTTP(w, req); {
+	case w.status == http.StatusUnauthorized:
+		return Decision{}, api.Errorf(api.Unauthorized, "missing or invalid bearer token")
+	case w.status == http.StatusServiceUnavailable:
+		return Decision{}, api.Errorf(api.NotReady, "forward-auth-jwt has no key set")
+	case !call.done:
 		return Decision{}, fmt.Errorf("%w: the forwarded request is malformed, or its path has a dot segment", ErrInvalid)
 	}
 	return l.decide(ctx, call.charges)
@@ -213,3 +221,11 @@ type discardResponse http.Header
 func (w discardResponse) Header() http.Header       { return http.Header(w) }
 func (discardResponse) Write(p []byte) (int, error) { return len(p), nil }
 func (discardResponse) WriteHeader(int)             {}
+
+// statusRecorder is a discardResponse that keeps the status.
+type statusRecorder struct {
+	discardResponse
+	status int
+}
+
+func (w *statusRecorder) WriteHeader(status int) { w.status = status }

@@ -1,0 +1,293 @@
+// Package jwt implements the jwt: routing action, which verifies a bearer token (RFC 7519) with a JSON Web Key Set, and
+// the variable ${jwt[CLAIM]}. Claims are not request variables, so neither a client nor a front-end server can set them.
+package jwt
+
+import (
+	"context"
+	"crypto/rsa"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+	josejwt "github.com/go-jose/go-jose/v4/jwt"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/router"
+)
+
+const (
+	refreshInterval = 5 * time.Minute
+	retryInterval   = 5 * time.Second // also the shortest time between refreshes for unknown keys
+	maxKeySetBytes  = 256 << 10
+	claimsVariable  = "jwt[]" // stands for all claims in the router's check of variables
+)
+
+// algorithms excludes "none" and HMAC. The library rejects an algorithm that does not fit the type or curve of the key.
+var algorithms = []jose.SignatureAlgorithm{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
+
+// claimsKey is the key under which a request holds the claims of its verified token.
+type claimsKey struct{}
+
+// Service owns the key sets of a node. Compile all rules before calling Register and Run.
+type Service struct {
+	Log  *slog.Logger
+	sets []*keySet
+}
+
+// Registry returns the action jwt: and the variable ${jwt[CLAIM]}.
+func (s *Service) Registry() router.Registry {
+	return router.Registry{Actions: map[string]router.ActionBuilder{"jwt": s.Action}, Vars: map[string]router.VarBuilder{"jwt": claimVar}}
+}
+
+// Action builds the routing action jwt:jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE.
+func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, error) {
+	scope.DeclareVar(claimsVariable)
+	scope.DeclareAuthentication(false)
+	scope.StripHeaders(router.IdentityHeaders...)
+	scope.RequireCanonicalPaths()
+	opts, _ := scope.ParseArgs(args, "jwks", "iss", "aud") // the first case covers its errors
+	switch {
+	case opts["jwks"] == "" || opts["iss"] == "" || opts["aud"] == "" || len(router.SplitEscaped(args, ',')) != 3 || strings.Contains(args, "${"):
+		return nil, errors.New("expected jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE, each once and without variables")
+	case !scope.BeforeHandler():
+		return nil, errors.New("this chain runs too late to refuse a request; use a route rule")
+	}
+	set, err := s.open(opts["jwks"])
+	if err != nil {
+		return nil, fmt.Errorf("key set %s: %w", opts["jwks"], err)
+	}
+	expected := josejwt.Expected{Issuer: opts["iss"], AnyAudience: josejwt.Audience{opts["aud"]}}
+	header := scope.ParseIdentifier("${HTTP_AUTHORIZATION}")
+	return func(r *router.Request) router.Verdict {
+		keys, _ := set.current()
+		if keys == nil {
+			return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: retryInterval, Err: errors.New("jwt: no key set")})
+		}
+		claims, err := set.verify(header.Expand(r), keys, expected)
+		if err = errors.Join(err, header.Check(r)); err != nil { // the application must read the token that was verified
+			r.Logger().Debug("rejected bearer token", "reason", err)
+			r.ReplaceHeader("WWW-Authenticate", "Bearer")
+			http.Error(r, "Unauthorized", http.StatusUnauthorized)
+			return router.Break
+		}
+		r.SetValue(claimsKey{}, claims)
+		return router.Next
+	}, nil
+}
+
+// verify returns the claims of the token in an Authorization header, if it is signed with one of keys and is valid now.
+func (k *keySet) verify(authorization string, keys []jose.JSONWebKey, expected josejwt.Expected) (claims map[string]json.RawMessage, err error) {
+	text, isBearer := strings.CutPrefix(authorization, "Bearer ")
+	token, err := josejwt.ParseSigned(text, algorithms)
+	if err != nil || !isBearer {
+		return nil, errors.Join(errors.New("no well-formed bearer token"), err)
+	}
+	for _, key := range keys {
+		if h := token.Headers[0]; h.KeyID != "" && key.KeyID != h.KeyID || key.Algorithm != "" && key.Algorithm != h.Algorithm {
+			continue
+		}
+		var registered struct {
+			josejwt.Claims
+			Subject any `json:"sub"` // some issuers send a number
+		}
+		if err = token.Claims(key.Key, &registered, &claims); err != nil {
+			continue
+		}
+		if !time.Now().Before(registered.Expiry.Time()) { // a missing exp is the zero time
+			return nil, errors.New("token has expired or has no exp")
+		}
+		return claims, registered.Validate(expected)
+	}
+	k.stale.Store(true) // the issuer may have a new key
+	return nil, errors.Join(errors.New("no key verifies the token"), err)
+}
+
+// claimVar compiles ${jwt[name]}. Numbers and booleans expand as written in the token; null, arrays and objects are empty.
+func claimVar(name string, scope *router.RuleScope) router.VarFunc {
+	if name == "" || !scope.DeclaredEarlier(claimsVariable) {
+		scope.Noticef("${jwt[%s]} is always empty here; it needs the name of a claim, and an earlier jwt: rule or, for forward-auth, forward-auth-jwt", name)
+	}
+	return func(r *router.Request) (text string) {
+		all, _ := r.Value(claimsKey{}).(map[string]json.RawMessage)
+		raw := all[name]
+		if len(raw) == 0 || raw[0] == '[' || raw[0] == '{' || json.Unmarshal(raw, &text) == nil {
+			return text
+		}
+		return string(raw)
+	}
+}
+
+// keySet holds the keys of one file or URL.
+type keySet struct {
+	location string
+	log      *slog.Logger
+	file     *router.WatchedFile[[]jose.JSONWebKey] // nil for a URL
+	stale    atomic.Bool                            // requests an early refresh
+	due      time.Time                              // of the next regular refresh; only Run uses it
+
+	mu   sync.Mutex
+	keys []jose.JSONWebKey // nil if there is no key set
+	err  error             // of the last attempt to load it
+}
+
+// open returns the key set at location. It reads a file at once, and leaves a URL to Run.
+func (s *Service) open(location string) (*keySet, error) {
+	for _, set := range s.sets {
+		if set.location == location && set.err == nil {
+			return set, nil
+		}
+	}
+	set := &keySet{location: location, log: s.Log.With("jwks", location)}
+	s.sets = append(s.sets, set)
+	if strings.Contains(location, "://") {
+		set.err = checkURL(location)
+	} else {
+		set.file = router.WatchFile(location, parseKeys)
+		set.keys, set.err = set.file.Value()
+	}
+	return set, set.err
+}
+
+// Register reports failing key sets in the status, and keeps the keys across a reload.
+func (s *Service) Register(h *host.Host) {
+	for _, set := range s.sets {
+		set.keys, _ = host.State(h, "jwks "+set.location, func() []jose.JSONWebKey { return set.keys })
+		h.AddStatus(func(status *api.Status) {
+			if keys, err := set.current(); err != nil {
+				text := fmt.Sprintf("cannot load the key set %s (keys in use: %d): %v", set.location, len(keys), err)
+				status.Notices = append(status.Notices, api.Notice{Kind: "jwks-failing", Message: text})
+			}
+		})
+	}
+}
+
+// InUse reports whether the configuration names a key set.
+func (s *Service) InUse() bool { return len(s.sets) > 0 }
+
+// Run refreshes the key sets of URLs until ctx is done. Before it calls ready, it fetches only those that have no keys.
+func (s *Service) Run(ctx context.Context, ready func()) error {
+	for first := true; ; first = false {
+		for _, set := range s.sets {
+			keys, err := set.current()
+			wanted := set.stale.Swap(false) || err != nil || time.Now().After(set.due)
+			if set.file == nil && (keys == nil || wanted && !first) {
+				set.refresh(ctx)
+			}
+		}
+		ready()
+		select {
+		case <-time.After(retryInterval):
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// refresh fetches the URL once. A shutdown does not count as a failure.
+func (k *keySet) refresh(ctx context.Context) {
+	keys, err := fetch(ctx, k.location)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.due = time.Now().Add(refreshInterval); ctx.Err() == nil {
+		k.store(keys, err)
+	}
+}
+
+// current returns the keys in use, and the error of the last attempt to load them.
+func (k *keySet) current() ([]jose.JSONWebKey, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.file != nil {
+		k.store(k.file.Value())
+	}
+	return k.keys, k.err
+}
+
+// store records the result of loading the keys. Only a URL keeps its keys after an error. k.mu must be held.
+func (k *keySet) store(keys []jose.JSONWebKey, err error) {
+	if err == nil || k.file != nil {
+		k.keys = keys
+	}
+	if err != nil && k.err == nil {
+		k.log.Warn("cannot load key set", "keys_in_use", len(k.keys), "err", err)
+	} else if err == nil && k.err != nil {
+		k.log.Info("key set recovered")
+	}
+	k.err = err
+}
+
+// checkURL rejects a URL whose response could be changed on the network, or that would put a password in the status.
+func checkURL(location string) error {
+	u, err := url.Parse(location)
+	if err != nil || u.Host == "" || u.User != nil {
+		return errors.New("the URL must be valid, with a host and without a user name")
+	}
+	loopback := u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
+	if u.Scheme != "https" && (u.Scheme != "http" || !loopback) {
+		return errors.New("the URL must use HTTPS, or HTTP with a loopback address")
+	}
+	return nil
+}
+
+var client = &http.Client{
+	Timeout:   5 * time.Second,
+	Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true},
+	CheckRedirect: func(req *http.Request, via []*http.Request) error {
+		if len(via) > 5 {
+			return errors.New("too many redirects")
+		}
+		return checkURL(req.URL.String())
+	},
+}
+
+func fetch(ctx context.Context, location string) ([]jose.JSONWebKey, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, location, nil)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("server responded with status %d", resp.StatusCode)
+	}
+	text, err := io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxKeySetBytes))
+	if err != nil {
+		return nil, err
+	}
+	return parseKeys(text)
+}
+
+// parseKeys returns the public signature keys of a key set. It skips all other keys (RFC 7517, section 5).
+func parseKeys(text []byte) (keys []jose.JSONWebKey, err error) {
+	var set struct {
+		Keys []json.RawMessage `json:"keys"`
+	}
+	if err := json.Unmarshal(text, &set); err != nil {
+		return nil, fmt.Errorf("not a JSON Web Key Set: %w", err)
+	}
+	for _, raw := range set.Keys {
+		var key jose.JSONWebKey
+		usable := key.UnmarshalJSON(raw) == nil && key.IsPublic() && (key.Use == "" || key.Use == "sig")
+		if r, isRSA := key.Key.(*rsa.PublicKey); usable && (!isRSA || r.N.BitLen() >= 2048) {
+			keys = append(keys, key)
+		}
+	}
+	if keys == nil {
+		return nil, errors.New(`"keys" has no public signature key of the type EC, Ed25519, or RSA with at least 2048 bits`)
+	}
+	return keys, nil
+}
