@@ -81,14 +81,14 @@ func cacheWorkload(l *randomLog) (StateMachine, func()) {
 			l.Do(ctx, pick(l, davlock.Fence(), davlock.Create(locks.Fence(), lock), davlock.Create(locks.Fence(), lock),
 				davlock.Refresh(token, path, "", ttl), davlock.Unlock(token, path, ""), davlock.Drop(locks.Fence(), "s/1", true)))
 		case 8, 9:
-			d, err := client.Debit(ctx, []ratelimit.Check{{Limit: name, Key: limitKey, Rates: rates, Cost: 1, MaxKeys: 6, Now: time.Unix(1.8e9, int64(l.at))}})
+			d, err := client.Debit(ctx, []ratelimit.Check{{Limit: name, Key: limitKey, Rates: rates, Cost: 1, MaxKeys: 6, Now: time.Unix(1.8e9, int64(l.at))}}, ratelimit.Terms{})
 			if err != nil {
 				l.t.Fatal(err)
 			}
 			receipt = d.Receipt
 		case 10:
-			pick(l, func() { client.Set(ctx, name, limitKey, rates) }, func() { client.Unset(ctx, name, limitKey) },
-				func() { client.Reset(ctx, name, limitKey) }, func() { client.Finish(ctx, receipt, 1) })()
+			pick(l, func() { client.Set(ctx, name, ratelimit.Setting{Key: limitKey, Override: rates}) }, func() { client.Set(ctx, name, ratelimit.Setting{Key: limitKey}) },
+				func() { client.Reset(ctx, name, limitKey) }, func() { client.Finish(ctx, receipt, []int64{0}) })()
 		default:
 			l.Do(ctx, pick(l, cache.Clear("b"), nil, value))
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"path/filepath"
+	"reflect"
 	"testing"
 	"time"
 
@@ -17,7 +18,7 @@ func (b *simMachine) debit(key uint32, rate ratelimit.Rate) bool {
 	binary.LittleEndian.PutUint32(c.Key[:], key)
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	d, err := b.running().limitClient.Debit(ctx, []ratelimit.Check{c})
+	d, err := b.running().limitClient.Debit(ctx, []ratelimit.Check{c}, ratelimit.Terms{})
 	if err != nil {
 		b.w.t.Fatalf("at %v: debit on %s: %v", b.w.now(), b.name, err)
 	}
@@ -59,7 +60,7 @@ func TestReloadWithAFullLimitTableKeepsLordAndCounts(t *testing.T) {
 			w.t.Error("the blocked key was admitted after the reload")
 		}
 		client := lord.running().limitClient
-		if got, _ := client.KnownSalt(); got != salt || client.Stats("a") != before || before.Keys != 500 {
+		if got, _ := client.KnownSalt(); got != salt || !reflect.DeepEqual(client.Stats("a"), before) || before.Keys != 500 {
 			w.t.Errorf("before the reload: %+v and salt %x; after it: %+v and salt %x", before, salt, client.Stats("a"), got)
 		}
 		w.wantLord(time.Second, lord)

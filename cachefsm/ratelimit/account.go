@@ -1,6 +1,7 @@
 package ratelimit
 
 import (
+	"math"
 	"slices"
 	"time"
 )
@@ -8,19 +9,22 @@ import (
 // account is a working copy of one key in one limit, with everything that a decision about it needs.
 type account struct {
 	entries
-	table    *table // nil if the limit has no state
-	pos      int    // of the key's record, or -1
-	rates    []Rate // including the override
-	override []Rate
+	table    *table        // nil if the limit has no state
+	pos      int           // of the key's record, or -1
+	rates    []Rate        // including the plan and the override
+	override []Rate        // the part of rates that differs from the limit's because of those, or nil
+	ticket   int64         // see debitTerms
 	at       time.Duration // the time of the decision
 	applied  time.Duration // the time of the last log entry; Peek decides at a later one
 	cal      calendar
 }
 
 // account loads a key of the table t, which may be nil, into buf.
-func (s *state) account(buf entries, t *table, key Key, configured []Rate, at time.Duration, cal calendar) account {
-	k := account{table: t, pos: t.find(key), at: at, applied: s.at, cal: cal}
-	k.rates, k.override = t.rates(key, configured)
+func (s *state) account(buf entries, t *table, key Key, configured []Rate, plans Plans, at time.Duration, cal calendar) account {
+	k := account{table: t, pos: t.find(key), rates: configured, at: at, applied: s.at, cal: cal}
+	if t != nil && k.pos < t.pinned && t.settings.len > 0 {
+		k.rates, k.override = t.settings.rates(key, configured, plans)
+	}
 	k.entries = t.load(buf[:0], k.pos, at).inherit(k.rates, at)
 	return k
 }
@@ -82,24 +86,54 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 		used, reset := k.usage(r, k.at, k.cal)
 		reserve := k.reserve(r)
 		free := max(r.N-used, 0)
-		st.Rates = append(st.Rates, RateStatus{r, max(free-reserve.lost, 0), min(reserve.lost, free), reset})
+		st.Rates = append(st.Rates, RateStatus{r, used, max(free-reserve.lost, 0), min(reserve.lost, free), reset})
 		switch {
 		case r.Kind == Concurrency:
-			if used >= r.N {
-				st.Over, st.RetryAfter = true, max(st.RetryAfter, slotRetryAfter)
-			}
+			st.full = used+k.queuedBefore(k.ticket) >= r.N
 		case cost > r.N:
 			st.Over, st.CostTooHigh = true, true
 		case used+cost+reserve.lost > r.N:
-			st.Over, st.RetryAfter = true, max(st.RetryAfter, k.timeToFree(r, used+cost+reserve.lost-r.N))
+			st.Over, st.delay = true, max(st.delay, k.timeToFree(r, used+cost+reserve.lost-r.N))
 		case used+cost+reserve.held > r.N:
 			st.undecided = true
 		}
+	}
+	if st.RetryAfter = st.delay; st.full {
+		st.Over, st.RetryAfter = true, max(st.delay, slotRetryAfter)
 	}
 	if st.CostTooHigh {
 		st.RetryAfter = 0
 	}
 	return st
+}
+
+// earliestBooking returns the time until cost fits beside the allowances that are held, or never if that cannot be booked.
+// unacknowledged reports whether the acknowledgements of a fence would make more room.
+func (k *account) earliestBooking(cost int64) (delay time.Duration, unacknowledged bool) {
+	for _, r := range k.rates {
+		used, _ := k.usage(r, k.at, k.cal)
+		reserve := k.reserve(r)
+		excess := used + cost + reserve.held - r.N
+		if r.Kind == Concurrency || excess <= 0 {
+			continue
+		}
+		unacknowledged = unacknowledged || reserve.held > reserve.lost
+		if r.Kind == Window && excess <= used {
+			delay = max(delay, k.timeToFree(r, excess))
+		} else {
+			delay = never
+		}
+	}
+	return delay, unacknowledged
+}
+
+const never = time.Duration(math.MaxInt64)
+
+// quotaEndsWithin reports whether the period of one of the key's quotas ends within d.
+func (k *account) quotaEndsWithin(d time.Duration) bool {
+	return slices.ContainsFunc(k.rates, func(r Rate) bool {
+		return (r.Kind == Day || r.Kind == Month) && k.cal.until(k.cal.end(r.Kind)) <= d
+	})
 }
 
 // timeToFree returns the time until the usage of a window or quota has fallen by excess, or one period if it is lower.
@@ -123,7 +157,7 @@ func (k *account) timeToFree(r Rate, excess int64) time.Duration {
 func (k *account) count(cost int64) {
 	for _, r := range k.rates {
 		if r.Kind != Concurrency {
-			k.entries, _ = k.debit(r, cost, 0, k.at, k.cal)
+			k.entries, _ = k.debit(r, cost, k.at, k.cal)
 		}
 	}
 }

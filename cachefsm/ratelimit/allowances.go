@@ -27,6 +27,7 @@ const (
 type Limit struct {
 	Name    string
 	Rates   []Rate // AllowanceSize must be positive
+	Plans   Plans
 	MaxKeys int
 	Zone    *time.Location
 }
@@ -133,7 +134,7 @@ func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
 			return nil
 		}
 		t := r.state.table(c.Limit)
-		k := r.state.account(buf[:], t, c.Key, c.Rates, r.state.at, c.calendar(t)) // not the estimated time, at which a fence may be over
+		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, r.state.at, c.calendar(t)) // not the estimated time, at which a fence may be over
 		h, pending := t.holder(own.id), own.unsent[c.Key]+own.sent[c.Key]+min(c.Cost, MaxCount)
 		if h == nil || !k.permits(h, pending) {
 			return nil

@@ -238,7 +238,7 @@ func TestQuotaIsNotAdmittedFromMemoryInAnotherPeriod(t *testing.T) {
 		want(c, "admitted after the wall clock was set forward", admits(1, 25*time.Hour), false)
 		ahead := n.checks(2, 1)
 		ahead[0].Now = c.start.Add(25 * time.Hour).UTC()
-		n.Debit(c.t.Context(), ahead)
+		n.Debit(c.t.Context(), ahead, Terms{})
 		want(c, "admitted for a key that is counted in a later period", admits(2, 0), false)
 	})
 }
@@ -331,7 +331,7 @@ func TestOverrideScalesTheAllowance(t *testing.T) {
 	} {
 		runCluster(t, perMinute, func(c *testCluster) {
 			a, b := c.node(""), c.busyNode()
-			a.Set(c.t.Context(), "api", testKey(1), tt.override)
+			a.override(1, tt.override)
 			b.isolate()
 			want(c, "from memory", b.fromMemory(1, unlimited), tt.allowance)
 			want(c, "debited", a.exhaust(1), int(tt.override[0].N)-tt.allowance)
@@ -370,7 +370,7 @@ func TestChangedDefinitionReservesEachHoldersOwnAllowance(t *testing.T) {
 		old := c.busyNode()
 		c.rates = []Rate{window(640, time.Minute)}
 		changed := c.node("")
-		changed.Set(c.t.Context(), "api", testKey(2), []Rate{window(1000, time.Minute)}) // three times the old N, once the new
+		changed.override(2, []Rate{window(1000, time.Minute)}) // three times the old N, once the new
 		old.isolate()
 		want(c, "admitted", old.fromMemory(1, unlimited)+changed.exhaust(1), 640)
 		want(c, "admitted with an override", old.fromMemory(2, unlimited)+changed.exhaust(2), 1000)
@@ -387,7 +387,7 @@ func TestShadowLimitDoesNotWaitForAcknowledgements(t *testing.T) {
 		c.busyNode().isolate()
 		checks, start := a.checks(1, 320), time.Now()
 		checks[0].Shadow = true
-		d, _ := a.Debit(c.t.Context(), checks)
+		d, _ := a.Debit(c.t.Context(), checks, Terms{})
 		want(c, "allowed at once", d.Allowed && time.Since(start) == 0, true)
 	})
 }
@@ -408,7 +408,7 @@ func TestRepeatedAndUnknownReportsCountNothing(t *testing.T) {
 func TestAcknowledgingReportContainsEveryEarlierAdmission(t *testing.T) {
 	g, r := newTestGroup(t), window(1<<30, time.Minute)
 	g.report(1, 1, false, r)
-	as := g.NewAllowances(AllowanceConfig{Limits: []Limit{{"api", []Rate{r}, 1000, time.UTC}}, Clock: clock.System{}, Voters: func() int { return 3 }})
+	as := g.NewAllowances(AllowanceConfig{Limits: []Limit{{Name: "api", Rates: []Rate{r}, MaxKeys: 1000, Zone: time.UTC}}, Clock: clock.System{}, Voters: func() int { return 3 }})
 	a := as.limits["api"]
 	for key := range 200 {
 		own := &holding{id: 1, renewed: clock.System{}.Now(), unsent: map[Key]int64{}}
@@ -426,7 +426,7 @@ func TestAcknowledgingReportContainsEveryEarlierAdmission(t *testing.T) {
 			})
 		}
 		<-started
-		g.Do(t.Context(), encodeDebit([]Check{g.check(key, r.N, r)}))
+		g.Do(t.Context(), encodeDebit([]Check{g.check(key, r.N, r)}, debitTerms{}))
 		as.nextReport(a, own, false)
 		wg.Wait()
 		if reported := own.sent[testKey(key)]; reported != admitted.Load() {

@@ -25,13 +25,13 @@ func fill(keys int, rates ...Rate) (r *Replica, bytesPerKey float64) {
 }
 
 func benchDebit(key, maxKeys int, rates ...Rate) []byte {
-	return encodeDebit([]Check{{Limit: "api", Key: testKey(key), Rates: rates, Cost: 1, MaxKeys: maxKeys, Now: time.Unix(1e9, 0).UTC()}})
+	return encodeDebit([]Check{{Limit: "api", Key: testKey(key), Rates: rates, Cost: 1, MaxKeys: maxKeys, Now: time.Unix(1e9, 0).UTC()}}, debitTerms{})
 }
 
 func TestKeyWithOneEntryTakesAtMost100Bytes(t *testing.T) {
 	const keys = 1<<15 + 1 // the index has just grown, which is the worst case
-	if r, size := fill(keys, window(10, time.Minute)); size > 100 || r.stats("api").Keys != keys {
-		t.Errorf("%.0f bytes per key, %+v", size, r.stats("api"))
+	if r, size := fill(keys, window(10, time.Minute)); size > 100 || NewClient(nil, r, nil).Stats("api").Keys != keys {
+		t.Errorf("%.0f bytes per key, %+v", size, NewClient(nil, r, nil).Stats("api"))
 	}
 }
 

@@ -29,6 +29,20 @@ func startOfDay(y int, m time.Month, d int, loc *time.Location) int64 {
 	return t.Unix()
 }
 
+// after returns the calendar at a time that is less than a day later. It has no zone data, so a new period can end up to
+// an hour from its real end; see quotaGrace.
+func (c calendar) after(d time.Duration) calendar {
+	const day = 24 * 60 * 60
+	if c.now += d.Milliseconds(); c.until(c.dayEnd) <= 0 {
+		c.dayEnd += day
+	}
+	if c.until(c.monthEnd) <= 0 {
+		y, m, _ := time.Unix(c.monthEnd+2*day, 0).UTC().Date()
+		c.monthEnd += day * int64(time.Date(y, m+1, 0, 0, 0, 0, 0, time.UTC).Day())
+	}
+	return c
+}
+
 // end returns the end of the current period of a Day or Month rate.
 func (c calendar) end(k Kind) int64 {
 	if k == Day {

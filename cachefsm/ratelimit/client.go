@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -21,8 +22,12 @@ var (
 	// ErrDiverged is returned if the replica of this node or of the raft leader has received an op of a later version.
 	ErrDiverged = errors.New("a node lost its rate limit state because it ran an older version than the cluster; " +
 		"upgrade it, move its data directory away and let it rejoin")
-	// ErrTooManyOverrides is returned by Set if the limit already has MaxOverrides overrides.
-	ErrTooManyOverrides = fmt.Errorf("a limit can have at most %d overrides", MaxOverrides)
+	// ErrTooManySettings is returned by Set and Assign if the limit would have more than MaxSettings.
+	ErrTooManySettings = fmt.Errorf("a limit can have at most %d keys with a plan or an override", MaxSettings)
+	// ErrTooManyReservations is returned by Debit if MaxReservations are open.
+	ErrTooManyReservations = fmt.Errorf("%d reservations are open; settle each one, or give them a shorter ttl_ns", MaxReservations)
+	// ErrInterrupted is returned by Debit if its context ended while the request waited. Nothing remains counted.
+	ErrInterrupted = errors.New("the wait was interrupted")
 )
 
 // renewInterval is the time between renewals of concurrency slots. A slot survives two renewals that fail.
@@ -45,7 +50,7 @@ type Client struct {
 	relaxed [4096]atomic.Uint64
 
 	mu   sync.Mutex
-	held map[*Receipt]time.Time // unfinished receipts that hold slots, and when they were issued
+	held map[*Receipt]struct{} // unfinished receipts that hold slots or tickets
 }
 
 // NewClient returns a client for the group g, in which r is this node's replica. log may be nil.
@@ -53,7 +58,7 @@ func NewClient(g Group, r *Replica, log *slog.Logger) *Client {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Client{group: g, replica: r, log: log, held: map[*Receipt]time.Time{}}
+	return &Client{group: g, replica: r, log: log, held: map[*Receipt]struct{}{}}
 }
 
 // Run renews the concurrency slots of unfinished receipts until ctx is done, and logs once if the replica has diverged.
@@ -82,8 +87,8 @@ func (c *Client) Run(ctx context.Context, ready func()) error {
 func (c *Client) renew(ctx context.Context) error {
 	var receipts []*Receipt
 	c.mu.Lock()
-	for r, issued := range c.held {
-		if time.Since(issued) >= renewInterval/2 {
+	for r := range c.held {
+		if time.Since(r.issued) >= renewInterval/2 {
 			receipts = append(receipts, r)
 		}
 	}
@@ -143,18 +148,19 @@ func (c *Client) KnownSalt() (Salt, bool) {
 }
 
 // Peek evaluates valid checks on the local replica, without a log entry or a debit. A refusal ends on this node's
-// monotonic clock, whether or not there is a leader. A decision that is allowed admits nothing.
+// monotonic clock, whether or not there is a leader. A decision that is allowed admits nothing. It is also
+// allowed if the request may fit within the Wait of its checks.
 //
-// A key is not reported as over while the replica has yet to apply this client's Finish, Reset, Set or Unset for it.
+// A key is not reported as over while the replica has yet to apply this client's Finish, Reset, Set or Assign for it.
 func (c *Client) Peek(checks []Check) Decision {
-	limits, applied := c.replica.peek(checks)
+	limits, applied := c.replica.peek(checks, 0)
 	d := Decision{Allowed: true, Limits: limits}
 	for i := range limits {
 		st := &limits[i]
 		if st.Over && c.relaxedSerial(checks[i].Key).Load() > applied {
 			st.Over, st.CostTooHigh, st.RetryAfter = false, false, 0
 		}
-		d.Allowed = d.Allowed && (!st.Over || checks[i].Shadow)
+		d.Allowed = d.Allowed && (!st.Over || checks[i].Shadow || st.mayFitWithin(checks[i].Wait))
 	}
 	return d
 }
@@ -171,56 +177,6 @@ func (c *Client) markRelaxed(key Key, r op.Result) {
 	}
 }
 
-// Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done, and
-// near a limit for the reports of other nodes. After an error the debit may still be applied; a concurrency slot that is
-// taken that way expires by itself.
-func (c *Client) Debit(ctx context.Context, checks []Check) (Decision, error) {
-	if err := validateChecks(checks); err != nil {
-		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
-	if _, err := c.Salt(ctx); err != nil {
-		return Decision{}, err
-	}
-	for o := encodeDebit(checks); ; {
-		r, err := c.do(ctx, o)
-		if err != nil {
-			return Decision{}, err
-		}
-		result, ok := decodeDebitResult(r.Bytes, len(checks))
-		if !ok {
-			return Decision{}, errors.New("malformed result of a rate limit debit")
-		}
-		c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
-		if !result.wait {
-			return c.issueReceipt(r.Num, checks, &result), nil
-		}
-		c.awaitAcknowledgements(ctx, checks, uint64(r.Num))
-	}
-}
-
-// awaitAcknowledgements waits until the replica shows that the debit op with the given serial number could be decided
-// now. The wait is short, because the replica may be stalled.
-func (c *Client) awaitAcknowledgements(ctx context.Context, checks []Check, serial uint64) {
-	ctx, cancel := context.WithTimeout(ctx, debitRetry)
-	defer cancel()
-	c.replica.await(ctx, func() bool {
-		limits, applied := c.replica.peek(checks)
-		return applied >= serial && !slices.ContainsFunc(limits, func(st Status) bool { return st.undecided && !st.Over })
-	})
-}
-
-func (c *Client) issueReceipt(serial int64, checks []Check, result *debitResult) Decision {
-	if result.Allowed {
-		result.Receipt = newReceipt(serial, checks, result)
-		if result.Receipt.HoldsSlots() {
-			c.mu.Lock()
-			c.held[result.Receipt] = time.Now()
-			c.mu.Unlock()
-		}
-	}
-	return result.Decision
-}
-
 func validateChecks(checks []Check) error {
 	if len(checks) == 0 || len(checks) > MaxChecks {
 		return fmt.Errorf("a decision needs 1 to %d limits, got %d", MaxChecks, len(checks))
@@ -232,6 +188,8 @@ func validateChecks(checks []Check) error {
 			return fmt.Errorf("limit %s is named twice", c.Limit)
 		case c.Cost < 1:
 			return fmt.Errorf("the cost must be at least 1, got %d", c.Cost)
+		case c.Wait < 0 || c.Wait > MaxWait:
+			return fmt.Errorf("the wait must be between 0 and %v, got %v", MaxWait, c.Wait)
 		case c.MaxKeys < 1 || c.MaxKeys > MaxKeys:
 			return fmt.Errorf("max-keys must be between 1 and %d, got %d", MaxKeys, c.MaxKeys)
 		case c.Now.UnixMilli() < 0 || c.Now.UnixMilli() > maxWallMillis:
@@ -251,21 +209,17 @@ func validateName(limit string) error {
 	return nil
 }
 
-// Finish ends an admitted request. It frees the request's concurrency slots, and refunds the cost of check i if bit i
-// of refund is set. It submits no op if there is nothing to do, or if r is nil.
+// Finish ends an admitted request. It frees the request's concurrency slots, and replaces the cost of check i with
+// costs[i]; see Settle. costs may be nil. Finish submits no op if there is nothing to do, or if r is nil.
 //
 // Only the first call for a receipt has an effect, even if it fails: repeating a refund whose outcome is unknown could
 // return the cost twice. Slots that could not be freed expire.
-func (c *Client) Finish(ctx context.Context, r *Receipt, refund uint) error {
+func (c *Client) Finish(ctx context.Context, r *Receipt, costs []int64) error {
 	if r == nil || r.finished.Swap(true) {
 		return nil
 	}
-	if r.HoldsSlots() {
-		c.mu.Lock()
-		delete(c.held, r)
-		c.mu.Unlock()
-	}
-	o := encodeFinish(r, refund)
+	c.stopRenewing(r)
+	o := encodeFinish(r, costs)
 	if o == nil {
 		return nil
 	}
@@ -274,56 +228,117 @@ func (c *Client) Finish(ctx context.Context, r *Receipt, refund uint) error {
 		return err
 	}
 	for i := range r.debits {
-		if d := &r.debits[i]; d.slot != 0 || refund&(1<<i) != 0 {
-			c.markRelaxed(d.key, result)
-		}
+		c.markRelaxed(r.debits[i].Key, result)
 	}
 	return nil
 }
 
-// Reset forgets the counts and concurrency slots of a key, and reports whether it had any. It keeps an override.
-func (c *Client) Reset(ctx context.Context, limit string, key Key) (found bool, err error) {
-	code, err := c.changeKey(ctx, kindReset, limit, key, nil)
-	return err == nil && code == op.OK, err
+func (c *Client) stopRenewing(r *Receipt) {
+	if r.HoldsSlots() {
+		c.mu.Lock()
+		delete(c.held, r)
+		c.mu.Unlock()
+	}
 }
 
-// Set overrides rates of a limit for one key, as WithOverride describes, and replaces any earlier override. The key
-// keeps its counts. While it has an override, it is never evicted and does not count against Check.MaxKeys.
-func (c *Client) Set(ctx context.Context, limit string, key Key, rates []Rate) error {
-	if err := ValidateRates(rates); err != nil {
-		return fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
-	code, err := c.changeKey(ctx, kindSet, limit, key, appendRates(nil, rates))
-	if err == nil && code == op.Full {
-		return ErrTooManyOverrides
-	}
-	return err
+// Settlement is the result of Client.Settle.
+type Settlement struct {
+	Found    bool  // false if the reservation is unknown or has expired
+	Repeated bool  // it had been settled before
+	Cost     int64 // of the first settlement
 }
 
-// Unset removes the override of a key, and reports whether it had one.
-func (c *Client) Unset(ctx context.Context, limit string, key Key) (found bool, err error) {
-	code, err := c.changeKey(ctx, kindUnset, limit, key, nil)
-	return err == nil && code == op.OK, err
+// Settle frees the concurrency slots of a reservation, and replaces its cost in every limit. If cost is lower, the
+// difference returns to the windows and periods that counted it, if they still do. If it is higher, the difference is
+// counted now, even beyond N. Only the first call for a reservation has an effect, so it can be repeated after an error.
+func (c *Client) Settle(ctx context.Context, id ReservationID, cost int64) (Settlement, error) {
+	r, err := c.doSalted(ctx, appendInt(op.AppendBytes(appendHeader(nil, kindSettle), id[:]), cost))
+	d := newDecoder(r.Bytes)
+	switch {
+	case err != nil || r.Code == op.NotFound:
+		return Settlement{}, err
+	case r.Code == op.Exists:
+		return Settlement{Found: true, Repeated: true, Cost: int64(d.Uvarint())}, nil
+	}
+	for d.Len() > 0 && d.OK() {
+		c.markRelaxed(d.key(), r)
+	}
+	return Settlement{Found: true, Cost: cost}, nil
 }
 
-// changeKey submits an op that consists of a limit, a key and the encoded arguments args.
-func (c *Client) changeKey(ctx context.Context, kind byte, limit string, key Key, args []byte) (op.Code, error) {
-	if err := validateName(limit); err != nil {
-		return 0, fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
+// doSalted is like do for an op that may be the first in the life of the cluster.
+func (c *Client) doSalted(ctx context.Context, o []byte) (op.Result, error) {
 	if _, err := c.Salt(ctx); err != nil {
-		return 0, err
+		return op.Result{}, err
 	}
-	r, err := c.do(ctx, append(appendTarget(appendHeader(nil, kind), limit, key), args...))
+	return c.do(ctx, o)
+}
+
+// Reset forgets the counts and concurrency slots of a key, and reports whether it had any. It keeps the key's Setting.
+func (c *Client) Reset(ctx context.Context, limit string, key Key) (found bool, err error) {
+	r, err := c.doSalted(ctx, appendTarget(appendHeader(nil, kindReset), limit, key))
 	if err != nil {
-		return 0, err
+		return false, err
 	}
 	c.markRelaxed(key, r)
-	return r.Code, nil
+	return r.Code == op.OK, nil
+}
+
+// Set replaces the override of s.Key with s.Override, or removes it if that is nil. The key keeps its counts and its
+// plan, and its label unless s has one.
+func (c *Client) Set(ctx context.Context, limit string, s Setting) error {
+	return c.change(ctx, limit, changeOverride, []Setting{s})
+}
+
+// Assign is like Set for the plans of up to MaxChanges keys. It changes all of them or none.
+func (c *Client) Assign(ctx context.Context, limit string, settings []Setting) error {
+	return c.change(ctx, limit, changePlan, settings)
+}
+
+func (c *Client) change(ctx context.Context, limit string, field byte, settings []Setting) error {
+	o := appendInt(append(op.AppendBytes(appendHeader(nil, kindChange), limit), field), len(settings))
+	for _, s := range settings {
+		o = op.AppendBytes(op.AppendBytes(o, s.Key[:]), s.encode())
+	}
+	r, err := c.doSalted(ctx, o)
+	if err != nil {
+		return err
+	}
+	if r.Code == op.Full {
+		return ErrTooManySettings
+	}
+	for _, s := range settings {
+		c.markRelaxed(s.Key, r)
+	}
+	return nil
+}
+
+// Setting returns the setting of a key in the local replica. If there is none, all fields but Key are empty.
+func (c *Client) Setting(limit string, key Key) Setting {
+	s := Setting{Key: key}
+	c.replica.readTable(limit, func(t *table) { s = t.settings.get(key) })
+	return s
+}
+
+// Settings returns up to n settings in the local replica whose key is above after, in the order of their keys.
+func (c *Client) Settings(limit string, after Key, n int) (page []Setting) {
+	c.replica.readTable(limit, func(t *table) {
+		for s := range t.settings.after(after) {
+			if page = append(page, s); len(page) == n {
+				break
+			}
+		}
+	})
+	return page
 }
 
 // Stats describes the table of a limit in the local replica.
-func (c *Client) Stats(limit string) Stats { return c.replica.stats(limit) }
+func (c *Client) Stats(limit string) (s Stats) {
+	c.replica.readTable(limit, func(t *table) {
+		s = Stats{Keys: t.evictable(), Overrides: t.settings.overrides, Plans: maps.Clone(t.settings.plans), Evictions: t.evictions}
+	})
+	return s
+}
 
 // Err returns ErrDiverged if the local replica has discarded its state, and nil otherwise.
 func (c *Client) Err() error {

@@ -60,7 +60,7 @@ func TestSlotsLastWhileRenewedAndExpireAfterTheNodeStops(t *testing.T) {
 		go c.Run(running, func() {})
 		acquire := func(want bool) *Receipt {
 			t.Helper()
-			d, err := c.Debit(t.Context(), []Check{{Limit: "api", Rates: []Rate{{Kind: Concurrency, N: 2}}, Cost: 5, MaxKeys: 1, Now: time.Now()}})
+			d, err := c.Debit(t.Context(), []Check{{Limit: "api", Rates: []Rate{{Kind: Concurrency, N: 2}}, Cost: 5, MaxKeys: 1, Now: time.Now()}}, Terms{})
 			if err != nil || d.Allowed != want || d.Receipt.HoldsSlots() != want {
 				t.Fatalf("Debit = %+v, %v; want allowed %t", d, err, want)
 			}
@@ -70,7 +70,7 @@ func TestSlotsLastWhileRenewedAndExpireAfterTheNodeStops(t *testing.T) {
 		acquire(true)
 		time.Sleep(time.Minute)
 		acquire(false)
-		if err := c.Finish(t.Context(), first, 0); err != nil {
+		if err := c.Finish(t.Context(), first, nil); err != nil {
 			t.Fatal(err)
 		}
 		acquire(true)
@@ -114,7 +114,7 @@ func TestReplicaThatReceivesLaterOpReportsDivergence(t *testing.T) {
 	if r := g.replica.Apply(9, g.at, []byte{kindDebit, opVersion + 1}); r.Code != op.Refused {
 		t.Errorf("the op returned %v", r.Code)
 	}
-	if _, err := g.Debit(t.Context(), checks); !errors.Is(err, ErrDiverged) {
+	if _, err := g.Debit(t.Context(), checks, Terms{}); !errors.Is(err, ErrDiverged) {
 		t.Errorf("Debit returned %v", err)
 	}
 	if err := NewClient(g, restored(t, snapshotOf(t, g.replica)), nil).Err(); !errors.Is(err, ErrDiverged) {
@@ -144,10 +144,10 @@ func TestInvalidChecksAreRejectedByClientAndStateMachine(t *testing.T) {
 		c := valid
 		c.Limit = "other"
 		change(&c)
-		if _, err := g.Debit(t.Context(), []Check{valid, c}); !errors.Is(err, ErrInvalid) {
+		if _, err := g.Debit(t.Context(), []Check{valid, c}, Terms{}); !errors.Is(err, ErrInvalid) {
 			t.Errorf("%s: Debit returned %v", name, err)
 		}
-		if r := g.replica.Apply(9, g.at, encodeDebit([]Check{valid, c})); r.Code != op.Invalid {
+		if r := g.replica.Apply(9, g.at, encodeDebit([]Check{valid, c}, debitTerms{})); r.Code != op.Invalid {
 			t.Errorf("%s: Apply returned %v", name, r.Code)
 		}
 	}

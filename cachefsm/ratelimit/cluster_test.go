@@ -122,7 +122,7 @@ func (c *testCluster) node(file string) *testNode {
 	}
 	n.Client = NewClient(n, NewReplica(), nil)
 	n.allowances = n.NewAllowances(AllowanceConfig{
-		Limits: []Limit{{"api", c.rates, c.maxKeys, time.UTC}}, Clock: c, Voters: func() int { return 3 }, File: n.file,
+		Limits: []Limit{{Name: "api", Rates: c.rates, Plans: testPlans, MaxKeys: c.maxKeys, Zone: time.UTC}}, Clock: c, Voters: func() int { return 3 }, File: n.file,
 	})
 	c.set(func() { c.nodes = append(c.nodes, n) })
 	n.Salt(c.t.Context())
@@ -160,7 +160,7 @@ func (n *testNode) crash() {
 }
 
 func (n *testNode) checks(key int, cost int64) []Check {
-	return []Check{{Limit: "api", Key: testKey(key), Rates: n.rates, Cost: cost, MaxKeys: n.maxKeys, Now: time.Now().UTC()}}
+	return []Check{{Limit: "api", Key: testKey(key), Rates: n.rates, Plans: testPlans, Cost: cost, MaxKeys: n.maxKeys, Now: time.Now().UTC()}}
 }
 
 // fromMemory sends up to limit requests to the allowance, and returns how many it admitted.
@@ -175,7 +175,7 @@ func (n *testNode) fromMemory(key, limit int) (admitted int) {
 }
 
 func (n *testNode) debit(key int, cost int64) Decision {
-	d, err := n.Debit(n.t.Context(), n.checks(key, cost))
+	d, err := n.Debit(n.t.Context(), n.checks(key, cost), Terms{})
 	if err != nil {
 		n.t.Error(err)
 	}

@@ -23,6 +23,7 @@ type series int64
 const (
 	slotSeries      = series(Concurrency)
 	fenceKind  Kind = 5 // see account.fence
+	ticketKind Kind = 6 // a place in the queue for concurrency slots; the parameter is the rate's N
 )
 
 func newSeries(k Kind, param int64) series { return series(param<<3 | int64(k)) }
@@ -40,11 +41,11 @@ func (s series) bucket(at time.Duration) int64 {
 	return int64(at / ((s.period() + windowBuckets - 1) / windowBuckets))
 }
 
-// entry is one bucket of a window, one calendar period, one concurrency slot, or a fence.
+// entry is one bucket of a window, one calendar period, one concurrency slot or ticket, or a fence.
 type entry struct {
 	series  series
 	expires time.Duration // in cluster time; for a window, one period after the latest request
-	value   int64         // the sum of the debited costs, or the ID of a slot
+	value   int64         // the sum of the debited costs, or the ID of a slot or ticket
 }
 
 // latest returns the time of the latest request in a window entry.
@@ -67,16 +68,59 @@ func (es entries) findQuota(k Kind) int {
 	return slices.IndexFunc(es, func(e entry) bool { return e.series.kind() == k })
 }
 
-// findSlot returns the index of the concurrency slot with the given ID, or -1.
+func (e entry) isTicket() bool { return e.series.kind() == ticketKind }
+
+// findSlot returns the index of the concurrency slot or ticket with the given ID, or -1.
 func (es entries) findSlot(id int64) int {
-	return slices.IndexFunc(es, func(e entry) bool { return e.series == slotSeries && e.value == id })
+	return slices.IndexFunc(es, func(e entry) bool { return e.value == id && (e.series == slotSeries || e.isTicket()) })
 }
 
-// addToWindow counts cost at the time at, which must not be before the window's last entry.
+// withoutSlot removes the concurrency slot or ticket with the given ID, if there is one.
+func (es entries) withoutSlot(id int64) entries {
+	if i := es.findSlot(id); i >= 0 {
+		return slices.Delete(es, i, i+1)
+	}
+	return es
+}
+
+// queuedBefore returns the number of tickets before the given one, or of all tickets if it is not in the queue.
+func (es entries) queuedBefore(ticket int64) (n int64) {
+	for _, e := range es {
+		if e.isTicket() {
+			if e.value == ticket {
+				break
+			}
+			n++
+		}
+	}
+	return n
+}
+
+// appendServed appends the tickets for which a concurrency slot is free.
+func (es entries) appendServed(tickets []int64) []int64 {
+	if !slices.ContainsFunc(es, entry.isTicket) {
+		return tickets
+	}
+	ahead, _ := es.usage(Rate{Kind: Concurrency}, 0, calendar{})
+	for _, e := range es {
+		if e.isTicket() {
+			if ahead++; ahead <= e.series.param() {
+				tickets = append(tickets, e.value)
+			}
+		}
+	}
+	return tickets
+}
+
+// addToWindow counts cost at the time at.
 func (es entries) addToWindow(s series, at time.Duration, cost int64) entries {
 	i := es.findBucket(s, at)
 	if i < 0 {
-		return append(es, entry{s, at + s.period(), cost})
+		added := entry{s, at + s.period(), cost}
+		if i = slices.IndexFunc(es, func(e entry) bool { return e.series == s && e.expires > added.expires }); i >= 0 {
+			return slices.Insert(es, i, added) // before a booking
+		}
+		return append(es, added)
 	}
 	es[i].expires = max(es[i].expires, at+s.period())
 	es[i].add(cost)
@@ -136,14 +180,11 @@ func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, res
 	return used, reset
 }
 
-// debit counts a request in one rate and returns the series that it was counted in.
-func (es entries) debit(r Rate, cost, slotID int64, at time.Duration, cal calendar) (entries, series) {
-	switch r.Kind {
-	case Window:
+// debit counts a request in a window or quota, and returns the series that it was counted in.
+func (es entries) debit(r Rate, cost int64, at time.Duration, cal calendar) (entries, series) {
+	if r.Kind == Window {
 		s := windowSeries(r.Period)
 		return es.addToWindow(s, at, cost), s
-	case Concurrency:
-		return append(es, entry{slotSeries, at + slotTTL, slotID}), slotSeries
 	}
 	end := cal.end(r.Kind)
 	// Cluster time is never faster than real time, so the entry cannot expire before the period ends.
@@ -187,5 +228,5 @@ func (s series) valid() bool {
 	case Day, Month:
 		return s.param() > 0 && s.param() <= maxWallMillis/1000+int64(maxMonthLeft/time.Second)
 	}
-	return s == slotSeries
+	return false
 }

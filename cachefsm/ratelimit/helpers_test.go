@@ -46,12 +46,12 @@ func (g *testGroup) Do(_ context.Context, o []byte) (result op.Result, _ error) 
 func (g *testGroup) pass(d time.Duration) { g.at, g.wall = g.at+d, g.wall.Add(d) }
 
 func (g *testGroup) check(key int, cost int64, rates ...Rate) Check {
-	return Check{Limit: "api", Key: testKey(key), Rates: rates, Cost: cost, MaxKeys: g.maxKeys, Now: g.wall}
+	return Check{Limit: "api", Key: testKey(key), Rates: rates, Plans: testPlans, Cost: cost, MaxKeys: g.maxKeys, Now: g.wall}
 }
 
 func (g *testGroup) debit(checks ...Check) Decision {
 	g.t.Helper()
-	d, err := g.Debit(context.Background(), checks)
+	d, err := g.Debit(context.Background(), checks, Terms{})
 	if err != nil {
 		g.t.Fatal(err)
 	}
@@ -68,9 +68,25 @@ func (g *testGroup) want(c Check, allowed bool, remaining int64) Decision {
 	return d
 }
 
+// testPlans are the plans in the checks of the tests.
+var testPlans = Plans{}.Add("pro", []Rate{window(3200, time.Minute)}).Add("small", []Rate{window(3, time.Minute), {Kind: Concurrency, N: 2}})
+
+func (c *Client) override(key int, rates []Rate) error {
+	return c.Set(context.Background(), "api", Setting{Key: testKey(key), Override: rates})
+}
+
+func (c *Client) assign(key int, plan, label string) error {
+	return c.Assign(context.Background(), "api", []Setting{{Key: testKey(key), Plan: plan, Label: label}})
+}
+
+// finish finishes a request, and refunds the cost of check i if bit i of refund is set.
 func (g *testGroup) finish(d Decision, refund uint) {
 	g.t.Helper()
-	if err := g.Finish(context.Background(), d.Receipt, refund); err != nil {
+	var costs []int64
+	for i := 0; d.Receipt != nil && i < len(d.Receipt.debits); i++ {
+		costs = append(costs, d.Receipt.debits[i].Cost*int64(1-refund>>i&1))
+	}
+	if err := g.Finish(context.Background(), d.Receipt, costs); err != nil {
 		g.t.Fatal(err)
 	}
 }

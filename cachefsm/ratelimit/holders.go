@@ -161,7 +161,7 @@ func (s *state) report(d *decoder, serial uint64) op.Code {
 	}
 	for i, item := range o.admitted {
 		o.key = item.key
-		k := s.account(s.loaded[0], t, item.key, o.rates, s.at, o.cal)
+		k := s.account(s.loaded[0], t, item.key, o.rates, o.plans, s.at, o.cal)
 		k.count(item.cost)
 		k.fenceIfNearLimit(serial)
 		s.save(&k, &o.debitItem, serial, uint64(i))
@@ -183,7 +183,7 @@ func (s *state) hasRoomFor(t *table, o *reportOp) bool {
 
 func (d *decoder) report() (o reportOp) {
 	o.limit, o.maxKeys = d.limit(), int(d.int(1, MaxKeys))
-	o.cal, o.leaseEnd, o.rates = d.calendar(), d.calendar(), d.rates(nil)
+	o.cal, o.leaseEnd, o.rates, o.plans = d.calendar(), d.calendar(), d.rates(nil), d.plans()
 	o.id, o.seq, o.seen = d.Uvarint(), uint64(d.int(1, math.MaxInt64)), d.Uvarint()
 	o.voters, o.final = d.int(1, maxHolders), d.int(0, 1) == 1
 	d.require(AllowanceSize(o.rates) > 0 && (o.leaseEnd.now-o.cal.now)*int64(time.Millisecond) == int64(allowanceLease))
@@ -198,7 +198,7 @@ func (d *decoder) report() (o reportOp) {
 func (o *reportOp) encode() []byte {
 	b := appendHeader(make([]byte, 0, 160+20*len(o.admitted)), kindReport)
 	b = appendInt(op.AppendBytes(b, o.limit), o.maxKeys)
-	b = appendRates(appendCalendar(appendCalendar(b, o.cal), o.leaseEnd), o.rates)
+	b = op.AppendBytes(appendRates(appendCalendar(appendCalendar(b, o.cal), o.leaseEnd), o.rates), []byte(o.plans))
 	b = op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, o.id), o.seq), o.seen)
 	b = appendInt(append(appendInt(b, o.voters), bitIf(o.final, 1)), len(o.admitted))
 	for i := range o.admitted {

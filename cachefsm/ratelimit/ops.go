@@ -11,21 +11,23 @@ import (
 //
 //	op       = kind version body
 //	init     = salt
-//	debit    = count { limit key shadow cost max-keys calendar rates }
-//	finish   = count { limit key slot refund token }
+//	debit    = instant ticket grace ttl reservation count { check }
+//	finish   = count { receipt cost }
 //	renew    = count { limit key slot }
 //	reset    = limit key
-//	set      = limit key rates
-//	unset    = limit key
-//	report   = limit max-keys calendar calendar rates id seq seen voters final count { key cost }
+//	change   = limit field count { key setting }
+//	settle   = reservation cost
+//	report   = limit max-keys calendar calendar rates plans id seq seen voters final count { key cost }
+//	check    = limit key shadow cost wait max-keys calendar rates plans
+//	receipt  = check slot token
 //	calendar = now day-left month-left
 //	rates    = count { kind n period }
 //	token    = generation time { series }
 //
 // The result of init has the salt in Bytes. The other results have the op's serial number in Num.
-// A debit also returns, in Bytes:
+// A repeated settle has the first cost in Bytes. A debit returns, in Bytes:
 //
-//	time outcome { flags retry-after count { kind n period remaining reset } token }
+//	time outcome delay { flags retry-after delay count { kind n period remaining reset } token }
 //
 // The token is empty if the limit was not debited.
 const (
@@ -38,8 +40,8 @@ const (
 	kindFinish = 130
 	kindRenew  = 131
 	kindReset  = 132
-	kindSet    = 133
-	kindUnset  = 134
+	kindChange = 133
+	kindSettle = 134
 	kindReport = 135
 
 	// opVersion is the second byte of an op. A replica that receives a later version cannot compute
@@ -52,8 +54,10 @@ const (
 // Outcomes of a debit.
 const (
 	outcomeRefused = iota
-	outcomeAllowed
-	outcomeWait // nothing was debited; repeat the op when the holders have acknowledged the fences
+	outcomeAllowed // after the delay, if there is one
+	outcomeFenced  // nothing was debited; repeat the op when the holders have acknowledged the fences
+	outcomeQueued  // nothing was debited; repeat the op with its ticket when a concurrency slot is free
+	outcomeLater   // nothing was debited and no time can be booked; repeat the op after the delay
 )
 
 // Flags of a Status in the result of a debit.
@@ -61,6 +65,7 @@ const (
 	flagOver = 1 << iota
 	flagCostTooHigh
 	flagOverridden
+	flagFull
 )
 
 func appendHeader(b []byte, kind byte) []byte { return append(b, kind, opVersion) }
@@ -96,20 +101,36 @@ func appendCalendar(b []byte, cal calendar) []byte {
 	return appendInt(appendInt(appendInt(b, cal.now), cal.dayEnd-cal.now/1000), cal.monthEnd-cal.now/1000)
 }
 
-func encodeDebit(checks []Check) []byte {
-	b := appendInt(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit), len(checks))
+// debitTerms are the fields of a debit op that concern all its limits.
+type debitTerms struct {
+	instant bool          // the request needs a free concurrency slot, but does not hold it
+	ticket  int64         // the request's place in the queues for concurrency slots, or 0
+	grace   time.Duration // how long after its time a booking may be used
+	ttl     time.Duration // if positive, the debit creates the reservation id
+	id      ReservationID
+}
+
+func encodeDebit(checks []Check, t debitTerms) []byte {
+	b := append(appendHeader(make([]byte, 0, 96*len(checks)), kindDebit), bitIf(t.instant, 1))
+	if b = appendInt(appendInt(appendInt(b, t.ticket), t.grace), t.ttl); t.ttl > 0 {
+		b = op.AppendBytes(b, t.id[:])
+	}
+	b = appendInt(b, len(checks))
 	for i := range checks {
-		c := &checks[i]
-		b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1))
-		b = appendInt(appendInt(b, c.Cost), c.MaxKeys)
-		b = appendRates(appendCalendar(b, calendarAt(c.Now)), c.Rates)
+		b = appendCheck(b, &checks[i])
 	}
 	return b
 }
 
+func appendCheck(b []byte, c *Check) []byte {
+	b = append(appendTarget(b, c.Limit, c.Key), bitIf(c.Shadow, 1))
+	b = appendInt(appendInt(appendInt(b, c.Cost), c.Wait), c.MaxKeys)
+	return op.AppendBytes(appendRates(appendCalendar(b, calendarAt(c.Now)), c.Rates), []byte(c.Plans))
+}
+
 func appendStatus(b []byte, st Status) []byte {
-	b = append(b, bitIf(st.Over, flagOver)|bitIf(st.CostTooHigh, flagCostTooHigh)|bitIf(st.Overridden, flagOverridden))
-	b = appendInt(appendInt(b, st.RetryAfter), len(st.Rates))
+	b = append(b, bitIf(st.Over, flagOver)|bitIf(st.CostTooHigh, flagCostTooHigh)|bitIf(st.Overridden, flagOverridden)|bitIf(st.full, flagFull))
+	b = appendInt(appendInt(appendInt(b, st.RetryAfter), st.delay), len(st.Rates))
 	for _, r := range st.Rates {
 		b = appendInt(appendInt(appendRate(b, r.Rate), r.Remaining), r.Reset)
 	}
@@ -119,10 +140,14 @@ func appendStatus(b []byte, st Status) []byte {
 // decoder reads the fields of an op or a result and checks their ranges.
 type decoder struct {
 	op.Reader
+	input   []byte
 	invalid bool
 }
 
-func newDecoder(b []byte) decoder { return decoder{Reader: op.NewReader(b)} }
+func newDecoder(b []byte) decoder { return decoder{Reader: op.NewReader(b), input: b} }
+
+// rest returns the input that has not been read.
+func (d *decoder) rest() []byte { return d.input[len(d.input)-d.Len():] }
 
 func (d *decoder) require(ok bool) { d.invalid = d.invalid || !ok }
 
@@ -150,10 +175,18 @@ type target struct {
 func (d *decoder) target() target { return target{d.limit(), d.key()} }
 
 func (d *decoder) limit() []byte {
-	name := d.Bytes()
-	d.require(len(name) >= 1 && len(name) <= MaxName)
+	name := d.text(MaxName)
+	d.require(len(name) >= 1)
 	return name
 }
+
+func (d *decoder) text(maxLen int) []byte {
+	b := d.Bytes()
+	d.require(len(b) <= maxLen)
+	return b
+}
+
+func (d *decoder) plans() Plans { return d.text(MaxPlans * 256) }
 
 func (d *decoder) key() (key Key) {
 	b := d.Bytes()
@@ -179,48 +212,65 @@ func (d *decoder) rates(buf []Rate) []Rate {
 	return buf
 }
 
-// debitItem is a decoded Check.
+// debitItem is a decoded Check. Its byte slices alias the op.
 type debitItem struct {
 	target
+	encoded []byte
 	shadow  bool
 	cost    int64
+	wait    time.Duration
 	maxKeys int
 	cal     calendar
 	rates   []Rate
+	plans   Plans
 }
 
-// debit decodes the body of a debit op into items, reusing their buffers, and returns how many it filled.
-func (d *decoder) debit(items *[MaxChecks]debitItem) int {
-	n := int(d.int(1, MaxChecks))
+// check decodes a check into c, and reuses its buffer.
+func (d *decoder) check(c *debitItem) {
+	start := d.rest()
+	c.target, c.shadow = d.target(), d.int(0, 1) == 1
+	c.cost, c.wait, c.maxKeys = d.int(1, math.MaxInt64), time.Duration(d.int(0, int64(MaxWait))), int(d.int(1, MaxKeys))
+	c.cal, c.rates, c.plans = d.calendar(), d.rates(c.rates[:0]), d.plans()
+	c.encoded = start[:len(start)-d.Len()]
+}
+
+// debit decodes the body of a debit op into items, and returns how many it filled.
+func (d *decoder) debit(items *[MaxChecks]debitItem) (t debitTerms, n int) {
+	t.instant, t.ticket, t.grace = d.int(0, 1) == 1, d.int(0, math.MaxInt64), time.Duration(d.int(0, int64(maxGrace)))
+	if t.ttl = time.Duration(d.int(0, int64(MaxTTL))); t.ttl > 0 {
+		t.id = ReservationID(d.key())
+	}
+	n = int(d.int(1, MaxChecks))
 	for i := range n {
-		c := &items[i]
-		c.target, c.shadow = d.target(), d.int(0, 1) == 1
-		c.cost, c.maxKeys = d.int(1, math.MaxInt64), int(d.int(1, MaxKeys))
-		c.cal, c.rates = d.calendar(), d.rates(c.rates[:0])
+		d.check(&items[i])
 		for j := range i {
-			d.require(string(items[j].limit) != string(c.limit))
+			d.require(string(items[j].limit) != string(items[i].limit))
 		}
 	}
-	return n
+	return t, n
 }
 
-// finishItem is one limit's part of a finish op.
-type finishItem struct {
-	target
-	slot       int64 // ID of the slot to free, or 0
-	refund     int64 // cost to return, or 0
+// debited is a decoded receipt: what one limit has counted for a request.
+type debited struct {
+	debitItem
+	slot       int64 // ID of the concurrency slot or ticket, or 0
 	generation uint64
-	debited    time.Duration
+	at         time.Duration    // the time at which the windows count the request
 	series     [MaxRates]series // the debited series, followed by zeros
 }
 
-func (d *decoder) finishItem() finishItem {
-	f := finishItem{target: d.target(), slot: d.int(0, math.MaxInt64), refund: d.int(0, MaxCount)}
+func appendReceipt(check []byte, slot int64, token []byte) []byte {
+	return op.AppendBytes(appendInt(check, slot), token)
+}
+
+func (d *decoder) receipt() (f debited) {
+	d.check(&f.debitItem)
+	f.slot = d.int(0, math.MaxInt64)
 	token := newDecoder(d.Bytes())
-	f.generation, f.debited = token.Uvarint(), token.duration()
+	f.generation, f.at = token.Uvarint(), token.duration()
 	for i := 0; i < MaxRates && token.Len() > 0; i++ {
 		f.series[i] = series(token.int(0, math.MaxInt64))
-		token.require(f.series[i].valid() && f.series[i] != slotSeries)
+		token.require(f.series[i].valid())
 	}
 	d.require(token.done())
 	return f
@@ -229,22 +279,21 @@ func (d *decoder) finishItem() finishItem {
 // debitResult is the decoded result of a debit op.
 type debitResult struct {
 	Decision
-	at     time.Duration
-	wait   bool
-	tokens [MaxChecks][]byte // alias the result
+	at, delay time.Duration
+	outcome   int64
+	tokens    [MaxChecks][]byte // alias the result
 }
 
 // decodeDebitResult decodes the result of a debit op with the given number of checks.
 func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 	d := newDecoder(b)
-	r.at = d.duration()
-	outcome := d.int(outcomeRefused, outcomeWait)
-	r.Allowed, r.wait = outcome == outcomeAllowed, outcome == outcomeWait
+	r.at, r.outcome, r.delay = d.duration(), d.int(outcomeRefused, outcomeLater), d.duration()
+	r.Allowed = r.outcome == outcomeAllowed
 	r.Limits = make([]Status, checks)
 	for i := range r.Limits {
-		flags := d.int(0, flagOverridden<<1-1)
+		flags := d.int(0, flagFull<<1-1)
 		st := Status{Over: flags&flagOver != 0, CostTooHigh: flags&flagCostTooHigh != 0, Overridden: flags&flagOverridden != 0}
-		st.RetryAfter = d.duration()
+		st.full, st.RetryAfter, st.delay = flags&flagFull != 0, d.duration(), d.duration()
 		st.Rates = make([]RateStatus, d.int(1, MaxRates))
 		for j := range st.Rates {
 			st.Rates[j] = RateStatus{Rate: d.rate(), Remaining: d.int(0, MaxCount), Reset: d.duration()}

@@ -34,6 +34,18 @@
 // not earlier than the admission, and so in used. Or it is missing, and so in R or held. The test at x therefore covered
 // all of them. The argument does not depend on how far a replica lags, or on any delay.
 //
+// # Waiting
+//
+// A debit that does not fit yet may book the earliest time t at which it does: the entries that expire after t, its cost
+// and held must not exceed N. It counts from that log position until one period after t + grace, and is admitted between
+// t and t + grace or not at all. Every later debit sees the booking, so bookings are served in the order of the log. The
+// argument above still holds if a booking has the position of its op: the admissions that share an interval with it
+// expire after t, or are in held. The client knows only that the op's timestamp lies between its request and the reply.
+// It therefore measures t from the reply, and t + grace from the request.
+//
+// The time at which a concurrency slot becomes free is unknown, so those requests queue instead. Each holds a ticket, which it
+// renews like a slot, and repeats its debit when the local replica shows that it is next.
+//
 // # Structure
 //
 // [Replica] is one node's copy of the state, and is what the raft group drives. [Client] encodes ops, decodes their
@@ -50,13 +62,21 @@ import (
 
 // Bounds of the fields of an op. The state machine enforces them itself because it does not trust the proposing node.
 const (
-	MaxChecks      = 8       // limits in one decision
-	MaxRates       = 8       // rates in one limit
-	MaxName        = 64      // bytes in the name of a limit
-	MaxCount       = 1 << 40 // N of a window or calendar rate
-	MaxConcurrency = 10_000  // N of a concurrency rate
-	MaxKeys        = 100_000_000
-	MaxOverrides   = 10_000 // overrides in one limit
+	MaxChecks       = 8       // limits in one decision
+	MaxRates        = 8       // rates in one limit
+	MaxName         = 64      // bytes in the name of a limit
+	MaxCount        = 1 << 40 // N of a window or calendar rate
+	MaxConcurrency  = 10_000  // N of a concurrency rate
+	MaxKeys         = 100_000_000
+	MaxSettings     = 5_000_000 // keys with a plan or an override in one limit
+	MaxChanges      = 1000      // settings in one op
+	MaxLabel        = 128       // bytes
+	MaxPlans        = 32        // in one limit
+	MaxQueue        = 1024      // requests that wait for the concurrency slots of one key
+	MaxReservations = 100_000   // open reservations in all limits
+
+	MaxWait = 10 * time.Minute
+	MaxTTL  = time.Hour // of a reservation
 
 	MinPeriod = time.Millisecond
 	MaxPeriod = 366 * 24 * time.Hour
@@ -133,16 +153,18 @@ type Check struct {
 	Limit   string
 	Key     Key
 	Rates   []Rate // the configured rates; see WithOverride for a Key that has an override
+	Plans   Plans
 	Cost    int64
-	MaxKeys int       // number of keys without an override, above which a new key evicts another
-	Now     time.Time // the wall clock in the limit's time zone; always required, because an override may be a quota
-	Shadow  bool      // if the limit is exceeded, it is not debited and does not refuse the request
+	Wait    time.Duration // how long the request may be delayed until it fits in this limit
+	MaxKeys int           // number of keys without a Setting, above which a new key evicts another
+	Now     time.Time     // the wall clock in the limit's time zone; always required, because an override may be a quota
+	Shadow  bool          // if the limit is exceeded, it is not debited and does not refuse the request
 }
 
-// calendar returns the calendar periods of c.Now. It saves that work if the key has no quota in the table t.
+// calendar returns the calendar periods of c.Now. It saves that work if the key cannot have a quota in the table t.
 func (c *Check) calendar(t *table) calendar {
 	isQuota := func(r Rate) bool { return r.Kind == Day || r.Kind == Month }
-	if slices.ContainsFunc(c.Rates, isQuota) || t != nil && slices.ContainsFunc(t.overrides[c.Key], isQuota) {
+	if slices.ContainsFunc(c.Rates, isQuota) || t != nil && t.settings.overrides > 0 {
 		return calendarAt(c.Now)
 	}
 	return calendar{}
@@ -150,25 +172,35 @@ func (c *Check) calendar(t *table) calendar {
 
 // Decision is the outcome of a list of checks.
 type Decision struct {
-	Allowed bool     // no limit is over, other than shadow limits
-	Limits  []Status // one for each check, in order
-	Receipt *Receipt // set if Client.Debit allowed the request
+	Allowed     bool          // no limit is over, other than shadow limits
+	Limits      []Status      // one for each check, in order
+	Receipt     *Receipt      // set if Client.Debit allowed the request
+	Reservation ReservationID // set likewise, if Terms.TTL is
+	Waited      time.Duration // 0 if the request did not have to wait
 }
 
 // Status is the state of one key in one limit.
 type Status struct {
 	Over        bool          // the cost does not fit in at least one rate
 	CostTooHigh bool          // the cost exceeds the N of a rate and can never fit; implies Over
-	Overridden  bool          // Rates include an override
+	Overridden  bool          // Rates come from a plan or include an override
 	RetryAfter  time.Duration // if Over: time until the cost fits in all rates; 0 if CostTooHigh
 	Rates       []RateStatus
 
-	undecided bool // unless Over: the cost fits only if holders acknowledge a fence
+	undecided bool          // unless Over: the cost fits only if holders acknowledge a fence
+	full      bool          // no concurrency slot is free
+	delay     time.Duration // time until the cost fits in the windows and quotas
+}
+
+// mayFitWithin reports whether a request that is over the limit can expect to fit within the given time.
+func (st *Status) mayFitWithin(wait time.Duration) bool {
+	return wait > 0 && !st.CostTooHigh && st.delay <= wait
 }
 
 // RateStatus is the state of one key in one rate.
 type RateStatus struct {
 	Rate
+	Used      int64 // set only by Client.Peek; can exceed N
 	Remaining int64 // after the debit, if there was one
 	HeldBack  int64 // neither used nor remaining, because nodes were lost with their allowances; 0 after a debit
 	// Reset is the time until the oldest entry of a window expires, or until a calendar period ends. It is 0 for an
@@ -178,7 +210,8 @@ type RateStatus struct {
 
 // Stats describes the table of one limit.
 type Stats struct {
-	Keys      int // those without an override, including expired keys that have not been swept yet
+	Keys      int // those without a Setting, including expired keys that have not been swept yet
 	Overrides int
-	Evictions uint64 // keys that were removed before they expired, to make room
+	Plans     map[string]int // number of keys that are assigned to each plan
+	Evictions uint64         // keys that were removed before they expired, to make room
 }

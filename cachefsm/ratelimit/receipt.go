@@ -3,33 +3,30 @@ package ratelimit
 import (
 	"slices"
 	"sync/atomic"
-
-	"github.com/cohortd/cohort/cachefsm/op"
+	"time"
 )
 
 // Receipt identifies what one admitted request was debited, so that Client.Finish can return it.
 type Receipt struct {
 	debits   []receiptItem // one for each check
+	issued   time.Time
 	finished atomic.Bool
 }
 
 type receiptItem struct {
-	limit string
-	key   Key
-	cost  int64
-	slot  int64  // ID of the concurrency slot, or 0
+	Check
+	slot  int64  // ID of the concurrency slot or ticket, or 0
 	token []byte // identifies the debited entries; empty if the limit was not debited
 }
 
-// newReceipt returns the receipt for an allowed debit op with the given serial number.
-func newReceipt(serial int64, checks []Check, result *debitResult) *Receipt {
-	r := &Receipt{debits: make([]receiptItem, len(checks))}
+// newReceipt returns the receipt for the result of a debit op. slot is the ID of the slots that it took, or 0.
+func newReceipt(slot int64, checks []Check, result *debitResult) *Receipt {
+	r := &Receipt{debits: make([]receiptItem, len(checks)), issued: time.Now()}
 	for i := range checks {
 		d := &r.debits[i]
-		// Only a limit without counted rates admits a cost above MaxCount, and it has nothing to refund.
-		*d = receiptItem{limit: checks[i].Limit, key: checks[i].Key, cost: min(checks[i].Cost, MaxCount), token: result.tokens[i]}
+		*d = receiptItem{Check: checks[i], token: result.tokens[i]}
 		if len(d.token) > 0 && slices.ContainsFunc(result.Limits[i].Rates, func(r RateStatus) bool { return r.Kind == Concurrency }) {
-			d.slot = serial
+			d.slot = slot
 		}
 	}
 	return r
@@ -42,15 +39,17 @@ func (r *Receipt) HoldsSlots() bool {
 }
 
 // encodeFinish returns the op for Client.Finish, or nil if there is nothing to do.
-func encodeFinish(r *Receipt, refund uint) []byte {
+func encodeFinish(r *Receipt, costs []int64) []byte {
 	var body []byte
 	count := 0
 	for i, d := range r.debits {
-		if refund&(1<<i) == 0 {
-			d.cost = 0
+		cost := d.Cost
+		if costs != nil {
+			cost = costs[i]
 		}
-		if len(d.token) > 0 && (d.slot != 0 || d.cost != 0) {
-			body = op.AppendBytes(appendInt(appendInt(appendTarget(body, d.limit, d.key), d.slot), d.cost), d.token)
+		if len(d.token) > 0 && (d.slot != 0 || cost != d.Cost) {
+			d.Now = d.Now.Add(time.Since(r.issued))
+			body = appendInt(appendReceipt(appendCheck(body, &d.Check), d.slot, d.token), cost)
 			count++
 		}
 	}
@@ -67,7 +66,7 @@ func encodeRenew(receipts []*Receipt) []byte {
 	for _, r := range receipts {
 		for _, d := range r.debits {
 			if d.slot != 0 {
-				body = appendInt(appendTarget(body, d.limit, d.key), d.slot)
+				body = appendInt(appendTarget(body, d.Limit, d.Key), d.slot)
 				count++
 			}
 		}

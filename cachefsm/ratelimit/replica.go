@@ -15,12 +15,15 @@ import (
 type Replica struct {
 	mu      sync.RWMutex
 	state   *state
-	changed chan struct{} // closed and replaced after a report, a new fence or a restore
-	clock   clockEstimate // not replicated; only peek reads it
+	changed chan struct{}           // closed and replaced after a report, a new fence or a restore
+	tickets map[int64]chan struct{} // signals the queued requests of this node
+	clock   clockEstimate           // not replicated; only peek reads it
 }
 
 // NewReplica returns a replica without any state.
-func NewReplica() *Replica { return &Replica{state: &state{}, changed: make(chan struct{})} }
+func NewReplica() *Replica {
+	return &Replica{state: &state{}, changed: make(chan struct{}), tickets: map[int64]chan struct{}{}}
+}
 
 // Apply applies the op o.
 func (r *Replica) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
@@ -30,7 +33,26 @@ func (r *Replica) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	if r.state.changed {
 		r.notify()
 	}
+	for _, ticket := range r.state.served {
+		select {
+		case r.tickets[ticket] <- struct{}{}:
+		default:
+		}
+	}
+	r.state.served = r.state.served[:0]
 	return result
+}
+
+// watchTicket returns a channel that receives a value when a slot may be free for a ticket, until stop is called.
+func (r *Replica) watchTicket(ticket int64) (served <-chan struct{}, stop func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.tickets[ticket] = make(chan struct{}, 1)
+	return r.tickets[ticket], func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.tickets, ticket)
+	}
 }
 
 func (r *Replica) notify() {
@@ -94,12 +116,12 @@ func (r *Replica) sweepAll() {
 // Read returns op.Invalid, because there are no read-only ops. Use Client.Peek.
 func (r *Replica) Read([]byte) op.Result { return op.Result{Code: op.Invalid} }
 
-// Timed reports whether any key or holder is stored. The leader's ticks then remove expired ones, and limit the cluster
+// Timed reports whether any key, holder or reservation is stored. The leader's ticks then remove expired ones, and limit the cluster
 // time that a change of leader loses.
 func (r *Replica) Timed() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 || len(t.holders) > 0 })
+	return len(r.state.reservations.byID) > 0 || slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 || len(t.holders) > 0 })
 }
 
 // Snapshot captures the state and returns a function that writes it. The function may run concurrently with all methods.
@@ -138,7 +160,7 @@ func (r *Replica) Restore(from io.Reader) (adopt func(), err error) {
 
 // peek evaluates checks at the estimated cluster time without changing the state. It also returns the serial number of
 // the last applied op.
-func (r *Replica) peek(checks []Check) (limits []Status, serial uint64) {
+func (r *Replica) peek(checks []Check, ticket int64) (limits []Status, serial uint64) {
 	limits = make([]Status, len(checks))
 	var buf [2 * (windowBuckets + 2)]entry
 	r.mu.RLock()
@@ -147,20 +169,20 @@ func (r *Replica) peek(checks []Check) (limits []Status, serial uint64) {
 	for i := range checks {
 		c := &checks[i]
 		t := r.state.table(c.Limit)
-		k := r.state.account(buf[:], t, c.Key, c.Rates, at, c.calendar(t))
+		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, at, c.calendar(t))
+		k.ticket = ticket
 		limits[i] = k.status(make([]RateStatus, 0, len(k.rates)), c.Cost)
 	}
 	return limits, r.state.serial
 }
 
-func (r *Replica) stats(limit string) Stats {
+// readTable calls read with the table of a limit, if it has one.
+func (r *Replica) readTable(limit string, read func(*table)) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	t := r.state.table(limit)
-	if t == nil {
-		return Stats{}
+	if t := r.state.table(limit); t != nil {
+		read(t)
 	}
-	return Stats{Keys: t.evictable(), Overrides: len(t.overrides), Evictions: t.evictions}
 }
 
 // salt returns the salt, if one has been set.

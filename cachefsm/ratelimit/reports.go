@@ -152,7 +152,7 @@ func (as *Allowances) nextReport(a *allowance, own *holding, final bool) (report
 	as.mu.Unlock()
 
 	now := time.Now().In(a.Zone)
-	o.limit, o.rates, o.maxKeys, o.voters = []byte(a.Name), a.Rates, a.MaxKeys, int64(min(as.cfg.Voters(), maxHolders))
+	o.limit, o.rates, o.plans, o.maxKeys, o.voters = []byte(a.Name), a.Rates, a.Plans, a.MaxKeys, int64(min(as.cfg.Voters(), maxHolders))
 	o.cal, o.leaseEnd, o.admitted = calendarAt(now), calendarAt(now.Add(allowanceLease)), make([]keyCost, 0, len(admitted))
 	for key, cost := range admitted {
 		o.admitted = append(o.admitted, keyCost{key, cost})

@@ -15,15 +15,17 @@ import (
 
 // The encoding of a snapshot, with the conventions of the ops:
 //
-//	snapshot = version diverged time salted serial salt count { table } end
-//	table    = name cursor evictions last-fence count { holder } count { key rates } count { record }
+//	snapshot = version diverged time salted serial salt count { table } count { reserved } end
+//	table    = name cursor evictions last-fence count { holder } count { bucket } count { record }
+//	reserved = id created expires cost receipts
 //	holder   = id seq seen reported expires day-end month-end rates
 //	record   = key generation count { series expires value }
 //
-// Tables are sorted by name and overrides by key. Holders and records keep their order.
+// Tables are sorted by name, buckets of settings by key, and reservations by ID. Holders and records keep their order.
 const (
 	snapshotVersion = 1
 	snapshotEnd     = 0xed
+	maxBucketSize   = 1 << 24 // keys are hashes, so the largest bucket is a thousand times smaller
 )
 
 // snapshot captures the state and returns a function that encodes it. The function may run concurrently with later ops.
@@ -35,13 +37,20 @@ func (s *state) snapshot() func(io.Writer) error {
 	for _, t := range s.tables {
 		tables = append(tables, t.freeze())
 	}
+	reserved := maps.Clone(s.reservations.byID)
 	return func(to io.Writer) error {
 		w := bufio.NewWriterSize(to, 64<<10) // write errors are sticky and reported by Flush
 		w.Write(head)
 		for _, t := range tables {
 			t.write(w)
 		}
-		w.WriteByte(snapshotEnd)
+		b := appendInt(nil, len(reserved))
+		for _, id := range slices.SortedFunc(maps.Keys(reserved), func(a, b ReservationID) int { return bytes.Compare(a[:], b[:]) }) {
+			r := reserved[id]
+			w.Write(b)
+			b = op.AppendBytes(appendInt(appendInt(appendInt(op.AppendBytes(b[:0], id[:]), r.created), r.expires), r.cost), r.receipts)
+		}
+		w.Write(append(b, snapshotEnd))
 		if err := w.Flush(); err != nil {
 			return fmt.Errorf("write rate limit snapshot: %w", err)
 		}
@@ -56,9 +65,10 @@ func (t *table) write(w *bufio.Writer) {
 		b = appendInt(appendInt(op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, h.id), h.seq), h.seen), h.reported), h.expires)
 		b = appendRates(appendInt(appendInt(b, h.leaseEnd.dayEnd), h.leaseEnd.monthEnd), h.rates)
 	}
-	b = appendInt(b, len(t.overrides))
-	for _, key := range slices.SortedFunc(maps.Keys(t.overrides), func(a, b Key) int { return bytes.Compare(a[:], b[:]) }) {
-		b = appendRates(op.AppendBytes(b, key[:]), t.overrides[key])
+	b = appendInt(b, len(t.settings.buckets))
+	for _, n := range slices.Sorted(maps.Keys(t.settings.buckets)) {
+		w.Write(b)
+		b = op.AppendBytes(b[:0], t.settings.buckets[n])
 	}
 	w.Write(appendInt(b, t.len))
 	for pos := range t.len {
@@ -124,6 +134,14 @@ func (s *state) read(in snapshotReader) {
 		in.require(t.name > previous)
 		s.tables, previous = append(s.tables, t), t.name
 	}
+	for n := in.int(); n > 0 && in.Err() == nil; n-- {
+		var id ReservationID
+		in.fill(id[:])
+		r := reservation{created: time.Duration(in.int()), expires: time.Duration(in.int()), cost: in.int(), receipts: in.Copy(op.MaxOp)}
+		_, valid := r.decode()
+		in.require(valid && !s.reservations.has(id))
+		s.reservations.add(id, r)
+	}
 	in.require(in.Byte() == snapshotEnd)
 }
 
@@ -138,32 +156,31 @@ func (in snapshotReader) rates() []Rate {
 
 func readTable(in snapshotReader) *table {
 	t := newTable(in.String(MaxName))
-	t.cursor, t.evictions, t.lastFence = in.Count(MaxKeys+MaxOverrides), in.Uvarint(), in.Uvarint()
+	t.cursor, t.evictions, t.lastFence = in.Count(MaxKeys+MaxSettings), in.Uvarint(), in.Uvarint()
 	for n := in.Count(maxHolders); n > 0 && in.Err() == nil; n-- {
 		h := holder{id: in.Uvarint(), seq: in.Uvarint(), seen: in.Uvarint(), reported: time.Duration(in.int()), expires: time.Duration(in.int())}
 		h.leaseEnd.dayEnd, h.leaseEnd.monthEnd, h.rates = in.int(), in.int(), in.rates()
 		h.size = AllowanceSize(h.rates)
 		t.holders = append(t.holders, h)
 	}
-	var key Key
-	for n := in.Count(MaxOverrides); n > 0 && in.Err() == nil; n-- {
-		in.fill(key[:])
-		t.overrides[key] = in.rates()
+	for n := in.Count(1 << 16); n > 0 && in.Err() == nil; n-- {
+		in.require(t.settings.addBucket(in.Copy(maxBucketSize)))
 	}
+	var key Key
 	var es entries
-	for n := in.Count(MaxKeys + MaxOverrides); n > 0; n-- {
+	for n := in.Count(MaxKeys + MaxSettings); n > 0; n-- {
 		in.fill(key[:])
 		generation := in.Uvarint()
 		es = es[:0]
 		for k := in.int(); k > 0 && in.Err() == nil; k-- {
 			e := entry{series(in.int()), time.Duration(in.int()), in.int()}
-			in.require(e.series.kind() == fenceKind || e.series == slotSeries || e.series.valid() && e.value <= MaxCount)
+			in.require(e.series.kind() == fenceKind || e.series == slotSeries || e.isTicket() || e.series.valid() && e.value <= MaxCount)
 			es = append(es, e)
 		}
 		if in.require(len(es) > 0); in.Err() != nil {
 			return t
 		}
-		if t.overrides[key] != nil {
+		if t.settings.has(key) {
 			in.require(t.pinned == t.len)
 			t.pinned++
 		}

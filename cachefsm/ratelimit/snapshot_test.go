@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -29,7 +30,7 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 	var open []Decision
 	busy := window(64, 2*time.Second)
 	for round := range 12 {
-		fencing := encodeDebit([]Check{g.check(5000+round, 64, busy)})
+		fencing := encodeDebit([]Check{g.check(5000+round, 64, busy)}, debitTerms{})
 		g.report(1, 1, false, busy)
 		g.Do(t.Context(), fencing)
 		want, write := snapshotOf(t, g.replica), g.replica.Snapshot()
@@ -43,7 +44,15 @@ func TestReplicasFromSnapshotsStayIdentical(t *testing.T) {
 			case 0:
 				g.Reset(t.Context(), "api", testKey(key))
 			case 1:
-				g.Set(t.Context(), "api", testKey(key), definitions[rng.IntN(4)])
+				g.override(key, definitions[rng.IntN(4)])
+			case 6:
+				g.assign(key, []string{"", "pro", "small", "gone"}[rng.IntN(4)], strings.Repeat("x", rng.IntN(3)))
+			case 7:
+				c := g.check(key, 1, definitions[round%3]...)
+				c.Wait = 2 * time.Second
+				g.Do(t.Context(), encodeDebit([]Check{c}, debitTerms{grace: bookingGrace, ttl: time.Second, id: ReservationID(testKey(rng.IntN(300)))}))
+			case 8:
+				g.Settle(t.Context(), ReservationID(testKey(rng.IntN(300))), rng.Int64N(3))
 			case 2, 3, 4:
 				if len(open) > 0 {
 					g.finish(open[len(open)-1-rng.IntN(min(len(open), 50))], uint(rng.IntN(2)))
@@ -83,13 +92,21 @@ func goldenGroup(t testing.TB) *testGroup {
 	g.Do(t.Context(), encodeRenew([]*Receipt{held.Receipt}))
 	for key := 2; key <= 4; key++ {
 		g.debit(g.check(key, 1, rates[0]))
-		g.Set(t.Context(), "api", testKey(key), rates[:2])
+		g.override(key, rates[:2])
 	}
-	g.Unset(t.Context(), "api", testKey(3))
+	g.override(3, nil)
 	g.Reset(t.Context(), "api", testKey(4))
+	g.assign(2, "small", "Alice")
+	g.assign(8, "pro", "")
+	for id := range byte(4) { // the last two are queued
+		c := g.check(2, 1, rates[0])
+		c.Wait = time.Minute
+		g.Do(t.Context(), encodeDebit([]Check{c}, debitTerms{grace: bookingGrace, ttl: time.Minute, id: ReservationID{id}}))
+	}
+	g.Settle(t.Context(), ReservationID{1}, 20)
 	g.report(7, 1, false, window(64, time.Second))
 	g.report(7, 2, false, window(64, time.Second), 5, 6)
-	g.Do(t.Context(), encodeDebit([]Check{g.check(5, 63, window(64, time.Second))})) // creates a fence
+	g.Do(t.Context(), encodeDebit([]Check{g.check(5, 63, window(64, time.Second))}, debitTerms{})) // creates a fence
 	return g
 }
 

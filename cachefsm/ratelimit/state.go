@@ -35,7 +35,11 @@ type state struct {
 	serial   uint64   // number of ops applied since the salt was set
 	tables   []*table // sorted by name
 
-	changed bool // not replicated: a report was applied or a key was fenced since Replica last reset it
+	reservations reservations
+
+	// These are not replicated. Replica resets them after each op.
+	changed bool    // a report was applied or a key was fenced
+	served  []int64 // tickets whose requests should repeat their debit
 
 	// Buffers that are reused between ops.
 	items   [MaxChecks]debitItem
@@ -67,13 +71,16 @@ func (s *state) openTable(name string) *table {
 // advance moves the clock to at and removes a bounded number of expired keys.
 func (s *state) advance(at time.Duration) {
 	n := minSweep + int(min(max(at-s.at, 0)/sweepInterval, maxSweep))
+	if at/time.Second > s.at/time.Second {
+		s.reservations.sweep(at)
+	}
 	s.at = max(s.at, at)
 	for _, t := range s.tables {
 		t.sweep(n, s.at)
 		t.holders = slices.DeleteFunc(t.holders, func(h holder) bool { return h.expires <= s.at })
 	}
 	s.tables = slices.DeleteFunc(s.tables, func(t *table) bool {
-		return t.len == 0 && len(t.overrides) == 0 && t.evictions == 0 && len(t.holders) == 0
+		return t.len == 0 && t.settings.len == 0 && t.evictions == 0 && len(t.holders) == 0
 	})
 }
 
@@ -102,15 +109,15 @@ func (s *state) apply(o []byte) op.Result {
 	case kindReport:
 		r.Code = s.report(&d, serial)
 	case kindFinish:
-		r.Code = s.finish(&d)
+		r.Code = s.finish(&d, serial)
 	case kindRenew:
 		r.Code = s.renew(&d)
 	case kindReset:
 		r.Code = s.reset(&d)
-	case kindSet:
-		r.Code = s.set(&d)
-	case kindUnset:
-		r.Code = s.unset(&d)
+	case kindChange:
+		r.Code = s.change(&d)
+	case kindSettle:
+		r = s.settle(&d, serial)
 	}
 	if r.Code != op.Invalid {
 		s.serial, r.Num = serial, int64(serial)
@@ -137,72 +144,6 @@ func (s *state) init(d *decoder) op.Result {
 	return op.Result{Bytes: slices.Clone(s.salt[:])}
 }
 
-// debit checks all limits of the op, and debits them only if none refuses the request. If the answer depends on
-// admissions that may be unreported, it fences those keys instead.
-func (s *state) debit(d *decoder, serial uint64) op.Result {
-	items := s.items[:d.debit(&s.items)]
-	if !d.done() {
-		return op.Result{Code: op.Invalid}
-	}
-	var rateBuf [MaxRates]RateStatus
-	var accounts [MaxChecks]account
-	var over, undecided [MaxChecks]bool
-	outcome := byte(outcomeAllowed)
-	for i := range items {
-		c := &items[i]
-		accounts[i] = s.account(s.loaded[i], s.table(string(c.limit)), c.key, c.rates, s.at, c.cal)
-		st := accounts[i].status(rateBuf[:0], c.cost)
-		switch over[i] = st.Over; {
-		case c.shadow: // neither refuses nor delays
-		case st.Over:
-			outcome = outcomeRefused
-		case st.undecided && outcome != outcomeRefused:
-			outcome, undecided[i] = outcomeWait, true
-		}
-	}
-
-	b := append(appendInt(make([]byte, 0, 16+64*len(items)), s.at), outcome)
-	for i := range items {
-		c, k := &items[i], &accounts[i]
-		var tokenBuf [(2 + MaxRates) * 10]byte
-		token := tokenBuf[:0]
-		if outcome == outcomeAllowed && !over[i] {
-			token = s.debitLimit(token, c, k, serial)
-		} else if outcome == outcomeWait && undecided[i] {
-			k.extendFence(serial, ackWait+debitRetry)
-			s.save(k, c, serial, 0)
-		}
-		st := k.status(rateBuf[:0], c.cost)
-		if !over[i] {
-			st = Status{Overridden: st.Overridden, Rates: st.Rates} // the result describes this request, not the next one
-		}
-		b = op.AppendBytes(appendStatus(b, st), token)
-		s.loaded[i], c.limit = k.entries, nil // do not keep the log entry in memory
-	}
-	return op.Result{Bytes: b}
-}
-
-// debitLimit debits all rates of one limit, and appends the token that a finish op needs to token.
-func (s *state) debitLimit(token []byte, c *debitItem, k *account, serial uint64) []byte {
-	if k.table == nil {
-		k.table = s.openTable(string(c.limit))
-	}
-	generation := serial
-	if k.pos >= 0 {
-		generation = k.table.record(k.pos).generation
-	}
-	token = appendInt(op.AppendUvarint(token, generation), s.at)
-	for _, r := range k.rates {
-		var debited series
-		if k.entries, debited = k.debit(r, c.cost, int64(serial), s.at, c.cal); debited != slotSeries {
-			token = appendInt(token, debited)
-		}
-	}
-	k.fenceIfNearLimit(serial)
-	s.save(k, c, serial, 0)
-	return token
-}
-
 // save stores the entries of the key of c, which is the nth key of its limit in the op. A new key may evict others.
 func (s *state) save(k *account, c *debitItem, serial, n uint64) {
 	t := k.table
@@ -211,13 +152,16 @@ func (s *state) save(k *account, c *debitItem, serial, n uint64) {
 		t.store(k.pos, k.entries)
 		return
 	}
-	for i := uint64(0); i < maxEvictions && t.evictable() >= c.maxKeys && k.override == nil; i++ {
+	if len(k.entries) == 0 {
+		return
+	}
+	for i := uint64(0); i < maxEvictions && t.evictable() >= c.maxKeys && !t.settings.has(c.key); i++ {
 		s.evict(t, c, n<<40+serial*maxEvictions+i)
 	}
 	t.insert(c.key, serial, k.entries)
 }
 
-// evict removes one key from a sample of those without an override: an expired key if there is one, and otherwise the
+// evict removes one key from a sample of those without a setting: an expired key if there is one, and otherwise the
 // key with the lowest load. The sample is a pseudo-random function of seed, so it is the same on every replica.
 func (s *state) evict(t *table, c *debitItem, seed uint64) {
 	victim, lowest := 0, int64(math.MaxInt64)
@@ -253,37 +197,47 @@ func (s *state) load(t *table, pos int, c *debitItem) (load int64, counts bool) 
 	return load, counts
 }
 
-// finish frees the slots of a request and refunds its cost.
-func (s *state) finish(d *decoder) op.Code {
-	items := make([]finishItem, 0, MaxChecks)
+// finish frees the slots of a request and corrects its cost.
+func (s *state) finish(d *decoder, serial uint64) op.Code {
+	var receipts []debited
+	var costs []int64
 	for range d.int(1, MaxChecks) {
-		items = append(items, d.finishItem())
+		receipts, costs = append(receipts, d.receipt()), append(costs, d.int(0, math.MaxInt64))
 	}
 	if !d.done() {
 		return op.Invalid
 	}
-	for _, f := range items {
-		t := s.table(string(f.limit))
-		pos := t.find(f.key)
-		if pos < 0 || t.record(pos).generation != f.generation {
-			continue
-		}
-		es := t.load(s.scratch[:0], pos, s.at)
-		if i := es.findSlot(f.slot); i >= 0 {
-			es = slices.Delete(es, i, i+1)
-		}
-		for _, debited := range f.series {
-			if debited != 0 {
-				es = es.refund(debited, f.debited, f.refund)
-			}
-		}
-		t.store(pos, es)
-		s.scratch = es
+	for i := range receipts {
+		s.finishLimit(&receipts[i], costs[i], serial)
 	}
 	return op.OK
 }
 
-// renew extends concurrency slots. A slot that has expired or was freed stays free.
+// finishLimit frees the slot of a request in one limit. If its real cost is lower than the debited one, the difference
+// returns to the entries that were debited. If it is higher, the difference is counted now, without a test.
+func (s *state) finishLimit(f *debited, cost int64, serial uint64) {
+	t := s.openTable(string(f.limit))
+	if pos := t.find(f.key); pos >= 0 && t.record(pos).generation == f.generation {
+		es := t.load(s.scratch[:0], pos, s.at).withoutSlot(f.slot)
+		for _, debited := range f.series {
+			if debited != 0 && cost < f.cost {
+				es = es.refund(debited, f.at, min(f.cost-cost, MaxCount))
+			}
+		}
+		t.store(pos, es)
+		s.scratch, s.served = es, es.appendServed(s.served)
+	}
+	if cost > f.cost {
+		k := s.account(s.loaded[0], t, f.key, f.rates, f.plans, s.at, f.cal)
+		k.count(min(cost-f.cost, MaxCount))
+		k.fenceIfNearLimit(serial)
+		s.save(&k, &f.debitItem, serial, 0)
+		s.loaded[0] = k.entries
+	}
+}
+
+// renew extends concurrency slots and tickets. A slot that has expired or was freed stays free. This is also when a queue
+// notices such a slot.
 func (s *state) renew(d *decoder) op.Code {
 	type renewal struct {
 		target
@@ -301,8 +255,11 @@ func (s *state) renew(d *decoder) op.Code {
 		pos := t.find(r.key)
 		s.scratch = t.load(s.scratch[:0], pos, s.at)
 		if i := s.scratch.findSlot(r.slot); i >= 0 {
-			s.scratch[i].expires = s.at + slotTTL
+			s.scratch[i].expires = max(s.scratch[i].expires, s.at+slotTTL)
 			t.store(pos, s.scratch)
+			s.served = s.scratch.appendServed(s.served)
+		} else {
+			s.served = append(s.served, r.slot)
 		}
 	}
 	return op.OK
@@ -320,35 +277,5 @@ func (s *state) reset(d *decoder) op.Code {
 		return op.NotFound
 	}
 	t.remove(pos)
-	return op.OK
-}
-
-// set overrides the rates of a key.
-func (s *state) set(d *decoder) op.Code {
-	target, rates := d.target(), d.rates(nil)
-	if !d.done() {
-		return op.Invalid
-	}
-	t := s.openTable(string(target.limit))
-	if _, ok := t.overrides[target.key]; !ok && len(t.overrides) >= MaxOverrides {
-		return op.Full
-	}
-	t.overrides[target.key] = rates
-	t.pin(t.find(target.key))
-	return op.OK
-}
-
-// unset removes the override of a key.
-func (s *state) unset(d *decoder) op.Code {
-	target := d.target()
-	if !d.done() {
-		return op.Invalid
-	}
-	t := s.table(string(target.limit))
-	if t == nil || t.overrides[target.key] == nil {
-		return op.NotFound
-	}
-	delete(t.overrides, target.key)
-	t.unpin(t.find(target.key))
 	return op.OK
 }

@@ -2,7 +2,6 @@ package ratelimit
 
 import (
 	"encoding/binary"
-	"maps"
 	"math/bits"
 	"slices"
 	"time"
@@ -30,18 +29,18 @@ type page struct {
 	shared  bool               // a snapshot refers to the arrays, so they must be copied before a write
 }
 
-// table holds the keys, overrides and allowances of one limit.
+// table holds the keys, settings and allowances of one limit.
 //
 // The records are a dense array: a new record is appended, and the last record fills the place of a removed one.
 // Sweeping and eviction depend only on this order, which a snapshot preserves. The hash index never affects a result.
-// The records of keys with an override come first, so that eviction can sample the others however few they are.
+// The records of keys with a setting come first, so that eviction can sample the others however few they are.
 type table struct {
 	name      string
 	pages     []page
 	len       int
-	pinned    int      // number of records whose key has an override
+	pinned    int      // number of records whose key has a setting
 	index     []uint32 // open addressing with linear probing; holds position+1, or 0 if free; at most half full
-	overrides map[Key][]Rate
+	settings  settings
 	cursor    int // position at which the sweep continues
 	evictions uint64
 	holders   []holder
@@ -49,7 +48,7 @@ type table struct {
 }
 
 func newTable(name string) *table {
-	return &table{name: name, index: make([]uint32, minIndexSize), overrides: map[Key][]Rate{}}
+	return &table{name: name, index: make([]uint32, minIndexSize), settings: settings{buckets: map[uint16][]byte{}, plans: map[string]int{}}}
 }
 
 func (t *table) record(pos int) *record { return &t.pages[pos/pageSize].records[pos%pageSize] }
@@ -103,15 +102,6 @@ func (t *table) find(key Key) int {
 		return -1
 	}
 	return int(t.index[t.slot(key)]) - 1
-}
-
-// rates returns the configured rates, changed by the override for key, and that override or nil. t may be nil.
-func (t *table) rates(key Key, configured []Rate) (rates, override []Rate) {
-	if t == nil || t.overrides[key] == nil {
-		return configured, nil
-	}
-	rates = WithOverride(configured, t.overrides[key])
-	return rates[:min(len(rates), MaxRates)], t.overrides[key]
 }
 
 // reindex rebuilds the index for the current number of records. It returns false if two records have the same key.
@@ -191,7 +181,7 @@ func (t *table) insert(key Key, generation uint64, es entries) {
 	} else {
 		t.index[t.slot(key)] = uint32(t.len)
 	}
-	if t.overrides[key] != nil {
+	if t.settings.has(key) {
 		t.pin(t.len - 1)
 	}
 }
@@ -278,7 +268,7 @@ func (t *table) freeze() *table {
 	}
 	return &table{
 		name: t.name, pages: slices.Clone(t.pages), len: t.len,
-		overrides: maps.Clone(t.overrides), cursor: t.cursor, evictions: t.evictions,
+		settings: t.settings.freeze(), cursor: t.cursor, evictions: t.evictions,
 		holders: slices.Clone(t.holders), lastFence: t.lastFence,
 	}
 }

@@ -3,22 +3,29 @@ package config
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/router"
 )
 
-// limitParser parses the option for rate limits.
+// limitParser parses the options for rate limits.
 type limitParser struct {
 	*parserState
+	definedAt map[string]position // of each valid limit
+	plans     []entry
 }
 
 // options returns the option definitions for rate limits.
 func (p *limitParser) options() []option {
 	return []option{
-		{name: "limit", help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: concurrency, key, cost, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers, mode and allowance (docs/rate-limiting.md)", group: groupRules, kind: kindList, set: p.setLimit},
 		{name: "forward-auth-jwt", help: "jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE: require a valid bearer token in every forward-auth request, as the jwt: action does, so that limits can use ${jwt[CLAIM]}", group: groupRules, set: p.setForwardAuthJWT},
+		{name: "limit", help: "name=NAME,rate=N/PERIOD[,KEY=VALUE...]: define a cluster-wide rate limit for the limit: action. Further keys: concurrency, key, cost, plan, wait, settle, refund-on, exempt, ipv6-prefix, max-keys, tz, unavailable, headers, mode and allowance (docs/rate-limiting.md)", group: groupRules, kind: kindList, set: p.setLimit},
+		{name: "limit-plan", help: "LIMIT name=NAME,rate=N/PERIOD[,concurrency=N]: define other rates, with the same periods, for the keys that `cohort limit assign` or plan= puts on this plan", group: groupRules, kind: kindList, set: func(e entry) error {
+			p.plans = append(p.plans, e)
+			return nil
+		}},
 	}
 }
 
@@ -36,12 +43,29 @@ func (p *limitParser) setLimit(e entry) error {
 	if slices.ContainsFunc(p.config.Limits, func(other limiter.Definition) bool { return other.Name == d.Name }) {
 		return fmt.Errorf("limit %q is already defined", d.Name)
 	}
-	for _, notice := range d.Notices() {
-		p.notice(e.position, "limit: %s", notice)
-	}
-	d.Where = e.position.String()
+	d.Where, p.definedAt[d.Name] = e.position.String(), e.position
 	p.config.Limits = append(p.config.Limits, d)
 	return nil
+}
+
+// finish adds the plans to their limits, which may follow them in the file.
+func (p *limitParser) finish() {
+	limits := p.config.Limits
+	for _, e := range p.plans {
+		name, plan, _ := strings.Cut(strings.ReplaceAll(e.value, "\t", " "), " ")
+		err := fmt.Errorf("no limit is named %q; use LIMIT name=NAME,rate=N/PERIOD", name)
+		if i := slices.IndexFunc(limits, func(d limiter.Definition) bool { return d.Name == name }); i >= 0 {
+			err = limits[i].AddPlan(plan)
+		}
+		if err != nil {
+			p.fail(e.position, fmt.Errorf("limit-plan: %w", err))
+		}
+	}
+	for _, d := range limits {
+		for _, notice := range d.Notices() {
+			p.notice(p.definedAt[d.Name], "limit: %s", notice)
+		}
+	}
 }
 
 // limitSummary describes each limit and its worst case in a cluster of the expected size.
@@ -55,6 +79,7 @@ func (c *Config) limitSummary() (lines []string) {
 	}
 	for _, d := range c.Limits {
 		lines = append(lines, d.Summary(nodes, cachefsm.VotersFor(nodes)))
+		lines = append(lines, d.PlanSummary()...)
 		if line := d.AllowanceSummary(cachefsm.VotersFor(nodes)); line != "" {
 			lines = append(lines, line)
 		}

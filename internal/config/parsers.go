@@ -50,7 +50,7 @@ func newFeatureParsers(s *parserState) *featureParsers {
 		gateway: &gatewayParser{parserState: s, protocol: gateway.ProtocolUWSGI, python: python},
 		webdav:  &webdavParser{parserState: s},
 		rules:   &ruleParser{parserState: s},
-		limits:  &limitParser{parserState: s},
+		limits:  &limitParser{parserState: s, definedAt: map[string]position{}},
 		stats:   &statsParser{parserState: s},
 		alarms:  alarms,
 	}
@@ -68,6 +68,7 @@ func (p *featureParsers) finish() {
 	p.daemons.finishDaemons()
 	p.api.finish()
 	p.cron.finish()
+	p.limits.finish()
 	p.legions.finish(p.daemons.stopGrace)
 	p.python.finishTimeouts()
 	p.cluster.checkConsistency()

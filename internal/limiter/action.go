@@ -14,18 +14,19 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/router"
 )
 
-// templates holds the key= and cost= of one limit, compiled for one rule.
+// templates holds the key=, cost= and plan= of one limit, compiled for one rule.
 type templates struct {
-	limit *limit
-	key   []router.Identifier // the parts of key= around ${REMOTE_ADDR}; nil if the key is the client address
-	cost  router.Identifier
+	limit      *limit
+	key        []router.Identifier // the parts of key= around ${REMOTE_ADDR}; nil if the key is the client address
+	cost, plan router.Identifier
 }
 
 func compileTemplates(lim *limit, s *router.RuleScope) templates {
-	t := templates{limit: lim, cost: s.ParseIdentifier(lim.CostFrom)}
+	t := templates{limit: lim, cost: s.ParseIdentifier(lim.CostFrom), plan: s.ParseIdentifier(lim.PlanFrom)}
 	if lim.Key != "" {
 		for part := range strings.SplitSeq(lim.Key, addressVariable) {
 			t.key = append(t.key, s.ParseIdentifier(part))
@@ -43,11 +44,14 @@ func (t *templates) appendCharge(charges []charge, r *router.Request) []charge {
 		lim.exempt.Add(1)
 		return charges
 	}
-	c := charge{limit: lim, id: t.identity(r, lim.addressIdentity(addr, remote)), cost: lim.Cost}
+	c := charge{limit: lim, id: t.identity(r, lim.addressIdentity(addr, remote)), cost: lim.Cost, wait: lim.Wait}
 	if lim.CostFrom != "" {
 		c.cost, _ = strconv.ParseInt(t.cost.Expand(r), 10, 64) // any error yields a cost that decide rejects
 	}
-	c.ambiguity = t.cost.Check(r)
+	if lim.PlanFrom != "" {
+		c.plan = lim.plan(t.plan.Expand(r))
+	}
+	c.ambiguity = cmp.Or(t.cost.Check(r), t.plan.Check(r))
 	for _, part := range t.key {
 		c.ambiguity = cmp.Or(c.ambiguity, part.Check(r))
 	}
@@ -95,12 +99,17 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 	if where := s.UnreachableAfter(); where != "" {
 		s.Noticef("limit:%s never runs, because no request gets past the rule at %s; move it before that rule", args, where)
 	}
+	mayWait := slices.ContainsFunc(limits, func(lim *limit) bool { return lim.Wait > 0 })
 	return func(r *router.Request) router.Verdict {
 		charges := make([]charge, 0, len(all))
 		for i := range all {
 			charges = all[i].appendCharge(charges, r)
 		}
-		d, err := l.decide(r.Context(), charges)
+		var terms ratelimit.Terms
+		if mayWait {
+			terms.BeginWait = r.BeginWait
+		}
+		d, err := l.decide(r.Context(), charges, terms, &l.ruleWaiters)
 		switch {
 		case errors.Is(err, ErrInvalid):
 			return respond(r, http.StatusBadRequest, err.Error()+"\n", "")
@@ -126,7 +135,12 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 			if d.receipt.HoldsSlots() {
 				r.AwaitResponse()
 			}
-			r.Defer(func() { l.finish(r.Context(), &admitted, outcome.Status()) })
+			for _, c := range d.charges {
+				if c.limit.Settle != "" {
+					r.AwaitField(c.limit.Settle)
+				}
+			}
+			r.Defer(func() { l.finish(r.Context(), &admitted, outcome) })
 		}
 		return router.Next
 	}, nil
@@ -191,12 +205,15 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 	return notices, nil
 }
 
-// CheckForwarded is like Check, but evaluates key= and cost= on req, a request that a proxy is about to serve.
+// CheckForwarded is like Check, but evaluates key=, cost= and plan= on req, a request that a proxy is about to serve.
 // req.RemoteAddr must be the client's address, with or without a port.
 func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Request) (Decision, error) {
 	limits, err := l.findCheckable(names)
 	if err != nil {
 		return Decision{}, err
+	}
+	if i := slices.IndexFunc(limits, func(lim *limit) bool { return lim.Settle != "" }); i >= 0 {
+		return Decision{}, fmt.Errorf("%w: limit %s has settle=, but forward-auth does not see the response", ErrInvalid, limits[i].Name)
 	}
 	call := &forwardedCall{limits: limits}
 	req = req.WithContext(context.WithValue(ctx, forwardedCallKey{}, call))
@@ -212,7 +229,7 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	case !call.done:
 		return Decision{}, fmt.Errorf("%w: the forwarded request is malformed, or its path has a dot segment", ErrInvalid)
 	}
-	return l.decide(ctx, call.charges)
+	return l.decide(ctx, call.charges, ratelimit.Terms{Instant: true}, &l.apiWaiters)
 }
 
 // discardResponse is the ResponseWriter of the private router.

@@ -16,7 +16,13 @@ import (
 // resolve returns the identity that key names, and its address if it has one. For a limit without key=, a key that is
 // an IP address or prefix is a client address. For a limit with key=, it is the expanded key unless Address is set.
 func (lim *limit) resolve(key api.LimitKey) (identity, netip.Addr, error) {
-	if key.Key == "" {
+	switch {
+	case key.ID != "" && (key.Key != "" || key.Address):
+		return identity{}, netip.Addr{}, fmt.Errorf("%w: id cannot be combined with key or address", ErrInvalid)
+	case key.ID != "":
+		hash, err := parseID(key.ID)
+		return identity{namespace: hashedNamespace, text: string(hash[:])}, netip.Addr{}, err
+	case key.Key == "":
 		return identity{}, netip.Addr{}, fmt.Errorf("%w: the key is empty", ErrInvalid)
 	}
 	if key.Address || lim.Key == "" {
@@ -33,42 +39,13 @@ func (lim *limit) resolve(key api.LimitKey) (identity, netip.Addr, error) {
 	return lim.variableIdentity(key.Key), netip.Addr{}, nil
 }
 
-// Check debits cost from all of the comma-separated limits, or from none. A cost of 0 selects each limit's constant
-// cost=. A refusal is not an error. Nothing reports the end of the caller's request, so limits with concurrency= or
-// refund-on= are rejected.
-func (l *Limiter) Check(ctx context.Context, names string, key api.LimitKey, cost int64) (Decision, error) {
-	limits, err := l.findCheckable(names)
-	if err != nil {
-		return Decision{}, err
+// parseID parses the hexadecimal form of a hashed key or of the ID of a reservation.
+func parseID(text string) (key ratelimit.Key, err error) {
+	b, err := hex.DecodeString(text)
+	if copy(key[:], b); err != nil || len(b) != len(key) || key == (ratelimit.Key{}) {
+		return key, fmt.Errorf("%w: the ID is not one from a list of keys", ErrInvalid)
 	}
-	charges := make([]charge, 0, len(limits))
-	for _, lim := range limits {
-		id, addr, err := lim.resolve(key)
-		switch {
-		case err != nil:
-			return Decision{}, err
-		case lim.exempts(addr):
-			lim.exempt.Add(1)
-		case cost == 0:
-			charges = append(charges, charge{limit: lim, id: id, cost: lim.Cost})
-		default:
-			charges = append(charges, charge{limit: lim, id: id, cost: cost})
-		}
-	}
-	return l.decide(ctx, charges)
-}
-
-func (l *Limiter) findCheckable(names string) ([]*limit, error) {
-	limits, err := l.findAll(names)
-	for _, lim := range limits {
-		if lim.concurrency() > 0 {
-			return nil, fmt.Errorf("%w: limit %s has concurrency=, which works only in routing rules", ErrInvalid, lim.Name)
-		}
-		if len(lim.RefundOn) > 0 {
-			return nil, fmt.Errorf("%w: limit %s has refund-on=, which works only in routing rules", ErrInvalid, lim.Name)
-		}
-	}
-	return limits, err
+	return key, nil
 }
 
 // List returns the status of all limits in configuration order.
@@ -77,21 +54,18 @@ func (l *Limiter) List() []api.Limit {
 	for _, lim := range l.limits {
 		stats := l.cluster.Counts.Stats(lim.Name)
 		s := api.Limit{
-			Name: lim.Name, Definition: lim.String(), Concurrency: lim.concurrency(), Key: lim.Key, Mode: lim.mode(), Unavailable: string(lim.Unavailable),
+			Name: lim.Name, Definition: lim.String(), Key: lim.Key, Mode: lim.mode(), Unavailable: string(lim.Unavailable),
 			MaxKeys: int64(lim.MaxKeys), Keys: int64(stats.Keys), Evictions: stats.Evictions,
 			Allowed: lim.allowed.Load(), Refused: lim.refused.Load(), RefusedFromMemory: lim.refusedFromMemory.Load(),
 			ShadowRefused: lim.shadowRefused.Load(), Exempt: lim.exempt.Load(), Fallbacks: lim.fallbacks.Load(), Errors: lim.errors.Load(),
-			Fallback: l.lostQuorum(), Differs: lim.differingNodes(), Rates: []string{},
+			Fallback: l.lostQuorum(), Differs: lim.differingNodes(), Waiting: lim.waiting.Load(), Waited: lim.waited.Load(),
 			AllowedFromMemory: lim.allowedFromMemory.Load(), Allowance: lim.Allowance(), AllowanceRefused: l.allowances.Refused(lim.Name), HeldBack: l.heldBack(lim),
 		}
 		if err := l.cluster.Counts.Err(); err != nil {
 			s.Error, s.Fallback = err.Error(), true
 		}
-		for _, r := range lim.Rates {
-			if r.Kind != ratelimit.Concurrency {
-				s.Rates = append(s.Rates, formatRate(r))
-			}
-		}
+		s.Rates, s.Concurrency = splitRates(lim.Rates)
+		s.Plans, s.UnknownPlans = lim.planStatus(stats.Plans)
 		all = append(all, s)
 	}
 	return all
@@ -99,7 +73,7 @@ func (l *Limiter) List() []api.Limit {
 
 // heldBack returns the cost that a key without an override lacks, because nodes have stopped reporting.
 func (l *Limiter) heldBack(lim *limit) (cost int64) {
-	unusedKey := ratelimit.Check{Limit: lim.Name, Rates: lim.Rates, Now: time.Now().In(lim.Zone)}
+	unusedKey := lim.check(ratelimit.Key{}, time.Now())
 	for _, r := range l.cluster.Counts.Peek([]ratelimit.Check{unusedKey}).Limits[0].Rates {
 		cost = max(cost, r.HeldBack)
 	}
@@ -108,65 +82,51 @@ func (l *Limiter) heldBack(lim *limit) (cost int64) {
 
 // Show returns the state of one key in this node's replica, without debiting it. It needs no quorum.
 func (l *Limiter) Show(_ context.Context, name string, key api.LimitKey) (api.LimitKeyState, error) {
-	c, err := l.findKey(name, key)
+	lim, id, err := l.findKey(name, key)
 	if err != nil {
 		return api.LimitKeyState{}, err
 	}
 	salt, _ := l.cluster.Counts.KnownSalt() // without a salt, no key has been counted yet
-	check := c.check(&salt, time.Now())
-	s := l.cluster.Counts.Peek([]ratelimit.Check{check}).Limits[0]
-	state := api.LimitKeyState{Limit: name, Rates: []api.LimitRateState{}, Key: c.id.label().format(check.Key), Override: s.Overridden, Blocked: s.Over, RetryAfter: s.RetryAfter}
+	return l.keyState(lim, l.cluster.Counts.Setting(name, id.hash(&salt)), id.label(), time.Now()), nil
+}
+
+func (l *Limiter) keyState(lim *limit, setting ratelimit.Setting, shown label, now time.Time) api.LimitKeyState {
+	s := l.cluster.Counts.Peek([]ratelimit.Check{lim.check(setting.Key, now)}).Limits[0]
+	state := api.LimitKeyState{
+		Limit: lim.Name, Key: shown.format(setting.Key), ID: hex.EncodeToString(setting.Key[:]), Label: setting.Label,
+		Plan: setting.Plan, UnknownPlan: setting.Plan != "" && lim.plan(setting.Plan) == nil, Override: setting.Override != nil,
+		Blocked: s.Over, RetryAfter: s.RetryAfter, Rates: []api.LimitRateState{},
+	}
 	for _, r := range s.Rates {
 		if r.Kind == ratelimit.Concurrency {
-			state.InFlight, state.Concurrency = r.N-r.Remaining, r.N
+			state.InFlight, state.Concurrency = r.Used, r.N
 			continue
 		}
-		state.Rates = append(state.Rates, api.LimitRateState{Rate: formatRate(r.Rate), Limit: r.N, Remaining: r.Remaining, HeldBack: r.HeldBack, Reset: r.Reset})
+		state.Rates = append(state.Rates, api.LimitRateState{Rate: formatRate(r.Rate), Limit: r.N, Used: r.Used, Remaining: r.Remaining, HeldBack: r.HeldBack, Reset: r.Reset})
 	}
-	return state, nil
+	return state
 }
 
-// Reset clears the counts of one key on all nodes. It keeps an override.
+// Reset clears the counts of one key on all nodes. It keeps an assignment and an override.
 func (l *Limiter) Reset(ctx context.Context, name string, key api.LimitKey) error {
-	return l.update(ctx, "reset", name, key, func(ctx context.Context, hash ratelimit.Key) error {
-		_, err := l.cluster.Counts.Reset(ctx, name, hash)
+	return l.updateKey(ctx, "reset", name, key, func(ctx context.Context, s ratelimit.Setting) error {
+		_, err := l.cluster.Counts.Reset(ctx, name, s.Key)
 		return err
 	})
-}
-
-// ResetID is like Reset for the key with the given ID from Top.
-func (l *Limiter) ResetID(ctx context.Context, name, id string) error {
-	if _, err := l.find(name); err != nil {
-		return err
-	}
-	b, err := hex.DecodeString(id)
-	if err != nil || len(b) != len(ratelimit.Key{}) {
-		return fmt.Errorf("%w: the ID is not one from the list of top keys", ErrInvalid)
-	}
-	hash := ratelimit.Key(b)
-	err = l.await(ctx, time.Now(), func(ctx context.Context) error {
-		_, err := l.cluster.Counts.Reset(ctx, name, hash)
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
-	}
-	l.log.Info("limit key changed by an operator", "command", "reset", "limit", name, "key", label{}.format(hash))
-	return nil
 }
 
 // Set overrides rates of one key on all nodes, and replaces any earlier override. Each rate has the form N/PERIOD. The
-// limit's rates with other periods and its concurrency= still apply.
-func (l *Limiter) Set(ctx context.Context, name string, key api.LimitKey, rates []string) error {
+// other rates of the key's plan or limit still apply.
+func (l *Limiter) Set(ctx context.Context, name string, req api.LimitSetRequest) error {
 	lim, err := l.find(name)
 	if err != nil {
 		return err
 	}
-	if len(rates) == 0 {
+	if len(req.Rates) == 0 {
 		return fmt.Errorf("%w: an override needs at least one rate", ErrInvalid)
 	}
 	var override []ratelimit.Rate
-	for _, text := range rates {
+	for _, text := range req.Rates {
 		r, err := parseRate(text)
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrInvalid, err)
@@ -177,49 +137,62 @@ func (l *Limiter) Set(ctx context.Context, name string, key api.LimitKey, rates 
 	if err := cmp.Or(ratelimit.ValidateRates(override), ratelimit.ValidateRates(merged)); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	return l.update(ctx, "set", name, key, func(ctx context.Context, hash ratelimit.Key) error {
-		return l.cluster.Counts.Set(ctx, name, hash, override)
+	if err := checkLabel(req.Label); err != nil {
+		return err
+	}
+	return l.updateKey(ctx, "set", name, req.LimitKey, func(ctx context.Context, s ratelimit.Setting) error {
+		s.Override, s.Label = override, req.Label
+		return l.cluster.Counts.Set(ctx, name, s)
 	})
 }
 
 // Unset removes the override of one key, if it has one.
 func (l *Limiter) Unset(ctx context.Context, name string, key api.LimitKey) error {
-	return l.update(ctx, "unset", name, key, func(ctx context.Context, hash ratelimit.Key) error {
-		_, err := l.cluster.Counts.Unset(ctx, name, hash)
-		return err
+	return l.updateKey(ctx, "unset", name, key, func(ctx context.Context, s ratelimit.Setting) error {
+		return l.cluster.Counts.Set(ctx, name, s)
 	})
 }
 
-func (l *Limiter) findKey(name string, key api.LimitKey) (charge, error) {
+func (l *Limiter) findKey(name string, key api.LimitKey) (*limit, identity, error) {
 	lim, err := l.find(name)
 	if err != nil {
-		return charge{}, err
+		return nil, identity{}, err
 	}
 	id, _, err := lim.resolve(key)
-	return charge{limit: lim, id: id, cost: lim.Cost}, err
+	return lim, id, err
 }
 
-// update runs an operator's change to one key and logs it.
-func (l *Limiter) update(ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Key) error) error {
-	c, err := l.findKey(name, key)
+// updateKey is update for one key.
+func (l *Limiter) updateKey(ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Setting) error) error {
+	_, id, err := l.findKey(name, key)
 	if err != nil {
 		return err
 	}
-	var hash ratelimit.Key
-	err = l.await(ctx, time.Now(), func(ctx context.Context) error {
+	return l.update(ctx, command, name, []identity{id}, func(ctx context.Context, s []ratelimit.Setting) error { return op(ctx, s[0]) })
+}
+
+// update runs an operator's change and logs it. op receives an empty setting for each of the keys ids.
+func (l *Limiter) update(ctx context.Context, command, name string, ids []identity, op func(context.Context, []ratelimit.Setting) error) error {
+	settings := make([]ratelimit.Setting, len(ids))
+	err := l.await(ctx, time.Now(), func(ctx context.Context) error {
 		salt, err := l.cluster.Counts.Salt(ctx)
 		if err != nil {
 			return err
 		}
-		hash = c.id.hash(&salt)
-		return op(ctx, hash)
+		for i := range ids {
+			settings[i].Key = ids[i].hash(&salt)
+		}
+		return op(ctx, settings)
 	})
 	switch {
-	case errors.Is(err, ratelimit.ErrTooManyOverrides):
+	case errors.Is(err, ratelimit.ErrTooManySettings):
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	case err != nil:
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	case len(ids) > 1:
+		l.log.Info("limit keys changed by an operator", "command", command, "limit", name, "keys", len(ids))
+	default:
+		l.log.Info("limit key changed by an operator", "command", command, "limit", name, "key", ids[0].label().format(settings[0].Key))
 	}
-	l.log.Info("limit key changed by an operator", "command", command, "limit", name, "key", c.id.label().format(hash))
 	return nil
 }

@@ -115,7 +115,7 @@ func TestSaturatingClientGetsMostOfItsRateWithAllowances(t *testing.T) {
 			admitted := 0
 			for range seconds * burstsPerSecond {
 				for i := range 2 * rate / burstsPerSecond {
-					if d, err := all[i%nodes].Check(t.Context(), "a", api.LimitKey{Key: alice}, 0); err != nil {
+					if d, err := all[i%nodes].Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}); err != nil {
 						t.Fatal(err)
 					} else if d.Allowed {
 						admitted++

@@ -5,18 +5,24 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
+	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
+	"github.com/cohortd/cohort/router"
 )
 
 // charge is what one request costs under one limit.
 type charge struct {
 	limit *limit
 	id    identity
-	cost  int64 // below 1 if the request has no valid cost
+	cost  int64            // below 1 if the request has no valid cost
+	plan  []ratelimit.Rate // selected by plan=, or nil
+	wait  time.Duration
 
-	ambiguity error // set if the request has several values for the key or the cost
+	ambiguity error // set if the request has several values for the key, the cost or the plan
 }
 
 // validate returns an error that wraps ErrInvalid if the charge cannot be debited.
@@ -43,13 +49,19 @@ type Decision struct {
 	refuser  int                // index of Limit in charges, if !Allowed
 	counts   *ratelimit.Client  // issued the receipt
 	receipt  *ratelimit.Receipt
+
+	reservation ratelimit.ReservationID
+	waited      time.Duration
 }
+
+// waitPool bounds the number of requests that may wait.
+type waitPool struct{ free atomic.Int32 }
 
 // errNoQuorum is why a node stops waiting for the cluster and applies unavailable=.
 var errNoQuorum = errors.New("no leader and no contact with a majority of the voters")
 
-// decide debits all charges or none. It takes ownership of the slice.
-func (l *Limiter) decide(ctx context.Context, charges []charge) (Decision, error) {
+// decide debits all charges or none. It takes ownership of the slice. If pool is exhausted, the request does not wait.
+func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.Terms, pool *waitPool) (Decision, error) {
 	for i := 0; i < len(charges); i++ {
 		c := &charges[i]
 		if err := c.validate(); err != nil {
@@ -64,7 +76,16 @@ func (l *Limiter) decide(ctx context.Context, charges []charge) (Decision, error
 	if len(charges) == 0 {
 		return Decision{Allowed: true, Remaining: -1}, nil
 	}
-	d, err := l.evaluate(ctx, charges)
+	if slices.ContainsFunc(charges, func(c charge) bool { return c.wait > 0 }) {
+		defer pool.free.Add(1)
+		if pool.free.Add(-1) < 0 {
+			for i := range charges {
+				charges[i].wait = 0
+			}
+		}
+		terms.Clock, terms.BeginWait = l.cluster.Clock, countWaiting(charges, terms.BeginWait)
+	}
+	d, err := l.evaluate(ctx, charges, terms)
 	if !errors.Is(err, ErrUnavailable) || errors.Is(ctx.Err(), context.Canceled) { // a disconnect is not a failure of the limiter
 		return d, err
 	}
@@ -79,12 +100,32 @@ func (l *Limiter) decide(ctx context.Context, charges []charge) (Decision, error
 	return Decision{}, err
 }
 
+// countWaiting returns a ratelimit.Terms.BeginWait that updates the statistics and calls next, which may be nil.
+func countWaiting(charges []charge, next func() func()) func() func() {
+	return func() func() {
+		end := func() {}
+		if next != nil {
+			end = next()
+		}
+		for _, c := range charges {
+			c.limit.waited.Add(1)
+			c.limit.waiting.Add(1)
+		}
+		return func() {
+			for _, c := range charges {
+				c.limit.waiting.Add(-1)
+			}
+			end()
+		}
+	}
+}
+
 func invalidCost(lim *limit) error {
 	return fmt.Errorf("%w: the cost for limit %s must be a number from 1 to its smallest rate", ErrInvalid, lim.Name)
 }
 
 // evaluate runs the steps that the package comment describes.
-func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, error) {
+func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimit.Terms) (Decision, error) {
 	counts, start := l.cluster.Counts, time.Now()
 	salt, known := counts.KnownSalt()
 	var err error
@@ -101,7 +142,7 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, err
 	for i := range charges {
 		checks[i] = charges[i].check(&salt, start)
 	}
-	if err == nil && !l.lostQuorum() {
+	if err == nil && terms.TTL == 0 && !l.lostQuorum() {
 		if result, ok := l.allowances.Admit(checks); ok {
 			for _, c := range charges {
 				c.limit.allowedFromMemory.Add(1)
@@ -111,18 +152,23 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, err
 	}
 	seen := counts.Peek(checks)
 	// If only shadow limits apply and all are over, a debit would change nothing either.
-	if !seen.Allowed || !slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) {
+	if !seen.Allowed || !slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) &&
+		!slices.ContainsFunc(charges, func(c charge) bool { return !c.limit.Shadow }) {
 		return l.conclude(charges, checks, seen, nil)
 	}
 	var result ratelimit.Decision
 	if err == nil {
-		err = l.await(ctx, start, func(ctx context.Context) (err error) {
-			result, err = counts.Debit(ctx, checks)
-			return err
-		})
+		clusterTerms, mayWait := terms, terms.Clock != nil
+		clusterTerms.Submit = func(ctx context.Context, submit func(context.Context) error) error {
+			if mayWait {
+				return l.await(ctx, time.Now(), submit)
+			}
+			return l.await(ctx, start, submit)
+		}
+		result, err = counts.Debit(ctx, checks, clusterTerms)
 	}
 	if err == nil {
-		if result.Allowed {
+		if result.Allowed && terms.TTL == 0 {
 			l.allowances.Debited(checks)
 		}
 		return l.conclude(charges, checks, result, counts)
@@ -133,15 +179,41 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge) (Decision, err
 			l.log.Warn("cannot count cluster-wide; limits are applying their unavailable= policy", "err", err)
 		}
 	case !errors.Is(err, errNoQuorum):
-		return Decision{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return Decision{}, debitError(err)
 	}
-	return l.fallBack(ctx, charges, checks, err)
+	for i := range checks {
+		checks[i], charges[i].wait = charges[i].check(&salt, time.Now()), max(charges[i].wait-time.Since(start), 0)
+		checks[i].Wait = 0 // a key that is blocked in the replica cannot book there
+	}
+	return l.fallBack(ctx, charges, checks, terms, err)
 }
 
+// debitError gives an error of ratelimit.Client.Debit its kind.
+func debitError(err error) error {
+	switch {
+	case errors.Is(err, ratelimit.ErrInterrupted):
+		return errInterrupted
+	case errors.Is(err, ratelimit.ErrTooManyReservations):
+		return api.Errorf(api.Conflict, "%v", err)
+	}
+	return fmt.Errorf("%w: %w", ErrUnavailable, err)
+}
+
+// errInterrupted reaches a client only if the node has ended the wait, because otherwise the client has disconnected.
+var errInterrupted = api.Errorf(api.NotReady, "the node is reloading or stopping; the request was not counted, so retry shortly")
+
 func (c *charge) check(salt *ratelimit.Salt, now time.Time) ratelimit.Check {
-	lim := c.limit
+	check := c.limit.check(c.id.hash(salt), now)
+	if check.Cost, check.Wait = c.cost, c.wait; c.plan != nil {
+		check.Rates = c.plan
+	}
+	return check
+}
+
+// check returns the check of a key with the limit's own rates and cost, without a wait.
+func (lim *limit) check(key ratelimit.Key, now time.Time) ratelimit.Check {
 	return ratelimit.Check{
-		Limit: lim.Name, Key: c.id.hash(salt), Rates: lim.Rates, Cost: c.cost, MaxKeys: lim.MaxKeys, Now: now.In(lim.Zone), Shadow: lim.Shadow,
+		Limit: lim.Name, Key: key, Rates: lim.Rates, Plans: lim.plans, Cost: lim.Cost, MaxKeys: lim.MaxKeys, Now: now.In(lim.Zone), Shadow: lim.Shadow,
 	}
 }
 
@@ -200,7 +272,7 @@ func (w *waiter) check() {
 }
 
 // fallBack decides without the cluster, by the unavailable= policy of each limit.
-func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratelimit.Check, cause error) (Decision, error) {
+func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratelimit.Check, terms ratelimit.Terms, cause error) (Decision, error) {
 	for _, c := range charges {
 		c.limit.fallbacks.Add(1)
 	}
@@ -221,7 +293,7 @@ func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratel
 			continue
 		}
 		check := checks[i]
-		check.Rates = nil
+		check.Rates, check.Plans, check.Wait = nil, nil, c.wait
 		for _, r := range seen.Limits[i].Rates {
 			r.N = share(r.N, voters)
 			needed := c.cost
@@ -240,9 +312,9 @@ func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratel
 	}
 	d := Decision{Allowed: true, Remaining: -1}
 	if len(localChecks) > 0 {
-		result, err := l.local.Debit(ctx, localChecks)
+		result, err := l.local.Debit(ctx, localChecks, terms)
 		if err != nil {
-			return Decision{}, fmt.Errorf("%w: count locally: %w", ErrUnavailable, err)
+			return Decision{}, debitError(fmt.Errorf("count locally: %w", err))
 		}
 		if d, err = l.conclude(localCharges, localChecks, result, l.local); err != nil {
 			return Decision{}, err
@@ -257,14 +329,14 @@ func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratel
 	return d, nil
 }
 
-// pinLocally gives a key an override in the local counts if it has one in the cluster, so that it is not evicted from
-// them either. The override repeats the rates of check. If it cannot be stored, the key is merely evictable.
+// pinLocally gives a key an override in the local counts if it has a plan or an override in the cluster, so that it is not
+// evicted from them either. The override repeats the rates of check. If it cannot be stored, the key is merely evictable.
 func (l *Limiter) pinLocally(ctx context.Context, check ratelimit.Check, overridden bool) {
+	s := ratelimit.Setting{Key: check.Key}
 	if overridden {
-		_ = l.local.Set(ctx, check.Limit, check.Key, check.Rates)
-	} else {
-		_, _ = l.local.Unset(ctx, check.Limit, check.Key)
+		s.Override = check.Rates
 	}
+	_ = l.local.Set(ctx, check.Limit, s)
 }
 
 // conclude updates the statistics and builds the Decision. counts is the client that made the debit, or nil if result
@@ -277,6 +349,7 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 		}
 	}
 	d := Decision{Allowed: result.Allowed, charges: charges, statuses: result.Limits, counts: counts, receipt: result.Receipt}
+	d.reservation, d.waited = result.Reservation, result.Waited
 	for i, s := range result.Limits {
 		c := &charges[i]
 		lim := c.limit
@@ -314,23 +387,22 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 
 // needsFinish reports whether finish may have something to do.
 func (d *Decision) needsFinish() bool {
-	return d.receipt != nil && (d.receipt.HoldsSlots() || slices.ContainsFunc(d.charges, func(c charge) bool { return len(c.limit.RefundOn) > 0 }))
+	return d.receipt != nil && (d.receipt.HoldsSlots() || slices.ContainsFunc(d.charges, func(c charge) bool { return len(c.limit.RefundOn) > 0 || c.limit.Settle != "" }))
 }
 
-// finish frees the concurrency slots of an admitted request, and refunds the limits whose refund-on= matches status.
-// If that fails, the slots expire and the cost stays debited.
-func (l *Limiter) finish(ctx context.Context, d *Decision, status int) {
-	var refund uint
-	for i, c := range d.charges {
-		if c.limit.refunds(status) {
-			refund |= 1 << i
-		}
+// finish frees the concurrency slots of an admitted request, and corrects its costs by refund-on= and settle=. If that
+// fails, the slots expire and the first cost stays debited.
+func (l *Limiter) finish(ctx context.Context, d *Decision, outcome *router.Outcome) {
+	costs, changed := make([]int64, len(d.charges)), false
+	for i := range d.charges {
+		costs[i] = l.realCost(&d.charges[i], outcome)
+		changed = changed || costs[i] != d.charges[i].cost
 	}
-	if refund == 0 && !d.receipt.HoldsSlots() {
+	if !changed && !d.receipt.HoldsSlots() {
 		return
 	}
 	ctx = context.WithoutCancel(ctx)
-	finish := func(ctx context.Context) error { return d.counts.Finish(ctx, d.receipt, refund) }
+	finish := func(ctx context.Context) error { return d.counts.Finish(ctx, d.receipt, costs) }
 	var err error
 	if d.counts == l.local {
 		err = finish(ctx)
@@ -341,6 +413,25 @@ func (l *Limiter) finish(ctx context.Context, d *Decision, status int) {
 		_ = finish(canceled)
 	}
 	if err != nil {
-		l.log.Debug("failed to free concurrency slots or refund a cost", "err", err)
+		l.log.Debug("failed to free concurrency slots or correct a cost", "err", err)
 	}
+}
+
+// realCost returns what a finished request costs under one limit.
+func (l *Limiter) realCost(c *charge, outcome *router.Outcome) int64 {
+	lim, status := c.limit, outcome.Status()
+	if lim.refunds(status) {
+		return 0
+	}
+	if lim.Settle == "" {
+		return c.cost
+	}
+	value := outcome.Field(lim.Settle)
+	if cost, err := strconv.ParseUint(value, 10, 63); err == nil || errors.Is(err, strconv.ErrRange) {
+		return int64(cost)
+	}
+	if (value != "" || status/100 == 2) && lim.settleLog.allow() {
+		l.log.Warn("response has no valid cost for settle=; the first cost stays charged", "limit", lim.Name, "field", lim.Settle, "value", value)
+	}
+	return c.cost
 }

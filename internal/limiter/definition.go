@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/net/http/httpguts"
 
 	"github.com/cohortd/cohort/cachefsm/ratelimit"
 	"github.com/cohortd/cohort/internal/suggest"
@@ -38,7 +41,11 @@ type Definition struct {
 	Key         string           // template; empty for the client address
 	Cost        int64            // constant cost; 1 if CostFrom is set
 	CostFrom    string           // template for a cost that depends on the request
-	RefundOn    []string         // status codes ("404") and classes ("2xx")
+	PlanFrom    string           // template that selects a plan; see AddPlan
+	Plans       []Plan
+	Wait        time.Duration // how long a request may be delayed until it fits
+	Settle      string        // canonical name of the response header or trailer that has the real cost
+	RefundOn    []string      // status codes ("404") and classes ("2xx")
 	Exempt      []netip.Prefix
 	IPv6Prefix  int
 	MaxKeys     int
@@ -52,12 +59,20 @@ type Definition struct {
 
 var definitionKeys = []string{
 	"name", "rate", "concurrency", "key", "cost", "refund-on", "exempt", "ipv6-prefix", "max-keys", "tz", "unavailable", "headers", "mode",
-	"allowance",
+	"allowance", "plan", "wait", "settle",
 }
 
 // ParseDefinition parses the value of a limit option, such as "name=api,rate=10/30s".
 func ParseDefinition(text string) (Definition, error) {
 	d := Definition{Cost: 1, IPv6Prefix: DefaultIPv6Prefix, MaxKeys: DefaultMaxKeys, Zone: time.UTC, Unavailable: Local, Headers: "both"}
+	if err := d.parse(text, definitionKeys); err != nil {
+		return d, err
+	}
+	return d, d.validate()
+}
+
+// parse sets the comma-separated KEY=VALUE pairs of text.
+func (d *Definition) parse(text string, keys []string) error {
 	seen := map[string]bool{}
 	for _, item := range router.SplitEscaped(text, ',') {
 		key, value, found := strings.Cut(item, "=")
@@ -66,23 +81,23 @@ func ParseDefinition(text string) (Definition, error) {
 		case key == "" && !found:
 			continue
 		case !found:
-			return d, fmt.Errorf("%q has no value; use comma-separated KEY=VALUE pairs, and ; within a list", key)
-		case !slices.Contains(definitionKeys, key):
-			if near, ok := suggest.Nearest(key, definitionKeys, 2); ok {
-				return d, fmt.Errorf("unknown key %q; did you mean %s?", key, near)
+			return fmt.Errorf("%q has no value; use comma-separated KEY=VALUE pairs, and ; within a list", key)
+		case !slices.Contains(keys, key):
+			if near, ok := suggest.Nearest(key, keys, 2); ok {
+				return fmt.Errorf("unknown key %q; did you mean %s?", key, near)
 			}
-			return d, fmt.Errorf("unknown key %q; valid keys are %s", key, strings.Join(definitionKeys, ", "))
+			return fmt.Errorf("unknown key %q; valid keys are %s", key, strings.Join(keys, ", "))
 		case value == "":
-			return d, fmt.Errorf("%s= is empty", key)
+			return fmt.Errorf("%s= is empty", key)
 		case seen[key] && key != "rate":
-			return d, fmt.Errorf("%s= is given twice", key)
+			return fmt.Errorf("%s= is given twice", key)
 		}
 		seen[key] = true
 		if err := d.set(key, value); err != nil {
-			return d, fmt.Errorf("%s: %w", key, err)
+			return fmt.Errorf("%s: %w", key, err)
 		}
 	}
-	return d, d.validate()
+	return nil
 }
 
 func (d *Definition) set(key, value string) (err error) {
@@ -106,6 +121,18 @@ func (d *Definition) set(key, value string) (err error) {
 			d.CostFrom, err = value, checkTemplate(value)
 		} else {
 			d.Cost, err = parseNumber(value, ratelimit.MaxCount)
+		}
+	case "plan":
+		if d.PlanFrom, err = value, checkTemplate(value); err == nil && literalText(value) == value {
+			return fmt.Errorf("%q has no variable; write one as in ${jwt[plan]}, or use `cohort limit assign`", value)
+		}
+	case "wait":
+		if d.Wait, err = time.ParseDuration(value); err != nil || d.Wait < 0 || d.Wait > ratelimit.MaxWait {
+			return fmt.Errorf("%q is not a duration such as 500ms or 5s, of at most %v", value, ratelimit.MaxWait)
+		}
+	case "settle":
+		if d.Settle = http.CanonicalHeaderKey(value); !httpguts.ValidHeaderFieldName(value) || strings.Contains(value, "$") {
+			return fmt.Errorf("%q is not the name of a header, such as X-Tokens-Used", value)
 		}
 	case "refund-on":
 		for status := range strings.SplitSeq(value, ";") {
@@ -264,20 +291,24 @@ func (d *Definition) refunds(status int) bool {
 	return false
 }
 
-// concurrency returns the value of concurrency=, or 0.
-func (d *Definition) concurrency() int64 {
-	for _, r := range d.Rates {
+// splitRates formats the windows and quotas among rates, and returns the value of concurrency=, or 0.
+func splitRates(rates []ratelimit.Rate) (formatted []string, concurrency int64) {
+	formatted = []string{}
+	for _, r := range rates {
 		if r.Kind == ratelimit.Concurrency {
-			return r.N
+			concurrency = r.N
+		} else {
+			formatted = append(formatted, formatRate(r))
 		}
 	}
-	return 0
+	return formatted, concurrency
 }
 
 // Allowance returns the cost per key that one busy node may admit from memory. An admission from memory cannot be
-// refunded, so a limit with refund-on= has none. Neither does one whose constant cost would not fit.
+// refunded, so a limit with refund-on= or settle= has none. Neither does one whose rates depend on the request, or whose
+// constant cost would not fit.
 func (d *Definition) Allowance() int64 {
-	if size := ratelimit.AllowanceSize(d.Rates); d.allowance != "off" && len(d.RefundOn) == 0 && size >= d.Cost {
+	if size := ratelimit.AllowanceSize(d.Rates); d.allowance != "off" && len(d.RefundOn) == 0 && d.Settle == "" && d.PlanFrom == "" && size >= d.Cost {
 		return size
 	}
 	return 0
@@ -306,6 +337,9 @@ func (d Definition) String() string {
 	add("key", d.Key, "")
 	add("cost", d.Cost, int64(1))
 	add("cost", d.CostFrom, "")
+	add("plan", d.PlanFrom, "")
+	add("wait", d.Wait, time.Duration(0))
+	add("settle", d.Settle, "")
 	add("refund-on", strings.Join(slices.Sorted(slices.Values(d.RefundOn)), ";"), "")
 	add("exempt", strings.Join(slices.Sorted(slices.Values(exempt)), ";"), "")
 	add("ipv6-prefix", d.IPv6Prefix, DefaultIPv6Prefix)

@@ -19,6 +19,7 @@ const (
 	addressNamespace  = 'a'
 	peerNamespace     = 'p' // a client without an IP address, such as one on a Unix socket
 	variableNamespace = 'v'
+	hashedNamespace   = 'h' // the text is the hash, which an operator has given as an ID
 )
 
 // identity is a key before it is hashed. It is never stored or replicated.
@@ -79,6 +80,9 @@ func (d *Definition) exempts(addr netip.Addr) bool {
 
 // hash returns the fixed-size key under which the identity is counted.
 func (id *identity) hash(salt *ratelimit.Salt) ratelimit.Key {
+	if id.namespace == hashedNamespace {
+		return ratelimit.Key([]byte(id.text))
+	}
 	var buf [192]byte
 	b := append(append(buf[:0], salt[:]...), id.namespace)
 	if id.namespace == addressNamespace {
@@ -111,7 +115,9 @@ type label struct {
 
 func (id *identity) label() label {
 	l := label{prefix: id.prefix}
-	l.length = uint8(copy(l.start[:], id.text[:len(id.text)/4]))
+	if id.namespace != hashedNamespace {
+		l.length = uint8(copy(l.start[:], id.text[:len(id.text)/4]))
+	}
 	return l
 }
 

@@ -5,7 +5,8 @@
 //
 //  1. If this node is busy and its allowances cover the request, it is admitted from memory and reported later.
 //  2. The local replica is consulted. If it shows a key as over its limit, the request is refused without a log entry.
-//  3. All limits of the request are debited in one raft operation, which waits through leader elections.
+//  3. All limits of the request are debited in one raft operation, which waits through leader elections. With
+//     wait=, that operation can book a later time.
 //  4. If the node has no quorum, each limit's unavailable= policy decides instead. Slowness alone never leads here.
 //
 // The package also derives keys from requests, formats the response headers, tracks the busiest keys, and compares
@@ -48,6 +49,9 @@ const (
 	compareInterval = 2 * time.Second
 	decayInterval   = time.Minute
 	logInterval     = 10 * time.Second // between log lines that requests cause
+
+	// The numbers of requests that may wait on one node. Those of the API leave half of its connections free.
+	maxRuleWaiters, maxAPIWaiters = 4096, 512
 )
 
 // ReportsFile is the file in the data directory that keeps the reports of allowances which a shutdown could not commit.
@@ -83,20 +87,23 @@ type Limiter struct {
 	forwarded  *router.Router    // evaluates key= and cost= for CheckForwarded
 	proxies    forwarded.Proxies // may name the client of a forward-auth request
 
-	unusableLog logThrottle
+	ruleWaiters, apiWaiters waitPool
+	unusableLog             logThrottle
 }
 
 // limit is a definition and this node's statistics for it.
 type limit struct {
 	Definition
 	refusal string // body of a 429
-	routed  bool   // a routing rule uses the limit
+	plans   ratelimit.Plans
+	routed  bool // a routing rule uses the limit
 
-	allowed, allowedFromMemory, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors atomic.Uint64
+	allowed, allowedFromMemory, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors, waited atomic.Uint64
+	waiting                                                                                                  atomic.Int64
 
-	top       summary
-	differs   atomic.Pointer[[]string]
-	shadowLog logThrottle
+	top                  summary
+	differs              atomic.Pointer[[]string]
+	shadowLog, settleLog logThrottle
 }
 
 // New returns a Limiter for definitions, whose names must be distinct. Rules can be compiled at once, but no decision
@@ -104,9 +111,15 @@ type limit struct {
 func New(definitions []Definition, log *slog.Logger) *Limiter {
 	l := &Limiter{log: log, localGroup: ratelimit.NewLocal()}
 	l.local = l.localGroup.NewClient()
+	l.ruleWaiters.free.Store(maxRuleWaiters)
+	l.apiWaiters.free.Store(maxAPIWaiters)
 	rand.Read(l.localSalt[:])
 	for _, d := range definitions {
-		l.limits = append(l.limits, &limit{Definition: d, refusal: fmt.Sprintf("Too Many Requests: limit %s exceeded\n", d.Name)})
+		lim := &limit{Definition: d, refusal: fmt.Sprintf("Too Many Requests: limit %s exceeded\n", d.Name)}
+		for _, p := range d.Plans {
+			lim.plans = lim.plans.Add(p.Name, p.Rates)
+		}
+		l.limits = append(l.limits, lim)
 	}
 	return l
 }
@@ -122,7 +135,7 @@ func (l *Limiter) Connect(c Cluster) {
 	}
 	for _, lim := range l.limits {
 		if lim.Allowance() > 0 {
-			cfg.Limits = append(cfg.Limits, ratelimit.Limit{Name: lim.Name, Rates: lim.Rates, MaxKeys: lim.MaxKeys, Zone: lim.Zone})
+			cfg.Limits = append(cfg.Limits, ratelimit.Limit{Name: lim.Name, Rates: lim.Rates, Plans: lim.plans, MaxKeys: lim.MaxKeys, Zone: lim.Zone})
 		}
 	}
 	l.cluster, l.allowances = c, c.Counts.NewAllowances(cfg)
@@ -165,10 +178,11 @@ func every(ctx context.Context, interval time.Duration, f func()) {
 	}
 }
 
-// newMonitor returns a function that logs when the fallback starts or ends, changes of what is held back, and the
-// first eviction from each limit.
+// newMonitor returns a function that logs when the fallback starts or ends, changes of what is held back, the
+// first eviction from each limit, and assignments to plans that this node does not define.
 func (l *Limiter) newMonitor() func() {
 	inFallback, warned, heldBack := false, make([]bool, len(l.limits)), make([]int64, len(l.limits))
+	unknownPlans := make([]int, len(l.limits))
 	return func() {
 		switch now := l.lostQuorum(); {
 		case now && !inFallback:
@@ -187,8 +201,14 @@ func (l *Limiter) newMonitor() func() {
 				l.log.Info("an allowance is no longer held back", "limit", lim.Name, "held_back", now)
 				heldBack[i] = now
 			}
+			s := l.cluster.Counts.Stats(lim.Name)
+			_, unknown := lim.planStatus(s.Plans)
+			if len(unknown) > unknownPlans[i] {
+				l.log.Warn("keys are assigned to a plan that is not defined; they get the limit's own rates", "limit", lim.Name, "keys_by_plan", unknown)
+			}
+			unknownPlans[i] = len(unknown)
 			// The eviction count is cumulative, so it is only news while the table is still nearly full.
-			if s := l.cluster.Counts.Stats(lim.Name); !warned[i] && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
+			if !warned[i] && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
 				warned[i] = true
 				l.log.Warn("limit table is full; evicted keys lose their counts; consider raising max-keys",
 					"limit", lim.Name, "max_keys", lim.MaxKeys, "evictions", s.Evictions)

@@ -258,7 +258,7 @@ func TestConcurrencySlotIsHeldUntilTheRequestEnds(t *testing.T) {
 			panic("a failing handler frees its slot too")
 		}
 		f.want("500 200 200", "/a/200", alice)
-		if _, err := f.Check(t.Context(), "a", api.LimitKey{Key: alice}, 1); !errors.Is(err, ErrInvalid) {
+		if _, err := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}); !errors.Is(err, ErrInvalid) {
 			t.Errorf("Check of a concurrency limit: %v, want ErrInvalid", err)
 		}
 	})
@@ -324,7 +324,7 @@ func TestClientDisconnectIsNotCountedAsAnError(t *testing.T) {
 		f.stalled.Store(true)
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
-		if _, err := f.Check(ctx, "a", api.LimitKey{Key: alice}, 1); !errors.Is(err, context.Canceled) || f.List()[0].Errors != 0 {
+		if _, err := f.Check(ctx, "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}); !errors.Is(err, context.Canceled) || f.List()[0].Errors != 0 {
 			t.Errorf("got %v and %d errors, want context.Canceled and none", err, f.List()[0].Errors)
 		}
 	})
@@ -390,11 +390,11 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 			}
 		}
 		ctx, key := t.Context(), api.LimitKey{Key: "2001:db8::/64"}
-		must(f.Set(ctx, "a", key, []string{"2/m"}))
+		must(f.Set(ctx, "a", api.LimitSetRequest{LimitKey: key, Rates: []string{"2/m"}}))
 		f.want("200 200 429", "/a/200", "2001:db8::7")
 		f.want("200 429", "/a/200", bob)
 		got, err := f.Show(ctx, "a", api.LimitKey{Key: "2001:db8::9"})
-		want := api.LimitKeyState{Limit: "a", Key: key.Key, Rates: []api.LimitRateState{{Rate: "2/m", Limit: 2, Reset: time.Minute}}, Override: true, Blocked: true, RetryAfter: time.Minute}
+		want := api.LimitKeyState{Limit: "a", Key: key.Key, ID: got.ID, Rates: []api.LimitRateState{{Rate: "2/m", Limit: 2, Used: 2, Reset: time.Minute}}, Override: true, Blocked: true, RetryAfter: time.Minute}
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("Show: %+v, %v; want %+v", got, err, want)
 		}
@@ -403,7 +403,7 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 		must(f.Unset(ctx, "a", key))
 		f.want("429", "/a/200", "2001:db8::7")
 
-		must(f.Set(ctx, "a", api.LimitKey{Key: alice}, []string{"7/m"}))
+		must(f.Set(ctx, "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: []string{"7/m"}}))
 		f.loseQuorum()
 		f.want("200 200 200 429", "/a/200", alice)
 		for want, err := range map[error]error{
@@ -420,7 +420,7 @@ func TestOverrideAppliesToOneKeyAndToTheLocalFallback(t *testing.T) {
 
 func TestOverrideFollowsLaterChangesToTheRestOfTheLimit(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,rate=5/day,concurrency=2", func(t *testing.T, f *fixture) {
-		if err := f.Set(t.Context(), "a", api.LimitKey{Key: alice}, []string{"9/m"}); err != nil {
+		if err := f.Set(t.Context(), "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: []string{"9/m"}}); err != nil {
 			t.Fatal(err)
 		}
 		f.limits[0].Definition = mustParse(t, "name=a,rate=2/m,rate=6/day,concurrency=20")
@@ -428,7 +428,7 @@ func TestOverrideFollowsLaterChangesToTheRestOfTheLimit(t *testing.T) {
 		if err != nil || got.Concurrency != 20 || len(got.Rates) != 2 || got.Rates[0].Rate != "9/m" || got.Rates[1].Rate != "6/day" {
 			t.Errorf("Show: %+v, %v; want 9/m, 6/day and a concurrency of 20", got, err)
 		}
-		if err := f.Set(t.Context(), "a", api.LimitKey{Key: alice}, strings.Fields("1/1s 1/2s 1/3s 1/4s 1/5s 1/6s")); !errors.Is(err, ErrInvalid) {
+		if err := f.Set(t.Context(), "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: strings.Fields("1/1s 1/2s 1/3s 1/4s 1/5s 1/6s")}); !errors.Is(err, ErrInvalid) {
 			t.Errorf("an override that results in 9 rates: %v, want ErrInvalid", err)
 		}
 	})
@@ -449,7 +449,7 @@ func TestLocalShareIsCappedByTheKnownRemainder(t *testing.T) {
 
 func TestLocalCountOfKeyWithOverrideIsNotEvicted(t *testing.T) {
 	runFixture(t, "name=a,rate=3/h,max-keys=2", func(t *testing.T, f *fixture) {
-		if err := f.Set(t.Context(), "a", api.LimitKey{Key: alice}, []string{"9/h"}); err != nil {
+		if err := f.Set(t.Context(), "a", api.LimitSetRequest{LimitKey: api.LimitKey{Key: alice}, Rates: []string{"9/h"}}); err != nil {
 			t.Fatal(err)
 		}
 		f.loseQuorum()
@@ -465,7 +465,7 @@ func TestTopKeepsMostRefusedKeyFor24HoursDuringFlood(t *testing.T) {
 	runFixture(t, "name=a,rate=1/h,mode=shadow", func(t *testing.T, f *fixture) {
 		refuse := func(client string, times int) {
 			for range 1 + times {
-				if _, err := f.Check(t.Context(), "a", api.LimitKey{Key: client}, 1); err != nil {
+				if _, err := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: client}}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -497,7 +497,7 @@ func TestRulesCheckAndForwardAuthShareOneBudget(t *testing.T) {
 	runFixture(t, "name=a,rate=3/m,key=${HTTP_KEY}", func(t *testing.T, f *fixture) {
 		for key, header := range map[api.LimitKey][]string{{Key: "k"}: {"Key", "k"}, {Key: "2001:db8::2", Address: true}: nil} {
 			f.want("200", "/a/200", "2001:db8::1", header...)
-			if d, err := f.Check(t.Context(), "a", key, 0); err != nil || !d.Allowed || d.Remaining != 1 {
+			if d, err := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: key}); err != nil || !d.Allowed || d.Remaining != 1 {
 				t.Errorf("Check: %+v, %v", d, err)
 			}
 			req := request("/", alice, header...)
@@ -625,7 +625,7 @@ func TestEncodingsOfAKeyShareOneBudget(t *testing.T) {
 
 func TestCheckAndForwardAuthRejectRefunds(t *testing.T) {
 	runFixture(t, "name=a,rate=1/m,refund-on=2xx", func(t *testing.T, f *fixture) {
-		_, checkErr := f.Check(t.Context(), "a", api.LimitKey{Key: "k"}, 0)
+		_, checkErr := f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}})
 		_, forwardErr := f.CheckForwarded(t.Context(), "a", request("/", alice))
 		if !errors.Is(checkErr, ErrInvalid) || !errors.Is(forwardErr, ErrInvalid) {
 			t.Errorf("got %v and %v, want ErrInvalid", checkErr, forwardErr)

@@ -12,6 +12,8 @@ var (
 	bareNamePattern  = regexp.MustCompile(`(?i:\bhttp_\w+|\bremote_\w+|\bx-[\w-]+|\b(cookie|qs)\[[^]]*\])|\b[A-Z]+_[A-Z_]+\b`)
 	hyphenPattern    = regexp.MustCompile(`[{\[](HTTP_\w*-[\w-]*)`)
 	forgeablePattern = regexp.MustCompile(`[{\[](HTTP_(X[_-]FORWARDED[_-]FOR|X[_-]REAL[_-]IP|FORWARDED))[}\]]`)
+	// clientPattern matches the variables whose value a client chooses.
+	clientPattern = regexp.MustCompile(`[{\[]((HTTP|CONTENT|REQUEST|QUERY|PATH)_[\w-]+|SERVER_NAME|SCRIPT_NAME|(qs|cookie)\[[^]]*\])`)
 )
 
 // literalText returns a template with a space in place of each variable.
@@ -25,19 +27,25 @@ func checkTemplate(template string) error {
 	return nil
 }
 
-// Notices returns warnings about a valid definition that is unlikely to do what its author meant.
+// Notices returns warnings about a valid definition, with its plans, that is unlikely to do what its author meant.
 func (d *Definition) Notices() (notices []string) {
 	if name := bareNamePattern.FindString(literalText(d.Key)); name != "" {
 		notices = append(notices, fmt.Sprintf("key: %q is constant text, the same for all clients; write a variable as in ${HTTP_X_API_KEY}", name))
 	}
-	if m := hyphenPattern.FindStringSubmatch(d.Key + d.CostFrom); m != nil {
+	if m := hyphenPattern.FindStringSubmatch(d.Key + d.CostFrom + d.PlanFrom); m != nil {
 		notices = append(notices, fmt.Sprintf("variable names have underscores, not hyphens; write %s", strings.ReplaceAll(m[1], "-", "_")))
 	}
 	if m := forgeablePattern.FindStringSubmatch(d.Key); m != nil {
 		notices = append(notices, fmt.Sprintf("key: a client can forge %s to get a new budget; set trusted-proxies and use the default key", m[1]))
 	}
+	if m := clientPattern.FindStringSubmatch(d.PlanFrom); m != nil {
+		notices = append(notices, fmt.Sprintf("plan: a client can forge %s to choose its plan, unless a proxy always replaces it; use ${jwt[CLAIM]} or `cohort limit assign`", m[1]))
+	}
+	if d.PlanFrom != "" && len(d.Plans) == 0 {
+		notices = append(notices, fmt.Sprintf("plan= has no effect without plans; add limit-plan = %s name=NAME,rate=N/PERIOD", d.Name))
+	}
 	if d.allowance == "on" && d.Allowance() == 0 {
-		notices = append(notices, "allowance=on has no effect, because of a small rate, cost=, concurrency= or refund-on=; see Allowances in docs/rate-limiting.md")
+		notices = append(notices, "allowance=on has no effect, because of a small rate, cost=, concurrency=, plan=, settle= or refund-on=; see Allowances in docs/rate-limiting.md")
 	}
 	for _, p := range d.Exempt {
 		if p.Bits() == 0 {

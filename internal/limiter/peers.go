@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cohortd/cohort/api"
@@ -29,7 +30,7 @@ func (l *Limiter) registerPeerMethods(h *host.Host) {
 	definitionsMethod.Register(h, func(context.Context, string, host.None) (map[string]string, error) {
 		definitions := map[string]string{}
 		for _, lim := range l.limits {
-			definitions[lim.Name] = lim.String()
+			definitions[lim.Name] = lim.withPlans()
 		}
 		return definitions, nil
 	})
@@ -100,7 +101,7 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 		return
 	}
 	for _, lim := range l.limits {
-		ours, before := lim.String(), lim.differingNodes()
+		ours, before := lim.withPlans(), lim.differingNodes()
 		var differs []string
 		for _, r := range replies {
 			p := r.From
@@ -125,6 +126,11 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 		slices.Sort(differs)
 		lim.differs.Store(&differs)
 	}
+}
+
+// withPlans returns the form in which nodes compare a limit.
+func (lim *limit) withPlans() string {
+	return strings.Join(append([]string{lim.String()}, slices.Sorted(slices.Values(lim.PlanSummary()))...), "; ")
 }
 
 func (lim *limit) differingNodes() []string {

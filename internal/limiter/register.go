@@ -32,6 +32,12 @@ func (l *Limiter) collectMetrics(m host.Metrics) {
 		m.Gauge("cohort_limit_held_back", "Cost per key that is reserved for nodes that were lost with an allowance.", float64(s.HeldBack), "limit", s.Name)
 		m.Counter("cohort_limit_fallback_requests_total", "Requests decided by the unavailable= policy.", s.Fallbacks, "limit", s.Name)
 		m.Gauge("cohort_limit_fallback", "Whether this node is applying the unavailable= policy.", host.Bool(s.Fallback), "limit", s.Name)
+		m.Counter("cohort_limit_waited_requests_total", "Requests that had to wait.", s.Waited, "limit", s.Name)
+		m.Gauge("cohort_limit_waiting_requests", "Requests that are waiting on this node.", float64(s.Waiting), "limit", s.Name)
+		for _, p := range s.Plans {
+			m.Gauge("cohort_limit_plan_keys", "Keys that are assigned to a plan.", float64(p.Keys), "limit", s.Name, "plan", p.Name)
+		}
+		m.Gauge("cohort_limit_unknown_plans", "Plans that have keys but are not defined on this node.", float64(len(s.UnknownPlans)), "limit", s.Name)
 		m.Gauge("cohort_limit_keys", "Keys in the table of a limit.", float64(s.Keys), "limit", s.Name)
 		m.Gauge("cohort_limit_max_keys", "Capacity of the table of a limit.", float64(s.MaxKeys), "limit", s.Name)
 		m.PersistentCounter("cohort_limit_evictions_total", "Keys evicted from a full table; the same on every node.", s.Evictions, "limit", s.Name)

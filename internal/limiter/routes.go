@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"strconv"
@@ -14,23 +15,47 @@ const defaultTopKeys, maxTopKeys = 20, 1000
 
 func (l *Limiter) routes() []host.Route {
 	const read, use, admin, timeout = host.ScopeRead, host.ScopeUse, host.ScopeAdmin, api.LimitTimeout
+	const waitTimeout = api.MaxLimitWait + 2*timeout
 	return []host.Route{
 		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return l.List(), nil }},
 		{Pattern: "GET /v1/limits/counts", Scope: read, Handle: func(r *host.Request) (any, error) { return l.Counts(r.Context()), nil }},
-		{Pattern: "POST /v1/limits/{name}/check", Scope: use, Timeout: timeout, Gated: true, Handle: host.WithBody(l.handleCheck)},
-		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: timeout, ForProxies: true, Handle: l.handleForwardAuth},
+		{Pattern: "POST /v1/limits/{name}/check", Scope: use, Timeout: waitTimeout, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.LimitCheckRequest) (any, error) {
+			return l.Check(r.Context(), r.Name(), req)
+		})},
+		{Pattern: "POST /v1/limits/{name}/reserve", Scope: use, Timeout: waitTimeout, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.LimitReserveRequest) (any, error) {
+			return l.Reserve(r.Context(), r.Name(), req)
+		})},
+		{Pattern: "POST /v1/reservations/{id}/settle", Scope: use, Timeout: timeout, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.SettleRequest) (any, error) {
+			if req.Cost == nil {
+				return nil, api.Errorf(api.BadRequest, "cost is required; 0 cancels the reservation")
+			}
+			return l.Settle(r.Context(), r.PathValue("id"), *req.Cost)
+		})},
+		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: waitTimeout, ForProxies: true, Handle: l.handleForwardAuth},
 		{Pattern: "GET /v1/limits/top", Scope: admin, Timeout: timeout, Handle: l.handleTop},
-		{Pattern: "POST /v1/limits/{name}/reset", Scope: admin, Timeout: timeout, Handle: host.WithBody(l.handleReset)},
+		{Pattern: "GET /v1/limits/{name}/keys", Scope: admin, Handle: func(r *host.Request) (any, error) { return l.Keys(r.Name(), r.Query("after")) }},
 		{Pattern: "POST /v1/limits/{name}/show", Scope: admin, Timeout: timeout, Handle: host.WithBody(func(r *host.Request, key api.LimitKey) (any, error) {
 			return l.Show(r.Context(), r.Name(), key)
 		})},
-		{Pattern: "POST /v1/limits/{name}/set", Scope: admin, Timeout: timeout, Handle: host.WithBody(func(r *host.Request, req api.LimitSetRequest) (any, error) {
-			return api.LimitResponse{Limit: r.Name()}, l.Set(r.Context(), r.Name(), req.LimitKey, req.Rates)
-		})},
-		{Pattern: "POST /v1/limits/{name}/unset", Scope: admin, Timeout: timeout, Handle: host.WithBody(func(r *host.Request, key api.LimitKey) (any, error) {
-			return api.LimitResponse{Limit: r.Name()}, l.Unset(r.Context(), r.Name(), key)
-		})},
+		changeRoute("reset", l.Reset),
+		changeRoute("set", l.Set),
+		changeRoute("unset", l.Unset),
+		changeRoute("assign", func(ctx context.Context, name string, a api.LimitAssignment) error {
+			return l.Assign(ctx, name, []api.LimitAssignment{a}, false)
+		}),
+		changeRoute("unassign", l.Unassign),
+		changeRoute("import", func(ctx context.Context, name string, req api.LimitImportRequest) error {
+			return l.Assign(ctx, name, req.Assignments, req.DryRun)
+		}),
 	}
+}
+
+// changeRoute returns the route of an operator's change to the keys of a limit.
+func changeRoute[T any](verb string, change func(ctx context.Context, name string, body T) error) host.Route {
+	handle := func(r *host.Request, body T) (any, error) {
+		return api.LimitResponse{Limit: r.Name()}, change(r.Context(), r.Name(), body)
+	}
+	return host.Route{Pattern: "POST /v1/limits/{name}/" + verb, Scope: host.ScopeAdmin, Timeout: api.LimitTimeout, Handle: host.WithBody(handle)}
 }
 
 func (l *Limiter) handleTop(r *host.Request) (any, error) {
@@ -42,28 +67,6 @@ func (l *Limiter) handleTop(r *host.Request) (any, error) {
 		}
 	}
 	return l.Top(r.Context(), r.Query("limit"), count)
-}
-
-func (l *Limiter) handleCheck(r *host.Request, req api.LimitCheckRequest) (any, error) {
-	var cost int64 // 0 selects the configured cost
-	if req.Cost != nil {
-		if cost = *req.Cost; cost < 1 {
-			return nil, api.Errorf(api.BadRequest, "invalid cost %d: must be at least 1", cost)
-		}
-	}
-	d, err := l.Check(r.Context(), r.Name(), req.LimitKey, cost)
-	return api.LimitDecision{Allowed: d.Allowed, Remaining: d.Remaining, RetryAfter: d.RetryAfter, Limit: d.Limit, Fallback: d.Fallback}, err
-}
-
-func (l *Limiter) handleReset(r *host.Request, req api.LimitKey) (any, error) {
-	done, key := api.LimitResponse{Limit: r.Name()}, api.LimitKey{Key: req.Key, Address: req.Address}
-	switch {
-	case req.ID == "":
-		return done, l.Reset(r.Context(), r.Name(), key)
-	case key != api.LimitKey{}:
-		return nil, api.Errorf(api.BadRequest, "id cannot be combined with key or address")
-	}
-	return done, l.ResetID(r.Context(), r.Name(), req.ID)
 }
 
 // handleForwardAuth responds to a reverse proxy's subrequest. Unknown query parameters are ignored, because

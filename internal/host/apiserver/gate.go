@@ -10,7 +10,8 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// drainTimeout limits how long operations in flight delay a reload. They take longer only without a quorum.
+// drainTimeout limits how long operations in flight delay a reload, and again how long they may take to return after being
+// canceled. They take longer only without a quorum, or if they wait for a rate limit.
 const drainTimeout = time.Second
 
 var errReloading = &api.Error{Kind: api.NotReady, Message: "the node is reloading; nothing was applied, so retry shortly"}
@@ -23,7 +24,9 @@ type Gate struct {
 	reloading func() bool
 	opened    chan struct{}
 	open      func()
-	drained   chan struct{} // closed when the last operation leaves a closed gate
+	drained   chan struct{}   // closed when the last operation leaves a closed gate
+	expired   context.Context // done when the operations in flight must be canceled
+	expire    func()
 
 	mu       sync.Mutex
 	closed   bool
@@ -35,6 +38,7 @@ type Gate struct {
 func NewGate(resumed bool, reloading func() bool) *Gate {
 	g := &Gate{reloading: reloading, opened: make(chan struct{}), drained: make(chan struct{})}
 	g.open = sync.OnceFunc(func() { close(g.opened) })
+	g.expired, g.expire = context.WithCancel(context.Background())
 	if !resumed {
 		g.open()
 	}
@@ -55,9 +59,10 @@ func (g *Gate) Run(ctx context.Context, ready func()) error {
 	busy := g.inFlight > 0
 	g.mu.Unlock()
 	if busy {
+		defer time.AfterFunc(drainTimeout, g.expire).Stop()
 		select {
 		case <-g.drained:
-		case <-time.After(drainTimeout):
+		case <-time.After(2 * drainTimeout):
 		}
 	}
 	return nil
@@ -66,6 +71,8 @@ func (g *Gate) Run(ctx context.Context, ready func()) error {
 func (g *Gate) enter(ctx context.Context) error {
 	select {
 	case <-g.opened:
+	case <-time.After(api.LimitTimeout):
+		return errReloading
 	case <-ctx.Done():
 		return errReloading
 	}
@@ -96,7 +103,10 @@ func (g *Gate) Guard(routes []host.Route) (guarded []host.Route) {
 					return nil, err
 				}
 				defer g.leave()
-				return next(r)
+				ctx, cancel := context.WithCancel(r.Context())
+				defer cancel()
+				defer context.AfterFunc(g.expired, cancel)()
+				return next(&host.Request{Request: r.WithContext(ctx), Scope: r.Scope})
 			}
 		}
 		guarded = append(guarded, rt)

@@ -14,9 +14,13 @@ import (
 
 // callThrough passes a request that takes delay through g.
 func callThrough(ctx context.Context, g *Gate, gated bool, delay time.Duration) error {
-	rt := host.Route{Gated: gated, Handle: func(*host.Request) (any, error) {
-		time.Sleep(delay)
-		return nil, nil
+	rt := host.Route{Gated: gated, Handle: func(r *host.Request) (any, error) {
+		select {
+		case <-time.After(delay):
+			return nil, nil
+		case <-r.Context().Done():
+			return nil, r.Context().Err()
+		}
 	}}
 	_, err := g.Guard([]host.Route{rt})[0].Handle(&host.Request{Request: httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil)})
 	return err
@@ -44,7 +48,7 @@ func TestReloadDrainsThenRefuses(t *testing.T) {
 			if err := callThrough(t.Context(), g, false, 0); err != nil {
 				t.Errorf("route without the gate after the close: %v", err)
 			}
-			if err := <-result; err != nil {
+			if err := <-result; errors.Is(err, context.Canceled) != (delay > drainTimeout) {
 				t.Errorf("operation in flight: %v", err)
 			}
 		})

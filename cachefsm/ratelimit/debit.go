@@ -1,0 +1,188 @@
+package ratelimit
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// verdict is the decision about a debit op.
+type verdict struct {
+	outcome byte
+	delay   time.Duration
+	over    [MaxChecks]bool // the cost does not fit now
+	fence   [MaxChecks]bool // the answer depends on admissions of this key that may be unreported
+}
+
+// decide decides a debit op without changing its accounts. A limit in shadow mode neither refuses nor delays.
+func decide(items []debitItem, accounts []account, grace time.Duration) (v verdict) {
+	var rateBuf [MaxRates]RateStatus
+	var refused, full, blocked, undecided bool
+	for i := range items {
+		c, k := &items[i], &accounts[i]
+		st := k.status(rateBuf[:0], c.cost)
+		if v.over[i] = st.Over; c.shadow {
+			continue
+		}
+		refused = refused || st.Over && !st.mayFitWithin(c.wait) || st.full && k.queuedBefore(k.ticket) >= MaxQueue
+		full, blocked, undecided = full || st.full, blocked || st.Over, undecided || st.undecided
+		v.delay, v.fence[i] = max(v.delay, st.delay), st.undecided
+	}
+	switch {
+	case refused:
+		v.outcome = outcomeRefused
+	case full:
+		v.outcome = outcomeQueued
+	case blocked:
+		v.book(items, accounts, grace)
+	case undecided:
+		v.outcome = outcomeFenced
+	default:
+		v.outcome = outcomeAllowed
+	}
+	return v
+}
+
+// book finds the earliest time at which the request fits in all limits. A booking is counted in the current period of a
+// quota, so it cannot be in the next one; such a request is repeated later instead.
+func (v *verdict) book(items []debitItem, accounts []account, grace time.Duration) {
+	var booked time.Duration
+	possible, fenced := true, false
+	for i := range items {
+		if c := &items[i]; !c.shadow {
+			delay, unacknowledged := accounts[i].earliestBooking(c.cost)
+			v.fence[i] = delay > c.wait && unacknowledged
+			booked, possible, fenced = max(booked, delay), possible && delay <= c.wait, fenced || v.fence[i]
+		}
+	}
+	for i := range items {
+		possible = possible && (items[i].shadow || !accounts[i].quotaEndsWithin(booked+grace))
+	}
+	switch {
+	case fenced:
+		v.outcome = outcomeFenced
+	case possible:
+		v.outcome, v.delay = outcomeAllowed, booked
+	default:
+		v.outcome = outcomeLater
+	}
+}
+
+// debit checks all limits of the op, and debits them only if none refuses the request.
+func (s *state) debit(d *decoder, serial uint64) op.Result {
+	terms, n := d.debit(&s.items)
+	if !d.done() || terms.ttl > 0 && s.reservations.has(terms.id) {
+		return op.Result{Code: op.Invalid}
+	}
+	if terms.ttl > 0 && s.reservations.open >= MaxReservations {
+		return op.Result{Code: op.Full}
+	}
+	items := s.items[:n]
+	var accounts [MaxChecks]account
+	for i := range items {
+		c := &items[i]
+		accounts[i] = s.account(s.loaded[i], s.table(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
+		accounts[i].ticket = terms.ticket
+	}
+	v := decide(items, accounts[:n], terms.grace)
+
+	var rateBuf [MaxRates]RateStatus
+	var receipts []byte
+	slot := cmp.Or(terms.ticket, int64(serial))
+	b := appendInt(append(appendInt(make([]byte, 0, 24+64*n), s.at), v.outcome), v.delay)
+	for i := range items {
+		c, k := &items[i], &accounts[i]
+		var tokenBuf [(2 + MaxRates) * 10]byte
+		token := tokenBuf[:0]
+		admitted := v.outcome == outcomeAllowed && !(c.shadow && v.over[i])
+		switch {
+		case admitted:
+			token = s.debitLimit(token, c, k, &terms, v.delay, serial)
+			if terms.ttl > 0 {
+				receipts = appendReceipt(append(receipts, c.encoded...), slot, token)
+			}
+		case v.outcome == outcomeQueued && !c.shadow:
+			token = s.enqueue(token, c, k, slot, serial)
+		case v.outcome == outcomeFenced && v.fence[i]:
+			k.extendFence(serial, ackWait+debitRetry)
+			s.save(k, c, serial, 0)
+		}
+		st := k.status(rateBuf[:0], c.cost)
+		if admitted || !v.over[i] {
+			st = Status{Overridden: st.Overridden, Rates: st.Rates} // the result describes this request, not the next one
+		}
+		b = op.AppendBytes(appendStatus(b, st), token)
+		s.loaded[i], *c = k.entries, debitItem{rates: c.rates} // do not keep the log entry in memory
+	}
+	if terms.ttl > 0 && v.outcome == outcomeAllowed {
+		s.reservations.add(terms.id, reservation{created: s.at, expires: s.at + v.delay + terms.ttl, receipts: receipts})
+	}
+	return op.Result{Bytes: b}
+}
+
+// debitLimit debits all rates of one limit for a request that is admitted after delay. It appends the token that a
+// finish op needs to token.
+func (s *state) debitLimit(token []byte, c *debitItem, k *account, terms *debitTerms, delay time.Duration, serial uint64) []byte {
+	latest := s.at
+	if delay > 0 {
+		latest += delay + terms.grace
+	}
+	token = s.startToken(token, c, k, latest, serial)
+	if terms.ticket != 0 {
+		k.entries = k.withoutSlot(terms.ticket)
+	}
+	for _, r := range k.rates {
+		var debited series
+		switch {
+		case r.Kind == Window:
+			k.entries, debited = k.debit(r, c.cost, latest, c.cal)
+		case r.Kind != Concurrency:
+			k.entries, debited = k.debit(r, c.cost, s.at, c.cal)
+		case terms.ttl > 0:
+			k.entries = append(k.entries, entry{slotSeries, s.at + delay + terms.ttl, cmp.Or(terms.ticket, int64(serial))})
+		case !terms.instant:
+			k.entries = append(k.entries, entry{slotSeries, s.at + slotTTL, cmp.Or(terms.ticket, int64(serial))})
+		}
+		if debited != 0 {
+			token = appendInt(token, debited)
+		}
+	}
+	if terms.ticket != 0 {
+		s.served = k.appendServed(s.served)
+	}
+	k.fenceIfNearLimit(serial)
+	s.save(k, c, serial, 0)
+	return token
+}
+
+// enqueue gives a request a ticket in the queue of a limit with a concurrency rate, and appends a token as debitLimit
+// does. A request joins the queues of all its limits in one op, so two requests never wait for each other.
+func (s *state) enqueue(token []byte, c *debitItem, k *account, ticket int64, serial uint64) []byte {
+	for _, r := range k.rates {
+		if r.Kind != Concurrency {
+			continue
+		}
+		token = s.startToken(token, c, k, s.at, serial)
+		place := entry{newSeries(ticketKind, r.N), s.at + slotTTL, ticket}
+		if i := k.findSlot(ticket); i >= 0 {
+			k.entries[i] = place
+		} else {
+			k.entries = append(k.entries, place)
+		}
+		s.save(k, c, serial, 0)
+	}
+	return token
+}
+
+// startToken makes sure that k has a table, and appends the start of a token for a request that is counted at a time.
+func (s *state) startToken(token []byte, c *debitItem, k *account, at time.Duration, serial uint64) []byte {
+	if k.table == nil {
+		k.table = s.openTable(string(c.limit))
+	}
+	generation := serial
+	if k.pos >= 0 {
+		generation = k.table.record(k.pos).generation
+	}
+	return appendInt(op.AppendUvarint(token, generation), at)
+}

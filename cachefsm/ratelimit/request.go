@@ -1,0 +1,263 @@
+package ratelimit
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/sys/clock"
+)
+
+const (
+	// bookingGrace is how long after its time a booking may be used. The commit of the booking uses up a part of it. If
+	// that leaves less than half, the request books again with the time of that commit added, up to maxGrace.
+	bookingGrace = 100 * time.Millisecond
+	maxGrace     = 5 * time.Second
+
+	// cancelDelay is how long an op of a waiting request continues after its context has ended, so that the request
+	// learns what it has to return.
+	cancelDelay = 400 * time.Millisecond
+)
+
+// Terms are the options of Client.Debit. The zero value is valid for checks without a Wait.
+type Terms struct {
+	// Instant means that the caller will not finish the request. It needs a free concurrency slot, but does not hold it.
+	Instant bool
+	// If TTL is positive, an admission creates a reservation, which replaces the receipt. It holds the concurrency slots
+	// and can be settled for that long.
+	TTL time.Duration
+
+	// Clock decides whether a booking is still valid. It is required if a check has a Wait.
+	Clock clock.Clock
+	// BeginWait, if set, is called before the request first waits. Debit calls its result before it returns.
+	BeginWait func() (end func())
+	// Submit, if set, must call submit, which waits for the result of one op. It can bound that time.
+	Submit func(ctx context.Context, submit func(context.Context) error) error
+}
+
+// request is one call of Client.Debit.
+type request struct {
+	*Client
+	Terms
+	checks  []Check
+	start   time.Time
+	mayWait bool
+	op      debitTerms
+	place   *Receipt // holds the tickets of a queued request
+	endWait func()   // nil until the request has waited
+}
+
+// Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done, near a
+// limit for the reports of other nodes, and for up to the Wait of its checks until the request fits. After an error other
+// than ErrInterrupted the debit may still be applied; a concurrency slot that is taken that way expires by itself.
+func (c *Client) Debit(ctx context.Context, checks []Check, terms Terms) (Decision, error) {
+	if err := validateChecks(checks); err != nil {
+		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	r := request{Client: c, Terms: terms, checks: checks, start: time.Now()}
+	r.op = debitTerms{instant: terms.Instant, ttl: terms.TTL}
+	if r.mayWait = slices.ContainsFunc(checks, func(c Check) bool { return c.Wait > 0 }); r.mayWait {
+		r.op.grace = bookingGrace
+	}
+	d, err := r.run(ctx)
+	_ = r.leaveQueue(ctx) // otherwise the tickets expire
+	if r.endWait != nil {
+		r.endWait()
+		d.Waited = time.Since(r.start)
+	}
+	return d, err
+}
+
+func (r *request) run(ctx context.Context) (Decision, error) {
+	for checks := r.checks; ; checks = r.remaining() {
+		var sent clock.Reading
+		if r.mayWait {
+			sent = r.Clock.Now()
+		}
+		result, serial, err := r.debit(ctx, checks)
+		if err != nil {
+			return Decision{}, err
+		}
+		switch result.outcome {
+		case outcomeRefused:
+			return result.Decision, nil
+		case outcomeFenced:
+			r.awaitAcknowledgements(ctx, checks, serial)
+		case outcomeQueued:
+			r.op.ticket = cmp.Or(r.op.ticket, serial)
+			r.place = r.replaceReceipt(r.op.ticket, checks, &result)
+			r.awaitSlot(ctx, checks, &result, serial)
+		case outcomeLater:
+			r.sleep(ctx, result.delay, nil)
+		case outcomeAllowed:
+			slot := cmp.Or(r.op.ticket, serial)
+			if r.Instant || r.TTL > 0 {
+				slot = 0
+			}
+			result.Receipt, result.Reservation = r.replaceReceipt(slot, checks, &result), r.op.id
+			r.place, r.op.ticket = nil, 0
+			abandoned := r.returnsUnused() && ctx.Err() != nil
+			if !abandoned && (result.delay == 0 || r.awaitBooking(ctx, sent, result.delay)) {
+				return result.Decision, nil
+			}
+			if err := r.cancel(ctx, result.Receipt); err != nil {
+				return Decision{}, fmt.Errorf("return an unused booking: %w", err)
+			}
+		}
+		if ctx.Err() != nil {
+			return Decision{}, fmt.Errorf("%w: %w", ErrInterrupted, context.Cause(ctx))
+		}
+	}
+}
+
+// remaining returns the checks for another attempt.
+func (r *request) remaining() []Check {
+	checks, elapsed := slices.Clone(r.checks), time.Since(r.start)
+	for i := range checks {
+		checks[i].Now, checks[i].Wait = checks[i].Now.Add(elapsed), max(checks[i].Wait-elapsed, 0)
+	}
+	return checks
+}
+
+// returnsUnused reports whether the request returns its debit if its context ends before it is admitted.
+func (r *request) returnsUnused() bool { return r.mayWait || r.TTL > 0 }
+
+// submit calls f, which submits one op.
+func (r *request) submit(ctx context.Context, f func(context.Context) error) error {
+	if r.returnsUnused() {
+		delayed, cancel := context.WithCancel(context.WithoutCancel(ctx))
+		defer cancel()
+		defer context.AfterFunc(ctx, func() { time.AfterFunc(cancelDelay, cancel) })()
+		ctx = delayed
+	}
+	if r.Submit == nil {
+		return f(ctx)
+	}
+	return r.Submit(ctx, f)
+}
+
+// debit submits one debit op, and returns its result and its serial number.
+func (r *request) debit(ctx context.Context, checks []Check) (result debitResult, serial int64, err error) {
+	if r.TTL > 0 {
+		rand.Read(r.op.id[:])
+	}
+	var reply op.Result
+	c, o := r.Client, encodeDebit(checks, r.op)
+	err = r.submit(ctx, func(ctx context.Context) (err error) {
+		reply, err = c.doSalted(ctx, o)
+		return err
+	})
+	if err != nil {
+		return result, 0, err
+	}
+	if reply.Code == op.Full {
+		return result, 0, ErrTooManyReservations
+	}
+	result, ok := decodeDebitResult(reply.Bytes, len(checks))
+	if !ok {
+		return result, 0, errors.New("malformed result of a rate limit debit")
+	}
+	c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
+	return result, reply.Num, nil
+}
+
+// replaceReceipt returns the receipt for a result, and renews its slots instead of the request's tickets.
+func (r *request) replaceReceipt(slot int64, checks []Check, result *debitResult) *Receipt {
+	r.stopRenewing(r.place)
+	receipt := newReceipt(slot, checks, result)
+	if receipt.HoldsSlots() {
+		r.mu.Lock()
+		r.held[receipt] = struct{}{}
+		r.mu.Unlock()
+	}
+	return receipt
+}
+
+// cancel returns what an allowed debit has counted.
+func (r *request) cancel(ctx context.Context, receipt *Receipt) error {
+	r.stopRenewing(receipt)
+	c, id, reserved, free := r.Client, r.op.id, r.TTL > 0, make([]int64, len(r.checks))
+	return r.submit(ctx, func(ctx context.Context) error {
+		if reserved {
+			_, err := c.Settle(ctx, id, 0)
+			return err
+		}
+		return c.Finish(ctx, receipt, free)
+	})
+}
+
+func (r *request) leaveQueue(ctx context.Context) error {
+	c, place := r.Client, r.place
+	if place == nil {
+		return nil
+	}
+	c.stopRenewing(place)
+	return r.submit(ctx, func(ctx context.Context) error { return c.Finish(ctx, place, nil) })
+}
+
+// sleep waits for the time d, and returns true. It returns false earlier if ctx is done or wake receives a value.
+func (r *request) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
+	if r.endWait == nil {
+		if r.endWait = func() {}; r.BeginWait != nil {
+			r.endWait = r.BeginWait()
+		}
+	}
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return ctx.Err() == nil
+	case <-wake:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+// awaitBooking waits for the time of a booking whose op was sent at sent. It reports whether the request may be admitted.
+func (r *request) awaitBooking(ctx context.Context, sent clock.Reading, delay time.Duration) bool {
+	if commit := r.Clock.Now().MaxSince(sent); commit > r.op.grace-bookingGrace/2 {
+		r.op.grace = min(commit+bookingGrace, maxGrace)
+		return false
+	}
+	return r.sleep(ctx, delay, nil) && r.Clock.Now().MaxSince(sent) <= delay+r.op.grace
+}
+
+// awaitSlot waits until the replica shows that a queued request can have its concurrency slots, or until the wait for
+// one of them ends. result and serial are those of the op that queued it.
+func (r *request) awaitSlot(ctx context.Context, checks []Check, result *debitResult, serial int64) {
+	wait := MaxWait
+	for i := range checks {
+		if result.Limits[i].full && !checks[i].Shadow {
+			wait = min(wait, r.checks[i].Wait)
+		}
+	}
+	served, stop := r.replica.watchTicket(r.op.ticket)
+	defer stop()
+	for ctx.Err() == nil {
+		limits, applied := r.replica.peek(checks, r.op.ticket)
+		free := applied >= uint64(serial)
+		for i := range limits {
+			free = free && (!limits[i].full || checks[i].Shadow)
+		}
+		if free || r.sleep(ctx, wait-time.Since(r.start), served) {
+			return
+		}
+	}
+}
+
+// awaitAcknowledgements waits until the replica shows that the debit op with the given serial number could be decided
+// now. The wait is short, because the replica may be stalled.
+func (r *request) awaitAcknowledgements(ctx context.Context, checks []Check, serial int64) {
+	ctx, cancel := context.WithTimeout(ctx, debitRetry)
+	defer cancel()
+	replica, mayWait := r.replica, r.mayWait
+	replica.await(ctx, func() bool {
+		limits, applied := replica.peek(checks, 0)
+		return applied >= uint64(serial) && !slices.ContainsFunc(limits, func(st Status) bool { return st.undecided && !st.Over || st.Over && mayWait })
+	})
+}

@@ -1,0 +1,255 @@
+package ratelimit
+
+import (
+	"bytes"
+	"encoding/binary"
+	"iter"
+	"maps"
+	"slices"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// Setting is what an operator has stored for one key of a limit. A key has a setting if it has a plan or an override.
+// Such a key is never evicted.
+type Setting struct {
+	Key      Key
+	Plan     string // name of the assigned plan, or empty
+	Label    string
+	Override []Rate // see WithOverride; applies on top of the plan
+}
+
+func (s *Setting) exists() bool { return s.Plan != "" || s.Override != nil }
+
+// encode returns the body of the setting's record, or nil if it needs none.
+func (s *Setting) encode() []byte {
+	if !s.exists() {
+		return nil
+	}
+	body := op.AppendBytes(op.AppendBytes(nil, s.Plan), s.Label)
+	if s.Override != nil {
+		body = appendRates(body, s.Override)
+	}
+	return body
+}
+
+// settings holds the settings of one limit. A million of them must cost little memory and no work for the garbage
+// collector, so they are stored in their encoded form, in buckets by the first two bytes of the key. A bucket is sorted
+// by key and is never modified, which lets a snapshot share it.
+//
+//	bucket = { key[16] body }
+//	body   = plan label [ rates ]
+type settings struct {
+	buckets   map[uint16][]byte
+	len       int
+	overrides int            // number of settings that have one
+	plans     map[string]int // number of keys in each plan
+}
+
+func bucketOf(key Key) uint16 { return binary.BigEndian.Uint16(key[:]) }
+
+// nextSetting splits the first record off a bucket. body is nil if the record is malformed.
+func nextSetting(bucket []byte) (key Key, body, rest []byte) {
+	r := op.NewReader(bucket[copy(key[:], bucket):])
+	if body = r.Bytes(); !r.OK() {
+		return key, nil, nil
+	}
+	return key, body, bucket[len(bucket)-r.Len():]
+}
+
+// search returns the body of a key's record or nil, and the parts of its bucket before and after that record.
+func (ss *settings) search(key Key) (before, body, after []byte) {
+	bucket := ss.buckets[bucketOf(key)]
+	for after = bucket; len(after) > 0; {
+		other, body, rest := nextSetting(after)
+		if order := bytes.Compare(other[:], key[:]); order == 0 {
+			return bucket[:len(bucket)-len(after)], body, rest
+		} else if order > 0 {
+			break
+		}
+		after = rest
+	}
+	return bucket[:len(bucket)-len(after)], nil, after
+}
+
+func (ss *settings) has(key Key) bool {
+	_, body, _ := ss.search(key)
+	return body != nil
+}
+
+func decodeSetting(key Key, body []byte) (s Setting, ok bool) {
+	d := newDecoder(body)
+	s = Setting{Key: key, Plan: string(d.text(MaxName)), Label: string(d.text(MaxLabel))}
+	if d.Len() > 0 {
+		s.Override = d.rates(nil)
+	}
+	return s, d.done() && s.exists()
+}
+
+// get returns the setting of a key. If there is none, only its Key is set.
+func (ss *settings) get(key Key) Setting {
+	_, body, _ := ss.search(key)
+	s, _ := decodeSetting(key, body)
+	return s
+}
+
+// put stores s, or deletes the setting of its key if s has neither a plan nor an override.
+func (ss *settings) put(s Setting) {
+	before, body, after := ss.search(s.Key)
+	if old, ok := decodeSetting(s.Key, body); ok {
+		ss.count(old, -1)
+	}
+	var record []byte
+	if s.exists() {
+		ss.count(s, 1)
+		record = op.AppendBytes(s.Key[:], s.encode())
+	}
+	if bucket := slices.Concat(before, record, after); len(bucket) > 0 {
+		ss.buckets[bucketOf(s.Key)] = bucket
+	} else {
+		delete(ss.buckets, bucketOf(s.Key))
+	}
+}
+
+func (ss *settings) count(s Setting, n int) {
+	ss.len += n
+	if s.Override != nil {
+		ss.overrides += n
+	}
+	if s.Plan != "" {
+		if ss.plans[s.Plan] += n; ss.plans[s.Plan] == 0 {
+			delete(ss.plans, s.Plan)
+		}
+	}
+}
+
+// addBucket adds a bucket of a snapshot, and reports whether it is valid.
+func (ss *settings) addBucket(bucket []byte) bool {
+	first, _, _ := nextSetting(bucket)
+	var previous []byte
+	for rest := bucket; len(rest) > 0; {
+		key, body, after := nextSetting(rest)
+		s, ok := decodeSetting(key, body)
+		if !ok || bucketOf(key) != bucketOf(first) || bytes.Compare(key[:], previous) <= 0 {
+			return false
+		}
+		ss.count(s, 1)
+		previous, rest = rest[:len(key)], after
+	}
+	_, repeated := ss.buckets[bucketOf(first)]
+	ss.buckets[bucketOf(first)] = bucket
+	return len(bucket) > 0 && !repeated
+}
+
+// after yields the settings whose key is above start, in the order of their keys.
+func (ss *settings) after(start Key) iter.Seq[Setting] {
+	return func(yield func(Setting) bool) {
+		_, _, bucket := ss.search(start)
+		for n := int(bucketOf(start)); n < 1<<16; n, bucket = n+1, ss.buckets[uint16(n+1)] {
+			for len(bucket) > 0 {
+				key, body, rest := nextSetting(bucket)
+				if s, _ := decodeSetting(key, body); !yield(s) {
+					return
+				}
+				bucket = rest
+			}
+		}
+	}
+}
+
+// freeze returns a copy for a snapshot, without the counts.
+func (ss *settings) freeze() settings { return settings{buckets: maps.Clone(ss.buckets)} }
+
+// Plans is the encoded form of the plans of a limit, which every op of that limit carries. The state stores only the
+// name of a key's plan, so editing a plan affects all its keys.
+type Plans []byte
+
+// Add returns p with another plan. For a key that is assigned to it, its rates replace those of the limit.
+func (p Plans) Add(name string, rates []Rate) Plans {
+	return op.AppendBytes(op.AppendBytes(p, name), appendRates(nil, rates))
+}
+
+// find returns the rates of a plan, or nil if there is no valid plan of that name.
+func (p Plans) find(name []byte) []Rate {
+	for r := op.NewReader(p); len(name) > 0 && r.Len() > 0 && r.OK(); {
+		if other, body := r.Bytes(), r.Bytes(); bytes.Equal(other, name) {
+			d := newDecoder(body)
+			if rates := d.rates(make([]Rate, 0, 2)); d.done() {
+				return rates
+			}
+		}
+	}
+	return nil
+}
+
+// rates returns the rates of a key, and those of them that its setting determines, or nil.
+func (ss *settings) rates(key Key, configured []Rate, plans Plans) (rates, override []Rate) {
+	_, body, _ := ss.search(key)
+	if body == nil {
+		return configured, nil
+	}
+	d := newDecoder(body)
+	plan := plans.find(d.Bytes())
+	if d.Bytes(); d.Len() > 0 {
+		override = d.rates(nil)
+	}
+	if plan != nil {
+		configured = plan
+	}
+	if rates = configured; override != nil {
+		rates = WithOverride(configured, override)
+		rates = rates[:min(len(rates), MaxRates)]
+	}
+	if plan != nil {
+		override = rates
+	}
+	return rates, override
+}
+
+// Fields that a change op replaces.
+const (
+	changePlan = iota
+	changeOverride
+)
+
+// change replaces the plan or the override of each key in the op, or changes nothing. An empty label keeps the key's.
+func (s *state) change(d *decoder) op.Code {
+	limit, field := string(d.limit()), d.int(changePlan, changeOverride)
+	var changes []Setting
+	for n := d.int(1, MaxChanges); n > 0 && d.OK(); n-- {
+		key := d.key()
+		body := d.Bytes()
+		c, ok := decodeSetting(key, body)
+		d.require(ok || len(body) == 0)
+		changes = append(changes, c)
+	}
+	if !d.done() {
+		return op.Invalid
+	}
+	t, added := s.openTable(limit), 0
+	for _, c := range changes {
+		if c.exists() && !t.settings.has(c.Key) {
+			added++
+		}
+	}
+	if t.settings.len+added > MaxSettings {
+		return op.Full
+	}
+	for _, c := range changes {
+		next := t.settings.get(c.Key)
+		if field == changePlan {
+			next.Plan = c.Plan
+		} else {
+			next.Override = c.Override
+		}
+		if c.Label != "" {
+			next.Label = c.Label
+		}
+		if t.settings.put(next); next.exists() {
+			t.pin(t.find(c.Key))
+		} else {
+			t.unpin(t.find(c.Key))
+		}
+	}
+	return op.OK
+}

@@ -1,0 +1,149 @@
+package limiter
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+)
+
+// localPrefix starts the ID of a reservation that the cluster has not counted: because of unavailable=, exempt= or
+// shadow mode. Settling it has an effect only on the node that counted it under unavailable=local.
+const localPrefix = "local-"
+
+var errUnknownReservation = api.Errorf(api.NotFound, "unknown reservation; if it has expired, its cost stays charged")
+
+// Check debits a request from all of the comma-separated limits, or from none. A refusal is not an error. Nothing reports
+// the end of the caller's request, so limits with concurrency= or refund-on= are rejected.
+func (l *Limiter) Check(ctx context.Context, names string, req api.LimitCheckRequest) (api.LimitDecision, error) {
+	limits, err := l.findCheckable(names)
+	if err != nil {
+		return api.LimitDecision{}, err
+	}
+	d, err := l.decideRequest(ctx, limits, req, ratelimit.Terms{Instant: true})
+	return d.result(), err
+}
+
+// Reserve is like Check, but the request holds its concurrency slots until Settle gives its real cost.
+func (l *Limiter) Reserve(ctx context.Context, names string, req api.LimitReserveRequest) (api.LimitDecision, error) {
+	limits, err := l.findAll(names)
+	if err != nil {
+		return api.LimitDecision{}, err
+	}
+	if req.TTL < 0 || req.TTL > api.MaxReservationTTL {
+		return api.LimitDecision{}, fmt.Errorf("%w: ttl_ns must be positive and at most %v", ErrInvalid, api.MaxReservationTTL)
+	}
+	d, err := l.decideRequest(ctx, limits, req.LimitCheckRequest, ratelimit.Terms{TTL: cmp.Or(req.TTL, api.DefaultReservationTTL)})
+	result := d.result()
+	if result.Allowed {
+		if d.counts == nil {
+			rand.Read(d.reservation[:])
+		}
+		if result.ID = hex.EncodeToString(d.reservation[:]); d.counts != l.cluster.Counts {
+			result.ID = localPrefix + result.ID
+		}
+	}
+	return result, err
+}
+
+// Settle gives the real cost of a reservation that any node has made. It can be repeated, but only the first call has
+// an effect.
+func (l *Limiter) Settle(ctx context.Context, id string, cost int64) (api.Settlement, error) {
+	id, local := strings.CutPrefix(id, localPrefix)
+	key, err := parseID(id)
+	switch {
+	case cost < 0:
+		return api.Settlement{}, fmt.Errorf("%w: the cost must not be negative", ErrInvalid)
+	case err != nil:
+		return api.Settlement{}, errUnknownReservation
+	}
+	var s ratelimit.Settlement
+	if local {
+		s, err = l.local.Settle(ctx, ratelimit.ReservationID(key), cost)
+	} else {
+		err = l.await(ctx, time.Now(), func(ctx context.Context) (err error) {
+			s, err = l.cluster.Counts.Settle(ctx, ratelimit.ReservationID(key), cost)
+			return err
+		})
+	}
+	switch {
+	case err != nil:
+		return api.Settlement{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
+	case s.Found:
+		return api.Settlement{Cost: s.Cost, Repeated: s.Repeated}, nil
+	case local:
+		return api.Settlement{Cost: cost}, nil
+	}
+	return api.Settlement{}, errUnknownReservation
+}
+
+func (l *Limiter) findCheckable(names string) ([]*limit, error) {
+	limits, err := l.findAll(names)
+	for _, lim := range limits {
+		if _, concurrency := splitRates(lim.Rates); concurrency > 0 {
+			return nil, fmt.Errorf("%w: limit %s has concurrency=, which works only in routing rules and reservations", ErrInvalid, lim.Name)
+		}
+		if len(lim.RefundOn) > 0 {
+			return nil, fmt.Errorf("%w: limit %s has refund-on=, which works only in routing rules", ErrInvalid, lim.Name)
+		}
+	}
+	return limits, err
+}
+
+// decideRequest decides a request of the API.
+func (l *Limiter) decideRequest(ctx context.Context, limits []*limit, req api.LimitCheckRequest, terms ratelimit.Terms) (Decision, error) {
+	if err := validateRequest(limits, req); err != nil {
+		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	charges := make([]charge, 0, len(limits))
+	for _, lim := range limits {
+		key := req.LimitKey
+		if text, ok := req.Keys[lim.Name]; ok {
+			key = api.LimitKey{Key: text}
+		}
+		id, addr, err := lim.resolve(key)
+		if err != nil {
+			return Decision{}, err
+		}
+		if lim.exempts(addr) {
+			lim.exempt.Add(1)
+			continue
+		}
+		c := charge{limit: lim, id: id, cost: *cmp.Or(req.Cost, &lim.Cost), wait: *cmp.Or(req.Wait, &lim.Wait)}
+		if lim.PlanFrom != "" {
+			c.plan = lim.plan(req.Plan)
+		}
+		charges = append(charges, c)
+	}
+	return l.decide(ctx, charges, terms, &l.apiWaiters)
+}
+
+func validateRequest(limits []*limit, req api.LimitCheckRequest) error {
+	for name := range req.Keys {
+		if !slices.ContainsFunc(limits, func(lim *limit) bool { return lim.Name == name }) {
+			return fmt.Errorf("keys has %q, which is not one of the limits in the path", name)
+		}
+	}
+	switch {
+	case req.ID != "":
+		return fmt.Errorf("a request is counted by key, not by id %q", req.ID)
+	case req.Cost != nil && *req.Cost < 1:
+		return fmt.Errorf("invalid cost %d: must be at least 1", *req.Cost)
+	case req.Wait != nil && (*req.Wait < 0 || *req.Wait > api.MaxLimitWait):
+		return fmt.Errorf("invalid wait %v: must be from 0 to %v", *req.Wait, api.MaxLimitWait)
+	case req.Plan != "" && !slices.ContainsFunc(limits, func(lim *limit) bool { return lim.PlanFrom != "" }):
+		return fmt.Errorf("a request cannot select its plan, because limit %s has no plan=; assign the key instead", limits[0].Name)
+	}
+	return nil
+}
+
+func (d *Decision) result() api.LimitDecision {
+	return api.LimitDecision{Allowed: d.Allowed, Remaining: d.Remaining, RetryAfter: d.RetryAfter, Limit: d.Limit, Fallback: d.Fallback, Waited: d.waited}
+}

@@ -1,0 +1,167 @@
+package limiter
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/ratelimit"
+)
+
+// keysPerPage is the length of an api.LimitKeyPage.
+const keysPerPage = 2000
+
+// Plan is a named set of rates that replaces those of a limit for some keys.
+type Plan struct {
+	Name  string
+	Rates []ratelimit.Rate // in the order of the limit's, whose concurrency= is the default
+}
+
+// AddPlan adds a plan, given as the value of a limit-plan option without the name of the limit.
+func (d *Definition) AddPlan(text string) error {
+	var p Definition
+	if err := p.parse(text, []string{"name", "rate", "concurrency"}); err != nil || d.isPlaceholder() {
+		return err
+	}
+	periods := func(rates []ratelimit.Rate) (names []string) {
+		for _, r := range rates {
+			if r.Kind != ratelimit.Concurrency {
+				names = append(names, string(appendPeriod(nil, r)))
+			}
+		}
+		return slices.Sorted(slices.Values(names))
+	}
+	p.Cost = d.Cost
+	switch err := p.validate(); {
+	case err != nil:
+		return err
+	case !slices.Equal(periods(p.Rates), periods(d.Rates)):
+		return fmt.Errorf("plan %s must have exactly the periods of limit %s (%s), so that a key keeps its counts when its plan changes",
+			p.Name, d.Name, formatRates(d.Rates))
+	case d.plan(p.Name) != nil:
+		return fmt.Errorf("plan %s of limit %s is already defined", p.Name, d.Name)
+	case len(d.Plans) == ratelimit.MaxPlans:
+		return fmt.Errorf("a limit can have at most %d plans", ratelimit.MaxPlans)
+	}
+	d.Plans = append(d.Plans, Plan{p.Name, ratelimit.WithOverride(d.Rates, p.Rates)})
+	return ratelimit.ValidateRates(d.plan(p.Name))
+}
+
+// plan returns the rates of a plan, or nil.
+func (d *Definition) plan(name string) []ratelimit.Rate {
+	for _, p := range d.Plans {
+		if p.Name == name {
+			return p.Rates
+		}
+	}
+	return nil
+}
+
+// PlanSummary describes each plan, for `cohort check` and for the comparison with other nodes.
+func (d *Definition) PlanSummary() (lines []string) {
+	for _, p := range d.Plans {
+		lines = append(lines, fmt.Sprintf("limit %s: plan %s: %s", d.Name, p.Name, formatRates(p.Rates)))
+	}
+	return lines
+}
+
+// Assign stores the plans of keys on all nodes, or none of them. If dryRun is set, it only validates them.
+func (l *Limiter) Assign(ctx context.Context, name string, assignments []api.LimitAssignment, dryRun bool) error {
+	lim, err := l.find(name)
+	if err != nil {
+		return err
+	}
+	if len(assignments) == 0 || len(assignments) > api.MaxImportBatch {
+		return fmt.Errorf("%w: an import needs 1 to %d assignments", ErrInvalid, api.MaxImportBatch)
+	}
+	ids := make([]identity, len(assignments))
+	for i, a := range assignments {
+		ids[i], _, err = lim.resolve(a.LimitKey)
+		if err == nil {
+			err = errors.Join(lim.checkPlan(a.Plan), checkLabel(a.Label))
+		}
+		if err != nil && a.Line > 0 {
+			return fmt.Errorf("line %d: %w", a.Line, err)
+		} else if err != nil {
+			return err
+		}
+	}
+	if dryRun {
+		return nil
+	}
+	return l.update(ctx, "assign", name, ids, func(ctx context.Context, settings []ratelimit.Setting) error {
+		for i, a := range assignments {
+			settings[i].Plan, settings[i].Label = a.Plan, a.Label
+		}
+		return l.cluster.Counts.Assign(ctx, name, settings)
+	})
+}
+
+// checkPlan does not quote an unknown name, which is an API key if the columns of an import are swapped.
+func (d *Definition) checkPlan(name string) error {
+	if d.plan(name) != nil {
+		return nil
+	}
+	if len(d.Plans) == 0 {
+		return fmt.Errorf("%w: limit %s has no plans; add limit-plan = %[2]s name=NAME,rate=N/PERIOD", ErrInvalid, d.Name)
+	}
+	var names []string
+	for _, p := range d.Plans {
+		names = append(names, p.Name)
+	}
+	return fmt.Errorf("%w: unknown plan; limit %s has %s", ErrInvalid, d.Name, strings.Join(names, ", "))
+}
+
+func checkLabel(label string) error {
+	if len(label) > ratelimit.MaxLabel || strings.ContainsFunc(label, unicode.IsControl) {
+		return fmt.Errorf("%w: a label has at most %d bytes and no control characters", ErrInvalid, ratelimit.MaxLabel)
+	}
+	return nil
+}
+
+// Unassign removes the assignment of one key, if it has one.
+func (l *Limiter) Unassign(ctx context.Context, name string, key api.LimitKey) error {
+	return l.updateKey(ctx, "unassign", name, key, func(ctx context.Context, s ratelimit.Setting) error {
+		return l.cluster.Counts.Assign(ctx, name, []ratelimit.Setting{s})
+	})
+}
+
+// Keys returns a page of the keys that have an assignment or an override in this node's replica. after is the Next of the
+// previous page, or empty.
+func (l *Limiter) Keys(name, after string) (api.LimitKeyPage, error) {
+	lim, err := l.find(name)
+	var start ratelimit.Key
+	if err == nil && after != "" {
+		start, err = parseID(after)
+	}
+	if err != nil {
+		return api.LimitKeyPage{}, err
+	}
+	page, now := api.LimitKeyPage{Keys: []api.LimitKeyState{}}, time.Now()
+	for _, s := range l.cluster.Counts.Settings(name, start, keysPerPage) {
+		if page.Keys = append(page.Keys, l.keyState(lim, s, label{}, now)); len(page.Keys) == keysPerPage {
+			page.Next = hex.EncodeToString(s.Key[:])
+		}
+	}
+	return page, nil
+}
+
+// planStatus lists the plans of a limit, and the assignments to other plans. It takes ownership of assigned, which is
+// ratelimit.Stats.Plans.
+func (d *Definition) planStatus(assigned map[string]int) (plans []api.LimitPlan, unknown map[string]int) {
+	for _, p := range d.Plans {
+		rates, concurrency := splitRates(p.Rates)
+		plans = append(plans, api.LimitPlan{Name: p.Name, Rates: rates, Concurrency: concurrency, Keys: assigned[p.Name]})
+		delete(assigned, p.Name)
+	}
+	if len(assigned) == 0 {
+		return plans, nil
+	}
+	return plans, assigned
+}
