@@ -1107,7 +1107,7 @@ components:
       description: A state of the cluster that may be intended, and therefore does not affect its health.
       required: [kind, message]
       properties:
-        kind: {type: string, description: "options-differ, too-few-voters or jwks-failing"}
+        kind: {type: string, description: "options-differ, too-few-voters, jwks-failing or memcached-binary-protocol"}
         message: {type: string}
     Rollout:
       type: object

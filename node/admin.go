@@ -46,6 +46,9 @@ func (n *Node) registerFeatures() {
 	n.handlers.Register(h)
 	n.mules.register(h)
 	n.caches.Register(h)
+	for _, m := range n.memcached {
+		h.AddStatus(m.FillStatus)
+	}
 	n.daemonService.Register(h)
 	n.members.Register(h)
 	n.events.Register(h)

@@ -76,7 +76,7 @@ func newForwardService(n *Node) *forwardService {
 func (s *forwardService) run(ctx context.Context, ready func()) error {
 	var bound []net.Addr
 	for i, cfg := range s.n.cfg.Forwards {
-		l, err := s.n.listenOrInherit(ctx, gateway.ListenerConfig{Addr: cfg.Addr, Where: cfg.Where}, s.inherited[i])
+		l, err := s.n.cfg.Gateway.OpenListener(ctx, gateway.ListenerConfig{Addr: cfg.Addr, Where: cfg.Where}, s.inherited[i])
 		if err != nil {
 			return err
 		}

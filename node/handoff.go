@@ -50,8 +50,11 @@ type resourceKeeper interface {
 }
 
 // statefulComponents lists the components in dependency order: each one may use the earlier ones in resume.
-func (n *Node) statefulComponents() []statefulComponent {
-	return []statefulComponent{
+func (n *Node) statefulComponents() (all []statefulComponent) {
+	for _, m := range n.memcached { // before the gateway, which takes all remaining sockets
+		all = append(all, m)
+	}
+	return append(all,
 		n.alarms,
 		identityState{n},
 		clusterState{n},
@@ -68,7 +71,7 @@ func (n *Node) statefulComponents() []statefulComponent {
 		gateState{n},
 		legionState{n},
 		restartRequests{n},
-	}
+	)
 }
 
 // keep prepares all components for the handoff. The steps that can fail come first, so a failure leaves the node running.

@@ -2,20 +2,76 @@ package node
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
 
 	"github.com/cohortd/cohort/internal/cache/memcached"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
-// serveMemcached returns the component that runs one memcached listener.
-func (n *Node) serveMemcached(cfg memcached.Config) func(context.Context, func()) error {
-	cfg.MaxConns = n.descriptors.memcached
-	return func(ctx context.Context, ready func()) error {
-		l, err := n.cfg.Gateway.OpenListener(ctx, gateway.ListenerConfig{Addr: cfg.Addr, Where: cfg.Where})
-		if err != nil {
-			return err
-		}
-		ready()
-		return memcached.New(cfg, n.caches.MemcachedStore(cfg.Cache), n.log).Serve(ctx, l)
+// memcachedListener runs one memcached-socket. Across an upgrade, its socket travels like that of [apiServer], and its
+// connections and their buffers in Handoff.Streams.
+type memcachedListener struct {
+	*memcached.Server
+	n         *Node
+	cfg       gateway.ListenerConfig
+	inherited *os.File     // socket of the previous binary; nil if there is none
+	listener  net.Listener // nil until run has been called
+}
+
+func (m *memcachedListener) run(ctx context.Context, ready func()) (err error) {
+	if m.listener, err = m.n.cfg.Gateway.OpenListener(ctx, m.cfg, m.inherited); err != nil {
+		return err
 	}
+	ready()
+	return m.Serve(ctx, m.listener)
+}
+
+func (m *memcachedListener) resume(h *upgrade.Handoff) error {
+	if h == nil {
+		return nil
+	}
+	m.inherited = h.TakeSocket(m.cfg.Addr)
+	if f := h.TakeStream("memcached " + m.cfg.Addr); f != nil {
+		defer f.Close()
+		if err := json.NewDecoder(f).Decode(&m.Conns); err != nil {
+			m.n.log.Warn("failed to resume memcached connections", "addr", m.cfg.Addr, "err", err)
+			m.Conns = nil
+		}
+	}
+	for i := range m.Conns {
+		m.Conns[i].File = h.TakeStream(fmt.Sprintf("memcached %d %s", i, m.cfg.Addr))
+	}
+	return nil
+}
+
+func (m *memcachedListener) dupFiles(h *upgrade.Handoff) error {
+	f, err := m.listener.(interface{ File() (*os.File, error) }).File() // TCP and Unix listeners have it
+	if err != nil {
+		return fmt.Errorf("duplicate memcached socket %s: %w", m.cfg.Addr, err)
+	}
+	return h.AddSocket(m.cfg.Addr, f)
+}
+
+func (m *memcachedListener) keep() {
+	m.Keep.Store(true)
+	if l, ok := m.listener.(interface{ SetUnlinkOnClose(bool) }); ok {
+		l.SetUnlinkOnClose(false)
+	}
+}
+
+func (m *memcachedListener) export(h *upgrade.Handoff) error {
+	err := h.PutStream("memcached "+m.cfg.Addr, func(w io.Writer) error { return json.NewEncoder(w).Encode(m.Conns) })
+	for i, c := range m.Conns {
+		err = errors.Join(err, h.PutFile(fmt.Sprintf("memcached %d %s", i, m.cfg.Addr), c.File), c.File.Close())
+	}
+	if err != nil { // losing them is better than losing the node
+		m.n.log.Warn("failed to hand over memcached connections", "addr", m.cfg.Addr, "err", err)
+	}
+	return nil
 }

@@ -8,7 +8,6 @@ import (
 	"os"
 
 	"github.com/cohortd/cohort/api/dashboard"
-	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/host/apiserver"
 	"github.com/cohortd/cohort/node/upgrade"
 )
@@ -23,7 +22,7 @@ type apiServer struct {
 
 func (s *apiServer) run(ctx context.Context, ready func()) error {
 	cfg, log := s.n.cfg, s.n.log.With("component", "api")
-	l, err := s.n.listenOrInherit(ctx, cfg.API.Listen, s.inherited)
+	l, err := cfg.Gateway.OpenListener(ctx, cfg.API.Listen, s.inherited)
 	if err != nil {
 		return err
 	}
@@ -43,15 +42,6 @@ func (s *apiServer) run(ctx context.Context, ready func()) error {
 
 func (s *apiServer) access() apiserver.Access {
 	return apiserver.Access{Tokens: s.n.cfg.API.Tokens, Dashboard: dashboard.Handler()}
-}
-
-// listenOrInherit returns a listener for the inherited socket and closes that file. If inherited is nil, it binds cfg.
-func (n *Node) listenOrInherit(ctx context.Context, cfg gateway.ListenerConfig, inherited *os.File) (net.Listener, error) {
-	if inherited == nil {
-		return n.cfg.Gateway.OpenListener(ctx, cfg)
-	}
-	defer inherited.Close()
-	return net.FileListener(inherited)
 }
 
 func (s *apiServer) resume(h *upgrade.Handoff) error {

@@ -32,6 +32,7 @@ import (
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/auth/jwt"
 	"github.com/cohortd/cohort/internal/cache/cachesvc"
+	"github.com/cohortd/cohort/internal/cache/memcached"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
@@ -150,6 +151,7 @@ type Node struct {
 	adminServer *adminServer
 	apiServer   *apiServer
 	appServer   *appServer
+	memcached   []*memcachedListener
 	alarms      *alarmService
 	events      *events.Service
 	stats       *statsService
@@ -218,6 +220,11 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
 	n.jwt = &jwt.Service{Log: n.log.With("component", "jwt")}
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
+	for _, m := range cfg.Memcached {
+		m.MaxConns = n.descriptors.memcached
+		server := memcached.New(m, n.caches.MemcachedStore(m.Cache), n.log)
+		n.memcached = append(n.memcached, &memcachedListener{Server: server, n: n, cfg: gateway.ListenerConfig{Addr: m.Addr, Where: m.Where}})
+	}
 	n.limiter = limiter.New(cfg.Limits, n.log.With("component", "limiter"))
 	if err := n.validateEmbedding(); err != nil {
 		return nil, err
@@ -492,8 +499,8 @@ func (n *Node) components() (components []component) {
 	add(n.sharedMetrics != nil, "shared metrics", n.sharedMetrics.Run)
 	add(len(n.cfg.CacheSync) > 0, "cache-sync", n.importCaches)
 	add(len(n.cfg.CacheActions.Presets) > 0, "cache preload", n.preloadCaches)
-	for _, m := range n.cfg.Memcached {
-		add(true, "memcached "+m.Addr, n.upgrader.withRetry(n.serveMemcached(m)))
+	for _, m := range n.memcached {
+		add(true, "memcached "+m.cfg.Addr, m.run)
 	}
 	add(n.shares != nil, "webdav", n.maintainShares)
 	add(first && len(phases.PostApp) > 0, "post-app", n.jobs.hookComponent(phases.PostApp))

@@ -218,7 +218,7 @@ func (ss *statsService) pushStats(ctx context.Context, ready func()) error {
 }
 
 func (ss *statsService) listen(ctx context.Context, part, addr, where string) (net.Listener, error) {
-	l, err := ss.n.cfg.Gateway.OpenListener(ctx, gateway.ListenerConfig{Addr: addr, Where: where})
+	l, err := ss.n.cfg.Gateway.OpenListener(ctx, gateway.ListenerConfig{Addr: addr, Where: where}, nil)
 	if err == nil {
 		ss.n.log.Info("listening", "component", part, "addr", l.Addr().String())
 	}

@@ -20,7 +20,7 @@ func (t *StateMachine) Digest() func(context.Context, io.Writer) error {
 			if err != nil {
 				return err
 			}
-			b = op.AppendUvarint(appendSpec(b, f.spec), uint64(f.live))
+			b = f.appendHeader(b)
 			for _, word := range sum {
 				b = binary.BigEndian.AppendUint64(b, word)
 			}

@@ -17,12 +17,12 @@ func Use(cache string, keys ...string) []byte {
 	return b
 }
 
-// KeyOfGet returns the key that a Get op reads. ok is false for any other op.
+// KeyOfGet returns the key that a Get or Gets op reads. ok is false for any other op.
 func KeyOfGet(o []byte) (key string, ok bool) {
 	r := op.NewReader(o)
 	kind, _ := r.Byte(), r.Bytes()
 	key = string(r.Bytes())
-	return key, kind == kindGet && r.Done()
+	return key, (kind == kindGet || kind == kindGets) && r.Done()
 }
 
 // applyUse applies a Use op. r is positioned after the cache name, and k is nil for an unknown cache.

@@ -155,10 +155,10 @@ func TestPolicyFormatsAreStable(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, got := range map[string][]byte{
-		"07016303080400":                           Define(smallSpec("c")),
-		"0701630308040c03":                         Define(spec),
-		"0b01630201610162":                         Use("c", "a", "b"),
-		"01000101630308040c03020001620400016102ed": snapshot.Bytes(),
+		"07016303080400":   Define(smallSpec("c")),
+		"0701630308040c03": Define(spec),
+		"0b01630201610162": Use("c", "a", "b"),
+		"01000101630308040c03020200016204020001610201ed": snapshot.Bytes(),
 	} {
 		if hex.EncodeToString(got) != want {
 			t.Errorf("encoding = %x, want %s", got, want)

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"encoding/binary"
 	"math"
 	"strconv"
 	"strings"
@@ -15,11 +16,12 @@ import (
 // Condition says when Put stores its item.
 type Condition uint8
 
-// The conditions of memcached's set, add and replace.
+// The conditions of memcached's set, add, replace and cas.
 const (
-	Always    Condition = 0
-	IfAbsent  Condition = 1 // otherwise the result is op.Exists
-	IfPresent Condition = 2 // otherwise the result is op.NotFound
+	Always      Condition = 0
+	IfAbsent    Condition = 1 // otherwise the result is op.Exists
+	IfPresent   Condition = 2 // otherwise the result is op.NotFound
+	ifUnchanged Condition = 3 // the op ends with a unique; see CompareAndSwap
 )
 
 // Put returns an op that stores a byte value and its flags if the condition holds. expires is the TTL; 0 means no
@@ -29,7 +31,24 @@ func Put(cache, key string, value []byte, flags uint32, expires time.Duration, w
 	return op.AppendBytes(op.AppendUvarint(append(b, byte(when)), uint64(flags)), value)
 }
 
-// Touch returns an op that replaces the TTL of an existing item. expires is as for Put.
+// CompareAndSwap is like Put, but requires that the item still has the unique that Gets returned. The result is
+// op.Exists if its value has been written since, and op.NotFound if it is missing.
+func CompareAndSwap(cache, key string, value []byte, flags uint32, expires time.Duration, unique uint64) []byte {
+	return op.AppendUvarint(Put(cache, key, value, flags, expires, ifUnchanged), unique)
+}
+
+// Gets is like Get, but the result's Bytes end with the item's unique. Split them with CutUnique.
+func Gets(cache, key string) []byte {
+	return op.AppendBytes(opHeader(kindGets, cache, len(key)+4), key)
+}
+
+// CutUnique returns the value and the unique in the result of a successful Gets.
+func CutUnique(r op.Result) (value []byte, unique uint64) {
+	end := len(r.Bytes) - 8
+	return r.Bytes[:end], binary.BigEndian.Uint64(r.Bytes[end:])
+}
+
+// Touch returns an op that replaces the TTL of an existing item, and keeps its unique. expires is as for Put.
 func Touch(cache, key string, expires time.Duration) []byte {
 	return appendLifetime(op.AppendBytes(opHeader(kindTouch, cache, len(key)+16), key), expires)
 }
@@ -94,21 +113,25 @@ func applyMemcached(k *cacheStore, at time.Duration, kind byte, key []byte, r *o
 		return op.Result{Code: k.touch(at, key, expires)}
 	}
 	when, flags, value := Condition(r.Byte()), r.Uvarint(), r.Bytes()
-	if code := checkOp(k, ok && r.Done() && when <= IfPresent && flags <= math.MaxUint32); code != op.OK {
+	var unique uint64
+	if when == ifUnchanged {
+		unique = r.Uvarint()
+	}
+	if code := checkOp(k, ok && r.Done() && when <= ifUnchanged && flags <= math.MaxUint32); code != op.OK {
 		return op.Result{Code: code}
 	}
-	return op.Result{Code: k.put(at, key, value, uint32(flags), expires, when)}
+	return op.Result{Code: k.put(at, key, value, uint32(flags), expires, when, unique)}
 }
 
-func (k *cacheStore) put(at time.Duration, key, value []byte, flags uint32, expires time.Duration, when Condition) op.Code {
+func (k *cacheStore) put(at time.Duration, key, value []byte, flags uint32, expires time.Duration, when Condition, unique uint64) op.Code {
 	switch id := k.find(key); {
 	case !k.validKey(key):
 		return op.TooLong
 	case len(value) > k.spec.BlockSize:
 		return op.TooBig
-	case id != 0 && when == IfAbsent:
+	case id != 0 && when == IfAbsent, id != 0 && when == ifUnchanged && k.slab.at(id).unique != unique:
 		return op.Exists
-	case id == 0 && when == IfPresent:
+	case id == 0 && (when == IfPresent || when == ifUnchanged):
 		return op.NotFound
 	case expires < 0 && id != 0:
 		k.drop(id)
@@ -128,8 +151,9 @@ func (k *cacheStore) touch(at time.Duration, key []byte, expires time.Duration) 
 	case expires < 0:
 		k.drop(id)
 	default:
-		it := k.slab.at(id)
+		it := *k.slab.at(id)
 		k.replace(id, it.text, it.num, it.isBytes(), expiryTick(at, expires))
+		k.slab.mutable(id).unique = it.unique
 	}
 	return op.OK
 }
@@ -153,7 +177,7 @@ func (k *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result
 		n -= min(n, delta)
 	}
 	if !it.isBytes() && n <= math.MaxInt64 { // a number stays one, so that Math still applies to it
-		k.slab.mutable(id).num = int64(n)
+		k.mutableValue(id).num = int64(n)
 		k.recency.use(id)
 		return op.Result{Num: int64(n)}
 	}

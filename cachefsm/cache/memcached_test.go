@@ -17,6 +17,8 @@ func TestMemcachedOpsMatchGolden(t *testing.T) {
 		"080163016be8070001ac020176": Put("c", "k", []byte("v"), 300, time.Second, IfAbsent),
 		"090163016b0001":             Touch("c", "k", -1),
 		"0a0163016b0105":             Count("c", "k", Dec, 5),
+		"080163016b00000300017609":   CompareAndSwap("c", "k", []byte("v"), 0, 0, 9),
+		"130163016b":                 Gets("c", "k"),
 	} {
 		if got := hex.EncodeToString(o); got != want {
 			t.Errorf("op is %s, want %s", got, want)
@@ -32,7 +34,7 @@ func TestMemcachedOpsValidateAndShareItemsWithOtherOps(t *testing.T) {
 		code op.Code   // of the last op
 		item op.Result // afterwards
 	}{
-		"unknown condition":      {[][]byte{Put("c", "k", nil, 0, 0, 3)}, op.Invalid, missing},
+		"unknown condition":      {[][]byte{Put("c", "k", nil, 0, 0, 4)}, op.Invalid, missing},
 		"unknown direction":      {[][]byte{Count("c", "k", Mul, 1)}, op.Invalid, missing},
 		"trailing byte":          {[][]byte{append(Touch("c", "k", 0), 0)}, op.Invalid, missing},
 		"unknown cache":          {[][]byte{Put("x", "k", nil, 0, 0, Always)}, op.NoCache, missing},
@@ -58,8 +60,8 @@ func TestMemcachedOpsValidateAndShareItemsWithOtherOps(t *testing.T) {
 
 func TestSnapshotKeepsFlags(t *testing.T) {
 	for flags, want := range map[uint32]string{
-		0:              "018080a8b1e39fe7cb17010163030804000101016b00ed",
-		math.MaxUint32: "018080a8b1e39fe7cb17010163030804000105016b00ffffffff0fed",
+		0:              "018080a8b1e39fe7cb1701016303080400010101016b0001ed",
+		math.MaxUint32: "018080a8b1e39fe7cb1701016303080400010105016b00ffffffff0f01ed",
 	} {
 		table := newTable(smallSpec("c"))
 		table.Apply(1, start, Put("c", "k", nil, flags, 0, Always))
@@ -76,6 +78,49 @@ func TestSnapshotKeepsFlags(t *testing.T) {
 		}
 		if r := restored.Read(Get("c", "k")); r.Code != op.OK || Flags(r) != flags || len(r.Bytes) != 0 {
 			t.Errorf("restored item is %+v, want an empty value with flags %d", r, flags)
+		}
+	}
+}
+
+// Every write below leaves the value 1, so only the unique shows that it happened.
+func TestCompareAndSwapFailsAfterAnyWrite(t *testing.T) {
+	one := Num("c", "k", 1, 0)
+	for name, ops := range map[string][][]byte{
+		"put":    {Put("c", "k", []byte("1"), 0, 0, Always)},
+		"update": {Update("c", "k", []byte("1"), 0)},
+		"num":    {one},
+		"math":   {Math("c", "k", Mul, 1, 0)},
+		"count":  {Count("c", "k", Inc, 0)},
+		"delete": {Del("c", "k"), one},
+		"clear":  {Clear("c"), one},
+	} {
+		for _, snapshots := range []bool{false, true} {
+			table := newTable(smallSpec("c"))
+			apply := func(o []byte) op.Code {
+				if snapshots {
+					var b bytes.Buffer
+					if err := table.Snapshot()(&b); err != nil {
+						t.Fatal(err)
+					}
+					table = New()
+					if err := restore(table, &b); err != nil {
+						t.Fatal(err)
+					}
+				}
+				return table.Apply(1, start, o).Code
+			}
+			apply(one)
+			_, stale := CutUnique(table.Read(Gets("c", "k")))
+			for _, o := range ops {
+				apply(o)
+			}
+			value, current := CutUnique(table.Read(Gets("c", "k")))
+			if code := apply(CompareAndSwap("c", "k", nil, 0, 0, stale)); code != op.Exists || string(value) != "1" {
+				t.Errorf("%s, snapshots %v: value is %q, and a swap with the stale unique returned %v", name, snapshots, value, code)
+			}
+			if code := apply(CompareAndSwap("c", "k", nil, 0, 0, current)); code != op.OK {
+				t.Errorf("%s, snapshots %v: a swap with the current unique returned %v", name, snapshots, code)
+			}
 		}
 	}
 }

@@ -23,6 +23,7 @@ const (
 	kindGet    = 16 // this and all higher codes are read-only
 	kindExists = 17
 	kindList   = 18
+	kindGets   = 19
 )
 
 // MathOp is the arithmetic operation performed by Math.

@@ -6,6 +6,7 @@ type cacheItem struct {
 	text          string // the key, followed by the value if it is bytes; one allocation holds both
 	num           int64  // the numeric value, or for a byte value flags<<32 | key length
 	expiryAndType uint64 // expiry tick<<1 (0 for none); the low bit is set for a byte value
+	unique        uint64 // cacheStore.writes when the value was last written
 
 	prev, next uint32 // links in the expiry bucket; next also links the free list
 }
@@ -49,7 +50,7 @@ func packExpiryAndType(tick int64, bytes bool) uint64 {
 
 // itemsPerPage makes a page fill the allocator's 2 KiB size class. Copying a page takes under a microsecond, so a
 // snapshot does not stall even an entry whose ops all touch different pages.
-const itemsPerPage = 51
+const itemsPerPage = 42
 
 type itemPage struct {
 	items [itemsPerPage]cacheItem

@@ -11,8 +11,9 @@ import (
 	"github.com/cohortd/cohort/cachefsm/op"
 )
 
-// A snapshot consists of the version, the clock and the number of caches; then each cache's spec, item count and items;
-// then an end marker. Expired items are omitted. The items of a cache with PurgeLRU are in the order of their last use.
+// A snapshot consists of the version, the clock and the number of caches; then each cache's spec, item count, write count
+// and items; then an end marker. Expired items are omitted. The items of a cache with PurgeLRU are in the order of their
+// last use.
 const (
 	snapshotVersion = 1
 	snapshotEnd     = 0xed
@@ -28,6 +29,7 @@ type cacheSnapshot struct {
 	pages   []*itemPage
 	live    int
 	now     int64
+	writes  uint64
 	recency recencyList
 }
 
@@ -35,7 +37,7 @@ type cacheSnapshot struct {
 func (t *StateMachine) freeze() []cacheSnapshot {
 	all := make([]cacheSnapshot, len(t.order))
 	for i, k := range t.order {
-		all[i] = cacheSnapshot{k.spec, k.slab.snapshot(), k.live, k.now, slices.Clone(k.recency)}
+		all[i] = cacheSnapshot{k.spec, k.slab.snapshot(), k.live, k.now, k.writes, slices.Clone(k.recency)}
 	}
 	return all
 }
@@ -94,8 +96,12 @@ func (f cacheSnapshot) items(yield func(*cacheItem) bool) {
 	}
 }
 
+func (f cacheSnapshot) appendHeader(b []byte) []byte {
+	return op.AppendUvarint(op.AppendUvarint(appendSpec(b, f.spec), uint64(f.live)), f.writes)
+}
+
 func (f cacheSnapshot) write(w *bufio.Writer) error {
-	b := op.AppendUvarint(appendSpec(nil, f.spec), uint64(f.live))
+	b := f.appendHeader(nil)
 	for it := range f.items {
 		if b = appendItem(b, it); len(b) >= 32<<10 {
 			if _, err := w.Write(b); err != nil {
@@ -131,7 +137,7 @@ func appendItem(b []byte, it *cacheItem) []byte {
 	if it.tick() != 0 {
 		b = op.AppendUvarint(b, uint64(it.tick()))
 	}
-	return b
+	return op.AppendUvarint(b, it.unique)
 }
 
 // Restore decodes a snapshot without touching the current state, so it may run concurrently with all other methods.
@@ -161,7 +167,7 @@ func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 func restoreCache(t *StateMachine, s *op.Stream) {
 	spec := Spec{Name: s.String(MaxName), Items: s.Count(MaxItems), BlockSize: s.Count(MaxBlockSize), KeySize: s.Count(MaxKeySize)}
 	spec.setFlags(s.Byte(), s.Varint)
-	n := s.Count(MaxItems)
+	n, writes := s.Count(MaxItems), s.Uvarint()
 	if s.Err() != nil || spec.Name == "" || t.caches[spec.Name] != nil {
 		s.Fail(op.ErrCorrupt)
 		return
@@ -175,7 +181,7 @@ func restoreCache(t *StateMachine, s *op.Stream) {
 	for ; n > 0 && s.Err() == nil; n-- {
 		text = restoreItem(k, s, text[:0])
 	}
-	k.spec.Items = items
+	k.spec.Items, k.writes = items, writes
 }
 
 func restoreItem(k *cacheStore, s *op.Stream, text []byte) []byte {
@@ -205,6 +211,7 @@ func restoreItem(k *cacheStore, s *op.Stream, text []byte) []byte {
 		s.Fail(op.ErrCorrupt)
 		return text
 	}
+	k.writes = s.Uvarint() - 1 // so that add assigns the stored unique
 	k.add(key, string(text), num, bytes, expiry)
 	return text
 }

@@ -136,7 +136,7 @@ func (t *StateMachine) insert(k *cacheStore) {
 	t.order = slices.Insert(t.order, i, k)
 }
 
-// Read runs a Get, Exists or List op against the state as of the last entry.
+// Read runs a Get, Gets, Exists or List op against the state as of the last entry.
 func (t *StateMachine) Read(o []byte) op.Result {
 	r := op.NewReader(o)
 	kind := r.Byte()
@@ -144,14 +144,14 @@ func (t *StateMachine) Read(o []byte) op.Result {
 		return t.list(r.Done())
 	}
 	k, key := t.caches[string(r.Bytes())], r.Bytes()
-	if kind != kindGet && kind != kindExists {
+	if kind != kindGet && kind != kindGets && kind != kindExists {
 		return op.Result{Code: op.Invalid}
 	}
 	if code := checkOp(k, r.Done()); code != op.OK {
 		return op.Result{Code: code}
 	}
-	if kind == kindGet {
-		return k.get(t.at, key)
+	if kind != kindExists {
+		return k.get(t.at, key, kind == kindGets)
 	}
 	if k.find(key) == 0 {
 		return op.Result{Code: op.NotFound}

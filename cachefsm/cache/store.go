@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"encoding/binary"
 	"strconv"
 	"strings"
 	"time"
@@ -15,9 +16,10 @@ type cacheStore struct {
 	slab     itemSlab
 	expiries expiryQueue
 	recency  recencyList
-	live     int   // number of unexpired items
-	size     int64 // total bytes of their keys and values
-	now      int64 // current time, in ticks
+	live     int    // number of unexpired items
+	size     int64  // total bytes of their keys and values
+	now      int64  // current time, in ticks
+	writes   uint64 // number of values ever written; it never decreases, so no two values have the same unique
 }
 
 func newCacheStore(spec Spec, hint int) *cacheStore {
@@ -38,6 +40,14 @@ func (k *cacheStore) find(key []byte) uint32 {
 	return id
 }
 
+// mutableValue returns an item whose value is about to be written, and gives it a new unique.
+func (k *cacheStore) mutableValue(id uint32) *cacheItem {
+	it := k.slab.mutable(id)
+	k.writes++
+	it.unique = k.writes
+	return it
+}
+
 // add inserts an item whose key is not present. The caller has checked the key length.
 func (k *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry int64) op.Code {
 	if !k.makeSpace() {
@@ -48,8 +58,8 @@ func (k *cacheStore) add(key []byte, text string, num int64, bytes bool, expiry 
 		k.drop(id) // expired but not yet reaped
 	}
 	id := k.slab.alloc()
-	it := k.slab.mutable(id)
-	*it = cacheItem{text: text, num: num, expiryAndType: packExpiryAndType(expiry, bytes)}
+	it := k.mutableValue(id)
+	*it = cacheItem{text: text, num: num, expiryAndType: packExpiryAndType(expiry, bytes), unique: it.unique}
 	k.index.put(h, id)
 	k.recency.push(id)
 	if expiry > k.now {
@@ -71,7 +81,7 @@ func (k *cacheStore) replace(id uint32, text string, num int64, bytes bool, expi
 			k.expiries.link(&k.slab, id, expiry)
 		}
 	}
-	it := k.slab.mutable(id)
+	it := k.mutableValue(id)
 	more := -it.size()
 	it.text, it.num, it.expiryAndType = text, num, packExpiryAndType(expiry, bytes)
 	if more += it.size(); more == 0 {
@@ -101,7 +111,7 @@ func (k *cacheStore) drop(id uint32) {
 func (k *cacheStore) clear() (n int) {
 	n = k.live
 	fresh := newCacheStore(k.spec, 0)
-	fresh.now, fresh.slab.epoch = k.now, k.slab.epoch
+	fresh.now, fresh.slab.epoch, fresh.writes = k.now, k.slab.epoch, k.writes
 	*k = *fresh
 	return n
 }
@@ -183,7 +193,7 @@ func (k *cacheStore) math(at time.Duration, key []byte, kind MathOp, amount int6
 		return op.Result{Code: op.NotNumber}
 	}
 	k.recency.use(id)
-	it := k.slab.mutable(id)
+	it := k.mutableValue(id)
 	it.num = compute(kind, it.num, amount)
 	return op.Result{IsNum: true, Num: it.num}
 }
@@ -205,7 +215,7 @@ func compute(kind MathOp, n, amount int64) int64 {
 	return n / amount
 }
 
-func (k *cacheStore) get(at time.Duration, key []byte) op.Result {
+func (k *cacheStore) get(at time.Duration, key []byte, withUnique bool) op.Result {
 	id := k.find(key)
 	if id == 0 {
 		return op.Result{Code: op.NotFound}
@@ -219,6 +229,9 @@ func (k *cacheStore) get(at time.Duration, key []byte) op.Result {
 	}
 	if expiry := it.tick(); expiry != 0 {
 		r.TTL = time.Duration(expiry)*tick - at
+	}
+	if withUnique {
+		r.Bytes = binary.BigEndian.AppendUint64(r.Bytes, it.unique)
 	}
 	return r
 }

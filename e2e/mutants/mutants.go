@@ -5,6 +5,7 @@ import "slices"
 // mutants returns all mutants, grouped by component.
 func mutants() []mutant {
 	return slices.Concat(
+		memcachedMutants(),
 		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
 		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), allowanceMutants(), electionMutants(), uwsgiLegionMutants(),
 		lockClientMutants(), configDiffMutants(), rolloutMutants(),

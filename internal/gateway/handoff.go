@@ -75,7 +75,6 @@ func (g *Gateway) dupListeners(listeners []net.Listener) error {
 	for i, l := range listeners {
 		if u, ok := l.(*unixListener); ok {
 			u.handedOff = true
-			l = u.Listener
 		}
 		f, err := l.(interface{ File() (*os.File, error) }).File() // both TCP and Unix listeners have this method
 		if err != nil {

@@ -202,5 +202,9 @@ func (l *unixListener) Close() error {
 	return err
 }
 
+// SetUnlinkOnClose and File are those of [net.UnixListener].
+func (l *unixListener) SetUnlinkOnClose(unlink bool) { l.handedOff = !unlink }
+func (l *unixListener) File() (*os.File, error)      { return l.Listener.(*net.UnixListener).File() }
+
 // Addr returns the configured path, even if the socket was bound through /proc/self/fd.
 func (l *unixListener) Addr() net.Addr { return &net.UnixAddr{Name: l.path, Net: "unix"} }

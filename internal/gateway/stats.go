@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"os"
 
 	"golang.org/x/sys/unix"
 )
@@ -65,7 +66,10 @@ func (g *Gateway) BytesReceived() []uint64 {
 }
 
 // OpenListener binds an address for another server of the node, such as the stats server. It uses the same error
-// messages and Unix socket permissions as the gateway's own listeners.
-func (c Config) OpenListener(ctx context.Context, l ListenerConfig) (net.Listener, error) {
-	return New(c, nil, slog.New(slog.DiscardHandler)).bind(ctx, l)
+// messages and Unix socket permissions as the gateway's own listeners, and likewise takes over the socket of the
+// previous binary if inherited is not nil.
+func (c Config) OpenListener(ctx context.Context, l ListenerConfig, inherited *os.File) (net.Listener, error) {
+	g := New(c, nil, slog.New(slog.DiscardHandler))
+	g.AdoptSockets(map[string]*os.File{l.Addr: inherited})
+	return g.bind(ctx, l)
 }

@@ -114,7 +114,7 @@ func TestUpstreamStatsCoverOnlyConfiguredAddresses(t *testing.T) {
 func TestOpenListenerAppliesModeAndReportsErrors(t *testing.T) {
 	cfg := Config{SocketMode: 0o660}
 	path := filepath.Join(t.TempDir(), "stats")
-	l, err := cfg.OpenListener(t.Context(), ListenerConfig{Addr: path, Where: "app.ini:4"})
+	l, err := cfg.OpenListener(t.Context(), ListenerConfig{Addr: path, Where: "app.ini:4"}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func TestOpenListenerAppliesModeAndReportsErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	_, err = cfg.OpenListener(t.Context(), ListenerConfig{Addr: taken.Addr().String(), Where: "app.ini:5"})
+	_, err = cfg.OpenListener(t.Context(), ListenerConfig{Addr: taken.Addr().String(), Where: "app.ini:5"}, nil)
 	if err == nil || !strings.HasPrefix(err.Error(), "app.ini:5: cannot listen on ") || !strings.Contains(err.Error(), "another process is listening there") {
 		t.Errorf("Open = %v", err)
 	}

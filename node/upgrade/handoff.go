@@ -74,7 +74,7 @@ type Handoff struct {
 
 	// What the features have registered with the host, by name.
 	State   map[string]json.RawMessage `json:"state,omitempty"`
-	Streams map[string]int             `json:"streams,omitempty"` // descriptors of memfds, for state that can be large
+	Streams map[string]int             `json:"streams,omitempty"` // descriptors of memfds, for state that can be large, and of connections
 
 	// File descriptors; 0 means none.
 	Lock  int            `json:"lock,omitempty"`
@@ -193,7 +193,7 @@ func (h *Handoff) TakeState(name string) []byte {
 
 // PutStream implements host.Handoff. It stores the output of write in a new memfd, with the file offset at the start.
 func (h *Handoff) PutStream(name string, write func(io.Writer) error) error {
-	fd, err := unix.MemfdCreate("cohort-"+name, unix.MFD_CLOEXEC)
+	fd, err := unix.MemfdCreate(fmt.Sprintf("cohort-%.200s", name), unix.MFD_CLOEXEC)
 	if err != nil {
 		return os.NewSyscallError("memfd_create", err)
 	}
@@ -205,7 +205,13 @@ func (h *Handoff) PutStream(name string, write func(io.Writer) error) error {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	if fd, err = DupFile(f); err != nil {
+	return h.PutFile(name, f)
+}
+
+// PutFile stores a duplicate of f, which TakeStream returns. The new binary closes it unless a feature takes it.
+func (h *Handoff) PutFile(name string, f *os.File) error {
+	fd, err := DupFile(f)
+	if err != nil {
 		return err
 	}
 	if h.Streams == nil {

@@ -40,14 +40,20 @@ var errLineTooLong = errors.New("line too long")
 // session is the protocol state of one connection.
 type session struct {
 	*Server
+	conn    *stream // in and out are its buffers
 	in      *bufio.Reader
 	out     *bufio.Writer // keeps the first write error, which Flush reports
 	noreply bool          // the current command ends in noreply
 }
 
-// next reads and runs one command. It returns false if the connection must be closed.
+// next reads and runs one command. It returns false if the connection must be closed, or has been suspended.
 func (s *session) next(ctx context.Context) bool {
 	s.noreply = false
+	if s.conn.Skip > 0 {
+		n, err := s.in.Discard(s.conn.Skip)
+		s.conn.Skip -= n
+		return err == nil
+	}
 	line, err := s.readLine()
 	if errors.Is(err, errLineTooLong) {
 		s.reply("CLIENT_ERROR line too long")
@@ -67,14 +73,14 @@ func (s *session) next(ctx context.Context) bool {
 		return len(args) == n || len(args) == n+1
 	}
 	switch {
-	case name == "get" && len(args) > 0:
-		s.get(ctx, args)
+	case (name == "get" || name == "gets") && len(args) > 0:
+		s.get(ctx, name, args)
 	case name == "set" && takes(4):
-		return s.storeItem(ctx, cache.Always, args)
+		return s.storeItem(ctx, cache.Always, fields)
 	case name == "add" && takes(4):
-		return s.storeItem(ctx, cache.IfAbsent, args)
-	case name == "replace" && takes(4):
-		return s.storeItem(ctx, cache.IfPresent, args)
+		return s.storeItem(ctx, cache.IfAbsent, fields)
+	case name == "replace" && takes(4), name == "cas" && takes(5):
+		return s.storeItem(ctx, cache.IfPresent, fields)
 	case name == "delete" && len(args) >= 1 && len(args) <= 3:
 		s.deleteItem(ctx, args)
 	case name == "incr" && takes(2):
@@ -89,11 +95,12 @@ func (s *session) next(ctx context.Context) bool {
 		return false
 	case strings.HasPrefix(fields[len(fields)-1], "HTTP/"):
 		return false // a web page or an SSRF could otherwise send commands in the body of a request
-	case (name == "append" || name == "prepend") && takes(4), name == "cas" && takes(5):
+	case (name == "append" || name == "prepend") && takes(4):
 		// The data block must be skipped, or a value that looks like a command would be run.
 		s.reply(replyUnknown)
 		size, ok := parseSize(args[3])
-		return ok && s.skip(size)
+		s.skip(size)
+		return ok
 	default:
 		s.reply(replyUnknown)
 	}
@@ -111,15 +118,20 @@ func (s *session) readLine() (string, error) {
 		case err == nil:
 			return strings.TrimSuffix(string(line[:len(line)-1]), "\r"), nil
 		case !errors.Is(err, bufio.ErrBufferFull):
+			s.unread(line)
 			return "", err
 		}
 	}
 }
 
-// skip discards a data block of the given size and its terminator.
-func (s *session) skip(size int) bool {
-	_, err := s.in.Discard(size + 2)
-	return err == nil
+// skip arranges for a data block of the given size and its terminator to be discarded before the next command.
+func (s *session) skip(size int) { s.conn.Skip = size + 2 }
+
+// unread puts text back in front of the remaining input, all of which it moves to s.conn.Input.
+func (s *session) unread(text []byte) {
+	buffered, _ := s.in.Peek(s.in.Buffered())
+	s.conn.Input = slices.Concat(text, buffered, s.conn.Input)
+	s.in.Reset(s.conn)
 }
 
 // reply sends one line. With noreply even errors are suppressed, because the client would take them for the reply to
@@ -131,21 +143,31 @@ func (s *session) reply(line string) {
 	}
 }
 
-// get runs "get KEY...". An error ends the reply in place of END. Each value is written before the next is read, so a
-// client that does not read holds only one in memory.
-func (s *session) get(ctx context.Context, keys []string) {
+// get runs "get|gets KEY...". An error ends the reply in place of END. Each value is written before the next is read, so
+// a client that does not read holds only one in memory.
+func (s *session) get(ctx context.Context, name string, keys []string) {
 	if slices.ContainsFunc(keys, func(key string) bool { return len(key) > maxKeyBytes }) {
 		s.reply(replyBadFormat)
 		return
 	}
-	for _, key := range keys {
-		switch r, err := s.read(ctx, key); {
+	for i, key := range keys {
+		if s.conn.stopping() { // a command for the remaining keys continues the same reply
+			s.unread([]byte(name + " " + strings.Join(keys[i:], " ") + "\n"))
+			return
+		}
+		switch r, err := s.read(ctx, name, key); {
 		case err != nil || r.Code != op.OK && r.Code != op.NotFound:
 			s.reply(s.errorReply(r, err))
 			return
 		case r.Code == op.OK:
-			fmt.Fprintf(s.out, "VALUE %s %d %d\r\n", key, cache.Flags(r), len(r.Bytes))
-			s.out.Write(r.Bytes)
+			value, suffix := r.Bytes, ""
+			if name == "gets" {
+				var unique uint64
+				value, unique = cache.CutUnique(r)
+				suffix = " " + strconv.FormatUint(unique, 10)
+			}
+			fmt.Fprintf(s.out, "VALUE %s %d %d%s\r\n", key, cache.Flags(r), len(value), suffix)
+			s.out.Write(value)
 			if _, err := s.out.WriteString("\r\n"); err != nil {
 				return
 			}
@@ -154,26 +176,32 @@ func (s *session) get(ctx context.Context, keys []string) {
 	s.reply("END")
 }
 
-func (s *session) read(ctx context.Context, key string) (op.Result, error) {
+func (s *session) read(ctx context.Context, name, key string) (op.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
+	if name == "gets" {
+		return s.store.Read(ctx, cache.Gets(s.cfg.Cache, key), true)
+	}
 	return s.store.Read(ctx, cache.Get(s.cfg.Cache, key), true)
 }
 
-// storeItem runs "set|add|replace KEY FLAGS EXPTIME SIZE". It returns false if the connection must be closed.
-func (s *session) storeItem(ctx context.Context, when cache.Condition, args []string) bool {
-	key := args[0]
-	flags, flagsErr := strconv.ParseUint(args[1], 10, 32)
-	ttl, ttlOK := parseExptime(args[2], time.Now())
-	size, sizeOK := parseSize(args[3])
-	if len(key) > maxKeyBytes || flagsErr != nil || !ttlOK || !sizeOK {
+// storeItem runs "set|add|replace KEY FLAGS EXPTIME SIZE" and "cas KEY FLAGS EXPTIME SIZE UNIQUE". It returns as next does.
+func (s *session) storeItem(ctx context.Context, when cache.Condition, fields []string) bool {
+	isCAS, key := fields[0] == "cas", fields[1]
+	flags, flagsErr := strconv.ParseUint(fields[2], 10, 32)
+	ttl, ttlOK := parseExptime(fields[3], time.Now())
+	size, sizeOK := parseSize(fields[4])
+	unique, uniqueOK := uint64(0), true
+	if isCAS {
+		unique, uniqueOK = cache.ParseDecimal(fields[5])
+	}
+	if len(key) > maxKeyBytes || flagsErr != nil || !ttlOK || !sizeOK || !uniqueOK {
 		s.reply(replyBadFormat)
-		return sizeOK && s.skip(size) // without a size, the start of the next command is unknown
+		s.skip(size)
+		return sizeOK // without a size, the start of the next command is unknown
 	}
 	if size > s.cfg.MaxValue {
-		if !s.skip(size) {
-			return false
-		}
+		s.skip(size)
 		if when == cache.Always { // as in memcached, a failed set does not leave the previous value readable
 			if r, err := s.do(ctx, cache.Del(s.cfg.Cache, key)); err != nil {
 				s.reply(s.errorReply(r, err))
@@ -184,11 +212,17 @@ func (s *session) storeItem(ctx context.Context, when cache.Condition, args []st
 		return true
 	}
 	block := make([]byte, size+2)
-	if _, err := io.ReadFull(s.in, block); err != nil {
+	if n, err := io.ReadFull(s.in, block); err != nil {
+		s.unread(append([]byte(strings.Join(fields, " ")+"\r\n"), block[:n]...))
 		return false
 	}
 	if string(block[size:]) != "\r\n" {
 		s.reply(replyBadChunk)
+		return true
+	}
+	if isCAS {
+		r, err := s.do(ctx, cache.CompareAndSwap(s.cfg.Cache, key, block[:size], uint32(flags), ttl, unique))
+		s.replyResult(r, err, "STORED", map[op.Code]string{op.Exists: "EXISTS", op.NotFound: "NOT_FOUND"}[r.Code])
 		return true
 	}
 	r, err := s.do(ctx, cache.Put(s.cfg.Cache, key, block[:size], uint32(flags), ttl, when))

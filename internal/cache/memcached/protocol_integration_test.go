@@ -15,16 +15,17 @@ import (
 )
 
 func TestRepliesMatchRealMemcached(t *testing.T) {
-	program, realAddr := testenv.RequireProgram(t, "memcached"), testenv.FreeAddr(t)
-	testservers.Run(t, exec.Command(program, "-u", "nobody", "-l", realAddr, "-U", "0", "-t", "1"), func() bool {
-		c, err := net.Dial("tcp", realAddr)
-		if err == nil {
-			c.Close()
-		}
-		return err == nil
-	})
 	for _, tt := range transcripts {
 		t.Run(tt.name, func(t *testing.T) {
+			// Each transcript gets a new memcached, because flush_all does not reset its uniques.
+			program, realAddr := testenv.RequireProgram(t, "memcached"), testenv.FreeAddr(t)
+			testservers.Run(t, exec.Command(program, "-u", "nobody", "-l", realAddr, "-U", "0", "-t", "1"), func() bool {
+				c, err := net.Dial("tcp", realAddr)
+				if err == nil {
+					c.Close()
+				}
+				return err == nil
+			})
 			l, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				t.Fatal(err)
@@ -34,7 +35,6 @@ func TestRepliesMatchRealMemcached(t *testing.T) {
 			go func() { done <- newServer(newMemoryStore(10)).Serve(ctx, l) }()
 			defer func() { cancel(); <-done }()
 
-			exchange(t, realAddr, crlf("flush_all|"))
 			if got, want := exchange(t, l.Addr().String(), crlf(tt.input)), exchange(t, realAddr, crlf(tt.input)); got != want {
 				t.Errorf("replies are %q, and memcached's %q", got, want)
 			}

@@ -59,7 +59,8 @@ func newServer(store Store) *Server {
 // converse runs the input as one connection and returns all replies.
 func converse(store Store, input string) string {
 	var replies bytes.Buffer
-	s := &session{Server: newServer(store), in: bufio.NewReader(strings.NewReader(input)), out: bufio.NewWriter(&replies)}
+	conn := &stream{stopping: func() bool { return false }}
+	s := &session{Server: newServer(store), conn: conn, in: bufio.NewReader(strings.NewReader(input)), out: bufio.NewWriter(&replies)}
 	for s.next(context.Background()) {
 	}
 	s.out.Flush()
@@ -81,6 +82,12 @@ var transcripts = []struct{ name, input, want string }{
 	{"multi-key get", "set a 1 0 1|A|set b 2 0 1|B|get b " + strings.Repeat("x ", 40) + "a b|", "STORED|STORED|VALUE b 2 1|B|VALUE a 1 1|A|VALUE b 2 1|B|END|"},
 	{"add", "add a 1 0 1|A|add a 2 0 1|B|get a|", "STORED|NOT_STORED|VALUE a 1 1|A|END|"},
 	{"replace", "replace a 1 0 1|A|set a 1 0 1|A|replace a 2 0 1|B|get a|", "NOT_STORED|STORED|STORED|VALUE a 2 1|B|END|"},
+	{"gets", "gets a|set a 1 0 1|A|set b 2 0 0||gets b x a|", "END|STORED|STORED|VALUE b 2 0 2||VALUE a 1 1 1|A|END|"},
+	{"cas", "cas a 0 0 1 1|A|set a 0 0 1|A|cas a 0 0 1 0|B|cas a 7 0 1 1|C|cas a 0 0 1 1|D|gets a|", "NOT_FOUND|STORED|EXISTS|STORED|EXISTS|VALUE a 7 1 2|C|END|"},
+	{"cas after the same value", "set a 0 0 1|A|delete a|add a 0 0 1|A|cas a 0 0 1 1|B|", "STORED|DELETED|STORED|EXISTS|"},
+	{"cas after incr and touch", "set a 0 0 1|1|incr a 1|cas a 0 0 1 1|B|touch a 99|cas a 0 0 1 2|C|", "STORED|2|EXISTS|TOUCHED|STORED|"},
+	{"cas with noreply and expiry", "set a 0 0 1|A|cas a 0 0 1 1 noreply|B|get a|cas a 0 -1 1 2|C|get a|cas a 0 0 1|gets|", "STORED|VALUE a 0 1|B|END|STORED|END|ERROR|ERROR|"},
+	{"cas too large", "set a 0 0 1|A|cas a 0 0 " + strings.Replace(tooLarge, "|", " 1|", 1) + "get a|", "STORED|" + replyTooLarge + "|VALUE a 0 1|A|END|"},
 	{"delete", "delete a|set a 0 0 1|A|delete a 5|delete a 0|get a|", "NOT_FOUND|STORED|" + replyBadDelete + "|DELETED|END|"},
 	{"incr keeps flags", "incr a 1|set a 5 0 1|9|incr a 1|get a|", "NOT_FOUND|STORED|10|VALUE a 5 2|10|END|"},
 	{"incr wraps", "set a 0 0 20|18446744073709551614|incr a 1|incr a 3|", "STORED|18446744073709551615|2|"},
@@ -121,9 +128,10 @@ func TestRepliesMatchTranscripts(t *testing.T) {
 func TestRepliesThatDifferFromMemcached(t *testing.T) {
 	for name, tt := range map[string]struct{ input, want string }{
 		"version":                    {"version|", "VERSION 1.6.0-cohort|"},
-		"unsupported commands":       {"gets a|gat 1 a|flush_all|stats|mg a v|", strings.Repeat("ERROR|", 5)},
-		"unsupported data not run":   {"append a 0 0 4|quit|cas a 0 0 4 1|quit|get a|", "ERROR|ERROR|END|"},
+		"unsupported commands":       {"gat 1 a|flush_all|stats|mg a v|", strings.Repeat("ERROR|", 4)},
+		"unsupported data not run":   {"append a 0 0 4|quit|prepend a 0 0 4|quit|get a|", "ERROR|ERROR|END|"},
 		"data of a bad set not run":  {"set a x 0 4|quit|set " + longKey + " 0 0 4|quit|get a|", replyBadFormat + "|" + replyBadFormat + "|END|"},
+		"data of a bad cas not run":  {"cas a 0 0 4 x|quit|get a|", replyBadFormat + "|END|"},
 		"bad size closes":            {"set a 0 0 x|get a|", replyBadFormat + "|"},
 		"decr does not pad":          {"set a 0 0 2|10|decr a 1|get a|", "STORED|9|VALUE a 0 1|9|END|"},
 		"full cache does not evict":  {"set a 0 0 1|A|set b 0 0 1|B|get a|", "STORED|" + replyFull + "|VALUE a 0 1|A|END|"},

@@ -15,11 +15,13 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
@@ -28,13 +30,15 @@ import (
 const MaxConns = 1024
 
 const (
-	maxLineBytes  = 64 << 10               // of a command line, which limits the keys of one get
-	maxKeyBytes   = 250                    // set by the protocol
-	commitTimeout = 5 * time.Second        // how long a command waits for a quorum; longer than a leader election
-	ioTimeout     = 30 * time.Second       // to receive a command once it has begun, and for each write
-	stopGrace     = time.Second            // time that running commands get to finish at shutdown
-	acceptBackoff = 100 * time.Millisecond // pause after a failed accept
-	warnInterval  = 10 * time.Second       // minimum time between two warnings
+	maxLineBytes   = 64 << 10               // of a command line, which limits the keys of one get
+	maxKeyBytes    = 250                    // set by the protocol
+	commitTimeout  = 5 * time.Second        // how long a command waits for a quorum; longer than a leader election
+	ioTimeout      = 30 * time.Second       // to receive a command once it has begun, and for each write
+	stopGrace      = time.Second            // time that a client gets to receive a reply at shutdown
+	acceptBackoff  = 100 * time.Millisecond // pause after a failed accept
+	warnInterval   = 10 * time.Second       // minimum time between two warnings
+	noticeLifetime = 10 * time.Minute       // how long the status reports a client of the binary protocol
+	binaryMagic    = 0x80                   // first byte of a request in the binary protocol
 )
 
 // Config describes one memcached listener.
@@ -65,8 +69,13 @@ type Server struct {
 	store Store
 	log   *slog.Logger
 
-	budget   *connlimit.Budget
-	lastWarn atomic.Int64 // time of the last warning, in Unix nanoseconds
+	budget     *connlimit.Budget
+	lastWarn   atomic.Int64 // time of the last warning, in Unix nanoseconds
+	lastBinary atomic.Int64 // likewise, of the last connection that used the binary protocol
+
+	Keep  atomic.Bool // makes Serve store its connections in Conns when it stops, instead of closing them
+	Conns []Conn      // before Serve, those of the previous binary; afterwards, those for the next
+	mu    sync.Mutex  // guards Conns while Serve runs
 }
 
 // New returns a Server for the cache cfg.Cache in store.
@@ -75,20 +84,37 @@ func New(cfg Config, store Store, log *slog.Logger) *Server {
 	return &Server{cfg: cfg, store: store, log: log, budget: connlimit.NewBudget(cmp.Or(cfg.MaxConns, MaxConns), log)}
 }
 
-// Serve accepts connections until ctx is done. It closes l, and returns once all connections are closed.
+// FillStatus adds a notice if a client has recently used the binary protocol.
+func (s *Server) FillStatus(status *api.Status) {
+	if age := time.Since(time.Unix(0, s.lastBinary.Load())); age < noticeLifetime {
+		status.Notices = append(status.Notices, api.Notice{Kind: "memcached-binary-protocol", Message: fmt.Sprintf(
+			"memcached-socket %s refused a client of the binary protocol %s ago; configure it for the text protocol", s.cfg.Addr, age.Round(time.Second))})
+	}
+}
+
+// Serve serves s.Conns and accepts connections until ctx is done. It closes l, and returns once all connections are
+// closed or kept.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
-	// Running commands outlive ctx by stopGrace, so that a client gets the result of an operation that is committed.
-	commands, abort := context.WithCancel(context.WithoutCancel(ctx))
-	stopping, stop := context.WithCancel(ctx)
 	var conns sync.WaitGroup
-	defer func() {
-		stop()
-		l.Close()
-		grace := time.AfterFunc(stopGrace, abort)
-		conns.Wait()
-		grace.Stop()
-		abort()
-	}()
+	defer conns.Wait()
+	defer l.Close()
+	stopping, stop := context.WithCancel(ctx)
+	defer stop()
+	start := func(c net.Conn, state Conn) {
+		if slot := s.admit(c); slot != nil {
+			conns.Go(func() { s.serveConn(stopping, &stream{Conn: state, socket: c}, slot) })
+		}
+	}
+	inherited := s.Conns
+	s.Conns = nil
+	for _, state := range inherited {
+		if c, err := net.FileConn(state.File); err != nil {
+			s.warn("failed to resume memcached connection", "err", err)
+		} else {
+			start(c, state)
+		}
+		state.File.Close()
+	}
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	for {
 		c, err := l.Accept()
@@ -100,25 +126,26 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		case err != nil: // usually out of file descriptors
 			s.warn("failed to accept memcached connection", "err", err)
 			time.Sleep(acceptBackoff)
-		case !s.allows(c.RemoteAddr()):
-			s.warn("memcached connection refused: peer is not in allow=", "peer", c.RemoteAddr().String())
-			c.Close()
 		default:
-			slot := s.budget.Admit(c, 1)
-			if slot == nil {
-				c.SetWriteDeadline(time.Now().Add(acceptBackoff))
-				io.WriteString(c, "ERROR Too many open connections\r\n")
-				c.Close()
-				continue
-			}
-			conns.Go(func() {
-				defer c.Close()
-				defer slot.Release()
-				defer context.AfterFunc(commands, func() { c.Close() })()
-				s.serveConn(commands, stopping, c, slot)
-			})
+			start(c, Conn{})
 		}
 	}
+}
+
+// admit returns the slot of a new or inherited connection. If it refuses c, it closes it and returns nil.
+func (s *Server) admit(c net.Conn) *connlimit.Slot {
+	if !s.allows(c.RemoteAddr()) {
+		s.warn("memcached connection refused: peer is not in allow=", "peer", c.RemoteAddr())
+		c.Close()
+		return nil
+	}
+	slot := s.budget.Admit(c, 1)
+	if slot == nil {
+		c.SetWriteDeadline(time.Now().Add(acceptBackoff))
+		io.WriteString(c, "ERROR Too many open connections\r\n")
+		c.Close()
+	}
+	return slot
 }
 
 func (s *Server) allows(peer net.Addr) bool {
@@ -139,32 +166,107 @@ func (s *Server) warn(msg string, args ...any) {
 	}
 }
 
-// serveConn runs the commands of one connection with the context ctx, until the connection ends or stopping is done.
+// serveConn runs the commands of one connection until it ends or ctx is done. A running command finishes, which takes at
+// most commitTimeout, so that the client gets the result of an operation that is committed.
 // Idle connections have no timeout, because client libraries pool them and report a closed one as an error.
-func (s *Server) serveConn(ctx, stopping context.Context, c net.Conn, slot *connlimit.Slot) {
-	session := &session{Server: s, in: bufio.NewReader(c), out: bufio.NewWriter(deadlineWriter{c})}
-	defer session.out.Flush()
-	defer context.AfterFunc(stopping, func() { c.SetReadDeadline(time.Now()) })()
-	for {
-		c.SetReadDeadline(time.Time{})
-		if stopping.Err() != nil { // checked after the deadline is cleared, so that the wake-up is not lost
-			return
-		}
-		if _, err := session.in.Peek(1); err != nil || !slot.SetBusy() {
-			return
-		}
-		c.SetReadDeadline(time.Now().Add(ioTimeout))
-		if !session.next(ctx) || session.out.Flush() != nil {
-			return
-		}
-		slot.SetIdle()
+func (s *Server) serveConn(ctx context.Context, c *stream, slot *connlimit.Slot) {
+	defer c.socket.Close()
+	defer slot.Release()
+	c.stopping = func() bool { return ctx.Err() != nil }
+	defer context.AfterFunc(ctx, c.interrupt)()
+	session := &session{Server: s, conn: c, in: bufio.NewReader(c), out: bufio.NewWriter(c)}
+	unsent := c.Output
+	c.Output = nil
+	slot.SetBusy()
+	session.out.Write(unsent)
+	for session.out.Flush() == nil && session.await(slot) && session.next(context.WithoutCancel(ctx)) {
 	}
+	if session.out.Flush() != nil || !c.suspended || !s.Keep.Load() {
+		return
+	}
+	session.unread(nil)
+	var err error
+	if c.File, err = c.socket.(interface{ File() (*os.File, error) }).File(); err != nil { // TCP and Unix sockets have it
+		s.warn("failed to hand over memcached connection", "err", err)
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.Conns = append(s.Conns, c.Conn)
 }
 
-// deadlineWriter fails a write to a client that has stopped reading.
-type deadlineWriter struct{ net.Conn }
+// await waits for the first byte of a command. It returns false if the connection must be closed, or has been suspended.
+func (s *session) await(slot *connlimit.Slot) bool {
+	c := s.conn
+	if c.Skip == 0 { // otherwise the previous command is still arriving
+		slot.SetIdle()
+		c.socket.SetReadDeadline(time.Time{})
+		first, err := s.in.Peek(1)
+		if err != nil || !slot.SetBusy() {
+			return false
+		}
+		if !c.Text && first[0] == binaryMagic {
+			s.lastBinary.Store(time.Now().UnixNano())
+			s.warn("memcached connection closed: the binary protocol is not supported; use the text protocol", "peer", c.socket.RemoteAddr())
+			return false
+		}
+	}
+	c.socket.SetReadDeadline(time.Now().Add(ioTimeout))
+	c.Text, c.suspended = true, c.stopping()
+	return !c.suspended
+}
 
-func (w deadlineWriter) Write(p []byte) (int, error) {
-	w.SetWriteDeadline(time.Now().Add(ioTimeout))
-	return w.Conn.Write(p)
+// Conn is a connection that passes to the next binary. Each command has either run and has its reply sent or in Output,
+// or has not run and is in Input or still in the socket. The JSON keys are part of the handoff format.
+type Conn struct {
+	File   *os.File `json:"-"`
+	Input  []byte   `json:"input"`  // received, but not yet run
+	Output []byte   `json:"output"` // not yet sent
+	Skip   int      `json:"skip"`   // bytes of a refused value that remain to be discarded
+	Text   bool     `json:"text"`   // the client has begun to use the text protocol
+}
+
+// stream reads and writes a socket, and loses no bytes when the server stops.
+type stream struct {
+	Conn
+	socket    net.Conn
+	stopping  func() bool
+	suspended bool // reading ended because the server is stopping
+}
+
+// interrupt shortens the deadlines once stopping is true. Callers check stopping after they extend a deadline, so that
+// they cannot undo this.
+func (c *stream) interrupt() {
+	c.socket.SetReadDeadline(time.Now())
+	c.socket.SetWriteDeadline(time.Now().Add(stopGrace))
+}
+
+// Read reads from c.Input, and then from the socket.
+func (c *stream) Read(p []byte) (n int, err error) {
+	switch {
+	case c.stopping():
+		err = os.ErrDeadlineExceeded
+	case len(c.Input) > 0:
+		n = copy(p, c.Input)
+		c.Input = c.Input[n:]
+	default:
+		n, err = c.socket.Read(p)
+	}
+	c.suspended = c.stopping() && errors.Is(err, os.ErrDeadlineExceeded)
+	return n, err
+}
+
+// Write fails if the client has stopped reading. If the server is stopping, it appends to c.Output instead.
+func (c *stream) Write(p []byte) (n int, err error) {
+	if len(c.Output) == 0 {
+		c.socket.SetWriteDeadline(time.Now().Add(ioTimeout))
+		if c.stopping() {
+			c.interrupt()
+		}
+		if n, err = c.socket.Write(p); !c.stopping() || !errors.Is(err, os.ErrDeadlineExceeded) {
+			return n, err
+		}
+	}
+	c.Output = append(c.Output, p[n:]...)
+	return len(p), nil
 }

@@ -3,15 +3,19 @@ package memcached
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/testenv/memnet"
 )
@@ -166,11 +170,135 @@ func TestServerHoldsOneValueForClientThatDoesNotRead(t *testing.T) {
 		store := new(largeValueStore)
 		client, server := net.Pipe()
 		defer client.Close()
-		go newServer(store).serveConn(t.Context(), t.Context(), server, nil)
+		go newServer(store).serveConn(t.Context(), &stream{socket: server}, nil)
 		io.WriteString(client, crlf("get"+strings.Repeat(" a", 100)+"|get a|"))
 		synctest.Wait()
 		if n := store.reads.Load(); n != 1 {
 			t.Errorf("%d values were read, want 1", n)
 		}
 	})
+}
+
+func TestServerClosesBinaryProtocolAndReportsIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		s := New(Config{Cache: "c"}, newMemoryStore(1), slog.New(slog.NewTextHandler(&log, nil)))
+		dial := func() net.Conn {
+			client, server := net.Pipe()
+			t.Cleanup(func() { client.Close() })
+			go s.serveConn(t.Context(), &stream{socket: server}, nil)
+			return client
+		}
+		notices := func() int {
+			var status api.Status
+			s.FillStatus(&status)
+			return len(status.Notices)
+		}
+		text := dial()
+		request(text, "get a|")
+		if got := request(text, "\x80|"); got != "ERROR" || notices() != 0 {
+			t.Errorf("a stray byte on a text connection got %q and %d notices", got, notices())
+		}
+		began := time.Now()
+		for range 3 {
+			if got := request(dial(), "\x80"); got != "" || time.Since(began) != 0 {
+				t.Errorf("a binary client got %q after %v, want the connection to be closed at once", got, time.Since(began))
+			}
+		}
+		if warnings := strings.Count(log.String(), "binary protocol"); warnings != 1 || notices() != 1 {
+			t.Errorf("%d warnings and %d notices, want one of each", warnings, notices())
+		}
+		time.Sleep(noticeLifetime)
+		if notices() != 0 {
+			t.Error("the notice did not expire")
+		}
+	})
+}
+
+// keptPipe is the server's end of a pipe that outlives a server, as a duplicated descriptor does.
+type keptPipe struct{ net.Conn }
+
+func (keptPipe) Close() error            { return nil }
+func (keptPipe) File() (*os.File, error) { return nil, nil }
+
+// serveKept serves a pipe. reload stops the server, and starts another with the state that the first one exported.
+func serveKept(t *testing.T, store Store) (client net.Conn, reload func()) {
+	client, server := net.Pipe()
+	t.Cleanup(func() { client.Close() })
+	start := func(state Conn) (stop func() []Conn) {
+		s, done := newServer(store), make(chan struct{})
+		s.Keep.Store(true)
+		ctx, cancel := context.WithCancel(t.Context())
+		go func() {
+			defer close(done)
+			s.serveConn(ctx, &stream{Conn: state, socket: keptPipe{server}}, nil)
+		}()
+		return func() []Conn { cancel(); <-done; return s.Conns }
+	}
+	stop := start(Conn{})
+	return client, func() {
+		synctest.Wait()
+		var conns []Conn
+		if b, err := json.Marshal(stop()); err != nil || json.Unmarshal(b, &conns) != nil || len(conns) != 1 {
+			t.Fatalf("the server kept %d connections, error %v", len(conns), err)
+		}
+		synctest.Wait()
+		stop = start(conns[0])
+	}
+}
+
+var (
+	reloadInput = crlf("set a 0 0 1|1|incr a 1 noreply|incr a 1|append a 0 0 6|quit||cas a 5 0 2 3|40|gets a b a|incr a 2|")
+	reloadWant  = crlf("STORED|3|ERROR|STORED|VALUE a 5 2 4|40|VALUE a 5 2 4|40|END|42|")
+)
+
+func TestReloadAfterEachReceivedByteLosesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, reload := serveKept(t, newMemoryStore(1))
+		var got strings.Builder
+		go io.Copy(&got, client)
+		for i := range len(reloadInput) {
+			io.WriteString(client, reloadInput[i:i+1])
+			reload()
+		}
+		synctest.Wait()
+		if got.String() != reloadWant {
+			t.Errorf("replies are %q, want %q", got.String(), reloadWant)
+		}
+	})
+}
+
+// slowReadStore is a slowStore whose reads are delayed too.
+type slowReadStore struct{ slowStore }
+
+func (s slowReadStore) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
+	time.Sleep(s.delay)
+	return s.slowStore.Read(ctx, o, linearizable)
+}
+
+// The commands are pipelined, so reloads also happen while one runs, and between the keys of gets.
+func TestReloadAfterEachSentByteLosesNothing(t *testing.T) {
+	for _, delay := range []time.Duration{0, commitTimeout - time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			client, reload := serveKept(t, slowReadStore{slowStore{newMemoryStore(1), delay}})
+			io.WriteString(client, reloadInput)
+			got := make([]byte, len(reloadWant))
+			for i := range got {
+				reload()
+				reload()
+				client.SetReadDeadline(time.Now().Add(time.Minute))
+				client.Read(got[i : i+1])
+			}
+			if string(got) != reloadWant {
+				t.Errorf("with a delay of %v, replies are %q, want %q", delay, got, reloadWant)
+			}
+		})
+	}
+}
+
+func TestConnFormatMatchesGolden(t *testing.T) {
+	const want = `{"input":"YQ==","output":"Yg==","skip":3,"text":true}`
+	if got, err := json.Marshal(Conn{Input: []byte("a"), Output: []byte("b"), Skip: 3, Text: true}); string(got) != want {
+		t.Errorf("encoding is %s, error %v, want %s", got, err, want)
+	}
 }
