@@ -92,16 +92,20 @@ paths:
             X-RateLimit-Reset:
               schema: {type: string}
         '403':
-          description: With style=nginx, the request is refused, with the headers of a 429. A JSON body means that the scope
-            of the token is too small.
+          description: With style=nginx, the request is refused, with the headers of a 429. An application/json body means
+            that the scope of the token is too small.
           content:
+            application/problem+json:
+              schema: {type: object}
             text/plain:
               schema: {type: string}
             application/json:
               schema: {$ref: '#/components/schemas/Error'}
         '429':
-          description: The request is refused.
+          description: The request is refused. A gRPC call gets its own content type, the gRPC status fields and no body.
           content:
+            application/problem+json:
+              schema: {type: object}
             text/plain:
               schema: {type: string}
           headers:

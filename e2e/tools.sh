@@ -22,11 +22,13 @@ for tier in "$@"; do
 		want uwsgi uwsgi-core
 		want gunicorn gunicorn
 		/usr/bin/python3 -c 'import grpc' 2>/dev/null || need="$need python3-grpcio"
+		/usr/bin/python3 -c 'import google.protobuf' 2>/dev/null || need="$need python3-protobuf"
 		/usr/bin/python3 -c 'import flask, django' 2>/dev/null || need="$need python3-flask python3-django"
 		[ -e /usr/lib/uwsgi/plugins/python3_plugin.so ] || need="$need uwsgi-plugin-python3"
 		want curl curl
 		want nginx nginx-light
 		want caddy caddy
+		want haproxy haproxy
 		want wrk wrk
 		want php-fpm8.2 php-fpm
 		want slapd slapd

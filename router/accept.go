@@ -32,6 +32,22 @@ func EncodingQuality(header string, present bool, coding string) int {
 	return max(star, 0)
 }
 
+// PrefersJSON reports whether an Accept header ranks JSON above plain text (RFC 9110, section 12.5.1). With equal
+// q-values, the type that is named more specifically wins.
+func PrefersJSON(header string) bool {
+	rank := func(ranges ...string) int { // ordered from the most specific
+		for i, want := range ranges {
+			for item := range strings.SplitSeq(header, ",") {
+				if name, params, _ := strings.Cut(item, ";"); strings.EqualFold(strings.TrimSpace(name), want) {
+					return max(parseQValue(params)*len(ranges)-i, 0)
+				}
+			}
+		}
+		return 0
+	}
+	return max(rank("application/problem+json", "application/*", "*/*"), rank("application/json", "application/*", "*/*")) > rank("text/plain", "text/*", "*/*")
+}
+
 // parseQValue parses the q parameter, as in ";q=0.5", in thousandths. A missing or invalid value counts as 1000.
 func parseQValue(params string) int {
 	for param := range strings.SplitSeq(params, ";") {

@@ -43,6 +43,9 @@ func parseLogFormat(format string) (accessLogFormat, error) {
 const DefaultLogFormat = "[pid: %(pid)|app: -|req: -/-] %(addr) (%(user)) {%(vars) vars in %(pktsize) bytes} [%(ctime)] %(method) %(uri) => " +
 	"generated %(rsize) bytes in %(msecs) msecs (%(proto) %(status)) %(headers) headers in %(hsize) bytes (%(switches) switches on core %(core))"
 
+// AddLogVar adds a field to the request's log entry, as logvar: does.
+func (r *Request) AddLogVar(name, value string) { r.logVars = append(r.logVars, variable{name, value}) }
+
 // matches reports whether the request should be written to the access log.
 func (o LogFilter) matches(r *Request) bool {
 	status := r.Status()

@@ -108,7 +108,7 @@ func logVar(args string, s *RuleScope) (Action, error) {
 	}
 	text := s.ParseTemplate(value)
 	return func(r *Request) Verdict {
-		r.logVars = append(r.logVars, variable{name, text.Expand(r)})
+		r.AddLogVar(name, text.Expand(r))
 		return Next
 	}, nil
 }

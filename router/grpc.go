@@ -78,5 +78,15 @@ func (g *grpcStatus) failed(header http.Header) bool {
 	return code != "0" && (g.isGRPC || code != "")
 }
 
+// WriteGRPCError sends Header as a trailers-only gRPC response, which has status 200 and no body. The error rules do not
+// run. The final rules, the log and the counters see status.
+func (r *Request) WriteGRPCError(status int) {
+	r.inErrorRules = true
+	r.WriteHeader(http.StatusOK)
+	r.discardFilters()
+	r.sendHeaders()
+	r.status = status
+}
+
 // scansBody reports whether the response body must be passed to the request's Outcome.
 func (r *Request) scansBody() bool { return r.outcome != nil && r.outcome.grpc.web }

@@ -5,6 +5,11 @@ func gatewayMutants() []mutant {
 	gatewayTest := func(run string) suite { return suite{pkg: "./internal/gateway", run: run, flags: "-tags=integration"} }
 	return []mutant{
 		{
+			"a disconnect hides the trailer with the cost",
+			one("router/outcome.go", "if !o.awaitsTrailer {", "if true {"),
+			gatewayTest("TestTrailerIsReadAfterClientLeaves"),
+		},
+		{
 			"a uwsgi packet value may contain a line break",
 			one("internal/gateway/packet.go", "strings.IndexFunc(value, isWrong) >= 0", "strings.IndexFunc(value, isWrong) == -2"),
 			gatewayTest("TestUWSGIListenerTranslatesAndValidatesPackets"),

@@ -112,7 +112,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 		d, err := l.decide(r.Context(), charges, terms, &l.ruleWaiters)
 		switch {
 		case errors.Is(err, ErrInvalid):
-			return respond(r, http.StatusBadRequest, err.Error()+"\n", "")
+			return respond(r, http.StatusBadRequest, err.Error()+"\n")
 		case err != nil:
 			return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err})
 		}
@@ -127,7 +127,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 			r.ReplaceHeader(headerReset, h.reset)
 		}
 		if !d.Allowed {
-			return respond(r, http.StatusTooManyRequests, d.Body(), h.retryAfter)
+			return d.refuse(r, h.retryAfter)
 		}
 		if d.needsFinish() {
 			admitted := d // a copy, so that only these requests move a Decision to the heap
@@ -146,13 +146,10 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 	}, nil
 }
 
-var textPlain = []string{"text/plain"}
-
-func respond(r *router.Request, status int, body, retryAfter string) router.Verdict {
-	r.SetRetryAfter(retryAfter)
+func respond(r *router.Request, status int, body string) router.Verdict {
 	r.StartResponse(status, "")
 	h := r.Header()
-	h["Content-Type"], h["Content-Length"] = textPlain, []string{strconv.Itoa(len(body))}
+	h["Content-Type"], h["Content-Length"] = []string{"text/plain"}, []string{strconv.Itoa(len(body))}
 	_, _ = r.WriteString(body) // fails only if the client has disconnected
 	return router.Break
 }

@@ -45,14 +45,6 @@ func (d *Decision) SetHeaders(h http.Header) {
 	}
 }
 
-// Body returns the text of a 429 response, which names the limit. It is empty if the request was allowed.
-func (d *Decision) Body() string {
-	if d.Allowed || len(d.charges) == 0 {
-		return ""
-	}
-	return d.charges[d.refuser].limit.refusal
-}
-
 // headers formats all values into one string, so that they cost one allocation.
 func (d *Decision) headers() headerValues {
 	var buf [256]byte

@@ -94,9 +94,8 @@ type Limiter struct {
 // limit is a definition and this node's statistics for it.
 type limit struct {
 	Definition
-	refusal string // body of a 429
-	plans   ratelimit.Plans
-	routed  bool // a routing rule uses the limit
+	plans  ratelimit.Plans
+	routed bool // a routing rule uses the limit
 
 	allowed, allowedFromMemory, refused, refusedFromMemory, shadowRefused, exempt, fallbacks, errors, waited atomic.Uint64
 	waiting                                                                                                  atomic.Int64
@@ -115,7 +114,7 @@ func New(definitions []Definition, log *slog.Logger) *Limiter {
 	l.apiWaiters.free.Store(maxAPIWaiters)
 	rand.Read(l.localSalt[:])
 	for _, d := range definitions {
-		lim := &limit{Definition: d, refusal: fmt.Sprintf("Too Many Requests: limit %s exceeded\n", d.Name)}
+		lim := &limit{Definition: d}
 		for _, p := range d.Plans {
 			lim.plans = lim.plans.Add(p.Name, p.Rates)
 		}

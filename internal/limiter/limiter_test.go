@@ -272,6 +272,7 @@ func TestResponseHeaders(t *testing.T) {
 			got := resp.Header()
 			got.Del("Content-Type")
 			got.Del("Content-Length")
+			got.Del("Vary")
 			if !reflect.DeepEqual(got, want) || resp.Body.String() != body {
 				t.Errorf("%s:\n got %v %q\nwant %v %q", path, got, resp.Body, want, body)
 			}

@@ -87,9 +87,10 @@ func (l *Limiter) handleForwardAuth(r *host.Request) (any, error) {
 	d, err := l.CheckForwarded(r.Context(), r.Name(), original)
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if d.SetHeaders(w.Header()); !d.Allowed {
-			w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-			w.WriteHeader(refusal)
-			_, _ = io.WriteString(w, d.Body()) // fails only if the proxy has disconnected
+			w.Header().Add("Vary", "Accept")
+			body := d.prepareRefusal(w.Header(), original, refusal)
+			w.WriteHeader(refusal)         // also for gRPC, because a proxy admits the request after a 200
+			_, _ = io.WriteString(w, body) // fails only if the proxy has disconnected
 		}
 	}), err
 }
