@@ -9,7 +9,7 @@ import (
 	"github.com/cohortd/cohort/api"
 )
 
-// ErrNoQuorum reports that a cache operation did not complete because a majority of the voters was unreachable, the
+// ErrNoQuorum reports that a cache or limit operation did not complete because a majority of the voters was unreachable, the
 // context's deadline passed, or the node is not running yet. Test for it with [errors.Is].
 //
 // The outcome of a write that fails with ErrNoQuorum is unknown: it was applied either once or not at all. Repeating an
@@ -91,12 +91,16 @@ func (c *Cache) do(ctx context.Context, r api.CacheRequest) (api.CacheResponse, 
 		return api.CacheResponse{}, fmt.Errorf("%s %s: %w: the node is not running yet", r.Verb, r.Key, ErrNoQuorum)
 	}
 	a, err := running.Cache(ctx, r)
-	var apiErr *api.Error
-	if errors.As(err, &apiErr) && (apiErr.Kind == api.NoQuorum || apiErr.Kind == api.NotReady) {
-		err = fmt.Errorf("%w: %w", ErrNoQuorum, err)
-	}
 	if err != nil {
-		return api.CacheResponse{}, fmt.Errorf("%s %s: %w", r.Verb, r.Key, err)
+		return api.CacheResponse{}, fmt.Errorf("%s %s: %w", r.Verb, r.Key, markNoQuorum(err))
 	}
 	return a, nil
+}
+
+// markNoQuorum wraps err in [ErrNoQuorum] if it has that meaning.
+func markNoQuorum(err error) error {
+	if e, ok := errors.AsType[*api.Error](err); ok && (e.Kind == api.NoQuorum || e.Kind == api.NotReady) {
+		return fmt.Errorf("%w: %w", ErrNoQuorum, err)
+	}
+	return err
 }

@@ -2,19 +2,23 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 	"unicode/utf8"
@@ -36,20 +40,26 @@ const (
 // a node that is paused (SIGSTOP) or swapping accepts connections but never responds.
 const clientTimeoutMargin = 2 * time.Second
 
-// maxResponseBytes limits the size of a JSON response that the client reads.
-const maxResponseBytes = 64 << 20
+const (
+	maxResponseBytes = 64 << 20               // of a JSON response that the client reads
+	connectTimeout   = 2 * time.Second        // for TCP and for TLS, if there is another node to try
+	maxIdle          = 100 * time.Millisecond // a stopping node keeps idle connections longer, so no request races with the close
+	notReadyWindow   = 15 * time.Second       // for which a limit request is repeated while the nodes reload
+)
 
-// Client calls the admin API of a node on the same machine. It is safe for concurrent use. It opens a new connection
-// for each call, so it does not need to be closed.
+// Client calls the admin API. It is safe for concurrent use, and does not need to be closed.
 //
 // All errors are of type [*Error]. If the node does not respond or ctx is done, the kind is [Unreachable]. Every call
 // has a timeout even if ctx has none: 2 seconds more than the server's, which is 5 seconds unless the method says
-// otherwise. A call that waits for programs to stop lasts as long as the node allows, provided that the node responds
-// to other calls.
+// otherwise. A call that waits for a limit or for programs to stop lasts as long as the node allows, provided that the
+// node responds to other calls.
 type Client struct {
-	dir    string
-	socket string // file name in dir
-	http   http.Client
+	dir       string       // empty for the network API
+	socket    string       // file name in dir
+	urls      []string     // of the nodes
+	preferred atomic.Int64 // index of the URL to try first
+	token     string
+	http      http.Client
 }
 
 // NewClient returns a client for the node whose data directory is dir. It does not connect until the first call.
@@ -63,9 +73,38 @@ func NewSocketClient(path string) *Client {
 }
 
 func newClient(dir, socket string) *Client {
-	c := &Client{dir: dir, socket: socket}
+	c := &Client{dir: dir, socket: socket, urls: []string{"http://node"}}
 	c.http.Transport = &http.Transport{DialContext: c.dial, DisableKeepAlives: true}
 	return c
+}
+
+// NewNetworkClient returns a client for the network API of one cluster. Each URL has the form https://HOST:PORT or
+// http://HOST:PORT. tlsConfig may be nil. The client uses no proxy and follows no redirects.
+//
+// The client uses one node until that node fails. A call then continues on the next node if it was certainly not
+// applied, or if it is a read or a settlement. [Client.Status] and caches with scope=node belong to the node in use.
+func NewNetworkClient(urls []string, token string, tlsConfig *tls.Config) (*Client, error) {
+	if len(urls) == 0 || token == "" || strings.ContainsFunc(token, func(r rune) bool { return r < '!' || r > '~' }) {
+		return nil, Errorf(BadRequest, "the network API requires a URL, and a token of printable ASCII characters without spaces")
+	}
+	c := &Client{token: token}
+	for i, text := range urls {
+		u, err := url.Parse(text)
+		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || strings.TrimSuffix(text, "/") != u.Scheme+"://"+u.Host {
+			return nil, Errorf(BadRequest, "URL %d must have the form http://HOST:PORT or https://HOST:PORT", i+1)
+		}
+		c.urls = append(c.urls, u.Scheme+"://"+u.Host)
+	}
+	dialer := net.Dialer{Timeout: notReadyWindow} // a node that reloads delays new connections
+	if len(urls) > 1 {
+		dialer.Timeout = connectTimeout
+	}
+	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	c.http.Transport = &http.Transport{
+		DialContext: dialer.DialContext, TLSClientConfig: tlsConfig.Clone(), TLSHandshakeTimeout: dialer.Timeout,
+		IdleConnTimeout: maxIdle, MaxIdleConnsPerHost: 256,
+	}
+	return c, nil
 }
 
 // dial connects through /proc/self/fd, so that the path fits the 108 bytes of sockaddr_un however long c.dir is.
@@ -91,7 +130,8 @@ func (c *Client) Cache(ctx context.Context, r CacheRequest) (CacheResponse, erro
 	if err := checkUTF8(r.Key, r.Cache); err != nil {
 		return a, err
 	}
-	return a, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/cache", r, &a)
+	read := r.Verb == "get" || r.Verb == "exists"
+	return a, c.call(ctx, request{timeout: DefaultTimeout, method: http.MethodPost, path: "/v1/cache", body: r, into: &a, idempotent: read})
 }
 
 // checkUTF8 returns a BadRequest error if any string is not valid UTF-8. JSON encoding would replace the invalid bytes
@@ -208,105 +248,157 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, stale bool) error {
 	if stale {
 		path += "?stale=1"
 	}
-	ctx, cancel := context.WithTimeout(ctx, BackupTimeout+clientTimeoutMargin)
-	defer cancel()
-	resp, err := c.send(ctx, http.MethodGet, path, nil)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if _, err := io.Copy(w, resp.Body); err != nil {
-		return &Error{Failed, fmt.Sprintf("download backup: %v", err)}
-	}
-	return nil
+	return c.call(ctx, request{timeout: BackupTimeout, method: http.MethodGet, path: path, into: w})
 }
 
-// postAndWait is like do, for an operation that waits for programs to stop. Only the node knows how long that may take,
-// so after HandoverTimeout the client keeps waiting while the node responds to other requests.
+// request describes one call of the API.
+type request struct {
+	method, path string
+	body         any // sent as JSON; may be nil
+	into         any // an io.Writer for the response, a pointer for its JSON value, or nil
+	timeout      time.Duration
+	probe        bool           // keep waiting after the timeout while the node responds to other requests
+	idempotent   bool           // may be sent to another node although it may have been applied
+	awaitReady   bool           // repeat it while the nodes are not ready
+	wait         *time.Duration // a field of body that is reduced by the time spent on failed attempts; may be nil
+}
+
+// postAndWait is like do, for an operation that waits for programs to stop. Only the node knows how long that may take.
 func (c *Client) postAndWait(ctx context.Context, path string, body, into any) error {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	wg.Go(func() {
-		for pause := HandoverTimeout - DefaultTimeout; ; pause = DefaultTimeout {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(pause):
-			}
-			probe, stop := context.WithTimeout(ctx, DefaultTimeout+clientTimeoutMargin)
-			_ = c.do(probe, HandoverTimeout, http.MethodGet, "/v1/token", nil, nil) // any other failure also ends the operation
-			stop()
-			if errors.Is(probe.Err(), context.DeadlineExceeded) {
-				cancel(context.DeadlineExceeded)
-			}
-		}
-	})
-	return c.do(ctx, math.MaxInt64-clientTimeoutMargin, http.MethodPost, path, body, into)
+	if len(c.urls) > 1 && (strings.HasPrefix(path, "/v1/drain") || strings.HasPrefix(path, "/v1/leave")) {
+		return Errorf(BadRequest, "%s acts on the node that receives it: use a client with one URL", path)
+	}
+	return c.call(ctx, request{timeout: HandoverTimeout, method: http.MethodPost, path: path, body: body, into: into, probe: true})
 }
 
 // do sends body as JSON and decodes the response into the value that into points to. Either may be nil.
 func (c *Client) do(ctx context.Context, timeout time.Duration, method, path string, body, into any) error {
-	limited, cancel := context.WithTimeout(ctx, timeout+clientTimeoutMargin)
-	defer cancel()
-	resp, err := c.send(limited, method, path, body)
+	return c.call(ctx, request{timeout: timeout, method: method, path: path, body: body, into: into, idempotent: method == http.MethodGet})
+}
+
+// call sends r to one node after another, until one responds or another attempt could apply r twice.
+func (c *Client) call(ctx context.Context, r request) error {
+	var giveUp time.Time
+	waitEnd := time.Now().Add(*cmp.Or(r.wait, new(time.Duration)))
+	for {
+		var failure *Error
+		first, count := c.preferred.Load(), int64(len(c.urls))
+		for i := range count {
+			node := (first + i) % count
+			if r.wait != nil && *r.wait > 0 && (i > 0 || !giveUp.IsZero()) {
+				*r.wait = max(0, time.Until(waitEnd))
+			}
+			sent, err := c.attempt(ctx, c.urls[node], r)
+			if err == nil {
+				return nil
+			}
+			if err.Kind.HTTPStatus() < http.StatusInternalServerError {
+				return err // every node would respond alike
+			}
+			c.preferred.CompareAndSwap(node, (node+1)%count)
+			if ctx.Err() != nil || sent && err.Kind != NotReady && !r.idempotent {
+				return err
+			}
+			if failure == nil || failure.Kind != NotReady {
+				failure = err
+			}
+		}
+		if giveUp.IsZero() {
+			giveUp = time.Now().Add(max(0, time.Until(waitEnd)) + notReadyWindow)
+		}
+		if !r.awaitReady || failure.Kind != NotReady || time.Now().After(giveUp) {
+			return failure
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+}
+
+// attempt sends r to the node at base. If sent is false, the node has certainly not received it.
+func (c *Client) attempt(ctx context.Context, base string, r request) (sent bool, err *Error) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watchdog := time.AfterFunc(r.timeout+clientTimeoutMargin, func() { cancel(context.DeadlineExceeded) })
+	defer watchdog.Stop()
+	if r.probe {
+		wg.Go(func() {
+			for pause := r.timeout - DefaultTimeout; ; pause = DefaultTimeout {
+				select {
+				case <-ctx.Done():
+					return
+				case <-time.After(pause):
+				}
+				if err := c.send(ctx, base, request{method: http.MethodGet, path: "/v1/token"}); err == nil || err.Kind != Unreachable {
+					watchdog.Reset(2*DefaultTimeout + clientTimeoutMargin) // the pause, and the timeout of the next probe
+				}
+			}
+		})
+	}
+	// net/http moves a POST to another connection only if it wrote nothing to the first, so the last one decides.
+	var connected atomic.Bool
+	err = c.send(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: func(string) { connected.Store(false) },
+		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
+	}), base, r)
+	return connected.Load(), err
+}
+
+// send performs one HTTP exchange with the node at base.
+func (c *Client) send(ctx context.Context, base string, r request) *Error {
+	var body []byte
+	if r.body != nil {
+		var err error
+		if body, err = json.Marshal(r.body); err != nil {
+			return &Error{BadRequest, err.Error()}
+		}
+	}
+	req, err := http.NewRequestWithContext(ctx, r.method, base+r.path, bytes.NewReader(body))
 	if err != nil {
-		return err
+		return &Error{BadRequest, err.Error()}
+	}
+	if c.token != "" {
+		req.Header.Set("Authorization", "Bearer "+c.token)
+	}
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return c.unreachable(ctx, base, err)
 	}
 	defer resp.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
-	if err != nil {
-		return c.unreachable(ctx, err)
-	}
-	if into == nil {
+	if w, ok := r.into.(io.Writer); ok && resp.StatusCode == http.StatusOK {
+		if _, err := io.Copy(w, resp.Body); err != nil {
+			return Errorf(Failed, "download backup: %v", err)
+		}
 		return nil
 	}
-	if err := json.Unmarshal(data, into); err != nil {
-		return &Error{Failed, fmt.Sprintf("decode response from node: %v", err)}
+	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
+	if err != nil {
+		return c.unreachable(ctx, base, err)
+	}
+	if resp.StatusCode != http.StatusOK {
+		e := &Error{}
+		if err := json.Unmarshal(data, e); err != nil || e.Message == "" || e.Kind == "" {
+			return &Error{Failed, "unexpected response from node: " + resp.Status}
+		}
+		return e
+	}
+	if r.into == nil {
+		return nil
+	}
+	if err := json.Unmarshal(data, r.into); err != nil {
+		return Errorf(Failed, "decode response from node: %v", err)
 	}
 	return nil
 }
 
-// send sends a request and returns the response if its status is 200. The caller must close the response body.
-func (c *Client) send(ctx context.Context, method, path string, body any) (*http.Response, error) {
-	var reqBody io.Reader
-	if body != nil {
-		b, err := json.Marshal(body)
-		if err != nil {
-			return nil, &Error{BadRequest, err.Error()}
-		}
-		reqBody = bytes.NewReader(b)
-	}
-	req, err := http.NewRequestWithContext(ctx, method, "http://node"+path, reqBody)
-	if err != nil {
-		return nil, &Error{BadRequest, err.Error()}
-	}
-	resp, err := c.http.Do(req)
-	if err != nil {
-		return nil, c.unreachable(ctx, err)
-	}
-	if resp.StatusCode == http.StatusOK {
-		return resp, nil
-	}
-	defer resp.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
-	if err != nil {
-		return nil, c.unreachable(ctx, err)
-	}
-	e := &Error{}
-	if err := json.Unmarshal(data, e); err != nil || e.Message == "" || e.Kind == "" {
-		return nil, &Error{Failed, "unexpected response from node: " + resp.Status}
-	}
-	return nil, e
-}
-
 // unreachable converts a transport error to an Unreachable error that explains the likely cause.
-func (c *Client) unreachable(ctx context.Context, err error) error {
+func (c *Client) unreachable(ctx context.Context, base string, err error) *Error {
 	var dial *net.OpError
 	timedOut := errors.Is(context.Cause(ctx), context.DeadlineExceeded)
 	text := fmt.Sprintf("lost the connection to the node in %s before it responded: %v", c.dir, err)
 	switch {
+	case c.token != "":
+		text = fmt.Sprintf("no response from the node at %s: %v", base, err)
 	case errors.Is(ctx.Err(), context.Canceled) && !timedOut:
 		text = fmt.Sprintf("stopped waiting for the node in %s: %v", c.dir, ctx.Err())
 	case c.socket != SocketName && errors.Is(err, fs.ErrPermission):

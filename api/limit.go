@@ -2,8 +2,10 @@ package api
 
 import (
 	"context"
+	"maps"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"time"
 )
@@ -195,7 +197,7 @@ type LimitTop struct {
 type LimitTopKey struct {
 	Limit   string `json:"limit"`
 	Key     string `json:"key"` // an address, or a masked key
-	ID      string `json:"id"`  // opaque name for a reset
+	ID      string `json:"id"`  // see [LimitKey]
 	Allowed uint64 `json:"allowed"`
 	Refused uint64 `json:"refused"`
 }
@@ -222,48 +224,100 @@ func (c *Client) TopLimitKeys(ctx context.Context, limit string, n int) (LimitTo
 	return top, err
 }
 
-// CheckLimit debits a key in all of the comma-separated limits, or in none. A refusal is not an error; see the
-// decision. After an error of kind [NoQuorum] or [Unreachable], the key may still have been debited.
+// CheckLimit debits a key in all of the comma-separated limits, or in none. It may wait up to [MaxLimitWait] until the
+// request fits. A refusal is not an error; see the decision. After an error of kind [NoQuorum] or [Unreachable], the key
+// may still have been debited.
 func (c *Client) CheckLimit(ctx context.Context, limits string, r LimitCheckRequest) (LimitDecision, error) {
-	var d LimitDecision
-	err := c.postLimit(ctx, limits, "check", r.Key, r, &d)
+	return c.decide(ctx, limits, "check", LimitReserveRequest{LimitCheckRequest: r})
+}
+
+// Reserve is like [Client.CheckLimit] for an estimated cost, which r must have. The caller corrects it through the
+// reservation. A refusal is not an error; see the reservation's field Allowed.
+func (c *Client) Reserve(ctx context.Context, limits string, r LimitReserveRequest) (*Reservation, error) {
+	return NewReservation(r.Cost, func() (LimitDecision, error) { return c.decide(ctx, limits, "reserve", r) }, c.Settle)
+}
+
+func (c *Client) decide(ctx context.Context, limits, verb string, r LimitReserveRequest) (d LimitDecision, err error) {
+	if r.Wait != nil {
+		r.Wait = new(*r.Wait) // retries must not change the caller's value
+	}
+	ctx, cancel := context.WithTimeout(ctx, MaxLimitWait+2*LimitTimeout+notReadyWindow)
+	defer cancel()
+	req := request{body: r, into: &d, probe: true, awaitReady: true, wait: r.Wait}
+	err = c.postLimit(ctx, limits, verb, req, slices.AppendSeq([]string{r.Key, r.Plan}, maps.Values(r.Keys))...)
 	return d, err
+}
+
+// Settle replaces the cost of the reservation id with the real cost; 0 cancels it. Only the first settlement has an
+// effect, so it may be repeated after any error. The kind is [NotFound] if the reservation is unknown or has expired.
+func (c *Client) Settle(ctx context.Context, id string, cost int64) (s Settlement, err error) {
+	if id == "" {
+		return s, &Error{BadRequest, "the ID of the reservation is empty; a refused request has none"}
+	}
+	err = c.call(ctx, request{
+		timeout: LimitTimeout, method: http.MethodPost, path: "/v1/reservations/" + url.PathEscape(id) + "/settle",
+		body: SettleRequest{&cost}, into: &s, idempotent: true, awaitReady: true,
+	})
+	return s, err
 }
 
 // ShowLimitKey returns the state of a key without debiting it. It reads the node's replica and needs no quorum.
 func (c *Client) ShowLimitKey(ctx context.Context, limit string, key LimitKey) (LimitKeyState, error) {
 	var s LimitKeyState
-	err := c.postLimit(ctx, limit, "show", key.Key, key, &s)
+	err := c.postLimit(ctx, limit, "show", request{body: key, into: &s, idempotent: true}, key.Key)
 	return s, err
 }
 
 // ResetLimitKey clears the counts of a key on all nodes. It keeps an override.
 func (c *Client) ResetLimitKey(ctx context.Context, limit string, key LimitKey) error {
-	return c.postLimit(ctx, limit, "reset", key.Key, key, nil)
-}
-
-// ResetLimitKeyID is like [Client.ResetLimitKey] for a key from [Client.TopLimitKeys], which may be masked.
-func (c *Client) ResetLimitKeyID(ctx context.Context, limit, id string) error {
-	return c.postLimit(ctx, limit, "reset", id, LimitKey{ID: id}, nil)
+	return c.postLimit(ctx, limit, "reset", request{body: key}, key.Key)
 }
 
 // SetLimitKey overrides the rates of a key on all nodes, until [Client.UnsetLimitKey].
 // The key keeps its counts for the periods that both sets of rates have.
 func (c *Client) SetLimitKey(ctx context.Context, limit string, r LimitSetRequest) error {
-	return c.postLimit(ctx, limit, "set", r.Key, r, nil)
+	return c.postLimit(ctx, limit, "set", request{body: r}, r.Key, r.Label)
 }
 
 // UnsetLimitKey removes the override of a key. It is not an error if there is none.
 func (c *Client) UnsetLimitKey(ctx context.Context, limit string, key LimitKey) error {
-	return c.postLimit(ctx, limit, "unset", key.Key, key, nil)
+	return c.postLimit(ctx, limit, "unset", request{body: key}, key.Key)
 }
 
-func (c *Client) postLimit(ctx context.Context, limit, verb, key string, body, into any) error {
+// AssignLimitKey assigns a key to a plan on all nodes, until [Client.UnassignLimitKey]. The key keeps its counts.
+func (c *Client) AssignLimitKey(ctx context.Context, limit string, a LimitAssignment) error {
+	return c.postLimit(ctx, limit, "assign", request{body: a}, a.Key, a.Label)
+}
+
+// UnassignLimitKey removes the assignment of a key. It is not an error if there is none.
+func (c *Client) UnassignLimitKey(ctx context.Context, limit string, key LimitKey) error {
+	return c.postLimit(ctx, limit, "unassign", request{body: key}, key.Key)
+}
+
+// ImportLimitKeys stores up to [MaxImportBatch] assignments, all or none. It may be repeated after an error.
+func (c *Client) ImportLimitKeys(ctx context.Context, limit string, r LimitImportRequest) error {
+	var texts []string
+	for _, a := range r.Assignments {
+		texts = append(texts, a.Key, a.Label)
+	}
+	return c.postLimit(ctx, limit, "import", request{body: r}, texts...)
+}
+
+// LimitKeys returns a page of the keys that have an assignment or an override. after is empty for the first page, and
+// otherwise the field Next of the previous one.
+func (c *Client) LimitKeys(ctx context.Context, limit, after string) (page LimitKeyPage, err error) {
+	err = c.do(ctx, LimitTimeout, http.MethodGet, "/v1/limits/"+url.PathEscape(limit)+"/keys?after="+url.QueryEscape(after), nil, &page)
+	return page, err
+}
+
+// postLimit completes r and sends it. texts are the strings in its body that must arrive unchanged.
+func (c *Client) postLimit(ctx context.Context, limit, verb string, r request, texts ...string) error {
 	if limit == "" {
 		return &Error{BadRequest, "the name of the limit is empty"}
 	}
-	if err := checkUTF8(key); err != nil {
-		return err
+	if checkUTF8(texts...) != nil { // its error would reveal the key
+		return &Error{BadRequest, "a key, plan or label is not valid UTF-8, which JSON requires"}
 	}
-	return c.do(ctx, LimitTimeout, http.MethodPost, "/v1/limits/"+url.PathEscape(limit)+"/"+verb, body, into)
+	r.timeout, r.method, r.path = LimitTimeout, http.MethodPost, "/v1/limits/"+url.PathEscape(limit)+"/"+verb
+	return c.call(ctx, r)
 }

@@ -41,6 +41,54 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/LimitDecision'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/reserve:
+    post:
+      operationId: reserveLimit
+      summary: Charge an estimated cost and take a concurrency slot
+      description: A refusal has the status 200, with allowed set to false. The status is 409 if too many reservations are open.
+      x-scope: use
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit, or several names separated by commas.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitReserveRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitDecision'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/reservations/{id}/settle:
+    post:
+      operationId: settleReservation
+      summary: Replace the cost of a reservation with the real cost
+      description: It may be repeated on any node. The status is 404 if the reservation is unknown or has expired.
+      x-scope: use
+      parameters:
+        - name: id
+          in: path
+          required: true
+          description: The id of the reservation.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/SettleRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Settlement'}
+        default: {$ref: '#/components/responses/Error'}
   /v1/forward-auth/{name}:
     get:
       operationId: forwardAuth
@@ -208,7 +256,7 @@ paths:
         required: true
         content:
           application/json:
-            schema: {$ref: '#/components/schemas/LimitResetRequest'}
+            schema: {$ref: '#/components/schemas/LimitKey'}
       responses:
         '200':
           description: Success.
@@ -261,6 +309,97 @@ paths:
           content:
             application/json:
               schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/assign:
+    post:
+      operationId: assignLimitKey
+      summary: Assign a key to a plan
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitAssignment'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/unassign:
+    post:
+      operationId: unassignLimitKey
+      summary: Remove the assignment of a key
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitKey'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/import:
+    post:
+      operationId: importLimitKeys
+      summary: Assign many keys to plans, all or none
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/LimitImportRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitResponse'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/limits/{name}/keys:
+    get:
+      operationId: listLimitKeys
+      summary: List the keys that have an assignment or an override
+      x-scope: admin
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name of a limit.
+          schema: {type: string}
+        - name: after
+          in: query
+          description: The field next of the previous page.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitKeyPage'}
         default: {$ref: '#/components/responses/Error'}
   /v1/status:
     get:
@@ -1934,7 +2073,7 @@ components:
       description: A rate limit and its state on the queried node. The request counts cover that node since it last started
         or reloaded.
       required: [name, definition, rates, mode, unavailable, keys, max_keys, evictions, allowance, held_back, allowed,
-        allowed_from_memory, refused, refused_from_memory, shadow_refused, exempt, fallbacks, errors, fallback]
+        allowed_from_memory, refused, refused_from_memory, shadow_refused, exempt, fallbacks, errors, fallback, waiting, waited]
       properties:
         name: {type: string}
         definition: {type: string, description: canonical form of the limit option}
@@ -1962,6 +2101,16 @@ components:
           type: integer
           format: int64
           description: keys evicted from a full table, in the whole cluster
+        plans:
+          type: array
+          items: {$ref: '#/components/schemas/LimitPlan'}
+          description: in configuration order
+        unknown_plans:
+          type: object
+          additionalProperties: {type: integer}
+          description: number of keys assigned to each plan that this node does not define
+        waiting: {type: integer, format: int64, description: requests that are waiting on this node now}
+        waited: {type: integer, format: int64, description: requests that had to wait; included in allowed or refused}
         allowance:
           type: integer
           format: int64
@@ -2001,6 +2150,17 @@ components:
           items: {type: string}
           description: names of the nodes that define the limit differently
         error: {type: string, description: why this node's replica cannot be used}
+    LimitPlan:
+      type: object
+      description: One plan of a Limit.
+      required: [name, rates, keys]
+      properties:
+        name: {type: string}
+        rates:
+          type: array
+          items: {type: string}
+        concurrency: {type: integer, format: int64}
+        keys: {type: integer, description: number of keys that are assigned to the plan}
     LimitCounts:
       type: object
       description: The response of GET /v1/limits/counts.
@@ -2031,17 +2191,9 @@ components:
         name: {type: string}
         allowed: {type: integer, format: int64}
         refused: {type: integer, format: int64}
-    LimitResetRequest:
-      type: object
-      description: The body of POST /v1/limits/NAME/reset. It has either the fields of a LimitKey or an id.
-      properties:
-        key: {type: string}
-        address: {type: boolean}
-        id: {type: string, description: from a LimitTopKey}
     LimitKey:
       type: object
       description: Names a client of a limit. It travels in the request body because it may be a secret.
-      required: [key]
       properties:
         key:
           type: string
@@ -2049,10 +2201,10 @@ components:
         address:
           type: boolean
           description: the key is a client address although the limit has a key template
+        id: {type: string, description: 'instead of key: from a LimitTopKey or a LimitKeyState; not for a check or a reservation'}
     LimitCheckRequest:
       type: object
       description: The body of POST /v1/limits/NAME/check.
-      required: [key]
       properties:
         key:
           type: string
@@ -2060,11 +2212,65 @@ components:
         address:
           type: boolean
           description: the key is a client address although the limit has a key template
+        id: {type: string, description: 'instead of key: from a LimitTopKey or a LimitKeyState; not for a check or a reservation'}
+        keys:
+          type: object
+          additionalProperties: {type: string}
+          description: the key for each limit, by name; key is for the other limits
+        plan: {type: string, description: 'the value of plan=, for the limits that have it'}
         cost:
           type: integer
           format: int64
           description: at least 1; by default the limit's constant cost, or 1
           minimum: 1
+        wait_ns:
+          type: integer
+          format: int64
+          description: longest delay until the request fits, at most 10 minutes; by default the limit's wait=
+          minimum: 0
+    LimitReserveRequest:
+      type: object
+      description: The body of POST /v1/limits/NAME/reserve.
+      properties:
+        key:
+          type: string
+          description: client address, or the value of the limit's key template
+        address:
+          type: boolean
+          description: the key is a client address although the limit has a key template
+        id: {type: string, description: 'instead of key: from a LimitTopKey or a LimitKeyState; not for a check or a reservation'}
+        keys:
+          type: object
+          additionalProperties: {type: string}
+          description: the key for each limit, by name; key is for the other limits
+        plan: {type: string, description: 'the value of plan=, for the limits that have it'}
+        cost:
+          type: integer
+          format: int64
+          description: at least 1; by default the limit's constant cost, or 1
+          minimum: 1
+        wait_ns:
+          type: integer
+          format: int64
+          description: longest delay until the request fits, at most 10 minutes; by default the limit's wait=
+          minimum: 0
+        ttl_ns:
+          type: integer
+          format: int64
+          description: how long after its admission the reservation can be settled; 10 minutes by default, at most an hour
+    SettleRequest:
+      type: object
+      description: The body of POST /v1/reservations/ID/settle.
+      required: [cost]
+      properties:
+        cost: {type: integer, format: int64, minimum: 0, description: the real cost; 0 cancels the reservation}
+    Settlement:
+      type: object
+      description: The result of a SettleRequest.
+      required: [cost, repeated]
+      properties:
+        cost: {type: integer, format: int64, description: with which the reservation was first settled}
+        repeated: {type: boolean, description: 'it had been settled before, so this request changed nothing'}
     LimitDecision:
       type: object
       description: The result of a LimitCheckRequest.
@@ -2085,10 +2291,12 @@ components:
         fallback:
           type: boolean
           description: decided by the unavailable policy instead of the cluster
+        waited_ns: {type: integer, format: int64, description: how long the request was delayed}
+        id: {type: string, description: of the reservation; only if a LimitReserveRequest was allowed}
     LimitSetRequest:
       type: object
       description: The body of POST /v1/limits/NAME/set.
-      required: [key, rates]
+      required: [rates]
       properties:
         key:
           type: string
@@ -2096,10 +2304,47 @@ components:
         address:
           type: boolean
           description: the key is a client address although the limit has a key template
+        id: {type: string, description: 'instead of key: from a LimitTopKey or a LimitKeyState; not for a check or a reservation'}
         rates:
           type: array
           items: {type: string}
           description: each has the form N/PERIOD; the limit's rates with other periods still apply
+        label: {type: string, description: names the key in listings and is stored in clear; empty keeps the current label}
+    LimitAssignment:
+      type: object
+      description: The body of POST /v1/limits/NAME/assign.
+      required: [plan]
+      properties:
+        key:
+          type: string
+          description: client address, or the value of the limit's key template
+        address:
+          type: boolean
+          description: the key is a client address although the limit has a key template
+        id: {type: string, description: 'instead of key: from a LimitTopKey or a LimitKeyState; not for a check or a reservation'}
+        plan: {type: string}
+        label: {type: string, description: names the key in listings and is stored in clear; empty keeps the current label}
+        line: {type: integer, description: 'in an import: the position in the source, which errors quote'}
+    LimitImportRequest:
+      type: object
+      description: The body of POST /v1/limits/NAME/import. All of its assignments are stored, or none.
+      required: [assignments]
+      properties:
+        assignments:
+          type: array
+          maxItems: 1000
+          items: {$ref: '#/components/schemas/LimitAssignment'}
+        dry_run: {type: boolean, description: only validate}
+    LimitKeyPage:
+      type: object
+      description: The response of GET /v1/limits/NAME/keys.
+      required: [keys]
+      properties:
+        keys:
+          type: array
+          items: {$ref: '#/components/schemas/LimitKeyState'}
+          description: sorted by id
+        next: {type: string, description: the parameter after for the next page; absent on the last page}
     LimitResponse:
       type: object
       description: Names the limit in which a key was changed.
@@ -2109,10 +2354,14 @@ components:
     LimitKeyState:
       type: object
       description: The state of one key, according to the queried node's replica.
-      required: [limit, key, blocked, retry_after_ns, override, rates, in_flight]
+      required: [limit, key, id, blocked, retry_after_ns, override, rates, in_flight]
       properties:
         limit: {type: string}
         key: {type: string, description: 'an address, or a masked key'}
+        id: {type: string, description: see LimitKey}
+        label: {type: string}
+        plan: {type: string, description: to which the key is assigned}
+        unknown_plan: {type: boolean, description: 'the node does not define the plan, so it has no effect'}
         blocked: {type: boolean}
         retry_after_ns: {type: integer, format: int64, description: 0 unless blocked}
         override: {type: boolean, description: the rates were set for this key}
@@ -2127,10 +2376,11 @@ components:
     LimitRateState:
       type: object
       description: The state of one key under one rate.
-      required: [rate, limit, remaining, reset_ns]
+      required: [rate, limit, used, remaining, reset_ns]
       properties:
         rate: {type: string}
         limit: {type: integer, format: int64, description: the N of N/PERIOD}
+        used: {type: integer, format: int64, description: includes waiting requests; above limit after a settlement with a higher cost}
         remaining: {type: integer, format: int64}
         held_back:
           type: integer
@@ -2159,6 +2409,6 @@ components:
       properties:
         limit: {type: string}
         key: {type: string, description: 'an address, or a masked key'}
-        id: {type: string, description: opaque name for a reset}
+        id: {type: string, description: see LimitKey}
         allowed: {type: integer, format: int64}
         refused: {type: integer, format: int64}

@@ -55,7 +55,11 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		LimitKeyState{},
 		LimitTop{},
 		LimitCounts{},
-		LimitResetRequest{},
+		LimitReserveRequest{},
+		SettleRequest{},
+		Settlement{},
+		LimitImportRequest{},
+		LimitKeyPage{},
 		TokenResponse{},
 		DaemonList{},
 		DaemonLogs{},
@@ -91,6 +95,9 @@ func compareSchema(t *testing.T, where string, typ reflect.Type, ref *openapi3.S
 	case typ.Kind() == reflect.Slice:
 		want = "array"
 		compareSchema(t, where+"[]", typ.Elem(), schema.Items)
+	case typ.Kind() == reflect.Map:
+		want = "object"
+		compareSchema(t, where+"[]", typ.Elem(), schema.AdditionalProperties.Schema)
 	case typ.Kind() == reflect.Struct:
 		want = "object"
 		unmatched := maps.Clone(schema.Properties)

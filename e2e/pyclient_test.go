@@ -170,7 +170,7 @@ func TestPythonModuleReportsLordLimitAndLostQuorum(t *testing.T) {
 	lord.runPython("-c", `
 import cohort
 assert cohort.i_am_the_lord("l") is True
-assert cohort.limit("few", "ann", 4) == (True, 1, 0, False)
+assert cohort.limit("few", "ann", 4) == (True, 1, 0, False, None, 0)
 `)
 	other.runPython("-c", `
 import cohort
@@ -191,6 +191,23 @@ while cohort.i_am_the_lord("l"):
     assert time.monotonic() < deadline, "still lord without a quorum"
     time.sleep(0.1)
 `)
+}
+
+func TestPythonModuleReservesAndWaitsOverTheNetwork(t *testing.T) {
+	t.Parallel()
+	const token = "0123456789abcdef0123456789abcdef"
+	addr := testenv.FreeAddr(t)
+	c := newPythonCluster(t, 1, `[cohort]
+limit = name=llm,key=${HTTP_KEY},rate=1000/h
+limit = name=slot,key=${HTTP_KEY},concurrency=1
+limit = name=user,key=${HTTP_KEY},plan=${TIER},rate=1/h
+limit-plan = user name=pro,rate=5/h
+limit = name=org,key=${HTTP_KEY},rate=2/h
+limit = name=slow,key=${HTTP_KEY},rate=1/4s
+api-token = use:`+token+"\napi = "+addr+"\n", nil)
+	c.startAll()
+	c.awaitReady()
+	c.nodes[0].runPython("reserve.py", token, "http://"+testenv.FreeAddr(t), "http://"+addr)
 }
 
 // forEachWSGIServer runs test in parallel for each server. option is the configuration line that selects it.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/router"
 )
@@ -64,6 +65,14 @@ func (n *Node) Cache(ctx context.Context, r api.CacheRequest) (api.CacheResponse
 		return api.CacheResponse{}, &api.Error{Kind: api.NoQuorum, Message: "the node is not running yet"}
 	}
 	return n.caches.Do(ctx, r)
+}
+
+// Limiter returns the rate limiter for the host application. It returns nil before Run.
+func (n *Node) Limiter() *limiter.Limiter {
+	if !n.opened.Load() {
+		return nil
+	}
+	return n.limiter
 }
 
 // Legion returns the named legion for the host application. It returns nil before Run and for a legion that is not

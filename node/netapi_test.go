@@ -30,6 +30,7 @@ api-token = read:read-secret
 trusted-proxies = 10.9.0.0/16
 limit = name=api,rate=10/30s
 limit = name=plan,key=${HTTP_X_API_KEY} ${REQUEST_METHOD} ${PATH_INFO},rate=1/h
+limit-plan = api name=pro,rate=100/30s
 limit = name=strict,rate=10/s,unavailable=closed
 limit = name=uploads,concurrency=2
 route = ^/staff basicauth:Staff,joe:welcome
@@ -228,7 +229,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 	runSim(t, func(w *simCluster) {
 		all := startNetAPI(w)
 		node, token, called := all[2], "admin-secret", map[string]bool{}
-		expect := func(want int, line, body string) {
+		expect := func(want int, line, body string) (response []byte) {
 			t.Helper()
 			r := apiRequest(line, body, "Authorization", "Bearer "+token, "Cohort-Token", token)
 			got := httptest.NewRecorder()
@@ -240,11 +241,12 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			if got.Code != want {
 				t.Errorf("%s = %d %s, want %d", line, got.Code, got.Body, want)
 			}
+			response = got.Body.Bytes()
 			path := r.Pattern[strings.Index(r.Pattern, "/"):]
 			called[path] = true
 			item := doc.Paths.Value(path)
 			in := &openapi3filter.RequestValidationInput{
-				Request: apiRequest(line, body), PathParams: map[string]string{"name": r.PathValue("name")},
+				Request: apiRequest(line, body), PathParams: map[string]string{"name": r.PathValue("name"), "id": r.PathValue("id")},
 				Route:   &routers.Route{Spec: doc, Path: path, PathItem: item, Method: r.Method, Operation: item.GetOperation(r.Method)},
 				Options: &openapi3filter.Options{AuthenticationFunc: openapi3filter.NoopAuthenticationFunc},
 			}
@@ -255,6 +257,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 			if err := openapi3filter.ValidateResponse(t.Context(), out); err != nil {
 				t.Errorf("response to %s: %v", line, err)
 			}
+			return response
 		}
 		const key = `{"key":"192.0.2.1"}`
 		expect(403, "POST /v1/locks/acquire", `{"name":"job","client":7}`)
@@ -285,6 +288,17 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "POST /v1/limits/api/set", `{"key":"192.0.2.1","rates":["5/s","100/day"]}`)
 		expect(200, "POST /v1/limits/api/show", key)
 		expect(200, "POST /v1/limits/uploads/show", key)
+		expect(200, "POST /v1/limits/api/assign", `{"key":"192.0.2.2","plan":"pro","label":"Acme"}`)
+		expect(200, "POST /v1/limits/api/import", `{"assignments":[{"key":"192.0.2.3","plan":"pro","line":1}]}`)
+		var reserved api.LimitDecision
+		if err := json.Unmarshal(expect(200, "POST /v1/limits/api,uploads/reserve", `{"key":"192.0.2.2","cost":50,"wait_ns":1000}`), &reserved); err != nil {
+			t.Fatal(err)
+		}
+		expect(200, "POST /v1/reservations/"+reserved.ID+"/settle", `{"cost":20}`)
+		expect(404, "POST /v1/reservations/nothing/settle", `{"cost":20}`)
+		expect(200, "GET /v1/limits/api/keys", "")
+		expect(200, "GET /v1/limits/strict/keys", "")
+		expect(200, "POST /v1/limits/api/unassign", `{"key":"192.0.2.2"}`)
 		expect(200, "POST /v1/limits/api/unset", key)
 		expect(200, "POST /v1/limits/api/reset", key)
 		expect(200, "GET /v1/limits/top?limit=api&n=5", "")

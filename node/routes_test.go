@@ -59,6 +59,8 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/cache": use, "/v1/limits/{name}/check": use, "/v1/forward-auth/{name}": use,
 		"/v1/limits/top": admin, "/v1/limits/{name}/show": admin, "/v1/limits/{name}/reset": admin,
 		"/v1/limits/{name}/set": admin, "/v1/limits/{name}/unset": admin,
+		"/v1/limits/{name}/reserve": use, "/v1/reservations/{id}/settle": use,
+		"/v1/limits/{name}/assign": admin, "/v1/limits/{name}/unassign": admin, "/v1/limits/{name}/import": admin, "/v1/limits/{name}/keys": admin,
 		"/v1/drain": admin, "/v1/legions/{name}/step-down": admin, "/v1/members/{name}/forget": admin,
 		"/v1/legions/{name}/clear": admin,
 		"/v1/legions/{name}/stop":  admin, "/v1/legions/{name}/start": admin, "/v1/legions/{name}/pause": admin, "/v1/legions/{name}/resume": admin,
@@ -121,8 +123,8 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 // The permitted paths are written out, so that a new route cannot reach containers unnoticed. No token widens the access.
 func TestAppSocketPermitsOnlyLocksAndScopeUse(t *testing.T) {
 	permitted := strings.Fields(`/livez /metrics /readyz /v1/cache /v1/clock /v1/daemons /v1/events /v1/forward-auth/{name}
-		/v1/legions/{name}/lord /v1/limits /v1/limits/counts /v1/limits/{name}/check
-		/v1/locks /v1/locks/acquire /v1/locks/release /v1/locks/renew /v1/status /v1/token`)
+		/v1/legions/{name}/lord /v1/limits /v1/limits/counts /v1/limits/{name}/check /v1/limits/{name}/reserve
+		/v1/locks /v1/locks/acquire /v1/locks/release /v1/locks/renew /v1/reservations/{id}/settle /v1/status /v1/token`)
 	table, _ := routesOfNode(t)
 	table = append(table, host.Route{Pattern: "GET /v1/undeclared"})
 	var reached []string
@@ -173,10 +175,12 @@ func TestOpenAPIListsEveryRouteWithItsScope(t *testing.T) {
 // The client waits slightly longer than these timeouts.
 func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 	want := map[time.Duration]string{
-		api.LimitTimeout:    "check forward-auth reset set show top unset",
+		api.LimitTimeout:    "assign import reset set settle show top unassign unset",
 		api.TestTimeout:     "metrics test test",
 		api.HandoverTimeout: "drain drain leave pause reload restart resume start step-down stop upgrade",
 		api.BackupTimeout:   "backup",
+
+		api.MaxLimitWait + 2*api.LimitTimeout: "check forward-auth reserve",
 	}
 	routes, _ := routesOfNode(t)
 	names, gated := map[time.Duration][]string{}, []string{}
@@ -192,8 +196,8 @@ func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 			t.Errorf("routes with the timeout %v: %s, want %s", timeout, got, want)
 		}
 	}
-	if got := sorted(gated); got != "cache check" {
-		t.Errorf("gated routes: %s, want cache check", got)
+	if got := sorted(gated); got != "cache check reserve settle" {
+		t.Errorf("gated routes: %s, want cache check reserve settle", got)
 	}
 }
 

@@ -43,7 +43,7 @@ func TestReloadNeitherResetsNorRepeatsCounts(t *testing.T) {
 		b := w.startReady(3, withDisk, func(b *simMachine) { b.cfg.Alarm.Alarms = []alarm.Spec{ops} })[2]
 		n := b.running()
 		b.running().Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
-		if _, err := n.limiter.Check(w.t.Context(), "api", api.LimitKey{Key: "k"}, 0); err != nil {
+		if _, err := n.limiter.Check(w.t.Context(), "api", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: "k"}}); err != nil {
 			w.t.Fatal(err)
 		}
 		if err := n.alarms.Raise("ops", report.Event{Kind: "api", Text: "test"}); err != nil {

@@ -5,7 +5,9 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,7 +24,7 @@ to read it from standard input, which keeps it out of the shell history.`
 
 func (c *cli) limitCommand() *cobra.Command {
 	cmd := commandGroup(&cobra.Command{
-		Use: "limit", Short: "Inspect rate limits, and reset or override single keys",
+		Use: "limit", Short: "Inspect rate limits, and manage the plans and rates of keys",
 		Long: `Inspects the rate limits that the limit option defines, and changes the state of
 single keys. A change made through one node applies to the whole cluster.
 
@@ -31,19 +33,21 @@ Exit codes: 0 success, 1 request refused or limit not found, 2 invalid argument,
 		Example: `  cohort limit top                       find the clients that are refused
   cohort limit show api 203.0.113.7      see what one client has left
   cohort limit reset api 203.0.113.7     unblock it
-  cohort limit set plan KEY 500/s        give one API key a higher rate`,
+  cohort limit assign api KEY pro        move an API key to the plan pro`,
 	})
 	cmd.AddCommand(c.limitListCommand(), c.limitTopCommand(), c.limitShowCommand(), c.limitCheckCommand(),
-		c.limitResetCommand(), c.limitSetCommand(), c.limitUnsetCommand())
+		c.limitResetCommand(), c.limitSetCommand(), c.limitUnsetCommand(),
+		c.limitAssignCommand(), c.limitUnassignCommand(), c.limitImportCommand(), c.limitKeysCommand())
 	return cmd
 }
 
 func (c *cli) limitListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List the limits and this node's request counts", Args: exactArgs(0),
-		Long: `Lists the limits. KEYS covers the cluster; ALLOWED and REFUSED count requests
-to this node since it last started or reloaded. FROM MEMORY is the share of
-those that were decided without waiting for a Raft write.
+		Long: `Lists the limits. KEYS covers the cluster; for a plan, it counts the assigned
+keys. ALLOWED and REFUSED count requests to this node since it last started or
+reloaded. FROM MEMORY is the share of those that were decided without waiting
+for a Raft write.
 
 Problems follow the table, including any allowance that is held back from every
 key because a busy node was lost.`,
@@ -99,13 +103,22 @@ func (c *cli) limitKeyCommand(cmd *cobra.Command, run func(node *api.Client, lim
 	cmd.Long += limitKeyHelp
 	cmd.ValidArgsFunction = c.completeFromStatus(limitNames)
 	cmd.Flags().BoolVar(&key.Address, "address", false, "treat KEY as the address of a client that sent no key")
+	var isID bool
+	if cmd.Name() != "check" {
+		cmd.Flags().BoolVar(&isID, "id", false, `treat KEY as an ID from "cohort limit keys"`)
+	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if key.Key = args[1]; key.Key == "-" {
-			lines := bufio.NewScanner(cmd.InOrStdin())
-			if !lines.Scan() {
-				return usageError{fmt.Errorf("read key from standard input: %w", cmp.Or(lines.Err(), io.EOF))}
+		lines := bufio.NewScanner(cmd.InOrStdin())
+		for i := 1; i < len(args); i++ {
+			if args[i] == "-" {
+				if !lines.Scan() {
+					return usageError{fmt.Errorf("read key from standard input: %w", cmp.Or(lines.Err(), io.EOF))}
+				}
+				args[i] = lines.Text()
 			}
-			key.Key = lines.Text()
+		}
+		if key.Key = args[1]; isID {
+			key.Key, key.ID = "", args[1]
 		}
 		node, err := c.dial()
 		if err != nil {
@@ -134,14 +147,28 @@ admitted from memory appear after about 100 ms.`,
 
 func (c *cli) limitCheckCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check LIMIT[,LIMIT...] KEY", Short: "Count a request; exit with code 1 if it is refused", Args: exactArgs(2),
+		Use: "check LIMIT[,LIMIT...] KEY...", Short: "Count a request; exit with code 1 if it is refused", Args: rangeArgs(2, math.MaxInt),
 		Long: `Counts one request against all of the limits, or against none if one refuses it.
-Exits with code 0 if the request is allowed, and 1 if it is refused.`,
-		Example: `  cohort limit check mail "$customer" && send-report`,
+Exits with code 0 if the request is allowed, and 1 if it is refused. Give one
+KEY for all limits, or one for each.`,
+		Example: `  cohort limit check mail "$customer" --wait 5s && send-report
+  cohort limit check user,org "$user" "$org"`,
 	}
 	cost := cmd.Flags().Int64("cost", 0, "`units` to debit (default: the limit's cost=, or 1)")
-	return c.limitKeyCommand(cmd, func(node *api.Client, limits string, key api.LimitKey, _ []string) error {
-		req := api.LimitCheckRequest{LimitKey: key}
+	wait := cmd.Flags().Duration("wait", 0, "longest `time` to wait (default: the limit's wait=)")
+	plan := cmd.Flags().String("plan", "", "`name` of the plan, for a limit with plan=")
+	return c.limitKeyCommand(cmd, func(node *api.Client, limits string, key api.LimitKey, moreKeys []string) error {
+		req := api.LimitCheckRequest{LimitKey: key, Plan: *plan, Keys: map[string]string{}}
+		names := strings.Split(limits, ",")
+		if len(moreKeys) > 0 && len(moreKeys) != len(names)-1 {
+			return usageError{fmt.Errorf("got %d keys for %s: give one key, or one for each limit", len(moreKeys)+1, pluralize(len(names), "limit"))}
+		}
+		for i, key := range moreKeys {
+			req.Keys[names[i+1]] = key
+		}
+		if cmd.Flags().Changed("wait") {
+			req.Wait = wait
+		}
 		if cmd.Flags().Changed("cost") {
 			req.Cost = cost
 		}
@@ -162,10 +189,8 @@ func (c *cli) limitResetCommand() *cobra.Command {
 		Long: `Clears the counts of a key on all nodes, which unblocks it. An override stays.`,
 	}
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
-		if err := node.ResetLimitKey(cmd.Context(), limit, key); err != nil {
-			return err
-		}
-		return c.showLimitChange(cmd, limit, "the key's counts were cleared")
+		err := node.ResetLimitKey(cmd.Context(), limit, key)
+		return c.showLimitChange(cmd, limit, err, "the key's counts were cleared")
 	})
 }
 
@@ -180,29 +205,30 @@ the limit has no such rate, it is added. The limit's other rates and its
 concurrency= still apply. The key is never evicted.`,
 		Example: `  cohort limit set plan "$api_key" 500/s 1000000/day`,
 	}
+	label := cmd.Flags().String("label", "", labelHelp)
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, rates []string) error {
-		if err := node.SetLimitKey(cmd.Context(), limit, api.LimitSetRequest{LimitKey: key, Rates: rates}); err != nil {
-			return err
-		}
-		return c.showLimitChange(cmd, limit, "the key is now limited to "+strings.Join(rates, " and ")+"; rates with other periods still apply")
+		err := node.SetLimitKey(cmd.Context(), limit, api.LimitSetRequest{LimitKey: key, Rates: rates, Label: *label})
+		return c.showLimitChange(cmd, limit, err, "the key is now limited to "+strings.Join(rates, " and ")+"; rates with other periods still apply")
 	})
 }
 
 func (c *cli) limitUnsetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "unset LIMIT KEY", Short: "Remove the override of a key", Args: exactArgs(2),
-		Long: `Returns a key to the configured rates. It is not an error if it has no override.
-The key keeps its counts.`,
+		Long: `Returns a key to the rates of its plan or limit. It is not an error if it has no
+override. The key keeps its counts.`,
 	}
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, _ []string) error {
-		if err := node.UnsetLimitKey(cmd.Context(), limit, key); err != nil {
-			return err
-		}
-		return c.showLimitChange(cmd, limit, "the key now has the configured rates")
+		err := node.UnsetLimitKey(cmd.Context(), limit, key)
+		return c.showLimitChange(cmd, limit, err, "the key now has the configured rates")
 	})
 }
 
-func (c *cli) showLimitChange(cmd *cobra.Command, limit, text string) error {
+// showLimitChange reports the result of a change: err if it failed, and text otherwise.
+func (c *cli) showLimitChange(cmd *cobra.Command, limit string, err error, text string) error {
+	if err != nil {
+		return err
+	}
 	return c.show(cmd, api.LimitResponse{Limit: limit}, func(w io.Writer) { fmt.Fprintf(w, "limit %s: %s\n", limit, text) })
 }
 
@@ -220,18 +246,23 @@ func printLimits(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "LIMIT\tRATES\tKEY\tMODE\tKEYS\tALLOWED\tREFUSED\tFROM MEMORY")
 	for _, l := range s.Limits {
-		rates := strings.Join(l.Rates, " ")
-		if l.Concurrency > 0 {
-			rates = strings.TrimSpace(fmt.Sprintf("%s concurrency=%d", rates, l.Concurrency))
-		}
-		fromMemory := "-"
+		rates, fromMemory := formatRates(l.Rates, l.Concurrency), "-"
 		if decided := l.Allowed + l.Refused; decided > 0 {
 			fromMemory = fmt.Sprintf("%d%%", 100*(l.AllowedFromMemory+l.RefusedFromMemory)/decided)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\n", l.Name, rates, cmp.Or(l.Key, "address"), l.Mode, l.Keys, l.Allowed, l.Refused, fromMemory)
+		for _, p := range l.Plans {
+			fmt.Fprintf(w, "  plan %s\t%s\t\t\t%d\t\t\t\n", p.Name, formatRates(p.Rates, p.Concurrency), p.Keys)
+		}
 	}
 	fmt.Fprintln(w, "the last three columns count this node only; `cohort limit top` sums all nodes")
 	for _, l := range s.Limits {
+		if l.Waiting > 0 {
+			fmt.Fprintf(w, "limit %s: %s waiting on this node\n", l.Name, pluralize(int(l.Waiting), "request"))
+		}
+		for _, plan := range slices.Sorted(maps.Keys(l.UnknownPlans)) {
+			fmt.Fprintf(w, "limit %s: plan %s is not defined, but is assigned to %s; see `cohort limit keys %[1]s`\n", l.Name, plan, pluralize(l.UnknownPlans[plan], "key"))
+		}
 		if l.ShadowRefused > 0 {
 			fmt.Fprintf(w, "limit %s: would have refused %s on this node\n", l.Name, pluralize(int(l.ShadowRefused), "request"))
 		}
@@ -256,6 +287,13 @@ func printLimits(w io.Writer, s api.Status) {
 	}
 }
 
+func formatRates(rates []string, concurrency int64) string {
+	if concurrency > 0 {
+		rates = append(slices.Clip(rates), fmt.Sprintf("concurrency=%d", concurrency))
+	}
+	return strings.Join(rates, " ")
+}
+
 func printLimitTop(w io.Writer, top api.LimitTop) {
 	if len(top.Keys) == 0 {
 		fmt.Fprintln(w, "no requests have been counted")
@@ -275,21 +313,23 @@ func printLimitKey(w io.Writer, s api.LimitKeyState) {
 	if s.Blocked {
 		state = "blocked, retry in " + formatWait(s.RetryAfter)
 	}
+	if s.Label != "" {
+		s.Key += " (" + escapeField(s.Label) + ")"
+	}
+	if s.Plan != "" {
+		state += "; plan " + formatPlan(s)
+	}
 	if s.Override {
 		state += "; rates overridden"
 	}
 	fmt.Fprintf(w, "limit %s, key %s: %s\n", s.Limit, s.Key, state)
 	fmt.Fprintln(w, "RATE\tUSED\tREMAINING\tMORE IN")
-	for _, r := range s.Rates {
+	for _, r := range keyUsage(s) {
 		wait := "-"
-		used := r.Limit - r.Remaining - r.HeldBack
-		if used > 0 {
+		if r.Used > 0 && r.Reset > 0 {
 			wait = formatWait(r.Reset)
 		}
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\n", r.Rate, used, r.Remaining, wait)
-	}
-	if s.Concurrency > 0 {
-		fmt.Fprintf(w, "concurrency=%d\t%d\t%d\t-\n", s.Concurrency, s.InFlight, s.Concurrency-s.InFlight)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\n", r.Rate, r.Used, r.Remaining, wait)
 	}
 	for _, r := range s.Rates {
 		if r.HeldBack > 0 {

@@ -14,12 +14,16 @@ func TestStatusReportsLimitProblems(t *testing.T) {
 	printStatus(&out, api.Status{Limits: []api.Limit{
 		{Name: "healthy"},
 		{Name: "api", Unavailable: "local", Fallback: true, Differs: []string{"n2", "n3"}, Evictions: 7, MaxKeys: 1000},
+		{Name: "paid", Waiting: 3, UnknownPlans: map[string]int{"gold": 2, "beta": 1}},
 		{Name: "plan", Unavailable: "closed", Fallback: true, Error: "the replica has diverged"},
 	}})
 	const want = `
 limit api: applying unavailable=local: this node has no quorum
 limit api: defined differently on n2, n3
 limit api: 7 keys evicted from a full table; raise max-keys (now 1000)
+limit paid: 3 requests waiting on this node
+limit paid: plan beta is not defined, but is assigned to 1 key; see ` + "`cohort limit keys paid`" + `
+limit paid: plan gold is not defined, but is assigned to 2 keys; see ` + "`cohort limit keys paid`" + `
 limit plan: applying unavailable=closed: the replica has diverged
 `
 	if got := out.String(); !strings.HasSuffix(got, want) || strings.Contains(got, "limit healthy") {
@@ -54,7 +58,7 @@ func TestLimitShowDoesNotCountHeldBackAllowanceAsUsed(t *testing.T) {
 		printLimitKey(w, api.LimitKeyState{Limit: "api", Key: "203.0.113.7", Rates: []api.LimitRateState{
 			{Rate: "1000/s", Limit: 1000, Remaining: 1000},
 			{Rate: "5000/m", Limit: 5000, Remaining: 4985, HeldBack: 15},
-			{Rate: "90000/day", Limit: 90000, Remaining: 89885, HeldBack: 15, Reset: time.Hour},
+			{Rate: "90000/day", Limit: 90000, Used: 100, Remaining: 89885, HeldBack: 15, Reset: time.Hour},
 		}})
 	})
 	const want = `limit api, key 203.0.113.7: not blocked

@@ -6,7 +6,7 @@ import "slices"
 func mutants() []mutant {
 	return slices.Concat(
 		memcachedMutants(),
-		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
+		leaseFSMMutants(), holderMutants(), granterMutants(), lockServiceMutants(), alarmMutants(), apiClientMutants(), sealMutants(), guardianMutants(), raftMutants(), clusterMutants(), requestMutants(), authMutants(),
 		gatewayMutants(), webdavMutants(), davLockMutants(), rateLimitMutants(), allowanceMutants(), electionMutants(), uwsgiLegionMutants(),
 		lockClientMutants(), configDiffMutants(), rolloutMutants(),
 	)

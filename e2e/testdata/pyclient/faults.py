@@ -2,6 +2,7 @@
 import http.server
 import json
 import os
+import socket
 import socketserver
 import tempfile
 import threading
@@ -12,13 +13,15 @@ import cohort
 
 DROP = None  # the server reads the request and closes the connection
 FOUND = (200, {"found": True, "number": 7})
+ALLOWED = (200, {"allowed": True, "remaining": 1, "retry_after_ns": 0, "id": "r"})
+NOT_READY = (503, {"kind": "not-ready", "error": ""})
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_POST(self):
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.bodies.append(json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "null"))
         self.server.peers.append(self.client_address)
         response = self.server.script.pop(0)
         if response is DROP:
@@ -28,7 +31,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
         body = json.dumps(response[1]).encode()
         self.wfile.write(b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n%s" % (response[0], len(body), body))
 
-    do_GET = do_POST
+    def do_GET(self):
+        if self.path != "/v1/token":
+            return self.do_POST()
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
 
 
 def lord(seconds):
@@ -45,8 +51,61 @@ class Faults(unittest.TestCase):
             server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
             cohort.configure(url="http://127.0.0.1:%d" % server.server_address[1], token="t")
         server.daemon_threads, server.script, server.peers, server.delay = True, list(script), [], delay
+        server.bodies = []
         threading.Thread(target=server.serve_forever, daemon=True).start()
         return server
+
+    def use(self, *addresses):
+        cohort.configure(url=["http://%s:%d" % address for address in addresses], token="t")
+
+    def patch(self, **constants):
+        for name, value in constants.items():
+            self.addCleanup(setattr, cohort, name, getattr(cohort, name))
+            setattr(cohort, name, value)
+
+    def listen(self, backlog):
+        """Return the address of a socket that never accepts, like that of a paused node."""
+        listener = socket.socket()
+        self.addCleanup(listener.close)
+        listener.bind(("127.0.0.1", 0))
+        listener.listen(backlog)
+        return listener.getsockname()
+
+    def test_check_moves_on_if_it_was_not_counted(self):
+        down = self.listen(0)
+        self.addCleanup(socket.create_connection(down).close)  # with a full queue, the kernel drops every SYN
+        reloading, good = self.serve(NOT_READY), self.serve(ALLOWED, ALLOWED)
+        self.use(down, reloading.server_address, good.server_address)
+        self.assertTrue(cohort.limit("l", "k", wait=30) and cohort.limit("l", "k"))
+        self.assertEqual(len(reloading.bodies), 1)
+        self.assertTrue(0 < good.bodies[0]["wait_ns"] <= 28e9, good.bodies)
+
+    def test_only_settlement_moves_on_after_unknown_outcome(self):
+        for failure in DROP, (503, {"kind": "no-quorum", "error": ""}):
+            bad, good = self.serve(failure, failure, failure), self.serve(ALLOWED, (200, {"cost": 3}))
+            self.use(bad.server_address, good.server_address)
+            self.assertRaises(cohort.Unavailable, cohort.reserve, "l", "k", 1)
+            self.assertEqual(good.bodies, [])
+            self.assertTrue(cohort.limit("l", "k"))  # the next call starts at the next node
+            self.use(bad.server_address, good.server_address)
+            self.assertEqual(cohort.settle("r", 3), 3)
+
+    def test_check_waits_only_while_the_node_responds(self):
+        self.patch(_TIMEOUT=1, _PROBE_INTERVAL=0.2)
+        good = self.serve(ALLOWED, ALLOWED, delay=2)
+        self.use(self.listen(100), good.server_address)
+        self.assertRaises(cohort.Unavailable, cohort.limit, "l", "k")
+        self.assertTrue(cohort.limit("l", "k"))
+
+    def test_end_of_block_repeats_failed_settlement(self):
+        server = self.serve(ALLOWED, (503, {"kind": "no-quorum", "error": ""}), (200, {"cost": 9}))
+        with self.assertRaises(cohort.Unavailable), cohort.reserve("l", "k", 4) as r:
+            r.settle(9)
+        self.assertEqual(server.bodies[1:], [{"cost": 9}] * 2)
+
+    def test_lord_needs_one_node(self):
+        self.use(self.serve(lord(60)).server_address, self.serve(lord(60)).server_address)
+        self.assertRaises(cohort.Error, cohort.i_am_the_lord, "l")
 
     def test_write_with_unknown_outcome_is_sent_once(self):
         for failure in DROP, (503, {"kind": "no-quorum", "error": ""}), (500, {"kind": "failed"}), (502, "from a proxy"):
@@ -80,8 +139,7 @@ class Faults(unittest.TestCase):
         self.assertEqual([cohort.i_am_the_lord("l") for _ in range(3)], [True, False, False])
 
     def test_child_does_not_use_the_connection_of_its_parent(self):
-        self.addCleanup(setattr, cohort, "_MAX_IDLE", cohort._MAX_IDLE)
-        cohort._MAX_IDLE = 60
+        self.patch(_MAX_IDLE=60)
         server = self.serve(FOUND, FOUND, FOUND)
         cohort.cache_inc("k")
         if os.fork() == 0:

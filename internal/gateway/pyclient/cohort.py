@@ -13,6 +13,7 @@ import collections
 import http.client
 import importlib.machinery
 import importlib.util
+import io
 import json
 import logging
 import operator
@@ -24,13 +25,20 @@ import time
 import urllib.parse
 
 __all__ = [
-    "Decision", "Error", "Unavailable", "configure", "i_am_the_lord", "limit",
+    "Decision", "Error", "Refused", "Reservation", "Unavailable",
+    "configure", "i_am_the_lord", "limit", "reserve", "settle",
     "cache_clear", "cache_dec", "cache_del", "cache_div", "cache_exists", "cache_get",
     "cache_inc", "cache_mul", "cache_num", "cache_set", "cache_update",
 ]
 
 # Seconds to wait for a response. The node reports a missing quorum after at most 6.
 _TIMEOUT = 15
+# Seconds between two probes of a node on which a request waits for a limit.
+_PROBE_INTERVAL = 3
+# Seconds for which a limit may delay a request.
+_MAX_WAIT = 600
+# Seconds to wait for a connection if there is another node to try.
+_CONNECT_TIMEOUT = 2
 # Seconds for which a failed connection attempt is repeated.
 _CONNECT_WINDOW = 2
 # Seconds for which a request is repeated while the node is starting or reloading.
@@ -58,7 +66,22 @@ class Unavailable(Error):
     """The node is unreachable or has no quorum. A write may still have been applied."""
 
 
-class Decision(collections.namedtuple("Decision", "allowed remaining retry_after fallback")):
+class _NotSent(Unavailable):
+    """The connection failed before the request was sent."""
+
+
+class Refused(Error):
+    """A limit refused reserve(). decision says which one, and when to retry."""
+
+    def __init__(self, decision):
+        super().__init__("refused by limit %s, retry in %.3f s" % (decision.limit, decision.retry_after), "refused")
+        self.decision = decision
+
+    def __reduce__(self):  # task queues pickle exceptions
+        return Refused, (self.decision,)
+
+
+class Decision(collections.namedtuple("Decision", "allowed remaining retry_after fallback limit waited")):
     """The result of limit(). It is true if the request is allowed."""
 
     __slots__ = ()
@@ -77,8 +100,8 @@ def _now():
 class _UnixConnection(http.client.HTTPConnection):
     """A connection to the admin socket in a data directory."""
 
-    def __init__(self, directory):
-        super().__init__("cohort", timeout=_TIMEOUT)
+    def __init__(self, directory, timeout):
+        super().__init__("cohort", timeout=timeout)
         self._directory = directory
 
     def connect(self):
@@ -90,6 +113,36 @@ class _UnixConnection(http.client.HTTPConnection):
             self.sock.connect("/proc/self/fd/%d/cohort.sock" % fd)
         finally:
             os.close(fd)
+
+
+class _ProbingReader(io.RawIOBase):
+    """Reads a delayed response for as long as probe() shows that the node runs."""
+
+    def __init__(self, sock, probe):
+        self._sock, self._probe = sock, probe
+        self._file = sock.makefile("rb", 0)  # keeps the socket open until the response is closed
+        self._started = self._responded = _now()
+        sock.settimeout(_PROBE_INTERVAL)
+
+    def makefile(self, mode):
+        return io.BufferedReader(self)
+
+    def readable(self):
+        return True
+
+    def readinto(self, buffer):
+        while True:
+            try:
+                return self._sock.recv_into(buffer)
+            except socket.timeout:
+                if _now() >= min(self._responded, self._started + _MAX_WAIT) + _TIMEOUT:
+                    raise
+            if self._probe():
+                self._responded = _now()
+
+    def close(self):
+        self._file.close()
+        super().close()
 
 
 class _Node:
@@ -111,14 +164,14 @@ class _Node:
         self._address = url
         self._headers["Authorization"] = "Bearer " + token
 
-    def _new_connection(self):
+    def _new_connection(self, timeout):
         if self._url is None:
-            return _UnixConnection(self._address)
+            return _UnixConnection(self._address, timeout)
         if self._url.scheme == "https":
-            return http.client.HTTPSConnection(self._url.netloc, timeout=_TIMEOUT, context=self._ssl_context)
-        return http.client.HTTPConnection(self._url.netloc, timeout=_TIMEOUT)
+            return http.client.HTTPSConnection(self._url.netloc, timeout=timeout, context=self._ssl_context)
+        return http.client.HTTPConnection(self._url.netloc, timeout=timeout)
 
-    def _connect(self):
+    def _connect(self, timeout):
         """Return a connection that no other thread or process uses."""
         while True:
             try:
@@ -128,38 +181,30 @@ class _Node:
             if pid == os.getpid() and _now() - used < _MAX_IDLE:
                 return connection
             connection.close()
-        deadline = _now() + _CONNECT_WINDOW
-        while True:
-            connection = self._new_connection()
-            try:
-                connection.connect()
-                return connection
-            except OSError as error:
-                connection.close()
-                transient = isinstance(error, (ConnectionError, FileNotFoundError, BlockingIOError))
-                if not transient or _now() >= deadline:
-                    raise Unavailable("connect to the node at %s: %s" % (self._address, error), "unreachable") from error
-            time.sleep(0.05)
+        connection = self._new_connection(timeout)
+        try:
+            connection.connect()
+        except OSError as error:
+            connection.close()
+            raise _NotSent("connect to the node at %s: %s" % (self._address, error), "unreachable") from error
+        return connection
 
-    def request(self, path, body=None, read_only=False):
-        """Send a GET, or a POST if there is a body, and return the decoded response.
+    def _probe(self):
+        try:
+            self.send("/v1/token", None, _CONNECT_TIMEOUT, timeout=_PROBE_INTERVAL)
+        except Error as error:
+            return error.kind != "unreachable"
+        return True
 
-        A request that may have been applied is sent again only if it is read_only.
-        """
-        payload = None if body is None else json.dumps(body, ensure_ascii=False).encode()
-        deadline = _now() + _NOT_READY_WINDOW
-        while True:
-            try:
-                return self._send(path, payload, read_only)
-            except Unavailable as error:
-                if error.kind != "not-ready" or _now() >= deadline:
-                    raise
-            time.sleep(0.05)
-
-    def _send(self, path, payload, retry):
-        connection = self._connect()
+    def send(self, path, payload, connect_timeout, retry=False, waits=False, timeout=None):
+        """Send a GET, or a POST if there is a payload, and return the decoded response."""
+        connection = self._connect(connect_timeout)
+        connection.response_class = http.client.HTTPResponse
+        if waits:
+            connection.response_class = lambda sock, **options: http.client.HTTPResponse(_ProbingReader(sock, self._probe), **options)
         reusable = False
         try:
+            connection.sock.settimeout(timeout or _TIMEOUT)
             connection.request("GET" if payload is None else "POST", path, payload, self._headers)
             response = connection.getresponse()
             received = _now()
@@ -167,7 +212,7 @@ class _Node:
             reusable = self._url is not None and not response.will_close  # a unix connection is cheap
         except (OSError, http.client.HTTPException) as error:
             if retry and isinstance(error, (ConnectionError, http.client.IncompleteRead)):
-                return self._send(path, payload, False)
+                return self.send(path, payload, connect_timeout)
             raise Unavailable("no response from the node at %s; a write may have been applied: %r" % (self._address, error), "unreachable") from error
         finally:
             if reusable:
@@ -175,6 +220,46 @@ class _Node:
             else:
                 connection.close()
         return _decode(response.status, content)
+
+
+class _Cluster:
+    """Sends requests to one of several nodes, and keeps using it until it fails."""
+
+    def __init__(self, nodes):
+        self.nodes = nodes
+        self._preferred = 0
+
+    def request(self, path, body=None, idempotent=False, waits=False):
+        """Return the response of the first node that has one.
+
+        A request that may have been applied is sent again only if it is idempotent.
+        """
+        count, started, failing_since = len(self.nodes), _now(), None
+        wait = body.get("wait_ns", 0) if body else 0
+        while True:
+            first, window = self._preferred, 0
+            for index in [(first + i) % count for i in range(count)]:
+                payload = None if body is None else json.dumps(body, ensure_ascii=False).encode()
+                try:
+                    return self.nodes[index].send(path, payload, _CONNECT_TIMEOUT if count > 1 else _TIMEOUT, idempotent, waits)
+                except Unavailable as error:
+                    failure = error
+                if self._preferred == index:
+                    self._preferred = (index + 1) % count
+                if failure.kind == "not-ready":
+                    window = _NOT_READY_WINDOW
+                elif not isinstance(failure, _NotSent):
+                    if not idempotent:
+                        raise failure
+                elif isinstance(failure.__cause__, (ConnectionError, FileNotFoundError, BlockingIOError)):
+                    window = max(window, _CONNECT_WINDOW)
+                if wait > 0:
+                    body["wait_ns"] = max(0, wait - int((_now() - started) * 1e9))
+            if failing_since is None or (window == _NOT_READY_WINDOW and wait > 0 and body["wait_ns"]):
+                failing_since = _now()  # a long wait can span several reloads
+            if _now() >= failing_since + window:
+                raise failure
+            time.sleep(0.05)
 
 
 def _decode(status, content):
@@ -190,7 +275,7 @@ def _decode(status, content):
     raise (Unavailable if status >= 500 else Error)(body.get("error", ""), body["kind"])
 
 
-_node = _Node()
+_cluster = _Cluster([_Node()])
 _warned = {}  # time of the last warning, by function and error kind
 
 
@@ -198,12 +283,16 @@ def configure(*, data=None, url=None, token=None, ssl_context=None):
     """Select the node for all later calls in this process.
 
     Give either data, the data directory of a local node, or the url of a node's
-    network API and a token. The default is $COHORT_DATA or /var/lib/cohort.
+    network API and a token. url may be a list of nodes of the same cluster. The
+    default is $COHORT_DATA or /var/lib/cohort.
     """
-    global _node
+    global _cluster
     if data is not None and url is not None:
         raise ValueError("give either data or url, not both")
-    _node = _Node(data, url, token, ssl_context)
+    urls = [url] if url is None or isinstance(url, str) else list(url)
+    if not urls:
+        raise ValueError("the list of URLs is empty")
+    _cluster = _Cluster([_Node(data, each, token, ssl_context) for each in urls])
 
 
 def _warn(function, error):
@@ -251,7 +340,7 @@ def _cache(verb, cache, key=b"", value=b"", amount=None, expires=0):
     try:
         if len(key) > _MAX_KEY or len(value) > _MAX_VALUE:  # the node might close the connection instead of responding
             raise Error("the key or the value is longer than any cache allows", "bad-request")
-        response = _node.request("/v1/cache", body, read_only=verb in ("get", "exists"))
+        response = _cluster.request("/v1/cache", body, idempotent=verb in ("get", "exists"))
     except Error as error:
         if error.kind not in ("bad-request", "conflict", "not-found"):
             raise
@@ -333,8 +422,10 @@ def i_am_the_lord(legion):
     expired while the response was in transit.
     """
     legion, sent = _str(legion), _now()
+    if len(_cluster.nodes) > 1:
+        raise Error("i_am_the_lord applies to one node, but several URLs are configured", "bad-request")
     try:
-        status = _node.request("/v1/status", read_only=True)
+        status = _cluster.request("/v1/status", idempotent=True)
     except Unavailable as error:
         _warn("i_am_the_lord", error)
         return False
@@ -345,17 +436,79 @@ def i_am_the_lord(legion):
     return False
 
 
-def limit(name, key, cost=None):
-    """Debit cost from the key's budget in a rate limit, and return a Decision.
-
-    name may list several limits, separated by commas. The default cost is the
-    limit's constant cost, or 1.
-    """
-    body = {"key": _bytes(key).decode()}
+def _decide(verb, name, key, cost, plan, **seconds):
+    """Send a check or a reservation. Return the Decision and the ID of the reservation."""
+    names = _str(name).split(",")
+    if not isinstance(key, (list, tuple)):
+        body = {"key": _bytes(key).decode()}
+    elif len(key) == len(names):
+        body = {"keys": {each: _bytes(value).decode() for each, value in zip(names, key)}}
+    else:
+        raise ValueError("give one key, or a list with one key for each limit")
     if cost is not None:
         body["cost"] = _int64(cost)
-    result = _node.request("/v1/limits/%s/check" % urllib.parse.quote(_str(name), safe=","), body)
-    return Decision(result["allowed"], result["remaining"], result["retry_after_ns"] / 1e9, result.get("fallback", False))
+    if plan is not None:
+        body["plan"] = _str(plan)
+    body.update({field: _int64(round(float(value) * 1e9)) for field, value in seconds.items() if value is not None})
+    result = _cluster.request("/v1/limits/%s/%s" % (urllib.parse.quote(name, safe=","), verb), body, waits=True)
+    return Decision(result["allowed"], result["remaining"], result["retry_after_ns"] / 1e9, result.get("fallback", False),
+                    result.get("limit"), result.get("waited_ns", 0) / 1e9), result.get("id")
+
+
+def limit(name, key, cost=None, *, wait=None, plan=None):
+    """Debit cost from the key's budget in a rate limit, and return a Decision.
+
+    name may list several limits, separated by commas; key may then be a list
+    with one key for each. The default cost is the limit's constant cost, or 1.
+    wait is the longest delay in seconds, by default the limit's wait=.
+    """
+    return _decide("check", name, key, cost, plan, wait_ns=wait)[0]
+
+
+def reserve(name, key, cost, *, wait=None, ttl=None, plan=None):
+    """Debit an estimated cost as limit() does. Return a Reservation, or raise Refused.
+
+    The reservation can be settled for ttl seconds, by default 600.
+    """
+    decision, reservation_id = _decide("reserve", name, key, _int64(cost), plan, wait_ns=wait, ttl_ns=ttl)
+    if not decision:
+        raise Refused(decision)
+    return Reservation(reservation_id, cost, decision)
+
+
+def settle(reservation_id, cost):
+    """Replace the cost of a reservation with the real cost. Return the cost of its first settlement."""
+    path = "/v1/reservations/%s/settle" % urllib.parse.quote(_str(reservation_id), safe="")
+    return _cluster.request(path, {"cost": _int64(cost)}, idempotent=True)["cost"]
+
+
+class Reservation:
+    """The result of reserve(). Leaving its with block settles it, by default with the estimate."""
+
+    def __init__(self, reservation_id, cost, decision):
+        self.id, self.decision = reservation_id, decision
+        self._cost, self._settled = cost, False
+
+    def settle(self, cost):
+        """Replace the estimate with the real cost. Only the first settlement has an effect."""
+        if _int64(cost) >= 0:
+            self._cost = cost  # __exit__ repeats a settlement that failed
+        settle(self.id, cost)
+        self._settled = True
+
+    def cancel(self):
+        """Return the whole cost."""
+        self.settle(0)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *exception):
+        try:
+            if not self._settled:
+                self.settle(self._cost)
+        except Error as error:  # it must not replace the block's result; the reservation expires
+            _warn("settle", error)
 
 
 def _install_as_uwsgi():

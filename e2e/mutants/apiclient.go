@@ -1,0 +1,19 @@
+package main
+
+// apiClientMutants returns the mutants that make the API client count a request twice.
+func apiClientMutants() []mutant {
+	const file = "api/client.go"
+	test := suite{pkg: "./api", run: "TestCheckMovesToNextNodeOnlyIfNotCounted"}
+	return []mutant{
+		{
+			"the API client repeats a check that may have been counted",
+			one(file, " || sent && err.Kind != NotReady && !r.idempotent", " || sent && false"),
+			test,
+		},
+		{
+			"the API client treats a check that timed out as not sent",
+			one(file, "return connected.Load(), err", "return connected.Load() && ctx.Err() == nil, err"),
+			test,
+		},
+	}
+}
