@@ -121,6 +121,14 @@ var otherRows = []row{
 		cohort:     goBenchmark("./cachefsm/ratelimit", "^BenchmarkMillionKeys$/^memory$", "1x", "bytes/key"),
 		fromSource: true, noWarmUp: true,
 	},
+	assignmentsRow("plans/speed/assigned", "50,000 keys that are among a million assignments", "key-"),
+	assignmentsRow("plans/speed/unassigned", "50,000 keys beside a million assignments", "other-"),
+	costRow("plans/import", "Import of 100,000 assignments", "s", absolute(30), importTime(100_000)),
+	costRow("plans/memory/import", "A million assignments, added memory after the import", "MB", absolute(200), assignmentMemory(nil)),
+	costRow("plans/memory/reload", "A million assignments, added memory after a reload", "MB", absolute(200), assignmentMemory(reloadNode)),
+	costRow("plans/memory/restart", "A million assignments, added memory after a restart", "MB", absolute(200), assignmentMemory(restartNode)),
+	costRow("plans/reload", "A million assignments, reload of a node", "s", benchreport.Goal{}, recoveryTime(reloadNode)),
+	costRow("plans/restart", "A million assignments, restart of a killed node", "s", benchreport.Goal{}, recoveryTime(restartNode)),
 	{
 		id: "http/file-nginx", title: "4 KiB file", unit: "/s", goal: times(0.55, "nginx"),
 		cohort: plain.on(cohortFile), others: []side{{"nginx", plain.on(nginxFile)}},
@@ -176,6 +184,19 @@ func manyKeysRow(id, title string, goal benchreport.Goal, others ...side) row {
 		id: id, title: title, unit: "/s", goal: goal, group: "many keys",
 		cohort: manyKeys.on(cohortLimiter(3, coldLimit)), others: others,
 	}
+}
+
+func assignmentsRow(id, title, prefix string) row {
+	return row{
+		id: id, title: title, unit: "/s", goal: times(0.9, "no assignments"),
+		cohort: manyKeys.on(cohortWithAssignments(prefix)),
+		others: []side{{"no assignments", manyKeys.on(cohortLimiter(3, coldLimit))}},
+	}
+}
+
+// costRow returns a row for a time or a size that is measured once on each new cluster.
+func costRow(id, title, unit string, goal benchreport.Goal, cohort setup) row {
+	return row{id: id, title: title, unit: unit, lowerIsBetter: true, goal: goal, cohort: cohort, restart: true, noWarmUp: true}
 }
 
 func overAdmissionRow(id, title string, limit int) row {
