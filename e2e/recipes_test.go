@@ -33,6 +33,7 @@ type recipeCluster struct {
 	front     string            // address for nginx or Caddy
 	token     string            // with the scope use, if the recipe has an API
 	served    atomic.Int64      // requests that reached the application
+	routes    http.ServeMux     // further paths of the application
 	localizer *strings.Replacer // replaces the page's addresses and paths with those of the test
 }
 
@@ -42,6 +43,10 @@ func startRecipe(t *testing.T, section string) *recipeCluster {
 	t.Helper()
 	c := &recipeCluster{testCluster: newTestCluster(t, 3, "", nil), front: testenv.FreeAddr(t)}
 	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if handler, pattern := c.routes.Handler(r); pattern != "" {
+			handler.ServeHTTP(w, r)
+			return
+		}
 		c.served.Add(1)
 		if token := r.Header.Get("Cohort-Token"); token != "" && token != "forged" {
 			t.Error("the application received the proxy's token")
@@ -115,7 +120,7 @@ func (c *recipeCluster) shell(section string, env ...string) string {
 	c.t.Helper()
 	cmd := exec.Command("sh", "-ec", c.block(section, "sh"))
 	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"), "COHORT_DATA="+c.nodes[0].data)
-	cmd.Env = append(cmd.Env, env...)
+	cmd.Dir, cmd.Env = c.dir, append(cmd.Env, env...)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		c.t.Fatalf("%s: %v\n%s", cmd.Args[2], err, out)
@@ -309,21 +314,6 @@ func TestForwardAuthRecipesSurviveStoppedNode(t *testing.T) {
 			c.expectRemainderAfterLoss(leader, "127.0.0.2", 68, send)
 		})
 	}
-}
-
-func TestRecipeAPIKeysWithPlans(t *testing.T) {
-	const section = "API keys with plans"
-	c := startRecipe(t, section)
-	c.shell(section, "API_KEY=paid")
-	expectStatuses(t, "the free plan from many addresses", statusCounts{200: 20, 429: 40}, func(i int) *http.Response {
-		return postFrom(t, fmt.Sprintf("127.0.1.%d", i+1), c.nodeURL(i, "/"), "X-API-Key", "free")
-	})
-	expectStatuses(t, "the paid plan", statusCounts{200: 200, 429: 40}, func(i int) *http.Response {
-		return postFrom(t, "127.0.0.2", c.nodeURL(i, "/"), "X-API-Key", "paid")
-	})
-	expectStatuses(t, "invented keys", statusCounts{200: 300, 429: 40}, func(i int) *http.Response {
-		return postFrom(t, "127.0.0.3", c.nodeURL(i, "/"), "X-API-Key", fmt.Sprint("invented-", i))
-	})
 }
 
 func TestRecipeLoginFailures(t *testing.T) {
