@@ -118,7 +118,7 @@ type Settlement struct {
 // LimitDecision is the result of a [LimitCheckRequest].
 type LimitDecision struct {
 	Allowed    bool          `json:"allowed"`
-	Remaining  int64         `json:"remaining"`           // smallest remainder of all rates; -1 if nothing was counted
+	Remaining  int64         `json:"remaining"`           // smallest remainder of all windows and quotas; -1 if nothing was counted
 	RetryAfter time.Duration `json:"retry_after_ns"`      // time until the same request fits; 0 if allowed
 	Limit      string        `json:"limit,omitempty"`     // the limit that refused, or in shadow mode would have
 	Fallback   bool          `json:"fallback,omitempty"`  // decided by the unavailable policy instead of the cluster

@@ -4,6 +4,7 @@ package main
 func rateLimitMutants() []mutant {
 	const dir = "cachefsm/ratelimit/"
 	underFaults := suite{pkg: "./node", run: "TestNoIntervalExceedsTheLimitUnderRandomFaults", flags: "-window.seeds=20"}
+	withWaiters := suite{pkg: "./node", run: "TestNoIntervalExceedsThePlanWithWaitersAndReservationsUnderRandomFaults", flags: "-window.seeds=8"}
 	unit := func(run string) suite { return suite{pkg: "./" + dir, run: run} }
 	return []mutant{
 		{
@@ -23,7 +24,7 @@ func rateLimitMutants() []mutant {
 		},
 		{
 			"limits: a refund reaches a key that was reset since the debit",
-			one(dir+"state.go", " || t.record(pos).generation != f.generation", ""),
+			one(dir+"state.go", " && t.record(pos).generation == f.generation", ""),
 			unit("TestRefundDoesNothingOnceItsEntryIsGone"),
 		},
 		{
@@ -36,6 +37,32 @@ func rateLimitMutants() []mutant {
 			one(dir+"table.go", "cursor: t.cursor, ", ""),
 			unit("TestReplicasFromSnapshotsStayIdentical"),
 		},
+		{"waiting under faults: a booking counts from its op", one(dir+"debit.go", "latest += delay + terms.grace", "latest += 0"), withWaiters},
+		{"waiting: a booking counts without its grace", one(dir+"debit.go", "delay + terms.grace", "delay"), unit("TestWaitersAreServedInOrderAcrossNodesWithOneOpEach")},
+		{"waiting: a late waiter is admitted", one(dir+"request.go", "<= delay+r.op.grace", "<= MaxWait"), unit("TestWaiterThatWakesLateIsDecidedAgain")},
+		{
+			"waiting: a booking ignores the allowances",
+			one(dir+"account.go", "used + cost + reserve.held - r.N", "used + cost - r.N"),
+			unit("TestBookingLeavesRoomForUnreportedAdmissions"),
+		},
+		{
+			"waiting: a booking is used in the next period of a quota",
+			one(dir+"debit.go", "quotaEndsWithin(booked+grace)", "quotaEndsWithin(0)"),
+			unit("TestWaiterIsCountedInTheQuotaOfItsAdmission"),
+		},
+		{"waiting: a newcomer passes the queue", one(dir+"account.go", "used+k.queuedBefore(k.ticket) >=", "used >="), unit("TestQueueForConcurrencySlotsIsServedInOrder")},
+		{
+			"reservations under faults: a repeated settlement returns the difference again",
+			one(dir+"reservations.go", "	s.reservations.byID[id] = reservation{created: s.at, cost: cost}\n	s.reservations.open--\n", ""),
+			withWaiters,
+		},
+		{"reservations: a higher cost is not charged", one(dir+"state.go", "if cost > f.cost {", "if false {"), unit("TestSettlementCorrectsEveryLimitOnceAndFreesItsSlot")},
+		{
+			"reservations: one is admitted from memory",
+			one("internal/limiter/decide.go", "err == nil && terms.TTL == 0 &&", "err == nil &&"),
+			suite{pkg: "./internal/limiter", run: "TestReservationIsNeverAdmittedFromMemory"},
+		},
+		{"plans under faults: an assignment is never removed", one(dir+"settings.go", "next.Plan = c.Plan", "next.Plan = \"pro\""), withWaiters},
 	}
 }
 
@@ -72,7 +99,7 @@ func allowanceMutants() []mutant {
 			one(account, "newSeries(fenceKind, int64(serial))", "newSeries(fenceKind, int64(map[bool]uint64{true: serial, false: k.table.lastFence}[k.table.lastFence == 0]))"),
 			unit("TestNewFenceNeedsNewAcknowledgements"),
 		},
-		{"allowances: a fence ends on the holder's clock", one(allowances, "c.Rates, r.state.at,", "c.Rates, max(r.clock.now(), r.state.at),"), fenced},
+		{"allowances: a fence ends on the holder's clock", one(allowances, "c.Plans, r.state.at,", "c.Plans, max(r.clock.now(), r.state.at),"), fenced},
 		{
 			"allowances: a holder reserves only its own",
 			one(account, "used+k.reserve(r).all > r.N", "used+h.size > r.N"),

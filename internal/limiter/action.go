@@ -183,6 +183,7 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 		}, nil
 	}
 	rules := slices.DeleteFunc(login, func(r router.Rule) bool { return r.Action == "" })
+	l.forwardedLogin = len(rules) > 0
 	for _, lim := range l.limits {
 		if lim.isPlaceholder() {
 			continue
@@ -209,8 +210,13 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	if err != nil {
 		return Decision{}, err
 	}
-	if i := slices.IndexFunc(limits, func(lim *limit) bool { return lim.Settle != "" }); i >= 0 {
-		return Decision{}, fmt.Errorf("%w: limit %s has settle=, but forward-auth does not see the response", ErrInvalid, limits[i].Name)
+	for _, lim := range limits {
+		if lim.Settle != "" {
+			return Decision{}, fmt.Errorf("%w: limit %s has settle=, but forward-auth does not see the response", ErrInvalid, lim.Name)
+		}
+		if !l.forwardedLogin && strings.Contains(lim.Key+lim.CostFrom+lim.PlanFrom, "jwt[") {
+			return Decision{}, fmt.Errorf("%w: limit %s uses a claim, but forward-auth runs no rules; set forward-auth-jwt", ErrInvalid, lim.Name)
+		}
 	}
 	call := &forwardedCall{limits: limits}
 	req = req.WithContext(context.WithValue(ctx, forwardedCallKey{}, call))

@@ -379,7 +379,7 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 		lim.top.record(checks[i].Key, &c.id, s.Over)
 	}
 	d.Remaining = -1
-	if r := d.tightest(func(*limit) bool { return true }); r != nil {
+	if r := d.tightest(func(*limit) bool { return true }, true); r != nil {
 		d.Remaining = r.Remaining
 	}
 	return d, nil

@@ -59,7 +59,7 @@ func (d *Decision) headers() headerValues {
 	ends[1] = len(b)
 	b = d.appendDraft(b, false)
 	ends[2], ends[3], ends[4] = len(b), len(b), len(b)
-	if r := d.tightest((*limit).sendsLegacy); r != nil {
+	if r := d.tightest((*limit).sendsLegacy, false); r != nil {
 		b = strconv.AppendInt(b, r.N, 10)
 		ends[3] = len(b)
 		b = strconv.AppendInt(b, r.Remaining, 10)
@@ -113,8 +113,9 @@ func (d *Decision) appendDraft(b []byte, policy bool) []byte {
 }
 
 // tightest returns the rate with the smallest remainder among the included limits, or nil. Enforced limits take
-// precedence over those in shadow mode. After a refusal, only the refusing limit counts.
-func (d *Decision) tightest(include func(*limit) bool) (best *ratelimit.RateStatus) {
+// precedence over those in shadow mode. After a refusal, only the refusing limit counts. If costsOnly is set, the
+// concurrency of a limit counts only if it has no other rate.
+func (d *Decision) tightest(include func(*limit) bool, costsOnly bool) (best *ratelimit.RateStatus) {
 	bestShadow := false
 	for i := range d.statuses {
 		lim := d.charges[i].limit
@@ -123,6 +124,9 @@ func (d *Decision) tightest(include func(*limit) bool) (best *ratelimit.RateStat
 		}
 		for j := range d.statuses[i].Rates {
 			r := &d.statuses[i].Rates[j]
+			if costsOnly && r.Kind == ratelimit.Concurrency && len(d.statuses[i].Rates) > 1 {
+				continue
+			}
 			if best == nil || bestShadow && !lim.Shadow || r.Remaining < best.Remaining || r.Remaining == best.Remaining && r.Reset > best.Reset {
 				best, bestShadow = r, lim.Shadow
 			}

@@ -76,16 +76,17 @@ type Cluster struct {
 // Limiter decides whether requests are within the configured limits. It is safe for concurrent use after Connect
 // and Register.
 type Limiter struct {
-	limits     []*limit
-	log        *slog.Logger
-	cluster    Cluster
-	allowances *ratelimit.Allowances
-	host       *host.Host
-	localGroup *ratelimit.Local  // counts for unavailable=local
-	local      *ratelimit.Client // of localGroup
-	localSalt  ratelimit.Salt    // used by a node that has never learned the cluster's salt
-	forwarded  *router.Router    // evaluates key= and cost= for CheckForwarded
-	proxies    forwarded.Proxies // may name the client of a forward-auth request
+	limits         []*limit
+	log            *slog.Logger
+	cluster        Cluster
+	allowances     *ratelimit.Allowances
+	host           *host.Host
+	localGroup     *ratelimit.Local  // counts for unavailable=local
+	local          *ratelimit.Client // of localGroup
+	localSalt      ratelimit.Salt    // used by a node that has never learned the cluster's salt
+	forwarded      *router.Router    // evaluates key= and cost= for CheckForwarded
+	forwardedLogin bool              // that router verifies tokens
+	proxies        forwarded.Proxies // may name the client of a forward-auth request
 
 	ruleWaiters, apiWaiters waitPool
 	unusableLog             logThrottle

@@ -78,7 +78,13 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 	var all []Definition
 	actions := []string{}
 	for _, text := range definitions {
-		all = append(all, mustParse(t, text))
+		parts := strings.Split(text, "+") // the limit and its plans
+		all = append(all, mustParse(t, parts[0]))
+		for _, plan := range parts[1:] {
+			if err := all[len(all)-1].AddPlan(plan); err != nil {
+				t.Fatal(err)
+			}
+		}
 		actions = append(actions, all[len(all)-1].Name)
 	}
 	log, replica := slog.New(slog.DiscardHandler), ratelimit.NewReplica()
@@ -94,6 +100,9 @@ func newFixture(t testing.TB, definitions ...string) *fixture {
 		f.serve()
 		path := r.HTTP.URL.Path
 		r.Header().Set("X-RateLimit-Limit", "upstream")
+		if echo := r.HTTP.Header["X-Echo"]; echo != nil {
+			r.Header()["X-Echo"] = echo
+		}
 		r.WriteHeader(int(router.ParseLeadingInt(path[len(path)-3:])))
 	}
 	var err error
