@@ -1,0 +1,81 @@
+//go:build integration
+
+package e2e
+
+import (
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// The setups that can run a uWSGI file.
+const (
+	realUWSGI      = "real-uwsgi"
+	cohortUWSGI    = "cohort-uwsgi" // cohort selects the server itself
+	cohortGunicorn = "cohort-gunicorn"
+)
+
+var allSetups = []string{realUWSGI, cohortUWSGI, cohortGunicorn}
+
+// compareWithUWSGI runs observe under each setup, and expects it to return want under all of them. files holds the
+// contents of files by name, and must include app.ini.
+func compareWithUWSGI(t *testing.T, setups []string, files map[string]string, want string, observe func(n *wsgiNode) string) {
+	for _, setup := range setups {
+		t.Run(setup, func(t *testing.T) {
+			t.Parallel()
+			n := newWSGINode(t)
+			for name, text := range files {
+				n.write(name, text)
+			}
+			n.runAs(setup, "app.ini")
+			if got := observe(n); got != want {
+				t.Errorf("observed %q, want %q", got, want)
+			}
+		})
+	}
+}
+
+// runAs starts a setup on a file, to whose last section it appends an http-socket. It returns when that socket accepts
+// connections. The application may still be loading then.
+func (n *wsgiNode) runAs(setup, file string) {
+	if setup == cohortGunicorn {
+		testenv.RequireProgram(n.t, "gunicorn")
+		n.run(file, "--wsgi-server", "gunicorn")
+		return
+	}
+	testenv.RequireProgram(n.t, "uwsgi")
+	if setup == cohortUWSGI {
+		n.run(file, "--wsgi-server", "uwsgi")
+		return
+	}
+	text, err := os.ReadFile(filepath.Join(n.dir, file))
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	n.write(file, string(text)+"http-socket = "+n.addr+"\n")
+	n.cmd = exec.Command("uwsgi", "--plugin", "python3", "--ini", file)
+	n.cmd.Env = append(os.Environ(), n.envTag, "PYTHONUNBUFFERED=1")
+	n.cmd.Dir, n.cmd.Stdout, n.cmd.Stderr, n.cmd.WaitDelay = n.dir, n.log, n.log, time.Second
+	if err := n.cmd.Start(); err != nil {
+		n.t.Fatal(err)
+	}
+	n.t.Cleanup(func() { n.killProcesses(); n.cmd.Wait() })
+	waitFor(n.t, n.log, "uWSGI listens", func() bool {
+		conn, err := net.Dial("tcp", n.addr)
+		if err == nil {
+			conn.Close()
+		}
+		return err == nil
+	})
+}
+
+func TestModuleOptionMatchesUWSGI(t *testing.T) {
+	t.Parallel()
+	files := map[string]string{"app.ini": "[uwsgi]\nmodule = m\n", "m.py": reportingApp("'module'")}
+	compareWithUWSGI(t, allSetups, files, "200 module", func(n *wsgiNode) string { return n.request("/", nil) })
+}
