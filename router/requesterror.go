@@ -17,6 +17,15 @@ type RequestError struct {
 	Where    string          // file:line of the rule that failed, if any
 }
 
+// Exception is an error that an application raised and did not catch. If [Request.Fail] receives one, alarms report its
+// class and stack.
+type Exception struct {
+	Class, Message string
+	Stack          []runtime.Frame // innermost frame first
+}
+
+func (e *Exception) Error() string { return e.Class + ": " + e.Message }
+
 // reportError calls the OnError callback if the request failed with a server-side error. aborted means that the
 // response was truncated.
 func (rt *Router) reportError(r *Request, aborted bool) {

@@ -27,6 +27,17 @@ func (r *Request) LimitTimeout(d time.Duration, option string) {
 	}
 }
 
+// TakeTimeout removes the timeout that harakiri or SetTimeout has set, and returns its full length, or 0 if there is
+// none. A handler that queues requests uses it to restart the timeout when the work begins.
+func (r *Request) TakeTimeout() time.Duration {
+	if r.timeout.option != "harakiri" {
+		return 0
+	}
+	limit := r.timeout.limit
+	r.SetTimeout(0)
+	return limit
+}
+
 func (r *Request) setTimeout(d time.Duration, option string) {
 	parent := r.HTTP.Context()
 	switch {

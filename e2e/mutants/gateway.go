@@ -85,6 +85,11 @@ func gatewayMutants() []mutant {
 			gatewayTest("TestHarakiriAppliesWhileReadingBody"),
 		},
 		{
+			"a request variable sets the harakiri of a Python worker",
+			one("internal/gateway/proxy/workerpool.go", "r.AddVar(wsgiTimeoutVar, strconv", "if r.HasAddedVar(wsgiTimeoutVar) {\nc.serve(r)\nreturn\n}\nr.AddVar(wsgiTimeoutVar, strconv"),
+			suite{pkg: "./e2e", run: "TestRequestVariableCannotSetOrLiftHarakiri", flags: "-tags=integration"},
+		},
+		{
 			"a double slash bypasses a path rule",
 			one("router/compile.go", "case path && (strings.Contains(text, \"//\") ||", "case path && (text == \"//\" ||"),
 			suite{pkg: "./router", run: "TestRuleTestsMergeRepeatedSlashes"},

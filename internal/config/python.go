@@ -156,7 +156,12 @@ func (p *pythonParser) finish(d *daemonParser) {
 		a.Mounts = append(a.Mounts, m.Mount)
 	}
 	a.Socket, a.Dir = socket, filepath.Join(filepath.Dir(socket), "python")
-	a.Harakiri, a.Mercy = c.Router.Harakiri, cmp.Or(a.Mercy, c.Gateway.StopGrace, wsgi.DefaultMercy)
+	a.Mercy = cmp.Or(a.Mercy, c.Gateway.StopGrace, wsgi.DefaultMercy)
+	for _, s := range c.Options {
+		if s.Name == "cache2" {
+			a.Caches = append(a.Caches, s.Value)
+		}
+	}
 	c.setPythonTarget("uwsgi:" + socket)
 	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Python: a})
 	p.noticeIneffectiveOptions()
@@ -174,8 +179,8 @@ func (p *pythonParser) finishTimeouts() {
 	g := &p.config.Gateway
 	d.StopGrace = p.app.Mercy + time.Second // lets the server kill its own workers first
 	g.StopGrace = cmp.Or(g.StopGrace, p.app.Mercy)
-	if g.UpstreamTimeout == 0 && p.app.Harakiri > time.Minute {
-		g.UpstreamTimeout = p.app.Harakiri
+	if g.UpstreamTimeout == 0 && p.config.Router.Harakiri > time.Minute {
+		g.UpstreamTimeout = p.config.Router.Harakiri
 	}
 }
 

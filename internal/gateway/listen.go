@@ -204,7 +204,8 @@ func (l *unixListener) Close() error {
 
 // SetUnlinkOnClose and File are those of [net.UnixListener].
 func (l *unixListener) SetUnlinkOnClose(unlink bool) { l.handedOff = !unlink }
-func (l *unixListener) File() (*os.File, error)      { return l.Listener.(*net.UnixListener).File() }
+
+func (l *unixListener) File() (*os.File, error) { return l.Listener.(*net.UnixListener).File() }
 
 // Addr returns the configured path, even if the socket was bound through /proc/self/fd.
 func (l *unixListener) Addr() net.Addr { return &net.UnixAddr{Name: l.path, Net: "unix"} }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -112,6 +113,10 @@ type roundTrip struct {
 	start             time.Time   // when dialing started
 	stopCloseOnCancel func() bool // stops closing the connection on context cancellation
 	sent              chan error  // result of sendBody; nil if the body was sent together with the headers
+
+	// Both functions are optional.
+	onInterim   func()                  // called for each 1xx response that is skipped
+	checkHeader func(http.Header) error // its error replaces the response
 }
 
 // dial connects to an upstream. The connection is closed when ctx is canceled, for example because the client

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"net/http"
@@ -98,7 +97,7 @@ func (p *Proxy) forwardUWSGI(r *router.Request, addr string, m1, m2 uint8, app s
 // sendAndRelay sends an encoded request to the upstream and relays its HTTP response to the client.
 func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, l *spool.Payload) error {
 	sendErr := rt.send(header, l, unframedBody)
-	resp, err := readResponse(rt.in, r.HTTP.Method)
+	resp, err := rt.readResponse(r.HTTP.Method)
 	if err != nil {
 		if sendErr != nil {
 			err = sendErr
@@ -107,6 +106,11 @@ func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, l 
 	}
 	rt.headersDone()
 	p.recordLatency(rt.addr, rt.start)
+	if rt.checkHeader != nil {
+		if err := rt.checkHeader(resp.Header); err != nil {
+			return err
+		}
+	}
 	if resp.StatusCode == http.StatusSwitchingProtocols {
 		return p.tunnel(r, rt, resp)
 	}
@@ -117,9 +121,9 @@ func (p *Proxy) sendAndRelay(r *router.Request, rt *roundTrip, header []byte, l 
 }
 
 // readResponse reads the headers of an HTTP response, skipping 1xx responses other than 101.
-func readResponse(in *bufio.Reader, method string) (*http.Response, error) {
+func (rt *roundTrip) readResponse(method string) (*http.Response, error) {
 	for {
-		resp, err := http.ReadResponse(in, &http.Request{Method: method})
+		resp, err := http.ReadResponse(rt.in, &http.Request{Method: method})
 		if err != nil {
 			return nil, err
 		}
@@ -128,6 +132,9 @@ func readResponse(in *bufio.Reader, method string) (*http.Response, error) {
 		}
 		if resp.StatusCode < 100 {
 			return nil, fmt.Errorf("invalid response status %d", resp.StatusCode)
+		}
+		if rt.onInterim != nil {
+			rt.onInterim()
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -81,6 +82,7 @@ func (p *Proxy) Manage(t *Group, app ManagedApp) func(*router.Request) {
 	}
 	return func(r *router.Request) {
 		r.AddVar(wsgiMountVar, app.WSGIMount)
+		r.AddVar(wsgiTimeoutVar, strconv.FormatInt(r.TakeTimeout().Milliseconds(), 10)) // 0 also replaces a client's value
 		c.serve(r)
 	}
 }

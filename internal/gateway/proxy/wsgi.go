@@ -2,10 +2,14 @@ package proxy
 
 import (
 	"encoding/base64"
+	"encoding/json"
+	"fmt"
 	"iter"
 	"net/http"
+	"runtime"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/gateway/uwsgi"
@@ -18,6 +22,9 @@ const (
 	wsgiMountVar   = "COHORT_MOUNT"  // prefix of the mount that the gateway selected
 	wsgiSchemeVar  = "COHORT_SCHEME" // the value of wsgi.url_scheme
 	wsgiVarsHeader = "Cohort-Vars"   // over HTTP: the uwsgi packet of the request, in base64
+
+	wsgiTimeoutVar      = "COHORT_TIMEOUT_MS" // harakiri of the request; 0 means none
+	wsgiExceptionHeader = "Cohort-Exception"  // of a response: the uncaught exception, in JSON
 )
 
 // forwardWSGI forwards a request to the loader of a Python application. Both protocols carry the same variables. Over
@@ -53,7 +60,39 @@ func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error
 		return err
 	}
 	defer rt.close()
+	rt.checkHeader = uncaughtException
+	rt.onInterim = func() { // the loader sends 102 when a worker has the whole request and calls the application
+		text, _ := r.Var(wsgiTimeoutVar)
+		ms, _ := strconv.ParseInt(text, 10, 64) // set by Manage
+		r.LimitTimeout(time.Duration(ms)*time.Millisecond, "harakiri")
+	}
 	return p.sendAndRelay(r, rt, header, l)
+}
+
+// uncaughtException returns the exception that the loader has reported in the header of a response, or nil. The client
+// then receives the gateway's own 500 response, and nothing of the loader's.
+func uncaughtException(header http.Header) error {
+	text := header.Get(wsgiExceptionHeader)
+	if text == "" {
+		return nil
+	}
+	var report struct {
+		Class   string `json:"class"`
+		Message string `json:"message"`
+		Stack   []struct {
+			Function string `json:"function"`
+			File     string `json:"file"`
+			Line     int    `json:"line"`
+		} `json:"stack"`
+	}
+	if err := json.Unmarshal([]byte(text), &report); err != nil {
+		return fmt.Errorf("decode the application's exception: %w", err)
+	}
+	e := &router.Exception{Class: report.Class, Message: report.Message}
+	for _, f := range report.Stack {
+		e.Stack = append(e.Stack, runtime.Frame{Function: f.Function, File: f.File, Line: f.Line})
+	}
+	return e
 }
 
 // wsgiVars returns the variables of a request for the loader. It omits those that start with UWSGI_, because a uWSGI

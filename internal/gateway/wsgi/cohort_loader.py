@@ -4,6 +4,8 @@ It imports the applications that COHORT_WSGI lists, and passes each request to t
 """
 import base64
 import contextlib
+import errno
+import faulthandler
 import glob
 import importlib
 import importlib.machinery
@@ -12,10 +14,12 @@ import json
 import os
 import re
 import select
+import shutil
 import signal
 import site
 import struct
 import sys
+import tempfile
 import threading
 import time
 import traceback
@@ -69,6 +73,9 @@ def _prepare(settings):
     if settings.get("virtualenv"):
         _use_virtualenv(settings["virtualenv"])
     cohort_client._install_as_uwsgi()
+    caches = [cache.encode() for cache in settings.get("caches", ())]
+    if caches:  # as in uWSGI, only a repeated option is a list
+        sys.modules["uwsgi"].opt["cache2"] = caches if len(caches) > 1 else caches[0]
     here = os.path.dirname(os.path.abspath(__file__))
     sys.path[:] = [entry for entry in sys.path if os.path.abspath(entry) != here] + [here]  # never hide an application's module
     sys.path.insert(0, os.getcwd())
@@ -161,56 +168,91 @@ def _decode_vars(header):
     return zip(fields[::2], fields[1::2])
 
 
-class _TimedResponse:
-    """A response body that stops the harakiri timer of its request when the server closes it."""
+class _Harakiri:
+    """Ends the worker when one of its requests is stuck. Neither server can time each request separately.
 
-    def __init__(self, body, stop_timer):
-        self._body, self._stop_timer = body, stop_timer
+    faulthandler's timer needs no GIL, so it also ends a worker that is stuck in C code. It logs the stack of each thread.
+    """
+
+    _GRACE_SECONDS = 1  # lets the gateway respond with 504 first
+
+    def __init__(self):
+        self._deadlines = {}  # by request
+        self._lock = threading.Lock()
+
+    def start(self, request, seconds):
+        with self._lock:
+            self._deadlines[request] = time.monotonic() + seconds + self._GRACE_SECONDS
+            self._set_timer()
+
+    def stop(self, request):
+        with self._lock:
+            if self._deadlines.pop(request, None):
+                self._set_timer()
+
+    def _set_timer(self):
+        if self._deadlines:
+            faulthandler.dump_traceback_later(max(min(self._deadlines.values()) - time.monotonic(), 0.001), file=2, exit=True)
+        else:
+            faulthandler.cancel_dump_traceback_later()
+
+
+class _Request:
+    """One call of an application. It enforces harakiri, and reports an uncaught exception to the gateway."""
+
+    def __init__(self, environ, start_response):
+        self._environ, self._start_response = environ, start_response
+        self._body = None
+
+    def start_timer(self, seconds):
+        """Starts harakiri here and in the gateway, once the upload is complete."""
+        connection = self._environ.get("gunicorn.socket")
+        if connection:  # uWSGI has already buffered the body
+            upload = tempfile.SpooledTemporaryFile(64 * 1024)
+            shutil.copyfileobj(self._environ["wsgi.input"], upload)
+            if upload.tell() < int(self._environ.get("CONTENT_LENGTH") or 0):
+                raise ConnectionResetError(errno.ECONNRESET, "the request body is incomplete")
+            upload.seek(0)
+            self._environ["wsgi.input"] = upload
+        with contextlib.suppress(OSError):  # the client has disconnected
+            os.write(connection.fileno() if connection else _uwsgi.connection_fd(), b"HTTP/1.1 102 Processing\r\n\r\n")
+        _harakiri.start(self, seconds)
+
+    def call(self, app):
+        streaming = False
+        try:
+            self._body = body = app(self._environ, self._start_response)
+            # A list is already complete, and the server must recognize its own file wrapper.
+            streaming = not (body is None or isinstance(body, (list, tuple, bytes)) or hasattr(body, "read") or hasattr(body, "filelike"))
+            return self if streaming else body
+        except Exception as error:
+            self._report(error)
+            raise
+        finally:
+            if not streaming:
+                _harakiri.stop(self)
 
     def __iter__(self):
-        return iter(self._body)
+        try:
+            for chunk in self._body:  # "yield from" would close the body a second time
+                yield chunk
+        except Exception as error:
+            self._report(error)
+            raise
 
     def close(self):
         try:
             if hasattr(self._body, "close"):
                 self._body.close()
         finally:
-            self._stop_timer()
+            _harakiri.stop(self)
 
-
-class _Harakiri:
-    """Kills a threaded worker when one of its requests is stuck. Neither server times each thread separately."""
-
-    def __init__(self, seconds):
-        self._seconds = seconds
-        self._started = {}  # start time of each request in progress, by thread
-        self._lock = threading.Lock()
-        self._watching = False
-
-    def call(self, app, environ, start_response):
-        with self._lock:
-            if not self._watching:  # started by the first request, because a thread does not survive the fork
-                threading.Thread(target=self._watch, daemon=True).start()
-                self._watching = True
-        thread = threading.get_ident()
-        self._started[thread] = time.monotonic()
-        streaming = False
-        try:
-            body = app(environ, start_response)
-            # A list is already complete, and the server must recognize its own file wrapper.
-            streaming = not (isinstance(body, (list, tuple, bytes)) or hasattr(body, "fileno") or hasattr(body, "filelike"))
-            return _TimedResponse(body, lambda: self._started.pop(thread, None)) if streaming else body
-        finally:
-            if not streaming:
-                del self._started[thread]
-
-    def _watch(self):
-        while True:
-            time.sleep(0.5)
-            now = time.monotonic()
-            if any(now - start > self._seconds for start in self._started.copy().values()):
-                os.write(2, b"request exceeded harakiri; killing worker %d\n" % os.getpid())
-                os.kill(os.getpid(), signal.SIGKILL)
+    def _report(self, error):
+        with contextlib.suppress(Exception):  # start_response fails if the response has begun
+            frames = list(traceback.walk_tb(error.__traceback__))[:0:-1]  # innermost first, without the loader's
+            stack = [{"function": f.f_code.co_name, "file": f.f_code.co_filename, "line": line} for f, line in frames[:64]]
+            report = json.dumps({"class": type(error).__name__, "message": str(error)[:1000], "stack": stack})
+            self._start_response("500 Internal Server Error", [("Cohort-Exception", report)], sys.exc_info())(b"")
 
 
 class _ThreadedStop:
@@ -282,12 +324,14 @@ def application(environ, start_response):
     if app is None:  # a reload added the mount, and this server is about to be replaced
         start_response("503 Service Unavailable", [("Content-Length", "0"), ("Retry-After", "1")])
         return []
-    if _harakiri:
-        return _harakiri.call(app, environ, start_response)
-    return app(environ, start_response)
+    request = _Request(environ, start_response)
+    timeout_ms = int(environ.pop("COHORT_TIMEOUT_MS", 0))
+    if timeout_ms:
+        request.start_timer(timeout_ms / 1000)
+    return request.call(app)
 
 
 _settings = json.loads(os.environ["COHORT_WSGI"])
-_harakiri = _Harakiri(_settings["thread_timeout"]) if "thread_timeout" in _settings else None
+_harakiri = _Harakiri()
 _uwsgi = sys.modules.get("uwsgi")
 _apps = _ThreadedStop(_uwsgi).load(_settings) if getattr(_uwsgi, "cores", 1) > 1 else _load(_settings)

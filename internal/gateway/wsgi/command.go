@@ -147,7 +147,7 @@ func (a *App) gunicornArgs() []string {
 	args := []string{
 		"--config", filepath.Join(a.Dir, gunicornConfigFile), "--pythonpath", a.Dir, "--bind", "unix:" + a.Socket,
 		"--workers", strconv.Itoa(max(a.Processes, 1)), "--threads", strconv.Itoa(max(a.Threads, 1)),
-		"--timeout", strconv.Itoa(a.killAfter()), "--graceful-timeout", strconv.Itoa(ceilSeconds(a.Mercy)),
+		"--timeout", "0", "--graceful-timeout", strconv.Itoa(ceilSeconds(a.Mercy)), // the loader enforces harakiri
 	}
 	if !a.Lazy {
 		args = append(args, "--preload")
@@ -183,19 +183,7 @@ func (a *App) uwsgiArgs(s Server) []string {
 	if a.MaxRequests > 0 {
 		args = append(args, "--max-requests", strconv.Itoa(a.MaxRequests))
 	}
-	if a.Harakiri > 0 {
-		args = append(args, "--harakiri", strconv.Itoa(a.killAfter()))
-	}
 	return args
-}
-
-// killAfter returns the seconds after which the server kills the worker of a stuck request, or 0 for never. The extra
-// second lets the gateway respond with 504 first.
-func (a *App) killAfter() int {
-	if a.Harakiri == 0 {
-		return 0
-	}
-	return ceilSeconds(a.Harakiri) + 1
 }
 
 func ceilSeconds(d time.Duration) int { return int((d + time.Second - 1) / time.Second) }
@@ -211,20 +199,16 @@ type loaderSettings struct {
 	Argv       []string `json:"argv,omitempty"`
 	NeedApp    bool     `json:"need_app,omitempty"`
 
-	ThreadTimeout int    `json:"thread_timeout,omitempty"` // seconds after which the loader kills the worker of a stuck thread
-	DirAfterLoad  string `json:"dir_after_load,omitempty"`
+	Caches       []string `json:"caches,omitempty"`
+	DirAfterLoad string   `json:"dir_after_load,omitempty"`
 }
 
 // Env returns the variables to add to the server's environment.
 func (a *App) Env() []string {
-	threadTimeout := 0
-	if a.Threads > 1 {
-		threadTimeout = a.killAfter()
-	}
 	settings, _ := json.Marshal(loaderSettings{ // strings and numbers always encode
 		Version: 1, Mounts: a.Mounts, Callable: cmp.Or(a.Callable, "application"),
 		Virtualenv: a.Virtualenv, PythonPath: a.PythonPath, Imports: a.Imports, Argv: strings.Fields(a.Argv),
-		NeedApp: a.Required, ThreadTimeout: threadTimeout, DirAfterLoad: a.DirAfterLoad,
+		NeedApp: a.Required, Caches: a.Caches, DirAfterLoad: a.DirAfterLoad,
 	})
 	env := []string{"COHORT_WSGI=" + string(settings), "PYTHONUNBUFFERED=1"}
 	if a.Locale != "" {

@@ -42,7 +42,7 @@ func TestFindServerPrefersVirtualenvThenGunicorn(t *testing.T) {
 }
 
 func TestCommandPassesWorkerOptions(t *testing.T) {
-	tuned := App{Processes: 4, Threads: 3, Lazy: true, MaxRequests: 50, MaxRequestsDelta: 5, Harakiri: 1500 * time.Millisecond, Mercy: time.Minute}
+	tuned := App{Processes: 4, Threads: 3, Lazy: true, MaxRequests: 50, MaxRequestsDelta: 5, Mercy: time.Minute}
 	for _, tt := range []struct {
 		kind    Kind
 		app     App
@@ -50,9 +50,9 @@ func TestCommandPassesWorkerOptions(t *testing.T) {
 		notWant string
 	}{
 		{Gunicorn, App{}, []string{"--workers 1", "--timeout 0", "--preload"}, "--max-requests"},
-		{Gunicorn, tuned, []string{"--workers 4", "--threads 3", "--timeout 3", "--graceful-timeout 60", "--max-requests 50", "--max-requests-jitter 5"}, "--preload"},
+		{Gunicorn, tuned, []string{"--workers 4", "--threads 3", "--graceful-timeout 60", "--max-requests 50", "--max-requests-jitter 5"}, "--preload"},
 		{UWSGI, App{}, []string{"--processes 1"}, "--lazy-apps"},
-		{UWSGI, tuned, []string{"--processes 4", "--threads 3", "--harakiri 3", "--worker-reload-mercy 60", "--max-requests 50", "--lazy-apps"}, "delta"},
+		{UWSGI, tuned, []string{"--processes 4", "--threads 3", "--worker-reload-mercy 60", "--max-requests 50", "--lazy-apps"}, "delta"},
 	} {
 		got := strings.Join(tt.app.Command(Server{Kind: tt.kind, Path: string(tt.kind)}, nil), " ") + " "
 		for _, want := range tt.want {
@@ -67,11 +67,11 @@ func TestCommandPassesWorkerOptions(t *testing.T) {
 func TestLoaderSettingsFormatIsStable(t *testing.T) {
 	a := App{
 		Mounts:     []Mount{{Module: "m"}, {Prefix: "/f", File: "f.py", Callable: "app"}},
-		Virtualenv: "venv", PythonPath: []string{"lib"}, Imports: []string{"i"}, Argv: "a b", Threads: 2, Harakiri: time.Second,
+		Virtualenv: "venv", PythonPath: []string{"lib"}, Imports: []string{"i"}, Argv: "a b", Caches: []string{"name=c"},
 		Required: true,
 	}
 	const want = `COHORT_WSGI={"version":1,"mounts":[{"prefix":"","module":"m"},{"prefix":"/f","file":"f.py","callable":"app"}],` +
-		`"callable":"application","virtualenv":"venv","pythonpath":["lib"],"imports":["i"],"argv":["a","b"],"need_app":true,"thread_timeout":2}`
+		`"callable":"application","virtualenv":"venv","pythonpath":["lib"],"imports":["i"],"argv":["a","b"],"need_app":true,"caches":["name=c"]}`
 	if got := a.Env()[0]; got != want {
 		t.Errorf("Env()[0] = %s, want %s", got, want)
 	}

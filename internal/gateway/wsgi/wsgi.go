@@ -33,14 +33,14 @@ type App struct {
 	Locale     string
 	Required   bool // the server exits if an application fails to load; otherwise that application responds with 500
 
-	DirAfterLoad string // working directory once the applications are imported; empty leaves it unchanged
+	DirAfterLoad string   // working directory once the applications are imported; empty leaves it unchanged
+	Caches       []string // values of the cache2 options, for uwsgi.opt
 
-	Processes        int  // 0 means 1
-	Threads          int  // per process; 0 means 1
-	Lazy             bool // import the applications in each worker, after the fork
-	MaxRequests      int  // requests after which a worker is replaced; 0 means no limit
-	MaxRequestsDelta int  // max random addition to MaxRequests; gunicorn only
-	Harakiri         time.Duration
+	Processes        int           // 0 means 1
+	Threads          int           // per process; 0 means 1
+	Lazy             bool          // import the applications in each worker, after the fork
+	MaxRequests      int           // requests after which a worker is replaced; 0 means no limit
+	MaxRequestsDelta int           // max random addition to MaxRequests; gunicorn only
 	Mercy            time.Duration // time to finish requests after the stop signal
 
 	Socket string // absolute path of the server's Unix socket

@@ -1,6 +1,7 @@
 package alarm
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -40,18 +41,24 @@ func (s *Manager) alarmAction(args string, scope *router.RuleScope) (router.Acti
 // reportRequestError publishes an alarm event for a request that ended in a 5xx status, a panic or a timeout.
 func (s *Manager) reportRequestError(r *router.Request, t router.RequestError) {
 	e := report.Event{Kind: ServerError, Location: t.Where, Request: requestReport(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
+	exception, uncaught := errors.AsType[*router.Exception](t.Err)
 	switch {
 	case t.Panic:
 		e.Kind, e.Text = Panic, t.Err.Error()
-		for _, f := range t.Stack {
-			e.Stack = append(e.Stack, report.Frame{Function: f.Function, File: f.File, Line: f.Line})
-		}
+	case uncaught:
+		e.Class, e.Text, t.Stack = exception.Class, exception.Error(), exception.Stack
 	case t.TimedOut:
 		e.Kind, e.Text = Deadline, fmt.Sprintf("request timed out: %v", t.Err)
 	case t.Err != nil:
 		e.Text += ": " + t.Err.Error()
 	}
+	for _, f := range t.Stack {
+		e.Stack = append(e.Stack, report.Frame{Function: f.Function, File: f.File, Line: f.Line})
+	}
 	e.Key = DedupKey(e.Kind, e.Location, e.Text)
+	if uncaught && len(e.Stack) > 0 { // different bugs can have the same message
+		e.Key += fmt.Sprint(e.Stack[0])
+	}
 	s.Publish(e)
 }
 

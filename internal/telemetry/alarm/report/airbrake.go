@@ -50,7 +50,7 @@ func noticeXML(t *Tracker, e Event) ([]byte, string, error) {
 		Version     string     `xml:"server-environment>app-version"`
 		Host        string     `xml:"server-environment>hostname"`
 	}{
-		Format: "2.3", Key: t.key, Notifier: notifierOf(e), Class: e.Kind, Message: e.Message(),
+		Format: "2.3", Key: t.key, Notifier: notifierOf(e), Class: e.errorType(), Message: e.Message(),
 		Component: "cohort", Action: e.Location, Environment: t.env, Version: e.Version, Host: e.Node,
 	}
 	for _, f := range e.backtrace() {
@@ -111,7 +111,7 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 		Session     struct{}          `json:"session"`
 		Params      struct{}          `json:"params"`
 	}{
-		Errors: []failure{{e.Kind, e.Message(), e.backtrace()}},
+		Errors: []failure{{e.errorType(), e.Message(), e.backtrace()}},
 		Context: noticeContext{
 			Notifier: notifierOf(e), Environment: t.env, Severity: e.Level, Host: e.Node, OS: runtime.GOOS, Language: runtime.Version(),
 			Version: e.Version, Component: "cohort", Action: e.Location,

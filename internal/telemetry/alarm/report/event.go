@@ -15,6 +15,7 @@ import (
 // Event is an occurrence that an alarm reports.
 type Event struct {
 	Kind     string // such as "panic", "5xx" or "daemon-exited"
+	Class    string // class of an application's exception, if any
 	Text     string // one-sentence description
 	Verbatim bool   // Text was supplied by the user, so Line adds no request details
 	Level    Level
@@ -57,6 +58,9 @@ type Request struct {
 
 // Fingerprint returns the string by which duplicates of e are recognized.
 func (e Event) Fingerprint() string { return cmp.Or(e.Key, e.Kind+" "+e.Text) }
+
+// errorType returns the name under which trackers list e.
+func (e Event) errorType() string { return cmp.Or(e.Class, e.Kind) }
 
 // Message returns the text of e, followed by its repeat count if it has one.
 func (e Event) Message() string {

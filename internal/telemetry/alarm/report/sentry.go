@@ -41,7 +41,7 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 	rand.Read(random[:]) //nolint:errcheck // never fails
 	id := hex.EncodeToString(random[:])
 
-	failure := exception{Type: e.Kind, Value: e.Message()}
+	failure := exception{Type: e.errorType(), Value: e.Message()}
 	for _, f := range e.backtrace() {
 		failure.Trace.Frames = append(failure.Trace.Frames, frame(f))
 	}

@@ -1,0 +1,224 @@
+//go:build integration
+
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// runtimeApp responds with its process ID, after the action that the path names.
+const runtimeApp = `import os, re, time, uwsgi
+
+def record(event):
+    with open("events", "a") as file:
+        file.write(event + "\n")
+
+uwsgi.post_fork_hook = lambda: record("fork")
+uwsgi.atexit = lambda: record("exit")
+
+def fail():
+    raise ValueError("out of stock")
+
+def stream(start_response, chunks):
+    start_response("200 OK", [("Content-Type", "text/plain")])
+    yield from chunks
+    fail()
+
+def application(environ, start_response):
+    path, body = environ["PATH_INFO"], os.getpid()
+    if path == "/slow/sleep":
+        time.sleep(1000)
+    elif path == "/slow/gil":
+        re.match("(a+)+$", "a" * 100 + "b")
+    elif path == "/work":
+        time.sleep(1)
+        body = "done"
+    elif path == "/upload":
+        body = len(environ["wsgi.input"].read())
+    elif path == "/opt":
+        body = uwsgi.opt.get("cache2"), "hunter2" in repr(uwsgi.opt) + os.environ.get("COHORT_WSGI", "")
+    elif path == "/raise":
+        fail()
+    elif path.startswith("/stream"):
+        return stream(start_response, [b"begun"] if path == "/stream/late" else [])
+    start_response("200 OK", [("Content-Type", "text/plain")])
+    return [str(body).encode()]
+`
+
+func runtimeFiles(options string) map[string]string {
+	return map[string]string{"app.ini": "[uwsgi]\nmaster = true\ndie-on-term = true\nmodule = shop\n" + options, "shop.py": runtimeApp}
+}
+
+// postAll sends a POST to each path concurrently, and returns the responses.
+func (n *wsgiNode) postAll(paths []string, header ...string) []string {
+	responses := make([]string, len(paths))
+	var wg sync.WaitGroup
+	for i, path := range paths {
+		wg.Go(func() { responses[i] = n.request(path, strings.NewReader("x"), header...) })
+	}
+	wg.Wait()
+	return responses
+}
+
+// hookEvents returns the sorted events that the hooks of runtimeApp have recorded.
+func (n *wsgiNode) hookEvents() string {
+	text, _ := os.ReadFile(filepath.Join(n.dir, "events"))
+	return strings.Join(slices.Sorted(strings.FieldsSeq(string(text))), " ")
+}
+
+func TestHarakiriActionReplacesWorkersAsInUWSGI(t *testing.T) {
+	t.Parallel()
+	compareWithUWSGI(t, allSetups, runtimeFiles("processes = 2\nroute = ^/slow harakiri:2\n"), "200", func(n *wsgiNode) string {
+		n.request("/", nil)
+		for _, response := range n.postAll([]string{"/slow/sleep", "/slow/gil"}, "Cohort-Timeout-Ms", "0") {
+			if !strings.HasPrefix(response, "504 ") && !strings.HasSuffix(response, "EOF") { // uWSGI closes the connection
+				n.t.Errorf("response = %q, want 504", response)
+			}
+		}
+		waitFor(n.t, n.log, "both workers are replaced", func() bool { return strings.Count(n.hookEvents(), "fork") == 4 })
+		return n.request("/", nil)[:3]
+	})
+}
+
+func TestHarakiriExcludesQueueAsInUWSGI(t *testing.T) {
+	t.Parallel()
+	compareWithUWSGI(t, allSetups, runtimeFiles("harakiri = 3\n"), strings.Repeat("200 done", 6), func(n *wsgiNode) string {
+		return strings.Join(n.postAll(slices.Repeat([]string{"/work"}, 6), "Cohort-Timeout-Ms", "1"), "")
+	})
+}
+
+func TestHarakiriExcludesUploadAsInUWSGI(t *testing.T) {
+	t.Parallel()
+	const chunks, size = 10, 40_000
+	files := runtimeFiles("harakiri = 2\npost-buffering = 65536\n")
+	compareWithUWSGI(t, allSetups, files, fmt.Sprint(chunks*size), func(n *wsgiNode) string {
+		n.request("/", nil)
+		body, upload := io.Pipe()
+		go func() {
+			defer upload.Close()
+			for range chunks {
+				upload.Write(make([]byte, size))
+				time.Sleep(500 * time.Millisecond) // a slow client
+			}
+		}()
+		req, _ := http.NewRequest(http.MethodPost, "http://"+n.addr+"/upload", body)
+		req.ContentLength = chunks * size
+		res, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return err.Error()
+		}
+		defer res.Body.Close()
+		text, _ := io.ReadAll(res.Body)
+		return string(text)
+	})
+}
+
+// A peer on a uwsgi socket can send any variable, as addvar: does here.
+func TestRequestVariableCannotSetOrLiftHarakiri(t *testing.T) {
+	t.Parallel()
+	files := runtimeFiles("route = ^/work addvar:COHORT_TIMEOUT_MS=1\nroute = ^/slow harakiri:1\nroute = ^/slow addvar:COHORT_TIMEOUT_MS=0\n")
+	compareWithUWSGI(t, []string{cohortUWSGI, cohortGunicorn}, files, "504, 200", func(n *wsgiNode) string {
+		if got := n.request("/work", nil); got != "200 done" {
+			return got
+		}
+		return n.request("/slow/sleep", nil)[:3] + ", " + n.request("/", nil)[:3]
+	})
+}
+
+func TestForkAndExitHooksMatchUWSGI(t *testing.T) {
+	t.Parallel()
+	// With die-on-term, uWSGI skips atexit in a worker that has not yet marked itself idle.
+	const stopGracefully = "hook-master-start = unix_signal:15 gracefully_kill_them_all\n"
+	for name, tt := range map[string]struct{ options, want string }{
+		"processes": {"processes = 2\n", "exit exit fork fork"},
+		"threads":   {"threads = 2\n", "exit fork"},
+		"lazy-apps": {"lazy-apps = true\n", "exit"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			observe := func(n *wsgiNode) string {
+				workers := map[string]bool{}
+				waitFor(n.t, n.log, "every worker responds", func() bool {
+					for _, response := range n.postAll([]string{"/", "/", "/", "/"}) {
+						workers[response] = true
+					}
+					return len(workers) >= strings.Count(tt.want, "exit")
+				})
+				n.cmd.Process.Signal(syscall.SIGTERM)
+				n.cmd.Wait()
+				return n.hookEvents()
+			}
+			compareWithUWSGI(t, []string{realUWSGI}, runtimeFiles(tt.options+stopGracefully), tt.want, observe)
+			compareWithUWSGI(t, []string{cohortUWSGI, cohortGunicorn}, runtimeFiles(tt.options), tt.want, observe)
+		})
+	}
+}
+
+func TestCacheOptionIsVisibleAsInUWSGI(t *testing.T) {
+	t.Parallel()
+	files := runtimeFiles("cache2 = name=pages,items=10\n")
+	compareWithUWSGI(t, allSetups, files, "200 (b'name=pages,items=10', False)", func(n *wsgiNode) string { return n.request("/opt", nil) })
+	t.Run("secrets", func(t *testing.T) {
+		files := runtimeFiles("route = ^/staff basicauth:staff,ann:hunter2\n")
+		compareWithUWSGI(t, []string{cohortUWSGI, cohortGunicorn}, files, "200 (None, False)", func(n *wsgiNode) string { return n.request("/opt", nil) })
+	})
+}
+
+// Debian's uWSGI has no Airbrake plugin, so this test runs only cohort.
+func TestAirbrakeExampleReportsPythonException(t *testing.T) {
+	underEachWSGIServer(t, func(t *testing.T, _ *wsgiNode, server string) {
+		for path, caller := range map[string]string{"/raise": "application", "/stream": "stream"} {
+			notices := make(chan string, 100)
+			tracker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				var notice struct {
+					Errors []struct {
+						Type, Message string
+						Backtrace     []struct{ Function, File string }
+					}
+				}
+				json.NewDecoder(r.Body).Decode(&notice)
+				notices <- fmt.Sprint(notice.Errors)
+				w.WriteHeader(http.StatusCreated)
+			}))
+			defer tracker.Close()
+			example, err := os.ReadFile("../examples/airbrake.ini")
+			if err != nil {
+				t.Fatal(err)
+			}
+			n := newWSGINode(t)
+			n.write("shop.py", runtimeApp)
+			n.write("app.ini", strings.NewReplacer("http://127.0.0.1:3000", tracker.URL, "127.0.0.1:8080", testenv.FreeAddr(t),
+				"\nhttp-to", "\n;http-to", ";module", "module").Replace(string(example)))
+			n.run("app.ini", "--wsgi-server", server)
+			res, err := http.Get("http://" + n.addr + path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var response strings.Builder
+			res.Write(&response)
+			if res.StatusCode != http.StatusInternalServerError || strings.Contains(response.String(), "stock") {
+				t.Errorf("GET %s: want 500 without the exception, got %s", path, &response)
+			}
+			waitFor(t, n.log, "the tracker receives a notice", func() bool { return len(notices) > 0 })
+			n.expect(<-notices, fmt.Sprintf("[{ValueError ValueError: out of stock [{fail %[1]s} {%[2]s %[1]s}]}]", filepath.Join(n.dir, "shop.py"), caller))
+			waitFor(t, n.log, "the traceback is logged", func() bool { return strings.Contains(n.log.String(), "Traceback") })
+			if got := n.request("/stream/late", nil); strings.Contains(got, "stock") {
+				t.Errorf("the client received the exception: %s", got)
+			}
+		}
+	})
+}
