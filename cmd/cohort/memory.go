@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"os"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -25,13 +26,25 @@ const (
 // the live heap, which is so small in a node that it would otherwise run after every few megabytes of requests.
 func gcBallast() []byte { return make([]byte, ballastSize) }
 
+// gcPercent returns the value of GOGC for a live heap that includes the ballast. A larger heap is collected rarely enough
+// without the ballast, so the garbage stays at enoughGarbage, and grows again only when the heap is twice that size.
+func gcPercent(live uint64) int {
+	const enoughGarbage = 2 * ballastSize
+	if live <= enoughGarbage {
+		return 100
+	}
+	return int(100 * max(live-enoughGarbage, enoughGarbage) / live)
+}
+
 // releaseIdleMemory collects garbage and returns free memory to the kernel while the node is idle, until ctx is done.
-// Because of the ballast, an idle node would otherwise keep more than ballastSize of garbage resident.
+// Because of the ballast, an idle node would otherwise keep more than ballastSize of garbage resident. It also applies
+// gcPercent, unless GOGC is set.
 func releaseIdleMemory(ctx context.Context) {
 	ticker := time.NewTicker(idleCheckInterval)
 	defer ticker.Stop()
 	samples := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}}
 	var policy releasePolicy
+	current := gcPercent(0)
 	for {
 		select {
 		case <-ticker.C:
@@ -39,6 +52,10 @@ func releaseIdleMemory(ctx context.Context) {
 			return
 		}
 		metrics.Read(samples)
+		if percent := gcPercent(samples[1].Value.Uint64()); percent != current && os.Getenv("GOGC") == "" {
+			current = percent
+			debug.SetGCPercent(percent)
+		}
 		if policy.due(samples[0].Value.Uint64(), samples[1].Value.Uint64()) {
 			debug.FreeOSMemory()
 		}

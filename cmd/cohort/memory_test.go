@@ -32,3 +32,13 @@ func TestMemoryIsReleasedOnlyWhileIdle(t *testing.T) {
 		}
 	}
 }
+
+func TestBallastDoesNotAddToTheGarbageOfALargeHeap(t *testing.T) {
+	const mib = 1 << 20
+	for live, want := range map[uint64]uint64{4: 36, 32: 64, 48: 64, 96: 64, 608: 576} { // in MiB, without the ballast
+		total := live*mib + ballastSize
+		if garbage := total * uint64(gcPercent(total)) / 100; garbage > want*mib || garbage < want*mib*98/100 {
+			t.Errorf("a live heap of %d MiB allows %d MiB of garbage, want %d", live, garbage/mib, want)
+		}
+	}
+}
