@@ -11,7 +11,10 @@ import (
 	"time"
 )
 
-const manyAssignments = 1_000_000
+const (
+	manyAssignments = 1_000_000
+	snapshotDelay   = 12 * time.Second // raft checks every 5 to 10 s whether a snapshot is due
+)
 
 // startWithPlans starts the three nodes of cohortLimiter with two plans, and writes the file for importKeys. It assigns
 // n keys that consist of prefix and a number from 1. Labels have about 40 bytes.
@@ -71,7 +74,9 @@ func cohortWithAssignments(prefix string) server {
 		if err != nil {
 			return nil, err
 		}
-		return c.http, c.importKeys(manyAssignments)
+		err = c.importKeys(manyAssignments)
+		e.sleep(snapshotDelay)
+		return c.http, err
 	}
 }
 
@@ -89,6 +94,14 @@ func importTime(n int) setup {
 
 // An interruption makes the first node of a cluster load its state again.
 type interruption func(c *cohortCluster) error
+
+// measure interrupts the node once it is idle, and returns the seconds until it has manyAssignments again.
+func (interrupt interruption) measure(c *cohortCluster) (float64, error) {
+	c.env.sleep(snapshotDelay)
+	started := time.Now()
+	err := errors.Join(interrupt(c), c.awaitAssignments(manyAssignments))
+	return time.Since(started).Seconds(), err
+}
 
 func reloadNode(c *cohortCluster) error { return c.command("reload") }
 
@@ -110,11 +123,7 @@ func recoveryTime(interrupt interruption) setup {
 		if err != nil {
 			return nil, err
 		}
-		return func(time.Duration) (float64, error) {
-			started := time.Now()
-			err := errors.Join(interrupt(c), c.awaitAssignments(manyAssignments))
-			return time.Since(started).Seconds(), err
-		}, c.importKeys(manyAssignments)
+		return func(time.Duration) (float64, error) { return interrupt.measure(c) }, c.importKeys(manyAssignments)
 	}
 }
 
@@ -133,7 +142,7 @@ func assignmentMemory(interrupt interruption) setup {
 			}
 			measured := e.procs
 			if interrupt != nil {
-				if err := errors.Join(interrupt(c), c.awaitAssignments(manyAssignments)); err != nil {
+				if _, err := interrupt.measure(c); err != nil {
 					return 0, err
 				}
 				measured = e.procs[:1]
