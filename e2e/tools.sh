@@ -25,6 +25,9 @@ for tier in "$@"; do
 		/usr/bin/python3 -c 'import google.protobuf' 2>/dev/null || need="$need python3-protobuf"
 		/usr/bin/python3 -c 'import flask, django' 2>/dev/null || need="$need python3-flask python3-django"
 		[ -e /usr/lib/uwsgi/plugins/python3_plugin.so ] || need="$need uwsgi-plugin-python3"
+		[ -e /usr/lib/uwsgi/plugins/gevent_python3_plugin.so ] || need="$need uwsgi-plugin-gevent-python3 python3-gevent"
+		[ -e /usr/lib/uwsgi/plugins/greenlet_python3_plugin.so ] || need="$need uwsgi-plugin-greenlet-python3"
+		/usr/bin/python3 -c 'import paste.deploy' 2>/dev/null || need="$need python3-pastedeploy"
 		want curl curl
 		want nginx nginx-light
 		want caddy caddy
