@@ -50,7 +50,7 @@ func (n *wsgiNode) runAs(setup, file string) {
 	}
 	testenv.RequireProgram(n.t, "uwsgi")
 	if setup == cohortUWSGI {
-		n.run(file, "--wsgi-server", "uwsgi")
+		n.run(file)
 		return
 	}
 	text, err := os.ReadFile(filepath.Join(n.dir, file))

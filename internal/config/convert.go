@@ -264,7 +264,7 @@ func (w *converter) scanReferences(s *sourceFile) {
 	text, _ := w.magicFor(s).expandText(w.texts[s.path])
 	for _, e := range entriesOf(s.format.Parse(text)) {
 		w.referenced.markReferences(e)
-		if w.options[e.key].slot == "module" {
+		if slices.Contains(moduleKeys, e.key) {
 			w.moduleOptions++
 		}
 		if slices.Contains(includeDirectives, w.options[e.key].name) && e.value != "" {

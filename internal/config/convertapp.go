@@ -9,7 +9,7 @@ import (
 // applicationOptions lists the unsupported uWSGI options that define an application. A conversion that drops one has
 // lost the application.
 var applicationOptions = strings.Fields(`
-asgi early-psgi eval gccgo-load glusterfs-mount go-load gridfs-mount ini-paste ini-paste-logged jwsgi lua mono-app paste pecan php-app
+asgi early-psgi eval gccgo-load glusterfs-mount go-load gridfs-mount ini-paste ini-paste-logged jwsgi lua mono-app pecan php-app
 php-docroot psgi pump pypy-ini-paste pypy-paste pypy-wsgi pypy-wsgi-file python-raw rack rados-mount rails rails3 ring-app servlet symcall
 v8-jsgi web3 wsgi-lite worker-mount`)
 
@@ -29,9 +29,9 @@ func (w *converter) appLine(e entry, line string) (string, bool) {
 	key, value, _ := strings.Cut(line, "=")
 	_, server := w.config.pythonApp()
 	switch {
-	case o.slot != "module" || strings.TrimSpace(key) != e.key:
+	case !slices.Contains(moduleKeys, e.key) || strings.TrimSpace(key) != e.key:
 		return "", false
-	case w.moduleOptions != 1: // these options override each other, but app options do not
+	case w.moduleOptions != 1: // these options override or complement each other, but app options do not
 		return "", false
 	case w.used[e.key] || w.referenced.used[e.key]: // a placeholder refers to it
 		return "", false

@@ -78,7 +78,9 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 	case "cgi":
 		return "scripts inherit only PATH and the locale and time zone variables, unlike in uWSGI; pass others with env = NAME=$(NAME)"
 	case "hook-post-fork":
-		return "runs once in the node, whereas uWSGI runs it in every worker"
+		if !ld.parsers.python.defined() {
+			return "runs once in the node, whereas uWSGI runs it in every worker"
+		}
 	case "exec-asap", "exec-as-root", "exec-as-user", "exec-pre-app", "exec-post-app":
 		if backgroundCommand.MatchString(e.value) {
 			return "a process left in the background is killed, unlike in uWSGI; use attach-daemon"

@@ -33,14 +33,16 @@ func (ld *loader) classify(key string) (disposition, error) {
 	} else if isOption {
 		return dispositionSupported, nil
 	}
-	if _, derived := ld.macros[key]; derived {
+	if _, derived := ld.macros[key]; derived || ld.parsers.python.passes(key) {
 		return dispositionSupported, nil
 	}
-	k := ld.parsers.python.classifyWorkerOption(key, lookupUWSGIOption(key))
+	k := lookupUWSGIOption(key)
 	if ld.used[key] && k.class != classIgnored && k.class != classNoOp {
 		return dispositionPlaceholder, nil
 	}
 	switch k.class {
+	case classPassed:
+		return dispositionIgnored, fmt.Errorf("option %q has no effect: %s", key, reasonNoPython)
 	case classIgnored:
 		return dispositionIgnored, fmt.Errorf("option %q has no effect: %s", key, k.reason)
 	case classNoOp:

@@ -205,7 +205,7 @@ func (p *gatewayParser) listenProtocol(wire gateway.Protocol) func(entry) error 
 
 // setSocketMode parses an octal file mode. As in uWSGI, the option without a mode means 666.
 func (p *gatewayParser) setSocketMode(e entry) error {
-	if e.value == "yes" || e.value == "true" || e.value == "" {
+	if e.value == "yes" || e.value == "true" || e.value == "1" || e.value == "" {
 		e.value = "666"
 	}
 	mode, err := strconv.ParseUint(e.value, 8, 32)

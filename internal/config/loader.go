@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/gateway/wsgi"
 	"github.com/cohortd/cohort/internal/telemetry/logger"
 	"github.com/cohortd/cohort/router"
 )
@@ -57,7 +58,6 @@ func (ld *loader) run() {
 	for _, step := range ld.steps() {
 		entries = step(entries)
 	}
-	ld.recordSettings(entries)
 	for _, first := range []bool{true, false} {
 		for _, e := range entries {
 			if o, isOption := ld.options[e.key]; !e.placeholder && isOption && o.priority == first {
@@ -65,11 +65,15 @@ func (ld *loader) run() {
 			}
 		}
 	}
+	ld.recordSettings(entries)
 	for _, e := range entries {
 		switch _, isOption := ld.options[e.key]; {
 		case e.placeholder:
 		case isOption:
 			ld.warnPlaceholderClash(e)
+		case ld.parsers.python.passes(e.key):
+			app := &ld.parsers.python.app
+			app.Options = append(app.Options, wsgi.Option{Name: e.key, Value: e.value, Where: e.position.String(), Consequence: lookupUWSGIOption(e.key).reason})
 		default:
 			ld.reportForeignKey(e)
 		}

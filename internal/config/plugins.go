@@ -19,7 +19,8 @@ router_access router_basicauth router_cache router_expires router_fcgi router_ha
 router_metrics router_radius router_redirect router_redis router_rewrite router_spnego router_static router_uwsgi router_xmldir rpc rrdtool
 rsyslog signal spooler ssi sslrouter stats_pusher_file stats_pusher_socket stats_pusher_statsd syslog systemd_logger
 transformation_chunked transformation_gzip transformation_offload transformation_template transformation_tofile
-transformation_toupper tuntap ugreen webdav xattr xslt zabbix zergpool`
+transformation_toupper tuntap ugreen webdav xattr xslt zabbix zergpool asyncio_python3 gevent_python3
+greenlet_python3 tornado_python3`
 
 // interpreterPlugins lists the uWSGI plugins that embed an interpreter or application code. Their names may have a
 // version suffix.

@@ -14,6 +14,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/gateway/wsgi"
+	"github.com/cohortd/cohort/internal/jobs/hooks"
 )
 
 // pythonParser parses the options that define Python applications. All of them run in one server, which is one managed
@@ -40,8 +41,9 @@ const (
 // options returns the option definitions for Python applications.
 func (p *pythonParser) options() []option {
 	rows := append([]option{
-		{name: "module", aliases: []string{"wsgi"}, help: "MODULE[:CALLABLE]: run this Python WSGI application under an installed server, and proxy requests to it", slot: "module", set: p.setModule},
-		{name: "wsgi-file", aliases: []string{"file"}, help: "FILE: like module, but load the application from this file", slot: "module", set: p.setFile},
+		{name: "module", aliases: []string{"wsgi"}, help: "MODULE[:CALLABLE]: run this Python WSGI application under an installed server, and proxy requests to it", set: p.setModule},
+		{name: "wsgi-file", aliases: []string{"file"}, help: "FILE: like module, but load the application from this file. With both, the file is loaded if the module fails", set: p.setFile},
+		{name: "paste", help: "config:FILE: like module, but load the application with PasteDeploy", set: p.setPaste},
 	}, p.serverOptions()...)
 	for i := range rows {
 		rows[i].group = groupDaemons
@@ -54,7 +56,7 @@ func (p *pythonParser) serverOptions() []option {
 	a := &p.app
 	return []option{
 		{name: "callable", help: "NAME: the object in a module or file that is the Python application", defaultText: "application", set: p.setCallable},
-		{name: "wsgi-server", help: "auto|gunicorn|uwsgi: the server that runs Python applications. auto uses the first that it finds, in the virtualenv and then on PATH", defaultText: "auto", set: p.setServer},
+		{name: "wsgi-server", help: "auto|gunicorn|uwsgi: the server that runs Python applications. auto prefers a uwsgi that can load the application's Python", defaultText: "auto", set: p.setServer},
 		{name: "virtualenv", aliases: []string{"home", "venv", "pyhome"}, help: "DIRECTORY: virtual environment of the Python application", set: setString(&a.Virtualenv)},
 		{name: "pythonpath", aliases: []string{"python-path", "pp"}, help: "DIRECTORY: add this directory or glob to the front of the Python module search path", kind: kindList, set: appendString(&a.PythonPath)},
 		{name: "import", aliases: []string{"pyimport", "py-import", "python-import"}, help: "MODULE|FILE: import this before the Python application", kind: kindList, set: appendString(&a.Imports)},
@@ -79,6 +81,13 @@ func (p *pythonParser) setModule(e entry) error {
 }
 
 func (p *pythonParser) setFile(e entry) error { return p.add(e, "/", wsgi.Mount{File: e.value}) }
+
+func (p *pythonParser) setPaste(e entry) error {
+	return p.add(e, "/", wsgi.Mount{Module: "paste.deploy", Callable: fmt.Sprintf("loadapp(%q, relative_to='.')", e.value)})
+}
+
+// moduleKeys lists the names of the module and wsgi-file options.
+var moduleKeys = []string{"module", "wsgi", "wsgi-file", "file"}
 
 func (p *pythonParser) setCallable(e entry) error {
 	p.app.Callable = e.value
@@ -120,6 +129,10 @@ func (p *pythonParser) add(e entry, prefix string, m wsgi.Mount) error {
 	}
 	m.Prefix = strings.TrimRight(prefix, "/")
 	if i := slices.IndexFunc(p.mounts, func(o pythonMount) bool { return o.Prefix == m.Prefix }); i >= 0 {
+		if old := &p.mounts[i]; slices.Contains(moduleKeys, e.key) && slices.Contains(moduleKeys, old.entry.key) {
+			old.Module, old.Callable, old.File = cmp.Or(old.Module, m.Module), cmp.Or(old.Callable, m.Callable), cmp.Or(old.File, m.File)
+			return nil
+		}
 		p.notice(e.position, "%s has no effect: %s already defines the application for %s", e.key, p.mounts[i].entry.position, prefix)
 		return nil
 	}
@@ -200,23 +213,11 @@ func (p *pythonParser) noticeIneffectiveOptions() {
 			}
 		}
 	}
-	for _, s := range p.config.Hooks.Serving {
-		if s.Option == "hook-post-fork" {
-			p.config.Notices = append(p.config.Notices, s.Where+": hook-post-fork runs once in the node, not in each Python worker; use lazy-apps to initialize each worker")
-		}
-	}
 }
 
-// classifyWorkerOption returns how an unimplemented uWSGI option is treated, given k, its treatment without a Python
-// application.
-func (p *pythonParser) classifyWorkerOption(name string, k uwsgiOption) uwsgiOption {
-	switch {
-	case !p.defined() || k.reason != reasonNoWorkers:
-		return k
-	case slices.Contains([]string{"enable-threads", "single-interpreter"}, name):
-		return uwsgiOption{classNoOp, "it always applies to a Python application"}
-	}
-	return uwsgiOption{classIgnored, "it is not passed to the server that runs the Python application; see applications.md for the options that are"}
+// passes reports whether an option that cohort does not implement is passed to the server.
+func (p *pythonParser) passes(name string) bool {
+	return p.defined() && lookupUWSGIOption(name).class == classPassed
 }
 
 // pythonApp returns the Python application and its daemon, or nil if there is none.
@@ -237,6 +238,23 @@ func (c *Config) setPythonTarget(target string) {
 	}
 }
 
+// workerHooks lists the hook handlers that uwsgi may run in a worker.
+var workerHooks = strings.Fields("exec print write writen append appendn writefifo unlink mkdir chmod")
+
+// movePostForkHooks moves each hook-post-fork from the node to the workers of s, or else returns a notice for it.
+func (c *Config) movePostForkHooks(a *wsgi.App, s wsgi.Server) (notices []string) {
+	c.Hooks.Serving = slices.DeleteFunc(c.Hooks.Serving, func(h hooks.Step) bool {
+		moves := h.Option == "hook-post-fork" && s.Kind == wsgi.UWSGI && slices.Contains(workerHooks, h.Handler)
+		if moves {
+			a.Options = append(a.Options, wsgi.Option{Name: h.Option, Value: h.Handler + ":" + h.Args, Where: h.Where})
+		} else if h.Option == "hook-post-fork" {
+			notices = append(notices, h.Where+": hook-post-fork runs once in the node, not in each Python worker; use lazy-apps to initialize each worker")
+		}
+		return moves
+	})
+	return notices
+}
+
 // ResolvePython finds the server for the Python application, if there is one, and completes its daemon and mounts.
 // environ is the node's environment. It is separate from Load because the result depends on what is installed, and
 // because it must run in the directory of the chdir option. Each notice has the form "file:line: text".
@@ -254,6 +272,7 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: resolve the data directory: %w", d.Where, err)
 	}
+	notices = append(a.Notices(server), c.movePostForkHooks(a, server)...)
 	words := a.Command(server, environ)
 	for i, w := range words {
 		words[i] = daemons.ShellQuote(w)
@@ -270,7 +289,9 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	}
 	needed := []string{a.Virtualenv, a.DirAfterLoad}
 	for _, m := range a.Mounts {
-		needed = append(needed, m.File)
+		if m.Module == "" {
+			needed = append(needed, m.File)
+		}
 	}
 	for _, file := range needed {
 		if _, err := os.Stat(file); file != "" && err != nil { // not an error: a hook may create it

@@ -3,6 +3,7 @@ package config
 import (
 	"os"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -84,8 +85,7 @@ func TestPythonOptionsReportProblems(t *testing.T) {
 		"module = a\nroute = ^/x setapp:b":             "a.ini:3: setapp: does not select or load",
 		"module = a\nroute-run = setfile:b.py":         "a.ini:3: setfile: does not select or load",
 		"module = a\nignore-script-name = true":        "a.ini:3: ignore-script-name only affects",
-		"module = a\nhook-post-fork = exec:true":       "a.ini:3: hook-post-fork runs once in the node",
-		"module = a\ngevent = 100":                     `a.ini:3: option "gevent" has no effect: it is not passed to the server`,
+		"module = a\nworker-exec = x":                  `a.ini:3: option "worker-exec" has no effect: the node has no worker processes, and it is not passed`,
 		"module = a\nmount = /=b.py":                   "a.ini:3: mount has no effect: a.ini:2 already defines",
 		"module = a b":                                 "a.ini:2: module: expected MODULE[:CALLABLE]",
 		"module = a\ncallable = 1":                     `a.ini:3: callable: "1" is not a Python name`,
@@ -122,6 +122,51 @@ func TestConvertWritesAppLineOnlyIfEquivalent(t *testing.T) {
 		c, err := Convert("a.ini", noEnvironment)
 		if err != nil || !c.Equivalent || len(c.Errors) > 0 || !strings.Contains(c.Text, "\n"+want+"\n") {
 			t.Errorf("%q converts to %q (equivalent: %v, errors: %q), want the line %q", lines, c.Text, c.Equivalent, c.Errors, want)
+		}
+	}
+}
+
+func TestWorkerOptionsArePassedOrExplained(t *testing.T) {
+	const lines = `module = a
+gevent = 100
+reload-on-rss = 200
+thunder-lock = true
+hook-post-fork = exec:true
+py-tracebacker = /tmp/socket
+daemonize = log
+uid = 1`
+	for server, want := range map[string]struct{ command, notices string }{
+		"uwsgi":    {"--set gevent=100 --set reload-on-rss=200 --set thunder-lock=true --set hook-post-fork=exec:true", `^$`},
+		"gunicorn": {"--worker-class gevent --worker-connections 100", `^a.ini:4: reload-on-rss has no effect under \S+gunicorn: the memory .*\na.ini:6: hook-post-fork runs once.*$`},
+	} {
+		c, err := loadPython(t, lines)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(server, []byte("#!/bin/sh\necho 3.11.2 --gevent --reload-on-rss x\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		notices, err := c.ResolvePython([]string{"PATH=."})
+		if text := strings.Join(notices, "\n"); err != nil || !regexp.MustCompile(want.notices).MatchString(text) {
+			t.Errorf("%s: ResolvePython = %q, %v, want %s", server, text, err, want.notices)
+		}
+		_, d := c.pythonApp()
+		if command := strings.ReplaceAll(d.Command, "'", ""); !strings.Contains(command, want.command) || regexp.MustCompile(`tracebacker|daemonize|uid`).MatchString(command) {
+			t.Errorf("command = %s, want only %s", command, want.command)
+		}
+		if inNode := len(c.Hooks.Serving) > 0; inNode != (server == "gunicorn") {
+			t.Errorf("%s: the node runs the hooks %v", server, c.Hooks.Serving)
+		}
+	}
+}
+
+func TestMisspellingIsNoticeOnlyIfHarmless(t *testing.T) {
+	for lines, starts := range map[string]bool{
+		"vaccum = true": true, "procesess = 2": true, "enable-thread = true": true,
+		"vaccum = true\nstrict = true": false, "chmod-sockt = 600": false, "route-urii = ^/ break:403": false, "pivot-rot = /x": false,
+	} {
+		if c, err := loadPython(t, lines); (err == nil) != starts || starts && !strings.Contains(strings.Join(c.Notices, ""), "did you mean") {
+			t.Errorf("%q: error %v, notices %q", lines, err, c.Notices)
 		}
 	}
 }

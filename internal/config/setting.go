@@ -22,6 +22,9 @@ type Setting struct {
 func (ld *loader) recordSettings(entries []entry) {
 	for _, e := range entries {
 		o, isOption := ld.options[e.key]
+		if ld.parsers.python.passes(e.key) {
+			o, isOption = option{name: e.key}, true
+		}
 		if e.placeholder || !isOption || o.noOp {
 			continue
 		}

@@ -38,9 +38,9 @@ func (ld *loader) warnPlaceholderClash(e entry) {
 }
 
 // reportUnknownKey reports a key that is neither an option nor a referenced placeholder. It is an error in [cohort], on
-// the command line, or if it looks like a misspelled option. Otherwise it is a notice, because old uWSGI files often
-// contain such keys. It is also a notice for an environment variable, which may be meant for another program. The strict
-// option overrides this.
+// the command line, or if it looks like a misspelling of an option that matters. Otherwise it is a notice, because old
+// uWSGI files often contain such keys. It is also a notice for an environment variable, which may be meant for another
+// program. The strict option overrides this.
 func (ld *loader) reportUnknownKey(e entry, reason error) {
 	var misspelt misspellingError
 	errors.As(reason, &misspelt)
@@ -48,6 +48,7 @@ func (ld *loader) reportUnknownKey(e entry, reason error) {
 		reason = fmt.Errorf("unknown option %q; `cohort options` lists all options", e.key)
 	}
 	lenient := e.section != "cohort" && misspelt.suggestion == "" && !e.fromCommandLine() || e.fromEnvironment()
+	lenient = lenient || e.section == "uwsgi" && ld.isHarmlessToOmit(misspelt.suggestion)
 	if ld.parsers.process.strict != nil {
 		lenient = !*ld.parsers.process.strict
 	}
@@ -56,6 +57,12 @@ func (ld *loader) reportUnknownKey(e entry, reason error) {
 		return
 	}
 	ld.fail(e.position, reason)
+}
+
+// isHarmlessToOmit reports whether a node without the named option is as secure, and serves the same application.
+func (ld *loader) isHarmlessToOmit(name string) bool {
+	o, class := ld.options[name], lookupUWSGIOption(name).class
+	return o.noOp || class == classNoOp || class == classIgnored || class == classPassed || o.name == "processes" || o.name == "threads"
 }
 
 // maxSuggestions limits the did-you-mean lookups per Load. Each scans all option names, and a file that is not a

@@ -2,6 +2,7 @@ package config
 
 import (
 	"bytes"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -34,8 +35,8 @@ func TestOptionTableIsWellFormed(t *testing.T) {
 // Common uWSGI options have the expected class, and every listed option has a valid name and a reason.
 func TestUWSGIOptionsAreClassified(t *testing.T) {
 	for name, want := range map[string]uwsgiClass{
-		"touch-signal": classUnsupported, "spooler": classUnsupported, "pam": classUnsupported, "tuntap-router": classUnsupported, "snmp": classIgnored,
-		"thunder-lock": classIgnored, "py-autoreload": classIgnored, "cheaper": classIgnored, "gevent": classIgnored, "multicast-loop": classIgnored,
+		"touch-signal": classPassed, "spooler": classPassed, "pam": classUnsupported, "tuntap-router": classUnsupported, "snmp": classIgnored,
+		"thunder-lock": classPassed, "py-autoreload": classIgnored, "cheaper": classPassed, "gevent": classPassed, "multicast-loop": classIgnored,
 		"psgi": classUnsupported, "rack": classUnsupported, "php-docroot": classUnsupported, "emperor": classUnsupported, "zerg": classUnsupported, "namespace": classUnsupported, "symcall": classUnsupported,
 		"offload-threads": classNoOp, "cluster-join": classUnknown, "": classUnknown,
 	} {
@@ -44,6 +45,9 @@ func TestUWSGIOptionsAreClassified(t *testing.T) {
 		}
 	}
 	for name, o := range uwsgiOptions() {
+		if o.class == classPassed && regexp.MustCompile(`socket|http|daemon|[ug]id$|^ini|^exec|worker-exec|tracebacker|^call|server`).MatchString(name) {
+			t.Errorf("%s is passed to uwsgi, but may listen, daemonize or change the user", name)
+		}
 		if o.class == classUnknown || !syntax.IsName(name) || (o.class == classIgnored || o.class == classUnsupported) && o.reason == "" {
 			t.Errorf("lookupUWSGIOption(%q) = %+v", name, o)
 		}

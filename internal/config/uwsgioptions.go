@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -15,12 +16,13 @@ const (
 	classNoOp                   // accepted silently; cohort needs no such setting
 	classIgnored                // accepted with one notice that explains why it has no effect
 	classUnsupported            // rejected with an error that suggests an alternative
+	classPassed                 // passed to uwsgi; must not listen, daemonize, change the user, read more options or call C code
 )
 
 // uwsgiOption describes a uWSGI option that cohort does not implement.
 type uwsgiOption struct {
 	class  uwsgiClass
-	reason string // completes "option NAME has no effect:" or, if unsupported, "option NAME"
+	reason string // completes "option NAME has no effect:" or, if unsupported, "option NAME"; if passed, what gunicorn lacks
 }
 
 // uwsgiGroup is a set of unimplemented uWSGI options that share a class and a reason.
@@ -30,24 +32,32 @@ type uwsgiGroup struct {
 	uwsgiOption
 }
 
-const reasonNoWorkers = "cohort serves each request in a goroutine of a single process, so there are no workers to configure"
-
 // uwsgiGroups lists the options of uWSGI 2.0.21, its plugins and its documentation that cohort does not implement.
 // Remove an option from this list when it is added to the option table.
 var uwsgiGroups = []uwsgiGroup{
 	{"always enabled", noOpNames, uwsgiOption{classNoOp, "plugins are built in, static files use sendfile, and HTTP/1.1 is fully supported"}},
+	{"Python defaults", "enable-threads single-interpreter", uwsgiOption{classNoOp, "it always applies to a Python application"}},
 	{"socket tuning", socketNames, uwsgiOption{classNoOp, "the listen queue has the kernel's maximum length (net.core.somaxconn), keep-alive and TCP_NODELAY are enabled, and large bodies are not held in memory"}},
 	{"log tuning", logNames, uwsgiOption{classNoOp, "every line has a timestamp, logging never blocks, and log files are owned by uid"}},
 	{"send timeouts", sendTimeoutNames, uwsgiOption{classIgnored, "socket-timeout limits both reads from and writes to a client"}},
 	{"OpenSSL settings", sslNames, uwsgiOption{classIgnored, "HTTPS always uses TLS 1.2 or later with secure defaults"}},
-	{"workers", workersNames, uwsgiOption{classIgnored, reasonNoWorkers}},
+	{"async modes", "async asyncio gevent greenlet loop stackless tornado ugreen", uwsgiOption{classPassed, "each thread serves one request at a time"}},
+	{"adaptive process spawning", "cheap cheaper idle", uwsgiOption{classPassed, "all worker processes run all the time"}},
+	{"worker memory limits", "evil-reload-on-as evil-reload-on-rss limit-as reload-on-as reload-on-rss", uwsgiOption{classPassed, "the memory of a worker can grow without limit; use max-requests"}},
+	{"worker lifetime", "max-worker-lifetime max-worker-lifetime-delta min-worker-lifetime", uwsgiOption{classPassed, "the age of a worker does not affect when it is replaced; use max-requests"}},
+	{"exceptions in workers", "catch-exceptions reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value", uwsgiOption{classPassed, "an exception is only logged, and the worker keeps running"}},
+	{"spooler", "spooler spooler-chdir spooler-external spooler-freq spooler-frequency spooler-harakiri spooler-import spooler-max-tasks spooler-ordered spooler-processes spooler-py-import spooler-pyimport spooler-python-import spooler-quiet touch-spoolers-reload", uwsgiOption{classPassed, "there is no spooler, so its tasks do not run"}},
+	{"shared memory and signals", "locks queue queue-blocksize queue-store queue-store-sync sharedarea signal-rbtimer signal-timer timer touch-signal", uwsgiOption{classPassed, "the uwsgi module has no locks, queue, shared areas or signals"}},
+	{"shared imports", "post-pymodule-alias pymodule-alias shared-import shared-py-import shared-pyimport shared-python-import", uwsgiOption{classPassed, "the module is not imported; use import"}},
+	{"worker tuning", workerTuningNames, uwsgiOption{classPassed, ""}},
+	{"workers", workersNames, uwsgiOption{classIgnored, "the node has no worker processes, and it is not passed to the server of a Python application"}},
 	{"UDP legion protocol", legionUDPNames, uwsgiOption{classIgnored, "cohort sizes its scroll buffers itself, and uses multicast only for legions, always with loopback"}},
 	{"one-off commands", subcommandNames, uwsgiOption{classIgnored, "cohort uses subcommands for this; see cohort --help"}},
 	{"daemonizing", daemonizeNames, uwsgiOption{classIgnored, "a node always runs in the foreground, under systemd or another supervisor"}},
 	{"CGI mode", "cgi-mode", uwsgiOption{classIgnored, "it would omit the status line from responses, which HTTP clients require"}},
 	{"cache replication", replicationNames, uwsgiOption{classIgnored, reasonReplicated}},
 	{"cache expiry", expiryNames, uwsgiOption{classIgnored, reasonExpiry}},
-	{"Python tuning", pythonTuningNames, uwsgiOption{classIgnored, "it is not passed to the server that runs a Python application. To restart the application when a file changes, use touch-reload"}},
+	{"Python tuning", pythonTuningNames, uwsgiOption{classIgnored, "it tunes an embedded Python interpreter. To restart the application when a file changes, use touch-reload"}},
 	{"embedded interpreters", interpreterNames, uwsgiOption{classUnsupported, "requires an embedded interpreter, which cohort does not have. Run the application in its own server: app = name=NAME,cmd=COMMAND, or module = MODULE for Python"}},
 	{"embedded mules and farms", "farm mules", uwsgiOption{classUnsupported, "applies to code embedded in uWSGI. Use mule = name=NAME,cmd=COMMAND to send messages to a program; with instances=N it is a farm of N processes that share one queue"}},
 	{"scheduled HTTP requests", curlCronNames, uwsgiOption{classUnsupported, "requires libcurl, which cohort does not include. Run curl instead: cron = MINUTE HOUR DAY MONTH WEEKDAY curl -fsS URL"}},
@@ -99,6 +109,8 @@ func (g uwsgiGroup) description() string {
 	switch g.class {
 	case classNoOp:
 		return "Accepted but not needed: " + g.reason
+	case classPassed:
+		return "Passed to uwsgi if it runs the Python application. Without these options, " + cmp.Or(g.reason, "the application behaves the same")
 	case classIgnored:
 		return "Ignored with a notice: " + g.reason
 	}
@@ -145,24 +157,26 @@ so-send-timeout so-write-timeout socket-send-timeout socket-write-timeout`
 const sslNames = `
 https-session-context ssl-enable-sslv3 ssl-enable-tlsv1 ssl-enable3 ssl-option ssl-tmp-dir ssl-verbose ssl-verify-depth`
 
+// workerTuningNames do not change what the application does, are translated for gunicorn, or only tune another option.
+const workerTuningNames = `
+auto-procname binary-path cheaper-algo cheaper-busyness-backlog-alert cheaper-busyness-backlog-multiplier cheaper-busyness-backlog-nonzero
+cheaper-busyness-backlog-step cheaper-busyness-max cheaper-busyness-min cheaper-busyness-multiplier cheaper-busyness-penalty cheaper-busyness-verbose
+cheaper-initial cheaper-overload cheaper-rss-limit-hard cheaper-rss-limit-soft cheaper-step close-on-exec close-on-exec2 cpu-affinity
+disable-write-exception gevent-early-monkey-patch gevent-monkey-patch gevent-wait-for-hub harakiri-verbose ignore-sigpipe ignore-write-errors ksm
+lock-engine memory-report never-swap no-orphans no-threads-wait optimize procname procname-append procname-master procname-prefix
+procname-prefix-spaced py-call-fork-hooks py-call-osafterfork py-call-uwsgi-fork-hooks reaper signal-bufsize skip-atexit-teardown thread-stack-size
+thread-stacksize threads-stack-size threads-stacksize thunder-lock ugreen-stacksize wsgi-accept-buffer wsgi-accept-buffers wsgi-disable-file-wrapper
+wsgi-env-behavior wsgi-env-behaviour wsgi-strict`
+
 // workersNames configure worker processes, threads and coroutines.
 const workersNames = `
-async asyncio auto-procname brutal-reload-on-fd catch-exceptions cgi-async-max-attempts cgi-do-not-kill-on-error cgi-optimize cgi-optimized cheap
-cheaper cheaper-algo cheaper-algo-list cheaper-algos-list cheaper-busyness-backlog-alert cheaper-busyness-backlog-multiplier
-cheaper-busyness-backlog-nonzero cheaper-busyness-backlog-step cheaper-busyness-max cheaper-busyness-min cheaper-busyness-multiplier
-cheaper-busyness-penalty cheaper-busyness-verbose cheaper-initial cheaper-list cheaper-overload cheaper-rss-limit-hard cheaper-rss-limit-soft
-cheaper-step check-interval clock close-on-exec close-on-exec2 coroae cpu-affinity die-on-idle disable-sendfile disable-write-exception
-drop-after-apps drop-after-init enable-threads eventlet evil-reload-on-as evil-reload-on-rss fastrouter-cheap fastrouter-events fastrouter-processes
-fastrouter-workers fd-safe fiber flock flock-wait flock-wait2 flock2 force-gateway forkbomb-delay ftok gevent gevent-early-monkey-patch
-gevent-monkey-patch gevent-wait-for-hub greenlet honour-stdin http-cheap http-events http-processes http-workers idle ignore-sigpipe
-ignore-write-errors lock-engine locks loop loop-list loops-list map-socket master-as-root max-apps max-concurrency max-worker-lifetime
-max-worker-lifetime-delta mem-collector-freq memory-report min-worker-lifetime mode never-swap no-defer-accept no-fd-passing no-initgroups
-no-orphans no-server no-threads-wait notify-socket pcre-jit persistent-ipcsem procname procname-append procname-master procname-prefix
-procname-prefix-spaced propagate-touch rawrouter-cheap rawrouter-events rawrouter-processes rawrouter-workers rbtimer reaper reload-on-as
-reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value reload-on-fd reload-on-rss safe-fd
-single-interpreter skip-atexit-teardown sslrouter-cheap sslrouter-events sslrouter-processes sslrouter-workers stackless thread-stack-size
-thread-stacksize threads-stack-size threads-stacksize thunder-lock tornado ugreen ugreen-stacksize use-abort vhost vhost-host
-worker-exec worker-exec2 write-errors-exception-only write-errors-tolerance`
+brutal-reload-on-fd cgi-async-max-attempts cgi-do-not-kill-on-error cgi-optimize cgi-optimized cheaper-algo-list cheaper-algos-list cheaper-list
+check-interval clock coroae die-on-idle disable-sendfile drop-after-apps drop-after-init eventlet fastrouter-cheap fastrouter-events
+fastrouter-processes fastrouter-workers fd-safe fiber flock flock-wait flock-wait2 flock2 force-gateway forkbomb-delay ftok honour-stdin http-cheap
+http-events http-processes http-workers loop-list loops-list map-socket master-as-root max-apps max-concurrency mem-collector-freq mode
+no-defer-accept no-fd-passing no-initgroups no-server notify-socket pcre-jit persistent-ipcsem propagate-touch rawrouter-cheap rawrouter-events
+rawrouter-processes rawrouter-workers rbtimer reload-on-fd safe-fd sslrouter-cheap sslrouter-events sslrouter-processes sslrouter-workers use-abort
+vhost vhost-host worker-exec worker-exec2 write-errors-exception-only write-errors-tolerance`
 
 // legionUDPNames configure details of uWSGI's UDP legion protocol that are fixed in cohort.
 const legionUDPNames = `
@@ -172,20 +186,18 @@ legion-scroll-list-max-size legion-scroll-max-size multicast multicast-loop`
 const interpreterNames = `
 asgi clojure-load early-perl early-perl-exec early-psgi eval gccgo-load gemset go-load go-load-arg ini-paste ini-paste-logged jvm-class jvm-classpath
 jvm-main-class jvm-opt jwsgi lua lua-cache lua-gc-freq lua-gc-full lua-load lua-shell lua-shell-oneshot luashell mono-app mono-config mono-exec
-mono-exec-as-root mono-gc-freq mono-index mono-key mono-version paste paste-logger pecan perl-arg perl-args perl-auto-reload perl-auto-reload-ignore
-perl-exec perl-exec-post-fork perl-local-lib perl-no-die-catch perl-no-plack perl-version plshell plshell-oneshot post-pymodule-alias psgi
-psgi-enable-psgix-io pump py py-sharedarea pymodule-alias pypy-eval pypy-eval-post-fork pypy-exec pypy-exec-post-fork pypy-home pypy-ini-paste
-pypy-lib pypy-paste pypy-pp pypy-python-path pypy-pythonpath pypy-setup pypy-wsgi pypy-wsgi-file pyrun pyshell pyshell-oneshot python python-raw
-python-version python-worker-override python2 rack rack-gemset rails rails3 rb-gc-freq rb-lib rb-require rb-shared-require rb-threads rbrequire
-rbshell rbshell-oneshot rbthreads ring ring-adapter ring-app ring-load ruby ruby-gc-freq ruby-require ruby-shared-require ruby-threads rvm rvm-path
-servlet shared-import shared-py-import shared-pyimport shared-python-import shared-rb-require shared-ruby-require spooler-import spooler-py-import
-spooler-pyimport spooler-python-import test v8-jsgi v8-load v8-preemptive v8-protect-stack web3 wsgi-lite`
+mono-exec-as-root mono-gc-freq mono-index mono-key mono-version pecan perl-arg perl-args perl-auto-reload perl-auto-reload-ignore perl-exec
+perl-exec-post-fork perl-local-lib perl-no-die-catch perl-no-plack perl-version plshell plshell-oneshot psgi psgi-enable-psgix-io pump py
+py-sharedarea pypy-eval pypy-eval-post-fork pypy-exec pypy-exec-post-fork pypy-home pypy-ini-paste pypy-lib pypy-paste pypy-pp pypy-python-path
+pypy-pythonpath pypy-setup pypy-wsgi pypy-wsgi-file pyrun pyshell pyshell-oneshot python python-raw python-version python-worker-override python2 rack
+rack-gemset rails rails3 rb-gc-freq rb-lib rb-require rb-shared-require rb-threads rbrequire rbshell rbshell-oneshot rbthreads ring ring-adapter
+ring-app ring-load ruby ruby-gc-freq ruby-require ruby-shared-require ruby-threads rvm rvm-path servlet shared-rb-require shared-ruby-require test
+v8-jsgi v8-load v8-preemptive v8-protect-stack web3 wsgi-lite`
 
 // pythonTuningNames tune uWSGI's embedded Python interpreter.
 const pythonTuningNames = `
-no-site optimize py-auto-reload py-auto-reload-ignore py-autoreload py-call-fork-hooks py-call-osafterfork py-call-uwsgi-fork-hooks py-executable
-py-program-name py-programname py-sys-executable py-tracebacker python-auto-reload python-autoreload reload-os-env start_response-nodelay
-wsgi-accept-buffer wsgi-accept-buffers wsgi-disable-file-wrapper wsgi-env-behavior wsgi-env-behaviour wsgi-strict`
+no-site paste-logger py-auto-reload py-auto-reload-ignore py-autoreload py-executable py-program-name py-programname py-sys-executable py-tracebacker
+python-auto-reload python-autoreload reload-os-env start_response-nodelay`
 
 // emperorNames configure the Emperor, uWSGI's multi-instance supervisor, and zerg mode.
 const emperorNames = `
@@ -210,9 +222,9 @@ unshare unshare2 worker-mount`
 
 // nativeNames load C code or access the memory of the uWSGI process.
 const nativeNames = `
-after-request-call binary-append-data binary-path build-plugin call-as-root call-as-user call-as-user-atexit call-asap call-post-app call-pre-app
-cflags cgi-loadlib dlopen dot-h erlang erlang-cookie extract ksm print-sym print-symbol profiler rrdtool-lib snapshot snapshots symcall
-symcall-post-fork symcall-register-rpc symcall-use-next`
+after-request-call binary-append-data build-plugin call-as-root call-as-user call-as-user-atexit call-asap call-post-app call-pre-app cflags
+cgi-loadlib dlopen dot-h erlang erlang-cookie extract print-sym print-symbol profiler rrdtool-lib snapshot snapshots symcall symcall-post-fork
+symcall-register-rpc symcall-use-next`
 
 // subcommandNames make uwsgi perform a one-off command instead of serving.
 const subcommandNames = `
@@ -291,11 +303,9 @@ const subscriptionNames = `
 auto-weight fastrouter-fallback-on-no-key fastrouter-subscription-slot subscription-algo subscription-dotsplit subscription-notify-socket
 unsubscribe-on-graceful-reload`
 
-// uwsgiAPINames configure services for code embedded in uWSGI, such as signals, queues and the spooler.
+// uwsgiAPINames configure services for code embedded in uWSGI, such as signals and RPC.
 const uwsgiAPINames = `
-after-request-hook exception-handler fs-signal hook-as-mule queue queue-blocksize queue-store queue-store-sync rpc-max sharedarea signal-bufsize
-signal-rbtimer signal-timer signals-bufsize spooler spooler-chdir spooler-external spooler-freq spooler-frequency spooler-harakiri spooler-max-tasks
-spooler-ordered spooler-processes spooler-quiet timer touch-signal touch-spoolers-reload`
+after-request-hook exception-handler fs-signal hook-as-mule rpc-max signals-bufsize`
 
 // loggerNames configure log backends that cohort does not implement.
 const loggerNames = `
@@ -317,12 +327,11 @@ metrics-dir-restore metrics-no-cores rrdtool rrdtool-freq snmp snmp-community up
 
 // limitNames set resource limits, priority and capabilities of the process.
 const limitNames = `
-cap limit-as limit-nproc max-fd memory-limit prio`
+cap limit-nproc max-fd memory-limit prio`
 
 // harakiriNames configure how uWSGI kills workers that exceed the request timeout.
 const harakiriNames = `
-harakiri-graceful-signal harakiri-graceful-timeout harakiri-no-arh harakiri-queue-threshold harakiri-verbose no-harakiri-after-req-hook
-no-harakiri-arh`
+harakiri-graceful-signal harakiri-graceful-timeout harakiri-no-arh harakiri-queue-threshold no-harakiri-after-req-hook no-harakiri-arh`
 
 // requestLogNames tune request logging.
 const requestLogNames = `

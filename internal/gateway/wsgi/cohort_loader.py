@@ -91,6 +91,12 @@ def _prepare(settings):
 
 
 def _load_mount(mount, default_callable):
+    if "file" in mount and "module" in mount:  # as in uWSGI, the file is the fallback
+        try:
+            return _load_mount({key: mount[key] for key in mount if key != "file"}, default_callable)
+        except Exception:
+            traceback.print_exc()
+            mount = {"file": mount["file"]}
     if "file" in mount:
         module = _import_file(mount["file"])
     else:

@@ -2,9 +2,11 @@ package wsgi
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -13,7 +15,7 @@ import (
 	"time"
 )
 
-// Kind names a WSGI server. The empty Kind selects the first one that is installed.
+// Kind names a WSGI server. The empty Kind lets [App.FindServer] choose.
 type Kind string
 
 // The supported servers.
@@ -29,10 +31,10 @@ type Server struct {
 	InVirtualenv bool
 }
 
-// FindServer looks for the server in the virtualenv, and then in the directories of path, which has the format of
-// $PATH. In each of the two, gunicorn comes before uwsgi. The error says how to install a server.
+// FindServer looks for uwsgi and then for gunicorn, each in the virtualenv and then in the directories of path, which has
+// the format of $PATH. It skips a uwsgi that cannot load the application's Python. The error says how to install a server.
 func (a *App) FindServer(path string) (Server, error) {
-	kinds := []Kind{Gunicorn, UWSGI}
+	kinds := []Kind{UWSGI, Gunicorn}
 	if a.Server != "" {
 		kinds = []Kind{a.Server}
 	}
@@ -40,21 +42,56 @@ func (a *App) FindServer(path string) (Server, error) {
 	if a.Virtualenv != "" {
 		venv = []string{filepath.Join(a.Virtualenv, "bin")}
 	}
-	for i, dirs := range [][]string{venv, filepath.SplitList(path)} {
-		for _, kind := range kinds {
-			for _, dir := range dirs {
-				if file, err := filepath.Abs(filepath.Join(dir, string(kind))); dir != "" && err == nil && isExecutable(file) {
-					return Server{Kind: kind, Path: file, InVirtualenv: i == 0}, nil
+	for _, kind := range kinds {
+		for i, dir := range slices.Concat(venv, filepath.SplitList(path)) {
+			if file, err := filepath.Abs(filepath.Join(dir, string(kind))); dir != "" && err == nil && isExecutable(file) {
+				s := Server{Kind: kind, Path: file, InVirtualenv: i < len(venv)}
+				if kind == Gunicorn || a.Server == UWSGI || s.InVirtualenv || a.loadsPython(s) {
+					return s, nil
 				}
 			}
 		}
 	}
-	wanted := cmp.Or(string(a.Server), "gunicorn or uwsgi")
+	wanted, suggested := cmp.Or(string(a.Server), "gunicorn or a uwsgi with the application's Python"), cmp.Or(a.Server, Gunicorn) // pip needs a compiler for uwsgi
 	if a.Virtualenv != "" {
-		return Server{}, fmt.Errorf("cannot find %s in %s or on PATH; install it with: %s install %s", wanted, venv[0], filepath.Join(venv[0], "pip"), kinds[0])
+		return Server{}, fmt.Errorf("cannot find %s in %s or on PATH; install it with: %s install %s", wanted, venv[0], filepath.Join(venv[0], "pip"), suggested)
 	}
 	packages := map[Kind]string{Gunicorn: "gunicorn", UWSGI: "uwsgi-core uwsgi-plugin-python3"}
-	return Server{}, fmt.Errorf("cannot find %s on PATH; install it with: pip install %s (or: apt install %s)", wanted, kinds[0], packages[kinds[0]])
+	return Server{}, fmt.Errorf("cannot find %s on PATH; install it with: pip install %s (or: apt install %s)", wanted, suggested, packages[suggested])
+}
+
+// loadsPython reports whether the uwsgi s has Python, in the version of the virtualenv if that exists.
+func (a *App) loadsPython(s Server) bool {
+	version := "3"
+	if libs, _ := filepath.Glob(filepath.Join(a.Virtualenv, "lib", "python3.*")); a.Virtualenv != "" && libs != nil {
+		version = strings.TrimPrefix(filepath.Base(libs[0]), "python")
+	}
+	return strings.Contains("\n"+a.query(s, "--python-version"), "\n"+version+".")
+}
+
+// query returns the output of the uwsgi s for an option that prints something and exits.
+func (a *App) query(s Server, option string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, s.Path, append(a.pluginArgs(s), option)...)
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "UWSGI_") })
+	out, _ := cmd.CombinedOutput() // the exit code is not 0 even on success
+	return string(out)
+}
+
+// Notices returns a notice for each of a.Options that changes the application's behavior, but that s does not have.
+func (a *App) Notices(s Server) (notices []string) {
+	help := ""
+	if s.Kind == UWSGI && !s.InVirtualenv && len(a.Options) > 0 { // root must not run a file of the application's user
+		help = a.query(s, "--help")
+	}
+	for _, o := range a.Options {
+		missing := s.Kind == Gunicorn && o.Name != "gevent" || help != "" && !strings.Contains(help, "--"+o.Name+" ")
+		if missing && o.Consequence != "" {
+			notices = append(notices, fmt.Sprintf("%s: %s has no effect under %s: %s", o.Where, o.Name, s.Path, o.Consequence))
+		}
+	}
+	return notices
 }
 
 func isExecutable(file string) bool {
@@ -155,15 +192,44 @@ func (a *App) gunicornArgs() []string {
 	if a.MaxRequests > 0 {
 		args = append(args, "--max-requests", strconv.Itoa(a.MaxRequests), "--max-requests-jitter", strconv.Itoa(a.MaxRequestsDelta))
 	}
+	if n := a.number("gevent"); n > 0 {
+		args = append(args, "--worker-class", "gevent", "--worker-connections", strconv.Itoa(n))
+	}
 	return append(args, entryPoint)
 }
 
-func (a *App) uwsgiArgs(s Server) []string {
-	var args []string
-	if !s.InVirtualenv { // distributions build Python as a plugin; if it is built in, uWSGI only logs a warning
-		args = []string{"--plugin", "python3"}
+// number returns the number with which the last option of a name starts, or 0.
+func (a *App) number(name string) (n int) {
+	for _, o := range a.Options {
+		if o.Name == name {
+			_, _ = fmt.Sscanf(o.Value, "%d", &n)
+		}
 	}
-	args = append(args,
+	return n
+}
+
+// optionPlugins holds the Debian plugin that the name or the value of an option requires.
+var optionPlugins = map[string]string{
+	"gevent": "gevent_python3", "greenlet": "greenlet_python3", "asyncio": "asyncio_python3", "tornado": "tornado_python3",
+	"ugreen": "ugreen", "busyness": "cheaper_busyness", "backlog2": "cheaper_backlog2",
+}
+
+// pluginArgs returns the options that load the plugins of a distribution. If one is built in, uWSGI only logs a warning.
+func (a *App) pluginArgs(s Server) []string {
+	if s.InVirtualenv {
+		return nil
+	}
+	args := []string{"--plugin", "python3"}
+	for _, o := range a.Options {
+		if plugin := cmp.Or(optionPlugins[o.Name], optionPlugins[o.Value]); plugin != "" {
+			args = append(args, "--plugin", plugin)
+		}
+	}
+	return args
+}
+
+func (a *App) uwsgiArgs(s Server) []string {
+	args := append(a.pluginArgs(s),
 		"--master", "--die-on-term", "--need-app", "--single-interpreter", "--enable-threads", "--disable-logging",
 		"--ignore-script-name", "--buffer-size", "65535", "--max-vars", "4096",
 		"--post-buffering", "65536", // closing a socket with an unread body would reset it and truncate the response
@@ -171,6 +237,12 @@ func (a *App) uwsgiArgs(s Server) []string {
 		"--processes", strconv.Itoa(max(a.Processes, 1)), "--worker-reload-mercy", strconv.Itoa(ceilSeconds(a.Mercy)),
 	)
 	args = append(args, uwsgiStopHooks()...)
+	for _, o := range a.Options { // as in a file, --set accepts a value for a flag and ignores an unknown option
+		args = append(args, "--set", o.Name+"="+o.Value)
+	}
+	for _, dir := range a.PythonPath { // for the modules that uwsgi imports without the loader
+		args = append(args, "--pythonpath", dir)
+	}
 	if a.Threads > 1 {
 		args = append(args, "--threads", strconv.Itoa(a.Threads))
 	}
@@ -211,6 +283,9 @@ func (a *App) Env() []string {
 		NeedApp: a.Required, Caches: a.Caches, DirAfterLoad: a.DirAfterLoad,
 	})
 	env := []string{"COHORT_WSGI=" + string(settings), "PYTHONUNBUFFERED=1"}
+	if n := a.number("optimize"); n > 0 {
+		env = append(env, "PYTHONOPTIMIZE="+strconv.Itoa(n))
+	}
 	if a.Locale != "" {
 		env = append(env, "LC_ALL="+a.Locale)
 	}

@@ -8,16 +8,19 @@ import (
 	"time"
 )
 
-func TestFindServerPrefersVirtualenvThenGunicorn(t *testing.T) {
+func TestFindServerPrefersUWSGIThatLoadsPython(t *testing.T) {
 	for _, tt := range []struct {
 		installed string
 		app       App
 		want      string // the end of the path or of the error
 	}{
-		{"a/uwsgi b/gunicorn", App{}, "b/gunicorn"},
-		{"a/uwsgi b/gunicorn", App{Server: UWSGI}, "a/uwsgi"},
-		{"venv/bin/uwsgi a/gunicorn", App{Virtualenv: "venv"}, "venv/bin/uwsgi"},
-		{"venv/bin/uwsgi a/gunicorn", App{Virtualenv: "venv", Server: Gunicorn}, "a/gunicorn"},
+		{"a/gunicorn b/uwsgi", App{}, "b/uwsgi"},
+		{"a/uwsgi b/gunicorn", App{Server: Gunicorn}, "b/gunicorn"},
+		{"no-python/uwsgi b/gunicorn", App{}, "b/gunicorn"},
+		{"no-python/uwsgi b/gunicorn", App{Server: UWSGI}, "no-python/uwsgi"},
+		{"venv/bin/uwsgi a/uwsgi", App{Virtualenv: "venv"}, "venv/bin/uwsgi"},
+		{"venv/bin/gunicorn venv/lib/python3.11/site-packages/x a/uwsgi", App{Virtualenv: "venv"}, "a/uwsgi"},
+		{"venv/bin/gunicorn venv/lib/python3.12/site-packages/x a/uwsgi", App{Virtualenv: "venv"}, "venv/bin/gunicorn"},
 		{"gunicorn", App{}, "pip install gunicorn (or: apt install gunicorn)"},
 		{"a/gunicorn", App{Virtualenv: "venv", Server: UWSGI}, "venv/bin/pip install uwsgi"},
 	} {
@@ -26,11 +29,11 @@ func TestFindServerPrefersVirtualenvThenGunicorn(t *testing.T) {
 			if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 				t.Fatal(err)
 			}
-			if err := os.WriteFile(file, nil, 0o700); err != nil {
+			if err := os.WriteFile(file, []byte("#!/bin/sh\ncase $0 in */no-python/*) exit 1; esac; echo 3.11.2\n"), 0o700); err != nil {
 				t.Fatal(err)
 			}
 		}
-		s, err := tt.app.FindServer(":a:b")
+		s, err := tt.app.FindServer(":no-python:a:b")
 		got := s.Path
 		if err != nil {
 			got = err.Error()

@@ -43,9 +43,14 @@ type App struct {
 	MaxRequestsDelta int           // max random addition to MaxRequests; gunicorn only
 	Mercy            time.Duration // time to finish requests after the stop signal
 
+	Options []Option // in the order of the configuration
+
 	Socket string // absolute path of the server's Unix socket
 	Dir    string // absolute path of the directory that Install writes
 }
+
+// Option is a uWSGI option that is passed to uwsgi unchanged. Consequence describes the behavior of a server without it.
+type Option struct{ Name, Value, Where, Consequence string }
 
 // ResultFile returns the file to which the loader writes its errors, if any, when it has imported the applications. With
 // Lazy, the latest worker replaces it. The command that starts the server must remove it first.
@@ -64,7 +69,8 @@ func (a *App) Loaded(started time.Time) (bool, error) {
 	return err == nil, nil
 }
 
-// Mount is one application and its path prefix. Exactly one of Module and File is set.
+// Mount is one application and its path prefix. If both Module and File are set, File is loaded only if Module
+// fails, and Callable applies only to Module.
 type Mount struct {
 	Prefix   string `json:"prefix"` // without a trailing slash; empty for the root
 	Module   string `json:"module,omitempty"`
