@@ -147,13 +147,15 @@ func (o *Outcome) Field(name string) string {
 }
 
 // BeginWait must be called before an action delays the request, and end afterwards. In between, a disconnect cancels
-// the request's context even if the body is unread, and the body must not be read. The timeouts of the connection apply
-// to each read and write, so the delay does not count against them. It does count against the timeout of the request.
+// the request's context even if the body is unread, and the body must not be read. The delay does not count against the
+// timeout of the request, or against those of the connection, which apply to each read and write.
 func (r *Request) BeginWait() (end func()) {
+	resume := r.pauseTimeout()
 	if w, ok := r.w.(interface{ WatchDisconnect() func() }); ok {
-		return w.WatchDisconnect()
+		stop := w.WatchDisconnect()
+		return func() { stop(); resume() }
 	}
-	return func() {}
+	return resume
 }
 
 // BeginUpstream must be called before the request is passed to another process. If AwaitResponse was called, it gives the

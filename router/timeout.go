@@ -59,6 +59,19 @@ func (r *Request) setTimeout(d time.Duration, option string) {
 	}
 }
 
+// pauseTimeout stops the request's timeout until resume is called. A timeout that has expired stays expired.
+func (r *Request) pauseTimeout() (resume func()) {
+	paused, left := r.timeout, time.Until(r.timeout.at)
+	if left <= 0 { // also if there is no timeout
+		return func() {}
+	}
+	r.setTimeout(0, paused.option)
+	return func() {
+		r.setTimeout(left, paused.option)
+		r.timeout.limit = paused.limit
+	}
+}
+
 // timeoutError returns an error that names the expired timeout, or nil if the request has not timed out.
 func (r *Request) timeoutError() error {
 	if r.timeout.at.IsZero() || time.Now().Before(r.timeout.at) {

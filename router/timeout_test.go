@@ -152,3 +152,40 @@ func TestClientDisconnectCancelsBeforeTimeout(t *testing.T) {
 		}
 	})
 }
+
+func TestWaitPausesTimeout(t *testing.T) {
+	for _, tt := range []struct {
+		rule         string
+		before, want time.Duration
+	}{
+		{"route-run = harakiri:3", time.Second, time.Minute + 3*time.Second},
+		{"route = ^/other harakiri:3", time.Second, time.Minute + 5*time.Second},
+		{"route-run = harakiri:3", 4 * time.Second, 4 * time.Second}, // the timeout expires before the wait
+		{"route-run = harakiri:0", time.Second, time.Second + time.Minute + time.Hour},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			registry := Builtins()
+			registry.Handler = func(r *Request) {
+				sleep := func(d time.Duration) {
+					select {
+					case <-r.Context().Done():
+					case <-time.After(d):
+					}
+				}
+				time.Sleep(tt.before)
+				end := r.BeginWait()
+				sleep(time.Minute)
+				end()
+				sleep(time.Hour)
+			}
+			rt, err := New(parseRules(t, tt.rule), Config{Harakiri: 5 * time.Second}, registry, slog.New(slog.DiscardHandler))
+			if err != nil {
+				t.Fatal(err)
+			}
+			start := time.Now()
+			if get(rt, "/"); time.Since(start) != tt.want {
+				t.Errorf("%s, wait after %v: the request ended after %v, want %v", tt.rule, tt.before, time.Since(start), tt.want)
+			}
+		})
+	}
+}
