@@ -226,6 +226,8 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 		n.memcached = append(n.memcached, &memcachedListener{Server: server, n: n, cfg: gateway.ListenerConfig{Addr: m.Addr, Where: m.Where}})
 	}
 	n.limiter = limiter.New(cfg.Limits, n.log.With("component", "limiter"))
+	n.limiter.FitConnections(n.descriptors.api)
+	n.limiter.FitConnections(n.descriptors.app)
 	if err := n.validateEmbedding(); err != nil {
 		return nil, err
 	}

@@ -39,6 +39,11 @@ func rateLimitMutants() []mutant {
 		},
 		{"waiting under faults: a booking counts from its op", one(dir+"debit.go", "latest += delay + terms.grace", "latest += 0"), withWaiters},
 		{"waiting: a booking counts without its grace", one(dir+"debit.go", "delay + terms.grace", "delay"), unit("TestWaitersAreServedInOrderAcrossNodesWithOneOpEach")},
+		{
+			"waiting: a shutdown keeps the bookings",
+			one("internal/limiter/limiter.go", "defer l.endWaits()", ""),
+			suite{pkg: "./internal/limiter", run: "TestStopReturnsBookingsAndLetsThemReplicate"},
+		},
 		{"waiting: a late waiter is admitted", one(dir+"request.go", "<= delay+r.op.grace", "<= MaxWait"), unit("TestWaiterThatWakesLateIsDecidedAgain")},
 		{
 			"waiting: a booking ignores the allowances",

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -122,7 +123,12 @@ func (l *Limiter) decideRequest(ctx context.Context, limits []*limit, req api.Li
 		}
 		charges = append(charges, c)
 	}
-	return l.decide(ctx, charges, terms, &l.apiWaiters)
+	d, err := l.decide(ctx, charges, terms, &l.apiWaiters)
+	if errors.Is(err, errInterrupted) {
+		// The client repeats the request on another node, which would refuse it while it still counts the returned booking.
+		time.Sleep(replicationDelay)
+	}
+	return d, err
 }
 
 func validateRequest(limits []*limit, req api.LimitCheckRequest) error {

@@ -60,7 +60,8 @@ type waitPool struct{ free atomic.Int32 }
 // errNoQuorum is why a node stops waiting for the cluster and applies unavailable=.
 var errNoQuorum = errors.New("no leader and no contact with a majority of the voters")
 
-// decide debits all charges or none. It takes ownership of the slice. If pool is exhausted, the request does not wait.
+// decide debits all charges or none. It takes ownership of the slice. If pool is exhausted or the node is
+// stopping, the request does not wait.
 func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.Terms, pool *waitPool) (Decision, error) {
 	for i := 0; i < len(charges); i++ {
 		c := &charges[i]
@@ -78,10 +79,15 @@ func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.
 	}
 	if slices.ContainsFunc(charges, func(c charge) bool { return c.wait > 0 }) {
 		defer pool.free.Add(1)
-		if pool.free.Add(-1) < 0 {
+		if pool.free.Add(-1) < 0 || l.stopping.Err() != nil {
 			for i := range charges {
 				charges[i].wait = 0
 			}
+		} else {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithCancel(ctx)
+			defer cancel()
+			defer context.AfterFunc(l.stopping, cancel)()
 		}
 		terms.Clock, terms.BeginWait = l.cluster.Clock, countWaiting(charges, terms.BeginWait)
 	}

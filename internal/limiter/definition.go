@@ -183,6 +183,8 @@ func (d *Definition) validate() error {
 		return fmt.Errorf("name: use at most %d letters, digits, '.', '-' and '_'", ratelimit.MaxName)
 	case len(d.Rates) == 0:
 		return errors.New("rate= or concurrency= is required: use name=NAME,rate=N/PERIOD")
+	case d.Settle != "" && !slices.ContainsFunc(d.Rates, func(r ratelimit.Rate) bool { return r.Kind != ratelimit.Concurrency }):
+		return errors.New("settle= needs a rate=, because concurrency= counts requests, not costs")
 	}
 	for _, r := range d.Rates {
 		if r.Kind != ratelimit.Concurrency && d.Cost > r.N {

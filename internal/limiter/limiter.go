@@ -50,8 +50,11 @@ const (
 	decayInterval   = time.Minute
 	logInterval     = 10 * time.Second // between log lines that requests cause
 
-	// The numbers of requests that may wait on one node. Those of the API leave half of its connections free.
+	// The numbers of requests that may wait on one node; see also FitConnections.
 	maxRuleWaiters, maxAPIWaiters = 4096, 512
+
+	// replicationDelay is how long other nodes normally need, at most, to apply an op that has been committed.
+	replicationDelay = 150 * time.Millisecond
 )
 
 // ReportsFile is the file in the data directory that keeps the reports of allowances which a shutdown could not commit.
@@ -89,6 +92,8 @@ type Limiter struct {
 	proxies        forwarded.Proxies // may name the client of a forward-auth request
 
 	ruleWaiters, apiWaiters waitPool
+	stopping                context.Context // done when no request may wait any longer
+	stop                    context.CancelFunc
 	unusableLog             logThrottle
 }
 
@@ -113,6 +118,7 @@ func New(definitions []Definition, log *slog.Logger) *Limiter {
 	l.local = l.localGroup.NewClient()
 	l.ruleWaiters.free.Store(maxRuleWaiters)
 	l.apiWaiters.free.Store(maxAPIWaiters)
+	l.stopping, l.stop = context.WithCancel(context.Background())
 	rand.Read(l.localSalt[:])
 	for _, d := range definitions {
 		lim := &limit{Definition: d}
@@ -126,6 +132,14 @@ func New(definitions []Definition, log *slog.Logger) *Limiter {
 
 // TrustProxies sets the proxies whose forwarding headers count in a forward-auth request. Call it before Register.
 func (l *Limiter) TrustProxies(p forwarded.Proxies) { l.proxies = p }
+
+// FitConnections lets waiting API requests use at most half of a listener's connections, so that the settlements for
+// which they wait can still connect. It ignores 0, which stands for a disabled listener. Call it before Register.
+func (l *Limiter) FitConnections(conns int) {
+	if conns > 0 {
+		l.apiWaiters.free.Store(min(l.apiWaiters.free.Load(), int32(conns/2)))
+	}
+}
 
 // Connect supplies the cluster. It must be called once, before the first request and before Run.
 func (l *Limiter) Connect(c Cluster) {
@@ -152,6 +166,7 @@ func (l *Limiter) Run(ctx context.Context, ready func()) error {
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	defer l.endWaits()
 	wg.Go(func() { _ = l.local.Run(ctx, func() {}) }) // never fails
 	wg.Go(func() { every(ctx, monitorInterval, l.newMonitor()) })
 	wg.Go(func() { every(ctx, compareInterval, func() { l.compareDefinitions(ctx) }) })
@@ -163,6 +178,15 @@ func (l *Limiter) Run(ctx context.Context, ready func()) error {
 		})
 	})
 	return l.allowances.Run(ctx, ready)
+}
+
+// endWaits interrupts the waiting requests, and returns when they have returned their bookings or failed to. The Unix
+// sockets stay open after the raft group has stopped, when that is no longer possible.
+func (l *Limiter) endWaits() {
+	l.stop()
+	for slices.ContainsFunc(l.limits, func(lim *limit) bool { return lim.waiting.Load() > 0 }) {
+		time.Sleep(10 * time.Millisecond)
+	}
 }
 
 func every(ctx context.Context, interval time.Duration, f func()) {

@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"strings"
@@ -82,6 +83,49 @@ func TestRuleWaitsUntilTheRequestFitsAndWaitersAreBounded(t *testing.T) {
 		if s := f.List()[0]; s.Waiting != 0 || s.Waited != 2 || s.Allowed != 4 || time.Since(f.start) != 2100*time.Millisecond {
 			t.Errorf("after %v: %+v", time.Since(f.start), s)
 		}
+	})
+}
+
+func TestWaitersLeaveHalfOfTheConnectionsFree(t *testing.T) {
+	runFixture(t, "name=a,rate=1/s,wait=5s", func(t *testing.T, f *fixture) {
+		for _, conns := range []int{5, 0, 4096} {
+			f.FitConnections(conns)
+		}
+		f.want("200", "/a/200", alice)
+		var wg sync.WaitGroup
+		for range 4 {
+			wg.Go(func() { f.Check(t.Context(), "a", api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}) })
+		}
+		wg.Wait()
+		if s := f.List()[0]; s.Waited != 2 || s.Refused != 2 {
+			t.Errorf("%d requests waited and %d were refused, want 2 each", s.Waited, s.Refused)
+		}
+	})
+}
+
+func TestStopReturnsBookingsAndLetsThemReplicate(t *testing.T) {
+	runFixture(t, "name=a,rate=1/m,wait=5m", func(t *testing.T, f *fixture) {
+		ctx, stop := context.WithCancel(t.Context())
+		var running, waiting sync.WaitGroup
+		running.Go(func() { f.Run(ctx, func() {}) })
+		req := api.LimitCheckRequest{LimitKey: api.LimitKey{Key: alice}}
+		f.want("200", "/a/200", alice)
+		waiting.Go(func() {
+			if _, err := f.Check(t.Context(), "a", req); errorKind(err) != api.NotReady || time.Since(f.start) < 100*time.Millisecond {
+				t.Errorf("the waiting request got %v after %v", err, time.Since(f.start))
+			}
+		})
+		synctest.Wait()
+		stop()
+		running.Wait()
+		if d, err := f.Check(t.Context(), "a", req); err != nil || d.Allowed || d.RetryAfter > time.Minute {
+			t.Errorf("a request after the stop got %+v, %v; want a refusal that counts no booking", d, err)
+		}
+		req.Key = bob
+		if d, err := f.Check(t.Context(), "a", req); err != nil || !d.Allowed {
+			t.Errorf("a request that fits got %+v, %v", d, err)
+		}
+		waiting.Wait()
 	})
 }
 
@@ -172,4 +216,10 @@ func TestForwardAuthRejectsLimitsThatItCannotApply(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestSettleRequiresARate(t *testing.T) {
+	if _, err := ParseDefinition("name=a,concurrency=1,settle=X-Used"); err == nil || !strings.Contains(err.Error(), "needs a rate=") {
+		t.Errorf("got %v", err)
+	}
 }
