@@ -5,6 +5,11 @@ func gatewayMutants() []mutant {
 	gatewayTest := func(run string) suite { return suite{pkg: "./internal/gateway", run: run, flags: "-tags=integration"} }
 	return []mutant{
 		{
+			"config: every misspelled option in [uwsgi] is only a notice",
+			one("internal/config/strict.go", "ld.isHarmlessToOmit(misspelt.suggestion)", "true"),
+			suite{pkg: "./internal/config", run: "TestMisspellingIsNoticeOnlyIfHarmless"},
+		},
+		{
 			"a disconnect hides the trailer with the cost",
 			one("router/outcome.go", "if !o.awaitsTrailer {", "if true {"),
 			gatewayTest("TestTrailerIsReadAfterClientLeaves"),
