@@ -340,4 +340,5 @@ def application(environ, start_response):
 _settings = json.loads(os.environ["COHORT_WSGI"])
 _harakiri = _Harakiri()
 _uwsgi = sys.modules.get("uwsgi")
-_apps = _ThreadedStop(_uwsgi).load(_settings) if getattr(_uwsgi, "cores", 1) > 1 else _load(_settings)
+# The async modes also have several cores, but only one thread.
+_apps = _ThreadedStop(_uwsgi).load(_settings) if "threads" in getattr(_uwsgi, "opt", ()) else _load(_settings)
