@@ -147,6 +147,7 @@ func TestForkAndExitHooksMatchUWSGI(t *testing.T) {
 		"processes": {"processes = 2\n", "exit exit fork fork"},
 		"threads":   {"threads = 2\n", "exit fork"},
 		"lazy-apps": {"lazy-apps = true\n", "exit"},
+		"gevent":    {"plugins = gevent_python3\ngevent = 10\n", "exit fork"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
