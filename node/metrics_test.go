@@ -23,6 +23,9 @@ func fullScrape(w *simCluster) string {
 	}
 	w.rules = withLimits("name=api,rate=10/1m")
 	machines := w.startReady(3, func(b *simMachine) {
+		if err := b.cfg.Limits[0].AddPlan("name=pro,rate=100/1m"); err != nil && len(b.cfg.Limits[0].Plans) == 0 {
+			w.t.Fatal(err)
+		}
 		b.cfg.Alarm.Alarms = []alarm.Spec{ops}
 		b.cfg.Throttle = auth.ThrottleConfig{IP: auth.FailureLimit{Failures: 10, Window: time.Minute}, Cluster: true}
 		b.cfg.Rules = append(rulesFromActions("countas:shop", "basicauth:realm,joe:secret", "^/up http:127.0.0.1:8000"), b.cfg.Rules...)
