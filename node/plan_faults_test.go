@@ -38,7 +38,7 @@ type planSchedule struct {
 
 	mu       sync.Mutex
 	admitted map[api.LimitKey][]admission // with the lowest cost that may have been settled
-	pro      []admission // the times in which planKey may have been on the plan
+	pro      []admission                  // the times in which planKey may have been on the plan
 	counts   map[string]int
 }
 
