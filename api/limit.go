@@ -141,8 +141,10 @@ type LimitAssignment struct {
 	Line  int    `json:"line,omitempty"`  // in an import: the position in the source, which errors quote
 }
 
-// MaxImportBatch is the largest number of assignments in a [LimitImportRequest].
-const MaxImportBatch = 1000
+// MaxImportBatch is the largest number of assignments in a [LimitImportRequest]. It is small because each request
+// is one Raft log entry, and snapshots follow the number of entries: a node would otherwise replay a whole import at
+// every start.
+const MaxImportBatch = 100
 
 // LimitImportRequest is the body of POST /v1/limits/NAME/import. All of its assignments are stored, or none.
 type LimitImportRequest struct {

@@ -2332,7 +2332,7 @@ components:
       properties:
         assignments:
           type: array
-          maxItems: 1000
+          maxItems: 100
           items: {$ref: '#/components/schemas/LimitAssignment'}
         dry_run: {type: boolean, description: only validate}
     LimitKeyPage:

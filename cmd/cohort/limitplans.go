@@ -109,9 +109,6 @@ func parseAssignments(data []byte) (all []api.LimitAssignment, err error) {
 
 // sendAssignments imports all in batches, and returns how many the node accepted. A terminal shows the progress.
 func sendAssignments(cmd *cobra.Command, node *api.Client, limit string, all []api.LimitAssignment, dryRun bool) (done int, err error) {
-	// Each batch is one Raft log entry, and snapshots follow the number of entries. With larger batches, a node would
-	// have to replay a whole import whenever it starts or reloads.
-	const batchSize = 100
 	const width = 30
 	bar, phase := io.Discard, "importing"
 	if dryRun {
@@ -121,7 +118,7 @@ func sendAssignments(cmd *cobra.Command, node *api.Client, limit string, all []a
 		bar = tty
 	}
 	defer fmt.Fprint(bar, "\r"+eraseToEnd)
-	for batch := range slices.Chunk(all, batchSize) {
+	for batch := range slices.Chunk(all, api.MaxImportBatch) {
 		fmt.Fprintf(bar, "\r%-10s [%-*s] %d of %d", phase, width, strings.Repeat("=", width*done/len(all)), done, len(all))
 		if err := node.ImportLimitKeys(cmd.Context(), limit, api.LimitImportRequest{Assignments: batch, DryRun: dryRun}); err != nil {
 			return done, err
