@@ -170,9 +170,13 @@ func (g *Guardian) bufferLine(m protocol.Message) {
 		r = new(lineRing)
 		g.output[m.Source] = r
 	}
-	line := outputLine{m.Stream, m.Text}
-	r.add(line)
-	g.forwardLine(m.Source, line)
+	for rest, first := m.Text, true; first || rest != ""; first = false { // only the log receives a long line in one piece
+		n := min(len(rest), protocol.KeptLineBytes)
+		line := outputLine{m.Stream, rest[:n]}
+		r.add(line)
+		g.forwardLine(m.Source, line)
+		rest = rest[n:]
+	}
 }
 
 // logLines writes program output and the guardian's log messages to the node's log, and reports dropped lines at most

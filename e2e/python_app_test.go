@@ -152,7 +152,7 @@ func TestPythonApplicationSeesUnforgeableClientDetails(t *testing.T) {
 	underEachWSGIServer(t, func(t *testing.T, n *wsgiNode, server string) {
 		n.run("probe.ini", "--wsgi-server", server)
 		forged := []string{
-			"X-Forwarded-For", "6.6.6.6", "X-Forwarded-Proto", "https", "X-Forwarded-Ssl", "on", "X-Forwarded-Protocol", "x",
+			"X-Forwarded-For", "6.6.6.6", "X-Forwarded-Proto", "ftp", "X-Forwarded-Ssl", "on", "X-Forwarded-Protocol", "x",
 			"Remote-User", "root", "Remote_User", "root", "Script-Name", "/a", "SCRIPT_NAME", "/a", "Remote-Addr", "6.6.6.6",
 			"Cohort-Mount", "/shop/", "Cohort-Scheme", "https", "Connection", "Cohort-Vars",
 			"Cohort-Vars", "ABMAAAsAUkVNT1RFX1VTRVIEAHJvb3Q=", // REMOTE_USER=root

@@ -25,6 +25,9 @@ func (r *Request) IsHTTPS() bool {
 	return r.HTTP.TLS != nil || strings.EqualFold(https, "on")
 }
 
+// FromTrustedProxy reports whether trusted-proxies lists the peer.
+func (r *Request) FromTrustedProxy() bool { return r.peer != "" && r.router.proxies.Trusts(r.peer) }
+
 // ForwardedClient returns the client address that a trusted proxy supplied, or "" if the client is the peer.
 func (r *Request) ForwardedClient() string { return r.client }
 

@@ -97,6 +97,9 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	}
 	if !isProbe && loadErr == nil {
 		loadErr = procsetup.CheckAsOwner(cfg)
+		if cfg.Process.Owner != nil {
+			r.Notices = append(r.Notices, procsetup.UnreadableFiles(cfg, "/")...) // the node may start in another directory
+		}
 	}
 	notices, err := node.Check(cfg)
 	err = errors.Join(err, cluster.CheckFormat(cfg.Data)) // this also refuses an in-place upgrade

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -141,4 +142,36 @@ func (l *nodeLogs) reopenAll(open func(*logger.Log) error) error {
 		l.Info("log files reopened", "files", len(l.files))
 	}
 	return err
+}
+
+// verbatimHandler writes request lines and the output of one daemon without a log record around them. Other records go
+// to the embedded handler.
+type verbatimHandler struct {
+	slog.Handler
+	w        io.Writer // must be safe for concurrent use
+	requests bool
+	daemon   string
+}
+
+func (h verbatimHandler) Handle(ctx context.Context, r slog.Record) error {
+	verbatim, line := h.requests && r.Message == "request", ""
+	r.Attrs(func(a slog.Attr) bool {
+		switch a.Key {
+		case "daemon":
+			verbatim = r.Message == "daemon output" && a.Value.String() == h.daemon
+		case "line":
+			line = a.Value.String()
+		}
+		return true
+	})
+	if !verbatim || r.Level != slog.LevelInfo { // the debug record of a request has no line
+		return h.Handler.Handle(ctx, r)
+	}
+	_, err := io.WriteString(h.w, line+"\n")
+	return err
+}
+
+func (h verbatimHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	h.Handler = h.Handler.WithAttrs(attrs)
+	return h
 }

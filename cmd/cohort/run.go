@@ -191,7 +191,8 @@ func newLogger(w io.Writer, cfg *config.Config) *slog.Logger {
 	if cfg.LogJSON {
 		return slog.New(slog.NewJSONHandler(escapingWriter{w}, opts)) // unlike the text handler, it passes DEL and C1 controls
 	}
-	return slog.New(slog.NewTextHandler(w, opts))
+	requests, daemon := cfg.VerbatimLogs()
+	return slog.New(verbatimHandler{slog.NewTextHandler(w, opts), escapingWriter{w}, requests, daemon})
 }
 
 func secretCommand(c *cli) *cobra.Command {

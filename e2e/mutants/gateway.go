@@ -10,6 +10,11 @@ func gatewayMutants() []mutant {
 			suite{pkg: "./internal/config", run: "TestMisspellingIsNoticeOnlyIfHarmless"},
 		},
 		{
+			"an untrusted X-Forwarded-Proto sets the scheme in a [cohort] section",
+			one("internal/config/python.go", `WSGIForwardedHTTPS = first.section == "uwsgi" && `, "WSGIForwardedHTTPS = "),
+			suite{pkg: "./e2e", run: "TestForwardedProtoSetsOnlyTheWSGIScheme", flags: "-tags=integration"},
+		},
+		{
 			"a disconnect hides the trailer with the cost",
 			one("router/outcome.go", "if !o.awaitsTrailer {", "if true {"),
 			gatewayTest("TestTrailerIsReadAfterClientLeaves"),

@@ -121,11 +121,11 @@ func countItems(value string) ([]string, error) {
 }
 
 // fileLines returns the lines of a file without their line endings.
-func fileLines(file string) ([]string, error) {
+func (pp *preprocessor) fileLines(file string) ([]string, error) {
 	if strings.Contains(file, "://") {
 		return nil, fmt.Errorf("%s %w", truncate(file), errURL)
 	}
-	text, err := readLimited(file, maxFileSize)
+	text, err := pp.readValueFile(file, maxFileSize)
 	if err != nil {
 		return nil, fmt.Errorf("%s %w", truncate(file), err)
 	}

@@ -209,6 +209,8 @@ func (p *cacheParser) finish() {
 		if !filepath.IsAbs(path) {
 			path = filepath.Join(p.config.Process.Dir, path)
 		}
+		abs, _ := filepath.Abs(path) // on error, the read fails too
+		p.config.ValueFiles = append(p.config.ValueFiles, abs)
 		data, err := os.ReadFile(path)
 		if err == nil && len(data) == 0 {
 			err = errors.New("the file is empty")

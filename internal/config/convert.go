@@ -65,6 +65,9 @@ func (w *converter) write(path string) {
 		w.convertDocument()
 	}
 	w.remarkOnPathVariables()
+	if at := cmp.Or(w.seen["http-socket"], w.seen["http"]); w.config.Gateway.WSGIForwardedHTTPS && at.file == w.file.file && w.file.section == "" {
+		w.addRemark(at.line, "X-Forwarded-Proto", "review", "no longer sets wsgi.url_scheme; behind a proxy that terminates TLS, set trusted-proxies")
+	}
 	slices.SortStableFunc(w.Remarks, func(a, b Remark) int { return a.Line - b.Line })
 	w.Text = w.out.String()
 }

@@ -21,7 +21,7 @@ func (pp *preprocessor) directives() []option {
 		row("declare-option2", "NAME=OPTION=VALUE[;OPTION=VALUE...]: like declare-option, but the generated options stay in place", pp.declareMacro),
 		row("for", "WORD WORD...: repeat the following lines for each word, which is available as %(_)", pp.loopDirective(splitWords)),
 		row("for-glob", "PATTERN: like for, over the paths that match PATTERN", pp.loopDirective(globItems)),
-		row("for-readline", "FILE: like for, over the lines of FILE", pp.loopDirective(fileLines)),
+		row("for-readline", "FILE: like for, over the lines of FILE", pp.loopDirective(pp.fileLines)),
 		row("for-times", "N: like for, over the numbers 1 to N", pp.loopDirective(countItems)),
 		row("endfor", "end a for block", pp.strayEnd, "end-for"),
 	}

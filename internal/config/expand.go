@@ -57,7 +57,7 @@ func (pp *preprocessor) fileExpander() *referenceExpander {
 			pp.failOnce("@("+file, e.position, fmt.Errorf("%s: %s %w", syntax.Label(e.key), truncate(file), errURL))
 			return "", false
 		}
-		text, err := readLimited(file, maxValueSize)
+		text, err := pp.readValueFile(file, maxValueSize)
 		if err != nil {
 			pp.failOnce("@("+file, e.position, fmt.Errorf("%s: %s %w", syntax.Label(e.key), truncate(file), err))
 			return "", false

@@ -225,6 +225,7 @@ func (ld *loader) result() (*Config, error) {
 			errs = append(errs, e)
 		}
 	}
+	ld.config.ValueFiles = append(ld.config.ValueFiles, ld.valueFiles...)
 	ld.config.FileContents = map[string][]byte{}
 	for file, text := range ld.texts {
 		ld.config.FileContents[file] = []byte(text)

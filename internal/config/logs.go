@@ -29,6 +29,15 @@ type Logs struct {
 	TouchRotate      []string      // touching one of these files rotates all log files
 }
 
+// VerbatimLogs reports which lines the node log receives as they are, instead of inside a log record: the request
+// lines, and the output of the named daemon. The name is empty if there is no Python application.
+func (c *Config) VerbatimLogs() (requests bool, daemon string) {
+	if _, d := c.pythonApp(); d != nil {
+		return true, d.Name
+	}
+	return c.Router.LogWhere != "", ""
+}
+
 // options returns the option definitions for logging.
 func (p *logParser) options() []option {
 	l := &p.config.Logs

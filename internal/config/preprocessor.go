@@ -31,6 +31,7 @@ type preprocessor struct {
 	mainSource   *sourceFile            // the main file
 	sources      map[string]*sourceFile // by file name as given
 	texts        map[string]string      // file contents by absolute path
+	valueFiles   []string               // see Config.ValueFiles
 	converted    string                 // path of a file that is parsed as INI regardless of its extension; see Convert
 	sectionsRead map[string]bool        // "path:section" of each section that was read
 	files        int                    // number of files opened

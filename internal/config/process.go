@@ -147,6 +147,7 @@ func (p *processParser) setEnvDir(e entry) error {
 		if strings.HasPrefix(f.Name(), ".") || strings.Contains(f.Name(), "=") {
 			continue
 		}
+		p.config.addSecretFile(filepath.Join(e.value, f.Name()))
 		data, err := os.ReadFile(filepath.Join(e.value, f.Name()))
 		if err != nil {
 			return err

@@ -175,6 +175,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 			a.Caches = append(a.Caches, s.Value)
 		}
 	}
+	c.Gateway.WSGIForwardedHTTPS = first.section == "uwsgi" && !c.Router.TrustedProxies.Enabled()
 	c.setPythonTarget("uwsgi:" + socket)
 	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Python: a})
 	p.noticeIneffectiveOptions()
@@ -273,6 +274,9 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 		return nil, fmt.Errorf("%s: resolve the data directory: %w", d.Where, err)
 	}
 	notices = append(a.Notices(server), c.movePostForkHooks(a, server)...)
+	if server.InVirtualenv && !filepath.IsAbs(a.Virtualenv) && d.ProcAttr.Dir != "" { // follow a symbolic link in chdir
+		server.Path = d.ProcAttr.Dir + filepath.Join(a.Virtualenv, "bin", filepath.Base(server.Path))
+	}
 	words := a.Command(server, environ)
 	for i, w := range words {
 		words[i] = daemons.ShellQuote(w)

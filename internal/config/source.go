@@ -141,6 +141,14 @@ func (pp *preprocessor) readSource(s *sourceFile) (string, error) {
 	return text, err
 }
 
+// readValueFile is like readLimited, and records the file for Config.ValueFiles.
+func (pp *preprocessor) readValueFile(file string, maxBytes int64) (string, error) {
+	if abs, err := filepath.Abs(file); err == nil {
+		pp.valueFiles = append(pp.valueFiles, abs)
+	}
+	return readLimited(file, maxBytes)
+}
+
 // readLimited reads a file or pipe and fails if it has more than maxBytes bytes.
 func readLimited(file string, maxBytes int64) (string, error) {
 	f, err := os.Open(file)

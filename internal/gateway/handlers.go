@@ -64,7 +64,7 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 	h.spool.Warn = h.warn
 	h.proxy = proxy.New(proxy.Config{
 		ConnectTimeout: h.cfg.ConnectTimeout, Timeout: h.cfg.UpstreamTimeout, Harakiri: h.cfg.Harakiri, ForwardedVars: forwardedVars,
-		MaxIdleConns: h.cfg.MaxIdleUpstreamConns,
+		MaxIdleConns: h.cfg.MaxIdleUpstreamConns, WSGIForwardedHTTPS: h.cfg.WSGIForwardedHTTPS,
 	}, h.spool, h.warn)
 	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.log)
 	if h.httpTo, err = h.proxy.NewGroup("http-to", h.cfg.HTTPTo, h.isOwnAddr); err != nil {

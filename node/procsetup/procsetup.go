@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -14,6 +15,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/config"
@@ -85,7 +88,30 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if err == nil {
 		err = runner.Run(ctx, steps.AsUser)
 	}
+	if err == nil && p.Owner != nil {
+		for _, text := range UnreadableFiles(cfg, s.dir) {
+			log.Warn("reloads will fail", "text", text)
+		}
+	}
 	return s, err
+}
+
+// UnreadableFiles returns a notice for each file that loading cfg has read, but that the current user cannot read. A
+// reload reads them again, starting in the directory startDir. The files of listeners and rules need no notice, because
+// the node opens them after it has dropped privileges and does not start without them.
+func UnreadableFiles(cfg *config.Config, startDir string) (notices []string) {
+	check := func(path string, mode uint32) {
+		if err := unix.Access(path, mode); err != nil {
+			notices = append(notices, fmt.Sprintf("uid: a reload needs %s, which user %d cannot access: %v", path, os.Getuid(), err))
+		}
+	}
+	check(startDir, unix.X_OK)
+	files := slices.Concat(slices.Collect(maps.Keys(cfg.FileContents)), cfg.SecretFiles, cfg.ValueFiles)
+	slices.Sort(files)
+	for _, file := range slices.Compact(files) {
+		check(file, unix.R_OK)
+	}
+	return notices
 }
 
 // changeEnv sets each NAME=VALUE and unsets each NAME, and records the original values.
@@ -119,10 +145,26 @@ func Chdir(cfg *config.Config) error {
 		return nil
 	}
 	makePathsAbsolute(cfg)
+	followSymlink(cfg, absolute(cfg.Process.Dir))
 	if err := os.Chdir(cfg.Process.Dir); err != nil {
 		return fmt.Errorf("chdir: %w", err)
 	}
 	return nil
+}
+
+// followSymlink makes each daemon enter dir whenever it starts, if that path contains a symbolic link. Otherwise a daemon
+// would inherit the directory that the link pointed to when its guardian started.
+func followSymlink(cfg *config.Config, dir string) {
+	later := cfg.Hooks.ChdirSteps()
+	if target, err := filepath.EvalSymlinks(dir); err != nil || target == dir || len(later.AsRoot)+len(later.AsUser) > 0 {
+		return
+	}
+	for i, d := range cfg.Daemons {
+		// The guardian looks for a relative pidfile in its own directory.
+		if !filepath.IsAbs(d.ProcAttr.Dir) && (d.Pidfile == "" || filepath.IsAbs(d.Pidfile)) {
+			cfg.Daemons[i].ProcAttr.Dir = dir + "/" + d.ProcAttr.Dir // not cleaned: ".." is the parent of the target
+		}
+	}
 }
 
 // makePathsAbsolute resolves the data directory and the TLS file paths against the current directory, so that they stay

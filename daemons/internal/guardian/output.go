@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	maxLineBytes   = 4096      // longer output lines are split
+	maxLineBytes   = 32 << 10  // longer output lines are split
 	maxReadPerPipe = 32 << 10  // bytes per loop iteration, so that one program cannot delay the others or the deadline
 	maxQueuedBytes = 128 << 10 // above this backlog for the node, output lines are counted and dropped
 )
@@ -70,7 +70,7 @@ func (t *outputPipe) withTail(emit func(source, stream string, text []byte)) fun
 		return emit
 	}
 	return func(source, stream string, text []byte) {
-		*t.tail = append(*t.tail, string(text))
+		*t.tail = append(*t.tail, string(text[:min(len(text), protocol.KeptLineBytes)]))
 		*t.tail = (*t.tail)[max(0, len(*t.tail)-protocol.TailLines):]
 		emit(source, stream, text)
 	}

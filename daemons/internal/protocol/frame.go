@@ -21,6 +21,7 @@ import (
 const (
 	Version         = 1
 	MaxFrameSize    = 1 << 20
+	KeptLineBytes   = 4096 // max size of an output line that is kept in memory
 	MaxDaemons      = 1000 // per guardian
 	frameHeaderSize = 4
 )

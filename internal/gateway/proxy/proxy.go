@@ -30,6 +30,8 @@ type Config struct {
 	Timeout        time.Duration // max time for one read from or write to an upstream
 	Harakiri       time.Duration // max time for a whole request, including retries; 0 means no limit
 
+	WSGIForwardedHTTPS bool // "X-Forwarded-Proto: https" from any client sets wsgi.url_scheme
+
 	// ForwardedVars returns the variables that a reverse proxy sent with the request that has the given context, or nil.
 	ForwardedVars func(context.Context) [][2]string
 }
@@ -56,6 +58,8 @@ type Proxy struct {
 	pools          []*workerPool                // read-only while serving
 	webSockets     webSocketSet
 
+	wsgiForwardedHTTPS bool
+
 	mu   sync.Mutex
 	down map[string]time.Time // time of the last failure, by upstream address
 }
@@ -63,7 +67,7 @@ type Proxy struct {
 // New returns a Proxy that buffers request bodies in s and logs retries through warn.
 func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *Proxy {
 	p := &Proxy{
-		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri,
+		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri, wsgiForwardedHTTPS: cfg.WSGIForwardedHTTPS,
 		spool: s, warn: warn, counters: map[string]*upstreamCounters{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
 	}
 	p.pooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })

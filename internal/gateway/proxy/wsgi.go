@@ -36,7 +36,7 @@ func (p *Proxy) forwardWSGI(r *router.Request, addr string, wire protocol) error
 	if err != nil {
 		return err
 	}
-	header, err := uwsgi.AppendPacket(nil, 0, 0, wsgiVars(r))
+	header, err := uwsgi.AppendPacket(nil, 0, 0, wsgiVars(r, p.urlScheme(r)))
 	if err != nil {
 		l.Close()
 		return &router.StatusError{Status: http.StatusRequestHeaderFieldsTooLarge, Err: err}
@@ -97,26 +97,32 @@ func uncaughtException(header http.Header) error {
 
 // wsgiVars returns the variables of a request for the loader. It omits those that start with UWSGI_, because a uWSGI
 // server would load the code that UWSGI_FILE and similar variables name.
-func wsgiVars(r *router.Request) iter.Seq2[string, string] {
+func wsgiVars(r *router.Request, scheme string) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		for name, value := range r.Vars() {
 			if !strings.HasPrefix(name, "UWSGI_") && name != wsgiSchemeVar && !yield(name, value) {
 				return
 			}
 		}
-		yield(wsgiSchemeVar, urlScheme(r))
+		yield(wsgiSchemeVar, scheme)
 	}
 }
 
-// urlScheme returns the scheme that the client used, or the one that a rule has set. It reads X-Forwarded-Proto only if
-// trusted-proxies is set, because the router has then replaced that header for every peer that is not trusted.
-func urlScheme(r *router.Request) string {
+// urlScheme returns the scheme that the client used, or the one that a rule has set. A trusted proxy decides it with
+// X-Forwarded-Proto. If that header may have come from the client, it can only select https. The result must be used for
+// nothing but wsgi.url_scheme.
+func (p *Proxy) urlScheme(r *router.Request) string {
 	if scheme, _ := r.Var("UWSGI_SCHEME"); scheme != "" {
 		return scheme
 	}
-	_, sanitized := r.ForwardedFor()
 	proto, _ := r.Var("HTTP_X_FORWARDED_PROTO")
-	if r.IsHTTPS() || (sanitized || r.ForwardedClient() != "") && strings.EqualFold(proto, "https") {
+	proto = strings.ToLower(proto)
+	_, sanitized := r.ForwardedFor()
+	fromWebServer := p.forwardedVars != nil && p.forwardedVars(r.Context()) != nil
+	switch {
+	case r.FromTrustedProxy() && (proto == "http" || proto == "https"):
+		return proto
+	case r.IsHTTPS(), proto == "https" && (sanitized || fromWebServer || p.wsgiForwardedHTTPS):
 		return "https"
 	}
 	return "http"
