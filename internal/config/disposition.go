@@ -42,7 +42,7 @@ func (ld *loader) classify(key string) (disposition, error) {
 	}
 	switch k.class {
 	case classPassed:
-		return dispositionIgnored, fmt.Errorf("option %q has no effect: %s", key, reasonNoPython)
+		return dispositionIgnored, fmt.Errorf("option %q has no effect without a Python application; with one, it is passed to uwsgi", key)
 	case classIgnored:
 		return dispositionIgnored, fmt.Errorf("option %q has no effect: %s", key, k.reason)
 	case classNoOp:
