@@ -21,10 +21,8 @@ type account struct {
 
 // account loads a key of the table t, which may be nil, into buf.
 func (s *state) account(buf entries, t *table, key Key, configured []Rate, plans Plans, at time.Duration, cal calendar) account {
-	k := account{table: t, pos: t.find(key), rates: configured, at: at, applied: s.at, cal: cal}
-	if t != nil && k.pos < t.pinned && t.settings.len > 0 {
-		k.rates, k.override = t.settings.rates(key, configured, plans)
-	}
+	k := account{table: t, pos: t.find(key), at: at, applied: s.at, cal: cal}
+	k.rates, k.override = t.rates(key, k.pos, configured, plans)
 	k.entries = t.load(buf[:0], k.pos, at).inherit(k.rates, at)
 	return k
 }

@@ -76,3 +76,22 @@ func BenchmarkPeekBlockedKey(b *testing.B) {
 		g.Peek(checks)
 	}
 }
+
+// BenchmarkPeekAssigned decides 50,000 keys that are among a million assignments.
+func BenchmarkPeekAssigned(b *testing.B) {
+	g := newTestGroup(b)
+	key := func(n int) Key { return testKey(int(mix(uint64(n)))) }
+	t := g.replica.state.openTable("api")
+	for n := range 1_000_000 {
+		t.settings.put(Setting{Key: key(n), Plan: "pro", Label: "customer-0000000@mail.example.org (Acme)"})
+	}
+	for n := range 50_000 {
+		t.insert(key(n), 1, entries{{windowSeries(time.Minute), time.Hour, 1}})
+	}
+	checks := []Check{g.check(0, 1, window(320, time.Minute))}
+	b.ReportAllocs()
+	for n := 0; b.Loop(); n++ {
+		checks[0].Key = key(n % 50_000)
+		g.Peek(checks)
+	}
+}

@@ -93,6 +93,14 @@ func (ss *settings) get(key Key) Setting {
 	return s
 }
 
+// onlyPlan returns the plan of a key that has no override, and otherwise "".
+func (ss *settings) onlyPlan(key Key) string {
+	if s := ss.get(key); s.Override == nil {
+		return s.Plan
+	}
+	return ""
+}
+
 // put stores s, or deletes the setting of its key if s has neither a plan nor an override.
 func (ss *settings) put(s Setting) {
 	before, body, after := ss.search(s.Key)
@@ -170,9 +178,9 @@ func (p Plans) Add(name string, rates []Rate) Plans {
 }
 
 // find returns the rates of a plan, or nil if there is no valid plan of that name.
-func (p Plans) find(name []byte) []Rate {
-	for r := op.NewReader(p); len(name) > 0 && r.Len() > 0 && r.OK(); {
-		if other, body := r.Bytes(), r.Bytes(); bytes.Equal(other, name) {
+func (p Plans) find(name string) []Rate {
+	for r := op.NewReader(p); name != "" && r.Len() > 0 && r.OK(); {
+		if other, body := r.Bytes(), r.Bytes(); string(other) == name {
 			d := newDecoder(body)
 			if rates := d.rates(make([]Rate, 0, 2)); d.done() {
 				return rates
@@ -189,7 +197,7 @@ func (ss *settings) rates(key Key, configured []Rate, plans Plans) (rates, overr
 		return configured, nil
 	}
 	d := newDecoder(body)
-	plan := plans.find(d.Bytes())
+	plan := plans.find(string(d.Bytes()))
 	if d.Bytes(); d.Len() > 0 {
 		override = d.rates(nil)
 	}

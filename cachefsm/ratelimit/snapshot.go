@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 	"time"
+	"unique"
 
 	"github.com/cohortd/cohort/cachefsm/op"
 )
@@ -182,7 +183,7 @@ func readTable(in snapshotReader) *table {
 		}
 		if t.settings.has(key) {
 			in.require(t.pinned == t.len)
-			t.pinned++
+			t.pinned, t.plans = t.pinned+1, append(t.plans, unique.Make(t.settings.onlyPlan(key)))
 		}
 		t.push(key, generation, es)
 	}

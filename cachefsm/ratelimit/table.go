@@ -5,6 +5,7 @@ import (
 	"math/bits"
 	"slices"
 	"time"
+	"unique"
 )
 
 const (
@@ -38,8 +39,9 @@ type table struct {
 	name      string
 	pages     []page
 	len       int
-	pinned    int      // number of records whose key has a setting
-	index     []uint32 // open addressing with linear probing; holds position+1, or 0 if free; at most half full
+	pinned    int                     // number of records whose key has a setting
+	plans     []unique.Handle[string] // caches settings.onlyPlan for each pinned record, which saves a search per decision
+	index     []uint32                // open addressing with linear probing; holds position+1, or 0 if free; at most half full
 	settings  settings
 	cursor    int // position at which the sweep continues
 	evictions uint64
@@ -102,6 +104,19 @@ func (t *table) find(key Key) int {
 		return -1
 	}
 	return int(t.index[t.slot(key)]) - 1
+}
+
+// rates returns the result of settings.rates for the key of the record at pos, or for a key without a record.
+func (t *table) rates(key Key, pos int, configured []Rate, plans Plans) (rates, override []Rate) {
+	if t == nil || pos >= t.pinned || t.settings.len == 0 {
+		return configured, nil
+	}
+	if pos >= 0 {
+		if plan := plans.find(t.plans[pos].Value()); plan != nil {
+			return plan, plan
+		}
+	}
+	return t.settings.rates(key, configured, plans)
 }
 
 // reindex rebuilds the index for the current number of records. It returns false if two records have the same key.
@@ -189,11 +204,14 @@ func (t *table) insert(key Key, generation uint64, es entries) {
 // evictable returns the number of records that count against max-keys. They follow the pinned records.
 func (t *table) evictable() int { return t.len - t.pinned }
 
-// pin protects a record from eviction. A negative position is ignored.
+// pin protects a record from eviction, and must be called again if its setting changes. A negative position is ignored.
 func (t *table) pin(pos int) {
 	if pos >= t.pinned {
 		t.swap(pos, t.pinned)
-		t.pinned++
+		pos, t.pinned, t.plans = t.pinned, t.pinned+1, append(t.plans, unique.Handle[string]{})
+	}
+	if pos >= 0 {
+		t.plans[pos] = unique.Make(t.settings.onlyPlan(t.record(pos).key))
 	}
 }
 
@@ -204,6 +222,8 @@ func (t *table) unpin(pos int) int {
 	}
 	t.pinned--
 	t.swap(pos, t.pinned)
+	t.plans[pos] = t.plans[t.pinned]
+	t.plans = t.plans[:t.pinned]
 	return t.pinned
 }
 
