@@ -45,15 +45,18 @@ func relayWebSocket(ctx context.Context, client, upstream net.Conn, fromClient, 
 	}
 	select {
 	case <-copied:
-		disconnect()
 	case <-ctx.Done():
-		timeout := time.AfterFunc(webSocketCloseTimeout, disconnect) // also unblocks a write to a peer that is not reading
-		toClient.closing.Store(true)                                 // before the upstream can react to its close frame
-		wg.Go(toClient.goAway)
-		wg.Go(toUpstream.goAway)
-		wg.Wait()
-		timeout.Stop()
 	}
+	if ctx.Err() == nil { // select chooses at random if both are ready, and the remaining side still needs its close frame
+		disconnect()
+		return
+	}
+	timeout := time.AfterFunc(webSocketCloseTimeout, disconnect) // also unblocks a write to a peer that is not reading
+	toClient.closing.Store(true)                                 // before the upstream can react to its close frame
+	wg.Go(toClient.goAway)
+	wg.Go(toUpstream.goAway)
+	wg.Wait()
+	timeout.Stop()
 }
 
 // frameWriter forwards one direction of a WebSocket unchanged, and can end it with a close frame between two frames.

@@ -53,7 +53,8 @@ func TestFrameWriterSendsNoSecondCloseFrame(t *testing.T) {
 }
 
 func TestRelayWebSocketClosesBothSides(t *testing.T) {
-	for _, stalled := range []bool{false, true} {
+	// The upstream's stream ends as the relay starts. The repetitions cover both orders of that and the cancellation.
+	for _, stalled := range slices.Repeat([]bool{false, true}, 1000) {
 		synctest.Test(t, func(t *testing.T) {
 			client, clientSide := net.Pipe()
 			upstream, upstreamSide := net.Pipe()
