@@ -223,3 +223,33 @@ func TestAirbrakeExampleReportsPythonException(t *testing.T) {
 		}
 	})
 }
+
+func TestHarakiriCoversFileWrapperAsInUWSGI(t *testing.T) {
+	t.Parallel()
+	files := runtimeFiles("harakiri = 2\n")
+	files["body"] = "contents"
+	files["shop.py"] = `import io, os
+class Pipe:  # without fileno, because uWSGI would send only as many bytes as fstat reports
+    def read(self, size=-1):
+        return os.read(os.pipe()[0], 1)
+def application(environ, start_response):
+    start_response("200 OK", [])
+    file = {"/pipe": Pipe, "/memory": lambda: io.BytesIO(b"memory"), "/file": lambda: open("body", "rb")}.get(environ["PATH_INFO"])
+    return environ["wsgi.file_wrapper"](file()) if file else [b"%d" % os.getpid()]
+`
+	compareWithUWSGI(t, allSetups, files, "200 contents, 200 memory, 200 contents", func(n *wsgiNode) string {
+		worker := n.getRoot()
+		got := n.request("/file", nil) + ", " + n.request("/memory", nil)
+		time.Sleep(3500 * time.Millisecond) // a timer that was left running would end the worker
+		n.expect(n.getRoot(), worker)
+		n.request("/pipe", nil)
+		return got + ", " + n.request("/file", nil)
+	})
+}
+
+func TestHarakiriExcludesLazyLoadingAsInUWSGI(t *testing.T) {
+	t.Parallel()
+	files := runtimeFiles("harakiri = 1\nlazy-apps = true\n")
+	files["shop.py"] += "record('load')\ntime.sleep(4)\n"
+	compareWithUWSGI(t, allSetups, files, "200 load", func(n *wsgiNode) string { return n.getRoot()[:4] + n.hookEvents() })
+}

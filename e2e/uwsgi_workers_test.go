@@ -179,3 +179,49 @@ func TestLegionExampleServesFileFromApplication(t *testing.T) {
 		"app.py": "def application(e, start):\n    start('200 OK', [])\n    yield e['wsgi.file_wrapper'](open('body', 'rb'))\n",
 	}, "200 contents", (*wsgiNode).getRoot)
 }
+
+// uwsgi imports these modules itself: before the loader, or in a process that never runs it.
+func TestEarlyImportsUseCacheAsInUWSGI(t *testing.T) {
+	t.Parallel()
+	for name, options := range map[string]string{
+		"shared-import":  "shared-import = tasks\n",
+		"spooler-import": "spooler-import = tasks\nlazy-apps = true\n",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			files := map[string]string{
+				"app.ini": "[uwsgi]\nmaster = true\nmodule = m\npythonpath = %d\ncache2 = name=c,items=10\nspooler = %d/spool\nspooler-frequency = 1\n" + options,
+				"m.py":    "import uwsgi\n" + reportingApp("uwsgi.cache_update('k', b'v', 0, 'c') and bool(uwsgi.spool({b'a': b'b'}))"),
+				"tasks.py": `import os, uwsgi
+from uwsgi import cache_get
+def run(task):
+    with open('../partial', 'w') as file:
+        file.write(repr(cache_get('k', 'c')))
+    os.rename('../partial', '../result')
+    return uwsgi.SPOOL_OK
+uwsgi.spooler = run
+`,
+			}
+			compareWithUWSGI(t, uwsgiSetups, files, "b'v'", func(n *wsgiNode) string {
+				n.expect(n.getRoot(), "200 True")
+				waitFor(n.t, n.log, "the task runs", func() bool { return exists(filepath.Join(n.dir, "result")) })
+				result, _ := os.ReadFile(filepath.Join(n.dir, "result"))
+				return string(result)
+			})
+		})
+	}
+}
+
+func TestCheckWarnsAboutOptionsThatWillNotWork(t *testing.T) {
+	underEachWSGIServer(t, func(t *testing.T, n *wsgiNode, server string) {
+		for _, option := range map[string][]string{
+			"uwsgi":    {"cheaper"},
+			"gunicorn": {"gevent-early-monkey-patch", "wsgi-disable-file-wrapper"},
+		}[server] {
+			n.write("app.ini", "[uwsgi]\nhttp-socket = "+n.addr+"\nmodule = probe\nprocesses = 2\n"+option+" = 2\n")
+			if out, _ := n.cohort("check", "app.ini", "--wsgi-server", server); !strings.Contains(out, "notice: app.ini:5: "+option) {
+				t.Errorf("check prints %s, want a notice for %s", out, option)
+			}
+		}
+	})
+}

@@ -49,6 +49,8 @@ var uwsgiGroups = []uwsgiGroup{
 	{"spooler", "spooler spooler-chdir spooler-external spooler-freq spooler-frequency spooler-harakiri spooler-import spooler-max-tasks spooler-ordered spooler-processes spooler-py-import spooler-pyimport spooler-python-import spooler-quiet touch-spoolers-reload", uwsgiOption{classPassed, "there is no spooler, so its tasks do not run"}},
 	{"shared memory and signals", "locks queue queue-blocksize queue-store queue-store-sync sharedarea signal-rbtimer signal-timer timer touch-signal", uwsgiOption{classPassed, "the uwsgi module has no locks, queue, shared areas or signals"}},
 	{"shared imports", "post-pymodule-alias pymodule-alias shared-import shared-py-import shared-pyimport shared-python-import", uwsgiOption{classPassed, "the module is not imported; use import"}},
+	{"early monkey patching", "gevent-early-monkey-patch", uwsgiOption{classPassed, "the application is imported before gevent patches blocking functions; use lazy-apps"}},
+	{"file wrapper", "wsgi-disable-file-wrapper", uwsgiOption{classPassed, "the application still receives wsgi.file_wrapper"}},
 	{"worker tuning", workerTuningNames, uwsgiOption{classPassed, ""}},
 	{"workers", workersNames, uwsgiOption{classIgnored, "the node has no worker processes, and it is not passed to the server of a Python application"}},
 	{"UDP legion protocol", legionUDPNames, uwsgiOption{classIgnored, "cohort sizes its scroll buffers itself, and uses multicast only for legions, always with loopback"}},
@@ -162,10 +164,10 @@ const workerTuningNames = `
 auto-procname binary-path cheaper-algo cheaper-busyness-backlog-alert cheaper-busyness-backlog-multiplier cheaper-busyness-backlog-nonzero
 cheaper-busyness-backlog-step cheaper-busyness-max cheaper-busyness-min cheaper-busyness-multiplier cheaper-busyness-penalty cheaper-busyness-verbose
 cheaper-initial cheaper-overload cheaper-rss-limit-hard cheaper-rss-limit-soft cheaper-step close-on-exec close-on-exec2 cpu-affinity
-disable-write-exception gevent-early-monkey-patch gevent-monkey-patch gevent-wait-for-hub harakiri-verbose ignore-sigpipe ignore-write-errors ksm
+disable-write-exception gevent-monkey-patch gevent-wait-for-hub harakiri-verbose ignore-sigpipe ignore-write-errors ksm
 lock-engine memory-report never-swap no-orphans no-threads-wait optimize procname procname-append procname-master procname-prefix
 procname-prefix-spaced py-call-fork-hooks py-call-osafterfork py-call-uwsgi-fork-hooks reaper signal-bufsize skip-atexit-teardown thread-stack-size
-thread-stacksize threads-stack-size threads-stacksize thunder-lock ugreen-stacksize wsgi-accept-buffer wsgi-accept-buffers wsgi-disable-file-wrapper
+thread-stacksize threads-stack-size threads-stacksize thunder-lock ugreen-stacksize wsgi-accept-buffer wsgi-accept-buffers
 wsgi-env-behavior wsgi-env-behaviour wsgi-strict`
 
 // workersNames configure worker processes, threads and coroutines.

@@ -4,8 +4,10 @@ It imports the applications that COHORT_WSGI lists, and passes each request to t
 """
 import base64
 import contextlib
+import copy
 import errno
 import faulthandler
+import functools
 import glob
 import importlib
 import importlib.machinery
@@ -209,6 +211,7 @@ class _Request:
     def __init__(self, environ, start_response):
         self._environ, self._start_response = environ, start_response
         self._body = None
+        self._wrapped_file = None  # the last result of uWSGI's wsgi.file_wrapper
 
     def start_timer(self, seconds):
         """Starts harakiri here and in the gateway, once the upload is complete."""
@@ -226,10 +229,16 @@ class _Request:
 
     def call(self, app):
         streaming = False
+        wrapper = self._environ.get("wsgi.file_wrapper")
+        if _uwsgi and wrapper:
+            self._environ["wsgi.file_wrapper"] = functools.partial(self._wrap_file, wrapper)
         try:
             self._body = body = app(self._environ, self._start_response)
-            # A list is already complete, and the server must recognize its own file wrapper.
-            streaming = not (body is None or isinstance(body, (list, tuple, bytes)) or hasattr(body, "read") or hasattr(body, "filelike"))
+            streaming = not (body is None or isinstance(body, (list, tuple, bytes)))
+            if isinstance(wrapper, type) and isinstance(body, wrapper):  # gunicorn uses sendfile only for its own class
+                self._body = copy.copy(body)  # keeps the original close
+                body.close = self.close
+                return body
             return self if streaming else body
         except Exception as error:
             self._report(error)
@@ -238,9 +247,14 @@ class _Request:
             if not streaming:
                 _harakiri.stop(self)
 
+    def _wrap_file(self, wrapper, *args):
+        self._wrapped_file = wrapper(*args)  # the file itself, which uWSGI also recognizes as a chunk
+        return self._wrapped_file
+
     def __iter__(self):
+        chunks = [self._body] if self._body is self._wrapped_file else self._body
         try:
-            for chunk in self._body:  # "yield from" would close the body a second time
+            for chunk in chunks:  # "yield from" would close the body a second time
                 yield chunk
         except Exception as error:
             self._report(error)

@@ -63,8 +63,8 @@ func (a *App) FindServer(path string) (Server, error) {
 // loadsPython reports whether the uwsgi s has Python, in the version of the virtualenv if that exists.
 func (a *App) loadsPython(s Server) bool {
 	version := "3"
-	if libs, _ := filepath.Glob(filepath.Join(a.Virtualenv, "lib", "python3.*")); a.Virtualenv != "" && libs != nil {
-		version = strings.TrimPrefix(filepath.Base(libs[0]), "python")
+	if libs, _ := filepath.Glob(filepath.Join(a.Virtualenv, "lib", "py*[23].*")); a.Virtualenv != "" && libs != nil {
+		version = strings.TrimPrefix(filepath.Base(libs[0]), "python") // PyPy keeps its prefix, and never matches
 	}
 	return strings.Contains("\n"+a.query(s, "--python-version"), "\n"+version+".")
 }
@@ -79,7 +79,8 @@ func (a *App) query(s Server, option string) string {
 	return string(out)
 }
 
-// Notices returns a notice for each of a.Options that changes the application's behavior, but that s does not have.
+// Notices returns a notice for each of a.Options that changes the application's behavior, but that s does not have
+// or rejects.
 func (a *App) Notices(s Server) (notices []string) {
 	help := ""
 	if s.Kind == UWSGI && !s.InVirtualenv && len(a.Options) > 0 { // root must not run a file of the application's user
@@ -89,6 +90,9 @@ func (a *App) Notices(s Server) (notices []string) {
 		missing := s.Kind == Gunicorn && o.Name != "gevent" || help != "" && !strings.Contains(help, "--"+o.Name+" ")
 		if missing && o.Consequence != "" {
 			notices = append(notices, fmt.Sprintf("%s: %s has no effect under %s: %s", o.Where, o.Name, s.Path, o.Consequence))
+		}
+		if s.Kind == UWSGI && o.Name == "cheaper" && a.number(o.Name) >= max(a.Processes, 1) {
+			notices = append(notices, o.Where+": cheaper must be lower than processes, or uwsgi will not start")
 		}
 	}
 	return notices
@@ -233,7 +237,7 @@ func (a *App) uwsgiArgs(s Server) []string {
 		"--master", "--die-on-term", "--need-app", "--single-interpreter", "--enable-threads", "--disable-logging",
 		"--ignore-script-name", "--buffer-size", "65535", "--max-vars", "4096",
 		"--post-buffering", "65536", // closing a socket with an unread body would reset it and truncate the response
-		"--socket", a.Socket, "--pythonpath", a.Dir, "--module", entryPoint,
+		"--socket", a.Socket, "--pythonpath", a.Dir, "--module", entryPoint, "--shared-import", preloadModule,
 		"--processes", strconv.Itoa(max(a.Processes, 1)), "--worker-reload-mercy", strconv.Itoa(ceilSeconds(a.Mercy)),
 	)
 	args = append(args, uwsgiStopHooks()...)

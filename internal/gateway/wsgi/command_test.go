@@ -21,6 +21,7 @@ func TestFindServerPrefersUWSGIThatLoadsPython(t *testing.T) {
 		{"venv/bin/uwsgi a/uwsgi", App{Virtualenv: "venv"}, "venv/bin/uwsgi"},
 		{"venv/bin/gunicorn venv/lib/python3.11/site-packages/x a/uwsgi", App{Virtualenv: "venv"}, "a/uwsgi"},
 		{"venv/bin/gunicorn venv/lib/python3.12/site-packages/x a/uwsgi", App{Virtualenv: "venv"}, "venv/bin/gunicorn"},
+		{"venv/bin/gunicorn venv/lib/pypy3.11/site-packages/x a/uwsgi", App{Virtualenv: "venv"}, "venv/bin/gunicorn"},
 		{"gunicorn", App{}, "pip install gunicorn (or: apt install gunicorn)"},
 		{"a/gunicorn", App{Virtualenv: "venv", Server: UWSGI}, "venv/bin/pip install uwsgi"},
 	} {

@@ -23,11 +23,18 @@ const gunicornConfigFile = "cohort_gunicorn.py"
 // have a package named cohort.
 const clientAlias = "import sys\n\nimport cohort_client\n\nsys.modules[__name__] = cohort_client\n"
 
+// uwsgi imports preloadModule first, so that the cache functions of the uwsgi module also use the node in code that runs
+// without the loader: in a shared-import, or in a spooler with lazy-apps.
+const (
+	preloadModule = "cohort_preload"
+	preload       = "import cohort_client\n\ncohort_client._install_as_uwsgi()\n"
+)
+
 // files returns the contents of the Python files that a server needs, by file name.
 func files() map[string][]byte {
 	return map[string][]byte{
 		"cohort_loader.py": loader, gunicornConfigFile: gunicornConfig,
-		"cohort_client.py": []byte(pyclient.Source), "cohort.py": []byte(clientAlias),
+		"cohort_client.py": []byte(pyclient.Source), "cohort.py": []byte(clientAlias), preloadModule + ".py": []byte(preload),
 	}
 }
 
