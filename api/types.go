@@ -49,6 +49,7 @@ type Status struct {
 	Crons           []CronJob      `json:"crons"`
 	Caches          []Cache        `json:"caches"`
 	Limits          []Limit        `json:"limits"`
+	Certificates    []Certificate  `json:"certificates,omitempty"`
 	Subscriptions   []Subscription `json:"subscriptions,omitempty"`
 	Auth            []AuthStats    `json:"auth"`
 	Alarms          []Alarm        `json:"alarms"`

@@ -2,6 +2,7 @@ package cachefsm
 
 import (
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/certstore"
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
@@ -42,6 +43,7 @@ func NewCacheState() *CacheState {
 	s.sections = sections{
 		{"caches", 0, cache.New()},
 		{"locks", davlock.FirstKind, s.Locks},
+		{"certificates", certstore.FirstKind, certstore.New()},
 		{"limits", ratelimit.FirstKind, s.Limits},
 	}
 	return s

@@ -42,6 +42,7 @@ func (n *Node) registerFeatures() {
 	h := n.host
 	h.AddStatus(n.fillStatus)
 	n.limiter.Register(h)
+	n.acme.Register(h)
 	n.jwt.Register(h)
 	n.handlers.Register(h)
 	n.mules.register(h)

@@ -10,11 +10,15 @@ import (
 // connectLimiter connects the limiter to the cache group.
 func (n *Node) connectLimiter() {
 	n.limiter.TrustProxies(n.cfg.Router.TrustedProxies)
-	c := limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock}
-	if !n.deps.Memory {
-		c.Dir = n.cfg.Data
+	n.limiter.Connect(limiter.Cluster{Counts: n.limitClient, Quorum: limiterQuorum{n}, Clock: n.deps.Clock, Dir: n.persistentDir()})
+}
+
+// persistentDir returns the data directory, or "" if the node keeps its state in memory.
+func (n *Node) persistentDir() string {
+	if n.deps.Memory {
+		return ""
 	}
-	n.limiter.Connect(c)
+	return n.cfg.Data
 }
 
 // limiterQuorum adapts the cache group to the limiter.

@@ -36,6 +36,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/acme"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/health/configdiff"
 	"github.com/cohortd/cohort/internal/health/readiness"
@@ -105,6 +106,7 @@ type Node struct {
 	// Cluster membership and replicated state.
 	id            *cluster.Identity
 	keys          *cluster.Keys
+	acme          *acme.Manager
 	cluster       *cluster.Cluster // nil for a standalone node
 	bootstrap     *bootstrap.Bootstrapper
 	control       *cachefsm.Group // raft group for leases
@@ -237,6 +239,8 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 	gatewayCfg, protected := cfg.Gateway, protectedFiles(cfg)
 	gatewayCfg.Static.Protected, gatewayCfg.CGI.Protected = protected, protected
+	n.acme = acme.New(cfg.ACME, n.log.With("component", "acme"))
+	gatewayCfg.ACME = n.acme
 	gatewayCfg.MaxDescriptors, gatewayCfg.MaxIdleUpstreamConns = n.descriptors.gateway, n.descriptors.idleUpstreams
 	if n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(gatewayCfg)), n.log.With("component", "gateway")); err != nil {
 		return nil, err
@@ -383,6 +387,8 @@ func (n *Node) open() (err error) {
 	n.openLockService()
 	n.shareLoginFailures()
 	n.connectLimiter()
+	n.acme.Connect(n.cache, n.derivedKeys("acme"), n.persistentDir())
+	n.clusterHealth.AddSource(n.acme.Problems)
 	n.registerFeatures()
 	n.configs = configdiff.NewChecker(n.host, n.cfg.Compared())
 	n.clusterHealth.AddSource(n.configs.Problems)
@@ -510,6 +516,7 @@ func (n *Node) components() (components []component) {
 	add(n.cfg.API.Listen.Addr != "", "api", n.apiServer.run)
 	components = append(components, callbackRunner{n}.components()...)
 	add(!first || len(n.cfg.Gateway.Listen) > 0, "gateway", n.runGateway) // closes inherited listeners too
+	add(len(n.cfg.ACME.Names) > 0, "acme", n.acme.Run)
 	add(len(n.cfg.Forwards) > 0, "legion-forward", n.forwards.run)
 	add(len(n.cfg.Gateway.Subscribe) > 0, "subscribe-to", n.announceSubscriptions) // unsubscribes before the gateway stops
 	add(first && len(phases.Serving) > 0, "accepting", n.jobs.hookComponent(phases.Serving))

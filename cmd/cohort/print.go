@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -43,7 +44,7 @@ func alignColumns(text func(w io.Writer)) string {
 
 func printStatus(w io.Writer, s api.Status) {
 	printNode(w, s)
-	for _, part := range []func(io.Writer, api.Status){printProblems, printStatusNotices, printNodeHealth, printLegionHealth, printGroups, printLegions, printDaemons, printCrons, printLimits, printCaches, printSubscriptions, printAuth, printAuthServers} {
+	for _, part := range []func(io.Writer, api.Status){printProblems, printStatusNotices, printNodeHealth, printLegionHealth, printGroups, printLegions, printDaemons, printCrons, printLimits, printCertificates, printCaches, printSubscriptions, printAuth, printAuthServers} {
 		var b bytes.Buffer
 		part(&b, s)
 		if b.Len() > 0 {
@@ -301,4 +302,23 @@ func pluralize(n int, noun string) string {
 		return "1 " + noun
 	}
 	return fmt.Sprintf("%d %ss", n, noun)
+}
+
+func printCertificates(w io.Writer, s api.Status) {
+	if len(s.Certificates) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "CERTIFICATE\tSTATE\tEXPIRES\tRENEWAL\tISSUER")
+	for _, c := range s.Certificates {
+		expires, renewal := "-", "-"
+		if !c.NotAfter.IsZero() {
+			expires, renewal = c.NotAfter.UTC().Format(time.RFC3339), c.RenewAt.UTC().Format(time.RFC3339)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", c.Name, c.State, expires, renewal, cmp.Or(c.Issuer, "-"))
+	}
+	for _, c := range s.Certificates {
+		if c.Error != "" && (c.State != api.CertificateValid || time.Now().After(c.RenewAt)) {
+			fmt.Fprintf(w, "certificate %s: next order at %s; the last one failed: %s\n", c.Name, c.RetryAt.UTC().Format(time.RFC3339), c.Error)
+		}
+	}
 }

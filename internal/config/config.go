@@ -28,6 +28,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config/syntax"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/acme"
 	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/jobs/cron"
@@ -70,6 +71,7 @@ type Config struct {
 	Gateway      gateway.Config
 	WebDAV       webdav.Config
 	Limits       []limiter.Definition
+	ACME         acme.Config
 	Rules        []router.Rule
 	Router       router.Config
 	Alarm        alarm.Config

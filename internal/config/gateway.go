@@ -53,7 +53,7 @@ func (p *gatewayParser) options() []option {
 		{name: "abstract-socket", help: "create Unix sockets in the abstract namespace (@PATH) instead of the file system", kind: kindBool, priority: true, set: setBool(&p.abstract)},
 		{name: "chmod-socket", aliases: []string{"chmod"}, help: "permissions of Unix sockets, such as 660; yes means 666", kind: kindBool, acceptsText: true, defaultText: "set by the umask", set: p.setSocketMode},
 		{name: "chown-socket", help: "USER[:GROUP]: owner of Unix sockets", defaultText: "the user that runs the node", set: p.setSocketOwner},
-		{name: "https", aliases: []string{"https-socket"}, help: "HOST:PORT,CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: serve HTTPS on this address, with HTTP/2 if the client supports it. CERT and KEY are PEM files and are reloaded when they change. CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory", kind: kindAddressList, slot: "listen", set: p.setHTTPS},
+		{name: "https", aliases: []string{"https-socket"}, help: "HOST:PORT[,CERT,KEY[,CIPHERS[,[!]CLIENTCA]]]: serve HTTPS on this address, with HTTP/2 if the client supports it. CERT and KEY are PEM files and are reloaded when they change; with acme they may be omitted or empty. CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory", kind: kindAddressList, slot: "listen", set: p.setHTTPS},
 		{name: "https2", help: "addr=HOST:PORT,cert=CERT,key=KEY[,ciphers=CIPHERS][,clientca=[!]CLIENTCA]: like https, with named keys", kind: kindAddressList, slot: "listen", set: p.setHTTPS2},
 		{name: "sni", help: "NAME CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: use this certificate on all HTTPS listeners for clients that request NAME or *.NAME", kind: kindList, set: p.setSNI(false)},
 		{name: "sni-regexp", help: "REGEX CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: like sni, for all server names that match", kind: kindList, set: p.setSNI(true)},
@@ -221,12 +221,9 @@ func (p *gatewayParser) setSocketOwner(e entry) (err error) {
 	return err
 }
 
-// setHTTPS parses ADDRESS,CERT,KEY[,CIPHERS[,CLIENTCA]].
+// setHTTPS parses ADDRESS[,CERT,KEY[,CIPHERS[,CLIENTCA]]].
 func (p *gatewayParser) setHTTPS(e entry) error {
-	parts := append(strings.SplitN(e.value, ",", 5), "", "")
-	if len(parts) < 5 {
-		return errors.New("expected HOST:PORT,CERT,KEY")
-	}
+	parts := append(strings.SplitN(e.value, ",", 5), "", "", "", "")
 	return p.listenTLS(e, parts[0], gateway.TLS{Cert: parts[1], Key: parts[2], Ciphers: parts[3], ClientCA: parts[4]})
 }
 
@@ -276,8 +273,8 @@ func (p *gatewayParser) setHTTPS2(e entry) error {
 }
 
 func (p *gatewayParser) listenTLS(e entry, addr string, t gateway.TLS) error {
-	if addr == "" || t.Cert == "" || t.Key == "" {
-		return errors.New("an address, a certificate file and a key file are required")
+	if addr == "" || (t.Cert == "") != (t.Key == "") {
+		return errors.New("an address is required, with both a certificate file and a key file, or with acme")
 	}
 	return p.listen(e, gateway.ListenerConfig{Addr: addr, TLS: &t})
 }

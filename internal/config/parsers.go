@@ -27,6 +27,7 @@ type featureParsers struct {
 	webdav  *webdavParser
 	rules   *ruleParser
 	limits  *limitParser
+	acme    *acmeParser
 	stats   *statsParser
 	alarms  *alarmParser
 }
@@ -51,6 +52,7 @@ func newFeatureParsers(s *parserState) *featureParsers {
 		webdav:  &webdavParser{parserState: s},
 		rules:   &ruleParser{parserState: s},
 		limits:  &limitParser{parserState: s, definedAt: map[string]position{}},
+		acme:    &acmeParser{parserState: s},
 		stats:   &statsParser{parserState: s},
 		alarms:  alarms,
 	}
@@ -72,4 +74,5 @@ func (p *featureParsers) finish() {
 	p.legions.finish(p.daemons.stopGrace)
 	p.python.finishTimeouts()
 	p.cluster.checkConsistency()
+	p.acme.finish()
 }

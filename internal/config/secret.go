@@ -110,7 +110,7 @@ func (c *Config) PrivatePaths() []string {
 		paths = append(paths, parent) // it also holds the data of other nodes that run in this directory
 	}
 	for _, l := range c.allListeners().Listen {
-		if l.TLS != nil {
+		if l.TLS != nil && l.TLS.Key != "" {
 			paths = append(paths, l.TLS.Key)
 		}
 	}

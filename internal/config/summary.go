@@ -53,6 +53,9 @@ func (c *Config) Summary() []string {
 		}
 		lines = append(lines, kind+" on "+l.Addr)
 	}
+	if len(c.ACME.Names) > 0 {
+		lines = append(lines, "certificates for "+strings.Join(c.ACME.Names, ", ")+" from "+c.ACME.CA)
+	}
 	if len(c.Gateway.Listen) == 0 {
 		lines = append(lines, "no HTTP listener (add http-socket = :8080 to open one)")
 	}

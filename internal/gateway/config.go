@@ -32,6 +32,8 @@ type Config struct {
 	MaxDescriptors       int // file descriptors for client connections and their requests; 0 means no limit
 	MaxIdleUpstreamConns int // pooled connections to all upstreams together; 0 means no limit
 
+	ACMENames   []string // the names for which ACME provides certificates
+	ACME        ACME     // required by Gateway.Run if there are ACMENames
 	SNI         []SNI
 	SNIDir      SNIDir      // certificates for names that match no SNI entry
 	ReusePort   bool        // set SO_REUSEPORT, so that other processes can bind the same addresses
@@ -94,6 +96,9 @@ func (c Config) Check() error {
 	for _, l := range c.Listen {
 		if err := l.check(); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", l.Where, err))
+		}
+		if l.TLS != nil && l.TLS.Cert == "" && len(c.ACMENames) == 0 {
+			errs = append(errs, fmt.Errorf("%s: an HTTPS listener needs a certificate: use HOST:PORT,CERT,KEY, or set acme", l.Where))
 		}
 		if first, ok := places[l.Addr]; ok {
 			errs = append(errs, fmt.Errorf("%s: address %s is already configured at %s", l.Where, l.Addr, first))

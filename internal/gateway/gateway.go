@@ -148,7 +148,7 @@ func (g *Gateway) tlsConfigs() ([]*tls.Config, error) {
 			errs = append(errs, fmt.Errorf("%s: %w", l.Where, err))
 			continue
 		}
-		configs[i] = &tls.Config{GetConfigForClient: choose}
+		configs[i] = &tls.Config{GetConfigForClient: g.withACME(choose)}
 	}
 	return configs, errors.Join(errs...)
 }
@@ -234,6 +234,8 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case ours && r.ProtoMajor == 1 && c.noReuse.Load():
 		panic(http.ErrAbortHandler) // net/http had already buffered these bytes, which may belong to the previous body
+	case r.TLS != nil && r.TLS.NegotiatedProtocol == acmeProtocol:
+		panic(http.ErrAbortHandler) // the handshake of a challenge does not request a client certificate
 	case r.ProtoMajor > 1 && (r.TLS == nil || r.TLS.NegotiatedProtocol != "h2"):
 		g.reject(w, r, http.StatusHTTPVersionNotSupported) // HTTP/2 without ALPN could smuggle requests past a reverse proxy
 		return
@@ -272,6 +274,9 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	g.running.Add(1)
 	defer g.running.Done()
+	if len(g.cfg.ACMENames) > 0 && g.cfg.ACME.ServeChallenge(w, r) {
+		return
+	}
 	if ours && c.listener.ToHTTPS {
 		redirectToHTTPS(w, r, c.listener.HTTPSPort)
 		return

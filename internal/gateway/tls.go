@@ -16,7 +16,7 @@ import (
 // TLS holds the certificate settings of a listener or server name. The gateway requires TLS 1.2 or later and offers
 // HTTP/2.
 type TLS struct {
-	Cert, Key string // PEM files; Cert may include the intermediate certificates
+	Cert, Key string // PEM files; Cert may include the intermediate certificates. Both are empty if ACME provides all
 	Ciphers   string // TLS 1.2 cipher list in OpenSSL syntax; empty selects the secure defaults
 	ClientCA  string // CA file for optional client certificates, or "!FILE" to require one; empty requests none
 }
@@ -77,6 +77,7 @@ func ignoreValidityError(err error) error {
 // checkValidity returns an error that wraps errCertValidity if now is outside the certificate's validity period.
 func (t TLS) checkValidity(leaf *x509.Certificate, now time.Time) error {
 	switch {
+	case leaf == nil:
 	case now.After(leaf.NotAfter):
 		return fmt.Errorf("certificate %s expired on %s: %w", t.Cert, leaf.NotAfter.UTC().Format(time.DateTime), errCertValidity)
 	case now.Before(leaf.NotBefore):
@@ -88,9 +89,12 @@ func (t TLS) checkValidity(leaf *x509.Certificate, now time.Time) error {
 // load reads and validates the certificate, key and client CAs. If the error is errCertValidity, the returned
 // configuration is still usable.
 func (t TLS) load(now time.Time) (*tls.Config, error) {
+	c := &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1", "http/1.0"}}
 	pair, err := tls.LoadX509KeyPair(t.Cert, t.Key)
 	switch {
+	case t.Cert == "":
 	case err == nil:
+		c.Certificates = []tls.Certificate{pair}
 	case strings.Contains(err.Error(), "does not match"):
 		return nil, fmt.Errorf("private key %s does not match certificate %s", t.Key, t.Cert)
 	case errors.Is(err, os.ErrNotExist), errors.Is(err, os.ErrPermission):
@@ -98,7 +102,6 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 	default:
 		return nil, fmt.Errorf("certificate %s, key %s: %w", t.Cert, t.Key, err)
 	}
-	c := &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1", "http/1.0"}}
 	if c.CipherSuites, err = parseCiphers(t.Ciphers); err != nil {
 		return nil, err
 	}
@@ -209,7 +212,9 @@ func (c *certReloader) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	if slices.Equal(c.statFiles(), c.versions) {
 		return c.config, nil
 	}
-	if err := c.reload(); err == nil {
+	if err := c.reload(); err == nil && c.Cert == "" {
+		c.log.Info("TLS client CAs reloaded", "file", c.ClientCA)
+	} else if err == nil {
 		c.log.Info("TLS certificate reloaded", "file", c.Cert, "not_after", c.config.Certificates[0].Leaf.NotAfter)
 	} else if err.Error() != c.failure {
 		c.failure = err.Error()

@@ -12,7 +12,10 @@ import (
 // cluster of one or two voters loses it too, but that is how it was configured.
 func CheckDrain(h api.Health, id string) error {
 	self, _ := h.Node(id)
-	degraded := func(p api.Problem) bool { return p.Severity == api.Degraded && Kind(p.Kind) != CronFailed }
+	unrelated := []Kind{CronFailed, CertificateMissing, CertificateOverdue} // to any quorum
+	degraded := func(p api.Problem) bool {
+		return p.Severity == api.Degraded && !slices.Contains(unrelated, Kind(p.Kind))
+	}
 	// Prefer a problem of another node, which is the reason why this one is required.
 	i := slices.IndexFunc(h.Problems, func(p api.Problem) bool { return degraded(p) && p.Node != self.Name })
 	if i < 0 {

@@ -78,5 +78,11 @@ var ConfigDiffers = define("config-differs", Degrades)
 // RollbackUnresolved means that no lease is granted, because the replicas may differ after a voter's disk was rolled back.
 var RollbackUnresolved = define("rollback-unresolved", Degrades)
 
+// The problems of automatic certificates: a node has none for a name, or the one that it has should have been renewed.
+var (
+	CertificateMissing = define("certificate-missing", Degrades)
+	CertificateOverdue = define("certificate-overdue", Degrades)
+)
+
 // CronFailed means that a cron job has failed since it last succeeded.
 var CronFailed = define("cron-failed", Degrades)

@@ -1,0 +1,71 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net/mail"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/acme"
+)
+
+// acmeParser parses the options for automatic certificates.
+type acmeParser struct {
+	*parserState
+	names    []entry
+	settings []entry // the other options
+}
+
+func (p *acmeParser) options() []option {
+	c := &p.config.ACME
+	c.CA = acme.DefaultCA
+	setting := func(set func(string) error) func(entry) error {
+		return func(e entry) error {
+			p.settings = append(p.settings, e)
+			return set(e.value)
+		}
+	}
+	return []option{
+		{name: "acme", help: "NAME[,NAME...]: obtain and renew a certificate for each name, once for the whole cluster. This accepts the authority's terms of service (docs/https.md)", kind: kindList, set: func(e entry) error {
+			p.names = append(p.names, e)
+			return nil
+		}},
+		{name: "acme-email", help: "ADDRESS: the contact of the account at the authority", set: setting(func(text string) error {
+			if a, err := mail.ParseAddress(text); err != nil || a.Address != text {
+				return fmt.Errorf("%q is not an email address", text)
+			}
+			c.Email = text
+			return nil
+		})},
+		{name: "acme-ca", help: "URL: the directory of the ACME authority", defaultText: "Let's Encrypt", set: setting(c.SetCA)},
+		{name: "acme-ca-root", help: "FILE: the PEM certificates to trust for connections to acme-ca", defaultText: "those of the system", set: setting(c.LoadRoots)},
+	}
+}
+
+// finish checks the names, which depends on the authority, and the listeners.
+func (p *acmeParser) finish() {
+	c, listeners := &p.config.ACME, p.config.Gateway.Listen
+	if len(p.names) == 0 {
+		for _, e := range p.settings {
+			p.notice(e.position, "%s has no effect without acme", e.key)
+		}
+		return
+	}
+	for _, e := range p.names {
+		for name := range strings.SplitSeq(e.value, ",") {
+			if err := c.AddName(strings.TrimSpace(name)); err != nil {
+				p.fail(e.position, fmt.Errorf("acme: %w", err))
+			}
+		}
+	}
+	p.config.Gateway.ACMENames = c.Names
+	c.HTTP = slices.ContainsFunc(listeners, func(l gateway.ListenerConfig) bool { return l.TLS == nil })
+	if !slices.ContainsFunc(listeners, func(l gateway.ListenerConfig) bool { return l.TLS != nil }) {
+		p.fail(p.names[0].position, errors.New("acme: no listener would serve the certificates; add https = :443"))
+	}
+	if p.config.Cluster.Secret == "" && p.config.Cluster.Bind == "" { // a cluster on loopback generates a secret
+		p.notice(p.names[0].position, "acme: without cluster-secret, anyone who can read the data directory or a backup can decrypt the private keys")
+	}
+}

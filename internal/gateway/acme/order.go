@@ -1,0 +1,146 @@
+package acme
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/caddyserver/certmagic"
+	protocol "github.com/mholt/acmez/v3/acme"
+	"go.uber.org/zap"
+)
+
+const (
+	orderTimeout = 5 * time.Minute
+	// After a failure, the next order waits for firstRetry, and then three times as long each time.
+	firstRetry, maxRetry = 10 * time.Second, time.Hour
+	maxErrorLength       = 500 // bytes
+)
+
+// failure records the last order for a name, if it failed.
+type failure struct {
+	Error   string    `json:"error"`
+	At      time.Time `json:"at"`
+	RetryAt time.Time `json:"retry_at"`
+}
+
+func parseFailure(b []byte) (f failure) {
+	_ = json.Unmarshal(b, &f) // a missing record means no failure
+	return f
+}
+
+// next returns the record for another failure. c is the certificate that is due, or nil.
+func (f failure) next(err error, c *certificate, now time.Time) failure {
+	delay := min(max(3*f.RetryAt.Sub(f.At), firstRetry), maxRetry)
+	if c != nil && now.Before(c.Leaf.NotAfter) {
+		delay = min(delay, max(c.lifetime()/30, firstRetry)) // a short-lived certificate gets ten attempts too
+	}
+	text := strings.Join(strings.Fields(err.Error()), " ")
+	return failure{Error: strings.ToValidUTF8(text[:min(len(text), maxErrorLength)], ""), At: now, RetryAt: now.Add(delay)}
+}
+
+// needsOrder decides from the published certificate and the last failure, both of which may be missing. A node retries
+// at once after it has started or reloaded, because the operator may have removed the cause.
+func (m *Manager) needsOrder(c *certificate, f failure, now time.Time) bool {
+	return (c == nil || !now.Before(c.renewAt())) && (!now.Before(f.RetryAt) || f.At.Before(m.started))
+}
+
+// maintain orders the certificate for a name if it is missing or due, unless another node is doing so.
+func (m *Manager) maintain(ctx context.Context, name string) {
+	s, certKey, failureKey, lock := &m.storage, m.key("certificate", name), m.key("failure", name), m.key("order", name)
+	if !m.needsOrder(parseCertificate(s.peek(certKey)), parseFailure(s.peek(failureKey)), time.Now()) {
+		return
+	}
+	if ok, _ := s.TryLock(ctx, lock); !ok { // an error means no quorum, which is reported elsewhere
+		return
+	}
+	defer s.Unlock(ctx, lock) //nolint:errcheck // the lock expires
+	pem, certErr := s.Load(ctx, certKey)
+	record, failureErr := s.Load(ctx, failureKey)
+	current, last := parseCertificate(pem), parseFailure(record)
+	if ignoreMissing(certErr) != nil || ignoreMissing(failureErr) != nil || !m.needsOrder(current, last, time.Now()) {
+		return
+	}
+	m.log.Info("ordering a certificate", "name", name, "authority", m.cfg.CA, "renewal", current != nil)
+	switch err := m.order(ctx, name); {
+	case err == nil:
+		m.log.Info("certificate obtained", "name", name)
+		_ = s.Delete(ctx, failureKey) // a record that stays does not make a valid certificate a problem
+	case ctx.Err() == nil:
+		next := last.next(err, current, time.Now())
+		m.log.Warn("failed to obtain a certificate", "name", name, "err", next.Error, "retry_at", next.RetryAt)
+		record, _ = json.Marshal(next)
+		if s.Store(ctx, failureKey, record) != nil {
+			sleep(ctx, firstRetry)
+		}
+	}
+}
+
+// order obtains a certificate and publishes it. certmagic stores the key and the chain separately, so its values are
+// only temporary. If a node has died after storing them, they are published without another order.
+func (m *Manager) order(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
+	defer cancel()
+	// certmagic insists on a listener of its own for the challenges. The gateway answers them, so it gets an unused port.
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	l.Close()
+	client, issuer := m.newClient(l.Addr().(*net.TCPAddr).Port)
+	if err := client.ObtainCertSync(ctx, name); err != nil {
+		return authorityError(err)
+	}
+	s, files := &m.storage, certmagic.StorageKeys
+	key, keyErr := s.Load(ctx, files.SitePrivateKey(issuer.IssuerKey(), name))
+	chain, chainErr := s.Load(ctx, files.SiteCert(issuer.IssuerKey(), name))
+	if err := cmp.Or(keyErr, chainErr); err != nil {
+		return err
+	}
+	switch c := parseCertificate(append(key, chain...)); {
+	case c == nil:
+		err = errors.New("the certificate does not match its key")
+	case !time.Now().Before(c.renewAt()): // publishing it would start the next order at once
+		err = fmt.Errorf("the new certificate is already due for renewal, because it expires at %v; check this machine's clock", c.Leaf.NotAfter)
+	default:
+		if err := s.Store(ctx, m.key("certificate", name), c.pem); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(err, s.Delete(ctx, files.CertsSitePrefix(issuer.IssuerKey(), name)))
+}
+
+// authorityError returns the authority's own description of a failure, if err has one.
+func authorityError(err error) error {
+	if p, ok := errors.AsType[protocol.Problem](err); ok {
+		return fmt.Errorf("%s (%s)", p.Detail, strings.TrimPrefix(p.Type, protocol.ProblemTypeNamespace))
+	}
+	return err
+}
+
+// newClient returns a certmagic configuration whose own listener would use a loopback port.
+func (m *Manager) newClient(port int) (*certmagic.Config, *certmagic.ACMEIssuer) {
+	var client *certmagic.Config
+	silent := zap.NewNop()
+	cache := certmagic.NewCache(certmagic.CacheOptions{Logger: silent, GetConfigForCert: func(certmagic.Certificate) (*certmagic.Config, error) { return client, nil }})
+	cache.Stop() // it holds no certificates, so it needs no maintenance
+	client = certmagic.New(cache, certmagic.Config{Storage: &m.storage, Logger: silent, DisableStorageCheck: true, DisableARI: true})
+	issuer := certmagic.NewACMEIssuer(client, certmagic.ACMEIssuer{
+		CA: m.cfg.CA, Email: m.cfg.Email, Agreed: true, TrustedRoots: m.cfg.Roots, Logger: silent,
+		DisableHTTPChallenge: port != 0 && !m.cfg.HTTP, ListenHost: "127.0.0.1", AltHTTPPort: port, AltTLSALPNPort: port,
+	})
+	client.Issuers = []certmagic.Issuer{unattendedIssuer{issuer}}
+	return client, issuer
+}
+
+// unattendedIssuer keeps certmagic from asking for an email address on the terminal.
+type unattendedIssuer struct{ *certmagic.ACMEIssuer }
+
+func (i unattendedIssuer) PreCheck(ctx context.Context, names []string, _ bool) error {
+	return i.ACMEIssuer.PreCheck(ctx, names, false)
+}
