@@ -1,4 +1,4 @@
-# The cohort binary is static. The final stage uses Debian only to provide the example daemon, memcached.
+# The cohort binary is static. The final stage uses Debian only for CA certificates and the example daemon, memcached.
 # To run your own daemons, build FROM this image or copy /usr/local/bin/cohort into yours.
 FROM golang:1.26-bookworm AS build
 # Empty by default. Set them if your network requires it: docker build --build-arg GOPROXY=... .
@@ -14,7 +14,7 @@ RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.version=${VERSION}"
 FROM debian:bookworm-slim
 ARG DEBIAN_FRONTEND=noninteractive
 RUN apt-get update \
- && apt-get install -y --no-install-recommends memcached \
+ && apt-get install -y --no-install-recommends ca-certificates memcached \
  && rm -rf /var/lib/apt/lists/* \
  && groupadd --system --gid 7401 cohort-apps \
  && useradd --system --uid 7400 --groups cohort-apps --home-dir /data cohort \

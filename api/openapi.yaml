@@ -1180,6 +1180,9 @@ components:
         limits:
           type: array
           items: {$ref: '#/components/schemas/Limit'}
+        certificates:
+          type: array
+          items: {$ref: '#/components/schemas/Certificate'}
         subscriptions:
           type: array
           items: {$ref: '#/components/schemas/Subscription'}
@@ -2068,6 +2071,21 @@ components:
           description: failed, bad-request, unauthorized, forbidden, not-found, conflict, no-quorum or not-ready; treat other kinds
             like failed
         error: {type: string}
+    Certificate:
+      type: object
+      description: The certificate that the queried node serves for one name of the acme option.
+      required: [name, state]
+      properties:
+        name: {type: string}
+        state:
+          type: string
+          enum: [valid, missing, overdue, expired]
+          description: an overdue certificate is still valid, but should have been renewed
+        issuer: {type: string}
+        not_after: {type: string, format: date-time, description: when it expires}
+        renew_at: {type: string, format: date-time, description: when its renewal is due}
+        error: {type: string, description: 'why the last order failed, on any node'}
+        retry_at: {type: string, format: date-time, description: when that order is retried}
     Limit:
       type: object
       description: A rate limit and its state on the queried node. The request counts cover that node since it last started

@@ -33,6 +33,7 @@ for tier in "$@"; do
 		want caddy caddy
 		want haproxy haproxy
 		want wrk wrk
+		want pebble pebble
 		want php-fpm8.2 php-fpm
 		want slapd slapd
 		want ldapwhoami ldap-utils

@@ -107,3 +107,12 @@ groups:
         for: 1d
         annotations:
           summary: "cron job {{ $labels.cron }} has been disabled for a day; cohort cron enable {{ $labels.cron }} resumes it"
+      - alert: CohortCertificateExpiring
+        # The threshold follows the lifetime: 5 days for a 90-day certificate, and 36 hours for a 6-day one.
+        # A missing certificate also matches. CohortHealthProblem reports a failing renewal earlier.
+        expr: >-
+          cohort_certificate_expiry_timestamp_seconds - time()
+          < max_over_time((cohort_certificate_expiry_timestamp_seconds - time())[15d:10m]) / 4
+        for: 10m
+        annotations:
+          summary: "the certificate for {{ $labels.name }} on {{ $labels.instance }} is missing or expires soon; run cohort status"

@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/gateway/acme"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/legion"
 	"github.com/cohortd/cohort/node/upgrade"
@@ -107,6 +108,11 @@ func TestComponentListFollowsConfig(t *testing.T) {
 			},
 			Deps{},
 			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "legion blue", "lock service", "balance", "daemons", "health", "commands", "caches", "limit slots", "limiter", "gateway"},
+		},
+		"with acme": { // the gateway answers the challenges of its orders
+			config.Config{ACME: acme.Config{Names: []string{"example.org"}}, Gateway: gateway.Config{Listen: []gateway.ListenerConfig{{Addr: "127.0.0.1:0"}}}},
+			Deps{},
+			[]string{"admin socket", "control group", "cache group", "bootstrap", "cluster health", "sweep", "events", "lock service", "balance", "commands", "caches", "limit slots", "limiter", "gateway", "acme"},
 		},
 		"with an alarm": { // the monitor stops after the legions
 			config.Config{Legions: []legion.Config{blue}, Alarm: alarm.Config{Alarms: []alarm.Spec{ops}}},

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
 	"github.com/cohortd/cohort/internal/auth"
+	"github.com/cohortd/cohort/internal/gateway/acme"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/internal/telemetry/stats"
@@ -35,6 +36,10 @@ func fullScrape(w *simCluster) string {
 	machines[2].crash() // so that there is a problem
 	time.Sleep(15 * time.Second)
 	host.Counters(n.host, "forward", n.forwards.stats) // a forward needs a real socket
+	// This manager does not run, because an order needs a real socket.
+	certificates := acme.New(acme.Config{Names: []string{"example.org"}}, n.log)
+	certificates.Connect(n.cache, n.derivedKeys("acme"), "")
+	certificates.Register(n.host)
 	s := n.stats.snapshot()
 	s.Sockets, s.Daemons = []stats.Socket{{Name: ":80"}}, []stats.Daemon{{Name: "web", Monitored: true}}
 	s.Crons, s.Caches, s.Metrics = []stats.CronJob{{Name: "backup"}}, []stats.Cache{{Name: "c"}}, []stats.CustomMetric{{Name: "m", Exported: true}}

@@ -34,6 +34,9 @@ scripts:
   preremove: preremove.sh
   postremove: postremove.sh
 
+# acme and HTTPS upstreams verify servers with the system's CA certificates.
+recommends: [ca-certificates]
+
 deb:
   predepends: [passwd]
 rpm:

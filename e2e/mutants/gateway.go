@@ -5,6 +5,11 @@ func gatewayMutants() []mutant {
 	gatewayTest := func(run string) suite { return suite{pkg: "./internal/gateway", run: run, flags: "-tags=integration"} }
 	return []mutant{
 		{
+			"the connection of an ACME challenge can send requests without a client certificate",
+			one("internal/gateway/gateway.go", "case r.TLS != nil && r.TLS.NegotiatedProtocol == acmeProtocol:", "case false:"),
+			gatewayTest("TestChallengeConnectionCannotSendRequests"),
+		},
+		{
 			"config: every misspelled option in [uwsgi] is only a notice",
 			one("internal/config/strict.go", "ld.isHarmlessToOmit(misspelt.suggestion)", "true"),
 			suite{pkg: "./internal/config", run: "TestMisspellingIsNoticeOnlyIfHarmless"},

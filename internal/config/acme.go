@@ -27,7 +27,7 @@ func (p *acmeParser) options() []option {
 			return set(e.value)
 		}
 	}
-	return []option{
+	rows := []option{
 		{name: "acme", help: "NAME[,NAME...]: obtain and renew a certificate for each name, once for the whole cluster. This accepts the authority's terms of service (docs/https.md)", kind: kindList, set: func(e entry) error {
 			p.names = append(p.names, e)
 			return nil
@@ -42,6 +42,10 @@ func (p *acmeParser) options() []option {
 		{name: "acme-ca", help: "URL: the directory of the ACME authority", defaultText: "Let's Encrypt", set: setting(c.SetCA)},
 		{name: "acme-ca-root", help: "FILE: the PEM certificates to trust for connections to acme-ca", defaultText: "those of the system", set: setting(c.LoadRoots)},
 	}
+	for i := range rows {
+		rows[i].group = groupGateway
+	}
+	return rows
 }
 
 // finish checks the names, which depends on the authority, and the listeners.
@@ -53,14 +57,16 @@ func (p *acmeParser) finish() {
 		}
 		return
 	}
+	var invalid []string
 	for _, e := range p.names {
 		for name := range strings.SplitSeq(e.value, ",") {
 			if err := c.AddName(strings.TrimSpace(name)); err != nil {
 				p.fail(e.position, fmt.Errorf("acme: %w", err))
+				invalid = append(invalid, name)
 			}
 		}
 	}
-	p.config.Gateway.ACMENames = c.Names
+	p.config.Gateway.ACMENames = slices.Concat(c.Names, invalid) // or a listener without files would be a second error
 	c.HTTP = slices.ContainsFunc(listeners, func(l gateway.ListenerConfig) bool { return l.TLS == nil })
 	if !slices.ContainsFunc(listeners, func(l gateway.ListenerConfig) bool { return l.TLS != nil }) {
 		p.fail(p.names[0].position, errors.New("acme: no listener would serve the certificates; add https = :443"))

@@ -57,10 +57,10 @@ func (c *Config) AddName(text string) error {
 
 // SetCA sets the URL of the authority's directory.
 func (c *Config) SetCA(text string) error {
+	c.CA = text // even if it is invalid, so that AddName does not apply the rules of the default
 	if u, err := url.Parse(text); err != nil || u.Scheme != "https" || u.Host == "" {
 		return errors.New("expected the https:// URL of an ACME directory")
 	}
-	c.CA = text
 	return nil
 }
 

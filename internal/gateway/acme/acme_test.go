@@ -1,0 +1,186 @@
+package acme
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/certstore"
+	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
+)
+
+var oldKey, newKey = bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
+
+// localGroup is a certificate store without replication.
+type localGroup struct {
+	mu    sync.Mutex
+	state *certstore.StateMachine
+	start time.Time
+}
+
+func newLocalGroup() *localGroup { return &localGroup{state: certstore.New(), start: time.Now()} }
+
+func (g *localGroup) Do(_ context.Context, o []byte) (op.Result, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.state.Advance(time.Since(g.start))
+	return g.state.Apply(1, time.Since(g.start), o), nil
+}
+
+func (g *localGroup) Read(_ context.Context, o []byte, _ bool) (op.Result, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.state.Read(o), nil
+}
+
+func validFor(start time.Time, lifetime time.Duration) *certificate {
+	return &certificate{Certificate: tls.Certificate{Leaf: &x509.Certificate{NotBefore: start, NotAfter: start.Add(lifetime)}}}
+}
+
+func TestSealedValueIsStableAndAuthenticated(t *testing.T) {
+	sealed, _ := hex.DecodeString("012d4390ca167e70157bd79bc0c5449c144415966af94bfeb5d6aebda9b5f9ed3ce5f1c8158d32964b66e38f8670bc")
+	keys := keyring{oldKey}
+	if value, exact := keys.open("name", sealed); string(value) != "value" || !exact {
+		t.Fatalf("open = %q, %t; want value, true. A new sealed value is %x", value, exact, keys.seal("name", []byte("value")))
+	}
+	if value, _ := keys.open("other", sealed); value != nil {
+		t.Error("the value opens under another name")
+	}
+	for i := range sealed {
+		changed := bytes.Clone(sealed)
+		changed[i] ^= 1
+		for _, bad := range [][]byte{changed, sealed[:i]} {
+			if value, _ := keys.open("name", bad); value != nil {
+				t.Errorf("the damaged value %x opens", bad)
+			}
+		}
+	}
+}
+
+func TestValuesStayReadableDuringRotation(t *testing.T) {
+	group, ctx := newLocalGroup(), t.Context()
+	previous := &storage{group: group, keys: keyring{oldKey}}
+	if err := previous.Store(ctx, "dir/key", []byte("value")); err != nil {
+		t.Fatal(err)
+	}
+	for round, keys := range []keyring{{oldKey, newKey}, {newKey, oldKey}, {newKey}} {
+		s := &storage{group: group, keys: keys}
+		if err := s.reseal(ctx); err != nil {
+			t.Fatal(err)
+		}
+		for _, reader := range []*storage{s, previous} { // some nodes are still in the previous round
+			if value, err := reader.Load(ctx, "dir/key"); string(value) != "value" {
+				t.Errorf("round %d: Load = %q, %v; want value", round+1, value, err)
+			}
+		}
+		previous = s
+	}
+	if (&storage{group: group, keys: keyring{oldKey}}).Exists(ctx, "dir/key") {
+		t.Error("the old secret still opens the value after the rotation")
+	}
+}
+
+func TestLockIsRenewedUntilUnlock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		group, ctx := newLocalGroup(), t.Context()
+		a, b := &storage{group: group}, &storage{group: group}
+		if err := a.Lock(ctx, "order"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(3 * lockTTL)
+		if ok, _ := b.TryLock(ctx, "order"); ok {
+			t.Error("two nodes hold the lock")
+		}
+		_ = a.Unlock(ctx, "order")
+		if ok, err := b.TryLock(ctx, "order"); !ok {
+			t.Errorf("TryLock after Unlock = false, %v", err)
+		}
+		_ = b.Unlock(ctx, "order")
+	})
+}
+
+func TestBackoffGrowsUpToLimit(t *testing.T) {
+	now := time.Now()
+	for name, tt := range map[string]struct {
+		current *certificate
+		want    []int // seconds
+	}{
+		"missing":     {nil, []int{10, 30, 90, 270, 810, 2430, 3600, 3600}},
+		"short-lived": {validFor(now.Add(-40*time.Minute), time.Hour), []int{10, 30, 90, 120, 120}},
+		"expired":     {validFor(now.Add(-2*time.Hour), time.Hour), []int{10, 30, 90, 270}},
+	} {
+		var f failure
+		var got []int
+		for range tt.want {
+			f = f.next(errors.New("refused"), tt.current, now)
+			got = append(got, int(f.RetryAt.Sub(now).Seconds()))
+		}
+		if !slices.Equal(got, tt.want) {
+			t.Errorf("%s: delays %v, want %v", name, got, tt.want)
+		}
+	}
+}
+
+func TestNeedsOrderHonorsRenewalTimeAndBackoff(t *testing.T) {
+	now := time.Now()
+	m := &Manager{started: now.Add(-time.Minute)}
+	for name, tt := range map[string]struct {
+		c    *certificate
+		f    failure
+		want bool
+	}{
+		"missing":                 {nil, failure{}, true},
+		"fresh":                   {validFor(now.Add(-39*time.Minute), time.Hour), failure{}, false},
+		"due":                     {validFor(now.Add(-40*time.Minute), time.Hour), failure{}, true},
+		"during the backoff":      {nil, failure{At: now, RetryAt: now.Add(time.Second)}, false},
+		"after the backoff":       {nil, failure{At: now.Add(-time.Second), RetryAt: now}, true},
+		"failed before the start": {nil, failure{At: now.Add(-2 * time.Minute), RetryAt: now.Add(time.Hour)}, true},
+	} {
+		if got := m.needsOrder(tt.c, tt.f, now); got != tt.want {
+			t.Errorf("%s: needsOrder = %t, want %t", name, got, tt.want)
+		}
+	}
+}
+
+func TestProblemsReportMissingAndOverdueCertificates(t *testing.T) {
+	const name = "example.org"
+	now := time.Now()
+	for _, tt := range []struct {
+		what, err string
+		c         *certificate
+		uptime    time.Duration
+		want      clusterhealth.Kind
+	}{
+		{"first order", "", nil, 0, ""},
+		{"slow first order", "", nil, firstOrderGrace, clusterhealth.CertificateMissing},
+		{"failed first order", "refused", nil, 0, clusterhealth.CertificateMissing},
+		{"due", "refused", validFor(now.Add(-45*time.Minute), time.Hour), 0, ""},
+		{"overdue", "refused", validFor(now.Add(-51*time.Minute), time.Hour), 0, clusterhealth.CertificateOverdue},
+		{"expired", "", validFor(now.Add(-2*time.Hour), time.Hour), 0, clusterhealth.CertificateOverdue},
+	} {
+		m := New(Config{Names: []string{name}, CA: DefaultCA}, slog.New(slog.DiscardHandler))
+		m.Connect(newLocalGroup(), keyring{oldKey}, "")
+		m.started = now.Add(-tt.uptime)
+		m.served[name].Store(tt.c)
+		record, _ := json.Marshal(failure{Error: tt.err})
+		if err := m.storage.Store(t.Context(), m.key("failure", name), record); err != nil {
+			t.Fatal(err)
+		}
+		got := append(m.Problems(), clusterhealth.Problem{Cause: tt.err})[0]
+		if got.Kind != tt.want || !strings.Contains(got.Cause, tt.err) {
+			t.Errorf("%s: problem %q, %q; want %q with %q", tt.what, got.Kind, got.Cause, tt.want, tt.err)
+		}
+	}
+}
