@@ -355,6 +355,7 @@ func TestACMEAnotherNodeAnswersChallenge(t *testing.T) {
 func TestACMERenewalReachesAllNodesWithoutReload(t *testing.T) {
 	t.Parallel()
 	c := newACMECluster(t, acmeName, 45*time.Second)
+	writeFile(t, c.file, c.ini+"acme-email = ops@example.org\n")
 	c.startAll()
 	first := c.awaitCertificate(acmeName, nil)
 	second := c.awaitCertificate(acmeName, first)

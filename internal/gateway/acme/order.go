@@ -138,9 +138,13 @@ func (m *Manager) newClient(port int) (*certmagic.Config, *certmagic.ACMEIssuer)
 	return client, issuer
 }
 
-// unattendedIssuer keeps certmagic from asking for an email address on the terminal.
+// unattendedIssuer keeps certmagic from asking for an email address on the terminal, and from guessing one. If the stored
+// account is incomplete or cannot be decrypted, it would take the name of its directory as the address.
 type unattendedIssuer struct{ *certmagic.ACMEIssuer }
 
 func (i unattendedIssuer) PreCheck(ctx context.Context, names []string, _ bool) error {
+	if i.Email == "" {
+		return nil
+	}
 	return i.ACMEIssuer.PreCheck(ctx, names, false)
 }
