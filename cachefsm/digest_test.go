@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/cachefsm/cache"
+	"github.com/cohortd/cohort/cachefsm/certstore"
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
@@ -179,6 +180,7 @@ func TestDigestCoversEveryPartOfTheState(t *testing.T) {
 		"flags":      apply(cache.Put("c", "k", []byte("v"), 1, 0, cache.Always)),
 		"cache spec": apply(cache.Define(cache.Spec{Name: "c", Items: 8})),
 		"lock":       apply(davlock.Create(0, davlock.Lock{Token: "t", Path: "p", TTL: time.Hour})),
+		"acme value": apply(certstore.Put("k", []byte("v"))),
 		"rate limit": apply(op.AppendBytes([]byte{ratelimit.FirstKind, 1}, make([]byte, len(ratelimit.Salt{})))),
 		"session":    func(m *fsm) { m.sessions.all["client"].cacheResult(1, op.Result{}, 0) },
 		"result":     func(m *fsm) { m.sessions.all["client"].cacheResult(2, op.Result{Code: op.Invalid}, 0) },
