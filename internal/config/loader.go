@@ -74,6 +74,9 @@ func (ld *loader) run() {
 		case ld.parsers.python.passes(e.key):
 			app := &ld.parsers.python.app
 			app.Options = append(app.Options, wsgi.Option{Name: e.key, Value: e.value, Where: e.position.String(), Consequence: lookupUWSGIOption(e.key).reason})
+			if slices.Contains(strings.Fields(asyncNames), e.key) && !parseBool(e.value) { // off, but uwsgi would still select the mode
+				app.Options = slices.DeleteFunc(app.Options, func(o wsgi.Option) bool { return o.Name == e.key })
+			}
 		default:
 			ld.reportForeignKey(e)
 		}

@@ -160,6 +160,25 @@ uid = 1`
 	}
 }
 
+func TestAsyncModeOfZeroIsOff(t *testing.T) {
+	for _, server := range []string{"uwsgi", "gunicorn"} {
+		for _, mode := range strings.Fields("async asyncio gevent greenlet stackless tornado ugreen") {
+			c, err := loadPython(t, "module = a\nwsgi-server = "+server+"\n"+mode+" = 10\n"+mode+" = 0\nmin-worker-lifetime = 0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := os.WriteFile(server, nil, 0o700); err != nil {
+				t.Fatal(err)
+			}
+			notices, err := c.ResolvePython([]string{"PATH=."})
+			_, d := c.pythonApp()
+			if text := d.Command + strings.Join(notices, "\n"); err != nil || strings.Contains(text, mode) || !strings.Contains(text, "min-worker-lifetime") {
+				t.Errorf("%s = 0 under %s: %v, %s; want only the other options", mode, server, err, text)
+			}
+		}
+	}
+}
+
 func TestMisspellingIsNoticeOnlyIfHarmless(t *testing.T) {
 	for lines, starts := range map[string]bool{
 		"vaccum = true": true, "procesess = 2": true, "enable-thread = true": true,

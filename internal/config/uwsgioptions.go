@@ -41,7 +41,7 @@ var uwsgiGroups = []uwsgiGroup{
 	{"log tuning", logNames, uwsgiOption{classNoOp, "every line has a timestamp, logging never blocks, and log files are owned by uid"}},
 	{"send timeouts", sendTimeoutNames, uwsgiOption{classIgnored, "socket-timeout limits both reads from and writes to a client"}},
 	{"OpenSSL settings", sslNames, uwsgiOption{classIgnored, "HTTPS always uses TLS 1.2 or later with secure defaults"}},
-	{"async modes", "async asyncio gevent greenlet loop stackless tornado ugreen", uwsgiOption{classPassed, "each thread serves one request at a time"}},
+	{"async modes", asyncNames, uwsgiOption{classPassed, "each thread serves one request at a time"}},
 	{"adaptive process spawning", "cheap cheaper idle", uwsgiOption{classPassed, "all worker processes run all the time"}},
 	{"worker memory limits", "evil-reload-on-as evil-reload-on-rss limit-as reload-on-as reload-on-rss", uwsgiOption{classPassed, "the memory of a worker can grow without limit; use max-requests"}},
 	{"worker lifetime", "max-worker-lifetime max-worker-lifetime-delta min-worker-lifetime", uwsgiOption{classPassed, "the age of a worker does not affect when it is replaced; use max-requests"}},
@@ -158,6 +158,9 @@ so-send-timeout so-write-timeout socket-send-timeout socket-write-timeout`
 // sslNames configure OpenSSL.
 const sslNames = `
 https-session-context ssl-enable-sslv3 ssl-enable-tlsv1 ssl-enable3 ssl-option ssl-tmp-dir ssl-verbose ssl-verify-depth`
+
+// asyncNames select an async mode.
+const asyncNames = "async asyncio gevent greenlet loop stackless tornado ugreen"
 
 // workerTuningNames do not change what the application does, are translated for gunicorn, or only tune another option.
 const workerTuningNames = `

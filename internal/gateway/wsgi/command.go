@@ -32,7 +32,7 @@ type Server struct {
 }
 
 // FindServer looks for uwsgi and then for gunicorn, each in the virtualenv and then in the directories of path, which has
-// the format of $PATH. It skips a uwsgi that cannot load the application's Python. The error says how to install a server.
+// the format of $PATH. It skips a server that cannot load the application's Python. The error says how to install a server.
 func (a *App) FindServer(path string) (Server, error) {
 	kinds := []Kind{UWSGI, Gunicorn}
 	if a.Server != "" {
@@ -46,27 +46,40 @@ func (a *App) FindServer(path string) (Server, error) {
 		for i, dir := range slices.Concat(venv, filepath.SplitList(path)) {
 			if file, err := filepath.Abs(filepath.Join(dir, string(kind))); dir != "" && err == nil && isExecutable(file) {
 				s := Server{Kind: kind, Path: file, InVirtualenv: i < len(venv)}
-				if kind == Gunicorn || a.Server == UWSGI || s.InVirtualenv || a.loadsPython(s) {
+				if s.InVirtualenv || a.loadsPython(s) {
 					return s, nil
 				}
 			}
 		}
 	}
-	wanted, suggested := cmp.Or(string(a.Server), "gunicorn or a uwsgi with the application's Python"), cmp.Or(a.Server, Gunicorn) // pip needs a compiler for uwsgi
+	wanted, suggested := cmp.Or(a.Server, "gunicorn or a uwsgi with Python"), cmp.Or(a.Server, Gunicorn) // pip needs a compiler for uwsgi
 	if a.Virtualenv != "" {
-		return Server{}, fmt.Errorf("cannot find %s in %s or on PATH; install it with: %s install %s", wanted, venv[0], filepath.Join(venv[0], "pip"), suggested)
+		return Server{}, fmt.Errorf("cannot find %s in %s, or on PATH with the Python version of the virtualenv; install it with: %s install %s", wanted, venv[0], filepath.Join(venv[0], "pip"), suggested)
 	}
 	packages := map[Kind]string{Gunicorn: "gunicorn", UWSGI: "uwsgi-core uwsgi-plugin-python3"}
 	return Server{}, fmt.Errorf("cannot find %s on PATH; install it with: pip install %s (or: apt install %s)", wanted, suggested, packages[suggested])
 }
 
-// loadsPython reports whether the uwsgi s has Python, in the version of the virtualenv if that exists.
+// loadsPython reports whether s has Python, in the version of the virtualenv if that exists.
 func (a *App) loadsPython(s Server) bool {
-	version := "3"
-	if libs, _ := filepath.Glob(filepath.Join(a.Virtualenv, "lib", "py*[23].*")); a.Virtualenv != "" && libs != nil {
-		version = strings.TrimPrefix(filepath.Base(libs[0]), "python") // PyPy keeps its prefix, and never matches
+	const versioned = "py*[23].*" // the name of an interpreter and of its library directory, such as python3.12
+	libs, _ := filepath.Glob(filepath.Join(a.Virtualenv, "lib", versioned))
+	if a.Virtualenv == "" || libs == nil {
+		return s.Kind == Gunicorn || a.Server == UWSGI || strings.Contains("\n"+a.query(s, "--python-version"), "\n3.")
 	}
-	return strings.Contains("\n"+a.query(s, "--python-version"), "\n"+version+".")
+	if s.Kind == UWSGI {
+		out := "\n" + a.query(s, "--python-version")
+		return slices.ContainsFunc(libs, func(lib string) bool { // PyPy keeps its prefix, and never matches
+			return strings.Contains(out, "\n"+strings.TrimPrefix(filepath.Base(lib), "python")+".")
+		})
+	}
+	// The first line of gunicorn names its interpreter. A wrapper script does not show the version, and is accepted.
+	var python string
+	script, _ := os.ReadFile(s.Path)
+	_, _ = fmt.Sscanf(string(script), "#!%s", &python)
+	python, _ = filepath.EvalSymlinks(python)
+	known, _ := filepath.Match(versioned, filepath.Base(python))
+	return !known || slices.Contains(libs, filepath.Join(a.Virtualenv, "lib", filepath.Base(python)))
 }
 
 // query returns the output of the uwsgi s for an option that prints something and exits.

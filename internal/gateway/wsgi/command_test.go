@@ -1,6 +1,7 @@
 package wsgi
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -22,15 +23,27 @@ func TestFindServerPrefersUWSGIThatLoadsPython(t *testing.T) {
 		{"venv/bin/gunicorn venv/lib/python3.11/site-packages/x a/uwsgi", App{Virtualenv: "venv"}, "a/uwsgi"},
 		{"venv/bin/gunicorn venv/lib/python3.12/site-packages/x a/uwsgi", App{Virtualenv: "venv"}, "venv/bin/gunicorn"},
 		{"venv/bin/gunicorn venv/lib/pypy3.11/site-packages/x a/uwsgi", App{Virtualenv: "venv"}, "venv/bin/gunicorn"},
+		{"venv/lib/python3.12/x a/uwsgi b/gunicorn", App{Virtualenv: "venv"}, "version of the virtualenv; install it with: venv/bin/pip install gunicorn"},
+		{"venv/lib/python3.12/x a/uwsgi", App{Virtualenv: "venv", Server: UWSGI}, "venv/bin/pip install uwsgi"},
+		{"venv/lib/python3.10/x venv/lib/python3.11/x a/uwsgi", App{Virtualenv: "venv"}, "a/uwsgi"},
+		{"venv/lib/python3.11/x b/gunicorn", App{Virtualenv: "venv"}, "b/gunicorn"},
+		{"venv/lib/python3.12/x a/gunicorn", App{Virtualenv: "venv"}, "a/gunicorn"}, // a wrapper script
 		{"gunicorn", App{}, "pip install gunicorn (or: apt install gunicorn)"},
 		{"a/gunicorn", App{Virtualenv: "venv", Server: UWSGI}, "venv/bin/pip install uwsgi"},
 	} {
 		t.Chdir(t.TempDir())
+		if err := errors.Join(os.WriteFile("python3.11", nil, 0o700), os.Symlink("python3.11", "python3")); err != nil {
+			t.Fatal(err)
+		}
 		for file := range strings.FieldsSeq(tt.installed) {
 			if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 				t.Fatal(err)
 			}
-			if err := os.WriteFile(file, []byte("#!/bin/sh\ncase $0 in */no-python/*) exit 1; esac; echo 3.11.2\n"), 0o700); err != nil {
+			script := "#!/bin/sh\ncase $0 in */no-python/*) exit 1; esac; echo 3.11.2\n"
+			if file == "b/gunicorn" {
+				script = "#! ./python3 -s\n"
+			}
+			if err := os.WriteFile(file, []byte(script), 0o700); err != nil {
 				t.Fatal(err)
 			}
 		}
