@@ -10,6 +10,11 @@ func gatewayMutants() []mutant {
 			gatewayTest("TestChallengeConnectionCannotSendRequests"),
 		},
 		{
+			"every request that looks like an ACME challenge costs a linearizable read",
+			one("internal/gateway/acme/acme.go", "!m.mayBeOrdering(name) || ", ""),
+			suite{pkg: "./internal/gateway/acme", run: "TestChallengeIsLookedUpOnlyDuringOrder"},
+		},
+		{
 			"config: every misspelled option in [uwsgi] is only a notice",
 			one("internal/config/strict.go", "ld.isHarmlessToOmit(misspelt.suggestion)", "true"),
 			suite{pkg: "./internal/config", run: "TestMisspellingIsNoticeOnlyIfHarmless"},

@@ -29,6 +29,7 @@ import (
 	"github.com/caddyserver/certmagic"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/certstore"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
@@ -91,6 +92,7 @@ func (m *Manager) Connect(group Group, keys [][]byte, data string) {
 	}
 	m.storage.group, m.storage.keys = group, keys
 	m.solver, m.issuer = m.newClient(0)
+	m.solver.Storage = challengeStorage{&m.storage}
 	if data == "" {
 		return
 	}
@@ -174,9 +176,21 @@ func (m *Manager) Certificate(name string) *tls.Certificate {
 	return nil
 }
 
+// mayBeOrdering reports, from memory, whether a node may be ordering the certificate for a name. Any client can send what
+// looks like a challenge, ahead of the limits, so that must not cost a linearizable read at other times. The lock also
+// covers a name that only the ordering node has loaded so far. The second condition covers a replica that lags.
+func (m *Manager) mayBeOrdering(name string) bool {
+	name = strings.ToLower(name)
+	if token, _ := m.storage.read(context.Background(), certstore.Get(lockPrefix+m.key("order", name)), false); token != nil {
+		return true
+	}
+	served := m.served[name]
+	return served != nil && m.needsOrder(served.Load(), parseFailure(m.storage.peek(m.key("failure", name))), time.Now())
+}
+
 // TLSChallenge returns the certificate that answers a TLS-ALPN-01 challenge (RFC 8737) of any node.
 func (m *Manager) TLSChallenge(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	if m.served[strings.ToLower(hello.ServerName)] == nil {
+	if !m.mayBeOrdering(hello.ServerName) {
 		return nil, fs.ErrNotExist
 	}
 	c, err := m.solver.GetCertificate(hello)
@@ -195,7 +209,7 @@ func (m *Manager) ServeChallenge(w http.ResponseWriter, r *http.Request) bool {
 	if err != nil {
 		name = r.Host
 	}
-	if m.served[strings.ToLower(name)] == nil || !m.issuer.HandleHTTPChallenge(w, r) {
+	if !m.mayBeOrdering(name) || !m.issuer.HandleHTTPChallenge(w, r) {
 		return false
 	}
 	m.log.Info("challenge answered", "name", name, "type", "http-01")
@@ -236,7 +250,7 @@ func (m *Manager) Problems() (problems []clusterhealth.Problem) {
 	for _, c := range m.list() {
 		p := clusterhealth.Problem{
 			Kind: clusterhealth.CertificateMissing, Subject: c.Name, Cause: "there is no certificate for " + c.Name,
-			Remedy: "check that the name resolves to these nodes and that the authority can reach port 443 or 80; `cohort reload` retries at once",
+			Remedy: "check that the nodes can reach the authority, that the name resolves to them, and that the authority can reach port 443 or 80; `cohort reload` retries at once",
 		}
 		switch {
 		case c.State == api.CertificateValid, c.State == api.CertificateMissing && c.Error == "" && time.Since(m.started) < firstOrderGrace:

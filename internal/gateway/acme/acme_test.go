@@ -8,7 +8,10 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"io/fs"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
@@ -181,6 +184,72 @@ func TestProblemsReportMissingAndOverdueCertificates(t *testing.T) {
 		got := append(m.Problems(), clusterhealth.Problem{Cause: tt.err})[0]
 		if got.Kind != tt.want || !strings.Contains(got.Cause, tt.err) {
 			t.Errorf("%s: problem %q, %q; want %q with %q", tt.what, got.Kind, got.Cause, tt.want, tt.err)
+		}
+	}
+}
+
+// partitionedGroup counts linearizable reads, and never completes them.
+type partitionedGroup struct {
+	*localGroup
+	reads int
+}
+
+func (g *partitionedGroup) Read(ctx context.Context, o []byte, linearizable bool) (op.Result, error) {
+	if !linearizable {
+		return g.localGroup.Read(ctx, o, false)
+	}
+	g.reads++
+	<-ctx.Done()
+	return op.Result{}, ctx.Err()
+}
+
+func TestChallengeIsLookedUpOnlyDuringOrder(t *testing.T) {
+	const name = "example.org"
+	for _, tt := range []struct {
+		what, host             string
+		valid, backoff, locked bool
+		reads                  int
+	}{
+		{what: "valid certificate", host: name, valid: true},
+		{what: "backoff", host: name, backoff: true},
+		{what: "unknown name", host: "other.org"},
+		{what: "missing certificate", host: name, reads: 1},
+		{what: "retry during the backoff", host: name, backoff: true, locked: true, reads: 1},
+		{what: "name of another node", host: "other.org", locked: true, reads: 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			group, ctx, start := &partitionedGroup{localGroup: newLocalGroup()}, t.Context(), time.Now()
+			m := New(Config{Names: []string{name}, CA: DefaultCA}, slog.New(slog.DiscardHandler))
+			m.Connect(group, keyring{oldKey}, "")
+			if tt.valid {
+				m.served[name].Store(validFor(start, time.Hour))
+			}
+			if tt.backoff {
+				record, _ := json.Marshal(failure{At: start, RetryAt: start.Add(time.Hour)})
+				_ = m.storage.Store(ctx, m.key("failure", name), record)
+			}
+			if lock := m.key("order", tt.host); tt.locked {
+				_ = m.storage.Lock(ctx, lock)
+				defer m.storage.Unlock(ctx, lock) //nolint:errcheck // the local store does not fail
+			}
+			r := httptest.NewRequest(http.MethodGet, "http://"+tt.host+"/.well-known/acme-challenge/token", nil)
+			answered := m.ServeChallenge(httptest.NewRecorder(), r)
+			if waited := time.Since(start); answered || group.reads != tt.reads || waited > challengeTimeout {
+				t.Errorf("%s: answered %t after %v and %d reads, want false after at most %v and %d reads", tt.what, answered, waited, group.reads, challengeTimeout, tt.reads)
+			}
+			if tt.reads == 0 {
+				if _, err := m.TLSChallenge(&tls.ClientHelloInfo{ServerName: tt.host, SupportedProtos: []string{"acme-tls/1"}}); !errors.Is(err, fs.ErrNotExist) {
+					t.Errorf("%s: TLSChallenge = %v, want fs.ErrNotExist", tt.what, err)
+				}
+			}
+		})
+	}
+}
+
+func TestAddNameRejectsAddressWithTrailingDot(t *testing.T) {
+	for name, valid := range map[string]bool{"192.0.2.1": false, "192.0.2.1.": false, "123.example.org.": true} {
+		if err := (&Config{CA: DefaultCA}).AddName(name); (err == nil) != valid {
+			t.Errorf("AddName(%q) = %v, want valid = %t", name, err, valid)
 		}
 	}
 }

@@ -36,7 +36,7 @@ var (
 // AddName adds a DNS name, in its lower-case ASCII form. CA must have been set.
 func (c *Config) AddName(text string) error {
 	name, err := idna.Lookup.ToASCII(strings.TrimSuffix(text, "."))
-	_, notAddress := netip.ParseAddr(text)
+	_, notAddress := netip.ParseAddr(strings.TrimSuffix(text, "."))
 	private := !strings.Contains(name, ".") || slices.ContainsFunc(privateSuffixes, func(s string) bool { return strings.HasSuffix(name, s) })
 	switch {
 	case strings.Contains(text, "*"):

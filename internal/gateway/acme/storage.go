@@ -20,6 +20,8 @@ import (
 
 const (
 	opTimeout = 10 * time.Second // longer than an election
+	// challengeTimeout bounds how long a client's request waits for the lookup of a challenge.
+	challengeTimeout = 2 * time.Second
 	// lockTTL bounds how long a dead node keeps a lock. A live one renews it three times in that period.
 	lockTTL    = 30 * time.Second
 	lockPoll   = time.Second
@@ -214,6 +216,15 @@ func (s *storage) Unlock(ctx context.Context, name string) error {
 		return release.(func(context.Context) error)(ctx)
 	}
 	return nil
+}
+
+// challengeStorage is the storage for answering challenges. It fails sooner without a quorum.
+type challengeStorage struct{ *storage }
+
+func (s challengeStorage) Load(ctx context.Context, key string) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, challengeTimeout)
+	defer cancel()
+	return s.storage.Load(ctx, key)
 }
 
 // sleep waits for d, and returns false if ctx is done first.
