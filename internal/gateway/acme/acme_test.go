@@ -246,8 +246,8 @@ func TestChallengeIsLookedUpOnlyDuringOrder(t *testing.T) {
 	}
 }
 
-func TestAddNameRejectsAddressWithTrailingDot(t *testing.T) {
-	for name, valid := range map[string]bool{"192.0.2.1": false, "192.0.2.1.": false, "123.example.org.": true} {
+func TestAddNameRejectsNamesThatCannotBeIssued(t *testing.T) {
+	for name, valid := range map[string]bool{"192.0.2.1": false, "192.0.2.1.": false, "a.123": false, "a.onion": false, "123.example.org.": true} {
 		if err := (&Config{CA: DefaultCA}).AddName(name); (err == nil) != valid {
 			t.Errorf("AddName(%q) = %v, want valid = %t", name, err, valid)
 		}

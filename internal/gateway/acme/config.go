@@ -29,21 +29,22 @@ type Config struct {
 
 var (
 	labelPattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
-	// privateSuffixes are the top-level domains for which no public authority issues certificates (RFC 6761, 6762, 8375).
-	privateSuffixes = []string{".local", ".internal", ".home.arpa", ".test", ".invalid", ".example"}
+	// privateSuffixes are the top-level domains for which no public authority issues certificates (RFC 6761, 6762, 7686, 8375).
+	privateSuffixes = []string{".local", ".internal", ".home.arpa", ".test", ".invalid", ".example", ".onion"}
 )
 
 // AddName adds a DNS name, in its lower-case ASCII form. CA must have been set.
 func (c *Config) AddName(text string) error {
 	name, err := idna.Lookup.ToASCII(strings.TrimSuffix(text, "."))
 	_, notAddress := netip.ParseAddr(strings.TrimSuffix(text, "."))
+	numeric := strings.Trim(name[strings.LastIndex(name, ".")+1:], "0123456789") == "" // unlike every top-level domain
 	private := !strings.Contains(name, ".") || slices.ContainsFunc(privateSuffixes, func(s string) bool { return strings.HasSuffix(name, s) })
 	switch {
 	case strings.Contains(text, "*"):
 		return fmt.Errorf("the wildcard %s needs a DNS challenge, which cohort does not support; list each name, or use sni with certificate files", text)
 	case notAddress == nil:
 		return fmt.Errorf("%s is an IP address; use a DNS name", text)
-	case err != nil || len(name) > 253 || slices.ContainsFunc(strings.Split(name, "."), func(l string) bool { return !labelPattern.MatchString(l) }):
+	case err != nil || numeric || len(name) > 253 || slices.ContainsFunc(strings.Split(name, "."), func(l string) bool { return !labelPattern.MatchString(l) }):
 		return fmt.Errorf("%q is not a DNS name", text)
 	case name == "localhost" || strings.HasSuffix(name, ".localhost"):
 		return fmt.Errorf("no authority can validate %s; use certificate files", name)
