@@ -128,7 +128,7 @@ func (s *planSchedule) request(rng *rand.Rand, l *limiter.Limiter) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.admitted[req.LimitKey] = append(s.admitted[req.LimitKey], admission{sent, replied, int(cost)})
+	s.admitted[req.LimitKey] = append(s.admitted[req.LimitKey], admission{sent + d.Waited, replied, int(cost)})
 	s.count("waited", d.Waited > 0)
 	s.count("settled", settled)
 }

@@ -176,7 +176,7 @@ type Decision struct {
 	Limits      []Status      // one for each check, in order
 	Receipt     *Receipt      // set if Client.Debit allowed the request
 	Reservation ReservationID // set likewise, if Terms.TTL is
-	Waited      time.Duration // 0 if the request did not have to wait
+	Waited      time.Duration // the request was admitted no earlier than this after the call; 0 if it did not wait
 }
 
 // Status is the state of one key in one limit.

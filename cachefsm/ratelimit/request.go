@@ -48,8 +48,9 @@ type request struct {
 	start   time.Time
 	mayWait bool
 	op      debitTerms
-	place   *Receipt // holds the tickets of a queued request
-	endWait func()   // nil until the request has waited
+	place   *Receipt      // holds the tickets of a queued request
+	endWait func()        // nil until the request has waited
+	waited  time.Duration // from the start to the end of the last sleep
 }
 
 // Debit checks and debits all limits in one op, or debits none of them. It waits for a leader until ctx is done, near a
@@ -68,7 +69,7 @@ func (c *Client) Debit(ctx context.Context, checks []Check, terms Terms) (Decisi
 	_ = r.leaveQueue(ctx) // otherwise the tickets expire
 	if r.endWait != nil {
 		r.endWait()
-		d.Waited = time.Since(r.start)
+		d.Waited = r.waited
 	}
 	return d, err
 }
@@ -209,6 +210,7 @@ func (r *request) sleep(ctx context.Context, d time.Duration, wake <-chan struct
 	}
 	timer := time.NewTimer(d)
 	defer timer.Stop()
+	defer func() { r.waited = time.Since(r.start) }()
 	select {
 	case <-timer.C:
 		return ctx.Err() == nil
