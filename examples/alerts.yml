@@ -1,4 +1,4 @@
-# Prometheus alerting rules. Scrape each node at its http-metrics address (see docs/stats.md).
+# Prometheus alerting rules. Scrape each node at its http-metrics address (see docs/metrics.md).
 groups:
   - name: cohort
     rules:
