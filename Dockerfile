@@ -1,5 +1,5 @@
-# The cohort binary is static. The final stage uses Debian only for CA certificates and the example daemon, memcached.
-# To run your own daemons, build FROM this image or copy /usr/local/bin/cohort into yours.
+# The image of docker-compose.yml: cohort with a shell and the example daemon, memcached.
+# For production, "make image" builds a minimal image, from which you can copy the binary into your own.
 FROM golang:1.26-bookworm AS build
 # Empty by default. Set them if your network requires it: docker build --build-arg GOPROXY=... .
 ARG GOPROXY

@@ -1,7 +1,7 @@
 # Every target works on a fresh clone. `make test` needs only Go; the slower targets install Debian packages as root.
 
 GO      ?= go
-VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
+VERSION ?= $(shell sh packaging/describe.sh)
 BUILD    = CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)"
 TOOL     = $(GO) tool -modfile=tools.mod
 # Turns `go test -json` into a report of failures, measurements and the ten slowest tests.
@@ -9,7 +9,7 @@ SLOWEST  = | $(GO) run ./e2e/slowest
 SHELL    = bash
 .SHELLFLAGS = -o pipefail -c
 
-.PHONY: build dist run lint lint-workflows vulncheck test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools clean
+.PHONY: build dist image run lint lint-workflows vulncheck test test-race-core test-race test-integration test-simulation test-all e2e compose-test mutants bench fuzz tools clean
 
 build: ## the static binary
 	$(BUILD) -o cohort ./cmd/cohort
@@ -18,6 +18,11 @@ ARCHS ?= amd64 arm64
 DIST  ?= dist
 dist: ## static binaries, .deb and .rpm packages and checksums for ARCHS, in DIST
 	GO='$(GO)' bash packaging/dist.sh '$(DIST)' '$(VERSION)' $(ARCHS)
+
+IMAGE ?= cohort
+ARCH  ?= $(shell $(GO) env GOHOSTARCH)
+image: ## the minimal container image IMAGE for ARCH
+	GO='$(GO)' bash packaging/image.sh '$(IMAGE)' '$(VERSION)' $(ARCH)
 
 run: ## three nodes on this machine, with commands to try
 	$(GO) run ./cmd/cohort dev
@@ -91,8 +96,8 @@ e2e: tools ## the long fault tests
 	$(GO) test -count=1 -timeout 5m -run UnderChaos ./cachefsm -v -chaos.seeds=200
 	RAPID_CHECKS=1000 $(GO) test -count=1 -timeout 15m $$(grep -rl pgregory.net/rapid --include=*_test.go . | xargs dirname | sort -u)
 
-COMPOSE_TEST ?= (TestCompose|TestSystemd|TestThreeHosts|TestTutorial)
-compose-test: ## the shipped docker-compose.yml, with the lord killed, partitioned, paused and restarted; examples/three-hosts; the package under systemd; and the tutorial
+COMPOSE_TEST ?= (TestCompose|TestSystemd|TestThreeHosts|TestTutorial|TestEssentials)
+compose-test: ## the shipped docker-compose.yml, with the lord killed, partitioned, paused and restarted; examples/three-hosts; the package under systemd; the tutorial; and Essentials
 	sh e2e/tools.sh compose
 	bash e2e/base-images.sh
 	$(GO) test -count=1 -timeout 60m -tags compose -run '^$(COMPOSE_TEST)$$' -v ./e2e

@@ -50,6 +50,12 @@ func (c *Cache) Set(ctx context.Context, key string, value []byte, expires time.
 	return err
 }
 
+// Delete removes key, whether it holds a value or a counter. It is not an error if the key does not exist.
+func (c *Cache) Delete(ctx context.Context, key string) error {
+	_, err := c.do(ctx, api.CacheRequest{Verb: "del", Key: key})
+	return err
+}
+
 // Inc atomically adds by to the counter key and returns the new value. Increments are totally ordered across all nodes,
 // and each call returns the result of its own increment. Comparing that result with a limit therefore gives an exact
 // cluster-wide rate limit.

@@ -257,6 +257,14 @@ func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 		if v, ok, err := all[2].Cache("c").Get(ctx, "tickets"); string(v) != "42" || !ok || err != nil {
 			t.Errorf("another node reads %q, %t, %v, want 42", v, ok, err)
 		}
+		for range 2 { // the second call finds no item
+			if err := c.Delete(ctx, "tickets"); err != nil {
+				t.Errorf("Delete: %v", err)
+			}
+		}
+		if v, ok, err := all[2].Cache("c").Get(ctx, "tickets"); ok || err != nil {
+			t.Errorf("after Delete, another node reads %q, %t, %v", v, ok, err)
+		}
 		if err := c.Set(ctx, "text", []byte("a"), time.Second); err != nil {
 			t.Error(err)
 		}

@@ -19,7 +19,7 @@
 # settings are below. This file is a demonstration on one host. For production, see examples/three-hosts.
 
 x-node: &node
-  image: cohort # built only by the "secret" service, because concurrent builds of one image conflict
+  image: cohort-demo # built only by the "secret" service, because concurrent builds of one image conflict
   restart: unless-stopped
   stop_grace_period: 30s
   depends_on:
@@ -29,7 +29,7 @@ x-node: &node
 services:
   # Generates the cluster secret and the dashboard's token if they are missing, in a volume that only the nodes share.
   secret:
-    image: cohort
+    image: cohort-demo
     build: .
     entrypoint:
       - sh

@@ -1,11 +1,14 @@
 package cohort
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
 )
 
@@ -16,7 +19,11 @@ import (
 // SIGTERM or SIGINT starts a graceful shutdown, and a second signal terminates the process immediately. The exit code
 // is 0 after a graceful shutdown, 2 if the configuration cannot be loaded (prepare is then not called), and 1 for any
 // other error. Errors are printed to standard error.
+//
+// SIGHUP only logs a warning, because an embedded node cannot reload. The node also survives the closing of its terminal
+// or of the pipe that reads its output.
 func Main(prepare func(*Node)) {
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGPIPE) // child processes would inherit signal.Ignore
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // restore the default action for a second signal
 	os.Exit(run(ctx, os.Args[1:], prepare, os.Stderr))
@@ -29,6 +36,15 @@ func run(ctx context.Context, args []string, prepare func(*Node), stderr io.Writ
 		return 2
 	}
 	prepare(n)
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP)
+	var wg sync.WaitGroup
+	defer func() { signal.Stop(hangups); close(hangups); wg.Wait() }()
+	wg.Go(func() {
+		for range hangups {
+			cmp.Or(n.Log, slog.Default()).Warn("ignoring SIGHUP: an embedded node cannot reload; restart the program instead")
+		}
+	})
 	if err := n.Run(ctx); err != nil {
 		fmt.Fprintln(stderr, err)
 		return 1

@@ -48,7 +48,7 @@ type Problem struct {
 
 // Notice describes a state of the cluster that may be intended, and therefore does not affect its health.
 type Notice struct {
-	Kind    string `json:"kind"` // "options-differ", "too-few-voters", "jwks-failing" or "memcached-binary-protocol"
+	Kind    string `json:"kind"` // "options-differ", "too-few-voters", "jwks-failing", "memcached-binary-protocol" or, after a rollout, "versions-differ"
 	Message string `json:"message"`
 }
 

@@ -45,7 +45,16 @@ func (c *Client) DrainMember(ctx context.Context, node string, on, force bool) e
 // checkOnly is true, the node only validates its configuration. Poll [Client.MemberStatus] for completion. After an
 // error of kind [NoQuorum] or [Unreachable], the reload may still have started.
 func (c *Client) ReloadMember(ctx context.Context, node string, checkOnly bool) (UpgradeAccepted, error) {
-	path := "/v1/members/" + url.PathEscape(node) + "/reload"
+	return c.replaceMember(ctx, node, "/reload", checkOnly)
+}
+
+// UpgradeMember is like [Client.ReloadMember], but the node switches to the file that is now at the path of its binary.
+func (c *Client) UpgradeMember(ctx context.Context, node string, checkOnly bool) (UpgradeAccepted, error) {
+	return c.replaceMember(ctx, node, "/upgrade", checkOnly)
+}
+
+func (c *Client) replaceMember(ctx context.Context, node, action string, checkOnly bool) (UpgradeAccepted, error) {
+	path := "/v1/members/" + url.PathEscape(node) + action
 	if checkOnly {
 		path += "?check=1"
 	}

@@ -709,6 +709,30 @@ paths:
               schema: {$ref: '#/components/schemas/UpgradeAccepted'}
         default: {$ref: '#/components/responses/Error'}
       security: []
+  /v1/members/{name}/upgrade:
+    post:
+      operationId: upgradeMember
+      summary: Start an upgrade of any node to the binary that it has installed
+      description: Available only on the unix socket.
+      x-scope: local
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The name or ID of a node.
+          schema: {type: string}
+        - name: check
+          in: query
+          description: With 1, the node only validates that binary and its configuration.
+          schema: {type: integer, enum: [0, 1]}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/UpgradeAccepted'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
   /v1/rollout:
     post:
       operationId: announceRollout

@@ -399,7 +399,8 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		p := newHeartbeatFile(t)
 		c := f.leasedSpec("trap '' TERM; while :; do "+p.command()+"; done", "sleep 1000")
 		c.UnlordHooks = []string{"echo undone >> " + f.path("undone")}
-		g := f.startGuardian(c, opt, testLog(t))
+		var log strings.Builder
+		g := f.startGuardian(c, opt, bufferLog(&log))
 		since := awaitRenewed(t, g, "heartbeats", func() bool { return p.last(t) > 0 })
 		awaitClosed(t, "ended", g.Ended(), longTimeout)
 		end := since.Boot + testTiming.Lease
@@ -428,9 +429,10 @@ func TestSoftDeadlineIsFinal(t *testing.T) {
 		if g.Reason() != "deadline" {
 			t.Errorf("reason %q", g.Reason())
 		}
-		// The hook may be killed after writing its line but before exiting.
-		if n := len(f.lines("undone")); n > 1 || g.Outcome().Undone && n == 0 {
-			t.Errorf("Outcome = %+v, undone %d times", g.Outcome(), len(f.lines("undone")))
+		// The hook may be killed after writing its line but before exiting. That is a failure, which the renewals let
+		// the guardian retry.
+		if n := len(f.lines("undone")); n > 1 && !strings.Contains(log.String(), "failed: ") || g.Outcome().Undone && n == 0 {
+			t.Errorf("Outcome = %+v, undone %d times\n%s", g.Outcome(), n, &log)
 		}
 	})
 }

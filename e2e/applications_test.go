@@ -43,6 +43,8 @@ func TestHelloExampleServesAndStops(t *testing.T) {
 		body, _ := io.ReadAll(res.Body)
 		return string(body) == "hello from /hello/world\n"
 	})
+	cmd.Process.Signal(syscall.SIGHUP)
+	waitFor(t, log, "the node ignores SIGHUP", func() bool { return strings.Contains(log.tail(4000), "ignoring SIGHUP") })
 	cmd.Process.Signal(syscall.SIGTERM)
 	if err := cmd.Wait(); err != nil {
 		t.Errorf("exit after SIGTERM: %v, want exit code 0\n%s", err, log.tail(4000))

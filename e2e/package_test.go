@@ -8,8 +8,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -31,11 +33,13 @@ func packagingOutput(t *testing.T, dir, program string, args ...string) string {
 func TestPackageVersionsSortInReleaseOrder(t *testing.T) {
 	previous := "0"
 	for _, v := range []struct{ described, want string }{
-		{"1234567-dirty", "0.0.0+1234567.dirty"},
+		{"v0.0.0-9-gf234567-dirty", "0.0.0+9.gf234567.dirty"},
+		{"v0.0.0-10-g1234567", "0.0.0+10.g1234567"},
 		{"dev", "0.0.0+dev"},
 		{"v1.2.3-rc.1", "1.2.3~rc.1"},
 		{"v1.2.3-rc.1-4-gabc1234", "1.2.3~rc.1+4.gabc1234"},
 		{"v1.2.3", "1.2.3"},
+		{"v1.2.3-dirty", "1.2.3+0.dirty"},
 		{"v1.2.3-4-gabc1234-dirty", "1.2.3+4.gabc1234.dirty"},
 		{"v1.2.3-10-g0123456", "1.2.3+10.g0123456"},
 		{"v1.2.4", "1.2.4"},
@@ -46,6 +50,28 @@ func TestPackageVersionsSortInReleaseOrder(t *testing.T) {
 		}
 		packagingOutput(t, "..", "dpkg", "--compare-versions", previous, "lt", got)
 		previous = got
+	}
+}
+
+func TestPackageVersionIncreasesWithEachCommit(t *testing.T) {
+	scripts, err := filepath.Abs("../packaging")
+	if err != nil {
+		t.Fatal(err)
+	}
+	repo, previous := t.TempDir(), "0"
+	git := func(args ...string) {
+		packagingOutput(t, repo, "git", append([]string{"-c", "user.name=test", "-c", "user.email=test@example.com"}, args...)...)
+	}
+	git("init")
+	tags := map[int]string{5: "experiment", 20: "v1.0.0-rc.1", 25: "v1.0.0"}
+	for i := range 40 {
+		git("commit", "--allow-empty", "--message", strconv.Itoa(i))
+		if tag := tags[i]; tag != "" {
+			git("tag", tag)
+		}
+		version := packagingOutput(t, repo, "sh", scripts+"/version.sh", packagingOutput(t, repo, "sh", scripts+"/describe.sh"))
+		packagingOutput(t, repo, "dpkg", "--compare-versions", previous, "lt", version)
+		previous = version
 	}
 }
 
@@ -107,9 +133,20 @@ func TestDistBuildsCompletePackages(t *testing.T) {
 		"-rw-r--r-- root/root /usr/share/bash-completion/completions/cohort",
 		"-rw-r--r-- root/root /usr/share/fish/vendor_completions.d/cohort.fish",
 	}
+	// The package must contain each page that the binary names.
+	pages := strings.Fields(packagingOutput(t, dist, "sh", "-c", "grep -aoE 'docs/[a-z-]+\\.md' "+binary+" | sort -u"))
+	if len(pages) < 5 {
+		t.Errorf("the binary names only %q", pages)
+	}
 	expectFiles := func(t *testing.T, got []string, specific ...string) {
 		t.Helper()
 		want := slices.Concat(common, specific)
+		for _, page := range pages {
+			want = append(want, "-rw-r--r-- root/root /usr/share/doc/cohort/"+page)
+		}
+		got = slices.DeleteFunc(got, func(entry string) bool { // other documentation
+			return !slices.Contains(want, entry) && regexp.MustCompile(`^(-rw-r--r--|drwxr-xr-x) root/root /usr/share/doc/cohort\b`).MatchString(entry)
+		})
 		slices.Sort(got)
 		slices.Sort(want)
 		if !slices.Equal(got, want) {

@@ -74,13 +74,14 @@ func (c *testCluster) deploy(ini string, code int, patterns ...string) {
 
 func TestRolloutOfMisspelledDaemonStopsAtLord(t *testing.T) {
 	t.Parallel()
-	const good = "[cohort]\nlegion = web $(VALOR)\nlegion-attach-daemon = web /bin/sleep 1000\n"
+	// The long lease outlasts a reload on a busy machine. Every handover here is planned, so none waits for it.
+	const good = "[cohort]\nlegion = web $(VALOR)\nlegion-timing = web lease=30s\nlegion-attach-daemon = web /bin/sleep 1000\n"
 	bad := strings.Replace(good, "sleep", "slep", 1)
 	c := startRolloutCluster(t, good, nil)
 	n2, n3 := c.nodes[1], c.nodes[2]
 	waitUntil(t, "n3 is lord", func() bool { return c.lord() == n3 })
 
-	c.deploy(good+"no-such-option = 1\n", 2, "next.ini:4")
+	c.deploy(good+"no-such-option = 1\n", 2, "next.ini:5")
 	c.deploy(bad, 1, "notice: .*/bin/slep does not exist", "^n3  failed: .*slep.*^n1  skipped\nn2  skipped",
 		"legion web runs on n2, which has the old configuration", "to go back")
 	c.deploy(bad, 1, "no node was reloaded, because n3 has failed as lord")
@@ -136,5 +137,54 @@ func TestRolloutOfBrokenPythonApplicationStopsAtOneNode(t *testing.T) {
 			expect(c.nodes[0], 200, 200)
 			c.waitUntilHealthy()
 		})
+	}
+}
+
+func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
+	t.Parallel()
+	next := buildBinary(t, "../cmd/cohort", "main.version=v2.0.0")
+	c := newTestCluster(t, 3, "[cohort]\nlegion = web 1\nlegion-timing = web lease=30s\nlegion-attach-daemon = web /bin/sleep 1000\n", nil)
+	install := func(file string, p *nodeProcess) {
+		t.Helper()
+		packagingOutput(t, ".", "install", file, p.binary) // it replaces the file, as a package manager does
+	}
+	for _, p := range c.nodes {
+		p.binary = filepath.Join(t.TempDir(), "cohort")
+		install(binary, p)
+	}
+	c.startAll()
+	c.awaitReady()
+	c.waitUntilHealthy()
+	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	before, err := c.lord().status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	run := func(code int, pattern string, args ...string) {
+		t.Helper()
+		out, got := c.cohort(append(args, "--data", n1.data)...)
+		t.Logf("%s:\n%s", args, out)
+		if got != code || !regexp.MustCompile("(?ms)"+pattern).MatchString(out) {
+			t.Fatalf("exit code %d, want %d and output that matches %q", got, code, pattern)
+		}
+	}
+	run(2, "cannot be used with --all", "upgrade", "--all", "--binary", next)
+
+	install(next, n1)
+	install("/bin/false", n3)
+	run(1, "^n3  failed.*no node was upgraded", "upgrade", "--all")
+	run(0, `^node n1 +reloaded in process`, "reload") // keeps the running binary
+	if log := n1.log.String(); !strings.Contains(log, "msg=reloaded") || strings.Contains(log, "msg=upgraded") {
+		t.Errorf("the log does not call the reload a reload:\n%s", log)
+	}
+
+	install(next, n2)
+	install(binary, n3)
+	run(0, `^n1  upgraded: cohort \S+ -> v2.0.0 .*^n3  upgraded: cohort \S+ \(same version\).*different versions`, "upgrade", "--all", "--settle", "1s")
+	install(next, n3)
+	run(0, `^n3  upgraded: cohort \S+ -> v2.0.0 [^\n]*\n\z`, "upgrade", "--all", "--settle", "1s")
+	after, err := c.lord().status()
+	if err != nil || after.Version != "v2.0.0" || after.Legions[0].Epoch != before.Legions[0].Epoch || after.Daemons[0].PID != before.Daemons[0].PID {
+		t.Errorf("the lord has the status %+v (%v), want v2.0.0 with the epoch and the daemon of %+v", after, err, before)
 	}
 }

@@ -47,7 +47,7 @@ const findHolderPIDs = `node=$(docker inspect -f '{{.State.Pid}}' shop-cohort) l
 echo "node=$node lock=$lock guardian=$(pgrep -o -P $lock) program=$(pgrep -x scheduler);"`
 
 // TestThreeHosts runs examples/three-hosts on three hosts, each with its own network namespace and Docker daemon. Only
-// the images are the test's own, and an override file gives the scheduler the heartbeat board and drops its capabilities.
+// the application images are the test's own, and an override file gives the scheduler the heartbeat board and drops its capabilities.
 func TestThreeHosts(t *testing.T) {
 	c := startThreeHosts(t)
 
@@ -57,10 +57,26 @@ func TestThreeHosts(t *testing.T) {
 		}
 	})
 
+	t.Run("the image is minimal and healthy without root", func(t *testing.T) {
+		h := c.settle(t)
+		const want = "etc/group etc/passwd etc/ssl/certs/ca-certificates.crt usr/local/bin/cohort"
+		files := h.sh(t, "docker export $(docker create cohort) | tar -tv | awk '/^-/ && $3 > 0 {print $6}' | sort | xargs")
+		if files != want {
+			t.Errorf("the image contains %s, want %s", files, want)
+		}
+		if got := h.sh(t, findHolderPIDs); !strings.Contains(h.sh(t, got+"cat /proc/$node/status"), "Uid:\t7400\t") {
+			t.Error("the node does not run as user 7400")
+		}
+		waitUntil(t, "the health check passes", func() bool { return h.sh(t, "docker inspect -f '{{.State.Health.Status}}' shop-cohort") == "healthy" })
+		if log := h.sh(t, "docker logs shop-cohort"); strings.Contains(log, "notice") {
+			t.Errorf("the node logs a notice:\n%s", log)
+		}
+	})
+
 	t.Run("cohort lock is PID 1 without privileges", func(t *testing.T) {
 		h := c.settle(t)
 		got := h.sh(t, "docker exec shop-scheduler cat /proc/1/cmdline /proc/1/status")
-		for _, want := range []string{"/opt/cohort/cohort\x00lock\x00", "Uid:\t65534\t", "CapBnd:\t0000000000000000"} {
+		for _, want := range []string{"cohort\x00lock\x00", "Uid:\t65534\t", "CapBnd:\t0000000000000000"} {
 			if !strings.Contains(got, want) {
 				t.Errorf("/proc/1 does not show %q:\n%s", want, got)
 			}
@@ -93,7 +109,7 @@ func TestThreeHosts(t *testing.T) {
 	}{
 		{name: "clean exit", inject: "kill -USR1 $program", within: maxCleanHandover},
 		{
-			name: "drain", inject: "nsenter -t $node -a cohort drain --data /data", repair: "docker exec shop-cohort cohort drain --off",
+			name: "drain", inject: "nsenter -t $node -a /usr/local/bin/cohort drain --data /data", repair: "docker exec shop-cohort cohort drain --off",
 			within: defaultLockStopGrace + maxCleanHandover,
 		},
 		{name: "node killed", prepare: keepNodeDown, inject: "kill -KILL $node", repair: startNode, within: maxFailover},
@@ -224,22 +240,17 @@ func startThreeHosts(t *testing.T) *threeHosts {
 	return c
 }
 
-// saveThreeHostsImages builds the three images of the example as tags of one repository, and saves them to a file. The
-// cohort image is the last stage of the Dockerfile with the binary under test, which saves compiling it again.
+// saveThreeHostsImages builds the three images of the example as tags of one repository, and saves them to a file.
 func saveThreeHostsImages(t *testing.T) (file, repository string) {
 	dir := t.TempDir()
 	file, repository = filepath.Join(t.TempDir(), "images.tar"), fmt.Sprint("cohortthreehosts", os.Getpid())
-	text, err := os.ReadFile("../Dockerfile")
-	if err != nil {
-		t.Fatal(err)
-	}
-	lastStage := string(text[strings.LastIndex(string(text), "\nFROM "):])
-	runOnThisMachine(t, "env", "CGO_ENABLED=0", "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", dir, "../cmd/cohort", "./heartbeat/beatd")
+	runOnThisMachine(t, "make", "-C", "..", "image", "IMAGE="+repository+":cohort")
+	t.Cleanup(func() { runOnThisMachine(t, "docker", "rmi", repository+":cohort") })
+	runOnThisMachine(t, "env", "CGO_ENABLED=0", "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", dir, "./heartbeat/beatd")
 	writeFile(t, filepath.Join(dir, "scheduler"), stubbornScheduler)
 	writeFile(t, filepath.Join(dir, "web.ini"), "[cohort]\ndata = /data\nhttp-socket = :8000\nroute-run = return:200\n")
 	runOnThisMachine(t, "chmod", "-R", "755", dir)
 	for _, image := range [][2]string{
-		{"cohort", strings.Replace(lastStage, "--from=build ", "", 1)},
 		{"my-web", "FROM " + repository + `:cohort
 			COPY web.ini /etc/cohort/cohort.ini`},
 		{"my-scheduler", "FROM debian:bookworm-slim\nCOPY beatd scheduler /usr/local/bin/\nUSER nobody"},
@@ -265,7 +276,7 @@ func runOnThisMachine(t *testing.T, command ...string) string {
 func (c *threeHosts) settle(t *testing.T) *dockerHost {
 	t.Helper()
 	for end := time.Now().Add(90 * time.Second); ; time.Sleep(500 * time.Millisecond) {
-		out, err := c.hosts[0].run("docker exec shop-cohort sh -ec 'status=$(cohort status) || { echo \"$status\"; exit 1; }; cohort locks --json'")
+		out, err := c.hosts[0].run(`status=$(docker exec shop-cohort cohort status) || { echo "$status"; exit 1; }; docker exec shop-cohort cohort locks --json`)
 		var list api.LockList
 		if err == nil && json.Unmarshal([]byte(out), &list) == nil && len(list.Locks) == 1 {
 			l := list.Locks[0]

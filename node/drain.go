@@ -8,7 +8,6 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/history"
-	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -70,7 +69,7 @@ func (n *Node) applyDrain(on bool) error {
 // lose a quorum.
 func (n *Node) checkAndDrain(ctx context.Context, on, force bool) error {
 	if on && !force {
-		if err := clusterhealth.CheckDrain(n.clusterHealth.Current(), n.id.ID); err != nil {
+		if err := n.clusterHealth.CheckDrain(ctx, n.id.ID); err != nil {
 			return err
 		}
 	}

@@ -39,9 +39,9 @@ type memberHost struct{ n *Node }
 func (h memberHost) Groups() []membersvc.Group { return []membersvc.Group{h.n.control, h.n.cache} }
 func (h memberHost) Stop()                     { h.n.shutdown() }
 
-func (h memberHost) Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error) {
-	n, r := h.n, api.UpgradeRequest{Reload: true}
-	if !checkOnly {
+func (h memberHost) Reload(ctx context.Context, req membersvc.ReloadRequest) (api.UpgradeAccepted, error) {
+	n, r := h.n, api.UpgradeRequest{Reload: !req.Upgrade}
+	if !req.CheckOnly {
 		return n.upgrade(ctx, r, nil)
 	}
 	binary, version, err := n.upgrader.probe(ctx, r)

@@ -345,6 +345,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(409, "POST /v1/members/n1/forget", "")
 		expect(403, "GET /v1/members/n1/status", "")
 		expect(403, "POST /v1/members/n1/reload", "")
+		expect(403, "POST /v1/members/n1/upgrade", "")
 		expect(403, "POST /v1/rollout", "")
 		expect(403, "POST /v1/upgrade", `{"reload":true}`)
 

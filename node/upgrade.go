@@ -399,7 +399,11 @@ func (u *upgrader) reportResumed() {
 	u.lastStatus.Store(&api.UpgradeStatus{
 		Count: h.Count, From: h.Version, Gap: now.MaxSince(h.StopStarted), Ready: true, Changed: u.changedLegions, ChangedDaemons: u.changedDaemons,
 	})
-	n.log.Info("upgraded", "from", h.Version, "to", n.deps.Version, "gap", now.MaxSince(h.StopStarted), "stopping", h.StopFinished.MaxSince(h.StopStarted),
+	log, message := n.log, "reloaded"
+	if !h.Reload {
+		log, message = log.With("from", h.Version, "to", n.deps.Version), "upgraded"
+	}
+	log.Info(message, "gap", now.MaxSince(h.StopStarted), "stopping", h.StopFinished.MaxSince(h.StopStarted),
 		"starting", now.MaxSince(h.StopFinished), "legions", len(u.adopted)-len(u.removedLegions()), "daemons", len(h.Guardians))
 }
 

@@ -31,6 +31,11 @@ for shell in bash zsh fish; do
 done
 "$stage/$host" man-page | gzip -9n >"$stage/cohort.1.gz"
 install -m 644 LICENSE packaging/cohort.{service,tmpfiles} packaging/nfpm.yaml packaging/{pre,post}{install,remove}.sh "$stage"
+mkdir "$stage/doc" # messages and the pages refer to these files by their paths in the repository
+tar -c --exclude secret --exclude '*.go' ./*.md docs examples api/openapi.yaml | tar -xC "$stage/doc"
+chmod -R u=rwX,go=rX "$stage/doc"
+find "$stage/doc" -type d -empty -delete
+find "$stage/doc" -exec touch -d "@$SOURCE_DATE_EPOCH" {} +
 
 for arch in "$@"; do
 	binary "$arch"

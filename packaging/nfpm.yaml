@@ -22,6 +22,7 @@ contents:
   - {src: cohort.fish, dst: /usr/share/fish/vendor_completions.d/cohort.fish}
   - {src: cohort.zsh, dst: /usr/share/zsh/vendor-completions/_cohort, packager: deb}
   - {src: cohort.zsh, dst: /usr/share/zsh/site-functions/_cohort, packager: rpm}
+  - {src: doc, dst: /usr/share/doc/cohort, type: tree}
   - {src: LICENSE, dst: /usr/share/doc/cohort/copyright, packager: deb}
   - {src: LICENSE, dst: /usr/share/licenses/cohort/LICENSE, type: license, packager: rpm}
   # The package owns no file in these directories, so removing it keeps the configuration and the data.

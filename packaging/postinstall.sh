@@ -12,9 +12,10 @@ if [ -d /run/systemd/system ]; then
 fi
 if [ -S /var/lib/cohort/cohort.sock ]; then
 	echo "A running cohort node keeps its previous version. To switch without downtime,"
-	echo "run this on one machine at a time:"
-	echo "  sudo cohort upgrade"
+	echo "install the package on every machine, and then run this on one of them:"
+	echo "  sudo cohort upgrade --all"
 elif [ ! -e /etc/cohort/cohort.ini ]; then
 	echo "To configure a cluster, run this on one of its machines:"
 	echo "  sudo cohort init --nodes ADDRESS1,ADDRESS2,ADDRESS3"
+	echo "The documentation starts at /usr/share/doc/cohort/docs/essentials.md."
 fi

@@ -29,6 +29,16 @@ jobs:
           cache: false # a release is built from source only
       - run: make vulncheck
       - run: make dist VERSION="$GITHUB_REF_NAME"
+      - name: Build the images and their SBOMs
+        run: |
+          for arch in amd64 arm64; do
+            name=dist/cohort_${GITHUB_REF_NAME#v}_image_$arch
+            make image VERSION="$GITHUB_REF_NAME" IMAGE="cohort:${GITHUB_REF_NAME#v}" ARCH="$arch"
+            docker save --output "$name.tar" "cohort:${GITHUB_REF_NAME#v}"
+            go run github.com/anchore/syft/cmd/syft@v1.42.0 scan "docker-archive:$name.tar" --output "spdx-json=$name.spdx.json"
+            gzip -9n "$name.tar"
+          done
+          cd dist && sha256sum cohort_* >SHA256SUMS
       - name: Create the draft
         env:
           GH_TOKEN: ${{ github.token }}

@@ -270,19 +270,19 @@ Try these in another terminal:
   Increment a cluster-wide counter:
       %s cache inc visits --data %s
 
-  Drain the lord: another node takes over %s.
-  After the second command, %s takes it back within 10 s.
+  Drain %s: another node takes over %s.
+  After the second command, %s takes it back once it has been healthy for 10 s.
       %s drain --data %s
       %s drain --off --data %s
 
-  Kill the lord: another node runs %s within two seconds.
-  %s restarts after %s and becomes lord again 10 s later.
-      kill -9 %d
+  Kill the current lord: another node runs %s within two seconds.
+  The killed node restarts after %s.
+      kill -9 $(cat %s)
 
 `, strings.Join(ports, ","), cohort, daemons.ShellQuote(other.data),
 		cohort, daemons.ShellQuote(other.data), cohort, daemons.ShellQuote(other.data),
-		daemon, lord.name, cohort, daemons.ShellQuote(lord.data), cohort, daemons.ShellQuote(lord.data),
-		daemon, lord.name, d.restartAfter, lord.pid())
+		lord.name, daemon, lord.name, cohort, daemons.ShellQuote(lord.data), cohort, daemons.ShellQuote(lord.data),
+		daemon, d.restartAfter, daemons.ShellQuote(filepath.Join(d.dir, "lord.pid")))
 	fmt.Fprintf(&b, "Open the dashboard. This link logs you in:\n\n  %s  %s\n\n", d.dashboardURL(other), other.name)
 	fmt.Fprintf(&b, "The other nodes serve it too, in case you kill %s:\n\n", other.name)
 	for _, n := range d.nodes {

@@ -260,6 +260,10 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 	if got := runShell(t, drain); !strings.Contains(got, "drained") {
 		t.Errorf("%s: %s", drain, got)
 	}
+	// The command must follow the lord, which is now another node.
+	eventually(t, "another node is lord and runs the daemon", func() bool { return hasLord(lord) })
+	runShell(t, kill)
+	s.waitForLine(`^n[^` + lord[1:] + `] restarted, pid \d+`)
 	runShell(t, drainOff)
 	if got := strings.TrimSpace(runShell(t, count)); got != "4" {
 		t.Errorf("%s: %s, want 4: the counter must survive the kill", count, got)
@@ -313,7 +317,7 @@ func TestDevStoppedEarly(t *testing.T) {
 func TestDevStoppedRightAfterTheLordWasKilled(t *testing.T) {
 	t.Parallel()
 	s := startDev(t, os.Getenv("PATH"))
-	_, groups := s.waitForLine(`^      kill -9 (\d+)`)
+	_, groups := s.waitForLine(`^  n\d +\d+ +\S+ +\S+ +(\d+) +lord$`)
 	pid, _ := strconv.Atoi(groups[1])
 	if err := errors.Join(syscall.Kill(pid, syscall.SIGKILL), s.cmd.Process.Signal(os.Interrupt)); err != nil {
 		t.Fatal(err)

@@ -15,24 +15,25 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 )
 
-var update = flag.Bool("update", false, "write docs/options.md")
+var update = flag.Bool("update", false, "write docs/options.md and docs/uwsgi-options.md")
 
-func TestOptionsPageIsCurrent(t *testing.T) {
-	const page = "../../docs/options.md"
-	var now bytes.Buffer
-	root := newRootCommand()
-	root.SetArgs([]string{"options", "--markdown"})
-	root.SetOut(&now)
-	if err := root.Execute(); err != nil {
-		t.Fatal(err)
-	}
-	if *update {
-		if err := os.WriteFile(page, now.Bytes(), 0o644); err != nil {
+func TestOptionsPagesAreCurrent(t *testing.T) {
+	for page, command := range map[string]string{"../../docs/options.md": "options --markdown", "../../docs/uwsgi-options.md": "options --markdown uwsgi"} {
+		var now bytes.Buffer
+		root := newRootCommand()
+		root.SetArgs(strings.Fields(command))
+		root.SetOut(&now)
+		if err := root.Execute(); err != nil {
 			t.Fatal(err)
 		}
-	}
-	if was, err := os.ReadFile(page); err != nil || !bytes.Equal(was, now.Bytes()) {
-		t.Errorf("%s is not what `cohort options --markdown` prints (%v): go test ./cmd/cohort -run OptionsPage -update", page, err)
+		if *update {
+			if err := os.WriteFile(page, now.Bytes(), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if was, err := os.ReadFile(page); err != nil || !bytes.Equal(was, now.Bytes()) {
+			t.Errorf("%s is not what `cohort %s` prints (%v): go test ./cmd/cohort -run OptionsPages -update", page, command, err)
+		}
 	}
 }
 

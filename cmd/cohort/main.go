@@ -113,7 +113,10 @@ of nodes that elects one leader, its lord.
 
 Start here:  cohort dev            three nodes on this machine
 Then:        cohort init           one configuration for all your machines
-             cohort run FILE.ini   one node, on each machine`,
+             cohort run FILE.ini   one node, on each machine
+
+Messages refer to pages such as docs/essentials.md. The packages install them
+under /usr/share/doc/cohort.`,
 		SilenceUsage: true, SilenceErrors: true,
 	})
 	root.SetUsageTemplate(strings.NewReplacer(

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -24,14 +25,15 @@ const (
 	reloadPollInterval = 50 * time.Millisecond
 )
 
-// The states of a node in the output of "cohort reload --all".
+// The states of a node in the output of "cohort reload --all" and "cohort upgrade --all".
 const (
 	stateSkipped  = "skipped"
 	stateReloaded = "reloaded"
+	stateUpgraded = "upgraded"
 	stateFailed   = "failed"
 )
 
-// nodeReload is one element of the output of "cohort reload --all".
+// nodeReload is one element of the output of "cohort reload --all" and "cohort upgrade --all".
 type nodeReload struct {
 	Node   string         `json:"node"`
 	ID     string         `json:"id"`
@@ -39,7 +41,9 @@ type nodeReload struct {
 	Error  string         `json:"error,omitempty"`
 	Reload *upgradeResult `json:"reload,omitempty"` // nil unless the node came back from a reload
 
-	changes api.Changes // according to its check
+	// According to its check.
+	changes api.Changes
+	version string
 }
 
 // memberClient reaches all nodes of a cluster through one of them. It is implemented by *api.Client.
@@ -49,12 +53,16 @@ type memberClient interface {
 	StepDown(ctx context.Context, legion, to string) error
 }
 
-func (c *cli) reloadAll(cmd *cobra.Command, settle time.Duration) error {
+// rollOut reloads or upgrades all nodes.
+func (c *cli) rollOut(cmd *cobra.Command, upgrade bool, settle time.Duration) error {
 	client, err := c.dial()
 	if err != nil {
 		return err
 	}
 	r := rollout{client: client, start: client.ReloadMember, gate: settleGate{settle: settle}}
+	if upgrade {
+		r.start, r.upgrade = client.UpgradeMember, true
+	}
 	r.report = func(n nodeReload, nameWidth int) {
 		if !c.json {
 			printNodeReload(cmd.OutOrStdout(), n, nameWidth)
@@ -66,6 +74,7 @@ func (c *cli) reloadAll(cmd *cobra.Command, settle time.Duration) error {
 	notices := []api.Notice{}
 	if err == nil {
 		notices = append(notices, remainingDifferences(cmd.Context(), client, nodes)...)
+		notices = append(notices, versionDifferences(nodes)...)
 	}
 	if nodes != nil {
 		err = errors.Join(err, c.show(cmd, map[string]any{"nodes": nodes, "notices": notices}, func(w io.Writer) { printNotices(w, notices) }))
@@ -99,10 +108,28 @@ func remainingDifferences(ctx context.Context, client *api.Client, nodes []nodeR
 	return r.Notices
 }
 
+// versionDifferences returns a notice if the nodes run different versions after a rollout.
+func versionDifferences(nodes []nodeReload) []api.Notice {
+	var versions []string
+	for _, n := range nodes {
+		versions = append(versions, n.version+" on "+n.Node)
+	}
+	if !slices.ContainsFunc(nodes, func(n nodeReload) bool { return n.version != nodes[0].version }) {
+		return nil
+	}
+	return []api.Notice{{
+		Kind:    "versions-differ",
+		Message: "the nodes run different versions: " + strings.Join(versions, ", ") + "; install the same one on each, and run `cohort upgrade --all`",
+	}}
+}
+
 func printNodeReload(w io.Writer, n nodeReload, nameWidth int) {
 	summary, details := n.State, []string(nil)
 	if u := n.Reload; u != nil {
-		if n.State == stateReloaded {
+		if n.State == stateUpgraded {
+			summary += ": " + describeVersions(*u)
+		}
+		if n.State != stateFailed {
 			summary += fmt.Sprintf(" in %s; daemons kept: %d", u.Gap.Round(time.Millisecond), u.Daemons)
 			if len(u.Legions) > 0 {
 				summary += "; still lord of " + strings.Join(u.Legions, ", ")

@@ -38,6 +38,10 @@ func (f *fakeMembers) MemberStatus(_ context.Context, node string) (api.Status, 
 			s.RaftGroups[0].Leader = ""
 		case "restarts":
 			s.Incarnation++
+		case "crashes after an upgrade":
+			if s.Version = "2"; time.Since(ready) > 5*time.Second {
+				s.Incarnation++
+			}
 		}
 	}
 	return s, nil
@@ -73,6 +77,7 @@ func TestReloadAllStopsAtFirstFailure(t *testing.T) {
 		{"n1", "is busy", "n2 reloaded, n1 failed, n3 skipped", 1},
 		{"n1", "vanishes", "n2 reloaded, n1 failed, n3 skipped", 2},
 		{"n1", "restarts", "n2 reloaded, n1 failed, n3 skipped", 2},
+		{"n1", "crashes after an upgrade", "n2 reloaded, n1 failed, n3 skipped", 2},
 		{"n2", "is isolated", "n2 failed, n1 skipped, n3 skipped", 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -18,6 +18,16 @@ type rollout struct {
 	start  func(ctx context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error)
 	report func(n nodeReload, nameWidth int) // called once for each node, as soon as its result is final
 	gate   settleGate
+	// upgrade is set if the change is a new binary. It affects only the wording.
+	upgrade bool
+}
+
+// done returns the state of a node that has applied the change.
+func (r *rollout) done() string {
+	if r.upgrade {
+		return stateUpgraded
+	}
+	return stateReloaded
 }
 
 // run checks the change on every node, and then applies it. The result is in the order of the rollout.
@@ -39,7 +49,7 @@ func (r *rollout) run(ctx context.Context) ([]nodeReload, error) {
 	for i := range nodes {
 		if n := &nodes[i]; failure == nil {
 			r.moveNextToFront(ctx, nodes[i:])
-			n.State = stateReloaded
+			n.State = r.done()
 			if err = r.apply(ctx, n); err == nil {
 				err = r.gate.wait(ctx, r.client)
 			}
@@ -48,7 +58,7 @@ func (r *rollout) run(ctx context.Context) ([]nodeReload, error) {
 			}
 			if err != nil {
 				n.State, n.Error = stateFailed, err.Error()
-				failure = fmt.Errorf("stopped at node %s, after %d of %d nodes were reloaded successfully\n%s", n.Node, i, len(nodes), r.retreat(ctx, err, nodes[i+1:]))
+				failure = fmt.Errorf("stopped at node %s, after %d of %d nodes were %s successfully\n%s", n.Node, i, len(nodes), r.done(), r.retreat(ctx, err, nodes[i+1:]))
 			}
 		}
 		r.report(nodes[i], width)
@@ -66,17 +76,17 @@ func (r *rollout) check(ctx context.Context, nodes []nodeReload) error {
 			n.State, n.Error = stateFailed, err.Error()
 			rejected = append(rejected, n.Node)
 		}
-		n.changes = accepted.Changes
+		n.changes, n.version = accepted.Changes, accepted.To
 		r.gate.watch(n.changes)
 	}
 	if len(rejected) > 0 {
-		return fmt.Errorf("no node was reloaded, because the check failed on %s", strings.Join(rejected, ", "))
+		return fmt.Errorf("no node was %s, because the check failed on %s", r.done(), strings.Join(rejected, ", "))
 	}
 	for _, n := range nodes {
 		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
 		if legion, node := failedBefore(s, n.changes, nodes); legion != "" && r.gate.settle > 0 {
-			return fmt.Errorf("no node was reloaded, because %s has failed as lord of legion %s with its current files\n"+
-				"restore the previous files on every node; if you have fixed the cause, run `cohort legion clear %[2]s` first", node, legion)
+			return fmt.Errorf("no node was %s, because %s has failed as lord of legion %s with its current files\n"+
+				"restore the previous files on every node; if you have fixed the cause, run `cohort legion clear %[3]s` first", r.done(), node, legion)
 		}
 	}
 	return nil
@@ -140,7 +150,7 @@ func (r *rollout) apply(ctx context.Context, n *nodeReload) error {
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Kind == api.NoQuorum || e.Kind == api.Unreachable) {
 		// The node closes its connections to reload, so its reply may be lost.
 		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout, func(s api.Status) bool { return upgradeCount(s) > upgradeCount(before) }); again == nil {
-			accepted, err = api.UpgradeAccepted{From: before.Version, To: before.Version}, nil
+			accepted, err = api.UpgradeAccepted{From: before.Version, To: n.version}, nil
 		}
 	}
 	if err != nil {
@@ -150,13 +160,13 @@ func (r *rollout) apply(ctx context.Context, n *nodeReload) error {
 	if err != nil {
 		return err
 	}
-	n.Reload = new(diffUpgrade(accepted, before, after))
+	n.Reload, n.version = new(diffUpgrade(accepted, before, after)), after.Version
 	r.gate.nodes = append(r.gate.nodes, changedNode{n.ID, before, n.changes})
 	switch {
 	case len(n.Reload.Lost) > 0:
 		return errors.New("some workloads were interrupted")
 	case hasLeaders(before) && !hasLeaders(after):
-		return errors.New("the node has had no Raft leader since the reload; see its log")
+		return errors.New("the node has had no Raft leader since the change; see its log")
 	case hasLeaders(before) && !after.Upgrade.Ready:
 		return errors.New("the node did not become ready; see its log")
 	}
@@ -168,7 +178,10 @@ func (r *rollout) apply(ctx context.Context, n *nodeReload) error {
 func (r *rollout) retreat(ctx context.Context, failure error, old []nodeReload) string {
 	const goBack = "to go back, restore the previous files on every node and run `cohort reload --all`"
 	f, _ := errors.AsType[*fault](failure)
-	if f == nil || f.legion == "" {
+	switch {
+	case r.upgrade && (f == nil || f.legion == ""): // downgrades are not supported
+		return "the skipped nodes run their previous version; fix the cause, and run `cohort upgrade --all` again"
+	case f == nil || f.legion == "":
 		return goBack
 	}
 	isOld := func(name string) bool {

@@ -82,10 +82,13 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 	return nil
 }
 
-// inspect returns the watched epochs and processes in the node's status s, and what is wrong with them.
+// inspect returns the new binary and the watched epochs and processes in the node's status s, and what is wrong with them.
 func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, faults []*fault) {
 	if s.Incarnation != n.before.Incarnation || s.Upgrade == nil {
 		return nil, []*fault{{text: "node " + s.Node + " has restarted; see its log", final: true}}
+	}
+	if s.Version != n.before.Version {
+		runs = append(runs, fmt.Sprint(s.Node, s.Version))
 	}
 	legions := slices.DeleteFunc(slices.Clone(s.Legions), func(l api.Legion) bool { return l.Stopped || !slices.Contains(watched.Legions, l.Name) })
 	for _, d := range s.Daemons {

@@ -31,7 +31,7 @@ type upgradeResult struct {
 }
 
 func (c *cli) upgradeCommand() *cobra.Command {
-	var binary string
+	var r api.UpgradeRequest
 	cmd := &cobra.Command{
 		Use: "upgrade", Short: "Replace a running node's binary without downtime", Args: exactArgs(0),
 		Long: `Replaces the binary of a running node in place and reloads the configuration.
@@ -41,19 +41,19 @@ and validates the configuration. If either check fails, nothing is changed.
 
 Without --binary, uses the file now at the path that the node was started from.
 Returns when the node responds again. Exits with code 1 if an epoch ended or a
-daemon stopped although its configuration did not change.`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return c.upgrade(cmd, api.UpgradeRequest{Binary: binary})
-		},
+daemon stopped although its configuration did not change.
+
+With --all, each node switches to the binary that it has installed, one at a
+time, and with the checks of "cohort reload --all". A node must run its new
+version for the time of --settle before the next one is upgraded.`,
 	}
-	cmd.Flags().StringVar(&binary, "binary", "", "path of the new binary `file`")
+	c.runUpgrade(cmd, &r)
+	cmd.Flags().StringVar(&r.Binary, "binary", "", "path of the new binary `file`")
 	_ = cmd.MarkFlagFilename("binary") // fails for unknown flags only
 	return cmd
 }
 
 func (c *cli) reloadCommand() *cobra.Command {
-	var all bool
-	var settle time.Duration
 	cmd := &cobra.Command{
 		Use: "reload", Short: "Reload a node's configuration without downtime", Args: exactArgs(0),
 		Long: `Reloads a node's configuration, like SIGHUP. This is "cohort upgrade" with the
@@ -69,19 +69,26 @@ first those that are not ready, then the lord of a changed legion, then this
 one. After each, the changed daemons and applications must stay healthy for the
 time of --settle. Otherwise the command stops, says how to go back, and exits
 with code 1.`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			if settle < 0 || !all && cmd.Flags().Changed("settle") {
-				return usageError{errors.New("--settle requires --all, and must not be negative")}
-			}
-			if all {
-				return c.reloadAll(cmd, settle)
-			}
-			return c.upgrade(cmd, api.UpgradeRequest{Reload: true})
-		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "reload every node of the cluster, one at a time")
-	cmd.Flags().DurationVar(&settle, "settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
+	c.runUpgrade(cmd, &api.UpgradeRequest{Reload: true})
 	return cmd
+}
+
+// runUpgrade makes cmd send r to the local node, or to one node after another if --all is given.
+func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
+	all := cmd.Flags().Bool("all", false, cmd.Name()+" every node of the cluster, one at a time")
+	settle := cmd.Flags().Duration("settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		switch {
+		case *settle < 0 || !*all && cmd.Flags().Changed("settle"):
+			return usageError{errors.New("--settle requires --all, and must not be negative")}
+		case *all && cmd.Flags().Changed("binary"):
+			return usageError{errors.New("--binary cannot be used with --all; install the new binary on each node")}
+		case *all:
+			return c.rollOut(cmd, !r.Reload, *settle)
+		}
+		return c.upgrade(cmd, *r)
+	}
 }
 
 // upgrade performs an upgrade or reload and prints the result. It fails if anything stopped unexpectedly.
@@ -90,7 +97,7 @@ func (c *cli) upgrade(cmd *cobra.Command, r api.UpgradeRequest) error {
 	if err != nil {
 		return err
 	}
-	if err := c.show(cmd, u, func(w io.Writer) { printUpgradeResult(w, u) }); err != nil || len(u.Lost) == 0 {
+	if err := c.show(cmd, u, func(w io.Writer) { printUpgradeResult(w, u, r.Reload) }); err != nil || len(u.Lost) == 0 {
 		return err
 	}
 	return &api.Error{Kind: api.Failed, Message: "some workloads were interrupted: " + u.Lost[0]}
@@ -221,8 +228,12 @@ func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult 
 	return out
 }
 
-func printUpgradeResult(w io.Writer, u upgradeResult) {
-	fmt.Fprintf(w, "node %s\tcohort %s -> %s in process %d, %s\n", u.Node, u.From, u.To, u.PID, u.Gap.Round(time.Millisecond))
+func printUpgradeResult(w io.Writer, u upgradeResult, reload bool) {
+	what := "reloaded"
+	if !reload {
+		what = describeVersions(u)
+	}
+	fmt.Fprintf(w, "node %s\t%s in process %d, %s\n", u.Node, what, u.PID, u.Gap.Round(time.Millisecond))
 	for _, l := range u.Legions {
 		fmt.Fprintf(w, "legion %s\tkept\n", l)
 	}
@@ -233,4 +244,11 @@ func printUpgradeResult(w io.Writer, u upgradeResult) {
 	for _, l := range u.Lost {
 		fmt.Fprintf(w, "lost\t%s\n", l)
 	}
+}
+
+func describeVersions(u upgradeResult) string {
+	if u.From == u.To {
+		return "cohort " + u.To + " (same version)"
+	}
+	return "cohort " + u.From + " -> " + u.To
 }

@@ -9,6 +9,11 @@ func rolloutMutants() []mutant {
 		{"rollout: a failed rollout can be repeated", one(rollout, `legion != "" && r.gate.settle > 0`, "false"), test},
 		{"rollout: a restart does not reset the settle time", one(settle, "d.PID, d.Restarts)", "d.PID)"), test},
 		{
+			"rollout: a new binary need not stay up",
+			one(settle, "s.Version != n.before.Version", "false"),
+			suite{pkg: "./cmd/cohort", run: "TestReloadAllStopsAtFirstFailure"},
+		},
+		{
 			"rollout: another member takes over from a reconfigured lord",
 			one("legion/handoff.go", "		r.standing.reconfigured = from.Epoch\n", ""),
 			suite{pkg: "./legion", run: "TestReconfiguredLordWinsTheNextElectionOnly"},

@@ -1,9 +1,9 @@
 # One of three hosts. Use this directory unchanged on each of them; docs/containers.md has the steps.
-# Replace the images my-web and my-scheduler, the web container's port and the scheduler's command with your own.
+# Replace the image my-web, its port and the scheduler's command with your own, and my-scheduler in scheduler/Dockerfile.
 
 services:
   cohort:
-    image: cohort
+    image: cohort # from "make image"
     restart: always
     # The node needs the host's name and address, and limits need the real addresses of clients.
     network_mode: host
@@ -22,33 +22,18 @@ services:
 
   # Starts on every host, but only the container that holds the lock "scheduler" runs the command.
   scheduler:
-    image: my-scheduler
+    build: scheduler
     restart: always
-    entrypoint: ["/opt/cohort/cohort", "lock", "scheduler", "--"]
+    entrypoint: ["cohort", "lock", "scheduler", "--"]
     command: ["/usr/local/bin/scheduler"]
     environment:
       COHORT_APP_SOCKET: /run/cohort/app.sock
     group_add: ["7401"] # the group cohort-apps of the cohort image, which may use the socket
     stop_grace_period: 15s # longer than --stop-grace of cohort lock, which is 10 s by default
     volumes:
-      - binary:/opt/cohort:ro
       - socket:/run/cohort:ro
-    depends_on:
-      binary:
-        condition: service_completed_successfully
-
-  # Copies the static binary from the cohort image into a volume, so that your image needs no change.
-  binary:
-    image: cohort
-    user: root
-    network_mode: none
-    entrypoint: ["install", "/usr/local/bin/cohort", "/opt/cohort/"]
-    healthcheck:
-      disable: true
-    volumes:
-      - binary:/opt/cohort
+    depends_on: [cohort] # its image sets the owner of the new volume "socket"
 
 volumes:
-  binary:
   data:
   socket:

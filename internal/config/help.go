@@ -46,8 +46,7 @@ func Help(w io.Writer, options []Option) {
 
 const lineWidth = 120
 
-// Markdown writes the option reference (docs/options.md) to w: one table per group, followed by the uWSGI options that
-// cohort does not implement, grouped by reason.
+// Markdown writes the option reference (docs/options.md) to w: one table per group.
 func Markdown(w io.Writer) {
 	cell := strings.NewReplacer("|", `\|`)
 	group := ""
@@ -56,6 +55,9 @@ func Markdown(w io.Writer) {
 			break
 		}
 		if o.Group != group {
+			if group != "" {
+				fmt.Fprintln(w)
+			}
 			group = o.Group
 			fmt.Fprintf(w, "## %s%s\n\n| option | value | default | if repeated | description |\n| --- | --- | --- | --- | --- |\n",
 				strings.ToUpper(group[:1]), group[1:])
@@ -66,9 +68,13 @@ func Markdown(w io.Writer) {
 		}
 		fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n", name, cell.Replace(o.Argument), cell.Replace(o.Default), o.Repeat, cell.Replace(o.Help))
 	}
-	fmt.Fprint(w, "\n## uWSGI options that cohort does not implement\n\n")
+}
+
+// UnimplementedMarkdown writes the uWSGI options that cohort does not implement (docs/uwsgi-options.md) to w, grouped by
+// reason.
+func UnimplementedMarkdown(w io.Writer) {
 	for _, g := range uwsgiGroups {
-		fmt.Fprintf(w, "### %s%s\n\n%s:", strings.ToUpper(g.title[:1]), g.title[1:], g.description())
+		fmt.Fprintf(w, "## %s%s\n\n%s:", strings.ToUpper(g.title[:1]), g.title[1:], g.description())
 		width := lineWidth
 		for _, name := range slices.Sorted(strings.FieldsSeq(g.names)) {
 			blank := " "

@@ -46,6 +46,7 @@ const (
 	groupCluster = "cluster"
 	groupCaches  = "caches"
 	groupLegions = "legions"
+	groupLimits = "limits"
 	groupDaemons = "daemons"
 	groupGateway = "gateway"
 	groupWebDAV  = "webdav"
@@ -71,7 +72,7 @@ func buildOptionTable(ld *loader) []option {
 
 // Groups returns the names of the option groups in help order.
 func Groups() []string {
-	return []string{groupNode, groupLogs, groupCluster, groupCaches, groupLegions, groupDaemons, groupGateway, groupWebDAV, groupRules, groupAlarms, groupStats, groupLanguage}
+	return []string{groupCluster, groupLegions, groupLimits, groupNode, groupLogs, groupCaches, groupDaemons, groupGateway, groupWebDAV, groupRules, groupAlarms, groupStats, groupLanguage}
 }
 
 func groupRank(group string) int { return slices.Index(Groups(), group) }

@@ -106,7 +106,7 @@ var uwsgiGroups = []uwsgiGroup{
 	{"daemon shell and stdin", "binsh daemons-honour-stdin", uwsgiOption{classIgnored, "daemons and commands always run with /bin/sh and read stdin from /dev/null"}},
 }
 
-// description returns the class and reason of the group as a sentence for docs/options.md.
+// description returns the class and reason of the group as a sentence for docs/uwsgi-options.md.
 func (g uwsgiGroup) description() string {
 	switch g.class {
 	case classNoOp:

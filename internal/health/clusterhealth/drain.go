@@ -1,12 +1,27 @@
 package clusterhealth
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 )
+
+// CheckDrain applies the function [CheckDrain] to the current health. Before it refuses, it waits for the next report of
+// every node if a problem is new, because that problem may come from reports that predate the latest election.
+func (m *Monitor) CheckDrain(ctx context.Context, id string) error {
+	for start := time.Now(); ; time.Sleep(reportInterval / 10) {
+		h := m.Current()
+		err := CheckDrain(h, id)
+		unconfirmed := slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return time.Since(p.Since) < currentFor })
+		if err == nil || !unconfirmed || time.Since(start) >= currentFor || ctx.Err() != nil {
+			return err
+		}
+	}
+}
 
 // CheckDrain returns an error if the cluster is degraded and would lose a quorum if the node id stopped. A healthy
 // cluster of one or two voters loses it too, but that is how it was configured.

@@ -65,8 +65,8 @@ func TestCheckLegionsRefusesToLeaveLegionWithoutLord(t *testing.T) {
 // relayNode is a Node that reports how it was called.
 type relayNode struct{ Node }
 
-func (relayNode) Reload(_ context.Context, checkOnly bool) (api.UpgradeAccepted, error) {
-	if checkOnly {
+func (relayNode) Reload(_ context.Context, req ReloadRequest) (api.UpgradeAccepted, error) {
+	if req.CheckOnly {
 		return api.UpgradeAccepted{}, errors.New("bad file")
 	}
 	return api.UpgradeAccepted{Node: "b"}, nil
@@ -90,12 +90,12 @@ func newRelay() (*Service, *hosttest.Node) {
 
 func TestRelayWireFormat(t *testing.T) {
 	s, peer := newRelay()
-	_, err := s.Reload(t.Context(), "n2", true)
-	if got, want := peer.Request+peer.Response, `{"version":1,"method":"members.check","body":{}}{"error":{"kind":"conflict","error":"bad file"}}`; got != want || err == nil {
+	_, err := s.Reload(t.Context(), "n2", ReloadRequest{CheckOnly: true})
+	if got, want := peer.Request+peer.Response, `{"version":1,"method":"members.reload","body":{"upgrade":false,"check_only":true}}{"error":{"kind":"conflict","error":"bad file"}}`; got != want || err == nil {
 		t.Errorf("check exchanged %s and returned %v, want %s and an error", got, err, want)
 	}
-	u, err := s.Reload(t.Context(), "n2", false)
-	if got, want := peer.Request+peer.Response, `{"version":1,"method":"members.reload","body":{}}{"body":{"node":"b","from":"","to":"","binary":""}}`; got != want || err != nil || u.Node != "b" {
+	u, err := s.Reload(t.Context(), "n2", ReloadRequest{Upgrade: true})
+	if got, want := peer.Request+peer.Response, `{"version":1,"method":"members.reload","body":{"upgrade":true,"check_only":false}}{"body":{"node":"b","from":"","to":"","binary":""}}`; got != want || err != nil || u.Node != "b" {
 		t.Errorf("reload exchanged %s and returned %+v, %v; want %s", got, u, err, want)
 	}
 	if _, err := s.Status(t.Context(), "n3"); err == nil || !strings.Contains(err.Error(), "n3 runs an older version") {

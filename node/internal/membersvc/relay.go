@@ -11,10 +11,15 @@ import (
 // The methods with which a node acts on itself. A request never names a file or a binary.
 var (
 	statusMethod = host.Method[host.None, api.Status]{Name: "members.status"}
-	reloadMethod = host.Method[host.None, api.UpgradeAccepted]{Name: "members.reload"}
-	checkMethod  = host.Method[host.None, api.UpgradeAccepted]{Name: "members.check"} // validates without reloading
+	reloadMethod = host.Method[ReloadRequest, api.UpgradeAccepted]{Name: "members.reload"}
 	drainMethod  = host.Method[drainRequest, host.None]{Name: "members.drain"}
 )
+
+// ReloadRequest selects what a node does when it replaces its process.
+type ReloadRequest struct {
+	Upgrade   bool `json:"upgrade"`    // use the file now at the path of the node's binary, instead of the running binary
+	CheckOnly bool `json:"check_only"` // only validate the binary and the configuration
+}
 
 type drainRequest struct {
 	On    bool `json:"on"`
@@ -24,15 +29,13 @@ type drainRequest struct {
 func (s *Service) registerPeerMethods(h *host.Host) {
 	s.host = h
 	statusMethod.Register(h, func(context.Context, string, host.None) (api.Status, error) { return h.Status(), nil })
-	for _, m := range []host.Method[host.None, api.UpgradeAccepted]{reloadMethod, checkMethod} {
-		m.Register(h, func(ctx context.Context, _ string, _ host.None) (api.UpgradeAccepted, error) {
-			accepted, err := s.Node.Reload(ctx, m == checkMethod)
-			if _, typed := errors.AsType[*api.Error](err); err != nil && !typed {
-				err = errorf(api.Conflict, "%v", err)
-			}
-			return accepted, err
-		})
-	}
+	reloadMethod.Register(h, func(ctx context.Context, _ string, req ReloadRequest) (api.UpgradeAccepted, error) {
+		accepted, err := s.Node.Reload(ctx, req)
+		if _, typed := errors.AsType[*api.Error](err); err != nil && !typed {
+			err = errorf(api.Conflict, "%v", err)
+		}
+		return accepted, err
+	})
 	drainMethod.Register(h, func(ctx context.Context, _ string, req drainRequest) (host.None, error) {
 		return host.None{}, s.Node.Drain(ctx, req.On, req.On && req.Force)
 	})
@@ -43,12 +46,9 @@ func (s *Service) Status(ctx context.Context, node string) (api.Status, error) {
 	return relay(ctx, s.host, statusMethod, node, host.None{})
 }
 
-// Reload starts a configuration reload on a node. If checkOnly is true, the node only validates its configuration.
-func (s *Service) Reload(ctx context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {
-	if checkOnly {
-		return relay(ctx, s.host, checkMethod, node, host.None{})
-	}
-	return relay(ctx, s.host, reloadMethod, node, host.None{})
+// Reload starts or checks a reload or an upgrade on a node.
+func (s *Service) Reload(ctx context.Context, node string, req ReloadRequest) (api.UpgradeAccepted, error) {
+	return relay(ctx, s.host, reloadMethod, node, req)
 }
 
 // Drain turns draining of a node on or off. Unless force is true, that node refuses a drain that is not safe.

@@ -20,6 +20,15 @@ func (s *Service) Register(h *host.Host) {
 		status, _ := s.Status(ctx, cmp.Or(r.Name(), h.ID())) // the handler reports a node that does not respond
 		return status.LongestStop
 	}
+	reload := func(upgrade bool) func(*host.Request) (any, error) {
+		return func(r *host.Request) (any, error) {
+			checkOnly, err := r.Flag("check")
+			if err != nil {
+				return nil, err
+			}
+			return s.Reload(r.Context(), r.Name(), ReloadRequest{upgrade, checkOnly})
+		}
+	}
 	h.AddRoutes([]host.Route{
 		{Pattern: "POST /v1/members/{name}/drain", Scope: admin, Timeout: handover, StopTime: stopTime, Handle: DrainHandler(func(r *host.Request, on, force bool) error {
 			return s.Drain(r.Context(), r.Name(), on, force)
@@ -29,13 +38,8 @@ func (s *Service) Register(h *host.Host) {
 		}},
 		{Pattern: "POST /v1/leave", Scope: admin, Timeout: handover, StopTime: stopTime, Handle: func(r *host.Request) (any, error) { return s.Leave(r.Context()) }},
 		{Pattern: "GET /v1/members/{name}/status", Scope: local, Handle: func(r *host.Request) (any, error) { return s.Status(r.Context(), r.Name()) }},
-		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, StopTime: stopTime, Handle: func(r *host.Request) (any, error) {
-			checkOnly, err := r.Flag("check")
-			if err != nil {
-				return nil, err
-			}
-			return s.Reload(r.Context(), r.Name(), checkOnly)
-		}},
+		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, StopTime: stopTime, Handle: reload(false)},
+		{Pattern: "POST /v1/members/{name}/upgrade", Scope: local, Timeout: handover, StopTime: stopTime, Handle: reload(true)},
 	})
 	h.AddStatus(func(status *api.Status) {
 		for _, m := range h.Members() {

@@ -28,8 +28,8 @@ type Group interface {
 type Node interface {
 	// Groups returns the control group, followed by the cache group.
 	Groups() []Group
-	// Reload starts a reload of this node, or only validates its configuration.
-	Reload(ctx context.Context, checkOnly bool) (api.UpgradeAccepted, error)
+	// Reload starts or checks a reload or an upgrade of this node.
+	Reload(ctx context.Context, req ReloadRequest) (api.UpgradeAccepted, error)
 	// Drain turns draining of this node on or off. Unless force is true, it refuses a drain that is not safe.
 	Drain(ctx context.Context, on, force bool) error
 
