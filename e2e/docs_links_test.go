@@ -114,6 +114,27 @@ func TestGuidesNameNoTestsOrLeaseRules(t *testing.T) {
 	}
 }
 
+// The manual must stay short enough to read. Move edge cases to a reference page instead of raising a limit.
+func TestGuidesStayShort(t *testing.T) {
+	const maxWords, firstScreen, maxEssentialsLines = 30_000, 25, 200
+	_, guides, _ := strings.Cut(readPage(t, "docs/README.md"), "\n## Task guides\n")
+	guides, _, _ = strings.Cut(guides, "\n## Reference\n")
+	words := 0
+	for _, m := range listedPage.FindAllStringSubmatch(guides, -1) {
+		page := readPage(t, path.Join("docs", m[1]))
+		words += len(strings.Fields(page))
+		if intro, _, _ := strings.Cut(page, "```"); strings.Count(intro, "\n") >= firstScreen {
+			t.Errorf("%s has no example in its first %d lines", m[1], firstScreen)
+		}
+	}
+	if words == 0 || words > maxWords {
+		t.Errorf("the task guides have %d words, want at most %d", words, maxWords)
+	}
+	if lines := strings.Count(readPage(t, "docs/essentials.md"), "\n"); lines > maxEssentialsLines {
+		t.Errorf("essentials.md has %d lines, want at most %d", lines, maxEssentialsLines)
+	}
+}
+
 // readPage returns the contents of a file, given its path from the root of the repository.
 func readPage(t *testing.T, name string) string {
 	t.Helper()

@@ -20,7 +20,7 @@ import (
 	"github.com/cohortd/cohort/e2e/heartbeat"
 )
 
-// systemdCluster is three machines that run systemd as PID 1 and have the .deb package installed. A machine is a set of
+// systemdCluster is machines that run systemd as PID 1. A machine is a set of
 // namespaces on an overlay of a cached Debian system.
 type systemdCluster struct {
 	machines []*systemdMachine
@@ -35,8 +35,8 @@ type systemdMachine struct {
 	data  string // path of its node's data directory on the host
 }
 
-// bootSystemdCluster boots the machines, installs the package and runs cohort init. It starts no node.
-func bootSystemdCluster(t *testing.T) *systemdCluster {
+// bootSystemdMachines boots a machine for each name, and builds the .deb package, whose path it returns.
+func bootSystemdMachines(t *testing.T, names ...string) (c *systemdCluster, deb string) {
 	root := hostOutput(t, "sh", "testdata/systemd/root.sh")
 	dist := t.TempDir()
 	hostOutput(t, "make", "-C", "..", "dist", "ARCHS="+hostOutput(t, "go", "env", "GOHOSTARCH"), "DIST="+dist)
@@ -44,15 +44,23 @@ func bootSystemdCluster(t *testing.T) *systemdCluster {
 	if len(debs) != 1 {
 		t.Fatalf("make dist built %q, want one .deb", debs)
 	}
-
-	c := &systemdCluster{network: newVirtualNetwork(t, 3)}
-	var addresses []string
+	c = &systemdCluster{network: newVirtualNetwork(t, len(names))}
 	for i, port := range c.network.ports {
-		m := &systemdMachine{name: fmt.Sprintf("node%d", i+1), index: i}
+		m := &systemdMachine{name: names[i], index: i}
 		m.boot(t, root, port)
-		hostOutput(t, "cp", debs[0], m.path("/root/cohort.deb"))
+		c.machines = append(c.machines, m)
+	}
+	return c, debs[0]
+}
+
+// bootSystemdCluster boots three machines, installs the package and runs cohort init. It starts no node.
+func bootSystemdCluster(t *testing.T) *systemdCluster {
+	c, deb := bootSystemdMachines(t, "node1", "node2", "node3")
+	var addresses []string
+	for i, m := range c.machines {
+		hostOutput(t, "cp", deb, m.path("/root/cohort.deb"))
 		hostOutput(t, "install", beatd, m.path("/usr/local/bin/beatd"))
-		c.machines, addresses = append(c.machines, m), append(addresses, port.addr.String())
+		addresses = append(addresses, c.network.ports[i].addr.String())
 	}
 	c.runAll(t, "dpkg -i /root/cohort.deb && useradd --system app")
 	first := c.machines[0]

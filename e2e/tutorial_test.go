@@ -9,31 +9,19 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
+	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 )
 
-// tutorialImage provides the tutorial's prerequisites: curl, and a user with sudo and ssh. It includes Python, as a
-// standard Debian installation does.
-const tutorialImage = `FROM debian:bookworm-slim
-RUN apt-get update -qq && apt-get install -qq -y --no-install-recommends curl sudo openssh-server openssh-client
-RUN useradd -m -s /bin/bash alice && echo 'alice ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/alice && mkdir -p /run/sshd
-RUN su alice -c 'ssh-keygen -q -t ed25519 -N "" -f ~/.ssh/id_ed25519 && cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys'
-RUN printf 'StrictHostKeyChecking accept-new\nLogLevel ERROR\n' >/etc/ssh/ssh_config.d/test.conf
-RUN echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/test && apt-get install -qq -y --no-install-recommends python3
-CMD ["/usr/sbin/sshd", "-D"]
-`
-
 var tutorialNodes = []string{"node1", "node2", "node3"}
 
-// TestTutorial installs the .deb package in three containers, and runs the commands of docs/tutorial.md as written,
-// except those for systemd. It compares their output with the page, and checks the promises that have no command.
+// TestTutorial installs the .deb package on three machines with systemd, and runs every command of docs/tutorial.md as
+// written. It compares their output with the page, and checks the promises that have no command.
 func TestTutorial(t *testing.T) {
 	steps := readTutorial(t)
-	m := startTutorialMachines(t)
+	m := startGuideMachines(t, "", "node1", "node2", "node3", "workstation")
 
 	var link string
 	after := map[string]func(){
@@ -56,8 +44,6 @@ func TestTutorial(t *testing.T) {
 	}
 	for i, s := range steps {
 		switch machine := s.machines[0]; {
-		case strings.Contains(s.script, "apt-get"):
-			m.runInParallel(s.machines, s.script)
 		case readOnlyCommands.MatchString(s.script):
 			t.Logf("%s$ %s\n%s", machine, s.script, m.eventually(machine, s.script, s.output))
 		case machine == "workstation":
@@ -67,8 +53,9 @@ func TestTutorial(t *testing.T) {
 				m.expect(machine, s.script, s.output)
 			}
 		}
-		if strings.Contains(s.output, "running jobs on node2") {
-			m.expectScheduler("node2")
+		if strings.Contains(s.output, "running jobs on node...") {
+			m.eventually("node3", "sudo cohort logs scheduler -n 1 | grep -c 'jobs on node[23]'", "1...")
+			m.expectScheduler(m.expect("node3", "sudo cohort legion | awk 'NR == 1 {print $3}'", ""))
 		}
 		if check := after[s.section]; check != nil && (i+1 == len(steps) || steps[i+1].section != s.section) {
 			check()
@@ -78,6 +65,13 @@ func TestTutorial(t *testing.T) {
 	for section := range after {
 		t.Errorf("the tutorial has no commands under %q", section)
 	}
+
+	// The same files must work on a machine that the configuration does not name.
+	m.expect("workstation", steps[0].script, "")
+	m.expect("node1", "sudo tar -cC /srv . | ssh workstation sudo tar -xC /srv", "")
+	m.expect("node1", "sudo tar -cC /etc/cohort cohort.ini secret admin-token | ssh workstation sudo tar -xkC /etc/cohort", "")
+	m.expect("workstation", "sudo systemctl start cohort", "")
+	m.eventually("workstation", "sudo cohort legion", "legion jobs: node1 is lord...workstation  100  node1")
 }
 
 // readOnlyCommands matches a script that only inspects the cluster. A reader would repeat it until the cluster is ready.
@@ -91,7 +85,7 @@ type tutorialStep struct {
 	output   string // empty if the page shows none
 }
 
-// readTutorial returns the steps that apply without systemd.
+// readTutorial returns the steps in order.
 func readTutorial(t *testing.T) (steps []tutorialStep) {
 	page, err := os.ReadFile("../docs/tutorial.md")
 	if err != nil {
@@ -105,10 +99,7 @@ func readTutorial(t *testing.T) (steps []tutorialStep) {
 			t.Fatalf("%s: a code block is neither a command with its machine nor the output of one", title)
 		}
 		for _, b := range block.FindAllStringSubmatch(section, -1) {
-			if strings.HasSuffix(b[1], ", with systemd") {
-				continue
-			}
-			machines := places[strings.TrimSuffix(b[1], ", without systemd")]
+			machines := places[b[1]]
 			if machines == nil {
 				t.Fatalf("%s: unknown machine %q", title, b[1])
 			}
@@ -118,85 +109,52 @@ func readTutorial(t *testing.T) (steps []tutorialStep) {
 	return steps
 }
 
-// tutorialMachines is a container for each node, and one for the reader's workstation.
-type tutorialMachines struct {
-	t    *testing.T
-	name string // of the image and the network, and the prefix of the containers
+// guideMachines are the machines of a reader who follows a guide.
+type guideMachines struct {
+	t      *testing.T
+	byName map[string]*systemdMachine
 }
 
-func startTutorialMachines(t *testing.T) *tutorialMachines {
-	m := &tutorialMachines{t: t, name: fmt.Sprintf("cohorttutorial%d", os.Getpid())}
-	dir := t.TempDir()
-	m.host("make", "-C", "..", "dist", "ARCHS=amd64", "DIST="+dir)
-	debs, _ := filepath.Glob(filepath.Join(dir, "*.deb")) // the pattern is valid
-	if len(debs) != 1 {
-		t.Fatalf("make dist built %q, want one .deb", debs)
-	}
-	image := t.TempDir()
-	if err := os.WriteFile(filepath.Join(image, "Dockerfile"), []byte(tutorialImage), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	m.host("docker", "build", "-q", "-t", m.name, image)
-	t.Cleanup(func() { m.host("docker", "rmi", "--no-prune", m.name) }) // the layers speed up the next run
-	for _, network := range []string{m.name, m.name + "-other"} {
-		m.host("docker", "network", "create", network)
-		t.Cleanup(func() { m.host("docker", "network", "rm", network) })
-	}
-	for _, machine := range append(slices.Clone(tutorialNodes), "workstation") {
-		container := m.name + "-" + machine
-		m.host("docker", "run", "-d", "--init", "--name", container, "--hostname", machine, "--network", m.name, "--network-alias", machine, m.name)
-		t.Cleanup(func() {
-			if t.Failed() && machine != "workstation" {
-				log, _ := m.run(machine, "sudo tail -n 40 /var/lib/cohort/log")
-				t.Logf("log of %s:\n%s", machine, log)
+// startGuideMachines boots the machines, and copies the .deb package into dir below the user's home directory on each.
+// A machine maps its own name to 127.0.1.1, as the Debian installer does, and has a second interface.
+func startGuideMachines(t *testing.T, dir string, names ...string) *guideMachines {
+	c, deb := bootSystemdMachines(t, names...)
+	g := &guideMachines{t, map[string]*systemdMachine{}}
+	for _, m := range c.machines {
+		g.byName[m.name] = m
+		hosts := "127.0.0.1 localhost\n127.0.1.1 " + m.name + "\n"
+		for i, other := range c.machines {
+			if other != m {
+				hosts += fmt.Sprintln(c.network.ports[i].addr, other.name)
 			}
-			m.host("docker", "rm", "-f", container)
+		}
+		writeFile(t, m.path("/etc/hosts"), hosts)
+		m.run(t, "chmod 644 /etc/hosts; systemctl start ssh; ip link add other up type bridge; ip address add 192.168.7.1/24 dev other")
+		hostOutput(t, "install", "-D", "-m", "644", deb, m.path(filepath.Join("/home/alice", dir, filepath.Base(deb))))
+		t.Cleanup(func() {
+			if t.Failed() {
+				log, _ := m.try("journalctl -n 40")
+				t.Logf("journal of %s:\n%s", m.name, log)
+			}
 		})
-		m.host("docker", "cp", debs[0], container+":/home/alice/")
 	}
-
-	// node2 has a second interface, and maps its name to 127.0.1.1 as the Debian installer does.
-	m.host("docker", "network", "connect", m.name+"-other", m.name+"-node2")
-	m.expect("node2", `printf '127.0.0.1 localhost\n127.0.1.1 node2\n' | sudo tee /etc/hosts`, "")
-	return m
+	return g
 }
 
-// host runs a command outside the containers.
-func (m *tutorialMachines) host(command ...string) {
-	m.t.Helper()
-	if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
-		m.t.Fatalf("%q: %v\n%s", command, err, out)
-	}
-}
-
-// run runs a script in the user's home directory on a machine. It stops at the first command that fails.
-func (m *tutorialMachines) run(machine, script string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+// run runs a script as the user, in the user's home directory. It stops at the first command that fails.
+func (m *guideMachines) run(machine, script string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	// The output goes to a file, because background processes would keep a pipe open.
-	const wrapper = `out=$(mktemp); bash -e -o pipefail -c "$1" >$out 2>&1; code=$?; cat $out; exit $code`
-	out, err := exec.CommandContext(ctx, "docker", "exec", "-u", "alice", "-w", "/home/alice", m.name+"-"+machine, "sh", "-c", wrapper, "sh", script).CombinedOutput()
+	const wrapper = `cd; out=$(mktemp); bash -e -o pipefail -c "$1" >$out 2>&1; code=$?; cat $out; exit $code`
+	cmd := exec.CommandContext(ctx, "nsenter", "-t", strconv.Itoa(m.byName[machine].pid), "-a",
+		"setpriv", "--reuid", "alice", "--regid", "alice", "--init-groups", "--reset-env", "sh", "-c", wrapper, "sh", script)
+	out, err := cmd.CombinedOutput()
 	return strings.TrimSpace(string(out)), err
 }
 
-// runInParallel runs a script on several machines at once. It must succeed on all.
-func (m *tutorialMachines) runInParallel(machines []string, script string) {
-	var wg sync.WaitGroup
-	for _, machine := range machines {
-		wg.Go(func() {
-			if out, err := m.run(machine, script); err != nil {
-				m.t.Errorf("%s$ %s\nerror: %v\nprinted:\n%s", machine, script, err, out)
-			}
-		})
-	}
-	wg.Wait()
-	if m.t.Failed() {
-		m.t.FailNow()
-	}
-}
-
 // expect runs a script once. It must succeed, and print want unless that is empty.
-func (m *tutorialMachines) expect(machine, script, want string) string {
+func (m *guideMachines) expect(machine, script, want string) string {
 	m.t.Helper()
 	out, err := m.run(machine, script)
 	if err != nil || want != "" && !matchesTutorial(out, want) {
@@ -206,7 +164,7 @@ func (m *tutorialMachines) expect(machine, script, want string) string {
 }
 
 // eventually repeats a script until it prints want. It ignores the exit code, which is not 0 while a node is down.
-func (m *tutorialMachines) eventually(machine, script, want string) string {
+func (m *guideMachines) eventually(machine, script, want string) string {
 	m.t.Helper()
 	for deadline := time.Now().Add(90 * time.Second); ; time.Sleep(time.Second) {
 		out, err := m.run(machine, script)
@@ -220,8 +178,9 @@ func (m *tutorialMachines) eventually(machine, script, want string) string {
 }
 
 // expectScheduler checks in the process tables that the scheduler runs on the lord and on no other node.
-func (m *tutorialMachines) expectScheduler(lord string) {
+func (m *guideMachines) expectScheduler(lord string) {
 	m.t.Helper()
+	m.eventually(lord, "pgrep -fc '^sh /srv/scheduler.sh'", "1")
 	for _, node := range tutorialNodes {
 		out := m.expect(node, `cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' ' || true`, "")
 		if runs := strings.Contains(out, "sh /srv/scheduler.sh"); runs != (node == lord) {

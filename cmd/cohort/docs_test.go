@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -85,6 +86,25 @@ func TestReadmeQuickStartLoads(t *testing.T) {
 	}
 	if len(c.Notices) > 0 || c.Cluster.Expect != 3 || len(c.Legions) != 1 || len(c.Gateway.Listen) != 1 {
 		t.Errorf("Load = %+v, want three nodes, one legion, one listener and no notices", c)
+	}
+}
+
+// Each option and command in the tables of docs/essentials.md exists.
+func TestEssentialsNamesExistingOptionsAndCommands(t *testing.T) {
+	page, err := os.ReadFile("../../docs/essentials.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range regexp.MustCompile("`([a-z0-9-]+) = ").FindAllStringSubmatch(string(page), -1) {
+		if !slices.ContainsFunc(config.Options(), func(o config.Option) bool { return o.Name == m[1] && o.Group != "" }) {
+			t.Errorf("there is no option %s", m[1])
+		}
+	}
+	for _, m := range regexp.MustCompile("`cohort((?: [a-z][a-z-]*)+)(?: --([a-z]+))?").FindAllStringSubmatch(string(page), -1) {
+		cmd, rest, err := newRootCommand().Find(strings.Fields(m[1]))
+		if err != nil || len(rest) > 0 || m[2] != "" && cmd.Flags().Lookup(m[2]) == nil {
+			t.Errorf("there is no command %s`", m[0])
+		}
 	}
 }
 

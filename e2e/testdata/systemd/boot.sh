@@ -29,5 +29,5 @@ cd "$root"
 pivot_root . old
 cd /
 umount -l /old
-exec env -i container=lxc /usr/bin/setpriv --bounding-set -sys_time,-sys_module,-sys_boot,-mknod,-syslog \
+exec env -i container=lxc /usr/bin/setpriv --bounding-set -sys_time,-sys_module,-sys_boot,-syslog \
 	/lib/systemd/systemd --unit=multi-user.target
