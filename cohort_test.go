@@ -343,14 +343,14 @@ func TestShutdownAbandonsHungCallbacks(t *testing.T) {
 	}
 }
 
-// docs/applications.md quotes the example programs and examples/shop/shop.ini verbatim.
-func TestApplicationsPageMatchesExamples(t *testing.T) {
-	page, err := os.ReadFile("docs/applications.md")
+// docs/go-library.md quotes the example programs and examples/shop/shop.ini verbatim.
+func TestGoLibraryPageMatchesExamples(t *testing.T) {
+	page, err := os.ReadFile("docs/go-library.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for file, from := range map[string]string{
-		"examples/hello/main.go": "func main() {", "examples/shop/main.go": "func main() {", "examples/shop/shop.ini": "[uwsgi]",
+		"examples/hello/main.go": "func main() {", "examples/shop/main.go": "func main() {", "examples/shop/shop.ini": "[cohort]",
 	} {
 		text, err := os.ReadFile(file)
 		if err != nil {
@@ -358,7 +358,7 @@ func TestApplicationsPageMatchesExamples(t *testing.T) {
 		}
 		_, rest, ok := strings.Cut(string(text), from)
 		if !ok || !strings.Contains(string(page), "\n"+from+rest+"```\n") {
-			t.Errorf("docs/applications.md does not show %s from %q on as it is", file, from)
+			t.Errorf("docs/go-library.md does not show %s from %q on as it is", file, from)
 		}
 	}
 }

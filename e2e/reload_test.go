@@ -149,7 +149,7 @@ func TestWrkSeesNoErrorsDuringReloadAndUpgrade(t *testing.T) {
 	}
 }
 
-// TestClusterSecretRotation rotates the cluster secret in three rounds of reloads, as docs/running.md describes, and
+// TestClusterSecretRotation rotates the cluster secret in three rounds of reloads, as docs/changing-configuration.md describes, and
 // checks that nothing is interrupted.
 func TestClusterSecretRotation(t *testing.T) {
 	const two = "the second secret of this cluster"

@@ -44,11 +44,11 @@ func (c *testCluster) waitUntilHealthy() {
 	})
 }
 
-// deploy runs the recipe of docs/running.md with ini, and checks its exit code and output. Its ssh runs the command
-// locally, with the directories of that node.
+// deploy runs the recipe of docs/changing-configuration.md with ini, and checks its exit code and output. Its ssh
+// runs the command locally, with the directories of that node.
 func (c *testCluster) deploy(ini string, code int, patterns ...string) {
 	c.t.Helper()
-	recipe := regexp.MustCompile(`(?ms)^deploy\(\) \{.*?^\}$`).FindString(readPage(c.t, "docs/running.md"))
+	recipe := regexp.MustCompile(`(?ms)^deploy\(\) \{.*?^\}$`).FindString(readPage(c.t, "docs/changing-configuration.md"))
 	const ssh = `ssh() (
 		host=$1; shift
 		export VALOR=1 COHORT_DATA=$DATA/$host

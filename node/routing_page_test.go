@@ -80,6 +80,8 @@ func addBlock(t *testing.T, all []pageExample, heading, kind, block string) []pa
 	return all
 }
 
+var sessionCookie = regexp.MustCompile(`Set-Cookie: login=([0-9a-f-]{36});`)
+
 // Each example in docs/routing.md produces the documented output, on its own node in virtual time.
 func TestRoutingPageExamplesWork(t *testing.T) {
 	for i, e := range parseExamples(t, "../docs/routing.md") {
@@ -106,14 +108,19 @@ func TestRoutingPageExamplesWork(t *testing.T) {
 				w.expect = 1
 				w.rules = func(c *config.Config) {
 					c.Rules, c.Router, c.CacheActions, c.Gateway = page.Rules, page.Router, page.CacheActions, page.Gateway
-					c.Gateway.Listen = nil
+					c.Gateway.Listen, c.Limits = nil, page.Limits
 					c.Caches = append(page.Caches, c.Caches...)
 				}
 				site := w.startReady(1)[0].running().Handler()
 				time.Sleep(time.Second) // wait for the cache preload
+				// On the page, SESSION stands for the random session cookie that the node issued.
+				session := ""
 				for _, s := range e.steps {
-					got := runCommand(w.t, site, s.command)
-					if !matchesOutput(got, s.want) {
+					got := runCommand(w.t, site, strings.ReplaceAll(s.command, "SESSION", session))
+					if m := sessionCookie.FindStringSubmatch(got); m != nil {
+						session = m[1]
+					}
+					if !matchesOutput(got, strings.ReplaceAll(s.want, "SESSION", session)) {
 						w.t.Fatalf("$ %s\n%s\n\nwant:\n%s", s.command, got, s.want)
 					}
 				}

@@ -24,12 +24,46 @@ import (
 func TestDocExamplesAgainstRunningNode(t *testing.T) {
 	testenv.RequireProgram(t, "curl")
 	testenv.RequireProgram(t, "python3")
-	for _, page := range []string{"api", "stats", "alarms", "commands", "cron", "daemons", "applications", "locks", "logging"} {
+	for _, page := range []string{"api", "commands", "cron", "daemons", "applications", "locks"} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
 			runPage(t, "../../docs/"+page+".md")
 		})
 	}
+}
+
+// standIns maps the programs that the examples name to the shell commands that replace them.
+var standIns = map[string]string{
+	"node_exporter":      "exec sleep 1000",
+	"scheduler":          "exec sleep 1000",
+	"celery":             `echo "celery@$COHORT_NODE ready."; exec sleep 1000`,
+	"clean-uploads":      "true",
+	"backup-db":          `test "$COHORT_JOB" = backup-db && echo backup complete`,
+	"send-report":        "echo report sent",
+	"build-assets":       `echo "built assets on $COHORT_NODE after $COHORT_EVENT of $COHORT_TOUCHED"`,
+	"import-orders":      `echo "imported orders in epoch ${COHORT_EPOCH:?}"`,
+	"fetch-certificates": `echo "fetched certificates on $COHORT_NODE"`,
+}
+
+// readsResult matches the commands that show the result of background work. They are repeated until it is there.
+var readsResult = regexp.MustCompile(`^(cat|sort|cohort logs) `)
+
+// writeStandIns writes the stand-in programs to dir/bin.
+func writeStandIns(t *testing.T, dir string) {
+	t.Helper()
+	if err := os.Mkdir(filepath.Join(dir, "bin"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for name, script := range standIns {
+		if err := os.WriteFile(filepath.Join(dir, "bin", name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// exampleEnv returns the environment of a node or command that runs in dir.
+func exampleEnv(dir string) []string {
+	return append(os.Environ(), "GORACE=atexit_sleep_ms=0", "COHORT_DATA=data", "PATH="+filepath.Join(dir, "bin")+":"+os.Getenv("PATH"))
 }
 
 func runPage(t *testing.T, path string) {
@@ -39,7 +73,11 @@ func runPage(t *testing.T, path string) {
 	}
 	for _, part := range strings.Split(string(page), "\n```ini\n")[1:] {
 		dir := t.TempDir()
-		ini, rest, _ := strings.Cut(part, "```\n")
+		writeStandIns(t, dir)
+		ini, rest, _ := strings.Cut(strings.ReplaceAll(part, "/srv/app", dir), "```\n")
+		if !strings.Contains(ini, "\nnode = ") {
+			ini = strings.Replace(ini, "[cohort]\n", "[cohort]\nnode = n1\n", 1)
+		}
 		if err := os.WriteFile(filepath.Join(dir, "node.ini"), []byte(ini), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -57,18 +95,29 @@ func runConsoles(t *testing.T, dir, page string) {
 	for _, console := range fencedBlocks(t, page, "console") {
 		for _, example := range strings.Split("\n"+console, "\n$ ")[1:] {
 			command, want, _ := strings.Cut(example, "\n")
-			ctx, cancel := context.WithTimeout(t.Context(), 2*processTimeout) // some commands poll for a condition
-			cmd := exec.CommandContext(ctx, "sh", "-c", command)
-			cmd.Dir, cmd.WaitDelay = dir, time.Second
-			cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
-			out, err := cmd.CombinedOutput()
-			cancel()
-			if refused := strings.HasPrefix(want, "cohort: "); (err != nil) != refused || !matchesExample(strings.TrimSpace(string(out)), strings.TrimSpace(want)) {
-				got := string(out)
-				t.Errorf("%s\nprinted %s (%v)\nwant    %s", command, got, err, want)
+			out, err := runExample(t, dir, command)
+			matches := func() bool {
+				return (err != nil) == strings.HasPrefix(want, "cohort: ") && matchesExample(strings.TrimSpace(out), strings.TrimSpace(want))
+			}
+			for end := time.Now().Add(processTimeout); !matches() && readsResult.MatchString(command) && time.Now().Before(end); {
+				time.Sleep(100 * time.Millisecond)
+				out, err = runExample(t, dir, command)
+			}
+			if !matches() {
+				t.Errorf("%s\nprinted %s (%v)\nwant    %s", command, out, err, want)
 			}
 		}
 	}
+}
+
+// runExample runs a shell command in dir and returns its output.
+func runExample(t *testing.T, dir, command string) (string, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*processTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "sh", "-c", command)
+	cmd.Dir, cmd.Env, cmd.WaitDelay = dir, exampleEnv(dir), time.Second
+	out, err := cmd.CombinedOutput()
+	return string(out), err
 }
 
 // startNode runs node.ini in dir, with its data in ./data, for the duration of the test. It returns once the node has
@@ -82,7 +131,7 @@ func startNode(t *testing.T, dir string, caches, daemons int) {
 	var log bytes.Buffer
 	cmd := exec.Command(bin, "run", "node.ini")
 	cmd.Dir, cmd.Stderr = dir, &log
-	cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0")
+	cmd.Env = exampleEnv(dir)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

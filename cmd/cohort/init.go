@@ -325,7 +325,7 @@ func initSteps(dir string, others []string, packaged bool) []initStep {
 	}
 	var steps []initStep
 	if len(others) > 0 {
-		step := initStep{Text: "Copy the files to the other machines once (for changes, see docs/running.md)"}
+		step := initStep{Text: "Copy the files to the other machines once (for changes, see docs/changing-configuration.md)"}
 		for _, host := range others {
 			// ssh passes its arguments to a second shell, so they are quoted twice.
 			remote := quoteWord(quoteWord(dir))

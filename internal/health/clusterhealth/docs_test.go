@@ -11,8 +11,10 @@ func TestTroubleshootingPageDescribesEveryKind(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	before, symptoms, _ := strings.Cut(string(page), "\n## Symptoms\n") // its headings are not kinds
+	_, after, _ := strings.Cut(symptoms, "\n## ")
 	sections := map[Kind]string{}
-	for _, section := range strings.Split(string(page), "\n### ")[1:] {
+	for _, section := range strings.Split(before+"\n## "+after, "\n### ")[1:] {
 		title, text, _ := strings.Cut(section, "\n")
 		sections[Kind(title)], _, _ = strings.Cut(text, "\n## ")
 	}

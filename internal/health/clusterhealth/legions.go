@@ -106,7 +106,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 				out.Daemons = append(out.Daemons, api.DaemonHealth{Name: d.Name, State: d.State, Health: d.Health, Restarts: d.Restarts})
 				if d.NotIsolated != "" { // the daemons of a legion share one namespace, and so one reason
 					out.Notice = fmt.Sprintf("the daemons of legion %s on %s are not isolated in a PID namespace, because %s. If the node and its "+
-						"guardian are killed together, processes of these daemons can keep running beside those of the next lord; see docs/daemons.md",
+						"guardian are killed together, processes of these daemons can keep running beside those of the next lord; see docs/daemons-reference.md",
 						name, lord.Name, d.NotIsolated)
 				}
 			}
