@@ -53,6 +53,9 @@ func (c *Cache) Set(ctx context.Context, key string, value []byte, expires time.
 // Delete removes key, whether it holds a value or a counter. It is not an error if the key does not exist.
 func (c *Cache) Delete(ctx context.Context, key string) error {
 	_, err := c.do(ctx, api.CacheRequest{Verb: "del", Key: key})
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Kind == api.NotFound {
+		_, err = c.do(ctx, api.CacheRequest{Verb: "exists", Key: key}) // fails if it is the cache that does not exist
+	}
 	return err
 }
 

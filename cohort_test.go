@@ -257,6 +257,9 @@ func TestIncIsLinearizableAcrossNodes(t *testing.T) {
 		if v, ok, err := all[2].Cache("c").Get(ctx, "tickets"); string(v) != "42" || !ok || err != nil {
 			t.Errorf("another node reads %q, %t, %v, want 42", v, ok, err)
 		}
+		if err := all[1].Cache("missing").Delete(ctx, "tickets"); err == nil {
+			t.Error("Delete in a cache that is not configured succeeded")
+		}
 		for range 2 { // the second call finds no item
 			if err := c.Delete(ctx, "tickets"); err != nil {
 				t.Errorf("Delete: %v", err)

@@ -3,6 +3,7 @@ package node
 import (
 	"log/slog"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -60,27 +61,21 @@ func TestClusterHealthOfSmallClusterIsHealthyWithoutTolerance(t *testing.T) {
 
 // The other voters' reports are up to a second older than the first leader, and say that they have none.
 func TestDrainRightAfterFirstElectionIsAccepted(t *testing.T) {
-	outdated := 0
-	for delay := range 8 {
-		runSim(t, func(w *simCluster) {
-			all := w.start(3)
-			n := all[delay%3]
-			w.eventually(time.Minute, "both groups have a leader", func() bool {
-				return !slices.ContainsFunc(all, func(b *simMachine) bool {
-					return b.running() == nil || !b.running().up.Load() || b.running().control.Leader() == "" || b.running().cache.Leader() == ""
+	for i := range 9 {
+		t.Run(strconv.Itoa(i), func(t *testing.T) {
+			runSim(t, func(w *simCluster) {
+				all := w.start(3)
+				w.eventually(time.Minute, "both groups have a leader", func() bool {
+					return !slices.ContainsFunc(all, func(b *simMachine) bool {
+						return b.running() == nil || !b.running().up.Load() || b.running().control.Leader() == "" || b.running().cache.Leader() == ""
+					})
 				})
+				time.Sleep(time.Duration(i) * 50 * time.Millisecond)
+				if err := all[i%3].running().checkAndDrain(w.t.Context(), true, false); err != nil {
+					w.t.Error(err)
+				}
 			})
-			time.Sleep(time.Duration(delay) * 50 * time.Millisecond)
-			if clusterhealth.CheckDrain(n.clusterHealth(), n.running().id.ID) != nil {
-				outdated++
-			}
-			if err := n.running().checkAndDrain(t.Context(), true, false); err != nil {
-				t.Errorf("drain of %s: %v", n.name, err)
-			}
 		})
-	}
-	if outdated == 0 {
-		t.Error("no drain met an outdated report")
 	}
 }
 

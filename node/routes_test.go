@@ -177,7 +177,7 @@ func TestRoutesHaveTheirTimeoutsAndGates(t *testing.T) {
 	want := map[time.Duration]string{
 		api.LimitTimeout:    "assign import reset set settle show top unassign unset",
 		api.TestTimeout:     "metrics test test",
-		api.HandoverTimeout: "drain drain leave pause reload restart resume start step-down stop upgrade",
+		api.HandoverTimeout: "drain drain leave pause reload restart resume start step-down stop upgrade upgrade",
 		api.BackupTimeout:   "backup",
 
 		api.MaxLimitWait + 2*api.LimitTimeout: "check forward-auth reserve",

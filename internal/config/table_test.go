@@ -58,6 +58,7 @@ func TestHelpAndMarkdownListAllOptions(t *testing.T) {
 	var help, markdown bytes.Buffer
 	Help(&help, Search())
 	Markdown(&markdown)
+	UnimplementedMarkdown(&markdown)
 	for _, o := range buildOptionTable(newLoader(nil)) {
 		if !strings.Contains(help.String(), "--"+o.name+"\n") && !strings.Contains(help.String(), "--"+o.name+" ") {
 			t.Errorf("Help does not have %s", o.name)
