@@ -182,7 +182,7 @@ func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
 	install(binary, n3)
 	run(0, `^n1  upgraded: cohort \S+ -> v2.0.0 .*^n3  upgraded: cohort \S+ \(same version\).*different versions`, "upgrade", "--all", "--settle", "1s")
 	install(next, n3)
-	run(0, `^n3  upgraded: cohort \S+ -> v2.0.0 [^\n]*\n\z`, "upgrade", "--all", "--settle", "1s")
+	run(0, `\A(n\d  upgraded: cohort (v2.0.0 \(same version\)|\S+ -> v2.0.0) [^\n]*\n){3}\z`, "upgrade", "--all", "--settle", "1s")
 	after, err := c.lord().status()
 	if err != nil || after.Version != "v2.0.0" || after.Legions[0].Epoch != before.Legions[0].Epoch || after.Daemons[0].PID != before.Daemons[0].PID {
 		t.Errorf("the lord has the status %+v (%v), want v2.0.0 with the epoch and the daemon of %+v", after, err, before)
