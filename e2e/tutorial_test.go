@@ -55,7 +55,7 @@ func TestTutorial(t *testing.T) {
 		}
 		if strings.Contains(s.output, "running jobs on node...") {
 			m.eventually("node3", "sudo cohort logs scheduler -n 1 | grep -c 'jobs on node[23]'", "...\n1")
-			m.expectScheduler(m.expect("node3", "sudo cohort legion | awk 'NR == 1 {print $3}'", ""))
+			m.expectScheduler(m.expect("node3", `sudo cohort legion | awk '$4 == "lord" {print $1}'`, ""))
 		}
 		if check := after[s.section]; check != nil && (i+1 == len(steps) || steps[i+1].section != s.section) {
 			check()
