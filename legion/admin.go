@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/clock"
@@ -130,7 +129,7 @@ func (a Admin) StepDown(ctx context.Context, name, to string) error {
 	case errors.Is(err, ErrNoSuccessor):
 		return api.Errorf(api.Conflict, "no other member can become lord of %s; run `cohort legion` to list the members", name)
 	}
-	return operatorError(err)
+	return host.QuorumError(err)
 }
 
 // refusalReason returns why a step-down to the node id was refused. l is nil if this node is not in the legion.
@@ -163,14 +162,7 @@ func (a Admin) Clear(ctx context.Context, name string) error {
 	if operator.Member != nil {
 		operator.Member.EndStepDown()
 	}
-	return operatorError(operator.Clear(ctx))
-}
-
-func operatorError(err error) error {
-	if errors.Is(err, cachefsm.ErrNoLeader) {
-		return api.Errorf(api.NoQuorum, "%v", err)
-	}
-	return err
+	return host.QuorumError(operator.Clear(ctx))
 }
 
 // Status returns the state of l for an operator.

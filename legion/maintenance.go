@@ -54,7 +54,7 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 	}
 	seq, err := a.commitMaintenance(ctx, o, action)
 	if err != nil {
-		return operatorError(err)
+		return host.QuorumError(err)
 	}
 	var timer lease.Timer
 	for {

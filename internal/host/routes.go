@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
 )
 
 // Route is one endpoint of the admin API. api/openapi.yaml must list it with the same scope.
@@ -35,6 +36,18 @@ type Route struct {
 // An error that is or wraps an [*api.Error] has that kind. Context errors are reported as [api.NoQuorum], and all others
 // as [api.Failed].
 type Handler func(*Request) (any, error)
+
+// QuorumError puts the error of a raft operation that lacked a quorum into the operator's terms, with the kind
+// [api.NoQuorum]. It returns other errors unchanged.
+func QuorumError(err error) error {
+	switch {
+	case errors.Is(err, cachefsm.ErrOutcomeUnknown): // checked first, because an error can match both cases
+		return api.Errorf(api.NoQuorum, "quorum lost during the operation; it may or may not have been applied")
+	case errors.Is(err, cachefsm.ErrNoLeader):
+		return api.Errorf(api.NoQuorum, "no quorum: more than half of the voters must run and reach each other (cohort members shows them)")
+	}
+	return err
+}
 
 // AddRoutes registers endpoints of the admin API.
 func (h *Host) AddRoutes(routes []Route) {

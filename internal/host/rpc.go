@@ -76,7 +76,7 @@ func (h *Host) serve(ctx context.Context, from string, payload []byte) ([]byte, 
 		resp.UnknownMethod = true
 	} else if body, err := serve(ctx, from, req.Body); err == nil {
 		resp.Body = body
-	} else if !errors.As(err, &resp.Error) {
+	} else if !errors.As(QuorumError(err), &resp.Error) {
 		resp.Error = &api.Error{Kind: api.Failed, Message: err.Error()}
 	}
 	return json.Marshal(resp)

@@ -58,7 +58,7 @@ type Decision struct {
 type waitPool struct{ free atomic.Int32 }
 
 // errNoQuorum is why a node stops waiting for the cluster and applies unavailable=.
-var errNoQuorum = errors.New("no leader and no contact with a majority of the voters")
+var errNoQuorum = errors.New("no quorum: more than half of the voters must run and reach each other")
 
 // decide debits all charges or none. It takes ownership of the slice. If pool is exhausted or the node is
 // stopping, the request does not wait.

@@ -111,7 +111,7 @@ func (s *Service) renew(r *host.Request, req api.RenewLockRequest) (any, error) 
 	}
 	confirmed, err := s.commitRenewal(r.Context(), req)
 	if err != nil {
-		return nil, api.Errorf(api.NoQuorum, "renew lock %s: %v", req.Name, err)
+		return nil, api.Errorf(api.NoQuorum, "renew lock %s: %v", req.Name, host.QuorumError(err))
 	}
 	if !confirmed {
 		return api.RenewLockResponse{Status: api.LockLost}, nil
@@ -149,7 +149,7 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 	if req.Hold == 0 {
 		res, err := s.Group.Do(r.Context(), lord.ForLock(lord.Release(req.Name, req.Epoch, req.Client, lord.Planned)))
 		if err != nil {
-			return nil, api.Errorf(api.NoQuorum, "release lock %s: %v", req.Name, err)
+			return nil, api.Errorf(api.NoQuorum, "release lock %s: %v", req.Name, host.QuorumError(err))
 		}
 		return api.ReleaseLockResponse{Released: res.Code == op.OK}, nil
 	}
@@ -158,7 +158,7 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 	if !holder { // the replica may be behind; a renewal with the sequence number 0 changes nothing, but checks the holder
 		var err error
 		if holder, err = s.commitRenewal(r.Context(), api.RenewLockRequest{Name: req.Name, Client: req.Client, Epoch: req.Epoch}); err != nil {
-			return nil, api.Errorf(api.NoQuorum, "keep lock %s: %v", req.Name, err)
+			return nil, api.Errorf(api.NoQuorum, "keep lock %s: %v", req.Name, host.QuorumError(err))
 		}
 	}
 	defer s.wakeUp()

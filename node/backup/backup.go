@@ -19,6 +19,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // Format is the version of the backup format. A binary reads this version and all older ones.
@@ -77,7 +78,7 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 		files = append(files, f)
 		if *g.part, err = dumpGroup(ctx, g.group, f, !stale); err != nil {
 			if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
-				err = &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("%v; use --stale to back up this node's local state", err)}
+				err = &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("%v; use --stale to back up this node's local state", host.QuorumError(err))}
 			}
 			return 0, nil, err
 		}

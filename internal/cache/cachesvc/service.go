@@ -19,6 +19,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
 	routercache "github.com/cohortd/cohort/internal/gateway/actions/cache"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
@@ -366,12 +367,10 @@ func apiError(err error) error {
 	switch {
 	case errors.As(err, &apiErr):
 		return apiErr
-	case errors.Is(err, cachefsm.ErrOutcomeUnknown): // checked first, because an error can match both cases
-		return &api.Error{Kind: api.NoQuorum, Message: "quorum lost during the operation; it may or may not have been applied"}
-	case errors.Is(err, cachefsm.ErrNoLeader), errors.Is(err, context.DeadlineExceeded):
-		return &api.Error{Kind: api.NoQuorum, Message: "no quorum: more than half of the voters must run and reach each other (cohort members shows them)"}
+	case errors.Is(err, context.DeadlineExceeded):
+		err = errors.Join(err, cachefsm.ErrNoLeader)
 	}
-	return err
+	return host.QuorumError(err)
 }
 
 // RuleSpecs describes the configured caches for the cache routing actions.

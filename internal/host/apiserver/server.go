@@ -166,6 +166,9 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 
 // writeError writes err as an error response. It is the only place that maps errors to kinds.
 func writeError(w http.ResponseWriter, err error) {
+	if !errors.Is(err, context.Canceled) {
+		err = host.QuorumError(err)
+	}
 	var e *api.Error
 	switch {
 	case errors.As(err, &e):
