@@ -19,7 +19,8 @@ type Health struct {
 	// FailureTolerance is the number of further nodes, whichever they are, that can fail before a Raft group or a
 	// legion loses its quorum.
 	FailureTolerance int            `json:"failure_tolerance"`
-	Problems         []Problem      `json:"problems"` // most severe first
+	Problems         []Problem      `json:"problems"`            // most severe first
+	Incidents        []Incident     `json:"incidents,omitempty"` // the same problems, grouped by their cause
 	Nodes            []NodeHealth   `json:"nodes"`
 	Legions          []LegionHealth `json:"legions"` // all legions, including those that the queried node is not a member of
 }
@@ -42,8 +43,27 @@ type Problem struct {
 	Subject    string      `json:"subject,omitempty"` // the legion, Raft group, daemon or peer concerned
 	Cause      string      `json:"cause"`
 	Remedy     string      `json:"remedy"`
-	Since      time.Time   `json:"since"`       // when the queried node first saw the problem
-	ReportedBy []string    `json:"reported_by"` // the nodes that observe it
+	Since      time.Time   `json:"since"`               // when the queried node first saw the problem
+	ReportedBy []string    `json:"reported_by"`         // the nodes that observe it
+	CausedBy   string      `json:"caused_by,omitempty"` // "node-down" if a legion has no lord because members are down
+}
+
+// Incident describes problems with a common cause, as `cohort status` and the dashboard show them.
+type Incident struct {
+	Kind         string        `json:"kind"`     // of the problem that is the cause
+	Title        string        `json:"title"`    // such as "node-down on n1 and n2"
+	Severity     HealthState   `json:"severity"` // Severity and Since are those of the most severe problem
+	Since        time.Time     `json:"since"`
+	Cause        string        `json:"cause"`
+	Consequences []Consequence `json:"consequences,omitempty"`
+	Remedy       string        `json:"remedy"`
+	LastResort   string        `json:"last_resort,omitempty"` // what to do if the remedy is impossible, and its risk
+}
+
+// Consequence is a [Problem] that results from the cause of an [Incident].
+type Consequence struct {
+	Kind string `json:"kind"`
+	Text string `json:"text"`
 }
 
 // Notice describes a state of the cluster that may be intended, and therefore does not affect its health.

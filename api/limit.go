@@ -75,6 +75,20 @@ type LimitCount struct {
 	Refused uint64 `json:"refused"`
 }
 
+// LimitHistory is the response of GET /v1/limits/history: the requests of the last 15 minutes, summed over the nodes.
+type LimitHistory struct {
+	Step        time.Duration `json:"step_ns"`
+	Limits      []LimitSeries `json:"limits"`
+	Unreachable []string      `json:"unreachable"` // names of the nodes whose requests are missing
+}
+
+// LimitSeries holds the requests of one limit in each step of a [LimitHistory], newest first.
+type LimitSeries struct {
+	Name    string   `json:"name"`
+	Allowed []uint64 `json:"allowed,omitempty"`
+	Refused []uint64 `json:"refused,omitempty"`
+}
+
 // LimitKey names a client of a limit. It travels in the request body because it may be a secret.
 type LimitKey struct {
 	Key     string `json:"key,omitempty"`     // client address, or the value of the limit's key template

@@ -197,6 +197,18 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/LimitCounts'}
         default: {$ref: '#/components/responses/Error'}
+  /v1/limits/history:
+    get:
+      operationId: getLimitHistory
+      summary: Get the requests of the last 15 minutes
+      x-scope: read
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/LimitHistory'}
+        default: {$ref: '#/components/responses/Error'}
   /v1/limits/top:
     get:
       operationId: topLimitKeys
@@ -1183,6 +1195,9 @@ components:
         certificates:
           type: array
           items: {$ref: '#/components/schemas/Certificate'}
+        upstreams:
+          type: array
+          items: {$ref: '#/components/schemas/Upstream'}
         subscriptions:
           type: array
           items: {$ref: '#/components/schemas/Subscription'}
@@ -1195,6 +1210,15 @@ components:
         counters:
           type: array
           items: {$ref: '#/components/schemas/Counter'}
+    Upstream:
+      type: object
+      description: A configured upstream server, with the requests that the queried node sent since it started or reloaded.
+      required: [address, up, responses, failed]
+      properties:
+        address: {type: string}
+        up: {type: boolean, description: false if it failed within the last two seconds}
+        responses: {type: integer, format: int64}
+        failed: {type: integer, format: int64}
     Subscription:
       type: object
       description: An upstream server that has registered, through uWSGI's subscription protocol, to receive the requests
@@ -1241,6 +1265,10 @@ components:
           type: array
           items: {$ref: '#/components/schemas/Problem'}
           description: most severe first
+        incidents:
+          type: array
+          items: {$ref: '#/components/schemas/Incident'}
+          description: the same problems, grouped by their cause
         nodes:
           type: array
           items: {$ref: '#/components/schemas/NodeHealth'}
@@ -1287,6 +1315,29 @@ components:
           type: array
           items: {type: string}
           description: the nodes that observe it
+        caused_by: {type: string, description: node-down if a legion has no lord because members are down}
+    Incident:
+      type: object
+      description: Problems with a common cause, as cohort status and the dashboard show them. The texts are for people.
+      required: [kind, title, severity, since, cause, remedy]
+      properties:
+        kind: {type: string, description: of the problem that is the cause}
+        title: {type: string, description: 'such as "node-down on n1 and n2"'}
+        severity: {type: string, enum: [degraded, unavailable], description: of the most severe problem}
+        since: {type: string, format: date-time, description: of the most severe problem}
+        cause: {type: string}
+        consequences:
+          type: array
+          items: {$ref: '#/components/schemas/Consequence'}
+        remedy: {type: string}
+        last_resort: {type: string, description: 'what to do if the remedy is impossible, and its risk'}
+    Consequence:
+      type: object
+      description: A problem that results from the cause of an incident.
+      required: [kind, text]
+      properties:
+        kind: {type: string}
+        text: {type: string}
     NodeHealth:
       type: object
       description: The state of one node of the cluster.
@@ -2209,6 +2260,31 @@ components:
         name: {type: string}
         allowed: {type: integer, format: int64}
         refused: {type: integer, format: int64}
+    LimitHistory:
+      type: object
+      description: The requests of the last 15 minutes, summed over the nodes. A node loses its part when it restarts or reloads.
+      required: [step_ns, limits, unreachable]
+      properties:
+        step_ns: {type: integer, format: int64}
+        limits:
+          type: array
+          items: {$ref: '#/components/schemas/LimitSeries'}
+        unreachable:
+          type: array
+          items: {type: string}
+          description: names of the nodes whose requests are missing
+    LimitSeries:
+      type: object
+      description: The requests of one limit in each step, newest first. The first step ends at the time of the request.
+      required: [name]
+      properties:
+        name: {type: string}
+        allowed:
+          type: array
+          items: {type: integer, format: int64}
+        refused:
+          type: array
+          items: {type: integer, format: int64}
     LimitKey:
       type: object
       description: Names a client of a limit. It travels in the request body because it may be a secret.

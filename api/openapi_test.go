@@ -55,6 +55,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		LimitKeyState{},
 		LimitTop{},
 		LimitCounts{},
+		LimitHistory{},
 		LimitReserveRequest{},
 		SettleRequest{},
 		Settlement{},

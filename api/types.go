@@ -50,10 +50,19 @@ type Status struct {
 	Caches          []Cache        `json:"caches"`
 	Limits          []Limit        `json:"limits"`
 	Certificates    []Certificate  `json:"certificates,omitempty"`
+	Upstreams       []Upstream     `json:"upstreams,omitempty"`
 	Subscriptions   []Subscription `json:"subscriptions,omitempty"`
 	Auth            []AuthStats    `json:"auth"`
 	Alarms          []Alarm        `json:"alarms"`
 	Counters        []Counter      `json:"counters"`
+}
+
+// Upstream is a configured upstream server, with the requests that the queried node sent since it started or reloaded.
+type Upstream struct {
+	Address   string `json:"address"`
+	Up        bool   `json:"up"` // false if it failed within the last two seconds
+	Responses uint64 `json:"responses"`
+	Failed    uint64 `json:"failed"`
 }
 
 // Subscription is an upstream server that has registered, through uWSGI's subscription protocol, to receive the

@@ -94,7 +94,7 @@ func (n *Node) legionAdmin() legion.Admin {
 			case n.bootstrap.WaitReason() != "":
 				return "there is no cluster yet"
 			case n.control.Leader() == "":
-				return "the control group has no leader: more than half of the voters must run and reach each other; " + n.control.QuorumRemedy()
+				return "there is no quorum"
 			case n.grantsSuspended():
 				return "no lease is granted after a disk rollback; see the problem rollback-unresolved"
 			}

@@ -105,7 +105,7 @@ func TestAlarmsReportEachNodeFailureOnce(t *testing.T) {
 		}
 		all[0].kill()
 		time.Sleep(20 * time.Second)
-		log.wantAlarms(t, "n2", `kind=node-down text="node-down on n1: voter n1 is down`, `kind=no-quorum text="no-quorum on n2: raft groups control and cache have no leader`)
+		log.wantAlarms(t, "n2", `kind=node-down text="node-down on n1: voter n1 is down`, `kind=no-quorum text="no-quorum on n2: n2 has no quorum`)
 		all[0].start()
 		time.Sleep(20 * time.Second)
 		log.wantAlarms(t, "n2", `kind=node-up text="node-down on n1 has cleared`, "no-quorum on n2 has cleared")

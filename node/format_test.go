@@ -18,12 +18,16 @@ import (
 func TestHandoffStateFormatsMatchGolden(t *testing.T) {
 	problem := api.Problem{
 		Kind: "disk-slow", Severity: api.Degraded, Node: "node-b", Subject: "control", Cause: "cause", Remedy: "remedy",
-		Since: time.Unix(1, 0).UTC(), ReportedBy: []string{"node-b"},
+		Since: time.Unix(1, 0).UTC(), ReportedBy: []string{"node-b"}, CausedBy: "node-down",
 	}
 	testenv.GoldenJSON(t, "state-cluster-health", &clusterhealth.Snapshot{
 		Version: 1, Logged: []api.Problem{problem},
 		Health: api.Health{
 			State: api.Degraded, FailureTolerance: 1, Problems: []api.Problem{problem},
+			Incidents: []api.Incident{{
+				Kind: "node-down", Title: "title", Severity: api.Degraded, Since: problem.Since, Cause: "cause", Remedy: "remedy", LastResort: "last resort",
+				Consequences: []api.Consequence{{Kind: "no-lord", Text: "text"}},
+			}},
 			Nodes: []api.NodeHealth{{
 				Name: "node-a", ID: "id-a", Address: "192.0.2.1:4000", Self: true, Role: "voter", State: api.NodeOK, Version: "v1.0.0",
 				Draining: true, LastContact: new(time.Second), RequiredFor: []string{"legion web"},

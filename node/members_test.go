@@ -157,8 +157,8 @@ func TestShrinkRefusalsNameTheProcedure(t *testing.T) {
 		all[1].stop()
 		time.Sleep(8 * time.Second)
 		wantAPIError(w.t, admin.members.Forget(ctx, "n2"), api.NoQuorum, "cohort leave", "cohort recover")
-		if reason := admin.Status().Legions[0].Reason; !strings.Contains(reason, "cohort leave") || !strings.Contains(reason, "cohort recover") {
-			w.t.Errorf("reason = %q, want both ways out", reason)
+		if got := admin.Status().Health.Incidents[0]; !strings.Contains(got.Remedy, "cohort leave") || !strings.Contains(got.LastResort, "cohort recover") {
+			w.t.Errorf("incident = %+v, want both ways out", got)
 		}
 		all[1].start()
 		w.wantLord(20*time.Second, all[1])

@@ -304,6 +304,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(200, "GET /v1/limits/top?limit=api&n=5", "")
 		expect(200, "GET /v1/limits", "")
 		expect(200, "GET /v1/limits/counts", "")
+		expect(200, "GET /v1/limits/history", "")
 		expect(200, "GET /v1/token", "")
 		expect(400, "POST /v1/limits/api/reset", `{"id":"00"}`)
 		expect(200, "POST /v1/members/n1/drain?off=1", "")

@@ -70,7 +70,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 		"/v1/legions/{name}/lord":   read + " anonymous wrong",
 		"/v1/upgrade":               nobody,
 		"/v1/members/{name}/status": nobody, "/v1/members/{name}/reload": nobody, "/v1/rollout": nobody, "/v1/leave": admin,
-		"/v1/token": read, "/v1/limits/counts": read, "/v1/members/{name}/drain": admin,
+		"/v1/token": read, "/v1/limits/counts": read, "/v1/limits/history": read, "/v1/members/{name}/drain": admin,
 		"/v1/locks": read, "/v1/locks/acquire": nobody, "/v1/locks/renew": nobody, "/v1/locks/release": nobody, "/v1/clock": nobody,
 		"/v1/undeclared": nobody,
 	}
@@ -123,7 +123,7 @@ func TestEveryRouteRequiresItsScope(t *testing.T) {
 // The permitted paths are written out, so that a new route cannot reach containers unnoticed. No token widens the access.
 func TestAppSocketPermitsOnlyLocksAndScopeUse(t *testing.T) {
 	permitted := strings.Fields(`/livez /metrics /readyz /v1/cache /v1/clock /v1/daemons /v1/events /v1/forward-auth/{name}
-		/v1/legions/{name}/lord /v1/limits /v1/limits/counts /v1/limits/{name}/check /v1/limits/{name}/reserve
+		/v1/legions/{name}/lord /v1/limits /v1/limits/counts /v1/limits/history /v1/limits/{name}/check /v1/limits/{name}/reserve
 		/v1/locks /v1/locks/acquire /v1/locks/release /v1/locks/renew /v1/reservations/{id}/settle /v1/status /v1/token`)
 	table, _ := routesOfNode(t)
 	table = append(table, host.Route{Pattern: "GET /v1/undeclared"})

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"strings"
 	"testing"
 	"time"
 )
@@ -36,8 +35,8 @@ func TestStatusShowsNoLordAfterQuorumLoss(t *testing.T) {
 		}
 		inParallel(all[1:], (*simMachine).kill)
 		w.eventually(10*time.Second, "the status shows no lord", func() bool { return n.Status().Legions[0].Lord == "" })
-		if reason := n.Status().Legions[0].Reason; !strings.Contains(reason, "has no leader") {
-			t.Errorf("reason %q, want it to mention the missing leader", reason)
+		if reason := n.Status().Legions[0].Reason; reason != "there is no quorum" {
+			t.Errorf("reason %q, want the missing quorum", reason)
 		}
 	})
 }

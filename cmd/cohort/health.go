@@ -17,18 +17,18 @@ type degradedError struct{ error }
 // statusError returns the error that gives "cohort status" its exit code.
 func statusError(s api.Status) error {
 	h := s.Health
-	if h.State == api.Healthy || len(h.Problems) == 0 {
+	if h.State == api.Healthy || len(h.Incidents) == 0 {
 		return nil
 	}
-	worst := h.Problems[0].Cause
-	if others := len(h.Problems) - 1; others > 0 {
+	worst := h.Incidents[0].Cause
+	if others := len(h.Incidents) - 1; others > 0 {
 		worst += " (and " + pluralize(others, "other problem") + ")"
 	}
 	if h.State == api.Degraded {
 		return degradedError{fmt.Errorf("the cluster is degraded: %s", worst)}
 	}
-	if p := h.Problems[0]; p.Kind == "no-quorum" { // the way out must survive a redirected standard output
-		worst += "; " + p.Remedy
+	if len(h.Incidents[0].Consequences) > 0 {
+		worst = "the cluster is unavailable: " + worst
 	}
 	return noQuorumError([]string{worst})
 }
@@ -37,7 +37,7 @@ func statusError(s api.Status) error {
 func healthSummary(h api.Health) string {
 	text := string(h.State)
 	if h.State != api.Healthy {
-		text = strings.ToUpper(text) + ", " + pluralize(len(h.Problems), "problem")
+		text = strings.ToUpper(text) + ", " + pluralize(len(h.Incidents), "problem")
 	}
 	switch {
 	case h.State == api.Unavailable:
@@ -60,21 +60,19 @@ func healthSummary(h api.Health) string {
 }
 
 func printProblems(w io.Writer, s api.Status) {
-	for i, p := range s.Health.Problems {
+	for i, p := range s.Health.Incidents {
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
-		subject := ""
-		if p.Subject != "" {
-			subject = " (" + p.Subject + ")"
-		}
-		where := "on"
-		if p.Kind == "no-quorum" || p.Kind == "no-lord" { // no single node is at fault
-			where = "as seen from"
-		}
-		fmt.Fprintf(w, "PROBLEM  %s%s %s %s, for %s\n", p.Kind, subject, where, p.Node, formatAge(p.Since))
+		fmt.Fprintf(w, "PROBLEM  %s, for %s\n", p.Title, formatAge(p.Since))
 		printWrapped(w, "cause    ", p.Cause)
+		for _, c := range p.Consequences {
+			printWrapped(w, "effect   ", c.Kind+": "+c.Text)
+		}
 		printWrapped(w, "remedy   ", p.Remedy)
+		if p.LastResort != "" {
+			printWrapped(w, "         ", "as a last resort, "+p.LastResort)
+		}
 	}
 }
 

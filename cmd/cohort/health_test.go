@@ -11,14 +11,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/health/clusterhealth"
 )
 
 func TestStatusExitCodeFollowsHealth(t *testing.T) {
-	problems := []api.Problem{{Cause: "first"}, {Cause: "second"}}
+	problems := []api.Incident{{Cause: "first"}, {Cause: "second"}}
 	for want, s := range map[int][]api.Status{
 		0: {{Health: api.Health{State: api.Healthy}}, {}},
-		5: {{Health: api.Health{State: api.Degraded, Problems: problems}}},
-		4: {{Health: api.Health{State: api.Unavailable, Problems: problems}}},
+		5: {{Health: api.Health{State: api.Degraded, Incidents: problems}}},
+		4: {{Health: api.Health{State: api.Unavailable, Incidents: problems}}},
 	} {
 		for _, s := range s {
 			if got := exitCode(statusError(s)); got != want {
@@ -36,10 +37,10 @@ func TestStatusShowsProblemsNodesAndLegions(t *testing.T) {
 		required := []string{"raft group control"}
 		s := api.Status{Node: "n1", Cluster: "c", Version: "v1.0.0", Incarnation: 1, Health: api.Health{
 			State: api.Degraded,
-			Problems: []api.Problem{{
+			Incidents: clusterhealth.Incidents([]api.Problem{{
 				Kind: "disk-stalled", Node: "n3", Since: time.Now().Add(-12 * time.Second), Cause: "a write has not returned",
 				Remedy: "check the volume of the data directory; if it is lost, run `cohort forget n3` elsewhere",
-			}},
+			}}),
 			Nodes: []api.NodeHealth{
 				{Name: "n1", Self: true, Address: "10.0.0.1:7400", State: api.NodeOK, Role: "voter", Version: "v1.0.0", RequiredFor: required, Groups: replica(0, 0, 1234*time.Microsecond)},
 				{Name: "n2", Address: "10.0.0.2:7400", State: api.NodeOK, Role: "voter", RequiredFor: required},

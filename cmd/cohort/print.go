@@ -70,7 +70,7 @@ func printNode(w io.Writer, s api.Status) {
 	if cluster == "" {
 		cluster = "none yet"
 	}
-	if s.BootstrapStatus != "" {
+	if s.BootstrapStatus != "" && len(s.Health.Incidents) == 0 { // otherwise the problem no-cluster has the reason
 		cluster += ": " + s.BootstrapStatus
 	}
 	fmt.Fprintf(w, "cluster\t%s\n", cluster)

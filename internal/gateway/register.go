@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/gateway/proxy"
 	"github.com/cohortd/cohort/internal/host"
 )
@@ -9,6 +10,11 @@ import (
 func (h *Handlers) Register(to *host.Host) {
 	host.Counters(to, "backends", h.Stats)
 	to.AddMetrics(func(m host.Metrics) { collectUpstreams(m, h.Upstreams(), h.Stats()) })
+	to.AddStatus(func(s *api.Status) {
+		for _, u := range h.Upstreams() {
+			s.Upstreams = append(s.Upstreams, api.Upstream(u))
+		}
+	})
 	if servers, ok := host.State(to, "subscriptions", h.Subscribers); ok {
 		h.RestoreSubscribers(servers)
 	}

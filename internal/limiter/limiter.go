@@ -107,6 +107,7 @@ type limit struct {
 	waiting                                                                                                  atomic.Int64
 
 	top                  summary
+	history              history
 	differs              atomic.Pointer[[]string]
 	shadowLog, settleLog logThrottle
 }
@@ -169,6 +170,8 @@ func (l *Limiter) Run(ctx context.Context, ready func()) error {
 	defer l.endWaits()
 	wg.Go(func() { _ = l.local.Run(ctx, func() {}) }) // never fails
 	wg.Go(func() { every(ctx, monitorInterval, l.newMonitor()) })
+	l.recordHistory()
+	wg.Go(func() { every(ctx, historyStep/readingsPerStep, l.recordHistory) })
 	wg.Go(func() { every(ctx, compareInterval, func() { l.compareDefinitions(ctx) }) })
 	wg.Go(func() {
 		every(ctx, decayInterval, func() {

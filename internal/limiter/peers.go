@@ -27,6 +27,7 @@ var (
 
 func (l *Limiter) registerPeerMethods(h *host.Host) {
 	l.host = h
+	historyMethod.Register(h, l.localHistory)
 	definitionsMethod.Register(h, func(context.Context, string, host.None) (map[string]string, error) {
 		definitions := map[string]string{}
 		for _, lim := range l.limits {

@@ -19,6 +19,7 @@ func (l *Limiter) routes() []host.Route {
 	return []host.Route{
 		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return l.List(), nil }},
 		{Pattern: "GET /v1/limits/counts", Scope: read, Handle: func(r *host.Request) (any, error) { return l.Counts(r.Context()), nil }},
+		{Pattern: "GET /v1/limits/history", Scope: read, Handle: func(r *host.Request) (any, error) { return l.History(r.Context()), nil }},
 		{Pattern: "POST /v1/limits/{name}/check", Scope: use, Timeout: waitTimeout, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.LimitCheckRequest) (any, error) {
 			return l.Check(r.Context(), r.Name(), req)
 		})},

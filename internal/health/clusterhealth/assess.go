@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -66,10 +67,12 @@ func assess(nodes []observed, waiting string) api.Health {
 		a.checkNode(o)
 	}
 	if waiting != "" {
-		a.add(a.self, Problem{
-			Kind: NoCluster, Cause: "there is no cluster yet: " + waiting,
-			Remedy: "start the remaining nodes; if they are running, check cluster-join, the cluster secret and the firewall",
-		})
+		remedy := "start the remaining nodes; if they are running, check cluster-join, the cluster secret and the firewall"
+		if before, _, ok := strings.Cut(waiting, "`cohort recover`"); ok { // that clause and the rest are advice
+			i := strings.LastIndex(before, "; ")
+			waiting, remedy = waiting[:max(i, 0)], remedy+lastResort+strings.TrimSpace(waiting[i+1:])+recoveryRisk
+		}
+		a.add(a.self, Problem{Kind: NoCluster, Cause: "there is no cluster yet: " + waiting, Remedy: remedy})
 	} else {
 		h.FailureTolerance = a.checkQuorums()
 		a.checkVoters()
@@ -230,6 +233,9 @@ func (a *assessment) leaderReachesNoFollower(view Group) bool {
 	})
 }
 
+// groupTasks says what needs the quorum of each raft group.
+var groupTasks = map[string]string{"control": "elect lords or grant locks", "cache": "update the shared caches and limits"}
+
 // checkQuorums checks that each raft group has a leader, and returns how many more voters may fail.
 func (a *assessment) checkQuorums() (tolerance int) {
 	tolerance = len(a.nodes)
@@ -251,7 +257,7 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		if _, _, ok := a.leaderOf(g.Name, currentFor); ok || g.Leader != "" || !g.Leaderless && len(working) >= quorum {
 			continue
 		}
-		lost, detail = append(lost, g.Name), fmt.Sprintf("a majority of the voters (%d of %d) must be running and connected", quorum, len(g.Voters))
+		lost, detail = append(lost, groupTasks[g.Name]), fmt.Sprintf("%d of the %d voters must be running and connected", quorum, len(g.Voters))
 		if slices.Sort(missing); len(missing) > 0 {
 			detail += "; missing: " + strings.Join(missing, ", ")
 		}
@@ -263,19 +269,17 @@ func (a *assessment) checkQuorums() (tolerance int) {
 	if len(lost) == 0 {
 		return tolerance
 	}
-	subject := "raft group " + lost[0] + " has"
-	if len(lost) > 1 {
-		subject = "raft groups " + strings.Join(lost, " and ") + " have"
-	}
-	remedy := "start or reconnect the missing voters" + shrinking + "; if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them (see docs/recovery.md)"
+	remedy := "start or reconnect the missing voters" + shrinking + "; if they are running, `cohort status` on them shows whether they have a quorum" +
+		lastResort + "if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them" + recoveryRisk
 	if running { // the other nodes may have a quorum, and a recovery would then split the cluster
-		remedy = "a majority of the voters appears to be running, so fix the other problems and check the firewall; `cohort status` on the other nodes shows whether they have a quorum"
+		remedy = cachefsm.ReconnectRemedy
 	}
-	a.add(a.self, Problem{Kind: NoQuorum, Cause: subject + " no leader: " + detail, Remedy: remedy})
+	cause := fmt.Sprintf("%s has no quorum (%s), so it cannot %s", a.self.Name, detail, strings.Join(lost, ", and cannot "))
+	a.add(a.self, Problem{Kind: NoQuorum, Cause: cause, Remedy: remedy})
 	return 0
 }
 
-// deferToQuorum replaces the remedies that cannot work without a quorum, if there is none.
+// deferToQuorum replaces the remedies that cannot work without a quorum, and the causes that repeat it, if there is none.
 func (a *assessment) deferToQuorum() {
 	if !slices.ContainsFunc(a.problems, func(p api.Problem) bool { return Kind(p.Kind) == NoQuorum }) {
 		return
@@ -285,7 +289,8 @@ func (a *assessment) deferToQuorum() {
 		case NodeDown:
 			p.Remedy = "start " + p.Node + " or repair its network"
 		case NoLord:
-			p.Remedy = "restore the quorum of the raft groups first"
+			p.Cause = fmt.Sprintf("legion %s has no lord as far as %s can see, so its daemons and jobs do not run", p.Subject, p.Node)
+			p.Remedy = "restore the quorum first"
 		}
 	}
 }

@@ -77,7 +77,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	if len(views) == 0 {
 		// A node that sends no reports may be a member, and lord.
 		if !out.Stopped && !slices.ContainsFunc(a.nodes, func(o observed) bool { return o.Alive && o.reportWithin(silentAfter).Groups == nil }) {
-			a.addNoLord(a.self, name, "all of its members are down")
+			a.addNoLord(a.self, name, "all of its members are down", true)
 		}
 		return out
 	}
@@ -96,9 +96,11 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 			Remedy: fmt.Sprintf("find the failure in the log of that node and fix it, then run `cohort legion clear %s` to elect a lord at once", name),
 		})
 	case v.Lord == "":
-		a.addNoLord(v.from, name, v.Reason)
+		// If enough members are up but none is eligible, the cause is a drain and not a node that is down.
+		up := slices.DeleteFunc(slices.Clone(v.Members), func(m LegionMember) bool { return !a.node(m.ID).Alive })
+		a.addNoLord(v.from, name, v.Reason, len(up) < v.Quorum || slices.ContainsFunc(up, func(m LegionMember) bool { return !m.Ineligible }))
 	case !lord.Alive:
-		a.addNoLord(v.from, name, fmt.Sprintf("its lord %s is down, and the lease has not expired yet", lord.Name))
+		a.addNoLord(v.from, name, fmt.Sprintf("its lord %s is down, and the lease has not expired yet", lord.Name), true)
 	default:
 		out.Lord = lord.Name
 		for _, d := range lord.reportWithin(silentAfter).Daemons {
@@ -150,11 +152,17 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	return out
 }
 
-func (a *assessment) addNoLord(reporter observed, legion, reason string) {
+// addNoLord reports a legion without a lord. blameDown states that a member that is down, if there is one, is the cause.
+func (a *assessment) addNoLord(reporter observed, legion, reason string, blameDown bool) {
 	a.add(reporter, Problem{
 		Kind: NoLord, Node: a.self.Name, Subject: legion, Cause: fmt.Sprintf("legion %s has no lord: %s", legion, reason),
 		Remedy: "unless a failover is in progress, start the missing members, or cancel a drain with `cohort drain --off`; `cohort legion` on a member shows the votes",
 	})
+	if blameDown && slices.ContainsFunc(a.nodes, func(o observed) bool {
+		return !o.Alive && o.report != nil && slices.ContainsFunc(o.report.Legions, func(l Legion) bool { return l.Name == legion })
+	}) {
+		a.problems[len(a.problems)-1].CausedBy = string(NodeDown)
+	}
 }
 
 // checkStandby reports a member that is not lord and would probably fail as lord.

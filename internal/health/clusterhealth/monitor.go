@@ -182,6 +182,7 @@ func (m *Monitor) Current() api.Health {
 	}
 	m.latest = assess(nodes, waiting)
 	m.track(m.latest.Problems, now)
+	m.latest.Incidents = Incidents(m.latest.Problems)
 	return m.latest
 }
 

@@ -1,0 +1,126 @@
+package clusterhealth
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// lastResort separates a remedy from the advice that can lose data.
+const lastResort = "; as a last resort, "
+
+// recoveryRisk ends every mention of `cohort recover`.
+const recoveryRisk = "; a recovery can lose recent writes (see docs/recovery.md)"
+
+// The stages of an outage. A problem can be the consequence of one at an earlier stage.
+const (
+	stageFault = 1 + iota
+	stageDown
+	stageSymptom
+	stageQuorum
+	stageLord
+)
+
+var stages = map[Kind]int{
+	ClusterSecretMismatch: stageFault, UDPBlocked: stageFault, TCPBlocked: stageFault, DiskStalled: stageFault, RebuildRequired: stageFault,
+	NodeDown: stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom,
+	NoQuorum: stageQuorum, NoCluster: stageQuorum, NoLord: stageLord,
+}
+
+func stage(p api.Problem) int { return stages[Kind(p.Kind)] }
+
+// Incidents groups problems by their cause. If the problems are sorted by severity, so is the result.
+func Incidents(problems []api.Problem) (incidents []api.Incident) {
+	outage := slices.ContainsFunc(problems, func(p api.Problem) bool { return stage(p) == stageQuorum })
+	group := func(p api.Problem) problemKey {
+		switch kind := Kind(p.Kind); {
+		case outage && stage(p) > 0:
+			return problemKey{kind: string(NoQuorum)}
+		case kind == CertificateMissing, kind == CertificateOverdue:
+			return problemKey{kind: p.Kind, subject: p.Cause}
+		case kind == NodeDown && !slices.ContainsFunc(problems, func(q api.Problem) bool { return stage(q) == stageFault && q.Node == p.Node }),
+			Kind(p.CausedBy) == NodeDown:
+			return problemKey{kind: string(NodeDown)}
+		case stage(p) > 0 && stage(p) < stageQuorum:
+			return problemKey{node: p.Node}
+		}
+		return keyOf(p)
+	}
+	groups := map[problemKey][]api.Problem{}
+	for _, p := range problems {
+		groups[group(p)] = append(groups[group(p)], p)
+	}
+	for _, p := range problems {
+		if related := groups[group(p)]; related != nil {
+			incidents = append(incidents, incident(related))
+			delete(groups, group(p))
+		}
+	}
+	return incidents
+}
+
+// incident divides related problems, of which the first is the most severe, into causes and consequences.
+func incident(related []api.Problem) api.Incident {
+	out := api.Incident{Severity: related[0].Severity, Since: related[0].Since}
+	slices.SortStableFunc(related, func(x, y api.Problem) int { return cmp.Compare(stage(x), stage(y)) })
+	quorum := slices.IndexFunc(related, func(p api.Problem) bool { return stage(p) == stageQuorum })
+	var causes [][]api.Problem // each has the problems that differ only in their node
+	for _, p := range related {
+		follows := slices.ContainsFunc(related, func(q api.Problem) bool {
+			// A fault of the observer's network makes the other nodes appear to fail.
+			ownNetwork := quorum >= 0 && q.Node == related[quorum].Node && stage(q) == stageFault && Kind(q.Kind).Impact() == Degrades
+			return stage(q) < stage(p) && (stage(p) >= stageQuorum || q.Node == p.Node || ownNetwork)
+		})
+		same := slices.IndexFunc(causes, func(c []api.Problem) bool {
+			return c[0].Kind == p.Kind && (c[0].Cause == p.Cause || Kind(p.Kind) == NodeDown)
+		})
+		switch {
+		case follows:
+			out.Consequences = append(out.Consequences, api.Consequence{Kind: p.Kind, Text: p.Cause})
+		case same >= 0:
+			causes[same] = append(causes[same], p)
+		default:
+			causes = append(causes, []api.Problem{p})
+		}
+	}
+	var titles, texts, remedies []string
+	for _, same := range causes {
+		p := merge(same)
+		subject, where := "", " on "
+		if p.Subject != "" {
+			subject = " (" + p.Subject + ")"
+		}
+		if Kind(p.Kind) == NoQuorum || Kind(p.Kind) == NoLord { // no single node is at fault
+			where = " as seen from "
+		}
+		titles, texts = append(titles, p.Kind+subject+where+p.Node), append(texts, p.Cause)
+		if quorum < 0 || stage(p) != stageDown && stage(p) != stageQuorum { // the remedy for the quorum covers these
+			remedies = append(remedies, p.Remedy)
+		}
+	}
+	if quorum >= 0 {
+		remedies = append(remedies, related[quorum].Remedy)
+	}
+	out.Kind, out.Title, out.Cause = causes[0][0].Kind, strings.Join(titles, "; "), strings.Join(texts, "; ")
+	out.Remedy, out.LastResort, _ = strings.Cut(strings.Join(slices.Compact(remedies), "; "), lastResort)
+	return out
+}
+
+// merge returns one problem that stands for the same problem on several nodes.
+func merge(same []api.Problem) api.Problem {
+	p, last := same[0], len(same)-1
+	if last == 0 {
+		return p
+	}
+	for _, q := range same[1:last] {
+		p.Node += ", " + q.Node
+	}
+	if p.Node += " and " + same[last].Node; Kind(p.Kind) == NodeDown {
+		p.Cause = p.Node + " are down or unreachable"
+		p.Remedy = fmt.Sprintf("start %s or repair their network; if one is lost for good, run `cohort forget NODE`", p.Node)
+	}
+	return p
+}

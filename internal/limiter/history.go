@@ -1,0 +1,95 @@
+package limiter
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
+)
+
+// The history covers 15 minutes, in 10 KB per limit. Two readings per step halve the error of the interpolation.
+const historyStep, historySteps, readingsPerStep = 10 * time.Second, 90, 2
+
+// historyMethod returns the recent requests of each limit. The reply has no timestamps, so the clocks need not agree.
+var historyMethod = host.Method[host.None, []api.LimitSeries]{Name: "limiter.history", Timeout: peerTimeout}
+
+// history holds periodic readings of one limit's counters, oldest first. Requests do not access it.
+type history struct {
+	mu       sync.Mutex
+	readings []reading
+}
+
+type reading struct {
+	at               time.Time
+	allowed, refused uint64
+}
+
+func (lim *limit) read() reading { return reading{time.Now(), lim.allowed.Load(), lim.refused.Load()} }
+
+// recordHistory adds a reading to the history of each limit, and drops the oldest one if it is full.
+func (l *Limiter) recordHistory() {
+	for _, lim := range l.limits {
+		h := &lim.history
+		h.mu.Lock()
+		h.readings = append(slices.Delete(h.readings, 0, max(len(h.readings)-readingsPerStep*historySteps, 0)), lim.read())
+		h.mu.Unlock()
+	}
+}
+
+// series returns the requests in each step, counted back from now. It interpolates between the readings, because the
+// nodes take theirs at different moments, and traffic that moves to another node would otherwise be counted on both.
+func (lim *limit) series() api.LimitSeries {
+	lim.history.mu.Lock()
+	readings := append(slices.Clone(lim.history.readings), lim.read())
+	lim.history.mu.Unlock()
+	s := api.LimitSeries{Name: lim.Name}
+	for end := readings[len(readings)-1]; len(s.Allowed) < historySteps && end.at.Sub(readings[0].at) >= historyStep; {
+		at := end.at.Add(-historyStep)
+		i := slices.IndexFunc(readings, func(r reading) bool { return r.at.After(at) })
+		a, b := readings[i-1], readings[i]
+		part := float64(at.Sub(a.at)) / float64(b.at.Sub(a.at))
+		start := reading{at, a.allowed + uint64(part*float64(b.allowed-a.allowed)), a.refused + uint64(part*float64(b.refused-a.refused))}
+		s.Allowed, s.Refused, end = append(s.Allowed, end.allowed-start.allowed), append(s.Refused, end.refused-start.refused), start
+	}
+	return s
+}
+
+func (l *Limiter) localHistory(context.Context, string, host.None) (all []api.LimitSeries, _ error) {
+	for _, lim := range l.limits {
+		all = append(all, lim.series())
+	}
+	return all, nil
+}
+
+// History returns the recent requests of each limit, summed over the nodes that reply, and names the other nodes.
+func (l *Limiter) History(ctx context.Context) api.LimitHistory {
+	out := api.LimitHistory{Step: historyStep, Limits: []api.LimitSeries{}, Unreachable: []string{}}
+	for _, r := range historyMethod.CallAll(ctx, l.host, l.host.Members(), host.None{}) {
+		if r.Err != nil {
+			out.Unreachable = append(out.Unreachable, r.From.Name)
+		}
+		for _, s := range r.Value {
+			if i := slices.IndexFunc(out.Limits, func(sum api.LimitSeries) bool { return sum.Name == s.Name }); i < 0 {
+				out.Limits = append(out.Limits, s)
+			} else {
+				out.Limits[i].Allowed, out.Limits[i].Refused = addSeries(out.Limits[i].Allowed, s.Allowed), addSeries(out.Limits[i].Refused, s.Refused)
+			}
+		}
+	}
+	slices.Sort(out.Unreachable)
+	return out
+}
+
+// addSeries adds the shorter series to the longer one, and returns that.
+func addSeries(a, b []uint64) []uint64 {
+	if len(a) < len(b) {
+		a, b = b, a
+	}
+	for i, n := range b {
+		a[i] += n
+	}
+	return a
+}
