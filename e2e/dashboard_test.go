@@ -9,7 +9,9 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -74,12 +76,7 @@ func TestDashboardInBrowser(t *testing.T) {
 	}
 	act := func(button string) {
 		t.Helper()
-		b.click(button)
-		b.click("#confirm-ok")
-		waitUntil(t, "the result of "+button, func() bool { return b.count("#confirm[open]") == 0 || b.count("#confirm-error:not([hidden])") > 0 })
-		if b.count("#confirm[open]") > 0 {
-			t.Fatalf("%s: %s", button, b.await("#confirm-error", "").MustText())
-		}
+		confirmAction(b, button)
 	}
 	awaitLord := func(p *nodeProcess) (daemon api.Daemon) {
 		t.Helper()
@@ -107,10 +104,17 @@ func TestDashboardInBrowser(t *testing.T) {
 	awaitLord(n3)
 	waitUntil(t, "the page shows admitted and refused requests", func() bool {
 		nonzero := func(rate string) bool {
-			return strings.ContainsAny(b.await("[data-limit=api] "+rate, "").MustText(), "123456789")
+			return strings.ContainsAny(b.await("[data-limit=api] "+rate, "").MustText(), "123456789") &&
+				strings.ContainsAny(b.await("#health "+rate, "").MustText(), "123456789")
 		}
 		return nonzero(".rate-admitted") && nonzero(".rate-refused")
 	})
+	for _, id := range []string{"crons", "locks", "certificates", "upstreams"} {
+		if b.count(fmt.Sprintf(`#%s[hidden], nav [href="#%[1]s"][hidden]`, id)) != 2 {
+			t.Errorf("the page shows the section %s, although it is empty", id)
+		}
+	}
+	wantTerms(b, "Raft leader", "Epoch")
 
 	t.Log("the lord crashes")
 	b.page.MustEval(`() => new MutationObserver(() => {
@@ -216,10 +220,8 @@ func TestDashboardInBrowser(t *testing.T) {
 	saveScreenshots(b, "drain")
 	b.click("#confirm-cancel")
 	act("[data-node=n2] [data-action=drain]")
-	b.await("[data-health=unavailable] .verdict", "legion jobs has no lord")
-	for _, term := range []string{"Raft leader", "Epoch", "Arbiter"} {
-		b.await(".terms dfn", term)
-	}
+	b.await("[data-health=unavailable] .cause", "legion jobs has no lord")
+	wantTerms(b, "Raft leader", "Drained", "Arbiter")
 	saveScreenshots(b, "unavailable")
 	act("[data-node=n2] [data-action=undrain]") // n2 is now the only candidate
 	old = awaitLord(n2)
@@ -242,10 +244,12 @@ func TestDashboardInBrowser(t *testing.T) {
 	logIn("read")
 	awaitLord(n2)
 	b.await("[data-limit=plan] svg.plot", "")
-	if n := b.count("[data-action], [data-top-key]"); n > 0 || strings.Contains(b.page.MustHTML(), "injected") {
+	// The traffic ended before this login, so only the history of the nodes has it.
+	b.await(`[data-limit=api] .chart:not([aria-label*="at most 0 admitted"]):not([aria-label$=" 0 refused"])`, "")
+	if n := b.count("[data-action], [data-top-key], .search"); n > 0 || strings.Contains(b.page.MustHTML(), "injected") {
 		t.Errorf("with a read token, the page has %d actions and keys, or the daemon's output", n)
 	}
-	for _, path := range []string{"legions/jobs/step-down", "members/n2/drain", "drain", "daemons/scheduler/restart", "limits/plan/reset"} {
+	for _, path := range []string{"legions/jobs/stop", "limits/plan/show", "legions/jobs/step-down", "members/n2/drain", "drain", "daemons/scheduler/restart", "limits/plan/reset"} {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+addr+"/v1/"+path, strings.NewReader(`{"key":"k"}`))
 		if err != nil {
 			t.Fatal(err)
@@ -285,6 +289,217 @@ func TestDashboardInBrowser(t *testing.T) {
 	b.page.MustEval(`() => { new Image().src = "http://127.0.0.1:1/image" }`)
 	waitUntil(t, "the browser reports a violation", func() bool {
 		return slices.ContainsFunc(b.takeErrors(), func(e browserError) bool { return e.source == "security" })
+	})
+}
+
+const onCallConfig = `api-token = admin:admin-secret
+api-token = read:read-secret
+legion = jobs 100
+legion-attach-daemon2 = jobs cmd=exec sleep 3600,name=scheduler
+limit = name=api,key=${HTTP_X_API_KEY},rate=100/h
+limit-plan = api name=pro,rate=500/h
+cron2 = name=backup,legion=jobs,every=24h true
+cron2 = name=report,legion=jobs,every=24h test -e report.sql
+`
+
+// TestDashboardOnCallInBrowser covers the optional sections, the search, the maintenance states and the loss of the quorum.
+func TestDashboardOnCallInBrowser(t *testing.T) {
+	b := startBrowser(t)
+	ctx, addr, dead := t.Context(), testenv.FreeAddr(t), testenv.FreeAddr(t)
+	upstream := httptest.NewServer(http.NotFoundHandler())
+	defer upstream.Close()
+	live := upstream.Listener.Addr().String()
+	c := newACMECluster(t, acmeName, 90*24*time.Hour)
+	writeFile(t, c.file, strings.Replace(c.ini, "route-run = break:403\n", onCallConfig+"route = ^/live http:"+live+"\nroute = ^/dead http:"+dead+"\n", 1))
+	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	n3.args = append(n3.args, "--api", addr)
+	client := api.NewClient(n3.data)
+	cohort := func(wantCode int, args ...string) string {
+		t.Helper()
+		out, code := c.cohort(append(args, "--data", n3.data)...)
+		if code != wantCode {
+			t.Fatalf("cohort %s exited with code %d, want %d:\n%s", args, code, wantCode, out)
+		}
+		return out
+	}
+	open := func(scope string) {
+		b.page.MustNavigate("about:blank").MustNavigate("http://" + addr + "/#token=" + scope + "-secret")
+		b.await("#scope[data-scope="+scope+"]", "")
+	}
+	row := func(section, name string) string { return fmt.Sprintf("#%s [data-row=%q]", section, name) }
+
+	t.Log("the cluster has not formed yet")
+	c.routeTo(func(bool) string { return "" })
+	n3.start()
+	waitUntil(t, "the API responds", func() bool { _, err := n3.status(); return err == nil })
+	open("admin")
+	b.await("[data-problem=no-cluster] .cause", "there is no cluster yet: waiting for 3 nodes")
+	b.await("#legions .empty", "Waiting for the cluster to form")
+	saveScreenshots(b, "no-cluster")
+
+	t.Log("no node gets a certificate, until the authority can reach them")
+	n1.start()
+	n2.start()
+	c.awaitReady()
+	b.await("[data-problem=certificate-missing]", "on n1, n2 and n3")
+	b.await(row("certificates", acmeName), "Missing")
+	if out := cohort(5, "status"); strings.Count(out, "PROBLEM  certificate-missing") != 1 || b.count("[data-problem=certificate-missing]") != 1 {
+		t.Errorf("want the problem once, on the page and in the status:\n%s", out)
+	}
+	saveScreenshots(b, "certificate")
+	c.routeTo(func(secure bool) string { return c.address(n3, secure) })
+	if out, code := c.cohort("reload", "--data", n1.data); code != 0 { // retries at once
+		t.Fatal(out)
+	}
+	b.await(row("certificates", acmeName), "Valid")
+	b.await("[data-health=healthy]", "")
+
+	t.Log("cron jobs")
+	b.await(row("crons", "backup"), "Has not run yet")
+	for job, outcome := range map[string]string{"backup": "Succeeded", "report": "Failed"} {
+		c.cohort("cron", "run", job, "--data", n3.data)
+		b.await(row("crons", job), outcome)
+	}
+	for _, verb := range []string{"disable", "enable", "disable"} {
+		confirmAction(b, row("crons", "backup")+" [data-action="+verb+"]")
+		if s, err := n3.status(); err != nil || s.Crons[0].Disabled != (verb == "disable") {
+			t.Errorf("after %s, the jobs are %+v, %v", verb, s.Crons, err)
+		}
+	}
+	b.await(row("crons", "backup"), "Disabled")
+
+	t.Log("a lock whose name is markup")
+	const lock = "<hr>migrate"
+	holder := exec.Command(binary, "lock", lock, "--data", n1.data, "--", "sleep", "3600")
+	holder.Env = append(os.Environ(), c.envTag)
+	if err := holder.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = holder.Process.Kill(), holder.Wait() }()
+	b.await(row("locks", lock), "n1")
+
+	t.Log("upstreams")
+	b.await(row("upstreams", live), "Not used yet")
+	for target, state := range map[string][2]string{"/live": {live, "Up"}, "/dead": {dead, "Down"}} {
+		waitUntil(t, target+" is "+state[1], func() bool {
+			if resp, err := http.Get("http://" + n3.http + target); err == nil {
+				resp.Body.Close()
+			}
+			return b.await(row("upstreams", state[0])+" .badge", "").MustText() == state[1]
+		})
+	}
+
+	t.Log("search for a key whose label is markup")
+	const label = "<hr>Acme Inc."
+	key := api.LimitKey{Key: "acme_7f3a9c1e5b2d8f40"}
+	if err := client.AssignLimitKey(ctx, "api", api.LimitAssignment{LimitKey: key, Plan: "pro", Label: label}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.CheckLimit(ctx, "api", api.LimitCheckRequest{LimitKey: key, Cost: new(int64(120))}); err != nil {
+		t.Fatal(err)
+	}
+	b.await("[data-limit=api] [name=key]", "").MustInput(key.Key)
+	for range 3 {
+		b.click("[data-limit=api] .search button")
+		b.await("[data-found-key]", "380 left of 500/h")
+	}
+	b.await("[data-found-key]", "Plan pro · "+label)
+	if s, err := client.ShowLimitKey(ctx, "api", key); err != nil || s.Rates[0].Used != 120 || b.count("main hr") > 0 {
+		t.Errorf("after the search, the key is %+v, %v, and markup created %d elements; want 120 used and none", s, err, b.count("main hr"))
+	}
+	saveScreenshots(b, "sections")
+	confirmAction(b, "[data-found-key] [data-action=reset]")
+	b.await("[data-found-key]", "500 left of 500/h")
+	if err := holder.Process.Signal(os.Interrupt); err != nil {
+		t.Fatal(err)
+	}
+	waitUntil(t, "the locks disappear", func() bool { return b.count("#locks[hidden]") == 1 })
+	writeFile(t, filepath.Join(c.dir, "report.sql"), "")
+	cohort(0, "cron", "run", "report")
+	b.await("[data-health=healthy]", "")
+
+	t.Log("pause and stop the legion, and undo both")
+	wantLegion := func(stopped, paused bool) {
+		t.Helper()
+		if s, err := n3.status(); err != nil || s.Legions[0].Stopped != stopped || s.Legions[0].Paused != paused {
+			t.Errorf("the legions are %+v, %v; want stopped: %v, paused: %v", s.Legions, err, stopped, paused)
+		}
+	}
+	confirmAction(b, "[data-legion=jobs] [data-action=pause]")
+	b.await("[data-legion=jobs] .badge", "Paused")
+	confirmAction(b, "[data-legion=jobs] [data-action=stop]")
+	b.await("[data-legion=jobs] .badge", "Stopped")
+	b.await("[data-daemon=scheduler]", "Stopped with legion jobs")
+	b.await(row("crons", "report"), "Legion stopped")
+	wantLegion(true, true)
+	saveScreenshots(b, "stopped")
+	confirmAction(b, "[data-legion=jobs] [data-action=resume]")
+	confirmAction(b, "[data-legion=jobs] [data-action=start]")
+	b.await("[data-daemon=scheduler] [data-state=running]", "")
+	wantLegion(false, false)
+	confirmAction(b, "[data-daemon=scheduler] [data-action=stop]")
+	wantLegion(true, false)
+	open("read")
+	b.await("[data-stopped-legion=jobs]", "Stopped")
+	b.await(row("crons", "backup"), "Disabled")
+	if n := b.count("[data-action], .search"); n > 0 {
+		t.Errorf("with a read token, the page has %d actions and search forms", n)
+	}
+	open("admin")
+	confirmAction(b, "[data-stopped-legion=jobs] [data-action=start]")
+	b.await("[data-daemon=scheduler] [data-state=running]", "")
+	if all := b.takeErrors(); len(all) > 0 {
+		t.Errorf("console errors: %q", all)
+	}
+
+	t.Log("two nodes fail")
+	n1.kill()
+	n2.kill()
+	b.await("[data-problem=node-down]:only-child .cause", "n1 and n2 are down")
+	b.await("[data-consequence=no-quorum]", "n3 has no quorum")
+	b.await("[data-consequence=no-lord]", "legion jobs has no lord")
+	b.await(".last-resort", "can lose recent writes")
+	b.await("[data-legion=jobs] .notice", "there is no quorum")
+	wantTerms(b) // n3 may lead one group a little longer than the other
+	status := cohort(4, "status")
+	t.Logf("cohort status:\n%s", status)
+	for where, text := range map[string]string{"page": b.await("main", "").MustText(), "status": status} {
+		if strings.Count(text, "recover`")+strings.Count(text, "recover ") != 1 || strings.Contains(strings.ToLower(text), "raft") {
+			t.Errorf("want the %s to mention recover once, and not Raft:\n%s", where, text)
+		}
+	}
+	if strings.Count(status, "PROBLEM") != 1 || !strings.Contains(status, "cause    n1 and n2 are down or unreachable\neffect   no-quorum") {
+		t.Errorf("want one problem, with the cause first:\n%s", status)
+	}
+	saveScreenshots(b, "no-quorum")
+	const plain = "no quorum: more than half of the voters must run"
+	b.click("[data-legion=jobs] [data-action=stop]")
+	b.click("#confirm-ok")
+	b.await("#confirm-error", plain)
+	for _, command := range []string{"legion stop jobs", "legion clear jobs", "cron disable report", "limit reset api k"} {
+		if out := cohort(4, strings.Fields(command)...); !strings.Contains(out, plain) || strings.Contains(out, "cachefsm") {
+			t.Errorf("cohort %s printed %q, want %q", command, out, plain)
+		}
+	}
+}
+
+// confirmAction clicks a button, confirms its dialog, and waits until the action has succeeded.
+func confirmAction(b *browser, button string) {
+	b.t.Helper()
+	b.click(button)
+	b.click("#confirm-ok")
+	waitUntil(b.t, "the result of "+button, func() bool { return b.count("#confirm[open]") == 0 || b.count("#confirm-error:not([hidden])") > 0 })
+	if b.count("#confirm[open]") > 0 {
+		b.t.Fatalf("%s: %s", button, b.await("#confirm-error", "").MustText())
+	}
+}
+
+// wantTerms waits until the page explains exactly the given terms.
+func wantTerms(b *browser, terms ...string) {
+	b.t.Helper()
+	waitUntil(b.t, fmt.Sprintf("the page explains only %q", terms), func() bool {
+		const visible = `() => [...document.querySelectorAll("dfn")].filter(e => e.checkVisibility()).map(e => e.textContent).join()`
+		return b.page.MustEval(visible).Str() == strings.Join(terms, ",")
 	})
 }
 

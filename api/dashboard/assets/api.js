@@ -39,6 +39,11 @@ export class Client {
     return this.#request("POST", url, JSON.stringify(body)); // only the node knows how long a handover may take
   }
 
+  // query is a POST that changes nothing. A key travels in the body, because it may be a secret.
+  query(url, body) {
+    return this.#request("POST", url, JSON.stringify(body), pollTimeout);
+  }
+
   async #request(method, url, body, timeout) {
     let response, result;
     try {
@@ -47,7 +52,7 @@ export class Client {
       result = await response.json();
     } catch {
       if (response && !response.ok) throw new APIError(response.status, `The server responded with status ${response.status}.`);
-      throw new APIError(0, method === "GET" ? "The node did not respond." : "The node did not respond. The action may still take effect.");
+      throw new APIError(0, timeout ? "The node did not respond." : "The node did not respond. The action may still take effect.");
     }
     if (!response.ok) throw new APIError(response.status, result.error ?? `The server responded with status ${response.status}.`);
     const offset = Date.parse(response.headers.get("Date")) - Date.now();

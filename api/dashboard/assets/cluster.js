@@ -18,6 +18,8 @@ export class Cluster {
   unreachable = []; // names of the nodes whose daemons are missing
   output = new Map(); // lines by daemon name
   top = new Map(); // the response of /v1/limits/top by limit name
+  searches = new Map(); // by limit name: {key, state, error}
+  locks = null; // the response of /v1/locks
   rates = new Rates();
   errors = {}; // by source: why its latest request failed
 
@@ -48,6 +50,10 @@ export class Cluster {
     });
   }
 
+  isStopped(legion) {
+    return Boolean(this.status?.health.legions.some((l) => l.name === legion && l.stopped));
+  }
+
   // watch polls until the client is closed. Each source has a loop of its own, so that a slow one delays no other, and
   // at most one request in flight, because a browser opens only six connections to a server.
   watch({ onChange, onRevoked, onNewScope }) {
@@ -68,12 +74,40 @@ export class Cluster {
       });
     source("status", 500, () => this.#loadStatus());
     source("events", 1000, () => this.#loadEvents());
-    source("counts", 1000, async () => this.rates.add(await this.client.get("v1/limits/counts"), performance.now()));
+    source("counts", 1000, () => this.#loadCounts());
+    source("locks", 2000, async () => (this.locks = await this.client.get("v1/locks")));
     source("daemons", 1000, () => this.#loadDaemons());
     if (this.admin) {
       source("output", 1500, () => this.#loadEach(this.daemons?.keys() ?? [], (name) => this.#loadOutput(name)));
       source("top", 1500, () => this.#loadEach(this.status?.limits ?? [], ({ name }) => this.#loadTop(name)));
+      source("search", 1500, () => this.#loadEach([...this.searches].filter(([, s]) => !s.invalid), ([name, s]) => this.#loadKey(name, s)));
     }
+  }
+
+  // search looks up a key of a limit, and keeps the result current. An empty key ends the search.
+  search(name, key) {
+    this.searches.delete(name);
+    if (!key.key) return;
+    this.searches.set(name, { key });
+    this.#loadKey(name, this.searches.get(name));
+  }
+
+  async #loadKey(name, search) {
+    try {
+      Object.assign(search, { state: await this.client.query(path`v1/limits/${name}/show`, search.key), error: null });
+    } catch (error) {
+      Object.assign(search, { error: error.message, invalid: error.status === 400 });
+    }
+  }
+
+  async #loadCounts() {
+    const time = performance.now();
+    const [counts, history] = await Promise.all([
+      this.client.get("v1/limits/counts"),
+      this.rates.needsHistory(time) && this.client.get("v1/limits/history"),
+    ]);
+    if (history) this.rates.restore(history, time);
+    this.rates.add(counts, time);
   }
 
   // scopeChanged reports whether a reload has given the token another scope.
@@ -100,6 +134,7 @@ export class Cluster {
     const daemons = new Map();
     // The list lacks a daemon that runs nowhere, which is when its last output matters most.
     for (const d of this.daemons?.values() ?? []) {
+      if (this.isStopped(d.legion)) d.seen = now();
       if (this.status?.health.state !== "healthy" || now() - d.seen < handoverTime) daemons.set(d.name, { ...d, instances: [] });
     }
     for (const d of list.daemons) {

@@ -3,7 +3,8 @@
 import { actionButton } from "./actions.js";
 import { path } from "./api.js";
 import { h, hasSelection, patch } from "./dom.js";
-import { age, badge, capitalize, empty, hint, list, loading, missing, notice, outdated, plural, prose, time } from "./ui.js";
+import { maintenanceButton } from "./legions.js";
+import { age, badge, capitalize, empty, hint, list, loading, missing, notice, outdated, plural, prose, time, unformed } from "./ui.js";
 
 const colorCodes = /\x1b\[[0-9;]*m/g;
 
@@ -25,13 +26,19 @@ export function renderDaemons(element, cluster) {
   const paused = new Map(outputs().filter(isPaused).map((o) => [o.dataset.name, followed.get(o).lines]));
   const lines = (name) => paused.get(name) ?? cluster.output.get(name);
 
+  // The API lists no daemons for a legion that was already stopped when the page opened.
+  const unlisted = cluster.legions.filter((l) => l.stopped && !daemons.some((d) => d.legion === l.name));
+
   patch(element,
     outdated(cluster, "daemons"),
     missing("daemons", cluster.unreachable),
     daemons.map((d) => card(cluster, d, lines(d.name), paused.has(d.name))),
+    unlisted.map(({ name }) => h("div.card.card-head", { key: name, "data-stopped-legion": name },
+      h("p", null, badge("idle", "Stopped"), ` Any daemons of legion ${name} are stopped with it.`),
+      maintenanceButton(cluster, name, "start", "Start legion"))),
     daemons.length > 0 && !cluster.admin && hint("The output of daemons can contain secrets, so it needs an admin token."),
-    daemons.length === 0 && (cluster.daemons
-      ? empty("No daemons are running", "To run a program on exactly one node, attach it to a legion:", "legion-attach-daemon = web ./scheduler")
+    daemons.length + unlisted.length === 0 && (cluster.daemons
+      ? unformed(cluster) || empty("No daemons are running", "To run a program on exactly one node, attach it to a legion:", "legion-attach-daemon = web ./scheduler")
       : loading()));
 
   for (const output of outputs()) {
@@ -44,17 +51,21 @@ export function renderDaemons(element, cluster) {
 
 function card(cluster, daemon, lines, paused) {
   const command = daemon.instances[0]?.command;
+  const stopped = cluster.isStopped(daemon.legion);
   return h("article.card", { key: daemon.name, "data-daemon": daemon.name },
     h("div.card-head", null,
       h("h3", null, daemon.name),
       h("p.muted.small", null, daemon.legion ? `on the lord of ${daemon.legion}` : "on each node that configures it"),
-      actionButton(cluster, restart(daemon))),
+      h("div.actions", null,
+        actionButton(cluster, restart(daemon)),
+        Boolean(daemon.legion) && maintenanceButton(cluster, daemon.legion, stopped ? "start" : "stop", stopped ? "Start legion" : "Stop legion"))),
     h("div.panes", null,
       h("div.pane", null,
         h("h4", null, "State"),
         daemon.instances.length > 0
           ? h("ul.instances", null, daemon.instances.map((d) => instance(d, cluster.now)))
-          : h("p", null, badge("bad", "Not running"), h("span.muted", null, " on any node that responds")),
+          : h("p", null, stopped ? badge("idle", "Stopped") : badge("bad", "Not running"),
+            h("span.muted", null, stopped ? ` with legion ${daemon.legion}` : " on any node that responds")),
         isolation(cluster, daemon),
         Boolean(command) && h("p.command", null, h("code", null, command))),
       cluster.admin && h("div.pane", null,

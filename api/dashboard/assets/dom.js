@@ -9,13 +9,13 @@ const descriptions = new WeakMap();
 
 export const $ = (selector) => document.querySelector(selector);
 
-// h describes an element. The name may have classes, as in "p.muted". Two attributes are special: key identifies the
-// element in a list whose items move, and onclick is a function. Children are descriptions, strings, numbers or arrays
-// of them. Attributes and children that are false, null or undefined are left out.
+// h describes an element. The name may have classes, as in "p.muted". Three attributes are special: key identifies the
+// element in a list whose items move, and onclick and onsubmit are functions. Children are descriptions, strings, numbers
+// or arrays of them. Attributes and children that are false, null or undefined are left out.
 export function h(name, attributes, ...children) {
   const [tag, ...classes] = name.split(".");
-  const { key, onclick, ...rest } = attributes ?? {};
-  return { tag, key, onclick, children, attributes: { class: classes.join(" ") || null, ...rest } };
+  const { key, onclick, onsubmit, ...rest } = attributes ?? {};
+  return { tag, key, onclick, onsubmit, children, attributes: { class: classes.join(" ") || null, ...rest } };
 }
 
 const absent = (value) => value === false || value === null || value === undefined;
@@ -50,6 +50,7 @@ function update(node, description) {
     else node.setAttribute(name, value);
   }
   node.onclick = description.onclick ?? null;
+  node.onsubmit = description.onsubmit ?? null;
   patch(node, ...description.children);
 }
 

@@ -3,7 +3,7 @@
 import { actionButton } from "./actions.js";
 import { path } from "./api.js";
 import { h, patch } from "./dom.js";
-import { age, badge, duration, empty, hint, notice, outdated, plural, prose, time } from "./ui.js";
+import { age, badge, capitalize, duration, empty, hint, notice, outdated, plural, prose, time, unformed } from "./ui.js";
 
 const recentChanges = 3; // shown without opening the list
 const chartedChanges = 10;
@@ -13,6 +13,7 @@ const listedChanges = 50;
 const causes = {
   "first-election": () => "First election",
   "step-down": (old) => `An operator made ${old} step down`,
+  "legion-stopped": () => "An operator stopped the legion",
   "drain": (old) => `${old} was drained`,
   "shutdown": (old) => `${old} was shut down`,
   "preemption": (old) => `${old} yielded to a higher valor (priority)`,
@@ -35,7 +36,7 @@ export function renderLegions(element, cluster) {
   const { legions } = cluster;
   patch(element, legions.length > 0
     ? legions.map((legion) => card(cluster, legion))
-    : empty("No legions", "To elect a lord among the nodes, add this line to the configuration of each:", "legion = web 100"));
+    : unformed(cluster) || empty("No legions", "To elect a lord among the nodes, add this line to the configuration of each:", "legion = web 100"));
 }
 
 function card(cluster, legion) {
@@ -45,16 +46,23 @@ function card(cluster, legion) {
     h("div.card-head", null,
       h("h3", null, legion.name),
       h("p.muted.small", null, `${plural(legion.members.length, "member")} up · ${legion.quorum} needed for a quorum`),
-      actionButton(cluster, stepDown(legion))),
+      h("div.actions", null,
+        actionButton(cluster, stepDown(legion)),
+        maintenanceButton(cluster, legion.name, legion.paused ? "resume" : "pause"),
+        maintenanceButton(cluster, legion.name, legion.stopped ? "start" : "stop"))),
     h("div.panes", null,
       h("div.pane", null,
         h("h4", null, "Lord"),
         h("p.lord", null,
-          legion.lord ? h("strong.lord-name", null, legion.lord) : badge("bad", "No lord"),
+          legion.lord ? h("strong.lord-name", null, legion.lord) : !legion.stopped && badge("bad", "No lord"),
           Boolean(legion.lord) && h("span.muted", null,
             elected && ["for ", age(cluster.now - Date.parse(elected.time)), " · "],
-            `epoch ${legion.epoch}`)),
-        [legion.reason, legion.unhealthy, legion.warning].map((text) => Boolean(text) && notice(prose(text))),
+            `epoch ${legion.epoch}`),
+          legion.stopped && badge("idle", "Stopped"),
+          legion.paused && badge("warn", "Paused")),
+        legion.stopped && hint("No lord is elected, and its daemons and jobs do not run, until it is started."),
+        legion.paused && hint("Health checks restart and move nothing, and no member preempts the lord, until it is resumed."),
+        [!legion.stopped && legion.reason, legion.unhealthy, legion.warning].map((text) => Boolean(text) && notice(prose(text))),
         events.length > 0 && timeline(cluster, legion, events.slice(-chartedChanges))),
       h("div.pane", null, h("h4", null, "Changes of lord"), changes(cluster, events))));
 }
@@ -121,4 +129,27 @@ function stepDown(legion) {
     url: path`v1/legions/${legion.name}/step-down`,
     unavailable: !legion.lord && "The legion has no lord.",
   };
+}
+
+// maintenance has the consequences and the resulting state of each action.
+const maintenance = {
+  stop: ["The lord stops, and no other is elected until you start the legion, even if nodes restart.", "stopped"],
+  start: ["The members elect a lord, which starts the legion's daemons and jobs.", "started"],
+  pause: ["The daemons keep running, but health checks restart and move nothing, and no member preempts the lord. If the lord " +
+    "fails, another member still takes over.", "paused"],
+  resume: ["Health checks and preemption act again, which may restart or move the daemons at once.", "resumed"],
+};
+
+export function maintenanceButton(cluster, legion, verb, label = capitalize(verb)) {
+  const [text, state] = maintenance[verb];
+  return actionButton(cluster, {
+    name: verb,
+    label,
+    subject: legion,
+    title: `${capitalize(verb)} legion ${legion}?`,
+    warning: verb === "stop" && `The daemons, jobs and addresses of ${legion} will stop in the whole cluster.`,
+    text,
+    done: `${legion} is ${state}.`,
+    url: path`v1/legions/${legion}/${verb}`,
+  });
 }

@@ -1,11 +1,15 @@
-// The limits section: a chart of the admitted and refused requests of each limit, and its top keys.
+// The limits section: a chart of the admitted and refused requests of each limit, its top keys, and a search for one key.
 
 import { actionButton } from "./actions.js";
 import { path } from "./api.js";
 import { h, patch } from "./dom.js";
+import { coarsen } from "./rates.js";
+import { keySearch } from "./search.js";
 import { capitalize, empty, hint, list, missing, notice, number, outdated, plural, shortNumber, tag } from "./ui.js";
 
 const minSpan = 10000; // of the time axis, which then grows with the samples
+const fineSpan = 120000; // a longer axis has one point per coarsePeriod, like the history
+const coarsePeriod = 10000;
 const width = 1000; // of the chart's coordinate system, which is stretched to fit
 const height = 100;
 
@@ -19,8 +23,9 @@ export function renderLimits(element, cluster) {
     ? [
       outdated(cluster, "counts"),
       missing("requests", rates.unreachable),
+      missing("earlier requests", rates.incomplete.filter((node) => !rates.unreachable.includes(node))),
       limits.map((limit) => card(cluster, limit)),
-      !cluster.admin && hint("The top keys identify clients, so they need an admin token."),
+      !cluster.admin && hint("Keys identify clients, so the top keys and the search need an admin token."),
     ]
     : empty("No limits", "To allow each client 100 requests per minute across the cluster, define a limit:", "limit = name=api,rate=100/m"));
 }
@@ -41,7 +46,9 @@ function card(cluster, limit) {
         limit.fallback && notice(`${node} cannot reach a quorum, so it ${fallbacks[limit.unavailable] ?? "applies the fallback policy"}.`),
         limit.differs?.length > 0 && notice(`This limit is defined differently on ${list(limit.differs)}.`),
         Boolean(limit.error) && notice(limit.error)),
-      cluster.admin && h("div.pane", null, h("h4", null, "Top keys"), topKeys(cluster, limit))));
+      cluster.admin && h("div.pane", null,
+        h("h4", null, "Top keys"), topKeys(cluster, limit),
+        Boolean(limit.definition) && keySearch(cluster, limit, (key) => resetButton(cluster, key)))));
 }
 
 function describe(limit) {
@@ -62,8 +69,9 @@ function roundUp(n) {
   return unit * [1, 2, 3, 4, 6, 8, 10].find((step) => step * unit >= n);
 }
 
-function chart(samples, end) {
-  const span = Math.max(minSpan, end - (samples[0]?.start ?? end));
+function chart(all, end) {
+  const span = Math.max(minSpan, all.length > 0 ? end - all[0].start : 0);
+  const samples = span > fineSpan ? coarsen(all, coarsePeriod) : all;
   const peak = (series) => Math.max(0, ...samples.map((s) => s[series]));
   const highest = Math.max(peak("admitted"), peak("refused"));
   const max = roundUp(highest);
@@ -73,14 +81,14 @@ function chart(samples, end) {
   // A line is drawn for each run of consecutive samples, so that a time without data is a gap and not a zero.
   const runs = [];
   samples.forEach((sample, i) => {
-    if (sample.start !== samples[i - 1]?.end) runs.push([]);
+    if (i === 0 || sample.start - samples[i - 1].end > 1) runs.push([]);
     runs.at(-1).push(sample);
   });
   const line = (run, series) => `M${x(run[0].start)} ${y(run[0][series])}${run.map((s) => `L${x(s.end)} ${y(s[series])}`).join("")}`;
   const area = (run, series) => `${line(run, series)}V${height}H${x(run[0].start)}z`;
   const draw = (name, shape, series) => h(`path.${name}.${series}`, { d: runs.map((run) => shape(run, series)).join("") || null });
 
-  const spanText = span < 120000 ? `${Math.round(span / 1000)} s` : `${shortNumber(span / 60000)} min`;
+  const spanText = span < 120000 ? `${Math.round(span / 1000)} s` : `${Math.round(span / 60000)} min`;
   const label = `Requests per second in the last ${spanText}: at most ${shortNumber(peak("admitted"))} admitted ` +
     `and ${shortNumber(peak("refused"))} refused`;
   return h("div.chart", { role: "img", "aria-label": label },
@@ -115,15 +123,19 @@ function keyRow(cluster, key) {
     h("th.key", { scope: "row" }, key.key),
     count(key.allowed),
     count(key.refused),
-    h("td.action", null, actionButton(cluster, {
-      name: "reset",
-      label: "Reset",
-      subject: key.key,
-      title: `Reset ${key.key}?`,
-      text: `This client gets its full budget under the limit ${key.limit} again, on all nodes. The totals in the table ` +
-        "are statistics, and do not change.",
-      done: `${key.key} was reset.`,
-      url: path`v1/limits/${key.limit}/reset`,
-      body: { id: key.id },
-    })));
+    h("td.action", null, resetButton(cluster, key)));
+}
+
+function resetButton(cluster, key) {
+  return actionButton(cluster, {
+    name: "reset",
+    label: "Reset",
+    subject: key.key,
+    title: `Reset ${key.key}?`,
+    text: `This client gets its full budget under the limit ${key.limit} again, on all nodes. The totals of the top keys ` +
+      "are statistics, and do not change.",
+    done: `${key.key} was reset.`,
+    url: path`v1/limits/${key.limit}/reset`,
+    body: { id: key.id },
+  });
 }

@@ -8,12 +8,14 @@ import { renderHealth } from "./health.js";
 import { renderLegions } from "./legions.js";
 import { renderLimits } from "./limits.js";
 import { renderNodes } from "./nodes.js";
+import { renderCertificates, renderCrons, renderLocks, renderUpstreams } from "./tables.js";
 import { capitalize, icon, loading, time } from "./ui.js";
 
 const storageKey = "cohort-token";
 const wrongToken = "This node does not accept that token.";
 const revokedToken = "This node no longer accepts your token. Log in with a current one.";
 const sections = { health: renderHealth, nodes: renderNodes, legions: renderLegions, daemons: renderDaemons, limits: renderLimits };
+const optionalSections = { crons: renderCrons, locks: renderLocks, certificates: renderCertificates, upstreams: renderUpstreams };
 
 let client = null;
 
@@ -73,7 +75,7 @@ function render(cluster) {
   document.body.dataset.connection = lost ? "lost" : "live";
   $("#scope").dataset.scope = cluster.scope;
   patch($("#scope"), cluster.admin ? "admin" : "read-only");
-  patch($("#source"), status && [lost ? "Last data from " : "Live from ", h("strong", null, status.node)]);
+  patch($("#source"), status && [h("span", null, lost ? "Last data from " : "Live from "), h("strong", null, status.node)]);
 
   $("#connection").hidden = !lost;
   patch($("#connection"), lost && [
@@ -88,6 +90,17 @@ function render(cluster) {
     const element = $(`#${id} .content`);
     if (status) renderSection(element, cluster);
     else patch(element, loading());
+  }
+  for (const [id, renderSection] of Object.entries(optionalSections)) {
+    const element = $(`#${id} .content`);
+    if (status) renderSection(element, cluster);
+    $(`#${id}`).hidden = $(`nav [href="#${id}"]`).hidden = !element.hasChildNodes();
+  }
+
+  // A term is explained only while its section uses it.
+  for (const term of document.querySelectorAll(".terms dfn")) {
+    const text = term.closest("section").querySelector(".content").textContent;
+    term.parentElement.hidden = !text.toLowerCase().includes(term.textContent.toLowerCase());
   }
 }
 

@@ -20,7 +20,7 @@ export function renderNodes(element, cluster) {
 function row(cluster, node) {
   const cell = (label, ...content) => h("td", { "data-label": label }, content);
   const legions = cluster.legions.filter((l) => l.lord === node.name).map((l) => l.name);
-  const leads = node.raft_groups.filter((g) => g.leader).map((g) => g.group);
+  const leads = node.raft_groups.filter((g) => g.leader && node.state !== "down").map((g) => g.group);
   return h("tr", { key: node.id, "data-node": node.name, "data-state": node.state, "data-draining": String(node.draining) },
     h("th", { scope: "row" },
       h("strong", null, node.name), node.self && [" ", tag("this node", "The node that serves this page")],

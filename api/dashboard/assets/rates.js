@@ -1,14 +1,32 @@
-// Derives requests per second from the cumulative counts of each node.
+// Derives requests per second from the cluster's history, and then from the cumulative counts of each node.
 
-const maxAge = 300000; // of a sample
-const maxInterval = 5000; // a longer time between two responses, as in a hidden tab, leaves a gap in the chart
+const maxAge = 900000; // of a sample
+const maxInterval = 5000; // after a longer time between two requests, as in a hidden tab, the history is loaded again
 
+// Times are those of the requests, in milliseconds on the browser's monotonic clock. The responses would be less exact,
+// because one that waits for a slow node has the earlier counts of the others.
 export class Rates {
-  // samples has a list of {start, end, admitted, refused} by limit name: the rates between two responses.
+  // samples has a list of {start, end, admitted, refused} by limit name: the rates between two times.
   samples = new Map();
   unreachable = []; // names of the nodes whose counts are missing
-  time = 0; // of the latest response, on a monotonic clock in milliseconds
+  incomplete = []; // names of the nodes whose history is missing
+  time = -Infinity; // of the latest counts
   #previous = new Map(); // counts by node and limit
+  #restored = 0; // when the history was loaded
+
+  needsHistory(time) {
+    return time - this.time > maxInterval;
+  }
+
+  // restore replaces the samples with a response of /v1/limits/history.
+  restore(response, time) {
+    const step = response.step_ns / 1e6;
+    this.samples = new Map(response.limits.map(({ name, allowed = [], refused }) => [name, allowed.map((count, i) => (
+      { start: time - (i + 1) * step, end: time - i * step, admitted: (1000 * count) / step, refused: (1000 * refused[i]) / step }
+    )).reverse()]));
+    this.incomplete = response.unreachable;
+    this.#restored = time;
+  }
 
   // add takes a response of /v1/limits/counts.
   add(response, time) {
@@ -31,6 +49,7 @@ export class Rates {
       }
     }
     for (const [name, sample] of current) samples.get(name).push(sample);
+    if (time - this.#restored > maxAge) this.incomplete = [];
     this.samples = samples;
     this.unreachable = response.unreachable;
     this.time = time;
@@ -40,7 +59,27 @@ export class Rates {
   // recent returns the mean of a series, "admitted" or "refused", over the last seconds, or null if it is unknown.
   recent(name, series) {
     const samples = (this.samples.get(name) ?? []).filter((s) => this.time - s.end < maxInterval);
-    const sum = (f) => samples.reduce((total, s) => total + f(s) * (s.end - s.start), 0);
-    return samples.length ? sum((s) => s[series]) / sum(() => 1) : null;
+    return samples.length > 0 ? mean(samples, series) : null;
   }
+
+  // total is like recent for the sum of all limits.
+  total(series) {
+    const rates = [...this.samples.keys()].map((name) => this.recent(name, series)).filter((rate) => rate !== null);
+    return rates.length > 0 ? rates.reduce((sum, rate) => sum + rate) : null;
+  }
+}
+
+function mean(samples, series) {
+  const sum = (f) => samples.reduce((total, s) => total + f(s) * (s.end - s.start), 0);
+  return sum((s) => s[series]) / sum(() => 1);
+}
+
+// coarsen merges the samples that end in the same period of the given length.
+export function coarsen(samples, period) {
+  const groups = [];
+  samples.forEach((sample, i) => {
+    if (Math.floor(sample.end / period) !== Math.floor(samples[i - 1]?.end / period)) groups.push([]);
+    groups.at(-1).push(sample);
+  });
+  return groups.map((g) => ({ start: g[0].start, end: g.at(-1).end, admitted: mean(g, "admitted"), refused: mean(g, "refused") }));
 }

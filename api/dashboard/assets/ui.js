@@ -61,6 +61,9 @@ export const loading = () => h("p.empty", null, "Loading…");
 export const empty = (title, text, example) =>
   h("div.empty", null, h("strong", null, title), h("p", null, text), h("code", null, example));
 
+// unformed replaces an empty section until there is a cluster, because its configuration may be complete.
+export const unformed = (cluster) => Boolean(cluster.status.bootstrap_status) && h("p.empty", null, "Waiting for the cluster to form.");
+
 // outdated marks the data of a source whose latest request failed. While the connection is lost, the banner does that.
 export const outdated = (cluster, source) =>
   Boolean(cluster.errors[source]) && !cluster.lost && notice("This may be out of date. ", prose(cluster.errors[source]));
