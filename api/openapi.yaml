@@ -1241,6 +1241,7 @@ components:
       properties:
         address: {type: string}
         up: {type: boolean, description: false if it failed within the last two seconds}
+        last_failed: {type: boolean, description: "the latest request to it failed, however long ago"}
         responses: {type: integer, format: int64}
         failed: {type: integer, format: int64}
     Subscription:

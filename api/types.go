@@ -59,10 +59,11 @@ type Status struct {
 
 // Upstream is a configured upstream server, with the requests that the queried node sent since it started or reloaded.
 type Upstream struct {
-	Address   string `json:"address"`
-	Up        bool   `json:"up"` // false if it failed within the last two seconds
-	Responses uint64 `json:"responses"`
-	Failed    uint64 `json:"failed"`
+	Address    string `json:"address"`
+	Up         bool   `json:"up"`          // false if it failed within the last two seconds
+	LastFailed bool   `json:"last_failed"` // the latest request to it failed, however long ago
+	Responses  uint64 `json:"responses"`
+	Failed     uint64 `json:"failed"`
 }
 
 // Subscription is an upstream server that has registered, through uWSGI's subscription protocol, to receive the

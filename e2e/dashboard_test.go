@@ -388,6 +388,12 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 			return b.await(row("upstreams", state[0])+" .badge", "").MustText() == state[1]
 		})
 	}
+	upstream.Close() // without further requests, an upstream that has failed must not look up again
+	if resp, err := http.Get("http://" + n3.http + "/live"); err == nil {
+		resp.Body.Close()
+	}
+	time.Sleep(3 * time.Second)
+	b.await(row("upstreams", live)+" .badge", "Down")
 
 	t.Log("search for a key whose label is markup")
 	const label = "<hr>Acme Inc."

@@ -46,7 +46,7 @@ const (
 	groupCluster = "cluster"
 	groupCaches  = "caches"
 	groupLegions = "legions"
-	groupLimits = "limits"
+	groupLimits  = "limits"
 	groupDaemons = "daemons"
 	groupGateway = "gateway"
 	groupWebDAV  = "webdav"

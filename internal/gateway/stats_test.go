@@ -100,7 +100,7 @@ func TestUpstreamStatsCoverOnlyConfiguredAddresses(t *testing.T) {
 			t.Errorf("%s: %d %s, want %d", path, got.Code, got.Body, want)
 		}
 	}
-	want := []proxy.UpstreamStatus{{Address: backend, Up: true, Responses: 3}, {Address: dead, Failed: 2}}
+	want := []proxy.UpstreamStatus{{Address: backend, Up: true, Responses: 3}, {Address: dead, LastFailed: true, Failed: 2}}
 	slices.SortFunc(want, func(a, b proxy.UpstreamStatus) int { return strings.Compare(a.Address, b.Address) })
 	if got := h.Upstreams(); !slices.Equal(got, want) {
 		t.Errorf("upstreams %+v, want %+v", got, want)

@@ -98,7 +98,6 @@ export function renderUpstreams(element, cluster) {
 
 // The node does not probe an upstream, so only requests show its state.
 function upstreamState(u) {
-  if (!u.up) return badge("bad", "Down");
-  if (u.responses > 0) return badge("good", "Up");
-  return u.failed > 0 ? badge("bad", "Never responded") : badge("idle", "Not used yet");
+  if (!u.up || u.last_failed) return badge("bad", "Down");
+  return u.responses > 0 ? badge("good", "Up") : badge("idle", "Not used yet");
 }

@@ -32,13 +32,15 @@ func (p *Proxy) Stats() RetryStats {
 type UpstreamStatus struct {
 	Address           string
 	Up                bool // false if it failed within the last two seconds
+	LastFailed        bool // the latest request to it failed, however long ago
 	Responses, Failed uint64
 }
 
 // upstreamCounters holds the live counters behind an UpstreamStatus.
 type upstreamCounters struct {
-	responses, failed atomic.Uint64
-	observeLatency    func(time.Duration) // latency callback, or nil
+	responses, failed  atomic.Uint64
+	responsesAtFailure atomic.Uint64       // responses, as of the latest failure
+	observeLatency     func(time.Duration) // latency callback, or nil
 }
 
 // ObserveLatency calls observer once for each configured upstream. The function that observer returns receives the
@@ -77,6 +79,7 @@ func (p *Proxy) recordResult(r *router.Request, addr string, err error) error {
 		u.responses.Add(1)
 	case spool.UploadError(r) != nil:
 	case ok && e.Status >= http.StatusInternalServerError && !errors.Is(r.Context().Err(), context.Canceled):
+		u.responsesAtFailure.Store(u.responses.Load())
 		u.failed.Add(1)
 	}
 	return err
@@ -87,7 +90,8 @@ func (p *Proxy) Upstreams() []UpstreamStatus {
 	var all []UpstreamStatus
 	for _, addr := range slices.Sorted(maps.Keys(p.counters)) {
 		u := p.counters[addr]
-		all = append(all, UpstreamStatus{addr, !p.IsDown(addr), u.responses.Load(), u.failed.Load()})
+		responses, failed := u.responses.Load(), u.failed.Load()
+		all = append(all, UpstreamStatus{addr, !p.IsDown(addr), failed > 0 && u.responsesAtFailure.Load() == responses, responses, failed})
 	}
 	return all
 }
