@@ -65,13 +65,25 @@ func (c *Client) replaceMember(ctx context.Context, node, action string, checkOn
 // RolloutInterval is how often a client that reloads one node after another calls [Client.AnnounceRollout].
 const RolloutInterval = 10 * time.Second
 
+// RolloutRequest is the argument of [Client.AnnounceRollout].
+type RolloutRequest struct {
+	ID   string `json:"id,omitempty"`   // random, and the same in all announcements of one rollout
+	Done bool   `json:"done,omitempty"` // the rollout has ended, so another one may start
+}
+
 // Rollout is the result of [Client.AnnounceRollout].
 type Rollout struct {
 	Notices []Notice `json:"notices,omitempty"` // the options that differ between the nodes now
+	Busy    bool     `json:"busy,omitempty"`    // another rollout is in progress
 }
 
-// AnnounceRollout keeps all nodes from raising the problem config-differs for the next three [RolloutInterval]s.
-func (c *Client) AnnounceRollout(ctx context.Context) (Rollout, error) {
+// AnnounceRollout keeps all nodes from raising the problem config-differs, and from accepting the announcement of another
+// rollout, for the next three [RolloutInterval]s.
+func (c *Client) AnnounceRollout(ctx context.Context, req RolloutRequest) (Rollout, error) {
+	path := "/v1/rollout?id=" + url.QueryEscape(req.ID)
+	if req.Done {
+		path += "&done=1"
+	}
 	var r Rollout
-	return r, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/rollout", nil, &r)
+	return r, c.do(ctx, DefaultTimeout, http.MethodPost, path, nil, &r)
 }

@@ -751,6 +751,15 @@ paths:
       summary: Postpone the problem config-differs by 30 seconds, and compare the options of all nodes
       description: Available only on the unix socket.
       x-scope: local
+      parameters:
+        - name: id
+          in: query
+          description: A random ID of the rollout. For 30 seconds, the nodes refuse the announcements of other rollouts.
+          schema: {type: string}
+        - name: done
+          in: query
+          description: With 1, the rollout has ended, so another one may start.
+          schema: {type: integer, enum: [0, 1]}
       responses:
         '200':
           description: Success.
@@ -1315,6 +1324,7 @@ components:
           type: array
           items: {$ref: '#/components/schemas/Notice'}
           description: the options that differ between the nodes now
+        busy: {type: boolean, description: another rollout is in progress}
     Problem:
       type: object
       description: One reason why a cluster is not healthy. kind, node and subject identify it.

@@ -146,7 +146,7 @@ func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
 	c := newTestCluster(t, 3, "[cohort]\nlegion = web 1\nlegion-timing = web lease=30s\nlegion-attach-daemon = web /bin/sleep 1000\n", nil)
 	install := func(file string, p *nodeProcess) {
 		t.Helper()
-		packagingOutput(t, ".", "install", file, p.binary) // it replaces the file, as a package manager does
+		packagingOutput(t, ".", "ln", "-sfn", file, p.binary) // the package's test replaces the file instead
 	}
 	for _, p := range c.nodes {
 		p.binary = filepath.Join(t.TempDir(), "cohort")
@@ -156,10 +156,13 @@ func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
 	c.awaitReady()
 	c.waitUntilHealthy()
 	n1, n2, n3 := c.nodes[0], c.nodes[1], c.nodes[2]
-	before, err := c.lord().status()
-	if err != nil {
-		t.Fatal(err)
-	}
+	var before api.Status
+	waitUntil(t, "the lord runs the daemon", func() bool {
+		if lord := c.lord(); lord != nil {
+			before, _ = lord.status()
+		}
+		return len(before.Daemons) == 1 && before.Daemons[0].PID != 0
+	})
 	run := func(code int, pattern string, args ...string) {
 		t.Helper()
 		out, got := c.cohort(append(args, "--data", n1.data)...)
@@ -178,9 +181,25 @@ func TestUpgradeAllSwitchesEachNodeToItsInstalledBinary(t *testing.T) {
 		t.Errorf("the log does not call the reload a reload:\n%s", log)
 	}
 
+	// A rollout that another node has announced excludes this one.
+	other, announcement := api.NewClient(n2.data), api.RolloutRequest{ID: "other"}
+	if r, err := other.AnnounceRollout(t.Context(), announcement); err != nil || r.Busy {
+		t.Fatalf("AnnounceRollout = %+v, %v after the last rollout has ended", r, err)
+	}
+	run(1, "is in progress", "reload", "--all")
+	announcement.Done = true
+	if _, err := other.AnnounceRollout(t.Context(), announcement); err != nil {
+		t.Fatal(err)
+	}
+
+	run(0, `-> v2.0.0`, "upgrade", "--binary", next) // does not change the path of later upgrades
+	install(buildBinary(t, "../cmd/cohort", "main.version=v1.10.0"), n1)
+	run(1, "v1.10.0 is older than the running v2.0.0", "upgrade")
+	install(next, n1)
+
 	install(next, n2)
 	install(binary, n3)
-	run(0, `^n1  upgraded: cohort \S+ -> v2.0.0 .*^n3  upgraded: cohort \S+ \(same version\).*different versions`, "upgrade", "--all", "--settle", "1s")
+	run(0, `^n2  upgraded: cohort \S+ -> v2.0.0 .*different versions: .*devel\s+on\s+n3`, "upgrade", "--all", "--settle", "1s")
 	install(next, n3)
 	run(0, `\A(n\d  upgraded: cohort (v2.0.0 \(same version\)|\S+ -> v2.0.0) [^\n]*\n){3}\z`, "upgrade", "--all", "--settle", "1s")
 	after, err := c.lord().status()

@@ -25,6 +25,9 @@ func (n *Node) openEvents() {
 // resumeEvent describes the reload or upgrade that produced h.
 func resumeEvent(h *upgrade.Handoff, version string) host.Event {
 	e := host.Event{Kind: string(history.Upgrade), Record: true, Detail: fmt.Sprintf("%s to %s", h.Version, version)}
+	if h.Version == version {
+		e.Detail = "same version, " + version
+	}
 	if h.Reload {
 		e.Kind, e.Detail = string(history.Reload), ""
 	}

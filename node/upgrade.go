@@ -150,7 +150,10 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 	if next, err = upgrade.OpenBinary(r); err != nil {
 		return nil, "", err
 	}
-	if version, err = next.Version(ctx); err == nil {
+	if version, err = next.Version(ctx); err == nil && r.Binary == "" { // an operator who names a file has chosen its version
+		err = upgrade.CheckNotOlder(n.deps.Version, version)
+	}
+	if err == nil {
 		err = next.Check(ctx, n.cfg, n.deps.Process, n.deps.Args)
 	}
 	if err != nil {

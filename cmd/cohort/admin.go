@@ -231,19 +231,15 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 			if err != nil {
 				return err
 			}
-			var warnings []string
-			if !off {
-				s, _ := node.Status(cmd.Context()) // a failure must not prevent the drain, which reports its own errors
-				warnings = drainWarnings(s)
-			}
 			if force && !off {
 				err = node.ForceDrain(cmd.Context())
 			} else {
 				err = node.Drain(cmd.Context(), !off)
 			}
 			// A conflict means that the drain was refused. After other errors, it may have taken effect.
-			if refusal := (*api.Error)(nil); !errors.As(err, &refusal) || refusal.Kind != api.Conflict {
-				for _, w := range warnings {
+			if refusal := (*api.Error)(nil); !off && (!errors.As(err, &refusal) || refusal.Kind != api.Conflict) {
+				s, _ := node.Status(cmd.Context()) // the drain has waited for current health reports, and reports its own errors
+				for _, w := range drainWarnings(s) {
 					fmt.Fprintln(cmd.ErrOrStderr(), "warning:", w)
 				}
 			}

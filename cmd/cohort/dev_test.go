@@ -249,6 +249,10 @@ func TestDevSuggestedCommandsWork(t *testing.T) {
 		}
 	}
 
+	if r, err := api.NewClient(data(lord)).AnnounceRollout(t.Context(), api.RolloutRequest{}); err != nil || len(r.Notices) > 0 {
+		t.Errorf("the nodes' options differ: %v, %v", r.Notices, err)
+	}
+
 	runShell(t, kill)
 	eventually(t, "another node is lord and runs the daemon", func() bool { return hasLord(lord) })
 	s.waitForLine("^" + lord + ` exited \(signal: killed\); restarting in 1s`)

@@ -48,10 +48,10 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 		"--http-socket", n.http, "--api", n.api, "--api-token-file", filepath.Join(d.dir, "tokens"),
 		"--legion", fmt.Sprintf("dev %d", n.valor),
 	}
-	// While the node is lord, lord.pid holds its PID. The hooks use only shell built-ins.
+	// While the node is lord, lord.pid holds its PID. The hooks use only shell built-ins, and are the same on all nodes.
 	pidFile, lordFile := filepath.Join(d.dir, n.name+".pid"), daemons.ShellQuote(filepath.Join(d.dir, "lord.pid"))
 	args = append(args, "--pidfile", pidFile, "--legion-unlord", "dev cmd:: >"+lordFile,
-		"--legion-lord", fmt.Sprintf("dev cmd:read pid <%s; echo $pid >%s", daemons.ShellQuote(pidFile), lordFile))
+		"--legion-lord", fmt.Sprintf("dev cmd:read pid <%s/$COHORT_NODE.pid; echo $pid >%s", daemons.ShellQuote(d.dir), lordFile))
 	args = append(args, d.daemonArgs(n)...)
 	if d.debug {
 		args = append(args, "--log-debug")

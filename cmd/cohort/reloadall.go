@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -68,12 +69,20 @@ func (c *cli) rollOut(cmd *cobra.Command, upgrade bool, settle time.Duration) er
 			printNodeReload(cmd.OutOrStdout(), n, nameWidth)
 		}
 	}
-	stop := announceRollout(cmd.Context(), client.AnnounceRollout)
+	id := rand.Text()
+	announce := func(ctx context.Context) (api.Rollout, error) {
+		return client.AnnounceRollout(ctx, api.RolloutRequest{ID: id})
+	}
+	defer client.AnnounceRollout(context.WithoutCancel(cmd.Context()), api.RolloutRequest{ID: id, Done: true}) //nolint:errcheck // it also expires
+	if first, _ := announce(cmd.Context()); first.Busy {                                                       // the rollout reports an unreachable node
+		return api.Errorf(api.Conflict, "another reload --all or upgrade --all is in progress, or was killed less than %v ago; run only one, on one node", 3*api.RolloutInterval)
+	}
+	stop := announceRollout(cmd.Context(), announce)
 	nodes, err := r.run(cmd.Context())
 	stop()
 	notices := []api.Notice{}
 	if err == nil {
-		notices = append(notices, remainingDifferences(cmd.Context(), client, nodes)...)
+		notices = append(notices, remainingDifferences(cmd.Context(), client, id, nodes)...)
 		notices = append(notices, versionDifferences(nodes)...)
 	}
 	if nodes != nil {
@@ -100,11 +109,11 @@ func announceRollout(ctx context.Context, announce func(context.Context) (api.Ro
 }
 
 // remainingDifferences returns the notices about the options that differ after a rollout.
-func remainingDifferences(ctx context.Context, client *api.Client, nodes []nodeReload) []api.Notice {
+func remainingDifferences(ctx context.Context, client *api.Client, id string, nodes []nodeReload) []api.Notice {
 	for _, n := range nodes { // the comparison skips a node that has not reconnected yet
 		_, _ = waitForStatus(ctx, client, n.ID, reconnectTimeout, func(api.Status) bool { return true })
 	}
-	r, _ := client.AnnounceRollout(ctx) // the rollout has succeeded, and cohort status shows the notices too
+	r, _ := client.AnnounceRollout(ctx, api.RolloutRequest{ID: id}) // the rollout has succeeded, and cohort status shows the notices too
 	return r.Notices
 }
 
@@ -134,6 +143,9 @@ func printNodeReload(w io.Writer, n nodeReload, nameWidth int) {
 			if len(u.Legions) > 0 {
 				summary += "; still lord of " + strings.Join(u.Legions, ", ")
 			}
+		}
+		if n.State == stateFailed && u.From != u.To {
+			details = append(details, "changed: "+describeVersions(*u))
 		}
 		for _, l := range u.Changed {
 			details = append(details, "changed: "+l)

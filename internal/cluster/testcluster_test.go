@@ -220,6 +220,7 @@ func (w *testCluster) wantAlive(within time.Duration, want string, nodes ...*tes
 
 func (w *testCluster) wantCall(from, to *testNode) {
 	w.t.Helper()
+	synctest.Wait() // a node shows a change of membership just before it replaces the connection
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 	got, err := from.Call(ctx, to.id.ID, 1, []byte("hi"))

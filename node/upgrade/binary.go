@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -43,18 +44,26 @@ type Binary struct {
 	changes     api.Changes       // found by Check
 }
 
-// OpenBinary opens the executable that r selects: r.Binary if it is set, otherwise the file now at the path of the
-// running binary, or the running binary itself for a reload. The caller must close the result unless it passes it to
+// installedPath is the path from which the node was first started. Inherit restores it after an upgrade.
+var installedPath = startPath()
+
+// startPath returns the absolute path of this process's command. Unlike os.Executable, it keeps symbolic links, which an
+// installation may point to another file.
+func startPath() string {
+	path, _ := exec.LookPath(os.Args[0]) // after any error, the files differ
+	path, _ = filepath.Abs(path)
+	named, _ := os.Stat(path)
+	if running, _ := os.Stat("/proc/self/exe"); !os.SameFile(named, running) {
+		path, _ = os.Executable() // OpenBinary reports an empty path
+	}
+	return path
+}
+
+// OpenBinary opens the executable that r selects: r.Binary if it is set, otherwise the file now at the path from which the
+// node was started, or the running binary itself for a reload. The caller must close the result unless it passes it to
 // Handoff.SetNext.
 func OpenBinary(r api.UpgradeRequest) (*Binary, error) {
-	name := r.Binary
-	if name == "" {
-		own, err := os.Executable()
-		if err != nil {
-			return nil, err
-		}
-		name = own // a new file may have been installed at this path
-	}
+	name := cmp.Or(r.Binary, installedPath)
 	path := name
 	if r.Reload {
 		path = "/proc/self/exe" // the running file, even if its path was replaced
@@ -94,7 +103,10 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 		if exit := (*exec.ExitError)(nil); args[0] == "check" && errors.As(err, &exit) && exit.ExitCode() == 2 && output != "" {
 			return nil, errors.New(output) // configuration errors, each prefixed with file and line
 		}
-		return nil, fmt.Errorf("%s %s: %w: %s", b.name, strings.Join(args[:min(2, len(args))], " "), cmp.Or(ctx.Err(), err), output)
+		if failed, ok := errors.AsType[*os.PathError](err); ok { // its path is that of the descriptor
+			return nil, fmt.Errorf("run %s: %w", b.name, failed.Err)
+		}
+		return nil, fmt.Errorf("%s %s: %w: %s", b.name, strings.Join(args[:min(2, len(args))], " "), cmp.Or(ctx.Err(), err), cmp.Or(output, "no output"))
 	}
 	return out.Bytes(), nil
 }
@@ -120,6 +132,18 @@ func (b *Binary) Version(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("cannot upgrade in place to cohort %s: it reads handoff format %d, but this binary writes %d; restart the node instead", v.Version, v.Handoff, Format)
 	}
 	return v.Version, nil
+}
+
+// CheckNotOlder returns an error if the version to is an earlier release than from. It compares only the three numbers of
+// versions such as v1.2.3.
+func CheckNotOlder(from, to string) error {
+	var a, b [3]int
+	_, errFrom := fmt.Sscanf(from, "v%d.%d.%d", &a[0], &a[1], &a[2])
+	_, errTo := fmt.Sscanf(to, "v%d.%d.%d", &b[0], &b[1], &b[2])
+	if errFrom == nil && errTo == nil && slices.Compare(b[:], a[:]) < 0 {
+		return fmt.Errorf("cohort %s is older than the running %s, and downgrades are not supported; see docs/compatibility.md", to, from)
+	}
+	return nil
 }
 
 // Check has the binary validate the configuration that it would load from args, in the directory and environment that

@@ -51,7 +51,7 @@ func TestHandoffFormatMatchesGolden(t *testing.T) {
 		ConfigFiles:    map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 
 		Lock: 30, Admin: 31, TCP: 32, UDP: 33, HTTP: map[string]int{":80": 34}, Mules: map[string]int{"mailer": 35},
-		Reload:    true,
+		Reload: true, Installed: "/usr/bin/cohort",
 		ExecError: "exec failed", ExitRequested: true,
 	})
 }

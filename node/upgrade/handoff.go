@@ -7,6 +7,7 @@ package upgrade
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -67,6 +68,8 @@ type Handoff struct {
 	ConfigFiles    map[string][]byte `json:"config_files,omitempty"`    // configuration files as the new binary validated them, by path
 
 	Reload bool `json:"reload,omitempty"` // the operator requested a reload rather than an upgrade
+
+	Installed string `json:"installed,omitempty"` // path from which the node was first started
 
 	CacheApplied uint64 `json:"cache_applied,omitempty"` // index of the last entry that was applied in the cache group
 
@@ -401,6 +404,7 @@ func Inherit() *Handoff {
 		closeInherited()
 		return &Handoff{readErr: err}
 	}
+	installedPath = cmp.Or(h.Installed, installedPath)
 	return h
 }
 
@@ -470,7 +474,7 @@ func (h *Handoff) TakeMule(name string) *os.File {
 // SetNext records the binary that Exec runs. current holds the configuration files of the running binary, by path; they
 // are passed on instead of the new ones if Exec has to fall back to the running binary.
 func (h *Handoff) SetNext(next *Binary, current map[string][]byte) {
-	h.next, h.ConfigFiles, h.fallbackFiles = next, next.configFiles, current
+	h.next, h.ConfigFiles, h.fallbackFiles, h.Installed = next, next.configFiles, current, installedPath
 }
 
 // Err returns the reason why Inherit could not read the handoff, or nil. If it is not nil, all other fields are zero.

@@ -29,6 +29,8 @@ var summaryMethod = host.Method[request, summary]{Name: "config.summary", Timeou
 type request struct {
 	Key     string `json:"key"`
 	Rollout bool   `json:"rollout,omitempty"` // a rollout is in progress
+
+	api.RolloutRequest
 }
 
 // Checker compares this node's configuration with those of the other nodes. It is safe for concurrent use.
@@ -40,6 +42,7 @@ type Checker struct {
 	differences map[string]difference          // by legion
 	notices     []api.Notice
 	lastRollout time.Time
+	rolloutID   string // of the rollout that was announced at lastRollout; empty if it has ended
 }
 
 type difference struct {
@@ -52,15 +55,16 @@ type difference struct {
 func NewChecker(h *host.Host, local Config) *Checker {
 	c := &Checker{host: h}
 	summaryMethod.Register(h, func(_ context.Context, _ string, r request) (summary, error) {
-		if r.Rollout {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.lastRollout = time.Now()
-		}
-		return local.summarize(r.Key), nil
+		s := local.summarize(r.Key)
+		s.Busy = r.Rollout && !c.recordRollout(r.RolloutRequest)
+		return s, nil
 	})
 	h.AddRoutes([]host.Route{{Pattern: "POST /v1/rollout", Scope: host.ScopeLocal, Handle: func(r *host.Request) (any, error) {
-		return api.Rollout{Notices: c.compare(r.Context(), true)}, nil
+		done, err := r.Flag("done")
+		if err != nil {
+			return nil, err
+		}
+		return c.compare(r.Context(), request{Rollout: true, RolloutRequest: api.RolloutRequest{ID: r.URL.Query().Get("id"), Done: done}}), nil
 	}}})
 	h.AddStatus(func(s *api.Status) {
 		c.mu.Lock()
@@ -70,22 +74,37 @@ func NewChecker(h *host.Host, local Config) *Checker {
 	return c
 }
 
+// recordRollout records an announcement. It returns false if another rollout is in progress. Of two rollouts that start
+// together, every node refuses the second one that it receives.
+func (c *Checker) recordRollout(r api.RolloutRequest) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.rolloutID != "" && c.rolloutID != r.ID && time.Since(c.lastRollout) < grace {
+		return false
+	}
+	if c.lastRollout, c.rolloutID = time.Now(), r.ID; r.Done {
+		c.rolloutID = ""
+	}
+	return true
+}
+
 // Run compares the configurations periodically until ctx is done.
 func (c *Checker) Run(ctx context.Context, ready func()) error {
 	ready()
 	for {
 		select {
 		case <-time.After(compareInterval):
-			c.compare(ctx, false)
+			c.compare(ctx, request{})
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-// compare requests the summaries of the live nodes, updates the differences, and returns the notices.
-func (c *Checker) compare(ctx context.Context, rollout bool) []api.Notice {
-	replies := summaryMethod.CallAll(ctx, c.host, c.host.LiveMembers(), request{rand.Text(), rollout})
+// compare requests the summaries of the live nodes, updates the differences, and returns the result of a rollout's announcement.
+func (c *Checker) compare(ctx context.Context, req request) (result api.Rollout) {
+	req.Key = rand.Text()
+	replies := summaryMethod.CallAll(ctx, c.host, c.host.LiveMembers(), req)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	nodes, legions := map[string]summary{}, map[string]map[string][]string{}
@@ -93,6 +112,7 @@ func (c *Checker) compare(ctx context.Context, rollout bool) []api.Notice {
 		if r.Err != nil { // a lost reply must not clear a problem
 			r.Value.Legions = c.legions[r.From.ID]
 		}
+		result.Busy = result.Busy || r.Value.Busy
 		nodes[r.From.Name], legions[r.From.ID] = r.Value, r.Value.Legions
 	}
 	differences := map[string]difference{}
@@ -105,7 +125,8 @@ func (c *Checker) compare(ctx context.Context, rollout bool) []api.Notice {
 		differences[p.Subject] = d
 	}
 	c.legions, c.differences, c.notices = legions, differences, optionNotices(nodes)
-	return c.notices
+	result.Notices = c.notices
+	return result
 }
 
 // Problems returns a problem for each legion whose candidates differ. It does not block.

@@ -22,7 +22,8 @@ type Config struct {
 // summary is a Config with an HMAC in place of the values of each option.
 type summary struct {
 	Legions map[string][]string `json:"legions"`
-	Options map[string][]byte   `json:"options"` // nil if the node did not reply
+	Options map[string][]byte   `json:"options"`        // nil if the node did not reply
+	Busy    bool                `json:"busy,omitempty"` // the node has refused the announcement of a rollout
 }
 
 func (c Config) summarize(key string) summary {

@@ -84,7 +84,9 @@ func (r *Runner) commit(ctx context.Context, j *jobState, cmd []byte) error {
 
 func (r *Runner) do(ctx context.Context, cmd []byte) (op.Result, error) {
 	result, err := r.deps.Group.Do(ctx, cmd)
-	if err == nil && result.Code != op.OK {
+	if err == nil && result.Code == op.Exists {
+		err = errRecorded
+	} else if err == nil && result.Code != op.OK {
 		err = fmt.Errorf("the cluster did not accept the record: %v", result.Code)
 	}
 	return result, err

@@ -337,7 +337,7 @@ const warnAfter = 10 * time.Second
 
 // logDeferred logs that a due run could not start. The run is retried until its start window has passed.
 func (r *Runner) logDeferred(j *jobState, at time.Time, err error) {
-	if time.Since(at) < warnAfter || j.warnedFor.Equal(at) {
+	if time.Since(at) < warnAfter || j.warnedFor.Equal(at) || errors.Is(err, errRecorded) {
 		r.deps.Log.Debug("cron job not started", "job", j.Name, "scheduled", at, "reason", err)
 		return
 	}
@@ -353,6 +353,8 @@ var (
 	ErrHandedOver = errors.New("cron: command still running")
 
 	errTooLate = errors.New("this node is stopping or is no longer lord")
+	// errRecorded is normal after a reload, while the local replica does not have the latest run yet.
+	errRecorded = errors.New("the cluster has already recorded this run")
 )
 
 // runContext returns the context for one run. It is canceled when Run returns or, for a legion job, when this node

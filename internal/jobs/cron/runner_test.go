@@ -693,3 +693,33 @@ func TestDisabledJobStaysDisabledBeforeReplicaCatchesUp(t *testing.T) {
 		b.wantRecords(r, "skipped 00:00:00-00:01:00", "succeeded 00:02:00")
 	})
 }
+
+// After a reload, the lord's replica lacks the latest run for a moment, and the cluster refuses to record it again.
+func TestRunThatReplicaLacksCausesNoWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, behind := newFixture(t), newFixture(t)
+		for _, f := range []*fixture{b, behind} {
+			f.group.setLord(true)
+			defer f.group.setLord(false)
+		}
+		job := b.job("* * * * * report", inLegion)
+		_, stop := b.start(job)
+		_, stopBehind := behind.start(job)
+		sleepUntil("00:01:40")
+		stopBehind()
+		sleepUntil("00:02:40")
+		stop()
+
+		var log strings.Builder
+		deps := b.deps()
+		deps.Leases, deps.Log = behind.group.leases, slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		if err := New([]Job{job}, deps).Run(ctx, func() {}); err != nil {
+			t.Fatal(err)
+		}
+		if text := log.String(); !strings.Contains(text, errRecorded.Error()) || strings.Contains(text, "WARN") {
+			t.Errorf("want the refused claim at the debug level only:\n%s", text)
+		}
+	})
+}
