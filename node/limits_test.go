@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/router"
@@ -356,4 +357,28 @@ func TestCheckReportsIneffectiveLimits(t *testing.T) {
 			t.Errorf("%s: got %q, want only %q", options, got, want)
 		}
 	}
+}
+
+// A follower receives the result of a change before it applies the change.
+func TestLimitCommandsShowChangeOfTheSameNode(t *testing.T) {
+	runSim(t, func(w *simCluster) {
+		w.rules = withLimits("name=api,rate=10/m")
+		for i, b := range w.startReady(3) {
+			l, ctx := b.running().limiter, w.t.Context()
+			set := func(key api.LimitKey) {
+				if err := l.Set(ctx, "api", api.LimitSetRequest{LimitKey: key, Rates: []string{"20/m"}}); err != nil {
+					w.t.Fatal(err)
+				}
+			}
+			key := api.LimitKey{Key: b.name}
+			set(key)
+			if s, err := l.Show(ctx, "api", key); err != nil || !s.Override {
+				w.t.Errorf("%s: Show = %+v, %v, want the override", b.name, s, err)
+			}
+			set(api.LimitKey{Key: b.name + "-second"})
+			if page, err := l.Keys(ctx, "api", ""); err != nil || len(page.Keys) != 2*(i+1) {
+				w.t.Errorf("%s: Keys returned %d keys and %v, want %d", b.name, len(page.Keys), err, 2*(i+1))
+			}
+		}
+	})
 }

@@ -313,6 +313,21 @@ func (c *Client) change(ctx context.Context, limit string, field byte, settings 
 	return nil
 }
 
+// catchUpTimeout limits the wait of CatchUp. A follower normally applies an op within a heartbeat after its result.
+const catchUpTimeout = time.Second
+
+// CatchUp waits until the local replica has applied the calls of Reset, Set and Assign that have returned, so that reads
+// show them. It gives up after a second, or when ctx is done.
+func (c *Client) CatchUp(ctx context.Context) {
+	var last uint64
+	for i := range c.relaxed {
+		last = max(last, c.relaxed[i].Load())
+	}
+	for start := time.Now(); c.replica.serial() < last && ctx.Err() == nil && time.Since(start) < catchUpTimeout; {
+		time.Sleep(5 * time.Millisecond)
+	}
+}
+
 // Setting returns the setting of a key in the local replica. If there is none, all fields but Key are empty.
 func (c *Client) Setting(limit string, key Key) Setting {
 	s := Setting{Key: key}

@@ -81,11 +81,12 @@ func (l *Limiter) heldBack(lim *limit) (cost int64) {
 }
 
 // Show returns the state of one key in this node's replica, without debiting it. It needs no quorum.
-func (l *Limiter) Show(_ context.Context, name string, key api.LimitKey) (api.LimitKeyState, error) {
+func (l *Limiter) Show(ctx context.Context, name string, key api.LimitKey) (api.LimitKeyState, error) {
 	lim, id, err := l.findKey(name, key)
 	if err != nil {
 		return api.LimitKeyState{}, err
 	}
+	l.cluster.Counts.CatchUp(ctx)
 	salt, _ := l.cluster.Counts.KnownSalt() // without a salt, no key has been counted yet
 	return l.keyState(lim, l.cluster.Counts.Setting(name, id.hash(&salt)), id.label(), time.Now()), nil
 }

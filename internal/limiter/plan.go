@@ -134,7 +134,7 @@ func (l *Limiter) Unassign(ctx context.Context, name string, key api.LimitKey) e
 
 // Keys returns a page of the keys that have an assignment or an override in this node's replica. after is the Next of the
 // previous page, or empty.
-func (l *Limiter) Keys(name, after string) (api.LimitKeyPage, error) {
+func (l *Limiter) Keys(ctx context.Context, name, after string) (api.LimitKeyPage, error) {
 	lim, err := l.find(name)
 	var start ratelimit.Key
 	if err == nil && after != "" {
@@ -143,6 +143,7 @@ func (l *Limiter) Keys(name, after string) (api.LimitKeyPage, error) {
 	if err != nil {
 		return api.LimitKeyPage{}, err
 	}
+	l.cluster.Counts.CatchUp(ctx)
 	page, now := api.LimitKeyPage{Keys: []api.LimitKeyState{}}, time.Now()
 	for _, s := range l.cluster.Counts.Settings(name, start, keysPerPage) {
 		if page.Keys = append(page.Keys, l.keyState(lim, s, label{}, now)); len(page.Keys) == keysPerPage {

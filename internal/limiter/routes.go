@@ -34,7 +34,7 @@ func (l *Limiter) routes() []host.Route {
 		})},
 		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: waitTimeout, ForProxies: true, Handle: l.handleForwardAuth},
 		{Pattern: "GET /v1/limits/top", Scope: admin, Timeout: timeout, Handle: l.handleTop},
-		{Pattern: "GET /v1/limits/{name}/keys", Scope: admin, Handle: func(r *host.Request) (any, error) { return l.Keys(r.Name(), r.Query("after")) }},
+		{Pattern: "GET /v1/limits/{name}/keys", Scope: admin, Handle: func(r *host.Request) (any, error) { return l.Keys(r.Context(), r.Name(), r.Query("after")) }},
 		{Pattern: "POST /v1/limits/{name}/show", Scope: admin, Timeout: timeout, Handle: host.WithBody(func(r *host.Request, key api.LimitKey) (any, error) {
 			return l.Show(r.Context(), r.Name(), key)
 		})},
