@@ -67,7 +67,7 @@ func TestTutorial(t *testing.T) {
 	}
 
 	// The same files must work on a machine that the configuration does not name.
-	m.expect("workstation", steps[0].script, "")
+	m.expect("workstation", "pkill -x ssh\n"+steps[0].script, "") // the tunnel uses the dashboard's port
 	m.expect("node1", "sudo tar -cC /srv . | ssh workstation sudo tar -xC /srv", "")
 	m.expect("node1", "sudo tar -cC /etc/cohort cohort.ini secret admin-token | ssh workstation sudo tar -xkC /etc/cohort", "")
 	m.expect("workstation", "sudo systemctl start cohort", "")
