@@ -168,8 +168,8 @@ func TestEachRestoreCreatesNewClusterAndEra(t *testing.T) {
 				w.t.Errorf("the counter holds %d, want 7", got)
 			}
 			previous := epoch
-			if epoch = all[2].epoch(); epoch <= previous || epoch >= 1<<53 {
-				w.t.Errorf("epoch %d after %d, want a higher one below 2^53", epoch, previous)
+			if epoch = all[2].epoch(); epoch <= previous+1000 || epoch >= 1<<53 { // the log's own growth is less
+				w.t.Errorf("epoch %d after %d, want a much higher one below 2^53", epoch, previous)
 			}
 			w.mustInc(all[1], "n")
 		}

@@ -60,8 +60,11 @@ func (f *fakeMembers) ReloadMember(_ context.Context, node string, checkOnly boo
 	}
 	f.last = time.Now().Add(300 * time.Millisecond)
 	f.reloaded[node] = f.last
-	if f.faults[node] == "does not reply" {
+	switch f.faults[node] {
+	case "does not reply":
 		return api.UpgradeAccepted{}, &api.Error{Kind: api.NoQuorum, Message: "connection lost"}
+	case "crashes after an upgrade":
+		return api.UpgradeAccepted{To: "2"}, nil
 	}
 	return api.UpgradeAccepted{}, nil
 }
