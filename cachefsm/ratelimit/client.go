@@ -24,7 +24,7 @@ var (
 		"upgrade it, move its data directory away and let it rejoin")
 	// ErrTooManySettings is returned by Set and Assign if the limit would have more than MaxSettings.
 	ErrTooManySettings = fmt.Errorf("a limit can have at most %d keys with a plan or an override", MaxSettings)
-	// ErrTooManyReservations is returned by Debit if MaxReservations are open.
+	// ErrTooManyReservations is returned by Debit if one of the limits has MaxReservations open.
 	ErrTooManyReservations = fmt.Errorf("%d reservations are open; settle each one, or give them a shorter ttl_ns", MaxReservations)
 	// ErrInterrupted is returned by Debit if its context ended while the request waited. Nothing remains counted.
 	ErrInterrupted = errors.New("the wait was interrupted")

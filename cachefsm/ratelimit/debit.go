@@ -1,6 +1,7 @@
 package ratelimit
 
 import (
+	"bytes"
 	"cmp"
 	"time"
 
@@ -75,10 +76,13 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 	if !d.done() || terms.ttl > 0 && s.reservations.has(terms.id) {
 		return op.Result{Code: op.Invalid}
 	}
-	if terms.ttl > 0 && s.reservations.open >= MaxReservations {
-		return op.Result{Code: op.Full}
-	}
 	items := s.items[:n]
+	for i := range items {
+		if terms.ttl > 0 && s.reservations.isFull(items[i].limit) {
+			return op.Result{Code: op.Full, Bytes: bytes.Clone(items[i].limit)}
+		}
+	}
+
 	var accounts [MaxChecks]account
 	for i := range items {
 		c := &items[i]

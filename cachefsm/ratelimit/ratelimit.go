@@ -73,7 +73,7 @@ const (
 	MaxLabel        = 128       // bytes
 	MaxPlans        = 32        // in one limit
 	MaxQueue        = 1024      // requests that wait for the concurrency slots of one key
-	MaxReservations = 100_000   // open reservations in all limits
+	MaxReservations = 100_000   // open reservations in one limit
 
 	MaxWait = 10 * time.Minute
 	MaxTTL  = time.Hour // of a reservation

@@ -157,7 +157,7 @@ func (r *request) debit(ctx context.Context, checks []Check) (result debitResult
 		return result, 0, err
 	}
 	if reply.Code == op.Full {
-		return result, 0, ErrTooManyReservations
+		return result, 0, fmt.Errorf("limit %s: %w", reply.Bytes, ErrTooManyReservations)
 	}
 	result, ok := decodeDebitResult(reply.Bytes, len(checks))
 	if !ok {

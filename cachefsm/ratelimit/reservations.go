@@ -38,8 +38,9 @@ func (r *reservation) decode() (receipts []debited, ok bool) {
 
 // reservations holds the open and the recently settled reservations of all limits.
 type reservations struct {
-	byID map[ReservationID]reservation
-	open int
+	byID        map[ReservationID]reservation
+	open        int
+	openByLimit map[string]int // has no zeros
 }
 
 func (rs *reservations) has(id ReservationID) bool {
@@ -50,10 +51,31 @@ func (rs *reservations) has(id ReservationID) bool {
 func (rs *reservations) add(id ReservationID, r reservation) {
 	if rs.byID == nil {
 		rs.byID = map[ReservationID]reservation{}
+		rs.openByLimit = map[string]int{}
 	}
-	if rs.byID[id] = r; !r.isSettled() {
-		rs.open++
+	rs.byID[id] = r
+	if !r.isSettled() {
+		rs.countOpen(r, 1)
 	}
+}
+
+// countOpen adds delta to the number of open reservations, in total and in each limit of r.
+func (rs *reservations) countOpen(r reservation, delta int) {
+	rs.open += delta
+
+	receipts, _ := r.decode() // validated when r was created or restored
+	for i := range receipts {
+		limit := string(receipts[i].limit)
+		rs.openByLimit[limit] += delta
+		if rs.openByLimit[limit] == 0 {
+			delete(rs.openByLimit, limit)
+		}
+	}
+}
+
+// isFull reports whether a limit has MaxReservations open.
+func (rs *reservations) isFull(limit []byte) bool {
+	return rs.openByLimit[string(limit)] >= MaxReservations
 }
 
 // sweep forgets the reservations that have expired. Their cost stays counted, and their slots expire by themselves.
@@ -67,7 +89,7 @@ func (rs *reservations) sweep(at time.Duration) {
 			return r.created+keep <= at
 		}
 		if r.expires <= at {
-			rs.open--
+			rs.countOpen(r, -1)
 		}
 		return r.expires <= at
 	})
@@ -94,6 +116,6 @@ func (s *state) settle(d *decoder, serial uint64) (result op.Result) {
 		result.Bytes = op.AppendBytes(result.Bytes, f.key[:])
 	}
 	s.reservations.byID[id] = reservation{created: s.at, cost: cost}
-	s.reservations.open--
+	s.reservations.countOpen(r, -1)
 	return result
 }

@@ -62,7 +62,7 @@ func TestExpiredReservationStaysChargedAndFreesItsSlot(t *testing.T) {
 	g.pass(time.Second)
 	g.settle(id, 0, Settlement{})
 	g.wantUsed(c, 400, 400, 0)
-	if rs := g.replica.state.reservations; rs.open != 0 || len(rs.byID) != 0 {
+	if rs := g.replica.state.reservations; rs.open != 0 || len(rs.openByLimit) != 0 || len(rs.byID) != 0 {
 		t.Errorf("reservations remain: %+v", rs)
 	}
 }
@@ -98,17 +98,20 @@ func TestHigherCostIsChargedAfterAReset(t *testing.T) {
 	g.wantUsed(c, 100, 100, 0)
 }
 
-func TestOpenReservationsAreBounded(t *testing.T) {
+func TestOpenReservationsAreBoundedPerLimit(t *testing.T) {
 	g := newTestGroup(t)
 	c := g.check(1, 1, window(MaxCount, time.Minute))
 	id := g.reserve(time.Minute, c)
 	for i := 1; i < MaxReservations; i++ {
-		g.replica.state.reservations.add(ReservationID(testKey(i)), reservation{expires: g.at + time.Minute})
+		g.replica.state.reservations.add(ReservationID(testKey(i)), g.replica.state.reservations.byID[id])
 	}
 	if _, err := g.Debit(t.Context(), []Check{c}, Terms{TTL: time.Minute}); !errors.Is(err, ErrTooManyReservations) {
 		t.Errorf("got %v", err)
 	}
 	g.wantUsed(c, 1)
+	other := c
+	other.Limit = "other"
+	g.reserve(time.Minute, other)
 	g.settle(id, 1, Settlement{Found: true, Cost: 1})
 	g.reserve(time.Minute, c)
 }

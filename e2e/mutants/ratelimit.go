@@ -58,7 +58,7 @@ func rateLimitMutants() []mutant {
 		{"waiting: a newcomer passes the queue", one(dir+"account.go", "used+k.queuedBefore(k.ticket) >=", "used >="), unit("TestQueueForConcurrencySlotsIsServedInOrder")},
 		{
 			"reservations under faults: a repeated settlement returns the difference again",
-			one(dir+"reservations.go", "	s.reservations.byID[id] = reservation{created: s.at, cost: cost}\n	s.reservations.open--\n", ""),
+			one(dir+"reservations.go", "	s.reservations.byID[id] = reservation{created: s.at, cost: cost}\n	s.reservations.countOpen(r, -1)\n", ""),
 			withWaiters,
 		},
 		{"reservations: a higher cost is not charged", one(dir+"state.go", "if cost > f.cost {", "if false {"), unit("TestSettlementCorrectsEveryLimitOnceAndFreesItsSlot")},
