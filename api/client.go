@@ -60,11 +60,21 @@ type Client struct {
 	preferred atomic.Int64 // index of the URL to try first
 	token     string
 	http      http.Client
+
+	verify func(*net.UnixConn) error // may be nil
 }
 
 // NewClient returns a client for the node whose data directory is dir. It does not connect until the first call.
 func NewClient(dir string) *Client {
 	return newClient(dir, SocketName)
+}
+
+// NewVerifyingClient is like [NewClient], but passes each new connection to verify, for example to check the peer's
+// credentials. If verify returns an error, the call fails without sending anything.
+func NewVerifyingClient(dir string, verify func(*net.UnixConn) error) *Client {
+	c := NewClient(dir)
+	c.verify = verify
+	return c
 }
 
 // NewSocketClient returns a client for the Unix socket at path, such as a node's app socket.
@@ -114,7 +124,16 @@ func (c *Client) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 		return nil, err
 	}
 	defer dir.Close()
-	return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), c.socket))
+
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), c.socket))
+	if err != nil || c.verify == nil {
+		return conn, err
+	}
+	if err := c.verify(conn.(*net.UnixConn)); err != nil {
+		conn.Close()
+		return nil, &net.OpError{Op: "dial", Net: "unix", Err: err}
+	}
+	return conn, nil
 }
 
 // Status returns the node's view of itself and of the cluster. It does not need a quorum.
@@ -410,7 +429,7 @@ func (c *Client) unreachable(ctx context.Context, base string, err error) *Error
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOTDIR):
 		text = fmt.Sprintf("no node is running with data in %s: start it, or select another directory with --data", c.dir)
 	case errors.As(err, &dial) && dial.Op == "dial":
-		text = fmt.Sprintf("connect to the node in %s: %v", c.dir, err)
+		text = fmt.Sprintf("connect to the node in %s: %v", c.dir, dial.Err)
 	case timedOut, errors.Is(err, context.DeadlineExceeded):
 		text = fmt.Sprintf("timed out waiting for the node in %s: it may be paused, or its machine overloaded", c.dir)
 	}

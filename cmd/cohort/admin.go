@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -20,37 +18,8 @@ import (
 type cli struct {
 	data        string
 	json        bool
-	fallbackDir string // data directory to try when no other is found
-}
-
-// serviceDataDir is the data directory that packaging/cohort.service uses.
-const serviceDataDir = "/var/lib/cohort"
-
-// dial returns a client for the selected node. It tries --data, $COHORT_DATA, the only data directory under
-// ./cohort-data, and the systemd service's directory, in that order.
-func (c *cli) dial() (*api.Client, error) {
-	dir := c.data
-	if dir == "" {
-		dir = os.Getenv("COHORT_DATA")
-	}
-	if dir != "" {
-		return api.NewClient(dir), nil
-	}
-	found, _ := filepath.Glob(filepath.Join("cohort-data", "*", api.SocketName)) // the pattern is valid
-	switch len(found) {
-	case 1:
-		return api.NewClient(filepath.Dir(found[0])), nil
-	case 0:
-		if _, err := os.Stat(filepath.Join(c.fallbackDir, api.SocketName)); err == nil || errors.Is(err, os.ErrPermission) {
-			return api.NewClient(c.fallbackDir), nil // the client reports a permission error with advice
-		}
-		return nil, &api.Error{Kind: api.Unreachable, Message: "no running node found at cohort-data/*/" + api.SocketName + " or in " + c.fallbackDir + ": specify its data directory with --data DIR"}
-	}
-	var dirs []string
-	for _, f := range found {
-		dirs = append(dirs, filepath.Dir(f))
-	}
-	return nil, usageError{fmt.Errorf("found several data directories: choose one with --data: %s", strings.Join(dirs, ", "))}
+	fallbackDir string   // data directory to try when no other is found
+	warned      []string // warnings that were printed
 }
 
 // showStatus fetches the node's status and prints it: the part that pick selects with --json, or the output of text

@@ -103,7 +103,7 @@ func (c *cli) dialForLock(socket string) (*api.Client, error) {
 	}
 	client, err := c.dial()
 	if errors.As(err, new(*api.Error)) {
-		return api.NewClient(c.fallbackDir), nil
+		return c.discoveredClient(c.fallbackDir), nil
 	}
 	return client, err
 }

@@ -8,9 +8,8 @@ import (
 	"path/filepath"
 	"sync/atomic"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/sys/peercred"
 )
 
 // Listen creates the admin socket in dir. The caller must have exclusive use of dir, because an existing socket is
@@ -91,8 +90,8 @@ func (l *peerCredListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		uid, err := peerUID(c)
-		if err == nil && isAuthorizedUID(uid, os.Geteuid()) {
+		peer, err := peercred.Get(c)
+		if err == nil && isAuthorizedUID(peer.Uid, os.Geteuid()) {
 			return c, nil
 		}
 		c.Close()
@@ -107,22 +106,4 @@ func (l *peerCredListener) Close() error {
 		return l.UnixListener.Close()
 	}
 	return errors.Join(l.UnixListener.Close(), os.Remove(l.path))
-}
-
-func peerUID(c *net.UnixConn) (uint32, error) {
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return 0, err
-	}
-	var cred *unix.Ucred
-	var credErr error
-	if err := raw.Control(func(fd uintptr) {
-		cred, credErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-	}); err != nil {
-		return 0, err
-	}
-	if credErr != nil {
-		return 0, credErr
-	}
-	return cred.Uid, nil
 }

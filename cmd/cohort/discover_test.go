@@ -1,0 +1,108 @@
+package main
+
+import (
+	"encoding/json"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// serveAs serves a status with the node name dir on the admin socket in dir. The socket's peer credentials are those of uid.
+func serveAs(t *testing.T, uid int, dir string) (stop func() error) {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	path := filepath.Join(dir, api.SocketName)
+	must(os.MkdirAll(dir, 0o700))
+	must(os.RemoveAll(path))
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	must(err)
+	file := os.NewFile(uintptr(fd), path)
+	defer file.Close()
+	must(unix.Bind(fd, &unix.SockaddrUnix{Name: path}))
+
+	// The raw system call changes the user of this thread only.
+	const unchanged = ^uintptr(0)
+	own := os.Geteuid()
+	runtime.LockOSThread()
+	_, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, unchanged, uintptr(uid), unchanged)
+	err = unix.Listen(fd, 8)
+	unix.RawSyscall(unix.SYS_SETRESUID, unchanged, uintptr(own), unchanged)
+	runtime.UnlockOSThread()
+	if errno != 0 {
+		t.Skip("needs root")
+	}
+	must(err)
+
+	listener, err := net.FileListener(file)
+	must(err)
+	go http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		json.NewEncoder(w).Encode(api.Status{Node: dir})
+	}))
+	t.Cleanup(func() { listener.Close() })
+	return listener.Close
+}
+
+func TestDiscoveryUsesOnlyTrustedNodes(t *testing.T) {
+	const otherUser, serviceUser, local = 4711, 4712, "cohort-data/n1"
+	t.Chdir(t.TempDir())
+	t.Setenv("COHORT_DATA", "")
+	t.Setenv("COHORT_APP_SOCKET", "")
+	c := &cli{fallbackDir: "service"}
+	expect := func(want string) *api.Client {
+		t.Helper()
+		var status api.Status
+		client, err := c.dialForLock("")
+		if err == nil {
+			status, err = client.Status(t.Context())
+		}
+		got := "reached " + status.Node
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, want) {
+			t.Fatalf("got %q, want %q", got, want)
+		}
+		return client
+	}
+
+	serveAs(t, os.Geteuid(), local)
+	client := expect("reached " + local)
+
+	serveAs(t, otherUser, local)
+	if _, err := client.Status(t.Context()); err == nil || !strings.Contains(err.Error(), "uid 4711") {
+		t.Errorf("status through a replaced socket: %v", err)
+	}
+	expect("no node is running with data in service")
+
+	serveAs(t, serviceUser, "service")
+	expect("uid 4712")
+	if err := os.Chown("service", serviceUser, -1); err != nil {
+		t.Fatal(err)
+	}
+	expect("reached service")
+	if len(c.warned) != 1 || !strings.Contains(c.warned[0], local) {
+		t.Errorf("warnings = %q, want one about %s", c.warned, local)
+	}
+
+	c.data = local
+	expect("reached " + local)
+	c.data = ""
+
+	stop := serveAs(t, serviceUser, local)
+	expect("choose one with --data: cohort-data/n1, service")
+	stop()
+	expect("reached service")
+}
