@@ -1315,7 +1315,7 @@ components:
       description: A state of the cluster that may be intended, and therefore does not affect its health.
       required: [kind, message]
       properties:
-        kind: {type: string, description: "options-differ, too-few-voters, jwks-failing or memcached-binary-protocol"}
+        kind: {type: string, description: "options-differ, too-few-voters, jwks-failing or memcached-unsupported"}
         message: {type: string}
     Rollout:
       type: object

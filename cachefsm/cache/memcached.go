@@ -42,7 +42,7 @@ func Gets(cache, key string) []byte {
 	return op.AppendBytes(opHeader(kindGets, cache, len(key)+4), key)
 }
 
-// CutUnique returns the value and the unique in the result of a successful Gets.
+// CutUnique returns the value and the unique in the result of a successful Gets or Atomic.
 func CutUnique(r op.Result) (value []byte, unique uint64) {
 	end := len(r.Bytes) - 8
 	return r.Bytes[:end], binary.BigEndian.Uint64(r.Bytes[end:])

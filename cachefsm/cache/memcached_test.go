@@ -14,11 +14,12 @@ import (
 
 func TestMemcachedOpsMatchGolden(t *testing.T) {
 	for want, o := range map[string][]byte{
-		"080163016be8070001ac020176": Put("c", "k", []byte("v"), 300, time.Second, IfAbsent),
-		"090163016b0001":             Touch("c", "k", -1),
-		"0a0163016b0105":             Count("c", "k", Dec, 5),
-		"080163016b00000300017609":   CompareAndSwap("c", "k", []byte("v"), 0, 0, 9),
-		"130163016b":                 Gets("c", "k"),
+		"080163016be8070001ac020176":   Put("c", "k", []byte("v"), 300, time.Second, IfAbsent),
+		"090163016b0001":               Touch("c", "k", -1),
+		"0a0163016b0105":               Count("c", "k", Dec, 5),
+		"080163016b00000300017609":     CompareAndSwap("c", "k", []byte("v"), 0, 0, 9),
+		"0c0163016b0907090163016b0001": Atomic("c", "k", 9, Touch("c", "k", -1)),
+		"130163016b":                   Gets("c", "k"),
 	} {
 		if got := hex.EncodeToString(o); got != want {
 			t.Errorf("op is %s, want %s", got, want)
@@ -37,6 +38,11 @@ func TestMemcachedOpsValidateAndShareItemsWithOtherOps(t *testing.T) {
 		"unknown condition":      {[][]byte{Put("c", "k", nil, 0, 0, 4)}, op.Invalid, missing},
 		"unknown direction":      {[][]byte{Count("c", "k", Mul, 1)}, op.Invalid, missing},
 		"trailing byte":          {[][]byte{append(Touch("c", "k", 0), 0)}, op.Invalid, missing},
+		"no steps":               {[][]byte{Atomic("c", "k", 0)}, op.Invalid, missing},
+		"truncated step":         {[][]byte{append(Atomic("c", "k", 0), 9)}, op.Invalid, missing},
+		"step for another key":   {[][]byte{Atomic("c", "x", 0, put("1"))}, op.Invalid, missing},
+		"nested steps":           {[][]byte{Atomic("c", "k", 0, Atomic("c", "k", 0, put("1")))}, op.Invalid, missing},
+		"step after a failure":   {[][]byte{Atomic("c", "k", 0, Touch("c", "k", 0), put("1"))}, op.NotFound, missing},
 		"unknown cache":          {[][]byte{Put("x", "k", nil, 0, 0, Always)}, op.NoCache, missing},
 		"empty key":              {[][]byte{Put("c", "", nil, 0, 0, Always)}, op.TooLong, missing},
 		"value over blocksize":   {[][]byte{put("123456789")}, op.TooBig, missing},

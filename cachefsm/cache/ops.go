@@ -20,6 +20,7 @@ const (
 	kindTouch  = 9
 	kindCount  = 10
 	kindUse    = 11
+	kindAtomic = 12
 	kindGet    = 16 // this and all higher codes are read-only
 	kindExists = 17
 	kindList   = 18

@@ -60,6 +60,9 @@ func (t *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 		return applyUse(k, &r)
 	}
 	key := r.Bytes()
+	if kind == kindAtomic {
+		return applyAtomic(k, t.at, key, &r)
+	}
 	if kind == kindPut || kind == kindTouch || kind == kindCount {
 		return applyMemcached(k, t.at, kind, key, &r)
 	}

@@ -31,6 +31,14 @@ func newCacheStore(spec Spec, hint int) *cacheStore {
 // expired reports whether an item has expired, whether or not it has been reaped.
 func (k *cacheStore) expired(it *cacheItem) bool { return it.expiryAndType > 1 && it.tick() <= k.now }
 
+// ttl returns the item's remaining lifetime at the given time, or 0 if it does not expire.
+func (it *cacheItem) ttl(at time.Duration) time.Duration {
+	if it.tick() == 0 {
+		return 0
+	}
+	return time.Duration(it.tick())*tick - at
+}
+
 // find returns the ID of the unexpired item with the given key, or 0.
 func (k *cacheStore) find(key []byte) uint32 {
 	id := k.index.find(&k.slab, k.index.hash(key), key)
@@ -227,9 +235,7 @@ func (k *cacheStore) get(at time.Duration, key []byte, withUnique bool) op.Resul
 	} else {
 		r.IsNum, r.Num, r.Bytes = true, it.num, strconv.AppendInt(nil, it.num, 10)
 	}
-	if expiry := it.tick(); expiry != 0 {
-		r.TTL = time.Duration(expiry)*tick - at
-	}
+	r.TTL = it.ttl(at)
 	if withUnique {
 		r.Bytes = binary.BigEndian.AppendUint64(r.Bytes, it.unique)
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,11 +36,15 @@ const replyVersion = "VERSION 1.6.0-cohort"
 // maxRelativeExptime is the largest exptime that is a number of seconds from now. Larger values are Unix times.
 const maxRelativeExptime = 30 * 24 * 60 * 60
 
+// unsupportedCommands are the commands that a notice names. Any other word could be part of a client's data.
+var unsupportedCommands = []string{"append", "prepend", "gat", "gats", "me", "flush_all", "stats", "verbosity", "config"}
+
 var errLineTooLong = errors.New("line too long")
 
 // session is the protocol state of one connection.
 type session struct {
 	*Server
+	peer    net.Addr
 	conn    *stream // in and out are its buffers
 	in      *bufio.Reader
 	out     *bufio.Writer // keeps the first write error, which Flush reports
@@ -89,6 +94,12 @@ func (s *session) next(ctx context.Context) bool {
 		s.count(ctx, cache.Dec, args)
 	case name == "touch" && takes(2):
 		s.touch(ctx, args)
+	case name == "ms" && len(args) > 0:
+		return s.metaSet(ctx, fields)
+	case (name == "mg" || name == "md" || name == "ma") && len(args) > 0:
+		s.meta(ctx, name, args)
+	case name == "mn":
+		s.reply("MN")
 	case name == "version":
 		s.reply(replyVersion)
 	case name == "quit":
@@ -97,14 +108,23 @@ func (s *session) next(ctx context.Context) bool {
 		return false // a web page or an SSRF could otherwise send commands in the body of a request
 	case (name == "append" || name == "prepend") && takes(4):
 		// The data block must be skipped, or a value that looks like a command would be run.
-		s.reply(replyUnknown)
+		s.refuseCommand(name)
 		size, ok := parseSize(args[3])
 		s.skip(size)
 		return ok
 	default:
-		s.reply(replyUnknown)
+		s.refuseCommand(name)
 	}
 	return true
+}
+
+func (s *session) refuseCommand(name string) {
+	what := "an unknown or malformed command"
+	if slices.Contains(unsupportedCommands, name) {
+		what = "the command " + name
+	}
+	s.reportUnsupported(what)
+	s.reply(replyUnknown)
 }
 
 // readLine returns the next line without its terminator, which is LF or CRLF.
@@ -166,7 +186,8 @@ func (s *session) get(ctx context.Context, name string, keys []string) {
 				value, unique = cache.CutUnique(r)
 				suffix = " " + strconv.FormatUint(unique, 10)
 			}
-			fmt.Fprintf(s.out, "VALUE %s %d %d%s\r\n", key, cache.Flags(r), len(value), suffix)
+			flags, _ := clientFlags(r, value)
+			fmt.Fprintf(s.out, "VALUE %s %d %d%s\r\n", key, flags, len(value), suffix)
 			s.out.Write(value)
 			if _, err := s.out.WriteString("\r\n"); err != nil {
 				return
@@ -201,33 +222,48 @@ func (s *session) storeItem(ctx context.Context, when cache.Condition, fields []
 		return sizeOK // without a size, the start of the next command is unknown
 	}
 	if size > s.cfg.MaxValue {
-		s.skip(size)
-		if when == cache.Always { // as in memcached, a failed set does not leave the previous value readable
-			if r, err := s.do(ctx, cache.Del(s.cfg.Cache, key)); err != nil {
-				s.reply(s.errorReply(r, err))
-				return true
-			}
-		}
-		s.reply(replyTooLarge)
+		s.refuseLargeValue(ctx, key, size, when == cache.Always)
 		return true
 	}
-	block := make([]byte, size+2)
-	if n, err := io.ReadFull(s.in, block); err != nil {
-		s.unread(append([]byte(strings.Join(fields, " ")+"\r\n"), block[:n]...))
-		return false
-	}
-	if string(block[size:]) != "\r\n" {
-		s.reply(replyBadChunk)
-		return true
+	value, open := s.readValue(fields, size)
+	if value == nil {
+		return open
 	}
 	if isCAS {
-		r, err := s.do(ctx, cache.CompareAndSwap(s.cfg.Cache, key, block[:size], uint32(flags), ttl, unique))
+		r, err := s.do(ctx, cache.CompareAndSwap(s.cfg.Cache, key, value, uint32(flags), ttl, unique))
 		s.replyResult(r, err, "STORED", map[op.Code]string{op.Exists: "EXISTS", op.NotFound: "NOT_FOUND"}[r.Code])
 		return true
 	}
-	r, err := s.do(ctx, cache.Put(s.cfg.Cache, key, block[:size], uint32(flags), ttl, when))
+	r, err := s.do(ctx, cache.Put(s.cfg.Cache, key, value, uint32(flags), ttl, when))
 	s.replyResult(r, err, "STORED", "NOT_STORED")
 	return true
+}
+
+// refuseLargeValue skips a value that exceeds the blocksize. As in memcached, a failed unconditional set does not leave
+// the previous value readable.
+func (s *session) refuseLargeValue(ctx context.Context, key string, size int, unconditional bool) {
+	s.skip(size)
+	if unconditional {
+		if r, err := s.do(ctx, cache.Del(s.cfg.Cache, key)); err != nil {
+			s.reply(s.errorReply(r, err))
+			return
+		}
+	}
+	s.reply(replyTooLarge)
+}
+
+// readValue reads the data block of the command in fields. If value is nil, the command has ended and next must return open.
+func (s *session) readValue(fields []string, size int) (value []byte, open bool) {
+	block := make([]byte, size+2)
+	if n, err := io.ReadFull(s.in, block); err != nil {
+		s.unread(append([]byte(strings.Join(fields, " ")+"\r\n"), block[:n]...))
+		return nil, false
+	}
+	if string(block[size:]) != "\r\n" {
+		s.reply(replyBadChunk)
+		return nil, true
+	}
+	return block[:size], true
 }
 
 // deleteItem runs "delete KEY [0]". Old clients send the 0, which was once a delay.

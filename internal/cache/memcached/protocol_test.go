@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -75,8 +76,12 @@ var (
 	tooLarge = fmt.Sprintf("%d|%s|", 2<<20, strings.Repeat("x", 2<<20))
 )
 
+type transcript struct{ name, input, want string }
+
 // transcripts are conversations with an empty cache. The integration test checks that memcached replies the same.
-var transcripts = []struct{ name, input, want string }{
+var transcripts = slices.Concat(classicTranscripts, metaTranscripts)
+
+var classicTranscripts = []transcript{
 	{"set and get", "get a|set a 4294967295 0 2|hi|get a|", "END|STORED|VALUE a 4294967295 2|hi|END|"},
 	{"empty and binary values", "set a 1 0 0||set b 0 0 4|\x00|\xff|get a b|", "STORED|STORED|VALUE a 1 0||VALUE b 0 4|\x00|\xff|END|"},
 	{"multi-key get", "set a 1 0 1|A|set b 2 0 1|B|get b " + strings.Repeat("x ", 40) + "a b|", "STORED|STORED|VALUE b 2 1|B|VALUE a 1 1|A|VALUE b 2 1|B|END|"},
@@ -128,7 +133,7 @@ func TestRepliesMatchTranscripts(t *testing.T) {
 func TestRepliesThatDifferFromMemcached(t *testing.T) {
 	for name, tt := range map[string]struct{ input, want string }{
 		"version":                    {"version|", "VERSION 1.6.0-cohort|"},
-		"unsupported commands":       {"gat 1 a|flush_all|stats|mg a v|", strings.Repeat("ERROR|", 4)},
+		"unsupported commands":       {"gat 1 a|flush_all|stats|me a|", strings.Repeat("ERROR|", 4)},
 		"unsupported data not run":   {"append a 0 0 4|quit|prepend a 0 0 4|quit|get a|", "ERROR|ERROR|END|"},
 		"data of a bad set not run":  {"set a x 0 4|quit|set " + longKey + " 0 0 4|quit|get a|", replyBadFormat + "|" + replyBadFormat + "|END|"},
 		"data of a bad cas not run":  {"cas a 0 0 4 x|quit|get a|", replyBadFormat + "|END|"},

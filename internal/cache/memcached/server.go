@@ -1,7 +1,7 @@
-// Package memcached serves a replicated cache over the memcached text protocol, so that existing client libraries can
-// count across the cluster.
+// Package memcached serves a replicated cache over the memcached text protocol, including its meta commands, so that
+// existing client libraries can count across the cluster.
 //
-// Every command that changes an item is one raft operation, and get is linearizable. The commands of a connection run
+// Every command that changes an item does so in one raft operation, and get is linearizable. The commands of a connection run
 // in order. The protocol has no authentication, so a [Server] accepts only local peers and those in [Config.Allow].
 package memcached
 
@@ -37,7 +37,7 @@ const (
 	stopGrace      = time.Second            // time that a client gets to receive a reply at shutdown
 	acceptBackoff  = 100 * time.Millisecond // pause after a failed accept
 	warnInterval   = 10 * time.Second       // minimum time between two warnings
-	noticeLifetime = 10 * time.Minute       // how long the status reports a client of the binary protocol
+	noticeLifetime = 10 * time.Minute       // how long the status reports an unsupported request
 	binaryMagic    = 0x80                   // first byte of a request in the binary protocol
 )
 
@@ -69,9 +69,9 @@ type Server struct {
 	store Store
 	log   *slog.Logger
 
-	budget     *connlimit.Budget
-	lastWarn   atomic.Int64 // time of the last warning, in Unix nanoseconds
-	lastBinary atomic.Int64 // likewise, of the last connection that used the binary protocol
+	budget      *connlimit.Budget
+	lastWarn    atomic.Int64                   // time of the last warning, in Unix nanoseconds
+	unsupported atomic.Pointer[unsupportedUse] // the most recent one
 
 	Keep  atomic.Bool // makes Serve store its connections in Conns when it stops, instead of closing them
 	Conns []Conn      // before Serve, those of the previous binary; afterwards, those for the next
@@ -84,12 +84,29 @@ func New(cfg Config, store Store, log *slog.Logger) *Server {
 	return &Server{cfg: cfg, store: store, log: log, budget: connlimit.NewBudget(cmp.Or(cfg.MaxConns, MaxConns), log)}
 }
 
-// FillStatus adds a notice if a client has recently used the binary protocol.
+// unsupportedUse is a client's use of a protocol, command or flag that the server does not support.
+type unsupportedUse struct {
+	what string
+	at   time.Time
+}
+
+// reportUnsupported raises the notice and logs a warning, because some libraries hide the error and admit every request.
+// what must not contain keys or values.
+func (s *session) reportUnsupported(what string) {
+	s.unsupported.Store(&unsupportedUse{what: what, at: time.Now()})
+	s.warn("memcached request is not supported", "request", what, "peer", s.peer)
+}
+
+// FillStatus adds a notice if a client has recently used the binary protocol, or an unsupported command or flag.
 func (s *Server) FillStatus(status *api.Status) {
-	if age := time.Since(time.Unix(0, s.lastBinary.Load())); age < noticeLifetime {
-		status.Notices = append(status.Notices, api.Notice{Kind: "memcached-binary-protocol", Message: fmt.Sprintf(
-			"memcached-socket %s refused a client of the binary protocol %s ago; configure it for the text protocol", s.cfg.Addr, age.Round(time.Second))})
+	last := s.unsupported.Load()
+	if last == nil || time.Since(last.at) >= noticeLifetime {
+		return
 	}
+
+	status.Notices = append(status.Notices, api.Notice{Kind: "memcached-unsupported", Message: fmt.Sprintf(
+		"memcached-socket %s refused %s %s ago; configure the client for the supported commands of the text protocol",
+		s.cfg.Addr, last.what, time.Since(last.at).Round(time.Second))})
 }
 
 // Serve serves s.Conns and accepts connections until ctx is done. It closes l, and returns once all connections are
@@ -174,7 +191,7 @@ func (s *Server) serveConn(ctx context.Context, c *stream, slot *connlimit.Slot)
 	defer slot.Release()
 	c.stopping = func() bool { return ctx.Err() != nil }
 	defer context.AfterFunc(ctx, c.interrupt)()
-	session := &session{Server: s, conn: c, in: bufio.NewReader(c), out: bufio.NewWriter(c)}
+	session := &session{Server: s, peer: c.socket.RemoteAddr(), conn: c, in: bufio.NewReader(c), out: bufio.NewWriter(c)}
 	unsent := c.Output
 	c.Output = nil
 	slot.SetBusy()
@@ -206,8 +223,7 @@ func (s *session) await(slot *connlimit.Slot) bool {
 			return false
 		}
 		if !c.Text && first[0] == binaryMagic {
-			s.lastBinary.Store(time.Now().UnixNano())
-			s.warn("memcached connection closed: the binary protocol is not supported; use the text protocol", "peer", c.socket.RemoteAddr())
+			s.reportUnsupported("the binary protocol")
 			return false
 		}
 	}

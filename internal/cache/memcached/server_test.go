@@ -196,9 +196,10 @@ func TestServerClosesBinaryProtocolAndReportsIt(t *testing.T) {
 		}
 		text := dial()
 		request(text, "get a|")
-		if got := request(text, "\x80|"); got != "ERROR" || notices() != 0 {
-			t.Errorf("a stray byte on a text connection got %q and %d notices", got, notices())
+		if got := request(text, "\x80|"); got != "ERROR" || strings.Contains(log.String(), "binary protocol") {
+			t.Errorf("a stray byte on a text connection got %q and logged %q", got, log.String())
 		}
+		time.Sleep(noticeLifetime)
 		began := time.Now()
 		for range 3 {
 			if got := request(dial(), "\x80"); got != "" || time.Since(began) != 0 {
@@ -248,8 +249,9 @@ func serveKept(t *testing.T, store Store) (client net.Conn, reload func()) {
 }
 
 var (
-	reloadInput = crlf("set a 0 0 1|1|incr a 1 noreply|incr a 1|append a 0 0 6|quit||cas a 5 0 2 3|40|gets a b a|incr a 2|")
-	reloadWant  = crlf("STORED|3|ERROR|STORED|VALUE a 5 2 4|40|VALUE a 5 2 4|40|END|42|")
+	reloadInput = crlf("set a 0 0 1|1|incr a 1 noreply|incr a 1|append a 0 0 6|quit||cas a 5 0 2 3|40|gets a b a|incr a 2|" +
+		"ms a 2 c|50|ms a 4 I|quit|ma a q|mg a v|mn|")
+	reloadWant = crlf("STORED|3|ERROR|STORED|VALUE a 5 2 4|40|VALUE a 5 2 4|40|END|42|HD c6|" + replyBadFlag + "|VA 2|51|MN|")
 )
 
 func TestReloadAfterEachReceivedByteLosesNothing(t *testing.T) {
