@@ -4,12 +4,15 @@ package e2e
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
 )
 
 func (n *wsgiNode) write(file, text string) { writeFile(n.t, filepath.Join(n.dir, file), text) }
@@ -41,6 +44,39 @@ func TestNeedAppShutsDownNodeWhenImportFails(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestUWSGIReloadWithNeedAppRestartsOnlyApplication(t *testing.T) {
+	t.Parallel()
+	testenv.RequireProgram(t, "uwsgi")
+	for _, options := range []string{"processes = 1", "threads = 2\nlazy-apps = true"} {
+		n := newWSGINode(t)
+		link := filepath.Join(n.dir, "current")
+		deploy := func(version string) {
+			dir := t.TempDir()
+			expression := fmt.Sprintf(`__import__("uwsgi").reload() if environ["PATH_INFO"] == "/reload" else %q`, version)
+			writeFile(t, filepath.Join(dir, "m.py"), reportingApp(expression))
+			os.Remove(link)
+			if err := os.Symlink(dir, link); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		deploy("v1")
+		n.write("node.ini", "[uwsgi]\nmodule = m\nneed-app = true\nchdir = current\n"+options+"\n")
+		n.run("node.ini", "--wsgi-server", "uwsgi")
+		n.expect(n.request("/", nil), "200 v1")
+
+		deploy("v2")
+		n.expect(n.request("/reload", nil), "200 True")
+		waitFor(t, n.log, "the new version responds", func() bool { return n.request("/", nil) == "200 v2" })
+
+		n.expect(n.request("/reload", nil), "200 True")
+		n.cmd.Process.Signal(syscall.SIGTERM)
+		if code := n.exitCode(); code != 0 {
+			t.Errorf("%q: exit code after SIGTERM during a reload = %d, want 0", options, code)
+		}
+	}
 }
 
 func TestPythonImportErrorFailsOnlyItsMountUntilFixed(t *testing.T) {

@@ -54,6 +54,7 @@ func builtinTypes() MIMETypes {
 		"js": "text/javascript", "mjs": "text/javascript", "json": "application/json", "xml": "application/xml",
 		"pdf": "application/pdf", "wasm": "application/wasm", "zip": "application/zip", "gz": "application/gzip",
 		"mp3": "audio/mpeg", "ogg": "audio/ogg", "wav": "audio/x-wav", "mp4": "video/mp4", "webm": "video/webm",
+		"m3u8": "application/vnd.apple.mpegurl", "ts": "video/mp2t", "vtt": "text/vtt",
 		"ttf": "font/ttf", "woff": "font/woff", "woff2": "font/woff2",
 	}
 }

@@ -21,7 +21,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"an untrusted X-Forwarded-Proto sets the scheme in a [cohort] section",
-			one("internal/config/python.go", `WSGIForwardedHTTPS = first.section == "uwsgi" && `, "WSGIForwardedHTTPS = "),
+			one("internal/config/python.go", `WSGIForwardedHTTPS = p.hasUWSGISection && `, "WSGIForwardedHTTPS = "),
 			suite{pkg: "./e2e", run: "TestForwardedProtoSetsOnlyTheWSGIScheme", flags: "-tags=integration"},
 		},
 		{

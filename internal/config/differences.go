@@ -85,6 +85,15 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 		if backgroundCommand.MatchString(e.value) {
 			return "a process left in the background is killed, unlike in uWSGI; use attach-daemon"
 		}
+	case "cache2":
+		pairs, _ := parsePairs(e.value) // setCache reports the error
+		asInUWSGI := slices.ContainsFunc(pairs, func(kv keyValue) bool {
+			return kv.key == "store" || (kv.key == "scope" && kv.value == "node")
+		})
+		if ld.parsers.python.defined() && !asInUWSGI {
+			return "items survive a restart, so the application reads old values after a deployment, unlike in uWSGI; " +
+				"clear the cache when you deploy, or add scope=node"
+		}
 	case "add-cache-item":
 		key, _, _ := strings.Cut(e.value, "=")
 		name, _, named := strings.Cut(key, " ")

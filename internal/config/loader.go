@@ -81,6 +81,7 @@ func (ld *loader) run() {
 			ld.reportForeignKey(e)
 		}
 	}
+	ld.parsers.python.hasUWSGISection = ld.readUWSGISection
 	ld.noticeDifferences(entries)
 	ld.finish()
 }

@@ -34,7 +34,9 @@ type preprocessor struct {
 	valueFiles   []string               // see Config.ValueFiles
 	converted    string                 // path of a file that is parsed as INI regardless of its extension; see Convert
 	sectionsRead map[string]bool        // "path:section" of each section that was read
-	files        int                    // number of files opened
+
+	readUWSGISection bool // one of them is a [uwsgi] section
+	files            int  // number of files opened
 }
 
 func newPreprocessor(d *diagnostics, options map[string]option, env func(string) (string, bool)) *preprocessor {

@@ -25,6 +25,8 @@ type pythonParser struct {
 	name   string // set by an app option; defaults to pythonAppName
 	touch  string
 	mounts []pythonMount
+
+	hasUWSGISection bool // a [uwsgi] section was loaded; it need not define the application
 }
 
 // pythonMount is a Python application and the entry that defines it.
@@ -175,7 +177,7 @@ func (p *pythonParser) finish(d *daemonParser) {
 			a.Caches = append(a.Caches, s.Value)
 		}
 	}
-	c.Gateway.WSGIForwardedHTTPS = first.section == "uwsgi" && !c.Router.TrustedProxies.Enabled()
+	c.Gateway.WSGIForwardedHTTPS = p.hasUWSGISection && !c.Router.TrustedProxies.Enabled()
 	c.setPythonTarget("uwsgi:" + socket)
 	c.Apps = append(c.Apps, App{Name: name, Touch: p.touch, Sockets: map[string]string{name: socket}, Python: a})
 	p.noticeIneffectiveOptions()
@@ -278,6 +280,10 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 		server.Path = d.ProcAttr.Dir + filepath.Join(a.Virtualenv, "bin", filepath.Base(server.Path))
 	}
 	words := a.Command(server, environ)
+	if server.Kind == wsgi.UWSGI && d.ProcAttr.Dir != "" {
+		// On uwsgi.reload(), the master executes itself again, and must also follow the link again.
+		words = append(words, "--chdir", d.ProcAttr.Dir)
+	}
 	for i, w := range words {
 		words[i] = daemons.ShellQuote(w)
 	}

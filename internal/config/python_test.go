@@ -189,3 +189,43 @@ func TestMisspellingIsNoticeOnlyIfHarmless(t *testing.T) {
 		}
 	}
 }
+
+func TestUWSGISectionDecidesSchemeWhereverModuleIsNamed(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for section, want := range map[string]bool{"uwsgi": true, "cohort": false} {
+		if err := os.WriteFile("a.ini", []byte("["+section+"]\ndata = /d\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		c, err := Load("a.ini", []string{"--module", "m"}, noEnvironment)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := c.Gateway.WSGIForwardedHTTPS; got != want {
+			t.Errorf("[%s]: WSGIForwardedHTTPS = %t, want %t", section, got, want)
+		}
+	}
+}
+
+func TestNoticesDescribeEffectOnPythonApplication(t *testing.T) {
+	const cache = "cache2 = name=c,items=9"
+	for _, tt := range []struct {
+		lines, notice string
+		want          bool
+	}{
+		{lines: "module = m\n" + cache, notice: "old values", want: true},
+		{lines: "module = m\n" + cache + ",store=f", notice: "old values"},
+		{lines: "module = m\n" + cache + ",scope=node", notice: "old values"},
+		{lines: "module = m\n[cohort]\n" + cache, notice: "old values"},
+		{lines: cache, notice: "old values"},
+		{lines: "module = m\nharakiri-graceful-timeout = 5", notice: "ends its Python worker", want: true},
+	} {
+		c, err := loadPython(t, tt.lines)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(strings.Join(c.Notices, "\n"), tt.notice) != tt.want {
+			t.Errorf("%q: notices = %q, want one with %q: %t", tt.lines, c.Notices, tt.notice, tt.want)
+		}
+	}
+}

@@ -204,6 +204,7 @@ func (pp *preprocessor) processSource(s *sourceFile, text string) {
 		switch {
 		case s.selects(e.section):
 			pp.sectionsRead[s.path+":"+e.section] = true
+			pp.readUWSGISection = pp.readUWSGISection || e.section == "uwsgi"
 			if s.strict && e.section != "uwsgi" {
 				e.section = "cohort"
 			}

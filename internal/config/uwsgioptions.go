@@ -94,7 +94,7 @@ var uwsgiGroups = []uwsgiGroup{
 	{"router credentials", ownerNames, uwsgiOption{classIgnored, "uid and gid apply to the whole node"}},
 	{"other statistics exporters", metricNames, uwsgiOption{classIgnored, "stats, stats-http and /metrics expose all statistics of the node"}},
 	{"process limits", limitNames, uwsgiOption{classIgnored, "set limits where the node is started, with LimitNOFILE, LimitNPROC, LimitAS, MemoryMax, Nice and AmbientCapabilities in a systemd unit, or with ulimit in a shell"}},
-	{"harakiri tuning", harakiriNames, uwsgiOption{classIgnored, "harakiri cancels and logs only the request that timed out"}},
+	{"harakiri tuning", harakiriNames, uwsgiOption{classIgnored, "harakiri cancels the request, and ends its Python worker a second later without a signal"}},
 	{"request log tuning", requestLogNames, uwsgiOption{classIgnored, "every request is logged, and log-format selects the fields, such as %(micros)"}},
 	{"log truncation and splitting", "log-truncate rsyslog-packet-size rsyslog-split-messages", uwsgiOption{classIgnored, "logs are always appended to, and long lines are not split"}},
 	{"mule tuning", "mule-harakiri mule-msg-size mule-reload-mercy", uwsgiOption{classIgnored, "a mule is a separate program, and daemons-stop-grace controls its shutdown"}},

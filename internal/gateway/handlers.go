@@ -46,9 +46,20 @@ type Handlers struct {
 	warnings int   // warnings in that window
 }
 
+// systemTypes reads the system's content types once. The file is optional: most containers do not have it.
+var systemTypes = sync.OnceValue(func() router.MIMETypes {
+	types, _ := router.ReadMIMETypes("/etc/mime.types")
+	return types
+})
+
+// defaultTypes returns the built-in content types, and those of the system for all other extensions.
+func defaultTypes() router.MIMETypes {
+	return router.Registry{MIMETypes: systemTypes()}.With(router.Builtins()).MIMETypes
+}
+
 // NewHandlers validates cfg and returns its Handlers. The only files that it opens are the MIME type tables.
 func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
-	h := &Handlers{cfg: cfg.withDefaults(), log: log, types: router.Builtins().MIMETypes}
+	h := &Handlers{cfg: cfg.withDefaults(), log: log, types: defaultTypes()}
 	for _, path := range cfg.MimeFiles {
 		types, err := router.ReadMIMETypes(path)
 		if err != nil {

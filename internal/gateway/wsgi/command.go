@@ -136,8 +136,6 @@ func uwsgiStopHooks() []string {
 	return []string{
 		// The master sends SIGHUP to each worker, which then finishes its requests.
 		"--hook-master-start", handle(uwsgiStopSignal, "gracefully_kill_them_all"),
-		// uwsgi.reload() sends SIGHUP to the master, which would execute itself again.
-		"--hook-master-start", handle(syscall.SIGHUP, "gracefully_kill_them_all"),
 		// A replacement worker inherits the master's handlers, and installs its own only after it has loaded the application.
 		"--hook-post-fork", handle(syscall.SIGHUP, "_exit"),
 		// A worker that accepts requests waits for the master's SIGHUP. getpid serves as a handler that does nothing.

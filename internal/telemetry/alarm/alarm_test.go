@@ -18,7 +18,7 @@ import (
 
 // trackers holds an alarm definition for each of the three tracker protocols.
 var trackers = map[string]string{
-	"airbrake v2": "errors airbrake:http://10.0.0.9/notifier_api/v2/notices;apikey=" + trackerKey,
+	"airbrake v2": "errors airbrake:http://10.0.0.9/notifier_api/v2/notices;subject=uWSGI alarm;apikey=" + trackerKey,
 	"airbrake v3": "errors airbrake:http://10.0.0.9;projectid=7;apikey=" + trackerKey + ";env=production",
 	"sentry":      "errors sentry:http://" + trackerKey + "@10.0.0.9/42",
 }

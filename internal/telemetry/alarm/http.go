@@ -54,7 +54,7 @@ func parseCurlAction(args string) (Spec, error) {
 }
 
 func parseAirbrakeAction(args string) (Spec, error) {
-	t, err := parseTarget(args, "apikey", "projectid", "env", "ssl")
+	t, err := parseTarget(args, "apikey", "projectid", "env", "ssl", "subject") // ssl and subject are accepted but ignored
 	if err != nil {
 		return Spec{}, err
 	}

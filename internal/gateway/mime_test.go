@@ -1,0 +1,27 @@
+package gateway
+
+import (
+	"log/slog"
+	"testing"
+
+	"github.com/cohortd/cohort/router"
+)
+
+func TestContentTypesFallBackToSystemTable(t *testing.T) {
+	h, err := NewHandlers(Config{}, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	system, _ := router.ReadMIMETypes("/etc/mime.types")
+	for file, want := range map[string]string{
+		"a.m3u8": "application/vnd.apple.mpegurl",
+		"a.ts":   "video/mp2t", // Debian's table has Qt's translation files here
+		"a.vtt":  "text/vtt",
+		"a.epub": system["epub"],
+	} {
+		if got := h.types.ForFile(file); got != want {
+			t.Errorf("content type of %s = %q, want %q", file, got, want)
+		}
+	}
+}
