@@ -7,15 +7,18 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/net/http/httpguts"
+
+	"github.com/cohortd/cohort/router/hostheader"
 )
 
 // normalizeRequest rewrites the header values of req to the form in which an application would read them, so that
-// rules, limits and upstreams all see the same text. It reports whether req can be written as an HTTP/1 request.
+// rules, limits and upstreams all see the same text. It reports whether req has a valid Host and can be
+// written as an HTTP/1 request.
 //
 // net/http does most of this for HTTP/1, but not for HTTP/2, for a request that forward-auth reconstructs, or for one
 // that a Go program passes to the router.
 func normalizeRequest(req *http.Request) (valid bool) {
-	valid = isToken(req.Method) && httpguts.ValidHostHeader(req.Host) &&
+	valid = isToken(req.Method) && hostheader.Valid(req.Host) &&
 		!strings.ContainsFunc(req.RequestURI, func(c rune) bool { return c <= ' ' || c == 0x7f })
 	for name, lines := range req.Header {
 		valid = valid && isToken(name)

@@ -96,7 +96,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"a client certificate requirement is bypassed with another SNI name",
-			one("internal/gateway/sni.go", "return strings.HasPrefix(wanted, \"!\") && wanted != g.clientCAFor(negotiated, listenerTLS)", "return false && wanted != g.clientCAFor(negotiated, listenerTLS)"),
+			one("internal/gateway/sni.go", "return wanted != used", "return false"),
 			gatewayTest("TestSNISelectsCertificateAndRejectsMisdirectedRequests"),
 		},
 		{

@@ -80,6 +80,10 @@ func (c *Config) limitSummary() (lines []string) {
 	for _, d := range c.Limits {
 		lines = append(lines, d.Summary(nodes, cachefsm.VotersFor(nodes)))
 		lines = append(lines, d.PlanSummary()...)
+		if d.Settle != "" {
+			lines = append(lines, fmt.Sprintf("limit %s: uwsgi, FastCGI, SCGI, CGI and WSGI cannot carry trailers; "+
+				"such applications must send %s as a header", d.Name, d.Settle))
+		}
 		if line := d.AllowanceSummary(cachefsm.VotersFor(nodes)); line != "" {
 			lines = append(lines, line)
 		}

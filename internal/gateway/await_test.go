@@ -225,3 +225,37 @@ func TestWaitDoesNotCountAgainstTimeouts(t *testing.T) {
 		})
 	}
 }
+
+func TestAwaitedTrailerIsRequestedForEveryClient(t *testing.T) {
+	app := func(w http.ResponseWriter, r *http.Request) {
+		io.WriteString(w, "text")
+		w.(http.Flusher).Flush()
+		if r.Header.Get("Te") == "trailers" {
+			w.Header().Set(http.TrailerPrefix+"X-Used", "9000")
+		}
+	}
+	upstream := strings.TrimPrefix(schemeUpstream(t, "http", app), "http://")
+
+	for _, action := range []string{"http:" + upstream, "httpdumb:" + upstream, "proxy:" + upstream, "proxy:" + schemeUpstream(t, "h2c", app)} {
+		used := make(chan string, 1)
+		s := startWithAction(t, loopbackConfig(), func(r *router.Request) {
+			r.AwaitField("X-Used")
+			r.Defer(func() { used <- r.Outcome().Field("X-Used") })
+		}, "route-run = "+action)
+
+		for _, request := range []string{
+			"HTTP/1.0",
+			"HTTP/1.1\r\nHost: a\r\nConnection: close",
+			"HTTP/1.1\r\nHost: a\r\nConnection: close, TE\r\nTE: gzip",
+			"HTTP/1.0\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket",
+		} {
+			resp := rawRequestEOF(t, s.plain, "GET / "+request+"\r\n\r\n")
+			if got := receive(t, used, "the request has ended"); got != "9000" {
+				t.Errorf("%s, %q: got %q, want 9000", action, request, got)
+			}
+			if strings.HasPrefix(request, "HTTP/1.0") && !strings.HasSuffix(resp, "\r\n\r\ntext") {
+				t.Errorf("%s, %q: got %q, want a body without chunks", action, request, resp)
+			}
+		}
+	}
+}

@@ -28,6 +28,7 @@ import (
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router"
+	"github.com/cohortd/cohort/router/hostheader"
 )
 
 // Gateway serves HTTP on the listeners of its Config.
@@ -238,6 +239,9 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler) // the handshake of a challenge does not request a client certificate
 	case r.ProtoMajor > 1 && (r.TLS == nil || r.TLS.NegotiatedProtocol != "h2"):
 		g.reject(w, r, http.StatusHTTPVersionNotSupported) // HTTP/2 without ALPN could smuggle requests past a reverse proxy
+		return
+	case !hostheader.Valid(r.Host):
+		g.reject(w, r, http.StatusBadRequest)
 		return
 	case ours && g.isMisdirected(r, c.listener.TLS):
 		g.reject(w, r, http.StatusMisdirectedRequest)

@@ -5,12 +5,12 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"slices"
 	"strings"
 
 	"github.com/cohortd/cohort/router"
+	"github.com/cohortd/cohort/router/hostheader"
 )
 
 // SNI configures the certificate for a TLS server name. It applies to all TLS listeners.
@@ -83,27 +83,43 @@ func (g *Gateway) configForClient(listenerTLS TLS) (func(*tls.ClientHelloInfo) (
 		if config := files.current(name); config != nil {
 			return config, nil
 		}
+		if t, ok := g.cfg.SNIDir.lookup(name, listenerTLS.ClientCA); ok && t.ClientCA != listenerTLS.ClientCA {
+			// The listener's configuration would verify the clients of this site against another CA.
+			return nil, fmt.Errorf("sni-dir has a client CA but no usable certificate for %s", name)
+		}
 		return certificate.current(hello)
 	}, err
 }
 
-// isMisdirected reports whether the Host of a request requires a client certificate that the TLS handshake did not
-// verify. That happens when the handshake was for another server name with a different client CA, or none.
+// isMisdirected reports whether the TLS handshake was for a server name whose client CA does not fit the Host of a
+// request, which must be valid. Either the Host requires a certificate that the handshake did not, or the client
+// presented one that was verified against another CA.
 func (g *Gateway) isMisdirected(r *http.Request, listenerTLS *TLS) bool {
-	requiresCert := func(s SNI) bool { return strings.HasPrefix(s.TLS.ClientCA, "!") }
-	if r.TLS == nil || listenerTLS == nil || !requiresCert(SNI{TLS: *listenerTLS}) && !slices.ContainsFunc(g.cfg.SNI, requiresCert) {
+	if r.TLS == nil || listenerTLS == nil {
 		return false
 	}
-	host, _, err := net.SplitHostPort(r.Host)
-	if err != nil {
-		host = r.Host
+
+	presented := len(r.TLS.PeerCertificates) > 0
+	requiresCert := func(s SNI) bool { return strings.HasPrefix(s.TLS.ClientCA, "!") }
+	if !presented && !requiresCert(SNI{TLS: *listenerTLS}) && !slices.ContainsFunc(g.cfg.SNI, requiresCert) {
+		return false
 	}
-	requested, negotiated := normalizeHost(host), normalizeHost(r.TLS.ServerName)
+
+	requested, _ := hostheader.Parse(r.Host)
+	negotiated := normalizeHost(r.TLS.ServerName)
 	if requested == negotiated {
 		return false
 	}
+
 	wanted := g.clientCAFor(requested, listenerTLS)
-	return strings.HasPrefix(wanted, "!") && wanted != g.clientCAFor(negotiated, listenerTLS)
+	used := g.clientCAFor(negotiated, listenerTLS)
+	switch {
+	case strings.HasPrefix(wanted, "!"):
+		return wanted != used
+	case requested == "" && wanted == "": // a health probe, on a listener without a client CA
+		return false
+	}
+	return presented && wanted != strings.TrimPrefix(used, "!")
 }
 
 // clientCAFor returns the ClientCA setting that applies to a server name, including any "!" prefix.

@@ -368,7 +368,7 @@ func TestSNISelectsCertificateAndRejectsMisdirectedRequests(t *testing.T) {
 		{"staff.example", "staff.example:443", "staff", "HTTP/1.1 299"},
 		{"shop.example", "staff.example", "shop", "HTTP/1.1 421"},
 		{"", "Staff.Example.:443", "server", "HTTP/1.1 421"},
-		{"staff.example", "shop.example", "staff", "HTTP/1.1 299"},
+		{"staff.example", "shop.example", "staff", "HTTP/1.1 421"},
 	} {
 		if certificate, status := visit(tt.name, tt.host); certificate != tt.certificate || status != tt.status {
 			t.Errorf("SNI %q, Host %q: certificate %s, %s; want %s, %s", tt.name, tt.host, certificate, status, tt.certificate, tt.status)

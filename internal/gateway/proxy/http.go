@@ -69,7 +69,7 @@ func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
 func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host, target string) error {
 	r.LimitTimeout(p.harakiri, "http-harakiri")
 	r.BeginUpstream(p.timeout)
-	scheme, _ := splitScheme(addr)
+	scheme, bare := splitScheme(addr)
 	if scheme == schemeH2C {
 		mode = modePooled
 	}
@@ -80,6 +80,9 @@ func (p *Proxy) forwardHTTP(r *router.Request, addr string, mode httpMode, host,
 	}
 	if mode == modePooled && q.upgrade == "" {
 		return p.forwardPooled(r, addr, q)
+	}
+	if q.host == "" && r.AwaitsField() {
+		q.host = poolKey(bare) // HTTP/1.1 requires a Host; forwardPooled sends the same
 	}
 	l, err := p.spool.Load(r)
 	if err != nil {
@@ -150,6 +153,10 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 	// Add these headers last, so that a client cannot strip them by listing them in Connection (CVE-2022-31813).
 	q.setForwardedHeaders(r)
 	q.setUserHeaders(r)
+	if r.AwaitsField() { // the client must not be able to suppress the trailer that has its cost
+		q.version = "HTTP/1.1"
+		q.header["Te"] = []string{"trailers"}
+	}
 	if q.upgrade != "" {
 		q.version = "HTTP/1.1"
 		q.header["Connection"], q.header["Upgrade"] = []string{"Upgrade"}, []string{q.upgrade}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/router/hostheader"
 )
 
 // maxRequestBytes limits the size of a request body. The largest cache value is 1 MiB, or 1.4 MiB in base64; the rest
@@ -119,6 +120,10 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if ctx.Err() != nil {
 				w.Header().Set("Connection", "close")
+			}
+			if !hostheader.Valid(r.Host) {
+				writeError(w, api.Errorf(api.BadRequest, "invalid Host header"))
+				return
 			}
 			handler.ServeHTTP(w, r)
 		}),

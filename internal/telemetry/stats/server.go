@@ -1,6 +1,7 @@
 package stats
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/sys/connlimit"
+	"github.com/cohortd/cohort/router/hostheader"
 )
 
 const (
@@ -58,7 +60,9 @@ func (c Config) serveConn(conn net.Conn, snapshot func() Snapshot) {
 	conn.SetDeadline(time.Now().Add(connTimeout))
 	header := ""
 	if c.HTTP {
-		if _, err := conn.Read(make([]byte, 16<<10)); err != nil { // every request gets the same response, so it is not parsed
+		req, err := http.ReadRequest(bufio.NewReader(io.LimitReader(conn, 16<<10)))
+		if err != nil || !hostheader.Valid(req.Host) {
+			io.WriteString(conn, "HTTP/1.0 400 Bad Request\r\nConnection: close\r\n\r\n")
 			return
 		}
 		header = httpResponseHeader
@@ -91,6 +95,10 @@ func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budg
 	var inFlight sync.RWMutex // read-locked by each request; the final Lock waits for them and blocks new ones
 	server := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if !hostheader.Valid(r.Host) {
+				http.Error(w, "invalid Host header", http.StatusBadRequest)
+				return
+			}
 			if inFlight.TryRLock() {
 				defer inFlight.RUnlock()
 				pages.ServeHTTP(w, r)
