@@ -189,7 +189,7 @@ func TestAlarmsFromRequestsRulesAndLogLines(t *testing.T) {
 			site.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "http://shop"+path, nil))
 		}
 		synctest.Wait()
-		log.wantAlarms(t, "n1", `errors kind=5xx text="503 Service Unavailable [GET http://shop/5xx?password=[hidden] from 192.0.2.1]"`, `quiet kind=rule text="request for /says"`, "quiet kind=log ")
+		log.wantAlarms(t, "n1", `errors kind=5xx text="503 Service Unavailable [GET http://shop/5xx?*** from 192.0.2.1]"`, `quiet kind=rule text="request for /says"`, "quiet kind=log ")
 		if all := log.alarms("n1"); len(all) != 3 {
 			t.Errorf("got %d alarms for six requests and one log line, want 3", len(all))
 		}

@@ -37,6 +37,9 @@ func (n *Node) compileRules() (*router.Router, error) {
 	if n.cfg.API.Listen.Addr == "" {
 		limitNotices = append(limitNotices, n.limiter.UnusedNotices()...)
 	}
+	if n.jwt.InUse() {
+		limitNotices = append(limitNotices, n.limiter.TokenKeyNotices()...)
+	}
 	n.notices = slices.Concat(t.Notices(), limitNotices)
 	return t, err
 }

@@ -41,7 +41,10 @@ func (s *RuleScope) DeclareAuthentication(next bool) {
 
 // DeclareLimit marks the rule's action as one that counts requests and may refuse them. The rule's test then matches
 // paths as strictly as that of a rule that denies requests.
-func (s *RuleScope) DeclareLimit() { s.access = accessLimit }
+func (s *RuleScope) DeclareLimit() {
+	s.access = accessLimit
+	s.limits = true
+}
 
 // refuses reports whether a client gains from spelling a path so that the rule does not match.
 func (k accessKind) refuses() bool { return k == accessDeny || k == accessLimit }
@@ -52,6 +55,36 @@ type ruleRole struct {
 	access       accessKind
 	rewritesPath bool
 	rewritesURI  bool
+	dispatches   bool
+	limits       bool
+	endsFlow     bool // no request continues from this rule to the next one
+}
+
+// orderNotices returns a notice for each unconditional limit or authentication rule that a dispatching rule precedes.
+func orderNotices(rules []ruleRole) (notices []string) {
+	for i, u := range rules {
+		if !u.dispatches || !u.CheckOrder {
+			continue
+		}
+
+		for j := i + 1; j < len(rules); j++ {
+			later := rules[j]
+			if rules[j-1].endsFlow && !later.endsFlow {
+				break // a separate branch, which only a jump reaches
+			}
+
+			login := later.access == accessLogin || later.access == accessLoginNext
+			limit := later.limits && !later.endsFlow // an unreachable limit has its own notice
+			repeats := func(earlier ruleRole) bool { return earlier.Action == later.Action && earlier.covers(u.Rule) }
+			if (login || limit) && later.matchesAll() && !slices.ContainsFunc(rules[:i], repeats) {
+				const format = "%s: %s: requests that this rule passes on skip the %s: rule at %s; " +
+					"move that rule before this one, or give it a condition"
+				name, _, _ := strings.Cut(later.Action, ":")
+				notices = append(notices, fmt.Sprintf(format, u.Where, u.option(), name, later.Where))
+			}
+		}
+	}
+	return notices
 }
 
 // accessNotices returns a notice for each access rule of the route chain that requests may bypass because of the order

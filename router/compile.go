@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router/internal/pcre"
 )
 
@@ -83,12 +84,15 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		c.reach.enter(i)
 		run, err := s.compile(rule)
 		c.reach.leave(rule, s.terminal)
-		roles = append(roles, ruleRole{rule, s.access, s.rewritesPath, s.rewritesURI})
+		roles = append(roles, ruleRole{
+			Rule: rule, access: s.access, rewritesPath: s.rewritesPath, rewritesURI: s.rewritesURI,
+			dispatches: s.dispatches, limits: s.limits, endsFlow: s.UnreachableAfter() != "",
+		})
 		if err != nil {
-			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), err))
+			errs = append(errs, fmt.Errorf("%s: %s: %w", rule.Where, rule.option(), redact.Error(err)))
 		}
 		for _, notice := range s.notices {
-			rt.notices = append(rt.notices, rule.Where+": "+rule.option()+": "+notice)
+			rt.notices = append(rt.notices, rule.Where+": "+rule.option()+": "+redact.Text(notice))
 		}
 		rt.varUsage.record(s, rule.Where+": "+rule.option())
 		c.rules = append(c.rules, compiledRule{run, rule.Where})
@@ -103,6 +107,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 	}
 	if name == "route" {
 		rt.notices = append(rt.notices, accessNotices(roles)...)
+		rt.notices = append(rt.notices, orderNotices(roles)...)
 	}
 	return errs
 }
@@ -117,6 +122,8 @@ type RuleScope struct {
 	chain           *ruleChain
 	chainName       string
 	terminal        bool // the action never continues with the next rule
+	dispatches      bool // the action passes the request to an application, upstream or share
+	limits          bool // the action applies a rate limit
 	access          accessKind
 	rewritesPath    bool // the action changes PATH_INFO
 	rewritesURI     bool // the action changes REQUEST_URI

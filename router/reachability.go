@@ -39,6 +39,14 @@ func Terminal(build ActionBuilder) ActionBuilder {
 	}
 }
 
+// Dispatching is like [Terminal], for actions that pass the request to an application, upstream or share. See [Rule.CheckOrder].
+func Dispatching(build ActionBuilder) ActionBuilder {
+	return Terminal(func(args string, s *RuleScope) (Action, error) {
+		s.dispatches = true
+		return build(args, s)
+	})
+}
+
 // UnreachableAfter returns the position of an earlier rule that keeps every request from reaching this one, or "".
 func (s *RuleScope) UnreachableAfter() string { return s.chain.reach.endedAt }
 

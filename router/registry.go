@@ -109,7 +109,7 @@ func Builtins() Registry {
 			"redirect-permanent": Terminal(redirect(301, "Moved Permanently")),
 			"redirect-301":       Terminal(redirect(301, "Moved Permanently")),
 			"rewrite":            rewrite(Next),
-			"rewrite-last":       Terminal(rewrite(Continue)),
+			"rewrite-last":       Dispatching(rewrite(Continue)),
 
 			"addvar":        addVar,
 			"setmethod":     setVar("REQUEST_METHOD"),

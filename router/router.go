@@ -30,6 +30,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router/forwarded"
 )
 
@@ -198,7 +199,8 @@ func (rt *Router) recordFailure(r *Request, err error) {
 			phase = "during_response"
 		}
 		addr, _ := r.Var("REMOTE_ADDR")
-		rt.log.Warn("request timed out", "reason", timeoutErr, "phase", phase, "err", err, "rule", r.where, "uri", r.HTTP.RequestURI, "client", addr, "duration", time.Since(r.started).Round(time.Millisecond))
+		rt.log.Warn("request timed out", "reason", timeoutErr, "phase", phase, "err", err, "rule", r.where,
+			"uri", redact.URL(r.HTTP.RequestURI), "client", addr, "duration", time.Since(r.started).Round(time.Millisecond))
 		return
 	}
 	if r.Context().Err() != nil { // the client disconnected, which canceled the operation
@@ -211,7 +213,8 @@ func (rt *Router) recordFailure(r *Request, err error) {
 		rt.suppressed.Add(1)
 		return
 	}
-	rt.log.Warn("routing rule failed", "rule", r.where, "err", err, "uri", r.HTTP.RequestURI, "suppressed", rt.suppressed.Swap(0))
+	rt.log.Warn("routing rule failed", "rule", r.where, "err", err,
+		"uri", redact.URL(r.HTTP.RequestURI), "suppressed", rt.suppressed.Swap(0))
 }
 
 func (rt *Router) logRequest(r *Request) {

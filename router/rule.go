@@ -21,6 +21,9 @@ type Rule struct {
 	Test    string // regular expression, condition, label or status, depending on Kind
 	Action  string // "name:arguments"
 	Where   string // file:line, for messages
+
+	// CheckOrder requests a notice if the action is [Dispatching] and precedes an unconditional limit or authentication rule.
+	CheckOrder bool
 }
 
 // option returns the name of the configuration option that defines the rule, such as "route-if".

@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"math"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
 // commandLine is used as the file name of options given on the command line.
@@ -21,7 +23,7 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
-	text := fmt.Sprintf("%s: %v", position{e.File, e.Line}, e.Err)
+	text := fmt.Sprintf("%s: %v", position{e.File, e.Line}, redact.Error(e.Err))
 	if len(e.From) > 0 {
 		text += " (included by " + strings.Join(e.From, ", by ") + ")"
 	}

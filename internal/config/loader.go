@@ -13,6 +13,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/auth"
 	"github.com/cohortd/cohort/internal/gateway/wsgi"
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/internal/telemetry/logger"
 	"github.com/cohortd/cohort/router"
 )
@@ -214,7 +215,7 @@ func (ld *loader) result() (*Config, error) {
 	slices.SortStableFunc(ld.notices, func(a, b pendingNotice) int { return ld.comparePositions(a.position, b.position) })
 	reported := map[string]bool{}
 	for _, n := range ld.notices {
-		text := n.position.String() + ": " + n.text
+		text := n.position.String() + ": " + redact.Text(n.text)
 		if n.file != commandLine && reported[text] {
 			continue
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/config/syntax"
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 )
 
@@ -56,7 +57,7 @@ var (
 )
 
 // MaskCommand returns a shell command with apparent passwords and tokens redacted. The detection is heuristic.
-func MaskCommand(command string) string { return maskPasswords(command) }
+func MaskCommand(command string) string { return maskPasswords(redact.Text(command)) }
 
 // maskPasswords redacts text that looks like a password in a routing rule or a command.
 func maskPasswords(value string) string {

@@ -173,6 +173,7 @@ func (p *ruleParser) setMetric(e entry) error {
 func (p *ruleParser) addRule(e entry, rule router.Rule) error {
 	rule.Action = strings.TrimLeft(rule.Action, " \t")
 	rule.Where = e.position.String()
+	rule.CheckOrder = e.section == "cohort"
 	p.config.Rules = append(p.config.Rules, rule)
 	return nil
 }

@@ -110,6 +110,9 @@ func eachValidConfig(t *testing.T, do func(t *testing.T, c *Config)) {
 func withoutPositions(c *Config) (lines []string) {
 	for _, line := range dump(c) {
 		name, _, _ := strings.Cut(line, " = ")
+		if strings.HasSuffix(name, "CheckOrder") { // only selects notices
+			continue
+		}
 		if !strings.HasSuffix(name, "Where") && !strings.HasPrefix(name, "Notices") && !strings.HasPrefix(name, "Options") && !strings.HasPrefix(name, "FileContents") {
 			lines = append(lines, line)
 		}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
 // Summary returns a short human-readable description of the configuration, with secrets redacted.
@@ -54,7 +56,7 @@ func (c *Config) Summary() []string {
 		lines = append(lines, kind+" on "+l.Addr)
 	}
 	if len(c.ACME.Names) > 0 {
-		lines = append(lines, "certificates for "+strings.Join(c.ACME.Names, ", ")+" from "+c.ACME.CA)
+		lines = append(lines, "certificates for "+strings.Join(c.ACME.Names, ", ")+" from "+redact.URL(c.ACME.CA))
 	}
 	if len(c.Gateway.Listen) == 0 {
 		lines = append(lines, "no HTTP listener (add http-socket = :8080 to open one)")

@@ -27,6 +27,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/gateway/httpmsg"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router"
 	"github.com/cohortd/cohort/router/hostheader"
 )
@@ -327,7 +328,7 @@ func tooManyHeaders(header http.Header, limit int) bool {
 
 func (g *Gateway) reject(w http.ResponseWriter, r *http.Request, status int) {
 	g.refused.Add(1)
-	g.log.Debug("request rejected before routing", "status", status, "uri", r.RequestURI, "client", r.RemoteAddr)
+	g.log.Debug("request rejected before routing", "status", status, "uri", redact.URL(r.RequestURI), "client", r.RemoteAddr)
 	if r.ProtoMajor == 1 {
 		w.Header().Set("Connection", "close")
 		if c, ours := r.Context().Value(connKey{}).(*clientConn); ours && r.ContentLength != 0 {

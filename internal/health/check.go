@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
 // Check describes a health check of one daemon, or of the machine on behalf of one legion. Create it with NewCheck.
@@ -146,7 +147,7 @@ func probeHTTP(ctx context.Context, target string) error {
 	resp, err := httpClient.Do(req)
 	if err != nil {
 		if withURL, ok := errors.AsType[*url.Error](err); ok {
-			return withURL.Err
+			return redact.Error(withURL.Err) // may quote a Location header
 		}
 		return err
 	}

@@ -5,6 +5,7 @@ package jwt
 import (
 	"context"
 	"crypto/rsa"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -65,7 +67,7 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 	}
 	set, err := s.open(opts["jwks"])
 	if err != nil {
-		return nil, fmt.Errorf("key set %s: %w", opts["jwks"], err)
+		return nil, fmt.Errorf("key set %s: %w", redact.URL(opts["jwks"]), err)
 	}
 	expected := josejwt.Expected{Issuer: opts["iss"], AnyAudience: josejwt.Audience{opts["aud"]}}
 	header := scope.ParseIdentifier("${HTTP_AUTHORIZATION}")
@@ -90,7 +92,7 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 func (k *keySet) verify(authorization string, keys []jose.JSONWebKey, expected josejwt.Expected) (claims map[string]json.RawMessage, err error) {
 	text, isBearer := strings.CutPrefix(authorization, "Bearer ")
 	token, err := josejwt.ParseSigned(text, algorithms)
-	if err != nil || !isBearer {
+	if err != nil || !isBearer || !isCanonical(text) {
 		return nil, errors.Join(errors.New("no well-formed bearer token"), err)
 	}
 	for _, key := range keys {
@@ -111,6 +113,18 @@ func (k *keySet) verify(authorization string, keys []jose.JSONWebKey, expected j
 	}
 	k.stale.Store(true) // the issuer may have a new key
 	return nil, errors.Join(errors.New("no key verifies the token"), err)
+}
+
+// isCanonical reports whether each part of a token is in canonical base64. The library verifies the decoded parts, so it
+// accepts many spellings of one token.
+func isCanonical(token string) bool {
+	for part := range strings.SplitSeq(token, ".") {
+		decoded, err := base64.RawURLEncoding.DecodeString(part)
+		if err != nil || base64.RawURLEncoding.EncodeToString(decoded) != part {
+			return false
+		}
+	}
+	return true
 }
 
 // claimVar compiles ${jwt[name]}. Numbers and booleans expand as written in the token; null, arrays and objects are empty.
@@ -137,7 +151,7 @@ type keySet struct {
 	due      time.Time                              // of the next regular refresh; only Run uses it
 
 	mu   sync.Mutex
-	keys []jose.JSONWebKey // nil if there is no key set
+	keys []jose.JSONWebKey // nil if there is no key set; empty if the issuer has withdrawn all keys
 	err  error             // of the last attempt to load it
 }
 
@@ -148,7 +162,7 @@ func (s *Service) open(location string) (*keySet, error) {
 			return set, nil
 		}
 	}
-	set := &keySet{location: location, log: s.Log.With("jwks", location)}
+	set := &keySet{location: location, log: s.Log.With("jwks", redact.URL(location))}
 	s.sets = append(s.sets, set)
 	if strings.Contains(location, "://") {
 		set.err = checkURL(location)
@@ -165,7 +179,7 @@ func (s *Service) Register(h *host.Host) {
 		set.keys, _ = host.State(h, "jwks "+set.location, func() []jose.JSONWebKey { return set.keys })
 		h.AddStatus(func(status *api.Status) {
 			if keys, err := set.current(); err != nil {
-				text := fmt.Sprintf("cannot load the key set %s (keys in use: %d): %v", set.location, len(keys), err)
+				text := fmt.Sprintf("cannot load the key set %s (keys in use: %d): %v", redact.URL(set.location), len(keys), err)
 				status.Notices = append(status.Notices, api.Notice{Kind: "jwks-failing", Message: text})
 			}
 		})
@@ -200,7 +214,7 @@ func (k *keySet) refresh(ctx context.Context) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.due = time.Now().Add(refreshInterval); ctx.Err() == nil {
-		k.store(keys, err)
+		k.store(keys, redact.Error(err))
 	}
 }
 
@@ -214,11 +228,15 @@ func (k *keySet) current() ([]jose.JSONWebKey, error) {
 	return k.keys, k.err
 }
 
-// store records the result of loading the keys. Only a URL keeps its keys after an error. k.mu must be held.
+// store records the result of loading the keys. A URL keeps its keys unless the response was a key set. k.mu must be held.
 func (k *keySet) store(keys []jose.JSONWebKey, err error) {
-	if err == nil || k.file != nil {
+	switch {
+	case err == nil || k.file != nil:
 		k.keys = keys
+	case errors.Is(err, errNoUsableKey):
+		k.keys = []jose.JSONWebKey{}
 	}
+
 	if err != nil && k.err == nil {
 		k.log.Warn("cannot load key set", "keys_in_use", len(k.keys), "err", err)
 	} else if err == nil && k.err != nil {
@@ -271,6 +289,8 @@ func fetch(ctx context.Context, location string) ([]jose.JSONWebKey, error) {
 	return parseKeys(text)
 }
 
+var errNoUsableKey = errors.New(`"keys" has no public signature key of the type EC, Ed25519, or RSA with at least 2048 bits`)
+
 // parseKeys returns the public signature keys of a key set. It skips all other keys (RFC 7517, section 5).
 func parseKeys(text []byte) (keys []jose.JSONWebKey, err error) {
 	var set struct {
@@ -279,6 +299,10 @@ func parseKeys(text []byte) (keys []jose.JSONWebKey, err error) {
 	if err := json.Unmarshal(text, &set); err != nil {
 		return nil, fmt.Errorf("not a JSON Web Key Set: %w", err)
 	}
+	if set.Keys == nil {
+		return nil, errors.New(`not a JSON Web Key Set: no "keys" array`)
+	}
+
 	for _, raw := range set.Keys {
 		var key jose.JSONWebKey
 		usable := key.UnmarshalJSON(raw) == nil && key.IsPublic() && (key.Use == "" || key.Use == "sig")
@@ -287,7 +311,7 @@ func parseKeys(text []byte) (keys []jose.JSONWebKey, err error) {
 		}
 	}
 	if keys == nil {
-		return nil, errors.New(`"keys" has no public signature key of the type EC, Ed25519, or RSA with at least 2048 bits`)
+		return nil, errNoUsableKey
 	}
 	return keys, nil
 }

@@ -94,6 +94,7 @@ func TestActionRefusesInvalidRequests(t *testing.T) {
 	site := newSite(t, newService(), writeKeys(t, t.TempDir()+"/keys", oldKey.set()))
 	valid := oldKey.bearer(validClaims)
 	for name, header := range map[string]http.Header{
+		"unused bits":     {"Authorization": {valid[:len(valid)-1] + string(valid[len(valid)-1]+1)}},
 		"no header":       {},
 		"no scheme":       {"Authorization": {strings.TrimPrefix(valid, "Bearer ")}},
 		"repeated":        {"Authorization": {valid, newKey.bearer(validClaims)}},
@@ -174,7 +175,7 @@ func (i *issuer) RoundTrip(req *http.Request) (*http.Response, error) {
 	case req.URL.Scheme == "http":
 		w.WriteString(oldKey.set())
 	case keys == "":
-		http.Redirect(w, req, "http://id.example/", http.StatusFound)
+		http.Redirect(w, req, "http://id.example/?hush", http.StatusFound)
 	default:
 		w.WriteString(keys)
 	}
@@ -188,7 +189,7 @@ func TestURLIsRefreshed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		s, h := &Service{Log: slog.New(slog.NewTextHandler(&log, nil))}, host.New()
-		site := newSite(t, s, "https://id.example/")
+		site := newSite(t, s, "https://id.example/?hush")
 		s.Register(h)
 		serve := func(keys string, d time.Duration, notices int) {
 			t.Helper()
@@ -197,6 +198,9 @@ func TestURLIsRefreshed(t *testing.T) {
 			synctest.Wait()
 			if got := h.Status().Notices; len(got) != notices {
 				t.Fatalf("notices %v, want %d", got, notices)
+			}
+			if shown := fmt.Sprint(h.Status().Notices, &log); strings.Contains(shown, "hush") {
+				t.Errorf("the query is visible: %s", shown)
 			}
 		}
 		server.keys.Store("")
@@ -221,6 +225,15 @@ func TestURLIsRefreshed(t *testing.T) {
 		expectStatus(t, site, newKey, http.StatusOK)
 		if n := strings.Count(log.String(), "cannot load key set"); n != 2 {
 			t.Errorf("%d warnings, want one for each of two outages:\n%s", n, &log)
+		}
+
+		serve(`{"keys":null}`, refreshInterval, 1)
+		expectStatus(t, site, newKey, http.StatusOK)
+		for _, withdrawn := range []string{`{"keys":[]}`, `{"keys":[{"kty":"future"}]}`} {
+			serve(withdrawn, refreshInterval+retryInterval, 1)
+			expectStatus(t, site, newKey, http.StatusUnauthorized)
+			serve(newKey.set(), retryInterval, 0)
+			expectStatus(t, site, newKey, http.StatusOK)
 		}
 	})
 }

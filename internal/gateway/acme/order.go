@@ -13,6 +13,8 @@ import (
 	"github.com/caddyserver/certmagic"
 	protocol "github.com/mholt/acmez/v3/acme"
 	"go.uber.org/zap"
+
+	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
 const (
@@ -40,7 +42,7 @@ func (f failure) next(err error, c *certificate, now time.Time) failure {
 	if c != nil && now.Before(c.Leaf.NotAfter) {
 		delay = min(delay, max(c.lifetime()/30, firstRetry)) // a short-lived certificate gets ten attempts too
 	}
-	text := strings.Join(strings.Fields(err.Error()), " ")
+	text := strings.Join(strings.Fields(redact.Text(err.Error())), " ")
 	return failure{Error: strings.ToValidUTF8(text[:min(len(text), maxErrorLength)], ""), At: now, RetryAt: now.Add(delay)}
 }
 
@@ -66,7 +68,7 @@ func (m *Manager) maintain(ctx context.Context, name string) {
 	if ignoreMissing(certErr) != nil || ignoreMissing(failureErr) != nil || !m.needsOrder(current, last, time.Now()) {
 		return
 	}
-	m.log.Info("ordering a certificate", "name", name, "authority", m.cfg.CA, "renewal", current != nil)
+	m.log.Info("ordering a certificate", "name", name, "authority", redact.URL(m.cfg.CA), "renewal", current != nil)
 	switch err := m.order(ctx, name); {
 	case err == nil:
 		m.log.Info("certificate obtained", "name", name)

@@ -293,8 +293,8 @@ func (h *Handler) scriptAction(helper string, fileName func(*router.Request) (st
 // Actions returns the routing actions of this package by name.
 func (h *Handler) Actions() map[string]router.ActionBuilder {
 	return map[string]router.ActionBuilder{
-		"cgi":       router.Terminal(h.cgiAction),
-		"cgihelper": router.Terminal(h.helperAction),
+		"cgi":       router.Dispatching(h.cgiAction),
+		"cgihelper": router.Dispatching(h.helperAction),
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"net"
 	"strconv"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
 // SplitAddr returns the network ("tcp" or "unix") and the address to dial for addr. As in uWSGI, an address with a
@@ -34,16 +36,16 @@ func CheckAddr(addr string) error {
 	}
 	if kind == "unix" {
 		if !IsSocketPath(address) {
-			return fmt.Errorf("invalid upstream address %q: expected HOST:PORT or the path of a Unix socket", addr)
+			return fmt.Errorf("invalid upstream address %q: expected HOST:PORT or the path of a Unix socket", redact.URL(addr))
 		}
 		return nil
 	}
 	_, port, err := net.SplitHostPort(address)
 	if err != nil {
-		return fmt.Errorf("invalid upstream address %q: expected HOST:PORT", addr)
+		return fmt.Errorf("invalid upstream address %q: expected HOST:PORT", redact.URL(addr))
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < 1 || n > 65535 {
-		return fmt.Errorf("invalid port %q: expected a number from 1 to 65535", port)
+		return fmt.Errorf("invalid port %q: expected a number from 1 to 65535", redact.URL(port))
 	}
 	return nil
 }

@@ -115,19 +115,19 @@ func (p *Proxy) Close() {
 // Actions returns the routing actions of this package by name.
 func (p *Proxy) Actions() map[string]router.ActionBuilder {
 	return map[string]router.ActionBuilder{
-		"http":             router.Terminal(p.httpAction(modeHTTP10)),
-		"proxyhttp":        router.Terminal(p.httpAction(modeHTTP10)),
-		"httpdumb":         router.Terminal(p.httpAction(modePassthrough)),
-		"proxyhttpdumb":    router.Terminal(p.httpAction(modePassthrough)),
-		"proxy":            router.Terminal(p.httpAction(modePooled)),
+		"http":             router.Dispatching(p.httpAction(modeHTTP10)),
+		"proxyhttp":        router.Dispatching(p.httpAction(modeHTTP10)),
+		"httpdumb":         router.Dispatching(p.httpAction(modePassthrough)),
+		"proxyhttpdumb":    router.Dispatching(p.httpAction(modePassthrough)),
+		"proxy":            router.Dispatching(p.httpAction(modePooled)),
 		"httpconnect":      rejectConnectAction,
 		"proxyhttpconnect": rejectConnectAction,
-		"uwsgi":            router.Terminal(p.uwsgiAction),
-		"proxyuwsgi":       router.Terminal(p.uwsgiAction),
-		"fcgi":             router.Terminal(p.scriptProtocolAction(protocolFCGI)),
-		"proxyfcgi":        router.Terminal(p.scriptProtocolAction(protocolFCGI)),
-		"scgi":             router.Terminal(p.scriptProtocolAction(protocolSCGI)),
-		"proxyscgi":        router.Terminal(p.scriptProtocolAction(protocolSCGI)),
+		"uwsgi":            router.Dispatching(p.uwsgiAction),
+		"proxyuwsgi":       router.Dispatching(p.uwsgiAction),
+		"fcgi":             router.Dispatching(p.scriptProtocolAction(protocolFCGI)),
+		"proxyfcgi":        router.Dispatching(p.scriptProtocolAction(protocolFCGI)),
+		"scgi":             router.Dispatching(p.scriptProtocolAction(protocolSCGI)),
+		"proxyscgi":        router.Dispatching(p.scriptProtocolAction(protocolSCGI)),
 	}
 }
 

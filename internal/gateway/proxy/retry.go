@@ -12,6 +12,7 @@ import (
 
 	"github.com/cohortd/cohort/internal/gateway/relay"
 	"github.com/cohortd/cohort/internal/gateway/spool"
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -93,7 +94,8 @@ func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 		}
 		p.rebalance(s, candidates[i+1:])
 		p.retried.count(err)
-		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", i+1, "next", candidates[i+1].addr, "uri", r.HTTP.RequestURI)
+		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", i+1, "next", candidates[i+1].addr,
+			"uri", redact.URL(r.HTTP.RequestURI))
 	}
 	r.Abort(err)
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/internal/gateway/relay"
+	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
 // The URL schemes that the address of an HTTP upstream can have. The scheme remains part of the address in statistics
@@ -43,10 +44,13 @@ func checkHTTPAddr(addr string) error {
 	network, _ := SplitAddr(bare)
 	switch {
 	case scheme == "":
+	case !IsSocketPath(bare) && !strings.HasPrefix(bare, "unix:") && strings.ContainsAny(bare, "@?"):
+		return fmt.Errorf("invalid upstream address %q: expected %s://HOST[:PORT] without a user or query", redact.URL(addr), scheme)
 	case strings.Contains(bare, "/") && !strings.HasPrefix(bare, "/") && !strings.HasPrefix(bare, "unix:"):
-		return fmt.Errorf("invalid upstream address %q: expected %s://HOST[:PORT] without a path", addr, scheme)
+		return fmt.Errorf("invalid upstream address %q: expected %s://HOST[:PORT] without a path", redact.URL(addr), scheme)
 	case scheme == schemeHTTPS && (network == "unix" || strings.HasPrefix(bare, ":")):
-		return fmt.Errorf("invalid upstream address %q: expected https://HOST[:PORT], because the certificate is verified against HOST", addr)
+		return fmt.Errorf("invalid upstream address %q: expected https://HOST[:PORT], because the certificate is verified against HOST",
+			redact.URL(addr))
 	}
 	return CheckAddr(bare)
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/gateway/relay"
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/router"
 )
 
@@ -137,7 +138,7 @@ func (c *workerPool) serve(r *router.Request) {
 			return
 		}
 		c.proxy.retried.count(err)
-		c.proxy.warn("worker did not respond; retrying the request on another worker", "err", err, "uri", r.HTTP.RequestURI)
+		c.proxy.warn("worker did not respond; retrying the request on another worker", "err", err, "uri", redact.URL(r.HTTP.RequestURI))
 	}
 }
 
@@ -254,7 +255,7 @@ func (c *workerPool) probe(ctx context.Context, addr string) error {
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+poolKey(addr)+c.readyPath, nil)
 	if err != nil {
-		return err
+		return redact.Error(err)
 	}
 	req.Close, req.Host = true, "localhost"
 	resp, err := c.proxy.unpooled.RoundTrip(req)
@@ -264,7 +265,7 @@ func (c *workerPool) probe(ctx context.Context, addr string) error {
 	defer resp.Body.Close()
 	io.CopyN(io.Discard, resp.Body, relay.MaxHeaderBytes) //nolint:errcheck // some servers log an error if the response is not read
 	if resp.StatusCode >= http.StatusBadRequest {
-		return fmt.Errorf("readiness check %s returned %s", c.readyPath, resp.Status)
+		return fmt.Errorf("readiness check %s returned %s", redact.URL(c.readyPath), resp.Status)
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/daemons"
+	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
 // Step is one configured hook action.
@@ -183,7 +184,7 @@ func checkPutenvArgs(args string) error {
 func (d Runner) Run(ctx context.Context, steps []Step) error {
 	for _, s := range steps {
 		if err := handlers[s.Handler].run(ctx, d, s); err != nil {
-			return fmt.Errorf("%s: %s = %s: %w", s.Where, s.Option, s.configText(), err)
+			return redact.Error(fmt.Errorf("%s: %s = %s: %w", s.Where, s.Option, s.configText(), err))
 		}
 	}
 	return nil

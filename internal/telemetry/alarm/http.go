@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
 )
 
@@ -177,7 +178,7 @@ func post(client *http.Client, req *http.Request) error {
 		if errors.As(err, &urlErr) { // url.Error includes the URL, which may be secret
 			err = urlErr.Err
 		}
-		return fmt.Errorf("send request to %s: %w", req.URL.Host, err)
+		return fmt.Errorf("send request to %s: %w", req.URL.Host, redact.Error(err))
 	}
 	defer resp.Body.Close()
 	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes)) // used only in the error message

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/cohortd/cohort/internal/sys/redact"
 	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
 	"github.com/cohortd/cohort/router"
 )
@@ -68,6 +69,7 @@ var reportedHeaders = []string{"User-Agent", "Referer", "Content-Type", "X-Reque
 func requestReport(r *router.Request) *report.Request {
 	uri, _ := r.Var("REQUEST_URI")
 	client, _ := r.Var("REMOTE_ADDR")
+	uri = redact.URL(uri)
 	scheme := "http://"
 	if r.HTTP.TLS != nil {
 		scheme = "https://"
@@ -75,7 +77,7 @@ func requestReport(r *router.Request) *report.Request {
 	out := &report.Request{Method: r.HTTP.Method, URL: scheme + r.HTTP.Host + uri, Client: client, Header: map[string]string{}}
 	for _, name := range reportedHeaders {
 		if value := r.HTTP.Header.Get(name); value != "" {
-			out.Header[name] = value
+			out.Header[name] = redact.Text(value)
 		}
 	}
 	return out

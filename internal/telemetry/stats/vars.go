@@ -2,7 +2,8 @@ package stats
 
 import (
 	"iter"
-	"strings"
+
+	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
 // publicVars lists the request variables whose values are safe to show. Any other variable may contain a secret, such
@@ -28,13 +29,12 @@ func RedactVars(vars iter.Seq2[string, string]) []string {
 		if len(out) == maxVars {
 			break
 		}
-		path, query, _ := strings.Cut(value, "?")
 		switch {
 		case value == "":
 		case !publicVars[name]:
 			value = redacted
-		case name == "REQUEST_URI" && query != "":
-			value = path + "?" + redacted
+		case name == "REQUEST_URI":
+			value = redact.URL(value)
 		}
 		if len(value) > maxValueBytes {
 			value = value[:maxValueBytes] + "..."
