@@ -26,7 +26,9 @@ type Admin struct {
 // Register adds the login test, and the status and metrics of the rules, to h.
 func (a Admin) Register(h *host.Host) {
 	test := func(r *host.Request, req api.AuthTestRequest) (any, error) { return a.Test(r.Context(), req) }
-	h.AddRoutes([]host.Route{{Pattern: "POST /v1/auth/test", Scope: host.ScopeAdmin, Timeout: api.TestTimeout, Handle: host.WithBody(test)}})
+	h.AddRoutes([]host.Route{{
+		Pattern: "POST /v1/auth/test", Scope: host.ScopeAdmin, Timeout: api.TestTimeout, MaxBody: host.TextBody, Handle: host.WithBody(test),
+	}})
 	rules := host.Totals(h, "auth", a.Status, func(s api.AuthStats) string { return s.Action + "/" + s.Challenge })
 	h.AddStatus(func(s *api.Status) { s.Auth = rules() })
 	h.AddMetrics(func(m host.Metrics) { collectMetrics(m, a.Stack.Stats()) })

@@ -92,8 +92,8 @@ type http2Meter struct {
 }
 
 func newHTTP2Meter(account *connlimit.Account, maxHeaderBytes int) *http2Meter {
-	m := &http2Meter{account: account, streams: map[uint32]int64{}, maxBlock: headerCost(maxHeaderBytes, maxHeaderBytes/32)}
-	m.decoder = hpack.NewDecoder(hpackTableSize, func(f hpack.HeaderField) { m.block += headerCost(len(f.Name)+len(f.Value), 1) })
+	m := &http2Meter{account: account, streams: map[uint32]int64{}, maxBlock: connlimit.HeaderCost(maxHeaderBytes, maxHeaderBytes/32)}
+	m.decoder = hpack.NewDecoder(hpackTableSize, func(f hpack.HeaderField) { m.block += connlimit.HeaderCost(len(f.Name)+len(f.Value), 1) })
 	m.decoder.SetMaxStringLength(2*maxHeaderBytes + 1024) // more than net/http accepts
 	return m
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 func frame(kind, flags byte, stream uint32, payload string) []byte {
@@ -36,7 +38,7 @@ func TestHTTP2MeterFollowsStream(t *testing.T) {
 		}
 		feed(m.received, indexedRequest)
 		headers := m.reported
-		if want := streamCost + headerCost(51*100, 51); headers < want {
+		if want := streamCost + connlimit.HeaderCost(51*100, 51); headers < want {
 			t.Errorf("reads of %d bytes: the headers cost %d, want at least %d", size, headers, want)
 		}
 		feed(m.received, frame(frameData, 0, 1, "12345"))

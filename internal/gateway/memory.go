@@ -1,8 +1,9 @@
 package gateway
 
 import (
-	"bytes"
 	"net/http"
+
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 // The memory budget for unfinished requests, and the estimates that are counted against it, in bytes. See
@@ -18,9 +19,6 @@ const (
 	http2Window       = 256 << 10 // unread request bodies on one connection
 )
 
-// headerCost estimates the memory for header fields with a total of size bytes.
-func headerCost(size, fields int) int64 { return int64(2*size + 192*fields) }
-
 // handlerCost estimates the memory that the handler of r holds because of its headers. The handler copies them for the
 // upstream, and can outlive its stream or connection.
 func handlerCost(r *http.Request) int64 {
@@ -31,7 +29,7 @@ func handlerCost(r *http.Request) int64 {
 			size += len(v)
 		}
 	}
-	return headerCost(size, fields)
+	return connlimit.HeaderCost(size, fields)
 }
 
 // meterRead counts bytes that were read from the client against the memory budget.
@@ -48,7 +46,7 @@ func (c *clientConn) meterRead(p []byte) {
 	if m := c.http2.Load(); m != nil {
 		m.received(p)
 	} else if !c.headersRead.Load() {
-		cost := headerCost(len(p), bytes.Count(p, []byte{'\n'}))
+		cost := connlimit.HTTP1Cost(p)
 		c.headerMemory.Add(cost)
 		c.memory.Add(cost)
 	}

@@ -19,6 +19,7 @@ type Route struct {
 	Pattern string        // "METHOD PATH" as for http.ServeMux, or only a path for all methods
 	Scope   Scope         // smallest scope that may use the route; without one, every client is denied
 	Timeout time.Duration // deadline of the request's context; 0 means api.DefaultTimeout
+	MaxBody int64         // limit on the request body, in bytes; 0 means SmallBody
 	Handle  Handler
 
 	// StopTime returns how long the programs that the request stops may take to exit. If Timeout is too short for that,
@@ -29,6 +30,13 @@ type Route struct {
 	ForProxies bool // the token is in the Cohort-Token header, because Authorization belongs to the proxy's client
 	Gated      bool // on the admin socket, a reload completes or refuses the request instead of interrupting it
 }
+
+// Values for Route.MaxBody, in bytes.
+const (
+	SmallBody = 8 << 10   // names, paths and numbers
+	TextBody  = 128 << 10 // a message, or a key that may be as long as a request header
+	BulkBody  = 2 << 20   // a batch, or the largest cache value, which has 1.4 MiB in base64
+)
 
 // Handler serves a route, and must be safe for concurrent use. Its result is encoded as JSON, unless it is an
 // http.Handler, which then writes the response.

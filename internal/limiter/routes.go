@@ -20,12 +20,18 @@ func (l *Limiter) routes() []host.Route {
 		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return l.List(), nil }},
 		{Pattern: "GET /v1/limits/counts", Scope: read, Handle: func(r *host.Request) (any, error) { return l.Counts(r.Context()), nil }},
 		{Pattern: "GET /v1/limits/history", Scope: read, Handle: func(r *host.Request) (any, error) { return l.History(r.Context()), nil }},
-		{Pattern: "POST /v1/limits/{name}/check", Scope: use, Timeout: waitTimeout, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.LimitCheckRequest) (any, error) {
-			return l.Check(r.Context(), r.Name(), req)
-		})},
-		{Pattern: "POST /v1/limits/{name}/reserve", Scope: use, Timeout: waitTimeout, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.LimitReserveRequest) (any, error) {
-			return l.Reserve(r.Context(), r.Name(), req)
-		})},
+		{
+			Pattern: "POST /v1/limits/{name}/check", Scope: use, Timeout: waitTimeout, Gated: true, MaxBody: host.TextBody,
+			Handle: host.WithBody(func(r *host.Request, req api.LimitCheckRequest) (any, error) {
+				return l.Check(r.Context(), r.Name(), req)
+			}),
+		},
+		{
+			Pattern: "POST /v1/limits/{name}/reserve", Scope: use, Timeout: waitTimeout, Gated: true, MaxBody: host.TextBody,
+			Handle: host.WithBody(func(r *host.Request, req api.LimitReserveRequest) (any, error) {
+				return l.Reserve(r.Context(), r.Name(), req)
+			}),
+		},
 		{Pattern: "POST /v1/reservations/{id}/settle", Scope: use, Timeout: timeout, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.SettleRequest) (any, error) {
 			if req.Cost == nil {
 				return nil, api.Errorf(api.BadRequest, "cost is required; 0 cancels the reservation")
@@ -35,9 +41,12 @@ func (l *Limiter) routes() []host.Route {
 		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: waitTimeout, ForProxies: true, Handle: l.handleForwardAuth},
 		{Pattern: "GET /v1/limits/top", Scope: admin, Timeout: timeout, Handle: l.handleTop},
 		{Pattern: "GET /v1/limits/{name}/keys", Scope: admin, Handle: func(r *host.Request) (any, error) { return l.Keys(r.Context(), r.Name(), r.Query("after")) }},
-		{Pattern: "POST /v1/limits/{name}/show", Scope: admin, Timeout: timeout, Handle: host.WithBody(func(r *host.Request, key api.LimitKey) (any, error) {
-			return l.Show(r.Context(), r.Name(), key)
-		})},
+		{
+			Pattern: "POST /v1/limits/{name}/show", Scope: admin, Timeout: timeout, MaxBody: host.TextBody,
+			Handle: host.WithBody(func(r *host.Request, key api.LimitKey) (any, error) {
+				return l.Show(r.Context(), r.Name(), key)
+			}),
+		},
 		changeRoute("reset", l.Reset),
 		changeRoute("set", l.Set),
 		changeRoute("unset", l.Unset),
@@ -56,7 +65,15 @@ func changeRoute[T any](verb string, change func(ctx context.Context, name strin
 	handle := func(r *host.Request, body T) (any, error) {
 		return api.LimitResponse{Limit: r.Name()}, change(r.Context(), r.Name(), body)
 	}
-	return host.Route{Pattern: "POST /v1/limits/{name}/" + verb, Scope: host.ScopeAdmin, Timeout: api.LimitTimeout, Handle: host.WithBody(handle)}
+	maxBody := int64(host.TextBody)
+	if verb == "import" {
+		maxBody = host.BulkBody
+	}
+
+	return host.Route{
+		Pattern: "POST /v1/limits/{name}/" + verb, Scope: host.ScopeAdmin, Timeout: api.LimitTimeout, MaxBody: maxBody,
+		Handle: host.WithBody(handle),
+	}
 }
 
 func (l *Limiter) handleTop(r *host.Request) (any, error) {

@@ -10,7 +10,9 @@ import (
 
 // Register adds the cache operations of the admin API and the sizes of the caches to h.
 func (c *Service) Register(h *host.Host) {
-	h.AddRoutes([]host.Route{{Pattern: "POST /v1/cache", Scope: host.ScopeUse, Gated: true, Handle: host.WithBody(c.handleOperation)}})
+	h.AddRoutes([]host.Route{{
+		Pattern: "POST /v1/cache", Scope: host.ScopeUse, Gated: true, MaxBody: host.BulkBody, Handle: host.WithBody(c.handleOperation),
+	}})
 	h.AddStatus(func(s *api.Status) {
 		s.Caches = []api.Cache{}
 		for i, scope := range c.Infos() {

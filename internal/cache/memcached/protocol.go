@@ -53,6 +53,8 @@ type session struct {
 
 // next reads and runs one command. It returns false if the connection must be closed, or has been suspended.
 func (s *session) next(ctx context.Context) bool {
+	defer s.conn.release()
+
 	s.noreply = false
 	if s.conn.Skip > 0 {
 		n, err := s.in.Discard(s.conn.Skip)
@@ -132,6 +134,7 @@ func (s *session) readLine() (string, error) {
 	var line []byte
 	for {
 		part, err := s.in.ReadSlice('\n')
+		s.conn.hold(lineByteCost * len(part))
 		switch line = append(line, part...); {
 		case len(line) > maxLineBytes:
 			return "", errLineTooLong
@@ -254,6 +257,7 @@ func (s *session) refuseLargeValue(ctx context.Context, key string, size int, un
 
 // readValue reads the data block of the command in fields. If value is nil, the command has ended and next must return open.
 func (s *session) readValue(fields []string, size int) (value []byte, open bool) {
+	s.conn.hold(size)
 	block := make([]byte, size+2)
 	if n, err := io.ReadFull(s.in, block); err != nil {
 		s.unread(append([]byte(strings.Join(fields, " ")+"\r\n"), block[:n]...))

@@ -70,6 +70,7 @@ type Server struct {
 	log   *slog.Logger
 
 	budget      *connlimit.Budget
+	memory      *connlimit.MemoryBudget
 	lastWarn    atomic.Int64                   // time of the last warning, in Unix nanoseconds
 	unsupported atomic.Pointer[unsupportedUse] // the most recent one
 
@@ -81,7 +82,11 @@ type Server struct {
 // New returns a Server for the cache cfg.Cache in store.
 func New(cfg Config, store Store, log *slog.Logger) *Server {
 	log = log.With("component", "memcached", "addr", cfg.Addr)
-	return &Server{cfg: cfg, store: store, log: log, budget: connlimit.NewBudget(cmp.Or(cfg.MaxConns, MaxConns), log)}
+	return &Server{
+		cfg: cfg, store: store, log: log,
+		budget: connlimit.NewBudget(cmp.Or(cfg.MaxConns, MaxConns), log),
+		memory: connlimit.NewMemoryBudget(memoryCapacity, memoryAllowance, log),
+	}
 }
 
 // unsupportedUse is a client's use of a protocol, command or flag that the server does not support.
@@ -189,6 +194,7 @@ func (s *Server) warn(msg string, args ...any) {
 func (s *Server) serveConn(ctx context.Context, c *stream, slot *connlimit.Slot) {
 	defer c.socket.Close()
 	defer slot.Release()
+	c.memory = s.memory.Open(c.socket)
 	c.stopping = func() bool { return ctx.Err() != nil }
 	defer context.AfterFunc(ctx, c.interrupt)()
 	session := &session{Server: s, peer: c.socket.RemoteAddr(), conn: c, in: bufio.NewReader(c), out: bufio.NewWriter(c)}
@@ -248,6 +254,9 @@ type stream struct {
 	socket    net.Conn
 	stopping  func() bool
 	suspended bool // reading ended because the server is stopping
+
+	memory *connlimit.Account
+	held   int64 // bytes of memory that belong to the current command
 }
 
 // interrupt shortens the deadlines once stopping is true. Callers check stopping after they extend a deadline, so that
@@ -274,6 +283,9 @@ func (c *stream) Read(p []byte) (n int, err error) {
 
 // Write fails if the client has stopped reading. If the server is stopping, it appends to c.Output instead.
 func (c *stream) Write(p []byte) (n int, err error) {
+	c.memory.Add(int64(len(p)))
+	defer c.memory.Add(-int64(len(p)))
+
 	if len(c.Output) == 0 {
 		c.socket.SetWriteDeadline(time.Now().Add(ioTimeout))
 		if c.stopping() {

@@ -304,3 +304,24 @@ func TestConnFormatMatchesGolden(t *testing.T) {
 		t.Errorf("encoding is %s, error %v, want %s", got, err, want)
 	}
 }
+
+func TestServerClosesOldestUnfinishedCommandOverMemoryBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial, _ := startServer(t, newMemoryStore(1))
+		line := "get a" + strings.Repeat(" ", 60<<10)
+		var conns []net.Conn
+		for range 120 {
+			c := dial("allowed")
+			io.WriteString(c, line)
+			conns = append(conns, c)
+			time.Sleep(10 * time.Millisecond)
+		}
+
+		if got := request(conns[0], "|"); got != "" {
+			t.Errorf("the oldest connection got %q, want it closed", got)
+		}
+		if got := request(conns[len(conns)-1], "|"); got != "END" {
+			t.Errorf("the newest connection got %q", got)
+		}
+	})
+}

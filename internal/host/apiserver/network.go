@@ -3,7 +3,6 @@ package apiserver
 import (
 	"container/list"
 	"context"
-	"crypto/tls"
 	"log/slog"
 	"net"
 	"net/http"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
 const (
@@ -61,7 +61,7 @@ func (f *notFoundFilter) Write(b []byte) (int, error) {
 	return f.ResponseWriter.Write(b)
 }
 
-// ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [tls.NewListener]. It serves
+// ServeNetwork is like [Serve] for a TCP listener, which may be wrapped by [crypto/tls.NewListener]. It serves
 // [NetworkHandler] over HTTP/1.1 on at most maxConns connections. Connection errors are logged at debug level, because
 // anyone who can reach the port can cause them.
 func ServeNetwork(ctx context.Context, l net.Listener, routes []host.Route, access Access, maxConns int, log *slog.Logger) error {
@@ -101,10 +101,7 @@ func (s *connSet) add(ctx context.Context, c net.Conn) context.Context {
 	if len(s.conns) > s.limit {
 		victim := s.waiting.Remove(s.waiting.Front()).(net.Conn) // c itself if all others are busy
 		delete(s.conns, victim)
-		if t, ok := victim.(*tls.Conn); ok {
-			victim = t.NetConn() // a TLS close sends an alert, which may block
-		}
-		victim.Close()
+		victim.(*connlimit.HTTP1Conn).Abort()
 		if s.evicted++; time.Since(s.warned) >= time.Minute {
 			s.warned = time.Now()
 			s.log.Warn("connection limit reached; closing idle connections first", "max_descriptors", s.limit, "closed_total", s.evicted)
@@ -154,6 +151,8 @@ func protectConn(next http.HandlerFunc) http.HandlerFunc {
 			defer s.mu.Unlock()
 			s.conns[c] = s.waiting.PushBack(c)
 		}()
+
+		c.(*connlimit.HTTP1Conn).SetAuthorized()
 		next(w, r)
 	}
 }

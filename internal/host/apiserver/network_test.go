@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // pipeListener is a listener for in-memory connections, which work in virtual time.
@@ -97,7 +98,7 @@ func TestNetworkClosesStalledConnections(t *testing.T) {
 func TestNetworkRejectsOversizedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := startNetwork(t, &fakeNode{})
-		body := `{"verb":"inc","key":"` + strings.Repeat("k", maxRequestBytes) + `"}`
+		body := `{"verb":"inc","key":"` + strings.Repeat("k", host.BulkBody) + `"}`
 		for want, text := range map[int]string{
 			http.StatusBadRequest:                  fmt.Sprintf(cacheHeader, len(body)) + body,
 			http.StatusRequestHeaderFieldsTooLarge: "GET /v1/status HTTP/1.1\r\nX: " + strings.Repeat("x", 2*maxHeaderBytes) + "\r\n\r\n",
@@ -179,4 +180,29 @@ func TestRequestsWithoutTokenDoNotLockOutClients(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestMemoryBudgetClosesFloodButNotAuthorizedRequest(t *testing.T) {
+	fields := strings.Repeat("a:\r\n", 400)
+	synctest.Test(t, func(t *testing.T) {
+		l, _ := startNetwork(t, &fakeNode{})
+		body := `{"verb":"inc","key":"` + strings.Repeat("k", 1<<20) + `"`
+		authorized := l.dial()
+		io.WriteString(authorized, fmt.Sprintf(cacheHeader, len(body)+1)+body)
+
+		var flood []net.Conn
+		for range 150 {
+			time.Sleep(time.Millisecond)
+			c := l.dial()
+			io.WriteString(c, "GET / HTTP/1.1\r\nHost: n\r\n"+fields)
+			flood = append(flood, c)
+		}
+
+		if status := exchange(flood[0], "\r\n").StatusCode; status != 0 {
+			t.Errorf("the oldest connection of the flood got %d, want it closed", status)
+		}
+		if status := exchange(authorized, "}").StatusCode; status != http.StatusOK {
+			t.Errorf("the authorized request got %d", status)
+		}
+	})
 }

@@ -19,12 +19,9 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/router/hostheader"
 )
-
-// maxRequestBytes limits the size of a request body. The largest cache value is 1 MiB, or 1.4 MiB in base64; the rest
-// is for the key and the JSON syntax.
-const maxRequestBytes = 2 << 20
 
 const (
 	// writeTimeout limits the time to send a response. It is added to the timeout of the route.
@@ -88,7 +85,7 @@ func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted h
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	req := &host.Request{Request: r.WithContext(ctx), Scope: granted}
-	req.Body = http.MaxBytesReader(w, r.Body, maxRequestBytes)
+	req.Body = http.MaxBytesReader(w, r.Body, cmp.Or(rt.MaxBody, host.SmallBody))
 	req.Header.Del(proxyTokenHeader) // not part of the request that a proxy describes, so a limit must not use it as a key
 	result, err := rt.Handle(req)
 	if err != nil {
@@ -137,6 +134,8 @@ func runServer(ctx context.Context, l net.Listener, handler http.Handler, connLi
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          errorLog,
 	}
+	l = connlimit.MeterHTTP1(srv, l, cmp.Or(logger, slog.Default()))
+
 	accepting := make(chan error, 1)
 	go func() { accepting <- srv.Serve(l) }()
 	var err error

@@ -58,7 +58,7 @@ func (f *fakeNode) routes() []host.Route {
 	h := host.New()
 	h.AddStatus(func(s *api.Status) { *s = f.Status() })
 	h.AddRoutes([]host.Route{
-		{Pattern: "POST /v1/cache", Scope: host.ScopeUse, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.CacheRequest) (any, error) {
+		{Pattern: "POST /v1/cache", Scope: host.ScopeUse, Gated: true, MaxBody: host.BulkBody, Handle: host.WithBody(func(r *host.Request, req api.CacheRequest) (any, error) {
 			return f.Cache(r.Context(), req)
 		})},
 		{Pattern: "/v1/forward-auth/{name}", Scope: host.ScopeUse, ForProxies: true, Handle: func(r *host.Request) (any, error) { return r.Header, nil }},
@@ -156,7 +156,8 @@ func TestHandlerRejectsInvalidRequests(t *testing.T) {
 		"number over 64 bits":     {"POST", "/v1/cache", `{"verb":"inc","key":"a","amount":9223372036854775808}`, 400, "invalid JSON"},
 		"number with a fraction":  {"POST", "/v1/cache", `{"verb":"inc","key":"a","amount":1.5}`, 400, "invalid JSON"},
 		"invalid base64":          {"POST", "/v1/cache", `{"verb":"set","key":"a","value":"%"}`, 400, "invalid JSON"},
-		"longer than any value":   {"POST", "/v1/cache", `{"verb":"` + strings.Repeat("a", maxRequestBytes) + `"}`, 400, "longer"},
+		"longer than any value":   {"POST", "/v1/cache", `{"verb":"` + strings.Repeat("a", host.BulkBody) + `"}`, 400, "longer"},
+		"over the default limit":  {"POST", "/v1/upgrade", strings.Repeat(" ", host.SmallBody) + "{}", 400, "longer"},
 		"alarm without JSON":      {"POST", "/v1/alarms/ops", "disk full", 400, "invalid JSON"},
 		"unknown alarm":           {"POST", "/v1/alarms/dev", `{"text":"disk full"}`, 404, "no such alarm"},
 		"undeliverable alarm":     {"POST", "/v1/alarms/dev/test", "", 500, "delivery failed"},

@@ -13,7 +13,7 @@ import (
 func (s *Manager) Register(h *host.Host) {
 	s.problems.register(h)
 	h.AddRoutes([]host.Route{
-		{Pattern: "POST /v1/alarms/{name}", Scope: host.ScopeAdmin, Handle: host.WithBody(s.handleRaise)},
+		{Pattern: "POST /v1/alarms/{name}", Scope: host.ScopeAdmin, MaxBody: host.TextBody, Handle: host.WithBody(s.handleRaise)},
 		{Pattern: "POST /v1/alarms/{name}/test", Scope: host.ScopeAdmin, Timeout: api.TestTimeout, Handle: s.handleTest},
 	})
 	alarms := host.Totals(h, "alarm", s.apiStatus, func(a api.Alarm) string { return a.Name })

@@ -108,7 +108,7 @@ func ServeMonitoring(ctx context.Context, l net.Listener, budget *connlimit.Budg
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
-	err := server.Serve(&limitListener{Listener: l, budget: budget})
+	err := server.Serve(connlimit.MeterHTTP1(server, &limitListener{Listener: l, budget: budget}, log))
 	server.Close()
 	inFlight.Lock()
 	if ctx.Err() == nil {

@@ -1,0 +1,98 @@
+//go:build integration
+
+package e2e
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cohortd/cohort/internal/testenv"
+)
+
+// TestFloodedAPIUsesBoundedMemory measures the peak resident memory of a node, and sends a health probe and a lock
+// renewal during the flood.
+func TestFloodedAPIUsesBoundedMemory(t *testing.T) {
+	const token = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFG"
+	const post = "POST /v1/locks/renew HTTP/1.1\r\nHost: n\r\n"
+	const letters = "0123456789abcdefghijklmnopqrstuvwxyz"
+	var fields []byte
+	for i := range 12900 {
+		fields = append(fields, letters[i%36], letters[i/36%36], letters[i/36/36], ':', '\n')
+	}
+	headers := post + string(fields) + "Content-Length: 100\r\n\r\n"
+	body := post + "Content-Length: 2097152\r\n\r\n" + strings.Repeat(" ", 2<<20-1)
+
+	for _, tt := range []struct {
+		name, network, text string
+		conns               int
+	}{
+		{name: "api", network: "tcp", text: headers, conns: 600},
+		{name: "app headers", network: "unix", text: headers, conns: 200},
+		{name: "app bodies", network: "unix", text: body, conns: 60},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			addrs := map[string]string{"tcp": testenv.FreeAddr(t), "unix": t.TempDir() + "/s"}
+			c := newTestCluster(t, 1, "[cohort]\napi = "+addrs["tcp"]+"\napi-token = admin:"+token+"\napp-socket = "+addrs["unix"]+"\n", nil)
+			c.startAll()
+			c.awaitReady()
+
+			dial := func(network string) net.Conn {
+				conn, err := net.Dial(network, addrs[network])
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Cleanup(func() { conn.Close() })
+				return conn
+			}
+			request := func(network, line, body string) string {
+				conn := dial(network)
+				defer conn.Close()
+				fmt.Fprintf(conn, "%s HTTP/1.0\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n%s", line, token, len(body), body)
+				response, _ := io.ReadAll(conn)
+				return string(response)
+			}
+			peakMiB := func() (kiB int) {
+				status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.nodes[0].cmd.Process.Pid))
+				if _, err := fmt.Sscan(procStatusField(status, "VmHWM"), &kiB); err != nil {
+					t.Fatal(err)
+				}
+				return kiB >> 10
+			}
+
+			var epoch uint64
+			waitUntil(t, "the lock is offered", func() bool {
+				_, rest, _ := strings.Cut(request("unix", "POST /v1/locks/acquire", `{"name":"a","client":1}`), `"epoch":`)
+				fmt.Sscan(rest, &epoch)
+				return epoch != 0
+			})
+
+			before := peakMiB()
+			for i := range tt.conns {
+				go io.WriteString(dial(tt.network), tt.text) // ends when either side closes the connection
+				if i%50 != 0 {
+					continue
+				}
+
+				lease := fmt.Sprintf(`{"name":"a","client":1,"epoch":%d,"seq":%d}`, epoch, i+1)
+				if response := request("unix", "POST /v1/locks/renew", lease); !strings.Contains(response, `"held"`) {
+					t.Fatalf("renewal: %q", response)
+				}
+				if response := request("tcp", "GET /livez", ""); !strings.HasPrefix(response, "HTTP/1.0 200") {
+					t.Fatalf("health probe: %q", response)
+				}
+			}
+			time.Sleep(500 * time.Millisecond) // let the node read the last requests
+
+			added := peakMiB() - before
+			t.Logf("the connections added %d MiB", added)
+			if added >= 64 {
+				t.Error("want less than 64 MiB")
+			}
+		})
+	}
+}

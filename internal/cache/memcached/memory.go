@@ -1,0 +1,20 @@
+package memcached
+
+// The memory budget of one listener, in bytes. See decision 0064.
+const (
+	memoryCapacity  = 64 << 20
+	memoryAllowance = 32 << 10 // per connection
+	lineByteCost    = 10       // per byte of a command line, because two bytes can become a string of their own
+)
+
+// hold counts n bytes against the memory budget, which may close the connection.
+func (c *stream) hold(n int) {
+	c.held += int64(n)
+	c.memory.Add(int64(n))
+}
+
+// release returns the memory of a command that has ended.
+func (c *stream) release() {
+	c.memory.Add(-c.held)
+	c.held = 0
+}

@@ -1,0 +1,177 @@
+package connlimit
+
+import (
+	"bytes"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+)
+
+const (
+	// The budgets of a metered HTTP/1 server, in bytes. See decision 0064.
+	anonymousCapacity  = 8 << 20
+	authorizedCapacity = 128 << 20
+	http1Allowance     = 32 << 10
+
+	// readAhead is the size of net/http's read buffer, which may contain the start of the next request.
+	readAhead = 4 << 10
+
+	// maxHeaderLines limits the garbage from parsing one header, which a budget does not count.
+	maxHeaderLines = 500
+)
+
+var errTooManyFields = errors.New("too many header fields")
+
+// HeaderCost estimates the memory, in bytes, for HTTP header fields with a total of size bytes.
+func HeaderCost(size, fields int) int64 { return int64(2*size + 192*fields) }
+
+// HTTP1Cost estimates the memory, in bytes, for a part of an HTTP/1 request in which every line may be a field.
+func HTTP1Cost(p []byte) int64 { return HeaderCost(len(p), bytes.Count(p, []byte{'\n'})) }
+
+// MeterHTTP1 gives srv a memory budget for the headers, bodies and trailers of its requests. It wraps srv.ConnState, and
+// returns the listener that srv must serve, whose connections are of type [*HTTP1Conn]. l may be a TLS listener, but
+// http.Request.TLS is not set.
+func MeterHTTP1(srv *http.Server, l net.Listener, log *slog.Logger) net.Listener {
+	next := srv.ConnState
+	srv.ConnState = func(c net.Conn, state http.ConnState) {
+		if state == http.StateIdle || state == http.StateClosed {
+			c.(*HTTP1Conn).endRequest(state == http.StateClosed)
+		}
+		if next != nil {
+			next(c, state)
+		}
+	}
+
+	return &http1Listener{
+		Listener:   l,
+		anonymous:  NewMemoryBudget(anonymousCapacity, http1Allowance, log),
+		authorized: NewMemoryBudget(authorizedCapacity, http1Allowance, log),
+	}
+}
+
+type http1Listener struct {
+	net.Listener
+	anonymous, authorized *MemoryBudget
+}
+
+// Accept implements net.Listener.
+func (l *http1Listener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+
+	socket := conn
+	if t, ok := conn.(*tls.Conn); ok {
+		socket = t.NetConn() // a TLS close sends an alert, which may block
+	}
+
+	c := &HTTP1Conn{Conn: conn, socket: socket, anonymous: l.anonymous.Open(socket), authorized: l.authorized.Open(socket)}
+	c.current = c.anonymous
+	return c, nil
+}
+
+// HTTP1Conn counts what is read from a connection against a memory budget, until the request ends.
+type HTTP1Conn struct {
+	net.Conn
+	socket                net.Conn // below TLS
+	anonymous, authorized *Account
+
+	mu       sync.Mutex
+	current  *Account // one of the two above
+	held     int64    // bytes in current
+	buffered int64    // highest cost of one read buffer; stays counted between requests, because they may be pipelined
+	header   headerScanner
+}
+
+// headerScanner counts the lines before the first empty line of a request.
+type headerScanner struct {
+	lines         int
+	inLine, ended bool
+}
+
+func (h *headerScanner) scan(p []byte) {
+	for _, b := range p {
+		switch {
+		case h.ended:
+			return
+		case b == '\n' && h.inLine:
+			h.lines++
+			h.inLine = false
+		case b == '\n':
+			h.ended = h.lines > 0
+		case b != '\r':
+			h.inLine = true
+		}
+	}
+}
+
+// Read implements net.Conn.
+func (c *HTTP1Conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	var notTLS tls.RecordHeaderError
+	if errors.As(err, &notTLS) && notTLS.Conn != nil { // net/http does this only for a *tls.Conn
+		io.WriteString(c.socket, "HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n")
+		c.Abort()
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.header.scan(p[:n])
+	if c.header.lines > maxHeaderLines {
+		return 0, errTooManyFields
+	}
+
+	cost := HTTP1Cost(p[:n])
+	c.buffered = max(c.buffered, HTTP1Cost(p[:min(n, readAhead)]))
+	c.held += cost
+	c.current.Add(cost)
+
+	// Eviction alone is not a bound: net/http may keep a request for a while after its connection is closed.
+	if n > 0 && !c.current.HasRoom() {
+		c.Abort()
+		return 0, net.ErrClosed
+	}
+	return n, err
+}
+
+// CloseWrite half-closes the connection if possible. net/http uses it to deliver a response before an unread body.
+func (c *HTTP1Conn) CloseWrite() error {
+	if conn, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return conn.CloseWrite()
+	}
+	return nil
+}
+
+// Abort closes the connection without waiting for the peer.
+func (c *HTTP1Conn) Abort() { c.socket.Close() }
+
+// SetAuthorized moves the current request to a larger budget, from which anonymous clients cannot evict it.
+func (c *HTTP1Conn) SetAuthorized() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.header.ended = true // the scanner may have missed the end of a pipelined header
+	c.transfer(c.authorized, c.held)
+}
+
+func (c *HTTP1Conn) endRequest(closed bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.header = headerScanner{}
+	if closed {
+		c.buffered = 0
+	}
+	c.transfer(c.anonymous, c.buffered)
+}
+
+// transfer empties the current account, and continues with held bytes in the account to.
+func (c *HTTP1Conn) transfer(to *Account, held int64) {
+	c.current.Add(-c.held)
+	c.current = to
+	c.held = held
+	c.current.Add(held)
+}
