@@ -242,7 +242,8 @@ func (l *batcher) backOff(ctx context.Context, v *leaderView) {
 func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 	var own []byte
 	if l.inFlight != nil {
-		if l.pack(); l.count == 0 {
+		l.pack()
+		if l.count == 0 {
 			l.complete(nil, ErrOutcomeUnknown)
 			return
 		}
@@ -273,7 +274,8 @@ func (l *batcher) executeAsLeader(ctx context.Context, v *leaderView) {
 
 // forwardToLeader sends the batch in flight to the leader and handles the reply.
 func (l *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
-	if l.pack(); l.count == 0 {
+	l.pack()
+	if l.count == 0 {
 		l.complete(nil, ErrOutcomeUnknown)
 		return
 	}
@@ -312,7 +314,8 @@ func (l *batcher) forwardToLeader(ctx context.Context, v *leaderView) {
 // acceptResults records the results of the first ops of the chunk. If the reply was truncated, it repacks the remaining
 // ops for the next attempt.
 func (l *batcher) acceptResults(results []op.Result) {
-	if l.results = append(l.results, results...); len(results) == l.count {
+	l.results = append(l.results, results...)
+	if len(results) == l.count {
 		l.complete(l.results, nil)
 		return
 	}

@@ -55,7 +55,8 @@ func (p *gatherPolicy) next(b batchTiming, leading bool) gatherPlan {
 	case b.closedLoop():
 		p.credit = min(p.credit+1, maxGatherCredit)
 	default:
-		if p.credit -= uselessWaitCost; p.credit <= 0 {
+		p.credit -= uselessWaitCost
+		if p.credit <= 0 {
 			p.pause = gatherPause
 		}
 	}

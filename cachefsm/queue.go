@@ -140,7 +140,8 @@ func (q *batchQueue) leave(b *batch, i int) (sent bool) {
 		b.withdrawn[i] = true
 	}
 	// An accumulating batch is not abandoned, because another caller may still join it.
-	if b.left++; b.left == b.ops && b != q.cur {
+	b.left++
+	if b.left == b.ops && b != q.cur {
 		close(b.abandoned)
 	}
 	return b.sent
@@ -201,7 +202,8 @@ func (q *batchQueue) add(f *forwardedChunk) error {
 
 // noteQueued counts n new ops. It requires q.mu.
 func (q *batchQueue) noteQueued(n int) {
-	if q.queued += n; q.queued >= q.target {
+	q.queued += n
+	if q.queued >= q.target {
 		q.signal()
 	}
 }
@@ -240,7 +242,8 @@ func (q *batchQueue) takeForwarded(ops, bytes int) []*forwardedChunk {
 		n++
 	}
 	taken := q.forwarded[:n:n]
-	if q.forwarded = q.forwarded[n:]; len(q.forwarded) == 0 {
+	q.forwarded = q.forwarded[n:]
+	if len(q.forwarded) == 0 {
 		q.forwarded = nil
 	} else {
 		q.signal()

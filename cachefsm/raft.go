@@ -24,7 +24,8 @@ func (o *Options) storeOptions() store.Options {
 func (g *Group) startRaft() (err error) {
 	stores := g.o.storeOptions()
 	logger := stores.RaftLog
-	if g.disk, err = store.Open(stores); err != nil {
+	g.disk, err = store.Open(stores)
+	if err != nil {
 		return err
 	}
 	defer func() {
@@ -32,7 +33,8 @@ func (g *Group) startRaft() (err error) {
 			_ = g.disk.Close() // report the first error only
 		}
 	}()
-	if g.hadState, err = raft.HasExistingState(g.disk.LogStore, g.disk.StableStore, g.disk.Snapshots); err != nil {
+	g.hadState, err = raft.HasExistingState(g.disk.LogStore, g.disk.StableStore, g.disk.Snapshots)
+	if err != nil {
 		return err
 	}
 	if err := errors.Join(g.o.clearRestoredMarker(), g.openRollbackDetector()); err != nil {
@@ -62,7 +64,8 @@ func (g *Group) startRaft() (err error) {
 		return err
 	}
 	lastApplied := min(g.o.LastApplied, lastStored) // a log in memory does not survive a reload
-	if config.NoSnapshotRestoreOnStart = g.o.RestoreInBackground && (latest != nil || lastApplied > 0); config.NoSnapshotRestoreOnStart {
+	config.NoSnapshotRestoreOnStart = g.o.RestoreInBackground && (latest != nil || lastApplied > 0)
+	if config.NoSnapshotRestoreOnStart {
 		g.loading.Store(true)
 		g.fsm.mu.Lock() // until the state is restored
 	}

@@ -58,7 +58,8 @@ func parseForwardReply(b []byte, count int) (a forwardReply, err error) {
 		}
 	case statusNotLeader:
 		r := op.NewReader(b[1:])
-		if a.leader = string(r.Bytes()); !r.Done() {
+		a.leader = string(r.Bytes())
+		if !r.Done() {
 			return a, errors.New("malformed reply")
 		}
 	case statusUnknown:

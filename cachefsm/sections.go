@@ -109,7 +109,8 @@ func (all sections) Restore(r io.Reader) (adopt func(), err error) {
 		case adopters[i] != nil:
 			return nil, fmt.Errorf("snapshot has the section %q twice: %w", name, op.ErrCorrupt)
 		default:
-			if adopters[i], err = all[i].state.Restore(data); err != nil {
+			adopters[i], err = all[i].state.Restore(data)
+			if err != nil {
 				return nil, fmt.Errorf("snapshot section %q: %w", name, err)
 			}
 			if data.More() {
@@ -124,7 +125,8 @@ func (all sections) Restore(r io.Reader) (adopt func(), err error) {
 		if adopters[i] != nil {
 			continue
 		}
-		if adopters[i], err = s.state.Restore(bytes.NewReader(nil)); err != nil {
+		adopters[i], err = s.state.Restore(bytes.NewReader(nil))
+		if err != nil {
 			return nil, fmt.Errorf("snapshot lacks the section %q: %w", s.name, err)
 		}
 	}

@@ -239,7 +239,8 @@ func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 			g.bufferLine(protocol.Message{Kind: protocol.KindLine, Source: e.status[i].Name, Text: line})
 		}
 	}
-	if g.process, err = os.FindProcess(e.pid); err != nil {
+	g.process, err = os.FindProcess(e.pid)
+	if err != nil {
 		return nil, nil, err
 	}
 	if err := g.openPidfd(); err != nil {

@@ -124,7 +124,8 @@ func newGuardian(c Spec, opt startOptions, log *slog.Logger) *Guardian {
 	g.token = newToken()
 	if !opt.noCgroup {
 		var err error
-		if g.cgroup, err = proc.NewCgroup(g.token[:16]); err != nil {
+		g.cgroup, err = proc.NewCgroup(g.token[:16])
+		if err != nil {
 			log.Debug("cgroup unavailable; tracking daemons by process tree", "err", err)
 		}
 	}

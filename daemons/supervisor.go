@@ -193,7 +193,8 @@ func (s *Supervisor) supervise(ctx context.Context, i int, g *Guardian) {
 	for failures := 0; ; failures++ {
 		if g != nil {
 			startedAt := time.Now()
-			if s.awaitGuardian(ctx, i, g); ctx.Err() != nil {
+			s.awaitGuardian(ctx, i, g)
+			if ctx.Err() != nil {
 				return
 			}
 			s.checkRequired(i, g)

@@ -159,7 +159,8 @@ func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, lo
 		return
 	}
 	newest := slices.MaxFunc(group, func(a, b *sweepEntry) int { return cmp.Compare(a.Epoch, b.Epoch) })
-	if newest.err = ctx.Err(); newest.err != nil {
+	newest.err = ctx.Err()
+	if newest.err != nil {
 		return
 	}
 	results := newest.runUnlordHooks(opt, log)

@@ -173,7 +173,8 @@ func (a Admin) Status(l *Legion) api.Legion {
 		Votes: v.Votes, Quorum: v.Quorum, Unhealthy: v.Unhealthy(), Members: []api.LegionMember{},
 		Stopped: maintenance.Stopped, Paused: maintenance.Paused,
 	}
-	if out.Lord, out.Epoch, out.Reason = a.Lord(l, v); out.Lord != "" {
+	out.Lord, out.Epoch, out.Reason = a.Lord(l, v)
+	if out.Lord != "" {
 		out.Lord = a.Host.Name(out.Lord)
 	}
 	for _, m := range v.Members {

@@ -182,7 +182,8 @@ func (l *Legion) reportExternalLord(v *View) {
 	if m.ID == r.externalLord || l.deps.Control.Leader() == "" {
 		return
 	}
-	if r.externalLord = m.ID; !ok {
+	r.externalLord = m.ID
+	if !ok {
 		return
 	}
 	l.log.Info("external member is lord", "lord", m.Name, "host", m.Host, "valor", m.Valor)

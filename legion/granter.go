@@ -277,7 +277,8 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		if wait.epoch != s.Epoch {
 			wait = jobWait{s.Epoch, now}
 		}
-		if g.jobWait = wait; g.jobsRunning == nil || now.MinSince(wait.since) >= maxJobWait {
+		g.jobWait = wait
+		if g.jobsRunning == nil || now.MinSince(wait.since) >= maxJobWait {
 			return handover(g.candidate, history.Preemption)
 		}
 		// The state machine checks again, because a job may start before the command commits.

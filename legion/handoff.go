@@ -124,7 +124,8 @@ func (l *Legion) resume(from *Handoff) {
 		EndedEpoch: from.EndedEpoch, Epoch: from.Epoch, Timing: from.Timing, RenewSeq: from.RenewSeq, LeaseStart: from.LeaseStart,
 	})
 	if from.Epoch != 0 {
-		if r.workload = l.deps.Workload; r.workload == nil {
+		r.workload = l.deps.Workload
+		if r.workload == nil {
 			r.workload = newNoopWorkload()
 		}
 		workload := r.workload

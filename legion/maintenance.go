@@ -99,7 +99,8 @@ func (a Admin) commitMaintenance(ctx context.Context, o Operator, action api.Leg
 			return 0, err
 		}
 		m := s.Maintenance
-		switch m.Seq++; action {
+		m.Seq++
+		switch action {
 		case api.StopLegion, api.StartLegion:
 			m.Stopped = action == api.StopLegion
 		case api.PauseLegion, api.ResumeLegion:

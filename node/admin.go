@@ -31,7 +31,8 @@ type adminServer struct {
 // openAdminServer gives the admin socket its routes. The handoff must have been resumed, and all features registered.
 func (n *Node) openAdminServer() {
 	s := n.adminServer
-	if s.routes = n.host.Routes(); len(n.cfg.Caches)+len(n.cfg.Limits) > 0 {
+	s.routes = n.host.Routes()
+	if len(n.cfg.Caches)+len(n.cfg.Limits) > 0 {
 		s.gate = apiserver.NewGate(n.upgrader.resumed != nil, n.upgrader.pending)
 		s.routes = s.gate.Guard(s.routes)
 	}
@@ -139,7 +140,8 @@ func (s *adminServer) dupFiles(h *upgrade.Handoff) error {
 	if err != nil {
 		return err
 	}
-	if h.Admin, err = upgrade.TransferFile(f); err != nil {
+	h.Admin, err = upgrade.TransferFile(f)
+	if err != nil {
 		return fmt.Errorf("duplicate admin socket: %w", err)
 	}
 	return nil

@@ -19,7 +19,8 @@ type appServer struct {
 
 func (s *appServer) run(ctx context.Context, ready func()) (err error) {
 	path, log := s.n.cfg.API.AppSocket, s.n.log.With("component", "app-socket")
-	if s.listener, err = apiserver.ResumeApp(path, s.inherited); err != nil {
+	s.listener, err = apiserver.ResumeApp(path, s.inherited)
+	if err != nil {
 		return err
 	}
 	if err := apiserver.SetGroup(path, apiserver.AppGroup); err != nil {

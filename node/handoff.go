@@ -132,7 +132,8 @@ type identityState struct{ n *Node }
 
 func (s identityState) resume(h *upgrade.Handoff) (err error) {
 	n := s.n
-	if n.keys = n.deps.Keys; n.keys != nil {
+	n.keys = n.deps.Keys
+	if n.keys != nil {
 		return nil
 	}
 	var known []cluster.RootKey
@@ -145,7 +146,8 @@ func (s identityState) resume(h *upgrade.Handoff) (err error) {
 }
 
 func (s identityState) dupFiles(h *upgrade.Handoff) (err error) {
-	if h.Lock, err = upgrade.DupFile(s.n.id.Lock()); err != nil {
+	h.Lock, err = upgrade.DupFile(s.n.id.Lock())
+	if err != nil {
 		return fmt.Errorf("duplicate data directory lock: %w", err)
 	}
 	return nil

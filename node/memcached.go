@@ -25,7 +25,8 @@ type memcachedListener struct {
 }
 
 func (m *memcachedListener) run(ctx context.Context, ready func()) (err error) {
-	if m.listener, err = m.n.cfg.Gateway.OpenListener(ctx, m.cfg, m.inherited); err != nil {
+	m.listener, err = m.n.cfg.Gateway.OpenListener(ctx, m.cfg, m.inherited)
+	if err != nil {
 		return err
 	}
 	ready()

@@ -242,7 +242,8 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	n.acme = acme.New(cfg.ACME, n.log.With("component", "acme"))
 	gatewayCfg.ACME = n.acme
 	gatewayCfg.MaxDescriptors, gatewayCfg.MaxIdleUpstreamConns = n.descriptors.gateway, n.descriptors.idleUpstreams
-	if n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(gatewayCfg)), n.log.With("component", "gateway")); err != nil {
+	n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(gatewayCfg)), n.log.With("component", "gateway"))
+	if err != nil {
 		return nil, err
 	}
 	if cfg.Cluster.Bind != "" {
@@ -251,10 +252,12 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if err = n.openShares(protected); err != nil {
 		return nil, err
 	}
-	if n.mules, err = newMuleService(cfg.Mules, deps.Embedding.Mules, n.upgrader.pending, n.log); err != nil {
+	n.mules, err = newMuleService(cfg.Mules, deps.Embedding.Mules, n.upgrader.pending, n.log)
+	if err != nil {
 		return nil, err
 	}
-	if n.router, err = n.compileRules(); err != nil {
+	n.router, err = n.compileRules()
+	if err != nil {
 		return nil, err
 	}
 	if err = n.completeProtected(protected); err != nil {
@@ -359,7 +362,8 @@ func (n *Node) open() (err error) {
 		}
 	}
 	if n.id == nil {
-		if n.id, err = n.openIdentity(); err != nil {
+		n.id, err = n.openIdentity()
+		if err != nil {
 			return err
 		}
 	}

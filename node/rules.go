@@ -26,7 +26,8 @@ func (n *Node) compileRules() (*router.Router, error) {
 	}
 	cfg := n.cfg.Router
 	cfg.AccessLog = n.deps.Requests
-	if n.sharedMetrics = cachesvc.NewSharedMetrics(cfg.Metrics, n.log); n.sharedMetrics != nil {
+	n.sharedMetrics = cachesvc.NewSharedMetrics(cfg.Metrics, n.log)
+	if n.sharedMetrics != nil {
 		cfg.SharedMetrics = n.sharedMetrics
 	}
 	t, err := router.New(n.cfg.Rules, cfg, registry, n.log.With("component", "rules"))

@@ -99,7 +99,8 @@ func (r *Request) writeToFilter(at int, p []byte) (int, error) {
 		return 0, r.filterErr
 	}
 	_, err := r.filters[at].Write(p)
-	if r.noteFilterError(err); err != nil {
+	r.noteFilterError(err)
+	if err != nil {
 		return 0, err
 	}
 	return len(p), nil
@@ -268,7 +269,8 @@ func (h *bufferFilter) Write(p []byte) (int, error) {
 	}
 	h.streaming = true
 	_, err := h.out.Write(h.body.Bytes())
-	if h.Discard(); err != nil {
+	h.Discard()
+	if err != nil {
 		return 0, err
 	}
 	return h.out.Write(p)

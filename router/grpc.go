@@ -36,7 +36,8 @@ func (g *grpcStatus) readBody(p []byte) {
 		return
 	}
 	for _, c := range p { // each frame may have its own padding, so the body is not one base64 string
-		if g.quantum = append(g.quantum, c); len(g.quantum) == 4 {
+		g.quantum = append(g.quantum, c)
+		if len(g.quantum) == 4 {
 			var decoded [3]byte
 			n, _ := base64.StdEncoding.Decode(decoded[:], g.quantum) // the code is then not found
 			g.readFrames(decoded[:n])
@@ -54,7 +55,8 @@ func (g *grpcStatus) readFrames(p []byte) {
 			g.skip, p = g.skip-n, p[n:]
 			continue
 		}
-		if g.frame, p = append(g.frame, p[0]), p[1:]; len(g.frame) < headerSize {
+		g.frame, p = append(g.frame, p[0]), p[1:]
+		if len(g.frame) < headerSize {
 			continue
 		}
 		switch length := int64(binary.BigEndian.Uint32(g.frame[1:])); {

@@ -146,10 +146,12 @@ func parseHostsRule(line string) (hostsRule, error) {
 	}
 	var rule hostsRule
 	var err error
-	if rule.daemons, err = parseHostsList(fields[0], checkDaemon); err != nil {
+	rule.daemons, err = parseHostsList(fields[0], checkDaemon)
+	if err != nil {
 		return rule, err
 	}
-	if rule.clients, err = parseHostsList(fields[1], checkClient); err != nil {
+	rule.clients, err = parseHostsList(fields[1], checkClient)
+	if err != nil {
 		return rule, err
 	}
 	for _, option := range fields[2:] {

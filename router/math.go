@@ -86,7 +86,8 @@ func (p *mathParser) accept(c byte) bool {
 }
 
 func (p *mathParser) sum() (mathExpr, error) {
-	if p.depth++; p.depth > maxExprDepth {
+	p.depth++
+	if p.depth > maxExprDepth {
 		return nil, errors.New("expression is nested too deeply")
 	}
 	defer func() { p.depth-- }()
@@ -147,7 +148,8 @@ func (p *mathParser) power() (mathExpr, error) {
 }
 
 func (p *mathParser) nested(read func() (mathExpr, error)) (mathExpr, error) {
-	if p.depth++; p.depth > maxExprDepth {
+	p.depth++
+	if p.depth > maxExprDepth {
 		return nil, errors.New("expression is nested too deeply")
 	}
 	defer func() { p.depth-- }()

@@ -104,7 +104,8 @@ func newDeadlineContext(ctx context.Context, at time.Time) *deadlineContext {
 func (t *deadlineContext) setDeadline(at time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.at = at; at.IsZero() {
+	t.at = at
+	if at.IsZero() {
 		t.timer.Stop()
 	} else {
 		t.timer.Reset(time.Until(at))

@@ -102,7 +102,8 @@ func (w *expiryQueue) unlink(s *itemSlab, id uint32) {
 	if it.next != 0 {
 		s.mutable(it.next).prev = it.prev
 	}
-	if b.items--; b.items == 0 && b.heapIndex >= 0 {
+	b.items--
+	if b.items == 0 && b.heapIndex >= 0 {
 		heap.Remove(w, b.heapIndex)
 		delete(w.buckets, b.tick)
 	}

@@ -108,7 +108,8 @@ func (s *StateMachine) Read(o []byte) (result op.Result) {
 	case !r.Done() || kind != kindGet && kind != kindList:
 		result.Code = op.Invalid
 	case kind == kindGet:
-		if result.Bytes = s.items[key].value; result.Bytes == nil {
+		result.Bytes = s.items[key].value
+		if result.Bytes == nil {
 			result.Code = op.NotFound
 		}
 	default:

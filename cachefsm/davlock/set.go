@@ -125,7 +125,8 @@ func (s *Set) remove(m *setEntry) {
 }
 
 func decrement(counts map[string]int, key string) {
-	if counts[key]--; counts[key] == 0 {
+	counts[key]--
+	if counts[key] == 0 {
 		delete(counts, key)
 	}
 }

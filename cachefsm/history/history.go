@@ -52,7 +52,8 @@ func (s *state) withinCapacity() bool {
 	counts := map[class]int{}
 	for _, e := range s.events {
 		c := e.Kind.class()
-		if counts[c]++; counts[c] > c.capacity {
+		counts[c]++
+		if counts[c] > c.capacity {
 			return false
 		}
 	}

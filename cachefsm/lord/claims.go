@@ -233,7 +233,8 @@ func (t *StateMachine) applyJob(kind byte, index uint64, r *decoder) op.Result {
 			code = op.Refused
 		}
 	case kindDisableJob:
-		if j.Disabled = r.bool(); j.Disabled {
+		j.Disabled = r.bool()
+		if j.Disabled {
 			j.Failure = Run{}
 		}
 		j.Switched = slices.MaxFunc([]time.Time{r.time(), j.Switched.Add(1), time.Unix(0, 1)}, time.Time.Compare)

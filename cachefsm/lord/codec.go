@@ -46,7 +46,8 @@ func (r *decoder) duration() time.Duration {
 // time reads a time that appendTimes wrote.
 func (r *decoder) time() time.Time {
 	n := r.Uvarint()
-	if r.invalid = r.invalid || n > math.MaxInt64; n == 0 {
+	r.invalid = r.invalid || n > math.MaxInt64
+	if n == 0 {
 		return time.Time{}
 	}
 	return time.Unix(0, int64(n))

@@ -164,7 +164,8 @@ func (t *StateMachine) putLock(l Lock) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.waiters += len(l.Waiters) - len(t.locks[l.Legion].Waiters)
-	if t.locks[l.Legion] = l; l.Phase == Vacant && len(l.Waiters) == 0 {
+	t.locks[l.Legion] = l
+	if l.Phase == Vacant && len(l.Waiters) == 0 {
 		delete(t.locks, l.Legion)
 	}
 }

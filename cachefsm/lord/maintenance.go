@@ -36,7 +36,8 @@ func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
 	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {
 		return op.Result{Code: op.Full}
 	}
-	switch s.Maintenance = m; {
+	s.Maintenance = m
+	switch {
 	case m.Stopped && s.Phase == Offered: // no node is lord before its first renewal
 		s.Phase, s.VacancyIndex, s.Reason = Vacant, index, Planned
 	case m.Stopped && s.Phase == Held:

@@ -96,7 +96,8 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 			st.undecided = true
 		}
 	}
-	if st.RetryAfter = st.delay; st.full {
+	st.RetryAfter = st.delay
+	if st.full {
 		st.Over, st.RetryAfter = true, max(st.delay, slotRetryAfter)
 	}
 	if st.CostTooHigh {

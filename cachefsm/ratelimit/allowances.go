@@ -97,7 +97,8 @@ func (as *Allowances) Admit(checks []Check) (d Decision, ok bool) {
 	var buf [MaxChecks]claim
 	claims := buf[:len(checks)]
 	for i := range checks {
-		if claims[i].allowance = as.limits[checks[i].Limit]; claims[i].allowance == nil {
+		claims[i].allowance = as.limits[checks[i].Limit]
+		if claims[i].allowance == nil {
 			return d, false
 		}
 	}
@@ -113,7 +114,8 @@ func (as *Allowances) Admit(checks []Check) (d Decision, ok bool) {
 		}
 	}
 	for i := range claims {
-		if claims[i].admitted.Add(1); claims[i].early {
+		claims[i].admitted.Add(1)
+		if claims[i].early {
 			claims[i].signal()
 		}
 	}
@@ -157,7 +159,8 @@ func (as *Allowances) withdraw(checks []Check, claims []claim) {
 	defer as.mu.Unlock()
 	for i, c := range checks {
 		if own := claims[i].holding; own.seq == claims[i].seq {
-			if own.unsent[c.Key] -= c.Cost; own.unsent[c.Key] == 0 {
+			own.unsent[c.Key] -= c.Cost
+			if own.unsent[c.Key] == 0 {
 				delete(own.unsent, c.Key)
 			}
 		}

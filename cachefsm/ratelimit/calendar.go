@@ -33,7 +33,8 @@ func startOfDay(y int, m time.Month, d int, loc *time.Location) int64 {
 // an hour from its real end; see quotaGrace.
 func (c calendar) after(d time.Duration) calendar {
 	const day = 24 * 60 * 60
-	if c.now += d.Milliseconds(); c.until(c.dayEnd) <= 0 {
+	c.now += d.Milliseconds()
+	if c.until(c.dayEnd) <= 0 {
 		c.dayEnd += day
 	}
 	if c.until(c.monthEnd) <= 0 {

@@ -23,7 +23,8 @@ func decide(items []debitItem, accounts []account, grace time.Duration) (v verdi
 	for i := range items {
 		c, k := &items[i], &accounts[i]
 		st := k.status(rateBuf[:0], c.cost)
-		if v.over[i] = st.Over; c.shadow {
+		v.over[i] = st.Over
+		if c.shadow {
 			continue
 		}
 		refused = refused || st.Over && !st.mayFitWithin(c.wait) || st.full && k.queuedBefore(k.ticket) >= MaxQueue

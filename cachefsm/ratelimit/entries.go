@@ -213,7 +213,8 @@ func (es entries) refund(s series, debited time.Duration, cost int64) entries {
 		return es
 	}
 	if i := es.findBucket(s, debited); i >= 0 {
-		if es[i].value -= cost; es[i].value <= 0 {
+		es[i].value -= cost
+		if es[i].value <= 0 {
 			return slices.Delete(es, i, i+1)
 		}
 	}

@@ -237,7 +237,8 @@ func (d *decoder) check(c *debitItem) {
 // debit decodes the body of a debit op into items, and returns how many it filled.
 func (d *decoder) debit(items *[MaxChecks]debitItem) (t debitTerms, n int) {
 	t.instant, t.ticket, t.grace = d.int(0, 1) == 1, d.int(0, math.MaxInt64), time.Duration(d.int(0, int64(maxGrace)))
-	if t.ttl = time.Duration(d.int(0, int64(MaxTTL))); t.ttl > 0 {
+	t.ttl = time.Duration(d.int(0, int64(MaxTTL)))
+	if t.ttl > 0 {
 		t.id = ReservationID(d.key())
 	}
 	n = int(d.int(1, MaxChecks))

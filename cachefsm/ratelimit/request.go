@@ -62,7 +62,8 @@ func (c *Client) Debit(ctx context.Context, checks []Check, terms Terms) (Decisi
 	}
 	r := request{Client: c, Terms: terms, checks: checks, start: time.Now()}
 	r.op = debitTerms{instant: terms.Instant, ttl: terms.TTL}
-	if r.mayWait = slices.ContainsFunc(checks, func(c Check) bool { return c.Wait > 0 }); r.mayWait {
+	r.mayWait = slices.ContainsFunc(checks, func(c Check) bool { return c.Wait > 0 })
+	if r.mayWait {
 		r.op.grace = bookingGrace
 	}
 	d, err := r.run(ctx)
@@ -204,7 +205,8 @@ func (r *request) leaveQueue(ctx context.Context) error {
 // sleep waits for the time d, and returns true. It returns false earlier if ctx is done or wake receives a value.
 func (r *request) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	if r.endWait == nil {
-		if r.endWait = func() {}; r.BeginWait != nil {
+		r.endWait = func() {}
+		if r.BeginWait != nil {
 			r.endWait = r.BeginWait()
 		}
 	}

@@ -125,7 +125,8 @@ func (ss *settings) count(s Setting, n int) {
 		ss.overrides += n
 	}
 	if s.Plan != "" {
-		if ss.plans[s.Plan] += n; ss.plans[s.Plan] == 0 {
+		ss.plans[s.Plan] += n
+		if ss.plans[s.Plan] == 0 {
 			delete(ss.plans, s.Plan)
 		}
 	}
@@ -198,7 +199,8 @@ func (ss *settings) rates(key Key, configured []Rate, plans Plans) (rates, overr
 	}
 	d := newDecoder(body)
 	plan := plans.find(string(d.Bytes()))
-	if d.Bytes(); d.Len() > 0 {
+	d.Bytes()
+	if d.Len() > 0 {
 		override = d.rates(nil)
 	}
 	if plan != nil {
@@ -253,7 +255,8 @@ func (s *state) change(d *decoder) op.Code {
 		if c.Label != "" {
 			next.Label = c.Label
 		}
-		if t.settings.put(next); next.exists() {
+		t.settings.put(next)
+		if next.exists() {
 			t.pin(t.find(c.Key))
 		} else {
 			t.unpin(t.find(c.Key))

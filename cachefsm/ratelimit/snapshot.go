@@ -178,7 +178,8 @@ func readTable(in snapshotReader) *table {
 			in.require(e.series.kind() == fenceKind || e.series == slotSeries || e.isTicket() || e.series.valid() && e.value <= MaxCount)
 			es = append(es, e)
 		}
-		if in.require(len(es) > 0); in.Err() != nil {
+		in.require(len(es) > 0)
+		if in.Err() != nil {
 			return t
 		}
 		if t.settings.has(key) {

@@ -97,7 +97,8 @@ func (c *cli) runCacheOp(cmd *cobra.Command, opts cacheOptions, verb string, arg
 		opts.Key = args[0]
 	}
 	if verb == "set" || verb == "update" {
-		if opts.Value, err = opts.readValue(cmd, args[1:]); err != nil {
+		opts.Value, err = opts.readValue(cmd, args[1:])
+		if err != nil {
 			return err
 		}
 	} else if len(args) == 2 {

@@ -222,7 +222,8 @@ func (o *outages) lasting(nodes []api.UnreachableNode, now time.Time) []api.Unre
 		if !known {
 			since = now
 		}
-		if current[u.Node] = since; now.Sub(since) >= unreachableDelay {
+		current[u.Node] = since
+		if now.Sub(since) >= unreachableDelay {
 			out = append(out, u)
 		}
 	}

@@ -44,7 +44,8 @@ cluster traffic, then one for memcached. Several clusters can run side by side.`
 			if cmd.Flags().Changed("base-port") && (d.basePort < 1 || d.basePort > maxBasePort) {
 				return usageError{fmt.Errorf("--base-port %d is out of range: use 1 to %d, because the nodes need %d consecutive ports", d.basePort, maxBasePort, devPortCount)}
 			}
-			if d.self, err = os.Executable(); err != nil {
+			d.self, err = os.Executable()
+			if err != nil {
 				return err
 			}
 			d.console = newConsole(cmd.OutOrStdout())
@@ -88,7 +89,8 @@ func (d *devCluster) run(ctx context.Context) (err error) {
 	signal.Notify(again, shutdownSignals()...)
 	defer signal.Stop(again)
 
-	if d.dir, err = os.MkdirTemp("", "cohort-dev-"); err != nil {
+	d.dir, err = os.MkdirTemp("", "cohort-dev-")
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(d.dir)) }()

@@ -117,7 +117,8 @@ func (c *cli) limitKeyCommand(cmd *cobra.Command, run func(node *api.Client, lim
 				args[i] = lines.Text()
 			}
 		}
-		if key.Key = args[1]; isID {
+		key.Key = args[1]
+		if isID {
 			key.Key, key.ID = "", args[1]
 		}
 		node, err := c.dial()

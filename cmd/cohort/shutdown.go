@@ -36,7 +36,8 @@ func watchShutdownSignals(ctx context.Context, signals []os.Signal) (context.Con
 	go func() {
 		defer close(e.done)
 		defer cancel()
-		if _, e.signaled = <-e.signals; e.signaled {
+		_, e.signaled = <-e.signals
+		if e.signaled {
 			signal.Stop(e.signals)
 		}
 	}()

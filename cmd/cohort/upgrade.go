@@ -109,7 +109,8 @@ func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (upgrade
 		return upgradeResult{}, err
 	}
 	if r.Binary != "" {
-		if r.Binary, err = filepath.Abs(r.Binary); err != nil { // the node has a different working directory
+		r.Binary, err = filepath.Abs(r.Binary)
+		if err != nil { // the node has a different working directory
 			return upgradeResult{}, err
 		}
 	}

@@ -140,7 +140,8 @@ func earlier(a, b time.Time) time.Time {
 func (m *credentialCache) abandonCall(key macSum, f *inflightCall) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if f.waiters--; f.waiters > 0 {
+	f.waiters--
+	if f.waiters > 0 {
 		return
 	}
 	f.cancel()

@@ -24,7 +24,8 @@ func (h *ServerHealth) Fail(cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	first := h.failure == nil
-	if h.failure = cause; !first {
+	h.failure = cause
+	if !first {
 		return
 	}
 	h.since = time.Now()

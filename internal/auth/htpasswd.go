@@ -119,7 +119,8 @@ func parseHtpasswd(path string, text []byte, maxCost int) (*userTable, error) {
 		if v.check == nil {
 			continue
 		}
-		if kinds[v.kind]++; kinds[v.kind] > kinds[table.dummy.kind] {
+		kinds[v.kind]++
+		if kinds[v.kind] > kinds[table.dummy.kind] {
 			table.dummy = v
 		}
 	}

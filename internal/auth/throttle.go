@@ -110,7 +110,8 @@ func (l *FailureLimit) parse(item, value string) error {
 	if err != nil || secondsErr != nil || n == 0 || s == 0 {
 		return fmt.Errorf("%s: must be FAILURES/SECONDS, such as 5/300", item)
 	}
-	if *l = (FailureLimit{int64(n), time.Duration(s) * time.Second}); l.Window > maxWindow {
+	*l = (FailureLimit{int64(n), time.Duration(s) * time.Second})
+	if l.Window > maxWindow {
 		return fmt.Errorf("%s: the window must be at most %d seconds", item, maxWindow/time.Second)
 	}
 	return nil
@@ -158,7 +159,8 @@ func newThrottle(limits ThrottleConfig) *loginThrottle {
 		{FailureLimit: limits.User, name: "user", byUser: true, penalty: exponentialDelay},
 		{FailureLimit: limits.Pair, name: "pair", byNet: true, byUser: true, bans: true, penalty: ban},
 	} {
-		if r.index = i; r.Failures > 0 {
+		r.index = i
+		if r.Failures > 0 {
 			t.rules = append(t.rules, r)
 		}
 	}

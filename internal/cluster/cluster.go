@@ -144,10 +144,12 @@ const retransmitMult = 8
 // listen binds TCP and UDP to the same port and determines the address to advertise.
 func (c *Cluster) listen(network Network) (err error) {
 	for range 10 { // with port 0, the port chosen for TCP may be in use for UDP
-		if c.tcp, err = network.Listen(c.cfg.Bind); err != nil {
+		c.tcp, err = network.Listen(c.cfg.Bind)
+		if err != nil {
 			return err
 		}
-		if c.udp, err = network.ListenPacket(c.tcp.Addr().String()); err == nil {
+		c.udp, err = network.ListenPacket(c.tcp.Addr().String())
+		if err == nil {
 			break
 		}
 		c.tcp.Close()
@@ -190,7 +192,8 @@ func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	c.spawn(c.acceptLoop)
 	c.spawn(c.readPackets)
 	var err error
-	if c.list, err = memberlist.Create(c.memberlistConfig()); err != nil {
+	c.list, err = memberlist.Create(c.memberlistConfig())
+	if err != nil {
 		return fmt.Errorf("start memberlist: %w", err)
 	}
 	defer c.leave()

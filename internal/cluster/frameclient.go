@@ -174,7 +174,8 @@ func (c *frameClient) tick() {
 		c.idleTicks = 0
 		return
 	}
-	switch c.idleTicks++; {
+	c.idleTicks++
+	switch {
 	case c.idleTicks >= 4:
 		c.fail(ErrConnectionLost)
 	case c.idleTicks >= 2:

@@ -130,7 +130,8 @@ func LockIdentity(dir string) (*Identity, error) {
 	}
 	i := &Identity{dir: dir}
 	var err error
-	if i.lock, err = lockDir(dir); err == nil {
+	i.lock, err = lockDir(dir)
+	if err == nil {
 		if err = i.read(); err != nil {
 			i.lock.Close()
 		}
@@ -158,7 +159,8 @@ func (i *Identity) open() (err error) {
 	if err := makePrivate(i.dir); err != nil {
 		return err
 	}
-	if i.lock, err = lockDir(i.dir); err != nil {
+	i.lock, err = lockDir(i.dir)
+	if err != nil {
 		return err
 	}
 	if err = i.read(); err == nil {

@@ -143,7 +143,8 @@ func (c *Cluster) joinRound(first func()) error {
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
 		wg.Go(func() {
-			if results[i] = c.joinOne(addr); results[i] == nil && !c.hasNoLivePeer() { // the node may have joined itself under another address
+			results[i] = c.joinOne(addr)
+			if results[i] == nil && !c.hasNoLivePeer() { // the node may have joined itself under another address
 				first() // the peer has sent its full member list
 			}
 		})

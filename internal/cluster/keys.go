@@ -54,7 +54,8 @@ func deriveKeys(secret, oldSecret, clusterName string, root func(secret, cluster
 	}
 	k := &Keys{current: now}
 	if oldSecret != "" && oldSecret != secret {
-		if k.old, err = newKeySet(root(oldSecret, clusterName), oldSecret, clusterName); err != nil {
+		k.old, err = newKeySet(root(oldSecret, clusterName), oldSecret, clusterName)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -116,7 +117,8 @@ func newKeySet(root []byte, secret, clusterName string) (*keySet, error) {
 	s := &keySet{root: root, proof: proof(root, secret, clusterName)}
 	s.packet = s.derive("packets")
 	var err error
-	if s.ca, err = newCertAuthority(s.derive("certificates")); err != nil {
+	s.ca, err = newCertAuthority(s.derive("certificates"))
+	if err != nil {
 		return nil, fmt.Errorf("derive cluster keys: %w", err)
 	}
 	return s, nil

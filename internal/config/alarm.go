@@ -158,7 +158,8 @@ func (p *alarmParser) setAlarmFD(e entry) error {
 	fd, size, sized := strings.Cut(file, ":")
 	f := alarm.FDSource{Alarm: name, Bytes: 8, Text: text, Where: e.position.String()}
 	var err error
-	if f.FD, err = parseIntInRange(fd, 3, 1<<20); err == nil && sized {
+	f.FD, err = parseIntInRange(fd, 3, 1<<20)
+	if err == nil && sized {
 		f.Bytes, err = parseIntInRange(size, 1, maxAlarmSize)
 	}
 	if err == nil {
@@ -189,7 +190,8 @@ func (p *alarmParser) logAlarm(not bool) func(entry) error {
 			line.Alarms = append(line.Alarms, name)
 		}
 		var err error
-		if line.Pattern, err = regexp.Compile(pattern); err != nil {
+		line.Pattern, err = regexp.Compile(pattern)
+		if err != nil {
 			return fmt.Errorf("%w (lookahead and lookbehind are not supported; use not-log-alarm to exclude lines)", err)
 		}
 		p.config.Alarm.LogRules = append(p.config.Alarm.LogRules, line)

@@ -53,7 +53,8 @@ func (p *daemonParser) setApp(e entry) error {
 		}
 		*field = kv.value
 	}
-	if a.instances, err = parseIntInRange(instances, 1, maxInstances); err != nil {
+	a.instances, err = parseIntInRange(instances, 1, maxInstances)
+	if err != nil {
 		return fmt.Errorf("instances: %w", err)
 	}
 	if err := a.check(); err != nil {

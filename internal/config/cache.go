@@ -126,11 +126,13 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 	case "unavailable":
 		err = setChoice(&spec.FailOpen, "closed", "open")(entry{value: kv.value})
 	case "math_initial":
-		if spec.MathInitial, err = strconv.ParseInt(kv.value, 10, 64); err != nil {
+		spec.MathInitial, err = strconv.ParseInt(kv.value, 10, 64)
+		if err != nil {
 			err = fmt.Errorf("%q is not a 64-bit integer", kv.value)
 		}
 	case "purge_lru", "lru":
-		if spec.PurgeLRU = true; !parseBool(kv.value) {
+		spec.PurgeLRU = true
+		if !parseBool(kv.value) {
 			p.notice(e.position, "cache2: %s=%s enables eviction, because any value does in uWSGI; remove the key to disable it", kv.key, kv.value)
 		}
 	case "blocks", "bitmap": // handled by applyBitmap

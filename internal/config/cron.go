@@ -44,7 +44,8 @@ func (p *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 			job.Legion, line = l.Name, rest
 		}
 		var err error
-		if job.Schedule, job.Command, err = cron.ParseLine(line); err != nil {
+		job.Schedule, job.Command, err = cron.ParseLine(line)
+		if err != nil {
 			return err
 		}
 		return p.addCron(e, job)
@@ -98,7 +99,8 @@ func (p *cronParser) setCron2(e entry) error {
 func (p *cronParser) setCronKey(job *cron.Job, kv keyValue) (err error) {
 	switch kv.key {
 	case "tz":
-		if job.Zone, err = time.LoadLocation(kv.value); err != nil || kv.value == "" {
+		job.Zone, err = time.LoadLocation(kv.value)
+		if err != nil || kv.value == "" {
 			err = fmt.Errorf("unknown time zone %q; use a name such as Europe/Berlin or UTC", kv.value)
 		}
 	case "legion":
@@ -107,7 +109,8 @@ func (p *cronParser) setCronKey(job *cron.Job, kv keyValue) (err error) {
 	case "unique":
 		job.Unique = parseBool(kv.value)
 	case "harakiri":
-		if job.Timeout, err = parseDuration(kv.value); job.Timeout == 0 {
+		job.Timeout, err = parseDuration(kv.value)
+		if job.Timeout == 0 {
 			job.Timeout = unlimited
 		}
 	case "name":

@@ -148,26 +148,31 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 		}
 	}
 	if k.signal != "" {
-		if d.StopSignal, err = parseSignal(k.signal); err != nil {
+		d.StopSignal, err = parseSignal(k.signal)
+		if err != nil {
 			return err
 		}
 	}
 	if k.freq != "" {
-		if d.Freq, err = parseIntInRange(k.freq, 1, 1_000_000); err != nil {
+		d.Freq, err = parseIntInRange(k.freq, 1, 1_000_000)
+		if err != nil {
 			return fmt.Errorf("freq: %w", err)
 		}
 	}
-	if d.ProcAttr.Credential, err = lookupCredential(k.uid, k.gid); err != nil {
+	d.ProcAttr.Credential, err = lookupCredential(k.uid, k.gid)
+	if err != nil {
 		return err
 	}
-	if d.ProcAttr.Env, err = parseEnvList(k.env); err != nil {
+	d.ProcAttr.Env, err = parseEnvList(k.env)
+	if err != nil {
 		return err
 	}
 	d.ProcAttr.Dir, d.Required = k.dir, k.control
 	if k.touch != "" {
 		d.Group, d.Touch = d.Name, strings.Split(k.touch, ";")
 	}
-	if d.Pidfile = k.pidfile; k.foreground {
+	d.Pidfile = k.pidfile
+	if k.foreground {
 		d.Pidfile = ""
 		daemons.WrapWithPidfile(d, k.pidfile)
 	}

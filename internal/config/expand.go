@@ -160,7 +160,8 @@ func (s *referenceExpander) expand(e entry, value string) string {
 			settled, from = end+1, end+1
 			continue
 		}
-		if s.insertedBytes += len(replacement); s.insertedBytes > maxTotalBytes {
+		s.insertedBytes += len(replacement)
+		if s.insertedBytes > maxTotalBytes {
 			s.failOnce("too much", e.position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total", syntax.Label(e.key), s.prefix, maxTotalBytes>>20))
 			return value
 		}

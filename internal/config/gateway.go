@@ -153,7 +153,8 @@ var httpRouterListeners = []string{"http", "httprouter", "https", "https2", "htt
 
 // listen adds a listener. The gateway validates its address later.
 func (p *gatewayParser) listen(e entry, l gateway.ListenerConfig) (err error) {
-	if l.Addr, err = p.resolveAddr(l.Addr); err != nil {
+	l.Addr, err = p.resolveAddr(l.Addr)
+	if err != nil {
 		return err
 	}
 	l.Where = e.position.String()
@@ -174,7 +175,8 @@ func (p *gatewayParser) setProtocol(e entry) error {
 	if !slices.Contains(all, e.value) {
 		return fmt.Errorf("%q must be one of %s", e.value, strings.Join(all, ", "))
 	}
-	if p.protocol = gateway.Protocol(e.value); e.value == "http" {
+	p.protocol = gateway.Protocol(e.value)
+	if e.value == "http" {
 		p.protocol = ""
 	}
 	return nil

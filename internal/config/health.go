@@ -64,11 +64,13 @@ func parseCheck(target string, settings []keyValue, prefix string) (health.Check
 	for _, kv := range settings {
 		switch strings.TrimPrefix(kv.key, prefix) {
 		case "interval":
-			if c.Interval, err = parseDuration(kv.value); err == nil && c.Interval < minCheckInterval {
+			c.Interval, err = parseDuration(kv.value)
+			if err == nil && c.Interval < minCheckInterval {
 				err = fmt.Errorf("must be at least %v", minCheckInterval)
 			}
 		case "timeout":
-			if c.Timeout, err = parseDuration(kv.value); err == nil && c.Timeout == 0 {
+			c.Timeout, err = parseDuration(kv.value)
+			if err == nil && c.Timeout == 0 {
 				err = errors.New("must be greater than 0")
 			}
 		case "start":

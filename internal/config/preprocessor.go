@@ -105,11 +105,13 @@ func (pp *preprocessor) dispatch(s *sourceFile, e entry) {
 	if pp.aborted {
 		return
 	}
-	if pp.added++; pp.added > maxEntries {
+	pp.added++
+	if pp.added > maxEntries {
 		pp.abort(e.position, fmt.Errorf("configuration has more than %d options", maxEntries))
 		return
 	}
-	if pp.size += len(e.key) + len(e.value); pp.size > maxTotalBytes {
+	pp.size += len(e.key) + len(e.value)
+	if pp.size > maxTotalBytes {
 		pp.abort(e.position, fmt.Errorf("configuration is larger than %d MiB in total", maxTotalBytes>>20))
 		return
 	}

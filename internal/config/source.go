@@ -76,7 +76,8 @@ func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syn
 	}
 	err := s.checkIncludable()
 	if err == nil {
-		if pp.files++; pp.files > maxFiles || s.depth() > maxIncludeDepth {
+		pp.files++
+		if pp.files > maxFiles || s.depth() > maxIncludeDepth {
 			pp.abort(at.position, fmt.Errorf("%s: too many files: the limit is %d in total and %d levels of includes", syntax.Label(at.key), maxFiles, maxIncludeDepth))
 			return
 		}

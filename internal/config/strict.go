@@ -70,7 +70,8 @@ func (ld *loader) isHarmlessToOmit(name string) bool {
 const maxSuggestions = 200
 
 func (ld *loader) suggestOption(key string) (string, bool) {
-	if ld.suggestions++; ld.suggestions > maxSuggestions {
+	ld.suggestions++
+	if ld.suggestions > maxSuggestions {
 		return "", false
 	}
 	return suggestName(key, ld.allOptionNames())

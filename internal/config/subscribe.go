@@ -41,12 +41,14 @@ func (p *gatewayParser) setSubscribe(e entry) (err error) {
 	port, name, _ := strings.Cut(rest, ":")
 	s := gateway.SubscribeConfig{Router: net.JoinHostPort(host, port), Server: subscription.Server{Host: name}}
 	if len(fields) > 1 && fields[1] != "" {
-		if s.Server.Modifier1, err = parseByte(fields[1]); err != nil {
+		s.Server.Modifier1, err = parseByte(fields[1])
+		if err != nil {
 			return err
 		}
 	}
 	if len(fields) > 2 {
-		if s.Key, err = p.readSigningKey(fields[2]); err != nil {
+		s.Key, err = p.readSigningKey(fields[2])
+		if err != nil {
 			return err
 		}
 	}

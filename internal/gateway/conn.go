@@ -283,7 +283,8 @@ func (c *clientConn) coalesce(p []byte) (int, error) {
 		c.coalesceBuf = coalesceBuffers.Get().(*[]byte)
 	}
 	*c.coalesceBuf = append(*c.coalesceBuf, p...)
-	if c.coalesceLeft -= len(p); c.coalesceLeft > 0 {
+	c.coalesceLeft -= len(p)
+	if c.coalesceLeft > 0 {
 		return len(p), nil
 	}
 	_, err := c.writeWithPhrase(*c.coalesceBuf)

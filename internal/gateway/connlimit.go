@@ -20,7 +20,8 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 			socket = t.Conn // its Close writes the end of the response
 		}
 		c.memory, c.maxHeaderBytes, c.prefaceLeft = g.memory.Open(socket), g.cfg.MaxHeaderBytes, http2Preface
-		if c.slot = g.budget.Admit(socket, 1); c.slot == nil {
+		c.slot = g.budget.Admit(socket, 1)
+		if c.slot == nil {
 			c.evicted.Store(true)
 			socket.Close()
 		}

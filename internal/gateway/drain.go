@@ -90,7 +90,8 @@ func (g *Gateway) trackConnState(nc net.Conn, state http.ConnState) {
 	c := nc.(*clientConn)
 	g.updateSlot(c, state)
 	was := c.state
-	switch c.state = state; state { // increment before decrementing, so that drain never sees a transient zero
+	c.state = state
+	switch state { // increment before decrementing, so that drain never sees a transient zero
 	case http.StateNew:
 		g.openConns.Add(1)
 		g.newConns.Add(1)

@@ -138,7 +138,8 @@ func (g *Gateway) tlsConfigs() ([]*tls.Config, error) {
 	configs := make([]*tls.Config, len(g.cfg.Listen))
 	var errs []error
 	var err error
-	if g.sni, err = g.cfg.compileSNI(); err != nil {
+	g.sni, err = g.cfg.compileSNI()
+	if err != nil {
 		return nil, err
 	}
 	for i, l := range g.cfg.Listen {

@@ -68,7 +68,8 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 		h.types = router.Registry{MIMETypes: h.types}.With(router.Registry{MIMETypes: types}).MIMETypes
 	}
 	var err error
-	if h.static, err = static.New(cfg.Static, h.types, h.warn); err != nil {
+	h.static, err = static.New(cfg.Static, h.types, h.warn)
+	if err != nil {
 		return nil, err
 	}
 	h.spool = spool.New(h.cfg.LimitPost)
@@ -78,18 +79,22 @@ func NewHandlers(cfg Config, log *slog.Logger) (*Handlers, error) {
 		MaxIdleConns: h.cfg.MaxIdleUpstreamConns, WSGIForwardedHTTPS: h.cfg.WSGIForwardedHTTPS,
 	}, h.spool, h.warn)
 	h.cgi = cgi.New(h.cfg.CGI, h.spool, h.log)
-	if h.httpTo, err = h.proxy.NewGroup("http-to", h.cfg.HTTPTo, h.isOwnAddr); err != nil {
+	h.httpTo, err = h.proxy.NewGroup("http-to", h.cfg.HTTPTo, h.isOwnAddr)
+	if err != nil {
 		return nil, err
 	}
-	if h.httpFallback, err = h.proxy.NewGroup("http-fallback", h.cfg.HTTPFallback, h.isOwnAddr); err != nil {
+	h.httpFallback, err = h.proxy.NewGroup("http-fallback", h.cfg.HTTPFallback, h.isOwnAddr)
+	if err != nil {
 		return nil, err
 	}
 	h.subscribers = h.cfg.Subscriptions.pool()
 	h.subscribers.IsDown = h.proxy.IsDown
-	if h.mounts, err = h.compileMounts(append(slices.Clone(h.cfg.Mounts), h.cfg.implicitMounts()...)); err != nil {
+	h.mounts, err = h.compileMounts(append(slices.Clone(h.cfg.Mounts), h.cfg.implicitMounts()...))
+	if err != nil {
 		return nil, err
 	}
-	if h.defaultMount, err = h.defaultApp(); err != nil {
+	h.defaultMount, err = h.defaultApp()
+	if err != nil {
 		return nil, err
 	}
 	return h, nil

@@ -44,7 +44,8 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 	for len(p) > 0 {
 		if f.seen < frameHeaderSize {
 			n := copy(f.header[f.seen:], p)
-			if f.seen, p = f.seen+n, p[n:]; f.seen < frameHeaderSize || len(p) == 0 && f.length() > 0 {
+			f.seen, p = f.seen+n, p[n:]
+			if f.seen < frameHeaderSize || len(p) == 0 && f.length() > 0 {
 				return
 			}
 		}
@@ -52,7 +53,8 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 		n := min(len(p), f.length()-offset)
 		last := offset+n == f.length()
 		visit(p[:n], offset, last)
-		if f.seen, p = f.seen+n, p[n:]; last {
+		f.seen, p = f.seen+n, p[n:]
+		if last {
 			f.seen = 0
 		}
 	}
@@ -164,7 +166,8 @@ func (m *http2Meter) headerFragment(part []byte, offset int) []byte {
 	if f.has(flagPriority) {
 		start += 5
 	}
-	if start, end = max(start-offset, 0), min(end-offset, len(part)); start >= end {
+	start, end = max(start-offset, 0), min(end-offset, len(part))
+	if start >= end {
 		return nil
 	}
 	return part[start:end]
@@ -172,7 +175,8 @@ func (m *http2Meter) headerFragment(part []byte, offset int) []byte {
 
 // endBlock adds a complete header block to its stream. The block opens the stream unless it holds trailers.
 func (m *http2Meter) endBlock(stream uint32) {
-	if m.outOfSync = m.outOfSync || m.decoder.Close() != nil; m.outOfSync {
+	m.outOfSync = m.outOfSync || m.decoder.Close() != nil
+	if m.outOfSync {
 		m.block = m.maxBlock
 	}
 	cost := min(m.block, m.maxBlock)

@@ -39,7 +39,8 @@ func (c *clientConn) readPacket(p []byte) (int, error) {
 	for k.text == nil {
 		if missing := k.bytesMissing(); missing > 0 {
 			n, err := c.read(p[:min(missing, len(p))])
-			if k.raw = append(k.raw, p[:n]...); errors.Is(err, errWrongProtocol) {
+			k.raw = append(k.raw, p[:n]...)
+			if errors.Is(err, errWrongProtocol) {
 				return 0, c.rejectPacket("This address expects the protocol " + string(c.listener.Protocol))
 			}
 			if err != nil {
@@ -56,7 +57,8 @@ func (c *clientConn) readPacket(p []byte) (int, error) {
 			return 0, io.EOF
 		}
 		var err error
-		if k.text, k.forwarded.Vars, err = packetToHTTP(k.raw[uwsgi.HeaderSize:]); err != nil {
+		k.text, k.forwarded.Vars, err = packetToHTTP(k.raw[uwsgi.HeaderSize:])
+		if err != nil {
 			return 0, c.rejectPacket(err.Error())
 		}
 		k.forwarded.Modifier1, k.forwarded.Modifier2, k.raw = header.Modifier1, header.Modifier2, nil

@@ -63,9 +63,11 @@ func (c *proxyProtoConn) readHeader() {
 	r := bufio.NewReaderSize(c.Conn, 256)
 	header, err := proxyproto.Read(r)
 	rest, _ := r.Peek(r.Buffered())
-	switch c.err = err; {
+	c.err = err
+	switch {
 	case err == nil:
-		if c.rest = rest; !header.Command.IsLocal() {
+		c.rest = rest
+		if !header.Command.IsLocal() {
 			c.client, _ = header.SourceAddr.(*net.TCPAddr)
 		}
 	case errors.Is(err, proxyproto.ErrNoProxyProtocol) && len(rest) > 0 && isPrintableASCII(rest[:min(len(rest), 4)]):

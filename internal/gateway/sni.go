@@ -30,7 +30,8 @@ func (c Config) compileSNI() (sniMatchers, error) {
 	var errs []error
 	for i, s := range c.SNI {
 		var err error
-		if all[i], err = s.compile(); err != nil {
+		all[i], err = s.compile()
+		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", s.Where, err))
 		}
 	}
@@ -70,7 +71,8 @@ func (g *Gateway) configForClient(listenerTLS TLS) (func(*tls.ClientHelloInfo) (
 	for i, s := range g.cfg.SNI {
 		s.TLS.ClientCA = cmp.Or(s.TLS.ClientCA, listenerTLS.ClientCA)
 		var loadErr error
-		if named[i], loadErr = newCertReloader(s.TLS, g.log); ignoreValidityError(loadErr) != nil {
+		named[i], loadErr = newCertReloader(s.TLS, g.log)
+		if ignoreValidityError(loadErr) != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", s.Where, loadErr))
 		}
 	}

@@ -56,7 +56,8 @@ func (d SNIDir) lookup(name, clientCA string) (t TLS, ok bool) {
 		return TLS{}, false
 	}
 	if own := d.file(name, ".ca"); fileExists(own) {
-		if t.ClientCA = own; strings.HasPrefix(clientCA, "!") {
+		t.ClientCA = own
+		if strings.HasPrefix(clientCA, "!") {
 			t.ClientCA = "!" + own
 		}
 	}

@@ -102,7 +102,8 @@ func (t TLS) load(now time.Time) (*tls.Config, error) {
 	default:
 		return nil, fmt.Errorf("certificate %s, key %s: %w", t.Cert, t.Key, err)
 	}
-	if c.CipherSuites, err = parseCiphers(t.Ciphers); err != nil {
+	c.CipherSuites, err = parseCiphers(t.Ciphers)
+	if err != nil {
 		return nil, err
 	}
 	file, must := strings.CutPrefix(t.ClientCA, "!")

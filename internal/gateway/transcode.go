@@ -143,7 +143,8 @@ func (w *transcodingConn) readFastCGIRecord() error {
 			w.next = content
 		}
 	case fastcgi.Params:
-		if w.vars = append(w.vars, content...); len(w.vars) > 2*uwsgi.MaxVars {
+		w.vars = append(w.vars, content...)
+		if len(w.vars) > 2*uwsgi.MaxVars {
 			return uwsgi.ErrTooLong
 		}
 		if len(content) == 0 && !w.headersRead {

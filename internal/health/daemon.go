@@ -95,7 +95,8 @@ func (d *daemonRecord) fault() (kind, text string) {
 // observeServing applies a result of Deps.Serving. A load error causes no restart, because the server may have other
 // applications that work.
 func (d *daemonRecord) observeServing(serving bool, err error) {
-	if d.notServing = !serving; serving {
+	d.notServing = !serving
+	if serving {
 		d.LoadError = ""
 	} else if err != nil {
 		d.LoadError = err.Error()
@@ -133,7 +134,8 @@ func (d *daemonRecord) recordExit(s daemons.Status, c *Check) {
 }
 
 func (d *daemonRecord) recordFailedRun(cause string) {
-	if d.FailedRuns++; d.FailedRuns >= crashLoopRuns {
+	d.FailedRuns++
+	if d.FailedRuns >= crashLoopRuns {
 		d.Kind, d.Problem = DaemonCrashLoop, fmt.Sprintf("%d failed runs in a row (%s)", d.FailedRuns, cause)
 	}
 }

@@ -321,7 +321,8 @@ func (w *watchedDaemon) report(epoch uint64) DaemonReport {
 		return DaemonReport{State: Starting}
 	}
 	r := DaemonReport{State: w.record.state(), FailedRuns: w.record.FailedRuns}
-	if r.Fault, r.Error = w.record.fault(); r.State != Healthy {
+	r.Fault, r.Error = w.record.fault()
+	if r.State != Healthy {
 		r.Error = cmp.Or(r.Error, w.record.downError, w.record.Check.Error)
 	}
 	if r.State == Unhealthy && w.record.Running && w.check == nil {
@@ -371,7 +372,8 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 		switch r := w.report(epoch); r.State {
 		case Unhealthy:
 			out.Daemons, out.Reason = Unhealthy, "daemon "+w.name+": "+r.Error
-			if out.Retrying = w.record.retrying(time.Now()); !out.Retrying {
+			out.Retrying = w.record.retrying(time.Now())
+			if !out.Retrying {
 				return out
 			}
 		case Starting:

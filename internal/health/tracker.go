@@ -32,7 +32,8 @@ func (t *tracker) record(c Check, now time.Time, err error) (changed bool) {
 	next := t.State
 	if err == nil {
 		t.Passed, t.Error = true, ""
-		if t.Successes++; t.Successes >= c.Rise {
+		t.Successes++
+		if t.Successes >= c.Rise {
 			next = Healthy
 		}
 		if next == Healthy { // not earlier, or a check that alternates would remain Starting forever

@@ -192,7 +192,8 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 	}
 	private := router.Registry{Actions: registry.Actions, Vars: registry.Vars}.
 		With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": build}, Handler: func(r *router.Request) { callOf(r).done = true }})
-	if l.forwarded, err = router.Compile(rules, private, slog.New(slog.DiscardHandler)); err != nil {
+	l.forwarded, err = router.Compile(rules, private, slog.New(slog.DiscardHandler))
+	if err != nil {
 		return nil, errors.New(strings.ReplaceAll(err.Error(), ": route-run: ", ": "))
 	}
 	for _, notice := range l.forwarded.Notices() {
@@ -224,7 +225,8 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 		req.RemoteAddr = netip.AddrPortFrom(addr, 0).String()
 	}
 	w := &statusRecorder{discardResponse: discardResponse{}}
-	switch l.forwarded.ServeHTTP(w, req); {
+	l.forwarded.ServeHTTP(w, req)
+	switch {
 	case w.status == http.StatusUnauthorized:
 		return Decision{}, api.Errorf(api.Unauthorized, "missing or invalid bearer token")
 	case w.status == http.StatusServiceUnavailable:

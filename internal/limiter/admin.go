@@ -42,7 +42,8 @@ func (lim *limit) resolve(key api.LimitKey) (identity, netip.Addr, error) {
 // parseID parses the hexadecimal form of a hashed key or of the ID of a reservation.
 func parseID(text string) (key ratelimit.Key, err error) {
 	b, err := hex.DecodeString(text)
-	if copy(key[:], b); err != nil || len(b) != len(key) || key == (ratelimit.Key{}) {
+	copy(key[:], b)
+	if err != nil || len(b) != len(key) || key == (ratelimit.Key{}) {
 		return key, fmt.Errorf("%w: the ID is not one from a list of keys", ErrInvalid)
 	}
 	return key, nil

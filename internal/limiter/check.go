@@ -47,7 +47,8 @@ func (l *Limiter) Reserve(ctx context.Context, names string, req api.LimitReserv
 		if d.counts == nil {
 			rand.Read(d.reservation[:])
 		}
-		if result.ID = hex.EncodeToString(d.reservation[:]); d.counts != l.cluster.Counts {
+		result.ID = hex.EncodeToString(d.reservation[:])
+		if d.counts != l.cluster.Counts {
 			result.ID = localPrefix + result.ID
 		}
 	}

@@ -210,7 +210,8 @@ var errInterrupted = api.Errorf(api.NotReady, "the node is reloading or stopping
 
 func (c *charge) check(salt *ratelimit.Salt, now time.Time) ratelimit.Check {
 	check := c.limit.check(c.id.hash(salt), now)
-	if check.Cost, check.Wait = c.cost, c.wait; c.plan != nil {
+	check.Cost, check.Wait = c.cost, c.wait
+	if c.plan != nil {
 		check.Rates = c.plan
 	}
 	return check

@@ -123,15 +123,18 @@ func (d *Definition) set(key, value string) (err error) {
 			d.Cost, err = parseNumber(value, ratelimit.MaxCount)
 		}
 	case "plan":
-		if d.PlanFrom, err = value, checkTemplate(value); err == nil && literalText(value) == value {
+		d.PlanFrom, err = value, checkTemplate(value)
+		if err == nil && literalText(value) == value {
 			return fmt.Errorf("%q has no variable; write one as in ${jwt[plan]}, or use `cohort limit assign`", value)
 		}
 	case "wait":
-		if d.Wait, err = time.ParseDuration(value); err != nil || d.Wait < 0 || d.Wait > ratelimit.MaxWait {
+		d.Wait, err = time.ParseDuration(value)
+		if err != nil || d.Wait < 0 || d.Wait > ratelimit.MaxWait {
 			return fmt.Errorf("%q is not a duration such as 500ms or 5s, of at most %v", value, ratelimit.MaxWait)
 		}
 	case "settle":
-		if d.Settle = http.CanonicalHeaderKey(value); !httpguts.ValidHeaderFieldName(value) || strings.Contains(value, "$") {
+		d.Settle = http.CanonicalHeaderKey(value)
+		if !httpguts.ValidHeaderFieldName(value) || strings.Contains(value, "$") {
 			return fmt.Errorf("%q is not the name of a header, such as X-Tokens-Used", value)
 		}
 	case "refund-on":

@@ -146,7 +146,8 @@ func (l *Limiter) Keys(ctx context.Context, name, after string) (api.LimitKeyPag
 	l.cluster.Counts.CatchUp(ctx)
 	page, now := api.LimitKeyPage{Keys: []api.LimitKeyState{}}, time.Now()
 	for _, s := range l.cluster.Counts.Settings(name, start, keysPerPage) {
-		if page.Keys = append(page.Keys, l.keyState(lim, s, label{}, now)); len(page.Keys) == keysPerPage {
+		page.Keys = append(page.Keys, l.keyState(lim, s, label{}, now))
+		if len(page.Keys) == keysPerPage {
 			page.Next = hex.EncodeToString(s.Key[:])
 		}
 	}

@@ -104,7 +104,8 @@ func (l *Limiter) handleForwardAuth(r *host.Request) (any, error) {
 	}
 	d, err := l.CheckForwarded(r.Context(), r.Name(), original)
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		if d.SetHeaders(w.Header()); !d.Allowed {
+		d.SetHeaders(w.Header())
+		if !d.Allowed {
 			w.Header().Add("Vary", "Accept")
 			body := d.prepareRefusal(w.Header(), original, refusal)
 			w.WriteHeader(refusal)         // also for gRPC, because a proxy admits the request after a 200

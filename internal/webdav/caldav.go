@@ -117,7 +117,8 @@ func (c *davRequest) floatingZone(body *davxml.Element) (*vobject.Zone, error) {
 }
 
 func (r *filterParser) component(e *davxml.Element) (f vobject.Filter, err error) {
-	if f.Name = upper(e.Attr("name")); e.Name.Local != "comp-filter" || f.Name == "" {
+	f.Name = upper(e.Attr("name"))
+	if e.Name.Local != "comp-filter" || f.Name == "" {
 		return f, r.unsupported()
 	}
 	parts, err := r.children(e)

@@ -135,7 +135,8 @@ func (c *davRequest) acquire(targets ...lock.Target) (release func(), err error)
 	release, blocked, err := c.s.deps.Locks.Acquire(ctx, lock.Claim{
 		Principal: c.user, Tokens: c.ifHeader.tokens(), Targets: targets, Lost: func() { c.leaseLost.Store(true) },
 	})
-	if c.synced = err == nil && len(blocked) == 0; c.synced || err != nil {
+	c.synced = err == nil && len(blocked) == 0
+	if c.synced || err != nil {
 		return release, err
 	}
 	info, err := c.statIfExists(c.name)

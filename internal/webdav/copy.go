@@ -145,7 +145,8 @@ func (t *copyMoveOp) check(overwrite bool) error {
 	if err := t.checkPreconditions(info); err != nil {
 		return err
 	}
-	if t.source, err = t.t.lstat(t.name); err != nil {
+	t.source, err = t.t.lstat(t.name)
+	if err != nil {
 		return err
 	}
 	if err := t.requireParent(t.to); err != nil {
@@ -286,7 +287,8 @@ func (t *copyMoveOp) copy() error {
 	if err != nil {
 		return err
 	}
-	if t.reservation, err = t.reserveQuota(t.to, existing, -1); err != nil {
+	t.reservation, err = t.reserveQuota(t.to, existing, -1)
+	if err != nil {
 		return err
 	}
 	defer t.reservation.release()

@@ -42,7 +42,8 @@ func (r *filterParser) children(e *davxml.Element) (parts []*davxml.Element, err
 		if p.Name.Space != r.kind.element.Space {
 			return nil, r.unsupported()
 		}
-		if r.count++; r.count > maxFilters {
+		r.count++
+		if r.count > maxFilters {
 			return nil, r.unsupported()
 		}
 		parts = append(parts, p)
@@ -76,7 +77,8 @@ func cardFilter(k *collectionType, _ *davRequest, body *davxml.Element) (func(*v
 }
 
 func (r *filterParser) prop(e *davxml.Element) (p vobject.PropFilter, err error) {
-	if p.Name = upper(e.Attr("name")); e.Name.Local != "prop-filter" || p.Name == "" {
+	p.Name = upper(e.Attr("name"))
+	if e.Name.Local != "prop-filter" || p.Name == "" {
 		return p, r.unsupported()
 	}
 	parts, err := r.children(e)
@@ -88,7 +90,8 @@ func (r *filterParser) prop(e *davxml.Element) (p vobject.PropFilter, err error)
 		case "is-not-defined":
 			p.Absent = true
 		case "time-range":
-			if p.Range, err = r.timeRange(part); err != nil {
+			p.Range, err = r.timeRange(part)
+			if err != nil {
 				return p, err
 			}
 		case "text-match":
@@ -111,7 +114,8 @@ func (r *filterParser) prop(e *davxml.Element) (p vobject.PropFilter, err error)
 }
 
 func (r *filterParser) param(e *davxml.Element) (p vobject.ParamFilter, err error) {
-	if p.Name = upper(e.Attr("name")); p.Name == "" {
+	p.Name = upper(e.Attr("name"))
+	if p.Name == "" {
 		return p, r.unsupported()
 	}
 	parts, err := r.children(e)

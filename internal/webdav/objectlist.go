@@ -75,7 +75,8 @@ func (c *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
 		listedAt = time.Now()
 		for i := range all {
 			if e := &all[i]; e.tag == unstableTag {
-				if e.info, err = c.statObject(join(dir, e.base)); err != nil {
+				e.info, err = c.statObject(join(dir, e.base))
+				if err != nil {
 					return nil, err
 				}
 				e.tag = entityTag(e.info)

@@ -338,7 +338,8 @@ func (a *quotaReservation) release() {
 	a.inFlight.mu.Lock()
 	defer a.inFlight.mu.Unlock()
 	for _, in := range a.roots {
-		if a.inFlight.bytes[in.path] -= a.size; a.inFlight.bytes[in.path] == 0 {
+		a.inFlight.bytes[in.path] -= a.size
+		if a.inFlight.bytes[in.path] == 0 {
 			delete(a.inFlight.bytes, in.path)
 		}
 	}

@@ -236,18 +236,22 @@ func (c *davRequest) resolve(path string) error {
 		return errStatusText(http.StatusBadRequest, "path must not contain an encoded slash, a NUL byte or #")
 	}
 	var rest string
-	if c.m, rest = c.s.mountOf(path); c.m == nil {
+	c.m, rest = c.s.mountOf(path)
+	if c.m == nil {
 		return nil
 	}
 	var err error
-	if c.name, c.trailingSlash, err = cleanName(rest); err != nil {
+	c.name, c.trailingSlash, err = cleanName(rest)
+	if err != nil {
 		return err
 	}
-	if c.t, err = c.m.open(); err != nil {
+	c.t, err = c.m.open()
+	if err != nil {
 		return &statusError{status: http.StatusServiceUnavailable, err: err}
 	}
 	c.props = deadPropStore{c.t, c.m.props, c.s.cfg.Sync}
-	if c.ifHeader, err = parseIf(c.r.Header.Values("If")); err != nil {
+	c.ifHeader, err = parseIf(c.r.Header.Values("If"))
+	if err != nil {
 		return &statusError{status: http.StatusBadRequest, err: err, text: err.Error()}
 	}
 	return nil

@@ -212,7 +212,8 @@ func (c *davRequest) uidBeforeDelete(k *collectionType) (uid string) {
 		return ""
 	}
 	defer x.f.Close()
-	if c.indexed = x.complete; c.indexed {
+	c.indexed = x.complete
+	if c.indexed {
 		uid = c.uidOf(k, c.name)
 	}
 	return uid

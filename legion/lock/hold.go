@@ -303,7 +303,8 @@ func (s *session) start(ctx context.Context, spec lease.WorkloadSpec) {
 	s.wg.Go(func() {
 		w, err := s.starter.Start(spec)
 		s.post(ctx, func(now clock.Reading) {
-			if s.err = err; err == nil {
+			s.err = err
+			if err == nil {
 				s.workload = w
 			}
 			s.execute(ctx, c.OnWorkloadStarted(now, err == nil))

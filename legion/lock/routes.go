@@ -22,7 +22,8 @@ func (s *Service) Register(h *host.Host) {
 	s.host, s.wake, s.stopped, s.proposing = h, make(chan struct{}, 1), make(chan struct{}), map[proposalKey]bool{}
 	s.granter = NewGranter(grantTiming(s.RaftTimeout))
 	s.queue = NewLocalQueue(h.ID())
-	if s.holds, _ = host.State(h, "lock-holds", func() map[string]*minHold { return s.holds }); s.holds == nil {
+	s.holds, _ = host.State(h, "lock-holds", func() map[string]*minHold { return s.holds })
+	if s.holds == nil {
 		s.holds = map[string]*minHold{}
 	}
 	h.AddRoutes([]host.Route{

@@ -220,7 +220,8 @@ func (s *Service) continueHold(ctx context.Context, now clock.Reading, l lord.Lo
 	case over, l.Phase == lord.Releasing, l.Phase == lord.Revoked:
 		s.propose(ctx, proposalKey{lock: name}, lord.ForLock(lord.Release(name, h.Epoch, h.Client, lord.Planned)), nil)
 	case now.Mono.Truncate(l.Timing.Renew) != h.sentAt.Mono.Truncate(l.Timing.Renew): // all at once, to share log entries
-		if h.attempt++; l.RenewSeq >= h.seq {
+		h.attempt++
+		if l.RenewSeq >= h.seq {
 			h.attempt = 0
 		}
 		h.seq, h.sentAt = firstHoldSeq+uint64(now.MinSince(h.Since).Milliseconds()), now
@@ -244,7 +245,8 @@ func (s *Service) commitRenewal(ctx context.Context, r api.RenewLockRequest) (co
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stats.Renewals++; err != nil {
+	s.stats.Renewals++
+	if err != nil {
 		s.stats.RenewalsUnanswered++
 	}
 	return err == nil && res.Code == op.OK, err
@@ -271,7 +273,8 @@ func (s *Service) propose(ctx context.Context, key proposalKey, cmd []byte, appl
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if delete(s.proposing, key); ok && applied != nil {
+		delete(s.proposing, key)
+		if ok && applied != nil {
 			applied(res)
 		}
 		s.wakeUp()

@@ -120,7 +120,8 @@ func (f *Forwarder) Serve(ctx context.Context, l net.Listener, bound []net.Addr)
 		default:
 			ctx, cancel := context.WithCancel(connCtx)
 			c := &clientConn{Conn: client, cancel: cancel}
-			if c.slot = f.budget.Admit(c, connDescriptors); c.slot == nil {
+			c.slot = f.budget.Admit(c, connDescriptors)
+			if c.slot == nil {
 				f.refused.Add(1)
 				c.Close()
 				continue
@@ -150,7 +151,8 @@ type clientConn struct {
 func (c *clientConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 && !c.busy {
-		if c.busy = c.slot.SetBusy(); !c.busy {
+		c.busy = c.slot.SetBusy()
+		if !c.busy {
 			return 0, net.ErrClosed
 		}
 	}

@@ -76,7 +76,8 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 			return 0, nil, err
 		}
 		files = append(files, f)
-		if *g.part, err = dumpGroup(ctx, g.group, f, !stale); err != nil {
+		*g.part, err = dumpGroup(ctx, g.group, f, !stale)
+		if err != nil {
 			if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
 				err = &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("%v; use --stale to back up this node's local state", host.QuorumError(err))}
 			}
@@ -116,7 +117,8 @@ func dumpGroup(ctx context.Context, g *cachefsm.Group, f *os.File, linearizable 
 	quorumCtx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
 	sum := newDigestWriter()
-	if p.Index, err = g.Backup(quorumCtx, ctxWriter{ctx, io.MultiWriter(f, sum)}, linearizable); err != nil {
+	p.Index, err = g.Backup(quorumCtx, ctxWriter{ctx, io.MultiWriter(f, sum)}, linearizable)
+	if err != nil {
 		return p, err
 	}
 	p.Bytes, p.SHA256 = sum.bytes, sum.hexSum()

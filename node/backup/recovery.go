@@ -87,10 +87,12 @@ func (r *lockedDataDir) info() (s DataDirInfo, err error) {
 	} else if err != nil {
 		return s, err
 	}
-	if s.Control, err = r.control.LogPosition(); err != nil {
+	s.Control, err = r.control.LogPosition()
+	if err != nil {
 		return s, err
 	}
-	if s.Cache, err = r.cache.LogPosition(); err != nil {
+	s.Cache, err = r.cache.LogPosition()
+	if err != nil {
 		return s, err
 	}
 	if s.Control.Index == 0 && s.Cache.Index == 0 {

@@ -48,7 +48,8 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if !resumed { // after an upgrade they are in the handoff
 		s.sockets = gateway.ActivatedSockets()
 	}
-	if s.dir, err = os.Getwd(); err != nil {
+	s.dir, err = os.Getwd()
+	if err != nil {
 		return s, err
 	}
 	p, steps, chdirSteps := cfg.Process, cfg.Hooks, cfg.Hooks.ChdirSteps()
@@ -233,7 +234,8 @@ func (s *State) dropPrivileges(cfg *config.Config, resumed bool) error {
 		cfg.Gateway.SocketOwner = &o
 	}
 	if !resumed { // after an upgrade they are inherited
-		if s.sockets, err = gateway.Bind(context.Background(), cfg.Gateway, s.sockets, slog.New(slog.DiscardHandler)); err != nil {
+		s.sockets, err = gateway.Bind(context.Background(), cfg.Gateway, s.sockets, slog.New(slog.DiscardHandler))
+		if err != nil {
 			return err
 		}
 	}

@@ -79,7 +79,8 @@ func (t *Followers) RecordHeartbeat(id raft.ServerID, term uint64, err error) {
 // RecordAppend records the result of any other AppendEntries RPC.
 func (t *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error) {
 	t.update(id, args.Term, func(s *followerState) {
-		if s.lost = err != nil; s.lost {
+		s.lost = err != nil
+		if s.lost {
 			return
 		}
 		s.contact = time.Now()

@@ -82,7 +82,8 @@ func (b *boltFile) check(size uint64) (err error) {
 	}
 	// Both meta pages must be valid. bbolt would fall back to the older one, and so lose the last transaction. A power
 	// loss cannot tear one, because its fields are within one sector.
-	if b.boltMeta, err = b.readMeta(0); err != nil {
+	b.boltMeta, err = b.readMeta(0)
+	if err != nil {
 		return err
 	}
 	second, err := b.readMeta(b.pageSize)

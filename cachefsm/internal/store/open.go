@@ -52,7 +52,8 @@ func (d *Store) openFiles(dir string) error {
 	if err != nil {
 		return err
 	}
-	if d.StableStore, err = d.openBolt(filepath.Join(dir, "term.db")); err != nil {
+	d.StableStore, err = d.openBolt(filepath.Join(dir, "term.db"))
+	if err != nil {
 		return err
 	}
 	logs, err := d.openBolt(filepath.Join(dir, "log.db"))
@@ -66,7 +67,8 @@ func (d *Store) openFiles(dir string) error {
 	if err := d.removePartialSnapshots(""); err != nil {
 		return err
 	}
-	if d.Snapshots, err = OpenSnapshots(dir, d.o.RaftLog, d.Fail); err != nil {
+	d.Snapshots, err = OpenSnapshots(dir, d.o.RaftLog, d.Fail)
+	if err != nil {
 		return err
 	}
 	return atomicfile.SyncDir(dir)

@@ -144,13 +144,16 @@ type guardianProcess struct {
 func newGuardianProcess(control int) (*guardianProcess, error) {
 	g := &guardianProcess{clock: clock.System{}, self: os.Getpid(), control: control, childless: true}
 	var err error
-	if g.timerFD, err = unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK); err != nil {
+	g.timerFD, err = unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
+	if err != nil {
 		return nil, os.NewSyscallError("timerfd", err)
 	}
-	if g.wakeFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
+	g.wakeFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	if err != nil {
 		return nil, os.NewSyscallError("eventfd", err)
 	}
-	if g.devNull, err = unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
+	g.devNull, err = unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
 		return nil, os.NewSyscallError("open "+os.DevNull, err)
 	}
 	if err := unix.SetNonblock(control, true); err != nil {

@@ -35,7 +35,8 @@ func SetRlimitTag(env []string) {
 	if !found || unix.Getrlimit(unix.RLIMIT_RTTIME, &l) != nil || l.Cur < 1<<62 { // keep a limit that the operator set
 		return
 	}
-	if l.Cur = RlimitTag(token, "/"+tag); l.Cur <= l.Max {
+	l.Cur = RlimitTag(token, "/"+tag)
+	if l.Cur <= l.Max {
 		unix.Setrlimit(unix.RLIMIT_RTTIME, &l) //nolint:errcheck // cannot fail with these values
 	}
 }

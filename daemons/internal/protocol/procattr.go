@@ -71,7 +71,8 @@ func ApplyProcAttr(args []string) error {
 	if len(args) != 2 || m.parseCredential(args[1]) != nil {
 		return errBadCredential
 	}
-	if m.Dir = args[0]; m.Dir != "" {
+	m.Dir = args[0]
+	if m.Dir != "" {
 		if err := os.Chdir(m.Dir); err != nil {
 			return err
 		}

@@ -213,7 +213,8 @@ func (k *keySet) refresh(ctx context.Context) {
 	keys, err := fetch(ctx, k.location)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.due = time.Now().Add(refreshInterval); ctx.Err() == nil {
+	k.due = time.Now().Add(refreshInterval)
+	if ctx.Err() == nil {
 		k.store(keys, redact.Error(err))
 	}
 }

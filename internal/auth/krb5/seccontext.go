@@ -36,7 +36,8 @@ func (c *Client) Login(ctx context.Context, service string, do func(*SecContext)
 		return err
 	}
 	l := &SecContext{ticket: t}
-	if l.authenticator, err = types.NewAuthenticator(c.realm, types.NewPrincipalName(nameType, c.name)); err != nil {
+	l.authenticator, err = types.NewAuthenticator(c.realm, types.NewPrincipalName(nameType, c.name))
+	if err != nil {
 		return err
 	}
 	if err = do(l); err == nil && !l.done {

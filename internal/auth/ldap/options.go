@@ -172,7 +172,8 @@ func parseEndpoints(keys map[string]string, s *router.RuleScope) ([]endpoint, er
 		if err != nil {
 			return nil, err
 		}
-		if e.starttls = starttls && scheme == "ldap"; e.starttls || scheme == "ldaps" {
+		e.starttls = starttls && scheme == "ldap"
+		if e.starttls || scheme == "ldaps" {
 			e.tls = secure.Clone()
 			e.tls.ServerName = e.host
 		}
@@ -236,7 +237,8 @@ func loadTLSConfig(keys map[string]string) (*tls.Config, error) {
 		if err != nil {
 			return nil, fmt.Errorf("ca=: %w", err)
 		}
-		if c.RootCAs = x509.NewCertPool(); !c.RootCAs.AppendCertsFromPEM(text) {
+		c.RootCAs = x509.NewCertPool()
+		if !c.RootCAs.AppendCertsFromPEM(text) {
 			return nil, fmt.Errorf("ca=%s: file contains no PEM certificate", path)
 		}
 	}

@@ -54,7 +54,8 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 		return nil, nil, err
 	}
 	b = &Backend{secretFiles: []string{opts["secret_file"], opts["key"]}}
-	if b.BackendOptions, err = auth.ParseBackendOptions(opts); err != nil {
+	b.BackendOptions, err = auth.ParseBackendOptions(opts)
+	if err != nil {
 		return nil, nil, err
 	}
 	b.MaxConcurrent = maxConns * idsPerConn
@@ -131,7 +132,8 @@ func (o *ruleOptions) parse(opts map[string]string) error {
 		return fmt.Errorf("nas_port=%s: must be a number up to %d", opts["nas_port"], uint32(1<<32-1))
 	}
 	if text := opts["nas_address"]; text != "" {
-		if o.address = net.ParseIP(text); o.address == nil {
+		o.address = net.ParseIP(text)
+		if o.address == nil {
 			return fmt.Errorf("nas_address=%s: must be an IP address", text)
 		}
 	}

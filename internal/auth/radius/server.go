@@ -177,7 +177,8 @@ func (s *radiusServer) register(ctx context.Context, down <-chan struct{}, build
 	if err != nil {
 		return nil, err
 	}
-	if c.request, err = build(c.id, c.conn.LocalAddr()); err == nil {
+	c.request, err = build(c.id, c.conn.LocalAddr())
+	if err == nil {
 		err = s.markPending(c)
 	}
 	if err != nil {

@@ -80,14 +80,16 @@ func (a *acceptor) accept(keys serviceKeys, m apReq, from netip.Addr, now time.T
 	}
 	p := &securityContext{realm: g.realm, name: g.name, expires: g.end, sessionKey: g.sessionKey, micKey: g.sessionKey, authenticator: authn, sequence: authn.sequence}
 	if a.pacGroups {
-		if p.groups, err = g.groupSIDs(a.crypto, serviceKey); err != nil {
+		p.groups, err = g.groupSIDs(a.crypto, serviceKey)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if authn.subkey != nil {
 		p.micKey = *authn.subkey
 	}
-	if p.mutual = flags&flagMutual != 0 || m.options.At(optionMutual) == 1; p.mutual {
+	p.mutual = flags&flagMutual != 0 || m.options.At(optionMutual) == 1
+	if p.mutual {
 		p.sequence = randomSequence()
 	}
 	return p, nil

@@ -45,7 +45,8 @@ func newBackend(args string, local *LocalReplayCache, shared ReplayCache) (*Back
 	if shared != nil {
 		b.principalQuota = maxClusterReplayEntries / principalQuotaDivisor
 	}
-	if b.service, err = parseServiceName(name); err != nil {
+	b.service, err = parseServiceName(name)
+	if err != nil {
 		return nil, err
 	}
 	if err := errors.Join(b.parseCommonOptions(opts), b.parseOptions(opts)); err != nil {

@@ -273,7 +273,8 @@ func (s *session) readValue(fields []string, size int) (value []byte, open bool)
 // deleteItem runs "delete KEY [0]". Old clients send the 0, which was once a delay.
 func (s *session) deleteItem(ctx context.Context, args []string) {
 	key, rest := args[0], args[1:]
-	if s.noreply = len(rest) > 0 && rest[len(rest)-1] == "noreply"; s.noreply {
+	s.noreply = len(rest) > 0 && rest[len(rest)-1] == "noreply"
+	if s.noreply {
 		rest = rest[:len(rest)-1]
 	}
 	switch {

@@ -209,7 +209,8 @@ func (s *Server) serveConn(ctx context.Context, c *stream, slot *connlimit.Slot)
 	}
 	session.unread(nil)
 	var err error
-	if c.File, err = c.socket.(interface{ File() (*os.File, error) }).File(); err != nil { // TCP and Unix sockets have it
+	c.File, err = c.socket.(interface{ File() (*os.File, error) }).File()
+	if err != nil { // TCP and Unix sockets have it
 		s.warn("failed to hand over memcached connection", "err", err)
 		return
 	}

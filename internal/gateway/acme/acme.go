@@ -101,7 +101,8 @@ func (m *Manager) Connect(group Group, keys [][]byte, data string) {
 		sealed, _ := os.ReadFile(filepath.Join(m.dir, name)) // without a copy, the node waits for the cluster's
 		pem, exact := m.storage.keys.open(name, sealed)
 		if c := parseCertificate(pem); c != nil {
-			if served.Store(c); !exact {
+			served.Store(c)
+			if !exact {
 				m.saveCopy(name, c)
 			}
 		}

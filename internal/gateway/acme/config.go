@@ -68,7 +68,8 @@ func (c *Config) SetCA(text string) error {
 // LoadRoots reads the PEM certificates that are trusted for connections to the authority.
 func (c *Config) LoadRoots(file string) error {
 	pem, err := os.ReadFile(file)
-	if c.Roots = x509.NewCertPool(); err == nil && !c.Roots.AppendCertsFromPEM(pem) {
+	c.Roots = x509.NewCertPool()
+	if err == nil && !c.Roots.AppendCertsFromPEM(pem) {
 		return fmt.Errorf("%s contains no certificates", file)
 	}
 	return err

@@ -89,7 +89,8 @@ func (h *Handler) start(r *router.Request, c *resolvedScript, body *spool.Payloa
 	p.cmd.Stdout, p.stdout = outEnd, out
 	var inEnd *os.File
 	if body.Length > 0 {
-		if inEnd, p.stdin, err = os.Pipe(); err != nil {
+		inEnd, p.stdin, err = os.Pipe()
+		if err != nil {
 			out.Close()
 			outEnd.Close()
 			return nil, err

@@ -231,7 +231,8 @@ func (a *ResponseReader) next() error {
 	length := h.Length
 	a.padding = h.Padding
 	if h.Type == Stdout {
-		if a.left = length; length == 0 {
+		a.left = length
+		if length == 0 {
 			return a.skipPadding()
 		}
 		return nil

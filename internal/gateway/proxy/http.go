@@ -293,7 +293,8 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	if err := q.validate(); err != nil {
 		return &router.StatusError{Status: http.StatusBadRequest, Err: err}
 	}
-	if req.Body, err = p.transportBody(r); err != nil {
+	req.Body, err = p.transportBody(r)
+	if err != nil {
 		return err
 	}
 	req.ContentLength = r.HTTP.ContentLength

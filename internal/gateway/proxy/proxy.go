@@ -181,7 +181,8 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 	addr, args, more := strings.Cut(text, ",")
 	if more {
 		var err error
-		if t.modifier1, t.modifier2, _, err = parseModifiers(args); err != nil {
+		t.modifier1, t.modifier2, _, err = parseModifiers(args)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -141,7 +141,8 @@ func (s *frameScanner) scan(p []byte) int {
 		return int(n)
 	}
 	s.header[s.headerLen] = p[0]
-	if s.headerLen++; s.headerLen < 2 {
+	s.headerLen++
+	if s.headerLen < 2 {
 		return 1
 	}
 	size, length := 2, uint64(s.header[1]&^maskBit)

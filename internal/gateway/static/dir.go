@@ -45,13 +45,16 @@ func (d *rootDir) open(now time.Time) (root *os.Root, real string, err error) {
 	}
 	if d.root == nil || !os.SameFile(info, d.info) {
 		dir := d.path
-		if d.isFile = !info.IsDir(); d.isFile {
+		d.isFile = !info.IsDir()
+		if d.isFile {
 			dir = filepath.Dir(d.path)
 		}
-		if d.root, err = os.OpenRoot(dir); err != nil {
+		d.root, err = os.OpenRoot(dir)
+		if err != nil {
 			return nil, "", err
 		}
-		if d.real, err = filepath.EvalSymlinks(d.path); err != nil {
+		d.real, err = filepath.EvalSymlinks(d.path)
+		if err != nil {
 			d.root = nil
 			return nil, "", err
 		}

@@ -38,7 +38,8 @@ func (e Expires) compile() (expiresRule, error) {
 	case expiresType:
 		x.match = func(contentType string) bool { return contentType == e.Pattern }
 	case expiresFile, expiresURI, expiresPathInfo:
-		if x.match, err = router.CompileRegexp(e.Pattern); err != nil {
+		x.match, err = router.CompileRegexp(e.Pattern)
+		if err != nil {
 			err = fmt.Errorf("%s: %w", e.Where, err)
 		}
 	default:

@@ -25,7 +25,8 @@ type fileResponse struct {
 func (srv *Server) serveFile(r *router.Request, file *fileEntry) {
 	r.Source = router.SourceFile
 	s := fileResponse{file: file, request: r, requested: file.location, contentType: srv.contentType(file), etag: file.etag}
-	if s.varies = srv.cfg.mayHaveVariants(s.requested); s.varies {
+	s.varies = srv.cfg.mayHaveVariants(s.requested)
+	if s.varies {
 		srv.pickVariant(&s)
 	}
 	defer s.file.close()

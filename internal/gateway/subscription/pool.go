@@ -142,7 +142,8 @@ func (p *Pool) Lookup(host string, now time.Time) []Server {
 	host = strings.ToLower(host)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.expire(host, now); len(p.hosts[host]) == 0 {
+	p.expire(host, now)
+	if len(p.hosts[host]) == 0 {
 		name, _, err := net.SplitHostPort(host)
 		if err != nil {
 			return nil

@@ -88,7 +88,8 @@ func assess(nodes []observed, waiting string) api.Health {
 
 	a.deferToQuorum()
 	slices.SortStableFunc(a.problems, func(x, y api.Problem) int { return cmp.Compare(Kind(y.Kind).Impact(), Kind(x.Kind).Impact()) })
-	if h.Problems = a.problems; len(h.Problems) > 0 {
+	h.Problems = a.problems
+	if len(h.Problems) > 0 {
 		h.State = h.Problems[0].Severity
 	}
 	return h
@@ -258,7 +259,8 @@ func (a *assessment) checkQuorums() (tolerance int) {
 			continue
 		}
 		lost, detail = append(lost, groupTasks[g.Name]), fmt.Sprintf("%d of the %d voters must be running and connected", quorum, len(g.Voters))
-		if slices.Sort(missing); len(missing) > 0 {
+		slices.Sort(missing)
+		if len(missing) > 0 {
 			detail += "; missing: " + strings.Join(missing, ", ")
 		}
 		running = running && g.MajorityRunning

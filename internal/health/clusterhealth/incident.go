@@ -118,7 +118,8 @@ func merge(same []api.Problem) api.Problem {
 	for _, q := range same[1:last] {
 		p.Node += ", " + q.Node
 	}
-	if p.Node += " and " + same[last].Node; Kind(p.Kind) == NodeDown {
+	p.Node += " and " + same[last].Node
+	if Kind(p.Kind) == NodeDown {
 		p.Cause = p.Node + " are down or unreachable"
 		p.Remedy = fmt.Sprintf("start %s or repair their network; if one is lost for good, run `cohort forget NODE`", p.Node)
 	}

@@ -75,7 +75,8 @@ type trackedProblem struct {
 // NewMonitor returns a Monitor that receives the reports of other nodes. previous is nil on a cold start.
 func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 	m := &Monitor{deps: deps, started: time.Now(), peers: map[string]*peer{}, lastLeader: map[string]time.Time{}, tracked: map[problemKey]*trackedProblem{}}
-	if m.resumed = previous != nil; m.resumed && previous.Version == snapshotVersion {
+	m.resumed = previous != nil
+	if m.resumed && previous.Version == snapshotVersion {
 		m.latest, m.warmingUp = previous.Health, previous.Health.State != ""
 		for _, p := range previous.Logged {
 			m.tracked[keyOf(p)] = &trackedProblem{Problem: p, logged: true}
@@ -177,7 +178,8 @@ func (m *Monitor) Current() api.Health {
 	}
 	now := time.Now()
 	nodes := m.observe(members, &own, now)
-	if m.warmingUp = m.warmingUp && now.Sub(m.started) < resumeGrace && !m.informed(nodes, own); m.warmingUp {
+	m.warmingUp = m.warmingUp && now.Sub(m.started) < resumeGrace && !m.informed(nodes, own)
+	if m.warmingUp {
 		return m.latest
 	}
 	m.latest = assess(nodes, waiting)

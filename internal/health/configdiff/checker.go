@@ -82,7 +82,8 @@ func (c *Checker) recordRollout(r api.RolloutRequest) bool {
 	if c.rolloutID != "" && c.rolloutID != r.ID && time.Since(c.lastRollout) < grace {
 		return false
 	}
-	if c.lastRollout, c.rolloutID = time.Now(), r.ID; r.Done {
+	c.lastRollout, c.rolloutID = time.Now(), r.ID
+	if r.Done {
 		c.rolloutID = ""
 	}
 	return true

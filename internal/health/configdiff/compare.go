@@ -41,7 +41,8 @@ func legionProblems(nodes map[string]summary) (problems []clusterhealth.Problem)
 	candidates, holders := map[string][]string{}, map[string]map[string][]string{} // by legion, and by legion and item
 	for _, node := range slices.Sorted(maps.Keys(nodes)) {
 		for legion, items := range nodes[node].Legions {
-			if candidates[legion] = append(candidates[legion], node); holders[legion] == nil {
+			candidates[legion] = append(candidates[legion], node)
+			if holders[legion] == nil {
 				holders[legion] = map[string][]string{}
 			}
 			for _, item := range items {
@@ -92,7 +93,8 @@ func optionNotices(nodes map[string]summary) (notices []api.Notice) {
 		for _, group := range agreeing {
 			groups = append(groups, "("+strings.Join(group, ", ")+")")
 		}
-		if slices.Sort(groups); len(groups) > 1 {
+		slices.Sort(groups)
+		if len(groups) > 1 {
 			division := strings.Join(groups, " and ")
 			differing[division] = append(differing[division], name)
 		}

@@ -25,7 +25,8 @@ func majorityDigest(index uint64, voters []string, reports map[string][]Digest) 
 	for _, id := range voters {
 		if i := slices.IndexFunc(reports[id], func(d Digest) bool { return d.Index == index }); i >= 0 {
 			sum := reports[id][i].Sum
-			if votes[sum]++; votes[sum] > len(voters)/2 {
+			votes[sum]++
+			if votes[sum] > len(voters)/2 {
 				return sum
 			}
 		}

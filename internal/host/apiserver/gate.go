@@ -88,7 +88,8 @@ func (g *Gate) enter(ctx context.Context) error {
 func (g *Gate) leave() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.inFlight--; g.closed && g.inFlight == 0 {
+	g.inFlight--
+	if g.closed && g.inFlight == 0 {
 		close(g.drained)
 	}
 }

@@ -30,7 +30,8 @@ func NetworkHandler(routes []host.Route, access Access) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isDashboardRequest(r) {
 			file := &notFoundFilter{ResponseWriter: w}
-			if access.Dashboard.ServeHTTP(file, r); !file.notFound {
+			access.Dashboard.ServeHTTP(file, r)
+			if !file.notFound {
 				return
 			}
 		}
@@ -49,7 +50,8 @@ type notFoundFilter struct {
 }
 
 func (f *notFoundFilter) WriteHeader(status int) {
-	if f.notFound = status == http.StatusNotFound; !f.notFound {
+	f.notFound = status == http.StatusNotFound
+	if !f.notFound {
 		f.ResponseWriter.WriteHeader(status)
 	}
 }
@@ -102,7 +104,8 @@ func (s *connSet) add(ctx context.Context, c net.Conn) context.Context {
 		victim := s.waiting.Remove(s.waiting.Front()).(net.Conn) // c itself if all others are busy
 		delete(s.conns, victim)
 		victim.(*connlimit.HTTP1Conn).Abort()
-		if s.evicted++; time.Since(s.warned) >= time.Minute {
+		s.evicted++
+		if time.Since(s.warned) >= time.Minute {
 			s.warned = time.Now()
 			s.log.Warn("connection limit reached; closing idle connections first", "max_descriptors", s.limit, "closed_total", s.evicted)
 		}

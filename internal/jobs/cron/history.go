@@ -111,7 +111,8 @@ func (r *Runner) add(ctx context.Context, j *jobState, run lord.Run, last time.T
 	switch cmd := lord.AddRun(j.Legion, j.Key(), r.deps.Incarnation, last, run); {
 	case j.Legion == "":
 		r.updateLocal(j, func() {
-			if j.local.Add(run); !run.Until.IsZero() {
+			j.local.Add(run)
+			if !run.Until.IsZero() {
 				j.last = run.Until
 			}
 		})

@@ -192,7 +192,8 @@ func (r *Runner) write(j *jobState, f func(context.Context) error) {
 		err := f(r.runCtx)
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if j.busy = false; err == nil {
+		j.busy = false
+		if err == nil {
 			r.pollSoon()
 		}
 	})
@@ -323,7 +324,8 @@ func (r *Runner) startScheduled(j *jobState, run lord.Run, last time.Time) {
 	defer cancel()
 	err := r.claim(ctx, j, run, last)
 	r.mu.Lock()
-	if j.busy = false; err != nil {
+	j.busy = false
+	if err != nil {
 		r.logDeferred(j, run.Scheduled, err)
 	}
 	r.mu.Unlock()

@@ -74,7 +74,8 @@ func ParseLine(line string) (s Schedule, command string, err error) {
 	default:
 		var texts [5]string
 		for i := range texts {
-			if texts[i], line = cutWord(line); texts[i] == "" {
+			texts[i], line = cutWord(line)
+			if texts[i] == "" {
 				return s, "", errFields
 			}
 		}

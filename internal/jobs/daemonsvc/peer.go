@@ -50,7 +50,8 @@ func (s *Service) registerPeerMethods(h *host.Host) {
 func (s *Service) listLocal(name string) reply {
 	r := reply{Configured: slices.Contains(s.Configured, name)}
 	for _, d := range s.Node.Daemons() {
-		if d.Node = s.host.Name(s.host.ID()); name == "" || d.Name == name {
+		d.Node = s.host.Name(s.host.ID())
+		if name == "" || d.Name == name {
 			r.Daemons = append(r.Daemons, d)
 		}
 	}

@@ -34,7 +34,8 @@ func (s *Service) handleLogs(r *host.Request) (any, error) {
 	req := api.DaemonLogsRequest{Name: r.Name(), Node: r.Query("node"), Lines: api.DefaultLogLines, Cursor: r.Query("cursor")}
 	if text := r.Query("n"); text != "" {
 		var err error
-		if req.Lines, err = strconv.Atoi(text); err != nil || req.Lines < 0 {
+		req.Lines, err = strconv.Atoi(text)
+		if err != nil || req.Lines < 0 {
 			return nil, api.Errorf(api.BadRequest, "invalid number of lines %q: must be 0 or more", text)
 		}
 	}

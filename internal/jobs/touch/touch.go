@@ -203,7 +203,8 @@ func (w *Watcher) watch(ctx context.Context, notifier *dirNotifier) error {
 			if w.startScan(notifier, false) {
 				continue
 			}
-			if w.scanTicks++; w.scanTicks == 2 { // at the first tick, the scan may have only just started
+			w.scanTicks++
+			if w.scanTicks == 2 { // at the first tick, the scan may have only just started
 				w.log.Warn("file system is not responding; changes to watched files are not detected until it recovers", "dirs", w.dirs())
 			}
 		case <-w.notifications:

@@ -56,7 +56,8 @@ func (a *Account) Add(n int64) {
 	}
 	b.mu.Lock()
 	was := a.counted
-	if a.counted = a.held.Load(); a.counted <= b.allowance {
+	a.counted = a.held.Load()
+	if a.counted <= b.allowance {
 		a.counted = 0
 		delete(b.candidates, a)
 	} else if was == 0 && !a.evicted {

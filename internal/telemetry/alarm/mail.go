@@ -44,7 +44,8 @@ func mailActionParser(scheme string) func(string) (Spec, error) {
 			return Spec{}, errors.New("URL must start with smtp:// or smtps://")
 		}
 		l := mailConfig{target: t, subject: t.options["subject"]}
-		if l.to, err = parseAddresses(t.options["mail_to"]); err != nil {
+		l.to, err = parseAddresses(t.options["mail_to"])
+		if err != nil {
 			return Spec{}, fmt.Errorf("mail_to: %w", err)
 		}
 		from, err := parseAddresses(cmp.Or(t.options["mail_from"], defaultSender()))

@@ -16,12 +16,14 @@ func (s *Service) Register(h *host.Host) {
 func (s *Service) handleList(r *host.Request) (_ any, err error) {
 	var req api.EventsRequest
 	if text := r.Query("since"); text != "" {
-		if req.Since, err = api.ParseSince(text, time.Now()); err != nil {
+		req.Since, err = api.ParseSince(text, time.Now())
+		if err != nil {
 			return nil, api.Errorf(api.BadRequest, "since: %v", err)
 		}
 	}
 	if text := r.Query("after"); text != "" {
-		if req.After, err = strconv.ParseUint(text, 10, 64); err != nil {
+		req.After, err = strconv.ParseUint(text, 10, 64)
+		if err != nil {
 			return nil, api.Errorf(api.BadRequest, "after: invalid sequence number %q", text)
 		}
 	}

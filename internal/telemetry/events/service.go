@@ -212,7 +212,8 @@ func (s *Service) dueChanges(now time.Time) (all []command) {
 	vacant := map[history.Change]time.Time{}
 	for _, c := range s.History.Changes() {
 		if c.NewID == "" {
-			if vacant[c] = cmp.Or(s.vacantSince[c], now); now.Sub(vacant[c]) < noLordAfter {
+			vacant[c] = cmp.Or(s.vacantSince[c], now)
+			if now.Sub(vacant[c]) < noLordAfter {
 				continue
 			}
 		}
@@ -233,7 +234,8 @@ func (s *Service) List(ctx context.Context, r api.EventsRequest) api.EventList {
 		}
 	}
 	for _, e := range events {
-		if list.Cursor = max(list.Cursor, e.Seq); e.Seq > r.After && !e.Time.Before(r.Since) {
+		list.Cursor = max(list.Cursor, e.Seq)
+		if e.Seq > r.After && !e.Time.Before(r.Since) {
 			list.Events = append(list.Events, toAPI(e))
 		}
 	}

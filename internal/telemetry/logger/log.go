@@ -342,7 +342,8 @@ func (l *Log) openAsync() <-chan struct{} {
 		out, size, err := l.dest.open()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if l.lastOpen = time.Now(); err != nil {
+		l.lastOpen = time.Now()
+		if err != nil {
 			l.openErr = err
 			return
 		}

@@ -168,7 +168,8 @@ func (p *parser) handleToken(token xml.Token) error {
 }
 
 func (p *parser) start(t xml.StartElement) error {
-	if p.count++; p.count > p.maxElements {
+	p.count++
+	if p.count > p.maxElements {
 		return fmt.Errorf("XML document has more than %d elements", p.maxElements)
 	}
 	if len(p.open) >= maxDepth {
@@ -186,7 +187,8 @@ func (p *parser) start(t xml.StartElement) error {
 		return err
 	}
 	var err error
-	if e.Name, err = p.resolve(t.Name, true); err != nil {
+	e.Name, err = p.resolve(t.Name, true)
+	if err != nil {
 		return err
 	}
 	if err := p.attributes(e, t.Attr); err != nil {
@@ -221,7 +223,8 @@ func (p *parser) declare(e *Element, attrs []xml.Attr) error {
 		}
 		e.declared = append(e.declared, nsBinding{prefix, a.Value})
 	}
-	if p.scope = append(p.scope, e.declared...); len(p.scope) > MaxBindings {
+	p.scope = append(p.scope, e.declared...)
+	if len(p.scope) > MaxBindings {
 		return fmt.Errorf("more than %d XML namespace declarations in scope", MaxBindings)
 	}
 	return nil
@@ -258,7 +261,8 @@ func (p *parser) resolve(n xml.Name, isElement bool) (Name, error) {
 	}
 	for _, b := range slices.Backward(p.scope) {
 		if b.prefix == n.Space {
-			if p.nsBudget -= len(b.space); p.nsBudget < 0 {
+			p.nsBudget -= len(b.space)
+			if p.nsBudget < 0 {
 				return Name{}, errors.New("XML document is too large after namespace expansion")
 			}
 			return Name{b.space, n.Local}, nil

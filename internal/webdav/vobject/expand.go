@@ -60,7 +60,8 @@ func (e *Expander) Expand(data []byte) []byte {
 		}
 		slices.SortFunc(all, func(a, b eventInstance) int { return a.start.Compare(b.start) })
 		for _, i := range all {
-			if w.component(c, ec.instanceLines(c, i, start)); len(w.text) > maxExpandedBytes {
+			w.component(c, ec.instanceLines(c, i, start))
+			if len(w.text) > maxExpandedBytes {
 				return data
 			}
 		}

@@ -27,7 +27,8 @@ func parseRule(text string, start time.Time) (*recurrenceRule, error) {
 	for part := range strings.SplitSeq(strings.ToUpper(strings.TrimSpace(text)), ";") {
 		if until, ok := strings.CutPrefix(part, "UNTIL="); ok {
 			var err error
-			if r.until, err = parseDateTime(until); err != nil {
+			r.until, err = parseDateTime(until)
+			if err != nil {
 				return nil, err
 			}
 		} else if part != "" {

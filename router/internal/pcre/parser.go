@@ -93,7 +93,8 @@ func parsePattern(src string) (*pattern, error) {
 
 // alternation parses alternatives up to the end of the enclosing group. Inline flags stay in effect until then.
 func (p *patternParser) alternation(flags patternFlags) (*syntaxNode, error) {
-	if p.depth++; p.depth > maxGroupDepth {
+	p.depth++
+	if p.depth > maxGroupDepth {
 		return nil, errors.New("groups are nested too deeply")
 	}
 	defer func() { p.depth-- }()
@@ -278,14 +279,16 @@ func (p *patternParser) repeatCounts(r *syntaxNode) (bool, error) {
 		return false, nil
 	}
 	var err error
-	if r.min, err = strconv.Atoi(minText); err != nil || r.min > 65535 {
+	r.min, err = strconv.Atoi(minText)
+	if err != nil || r.min > 65535 {
 		return false, errors.New("repeat count is too large")
 	}
 	switch {
 	case !isRange:
 		r.max = r.min
 	case maxText != "":
-		if r.max, err = strconv.Atoi(maxText); err != nil || r.max > 65535 {
+		r.max, err = strconv.Atoi(maxText)
+		if err != nil || r.max > 65535 {
 			return false, errors.New("repeat count is too large")
 		}
 		if r.max < r.min {

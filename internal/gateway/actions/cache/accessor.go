@@ -63,7 +63,8 @@ func (m *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...s
 		return nil, nil, fmt.Errorf("read=%s: expected fresh or local", keys["read"])
 	}
 	if text := keys["deadline"]; text != "" {
-		if a.timeout, err = parseDuration(text); err != nil || a.timeout == 0 {
+		a.timeout, err = parseDuration(text)
+		if err != nil || a.timeout == 0 {
 			return nil, nil, fmt.Errorf("deadline=%s: expected a duration such as 500ms", text)
 		}
 	}

@@ -147,7 +147,8 @@ func (c *compressFilter) Write(p []byte) (int, error) {
 		return 0, nil // keep an empty body empty
 	}
 	if !c.started {
-		if c.begin(); c.flushed {
+		c.begin()
+		if c.flushed {
 			if err := c.out.Flush(); err != nil {
 				return 0, err
 			}

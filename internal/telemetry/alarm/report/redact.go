@@ -103,7 +103,8 @@ func (f Redactor) Event(e Event) Event {
 func (f Redactor) values(of map[string]string) map[string]string {
 	of = maps.Clone(of)
 	for name, value := range of {
-		if of[name] = f.Text(value); secretName.MatchString(name) {
+		of[name] = f.Text(value)
+		if secretName.MatchString(name) {
 			of[name] = Placeholder
 		}
 	}
