@@ -72,7 +72,8 @@ type Node struct {
 func New(args ...string) (*Node, error) {
 	path := ""
 	if len(args) > 0 && !strings.HasPrefix(args[0], "--") {
-		path, args = args[0], args[1:]
+		path = args[0]
+		args = args[1:]
 	}
 	cfg, err := config.Load(path, args, os.LookupEnv)
 	if err != nil {

@@ -301,7 +301,8 @@ func (c *Client) call(ctx context.Context, r request) error {
 	waitEnd := time.Now().Add(*cmp.Or(r.wait, new(time.Duration)))
 	for {
 		var failure *Error
-		first, count := c.preferred.Load(), int64(len(c.urls))
+		first := c.preferred.Load()
+		count := int64(len(c.urls))
 		for i := range count {
 			node := (first + i) % count
 			if r.wait != nil && *r.wait > 0 && (i > 0 || !giveUp.IsZero()) {

@@ -334,6 +334,8 @@ func (c *Client) postLimit(ctx context.Context, limit, verb string, r request, t
 	if checkUTF8(texts...) != nil { // its error would reveal the key
 		return &Error{BadRequest, "a key, plan or label is not valid UTF-8, which JSON requires"}
 	}
-	r.timeout, r.method, r.path = LimitTimeout, http.MethodPost, "/v1/limits/"+url.PathEscape(limit)+"/"+verb
+	r.timeout = LimitTimeout
+	r.method = http.MethodPost
+	r.path = "/v1/limits/" + url.PathEscape(limit) + "/" + verb
 	return c.call(ctx, r)
 }

@@ -30,11 +30,13 @@ type leadership struct {
 func committedPrefix(a *raft.AppendEntriesRequest) ack {
 	last := ack{leadership: leadership{string(a.ID), a.Term}}
 	if a.PrevLogEntry <= a.LeaderCommitIndex {
-		last.Index, last.Term = a.PrevLogEntry, a.PrevLogTerm
+		last.Index = a.PrevLogEntry
+		last.Term = a.PrevLogTerm
 	}
 	for _, e := range a.Entries {
 		if e.Index <= a.LeaderCommitIndex {
-			last.Index, last.Term = e.Index, e.Term
+			last.Index = e.Index
+			last.Term = e.Term
 		}
 	}
 	return last
@@ -76,7 +78,8 @@ func (t *ackTable) hasObserved(l leadership) bool {
 func (t *ackTable) observeAsLeader(a ack) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.seen[a.leadership], t.led[a.leadership] = true, max(t.led[a.leadership], a.Index)
+	t.seen[a.leadership] = true
+	t.led[a.leadership] = max(t.led[a.leadership], a.Index)
 }
 
 // hasCommitted reports whether this process was the leader that committed the entry of a. If its log lacks that entry,

@@ -132,7 +132,8 @@ func (l *batcher) planGather(start time.Time, forwarded []*forwardedChunk, leadi
 	for _, f := range forwarded {
 		b.forwarded += f.count
 	}
-	l.plan, l.waited = l.policy.next(b, leading), 0
+	l.plan = l.policy.next(b, leading)
+	l.waited = 0
 }
 
 // gather waits for more ops as planned after the previous batch.
@@ -227,7 +228,12 @@ func prependHeader(body []byte, client string, first uint64, count int) []byte {
 // complete delivers results or err to the callers of the batch in flight and resets the batcher.
 func (l *batcher) complete(results []op.Result, err error) {
 	l.inFlight.finish(results, err)
-	l.inFlight, l.chunk, l.count, l.results, l.backoff, l.leaderHint = nil, nil, 0, nil, 0, ""
+	l.inFlight = nil
+	l.chunk = nil
+	l.count = 0
+	l.results = nil
+	l.backoff = 0
+	l.leaderHint = ""
 }
 
 // backOff waits before the next retry of the batch in flight.

@@ -133,7 +133,8 @@ func (m *fsm) queueDigest() {
 // captureDigest takes as long as capturing a snapshot. It requires m.mu.
 func (m *fsm) captureDigest() digestCapture {
 	head := op.AppendUvarint(op.AppendBytes(nil, m.cluster), uint64(m.at))
-	sessions, state := m.sessions.digest(m.at), stateDigest(m.state)
+	sessions := m.sessions.digest(m.at)
+	state := stateDigest(m.state)
 	return digestCapture{m.digests.index.Load(), m.digests.restores, func(ctx context.Context, w io.Writer) error {
 		if _, err := w.Write(head); err != nil {
 			return err
@@ -148,7 +149,8 @@ func (m *fsm) captureDigest() digestCapture {
 // computeDigests hashes captured states until ctx is done. Periodic digests start after one DigestInterval, so that
 // they do not slow down a start.
 func (g *Group) computeDigests(ctx context.Context) {
-	m, d := g.fsm, &g.fsm.digests
+	m := g.fsm
+	d := &g.fsm.digests
 	ticker := time.NewTicker(DigestInterval)
 	defer ticker.Stop()
 	var hashed, atLastTick uint64 // log indexes

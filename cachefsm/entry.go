@@ -54,7 +54,8 @@ func (g *Group) appendEntry(_ context.Context, v *leaderView, own []byte, forwar
 	i := 0
 	var results []op.Result
 	if own != nil {
-		results, i = out.chunk(0), 1
+		results = out.chunk(0)
+		i = 1
 	}
 	for _, f := range forwarded {
 		f.reply <- forwardReply{results: out.chunk(i)}

@@ -174,7 +174,8 @@ func (m *fsm) readChunk(b []byte, limit int) []op.Result {
 	if !ok {
 		return nil
 	}
-	out, size := make([]op.Result, 0, c.Count), 0
+	out := make([]op.Result, 0, c.Count)
+	size := 0
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	for o, ok := c.Next(); ok && len(out) < c.Count; o, ok = c.Next() {
@@ -293,7 +294,9 @@ func (m *fsm) decode(r io.Reader) (adopt func(), err error) {
 	if v := s.Byte(); s.Err() == nil && v != snapshotVersion {
 		return nil, fmt.Errorf("read snapshot: unsupported version %d", v)
 	}
-	id, at, sessions := s.String(maxClientIDLen), readTime(s), readSessions(s)
+	id := s.String(maxClientIDLen)
+	at := readTime(s)
+	sessions := readSessions(s)
 	if s.Err() != nil {
 		return nil, fmt.Errorf("read snapshot sessions: %w", s.Err())
 	}
@@ -304,7 +307,9 @@ func (m *fsm) decode(r io.Reader) (adopt func(), err error) {
 	return func() {
 		adoptState()
 		m.digests.reset()
-		m.cluster, m.at, m.sessions = id, at, sessions
+		m.cluster = id
+		m.at = at
+		m.sessions = sessions
 		m.replayed = 0
 		m.timed.Store(m.state.Timed())
 	}, nil

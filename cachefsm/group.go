@@ -363,7 +363,8 @@ func (g *Group) ClusterID() string { return g.fsm.clusterID() }
 func (g *Group) sendSingleOp(ctx context.Context, via string, payload []byte) (op.Result, error) {
 	to := g.Leader()
 	if via != "" && via != g.o.ID {
-		to, payload[0] = via, flagRelay
+		to = via
+		payload[0] = flagRelay
 	}
 	var b []byte
 	var err error

@@ -24,13 +24,15 @@ type leaderView struct {
 func (g *Group) watchLeader(ctx context.Context) {
 	timer := time.NewTicker(g.o.Timeout / 2)
 	defer timer.Stop()
-	lastHadLeader, advised := time.Now(), ""
+	lastHadLeader := time.Now()
+	advised := ""
 	for {
 		g.refreshView(ctx)
 		g.adjustElectionTimeout()
 		switch {
 		case g.Leader() != "" || !g.isMember():
-			lastHadLeader, advised = time.Now(), ""
+			lastHadLeader = time.Now()
+			advised = ""
 		case !g.o.ShuttingDown() && time.Since(lastHadLeader) > 4*g.o.Timeout: // a normal election has finished by then
 			remedy := g.QuorumRemedy() // changes when gossip notices that voters have died
 			if remedy == advised {
@@ -107,7 +109,8 @@ func (g *Group) establishLeadership(ctx context.Context, v leaderView) {
 	if ctx.Err() != nil || g.disk.Err() != nil || g.raft.State() != raft.Leader || g.raft.CurrentTerm() != v.term {
 		return
 	}
-	v.leading, v.since = true, g.o.Clock.Now()
+	v.leading = true
+	v.since = g.o.Clock.Now()
 	if v.stamp == 0 {
 		// This is the cluster's first leader. The wall clock is never read again.
 		v.stamp = time.Duration(max(g.o.WallStart().UnixNano(), 1))

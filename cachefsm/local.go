@@ -47,7 +47,8 @@ func (l *LocalStore) Read(_ context.Context, o []byte, _ bool) (op.Result, error
 // millisecond, because each costs a system call and one request may access a cache many times.
 func (l *LocalStore) advance() time.Duration {
 	if now := time.Now(); l.read.IsZero() || now.Sub(l.read) >= time.Millisecond {
-		l.at, l.read = l.clock.Now().Boot, now
+		l.at = l.clock.Now().Boot
+		l.read = now
 		l.table.Advance(l.at)
 	}
 	return l.at

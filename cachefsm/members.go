@@ -204,7 +204,8 @@ func reapDead(servers []ServerState, reap time.Duration) (MembershipChange, bool
 // the group has one voter too many for a moment, but never tolerates fewer failures than before.
 func swapForPreferred(self string, servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	var surplus, missing ServerState
-	ready, hasPreference := 0, false
+	ready := 0
+	hasPreference := false
 	for _, s := range servers {
 		hasPreference = hasPreference || s.Preferred
 		switch {
@@ -261,7 +262,8 @@ func (g *Group) reconcile(ctx context.Context) {
 	timer := time.NewTicker(reconcileInterval)
 	defer timer.Stop()
 	for {
-		changed, v := g.o.Peers.Changed(), g.view.Load()
+		changed := g.o.Peers.Changed()
+		v := g.view.Load()
 		g.updateLastSeen(seen) // on followers too, so that a leader change does not restart the reap timeout
 		switch {
 		case !v.leading:
@@ -402,7 +404,9 @@ func (g *Group) peersByID() map[string]Peer {
 
 // updateLastSeen records in seen when each member was last known to be alive.
 func (g *Group) updateLastSeen(seen map[string]time.Time) {
-	known, now, present := g.peersByID(), time.Now(), map[string]bool{}
+	known := g.peersByID()
+	now := time.Now()
+	present := map[string]bool{}
 	for _, m := range g.raft.GetConfiguration().Configuration().Servers {
 		id := string(m.ID)
 		present[id] = true

@@ -30,7 +30,8 @@ type batch struct {
 
 // finish wakes the callers. results has one element for each op that was sent.
 func (b *batch) finish(results []op.Result, err error) {
-	b.results, b.err = results, err
+	b.results = results
+	b.err = err
 	if err == nil && b.withdrawn != nil {
 		b.results = make([]op.Result, b.ops)
 		for i, j := 0, 0; i < b.ops; i++ {

@@ -50,7 +50,8 @@ func (g *Group) startRaft() (err error) {
 			// heartbeats hide it (hashicorp/raft issue 612). Only one batch is in flight anyway.
 			MaxRPCsInFlight: 1,
 		}), g.disk, &g.gate, g.rollback.table)
-		g.trans, g.disk.FirstNeededIndex = trans, trans.firstNeededIndex
+		g.trans = trans
+		g.disk.FirstNeededIndex = trans.firstNeededIndex
 		defer func() { trans.raft.Store(g.raft) }()
 	}
 	// Cached entries may be hundreds of kilobytes each, so cache only enough for followers that keep up.
@@ -58,7 +59,8 @@ func (g *Group) startRaft() (err error) {
 	if err != nil {
 		return err
 	}
-	config, latest := raftConfig(&g.o, logger), g.disk.LatestSnapshot()
+	config := raftConfig(&g.o, logger)
+	latest := g.disk.LatestSnapshot()
 	lastStored, err := g.disk.LastIndex()
 	if err != nil {
 		return err
@@ -80,7 +82,8 @@ func (g *Group) startRaft() (err error) {
 		g.restoring.Go(func() {
 			next := uint64(1)
 			if latest != nil {
-				g.fsm.restoreErr, next = g.disk.Fail("restore snapshot "+latest.ID, g.restoreLocked(latest.ID)), latest.Index+1
+				g.fsm.restoreErr = g.disk.Fail("restore snapshot "+latest.ID, g.restoreLocked(latest.ID))
+				next = latest.Index + 1
 			}
 			if g.fsm.restoreErr == nil {
 				g.fsm.restoreErr = g.disk.Fail("replay log", g.replayLocked(next, lastApplied))
@@ -140,7 +143,9 @@ func (g *Group) replayLocked(first, last uint64) error {
 func raftConfig(o *Options, logger hclog.Logger) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(o.ID)
-	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = o.Timeout, o.Timeout, o.Timeout
+	c.HeartbeatTimeout = o.Timeout
+	c.ElectionTimeout = o.Timeout
+	c.LeaderLeaseTimeout = o.Timeout
 	// Followers learn the commit index from the next AppendEntries, which is sent after at most this long.
 	c.CommitTimeout = min(max(o.Timeout/25, 5*time.Millisecond), 50*time.Millisecond)
 	c.SnapshotThreshold = uint64(o.SnapshotEvery)

@@ -52,7 +52,8 @@ func (f *OfflineGroup) Close() error { return f.d.Close() }
 // modifies nothing.
 func (f *OfflineGroup) LogPosition() (LogPosition, error) {
 	s, c, err := f.readPosition()
-	s.Voters, s.Nonvoters = []string{}, []string{}
+	s.Voters = []string{}
+	s.Nonvoters = []string{}
 	if err != nil {
 		return s, fmt.Errorf("read group %s: %w", f.o.Name, err)
 	}
@@ -79,7 +80,9 @@ func (f *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err 
 		return s, c, err
 	}
 	if len(snapshots) > 0 {
-		s.Index, s.Term, c = snapshots[0].Index, snapshots[0].Term, snapshots[0].Configuration
+		s.Index = snapshots[0].Index
+		s.Term = snapshots[0].Term
+		c = snapshots[0].Configuration
 	}
 	last, err := f.d.LastIndex()
 	if err != nil {
@@ -90,7 +93,8 @@ func (f *OfflineGroup) readPosition() (s LogPosition, c raft.Configuration, err 
 		if err := f.d.LogStore.GetLog(i, &l); err != nil {
 			return s, c, fmt.Errorf("entry %d: %w", i, err)
 		}
-		s.Index, s.Term = l.Index, l.Term
+		s.Index = l.Index
+		s.Term = l.Term
 		if l.Type == raft.LogConfiguration {
 			c = raft.DecodeConfiguration(l.Data)
 		}

@@ -81,9 +81,12 @@ type rollbackDetector struct {
 // openRollbackDetector loads the persisted acks. It runs after the stores are opened and before raft starts.
 func (g *Group) openRollbackDetector() error {
 	d := &g.rollback
-	d.table, d.sent, d.rebuild = newAckTable(g.o.ID), map[string]uint64{}, map[string]rebuildReport{}
+	d.table = newAckTable(g.o.ID)
+	d.sent = map[string]uint64{}
+	d.rebuild = map[string]rebuildReport{}
 	d.enabled = g.o.Dir != "" && g.o.RPC != nil && g.o.Kinds.Acks != 0
-	g.gate.opened, g.gate.shut = make(chan struct{}), make(chan struct{})
+	g.gate.opened = make(chan struct{})
+	g.gate.shut = make(chan struct{})
 	if !d.enabled || g.o.Resumed {
 		close(g.gate.opened)
 	}
@@ -129,7 +132,8 @@ func (g *Group) detectRollbacks(ctx context.Context) {
 	if !g.o.Resumed {
 		close(g.gate.opened)
 	}
-	exchange, save := time.NewTicker(ackExchangeInterval), time.NewTicker(ackSaveInterval)
+	exchange := time.NewTicker(ackExchangeInterval)
+	save := time.NewTicker(ackSaveInterval)
 	defer exchange.Stop()
 	defer save.Stop()
 	for {
@@ -185,7 +189,8 @@ func (g *Group) saveAcks() {
 	if revision == g.rollback.saved {
 		return
 	}
-	m.Rebuild, m.Unresolved = "", nil
+	m.Rebuild = ""
+	m.Unresolved = nil
 	if err := atomicfile.Write(filepath.Join(g.o.Dir, ackFile), m.encode()); err != nil {
 		g.log.Warn("failed to save the record of acknowledged entries", "err", err)
 		return

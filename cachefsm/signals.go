@@ -46,7 +46,8 @@ func (g *Group) Signals() Signals {
 	s.Voters, s.Nonvoters = g.Members()
 	t, networked := g.trans.(*raftTransport)
 	if s.Leader == g.o.ID && s.Disk.Stalled && len(s.Voters) > 1 {
-		s.Leader, s.Leading = "", false
+		s.Leader = ""
+		s.Leading = false
 	}
 	if last := g.raft.LastContact(); !s.Leading && !last.IsZero() {
 		s.LastContact = time.Since(last)

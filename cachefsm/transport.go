@@ -73,7 +73,8 @@ type catchUpProgress struct {
 func (p catchUpProgress) advance(index, last uint64) catchUpProgress {
 	p.index = index
 	if lag := last - min(index, last); lag < p.lag {
-		p.lag, p.at = lag, time.Now()
+		p.lag = lag
+		p.at = time.Now()
 	}
 	return p
 }

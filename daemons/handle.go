@@ -67,7 +67,8 @@ type Guardian struct {
 // renewal that is not newer than the current one is ignored.
 func (g *Guardian) Extend(since clock.Reading) {
 	g.mu.Lock()
-	newer, substitute := g.deadline.Extend(since, g.clock.Now()), g.substitute
+	newer := g.deadline.Extend(since, g.clock.Now())
+	substitute := g.substitute
 	g.mu.Unlock()
 	if substitute != nil {
 		substitute.Extend(since)
@@ -197,7 +198,8 @@ func (g *Guardian) Status() []Status {
 			continue
 		}
 		if supervisor := external.Find(s.Command); supervisor != "" {
-			s.Isolated, s.NotIsolated = false, "it starts its work through "+supervisor
+			s.Isolated = false
+			s.NotIsolated = "it starts its work through " + supervisor
 		} else if !s.Isolated {
 			s.NotIsolated = notIsolatedReason(g.spec.Daemons, capability.Has(unix.CAP_SYS_ADMIN))
 		}

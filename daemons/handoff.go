@@ -143,7 +143,11 @@ func (e *handoffState) transcode(c *protocol.Codec) {
 		r := protocol.DaemonReport{State: s.State, PID: s.PID, Restarts: s.Restarts, LastExit: s.LastExit, Isolated: s.Isolated}
 		m := protocol.Message{Kind: protocol.KindState, DaemonIndex: i, Report: r}
 		m.Transcode(c)
-		s.State, s.PID, s.Restarts, s.LastExit, s.Isolated = m.Report.State, m.Report.PID, m.Report.Restarts, m.Report.LastExit, m.Report.Isolated
+		s.State = m.Report.State
+		s.PID = m.Report.PID
+		s.Restarts = m.Report.Restarts
+		s.LastExit = m.Report.LastExit
+		s.Isolated = m.Report.Isolated
 		at := s.Since.UnixNano()
 		c.Int64(&at)
 		s.Since = time.Unix(0, at)
@@ -185,8 +189,10 @@ func parseHandoffState(b []byte) (*handoffState, error) {
 		return nil, errInvalidHandoffState
 	}
 	for i, d := range e.assignment.Spec.Daemons {
-		e.status[i].Name, e.status[i].Command = d.Name, d.Command
-		e.status[i].Legion, e.status[i].Epoch = e.assignment.Spec.Legion, e.assignment.Spec.Epoch
+		e.status[i].Name = d.Name
+		e.status[i].Command = d.Command
+		e.status[i].Legion = e.assignment.Spec.Legion
+		e.status[i].Epoch = e.assignment.Spec.Epoch
 	}
 	return e, nil
 }
@@ -226,10 +232,13 @@ func (e *handoffState) adopt(control *os.File, opt startOptions, log *slog.Logge
 		return nil, nil, os.NewSyscallError("become subreaper", err)
 	}
 	g := newHandle(e.assignment.Spec, opt, log)
-	g.token, g.cgroup, g.stateFile = e.assignment.Token, proc.Cgroup(e.assignment.Cgroup), e.assignment.StateFile
+	g.token = e.assignment.Token
+	g.cgroup = proc.Cgroup(e.assignment.Cgroup)
+	g.stateFile = e.assignment.StateFile
 	g.deadline.Since = e.since
 	g.tree = proc.Tree{PID: e.pid, StartTime: e.startTime, Cgroup: g.cgroup, Token: g.token, Users: g.reachableUsers(e.pid)}
-	g.status, g.handoff.unparsed = e.status, e.unparsed
+	g.status = e.status
+	g.handoff.unparsed = e.unparsed
 	if len(e.status) > 0 {
 		g.restartsAtAdoption = e.status[0].Restarts
 	}

@@ -157,7 +157,8 @@ func (g *Guardian) handleMessage(m protocol.Message) {
 		g.setUnlordResults(m.Unlord)
 	case protocol.KindDown:
 		g.mu.Lock()
-		g.reportedDown, g.result = true, m.Result
+		g.reportedDown = true
+		g.result = m.Result
 		g.mu.Unlock()
 	}
 }
@@ -187,7 +188,8 @@ func (g *Guardian) logLines() {
 	for m := range g.lines {
 		if n := g.dropped.Load(); n > reported && time.Since(reportedAt) > time.Second {
 			g.log.Warn("daemon output dropped", "lines", n-reported)
-			reported, reportedAt = n, time.Now()
+			reported = n
+			reportedAt = time.Now()
 		}
 		switch {
 		case m.Kind == protocol.KindLine:
@@ -218,7 +220,11 @@ func (g *Guardian) setStatus(m protocol.Message) {
 	if s.State != r.State {
 		s.Since = time.Now()
 	}
-	s.State, s.PID, s.Isolated, s.Restarts, s.LastExit = r.State, r.PID, r.Isolated, r.Restarts, r.LastExit
+	s.State = r.State
+	s.PID = r.PID
+	s.Isolated = r.Isolated
+	s.Restarts = r.Restarts
+	s.LastExit = r.LastExit
 	s.Exits.record(before, *s)
 	name := s.Name
 	g.notifyChanged()
@@ -372,7 +378,9 @@ func (g *Guardian) markFailed() {
 	defer g.mu.Unlock()
 	for i := range g.status {
 		if s := &g.status[i]; s.State != Stopped {
-			s.State, s.PID, s.Since = Failed, 0, time.Now()
+			s.State = Failed
+			s.PID = 0
+			s.Since = time.Now()
 		}
 	}
 	g.notifyChanged()

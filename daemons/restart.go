@@ -91,7 +91,8 @@ func (s *Supervisor) stopForRestart(i int) {
 	defer s.stopping.Add(-1)
 	s.mu.Lock()
 	g := s.guardians[i]
-	s.outdated[i], s.replaced[i] = false, true
+	s.outdated[i] = false
+	s.replaced[i] = true
 	s.mu.Unlock()
 	if g == nil {
 		return
@@ -169,9 +170,11 @@ func (s *Supervisor) takeOutdated() (single, batch []int) {
 		switch {
 		case !s.outdated[i]:
 		case d.Group == "":
-			single, s.outdated[i] = append(single, i), false
+			single = append(single, i)
+			s.outdated[i] = false
 		case len(batch) == 0 || d.Group == s.daemons[batch[0]].Group:
-			batch, s.outdated[i] = append(batch, i), false
+			batch = append(batch, i)
+			s.outdated[i] = false
 		}
 	}
 	return single, batch

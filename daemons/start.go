@@ -175,7 +175,8 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
 	}
-	ours, theirs := os.NewFile(uintptr(pair[0]), "control"), os.NewFile(uintptr(pair[1]), "control")
+	ours := os.NewFile(uintptr(pair[0]), "control")
+	theirs := os.NewFile(uintptr(pair[1]), "control")
 	defer ours.Close()
 	defer theirs.Close()
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
@@ -194,10 +195,12 @@ func (g *Guardian) fork(binary string) (*net.UnixConn, error) {
 	}
 	program := g.spec.Program
 	if program.Path != "" {
-		attr.Files[0], attr.Files[1] = os.Stdin, os.Stdout
+		attr.Files[0] = os.Stdin
+		attr.Files[1] = os.Stdout
 	}
 	if program.Group != protocol.NewSession { // the program can use the controlling terminal only from this session
-		attr.Sys.Setsid, attr.Sys.Setpgid = false, true
+		attr.Sys.Setsid = false
+		attr.Sys.Setpgid = true
 	}
 	g.process, err = os.StartProcess(binary, []string{guardian.ProcessName, g.spec.Legion, fmt.Sprint(g.spec.Epoch)}, attr)
 	if err != nil {

@@ -58,7 +58,8 @@ func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, 
 		}
 	}
 	s.guardians = make([]*Guardian, len(s.daemons))
-	s.outdated, s.replaced = make([]bool, len(s.daemons)), make([]bool, len(s.daemons))
+	s.outdated = make([]bool, len(s.daemons))
+	s.replaced = make([]bool, len(s.daemons))
 	s.requested = make(chan struct{}, 1)
 	return s
 }
@@ -71,7 +72,8 @@ func NewSupervisor(daemons []Daemon, node string, incarnation uint64, stateDir, 
 //
 // Adopt returns the names of the daemons that were changed or removed in the configuration.
 func (s *Supervisor) Adopt(guardians []*Guardian) (changed []string) {
-	s.upgraded, s.adopted = true, guardians
+	s.upgraded = true
+	s.adopted = guardians
 	for _, g := range guardians {
 		if !slices.ContainsFunc(s.daemons, func(d Daemon) bool { return g.MatchesSpec(s.specFor(d)) }) {
 			changed = append(changed, g.Status()[0].Name)
@@ -269,7 +271,8 @@ func (s *Supervisor) specFor(d Daemon) Spec {
 
 func (s *Supervisor) start(i int) (*Guardian, error) {
 	s.mu.Lock()
-	s.outdated[i], s.replaced[i] = false, false
+	s.outdated[i] = false
+	s.replaced[i] = false
 	s.mu.Unlock()
 	g, err := Start(s.specFor(s.daemons[i]), s.binary, s.log)
 	if err != nil {

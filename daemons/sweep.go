@@ -99,7 +99,8 @@ func (l *sweepEntry) read(incarnation uint64, log *slog.Logger) error {
 	case n.Incarnation == incarnation:
 		return nil
 	}
-	l.state, l.SweptEpoch = n, SweptEpoch{Legion: n.Legion, Epoch: n.Epoch, Incarnation: n.Incarnation}
+	l.state = n
+	l.SweptEpoch = SweptEpoch{Legion: n.Legion, Epoch: n.Epoch, Incarnation: n.Incarnation}
 	return nil
 }
 
@@ -165,7 +166,8 @@ func cleanUpGroup(ctx context.Context, group []*sweepEntry, opt startOptions, lo
 	}
 	results := newest.runUnlordHooks(opt, log)
 	for _, l := range group {
-		l.Undone, l.Failure = results.Succeeded(), results.Failure()
+		l.Undone = results.Succeeded()
+		l.Failure = results.Failure()
 		log.Info("cleaned up after the previous run", "legion", l.Legion, "epoch", l.Epoch, "unlord_hooks_ok", l.Undone)
 		if l.Undone || l.Failure != "" {
 			l.err = removeStateFile(l.path)
@@ -180,7 +182,8 @@ func (l *sweepEntry) runUnlordHooks(opt startOptions, log *slog.Logger) protocol
 			Legion: n.Legion, Epoch: n.Epoch, Node: n.Node, Incarnation: n.Incarnation,
 			UnlordHooks: n.UnlordHooks, HookTimeout: n.HookTimeout, Forever: true,
 		}
-		opt.stateFile, opt.unlord = l.path, make(protocol.HookResults, len(n.UnlordHooks))
+		opt.stateFile = l.path
+		opt.unlord = make(protocol.HookResults, len(n.UnlordHooks))
 		return runUnlordHooks(c, opt, log.With("legion", n.Legion, "epoch", n.Epoch))
 	}
 	return nil

@@ -29,7 +29,9 @@ func (g *Guardian) setUnlordResults(results protocol.HookResults) {
 func (g *Guardian) finishUnlordHooks() bool {
 	for ranWithoutLease := false; ; {
 		g.mu.Lock()
-		c, d, abandoned := g.spec, g.deadline, g.abandoned
+		c := g.spec
+		d := g.deadline
+		abandoned := g.abandoned
 		results := make(protocol.HookResults, len(c.UnlordHooks))
 		copy(results, g.unlord)
 		g.mu.Unlock()
@@ -47,11 +49,15 @@ func (g *Guardian) finishUnlordHooks() bool {
 			return false
 		case !inTime:
 			g.log.Warn("running unlord hooks after the lease expired; to delay the next lord, raise cleanup in legion-timing")
-			c.Forever, c.Timing = true, Timing{}
+			c.Forever = true
+			c.Timing = Timing{}
 		}
-		ranWithoutLease, c.Since = c.Forever, d.Since
+		ranWithoutLease = c.Forever
+		c.Since = d.Since
 		opt := g.opt
-		opt.stateFile, opt.unlord, opt.parent = g.stateFile, results, g
+		opt.stateFile = g.stateFile
+		opt.unlord = results
+		opt.parent = g
 		if !runUnlordHooks(c, opt, g.log).Succeeded() && g.mayRetry() {
 			time.Sleep(deadline.UnlordRetry) // the substitute died or did not start
 		}
@@ -67,7 +73,10 @@ func (g *Guardian) mayRetry() bool {
 // runUnlordHooks continues the unlord hooks of c from opt.unlord under a new guardian, and returns their results. The new
 // guardian's state file replaces the old one, so a crash meanwhile leaves one state file and not two.
 func runUnlordHooks(c Spec, opt startOptions, log *slog.Logger) protocol.HookResults {
-	c.Daemons, c.LordHooks, c.VIPs, c.Ticket = nil, nil, nil, nil
+	c.Daemons = nil
+	c.LordHooks = nil
+	c.VIPs = nil
+	c.Ticket = nil
 	g, err := start(c, opt, log)
 	if err != nil {
 		log.Error("failed to run unlord hooks", "err", err)

@@ -45,7 +45,8 @@ func (l *Legion) executeActions(actions []lease.Action) {
 		case lease.DoBecomeLord:
 			l.becomeLord(a.Epoch)
 		case lease.DoLoseLordship:
-			l.run.lostEpoch, l.run.lostCause = a.Epoch, l.ownCause(a.Detail)
+			l.run.lostEpoch = a.Epoch
+			l.run.lostCause = l.ownCause(a.Detail)
 			l.loseLordship(a.Epoch, a.Detail)
 		case lease.DoAlarm:
 			l.stats.alarms.Add(1)
@@ -183,7 +184,8 @@ func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 	case <-w.Down():
 		l.post(func(now clock.Reading) {
 			l.pollUnlord()
-			r.workload, r.hookFailure = nil, l.cfg.describeFailure(w.Outcome())
+			r.workload = nil
+			r.hookFailure = l.cfg.describeFailure(w.Outcome())
 			l.executeActions(r.holder.OnWorkloadDown(now, epoch, w.Outcome()))
 		})
 	case <-r.abandoned:

@@ -103,7 +103,8 @@ func (a Admin) StepDown(ctx context.Context, name, to string) error {
 			id = m.ID
 		}
 	}
-	l, view := operator.Member, &View{}
+	l := operator.Member
+	view := &View{}
 	if l != nil {
 		view = l.View()
 	}
@@ -167,7 +168,8 @@ func (a Admin) Clear(ctx context.Context, name string) error {
 
 // Status returns the state of l for an operator.
 func (a Admin) Status(l *Legion) api.Legion {
-	v, maintenance := l.View(), l.Maintenance()
+	v := l.View()
+	maintenance := l.Maintenance()
 	out := api.Legion{
 		Name: l.Name(), Phase: v.Phase.String(), IsLord: l.IsLord(), ValidFor: v.ValidFor(l.deps.Clock.Now()),
 		Votes: v.Votes, Quorum: v.Quorum, Unhealthy: v.Unhealthy(), Members: []api.LegionMember{},
@@ -196,15 +198,20 @@ func (a Admin) Status(l *Legion) api.Legion {
 
 // addGateStatus adds the state of uWSGI's election to the status of a legion.
 func (a Admin) addGateStatus(out *api.Legion, v *View) {
-	out.Election, out.Warning = api.ElectionUWSGIAndLease, a.GateWarning
+	out.Election = api.ElectionUWSGIAndLease
+	out.Warning = a.GateWarning
 	if a.Standalone { // the votes for the lease say nothing, because this node is the only voter
-		out.Election, out.Votes, out.Quorum = api.ElectionUWSGI, v.Gate.Votes, v.Gate.Quorum
+		out.Election = api.ElectionUWSGI
+		out.Votes = v.Gate.Votes
+		out.Quorum = v.Gate.Quorum
 		for i := range out.Members {
 			out.Members[i].Vote = v.Gate.Vote
 		}
 	}
 	if m, ok := v.ExternalLord(); ok && !out.IsLord {
-		out.Lord, out.LordIsExternal, out.Reason = m.Name, true, ""
+		out.Lord = m.Name
+		out.LordIsExternal = true
+		out.Reason = ""
 		for i := range out.Members {
 			out.Members[i].Lord = false
 		}

@@ -99,13 +99,17 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	a.scrollVersion = binary.BigEndian.Uint32(b[41:])
 	a.scrollLen = binary.BigEndian.Uint32(b[45:])
 	a.scrollDigest = [16]byte(b[49:65])
-	a.gateClosed, a.health.CheckFailing, a.health.Daemons = b[65] != 0, b[66] != 0, min(DaemonHealth(b[67]), DaemonsFailed)
-	rest, reasonLen := b[announceSize:], int(b[68])
+	a.gateClosed = b[65] != 0
+	a.health.CheckFailing = b[66] != 0
+	a.health.Daemons = min(DaemonHealth(b[67]), DaemonsFailed)
+	rest := b[announceSize:]
+	reasonLen := int(b[68])
 	if a.scrollLen <= maxInlineScroll {
 		if uint32(len(rest)) < a.scrollLen {
 			return announcement{}, false
 		}
-		a.scroll, rest = rest[:a.scrollLen], rest[a.scrollLen:]
+		a.scroll = rest[:a.scrollLen]
+		rest = rest[a.scrollLen:]
 	}
 	if a.scrollLen > maxScroll || reasonLen > maxHealthReason || reasonLen > len(rest) {
 		return announcement{}, false

@@ -53,7 +53,8 @@ type ExternalMember struct {
 func (g GateState) Lord() (best ExternalMember, ok bool) {
 	for _, m := range g.Members {
 		if m.Lord && (!ok || m.Valor > best.Valor) {
-			best, ok = m, true
+			best = m
+			ok = true
 		}
 	}
 	return best, ok

@@ -83,14 +83,16 @@ const maxObservationGap = time.Second
 func (g *granter) observe(now clock.Reading, s lord.State, members []Member, self string) {
 	switch {
 	case !g.started:
-		g.started, g.startedAt = true, now
+		g.started = true
+		g.startedAt = now
 	case now.MaxSince(g.observedAt) > maxObservationGap:
 		clear(g.eligibleSince)
 	}
 	g.observedAt = now
 	g.trackState(now, s)
 	b := g.computeExclusions(now, s)
-	g.excluded, g.members = b, members
+	g.excluded = b
+	g.members = members
 	g.best, g.votes = elect(g.legion, members, self, b)
 	g.trackQuorum(now)
 	// A node without a quorum still sees itself as eligible. That time must not count if it becomes the proposer.
@@ -165,13 +167,15 @@ func (g *granter) trackQuorum(now clock.Reading) {
 	case !enough:
 		g.candidate = ""
 	case g.candidate != g.best:
-		g.candidate, g.candidateSince = g.best, now
+		g.candidate = g.best
+		g.candidateSince = now
 	}
 	switch {
 	case enough:
 		g.belowQuorum = false
 	case !g.belowQuorum:
-		g.belowQuorum, g.belowQuorumSince = true, now
+		g.belowQuorum = true
+		g.belowQuorumSince = now
 	}
 }
 

@@ -76,17 +76,23 @@ func (l *Legion) handoffBlocker(now clock.Reading) string {
 
 // saveHandoff builds and stores the state that is passed to the new binary in an upgrade.
 func (l *Legion) saveHandoff() {
-	r, h := &l.run, l.run.holder.Handoff()
+	r := &l.run
+	h := l.run.holder.Handoff()
 	out := &Handoff{EndedEpoch: h.EndedEpoch, Epoch: h.Epoch, Timing: h.Timing, RenewSeq: h.RenewSeq, LeaseStart: h.LeaseStart}
 	out.Maintenance = l.Maintenance()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out.AnnounceSeq, out.SteppedDown, out.SteppedDownAt, out.Joined = l.sealer.seq, l.steppedDown, l.steppedDownAt, r.joined
+	out.AnnounceSeq = l.sealer.seq
+	out.SteppedDown = l.steppedDown
+	out.SteppedDownAt = l.steppedDownAt
+	out.Joined = r.joined
 	if k := r.standing; k.timed.Active {
 		out.HoldDown = &TimedHoldDown{Count: k.timed.Count, Epoch: k.timed.Epoch, Since: k.since}
 	}
-	out.ExternalLord, out.Unlord = r.externalLord, r.standing.unlord
-	out.Lord, out.Losses = r.changes.known, r.granter.losses.export()
+	out.ExternalLord = r.externalLord
+	out.Unlord = r.standing.unlord
+	out.Lord = r.changes.known
+	out.Losses = r.granter.losses.export()
 	for id := range r.present {
 		out.Present = append(out.Present, id)
 	}
@@ -101,7 +107,8 @@ func (l *Legion) saveHandoff() {
 // restoreMembers loads the announcement state that the previous binary saved. It is called before Run.
 func (l *Legion) restoreMembers(from *Handoff) {
 	l.sealer.seq = from.AnnounceSeq
-	l.steppedDown, l.steppedDownAt = from.SteppedDown, from.SteppedDownAt
+	l.steppedDown = from.SteppedDown
+	l.steppedDownAt = from.SteppedDownAt
 	for _, h := range from.Announcements {
 		l.memberSet.merge(h.Sealed, h.At) // skips announcements that the current secrets cannot open
 	}
@@ -110,15 +117,18 @@ func (l *Legion) restoreMembers(from *Handoff) {
 // resume continues the lease and the workload that the previous binary handed off in an upgrade.
 func (l *Legion) resume(from *Handoff) {
 	r := &l.run
-	r.joined, r.standing.unlord = from.Joined, from.Unlord
+	r.joined = from.Joined
+	r.standing.unlord = from.Unlord
 	if h := from.HoldDown; h != nil {
-		r.standing.timed, r.standing.since = lord.HoldDown{Count: h.Count, Epoch: h.Epoch, Active: true}, h.Since
+		r.standing.timed = lord.HoldDown{Count: h.Count, Epoch: h.Epoch, Active: true}
+		r.standing.since = h.Since
 	}
 	for _, id := range from.Present {
 		r.present[id] = "" // the next reconcile fills in the name
 	}
 	now := l.deps.Clock.Now()
-	r.changes.known, r.externalLord = from.Lord, from.ExternalLord
+	r.changes.known = from.Lord
+	r.externalLord = from.ExternalLord
 	r.granter.losses.resume(now, from.Losses)
 	actions := r.holder.Resume(now, lease.Handoff{
 		EndedEpoch: from.EndedEpoch, Epoch: from.Epoch, Timing: from.Timing, RenewSeq: from.RenewSeq, LeaseStart: from.LeaseStart,

@@ -75,7 +75,8 @@ func (h *hookQueue) busy() bool {
 func (h *hookQueue) serve(ctx context.Context) {
 	for {
 		h.mu.Lock()
-		jobs, ended := h.queue, h.closed
+		jobs := h.queue
+		ended := h.closed
 		h.queue, h.running = nil, len(h.queue) > 0
 		h.mu.Unlock()
 		for _, job := range jobs {

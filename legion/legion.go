@@ -330,7 +330,8 @@ func (l *Legion) StepDownTemporarily(ctx context.Context) error {
 	}
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
-	l.steppedDown, l.steppedDownAt = true, now
+	l.steppedDown = true
+	l.steppedDownAt = now
 	l.mu.Unlock()
 	l.wake()
 	for {

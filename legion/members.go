@@ -144,7 +144,8 @@ func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []h
 
 func (n *latestAnnouncement) peerMember(p host.Member) Member {
 	m := n.announcement.toMember(p.ID, n.incarnation)
-	m.Name, m.Alive = p.Name, p.Alive
+	m.Name = p.Name
+	m.Alive = p.Alive
 	return m
 }
 

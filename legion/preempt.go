@@ -59,7 +59,9 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 			if present && !r.excused {
 				r.count++
 			}
-			r.present, r.excused, r.since = present, false, now
+			r.present = present
+			r.excused = false
+			r.since = now
 		}
 		r.excused = r.excused || !r.present && c.cutOff && id != self
 		if now.MinSince(r.since) >= forgetAfter {

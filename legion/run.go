@@ -72,7 +72,8 @@ func (l *Legion) loop(ctx context.Context) error {
 	var since clock.Reading // when ctx was canceled
 	for {
 		// Get the channels before reading the state, so that a change during reconcile wakes the next iteration.
-		applied, peers := l.deps.Control.Applied(), l.deps.Peers.Changed()
+		applied := l.deps.Control.Applied()
+		peers := l.deps.Peers.Changed()
 		now, wait := l.reconcile()
 		if l.run.handingOff {
 			if l.handoffBlocker(now) == "" {
@@ -80,7 +81,9 @@ func (l *Legion) loop(ctx context.Context) error {
 			}
 			if now.MaxSince(since) > handoffTimeout {
 				l.log.Warn("cannot keep the lease across the upgrade; stopping normally", "reason", l.handoffBlocker(now))
-				l.run.handingOff, l.run.shuttingDown, since = false, true, now
+				l.run.handingOff = false
+				l.run.shuttingDown = true
+				since = now
 			}
 		}
 		if l.run.shuttingDown {
@@ -96,7 +99,8 @@ func (l *Legion) loop(ctx context.Context) error {
 		timer.Reset(wait)
 		select {
 		case <-done:
-			done, since = nil, l.deps.Clock.Now()
+			done = nil
+			since = l.deps.Clock.Now()
 			l.run.handingOff = l.handoffRequested.Load()
 			l.run.shuttingDown = !l.run.handingOff
 		case <-applied:
@@ -115,7 +119,8 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 		return h.ReleasePendingFor(now) > lease.ReleaseWait // the Release does not commit; let the lease expire
 	}
 	if r := &l.run; !r.released {
-		r.released, r.releasedAt = true, now
+		r.released = true
+		r.releasedAt = now
 	}
 	v := l.View()
 	successor, _ := v.Member(v.successor) // its gate cannot open before this node has left
@@ -147,7 +152,8 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 		event(now)
 	}
 	members, w := l.membersAndIntent(now, s)
-	w.Block, w.UnlordFailed = l.cfg.blocks() && !r.shuttingDown, l.pollUnlord()
+	w.Block = l.cfg.blocks() && !r.shuttingDown
+	w.UnlordFailed = l.pollUnlord()
 	r.granter.quorum = l.quorum()
 	r.granter.grantsSuspended = l.deps.GrantsSuspended != nil && l.deps.GrantsSuspended()
 	r.granter.leaderless = l.deps.Control.Leader() == ""
@@ -193,7 +199,8 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.Phase() == lease.Lord,
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
 	}
-	self.Health, self.GateClosed = health, l.gateClosed()
+	self.Health = health
+	self.GateClosed = l.gateClosed()
 	l.run.standing.observe(now, s, &self)
 	members := append(l.memberSet.members(now, l.cfg.AnnounceInterval, peers), self)
 	sortMembers(members)
@@ -252,7 +259,9 @@ func (l *Legion) announce(now clock.Reading, a announcement) {
 		l.log.Error("failed to seal announcement", "err", err)
 		return
 	}
-	l.run.lastAnnouncement, l.run.announcedAt, l.run.announced = a, now, true
+	l.run.lastAnnouncement = a
+	l.run.announcedAt = now
+	l.run.announced = true
 	l.stats.announced.Add(1)
 	l.deps.Gossip.Spread(l.gossipKey(l.id), sealed)
 }
@@ -287,7 +296,8 @@ func (l *Legion) propose(now clock.Reading, s lord.State) {
 		res, err := l.deps.Control.Do(ctx, p.cmd, "")
 		l.post(func(now clock.Reading) {
 			r.proposing = false
-			r.proposalFailed, r.proposalFailedAt = err != nil || res.Code != 0, now
+			r.proposalFailed = err != nil || res.Code != 0
+			r.proposalFailedAt = now
 			l.recordProposal(p, res, err)
 		})
 	})

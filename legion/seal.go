@@ -181,7 +181,9 @@ func (o *announcementOpener) open(msg []byte) (openedMessage, openStatus) {
 	if !ok {
 		return openedMessage{}, openForeign
 	}
-	node, incarnation, seq := nodeUUID(msg[9:25]), binary.BigEndian.Uint64(msg[25:]), uint48(msg[33:])
+	node := nodeUUID(msg[9:25])
+	incarnation := binary.BigEndian.Uint64(msg[25:])
+	seq := uint48(msg[33:])
 	peer := o.peers[node]
 	var keys *incarnationKeys
 	if peer != nil && peer.incarnation == incarnation && peer.legionID == id {

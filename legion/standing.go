@@ -57,10 +57,12 @@ func (k *standingKeeper) failsAsLord(self Member) bool {
 func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) {
 	h := s.Standing.HoldDowns[self.ID]
 	if h.Active && h != k.timed || k.failsAsLord(*self) {
-		k.timed, k.since = h, now
+		k.timed = h
+		k.since = now
 	}
 	if healthy := self.Lord && self.Health.Daemons == DaemonsHealthy && !self.Health.CheckFailing; healthy != k.healthy {
-		k.healthy, k.healthySince = healthy, now
+		k.healthy = healthy
+		k.healthySince = now
 	}
 	// A held-down lord hands over if its daemons fail, which legion-failover = no forbids.
 	exempt := !k.failover && self.Lord && !self.Health.CheckFailing
@@ -121,7 +123,10 @@ func (l *Legion) updateStanding(now clock.Reading, s lord.State, members []Membe
 		if res, err := l.deps.Control.Do(ctx, cmd, ""); err != nil || res.Code != op.OK {
 			l.log.Debug("standing not updated", "code", res.Code, "err", err)
 		}
-		l.post(func(now clock.Reading) { r.updatingStanding, r.standingUpdatedAt = false, now })
+		l.post(func(now clock.Reading) {
+			r.updatingStanding = false
+			r.standingUpdatedAt = now
+		})
 	})
 }
 

@@ -72,7 +72,8 @@ func OpenTicket(sealed []byte, keys ...[]byte) (ReleaseTicket, error) {
 	if len(sealed) < ticketMACSize || len(sealed) > maxTicketSize {
 		return ReleaseTicket{}, errInvalidTicket
 	}
-	body, mac := sealed[:len(sealed)-ticketMACSize], sealed[len(sealed)-ticketMACSize:]
+	body := sealed[:len(sealed)-ticketMACSize]
+	mac := sealed[len(sealed)-ticketMACSize:]
 	t, ok := parseTicket(body)
 	if !ok {
 		return ReleaseTicket{}, errInvalidTicket
@@ -105,7 +106,8 @@ func parseTicket(b []byte) (t ReleaseTicket, ok bool) {
 	if len(b) != 8+8+len(t.Random) {
 		return t, false
 	}
-	t.Incarnation, t.Epoch = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])
+	t.Incarnation = binary.BigEndian.Uint64(b)
+	t.Epoch = binary.BigEndian.Uint64(b[8:])
 	copy(t.Random[:], b[16:])
 	return t, true
 }

@@ -30,7 +30,8 @@ func (l *Legion) pollUnlord() bool {
 	if !ok {
 		return false
 	}
-	k, latest := &l.run.standing, lord.UnlordResult{Epoch: l.run.holder.Epoch(), Failure: w.UnlordFailure()}
+	k := &l.run.standing
+	latest := lord.UnlordResult{Epoch: l.run.holder.Epoch(), Failure: w.UnlordFailure()}
 	switch {
 	case !latest.Supersedes(k.unlord):
 	case latest.Failure != "":

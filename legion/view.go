@@ -55,7 +55,8 @@ func (v *View) equivalent(o *View) bool {
 	return v.Best == o.Best && v.Votes == o.Votes && v.Quorum == o.Quorum && v.Phase == o.Phase && v.Lord == o.Lord && v.Epoch == o.Epoch &&
 		v.Scroll == o.Scroll && v.successor == o.successor && v.handoffBlocker == o.handoffBlocker && (v.lease == nil) == (o.lease == nil) &&
 		v.Blocked == o.Blocked && v.Gate.equivalent(o.Gate) && slices.EqualFunc(v.Members, o.Members, func(a, b Member) bool {
-		a.LastSeen, b.LastSeen = clock.Reading{}, clock.Reading{}
+		a.LastSeen = clock.Reading{}
+		b.LastSeen = clock.Reading{}
 		return a == b
 	})
 }

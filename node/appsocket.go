@@ -18,7 +18,8 @@ type appServer struct {
 }
 
 func (s *appServer) run(ctx context.Context, ready func()) (err error) {
-	path, log := s.n.cfg.API.AppSocket, s.n.log.With("component", "app-socket")
+	path := s.n.cfg.API.AppSocket
+	log := s.n.log.With("component", "app-socket")
 	s.listener, err = apiserver.ResumeApp(path, s.inherited)
 	if err != nil {
 		return err

@@ -64,12 +64,14 @@ func (n *Node) lordCount(id string) int {
 
 // leastLoadedVoter returns the live, undrained voter with the fewest lordships, or "" if none has fewer than this node.
 func (n *Node) leastLoadedVoter() string {
-	best, fewest := "", n.lordCount(n.id.ID)
+	best := ""
+	fewest := n.lordCount(n.id.ID)
 	voters, _ := n.control.Members()
 	alive := n.aliveMembers()
 	for _, id := range voters {
 		if m, ok := alive[id]; ok && id != n.id.ID && !m.Meta.Draining && n.lordCount(id) < fewest {
-			best, fewest = id, n.lordCount(id)
+			best = id
+			fewest = n.lordCount(id)
 		}
 	}
 	return best

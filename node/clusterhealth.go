@@ -32,7 +32,9 @@ func (r healthReporter) report() clusterhealth.Report {
 		v := l.View()
 		lord, epoch, reason := n.legionAdmin().Lord(l, v)
 		report := clusterhealth.LegionReport(l.Name(), v, lord, epoch)
-		report.Reason, report.Notice, report.Maintenance = reason, n.cfg.LegionNotices[l.Name()], l.Maintenance()
+		report.Reason = reason
+		report.Notice = n.cfg.LegionNotices[l.Name()]
+		report.Maintenance = l.Maintenance()
 		out.Legions = append(out.Legions, report)
 	}
 	for _, d := range n.allDaemons() {

@@ -12,7 +12,9 @@ import (
 )
 
 func (n *Node) openEvents() {
-	n.events.Group, n.events.History, n.events.IsDown = n.control, n.history, n.clusterHealth.IsDown
+	n.events.Group = n.control
+	n.events.History = n.history
+	n.events.IsDown = n.clusterHealth.IsDown
 	if !n.deps.Memory {
 		n.events.File = filepath.Join(n.cfg.Data, "events")
 	}
@@ -29,7 +31,8 @@ func resumeEvent(h *upgrade.Handoff, version string) host.Event {
 		e.Detail = "same version, " + version
 	}
 	if h.Reload {
-		e.Kind, e.Detail = string(history.Reload), ""
+		e.Kind = string(history.Reload)
+		e.Detail = ""
 	}
 	if h.ExecError != "" {
 		e.Detail = "failed; the node continues unchanged"

@@ -27,7 +27,8 @@ func (l lordLocator) Changed() <-chan struct{} { return l.n.legion(l.legion).Cha
 // Lord returns the holder of the lease, unless it has begun to hand over. If the holder is this node, its clock decides,
 // because a partitioned lord never sees its lease expire in the log.
 func (l lordLocator) Lord() (tcpforward.Lord, bool) {
-	n, member := l.n, l.n.legion(l.legion)
+	n := l.n
+	member := l.n.legion(l.legion)
 	v := member.View()
 	if m, ok := v.ExternalLord(); ok {
 		return tcpforward.Lord{Host: m.Host, Epoch: v.Epoch}, true
@@ -81,7 +82,8 @@ func (s *forwardService) run(ctx context.Context, ready func()) error {
 			return err
 		}
 		defer l.Close()
-		s.listeners, bound = append(s.listeners, l), append(bound, l.Addr())
+		s.listeners = append(s.listeners, l)
+		bound = append(bound, l.Addr())
 	}
 	ready()
 	ctx, stop := context.WithCancel(ctx)

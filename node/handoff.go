@@ -76,7 +76,8 @@ func (n *Node) statefulComponents() (all []statefulComponent) {
 
 // keep prepares all components for the handoff. The steps that can fail come first, so a failure leaves the node running.
 func (u *upgrader) keep() error {
-	h, all := &upgrade.Handoff{}, u.n.statefulComponents()
+	h := &upgrade.Handoff{}
+	all := u.n.statefulComponents()
 	for _, c := range all {
 		if c, ok := c.(fileHolder); ok {
 			if err := c.dupFiles(h); err != nil {
@@ -96,10 +97,16 @@ func (u *upgrader) keep() error {
 
 // collect completes the handoff after all components have stopped. On error it closes the files of the handoff.
 func (u *upgrader) collect(next *upgrade.Binary) (*upgrade.Handoff, error) {
-	n, h := u.n, u.handoff
+	n := u.n
+	h := u.handoff
 	u.handoff = nil
-	h.Version, h.Count, h.Node = n.deps.Version, u.count+1, n.cfg.Node
-	h.Started, h.StopStarted, h.Draining, h.ExitRequested = n.started, u.stopStarted, n.draining.Load(), n.requiredDaemonExited.Load()
+	h.Version = n.deps.Version
+	h.Count = u.count + 1
+	h.Node = n.cfg.Node
+	h.Started = n.started
+	h.StopStarted = u.stopStarted
+	h.Draining = n.draining.Load()
+	h.ExitRequested = n.requiredDaemonExited.Load()
 	h.Reload = u.reload
 	h.SetNext(next, n.cfg.FileContents)
 	for _, c := range n.statefulComponents() {
@@ -154,7 +161,9 @@ func (s identityState) dupFiles(h *upgrade.Handoff) (err error) {
 }
 
 func (s identityState) export(h *upgrade.Handoff) error {
-	h.ID, h.Incarnation, h.Keys = s.n.id.ID, s.n.id.Incarnation(), s.n.keys.Roots()
+	h.ID = s.n.id.ID
+	h.Incarnation = s.n.id.Incarnation()
+	h.Keys = s.n.keys.Roots()
 	h.GeneratedSecret = s.n.generatedSecret
 	return nil
 }
@@ -213,7 +222,8 @@ type raftState struct{ n *Node }
 func (s raftState) resume(h *upgrade.Handoff) error { return s.n.openGroups(h) }
 
 func (s raftState) export(h *upgrade.Handoff) error {
-	h.ControlSeq, h.CacheSeq = s.n.control.Sequence(), s.n.cache.Sequence()
+	h.ControlSeq = s.n.control.Sequence()
+	h.CacheSeq = s.n.cache.Sequence()
 	h.CacheApplied = s.n.cache.LastApplied()
 	return nil
 }
@@ -312,7 +322,8 @@ func (s legionState) export(h *upgrade.Handoff) error {
 		g, err := n.upgrader.transferer.Leave(l.Name(), state.Epoch)
 		if err != nil {
 			n.log.Warn("failed to hand over lordship to the new binary", "legion", l.Name(), "epoch", state.Epoch, "err", err)
-			state.EndedEpoch, state.Epoch = state.Epoch, 0
+			state.EndedEpoch = state.Epoch
+			state.Epoch = 0
 			continue
 		}
 		guardians = append(guardians, g)

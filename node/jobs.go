@@ -79,7 +79,8 @@ func (js *jobService) lordGuardian(name string) *daemons.Guardian {
 // Otherwise a job for this lord would be deferred to the next one.
 func (js *jobService) awaitLordGuardian(name string) *daemons.Guardian {
 	for {
-		g, l := js.lordGuardian(name), js.n.legion(name)
+		g := js.lordGuardian(name)
+		l := js.n.legion(name)
 		if g != nil || l == nil || js.n.deps.WorkloadStarter != nil {
 			return g
 		}

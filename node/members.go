@@ -40,7 +40,8 @@ func (h memberHost) Groups() []membersvc.Group { return []membersvc.Group{h.n.co
 func (h memberHost) Stop()                     { h.n.shutdown() }
 
 func (h memberHost) Reload(ctx context.Context, req membersvc.ReloadRequest) (api.UpgradeAccepted, error) {
-	n, r := h.n, api.UpgradeRequest{Reload: !req.Upgrade}
+	n := h.n
+	r := api.UpgradeRequest{Reload: !req.Upgrade}
 	if !req.CheckOnly {
 		return n.upgrade(ctx, r, nil)
 	}

@@ -21,7 +21,8 @@ type apiServer struct {
 }
 
 func (s *apiServer) run(ctx context.Context, ready func()) error {
-	cfg, log := s.n.cfg, s.n.log.With("component", "api")
+	cfg := s.n.cfg
+	log := s.n.log.With("component", "api")
 	l, err := cfg.Gateway.OpenListener(ctx, cfg.API.Listen, s.inherited)
 	if err != nil {
 		return err

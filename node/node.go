@@ -213,12 +213,16 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	}
 	n.clusterHealth = newClusterHealth(n)
 	n.adminServer = &adminServer{dir: cfg.Data}
-	n.apiServer, n.appServer = &apiServer{n: n}, &appServer{n: n}
+	n.apiServer = &apiServer{n: n}
+	n.appServer = &appServer{n: n}
 	n.health = &healthService{n: n}
 	n.members = newMemberService(n)
 	n.forwards = newForwardService(n)
 	n.daemonService = newDaemonService(n)
-	n.stats, n.jobs, n.crons, n.touches = &statsService{n: n}, &jobService{n: n}, &cronService{n: n}, &touchService{n: n}
+	n.stats = &statsService{n: n}
+	n.jobs = &jobService{n: n}
+	n.crons = &cronService{n: n}
+	n.touches = &touchService{n: n}
 	n.auth = auth.New(auth.Config{Throttle: cfg.Throttle, Log: n.log.With("component", "auth")})
 	n.jwt = &jwt.Service{Log: n.log.With("component", "jwt")}
 	n.caches = cachesvc.New(cfg.Caches, deps.Clock, n.log)
@@ -237,11 +241,14 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	gatewayCfg, protected := cfg.Gateway, protectedFiles(cfg)
-	gatewayCfg.Static.Protected, gatewayCfg.CGI.Protected = protected, protected
+	gatewayCfg := cfg.Gateway
+	protected := protectedFiles(cfg)
+	gatewayCfg.Static.Protected = protected
+	gatewayCfg.CGI.Protected = protected
 	n.acme = acme.New(cfg.ACME, n.log.With("component", "acme"))
 	gatewayCfg.ACME = n.acme
-	gatewayCfg.MaxDescriptors, gatewayCfg.MaxIdleUpstreamConns = n.descriptors.gateway, n.descriptors.idleUpstreams
+	gatewayCfg.MaxDescriptors = n.descriptors.gateway
+	gatewayCfg.MaxIdleUpstreamConns = n.descriptors.idleUpstreams
 	n.handlers, err = gateway.NewHandlers(n.withHandlers(n.withShares(gatewayCfg)), n.log.With("component", "gateway"))
 	if err != nil {
 		return nil, err
@@ -457,7 +464,8 @@ func (n *Node) components() (components []component) {
 		}
 	}
 	first := n.upgrader.resumed == nil // cold start
-	alarms, phases := len(n.cfg.Alarm.Alarms) > 0, n.cfg.Hooks
+	alarms := len(n.cfg.Alarm.Alarms) > 0
+	phases := n.cfg.Hooks
 
 	add(n.deps.Network == nil, "admin socket", n.adminServer.run)
 	add(n.cfg.API.AppSocket != "", "app socket", n.appServer.run) // stops late, because lock holders renew through it

@@ -105,7 +105,8 @@ func (w *requestObserver) RequestStarted(r *router.Request) {
 // RequestFinished implements router.Observer.
 func (w *requestObserver) RequestFinished(r *router.Request) {
 	now := time.Now()
-	place, route := r.ObserverSlot&slotMask, r.ObserverSlot>>slotBits
+	place := r.ObserverSlot & slotMask
+	route := r.ObserverSlot >> slotBits
 	w.requests.End(place, now, stats.RequestResult{
 		Route:    route,
 		Listener: w.gateway.ListenerIndex(r.Context()), Method: r.HTTP.Method, Status: r.Status(), Size: r.BytesWritten(), Duration: now.Sub(r.StartTime()),
@@ -241,7 +242,9 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		entry := daemonStats(d, time.Now())
 		entry.Ready = n.daemonReady(d)
 		h := n.health.monitor.Daemon(d.Name, d.Epoch)
-		entry.Monitored, entry.Healthy, entry.FailedRuns = h.State != "", h.State == health.Healthy, h.FailedRuns
+		entry.Monitored = h.State != ""
+		entry.Healthy = h.State == health.Healthy
+		entry.FailedRuns = h.FailedRuns
 		entry.Command = config.ProgramName(entry.Command)
 		entry.ResidentBytes, entry.CPU = daemons.Usage(d.PID)
 		t.Daemons = append(t.Daemons, entry)
@@ -257,7 +260,8 @@ func (ss *statsService) snapshot() stats.Snapshot {
 		}
 		for _, run := range jobs[i].State.Runs {
 			if !run.Outcome.IsMissed() {
-				entry.LastStarted, entry.LastDuration = run.Started, cmp.Or(run.Duration, entry.LastDuration)
+				entry.LastStarted = run.Started
+				entry.LastDuration = cmp.Or(run.Duration, entry.LastDuration)
 			}
 		}
 		t.Crons = append(t.Crons, entry)
@@ -271,17 +275,20 @@ func (ss *statsService) snapshot() stats.Snapshot {
 // publicStatus returns s for clients that are not authenticated. Any argument of a command can be a secret, and so can
 // its output, so only the name of the program remains.
 func publicStatus(s api.Status) api.Status {
-	s.Daemons, s.Crons = slices.Clone(s.Daemons), slices.Clone(s.Crons)
+	s.Daemons = slices.Clone(s.Daemons)
+	s.Crons = slices.Clone(s.Crons)
 	for i := range s.Daemons {
 		d := &s.Daemons[i]
-		d.Command, d.Output = config.ProgramName(d.Command), nil
+		d.Command = config.ProgramName(d.Command)
+		d.Output = nil
 	}
 	for i := range s.Crons {
 		job := &s.Crons[i]
 		job.Command = config.ProgramName(job.Command)
 		if job.LastRun != nil {
 			run := *job.LastRun
-			run.Output, run.Error = nil, ""
+			run.Output = nil
+			run.Error = ""
 			job.LastRun = &run
 		}
 	}
@@ -302,7 +309,8 @@ func daemonStats(d daemons.Status, now time.Time) stats.Daemon {
 
 func (ss *statsService) socketStats() (all []stats.Socket) {
 	n := ss.n
-	queues, received := n.gateway.AcceptQueues(), n.gateway.BytesReceived()
+	queues := n.gateway.AcceptQueues()
+	received := n.gateway.BytesReceived()
 	for i, l := range n.cfg.Gateway.Listen {
 		s := stats.Socket{Name: l.Addr, Protocol: "http", QueueLen: queues[i].Waiting, MaxQueueLen: queues[i].Max, ReceivedBytes: received[i]}
 		switch {
@@ -321,7 +329,11 @@ func (ss *statsService) cacheStats() (all []stats.Cache) {
 		s := i.Spec
 		entry := stats.Cache{Name: s.Name, Shared: scope == "cluster", Items: i.Items, Bytes: i.Bytes, MaxItems: s.Items, KeySize: s.KeySize, BlockSize: s.BlockSize}
 		u := ss.n.caches.Usage(s.Name)
-		entry.Hits, entry.Misses, entry.Full, entry.Writes, entry.LastWrite = u.Hits, u.Misses, u.Full, u.Changes, u.Changed
+		entry.Hits = u.Hits
+		entry.Misses = u.Misses
+		entry.Full = u.Full
+		entry.Writes = u.Changes
+		entry.LastWrite = u.Changed
 		all = append(all, entry)
 	}
 	slices.SortFunc(all, func(a, b stats.Cache) int { return cmp.Compare(a.Name, b.Name) })
@@ -341,7 +353,9 @@ func (ss *statsService) customMetrics() (all []stats.CustomMetric) {
 // legionStats returns the statistics of a legion. Times are converted to wall-clock time, as in uWSGI's stats.
 func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 	n := ss.n
-	v, now, wall := l.View(), n.deps.Clock.Now(), time.Now()
+	v := l.View()
+	now := n.deps.Clock.Now()
+	wall := time.Now()
 	t := stats.Legion{
 		Name: l.Name(), Address: n.advertisedAddr(), ID: v.Self, ViewHash: uint32(v.Hash()), Quorum: v.Quorum, Lord: v.Lord, IsLord: l.IsLord(), LordSince: l.LordSince(), Epoch: v.Epoch,
 	}
@@ -349,7 +363,8 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 		t.LordValor = lord.Valor
 	}
 	if lord, ok := v.ExternalLord(); ok {
-		t.Lord, t.LordValor = lord.ID, lord.Valor
+		t.Lord = lord.ID
+		t.LordValor = lord.Valor
 	}
 	for _, m := range v.Gate.Members {
 		t.Members = append(t.Members, stats.Member{Name: m.Name, ID: m.ID, Address: m.Host, Valor: m.Valor, LastSeen: wall.Add(-m.Age), Alive: true})

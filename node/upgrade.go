@@ -113,7 +113,8 @@ func (n *Node) upgrade(ctx context.Context, r api.UpgradeRequest, restart []stri
 		n.log.Info("upgrading to new binary", "version", to, "binary", next.Name())
 	}
 	n.upgrader.stopStarted = n.deps.Clock.Now()
-	n.upgrader.reload, n.upgrader.restart = r.Reload, restart
+	n.upgrader.reload = r.Reload
+	n.upgrader.restart = restart
 	n.upgrader.next.Store(next)
 	n.shutdown() // inProgress stays locked: this binary cannot start another upgrade
 	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: to, Binary: next.Name(), Changes: next.Changes()}, nil
@@ -247,7 +248,9 @@ func (u *upgrader) resume(h *upgrade.Handoff) error {
 		h.Close()
 		return err
 	}
-	u.resumed, u.count, u.n.started = h, h.Count, h.Started
+	u.resumed = h
+	u.count = h.Count
+	u.n.started = h.Started
 	u.n.draining.Store(h.Draining)
 	u.stoppingEpochs.Store(int32(len(u.removedLegions())))
 	u.lastStatus.Store(&api.UpgradeStatus{Count: h.Count, From: h.Version})
@@ -284,7 +287,10 @@ func (u *upgrader) releaseAdopted() {
 			g.Control.Close()
 		}
 	}
-	u.adopted, u.adoptedDaemons, u.adoptedJobs, u.orphanPIDs = nil, nil, nil, daemons.InheritedChildren()
+	u.adopted = nil
+	u.adoptedDaemons = nil
+	u.adoptedJobs = nil
+	u.orphanPIDs = daemons.InheritedChildren()
 }
 
 // adoptedWorkload is the running workload of one epoch, inherited from the previous binary.
@@ -402,9 +408,11 @@ func (u *upgrader) reportResumed() {
 	u.lastStatus.Store(&api.UpgradeStatus{
 		Count: h.Count, From: h.Version, Gap: now.MaxSince(h.StopStarted), Ready: true, Changed: u.changedLegions, ChangedDaemons: u.changedDaemons,
 	})
-	log, message := n.log, "reloaded"
+	log := n.log
+	message := "reloaded"
 	if !h.Reload {
-		log, message = log.With("from", h.Version, "to", n.deps.Version), "upgraded"
+		log = log.With("from", h.Version, "to", n.deps.Version)
+		message = "upgraded"
 	}
 	log.Info(message, "gap", now.MaxSince(h.StopStarted), "stopping", h.StopFinished.MaxSince(h.StopStarted),
 		"starting", now.MaxSince(h.StopFinished), "legions", len(u.adopted)-len(u.removedLegions()), "daemons", len(h.Guardians))

@@ -70,10 +70,14 @@ func (n *Node) openCluster(h *upgrade.Handoff) error {
 func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	var controlSeq, cacheSeq uint64
 	if h != nil {
-		controlSeq, cacheSeq = h.ControlSeq, h.CacheSeq
+		controlSeq = h.ControlSeq
+		cacheSeq = h.CacheSeq
 	}
-	control, cache := cachefsm.NewControlState(), cachefsm.NewCacheState()
-	n.leases, n.history, n.lockState = control.Leases, control.History, cache.Locks
+	control := cachefsm.NewControlState()
+	cache := cachefsm.NewCacheState()
+	n.leases = control.Leases
+	n.history = control.History
+	n.lockState = cache.Locks
 	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), control, controlStream, cluster.ControlKinds)
 	if err != nil {
 		return err
@@ -118,10 +122,13 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		Log:   n.log, NodeName: n.host.Name, ShuttingDown: n.stopping.Load, ReapAfter: n.cfg.Raft.ReapAfter,
 		ProbeIdle: true, Running: n.runningVoters, OnRollback: n.recordRollback,
 	}
-	o.Joined, o.Resumed, o.BeforeWrite = n.id.ClusterID != "", n.upgrader.resumed != nil, n.deps.BeforeDiskWrite
+	o.Joined = n.id.ClusterID != ""
+	o.Resumed = n.upgrader.resumed != nil
+	o.BeforeWrite = n.deps.BeforeDiskWrite
 	if stream == cacheStream {
 		// After a reload, a lord must renew its lease before it has loaded the caches and limits, which may be large.
-		o.ProbeQuorum, o.RestoreInBackground = true, n.upgrader.resumed != nil
+		o.ProbeQuorum = true
+		o.RestoreInBackground = n.upgrader.resumed != nil
 		if h := n.upgrader.resumed; h != nil {
 			o.LastApplied = h.CacheApplied
 		}
@@ -134,10 +141,13 @@ func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table c
 		o.SnapshotEvery = controlSnapshotEvery
 	}
 	if !n.deps.Memory {
-		o.DataDir, o.Dir = n.cfg.Data, filepath.Join(n.cfg.Data, name)
+		o.DataDir = n.cfg.Data
+		o.Dir = filepath.Join(n.cfg.Data, name)
 	}
 	if n.cluster != nil {
-		o.Streams, o.RPC, o.Peers = n.cluster.Streams(stream), n.cluster, raftPeers{n}
+		o.Streams = n.cluster.Streams(stream)
+		o.RPC = n.cluster
+		o.Peers = raftPeers{n}
 	}
 	g, err := cachefsm.Open(o)
 	if err != nil {
@@ -218,10 +228,12 @@ func (c legionControl) Leading() bool {
 	if l == nil {
 		return leads
 	}
-	v, leader := l.View(), host.Member{ID: c.Leader()}
+	v := l.View()
+	leader := host.Member{ID: c.Leader()}
 	if !leads {
 		m, alive := c.node.aliveMembers()[leader.ID]
-		leader.Incarnation, leader.Alive = m.Incarnation, alive
+		leader.Incarnation = m.Incarnation
+		leader.Alive = alive
 	}
 	return v.ShouldPropose(c.node.id.ID, leads, leader)
 }
@@ -271,11 +283,13 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 			CommittedState:        func(ctx context.Context) (lord.State, error) { return n.committedLease(ctx, cfg.Name) },
 		}
 		if n.cluster != nil {
-			d.Gossip, d.Fetch = n.cluster, legion.ScrollFetcher(n.host)
+			d.Gossip = n.cluster
+			d.Fetch = legion.ScrollFetcher(n.host)
 		}
 		n.connectGate(cfg.Name, &d)
 		if h != nil && h.Legions[cfg.Name] != nil {
-			d.Resume, d.Workload = h.Legions[cfg.Name], n.upgrader.adoptedFor(cfg.Name)
+			d.Resume = h.Legions[cfg.Name]
+			d.Workload = n.upgrader.adoptedFor(cfg.Name)
 			if w, ok := d.Workload.(guardianWorkload); ok {
 				d.WorkloadChanged = !n.guardians.matchesConfig(w, cfg)
 				if d.WorkloadChanged {

@@ -31,16 +31,20 @@ func (c *ruleChain) run(r *Request) Verdict {
 	if len(c.rules) == 0 {
 		return Next
 	}
-	outer, where := r.match, r.where
+	outer := r.match
+	where := r.where
 	verdict := c.walk(r)
-	r.match, r.where = outer, where
+	r.match = outer
+	r.where = where
 	return verdict
 }
 
 func (c *ruleChain) walk(r *Request) Verdict {
 	for i := 0; i < len(c.rules); {
 		rule := &c.rules[i]
-		r.match, r.where, r.scratch = regexpMatch{}, rule.where, r.scratch[:0]
+		r.match = regexpMatch{}
+		r.where = rule.where
+		r.scratch = r.scratch[:0]
 		switch v := rule.run(r); v {
 		case Next:
 			i++

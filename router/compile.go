@@ -245,7 +245,8 @@ func (s *RuleScope) buildCondition(text string) (Condition, error) {
 	case builder == nil:
 		return nil, fmt.Errorf("unknown condition %q%s", name, didYouMean(name, s.registry.Conditions))
 	}
-	s.Name, s.inCondition = name, true
+	s.Name = name
+	s.inCondition = true
 	is, err := builder(args, s)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
@@ -280,8 +281,11 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 	if rule.Subject == "host" {
 		base = hostOrServer
 	}
-	groups, masked, path := s.groups, s.maskGroups, rule.Subject == ""
-	s.testsPath, s.testsURI = path, rule.Subject == "uri"
+	groups := s.groups
+	masked := s.maskGroups
+	path := rule.Subject == ""
+	s.testsPath = path
+	s.testsURI = rule.Subject == "uri"
 	return func(r *Request) (is bool, err error) {
 		text, ok := r.lookup(name, base)
 		switch {

@@ -20,7 +20,8 @@ func splitOperands(args string, s *RuleScope) (a, b Template, ok bool) {
 		s.Noticef("%s: %q has no semicolon, so the condition is always false", s.Name, args)
 		return Template{}, Template{}, false
 	}
-	s.testsPath, s.testsURI = strings.Contains(args, "PATH_INFO"), strings.Contains(args, "REQUEST_URI")
+	s.testsPath = strings.Contains(args, "PATH_INFO")
+	s.testsURI = strings.Contains(args, "REQUEST_URI")
 	return s.ParseTemplate(left), s.ParseTemplate(right), true
 }
 
@@ -157,7 +158,8 @@ func networkContains(address string, network netip.Prefix) bool {
 func (f ipFamily) network(text string) (netip.Prefix, error) {
 	network, err := netip.ParsePrefix(text)
 	if addr, plain := netip.ParseAddr(text); plain == nil {
-		network, err = netip.PrefixFrom(addr, addr.BitLen()), nil
+		network = netip.PrefixFrom(addr, addr.BitLen())
+		err = nil
 	}
 	if err != nil || !f.is(network.Addr()) {
 		return network, fmt.Errorf("%q is not a valid %s network (example: %s)", text, f.name, f.example)

@@ -141,14 +141,22 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 		return nil, err
 	}
 	rt.serverNameFromHost = cfg.ServerNameFromHost
-	rt.headerOptions, rt.logFormat, rt.logFilter, rt.accessLog, rt.keepSlashes = cfg.groupHeaderOptions(), line, cfg.LogFilter, cfg.AccessLog, cfg.KeepEncodedSlashes
-	rt.metrics, rt.errorPages = metrics, cfg.ErrorPages
+	rt.headerOptions = cfg.groupHeaderOptions()
+	rt.logFormat = line
+	rt.logFilter = cfg.LogFilter
+	rt.accessLog = cfg.AccessLog
+	rt.keepSlashes = cfg.KeepEncodedSlashes
+	rt.metrics = metrics
+	rt.errorPages = cfg.ErrorPages
 	for _, p := range cfg.ErrorPages {
 		p.noticeIfMissing(rt)
 	}
-	rt.vars, rt.proxies = cfg.DefaultVars, cfg.TrustedProxies
+	rt.vars = cfg.DefaultVars
+	rt.proxies = cfg.TrustedProxies
 	rt.notices = append(rt.notices, rt.varUsage.notices(cfg)...)
-	rt.exportCert, rt.harakiri, rt.backtraceDepth = cfg.ExportCert, cfg.Harakiri, cfg.BacktraceDepth
+	rt.exportCert = cfg.ExportCert
+	rt.harakiri = cfg.Harakiri
+	rt.backtraceDepth = cfg.BacktraceDepth
 	if cfg.LogRegistry {
 		actions, conditions, vars := registry.Names()
 		log.Info("available routing actions, conditions and variables", "actions", strings.Join(actions, " "), "conditions", strings.Join(conditions, " "), "variables", strings.Join(vars, " "))

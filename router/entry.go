@@ -73,7 +73,8 @@ func normalizeAuthorization(value string) string {
 	if end == len(value) || !isPadding(value[end]) {
 		return value // a key without a scheme
 	}
-	scheme, credentials := value[:end], trimPadding(value[end:])
+	scheme := value[:end]
+	credentials := trimPadding(value[end:])
 	for _, registered := range [...]string{"Basic", "Bearer"} {
 		if strings.EqualFold(scheme, registered) {
 			scheme = registered

@@ -47,7 +47,8 @@ func (r *Request) writePageFile(file *os.File) bool {
 		return false
 	}
 	header := r.Header()
-	header["Content-Type"], header["Content-Length"] = textHTML, []string{strconv.FormatInt(info.Size(), 10)}
+	header["Content-Type"] = textHTML
+	header["Content-Length"] = []string{strconv.FormatInt(info.Size(), 10)}
 	if set := r.router.setFileHeaders; set != nil {
 		set(header, file.Name())
 	}

@@ -26,7 +26,8 @@ func (s *RuleScope) ParsePathTemplate(text string) func(r *Request) (string, err
 
 // parseFileTemplate is like ParsePathTemplate, but its function returns empty and relative names unchanged.
 func (s *RuleScope) parseFileTemplate(text string) func(r *Request) (string, error) {
-	t, allowed := s.ParseTemplate(text), countDotDot(text)
+	t := s.ParseTemplate(text)
+	allowed := countDotDot(text)
 	return func(r *Request) (string, error) {
 		name := t.Expand(r)
 		if strings.IndexByte(name, 0) >= 0 || countDotDot(name) > allowed {

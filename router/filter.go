@@ -121,7 +121,8 @@ func (r *Request) closeFilters() {
 		r.noteFilterError(f.Close())
 	}
 	if err := r.filterErr; err != nil {
-		r.filterErr, r.discardOutput = nil, false
+		r.filterErr = nil
+		r.discardOutput = false
 		r.Abort(err)
 		return
 	}
@@ -163,7 +164,8 @@ func (c *captureFilter) Write(p []byte) (int, error) {
 	switch {
 	case c.overLimit:
 	case c.body.Len()+len(p) > c.limit:
-		c.overLimit, c.body = true, bytes.Buffer{}
+		c.overLimit = true
+		c.body = bytes.Buffer{}
 	default:
 		c.body.Write(p)
 	}
@@ -199,7 +201,8 @@ type encodingTracker struct {
 
 func (c *encodingTracker) begin() *FilterOutput {
 	if !c.started {
-		c.started, c.name = true, c.Header().Get("Content-Encoding")
+		c.started = true
+		c.name = c.Header().Get("Content-Encoding")
 	}
 	return c.FilterOutput
 }

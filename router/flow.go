@@ -50,7 +50,10 @@ func returnStatus(args string, s *RuleScope) (Action, error) {
 
 // gotoAction builds goto:LABEL and goto:NUMBER. A constant target is validated at compile time.
 func gotoAction(args string, s *RuleScope) (Action, error) {
-	text, c, from, count := s.ParseTemplate(args), s.chain, s.index, s.count
+	text := s.ParseTemplate(args)
+	c := s.chain
+	from := s.index
+	count := s.count
 	label, ok := text.Constant()
 	if !ok {
 		c.reach.anyTarget = true

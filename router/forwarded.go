@@ -12,7 +12,8 @@ type ForwardedVars struct {
 type varsProvider interface{ ForwardedVars() *ForwardedVars }
 
 func (r *Request) applyForwardedVars(forwarded *ForwardedVars) {
-	r.Modifier1, r.Modifier2 = forwarded.Modifier1, forwarded.Modifier2
+	r.Modifier1 = forwarded.Modifier1
+	r.Modifier2 = forwarded.Modifier2
 	for _, v := range forwarded.Vars {
 		if (v[0] == "PATH_INFO" || v[0] == "SCRIPT_NAME") && hasDotSegment(v[1], decoded) {
 			r.malformed = true

@@ -26,7 +26,8 @@ func (g *grpcStatus) readHeader(header http.Header) {
 	kind := strings.ToLower(header.Get("Content-Type"))
 	g.code = header.Get(grpcStatusField)
 	g.isGRPC = strings.HasPrefix(kind, "application/grpc")
-	g.web, g.text = strings.HasPrefix(kind, "application/grpc-web"), strings.HasPrefix(kind, "application/grpc-web-text")
+	g.web = strings.HasPrefix(kind, "application/grpc-web")
+	g.text = strings.HasPrefix(kind, "application/grpc-web-text")
 }
 
 // readBody scans the next bytes of a gRPC-Web response.
@@ -52,16 +53,19 @@ func (g *grpcStatus) readFrames(p []byte) {
 	for len(p) > 0 {
 		if g.skip > 0 {
 			n := min(g.skip, int64(len(p)))
-			g.skip, p = g.skip-n, p[n:]
+			g.skip = g.skip - n
+			p = p[n:]
 			continue
 		}
-		g.frame, p = append(g.frame, p[0]), p[1:]
+		g.frame = append(g.frame, p[0])
+		p = p[1:]
 		if len(g.frame) < headerSize {
 			continue
 		}
 		switch length := int64(binary.BigEndian.Uint32(g.frame[1:])); {
 		case g.frame[0] != trailersFlag || length > maxTrailers:
-			g.skip, g.frame = length, g.frame[:0]
+			g.skip = length
+			g.frame = g.frame[:0]
 		case int64(len(g.frame)) == headerSize+length:
 			for line := range strings.Lines(string(g.frame[headerSize:])) {
 				if name, value, _ := strings.Cut(line, ":"); strings.EqualFold(name, grpcStatusField) {

@@ -80,7 +80,9 @@ func hashItem(args string, s *RuleScope) (Action, error) {
 	if newHash == nil {
 		return nil, fmt.Errorf("unknown algo=%s%s (supported: djb33x, murmur2, rand, rr)", algorithm, didYouMean(algorithm, hashes))
 	}
-	key, name, hash := s.ParseTemplate(keys["key"]), keys["var"], newHash()
+	key := s.ParseTemplate(keys["key"])
+	name := keys["var"]
+	hash := newHash()
 	s.DeclareVar(name)
 	return func(r *Request) Verdict {
 		r.AddVar(name, items[hash(key.Expand(r))%uint32(len(items))])

@@ -15,7 +15,8 @@ func addHeader(args string, s *RuleScope) (Action, error) {
 		return nil, fmt.Errorf("%q has no colon; expected Name: value", args)
 	}
 	name, value, _ := strings.Cut(args, ":")
-	nameText, valueText := s.ParseTemplate(name), s.ParseTemplate(strings.TrimLeft(value, " \t"))
+	nameText := s.ParseTemplate(name)
+	valueText := s.ParseTemplate(strings.TrimLeft(value, " \t"))
 	if constant, ok := nameText.Constant(); ok && !isToken(constant) {
 		return nil, fmt.Errorf("%q is not a header name", constant)
 	}

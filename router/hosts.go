@@ -28,7 +28,8 @@ func hostsAccess(args string, s *RuleScope) (Action, error) {
 		return nil, fmt.Errorf("action=%s: only action=hosts is supported, as in uWSGI; to allow a single network, use route-if-not = ipv4in:${REMOTE_ADDR};10.0.0.0/8 return:403", action)
 	}
 	s.access = accessDeny
-	daemon, addr := orElse("daemon", "uwsgi"), s.ParseTemplate(orElse("addr", "${REMOTE_ADDR}"))
+	daemon := orElse("daemon", "uwsgi")
+	addr := s.ParseTemplate(orElse("addr", "${REMOTE_ADDR}"))
 	allow := WatchFile(orElse("allow", "/etc/hosts.allow"), parseHosts)
 	deny := WatchFile(orElse("deny", "/etc/hosts.deny"), parseHosts)
 	for _, file := range []*WatchedFile[hostsFile]{allow, deny} {
@@ -112,7 +113,9 @@ func (l *hostsList) matches(match func(item string) bool) bool {
 func parseHosts(text []byte) (hostsFile, error) {
 	var file hostsFile
 	var errs []error
-	n, first, long := 0, 0, ""
+	n := 0
+	first := 0
+	long := ""
 	for line := range strings.Lines(string(text)) {
 		n++
 		if long == "" {
@@ -123,7 +126,8 @@ func parseHosts(text []byte) (hostsFile, error) {
 			long += more
 			continue
 		}
-		line, long = strings.TrimSpace(long+line), ""
+		line = strings.TrimSpace(long + line)
+		long = ""
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
@@ -265,7 +269,8 @@ func clientMatch(item, addr string) bool {
 
 // wordMatch matches a hosts_access(5) pattern against a name or address.
 func wordMatch(item, text string) bool {
-	item, text = strings.ToLower(item), strings.ToLower(text)
+	item = strings.ToLower(item)
+	text = strings.ToLower(text)
 	switch {
 	case strings.ContainsAny(item, "*?"):
 		is, err := path.Match(strings.NewReplacer(`\`, `\\`, "[", `\[`).Replace(item), text)
@@ -313,7 +318,9 @@ func (m networkAddr) matches(mask netip.Addr, text string) bool {
 	if err != nil || addr.BitLen() != network.BitLen() {
 		return false
 	}
-	got, want, ones := addr.AsSlice(), network.AsSlice(), mask.AsSlice()
+	got := addr.AsSlice()
+	want := network.AsSlice()
+	ones := mask.AsSlice()
 	for i := range ones {
 		if got[i]&ones[i] != want[i] {
 			return false

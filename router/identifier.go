@@ -177,7 +177,8 @@ func (f pairFormat) find(text, name string) (value string, err error) {
 			case strings.Contains(part, f.ambiguous):
 				err = fmt.Errorf("the %s %s is ambiguous because of the character %s", f.noun, name, f.ambiguous)
 			}
-			value, found = f.decode(v), true
+			value = f.decode(v)
+			found = true
 		}
 	}
 	return value, err

@@ -157,7 +157,8 @@ func (m metricBuilders) change(op MetricOp) ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
-		nameText, by := s.ParseTemplate(name), s.ParseTemplate(amount)
+		nameText := s.ParseTemplate(name)
+		by := s.ParseTemplate(amount)
 		if constant, ok := nameText.Constant(); ok {
 			found, err := m.find(constant)
 			if err != nil {

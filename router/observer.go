@@ -29,7 +29,10 @@ const (
 )
 
 // ExcludeFromStats excludes the request from all counters and from the access log. It is intended for health checks.
-func (r *Request) ExcludeFromStats() { r.uncounted, r.skipLog = true, true }
+func (r *Request) ExcludeFromStats() {
+	r.uncounted = true
+	r.skipLog = true
+}
 
 // CountsInStats reports whether the request is counted, that is, ExcludeFromStats was not called.
 func (r *Request) CountsInStats() bool { return !r.uncounted }

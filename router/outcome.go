@@ -103,7 +103,8 @@ func (r *Request) AwaitField(name string) {
 	r.AwaitResponse()
 	o := r.outcome
 	if o.fields == nil {
-		o.fields, o.hidden = map[string]string{}, http.Header{}
+		o.fields = map[string]string{}
+		o.hidden = http.Header{}
 	}
 	o.fields[name] = ""
 }

@@ -22,7 +22,8 @@ func (s *RuleScope) Publish(value any) { s.published = value }
 // tests the request currently passes. Jumps are not followed. Call PublishedAfter at compile time, and the returned
 // function only while handling a request.
 func (s *RuleScope) PublishedAfter() func(*Request) iter.Seq[any] {
-	c, index := s.chain, s.index
+	c := s.chain
+	index := s.index
 	return func(r *Request) iter.Seq[any] {
 		return func(yield func(any) bool) {
 			for _, o := range c.published {

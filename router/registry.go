@@ -54,7 +54,9 @@ func (reg Registry) With(other Registry) Registry {
 	reg.Vars = merged(reg.Vars, other.Vars)
 	reg.MIMETypes = merged(reg.MIMETypes, other.MIMETypes)
 	if other.Handler != nil {
-		reg.Handler, reg.Modifier1, reg.Modifier2 = other.Handler, other.Modifier1, other.Modifier2
+		reg.Handler = other.Handler
+		reg.Modifier1 = other.Modifier1
+		reg.Modifier2 = other.Modifier2
 	}
 	if other.SetFileHeaders != nil {
 		reg.SetFileHeaders = other.SetFileHeaders

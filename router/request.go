@@ -78,8 +78,11 @@ func (r *Request) runDeferred() {
 
 // begin initializes a pooled Request for a new HTTP request.
 func (r *Request) begin(rt *Router, w http.ResponseWriter, req *http.Request) {
-	r.router, r.HTTP, r.started = rt, req, time.Now()
-	r.Modifier1, r.Modifier2 = rt.modifier1, rt.modifier2
+	r.router = rt
+	r.HTTP = req
+	r.started = time.Now()
+	r.Modifier1 = rt.modifier1
+	r.Modifier2 = rt.modifier2
 	r.malformed = !normalizeRequest(req)
 	rt.stripHeaders(req.Header)
 	delete(req.Header, "Proxy") // httpoxy: CGI libraries would use HTTP_PROXY as their outgoing proxy (CVE-2016-5385)
@@ -107,7 +110,10 @@ func (r *Request) reset() {
 	if r.timeout.ctx != nil {
 		r.timeout.ctx.cancel()
 	}
-	vars, logVars, scratch, runes := r.vars, r.logVars, r.scratch, r.runes
+	vars := r.vars
+	logVars := r.logVars
+	scratch := r.scratch
+	runes := r.runes
 	clear(vars)
 	clear(logVars)
 	if cap(scratch) > keep {
@@ -323,7 +329,8 @@ func hostOrServer(r *Request) (string, bool) {
 func (r *Request) pathInfo() string {
 	if !r.pathKnown {
 		path, _ := splitTarget(r.HTTP.RequestURI)
-		r.path, r.pathKnown = r.router.pathInfo(path), true
+		r.path = r.router.pathInfo(path)
+		r.pathKnown = true
 	}
 	return r.path
 }

@@ -42,7 +42,10 @@ type responseState struct {
 // reasonPhraseSetter is implemented by HTTP/1 ResponseWriters that support a custom reason phrase in the status line.
 type reasonPhraseSetter interface{ SetPhrase(phrase string) }
 
-func (s *responseState) begin(w http.ResponseWriter) { s.w, s.length = w, -1 }
+func (s *responseState) begin(w http.ResponseWriter) {
+	s.w = w
+	s.length = -1
+}
 
 // recycled returns an empty responseState that reuses the slices of the receiver.
 func (s *responseState) recycled() responseState {
@@ -79,11 +82,13 @@ func (r *Request) Fail(err error) Verdict {
 	if timedOut {
 		r.SetTimeout(0) // clear the timeout, so that the error rules can run
 		if status >= http.StatusInternalServerError {
-			status, wait = http.StatusGatewayTimeout, 0
+			status = http.StatusGatewayTimeout
+			wait = 0
 		}
 	}
 	r.discardFilters() // drop any partial body held by filters
-	r.size, r.wroteHeader = 0, false
+	r.size = 0
+	r.wroteHeader = false
 	r.retryAfter = ""
 	if wait > 0 {
 		r.retryAfter = strconv.FormatInt(int64((wait+time.Second-1)/time.Second), 10)
@@ -189,7 +194,8 @@ func (r *Request) setStatus(status int, phrase string) {
 	if phrase == "" {
 		phrase = ReasonPhrase(status)
 	}
-	r.status, r.phrase = status, phrase
+	r.status = status
+	r.phrase = phrase
 	if r.outcome != nil {
 		r.outcome.statusSet(status)
 	}
@@ -208,7 +214,8 @@ func (r *Request) runResponseRules() {
 		return
 	}
 	if r.status == 0 && !r.discardOutput {
-		r.status, r.phrase = http.StatusOK, ReasonPhrase(http.StatusOK)
+		r.status = http.StatusOK
+		r.phrase = ReasonPhrase(http.StatusOK)
 	}
 	r.ranResponseRules = true
 	if r.outcome != nil {
@@ -364,11 +371,14 @@ func (r *Request) Hijack(status int) (net.Conn, *bufio.ReadWriter, error) {
 		return nil, nil, err
 	}
 	r.discardFilters()
-	r.status, r.phrase = status, ReasonPhrase(status)
+	r.status = status
+	r.phrase = ReasonPhrase(status)
 	if r.outcome != nil {
 		r.outcome.statusSet(status)
 	}
-	r.headersSent, r.discardOutput, r.ranResponseRules = true, true, true
+	r.headersSent = true
+	r.discardOutput = true
+	r.ranResponseRules = true
 	return conn, buf, nil
 }
 

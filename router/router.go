@@ -149,13 +149,16 @@ func (rt *Router) runFinalRules(r *Request) {
 	if len(rt.final.rules) == 0 {
 		return
 	}
-	request, due := r.HTTP, r.timeout
-	r.HTTP, r.timeout = request.WithContext(context.WithoutCancel(request.Context())), requestTimeout{}
+	request := r.HTTP
+	due := r.timeout
+	r.HTTP = request.WithContext(context.WithoutCancel(request.Context()))
+	r.timeout = requestTimeout{}
 	rt.final.run(r)
 	if r.timeout.ctx != nil {
 		r.timeout.ctx.cancel()
 	}
-	r.HTTP, r.timeout = request, due
+	r.HTTP = request
+	r.timeout = due
 }
 
 // recoverPanic turns a panic into a 500 response. If the headers were already sent, it marks the response as
@@ -179,7 +182,9 @@ func (rt *Router) recoverPanic(r *Request, complete *bool) {
 		*complete = false
 		return
 	}
-	r.discardOutput, r.inErrorRules, r.ranResponseRules = false, true, true // skip the error and response rules
+	r.discardOutput = false
+	r.inErrorRules = true
+	r.ranResponseRules = true // skip the error and response rules
 	r.Fail(panicError(p))
 }
 

@@ -41,7 +41,8 @@ func setVar(name string) ActionBuilder {
 				return Next
 			}, nil
 		}
-		s.rewritesPath, s.rewritesURI = name == "PATH_INFO", name == "REQUEST_URI"
+		s.rewritesPath = name == "PATH_INFO"
+		s.rewritesURI = name == "REQUEST_URI"
 		return func(r *Request) Verdict {
 			value, err := expand(r)
 			if err != nil {
@@ -141,7 +142,8 @@ func arithmeticAction(op func(a, b int64) int64) ActionBuilder {
 			return nil, err
 		}
 		s.DeclareVar(name)
-		text, value := s.ParseTemplate(amount), s.requestVar(name)
+		text := s.ParseTemplate(amount)
+		value := s.requestVar(name)
 		return func(r *Request) Verdict {
 			n := op(ParseLeadingInt(value(r)), ParseLeadingInt(text.Expand(r)))
 			r.AddVar(name, strconv.FormatInt(n, 10))

@@ -46,7 +46,9 @@ func (r *Request) setTimeout(d time.Duration, option string) {
 	case d == 0:
 		return
 	}
-	r.timeout.at, r.timeout.option, r.timeout.limit = time.Time{}, option, d
+	r.timeout.at = time.Time{}
+	r.timeout.option = option
+	r.timeout.limit = d
 	if d > 0 {
 		r.timeout.at = time.Now().Add(d)
 	}
@@ -61,7 +63,8 @@ func (r *Request) setTimeout(d time.Duration, option string) {
 
 // pauseTimeout stops the request's timeout until resume is called. A timeout that has expired stays expired.
 func (r *Request) pauseTimeout() (resume func()) {
-	paused, left := r.timeout, time.Until(r.timeout.at)
+	paused := r.timeout
+	left := time.Until(r.timeout.at)
 	if left <= 0 { // also if there is no timeout
 		return func() {}
 	}

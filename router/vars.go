@@ -49,7 +49,8 @@ func lookupPair(text string, separator byte, name string) string {
 }
 
 func mimeVar(name string, s *RuleScope) VarFunc {
-	file, types := s.requestVar(name), s.MIMETypes()
+	file := s.requestVar(name)
+	types := s.MIMETypes()
 	return func(r *Request) string { return types.ForFile(file(r)) }
 }
 

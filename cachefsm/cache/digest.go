@@ -12,7 +12,8 @@ import (
 // Digest captures the current state, as Snapshot does, and returns a function that writes a canonical summary of it.
 // A snapshot is not canonical, because the position of an item depends on when its replica last restarted.
 func (t *StateMachine) Digest() func(context.Context, io.Writer) error {
-	at, all := t.at, t.freeze()
+	at := t.at
+	all := t.freeze()
 	return func(ctx context.Context, w io.Writer) error {
 		b := op.AppendUvarint(op.AppendUvarint(nil, uint64(at)), uint64(len(all)))
 		for _, f := range all {

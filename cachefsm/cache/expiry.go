@@ -54,7 +54,8 @@ func (w *expiryQueue) Less(i, j int) bool { return w.waiting[i].tick < w.waiting
 
 func (w *expiryQueue) Swap(i, j int) {
 	w.waiting[i], w.waiting[j] = w.waiting[j], w.waiting[i]
-	w.waiting[i].heapIndex, w.waiting[j].heapIndex = i, j
+	w.waiting[i].heapIndex = i
+	w.waiting[j].heapIndex = j
 }
 
 // Push implements heap.Interface.
@@ -81,7 +82,8 @@ func (w *expiryQueue) link(s *itemSlab, id uint32, at int64) {
 		heap.Push(w, b)
 	}
 	it := s.mutable(id)
-	it.prev, it.next = 0, b.head
+	it.prev = 0
+	it.next = b.head
 	if b.head != 0 {
 		s.mutable(b.head).prev = id
 	}

@@ -20,7 +20,8 @@ func Use(cache string, keys ...string) []byte {
 // KeyOfGet returns the key that a Get or Gets op reads. ok is false for any other op.
 func KeyOfGet(o []byte) (key string, ok bool) {
 	r := op.NewReader(o)
-	kind, _ := r.Byte(), r.Bytes()
+	kind := r.Byte()
+	_ = r.Bytes()
 	key = string(r.Bytes())
 	return key, (kind == kindGet || kind == kindGets) && r.Done()
 }
@@ -62,14 +63,17 @@ func (l *recencyList) push(id uint32) {
 	}
 	links := *l
 	newest := links[0].prev
-	links[id].prev, links[id].next = newest, 0
-	links[newest].next, links[0].prev = id, id
+	links[id].prev = newest
+	links[id].next = 0
+	links[newest].next = id
+	links[0].prev = id
 }
 
 func (l recencyList) remove(id uint32) {
 	if l != nil {
 		prev, next := l[id].prev, l[id].next
-		l[prev].next, l[next].prev = next, prev
+		l[prev].next = next
+		l[next].prev = prev
 	}
 }
 

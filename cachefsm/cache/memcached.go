@@ -89,7 +89,8 @@ func appendLifetime(b []byte, expires time.Duration) []byte {
 }
 
 func readLifetime(r *op.Reader) (expires time.Duration, ok bool) {
-	expires, expired := readTTL(r), r.Byte()
+	expires = readTTL(r)
+	expired := r.Byte()
 	if expired == 1 {
 		return -1, expires == 0
 	}
@@ -99,7 +100,8 @@ func readLifetime(r *op.Reader) (expires time.Duration, ok bool) {
 // applyMemcached applies a Put, Touch or Count op. r is positioned after the key, and k is nil for an unknown cache.
 func applyMemcached(k *cacheStore, at time.Duration, kind byte, key []byte, r *op.Reader) op.Result {
 	if kind == kindCount {
-		direction, delta := MathOp(r.Byte()), r.Uvarint()
+		direction := MathOp(r.Byte())
+		delta := r.Uvarint()
 		if code := checkOp(k, r.Done() && direction <= Dec); code != op.OK {
 			return op.Result{Code: code}
 		}
@@ -112,7 +114,9 @@ func applyMemcached(k *cacheStore, at time.Duration, kind byte, key []byte, r *o
 		}
 		return op.Result{Code: k.touch(at, key, expires)}
 	}
-	when, flags, value := Condition(r.Byte()), r.Uvarint(), r.Bytes()
+	when := Condition(r.Byte())
+	flags := r.Uvarint()
+	value := r.Bytes()
 	var unique uint64
 	if when == ifUnchanged {
 		unique = r.Uvarint()
@@ -164,7 +168,8 @@ func (k *cacheStore) count(key []byte, direction MathOp, delta uint64) op.Result
 		return op.Result{Code: op.NotFound}
 	}
 	it := k.slab.at(id)
-	n, ok := uint64(it.num), it.num >= 0
+	n := uint64(it.num)
+	ok := it.num >= 0
 	if it.isBytes() {
 		n, ok = ParseDecimal(it.value())
 	}

@@ -46,7 +46,8 @@ func (t *StateMachine) freeze() []cacheSnapshot {
 // may run concurrently with Apply, because pages are copied on write. A cache with PurgeLRU adds a copy of 8 bytes per
 // item.
 func (t *StateMachine) Snapshot() func(io.Writer) error {
-	at, all := t.at, t.freeze()
+	at := t.at
+	all := t.freeze()
 	return func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 256<<10)
 		b := op.AppendUvarint([]byte{snapshotVersion}, uint64(at))
@@ -167,7 +168,8 @@ func (t *StateMachine) Restore(r io.Reader) (adopt func(), err error) {
 func restoreCache(t *StateMachine, s *op.Stream) {
 	spec := Spec{Name: s.String(MaxName), Items: s.Count(MaxItems), BlockSize: s.Count(MaxBlockSize), KeySize: s.Count(MaxKeySize)}
 	spec.setFlags(s.Byte(), s.Varint)
-	n, writes := s.Count(MaxItems), s.Uvarint()
+	n := s.Count(MaxItems)
+	writes := s.Uvarint()
 	if s.Err() != nil || spec.Name == "" || t.caches[spec.Name] != nil {
 		s.Fail(op.ErrCorrupt)
 		return
@@ -181,14 +183,16 @@ func restoreCache(t *StateMachine, s *op.Stream) {
 	for ; n > 0 && s.Err() == nil; n-- {
 		text = restoreItem(k, s, text[:0])
 	}
-	k.spec.Items, k.writes = items, writes
+	k.spec.Items = items
+	k.writes = writes
 }
 
 func restoreItem(k *cacheStore, s *op.Stream, text []byte) []byte {
 	flags := s.Byte()
 	bytes := flags&itemBytes != 0
 	text = append(text, s.Bytes(MaxKeySize)...)
-	keyLen, num := len(text), int64(len(text))
+	keyLen := len(text)
+	num := int64(len(text))
 	if bytes {
 		text = append(text, s.Bytes(MaxBlockSize)...)
 	} else {

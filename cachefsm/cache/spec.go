@@ -65,7 +65,8 @@ func (s Spec) Clamped() Spec {
 	if s.KeySize <= 0 {
 		s.KeySize = DefaultKeySize
 	}
-	s.BlockSize, s.KeySize = min(s.BlockSize, MaxBlockSize), min(s.KeySize, MaxKeySize)
+	s.BlockSize = min(s.BlockSize, MaxBlockSize)
+	s.KeySize = min(s.KeySize, MaxKeySize)
 	return s
 }
 
@@ -108,7 +109,8 @@ func readSpec(r *op.Reader) Spec {
 
 // setFlags decodes the flags of an encoded Spec. varint reads the number that may follow them.
 func (s *Spec) setFlags(flags byte, varint func() int64) {
-	s.NodeLocal, s.FailOpen = flags&specNode != 0, flags&specOpen != 0
+	s.NodeLocal = flags&specNode != 0
+	s.FailOpen = flags&specOpen != 0
 	if flags&specPolicy != 0 {
 		s.Policy = Policy{MathInitial: varint(), PurgeLRU: flags&specPurgeLRU != 0}
 	}

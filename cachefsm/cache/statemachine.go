@@ -35,7 +35,8 @@ func (t *StateMachine) Timed() bool { return slices.ContainsFunc(t.order, (*cach
 // Advance moves the clock to at and expires the items that are due. An earlier time leaves the clock unchanged.
 func (t *StateMachine) Advance(at time.Duration) {
 	t.at = max(t.at, at)
-	now, budget := int64(t.at/tick), reapPerEntry
+	now := int64(t.at / tick)
+	budget := reapPerEntry
 	for _, k := range t.order {
 		budget = k.advance(now, budget)
 	}
@@ -72,7 +73,8 @@ func (t *StateMachine) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	}
 	switch kind {
 	case kindMath:
-		arith, amount := MathOp(r.Byte()), r.Varint()
+		arith := MathOp(r.Byte())
+		amount := r.Varint()
 		if code := checkOp(k, r.Done() && arith <= Div); code != op.OK {
 			return op.Result{Code: code}
 		}
@@ -146,7 +148,8 @@ func (t *StateMachine) Read(o []byte) op.Result {
 	if kind == kindList {
 		return t.list(r.Done())
 	}
-	k, key := t.caches[string(r.Bytes())], r.Bytes()
+	k := t.caches[string(r.Bytes())]
+	key := r.Bytes()
 	if kind != kindGet && kind != kindGets && kind != kindExists {
 		return op.Result{Code: op.Invalid}
 	}

@@ -91,7 +91,9 @@ func (k *cacheStore) replace(id uint32, text string, num int64, bytes bool, expi
 	}
 	it := k.mutableValue(id)
 	more := -it.size()
-	it.text, it.num, it.expiryAndType = text, num, packExpiryAndType(expiry, bytes)
+	it.text = text
+	it.num = num
+	it.expiryAndType = packExpiryAndType(expiry, bytes)
 	if more += it.size(); more == 0 {
 		return
 	}
@@ -119,7 +121,9 @@ func (k *cacheStore) drop(id uint32) {
 func (k *cacheStore) clear() (n int) {
 	n = k.live
 	fresh := newCacheStore(k.spec, 0)
-	fresh.now, fresh.slab.epoch, fresh.writes = k.now, k.slab.epoch, k.writes
+	fresh.now = k.now
+	fresh.slab.epoch = k.slab.epoch
+	fresh.writes = k.writes
 	*k = *fresh
 	return n
 }
@@ -231,9 +235,12 @@ func (k *cacheStore) get(at time.Duration, key []byte, withUnique bool) op.Resul
 	it := k.slab.at(id)
 	var r op.Result
 	if it.isBytes() {
-		r.Bytes, r.Num = []byte(it.value()), int64(it.flags())
+		r.Bytes = []byte(it.value())
+		r.Num = int64(it.flags())
 	} else {
-		r.IsNum, r.Num, r.Bytes = true, it.num, strconv.AppendInt(nil, it.num, 10)
+		r.IsNum = true
+		r.Num = it.num
+		r.Bytes = strconv.AppendInt(nil, it.num, 10)
 	}
 	r.TTL = it.ttl(at)
 	if withUnique {

@@ -76,11 +76,14 @@ func New() *StateMachine { return &StateMachine{items: map[string]item{}} }
 // Apply applies a Put or a Swap.
 func (s *StateMachine) Apply(_ uint64, at time.Duration, o []byte) op.Result {
 	r := op.NewReader(o)
-	kind, key, value := r.Byte(), string(r.Bytes()), r.Bytes()
+	kind := r.Byte()
+	key := string(r.Bytes())
+	value := r.Bytes()
 	var old []byte
 	var ttl uint64
 	if kind == kindSwap {
-		old, ttl = r.Bytes(), r.Uvarint()
+		old = r.Bytes()
+		ttl = r.Uvarint()
 	}
 	current, found := s.items[key]
 	switch {
@@ -93,7 +96,8 @@ func (s *StateMachine) Apply(_ uint64, at time.Duration, o []byte) op.Result {
 	case !found && len(s.items) >= maxItems:
 		return op.Result{Code: op.Full}
 	case ttl > 0:
-		s.items[key], s.timed = item{bytes.Clone(value), at + time.Duration(ttl)}, true
+		s.items[key] = item{bytes.Clone(value), at + time.Duration(ttl)}
+		s.timed = true
 	default:
 		s.items[key] = item{value: bytes.Clone(value)}
 	}
@@ -103,7 +107,8 @@ func (s *StateMachine) Apply(_ uint64, at time.Duration, o []byte) op.Result {
 // Read runs a Get or a List.
 func (s *StateMachine) Read(o []byte) (result op.Result) {
 	r := op.NewReader(o)
-	kind, key := r.Byte(), string(r.Bytes())
+	kind := r.Byte()
+	key := string(r.Bytes())
 	switch {
 	case !r.Done() || kind != kindGet && kind != kindList:
 		result.Code = op.Invalid
@@ -155,7 +160,8 @@ func (s *StateMachine) Snapshot() func(io.Writer) error {
 
 // Restore decodes a snapshot and returns a function that replaces the state with it.
 func (s *StateMachine) Restore(from io.Reader) (adopt func(), err error) {
-	in, restored := op.NewStream(from), New()
+	in := op.NewStream(from)
+	restored := New()
 	if in.More() {
 		if version := in.Byte(); version != snapshotVersion {
 			in.Fail(fmt.Errorf("unsupported version %d", version))
@@ -163,7 +169,8 @@ func (s *StateMachine) Restore(from io.Reader) (adopt func(), err error) {
 		for n := in.Count(maxItems); n > 0 && in.Err() == nil; n-- {
 			key := in.String(maxKey)
 			it := item{in.Copy(maxValue), time.Duration(in.Count(math.MaxInt))}
-			restored.items[key], restored.timed = it, restored.timed || it.expires > 0
+			restored.items[key] = it
+			restored.timed = restored.timed || it.expires > 0
 		}
 	}
 	if in.Err() != nil {

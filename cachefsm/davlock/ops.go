@@ -93,8 +93,13 @@ type fieldReader interface {
 
 func readLock(r fieldReader, text func(limit int) string) (l Lock) {
 	flags := r.Byte()
-	l.Deep, l.Shared = flags&flagDeep != 0, flags&flagShared != 0
-	l.Token, l.Path, l.Href, l.Owner, l.Principal = text(maxToken), text(maxFieldBytes), text(maxFieldBytes), text(maxFieldBytes), text(maxFieldBytes)
+	l.Deep = flags&flagDeep != 0
+	l.Shared = flags&flagShared != 0
+	l.Token = text(maxToken)
+	l.Path = text(maxFieldBytes)
+	l.Href = text(maxFieldBytes)
+	l.Owner = text(maxFieldBytes)
+	l.Principal = text(maxFieldBytes)
 	l.TTL = readTTL(r)
 	return l
 }

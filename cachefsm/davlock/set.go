@@ -218,7 +218,8 @@ func (q expiryHeap) Less(i, j int) bool { return q[i].Expires.Before(q[j].Expire
 
 func (q expiryHeap) Swap(i, j int) {
 	q[i], q[j] = q[j], q[i]
-	q[i].heapIndex, q[j].heapIndex = i, j
+	q[i].heapIndex = i
+	q[j].heapIndex = j
 }
 
 // Push implements heap.Interface.

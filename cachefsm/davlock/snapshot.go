@@ -58,7 +58,10 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.set, t.logTime, t.fence, t.changed = restored.set, restored.logTime, restored.fence, restored.changed
+		t.set = restored.set
+		t.logTime = restored.logTime
+		t.fence = restored.fence
+		t.changed = restored.changed
 	}, nil
 }
 
@@ -67,7 +70,8 @@ func (t *StateMachine) read(s *op.Stream) {
 		s.Fail(fmt.Errorf("unsupported version %d", v))
 	}
 	t.logTime = time.Duration(readTime(s).UnixNano())
-	t.fence, t.changed = s.Uvarint(), s.Uvarint()
+	t.fence = s.Uvarint()
+	t.changed = s.Uvarint()
 	last := ""
 	for n := s.Count(MaxLocks); n > 0 && s.Err() == nil; n-- {
 		l := readLock(s, s.String)

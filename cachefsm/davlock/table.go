@@ -71,7 +71,8 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, o []byte) op.Result 
 }
 
 func (t *StateMachine) create(r *op.Reader) op.Code {
-	fence, tooLong := r.Uvarint(), false
+	fence := r.Uvarint()
+	tooLong := false
 	l := readLock(r, func(limit int) string {
 		b := r.Bytes()
 		tooLong = tooLong || len(b) > limit
@@ -96,7 +97,9 @@ func (t *StateMachine) create(r *op.Reader) op.Code {
 
 // find decodes a token, path and principal from r and returns the lock that they identify.
 func (t *StateMachine) find(r *op.Reader) (l Lock, code op.Code) {
-	token, path, principal := string(r.Bytes()), string(r.Bytes()), string(r.Bytes())
+	token := string(r.Bytes())
+	path := string(r.Bytes())
+	principal := string(r.Bytes())
 	l, ok := t.set.Find(token, path)
 	switch {
 	case !ok:
@@ -132,7 +135,9 @@ func (t *StateMachine) unlock(r *op.Reader) op.Code {
 }
 
 func (t *StateMachine) drop(r *op.Reader) op.Code {
-	fence, path, flags := r.Uvarint(), string(r.Bytes()), r.Byte()
+	fence := r.Uvarint()
+	path := string(r.Bytes())
+	flags := r.Byte()
 	switch {
 	case !r.Done():
 		return op.Invalid

@@ -168,11 +168,14 @@ func (s *state) encode() []byte {
 }
 
 func decodeState(b []byte) (state, error) {
-	r, s := &decoder{Reader: op.NewReader(b)}, newState()
+	r := &decoder{Reader: op.NewReader(b)}
+	s := newState()
 	if r.Byte() != version {
 		return state{}, errFormat
 	}
-	s.lastSeq, s.clockSet, s.wallOffset = r.Uvarint(), r.bool(), r.Varint()
+	s.lastSeq = r.Uvarint()
+	s.clockSet = r.bool()
+	s.wallOffset = r.Varint()
 	for range r.count(maxEvents) {
 		s.events = append(s.events, r.event())
 	}

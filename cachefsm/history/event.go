@@ -150,8 +150,11 @@ func (e Event) normalized() Event {
 	for _, name := range []*string{&e.Node, &e.Legion, &e.Daemon, &e.Lock, &e.Job, &e.OldLord} {
 		*name = clip(*name, maxName)
 	}
-	e.Kind, e.Cause, e.Detail = Kind(clip(string(e.Kind), maxName)), Cause(clip(string(e.Cause), maxName)), clip(e.Detail, maxDetail)
-	e.Time, e.Gap = time.UnixMilli(e.Time.UnixMilli()).UTC(), max(e.Gap, 0)
+	e.Kind = Kind(clip(string(e.Kind), maxName))
+	e.Cause = Cause(clip(string(e.Cause), maxName))
+	e.Detail = clip(e.Detail, maxDetail)
+	e.Time = time.UnixMilli(e.Time.UnixMilli()).UTC()
+	e.Gap = max(e.Gap, 0)
 	return e
 }
 

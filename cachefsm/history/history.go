@@ -44,7 +44,10 @@ func newState() state { return state{members: map[string]Member{}, lordships: ma
 
 func (s *state) clone() state {
 	c := *s
-	c.events, c.pending, c.members, c.lordships = slices.Clone(s.events), slices.Clone(s.pending), maps.Clone(s.members), maps.Clone(s.lordships)
+	c.events = slices.Clone(s.events)
+	c.pending = slices.Clone(s.pending)
+	c.members = maps.Clone(s.members)
+	c.lordships = maps.Clone(s.lordships)
 	return c
 }
 
@@ -66,11 +69,15 @@ func (s *state) add(e Event) {
 	s.lastSeq++
 	e.Seq = s.lastSeq
 	s.events = append(s.events, e.normalized())
-	c, total, largest, counts := e.Kind.class(), 0, 0, map[[2]string]int{}
+	c := e.Kind.class()
+	total := 0
+	largest := 0
+	counts := map[[2]string]int{}
 	for _, e := range s.events {
 		if e.Kind.class() == c {
 			counts[e.subject()]++
-			total, largest = total+1, max(largest, counts[e.subject()])
+			total = total + 1
+			largest = max(largest, counts[e.subject()])
 		}
 	}
 	if total > c.capacity {
@@ -125,16 +132,22 @@ func (h *StateMachine) Apply(_ uint64, at time.Duration, cmd []byte) op.Result {
 		e := r.event()
 		apply = func() op.Code { return h.record(e) }
 	case kindPublish:
-		now, legion, epoch, oldName, newName := r.millis(), r.text(maxKey), r.Uvarint(), r.text(maxName), r.text(maxName)
+		now := r.millis()
+		legion := r.text(maxKey)
+		epoch := r.Uvarint()
+		oldName := r.text(maxName)
+		newName := r.text(maxName)
 		apply = func() op.Code {
 			h.setClock(now, at)
 			return h.publish(legion, epoch, oldName, newName)
 		}
 	case kindMember:
-		now, m := r.millis(), r.member()
+		now := r.millis()
+		m := r.member()
 		apply = func() op.Code { return h.setMember(m, time.UnixMilli(now)) }
 	case kindRemove:
-		now, id := r.millis(), r.text(maxKey)
+		now := r.millis()
+		id := r.text(maxKey)
 		apply = func() op.Code { return h.removeMember(id, time.UnixMilli(now)) }
 	case kindClock:
 		now := r.millis()
@@ -149,7 +162,8 @@ func (h *StateMachine) Apply(_ uint64, at time.Duration, cmd []byte) op.Result {
 }
 
 func (s *state) setClock(now int64, at time.Duration) {
-	s.wallOffset, s.clockSet = now-at.Milliseconds(), true
+	s.wallOffset = now - at.Milliseconds()
+	s.clockSet = true
 }
 
 // wall converts a timestamp of the log to Unix milliseconds. It returns 0 if the clock has not been set.

@@ -58,7 +58,8 @@ func (s *state) observeLease(before, after lord.State, explained Cause, at time.
 		l.cause = endCause(before, after.Reason, l.explained)
 	}
 	if after.RenewSeq > before.RenewSeq || after.Phase == lord.Vacant && after.Reason == lord.Planned {
-		l.activeAt, l.activeWall = at, s.wall(at)
+		l.activeAt = at
+		l.activeWall = s.wall(at)
 	}
 	s.lordships[after.Legion] = l
 }
@@ -142,7 +143,9 @@ func (s *state) publish(legion string, epoch uint64, oldName, newName string) op
 			return op.Refused
 		}
 		e := s.endOf(current, oldName)
-		e.Kind, e.Legion, e.Time = NoLord, legion, s.lastActive(current)
+		e.Kind = NoLord
+		e.Legion = legion
+		e.Time = s.lastActive(current)
 		s.add(e)
 		current.reported = true
 		s.lordships[legion] = current
@@ -151,7 +154,10 @@ func (s *state) publish(legion string, epoch uint64, oldName, newName string) op
 	p := s.pending[i]
 	s.pending = slices.Delete(s.pending, i, i+1)
 	e := s.endOf(p.previous, oldName)
-	e.Kind, e.Legion, e.Epoch, e.Time = LordChanged, legion, epoch, time.UnixMilli(s.wall(p.at))
+	e.Kind = LordChanged
+	e.Legion = legion
+	e.Epoch = epoch
+	e.Time = time.UnixMilli(s.wall(p.at))
 	e.Node = cmp.Or(newName, s.members[p.holder].Name, p.holder)
 	if p.previous.epoch != 0 { // only the wall clock includes the time without a leader
 		e.Gap = max(p.at-p.previous.activeAt, e.Time.Sub(s.lastActive(p.previous)), time.Millisecond).Round(time.Millisecond)

@@ -216,7 +216,9 @@ func (t *StateMachine) Claims() (claims []Claim) {
 // applyJob applies a command for a cron job. On success, the result's Num is the job's new Index.
 func (t *StateMachine) applyJob(kind byte, index uint64, r *decoder) op.Result {
 	key := jobKey{r.text(), r.text()}
-	j, s, code := t.jobs[key], t.get(key.legion), op.OK
+	j := t.jobs[key]
+	s := t.get(key.legion)
+	code := op.OK
 	switch kind {
 	case kindAddRun:
 		code = addRun(&j, s, r)
@@ -228,7 +230,8 @@ func (t *StateMachine) applyJob(kind byte, index uint64, r *decoder) op.Result {
 		}
 	case kindSetSchedule:
 		epoch := r.Uvarint()
-		j.Schedule, j.since = r.Uvarint(), r.time()
+		j.Schedule = r.Uvarint()
+		j.since = r.time()
 		if s.Phase != Held || s.Epoch != epoch || j.since.IsZero() {
 			code = op.Refused
 		}
@@ -251,10 +254,13 @@ func (t *StateMachine) applyJob(kind byte, index uint64, r *decoder) op.Result {
 }
 
 func addRun(j *Job, s State, r *decoder) op.Code {
-	incarnation, last, run := r.Uvarint(), r.time(), r.run()
+	incarnation := r.Uvarint()
+	last := r.time()
+	run := r.run()
 	// A holder that is handing over does not count, since it would kill the job immediately.
 	isLord := s.Phase == Held && s.Epoch == run.Epoch && s.Incarnation == incarnation
-	isClaim, manual := run.Outcome == RunRunning && run.Until.Equal(run.Scheduled), run.Scheduled.IsZero()
+	isClaim := run.Outcome == RunRunning && run.Until.Equal(run.Scheduled)
+	manual := run.Scheduled.IsZero()
 	switch {
 	case !isClaim && (manual || !run.Outcome.IsMissed()), run.Until.After(run.Started):
 		return op.Invalid

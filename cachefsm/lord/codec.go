@@ -177,16 +177,26 @@ func appendState(b []byte, s State) []byte {
 
 func (r *decoder) state() State {
 	s := State{Legion: r.text()}
-	phase, reason := r.Byte(), r.Byte()
-	s.Phase, s.Reason = Phase(phase), Reason(reason)
+	phase := r.Byte()
+	reason := r.Byte()
+	s.Phase = Phase(phase)
+	s.Reason = Reason(reason)
 	s.Epoch = r.Uvarint()
 	s.Holder = r.text()
 	s.Incarnation = r.Uvarint()
 	s.Successor = r.text()
-	s.Timing, s.UnlordTime = r.timing(), r.duration()
-	s.RenewIndex, s.RenewSeq, s.VacancyIndex = r.Uvarint(), r.Uvarint(), r.Uvarint()
-	s.Dead, s.Suspended, s.LastFailure, s.Standing = r.marks(), r.marks(), r.text(), r.standing()
-	s.Maintenance, s.Era, s.EraIndex = r.maintenance(), r.Uvarint(), r.Uvarint()
+	s.Timing = r.timing()
+	s.UnlordTime = r.duration()
+	s.RenewIndex = r.Uvarint()
+	s.RenewSeq = r.Uvarint()
+	s.VacancyIndex = r.Uvarint()
+	s.Dead = r.marks()
+	s.Suspended = r.marks()
+	s.LastFailure = r.text()
+	s.Standing = r.standing()
+	s.Maintenance = r.maintenance()
+	s.Era = r.Uvarint()
+	s.EraIndex = r.Uvarint()
 	if s.Phase > Revoked || s.Reason > Expired {
 		r.invalid = true
 	}

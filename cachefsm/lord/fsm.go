@@ -46,7 +46,8 @@ func (t *StateMachine) get(legion string) State {
 	if !ok {
 		s.Legion = legion
 	}
-	s.Era, s.EraIndex = t.era, t.eraIndex
+	s.Era = t.era
+	s.EraIndex = t.eraIndex
 	return s
 }
 
@@ -131,7 +132,9 @@ func (t *StateMachine) Read(cmd []byte) op.Result {
 		return op.Result{Bytes: appendLocks([]byte{version}, t.Locks().Locks)}
 	}
 	r := newDecoder(cmd)
-	v, kind, legion := r.Byte(), r.Byte(), r.text()
+	v := r.Byte()
+	kind := r.Byte()
+	legion := r.text()
 	if v != version || kind != kindQuery || !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
@@ -139,7 +142,11 @@ func (t *StateMachine) Read(cmd []byte) op.Result {
 }
 
 func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
-	legion, node, incarnation, vacancyIndex, timing := r.text(), r.text(), r.Uvarint(), r.Uvarint(), r.timing()
+	legion := r.text()
+	node := r.text()
+	incarnation := r.Uvarint()
+	vacancyIndex := r.Uvarint()
+	timing := r.timing()
 	if !r.done() || legion == "" || node == "" || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
@@ -153,12 +160,18 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {
 		return op.Result{Code: op.Full}
 	}
-	s.Phase, s.Holder, s.Incarnation, s.Successor, s.Timing = Offered, node, incarnation, "", timing
+	s.Phase = Offered
+	s.Holder = node
+	s.Incarnation = incarnation
+	s.Successor = ""
+	s.Timing = timing
 	s.LastFailure = ""
 	if node == External {
 		s.Phase = Held
 	}
-	s.RenewIndex, s.RenewSeq, s.UnlordTime = index, 0, 0
+	s.RenewIndex = index
+	s.RenewSeq = 0
+	s.UnlordTime = 0
 	s.Epoch = t.nextEpoch(index)
 	t.mu.Lock()
 	t.maxEpoch = s.Epoch
@@ -173,7 +186,8 @@ func (t *StateMachine) nextEpoch(index uint64) uint64 {
 }
 
 func renew(t leaseTable, index uint64, r *decoder) op.Result {
-	node, incarnation := r.text(), r.Uvarint()
+	node := r.text()
+	incarnation := r.Uvarint()
 	n := r.count(maxLegions)
 	list := make([]Renewal, n)
 	for i := range list {
@@ -205,7 +219,8 @@ func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one R
 	if s.Phase == Offered {
 		s.Phase = Held
 	}
-	s.RenewIndex, s.RenewSeq = index, one.Seq
+	s.RenewIndex = index
+	s.RenewSeq = one.Seq
 	if one.Seq >= clearSuspensionSeq {
 		s.Suspended = withoutMark(s.Suspended, node)
 	}
@@ -214,7 +229,10 @@ func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one R
 }
 
 func handover(t leaseTable, r *decoder) op.Result {
-	legion, epoch, to, cause := r.text(), r.Uvarint(), r.text(), r.cause()
+	legion := r.text()
+	epoch := r.Uvarint()
+	to := r.text()
+	cause := r.cause()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
@@ -222,13 +240,15 @@ func handover(t leaseTable, r *decoder) op.Result {
 	if s.Phase != Held || s.Epoch != epoch {
 		return op.Result{Code: op.Refused}
 	}
-	s.Phase, s.Successor = Releasing, to
+	s.Phase = Releasing
+	s.Successor = to
 	t.put(s, cause)
 	return op.Result{}
 }
 
 func revoke(t leaseTable, r *decoder) op.Result {
-	legion, epoch := r.text(), r.Uvarint()
+	legion := r.text()
+	epoch := r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
@@ -242,7 +262,11 @@ func revoke(t leaseTable, r *decoder) op.Result {
 }
 
 func release(t leaseTable, index uint64, r *decoder) op.Result {
-	legion, epoch, incarnation, reason, cause := r.text(), r.Uvarint(), r.Uvarint(), Reason(r.Byte()), r.cause()
+	legion := r.text()
+	epoch := r.Uvarint()
+	incarnation := r.Uvarint()
+	reason := Reason(r.Byte())
+	cause := r.cause()
 	if !r.done() || reason == NoReason || reason > Declined {
 		return op.Result{Code: op.Invalid}
 	}
@@ -262,13 +286,18 @@ func release(t leaseTable, index uint64, r *decoder) op.Result {
 	if reason != Failed && s.Standing.Unlord[s.Holder].Epoch == epoch { // a retry succeeded, possibly after the node died
 		s.Standing.Unlord = withMark(s.Standing.Unlord, s.Holder, UnlordResult{Epoch: epoch})
 	}
-	s.Phase, s.VacancyIndex, s.Reason, s.Successor = Vacant, index, reason, ""
+	s.Phase = Vacant
+	s.VacancyIndex = index
+	s.Reason = reason
+	s.Successor = ""
 	t.put(s, cause)
 	return op.Result{}
 }
 
 func expire(t leaseTable, index uint64, r *decoder) op.Result {
-	legion, epoch, renewIndex := r.text(), r.Uvarint(), r.Uvarint()
+	legion := r.text()
+	epoch := r.Uvarint()
+	renewIndex := r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
@@ -280,24 +309,30 @@ func expire(t leaseTable, index uint64, r *decoder) op.Result {
 	if s.Phase == Offered {
 		s.Reason = Missed
 	}
-	s.Phase, s.VacancyIndex, s.Successor = Vacant, index, ""
+	s.Phase = Vacant
+	s.VacancyIndex = index
+	s.Successor = ""
 	t.put(s, "")
 	return op.Result{}
 }
 
 func (t *StateMachine) beginEra(index uint64, r *decoder) op.Result {
-	seconds, backupAge := r.Uvarint(), r.Uvarint()
+	seconds := r.Uvarint()
+	backupAge := r.Uvarint()
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.era, t.eraIndex, t.maxEpoch = t.era+1, index, epochBound(t.maxEpoch, seconds, backupAge)
+	t.era = t.era + 1
+	t.eraIndex = index
+	t.maxEpoch = epochBound(t.maxEpoch, seconds, backupAge)
 	for name, s := range t.legions {
 		if s.Phase == Vacant {
 			s.VacancyIndex = index
 		} else if s.Holder != External {
-			s.Phase, s.RenewIndex = Revoked, index
+			s.Phase = Revoked
+			s.RenewIndex = index
 		}
 		t.legions[name] = s
 	}

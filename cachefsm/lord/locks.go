@@ -129,7 +129,9 @@ func (t *StateMachine) Lock(name string) Lock {
 
 func (t *StateMachine) getLock(name string) Lock {
 	l := t.locks[name]
-	l.Legion, l.Era, l.EraIndex = name, t.era, t.eraIndex
+	l.Legion = name
+	l.Era = t.era
+	l.EraIndex = t.eraIndex
 	return l
 }
 
@@ -184,7 +186,10 @@ func (t *StateMachine) applyLock(index uint64, r *decoder) op.Result {
 }
 
 func (t *StateMachine) grantLock(index uint64, r *decoder) op.Result {
-	name, node, client, timing := r.text(), r.text(), r.Uvarint(), r.timing()
+	name := r.text()
+	node := r.text()
+	client := r.Uvarint()
+	timing := r.timing()
 	if !r.done() || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
@@ -194,10 +199,16 @@ func (t *StateMachine) grantLock(index uint64, r *decoder) op.Result {
 		return op.Result{Code: op.Refused}
 	}
 	timing.StopGrace = l.Waiters[i].StopGrace
-	l.Phase, l.Holder, l.Incarnation, l.Timing, l.RenewIndex, l.Epoch = Offered, node, client, timing, index, t.nextEpoch(index)
+	l.Phase = Offered
+	l.Holder = node
+	l.Incarnation = client
+	l.Timing = timing
+	l.RenewIndex = index
+	l.Epoch = t.nextEpoch(index)
 	t.putLock(l)
 	t.mu.Lock()
-	t.maxEpoch, t.lockEra = l.Epoch, t.era
+	t.maxEpoch = l.Epoch
+	t.lockEra = t.era
 	t.mu.Unlock()
 	return op.Result{Num: int64(l.Epoch)}
 }
@@ -269,7 +280,9 @@ func (t *StateMachine) revokeLocks(index uint64) {
 			delete(t.locks, name)
 			continue
 		}
-		l.Phase, l.RenewIndex, l.Waiters = Revoked, index, nil
+		l.Phase = Revoked
+		l.RenewIndex = index
+		l.Waiters = nil
 		t.locks[name] = l
 	}
 }
@@ -299,7 +312,8 @@ func (r *decoder) locks() (locks map[string]Lock, waiters int) {
 		for range r.count(MaxWaiters - waiters) {
 			l.Waiters = append(l.Waiters, Waiter{Node: r.text(), Client: r.Uvarint(), StopGrace: r.duration(), Paused: WaiterMode(r.Byte()) == WaiterPaused})
 		}
-		locks[l.Legion], waiters = l, waiters+len(l.Waiters)
+		locks[l.Legion] = l
+		waiters = waiters + len(l.Waiters)
 	}
 	r.invalid = r.invalid || len(locks) != n
 	return locks, waiters

@@ -25,7 +25,9 @@ func SetMaintenance(legion string, m Maintenance, node string) []byte {
 }
 
 func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
-	legion, m, node := r.text(), r.maintenance(), r.cause()
+	legion := r.text()
+	m := r.maintenance()
+	node := r.cause()
 	if !r.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
@@ -39,7 +41,9 @@ func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
 	s.Maintenance = m
 	switch {
 	case m.Stopped && s.Phase == Offered: // no node is lord before its first renewal
-		s.Phase, s.VacancyIndex, s.Reason = Vacant, index, Planned
+		s.Phase = Vacant
+		s.VacancyIndex = index
+		s.Reason = Planned
 	case m.Stopped && s.Phase == Held:
 		s.Phase = Releasing
 	}

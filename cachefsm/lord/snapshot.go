@@ -24,7 +24,8 @@ const maxSnapshot = 512 << 20
 func (t *StateMachine) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
 	snap := &StateMachine{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
-	snap.locks, snap.lockEra = maps.Clone(t.locks), t.lockEra
+	snap.locks = maps.Clone(t.locks)
+	snap.lockEra = t.lockEra
 	t.mu.RUnlock()
 	return func(w io.Writer) error {
 		b := appendNumbers([]byte{version}, snap.maxEpoch, snap.era, snap.eraIndex, uint64(len(snap.legions)))
@@ -55,8 +56,11 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	if r.Byte() != version {
 		return nil, errFormat
 	}
-	maxEpoch, era, eraIndex := r.Uvarint(), r.Uvarint(), r.Uvarint()
-	legions, jobs := map[string]State{}, map[jobKey]Job{}
+	maxEpoch := r.Uvarint()
+	era := r.Uvarint()
+	eraIndex := r.Uvarint()
+	legions := map[string]State{}
+	jobs := map[jobKey]Job{}
 	legionCount := r.count(maxLegions)
 	for range legionCount {
 		s := r.state()
@@ -76,8 +80,14 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.legions, t.jobs, t.maxEpoch, t.era, t.eraIndex = legions, jobs, maxEpoch, era, eraIndex
-		t.locks, t.waiters, t.lockEra = locks, waiters, lockEra
+		t.legions = legions
+		t.jobs = jobs
+		t.maxEpoch = maxEpoch
+		t.era = era
+		t.eraIndex = eraIndex
+		t.locks = locks
+		t.waiters = waiters
+		t.lockEra = lockEra
 	}, nil
 }
 

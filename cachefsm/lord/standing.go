@@ -78,7 +78,9 @@ func (t *StateMachine) putStanding(legion string, standing Standing) op.Result {
 }
 
 func (t *StateMachine) startHoldDown(r *decoder) op.Result {
-	legion, epoch, count := r.text(), r.Uvarint(), r.Uvarint()
+	legion := r.text()
+	epoch := r.Uvarint()
+	count := r.Uvarint()
 	if !r.done() || legion == "" || count == 0 || count > MaxHoldDownCount {
 		return op.Result{Code: op.Invalid}
 	}
@@ -91,7 +93,10 @@ func (t *StateMachine) startHoldDown(r *decoder) op.Result {
 }
 
 func (t *StateMachine) endHoldDown(r *decoder) op.Result {
-	legion, node, epoch, count := r.text(), r.text(), r.Uvarint(), r.Uvarint()
+	legion := r.text()
+	node := r.text()
+	epoch := r.Uvarint()
+	count := r.Uvarint()
 	if !r.done() || legion == "" || node == "" || count == 0 || count > MaxHoldDownCount {
 		return op.Result{Code: op.Invalid}
 	}
@@ -104,7 +109,9 @@ func (t *StateMachine) endHoldDown(r *decoder) op.Result {
 }
 
 func (t *StateMachine) prefer(r *decoder) op.Result {
-	legion, epoch, node := r.text(), r.Uvarint(), r.text()
+	legion := r.text()
+	epoch := r.Uvarint()
+	node := r.text()
 	if !r.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
@@ -112,12 +119,14 @@ func (t *StateMachine) prefer(r *decoder) op.Result {
 	if s.Phase != Held || epoch != s.Epoch {
 		return op.Result{Code: op.Refused}
 	}
-	s.Standing.Preferred, s.Standing.PreferredEpoch = node, epoch
+	s.Standing.Preferred = node
+	s.Standing.PreferredEpoch = epoch
 	return t.putStanding(legion, s.Standing)
 }
 
 func (t *StateMachine) clearStanding(r *decoder) op.Result {
-	legion, node := r.text(), r.text()
+	legion := r.text()
+	node := r.text()
 	if !r.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}

@@ -42,7 +42,9 @@ func ReportUnlord(legion, node string, r UnlordResult) []byte {
 }
 
 func (t *StateMachine) reserveUnlordTime(r *decoder) op.Result {
-	legion, epoch, d := r.text(), r.Uvarint(), r.duration()
+	legion := r.text()
+	epoch := r.Uvarint()
+	d := r.duration()
 	if !r.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
@@ -58,7 +60,9 @@ func (t *StateMachine) reserveUnlordTime(r *decoder) op.Result {
 }
 
 func (t *StateMachine) reportUnlord(r *decoder) op.Result {
-	legion, node, result := r.text(), r.text(), UnlordResult{Epoch: r.Uvarint(), Failure: r.text()}
+	legion := r.text()
+	node := r.text()
+	result := UnlordResult{Epoch: r.Uvarint(), Failure: r.text()}
 	if !r.done() || legion == "" || node == "" {
 		return op.Result{Code: op.Invalid}
 	}

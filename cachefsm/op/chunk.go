@@ -62,7 +62,8 @@ func AppendEntryHeader(b []byte, stamp time.Duration) []byte {
 // ParseEntry decodes the header of a log entry. ok is false if it is malformed.
 func ParseEntry(b []byte) (e Entry, ok bool) {
 	e.chunks = NewReader(b)
-	v, stamp := e.chunks.Byte(), e.chunks.Uvarint()
+	v := e.chunks.Byte()
+	stamp := e.chunks.Uvarint()
 	if v != Version || !e.chunks.OK() || stamp > math.MaxInt64 {
 		return Entry{}, false
 	}

@@ -30,7 +30,8 @@ func (s *Stream) Fail(err error) {
 	if s.err == nil {
 		s.err = err
 	}
-	s.pos, s.end = 0, 0
+	s.pos = 0
+	s.end = 0
 }
 
 // fill buffers at least n bytes, or fewer at the end of the input, and returns the number buffered. n must not exceed

@@ -14,7 +14,8 @@ type Reader struct {
 func NewReader(b []byte) Reader { return Reader{b: b} }
 
 func (r *Reader) fail() {
-	r.failed, r.pos = true, len(r.b)
+	r.failed = true
+	r.pos = len(r.b)
 }
 
 // Byte reads one byte.

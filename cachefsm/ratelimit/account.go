@@ -65,7 +65,8 @@ func (k *account) reserve(r Rate) (sum reserve) {
 	for i := range k.table.holders {
 		h := &k.table.holders[i]
 		n := h.reserved(r, k.override, k.at, k.cal)
-		sum.all, sum.largest = sum.all+n, max(sum.largest, n)
+		sum.all = sum.all + n
+		sum.largest = max(sum.largest, n)
 		if f != nil && h.seen >= uint64(f.series.param()) {
 			continue
 		}
@@ -89,16 +90,19 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 		case r.Kind == Concurrency:
 			st.full = used+k.queuedBefore(k.ticket) >= r.N
 		case cost > r.N:
-			st.Over, st.CostTooHigh = true, true
+			st.Over = true
+			st.CostTooHigh = true
 		case used+cost+reserve.lost > r.N:
-			st.Over, st.delay = true, max(st.delay, k.timeToFree(r, used+cost+reserve.lost-r.N))
+			st.Over = true
+			st.delay = max(st.delay, k.timeToFree(r, used+cost+reserve.lost-r.N))
 		case used+cost+reserve.held > r.N:
 			st.undecided = true
 		}
 	}
 	st.RetryAfter = st.delay
 	if st.full {
-		st.Over, st.RetryAfter = true, max(st.delay, slotRetryAfter)
+		st.Over = true
+		st.RetryAfter = max(st.delay, slotRetryAfter)
 	}
 	if st.CostTooHigh {
 		st.RetryAfter = 0
@@ -188,7 +192,8 @@ func (k *account) permits(h *holder, pending int64) bool {
 			return false
 		}
 		// If the holder is lost, its allowance must be reserved in the period that would have counted the request.
-		end, i := k.cal.end(r.Kind), k.findQuota(r.Kind)
+		end := k.cal.end(r.Kind)
+		i := k.findQuota(r.Kind)
 		return k.cal.until(end) < periodMargin || end > h.leaseEnd.end(r.Kind) || i >= 0 && k.entries[i].series.param() > end
 	})
 }

@@ -131,13 +131,15 @@ func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for i := range checks {
-		c, own := &checks[i], claims[i].current
+		c := &checks[i]
+		own := claims[i].current
 		if own == nil || len(own.unsent) >= maxReportKeys {
 			return nil
 		}
 		t := r.state.table(c.Limit)
 		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, r.state.at, c.calendar(t)) // not the estimated time, at which a fence may be over
-		h, pending := t.holder(own.id), own.unsent[c.Key]+own.sent[c.Key]+min(c.Cost, MaxCount)
+		h := t.holder(own.id)
+		pending := own.unsent[c.Key] + own.sent[c.Key] + min(c.Cost, MaxCount)
 		if h == nil || !k.permits(h, pending) {
 			return nil
 		}
@@ -208,7 +210,8 @@ type cachedReading struct {
 // clock does not, so a reading is reused only if it is recent on both. Setting the wall clock just causes a new reading.
 func (r *readingCache) now(c clock.Clock) clock.Reading {
 	recent := func(age time.Duration) bool { return age >= 0 && age < maxReadingAge }
-	last, t := r.last.Load(), time.Now()
+	last := r.last.Load()
+	t := time.Now()
 	if last == nil || !recent(t.Sub(last.mono)) || !recent(time.Duration(t.UnixNano()-last.wall)) {
 		last = &cachedReading{c.Now(), t, t.UnixNano()}
 		r.last.Store(last)

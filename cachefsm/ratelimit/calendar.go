@@ -68,7 +68,8 @@ func quotaGrace(k Kind) time.Duration {
 // If the same period ends later in the proposer's zone, it lasts until then; otherwise the hours in between would be a
 // period with a quota of its own.
 func (c calendar) left(s series) time.Duration {
-	recorded, current := c.until(s.param()), c.until(c.end(s.kind()))
+	recorded := c.until(s.param())
+	current := c.until(c.end(s.kind()))
 	if recorded > current-quotaGrace(s.kind()) {
 		return max(recorded, current)
 	}

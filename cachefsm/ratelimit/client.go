@@ -158,7 +158,9 @@ func (c *Client) Peek(checks []Check) Decision {
 	for i := range limits {
 		st := &limits[i]
 		if st.Over && c.relaxedSerial(checks[i].Key).Load() > applied {
-			st.Over, st.CostTooHigh, st.RetryAfter = false, false, 0
+			st.Over = false
+			st.CostTooHigh = false
+			st.RetryAfter = 0
 		}
 		d.Allowed = d.Allowed && (!st.Over || checks[i].Shadow || st.mayFitWithin(checks[i].Wait))
 	}

@@ -21,15 +21,19 @@ func decide(items []debitItem, accounts []account, grace time.Duration) (v verdi
 	var rateBuf [MaxRates]RateStatus
 	var refused, full, blocked, undecided bool
 	for i := range items {
-		c, k := &items[i], &accounts[i]
+		c := &items[i]
+		k := &accounts[i]
 		st := k.status(rateBuf[:0], c.cost)
 		v.over[i] = st.Over
 		if c.shadow {
 			continue
 		}
 		refused = refused || st.Over && !st.mayFitWithin(c.wait) || st.full && k.queuedBefore(k.ticket) >= MaxQueue
-		full, blocked, undecided = full || st.full, blocked || st.Over, undecided || st.undecided
-		v.delay, v.fence[i] = max(v.delay, st.delay), st.undecided
+		full = full || st.full
+		blocked = blocked || st.Over
+		undecided = undecided || st.undecided
+		v.delay = max(v.delay, st.delay)
+		v.fence[i] = st.undecided
 	}
 	switch {
 	case refused:
@@ -55,7 +59,9 @@ func (v *verdict) book(items []debitItem, accounts []account, grace time.Duratio
 		if c := &items[i]; !c.shadow {
 			delay, unacknowledged := accounts[i].earliestBooking(c.cost)
 			v.fence[i] = delay > c.wait && unacknowledged
-			booked, possible, fenced = max(booked, delay), possible && delay <= c.wait, fenced || v.fence[i]
+			booked = max(booked, delay)
+			possible = possible && delay <= c.wait
+			fenced = fenced || v.fence[i]
 		}
 	}
 	for i := range items {
@@ -65,7 +71,8 @@ func (v *verdict) book(items []debitItem, accounts []account, grace time.Duratio
 	case fenced:
 		v.outcome = outcomeFenced
 	case possible:
-		v.outcome, v.delay = outcomeAllowed, booked
+		v.outcome = outcomeAllowed
+		v.delay = booked
 	default:
 		v.outcome = outcomeLater
 	}
@@ -97,7 +104,8 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 	slot := cmp.Or(terms.ticket, int64(serial))
 	b := appendInt(append(appendInt(make([]byte, 0, 24+64*n), s.at), v.outcome), v.delay)
 	for i := range items {
-		c, k := &items[i], &accounts[i]
+		c := &items[i]
+		k := &accounts[i]
 		var tokenBuf [(2 + MaxRates) * 10]byte
 		token := tokenBuf[:0]
 		admitted := v.outcome == outcomeAllowed && !(c.shadow && v.over[i])

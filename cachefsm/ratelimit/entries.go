@@ -142,7 +142,8 @@ func (es entries) inherit(rates []Rate, at time.Duration) entries {
 		if i < 0 {
 			continue
 		}
-		unused, kept := es[i].series, es[:0]
+		unused := es[i].series
+		kept := es[:0]
 		for _, e := range es { // kept grows by at most one entry for each entry read
 			if e.series != unused {
 				kept = append(kept, e)
@@ -162,13 +163,15 @@ func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, res
 		s := windowSeries(r.Period)
 		for _, e := range slices.Backward(es) {
 			if e.series == s {
-				used, reset = used+e.value, e.expires-at
+				used = used + e.value
+				reset = e.expires - at
 			}
 		}
 	case Day, Month:
 		reset = cal.until(cal.end(r.Kind))
 		if i := es.findQuota(r.Kind); i >= 0 && cal.left(es[i].series) > 0 {
-			used, reset = es[i].value, min(cal.left(es[i].series), es[i].expires-at)
+			used = es[i].value
+			reset = min(cal.left(es[i].series), es[i].expires-at)
 		}
 	case Concurrency:
 		for _, e := range es {

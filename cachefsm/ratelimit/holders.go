@@ -64,11 +64,13 @@ func (h *holder) allowance(override []Rate) int64 {
 	if override == nil {
 		return h.size
 	}
-	factor, matched := int64(MaxCount), 0
+	factor := int64(MaxCount)
+	matched := 0
 	for _, r := range h.rates {
 		n := r.N
 		if i := slices.IndexFunc(override, r.samePeriod); i >= 0 {
-			n, matched = override[i].N, matched+1
+			n = override[i].N
+			matched = matched + 1
 		}
 		factor = min(factor, n/r.N)
 	}
@@ -95,7 +97,8 @@ func (h *holder) reserved(r Rate, override []Rate, at time.Duration, cal calenda
 // renew extends the holder's lease. cal and leaseEnd are its wall clock now and at the end of the lease.
 func (h *holder) renew(at time.Duration, cal, leaseEnd calendar) {
 	h.reported = at
-	h.leaseEnd.dayEnd, h.leaseEnd.monthEnd = max(h.leaseEnd.dayEnd, leaseEnd.dayEnd), max(h.leaseEnd.monthEnd, leaseEnd.monthEnd)
+	h.leaseEnd.dayEnd = max(h.leaseEnd.dayEnd, leaseEnd.dayEnd)
+	h.leaseEnd.monthEnd = max(h.leaseEnd.monthEnd, leaseEnd.monthEnd)
 	for _, r := range h.rates {
 		left := r.Period
 		if r.Kind != Window {
@@ -154,7 +157,8 @@ func (s *state) report(d *decoder, serial uint64) op.Code {
 	case o.seq <= h.seq:
 		return op.OK
 	}
-	h.seq, h.seen = o.seq, max(h.seen, min(o.seen, serial))
+	h.seq = o.seq
+	h.seen = max(h.seen, min(o.seen, serial))
 	h.renew(s.at, o.cal, o.leaseEnd)
 	if o.final {
 		t.holders = slices.DeleteFunc(t.holders, func(h holder) bool { return h.id == o.id })
@@ -182,10 +186,17 @@ func (s *state) hasRoomFor(t *table, o *reportOp) bool {
 }
 
 func (d *decoder) report() (o reportOp) {
-	o.limit, o.maxKeys = d.limit(), int(d.int(1, MaxKeys))
-	o.cal, o.leaseEnd, o.rates, o.plans = d.calendar(), d.calendar(), d.rates(nil), d.plans()
-	o.id, o.seq, o.seen = d.Uvarint(), uint64(d.int(1, math.MaxInt64)), d.Uvarint()
-	o.voters, o.final = d.int(1, maxHolders), d.int(0, 1) == 1
+	o.limit = d.limit()
+	o.maxKeys = int(d.int(1, MaxKeys))
+	o.cal = d.calendar()
+	o.leaseEnd = d.calendar()
+	o.rates = d.rates(nil)
+	o.plans = d.plans()
+	o.id = d.Uvarint()
+	o.seq = uint64(d.int(1, math.MaxInt64))
+	o.seen = d.Uvarint()
+	o.voters = d.int(1, maxHolders)
+	o.final = d.int(0, 1) == 1
 	d.require(AllowanceSize(o.rates) > 0 && (o.leaseEnd.now-o.cal.now)*int64(time.Millisecond) == int64(allowanceLease))
 	n := d.int(0, maxReportKeys)
 	o.admitted = make([]keyCost, 0, min(n, int64(d.Len())))

@@ -228,15 +228,22 @@ type debitItem struct {
 // check decodes a check into c, and reuses its buffer.
 func (d *decoder) check(c *debitItem) {
 	start := d.rest()
-	c.target, c.shadow = d.target(), d.int(0, 1) == 1
-	c.cost, c.wait, c.maxKeys = d.int(1, math.MaxInt64), time.Duration(d.int(0, int64(MaxWait))), int(d.int(1, MaxKeys))
-	c.cal, c.rates, c.plans = d.calendar(), d.rates(c.rates[:0]), d.plans()
+	c.target = d.target()
+	c.shadow = d.int(0, 1) == 1
+	c.cost = d.int(1, math.MaxInt64)
+	c.wait = time.Duration(d.int(0, int64(MaxWait)))
+	c.maxKeys = int(d.int(1, MaxKeys))
+	c.cal = d.calendar()
+	c.rates = d.rates(c.rates[:0])
+	c.plans = d.plans()
 	c.encoded = start[:len(start)-d.Len()]
 }
 
 // debit decodes the body of a debit op into items, and returns how many it filled.
 func (d *decoder) debit(items *[MaxChecks]debitItem) (t debitTerms, n int) {
-	t.instant, t.ticket, t.grace = d.int(0, 1) == 1, d.int(0, math.MaxInt64), time.Duration(d.int(0, int64(maxGrace)))
+	t.instant = d.int(0, 1) == 1
+	t.ticket = d.int(0, math.MaxInt64)
+	t.grace = time.Duration(d.int(0, int64(maxGrace)))
 	t.ttl = time.Duration(d.int(0, int64(MaxTTL)))
 	if t.ttl > 0 {
 		t.id = ReservationID(d.key())
@@ -268,7 +275,8 @@ func (d *decoder) receipt() (f debited) {
 	d.check(&f.debitItem)
 	f.slot = d.int(0, math.MaxInt64)
 	token := newDecoder(d.Bytes())
-	f.generation, f.at = token.Uvarint(), token.duration()
+	f.generation = token.Uvarint()
+	f.at = token.duration()
 	for i := 0; i < MaxRates && token.Len() > 0; i++ {
 		f.series[i] = series(token.int(0, math.MaxInt64))
 		token.require(f.series[i].valid())
@@ -288,18 +296,23 @@ type debitResult struct {
 // decodeDebitResult decodes the result of a debit op with the given number of checks.
 func decodeDebitResult(b []byte, checks int) (r debitResult, ok bool) {
 	d := newDecoder(b)
-	r.at, r.outcome, r.delay = d.duration(), d.int(outcomeRefused, outcomeLater), d.duration()
+	r.at = d.duration()
+	r.outcome = d.int(outcomeRefused, outcomeLater)
+	r.delay = d.duration()
 	r.Allowed = r.outcome == outcomeAllowed
 	r.Limits = make([]Status, checks)
 	for i := range r.Limits {
 		flags := d.int(0, flagFull<<1-1)
 		st := Status{Over: flags&flagOver != 0, CostTooHigh: flags&flagCostTooHigh != 0, Overridden: flags&flagOverridden != 0}
-		st.full, st.RetryAfter, st.delay = flags&flagFull != 0, d.duration(), d.duration()
+		st.full = flags&flagFull != 0
+		st.RetryAfter = d.duration()
+		st.delay = d.duration()
 		st.Rates = make([]RateStatus, d.int(1, MaxRates))
 		for j := range st.Rates {
 			st.Rates[j] = RateStatus{Rate: d.rate(), Remaining: d.int(0, MaxCount), Reset: d.duration()}
 		}
-		r.Limits[i], r.tokens[i] = st, d.Bytes()
+		r.Limits[i] = st
+		r.tokens[i] = d.Bytes()
 	}
 	return r, d.done()
 }

@@ -57,7 +57,8 @@ func (r *Replica) watchTicket(ticket int64) (served <-chan struct{}, stop func()
 
 func (r *Replica) notify() {
 	close(r.changed)
-	r.changed, r.state.changed = make(chan struct{}), false
+	r.changed = make(chan struct{})
+	r.state.changed = false
 }
 
 // await waits until done returns true, and calls it again after each change that Replica.changed signals. It returns
@@ -134,7 +135,8 @@ func (r *Replica) Snapshot() func(io.Writer) error {
 // Digest is like Snapshot, whose bytes are canonical. It fails on a replica that has discarded its state: such replicas
 // are equal to each other, and must not outvote one that still has the state.
 func (r *Replica) Digest() func(context.Context, io.Writer) error {
-	diverged, write := r.diverged(), r.Snapshot()
+	diverged := r.diverged()
+	write := r.Snapshot()
 	return func(_ context.Context, w io.Writer) error {
 		if diverged {
 			return ErrDiverged

@@ -96,7 +96,8 @@ func (a *allowance) awaitDemand(ctx context.Context) bool {
 // hold takes an allowance, and reports its admissions until the node is quiet or the allowance is refused. One report is
 // in flight at a time. If ctx is done, hold returns the reports that remain to be committed, in order.
 func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]byte) {
-	own, replica := &holding{id: rand.Uint64()}, as.client.replica
+	own := &holding{id: rand.Uint64()}
+	replica := as.client.replica
 	as.holding.Add(1)
 	defer as.holding.Add(-1)
 	defer a.admitted.Store(0)
@@ -104,7 +105,8 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 		return nil
 	}
 	for sampled, final := time.Now(), false; ctx.Err() == nil; {
-		sent, sentAt := as.cfg.Clock.Now(), time.Now()
+		sent := as.cfg.Clock.Now()
+		sentAt := time.Now()
 		report, seen := as.nextReport(a, own, final)
 		result, err := as.submit(ctx, report)
 		if err != nil && ctx.Err() != nil {
@@ -129,11 +131,14 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 			break
 		}
 		as.mu.Lock()
-		a.current, own.sent, own.renewed = own, nil, sent
+		a.current = own
+		own.sent = nil
+		own.renewed = sent
 		as.mu.Unlock()
 		as.awaitReportDue(ctx, a, seen, sentAt)
 		if final = as.suspended.Load(); !final && time.Since(sampled) >= quietAfter {
-			sampled, final = time.Now(), a.admitted.Swap(0) < busyAdmissions
+			sampled = time.Now()
+			final = a.admitted.Swap(0) < busyAdmissions
 		}
 	}
 	report, _ := as.nextReport(a, own, true)
@@ -147,13 +152,21 @@ func (as *Allowances) nextReport(a *allowance, own *holding, final bool) (report
 		a.current = nil
 	}
 	admitted := own.unsent
-	own.seq, own.sent, own.unsent = own.seq+1, admitted, make(map[Key]int64, len(admitted))
+	own.seq = own.seq + 1
+	own.sent = admitted
+	own.unsent = make(map[Key]int64, len(admitted))
 	o := reportOp{id: own.id, seq: own.seq, seen: as.client.replica.serial(), final: final}
 	as.mu.Unlock()
 
 	now := time.Now().In(a.Zone)
-	o.limit, o.rates, o.plans, o.maxKeys, o.voters = []byte(a.Name), a.Rates, a.Plans, a.MaxKeys, int64(min(as.cfg.Voters(), maxHolders))
-	o.cal, o.leaseEnd, o.admitted = calendarAt(now), calendarAt(now.Add(allowanceLease)), make([]keyCost, 0, len(admitted))
+	o.limit = []byte(a.Name)
+	o.rates = a.Rates
+	o.plans = a.Plans
+	o.maxKeys = a.MaxKeys
+	o.voters = int64(min(as.cfg.Voters(), maxHolders))
+	o.cal = calendarAt(now)
+	o.leaseEnd = calendarAt(now.Add(allowanceLease))
+	o.admitted = make([]keyCost, 0, len(admitted))
 	for key, cost := range admitted {
 		o.admitted = append(o.admitted, keyCost{key, cost})
 	}

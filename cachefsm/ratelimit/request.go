@@ -101,8 +101,10 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 			if r.Instant || r.TTL > 0 {
 				slot = 0
 			}
-			result.Receipt, result.Reservation = r.replaceReceipt(slot, checks, &result), r.op.id
-			r.place, r.op.ticket = nil, 0
+			result.Receipt = r.replaceReceipt(slot, checks, &result)
+			result.Reservation = r.op.id
+			r.place = nil
+			r.op.ticket = 0
 			abandoned := r.returnsUnused() && ctx.Err() != nil
 			if !abandoned && (result.delay == 0 || r.awaitBooking(ctx, sent, result.delay)) {
 				return result.Decision, nil
@@ -119,9 +121,11 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 
 // remaining returns the checks for another attempt.
 func (r *request) remaining() []Check {
-	checks, elapsed := slices.Clone(r.checks), time.Since(r.start)
+	checks := slices.Clone(r.checks)
+	elapsed := time.Since(r.start)
 	for i := range checks {
-		checks[i].Now, checks[i].Wait = checks[i].Now.Add(elapsed), max(checks[i].Wait-elapsed, 0)
+		checks[i].Now = checks[i].Now.Add(elapsed)
+		checks[i].Wait = max(checks[i].Wait-elapsed, 0)
 	}
 	return checks
 }
@@ -149,7 +153,8 @@ func (r *request) debit(ctx context.Context, checks []Check) (result debitResult
 		rand.Read(r.op.id[:])
 	}
 	var reply op.Result
-	c, o := r.Client, encodeDebit(checks, r.op)
+	c := r.Client
+	o := encodeDebit(checks, r.op)
 	err = r.submit(ctx, func(ctx context.Context) (err error) {
 		reply, err = c.doSalted(ctx, o)
 		return err
@@ -183,7 +188,10 @@ func (r *request) replaceReceipt(slot int64, checks []Check, result *debitResult
 // cancel returns what an allowed debit has counted.
 func (r *request) cancel(ctx context.Context, receipt *Receipt) error {
 	r.stopRenewing(receipt)
-	c, id, reserved, free := r.Client, r.op.id, r.TTL > 0, make([]int64, len(r.checks))
+	c := r.Client
+	id := r.op.id
+	reserved := r.TTL > 0
+	free := make([]int64, len(r.checks))
 	return r.submit(ctx, func(ctx context.Context) error {
 		if reserved {
 			_, err := c.Settle(ctx, id, 0)
@@ -194,7 +202,8 @@ func (r *request) cancel(ctx context.Context, receipt *Receipt) error {
 }
 
 func (r *request) leaveQueue(ctx context.Context) error {
-	c, place := r.Client, r.place
+	c := r.Client
+	place := r.place
 	if place == nil {
 		return nil
 	}
@@ -259,7 +268,8 @@ func (r *request) awaitSlot(ctx context.Context, checks []Check, result *debitRe
 func (r *request) awaitAcknowledgements(ctx context.Context, checks []Check, serial int64) {
 	ctx, cancel := context.WithTimeout(ctx, debitRetry)
 	defer cancel()
-	replica, mayWait := r.replica, r.mayWait
+	replica := r.replica
+	mayWait := r.mayWait
 	replica.await(ctx, func() bool {
 		limits, applied := replica.peek(checks, 0)
 		return applied >= uint64(serial) && !slices.ContainsFunc(limits, func(st Status) bool { return st.undecided && !st.Over || st.Over && mayWait })

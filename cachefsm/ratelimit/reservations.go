@@ -98,7 +98,8 @@ func (rs *reservations) sweep(at time.Duration) {
 // settle finishes a reservation with its real cost. The first settlement returns the keys of the reservation in Bytes.
 // A later one returns op.Exists.
 func (s *state) settle(d *decoder, serial uint64) (result op.Result) {
-	id, cost := ReservationID(d.key()), d.int(0, math.MaxInt64)
+	id := ReservationID(d.key())
+	cost := d.int(0, math.MaxInt64)
 	r, found := s.reservations.byID[id]
 	switch {
 	case !d.done():

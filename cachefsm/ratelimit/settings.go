@@ -224,7 +224,8 @@ const (
 
 // change replaces the plan or the override of each key in the op, or changes nothing. An empty label keeps the key's.
 func (s *state) change(d *decoder) op.Code {
-	limit, field := string(d.limit()), d.int(changePlan, changeOverride)
+	limit := string(d.limit())
+	field := d.int(changePlan, changeOverride)
 	var changes []Setting
 	for n := d.int(1, MaxChanges); n > 0 && d.OK(); n-- {
 		key := d.key()
@@ -236,7 +237,8 @@ func (s *state) change(d *decoder) op.Code {
 	if !d.done() {
 		return op.Invalid
 	}
-	t, added := s.openTable(limit), 0
+	t := s.openTable(limit)
+	added := 0
 	for _, c := range changes {
 		if c.exists() && !t.settings.has(c.Key) {
 			added++

@@ -73,7 +73,8 @@ func (t *table) write(w *bufio.Writer) {
 	}
 	w.Write(appendInt(b, t.len))
 	for pos := range t.len {
-		r, rest := t.record(pos), t.rest(pos)
+		r := t.record(pos)
+		rest := t.rest(pos)
 		b = appendInt(op.AppendUvarint(op.AppendBytes(b[:0], r.key[:]), r.generation), 1+len(rest))
 		b = appendEntry(b, r.first)
 		for _, e := range rest {
@@ -125,15 +126,18 @@ func (s *state) read(in snapshotReader) {
 	if version := in.Byte(); version != snapshotVersion {
 		in.Fail(fmt.Errorf("unsupported version %d", version))
 	}
-	s.diverged, s.at = in.Count(1) == 1, time.Duration(in.int())
-	s.salted, s.serial = in.Count(1) == 1, uint64(in.int())
+	s.diverged = in.Count(1) == 1
+	s.at = time.Duration(in.int())
+	s.salted = in.Count(1) == 1
+	s.serial = uint64(in.int())
 	in.require(!s.diverged || !s.salted)
 	in.fill(s.salt[:])
 	previous := ""
 	for n := in.int(); n > 0 && in.Err() == nil; n-- {
 		t := readTable(in)
 		in.require(t.name > previous)
-		s.tables, previous = append(s.tables, t), t.name
+		s.tables = append(s.tables, t)
+		previous = t.name
 	}
 	for n := in.int(); n > 0 && in.Err() == nil; n-- {
 		var id ReservationID
@@ -157,10 +161,14 @@ func (in snapshotReader) rates() []Rate {
 
 func readTable(in snapshotReader) *table {
 	t := newTable(in.String(MaxName))
-	t.cursor, t.evictions, t.lastFence = in.Count(MaxKeys+MaxSettings), in.Uvarint(), in.Uvarint()
+	t.cursor = in.Count(MaxKeys + MaxSettings)
+	t.evictions = in.Uvarint()
+	t.lastFence = in.Uvarint()
 	for n := in.Count(maxHolders); n > 0 && in.Err() == nil; n-- {
 		h := holder{id: in.Uvarint(), seq: in.Uvarint(), seen: in.Uvarint(), reported: time.Duration(in.int()), expires: time.Duration(in.int())}
-		h.leaseEnd.dayEnd, h.leaseEnd.monthEnd, h.rates = in.int(), in.int(), in.rates()
+		h.leaseEnd.dayEnd = in.int()
+		h.leaseEnd.monthEnd = in.int()
+		h.rates = in.rates()
 		h.size = AllowanceSize(h.rates)
 		t.holders = append(t.holders, h)
 	}
@@ -184,7 +192,8 @@ func readTable(in snapshotReader) *table {
 		}
 		if t.settings.has(key) {
 			in.require(t.pinned == t.len)
-			t.pinned, t.plans = t.pinned+1, append(t.plans, unique.Make(t.settings.onlyPlan(key)))
+			t.pinned = t.pinned + 1
+			t.plans = append(t.plans, unique.Make(t.settings.onlyPlan(key)))
 		}
 		t.push(key, generation, es)
 	}

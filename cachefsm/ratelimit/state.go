@@ -88,7 +88,8 @@ func (s *state) advance(at time.Duration) {
 // the result is op.Refused.
 func (s *state) apply(o []byte) op.Result {
 	d := newDecoder(o)
-	kind, version := d.Byte(), d.Byte()
+	kind := d.Byte()
+	version := d.Byte()
 	switch {
 	case version > opVersion:
 		return s.diverge()
@@ -120,7 +121,8 @@ func (s *state) apply(o []byte) op.Result {
 		r = s.settle(&d, serial)
 	}
 	if r.Code != op.Invalid {
-		s.serial, r.Num = serial, int64(serial)
+		s.serial = serial
+		r.Num = int64(serial)
 	}
 	return r
 }
@@ -139,7 +141,8 @@ func (s *state) init(d *decoder) op.Result {
 		return op.Result{Code: op.Invalid}
 	}
 	if !s.salted {
-		s.salt, s.salted = Salt(salt), true
+		s.salt = Salt(salt)
+		s.salted = true
 	}
 	return op.Result{Bytes: slices.Clone(s.salt[:])}
 }
@@ -164,7 +167,8 @@ func (s *state) save(k *account, c *debitItem, serial, n uint64) {
 // evict removes one key from a sample of those without a setting: an expired key if there is one, and otherwise the
 // key with the lowest load. The sample is a pseudo-random function of seed, so it is the same on every replica.
 func (s *state) evict(t *table, c *debitItem, seed uint64) {
-	victim, lowest := 0, int64(math.MaxInt64)
+	victim := 0
+	lowest := int64(math.MaxInt64)
 	for i := range min(t.evictable(), maxEvictionSample) {
 		pos := t.pinned + i // a small table is searched completely
 		if t.evictable() > maxEvictionSample {
@@ -179,7 +183,8 @@ func (s *state) evict(t *table, c *debitItem, seed uint64) {
 			return
 		}
 		if load < lowest {
-			victim, lowest = pos, load
+			victim = pos
+			lowest = load
 		}
 	}
 	t.remove(victim)
@@ -192,7 +197,8 @@ func (s *state) load(t *table, pos int, c *debitItem) (load int64, counts bool) 
 	s.scratch = t.load(s.scratch[:0], pos, s.at).inherit(c.rates, s.at)
 	for _, r := range c.rates {
 		used, _ := s.scratch.usage(r, s.at, c.cal)
-		load, counts = max(load, min(used, r.N)*blockedLoad/r.N), counts || used > 0
+		load = max(load, min(used, r.N)*blockedLoad/r.N)
+		counts = counts || used > 0
 	}
 	return load, counts
 }
@@ -202,7 +208,8 @@ func (s *state) finish(d *decoder, serial uint64) op.Code {
 	var receipts []debited
 	var costs []int64
 	for range d.int(1, MaxChecks) {
-		receipts, costs = append(receipts, d.receipt()), append(costs, d.int(0, math.MaxInt64))
+		receipts = append(receipts, d.receipt())
+		costs = append(costs, d.int(0, math.MaxInt64))
 	}
 	if !d.done() {
 		return op.Invalid
@@ -225,7 +232,8 @@ func (s *state) finishLimit(f *debited, cost int64, serial uint64) {
 			}
 		}
 		t.store(pos, es)
-		s.scratch, s.served = es, es.appendServed(s.served)
+		s.scratch = es
+		s.served = es.appendServed(s.served)
 	}
 	if cost > f.cost {
 		k := s.account(s.loaded[0], t, f.key, f.rates, f.plans, s.at, f.cal)

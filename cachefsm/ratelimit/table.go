@@ -66,7 +66,8 @@ func (t *table) rest(pos int) []entry {
 func (t *table) writablePage(pos int) *page {
 	p := &t.pages[pos/pageSize]
 	if p.shared {
-		p.records, p.shared = new(*p.records), false
+		p.records = new(*p.records)
+		p.shared = false
 		if p.rest != nil {
 			p.rest = new(*p.rest)
 			for i, rest := range p.rest {
@@ -208,7 +209,9 @@ func (t *table) evictable() int { return t.len - t.pinned }
 func (t *table) pin(pos int) {
 	if pos >= t.pinned {
 		t.swap(pos, t.pinned)
-		pos, t.pinned, t.plans = t.pinned, t.pinned+1, append(t.plans, unique.Handle[string]{})
+		pos = t.pinned
+		t.pinned = t.pinned + 1
+		t.plans = append(t.plans, unique.Handle[string]{})
 	}
 	if pos >= 0 {
 		t.plans[pos] = unique.Make(t.settings.onlyPlan(t.record(pos).key))
@@ -233,9 +236,14 @@ func (t *table) swap(i, j int) {
 		return
 	}
 	pageI, pageJ := t.writablePage(i), t.writablePage(j) // first, so that the entries that move are not shared with a snapshot
-	a, b := t.record(i), t.record(j)
-	slotA, slotB, restA, restB := t.slot(a.key), t.slot(b.key), t.rest(i), t.rest(j)
-	t.index[slotA], t.index[slotB] = uint32(j+1), uint32(i+1)
+	a := t.record(i)
+	b := t.record(j)
+	slotA := t.slot(a.key)
+	slotB := t.slot(b.key)
+	restA := t.rest(i)
+	restB := t.rest(j)
+	t.index[slotA] = uint32(j + 1)
+	t.index[slotB] = uint32(i + 1)
 	*a, *b = *b, *a
 	pageI.setRest(i, restB)
 	pageJ.setRest(j, restA)
@@ -261,7 +269,8 @@ func (t *table) unindex(gap int) {
 	mask := len(t.index) - 1
 	for i := (gap + 1) & mask; t.index[i] != 0; i = (i + 1) & mask {
 		if home := t.home(t.record(int(t.index[i] - 1)).key); (i-home)&mask >= (i-gap)&mask {
-			t.index[gap], gap = t.index[i], i
+			t.index[gap] = t.index[i]
+			gap = i
 		}
 	}
 	t.index[gap] = 0

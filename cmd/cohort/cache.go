@@ -48,9 +48,12 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 	cmd.PersistentFlags().StringVar(&opts.Cache, "name", "", "name of the `cache` (default: the first one configured)")
 	cmd.PersistentFlags().DurationVar(&opts.Expires, "expires", 0, "TTL of a newly created item, such as 30s (default: no expiry)")
 	for _, v := range cacheKeyCommands {
-		minArgs, maxArgs, use := 1, 1, v.name+" KEY"
+		minArgs := 1
+		maxArgs := 1
+		use := v.name + " KEY"
 		if v.argument != "" {
-			maxArgs, use = 2, use+" "+v.argument
+			maxArgs = 2
+			use = use + " " + v.argument
 		}
 		if v.argument == "N" {
 			minArgs = 2

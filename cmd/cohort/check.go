@@ -104,12 +104,14 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 	notices, err := node.Check(cfg)
 	err = errors.Join(err, cluster.CheckFormat(cfg.Data)) // this also refuses an in-place upgrade
 	if isProbe {
-		r.ConfigFiles, err = cfg.FileContents, errors.Join(err, procsetup.CheckReload(cfg))
+		r.ConfigFiles = cfg.FileContents
+		err = errors.Join(err, procsetup.CheckReload(cfg))
 	}
 	r.Notices = append(append(r.Notices, notices...), cfg.MissingPrograms(os.Environ())...)
 	r.Workloads = upgrade.DigestWorkloads(cfg) // after node.Check, which completes the command of a Python server
 	if loadErr == nil && err == nil {
-		r.OK, r.Summary = true, cfg.Summary()
+		r.OK = true
+		r.Summary = cfg.Summary()
 		return r, nil
 	}
 	var all []string

@@ -105,7 +105,8 @@ func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 		found := false
 		for _, r := range runs {
 			if r.Node == run.Node && r.Started.Equal(start) {
-				run, found = r, true
+				run = r
+				found = true
 			}
 		}
 		if !found {
@@ -138,7 +139,8 @@ func printCrons(w io.Writer, s api.Status) {
 	for _, j := range s.Crons {
 		last, result := "-", "-"
 		if j.LastRun != nil {
-			last, result = cmp.Or(j.LastRun.MissedUntil, j.LastRun.Started).Format(time.DateTime), formatRunResult(*j.LastRun)
+			last = cmp.Or(j.LastRun.MissedUntil, j.LastRun.Started).Format(time.DateTime)
+			result = formatRunResult(*j.LastRun)
 		}
 		next := "-"
 		if j.Disabled {
@@ -169,7 +171,9 @@ func printRuns(w io.Writer, job string, runs []api.CronRun, lines bool) {
 	}
 	fmt.Fprintln(w, "STARTED\tSCHEDULED\tDURATION\tNODE\tRESULT")
 	for _, r := range runs {
-		started, scheduled, took := r.Started.Format(time.DateTime), "manual", "-"
+		started := r.Started.Format(time.DateTime)
+		scheduled := "manual"
+		took := "-"
 		if !r.Scheduled.IsZero() {
 			scheduled = r.Scheduled.Format(time.DateTime)
 		}

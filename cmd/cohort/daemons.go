@@ -185,7 +185,8 @@ func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLog
 	var down outages
 	for {
 		logs.Unreachable = down.lasting(logs.Unreachable, time.Now())
-		gone, back := nodesNotIn(logs.Unreachable, before), nodesNotIn(before, logs.Unreachable)
+		gone := nodesNotIn(logs.Unreachable, before)
+		back := nodesNotIn(before, logs.Unreachable)
 		if len(gone) > 0 {
 			printError(cmd.ErrOrStderr(), unreachableError(gone))
 		}
@@ -201,7 +202,8 @@ func (c *cli) followLogs(cmd *cobra.Command, node *api.Client, req api.DaemonLog
 		if err != nil {
 			return err
 		}
-		before, req.Cursor = logs.Unreachable, logs.Cursor
+		before = logs.Unreachable
+		req.Cursor = logs.Cursor
 		if logs, err = nextLogs(cmd, node, req); err != nil {
 			if errors.Is(cmd.Context().Err(), context.Canceled) {
 				return nil
@@ -216,7 +218,8 @@ type outages map[string]time.Time
 
 // lasting records which nodes are unreachable now, and returns those that have been for unreachableDelay.
 func (o *outages) lasting(nodes []api.UnreachableNode, now time.Time) []api.UnreachableNode {
-	current, out := outages{}, []api.UnreachableNode{}
+	current := outages{}
+	out := []api.UnreachableNode{}
 	for _, u := range nodes {
 		since, known := (*o)[u.Node]
 		if !known {

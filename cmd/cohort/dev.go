@@ -231,14 +231,19 @@ func (d *devCluster) welcomeText(ctx context.Context, took time.Duration) string
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "\nready after %.1f s. Ctrl-C stops everything and removes the data.\n\n", took.Seconds())
 	fmt.Fprintf(&b, "  %-6s%-7s%-16s%-23s%s\n", "NODE", "VALOR", "CLUSTER", "HTTP", "PID")
-	lord, other := d.nodes[0], d.nodes[len(d.nodes)-1]
-	daemon, pid, ports := "", 0, []string{}
+	lord := d.nodes[0]
+	other := d.nodes[len(d.nodes)-1]
+	daemon := ""
+	pid := 0
+	ports := []string{}
 	for _, n := range d.nodes {
 		note := ""
 		if s, err := n.status(ctx); err == nil && len(s.Legions) > 0 && s.Legions[0].IsLord {
-			lord, note = n, "lord"
+			lord = n
+			note = "lord"
 			for _, one := range s.Daemons {
-				daemon, pid = one.Name, one.PID
+				daemon = one.Name
+				pid = one.PID
 			}
 		}
 		row := fmt.Sprintf("  %-6s%-7d%-16s%-23s%-9d%s", n.name, n.valor, n.gossip, "http://"+n.http, n.pid(), note)

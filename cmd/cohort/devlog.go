@@ -67,7 +67,8 @@ func (s *console) releaseLogs(all bool) {
 			fmt.Fprint(s.out, line.text)
 		}
 	}
-	s.holding, s.held = false, nil
+	s.holding = false
+	s.held = nil
 }
 
 const (

@@ -49,7 +49,8 @@ func (d *devCluster) nodeArgs(n *devNode) []string {
 		"--legion", fmt.Sprintf("dev %d", n.valor),
 	}
 	// While the node is lord, lord.pid holds its PID. The hooks use only shell built-ins, and are the same on all nodes.
-	pidFile, lordFile := filepath.Join(d.dir, n.name+".pid"), daemons.ShellQuote(filepath.Join(d.dir, "lord.pid"))
+	pidFile := filepath.Join(d.dir, n.name+".pid")
+	lordFile := daemons.ShellQuote(filepath.Join(d.dir, "lord.pid"))
 	args = append(args, "--pidfile", pidFile, "--legion-unlord", "dev cmd:: >"+lordFile,
 		"--legion-lord", fmt.Sprintf("dev cmd:read pid <%s/$COHORT_NODE.pid; echo $pid >%s", daemons.ShellQuote(d.dir), lordFile))
 	args = append(args, d.daemonArgs(n)...)

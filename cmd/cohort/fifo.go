@@ -99,7 +99,8 @@ func (f *masterFIFO) open(slot int) error {
 	if f.file != nil {
 		f.file.Close()
 	}
-	f.file, f.slot = file, slot
+	f.file = file
+	f.slot = slot
 	return nil
 }
 

@@ -126,7 +126,9 @@ func printNodeHealth(w io.Writer, s api.Status) {
 		var lag *uint64
 		var contact, sync *time.Duration
 		for _, g := range n.Groups {
-			lag, contact, sync = larger(lag, g.Lag), larger(contact, g.LastContact), larger(sync, g.SyncLatency)
+			lag = larger(lag, g.Lag)
+			contact = larger(contact, g.LastContact)
+			sync = larger(sync, g.SyncLatency)
 		}
 		if contact == nil && !n.Self { // no leader measures it
 			contact = n.LastContact

@@ -139,7 +139,8 @@ func parseInitNodes(values []string) (hosts []string, port int, err error) {
 		case port != 0 && p != port:
 			return nil, 0, fmt.Errorf("--nodes: %s has port %d, but %s has port %d; machines that share a configuration use the same port", hosts[0], port, host, p)
 		}
-		hosts, port = append(hosts, host), p
+		hosts = append(hosts, host)
+		port = p
 	}
 	return hosts, port, nil
 }
@@ -149,13 +150,15 @@ var hostNamePattern = regexp.MustCompile(`^(\w[\w-]*\.)*(\d[\d-]*)?[a-z_][\w-]*\
 
 // parseInitNode parses HOST, HOST:PORT, IPV6, [IPV6] or [IPV6]:PORT. Its errors continue a sentence about the node.
 func parseInitNode(node string) (host string, port int, err error) {
-	host, port = node, initClusterPort
+	host = node
+	port = initClusterPort
 	if h, p, err := net.SplitHostPort(node); err == nil {
 		n, err := strconv.ParseUint(p, 10, 16)
 		if err != nil || n == 0 {
 			return "", 0, errors.New("has an invalid port")
 		}
-		host, port = h, int(n)
+		host = h
+		port = int(n)
 	} else if strings.HasPrefix(node, "[") && strings.HasSuffix(node, "]") {
 		host = node[1 : len(node)-1]
 	}
@@ -194,7 +197,8 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 	values := map[string]any{"Port": port, "Join": strings.Join(r.Nodes, ","), "Count": len(hosts), "API": fmt.Sprintf("127.0.0.1:%d", initAPIPort)}
 	values["AppSocket"] = "%drun/app.sock"
 	if dir == serviceConfigDir {
-		values["Data"], values["AppSocket"] = serviceDataDir, serviceAppSocket
+		values["Data"] = serviceDataDir
+		values["AppSocket"] = serviceAppSocket
 	}
 	var ini strings.Builder
 	if err := template.Must(template.New("").Parse(initTemplate)).Execute(&ini, values); err != nil {

@@ -119,7 +119,8 @@ func (c *cli) limitKeyCommand(cmd *cobra.Command, run func(node *api.Client, lim
 		}
 		key.Key = args[1]
 		if isID {
-			key.Key, key.ID = "", args[1]
+			key.Key = ""
+			key.ID = args[1]
 		}
 		node, err := c.dial()
 		if err != nil {
@@ -247,7 +248,8 @@ func printLimits(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "LIMIT\tRATES\tKEY\tMODE\tKEYS\tALLOWED\tREFUSED\tFROM MEMORY")
 	for _, l := range s.Limits {
-		rates, fromMemory := formatRates(l.Rates, l.Concurrency), "-"
+		rates := formatRates(l.Rates, l.Concurrency)
+		fromMemory := "-"
 		if decided := l.Allowed + l.Refused; decided > 0 {
 			fromMemory = fmt.Sprintf("%d%%", 100*(l.AllowedFromMemory+l.RefusedFromMemory)/decided)
 		}

@@ -53,7 +53,8 @@ valid. An import can be repeated. Keys that are not in the file do not change.`,
 			limit, file := args[0], args[1]
 			read := os.ReadFile
 			if file == "-" {
-				file, read = "standard input", func(string) ([]byte, error) { return io.ReadAll(cmd.InOrStdin()) }
+				file = "standard input"
+				read = func(string) ([]byte, error) { return io.ReadAll(cmd.InOrStdin()) }
 			}
 			data, err := read(file)
 			if err != nil {
@@ -110,7 +111,8 @@ func parseAssignments(data []byte) (all []api.LimitAssignment, err error) {
 // sendAssignments imports all in batches, and returns how many the node accepted. A terminal shows the progress.
 func sendAssignments(cmd *cobra.Command, node *api.Client, limit string, all []api.LimitAssignment, dryRun bool) (done int, err error) {
 	const width = 30
-	bar, phase := io.Discard, "importing"
+	bar := io.Discard
+	phase := "importing"
 	if dryRun {
 		phase = "validating"
 	}
@@ -171,7 +173,8 @@ longer have, pass its ID with --id.`,
 func limitKeyRows(keys []api.LimitKeyState) [][]string {
 	rows := [][]string{{"LABEL", "ID", "PLAN", "OVERRIDE", "RATE", "USED", "REMAINING"}}
 	for _, k := range keys {
-		label, plan := escapeControls(escapeField(k.Label)), escapeControls(formatPlan(k))
+		label := escapeControls(escapeField(k.Label))
+		plan := escapeControls(formatPlan(k))
 		for _, r := range keyUsage(k) {
 			rows = append(rows, []string{label, k.ID, plan, fmt.Sprint(k.Override), r.Rate, fmt.Sprint(r.Used), fmt.Sprint(r.Remaining)})
 		}

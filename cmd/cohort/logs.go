@@ -154,7 +154,8 @@ type verbatimHandler struct {
 }
 
 func (h verbatimHandler) Handle(ctx context.Context, r slog.Record) error {
-	verbatim, line := h.requests && r.Message == "request", ""
+	verbatim := h.requests && r.Message == "request"
+	line := ""
 	r.Attrs(func(a slog.Attr) bool {
 		switch a.Key {
 		case "daemon":

@@ -31,10 +31,12 @@ func main() { os.Exit(run(os.Args[1:])) }
 
 func run(args []string) int {
 	root := newRootCommand()
-	ctx, signals := context.Background(), shutdownSignals()
+	ctx := context.Background()
+	signals := shutdownSignals()
 	verb, _, _ := root.Find(args) // --data may precede the subcommand; ExecuteContext reports an error
 	if verb.CommandPath() == "cohort run" {
-		ctx, signals = watchControlSignals(ctx), nodeShutdownSignals()
+		ctx = watchControlSignals(ctx)
+		signals = nodeShutdownSignals()
 	}
 	if verb.CommandPath() != "cohort lock" { // it forwards signals to its command
 		var watcher *shutdownWatcher

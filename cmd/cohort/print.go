@@ -312,7 +312,8 @@ func printCertificates(w io.Writer, s api.Status) {
 	for _, c := range s.Certificates {
 		expires, renewal := "-", "-"
 		if !c.NotAfter.IsZero() {
-			expires, renewal = c.NotAfter.UTC().Format(time.RFC3339), c.RenewAt.UTC().Format(time.RFC3339)
+			expires = c.NotAfter.UTC().Format(time.RFC3339)
+			renewal = c.RenewAt.UTC().Format(time.RFC3339)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", c.Name, c.State, expires, renewal, cmp.Or(c.Issuer, "-"))
 	}

@@ -62,7 +62,8 @@ func (c *cli) rollOut(cmd *cobra.Command, upgrade bool, settle time.Duration) er
 	}
 	r := rollout{client: client, start: client.ReloadMember, gate: settleGate{settle: settle}}
 	if upgrade {
-		r.start, r.upgrade = client.UpgradeMember, true
+		r.start = client.UpgradeMember
+		r.upgrade = true
 	}
 	r.report = func(n nodeReload, nameWidth int) {
 		if !c.json {
@@ -133,7 +134,8 @@ func versionDifferences(nodes []nodeReload) []api.Notice {
 }
 
 func printNodeReload(w io.Writer, n nodeReload, nameWidth int) {
-	summary, details := n.State, []string(nil)
+	summary := n.State
+	details := []string(nil)
 	if u := n.Reload; u != nil {
 		if n.State == stateUpgraded {
 			summary += ": " + describeVersions(*u)
@@ -156,7 +158,8 @@ func printNodeReload(w io.Writer, n nodeReload, nameWidth int) {
 	}
 	if n.Error != "" {
 		lines := strings.Split(n.Error, "\n")
-		summary, details = summary+": "+lines[0], append(lines[1:], details...)
+		summary = summary + ": " + lines[0]
+		details = append(lines[1:], details...)
 	}
 	fmt.Fprintf(w, "%-*s  %s\n", nameWidth, n.Node, summary)
 	for _, d := range details {

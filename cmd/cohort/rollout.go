@@ -43,7 +43,8 @@ func (r *rollout) run(ctx context.Context) ([]nodeReload, error) {
 		if m.Self { // if a change cuts a node off, it is then the one that the operator can still reach
 			at = 0
 		}
-		nodes, width = slices.Insert(nodes, at, nodeReload{Node: m.Name, ID: m.ID, State: stateSkipped}), max(width, len(m.Name))
+		nodes = slices.Insert(nodes, at, nodeReload{Node: m.Name, ID: m.ID, State: stateSkipped})
+		width = max(width, len(m.Name))
 	}
 	failure := r.check(ctx, nodes)
 	for i := range nodes {
@@ -57,7 +58,8 @@ func (r *rollout) run(ctx context.Context) ([]nodeReload, error) {
 				err = waitForRenewals(ctx, r.client, nodes)
 			}
 			if err != nil {
-				n.State, n.Error = stateFailed, err.Error()
+				n.State = stateFailed
+				n.Error = err.Error()
 				failure = fmt.Errorf("stopped at node %s, after %d of %d nodes were %s successfully\n%s", n.Node, i, len(nodes), r.done(), r.retreat(ctx, err, nodes[i+1:]))
 			}
 		}
@@ -73,10 +75,12 @@ func (r *rollout) check(ctx context.Context, nodes []nodeReload) error {
 		n := &nodes[i]
 		accepted, err := r.start(ctx, n.ID, true)
 		if err != nil {
-			n.State, n.Error = stateFailed, err.Error()
+			n.State = stateFailed
+			n.Error = err.Error()
 			rejected = append(rejected, n.Node)
 		}
-		n.changes, n.version = accepted.Changes, accepted.To
+		n.changes = accepted.Changes
+		n.version = accepted.To
 		r.gate.watch(n.changes)
 	}
 	if len(rejected) > 0 {
@@ -125,10 +129,12 @@ func (r *rollout) moveNextToFront(ctx context.Context, remaining []nodeReload) {
 func rolloutRank(s api.Status, changes api.Changes) (rank int) {
 	const working, notLord = 2, 1
 	self, _ := s.Health.Node(s.ID)
-	broken, lord := self.State == api.NodeFaulty || slices.ContainsFunc(s.Daemons, isUnhealthy), false
+	broken := self.State == api.NodeFaulty || slices.ContainsFunc(s.Daemons, isUnhealthy)
+	lord := false
 	for _, l := range s.Legions {
 		if m := legionMember(l, s.Node); slices.Contains(changes.Legions, l.Name) {
-			broken, lord = broken || m.CheckFailing || hasFailed(m) && !l.IsLord, lord || l.IsLord
+			broken = broken || m.CheckFailing || hasFailed(m) && !l.IsLord
+			lord = lord || l.IsLord
 		}
 	}
 	if !broken {
@@ -150,7 +156,8 @@ func (r *rollout) apply(ctx context.Context, n *nodeReload) error {
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Kind == api.NoQuorum || e.Kind == api.Unreachable) {
 		// The node closes its connections to reload, so its reply may be lost.
 		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout, func(s api.Status) bool { return upgradeCount(s) > upgradeCount(before) }); again == nil {
-			accepted, err = api.UpgradeAccepted{From: before.Version, To: n.version}, nil
+			accepted = api.UpgradeAccepted{From: before.Version, To: n.version}
+			err = nil
 		}
 	}
 	if err != nil {
@@ -160,7 +167,8 @@ func (r *rollout) apply(ctx context.Context, n *nodeReload) error {
 	if err != nil {
 		return err
 	}
-	n.Reload, n.version = new(diffUpgrade(accepted, before, after)), after.Version
+	n.Reload = new(diffUpgrade(accepted, before, after))
+	n.version = after.Version
 	r.gate.nodes = append(r.gate.nodes, changedNode{n.ID, before, n.changes})
 	switch {
 	case len(n.Reload.Lost) > 0:
@@ -198,7 +206,8 @@ func (r *rollout) retreat(ctx context.Context, failure error, old []nodeReload) 
 	if to := find(l.Candidates, isOld); isOld(l.Lord) {
 		err = nil
 	} else if to != "" {
-		l.Lord, err = to, r.client.StepDown(ctx, f.legion, to)
+		l.Lord = to
+		err = r.client.StepDown(ctx, f.legion, to)
 	}
 	result := fmt.Sprintf("legion %s runs on %s, which has the old configuration", f.legion, l.Lord)
 	if err != nil {

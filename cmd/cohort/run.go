@@ -66,7 +66,8 @@ Show the effective configuration:  cohort show-config FILE.ini`,
 // runNode runs a node until it shuts down or executes a new binary for an in-place upgrade.
 func runNode(cmd *cobra.Command, args []string) error {
 	handoff := upgrade.Inherit() // must be first, so that no child process inherits the handoff's descriptors
-	notifier, signals := newServiceNotifier(), cmd.Context().Value(signalQueueKey{}).(signalQueue)
+	notifier := newServiceNotifier()
+	signals := cmd.Context().Value(signalQueueKey{}).(signalQueue)
 	var checked map[string][]byte                   // configuration files as validated before the upgrade; they may have changed on disk since
 	if handoff != nil && handoff.Incarnation != 0 { // otherwise the handoff was unreadable and this is a fresh start
 		checked = map[string][]byte{} // not nil, even without files

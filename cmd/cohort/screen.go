@@ -63,7 +63,8 @@ func (s *screen) close() error {
 		return nil
 	}
 	_, err := io.WriteString(s.tty, leaveScreen)
-	err, s.restoreEcho = errors.Join(err, s.restoreEcho()), nil
+	err = errors.Join(err, s.restoreEcho())
+	s.restoreEcho = nil
 	return err
 }
 

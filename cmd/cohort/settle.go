@@ -42,7 +42,8 @@ type fault struct {
 func (f *fault) Error() string { return f.text }
 
 func (g *settleGate) watch(c api.Changes) {
-	g.watched.Legions, g.watched.Daemons = append(g.watched.Legions, c.Legions...), append(g.watched.Daemons, c.Daemons...)
+	g.watched.Legions = append(g.watched.Legions, c.Legions...)
+	g.watched.Daemons = append(g.watched.Daemons, c.Daemons...)
 }
 
 // wait returns nil when the gate opens. It returns at once if the last node has started nothing new.
@@ -57,7 +58,8 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 				return fmt.Errorf("node %s stopped responding: %w", n.before.Node, err)
 			}
 			r, f := n.inspect(s, g.watched)
-			runs, faults = append(runs, r...), append(faults, f...)
+			runs = append(runs, r...)
+			faults = append(faults, f...)
 		}
 		if f := find(faults, func(f *fault) bool { return f.final }); f != nil {
 			if last != nil && f.daemon == "" && f.legion == last.legion {
@@ -68,7 +70,8 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 		last = cmp.Or(find(faults, func(f *fault) bool { return f.daemon != "" }), last)
 		slices.Sort(runs)
 		if runs = slices.Compact(runs); len(faults) > 0 || !slices.Equal(runs, g.runs) {
-			g.runs, g.since = runs, time.Now()
+			g.runs = runs
+			g.since = time.Now()
 		}
 		switch timeout := startTimeout + g.settle; {
 		case time.Since(g.since) >= g.settle:

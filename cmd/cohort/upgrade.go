@@ -134,7 +134,8 @@ func (c *cli) requestUpgrade(ctx context.Context, r api.UpgradeRequest) (upgrade
 // leader before is not expected to have one afterwards.
 func waitUpgraded(ctx context.Context, status func(context.Context) (api.Status, error), before api.Status) (api.Status, error) {
 	var after api.Status
-	back, since := false, time.Now()
+	back := false
+	since := time.Now()
 	for {
 		attempt, cancel := context.WithTimeout(ctx, upgradeTimeout)
 		s, err := status(attempt)
@@ -142,7 +143,8 @@ func waitUpgraded(ctx context.Context, status func(context.Context) (api.Status,
 		switch {
 		case err != nil:
 		case s.Incarnation != before.Incarnation || upgradeCount(s) > upgradeCount(before):
-			after, back = s, true
+			after = s
+			back = true
 		default:
 			since = time.Now()
 		}
@@ -188,7 +190,8 @@ func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult 
 	var changedDaemons []string
 	if after.Upgrade != nil {
 		out.Gap = after.Upgrade.Gap
-		reconfigured, changedDaemons = slices.Clone(after.Upgrade.Changed), after.Upgrade.ChangedDaemons
+		reconfigured = slices.Clone(after.Upgrade.Changed)
+		changedDaemons = after.Upgrade.ChangedDaemons
 	}
 	if after.Incarnation != before.Incarnation {
 		lost("the new binary could not resume and restarted the node (start %d); see the node's log", after.Incarnation)

@@ -94,7 +94,8 @@ func pollStatus(ctx context.Context, fetch func(context.Context) (api.Status, er
 		s := statusSample{at: time.Now()}
 		if err == nil {
 			redactPasswords(status)
-			s.status, failingSince = status, time.Time{}
+			s.status = status
+			failingSince = time.Time{}
 		} else {
 			if failingSince.IsZero() {
 				failingSince = started

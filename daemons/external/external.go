@@ -51,7 +51,8 @@ func Find(command string) string {
 func FindArgs(argv []string) string {
 	isValue := false // the word may be the value of a wrapper's option, rather than the program
 	for i, word := range argv {
-		name, args := path.Base(word), argv[i+1:]
+		name := path.Base(word)
+		args := argv[i+1:]
 		if startsWork(name, args) {
 			return name
 		}
@@ -105,7 +106,8 @@ func splitCommands(text string) [][]string {
 	var quote byte
 	endWord := func() {
 		if last := &commands[len(commands)-1]; len(word) > 0 {
-			*last, word = append(*last, string(word)), nil
+			*last = append(*last, string(word))
+			word = nil
 		}
 	}
 	for i := 0; i < len(text); i++ {

@@ -26,7 +26,8 @@ func (linuxKernel) announce(a Address) error {
 	var packet []byte
 	if ip := a.Prefix.Addr(); ip.Is4() {
 		packet = gratuitousARP(ip, mac)
-		to.Protocol, to.Addr = networkOrder(unix.ETH_P_ARP), [8]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
+		to.Protocol = networkOrder(unix.ETH_P_ARP)
+		to.Addr = [8]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 	} else {
 		packet = neighborAdvertisement(ip, mac)
 		to.Protocol, to.Addr = networkOrder(unix.ETH_P_IPV6), [8]byte{0x33, 0x33, 0, 0, 0, 1} // all nodes

@@ -100,7 +100,10 @@ func (k *Keeper) run() {
 	if err != nil {
 		e = Event{Text: err.Error(), Warn: true}
 	}
-	k.report(e, func(s *State) { s.Done, s.Removed = true, err == nil })
+	k.report(e, func(s *State) {
+		s.Done = true
+		s.Removed = err == nil
+	})
 }
 
 // hold keeps the addresses set until Stop is called or the kernel rejects one.
@@ -118,7 +121,9 @@ func (k *Keeper) hold() error {
 			}
 			switch {
 			case present && !seen[i]:
-				seen[i], unannounced[i], added = true, announcements, true
+				seen[i] = true
+				unannounced[i] = announcements
+				added = true
 				missing--
 				k.report(Event{Text: "floating IP added: " + a.String()}, func(s *State) { s.Ready = missing == 0 })
 			case added:

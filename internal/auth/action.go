@@ -199,7 +199,8 @@ func (g *authAction) countsAsFailure(r *router.Request, res Result) bool {
 	}
 	known, rejected := r.Value(rejectedKey{}).(bool)
 	if res.Outcome == Reject && !res.unchecked && !g.opts.ThrottleOff {
-		known, rejected = known || res.UserExists, true
+		known = known || res.UserExists
+		rejected = true
 	}
 	if g.hasLaterActionForScheme(r) {
 		if rejected {

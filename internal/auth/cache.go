@@ -115,7 +115,8 @@ func (m *credentialCache) store(key macSum, res Result) Result {
 		fresh := now.Add(m.opts.Cache)
 		end := fresh.Add(m.opts.StaleIfError)
 		if !res.Until.IsZero() {
-			fresh, end = earlier(fresh, res.Until), earlier(end, res.Until)
+			fresh = earlier(fresh, res.Until)
+			end = earlier(end, res.Until)
 		}
 		m.entries.put(key, cachedResult{res, fresh}, end)
 	case Reject, Forbidden:

@@ -45,7 +45,8 @@ func (g *authAction) setCookie(r *router.Request, c Credentials, res Result) {
 	if !res.Until.IsZero() {
 		end = earlier(end, res.Until)
 	}
-	until, groups := strconv.FormatInt(end.Unix(), 36), strings.Join(res.Groups, ",")
+	until := strconv.FormatInt(end.Unix(), 36)
+	groups := strings.Join(res.Groups, ",")
 	cookie := http.Cookie{
 		Name:  g.cookieName(),
 		Value: strings.Join([]string{until, encodeBase64URL(res.User), encodeBase64URL(groups), g.cookieMAC(c.Remote, until, res.User, groups)}, "."),

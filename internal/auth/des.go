@@ -48,7 +48,8 @@ func desRoundKeys(key *[64]byte) (keys [16][48]byte) {
 			first, middle := halves[0], halves[28]
 			copy(halves[:27], halves[1:28])
 			copy(halves[28:55], halves[29:])
-			halves[27], halves[55] = first, middle
+			halves[27] = first
+			halves[55] = middle
 		}
 		for i, from := range desChoice2 {
 			keys[round][i] = halves[from]
@@ -70,7 +71,8 @@ func desEncrypt(block *[64]byte, keys *[16][48]byte, expand *[48]byte) {
 			for i := range in {
 				in[i] = right[expand[6*box+i]] ^ keys[round][6*box+i]
 			}
-			row, column := in[0]<<1|in[5], in[1]<<3|in[2]<<2|in[3]<<1|in[4]
+			row := in[0]<<1 | in[5]
+			column := in[1]<<3 | in[2]<<2 | in[3]<<1 | in[4]
 			out := unHex(desBoxes[box][16*row+column])
 			for i := range 4 {
 				found[4*box+i] = out >> (3 - i) & 1

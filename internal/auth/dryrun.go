@@ -40,7 +40,8 @@ func (s *Stack) DryRun(ctx context.Context, c Credentials, rules iter.Seq2[strin
 		case throttled:
 			return trials, http.StatusTooManyRequests
 		}
-		unavailable, forbidden = unavailable || outcome == Unavailable, forbidden || outcome == Forbidden
+		unavailable = unavailable || outcome == Unavailable
+		forbidden = forbidden || outcome == Forbidden
 		switch {
 		case g.next:
 		case unavailable:
@@ -57,7 +58,8 @@ func (s *Stack) DryRun(ctx context.Context, c Credentials, rules iter.Seq2[strin
 func (g *authAction) dryRun(ctx context.Context, where string, c Credentials) (RuleResult, Outcome) {
 	t := RuleResult{Where: where, Label: g.label()}
 	if g.Scheme() != "Basic" {
-		t.Outcome, t.Reason = "untried", "rule does not accept passwords; its scheme is "+g.Scheme()
+		t.Outcome = "untried"
+		t.Reason = "rule does not accept passwords; its scheme is " + g.Scheme()
 		return t, Reject
 	}
 	start := time.Now()
@@ -65,7 +67,11 @@ func (g *authAction) dryRun(ctx context.Context, where string, c Credentials) (R
 	if !held {
 		res = g.callBackendWithLimits(ctx, c)
 	}
-	t.Outcome, t.Reason, t.User, t.Groups, t.Took = res.Outcome.String(), res.Reason, res.User, res.Groups, time.Since(start)
+	t.Outcome = res.Outcome.String()
+	t.Reason = res.Reason
+	t.User = res.User
+	t.Groups = res.Groups
+	t.Took = time.Since(start)
 	if res.Outcome == throttled {
 		t.Reason += "; retry in " + res.throttle.wait.Round(time.Second).String()
 	}

@@ -81,7 +81,8 @@ func newVerifier(hash string, maxCost int) (passwordVerifier, error) {
 var errMalformedHash = errors.New("malformed password hash")
 
 func constantTimeEqual(a, b string) bool {
-	one, other := digest(a), digest(b)
+	one := digest(a)
+	other := digest(b)
 	return subtle.ConstantTimeCompare(one[:], other[:]) == 1
 }
 
@@ -91,7 +92,8 @@ func newSHA1Verifier(text string, salted bool) (passwordVerifier, error) {
 	if err != nil || len(raw) < sha1.Size || !salted && len(raw) != sha1.Size {
 		return passwordVerifier{}, errMalformedHash
 	}
-	want, salt := raw[:sha1.Size], string(raw[sha1.Size:])
+	want := raw[:sha1.Size]
+	salt := string(raw[sha1.Size:])
 	return passwordVerifier{kind: "sha", check: func(password string) bool {
 		got := sha1.Sum([]byte(password + salt))
 		return subtle.ConstantTimeCompare(got[:], want) == 1
@@ -120,7 +122,8 @@ func newSHACryptVerifier(name string, newHash func() hash.Hash, text string) (pa
 		if err != nil || n > maxRounds {
 			return passwordVerifier{}, fmt.Errorf("invalid number of rounds %q: must be from 1000 to %d", digits, maxRounds)
 		}
-		rounds, text = max(n, 1000), rest
+		rounds = max(n, 1000)
+		text = rest
 	}
 	salt, want, _ := strings.Cut(text, "$")
 	if len(want) != base64.RawStdEncoding.EncodedLen(newHash().Size()) {
@@ -176,9 +179,12 @@ func newScryptVerifier(text string) (passwordVerifier, error) {
 	if !ok || len(setting) < 11 || len(want) != 43 || !isItoa64(setting[:11]) {
 		return passwordVerifier{}, errMalformedHash
 	}
-	ln, r, p := int(fromItoa64(setting[0])), 0, 0
+	ln := int(fromItoa64(setting[0]))
+	r := 0
+	p := 0
 	for i := 4; i >= 0; i-- {
-		r, p = r<<6|int(fromItoa64(setting[1+i])), p<<6|int(fromItoa64(setting[6+i]))
+		r = r<<6 | int(fromItoa64(setting[1+i]))
+		p = p<<6 | int(fromItoa64(setting[6+i]))
 	}
 	salt := setting[11:]
 	switch {

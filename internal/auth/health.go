@@ -44,7 +44,8 @@ func (h *ServerHealth) Recover() {
 	if h.log != nil {
 		h.log.Info("authentication server recovered", "downtime", time.Since(h.since).Round(time.Millisecond))
 	}
-	h.failure, h.since = nil, time.Now()
+	h.failure = nil
+	h.since = time.Now()
 }
 
 // Failure returns the error for which the server is marked down, or nil if it is considered up.

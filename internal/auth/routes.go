@@ -122,7 +122,8 @@ func (a Admin) rulesFor(r api.AuthTestRequest) (iter.Seq2[string, any], error) {
 	var found any
 	for where, what := range a.Router.Published(nil) {
 		if l, ok := a.Stack.LabelOf(what); ok && (r.Route == where || r.Route == l.Action || BasicChallenge(r.Route) == l.Challenge) {
-			places, found = append(places, where), what
+			places = append(places, where)
+			found = what
 		}
 	}
 	switch len(places) {
@@ -144,7 +145,9 @@ func buildTestRequest(r api.AuthTestRequest) (*http.Request, error) {
 	if err != nil {
 		return nil, err
 	}
-	req.URL, req.Host, req.RequestURI = u, u.Host, u.RequestURI()
+	req.URL = u
+	req.Host = u.Host
+	req.RequestURI = u.RequestURI()
 	if u.Scheme == "https" {
 		req.TLS = &tls.ConnectionState{}
 	}

@@ -58,7 +58,8 @@ func New(cfg Config) *Stack {
 // ShareFailures makes the Stack count failed logins across the cluster. key derives the counter keys and must be the
 // same on all nodes. ShareFailures must be called before the first request.
 func (s *Stack) ShareFailures(key []byte, with SharedCounters) {
-	s.throttle.hasher, s.throttle.shared = newKeyedHasher(key), with
+	s.throttle.hasher = newKeyedHasher(key)
+	s.throttle.shared = with
 }
 
 func randomKey() []byte {
@@ -88,7 +89,9 @@ func (s *Stack) Action(build BackendFactory, next bool) router.ActionBuilder {
 			return nil, err
 		}
 		g := s.newAction(scope.Name, a)
-		g.next, g.laterRules, g.args = next, scope.PublishedAfter(), args
+		g.next = next
+		g.laterRules = scope.PublishedAfter()
+		g.args = args
 		scope.Publish(g)
 		scope.DeclareAuthentication(next)
 		scope.StripHeaders(router.IdentityHeaders...)

@@ -268,7 +268,8 @@ func (t *loginThrottle) empty() bool {
 
 // applyRules adds failures to the counter of every rule and returns the decision with the longest wait.
 func (t *loginThrottle) applyRules(c throttleSubject, failures int64) (worst throttleDecision) {
-	now, divisor := time.Now(), t.divisor()
+	now := time.Now()
+	divisor := t.divisor()
 	c.knownNetwork = t.isKnownNetwork(c)
 	for i := range t.rules {
 		r := &t.rules[i]
@@ -312,7 +313,9 @@ func (t *loginThrottle) updateRecord(r *throttleRule, key macSum, w fixedWindow,
 		return throttleDecision{}
 	}
 	if rec.window != w.number {
-		rec.window, rec.count, rec.penalized = w.number, 0, 0
+		rec.window = w.number
+		rec.count = 0
+		rec.penalized = 0
 	}
 	rec.count += failures
 	all := max(rec.count, cluster.sum)

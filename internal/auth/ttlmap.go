@@ -41,7 +41,8 @@ func (m *ttlMap[K, V]) evict() {
 	n := 0
 	for key, e := range m.entries { // map iteration starts at a random entry
 		if n == 0 || e.expires.Before(first) {
-			victim, first = key, e.expires
+			victim = key
+			first = e.expires
 		}
 		if n++; n == few {
 			break

@@ -67,7 +67,8 @@ func (c *Cluster) checkAddressChange() error {
 	}
 	own, err := c.dialer.net.Addresses()
 	if slices.Contains(own, c.self.Addr()) {
-		c.lastLocalAddrs, c.addrLostAt = own, time.Time{}
+		c.lastLocalAddrs = own
+		c.addrLostAt = time.Time{}
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, joinInterval)

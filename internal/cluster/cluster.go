@@ -129,7 +129,8 @@ func Open(cfg Config, id *Identity, keys *Keys, meta Meta, network Network, log 
 	c.Handle(kindIncarnation, c.handleIncarnation)
 	c.Handle(kindLastIncarnation, c.handleLastIncarnation)
 	c.Handle(kindProbe, handleProbeFrame)
-	c.queue.RetransmitMult, c.queue.NumNodes = retransmitMult, func() int { return len(c.Members()) }
+	c.queue.RetransmitMult = retransmitMult
+	c.queue.NumNodes = func() int { return len(c.Members()) }
 	if err := c.listen(network); err != nil {
 		return nil, fmt.Errorf("open cluster port: %w", err)
 	}
@@ -239,18 +240,25 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
 	m.Name = memberlistName(c.id.ID, c.id.Incarnation())
 	m.Transport = c.transport
-	m.BindPort, m.AdvertisePort = int(c.self.Port()), int(c.self.Port())
+	m.BindPort = int(c.self.Port())
+	m.AdvertisePort = int(c.self.Port())
 	m.LogOutput = memberlistLogWriter{c.log}
-	m.Delegate, m.Events, m.Alive = memberlistDelegate{c}, memberlistDelegate{c}, memberlistDelegate{c}
+	m.Delegate = memberlistDelegate{c}
+	m.Events = memberlistDelegate{c}
+	m.Alive = memberlistDelegate{c}
 	// A failure is detected in 1 to 1.5 seconds. That only speeds up elections; safety depends on leases.
-	m.ProbeInterval, m.ProbeTimeout, m.GossipInterval = probeInterval, probeTimeout, 50*time.Millisecond
+	m.ProbeInterval = probeInterval
+	m.ProbeTimeout = probeTimeout
+	m.GossipInterval = 50 * time.Millisecond
 	m.AwarenessMaxMultiplier = 4 // limits how far the probe interval can grow
 	m.RetransmitMult = retransmitMult
 	m.PushPullInterval = 10 * time.Second
 	m.TCPTimeout = handshakeTimeout
 	m.EnableCompression = false
 	m.UDPBufferSize = 1400 - packetOverhead
-	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = 1, 1, 255
+	m.DelegateProtocolVersion = 1
+	m.DelegateProtocolMin = 1
+	m.DelegateProtocolMax = 255
 	return m
 }
 

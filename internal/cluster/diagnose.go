@@ -96,7 +96,8 @@ type peerPath struct {
 
 func (p *peerPath) record(kind FaultKind) {
 	if kind != p.last {
-		p.last, p.rounds = kind, 0
+		p.last = kind
+		p.rounds = 0
 	}
 	p.rounds++
 }
@@ -144,14 +145,17 @@ type probeTarget struct {
 func (t *pathTable) targets(self Member, members []Member) []probeTarget {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	known, liveAt, dead := map[string]Member{}, map[string]string{}, 0
+	known := map[string]Member{}
+	liveAt := map[string]string{}
+	dead := 0
 	for _, addr := range t.joinAddrs {
 		known[addr] = Member{Addr: addr}
 	}
 	for _, m := range members {
 		switch {
 		case m.Alive:
-			known[m.Addr], liveAt[m.ID] = m, m.Addr
+			known[m.Addr] = m
+			liveAt[m.ID] = m.Addr
 		case !known[m.Addr].Alive && dead < maxDeadToRejoin:
 			known[m.Addr] = m
 			dead++
@@ -263,7 +267,8 @@ func (c *Cluster) probeUDP(addr string) (ack probePacket, ok bool) {
 // handleProbePacket acknowledges an authenticated UDP probe, or passes an acknowledgment to the waiting probeUDP.
 func (c *Cluster) handleProbePacket(p probePacket, from net.Addr) {
 	c.paths.mu.Lock()
-	waiting, path := c.paths.waiting[p.nonce], c.paths.byAddr[p.node]
+	waiting := c.paths.waiting[p.nonce]
+	path := c.paths.byAddr[p.node]
 	cannotConnect := path != nil && path.fault() == TCPBlocked
 	c.paths.mu.Unlock()
 	if p.ack {

@@ -72,7 +72,8 @@ func (c *frameClient) deliver(id uint64, reply []byte, err error) {
 	delete(c.calls, id)
 	c.mu.Unlock()
 	if k != nil {
-		k.reply, k.err = reply, err
+		k.reply = reply
+		k.err = err
 		k.done <- struct{}{}
 	}
 }
@@ -131,7 +132,8 @@ func (c *frameClient) register() (*pendingCall, error) {
 	}
 	var k *pendingCall
 	if n := len(c.free); n > 0 {
-		k, c.free = c.free[n-1], c.free[:n-1]
+		k = c.free[n-1]
+		c.free = c.free[:n-1]
 	} else {
 		k = &pendingCall{done: make(chan struct{}, 1)}
 	}
@@ -143,8 +145,10 @@ func (c *frameClient) register() (*pendingCall, error) {
 
 // finish returns the result of a call and recycles k.
 func (c *frameClient) finish(k *pendingCall) ([]byte, error) {
-	reply, err := k.reply, k.err
-	k.reply, k.err = nil, nil
+	reply := k.reply
+	err := k.err
+	k.reply = nil
+	k.err = nil
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.free = append(c.free, k)

@@ -121,7 +121,8 @@ func (s *frameServer) handleFrame(f frame) {
 	if h == nil {
 		reply.typ = frameNoHandler
 	} else if err != nil {
-		reply.typ, reply.payload = frameError, []byte(err.Error())
+		reply.typ = frameError
+		reply.payload = []byte(err.Error())
 	}
 	for {
 		drained, err := s.put(&reply)
@@ -153,7 +154,8 @@ func (c *callContext) begin(parent context.Context, timeout uint32) {
 	if timeout > 0 {
 		d = time.Duration(timeout) * time.Millisecond
 	}
-	c.parent, c.until = parent, time.Now().Add(d)
+	c.parent = parent
+	c.until = time.Now().Add(d)
 }
 
 func (c *callContext) finish() {
@@ -183,7 +185,8 @@ func (c *callContext) Value(key any) any           { return c.context().Value(ke
 
 func (c *callContext) Err() error {
 	c.mu.Lock()
-	inner, ended := c.inner, c.finished
+	inner := c.inner
+	ended := c.finished
 	c.mu.Unlock()
 	switch {
 	case inner != nil:

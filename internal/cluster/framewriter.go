@@ -100,8 +100,10 @@ func (w *frameWriter) writeLoop() {
 func (w *frameWriter) take(spare []byte) (buf []byte, frames int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	buf, frames = w.out, w.outFrames
-	w.out, w.outFrames = spare[:0], 0
+	buf = w.out
+	frames = w.outFrames
+	w.out = spare[:0]
+	w.outFrames = 0
 	if w.drained != nil {
 		close(w.drained)
 		w.drained = nil

@@ -189,7 +189,8 @@ func (i *Identity) updateLocation() error {
 	bootID, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if it is unreadable, only the directory is compared
 	location := fmt.Sprintf("%s/%d", bytes.TrimSpace(bootID), info.Sys().(*syscall.Stat_t).Ino)
 	if location != i.location {
-		i.location, i.FirstLocalStart = location, i.StartCount
+		i.location = location
+		i.FirstLocalStart = i.StartCount
 	}
 	return nil
 }
@@ -377,7 +378,8 @@ func (i *Identity) parse(b []byte) error {
 			if err != nil {
 				return fmt.Errorf("invalid location value %q", value)
 			}
-			i.FirstLocalStart, i.location = uint32(n), location
+			i.FirstLocalStart = uint32(n)
+			i.location = location
 		}
 	}
 	switch {

@@ -187,7 +187,8 @@ func (c *Cluster) addressesToJoin(ctx context.Context) (addrs []string, failed [
 	if len(c.resumeAddrs) > 0 { // skip DNS: a lease may need renewal, and these addresses are current
 		return addrs, nil, true
 	}
-	found, errs := make([][]netip.AddrPort, len(c.cfg.Join)), make([]error, len(c.cfg.Join))
+	found := make([][]netip.AddrPort, len(c.cfg.Join))
+	errs := make([]error, len(c.cfg.Join))
 	var lookups sync.WaitGroup
 	for i, name := range c.cfg.Join { // resolve concurrently: an unreachable DNS server costs 5 s per name
 		lookups.Go(func() { found[i], errs[i] = c.resolver.resolve(ctx, name) })

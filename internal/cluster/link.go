@@ -138,7 +138,9 @@ func (l *peerLink) finishDial(a *dialAttempt, client *frameClient, err error) bo
 		return false
 	}
 	l.c.counters.dials.Add(1)
-	l.client, l.err, l.backoff = client, nil, 0
+	l.client = client
+	l.err = nil
+	l.backoff = 0
 	for _, f := range l.queued {
 		client.send(f.kind, f.payload)
 	}
@@ -167,10 +169,12 @@ func (l *peerLink) update(m Member) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if moved := l.addr != m.Addr || l.incarnation != m.Incarnation; moved || !m.Alive {
-		l.addr, l.incarnation = m.Addr, m.Incarnation
+		l.addr = m.Addr
+		l.incarnation = m.Incarnation
 		l.drop()
 		if moved {
-			l.err, l.backoff = nil, 0
+			l.err = nil
+			l.backoff = 0
 		}
 	}
 	if m.Alive {

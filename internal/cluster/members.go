@@ -79,7 +79,8 @@ func (v *memberView) markDead(name string) {
 	if s == nil || !s.Alive {
 		return
 	}
-	s.Alive, s.died = false, time.Now()
+	s.Alive = false
+	s.died = time.Now()
 	v.refresh()
 }
 
@@ -196,7 +197,8 @@ func (s *memberIncarnation) established(now time.Time) bool {
 
 // pruneDead drops dead incarnations that have expired or been superseded, and the oldest ones beyond maxDeadMembers.
 func pruneDead(seen map[string]*memberIncarnation, now time.Time) {
-	latest, established := map[string]uint64{}, map[string]uint64{}
+	latest := map[string]uint64{}
+	established := map[string]uint64{}
 	for _, s := range seen {
 		latest[s.ID] = max(latest[s.ID], s.Incarnation)
 		if s.established(now) {

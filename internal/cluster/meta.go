@@ -73,7 +73,8 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 	if k <= 0 || expect > maxExpect {
 		return "", Meta{}, errMalformedMeta
 	}
-	m.Expect, b = int(expect), b[k:]
+	m.Expect = int(expect)
+	b = b[k:]
 	for _, f := range []struct {
 		to     *string
 		maxLen int
@@ -82,7 +83,8 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 		if k <= 0 || n > uint64(f.maxLen) || n > uint64(len(b)-k) {
 			return "", Meta{}, errMalformedMeta
 		}
-		*f.to, b = string(b[k:k+int(n)]), b[k+int(n):]
+		*f.to = string(b[k : k+int(n)])
+		b = b[k+int(n):]
 	}
 	return name, m, nil
 }

@@ -70,7 +70,8 @@ func (o *rateLimitedLog) record(from net.Addr, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.count++
-	o.from, o.err = from, err
+	o.from = from
+	o.err = err
 }
 
 // flush logs the events recorded since the last warning, unless that warning was too recent.
@@ -81,5 +82,6 @@ func (o *rateLimitedLog) flush(log *slog.Logger, msg string) {
 		return
 	}
 	log.Warn(msg, "count", o.count, "last_from", o.from.String(), "err", o.err)
-	o.count, o.lastLogged = 0, time.Now()
+	o.count = 0
+	o.lastLogged = time.Now()
 }

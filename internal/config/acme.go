@@ -50,7 +50,8 @@ func (p *acmeParser) options() []option {
 
 // finish checks the names, which depends on the authority, and the listeners.
 func (p *acmeParser) finish() {
-	c, listeners := &p.config.ACME, p.config.Gateway.Listen
+	c := &p.config.ACME
+	listeners := p.config.Gateway.Listen
 	if len(p.names) == 0 {
 		for _, e := range p.settings {
 			p.notice(e.position, "%s has no effect without acme", e.key)

@@ -114,7 +114,8 @@ func (p *alarmParser) setThreshold(e entry) error {
 	if err != nil {
 		return err
 	}
-	h, given := alarm.Threshold{}, map[string]bool{}
+	h := alarm.Threshold{}
+	given := map[string]bool{}
 	for _, kv := range pairs {
 		given[kv.key] = true
 		switch kv.key {

@@ -154,7 +154,8 @@ func (p *daemonParser) addInstance(a appSpec, name string) (string, error) {
 		return "", err
 	}
 	d := p.lastDaemon()
-	d.Name, d.Group = name, a.name
+	d.Name = name
+	d.Group = a.name
 	return socket, nil
 }
 

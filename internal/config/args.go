@@ -21,7 +21,9 @@ type commandLineArg struct {
 func (pp *preprocessor) parseArgs(args []string) (list []commandLineArg) {
 	previous := "" // the option that directly precedes args[i], if any
 	for i := 0; i < len(args); i++ {
-		word, at, after := args[i], position{commandLine, i + 1}, previous
+		word := args[i]
+		at := position{commandLine, i + 1}
+		after := previous
 		previous = ""
 		name, dashes := strings.CutPrefix(word, "--")
 		switch {
@@ -151,7 +153,9 @@ func SplitArgs(args []string) (path string, rest []string) {
 				continue
 			}
 			i++
-			value, hasValue, word = word, true, args[i]
+			value = word
+			hasValue = true
+			word = args[i]
 		}
 		o, isOption := ld.options[key]
 		file, _ := splitSection(word)

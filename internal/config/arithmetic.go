@@ -35,7 +35,8 @@ func evalArithmetic(expr string, value func(name string) (string, bool)) (result
 		} else {
 			result = applyOperator(leadingInt(result), operator, leadingInt(operand))
 		}
-		operator, ok = "", true
+		operator = ""
+		ok = true
 	}
 	return result, ok
 }

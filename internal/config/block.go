@@ -73,7 +73,8 @@ func (pp *preprocessor) enterElse(b *controlBlock, e entry) {
 		pp.fail(e.position, fmt.Errorf("else is not allowed inside %s (opened at %s), only inside an if", b.opener.key, b.opener.position))
 		return
 	}
-	b.active, b.item = !b.active, nil
+	b.active = !b.active
+	b.item = nil
 }
 
 // loopDirective returns the handler of a for directive that iterates over the result of items.

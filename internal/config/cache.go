@@ -163,9 +163,11 @@ func (p *cacheParser) applyBitmap(spec *cache.Spec, e entry, pairs []keyValue) (
 			return fmt.Errorf("blocks: %w", err)
 		}
 	}
-	all, reason := spec.BlockSize*blocks, "the total size of its blocks"
+	all := spec.BlockSize * blocks
+	reason := "the total size of its blocks"
 	if all > cache.MaxBlockSize {
-		all, reason = cache.MaxBlockSize, "the maximum that cohort supports"
+		all = cache.MaxBlockSize
+		reason = "the maximum that cohort supports"
 	}
 	spec.BlockSize = all
 	p.notice(e.position, "cache2: with bitmap, a value in cache %s can be up to %d bytes, %s", quoteName(spec.Name), all, reason)
@@ -205,7 +207,8 @@ func (p *cacheParser) finish() {
 	for _, f := range p.files {
 		preset := routercache.Preset{File: true, Key: f.value, Where: f.position.String()}
 		if cache, path := cutWord(f.value); path != "" {
-			preset.Cache, preset.Key = cache, path
+			preset.Cache = cache
+			preset.Key = path
 		}
 		path := preset.Key
 		if !filepath.IsAbs(path) {
@@ -237,7 +240,8 @@ func (p *cacheParser) setCacheItem(e entry) error {
 	}
 	preset := routercache.Preset{Key: key, Value: value, Where: e.position.String()}
 	if cache, rest, named := strings.Cut(key, " "); named {
-		preset.Cache, preset.Key = cache, rest
+		preset.Cache = cache
+		preset.Key = rest
 	}
 	p.config.CacheActions.Presets = append(p.config.CacheActions.Presets, preset)
 	return nil

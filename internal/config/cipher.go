@@ -20,7 +20,8 @@ func cipherNames() []string {
 
 // checkCipher returns an error with a suggestion unless name is a known cipher. Like OpenSSL, it ignores case.
 func checkCipher(name string) error {
-	names, lower := cipherNames(), strings.ToLower(name)
+	names := cipherNames()
+	lower := strings.ToLower(name)
 	if slices.Contains(names, lower) {
 		return nil
 	}

@@ -18,7 +18,8 @@ var (
 
 // Compared returns the part of c that is expected to be the same on all nodes. It contains secrets.
 func (c *Config) Compared() configdiff.Config {
-	legions, options := map[string][]string{}, map[string][]string{}
+	legions := map[string][]string{}
+	options := map[string][]string{}
 	for _, s := range c.Options {
 		switch value := s.value; {
 		case slices.Contains(notCompared, s.Name):

@@ -137,10 +137,12 @@ func (w *converter) convertDocument() {
 			w.Errors = append(w.Errors, (&Error{File: w.file.file, Line: bad.Line, Err: bad.Err}).Error())
 		}
 	}
-	section, begun := "", map[string]bool{}
+	section := ""
+	begun := map[string]bool{}
 	begin := func(name string) {
 		if name != section && parsesTo("["+name+"]\nx = y", entry{section: name, key: "x", value: "y"}) {
-			section, begun[name] = name, true
+			section = name
+			begun[name] = true
 			fmt.Fprintf(&w.out, "[%s]\n", strings.ReplaceAll(w.sectionName(name), "%", "%%"))
 		}
 	}
@@ -203,7 +205,8 @@ func parsesTo(ini string, want entry) bool {
 
 // writeOption copies a line to the output, rewrites it as a placeholder, or comments it out.
 func (w *converter) writeOption(e entry, line string) {
-	disp, reason := dispositionSupported, error(nil)
+	disp := dispositionSupported
+	reason := error(nil)
 	for e.key == "set" {
 		derived, err := w.parseAssignment(e)
 		if err != nil || strings.Contains(derived.key, "%(_)") { // in a loop, the name is not known here
@@ -296,7 +299,9 @@ func (w *converter) remarkOnPathVariables() {
 // unreferenced names, in which case the output must be generated again.
 func (w *converter) verify(env func(string) (string, bool)) (again bool) {
 	ld := newLoader(env)
-	ld.texts[w.file.path], ld.converted, ld.start = w.Text, w.file.path, w.start
+	ld.texts[w.file.path] = w.Text
+	ld.converted = w.file.path
+	ld.start = w.start
 	name := w.file.file
 	if w.file.section != "" {
 		name += ":" + w.file.section
@@ -305,7 +310,8 @@ func (w *converter) verify(env func(string) (string, bool)) (again bool) {
 	ld.run()
 	for _, e := range ld.entries {
 		if disp, _ := ld.classify(e.key); (disp == dispositionUnknown || disp == dispositionUnsupported) && !e.placeholder && !w.unreferenced[e.key] {
-			w.unreferenced[e.key], again = true, true
+			w.unreferenced[e.key] = true
+			again = true
 		}
 	}
 	_, err := ld.result()

@@ -17,7 +17,8 @@ v8-jsgi web3 wsgi-lite worker-mount`)
 func (w *converter) remarkDropped(e entry, reason string) {
 	action := "dropped"
 	if slices.Contains(applicationOptions, e.key) {
-		action, w.lostApplication = "lost", true
+		action = "lost"
+		w.lostApplication = true
 	}
 	w.addRemark(e.line, e.key, action, reason)
 }
@@ -25,7 +26,8 @@ func (w *converter) remarkDropped(e entry, reason string) {
 // appLine returns the app option that replaces e, a module or wsgi-file option written as line. It returns false if e
 // is another option, or if the replacement could change the meaning of the file. The line then stays, and still works.
 func (w *converter) appLine(e entry, line string) (string, bool) {
-	o, python := w.options[e.key], w.parsers.python
+	o := w.options[e.key]
+	python := w.parsers.python
 	key, value, _ := strings.Cut(line, "=")
 	_, server := w.config.pythonApp()
 	switch {

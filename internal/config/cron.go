@@ -35,13 +35,15 @@ const unlimited = -1
 
 func (p *cronParser) setCron(ofLegion, unique bool) func(entry) error {
 	return func(e entry) error {
-		job, line := cron.Job{Unique: unique}, e.value
+		job := cron.Job{Unique: unique}
+		line := e.value
 		if ofLegion {
 			l, rest, err := p.legions.cutLegion(e.value)
 			if err != nil {
 				return err
 			}
-			job.Legion, line = l.Name, rest
+			job.Legion = l.Name
+			line = rest
 		}
 		var err error
 		job.Schedule, job.Command, err = cron.ParseLine(line)
@@ -68,7 +70,9 @@ func (p *cronParser) setCron2(e entry) error {
 	if err != nil {
 		return err
 	}
-	job, fields, every := cron.Job{Command: command}, [5]string{"*", "*", "*", "*", "*"}, ""
+	job := cron.Job{Command: command}
+	fields := [5]string{"*", "*", "*", "*", "*"}
+	every := ""
 	var errs []error
 	for _, kv := range pairs {
 		switch i := slices.Index(cronKeys, kv.key); {

@@ -79,7 +79,8 @@ func (p *daemonParser) addSmartDaemon(e entry, legion, rest string) error {
 		if err != nil {
 			return err
 		}
-		file, tries = name, n
+		file = name
+		tries = n
 	}
 	if file == "" {
 		return errSmartDaemonSyntax
@@ -88,7 +89,8 @@ func (p *daemonParser) addSmartDaemon(e entry, legion, rest string) error {
 		return err
 	}
 	d := p.lastDaemon()
-	d.Pidfile, d.Freq = file, tries
+	d.Pidfile = file
+	d.Freq = tries
 	return nil
 }
 

@@ -24,7 +24,8 @@ func (p *daemonParser) extendedOptions() []option {
 		{name: "legion-smart-attach-daemon2", help: "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon2, but run the program only on the legion's lord", set: p.setForegroundLegionDaemon},
 	}
 	for i := range rows {
-		rows[i].group, rows[i].kind = groupDaemons, kindList
+		rows[i].group = groupDaemons
+		rows[i].kind = kindList
 	}
 	return rows
 }
@@ -167,9 +168,11 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 	if err != nil {
 		return err
 	}
-	d.ProcAttr.Dir, d.Required = k.dir, k.control
+	d.ProcAttr.Dir = k.dir
+	d.Required = k.control
 	if k.touch != "" {
-		d.Group, d.Touch = d.Name, strings.Split(k.touch, ";")
+		d.Group = d.Name
+		d.Touch = strings.Split(k.touch, ";")
 	}
 	d.Pidfile = k.pidfile
 	if k.foreground {

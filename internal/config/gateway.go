@@ -243,7 +243,8 @@ func (p *gatewayParser) setSNI(regexp bool) func(entry) error {
 }
 
 func (p *gatewayParser) setSNIDir(e entry) error {
-	p.config.Gateway.SNIDir.Path, p.config.Gateway.SNIDir.Where = e.value, e.position.String()
+	p.config.Gateway.SNIDir.Path = e.value
+	p.config.Gateway.SNIDir.Where = e.position.String()
 	return nil
 }
 
@@ -338,7 +339,8 @@ func (p *gatewayParser) setMount(e entry) error {
 }
 
 func (p *gatewayParser) setDefaultApp(e entry) error {
-	p.config.Gateway.DefaultApp, p.config.Gateway.DefaultWhere = e.value, e.position.String()
+	p.config.Gateway.DefaultApp = e.value
+	p.config.Gateway.DefaultWhere = e.position.String()
 	return nil
 }
 

@@ -79,7 +79,8 @@ func UnimplementedMarkdown(w io.Writer) {
 		for _, name := range slices.Sorted(strings.FieldsSeq(g.names)) {
 			blank := " "
 			if width += len(name) + 3; width > lineWidth {
-				blank, width = "\n", len(name)+2
+				blank = "\n"
+				width = len(name) + 2
 			}
 			fmt.Fprintf(w, "%s`%s`", blank, name)
 		}

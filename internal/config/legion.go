@@ -93,7 +93,10 @@ func (p *legionParser) setLegion(e entry) error {
 	p.definedAt[name] = e.position
 	l := legion.Default()
 	l.Quorum = 0 // unset; finish applies defaultQuorum
-	l.Name, l.Valor, l.Cipher, l.Secret = name, n, cipher, secret
+	l.Name = name
+	l.Valor = n
+	l.Cipher = cipher
+	l.Secret = secret
 	if addr != "" {
 		p.config.UWSGILegions = append(p.config.UWSGILegions, uwsgigate.Config{Legion: name, Addr: addr, Cipher: cipher, Secret: secret, IV: iv})
 	}
@@ -333,7 +336,8 @@ func (p *legionParser) finish(stopGrace time.Duration) {
 			p.finishUDP(l, u)
 		}
 		if l.Quorum == 0 {
-			l.Quorum, l.QuorumIsDefault = p.defaultQuorum(), true
+			l.Quorum = p.defaultQuorum()
+			l.QuorumIsDefault = true
 		}
 		p.shareStopGrace(l, stopGrace)
 		*l = l.WithDefaults() // a configured 0 selects the default
@@ -387,7 +391,8 @@ func (p *legionParser) hookAlarm(e entry, legion, args string) error {
 	if _, err := p.alarms.find(h.Alarm); err != nil {
 		return err
 	}
-	h.Legion, h.Kind = legion, p.hookKind(e)
+	h.Legion = legion
+	h.Kind = p.hookKind(e)
 	p.config.Alarm.Hooks = append(p.config.Alarm.Hooks, h)
 	return nil
 }

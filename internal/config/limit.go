@@ -43,7 +43,8 @@ func (p *limitParser) setLimit(e entry) error {
 	if slices.ContainsFunc(p.config.Limits, func(other limiter.Definition) bool { return other.Name == d.Name }) {
 		return fmt.Errorf("limit %q is already defined", d.Name)
 	}
-	d.Where, p.definedAt[d.Name] = e.position.String(), e.position
+	d.Where = e.position.String()
+	p.definedAt[d.Name] = e.position
 	p.config.Limits = append(p.config.Limits, d)
 	return nil
 }

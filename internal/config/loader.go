@@ -127,7 +127,8 @@ func (ld *loader) dropOverridden(entries []entry) []entry {
 }
 
 func (ld *loader) apply(o option, e entry) {
-	ld.seen[o.name], ld.seen[o.slot] = e.position, e.position
+	ld.seen[o.name] = e.position
+	ld.seen[o.slot] = e.position
 	if e.value == "" && o.kind != kindBool && o.kind != kindBare && !o.optional {
 		ld.fail(e.position, fmt.Errorf("%s: missing value: expected %s", e.key, o.argument()))
 		return

@@ -69,7 +69,9 @@ func (pp *preprocessor) expandMacro(s *sourceFile, m macro, e entry) {
 			return
 		}
 		derived := e
-		derived.key, derived.value, derived.early = fill.Replace(part.key), fill.Replace(part.value), e.early || m.early
+		derived.key = fill.Replace(part.key)
+		derived.value = fill.Replace(part.value)
+		derived.early = e.early || m.early
 		pp.dispatch(s, derived)
 	}
 }

@@ -49,7 +49,8 @@ func (p *cacheParser) setMemcached(e entry) error {
 	case p.config.Caches[i].NodeLocal:
 		return fmt.Errorf("cache %s has scope=node; select a replicated cache with cache=NAME", quoteName(p.config.Caches[i].Name))
 	}
-	m.Cache, m.MaxValue = p.config.Caches[i].Name, p.config.Caches[i].Clamped().BlockSize
+	m.Cache = p.config.Caches[i].Name
+	m.MaxValue = p.config.Caches[i].Clamped().BlockSize
 	p.config.Memcached = append(p.config.Memcached, m)
 	return nil
 }

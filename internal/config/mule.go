@@ -83,7 +83,9 @@ func (p *daemonParser) finishMule(m muleSpec) error {
 			return err
 		}
 		d := p.lastDaemon()
-		d.Name, d.Group, d.Touch = name, m.name, p.muleTouch
+		d.Name = name
+		d.Group = m.name
+		d.Touch = p.muleTouch
 	}
 	p.config.Mules = append(p.config.Mules, Mule{m.name, m.queue, socket, m.position.String()})
 	return nil

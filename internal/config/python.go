@@ -120,7 +120,8 @@ func (p *pythonParser) setApp(a appSpec) (err error) {
 	case a.module != "":
 		m, err = wsgi.ParseModule(a.module)
 	}
-	p.name, p.touch = a.name, a.touch
+	p.name = a.name
+	p.touch = a.touch
 	return cmp.Or(p.add(a.entry, a.prefix, m), err)
 }
 
@@ -132,7 +133,9 @@ func (p *pythonParser) add(e entry, prefix string, m wsgi.Mount) error {
 	m.Prefix = strings.TrimRight(prefix, "/")
 	if i := slices.IndexFunc(p.mounts, func(o pythonMount) bool { return o.Prefix == m.Prefix }); i >= 0 {
 		if old := &p.mounts[i]; slices.Contains(moduleKeys, e.key) && slices.Contains(moduleKeys, old.entry.key) {
-			old.Module, old.Callable, old.File = cmp.Or(old.Module, m.Module), cmp.Or(old.Callable, m.Callable), cmp.Or(old.File, m.File)
+			old.Module = cmp.Or(old.Module, m.Module)
+			old.Callable = cmp.Or(old.Callable, m.Callable)
+			old.File = cmp.Or(old.File, m.File)
 			return nil
 		}
 		p.notice(e.position, "%s has no effect: %s already defines the application for %s", e.key, p.mounts[i].entry.position, prefix)
@@ -158,7 +161,9 @@ func (p *pythonParser) finish(d *daemonParser) {
 		}
 		return
 	}
-	c, a, first := p.config, &p.app, p.mounts[0].entry
+	c := p.config
+	a := &p.app
+	first := p.mounts[0].entry
 	name := cmp.Or(p.name, uniqueName(pythonAppName, d.hasDaemon))
 	socket, err := d.addInstance(appSpec{entry: first, name: name, command: "exec WSGI-SERVER"}, name)
 	if err != nil {
@@ -170,7 +175,8 @@ func (p *pythonParser) finish(d *daemonParser) {
 	for _, m := range p.mounts {
 		a.Mounts = append(a.Mounts, m.Mount)
 	}
-	a.Socket, a.Dir = socket, filepath.Join(filepath.Dir(socket), "python")
+	a.Socket = socket
+	a.Dir = filepath.Join(filepath.Dir(socket), "python")
 	a.Mercy = cmp.Or(a.Mercy, c.Gateway.StopGrace, wsgi.DefaultMercy)
 	for _, s := range c.Options {
 		if s.Name == "cache2" {
@@ -288,7 +294,8 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 		words[i] = daemons.ShellQuote(w)
 	}
 	d.Command = appCommand(a.Socket, "exec "+strings.Join(words, " "), a.ResultFile())
-	d.StopSignal, d.ProcAttr.Env = server.StopSignal(), slices.Concat(a.Env(), server.HiddenEnv(environ), []string{"COHORT_DATA=" + data})
+	d.StopSignal = server.StopSignal()
+	d.ProcAttr.Env = slices.Concat(a.Env(), server.HiddenEnv(environ), []string{"COHORT_DATA=" + data})
 	c.setPythonTarget(server.Protocol() + ":" + a.Socket)
 
 	if server.Kind == wsgi.UWSGI && a.MaxRequestsDelta > 0 {

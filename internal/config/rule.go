@@ -109,7 +109,8 @@ func (p *ruleParser) setLogSlow(e entry) error {
 }
 
 func (p *ruleParser) setLogFormat(e entry) error {
-	p.config.Router.LogFormat, p.config.Router.LogWhere = e.value, e.position.String()
+	p.config.Router.LogFormat = e.value
+	p.config.Router.LogWhere = e.position.String()
 	return nil
 }
 

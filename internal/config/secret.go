@@ -75,7 +75,8 @@ func (ld *loader) recordSecretOrigins(entries []entry) []entry {
 		if !isOption || e.placeholder || len(e.origins) == 0 {
 			continue
 		}
-		certain, apparent := o.withoutSecrets(e.value), o.maskedValue(e.value)
+		certain := o.withoutSecrets(e.value)
+		apparent := o.maskedValue(e.value)
 		for _, from := range e.origins {
 			switch {
 			case from.file != "":
@@ -138,7 +139,8 @@ func (ld *loader) noticeStaticDirsInData() {
 func (o option) checkSecrets(e entry) error {
 	masked := o.withoutSecrets(e.value)
 	for _, ref := range reference.FindAllString(e.value, -1) {
-		name, braces := ref[2:len(ref)-1], ref[1] == '{'
+		name := ref[2 : len(ref)-1]
+		braces := ref[1] == '{'
 		switch redacted := isRedacted(ref, e.value, masked); {
 		case braces && redacted:
 			return fmt.Errorf("%s is not expanded in a secret; write $(%s) for an environment variable", ref, name)

@@ -23,7 +23,8 @@ func (ld *loader) recordSettings(entries []entry) {
 	for _, e := range entries {
 		o, isOption := ld.options[e.key]
 		if ld.parsers.python.passes(e.key) {
-			o, isOption = option{name: e.key}, true
+			o = option{name: e.key}
+			isOption = true
 		}
 		if e.placeholder || !isOption || o.noOp {
 			continue

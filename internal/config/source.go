@@ -102,7 +102,8 @@ func resolveSource(parent *sourceFile, at entry, name string, f syntax.Format) *
 	s := &sourceFile{parent: parent, strict: at.section == "cohort"}
 	s.file, s.section = splitSection(name)
 	if s.file == "" && parent != nil {
-		s.file, f = parent.file, parent.format
+		s.file = parent.file
+		f = parent.format
 	}
 	s.format = f.Resolve(s.file)
 	s.path = s.file
@@ -171,7 +172,8 @@ func readLimited(file string, maxBytes int64) (string, error) {
 // file.
 func (pp *preprocessor) registerSource(s *sourceFile, at position) {
 	if pp.mainSource == nil {
-		pp.mainSource, pp.mainFile = s, position{file: s.file}
+		pp.mainSource = s
+		pp.mainFile = position{file: s.file}
 	}
 	if _, again := pp.fileOrder[s.file]; !again {
 		pp.sources[s.file] = s

@@ -40,8 +40,13 @@ func (p *statsParser) options() []option {
 
 // pushOptions returns the option definitions for pushing metrics to StatsD and Graphite.
 func (p *statsParser) pushOptions() []option {
-	s, c := &p.config.Stats, &p.config.Stats.Carbon
-	s.PushEvery, c.Every, c.Timeout, c.Root, c.IdleAverage = 3*time.Second, time.Minute, 3*time.Second, "uwsgi", "last"
+	s := &p.config.Stats
+	c := &p.config.Stats.Carbon
+	s.PushEvery = 3 * time.Second
+	c.Every = time.Minute
+	c.Timeout = 3 * time.Second
+	c.Root = "uwsgi"
+	c.IdleAverage = "last"
 	return []option{
 		{name: "stats-push", help: "statsd:HOST:PORT[,PREFIX]: push uWSGI's metrics to a StatsD server", defaultText: "PREFIX is uwsgi", kind: kindList, set: p.setPush},
 		{name: "stats-pusher-default-freq", aliases: []string{"stats-pushers-default-freq"}, help: "TIME: interval between pushes to StatsD", defaultText: "3s", set: setPositiveDuration(&s.PushEvery)},
@@ -88,7 +93,8 @@ func (p *statsParser) setCarbonIdleAvg(e entry) error {
 // because statistics reveal what runs on the host. Remote access needs an explicit host.
 func (p *statsParser) statsAddress(addr, where *string) func(entry) error {
 	return func(e entry) error {
-		*addr, *where = e.value, e.position.String()
+		*addr = e.value
+		*where = e.position.String()
 		if host, port, err := net.SplitHostPort(e.value); err == nil && host == "" {
 			*addr = "127.0.0.1:" + port
 			p.notice(e.position, "%s = %s listens on loopback only; use 0.0.0.0:%s to allow remote access", e.key, e.value, port)

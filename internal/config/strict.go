@@ -61,7 +61,8 @@ func (ld *loader) reportUnknownKey(e entry, reason error) {
 
 // isHarmlessToOmit reports whether a node without the named option is as secure, and serves the same application.
 func (ld *loader) isHarmlessToOmit(name string) bool {
-	o, class := ld.options[name], lookupUWSGIOption(name).class
+	o := ld.options[name]
+	class := lookupUWSGIOption(name).class
 	return o.noOp || class == classNoOp || class == classIgnored || class == classPassed || o.name == "processes" || o.name == "threads"
 }
 

@@ -18,7 +18,8 @@ func (p *gatewayParser) setSubscriptions(e entry) error {
 		return err
 	}
 	s := &p.config.Gateway.Subscriptions
-	s.Addr, s.Where = e.value, e.position.String()
+	s.Addr = e.value
+	s.Where = e.position.String()
 	if s.Keys == nil {
 		sender := "any local user"
 		if isRemotelyReachable(e.value) {

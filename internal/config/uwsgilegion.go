@@ -63,8 +63,12 @@ func (p *legionParser) setLegionNode(e entry) error {
 // quorum.
 func (p *legionParser) finishUDP(l *legion.Config, u *uwsgigate.Config) {
 	seconds := func(n int) time.Duration { return time.Duration(n) * time.Second }
-	u.Freq, u.Tolerance, u.SkewTolerance = seconds(p.udp.freq), seconds(p.udp.tolerance), seconds(p.udp.skewTolerance)
-	u.Quorum, u.Scroll, u.MulticastTTL = l.Quorum, l.Scroll, p.udp.multicastTTL
+	u.Freq = seconds(p.udp.freq)
+	u.Tolerance = seconds(p.udp.tolerance)
+	u.SkewTolerance = seconds(p.udp.skewTolerance)
+	u.Quorum = l.Quorum
+	u.Scroll = l.Scroll
+	u.MulticastTTL = p.udp.multicastTTL
 	if l.Quorum >= p.defaultQuorum() { // it counts members that do not vote for the lease
 		l.Quorum = 0
 	}

@@ -66,10 +66,12 @@ func (ld *loader) locateError(err error, fallback position) (position, error) {
 			return at, errors.New(rest)
 		}
 	}
-	at, longest := fallback, 0
+	at := fallback
+	longest := 0
 	for _, o := range ld.optionTable {
 		if where, given := ld.seen[o.slot]; given && len(o.name) > longest && strings.HasPrefix(text, o.name) {
-			at, longest = where, len(o.name)
+			at = where
+			longest = len(o.name)
 		}
 	}
 	if at == (position{}) {

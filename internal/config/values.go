@@ -57,16 +57,21 @@ func parseDuration(s string) (time.Duration, error) {
 
 // parseSize parses a size in bytes, with an optional suffix K, M, G or T for KiB, MiB, GiB or TiB.
 func parseSize(s string, maxValue int) (int, error) {
-	digits, unit := s, 1
+	digits := s
+	unit := 1
 	switch {
 	case strings.HasSuffix(s, "K"), strings.HasSuffix(s, "k"):
-		digits, unit = s[:len(s)-1], 1<<10
+		digits = s[:len(s)-1]
+		unit = 1 << 10
 	case strings.HasSuffix(s, "M"), strings.HasSuffix(s, "m"):
-		digits, unit = s[:len(s)-1], 1<<20
+		digits = s[:len(s)-1]
+		unit = 1 << 20
 	case strings.HasSuffix(s, "G"), strings.HasSuffix(s, "g"):
-		digits, unit = s[:len(s)-1], 1<<30
+		digits = s[:len(s)-1]
+		unit = 1 << 30
 	case strings.HasSuffix(s, "T"), strings.HasSuffix(s, "t"):
-		digits, unit = s[:len(s)-1], 1<<40
+		digits = s[:len(s)-1]
+		unit = 1 << 40
 	}
 	n, err := strconv.Atoi(digits)
 	if err != nil || n < 1 || n > maxValue/unit {
@@ -77,9 +82,11 @@ func parseSize(s string, maxValue int) (int, error) {
 
 // parseFraction parses a fraction in [0, 1), written as 0.01 or 1%.
 func parseFraction(s string) (float64, error) {
-	digits, unit := s, 1.0
+	digits := s
+	unit := 1.0
 	if strings.HasSuffix(s, "%") {
-		digits, unit = s[:len(s)-1], 100
+		digits = s[:len(s)-1]
+		unit = 100
 	}
 	f, err := strconv.ParseFloat(digits, 64)
 	if err != nil || !(f >= 0 && f/unit < 1) {

@@ -22,7 +22,9 @@ func (l ListenerConfig) isActivated() bool { return strings.HasPrefix(l.Addr, ac
 // ("fd:NAME"). It clears the LISTEN_* environment variables, so that neither child processes nor a re-executed binary
 // see them.
 func ActivatedSockets() map[string]*os.File {
-	pid, count, names := os.Getenv("LISTEN_PID"), os.Getenv("LISTEN_FDS"), os.Getenv("LISTEN_FDNAMES")
+	pid := os.Getenv("LISTEN_PID")
+	count := os.Getenv("LISTEN_FDS")
+	names := os.Getenv("LISTEN_FDNAMES")
 	for _, name := range []string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"} {
 		os.Unsetenv(name) //nolint:errcheck // cannot fail
 	}
@@ -44,7 +46,8 @@ func activatedAddrs(count, names string) []string {
 	if err != nil || n < 1 || n > maxActivatedSockets {
 		return nil
 	}
-	all, seen := make([]string, n), map[string]int{}
+	all := make([]string, n)
+	seen := map[string]int{}
 	given := strings.Split(names, ":")
 	for i := range all {
 		name := "unknown" // the default in sd_listen_fds_with_names(3)

@@ -239,7 +239,8 @@ func (c *clientConn) SetWriteDeadline(t time.Time) error {
 	if t.IsZero() && !c.explicitDeadline && c.tlsConn == nil && c.uwsgi == nil {
 		return nil
 	}
-	c.writeDeadline, c.explicitDeadline = t, !t.IsZero()
+	c.writeDeadline = t
+	c.explicitDeadline = !t.IsZero()
 	return c.Conn.SetWriteDeadline(t)
 }
 
@@ -344,7 +345,8 @@ func (c *clientConn) ReadFrom(src io.Reader) (int64, error) {
 		c.extendWriteDeadline()
 		part := &io.LimitedReader{R: l.R, N: min(l.N, sendfileChunk)} // sendfile needs the file inside a single LimitedReader
 		n, err := io.Copy(c.Conn, part)
-		sent, l.N = sent+n, l.N-n
+		sent = sent + n
+		l.N = l.N - n
 		if err != nil || part.N > 0 {
 			return sent, err
 		}

@@ -19,7 +19,9 @@ func (g *Gateway) updateSlot(c *clientConn, state http.ConnState) {
 		if t, ok := socket.(*transcodingConn); ok {
 			socket = t.Conn // its Close writes the end of the response
 		}
-		c.memory, c.maxHeaderBytes, c.prefaceLeft = g.memory.Open(socket), g.cfg.MaxHeaderBytes, http2Preface
+		c.memory = g.memory.Open(socket)
+		c.maxHeaderBytes = g.cfg.MaxHeaderBytes
+		c.prefaceLeft = http2Preface
 		c.slot = g.budget.Admit(socket, 1)
 		if c.slot == nil {
 			c.evicted.Store(true)

@@ -98,7 +98,8 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 	}
 	requests, abort := context.WithCancel(context.WithoutCancel(ctx))
 	defer abort()
-	plain, secure := g.newServer(requests, false), g.newServer(requests, true)
+	plain := g.newServer(requests, false)
+	secure := g.newServer(requests, true)
 	var serving sync.WaitGroup
 	failed := make(chan error, len(listeners))
 	for i, l := range listeners {
@@ -204,7 +205,8 @@ func (g *Gateway) listen(ctx context.Context) ([]net.Listener, error) {
 			errs = append(errs, err)
 			continue
 		}
-		listeners, addrs = append(listeners, listener), append(addrs, listener.Addr())
+		listeners = append(listeners, listener)
+		addrs = append(addrs, listener.Addr())
 	}
 	g.closeUnusedSockets()
 	if len(errs) > 0 {

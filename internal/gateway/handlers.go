@@ -297,7 +297,8 @@ func (h *Handlers) warn(message string, attrs ...any) {
 	h.mu.Lock()
 	now := time.Now().Unix()
 	if now != h.warnedAt {
-		h.warnedAt, h.warnings = now, 0
+		h.warnedAt = now
+		h.warnings = 0
 	}
 	h.warnings++
 	allowed := h.warnings <= maxWarnings

@@ -44,7 +44,8 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 	for len(p) > 0 {
 		if f.seen < frameHeaderSize {
 			n := copy(f.header[f.seen:], p)
-			f.seen, p = f.seen+n, p[n:]
+			f.seen = f.seen + n
+			p = p[n:]
 			if f.seen < frameHeaderSize || len(p) == 0 && f.length() > 0 {
 				return
 			}
@@ -53,7 +54,8 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 		n := min(len(p), f.length()-offset)
 		last := offset+n == f.length()
 		visit(p[:n], offset, last)
-		f.seen, p = f.seen+n, p[n:]
+		f.seen = f.seen + n
+		p = p[n:]
 		if last {
 			f.seen = 0
 		}
@@ -115,7 +117,8 @@ func (m *http2Meter) update(change func()) {
 	if !m.closed {
 		// net/http queues a stream only while maxConcurrentStreams handlers are running or sending their response.
 		if m.unstarted == 0 || m.handlers+len(m.streams) < maxConcurrentStreams {
-			m.unstarted, m.reset = 0, 0
+			m.unstarted = 0
+			m.reset = 0
 		}
 		total = min(m.block, m.maxBlock) + m.streamTotal + m.reset + max(m.body, 0)
 	}
@@ -156,7 +159,8 @@ func (m *http2Meter) headerFragment(part []byte, offset int) []byte {
 	if f.kind() == frameContinuation {
 		return part
 	}
-	start, end := 0, f.length()
+	start := 0
+	end := f.length()
 	if f.has(flagPadded) {
 		if offset == 0 && len(part) > 0 {
 			m.padding = int(part[0])
@@ -166,7 +170,8 @@ func (m *http2Meter) headerFragment(part []byte, offset int) []byte {
 	if f.has(flagPriority) {
 		start += 5
 	}
-	start, end = max(start-offset, 0), min(end-offset, len(part))
+	start = max(start-offset, 0)
+	end = min(end-offset, len(part))
 	if start >= end {
 		return nil
 	}

@@ -67,7 +67,8 @@ func (l ListenerConfig) matchesAddr(addr string) bool {
 	if host == "localhost" {
 		host = "127.0.0.1"
 	}
-	ip, ownIP := net.ParseIP(host), net.ParseIP(own)
+	ip := net.ParseIP(host)
+	ownIP := net.ParseIP(own)
 	if own != "" && (ownIP == nil || !ownIP.IsUnspecified()) {
 		return host == own || ip != nil && ip.Equal(ownIP)
 	}

@@ -22,9 +22,11 @@ const (
 // handlerCost estimates the memory that the handler of r holds because of its headers. The handler copies them for the
 // upstream, and can outlive its stream or connection.
 func handlerCost(r *http.Request) int64 {
-	size, fields := len(r.Method)+len(r.Host)+len(r.RequestURI), 0
+	size := len(r.Method) + len(r.Host) + len(r.RequestURI)
+	fields := 0
 	for name, values := range r.Header {
-		size, fields = size+len(name), fields+len(values)
+		size = size + len(name)
+		fields = fields + len(values)
 		for _, v := range values {
 			size += len(v)
 		}

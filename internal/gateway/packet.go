@@ -61,7 +61,9 @@ func (c *clientConn) readPacket(p []byte) (int, error) {
 		if err != nil {
 			return 0, c.rejectPacket(err.Error())
 		}
-		k.forwarded.Modifier1, k.forwarded.Modifier2, k.raw = header.Modifier1, header.Modifier2, nil
+		k.forwarded.Modifier1 = header.Modifier1
+		k.forwarded.Modifier2 = header.Modifier2
+		k.raw = nil
 	}
 	n := copy(p, k.text)
 	k.text = k.text[n:]

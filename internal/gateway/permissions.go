@@ -67,7 +67,8 @@ func (c Config) applyPermissions(path string) error {
 			return fmt.Errorf("chmod-socket: %w", err)
 		}
 	}
-	h, stat := c.SocketOwner, info.Sys().(*syscall.Stat_t)
+	h := c.SocketOwner
+	stat := info.Sys().(*syscall.Stat_t)
 	if h == nil || (h.UID < 0 || h.UID == int(stat.Uid)) && (h.GID < 0 || h.GID == int(stat.Gid)) {
 		return nil
 	}

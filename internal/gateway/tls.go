@@ -184,7 +184,8 @@ func (c *certReloader) reload() error {
 		c.failure = ""
 	}
 	if err == nil || c.config == nil && errors.Is(err, errCertValidity) {
-		c.versions, c.config = stamps, config
+		c.versions = stamps
+		c.config = config
 	}
 	return err
 }

@@ -104,7 +104,9 @@ func (w *transcodingConn) readSCGIHeader() error {
 
 // queuePacket encodes the variables as a uwsgi packet for Read to return.
 func (w *transcodingConn) queuePacket(vars [][2]string) (err error) {
-	w.headersRead, w.raw, w.vars = true, nil, nil
+	w.headersRead = true
+	w.raw = nil
+	w.vars = nil
 	w.next, err = uwsgi.AppendPacket(nil, w.modifier1, w.modifier2, func(yield func(string, string) bool) {
 		for _, v := range vars {
 			if v[0] != "SCGI" && !yield(v[0], v[1]) {

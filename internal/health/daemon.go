@@ -64,7 +64,10 @@ func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) (exits
 		return exits
 	}
 	if !s.Since.Equal(d.Started) {
-		d.Started, d.Check, d.WasHealthy, d.Counted = s.Since, tracker{}, false, false
+		d.Started = s.Since
+		d.Check = tracker{}
+		d.WasHealthy = false
+		d.Counted = false
 	}
 	switch {
 	case c == nil:
@@ -73,7 +76,8 @@ func (d *daemonRecord) observe(s daemons.Status, c *Check, now time.Time) (exits
 		d.Check = newTracker(*c, now)
 	}
 	if now.Sub(s.Since) >= stableUptime && (c == nil || d.Check.State == Healthy) {
-		d.FailedRuns, d.Problem = 0, ""
+		d.FailedRuns = 0
+		d.Problem = ""
 	}
 	return exits
 }
@@ -130,13 +134,16 @@ func (d *daemonRecord) recordExit(s daemons.Status, c *Check) {
 	default:
 		d.recordFailedRun(s.LastExit)
 	}
-	d.Check, d.WasHealthy, d.Counted = tracker{}, false, false
+	d.Check = tracker{}
+	d.WasHealthy = false
+	d.Counted = false
 }
 
 func (d *daemonRecord) recordFailedRun(cause string) {
 	d.FailedRuns++
 	if d.FailedRuns >= crashLoopRuns {
-		d.Kind, d.Problem = DaemonCrashLoop, fmt.Sprintf("%d failed runs in a row (%s)", d.FailedRuns, cause)
+		d.Kind = DaemonCrashLoop
+		d.Problem = fmt.Sprintf("%d failed runs in a row (%s)", d.FailedRuns, cause)
 	}
 }
 
@@ -147,9 +154,11 @@ func (d *daemonRecord) recordProbe(c Check, now time.Time, err error) (changed b
 	}
 	switch {
 	case d.Check.State == Healthy:
-		d.WasHealthy, d.Problem = true, ""
+		d.WasHealthy = true
+		d.Problem = ""
 	case d.WasHealthy:
-		d.Kind, d.Problem = DaemonUnhealthy, "health check failed: "+d.Check.Error
+		d.Kind = DaemonUnhealthy
+		d.Problem = "health check failed: " + d.Check.Error
 	case !d.Counted:
 		d.Counted = true
 		d.recordFailedRun("never became healthy: " + d.Check.Error)

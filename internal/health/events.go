@@ -53,11 +53,14 @@ func (w *watchedDaemon) event(kind string) host.Event {
 // exitEvent returns the event for an unplanned exit. It raises an alarm only if the previous exit was at least
 // stableUptime ago, so that a daemon that keeps exiting does not raise one for each run.
 func (w *watchedDaemon) exitEvent(now time.Time) host.Event {
-	e, exit := w.event(DaemonExited), w.status.LastExit
+	e := w.event(DaemonExited)
+	exit := w.status.LastExit
 	if w.record.guardianDied {
 		exit = guardianDied
 	}
-	e.Message, e.Attrs, e.Detail = "daemon exited", []any{"exit", exit}, cmp.Or(plainExit.FindString(exit), "see the node's log")
+	e.Message = "daemon exited"
+	e.Attrs = []any{"exit", exit}
+	e.Detail = cmp.Or(plainExit.FindString(exit), "see the node's log")
 	if now.Sub(w.exitedAt) >= stableUptime {
 		e.Text = fmt.Sprintf("daemon %s exited: %s", w.name, exit)
 	}
@@ -75,9 +78,11 @@ func (w *watchedDaemon) faultEvents() []host.Event {
 	e.Attrs = []any{"reason", text}
 	switch kind {
 	case DaemonCrashLoop:
-		e.Message, e.Text = "daemon is in a crash loop", fmt.Sprintf("daemon %s is in a crash loop: %s", w.name, text)
+		e.Message = "daemon is in a crash loop"
+		e.Text = fmt.Sprintf("daemon %s is in a crash loop: %s", w.name, text)
 	case DaemonUnhealthy:
-		e.Message, e.Text = "daemon is unhealthy", fmt.Sprintf("daemon %s is unhealthy: %s", w.name, text)
+		e.Message = "daemon is unhealthy"
+		e.Text = fmt.Sprintf("daemon %s is unhealthy: %s", w.name, text)
 	default:
 		e = host.Event{Kind: "daemon-recovered", Legion: w.legion, Daemon: w.name, Message: "daemon is no longer unhealthy"}
 	}

@@ -186,7 +186,8 @@ func (m *Monitor) observe(w *watchedDaemon, s daemons.Status) {
 	m.mu.Lock()
 	events := w.faultEvents() // from the result of a probe
 	if s.Epoch != w.record.Epoch {
-		w.record, w.published = daemonRecord{Epoch: s.Epoch}, ""
+		w.record = daemonRecord{Epoch: s.Epoch}
+		w.published = ""
 	}
 	w.status = s
 	w.record.observeServing(serving, loadErr)
@@ -239,7 +240,8 @@ func (m *Monitor) probeIfDue(ctx context.Context, probes *sync.WaitGroup, s *sch
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	s.next, s.cancel = now.Add(c.Interval), cancel
+	s.next = now.Add(c.Interval)
+	s.cancel = cancel
 	probes.Go(func() {
 		defer cancel()
 		err := m.deps.Probe(ctx, c)
@@ -362,7 +364,8 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 	for _, mc := range m.machine {
 		t := &mc.tracker
 		if mc.check.Legion == name && (t.State == Unhealthy || epoch == 0 && !t.Passed && t.Error != "") {
-			out.CheckFailing, out.Reason = true, "legion-check failed: "+cmp.Or(t.Error, "it is recovering")
+			out.CheckFailing = true
+			out.Reason = "legion-check failed: " + cmp.Or(t.Error, "it is recovering")
 		}
 	}
 	for _, w := range m.daemons {
@@ -371,7 +374,8 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 		}
 		switch r := w.report(epoch); r.State {
 		case Unhealthy:
-			out.Daemons, out.Reason = Unhealthy, "daemon "+w.name+": "+r.Error
+			out.Daemons = Unhealthy
+			out.Reason = "daemon " + w.name + ": " + r.Error
 			out.Retrying = w.record.retrying(time.Now())
 			if !out.Retrying {
 				return out

@@ -31,7 +31,8 @@ func newTracker(c Check, now time.Time) tracker {
 func (t *tracker) record(c Check, now time.Time, err error) (changed bool) {
 	next := t.State
 	if err == nil {
-		t.Passed, t.Error = true, ""
+		t.Passed = true
+		t.Error = ""
 		t.Successes++
 		if t.Successes >= c.Rise {
 			next = Healthy
@@ -40,7 +41,8 @@ func (t *tracker) record(c Check, now time.Time, err error) (changed bool) {
 			t.Failures = 0
 		}
 	} else {
-		t.Successes, t.Error = 0, err.Error()
+		t.Successes = 0
+		t.Error = err.Error()
 		if t.State != Starting || t.Passed || now.Sub(t.Since) >= c.Start {
 			t.Failures++
 		}
@@ -51,6 +53,7 @@ func (t *tracker) record(c Check, now time.Time, err error) (changed bool) {
 	if next == t.State {
 		return false
 	}
-	t.State, t.Since = next, now
+	t.State = next
+	t.Since = now
 	return true
 }

@@ -70,7 +70,8 @@ func Counters[T any](h *Host, prefix string, read func() T) (total func() T) {
 // counters. key identifies an element across a reload; elements with the same key are matched in order.
 func Totals[T any](h *Host, prefix string, read func() []T, key func(T) string) (total func() []T) {
 	each := func(visit visitor) []T {
-		all, seen := read(), map[string]int{}
+		all := read()
+		seen := map[string]int{}
 		for i, v := range all {
 			seen[key(v)]++
 			all[i] = addTotals(h, fmt.Sprintf("%s/%s/%d", prefix, key(v), seen[key(v)]), v, visit)
@@ -113,7 +114,8 @@ func addTotals[T any](h *Host, prefix string, stats T, visit visitor) T {
 	var walk func(prefix string, v reflect.Value)
 	walk = func(prefix string, v reflect.Value) {
 		for i := range v.NumField() {
-			field, value := v.Type().Field(i), v.Field(i)
+			field := v.Type().Field(i)
+			value := v.Field(i)
 			if !field.IsExported() {
 				continue
 			}

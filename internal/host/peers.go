@@ -109,7 +109,8 @@ func (h *Host) Members() []Member {
 		for n, id := range slices.Concat(voters, nonvoters) {
 			i := slices.IndexFunc(all, func(m Member) bool { return m.ID == id })
 			if i < 0 {
-				i, all = len(all), append(all, Member{ID: id, Name: h.Name(id)})
+				i = len(all)
+				all = append(all, Member{ID: id, Name: h.Name(id)})
 			}
 			suffrage := Nonvoter
 			if n < len(voters) {

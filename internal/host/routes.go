@@ -140,9 +140,11 @@ func (r *Request) Redact(s api.Status) api.Status {
 	if r.Scope.Permits(ScopeAdmin) {
 		return s
 	}
-	s.Daemons, s.Crons = slices.Clone(s.Daemons), slices.Clone(s.Crons)
+	s.Daemons = slices.Clone(s.Daemons)
+	s.Crons = slices.Clone(s.Crons)
 	for i := range s.Daemons {
-		s.Daemons[i].Command, s.Daemons[i].Output = "", nil
+		s.Daemons[i].Command = ""
+		s.Daemons[i].Output = nil
 	}
 	for i := range s.Crons {
 		job := &s.Crons[i]

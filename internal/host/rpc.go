@@ -136,7 +136,8 @@ func (m Method[Req, Resp]) CallAll(ctx context.Context, h *Host, members []Membe
 	var wg sync.WaitGroup
 	for i, to := range members {
 		r := &replies[i]
-		r.From, r.Err = to, ErrDown
+		r.From = to
+		r.Err = ErrDown
 		if to.Alive {
 			wg.Go(func() { r.Value, r.Err = m.Call(ctx, h, to.ID, req) })
 		}

@@ -27,7 +27,8 @@ type states struct {
 // Inherit supplies the state of the previous binary. It must be called before any state is registered. State that cannot
 // be read is logged and treated as absent, because losing it is better than losing the node.
 func (h *Host) Inherit(previous Handoff, log *slog.Logger) {
-	h.states.previous, h.states.log = previous, log
+	h.states.previous = previous
+	h.states.log = log
 }
 
 // State registers state that survives a reload or an upgrade, encoded as JSON. It returns what the previous binary

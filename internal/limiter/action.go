@@ -149,7 +149,8 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 func respond(r *router.Request, status int, body string) router.Verdict {
 	r.StartResponse(status, "")
 	h := r.Header()
-	h["Content-Type"], h["Content-Length"] = []string{"text/plain"}, []string{strconv.Itoa(len(body))}
+	h["Content-Type"] = []string{"text/plain"}
+	h["Content-Length"] = []string{strconv.Itoa(len(body))}
 	_, _ = r.WriteString(body) // fails only if the client has disconnected
 	return router.Break
 }

@@ -63,7 +63,8 @@ func (l *Limiter) List() []api.Limit {
 			AllowedFromMemory: lim.allowedFromMemory.Load(), Allowance: lim.Allowance(), AllowanceRefused: l.allowances.Refused(lim.Name), HeldBack: l.heldBack(lim),
 		}
 		if err := l.cluster.Counts.Err(); err != nil {
-			s.Error, s.Fallback = err.Error(), true
+			s.Error = err.Error()
+			s.Fallback = true
 		}
 		s.Rates, s.Concurrency = splitRates(lim.Rates)
 		s.Plans, s.UnknownPlans = lim.planStatus(stats.Plans)
@@ -101,7 +102,8 @@ func (l *Limiter) keyState(lim *limit, setting ratelimit.Setting, shown label, n
 	}
 	for _, r := range s.Rates {
 		if r.Kind == ratelimit.Concurrency {
-			state.InFlight, state.Concurrency = r.Used, r.N
+			state.InFlight = r.Used
+			state.Concurrency = r.N
 			continue
 		}
 		state.Rates = append(state.Rates, api.LimitRateState{Rate: formatRate(r.Rate), Limit: r.N, Used: r.Used, Remaining: r.Remaining, HeldBack: r.HeldBack, Reset: r.Reset})
@@ -143,7 +145,8 @@ func (l *Limiter) Set(ctx context.Context, name string, req api.LimitSetRequest)
 		return err
 	}
 	return l.updateKey(ctx, "set", name, req.LimitKey, func(ctx context.Context, s ratelimit.Setting) error {
-		s.Override, s.Label = override, req.Label
+		s.Override = override
+		s.Label = req.Label
 		return l.cluster.Counts.Set(ctx, name, s)
 	})
 }

@@ -89,7 +89,8 @@ func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.
 			defer cancel()
 			defer context.AfterFunc(l.stopping, cancel)()
 		}
-		terms.Clock, terms.BeginWait = l.cluster.Clock, countWaiting(charges, terms.BeginWait)
+		terms.Clock = l.cluster.Clock
+		terms.BeginWait = countWaiting(charges, terms.BeginWait)
 	}
 	d, err := l.evaluate(ctx, charges, terms)
 	if !errors.Is(err, ErrUnavailable) || errors.Is(ctx.Err(), context.Canceled) { // a disconnect is not a failure of the limiter
@@ -132,7 +133,8 @@ func invalidCost(lim *limit) error {
 
 // evaluate runs the steps that the package comment describes.
 func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimit.Terms) (Decision, error) {
-	counts, start := l.cluster.Counts, time.Now()
+	counts := l.cluster.Counts
+	start := time.Now()
 	salt, known := counts.KnownSalt()
 	var err error
 	if !known { // before the first decision in the life of a cluster, or while the replica is loading
@@ -164,7 +166,8 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 	}
 	var result ratelimit.Decision
 	if err == nil {
-		clusterTerms, mayWait := terms, terms.Clock != nil
+		clusterTerms := terms
+		mayWait := terms.Clock != nil
 		clusterTerms.Submit = func(ctx context.Context, submit func(context.Context) error) error {
 			if mayWait {
 				return l.await(ctx, time.Now(), submit)
@@ -188,7 +191,8 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 		return Decision{}, debitError(err)
 	}
 	for i := range checks {
-		checks[i], charges[i].wait = charges[i].check(&salt, time.Now()), max(charges[i].wait-time.Since(start), 0)
+		checks[i] = charges[i].check(&salt, time.Now())
+		charges[i].wait = max(charges[i].wait-time.Since(start), 0)
 		checks[i].Wait = 0 // a key that is blocked in the replica cannot book there
 	}
 	return l.fallBack(ctx, charges, checks, terms, err)
@@ -210,7 +214,8 @@ var errInterrupted = api.Errorf(api.NotReady, "the node is reloading or stopping
 
 func (c *charge) check(salt *ratelimit.Salt, now time.Time) ratelimit.Check {
 	check := c.limit.check(c.id.hash(salt), now)
-	check.Cost, check.Wait = c.cost, c.wait
+	check.Cost = c.cost
+	check.Wait = c.wait
 	if c.plan != nil {
 		check.Rates = c.plan
 	}
@@ -300,7 +305,9 @@ func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratel
 			continue
 		}
 		check := checks[i]
-		check.Rates, check.Plans, check.Wait = nil, nil, c.wait
+		check.Rates = nil
+		check.Plans = nil
+		check.Wait = c.wait
 		for _, r := range seen.Limits[i].Rates {
 			r.N = share(r.N, voters)
 			needed := c.cost
@@ -315,7 +322,8 @@ func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratel
 			check.Rates = append(check.Rates, r.Rate)
 		}
 		l.pinLocally(ctx, check, seen.Limits[i].Overridden)
-		localCharges, localChecks = append(localCharges, c), append(localChecks, check)
+		localCharges = append(localCharges, c)
+		localChecks = append(localChecks, check)
 	}
 	d := Decision{Allowed: true, Remaining: -1}
 	if len(localChecks) > 0 {
@@ -356,7 +364,8 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 		}
 	}
 	d := Decision{Allowed: result.Allowed, charges: charges, statuses: result.Limits, counts: counts, receipt: result.Receipt}
-	d.reservation, d.waited = result.Reservation, result.Waited
+	d.reservation = result.Reservation
+	d.waited = result.Waited
 	for i, s := range result.Limits {
 		c := &charges[i]
 		lim := c.limit
@@ -376,7 +385,9 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 				lim.refusedFromMemory.Add(1)
 			}
 			if d.Limit == "" || s.RetryAfter > d.RetryAfter {
-				d.Limit, d.RetryAfter, d.refuser = lim.Name, s.RetryAfter, i
+				d.Limit = lim.Name
+				d.RetryAfter = s.RetryAfter
+				d.refuser = i
 			}
 		case d.Allowed:
 			lim.allowed.Add(1)
@@ -400,7 +411,8 @@ func (d *Decision) needsFinish() bool {
 // finish frees the concurrency slots of an admitted request, and corrects its costs by refund-on= and settle=. If that
 // fails, the slots expire and the first cost stays debited.
 func (l *Limiter) finish(ctx context.Context, d *Decision, outcome *router.Outcome) {
-	costs, changed := make([]int64, len(d.charges)), false
+	costs := make([]int64, len(d.charges))
+	changed := false
 	for i := range d.charges {
 		costs[i] = l.realCost(&d.charges[i], outcome)
 		changed = changed || costs[i] != d.charges[i].cost
@@ -426,7 +438,8 @@ func (l *Limiter) finish(ctx context.Context, d *Decision, outcome *router.Outco
 
 // realCost returns what a finished request costs under one limit.
 func (l *Limiter) realCost(c *charge, outcome *router.Outcome) int64 {
-	lim, status := c.limit, outcome.Status()
+	lim := c.limit
+	status := outcome.Status()
 	if lim.refunds(status) {
 		return 0
 	}

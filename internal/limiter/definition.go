@@ -76,7 +76,8 @@ func (d *Definition) parse(text string, keys []string) error {
 	seen := map[string]bool{}
 	for _, item := range router.SplitEscaped(text, ',') {
 		key, value, found := strings.Cut(item, "=")
-		key, value = strings.TrimSpace(key), strings.TrimSpace(value)
+		key = strings.TrimSpace(key)
+		value = strings.TrimSpace(value)
 		switch {
 		case key == "" && !found:
 			continue
@@ -114,16 +115,19 @@ func (d *Definition) set(key, value string) (err error) {
 		d.Rates = append(d.Rates, ratelimit.Rate{Kind: ratelimit.Concurrency, N: n})
 	case "key":
 		if value != addressVariable {
-			d.Key, err = value, checkTemplate(value)
+			d.Key = value
+			err = checkTemplate(value)
 		}
 	case "cost":
 		if strings.Contains(value, "$") {
-			d.CostFrom, err = value, checkTemplate(value)
+			d.CostFrom = value
+			err = checkTemplate(value)
 		} else {
 			d.Cost, err = parseNumber(value, ratelimit.MaxCount)
 		}
 	case "plan":
-		d.PlanFrom, err = value, checkTemplate(value)
+		d.PlanFrom = value
+		err = checkTemplate(value)
 		if err == nil && literalText(value) == value {
 			return fmt.Errorf("%q has no variable; write one as in ${jwt[plan]}, or use `cohort limit assign`", value)
 		}
@@ -164,13 +168,17 @@ func (d *Definition) set(key, value string) (err error) {
 		}
 		d.Zone, err = time.LoadLocation(value)
 	case "unavailable":
-		d.Unavailable, err = Policy(value), oneOf(value, "local", "open", "closed")
+		d.Unavailable = Policy(value)
+		err = oneOf(value, "local", "open", "closed")
 	case "headers":
-		d.Headers, err = value, oneOf(value, "both", "draft", "legacy", "none")
+		d.Headers = value
+		err = oneOf(value, "both", "draft", "legacy", "none")
 	case "mode":
-		d.Shadow, err = value == "shadow", oneOf(value, "enforce", "shadow")
+		d.Shadow = value == "shadow"
+		err = oneOf(value, "enforce", "shadow")
 	case "allowance":
-		d.allowance, err = value, oneOf(value, "on", "off")
+		d.allowance = value
+		err = oneOf(value, "on", "off")
 	}
 	return err
 }
@@ -267,14 +275,18 @@ func appendPeriod(b []byte, r ratelimit.Rate) []byte {
 	case ratelimit.Concurrency:
 		return append(b, "concurrency"...)
 	}
-	unit, name := time.Millisecond, "ms"
+	unit := time.Millisecond
+	name := "ms"
 	switch {
 	case r.Period%time.Hour == 0:
-		unit, name = time.Hour, "h"
+		unit = time.Hour
+		name = "h"
 	case r.Period%time.Minute == 0:
-		unit, name = time.Minute, "m"
+		unit = time.Minute
+		name = "m"
 	case r.Period%time.Second == 0:
-		unit, name = time.Second, "s"
+		unit = time.Second
+		name = "s"
 	}
 	if r.Period != unit || unit == time.Millisecond {
 		b = strconv.AppendInt(b, int64(r.Period/unit), 10)
@@ -389,7 +401,8 @@ func (d Definition) Summary(nodes, voters int) string {
 	}
 	// Every node may admit its share, and the cluster the full rate afterwards, because local counts are not added to its
 	// own. A reload keeps the local counts, but a restart loses them.
-	worst, shares := slices.Clone(d.Rates), slices.Clone(d.Rates)
+	worst := slices.Clone(d.Rates)
+	shares := slices.Clone(d.Rates)
 	for i, r := range d.Rates {
 		shares[i].N = share(r.N, voters)
 		worst[i].N += int64(nodes) * shares[i].N
@@ -404,7 +417,8 @@ func (d Definition) AllowanceSummary(voters int) string {
 	if a == 0 || d.Shadow {
 		return ""
 	}
-	one, repeated := slices.Clone(d.Rates), slices.Clone(d.Rates)
+	one := slices.Clone(d.Rates)
+	repeated := slices.Clone(d.Rates)
 	for i, r := range d.Rates {
 		one[i].N -= a
 		repeated[i].N -= ratelimit.MaxReserve(r, int64(voters))

@@ -58,7 +58,9 @@ func (d *Decision) headers() headerValues {
 	b = d.appendDraft(b, true)
 	ends[1] = len(b)
 	b = d.appendDraft(b, false)
-	ends[2], ends[3], ends[4] = len(b), len(b), len(b)
+	ends[2] = len(b)
+	ends[3] = len(b)
+	ends[4] = len(b)
 	if r := d.tightest((*limit).sendsLegacy, false); r != nil {
 		b = strconv.AppendInt(b, r.N, 10)
 		ends[3] = len(b)
@@ -79,7 +81,8 @@ func (d *Decision) headers() headerValues {
 func (d *Decision) appendDraft(b []byte, policy bool) []byte {
 	start := len(b)
 	for i := range d.statuses {
-		lim, rates := d.charges[i].limit, d.statuses[i].Rates
+		lim := d.charges[i].limit
+		rates := d.statuses[i].Rates
 		if !lim.sendsDraft() {
 			continue
 		}
@@ -128,7 +131,8 @@ func (d *Decision) tightest(include func(*limit) bool, costsOnly bool) (best *ra
 				continue
 			}
 			if best == nil || bestShadow && !lim.Shadow || r.Remaining < best.Remaining || r.Remaining == best.Remaining && r.Reset > best.Reset {
-				best, bestShadow = r, lim.Shadow
+				best = r
+				bestShadow = lim.Shadow
 			}
 		}
 	}

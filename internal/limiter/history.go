@@ -52,7 +52,9 @@ func (lim *limit) series() api.LimitSeries {
 		a, b := readings[i-1], readings[i]
 		part := float64(at.Sub(a.at)) / float64(b.at.Sub(a.at))
 		start := reading{at, a.allowed + uint64(part*float64(b.allowed-a.allowed)), a.refused + uint64(part*float64(b.refused-a.refused))}
-		s.Allowed, s.Refused, end = append(s.Allowed, end.allowed-start.allowed), append(s.Refused, end.refused-start.refused), start
+		s.Allowed = append(s.Allowed, end.allowed-start.allowed)
+		s.Refused = append(s.Refused, end.refused-start.refused)
+		end = start
 	}
 	return s
 }
@@ -75,7 +77,8 @@ func (l *Limiter) History(ctx context.Context) api.LimitHistory {
 			if i := slices.IndexFunc(out.Limits, func(sum api.LimitSeries) bool { return sum.Name == s.Name }); i < 0 {
 				out.Limits = append(out.Limits, s)
 			} else {
-				out.Limits[i].Allowed, out.Limits[i].Refused = addSeries(out.Limits[i].Allowed, s.Allowed), addSeries(out.Limits[i].Refused, s.Refused)
+				out.Limits[i].Allowed = addSeries(out.Limits[i].Allowed, s.Allowed)
+				out.Limits[i].Refused = addSeries(out.Limits[i].Refused, s.Refused)
 			}
 		}
 	}

@@ -153,7 +153,8 @@ func (l *Limiter) Connect(c Cluster) {
 			cfg.Limits = append(cfg.Limits, ratelimit.Limit{Name: lim.Name, Rates: lim.Rates, Plans: lim.plans, MaxKeys: lim.MaxKeys, Zone: lim.Zone})
 		}
 	}
-	l.cluster, l.allowances = c, c.Counts.NewAllowances(cfg)
+	l.cluster = c
+	l.allowances = c.Counts.NewAllowances(cfg)
 }
 
 // Allowances returns this node's allowances. It must be called after Connect.
@@ -208,7 +209,9 @@ func every(ctx context.Context, interval time.Duration, f func()) {
 // newMonitor returns a function that logs when the fallback starts or ends, changes of what is held back, the
 // first eviction from each limit, and assignments to plans that this node does not define.
 func (l *Limiter) newMonitor() func() {
-	inFallback, warned, heldBack := false, make([]bool, len(l.limits)), make([]int64, len(l.limits))
+	inFallback := false
+	warned := make([]bool, len(l.limits))
+	heldBack := make([]int64, len(l.limits))
 	unknownPlans := make([]int, len(l.limits))
 	return func() {
 		switch now := l.lostQuorum(); {

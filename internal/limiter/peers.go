@@ -102,7 +102,8 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 		return
 	}
 	for _, lim := range l.limits {
-		ours, before := lim.withPlans(), lim.differingNodes()
+		ours := lim.withPlans()
+		before := lim.differingNodes()
 		var differs []string
 		for _, r := range replies {
 			p := r.From

@@ -97,7 +97,8 @@ func (l *Limiter) Assign(ctx context.Context, name string, assignments []api.Lim
 	}
 	return l.update(ctx, "assign", name, ids, func(ctx context.Context, settings []ratelimit.Setting) error {
 		for i, a := range assignments {
-			settings[i].Plan, settings[i].Label = a.Plan, a.Label
+			settings[i].Plan = a.Plan
+			settings[i].Label = a.Label
 		}
 		return l.cluster.Counts.Assign(ctx, name, settings)
 	})
@@ -144,7 +145,8 @@ func (l *Limiter) Keys(ctx context.Context, name, after string) (api.LimitKeyPag
 		return api.LimitKeyPage{}, err
 	}
 	l.cluster.Counts.CatchUp(ctx)
-	page, now := api.LimitKeyPage{Keys: []api.LimitKeyState{}}, time.Now()
+	page := api.LimitKeyPage{Keys: []api.LimitKeyState{}}
+	now := time.Now()
 	for _, s := range l.cluster.Counts.Settings(name, start, keysPerPage) {
 		page.Keys = append(page.Keys, l.keyState(lim, s, label{}, now))
 		if len(page.Keys) == keysPerPage {

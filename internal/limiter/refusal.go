@@ -34,7 +34,8 @@ func isGRPC(req *http.Request) bool {
 
 // prepareRefusal sets the headers of a refusal in the format that the client of req prefers, and returns the body.
 func (d *Decision) prepareRefusal(h http.Header, req *http.Request, status int) (body string) {
-	kind, message := "text/plain", "limit "+d.Limit+" exceeded"
+	kind := "text/plain"
+	message := "limit " + d.Limit + " exceeded"
 	switch {
 	case isGRPC(req):
 		kind = req.Header.Get("Content-Type")
@@ -48,7 +49,8 @@ func (d *Decision) prepareRefusal(h http.Header, req *http.Request, status int) 
 	default:
 		body = "Too Many Requests: " + message + "\n"
 	}
-	h["Content-Type"], h["Content-Length"] = []string{kind}, []string{strconv.Itoa(len(body))}
+	h["Content-Type"] = []string{kind}
+	h["Content-Length"] = []string{strconv.Itoa(len(body))}
 	return body
 }
 

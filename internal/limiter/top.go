@@ -62,7 +62,8 @@ func (s *summary) record(key ratelimit.Key, id *identity, refused bool) {
 		switch slot := &b.refused[i]; {
 		case slot.Refused == 0 || slot.Key != key:
 		case refused:
-			slot.Refused, slot.Last = slot.Refused+1, time.Now()
+			slot.Refused = slot.Refused + 1
+			slot.Last = time.Now()
 			return
 		default:
 			slot.Allowed++

@@ -7,7 +7,8 @@ func Nearest(word string, names []string, maxDistance int) (name string, found b
 	best := maxDistance + 1
 	for _, n := range names {
 		if d := editDistance(word, n, best); d < best {
-			name, best = n, d
+			name = n
+			best = d
 		}
 	}
 	return name, best <= maxDistance

@@ -69,7 +69,9 @@ func (c *davRequest) collectionTypeAt(dir string) (*collectionType, error) {
 			}
 		}
 	}
-	c.lastType.valid, c.lastType.dir, c.lastType.kind = true, dir, kind
+	c.lastType.valid = true
+	c.lastType.dir = dir
+	c.lastType.kind = kind
 	return kind, nil
 }
 

@@ -67,7 +67,8 @@ func (c *davRequest) checkIfHeader(info fs.FileInfo) error {
 // resourceState returns the lock tokens and ETag against which a list of the If header is evaluated. A resource outside
 // the share has neither.
 func (c *davRequest) resourceState(list ifList, own fs.FileInfo) (tokens []string, tag string, err error) {
-	name, info := c.name, own
+	name := c.name
+	info := own
 	if list.tagged {
 		m, other, _, err := c.resolveURL(list.resource)
 		if err != nil {

@@ -243,11 +243,13 @@ func (c Config) LocalLockCheck() bool { return c.LockCheck == checkLocal }
 // which cannot occur in a cleaned request path.
 func (c Config) clusterKey(dir string) string {
 	dir = absPath(dir)
-	outer, rel := Mount{}, ""
+	outer := Mount{}
+	rel := ""
 	for _, m := range c.Mounts {
 		rest, ok := strings.CutPrefix(dir, strings.TrimRight(absPath(m.Dir), "/"))
 		if ok && (rest == "" || rest[0] == '/') && (outer.Dir == "" || len(rest) > len(rel) || len(rest) == len(rel) && m.prefix() < outer.prefix()) {
-			outer, rel = m, rest
+			outer = m
+			rel = rest
 		}
 	}
 	return outer.prefix() + "/" + rel

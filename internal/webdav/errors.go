@@ -111,7 +111,8 @@ func (c *davRequest) writeError(err error) {
 // log records a failed request. Server errors are logged as warnings at most once per second, so that clients cannot
 // fill the disk. Everything else is logged at debug level.
 func (c *davRequest) log(message string, status int, err error) {
-	level, now := slog.LevelDebug, time.Now().Unix()
+	level := slog.LevelDebug
+	now := time.Now().Unix()
 	if last := c.s.lastWarning.Load(); status >= http.StatusInternalServerError && c.r.Context().Err() == nil && last != now && c.s.lastWarning.CompareAndSwap(last, now) {
 		level = slog.LevelWarn
 	}
@@ -139,7 +140,8 @@ func (l *logLimiter) allow(now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if now.Unix() != l.second {
-		l.second, l.count = now.Unix(), 0
+		l.second = now.Unix()
+		l.count = 0
 	}
 	l.count++
 	return l.count <= 10

@@ -37,7 +37,8 @@ func parseIf(lines []string) (ifHeader, error) {
 		return nil, nil
 	}
 	var header ifHeader
-	tagged, resource := p.rest[0] == '<', ""
+	tagged := p.rest[0] == '<'
+	resource := ""
 	listed := false // whether a list followed the last resource tag
 	count := 0
 	for p.rest != "" {
@@ -52,7 +53,8 @@ func parseIf(lines []string) (ifHeader, error) {
 			if count += len(list); !ok || count > maxConditions {
 				return nil, errMalformedIf
 			}
-			header, listed = append(header, ifList{tagged, resource, list}), true
+			header = append(header, ifList{tagged, resource, list})
+			listed = true
 		default:
 			return nil, errMalformedIf
 		}

@@ -230,7 +230,8 @@ func (t *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
 		return r
 	}
 	block := uint64(disk.Bsize)
-	r.available, r.used = int64(disk.Bavail*block), int64((disk.Blocks-disk.Bfree)*block)
+	r.available = int64(disk.Bavail * block)
+	r.used = int64((disk.Blocks - disk.Bfree) * block)
 	ctx, cancel := context.WithTimeout(t.r.Context(), writeWaitTimeout)
 	defer cancel()
 	for _, a := range roots {
@@ -240,7 +241,8 @@ func (t *multistatusWriter) measureSpace(roots []quotaRoot) *spaceUsage {
 			return r
 		}
 		l.f.Close()
-		r.available, r.used = min(r.available, max(a.limit-l.used, 0)), l.used
+		r.available = min(r.available, max(a.limit-l.used, 0))
+		r.used = l.used
 	}
 	r.known = true
 	return r

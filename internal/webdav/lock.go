@@ -73,7 +73,8 @@ func (c *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
 	default:
 		return l, false, errStatusText(http.StatusBadRequest, "LOCK requires Depth: 0 or infinity")
 	}
-	scope, kind := body.Child("lockscope"), body.Child("locktype")
+	scope := body.Child("lockscope")
+	kind := body.Child("locktype")
 	if !body.Is("lockinfo") || scope == nil || kind == nil || kind.Child("write") == nil || (scope.Child("shared") == nil) == (scope.Child("exclusive") == nil) {
 		return l, false, errStatusText(http.StatusBadRequest, "LOCK body must be a lockinfo element with lockscope exclusive or shared and locktype write")
 	}

@@ -73,7 +73,8 @@ func isReserved(base string) bool {
 // the file system is known to ignore case. A read-only share is never probed, and there a pattern such as [A-Z]* must
 // not deny everything.
 func (c *davRequest) denied(segment string) bool {
-	s, normalize := c.s, func(text string) string { return text }
+	s := c.s
+	normalize := func(text string) string { return text }
 	if c.t.caseInsensitive {
 		normalize = vobject.Fold
 	}

@@ -57,7 +57,8 @@ func (c *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
 	}
 	for round := range 4 {
 		recent := 0
-		from, to := listedAt.Add(-mtimeGranularity), time.Now().Add(mtimeGranularity)
+		from := listedAt.Add(-mtimeGranularity)
+		to := time.Now().Add(mtimeGranularity)
 		for i := range all {
 			if e := &all[i]; e.info != nil && e.info.ModTime().After(from) && e.info.ModTime().Before(to) {
 				e.tag = unstableTag

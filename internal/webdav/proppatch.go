@@ -35,7 +35,8 @@ func (c *davRequest) serveProppatch() error {
 	if err != nil {
 		return err
 	}
-	modified, timed := time.Time{}, false
+	modified := time.Time{}
+	timed := false
 	for _, one := range patches {
 		if one.remove {
 			p = p.without(one.name)
@@ -44,7 +45,8 @@ func (c *davRequest) serveProppatch() error {
 		p = p.set(one.property)
 		if one.name == (davxml.Name{Space: microsoftSpace, Local: "Win32LastModifiedTime"}) {
 			if at, err := http.ParseTime(one.value); err == nil {
-				modified, timed = at, true
+				modified = at
+				timed = true
 			}
 		}
 	}
@@ -83,7 +85,8 @@ func (c *davRequest) parseProppatch() (patches []propPatch, err error) {
 			for _, e := range prop.Children() {
 				p := propPatch{remove: step.Is("remove"), property: property{name: e.Name}}
 				if !p.remove {
-					p.lang, p.value = e.Lang, e.InnerXML()
+					p.lang = e.Lang
+					p.value = e.InnerXML()
 				}
 				patches = append(patches, p)
 			}
@@ -118,9 +121,11 @@ func (c *davRequest) writePatchResponse(collection bool, patches []propPatch, re
 	b = append(b, "</D:href>"...)
 	seen := map[davxml.Name]bool{}
 	for _, refusal := range []bool{true, false} {
-		status, errorXML := done, ""
+		status := done
+		errorXML := ""
 		if refusal {
-			status, errorXML = http.StatusForbidden, "<D:error><D:cannot-modify-protected-property/></D:error>"
+			status = http.StatusForbidden
+			errorXML = "<D:error><D:cannot-modify-protected-property/></D:error>"
 		}
 		var names []byte
 		for _, p := range patches {

@@ -177,7 +177,8 @@ func (c *davRequest) acquireForPut(more ...lock.Target) (release func(), old fs.
 
 // receive writes the request body to f, verifies its length and checksums, sets the file's metadata and flushes it.
 func (c *davRequest) receive(f *os.File, temp string, old fs.FileInfo, reservation *quotaReservation) error {
-	body, sums := io.Reader(quotaReader{c.r.Body, reservation}), requestedChecksums(c.r)
+	body := io.Reader(quotaReader{c.r.Body, reservation})
+	sums := requestedChecksums(c.r)
 	if len(sums) > 0 {
 		body = io.TeeReader(body, sums)
 	}

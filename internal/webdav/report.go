@@ -135,7 +135,8 @@ func (t *multistatusWriter) writeObject(name string, info fs.FileInfo) error {
 		if len(text) > vobject.MaxBytes {
 			text = nil // written by another program and too large to be valid
 		}
-		t.req.object.text, info = text, now
+		t.req.object.text = text
+		info = now
 	}
 	if info == nil {
 		return t.writeNotFound(t.m.href(name, false))

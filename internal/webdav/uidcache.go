@@ -31,7 +31,8 @@ func (m *uidCache) put(key string, uids map[string]taggedUID) {
 	defer m.mu.Unlock()
 	m.count += len(uids) - len(m.collections[key])
 	if m.collections == nil || m.count > maxCachedUIDs {
-		m.collections, m.count = map[string]map[string]taggedUID{}, len(uids)
+		m.collections = map[string]map[string]taggedUID{}
+		m.count = len(uids)
 	}
 	m.collections[key] = uids
 }
@@ -43,7 +44,8 @@ func (c *davRequest) scanUIDs(k *collectionType, dir string) (map[string]taggedU
 	if err != nil {
 		return nil, err
 	}
-	known, now := c.s.uids.get(c.lockKey(dir)), make(map[string]taggedUID, len(entries))
+	known := c.s.uids.get(c.lockKey(dir))
+	now := make(map[string]taggedUID, len(entries))
 	for _, e := range entries {
 		if prev, ok := known[e.base]; ok && prev.tag == e.tag {
 			now[e.base] = prev

@@ -161,7 +161,8 @@ func (c *davRequest) checkUniqueUID(k *collectionType, name, uid, moved string) 
 	if k == nil {
 		return nil
 	}
-	dir, base := dirOf(name), path.Base(name)
+	dir := dirOf(name)
+	base := path.Base(name)
 	x, err := c.openIndex(dir)
 	if err != nil {
 		return err

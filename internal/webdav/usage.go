@@ -81,7 +81,9 @@ func (l *usageFile) read(ctx context.Context, a quotaRoot) error {
 	if err != nil {
 		return err
 	}
-	l.used, l.churn, l.scannedAt = used, 0, time.Now()
+	l.used = used
+	l.churn = 0
+	l.scannedAt = time.Now()
 	return l.write()
 }
 

@@ -30,9 +30,15 @@ func (h *Holder) Resume(now clock.Reading, from Handoff) []Action {
 	if from.Epoch == 0 {
 		return nil
 	}
-	h.phase, h.epoch, h.timing, h.workload = Lord, from.Epoch, from.Timing, workloadUp
+	h.phase = Lord
+	h.epoch = from.Epoch
+	h.timing = from.Timing
+	h.workload = workloadUp
 	// Replies to the previous binary's renewals are lost, so treat none of them as pending.
-	h.renewing, h.seq, h.confirmed, h.leaseStart = true, from.RenewSeq, from.RenewSeq, from.LeaseStart
+	h.renewing = true
+	h.seq = from.RenewSeq
+	h.confirmed = from.RenewSeq
+	h.leaseStart = from.LeaseStart
 	return h.CheckDeadlines(now, []Action{{Kind: DoExtend, Epoch: h.epoch, LeaseStart: h.leaseStart}})
 }
 

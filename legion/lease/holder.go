@@ -220,7 +220,8 @@ func (h *Holder) handleOffer(now clock.Reading, s lord.State, w Intent, out []Ac
 	if s.Incarnation != h.incarnation {
 		// Release only for earlier incarnations. The upper 32 bits count the node's starts (R30, R31).
 		if h.swept && s.Incarnation>>32 < h.incarnation>>32 && s.Incarnation>>32 >= h.FirstLocalIncarnation && (h.staleEpoch != s.Epoch || now.MaxSince(h.staleReleaseAt) >= releaseRetry) {
-			h.staleEpoch, h.staleReleaseAt = s.Epoch, now
+			h.staleEpoch = s.Epoch
+			h.staleReleaseAt = now
 			out = append(out, Action{Kind: DoRelease, Epoch: s.Epoch, Incarnation: s.Incarnation, Reason: lord.Dead})
 		}
 		return out
@@ -243,10 +244,13 @@ func (h *Holder) StopGracefully(reason lord.Reason, detail string, out []Action)
 	if h.phase == Lord {
 		out = append(out, Action{Kind: DoLoseLordship, Epoch: h.epoch, Detail: detail})
 	}
-	h.phase, h.graceful, h.reason = Stopping, true, reason
+	h.phase = Stopping
+	h.graceful = true
+	h.reason = reason
 	switch h.workload {
 	case noWorkload:
-		h.undone, h.renewing = true, false
+		h.undone = true
+		h.renewing = false
 	case workloadUp:
 		out = append(out, Action{Kind: DoStop, Epoch: h.epoch})
 	}
@@ -262,7 +266,10 @@ func (h *Holder) abort(reason lord.Reason, detail string, out []Action) []Action
 	if h.phase == Stopping && !h.graceful {
 		return out
 	}
-	h.phase, h.graceful, h.renewing, h.reason = Stopping, false, false, reason
+	h.phase = Stopping
+	h.graceful = false
+	h.renewing = false
+	h.reason = reason
 	switch h.workload {
 	case noWorkload:
 		h.undone = true
@@ -288,7 +295,10 @@ func (h *Holder) closeIfStopped() {
 
 func (h *Holder) closeEpoch() {
 	h.endedEpoch = max(h.endedEpoch, h.epoch)
-	h.phase, h.renewing, h.pending, h.confirmed = Idle, false, nil, 0
+	h.phase = Idle
+	h.renewing = false
+	h.pending = nil
+	h.confirmed = 0
 }
 
 // OnWorkloadStarted handles the result of starting the workload; ok is false if the start failed.
@@ -300,7 +310,9 @@ func (h *Holder) OnWorkloadStarted(now clock.Reading, epoch uint64, ok bool) []A
 	if !ok {
 		h.workload = noWorkload
 		out = h.abort(lord.Failed, "the guardian failed to start", out)
-		h.reason, h.undone, h.renewing = lord.Failed, true, false
+		h.reason = lord.Failed
+		h.undone = true
+		h.renewing = false
 		return out
 	}
 	h.workload = workloadUp
@@ -344,7 +356,8 @@ func (h *Holder) OnWorkloadDown(now clock.Reading, epoch uint64, o WorkloadOutco
 	if o.HookFailed {
 		h.reason = lord.Failed
 	}
-	h.renewing, h.undone = false, o.Undone
+	h.renewing = false
+	h.undone = o.Undone
 	if !o.Undone {
 		// The effects of the lord hook may remain, so an early release is unsafe. Let the lease expire (R16).
 		h.graceful = false
@@ -372,7 +385,8 @@ func (h *Holder) release(now clock.Reading, out []Action) []Action {
 		return out
 	}
 	if !h.releaseSent {
-		h.releaseSent, h.firstReleaseAt = true, now
+		h.releaseSent = true
+		h.firstReleaseAt = now
 	}
 	h.lastReleaseAt = now
 	return append(out, Action{Kind: DoRelease, Epoch: h.epoch, Incarnation: h.incarnation, Reason: h.reason})

@@ -52,7 +52,9 @@ func (h *Holder) renew(now clock.Reading, out []Action) []Action {
 	answered := h.roundSeq > 0 && h.confirmed >= h.roundSeq
 	switch {
 	case h.roundSeq == 0, answered && h.untilNextRound(now) <= 0:
-		h.roundSeq, h.roundAt, h.attempt = h.seq+1, now, 0
+		h.roundSeq = h.seq + 1
+		h.roundAt = now
+		h.attempt = 0
 	case !answered && now.MaxSince(h.sentAt) >= h.retryInterval(now):
 		h.attempt++
 	default:
@@ -98,7 +100,8 @@ func (h *Holder) OnRenewalReply(now clock.Reading, epoch, seq uint64, code op.Co
 	known := false
 	for i, r := range h.pending {
 		if r.seq == seq {
-			at, known = r.at, true
+			at = r.at
+			known = true
 			h.pending = append(h.pending[:i:i], h.pending[i+1:]...)
 			break
 		}
@@ -110,12 +113,15 @@ func (h *Holder) OnRenewalReply(now clock.Reading, epoch, seq uint64, code op.Co
 	if code != op.OK || !known || seq <= h.confirmed || !h.renewing {
 		return out
 	}
-	h.confirmed, h.leaseStart, h.killed = seq, at, false
+	h.confirmed = seq
+	h.leaseStart = at
+	h.killed = false
 	if h.workload == workloadUp {
 		out = append(out, Action{Kind: DoExtend, Epoch: h.epoch, LeaseStart: at})
 	}
 	if h.phase == Accepting && h.leaseLeft(now) >= h.timing.Soft+acceptMargin {
-		h.phase, h.workload = Lord, workloadStarting
+		h.phase = Lord
+		h.workload = workloadStarting
 		out = append(out, Action{Kind: DoBecomeLord, Epoch: h.epoch}, Action{Kind: DoStart, Epoch: h.epoch, LeaseStart: at})
 	}
 	return out

@@ -30,13 +30,16 @@ type renewalKey struct{ era, epoch, index uint64 }
 // or a snapshot install (R6).
 func (t *Timer) Observe(now clock.Reading, s lord.State) {
 	if key := (renewalKey{s.Era, s.Epoch, s.RenewIndex}); !t.seen || key != t.renewal {
-		t.renewal, t.renewedAt = key, now
+		t.renewal = key
+		t.renewedAt = now
 	}
 	if s.Phase == lord.Releasing && t.handoverEpoch != s.Epoch {
-		t.handoverEpoch, t.handoverAt = s.Epoch, now
+		t.handoverEpoch = s.Epoch
+		t.handoverAt = now
 	}
 	if s.EraIndex != t.era || !t.seen {
-		t.era, t.eraAt = s.EraIndex, now
+		t.era = s.EraIndex
+		t.eraAt = now
 	}
 	t.seen = true
 }

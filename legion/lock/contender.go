@@ -150,7 +150,8 @@ func (c *Contender) OnReleased(r api.ReleaseLockRequest) { c.holder.OnReleased(r
 func (c *Contender) OnWorkloadStarted(now clock.Reading, ok bool) []lease.Action {
 	out := c.record(now, c.holder.OnWorkloadStarted(now, c.holder.Epoch(), ok))
 	if !ok {
-		c.outcome, c.reason = NotAcquired, ""
+		c.outcome = NotAcquired
+		c.reason = ""
 	}
 	return out
 }
@@ -182,18 +183,24 @@ func (c *Contender) record(now clock.Reading, actions []lease.Action) []lease.Ac
 	for _, a := range actions {
 		switch {
 		case a.Kind == lease.DoStart:
-			c.started, c.startedAt = true, now
+			c.started = true
+			c.startedAt = now
 		case a.Kind == lease.DoKill && !c.killed:
-			c.killed, c.killedAt = true, now
+			c.killed = true
+			c.killedAt = now
 		case c.outcome == Finished, c.outcome == Lost:
 		case a.Kind == lease.DoLoseLordship && !c.holder.Renewing():
-			c.outcome, c.reason = Lost, a.Detail
+			c.outcome = Lost
+			c.reason = a.Detail
 		case a.Kind == lease.DoLoseLordship && a.Detail == lease.DetailQuit:
-			c.outcome, c.stoppedAt = Stopped, now
+			c.outcome = Stopped
+			c.stoppedAt = now
 		case a.Kind == lease.DoLoseLordship:
-			c.outcome, c.stoppedAt = Drained, now
+			c.outcome = Drained
+			c.stoppedAt = now
 		case a.Kind == lease.DoAbort:
-			c.outcome, c.reason = Lost, "the lease ended before the graceful stop did"
+			c.outcome = Lost
+			c.reason = "the lease ended before the graceful stop did"
 		}
 	}
 	return actions

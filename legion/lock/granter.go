@@ -18,7 +18,8 @@ const dropWaitersAfter = 5 * time.Second
 // long that such a lease would not survive an election.
 func grantTiming(raftTimeout time.Duration) lord.LeaseTiming {
 	n := lord.Defaults()
-	n.Lease, n.Offer = max(n.Lease, 10*raftTimeout), max(n.Offer, raftTimeout)
+	n.Lease = max(n.Lease, 10*raftTimeout)
+	n.Offer = max(n.Offer, raftTimeout)
 	return n
 }
 
@@ -70,7 +71,8 @@ func (g *Granter) expired(now clock.Reading, l lord.Lock) bool {
 
 // Decide returns the commands that are due for the table last observed.
 func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []cluster.Member) (due []Proposal) {
-	alive, down := map[string]bool{}, map[string]clock.Reading{}
+	alive := map[string]bool{}
+	down := map[string]clock.Reading{}
 	for _, m := range members {
 		alive[m.ID] = m.Alive
 	}

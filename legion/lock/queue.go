@@ -64,14 +64,18 @@ func (q *LocalQueue) waiter(now clock.Reading, key waiterKey) *LocalWaiter {
 // Attach begins a request. It replaces an earlier request of the same client.
 func (q *LocalQueue) Attach(now clock.Reading, r api.AcquireLockRequest) *LocalWaiter {
 	w := q.waiter(now, waiterKey{r.Name, r.Client})
-	w.request, w.Reply, w.gone = r, make(chan AcquireReply, 1), false
+	w.request = r
+	w.Reply = make(chan AcquireReply, 1)
+	w.gone = false
 	return w
 }
 
 // Finish ends the request in progress.
 func (w *LocalWaiter) Finish(now clock.Reading, reply AcquireReply, gone bool) {
 	w.Reply <- reply
-	w.Reply, w.idleSince, w.gone = nil, now, gone
+	w.Reply = nil
+	w.idleSince = now
+	w.gone = gone
 }
 
 // Respond finishes the requests that table decides.
@@ -88,17 +92,22 @@ func (q *LocalQueue) Respond(now clock.Reading, table lord.LockTable, draining b
 		case draining && w.request.Nonblock:
 			reply.Status = api.LockDraining
 		case draining && w.queued && !w.drainSent:
-			reply.Status, w.drainSent = api.LockDraining, true
+			reply.Status = api.LockDraining
+			w.drainSent = true
 			w.Finish(now, reply, false)
 			continue
 		case draining, !w.queued:
 			continue
 		case l.Phase == lord.Offered && l.Holder == q.node && l.Incarnation == key.client && l.Epoch > w.request.After:
-			reply.Status, reply.Epoch, reply.Timing, w.offered = api.LockOffered, l.Epoch, encodeTiming(l.Timing), l.Epoch
+			reply.Status = api.LockOffered
+			reply.Epoch = l.Epoch
+			reply.Timing = encodeTiming(l.Timing)
+			w.offered = l.Epoch
 		case w.request.Nonblock && l.Phase != lord.Vacant && l.Phase != lord.Offered:
 			// A state that contains the waiter is later than the client's first request, so the result is linearizable.
 			// An offer to another waiter decides nothing yet, because that waiter may be dead.
-			reply.Status, reply.Holder = api.LockBusy, nodeName(l.Holder)
+			reply.Status = api.LockBusy
+			reply.Holder = nodeName(l.Holder)
 		default:
 			continue
 		}
@@ -129,7 +138,8 @@ func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining b
 			c.Mode = lord.WaiterGone
 		case w.Reply == nil:
 			if queued && draining && !have.Paused {
-				c.Mode, c.StopGrace = lord.WaiterPaused, have.StopGrace
+				c.Mode = lord.WaiterPaused
+				c.StopGrace = have.StopGrace
 			}
 		case queued && have.Paused == draining:
 		case draining:
@@ -139,7 +149,8 @@ func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining b
 		}
 		// A follower applies a change shortly after its commit is confirmed, so it must not repeat the change at once.
 		if c.Mode != 0 && (c.Mode != w.sent || now.MaxSince(w.sentAt) >= commitRetry) && len(changes) < lord.MaxWaiters {
-			w.sent, w.sentAt = c.Mode, now
+			w.sent = c.Mode
+			w.sentAt = now
 			changes = append(changes, c)
 		}
 	}

@@ -19,7 +19,10 @@ const listTimeout = time.Second
 
 // Register adds the routes, metrics and handoff state of the service to h.
 func (s *Service) Register(h *host.Host) {
-	s.host, s.wake, s.stopped, s.proposing = h, make(chan struct{}, 1), make(chan struct{}), map[proposalKey]bool{}
+	s.host = h
+	s.wake = make(chan struct{}, 1)
+	s.stopped = make(chan struct{})
+	s.proposing = map[proposalKey]bool{}
 	s.granter = NewGranter(grantTiming(s.RaftTimeout))
 	s.queue = NewLocalQueue(h.ID())
 	s.holds, _ = host.State(h, "lock-holds", func() map[string]*minHold { return s.holds })
@@ -77,7 +80,8 @@ func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, err
 	s.wakeUp()
 	defer s.wakeUp()
 
-	reply, disconnected := AcquireReply{AcquireLockResponse: api.AcquireLockResponse{Status: api.LockWaiting}}, false
+	reply := AcquireReply{AcquireLockResponse: api.AcquireLockResponse{Status: api.LockWaiting}}
+	disconnected := false
 	select {
 	case reply = <-replies:
 		return reply.AcquireLockResponse, reply.err
@@ -186,7 +190,8 @@ func (s *Service) list(r *host.Request) (any, error) {
 		l := locks[name]
 		entry := api.Lock{Name: name, Waiters: len(l.Waiters)}
 		if l.Phase != lord.Vacant && l.Phase != lord.Offered {
-			entry.Holder, entry.Epoch = s.host.Name(l.Holder), l.Epoch
+			entry.Holder = s.host.Name(l.Holder)
+			entry.Epoch = l.Epoch
 		}
 		list.Locks = append(list.Locks, entry)
 	}

@@ -179,7 +179,8 @@ func (s *Service) hasClient(l lord.Lock) bool {
 // WaitUntilReleased waits until no client of this node holds a lock. It is meant for a drain, which stops them.
 func (s *Service) WaitUntilReleased(ctx context.Context) error {
 	for {
-		applied, held := s.Group.Applied(), ""
+		applied := s.Group.Applied()
+		held := ""
 		s.mu.Lock()
 		for name, l := range s.Leases.Locks().Locks {
 			if s.hasClient(l) {
@@ -224,7 +225,8 @@ func (s *Service) continueHold(ctx context.Context, now clock.Reading, l lord.Lo
 		if l.RenewSeq >= h.seq {
 			h.attempt = 0
 		}
-		h.seq, h.sentAt = firstHoldSeq+uint64(now.MinSince(h.Since).Milliseconds()), now
+		h.seq = firstHoldSeq + uint64(now.MinSince(h.Since).Milliseconds())
+		h.sentAt = now
 		req := api.RenewLockRequest{Name: name, Client: h.Client, Epoch: h.Epoch, Seq: h.seq, Attempt: h.attempt}
 		s.wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, commitTimeout)

@@ -264,7 +264,8 @@ func reset(c net.Conn) {
 
 // warn logs at most one warning per warnInterval, because clients can trigger them at any rate.
 func (f *Forwarder) warn(msg string, args ...any) {
-	now, last := time.Now().UnixNano(), f.lastWarn.Load()
+	now := time.Now().UnixNano()
+	last := f.lastWarn.Load()
 	if now-last >= int64(warnInterval) && f.lastWarn.CompareAndSwap(last, now) {
 		f.log.Warn(msg, args...)
 	}

@@ -50,7 +50,10 @@ func (e *election) announce(now instant) []Packet {
 		due = append(due, withdrawal)
 		p.Sequence++
 	}
-	e.Sent, e.SentAt, e.RoundEnd, e.roundStarted = p, now.boot, now.boot, false
+	e.Sent = p
+	e.SentAt = now.boot
+	e.RoundEnd = now.boot
+	e.roundStarted = false
 	return append(due, p)
 }
 
@@ -65,6 +68,8 @@ func (e *election) packet(now instant) Packet {
 // death returns the packet that removes this member, as it was last announced, from its peers.
 func (e *election) death(now instant) Packet {
 	p := e.Sent
-	p.Unix, p.Dead, p.Sequence = now.unix, true, p.Sequence+1
+	p.Unix = now.unix
+	p.Dead = true
+	p.Sequence = p.Sequence + 1
 	return p
 }

@@ -111,13 +111,15 @@ func (e *election) remove(p Packet, now instant) {
 func (e *election) advance(now instant) {
 	if now.boot-max(e.SentAt, e.ListeningSince) > e.cfg.Tolerance {
 		// The process was paused for so long that its peers have dropped it and may have elected another lord.
-		e.Elected, e.ListeningSince = false, now.boot
+		e.Elected = false
+		e.ListeningSince = now.boot
 	}
 	// A packet stamped in the future passes the skew check for twice the tolerance.
 	maps.DeleteFunc(e.Departed, func(_ string, d departure) bool { return now.boot-d.At > 2*e.cfg.SkewTolerance+time.Second })
 
 	self := Vote{e.Valor, e.UUID}
-	e.candidate, e.checksum = self, memberChecksum(e.Valor, e.UUID)
+	e.candidate = self
+	e.checksum = memberChecksum(e.Valor, e.UUID)
 	for _, peer := range e.Peers {
 		p := peer.Packet
 		if now.boot-peer.SeenAt > e.cfg.Tolerance {
@@ -157,7 +159,8 @@ func (e *election) advance(now instant) {
 	case e.Valor == 0 || members < e.cfg.Quorum:
 		e.Elected = false
 	case e.votes > 0:
-		e.Elected, e.SupportedAt = e.candidate == self, now.boot
+		e.Elected = e.candidate == self
+		e.SupportedAt = now.boot
 	case sameVote && e.candidate == self:
 		// Checksums differ for a whole tolerance if only some members know a crashed one. That does not affect the lord.
 		e.SupportedAt = now.boot

@@ -85,10 +85,12 @@ func Open(cfg Config, deps Deps, resume *State) (*Member, error) {
 }
 
 func (s State) clone() State {
-	peers, departed := map[string]peerState{}, map[string]departure{}
+	peers := map[string]peerState{}
+	departed := map[string]departure{}
 	maps.Copy(peers, s.Peers)
 	maps.Copy(departed, s.Departed)
-	s.Peers, s.Departed = peers, departed
+	s.Peers = peers
+	s.Departed = departed
 	return s
 }
 
@@ -118,7 +120,8 @@ func (m *Member) Run(ctx context.Context) error {
 		}
 		m.mu.Lock()
 		now := m.now()
-		due, view := m.election.announce(now), m.election.view(now)
+		due := m.election.announce(now)
+		view := m.election.view(now)
 		timer.Reset(min(m.election.nextRound()-now.boot, pollInterval))
 		m.mu.Unlock()
 
@@ -136,7 +139,8 @@ func (m *Member) Run(ctx context.Context) error {
 
 func (m *Member) leave() {
 	m.mu.Lock()
-	death, send := m.election.death(m.now()), !m.keep && m.election.Sent.Sequence > 0
+	death := m.election.death(m.now())
+	send := !m.keep && m.election.Sent.Sequence > 0
 	m.mu.Unlock()
 	if send {
 		m.send(death)

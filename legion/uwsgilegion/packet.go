@@ -95,7 +95,8 @@ func parsePacket(b []byte) (Packet, error) {
 		if !keyOK || !valueOK || key == "" {
 			return Packet{}, errMalformed
 		}
-		fields[key], b = value, rest
+		fields[key] = value
+		b = rest
 	}
 	valid := true
 	number := func(key string, bits int) uint64 {

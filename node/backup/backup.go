@@ -121,7 +121,8 @@ func dumpGroup(ctx context.Context, g *cachefsm.Group, f *os.File, linearizable 
 	if err != nil {
 		return p, err
 	}
-	p.Bytes, p.SHA256 = sum.bytes, sum.hexSum()
+	p.Bytes = sum.bytes
+	p.SHA256 = sum.hexSum()
 	_, err = f.Seek(0, io.SeekStart)
 	return p, err
 }

@@ -80,7 +80,8 @@ func (r *lockedDataDir) close() error {
 }
 
 func (r *lockedDataDir) info() (s DataDirInfo, err error) {
-	s.ID, s.Cluster = r.id.ID, r.id.ClusterID
+	s.ID = r.id.ID
+	s.Cluster = r.id.ClusterID
 	var rebuild *cachefsm.RebuildError
 	if err := cachefsm.CheckRebuildMarker(r.dir); errors.As(err, &rebuild) {
 		s.RebuildRequired = rebuild.Cause
@@ -235,7 +236,8 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 	if err != nil {
 		return result, errors.Join(err, id.Close(), removeRestoredFiles(dir))
 	}
-	result.ID, result.Cluster = id.ID, bootstrap.NewClusterID()
+	result.ID = id.ID
+	result.Cluster = bootstrap.NewClusterID()
 	result.Backup, err = Read(backup, func(m Manifest, group string, p GroupInfo, body io.Reader) error {
 		o := groupOptions(dir, group, id.ID)
 		if group == "control" {

@@ -52,7 +52,9 @@ func Apply(ctx context.Context, cfg *config.Config, resumed bool, log *slog.Logg
 	if err != nil {
 		return s, err
 	}
-	p, steps, chdirSteps := cfg.Process, cfg.Hooks, cfg.Hooks.ChdirSteps()
+	p := cfg.Process
+	steps := cfg.Hooks
+	chdirSteps := cfg.Hooks.ChdirSteps()
 	if resumed {
 		steps = chdirSteps
 	}

@@ -93,11 +93,14 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, b.path(), args...)
-	cmd.Args[0], cmd.Dir, cmd.Env = "cohort", dir, env
+	cmd.Args[0] = "cohort"
+	cmd.Dir = dir
+	cmd.Env = env
 	cmd.SysProcAttr = &unix.SysProcAttr{AmbientCaps: capability.Granted()} // `check` tests for them
 	cmd.WaitDelay = time.Second
 	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout = &out
+	cmd.Stderr = &errs
 	if err := cmd.Run(); err != nil {
 		output := strings.TrimSpace(cmp.Or(errs.String(), out.String()))
 		if exit := (*exec.ExitError)(nil); args[0] == "check" && errors.As(err, &exit) && exit.ExitCode() == 2 && output != "" {
@@ -158,7 +161,8 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	if err := json.Unmarshal(out, &r); err != nil {
 		return fmt.Errorf("%s is not a cohort binary: `check --json` printed %.200q", b.name, out)
 	}
-	b.configFiles, b.changes = r.ConfigFiles, r.Workloads.changesSince(DigestWorkloads(cfg))
+	b.configFiles = r.ConfigFiles
+	b.changes = r.Workloads.changesSince(DigestWorkloads(cfg))
 	current := NewConfigProbe(cfg)
 	var errs []error
 	for _, m := range []struct{ option, next, current string }{
@@ -252,7 +256,8 @@ func probeAppSocket(current, next string) error {
 // This process holds those in current until the new binary starts.
 func probeLegionAddresses(current, next map[string]netip.AddrPort) error {
 	var errs []error
-	held, names := slices.Collect(maps.Values(current)), slices.Sorted(maps.Keys(next))
+	held := slices.Collect(maps.Values(current))
+	names := slices.Sorted(maps.Keys(next))
 	for i, name := range names {
 		addr := next[name]
 		for _, other := range names[:i] {

@@ -24,9 +24,11 @@ func DigestWorkloads(cfg *config.Config) Workloads {
 	w := Workloads{Legions: map[string]string{}, Daemons: map[string]string{}}
 	legionOf := map[string]string{}
 	add := func(legion, daemon string, values ...any) {
-		digests, name := w.Legions, legion
+		digests := w.Legions
+		name := legion
 		if legion == "" {
-			digests, name = w.Daemons, daemon
+			digests = w.Daemons
+			name = daemon
 		}
 		text, _ := json.Marshal(append(values, digests[name])) // plain data always encodes
 		digests[name] = fmt.Sprintf("%x", sha256.Sum256(text))
@@ -35,7 +37,8 @@ func DigestWorkloads(cfg *config.Config) Workloads {
 		add(l.Name, "", l.Lord, l.Unlord, l.HookTimeout, cfg.VIPsOf(l.Name))
 	}
 	for _, d := range cfg.Daemons {
-		d.Where, legionOf[d.Name] = "", d.Legion
+		d.Where = ""
+		legionOf[d.Name] = d.Legion
 		add(d.Legion, d.Name, d)
 	}
 	for _, c := range cfg.HealthChecks {

@@ -137,8 +137,17 @@ func (h *Handoff) Close() {
 	for _, fd := range h.fds() {
 		unix.Close(fd)
 	}
-	h.Lock, h.Admin, h.TCP, h.UDP, h.HTTP, h.Mules, h.Guardians, h.Jobs, h.AlarmFDs = 0, 0, 0, 0, nil, nil, nil, nil, nil
-	h.State, h.Streams = nil, nil
+	h.Lock = 0
+	h.Admin = 0
+	h.TCP = 0
+	h.UDP = 0
+	h.HTTP = nil
+	h.Mules = nil
+	h.Guardians = nil
+	h.Jobs = nil
+	h.AlarmFDs = nil
+	h.State = nil
+	h.Streams = nil
 }
 
 // HasAlarmFile reports whether the previous binary passed on the alarm-fd descriptor fd. h may be nil.
@@ -236,7 +245,8 @@ func (h *Handoff) DiscardState() {
 	for _, fd := range h.Streams {
 		unix.Close(fd)
 	}
-	h.State, h.Streams = nil, nil
+	h.State = nil
+	h.Streams = nil
 }
 
 // AddSocket stores the client listener f under addr, and closes f.
@@ -297,7 +307,8 @@ func Decode(b []byte) (*Handoff, error) {
 	if len(rest) < sha256.Size {
 		return nil, errors.New("handoff is truncated")
 	}
-	sum, text := rest[:sha256.Size], rest[sha256.Size:]
+	sum := rest[:sha256.Size]
+	text := rest[sha256.Size:]
 	if want := sha256.Sum256(text); !bytes.Equal(sum, want[:]) {
 		return nil, errors.New("handoff checksum mismatch: corrupt or truncated")
 	}
@@ -444,7 +455,8 @@ func (h *Handoff) Exec() error {
 	defer h.next.Close()
 	err := h.exec(h.next.path())
 	// The new binary has already run for the probes, so this is very unlikely. Fall back to the running binary.
-	h.ExecError, h.ConfigFiles = err.Error(), h.fallbackFiles
+	h.ExecError = err.Error()
+	h.ConfigFiles = h.fallbackFiles
 	return fmt.Errorf("execute new binary: %w", errors.Join(err, h.exec("/proc/self/exe")))
 }
 
@@ -474,7 +486,10 @@ func (h *Handoff) TakeMule(name string) *os.File {
 // SetNext records the binary that Exec runs. current holds the configuration files of the running binary, by path; they
 // are passed on instead of the new ones if Exec has to fall back to the running binary.
 func (h *Handoff) SetNext(next *Binary, current map[string][]byte) {
-	h.next, h.ConfigFiles, h.fallbackFiles, h.Installed = next, next.configFiles, current, installedPath
+	h.next = next
+	h.ConfigFiles = next.configFiles
+	h.fallbackFiles = current
+	h.Installed = installedPath
 }
 
 // Err returns the reason why Inherit could not read the handoff, or nil. If it is not nil, all other fields are zero.

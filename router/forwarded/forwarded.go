@@ -148,7 +148,8 @@ func parseAddr(text string) netip.Addr {
 // connection shows, and the other X-Forwarded-* headers are removed. Alternative spellings such as X_Real_IP, which CGI
 // programs cannot distinguish from the real header, are always removed.
 func (p Proxies) Sanitize(req *http.Request, peer string, https bool) (client string) {
-	h, trusted := req.Header, p.Trusts(peer)
+	h := req.Header
+	trusted := p.Trusts(peer)
 	if trusted {
 		var buf [4]netip.Addr
 		if hops := p.appendHops(buf[:0], h); len(hops) > 0 {

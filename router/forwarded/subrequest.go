@@ -21,8 +21,13 @@ func (p Proxies) OriginalRequest(sub *http.Request) (*http.Request, error) {
 		return nil, errors.New("X-Forwarded-Uri is not a valid request target")
 	}
 	req := sub.WithContext(sub.Context())
-	req.Method, req.Host = cmp.Or(h.Get("X-Forwarded-Method"), sub.Method), cmp.Or(h.Get("X-Forwarded-Host"), sub.Host)
-	req.URL, req.RequestURI, req.Body, req.ContentLength, req.TLS = u, uri, http.NoBody, 0, nil
+	req.Method = cmp.Or(h.Get("X-Forwarded-Method"), sub.Method)
+	req.Host = cmp.Or(h.Get("X-Forwarded-Host"), sub.Host)
+	req.URL = u
+	req.RequestURI = uri
+	req.Body = http.NoBody
+	req.ContentLength = 0
+	req.TLS = nil
 	if hops := p.appendHops(nil, h); len(hops) > 0 {
 		req.RemoteAddr = netip.AddrPortFrom(hops[len(hops)-1], 0).String()
 	}

@@ -71,7 +71,8 @@ func (t *Followers) RecordHeartbeat(id raft.ServerID, term uint64, err error) {
 		if err == nil {
 			s.contact = time.Now()
 		} else { // a lost request says nothing about packet sizes while small packets are lost too
-			s.unanswered, s.lost = time.Time{}, false
+			s.unanswered = time.Time{}
+			s.lost = false
 		}
 	})
 }
@@ -85,7 +86,8 @@ func (t *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesReque
 		}
 		s.contact = time.Now()
 		if resp.Success {
-			s.progress, s.match = s.contact, args.PrevLogEntry+uint64(len(args.Entries))
+			s.progress = s.contact
+			s.match = args.PrevLogEntry + uint64(len(args.Entries))
 		}
 	})
 }
@@ -93,7 +95,11 @@ func (t *Followers) RecordAppend(id raft.ServerID, args *raft.AppendEntriesReque
 // RecordSnapshotData records that the connection to a follower accepted more of a snapshot. The follower answers no
 // probe until the snapshot is complete.
 func (t *Followers) RecordSnapshotData(id raft.ServerID, term uint64) {
-	t.update(id, term, func(s *followerState) { s.progress, s.unanswered, s.lost = time.Now(), time.Time{}, false })
+	t.update(id, term, func(s *followerState) {
+		s.progress = time.Now()
+		s.unanswered = time.Time{}
+		s.lost = false
+	})
 }
 
 // retain forgets the followers that are not among members, so that one that is added again starts afresh.
@@ -109,8 +115,10 @@ func (t *Followers) retain(members []raft.Server) {
 func (t *Followers) Signals(id raft.ServerID, term, lastIndex uint64) FollowerSignals {
 	f := FollowerSignals{ID: string(id)}
 	t.update(id, term, func(s *followerState) {
-		f.Match, f.Lag = s.match, lastIndex-min(s.match, lastIndex)
-		f.LastContact, f.Stalled = time.Since(s.contact), time.Since(s.progress)
+		f.Match = s.match
+		f.Lag = lastIndex - min(s.match, lastIndex)
+		f.LastContact = time.Since(s.contact)
+		f.Stalled = time.Since(s.progress)
 		if !s.unanswered.IsZero() {
 			f.Stalled = max(f.Stalled, time.Since(s.unanswered))
 		}

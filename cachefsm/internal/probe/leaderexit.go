@@ -89,7 +89,8 @@ func (p *Prober) campaignIfLeaderExited(ctx context.Context, leader string, term
 // majority that includes self must report the exit, because Campaign skips the pre-vote. To avoid a split vote, only
 // the voter with the longest log campaigns, and the lowest ID breaks a tie.
 func shouldCampaign(self string, term uint64, voters int, reports map[string]exitReport) bool {
-	own, confirmed := reports[self], 0
+	own := reports[self]
+	confirmed := 0
 	for id, r := range reports {
 		if r.last > own.last || r.last == own.last && id < self {
 			return false

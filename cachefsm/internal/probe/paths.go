@@ -76,7 +76,8 @@ func (t *Followers) bestSuccessor(members []raft.Server, self string, term uint6
 		}
 		t.update(m.ID, term, func(s *followerState) {
 			if time.Since(s.contact) < PathInterval && (best == "" || s.match > bestMatch) {
-				best, bestMatch = string(m.ID), s.match
+				best = string(m.ID)
+				bestMatch = s.match
 			}
 		})
 	}
@@ -91,7 +92,8 @@ func (t *Followers) beginProbe(id raft.ServerID, term uint64) (due bool) {
 		if !due {
 			return
 		}
-		s.probing, s.probed = true, time.Now()
+		s.probing = true
+		s.probed = time.Now()
 		if s.unanswered.IsZero() {
 			s.unanswered = s.probed
 		}
@@ -112,7 +114,9 @@ func (t *Followers) endProbe(id raft.ServerID, term uint64, answered bool) {
 // appends, or probes if countProbes is set, are lost while heartbeats succeed. raft would keep such a leader for ever,
 // although the fault may be its own. Behind an MTU black hole, it neither commits nor receives large writes.
 func (t *Followers) cannotReachMajority(members []raft.Server, self string, term uint64, countProbes bool) bool {
-	voters, stalled, lost := 0, 0, false
+	voters := 0
+	stalled := 0
+	lost := false
 	for _, m := range members {
 		if m.Suffrage != raft.Voter {
 			continue
@@ -122,7 +126,8 @@ func (t *Followers) cannotReachMajority(members []raft.Server, self string, term
 		}
 		t.update(m.ID, term, func(s *followerState) {
 			if countProbes && !s.unanswered.IsZero() && time.Since(s.unanswered) > ResignAfter {
-				stalled, lost = stalled+1, true
+				stalled = stalled + 1
+				lost = true
 			} else if time.Since(s.progress) > StallThreshold {
 				stalled++
 				lost = lost || s.lost

@@ -146,7 +146,8 @@ func (b *boltFile) readMeta(offset uint64) (boltMeta, error) {
 	if _, err := b.file.ReadAt(page, int64(offset)); err != nil {
 		return boltMeta{}, fmt.Errorf("read meta page: %w", err)
 	}
-	m, sum := page[pageHeaderSize:], fnv.New64a()
+	m := page[pageHeaderSize:]
+	sum := fnv.New64a()
 	sum.Write(m[:metaSize-8])
 	meta := boltMeta{
 		pageSize: uint64(native.Uint32(m[8:])), root: native.Uint64(m[16:]), freelist: native.Uint64(m[32:]),
@@ -239,7 +240,8 @@ type element struct {
 // parseElements decodes a branch or leaf page. bbolt writes the keys and values directly after the element headers, in
 // order and without gaps. Requiring that layout also detects a damaged count, offset or length.
 func parseElements(page []byte) (elements []element, ok bool) {
-	kind, count := native.Uint16(page[8:]), uint64(native.Uint16(page[10:]))
+	kind := native.Uint16(page[8:])
+	count := uint64(native.Uint16(page[10:]))
 	next := pageHeaderSize + count*elementSize
 	if kind != branchPage && kind != leafPage || next > uint64(len(page)) {
 		return nil, false
@@ -253,15 +255,22 @@ func parseElements(page []byte) (elements []element, ok bool) {
 		var e element
 		var offset, keySize, valueSize uint64
 		if kind == leafPage {
-			e.flags, offset, keySize, valueSize = uint32(field(0)), field(1), field(2), field(3)
+			e.flags = uint32(field(0))
+			offset = field(1)
+			keySize = field(2)
+			valueSize = field(3)
 		} else {
-			offset, keySize, e.child = field(0), field(1), native.Uint64(page[at+8:])
+			offset = field(0)
+			keySize = field(1)
+			e.child = native.Uint64(page[at+8:])
 		}
 		end := next + keySize + valueSize
 		if at+offset != next || keySize == 0 || end > uint64(len(page)) {
 			return nil, false
 		}
-		e.key, e.value, next = page[next:next+keySize], page[next+keySize:end], end
+		e.key = page[next : next+keySize]
+		e.value = page[next+keySize : end]
+		next = end
 		if i > 0 && bytes.Compare(elements[i-1].key, e.key) >= 0 {
 			return nil, false
 		}
@@ -279,9 +288,11 @@ func (b *boltFile) checkFreelist() error {
 	if err != nil {
 		return err
 	}
-	count, ids := uint64(native.Uint16(page[10:])), page[pageHeaderSize:]
+	count := uint64(native.Uint16(page[10:]))
+	ids := page[pageHeaderSize:]
 	if count == math.MaxUint16 { // the real count is the first element
-		count, ids = native.Uint64(ids), ids[8:]
+		count = native.Uint64(ids)
+		ids = ids[8:]
 	}
 	if native.Uint16(page[8:]) != freelistPage || count > uint64(len(ids)/8) {
 		return errors.New("invalid freelist")

@@ -136,7 +136,8 @@ func readSnapshotMeta(path string) (meta snapshotFileMeta, err error) {
 
 // checkSnapshot verifies the snapshot in dir.
 func checkSnapshot(dir string, readState bool) error {
-	metaPath, statePath := filepath.Join(dir, snapshotMetaFile), filepath.Join(dir, snapshotStateFile)
+	metaPath := filepath.Join(dir, snapshotMetaFile)
+	statePath := filepath.Join(dir, snapshotStateFile)
 	meta, err := readSnapshotMeta(metaPath)
 	if err != nil {
 		return err

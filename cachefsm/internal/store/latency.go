@@ -93,7 +93,8 @@ var ErrStalled = errors.New("the disk is stalled")
 func (d *Store) Check(ctx context.Context) error {
 	tick := time.NewTicker(StallThreshold / 10)
 	defer tick.Stop()
-	request, done := d.probeNow, make(chan struct{})
+	request := d.probeNow
+	done := make(chan struct{})
 	for !d.IsStalled() {
 		select {
 		case request <- done:
@@ -143,7 +144,8 @@ func (l *recentWriteLatency) record(d time.Duration) {
 // summary returns the shortest duration, which is 0 until there are four, the lower median, and the number of writes.
 func (l *recentWriteLatency) summary() (shortest, median time.Duration, writes int) {
 	l.mu.Lock()
-	all, writes := l.last, l.next
+	all := l.last
+	writes = l.next
 	l.mu.Unlock()
 	n := min(writes, len(all))
 	slices.Sort(all[:n])

@@ -35,8 +35,13 @@ func (k *daemonRunner) handleRunningCopy(g *guardianProcess, now clock.Reading) 
 	}
 	k.track(g, p)
 	k.starts++
-	k.child, k.pid, k.pidfd, k.sessions, k.isolated = nil, p.PID, fd, nil, false
-	k.startedAt, k.nextPoll = now.Boot, now.Boot+familyRefreshInterval
+	k.child = nil
+	k.pid = p.PID
+	k.pidfd = fd
+	k.sessions = nil
+	k.isolated = false
+	k.startedAt = now.Boot
+	k.nextPoll = now.Boot + familyRefreshInterval
 	k.setState(protocol.Running)
 	g.sendLog(k.spec.Name, fmt.Sprintf("adopted process %d, which was already running; it stops with the node", p.PID), false)
 	return true

@@ -116,7 +116,8 @@ func (g *guardianProcess) armKillTimer() {
 
 // acceptAssignment stores what the node wants this guardian to run and enters the lord hook phase.
 func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
-	g.assignment, g.cgroup = a, proc.Cgroup(a.Cgroup)
+	g.assignment = a
+	g.cgroup = proc.Cgroup(a.Cgroup)
 	c := &g.assignment.Spec
 	c.Timing.Grace = cmp.Or(c.Timing.Grace, protocol.DefaultGrace)
 	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, protocol.DefaultStopGrace)
@@ -132,7 +133,8 @@ func (g *guardianProcess) acceptAssignment(a protocol.Assignment) {
 	}
 	g.hooks = hookSequence{commands: c.LordHooks, label: "lord hook", timeout: c.HookTimeout}
 	g.program.pending = c.Program.Path != ""
-	g.phase, g.onlyUnlordLeft = phaseLordHooks, len(a.Unlord) > 0
+	g.phase = phaseLordHooks
+	g.onlyUnlordLeft = len(a.Unlord) > 0
 	g.armKillTimer()
 	g.startVIPs()
 	if g.onlyUnlordLeft {

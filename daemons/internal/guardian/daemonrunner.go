@@ -60,7 +60,8 @@ func (k *daemonRunner) tag() string { return "/" + strconv.Itoa(k.index) }
 func (k *daemonRunner) usesPidfile() bool { return k.spec.Pidfile != "" }
 
 func (k *daemonRunner) setState(s protocol.State) {
-	k.state, k.changed = s, true
+	k.state = s
+	k.changed = true
 }
 
 func (k *daemonRunner) report() protocol.DaemonReport {
@@ -138,8 +139,12 @@ func (k *daemonRunner) start(g *guardianProcess, now clock.Reading) {
 		return
 	}
 	k.starts++
-	k.child, k.pid, k.sessions, k.isolated = l, l.pid, []int{l.pid}, g.namespace.inside
-	k.startedAt, k.nextPoll = now.Boot, now.Boot+pidfilePollInterval
+	k.child = l
+	k.pid = l.pid
+	k.sessions = []int{l.pid}
+	k.isolated = g.namespace.inside
+	k.startedAt = now.Boot
+	k.nextPoll = now.Boot + pidfilePollInterval
 	k.until = now.Boot + time.Duration(k.spec.Freq)*time.Second
 	k.setState(protocol.Starting)
 }
@@ -180,7 +185,8 @@ func (k *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 		return false
 	}
 	k.closePidfd()
-	k.pid, k.pidfd = pid, fd
+	k.pid = pid
+	k.pidfd = fd
 	if k.external.Contains(p) {
 		k.track(g, p)
 	} else if !slices.Contains(k.sessions, p.Session) {
@@ -294,7 +300,8 @@ func (k *daemonRunner) closePidfd() {
 
 // stop sends the stop signal to the daemon's process group or, for a process adopted from a pidfile, to that process.
 func (k *daemonRunner) stop(g *guardianProcess, now clock.Reading) {
-	k.killAt, k.stoppedAt = now.Boot+k.spec.StopGrace, now.Boot
+	k.killAt = now.Boot + k.spec.StopGrace
+	k.stoppedAt = now.Boot
 	k.external.Refresh() // the workers cannot be found by descent once their master has exited
 	if k.usesPidfile() && k.state == protocol.Starting {
 		k.adoptFromPidfile(g) // prefer signaling the daemon to signaling its launcher
@@ -387,7 +394,8 @@ func (g *guardianProcess) signalTagged(tag string, sig unix.Signal) int {
 	count := 0
 	for _, k := range g.daemons {
 		if k.tag() == tag {
-			sessions, count = k.sessions, k.external.Signal(sig)
+			sessions = k.sessions
+			count = k.external.Signal(sig)
 		}
 	}
 	for _, e := range g.jobs {

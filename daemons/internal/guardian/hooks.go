@@ -53,7 +53,10 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 			h.record(g, "could not start: "+err.Error())
 			continue
 		}
-		h.current, h.exited, h.timedOut, h.killAt = l, false, false, now.Boot+h.timeout
+		h.current = l
+		h.exited = false
+		h.timedOut = false
+		h.killAt = now.Boot + h.timeout
 	}
 	return h.current == nil && (h.failed || h.next == len(h.commands)), !h.failed
 }
@@ -116,7 +119,8 @@ func (g *guardianProcess) reportUnlord() {
 // onChildExit records the wait status if pid is the current hook.
 func (h *hookSequence) onChildExit(pid int, ws unix.WaitStatus) {
 	if h.current != nil && h.current.pid == pid {
-		h.exited, h.status = true, ws
+		h.exited = true
+		h.status = ws
 	}
 }
 

@@ -54,7 +54,8 @@ func (g *guardianProcess) ensureNamespace() (ready bool, err error) {
 		}
 		return s.ready, nil
 	}
-	err, s.initErr = s.initErr, nil
+	err = s.initErr
+	s.initErr = nil
 	if err == nil {
 		err = g.createNamespace()
 	}
@@ -134,7 +135,10 @@ func (g *guardianProcess) forkInit() error {
 		unix.Close(life[0])
 		return os.NewSyscallError("fork", err)
 	}
-	g.namespace.initPID, g.namespace.initSocket, g.namespace.ready, g.namespace.killed = pid, life[0], false, false
+	g.namespace.initPID = pid
+	g.namespace.initSocket = life[0]
+	g.namespace.ready = false
+	g.namespace.killed = false
 	g.childless = false
 	return nil
 }
@@ -169,7 +173,9 @@ func (s *pidNamespace) close() {
 	if s.innerFD > 0 {
 		unix.Close(s.innerFD)
 	}
-	s.initPID, s.initSocket, s.innerFD = 0, 0, 0
+	s.initPID = 0
+	s.initSocket = 0
+	s.innerFD = 0
 }
 
 // onlyInitLeft reports whether init is the guardian's only remaining descendant.

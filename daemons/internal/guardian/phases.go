@@ -198,7 +198,8 @@ func (g *guardianProcess) stepUnlordHooks(now clock.Reading) {
 	h := &g.hooks
 	if h.retryAt != 0 && now.Boot >= h.retryAt && g.deadline.MayUnlord(now) {
 		g.killTagged(hookTag) // what the last attempt left behind
-		h.next, h.retryAt = 0, 0
+		h.next = 0
+		h.retryAt = 0
 	}
 	done, _ := h.step(g, now, true)
 	g.result.Undone = h.results.Succeeded()

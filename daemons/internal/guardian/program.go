@@ -66,7 +66,8 @@ func (p *foregroundProgram) start(g *guardianProcess) (err error) {
 // finish reports the result and stops the processes that the program left behind. If the program ended on its own, they
 // get only the crash grace, because the next holder is waiting.
 func (p *foregroundProgram) finish(g *guardianProcess, r protocol.ProgramResult) {
-	p.pending, r.Shutdown = false, g.reason
+	p.pending = false
+	r.Shutdown = g.reason
 	g.out.push(&protocol.Message{Kind: protocol.KindProgramExited, ProgramResult: r})
 	if g.phase < phaseStopping {
 		g.beginShutdown(deadline.Stop, g.assignment.Spec.Timing.Grace)
@@ -104,5 +105,6 @@ func (p *foregroundProgram) onChildExit(g *guardianProcess, pid int, ws unix.Wai
 		p.child = nil // the program has not run; retry if enough of the lease is left
 		return
 	}
-	p.exited, p.status = true, ws
+	p.exited = true
+	p.status = ws
 }

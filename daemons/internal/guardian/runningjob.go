@@ -91,7 +91,9 @@ func (e *runningJob) start(g *guardianProcess, now clock.Reading) {
 		e.reportResult(g, protocol.JobResult{Code: -1}, "failed to start: "+err.Error())
 		return
 	}
-	e.child, e.startedAt, e.pipes = l, now.Boot, slices.Clone(g.pipes[before:])
+	e.child = l
+	e.startedAt = now.Boot
+	e.pipes = slices.Clone(g.pipes[before:])
 	for _, t := range e.pipes {
 		t.tail = &e.tail
 	}
@@ -107,7 +109,8 @@ func (e *runningJob) stop(g *guardianProcess, now clock.Reading) {
 	if e.stopping {
 		return
 	}
-	e.stopping, e.killAt = true, now.Boot+g.assignment.Spec.Timing.StopGrace
+	e.stopping = true
+	e.killAt = now.Boot + g.assignment.Spec.Timing.StopGrace
 	if e.isRunning() {
 		g.closeBarrier(e.child)
 		signalGroup(e.child.pid, unix.SIGTERM)
@@ -128,7 +131,9 @@ func (e *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus
 		e.child = nil // too little lease was left; retry after the next renewal
 		return
 	}
-	e.exited, e.status, e.duration = true, ws, g.clock.Now().Boot-e.startedAt
+	e.exited = true
+	e.status = ws
+	e.duration = g.clock.Now().Boot - e.startedAt
 }
 
 // finish kills the processes that the job left behind, drains its output and reports the result to the node. It
@@ -160,7 +165,8 @@ func (e *runningJob) finish(g *guardianProcess, now clock.Reading) {
 
 func (e *runningJob) reportResult(g *guardianProcess, o protocol.JobResult, errText string) {
 	e.reported = true
-	o.Duration, o.Tail = e.duration, e.tail
+	o.Duration = e.duration
+	o.Tail = e.tail
 	g.out.push(&protocol.Message{Kind: protocol.KindJobExited, JobID: e.id, Source: e.job.Name, Text: errText, JobResult: o})
 }
 

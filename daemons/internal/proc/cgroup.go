@@ -69,10 +69,12 @@ func findServiceCgroup(mountinfo, cgroup string) (Cgroup, error) {
 // /proc/self/cgroup; see proc(5) and cgroups(7). The v2 hierarchy may be mounted anywhere, for example at
 // /sys/fs/cgroup/unified, and the mount may cover only a subtree.
 func findOwnCgroup(mountinfo, cgroup string) string {
-	path, found := "", false
+	path := ""
+	found := false
 	for line := range strings.Lines(cgroup) {
 		if rest, ok := strings.CutPrefix(strings.TrimSuffix(line, "\n"), "0::"); ok {
-			path, found = rest, true
+			path = rest
+			found = true
 		}
 	}
 	if !found {
@@ -84,7 +86,8 @@ func findOwnCgroup(mountinfo, cgroup string) string {
 		if !ok || len(fields) < 5 || !strings.HasPrefix(back, "cgroup2 ") {
 			continue
 		}
-		root, point := unescapeMountinfo(fields[3]), unescapeMountinfo(fields[4])
+		root := unescapeMountinfo(fields[3])
+		point := unescapeMountinfo(fields[4])
 		below, ok := strings.CutPrefix(path, strings.TrimSuffix(root, "/"))
 		if ok && (below == "" || below[0] == '/') {
 			return filepath.Join(point, below)

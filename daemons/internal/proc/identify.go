@@ -73,7 +73,8 @@ func Identify(pidfile, command, dir, guardianName string) (Process, Identity) {
 	if self, err := Stat(os.Getpid()); err != nil || pid == self.PID || IsDescendant(self, pid) {
 		return p, Unrelated
 	}
-	written, owner := file.ModTime(), file.Sys().(*syscall.Stat_t).Uid
+	written := file.ModTime()
+	owner := file.Sys().(*syscall.Stat_t).Uid
 	parent, _ := Stat(p.PPID) // a parent outside the PID namespace has session 0
 	return p, evidence{
 		predatesFile: p.started().Before(written.Add(timestampTolerance)) && time.Until(written) < timestampTolerance,

@@ -135,7 +135,8 @@ func (t *Tree) find() ([]Process, error) {
 		grown = false
 		for _, p := range all {
 			if inTree[p.PPID] && !inTree[p.PID] {
-				inTree[p.PID], grown = true, true
+				inTree[p.PID] = true
+				grown = true
 			}
 		}
 	}

@@ -252,7 +252,8 @@ func (c *Codec) Uint64(v *uint64) {
 		c.fail()
 		return
 	}
-	*v, c.Buf = n, c.Buf[size:]
+	*v = n
+	c.Buf = c.Buf[size:]
 }
 
 // Int64 transcodes a zigzag-encoded varint.
@@ -308,7 +309,8 @@ func (c *Codec) Text(v *string) {
 		return
 	}
 	if c.Err == nil {
-		*v, c.Buf = string(c.Buf[:n]), c.Buf[n:]
+		*v = string(c.Buf[:n])
+		c.Buf = c.Buf[n:]
 	}
 }
 

@@ -35,10 +35,12 @@ func (p *Program) transcode(c *Codec) {
 }
 
 func (r *ProgramResult) transcode(c *Codec) {
-	status, reason := uint64(r.Status), uint64(r.Shutdown)
+	status := uint64(r.Status)
+	reason := uint64(r.Shutdown)
 	c.bool(&r.Started)
 	c.Uint64(&status)
 	c.Text(&r.Error)
 	c.Uint64(&reason)
-	r.Status, r.Shutdown = syscall.WaitStatus(status), deadline.Reason(reason)
+	r.Status = syscall.WaitStatus(status)
+	r.Shutdown = deadline.Reason(reason)
 }

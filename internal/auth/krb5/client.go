@@ -82,7 +82,9 @@ func New(principal, path string) (*Client, error) {
 		return nil, fmt.Errorf("principal %q is not of the form NAME@REALM, and %s has no default_realm", principal, confPath)
 	}
 	conf.LibDefaults.DefaultTGSEnctypeIDs = enctypes
-	conf.LibDefaults.RenewLifetime, conf.LibDefaults.Forwardable, conf.LibDefaults.Proxiable = 0, false, false
+	conf.LibDefaults.RenewLifetime = 0
+	conf.LibDefaults.Forwardable = false
+	conf.LibDefaults.Proxiable = false
 	_, _, err = c.credentials()
 	return c, err
 }

@@ -107,7 +107,8 @@ func (l *SecContext) apReqToken() ([]byte, error) {
 // verifyAPRep authenticates the server. Only a holder of the service key can return the authenticator's timestamp in an
 // AP-REP (RFC 4120, section 3.2.5).
 func (l *SecContext) verifyAPRep(input []byte) error {
-	token, inner := cryptobyte.String(input), cryptobyte.String(nil)
+	token := cryptobyte.String(input)
+	inner := cryptobyte.String(nil)
 	var oid []byte
 	var kind uint16
 	if !token.ReadASN1(&inner, gssTokenTag) || !inner.ReadBytes(&oid, len(krb5OID)) || string(oid) != string(krb5OID) || !inner.ReadUint16(&kind) || kind != tokenIDAPRep {
@@ -171,14 +172,16 @@ func (l *SecContext) unwrap(token []byte) ([]byte, error) {
 	if len(token) <= wrapHeaderLen || token[0] != 5 || token[1] != 4 || token[2]&(flagSentByAcceptor|flagSealed) != flagSentByAcceptor {
 		return nil, errMalformed
 	}
-	sum, rrc := int(binary.BigEndian.Uint16(token[4:])), int(binary.BigEndian.Uint16(token[6:]))
+	sum := int(binary.BigEndian.Uint16(token[4:]))
+	rrc := int(binary.BigEndian.Uint16(token[6:]))
 	body := token[wrapHeaderLen:]
 	rrc %= len(body)
 	body = append(append([]byte{}, body[rrc:]...), body[:rrc]...)
 	if sum > len(body) {
 		return nil, errMalformed
 	}
-	text, got := body[:len(body)-sum], body[len(body)-sum:]
+	text := body[:len(body)-sum]
+	got := body[len(body)-sum:]
 	want, err := l.checksum(text, token[:wrapHeaderLen], keyusage.GSSAPI_ACCEPTOR_SEAL)
 	if err != nil {
 		return nil, err

@@ -89,7 +89,8 @@ func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router
 // passwordSource returns a function that yields the service account's current password, or nil if none is configured.
 // bindpw_file is reloaded when it changes.
 func passwordSource(keys map[string]string) (func() (string, error), error) {
-	text, path := keys["bindpw"], keys["bindpw_file"]
+	text := keys["bindpw"]
+	path := keys["bindpw_file"]
 	switch {
 	case text != "" && path != "":
 		return nil, errors.New("bindpw= and bindpw_file= are mutually exclusive")

@@ -144,7 +144,8 @@ func (d *ldapBackend) searchAndBind(p *connPair, c auth.Credentials) (res auth.R
 		res.User = e.DN
 	}
 	if !d.groups.allows(memberOf) {
-		res.Outcome, res.Reason = auth.Forbidden, "user is in none of the required groups: "+strings.Join(d.groups.required, ", ")
+		res.Outcome = auth.Forbidden
+		res.Reason = "user is in none of the required groups: " + strings.Join(d.groups.required, ", ")
 	}
 	return res, nil
 }

@@ -71,7 +71,9 @@ func New(args string, s *router.RuleScope) (auth.Authenticator, error) {
 var attributePattern = regexp.MustCompile(`^(?:[A-Za-z][A-Za-z0-9-]*|[0-9]+(?:\.[0-9]+)*)(?:;[A-Za-z0-9-]+)*$`)
 
 func (d *ldapBackend) parseSearchOptions(keys map[string]string) error {
-	d.base, d.filter, d.attr = keys["basedn"], cmp.Or(keys["filter"], "(objectClass=*)"), cmp.Or(keys["attr"], "uid")
+	d.base = keys["basedn"]
+	d.filter = cmp.Or(keys["filter"], "(objectClass=*)")
+	d.attr = cmp.Or(keys["attr"], "uid")
 	var errs []error
 	if d.base == "" {
 		errs = append(errs, errors.New("missing basedn=, the base DN for user searches"))
@@ -94,7 +96,9 @@ func (d *ldapBackend) parseSearchOptions(keys map[string]string) error {
 
 func (d *ldapBackend) parseGroupOptions(keys map[string]string) error {
 	g := &d.groups
-	g.base, g.filter, g.attr = keys["groupdn"], cmp.Or(keys["groupfilter"], defaultGroupFilter), keys["groupattr"]
+	g.base = keys["groupdn"]
+	g.filter = cmp.Or(keys["groupfilter"], defaultGroupFilter)
+	g.attr = keys["groupattr"]
 	g.required = slices.DeleteFunc(strings.Split(keys["group"], "|"), func(name string) bool { return name == "" })
 	if g.base != "" {
 		g.attr = cmp.Or(g.attr, "cn")

@@ -221,7 +221,8 @@ func (s *ldapServer) putIdle(p *connPair) {
 	case s.closed:
 		old = p
 	case len(s.idle) > 0 && !s.idle[0].reusable():
-		old, s.idle = s.idle[0], append(s.idle[1:], p)
+		old = s.idle[0]
+		s.idle = append(s.idle[1:], p)
 	default:
 		s.idle = append(s.idle, p)
 	}
@@ -242,7 +243,8 @@ func (s *ldapServer) markDown(err error) {
 	s.mu.Lock()
 	old := s.idle
 	s.health.Fail(err)
-	s.retryAt, s.idle = time.Now().Add(retryDelay), nil
+	s.retryAt = time.Now().Add(retryDelay)
+	s.idle = nil
 	s.mu.Unlock()
 	for _, p := range old {
 		p.close()

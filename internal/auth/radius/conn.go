@@ -136,7 +136,8 @@ func (s *radiusServer) discard(c *pendingRequest, err error) {
 	defer s.mu.Unlock()
 	s.discarded[err]++
 	if c != nil {
-		c.discarded, c.lastDiscardErr = c.discarded+1, err
+		c.discarded = c.discarded + 1
+		c.lastDiscardErr = err
 	}
 }
 

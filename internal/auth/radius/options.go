@@ -113,7 +113,9 @@ func readSecretFile(path string) ([]byte, error) {
 
 func (o *ruleOptions) parse(opts map[string]string) error {
 	realm, ok := opts["realm"]
-	o.realm, o.id, o.called = realm, opts["nas_id"], opts["called"]
+	o.realm = realm
+	o.id = opts["nas_id"]
+	o.called = opts["called"]
 	proto := cmp.Or(opts["proto"], "pap")
 	known := false
 	o.protocol, known = protocols[proto]
@@ -207,7 +209,11 @@ func parseServers(opts map[string]string, model *radiusServer) (all []*radiusSer
 			return nil, fmt.Errorf("server=: %s is specified twice", addr)
 		}
 		s := newServer(addr)
-		s.secret, s.signing, s.retries, s.useStatusServer, s.stream = model.secret, model.signing, model.retries, model.useStatusServer, model.stream
+		s.secret = model.secret
+		s.signing = model.signing
+		s.retries = model.retries
+		s.useStatusServer = model.useStatusServer
+		s.stream = model.stream
 		s.dial = dialer(addr, host, credentials)
 		all = append(all, s)
 	}
@@ -231,7 +237,9 @@ func dialer(addr, host string, credentials *tls.Config) func(ctx context.Context
 
 // loadTLSConfig builds the TLS configuration from ca=, cert= and key=. It returns nil for UDP.
 func loadTLSConfig(opts map[string]string, stream bool) (*tls.Config, error) {
-	ca, cert, key := opts["ca"], opts["cert"], opts["key"]
+	ca := opts["ca"]
+	cert := opts["cert"]
+	key := opts["key"]
 	switch {
 	case !stream && ca+cert+key != "":
 		return nil, errors.New("ca=, cert= and key= require transport=tls")

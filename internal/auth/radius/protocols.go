@@ -79,7 +79,9 @@ var errServerNotAuthenticated = errors.New("RADIUS server sent Access-Accept wit
 func addMSCHAPv2(p *codec.Packet, user, password string) (func(*codec.Packet) error, error) {
 	random := make([]byte, 33)
 	rand.Read(random) // never returns an error
-	id, challenge, peer := random[0], random[1:17], random[17:]
+	id := random[0]
+	challenge := random[1:17]
+	peer := random[17:]
 	if _, bare, ok := strings.Cut(user, `\`); ok {
 		user = bare // the challenge hash uses the user name without its domain (RFC 2759, section 4)
 	}

@@ -23,7 +23,8 @@ func (d *derReader) ok() bool { return !*d.failed }
 // check records a parse error if ok is false.
 func (d *derReader) check(ok bool) {
 	if !ok {
-		*d.failed, d.rest = true, nil
+		*d.failed = true
+		d.rest = nil
 	}
 }
 

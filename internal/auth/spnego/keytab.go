@@ -71,7 +71,8 @@ func parseKeytabEntry(entry cryptobyte.String) (k keytabEntry, ok bool) {
 	}
 	ok = entry.ReadUint32(&nameType) && entry.ReadUint32(&stamp) && entry.ReadUint8(&short) &&
 		entry.ReadUint16(&enctype) && entry.ReadUint16LengthPrefixed(&value)
-	k.realm, k.kvno = string(realm), uint32(short)
+	k.realm = string(realm)
+	k.kvno = uint32(short)
 	k.key = encryptionKey{int32(int16(enctype)), slices.Clone(value)}
 	var long uint32
 	if entry.ReadUint32(&long) && long != 0 { // the 32-bit kvno is optional

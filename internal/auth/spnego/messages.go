@@ -58,7 +58,9 @@ func (m *apReq) parseTicket(d *derReader) {
 	s := app.element(asn1.SEQUENCE)
 	app.expectEnd()
 	s.check(s.integer(0) == protocolVersion)
-	m.realm, m.service, m.ticket = s.kerberosString(1), s.principalName(2), s.encryptedData(3)
+	m.realm = s.kerberosString(1)
+	m.service = s.principalName(2)
+	m.ticket = s.encryptedData(3)
 	s.expectEnd()
 }
 
@@ -99,7 +101,8 @@ func (d *derReader) key(n uint8) (k encryptionKey) {
 	f := d.element(contextTag(n))
 	s := f.element(asn1.SEQUENCE)
 	f.expectEnd()
-	k.enctype, k.value = int32(s.integer(0)), s.octetString(1)
+	k.enctype = int32(s.integer(0))
+	k.value = s.octetString(1)
 	s.expectEnd()
 	return k
 }
@@ -149,7 +152,10 @@ func parseEncTicketPart(plain []byte) (g encTicketPart, err error) {
 	app := outer.element(applicationTag(3))
 	s := app.element(asn1.SEQUENCE)
 	app.expectEnd()
-	g.flags, g.sessionKey, g.realm, g.name = s.flags(0), s.key(1), s.kerberosString(2), s.principalName(3)
+	g.flags = s.flags(0)
+	g.sessionKey = s.key(1)
+	g.realm = s.kerberosString(2)
+	g.name = s.principalName(3)
 	g.transited = s.transited(4)
 	g.authTime = s.time(5)
 	g.start = g.authTime
@@ -205,15 +211,18 @@ func parseAuthenticator(plain []byte) (a authenticator, err error) {
 	s := app.element(asn1.SEQUENCE)
 	app.expectEnd()
 	s.check(s.integer(0) == protocolVersion)
-	a.realm, a.name = s.kerberosString(1), s.principalName(2)
+	a.realm = s.kerberosString(1)
+	a.name = s.principalName(2)
 	if s.has(contextTag(3)) {
 		f := s.element(contextTag(3))
 		sum := f.element(asn1.SEQUENCE)
 		f.expectEnd()
-		a.checksumType, a.checksum = sum.integer(0), sum.octetString(1)
+		a.checksumType = sum.integer(0)
+		a.checksum = sum.octetString(1)
 		sum.expectEnd()
 	}
-	a.micros, a.seconds = s.integer(4), s.time(5)
+	a.micros = s.integer(4)
+	a.seconds = s.time(5)
 	s.check(a.micros >= 0 && a.micros < 1e6)
 	if s.has(contextTag(6)) {
 		k := s.key(6)

@@ -91,13 +91,16 @@ func splitPAC(text []byte) (map[uint32][]byte, bool) {
 	if len(text) < header {
 		return nil, false
 	}
-	n, all := binary.LittleEndian.Uint32(text), uint64(len(text))
+	n := binary.LittleEndian.Uint32(text)
+	all := uint64(len(text))
 	if uint64(n)*entry > all-header {
 		return nil, false
 	}
 	buffers := map[uint32][]byte{}
 	for e := range slices.Chunk(text[header:header+n*entry], entry) {
-		kind, size, at := binary.LittleEndian.Uint32(e), uint64(binary.LittleEndian.Uint32(e[4:])), binary.LittleEndian.Uint64(e[8:])
+		kind := binary.LittleEndian.Uint32(e)
+		size := uint64(binary.LittleEndian.Uint32(e[4:]))
+		at := binary.LittleEndian.Uint64(e[8:])
 		if at > all || size > all-at {
 			return nil, false
 		}

@@ -67,7 +67,8 @@ func (m *LocalReplayCache) AddIfAbsent(_ context.Context, key [32]byte, until ti
 	defer s.mu.Unlock()
 	s.expire(time.Now().Unix() / bucketSeconds)
 	bucket := until.Unix()/bucketSeconds + 1 // one extra bucket, because the caller read the clock slightly earlier
-	entries, it := s.buckets[bucket], replayKey(key[:16])
+	entries := s.buckets[bucket]
+	it := replayKey(key[:16])
 	if _, exists := entries[it]; exists {
 		return false, nil
 	}

@@ -144,7 +144,8 @@ func (b *Backend) checkReplay(ctx context.Context, m apReq, p *securityContext) 
 		return auth.Result{Outcome: auth.Unavailable, Reason: "replay cache quota exceeded: too many recent tokens from " + principal}, false
 	}
 	// Use maxClockSkew for the expiry, because rules with different replay= values share the cache.
-	key, until := sha256.Sum256(m.authenticator.cipher), p.authenticator.clientTime().Add(maxClockSkew)
+	key := sha256.Sum256(m.authenticator.cipher)
+	until := p.authenticator.clientTime().Add(maxClockSkew)
 	first, err := b.replays.AddIfAbsent(ctx, key, until)
 	if first && err == nil { // replays are not charged to the principal, since an eavesdropper can send them
 		b.usage.add(principal, until)

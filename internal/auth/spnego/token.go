@@ -136,7 +136,9 @@ func (o clientToken) selectMechanism(mechs []oid) (clientToken, error) {
 		}
 		o.mech = mech
 		if i > 0 {
-			o.notPreferred, o.token, o.mic = true, nil, nil
+			o.notPreferred = true
+			o.token = nil
+			o.mic = nil
 		}
 		if bytes.HasPrefix(o.token, ntlmSignature) {
 			return clientToken{}, errNTLM

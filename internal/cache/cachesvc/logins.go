@@ -122,11 +122,13 @@ func (f *LoginFailures) Sum(key auth.CounterKey) (int64, time.Duration) {
 // clockLag returns how long the state machine's clock has been observed not to advance. The clock stops without a
 // quorum; without this correction, counts and bans would then never expire.
 func (f *LoginFailures) clockLag() time.Duration {
-	at, now := f.group.Time(), time.Now()
+	at := f.group.Time()
+	now := time.Now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if at != f.lastTime {
-		f.lastTime, f.lastAdvance = at, now
+		f.lastTime = at
+		f.lastAdvance = now
 	}
 	return now.Sub(f.lastAdvance)
 }

@@ -65,7 +65,8 @@ func (s *SharedMetrics) Value(name string) int64 {
 // Change implements router.SharedMetrics.
 func (s *SharedMetrics) Change(name string, o router.MetricOp, n int64) {
 	if o == router.MetricDec {
-		o, n = router.MetricInc, -n
+		o = router.MetricInc
+		n = -n
 	}
 	if !s.enqueue(name, metricUpdate{o, n}) {
 		return
@@ -123,7 +124,8 @@ func (s *SharedMetrics) Run(ctx context.Context, ready func()) error {
 func (s *SharedMetrics) flush(ctx context.Context) {
 	s.mu.Lock()
 	pending := s.pending
-	s.pending, s.dropped = map[string][]metricUpdate{}, false
+	s.pending = map[string][]metricUpdate{}
+	s.dropped = false
 	s.mu.Unlock()
 	var wg sync.WaitGroup
 	for name, updates := range pending { // concurrent operations are batched into one raft entry

@@ -46,7 +46,8 @@ func (q *hitQueue) add(key string) {
 func (q *hitQueue) take() []string {
 	q.mu.Lock()
 	last := q.last
-	q.last, q.bytes = nil, 0
+	q.last = nil
+	q.bytes = 0
 	q.mu.Unlock()
 	return slices.SortedFunc(maps.Keys(last), func(a, b string) int { return cmp.Compare(last[a], last[b]) })
 }

@@ -152,7 +152,8 @@ func (s *session) metaDelete(ctx context.Context, m *metaRequest) (done bool) {
 
 // metaSet runs "ms KEY SIZE FLAG...". It returns as next does.
 func (s *session) metaSet(ctx context.Context, fields []string) bool {
-	size, ok := 0, false
+	size := 0
+	ok := false
 	if len(fields) > 2 {
 		size, ok = parseSize(fields[2])
 	}

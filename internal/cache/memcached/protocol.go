@@ -73,7 +73,8 @@ func (s *session) next(ctx context.Context) bool {
 		s.reply(replyUnknown)
 		return true
 	}
-	name, args := fields[0], fields[1:]
+	name := fields[0]
+	args := fields[1:]
 	// takes reports whether the command has n arguments, plus an optional one that may be noreply.
 	takes := func(n int) bool {
 		s.noreply = len(args) == n+1 && args[n] == "noreply"
@@ -183,7 +184,8 @@ func (s *session) get(ctx context.Context, name string, keys []string) {
 			s.reply(s.errorReply(r, err))
 			return
 		case r.Code == op.OK:
-			value, suffix := r.Bytes, ""
+			value := r.Bytes
+			suffix := ""
 			if name == "gets" {
 				var unique uint64
 				value, unique = cache.CutUnique(r)
@@ -211,11 +213,13 @@ func (s *session) read(ctx context.Context, name, key string) (op.Result, error)
 
 // storeItem runs "set|add|replace KEY FLAGS EXPTIME SIZE" and "cas KEY FLAGS EXPTIME SIZE UNIQUE". It returns as next does.
 func (s *session) storeItem(ctx context.Context, when cache.Condition, fields []string) bool {
-	isCAS, key := fields[0] == "cas", fields[1]
+	isCAS := fields[0] == "cas"
+	key := fields[1]
 	flags, flagsErr := strconv.ParseUint(fields[2], 10, 32)
 	ttl, ttlOK := parseExptime(fields[3], time.Now())
 	size, sizeOK := parseSize(fields[4])
-	unique, uniqueOK := uint64(0), true
+	unique := uint64(0)
+	uniqueOK := true
 	if isCAS {
 		unique, uniqueOK = cache.ParseDecimal(fields[5])
 	}
@@ -272,7 +276,8 @@ func (s *session) readValue(fields []string, size int) (value []byte, open bool)
 
 // deleteItem runs "delete KEY [0]". Old clients send the 0, which was once a delay.
 func (s *session) deleteItem(ctx context.Context, args []string) {
-	key, rest := args[0], args[1:]
+	key := args[0]
+	rest := args[1:]
 	s.noreply = len(rest) > 0 && rest[len(rest)-1] == "noreply"
 	if s.noreply {
 		rest = rest[:len(rest)-1]

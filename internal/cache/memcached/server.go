@@ -182,7 +182,8 @@ func (s *Server) allows(peer net.Addr) bool {
 
 // warn logs at most one warning per warnInterval, because clients can trigger them at any rate.
 func (s *Server) warn(msg string, args ...any) {
-	now, last := time.Now().UnixNano(), s.lastWarn.Load()
+	now := time.Now().UnixNano()
+	last := s.lastWarn.Load()
 	if now-last >= int64(warnInterval) && s.lastWarn.CompareAndSwap(last, now) {
 		s.log.Warn(msg, args...)
 	}
@@ -235,7 +236,8 @@ func (s *session) await(slot *connlimit.Slot) bool {
 		}
 	}
 	c.socket.SetReadDeadline(time.Now().Add(ioTimeout))
-	c.Text, c.suspended = true, c.stopping()
+	c.Text = true
+	c.suspended = c.stopping()
 	return !c.suspended
 }
 

@@ -56,7 +56,8 @@ func sharedFile(stateDir string) string { return filepath.Join(stateDir, "cohort
 func load(stateDir, dataDir string, uid int) (s Secret, err error) {
 	s.Path = filepath.Join(dataDir, fileName)
 	if shared := sharedFile(stateDir); !exists(s.Path) && stateDir != "" && ensure(shared) == nil {
-		s.Path, s.Shared = shared, true
+		s.Path = shared
+		s.Shared = true
 	} else if err := ensure(s.Path); err != nil {
 		return s, fmt.Errorf("%w; make the data directory writable, or set cluster-secret-file", err)
 	}

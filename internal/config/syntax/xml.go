@@ -12,7 +12,8 @@ import (
 // empty one has the value 1. An id attribute overrides the section name.
 func parseXML(text string) (doc Document) {
 	decoder := xml.NewDecoder(strings.NewReader(text))
-	section, inside := "", false
+	section := ""
+	inside := false
 	for {
 		token, err := decoder.Token()
 		line, _ := decoder.InputPos()
@@ -34,7 +35,8 @@ func parseXML(text string) (doc Document) {
 			case inside:
 				doc.addXMLOption(decoder, section, name)
 			case name == "uwsgi" || name == "cohort":
-				section, inside = name, true
+				section = name
+				inside = true
 				for _, a := range t.Attr {
 					if a.Name.Local == "id" {
 						section = a.Value

@@ -38,7 +38,8 @@ func (d *Document) addYAMLSections(top *yaml.Node) {
 		return
 	}
 	for i := 0; i+1 < len(top.Content); i += 2 {
-		name, body := top.Content[i].Value, top.Content[i+1]
+		name := top.Content[i].Value
+		body := top.Content[i+1]
 		d.Sections = append(d.Sections, name)
 		switch body.Kind {
 		case yaml.MappingNode:
@@ -61,8 +62,10 @@ func (d *Document) addYAMLSections(top *yaml.Node) {
 
 func (d *Document) addYAMLOptions(section string, options *yaml.Node) {
 	for i := 0; i+1 < len(options.Content); i += 2 {
-		key, value := options.Content[i], options.Content[i+1]
-		values, comment := []*yaml.Node{value}, key.HeadComment
+		key := options.Content[i]
+		value := options.Content[i+1]
+		values := []*yaml.Node{value}
+		comment := key.HeadComment
 		if value.Kind == yaml.SequenceNode {
 			values = value.Content
 		}

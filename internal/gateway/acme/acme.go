@@ -90,7 +90,8 @@ func (m *Manager) Connect(group Group, keys [][]byte, data string) {
 	if len(m.cfg.Names) == 0 {
 		return
 	}
-	m.storage.group, m.storage.keys = group, keys
+	m.storage.group = group
+	m.storage.keys = keys
 	m.solver, m.issuer = m.newClient(0)
 	m.solver.Storage = challengeStorage{&m.storage}
 	if data == "" {
@@ -147,7 +148,8 @@ func (m *Manager) Run(ctx context.Context, ready func()) error {
 
 // refresh serves the published certificate of a name.
 func (m *Manager) refresh(ctx context.Context, name string) {
-	key, current := m.key("certificate", name), m.served[name].Load()
+	key := m.key("certificate", name)
+	current := m.served[name].Load()
 	isNew := func(pem []byte) bool { return pem != nil && (current == nil || !bytes.Equal(pem, current.pem)) }
 	pem := m.storage.peek(key)
 	if isNew(pem) && current != nil {
@@ -234,7 +236,10 @@ func (m *Manager) list() (all []api.Certificate) {
 		f := parseFailure(m.storage.peek(m.key("failure", name)))
 		s := api.Certificate{Name: name, State: api.CertificateMissing, Error: f.Error, RetryAt: f.RetryAt}
 		if c := m.served[name].Load(); c != nil {
-			s.State, s.Issuer, s.NotAfter, s.RenewAt = api.CertificateValid, c.Leaf.Issuer.CommonName, c.Leaf.NotAfter, c.renewAt()
+			s.State = api.CertificateValid
+			s.Issuer = c.Leaf.Issuer.CommonName
+			s.NotAfter = c.Leaf.NotAfter
+			s.RenewAt = c.renewAt()
 			if now.After(s.NotAfter) {
 				s.State = api.CertificateExpired
 			} else if now.Sub(s.RenewAt) > min(c.lifetime()/6, 24*time.Hour) {

@@ -54,7 +54,10 @@ func (m *Manager) needsOrder(c *certificate, f failure, now time.Time) bool {
 
 // maintain orders the certificate for a name if it is missing or due, unless another node is doing so.
 func (m *Manager) maintain(ctx context.Context, name string) {
-	s, certKey, failureKey, lock := &m.storage, m.key("certificate", name), m.key("failure", name), m.key("order", name)
+	s := &m.storage
+	certKey := m.key("certificate", name)
+	failureKey := m.key("failure", name)
+	lock := m.key("order", name)
 	if !m.needsOrder(parseCertificate(s.peek(certKey)), parseFailure(s.peek(failureKey)), time.Now()) {
 		return
 	}
@@ -64,7 +67,8 @@ func (m *Manager) maintain(ctx context.Context, name string) {
 	defer s.Unlock(ctx, lock) //nolint:errcheck // the lock expires
 	pem, certErr := s.Load(ctx, certKey)
 	record, failureErr := s.Load(ctx, failureKey)
-	current, last := parseCertificate(pem), parseFailure(record)
+	current := parseCertificate(pem)
+	last := parseFailure(record)
 	if ignoreMissing(certErr) != nil || ignoreMissing(failureErr) != nil || !m.needsOrder(current, last, time.Now()) {
 		return
 	}
@@ -98,7 +102,8 @@ func (m *Manager) order(ctx context.Context, name string) error {
 	if err := client.ObtainCertSync(ctx, name); err != nil {
 		return authorityError(err)
 	}
-	s, files := &m.storage, certmagic.StorageKeys
+	s := &m.storage
+	files := certmagic.StorageKeys
 	key, keyErr := s.Load(ctx, files.SitePrivateKey(issuer.IssuerKey(), name))
 	chain, chainErr := s.Load(ctx, files.SiteCert(issuer.IssuerKey(), name))
 	if err := cmp.Or(keyErr, chainErr); err != nil {

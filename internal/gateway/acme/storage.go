@@ -56,14 +56,17 @@ func (keys keyring) seal(name string, value []byte) []byte {
 
 // open decrypts a value, or returns nil. exact reports whether it was sealed with these keys and no others.
 func (keys keyring) open(name string, sealed []byte) (value []byte, exact bool) {
-	r, copies, opened := op.NewReader(sealed), 0, 0
+	r := op.NewReader(sealed)
+	copies := 0
+	opened := 0
 	for valid := r.Byte() == sealVersion; valid && r.Len() > 0 && r.OK(); copies++ {
 		b := r.Bytes()
 		n := min(len(b), chacha20poly1305.NonceSizeX)
 		for _, key := range keys {
 			if aead, _ := chacha20poly1305.NewX(key); n == aead.NonceSize() {
 				if plain, err := aead.Open(nil, b[:n], b[n:], []byte(name)); err == nil {
-					value, opened = plain, opened+1
+					value = plain
+					opened = opened + 1
 				}
 			}
 		}

@@ -177,7 +177,8 @@ func (h *Handler) resolve(dir *scriptDir, mount, rest string) (*resolvedScript, 
 	if !info.IsDir() {
 		return h.checkRunnable(&resolvedScript{file: root, root: filepath.Dir(root), name: mount, pathInfo: rest})
 	}
-	name, after := root, strings.TrimPrefix(rest, "/")
+	name := root
+	after := strings.TrimPrefix(rest, "/")
 	walked := 0
 	for after != "" {
 		part, more, _ := strings.Cut(after, "/")

@@ -86,7 +86,8 @@ func (h *Handler) start(r *router.Request, c *resolvedScript, body *spool.Payloa
 	if err != nil {
 		return nil, err
 	}
-	p.cmd.Stdout, p.stdout = outEnd, out
+	p.cmd.Stdout = outEnd
+	p.stdout = out
 	var inEnd *os.File
 	if body.Length > 0 {
 		inEnd, p.stdin, err = os.Pipe()

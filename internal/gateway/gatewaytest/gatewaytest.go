@@ -25,7 +25,9 @@ func NewRouter(t testing.TB, extra router.Registry, rules router.Config, log *sl
 		option, value, _ := strings.Cut(line, " = ")
 		rule := router.Rule{Chain: option, Kind: router.KindMatch, Where: fmt.Sprintf("app.ini:%d", i+1)}
 		if table, ok := strings.CutSuffix(option, "-run"); ok {
-			rule.Chain, rule.Kind, rule.Action = table, router.KindRun, value
+			rule.Chain = table
+			rule.Kind = router.KindRun
+			rule.Action = value
 		} else {
 			rule.Test, rule.Action, _ = strings.Cut(value, " ")
 		}

@@ -50,7 +50,8 @@ func HeaderName(variable string) (string, bool) {
 		default:
 			c = lower
 		}
-		field, startsWord = append(field, c), c == '-'
+		field = append(field, c)
+		startsWord = c == '-'
 	}
 	return string(field), true
 }

@@ -40,7 +40,8 @@ func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
-		host, expandTarget := s.ParseTemplate(parts[1]), s.ParseTargetTemplate(parts[2])
+		host := s.ParseTemplate(parts[1])
+		expandTarget := s.ParseTargetTemplate(parts[2])
 		return func(r *router.Request) router.Verdict {
 			to, err := addr.ExpandUpstream(r)
 			if err != nil {
@@ -159,7 +160,8 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 	}
 	if q.upgrade != "" {
 		q.version = "HTTP/1.1"
-		q.header["Connection"], q.header["Upgrade"] = []string{"Upgrade"}, []string{q.upgrade}
+		q.header["Connection"] = []string{"Upgrade"}
+		q.header["Upgrade"] = []string{q.upgrade}
 	}
 	return q
 }
@@ -277,7 +279,8 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	}
 	httpmsg.KeepEscapes(to)
 	scheme, bare := splitScheme(addr)
-	to.Scheme, to.Host = schemeHTTP, poolKey(bare)
+	to.Scheme = schemeHTTP
+	to.Host = poolKey(bare)
 	if scheme == schemeHTTPS {
 		to.Scheme = schemeHTTPS
 	}
@@ -421,7 +424,9 @@ func LocalRequest(r *router.Request) *http.Request {
 	if client := r.ForwardedClient(); client != "" {
 		in.RemoteAddr = net.JoinHostPort(client, "0")
 	}
-	in.Method, in.Host, in.Header = q.method, q.host, q.header
+	in.Method = q.method
+	in.Host = q.host
+	in.Header = q.header
 	in.URL = &url.URL{Path: script + path, RawQuery: query}
 	if original := r.HTTP.URL; original != nil && original.Path == in.URL.Path {
 		in.URL.RawPath = original.RawPath

@@ -71,11 +71,14 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 		spool: s, warn: warn, counters: map[string]*upstreamCounters{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
 	}
 	p.pooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })
-	p.pooled.MaxIdleConns, p.pooled.MaxIdleConnsPerHost, p.pooled.IdleConnTimeout = cfg.MaxIdleConns, maxIdlePerUpstream, cfg.Timeout/2
+	p.pooled.MaxIdleConns = cfg.MaxIdleConns
+	p.pooled.MaxIdleConnsPerHost = maxIdlePerUpstream
+	p.pooled.IdleConnTimeout = cfg.Timeout / 2
 	p.pooled.Proxy = preventResend
 	p.unpooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return &uploadConn{timeoutConn: conn} })
 	p.unpooled.DisableKeepAlives = true
-	p.h2, p.h2c = p.newHTTP2Transport(true), p.newHTTP2Transport(false)
+	p.h2 = p.newHTTP2Transport(true)
+	p.h2c = p.newHTTP2Transport(false)
 	p.tlsSessions = tls.NewLRUClientSessionCache(0)
 	return p
 }
@@ -173,7 +176,8 @@ func (p *Proxy) ParseGroup(text string) (*Group, error) {
 	t := &Group{proxy: p}
 	kind, rest, ok := strings.Cut(text, ":")
 	if known, is := protocols[kind]; ok && is {
-		t.protocol, text = known, strings.TrimSuffix(strings.TrimPrefix(rest, "//"), "/")
+		t.protocol = known
+		text = strings.TrimSuffix(strings.TrimPrefix(rest, "//"), "/")
 		if kind == schemeHTTPS || kind == schemeH2C {
 			text = kind + "://" + text
 		}

@@ -90,7 +90,8 @@ func (p *Proxy) Upstreams() []UpstreamStatus {
 	var all []UpstreamStatus
 	for _, addr := range slices.Sorted(maps.Keys(p.counters)) {
 		u := p.counters[addr]
-		responses, failed := u.responses.Load(), u.failed.Load()
+		responses := u.responses.Load()
+		failed := u.failed.Load()
 		all = append(all, UpstreamStatus{addr, !p.IsDown(addr), failed > 0 && u.responsesAtFailure.Load() == responses, responses, failed})
 	}
 	return all

@@ -45,7 +45,9 @@ func forwardTrailers(r *router.Request, req *http.Request) {
 	if !ok || !hasTrailers(r) {
 		return
 	}
-	req.ContentLength, req.TransferEncoding, req.Trailer = -1, []string{"chunked"}, http.Header{}
+	req.ContentLength = -1
+	req.TransferEncoding = []string{"chunked"}
+	req.Trailer = http.Header{}
 	for name := range r.HTTP.Trailer {
 		if _, isHeader := req.Header[name]; !isHeader && r.AllowsRequestTrailer(name) {
 			req.Trailer[name] = nil

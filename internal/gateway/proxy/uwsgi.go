@@ -45,7 +45,8 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 	appText := s.ParseTemplate(app)
 	if addr == "" {
 		return func(r *router.Request) router.Verdict {
-			r.Modifier1, r.Modifier2 = m1, m2
+			r.Modifier1 = m1
+			r.Modifier2 = m2
 			if app != "" {
 				r.AddVar("UWSGI_APPID", appText.Expand(r))
 			}

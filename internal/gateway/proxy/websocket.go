@@ -33,7 +33,8 @@ func relayWebSocket(ctx context.Context, client, upstream net.Conn, fromClient, 
 		client.Close()
 	}
 	defer disconnect()
-	toClient, toUpstream := &frameWriter{dst: client}, &frameWriter{dst: upstream, masked: true}
+	toClient := &frameWriter{dst: client}
+	toUpstream := &frameWriter{dst: upstream, masked: true}
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	copied := make(chan struct{}, 2)
@@ -145,18 +146,22 @@ func (s *frameScanner) scan(p []byte) int {
 	if s.headerLen < 2 {
 		return 1
 	}
-	size, length := 2, uint64(s.header[1]&^maskBit)
+	size := 2
+	length := uint64(s.header[1] &^ maskBit)
 	switch length {
 	case 126:
-		size, length = 4, uint64(binary.BigEndian.Uint16(s.header[2:]))
+		size = 4
+		length = uint64(binary.BigEndian.Uint16(s.header[2:]))
 	case 127:
-		size, length = 10, binary.BigEndian.Uint64(s.header[2:])
+		size = 10
+		length = binary.BigEndian.Uint64(s.header[2:])
 	}
 	if s.header[1]&maskBit != 0 {
 		size += 4
 	}
 	if s.headerLen == size {
-		s.headerLen, s.payloadLeft = 0, length
+		s.headerLen = 0
+		s.payloadLeft = length
 		s.sawClose = s.sawClose || s.header[0]&opcodeBits == opcodeClose
 	}
 	return 1

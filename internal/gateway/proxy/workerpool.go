@@ -153,11 +153,13 @@ func (c *workerPool) forwardTo(r *router.Request, w *worker) (err error) {
 func (c *workerPool) acquire(ctx context.Context) (*worker, error) {
 	for {
 		c.mu.Lock()
-		w, changed := c.leastLoaded(), c.changed
+		w := c.leastLoaded()
+		changed := c.changed
 		if w != nil {
 			w.inFlight++
 		}
-		cause, abandoned := c.workers[0].err, c.abandoned
+		cause := c.workers[0].err
+		abandoned := c.abandoned
 		c.mu.Unlock()
 		if w != nil {
 			return w, nil
@@ -195,7 +197,8 @@ func (c *workerPool) leastLoaded() (best *worker) {
 }
 
 func (w *worker) markNotReady(cause error) {
-	w.ready, w.err = false, cause
+	w.ready = false
+	w.err = cause
 	select {
 	case w.recheck <- struct{}{}:
 	default:
@@ -222,7 +225,9 @@ func (c *workerPool) monitor(ctx context.Context, w *worker) {
 		socket := statSocket(w.addr)
 		err := c.probe(ctx, w.addr)
 		c.mu.Lock()
-		w.ready, w.socket, w.err = err == nil, socket, err
+		w.ready = err == nil
+		w.socket = socket
+		w.err = err
 		if w.ready {
 			c.broadcast()
 		}
@@ -257,7 +262,8 @@ func (c *workerPool) probe(ctx context.Context, addr string) error {
 	if err != nil {
 		return redact.Error(err)
 	}
-	req.Close, req.Host = true, "localhost"
+	req.Close = true
+	req.Host = "localhost"
 	resp, err := c.proxy.unpooled.RoundTrip(req)
 	if err != nil {
 		return err
@@ -358,7 +364,8 @@ func (c *workerPool) waitFor(ctx context.Context, timeout time.Duration, cond fu
 	defer cancel()
 	for {
 		c.mu.Lock()
-		ok, changed := cond(), c.changed
+		ok := cond()
+		changed := c.changed
 		c.mu.Unlock()
 		if ok {
 			return true

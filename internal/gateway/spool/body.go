@@ -122,7 +122,8 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 	if err != nil && !b.sawEOF {
 		err = classifyReadError(err)
 		if now := time.Now(); b.err == nil && (!b.canceled || now.After(deadline)) {
-			b.err, b.failedAt = BodyError(err), now
+			b.err = BodyError(err)
+			b.failedAt = now
 		}
 	}
 	return n, err

@@ -30,7 +30,8 @@ func (s *Spool) Load(r *router.Request) (*Payload, error) {
 		l.Cancel = timed.Cancel
 	}
 	if body == nil || body == http.NoBody || l.Length == 0 {
-		l.Reader, l.Length = bytes.NewReader(nil), 0
+		l.Reader = bytes.NewReader(nil)
+		l.Length = 0
 		return l, nil
 	}
 	if l.Length > MaxInMemory {
@@ -59,7 +60,8 @@ func (l *Payload) buffer(body io.Reader, s *Spool) error {
 	var start bytes.Buffer
 	n, err := io.CopyN(&start, body, MaxInMemory)
 	if errors.Is(err, io.EOF) {
-		l.Reader, l.Length = bytes.NewReader(start.Bytes()), n
+		l.Reader = bytes.NewReader(start.Bytes())
+		l.Length = n
 		return nil
 	}
 	if err != nil {
@@ -82,7 +84,8 @@ func (l *Payload) buffer(body io.Reader, s *Spool) error {
 		spooled.close()
 		return BodyError(err)
 	}
-	l.Reader, l.Close = file, spooled.close
+	l.Reader = file
+	l.Close = spooled.close
 	return nil
 }
 
@@ -94,7 +97,8 @@ func (l *Payload) Rewind(r *router.Request) {
 	}
 	l.Reader.(io.Seeker).Seek(0, io.SeekStart) // cannot fail for a buffer or a temporary file
 	r.HTTP = r.HTTP.WithContext(r.Context())   // shallow copy: net/http keeps the original request and body
-	r.HTTP.Body, r.HTTP.ContentLength = io.NopCloser(l.Reader), l.Length
+	r.HTTP.Body = io.NopCloser(l.Reader)
+	r.HTTP.ContentLength = l.Length
 	if l.Length == 0 {
 		r.HTTP.Body = http.NoBody
 	}

@@ -35,7 +35,8 @@ func (s *Spool) Measure(r *router.Request) error {
 	}
 	all := body.ahead.buffered.Bytes()
 	r.HTTP = r.HTTP.WithContext(r.Context()) // shallow copy: net/http keeps the original request and body
-	r.HTTP.Body, r.HTTP.ContentLength = io.NopCloser(bytes.NewReader(all)), int64(len(all))
+	r.HTTP.Body = io.NopCloser(bytes.NewReader(all))
+	r.HTTP.ContentLength = int64(len(all))
 	if len(all) == 0 {
 		r.HTTP.Body = http.NoBody
 	}

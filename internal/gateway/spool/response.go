@@ -53,7 +53,10 @@ func (s *Spool) BufferResponse(r *router.Request, src io.Reader, upstream io.Clo
 	}
 	b.mu.Lock() // the timer of the previous response may have fired late
 	defer b.mu.Unlock()
-	b.request, b.src, b.upstream, b.closed = r, src, upstream, false
+	b.request = r
+	b.src = src
+	b.upstream = upstream
+	b.closed = false
 	b.pause()
 	return b
 }
@@ -123,7 +126,8 @@ func (b *ResponseBuffer) fill() {
 			chunk = make([]byte, responseChunk)
 		}
 		n, err := b.readUpstream(chunk)
-		b.pending, b.err = chunk[:n], err
+		b.pending = chunk[:n]
+		b.err = err
 	}
 	if b.err == io.EOF && !b.closed {
 		b.closeUpstream()
@@ -158,7 +162,8 @@ func (b *ResponseBuffer) storePending() bool {
 func (b *ResponseBuffer) Close() {
 	b.timer.Stop()
 	b.mu.Lock()
-	b.paused, b.closed = false, true
+	b.paused = false
+	b.closed = true
 	b.changed.Broadcast()
 	if b.filling && b.err == nil && b.request.Context().Err() == nil {
 		b.closeUpstream()
@@ -167,7 +172,12 @@ func (b *ResponseBuffer) Close() {
 		b.changed.Wait()
 	}
 	b.ring.close()
-	b.request, b.src, b.upstream, b.pending, b.err, b.noFile = nil, nil, nil, nil, nil, false
+	b.request = nil
+	b.src = nil
+	b.upstream = nil
+	b.pending = nil
+	b.err = nil
+	b.noFile = false
 	b.mu.Unlock()
 	b.spool.responseBuffers.Put(b)
 }
@@ -209,7 +219,8 @@ func (f *fileRing) read(p []byte) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("read buffered response: %v", err) // not wrapped: io.EOF would mean a complete body
 	}
-	f.head, f.length = (f.head+int64(n))%f.size, f.length-int64(n)
+	f.head = (f.head + int64(n)) % f.size
+	f.length = f.length - int64(n)
 	return n, nil
 }
 

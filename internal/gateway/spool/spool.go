@@ -107,7 +107,8 @@ func (s *Spool) reserve(b *spoolFile, n int64) (slow *spoolFile, err error) {
 	s.used += n
 	b.size += n
 	if b.size-b.progressSize >= MaxInMemory {
-		b.progressSize, b.progressAt = b.size, now
+		b.progressSize = b.size
+		b.progressAt = now
 	}
 	return nil, nil
 }

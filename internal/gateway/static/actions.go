@@ -111,7 +111,8 @@ func (f *fileSender) run(r *router.Request) router.Verdict {
 }
 
 func (f *fileSender) setHeaders(r *router.Request, file *fileEntry) error {
-	status, phrase := http.StatusOK, ""
+	status := http.StatusOK
+	phrase := ""
 	if text := f.status.Expand(r); text != "" {
 		var err error
 		if status, phrase, err = router.ParseStatus(text); err != nil {
@@ -144,7 +145,9 @@ func (srv *Server) expiresAction(args string, s *router.RuleScope) (router.Actio
 	if text == "" {
 		text = keys["file"]
 	}
-	name, unix, value := s.ParsePathTemplate(text), s.ParseTemplate(keys["unix"]), s.ParseTemplate(keys["value"])
+	name := s.ParsePathTemplate(text)
+	unix := s.ParseTemplate(keys["unix"])
+	value := s.ParseTemplate(keys["value"])
 	return func(r *router.Request) router.Verdict {
 		at := time.Unix(router.ParseLeadingInt(unix.Expand(r)), 0)
 		if text != "" {

@@ -59,7 +59,8 @@ func (d *rootDir) open(now time.Time) (root *os.Root, real string, err error) {
 			return nil, "", err
 		}
 	}
-	d.info, d.checked = info, now
+	d.info = info
+	d.checked = now
 	return d.root, d.real, nil
 }
 

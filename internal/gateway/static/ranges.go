@@ -153,7 +153,8 @@ func (s *fileResponse) setUnsatisfiable() {
 
 // sendRanges sends a single range directly, and several as multipart/byteranges.
 func (s *fileResponse) sendRanges(parts []byteRange) {
-	header, size := s.request.Header(), s.file.info.Size()
+	header := s.request.Header()
+	size := s.file.info.Size()
 	if len(parts) == 1 {
 		header["Content-Range"] = []string{parts[0].contentRange(size)}
 		header["Content-Length"] = []string{strconv.FormatInt(parts[0].length, 10)}

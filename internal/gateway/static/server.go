@@ -33,7 +33,8 @@ func New(cfg Config, types router.MIMETypes, warn func(message string, attrs ...
 		kinds[contentType] = []string{contentType}
 	}
 	cache := newFileCache(cmp.Or(cfg.CacheBytes, defaultCacheBytes))
-	cache.untrusted, cache.protected = cfg.Untrusted, cfg.Protected
+	cache.untrusted = cfg.Untrusted
+	cache.protected = cfg.Protected
 	return &Server{
 		types: types, typeHeaders: kinds, cfg: files, cache: cache,
 		warn: warn, docroots: map[string]*rootDir{},

@@ -236,10 +236,13 @@ func (srv *Server) pickVariant(s *fileResponse) {
 		if chosen != nil {
 			chosen.close()
 		}
-		chosen, best, s.encoding = file, q, v.coding
+		chosen = file
+		best = q
+		s.encoding = v.coding
 	}
 	if chosen != nil {
 		s.file.close()
-		s.file, s.etag = chosen, chosen.etag
+		s.file = chosen
+		s.etag = chosen.etag
 	}
 }

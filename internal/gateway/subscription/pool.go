@@ -58,7 +58,8 @@ func (p *Pool) Apply(packet Packet, now time.Time) (changed bool, err error) {
 		p.sweep(now)
 	}
 	p.expire(packet.Host, now)
-	all, at := p.hosts[packet.Host], serverKey{packet.Host, packet.Address}
+	all := p.hosts[packet.Host]
+	at := serverKey{packet.Host, packet.Address}
 	i := slices.IndexFunc(all, func(m *poolEntry) bool { return m.Address == packet.Address })
 	switch {
 	case i < 0 && p.Keys != nil && packet.Time <= p.tombstones[at]:
@@ -79,7 +80,9 @@ func (p *Pool) Apply(packet Packet, now time.Time) (changed bool, err error) {
 		return true, nil
 	}
 	m := all[i]
-	m.Server, m.seen, m.time = packet.Server, now, packet.Time
+	m.Server = packet.Server
+	m.seen = now
+	m.time = packet.Time
 	return false, nil
 }
 

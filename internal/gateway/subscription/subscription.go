@@ -48,7 +48,8 @@ func Parse(b []byte) (Packet, error) {
 	if len(b) < uwsgi.HeaderSize {
 		return Packet{}, ErrMalformed
 	}
-	header, body := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(b)), b[uwsgi.HeaderSize:]
+	header := uwsgi.ParseHeader([uwsgi.HeaderSize]byte(b))
+	body := b[uwsgi.HeaderSize:]
 	if header.Modifier1 != modifier || header.Modifier2 > 1 || header.Size != len(body) {
 		return Packet{}, ErrMalformed
 	}

@@ -84,7 +84,12 @@ func parseItemTable(table []byte, slotSize int) (found []itemSlot, err error) {
 	seen := map[string]bool{}
 	for p := range slices.Chunk(table, slotSize) {
 		field := func(i int) uint64 { return binary.LittleEndian.Uint64(p[8*i:]) }
-		flags, keyLen, hash, size, block, expires := field(0), field(1), field(2), field(3), field(4), field(5)
+		flags := field(0)
+		keyLen := field(1)
+		hash := field(2)
+		size := field(3)
+		block := field(4)
+		expires := field(5)
 		if keyLen == 0 && size == 0 && hash == 0 && expires == 0 {
 			continue // unused slot
 		}

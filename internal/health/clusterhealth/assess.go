@@ -78,7 +78,8 @@ func assess(nodes []observed, waiting string) api.Health {
 		a.checkVoters()
 		for _, name := range a.legionNames() {
 			l := a.checkLegion(name)
-			h.Legions, h.FailureTolerance = append(h.Legions, l), min(h.FailureTolerance, l.FailureTolerance)
+			h.Legions = append(h.Legions, l)
+			h.FailureTolerance = min(h.FailureTolerance, l.FailureTolerance)
 		}
 	}
 	for _, o := range a.nodes {
@@ -132,7 +133,9 @@ func (a *assessment) counts(o observed) bool {
 func (a *assessment) leaderOf(group string, maxAge time.Duration) (leader observed, view Group, ok bool) {
 	for _, o := range a.nodes {
 		if g, _ := o.reportWithin(maxAge).group(group); g.Leader == o.ID && (!ok || g.Term > view.Term) {
-			leader, view, ok = o, g, true
+			leader = o
+			view = g
+			ok = true
 		}
 	}
 	return leader, view, ok
@@ -174,7 +177,8 @@ func (a *assessment) checkNode(o observed) {
 func (a *assessment) checkDisk(o observed) {
 	var stalled, latency time.Duration
 	for _, g := range o.reportWithin(silentAfter).Groups {
-		stalled, latency = max(stalled, g.SyncStalled), max(latency, g.SyncLatency)
+		stalled = max(stalled, g.SyncStalled)
+		latency = max(latency, g.SyncLatency)
 	}
 	switch {
 	case stalled > 0:
@@ -196,7 +200,8 @@ func (a *assessment) checkReplication(o observed, group string) {
 	leader, view, hasLeader := a.leaderOf(group, currentFor)
 	f, _ := view.follower(o.ID)
 	own, _ := o.reportWithin(currentFor).group(group)
-	reporter, cause := leader, ""
+	reporter := leader
+	cause := ""
 	switch {
 	case a.leaderReachesNoFollower(view):
 		if o.ID != leader.ID {
@@ -208,7 +213,8 @@ func (a *assessment) checkReplication(o observed, group string) {
 	case f.Stalled > stalledAfter:
 		cause = fmt.Sprintf("has stored nothing from %s, the leader of raft group %s, for %s (lag %d)", leader.Name, group, seconds(f.Stalled), f.Lag)
 	case own.Leaderless && hasLeader:
-		reporter, cause = o, fmt.Sprintf("has no contact with %s, the leader of raft group %s", leader.Name, group)
+		reporter = o
+		cause = fmt.Sprintf("has no contact with %s, the leader of raft group %s", leader.Name, group)
 	default:
 		return
 	}
@@ -258,7 +264,8 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		if _, _, ok := a.leaderOf(g.Name, currentFor); ok || g.Leader != "" || !g.Leaderless && len(working) >= quorum {
 			continue
 		}
-		lost, detail = append(lost, groupTasks[g.Name]), fmt.Sprintf("%d of the %d voters must be running and connected", quorum, len(g.Voters))
+		lost = append(lost, groupTasks[g.Name])
+		detail = fmt.Sprintf("%d of the %d voters must be running and connected", quorum, len(g.Voters))
 		slices.Sort(missing)
 		if len(missing) > 0 {
 			detail += "; missing: " + strings.Join(missing, ", ")
@@ -331,15 +338,18 @@ func (a *assessment) describe(o observed) api.NodeHealth {
 		out.State = api.NodeFaulty
 	}
 	if o.report != nil {
-		out.Version, out.LastContact = o.report.Version, new(o.age)
+		out.Version = o.report.Version
+		out.LastContact = new(o.age)
 	}
 	for _, g := range a.self.report.Groups {
 		r := api.ReplicaHealth{Group: g.Name}
 		leader, view, ok := a.leaderOf(g.Name, currentFor)
 		if f, follows := view.follower(o.ID); follows {
-			r.Lag, r.LastContact = new(f.Lag), new(f.LastContact)
+			r.Lag = new(f.Lag)
+			r.LastContact = new(f.LastContact)
 		} else if r.Leader = ok && leader.ID == o.ID || !ok && g.Leader == o.ID; r.Leader {
-			r.Lag, r.LastContact = new(uint64(0)), new(time.Duration(0))
+			r.Lag = new(uint64(0))
+			r.LastContact = new(time.Duration(0))
 		}
 		if own, ok := o.reportWithin(silentAfter).group(g.Name); ok {
 			r.SyncLatency = new(max(own.SyncLatency, own.SyncStalled))

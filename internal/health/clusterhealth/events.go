@@ -33,23 +33,32 @@ func (t trackedProblem) event(h api.Health) host.Event {
 	e.Local = slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return Kind(p.Kind) == NoQuorum })
 	kind := Kind(t.Kind)
 	if kind != NoLord { // its Node is the observer, which differs from node to node
-		e.Problem, e.Tags["problem_node"] = t.Kind+" on "+t.Node, t.Node
+		e.Problem = t.Kind + " on " + t.Node
+		e.Tags["problem_node"] = t.Node
 	}
 	if t.Subject != "" {
 		e.Problem += " (" + t.Subject + ")"
-		e.Attrs, e.Tags["subject"] = append(e.Attrs, "subject", t.Subject), t.Subject
+		e.Attrs = append(e.Attrs, "subject", t.Subject)
+		e.Tags["subject"] = t.Subject
 	}
 	var alias string
 	if kind == NodeDown || kind == NoQuorum || kind == UnlordFailed || kind == CronFailed {
 		alias = t.Kind
 	}
 	if t.logged {
-		e.Kind, e.Alias, e.Text = ProblemDetected, alias, fmt.Sprintf("%s: %s; remedy: %s", e.Problem, t.Cause, t.Remedy)
-		e.Level, e.Message, e.Attrs = slog.LevelWarn, "health problem detected", append(e.Attrs, "cause", t.Cause, "remedy", t.Remedy)
+		e.Kind = ProblemDetected
+		e.Alias = alias
+		e.Text = fmt.Sprintf("%s: %s; remedy: %s", e.Problem, t.Cause, t.Remedy)
+		e.Level = slog.LevelWarn
+		e.Message = "health problem detected"
+		e.Attrs = append(e.Attrs, "cause", t.Cause, "remedy", t.Remedy)
 		return e
 	}
-	e.Kind, e.Clears, e.Text = ProblemCleared, []string{ProblemDetected, alias}, e.Problem+" has cleared"
-	e.Message, e.Attrs = "health problem cleared", append(e.Attrs, "duration", seconds(t.gone.Sub(t.Since)))
+	e.Kind = ProblemCleared
+	e.Clears = []string{ProblemDetected, alias}
+	e.Text = e.Problem + " has cleared"
+	e.Message = "health problem cleared"
+	e.Attrs = append(e.Attrs, "duration", seconds(t.gone.Sub(t.Since)))
 	alive := slices.ContainsFunc(h.Nodes, func(n api.NodeHealth) bool { return n.Name == t.Node && n.State != api.NodeDown })
 	if kind == NodeDown && alive { // the problem also clears when the node is removed
 		e.Alias = NodeUp

@@ -96,7 +96,8 @@ func incident(related []api.Problem) api.Incident {
 		if Kind(p.Kind) == NoQuorum || Kind(p.Kind) == NoLord { // no single node is at fault
 			where = " as seen from "
 		}
-		titles, texts = append(titles, p.Kind+subject+where+p.Node), append(texts, p.Cause)
+		titles = append(titles, p.Kind+subject+where+p.Node)
+		texts = append(texts, p.Cause)
 		if quorum < 0 || stage(p) != stageDown && stage(p) != stageQuorum { // the remedy for the quorum covers these
 			remedies = append(remedies, p.Remedy)
 		}
@@ -104,14 +105,17 @@ func incident(related []api.Problem) api.Incident {
 	if quorum >= 0 {
 		remedies = append(remedies, related[quorum].Remedy)
 	}
-	out.Kind, out.Title, out.Cause = causes[0][0].Kind, strings.Join(titles, "; "), strings.Join(texts, "; ")
+	out.Kind = causes[0][0].Kind
+	out.Title = strings.Join(titles, "; ")
+	out.Cause = strings.Join(texts, "; ")
 	out.Remedy, out.LastResort, _ = strings.Cut(strings.Join(slices.Compact(remedies), "; "), lastResort)
 	return out
 }
 
 // merge returns one problem that stands for the same problem on several nodes.
 func merge(same []api.Problem) api.Problem {
-	p, last := same[0], len(same)-1
+	p := same[0]
+	last := len(same) - 1
 	if last == 0 {
 		return p
 	}

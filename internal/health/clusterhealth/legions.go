@@ -85,7 +85,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	v := slices.MaxFunc(views, func(x, y legionView) int {
 		return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(a.authority(x), a.authority(y)))
 	})
-	out.Epoch, out.Quorum = v.Epoch, v.Quorum
+	out.Epoch = v.Epoch
+	out.Quorum = v.Quorum
 	switch lord := a.node(v.Lord); {
 	case v.ExternalLord != "":
 		out.Lord = v.ExternalLord

@@ -77,7 +77,8 @@ func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 	m := &Monitor{deps: deps, started: time.Now(), peers: map[string]*peer{}, lastLeader: map[string]time.Time{}, tracked: map[problemKey]*trackedProblem{}}
 	m.resumed = previous != nil
 	if m.resumed && previous.Version == snapshotVersion {
-		m.latest, m.warmingUp = previous.Health, previous.Health.State != ""
+		m.latest = previous.Health
+		m.warmingUp = previous.Health.State != ""
 		for _, p := range previous.Logged {
 			m.tracked[keyOf(p)] = &trackedProblem{Problem: p, logged: true}
 		}
@@ -127,7 +128,8 @@ func (m *Monitor) receiveReport(_ context.Context, from string, r Report) (host.
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.peer(from)
-	p.report, p.received = &r, time.Now()
+	p.report = &r
+	p.received = time.Now()
 	return host.None{}, nil
 }
 
@@ -170,7 +172,10 @@ func (m *Monitor) localReport() Report {
 
 // Current returns the health of the cluster. It does not block. The caller must not modify the result.
 func (m *Monitor) Current() api.Health {
-	members, own, waiting, stopping := m.members(), m.localReport(), m.deps.Waiting(), m.deps.Stopping()
+	members := m.members()
+	own := m.localReport()
+	waiting := m.deps.Waiting()
+	stopping := m.deps.Stopping()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if stopping && m.latest.State != "" { // the components that have stopped no longer update their state
@@ -243,7 +248,8 @@ func (m *Monitor) track(present []api.Problem, now time.Time) {
 			m.tracked[keyOf(*p)] = t
 		}
 		p.Since = t.Since
-		t.Problem, t.gone = *p, time.Time{}
+		t.Problem = *p
+		t.gone = time.Time{}
 	}
 }
 

@@ -52,7 +52,8 @@ func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion
 func DaemonReport(d daemons.Status, h health.DaemonReport) Daemon {
 	out := Daemon{Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, State: d.State.String(), Health: string(h.State), Restarts: d.Restarts, NotIsolated: d.NotIsolated}
 	if h.Fault != "" {
-		out.Fault, out.Failure = Kind(h.Fault), h.Error
+		out.Fault = Kind(h.Fault)
+		out.Failure = h.Error
 	}
 	return out
 }
@@ -112,7 +113,9 @@ func LegionSecretSource(self string, c *legion.SecretChecker) func() []Problem {
 // PeerSource returns the source of wrong cluster secrets and blocked protocols.
 func PeerSource(c *cluster.Cluster) func() []Problem {
 	return func() (problems []Problem) {
-		self, faults, working := c.Self(), c.PeerFaults(), 0
+		self := c.Self()
+		faults := c.PeerFaults()
+		working := 0
 		for _, m := range c.Members() {
 			if m.Alive && m.ID != self.ID && !slices.ContainsFunc(faults, func(f cluster.PeerFault) bool { return f.Addr == m.Addr }) {
 				working++

@@ -29,9 +29,11 @@ func (a *assessment) checkVoters() {
 			case slices.Contains(g.Voters, o.ID):
 				in = append(in, g.Name)
 			case len(g.Voters) > 0:
-				notIn, joining = append(notIn, g.Name), joining || o.mayVote() && a.hasVacancy(g)
+				notIn = append(notIn, g.Name)
+				joining = joining || o.mayVote() && a.hasVacancy(g)
 			case o.Self: // the group has not added this node, which therefore knows none of its voters
-				notIn, joining = append(notIn, g.Name), joining || o.mayVote()
+				notIn = append(notIn, g.Name)
+				joining = joining || o.mayVote()
 			}
 		}
 		switch {

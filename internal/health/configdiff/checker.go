@@ -82,7 +82,8 @@ func (c *Checker) recordRollout(r api.RolloutRequest) bool {
 	if c.rolloutID != "" && c.rolloutID != r.ID && time.Since(c.lastRollout) < grace {
 		return false
 	}
-	c.lastRollout, c.rolloutID = time.Now(), r.ID
+	c.lastRollout = time.Now()
+	c.rolloutID = r.ID
 	if r.Done {
 		c.rolloutID = ""
 	}
@@ -108,24 +109,29 @@ func (c *Checker) compare(ctx context.Context, req request) (result api.Rollout)
 	replies := summaryMethod.CallAll(ctx, c.host, c.host.LiveMembers(), req)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	nodes, legions := map[string]summary{}, map[string]map[string][]string{}
+	nodes := map[string]summary{}
+	legions := map[string]map[string][]string{}
 	for _, r := range replies {
 		if r.Err != nil { // a lost reply must not clear a problem
 			r.Value.Legions = c.legions[r.From.ID]
 		}
 		result.Busy = result.Busy || r.Value.Busy
-		nodes[r.From.Name], legions[r.From.ID] = r.Value, r.Value.Legions
+		nodes[r.From.Name] = r.Value
+		legions[r.From.ID] = r.Value.Legions
 	}
 	differences := map[string]difference{}
 	for _, p := range legionProblems(nodes) {
 		d := c.differences[p.Subject]
 		if d.Problem != p {
-			d.Problem, d.since = p, time.Now()
+			d.Problem = p
+			d.since = time.Now()
 		}
 		d.raised = d.raised || min(time.Since(d.since), time.Since(c.lastRollout)) >= grace
 		differences[p.Subject] = d
 	}
-	c.legions, c.differences, c.notices = legions, differences, optionNotices(nodes)
+	c.legions = legions
+	c.differences = differences
+	c.notices = optionNotices(nodes)
 	result.Notices = c.notices
 	return result
 }

@@ -103,7 +103,8 @@ func (m *Monitor) Receive(payload []byte) {
 	for _, r := range m.replicas {
 		newer := n.Term > r.last.Term || n.Term == r.last.Term && n.Seq > r.last.Seq
 		if r.name == n.Group && newer && n.Term >= r.Signals().Term {
-			r.last, r.received = n, time.Now()
+			r.last = n
+			r.received = time.Now()
 		}
 	}
 }

@@ -91,11 +91,13 @@ func (c *Checker) Run(ctx context.Context, ready func()) error {
 // count, so the voters that remain are known to be running. Only the digests that were sent count, so those voters can
 // report why this node stopped.
 func (c *Checker) check(ctx context.Context) {
-	voters, members := map[string]bool{}, map[string]bool{}
+	voters := map[string]bool{}
+	members := map[string]bool{}
 	for _, r := range c.Replicas {
 		voting, others := r.Members()
 		for _, id := range voting {
-			voters[id], members[id] = true, true
+			voters[id] = true
+			members[id] = true
 		}
 		for _, id := range others {
 			members[id] = true
@@ -152,7 +154,8 @@ func (c *Checker) exchange(ctx context.Context, local report, to map[string]bool
 
 // Register adds what the checker offers to h.
 func (c *Checker) Register(h *host.Host) {
-	c.host, c.wake = h, make(chan struct{}, 1)
+	c.host = h
+	c.wake = make(chan struct{}, 1)
 	exchangeMethod.Register(h, func(_ context.Context, from string, r report) (report, error) {
 		c.mu.Lock()
 		c.store(from, r)

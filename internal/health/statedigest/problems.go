@@ -12,7 +12,8 @@ import (
 func (c *Checker) Problems() (problems []clusterhealth.Problem) {
 	const procedure = `follow "Replicas that differ after a rollback" in docs/recovery.md`
 	c.mu.Lock()
-	peers, agreeing := maps.Clone(c.peers), c.agreeing
+	peers := maps.Clone(c.peers)
+	agreeing := c.agreeing
 	c.mu.Unlock()
 	if group, r := c.unresolved(); group == controlGroup {
 		problems = append(problems, clusterhealth.Problem{
@@ -34,7 +35,8 @@ func (c *Checker) Problems() (problems []clusterhealth.Problem) {
 			p.Remedy = "start all voters with the same version; if the problem remains, choose one node to keep and rebuild the other"
 		}
 		if name := cmp.Or(local.RolledBack, peers[d.Node].RolledBack, peers[d.Other].RolledBack); name != "" {
-			p.Cause, p.Remedy = p.Cause+afterRollback(name), procedure
+			p.Cause = p.Cause + afterRollback(name)
+			p.Remedy = procedure
 		}
 		problems = append(problems, p)
 	}

@@ -26,7 +26,8 @@ func (c *Checker) RecordRollback(r cachefsm.Rollback) (isNew bool) {
 	if isNew {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.peers, c.agreeing = nil, ""
+		c.peers = nil
+		c.agreeing = ""
 		select {
 		case c.wake <- struct{}{}:
 		default:
@@ -79,7 +80,8 @@ func (s *resolution) requestDigest(ctx context.Context, replica Replica, r *cach
 	ctx, cancel := context.WithTimeout(ctx, exchangeMethod.Timeout)
 	defer cancel()
 	if index, err := replica.RequestDigest(ctx); err == nil {
-		s.from, s.requested = cmp.Or(s.from, index), time.Now()
+		s.from = cmp.Or(s.from, index)
+		s.requested = time.Now()
 	}
 }
 
@@ -87,7 +89,8 @@ func (s *resolution) requestDigest(ctx context.Context, replica Replica, r *cach
 // state, it first waits for the leases that this voter may have confirmed as leader. Equal digests count even between
 // versions.
 func (c *Checker) resolve(group string, reports map[string]report) {
-	s, self := &c.resolution, c.host.ID()
+	s := &c.resolution
+	self := c.host.ID()
 	if s.from == 0 {
 		return
 	}

@@ -139,7 +139,8 @@ func protectConn(next http.HandlerFunc) http.HandlerFunc {
 			next(w, r)
 			return
 		}
-		s, c := tracked.set, tracked.conn
+		s := tracked.set
+		c := tracked.conn
 		s.mu.Lock()
 		e := s.conns[c]
 		if e == nil { // evicted: the client would never learn the result

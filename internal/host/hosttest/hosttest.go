@@ -68,7 +68,8 @@ func (w network) Call(ctx context.Context, to string, _ cluster.FrameKind, paylo
 				err = ctx.Err()
 			default:
 				if reply, err = n.serve(ctx, w.from.ID(), payload); n.Record {
-					n.Request, n.Response = string(payload), string(reply)
+					n.Request = string(payload)
+					n.Response = string(reply)
 				}
 			}
 		}

@@ -35,7 +35,9 @@ func (j Job) env(run lord.Run) []string {
 
 // withResult returns run with the outcome that follows from o. canceled reports that the node stopped the command.
 func withResult(run lord.Run, o RunResult, canceled bool) lord.Run {
-	run.Outcome, run.Duration, run.Code = lord.RunFailed, o.Duration, o.Code
+	run.Outcome = lord.RunFailed
+	run.Duration = o.Duration
+	run.Code = o.Code
 	for _, line := range o.Tail[max(0, len(o.Tail)-maxOutputLines):] {
 		run.Output += line[:min(len(line), maxLineBytes)] + "\n"
 	}
@@ -43,7 +45,8 @@ func withResult(run lord.Run, o RunResult, canceled bool) lord.Run {
 	case o.Err == nil && !o.TimedOut && o.Signal == 0 && o.Code == 0:
 		run.Outcome = lord.RunSucceeded
 	case canceled || errors.Is(o.Err, context.Canceled):
-		run.Outcome, run.Error = lord.RunInterrupted, "the node shut down or stopped being lord"
+		run.Outcome = lord.RunInterrupted
+		run.Error = "the node shut down or stopped being lord"
 	case o.Err != nil:
 		run.Error = o.Err.Error()
 	case o.TimedOut:
@@ -65,7 +68,8 @@ func (r *Runner) state(j *jobState) lord.Job {
 	// After a restart the replica is behind until it has a leader, so the local history has a copy of the switch.
 	s := j.local
 	if replicated.Switched.After(s.Switched) {
-		s.Disabled, s.Switched = replicated.Disabled, replicated.Switched
+		s.Disabled = replicated.Disabled
+		s.Switched = replicated.Switched
 	}
 	if s.Disabled {
 		s.Failure = lord.Run{}
@@ -134,7 +138,8 @@ func (r *Runner) withdraw(j *jobState, run lord.Run, last time.Time) {
 		j.last = last
 	}
 	r.mu.Unlock()
-	run.Outcome, run.Error = lord.RunMissed, reasonNotStarted
+	run.Outcome = lord.RunMissed
+	run.Error = reasonNotStarted
 	_ = r.finish(j, run) // there was no claim, or its outcome becomes unknown
 }
 
@@ -263,5 +268,6 @@ func (r *Runner) load(j *jobState) {
 		}
 		return
 	}
-	j.last, j.local = saved.Last, saved.Job
+	j.last = saved.Last
+	j.local = saved.Job
 }

@@ -98,6 +98,7 @@ func (s Schedule) firstMatch(from, to time.Time) time.Time {
 }
 
 func (s Schedule) matchesDay(t time.Time) bool {
-	number, weekday := s.fields[day].has(t.Day()), s.fields[dayOfWeek].has(int(t.Weekday()))
+	number := s.fields[day].has(t.Day())
+	weekday := s.fields[dayOfWeek].has(int(t.Weekday()))
 	return s.fields[month].has(int(t.Month())) && (number && weekday || s.dayOrWeekday && (number || weekday))
 }

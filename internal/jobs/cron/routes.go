@@ -68,7 +68,8 @@ func (j Job) runToAPI(r lord.Run) api.CronRun {
 		Duration: r.Duration, Success: r.Outcome == lord.RunSucceeded, ExitCode: r.Code, Error: r.Error,
 	}
 	if r.Outcome.IsMissed() {
-		out.Outcome, out.MissedUntil = string(lord.RunMissed), r.Until.In(j.Zone)
+		out.Outcome = string(lord.RunMissed)
+		out.MissedUntil = r.Until.In(j.Zone)
 	}
 	if r.Output != "" {
 		out.Output = strings.Split(strings.TrimSuffix(r.Output, "\n"), "\n")

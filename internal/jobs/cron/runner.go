@@ -167,7 +167,8 @@ func (r *Runner) step(j *jobState, now time.Time) {
 		return
 	}
 	_, epoch, isLord := r.deps.Lordship(j.Legion)
-	last, lease := state.Last(now), r.deps.Leases.State(j.Legion)
+	last := state.Last(now)
+	lease := r.deps.Leases.State(j.Legion)
 	switch scheduled := state.Schedule == j.scheduleID() && !last.IsZero(); {
 	case !isLord && !(scheduled && lease.Maintenance.Stopped && lease.Phase == lord.Vacant): // then every node keeps the records
 		j.abandoned = time.Time{}
@@ -216,7 +217,8 @@ const (
 // startIfDue starts a job if it is due, or records the times after last that it has missed. The caller holds r.mu.
 func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch uint64, now time.Time) {
 	if !last.Equal(j.after) || j.after.IsZero() {
-		j.after, j.next = last, j.Schedule.Next(last, j.Zone)
+		j.after = last
+		j.next = j.Schedule.Next(last, j.Zone)
 	}
 	if j.next.IsZero() || now.Before(j.next) {
 		return
@@ -232,9 +234,11 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 	run := lord.Run{Scheduled: j.next, Until: at, Started: now, Epoch: epoch, Node: r.deps.Node, Outcome: lord.RunMissed, Error: reasonNotStarted}
 	switch {
 	case state.Disabled:
-		run.Outcome, run.Error = lord.RunSkipped, reasonDisabled
+		run.Outcome = lord.RunSkipped
+		run.Error = reasonDisabled
 	case r.deps.Leases.State(j.Legion).Maintenance.Stopped:
-		run.Outcome, run.Error = lord.RunSkipped, reasonStopped
+		run.Outcome = lord.RunSkipped
+		run.Error = reasonStopped
 	case running >= maxRuns:
 		run.Error = "too many concurrent runs; set harakiri or unique on the job"
 	case late && !j.CatchUp, j.Legion != "" && j.next.Before(at):
@@ -242,15 +246,20 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 			run.Until = j.Schedule.Latest(last, at.Add(-1), j.Zone)
 		}
 		if !j.overlapped.Before(run.Until) {
-			run.Outcome, run.Error = lord.RunSkipped, "the previous run was still in progress"
+			run.Outcome = lord.RunSkipped
+			run.Error = "the previous run was still in progress"
 		} else if j.Legion == "" { // a node that was down has been reported as such
-			run.Outcome, run.Error = lord.RunSkipped, "the node was not running"
+			run.Outcome = lord.RunSkipped
+			run.Error = "the node was not running"
 		}
 	case running > 0 && j.Unique: // checked again when the current run finishes
 		return
 	default:
-		run.Scheduled, run.Outcome, run.Error = at, lord.RunRunning, ""
-		j.busy, j.active = true, append(j.active, run)
+		run.Scheduled = at
+		run.Outcome = lord.RunRunning
+		run.Error = ""
+		j.busy = true
+		j.active = append(j.active, run)
 		r.work.Go(func() { r.startScheduled(j, run, last) })
 		return
 	}
@@ -261,7 +270,8 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 func (j *jobState) lastScheduled(now time.Time) (last time.Time) {
 	recent := now.Add(-startWindow - j.Jitter)
 	if last = j.last; last.After(now.Add(lord.MaxClockRewind)) { // keep j.last, which applies again if the clock is corrected
-		last, j.since = time.Time{}, recent
+		last = time.Time{}
+		j.since = recent
 	}
 	if j.since.IsZero() || j.since.After(now) {
 		j.since = recent
@@ -293,7 +303,8 @@ func (r *Runner) finishAbandoned(j *jobState, state lord.Job, now time.Time) boo
 		} else if inherited > 0 {
 			continue
 		} else if j.abandoned = cmp.Or(since, now); now.Sub(j.abandoned) >= reportWait {
-			run.Outcome, run.Error = lord.RunUnknown, "its node reported no result; the job may or may not have run"
+			run.Outcome = lord.RunUnknown
+			run.Error = "its node reported no result; the job may or may not have run"
 		} else {
 			continue
 		}
@@ -312,7 +323,8 @@ func (r *Runner) finishRemoved() {
 			continue
 		}
 		if _, epoch, ok := r.deps.Lordship(c.Legion); ok && epoch == c.Run.Epoch && r.deps.Inherited(Job{Legion: c.Legion}) == 0 {
-			c.Run.Outcome, c.Run.Error = lord.RunUnknown, "a reload removed the job while it ran"
+			c.Run.Outcome = lord.RunUnknown
+			c.Run.Error = "a reload removed the job while it ran"
 			r.work.Go(func() { _, _ = r.do(r.runCtx, lord.FinishRun(c.Legion, c.Job, c.Run)) }) // the next poll retries
 		}
 	}

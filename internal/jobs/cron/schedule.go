@@ -168,7 +168,9 @@ func (f fieldSpec) multiplesOf(number string) (all valueSet, err error) {
 // parseRange parses one element of a comma-separated field: *, N or N-M, with an optional /step.
 func (f fieldSpec) parseRange(text string) (all valueSet, err error) {
 	span, steps, stepped := strings.Cut(text, "/")
-	from, to, by := f.min, f.max, 1
+	from := f.min
+	to := f.max
+	by := 1
 	if span != "*" {
 		first, last, isSpan := strings.Cut(span, "-")
 		if from, err = f.parseValue(first); err != nil {

@@ -69,7 +69,8 @@ func (o *Output) Add(daemon, stream, text string) {
 	t := o.tails[daemon]
 	t.Lines = append(t.Lines, Line{max(time.Now().UnixNano(), t.end()+1), stream, text})
 	if len(t.Lines) > maxLines {
-		t.Dropped, t.Lines = t.Lines[0].Time, t.Lines[1:]
+		t.Dropped = t.Lines[0].Time
+		t.Lines = t.Lines[1:]
 	}
 	o.tails[daemon] = t
 }

@@ -94,7 +94,8 @@ func (s *Service) Logs(ctx context.Context, req api.DaemonLogsRequest) (api.Daem
 		}
 	}
 	slices.SortStableFunc(logs.Lines, func(a, b api.LogLine) int { return a.Time.Compare(b.Time) })
-	logs.Lines, logs.Cursor = logs.Lines[max(len(logs.Lines)-req.Lines, 0):], position.String()
+	logs.Lines = logs.Lines[max(len(logs.Lines)-req.Lines, 0):]
+	logs.Cursor = position.String()
 	return logs, nil
 }
 
@@ -120,7 +121,8 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 			}
 			return api.DaemonList{}, &api.Error{Kind: api.Failed, Message: text}
 		}
-		list.Daemons, done = append(list.Daemons, d), append(done, r.From.Name)
+		list.Daemons = append(list.Daemons, d)
+		done = append(done, r.From.Name)
 	}
 	for _, u := range unreachable {
 		missing = append(missing, u.Node)

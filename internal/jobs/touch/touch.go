@@ -247,13 +247,15 @@ func (w *Watcher) startScan(notifier *dirNotifier, debounced bool) bool {
 
 // recordScan stores the result of a scan and reports whether any event is pending.
 func (w *Watcher) recordScan(s scanResult) (pending bool) {
-	w.scanning, w.scanTicks = false, 0
+	w.scanning = false
+	w.scanTicks = 0
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, file := range w.files {
 		file.seen = s.files[i]
 		if !file.known {
-			file.known, file.done = true, file.seen
+			file.known = true
+			file.done = file.seen
 		}
 		pending = pending || file.seen != file.done
 	}
@@ -275,7 +277,8 @@ func (w *Watcher) startCommands(ctx context.Context) {
 // claimEvent reports whether the file's command should start now, and for which event. If so, it marks the event as
 // handled. The caller must hold mu.
 func (w *Watcher) claimEvent(file *fileState) (event Event, from Stamp, ok bool) {
-	from, event = file.done, eventBetween(file.done, file.seen)
+	from = file.done
+	event = eventBetween(file.done, file.seen)
 	switch {
 	case event == 0 || w.handedOff:
 		return 0, from, false
@@ -299,7 +302,8 @@ func (w *Watcher) runCommands(ctx context.Context, file *fileState, event Event,
 		w.mu.Lock()
 		file.runs--
 		if !started {
-			file.done, w.handedOff = from, true
+			file.done = from
+			w.handedOff = true
 		}
 		ok = false
 		if ctx.Err() == nil {

@@ -90,7 +90,8 @@ func ConfineThread() error {
 	if err != nil || os.Geteuid() == 0 || s[0].Inheritable|s[1].Inheritable == 0 {
 		return err
 	}
-	s[0].Inheritable, s[1].Inheritable = 0, 0
+	s[0].Inheritable = 0
+	s[1].Inheritable = 0
 	return os.NewSyscallError("capset", unix.Capset(header(), &s[0]))
 }
 

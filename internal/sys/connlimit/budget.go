@@ -30,7 +30,8 @@ type Budget struct {
 // NewBudget returns a Budget of capacity descriptors.
 func NewBudget(capacity int, log *slog.Logger) *Budget {
 	b := &Budget{capacity: capacity, log: log}
-	b.idle.prev, b.idle.next = &b.idle, &b.idle
+	b.idle.prev = &b.idle
+	b.idle.next = &b.idle
 	return b
 }
 
@@ -120,7 +121,8 @@ func (s *Slot) SetIdle() {
 		return
 	}
 	s.unlink()
-	s.prev, s.next = s.budget.idle.prev, &s.budget.idle
+	s.prev = s.budget.idle.prev
+	s.next = &s.budget.idle
 	s.prev.next, s.next.prev = s, s
 }
 
@@ -145,6 +147,7 @@ func (s *Slot) release() {
 func (s *Slot) unlink() {
 	if s.next != nil {
 		s.prev.next, s.next.prev = s.next, s.prev
-		s.prev, s.next = nil, nil
+		s.prev = nil
+		s.next = nil
 	}
 }

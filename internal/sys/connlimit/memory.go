@@ -61,7 +61,8 @@ func (a *Account) Add(n int64) {
 		a.counted = 0
 		delete(b.candidates, a)
 	} else if was == 0 && !a.evicted {
-		b.candidates[a], a.since = struct{}{}, time.Now()
+		b.candidates[a] = struct{}{}
+		a.since = time.Now()
 	}
 	if a.evicted {
 		b.closing += a.counted - was
@@ -72,7 +73,8 @@ func (a *Account) Add(n int64) {
 	for b.used > b.capacity {
 		victims = append(victims, b.evict())
 	}
-	evicted, warn := b.evicted, len(victims) > 0 && time.Since(b.warned) >= warnInterval
+	evicted := b.evicted
+	warn := len(victims) > 0 && time.Since(b.warned) >= warnInterval
 	if warn {
 		b.warned = time.Now()
 	}
@@ -112,10 +114,12 @@ func (a *Account) Progress() {
 // many small stalled connections would displace a busy one. By time alone, a few large new ones would displace all others.
 func (b *MemoryBudget) evict() io.Closer {
 	var victim *Account
-	now, worst := time.Now(), 0.0
+	now := time.Now()
+	worst := 0.0
 	for a := range b.candidates {
 		if score := float64(a.counted) * float64(now.Sub(a.since)+1); score > worst {
-			victim, worst = a, score
+			victim = a
+			worst = score
 		}
 	}
 	b.used -= victim.counted

@@ -170,7 +170,8 @@ func (s *Manager) lookup(name string) (*alarm, error) {
 // prepare returns e ready for delivery: with node details and defaults filled in, secrets redacted and the text
 // truncated. Redaction is slow, so it is done at delivery and not when the alarm is raised.
 func (s *Manager) prepare(e report.Event) report.Event {
-	e.Node, e.Version = s.deps.Node, s.deps.Version
+	e.Node = s.deps.Node
+	e.Version = s.deps.Version
 	if e.Time.IsZero() {
 		e.Time = time.Now()
 	}

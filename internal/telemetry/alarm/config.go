@@ -151,6 +151,7 @@ func Parse(text string) (Spec, error) {
 	if err != nil {
 		return Spec{}, fmt.Errorf("%s: %w", action, err)
 	}
-	s.Name, s.Action = name, action
+	s.Name = name
+	s.Action = action
 	return s, nil
 }

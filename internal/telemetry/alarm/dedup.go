@@ -91,7 +91,9 @@ func (g *deduplicator) dueSummaries(now time.Time, all bool) (summaries []report
 			s.last.Repeated = s.count
 			summaries = append(summaries, s.last)
 			s.interval = min(2*s.interval, max(maxSummaryInterval, g.freq))
-			s.count, s.nextSummary, s.last = 0, now.Add(s.interval), report.Event{}
+			s.count = 0
+			s.nextSummary = now.Add(s.interval)
+			s.last = report.Event{}
 		}
 		next = min(next, s.nextSummary.Sub(now))
 	}

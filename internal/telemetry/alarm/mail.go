@@ -224,7 +224,8 @@ func (l mailConfig) tlsConfig() *tls.Config {
 // configured.
 func (l mailConfig) secureAndAuthenticate(c *smtp.Client) error {
 	user, password := l.credentials()
-	wanted, local := l.boolOption("ssl"), isLocal(l.url.Hostname())
+	wanted := l.boolOption("ssl")
+	local := isLocal(l.url.Hostname())
 	switch can, _ := c.Extension("STARTTLS"); {
 	case l.url.Scheme == "smtps": // already encrypted
 	case can && (wanted || !local):

@@ -106,7 +106,8 @@ func (o *problemOutbox) add(e host.Event) {
 		}
 		for _, old := range o.messages {
 			if old.topic == m.topic && old.Superseded.IsZero() {
-				old.Superseded, m.Previous = m.Raised, old.Raised
+				old.Superseded = m.Raised
+				m.Previous = old.Raised
 			}
 		}
 		o.messages = append(o.messages, m)
@@ -138,7 +139,8 @@ func (o *problemOutbox) due() (due []*message, queries []query) {
 	})
 	for _, m := range o.messages {
 		if m.State == waiting && time.Since(m.Raised) >= queryDelay {
-			due, queries = append(due, m), append(queries, query{m.topic, m.Cleared, time.Since(m.Raised), time.Since(m.Previous)})
+			due = append(due, m)
+			queries = append(queries, query{m.topic, m.Cleared, time.Since(m.Raised), time.Since(m.Previous)})
 		}
 	}
 	return due, queries
@@ -179,7 +181,8 @@ func (o *problemOutbox) send(messages []*message, states map[*message][]messageS
 		default:
 			a := o.alarms[m.Channel]
 			a.raised.Add(1)
-			m.State, m.claimed = sending, time.Now()
+			m.State = sending
+			m.claimed = time.Now()
 			e := report.Event{Kind: m.Kind, Text: m.Text, Tags: m.Tags, Time: m.Raised}
 			if !a.enqueue(queuedEvent{e, func(state messageState) { o.finish(m, state) }}) {
 				m.State = unsent

@@ -29,7 +29,8 @@ func (s *Manager) alarmAction(args string, scope *router.RuleScope) (router.Acti
 	if err != nil {
 		return nil, err
 	}
-	name, text := scope.ParseTemplate(h.Alarm), scope.ParseTemplate(h.Text)
+	name := scope.ParseTemplate(h.Alarm)
+	text := scope.ParseTemplate(h.Text)
 	return func(r *router.Request) router.Verdict {
 		e := report.Event{Kind: "rule", Text: text.Expand(r), Verbatim: true, Request: requestReport(r)}
 		if err := s.Raise(name.Expand(r), e); err != nil {
@@ -45,11 +46,15 @@ func (s *Manager) reportRequestError(r *router.Request, t router.RequestError) {
 	exception, uncaught := errors.AsType[*router.Exception](t.Err)
 	switch {
 	case t.Panic:
-		e.Kind, e.Text = Panic, t.Err.Error()
+		e.Kind = Panic
+		e.Text = t.Err.Error()
 	case uncaught:
-		e.Class, e.Text, t.Stack = exception.Class, exception.Error(), exception.Stack
+		e.Class = exception.Class
+		e.Text = exception.Error()
+		t.Stack = exception.Stack
 	case t.TimedOut:
-		e.Kind, e.Text = Deadline, fmt.Sprintf("request timed out: %v", t.Err)
+		e.Kind = Deadline
+		e.Text = fmt.Sprintf("request timed out: %v", t.Err)
 	case t.Err != nil:
 		e.Text += ": " + t.Err.Error()
 	}

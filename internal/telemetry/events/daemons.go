@@ -50,7 +50,8 @@ func (s summarizer) take(now time.Time, all bool) (out []history.Event) {
 		case pending.Count == 0:
 			delete(s, key)
 		default:
-			out, s[key] = append(out, pending.Event), summary{due: now.Add(summaryInterval)}
+			out = append(out, pending.Event)
+			s[key] = summary{due: now.Add(summaryInterval)}
 		}
 	}
 	slices.SortFunc(out, func(a, b history.Event) int {

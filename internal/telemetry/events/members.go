@@ -31,7 +31,8 @@ func (s *Service) memberUpdates(recorded map[string]history.Member, members []ho
 		next := history.Member{ID: m.ID, Name: history.ClipName(cmp.Or(s.knownName(m.ID), old.Name, m.ID)), Voter: m.Control == host.Voter, Down: old.Down, Incarnation: old.Incarnation}
 		switch {
 		case m.Alive:
-			next.Down, next.Incarnation = false, m.Incarnation
+			next.Down = false
+			next.Incarnation = m.Incarnation
 		case s.IsDown(m.Name):
 			next.Down = true
 		}

@@ -199,7 +199,8 @@ func (s *Service) due(now time.Time) (all []command) {
 		return nil
 	}
 	if term != s.term {
-		s.term, s.clockSetAt = term, time.Time{}
+		s.term = term
+		s.clockSetAt = time.Time{}
 	}
 	if now.Sub(s.clockSetAt) >= clockInterval {
 		s.clockSetAt = now

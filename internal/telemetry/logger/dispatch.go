@@ -56,7 +56,8 @@ func (p Plan) HasLogger(name string) bool {
 func ParseLogger(text string) (Logger, error) {
 	var l Logger
 	if name, fallback, ok := strings.Cut(text, " "); ok && !strings.Contains(name, ":") {
-		l.Name, text = name, strings.TrimSpace(fallback)
+		l.Name = name
+		text = strings.TrimSpace(fallback)
 	}
 	kind, args, _ := strings.Cut(text, ":")
 	var err error
@@ -258,7 +259,8 @@ func (l *Dispatcher) Write(line []byte) (int, error) {
 // write encodes and writes one line. Unlike uWSGI, it adds a newline if a text encoder removed it.
 func (o sink) write(line []byte) {
 	if len(o.encoders) > 0 {
-		now, binary := time.Now(), false
+		now := time.Now()
+		binary := false
 		line = slices.Clone(line)
 		for _, e := range o.encoders {
 			line = e.encode(line, now)

@@ -91,7 +91,8 @@ func parseTemplate(text string, write func([]byte) []byte) (func([]byte, time.Ti
 		if err != nil {
 			return nil, err
 		}
-		chunks, text = append(chunks, c), after
+		chunks = append(chunks, c)
+		text = after
 	}
 	return func(line []byte, now time.Time) []byte {
 		dst := make([]byte, 0, 2*len(line))

@@ -171,7 +171,9 @@ func (l *Log) setOutput(out lineWriter, size int64) {
 	if l.out != nil {
 		l.out.Close()
 	}
-	l.out, l.fileSize, l.partialLine = out, size, false
+	l.out = out
+	l.fileSize = size
+	l.partialLine = false
 }
 
 // Write queues a copy of line, or drops it if the queue is full. It never blocks and never returns an error.
@@ -232,7 +234,8 @@ func (l *Log) run() {
 			err := l.write(w.line)
 			l.queuedBytes.Add(-int64(len(w.line)))
 			if err != nil {
-				l.dropped, l.dropErr = l.dropped+1, err
+				l.dropped = l.dropped + 1
+				l.dropErr = err
 				l.countDropped()
 			} else if len(l.queue) <= maxQueuedLines/2 && l.queuedBytes.Load() <= maxQueuedBytes/2 { // otherwise the report could overflow the queue
 				l.reportProblems()
@@ -253,10 +256,15 @@ func (l *Log) reportProblems() {
 		return
 	}
 	if overflowed := int(l.overflowed.Swap(0)); overflowed > 0 {
-		l.dropped, l.dropErr = l.dropped+overflowed, errQueueFull
+		l.dropped = l.dropped + overflowed
+		l.dropErr = errQueueFull
 	}
-	lost, dropErr, rotateErr := l.dropped, l.dropErr, l.rotateErr
-	l.dropped, l.dropErr, l.rotateErr = 0, nil, nil
+	lost := l.dropped
+	dropErr := l.dropErr
+	rotateErr := l.rotateErr
+	l.dropped = 0
+	l.dropErr = nil
+	l.rotateErr = nil
 	if lost > 0 || rotateErr != nil {
 		l.lastReport = time.Now()
 	}
@@ -308,7 +316,8 @@ func (l *Log) tryWrite(line []byte) (n int, err error) {
 	l.fileSize += int64(n)
 	timedOut := errors.Is(err, os.ErrDeadlineExceeded)
 	if l.partialLine && n > 0 {
-		l.partialLine, n = false, n-1
+		l.partialLine = false
+		n = n - 1
 	}
 	l.partialLine = l.partialLine || err != nil && !timedOut && n > 0
 	return n, err
@@ -327,7 +336,8 @@ func (l *Log) send(line []byte) (n int, err error) {
 	l.out.SetWriteDeadline(time.Now().Add(writeTimeout)) //nolint:errcheck // regular files neither support nor need deadlines
 	if n, err = l.out.Write(line); errors.Is(err, errDisconnected) {
 		l.out.Close()
-		l.out, l.openErr = nil, err
+		l.out = nil
+		l.openErr = err
 	}
 	return n, err
 }

@@ -108,7 +108,8 @@ func (m *Monitor) snapshot() Snapshot {
 		}
 	}
 	for _, l := range m.Legions {
-		counts, view := l.Stats(), l.View()
+		counts := l.Stats()
+		view := l.View()
 		ls := LegionSnapshot{Gained: counts.Gained, Lost: counts.Lost, Epoch: view.Epoch, Quorate: view.Quorate(), Members: map[string]string{}}
 		for _, member := range view.Members {
 			if member.ID != m.Self && member.Alive && member.Fresh {
@@ -207,7 +208,8 @@ func (l *changeDetector) legionChanges(now Snapshot) (all []stateChange) {
 		l.joined = map[string]bool{}
 	}
 	for _, name := range slices.Sorted(maps.Keys(now.Legions)) {
-		is, was := now.Legions[name], l.last.Legions[name]
+		is := now.Legions[name]
+		was := l.last.Legions[name]
 		if is.Quorate && !l.joined[name] {
 			l.joined[name] = true
 			if !l.inUpgradeGrace() {

@@ -136,20 +136,27 @@ func (f metricEmitter) daemons(all []Daemon) {
 	for _, d := range all {
 		k := key{d.Name, d.Legion}
 		if sums[k] == nil {
-			sums[k], order = &Daemon{}, append(order, k)
+			sums[k] = &Daemon{}
+			order = append(order, k)
 		}
 		s := sums[k]
-		s.Running, s.Ready = s.Running || d.Running, s.Ready || d.Ready
-		s.Monitored, s.Healthy, s.FailedRuns = s.Monitored || d.Monitored, s.Healthy || d.Healthy, max(s.FailedRuns, d.FailedRuns)
+		s.Running = s.Running || d.Running
+		s.Ready = s.Ready || d.Ready
+		s.Monitored = s.Monitored || d.Monitored
+		s.Healthy = s.Healthy || d.Healthy
+		s.FailedRuns = max(s.FailedRuns, d.FailedRuns)
 		s.Restarts += d.Restarts
-		s.Succeeded, s.Failed, s.Killed = s.Succeeded+d.Succeeded, s.Failed+d.Failed, s.Killed+d.Killed
+		s.Succeeded = s.Succeeded + d.Succeeded
+		s.Failed = s.Failed + d.Failed
+		s.Killed = s.Killed + d.Killed
 		s.ResidentBytes += d.ResidentBytes
 		s.CPU += d.CPU
 		s.Backoff = max(s.Backoff, d.Backoff)
 		starts[k] += d.Restarts + boolToInt(d.PID != 0 || d.Restarts > 0)
 	}
 	for _, k := range order {
-		s, labels := sums[k], []string{"daemon", k.name, "legion", k.legion}
+		s := sums[k]
+		labels := []string{"daemon", k.name, "legion", k.legion}
 		f.Gauge("cohort_daemon_up", "Whether the daemon is running on this node.", host.Bool(s.Running), labels...)
 		f.Gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", host.Bool(s.Ready), labels...)
 		if s.Monitored {
@@ -201,7 +208,8 @@ func (f metricEmitter) secondsCounter(name, help string, value time.Duration, la
 
 func (f metricEmitter) histogram(name, help string, t Histogram, labels ...string) {
 	t.Sum = f.carry(name, labels, Total{Buckets: t.Counts[:], Sum: t.Sum}).Sum // adds to t.Counts in place
-	buckets, count := map[float64]uint64{}, uint64(0)
+	buckets := map[float64]uint64{}
+	count := uint64(0)
 	for i, n := range t.Counts {
 		count += n
 		if i < len(bucketBounds) {
@@ -218,7 +226,8 @@ func (f metricEmitter) emit(name, help string, labels []string, build func(d *pr
 	var names, values []string
 	for i := 0; i < len(labels); i += 2 {
 		value := strings.ToValidUTF8(labels[i+1], "\uFFFD") // configured names can contain any bytes
-		names, values = append(names, labels[i]), append(values, value)
+		names = append(names, labels[i])
+		values = append(values, value)
 		id += "\x00" + value
 	}
 	if f.seen[id] {

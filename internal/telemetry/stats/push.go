@@ -73,7 +73,8 @@ func (t pushTarget) run(ctx context.Context, snapshot func() Snapshot, log *slog
 	failed := false
 	var unsent [][]byte // packets of a push that shutdown canceled; they hold counter deltas, so the final push sends them
 	for final := false; !final; {
-		sending, timeout := ctx, t.timeout
+		sending := ctx
+		timeout := t.timeout
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -82,7 +83,9 @@ func (t pushTarget) run(ctx context.Context, snapshot func() Snapshot, log *slog
 			if !t.pushOnShutdown {
 				return
 			}
-			final, sending, timeout = true, context.WithoutCancel(ctx), finalPushTimeout
+			final = true
+			sending = context.WithoutCancel(ctx)
+			timeout = finalPushTimeout
 		}
 		packets := append(unsent, t.encode(snapshot(), time.Now())...)
 		err := t.send(sending, timeout, packets)
@@ -145,7 +148,8 @@ func (s StatsDConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 			}
 			line := f.formatStatsD(prefix+"."+nameSanitizer.Replace(f.name), previous)
 			if len(packet) > 0 && len(packet)+1+len(line) > maxDatagramBytes {
-				packets, packet = append(packets, packet), nil
+				packets = append(packets, packet)
+				packet = nil
 			}
 			if len(packet) > 0 {
 				packet = append(packet, '\n')
@@ -195,7 +199,8 @@ func (c CarbonConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 		if past := now.Sub(at); past > 0 {
 			busy = min(int64(100*(n.Requests.TotalDuration-last.TotalDuration)/past), 100)
 		}
-		last, at = n.Requests, now
+		last = n.Requests
+		at = now
 
 		load := func(of string) {
 			line(of+"rss_size", int64(n.ResidentBytes))

@@ -22,7 +22,8 @@ func (n Snapshot) samples() (all []metricSample) {
 	}
 	own := all[len(all)-len(n.Metrics):] // custom metrics come last
 	for i, m := range n.Metrics {
-		own[i].shared, own[i].exported = m.Shared, m.Exported
+		own[i].shared = m.Shared
+		own[i].exported = m.Exported
 	}
 	return all
 }

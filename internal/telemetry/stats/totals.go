@@ -21,7 +21,8 @@ type Totals map[string]Total
 
 // Totals returns the current values of the counters and histograms, to be used as Carried by the next binary.
 func (n Snapshot) Totals() Totals {
-	metrics, totals := make(chan prometheus.Metric), Totals{}
+	metrics := make(chan prometheus.Metric)
+	totals := Totals{}
 	go func() {
 		defer close(metrics)
 		metricEmitter{metrics, map[string]bool{}, n.Carried, totals}.all(n)
@@ -39,7 +40,8 @@ func seriesKey(name string, labels []string) string {
 func (f metricEmitter) carry(name string, labels []string, t Total) Total {
 	key := seriesKey(name, labels)
 	before := f.carried[key]
-	t.Value, t.Sum = t.Value+before.Value, t.Sum+before.Sum
+	t.Value = t.Value + before.Value
+	t.Sum = t.Sum + before.Sum
 	if len(before.Buckets) == len(t.Buckets) { // another version may have other buckets
 		for i, n := range before.Buckets {
 			t.Buckets[i] += n

@@ -45,7 +45,12 @@ func (c *Clock) Pause() { c.change(func() { c.paused = true }) }
 func (c *Clock) Suspend() { c.change(func() { c.suspended = true }) }
 
 // Resume undoes Pause and Suspend.
-func (c *Clock) Resume() { c.change(func() { c.paused, c.suspended = false, false }) }
+func (c *Clock) Resume() {
+	c.change(func() {
+		c.paused = false
+		c.suspended = false
+	})
+}
 
 func (c *Clock) change(f func()) {
 	c.mu.Lock()

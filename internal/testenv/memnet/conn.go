@@ -47,8 +47,10 @@ type segment struct {
 }
 
 func newPair(n *Net, a, b *Host, from, to netip.AddrPort) (near, far *tcpConn) {
-	forward, back := newStream(n, a.name, b.name), newStream(n, b.name, a.name)
-	forward.dialed, back.dialed = direction{a.name, b.name}, direction{a.name, b.name}
+	forward := newStream(n, a.name, b.name)
+	back := newStream(n, b.name, a.name)
+	forward.dialed = direction{a.name, b.name}
+	back.dialed = direction{a.name, b.name}
 	near = &tcpConn{net: n, host: a, local: from, remote: to, in: back, out: forward}
 	far = &tcpConn{net: n, host: b, local: to, remote: from, in: forward, out: back}
 	return near, far
@@ -227,7 +229,8 @@ func (s *byteStream) deliver() {
 func (s *byteStream) closeRead(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.closedErr, s.ready = err, nil
+	s.closedErr = err
+	s.ready = nil
 	s.unread = 0
 	if s.writeErr == nil && s.net.reachable(s.to, s.from) { // during a partition the reset does not reach the writer
 		s.writeErr = errReset

@@ -112,14 +112,16 @@ func (n *Net) Loss(probability float64) {
 func (n *Net) Delay(delay, jitter time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.delay, n.jitter = delay, jitter
+	n.delay = delay
+	n.jitter = jitter
 }
 
 // Cut partitions two hosts from each other, in both directions.
 func (n *Net) Cut(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.cut[direction{a, b}], n.cut[direction{b, a}] = true, true
+	n.cut[direction{a, b}] = true
+	n.cut[direction{b, a}] = true
 }
 
 // CutOneWay blocks traffic from one host to the other and leaves the reverse direction open. New connections fail in
@@ -136,7 +138,8 @@ func (n *Net) Isolate(name string) {
 	defer n.mu.Unlock()
 	for other := range n.hosts {
 		if other != name {
-			n.cut[direction{name, other}], n.cut[direction{other, name}] = true, true
+			n.cut[direction{name, other}] = true
+			n.cut[direction{other, name}] = true
 		}
 	}
 }
@@ -173,8 +176,10 @@ func (n *Net) Kill(name string) {
 			mine = append(mine, c)
 		}
 	}
-	listeners, packets := h.tcp, h.packets
-	h.tcp, h.packets = map[uint16]*tcpListener{}, map[uint16]*packetConn{}
+	listeners := h.tcp
+	packets := h.packets
+	h.tcp = map[uint16]*tcpListener{}
+	h.packets = map[uint16]*packetConn{}
 	n.mu.Unlock()
 	for _, l := range listeners {
 		l.shut()
@@ -287,7 +292,8 @@ func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 func (h *Host) waitForRoute(ctx context.Context, ip netip.Addr) error {
 	for {
 		h.net.mu.Lock()
-		peer, changed := h.net.hostAt(ip), h.net.changed
+		peer := h.net.hostAt(ip)
+		changed := h.net.changed
 		down := h.down
 		name := h.net.nameOf(ip)
 		routable := !h.net.cut[direction{h.name, name}] && !h.net.cut[direction{name, h.name}] && !h.net.firewall[firewallRule{direction{h.name, name}, "tcp"}]
@@ -335,7 +341,8 @@ func (h *Host) connect(to netip.AddrPort) (net.Conn, error) {
 	}
 	l := peer.tcp[to.Port()]
 	near, far := newPair(n, h, peer, netip.AddrPortFrom(h.ip, n.nextPort()), to)
-	n.conns[near], n.conns[far] = struct{}{}, struct{}{}
+	n.conns[near] = struct{}{}
+	n.conns[far] = struct{}{}
 	n.mu.Unlock()
 	if !l.push(far) {
 		far.reset()

@@ -50,7 +50,9 @@ func newCertificate(dir, name string, parent *certificate) (*certificate, error)
 		BasicConstraintsValid: true,
 	}, key}
 	if parent == nil {
-		c.IsCA, c.KeyUsage, c.ExtKeyUsage = true, x509.KeyUsageCertSign, nil
+		c.IsCA = true
+		c.KeyUsage = x509.KeyUsageCertSign
+		c.ExtKeyUsage = nil
 		parent = c
 	}
 	der, err := x509.CreateCertificate(rand.Reader, c.Certificate, parent.Certificate, &key.PublicKey, parent.key)

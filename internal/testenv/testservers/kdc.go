@@ -88,7 +88,8 @@ func (k *KDC) Path(name string) string { return filepath.Join(k.dir, name) }
 // Command returns a command whose environment points at this KDC.
 func (k *KDC) Command(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(testenv.RequireProgram(k.t, name), args...)
-	cmd.Env, cmd.Dir = k.Env, k.dir
+	cmd.Env = k.Env
+	cmd.Dir = k.dir
 	return cmd
 }
 

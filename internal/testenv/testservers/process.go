@@ -21,7 +21,8 @@ type Process struct {
 func Run(t testing.TB, cmd *exec.Cmd, ready func() bool, log ...string) *Process {
 	t.Helper()
 	var output bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &output, &output
+	cmd.Stdout = &output
+	cmd.Stderr = &output
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -200,7 +200,8 @@ func (p *parser) start(t xml.StartElement) error {
 		top := p.open[len(p.open)-1]
 		top.content = append(top.content, childNode{element: e})
 	}
-	p.open, p.raw = append(p.open, e), append(p.raw, t.Name)
+	p.open = append(p.open, e)
+	p.raw = append(p.raw, t.Name)
 	return nil
 }
 
@@ -280,7 +281,9 @@ func (p *parser) end(t xml.EndElement) error {
 		return fmt.Errorf("unexpected XML end tag </%s>", t.Name.Local)
 	}
 	p.scope = p.scope[:p.marks[last]]
-	p.open, p.raw, p.marks = p.open[:last], p.raw[:last], p.marks[:last]
+	p.open = p.open[:last]
+	p.raw = p.raw[:last]
+	p.marks = p.marks[:last]
 	return nil
 }
 

@@ -15,7 +15,8 @@ const Header = `<?xml version="1.0" encoding="utf-8"?>` + "\n"
 func AppendText(b []byte, text string) []byte {
 	plain := 0
 	for i := 0; i < len(text); {
-		c, n := rune(text[i]), 1
+		c := rune(text[i])
+		n := 1
 		if c >= utf8.RuneSelf {
 			c, n = utf8.DecodeRuneInString(text[i:])
 		}

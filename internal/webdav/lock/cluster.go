@@ -104,7 +104,8 @@ func (c *Cluster) SetDeps(d ClusterDeps) { c.ClusterDeps = d }
 // ready once it has started and returns nil after ctx is canceled and its goroutines have exited.
 func (c *Cluster) Run(ctx context.Context, ready func()) error {
 	c.mu.Lock()
-	c.runCtx, c.running = ctx, true
+	c.runCtx = ctx
+	c.running = true
 	c.mu.Unlock()
 	ready()
 	c.spawn(func() { c.every(ctx, func() { c.currentManager() }) })
@@ -167,7 +168,8 @@ func (c *Cluster) Acquire(ctx context.Context, claim Claim) (release func(), blo
 func (c *Cluster) acquireLease(ctx context.Context, claim Claim) (*writeLease, []Lock, error) {
 	c.leasesRequested.Add(1)
 	lease := &writeLease{id: rand.Uint64(), targets: claim.Targets, onLost: claim.Lost}
-	backoff, lastContact := initialBackoff, c.now()
+	backoff := initialBackoff
+	lastContact := c.now()
 	for {
 		sentAt := c.now()
 		a, err := c.sendAcquire(ctx, lease, claim)
@@ -262,7 +264,8 @@ func (c *Cluster) accept(lease *writeLease, a leaseReply, sentAt time.Duration) 
 	if a.term < c.leaderTerm || now-sentAt >= leaseTTL {
 		return false
 	}
-	lease.fence, lease.requestedAt = a.fences[0], sentAt
+	lease.fence = a.fences[0]
+	lease.requestedAt = sentAt
 	c.leases[lease.id] = lease
 	return true
 }
@@ -310,7 +313,8 @@ func (c *Cluster) sendRelease(id uint64) {
 // only until the first of them expires, because the leader may reassign that lease soon afterwards.
 func (c *Cluster) renewDue(ctx context.Context) {
 	var ids []uint64
-	now, remaining := c.now(), leaseTTL
+	now := c.now()
+	remaining := leaseTTL
 	c.mu.Lock()
 	for id, lease := range c.leases {
 		switch age := now - lease.requestedAt; {
@@ -344,7 +348,8 @@ func (c *Cluster) renew(ctx context.Context, ids []uint64) {
 		switch {
 		case lease == nil || lease.lost:
 		case replied && a.fences[i] != noFence && now-sentAt < leaseTTL:
-			lease.fence, lease.requestedAt = a.fences[i], sentAt
+			lease.fence = a.fences[i]
+			lease.requestedAt = sentAt
 		case replied || now-lease.requestedAt >= leaseTTL:
 			c.markLost(lease)
 		}
@@ -383,7 +388,8 @@ func (c *Cluster) reportLeases(term uint64) []byte {
 
 // List implements Manager.
 func (c *Cluster) List(path string, below bool) []Lock {
-	locks, now := list(c.Table, path, below), c.Table.Now()
+	locks := list(c.Table, path, below)
+	now := c.Table.Now()
 	for i := range locks {
 		locks[i].Expires = time.Now().Add(locks[i].Expires.Sub(now))
 	}

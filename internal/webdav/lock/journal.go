@@ -68,7 +68,8 @@ func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 	if err != nil {
 		return err
 	}
-	out, lines := bufio.NewWriter(f), 0
+	out := bufio.NewWriter(f)
+	lines := 0
 	encoder := json.NewEncoder(out)
 	for l := range locks {
 		err = errors.Join(err, encoder.Encode(journalRecord{Lock: l}))
@@ -83,7 +84,8 @@ func (j *journal) rewrite(locks iter.Seq[*Lock]) error {
 	if j.file != nil {
 		j.file.Close()
 	}
-	j.file, j.lines = f, lines
+	j.file = f
+	j.lines = lines
 	return nil
 }
 

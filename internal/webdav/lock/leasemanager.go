@@ -183,7 +183,8 @@ func (o *leaseManager) activate(id uint64, t *leaseEntry, held *reservation) boo
 		o.reservations.release(held)
 		return false
 	}
-	t.reservation, t.expires = held, until
+	t.reservation = held
+	t.expires = until
 	return true
 }
 
@@ -211,7 +212,8 @@ func (o *leaseManager) renew(ctx context.Context, ids []uint64) leaseReply {
 			return leaseReply{status: statusRetry}
 		}
 		if t != nil && t.reservation != nil && !t.revoking {
-			t.expires, a.fences[i] = until, o.c.Table.Fence()
+			t.expires = until
+			a.fences[i] = o.c.Table.Fence()
 		}
 	}
 	return a

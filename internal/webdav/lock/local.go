@@ -89,7 +89,8 @@ func (s *Local) Refresh(_ context.Context, token, path, principal string, ttl ti
 	if err != nil {
 		return Lock{}, err
 	}
-	l.TTL, l.Expires = ttl, now.Add(ttl)
+	l.TTL = ttl
+	l.Expires = now.Add(ttl)
 	s.locks.Put(l)
 	return l, s.persist(journalRecord{Lock: &l})
 }

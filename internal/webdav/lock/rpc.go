@@ -74,14 +74,16 @@ func appendTargets(b []byte, targets []Target) []byte {
 
 func readTargets(r *op.Reader) (targets []Target) {
 	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
-		path, flags := string(r.Bytes()), r.Byte()
+		path := string(r.Bytes())
+		flags := r.Byte()
 		targets = append(targets, Target{path, flags&1 != 0, Access(flags >> 1)})
 	}
 	return targets
 }
 
 func readClaim(r *op.Reader) (id uint64, c Claim) {
-	id, c.Principal = r.Uvarint(), string(r.Bytes())
+	id = r.Uvarint()
+	c.Principal = string(r.Bytes())
 	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
 		c.Tokens = append(c.Tokens, string(r.Bytes()))
 	}

@@ -89,7 +89,8 @@ func (ec *evalContext) instanceLines(c *Component, i eventInstance, start dateTi
 	}
 	if own, stamp, ok := ec.time(c, "RECURRENCE-ID"); ok {
 		// The ID has the form of the series, even if the override changes between all-day and timed.
-		date, local := stamp.date, stamp.Time
+		date := stamp.date
+		local := stamp.Time
 		if master := ec.masterSeries(); master != nil {
 			date = master.start.date
 			own, local = ec.instanceStart(*master, ec.namedZone(c.find("RECURRENCE-ID")), stamp)

@@ -151,7 +151,8 @@ func parseLine(line string) (p Property, err error) {
 	}
 	p.Name = strings.ToUpper(line[:end])
 	if dot := strings.IndexByte(p.Name, '.'); dot >= 0 {
-		p.Group, p.Name = p.Name[:dot], p.Name[dot+1:]
+		p.Group = p.Name[:dot]
+		p.Name = p.Name[dot+1:]
 	}
 	if !isName(p.Name) || p.Group != "" && !isName(p.Group) {
 		return p, fmt.Errorf("invalid property name %.40q", line[:end])
@@ -187,7 +188,8 @@ func parseParam(text string) (p Param, rest string, err error) {
 	if text[end] != '=' {
 		return Param{Name: "TYPE", Values: []string{text[:end]}}, text[end:], nil
 	}
-	p.Name, text = strings.ToUpper(text[:end]), text[end:]
+	p.Name = strings.ToUpper(text[:end])
+	text = text[end:]
 	for text[0] == '=' || text[0] == ',' {
 		text = text[1:]
 		var value string

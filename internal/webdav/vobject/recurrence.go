@@ -55,7 +55,8 @@ func (s *recurrenceSet) end(at, local time.Time) time.Time {
 // each calls found for every instance that overlaps r, until found returns false. It returns false if instances may
 // have been missed, because the work budget ran out or a rule is invalid.
 func (s *recurrenceSet) each(r *Range, found func(eventInstance) (more bool)) (complete bool) {
-	seen, more := map[int64]bool{}, true
+	seen := map[int64]bool{}
+	more := true
 	try := func(start, end, local time.Time) bool {
 		at := start.Unix()
 		if more && !s.excluded[at] && !s.excludedDays[midnight(local).Unix()] && !seen[at] && r.overlaps(start, end) {
@@ -92,7 +93,8 @@ func (s *recurrenceSet) each(r *Range, found func(eventInstance) (more bool)) (c
 
 // eachRDate calls try for each date, date-time or period of an RDATE, and returns false as soon as try does.
 func (s *recurrenceSet) eachRDate(p *Property, try func(start, end, local time.Time) bool) bool {
-	z, named := s.evalContext.zone(p), s.namedZone(p)
+	z := s.evalContext.zone(p)
+	named := s.namedZone(p)
 	for text := range strings.SplitSeq(p.Value, ",") {
 		from, _, _ := strings.Cut(text, "/")
 		at, err := parseDateTime(from)
@@ -118,7 +120,8 @@ func (s *recurrenceSet) eachRDate(p *Property, try func(start, end, local time.T
 
 // eachOccurrence calls try for the occurrences of a rule near r. It returns false if the work budget ran out.
 func (s *recurrenceSet) eachOccurrence(rule *recurrenceRule, r *Range, try func(start, end, local time.Time) bool) bool {
-	from, to := rule.start, time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
+	from := rule.start
+	to := time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
 	if !r.Start.IsZero() {
 		from = r.Start.Add(-s.length - maxZoneOffset)
 	}
@@ -142,7 +145,8 @@ func (s *recurrenceSet) collectExclusions() {
 	if s.c.find("RECURRENCE-ID") != nil || !s.budget.spend(len(s.calendar.Children)) {
 		return
 	}
-	s.excluded, s.excludedDays = map[int64]bool{}, map[int64]bool{}
+	s.excluded = map[int64]bool{}
+	s.excludedDays = map[int64]bool{}
 	add := func(p *Property) {
 		named := s.namedZone(p)
 		for text := range strings.SplitSeq(p.Value, ",") {

@@ -22,7 +22,8 @@ var Collations = []string{"i;ascii-casemap", "i;octet", "i;unicode-casemap"}
 var MatchTypes = []string{"equals", "contains", "starts-with", "ends-with"}
 
 func (t *TextMatch) matches(text string) bool {
-	want, got := t.Value, Collate(t.Collation, text)
+	want := t.Value
+	got := Collate(t.Collation, text)
 	var ok bool
 	switch t.MatchType {
 	case "equals":

@@ -126,10 +126,12 @@ func (z *Zone) utc(local time.Time, budget *workBudget) time.Time {
 			break
 		}
 		if first.IsZero() || o.onsets[0].Before(first) {
-			first, before = o.onsets[0], o.from
+			first = o.onsets[0]
+			before = o.from
 		}
 		if onset, has := o.lastOnset(local, budget); has && (latest.IsZero() || onset.After(latest)) {
-			latest, offset = onset, o.offset
+			latest = onset
+			offset = o.offset
 		}
 	}
 	if latest.IsZero() {
@@ -145,7 +147,8 @@ func (o *observance) lastOnset(local time.Time, budget *workBudget) (last time.T
 	}
 	take := func(t time.Time) {
 		if !t.After(local) && (!has || t.After(last)) {
-			last, has = t, true
+			last = t
+			has = true
 		}
 	}
 	for _, t := range o.onsets {

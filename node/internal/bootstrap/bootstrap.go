@@ -123,7 +123,9 @@ func (b *Bootstrapper) step(ctx context.Context) (joined bool, err error) {
 	self, all := b.candidates(fresh)
 	if m := b.Cluster.Self().Meta; m.NoState != fresh || m.ClusterID != b.Identity.ClusterID || m.MemberDigest != self.MemberDigest {
 		b.Cluster.SetMeta(func(m *cluster.Meta) {
-			m.NoState, m.ClusterID, m.MemberDigest = fresh, b.Identity.ClusterID, self.MemberDigest
+			m.NoState = fresh
+			m.ClusterID = b.Identity.ClusterID
+			m.MemberDigest = self.MemberDigest
 		})
 	}
 	if voters, ok := cachefsm.ShouldBootstrap(self, all, b.Config.Expect); ok && !b.Config.MaySplit() {
@@ -260,7 +262,9 @@ func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.BootstrapCandidate,
 			ID: m.ID, Expect: m.Meta.Expect, NoState: m.Meta.NoState, ClusterID: m.Meta.ClusterID, Client: m.Meta.Client, MemberDigest: m.Meta.MemberDigest,
 		}
 		if m.ID == b.Identity.ID {
-			c.NoState, c.ClusterID, c.MemberDigest = fresh, b.Identity.ClusterID, sees
+			c.NoState = fresh
+			c.ClusterID = b.Identity.ClusterID
+			c.MemberDigest = sees
 			self = c
 		}
 		all = append(all, c)

@@ -50,7 +50,9 @@ func (s *Service) HasLeft() bool { return s.left.Load() }
 // After an error the node keeps running, and the leaders add it again to a group that had
 // already removed it.
 func (s *Service) Leave(ctx context.Context) (api.LeaveResponse, error) {
-	self, members, groups := s.host.ID(), s.host.Members(), s.Node.Groups()
+	self := s.host.ID()
+	members := s.host.Members()
+	groups := s.Node.Groups()
 	name := s.host.Name(self)
 	fail := func(e *api.Error) (api.LeaveResponse, error) {
 		return api.LeaveResponse{}, errorf(e.Kind, "node %s cannot leave: %s", name, e.Message)

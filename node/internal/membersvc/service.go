@@ -60,7 +60,8 @@ func (s *Service) Forget(ctx context.Context, node string) error {
 	for _, m := range s.host.Gossiped() {
 		alive[m.ID] = alive[m.ID] || m.Alive
 		if m.ID == node || m.Name == node {
-			matchesAlive, matchesDead = matchesAlive || alive[m.ID], matchesDead || !alive[m.ID]
+			matchesAlive = matchesAlive || alive[m.ID]
+			matchesDead = matchesDead || !alive[m.ID]
 		}
 	}
 	for _, g := range s.Node.Groups() {

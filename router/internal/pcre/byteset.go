@@ -33,7 +33,8 @@ func (s byteSet) inverted() byteSet {
 func (s byteSet) folded() byteSet {
 	for c := 'a'; c <= 'z'; c++ {
 		either := s[c] || s[c-0x20]
-		s[c], s[c-0x20] = either, either
+		s[c] = either
+		s[c-0x20] = either
 	}
 	return s
 }
@@ -45,7 +46,8 @@ func (s *byteSet) single() (c byte, one bool) {
 			return 0, false
 		}
 		if in {
-			c, one = byte(i), true
+			c = byte(i)
+			one = true
 		}
 	}
 	return c, one
@@ -84,7 +86,8 @@ func classEscape(c byte) (set byteSet, ok bool) {
 
 // posixSet returns the set for the POSIX class [:name:].
 func posixSet(name string) (byteSet, bool) {
-	lower, upper := byteSet{}.with('a', 'z'), byteSet{}.with('A', 'Z')
+	lower := byteSet{}.with('a', 'z')
+	upper := byteSet{}.with('A', 'Z')
 	graph := byteSet{}.with('!', '~')
 	switch name {
 	case "alpha":

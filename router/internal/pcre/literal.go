@@ -18,10 +18,12 @@ func literalOf(p *pattern) *literalPattern {
 	}
 	l := &literalPattern{end: kindSet}
 	if len(children) > 0 && children[0].kind == kindStart {
-		l.start, children = true, children[1:]
+		l.start = true
+		children = children[1:]
 	}
 	if n := len(children); n > 0 && (children[n-1].kind == kindEnd || children[n-1].kind == kindDollar) {
-		l.end, children = children[n-1].kind, children[:n-1]
+		l.end = children[n-1].kind
+		children = children[:n-1]
 	}
 	var text strings.Builder
 	for _, n := range children {

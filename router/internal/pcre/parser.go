@@ -378,7 +378,8 @@ func isGroupName(name string) bool {
 
 // flags parses inline flags: (?i-s) and (?i-s:...).
 func (p *patternParser) flags(flags *patternFlags) (*syntaxNode, error) {
-	set, changed := true, *flags
+	set := true
+	changed := *flags
 	for p.pos < len(p.src) {
 		c := p.src[p.pos]
 		p.pos++

@@ -48,7 +48,8 @@ func Compile(source string) (*Regexp, error) {
 	if l := literalOf(p); l != nil {
 		return &Regexp{source: source, literal: l}, nil
 	}
-	simple, full := patternWriter{re2: true}, patternWriter{}
+	simple := patternWriter{re2: true}
+	full := patternWriter{}
 	simple.write(p.root)
 	full.write(p.root)
 	x := &Regexp{source: source, newline: full.newline}

@@ -45,7 +45,9 @@ func (m *actionBuilders) newAccessor(args string, s *router.RuleScope, more ...s
 	if !ok {
 		return nil, nil, m.unknownCacheError(keys["name"])
 	}
-	a.cache, a.failOpen, a.maxValueBytes = spec.Name, spec.FailOpen, cmp.Or(spec.MaxValueBytes, 64<<10)
+	a.cache = spec.Name
+	a.failOpen = spec.FailOpen
+	a.maxValueBytes = cmp.Or(spec.MaxValueBytes, 64<<10)
 	switch keys["unavailable"] {
 	case "":
 	case "open":

@@ -109,7 +109,8 @@ func (m *actionBuilders) variable(args string, s *router.RuleScope) (router.Acti
 	if err != nil {
 		return nil, err
 	}
-	name, number := keys["var"], keys["num"]+keys["as_num"] != ""
+	name := keys["var"]
+	number := keys["num"]+keys["as_num"] != ""
 	s.DeclareVar(name)
 	if name == "" {
 		return nil, errors.New("missing var=")
@@ -168,7 +169,8 @@ func (m *actionBuilders) math(op Operation, amount int64) router.ActionBuilder {
 			return nil, err
 		}
 		_, given := keys["value"]
-		by, name := s.ParseTemplate(keys["value"]), keys["var"]
+		by := s.ParseTemplate(keys["value"])
+		name := keys["var"]
 		s.DeclareVar(name)
 		return func(r *router.Request) router.Verdict {
 			n := amount

@@ -35,7 +35,8 @@ func (m *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 	if spec, _ := m.find(a.cache); !spec.Local {
 		s.Noticef("%s: cache %s is replicated, so stored pages survive a restart, unlike in uWSGI; add scope=node to its cache2 option to start with an empty cache", s.Name, a.cache)
 	}
-	zipped, value := s.ParseTemplate(keys["gzip"]), s.ParseTemplate(keys["value"])
+	zipped := s.ParseTemplate(keys["gzip"])
+	value := s.ParseTemplate(keys["value"])
 	put := func(r *router.Request, key string, body []byte) error {
 		// The client may disconnect as soon as it has the response, so ignore cancellation.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), cmp.Or(a.timeout, defaultTimeout))
@@ -44,7 +45,9 @@ func (m *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 	}
 	return func(r *router.Request) router.Verdict {
 		// Expand the templates now: the capture groups are gone by the time the body is complete.
-		key, zippedKey, fixed := a.key.Expand(r), zipped.Expand(r), value.Expand(r)
+		key := a.key.Expand(r)
+		zippedKey := zipped.Expand(r)
+		fixed := value.Expand(r)
 		coding := r.TrackEncoding()
 		r.CaptureBody(a.maxValueBytes, func(body []byte) error {
 			if r.Status() != status || len(body) == 0 {

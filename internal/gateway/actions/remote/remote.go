@@ -66,7 +66,10 @@ type serverClient struct {
 }
 
 func (t *serverClient) parseArgs(keys map[string]string, s *router.RuleScope) error {
-	t.action, t.addr, t.key, t.timeout = s.Name, s.ParseTemplate(keys["addr"]), s.ParseTemplate(keys["key"]), defaultTimeout
+	t.action = s.Name
+	t.addr = s.ParseTemplate(keys["addr"])
+	t.key = s.ParseTemplate(keys["key"])
+	t.timeout = defaultTimeout
 	switch {
 	case keys["addr"] == "":
 		return errors.New("missing addr=HOST:PORT, or the path of a unix socket")
@@ -147,7 +150,8 @@ func (t *serverClient) withConn(ctx context.Context, r *router.Request, do func(
 		reusable, err := do(c)
 		stopped := stop()
 		if reusable && stopped && err == nil && t.idle != nil && c.r.Buffered() == 0 {
-			c.reused, c.idleSince = true, time.Now()
+			c.reused = true
+			c.idleSince = time.Now()
 			select {
 			case t.idle <- c:
 				return nil

@@ -104,7 +104,8 @@ func (c *compressFilter) begin() {
 	best := 0
 	for _, offer := range c.offers {
 		if q := router.EncodingQuality(accepted, given, offer.name); q > best {
-			c.coding, best = offer, q
+			c.coding = offer
+			best = q
 		}
 	}
 	if !given {

@@ -74,7 +74,8 @@ func (e Event) cgiVars() map[string]string {
 		all = map[string]string{}
 	}
 	if r := e.Request; r != nil {
-		all["REQUEST_METHOD"], all["REMOTE_ADDR"] = r.Method, r.Client
+		all["REQUEST_METHOD"] = r.Method
+		all["REMOTE_ADDR"] = r.Client
 		for name, value := range r.Header {
 			all["HTTP_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))] = value
 		}
@@ -120,7 +121,10 @@ func noticeJSON(t *Tracker, e Event) ([]byte, string, error) {
 	}
 	if r := e.Request; r != nil {
 		c := &notice.Context
-		c.URL, c.Method, c.Client, c.Agent = r.URL, r.Method, r.Client, r.Header["User-Agent"]
+		c.URL = r.URL
+		c.Method = r.Method
+		c.Client = r.Client
+		c.Agent = r.Header["User-Agent"]
 	}
 	body, err := encodeJSON(notice)
 	return body, "application/json", err

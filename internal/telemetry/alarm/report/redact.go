@@ -90,11 +90,13 @@ func (f Redactor) Text(text string) string {
 
 // Event returns a copy of e with secrets redacted. It does not modify the maps or the request of e.
 func (f Redactor) Event(e Event) Event {
-	e.Text, e.Key = f.Text(e.Text), f.Text(e.Key)
+	e.Text = f.Text(e.Text)
+	e.Key = f.Text(e.Key)
 	e.Tags = f.values(e.Tags)
 	if e.Request != nil {
 		r := *e.Request
-		r.URL, r.Header = f.Text(r.URL), f.values(r.Header)
+		r.URL = f.Text(r.URL)
+		r.Header = f.values(r.Header)
 		e.Request = &r
 	}
 	return e

@@ -38,7 +38,8 @@ func NewAirbrake(address, key, project, env string) (*Tracker, error) {
 		u = u.JoinPath("api/v3/projects", url.PathEscape(project), "notices")
 	case strings.Contains(u.Path, "/api/v3/"):
 	case strings.Contains(u.Path, "/notifier_api/"):
-		t.header, t.encode = nil, noticeXML
+		t.header = nil
+		t.encode = noticeXML
 	default:
 		return nil, errors.New("expected projectid= or a URL with the path /notifier_api/v2/notices")
 	}
@@ -62,7 +63,8 @@ func NewSentry(dsn, env string) (*Tracker, error) {
 	if key == "" || project == "" {
 		return nil, errDSN
 	}
-	u.User, u.RawQuery = nil, ""
+	u.User = nil
+	u.RawQuery = ""
 	u.Path = prefix + "/api/" + project + "/envelope/"
 	return &Tracker{url: u.String(), key: key, env: env, header: sentryAuth, encode: sentryEnvelope}, nil
 }
