@@ -114,7 +114,7 @@ func NextChange(self string, servers []ServerState, peers []Peer, reap time.Dura
 func removeLeaving(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	for _, s := range servers {
 		if !s.Voter && slices.ContainsFunc(peers, func(p Peer) bool { return p.ID == s.ID && p.Leaving }) {
-			return MembershipChange{Remove, s.ID, "", "node is leaving"}, true
+			return MembershipChange{Kind: Remove, ID: s.ID, Name: "", Reason: "node is leaving"}, true
 		}
 	}
 	return MembershipChange{}, false
@@ -125,7 +125,7 @@ func addNewPeer(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	for _, p := range peers {
 		member := slices.ContainsFunc(servers, func(s ServerState) bool { return s.ID == p.ID })
 		if p.Alive && !p.Leaving && !member && (c.ID == "" || p.ID < c.ID) {
-			c = MembershipChange{AddNonvoter, p.ID, p.Name, "new node " + p.Name}
+			c = MembershipChange{Kind: AddNonvoter, ID: p.ID, Name: p.Name, Reason: "new node " + p.Name}
 		}
 	}
 	return c, c.ID != ""
@@ -137,7 +137,7 @@ func rename(servers []ServerState, peers []Peer) (MembershipChange, bool) {
 	for _, s := range servers {
 		for _, p := range peers {
 			if p.ID == s.ID && p.Alive && p.Name != "" && p.Name != s.Name {
-				return MembershipChange{Rename, s.ID, p.Name, "node renamed to " + p.Name}, true
+				return MembershipChange{Kind: Rename, ID: s.ID, Name: p.Name, Reason: "node renamed to " + p.Name}, true
 			}
 		}
 	}
@@ -151,7 +151,7 @@ func replaceDead(servers []ServerState) (MembershipChange, bool) {
 		}
 		for _, s := range servers {
 			if s.Alive && s.Name == old.Name && (!old.Voter || s.CaughtUp && keepsQuorum(servers, -1, 0)) {
-				return MembershipChange{Remove, old.ID, "", "node " + old.Name + " rejoined as " + s.ID}, true
+				return MembershipChange{Kind: Remove, ID: old.ID, Name: "", Reason: "node " + old.Name + " rejoined as " + s.ID}, true
 			}
 		}
 	}
@@ -171,7 +171,7 @@ func promoteCaughtUp(servers []ServerState) (MembershipChange, bool) {
 	}
 	for _, s := range servers {
 		if !s.Voter && !s.Client && s.Alive && s.CaughtUp && keepsQuorum(servers, 1, 1) {
-			return MembershipChange{Promote, s.ID, s.Name, "caught up"}, true
+			return MembershipChange{Kind: Promote, ID: s.ID, Name: s.Name, Reason: "caught up"}, true
 		}
 	}
 	return MembershipChange{}, false
@@ -180,7 +180,7 @@ func promoteCaughtUp(servers []ServerState) (MembershipChange, bool) {
 func demoteClient(self string, servers []ServerState) (MembershipChange, bool) {
 	for _, s := range servers {
 		if s.Voter && s.Client && s.Alive && s.ID != self && keepsQuorum(servers, -1, -1) {
-			return MembershipChange{Demote, s.ID, "", "role changed to client"}, true
+			return MembershipChange{Kind: Demote, ID: s.ID, Name: "", Reason: "role changed to client"}, true
 		}
 	}
 	return MembershipChange{}, false
@@ -194,7 +194,7 @@ func reapDead(servers []ServerState, reap time.Duration) (MembershipChange, bool
 			continue
 		}
 		if !s.Voter || (voters > 3 || spare) && keepsQuorum(servers, -1, 0) {
-			return MembershipChange{Remove, s.ID, "", fmt.Sprintf("dead for %v", s.DeadFor.Round(time.Second))}, true
+			return MembershipChange{Kind: Remove, ID: s.ID, Name: "", Reason: fmt.Sprintf("dead for %v", s.DeadFor.Round(time.Second))}, true
 		}
 	}
 	return MembershipChange{}, false
@@ -224,10 +224,10 @@ func swapForPreferred(self string, servers []ServerState, peers []Peer) (Members
 	case !hasPreference || surplus.ID == "":
 	case voters > VotersFor(voters+ready):
 		if keepsQuorum(servers, -1, -1) || !surplus.Alive && keepsQuorum(servers, -1, 0) {
-			return MembershipChange{Demote, surplus.ID, "", "not a voter of the other raft group"}, true
+			return MembershipChange{Kind: Demote, ID: surplus.ID, Name: "", Reason: "not a voter of the other raft group"}, true
 		}
 	case missing.ID != "" && keepsQuorum(servers, 1, 1):
-		return MembershipChange{Promote, missing.ID, missing.Name, "voter of the other raft group"}, true
+		return MembershipChange{Kind: Promote, ID: missing.ID, Name: missing.Name, Reason: "voter of the other raft group"}, true
 	}
 	return MembershipChange{}, false
 }

@@ -146,7 +146,7 @@ func (f *OfflineGroup) recover(cluster string, first []byte) error {
 			nodeName = nameFromAddress(m.Address)
 		}
 	}
-	m := &recoveryFSM{newFSM(f.o.StateMachine), s.Index, cluster, first}
+	m := &recoveryFSM{fsm: newFSM(f.o.StateMachine), index: s.Index, cluster: cluster, first: first}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(f.o.ID))
 	return raft.RecoverCluster(raftConfig(&f.o, newRaftLogger(f.o.Log)), m, f.d.LogStore, f.d.StableStore, f.d.Snapshots, trans, singleVoterConfig(f.o.ID, nodeName))
 }
@@ -189,7 +189,7 @@ func Restore(o Options, backup io.Reader, index uint64, cluster string, first []
 }
 
 func restore(o *Options, backup io.Reader, index uint64, cluster string, first []byte) error {
-	m := &recoveryFSM{newFSM(o.StateMachine), max(index, 1), cluster, first}
+	m := &recoveryFSM{fsm: newFSM(o.StateMachine), index: max(index, 1), cluster: cluster, first: first}
 	if err := m.restore(backup); err != nil {
 		return err
 	}

@@ -204,9 +204,9 @@ func (g *granter) decide(now clock.Reading, s lord.State) (proposal, bool) {
 func expiry(t *lease.Timer, now clock.Reading, s lord.State) (proposal, bool) {
 	switch verdict, reason := t.Decide(now, s); verdict {
 	case lease.Expire:
-		return proposal{lord.Expire(s.Legion, s.Epoch, s.RenewIndex), "expire", s.Holder, reason}, true
+		return proposal{cmd: lord.Expire(s.Legion, s.Epoch, s.RenewIndex), kind: "expire", node: s.Holder, reason: reason}, true
 	case lease.Revoke:
-		return proposal{lord.Revoke(s.Legion, s.Epoch), "revoke", s.Holder, reason}, true
+		return proposal{cmd: lord.Revoke(s.Legion, s.Epoch), kind: "revoke", node: s.Holder, reason: reason}, true
 	}
 	return proposal{}, false
 }
@@ -219,7 +219,7 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 	if m.GateClosed {
 		return proposal{}, false
 	}
-	return proposal{lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, g.timing), "grant", m.ID, "best candidate"}, true
+	return proposal{cmd: lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, g.timing), kind: "grant", node: m.ID, reason: "best candidate"}, true
 }
 
 // candidateStable reports whether the candidate may be granted the lease. Normally it must have been the best for one
@@ -242,7 +242,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		if to == s.Holder {
 			to = ""
 		}
-		return proposal{lord.Handover(s.Legion, s.Epoch, to), "handover", to, string(cause)}, true
+		return proposal{cmd: lord.Handover(s.Legion, s.Epoch, to), kind: "handover", node: to, reason: string(cause)}, true
 	}
 	wait := g.jobWait
 	g.jobWait = jobWait{} // it continues only while a preemption is due
@@ -286,7 +286,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 			return handover(g.candidate, history.Preemption)
 		}
 		// The state machine checks again, because a job may start before the command commits.
-		return proposal{lord.Preempt(s.Legion, s.Epoch, g.candidate), "handover", g.candidate, string(history.Preemption)}, !g.jobsRunning(s.Epoch)
+		return proposal{cmd: lord.Preempt(s.Legion, s.Epoch, g.candidate), kind: "handover", node: g.candidate, reason: string(history.Preemption)}, !g.jobsRunning(s.Epoch)
 	}
 	return proposal{}, false
 }

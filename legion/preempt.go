@@ -84,7 +84,7 @@ type Losses struct {
 func (c *lossCounter) export() map[string]Losses {
 	out := map[string]Losses{}
 	for id, r := range c.members {
-		out[id] = Losses{r.count, r.present, r.excused, r.since}
+		out[id] = Losses{Count: r.count, Present: r.present, Excused: r.excused, Since: r.since}
 	}
 	return out
 }
@@ -92,7 +92,7 @@ func (c *lossCounter) export() map[string]Losses {
 func (c *lossCounter) resume(now clock.Reading, from map[string]Losses) {
 	c.resumedAt = &now
 	for id, l := range from {
-		c.members[id] = &lossRecord{l.Count, l.Present, l.Excused, l.Since}
+		c.members[id] = &lossRecord{count: l.Count, present: l.Present, excused: l.Excused, since: l.Since}
 	}
 }
 

@@ -70,5 +70,5 @@ func stampOf(path string) (fileStamp, error) {
 	// File timestamps have a granularity of a few milliseconds. A second write of the same size within one tick is
 	// undetectable, so recently changed files are always reloaded.
 	age := time.Since(time.Unix(st.Ctim.Unix()))
-	return fileStamp{true, uint64(st.Dev), st.Ino, st.Size, st.Ctim, age < 100*time.Millisecond}, nil
+	return fileStamp{read: true, dev: uint64(st.Dev), inode: st.Ino, size: st.Size, changed: st.Ctim, recent: age < 100*time.Millisecond}, nil
 }

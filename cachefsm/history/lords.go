@@ -99,7 +99,7 @@ func (s *state) elect(lease lord.State, at time.Duration) {
 	if len(s.pending) == maxPending { // no leader has published for a long time; use the names that are known
 		s.publish(s.pending[0].legion, s.pending[0].epoch, "", "")
 	}
-	s.pending = append(s.pending, election{lease.Legion, lease.Holder, lease.Epoch, at, s.lordships[lease.Legion]})
+	s.pending = append(s.pending, election{legion: lease.Legion, holder: lease.Holder, epoch: lease.Epoch, at: at, previous: s.lordships[lease.Legion]})
 	s.putLordship(lease.Legion, lordship{holder: lease.Holder, epoch: lease.Epoch, activeAt: at, activeWall: s.wall(at)})
 }
 
@@ -125,7 +125,7 @@ func (h *StateMachine) Changes() (all []Change) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	for _, p := range h.pending {
-		all = append(all, Change{p.legion, p.epoch, p.previous.holder, p.holder})
+		all = append(all, Change{Legion: p.legion, Epoch: p.epoch, OldID: p.previous.holder, NewID: p.holder})
 	}
 	for _, legion := range slices.Sorted(maps.Keys(h.lordships)) {
 		if l := h.lordships[legion]; l.cause != "" && !l.reported {

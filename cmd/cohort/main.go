@@ -165,7 +165,7 @@ func versionCommand(c *cli) *cobra.Command {
 				Go       string `json:"go"`
 				Platform string `json:"platform"`
 				Handoff  int    `json:"handoff"` // handoff format that this binary reads; checked before an upgrade
-			}{versionText(), runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH, upgrade.Format}
+			}{Version: versionText(), Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH, Handoff: upgrade.Format}
 			return c.show(cmd, v, func(w io.Writer) { fmt.Fprintf(w, "cohort %s (%s, %s)\n", v.Version, v.Go, v.Platform) })
 		},
 	}

@@ -193,7 +193,7 @@ func newLogger(w io.Writer, cfg *config.Config) *slog.Logger {
 		return slog.New(slog.NewJSONHandler(escapingWriter{w}, opts)) // unlike the text handler, it passes DEL and C1 controls
 	}
 	requests, daemon := cfg.VerbatimLogs()
-	return slog.New(verbatimHandler{slog.NewTextHandler(w, opts), escapingWriter{w}, requests, daemon})
+	return slog.New(verbatimHandler{Handler: slog.NewTextHandler(w, opts), w: escapingWriter{w}, requests: requests, daemon: daemon})
 }
 
 func secretCommand(c *cli) *cobra.Command {

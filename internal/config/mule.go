@@ -87,6 +87,6 @@ func (p *daemonParser) finishMule(m muleSpec) error {
 		d.Group = m.name
 		d.Touch = p.muleTouch
 	}
-	p.config.Mules = append(p.config.Mules, Mule{m.name, m.queue, socket, m.position.String()})
+	p.config.Mules = append(p.config.Mules, Mule{Name: m.name, Queue: m.queue, Socket: socket, Where: m.position.String()})
 	return nil
 }

@@ -112,7 +112,7 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 			proxyProtoTimeout = g.cfg.HeaderTimeout
 		}
 		serving.Go(func() {
-			if err := server.Serve(clientListener{l, &g.cfg.Listen[i], configs[i], g.cfg.SocketTimeout, proxyProtoTimeout, &g.shuttingDown, &g.received[i], g.cfg.Modifier1, g.cfg.Modifier2}); !errors.Is(err, http.ErrServerClosed) {
+			if err := server.Serve(clientListener{Listener: l, config: &g.cfg.Listen[i], tls: configs[i], timeout: g.cfg.SocketTimeout, proxyProtoTimeout: proxyProtoTimeout, shuttingDown: &g.shuttingDown, received: &g.received[i], modifier1: g.cfg.Modifier1, modifier2: g.cfg.Modifier2}); !errors.Is(err, http.ErrServerClosed) {
 				failed <- fmt.Errorf("gateway: serve %s: %w", l.Addr(), err)
 			}
 		})

@@ -74,7 +74,7 @@ func (d *Decision) headers() headerValues {
 	}
 	ends[5] = len(b)
 	s := string(b)
-	return headerValues{s[:ends[0]], s[ends[0]:ends[1]], s[ends[1]:ends[2]], s[ends[2]:ends[3]], s[ends[3]:ends[4]], s[ends[4]:ends[5]]}
+	return headerValues{retryAfter: s[:ends[0]], policy: s[ends[0]:ends[1]], rateLimit: s[ends[1]:ends[2]], limit: s[ends[2]:ends[3]], remaining: s[ends[3]:ends[4]], reset: s[ends[4]:ends[5]]}
 }
 
 // appendDraft appends the value of RateLimit-Policy or of RateLimit, with one list member per rate.

@@ -81,7 +81,7 @@ func (s *summary) record(key ratelimit.Key, id *identity, refused bool) {
 	}
 	slot.refused++
 	if least := b.leastRefused(); slot.refused > least.Refused {
-		*least = refusedSlot{key, id.label().format(key), slot.allowed, slot.refused, time.Now()}
+		*least = refusedSlot{Key: key, Label: id.label().format(key), Allowed: slot.allowed, Refused: slot.refused, Last: time.Now()}
 		slot.weight = 0
 	}
 }

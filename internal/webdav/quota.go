@@ -50,7 +50,7 @@ type quotaRoot struct {
 }
 
 func newQuotaRoot(t *shareFS, name string, limit int64) quotaRoot {
-	return quotaRoot{t, name, path.Join(t.dir, name), limit}
+	return quotaRoot{tree: t, name: name, path: path.Join(t.dir, name), limit: limit}
 }
 
 // quotaRoots returns the quota roots that contain name, outermost first. There can be several, because shares may be

@@ -15,7 +15,7 @@ import (
 // GuardedSnapshots returns the snapshot store for a running raft. It rejects outdated snapshots, and times out stalled
 // transfers because raft reads an incoming snapshot to the end before it does anything else, even vote.
 func (d *Store) GuardedSnapshots(idleTimeout time.Duration, closeInbound func()) raft.SnapshotStore {
-	return guardedSnapshotStore{d.Snapshots, idleTimeout, closeInbound, d}
+	return guardedSnapshotStore{SnapshotStore: d.Snapshots, idleTimeout: idleTimeout, closeInbound: closeInbound, disk: d}
 }
 
 type guardedSnapshotStore struct {

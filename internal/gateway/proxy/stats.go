@@ -92,7 +92,7 @@ func (p *Proxy) Upstreams() []UpstreamStatus {
 		u := p.counters[addr]
 		responses := u.responses.Load()
 		failed := u.failed.Load()
-		all = append(all, UpstreamStatus{addr, !p.IsDown(addr), failed > 0 && u.responsesAtFailure.Load() == responses, responses, failed})
+		all = append(all, UpstreamStatus{Address: addr, Up: !p.IsDown(addr), LastFailed: failed > 0 && u.responsesAtFailure.Load() == responses, Responses: responses, Failed: failed})
 	}
 	return all
 }

@@ -218,7 +218,7 @@ type Status struct {
 func (s *Manager) Status() []Status {
 	var all []Status
 	for _, a := range s.alarms {
-		all = append(all, Status{a.spec.Name, a.spec.Action, a.spec.Destination, a.spec.Events, Stats{
+		all = append(all, Status{Name: a.spec.Name, Action: a.spec.Action, Destination: a.spec.Destination, Events: a.spec.Events, Stats: Stats{
 			Raised: a.raised.Load(), Delivered: a.delivered.Load(), Repeated: a.repeated.Load(), Dropped: a.dropped.Load(), Failed: a.failed.Load(),
 		}})
 	}

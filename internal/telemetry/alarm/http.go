@@ -106,7 +106,7 @@ func postJSON(t target, alarm string) requestBuilder {
 			Request  *report.Request   `json:"request,omitempty"`
 			Tags     map[string]string `json:"tags,omitempty"`
 			Stack    []report.Frame    `json:"stack,omitempty"`
-		}{alarm, e.Kind, e.Level, e.Message(), e.Repeated, e.Node, e.Time, e.Location, e.Request, e.Tags, e.Stack})
+		}{Alarm: alarm, Event: e.Kind, Level: e.Level, Text: e.Message(), Repeated: e.Repeated, Node: e.Node, Time: e.Time, Where: e.Location, Request: e.Request, Tags: e.Tags, Stack: e.Stack})
 		if err != nil {
 			return nil, err
 		}

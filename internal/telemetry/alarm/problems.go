@@ -140,7 +140,7 @@ func (o *problemOutbox) due() (due []*message, queries []query) {
 	for _, m := range o.messages {
 		if m.State == waiting && time.Since(m.Raised) >= queryDelay {
 			due = append(due, m)
-			queries = append(queries, query{m.topic, m.Cleared, time.Since(m.Raised), time.Since(m.Previous)})
+			queries = append(queries, query{topic: m.topic, Cleared: m.Cleared, Age: time.Since(m.Raised), PreviousAge: time.Since(m.Previous)})
 		}
 	}
 	return due, queries

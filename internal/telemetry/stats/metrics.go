@@ -30,7 +30,7 @@ func (snapshotCollector) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector.
 func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 	n := e.snapshot()
-	metricEmitter{to, map[string]bool{}, n.Carried, nil}.all(n)
+	metricEmitter{to: to, seen: map[string]bool{}, carried: n.Carried, totals: nil}.all(n)
 }
 
 func (f metricEmitter) all(n Snapshot) {

@@ -55,10 +55,10 @@ func (c Config) HasPushTargets() bool { return len(c.StatsD)+len(c.Carbon.Server
 func (c Config) Push(ctx context.Context, snapshot func() Snapshot, log *slog.Logger) {
 	var all []pushTarget
 	for _, s := range c.StatsD {
-		all = append(all, pushTarget{"statsd", "udp", s.Addr, c.PushEvery, statsdTimeout, true, s.newEncoder()})
+		all = append(all, pushTarget{name: "statsd", network: "udp", addr: s.Addr, interval: c.PushEvery, timeout: statsdTimeout, pushOnShutdown: true, encode: s.newEncoder()})
 	}
 	for _, addr := range c.Carbon.Servers {
-		all = append(all, pushTarget{"carbon", "tcp", addr, c.Carbon.Every, c.Carbon.Timeout, false, c.Carbon.newEncoder()})
+		all = append(all, pushTarget{name: "carbon", network: "tcp", addr: addr, interval: c.Carbon.Every, timeout: c.Carbon.Timeout, pushOnShutdown: false, encode: c.Carbon.newEncoder()})
 	}
 	var wg sync.WaitGroup
 	for _, e := range all {

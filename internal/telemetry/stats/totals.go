@@ -25,7 +25,7 @@ func (n Snapshot) Totals() Totals {
 	totals := Totals{}
 	go func() {
 		defer close(metrics)
-		metricEmitter{metrics, map[string]bool{}, n.Carried, totals}.all(n)
+		metricEmitter{to: metrics, seen: map[string]bool{}, carried: n.Carried, totals: totals}.all(n)
 	}()
 	for range metrics {
 	}

@@ -237,7 +237,7 @@ func (l Legion) toUWSGI() uwsgiLegion {
 	}
 	for _, m := range l.Members {
 		r.Nodes = append(r.Nodes, m.Address)
-		r.Members = append(r.Members, uwsgiMember{m.Name, m.ID, m.Valor, m.ViewHash, unixSeconds(m.LastSeen)})
+		r.Members = append(r.Members, uwsgiMember{Name: m.Name, ID: m.ID, Valor: m.Valor, Checksum: m.ViewHash, Seen: unixSeconds(m.LastSeen)})
 	}
 	return r
 }
@@ -302,7 +302,7 @@ func (m uwsgiMetrics) MarshalJSON() ([]byte, error) {
 // metrics returns the statistics under uWSGI's metric names and OIDs. Worker 0 is the sum of all workers.
 func (c Config) metrics(n Snapshot, r uwsgiStats) (all uwsgiMetrics) {
 	add := func(kind int, value int64, oid, name string, args ...any) {
-		all = append(all, uwsgiMetric{fmt.Sprintf(name, args...), kind, oid, value})
+		all = append(all, uwsgiMetric{name: fmt.Sprintf(name, args...), Type: kind, OID: oid, Value: value})
 	}
 	w := r.Workers[0]
 	busy := int64(boolToInt(w.Status == "busy"))

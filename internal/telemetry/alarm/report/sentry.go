@@ -66,7 +66,7 @@ func sentryEnvelope(t *Tracker, e Event) ([]byte, string, error) {
 		Exception: exceptions{[]exception{failure}},
 	}
 	if r := e.Request; r != nil {
-		event.Request = &request{r.Method, r.URL, r.Header, map[string]string{"REMOTE_ADDR": r.Client}}
+		event.Request = &request{Method: r.Method, URL: r.URL, Header: r.Header, Env: map[string]string{"REMOTE_ADDR": r.Client}}
 	}
 	content, err := encodeJSON(event)
 	if err != nil {
