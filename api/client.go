@@ -100,7 +100,7 @@ func NewNetworkClient(urls []string, token string, tlsConfig *tls.Config) (*Clie
 	c := &Client{token: token}
 	for i, text := range urls {
 		u, err := url.Parse(text)
-		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || strings.TrimSuffix(text, "/") != u.Scheme+"://"+u.Host {
+		if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || strings.TrimSuffix(text, "/") != u.Scheme+"://"+u.Host {
 			return nil, Errorf(BadRequest, "URL %d must have the form http://HOST:PORT or https://HOST:PORT", i+1)
 		}
 		c.urls = append(c.urls, u.Scheme+"://"+u.Host)
@@ -316,7 +316,7 @@ func (c *Client) call(ctx context.Context, r request) error {
 				return err // every node would respond alike
 			}
 			c.preferred.CompareAndSwap(node, (node+1)%count)
-			if ctx.Err() != nil || sent && err.Kind != NotReady && !r.idempotent {
+			if ctx.Err() != nil || (sent && err.Kind != NotReady && !r.idempotent) {
 				return err
 			}
 			if failure == nil || failure.Kind != NotReady {

@@ -149,5 +149,5 @@ type localLog struct {
 // hasLost reports whether the node has lost the entry of a. An ack from a leadership that the node has not observed was
 // made before Open, so the log must have had the entry at that time, whatever has been appended or compacted since.
 func (l localLog) hasLost(a ack) bool {
-	return !l.observed && l.atOpen.lacks(a) || l.lastIndex < a.Index || l.termAt != 0 && l.termAt != a.Term
+	return (!l.observed && l.atOpen.lacks(a)) || l.lastIndex < a.Index || (l.termAt != 0 && l.termAt != a.Term)
 }

@@ -71,5 +71,5 @@ func (m *fsm) hasApplied(client string, seq uint64) bool {
 		return false
 	}
 	p := s.slot(seq)
-	return p != nil && p.seq == seq || s.highestSeq >= seq+dedupWindow
+	return (p != nil && p.seq == seq) || s.highestSeq >= seq+dedupWindow
 }

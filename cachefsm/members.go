@@ -150,7 +150,7 @@ func replaceDead(servers []ServerState) (MembershipChange, bool) {
 			continue
 		}
 		for _, s := range servers {
-			if s.Alive && s.Name == old.Name && (!old.Voter || s.CaughtUp && keepsQuorum(servers, -1, 0)) {
+			if s.Alive && s.Name == old.Name && (!old.Voter || (s.CaughtUp && keepsQuorum(servers, -1, 0))) {
 				return MembershipChange{Kind: Remove, ID: old.ID, Name: "", Reason: "node " + old.Name + " rejoined as " + s.ID}, true
 			}
 		}
@@ -166,7 +166,7 @@ func promoteCaughtUp(servers []ServerState) (MembershipChange, bool) {
 		}
 	}
 	// Six voters tolerate no more failures than five, and a partition can split them evenly.
-	if voters, _ := countVoters(servers); voters >= maxVoters || voters == maxVoters-2 && ready < 2 {
+	if voters, _ := countVoters(servers); voters >= maxVoters || (voters == maxVoters-2 && ready < 2) {
 		return MembershipChange{}, false
 	}
 	for _, s := range servers {
@@ -193,7 +193,7 @@ func reapDead(servers []ServerState, reap time.Duration) (MembershipChange, bool
 		if s.Alive || s.DeadFor < reap {
 			continue
 		}
-		if !s.Voter || (voters > 3 || spare) && keepsQuorum(servers, -1, 0) {
+		if !s.Voter || ((voters > 3 || spare) && keepsQuorum(servers, -1, 0)) {
 			return MembershipChange{Kind: Remove, ID: s.ID, Name: "", Reason: fmt.Sprintf("dead for %v", s.DeadFor.Round(time.Second))}, true
 		}
 	}
@@ -223,7 +223,7 @@ func swapForPreferred(self string, servers []ServerState, peers []Peer) (Members
 	switch {
 	case !hasPreference || surplus.ID == "":
 	case voters > VotersFor(voters+ready):
-		if keepsQuorum(servers, -1, -1) || !surplus.Alive && keepsQuorum(servers, -1, 0) {
+		if keepsQuorum(servers, -1, -1) || (!surplus.Alive && keepsQuorum(servers, -1, 0)) {
 			return MembershipChange{Kind: Demote, ID: surplus.ID, Name: "", Reason: "not a voter of the other raft group"}, true
 		}
 	case missing.ID != "" && keepsQuorum(servers, 1, 1):
@@ -435,7 +435,7 @@ func (g *Group) servers(ctx context.Context, seen map[string]time.Time) []Server
 			s.DeadFor = time.Since(at)
 		}
 		// A voter had caught up before it was promoted.
-		s.CaughtUp = s.Alive && (s.Voter || !s.Client && g.caughtUp(ctx, id))
+		s.CaughtUp = s.Alive && (s.Voter || (!s.Client && g.caughtUp(ctx, id)))
 		servers = append(servers, s)
 	}
 	return servers

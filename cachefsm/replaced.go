@@ -93,7 +93,7 @@ func (g *Group) HandleNameConflict(_ context.Context, _ string, payload []byte) 
 func replacedBy(self string, voters, nonvoters, holders []string) string {
 	members := slices.Concat(voters, nonvoters)
 	for _, id := range holders {
-		if slices.Contains(voters, self) || slices.Contains(nonvoters, self) && !slices.Contains(members, id) {
+		if slices.Contains(voters, self) || (slices.Contains(nonvoters, self) && !slices.Contains(members, id)) {
 			return id
 		}
 	}

@@ -53,7 +53,7 @@ func parseForwardReply(b []byte, count int) (a forwardReply, err error) {
 	case statusOK:
 		var ok bool
 		a.results, ok = op.ParseResults(make([]op.Result, 0, min(count, len(b))), b[1:], count)
-		if !ok || len(a.results) == 0 && count > 0 {
+		if !ok || (len(a.results) == 0 && count > 0) {
 			return a, errors.New("malformed reply")
 		}
 	case statusNotLeader:

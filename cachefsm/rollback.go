@@ -239,7 +239,7 @@ func (g *Group) ackPeers() []string {
 		voters := ids
 		ids = nil
 		for _, p := range g.o.Peers.Peers() {
-			if p.Alive && (slices.Contains(voters, p.ID) || !p.Client && !g.gate.isOpen()) {
+			if p.Alive && (slices.Contains(voters, p.ID) || (!p.Client && !g.gate.isOpen())) {
 				ids = append(ids, p.ID)
 			}
 		}

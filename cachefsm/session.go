@@ -76,7 +76,7 @@ type sessionTable struct {
 func (t *sessionTable) open(client []byte, at time.Duration) *clientSession {
 	s := t.all[string(client)]
 	if s == nil || s.idle(at) {
-		if s == nil && len(t.all) >= maxSessions || at-t.lastSweep > sessionIdleTimeout {
+		if (s == nil && len(t.all) >= maxSessions) || at-t.lastSweep > sessionIdleTimeout {
 			t.sweep(at)
 		}
 		s = &clientSession{client: string(client)}

@@ -64,7 +64,7 @@ func (g *Group) transfer(ctx context.Context, id string) error {
 // voter's ID.
 func (g *Group) waitForTransferTarget(ctx context.Context, id string) (string, error) {
 	voters, _ := g.Members()
-	candidates := slices.DeleteFunc(voters, func(v string) bool { return v == g.o.ID || id != "" && v != id })
+	candidates := slices.DeleteFunc(voters, func(v string) bool { return v == g.o.ID || (id != "" && v != id) })
 	if len(candidates) == 0 {
 		return "", errors.New("no such voter")
 	}

@@ -38,7 +38,7 @@ func isSecretName(name string) bool {
 // ShellQuote quotes word, if necessary, so that a POSIX shell reads it as a single literal argument.
 func ShellQuote(word string) string {
 	isSafe := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("/._-+=:,@", r)
+		return (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || strings.ContainsRune("/._-+=:,@", r)
 	}
 	if word != "" && strings.TrimLeftFunc(word, isSafe) == "" {
 		return word

@@ -113,7 +113,7 @@ func (r *JobRunner) runUnder(ctx context.Context, g *Guardian, j Job) JobResult 
 		g.send(protocol.Message{Kind: protocol.KindJobStop, JobID: id})
 	}
 	o := <-result
-	if errors.Is(o.Err, ErrJobInterrupted) || j.Legion == "" && errors.Is(o.Err, errGuardianGone) {
+	if errors.Is(o.Err, ErrJobInterrupted) || (j.Legion == "" && errors.Is(o.Err, errGuardianGone)) {
 		o.Err = context.Cause(ctx)
 	}
 	return o

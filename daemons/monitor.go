@@ -324,7 +324,7 @@ func (g *Guardian) nextKillCheck() (next time.Duration, kill bool) {
 		kill = left <= 0
 		next = min(next, deadline.TimerInterval(left, g.deadline.SoftExpired(now)))
 	}
-	return next, kill || !g.stopDeadline.IsZero() && time.Until(g.stopDeadline) <= 0
+	return next, kill || (!g.stopDeadline.IsZero() && time.Until(g.stopDeadline) <= 0)
 }
 
 // cleanUp runs after the guardian process has exited. It removes the floating IPs and kills the processes that a

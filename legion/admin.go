@@ -234,7 +234,7 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 	}
 	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
 	// and still announces that it is lord.
-	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (l.deps.Control.Leader() != "" || m.Alive && m.Lord) {
+	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (l.deps.Control.Leader() != "" || (m.Alive && m.Lord)) {
 		return v.Lord, v.Epoch, ""
 	}
 	switch reason = a.Blocked(); {

@@ -49,7 +49,7 @@ func (v *View) WouldFailOver() bool { return v.wouldFailOver }
 func (v *View) Unhealthy() string {
 	m, ok := v.Member(v.Lord)
 	explained := m.Health.Daemons == DaemonsStarting && m.Health.Reason != ""
-	if !ok || !m.live() || !m.Health.CheckFailing && m.Health.Daemons != DaemonsFailed && !explained {
+	if !ok || !m.live() || (!m.Health.CheckFailing && m.Health.Daemons != DaemonsFailed && !explained) {
 		return ""
 	}
 	if m.Health.Reason == "" {

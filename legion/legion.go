@@ -336,7 +336,7 @@ func (l *Legion) StepDownTemporarily(ctx context.Context) error {
 	l.wake()
 	for {
 		changed := l.Changed()
-		if n := l.View(); n.Epoch != v.Epoch || n.Lord != l.deps.ID && !l.IsLord() { // the view can lag behind IsLord
+		if n := l.View(); n.Epoch != v.Epoch || (n.Lord != l.deps.ID && !l.IsLord()) { // the view can lag behind IsLord
 			return nil
 		}
 		select {

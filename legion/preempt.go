@@ -63,7 +63,7 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 			r.excused = false
 			r.since = now
 		}
-		r.excused = r.excused || !r.present && c.cutOff && id != self
+		r.excused = r.excused || (!r.present && c.cutOff && id != self)
 		if now.MinSince(r.since) >= forgetAfter {
 			r.count = 0
 			if !r.present {

@@ -16,9 +16,9 @@ import "github.com/cohortd/cohort/internal/host"
 func (v *View) ShouldPropose(self string, isLeader bool, leader host.Member) bool {
 	if isLeader {
 		m, known := v.Member(v.Lord)
-		return known && (m.Fresh || !m.Alive) || v.Lord == "" || v.Quorate()
+		return (known && (m.Fresh || !m.Alive)) || v.Lord == "" || v.Quorate()
 	}
-	if m, ok := v.Member(leader.ID); !leader.Alive || ok && m.Incarnation == leader.Incarnation && m.Fresh {
+	if m, ok := v.Member(leader.ID); !leader.Alive || (ok && m.Incarnation == leader.Incarnation && m.Fresh) {
 		return false
 	}
 	if !v.Quorate() {

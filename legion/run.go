@@ -193,7 +193,7 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		l.steppedDown = false
 	}
 	draining := l.draining || l.run.shuttingDown
-	w := lease.Intent{Decline: draining || l.run.handingOff, Quit: l.run.shuttingDown || l.draining && now.MaxSince(l.drainingSince) >= drainTimeout}
+	w := lease.Intent{Decline: draining || l.run.handingOff, Quit: l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout)}
 	self := Member{
 		ID: l.deps.ID, Name: l.deps.Name, Incarnation: l.deps.Incarnation, Valor: l.valor, Draining: draining, SteppedDown: l.steppedDown,
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.Phase() == lease.Lord,
@@ -229,7 +229,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 		a.scroll = []byte(self.Scroll)
 	}
 	ago := now.MaxSince(r.announcedAt)
-	if !r.announced || ago >= l.cfg.AnnounceInterval || l.announcementChanged(a) && ago >= minAnnounceGap {
+	if !r.announced || ago >= l.cfg.AnnounceInterval || (l.announcementChanged(a) && ago >= minAnnounceGap) {
 		a.leaseLeft = l.lease.Load().ValidFor(now)
 		l.announce(now, a)
 		return l.cfg.AnnounceInterval
@@ -279,7 +279,7 @@ func (l *Legion) announceLeaving(now clock.Reading) {
 // proposal is in flight.
 func (l *Legion) propose(now clock.Reading, s lord.State) {
 	r := &l.run
-	if r.proposing || !l.deps.Control.Leading() || r.proposalFailed && now.MaxSince(r.proposalFailedAt) < proposeRetry {
+	if r.proposing || !l.deps.Control.Leading() || (r.proposalFailed && now.MaxSince(r.proposalFailedAt) < proposeRetry) {
 		return
 	}
 	p, ok := r.granter.decide(now, s)

@@ -50,13 +50,13 @@ type standingKeeper struct {
 // failsAsLord reports whether self is a lord that must be held down. A legion-check counts because it may fail only
 // under a lord's load, and would then move the lease endlessly.
 func (k *standingKeeper) failsAsLord(self Member) bool {
-	return self.Lord && (self.Health.CheckFailing || k.failover && self.Health.Daemons == DaemonsFailed)
+	return self.Lord && (self.Health.CheckFailing || (k.failover && self.Health.Daemons == DaemonsFailed))
 }
 
 // observe sets the standing of self, this node's member, from the replicated state and self.Health.
 func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) {
 	h := s.Standing.HoldDowns[self.ID]
-	if h.Active && h != k.timed || k.failsAsLord(*self) {
+	if (h.Active && h != k.timed) || k.failsAsLord(*self) {
 		k.timed = h
 		k.since = now
 	}
@@ -69,7 +69,7 @@ func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) 
 	self.HeldDown = !exempt && h.Active && now.MinSince(k.since) < doubled(k.first, k.limit, h.Count)
 	self.WasHeldDown = h.Count > 0
 	behind := s.Epoch < k.reconfigured // the replica is replaying the log, and the election does not wait for it
-	self.Preferred = behind || s.Preferred() == self.ID || s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured
+	self.Preferred = behind || s.Preferred() == self.ID || (s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured)
 	switch {
 	case s.Preferred() == "" || s.Holder != self.ID:
 		k.fallback = ""

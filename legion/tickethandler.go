@@ -127,7 +127,7 @@ func (t *TicketHandler) propose(k ReleaseTicket) byte {
 // epochEnded reports whether the ticket's epoch has already ended in the replicated state.
 func (t *TicketHandler) epochEnded(k ReleaseTicket) bool {
 	s := t.State(k.Legion)
-	return s.Epoch > k.Epoch || s.Epoch == k.Epoch && s.Phase == lord.Vacant
+	return s.Epoch > k.Epoch || (s.Epoch == k.Epoch && s.Phase == lord.Vacant)
 }
 
 // campaignIfLeaderDead starts a raft election without waiting for the timeout if the ticket proves that the current

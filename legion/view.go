@@ -109,7 +109,7 @@ func (l *Legion) runNodeHooks(v *View) {
 			present[m.ID] = m.Name
 		}
 	}
-	if !r.joined && (l.deps.Gate == nil && v.Quorate() || v.Gate.Quorate) {
+	if !r.joined && ((l.deps.Gate == nil && v.Quorate()) || v.Gate.Quorate) {
 		r.joined = true
 		l.queueHooks("join", l.cfg.Join)
 	}

@@ -43,7 +43,7 @@ func (cs *cronService) keep() { cs.scheduler.StopScheduling() }
 func (cs *cronService) inheritedRuns(j cron.Job) (count int) {
 	for _, g := range slices.Concat(cs.n.upgrader.adoptedJobs, cs.n.guardians.all()) {
 		for _, run := range g.InheritedJobs() {
-			if run.Name == j.Name || run.Command == j.Command || j.Name == "" && g.Legion() == j.Legion {
+			if run.Name == j.Name || run.Command == j.Command || (j.Name == "" && g.Legion() == j.Legion) {
 				count++
 			}
 		}
@@ -80,7 +80,7 @@ func cronResult(out daemons.JobResult) cron.RunResult {
 // the jobs. That is slightly later than the legion reports it.
 func (cs *cronService) lordship(name string) (context.Context, uint64, bool) {
 	legion := cs.n.legion(name)
-	if legion == nil || cs.n.deps.WorkloadStarter == nil && cs.n.jobs.lordGuardian(name) == nil {
+	if legion == nil || (cs.n.deps.WorkloadStarter == nil && cs.n.jobs.lordGuardian(name) == nil) {
 		return nil, 0, false
 	}
 	return legion.Lordship()

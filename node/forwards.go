@@ -33,7 +33,7 @@ func (l lordLocator) Lord() (tcpforward.Lord, bool) {
 	if m, ok := v.ExternalLord(); ok {
 		return tcpforward.Lord{Host: m.Host, Epoch: v.Epoch}, true
 	}
-	if v.Phase != lord.Held || v.Lord == v.Self && member.AssertLord(v.Epoch) != nil {
+	if v.Phase != lord.Held || (v.Lord == v.Self && member.AssertLord(v.Epoch) != nil) {
 		return tcpforward.Lord{}, false
 	}
 	if n.cluster == nil {

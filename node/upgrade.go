@@ -383,8 +383,8 @@ func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) 
 // longer than leaderTimeout.
 func (u *upgrader) status() *api.UpgradeStatus {
 	last := u.lastStatus.Load()
-	if last == nil || !last.Ready || u.busyReason() == "" && (u.n.control.Leader() != "" && u.n.cache.Leader() != "" ||
-		u.resumedWithoutQuorum() || u.n.deps.Clock.Now().MaxSince(u.resumed.StopStarted) > last.Gap+leaderTimeout) {
+	if last == nil || !last.Ready || (u.busyReason() == "" && ((u.n.control.Leader() != "" && u.n.cache.Leader() != "") ||
+		u.resumedWithoutQuorum() || u.n.deps.Clock.Now().MaxSince(u.resumed.StopStarted) > last.Gap+leaderTimeout)) {
 		return last
 	}
 	now := *last

@@ -110,7 +110,7 @@ func accessNotices(rules []ruleRole) (notices []string) {
 		}
 		decides := func(later ruleRole) bool {
 			login := later.access == accessLogin || later.access == accessLoginNext
-			return login && later.covers(u.Rule) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
+			return (login && later.covers(u.Rule)) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
 		}
 		if u.access == accessLoginNext && !slices.ContainsFunc(rules[i+1:], decides) {
 			notices = append(notices, prefix+"requests with a wrong password are admitted, because no later authentication rule has the same test; "+

@@ -49,8 +49,8 @@ func (r *Request) AddLogVar(name, value string) { r.logVars = append(r.logVars, 
 // matches reports whether the request should be written to the access log.
 func (o LogFilter) matches(r *Request) bool {
 	status := r.Status()
-	return !o.Disabled || o.Status4xx && status >= 400 && status < 500 || o.Status5xx && status >= 500 ||
-		o.EmptyBody && r.size == 0 || o.MinBodyBytes > 0 && r.size >= o.MinBodyBytes || o.SlowerThan > 0 && time.Since(r.started) >= o.SlowerThan
+	return !o.Disabled || (o.Status4xx && status >= 400 && status < 500) || (o.Status5xx && status >= 500) ||
+		(o.EmptyBody && r.size == 0) || (o.MinBodyBytes > 0 && r.size >= o.MinBodyBytes) || (o.SlowerThan > 0 && time.Since(r.started) >= o.SlowerThan)
 }
 
 func (l accessLogFormat) format(r *Request) string {

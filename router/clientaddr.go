@@ -35,7 +35,7 @@ func (r *Request) ForwardedClient() string { return r.client }
 // trusted-proxies is not set, or if a rule has changed REMOTE_ADDR or the header.
 func (r *Request) ForwardedFor() (chain string, ok bool) {
 	changed := slices.ContainsFunc(r.vars, func(v variable) bool {
-		return v.name == "HTTP_X_FORWARDED_FOR" || v.name == "REMOTE_ADDR" && v.value != r.peer && v.value != r.client
+		return v.name == "HTTP_X_FORWARDED_FOR" || (v.name == "REMOTE_ADDR" && v.value != r.peer && v.value != r.client)
 	})
 	switch {
 	case r.peer == "" || changed:

@@ -102,7 +102,7 @@ func (rt *Router) compileChain(name string, rules []Rule, registry *Registry) (e
 		rt.secretFiles = append(rt.secretFiles, s.secretFiles...)
 		rt.strippedHeaders = append(rt.strippedHeaders, s.strippedHeaders...)
 		rt.canonicalPaths = rt.canonicalPaths || s.canonicalPaths
-		rt.hasDenyRule = rt.hasDenyRule || name == "route" && s.access.refuses()
+		rt.hasDenyRule = rt.hasDenyRule || (name == "route" && s.access.refuses())
 		rt.internalCookies = rt.internalCookies || s.internalCookies
 	}
 	if name == "route" {
@@ -291,7 +291,7 @@ func (s *RuleScope) buildMatch(rule Rule) (Condition, error) {
 		switch {
 		case !ok:
 			return false, nil
-		case path && (strings.Contains(text, "//") || r.matchesCanonicalPath() && strings.ContainsAny(text, `;\%`)):
+		case path && (strings.Contains(text, "//") || (r.matchesCanonicalPath() && strings.ContainsAny(text, `;\%`))):
 			is, err = r.matchPath(x, text, groups)
 		default:
 			is, err = r.matchRegexp(x, text, groups)

@@ -47,9 +47,9 @@ func trimPadding(value string) string {
 		first, firstSize := utf8.DecodeRuneInString(value)
 		last, lastSize := utf8.DecodeLastRuneInString(value)
 		switch {
-		case isPadding(value[0]) || firstSize > 1 && unicode.IsSpace(first):
+		case isPadding(value[0]) || (firstSize > 1 && unicode.IsSpace(first)):
 			value = value[firstSize:]
-		case lastSize == 1 && isPadding(value[len(value)-1]) || lastSize > 1 && unicode.IsSpace(last):
+		case (lastSize == 1 && isPadding(value[len(value)-1])) || (lastSize > 1 && unicode.IsSpace(last)):
 			value = value[:len(value)-lastSize]
 		default:
 			return value

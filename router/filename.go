@@ -86,7 +86,7 @@ func (s *RuleScope) parseURLPathTemplate(text string, form pathForm) func(r *Req
 		}
 		path = path[min(fixed, len(path)):]
 		beforeFragment, _, _ := strings.Cut(path, "#")
-		if hasDotSegment(path, form) || form == percentEncoded && hasDotSegment(beforeFragment, form) {
+		if hasDotSegment(path, form) || (form == percentEncoded && hasDotSegment(beforeFragment, form)) {
 			return "", dotSegmentError(result)
 		}
 		return result, nil

@@ -254,5 +254,5 @@ func numericPrefix(text string) string {
 
 // isWordByte reports whether c is an ASCII letter, a digit or an underscore.
 func isWordByte(c byte) bool {
-	return c == '_' || '0' <= c && c <= '9' || 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z'
+	return c == '_' || ('0' <= c && c <= '9') || ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z')
 }

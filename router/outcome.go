@@ -53,11 +53,11 @@ func (r *Request) Outcome() *Outcome {
 func (o *Outcome) Status() int {
 	r := o.request
 	status := r.Status()
-	if o.disconnected || r.status == 0 && r.canceled() {
+	if o.disconnected || (r.status == 0 && r.canceled()) {
 		status = o.awaitedStatus
 	}
 	switch {
-	case o.upload != nil && (o.upload.Err() != nil || status >= http.StatusInternalServerError && o.upload.CheckStalled()):
+	case o.upload != nil && (o.upload.Err() != nil || (status >= http.StatusInternalServerError && o.upload.CheckStalled())):
 		return 0
 	case status/100 == 2 && o.grpc.failed(r.w.Header()):
 		return 0
@@ -81,7 +81,7 @@ func (o *Outcome) statusSet(status int) {
 		o.awaitedStatus = status
 	}
 	for _, value := range o.fields {
-		o.awaitsTrailer = o.awaitsTrailer || value == "" && status >= http.StatusOK
+		o.awaitsTrailer = o.awaitsTrailer || (value == "" && status >= http.StatusOK)
 	}
 	if !o.awaitsTrailer {
 		context.AfterFunc(o.client, o.cancel) // net/http cancels the context when the request ends

@@ -90,12 +90,12 @@ func MergeSlashes(path string) string {
 // target must not have a fragment (RFC 9112, section 3.2), and only OPTIONS may use "*" (section 3.2.4).
 func (rt *Router) invalidTarget(req *http.Request) bool {
 	target := req.RequestURI
-	if target == "*" && req.Method != http.MethodOptions || strings.Contains(target, "#") {
+	if (target == "*" && req.Method != http.MethodOptions) || strings.Contains(target, "#") {
 		return true
 	}
 	raw, _ := splitTarget(target)
 	if rt.canonicalPaths || rt.hasDenyRule {
-		return isAmbiguousPath(raw) || rt.keepSlashes && isAmbiguousPath(string(appendDecoded(nil, raw, true))) // rule tests also treat %252f as a slash
+		return isAmbiguousPath(raw) || (rt.keepSlashes && isAmbiguousPath(string(appendDecoded(nil, raw, true)))) // rule tests also treat %252f as a slash
 	}
 	return hasDotSegment(raw, percentEncoded)
 }
@@ -220,7 +220,7 @@ func appendDecoded(out []byte, text string, keepSlashes bool) []byte {
 }
 
 func isHex(c byte) bool {
-	return c >= '0' && c <= '9' || c >= 'a' && c <= 'f' || c >= 'A' && c <= 'F'
+	return (c >= '0' && c <= '9') || (c >= 'a' && c <= 'f') || (c >= 'A' && c <= 'F')
 }
 
 func unHex(c byte) byte {

@@ -14,7 +14,7 @@ var matchAllPatterns = []string{"^", ".", ".*", "^.*", "^.*$", "(.*)", "^(.*)$",
 
 // matchesAll reports whether the rule's action is known to run for every request that reaches the rule.
 func (u Rule) matchesAll() bool {
-	return u.Kind == KindRun || u.Kind == KindMatch && u.Subject == "" && slices.Contains(matchAllPatterns, u.Test)
+	return u.Kind == KindRun || (u.Kind == KindMatch && u.Subject == "" && slices.Contains(matchAllPatterns, u.Test))
 }
 
 // enter is called before the rule with the given index is compiled.

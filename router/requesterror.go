@@ -30,7 +30,7 @@ func (e *Exception) Error() string { return e.Class + ": " + e.Message }
 // response was truncated.
 func (rt *Router) reportError(r *Request, aborted bool) {
 	failure := r.lastError
-	if rt.onError == nil || r.Status() < http.StatusInternalServerError && !aborted {
+	if rt.onError == nil || (r.Status() < http.StatusInternalServerError && !aborted) {
 		return
 	}
 	if !failure.Panic && !failure.TimedOut && r.Context().Err() != nil {

@@ -296,7 +296,7 @@ func (r *Request) ReadFrom(src io.Reader) (int64, error) {
 	r.sendHeaders()
 	n, err := direct.ReadFrom(src)
 	r.size += n
-	r.clientGone = r.clientGone || err != nil && r.Context().Err() != nil
+	r.clientGone = r.clientGone || (err != nil && r.Context().Err() != nil)
 	return n, err
 }
 

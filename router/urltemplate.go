@@ -90,7 +90,7 @@ const (
 )
 
 func (p urlPart) allows(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.IndexByte(string(p), c) >= 0
+	return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || strings.IndexByte(string(p), c) >= 0
 }
 
 // expandURL expands a template for a URL, or for its query alone if part is urlQuery. It percent-encodes decoded text.

@@ -211,7 +211,7 @@ func restoreItem(k *cacheStore, s *op.Stream, text []byte) []byte {
 		expiry = int64(min(s.Uvarint(), uint64(maxTick)))
 	}
 	key := text[:keyLen]
-	if keyLen == 0 || k.find(key) != 0 || flags&itemTimed != 0 && expiry <= k.now {
+	if keyLen == 0 || k.find(key) != 0 || (flags&itemTimed != 0 && expiry <= k.now) {
 		s.Fail(op.ErrCorrupt)
 		return text
 	}

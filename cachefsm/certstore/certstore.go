@@ -87,7 +87,7 @@ func (s *StateMachine) Apply(_ uint64, at time.Duration, o []byte) op.Result {
 	}
 	current, found := s.items[key]
 	switch {
-	case !r.Done() || kind != kindPut && kind != kindSwap || len(key) > maxKey || strings.Contains(key, "\n") || len(value) > maxValue || ttl > uint64(maxTTL):
+	case !r.Done() || (kind != kindPut && kind != kindSwap) || len(key) > maxKey || strings.Contains(key, "\n") || len(value) > maxValue || ttl > uint64(maxTTL):
 		return op.Result{Code: op.Invalid}
 	case kind == kindSwap && found && !bytes.Equal(current.value, old):
 		return op.Result{Code: op.Exists}
@@ -110,7 +110,7 @@ func (s *StateMachine) Read(o []byte) (result op.Result) {
 	kind := r.Byte()
 	key := string(r.Bytes())
 	switch {
-	case !r.Done() || kind != kindGet && kind != kindList:
+	case !r.Done() || (kind != kindGet && kind != kindList):
 		result.Code = op.Invalid
 	case kind == kindGet:
 		result.Bytes = s.items[key].value

@@ -35,7 +35,7 @@ func (l *Lock) size() int {
 }
 
 // Covers reports whether l applies to path, either directly or as a deep lock on an ancestor.
-func (l *Lock) Covers(path string) bool { return l.Path == path || l.Deep && IsBelow(l.Path, path) }
+func (l *Lock) Covers(path string) bool { return l.Path == path || (l.Deep && IsBelow(l.Path, path)) }
 
 // Set is a collection of locks, indexed by token and by path. A path consists of slash-separated segments; a descendant
 // of a collection starts with the collection's path and a slash.

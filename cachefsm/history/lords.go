@@ -57,7 +57,7 @@ func (s *state) observeLease(before, after lord.State, explained Cause, at time.
 		}
 		l.cause = endCause(before, after.Reason, l.explained)
 	}
-	if after.RenewSeq > before.RenewSeq || after.Phase == lord.Vacant && after.Reason == lord.Planned {
+	if after.RenewSeq > before.RenewSeq || (after.Phase == lord.Vacant && after.Reason == lord.Planned) {
 		l.activeAt = at
 		l.activeWall = s.wall(at)
 	}

@@ -19,7 +19,7 @@ type UnlordResult struct {
 
 // Supersedes reports whether r is newer than old: it is of a later epoch, or resolves the failure of the same one.
 func (r UnlordResult) Supersedes(old UnlordResult) bool {
-	return r.Epoch > old.Epoch || r.Epoch == old.Epoch && r.Failure == "" && old.Failure != ""
+	return r.Epoch > old.Epoch || (r.Epoch == old.Epoch && r.Failure == "" && old.Failure != "")
 }
 
 // Blocked reports whether the holder keeps the lease because an unlord hook has failed.

@@ -41,7 +41,7 @@ func (r *Reader) longUvarint() uint64 {
 	var v uint64
 	for i, c := range r.b[r.pos:] {
 		if c < 0x80 {
-			if i >= binary.MaxVarintLen64 || i == binary.MaxVarintLen64-1 && c > 1 {
+			if i >= binary.MaxVarintLen64 || (i == binary.MaxVarintLen64-1 && c > 1) {
 				break // overflows 64 bits
 			}
 			r.pos += i + 1

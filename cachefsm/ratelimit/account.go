@@ -194,6 +194,6 @@ func (k *account) permits(h *holder, pending int64) bool {
 		// If the holder is lost, its allowance must be reserved in the period that would have counted the request.
 		end := k.cal.end(r.Kind)
 		i := k.findQuota(r.Kind)
-		return k.cal.until(end) < periodMargin || end > h.leaseEnd.end(r.Kind) || i >= 0 && k.entries[i].series.param() > end
+		return k.cal.until(end) < periodMargin || end > h.leaseEnd.end(r.Kind) || (i >= 0 && k.entries[i].series.param() > end)
 	})
 }

@@ -28,7 +28,7 @@ func decide(items []debitItem, accounts []account, grace time.Duration) (v verdi
 		if c.shadow {
 			continue
 		}
-		refused = refused || st.Over && !st.mayFitWithin(c.wait) || st.full && k.queuedBefore(k.ticket) >= MaxQueue
+		refused = refused || (st.Over && !st.mayFitWithin(c.wait)) || (st.full && k.queuedBefore(k.ticket) >= MaxQueue)
 		full = full || st.full
 		blocked = blocked || st.Over
 		undecided = undecided || st.undecided
@@ -81,7 +81,7 @@ func (v *verdict) book(items []debitItem, accounts []account, grace time.Duratio
 // debit checks all limits of the op, and debits them only if none refuses the request.
 func (s *state) debit(d *decoder, serial uint64) op.Result {
 	terms, n := d.debit(&s.items)
-	if !d.done() || terms.ttl > 0 && s.reservations.has(terms.id) {
+	if !d.done() || (terms.ttl > 0 && s.reservations.has(terms.id)) {
 		return op.Result{Code: op.Invalid}
 	}
 	items := s.items[:n]

@@ -32,7 +32,7 @@ func AllowanceSize(rates []Rate) int64 {
 	size := int64(MaxCount)
 	for _, r := range rates {
 		switch {
-		case r.Kind == Concurrency || r.N < shortDivisor || r.Kind == Window && r.Period < time.Second:
+		case r.Kind == Concurrency || r.N < shortDivisor || (r.Kind == Window && r.Period < time.Second):
 			return 0
 		case r.Kind == Window && r.Period <= time.Minute:
 			size = min(size, r.N/shortDivisor)

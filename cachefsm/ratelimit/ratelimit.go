@@ -164,7 +164,7 @@ type Check struct {
 // calendar returns the calendar periods of c.Now. It saves that work if the key cannot have a quota in the table t.
 func (c *Check) calendar(t *table) calendar {
 	isQuota := func(r Rate) bool { return r.Kind == Day || r.Kind == Month }
-	if slices.ContainsFunc(c.Rates, isQuota) || t != nil && t.settings.overrides > 0 {
+	if slices.ContainsFunc(c.Rates, isQuota) || (t != nil && t.settings.overrides > 0) {
 		return calendarAt(c.Now)
 	}
 	return calendar{}

@@ -183,7 +183,7 @@ func readTable(in snapshotReader) *table {
 		es = es[:0]
 		for k := in.int(); k > 0 && in.Err() == nil; k-- {
 			e := entry{series(in.int()), time.Duration(in.int()), in.int()}
-			in.require(e.series.kind() == fenceKind || e.series == slotSeries || e.isTicket() || e.series.valid() && e.value <= MaxCount)
+			in.require(e.series.kind() == fenceKind || e.series == slotSeries || e.isTicket() || (e.series.valid() && e.value <= MaxCount))
 			es = append(es, e)
 		}
 		in.require(len(es) > 0)

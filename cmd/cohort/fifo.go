@@ -114,7 +114,7 @@ func checkFIFO(file *os.File) error {
 	switch {
 	case info.Mode().Type() != fs.ModeNamedPipe:
 		return errors.New("is not a FIFO")
-	case !ok || owner.Uid != 0 && int(owner.Uid) != os.Getuid():
+	case !ok || (owner.Uid != 0 && int(owner.Uid) != os.Getuid()):
 		return errors.New("belongs to another user, who could control the node")
 	}
 	return nil

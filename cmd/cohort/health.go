@@ -143,7 +143,7 @@ func printNodeHealth(w io.Writer, s api.Status) {
 
 // larger returns the larger of two measurements, either of which may be unknown.
 func larger[T cmp.Ordered](a, b *T) *T {
-	if a == nil || b != nil && *b > *a {
+	if a == nil || (b != nil && *b > *a) {
 		return b
 	}
 	return a

@@ -75,7 +75,7 @@ found, and 128+N if signal N killed it.`,
 			}
 			o.Name = args[0]
 			o.StopGrace = max(o.StopGrace, time.Millisecond) // zero would select the default
-			o.Nonblock = o.Nonblock || o.Timeout == 0 && cmd.Flags().Changed("timeout")
+			o.Nonblock = o.Nonblock || (o.Timeout == 0 && cmd.Flags().Changed("timeout"))
 			client, err := c.dialForLock(socket)
 			if err != nil {
 				return err
@@ -212,7 +212,7 @@ func (p *lockedProgram) forwardSignals(stop func()) (finish func()) {
 			if p.guardian != nil {
 				p.guardian.Forward(sig, stops)
 			}
-			if stops || p.guardian == nil && (sig == syscall.SIGHUP || sig == syscall.SIGQUIT) {
+			if stops || (p.guardian == nil && (sig == syscall.SIGHUP || sig == syscall.SIGQUIT)) {
 				p.stopSignal = cmp.Or(p.stopSignal, sig)
 				stop()
 			}

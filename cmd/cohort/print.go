@@ -213,7 +213,7 @@ func printDaemons(w io.Writer, s api.Status) {
 
 // formatDaemonState returns the state of d, followed by its health if the state alone would mislead.
 func formatDaemonState(d api.Daemon) string {
-	if d.Health == "unhealthy" || d.Health == "starting" && d.State == "running" {
+	if d.Health == "unhealthy" || (d.Health == "starting" && d.State == "running") {
 		return d.State + " (" + d.Health + ")"
 	}
 	return d.State

@@ -133,7 +133,7 @@ func rolloutRank(s api.Status, changes api.Changes) (rank int) {
 	lord := false
 	for _, l := range s.Legions {
 		if m := legionMember(l, s.Node); slices.Contains(changes.Legions, l.Name) {
-			broken = broken || m.CheckFailing || hasFailed(m) && !l.IsLord
+			broken = broken || m.CheckFailing || (hasFailed(m) && !l.IsLord)
 			lord = lord || l.IsLord
 		}
 	}
@@ -228,7 +228,7 @@ func waitForRenewals(ctx context.Context, client memberClient, nodes []nodeReloa
 			for _, l := range s.Legions {
 				before, polled := validFor[l.Name]
 				validFor[l.Name] = l.ValidFor
-				renewed[l.Name] = renewed[l.Name] || polled && l.ValidFor > before
+				renewed[l.Name] = renewed[l.Name] || (polled && l.ValidFor > before)
 				all = all && (renewed[l.Name] || !l.IsLord)
 			}
 			return all

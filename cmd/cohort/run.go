@@ -168,7 +168,7 @@ func completeConfigFile(*cobra.Command, []string, string) ([]cobra.Completion, c
 // wantsHelp detects a help request for subcommands that disable cobra's flag parsing. No configuration option is named
 // "help".
 func wantsHelp(args []string) bool {
-	return slices.Contains(args, "--help") || len(args) == 1 && (args[0] == "-h" || args[0] == "help")
+	return slices.Contains(args, "--help") || (len(args) == 1 && (args[0] == "-h" || args[0] == "help"))
 }
 
 func loadConfig(cmd *cobra.Command, args []string, texts map[string][]byte) (*config.Config, error) {

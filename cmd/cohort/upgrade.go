@@ -80,7 +80,7 @@ func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 	settle := cmd.Flags().Duration("settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
-		case *settle < 0 || !*all && cmd.Flags().Changed("settle"):
+		case *settle < 0 || (!*all && cmd.Flags().Changed("settle")):
 			return usageError{errors.New("--settle requires --all, and must not be negative")}
 		case *all && cmd.Flags().Changed("binary"):
 			return usageError{errors.New("--binary cannot be used with --all; install the new binary on each node")}
@@ -148,7 +148,7 @@ func waitUpgraded(ctx context.Context, status func(context.Context) (api.Status,
 		default:
 			since = time.Now()
 		}
-		if back && (after.Incarnation != before.Incarnation || after.Upgrade.Ready || !hasLeaders(before) && after.Upgrade.Gap > 0) {
+		if back && (after.Incarnation != before.Incarnation || after.Upgrade.Ready || (!hasLeaders(before) && after.Upgrade.Gap > 0)) {
 			return after, nil
 		}
 		select {
@@ -222,7 +222,7 @@ func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult 
 		case d.PID == 0:
 		case slices.ContainsFunc(after.Daemons, func(o api.Daemon) bool { return o.PID == d.PID && o.Name == d.Name }):
 			out.Daemons++
-		case after.Incarnation == before.Incarnation && (slices.Contains(reconfigured, d.Legion) || d.Legion == "" && slices.Contains(changedDaemons, d.Name)):
+		case after.Incarnation == before.Incarnation && (slices.Contains(reconfigured, d.Legion) || (d.Legion == "" && slices.Contains(changedDaemons, d.Name))):
 			changed("daemon %s, process %d, was stopped", d.Name, d.PID)
 		case isUnhealthy(d): // it exits with or without a reload
 		default:

@@ -209,7 +209,7 @@ func (g *authAction) countsAsFailure(r *router.Request, res Result) bool {
 		return false
 	}
 	inconclusive := r.Value(outageKey{}) != nil || r.Value(forbiddenKey{}) != nil
-	return known || rejected && !inconclusive
+	return known || (rejected && !inconclusive)
 }
 
 // hasLaterActionForScheme reports whether a later action in the chain will check the same credentials.
@@ -298,7 +298,7 @@ func (g *authAction) callBackend(ctx context.Context, c Credentials) (res Result
 				res.Outcome = Reject
 			}
 		}
-		if res.Outcome >= throttled || res.Outcome == Accept && res.User == "" {
+		if res.Outcome >= throttled || (res.Outcome == Accept && res.User == "") {
 			res = Result{Outcome: Unavailable, Reason: "backend returned an invalid result (unknown outcome, or accept without a user name)"}
 		}
 	}()

@@ -89,7 +89,7 @@ func constantTimeEqual(a, b string) bool {
 // newSHA1Verifier parses {SHA} and {SSHA} hashes: the base64 encoding of a SHA-1 digest followed by the salt.
 func newSHA1Verifier(text string, salted bool) (passwordVerifier, error) {
 	raw, err := base64.StdEncoding.DecodeString(text)
-	if err != nil || len(raw) < sha1.Size || !salted && len(raw) != sha1.Size {
+	if err != nil || len(raw) < sha1.Size || (!salted && len(raw) != sha1.Size) {
 		return passwordVerifier{}, errMalformedHash
 	}
 	want := raw[:sha1.Size]

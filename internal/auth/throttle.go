@@ -228,7 +228,7 @@ func normalizeUser(user string) string { return strings.ToLower(strings.TrimSpac
 
 // keyFor returns the key under which the rule counts the subject's failures, or false if the rule does not apply.
 func (r *throttleRule) keyFor(k *keyedHasher, c throttleSubject) (m macSum, ok bool) {
-	if r.byNet && c.net == "" || r.byUser && c.user == "" {
+	if (r.byNet && c.net == "") || (r.byUser && c.user == "") {
 		return m, false
 	}
 	if !r.byNet && !c.knownNetwork {
@@ -249,7 +249,7 @@ type throttleDecision struct {
 
 // check returns the throttle's decision for a login attempt without counting it.
 func (t *loginThrottle) check(c Credentials) throttleDecision {
-	if len(t.rules) == 0 || t.shared == nil && t.empty() {
+	if len(t.rules) == 0 || (t.shared == nil && t.empty()) {
 		return throttleDecision{}
 	}
 	return t.applyRules(subjectOf(c), 0)

@@ -74,7 +74,7 @@ func (c *Cluster) checkAddressChange() error {
 	ctx, cancel := context.WithTimeout(c.ctx, joinInterval)
 	defer cancel()
 	now, errGuess := c.cfg.detectOwnIP(ctx, c.dialer.net, c.resolver)
-	if err != nil || errGuess != nil || slices.Contains(c.lastLocalAddrs, now) && c.hasNoLivePeer() || now.Is4() != c.self.Addr().Is4() {
+	if err != nil || errGuess != nil || (slices.Contains(c.lastLocalAddrs, now) && c.hasNoLivePeer()) || now.Is4() != c.self.Addr().Is4() {
 		c.addrLostAt = time.Time{}
 		return nil
 	}
@@ -135,7 +135,7 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 		return listed[0], nil
 	}
 	candidates := four
-	if len(four) == 0 || len(six) > 0 && len(peers) > 0 && !slices.ContainsFunc(peers, netip.Addr.Is4) {
+	if len(four) == 0 || (len(six) > 0 && len(peers) > 0 && !slices.ContainsFunc(peers, netip.Addr.Is4)) {
 		candidates = six
 	}
 	switch len(candidates) {

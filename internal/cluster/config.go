@@ -27,7 +27,7 @@ type Config struct {
 // MaySplit reports whether Expect is so small compared with Join that disjoint sets of nodes could each bootstrap their
 // own cluster.
 func (c Config) MaySplit() bool {
-	return c.Expect > 0 && !c.Client && (2*c.Expect < len(c.Join) || c.Expect == 1 && len(c.Join) > 1)
+	return c.Expect > 0 && !c.Client && (2*c.Expect < len(c.Join) || (c.Expect == 1 && len(c.Join) > 1))
 }
 
 // MinSecretLen is the minimum length of a secret. Any client that reaches the port can obtain a certificate and use it
@@ -97,7 +97,7 @@ func (c Config) isLoopback(addr string) bool {
 		return false
 	}
 	ip, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && ip.IsLoopback()
+	return host == "localhost" || (err == nil && ip.IsLoopback())
 }
 
 func checkName(name string) error {
@@ -122,7 +122,7 @@ func checkHostPort(addr string, own bool) error {
 		return errors.New("the host is missing")
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
-	if err != nil || n == 0 && !own {
+	if err != nil || (n == 0 && !own) {
 		return fmt.Errorf("%q is not a port number", port)
 	}
 	if ip, err := netip.ParseAddr(host); err == nil && ip.IsUnspecified() && !own {

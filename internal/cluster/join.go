@@ -160,7 +160,7 @@ func (c *Cluster) joinRound(first func()) error {
 		}
 	}
 	c.joins.setFailures(failed)
-	if len(addrs) == 0 || mayRecover || c.ctx.Err() != nil || !c.hasNoLivePeer() || c.isSoleVoter != nil && c.isSoleVoter() {
+	if len(addrs) == 0 || mayRecover || c.ctx.Err() != nil || !c.hasNoLivePeer() || (c.isSoleVoter != nil && c.isSoleVoter()) {
 		return nil
 	}
 	return foreign
@@ -256,7 +256,7 @@ func (j *joinTracker) logResult(c *Cluster, addr string, err error) {
 		now = joinRefusedOnce // normal when nodes start together; log it only if it persists
 	}
 	j.logged[addr] = now
-	if was == now || now == joinRefusedOnce || c.ctx.Err() != nil || c.shuttingDown != nil && c.shuttingDown() {
+	if was == now || now == joinRefusedOnce || c.ctx.Err() != nil || (c.shuttingDown != nil && c.shuttingDown()) {
 		return
 	}
 	var foreign *ForeignClusterError

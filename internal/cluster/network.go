@@ -130,7 +130,7 @@ func isBoundTo(bound net.Addr, addr string) bool {
 	}
 	ip, ok := netip.AddrFromSlice(want.IP)
 	ip = ip.Unmap()
-	same := unmap(have).Addr() == ip || have.Addr().IsUnspecified() && (!ok || ip.IsUnspecified())
+	same := unmap(have).Addr() == ip || (have.Addr().IsUnspecified() && (!ok || ip.IsUnspecified()))
 	return same && (want.Port == 0 || want.Port == int(have.Port()))
 }
 

@@ -78,7 +78,7 @@ func (o *rateLimitedLog) record(from net.Addr, err error) {
 func (o *rateLimitedLog) flush(log *slog.Logger, msg string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.count == 0 || !o.lastLogged.IsZero() && time.Since(o.lastLogged) < rateLimitedLogInterval {
+	if o.count == 0 || (!o.lastLogged.IsZero() && time.Since(o.lastLogged) < rateLimitedLogInterval) {
 		return
 	}
 	log.Warn(msg, "count", o.count, "last_from", o.from.String(), "err", o.err)

@@ -93,7 +93,7 @@ func (pp *preprocessor) takesValue(key, next string) bool {
 		return false
 	case isOption && o.kind == kindBool:
 		_, err := parseStrictBool(next)
-		return err == nil || o.acceptsText && !isFileName(next)
+		return err == nil || (o.acceptsText && !isFileName(next))
 	}
 	return !isOption || o.kind != kindBare
 }
@@ -122,7 +122,7 @@ func NamesFile(args []string) bool {
 	for _, word := range args {
 		name, dashes := strings.CutPrefix(word, "--")
 		name, _, _ = strings.Cut(name, "=")
-		if dashes && slices.Contains(includeDirectives, ld.options[name].name) || !dashes && isFileName(word) {
+		if (dashes && slices.Contains(includeDirectives, ld.options[name].name)) || (!dashes && isFileName(word)) {
 			return true
 		}
 	}
@@ -149,7 +149,7 @@ func SplitArgs(args []string) (path string, rest []string) {
 		key, value, hasValue := strings.Cut(key, "=")
 		flag := i - 1
 		if _, err := parseStrictBool(word); err == nil && !hasValue {
-			if i+1 == len(args) || strings.HasPrefix(args[i+1], "-") || hasFile && i+2 == first.line {
+			if i+1 == len(args) || strings.HasPrefix(args[i+1], "-") || (hasFile && i+2 == first.line) {
 				continue
 			}
 			i++

@@ -68,7 +68,7 @@ func leadingInt(s string) int64 {
 	for i, c := range []byte(s) {
 		if c >= '0' && c <= '9' {
 			end = i + 1
-		} else if i > 0 || c != '-' && c != '+' {
+		} else if i > 0 || (c != '-' && c != '+') {
 			break
 		}
 	}

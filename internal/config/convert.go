@@ -227,7 +227,7 @@ func (w *converter) writeOption(e entry, line string) {
 	}
 	isFree := syntax.IsName(e.key) && w.options[e.key].name == "" && lookupUWSGIOption(e.key).class == classUnknown
 	switch {
-	case disp == dispositionSupported, !w.unreferenced[e.key] && (w.referenced.used[e.key] || w.used[e.key] && !isFree):
+	case disp == dispositionSupported, !w.unreferenced[e.key] && (w.referenced.used[e.key] || (w.used[e.key] && !isFree)):
 		fmt.Fprintln(&w.out, line)
 	case isFree && !errors.As(reason, new(misspellingError)):
 		w.writePlaceholder(e, line, reason != nil)

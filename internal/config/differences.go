@@ -17,11 +17,11 @@ func (ld *loader) noticeDifferences(entries []entry) {
 		if !e.placeholder {
 			has.router = has.router || slices.Contains(httpRouterListeners, e.key)
 			has.socket = has.socket || slices.Contains([]string{"http-socket", "http11-socket", "https-socket"}, e.key)
-			has.manageScriptName = has.manageScriptName || e.key == "manage-script-name" && parseBool(e.value)
+			has.manageScriptName = has.manageScriptName || (e.key == "manage-script-name" && parseBool(e.value))
 		}
 	}
 	for _, e := range entries {
-		if o, isOption := ld.options[e.key]; !isOption || e.placeholder || e.section != "uwsgi" || o.kind == kindBool && !parseBool(e.value) {
+		if o, isOption := ld.options[e.key]; !isOption || e.placeholder || e.section != "uwsgi" || (o.kind == kindBool && !parseBool(e.value)) {
 			continue
 		}
 		if text := ld.difference(e, has); text != "" {

@@ -76,7 +76,7 @@ func (p *legionParser) setLegion(e entry) error {
 	derived := secret == "" && addr == ""
 	cipher, secret, found := strings.Cut(secret, ":")
 	n, err := strconv.ParseInt(valor, 10, 64)
-	if err != nil || !syntax.IsName(name) || !derived && (!found || !syntax.IsName(cipher) || secret == "") {
+	if err != nil || !syntax.IsName(name) || (!derived && (!found || !syntax.IsName(cipher) || secret == "")) {
 		return errLegionSyntax
 	}
 	if n < 0 || n > maxValor {

@@ -116,7 +116,7 @@ func (ld *loader) dropOverridden(entries []entry) []entry {
 		o, isOption := ld.options[e.key]
 		if isOption && !e.placeholder {
 			winner := last[o.slot]
-			if o.kind.single() && i != winner || o.kind == kindAddressList && entries[winner].fromCommandLine() && !e.fromCommandLine() {
+			if (o.kind.single() && i != winner) || (o.kind == kindAddressList && entries[winner].fromCommandLine() && !e.fromCommandLine()) {
 				ld.warnOverriddenSubscriptionServer(e, entries[winner])
 				continue
 			}

@@ -87,7 +87,7 @@ func (m magicExpander) expandLine(line string) (out string, warnings []string) {
 // isTrailingPercent reports whether a percent sign followed by after ends the line or, in a non-INI file, a quoted
 // string. uWSGI would consume the newline or the quote.
 func (m magicExpander) isTrailingPercent(after string) bool {
-	return after == "" || after == "\r" || m.file.format != syntax.INI && (after[0] == '"' || after[0] == '\'')
+	return after == "" || after == "\r" || (m.file.format != syntax.INI && (after[0] == '"' || after[0] == '\''))
 }
 
 // value returns the value of the magic variable %letter. Upper-case file variables refer to the main file.

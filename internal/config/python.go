@@ -111,7 +111,7 @@ func (p *pythonParser) setServer(e entry) error {
 func (p *pythonParser) setApp(a appSpec) (err error) {
 	m := wsgi.Mount{File: a.file}
 	switch {
-	case a.command != "" || a.module != "" && a.file != "":
+	case a.command != "" || (a.module != "" && a.file != ""):
 		return errors.New("use only one of cmd, module and wsgi-file")
 	case a.proto != "http" || a.ready != "" || a.instances != 1:
 		return errors.New("proto, ready and instances require cmd; use the processes option for a Python application")

@@ -11,7 +11,7 @@ import (
 // the smart ones that belong to no legion.
 func (c *Config) RestartedByTouch() (names []string) {
 	for _, d := range c.Daemons {
-		if d.Legion != "" || d.Pidfile == "" && !daemons.WritesOwnPidfile(d) {
+		if d.Legion != "" || (d.Pidfile == "" && !daemons.WritesOwnPidfile(d)) {
 			names = append(names, d.Name)
 		}
 	}

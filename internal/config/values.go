@@ -101,7 +101,7 @@ func checkHostPort(s string, emptyHost bool) error {
 	if err == nil {
 		_, err = strconv.ParseUint(port, 10, 16)
 	}
-	if err != nil || host == "" && !emptyHost || strings.ContainsAny(host, " \t/") {
+	if err != nil || (host == "" && !emptyHost) || strings.ContainsAny(host, " \t/") {
 		want := "HOST:PORT, such as 10.0.0.1:7400"
 		if emptyHost {
 			want = "HOST:PORT or :PORT"

@@ -122,7 +122,7 @@ func addQuota(p *[]webdav.Quota) func(entry) error {
 func (p *webdavParser) setConstantProp(scope webdav.Scope, kind string) func(entry) error {
 	return func(e entry) error {
 		words := strings.SplitN(e.value, " ", 3)
-		if len(words) < 2 || kind != "text" && len(words) < 3 {
+		if len(words) < 2 || (kind != "text" && len(words) < 3) {
 			return errors.New("expected a namespace, a name and a value, separated by spaces")
 		}
 		words = append(words, "")

@@ -99,7 +99,7 @@ func mayHaveAmbiguousFraming(r *http.Request) bool {
 // unread or the end of the body is uncertain.
 func (c *clientConn) endRequest() {
 	c.body.Finish()
-	if c.lastRequest || c.state != http.StateHijacked && c.bodyPending() {
+	if c.lastRequest || (c.state != http.StateHijacked && c.bodyPending()) {
 		c.noReuse.Store(true)
 	}
 }

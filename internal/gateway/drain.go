@@ -75,7 +75,7 @@ func (g *Gateway) drain() bool {
 	tick := time.NewTicker(drainPollInterval)
 	defer tick.Stop()
 	busy := func() bool { return g.activeConns.Load() > 0 || g.streams.Load() > 0 }
-	for busy() || g.newConns.Load() > 0 && time.Since(start) < firstRequestTimeout {
+	for busy() || (g.newConns.Load() > 0 && time.Since(start) < firstRequestTimeout) {
 		if time.Since(start) > g.cfg.StopGrace {
 			return !busy()
 		}

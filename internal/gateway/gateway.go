@@ -263,7 +263,7 @@ func (g *Gateway) serve(w http.ResponseWriter, r *http.Request) {
 	case g.cfg.LimitPost > 0 && r.Body != http.NoBody: // leave NoBody unwrapped, so that net/http does not wait for a body
 		r.Body = http.MaxBytesReader(w, r.Body, g.cfg.LimitPost)
 	}
-	if ours && (c.evicted.Load() || !c.memory.HasRoom()) || !g.budget.Acquire(requestDescriptors) {
+	if (ours && (c.evicted.Load() || !c.memory.HasRoom())) || !g.budget.Acquire(requestDescriptors) {
 		g.reject(w, r, http.StatusServiceUnavailable)
 		return
 	}
@@ -353,7 +353,7 @@ func hasControlChar(target string) bool {
 			return false
 		}
 		first, second := rest[i+1], rest[i+2]|0x20
-		if first == '0' || first == '1' || first == '7' && second == 'f' {
+		if first == '0' || first == '1' || (first == '7' && second == 'f') {
 			return true
 		}
 		rest = rest[i+1:]

@@ -46,7 +46,7 @@ func (f *frameScanner) scan(p []byte, visit func(part []byte, offset int, last b
 			n := copy(f.header[f.seen:], p)
 			f.seen = f.seen + n
 			p = p[n:]
-			if f.seen < frameHeaderSize || len(p) == 0 && f.length() > 0 {
+			if f.seen < frameHeaderSize || (len(p) == 0 && f.length() > 0) {
 				return
 			}
 		}

@@ -70,10 +70,10 @@ func (l ListenerConfig) matchesAddr(addr string) bool {
 	ip := net.ParseIP(host)
 	ownIP := net.ParseIP(own)
 	if own != "" && (ownIP == nil || !ownIP.IsUnspecified()) {
-		return host == own || ip != nil && ip.Equal(ownIP)
+		return host == own || (ip != nil && ip.Equal(ownIP))
 	}
 	local, _ := net.InterfaceAddrs() // a wildcard listener accepts on every local address
-	return host == "" || ip != nil && (ip.IsLoopback() || ip.IsUnspecified()) || slices.ContainsFunc(local, func(a net.Addr) bool {
+	return host == "" || (ip != nil && (ip.IsLoopback() || ip.IsUnspecified())) || slices.ContainsFunc(local, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)
 		return ok && n.IP.Equal(ip)
 	})

@@ -69,7 +69,7 @@ func (c Config) applyPermissions(path string) error {
 	}
 	h := c.SocketOwner
 	stat := info.Sys().(*syscall.Stat_t)
-	if h == nil || (h.UID < 0 || h.UID == int(stat.Uid)) && (h.GID < 0 || h.GID == int(stat.Gid)) {
+	if h == nil || ((h.UID < 0 || h.UID == int(stat.Uid)) && (h.GID < 0 || h.GID == int(stat.Gid))) {
 		return nil
 	}
 	err = os.Chown(path, c.SocketOwner.UID, c.SocketOwner.GID)

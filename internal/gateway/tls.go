@@ -183,7 +183,7 @@ func (c *certReloader) reload() error {
 	if err == nil {
 		c.failure = ""
 	}
-	if err == nil || c.config == nil && errors.Is(err, errCertValidity) {
+	if err == nil || (c.config == nil && errors.Is(err, errCertValidity)) {
 		c.versions = stamps
 		c.config = config
 	}

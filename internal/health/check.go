@@ -53,7 +53,7 @@ func NewCheck(target string) (Check, error) {
 		}
 	case strings.HasPrefix(target, httpPrefix):
 		u, err := url.Parse(target)
-		if err != nil || u.Hostname() == "" || u.Port() != "" && !isPort(u.Port()) || strings.ContainsAny(target, " \t") {
+		if err != nil || u.Hostname() == "" || (u.Port() != "" && !isPort(u.Port())) || strings.ContainsAny(target, " \t") {
 			return Check{}, errors.New("invalid HTTP check: use a URL such as http://127.0.0.1:8000/health")
 		}
 	case strings.HasPrefix(target, commandPrefix):

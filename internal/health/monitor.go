@@ -277,7 +277,7 @@ func (m *Monitor) restartIfUnhealthy(w *watchedDaemon, s daemons.Status) {
 	m.mu.Lock()
 	r := w.record
 	m.mu.Unlock()
-	if !r.Running || r.Check.State != Unhealthy || w.restartedRun.Equal(r.Started) || w.legion != "" && m.deps.Paused(w.legion) {
+	if !r.Running || r.Check.State != Unhealthy || w.restartedRun.Equal(r.Started) || (w.legion != "" && m.deps.Paused(w.legion)) {
 		return
 	}
 	delay := r.restartDelay()
@@ -363,7 +363,7 @@ func (m *Monitor) Legion(name string, epoch uint64) LegionReport {
 	out := LegionReport{Daemons: Healthy}
 	for _, mc := range m.machine {
 		t := &mc.tracker
-		if mc.check.Legion == name && (t.State == Unhealthy || epoch == 0 && !t.Passed && t.Error != "") {
+		if mc.check.Legion == name && (t.State == Unhealthy || (epoch == 0 && !t.Passed && t.Error != "")) {
 			out.CheckFailing = true
 			out.Reason = "legion-check failed: " + cmp.Or(t.Error, "it is recovering")
 		}

@@ -160,8 +160,8 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 	}
 	seen := counts.Peek(checks)
 	// If only shadow limits apply and all are over, a debit would change nothing either.
-	if !seen.Allowed || !slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) &&
-		!slices.ContainsFunc(charges, func(c charge) bool { return !c.limit.Shadow }) {
+	if !seen.Allowed || (!slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) &&
+		!slices.ContainsFunc(charges, func(c charge) bool { return !c.limit.Shadow })) {
 		return l.conclude(charges, checks, seen, nil)
 	}
 	var result ratelimit.Decision

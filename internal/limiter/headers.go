@@ -122,7 +122,7 @@ func (d *Decision) tightest(include func(*limit) bool, costsOnly bool) (best *ra
 	bestShadow := false
 	for i := range d.statuses {
 		lim := d.charges[i].limit
-		if !include(lim) || !d.Allowed && i != d.refuser || best != nil && lim.Shadow && !bestShadow {
+		if !include(lim) || (!d.Allowed && i != d.refuser) || (best != nil && lim.Shadow && !bestShadow) {
 			continue
 		}
 		for j := range d.statuses[i].Rates {
@@ -130,7 +130,7 @@ func (d *Decision) tightest(include func(*limit) bool, costsOnly bool) (best *ra
 			if costsOnly && r.Kind == ratelimit.Concurrency && len(d.statuses[i].Rates) > 1 {
 				continue
 			}
-			if best == nil || bestShadow && !lim.Shadow || r.Remaining < best.Remaining || r.Remaining == best.Remaining && r.Reset > best.Reset {
+			if best == nil || (bestShadow && !lim.Shadow) || r.Remaining < best.Remaining || (r.Remaining == best.Remaining && r.Reset > best.Reset) {
 				best = r
 				bestShadow = lim.Shadow
 			}

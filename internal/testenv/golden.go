@@ -51,7 +51,7 @@ func GoldenJSON[T any](t testing.TB, name string, sample T) {
 
 // unpinnedFields describes each value reachable from v that is zero or empty, and each field without a JSON name.
 func unpinnedFields(path string, v reflect.Value) (problems []string) {
-	if v.IsZero() || (v.Kind() == reflect.Slice || v.Kind() == reflect.Map) && v.Len() == 0 {
+	if v.IsZero() || ((v.Kind() == reflect.Slice || v.Kind() == reflect.Map) && v.Len() == 0) {
 		return []string{path + " is zero or empty in the sample"}
 	}
 	switch v.Kind() {
@@ -67,7 +67,7 @@ func unpinnedFields(path string, v reflect.Value) (problems []string) {
 			// The fields of an embedded struct are inlined, so its own name is not encoded.
 			inlined := field.Anonymous && reflect.Indirect(v.Field(i)).Kind() == reflect.Struct
 			tag := field.Tag.Get("json")
-			if tag == "-" || !field.IsExported() && !inlined {
+			if tag == "-" || (!field.IsExported() && !inlined) {
 				continue
 			}
 			if key, _, _ := strings.Cut(tag, ","); key == "" && !inlined {

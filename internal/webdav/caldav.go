@@ -167,7 +167,7 @@ func (r *filterParser) timeRange(e *davxml.Element) (*vobject.Range, error) {
 		}
 		*end.at = at
 	}
-	if t == (vobject.Range{}) || !t.End.IsZero() && !t.End.After(t.Start) {
+	if t == (vobject.Range{}) || (!t.End.IsZero() && !t.End.After(t.Start)) {
 		return nil, objectError(http.StatusForbidden, r.kind, "valid-filter", nil)
 	}
 	return &t, nil

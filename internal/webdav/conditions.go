@@ -118,7 +118,7 @@ func etagListContains(lines []string, tag string, strong bool) bool {
 	for item := range strings.SplitSeq(strings.Join(lines, ","), ",") {
 		item = strings.TrimSpace(item)
 		bare, weak := strings.CutPrefix(item, "W/")
-		if item == "*" || tag != "" && bare == tag && !(weak && strong) {
+		if item == "*" || (tag != "" && bare == tag && !(weak && strong)) {
 			return true
 		}
 	}

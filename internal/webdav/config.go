@@ -144,7 +144,7 @@ func (c Config) checkPrincipalBase() error {
 	if base == "" || len(c.Mounts) == 0 {
 		return nil
 	}
-	if cleaned := path.Clean(base); base != cleaned && base != cleaned+"/" || base[0] != '/' {
+	if cleaned := path.Clean(base); (base != cleaned && base != cleaned+"/") || base[0] != '/' {
 		return fmt.Errorf("webdav-principal-base: %q must be an absolute path such as /users/, without . or .. segments or repeated slashes", c.PrincipalBase)
 	}
 	if !slices.ContainsFunc(c.Mounts, func(m Mount) bool {
@@ -247,7 +247,7 @@ func (c Config) clusterKey(dir string) string {
 	rel := ""
 	for _, m := range c.Mounts {
 		rest, ok := strings.CutPrefix(dir, strings.TrimRight(absPath(m.Dir), "/"))
-		if ok && (rest == "" || rest[0] == '/') && (outer.Dir == "" || len(rest) > len(rel) || len(rest) == len(rel) && m.prefix() < outer.prefix()) {
+		if ok && (rest == "" || rest[0] == '/') && (outer.Dir == "" || len(rest) > len(rel) || (len(rest) == len(rel) && m.prefix() < outer.prefix())) {
 			outer = m
 			rel = rest
 		}

@@ -255,7 +255,7 @@ func (t *copyMoveOp) moveSidecar(p properties) error {
 // replaceDestination renames from to the destination. If either is a directory, rename cannot replace it atomically, so
 // the old destination is moved aside first. Sweep restores it if the process dies before the second rename.
 func (t *copyMoveOp) replaceDestination(from string) error {
-	if t.existing == nil || !t.existing.IsDir() && !t.source.IsDir() {
+	if t.existing == nil || (!t.existing.IsDir() && !t.source.IsDir()) {
 		return t.t.rename(from, t.to)
 	}
 	aside := join(dirOf(t.to), tempName(oldPrefix))
@@ -380,7 +380,7 @@ func (t *copyMoveOp) shouldCopy(base, dir string) bool {
 	if base == stateDir || quotaExempt(base) {
 		return false
 	}
-	return t.deep || base == sidecarDir || strings.HasSuffix(dir, "/"+sidecarDir) && base == "self" || dir == sidecarDir && base == "self"
+	return t.deep || base == sidecarDir || (strings.HasSuffix(dir, "/"+sidecarDir) && base == "self") || (dir == sidecarDir && base == "self")
 }
 
 func (t *copyMoveOp) copyFile(from, to string, info fs.FileInfo) error {

@@ -39,7 +39,7 @@ type deadPropStore struct {
 }
 
 func (d deadPropStore) usesAttr() bool {
-	return d.mode == propsXattr || d.mode == propsAuto && d.xattr
+	return d.mode == propsXattr || (d.mode == propsAuto && d.xattr)
 }
 
 func sidecarOf(name string, directory bool) string {
@@ -55,7 +55,7 @@ func (d deadPropStore) load(name string, info fs.FileInfo) (properties, error) {
 	switch {
 	case d.mode == propsOff:
 		return nil, nil
-	case d.mode == propsSidecar || d.mode == propsAuto && !d.xattr:
+	case d.mode == propsSidecar || (d.mode == propsAuto && !d.xattr):
 		return d.loadSidecar(sidecarOf(name, info.IsDir()))
 	}
 	f, err := d.open(name)
@@ -262,7 +262,7 @@ func uwsgiProperties(f *os.File) (p properties) {
 // isLocalName reports whether text is a valid XML element name without a prefix. Non-ASCII characters are accepted
 // without further checks.
 func isLocalName(text string) bool {
-	if text == "" || text[0] == '-' || text[0] == '.' || text[0] >= '0' && text[0] <= '9' {
+	if text == "" || text[0] == '-' || text[0] == '.' || (text[0] >= '0' && text[0] <= '9') {
 		return false
 	}
 	return !strings.ContainsAny(text, " \t\r\n<>&\"'/=:;|!#$%()*+,?@[\\]^`{}~\x00")

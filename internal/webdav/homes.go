@@ -18,7 +18,7 @@ import (
 // request. These paths are relative to the server root, not to a share.
 func (c *davRequest) serveWellKnown(path string) bool {
 	service, ok := strings.CutPrefix(strings.TrimRight(path, "/"), "/.well-known/")
-	if !ok || service != "carddav" && service != "caldav" || len(c.s.cfg.Mounts) == 0 {
+	if !ok || (service != "carddav" && service != "caldav") || len(c.s.cfg.Mounts) == 0 {
 		return false
 	}
 	m, _ := c.s.mountOf(c.s.cfg.PrincipalBase)
@@ -70,7 +70,7 @@ func (c *davRequest) makeHome(name string, createsOrRemoves bool) error {
 		return err
 	}
 	for i := 0; i <= len(home); i++ {
-		if i < len(home) && home[i] != '/' || createsOrRemoves && home[:i] == name {
+		if (i < len(home) && home[i] != '/') || (createsOrRemoves && home[:i] == name) {
 			continue
 		}
 		if err := c.t.mkdir(home[:i], c.dirMode(home[:i])); err != nil && !errors.Is(err, fs.ErrExist) {

@@ -144,7 +144,7 @@ func (h ifHeader) eval(state func(list ifList) (tokens []string, tag string, err
 			return false, err
 		}
 		failed := func(c ifCondition) bool {
-			is := c.tag != "" && c.tag == tag || c.token != "" && slices.Contains(tokens, c.token)
+			is := (c.tag != "" && c.tag == tag) || (c.token != "" && slices.Contains(tokens, c.token))
 			return is == c.not
 		}
 		if !slices.ContainsFunc(list.conditions, failed) {

@@ -79,7 +79,7 @@ func (c *davRequest) denied(segment string) bool {
 		normalize = vobject.Fold
 	}
 	segment = normalize(segment)
-	return isReserved(segment) || s.cfg.Dotfiles == dotDeny && strings.HasPrefix(segment, ".") ||
+	return isReserved(segment) || (s.cfg.Dotfiles == dotDeny && strings.HasPrefix(segment, ".")) ||
 		slices.ContainsFunc(s.cfg.Deny, func(pattern OptionValue) bool {
 			ok, _ := path.Match(normalize(pattern.Text), segment) // Config.Check validated the pattern
 			return ok
@@ -112,7 +112,7 @@ func join(dir, base string) string {
 
 // inside reports whether name is a descendant of dir.
 func inside(name, dir string) bool {
-	return dir == root && name != root || strings.HasPrefix(name, dir+"/")
+	return (dir == root && name != root) || strings.HasPrefix(name, dir+"/")
 }
 
 // appendHref appends the percent-encoded URL path of name, with a trailing slash for a collection.

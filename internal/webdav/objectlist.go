@@ -90,7 +90,7 @@ func (c *davRequest) listStableObjects(dir string) ([]objectVersion, error) {
 // statObject returns the file info of an object, or nil if it is missing, inaccessible or not a regular file.
 func (c *davRequest) statObject(name string) (fs.FileInfo, error) {
 	info, err := c.statIfExists(name)
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ELOOP) || info != nil && !info.Mode().IsRegular() {
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ELOOP) || (info != nil && !info.Mode().IsRegular()) {
 		return nil, nil
 	}
 	return info, err

@@ -103,7 +103,7 @@ func (c *davRequest) parseProppatch() (patches []propPatch, err error) {
 func (c *davRequest) protectedProps(patches []propPatch) map[davxml.Name]bool {
 	refused := map[davxml.Name]bool{}
 	for _, p := range patches {
-		if c.s.live[p.name] != nil && p.name != nameDisplay || c.props.mode == propsOff {
+		if (c.s.live[p.name] != nil && p.name != nameDisplay) || c.props.mode == propsOff {
 			refused[p.name] = true
 		}
 	}

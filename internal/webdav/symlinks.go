@@ -24,7 +24,7 @@ func (t *copyMoveOp) checkNoOverlap() error {
 		return err
 	}
 	to, err := t.t.evalSymlinks(t.to, false)
-	if err == nil && (from == to || inside(from, to) || t.source.IsDir() && inside(to, from)) { // a symlink may be inside its own target
+	if err == nil && (from == to || inside(from, to) || (t.source.IsDir() && inside(to, from))) { // a symlink may be inside its own target
 		err = errOverlap()
 	}
 	return err
@@ -56,7 +56,7 @@ func (t *copyMoveOp) isSource(existing fs.FileInfo) (bool, error) {
 // checkRelativeLinks rejects copying or moving relative symlinks to a place where they would have a different target.
 // When all symlinks are followed, this check is the only thing that confines a client to the share.
 func (t *copyMoveOp) checkRelativeLinks() error {
-	if t.t.links != linksFollow || !t.deep && t.source.IsDir() {
+	if t.t.links != linksFollow || (!t.deep && t.source.IsDir()) {
 		return nil
 	}
 	from, err := t.t.evalSymlinks(dirOf(t.name), true)

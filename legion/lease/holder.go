@@ -161,7 +161,7 @@ func (h *Holder) CheckDeadlines(now clock.Reading, out []Action) []Action {
 		return out
 	}
 	left := h.leaseLeft(now)
-	if left <= h.timing.Soft && (h.phase == Lord || h.phase == Stopping && h.graceful) {
+	if left <= h.timing.Soft && (h.phase == Lord || (h.phase == Stopping && h.graceful)) {
 		out = h.abort(lord.Lost, "the lease was not renewed in time", out)
 	}
 	if left <= h.timing.Kill && h.workload != noWorkload && !h.killed {
@@ -176,7 +176,7 @@ func (h *Holder) followState(now clock.Reading, s lord.State, w Intent, out []Ac
 	if h.phase == Idle {
 		return h.handleOffer(now, s, w, out)
 	}
-	ended := s.Epoch > h.epoch || s.Epoch == h.epoch && (s.Phase == lord.Vacant || s.Phase == lord.Revoked)
+	ended := s.Epoch > h.epoch || (s.Epoch == h.epoch && (s.Phase == lord.Vacant || s.Phase == lord.Revoked))
 	switch {
 	case ended:
 		out = h.abortLostEpoch("the lease expired or was revoked", out)
@@ -378,7 +378,7 @@ func (h *Holder) AwaitingExpiry() bool {
 
 // release requests a Release once the workload is down, and repeats it until it is committed.
 func (h *Holder) release(now clock.Reading, out []Action) []Action {
-	if h.phase != Stopping || h.workload != noWorkload || h.AwaitingExpiry() && now.MinSince(h.leaseStart) < h.timing.Lease+h.timing.Cleanup {
+	if h.phase != Stopping || h.workload != noWorkload || (h.AwaitingExpiry() && now.MinSince(h.leaseStart) < h.timing.Lease+h.timing.Cleanup) {
 		return out
 	}
 	if h.releaseSent && now.MaxSince(h.lastReleaseAt) < releaseRetry {
@@ -423,7 +423,7 @@ func (h *Holder) NextWakeup(now clock.Reading, maxWait time.Duration) time.Durat
 	}
 	if h.confirmed > 0 {
 		left := h.leaseLeft(now)
-		if h.phase == Lord || h.phase == Stopping && h.graceful {
+		if h.phase == Lord || (h.phase == Stopping && h.graceful) {
 			sooner(left - h.timing.Soft)
 		}
 		if h.workload != noWorkload && !h.killed {

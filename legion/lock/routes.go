@@ -124,7 +124,7 @@ func (s *Service) renew(r *host.Request, req api.RenewLockRequest) (any, error) 
 	if s.firstRenewal(req) {
 		s.host.Publish(host.Event{Kind: string(history.LockAcquired), Record: true, Lock: req.Name, Epoch: req.Epoch})
 	}
-	if l := s.Leases.Lock(req.Name); s.draining() || l.Epoch == req.Epoch && l.Phase == lord.Releasing {
+	if l := s.Leases.Lock(req.Name); s.draining() || (l.Epoch == req.Epoch && l.Phase == lord.Releasing) {
 		return api.RenewLockResponse{Status: api.LockReleasing}, nil
 	}
 	return api.RenewLockResponse{Status: api.LockHeld}, nil

@@ -24,7 +24,7 @@ func (c Config) Accepts(host string, port uint16) bool {
 		return false
 	}
 	ip := parseHost(own)
-	return own == "" || own == host || ip.IsUnspecified() || ip.IsValid() && ip == parseHost(host)
+	return own == "" || own == host || ip.IsUnspecified() || (ip.IsValid() && ip == parseHost(host))
 }
 
 // parseHost returns the IP address that host denotes, or the zero Addr if that requires DNS.

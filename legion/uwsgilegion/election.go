@@ -194,7 +194,7 @@ func (e *election) view(now instant) View {
 	for _, uuid := range slices.Sorted(maps.Keys(e.Peers)) {
 		peer := e.Peers[uuid]
 		p := peer.Packet
-		v.CohortLord = v.CohortLord || p.fromCohort() && p.LordSince != 0
+		v.CohortLord = v.CohortLord || (p.fromCohort() && p.LordSince != 0)
 		v.Peers = append(v.Peers, Peer{
 			Name: p.Name, UUID: uuid, Addr: peer.Addr, Valor: p.Valor, Scroll: p.Scroll, Cohort: p.fromCohort(),
 			Lord: p.LordSince != 0, Vote: p.Vote, Checksum: p.Checksum, Age: now.boot - peer.SeenAt,

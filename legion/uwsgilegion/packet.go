@@ -23,7 +23,7 @@ type Vote struct {
 
 // outranks reports whether v takes precedence over other. The greater UUID breaks a tie.
 func (v Vote) outranks(other Vote) bool {
-	return v.Valor > other.Valor || v.Valor == other.Valor && v.UUID > other.UUID
+	return v.Valor > other.Valor || (v.Valor == other.Valor && v.UUID > other.UUID)
 }
 
 // Packet is one announcement. Its JSON form is part of [State].

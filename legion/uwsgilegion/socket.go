@@ -24,7 +24,7 @@ func TryListen(addr netip.AddrPort) error {
 func Conflict(a, b netip.AddrPort) bool {
 	// A multicast socket is bound to all interfaces, but shares its port with other multicast sockets.
 	wildcard := func(ip netip.Addr) bool { return ip.IsUnspecified() || ip.IsMulticast() || ip == broadcastAddr }
-	if a.Port() != b.Port() || a.Addr().IsMulticast() && b.Addr().IsMulticast() {
+	if a.Port() != b.Port() || (a.Addr().IsMulticast() && b.Addr().IsMulticast()) {
 		return false
 	}
 	return a == b || wildcard(a.Addr()) || wildcard(b.Addr())

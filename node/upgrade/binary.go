@@ -242,7 +242,7 @@ func probeListeners(ctx context.Context, cfg *config.Config, r ConfigProbe) erro
 
 // probeAppSocket briefly binds the app socket next, unless it is the one that this process holds.
 func probeAppSocket(current, next string) error {
-	if _, err := os.Lstat(next); next == "" || next == current && err == nil {
+	if _, err := os.Lstat(next); next == "" || (next == current && err == nil) {
 		return nil
 	}
 	l, err := apiserver.ListenApp(next)

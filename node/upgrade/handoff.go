@@ -323,14 +323,14 @@ func Decode(b []byte) (*Handoff, error) {
 // twice, has no node identity, or has an inconsistent lease.
 func (h *Handoff) validate() error {
 	all := h.fds()
-	if len(all) > 0 && all[0] < 3 || len(slices.Compact(slices.Clone(all))) < len(all) {
+	if (len(all) > 0 && all[0] < 3) || len(slices.Compact(slices.Clone(all))) < len(all) {
 		return fmt.Errorf("handoff has invalid or duplicate file descriptors %v", all)
 	}
 	if h.ID == "" || h.Incarnation == 0 || h.Count < 1 {
 		return errors.New("handoff has no node identity")
 	}
 	for name, l := range h.Legions {
-		if l == nil || l.Epoch != 0 && (l.RenewSeq == 0 || l.Timing.Lease <= 0) {
+		if l == nil || (l.Epoch != 0 && (l.RenewSeq == 0 || l.Timing.Lease <= 0)) {
 			return fmt.Errorf("handoff has an invalid epoch for legion %s", name)
 		}
 	}

@@ -214,7 +214,7 @@ func isForwardingHeader(name string) bool {
 		return c
 	}, name)
 	const prefix = "X-Forwarded-"
-	return strings.EqualFold(name, "X-Real-IP") || len(name) >= len(prefix) && strings.EqualFold(name[:len(prefix)], prefix)
+	return strings.EqualFold(name, "X-Real-IP") || (len(name) >= len(prefix) && strings.EqualFold(name[:len(prefix)], prefix))
 }
 
 // isPunctuation reports whether c is anything but a letter, a digit or a hyphen.

@@ -92,7 +92,7 @@ func shouldCampaign(self string, term uint64, voters int, reports map[string]exi
 	own := reports[self]
 	confirmed := 0
 	for id, r := range reports {
-		if r.last > own.last || r.last == own.last && id < self {
+		if r.last > own.last || (r.last == own.last && id < self) {
 			return false
 		}
 		if r.term == term {

@@ -13,7 +13,7 @@ func (p *Prober) SinceQuorum() time.Duration { return time.Since(*p.lastQuorum.L
 func (p *Prober) NoteQuorum(at time.Time) {
 	for {
 		last := p.lastQuorum.Load()
-		if last != nil && !at.After(*last) || p.lastQuorum.CompareAndSwap(last, &at) {
+		if (last != nil && !at.After(*last)) || p.lastQuorum.CompareAndSwap(last, &at) {
 			return
 		}
 	}

@@ -243,7 +243,7 @@ func parseElements(page []byte) (elements []element, ok bool) {
 	kind := native.Uint16(page[8:])
 	count := uint64(native.Uint16(page[10:]))
 	next := pageHeaderSize + count*elementSize
-	if kind != branchPage && kind != leafPage || next > uint64(len(page)) {
+	if (kind != branchPage && kind != leafPage) || next > uint64(len(page)) {
 		return nil, false
 	}
 	if count == 0 {

@@ -52,7 +52,7 @@ type guardedSnapshotSink struct {
 func (s *guardedSnapshotSink) Close() error {
 	err := s.SnapshotSink.Close()
 	for latest := &s.store.disk.latestSnapshot; err == nil; { // a local snapshot may finish after a newer one was received
-		if last := latest.Load(); last != nil && last.Index > s.meta.Index || latest.CompareAndSwap(last, &s.meta) {
+		if last := latest.Load(); (last != nil && last.Index > s.meta.Index) || latest.CompareAndSwap(last, &s.meta) {
 			break
 		}
 	}

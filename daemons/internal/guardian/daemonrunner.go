@@ -172,12 +172,12 @@ func (k *daemonRunner) stepStarting(g *guardianProcess, now clock.Reading) {
 // accepts only descendants of the guardian or of an adopted copy, which rules out unrelated processes.
 func (k *daemonRunner) adoptFromPidfile(g *guardianProcess) bool {
 	pid, err := proc.ReadPidfile(k.spec.Pidfile)
-	if err != nil || k.child != nil && k.child.pid == pid && !k.child.execFinished() {
+	if err != nil || (k.child != nil && k.child.pid == pid && !k.child.execFinished()) {
 		return false
 	}
 	p, err := proc.Stat(pid)
 	k.external.Refresh()
-	if err != nil || p.IsZombie() || !proc.IsDescendant(p, g.self) && !k.external.Contains(p) {
+	if err != nil || p.IsZombie() || (!proc.IsDescendant(p, g.self) && !k.external.Contains(p)) {
 		return false
 	}
 	fd, err := p.OpenPidfd()

@@ -41,9 +41,9 @@ func (h *hookSequence) step(g *guardianProcess, now clock.Reading, unlord bool) 
 		g.killTagged(hookTag)
 		signalGroup(h.current.pid, unix.SIGKILL)
 	}
-	for h.current == nil && h.next < len(h.commands) && (unlord || !h.failed && g.deadline.MayStart(now)) {
+	for h.current == nil && h.next < len(h.commands) && (unlord || (!h.failed && g.deadline.MayStart(now))) {
 		// Without a lease, a failed hook is not retried: another node may be lord.
-		if unlord && (h.results[h.next] == protocol.ExitSuccess || h.results[h.next] != "" && g.deadline.Forever) {
+		if unlord && (h.results[h.next] == protocol.ExitSuccess || (h.results[h.next] != "" && g.deadline.Forever)) {
 			h.next++
 			continue
 		}

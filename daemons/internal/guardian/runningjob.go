@@ -139,7 +139,7 @@ func (e *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus
 // finish kills the processes that the job left behind, drains its output and reports the result to the node. It
 // requires two empty scans, because a process has no readable environment, and thus no tag, for a moment during exec.
 func (e *runningJob) finish(g *guardianProcess, now clock.Reading) {
-	if left := g.killTagged(e.tag()); left > 0 || !e.scannedEmpty && !g.childless {
+	if left := g.killTagged(e.tag()); left > 0 || (!e.scannedEmpty && !g.childless) {
 		e.scannedEmpty = left == 0
 		return
 	}

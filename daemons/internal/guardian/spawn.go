@@ -77,7 +77,7 @@ func (g *guardianProcess) forkHelper(args []string, attr *syscall.ProcAttr, sour
 	default:
 		p.maxAge = t.Lease - t.Soft - deadline.StartMargin
 	}
-	if !unlordHook && (g.eof || g.phase >= phaseStopping) || p.expired(now) {
+	if (!unlordHook && (g.eof || g.phase >= phaseStopping)) || p.expired(now) {
 		g.closeBarrier(l) // the helper reads EOF and exits
 		l.execError = execTooLate
 		return l, nil

@@ -39,7 +39,7 @@ type evidence struct {
 
 // identity requires two independent observations for Confirmed, because clocks are stepped and pidfiles are copied.
 func (e evidence) identity() Identity {
-	plausible := e.usesFile || e.predatesFile && (e.runsCommand || e.detached)
+	plausible := e.usesFile || (e.predatesFile && (e.runsCommand || e.detached))
 	switch {
 	case !plausible:
 		return Unrelated

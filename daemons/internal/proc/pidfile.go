@@ -68,7 +68,7 @@ func RemovePidfile(path string, pid int) error {
 	if err != nil {
 		return fmt.Errorf("remove pidfile: %w", err)
 	}
-	if now, err := ReadPidfile(path); !os.SameFile(opened, current) || err == nil && now != pid {
+	if now, err := ReadPidfile(path); !os.SameFile(opened, current) || (err == nil && now != pid) {
 		return fmt.Errorf("remove pidfile: %w", ErrNotPidfile)
 	}
 	return os.Remove(path)

@@ -59,7 +59,7 @@ func (p Process) HasTag(token, tag string, users []uint32) bool {
 	soft, _, _ := strings.Cut(strings.TrimSpace(rest), " ")
 	got, err := strconv.ParseUint(soft, 10, 64)
 	want := RlimitTag(token, tag)
-	ours := err == nil && (got == want || tag == "" && got>>rlimitTagBits == want>>rlimitTagBits)
+	ours := err == nil && (got == want || (tag == "" && got>>rlimitTagBits == want>>rlimitTagBits))
 	if ours && users != nil {
 		uids := userIDs(p.PID)
 		ours = len(uids) == 0 || slices.Contains(users, uids[0]) // if in doubt, the process is ours

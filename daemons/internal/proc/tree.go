@@ -64,7 +64,7 @@ func freeFDs(n int) {
 	var s unix.Stat_t
 	for fd := 3; n > 0; fd++ {
 		err := unix.Fstat(fd, &s)
-		if err == unix.EBADF || err == nil && s.Mode&unix.S_IFMT == unix.S_IFSOCK && unix.Close(fd) == nil {
+		if err == unix.EBADF || (err == nil && s.Mode&unix.S_IFMT == unix.S_IFSOCK && unix.Close(fd) == nil) {
 			n--
 		}
 	}
@@ -115,7 +115,7 @@ func (t *Tree) find() ([]Process, error) {
 		inTree[p.PID] = true
 	}
 	for _, p := range Descendants(self) {
-		if slices.Contains(t.Sessions, p.Session) || t.OnlyChild && p.PPID == self && p.StartTime >= t.StartTime {
+		if slices.Contains(t.Sessions, p.Session) || (t.OnlyChild && p.PPID == self && p.StartTime >= t.StartTime) {
 			inTree[p.PID] = true
 		}
 	}
@@ -199,7 +199,7 @@ func (t *Tree) reapOrphans() {
 		if err != nil || !p.IsZombie() || p.PPID != self {
 			continue
 		}
-		if start, ok := t.killed[pid]; ok && start == p.StartTime || slices.Contains(t.Sessions, p.Session) || PIDNamespaceDepth(pid) > depth {
+		if start, ok := t.killed[pid]; (ok && start == p.StartTime) || slices.Contains(t.Sessions, p.Session) || PIDNamespaceDepth(pid) > depth {
 			unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // may have been reaped already
 		}
 	}
@@ -221,7 +221,7 @@ func (t *Tree) AwaitGuardian(ctx context.Context, stateFilePath string, timeout 
 			return nil
 		}
 		p, err := Stat(t.PID)
-		if err == nil && (p.State == 'T' || p.State == 't') || time.Now().After(end) {
+		if (err == nil && (p.State == 'T' || p.State == 't')) || time.Now().After(end) {
 			log.Warn("killing guardian left by the previous run", "pid", t.PID)
 			t.KillAll()
 		}

@@ -96,7 +96,7 @@ func (k *keySet) verify(authorization string, keys []jose.JSONWebKey, expected j
 		return nil, errors.Join(errors.New("no well-formed bearer token"), err)
 	}
 	for _, key := range keys {
-		if h := token.Headers[0]; h.KeyID != "" && key.KeyID != h.KeyID || key.Algorithm != "" && key.Algorithm != h.Algorithm {
+		if h := token.Headers[0]; (h.KeyID != "" && key.KeyID != h.KeyID) || (key.Algorithm != "" && key.Algorithm != h.Algorithm) {
 			continue
 		}
 		var registered struct {
@@ -195,7 +195,7 @@ func (s *Service) Run(ctx context.Context, ready func()) error {
 		for _, set := range s.sets {
 			keys, err := set.current()
 			wanted := set.stale.Swap(false) || err != nil || time.Now().After(set.due)
-			if set.file == nil && (keys == nil || wanted && !first) {
+			if set.file == nil && (keys == nil || (wanted && !first)) {
 				set.refresh(ctx)
 			}
 		}

@@ -67,7 +67,7 @@ func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router
 	switch {
 	case err != nil:
 		return nil, err
-	case (a.mechanism == saslGSSAPI) != (keys["keytab"] != "") || a.mechanism == saslGSSAPI && (a.name == "" || password != nil):
+	case (a.mechanism == saslGSSAPI) != (keys["keytab"] != "") || (a.mechanism == saslGSSAPI && (a.name == "" || password != nil)):
 		return nil, errors.New("sasl=gssapi requires binddn= (a principal such as web@EXAMPLE.ORG) and keytab=, and takes no password; keytab= requires sasl=gssapi")
 	case a.mechanism == saslGSSAPI:
 		a.kerberos, err = krb5.New(a.name, keys["keytab"])

@@ -226,7 +226,7 @@ func parseURL(text string) (e endpoint, scheme string, err error) {
 
 func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
-	return strings.EqualFold(host, "localhost") || ip != nil && ip.IsLoopback()
+	return strings.EqualFold(host, "localhost") || (ip != nil && ip.IsLoopback())
 }
 
 // loadTLSConfig builds the TLS configuration for all servers of a rule. Unlike in libldap, no process-wide setting,

@@ -412,7 +412,7 @@ func (s *radiusServer) alive() bool { return s.health.Failure() == nil }
 func (s *radiusServer) requiresMessageAuthenticator() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.signing == signingRequired || s.signing == signingAuto && s.hasSigned
+	return s.signing == signingRequired || (s.signing == signingAuto && s.hasSigned)
 }
 
 // probeInBackground probes a server that is down while another server handles the login. Any valid response, even a

@@ -143,7 +143,7 @@ func (g *encTicketPart) validate(from netip.Addr, now time.Time, skew time.Durat
 // isAddress reports whether a is a HostAddress equal to from (RFC 4120, section 7.5.3).
 func (a typedValue) isAddress(from netip.Addr) bool {
 	addr, ok := netip.AddrFromSlice(a.value)
-	known := a.kind == 2 && addr.Is4() || a.kind == 24 && addr.Is6()
+	known := (a.kind == 2 && addr.Is4()) || (a.kind == 24 && addr.Is6())
 	return ok && known && addr.Unmap() == from.Unmap()
 }
 

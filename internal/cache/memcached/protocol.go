@@ -180,7 +180,7 @@ func (s *session) get(ctx context.Context, name string, keys []string) {
 			return
 		}
 		switch r, err := s.read(ctx, name, key); {
-		case err != nil || r.Code != op.OK && r.Code != op.NotFound:
+		case err != nil || (r.Code != op.OK && r.Code != op.NotFound):
 			s.reply(s.errorReply(r, err))
 			return
 		case r.Code == op.OK:
@@ -283,7 +283,7 @@ func (s *session) deleteItem(ctx context.Context, args []string) {
 		rest = rest[:len(rest)-1]
 	}
 	switch {
-	case len(rest) > 1 || len(rest) == 1 && rest[0] != "0":
+	case len(rest) > 1 || (len(rest) == 1 && rest[0] != "0"):
 		s.reply(replyBadDelete)
 	case len(key) > maxKeyBytes:
 		s.reply(replyBadFormat)

@@ -48,7 +48,7 @@ type Helper struct{ Ext, Command string }
 func (c Config) Validate() error {
 	var errs []error
 	for _, d := range c.Dirs {
-		if d.Path == "" || d.Mount != "" && !strings.HasPrefix(d.Mount, "/") {
+		if d.Path == "" || (d.Mount != "" && !strings.HasPrefix(d.Mount, "/")) {
 			errs = append(errs, fmt.Errorf("%s: cgi: expected DIRECTORY or /MOUNT=DIRECTORY", d.Where))
 		}
 	}

@@ -225,7 +225,7 @@ func (a *ResponseReader) next() error {
 		return noEOF(err)
 	}
 	h, err := ParseHeader(header)
-	if err != nil || h.Request != requestID && h.Request != 0 {
+	if err != nil || (h.Request != requestID && h.Request != 0) {
 		return ErrMalformed
 	}
 	length := h.Length

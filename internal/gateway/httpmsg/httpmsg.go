@@ -71,7 +71,7 @@ func SanitizeValue(value string) string {
 }
 
 // IsControl reports whether c is an ASCII control character other than tab.
-func IsControl(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }
+func IsControl(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }
 
 // EscapeTarget percent-encodes spaces and control characters, so that a request target cannot break the request line.
 // An empty target becomes "/".

@@ -302,7 +302,7 @@ func (p *Proxy) forwardPooled(r *router.Request, addr string, q *upstreamRequest
 	}
 	req.ContentLength = r.HTTP.ContentLength
 	forwardTrailers(r, req)
-	if scheme == schemeH2C || scheme == schemeHTTPS && isGRPC(q.header) {
+	if scheme == schemeH2C || (scheme == schemeHTTPS && isGRPC(q.header)) {
 		return p.forwardHTTP2(ctx, r, addr, req)
 	}
 	if body, ok := req.Body.(*borrowedBody); ok {

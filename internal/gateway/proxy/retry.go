@@ -181,7 +181,7 @@ func (t *Group) bufferForRetry(r *router.Request) (*spool.Payload, error) {
 		}
 	}
 	length := r.HTTP.ContentLength
-	if length > spool.MaxInMemory || length < 0 && t.protocol == protocolHTTP {
+	if length > spool.MaxInMemory || (length < 0 && t.protocol == protocolHTTP) {
 		return nil, nil
 	}
 	return t.proxy.spool.Load(r)
@@ -194,7 +194,7 @@ func canRetry(l *spool.Payload, r *router.Request, err error) bool {
 	if !errors.As(err, &u) || r.Context().Err() != nil {
 		return false
 	}
-	return !u.delivered || l != nil && isIdempotent(r)
+	return !u.delivered || (l != nil && isIdempotent(r))
 }
 
 // HealthyFirst returns the candidates with recently failed upstreams moved to the end.

@@ -25,7 +25,7 @@ const (
 // default port of the scheme to a bare host.
 func splitScheme(addr string) (scheme, bare string) {
 	scheme, bare, ok := strings.Cut(addr, "://")
-	if !ok || scheme != schemeHTTP && scheme != schemeHTTPS && scheme != schemeH2C {
+	if !ok || (scheme != schemeHTTP && scheme != schemeHTTPS && scheme != schemeH2C) {
 		return "", addr
 	}
 	bare = strings.TrimSuffix(bare, "/")

@@ -133,7 +133,7 @@ func (c *workerPool) serve(r *router.Request) {
 		if u.delivered {
 			delivered++
 		}
-		if !canRetry(body, r, err) || delivered == len(c.workers) || !u.delivered && ctx.Err() != nil {
+		if !canRetry(body, r, err) || delivered == len(c.workers) || (!u.delivered && ctx.Err() != nil) {
 			r.Abort(err)
 			return
 		}

@@ -116,7 +116,7 @@ func (b *Body) readFromClient(p []byte) (int, error) {
 	defer b.mu.Unlock()
 	b.reading = false
 	b.sawEOF = b.sawEOF || errors.Is(err, io.EOF)
-	if b.sawEOF || b.HTTP2 && !b.canceled {
+	if b.sawEOF || (b.HTTP2 && !b.canceled) {
 		b.Control.SetReadDeadline(time.Time{}) // clear the deadline so that the connection can wait for its next request
 	}
 	if err != nil && !b.sawEOF {
@@ -199,5 +199,5 @@ func BodyError(err error) error {
 // IsTimeout reports whether err is an expired deadline or a network timeout.
 func IsTimeout(err error) bool {
 	var t net.Error
-	return errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &t) && t.Timeout()
+	return errors.Is(err, os.ErrDeadlineExceeded) || (errors.As(err, &t) && t.Timeout())
 }

@@ -73,7 +73,7 @@ func (b *Body) readAhead(s *Spool) (whole bool, err error) {
 	a := b.ahead
 	timeout := time.NewTimer(s.ReadAheadTimeout)
 	defer timeout.Stop()
-	for a.buffered.Len() < MaxInMemory || a.buffered.Len() < MaxReadAhead && a.acquireSlot(s.readAheadSlots) {
+	for a.buffered.Len() < MaxInMemory || (a.buffered.Len() < MaxReadAhead && a.acquireSlot(s.readAheadSlots)) {
 		next := &pendingRead{done: make(chan struct{})}
 		go func() {
 			defer close(next.done)

@@ -120,7 +120,7 @@ func (s *Spool) slowest(b *spoolFile, now time.Time) *spoolFile {
 	slow := b
 	for _, o := range s.uploads {
 		idle := now.Sub(o.progressAt)
-		if (idle > stalledAfter || idle > SlowAfter && o.size > b.size) && o.progressAt.Before(slow.progressAt) {
+		if (idle > stalledAfter || (idle > SlowAfter && o.size > b.size)) && o.progressAt.Before(slow.progressAt) {
 			slow = o
 		}
 	}

@@ -63,7 +63,7 @@ func (srv *Server) DirHandler(path string) func(*router.Request) {
 	dir := &rootDir{path: pathutil.Abs(path)}
 	return func(r *router.Request) {
 		rest, _ := r.Var("PATH_INFO")
-		if method := r.HTTP.Method; method != http.MethodGet && method != http.MethodHead || !srv.tryFile(r, fileLocation{dir, rest}) {
+		if method := r.HTTP.Method; (method != http.MethodGet && method != http.MethodHead) || !srv.tryFile(r, fileLocation{dir, rest}) {
 			router.NotFound(r)
 		}
 	}

@@ -125,7 +125,7 @@ func (s Config) compile() (*compiledConfig, error) {
 // path that the client requested: as in uWSGI, rewrites do not affect static files.
 func (srv *Server) TryServe(r *router.Request) bool {
 	f := srv.cfg
-	if !f.hasDirs || r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead {
+	if !f.hasDirs || (r.HTTP.Method != http.MethodGet && r.HTTP.Method != http.MethodHead) {
 		return false
 	}
 	urlPath := r.OriginalPath()

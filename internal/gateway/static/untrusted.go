@@ -24,7 +24,7 @@ func (u untrustedDirs) contain(path string) bool {
 		}
 	}
 	real, err := filepath.EvalSymlinks(path)
-	return err != nil || hasAncestor(real, dirs) || real != path && hasAncestor(path, dirs)
+	return err != nil || hasAncestor(real, dirs) || (real != path && hasAncestor(path, dirs))
 }
 
 // hasAncestor reports whether one of dirs is an ancestor of path, or an ancestor cannot be examined.

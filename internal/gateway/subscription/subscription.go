@@ -225,7 +225,7 @@ func (k *Keys) verify(p Packet) error {
 
 func fileName(host string) string {
 	return strings.Map(func(c rune) rune {
-		if c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || strings.ContainsRune(".-_", c) {
+		if (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || strings.ContainsRune(".-_", c) {
 			return c
 		}
 		return '_'

@@ -100,7 +100,7 @@ func (a *App) Notices(s Server) (notices []string) {
 		help = a.query(s, "--help")
 	}
 	for _, o := range a.Options {
-		missing := s.Kind == Gunicorn && o.Name != "gevent" || help != "" && !strings.Contains(help, "--"+o.Name+" ")
+		missing := (s.Kind == Gunicorn && o.Name != "gevent") || (help != "" && !strings.Contains(help, "--"+o.Name+" "))
 		if missing && o.Consequence != "" {
 			notices = append(notices, fmt.Sprintf("%s: %s has no effect under %s: %s", o.Where, o.Name, s.Path, o.Consequence))
 		}

@@ -113,7 +113,7 @@ func ParseTarget(text string) (Mount, bool) {
 	if named && CheckCallable(callable) != nil {
 		return Mount{}, false
 	}
-	if strings.HasSuffix(name, ".py") || strings.HasSuffix(name, ".wsgi") && (!named || strings.Contains(name, "/")) {
+	if strings.HasSuffix(name, ".py") || (strings.HasSuffix(name, ".wsgi") && (!named || strings.Contains(name, "/"))) {
 		return Mount{File: name, Callable: callable}, true
 	}
 	m, err := ParseModule(text)

@@ -151,7 +151,7 @@ func (g Group) follower(id string) (Follower, bool) {
 func (a *assessment) checkNode(o observed) {
 	if !o.Alive {
 		// Clients may come and go, unless a legion depends on them.
-		if o.Control == host.Voter || o.report != nil && len(o.report.Legions) > 0 {
+		if o.Control == host.Voter || (o.report != nil && len(o.report.Legions) > 0) {
 			a.add(a.self, Problem{
 				Kind: NodeDown, Node: o.Name, Cause: fmt.Sprintf("%s %s is down or unreachable", o.Role(), o.Name),
 				Remedy: fmt.Sprintf("start %s or repair its network; if it is lost for good, run `cohort forget %[1]s`", o.Name),
@@ -261,7 +261,7 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		}
 		quorum := len(g.Voters)/2 + 1
 		tolerance = min(tolerance, a.spare("raft group "+g.Name, working, quorum))
-		if _, _, ok := a.leaderOf(g.Name, currentFor); ok || g.Leader != "" || !g.Leaderless && len(working) >= quorum {
+		if _, _, ok := a.leaderOf(g.Name, currentFor); ok || g.Leader != "" || (!g.Leaderless && len(working) >= quorum) {
 			continue
 		}
 		lost = append(lost, groupTasks[g.Name])
@@ -347,7 +347,7 @@ func (a *assessment) describe(o observed) api.NodeHealth {
 		if f, follows := view.follower(o.ID); follows {
 			r.Lag = new(f.Lag)
 			r.LastContact = new(f.LastContact)
-		} else if r.Leader = ok && leader.ID == o.ID || !ok && g.Leader == o.ID; r.Leader {
+		} else if r.Leader = (ok && leader.ID == o.ID) || (!ok && g.Leader == o.ID); r.Leader {
 			r.Lag = new(uint64(0))
 			r.LastContact = new(time.Duration(0))
 		}

@@ -98,7 +98,7 @@ func incident(related []api.Problem) api.Incident {
 		}
 		titles = append(titles, p.Kind+subject+where+p.Node)
 		texts = append(texts, p.Cause)
-		if quorum < 0 || stage(p) != stageDown && stage(p) != stageQuorum { // the remedy for the quorum covers these
+		if quorum < 0 || (stage(p) != stageDown && stage(p) != stageQuorum) { // the remedy for the quorum covers these
 			remedies = append(remedies, p.Remedy)
 		}
 	}

@@ -162,7 +162,7 @@ func (m *Monitor) localReport() Report {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i, g := range r.Groups {
-		if _, known := m.lastLeader[g.Name]; g.Leader != "" || m.resumed && !known {
+		if _, known := m.lastLeader[g.Name]; g.Leader != "" || (m.resumed && !known) {
 			m.lastLeader[g.Name] = time.Now()
 		}
 		r.Groups[i].Leaderless = time.Since(m.lastLeader[g.Name]) > electionGrace

@@ -30,7 +30,7 @@ type PeerFault struct {
 // Problems describes the fault. Both ends observe the same symptom, so it names this node if the fault is inbound, or
 // affects several peers and spares none. Otherwise it names each peer.
 func (f PeerFault) Problems() []Problem {
-	if len(f.Peers) > 0 && f.Inbound || len(f.Peers) > 1 && f.Working == 0 {
+	if (len(f.Peers) > 0 && f.Inbound) || (len(f.Peers) > 1 && f.Working == 0) {
 		return []Problem{f.problem(f.Self, strings.Join(f.Peers, ", "))}
 	}
 	var out []Problem

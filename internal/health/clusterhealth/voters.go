@@ -30,7 +30,7 @@ func (a *assessment) checkVoters() {
 				in = append(in, g.Name)
 			case len(g.Voters) > 0:
 				notIn = append(notIn, g.Name)
-				joining = joining || o.mayVote() && a.hasVacancy(g)
+				joining = joining || (o.mayVote() && a.hasVacancy(g))
 			case o.Self: // the group has not added this node, which therefore knows none of its voters
 				notIn = append(notIn, g.Name)
 				joining = joining || o.mayVote()

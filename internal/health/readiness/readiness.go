@@ -101,7 +101,7 @@ func (m *Monitor) Receive(payload []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, r := range m.replicas {
-		newer := n.Term > r.last.Term || n.Term == r.last.Term && n.Seq > r.last.Seq
+		newer := n.Term > r.last.Term || (n.Term == r.last.Term && n.Seq > r.last.Seq)
 		if r.name == n.Group && newer && n.Term >= r.Signals().Term {
 			r.last = n
 			r.received = time.Now()

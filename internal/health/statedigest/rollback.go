@@ -110,7 +110,7 @@ func (c *Checker) resolve(group string, reports map[string]report) {
 	c.mu.Lock()
 	c.agreeing = describeAgreement(fresh, c.host.Name)
 	c.mu.Unlock()
-	if agree > len(voters)/2 && time.Since(s.differed) > c.LeaseWait || slices.Equal(voters, []string{self}) {
+	if (agree > len(voters)/2 && time.Since(s.differed) > c.LeaseWait) || slices.Equal(voters, []string{self}) {
 		c.Replicas[group].ResolveRollback(s.rollback)
 	}
 }

@@ -100,5 +100,5 @@ func (s Schedule) firstMatch(from, to time.Time) time.Time {
 func (s Schedule) matchesDay(t time.Time) bool {
 	number := s.fields[day].has(t.Day())
 	weekday := s.fields[dayOfWeek].has(int(t.Weekday()))
-	return s.fields[month].has(int(t.Month())) && (number && weekday || s.dayOrWeekday && (number || weekday))
+	return s.fields[month].has(int(t.Month())) && ((number && weekday) || (s.dayOrWeekday && (number || weekday)))
 }

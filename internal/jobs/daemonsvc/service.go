@@ -45,7 +45,7 @@ type Service struct {
 // those that have it.
 func (s *Service) members(name string) ([]host.Member, error) {
 	all := slices.DeleteFunc(s.host.Members(), func(m host.Member) bool {
-		return !m.Alive && m.Control == host.Absent || name != "" && m.Name != name
+		return (!m.Alive && m.Control == host.Absent) || (name != "" && m.Name != name)
 	})
 	if len(all) == 0 {
 		return nil, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("node %s is not a member of the cluster", name)}

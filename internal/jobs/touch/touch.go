@@ -283,7 +283,7 @@ func (w *Watcher) claimEvent(file *fileState) (event Event, from Stamp, ok bool)
 	case event == 0 || w.handedOff:
 		return 0, from, false
 	case event&w.cfg.On == 0: // this kind of event is not enabled
-	case file.runs == 0 || w.cfg.Overlap == Parallel && file.runs < maxParallelRuns:
+	case file.runs == 0 || (w.cfg.Overlap == Parallel && file.runs < maxParallelRuns):
 		file.done = file.seen
 		return event, from, true
 	case w.cfg.Overlap != Skip:

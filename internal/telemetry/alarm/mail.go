@@ -232,7 +232,7 @@ func (l mailConfig) secureAndAuthenticate(c *smtp.Client) error {
 		cfg := l.tlsConfig()
 		// Opportunistic TLS, as between mail servers. The certificate is verified if ssl is set or a password will be
 		// sent.
-		cfg.InsecureSkipVerify = cfg.InsecureSkipVerify || !wanted && user == ""
+		cfg.InsecureSkipVerify = cfg.InsecureSkipVerify || (!wanted && user == "")
 		if err := c.StartTLS(cfg); err != nil {
 			return err
 		}

@@ -120,7 +120,7 @@ func (o *problemOutbox) serveQuery(_ context.Context, from string, queries []que
 	defer o.mu.Unlock()
 	states := make([][]messageState, len(queries))
 	for _, m := range o.messages {
-		binding := m.State == delivered || m.State == sending && time.Since(m.claimed) < claimTimeout || m.State == waiting && o.host.ID() < from
+		binding := m.State == delivered || (m.State == sending && time.Since(m.claimed) < claimTimeout) || (m.State == waiting && o.host.ID() < from)
 		for i, q := range queries {
 			if binding && m.matches(q) {
 				states[i] = append(states[i], m.State)
@@ -135,7 +135,7 @@ func (o *problemOutbox) due() (due []*message, queries []query) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.messages = slices.DeleteFunc(o.messages, func(m *message) bool {
-		return m.Cleared && time.Since(m.Raised) > retention || !m.Superseded.IsZero() && time.Since(m.Superseded) > retention
+		return (m.Cleared && time.Since(m.Raised) > retention) || (!m.Superseded.IsZero() && time.Since(m.Superseded) > retention)
 	})
 	for _, m := range o.messages {
 		if m.State == waiting && time.Since(m.Raised) >= queryDelay {

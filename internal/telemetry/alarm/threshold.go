@@ -35,7 +35,7 @@ func (t *ThresholdMonitor) Check(now time.Time, value func(metric string) (int64
 			t.raised[i] = time.Time{}
 			continue
 		}
-		if last := t.raised[i]; last.IsZero() || h.Rate > 0 && now.Sub(last) >= h.Rate {
+		if last := t.raised[i]; last.IsZero() || (h.Rate > 0 && now.Sub(last) >= h.Rate) {
 			raise(h.Alarm, h.event(current))
 			t.raised[i] = now
 		}

@@ -39,7 +39,7 @@ func lastSeq(events []history.Event) uint64 {
 // save writes the file if the replica has changed. A replica with fewer events replaces it only if the leader confirms
 // them, as after a restore from a backup.
 func (s *Service) save(ctx context.Context) {
-	if seq := s.History.Seq(); s.File == "" || seq == s.savedSeq || seq < s.savedSeq && !s.catchUp(ctx) {
+	if seq := s.History.Seq(); s.File == "" || seq == s.savedSeq || (seq < s.savedSeq && !s.catchUp(ctx)) {
 		return
 	}
 	events := s.History.Events()

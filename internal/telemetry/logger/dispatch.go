@@ -231,7 +231,7 @@ func (p Plan) newSink(name string, w io.Writer) sink {
 func (l *Dispatcher) Write(line []byte) (int, error) {
 	text := strings.TrimSuffix(string(line), "\n")
 	is := func(p Pattern) bool { return p(text) }
-	if slices.ContainsFunc(l.plan.Drop, is) || len(l.plan.Only) > 0 && !slices.ContainsFunc(l.plan.Only, is) {
+	if slices.ContainsFunc(l.plan.Drop, is) || (len(l.plan.Only) > 0 && !slices.ContainsFunc(l.plan.Only, is)) {
 		return len(line), nil
 	}
 	taken := false

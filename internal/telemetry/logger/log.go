@@ -319,7 +319,7 @@ func (l *Log) tryWrite(line []byte) (n int, err error) {
 		l.partialLine = false
 		n = n - 1
 	}
-	l.partialLine = l.partialLine || err != nil && !timedOut && n > 0
+	l.partialLine = l.partialLine || (err != nil && !timedOut && n > 0)
 	return n, err
 }
 

@@ -78,7 +78,7 @@ func (m *Monitor) raise(all []stateChange) {
 		}
 		for _, h := range m.Config.Hooks {
 			switch {
-			case c.hook != h.Kind || c.legion != h.Legion && c.legion != "":
+			case c.hook != h.Kind || (c.legion != h.Legion && c.legion != ""):
 			case h.Alarm == "":
 				m.Log.Info("hook", "legion", h.Legion, "hook", h.Kind, "text", h.Text)
 			default:

@@ -67,7 +67,7 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	n.mu.Lock()
 	peer := n.hostAt(addr.Addr())
 	lost := peer == nil || n.cut[direction{p.host.name, peer.name}] || n.firewall[firewallRule{direction{p.host.name, peer.name}, "udp"}] ||
-		n.loss > 0 && n.rng.Float64() < n.loss
+		(n.loss > 0 && n.rng.Float64() < n.loss)
 	var dest *packetConn
 	if !lost {
 		dest = peer.packets[addr.Port()]

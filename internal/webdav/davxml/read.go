@@ -219,7 +219,7 @@ func (p *parser) declare(e *Element, attrs []xml.Attr) error {
 		if !ok {
 			continue
 		}
-		if prefix != "" && a.Value == "" || prefix == "xmlns" || prefix == "xml" || strings.Contains(prefix, ":") {
+		if (prefix != "" && a.Value == "") || prefix == "xmlns" || prefix == "xml" || strings.Contains(prefix, ":") {
 			return fmt.Errorf("invalid declaration of XML namespace prefix %q", prefix)
 		}
 		e.declared = append(e.declared, nsBinding{prefix, a.Value})

@@ -302,7 +302,7 @@ func (c *Cluster) sendRelease(id uint64) {
 	defer cancel()
 	for {
 		a, err := c.callLeader(ctx, encodeRelease(id))
-		if err == nil && a.status == statusOK || ctx.Err() != nil || c.runCtx.Err() != nil {
+		if (err == nil && a.status == statusOK) || ctx.Err() != nil || c.runCtx.Err() != nil {
 			return
 		}
 		sleep(ctx, initialBackoff)
@@ -490,7 +490,7 @@ func (c *Cluster) leaseFor(path string, deep bool) (holder *writeLease, fence ui
 	defer c.mu.Unlock()
 	for _, lease := range c.leases {
 		for _, t := range lease.targets {
-			covers := t.Path == path && (t.Deep || !deep) || t.Deep && davlock.IsBelow(t.Path, path)
+			covers := (t.Path == path && (t.Deep || !deep)) || (t.Deep && davlock.IsBelow(t.Path, path))
 			if !covers || t.Access == AccessMembers {
 				continue
 			}

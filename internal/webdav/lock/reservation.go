@@ -91,7 +91,7 @@ func (t Target) overlaps(o Target) bool {
 		// Requests may add members to a collection concurrently, but not while the collection is being locked.
 		return t.Path == o.Path && (t.Access == AccessLock || o.Access == AccessLock)
 	}
-	return t.Path == o.Path || t.Deep && davlock.IsBelow(t.Path, o.Path) || o.Deep && davlock.IsBelow(o.Path, t.Path)
+	return t.Path == o.Path || (t.Deep && davlock.IsBelow(t.Path, o.Path)) || (o.Deep && davlock.IsBelow(o.Path, t.Path))
 }
 
 // lockIndex looks up locks by path.

@@ -117,7 +117,7 @@ func decodeReply(b []byte) (a leaseReply, err error) {
 	for n := r.Uvarint(); n > 0 && r.OK(); n-- {
 		a.locks = append(a.locks, Lock{Path: string(r.Bytes()), Href: string(r.Bytes())})
 	}
-	if !r.Done() || a.status == statusBlocked && len(a.locks) == 0 {
+	if !r.Done() || (a.status == statusBlocked && len(a.locks) == 0) {
 		return a, errMalformed
 	}
 	return a, nil

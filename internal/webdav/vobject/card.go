@@ -45,7 +45,7 @@ func SelectProps(data []byte, values map[string]bool) []byte {
 			full, requested = values[p.Group+"."+p.Name]
 		}
 		frame := p.Name == "BEGIN" || p.Name == "END" || p.Name == "VERSION"
-		switch keep = err == nil && (frame || requested && full); {
+		switch keep = err == nil && (frame || (requested && full)); {
 		case keep:
 			out = append(out, line...)
 		case requested && err == nil:

@@ -54,7 +54,7 @@ func (f *PropFilter) matches(c *Component, times *evalContext) bool {
 	present := false
 	for i := range c.Props {
 		p := &c.Props[i]
-		if p.Name != name || grouped && p.Group != group {
+		if p.Name != name || (grouped && p.Group != group) {
 			continue
 		}
 		present = true

@@ -55,8 +55,8 @@ func (r *recurrenceRule) periodEnd(period time.Time) time.Time {
 
 // subDailyOccurrences returns the occurrences in one period of an hourly, minutely or secondly rule.
 func (r *recurrenceRule) subDailyOccurrences(period time.Time) (set []time.Time) {
-	if !r.onDay(period) || !allows(r.Byhour, period.Hour()) || r.Freq > rrule.HOURLY && !allows(r.Byminute, period.Minute()) ||
-		r.Freq > rrule.MINUTELY && !allows(r.Bysecond, period.Second()) {
+	if !r.onDay(period) || !allows(r.Byhour, period.Hour()) || (r.Freq > rrule.HOURLY && !allows(r.Byminute, period.Minute())) ||
+		(r.Freq > rrule.MINUTELY && !allows(r.Bysecond, period.Second())) {
 		return nil
 	}
 	minutes, seconds := r.Byminute, r.Bysecond

@@ -154,7 +154,7 @@ func parseLine(line string) (p Property, err error) {
 		p.Group = p.Name[:dot]
 		p.Name = p.Name[dot+1:]
 	}
-	if !isName(p.Name) || p.Group != "" && !isName(p.Group) {
+	if !isName(p.Name) || (p.Group != "" && !isName(p.Group)) {
 		return p, fmt.Errorf("invalid property name %.40q", line[:end])
 	}
 	for line = line[end:]; line[0] == ';'; {

@@ -86,7 +86,7 @@ func (r *Range) overlaps(start, end time.Time) bool {
 	if !r.End.IsZero() && !r.End.After(start) {
 		return false
 	}
-	return r.Start.IsZero() || r.Start.Before(end) || !end.After(start) && !r.Start.After(start)
+	return r.Start.IsZero() || r.Start.Before(end) || (!end.After(start) && !r.Start.After(start))
 }
 
 // hasValue reports whether the value of p is a time within r.

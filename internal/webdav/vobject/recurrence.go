@@ -70,7 +70,7 @@ func (s *recurrenceSet) each(r *Range, found func(eventInstance) (more bool)) (c
 	}
 	if moved := s.c.find("RECURRENCE-ID"); moved != nil {
 		// An override with RANGE=THISANDFUTURE also moves all later instances, which may then be at any later time.
-		return moved.param("RANGE") == "" || !r.End.IsZero() && !r.End.After(s.first)
+		return moved.param("RANGE") == "" || (!r.End.IsZero() && !r.End.After(s.first))
 	}
 	for i := range s.c.Props {
 		switch p := &s.c.Props[i]; {
@@ -104,7 +104,7 @@ func (s *recurrenceSet) eachRDate(p *Property, try func(start, end, local time.T
 		start, end, ok := s.period(text, z)
 		local := at.Time
 		if !ok {
-			if at.date || s.start.date || !at.utc && named == nil {
+			if at.date || s.start.date || (!at.utc && named == nil) {
 				start, local = s.instanceStart(s.series, named, at)
 			} else {
 				start = s.absolute(at, z)

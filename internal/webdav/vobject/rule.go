@@ -138,7 +138,7 @@ func (r *recurrenceRule) each(from, to time.Time, budget *workBudget, found func
 			if t.Before(r.start) {
 				continue
 			}
-			if count++; r.Count > 0 && count > r.Count || t.After(to) || !found(t) {
+			if count++; (r.Count > 0 && count > r.Count) || t.After(to) || !found(t) {
 				return true
 			}
 		}

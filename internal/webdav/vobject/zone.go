@@ -100,7 +100,7 @@ func parseOffset(text string) (time.Duration, bool) {
 		return 0, false
 	}
 	n, err := strconv.Atoi(text[1:])
-	if err != nil || text[0] != '+' && text[0] != '-' || n < 0 {
+	if err != nil || (text[0] != '+' && text[0] != '-') || n < 0 {
 		return 0, false
 	}
 	if len(text) == 5 {

@@ -67,7 +67,7 @@ func (s *Service) Forget(ctx context.Context, node string) error {
 	for _, g := range s.Node.Groups() {
 		voters, nonvoters := g.Members()
 		for _, id := range slices.Concat(voters, nonvoters) {
-			if alive[id] || id != node && g.MemberName(id) != node {
+			if alive[id] || (id != node && g.MemberName(id) != node) {
 				continue
 			}
 			switch err := g.Forget(ctx, id); {

@@ -68,7 +68,7 @@ func (p *patternParser) classMember() (set byteSet, c byte, single bool, err err
 	switch {
 	case rest == "":
 		return set, 0, false, errors.New("missing closing ]")
-	case p.quoted || rest[0] != '\\' && rest[0] != '[':
+	case p.quoted || (rest[0] != '\\' && rest[0] != '['):
 		p.pos++
 		return one(rest[0])
 	case strings.HasPrefix(rest, "[.") || strings.HasPrefix(rest, "[="):

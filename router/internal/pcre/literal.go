@@ -56,7 +56,7 @@ func (l *literalPattern) indexStrict(text string) int {
 	case !l.start:
 		return strings.Index(text, l.text)
 	}
-	if at < 0 || l.start && at > 0 || !strings.HasPrefix(text[at:], l.text) {
+	if at < 0 || (l.start && at > 0) || !strings.HasPrefix(text[at:], l.text) {
 		return -1
 	}
 	return at

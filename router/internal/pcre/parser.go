@@ -275,7 +275,7 @@ func (p *patternParser) repeatCounts(r *syntaxNode) (bool, error) {
 		return false, nil
 	}
 	minText, maxText, isRange := strings.Cut(inner, ",")
-	if !isDigits(minText) || maxText != "" && !isDigits(maxText) {
+	if !isDigits(minText) || (maxText != "" && !isDigits(maxText)) {
 		return false, nil
 	}
 	var err error
@@ -369,7 +369,7 @@ func (p *patternParser) namedGroup(end byte, flags patternFlags) (*syntaxNode, e
 
 func isGroupName(name string) bool {
 	for i, c := range []byte(name) {
-		if !wordBytes().has(c) || i == 0 && c >= '0' && c <= '9' {
+		if !wordBytes().has(c) || (i == 0 && c >= '0' && c <= '9') {
 			return false
 		}
 	}

@@ -80,7 +80,7 @@ func NewScratch() Scratch { return Scratch{new([]byte), new([]rune)} }
 func (x *Regexp) String() string { return x.source }
 
 func (x *Regexp) backtracks(text string) bool {
-	return x.linear == nil || x.newline && strings.HasSuffix(text, "\n")
+	return x.linear == nil || (x.newline && strings.HasSuffix(text, "\n"))
 }
 
 // Match reports whether text contains a match. The only possible error is ErrTimeout.

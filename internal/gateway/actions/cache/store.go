@@ -109,7 +109,7 @@ func NewHandler(caches Backend, specs []Spec, types router.MIMETypes, cache stri
 		a.timeout = 0
 	}
 	return func(r *router.Request) {
-		if method, _ := r.Var("REQUEST_METHOD"); r.BodyStarted() || method != http.MethodGet && method != http.MethodHead {
+		if method, _ := r.Var("REQUEST_METHOD"); r.BodyStarted() || (method != http.MethodGet && method != http.MethodHead) {
 			next(r)
 			return
 		}

@@ -169,7 +169,7 @@ func (t *serverClient) withConn(ctx context.Context, r *router.Request, do func(
 // isConnClosed reports whether err means that the peer closed the connection, as happens after a server restart.
 func isConnClosed(err error) bool {
 	var op *net.OpError
-	return errors.Is(err, io.EOF) || errors.As(err, &op) && !op.Timeout()
+	return errors.Is(err, io.EOF) || (errors.As(err, &op) && !op.Timeout())
 }
 
 func (t *serverClient) connect(ctx context.Context, r *router.Request) (*conn, error) {

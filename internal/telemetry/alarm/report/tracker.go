@@ -73,7 +73,7 @@ var errDSN = errors.New("invalid Sentry DSN: copy it from the project's settings
 
 func parseURL(address string) (*url.URL, error) {
 	u, err := url.Parse(address)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" {
 		return nil, errors.New("URL must start with http:// or https://")
 	}
 	return u, nil
