@@ -49,7 +49,11 @@ func (g *grpcStatus) readBody(p []byte) {
 
 // readFrames skips the messages and parses the trailers. A frame has a flags byte, a 32-bit length and a payload.
 func (g *grpcStatus) readFrames(p []byte) {
-	const headerSize, trailersFlag, maxTrailers = 5, 0x80, 64 << 10
+	const (
+		headerSize   = 5
+		trailersFlag = 0x80
+		maxTrailers  = 64 << 10
+	)
 	for len(p) > 0 {
 		if g.skip > 0 {
 			n := min(g.skip, int64(len(p)))

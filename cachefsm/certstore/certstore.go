@@ -37,8 +37,10 @@ const (
 
 	snapshotVersion = 1
 
-	maxKey, maxValue, maxItems = 1024, 256 << 10, 100_000
-	maxTTL                     = time.Hour
+	maxKey   = 1024
+	maxValue = 256 << 10
+	maxItems = 100_000
+	maxTTL   = time.Hour
 )
 
 // Put returns an op that stores value, or deletes the key if value is empty. The result is op.Full if there is no room.

@@ -15,7 +15,9 @@ const (
 	maxBasePort = 65535 - devPortCount + 1
 
 	// Without --base-port, "cohort dev" uses the first free range that starts at one of these ports.
-	firstBasePort, lastBasePort, basePortStep = 7401, 8381, 20
+	firstBasePort = 7401
+	lastBasePort  = 8381
+	basePortStep  = 20
 )
 
 // portReservation is a range of devPortCount ports. It holds an abstract unix socket as a lock for each port, so that

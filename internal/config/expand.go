@@ -143,7 +143,8 @@ func (s *referenceExpander) addOrigins(more ...origin) { s.origins = withOrigins
 func (s *referenceExpander) expand(e entry, value string) string {
 	// References that start before settled are left unchanged. Text before from is already expanded, but its end may
 	// still be the start of another reference.
-	for settled, from, replaced := 0, 0, 0; replaced < maxSubstitutions && len(value) < maxValueSize; {
+	var settled, from, replaced int
+	for replaced < maxSubstitutions && len(value) < maxValueSize {
 		end := strings.IndexByte(value[from:], ')')
 		if end < 0 {
 			return value

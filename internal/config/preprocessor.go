@@ -172,7 +172,9 @@ func (pp *preprocessor) setDirective(s *sourceFile, e entry) {
 func (pp *preprocessor) parseAssignment(e entry) (entry, error) {
 	derived := e
 	name, value, found := strings.Cut(e.value, "=")
-	derived.key, derived.value, derived.placeholder = strings.TrimSpace(name), strings.TrimSpace(value), e.key != "set"
+	derived.key = strings.TrimSpace(name)
+	derived.value = strings.TrimSpace(value)
+	derived.placeholder = e.key != "set"
 	if !found || derived.key == "" {
 		return e, fmt.Errorf("%s: expected NAME=VALUE", e.key)
 	}

@@ -40,9 +40,12 @@ func (c *clientConn) meterRead(p []byte) {
 		n := min(len(p), len(c.prefaceLeft))
 		if string(p[:n]) != c.prefaceLeft[:n] {
 			c.prefaceLeft = ""
-		} else if c.prefaceLeft = c.prefaceLeft[n:]; c.prefaceLeft == "" {
-			c.http2.Store(newHTTP2Meter(c.memory, c.maxHeaderBytes))
-			p = p[n:]
+		} else {
+			c.prefaceLeft = c.prefaceLeft[n:]
+			if c.prefaceLeft == "" {
+				c.http2.Store(newHTTP2Meter(c.memory, c.maxHeaderBytes))
+				p = p[n:]
+			}
 		}
 	}
 	if m := c.http2.Load(); m != nil {

@@ -11,7 +11,11 @@ import (
 )
 
 // The history covers 15 minutes, in 10 KB per limit. Two readings per step halve the error of the interpolation.
-const historyStep, historySteps, readingsPerStep = 10 * time.Second, 90, 2
+const (
+	historyStep     = 10 * time.Second
+	historySteps    = 90
+	readingsPerStep = 2
+)
 
 // historyMethod returns the recent requests of each limit. The reply has no timestamps, so the clocks need not agree.
 var historyMethod = host.Method[host.None, []api.LimitSeries]{Name: "limiter.history", Timeout: peerTimeout}

@@ -14,7 +14,12 @@ import (
 const defaultTopKeys, maxTopKeys = 20, 1000
 
 func (l *Limiter) routes() []host.Route {
-	const read, use, admin, timeout = host.ScopeRead, host.ScopeUse, host.ScopeAdmin, api.LimitTimeout
+	const (
+		read    = host.ScopeRead
+		use     = host.ScopeUse
+		admin   = host.ScopeAdmin
+		timeout = api.LimitTimeout
+	)
 	const waitTimeout = api.MaxLimitWait + 2*timeout
 	return []host.Route{
 		{Pattern: "GET /v1/limits", Scope: read, Handle: func(*host.Request) (any, error) { return l.List(), nil }},

@@ -207,14 +207,35 @@ func isDirectory(name string) bool {
 }
 
 const (
-	linksInside, linksDeny, linksFollow           = "inside", "deny", "follow"
-	dotHide, dotAllow, dotDeny                    = "hide", "allow", "deny"
-	syncData, syncFull, syncNone                  = "data", "full", "none"
-	homesPrivate, homesShared                     = "private", "shared"
-	propsAuto, propsXattr, propsSidecar, propsOff = "auto", "xattr", "sidecar", "off"
-	checkLeader, checkLocal                       = "leader", "local"
-	defaultLockTimeout, maxLockTimeout            = time.Hour, 7 * 24 * time.Hour
-	constantText, constantHref, constantComp      = "text", "href", "comp"
+	linksInside = "inside"
+	linksDeny   = "deny"
+	linksFollow = "follow"
+
+	dotHide  = "hide"
+	dotAllow = "allow"
+	dotDeny  = "deny"
+
+	syncData = "data"
+	syncFull = "full"
+	syncNone = "none"
+
+	homesPrivate = "private"
+	homesShared  = "shared"
+
+	propsAuto    = "auto"
+	propsXattr   = "xattr"
+	propsSidecar = "sidecar"
+	propsOff     = "off"
+
+	checkLeader = "leader"
+	checkLocal  = "local"
+
+	defaultLockTimeout = time.Hour
+	maxLockTimeout     = 7 * 24 * time.Hour
+
+	constantText = "text"
+	constantHref = "href"
+	constantComp = "comp"
 )
 
 func (c Config) withDefaults() Config {

@@ -123,7 +123,11 @@ func (d *Store) repairAfterCrash() error {
 }
 
 // The keys that hashicorp/raft uses in the stable store.
-var keyTerm, keyVote, keyVoteTerm = []byte("CurrentTerm"), []byte("LastVoteCand"), []byte("LastVoteTerm")
+var (
+	keyTerm     = []byte("CurrentTerm")
+	keyVote     = []byte("LastVoteCand")
+	keyVoteTerm = []byte("LastVoteTerm")
+)
 
 // openBolt verifies and opens the bolt file at path, or creates it.
 func (d *Store) openBolt(path string) (*checkedStore, error) {

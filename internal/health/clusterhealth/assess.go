@@ -347,7 +347,8 @@ func (a *assessment) describe(o observed) api.NodeHealth {
 		if f, follows := view.follower(o.ID); follows {
 			r.Lag = new(f.Lag)
 			r.LastContact = new(f.LastContact)
-		} else if r.Leader = (ok && leader.ID == o.ID) || (!ok && g.Leader == o.ID); r.Leader {
+		} else if (ok && leader.ID == o.ID) || (!ok && g.Leader == o.ID) {
+			r.Leader = true
 			r.Lag = new(uint64(0))
 			r.LastContact = new(time.Duration(0))
 		}

@@ -302,11 +302,13 @@ func (r *Runner) finishAbandoned(j *jobState, state lord.Job, now time.Time) boo
 			run = withResult(run, o, false)
 		} else if inherited > 0 {
 			continue
-		} else if j.abandoned = cmp.Or(since, now); now.Sub(j.abandoned) >= reportWait {
+		} else {
+			j.abandoned = cmp.Or(since, now)
+			if now.Sub(j.abandoned) < reportWait {
+				continue
+			}
 			run.Outcome = lord.RunUnknown
 			run.Error = "its node reported no result; the job may or may not have run"
-		} else {
-			continue
 		}
 		j.abandoned = time.Time{}
 		r.write(j, func(context.Context) error { return r.finish(j, run) })

@@ -224,7 +224,10 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 	check := func(what string, is bool, text string, with ...any) {
 		if !is {
 			delete(mismatches, what)
-		} else if mismatches[what]++; mismatches[what] == 3 {
+			return
+		}
+		mismatches[what]++
+		if mismatches[what] == 3 {
 			b.Log.Warn(text, append(with, "local_expect", local)...)
 		}
 	}

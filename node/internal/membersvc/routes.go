@@ -13,7 +13,11 @@ import (
 // Register adds what the service offers to h.
 func (s *Service) Register(h *host.Host) {
 	s.registerPeerMethods(h)
-	const admin, local, handover = host.ScopeAdmin, host.ScopeLocal, api.HandoverTimeout
+	const (
+		admin    = host.ScopeAdmin
+		local    = host.ScopeLocal
+		handover = api.HandoverTimeout
+	)
 	stopTime := func(r *host.Request) time.Duration { // of the node in the path, or else of this one
 		ctx, cancel := context.WithTimeout(r.Context(), api.DefaultTimeout)
 		defer cancel()
