@@ -13,7 +13,9 @@ type Reservation struct {
 
 // NewReservation calls reserve, which must reserve cost, and returns its decision as a Reservation that uses settle.
 // It exists for implementations of Reserve, such as that of an embedded node.
-func NewReservation(cost *int64, reserve func() (LimitDecision, error), settle func(context.Context, string, int64) (Settlement, error)) (*Reservation, error) {
+func NewReservation(
+	cost *int64, reserve func() (LimitDecision, error), settle func(context.Context, string, int64) (Settlement, error),
+) (*Reservation, error) {
 	if cost == nil {
 		return nil, &Error{BadRequest, "a reservation requires a cost"}
 	}

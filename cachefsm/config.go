@@ -30,7 +30,8 @@ func (c Config) Check() error {
 		}
 	}
 	if c.ReapAfter != 0 && c.ReapAfter < minReap {
-		errs = append(errs, fmt.Errorf("cluster-reap = %v: a restarting node would be removed from the voters; use %v or more", c.ReapAfter, minReap))
+		errs = append(errs, fmt.Errorf("cluster-reap = %v: a restarting node would be removed from the voters; use %v or more",
+			c.ReapAfter, minReap))
 	}
 	return errors.Join(errs...)
 }

@@ -39,7 +39,8 @@ func (g *Group) watchLeader(ctx context.Context) {
 				break
 			}
 			advised = remedy
-			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other", "term", g.view.Load().term, "remedy", remedy)
+			g.log.Warn("raft has no leader; a majority of the voters must be running and able to reach each other",
+				"term", g.view.Load().term, "remedy", remedy)
 		}
 		select {
 		case <-g.observed:
@@ -62,7 +63,8 @@ func (g *Group) adjustElectionTimeout() {
 			g.log.Debug("failed to change the election timeout", "err", err)
 			return
 		}
-		g.log.Debug("adjusted the election timeout to the disk write latency", "election_timeout", want, "write_latency", g.disk.BaselineLatency())
+		g.log.Debug("adjusted the election timeout to the disk write latency",
+			"election_timeout", want, "write_latency", g.disk.BaselineLatency())
 	}
 }
 

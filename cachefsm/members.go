@@ -372,7 +372,8 @@ func (g *Group) forget(ctx context.Context, id string) error {
 	case servers[i].Alive:
 		return ErrAlive
 	case servers[i].Voter && !keepsQuorum(servers, -1, 0):
-		return errors.New("the remaining live voters would not be a majority; start the other voters first, or see `cohort recover` if they are lost")
+		return errors.New("the remaining live voters would not be a majority; start the other voters first, " +
+			"or see `cohort recover` if they are lost")
 	}
 	return g.remove(ctx, id)
 }

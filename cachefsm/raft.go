@@ -17,7 +17,14 @@ import (
 // the snapshot and the entries are not read in advance.
 func (o *Options) storeOptions() store.Options {
 	log := o.Log.With("group", o.Name)
-	return store.Options{Dir: o.Dir, Lazy: o.RestoreInBackground, Log: log, RaftLog: newRaftLogger(log), BeforeWrite: o.BeforeWrite, Wrap: o.faults}
+	return store.Options{
+		Dir:         o.Dir,
+		Lazy:        o.RestoreInBackground,
+		Log:         log,
+		RaftLog:     newRaftLogger(log),
+		BeforeWrite: o.BeforeWrite,
+		Wrap:        o.faults,
+	}
 }
 
 // startRaft opens the stores and starts raft on them.
@@ -97,7 +104,9 @@ func (g *Group) startRaft() (err error) {
 }
 
 // newRaft calls raft.NewRaft, which panics with the store's error if it cannot read an entry.
-func newRaft(c *raft.Config, m raft.FSM, logs raft.LogStore, stable raft.StableStore, s raft.SnapshotStore, t raft.Transport) (r *raft.Raft, err error) {
+func newRaft(
+	c *raft.Config, m raft.FSM, logs raft.LogStore, stable raft.StableStore, s raft.SnapshotStore, t raft.Transport,
+) (r *raft.Raft, err error) {
 	defer func() {
 		switch p := recover().(type) {
 		case nil:

@@ -148,7 +148,8 @@ func (f *OfflineGroup) recover(cluster string, first []byte) error {
 	}
 	m := &recoveryFSM{fsm: newFSM(f.o.StateMachine), index: s.Index, cluster: cluster, first: first}
 	_, trans := raft.NewInmemTransport(raft.ServerAddress(f.o.ID))
-	return raft.RecoverCluster(raftConfig(&f.o, newRaftLogger(f.o.Log)), m, f.d.LogStore, f.d.StableStore, f.d.Snapshots, trans, singleVoterConfig(f.o.ID, nodeName))
+	return raft.RecoverCluster(raftConfig(&f.o, newRaftLogger(f.o.Log)), m, f.d.LogStore, f.d.StableStore, f.d.Snapshots, trans,
+		singleVoterConfig(f.o.ID, nodeName))
 }
 
 // singleVoterConfig returns a raft configuration with one voter.

@@ -291,7 +291,8 @@ func (g *Group) receiveAcks(from string, payload []byte) error {
 		}
 		if l.hasLost(a) && !d.table.hasCommitted(a) {
 			g.o.OnRollback(Rollback{g.o.NodeName(g.o.ID), g.o.Incarnation})
-			g.RequireRebuild(fmt.Sprintf("its %s log was rolled back: %s knows that it acknowledged entry %d of term %d, but it started with entry %d of term %d",
+			g.RequireRebuild(fmt.Sprintf("its %s log was rolled back: %s knows that it acknowledged entry %d of term %d, "+
+				"but it started with entry %d of term %d",
 				g.o.Name, g.o.NodeName(from), a.Index, a.Term, d.atOpen.index, d.atOpen.term))
 			break
 		}

@@ -191,7 +191,9 @@ func (t *raftTransport) sanitizeAppend(a *raft.AppendEntriesRequest) {
 }
 
 // AppendEntries implements raft.Transport.
-func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *raftTransport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
@@ -272,7 +274,9 @@ func (t *raftTransport) isLeaderOf(id raft.ServerID, term uint64) bool {
 const snapshotBuffering = 512 << 10
 
 // InstallSnapshot implements raft.Transport.
-func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *raftTransport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
@@ -342,7 +346,9 @@ func (t *raftTransport) firstNeededIndex() uint64 {
 }
 
 // RequestVote implements raft.Transport.
-func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *raftTransport) RequestVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}
@@ -363,7 +369,9 @@ func (t *raftTransport) inState(s raft.RaftState, term uint64) bool {
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t *raftTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *raftTransport) RequestPreVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	if !t.gate.wait(t.closed) {
 		return errOutOfService
 	}

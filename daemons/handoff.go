@@ -285,7 +285,9 @@ func (g *Guardian) MatchesSpec(c Spec) bool {
 
 // configFingerprint encodes the fields of c that come from the configuration file, for comparison.
 func configFingerprint(c *Spec) []byte {
-	o := protocol.Assignment{Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout, VIPs: c.VIPs}}
+	o := protocol.Assignment{
+		Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout, VIPs: c.VIPs},
+	}
 	w := protocol.Codec{}
 	o.Transcode(&w)
 	return w.Buf

@@ -239,7 +239,8 @@ func (g *Guardian) checkCanKill() error {
 		if credential == nil || int(credential.Uid) == os.Geteuid() {
 			continue
 		}
-		err := fmt.Errorf("daemon %s runs as user %d, whose processes cohort cannot kill: add CAP_KILL or provide a writable cgroup v2", d.Name, credential.Uid)
+		err := fmt.Errorf("daemon %s runs as user %d, whose processes cohort cannot kill: add CAP_KILL or provide a writable cgroup v2",
+			d.Name, credential.Uid)
 		if g.spec.Legion != "" { // it would overlap with the next lord's copy
 			return err
 		}
@@ -319,7 +320,8 @@ func checkIsolation(c *Spec, binary string) error {
 		err = guardian.ProbePIDNamespace(binary)
 	}
 	if err != nil {
-		return fmt.Errorf("daemon-pid-namespace = on: %w (it requires CAP_SYS_ADMIN and no pidfile; use auto to fall back to no namespace)", err)
+		return fmt.Errorf("daemon-pid-namespace = on: %w (it requires CAP_SYS_ADMIN and no pidfile; "+
+			"use auto to fall back to no namespace)", err)
 	}
 	return nil
 }

@@ -66,7 +66,8 @@ func readStateFile(path string) (*stateFile, error) {
 	if err := json.Unmarshal(b, n); err != nil {
 		return nil, fmt.Errorf("%s: %w: %w", path, errInvalidStateFile, err)
 	}
-	if len(n.Token) < 16 || strings.ContainsAny(n.Token, "/=\x00") || (n.Cgroup != "" && !strings.HasPrefix(filepath.Base(string(n.Cgroup)), proc.CgroupPrefix)) {
+	if len(n.Token) < 16 || strings.ContainsAny(n.Token, "/=\x00") ||
+		(n.Cgroup != "" && !strings.HasPrefix(filepath.Base(string(n.Cgroup)), proc.CgroupPrefix)) {
 		return nil, fmt.Errorf("%s: %w", path, errInvalidStateFile)
 	}
 	return n, nil

@@ -68,10 +68,12 @@ func (w StrayWatcher) watch(ctx context.Context, d Daemon) {
 			case found == logged:
 			case identity == proc.Confirmed:
 				logged = found
-				log.Warn("legion daemon is running although the legion has no lord", "next", "this node adopts it if it is elected, and stops it otherwise")
+				log.Warn("legion daemon is running although the legion has no lord",
+					"next", "this node adopts it if it is elected, and stops it otherwise")
 			case identity == proc.Unconfirmed:
 				logged = found
-				log.Error("legion daemon may be running on a node that is not lord", "remedy", "stop the process, or remove the pidfile if it is stale")
+				log.Error("legion daemon may be running on a node that is not lord",
+					"remedy", "stop the process, or remove the pidfile if it is stale")
 			}
 		}
 		select {

@@ -33,7 +33,8 @@ func (l *Legion) executeActions(actions []lease.Action) {
 		case lease.DoAbort:
 			l.withWorkload(lease.Workload.Abort)
 		case lease.DoKill:
-			l.log.Warn("lease is about to expire; killing the lord's daemons and hooks", "epoch", a.Epoch, "time_left_for_unlord_hooks", h.Timing().Cleanup)
+			l.log.Warn("lease is about to expire; killing the lord's daemons and hooks",
+				"epoch", a.Epoch, "time_left_for_unlord_hooks", h.Timing().Cleanup)
 			l.withWorkload(lease.Workload.Kill)
 		case lease.DoAbandon:
 			l.log.Warn("unlord failure was cleared; releasing the lease", "epoch", a.Epoch)

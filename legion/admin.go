@@ -35,9 +35,15 @@ func (a Admin) Register(h *host.Host) {
 	stopTime := func(r *host.Request) time.Duration { return a.LongestStop(r.Name()) }
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/legions/{name}/lord", Scope: host.ScopeRead, Public: true, Handle: host.Serve(http.HandlerFunc(a.serveLord))},
-		{Pattern: "POST /v1/legions/{name}/step-down", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: func(r *host.Request) (any, error) {
-			return api.StepDownResponse{Legion: r.Name()}, a.StepDown(r.Context(), r.Name(), r.Query("to"))
-		}},
+		{
+			Pattern:  "POST /v1/legions/{name}/step-down",
+			Scope:    host.ScopeAdmin,
+			Timeout:  api.HandoverTimeout,
+			StopTime: stopTime,
+			Handle: func(r *host.Request) (any, error) {
+				return api.StepDownResponse{Legion: r.Name()}, a.StepDown(r.Context(), r.Name(), r.Query("to"))
+			},
+		},
 		{Pattern: "POST /v1/legions/{name}/clear", Scope: host.ScopeAdmin, Handle: func(r *host.Request) (any, error) {
 			return api.ClearLegionResponse{Legion: r.Name()}, a.Clear(r.Context(), r.Name())
 		}},
@@ -110,7 +116,8 @@ func (a Admin) StepDown(ctx context.Context, name, to string) error {
 	}
 	switch external, externalIsLord := view.ExternalLord(); {
 	case externalIsLord:
-		return api.Errorf(api.Conflict, "the lord of %s is %s, which is not a node of this cluster; step down there, or stop it", name, external.Name)
+		return api.Errorf(api.Conflict, "the lord of %s is %s, which is not a node of this cluster; step down there, or stop it",
+			name, external.Name)
 	case to == "" && view.NeedsExternalSuccessor() && l.IsLord():
 		err = l.StepDownTemporarily(ctx)
 	case to != "" && id == "":
@@ -120,13 +127,15 @@ func (a Admin) StepDown(ctx context.Context, name, to string) error {
 	}
 	switch other, moved := errors.AsType[*OtherLordError](err); {
 	case moved:
-		return api.Errorf(api.Conflict, "the lord of %s stepped down, but %s did not take over; %s is lord now", name, cmp.Or(to, "another member"), a.Host.Name(other.Lord))
+		return api.Errorf(api.Conflict, "the lord of %s stepped down, but %s did not take over; %s is lord now",
+			name, cmp.Or(to, "another member"), a.Host.Name(other.Lord))
 	case errors.Is(err, ErrBlocked), errors.Is(err, ErrNoLord) && a.State(name).Blocked():
 		return api.Errorf(api.Conflict, "legion %s has no lord: on %s, %v", name, a.Host.Name(a.State(name).Holder), ErrBlocked)
 	case errors.Is(err, ErrNoLord), errors.Is(err, ErrNotLord):
 		return api.Errorf(api.Conflict, "legion %s has no lord, or its lord is already changing", name)
 	case errors.Is(err, ErrNoSuccessor) && to != "":
-		return api.Errorf(api.Conflict, "%s cannot become lord of %s: %s; run `cohort legion` to list the members", to, name, refusalReason(l, id))
+		return api.Errorf(api.Conflict, "%s cannot become lord of %s: %s; run `cohort legion` to list the members",
+			to, name, refusalReason(l, id))
 	case errors.Is(err, ErrNoSuccessor):
 		return api.Errorf(api.Conflict, "no other member can become lord of %s; run `cohort legion` to list the members", name)
 	}
@@ -185,8 +194,17 @@ func (a Admin) Status(l *Legion) api.Legion {
 			vote = a.Host.Name(m.Vote)
 		}
 		out.Members = append(out.Members, api.LegionMember{
-			Node: a.Host.Name(m.ID), Lord: out.Lord != "" && m.ID == v.Lord, Valor: m.Valor, Arbiter: m.Arbiter(), Draining: m.Draining, Vote: vote, Scroll: m.Scroll,
-			CheckFailing: m.Health.CheckFailing, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown, Preferred: m.Preferred,
+			Node:         a.Host.Name(m.ID),
+			Lord:         out.Lord != "" && m.ID == v.Lord,
+			Valor:        m.Valor,
+			Arbiter:      m.Arbiter(),
+			Draining:     m.Draining,
+			Vote:         vote,
+			Scroll:       m.Scroll,
+			CheckFailing: m.Health.CheckFailing,
+			HeldDown:     m.HeldDown,
+			WasHeldDown:  m.WasHeldDown,
+			Preferred:    m.Preferred,
 			SuspendedFor: roundUp(v.suspendedFor[m.ID]),
 		})
 	}

@@ -70,7 +70,8 @@ func (c Config) checkFields() error {
 	must(c.Valor >= 0 && c.Valor <= maxValor, "valor %d is not between 0 and %d", c.Valor, maxValor)
 	must(c.Quorum >= 0, "quorum %d is negative", c.Quorum)
 	must(len(c.Scroll) <= maxScroll, "scroll is %d bytes long; the maximum is %d", len(c.Scroll), maxScroll)
-	must(c.AnnounceInterval >= 100*time.Millisecond && c.AnnounceInterval <= time.Minute, "announce interval %v is not between 100ms and 1m", c.AnnounceInterval)
+	must(c.AnnounceInterval >= 100*time.Millisecond && c.AnnounceInterval <= time.Minute,
+		"announce interval %v is not between 100ms and 1m", c.AnnounceInterval)
 	must(c.HookTimeout > 0, "hook timeout %v must be positive", c.HookTimeout)
 	must(c.LordErrorBackoff > 0, "suspension after a failed lord hook (%v) must be positive", c.LordErrorBackoff)
 	must(c.PreemptDelay >= 0, "preempt delay %v is negative", c.PreemptDelay)
@@ -91,7 +92,8 @@ func checkTiming(n lord.LeaseTiming, raft RaftTimeouts) error {
 	must(n.Kill+stopMargin <= n.Soft,
 		"kill %v + %v must be at most soft %v: otherwise daemons have no time to exit between SIGTERM and SIGKILL", n.Kill, stopMargin, n.Soft)
 	must(n.Lease-n.Soft >= n.Renew+n.Retry+reelection+timingSlack,
-		"lease %v - soft %v must be at least renew %v + retry %v + raft election %v + %v: otherwise the lord can lose its lease in every raft election",
+		"lease %v - soft %v must be at least renew %v + retry %v + raft election %v + %v: "+
+			"otherwise the lord can lose its lease in every raft election",
 		n.Lease, n.Soft, n.Renew, n.Retry, reelection, timingSlack)
 	must(n.Renew <= (n.Lease-n.Soft)/4,
 		"renew %v must be at most a quarter of lease %v - soft %v", n.Renew, n.Lease, n.Soft)

@@ -219,7 +219,12 @@ func (g *granter) grant(now clock.Reading, s lord.State) (proposal, bool) {
 	if m.GateClosed {
 		return proposal{}, false
 	}
-	return proposal{cmd: lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, g.timing), kind: "grant", node: m.ID, reason: "best candidate"}, true
+	return proposal{
+		cmd:    lord.Grant(s.Legion, m.ID, m.Incarnation, s.VacancyIndex, g.timing),
+		kind:   "grant",
+		node:   m.ID,
+		reason: "best candidate",
+	}, true
 }
 
 // candidateStable reports whether the candidate may be granted the lease. Normally it must have been the best for one
@@ -286,7 +291,12 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 			return handover(g.candidate, history.Preemption)
 		}
 		// The state machine checks again, because a job may start before the command commits.
-		return proposal{cmd: lord.Preempt(s.Legion, s.Epoch, g.candidate), kind: "handover", node: g.candidate, reason: string(history.Preemption)}, !g.jobsRunning(s.Epoch)
+		return proposal{
+			cmd:    lord.Preempt(s.Legion, s.Epoch, g.candidate),
+			kind:   "handover",
+			node:   g.candidate,
+			reason: string(history.Preemption),
+		}, !g.jobsRunning(s.Epoch)
 	}
 	return proposal{}, false
 }

@@ -50,7 +50,8 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 		return err
 	}
 	if (action == api.StopLegion || action == api.PauseLegion) && a.hasGate(ctx, name) {
-		return api.Errorf(api.Conflict, "cannot %s legion %s: it uses uWSGI's protocol, whose members would elect a lord regardless", action, name)
+		return api.Errorf(api.Conflict, "cannot %s legion %s: it uses uWSGI's protocol, whose members would elect a lord regardless",
+			action, name)
 	}
 	seq, err := a.commitMaintenance(ctx, o, action)
 	if err != nil {
@@ -72,7 +73,8 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 			return api.Errorf(api.Conflict, "legion %s has not stopped: on %s, %v", name, a.Host.Name(s.Holder), ErrBlocked)
 		case s.Phase == lord.Vacant && !timer.InEraWait(now, s, o.nextTiming()):
 			if r := s.Standing.Unlord[s.Holder]; r.Epoch == s.Epoch && r.Failure != "" {
-				return api.Errorf(api.Failed, "legion %s is stopped, but on %s, %s; undo there what the lord hooks did, then run `cohort legion clear %[1]s`",
+				return api.Errorf(api.Failed,
+					"legion %s is stopped, but on %s, %s; undo there what the lord hooks did, then run `cohort legion clear %[1]s`",
 					name, a.Host.Name(s.Holder), r.Failure)
 			}
 			return nil
@@ -83,7 +85,8 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 		case <-applied:
 		case <-time.After(reconcileInterval):
 		case <-ctx.Done():
-			return api.Errorf(api.Failed, "the %s of legion %s is committed, but is not known to be complete; see `cohort status`: %v", action, name, ctx.Err())
+			return api.Errorf(api.Failed, "the %s of legion %s is committed, but is not known to be complete; see `cohort status`: %v",
+				action, name, ctx.Err())
 		}
 	}
 }

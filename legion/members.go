@@ -101,7 +101,13 @@ func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 		r.rejected.Malformed++
 		return o.node, false
 	}
-	r.latest[o.node] = &latestAnnouncement{announcement: a, incarnation: o.incarnation, seq: o.seq, receivedAt: now, sealed: append([]byte(nil), msg...)}
+	r.latest[o.node] = &latestAnnouncement{
+		announcement: a,
+		incarnation:  o.incarnation,
+		seq:          o.seq,
+		receivedAt:   now,
+		sealed:       append([]byte(nil), msg...),
+	}
 	return o.node, true
 }
 

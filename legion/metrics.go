@@ -13,7 +13,8 @@ func (l *Legion) RegisterMetrics(h *host.Host) {
 		m.Gauge("cohort_legion_stopped", "Whether an operator has stopped the legion.", host.Bool(l.Maintenance().Stopped), "legion", l.Name())
 		m.Gauge("cohort_legion_paused", "Whether an operator has paused the legion.", host.Bool(l.Maintenance().Paused), "legion", l.Name())
 		packets := func(direction, result string, count uint64) {
-			m.Counter("cohort_legion_packets_total", "Election announcements, by direction and result.", count, "legion", l.Name(), "direction", direction, "result", result)
+			m.Counter("cohort_legion_packets_total",
+				"Election announcements, by direction and result.", count, "legion", l.Name(), "direction", direction, "result", result)
 		}
 		packets("out", "sent", s.Announced)
 		packets("in", "accepted", s.Received)

@@ -36,8 +36,15 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	r.holder.FirstLocalIncarnation = uint64(l.deps.FirstLocalIncarnation)
 	r.holder.AlignRenewals = l.deps.AlignRenewals
 	r.granter = newGranter(grantPolicy{
-		legion: l.cfg.Name, quorum: l.cfg.Quorum, preemptDelay: l.cfg.PreemptDelay, maxPreemptDelay: maxPreemptDelay, noPreempt: l.cfg.NoPreempt,
-		announceInterval: l.cfg.AnnounceInterval, baseSuspension: l.cfg.LordErrorBackoff, timing: l.cfg.Timing, jobsRunning: l.deps.JobsRunning,
+		legion:           l.cfg.Name,
+		quorum:           l.cfg.Quorum,
+		preemptDelay:     l.cfg.PreemptDelay,
+		maxPreemptDelay:  maxPreemptDelay,
+		noPreempt:        l.cfg.NoPreempt,
+		announceInterval: l.cfg.AnnounceInterval,
+		baseSuspension:   l.cfg.LordErrorBackoff,
+		timing:           l.cfg.Timing,
+		jobsRunning:      l.deps.JobsRunning,
 	})
 	r.standing = standingKeeper{failover: !l.cfg.NoFailover, first: firstHoldDown, limit: maxHoldDown, unlordTime: l.cfg.reservedUnlordTime()}
 	if l.deps.SweptFailure != nil {
@@ -124,7 +131,8 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 	}
 	v := l.View()
 	successor, _ := v.Member(v.successor) // its gate cannot open before this node has left
-	return !l.deps.Control.Leading() || v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant || now.MaxSince(l.run.releasedAt) > lease.ReleaseWait
+	return !l.deps.Control.Leading() || v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant ||
+		now.MaxSince(l.run.releasedAt) > lease.ReleaseWait
 }
 
 // shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease, a
@@ -193,7 +201,10 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 		l.steppedDown = false
 	}
 	draining := l.draining || l.run.shuttingDown
-	w := lease.Intent{Decline: draining || l.run.handingOff, Quit: l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout)}
+	w := lease.Intent{
+		Decline: draining || l.run.handingOff,
+		Quit:    l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout),
+	}
 	self := Member{
 		ID: l.deps.ID, Name: l.deps.Name, Incarnation: l.deps.Incarnation, Valor: l.valor, Draining: draining, SteppedDown: l.steppedDown,
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.Phase() == lease.Lord,

@@ -136,7 +136,8 @@ func (l *Legion) logStanding(old, v *View) {
 	switch self, _ := v.Member(l.deps.ID); {
 	case self.HeldDown && !before.HeldDown:
 		k := &l.run.standing
-		l.log.Warn("this node is held down", "duration", doubled(k.first, k.limit, k.timed.Count), "count", k.timed.Count, "reason", self.Health.Reason)
+		l.log.Warn("this node is held down",
+			"duration", doubled(k.first, k.limit, k.timed.Count), "count", k.timed.Count, "reason", self.Health.Reason)
 	case before.HeldDown && !self.HeldDown:
 		l.log.Info("this node is no longer held down")
 	}

@@ -36,7 +36,9 @@ func (l *Legion) pollUnlord() bool {
 	case !latest.Supersedes(k.unlord):
 	case latest.Failure != "":
 		k.unlord = latest
-		l.log.Error("unlord hook failed", "epoch", latest.Epoch, "reason", latest.Failure, "blocks_next_lord", l.cfg.blocks() && !l.run.shuttingDown && l.run.holder.Renewing())
+		l.log.Error("unlord hook failed",
+			"epoch", latest.Epoch, "reason", latest.Failure,
+			"blocks_next_lord", l.cfg.blocks() && !l.run.shuttingDown && l.run.holder.Renewing())
 	case latest.Epoch == k.unlord.Epoch:
 		k.unlord = latest
 		l.log.Info("unlord hooks succeeded on retry", "epoch", latest.Epoch)

@@ -79,7 +79,13 @@ func (n *Node) registerFeatures() {
 		{Pattern: "/metrics", Scope: host.ScopeRead, Timeout: 30 * time.Second, Handle: monitoring},
 		{Pattern: "/livez", Scope: host.ScopeRead, Handle: monitoring},
 		{Pattern: "/readyz", Scope: host.ScopeRead, Handle: monitoring},
-		{Pattern: "POST /v1/drain", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: membersvc.DrainHandler(drain)},
+		{
+			Pattern:  "POST /v1/drain",
+			Scope:    host.ScopeAdmin,
+			Timeout:  api.HandoverTimeout,
+			StopTime: stopTime,
+			Handle:   membersvc.DrainHandler(drain),
+		},
 		{Pattern: "POST /v1/upgrade", Scope: host.ScopeLocal, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: host.WithBody(upgrade)}, // executes any file
 	})
 }

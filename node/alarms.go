@@ -28,7 +28,11 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 		secrets = append(secrets, l.Secret, l.OldSecret)
 	}
 	system := alarm.New(cfg.Alarm, alarm.Deps{
-		Log: deps.Log.With("node", cfg.Node, "component", "alarms"), Node: cfg.Node, Version: deps.Version, Secrets: secrets, Upgrading: upgrading,
+		Log:       deps.Log.With("node", cfg.Node, "component", "alarms"),
+		Node:      cfg.Node,
+		Version:   deps.Version,
+		Secrets:   secrets,
+		Upgrading: upgrading,
 	})
 	log := slog.New(system.WrapLogHandler(deps.Log.Handler())).With("node", cfg.Node)
 	return &alarmService{Manager: system, cfg: cfg.Alarm, log: log}
@@ -37,9 +41,20 @@ func newAlarmService(cfg *config.Config, deps Deps, upgrading func() bool) *alar
 // newMonitor returns the component that raises alarms for changes of the node's state.
 func newMonitor(n *Node) *monitor.Monitor {
 	return &monitor.Monitor{
-		Self: n.id.ID, Legions: n.legions, Gated: func(legion string) bool { return n.gates[legion] != nil },
-		Gateway: n.gateway, Listen: n.ListenAddrs(), Handlers: n.handlers, Stats: n.stats.snapshot, Router: n.router,
-		Config: n.cfg.Alarm, Alarms: n.alarms.Manager, Publish: n.host.Publish, Resumed: n.upgrader.resumed != nil, Upgrading: n.upgrader.pending, Log: n.log,
+		Self:      n.id.ID,
+		Legions:   n.legions,
+		Gated:     func(legion string) bool { return n.gates[legion] != nil },
+		Gateway:   n.gateway,
+		Listen:    n.ListenAddrs(),
+		Handlers:  n.handlers,
+		Stats:     n.stats.snapshot,
+		Router:    n.router,
+		Config:    n.cfg.Alarm,
+		Alarms:    n.alarms.Manager,
+		Publish:   n.host.Publish,
+		Resumed:   n.upgrader.resumed != nil,
+		Upgrading: n.upgrader.pending,
+		Log:       n.log,
 	}
 }
 

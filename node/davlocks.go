@@ -13,7 +13,13 @@ func (n *Node) openLockService() {
 	if n.cluster == nil {
 		return
 	}
-	n.locks.SetDeps(lock.ClusterDeps{Group: n.cache, Table: n.lockState, Call: n.callLockService, Clock: n.deps.Clock, Log: n.log.With("component", "webdav")})
+	n.locks.SetDeps(lock.ClusterDeps{
+		Group: n.cache,
+		Table: n.lockState,
+		Call:  n.callLockService,
+		Clock: n.deps.Clock,
+		Log:   n.log.With("component", "webdav"),
+	})
 	n.cluster.Handle(cluster.KindLocks, n.locks.HandleRPC)
 }
 

@@ -18,7 +18,10 @@ func (s *healthService) open() {
 	n := s.n
 	// Checks get their own runner, because an upgrade must stop them and because their output is logged only on failure.
 	runner := daemons.NewJobRunner(daemons.Spec{
-		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: health.CommandStopGrace},
+		Node:        n.cfg.Node,
+		Incarnation: n.id.Incarnation(),
+		StateDir:    n.guardianDir(),
+		Timing:      daemons.Timing{StopGrace: health.CommandStopGrace},
 	}, n.deps.Binary, nil, slog.New(slog.DiscardHandler))
 	previous, _ := host.State(n.host, "health", func() *health.Snapshot { return s.monitor.Snapshot() })
 	previous.Forget(n.upgrader.changedDaemons)

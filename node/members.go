@@ -63,7 +63,12 @@ func (h memberHost) Drain(ctx context.Context, on, force bool) error {
 func (h memberHost) Legions() (out []membersvc.Legion) {
 	for _, cfg := range h.n.cfg.Legions {
 		v := h.n.legion(cfg.Name).View()
-		l := membersvc.Legion{Name: cfg.Name, Quorum: v.Quorum, QuorumIsDefault: cfg.QuorumIsDefault, HasLord: v.Lord != "" || h.n.leases.State(cfg.Name).Maintenance.Stopped}
+		l := membersvc.Legion{
+			Name:            cfg.Name,
+			Quorum:          v.Quorum,
+			QuorumIsDefault: cfg.QuorumIsDefault,
+			HasLord:         v.Lord != "" || h.n.leases.State(cfg.Name).Maintenance.Stopped,
+		}
 		for _, m := range v.Members {
 			if m.ID == v.Self || !m.Alive || !m.Fresh {
 				continue

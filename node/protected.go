@@ -25,7 +25,8 @@ func (n *Node) completeProtected(p *pathutil.Protected) error {
 	var errs []error
 	for _, m := range n.cfg.WebDAV.Mounts {
 		if path, found := p.Overlap(m.Dir); found {
-			errs = append(errs, fmt.Errorf("%s: webdav-mount: the share %s would expose %s, which holds the node's data, configuration or secrets; use separate directories", m.Where, m.Dir, path))
+			errs = append(errs, fmt.Errorf("%s: webdav-mount: the share %s would expose %s, which holds the node's data, "+
+				"configuration or secrets; use separate directories", m.Where, m.Dir, path))
 		}
 	}
 	return errors.Join(errs...)

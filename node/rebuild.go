@@ -15,6 +15,7 @@ func (n *Node) markIfStale(err error) error {
 	if !errors.As(err, &stale) || n.deps.Memory {
 		return err
 	}
-	cause := fmt.Sprintf("its data directory is out of date: it records %d starts, but %s has seen %d", stale.Starts, stale.Peer, stale.PeerStarts)
+	cause := fmt.Sprintf("its data directory is out of date: it records %d starts, but %s has seen %d",
+		stale.Starts, stale.Peer, stale.PeerStarts)
 	return errors.Join(&cachefsm.RebuildError{Dir: n.cfg.Data, Cause: cause}, cachefsm.WriteRebuildMarker(n.cfg.Data, cause))
 }

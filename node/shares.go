@@ -17,7 +17,12 @@ func (n *Node) openShares(protected *pathutil.Protected) (err error) {
 	if len(n.cfg.WebDAV.Mounts) == 0 {
 		return nil
 	}
-	d := webdav.Deps{Locks: n.lockManager, Clustered: n.locks != nil, ContentType: n.handlers.ContentType, Log: n.log.With("component", "webdav")}
+	d := webdav.Deps{
+		Locks:       n.lockManager,
+		Clustered:   n.locks != nil,
+		ContentType: n.handlers.ContentType,
+		Log:         n.log.With("component", "webdav"),
+	}
 	d.IsProtected = func(path string) bool {
 		_, overlaps := protected.Overlap(path)
 		return overlaps || protected.ContainsPath(path)

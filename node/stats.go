@@ -51,10 +51,13 @@ func (ss *statsService) register(h *host.Host) {
 		ss.groupTotals[name] = host.Counters(h, "group."+name, g.Stats)
 		h.AddMetrics(func(m host.Metrics) {
 			s := g.Stats()
-			m.Gauge("cohort_raft_is_leader", "Whether this node is the leader of the Raft group.", host.Bool(g.Leader() == n.id.ID), "group", name)
-			m.Gauge("cohort_raft_has_leader", "Whether this node knows a leader of the Raft group. Nothing commits without one.", host.Bool(g.Leader() != ""), "group", name)
+			m.Gauge("cohort_raft_is_leader",
+				"Whether this node is the leader of the Raft group.", host.Bool(g.Leader() == n.id.ID), "group", name)
+			m.Gauge("cohort_raft_has_leader",
+				"Whether this node knows a leader of the Raft group. Nothing commits without one.", host.Bool(g.Leader() != ""), "group", name)
 			m.Gauge("cohort_raft_applied_index", "Index of the last Raft log entry applied on this node.", float64(s.Applied), "group", name)
-			m.Gauge("cohort_raft_peers", "Number of nodes in the Raft group, including this one.", float64(len(slices.Concat(g.Members()))), "group", name)
+			m.Gauge("cohort_raft_peers",
+				"Number of nodes in the Raft group, including this one.", float64(len(slices.Concat(g.Members()))), "group", name)
 		})
 	}
 	host.Counters(h, "rules", n.router.Stats)
@@ -108,10 +111,17 @@ func (w *requestObserver) RequestFinished(r *router.Request) {
 	place := r.ObserverSlot & slotMask
 	route := r.ObserverSlot >> slotBits
 	w.requests.End(place, now, stats.RequestResult{
-		Route:    route,
-		Listener: w.gateway.ListenerIndex(r.Context()), Method: r.HTTP.Method, Status: r.Status(), Size: r.BytesWritten(), Duration: now.Sub(r.StartTime()),
-		FromFile: r.Source == router.SourceFile, FromRule: r.Source == router.SourceRules, ReadError: r.Status() == http.StatusRequestTimeout, WriteError: r.ClientGone(),
-		Uncounted: !r.CountsInStats(),
+		Route:      route,
+		Listener:   w.gateway.ListenerIndex(r.Context()),
+		Method:     r.HTTP.Method,
+		Status:     r.Status(),
+		Size:       r.BytesWritten(),
+		Duration:   now.Sub(r.StartTime()),
+		FromFile:   r.Source == router.SourceFile,
+		FromRule:   r.Source == router.SourceRules,
+		ReadError:  r.Status() == http.StatusRequestTimeout,
+		WriteError: r.ClientGone(),
+		Uncounted:  !r.CountsInStats(),
 	})
 }
 
@@ -233,10 +243,24 @@ func (ss *statsService) snapshot() stats.Snapshot {
 	dir, _ := os.Getwd() // empty if the directory was removed
 	requests := n.router.Stats()
 	t := stats.Snapshot{
-		Version: n.deps.Version, Ready: n.notReadyReason() == "", Started: time.Now().Add(-status.Uptime), Generation: n.upgrader.count + 1, Dir: dir,
-		VirtualBytes: router.ProcessMemory(0), ResidentBytes: router.ProcessMemory(1), Requests: ss.requests.Stats(), DeadlineExceeded: requests.Timeouts, DeadlineExceededMidResponse: requests.Truncated,
-		Sockets: ss.socketStats(), Caches: ss.cacheStats(), Metrics: ss.customMetrics(), Cohort: status,
-		UpstreamLatency: ss.upstreamLatency, CommitLatency: &ss.commitLatency, Collect: n.host.CollectMetrics, Carried: ss.carried,
+		Version:                     n.deps.Version,
+		Ready:                       n.notReadyReason() == "",
+		Started:                     time.Now().Add(-status.Uptime),
+		Generation:                  n.upgrader.count + 1,
+		Dir:                         dir,
+		VirtualBytes:                router.ProcessMemory(0),
+		ResidentBytes:               router.ProcessMemory(1),
+		Requests:                    ss.requests.Stats(),
+		DeadlineExceeded:            requests.Timeouts,
+		DeadlineExceededMidResponse: requests.Truncated,
+		Sockets:                     ss.socketStats(),
+		Caches:                      ss.cacheStats(),
+		Metrics:                     ss.customMetrics(),
+		Cohort:                      status,
+		UpstreamLatency:             ss.upstreamLatency,
+		CommitLatency:               &ss.commitLatency,
+		Collect:                     n.host.CollectMetrics,
+		Carried:                     ss.carried,
 	}
 	for _, d := range n.allDaemons() {
 		entry := daemonStats(d, time.Now())
@@ -327,7 +351,15 @@ func (ss *statsService) socketStats() (all []stats.Socket) {
 func (ss *statsService) cacheStats() (all []stats.Cache) {
 	for i, scope := range ss.n.caches.Infos() {
 		s := i.Spec
-		entry := stats.Cache{Name: s.Name, Shared: scope == "cluster", Items: i.Items, Bytes: i.Bytes, MaxItems: s.Items, KeySize: s.KeySize, BlockSize: s.BlockSize}
+		entry := stats.Cache{
+			Name:      s.Name,
+			Shared:    scope == "cluster",
+			Items:     i.Items,
+			Bytes:     i.Bytes,
+			MaxItems:  s.Items,
+			KeySize:   s.KeySize,
+			BlockSize: s.BlockSize,
+		}
 		u := ss.n.caches.Usage(s.Name)
 		entry.Hits = u.Hits
 		entry.Misses = u.Misses
@@ -357,7 +389,15 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 	now := n.deps.Clock.Now()
 	wall := time.Now()
 	t := stats.Legion{
-		Name: l.Name(), Address: n.advertisedAddr(), ID: v.Self, ViewHash: uint32(v.Hash()), Quorum: v.Quorum, Lord: v.Lord, IsLord: l.IsLord(), LordSince: l.LordSince(), Epoch: v.Epoch,
+		Name:      l.Name(),
+		Address:   n.advertisedAddr(),
+		ID:        v.Self,
+		ViewHash:  uint32(v.Hash()),
+		Quorum:    v.Quorum,
+		Lord:      v.Lord,
+		IsLord:    l.IsLord(),
+		LordSince: l.LordSince(),
+		Epoch:     v.Epoch,
 	}
 	if lord, ok := v.Member(v.Lord); ok {
 		t.LordValor = lord.Valor
@@ -367,7 +407,14 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 		t.LordValor = lord.Valor
 	}
 	for _, m := range v.Gate.Members {
-		t.Members = append(t.Members, stats.Member{Name: m.Name, ID: m.ID, Address: m.Host, Valor: m.Valor, LastSeen: wall.Add(-m.Age), Alive: true})
+		t.Members = append(t.Members, stats.Member{
+			Name:     m.Name,
+			ID:       m.ID,
+			Address:  m.Host,
+			Valor:    m.Valor,
+			LastSeen: wall.Add(-m.Age),
+			Alive:    true,
+		})
 	}
 	alive := n.aliveMembers()
 	for _, m := range v.Members {
@@ -376,7 +423,13 @@ func (ss *statsService) legionStats(l *legion.Legion) stats.Legion {
 			continue
 		}
 		t.Members = append(t.Members, stats.Member{
-			Name: n.host.Name(m.ID), ID: m.ID, Address: alive[m.ID].Addr, Valor: m.Valor, ViewHash: uint32(m.ViewHash), LastSeen: wall.Add(m.LastSeen.Boot - now.Boot), Alive: m.Alive && m.Fresh,
+			Name:     n.host.Name(m.ID),
+			ID:       m.ID,
+			Address:  alive[m.ID].Addr,
+			Valor:    m.Valor,
+			ViewHash: uint32(m.ViewHash),
+			LastSeen: wall.Add(m.LastSeen.Boot - now.Boot),
+			Alive:    m.Alive && m.Fresh,
 		})
 	}
 	return t

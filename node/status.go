@@ -19,11 +19,25 @@ func (n *Node) Status() api.Status { return n.host.Status() }
 // fillStatus fills in the fields that belong to no feature. It runs first, so it replaces all of s.
 func (n *Node) fillStatus(s *api.Status) {
 	*s = api.Status{
-		Node: n.cfg.Node, ID: n.id.ID, Version: n.deps.Version, Incarnation: n.id.StartCount, PID: os.Getpid(), Uptime: n.deps.Clock.Now().Boot - n.started.Boot, Upgrade: n.upgrader.status(),
-		Cluster: cmp.Or(n.control.ClusterID(), n.id.Cluster()), BootstrapStatus: n.bootstrap.WaitReason(), JoinFailures: n.joinFailures(), Address: n.advertisedAddr(), HTTPAddresses: n.ListenAddrs(), Draining: n.draining.Load(),
-		RaftGroups: []api.RaftGroup{n.groupStatus(n.control, "control"), n.groupStatus(n.cache, "cache")},
-		Counters:   n.host.CounterValues(),
-		APIAddress: n.cfg.API.Listen.Addr, Health: n.clusterHealth.Current(), LongestStop: n.LongestStop(), Notices: n.bootstrap.Notices(),
+		Node:            n.cfg.Node,
+		ID:              n.id.ID,
+		Version:         n.deps.Version,
+		Incarnation:     n.id.StartCount,
+		PID:             os.Getpid(),
+		Uptime:          n.deps.Clock.Now().Boot - n.started.Boot,
+		Upgrade:         n.upgrader.status(),
+		Cluster:         cmp.Or(n.control.ClusterID(), n.id.Cluster()),
+		BootstrapStatus: n.bootstrap.WaitReason(),
+		JoinFailures:    n.joinFailures(),
+		Address:         n.advertisedAddr(),
+		HTTPAddresses:   n.ListenAddrs(),
+		Draining:        n.draining.Load(),
+		RaftGroups:      []api.RaftGroup{n.groupStatus(n.control, "control"), n.groupStatus(n.cache, "cache")},
+		Counters:        n.host.CounterValues(),
+		APIAddress:      n.cfg.API.Listen.Addr,
+		Health:          n.clusterHealth.Current(),
+		LongestStop:     n.LongestStop(),
+		Notices:         n.bootstrap.Notices(),
 	}
 	for _, server := range n.handlers.Subscribers() {
 		s.Subscriptions = append(s.Subscriptions, api.Subscription{Host: server.Host, Address: server.Address, Weight: server.Weight})
@@ -65,7 +79,15 @@ func (n *Node) joinFailures() []api.JoinFailure {
 func (n *Node) groupStatus(g *cachefsm.Group, name string) api.RaftGroup {
 	st := n.stats.groupTotals[name]()
 	voters, others := g.Members()
-	out := api.RaftGroup{Name: name, Term: st.Term, AppliedIndex: st.Applied, Ops: st.Ops, Batches: st.Batches, Voters: n.nodeNames(voters), NonVoters: n.nodeNames(others)}
+	out := api.RaftGroup{
+		Name:         name,
+		Term:         st.Term,
+		AppliedIndex: st.Applied,
+		Ops:          st.Ops,
+		Batches:      st.Batches,
+		Voters:       n.nodeNames(voters),
+		NonVoters:    n.nodeNames(others),
+	}
 	if leader := g.Leader(); leader != "" {
 		out.Leader = n.host.Name(leader)
 	}
@@ -86,9 +108,21 @@ func (n *Node) daemonStatus(all []daemons.Status) []api.Daemon {
 	for _, d := range all {
 		h := n.health.monitor.Daemon(d.Name, d.Epoch)
 		out = append(out, api.Daemon{
-			Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, Command: d.Command, State: d.State.String(), PID: d.PID, Isolated: d.Isolated, NotIsolated: d.NotIsolated,
-			Since: d.Since, Restarts: d.Restarts, LastExit: d.LastExit, Output: d.LastLines,
-			Health: string(h.State), HealthError: h.Error, FailedRuns: h.FailedRuns,
+			Name:        d.Name,
+			Legion:      d.Legion,
+			Epoch:       d.Epoch,
+			Command:     d.Command,
+			State:       d.State.String(),
+			PID:         d.PID,
+			Isolated:    d.Isolated,
+			NotIsolated: d.NotIsolated,
+			Since:       d.Since,
+			Restarts:    d.Restarts,
+			LastExit:    d.LastExit,
+			Output:      d.LastLines,
+			Health:      string(h.State),
+			HealthError: h.Error,
+			FailedRuns:  h.FailedRuns,
 		})
 	}
 	return out

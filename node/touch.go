@@ -146,5 +146,6 @@ func (ts *touchService) runClusterTouches(ctx context.Context, ready func()) err
 	if !n.deps.Memory {
 		notes = filepath.Join(n.cfg.Data, "touched.json")
 	}
-	return touch.NewClusterRunner(n.cfg.Touch, n.jobs.runner.Run, cachesvc.NewTouchCounts(n.cache), notes, n.log.With("component", "touch")).Run(ctx, ready)
+	return touch.NewClusterRunner(n.cfg.Touch, n.jobs.runner.Run, cachesvc.NewTouchCounts(n.cache), notes,
+		n.log.With("component", "touch")).Run(ctx, ready)
 }

@@ -406,7 +406,12 @@ func (u *upgrader) reportResumed() {
 	}
 	now := n.deps.Clock.Now()
 	u.lastStatus.Store(&api.UpgradeStatus{
-		Count: h.Count, From: h.Version, Gap: now.MaxSince(h.StopStarted), Ready: true, Changed: u.changedLegions, ChangedDaemons: u.changedDaemons,
+		Count:          h.Count,
+		From:           h.Version,
+		Gap:            now.MaxSince(h.StopStarted),
+		Ready:          true,
+		Changed:        u.changedLegions,
+		ChangedDaemons: u.changedDaemons,
 	})
 	log := n.log
 	message := "reloaded"

@@ -42,7 +42,13 @@ const protocol = 1
 const defaultControlTimeout = 500 * time.Millisecond
 
 func (n *Node) openCluster(h *upgrade.Handoff) error {
-	meta := cluster.Meta{Client: n.cfg.Cluster.Client, Draining: n.draining.Load(), Expect: n.cfg.Cluster.Expect, ClusterID: n.id.ClusterID, Protocol: protocol}
+	meta := cluster.Meta{
+		Client:    n.cfg.Cluster.Client,
+		Draining:  n.draining.Load(),
+		Expect:    n.cfg.Cluster.Expect,
+		ClusterID: n.id.ClusterID,
+		Protocol:  protocol,
+	}
 	network := n.deps.Network
 	if h != nil && h.TCP != 0 {
 		network = cluster.InheritedNetwork(upgrade.TakeFile(&h.TCP, "cluster"), upgrade.TakeFile(&h.UDP, "cluster"))
@@ -78,7 +84,8 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	n.leases = control.Leases
 	n.history = control.History
 	n.lockState = cache.Locks
-	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), control, controlStream, cluster.ControlKinds)
+	n.control, err = n.openGroup("control", controlSeq, cmp.Or(n.cfg.Raft.ControlTimeout, defaultControlTimeout), control, controlStream,
+		cluster.ControlKinds)
 	if err != nil {
 		return err
 	}
@@ -115,7 +122,9 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 // renewal would write five pages instead of four.
 const controlSnapshotEvery = 512
 
-func (n *Node) openGroup(name string, seq uint64, timeout time.Duration, table cachefsm.StateMachine, stream byte, kinds cluster.GroupKinds) (*cachefsm.Group, error) {
+func (n *Node) openGroup(
+	name string, seq uint64, timeout time.Duration, table cachefsm.StateMachine, stream byte, kinds cluster.GroupKinds,
+) (*cachefsm.Group, error) {
 	o := cachefsm.Options{
 		Name: name, ID: n.id.ID, Incarnation: n.id.Incarnation(), Seq: seq, Timeout: timeout, StateMachine: table, Clock: n.deps.Clock,
 		Kinds: cachefsm.FrameKinds(kinds),

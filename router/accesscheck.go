@@ -103,17 +103,20 @@ func accessNotices(rules []ruleRole) (notices []string) {
 		switch {
 		case follows(rewrite):
 			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[rewrite].Where+
-				" rewrites the path first, while static files and HTTP upstreams use the original path; put this rule, or a copy of it, before that rule")
+				" rewrites the path first, while static files and HTTP upstreams use the original path; put this rule, or a copy of it, "+
+				"before that rule")
 		case follows(setURI) && (u.Subject == "uri" || strings.Contains(u.Test, "REQUEST_URI")):
 			notices = append(notices, prefix+"requests may bypass this access rule, because the rule at "+rules[setURI].Where+
-				" rewrites the URI first, while static files and applications that read PATH_INFO use the original path; put this rule, or a copy of it, before that rule")
+				" rewrites the URI first, while static files and applications that read PATH_INFO use the original path; put this rule, "+
+				"or a copy of it, before that rule")
 		}
 		decides := func(later ruleRole) bool {
 			login := later.access == accessLogin || later.access == accessLoginNext
 			return (login && later.covers(u.Rule)) || later.Subject == "remote-user" || strings.Contains(later.Test, "${REMOTE_USER}")
 		}
 		if u.access == accessLoginNext && !slices.ContainsFunc(rules[i+1:], decides) {
-			notices = append(notices, prefix+"requests with a wrong password are admitted, because no later authentication rule has the same test; "+
+			notices = append(notices, prefix+
+				"requests with a wrong password are admitted, because no later authentication rule has the same test; "+
 				"end the chain with an action without -next")
 		}
 	}

@@ -41,7 +41,8 @@ func parseLogFormat(format string) (accessLogFormat, error) {
 
 // DefaultLogFormat is uWSGI's default access log format.
 const DefaultLogFormat = "[pid: %(pid)|app: -|req: -/-] %(addr) (%(user)) {%(vars) vars in %(pktsize) bytes} [%(ctime)] %(method) %(uri) => " +
-	"generated %(rsize) bytes in %(msecs) msecs (%(proto) %(status)) %(headers) headers in %(hsize) bytes (%(switches) switches on core %(core))"
+	"generated %(rsize) bytes in %(msecs) msecs (%(proto) %(status)) %(headers) headers in %(hsize) bytes (%(switches) switches on " +
+	"core %(core))"
 
 // AddLogVar adds a field to the request's log entry, as logvar: does.
 func (r *Request) AddLogVar(name, value string) { r.logVars = append(r.logVars, variable{name, value}) }
@@ -50,7 +51,8 @@ func (r *Request) AddLogVar(name, value string) { r.logVars = append(r.logVars, 
 func (o LogFilter) matches(r *Request) bool {
 	status := r.Status()
 	return !o.Disabled || (o.Status4xx && status >= 400 && status < 500) || (o.Status5xx && status >= 500) ||
-		(o.EmptyBody && r.size == 0) || (o.MinBodyBytes > 0 && r.size >= o.MinBodyBytes) || (o.SlowerThan > 0 && time.Since(r.started) >= o.SlowerThan)
+		(o.EmptyBody && r.size == 0) || (o.MinBodyBytes > 0 && r.size >= o.MinBodyBytes) ||
+		(o.SlowerThan > 0 && time.Since(r.started) >= o.SlowerThan)
 }
 
 func (l accessLogFormat) format(r *Request) string {

@@ -41,7 +41,15 @@ func compileRules(rules []Rule, registry Registry, log *slog.Logger) (*Router, e
 	if err != nil {
 		host = "localhost" // only used for SERVER_NAME
 	}
-	rt := &Router{log: log, host: host, handler: registry.Handler, modifier1: registry.Modifier1, modifier2: registry.Modifier2, onError: registry.OnError, setFileHeaders: registry.SetFileHeaders}
+	rt := &Router{
+		log:            log,
+		host:           host,
+		handler:        registry.Handler,
+		modifier1:      registry.Modifier1,
+		modifier2:      registry.Modifier2,
+		onError:        registry.OnError,
+		setFileHeaders: registry.SetFileHeaders,
+	}
 	if rt.handler == nil {
 		rt.handler = NotFound
 	}
@@ -319,7 +327,8 @@ func (r *Request) matchPath(x *pcre.Regexp, text string, groups bool) (bool, err
 
 func statusCondition(rule Rule) (Condition, error) {
 	if rule.Chain == "route" {
-		return nil, fmt.Errorf("route rules run before the response status is known; use error-route-status, response-route-status or final-route-status")
+		return nil, fmt.Errorf("route rules run before the response status is known; use error-route-status, " +
+			"response-route-status or final-route-status")
 	}
 	want, err := strconv.Atoi(strings.TrimSpace(rule.Test))
 	if err != nil {

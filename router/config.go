@@ -159,7 +159,8 @@ func New(rules []Rule, cfg Config, registry Registry, log *slog.Logger) (*Router
 	rt.backtraceDepth = cfg.BacktraceDepth
 	if cfg.LogRegistry {
 		actions, conditions, vars := registry.Names()
-		log.Info("available routing actions, conditions and variables", "actions", strings.Join(actions, " "), "conditions", strings.Join(conditions, " "), "variables", strings.Join(vars, " "))
+		log.Info("available routing actions, conditions and variables",
+			"actions", strings.Join(actions, " "), "conditions", strings.Join(conditions, " "), "variables", strings.Join(vars, " "))
 	}
 	return rt, nil
 }

@@ -234,7 +234,11 @@ func (b *BufferBudget) reserve(n int) bool {
 }
 
 // errBudgetExhausted means that other responses have used up a BufferBudget.
-var errBudgetExhausted = &StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: errors.New("response buffer limit reached: too much data is buffered for slow clients")}
+var errBudgetExhausted = &StatusError{
+	Status:     http.StatusServiceUnavailable,
+	RetryAfter: time.Second,
+	Err:        errors.New("response buffer limit reached: too much data is buffered for slow clients"),
+}
 
 // BufferBody adds a filter that buffers the entire response body, which also delays the headers. When the body is
 // complete, the filter calls done, which must write the result to out.

@@ -25,7 +25,8 @@ func hostsAccess(args string, s *RuleScope) (Action, error) {
 		return keys[key]
 	}
 	if action := orElse("action", "hosts"); action != "hosts" {
-		return nil, fmt.Errorf("action=%s: only action=hosts is supported, as in uWSGI; to allow a single network, use route-if-not = ipv4in:${REMOTE_ADDR};10.0.0.0/8 return:403", action)
+		return nil, fmt.Errorf("action=%s: only action=hosts is supported, as in uWSGI; to allow a single network, "+
+			"use route-if-not = ipv4in:${REMOTE_ADDR};10.0.0.0/8 return:403", action)
 	}
 	s.access = accessDeny
 	daemon := orElse("daemon", "uwsgi")

@@ -16,7 +16,8 @@ type noLordKey struct{}
 func LordVar(legions []string, lordHost func(legion string) (host string, ok bool)) VarBuilder {
 	return func(legion string, s *RuleScope) VarFunc {
 		if !slices.Contains(legions, legion) {
-			s.AddError(fmt.Errorf("unknown legion %q in ${lord[%s]}; to follow its lord without being a candidate, join it with legion = %s 0", legion, legion, legion))
+			s.AddError(fmt.Errorf("unknown legion %q in ${lord[%s]}; to follow its lord without being a candidate, "+
+				"join it with legion = %s 0", legion, legion, legion))
 			return func(*Request) string { return "" }
 		}
 		return func(r *Request) string {

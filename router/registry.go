@@ -135,7 +135,8 @@ func Builtins() Registry {
 			"hash":   hashItem,
 			"access": hostsAccess,
 
-			"goon":         unsupportedAction("not supported; to continue after a failure, use the -next form of the action, such as basicauth-next"),
+			"goon": unsupportedAction("not supported; to continue after a failure, use the -next form of the action, " +
+				"such as basicauth-next"),
 			"call":         unsupportedAction(noInterpreter),
 			"rpc":          unsupportedAction(noInterpreter),
 			"rpcret":       unsupportedAction(noInterpreter),
@@ -200,4 +201,5 @@ func Builtins() Registry {
 	}.With(MetricRegistry(NewMetrics(nil, nil)))
 }
 
-const noInterpreter = "not supported, because cohort has no embedded interpreter; run the code as a separate process (attach-daemon) and use http:, or use cgi:"
+const noInterpreter = "not supported, because cohort has no embedded interpreter; " +
+	"run the code as a separate process (attach-daemon) and use http:, or use cgi:"

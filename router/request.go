@@ -123,7 +123,14 @@ func (r *Request) reset() {
 		runes = nil
 	}
 	response := r.responseState.recycled()
-	*r = Request{ObserverSlot: r.ObserverSlot, vars: vars[:0], logVars: logVars[:0], scratch: scratch[:0], runes: runes[:0], responseState: response}
+	*r = Request{
+		ObserverSlot:  r.ObserverSlot,
+		vars:          vars[:0],
+		logVars:       logVars[:0],
+		scratch:       scratch[:0],
+		runes:         runes[:0],
+		responseState: response,
+	}
 }
 
 // ResolvePath resolves a relative file name against the directory set by chdir:. It returns name unchanged if name is

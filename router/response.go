@@ -255,7 +255,8 @@ func (r *Request) WriteFullBody(body []byte) {
 	if r.discardOutput {
 		return
 	}
-	if w, ok := r.w.(singleWriter); ok && !r.headersSent && len(body) > httpBufferSize/2 && len(body) <= 4*httpBufferSize && r.hasBody() && r.HTTP.Method != http.MethodHead {
+	if w, ok := r.w.(singleWriter); ok && !r.headersSent && len(body) > httpBufferSize/2 && len(body) <= 4*httpBufferSize && r.hasBody() &&
+		r.HTTP.Method != http.MethodHead {
 		w.ExpectFullBody(len(body))
 	}
 	r.writeToClient(body) // a write error means that the client disconnected

@@ -106,7 +106,10 @@ func rewrite(then Verdict) ActionBuilder {
 			path, query, ok := strings.Cut(target, "?")
 			path = r.router.rewrittenPath(path)
 			if r.router.canonicalPaths && isAmbiguousPath(path) {
-				return r.Fail(&StatusError{Status: http.StatusBadRequest, Err: fmt.Errorf("rewrite: path %q is ambiguous; upstream servers may resolve it differently", path)})
+				return r.Fail(&StatusError{
+					Status: http.StatusBadRequest,
+					Err:    fmt.Errorf("rewrite: path %q is ambiguous; upstream servers may resolve it differently", path),
+				})
 			}
 			r.AddVar("PATH_INFO", path)
 			if ok {

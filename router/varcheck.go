@@ -45,7 +45,8 @@ func (u *varUsage) notices(cfg Config) (notices []string) {
 	}
 	for _, read := range u.reads {
 		if !slices.Contains(known, read.name) {
-			notices = append(notices, fmt.Sprintf("%s: no rule sets the variable %q and no request supplies it, so it is always empty%s", read.rule, read.name, suggestVar(read.name, known)))
+			notices = append(notices, fmt.Sprintf("%s: no rule sets the variable %q and no request supplies it, so it is always empty%s",
+				read.rule, read.name, suggestVar(read.name, known)))
 		}
 	}
 	return notices

@@ -37,7 +37,14 @@ type cacheSnapshot struct {
 func (t *StateMachine) freeze() []cacheSnapshot {
 	all := make([]cacheSnapshot, len(t.order))
 	for i, k := range t.order {
-		all[i] = cacheSnapshot{spec: k.spec, pages: k.slab.snapshot(), live: k.live, now: k.now, writes: k.writes, recency: slices.Clone(k.recency)}
+		all[i] = cacheSnapshot{
+			spec:    k.spec,
+			pages:   k.slab.snapshot(),
+			live:    k.live,
+			now:     k.now,
+			writes:  k.writes,
+			recency: slices.Clone(k.recency),
+		}
 	}
 	return all
 }

@@ -89,7 +89,8 @@ func (s *StateMachine) Apply(_ uint64, at time.Duration, o []byte) op.Result {
 	}
 	current, found := s.items[key]
 	switch {
-	case !r.Done() || (kind != kindPut && kind != kindSwap) || len(key) > maxKey || strings.Contains(key, "\n") || len(value) > maxValue || ttl > uint64(maxTTL):
+	case !r.Done() || (kind != kindPut && kind != kindSwap) || len(key) > maxKey || strings.Contains(key, "\n") || len(value) > maxValue ||
+		ttl > uint64(maxTTL):
 		return op.Result{Code: op.Invalid}
 	case kind == kindSwap && found && !bytes.Equal(current.value, old):
 		return op.Result{Code: op.Exists}

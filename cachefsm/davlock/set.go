@@ -58,7 +58,12 @@ type setEntry struct {
 
 // NewSet returns an empty Set.
 func NewSet() *Set {
-	return &Set{byToken: map[string]*setEntry{}, byPath: map[string][]*setEntry{}, subtreeCount: map[string]int{}, principalCount: map[string]int{}}
+	return &Set{
+		byToken:        map[string]*setEntry{},
+		byPath:         map[string][]*setEntry{},
+		subtreeCount:   map[string]int{},
+		principalCount: map[string]int{},
+	}
 }
 
 // Len returns the number of locks.

@@ -117,9 +117,22 @@ func appendEvent(b []byte, e Event) []byte {
 
 func (r *decoder) event() Event {
 	return Event{
-		Seq: r.Uvarint(), Token: r.Uvarint(), Epoch: r.Uvarint(), OldEpoch: r.Uvarint(), Count: r.Uvarint(), Time: time.UnixMilli(r.millis()).UTC(),
-		Kind: Kind(r.text(maxName)), Node: r.text(maxName), Legion: r.text(maxName), Daemon: r.text(maxName), OldLord: r.text(maxName),
-		Cause: Cause(r.text(maxName)), Detail: r.text(maxDetail), Lock: r.text(maxName), Job: r.text(maxName), Gap: r.duration(),
+		Seq:      r.Uvarint(),
+		Token:    r.Uvarint(),
+		Epoch:    r.Uvarint(),
+		OldEpoch: r.Uvarint(),
+		Count:    r.Uvarint(),
+		Time:     time.UnixMilli(r.millis()).UTC(),
+		Kind:     Kind(r.text(maxName)),
+		Node:     r.text(maxName),
+		Legion:   r.text(maxName),
+		Daemon:   r.text(maxName),
+		OldLord:  r.text(maxName),
+		Cause:    Cause(r.text(maxName)),
+		Detail:   r.text(maxDetail),
+		Lock:     r.text(maxName),
+		Job:      r.text(maxName),
+		Gap:      r.duration(),
 	}
 }
 
@@ -188,7 +201,13 @@ func decodeState(b []byte) (state, error) {
 		s.lordships[legion] = r.lordship()
 	}
 	for range r.count(maxPending) {
-		s.pending = append(s.pending, election{legion: r.text(maxKey), holder: r.text(maxKey), epoch: r.Uvarint(), at: r.duration(), previous: r.lordship()})
+		s.pending = append(s.pending, election{
+			legion:   r.text(maxKey),
+			holder:   r.text(maxKey),
+			epoch:    r.Uvarint(),
+			at:       r.duration(),
+			previous: r.lordship(),
+		})
 	}
 	if !r.done() || !s.withinCapacity() {
 		return state{}, errFormat

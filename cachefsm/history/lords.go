@@ -36,7 +36,11 @@ type election struct {
 // observeLease follows one change of a lease. An offer that is missed or declined makes no lord, and is ignored.
 func (s *state) observeLease(before, after lord.State, explained Cause, at time.Duration) {
 	if before.Maintenance != after.Maintenance {
-		s.recordMaintenance(before.Maintenance, after.Maintenance, Event{Time: time.UnixMilli(s.wall(at)), Legion: after.Legion, Node: string(explained)})
+		s.recordMaintenance(before.Maintenance, after.Maintenance, Event{
+			Time:   time.UnixMilli(s.wall(at)),
+			Legion: after.Legion,
+			Node:   string(explained),
+		})
 		if before.Phase == after.Phase {
 			return
 		}
@@ -99,7 +103,13 @@ func (s *state) elect(lease lord.State, at time.Duration) {
 	if len(s.pending) == maxPending { // no leader has published for a long time; use the names that are known
 		s.publish(s.pending[0].legion, s.pending[0].epoch, "", "")
 	}
-	s.pending = append(s.pending, election{legion: lease.Legion, holder: lease.Holder, epoch: lease.Epoch, at: at, previous: s.lordships[lease.Legion]})
+	s.pending = append(s.pending, election{
+		legion:   lease.Legion,
+		holder:   lease.Holder,
+		epoch:    lease.Epoch,
+		at:       at,
+		previous: s.lordships[lease.Legion],
+	})
 	s.putLordship(lease.Legion, lordship{holder: lease.Holder, epoch: lease.Epoch, activeAt: at, activeWall: s.wall(at)})
 }
 

@@ -218,7 +218,8 @@ func (r *decoder) run() Run {
 		Node: r.text(), Outcome: Outcome(r.text()), Error: r.text(), Code: int(int32(r.Varint())), Output: string(r.Bytes()),
 	}
 	known := run.Outcome.IsFailure() || slices.Contains([]Outcome{"", RunRunning, RunSucceeded, RunSkipped}, run.Outcome)
-	r.invalid = r.invalid || !known || len(run.Output) > maxOutput || run.Until.Before(run.Scheduled) || run.Scheduled.IsZero() != run.Until.IsZero()
+	r.invalid = r.invalid || !known || len(run.Output) > maxOutput || run.Until.Before(run.Scheduled) ||
+		run.Scheduled.IsZero() != run.Until.IsZero()
 	return run
 }
 

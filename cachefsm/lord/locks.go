@@ -310,7 +310,12 @@ func (r *decoder) locks() (locks map[string]Lock, waiters int) {
 	for range n {
 		l := Lock{State: r.state()}
 		for range r.count(MaxWaiters - waiters) {
-			l.Waiters = append(l.Waiters, Waiter{Node: r.text(), Client: r.Uvarint(), StopGrace: r.duration(), Paused: WaiterMode(r.Byte()) == WaiterPaused})
+			l.Waiters = append(l.Waiters, Waiter{
+				Node:      r.text(),
+				Client:    r.Uvarint(),
+				StopGrace: r.duration(),
+				Paused:    WaiterMode(r.Byte()) == WaiterPaused,
+			})
 		}
 		locks[l.Legion] = l
 		waiters = waiters + len(l.Waiters)

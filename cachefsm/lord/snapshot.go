@@ -92,7 +92,15 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 }
 
 func (r *decoder) job() Job {
-	j := Job{floor: r.time(), since: r.time(), Switched: r.time(), Disabled: r.bool(), Failure: r.run(), Index: r.Uvarint(), Schedule: r.Uvarint()}
+	j := Job{
+		floor:    r.time(),
+		since:    r.time(),
+		Switched: r.time(),
+		Disabled: r.bool(),
+		Failure:  r.run(),
+		Index:    r.Uvarint(),
+		Schedule: r.Uvarint(),
+	}
 	for range r.count(MaxRuns) {
 		j.Runs = append(j.Runs, r.run())
 	}

@@ -85,7 +85,13 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 		used, reset := k.usage(r, k.at, k.cal)
 		reserve := k.reserve(r)
 		free := max(r.N-used, 0)
-		st.Rates = append(st.Rates, RateStatus{Rate: r, Used: used, Remaining: max(free-reserve.lost, 0), HeldBack: min(reserve.lost, free), Reset: reset})
+		st.Rates = append(st.Rates, RateStatus{
+			Rate:      r,
+			Used:      used,
+			Remaining: max(free-reserve.lost, 0),
+			HeldBack:  min(reserve.lost, free),
+			Reset:     reset,
+		})
 		switch {
 		case r.Kind == Concurrency:
 			st.full = used+k.queuedBefore(k.ticket) >= r.N

@@ -144,7 +144,13 @@ func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
 			return nil
 		}
 		size := h.allowance(k.override)
-		claims[i] = claim{allowance: claims[i].allowance, holding: own, seq: own.seq, renewed: own.renewed, early: size >= minEarlyReport && pending >= size/2}
+		claims[i] = claim{
+			allowance: claims[i].allowance,
+			holding:   own,
+			seq:       own.seq,
+			renewed:   own.renewed,
+			early:     size >= minEarlyReport && pending >= size/2,
+		}
 		k.count(pending)
 		st := k.status(make([]RateStatus, 0, len(k.rates)), 0)
 		limits = append(limits, Status{Overridden: st.Overridden, Rates: st.Rates})

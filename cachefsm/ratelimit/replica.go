@@ -122,7 +122,8 @@ func (r *Replica) Read([]byte) op.Result { return op.Result{Code: op.Invalid} }
 func (r *Replica) Timed() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return len(r.state.reservations.byID) > 0 || slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 || len(t.holders) > 0 })
+	return len(r.state.reservations.byID) > 0 ||
+		slices.ContainsFunc(r.state.tables, func(t *table) bool { return t.len > 0 || len(t.holders) > 0 })
 }
 
 // Snapshot captures the state and returns a function that writes it. The function may run concurrently with all methods.

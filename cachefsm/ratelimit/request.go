@@ -272,6 +272,7 @@ func (r *request) awaitAcknowledgements(ctx context.Context, checks []Check, ser
 	mayWait := r.mayWait
 	replica.await(ctx, func() bool {
 		limits, applied := replica.peek(checks, 0)
-		return applied >= uint64(serial) && !slices.ContainsFunc(limits, func(st Status) bool { return (st.undecided && !st.Over) || (st.Over && mayWait) })
+		return applied >= uint64(serial) &&
+			!slices.ContainsFunc(limits, func(st Status) bool { return (st.undecided && !st.Over) || (st.Over && mayWait) })
 	})
 }

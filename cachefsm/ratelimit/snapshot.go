@@ -165,7 +165,13 @@ func readTable(in snapshotReader) *table {
 	t.evictions = in.Uvarint()
 	t.lastFence = in.Uvarint()
 	for n := in.Count(maxHolders); n > 0 && in.Err() == nil; n-- {
-		h := holder{id: in.Uvarint(), seq: in.Uvarint(), seen: in.Uvarint(), reported: time.Duration(in.int()), expires: time.Duration(in.int())}
+		h := holder{
+			id:       in.Uvarint(),
+			seq:      in.Uvarint(),
+			seen:     in.Uvarint(),
+			reported: time.Duration(in.int()),
+			expires:  time.Duration(in.int()),
+		}
 		h.leaseEnd.dayEnd = in.int()
 		h.leaseEnd.monthEnd = in.int()
 		h.rates = in.rates()

@@ -160,7 +160,9 @@ func leaderProblems(s api.Status) []string {
 	case 1:
 		return []string{fmt.Sprintf("raft group %s has no leader: a majority of its voters must be running and connected", names[0])}
 	}
-	return []string{fmt.Sprintf("raft groups %s have no leader: a majority of their voters must be running and connected", strings.Join(names, " and "))}
+	return []string{
+		fmt.Sprintf("raft groups %s have no leader: a majority of their voters must be running and connected", strings.Join(names, " and ")),
+	}
 }
 
 // lordProblems returns a message, with the reason, for each legion that has no lord.

@@ -27,7 +27,9 @@ func (c *cli) alarmListCommand() *cobra.Command {
 				}
 				fmt.Fprintln(w, "ALARM\tACTION\tTO\tRAISED\tDELIVERED\tREPEATED\tDROPPED\tFAILED\tON")
 				for _, a := range s.Alarms {
-					fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%d\t%d\t%s\n", a.Name, a.Action, orDash(a.Destination), a.Raised, a.Delivered, a.Repeated, a.Dropped, a.Failed, orDash(strings.Join(a.Events, " ")))
+					fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%d\t%d\t%s\n",
+						a.Name, a.Action, orDash(a.Destination), a.Raised, a.Delivered, a.Repeated, a.Dropped, a.Failed,
+						orDash(strings.Join(a.Events, " ")))
 				}
 			})
 			return err
@@ -49,7 +51,9 @@ the result. If delivery fails, prints the reason and exits with code 1.`,
 			if err := node.TestAlarm(cmd.Context(), args[0]); err != nil {
 				return err
 			}
-			return c.show(cmd, api.AlarmResponse{Alarm: args[0]}, func(w io.Writer) { fmt.Fprintf(w, "test message delivered through %s\n", args[0]) })
+			return c.show(cmd, api.AlarmResponse{Alarm: args[0]}, func(w io.Writer) {
+				fmt.Fprintf(w, "test message delivered through %s\n", args[0])
+			})
 		},
 	}
 }

@@ -79,7 +79,8 @@ func (c *cli) completeAuthRule(cmd *cobra.Command, args []string, _ string) ([]c
 func printAuthTest(w io.Writer, t api.AuthTestResponse) {
 	fmt.Fprintln(w, "RULE\tACTION\tCHALLENGE\tOUTCOME\tTIME\tREASON")
 	for _, r := range t.Rules {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", r.Rule, r.Action, r.Challenge, r.Outcome, r.Duration.Round(10*time.Microsecond), firstLine(r.Reason))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n",
+			r.Rule, r.Action, r.Challenge, r.Outcome, r.Duration.Round(10*time.Microsecond), firstLine(r.Reason))
 	}
 	if last := t.Rules[len(t.Rules)-1]; t.Allowed {
 		fmt.Fprintf(w, "\nallowed as %s", last.User)

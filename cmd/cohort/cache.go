@@ -64,7 +64,8 @@ integers. Negative numbers need no escaping: cohort cache inc balance -5`,
 		}
 		switch v.name {
 		case "get":
-			verb.Flags().BoolVar(&opts.raw, "raw", false, "print the exact value, without a trailing newline; control characters are escaped only on a terminal")
+			verb.Flags().BoolVar(&opts.raw, "raw", false,
+				"print the exact value, without a trailing newline; control characters are escaped only on a terminal")
 			fallthrough
 		case "exists":
 			verb.Flags().BoolVar(&opts.Local, "local", false, "read this node's copy, which may be stale")

@@ -116,7 +116,10 @@ func (c *cli) cronRun(cmd *cobra.Command, args []string) error {
 	if err := c.show(cmd, run, func(w io.Writer) { printRunOutput(w, run) }); err != nil || run.Success {
 		return err
 	}
-	return &api.Error{Kind: api.Failed, Message: fmt.Sprintf("%s failed after %s: %s", args[0], run.Duration.Round(time.Millisecond), run.Error)}
+	return &api.Error{
+		Kind:    api.Failed,
+		Message: fmt.Sprintf("%s failed after %s: %s", args[0], run.Duration.Round(time.Millisecond), run.Error),
+	}
 }
 
 // completeJobName provides shell completion for cron job names.

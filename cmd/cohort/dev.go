@@ -42,7 +42,10 @@ The nodes use 10 consecutive ports: three each for the dashboard, HTTP and
 cluster traffic, then one for memcached. Several clusters can run side by side.`,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if cmd.Flags().Changed("base-port") && (d.basePort < 1 || d.basePort > maxBasePort) {
-				return usageError{fmt.Errorf("--base-port %d is out of range: use 1 to %d, because the nodes need %d consecutive ports", d.basePort, maxBasePort, devPortCount)}
+				return usageError{
+					fmt.Errorf("--base-port %d is out of range: use 1 to %d, because the nodes need %d consecutive ports",
+						d.basePort, maxBasePort, devPortCount),
+				}
 			}
 			d.self, err = os.Executable()
 			if err != nil {

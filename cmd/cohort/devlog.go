@@ -142,7 +142,8 @@ func (f *logPrinter) show(line []byte) {
 		return
 	}
 	f.ready = f.ready || r.message == "node ready"
-	f.console.logf(r.level == "WARN" || r.level == "ERROR", "%s %s  %s\n", f.console.colorize(grey, r.clock()), f.console.nodeLabel(f.node), r.format(f.console))
+	f.console.logf(r.level == "WARN" || r.level == "ERROR", "%s %s  %s\n",
+		f.console.colorize(grey, r.clock()), f.console.nodeLabel(f.node), r.format(f.console))
 }
 
 // logRecord is a parsed line of a node's JSON log.

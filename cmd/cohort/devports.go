@@ -31,7 +31,8 @@ type portReservation struct {
 func reservePorts(base int) (r *portReservation, err error) {
 	if base != 0 {
 		if r, err = reserveRange(base); err != nil {
-			return nil, fmt.Errorf("--base-port %d needs ports %d to %d: %w; choose another base port, or omit the flag to use free ports", base, base, base+devPortCount-1, err)
+			return nil, fmt.Errorf("--base-port %d needs ports %d to %d: %w; choose another base port, or omit the flag to use free ports",
+				base, base, base+devPortCount-1, err)
 		}
 		return r, nil
 	}

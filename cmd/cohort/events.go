@@ -72,7 +72,8 @@ func (c *cli) printEvents(cmd *cobra.Command, events []api.Event) (err error) {
 		if c.json {
 			err = json.NewEncoder(cmd.OutOrStdout()).Encode(e)
 		} else {
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s  %-16s  %s\n", e.Time.Local().Format("2006-01-02T15:04:05.000Z07:00"), e.Kind, escapeField(e.Message))
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s  %-16s  %s\n",
+				e.Time.Local().Format("2006-01-02T15:04:05.000Z07:00"), e.Kind, escapeField(e.Message))
 		}
 		if err != nil {
 			return err

@@ -137,7 +137,8 @@ func printNodeHealth(w io.Writer, s api.Status) {
 		if lag != nil {
 			lagText = fmt.Sprint(*lag)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, orDash(n.Address), state, n.Role, lagText, formatLatency(contact), formatLatency(sync), orDash(n.Version))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+			name, orDash(n.Address), state, n.Role, lagText, formatLatency(contact), formatLatency(sync), orDash(n.Version))
 	}
 }
 
@@ -176,7 +177,9 @@ func printLegionHealth(w io.Writer, s api.Status) {
 			daemons = append(daemons, d.Name+" "+formatDaemonState(api.Daemon{State: d.State, Health: d.Health}))
 		}
 		slices.Sort(daemons)
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", l.Name, cmp.Or(l.Lord, "NONE"), orDash(l.Epoch), orDash(strings.Join(l.Members, " ")), orDash(l.Quorum), l.FailureTolerance, orDash(strings.Join(daemons, ", ")))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n",
+			l.Name, cmp.Or(l.Lord, "NONE"), orDash(l.Epoch), orDash(strings.Join(l.Members, " ")), orDash(l.Quorum), l.FailureTolerance,
+			orDash(strings.Join(daemons, ", ")))
 	}
 	for _, l := range s.Health.Legions {
 		printMaintenance(w, "notice   ", l.Name, l.Stopped, l.Paused)

@@ -92,7 +92,8 @@ other user can. If one of the files exists or cannot be written, it writes none.
 		},
 	}
 	// StringSliceVar would parse the value as CSV, and discard every line but the first.
-	cmd.Flags().StringArrayVar(&nodes, "nodes", nil, "`addresses` or host names of all machines, separated by commas or whitespace; each may have a port (default 7400), as in HOST:PORT or [IPV6]:PORT")
+	cmd.Flags().StringArrayVar(&nodes, "nodes", nil, "`addresses` or host names of all machines, separated by commas or whitespace; "+
+		"each may have a port (default 7400), as in HOST:PORT or [IPV6]:PORT")
 	cmd.Flags().StringVar(&dir, "dir", serviceConfigDir, "`directory` for the files")
 	_ = cmd.MarkFlagDirname("dir") // fails only for an unknown flag
 	return cmd
@@ -137,7 +138,8 @@ func parseInitNodes(values []string) (hosts []string, port int, err error) {
 		case slices.Contains(hosts, host):
 			return nil, 0, fmt.Errorf("--nodes: %s is listed twice; each node needs its own machine", host)
 		case port != 0 && p != port:
-			return nil, 0, fmt.Errorf("--nodes: %s has port %d, but %s has port %d; machines that share a configuration use the same port", hosts[0], port, host, p)
+			return nil, 0, fmt.Errorf("--nodes: %s has port %d, but %s has port %d; machines that share a configuration use the same port",
+				hosts[0], port, host, p)
 		}
 		hosts = append(hosts, host)
 		port = p
@@ -194,7 +196,12 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 	for _, host := range hosts {
 		r.Nodes = append(r.Nodes, net.JoinHostPort(host, strconv.Itoa(port)))
 	}
-	values := map[string]any{"Port": port, "Join": strings.Join(r.Nodes, ","), "Count": len(hosts), "API": fmt.Sprintf("127.0.0.1:%d", initAPIPort)}
+	values := map[string]any{
+		"Port":  port,
+		"Join":  strings.Join(r.Nodes, ","),
+		"Count": len(hosts),
+		"API":   fmt.Sprintf("127.0.0.1:%d", initAPIPort),
+	}
 	values["AppSocket"] = "%drun/app.sock"
 	if dir == serviceConfigDir {
 		values["Data"] = serviceDataDir
@@ -229,7 +236,8 @@ func initCluster(ctx context.Context, dir string, hosts []string, port int) (ini
 		r.Warnings = append(r.Warnings, w)
 	}
 	if dir == serviceConfigDir && uid < 0 {
-		r.Warnings = append(r.Warnings, "only you can read the files; the packaged service runs as the user cohort, so install the package first and run cohort init as root if you want to use it")
+		r.Warnings = append(r.Warnings, "only you can read the files; the packaged service runs as the user cohort, "+
+			"so install the package first and run cohort init as root if you want to use it")
 	}
 	others := slices.DeleteFunc(slices.Clone(hosts), func(host string) bool { return isThisMachine(ctx, host) })
 	r.Next = initSteps(dir, others, uid >= 0)
@@ -337,7 +345,8 @@ func initSteps(dir string, others []string, packaged bool) []initStep {
 			if !packaged || dir != serviceConfigDir {
 				unpack = sudo + "mkdir -p " + remote + ` \&\& ` + unpack
 			}
-			step.Commands = append(step.Commands, fmt.Sprintf("%star -cC %s %s %s %s | ssh %s %s", sudo, quoteWord(dir), initConfigFile, initSecretFile, initTokenFile, host, unpack))
+			step.Commands = append(step.Commands, fmt.Sprintf("%star -cC %s %s %s %s | ssh %s %s",
+				sudo, quoteWord(dir), initConfigFile, initSecretFile, initTokenFile, host, unpack))
 		}
 		steps = append(steps, step)
 	}

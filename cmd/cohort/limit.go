@@ -98,7 +98,9 @@ across reloads. Other keys leave the list after some idle minutes.`,
 }
 
 // limitKeyCommand completes a subcommand whose first two arguments are a limit and a key.
-func (c *cli) limitKeyCommand(cmd *cobra.Command, run func(node *api.Client, limit string, key api.LimitKey, rest []string) error) *cobra.Command {
+func (c *cli) limitKeyCommand(
+	cmd *cobra.Command, run func(node *api.Client, limit string, key api.LimitKey, rest []string) error,
+) *cobra.Command {
 	var key api.LimitKey
 	cmd.Long += limitKeyHelp
 	cmd.ValidArgsFunction = c.completeFromStatus(limitNames)
@@ -163,7 +165,9 @@ KEY for all limits, or one for each.`,
 		req := api.LimitCheckRequest{LimitKey: key, Plan: *plan, Keys: map[string]string{}}
 		names := strings.Split(limits, ",")
 		if len(moreKeys) > 0 && len(moreKeys) != len(names)-1 {
-			return usageError{fmt.Errorf("got %d keys for %s: give one key, or one for each limit", len(moreKeys)+1, pluralize(len(names), "limit"))}
+			return usageError{
+				fmt.Errorf("got %d keys for %s: give one key, or one for each limit", len(moreKeys)+1, pluralize(len(names), "limit")),
+			}
 		}
 		for i, key := range moreKeys {
 			req.Keys[names[i+1]] = key
@@ -210,7 +214,8 @@ concurrency= still apply. The key is never evicted.`,
 	label := cmd.Flags().String("label", "", labelHelp)
 	return c.limitKeyCommand(cmd, func(node *api.Client, limit string, key api.LimitKey, rates []string) error {
 		err := node.SetLimitKey(cmd.Context(), limit, api.LimitSetRequest{LimitKey: key, Rates: rates, Label: *label})
-		return c.showLimitChange(cmd, limit, err, "the key is now limited to "+strings.Join(rates, " and ")+"; rates with other periods still apply")
+		return c.showLimitChange(cmd, limit, err,
+			"the key is now limited to "+strings.Join(rates, " and ")+"; rates with other periods still apply")
 	})
 }
 
@@ -253,7 +258,8 @@ func printLimits(w io.Writer, s api.Status) {
 		if decided := l.Allowed + l.Refused; decided > 0 {
 			fromMemory = fmt.Sprintf("%d%%", 100*(l.AllowedFromMemory+l.RefusedFromMemory)/decided)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\n", l.Name, rates, cmp.Or(l.Key, "address"), l.Mode, l.Keys, l.Allowed, l.Refused, fromMemory)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\n",
+			l.Name, rates, cmp.Or(l.Key, "address"), l.Mode, l.Keys, l.Allowed, l.Refused, fromMemory)
 		for _, p := range l.Plans {
 			fmt.Fprintf(w, "  plan %s\t%s\t\t\t%d\t\t\t\n", p.Name, formatRates(p.Rates, p.Concurrency), p.Keys)
 		}
@@ -264,7 +270,8 @@ func printLimits(w io.Writer, s api.Status) {
 			fmt.Fprintf(w, "limit %s: %s waiting on this node\n", l.Name, pluralize(int(l.Waiting), "request"))
 		}
 		for _, plan := range slices.Sorted(maps.Keys(l.UnknownPlans)) {
-			fmt.Fprintf(w, "limit %s: plan %s is not defined, but is assigned to %s; see `cohort limit keys %[1]s`\n", l.Name, plan, pluralize(l.UnknownPlans[plan], "key"))
+			fmt.Fprintf(w, "limit %s: plan %s is not defined, but is assigned to %s; see `cohort limit keys %[1]s`\n",
+				l.Name, plan, pluralize(l.UnknownPlans[plan], "key"))
 		}
 		if l.ShadowRefused > 0 {
 			fmt.Fprintf(w, "limit %s: would have refused %s on this node\n", l.Name, pluralize(int(l.ShadowRefused), "request"))
@@ -276,7 +283,8 @@ func printLimits(w io.Writer, s api.Status) {
 			fmt.Fprintf(w, "limit %s: applying unavailable=%s: this node has no quorum\n", l.Name, l.Unavailable)
 		}
 		if l.HeldBack > 0 {
-			fmt.Fprintf(w, "limit %s: %d per key is held back for busy nodes that stopped reporting, for up to one period\n", l.Name, l.HeldBack)
+			fmt.Fprintf(w, "limit %s: %d per key is held back for busy nodes that stopped reporting, for up to one period\n",
+				l.Name, l.HeldBack)
 		}
 		if l.AllowanceRefused {
 			fmt.Fprintf(w, "limit %s: no room for this node's allowance; each admission waits for a commit\n", l.Name)
@@ -285,7 +293,8 @@ func printLimits(w io.Writer, s api.Status) {
 			fmt.Fprintf(w, "limit %s: defined differently on %s\n", l.Name, strings.Join(l.Differs, ", "))
 		}
 		if l.Evictions > 0 {
-			fmt.Fprintf(w, "limit %s: %s evicted from a full table; raise max-keys (now %d)\n", l.Name, pluralize(int(l.Evictions), "key"), l.MaxKeys)
+			fmt.Fprintf(w, "limit %s: %s evicted from a full table; raise max-keys (now %d)\n",
+				l.Name, pluralize(int(l.Evictions), "key"), l.MaxKeys)
 		}
 	}
 }

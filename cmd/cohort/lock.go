@@ -198,7 +198,8 @@ func (w programWorkload) Outcome() lease.WorkloadOutcome {
 // ends the wait or begins a planned stop. It also reaps the orphans that PID 1 of a container inherits.
 func (p *lockedProgram) forwardSignals(stop func()) (finish func()) {
 	signals := make(chan os.Signal, 256) // a burst of SIGCHLD must not displace a SIGTERM
-	signal.Notify(signals, append(shutdownSignals(), syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGWINCH, syscall.SIGCHLD)...)
+	signal.Notify(signals, append(shutdownSignals(), syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGWINCH,
+		syscall.SIGCHLD)...)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for s := range signals {
@@ -252,5 +253,8 @@ func (p *lockedProgram) exit(name string, held lock.Result) exitError {
 	case !reported:
 		held.Reason = cmp.Or(held.Reason, "the guardian was killed")
 	}
-	return exitError{exitLockLost, "lock " + name + " was lost, so the command was stopped: " + cmp.Or(held.Reason, "the lease was not renewed in time")}
+	return exitError{
+		exitLockLost,
+		"lock " + name + " was lost, so the command was stopped: " + cmp.Or(held.Reason, "the lease was not renewed in time"),
+	}
 }

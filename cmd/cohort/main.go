@@ -130,7 +130,8 @@ under /usr/share/doc/cohort.`,
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 	})
 	c := &cli{fallbackDir: serviceDataDir}
-	root.PersistentFlags().StringVar(&c.data, "data", "", "data `directory` of the node (default: $COHORT_DATA, the only one under ./cohort-data, or "+serviceDataDir+")")
+	root.PersistentFlags().StringVar(&c.data, "data",
+		"", "data `directory` of the node (default: $COHORT_DATA, the only one under ./cohort-data, or "+serviceDataDir+")")
 	root.PersistentFlags().BoolVar(&c.json, "json", false, "print JSON")
 	_ = root.MarkPersistentFlagDirname("data") // fails only for an unknown flag
 
@@ -146,8 +147,10 @@ under /usr/share/doc/cohort.`,
 		}
 	}
 	add(groupRun, devCommand(), initCommand(c), runCommand(), checkCommand(c), showConfigCommand(c), convertCommand(c))
-	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.locksCommand(), c.eventsCommand(), c.daemonsCommand(), c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
-	add(groupManage, c.lockCommand(), c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(), c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
+	add(groupInspect, c.statusCommand(), c.membersCommand(), c.legionCommand(), c.locksCommand(), c.eventsCommand(), c.daemonsCommand(),
+		c.logsCommand(), c.cronCommand(), c.authCommand(), c.alarmCommand())
+	add(groupManage, c.lockCommand(), c.limitCommand(), c.cacheCommand(), c.drainCommand(), c.stepDownCommand(), c.leaveCommand(),
+		c.forgetCommand(), c.reloadCommand(), c.upgradeCommand())
 	add(groupBackup, c.backupCommand(), c.restoreCommand(), c.recoverCommand())
 	add(groupOther, optionsCommand(c), pythonModuleCommand(c), secretCommand(c), versionCommand(c))
 	root.AddCommand(devDaemonCommand(), manPageCommand(), stopPostCommand())

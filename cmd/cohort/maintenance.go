@@ -52,6 +52,7 @@ func printMaintenance(w io.Writer, prefix, legion string, stopped, paused bool) 
 		printWrapped(w, prefix, fmt.Sprintf("legion %s is stopped until `cohort legion start %[1]s`", legion))
 	}
 	if paused {
-		printWrapped(w, prefix, fmt.Sprintf("legion %s is paused until `cohort legion resume %[1]s`: health checks restart and move nothing, and there is no preemption", legion))
+		printWrapped(w, prefix, fmt.Sprintf("legion %s is paused until `cohort legion resume %[1]s`: "+
+			"health checks restart and move nothing, and there is no preemption", legion))
 	}
 }

@@ -34,8 +34,10 @@ cohort run cohort.ini --node n2
 - ` + "`cohort check`" + ` and ` + "`cohort run`" + ` report all configuration errors at once, each with its file and line.
 - An unknown option is an error. cohort also reads uWSGI's ` + "`[uwsgi]`" + ` section. There, an unknown option is an error if it
   appears to be misspelled (see ` + "`strict`" + `), and an [unimplemented one](uwsgi-options.md) produces a notice or an error.
-- [configuration.md](configuration.md) describes the syntax, including ` + "`%(name)`, `$(NAME)`, `@(FILE)`, `include`, `if`" + ` and ` + "`for`" + `.
-- Durations take a unit: ` + "`500ms`, `30s`, `2h`" + `. A bare number means seconds. Sizes are written as ` + "`8`, `64K`" + ` or ` + "`1M`" + `.
+- [configuration.md](configuration.md) describes the syntax, including ` + "`%(name)`, `$(NAME)`, `@(FILE)`, `include`, `if`" + ` and ` +
+	"`for`" + `.
+- Durations take a unit: ` + "`500ms`, `30s`, `2h`" + `. A bare number means seconds. Sizes are written as ` + "`8`, `64K`" + ` or ` +
+	"`1M`" + `.
 
 `
 
@@ -71,7 +73,9 @@ The groups are:
 			}
 			found := config.Search(args...)
 			if len(found) == 0 {
-				return usageError{fmt.Errorf("no option matches %s; run %s to list all options", strings.Join(args, " and "), cmd.CommandPath())}
+				return usageError{
+					fmt.Errorf("no option matches %s; run %s to list all options", strings.Join(args, " and "), cmd.CommandPath()),
+				}
 			}
 			if c.json {
 				return c.show(cmd, found, nil)

@@ -44,7 +44,10 @@ func alignColumns(text func(w io.Writer)) string {
 
 func printStatus(w io.Writer, s api.Status) {
 	printNode(w, s)
-	for _, part := range []func(io.Writer, api.Status){printProblems, printStatusNotices, printNodeHealth, printLegionHealth, printGroups, printLegions, printDaemons, printCrons, printLimits, printCertificates, printCaches, printSubscriptions, printAuth, printAuthServers} {
+	for _, part := range []func(io.Writer, api.Status){
+		printProblems, printStatusNotices, printNodeHealth, printLegionHealth, printGroups, printLegions, printDaemons,
+		printCrons, printLimits, printCertificates, printCaches, printSubscriptions, printAuth, printAuthServers,
+	} {
 		var b bytes.Buffer
 		part(&b, s)
 		if b.Len() > 0 {
@@ -124,7 +127,9 @@ func printGroups(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "GROUP\tLEADER\tVOTERS\tNON-VOTERS\tTERM\tAPPLIED\tOPS\tBATCHES")
 	for _, g := range s.RaftGroups {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\n", g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(strings.Join(g.NonVoters, " ")), g.Term, g.AppliedIndex, g.Ops, g.Batches)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%d\n",
+			g.Name, orDash(g.Leader), orDash(strings.Join(g.Voters, " ")), orDash(strings.Join(g.NonVoters, " ")), g.Term, g.AppliedIndex,
+			g.Ops, g.Batches)
 	}
 }
 
@@ -135,7 +140,8 @@ func printLegions(w io.Writer, s api.Status) {
 		}
 		switch {
 		case l.IsLord:
-			fmt.Fprintf(w, "legion %s: this node is lord, epoch %d, valid for %s; %s\n", l.Name, l.Epoch, l.ValidFor.Round(time.Millisecond), formatVotes(l))
+			fmt.Fprintf(w, "legion %s: this node is lord, epoch %d, valid for %s; %s\n",
+				l.Name, l.Epoch, l.ValidFor.Round(time.Millisecond), formatVotes(l))
 		case l.LordIsExternal:
 			fmt.Fprintf(w, "legion %s: %s is lord (external); %s\n", l.Name, l.Lord, formatVotes(l))
 		case l.Lord != "":
@@ -202,7 +208,9 @@ func printDaemons(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "DAEMON\tSTATE"+nodeColumn("NODE")+"\tFOR\tPID\tLEGION\tRESTARTS\tLAST EXIT")
 	for _, d := range s.Daemons {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", d.Name, formatDaemonState(d)+nodeColumn(d.Node), formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts, orDash(d.LastExit))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n",
+			d.Name, formatDaemonState(d)+nodeColumn(d.Node), formatAge(d.Since), orDash(d.PID), orDash(d.Legion), d.Restarts,
+			orDash(d.LastExit))
 	}
 	for _, d := range s.Daemons {
 		if d.HealthError != "" {
@@ -244,7 +252,8 @@ func printAuth(w io.Writer, s api.Status) {
 	}
 	fmt.Fprintln(w, "AUTH\tCHALLENGE\tACCEPTED\tREJECTED\tFORBIDDEN\tUNAVAILABLE\tTHROTTLED\tCACHE HITS\tRULES")
 	for _, a := range s.Auth {
-		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%s\n", a.Action, a.Challenge, a.Accepted, a.Rejected, a.Forbidden, a.Unavailable, a.Throttled, a.CacheHits, strings.Join(a.Rules, " "))
+		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%s\n",
+			a.Action, a.Challenge, a.Accepted, a.Rejected, a.Forbidden, a.Unavailable, a.Throttled, a.CacheHits, strings.Join(a.Rules, " "))
 	}
 }
 
@@ -267,7 +276,8 @@ func printAuthServers(w io.Writer, s api.Status) {
 			if server.Error != "" {
 				state = "down"
 			}
-			fmt.Fprintf(w, "%s%s\t%s\t%s\t%s\t%s\t%s\n", header, server.Address, state, formatAge(server.Since), a.Action, a.Challenge, firstLine(server.Error))
+			fmt.Fprintf(w, "%s%s\t%s\t%s\t%s\t%s\t%s\n",
+				header, server.Address, state, formatAge(server.Since), a.Action, a.Challenge, firstLine(server.Error))
 			header = ""
 		}
 	}

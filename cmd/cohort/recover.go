@@ -117,7 +117,8 @@ expired.`,
 				return fmt.Errorf("restore %s: %w", args[0], wrapDirError(c.data, dir, err))
 			}
 			return c.show(cmd, r, func(w io.Writer) {
-				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n", c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
+				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n",
+					c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
 				fmt.Fprintln(w, "start this node now, then the others with empty data directories")
 			})
 		},

@@ -76,7 +76,9 @@ func (c *cli) rollOut(cmd *cobra.Command, upgrade bool, settle time.Duration) er
 	}
 	defer client.AnnounceRollout(context.WithoutCancel(cmd.Context()), api.RolloutRequest{ID: id, Done: true}) //nolint:errcheck // it also expires
 	if first, _ := announce(cmd.Context()); first.Busy {                                                       // the rollout reports an unreachable node
-		return api.Errorf(api.Conflict, "another reload --all or upgrade --all is in progress, or was killed less than %v ago; run only one, on one node", 3*api.RolloutInterval)
+		return api.Errorf(api.Conflict,
+			"another reload --all or upgrade --all is in progress, or was killed less than %v ago; run only one, on one node",
+			3*api.RolloutInterval)
 	}
 	stop := announceRollout(cmd.Context(), announce)
 	nodes, err := r.run(cmd.Context())
@@ -128,8 +130,9 @@ func versionDifferences(nodes []nodeReload) []api.Notice {
 		return nil
 	}
 	return []api.Notice{{
-		Kind:    "versions-differ",
-		Message: "the nodes run different versions: " + strings.Join(versions, ", ") + "; install the same one on each, and run `cohort upgrade --all`",
+		Kind: "versions-differ",
+		Message: "the nodes run different versions: " + strings.Join(versions, ", ") +
+			"; install the same one on each, and run `cohort upgrade --all`",
 	}}
 }
 

@@ -60,7 +60,8 @@ func (r *rollout) run(ctx context.Context) ([]nodeReload, error) {
 			if err != nil {
 				n.State = stateFailed
 				n.Error = err.Error()
-				failure = fmt.Errorf("stopped at node %s, after %d of %d nodes were %s successfully\n%s", n.Node, i, len(nodes), r.done(), r.retreat(ctx, err, nodes[i+1:]))
+				failure = fmt.Errorf("stopped at node %s, after %d of %d nodes were %s successfully\n%s",
+					n.Node, i, len(nodes), r.done(), r.retreat(ctx, err, nodes[i+1:]))
 			}
 		}
 		r.report(nodes[i], width)
@@ -90,7 +91,8 @@ func (r *rollout) check(ctx context.Context, nodes []nodeReload) error {
 		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
 		if legion, node := failedBefore(s, n.changes, nodes); legion != "" && r.gate.settle > 0 {
 			return fmt.Errorf("no node was %s, because %s has failed as lord of legion %s with its current files\n"+
-				"restore the previous files on every node; if you have fixed the cause, run `cohort legion clear %[3]s` first", r.done(), node, legion)
+				"restore the previous files on every node; if you have fixed the cause, run `cohort legion clear %[3]s` first", r.done(),
+				node, legion)
 		}
 	}
 	return nil
@@ -155,7 +157,9 @@ func (r *rollout) apply(ctx context.Context, n *nodeReload) error {
 	accepted, err := r.start(ctx, n.ID, false)
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Kind == api.NoQuorum || e.Kind == api.Unreachable) {
 		// The node closes its connections to reload, so its reply may be lost.
-		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout, func(s api.Status) bool { return upgradeCount(s) > upgradeCount(before) }); again == nil {
+		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout, func(s api.Status) bool {
+			return upgradeCount(s) > upgradeCount(before)
+		}); again == nil {
 			accepted = api.UpgradeAccepted{From: before.Version, To: n.version}
 			err = nil
 		}

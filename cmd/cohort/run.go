@@ -143,7 +143,9 @@ func setUpProcess(ctx context.Context, cfg *config.Config, resumed bool, log *no
 
 // serve runs the node. Once it is ready, serve also handles control signals and the master FIFO, and reports to the
 // service manager.
-func serve(ctx context.Context, n *node.Node, notifier serviceNotifier, signals signalQueue, pipe *masterFIFO, log *nodeLogs, onReady func()) error {
+func serve(
+	ctx context.Context, n *node.Node, notifier serviceNotifier, signals signalQueue, pipe *masterFIFO, log *nodeLogs, onReady func(),
+) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	runCtx, cancel := context.WithCancel(ctx)

@@ -93,9 +93,12 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 	if s.Version != n.before.Version {
 		runs = append(runs, fmt.Sprint(s.Node, s.Version))
 	}
-	legions := slices.DeleteFunc(slices.Clone(s.Legions), func(l api.Legion) bool { return l.Stopped || !slices.Contains(watched.Legions, l.Name) })
+	legions := slices.DeleteFunc(slices.Clone(s.Legions), func(l api.Legion) bool {
+		return l.Stopped || !slices.Contains(watched.Legions, l.Name)
+	})
 	for _, d := range s.Daemons {
-		if !slices.ContainsFunc(legions, func(l api.Legion) bool { return l.Name == d.Legion }) && (d.Legion != "" || !slices.Contains(watched.Daemons, d.Name)) {
+		if !slices.ContainsFunc(legions, func(l api.Legion) bool { return l.Name == d.Legion }) &&
+			(d.Legion != "" || !slices.Contains(watched.Daemons, d.Name)) {
 			continue
 		}
 		runs = append(runs, fmt.Sprint(s.Node, d.Name, d.PID, d.Restarts))
@@ -105,7 +108,12 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 			faults = append(faults, &fault{text: fmt.Sprintf("daemon %s on %s has not been replaced", d.Name, s.Node), legion: d.Legion})
 		} else if d.State != "running" || d.Health != "healthy" {
 			repairing := isUnhealthy(old) && (slices.Contains(n.changes.Daemons, d.Name) || slices.Contains(n.changes.Legions, d.Legion))
-			faults = append(faults, &fault{text: describeDaemon(s.Node, d), legion: d.Legion, daemon: d.Name, final: isUnhealthy(d) && !repairing})
+			faults = append(faults, &fault{
+				text:   describeDaemon(s.Node, d),
+				legion: d.Legion,
+				daemon: d.Name,
+				final:  isUnhealthy(d) && !repairing,
+			})
 		}
 	}
 	for _, l := range legions {

@@ -164,7 +164,10 @@ func waitUpgraded(ctx context.Context, status func(context.Context) (api.Status,
 			if back { // whatever has not resumed by now is reported as lost
 				return after, nil
 			}
-			return after, &api.Error{Kind: api.Failed, Message: fmt.Sprintf("node %s did not respond after the upgrade or reload: %v", before.Node, err)}
+			return after, &api.Error{
+				Kind:    api.Failed,
+				Message: fmt.Sprintf("node %s did not respond after the upgrade or reload: %v", before.Node, err),
+			}
 		}
 	}
 }
@@ -183,7 +186,15 @@ func upgradeCount(s api.Status) int {
 
 // diffUpgrade compares the status before and after an upgrade to determine which legions and daemons survived it.
 func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult {
-	out := upgradeResult{Node: after.Node, From: u.From, To: after.Version, PID: after.PID, Legions: []string{}, Changed: []string{}, Lost: []string{}}
+	out := upgradeResult{
+		Node:    after.Node,
+		From:    u.From,
+		To:      after.Version,
+		PID:     after.PID,
+		Legions: []string{},
+		Changed: []string{},
+		Lost:    []string{},
+	}
 	lost := func(text string, args ...any) { out.Lost = append(out.Lost, fmt.Sprintf(text, args...)) }
 	changed := func(text string, args ...any) { out.Changed = append(out.Changed, fmt.Sprintf(text, args...)) }
 	var reconfigured []string // legions whose workload was changed or removed
@@ -222,7 +233,8 @@ func diffUpgrade(u api.UpgradeAccepted, before, after api.Status) upgradeResult 
 		case d.PID == 0:
 		case slices.ContainsFunc(after.Daemons, func(o api.Daemon) bool { return o.PID == d.PID && o.Name == d.Name }):
 			out.Daemons++
-		case after.Incarnation == before.Incarnation && (slices.Contains(reconfigured, d.Legion) || (d.Legion == "" && slices.Contains(changedDaemons, d.Name))):
+		case after.Incarnation == before.Incarnation &&
+			(slices.Contains(reconfigured, d.Legion) || (d.Legion == "" && slices.Contains(changedDaemons, d.Name))):
 			changed("daemon %s, process %d, was stopped", d.Name, d.PID)
 		case isUnhealthy(d): // it exits with or without a reload
 		default:

@@ -124,7 +124,8 @@ func CheckHost(addrs []Address) error {
 		}
 		for _, p := range present {
 			if p.LinkIndex == index && p.IP.Equal(a.Prefix.Addr().AsSlice()) && p.Flags&unix.IFA_F_PERMANENT != 0 {
-				return fmt.Errorf("legion-vip %s: the interface already has this address permanently; remove it from the machine's network configuration", a)
+				return fmt.Errorf("legion-vip %s: the interface already has this address permanently; "+
+					"remove it from the machine's network configuration", a)
 			}
 		}
 	}
@@ -143,6 +144,7 @@ func checkCapabilities(effective uint32) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	return fmt.Errorf("legion-vip: the node lacks %s; run it as root without the uid option, or use systemd's AmbientCapabilities or docker's --cap-add",
+	return fmt.Errorf("legion-vip: the node lacks %s; run it as root without the uid option, "+
+		"or use systemd's AmbientCapabilities or docker's --cap-add",
 		strings.Join(missing, " and "))
 }

@@ -58,7 +58,8 @@ func lifetime(remaining time.Duration) int {
 func CheckTiming(lease, renew, retry time.Duration) error {
 	minLifetime := (renew + retry).Truncate(time.Second) + time.Second
 	if least := minLifetime + retry + expiryMargin; lease < least {
-		return fmt.Errorf("a lease of %v is too short for a floating IP, which would expire between renewals; set legion-timing to lease=%v or more", lease, least)
+		return fmt.Errorf("a lease of %v is too short for a floating IP, which would expire between renewals; "+
+			"set legion-timing to lease=%v or more", lease, least)
 	}
 	return nil
 }

@@ -110,7 +110,11 @@ func (g *authAction) applyResult(r *router.Request, c Credentials, res Result) r
 // not authorized, and 401 otherwise.
 func (g *authAction) deny(r *router.Request) router.Verdict {
 	if reason, ok := r.Value(unavailableKey{}).(string); ok {
-		return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter, Err: fmt.Errorf("%s: %s", g.action, reason)})
+		return r.Fail(&router.StatusError{
+			Status:     http.StatusServiceUnavailable,
+			RetryAfter: retryAfter,
+			Err:        fmt.Errorf("%s: %s", g.action, reason),
+		})
 	}
 	if _, ok := r.Value(forbiddenKey{}).(string); ok {
 		return respondError(r, http.StatusForbidden, nil)

@@ -72,7 +72,13 @@ func buildHtpasswd(realm, arg string, s *router.RuleScope, hashSem *semaphore) (
 	}
 	s.AddSecretFiles(path)
 	read := func(text []byte) (*userTable, error) { return parseHtpasswd(path, text, maxCost) }
-	h := &htpasswdBackend{denyAllBackend: denyAllBackend{realm}, BackendOptions: common, path: path, file: router.WatchFile(path, read), hashSem: hashSem}
+	h := &htpasswdBackend{
+		denyAllBackend: denyAllBackend{realm},
+		BackendOptions: common,
+		path:           path,
+		file:           router.WatchFile(path, read),
+		hashSem:        hashSem,
+	}
 	table, err := h.file.Value()
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

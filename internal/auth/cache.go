@@ -37,7 +37,13 @@ type inflightCall struct {
 }
 
 func newCredentialCache(k *keyedHasher, opts BackendOptions, wait *sync.WaitGroup) *credentialCache {
-	return &credentialCache{hasher: k, opts: opts, wg: wait, entries: newTTLMap[macSum, cachedResult](maxCacheEntries), calls: map[macSum]*inflightCall{}}
+	return &credentialCache{
+		hasher:  k,
+		opts:    opts,
+		wg:      wait,
+		entries: newTTLMap[macSum, cachedResult](maxCacheEntries),
+		calls:   map[macSum]*inflightCall{},
+	}
 }
 
 // authFunc verifies credentials on a cache miss.

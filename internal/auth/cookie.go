@@ -48,9 +48,11 @@ func (g *authAction) setCookie(r *router.Request, c Credentials, res Result) {
 	until := strconv.FormatInt(end.Unix(), 36)
 	groups := strings.Join(res.Groups, ",")
 	cookie := http.Cookie{
-		Name:  g.cookieName(),
-		Value: strings.Join([]string{until, encodeBase64URL(res.User), encodeBase64URL(groups), g.cookieMAC(c.Remote, until, res.User, groups)}, "."),
-		Path:  "/", MaxAge: int(time.Until(end).Seconds()), Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
+		Name: g.cookieName(),
+		Value: strings.Join([]string{
+			until, encodeBase64URL(res.User), encodeBase64URL(groups), g.cookieMAC(c.Remote, until, res.User, groups),
+		}, "."),
+		Path: "/", MaxAge: int(time.Until(end).Seconds()), Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
 	}
 	if text := cookie.String(); cookie.MaxAge > 0 && len(text) <= maxCookieBytes {
 		r.AddHeader("Set-Cookie", text)

@@ -73,7 +73,10 @@ func newVerifier(hash string, maxCost int) (passwordVerifier, error) {
 	case hash == "", strings.HasPrefix(hash, "!"), strings.HasPrefix(hash, "*"), hash == "x":
 		return passwordVerifier{}, errors.New("account is locked")
 	case len(hash) == desHashLength && isItoa64(hash):
-		return passwordVerifier{kind: kindDES, check: func(password string) bool { return constantTimeEqual(desCrypt(password, hash[:2]), hash) }}, nil
+		return passwordVerifier{
+			kind:  kindDES,
+			check: func(password string) bool { return constantTimeEqual(desCrypt(password, hash[:2]), hash) },
+		}, nil
 	}
 	return passwordVerifier{}, errors.New("unknown password hash format; use bcrypt (htpasswd -B)")
 }

@@ -125,7 +125,8 @@ func parseHtpasswd(path string, text []byte, maxCost int) (*userTable, error) {
 		}
 	}
 	if weak := kinds[kindDES]; weak > 0 {
-		table.warnings = append(table.warnings, fmt.Sprintf("%d passwords use DES crypt, which can be cracked within hours; rehash them with htpasswd -B", weak))
+		table.warnings = append(table.warnings, fmt.Sprintf("%d passwords use DES crypt, which can be cracked within hours; "+
+			"rehash them with htpasswd -B", weak))
 	}
 	return table, nil
 }

@@ -13,7 +13,10 @@ func newMD5CryptVerifier(magic, text string) (passwordVerifier, error) {
 		return passwordVerifier{}, errMalformedHash
 	}
 	salt = salt[:min(len(salt), 8)]
-	return passwordVerifier{kind: "md5", check: func(password string) bool { return constantTimeEqual(md5CryptHash(password, salt, magic), want) }}, nil
+	return passwordVerifier{
+		kind:  "md5",
+		check: func(password string) bool { return constantTimeEqual(md5CryptHash(password, salt, magic), want) },
+	}, nil
 }
 
 func md5CryptHash(password, salt, magic string) string {

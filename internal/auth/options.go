@@ -88,7 +88,13 @@ func unknownKeyError(key string, known []string) error {
 
 // ParseBackendOptions parses the options that all backends accept. Its defaults suit a server across the network.
 func ParseBackendOptions(keys map[string]string) (BackendOptions, error) {
-	c := BackendOptions{Cache: DefaultCache, NegativeCache: DefaultNegativeCache, Timeout: DefaultTimeout, MaxConcurrent: DefaultMaxConcurrent, MaxQueued: DefaultMaxQueued}
+	c := BackendOptions{
+		Cache:         DefaultCache,
+		NegativeCache: DefaultNegativeCache,
+		Timeout:       DefaultTimeout,
+		MaxConcurrent: DefaultMaxConcurrent,
+		MaxQueued:     DefaultMaxQueued,
+	}
 	err := errors.Join(
 		ParseDurationOption(keys, "cache", &c.Cache),
 		ParseDurationOption(keys, "negative", &c.NegativeCache),

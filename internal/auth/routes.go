@@ -40,13 +40,19 @@ func collectMetrics(m host.Metrics, all []Stats) {
 	sums := map[[2]string]uint64{} // by action and result
 	for _, s := range all {
 		for result, count := range map[string]uint64{
-			"accepted": s.Accepted, "rejected": s.Rejected, "forbidden": s.Forbidden, "unavailable": s.Unavailable, "continued": s.Continued, "throttled": s.Throttled,
+			"accepted":    s.Accepted,
+			"rejected":    s.Rejected,
+			"forbidden":   s.Forbidden,
+			"unavailable": s.Unavailable,
+			"continued":   s.Continued,
+			"throttled":   s.Throttled,
 		} {
 			sums[[2]string{s.Action, result}] += count
 		}
 	}
 	for key, count := range sums {
-		m.Counter("cohort_auth_attempts_total", "Login attempts, by authentication method and result.", count, "method", key[0], "result", key[1])
+		m.Counter("cohort_auth_attempts_total",
+			"Login attempts, by authentication method and result.", count, "method", key[0], "result", key[1])
 	}
 }
 
@@ -61,9 +67,23 @@ func (a Admin) Status() []api.AuthStats {
 	out := []api.AuthStats{}
 	for _, s := range a.Stack.Stats() {
 		out = append(out, api.AuthStats{
-			Action: s.Action, Challenge: s.Challenge, Rules: append([]string{}, places[s.Label]...),
-			Accepted: s.Accepted, Rejected: s.Rejected, Forbidden: s.Forbidden, Unavailable: s.Unavailable, Continued: s.Continued,
-			Throttled: s.Throttled, CacheHits: s.CacheHits, StaleHits: s.Stale, BackendCalls: s.BackendCalls, BackendCallsShed: s.QueueFull, Panics: s.Panics, InFlight: s.InFlight, BackendTime: s.Took, Servers: serverStatus(s.Servers),
+			Action:           s.Action,
+			Challenge:        s.Challenge,
+			Rules:            append([]string{}, places[s.Label]...),
+			Accepted:         s.Accepted,
+			Rejected:         s.Rejected,
+			Forbidden:        s.Forbidden,
+			Unavailable:      s.Unavailable,
+			Continued:        s.Continued,
+			Throttled:        s.Throttled,
+			CacheHits:        s.CacheHits,
+			StaleHits:        s.Stale,
+			BackendCalls:     s.BackendCalls,
+			BackendCallsShed: s.QueueFull,
+			Panics:           s.Panics,
+			InFlight:         s.InFlight,
+			BackendTime:      s.Took,
+			Servers:          serverStatus(s.Servers),
 		})
 	}
 	return out
@@ -95,13 +115,21 @@ func (a Admin) Test(ctx context.Context, r api.AuthTestRequest) (api.AuthTestRes
 	}
 	trials, status := a.Stack.DryRun(ctx, c, rules)
 	if len(trials) == 0 {
-		return api.AuthTestResponse{}, api.Errorf(api.NotFound, "no authentication rule matches %s (`cohort status` lists the rules; changes that earlier rules make to the request are not simulated)", r.Route)
+		return api.AuthTestResponse{}, api.Errorf(api.NotFound, "no authentication rule matches %s (`cohort status` lists the rules; "+
+			"changes that earlier rules make to the request are not simulated)", r.Route)
 	}
 	out := api.AuthTestResponse{Status: status}
 	for _, t := range trials {
 		out.Allowed = t.Outcome == Accept.String()
 		out.Rules = append(out.Rules, api.AuthRuleResult{
-			Rule: t.Where, Action: t.Action, Challenge: t.Challenge, Outcome: t.Outcome, User: t.User, Groups: t.Groups, Reason: t.Reason, Duration: t.Took,
+			Rule:      t.Where,
+			Action:    t.Action,
+			Challenge: t.Challenge,
+			Outcome:   t.Outcome,
+			User:      t.User,
+			Groups:    t.Groups,
+			Reason:    t.Reason,
+			Duration:  t.Took,
 		})
 	}
 	a.Log.Info("test login via admin API", "route", r.Route, "user", r.User, "allowed", out.Allowed)
@@ -128,11 +156,13 @@ func (a Admin) rulesFor(r api.AuthTestRequest) (iter.Seq2[string, any], error) {
 	}
 	switch len(places) {
 	case 0:
-		return nil, api.Errorf(api.NotFound, "no authentication rule has the location, action or realm %q; run `cohort status` to list the rules", r.Route)
+		return nil, api.Errorf(api.NotFound,
+			"no authentication rule has the location, action or realm %q; run `cohort status` to list the rules", r.Route)
 	case 1:
 		return func(yield func(string, any) bool) { yield(places[0], found) }, nil
 	}
-	return nil, api.Errorf(api.Conflict, "%d rules match %q; select one by its location (%s) or by a path", len(places), r.Route, strings.Join(places, ", "))
+	return nil, api.Errorf(api.Conflict, "%d rules match %q; select one by its location (%s) or by a path",
+		len(places), r.Route, strings.Join(places, ", "))
 }
 
 // buildTestRequest builds the GET request that the client in r would send to r.Route.

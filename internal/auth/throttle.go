@@ -152,7 +152,11 @@ type failureRecord struct {
 }
 
 func newThrottle(limits ThrottleConfig) *loginThrottle {
-	t := &loginThrottle{hasher: newKeyedHasher(randomKey()), failures: newTTLMap[macSum, failureRecord](maxTrackedKeys), knownNetworks: newTTLMap[macSum, struct{}](maxTrackedKeys)}
+	t := &loginThrottle{
+		hasher:        newKeyedHasher(randomKey()),
+		failures:      newTTLMap[macSum, failureRecord](maxTrackedKeys),
+		knownNetworks: newTTLMap[macSum, struct{}](maxTrackedKeys),
+	}
 	ban := func(int64) time.Duration { return limits.Ban }
 	for i, r := range []throttleRule{
 		{FailureLimit: limits.IP, name: "ip", byNet: true, bans: true, penalty: ban},
@@ -305,7 +309,9 @@ func windowAt(now time.Time, length time.Duration) fixedWindow {
 
 // updateRecord merges new failures and the cluster's state into the local record for key, starts a penalty if the limit
 // is reached, and returns the resulting decision.
-func (t *loginThrottle) updateRecord(r *throttleRule, key macSum, w fixedWindow, failures int64, cluster clusterCount, now time.Time) throttleDecision {
+func (t *loginThrottle) updateRecord(
+	r *throttleRule, key macSum, w fixedWindow, failures int64, cluster clusterCount, now time.Time,
+) throttleDecision {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	rec, ok := t.failures.get(key, now)

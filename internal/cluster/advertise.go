@@ -37,7 +37,8 @@ func (c Config) advertise(ctx context.Context, bound netip.AddrPort, network Net
 		own, _ := network.Addresses()
 		for _, other := range c.joinIPs(ctx, resolver) {
 			if !other.IsLoopback() && !slices.Contains(own, other) {
-				return self, fmt.Errorf("%s: peers, such as %v, cannot reach this node at %v; use its IP address, because /etc/hosts may map the name to loopback", how, other, self.Addr())
+				return self, fmt.Errorf("%s: peers, such as %v, cannot reach this node at %v; use its IP address, "+
+					"because /etc/hosts may map the name to loopback", how, other, self.Addr())
 			}
 		}
 	}
@@ -102,7 +103,8 @@ func singleAddress(what string, addrs []netip.AddrPort) (netip.AddrPort, error) 
 		case 1:
 			return found[0], nil
 		default:
-			return netip.AddrPort{}, fmt.Errorf("%s: resolves to several addresses: %s; specify which one to advertise", what, joinWithCommas(found))
+			return netip.AddrPort{}, fmt.Errorf("%s: resolves to several addresses: %s; specify which one to advertise",
+				what, joinWithCommas(found))
 		}
 	}
 	return netip.AddrPort{}, fmt.Errorf("%s: resolves to no usable address", what)
@@ -153,7 +155,8 @@ func (c Config) detectOwnIP(ctx context.Context, network Network, resolver hostR
 	if len(used) == 1 {
 		return used[0], nil
 	}
-	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; add cluster-advertise = IP:PORT to choose the one that peers use", joinWithCommas(candidates))
+	return netip.Addr{}, fmt.Errorf("this machine has several addresses: %s; "+
+		"add cluster-advertise = IP:PORT to choose the one that peers use", joinWithCommas(candidates))
 }
 
 func joinWithCommas[T fmt.Stringer](all []T) string {

@@ -306,7 +306,8 @@ func (c *Cluster) warnDuplicateNames(warned map[string]bool) {
 		}
 		if other, ok := byName[m.Name]; ok && !warned[m.Name] {
 			warned[m.Name] = true
-			c.log.Warn("duplicate node name; give each node a unique name with the node option", "name", m.Name, "addresses", other.Addr+" "+m.Addr)
+			c.log.Warn("duplicate node name; give each node a unique name with the node option",
+				"name", m.Name, "addresses", other.Addr+" "+m.Addr)
 		}
 		byName[m.Name] = m
 	}

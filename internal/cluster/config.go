@@ -81,11 +81,13 @@ func (c Config) checkSecrets() error {
 	case c.Secret == "" && c.OldSecret != "":
 		errs = append(errs, errors.New("an old cluster secret is set without a cluster-secret: set both or neither"))
 	case c.Secret == "" && !(c.isLoopback(c.Bind) && (c.Advertise == "" || c.isLoopback(c.Advertise))):
-		errs = append(errs, errors.New("cluster-secret is missing: it is required unless the node uses only loopback addresses. Generate one with `cohort secret` and set it on every node"))
+		errs = append(errs, errors.New("cluster-secret is missing: it is required unless the node uses only loopback addresses. "+
+			"Generate one with `cohort secret` and set it on every node"))
 	}
 	for _, s := range []struct{ option, value string }{{"cluster-secret", c.Secret}, {"cluster-old-secret", c.OldSecret}} {
 		if s.value != "" && len(s.value) < MinSecretLen {
-			errs = append(errs, fmt.Errorf("%s has %d characters and could be guessed: it needs at least %d; generate one with `cohort secret`", s.option, len(s.value), MinSecretLen))
+			errs = append(errs, fmt.Errorf("%s has %d characters and could be guessed: it needs at least %d; "+
+				"generate one with `cohort secret`", s.option, len(s.value), MinSecretLen))
 		}
 	}
 	return errors.Join(errs...)

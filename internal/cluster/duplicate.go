@@ -17,7 +17,8 @@ type DuplicateIdentityError struct {
 }
 
 func (e *DuplicateIdentityError) Error() string {
-	return fmt.Sprintf("cluster: the node at %s has the same ID as this node (%s) because a data directory was copied; restart this node with an empty data directory", e.Addr, e.ID)
+	return fmt.Sprintf("cluster: the node at %s has the same ID as this node (%s) because a data directory was copied; "+
+		"restart this node with an empty data directory", e.Addr, e.ID)
 }
 
 // StaleDataDirError reports that the data directory is older than what peers have seen of this node. It lacks the votes
@@ -30,7 +31,9 @@ type StaleDataDirError struct {
 }
 
 func (e *StaleDataDirError) Error() string {
-	return fmt.Sprintf("cluster: the data directory of node %s is out of date: it records %d starts, but %s has seen %d. It was copied or restored from an image; start with an empty data directory to rejoin as a new node", e.ID, e.Starts, e.Peer, e.PeerStarts)
+	return fmt.Sprintf("cluster: the data directory of node %s is out of date: it records %d starts, but %s has seen %d. "+
+		"It was copied or restored from an image; start with an empty data directory to rejoin as a new node", e.ID, e.Starts, e.Peer,
+		e.PeerStarts)
 }
 
 // checkIdentity returns an error if this node must not join: another node runs with a copy of its data directory, or
@@ -107,7 +110,8 @@ func (c *Cluster) handleLastIncarnation(_ context.Context, _ string, payload []b
 	}
 	last := c.view.lastIncarnation(string(payload[:n]), binary.BigEndian.Uint64(payload[n:]))
 	if starts := binary.BigEndian.Uint32(payload[n:]); last != 0 && uint32(last>>32) >= starts {
-		c.log.Error("peer started with an outdated data directory and must be rebuilt", "peer_id", string(payload[:n]), "starts", starts, "known_starts", last>>32)
+		c.log.Error("peer started with an outdated data directory and must be rebuilt",
+			"peer_id", string(payload[:n]), "starts", starts, "known_starts", last>>32)
 	}
 	return binary.BigEndian.AppendUint64(nil, last), nil
 }

@@ -46,7 +46,9 @@ type ForeignClusterError struct {
 }
 
 func (e *ForeignClusterError) Error() string {
-	return fmt.Sprintf("cluster: %s belongs to cluster %s and this node to cluster %s: check cluster-join; to move a node to the other cluster, start it with an empty data directory (after a recovery, every node except the recovered one)", e.Addr, e.Theirs, e.Ours)
+	return fmt.Sprintf("cluster: %s belongs to cluster %s and this node to cluster %s: check cluster-join; "+
+		"to move a node to the other cluster, start it with an empty data directory (after a recovery, every node except the recovered one)",
+		e.Addr, e.Theirs, e.Ours)
 }
 
 var (

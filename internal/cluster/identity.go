@@ -290,7 +290,8 @@ func takeLock(f *os.File, how int) error {
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		holder := make([]byte, 32)
 		n, _ := f.ReadAt(holder, 0)
-		return fmt.Errorf("in use by another cohort (pid %s): stop it first, or give this one a directory of its own", bytes.TrimSpace(holder[:n]))
+		return fmt.Errorf("in use by another cohort (pid %s): stop it first, or give this one a directory of its own",
+			bytes.TrimSpace(holder[:n]))
 	}
 	if err != nil {
 		return fmt.Errorf("acquire lock: %w", err)
@@ -322,9 +323,11 @@ func CheckFormat(dir string) error {
 	case format == dataFormat, !matchesChecksum(b) && !bytes.HasPrefix(b, []byte("id = ")): // the first builds wrote no checksum
 		return nil
 	case format == "":
-		return fmt.Errorf("data directory %s was written by a development build, which this version cannot read: start a new cluster with empty data directories", dir)
+		return fmt.Errorf("data directory %s was written by a development build, which this version cannot read: "+
+			"start a new cluster with empty data directories", dir)
 	}
-	return fmt.Errorf("data directory %s has format %s, but this version reads format %s: run the version that wrote it", dir, format, dataFormat)
+	return fmt.Errorf("data directory %s has format %s, but this version reads format %s: run the version that wrote it",
+		dir, format, dataFormat)
 }
 
 // read loads the identity file. If there is none, it generates a new ID.

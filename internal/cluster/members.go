@@ -67,7 +67,10 @@ func (v *memberView) markAlive(name, addr string, meta []byte) {
 	if before := v.seen[name]; before != nil {
 		firstSeen = before.firstSeen
 	}
-	v.seen[name] = &memberIncarnation{Member: Member{ID: id, Name: nodeName, Addr: addr, Incarnation: incarnation, Alive: true, Meta: m}, firstSeen: firstSeen}
+	v.seen[name] = &memberIncarnation{
+		Member:    Member{ID: id, Name: nodeName, Addr: addr, Incarnation: incarnation, Alive: true, Meta: m},
+		firstSeen: firstSeen,
+	}
 	v.refresh()
 }
 

@@ -41,8 +41,10 @@ const (
 
 // appendMeta encodes the node's name and metadata for gossip.
 func appendMeta(dst []byte, name string, m Meta) ([]byte, error) {
-	if len(name) > maxNameLen || len(m.ClusterID) > maxClusterIDLen || len(m.HTTP) > maxHTTPAddrLen || len(m.MemberDigest) > maxMemberDigestLen || m.Expect < 0 || m.Expect > maxExpect {
-		return nil, fmt.Errorf("node metadata is too large: name %d bytes, cluster ID %d, HTTP address %d, member digest %d", len(name), len(m.ClusterID), len(m.HTTP), len(m.MemberDigest))
+	if len(name) > maxNameLen || len(m.ClusterID) > maxClusterIDLen || len(m.HTTP) > maxHTTPAddrLen ||
+		len(m.MemberDigest) > maxMemberDigestLen || m.Expect < 0 || m.Expect > maxExpect {
+		return nil, fmt.Errorf("node metadata is too large: name %d bytes, cluster ID %d, HTTP address %d, member digest %d",
+			len(name), len(m.ClusterID), len(m.HTTP), len(m.MemberDigest))
 	}
 	var flags byte
 	for bit, set := range map[byte]bool{metaClient: m.Client, metaDraining: m.Draining, metaNoState: m.NoState, metaLeaving: m.Leaving} {
@@ -67,7 +69,13 @@ func parseMeta(b []byte) (name string, m Meta, err error) {
 		return "", Meta{}, errMalformedMeta
 	}
 	flags := b[1]
-	m = Meta{Client: flags&metaClient != 0, Draining: flags&metaDraining != 0, NoState: flags&metaNoState != 0, Leaving: flags&metaLeaving != 0, Protocol: b[2]}
+	m = Meta{
+		Client:   flags&metaClient != 0,
+		Draining: flags&metaDraining != 0,
+		NoState:  flags&metaNoState != 0,
+		Leaving:  flags&metaLeaving != 0,
+		Protocol: b[2],
+	}
 	b = b[3:]
 	expect, k := binary.Uvarint(b)
 	if k <= 0 || expect > maxExpect {

@@ -43,7 +43,8 @@ func (c *Cluster) acceptLoop() {
 			total := c.counters.evicted.Add(1)
 			if time.Since(warned) >= time.Minute {
 				warned = time.Now()
-				c.log.Warn("connection limit reached; closing unauthenticated connections", "max_descriptors", c.handshakes.limit, "closed_total", total)
+				c.log.Warn("connection limit reached; closing unauthenticated connections",
+					"max_descriptors", c.handshakes.limit, "closed_total", total)
 			}
 		}
 		if !c.spawn(func() { c.handleConn(tracked.(*trackedConn), elem) }) {

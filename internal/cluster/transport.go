@@ -26,7 +26,12 @@ type memberlistTransport struct {
 var _ memberlist.NodeAwareTransport = (*memberlistTransport)(nil)
 
 func newMemberlistTransport(c *Cluster) *memberlistTransport {
-	return &memberlistTransport{c: c, packets: make(chan *memberlist.Packet, packetQueueLen), streams: make(chan net.Conn), done: make(chan struct{})}
+	return &memberlistTransport{
+		c:       c,
+		packets: make(chan *memberlist.Packet, packetQueueLen),
+		streams: make(chan net.Conn),
+		done:    make(chan struct{}),
+	}
 }
 
 func (t *memberlistTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {

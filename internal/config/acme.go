@@ -28,10 +28,16 @@ func (p *acmeParser) options() []option {
 		}
 	}
 	rows := []option{
-		{name: "acme", help: "NAME[,NAME...]: obtain and renew a certificate for each name, once for the whole cluster. This accepts the authority's terms of service (docs/https.md)", kind: kindList, set: func(e entry) error {
-			p.names = append(p.names, e)
-			return nil
-		}},
+		{
+			name: "acme",
+			help: "NAME[,NAME...]: obtain and renew a certificate for each name, once for the whole cluster. " +
+				"This accepts the authority's terms of service (docs/https.md)",
+			kind: kindList,
+			set: func(e entry) error {
+				p.names = append(p.names, e)
+				return nil
+			},
+		},
 		{name: "acme-email", help: "ADDRESS: the contact of the account at the authority", set: setting(func(text string) error {
 			if a, err := mail.ParseAddress(text); err != nil || a.Address != text {
 				return fmt.Errorf("%q is not an email address", text)
@@ -40,7 +46,12 @@ func (p *acmeParser) options() []option {
 			return nil
 		})},
 		{name: "acme-ca", help: "URL: the directory of the ACME authority", defaultText: "Let's Encrypt", set: setting(c.SetCA)},
-		{name: "acme-ca-root", help: "FILE: the PEM certificates to trust for connections to acme-ca", defaultText: "those of the system", set: setting(c.LoadRoots)},
+		{
+			name:        "acme-ca-root",
+			help:        "FILE: the PEM certificates to trust for connections to acme-ca",
+			defaultText: "those of the system",
+			set:         setting(c.LoadRoots),
+		},
 	}
 	for i := range rows {
 		rows[i].group = groupGateway
@@ -73,6 +84,7 @@ func (p *acmeParser) finish() {
 		p.fail(p.names[0].position, errors.New("acme: no listener would serve the certificates; add https = :443"))
 	}
 	if p.config.Cluster.Secret == "" && p.config.Cluster.Bind == "" { // a cluster on loopback generates a secret
-		p.notice(p.names[0].position, "acme: without cluster-secret, anyone who can read the data directory or a backup can decrypt the private keys")
+		p.notice(p.names[0].position,
+			"acme: without cluster-secret, anyone who can read the data directory or a backup can decrypt the private keys")
 	}
 }

@@ -31,18 +31,83 @@ const (
 func (p *alarmParser) options() []option {
 	a := &p.config.Alarm
 	rows := []option{
-		{name: "alarm", help: "NAME ACTION:ARGS: define an alarm and its notification channel: log, cmd:COMMAND, https://URL, curl:URL, smtp://HOST;mail_to=ADDRESS, airbrake:URL;apikey=KEY, sentry:DSN", kind: kindList, priority: true, mask: maskAlarm, set: p.setAlarm},
-		{name: "alarm-on", help: "NAME EVENT,...: events that raise the alarm: " + strings.Join(alarm.Kinds(), ", ") + "; or errors, all, none", defaultText: "errors for airbrake and sentry", kind: kindList, set: p.setAlarmOn},
-		{name: "alarm-panic", aliases: []string{"alarm-segfault", "segfault-alarm"}, help: "NAME: raise the alarm when a request fails because of a panic in cohort", kind: kindList, set: p.addEventKind(alarm.Panic)},
-		{name: "log-alarm", aliases: []string{"alarm-log"}, help: "NAME,... REGEXP: raise the alarms when a log line matches", kind: kindList, set: p.logAlarm(false)},
-		{name: "not-log-alarm", aliases: []string{"not-alarm-log"}, help: "NAME,... REGEXP: exclude matching lines from later log-alarm options for these alarms", kind: kindList, set: p.logAlarm(true)},
-		{name: "alarm-backlog", aliases: []string{"backlog-alarm", "alarm-lq", "lq-alarm", "alarm-listen-queue", "listen-queue-alarm"}, help: "NAME: raise the alarm when the listen queue is full and new clients are rejected", kind: kindList, set: p.addEventKind(alarm.Backlog)},
-		{name: "alarm-metric", aliases: []string{"metric-alarm", "metric-threshold"}, help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when a metric reaches N, and again every TIME while it stays at or above N", kind: kindList, set: p.setThreshold},
-		{name: "alarm-fd", help: "NAME FD[:BYTES] MESSAGE: raise the alarm when BYTES can be read from an inherited file descriptor, such as an eventfd", kind: kindList, set: p.setAlarmFD},
-		{name: "alarm-freq", help: "TIME: how long repeats of an event are suppressed. Their count is then sent, and the interval doubles each time", defaultText: "3s", set: setPositiveDuration(&a.Freq)},
-		{name: "alarm-msg-size", help: "SIZE: truncate longer alarm messages", defaultText: "8K", set: setSize(&a.MaxMessageBytes, maxAlarmSize)},
+		{
+			name: "alarm",
+			help: "NAME ACTION:ARGS: define an alarm and its notification channel: log, cmd:COMMAND, https://URL, curl:URL, " +
+				"smtp://HOST;mail_to=ADDRESS, airbrake:URL;apikey=KEY, sentry:DSN",
+			kind:     kindList,
+			priority: true,
+			mask:     maskAlarm,
+			set:      p.setAlarm,
+		},
+		{
+			name:        "alarm-on",
+			help:        "NAME EVENT,...: events that raise the alarm: " + strings.Join(alarm.Kinds(), ", ") + "; or errors, all, none",
+			defaultText: "errors for airbrake and sentry",
+			kind:        kindList,
+			set:         p.setAlarmOn,
+		},
+		{
+			name:    "alarm-panic",
+			aliases: []string{"alarm-segfault", "segfault-alarm"},
+			help:    "NAME: raise the alarm when a request fails because of a panic in cohort",
+			kind:    kindList,
+			set:     p.addEventKind(alarm.Panic),
+		},
+		{
+			name:    "log-alarm",
+			aliases: []string{"alarm-log"},
+			help:    "NAME,... REGEXP: raise the alarms when a log line matches",
+			kind:    kindList,
+			set:     p.logAlarm(false),
+		},
+		{
+			name:    "not-log-alarm",
+			aliases: []string{"not-alarm-log"},
+			help:    "NAME,... REGEXP: exclude matching lines from later log-alarm options for these alarms",
+			kind:    kindList,
+			set:     p.logAlarm(true),
+		},
+		{
+			name:    "alarm-backlog",
+			aliases: []string{"backlog-alarm", "alarm-lq", "lq-alarm", "alarm-listen-queue", "listen-queue-alarm"},
+			help:    "NAME: raise the alarm when the listen queue is full and new clients are rejected",
+			kind:    kindList,
+			set:     p.addEventKind(alarm.Backlog),
+		},
+		{
+			name:    "alarm-metric",
+			aliases: []string{"metric-alarm", "metric-threshold"},
+			help: "key=METRIC,value=N,alarm=NAME[,rate=TIME][,reset=N][,msg=TEXT]: raise an alarm when a metric reaches N, " +
+				"and again every TIME while it stays at or above N",
+			kind: kindList,
+			set:  p.setThreshold,
+		},
+		{
+			name: "alarm-fd",
+			help: "NAME FD[:BYTES] MESSAGE: raise the alarm when BYTES can be read from an inherited file descriptor, such as an eventfd",
+			kind: kindList,
+			set:  p.setAlarmFD,
+		},
+		{
+			name:        "alarm-freq",
+			help:        "TIME: how long repeats of an event are suppressed. Their count is then sent, and the interval doubles each time",
+			defaultText: "3s",
+			set:         setPositiveDuration(&a.Freq),
+		},
+		{
+			name:        "alarm-msg-size",
+			help:        "SIZE: truncate longer alarm messages",
+			defaultText: "8K",
+			set:         setSize(&a.MaxMessageBytes, maxAlarmSize),
+		},
 		{name: "alarm-cheap", help: "accepted; alarms do not use a dedicated thread", kind: kindBool, noOp: true, set: ignore},
-		{name: "backtrace-depth", help: "N: number of stack trace lines that the log and alarms show for a panic; 0 shows only the message", defaultText: fmt.Sprint(router.DefaultBacktraceDepth), set: setInt(&p.config.Router.BacktraceDepth, 0, maxBacktrace)},
+		{
+			name:        "backtrace-depth",
+			help:        "N: number of stack trace lines that the log and alarms show for a panic; 0 shows only the message",
+			defaultText: fmt.Sprint(router.DefaultBacktraceDepth),
+			set:         setInt(&p.config.Router.BacktraceDepth, 0, maxBacktrace),
+		},
 	}
 	for i := range rows {
 		rows[i].group = groupAlarms
@@ -209,7 +274,8 @@ func (p *alarmParser) finish() {
 	}
 	for i, e := range p.thresholds {
 		if metric := p.config.Alarm.Thresholds[i].Metric; !p.isMetric(metric) {
-			p.fail(e.position, fmt.Errorf("%s: unknown metric %q; define it with metric = name=%s, or use one of uWSGI's built-in metrics", e.key, metric, metric))
+			p.fail(e.position, fmt.Errorf("%s: unknown metric %q; define it with metric = name=%s, or use one of uWSGI's built-in metrics",
+				e.key, metric, metric))
 		}
 	}
 	if _, given := p.seen["backtrace-depth"]; !given {

@@ -35,10 +35,38 @@ type apiParser struct {
 
 func (p *apiParser) options() []option {
 	return []option{
-		{name: "api", help: "HOST:PORT[,CERT,KEY]: serve the admin API on this TCP address, with TLS if a certificate and key are given; requires a token", group: groupNode, set: p.setListen},
-		{name: "api-token", help: "SCOPE:TOKEN: a bearer token for the api address. The scope is read (status and metrics), use (also limit checks and cache arithmetic) or admin (everything except upgrades). `cohort secret` generates a token", group: groupNode, kind: kindList, slot: "api-token", mask: maskToken, set: p.setToken},
-		{name: "api-token-file", help: "FILE: read one SCOPE:TOKEN per line from this file, which should be readable only by its owner", group: groupNode, kind: kindList, slot: "api-token", set: p.setTokenFile},
-		{name: "app-socket", help: "PATH: a second Unix socket, for applications and containers. It permits locks and what the scope use permits, and has mode 0660 and the group cohort-apps. Give it its own directory, which containers can mount", group: groupNode, set: p.setAppSocket},
+		{
+			name: "api",
+			help: "HOST:PORT[,CERT,KEY]: serve the admin API on this TCP address, with TLS if a certificate and key are given; " +
+				"requires a token",
+			group: groupNode,
+			set:   p.setListen,
+		},
+		{
+			name: "api-token",
+			help: "SCOPE:TOKEN: a bearer token for the api address. The scope is read (status and metrics), " +
+				"use (also limit checks and cache arithmetic) or admin (everything except upgrades). `cohort secret` generates a token",
+			group: groupNode,
+			kind:  kindList,
+			slot:  "api-token",
+			mask:  maskToken,
+			set:   p.setToken,
+		},
+		{
+			name:  "api-token-file",
+			help:  "FILE: read one SCOPE:TOKEN per line from this file, which should be readable only by its owner",
+			group: groupNode,
+			kind:  kindList,
+			slot:  "api-token",
+			set:   p.setTokenFile,
+		},
+		{
+			name: "app-socket",
+			help: "PATH: a second Unix socket, for applications and containers. It permits locks and what the scope use permits, " +
+				"and has mode 0660 and the group cohort-apps. Give it its own directory, which containers can mount",
+			group: groupNode,
+			set:   p.setAppSocket,
+		},
 	}
 }
 
@@ -135,19 +163,23 @@ func (p *apiParser) setTokenFile(e entry) error {
 func (p *apiParser) finish() {
 	if path := p.config.API.AppSocket; path != "" {
 		if data, _ := filepath.Abs(p.config.Data); strings.HasPrefix(path, data+"/") {
-			p.fail(p.seen["app-socket"], errors.New("app-socket: the path is in the data directory, which applications must not access; use a directory such as /run/cohort"))
+			p.fail(p.seen["app-socket"], errors.New("app-socket: the path is in the data directory, which applications must not access; "+
+				"use a directory such as /run/cohort"))
 		}
 	}
 	listenAt, hasListen := p.seen["api"]
 	tokenAt, hasToken := p.seen["api-token"]
 	switch l := p.config.API.Listen; {
 	case hasListen && !hasToken:
-		p.fail(listenAt, errors.New("api: a token is required: add api-token = SCOPE:TOKEN or api-token-file = FILE; `cohort secret` generates a token"))
+		p.fail(listenAt, errors.New("api: a token is required: add api-token = SCOPE:TOKEN or api-token-file = FILE; "+
+			"`cohort secret` generates a token"))
 	case hasToken && !hasListen:
 		p.notice(tokenAt, "API tokens have no effect without api = HOST:PORT; the unix socket needs no token")
 	case l.Addr != "" && l.TLS == nil:
 		if host, _, _ := net.SplitHostPort(l.Addr); host != "localhost" && !net.ParseIP(host).IsLoopback() {
-			p.notice(listenAt, "api = %s has no TLS, so tokens cross the network in clear text; use api = %s,CERT,KEY unless the network is private", l.Addr, l.Addr)
+			p.notice(listenAt,
+				"api = %s has no TLS, so tokens cross the network in clear text; use api = %s,CERT,KEY unless the network is private",
+				l.Addr, l.Addr)
 		}
 	}
 }

@@ -43,8 +43,15 @@ func (p *daemonParser) setApp(e entry) error {
 	a := appSpec{entry: e, proto: "http", prefix: "/"}
 	instances := "1"
 	keys := map[string]*string{
-		"name": &a.name, "cmd": &a.command, "proto": &a.proto, "mount": &a.prefix, "ready": &a.ready, "touch": &a.touch, "instances": &instances,
-		"module": &a.module, "wsgi-file": &a.file,
+		"name":      &a.name,
+		"cmd":       &a.command,
+		"proto":     &a.proto,
+		"mount":     &a.prefix,
+		"ready":     &a.ready,
+		"touch":     &a.touch,
+		"instances": &instances,
+		"module":    &a.module,
+		"wsgi-file": &a.file,
 	}
 	for _, kv := range pairs {
 		field, ok := keys[kv.key]
@@ -64,7 +71,8 @@ func (p *daemonParser) setApp(e entry) error {
 		return p.python.setApp(a)
 	}
 	if a.proto == "http" && slices.ContainsFunc(strings.Fields(a.command), func(w string) bool { return filepath.Base(w) == "gunicorn" }) {
-		p.notice(e.position, "app %s: over HTTP, gunicorn gives the application no REMOTE_ADDR or REMOTE_USER; use module = MODULE:CALLABLE instead of app to receive both", a.name)
+		p.notice(e.position, "app %s: over HTTP, gunicorn gives the application no REMOTE_ADDR or REMOTE_USER; "+
+			"use module = MODULE:CALLABLE instead of app to receive both", a.name)
 	}
 	p.apps = append(p.apps, a)
 	return nil
@@ -134,7 +142,8 @@ func (p *daemonParser) socketPath(name string) (string, error) {
 	case err != nil:
 		return "", err
 	case len(path) > maxSocketPath:
-		return "", fmt.Errorf("socket path is %d bytes long, the limit is %d: %s; set data to a shorter directory", len(path), maxSocketPath, path)
+		return "", fmt.Errorf("socket path is %d bytes long, the limit is %d: %s; set data to a shorter directory",
+			len(path), maxSocketPath, path)
 	case strings.ContainsAny(path, " \t,:;&|<>()$`\\\"'*?[]#~{}!"):
 		return "", fmt.Errorf("socket path %s contains spaces or shell metacharacters; set data to another directory", path)
 	}

@@ -23,13 +23,60 @@ type cacheParser struct {
 // options returns the option definitions for caches.
 func (p *cacheParser) options() []option {
 	return []option{
-		{name: "cache2", help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open][,math_initial=N][,purge_lru=1]: define a cache; the first one is the default", group: groupCaches, kind: kindList, priority: true, set: p.setCache},
-		{name: "cache-sync", help: "HOST:PORT[,NAME]: import the cache NAME once from a running uWSGI server; without NAME, import its first cache into the first local cache", group: groupCaches, kind: kindList, set: p.setCacheSync},
-		{name: "memcached-socket", help: "HOST:PORT|PATH[,cache=NAME][,allow=CIDR;CIDR]: serve a replicated cache over the memcached text protocol. It has no authentication, so an address other than loopback or a Unix socket requires allow", group: groupCaches, kind: kindAddressList, set: p.setMemcached},
-		{name: "add-cache-item", help: "[CACHE ]KEY=VALUE: add this item to the cache at startup, unless the key already exists", group: groupCaches, kind: kindList, set: p.setCacheItem},
-		{name: "load-file-in-cache", help: "[CACHE ]FILE: store the file's contents in the cache at startup, with its path as the key, replacing any existing item", group: groupCaches, kind: kindList, set: p.setCacheFile(false)},
-		{name: "load-file-in-cache-gzip", help: "[CACHE ]FILE: like load-file-in-cache, but store the contents gzip-compressed", group: groupCaches, kind: kindList, set: p.setCacheFile(true)},
-		{name: "check-cache", help: "after routing, serve GET requests from the cache item whose key is the request URI. The value is a cache name, or yes for the first cache", group: groupCaches, kind: kindBool, acceptsText: true, set: p.setCheckCache},
+		{
+			name:     "cache2",
+			help:     "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open][,math_initial=N][,purge_lru=1]: define a cache; the first one is the default",
+			group:    groupCaches,
+			kind:     kindList,
+			priority: true,
+			set:      p.setCache,
+		},
+		{
+			name: "cache-sync",
+			help: "HOST:PORT[,NAME]: import the cache NAME once from a running uWSGI server; without NAME, " +
+				"import its first cache into the first local cache",
+			group: groupCaches,
+			kind:  kindList,
+			set:   p.setCacheSync,
+		},
+		{
+			name: "memcached-socket",
+			help: "HOST:PORT|PATH[,cache=NAME][,allow=CIDR;CIDR]: serve a replicated cache over the memcached text protocol. " +
+				"It has no authentication, so an address other than loopback or a Unix socket requires allow",
+			group: groupCaches,
+			kind:  kindAddressList,
+			set:   p.setMemcached,
+		},
+		{
+			name:  "add-cache-item",
+			help:  "[CACHE ]KEY=VALUE: add this item to the cache at startup, unless the key already exists",
+			group: groupCaches,
+			kind:  kindList,
+			set:   p.setCacheItem,
+		},
+		{
+			name:  "load-file-in-cache",
+			help:  "[CACHE ]FILE: store the file's contents in the cache at startup, with its path as the key, replacing any existing item",
+			group: groupCaches,
+			kind:  kindList,
+			set:   p.setCacheFile(false),
+		},
+		{
+			name:  "load-file-in-cache-gzip",
+			help:  "[CACHE ]FILE: like load-file-in-cache, but store the contents gzip-compressed",
+			group: groupCaches,
+			kind:  kindList,
+			set:   p.setCacheFile(true),
+		},
+		{
+			name: "check-cache",
+			help: "after routing, serve GET requests from the cache item whose key is the request URI. " +
+				"The value is a cache name, or yes for the first cache",
+			group:       groupCaches,
+			kind:        kindBool,
+			acceptsText: true,
+			set:         p.setCheckCache,
+		},
 	}
 }
 
@@ -133,7 +180,8 @@ func (p *cacheParser) setCacheKey(spec *cache.Spec, e entry, kv keyValue) (err e
 	case "purge_lru", "lru":
 		spec.PurgeLRU = true
 		if !parseBool(kv.value) {
-			p.notice(e.position, "cache2: %s=%s enables eviction, because any value does in uWSGI; remove the key to disable it", kv.key, kv.value)
+			p.notice(e.position, "cache2: %s=%s enables eviction, because any value does in uWSGI; remove the key to disable it",
+				kv.key, kv.value)
 		}
 	case "blocks", "bitmap": // handled by applyBitmap
 	default:
@@ -186,7 +234,8 @@ func (p *cacheParser) otherCacheKey(e entry, key string) error {
 	if suggestion, found := suggestName(key, names); found {
 		return fmt.Errorf("unknown key %s; did you mean %s?", quoteName(key), suggestion)
 	}
-	return fmt.Errorf("unknown key %s; valid keys are name, items, blocksize, keysize, scope, unavailable, math_initial and purge_lru", quoteName(key))
+	return fmt.Errorf("unknown key %s; valid keys are name, items, blocksize, keysize, scope, unavailable, math_initial and purge_lru",
+		quoteName(key))
 }
 
 // cacheFile is a load-file-in-cache option whose file has not been read yet.

@@ -16,19 +16,99 @@ type clusterParser struct {
 func (p *clusterParser) options() []option {
 	c := p.config
 	return []option{
-		{name: "cluster", help: "IP:PORT: TCP and UDP address for all traffic between nodes; without it, the node forms a single-node cluster", group: groupCluster, set: setAddress(&c.Cluster.Bind, true)},
-		{name: "cluster-advertise", help: "IP:PORT: address at which other nodes reach this node", group: groupCluster, defaultText: "the value of cluster", set: setAddress(&c.Cluster.Advertise, false)},
-		{name: "cluster-join", help: "HOST:PORT,...: addresses of other nodes to contact; every node can use the same list", group: groupCluster, kind: kindAddressList, set: p.setJoin},
-		{name: "cluster-expect", help: "N: total number of nodes. A new cluster bootstraps when this many have found each other, and a legion needs a majority of them by default", group: groupCluster, set: setInt(&c.Cluster.Expect, 1, 1000)},
-		{name: "cluster-secret", help: "TEXT: shared secret that authenticates nodes, at least 32 characters; required unless the cluster address is loopback, where the user's nodes share a generated one. `cohort secret` generates one", group: groupCluster, slot: "secret", mask: maskAll, set: setString(&c.Cluster.Secret)},
-		{name: "cluster-secret-file", help: "FILE: read cluster-secret from this file, which should be readable only by its owner", group: groupCluster, slot: "secret", set: p.setSecretFile(&c.Cluster.Secret)},
-		{name: "cluster-old-secret", help: "TEXT: a second accepted secret, for rotating the cluster secret (see changing-configuration.md)", group: groupCluster, slot: "old-secret", mask: maskAll, set: setString(&c.Cluster.OldSecret)},
-		{name: "cluster-old-secret-file", help: "FILE: read cluster-old-secret from this file, which should be readable only by its owner", group: groupCluster, slot: "old-secret", set: p.setSecretFile(&c.Cluster.OldSecret)},
-		{name: "cluster-name", help: "NAME: name of the cluster; it is an input to key derivation", group: groupCluster, defaultText: "cohort", set: setName(&c.Cluster.Name)},
-		{name: "cluster-role", help: "voter|client: a client does not vote and stores no Raft log", group: groupCluster, defaultText: "voter", set: setChoice(&c.Cluster.Client, "voter", "client")},
-		{name: "cluster-reap", help: "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately", group: groupCluster, defaultText: "24h", set: setPositiveDuration(&c.Raft.ReapAfter)},
-		{name: "control-timeout", help: "TIME: heartbeat, election and leader lease timeout of the Raft group that elects lords", group: groupCluster, defaultText: "500ms", set: setPositiveDuration(&c.Raft.ControlTimeout)},
-		{name: "cache-timeout", help: "TIME: heartbeat, election and leader lease timeout of the Raft group that replicates caches", group: groupCluster, defaultText: "1s", set: setPositiveDuration(&c.Raft.CacheTimeout)},
+		{
+			name:  "cluster",
+			help:  "IP:PORT: TCP and UDP address for all traffic between nodes; without it, the node forms a single-node cluster",
+			group: groupCluster,
+			set:   setAddress(&c.Cluster.Bind, true),
+		},
+		{
+			name:        "cluster-advertise",
+			help:        "IP:PORT: address at which other nodes reach this node",
+			group:       groupCluster,
+			defaultText: "the value of cluster",
+			set:         setAddress(&c.Cluster.Advertise, false),
+		},
+		{
+			name:  "cluster-join",
+			help:  "HOST:PORT,...: addresses of other nodes to contact; every node can use the same list",
+			group: groupCluster,
+			kind:  kindAddressList,
+			set:   p.setJoin,
+		},
+		{
+			name: "cluster-expect",
+			help: "N: total number of nodes. A new cluster bootstraps when this many have found each other, " +
+				"and a legion needs a majority of them by default",
+			group: groupCluster,
+			set:   setInt(&c.Cluster.Expect, 1, 1000),
+		},
+		{
+			name: "cluster-secret",
+			help: "TEXT: shared secret that authenticates nodes, at least 32 characters; " +
+				"required unless the cluster address is loopback, where the user's nodes share a generated one. `cohort secret` generates one",
+			group: groupCluster,
+			slot:  "secret",
+			mask:  maskAll,
+			set:   setString(&c.Cluster.Secret),
+		},
+		{
+			name:  "cluster-secret-file",
+			help:  "FILE: read cluster-secret from this file, which should be readable only by its owner",
+			group: groupCluster,
+			slot:  "secret",
+			set:   p.setSecretFile(&c.Cluster.Secret),
+		},
+		{
+			name:  "cluster-old-secret",
+			help:  "TEXT: a second accepted secret, for rotating the cluster secret (see changing-configuration.md)",
+			group: groupCluster,
+			slot:  "old-secret",
+			mask:  maskAll,
+			set:   setString(&c.Cluster.OldSecret),
+		},
+		{
+			name:  "cluster-old-secret-file",
+			help:  "FILE: read cluster-old-secret from this file, which should be readable only by its owner",
+			group: groupCluster,
+			slot:  "old-secret",
+			set:   p.setSecretFile(&c.Cluster.OldSecret),
+		},
+		{
+			name:        "cluster-name",
+			help:        "NAME: name of the cluster; it is an input to key derivation",
+			group:       groupCluster,
+			defaultText: "cohort",
+			set:         setName(&c.Cluster.Name),
+		},
+		{
+			name:        "cluster-role",
+			help:        "voter|client: a client does not vote and stores no Raft log",
+			group:       groupCluster,
+			defaultText: "voter",
+			set:         setChoice(&c.Cluster.Client, "voter", "client"),
+		},
+		{
+			name:        "cluster-reap",
+			help:        "TIME: how long an unreachable node remains a voter; `cohort forget` removes it immediately",
+			group:       groupCluster,
+			defaultText: "24h",
+			set:         setPositiveDuration(&c.Raft.ReapAfter),
+		},
+		{
+			name:        "control-timeout",
+			help:        "TIME: heartbeat, election and leader lease timeout of the Raft group that elects lords",
+			group:       groupCluster,
+			defaultText: "500ms",
+			set:         setPositiveDuration(&c.Raft.ControlTimeout),
+		},
+		{
+			name:        "cache-timeout",
+			help:        "TIME: heartbeat, election and leader lease timeout of the Raft group that replicates caches",
+			group:       groupCluster,
+			defaultText: "1s",
+			set:         setPositiveDuration(&c.Raft.CacheTimeout),
+		},
 	}
 }
 
@@ -102,10 +182,12 @@ func (p *clusterParser) checkConsistency() {
 		p.notice(p.seen["cluster"], "without cluster-expect, this node can only join a cluster that other nodes have bootstrapped")
 	}
 	if c.MaySplit() {
-		p.notice(p.seen["cluster-expect"], "cluster-expect = %d but cluster-join has %d addresses; this node will not bootstrap a cluster, because the other nodes could bootstrap a second one with its own lord. "+
+		p.notice(p.seen["cluster-expect"], "cluster-expect = %d but cluster-join has %d addresses; "+
+			"this node will not bootstrap a cluster, because the other nodes could bootstrap a second one with its own lord. "+
 			"Set cluster-expect to the total number of nodes on every node", c.Expect, len(c.Join))
 	}
 	if c.Expect == 2 {
-		p.notice(p.seen["cluster-expect"], "cluster-expect = 2: if either node fails, there is no lord and no write can commit; add a third node, which may have valor 0")
+		p.notice(p.seen["cluster-expect"], "cluster-expect = 2: if either node fails, there is no lord and no write can commit; "+
+			"add a third node, which may have valor 0")
 	}
 }

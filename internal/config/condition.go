@@ -18,18 +18,30 @@ type condition struct {
 }
 
 var conditions = []condition{
-	{name: "env", help: "NAME[=VALUE]: the environment variable NAME is set (to VALUE)", test: func(pp *preprocessor, value string) (bool, *string, error) {
-		return testDefined(value, pp.env)
-	}},
-	{name: "opt", help: "NAME[=VALUE]: the option or placeholder NAME is set (to VALUE) earlier or on the command line", test: func(pp *preprocessor, value string) (bool, *string, error) {
-		return testDefined(value, pp.lookupRaw)
-	}},
+	{
+		name: "env",
+		help: "NAME[=VALUE]: the environment variable NAME is set (to VALUE)",
+		test: func(pp *preprocessor, value string) (bool, *string, error) {
+			return testDefined(value, pp.env)
+		},
+	},
+	{
+		name: "opt",
+		help: "NAME[=VALUE]: the option or placeholder NAME is set (to VALUE) earlier or on the command line",
+		test: func(pp *preprocessor, value string) (bool, *string, error) {
+			return testDefined(value, pp.lookupRaw)
+		},
+	},
 	{name: "exists", help: "PATH: PATH exists", test: pathTest(func(p string) bool { return exists(p) })},
 	{name: "file", help: "PATH: PATH is a regular file", test: pathTest(isFile)},
 	{name: "dir", aliases: []string{"directory"}, help: "PATH: PATH is a directory", test: pathTest(isDir)},
-	{name: "plugin", help: "NAME: the features of the uWSGI plugin NAME are built in", test: func(_ *preprocessor, value string) (bool, *string, error) {
-		return slices.Contains(strings.Fields(pluginNames), value), &value, nil
-	}},
+	{
+		name: "plugin",
+		help: "NAME: the features of the uWSGI plugin NAME are built in",
+		test: func(_ *preprocessor, value string) (bool, *string, error) {
+			return slices.Contains(strings.Fields(pluginNames), value), &value, nil
+		},
+	},
 	{name: "hostname", help: "NAME: the host name is NAME", test: func(_ *preprocessor, value string) (bool, *string, error) {
 		host, err := os.Hostname()
 		return host == value, &value, err
@@ -42,9 +54,13 @@ var conditions = []condition{
 		host, err := os.Hostname()
 		return re.MatchString(host), &value, err
 	}},
-	{name: "reload", help: "a running node is reloading its configuration, rather than starting", test: func(pp *preprocessor, _ string) (bool, *string, error) {
-		return pp.reloading, nil, nil
-	}},
+	{
+		name: "reload",
+		help: "a running node is reloading its configuration, rather than starting",
+		test: func(pp *preprocessor, _ string) (bool, *string, error) {
+			return pp.reloading, nil, nil
+		},
+	},
 }
 
 // testDefined tests NAME (is it defined?) or NAME=VALUE (does it have this value?). If NAME is defined, its value

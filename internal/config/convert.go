@@ -65,8 +65,10 @@ func (w *converter) write(path string) {
 		w.convertDocument()
 	}
 	w.remarkOnPathVariables()
-	if at := cmp.Or(w.seen["http-socket"], w.seen["http"]); w.config.Gateway.WSGIForwardedHTTPS && at.file == w.file.file && w.file.section == "" {
-		w.addRemark(at.line, "X-Forwarded-Proto", "review", "no longer sets wsgi.url_scheme; behind a proxy that terminates TLS, set trusted-proxies")
+	if at := cmp.Or(w.seen["http-socket"], w.seen["http"]); w.config.Gateway.WSGIForwardedHTTPS && at.file == w.file.file &&
+		w.file.section == "" {
+		w.addRemark(at.line, "X-Forwarded-Proto",
+			"review", "no longer sets wsgi.url_scheme; behind a proxy that terminates TLS, set trusted-proxies")
 	}
 	slices.SortStableFunc(w.Remarks, func(a, b Remark) int { return a.Line - b.Line })
 	w.Text = w.out.String()
@@ -86,7 +88,9 @@ type converter struct {
 }
 
 func (w *converter) writeHeader(path string) {
-	fmt.Fprintf(&w.out, "; Converted from %s. Lines that start with ;- do not apply to cohort; the comment above each gives the reason.\n\n", filepath.Base(path))
+	fmt.Fprintf(&w.out,
+		"; Converted from %s. Lines that start with ;- do not apply to cohort; the comment above each gives the reason.\n\n",
+		filepath.Base(path))
 }
 
 func (w *converter) addRemark(line int, option, what, reason string) {
@@ -153,7 +157,8 @@ func (w *converter) convertDocument() {
 			fmt.Fprintf(&w.out, "; %s\n", strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(line), "#")))
 		}
 		if lines[i] == "" {
-			w.addRemark(e.line, e.key, "lost", "cannot be written as an INI line: it contains a newline, leading or trailing spaces, or a special character")
+			w.addRemark(e.line, e.key, "lost",
+				"cannot be written as an INI line: it contains a newline, leading or trailing spaces, or a special character")
 			fmt.Fprintf(&w.out, ";- %s\n", strings.ReplaceAll(escapedINILine(e), "\n", " "))
 			continue
 		}
@@ -288,7 +293,8 @@ func (w *converter) remarkOnPathVariables() {
 	for i, line := range strings.Split(w.text, "\n") {
 		for _, letter := range "opsendc0123456789OPSENDC" {
 			if strings.Contains(strings.ReplaceAll(line, "%%", ""), "%"+string(letter)) {
-				w.addRemark(i+1, "%"+string(letter), "review", "expands to the name or directory of this file; keep both unchanged, or write the value explicitly")
+				w.addRemark(i+1, "%"+string(letter), "review",
+					"expands to the name or directory of this file; keep both unchanged, or write the value explicitly")
 				break
 			}
 		}
@@ -309,7 +315,8 @@ func (w *converter) verify(env func(string) (string, bool)) (again bool) {
 	ld.include(nil, entry{}, name, syntax.INI)
 	ld.run()
 	for _, e := range ld.entries {
-		if disp, _ := ld.classify(e.key); (disp == dispositionUnknown || disp == dispositionUnsupported) && !e.placeholder && !w.unreferenced[e.key] {
+		if disp, _ := ld.classify(e.key); (disp == dispositionUnknown || disp == dispositionUnsupported) && !e.placeholder &&
+			!w.unreferenced[e.key] {
 			w.unreferenced[e.key] = true
 			again = true
 		}

@@ -21,12 +21,52 @@ type cronParser struct {
 // options returns the option definitions for scheduled jobs.
 func (p *cronParser) options() []option {
 	return []option{
-		{name: "cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: run a command on every node on a schedule. -1 means any value and -N means every N; crontab syntax such as 0 3 * * mon-fri, @daily and @every 90s also works", group: groupDaemons, kind: kindList, set: p.setCron(false, false)},
-		{name: "unique-cron", help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but skip a run while the previous one is still running", group: groupDaemons, kind: kindList, set: p.setCron(false, true)},
-		{name: "legion-cron", aliases: []string{"cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but run the command only on the legion's lord, once for the whole cluster", group: groupDaemons, kind: kindList, set: p.setCron(true, false)},
-		{name: "unique-legion-cron", aliases: []string{"unique-cron-legion"}, help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like legion-cron, but skip a run while the previous one is still running", group: groupDaemons, kind: kindList, set: p.setCron(true, true)},
-		{name: "cron2", help: "KEY=VALUE,... COMMAND: like cron, with optional keys: minute, hour, day, month, week, every, tz, legion, unique, harakiri, name, jitter, missed=skip|run-once", group: groupDaemons, kind: kindList, set: p.setCron2},
-		{name: "cron-harakiri", help: "TIME: timeout for cron jobs that do not set their own harakiri", group: groupDaemons, set: setPositiveDuration(&p.defaultTimeout)},
+		{
+			name: "cron",
+			help: "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: run a command on every node on a schedule. " +
+				"-1 means any value and -N means every N; crontab syntax such as 0 3 * * mon-fri, @daily and @every 90s also works",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setCron(false, false),
+		},
+		{
+			name:  "unique-cron",
+			help:  "MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but skip a run while the previous one is still running",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setCron(false, true),
+		},
+		{
+			name:    "legion-cron",
+			aliases: []string{"cron-legion"},
+			help: "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like cron, but run the command only on the legion's lord, " +
+				"once for the whole cluster",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setCron(true, false),
+		},
+		{
+			name:    "unique-legion-cron",
+			aliases: []string{"unique-cron-legion"},
+			help:    "NAME MINUTE HOUR DAY MONTH WEEKDAY COMMAND: like legion-cron, but skip a run while the previous one is still running",
+			group:   groupDaemons,
+			kind:    kindList,
+			set:     p.setCron(true, true),
+		},
+		{
+			name: "cron2",
+			help: "KEY=VALUE,... COMMAND: like cron, with optional keys: minute, hour, day, month, week, every, tz, legion, unique, " +
+				"harakiri, name, jitter, missed=skip|run-once",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setCron2,
+		},
+		{
+			name:  "cron-harakiri",
+			help:  "TIME: timeout for cron jobs that do not set their own harakiri",
+			group: groupDaemons,
+			set:   setPositiveDuration(&p.defaultTimeout),
+		},
 	}
 }
 

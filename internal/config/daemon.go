@@ -32,15 +32,85 @@ type daemonParser struct {
 // options returns the option definitions for daemons, apps and mules.
 func (p *daemonParser) options() []option {
 	return append([]option{
-		{name: "attach-daemon", help: "COMMAND: run a program on every node and restart it when it exits", group: groupDaemons, kind: kindList, set: p.setDaemon},
-		{name: "legion-attach-daemon", help: "NAME COMMAND: like attach-daemon, but run the program only on the legion's lord", group: groupDaemons, kind: kindList, set: p.legionDaemon(false)},
-		{name: "smart-attach-daemon", help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a program that daemonizes itself and writes PIDFILE", group: groupDaemons, kind: kindList, set: p.setSmartDaemon},
-		{name: "legion-smart-attach-daemon", help: "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon, but run the program only on the legion's lord", group: groupDaemons, kind: kindList, set: p.legionDaemon(true)},
-		{name: "app", help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: run an application as a daemon and proxy the requests under PREFIX to it. It must listen on the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. With ready, it receives requests only after a request for PATH succeeds. instances sets the number of processes; they are restarted one at a time when FILE is touched or this option changes. module=MODULE or wsgi-file=FILE in place of cmd runs a Python application, like the options with those names", group: groupDaemons, kind: kindList, template: true, set: p.setApp},
-		{name: "mule", help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: run a background worker that receives the messages of the mule:NAME action. Each message goes to one process, which reads it by connecting to the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. queue is the maximum number of waiting messages", group: groupDaemons, kind: kindList, template: true, set: p.setMule},
-		{name: "touch-mules-reload", help: "FILE: restart all mule processes, one at a time, when this file is touched", group: groupDaemons, kind: kindList, set: appendString(&p.muleTouch)},
-		{name: "daemons-stop-grace", help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands. If it is not set, a legion's daemons get the stop-grace of legion-timing, and otherwise reload-mercy, if these are set. If both this option and stop-grace are set, the shorter one applies", group: groupDaemons, defaultText: "3s", set: setPositiveDuration(&p.stopGrace)},
-		{name: pidNamespace, help: "auto|off|on: run daemons in a PID namespace, so that the kernel kills them and their background processes when their guardian exits; requires CAP_SYS_ADMIN. PIDs differ inside the namespace, so a pidfile written by a daemon is not valid outside it. auto applies to legion daemons, except in legions that have a smart daemon. on applies to all daemons, and startup fails if namespaces are unavailable. Hooks always run outside the namespace", group: groupDaemons, defaultText: "auto", set: p.setIsolation},
+		{
+			name:  "attach-daemon",
+			help:  "COMMAND: run a program on every node and restart it when it exits",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setDaemon,
+		},
+		{
+			name:  "legion-attach-daemon",
+			help:  "NAME COMMAND: like attach-daemon, but run the program only on the legion's lord",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.legionDaemon(false),
+		},
+		{
+			name:  "smart-attach-daemon",
+			help:  "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a program that daemonizes itself and writes PIDFILE",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setSmartDaemon,
+		},
+		{
+			name:  "legion-smart-attach-daemon",
+			help:  "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon, but run the program only on the legion's lord",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.legionDaemon(true),
+		},
+		{
+			name: "app",
+			help: "name=NAME,cmd=COMMAND[,proto=http|uwsgi|fastcgi|scgi][,mount=/PREFIX][,ready=/PATH][,instances=N][,touch=FILE]: " +
+				"run an application as a daemon and proxy the requests under PREFIX to it. " +
+				"It must listen on the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. With ready, " +
+				"it receives requests only after a request for PATH succeeds. instances sets the number of processes; " +
+				"they are restarted one at a time when FILE is touched or this option changes. " +
+				"module=MODULE or wsgi-file=FILE in place of cmd runs a Python application, like the options with those names",
+			group:    groupDaemons,
+			kind:     kindList,
+			template: true,
+			set:      p.setApp,
+		},
+		{
+			name: "mule",
+			help: "name=NAME,cmd=COMMAND[,instances=N][,queue=100]: " +
+				"run a background worker that receives the messages of the mule:NAME action. Each message goes to one process, " +
+				"which reads it by connecting to the Unix socket given by %(sock) in COMMAND and by $COHORT_SOCKET. " +
+				"queue is the maximum number of waiting messages",
+			group:    groupDaemons,
+			kind:     kindList,
+			template: true,
+			set:      p.setMule,
+		},
+		{
+			name:  "touch-mules-reload",
+			help:  "FILE: restart all mule processes, one at a time, when this file is touched",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   appendString(&p.muleTouch),
+		},
+		{
+			name: "daemons-stop-grace",
+			help: "TIME: time between SIGTERM and SIGKILL for daemons and one-shot commands. If it is not set, " +
+				"a legion's daemons get the stop-grace of legion-timing, and otherwise reload-mercy, if these are set. " +
+				"If both this option and stop-grace are set, the shorter one applies",
+			group:       groupDaemons,
+			defaultText: "3s",
+			set:         setPositiveDuration(&p.stopGrace),
+		},
+		{
+			name: pidNamespace,
+			help: "auto|off|on: run daemons in a PID namespace, " +
+				"so that the kernel kills them and their background processes when their guardian exits; requires CAP_SYS_ADMIN. " +
+				"PIDs differ inside the namespace, so a pidfile written by a daemon is not valid outside it. " +
+				"auto applies to legion daemons, except in legions that have a smart daemon. on applies to all daemons, " +
+				"and startup fails if namespaces are unavailable. Hooks always run outside the namespace",
+			group:       groupDaemons,
+			defaultText: "auto",
+			set:         p.setIsolation,
+		},
 	}, p.extendedOptions()...)
 }
 
@@ -218,10 +288,12 @@ func (p *daemonParser) noteSmartDaemon(d daemons.Daemon) {
 	}
 	at := p.definedAt[d.Where]
 	if d.Legion == "" {
-		p.notice(at, "smart daemon %s stops with the node, whereas uWSGI leaves it running; it keeps running across a reload or an upgrade", d.Name)
+		p.notice(at,
+			"smart daemon %s stops with the node, whereas uWSGI leaves it running; it keeps running across a reload or an upgrade", d.Name)
 	} else if p.isolate == daemons.IsolateAuto {
 		p.notice(at, "smart daemon %s stops with the node. Its pidfile disables the PID namespace for all daemons of legion %q, so they can "+
-			"survive if the node and its guardian are killed together; to avoid that, run it in the foreground with legion-attach-daemon", d.Name, d.Legion)
+			"survive if the node and its guardian are killed together; to avoid that, run it in the foreground with legion-attach-daemon",
+			d.Name, d.Legion)
 	} else {
 		p.notice(at, "smart daemon %s stops with the node", d.Name)
 	}
@@ -236,7 +308,8 @@ func (c *Config) LongestStop() time.Duration {
 			longestDaemon = max(longestDaemon, d.StopGrace)
 		}
 	}
-	sum := cmp.Or(c.Gateway.StopGrace, gateway.DefaultStopGrace) + c.StopGrace + longestDaemon + time.Duration(len(c.Hooks.Exit))*c.Hooks.ExitTimeout
+	sum := cmp.Or(c.Gateway.StopGrace, gateway.DefaultStopGrace) + c.StopGrace + longestDaemon +
+		time.Duration(len(c.Hooks.Exit))*c.Hooks.ExitTimeout
 	for _, l := range c.Legions {
 		sum += l.LongestStop() + time.Duration(len(l.Death))*l.HookTimeout
 	}
@@ -262,7 +335,8 @@ func (p *daemonParser) finishDaemons() {
 			d.Isolate = p.isolate
 		}
 		if p.isolate == daemons.IsolateOn && outside {
-			p.fail(p.seen[pidNamespace], fmt.Errorf("%s: on conflicts with the pidfile of %s (%s), because PIDs differ inside the namespace; use auto", pidNamespace, d.Name, d.Where))
+			p.fail(p.seen[pidNamespace], fmt.Errorf("%s: on conflicts with the pidfile of %s (%s), "+
+				"because PIDs differ inside the namespace; use auto", pidNamespace, d.Name, d.Where))
 		}
 	}
 }

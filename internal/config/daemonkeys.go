@@ -17,11 +17,31 @@ import (
 // extendedOptions returns the definitions of the daemon options that set more than a command, such as attach-daemon2.
 func (p *daemonParser) extendedOptions() []option {
 	rows := []option{
-		{name: "attach-control-daemon", help: "COMMAND: like attach-daemon, but shut the node down when the program exits", set: p.setControlDaemon},
-		{name: "attach-daemon2", help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...][,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]][,health=CHECK[,health-interval=2s][,health-timeout=2s][,health-fall=3][,health-rise=2][,health-start=30s]]: like attach-daemon, with more settings. health is tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND; a daemon that fails it is restarted, or its lord hands over. touch restarts the daemon when a file is touched. control shuts the node down when the daemon exits. pidfile means that the program daemonizes itself and writes FILE; with daemonize, it stays in the foreground and the node writes FILE", set: p.setKeyedDaemon},
-		{name: "legion-attach-daemon2", help: "NAME cmd=COMMAND[,...]: like attach-daemon2, but run the program only on the legion's lord", set: p.setKeyedLegionDaemon},
-		{name: "smart-attach-daemon2", help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a foreground program whose PIDFILE the node writes", set: func(e entry) error { return p.addForegroundDaemon(e, "", e.value) }},
-		{name: "legion-smart-attach-daemon2", help: "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon2, but run the program only on the legion's lord", set: p.setForegroundLegionDaemon},
+		{
+			name: "attach-control-daemon",
+			help: "COMMAND: like attach-daemon, but shut the node down when the program exits",
+			set:  p.setControlDaemon,
+		},
+		{
+			name: "attach-daemon2",
+			help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...][,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]][,health=CHECK[,health-interval=2s][,health-timeout=2s][,health-fall=3][,health-rise=2][,health-start=30s]]: like attach-daemon, with more settings. health is tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND; a daemon that fails it is restarted, or its lord hands over. touch restarts the daemon when a file is touched. control shuts the node down when the daemon exits. pidfile means that the program daemonizes itself and writes FILE; with daemonize, it stays in the foreground and the node writes FILE",
+			set:  p.setKeyedDaemon,
+		},
+		{
+			name: "legion-attach-daemon2",
+			help: "NAME cmd=COMMAND[,...]: like attach-daemon2, but run the program only on the legion's lord",
+			set:  p.setKeyedLegionDaemon,
+		},
+		{
+			name: "smart-attach-daemon2",
+			help: "PIDFILE[,TRIES] COMMAND: like attach-daemon, for a foreground program whose PIDFILE the node writes",
+			set:  func(e entry) error { return p.addForegroundDaemon(e, "", e.value) },
+		},
+		{
+			name: "legion-smart-attach-daemon2",
+			help: "NAME PIDFILE[,TRIES] COMMAND: like smart-attach-daemon2, but run the program only on the legion's lord",
+			set:  p.setForegroundLegionDaemon,
+		},
 	}
 	for i := range rows {
 		rows[i].group = groupDaemons
@@ -87,7 +107,14 @@ type daemonKeys struct {
 
 // ignoredDaemonKeys are uWSGI's attach-daemon2 keys that have no effect. In cohort, an unchanged daemon keeps running
 // across a reload, restarts always back off, stdin is /dev/null, and stopping a daemon stops all its processes.
-var ignoredDaemonKeys = map[string]bool{"reloadsignal": true, "reload_signal": true, "max_throttle": true, "stdin": true, "notifypid": true, "ns_pid": true}
+var ignoredDaemonKeys = map[string]bool{
+	"reloadsignal":  true,
+	"reload_signal": true,
+	"max_throttle":  true,
+	"stdin":         true,
+	"notifypid":     true,
+	"ns_pid":        true,
+}
 
 func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 	pairs, err := parsePairs(value)
@@ -96,8 +123,20 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 	}
 	k := daemonKeys{legion: legion}
 	texts := map[string]*string{
-		"cmd": &k.command, "command": &k.command, "exec": &k.command, "name": &k.name, "legion": &k.legion, "pidfile": &k.pidfile, "freq": &k.freq,
-		"uid": &k.uid, "gid": &k.gid, "chdir": &k.dir, "env": &k.env, "stopsignal": &k.signal, "stop_signal": &k.signal, "touch": &k.touch,
+		"cmd":         &k.command,
+		"command":     &k.command,
+		"exec":        &k.command,
+		"name":        &k.name,
+		"legion":      &k.legion,
+		"pidfile":     &k.pidfile,
+		"freq":        &k.freq,
+		"uid":         &k.uid,
+		"gid":         &k.gid,
+		"chdir":       &k.dir,
+		"env":         &k.env,
+		"stopsignal":  &k.signal,
+		"stop_signal": &k.signal,
+		"touch":       &k.touch,
 	}
 	flags := map[string]*bool{"control": &k.control, "daemonize": &k.foreground, "daemon": &k.foreground}
 	for _, kv := range pairs {
@@ -115,7 +154,8 @@ func (p *daemonParser) addKeyedDaemon(e entry, legion, value string) error {
 		case ignoredDaemonKeys[kv.key]:
 			p.notice(e.position, "%s: %s has no effect; see attach-daemon2 in docs/parity.md", e.key, kv.key)
 		default:
-			return fmt.Errorf("unknown key %q; valid keys are cmd, name, legion, uid, gid, chdir, env, stopsignal, touch, control, health, pidfile, freq and daemonize", kv.key)
+			return fmt.Errorf("unknown key %q; valid keys are cmd, name, legion, uid, gid, chdir, env, stopsignal, touch, control, "+
+				"health, pidfile, freq and daemonize", kv.key)
 		}
 	}
 	if err := p.addDaemon(e, k.legion, k.command); err != nil {
@@ -134,7 +174,8 @@ func (p *daemonParser) applyKeys(d *daemons.Daemon, k daemonKeys) (err error) {
 	case k.legion != "" && k.control:
 		return errors.New("control cannot be combined with legion, because a legion's daemons run only on its lord")
 	case k.legion != "" && k.touch != "":
-		return errors.New("touch cannot be combined with legion; use legion-touch-exec = NAME FILE COMMAND with a command that reloads the daemon")
+		return errors.New("touch cannot be combined with legion; " +
+			"use legion-touch-exec = NAME FILE COMMAND with a command that reloads the daemon")
 	case k.foreground && k.pidfile == "":
 		return errors.New("daemonize requires pidfile=FILE")
 	}

@@ -73,7 +73,8 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 		if !has.manageScriptName && slices.ContainsFunc(ld.parsers.python.mounts, func(m pythonMount) bool {
 			return m.entry.position == e.position && m.entry.key == e.key && m.entry.value == e.value && m.Prefix != ""
 		}) {
-			return "the application is selected by the path, and its prefix moves from PATH_INFO to SCRIPT_NAME; uWSGI does this only with manage-script-name = true"
+			return "the application is selected by the path, and its prefix moves from PATH_INFO to SCRIPT_NAME; " +
+				"uWSGI does this only with manage-script-name = true"
 		}
 	case "cgi":
 		return "scripts inherit only PATH and the locale and time zone variables, unlike in uWSGI; pass others with env = NAME=$(NAME)"
@@ -104,7 +105,8 @@ func (ld *loader) difference(e entry, has uwsgiFeatures) string {
 			if c.NodeLocal {
 				break
 			}
-			return "the item survives a restart and is not replaced, so a changed value has no effect, unlike in uWSGI; delete the item first, or add scope=node to cache " + c.Name
+			return "the item survives a restart and is not replaced, so a changed value has no effect, unlike in uWSGI; " +
+				"delete the item first, or add scope=node to cache " + c.Name
 		}
 	}
 	return ""

@@ -16,9 +16,17 @@ func (pp *preprocessor) directives() []option {
 		row("yaml", "FILE[:SECTION]: include a YAML file", pp.includeDirective(syntax.YAML), "yml"),
 		row("json", "FILE[:SECTION]: include a JSON file", pp.includeDirective(syntax.JSON), "js"),
 		row("xml", "FILE[:ID]: include an XML file", pp.includeDirective(syntax.XML), "xmlconfig"),
-		{name: "inherit", help: "FILE[:SECTION]: include a file after all other files; its name may contain %(), $() and @()", group: groupLanguage, kind: kindList, set: ignore},
-		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: define a macro option that expands to other options, with $1 for the first word of its value; they are applied before all other options", pp.declareMacro),
-		row("declare-option2", "NAME=OPTION=VALUE[;OPTION=VALUE...]: like declare-option, but the generated options stay in place", pp.declareMacro),
+		{
+			name:  "inherit",
+			help:  "FILE[:SECTION]: include a file after all other files; its name may contain %(), $() and @()",
+			group: groupLanguage,
+			kind:  kindList,
+			set:   ignore,
+		},
+		row("declare-option", "NAME=OPTION=VALUE[;OPTION=VALUE...]: define a macro option that expands to other options, "+
+			"with $1 for the first word of its value; they are applied before all other options", pp.declareMacro),
+		row("declare-option2",
+			"NAME=OPTION=VALUE[;OPTION=VALUE...]: like declare-option, but the generated options stay in place", pp.declareMacro),
 		row("for", "WORD WORD...: repeat the following lines for each word, which is available as %(_)", pp.loopDirective(splitWords)),
 		row("for-glob", "PATTERN: like for, over the paths that match PATTERN", pp.loopDirective(globItems)),
 		row("for-readline", "FILE: like for, over the lines of FILE", pp.loopDirective(pp.fileLines)),
@@ -34,7 +42,8 @@ func (pp *preprocessor) directives() []option {
 		argument, what := c.splitHelp()
 		rows = append(rows,
 			row("if-"+c.name, argument+"apply the following lines if "+what, pp.conditionDirective(c, false), append(names, "if"+c.name)...),
-			row("if-not-"+c.name, argument+"apply the following lines unless "+what, pp.conditionDirective(c, true), append(notNames, "ifnot"+c.name)...))
+			row("if-not-"+c.name, argument+"apply the following lines unless "+what, pp.conditionDirective(c, true),
+				append(notNames, "ifnot"+c.name)...))
 	}
 	rows = append(rows,
 		row("else", "apply the following lines if the condition of the open if is false", pp.strayElse),

@@ -39,7 +39,13 @@ func (pp *preprocessor) processEnvironment(environ []string) {
 		}
 		// uWSGI has no option named app, so UWSGI_APP in an existing deployment is not meant as one.
 		placeholder := slices.Contains(commonPlaceholders, key)
-		pp.processEntry(s, entry{position: position{file: "$" + name}, key: key, value: value, placeholder: placeholder, origins: []origin{{variable: name, text: value}}})
+		pp.processEntry(s, entry{
+			position:    position{file: "$" + name},
+			key:         key,
+			value:       value,
+			placeholder: placeholder,
+			origins:     []origin{{variable: name, text: value}},
+		})
 	}
 	pp.checkBlockClosed(s)
 }

@@ -92,7 +92,8 @@ func (pp *preprocessor) placeholderExpander(entries []entry) *referenceExpander 
 			return evalArithmetic(name, func(operand string) (string, bool) {
 				if _, found := lookup(operand); !found {
 					if pp.warnIfUndefined(e, operand) {
-						pp.noticeOnce("%("+operand, e.position, "placeholder %s is not defined and is treated as empty in %%(%s)", operand, truncate(name))
+						pp.noticeOnce("%("+operand, e.position, "placeholder %s is not defined and is treated as empty in %%(%s)",
+							operand, truncate(name))
 					}
 					return "", false
 				}
@@ -163,7 +164,8 @@ func (s *referenceExpander) expand(e entry, value string) string {
 		}
 		s.insertedBytes += len(replacement)
 		if s.insertedBytes > maxTotalBytes {
-			s.failOnce("too much", e.position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total", syntax.Label(e.key), s.prefix, maxTotalBytes>>20))
+			s.failOnce("too much", e.position, fmt.Errorf("%s: expansions of %s...) exceed %d MiB in total",
+				syntax.Label(e.key), s.prefix, maxTotalBytes>>20))
 			return value
 		}
 		value = value[:start] + replacement + value[end+1:]
@@ -209,7 +211,8 @@ func (s *referenceExpander) resolve(e entry, name string) (string, bool) {
 		return "", false
 	}
 	if len(s.inProgress) > maxReferenceDepth {
-		s.failOnce("deep "+s.prefix, e.position, fmt.Errorf("%s: %s%s) is nested more than %d references deep", syntax.Label(e.key), s.prefix, truncate(name), maxReferenceDepth))
+		s.failOnce("deep "+s.prefix, e.position, fmt.Errorf("%s: %s%s) is nested more than %d references deep",
+			syntax.Label(e.key), s.prefix, truncate(name), maxReferenceDepth))
 		return "", false
 	}
 	s.inProgress[name] = true

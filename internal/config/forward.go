@@ -36,7 +36,12 @@ func (p *legionParser) setForward(e entry) error {
 	if err != nil || port == 0 {
 		return fmt.Errorf("invalid port %s: expected a number from 1 to 65535", quoteName(words[1]))
 	}
-	p.config.Forwards = append(p.config.Forwards, tcpforward.Config{Legion: l.Name, Addr: words[0], Port: uint16(port), Where: e.position.String()})
+	p.config.Forwards = append(p.config.Forwards, tcpforward.Config{
+		Legion: l.Name,
+		Addr:   words[0],
+		Port:   uint16(port),
+		Where:  e.position.String(),
+	})
 	return nil
 }
 
@@ -95,26 +100,34 @@ func (ld *loader) noticeTrustedForwards() {
 	for _, f := range c.Forwards {
 		leadsTo := func(addr string) bool {
 			listener := tcpforward.Config{Addr: addr}
-			return listener.Accepts(c.lordHost(), f.Port) || slices.ContainsFunc(own, func(ip netip.Addr) bool { return listener.Accepts(ip.String(), f.Port) })
+			return listener.Accepts(c.lordHost(), f.Port) ||
+				slices.ContainsFunc(own, func(ip netip.Addr) bool { return listener.Accepts(ip.String(), f.Port) })
 		}
 		notice := func(where, consequence string) {
-			at, err := ld.locateError(fmt.Errorf("%s: legion-forward: port %d is the listener at %s, %s", f.Where, f.Port, where, consequence), ld.seen["legion-forward"])
+			at, err := ld.locateError(fmt.Errorf("%s: legion-forward: port %d is the listener at %s, %s",
+				f.Where, f.Port, where, consequence), ld.seen["legion-forward"])
 			ld.notice(at, "%v", err)
 		}
 		for _, l := range c.Gateway.Listen {
 			switch {
 			case !leadsTo(l.Addr), l.ToHTTPS:
 			case l.Protocol != "":
-				notice(l.Where, "which trusts every peer, so clients of the forward can forge request variables such as REMOTE_ADDR; admit only your proxy to "+f.Addr)
+				notice(l.Where, "which trusts every peer, so clients of the forward can forge request variables such as REMOTE_ADDR; "+
+					"admit only your proxy to "+f.Addr)
 			case l.ProxyProtocol || c.Gateway.ProxyProtocol:
-				notice(l.Where, "which trusts the PROXY protocol header, so clients of the forward can forge their address; admit only your proxy to "+f.Addr)
+				notice(l.Where, "which trusts the PROXY protocol header, so clients of the forward can forge their address; "+
+					"admit only your proxy to "+f.Addr)
 			case proxy >= 0:
-				notice(l.Where, fmt.Sprintf("and trusted-proxies includes the node address %s, so clients of the forward can forge X-Forwarded-For; remove the nodes from trusted-proxies, or admit only your proxy to %s", nodes[proxy], f.Addr))
+				notice(l.Where, fmt.Sprintf("and trusted-proxies includes the node address %s, "+
+					"so clients of the forward can forge X-Forwarded-For; remove the nodes from trusted-proxies, "+
+					"or admit only your proxy to %s",
+					nodes[proxy], f.Addr))
 			}
 		}
 		for _, m := range c.Memcached {
 			if i := slices.IndexFunc(nodes, m.Allows); i >= 0 && leadsTo(m.Addr) {
-				notice(m.Where, fmt.Sprintf("which allows the node address %s, so every client that reaches %s can read and change the cache", nodes[i], f.Addr))
+				notice(m.Where, fmt.Sprintf("which allows the node address %s, "+
+					"so every client that reaches %s can read and change the cache", nodes[i], f.Addr))
 			}
 		}
 	}
@@ -133,7 +146,8 @@ func (c *Config) checkForwards() error {
 			if to != f {
 				what = "the legion-forward at " + to.Where
 			}
-			errs = append(errs, fmt.Errorf("%s: legion-forward: on the lord, port %d would reach %s instead of a daemon; use different ports for the listener and the daemon", f.Where, f.Port, what))
+			errs = append(errs, fmt.Errorf("%s: legion-forward: on the lord, port %d would reach %s instead of a daemon; "+
+				"use different ports for the listener and the daemon", f.Where, f.Port, what))
 		}
 	}
 	return errors.Join(errs...)
@@ -146,12 +160,14 @@ func (c *Config) checkForwardAddresses() error {
 	listeners := c.allListeners().Listen
 	for i, f := range c.Forwards {
 		if addressesOverlap(f.Addr, c.Cluster.Bind) {
-			errs = append(errs, fmt.Errorf("%s: legion-forward: address %s conflicts with cluster = %s; use another port", f.Where, f.Addr, c.Cluster.Bind))
+			errs = append(errs, fmt.Errorf("%s: legion-forward: address %s conflicts with cluster = %s; use another port",
+				f.Where, f.Addr, c.Cluster.Bind))
 		}
 		for _, l := range listeners {
 			reportedLater := slices.ContainsFunc(c.Forwards[i+1:], func(later tcpforward.Config) bool { return later.Addr == l.Addr })
 			if l.Addr != f.Addr && !reportedLater && addressesOverlap(f.Addr, l.Addr) {
-				errs = append(errs, fmt.Errorf("%s: legion-forward: address %s conflicts with %s at %s; use another port", f.Where, f.Addr, l.Addr, l.Where))
+				errs = append(errs, fmt.Errorf("%s: legion-forward: address %s conflicts with %s at %s; use another port",
+					f.Where, f.Addr, l.Addr, l.Where))
 			}
 		}
 	}

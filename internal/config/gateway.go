@@ -40,90 +40,507 @@ func (p *gatewayParser) options() []option {
 	g := &p.config.Gateway
 	s := &g.Static
 	rows := []option{
-		{name: "http-socket", aliases: []string{"http11-socket"}, help: "HOST:PORT: serve HTTP on this address. :PORT listens on all interfaces, /PATH on a Unix socket, and fd:NAME on a socket passed by systemd", kind: kindAddressList, slot: "listen", set: p.setListen},
-		{name: "http", aliases: []string{"httprouter"}, help: "HOST:PORT: same as http-socket", kind: kindAddressList, slot: "listen", set: p.setListen},
-		{name: "socket", aliases: []string{"uwsgi-socket"}, help: "HOST:PORT|PATH: serve the uwsgi protocol to a reverse proxy, such as nginx with uwsgi_pass. Peers are trusted to report client details, so restrict who can connect", kind: kindAddressList, slot: "listen", set: func(e entry) error { return p.listenProtocol(p.protocol)(e) }},
-		{name: "protocol", aliases: []string{"socket-protocol"}, help: "uwsgi|http|scgi|fastcgi: protocol of the socket option", defaultText: "uwsgi", priority: true, set: p.setProtocol},
-		{name: "fastrouter", help: "HOST:PORT|PATH: like socket, but always with the uwsgi protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolUWSGI)},
-		{name: "scgi-socket", help: "HOST:PORT|PATH: like socket, with the SCGI protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolSCGI)},
-		{name: "fastcgi-socket", help: "HOST:PORT|PATH: like socket, with the FastCGI protocol", kind: kindAddressList, slot: "listen", set: p.listenProtocol(gateway.ProtocolFastCGI)},
-		{name: "shared-socket", aliases: []string{"undeferred-shared-socket"}, help: "HOST:PORT|PATH: define an address that a listener refers to by its position, as in http = =0", kind: kindList, priority: true, set: p.addSharedSocket},
-		{name: "reuse-port", help: "let several processes listen on the same address (SO_REUSEPORT); the kernel distributes connections among them", kind: kindBool, set: setBool(&g.ReusePort)},
-		{name: "freebind", help: "allow listening on an address that is not yet assigned to the host, such as a floating IP that follows the lord", kind: kindBool, set: setBool(&g.Freebind)},
-		{name: "abstract-socket", help: "create Unix sockets in the abstract namespace (@PATH) instead of the file system", kind: kindBool, priority: true, set: setBool(&p.abstract)},
-		{name: "chmod-socket", aliases: []string{"chmod"}, help: "permissions of Unix sockets, such as 660; yes means 666", kind: kindBool, acceptsText: true, defaultText: "set by the umask", set: p.setSocketMode},
+		{
+			name:    "http-socket",
+			aliases: []string{"http11-socket"},
+			help: "HOST:PORT: serve HTTP on this address. :PORT listens on all interfaces, /PATH on a Unix socket, " +
+				"and fd:NAME on a socket passed by systemd",
+			kind: kindAddressList,
+			slot: "listen",
+			set:  p.setListen,
+		},
+		{
+			name:    "http",
+			aliases: []string{"httprouter"},
+			help:    "HOST:PORT: same as http-socket",
+			kind:    kindAddressList,
+			slot:    "listen",
+			set:     p.setListen,
+		},
+		{
+			name:    "socket",
+			aliases: []string{"uwsgi-socket"},
+			help: "HOST:PORT|PATH: serve the uwsgi protocol to a reverse proxy, such as nginx with uwsgi_pass. " +
+				"Peers are trusted to report client details, so restrict who can connect",
+			kind: kindAddressList,
+			slot: "listen",
+			set:  func(e entry) error { return p.listenProtocol(p.protocol)(e) },
+		},
+		{
+			name:        "protocol",
+			aliases:     []string{"socket-protocol"},
+			help:        "uwsgi|http|scgi|fastcgi: protocol of the socket option",
+			defaultText: "uwsgi",
+			priority:    true,
+			set:         p.setProtocol,
+		},
+		{
+			name: "fastrouter",
+			help: "HOST:PORT|PATH: like socket, but always with the uwsgi protocol",
+			kind: kindAddressList,
+			slot: "listen",
+			set:  p.listenProtocol(gateway.ProtocolUWSGI),
+		},
+		{
+			name: "scgi-socket",
+			help: "HOST:PORT|PATH: like socket, with the SCGI protocol",
+			kind: kindAddressList,
+			slot: "listen",
+			set:  p.listenProtocol(gateway.ProtocolSCGI),
+		},
+		{
+			name: "fastcgi-socket",
+			help: "HOST:PORT|PATH: like socket, with the FastCGI protocol",
+			kind: kindAddressList,
+			slot: "listen",
+			set:  p.listenProtocol(gateway.ProtocolFastCGI),
+		},
+		{
+			name:     "shared-socket",
+			aliases:  []string{"undeferred-shared-socket"},
+			help:     "HOST:PORT|PATH: define an address that a listener refers to by its position, as in http = =0",
+			kind:     kindList,
+			priority: true,
+			set:      p.addSharedSocket,
+		},
+		{
+			name: "reuse-port",
+			help: "let several processes listen on the same address (SO_REUSEPORT); the kernel distributes connections among them",
+			kind: kindBool,
+			set:  setBool(&g.ReusePort),
+		},
+		{
+			name: "freebind",
+			help: "allow listening on an address that is not yet assigned to the host, such as a floating IP that follows the lord",
+			kind: kindBool,
+			set:  setBool(&g.Freebind),
+		},
+		{
+			name:     "abstract-socket",
+			help:     "create Unix sockets in the abstract namespace (@PATH) instead of the file system",
+			kind:     kindBool,
+			priority: true,
+			set:      setBool(&p.abstract),
+		},
+		{
+			name:        "chmod-socket",
+			aliases:     []string{"chmod"},
+			help:        "permissions of Unix sockets, such as 660; yes means 666",
+			kind:        kindBool,
+			acceptsText: true,
+			defaultText: "set by the umask",
+			set:         p.setSocketMode,
+		},
 		{name: "chown-socket", help: "USER[:GROUP]: owner of Unix sockets", defaultText: "the user that runs the node", set: p.setSocketOwner},
-		{name: "https", aliases: []string{"https-socket"}, help: "HOST:PORT[,CERT,KEY[,CIPHERS[,[!]CLIENTCA]]]: serve HTTPS on this address, with HTTP/2 if the client supports it. CERT and KEY are PEM files and are reloaded when they change; with acme they may be omitted or empty. CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory", kind: kindAddressList, slot: "listen", set: p.setHTTPS},
-		{name: "https2", help: "addr=HOST:PORT,cert=CERT,key=KEY[,ciphers=CIPHERS][,clientca=[!]CLIENTCA]: like https, with named keys", kind: kindAddressList, slot: "listen", set: p.setHTTPS2},
-		{name: "sni", help: "NAME CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: use this certificate on all HTTPS listeners for clients that request NAME or *.NAME", kind: kindList, set: p.setSNI(false)},
-		{name: "sni-regexp", help: "REGEX CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: like sni, for all server names that match", kind: kindList, set: p.setSNI(true)},
-		{name: "sni-dir", help: "DIRECTORY: for other server names, load the certificate NAME.crt, the key NAME.key and the optional client CAs NAME.ca from this directory", set: p.setSNIDir},
+		{
+			name:    "https",
+			aliases: []string{"https-socket"},
+			help: "HOST:PORT[,CERT,KEY[,CIPHERS[,[!]CLIENTCA]]]: serve HTTPS on this address, with HTTP/2 if the client supports it. " +
+				"CERT and KEY are PEM files and are reloaded when they change; with acme they may be omitted or empty. " +
+				"CLIENTCA holds the CAs for client certificates; ! makes a client certificate mandatory",
+			kind: kindAddressList,
+			slot: "listen",
+			set:  p.setHTTPS,
+		},
+		{
+			name: "https2",
+			help: "addr=HOST:PORT,cert=CERT,key=KEY[,ciphers=CIPHERS][,clientca=[!]CLIENTCA]: like https, with named keys",
+			kind: kindAddressList,
+			slot: "listen",
+			set:  p.setHTTPS2,
+		},
+		{
+			name: "sni",
+			help: "NAME CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: use this certificate on all HTTPS listeners for clients that request NAME or *.NAME",
+			kind: kindList,
+			set:  p.setSNI(false),
+		},
+		{
+			name: "sni-regexp",
+			help: "REGEX CERT,KEY[,CIPHERS[,[!]CLIENTCA]]: like sni, for all server names that match",
+			kind: kindList,
+			set:  p.setSNI(true),
+		},
+		{
+			name: "sni-dir",
+			help: "DIRECTORY: for other server names, load the certificate NAME.crt, " +
+				"the key NAME.key and the optional client CAs NAME.ca from this directory",
+			set: p.setSNIDir,
+		},
 		{name: "sni-dir-ciphers", help: "CIPHERS: cipher suites for the certificates in sni-dir", set: setString(&g.SNIDir.Ciphers)},
-		{name: "http-to-https", help: "HOST:PORT[,HTTPSPORT]: listen on this address and redirect all requests to HTTPS", kind: kindAddressList, slot: "listen", set: p.setToHTTPS},
-		{name: "https-export-cert", help: "pass the client certificate to rules, scripts and upstreams as HTTPS_CC", kind: kindBool, set: setBool(&p.config.Router.ExportCert)},
-		{name: "trusted-proxies", help: "CIDR[,CIDR...]: take REMOTE_ADDR from X-Forwarded-For if the peer is one of these reverse proxies, and replace the forwarding headers of all other peers. unix trusts peers on Unix sockets, and none trusts no peer", kind: kindList, set: p.setTrustedProxies},
-		{name: "enable-proxy-protocol", help: "require a PROXY protocol header (version 1 or 2) on HTTP and HTTPS connections, as sent by HAProxy or a load balancer, and trust the client address in it. Connections without the header are rejected", kind: kindBool, set: setBool(&g.ProxyProtocol)},
-		{name: "http-enable-proxy-protocol", help: "like enable-proxy-protocol, but only for http, https, https2 and http-to-https, the listeners of uWSGI's HTTP router", kind: kindBool, priority: true, set: setBool(&p.routerProxyProtocol)},
-		{name: "http-headers-timeout", help: "TIME: timeout from the first byte of a request to the end of its headers", defaultText: "10s", set: setPositiveDuration(&g.HeaderTimeout)},
-		{name: "socket-timeout", help: "TIME: how long a client may stall while sending or receiving a body", defaultText: "60s", set: setPositiveDuration(&g.SocketTimeout)},
-		{name: "harakiri", help: "TIME: timeout for a whole request, after which the response is 504; the harakiri: action overrides it per request", defaultText: "none", set: setDuration(&p.config.Router.Harakiri)},
-		{name: "buffer-size", help: "SIZE: maximum size of the request headers; larger requests get 431, or 414 if the request line alone is too long", defaultText: "64K", set: p.setMaxHeaderSize},
-		{name: "http-buffer-size", aliases: []string{"fastrouter-buffer-size"}, help: "SIZE: same as buffer-size; if both are set, the larger applies", defaultText: "64K", set: p.setMaxHeaderSize},
-		{name: "max-vars", help: "N: maximum number of request headers; requests with more get 431", defaultText: "limited by buffer-size", set: setInt(&g.MaxVars, 1, maxVars)},
-		{name: "limit-post", help: "SIZE: maximum size of a request body; larger requests get 413", defaultText: "no limit", set: setSizeLimit(&g.LimitPost, maxBodySize)},
-		{name: "transformation-buffer", help: "SIZE: maximum size of a response body that a transformation buffers in full", defaultText: "16M", set: setSize(&g.MaxTransformBytes, maxHeaderSize<<10)},
+		{
+			name: "http-to-https",
+			help: "HOST:PORT[,HTTPSPORT]: listen on this address and redirect all requests to HTTPS",
+			kind: kindAddressList,
+			slot: "listen",
+			set:  p.setToHTTPS,
+		},
+		{
+			name: "https-export-cert",
+			help: "pass the client certificate to rules, scripts and upstreams as HTTPS_CC",
+			kind: kindBool,
+			set:  setBool(&p.config.Router.ExportCert),
+		},
+		{
+			name: "trusted-proxies",
+			help: "CIDR[,CIDR...]: take REMOTE_ADDR from X-Forwarded-For if the peer is one of these reverse proxies, " +
+				"and replace the forwarding headers of all other peers. unix trusts peers on Unix sockets, and none trusts no peer",
+			kind: kindList,
+			set:  p.setTrustedProxies,
+		},
+		{
+			name: "enable-proxy-protocol",
+			help: "require a PROXY protocol header (version 1 or 2) on HTTP and HTTPS connections, " +
+				"as sent by HAProxy or a load balancer, and trust the client address in it. Connections without the header are rejected",
+			kind: kindBool,
+			set:  setBool(&g.ProxyProtocol),
+		},
+		{
+			name:     "http-enable-proxy-protocol",
+			help:     "like enable-proxy-protocol, but only for http, https, https2 and http-to-https, the listeners of uWSGI's HTTP router",
+			kind:     kindBool,
+			priority: true,
+			set:      setBool(&p.routerProxyProtocol),
+		},
+		{
+			name:        "http-headers-timeout",
+			help:        "TIME: timeout from the first byte of a request to the end of its headers",
+			defaultText: "10s",
+			set:         setPositiveDuration(&g.HeaderTimeout),
+		},
+		{
+			name:        "socket-timeout",
+			help:        "TIME: how long a client may stall while sending or receiving a body",
+			defaultText: "60s",
+			set:         setPositiveDuration(&g.SocketTimeout),
+		},
+		{
+			name:        "harakiri",
+			help:        "TIME: timeout for a whole request, after which the response is 504; the harakiri: action overrides it per request",
+			defaultText: "none",
+			set:         setDuration(&p.config.Router.Harakiri),
+		},
+		{
+			name:        "buffer-size",
+			help:        "SIZE: maximum size of the request headers; larger requests get 431, or 414 if the request line alone is too long",
+			defaultText: "64K",
+			set:         p.setMaxHeaderSize,
+		},
+		{
+			name:        "http-buffer-size",
+			aliases:     []string{"fastrouter-buffer-size"},
+			help:        "SIZE: same as buffer-size; if both are set, the larger applies",
+			defaultText: "64K",
+			set:         p.setMaxHeaderSize,
+		},
+		{
+			name:        "max-vars",
+			help:        "N: maximum number of request headers; requests with more get 431",
+			defaultText: "limited by buffer-size",
+			set:         setInt(&g.MaxVars, 1, maxVars),
+		},
+		{
+			name:        "limit-post",
+			help:        "SIZE: maximum size of a request body; larger requests get 413",
+			defaultText: "no limit",
+			set:         setSizeLimit(&g.LimitPost, maxBodySize),
+		},
+		{
+			name:        "transformation-buffer",
+			help:        "SIZE: maximum size of a response body that a transformation buffers in full",
+			defaultText: "16M",
+			set:         setSize(&g.MaxTransformBytes, maxHeaderSize<<10),
+		},
 
-		{name: "http-socket-modifier1", aliases: []string{"http-modifier1", "https-socket-modifier1", "scgi-modifier1", "fastcgi-modifier1"}, help: "N: default request handler if no rule selects one: 0 for mounts and http-to, 9 for CGI, 35 for WebDAV shares", defaultText: "0", set: setModifier(&g.Modifier1)},
-		{name: "http-socket-modifier2", aliases: []string{"http-modifier2", "https-socket-modifier2", "scgi-modifier2", "fastcgi-modifier2"}, help: "N: default modifier2, passed along with modifier1", defaultText: "0", set: setModifier(&g.Modifier2)},
-		{name: "allowed-modifiers", help: "N,N,...: modifier1 values to serve; others get 501. Peers of the socket option choose the modifier themselves", defaultText: "all", set: p.setAllowedModifiers},
+		{
+			name:        "http-socket-modifier1",
+			aliases:     []string{"http-modifier1", "https-socket-modifier1", "scgi-modifier1", "fastcgi-modifier1"},
+			help:        "N: default request handler if no rule selects one: 0 for mounts and http-to, 9 for CGI, 35 for WebDAV shares",
+			defaultText: "0",
+			set:         setModifier(&g.Modifier1),
+		},
+		{
+			name:        "http-socket-modifier2",
+			aliases:     []string{"http-modifier2", "https-socket-modifier2", "scgi-modifier2", "fastcgi-modifier2"},
+			help:        "N: default modifier2, passed along with modifier1",
+			defaultText: "0",
+			set:         setModifier(&g.Modifier2),
+		},
+		{
+			name:        "allowed-modifiers",
+			help:        "N,N,...: modifier1 values to serve; others get 501. Peers of the socket option choose the modifier themselves",
+			defaultText: "all",
+			set:         p.setAllowedModifiers,
+		},
 		{name: "remap-modifier", help: "N:M,...: treat requests with modifier1 N as if they had M", set: p.setRemap},
-		{name: "http-var", help: "NAME=TEXT: set a variable on every HTTP request, for rules, scripts and upstreams", kind: kindList, set: p.setHTTPVar},
-		{name: "http-server-name-as-http-host", help: "set SERVER_NAME to the request's Host header instead of the node's host name", kind: kindBool, set: setBool(&p.config.Router.ServerNameFromHost)},
-		{name: "reload-mercy", help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. If set, it is also the default of daemons-stop-grace for daemons", defaultText: "10s", set: setPositiveDuration(&g.StopGrace)},
-		{name: "http-to", aliases: []string{"fastrouter-to"}, help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; several upstreams are used round-robin. KIND is uwsgi, http, https, h2c, fcgi or scgi", kind: kindList, set: p.setHTTPTo},
-		{name: "http-fallback", aliases: []string{"fastrouter-fallback"}, help: "[KIND:]ADDRESS: upstream to use when no http-to upstream responds", kind: kindList, set: p.setFallback},
-		{name: subscriptionServer, aliases: []string{"fastrouter-subscription-server"}, help: "HOST:PORT: UDP address at which uWSGI applications subscribe (subscribe-to) to receive the requests for a host name. Any sender is trusted unless subscriptions-sign-check is set", set: p.setSubscriptions},
-		{name: "subscriptions-sign-check", priority: true, help: "DIGEST:DIRECTORY: accept only subscriptions signed with the key whose public key is HOST.pem in DIRECTORY", set: p.setSubscriptionKeys},
-		{name: "subscription-tolerance", aliases: []string{"http-subscription-tolerance"}, help: "TIME: stop sending requests to an upstream that has not renewed its subscription for this long", defaultText: "17s", set: setPositiveDuration(&g.Subscriptions.Expiry)},
-		{name: "subscriptions-sign-check-tolerance", help: "TIME: maximum clock skew of signed subscriptions", defaultText: "5m", set: setPositiveDuration(&g.Subscriptions.MaxClockSkew)},
-		{name: "http-subscription-fallback-key", aliases: []string{"fastrouter-subscription-fallback-key"}, help: "NAME: send requests for hosts without a subscription to the subscribers of this name", set: setString(&g.Subscriptions.Fallback)},
-		{name: "subscribe-to", aliases: []string{"subscribe", "st"}, help: "HOST:PORT:NAME[,MODIFIER1[,DIGEST:FILE]]: subscribe this node to a uWSGI router or another node for the host NAME; requests arrive at the socket address. FILE is an RSA private key for signing", kind: kindList, set: p.setSubscribe},
-		{name: "subscribe2", help: "server=HOST:PORT,key=NAME[,addr=ADDRESS][,weight=N][,modifier1=N][,modifier2=N][,sign=DIGEST:FILE]: like subscribe-to, with named keys", kind: kindList, set: p.setSubscribe2},
-		{name: "subscribe-freq", help: "TIME: interval between subscription renewals", defaultText: "10s", set: setPositiveDuration(&g.SubscribeFreq)},
-		{name: "http-connect-timeout", help: "TIME: timeout for connecting to an upstream", defaultText: "5s", set: setPositiveDuration(&g.ConnectTimeout)},
-		{name: "http-timeout", aliases: []string{"fastrouter-timeout"}, help: "TIME: how long an upstream may stall while sending or receiving, after which the response is 504", defaultText: "60s", set: setPositiveDuration(&g.UpstreamTimeout)},
-		{name: "http-harakiri", aliases: []string{"fastrouter-harakiri"}, help: "TIME: total timeout for a proxied request, including retries on other upstreams, after which the response is 504", defaultText: "none", set: setDuration(&g.Harakiri)},
-		{name: "mount", help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, https, h2c, uwsgi, fcgi or scgi upstream, to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. FILE.py or MODULE:CALLABLE is a Python application", kind: kindList, set: p.setMount},
+		{
+			name: "http-var",
+			help: "NAME=TEXT: set a variable on every HTTP request, for rules, scripts and upstreams",
+			kind: kindList,
+			set:  p.setHTTPVar,
+		},
+		{
+			name: "http-server-name-as-http-host",
+			help: "set SERVER_NAME to the request's Host header instead of the node's host name",
+			kind: kindBool,
+			set:  setBool(&p.config.Router.ServerNameFromHost),
+		},
+		{
+			name: "reload-mercy",
+			help: "TIME: how long in-flight requests may continue during a shutdown, reload or upgrade. If set, " +
+				"it is also the default of daemons-stop-grace for daemons",
+			defaultText: "10s",
+			set:         setPositiveDuration(&g.StopGrace),
+		},
+		{
+			name:    "http-to",
+			aliases: []string{"fastrouter-to"},
+			help: "[KIND:]ADDRESS: proxy requests that nothing else handles to this upstream; " +
+				"several upstreams are used round-robin. KIND is uwsgi, http, https, h2c, fcgi or scgi",
+			kind: kindList,
+			set:  p.setHTTPTo,
+		},
+		{
+			name:    "http-fallback",
+			aliases: []string{"fastrouter-fallback"},
+			help:    "[KIND:]ADDRESS: upstream to use when no http-to upstream responds",
+			kind:    kindList,
+			set:     p.setFallback,
+		},
+		{
+			name:    subscriptionServer,
+			aliases: []string{"fastrouter-subscription-server"},
+			help: "HOST:PORT: UDP address at which uWSGI applications subscribe (subscribe-to) to receive the requests for a host " +
+				"name. Any sender is trusted unless subscriptions-sign-check is set",
+			set: p.setSubscriptions,
+		},
+		{
+			name:     "subscriptions-sign-check",
+			priority: true,
+			help:     "DIGEST:DIRECTORY: accept only subscriptions signed with the key whose public key is HOST.pem in DIRECTORY",
+			set:      p.setSubscriptionKeys,
+		},
+		{
+			name:        "subscription-tolerance",
+			aliases:     []string{"http-subscription-tolerance"},
+			help:        "TIME: stop sending requests to an upstream that has not renewed its subscription for this long",
+			defaultText: "17s",
+			set:         setPositiveDuration(&g.Subscriptions.Expiry),
+		},
+		{
+			name:        "subscriptions-sign-check-tolerance",
+			help:        "TIME: maximum clock skew of signed subscriptions",
+			defaultText: "5m",
+			set:         setPositiveDuration(&g.Subscriptions.MaxClockSkew),
+		},
+		{
+			name:    "http-subscription-fallback-key",
+			aliases: []string{"fastrouter-subscription-fallback-key"},
+			help:    "NAME: send requests for hosts without a subscription to the subscribers of this name",
+			set:     setString(&g.Subscriptions.Fallback),
+		},
+		{
+			name:    "subscribe-to",
+			aliases: []string{"subscribe", "st"},
+			help: "HOST:PORT:NAME[,MODIFIER1[,DIGEST:FILE]]: " +
+				"subscribe this node to a uWSGI router or another node for the host NAME; requests arrive at the socket address. " +
+				"FILE is an RSA private key for signing",
+			kind: kindList,
+			set:  p.setSubscribe,
+		},
+		{
+			name: "subscribe2",
+			help: "server=HOST:PORT,key=NAME[,addr=ADDRESS][,weight=N][,modifier1=N][,modifier2=N][,sign=DIGEST:FILE]: " +
+				"like subscribe-to, with named keys",
+			kind: kindList,
+			set:  p.setSubscribe2,
+		},
+		{
+			name:        "subscribe-freq",
+			help:        "TIME: interval between subscription renewals",
+			defaultText: "10s",
+			set:         setPositiveDuration(&g.SubscribeFreq),
+		},
+		{
+			name:        "http-connect-timeout",
+			help:        "TIME: timeout for connecting to an upstream",
+			defaultText: "5s",
+			set:         setPositiveDuration(&g.ConnectTimeout),
+		},
+		{
+			name:        "http-timeout",
+			aliases:     []string{"fastrouter-timeout"},
+			help:        "TIME: how long an upstream may stall while sending or receiving, after which the response is 504",
+			defaultText: "60s",
+			set:         setPositiveDuration(&g.UpstreamTimeout),
+		},
+		{
+			name:        "http-harakiri",
+			aliases:     []string{"fastrouter-harakiri"},
+			help:        "TIME: total timeout for a proxied request, including retries on other upstreams, after which the response is 504",
+			defaultText: "none",
+			set:         setDuration(&g.Harakiri),
+		},
+		{
+			name: "mount",
+			help: "/PREFIX=KIND:ADDRESS: route the paths under PREFIX to an http, https, h2c, uwsgi, fcgi or scgi upstream, " +
+				"to static:DIRECTORY or to cgi:DIRECTORY. go:NAME is a handler registered by the Go program that embeds the node. " +
+				"FILE.py or MODULE:CALLABLE is a Python application",
+			kind: kindList,
+			set:  p.setMount,
+		},
 
-		{name: "default-app", help: "/PREFIX|N: the mount that handles requests that match no mount, by prefix or by zero-based index", set: p.setDefaultApp},
+		{
+			name: "default-app",
+			help: "/PREFIX|N: the mount that handles requests that match no mount, by prefix or by zero-based index",
+			set:  p.setDefaultApp,
+		},
 		{name: "no-default-app", help: "disable the default mount, overriding default-app", kind: kindBool, set: setBool(&g.NoDefaultApp)},
-		{name: "ignore-script-name", help: "do not select a mount by a SCRIPT_NAME that a rule or reverse proxy has set", kind: kindBool, set: setBool(&g.IgnoreScriptName)},
-		{name: "manage-script-name", help: "accepted; a mount always moves its prefix from PATH_INFO to SCRIPT_NAME", kind: kindBool, noOp: true, set: ignore},
+		{
+			name: "ignore-script-name",
+			help: "do not select a mount by a SCRIPT_NAME that a rule or reverse proxy has set",
+			kind: kindBool,
+			set:  setBool(&g.IgnoreScriptName),
+		},
+		{
+			name: "manage-script-name",
+			help: "accepted; a mount always moves its prefix from PATH_INFO to SCRIPT_NAME",
+			kind: kindBool,
+			noOp: true,
+			set:  ignore,
+		},
 
-		{name: "static-map", help: "/PREFIX=DIRECTORY: serve the paths under PREFIX from this directory", kind: kindList, set: p.setStaticMap(false)},
-		{name: "static-map2", help: "/PREFIX=DIRECTORY: like static-map, but keep PREFIX as part of the file path", kind: kindList, set: p.setStaticMap(true)},
-		{name: "check-static", aliases: []string{"static-check"}, help: "DIRECTORY: serve any request whose path is a file in this directory", kind: kindList, set: appendString(&s.CheckDirs)},
-		{name: "check-static-docroot", help: "like check-static, with DOCUMENT_ROOT as the directory", kind: kindBool, set: setBool(&s.Docroot)},
-		{name: "static-skip-ext", help: "EXTENSION: never serve paths with this extension as static files", kind: kindList, set: appendString(&s.SkipExt)},
+		{
+			name: "static-map",
+			help: "/PREFIX=DIRECTORY: serve the paths under PREFIX from this directory",
+			kind: kindList,
+			set:  p.setStaticMap(false),
+		},
+		{
+			name: "static-map2",
+			help: "/PREFIX=DIRECTORY: like static-map, but keep PREFIX as part of the file path",
+			kind: kindList,
+			set:  p.setStaticMap(true),
+		},
+		{
+			name:    "check-static",
+			aliases: []string{"static-check"},
+			help:    "DIRECTORY: serve any request whose path is a file in this directory",
+			kind:    kindList,
+			set:     appendString(&s.CheckDirs),
+		},
+		{
+			name: "check-static-docroot",
+			help: "like check-static, with DOCUMENT_ROOT as the directory",
+			kind: kindBool,
+			set:  setBool(&s.Docroot),
+		},
+		{
+			name: "static-skip-ext",
+			help: "EXTENSION: never serve paths with this extension as static files",
+			kind: kindList,
+			set:  appendString(&s.SkipExt),
+		},
 		{name: "static-index", help: "NAME: index file to serve for a directory", kind: kindList, set: appendString(&s.Index)},
-		{name: "static-safe", help: "DIRECTORY: allow symlinks in static directories to point into this directory", kind: kindList, set: appendString(&s.Safe)},
-		{name: "static-cache", help: "SIZE: memory for caching static files of up to 64K; 0 disables the cache", defaultText: "32M", set: p.setStaticCache},
-		{name: "mimefile", aliases: []string{"mime-file"}, help: "FILE: additional content types, in the format of /etc/mime.types", kind: kindList, set: appendString(&g.MimeFiles)},
-		{name: "honour-range", help: "serve range requests; no always sends the whole file", kind: kindBool, defaultText: "yes", set: p.setHonourRange},
-		{name: "fileserve-mode", aliases: []string{"file-serve-mode"}, help: "x-sendfile|nginx: delegate sending files to the reverse proxy, with X-Sendfile or X-Accel-Redirect", set: p.setFileServeMode},
-		{name: "static-gzip-all", help: "serve a precompressed NAME.br, NAME.zst or NAME.gz instead of NAME to clients that accept it", kind: kindBool, set: setBool(&s.Precompressed.All)},
-		{name: "static-gzip", help: "REGEX: like static-gzip-all, for files whose path matches", kind: kindList, set: appendString(&s.Precompressed.Regexes)},
-		{name: "static-gzip-dir", aliases: []string{"static-gzip-prefix"}, help: "DIRECTORY: like static-gzip-all, for files under this directory", kind: kindList, set: appendString(&s.Precompressed.Dirs)},
-		{name: "static-gzip-ext", aliases: []string{"static-gzip-suffix"}, help: "EXTENSION: like static-gzip-all, for files with this extension", kind: kindList, set: appendString(&s.Precompressed.Exts)},
+		{
+			name: "static-safe",
+			help: "DIRECTORY: allow symlinks in static directories to point into this directory",
+			kind: kindList,
+			set:  appendString(&s.Safe),
+		},
+		{
+			name:        "static-cache",
+			help:        "SIZE: memory for caching static files of up to 64K; 0 disables the cache",
+			defaultText: "32M",
+			set:         p.setStaticCache,
+		},
+		{
+			name:    "mimefile",
+			aliases: []string{"mime-file"},
+			help:    "FILE: additional content types, in the format of /etc/mime.types",
+			kind:    kindList,
+			set:     appendString(&g.MimeFiles),
+		},
+		{
+			name:        "honour-range",
+			help:        "serve range requests; no always sends the whole file",
+			kind:        kindBool,
+			defaultText: "yes",
+			set:         p.setHonourRange,
+		},
+		{
+			name:    "fileserve-mode",
+			aliases: []string{"file-serve-mode"},
+			help:    "x-sendfile|nginx: delegate sending files to the reverse proxy, with X-Sendfile or X-Accel-Redirect",
+			set:     p.setFileServeMode,
+		},
+		{
+			name: "static-gzip-all",
+			help: "serve a precompressed NAME.br, NAME.zst or NAME.gz instead of NAME to clients that accept it",
+			kind: kindBool,
+			set:  setBool(&s.Precompressed.All),
+		},
+		{
+			name: "static-gzip",
+			help: "REGEX: like static-gzip-all, for files whose path matches",
+			kind: kindList,
+			set:  appendString(&s.Precompressed.Regexes),
+		},
+		{
+			name:    "static-gzip-dir",
+			aliases: []string{"static-gzip-prefix"},
+			help:    "DIRECTORY: like static-gzip-all, for files under this directory",
+			kind:    kindList,
+			set:     appendString(&s.Precompressed.Dirs),
+		},
+		{
+			name:    "static-gzip-ext",
+			aliases: []string{"static-gzip-suffix"},
+			help:    "EXTENSION: like static-gzip-all, for files with this extension",
+			kind:    kindList,
+			set:     appendString(&s.Precompressed.Exts),
+		},
 
 		{name: "cgi", help: "[/MOUNT=]DIRECTORY|SCRIPT: CGI scripts for requests with modifier1 9", kind: kindList, set: p.setCGI},
-		{name: "cgi-helper", aliases: []string{"cgi-map-helper"}, help: "EXTENSION=COMMAND: interpreter for scripts with this extension", kind: kindList, set: p.setCGIHelper},
+		{
+			name:    "cgi-helper",
+			aliases: []string{"cgi-map-helper"},
+			help:    "EXTENSION=COMMAND: interpreter for scripts with this extension",
+			kind:    kindList,
+			set:     p.setCGIHelper,
+		},
 		{name: "cgi-index", help: "NAME: index script to run for a directory", kind: kindList, set: appendString(&g.CGI.Index)},
-		{name: "cgi-allowed-ext", help: "EXTENSION: run only scripts with this extension; others get 403", defaultText: "all", kind: kindList, set: appendString(&g.CGI.AllowedExt)},
-		{name: "cgi-from-docroot", help: "look for CGI scripts in the request's DOCUMENT_ROOT instead of the cgi directories", kind: kindBool, set: setBool(&g.CGI.Docroot)},
-		{name: "cgi-safe", help: "DIRECTORY: allow symlinks in CGI directories to point into this directory", kind: kindList, set: appendString(&g.CGI.Safe)},
-		{name: "cgi-unset", help: "NAME: remove this variable from the environment of CGI scripts", kind: kindList, set: appendString(&g.CGI.Unset)},
-		{name: "cgi-timeout", help: "TIME: how long a script may produce no output, after which the response is 504", defaultText: "60s", set: setPositiveDuration(&g.CGI.Timeout)},
+		{
+			name:        "cgi-allowed-ext",
+			help:        "EXTENSION: run only scripts with this extension; others get 403",
+			defaultText: "all",
+			kind:        kindList,
+			set:         appendString(&g.CGI.AllowedExt),
+		},
+		{
+			name: "cgi-from-docroot",
+			help: "look for CGI scripts in the request's DOCUMENT_ROOT instead of the cgi directories",
+			kind: kindBool,
+			set:  setBool(&g.CGI.Docroot),
+		},
+		{
+			name: "cgi-safe",
+			help: "DIRECTORY: allow symlinks in CGI directories to point into this directory",
+			kind: kindList,
+			set:  appendString(&g.CGI.Safe),
+		},
+		{
+			name: "cgi-unset",
+			help: "NAME: remove this variable from the environment of CGI scripts",
+			kind: kindList,
+			set:  appendString(&g.CGI.Unset),
+		},
+		{
+			name:        "cgi-timeout",
+			help:        "TIME: how long a script may produce no output, after which the response is 504",
+			defaultText: "60s",
+			set:         setPositiveDuration(&g.CGI.Timeout),
+		},
 	}
 	rows = append(rows, p.expiresOptions()...)
 	for i := range rows {
@@ -143,7 +560,12 @@ func (p *gatewayParser) expiresOptions() []option {
 	} {
 		rows = append(rows,
 			option{name: o.name, help: o.help, kind: kindList, set: p.setExpires(o.name, false)},
-			option{name: o.name + "-mtime", help: o.help[:strings.Index(o.help, ":")] + ": like " + o.name + ", but count from the file's modification time", kind: kindList, set: p.setExpires(o.name, true)})
+			option{
+				name: o.name + "-mtime",
+				help: o.help[:strings.Index(o.help, ":")] + ": like " + o.name + ", but count from the file's modification time",
+				kind: kindList,
+				set:  p.setExpires(o.name, true),
+			})
 	}
 	return rows
 }
@@ -196,7 +618,8 @@ func (p *gatewayParser) listenProtocol(wire gateway.Protocol) func(entry) error 
 			return err
 		}
 		if wire != "" && isRemotelyReachable(addr) {
-			p.notice(e.position, "%s = %s: any peer that can connect is trusted to report client details; restrict access to your reverse proxy", e.key, e.value)
+			p.notice(e.position,
+				"%s = %s: any peer that can connect is trusted to report client details; restrict access to your reverse proxy", e.key, e.value)
 		}
 		if wire != "" {
 			p.config.Router.SuppliedVars = webServerVars
@@ -380,7 +803,8 @@ func (p *gatewayParser) setFileServeMode(e entry) error {
 	case "nginx", "x-accel-redirect", "xaccelredirect":
 		p.config.Gateway.Static.Mode = "nginx"
 	default:
-		p.notice(e.position, "%s: unknown mode %q has no effect, so cohort sends files itself; the modes are x-sendfile and nginx", e.key, e.value)
+		p.notice(e.position, "%s: unknown mode %q has no effect, so cohort sends files itself; the modes are x-sendfile and nginx",
+			e.key, e.value)
 	}
 	return nil
 }
@@ -404,7 +828,13 @@ func (p *gatewayParser) setExpires(of string, mtime bool) func(entry) error {
 		if err != nil {
 			return err
 		}
-		x := static.Expires{Option: of, Pattern: strings.TrimRight(e.value[:at], " \t"), Seconds: seconds, Mtime: mtime, Where: e.position.String()}
+		x := static.Expires{
+			Option:  of,
+			Pattern: strings.TrimRight(e.value[:at], " \t"),
+			Seconds: seconds,
+			Mtime:   mtime,
+			Where:   e.position.String(),
+		}
 		p.config.Gateway.Static.Expires = append(p.config.Gateway.Static.Expires, x)
 		return nil
 	}
@@ -461,7 +891,8 @@ var webServerVars = []string{
 func (p *gatewayParser) setTrustedProxies(e entry) error {
 	proxies, err := forwarded.ParseProxies(e.value)
 	if proxies.TrustsAll() {
-		p.notice(e.position, "trusted-proxies: a /0 network trusts every peer, so any client can choose its address with X-Forwarded-For; list only your proxies")
+		p.notice(e.position, "trusted-proxies: a /0 network trusts every peer, "+
+			"so any client can choose its address with X-Forwarded-For; list only your proxies")
 	}
 	p.config.Router.TrustedProxies = p.config.Router.TrustedProxies.With(proxies)
 	return err

@@ -80,7 +80,8 @@ func parseCheck(target string, settings []keyValue, prefix string) (health.Check
 		case "rise":
 			c.Rise, err = parseIntInRange(kv.value, 1, 1000)
 		default:
-			return c, fmt.Errorf("unknown key %q; valid keys are %[2]sinterval, %[2]stimeout, %[2]sfall, %[2]srise and %[2]sstart", kv.key, prefix)
+			return c, fmt.Errorf("unknown key %q; valid keys are %[2]sinterval, %[2]stimeout, %[2]sfall, %[2]srise and %[2]sstart",
+				kv.key, prefix)
 		}
 		if err != nil {
 			return c, fmt.Errorf("%s: %w", kv.key, err)

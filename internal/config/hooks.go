@@ -25,9 +25,31 @@ func (p *hookParser) options() []option {
 	plan.ExitTimeout = defaultExitTimeout
 	rows := []option{
 		{name: "skip-atexit", help: "do not run the shutdown hooks", group: groupDaemons, kind: kindBool, set: setBool(&plan.SkipExit)},
-		{name: "hook-touch", help: "FILE HANDLER:ARGS: run a hook when the file is touched", group: groupDaemons, kind: kindList, set: p.setTouchHook},
-		{name: "wait-for-timeout", aliases: []string{"wait-for-fs-timeout", "wait-for-socket-timeout", "wait-for-iface-timeout", "wait-for-interface-timeout", "wait-iface-timeout", "wait-interface-timeout"}, help: "TIME: timeout for the wait-for options; startup fails when it expires", group: groupDaemons, defaultText: "60s", set: setPositiveDuration(&plan.WaitTimeout)},
-		{name: "exit-timeout", help: "TIME: timeout for each exec-as-user-atexit and hook-as-user-atexit command", group: groupDaemons, defaultText: "5s", set: setPositiveDuration(&plan.ExitTimeout)},
+		{
+			name:  "hook-touch",
+			help:  "FILE HANDLER:ARGS: run a hook when the file is touched",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setTouchHook,
+		},
+		{
+			name: "wait-for-timeout",
+			aliases: []string{
+				"wait-for-fs-timeout", "wait-for-socket-timeout", "wait-for-iface-timeout", "wait-for-interface-timeout",
+				"wait-iface-timeout", "wait-interface-timeout",
+			},
+			help:        "TIME: timeout for the wait-for options; startup fails when it expires",
+			group:       groupDaemons,
+			defaultText: "60s",
+			set:         setPositiveDuration(&plan.WaitTimeout),
+		},
+		{
+			name:        "exit-timeout",
+			help:        "TIME: timeout for each exec-as-user-atexit and hook-as-user-atexit command",
+			group:       groupDaemons,
+			defaultText: "5s",
+			set:         setPositiveDuration(&plan.ExitTimeout),
+		},
 	}
 	for _, point := range []struct {
 		name, when string
@@ -41,13 +63,32 @@ func (p *hookParser) options() []option {
 		{"as-user-atexit", "at shutdown, after the last request has completed and all daemons have exited", &plan.Exit},
 	} {
 		rows = append(rows,
-			option{name: "exec-" + point.name, help: "COMMAND: run a command " + point.when, group: groupDaemons, kind: kindList, set: p.setExec(point.steps)},
-			option{name: "hook-" + point.name, help: "HANDLER:ARGS: run a hook " + point.when + "; see commands.md", group: groupDaemons, kind: kindList, set: p.setPhaseHook(point.steps)},
+			option{
+				name:  "exec-" + point.name,
+				help:  "COMMAND: run a command " + point.when,
+				group: groupDaemons,
+				kind:  kindList,
+				set:   p.setExec(point.steps),
+			},
+			option{
+				name:  "hook-" + point.name,
+				help:  "HANDLER:ARGS: run a hook " + point.when + "; see commands.md",
+				group: groupDaemons,
+				kind:  kindList,
+				set:   p.setPhaseHook(point.steps),
+			},
 		)
 	}
 	rows = append(rows, option{
-		name: "hook-accepting", aliases: []string{"hook-accepting-once", "hook-accepting1", "hook-accepting1-once", "hook-master-start", "hook-post-fork", "hook-as-gateway"},
-		help: "HANDLER:ARGS: run a hook when the node starts accepting clients", group: groupDaemons, kind: kindList, set: p.setPhaseHook(&plan.Serving),
+		name: "hook-accepting",
+		aliases: []string{
+			"hook-accepting-once", "hook-accepting1", "hook-accepting1-once", "hook-master-start", "hook-post-fork",
+			"hook-as-gateway",
+		},
+		help:  "HANDLER:ARGS: run a hook when the node starts accepting clients",
+		group: groupDaemons,
+		kind:  kindList,
+		set:   p.setPhaseHook(&plan.Serving),
 	})
 	return append(rows, p.waitOptions()...)
 }
@@ -65,9 +106,16 @@ func (p *hookParser) waitOptions() (rows []option) {
 		{"socket", "HOST:PORT|PATH: delay startup until this address accepts connections", nil},
 		{"interface", "NAME: delay startup until this network interface is up", []string{"wait-for-iface", "wait-interface", "wait-iface"}},
 	} {
-		rows = append(rows, option{name: "wait-for-" + w.thing, aliases: w.aliases, help: w.help, group: groupDaemons, kind: kindList, set: func(e entry) error {
-			return p.addStep(&p.config.Hooks.Asap, e, "wait_for_"+w.thing+":"+e.value)
-		}})
+		rows = append(rows, option{
+			name:    "wait-for-" + w.thing,
+			aliases: w.aliases,
+			help:    w.help,
+			group:   groupDaemons,
+			kind:    kindList,
+			set: func(e entry) error {
+				return p.addStep(&p.config.Hooks.Asap, e, "wait_for_"+w.thing+":"+e.value)
+			},
+		})
 	}
 	return rows
 }

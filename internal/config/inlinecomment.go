@@ -33,7 +33,8 @@ func (ld *loader) dropNumberComments(entries []entry) []entry {
 		}
 		if m != nil {
 			entries[i].value = m[1]
-			ld.notice(e.position, "%s: ignoring the comment after the number; put it on its own line, because other options treat it as part of the value", e.key)
+			ld.notice(e.position,
+				"%s: ignoring the comment after the number; put it on its own line, because other options treat it as part of the value", e.key)
 		}
 	}
 	return entries

@@ -26,30 +26,199 @@ type legionParser struct {
 // options returns the option definitions for legions.
 func (p *legionParser) options() []option {
 	return append([]option{
-		{name: "legion", help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes. Without a secret, the key is derived from the cluster secret. With NAME IP:PORT VALOR CIPHER:SECRET [IV], the node also takes part in uWSGI's election on that UDP address (see uwsgi-legion.md)", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegion},
-		{name: "legion-mcast", help: "NAME IP:PORT VALOR CIPHER:SECRET [IV]: legion and legion-node with the same multicast address", group: groupLegions, kind: kindList, priority: true, mask: maskCipher, set: p.setLegionMcast},
-		{name: "legion-node", help: "NAME IP:PORT: send the announcements of a legion that has an address to this member or multicast group", group: groupLegions, kind: kindList, set: p.setLegionNode},
-		{name: "legion-old-secret", help: "NAME SECRET: a second accepted secret, for rotating the legion secret (see changing-configuration.md)", group: groupLegions, kind: kindList, mask: maskAfterFirstWord, set: p.setLegionOldSecret},
-		{name: "legion-quorum", help: "NAME VOTES: number of votes needed to elect a lord; lower it if only some nodes are members of the legion", group: groupLegions, defaultText: "majority of cluster-expect, or of the voters if nodes were removed", kind: kindList, set: p.setQuorum},
-		{name: "legion-check", help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s] CHECK: test this machine with tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 for that", group: groupLegions, kind: kindList, set: p.setLegionCheck},
-		{name: "legion-scroll", help: "NAME TEXT: text that this node publishes to the other members", group: groupLegions, kind: kindList, set: p.setScroll},
-		{name: "legion-forward", help: "NAME LISTEN_ADDR PORT: accept TCP connections on LISTEN_ADDR and forward them to PORT on the host of the lord", group: groupLegions, kind: kindList, set: p.setForward},
-		{name: "legion-vip", help: "NAME ADDRESS/PREFIX INTERFACE: a floating IPv4 or IPv6 address that only the lord holds; requires CAP_NET_ADMIN and CAP_NET_RAW (see high-availability.md)", group: groupLegions, kind: kindList, set: p.setVIP},
-		{name: "legion-lord", help: "NAME cmd:COMMAND: run the command when this node becomes lord", group: groupLegions, kind: kindList, set: p.addHook(hookLord)},
-		{name: "legion-unlord", help: "NAME cmd:COMMAND: run the command when this node stops being lord, to undo the local effects of legion-lord. It is retried until the lease and its cleanup time end, so it must be safe to repeat. After a crash it runs at the next start, when another node may already be lord", group: groupLegions, kind: kindList, set: p.addHook(hookUnlord)},
-		{name: "legion-setup", help: "NAME cmd:COMMAND: run the command when the node starts. As with all legion hooks, processes that it starts are killed when it exits; use attach-daemon for long-running processes", group: groupLegions, kind: kindList, set: p.addHook(hookSetup)},
-		{name: "legion-death", help: "NAME cmd:COMMAND: run the command when the node shuts down", group: groupLegions, kind: kindList, set: p.addHook(hookDeath)},
-		{name: "legion-join", help: "NAME cmd:COMMAND: run the command when the legion first reaches its quorum", group: groupLegions, kind: kindList, set: p.addHook(hookJoin)},
-		{name: "legion-node-joined", help: "NAME cmd:COMMAND: run the command when a member joins", group: groupLegions, kind: kindList, set: p.addHook(hookNodeJoined)},
-		{name: "legion-node-left", help: "NAME cmd:COMMAND: run the command when a member leaves", group: groupLegions, kind: kindList, set: p.addHook(hookNodeLeft)},
-		{name: "legion-hook-timeout", help: "[NAME] TIME: timeout for each legion hook", group: groupLegions, defaultText: "30s", kind: kindList, set: p.setLegionDuration(hookTimeout, false)},
-		{name: "legion-on-stop-failure", help: "[NAME] block|continue: whether a lord whose legion-unlord hook fails keeps the lease, so that there is no next lord until a retry succeeds or `cohort legion clear` is run. A shutdown, crash or partition of that node ends the block", group: groupLegions, defaultText: "continue", kind: kindList, set: p.setOnStopFailure},
-		{name: "legion-death-on-lord-error", help: "[NAME] TIME: how long a node is excluded from election after its legion-lord hook fails", group: groupLegions, defaultText: "3s", kind: kindList, set: p.setLegionDuration(lordErrorBackoff, true)},
-		{name: "legion-preempt-delay", help: "[NAME] TIME: how long a member with higher valor must be healthy before it replaces the lord", group: groupLegions, defaultText: "10s", kind: kindList, set: p.setLegionDuration(preemptDelay, true)},
-		{name: "legion-preempt", help: "[NAME] yes|no: whether a member with higher valor replaces a healthy lord", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setPreempt},
-		{name: "legion-failover", help: "[NAME] yes|no: whether a lord hands over to a healthy member when its daemon is in a crash loop or fails its health check", group: groupLegions, defaultText: "yes", kind: kindList, set: p.setFailover},
-		{name: "legion-announce", help: "[NAME] TIME: interval between a member's announcements (heartbeats)", group: groupLegions, defaultText: "1s", kind: kindList, set: p.setLegionDuration(announceInterval, false)},
-		{name: "legion-timing", help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,cleanup=0s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional. cleanup is extra time for the legion-unlord hooks of a lord that has lost its lease, by which the next lord may be delayed", group: groupLegions, kind: kindList, set: p.setTiming},
+		{
+			name: "legion",
+			help: "NAME VALOR [CIPHER:SECRET]: join a legion (an election group). " +
+				"The member with the highest valor (priority) becomes its lord (leader); a member with valor 0 only votes. " +
+				"Without a secret, the key is derived from the cluster secret. With NAME IP:PORT VALOR CIPHER:SECRET [IV], " +
+				"the node also takes part in uWSGI's election on that UDP address (see uwsgi-legion.md)",
+			group:    groupLegions,
+			kind:     kindList,
+			priority: true,
+			mask:     maskCipher,
+			set:      p.setLegion,
+		},
+		{
+			name:     "legion-mcast",
+			help:     "NAME IP:PORT VALOR CIPHER:SECRET [IV]: legion and legion-node with the same multicast address",
+			group:    groupLegions,
+			kind:     kindList,
+			priority: true,
+			mask:     maskCipher,
+			set:      p.setLegionMcast,
+		},
+		{
+			name:  "legion-node",
+			help:  "NAME IP:PORT: send the announcements of a legion that has an address to this member or multicast group",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.setLegionNode,
+		},
+		{
+			name:  "legion-old-secret",
+			help:  "NAME SECRET: a second accepted secret, for rotating the legion secret (see changing-configuration.md)",
+			group: groupLegions,
+			kind:  kindList,
+			mask:  maskAfterFirstWord,
+			set:   p.setLegionOldSecret,
+		},
+		{
+			name:        "legion-quorum",
+			help:        "NAME VOTES: number of votes needed to elect a lord; lower it if only some nodes are members of the legion",
+			group:       groupLegions,
+			defaultText: "majority of cluster-expect, or of the voters if nodes were removed",
+			kind:        kindList,
+			set:         p.setQuorum,
+		},
+		{
+			name: "legion-check",
+			help: "NAME [interval=2s,timeout=2s,fall=3,rise=2,start=30s] CHECK: test this machine with tcp:HOST:PORT, " +
+				"http://HOST:PORT/PATH or cmd:COMMAND. A member whose check fails ranks last in elections, and a lord hands over. " +
+				"The check runs on every member, so it must not test the legion's own daemon; use health= of legion-attach-daemon2 for that",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.setLegionCheck,
+		},
+		{
+			name:  "legion-scroll",
+			help:  "NAME TEXT: text that this node publishes to the other members",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.setScroll,
+		},
+		{
+			name:  "legion-forward",
+			help:  "NAME LISTEN_ADDR PORT: accept TCP connections on LISTEN_ADDR and forward them to PORT on the host of the lord",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.setForward,
+		},
+		{
+			name: "legion-vip",
+			help: "NAME ADDRESS/PREFIX INTERFACE: a floating IPv4 or IPv6 address that only the lord holds; " +
+				"requires CAP_NET_ADMIN and CAP_NET_RAW (see high-availability.md)",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.setVIP,
+		},
+		{
+			name:  "legion-lord",
+			help:  "NAME cmd:COMMAND: run the command when this node becomes lord",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.addHook(hookLord),
+		},
+		{
+			name: "legion-unlord",
+			help: "NAME cmd:COMMAND: run the command when this node stops being lord, to undo the local effects of legion-lord. " +
+				"It is retried until the lease and its cleanup time end, so it must be safe to repeat. " +
+				"After a crash it runs at the next start, when another node may already be lord",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.addHook(hookUnlord),
+		},
+		{
+			name: "legion-setup",
+			help: "NAME cmd:COMMAND: run the command when the node starts. As with all legion hooks, " +
+				"processes that it starts are killed when it exits; use attach-daemon for long-running processes",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.addHook(hookSetup),
+		},
+		{
+			name:  "legion-death",
+			help:  "NAME cmd:COMMAND: run the command when the node shuts down",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.addHook(hookDeath),
+		},
+		{
+			name:  "legion-join",
+			help:  "NAME cmd:COMMAND: run the command when the legion first reaches its quorum",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.addHook(hookJoin),
+		},
+		{
+			name:  "legion-node-joined",
+			help:  "NAME cmd:COMMAND: run the command when a member joins",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.addHook(hookNodeJoined),
+		},
+		{
+			name:  "legion-node-left",
+			help:  "NAME cmd:COMMAND: run the command when a member leaves",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.addHook(hookNodeLeft),
+		},
+		{
+			name:        "legion-hook-timeout",
+			help:        "[NAME] TIME: timeout for each legion hook",
+			group:       groupLegions,
+			defaultText: "30s",
+			kind:        kindList,
+			set:         p.setLegionDuration(hookTimeout, false),
+		},
+		{
+			name: "legion-on-stop-failure",
+			help: "[NAME] block|continue: whether a lord whose legion-unlord hook fails keeps the lease, " +
+				"so that there is no next lord until a retry succeeds or `cohort legion clear` is run. A shutdown, " +
+				"crash or partition of that node ends the block",
+			group:       groupLegions,
+			defaultText: "continue",
+			kind:        kindList,
+			set:         p.setOnStopFailure,
+		},
+		{
+			name:        "legion-death-on-lord-error",
+			help:        "[NAME] TIME: how long a node is excluded from election after its legion-lord hook fails",
+			group:       groupLegions,
+			defaultText: "3s",
+			kind:        kindList,
+			set:         p.setLegionDuration(lordErrorBackoff, true),
+		},
+		{
+			name:        "legion-preempt-delay",
+			help:        "[NAME] TIME: how long a member with higher valor must be healthy before it replaces the lord",
+			group:       groupLegions,
+			defaultText: "10s",
+			kind:        kindList,
+			set:         p.setLegionDuration(preemptDelay, true),
+		},
+		{
+			name:        "legion-preempt",
+			help:        "[NAME] yes|no: whether a member with higher valor replaces a healthy lord",
+			group:       groupLegions,
+			defaultText: "yes",
+			kind:        kindList,
+			set:         p.setPreempt,
+		},
+		{
+			name: "legion-failover",
+			help: "[NAME] yes|no: whether a lord hands over to a healthy member when its daemon is in a crash loop or fails its " +
+				"health check",
+			group:       groupLegions,
+			defaultText: "yes",
+			kind:        kindList,
+			set:         p.setFailover,
+		},
+		{
+			name:        "legion-announce",
+			help:        "[NAME] TIME: interval between a member's announcements (heartbeats)",
+			group:       groupLegions,
+			defaultText: "1s",
+			kind:        kindList,
+			set:         p.setLegionDuration(announceInterval, false),
+		},
+		{
+			name:  "legion-timing",
+			help:  "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,cleanup=0s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional. cleanup is extra time for the legion-unlord hooks of a lord that has lost its lease, by which the next lord may be delayed",
+			group: groupLegions,
+			kind:  kindList,
+			set:   p.setTiming,
+		},
 	}, p.udpOptions()...)
 }
 
@@ -98,7 +267,13 @@ func (p *legionParser) setLegion(e entry) error {
 	l.Cipher = cipher
 	l.Secret = secret
 	if addr != "" {
-		p.config.UWSGILegions = append(p.config.UWSGILegions, uwsgigate.Config{Legion: name, Addr: addr, Cipher: cipher, Secret: secret, IV: iv})
+		p.config.UWSGILegions = append(p.config.UWSGILegions, uwsgigate.Config{
+			Legion: name,
+			Addr:   addr,
+			Cipher: cipher,
+			Secret: secret,
+			IV:     iv,
+		})
 	}
 	l.Where = e.position.String()
 	p.config.Legions = append(p.config.Legions, l)
@@ -213,7 +388,8 @@ func (p *legionParser) addHook(field func(*legion.Config) *[]string) func(entry)
 			p.config.Alarm.Hooks = append(p.config.Alarm.Hooks, h)
 			return nil
 		case "signal", "legion-cache-fetch":
-			p.notice(e.position, "%s: the %s: action targets code embedded in uWSGI, so this hook has no effect; use cmd:COMMAND to run a command", e.key, kind)
+			p.notice(e.position,
+				"%s: the %s: action targets code embedded in uWSGI, so this hook has no effect; use cmd:COMMAND to run a command", e.key, kind)
 			return nil
 		}
 		return errors.New("unknown action; use cmd:COMMAND, log:TEXT or alarm:NAME MESSAGE")
@@ -314,7 +490,8 @@ func (p *legionParser) setTiming(e entry) error {
 		case field != nil:
 			*field, err = parseDuration(kv.value)
 		default:
-			return fmt.Errorf("unknown key %s; valid keys are lease, renew, retry, soft, kill, stall, reap, grace, stop-grace, cleanup, offer and rho", quoteName(kv.key))
+			return fmt.Errorf("unknown key %s; valid keys are lease, renew, retry, soft, kill, stall, reap, grace, stop-grace, cleanup, "+
+				"offer and rho", quoteName(kv.key))
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", kv.key, err)
@@ -346,7 +523,8 @@ func (p *legionParser) finish(stopGrace time.Duration) {
 		}
 		at := p.definedAt[l.Name]
 		if expect := p.config.Cluster.Expect; expect > 0 && l.Quorum > expect {
-			p.notice(at, "legion %q has a quorum of %d but cluster-expect is %d; no lord can be elected until more nodes join", l.Name, l.Quorum, expect)
+			p.notice(at, "legion %q has a quorum of %d but cluster-expect is %d; no lord can be elected until more nodes join",
+				l.Name, l.Quorum, expect)
 		}
 	}
 }
@@ -366,7 +544,8 @@ func (p *legionParser) shareStopGrace(l *legion.Config, daemonsStopGrace time.Du
 		case daemonsStopGrace == 0:
 			d.StopGrace = explicit
 		case daemonsStopGrace != explicit:
-			p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: daemons of legion %q get %gs to stop, the shorter of this option (%gs) and the legion's stop-grace (%gs); one of the two is enough",
+			p.notice(p.seen["daemons-stop-grace"], "daemons-stop-grace: daemons of legion %q get %gs to stop, "+
+				"the shorter of this option (%gs) and the legion's stop-grace (%gs); one of the two is enough",
 				l.Name, min(explicit, daemonsStopGrace).Seconds(), daemonsStopGrace.Seconds(), explicit.Seconds())
 			return
 		}

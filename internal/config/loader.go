@@ -74,7 +74,12 @@ func (ld *loader) run() {
 			ld.warnPlaceholderClash(e)
 		case ld.parsers.python.passes(e.key):
 			app := &ld.parsers.python.app
-			app.Options = append(app.Options, wsgi.Option{Name: e.key, Value: e.value, Where: e.position.String(), Consequence: lookupUWSGIOption(e.key).reason})
+			app.Options = append(app.Options, wsgi.Option{
+				Name:        e.key,
+				Value:       e.value,
+				Where:       e.position.String(),
+				Consequence: lookupUWSGIOption(e.key).reason,
+			})
 			if slices.Contains(strings.Fields(asyncNames), e.key) && !parseBool(e.value) { // off, but uwsgi would still select the mode
 				app.Options = slices.DeleteFunc(app.Options, func(o wsgi.Option) bool { return o.Name == e.key })
 			}
@@ -202,7 +207,8 @@ func defaultNodeName() string {
 // one such address per router, but cohort has only one.
 func (ld *loader) warnOverriddenSubscriptionServer(e, winner entry) {
 	if ld.options[e.key].name == subscriptionServer && e.value != winner.value && e.fromCommandLine() == winner.fromCommandLine() {
-		ld.notice(e.position, "%s = %s is overridden by %s = %s (%s); cohort has only one subscription server, so subscribe every application to that address",
+		ld.notice(e.position, "%s = %s is overridden by %s = %s (%s); cohort has only one subscription server, "+
+			"so subscribe every application to that address",
 			e.key, e.value, winner.key, winner.value, winner.position)
 	}
 }

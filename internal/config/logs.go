@@ -42,26 +42,102 @@ func (c *Config) VerbatimLogs() (requests bool, daemon string) {
 func (p *logParser) options() []option {
 	l := &p.config.Logs
 	rows := []option{
-		{name: "logto", help: "FILE: write the log to this file instead of stderr; it is opened before dropping privileges. HOST:PORT is short for logger = socket:HOST:PORT", set: p.logTo(&l.File)},
-		{name: "logto2", help: "FILE: like logto, but opened after dropping privileges, so that the node can reopen it", set: p.logTo(&l.UnprivilegedFile)},
-		{name: "logger", help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: send the log to this destination instead of the default one. A logger with a NAME receives only the lines that log-route sends to it", kind: kindList, priority: true, set: addLogger(&l.Main)},
-		{name: "req-logger", aliases: []string{"logger-req"}, help: "KIND[:ARGS]: like logger, for the request log", kind: kindList, priority: true, set: addLogger(&l.Requests)},
-		{name: "log-syslog", help: "[IDENT]: short for logger = syslog:IDENT", priority: true, optional: true, set: addLoggerOf(&l.Main, "syslog:")},
+		{
+			name: "logto",
+			help: "FILE: write the log to this file instead of stderr; it is opened before dropping privileges. " +
+				"HOST:PORT is short for logger = socket:HOST:PORT",
+			set: p.logTo(&l.File),
+		},
+		{
+			name: "logto2",
+			help: "FILE: like logto, but opened after dropping privileges, so that the node can reopen it",
+			set:  p.logTo(&l.UnprivilegedFile),
+		},
+		{
+			name: "logger",
+			help: "[NAME ]file:FILE|syslog[:IDENT[,FACILITY]]|rsyslog:HOST[:PORT][,IDENT]|socket:HOST:PORT|stdio: " +
+				"send the log to this destination instead of the default one. " +
+				"A logger with a NAME receives only the lines that log-route sends to it",
+			kind:     kindList,
+			priority: true,
+			set:      addLogger(&l.Main),
+		},
+		{
+			name:     "req-logger",
+			aliases:  []string{"logger-req"},
+			help:     "KIND[:ARGS]: like logger, for the request log",
+			kind:     kindList,
+			priority: true,
+			set:      addLogger(&l.Requests),
+		},
+		{
+			name:     "log-syslog",
+			help:     "[IDENT]: short for logger = syslog:IDENT",
+			priority: true,
+			optional: true,
+			set:      addLoggerOf(&l.Main, "syslog:"),
+		},
 		{name: "log-socket", help: "HOST:PORT: short for logger = socket:HOST:PORT", priority: true, set: addLoggerOf(&l.Main, "socket:")},
-		{name: "log-route", help: "NAME REGEXP: send matching log lines to the named logger instead of the unnamed loggers", kind: kindList, set: p.addRoute(&l.Main)},
+		{
+			name: "log-route",
+			help: "NAME REGEXP: send matching log lines to the named logger instead of the unnamed loggers",
+			kind: kindList,
+			set:  p.addRoute(&l.Main),
+		},
 		{name: "log-req-route", help: "NAME REGEXP: like log-route, for the request log", kind: kindList, set: p.addRoute(&l.Requests)},
-		{name: "log-encoder", help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: transform each log line for all loggers, or only for the named one. The json and format templates can use ${msg}, ${msgnl}, ${unix}, ${millis}, ${micros} and ${strftime:FORMAT}", kind: kindList, set: p.addEncoder(&l.Main)},
-		{name: "log-prefix", help: "TEXT: prefix each log line with TEXT and a dash", set: func(e entry) error { return p.addEncoder(&l.Main)(entry{value: "prefix " + e.value + " - "}) }},
-		{name: "log-req-encoder", help: "KIND[:NAME] ARGS: like log-encoder, for the request log", kind: kindList, set: p.addEncoder(&l.Requests)},
+		{
+			name: "log-encoder",
+			help: "json|format|prefix|suffix|nl|gzip|compress[:NAME] ARGS: transform each log line for all loggers, " +
+				"or only for the named one. The json and format templates can use ${msg}, ${msgnl}, ${unix}, ${millis}, " +
+				"${micros} and ${strftime:FORMAT}",
+			kind: kindList,
+			set:  p.addEncoder(&l.Main),
+		},
+		{
+			name: "log-prefix",
+			help: "TEXT: prefix each log line with TEXT and a dash",
+			set:  func(e entry) error { return p.addEncoder(&l.Main)(entry{value: "prefix " + e.value + " - "}) },
+		},
+		{
+			name: "log-req-encoder",
+			help: "KIND[:NAME] ARGS: like log-encoder, for the request log",
+			kind: kindList,
+			set:  p.addEncoder(&l.Requests),
+		},
 		{name: "log-drain", help: "REGEXP: discard matching log lines", kind: kindList, set: addPattern(&l.Main.Drop)},
 		{name: "log-filter", help: "REGEXP: keep only matching log lines", kind: kindList, set: addPattern(&l.Main.Only)},
 		{name: "log-json", help: "write each log line as a JSON object", kind: kindBool, set: setBool(&p.config.LogJSON)},
 		{name: "log-debug", help: "enable debug logging", kind: kindBool, set: setBool(&p.config.LogDebug)},
-		{name: "log-maxsize", help: "SIZE: rotate a log file when it reaches this size", defaultText: "none", set: setSizeLimit(&l.Files.MaxSize, math.MaxInt)},
-		{name: "log-backupname", help: "FILE: name to which log-maxsize rotates the logto file; an existing file is overwritten", defaultText: "NAME.SECONDS", set: setString(&l.Files.Backup)},
-		{name: "logfile-chmod", help: "MODE: permissions of log files, such as 640", defaultText: "640 for new files", set: setLogMode(&l.Files.Mode)},
-		{name: "touch-logreopen", help: "FILE: reopen all logs, as on SIGUSR2, when this file is touched", kind: kindList, set: appendString(&l.TouchReopen)},
-		{name: "touch-logrotate", help: "FILE: rotate all log files when this file is touched", kind: kindList, set: appendString(&l.TouchRotate)},
+		{
+			name:        "log-maxsize",
+			help:        "SIZE: rotate a log file when it reaches this size",
+			defaultText: "none",
+			set:         setSizeLimit(&l.Files.MaxSize, math.MaxInt),
+		},
+		{
+			name:        "log-backupname",
+			help:        "FILE: name to which log-maxsize rotates the logto file; an existing file is overwritten",
+			defaultText: "NAME.SECONDS",
+			set:         setString(&l.Files.Backup),
+		},
+		{
+			name:        "logfile-chmod",
+			help:        "MODE: permissions of log files, such as 640",
+			defaultText: "640 for new files",
+			set:         setLogMode(&l.Files.Mode),
+		},
+		{
+			name: "touch-logreopen",
+			help: "FILE: reopen all logs, as on SIGUSR2, when this file is touched",
+			kind: kindList,
+			set:  appendString(&l.TouchReopen),
+		},
+		{
+			name: "touch-logrotate",
+			help: "FILE: rotate all log files when this file is touched",
+			kind: kindList,
+			set:  appendString(&l.TouchRotate),
+		},
 		{name: "log-reopen", help: "accepted; a reload always reopens the logs", kind: kindBool, noOp: true, set: ignore},
 	}
 	for i := range rows {

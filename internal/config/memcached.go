@@ -38,7 +38,8 @@ func (p *cacheParser) setMemcached(e entry) error {
 		}
 	}
 	if len(m.Allow) == 0 && !isLocalAddr(m.Addr) {
-		return fmt.Errorf("%s is not a loopback address, and the memcached protocol has no authentication; use 127.0.0.1 or a Unix socket, or list the clients in allow=CIDR", m.Addr)
+		return fmt.Errorf("%s is not a loopback address, and the memcached protocol has no authentication; "+
+			"use 127.0.0.1 or a Unix socket, or list the clients in allow=CIDR", m.Addr)
 	}
 	i := slices.IndexFunc(p.config.Caches, func(c cache.Spec) bool { return m.Cache == "" || c.Name == m.Cache })
 	switch {

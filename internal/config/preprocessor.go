@@ -69,7 +69,8 @@ func (pp *preprocessor) processEntry(s *sourceFile, e entry) {
 		s.block = nil
 	case pp.opensBlock(e.key):
 		b.nested++
-		pp.fail(e.position, fmt.Errorf("%s inside %s (opened at %s): blocks cannot be nested; close the outer block first", e.key, b.opener.key, b.opener.position))
+		pp.fail(e.position, fmt.Errorf("%s inside %s (opened at %s): blocks cannot be nested; close the outer block first",
+			e.key, b.opener.key, b.opener.position))
 	case e.key == "else" && b.nested == 0:
 		pp.enterElse(b, e)
 	case b.nested == 0:

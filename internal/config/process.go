@@ -22,9 +22,30 @@ func (p *processParser) options() []option {
 	c := p.config
 	return append([]option{
 		{name: "node", help: "NAME: name of this node", group: groupNode, defaultText: "host name", set: setName(&c.Node)},
-		{name: "data", help: "DIR: directory for persistent state", group: groupNode, defaultText: "./cohort-data/NODE if it exists, else $COHORT_DATA", set: setString(&c.Data)},
-		{name: "strict", help: "yes makes unknown option names an error even in [uwsgi]; no makes them a notice everywhere", group: groupNode, kind: kindBool, priority: true, set: p.setStrict},
-		{name: "plugin", aliases: []string{"plugins", "need-plugin", "need-plugins"}, help: "NAME,...: accepted; all cohort features are built in", group: groupNode, kind: kindList, noOp: true, set: setPlugins},
+		{
+			name:        "data",
+			help:        "DIR: directory for persistent state",
+			group:       groupNode,
+			defaultText: "./cohort-data/NODE if it exists, else $COHORT_DATA",
+			set:         setString(&c.Data),
+		},
+		{
+			name:     "strict",
+			help:     "yes makes unknown option names an error even in [uwsgi]; no makes them a notice everywhere",
+			group:    groupNode,
+			kind:     kindBool,
+			priority: true,
+			set:      p.setStrict,
+		},
+		{
+			name:    "plugin",
+			aliases: []string{"plugins", "need-plugin", "need-plugins"},
+			help:    "NAME,...: accepted; all cohort features are built in",
+			group:   groupNode,
+			kind:    kindList,
+			noOp:    true,
+			set:     setPlugins,
+		},
 		{name: "master", help: "accepted; a node is always its own master process", group: groupNode, kind: kindBool, noOp: true, set: ignore},
 		{name: "die-on-term", help: "accepted; SIGTERM always stops a node", group: groupNode, kind: kindBool, noOp: true, set: ignore},
 	}, p.processOptions()...)
@@ -52,20 +73,94 @@ func (p *processParser) processOptions() []option {
 	proc := &p.config.Process
 	proc.Umask = -1
 	return []option{
-		{name: "uid", aliases: []string{"immediate-uid"}, help: "USER: switch to this user at startup, after binding all addresses; requires root. The user's groups apply unless gid is set", group: groupNode, set: p.setUser},
+		{
+			name:    "uid",
+			aliases: []string{"immediate-uid"},
+			help: "USER: switch to this user at startup, after binding all addresses; requires root. " +
+				"The user's groups apply unless gid is set",
+			group: groupNode,
+			set:   p.setUser,
+		},
 		{name: "gid", aliases: []string{"immediate-gid"}, help: "GROUP: switch to this group at startup", group: groupNode, set: p.setGroup},
 		{name: "add-gid", help: "GROUP: add this supplementary group when switching to uid", group: groupNode, kind: kindList, set: p.addGroup},
 		{name: "umask", help: "MODE: umask for all files that the node creates, such as 027", group: groupNode, set: p.setUmask},
-		{name: "chdir", aliases: []string{"force-cwd"}, help: "DIRECTORY: working directory of the node, its daemons and its hooks. Certificate paths and data stay relative to the directory in which the node was started", group: groupNode, set: p.setDir},
-		{name: "pidfile", aliases: []string{"safe-pidfile"}, help: "FILE: write the node's PID to this file before dropping privileges", group: groupNode, set: setString(&proc.PIDFile)},
-		{name: "pidfile2", aliases: []string{"safe-pidfile2"}, help: "FILE: like pidfile, but written after dropping privileges, so that the node can remove it at exit", group: groupNode, set: setString(&proc.UnprivilegedPIDFile)},
-		{name: "master-fifo", help: "FILE: a FIFO that accepts one-letter commands, such as r (reload), q (stop) and s (status); see process.md. If there are several, writing a digit selects the active one", group: groupNode, kind: kindList, set: p.addFIFO},
-		{name: "vacuum", help: "accepted; a node always removes its sockets and pidfiles", group: groupNode, kind: kindBool, noOp: true, set: ignore},
-		{name: "touch-gracefully-stop", help: "FILE: shut the node down, as on SIGTERM, when this file is touched", group: groupNode, kind: kindList, set: appendString(&proc.TouchStop)},
-		{name: "touch-reload", aliases: []string{"touch-workers-reload", "touch-chain-reload", "fs-reload", "fs-brutal-reload"}, help: "FILE: when this file is touched, reload the configuration and restart the applications, mules and daemons. Smart daemons that belong to no legion keep running", group: groupNode, kind: kindList, set: appendString(&proc.TouchReload)},
-		{name: "env", help: "NAME=VALUE: set an environment variable for daemons, hooks and CGI scripts", group: groupNode, kind: kindList, set: p.setEnv},
-		{name: "envdir", aliases: []string{"early-envdir"}, help: "DIRECTORY: set one environment variable per file in this directory: the file name is the name, and the first line is the value", group: groupNode, kind: kindList, set: p.setEnvDir},
-		{name: "unenv", help: "NAME: remove this environment variable for daemons and hooks", group: groupNode, kind: kindList, set: p.setUnenv},
+		{
+			name:    "chdir",
+			aliases: []string{"force-cwd"},
+			help: "DIRECTORY: working directory of the node, its daemons and its hooks. " +
+				"Certificate paths and data stay relative to the directory in which the node was started",
+			group: groupNode,
+			set:   p.setDir,
+		},
+		{
+			name:    "pidfile",
+			aliases: []string{"safe-pidfile"},
+			help:    "FILE: write the node's PID to this file before dropping privileges",
+			group:   groupNode,
+			set:     setString(&proc.PIDFile),
+		},
+		{
+			name:    "pidfile2",
+			aliases: []string{"safe-pidfile2"},
+			help:    "FILE: like pidfile, but written after dropping privileges, so that the node can remove it at exit",
+			group:   groupNode,
+			set:     setString(&proc.UnprivilegedPIDFile),
+		},
+		{
+			name: "master-fifo",
+			help: "FILE: a FIFO that accepts one-letter commands, such as r (reload), q (stop) and s (status); see process.md. " +
+				"If there are several, writing a digit selects the active one",
+			group: groupNode,
+			kind:  kindList,
+			set:   p.addFIFO,
+		},
+		{
+			name:  "vacuum",
+			help:  "accepted; a node always removes its sockets and pidfiles",
+			group: groupNode,
+			kind:  kindBool,
+			noOp:  true,
+			set:   ignore,
+		},
+		{
+			name:  "touch-gracefully-stop",
+			help:  "FILE: shut the node down, as on SIGTERM, when this file is touched",
+			group: groupNode,
+			kind:  kindList,
+			set:   appendString(&proc.TouchStop),
+		},
+		{
+			name:    "touch-reload",
+			aliases: []string{"touch-workers-reload", "touch-chain-reload", "fs-reload", "fs-brutal-reload"},
+			help: "FILE: when this file is touched, reload the configuration and restart the applications, mules and daemons. " +
+				"Smart daemons that belong to no legion keep running",
+			group: groupNode,
+			kind:  kindList,
+			set:   appendString(&proc.TouchReload),
+		},
+		{
+			name:  "env",
+			help:  "NAME=VALUE: set an environment variable for daemons, hooks and CGI scripts",
+			group: groupNode,
+			kind:  kindList,
+			set:   p.setEnv,
+		},
+		{
+			name:    "envdir",
+			aliases: []string{"early-envdir"},
+			help: "DIRECTORY: set one environment variable per file in this directory: the file name is the name, " +
+				"and the first line is the value",
+			group: groupNode,
+			kind:  kindList,
+			set:   p.setEnvDir,
+		},
+		{
+			name:  "unenv",
+			help:  "NAME: remove this environment variable for daemons and hooks",
+			group: groupNode,
+			kind:  kindList,
+			set:   p.setUnenv,
+		},
 	}
 }
 

@@ -43,8 +43,18 @@ const (
 // options returns the option definitions for Python applications.
 func (p *pythonParser) options() []option {
 	rows := append([]option{
-		{name: "module", aliases: []string{"wsgi"}, help: "MODULE[:CALLABLE]: run this Python WSGI application under an installed server, and proxy requests to it", set: p.setModule},
-		{name: "wsgi-file", aliases: []string{"file"}, help: "FILE: like module, but load the application from this file. With both, the file is loaded if the module fails", set: p.setFile},
+		{
+			name:    "module",
+			aliases: []string{"wsgi"},
+			help:    "MODULE[:CALLABLE]: run this Python WSGI application under an installed server, and proxy requests to it",
+			set:     p.setModule,
+		},
+		{
+			name:    "wsgi-file",
+			aliases: []string{"file"},
+			help:    "FILE: like module, but load the application from this file. With both, the file is loaded if the module fails",
+			set:     p.setFile,
+		},
 		{name: "paste", help: "config:FILE: like module, but load the application with PasteDeploy", set: p.setPaste},
 	}, p.serverOptions()...)
 	for i := range rows {
@@ -57,21 +67,90 @@ func (p *pythonParser) options() []option {
 func (p *pythonParser) serverOptions() []option {
 	a := &p.app
 	return []option{
-		{name: "callable", help: "NAME: the object in a module or file that is the Python application", defaultText: "application", set: p.setCallable},
-		{name: "wsgi-server", help: "auto|gunicorn|uwsgi: the server that runs Python applications. auto prefers a uwsgi that can load the application's Python", defaultText: "auto", set: p.setServer},
-		{name: "virtualenv", aliases: []string{"home", "venv", "pyhome"}, help: "DIRECTORY: virtual environment of the Python application", set: setString(&a.Virtualenv)},
-		{name: "pythonpath", aliases: []string{"python-path", "pp"}, help: "DIRECTORY: add this directory or glob to the front of the Python module search path", kind: kindList, set: appendString(&a.PythonPath)},
-		{name: "import", aliases: []string{"pyimport", "py-import", "python-import"}, help: "MODULE|FILE: import this before the Python application", kind: kindList, set: appendString(&a.Imports)},
-		{name: "chdir2", help: "DIRECTORY: working directory of the Python application after it has been loaded, relative to chdir", set: setString(&a.DirAfterLoad)},
+		{
+			name:        "callable",
+			help:        "NAME: the object in a module or file that is the Python application",
+			defaultText: "application",
+			set:         p.setCallable,
+		},
+		{
+			name: "wsgi-server",
+			help: "auto|gunicorn|uwsgi: the server that runs Python applications. " +
+				"auto prefers a uwsgi that can load the application's Python",
+			defaultText: "auto",
+			set:         p.setServer,
+		},
+		{
+			name:    "virtualenv",
+			aliases: []string{"home", "venv", "pyhome"},
+			help:    "DIRECTORY: virtual environment of the Python application",
+			set:     setString(&a.Virtualenv),
+		},
+		{
+			name:    "pythonpath",
+			aliases: []string{"python-path", "pp"},
+			help:    "DIRECTORY: add this directory or glob to the front of the Python module search path",
+			kind:    kindList,
+			set:     appendString(&a.PythonPath),
+		},
+		{
+			name:    "import",
+			aliases: []string{"pyimport", "py-import", "python-import"},
+			help:    "MODULE|FILE: import this before the Python application",
+			kind:    kindList,
+			set:     appendString(&a.Imports),
+		},
+		{
+			name: "chdir2",
+			help: "DIRECTORY: working directory of the Python application after it has been loaded, relative to chdir",
+			set:  setString(&a.DirAfterLoad),
+		},
 		{name: "pyargv", help: "ARGS: the arguments in sys.argv of the Python application", set: setString(&a.Argv)},
 		{name: "locale", help: "NAME: locale of the Python application (LC_ALL)", set: setString(&a.Locale)},
-		{name: "processes", aliases: []string{"workers"}, help: "N: worker processes of the Python application", defaultText: "1", set: setInt(&a.Processes, 0, maxWorkers)},
-		{name: "threads", help: "N: threads in each worker process of the Python application", defaultText: "1", set: setInt(&a.Threads, 0, maxWorkers)},
-		{name: "lazy-apps", aliases: []string{"lazy"}, help: "import the Python application in each worker process, not once before the fork", kind: kindBool, set: setBool(&a.Lazy)},
-		{name: "need-app", help: "shut down the node if the Python application fails to load or its server exits. Otherwise an application that fails to load responds with 500", kind: kindBool, set: setBool(&a.Required)},
-		{name: "max-requests", help: "N: replace a Python worker process after this many requests", defaultText: "no limit", set: setInt(&a.MaxRequests, 0, 1<<31-1)},
-		{name: "max-requests-delta", help: "N: add a random number up to N to the max-requests of each worker; gunicorn only", set: setInt(&a.MaxRequestsDelta, 0, 1<<31-1)},
-		{name: "worker-reload-mercy", help: "TIME: how long the Python application may take to finish its requests when it is restarted or stopped", defaultText: "60s", set: setPositiveDuration(&a.Mercy)},
+		{
+			name:        "processes",
+			aliases:     []string{"workers"},
+			help:        "N: worker processes of the Python application",
+			defaultText: "1",
+			set:         setInt(&a.Processes, 0, maxWorkers),
+		},
+		{
+			name:        "threads",
+			help:        "N: threads in each worker process of the Python application",
+			defaultText: "1",
+			set:         setInt(&a.Threads, 0, maxWorkers),
+		},
+		{
+			name:    "lazy-apps",
+			aliases: []string{"lazy"},
+			help:    "import the Python application in each worker process, not once before the fork",
+			kind:    kindBool,
+			set:     setBool(&a.Lazy),
+		},
+		{
+			name: "need-app",
+			help: "shut down the node if the Python application fails to load or its server exits. " +
+				"Otherwise an application that fails to load responds with 500",
+			kind: kindBool,
+			set:  setBool(&a.Required),
+		},
+		{
+			name:        "max-requests",
+			help:        "N: replace a Python worker process after this many requests",
+			defaultText: "no limit",
+			set:         setInt(&a.MaxRequests, 0, 1<<31-1),
+		},
+		{
+			name: "max-requests-delta",
+			help: "N: add a random number up to N to the max-requests of each worker; gunicorn only",
+			set:  setInt(&a.MaxRequestsDelta, 0, 1<<31-1),
+		},
+		{
+			name:        "worker-reload-mercy",
+			help:        "TIME: how long the Python application may take to finish its requests when it is restarted or stopped",
+			defaultText: "60s",
+			set:         setPositiveDuration(&a.Mercy),
+		},
 	}
 }
 
@@ -210,7 +289,8 @@ func (p *pythonParser) finishTimeouts() {
 // one that runs in a separate server.
 func (p *pythonParser) noticeIneffectiveOptions() {
 	if p.config.Gateway.IgnoreScriptName {
-		p.notice(p.seen["ignore-script-name"], "ignore-script-name only affects which mount is selected; a Python application still receives the prefix of its mount in SCRIPT_NAME")
+		p.notice(p.seen["ignore-script-name"], "ignore-script-name only affects which mount is selected; "+
+			"a Python application still receives the prefix of its mount in SCRIPT_NAME")
 	}
 	for _, s := range p.config.Options {
 		if !strings.Contains(s.Name, "route") {
@@ -218,7 +298,9 @@ func (p *pythonParser) noticeIneffectiveOptions() {
 		}
 		for word := range strings.FieldsSeq(s.value) {
 			if action, _, ok := strings.Cut(word, ":"); ok && slices.Contains([]string{"setapp", "setfile", "sethome"}, action) {
-				p.notice(position{s.File, s.Line}, "%s: does not select or load a Python application; define it with mount, and select it by path or with setscriptname:", action)
+				p.notice(position{s.File, s.Line},
+					"%s: does not select or load a Python application; define it with mount, and select it by path or with setscriptname:",
+					action)
 			}
 		}
 	}
@@ -257,7 +339,8 @@ func (c *Config) movePostForkHooks(a *wsgi.App, s wsgi.Server) (notices []string
 		if moves {
 			a.Options = append(a.Options, wsgi.Option{Name: h.Option, Value: h.Handler + ":" + h.Args, Where: h.Where})
 		} else if h.Option == "hook-post-fork" {
-			notices = append(notices, h.Where+": hook-post-fork runs once in the node, not in each Python worker; use lazy-apps to initialize each worker")
+			notices = append(notices,
+				h.Where+": hook-post-fork runs once in the node, not in each Python worker; use lazy-apps to initialize each worker")
 		}
 		return moves
 	})
@@ -299,7 +382,8 @@ func (c *Config) ResolvePython(environ []string) (notices []string, err error) {
 	c.setPythonTarget(server.Protocol() + ":" + a.Socket)
 
 	if server.Kind == wsgi.UWSGI && a.MaxRequestsDelta > 0 {
-		notices = append(notices, d.Where+": max-requests-delta has no effect: the application runs under uwsgi, which does not have it in version 2.0")
+		notices = append(notices,
+			d.Where+": max-requests-delta has no effect: the application runs under uwsgi, which does not have it in version 2.0")
 	}
 	if server.Kind == wsgi.Gunicorn && slices.ContainsFunc(environ, func(v string) bool { return strings.HasPrefix(v, "GUNICORN_CMD_ARGS=") }) {
 		notices = append(notices, d.Where+": GUNICORN_CMD_ARGS has no effect: to run gunicorn with options of your own, use app with cmd=")

@@ -58,25 +58,147 @@ func (p *ruleParser) options() []option {
 func (p *ruleParser) responseOptions() []option {
 	c := p.config
 	return []option{
-		{name: "add-header", help: "NAME:VALUE: add this header to every response, after all other headers", group: groupRules, kind: kindList, set: p.setAddHeader},
-		{name: "rem-header", aliases: []string{"del-header"}, help: "NAME: remove this header from every response, unless addheader: or add-header sets it", group: groupRules, kind: kindList, set: p.headerOption(router.DropHeader)},
-		{name: "collect-header", aliases: []string{"response-header-collect"}, help: "HEADER VARIABLE: copy this response header to a variable before the response-route rules run", group: groupRules, kind: kindList, set: p.headerOption(router.CollectHeader)},
-		{name: "pull-header", help: "HEADER VARIABLE: like collect-header, and remove the header from the response", group: groupRules, kind: kindList, set: p.headerOption(router.PullHeader)},
-		{name: "log-format", aliases: []string{"logformat"}, help: "TEXT: format of request log lines, with variables such as %(method), %(uri), %(status), %(addr) and %(msecs); %(NAME) is the value set by logvar:NAME=VALUE", group: groupRules, defaultText: "uWSGI's format", template: true, set: p.setLogFormat},
-		{name: "disable-logging", help: "do not log requests, except those selected by log-4xx, log-5xx, log-slow, log-zero and log-big", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.Disabled)},
-		{name: "log-4xx", help: "log requests with a 4xx status despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.Status4xx)},
-		{name: "log-5xx", help: "log requests with a 5xx status despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.Status5xx)},
-		{name: "log-slow", help: "MILLISECONDS: log requests that take at least this long despite disable-logging", group: groupRules, set: p.setLogSlow},
-		{name: "log-zero", help: "log requests with an empty response body despite disable-logging", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.EmptyBody)},
-		{name: "log-big", help: "SIZE: log requests with a response of at least this size despite disable-logging", group: groupRules, set: setSize(&c.Router.LogFilter.MinBodyBytes, maxBodySize)},
-		{name: "log-x-forwarded-for", help: "log the address in X-Forwarded-For; clients can forge it unless a reverse proxy sets it", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogFilter.UseForwardedFor)},
-		{name: "http-path-info-no-decode-slashes", help: "leave %2f undecoded in PATH_INFO, for applications that distinguish it from a slash; where authentication is configured, rule conditions still see a slash", group: groupRules, kind: kindBool, set: setBool(&c.Router.KeepEncodedSlashes)},
-		{name: "auth-throttle", help: "ip=N/SECONDS,user=N/SECONDS,pair=N/SECONDS,ban=SECONDS,scope=cluster|node, or off: limits on failed logins per client address, per user, and per pair of user and address; see auth-reference.md", group: groupRules, defaultText: auth.DefaultThrottle, set: p.setThrottle},
-		{name: "error-page-403", help: "FILE: HTML page for 403 responses that cohort generates itself, not a rule or an upstream; the first FILE that exists is used", group: groupRules, kind: kindList, set: p.setErrorPage(403)},
-		{name: "error-page-404", help: "FILE: like error-page-403, for 404 responses", group: groupRules, kind: kindList, set: p.setErrorPage(404)},
-		{name: "error-page-500", help: "FILE: like error-page-403, for responses with status 500 and above", group: groupRules, kind: kindList, set: p.setErrorPage(500)},
-		{name: "metric", help: "name=NAME[,initial_value=N][,scope=cluster]: define a metric for metricinc: and related actions and for ${metric[NAME]}; with scope=cluster, all nodes share its value", group: groupRules, kind: kindList, set: p.setMetric},
-		{name: "router-list", aliases: []string{"routers-list"}, help: "log the available routing actions, conditions and variables at startup", group: groupRules, kind: kindBool, set: setBool(&c.Router.LogRegistry)},
+		{
+			name:  "add-header",
+			help:  "NAME:VALUE: add this header to every response, after all other headers",
+			group: groupRules,
+			kind:  kindList,
+			set:   p.setAddHeader,
+		},
+		{
+			name:    "rem-header",
+			aliases: []string{"del-header"},
+			help:    "NAME: remove this header from every response, unless addheader: or add-header sets it",
+			group:   groupRules,
+			kind:    kindList,
+			set:     p.headerOption(router.DropHeader),
+		},
+		{
+			name:    "collect-header",
+			aliases: []string{"response-header-collect"},
+			help:    "HEADER VARIABLE: copy this response header to a variable before the response-route rules run",
+			group:   groupRules,
+			kind:    kindList,
+			set:     p.headerOption(router.CollectHeader),
+		},
+		{
+			name:  "pull-header",
+			help:  "HEADER VARIABLE: like collect-header, and remove the header from the response",
+			group: groupRules,
+			kind:  kindList,
+			set:   p.headerOption(router.PullHeader),
+		},
+		{
+			name:    "log-format",
+			aliases: []string{"logformat"},
+			help: "TEXT: format of request log lines, with variables such as %(method), %(uri), %(status), %(addr) and %(msecs); " +
+				"%(NAME) is the value set by logvar:NAME=VALUE",
+			group:       groupRules,
+			defaultText: "uWSGI's format",
+			template:    true,
+			set:         p.setLogFormat,
+		},
+		{
+			name:  "disable-logging",
+			help:  "do not log requests, except those selected by log-4xx, log-5xx, log-slow, log-zero and log-big",
+			group: groupRules,
+			kind:  kindBool,
+			set:   setBool(&c.Router.LogFilter.Disabled),
+		},
+		{
+			name:  "log-4xx",
+			help:  "log requests with a 4xx status despite disable-logging",
+			group: groupRules,
+			kind:  kindBool,
+			set:   setBool(&c.Router.LogFilter.Status4xx),
+		},
+		{
+			name:  "log-5xx",
+			help:  "log requests with a 5xx status despite disable-logging",
+			group: groupRules,
+			kind:  kindBool,
+			set:   setBool(&c.Router.LogFilter.Status5xx),
+		},
+		{
+			name:  "log-slow",
+			help:  "MILLISECONDS: log requests that take at least this long despite disable-logging",
+			group: groupRules,
+			set:   p.setLogSlow,
+		},
+		{
+			name:  "log-zero",
+			help:  "log requests with an empty response body despite disable-logging",
+			group: groupRules,
+			kind:  kindBool,
+			set:   setBool(&c.Router.LogFilter.EmptyBody),
+		},
+		{
+			name:  "log-big",
+			help:  "SIZE: log requests with a response of at least this size despite disable-logging",
+			group: groupRules,
+			set:   setSize(&c.Router.LogFilter.MinBodyBytes, maxBodySize),
+		},
+		{
+			name:  "log-x-forwarded-for",
+			help:  "log the address in X-Forwarded-For; clients can forge it unless a reverse proxy sets it",
+			group: groupRules,
+			kind:  kindBool,
+			set:   setBool(&c.Router.LogFilter.UseForwardedFor),
+		},
+		{
+			name: "http-path-info-no-decode-slashes",
+			help: "leave %2f undecoded in PATH_INFO, for applications that distinguish it from a slash; " +
+				"where authentication is configured, rule conditions still see a slash",
+			group: groupRules,
+			kind:  kindBool,
+			set:   setBool(&c.Router.KeepEncodedSlashes),
+		},
+		{
+			name: "auth-throttle",
+			help: "ip=N/SECONDS,user=N/SECONDS,pair=N/SECONDS,ban=SECONDS,scope=cluster|node, or off: " +
+				"limits on failed logins per client address, per user, and per pair of user and address; see auth-reference.md",
+			group:       groupRules,
+			defaultText: auth.DefaultThrottle,
+			set:         p.setThrottle,
+		},
+		{
+			name: "error-page-403",
+			help: "FILE: HTML page for 403 responses that cohort generates itself, not a rule or an upstream; " +
+				"the first FILE that exists is used",
+			group: groupRules,
+			kind:  kindList,
+			set:   p.setErrorPage(403),
+		},
+		{
+			name:  "error-page-404",
+			help:  "FILE: like error-page-403, for 404 responses",
+			group: groupRules,
+			kind:  kindList,
+			set:   p.setErrorPage(404),
+		},
+		{
+			name:  "error-page-500",
+			help:  "FILE: like error-page-403, for responses with status 500 and above",
+			group: groupRules,
+			kind:  kindList,
+			set:   p.setErrorPage(500),
+		},
+		{
+			name: "metric",
+			help: "name=NAME[,initial_value=N][,scope=cluster]: define a metric for metricinc: " +
+				"and related actions and for ${metric[NAME]}; with scope=cluster, all nodes share its value",
+			group: groupRules,
+			kind:  kindList,
+			set:   p.setMetric,
+		},
+		{
+			name:    "router-list",
+			aliases: []string{"routers-list"},
+			help:    "log the available routing actions, conditions and variables at startup",
+			group:   groupRules,
+			kind:    kindBool,
+			set:     setBool(&c.Router.LogRegistry),
+		},
 	}
 }
 
@@ -116,7 +238,11 @@ func (p *ruleParser) setLogFormat(e entry) error {
 
 func (p *ruleParser) setErrorPage(status int) func(entry) error {
 	return func(e entry) error {
-		p.config.Router.ErrorPages = append(p.config.Router.ErrorPages, router.ErrorPage{Status: status, File: e.value, Where: e.position.String()})
+		p.config.Router.ErrorPages = append(p.config.Router.ErrorPages, router.ErrorPage{
+			Status: status,
+			File:   e.value,
+			Where:  e.position.String(),
+		})
 		return nil
 	}
 }
@@ -158,7 +284,8 @@ func (p *ruleParser) setMetric(e entry) error {
 	}
 	switch {
 	case spec.Shared && spec.Initial != 0:
-		return errors.New("initial_value cannot be combined with scope=cluster; a cluster-wide metric is independent of this node and starts at 0")
+		return errors.New("initial_value cannot be combined with scope=cluster; " +
+			"a cluster-wide metric is independent of this node and starts at 0")
 	case spec.Shared && len(spec.Name) > router.MaxMetricNameLen:
 		return fmt.Errorf("the name of a cluster-wide metric is limited to %d bytes", router.MaxMetricNameLen)
 	}

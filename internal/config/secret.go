@@ -130,7 +130,8 @@ func (ld *loader) noticeStaticDirsInData() {
 			dir = filepath.Join(c.Process.Dir, dir)
 		}
 		if abs, err := filepath.Abs(dir); err == nil && within(data, abs) {
-			ld.notice(cmp.Or(ld.seen["data"], ld.mainFile), "the static directory %s is inside the data directory, whose files are never served; use separate directories", dir)
+			ld.notice(cmp.Or(ld.seen["data"], ld.mainFile),
+				"the static directory %s is inside the data directory, whose files are never served; use separate directories", dir)
 		}
 	}
 }

@@ -78,7 +78,8 @@ func (pp *preprocessor) include(parent *sourceFile, at entry, name string, f syn
 	if err == nil {
 		pp.files++
 		if pp.files > maxFiles || s.depth() > maxIncludeDepth {
-			pp.abort(at.position, fmt.Errorf("%s: too many files: the limit is %d in total and %d levels of includes", syntax.Label(at.key), maxFiles, maxIncludeDepth))
+			pp.abort(at.position, fmt.Errorf("%s: too many files: the limit is %d in total and %d levels of includes",
+				syntax.Label(at.key), maxFiles, maxIncludeDepth))
 			return
 		}
 		var text string

@@ -22,13 +22,35 @@ type statsParser struct {
 func (p *statsParser) options() []option {
 	s := &p.config.Stats
 	rows := []option{
-		{name: "stats", aliases: []string{"stats-server"}, help: "HOST:PORT|PATH|@NAME: serve uWSGI-compatible JSON statistics on this address, for tools such as uwsgitop; :PORT listens on loopback only", set: p.statsAddress(&s.Addr, &s.Where)},
+		{
+			name:    "stats",
+			aliases: []string{"stats-server"},
+			help: "HOST:PORT|PATH|@NAME: serve uWSGI-compatible JSON statistics on this address, for tools such as uwsgitop; " +
+				":PORT listens on loopback only",
+			set: p.statsAddress(&s.Addr, &s.Where),
+		},
 		{name: "stats-http", help: "serve the statistics over HTTP, for browsers", kind: kindBool, set: setBool(&s.HTTP)},
-		{name: "stats-minified", aliases: []string{"stats-min"}, help: "write the statistics on one line", kind: kindBool, set: setBool(&s.Minified)},
+		{
+			name:    "stats-minified",
+			aliases: []string{"stats-min"},
+			help:    "write the statistics on one line",
+			kind:    kindBool,
+			set:     setBool(&s.Minified),
+		},
 		{name: "stats-no-cores", help: "omit the cores (request slots) from the statistics", kind: kindBool, set: setBool(&s.NoCores)},
 		{name: "stats-no-metrics", help: "omit the metrics from the statistics", kind: kindBool, set: setBool(&s.NoMetrics)},
-		{name: "stats-vars", help: "include the variables of in-flight requests, except those that may be sensitive", kind: kindBool, set: setBool(&s.Vars)},
-		{name: "http-metrics", help: "HOST:PORT|PATH: serve Prometheus metrics at /metrics, and the health checks /livez and /readyz, on this address; :PORT listens on loopback only", set: p.statsAddress(&s.MetricsAddr, &s.MetricsWhere)},
+		{
+			name: "stats-vars",
+			help: "include the variables of in-flight requests, except those that may be sensitive",
+			kind: kindBool,
+			set:  setBool(&s.Vars),
+		},
+		{
+			name: "http-metrics",
+			help: "HOST:PORT|PATH: serve Prometheus metrics at /metrics, and the health checks /livez and /readyz, on this address; " +
+				":PORT listens on loopback only",
+			set: p.statsAddress(&s.MetricsAddr, &s.MetricsWhere),
+		},
 		{name: "enable-metrics", help: "accepted; metrics are always enabled", kind: kindBool, noOp: true, set: ignore},
 	}
 	rows = append(rows, p.pushOptions()...)
@@ -48,22 +70,72 @@ func (p *statsParser) pushOptions() []option {
 	c.Root = "uwsgi"
 	c.IdleAverage = "last"
 	return []option{
-		{name: "stats-push", help: "statsd:HOST:PORT[,PREFIX]: push uWSGI's metrics to a StatsD server", defaultText: "PREFIX is uwsgi", kind: kindList, set: p.setPush},
-		{name: "stats-pusher-default-freq", aliases: []string{"stats-pushers-default-freq"}, help: "TIME: interval between pushes to StatsD", defaultText: "3s", set: setPositiveDuration(&s.PushEvery)},
+		{
+			name:        "stats-push",
+			help:        "statsd:HOST:PORT[,PREFIX]: push uWSGI's metrics to a StatsD server",
+			defaultText: "PREFIX is uwsgi",
+			kind:        kindList,
+			set:         p.setPush,
+		},
+		{
+			name:        "stats-pusher-default-freq",
+			aliases:     []string{"stats-pushers-default-freq"},
+			help:        "TIME: interval between pushes to StatsD",
+			defaultText: "3s",
+			set:         setPositiveDuration(&s.PushEvery),
+		},
 		{name: "carbon", help: "HOST:PORT: push uWSGI's statistics to a Graphite (Carbon) server", kind: kindList, set: func(e entry) error {
 			c.Servers = append(c.Servers, e.value)
 			return checkHostPort(e.value, false)
 		}},
 		{name: "carbon-freq", help: "TIME: interval between pushes to Graphite", defaultText: "60s", set: setPositiveDuration(&c.Every)},
 		{name: "carbon-timeout", help: "TIME: timeout for one push to Graphite", defaultText: "3s", set: setPositiveDuration(&c.Timeout)},
-		{name: "carbon-root", help: "NAME: first component of Graphite metric names, which have the form ROOT.HOST.ID.NAME", defaultText: "uwsgi", set: setString(&c.Root)},
-		{name: "carbon-id", help: "NAME: the ID component of Graphite metric names", defaultText: "the first listen address, with _ for dots", set: setString(&c.ID)},
-		{name: "carbon-hostname-dots", help: "TEXT: replace dots in the HOST component with this text", defaultText: "dots are kept", set: setString(&c.DotReplacement)},
-		{name: "carbon-idle-avg", help: "last|zero|none: value of avg_rt for an interval without requests", defaultText: "last", set: p.setCarbonIdleAvg},
-		{name: "carbon-no-workers", help: "omit the per-worker statistics, which equal those of the node", kind: kindBool, set: setBool(&c.NoWorkers)},
+		{
+			name:        "carbon-root",
+			help:        "NAME: first component of Graphite metric names, which have the form ROOT.HOST.ID.NAME",
+			defaultText: "uwsgi",
+			set:         setString(&c.Root),
+		},
+		{
+			name:        "carbon-id",
+			help:        "NAME: the ID component of Graphite metric names",
+			defaultText: "the first listen address, with _ for dots",
+			set:         setString(&c.ID),
+		},
+		{
+			name:        "carbon-hostname-dots",
+			help:        "TEXT: replace dots in the HOST component with this text",
+			defaultText: "dots are kept",
+			set:         setString(&c.DotReplacement),
+		},
+		{
+			name:        "carbon-idle-avg",
+			help:        "last|zero|none: value of avg_rt for an interval without requests",
+			defaultText: "last",
+			set:         p.setCarbonIdleAvg,
+		},
+		{
+			name: "carbon-no-workers",
+			help: "omit the per-worker statistics, which equal those of the node",
+			kind: kindBool,
+			set:  setBool(&c.NoWorkers),
+		},
 		{name: "carbon-use-metrics", help: "also push all metrics to Graphite", kind: kindBool, set: setBool(&c.Metrics)},
-		{name: "carbon-name-resolve", aliases: []string{"carbon-resolve-names"}, help: "accepted; host names are always resolved", kind: kindBool, noOp: true, set: ignore},
-		{name: "carbon-max-retry", aliases: []string{"carbon-retry-delay"}, help: "N: accepted; a failed server is retried after carbon-freq", noOp: true, set: ignore},
+		{
+			name:    "carbon-name-resolve",
+			aliases: []string{"carbon-resolve-names"},
+			help:    "accepted; host names are always resolved",
+			kind:    kindBool,
+			noOp:    true,
+			set:     ignore,
+		},
+		{
+			name:    "carbon-max-retry",
+			aliases: []string{"carbon-retry-delay"},
+			help:    "N: accepted; a failed server is retried after carbon-freq",
+			noOp:    true,
+			set:     ignore,
+		},
 	}
 }
 
@@ -125,7 +197,11 @@ func (c *Config) Addresses() []Address {
 func (c *Config) allListeners() gateway.Config {
 	g := c.Gateway
 	g.Listen = slices.Clone(g.Listen)
-	for _, l := range []gateway.ListenerConfig{c.API.Listen, {Addr: c.Stats.Addr, Where: c.Stats.Where}, {Addr: c.Stats.MetricsAddr, Where: c.Stats.MetricsWhere}} {
+	for _, l := range []gateway.ListenerConfig{
+		c.API.Listen,
+		{Addr: c.Stats.Addr, Where: c.Stats.Where},
+		{Addr: c.Stats.MetricsAddr, Where: c.Stats.MetricsWhere},
+	} {
 		if l.Where != "" {
 			g.Listen = append(g.Listen, l)
 		}

@@ -33,7 +33,8 @@ var commonPlaceholders = []string{"app", "cluster", "data", "node"}
 // uWSGI has no such option, so the author may not have meant to set it.
 func (ld *loader) warnPlaceholderClash(e entry) {
 	if e.section == "uwsgi" && ld.used[e.key] && slices.Contains(commonPlaceholders, e.key) {
-		ld.notice(e.position, "%s is a cohort option and is also used as %%(%s); rename it if it is only a placeholder, or move it to [cohort]", e.key, e.key)
+		ld.notice(e.position,
+			"%s is a cohort option and is also used as %%(%s); rename it if it is only a placeholder, or move it to [cohort]", e.key, e.key)
 	}
 }
 

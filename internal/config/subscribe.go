@@ -25,7 +25,8 @@ func (p *gatewayParser) setSubscriptions(e entry) error {
 		if isRemotelyReachable(e.value) {
 			sender = "any host that can send to this address"
 		}
-		p.notice(e.position, "%s = %s: %s can subscribe and receive client requests; set subscriptions-sign-check. Without it, subscriptions are rejected if they name a Unix socket or if http-to is set", e.key, e.value, sender)
+		p.notice(e.position, "%s = %s: %s can subscribe and receive client requests; set subscriptions-sign-check. Without it, "+
+			"subscriptions are rejected if they name a Unix socket or if http-to is set", e.key, e.value, sender)
 	}
 	return nil
 }

@@ -43,7 +43,8 @@ func (c *Config) Summary() []string {
 			where = "on the lord of " + j.Legion
 		}
 		next := j.Schedule.Next(time.Now(), j.Zone)
-		lines = append(lines, fmt.Sprintf("job %s %s, %s, next at %s: %s", j.Name, where, j.Schedule, next.Format(time.DateTime+" MST"), MaskCommand(j.Command)))
+		lines = append(lines, fmt.Sprintf("job %s %s, %s, next at %s: %s",
+			j.Name, where, j.Schedule, next.Format(time.DateTime+" MST"), MaskCommand(j.Command)))
 	}
 	for _, l := range c.Gateway.Listen {
 		kind := "http"

@@ -16,7 +16,13 @@ const (
 func (k optionKind) single() bool { return k == kindSingle || k == kindBool }
 
 func (k optionKind) String() string {
-	return [...]string{"last value wins", "boolean; last value wins", "takes no value", "all values apply", "all values apply; the command line replaces the file"}[k]
+	return [...]string{
+		"last value wins",
+		"boolean; last value wins",
+		"takes no value",
+		"all values apply",
+		"all values apply; the command line replaces the file",
+	}[k]
 }
 
 // option is the definition of a configuration option or a preprocessor directive.
@@ -72,7 +78,10 @@ func buildOptionTable(ld *loader) []option {
 
 // Groups returns the names of the option groups in help order.
 func Groups() []string {
-	return []string{groupCluster, groupLegions, groupLimits, groupNode, groupLogs, groupCaches, groupDaemons, groupGateway, groupWebDAV, groupRules, groupAlarms, groupStats, groupLanguage}
+	return []string{
+		groupCluster, groupLegions, groupLimits, groupNode, groupLogs, groupCaches, groupDaemons, groupGateway,
+		groupWebDAV, groupRules, groupAlarms, groupStats, groupLanguage,
+	}
 }
 
 func groupRank(group string) int { return slices.Index(Groups(), group) }

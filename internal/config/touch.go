@@ -19,12 +19,51 @@ type touchParser struct {
 func (p *touchParser) options() []option {
 	c := &p.config.Touch
 	return []option{
-		{name: "touch-exec", aliases: []string{"exec-on-touch"}, help: "FILE COMMAND: run a command when the file is touched, created or replaced", group: groupDaemons, kind: kindList, set: func(e entry) error { return p.addTouch(e, "", e.value) }},
-		{name: "legion-touch-exec", help: "NAME FILE COMMAND: like touch-exec, but only on the legion's lord; the command is stopped if the node stops being lord", group: groupDaemons, kind: kindList, set: p.setLegionTouch},
-		{name: "cluster-touch", help: "FILE COMMAND: when the file is touched on any node, run the command once on every node that has this option; a node that is down runs it when it rejoins", group: groupDaemons, kind: kindList, set: p.setClusterTouch},
-		{name: "touch-exec-on", help: "create,modify,remove: file events that trigger the command", group: groupDaemons, defaultText: "create,modify", set: p.setTouchOn},
-		{name: "touch-exec-overlap", help: "queue|skip|parallel: what to do if the previous command is still running: run once more afterwards, skip the event, or run in parallel", group: groupDaemons, defaultText: "queue", set: p.setTouchOverlap},
-		{name: "touch-exec-timeout", help: "TIME: timeout for commands triggered by a file change", group: groupDaemons, defaultText: "none", set: setPositiveDuration(&c.Timeout)},
+		{
+			name:    "touch-exec",
+			aliases: []string{"exec-on-touch"},
+			help:    "FILE COMMAND: run a command when the file is touched, created or replaced",
+			group:   groupDaemons,
+			kind:    kindList,
+			set:     func(e entry) error { return p.addTouch(e, "", e.value) },
+		},
+		{
+			name:  "legion-touch-exec",
+			help:  "NAME FILE COMMAND: like touch-exec, but only on the legion's lord; the command is stopped if the node stops being lord",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setLegionTouch,
+		},
+		{
+			name: "cluster-touch",
+			help: "FILE COMMAND: when the file is touched on any node, run the command once on every node that has this option; " +
+				"a node that is down runs it when it rejoins",
+			group: groupDaemons,
+			kind:  kindList,
+			set:   p.setClusterTouch,
+		},
+		{
+			name:        "touch-exec-on",
+			help:        "create,modify,remove: file events that trigger the command",
+			group:       groupDaemons,
+			defaultText: "create,modify",
+			set:         p.setTouchOn,
+		},
+		{
+			name: "touch-exec-overlap",
+			help: "queue|skip|parallel: what to do if the previous command is still running: run once more afterwards, " +
+				"skip the event, or run in parallel",
+			group:       groupDaemons,
+			defaultText: "queue",
+			set:         p.setTouchOverlap,
+		},
+		{
+			name:        "touch-exec-timeout",
+			help:        "TIME: timeout for commands triggered by a file change",
+			group:       groupDaemons,
+			defaultText: "none",
+			set:         setPositiveDuration(&c.Timeout),
+		},
 	}
 }
 

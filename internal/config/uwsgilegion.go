@@ -24,10 +24,34 @@ const maxUDPSeconds = 24 * 60 * 60
 func (p *legionParser) udpOptions() []option {
 	u := &p.udp
 	return []option{
-		{name: "legion-freq", help: "SECONDS: interval between the announcements of a legion that has an address; it must be the same on all members", group: groupLegions, defaultText: "3", set: setInt(&u.freq, 0, maxUDPSeconds)},
-		{name: "legion-tolerance", help: "SECONDS: a legion that has an address drops a member that is silent for longer", group: groupLegions, defaultText: "15", set: setInt(&u.tolerance, 0, maxUDPSeconds)},
-		{name: "legion-skew-tolerance", help: "SECONDS: a legion that has an address ignores announcements whose clock differs by more", group: groupLegions, defaultText: "60", set: setInt(&u.skewTolerance, 0, maxUDPSeconds)},
-		{name: "multicast-ttl", help: "HOPS: time to live of the announcements that a legion sends to a multicast address", group: groupLegions, defaultText: "1", set: setInt(&u.multicastTTL, 0, 255)},
+		{
+			name:        "legion-freq",
+			help:        "SECONDS: interval between the announcements of a legion that has an address; it must be the same on all members",
+			group:       groupLegions,
+			defaultText: "3",
+			set:         setInt(&u.freq, 0, maxUDPSeconds),
+		},
+		{
+			name:        "legion-tolerance",
+			help:        "SECONDS: a legion that has an address drops a member that is silent for longer",
+			group:       groupLegions,
+			defaultText: "15",
+			set:         setInt(&u.tolerance, 0, maxUDPSeconds),
+		},
+		{
+			name:        "legion-skew-tolerance",
+			help:        "SECONDS: a legion that has an address ignores announcements whose clock differs by more",
+			group:       groupLegions,
+			defaultText: "60",
+			set:         setInt(&u.skewTolerance, 0, maxUDPSeconds),
+		},
+		{
+			name:        "multicast-ttl",
+			help:        "HOPS: time to live of the announcements that a legion sends to a multicast address",
+			group:       groupLegions,
+			defaultText: "1",
+			set:         setInt(&u.multicastTTL, 0, 255),
+		},
 	}
 }
 
@@ -79,10 +103,12 @@ func (p *legionParser) finishUDP(l *legion.Config, u *uwsgigate.Config) {
 	}
 	p.notice(at, "legion %q: %s", l.Name, uwsgigate.Warning(p.config.Cluster.Bind != ""))
 	if len(u.Nodes) == 0 {
-		p.notice(at, "legion %q has no legion-node, so no other member receives its announcements; add legion-node = %s IP:PORT for each of them", l.Name, l.Name)
+		p.notice(at, "legion %q has no legion-node, so no other member receives its announcements; "+
+			"add legion-node = %s IP:PORT for each of them", l.Name, l.Name)
 	}
 	if l.OldSecret != "" {
-		p.notice(at, "legion %q: legion-old-secret does not apply to uWSGI's protocol; members with different secrets elect separate lords", l.Name)
+		p.notice(at,
+			"legion %q: legion-old-secret does not apply to uWSGI's protocol; members with different secrets elect separate lords", l.Name)
 	}
 }
 
@@ -90,7 +116,8 @@ func (p *legionParser) finishUDP(l *legion.Config, u *uwsgigate.Config) {
 func (p *legionParser) noticeUnusedUDPOptions() {
 	for _, o := range p.udpOptions() {
 		if at, given := p.seen[o.name]; given && len(p.config.UWSGILegions) == 0 {
-			p.notice(at, "%s has no effect, because no legion has an address; legion-announce and legion-timing set the timing of leases", o.name)
+			p.notice(at, "%s has no effect, because no legion has an address; legion-announce and legion-timing set the timing of leases",
+				o.name)
 		}
 	}
 }
@@ -109,7 +136,8 @@ func (p *legionParser) noticeRaisedTolerance() {
 	if !given {
 		at = p.seen["legion-freq"]
 	}
-	p.notice(at, "legion-tolerance is raised from %d to %d seconds, twice legion-freq, so that one late announcement does not drop a member", tolerance/time.Second, least/time.Second)
+	p.notice(at, "legion-tolerance is raised from %d to %d seconds, twice legion-freq, "+
+		"so that one late announcement does not drop a member", tolerance/time.Second, least/time.Second)
 }
 
 // udpNodeName returns the default name of a node that has a legion with an address and no cluster port. Several uWSGI

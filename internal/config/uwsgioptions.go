@@ -37,73 +37,341 @@ type uwsgiGroup struct {
 var uwsgiGroups = []uwsgiGroup{
 	{"always enabled", noOpNames, uwsgiOption{classNoOp, "plugins are built in, static files use sendfile, and HTTP/1.1 is fully supported"}},
 	{"Python defaults", "enable-threads single-interpreter", uwsgiOption{classNoOp, "it always applies to a Python application"}},
-	{"socket tuning", socketNames, uwsgiOption{classNoOp, "the listen queue has the kernel's maximum length (net.core.somaxconn), keep-alive and TCP_NODELAY are enabled, and large bodies are not held in memory"}},
+	{
+		"socket tuning",
+		socketNames,
+		uwsgiOption{
+			classNoOp,
+			"the listen queue has the kernel's maximum length (net.core.somaxconn), keep-alive and TCP_NODELAY are enabled, " +
+				"and large bodies are not held in memory",
+		},
+	},
 	{"log tuning", logNames, uwsgiOption{classNoOp, "every line has a timestamp, logging never blocks, and log files are owned by uid"}},
 	{"send timeouts", sendTimeoutNames, uwsgiOption{classIgnored, "socket-timeout limits both reads from and writes to a client"}},
 	{"OpenSSL settings", sslNames, uwsgiOption{classIgnored, "HTTPS always uses TLS 1.2 or later with secure defaults"}},
 	{"async modes", asyncNames, uwsgiOption{classPassed, "each thread serves one request at a time"}},
 	{"adaptive process spawning", "cheap cheaper idle", uwsgiOption{classPassed, "all worker processes run all the time"}},
-	{"worker memory limits", "evil-reload-on-as evil-reload-on-rss limit-as reload-on-as reload-on-rss", uwsgiOption{classPassed, "the memory of a worker can grow without limit; use max-requests"}},
-	{"worker lifetime", "max-worker-lifetime max-worker-lifetime-delta min-worker-lifetime", uwsgiOption{classPassed, "the age of a worker does not affect when it is replaced; use max-requests"}},
-	{"exceptions in workers", "catch-exceptions reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value", uwsgiOption{classPassed, "an exception is only logged, and the worker keeps running"}},
-	{"spooler", "spooler spooler-chdir spooler-external spooler-freq spooler-frequency spooler-harakiri spooler-import spooler-max-tasks spooler-ordered spooler-processes spooler-py-import spooler-pyimport spooler-python-import spooler-quiet touch-spoolers-reload", uwsgiOption{classPassed, "there is no spooler, so its tasks do not run"}},
-	{"shared memory and signals", "locks queue queue-blocksize queue-store queue-store-sync sharedarea signal-rbtimer signal-timer timer touch-signal", uwsgiOption{classPassed, "the uwsgi module has no locks, queue, shared areas or signals"}},
-	{"shared imports", "post-pymodule-alias pymodule-alias shared-import shared-py-import shared-pyimport shared-python-import", uwsgiOption{classPassed, "the module is not imported; use import"}},
-	{"early monkey patching", "gevent-early-monkey-patch", uwsgiOption{classPassed, "the application is imported before gevent patches blocking functions; use lazy-apps"}},
+	{
+		"worker memory limits",
+		"evil-reload-on-as evil-reload-on-rss limit-as reload-on-as reload-on-rss",
+		uwsgiOption{classPassed, "the memory of a worker can grow without limit; use max-requests"},
+	},
+	{
+		"worker lifetime",
+		"max-worker-lifetime max-worker-lifetime-delta min-worker-lifetime",
+		uwsgiOption{classPassed, "the age of a worker does not affect when it is replaced; use max-requests"},
+	},
+	{
+		"exceptions in workers",
+		"catch-exceptions reload-on-exception reload-on-exception-repr reload-on-exception-type reload-on-exception-value",
+		uwsgiOption{classPassed, "an exception is only logged, and the worker keeps running"},
+	},
+	{
+		"spooler",
+		"spooler spooler-chdir spooler-external spooler-freq spooler-frequency spooler-harakiri spooler-import spooler-max-tasks " +
+			"spooler-ordered spooler-processes spooler-py-import spooler-pyimport spooler-python-import spooler-quiet touch-spoolers-reload",
+		uwsgiOption{classPassed, "there is no spooler, so its tasks do not run"},
+	},
+	{
+		"shared memory and signals",
+		"locks queue queue-blocksize queue-store queue-store-sync sharedarea signal-rbtimer signal-timer timer touch-signal",
+		uwsgiOption{classPassed, "the uwsgi module has no locks, queue, shared areas or signals"},
+	},
+	{
+		"shared imports",
+		"post-pymodule-alias pymodule-alias shared-import shared-py-import shared-pyimport shared-python-import",
+		uwsgiOption{classPassed, "the module is not imported; use import"},
+	},
+	{
+		"early monkey patching",
+		"gevent-early-monkey-patch",
+		uwsgiOption{classPassed, "the application is imported before gevent patches blocking functions; use lazy-apps"},
+	},
 	{"file wrapper", "wsgi-disable-file-wrapper", uwsgiOption{classPassed, "the application still receives wsgi.file_wrapper"}},
 	{"worker tuning", workerTuningNames, uwsgiOption{classPassed, ""}},
-	{"workers", workersNames, uwsgiOption{classIgnored, "the node has no worker processes, and it is not passed to the server of a Python application"}},
-	{"UDP legion protocol", legionUDPNames, uwsgiOption{classIgnored, "cohort sizes its scroll buffers itself, and uses multicast only for legions, always with loopback"}},
+	{
+		"workers",
+		workersNames,
+		uwsgiOption{classIgnored, "the node has no worker processes, and it is not passed to the server of a Python application"},
+	},
+	{
+		"UDP legion protocol",
+		legionUDPNames,
+		uwsgiOption{classIgnored, "cohort sizes its scroll buffers itself, and uses multicast only for legions, always with loopback"},
+	},
 	{"one-off commands", subcommandNames, uwsgiOption{classIgnored, "cohort uses subcommands for this; see cohort --help"}},
 	{"daemonizing", daemonizeNames, uwsgiOption{classIgnored, "a node always runs in the foreground, under systemd or another supervisor"}},
 	{"CGI mode", "cgi-mode", uwsgiOption{classIgnored, "it would omit the status line from responses, which HTTP clients require"}},
 	{"cache replication", replicationNames, uwsgiOption{classIgnored, reasonReplicated}},
 	{"cache expiry", expiryNames, uwsgiOption{classIgnored, reasonExpiry}},
-	{"Python tuning", pythonTuningNames, uwsgiOption{classIgnored, "it tunes an embedded Python interpreter. To restart the application when a file changes, use touch-reload"}},
-	{"embedded interpreters", interpreterNames, uwsgiOption{classUnsupported, "requires an embedded interpreter, which cohort does not have. Run the application in its own server: app = name=NAME,cmd=COMMAND, or module = MODULE for Python"}},
-	{"embedded mules and farms", "farm mules", uwsgiOption{classUnsupported, "applies to code embedded in uWSGI. Use mule = name=NAME,cmd=COMMAND to send messages to a program; with instances=N it is a farm of N processes that share one queue"}},
-	{"scheduled HTTP requests", curlCronNames, uwsgiOption{classUnsupported, "requires libcurl, which cohort does not include. Run curl instead: cron = MINUTE HOUR DAY MONTH WEEKDAY curl -fsS URL"}},
-	{"PHP", phpNames, uwsgiOption{classUnsupported, "requires embedded PHP, which cohort does not have. Run php-fpm and proxy requests to it: http-to = fcgi:ADDRESS"}},
-	{"legacy cache", oldCacheNames, uwsgiOption{classUnsupported, "configures uWSGI's legacy cache. Use cache2 = name=default,items=N,blocksize=SIZE"}},
-	{"other configuration sources", configSourceNames, uwsgiOption{classUnsupported, "loads options from an unsupported source. Use include with an INI, YAML, JSON or XML file"}},
-	{"DNS lookups", resolveNames, uwsgiOption{classUnsupported, "performs a DNS lookup while the configuration is loaded, which is not supported. Use the host name directly in addresses"}},
-	{"emperor and zerg", emperorNames, uwsgiOption{classUnsupported, "starts additional instances, which is not supported. Run one node per configuration file, for example as separate systemd units"}},
-	{"jails", jailNames, uwsgiOption{classUnsupported, "sets up a jail, which is not supported. Run the node in a container or a sandboxed systemd unit"}},
-	{"native code", nativeNames, uwsgiOption{classUnsupported, "accesses the internals of the uWSGI process, which is not supported. Run the code as a separate program: attach-daemon = COMMAND"}},
-	{"text injection", injectNames, uwsgiOption{classUnsupported, "inserts text into configuration files, which is not supported. Use include instead"}},
-	{"TCP and TLS proxies", rawRouterNames, uwsgiOption{classUnsupported, "proxies raw connections, which is not supported. Use HAProxy or the nginx stream module"}},
-	{"terminals and tunnels", terminalNames, uwsgiOption{classUnsupported, "opens a terminal or a tunnel, which is not supported. Use SSH or WireGuard"}},
-	{"network storage", networkStorageNames, uwsgiOption{classUnsupported, "serves files from an unsupported storage system. Mount it and serve it with static-map"}},
-	{"other protocols", protocolNames, uwsgiOption{classUnsupported, "listens for an unsupported protocol. Use http-socket, https, socket, scgi-socket or fastcgi-socket"}},
-	{"stud prefix", "http-stud-prefix", uwsgiOption{classUnsupported, "is for stud, which is unmaintained. Have the reverse proxy send the PROXY protocol and set enable-proxy-protocol"}},
-	{"upstream selection by host", hostRoutingNames, uwsgiOption{classUnsupported, "selects an upstream by host name. Use a routing rule instead: route-host = ^NAME$ uwsgi:ADDRESS"}},
-	{"subscription forwarding", "fastrouter-resubscribe fastrouter-resubscribe-bind http-resubscribe", uwsgiOption{classUnsupported, "forwards subscriptions, which is not supported. Repeat subscribe-to in each application to subscribe to several routers"}},
-	{"subscriptions over Unix sockets", "subscriptions-credentials-check subscriptions-sign-skip-uid subscriptions-use-credentials", uwsgiOption{classUnsupported, "applies to subscriptions over a Unix socket. cohort accepts them over UDP only; authenticate them with subscriptions-sign-check"}},
-	{"subscription tuning", subscriptionNames, uwsgiOption{classIgnored, "subscribers are selected by weighted round-robin for the exact requested host, and subscriptions survive a reload"}},
-	{"subscription modifiers", "subscribe-with-modifier1", uwsgiOption{classUnsupported, "sets the modifier of all subscriptions. Set it on each one instead: subscribe-to = HOST:PORT:NAME,MODIFIER1"}},
-	{"uWSGI API", uwsgiAPINames, uwsgiOption{classUnsupported, "applies to code embedded in uWSGI. Pass it to the uWSGI that runs the app, which can be a daemon: attach-daemon = uwsgi --ini FILE"}},
-	{"PAM", "pam pam-user", uwsgiOption{classUnsupported, "authenticates with PAM, which is not supported. Use the basicauth, ldapauth, radius or spnego action"}},
-	{"GeoIP", "geoip-city geoip-country geoip-use-disk", uwsgiOption{classUnsupported, "reads a discontinued GeoIP database format. Have a reverse proxy pass the location in a header"}},
-	{"server-side includes", "ssi", uwsgiOption{classUnsupported, "enables server-side includes, which are not supported. The template: action substitutes variables in text"}},
-	{"other log backends", loggerNames, uwsgiOption{classUnsupported, "selects an unsupported log backend. Use logger = socket:HOST:PORT or syslog:, with log-encoder for JSON"}},
-	{"other alarm syntax", "airbrake-arg alarm-curl", uwsgiOption{classUnsupported, "is not supported. Define alarms with alarm = NAME KIND:ARGS"}},
-	{"other share syntax", "carddav-mount", uwsgiOption{classUnsupported, "is not supported. Use webdav-mount = /PREFIX=DIRECTORY, which also serves address books"}},
-	{"writing files", "file-write", uwsgiOption{classUnsupported, "is not supported. To write a file at startup, use hook-asap = write:FILE TEXT"}},
-	{"proxy tuning", proxyNames, uwsgiOption{classIgnored, "an unresponsive upstream is skipped briefly, every failure is logged, and bodies are streamed"}},
+	{
+		"Python tuning",
+		pythonTuningNames,
+		uwsgiOption{classIgnored, "it tunes an embedded Python interpreter. To restart the application when a file changes, use touch-reload"},
+	},
+	{
+		"embedded interpreters",
+		interpreterNames,
+		uwsgiOption{
+			classUnsupported,
+			"requires an embedded interpreter, which cohort does not have. Run the application in its own server: " +
+				"app = name=NAME,cmd=COMMAND, or module = MODULE for Python",
+		},
+	},
+	{
+		"embedded mules and farms",
+		"farm mules",
+		uwsgiOption{
+			classUnsupported,
+			"applies to code embedded in uWSGI. Use mule = name=NAME,cmd=COMMAND to send messages to a program; " +
+				"with instances=N it is a farm of N processes that share one queue",
+		},
+	},
+	{
+		"scheduled HTTP requests",
+		curlCronNames,
+		uwsgiOption{
+			classUnsupported,
+			"requires libcurl, which cohort does not include. Run curl instead: cron = MINUTE HOUR DAY MONTH WEEKDAY curl -fsS URL",
+		},
+	},
+	{
+		"PHP",
+		phpNames,
+		uwsgiOption{
+			classUnsupported,
+			"requires embedded PHP, which cohort does not have. Run php-fpm and proxy requests to it: http-to = fcgi:ADDRESS",
+		},
+	},
+	{
+		"legacy cache",
+		oldCacheNames,
+		uwsgiOption{classUnsupported, "configures uWSGI's legacy cache. Use cache2 = name=default,items=N,blocksize=SIZE"},
+	},
+	{
+		"other configuration sources",
+		configSourceNames,
+		uwsgiOption{classUnsupported, "loads options from an unsupported source. Use include with an INI, YAML, JSON or XML file"},
+	},
+	{
+		"DNS lookups",
+		resolveNames,
+		uwsgiOption{
+			classUnsupported,
+			"performs a DNS lookup while the configuration is loaded, which is not supported. Use the host name directly in addresses",
+		},
+	},
+	{
+		"emperor and zerg",
+		emperorNames,
+		uwsgiOption{
+			classUnsupported,
+			"starts additional instances, which is not supported. Run one node per configuration file, for example as separate systemd units",
+		},
+	},
+	{
+		"jails",
+		jailNames,
+		uwsgiOption{classUnsupported, "sets up a jail, which is not supported. Run the node in a container or a sandboxed systemd unit"},
+	},
+	{
+		"native code",
+		nativeNames,
+		uwsgiOption{
+			classUnsupported,
+			"accesses the internals of the uWSGI process, which is not supported. Run the code as a separate program: attach-daemon = COMMAND",
+		},
+	},
+	{
+		"text injection",
+		injectNames,
+		uwsgiOption{classUnsupported, "inserts text into configuration files, which is not supported. Use include instead"},
+	},
+	{
+		"TCP and TLS proxies",
+		rawRouterNames,
+		uwsgiOption{classUnsupported, "proxies raw connections, which is not supported. Use HAProxy or the nginx stream module"},
+	},
+	{
+		"terminals and tunnels",
+		terminalNames,
+		uwsgiOption{classUnsupported, "opens a terminal or a tunnel, which is not supported. Use SSH or WireGuard"},
+	},
+	{
+		"network storage",
+		networkStorageNames,
+		uwsgiOption{classUnsupported, "serves files from an unsupported storage system. Mount it and serve it with static-map"},
+	},
+	{
+		"other protocols",
+		protocolNames,
+		uwsgiOption{classUnsupported, "listens for an unsupported protocol. Use http-socket, https, socket, scgi-socket or fastcgi-socket"},
+	},
+	{
+		"stud prefix",
+		"http-stud-prefix",
+		uwsgiOption{
+			classUnsupported,
+			"is for stud, which is unmaintained. Have the reverse proxy send the PROXY protocol and set enable-proxy-protocol",
+		},
+	},
+	{
+		"upstream selection by host",
+		hostRoutingNames,
+		uwsgiOption{classUnsupported, "selects an upstream by host name. Use a routing rule instead: route-host = ^NAME$ uwsgi:ADDRESS"},
+	},
+	{
+		"subscription forwarding",
+		"fastrouter-resubscribe fastrouter-resubscribe-bind http-resubscribe",
+		uwsgiOption{
+			classUnsupported,
+			"forwards subscriptions, which is not supported. Repeat subscribe-to in each application to subscribe to several routers",
+		},
+	},
+	{
+		"subscriptions over Unix sockets",
+		"subscriptions-credentials-check subscriptions-sign-skip-uid subscriptions-use-credentials",
+		uwsgiOption{
+			classUnsupported,
+			"applies to subscriptions over a Unix socket. cohort accepts them over UDP only; authenticate them with subscriptions-sign-check",
+		},
+	},
+	{
+		"subscription tuning",
+		subscriptionNames,
+		uwsgiOption{
+			classIgnored,
+			"subscribers are selected by weighted round-robin for the exact requested host, and subscriptions survive a reload",
+		},
+	},
+	{
+		"subscription modifiers",
+		"subscribe-with-modifier1",
+		uwsgiOption{
+			classUnsupported,
+			"sets the modifier of all subscriptions. Set it on each one instead: subscribe-to = HOST:PORT:NAME,MODIFIER1",
+		},
+	},
+	{
+		"uWSGI API",
+		uwsgiAPINames,
+		uwsgiOption{
+			classUnsupported,
+			"applies to code embedded in uWSGI. Pass it to the uWSGI that runs the app, which can be a daemon: " +
+				"attach-daemon = uwsgi --ini FILE",
+		},
+	},
+	{
+		"PAM",
+		"pam pam-user",
+		uwsgiOption{classUnsupported, "authenticates with PAM, which is not supported. Use the basicauth, ldapauth, radius or spnego action"},
+	},
+	{
+		"GeoIP",
+		"geoip-city geoip-country geoip-use-disk",
+		uwsgiOption{classUnsupported, "reads a discontinued GeoIP database format. Have a reverse proxy pass the location in a header"},
+	},
+	{
+		"server-side includes",
+		"ssi",
+		uwsgiOption{
+			classUnsupported,
+			"enables server-side includes, which are not supported. The template: action substitutes variables in text",
+		},
+	},
+	{
+		"other log backends",
+		loggerNames,
+		uwsgiOption{
+			classUnsupported,
+			"selects an unsupported log backend. Use logger = socket:HOST:PORT or syslog:, with log-encoder for JSON",
+		},
+	},
+	{
+		"other alarm syntax",
+		"airbrake-arg alarm-curl",
+		uwsgiOption{classUnsupported, "is not supported. Define alarms with alarm = NAME KIND:ARGS"},
+	},
+	{
+		"other share syntax",
+		"carddav-mount",
+		uwsgiOption{classUnsupported, "is not supported. Use webdav-mount = /PREFIX=DIRECTORY, which also serves address books"},
+	},
+	{
+		"writing files",
+		"file-write",
+		uwsgiOption{classUnsupported, "is not supported. To write a file at startup, use hook-asap = write:FILE TEXT"},
+	},
+	{
+		"proxy tuning",
+		proxyNames,
+		uwsgiOption{classIgnored, "an unresponsive upstream is skipped briefly, every failure is logged, and bodies are streamed"},
+	},
 	{"automatic compression", "http-auto-gzip", uwsgiOption{classIgnored, "use a rule to compress responses: response-route-run = gzip:"}},
 	{"router credentials", ownerNames, uwsgiOption{classIgnored, "uid and gid apply to the whole node"}},
 	{"other statistics exporters", metricNames, uwsgiOption{classIgnored, "stats, stats-http and /metrics expose all statistics of the node"}},
-	{"process limits", limitNames, uwsgiOption{classIgnored, "set limits where the node is started, with LimitNOFILE, LimitNPROC, LimitAS, MemoryMax, Nice and AmbientCapabilities in a systemd unit, or with ulimit in a shell"}},
-	{"harakiri tuning", harakiriNames, uwsgiOption{classIgnored, "harakiri cancels the request, and ends its Python worker a second later without a signal"}},
-	{"request log tuning", requestLogNames, uwsgiOption{classIgnored, "every request is logged, and log-format selects the fields, such as %(micros)"}},
-	{"log truncation and splitting", "log-truncate rsyslog-packet-size rsyslog-split-messages", uwsgiOption{classIgnored, "logs are always appended to, and long lines are not split"}},
-	{"mule tuning", "mule-harakiri mule-msg-size mule-reload-mercy", uwsgiOption{classIgnored, "a mule is a separate program, and daemons-stop-grace controls its shutdown"}},
-	{"streaming and WebSocket limits", streamNames, uwsgiOption{classIgnored, "data is streamed without buffering; limit-post limits request bodies, and buffer-size limits headers"}},
-	{"option allowlists and blocklists", "blacklist end-blacklist end-whitelist", uwsgiOption{classIgnored, "every option is allowed in every file"}},
-	{"mount checks", mountCheckNames, uwsgiOption{classIgnored, "a missing file system fails only the requests that need it and does not stop the node"}},
-	{"fallback configuration", "exit-on-reload fallback-config", uwsgiOption{classIgnored, "with an invalid configuration, a node reports the errors and does not start, and a reload changes nothing"}},
-	{"WebDAV tuning", "webdav-principal-collection-set webdav-use-xattr", uwsgiOption{classIgnored, "webdav-principal-base sets the location of address books and calendars, and webdav-props sets how properties are stored"}},
-	{"daemon shell and stdin", "binsh daemons-honour-stdin", uwsgiOption{classIgnored, "daemons and commands always run with /bin/sh and read stdin from /dev/null"}},
+	{
+		"process limits",
+		limitNames,
+		uwsgiOption{
+			classIgnored,
+			"set limits where the node is started, with LimitNOFILE, LimitNPROC, LimitAS, MemoryMax, " +
+				"Nice and AmbientCapabilities in a systemd unit, or with ulimit in a shell",
+		},
+	},
+	{
+		"harakiri tuning",
+		harakiriNames,
+		uwsgiOption{classIgnored, "harakiri cancels the request, and ends its Python worker a second later without a signal"},
+	},
+	{
+		"request log tuning",
+		requestLogNames,
+		uwsgiOption{classIgnored, "every request is logged, and log-format selects the fields, such as %(micros)"},
+	},
+	{
+		"log truncation and splitting",
+		"log-truncate rsyslog-packet-size rsyslog-split-messages",
+		uwsgiOption{classIgnored, "logs are always appended to, and long lines are not split"},
+	},
+	{
+		"mule tuning",
+		"mule-harakiri mule-msg-size mule-reload-mercy",
+		uwsgiOption{classIgnored, "a mule is a separate program, and daemons-stop-grace controls its shutdown"},
+	},
+	{
+		"streaming and WebSocket limits",
+		streamNames,
+		uwsgiOption{classIgnored, "data is streamed without buffering; limit-post limits request bodies, and buffer-size limits headers"},
+	},
+	{
+		"option allowlists and blocklists",
+		"blacklist end-blacklist end-whitelist",
+		uwsgiOption{classIgnored, "every option is allowed in every file"},
+	},
+	{
+		"mount checks",
+		mountCheckNames,
+		uwsgiOption{classIgnored, "a missing file system fails only the requests that need it and does not stop the node"},
+	},
+	{
+		"fallback configuration",
+		"exit-on-reload fallback-config",
+		uwsgiOption{classIgnored, "with an invalid configuration, a node reports the errors and does not start, and a reload changes nothing"},
+	},
+	{
+		"WebDAV tuning",
+		"webdav-principal-collection-set webdav-use-xattr",
+		uwsgiOption{
+			classIgnored,
+			"webdav-principal-base sets the location of address books and calendars, and webdav-props sets how properties are stored",
+		},
+	},
+	{
+		"daemon shell and stdin",
+		"binsh daemons-honour-stdin",
+		uwsgiOption{classIgnored, "daemons and commands always run with /bin/sh and read stdin from /dev/null"},
+	},
 }
 
 // description returns the class and reason of the group as a sentence for docs/uwsgi-options.md.
@@ -112,7 +380,8 @@ func (g uwsgiGroup) description() string {
 	case classNoOp:
 		return "Accepted but not needed: " + g.reason
 	case classPassed:
-		return "Passed to uwsgi if it runs the Python application. Without these options, " + cmp.Or(g.reason, "the application behaves the same")
+		return "Passed to uwsgi if it runs the Python application. Without these options, " +
+			cmp.Or(g.reason, "the application behaves the same")
 	case classIgnored:
 		return "Ignored with a notice: " + g.reason
 	}

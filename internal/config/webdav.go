@@ -22,26 +22,116 @@ const maxPropfindEntries = 1 << 20
 func (p *webdavParser) options() []option {
 	w := &p.config.WebDAV
 	rows := []option{
-		{name: "webdav-mount", help: "[/PREFIX=]DIRECTORY: serve a directory as a WebDAV share (modifier1 35); without a prefix, it covers all paths", kind: kindList, set: p.setShare},
+		{
+			name: "webdav-mount",
+			help: "[/PREFIX=]DIRECTORY: serve a directory as a WebDAV share (modifier1 35); without a prefix, it covers all paths",
+			kind: kindList,
+			set:  p.setShare,
+		},
 		{name: "webdav-readonly", help: "/PREFIX: make the share with this prefix read-only", kind: kindList, set: addLine(&w.ReadOnly)},
-		{name: "webdav-symlinks", help: "inside|deny|follow: follow symlinks only if they stay inside the share, never, or always", defaultText: "inside", set: setString(&w.Symlinks)},
-		{name: "webdav-dotfiles", help: "hide|allow|deny: omit names that start with a dot from HTML listings, treat them normally, or deny access to them", defaultText: "hide", set: setString(&w.Dotfiles)},
-		{name: "webdav-deny", help: "PATTERN: hide matching names and forbid creating them, such as ._*", kind: kindList, set: addLine(&w.Deny)},
-		{name: "webdav-sync", help: "data|full|none: what is synced to disk before a write is acknowledged: the data, the data and its timestamps, or nothing", defaultText: "data", set: setString(&w.Sync)},
-		{name: "webdav-props", help: "auto|xattr|sidecar|off: where to store dead (client-defined) properties: in extended attributes with .cohort-dav/* files as the fallback, only in attributes, only in such files, or nowhere (they are rejected)", defaultText: "auto", set: setString(&w.Props)},
-		{name: "webdav-infinity", help: "N: allow PROPFIND with Depth: infinity, up to this many entries", defaultText: "rejected", set: setInt(&w.Infinity, 1, maxPropfindEntries)},
-		{name: "webdav-quota", help: "[/PREFIX=]SIZE: storage quota of the share with this prefix, or of each share; usage is counted in 4K blocks", kind: kindList, set: addQuota(&w.Quotas)},
-		{name: "webdav-home-quota", help: "[USER=]SIZE: storage quota of this user's home, or of each home, under webdav-principal-base", kind: kindList, set: addQuota(&w.HomeQuotas)},
-		{name: "webdav-lock-timeout", help: "TIME: maximum lifetime of a lock that is not refreshed, up to a week", defaultText: "1h", set: setPositiveDuration(&w.LockTimeout)},
-		{name: "webdav-lock-check", help: "leader|local: in a cluster, check locks before a write with the leader, or only locally, which is faster but may miss a very recent lock", defaultText: "leader", set: setString(&w.LockCheck)},
+		{
+			name:        "webdav-symlinks",
+			help:        "inside|deny|follow: follow symlinks only if they stay inside the share, never, or always",
+			defaultText: "inside",
+			set:         setString(&w.Symlinks),
+		},
+		{
+			name:        "webdav-dotfiles",
+			help:        "hide|allow|deny: omit names that start with a dot from HTML listings, treat them normally, or deny access to them",
+			defaultText: "hide",
+			set:         setString(&w.Dotfiles),
+		},
+		{
+			name: "webdav-deny",
+			help: "PATTERN: hide matching names and forbid creating them, such as ._*",
+			kind: kindList,
+			set:  addLine(&w.Deny),
+		},
+		{
+			name: "webdav-sync",
+			help: "data|full|none: what is synced to disk before a write is acknowledged: the data, " +
+				"the data and its timestamps, or nothing",
+			defaultText: "data",
+			set:         setString(&w.Sync),
+		},
+		{
+			name: "webdav-props",
+			help: "auto|xattr|sidecar|off: where to store dead (client-defined) properties: " +
+				"in extended attributes with .cohort-dav/* files as the fallback, only in attributes, only in such files, " +
+				"or nowhere (they are rejected)",
+			defaultText: "auto",
+			set:         setString(&w.Props),
+		},
+		{
+			name:        "webdav-infinity",
+			help:        "N: allow PROPFIND with Depth: infinity, up to this many entries",
+			defaultText: "rejected",
+			set:         setInt(&w.Infinity, 1, maxPropfindEntries),
+		},
+		{
+			name: "webdav-quota",
+			help: "[/PREFIX=]SIZE: storage quota of the share with this prefix, or of each share; usage is counted in 4K blocks",
+			kind: kindList,
+			set:  addQuota(&w.Quotas),
+		},
+		{
+			name: "webdav-home-quota",
+			help: "[USER=]SIZE: storage quota of this user's home, or of each home, under webdav-principal-base",
+			kind: kindList,
+			set:  addQuota(&w.HomeQuotas),
+		},
+		{
+			name:        "webdav-lock-timeout",
+			help:        "TIME: maximum lifetime of a lock that is not refreshed, up to a week",
+			defaultText: "1h",
+			set:         setPositiveDuration(&w.LockTimeout),
+		},
+		{
+			name: "webdav-lock-check",
+			help: "leader|local: in a cluster, check locks before a write with the leader, or only locally, " +
+				"which is faster but may miss a very recent lock",
+			defaultText: "leader",
+			set:         setString(&w.LockCheck),
+		},
 		{name: "webdav-css", help: "URL: style sheet for HTML directory listings", kind: kindList, set: appendString(&w.CSS)},
-		{name: "webdav-javascript", aliases: []string{"webdav-js"}, help: "URL: script for HTML directory listings", kind: kindList, set: appendString(&w.Javascript)},
+		{
+			name:    "webdav-javascript",
+			aliases: []string{"webdav-js"},
+			help:    "URL: script for HTML directory listings",
+			kind:    kindList,
+			set:     appendString(&w.Javascript),
+		},
 		{name: "webdav-div", help: "ID: id of the div around an HTML directory listing", set: setString(&w.Div)},
-		{name: "webdav-class-directory", help: "CLASS: CSS class of directories in an HTML listing", defaultText: "directory", set: setString(&w.DirectoryClass)},
-		{name: "webdav-principal-base", help: "/PATH/: path to which a user name is appended to form the user's current-user-principal, which is also the home for address books and calendars", set: setString(&w.PrincipalBase)},
-		{name: "webdav-homes", help: "private|shared: whether a home under webdav-principal-base is accessible only to its user or to all users", defaultText: "private", set: setString(&w.Homes)},
-		{name: "webdav-add-option", help: "TOKEN: add a token to the DAV header of OPTIONS responses", kind: kindList, set: appendString(&w.Options)},
-		{name: "webdav-skip-prop", help: "[NAMESPACE|]NAME: hide this dead property from all clients", kind: kindList, set: appendString(&w.SkipProps)},
+		{
+			name:        "webdav-class-directory",
+			help:        "CLASS: CSS class of directories in an HTML listing",
+			defaultText: "directory",
+			set:         setString(&w.DirectoryClass),
+		},
+		{
+			name: "webdav-principal-base",
+			help: "/PATH/: path to which a user name is appended to form the user's current-user-principal, " +
+				"which is also the home for address books and calendars",
+			set: setString(&w.PrincipalBase),
+		},
+		{
+			name:        "webdav-homes",
+			help:        "private|shared: whether a home under webdav-principal-base is accessible only to its user or to all users",
+			defaultText: "private",
+			set:         setString(&w.Homes),
+		},
+		{
+			name: "webdav-add-option",
+			help: "TOKEN: add a token to the DAV header of OPTIONS responses",
+			kind: kindList,
+			set:  appendString(&w.Options),
+		},
+		{
+			name: "webdav-skip-prop",
+			help: "[NAMESPACE|]NAME: hide this dead property from all clients",
+			kind: kindList,
+			set:  appendString(&w.SkipProps),
+		},
 		{name: "webdav-lock-cache", help: "NAME: accepted; uWSGI does not use it either", noOp: true, set: ignore},
 	}
 	for _, of := range []struct {
@@ -50,10 +140,30 @@ func (p *webdavParser) options() []option {
 	}{{"", "all resources", webdav.All}, {"collection-", "directories", webdav.Collections}, {"object-", "files", webdav.Objects}} {
 		name := "webdav-add-" + of.word + "prop"
 		rows = append(rows,
-			option{name: name, help: "NAMESPACE NAME [TEXT]: add a constant property to " + of.what, kind: kindList, set: p.setConstantProp(of.scope, "text")},
-			option{name: name + "-href", help: "NAMESPACE NAME URL: like " + name + ", with a DAV:href as the value", kind: kindList, set: p.setConstantProp(of.scope, "href")},
-			option{name: name + "-comp", help: "NAMESPACE NAME NAME,...: like " + name + ", with a list of comp elements as the value", kind: kindList, set: p.setConstantProp(of.scope, "comp")},
-			option{name: "webdav-add-rtype-" + of.word + "prop", help: "NAMESPACE NAME: add an element to the resourcetype of " + of.what, kind: kindList, set: p.setResourceType(of.scope)})
+			option{
+				name: name,
+				help: "NAMESPACE NAME [TEXT]: add a constant property to " + of.what,
+				kind: kindList,
+				set:  p.setConstantProp(of.scope, "text"),
+			},
+			option{
+				name: name + "-href",
+				help: "NAMESPACE NAME URL: like " + name + ", with a DAV:href as the value",
+				kind: kindList,
+				set:  p.setConstantProp(of.scope, "href"),
+			},
+			option{
+				name: name + "-comp",
+				help: "NAMESPACE NAME NAME,...: like " + name + ", with a list of comp elements as the value",
+				kind: kindList,
+				set:  p.setConstantProp(of.scope, "comp"),
+			},
+			option{
+				name: "webdav-add-rtype-" + of.word + "prop",
+				help: "NAMESPACE NAME: add an element to the resourcetype of " + of.what,
+				kind: kindList,
+				set:  p.setResourceType(of.scope),
+			})
 	}
 	for i := range rows {
 		rows[i].group = groupWebDAV
@@ -76,7 +186,8 @@ func (ld *loader) noticeSandboxedStaticDirs() {
 	for _, share := range ld.config.WebDAV.WritableDirs() {
 		for _, dir := range ld.config.staticDirs() {
 			if abs, err := filepath.Abs(dir); err == nil && (within(share, abs) || within(abs, share)) {
-				ld.notice(ld.seen["webdav-mount"], "webdav-mount: the writable share %s overlaps the static directory %s; its files are sent with Content-Security-Policy: sandbox, so browsers do not run their scripts", share, dir)
+				ld.notice(ld.seen["webdav-mount"], "webdav-mount: the writable share %s overlaps the static directory %s; "+
+					"its files are sent with Content-Security-Policy: sandbox, so browsers do not run their scripts", share, dir)
 			}
 		}
 	}

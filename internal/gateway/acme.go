@@ -25,7 +25,12 @@ func (g *Gateway) withACME(choose func(*tls.ClientHelloInfo) (*tls.Config, error
 	}
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if slices.Equal(hello.SupportedProtos, []string{acmeProtocol}) {
-			return &tls.Config{GetCertificate: g.cfg.ACME.TLSChallenge, NextProtos: []string{acmeProtocol}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}, nil
+			return &tls.Config{
+				GetCertificate:         g.cfg.ACME.TLSChallenge,
+				NextProtos:             []string{acmeProtocol},
+				MinVersion:             tls.VersionTLS12,
+				SessionTicketsDisabled: true,
+			}, nil
 		}
 		config, err := choose(hello)
 		if err != nil {

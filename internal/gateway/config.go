@@ -84,9 +84,16 @@ type ListenerConfig struct {
 func (c Config) Check() error {
 	var errs []error
 	for name, value := range map[string]int64{
-		"http header timeout": int64(c.HeaderTimeout), "http idle timeout": int64(c.IdleTimeout), "http stop grace": int64(c.StopGrace),
-		"http header size": int64(c.MaxHeaderBytes), "limit-post": c.LimitPost, "max-vars": int64(c.MaxVars), "socket-timeout": int64(c.SocketTimeout),
-		"http-connect-timeout": int64(c.ConnectTimeout), "http-timeout": int64(c.UpstreamTimeout), "cgi-timeout": int64(c.CGI.Timeout),
+		"http header timeout":  int64(c.HeaderTimeout),
+		"http idle timeout":    int64(c.IdleTimeout),
+		"http stop grace":      int64(c.StopGrace),
+		"http header size":     int64(c.MaxHeaderBytes),
+		"limit-post":           c.LimitPost,
+		"max-vars":             int64(c.MaxVars),
+		"socket-timeout":       int64(c.SocketTimeout),
+		"http-connect-timeout": int64(c.ConnectTimeout),
+		"http-timeout":         int64(c.UpstreamTimeout),
+		"cgi-timeout":          int64(c.CGI.Timeout),
 	} {
 		if value < 0 {
 			errs = append(errs, fmt.Errorf("%s: %d must not be negative", name, value))

@@ -78,7 +78,13 @@ func (c *clientConn) beginRequest(w http.ResponseWriter, r *http.Request) http.R
 	c.out = responseWriter{ResponseWriter: w, conn: c}
 	if r.Body != nil && r.Body != http.NoBody {
 		expectsContinue := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
-		c.body = spool.Body{ReadCloser: r.Body, Control: http.NewResponseController(w), Timeout: c.timeout, Received: c.received, ExpectContinue: expectsContinue}
+		c.body = spool.Body{
+			ReadCloser:     r.Body,
+			Control:        http.NewResponseController(w),
+			Timeout:        c.timeout,
+			Received:       c.received,
+			ExpectContinue: expectsContinue,
+		}
 		r.Body = &c.body
 		c.SetReadDeadline(time.Now().Add(c.timeout)) // no read of the body may block forever
 	}
@@ -403,14 +409,29 @@ func (l clientListener) Accept() (net.Conn, error) {
 		c = &transcodingConn{Conn: c, protocol: l.config.Protocol, modifier1: l.modifier1, modifier2: l.modifier2}
 	}
 	if l.tls == nil {
-		plain := &clientConn{Conn: c, socket: socket, listener: l.config, timeout: l.timeout, shuttingDown: l.shuttingDown, received: l.received}
+		plain := &clientConn{
+			Conn:         c,
+			socket:       socket,
+			listener:     l.config,
+			timeout:      l.timeout,
+			shuttingDown: l.shuttingDown,
+			received:     l.received,
+		}
 		if l.config.Protocol != "" {
 			plain.uwsgi = new(uwsgiRequest)
 		}
 		return plain, nil
 	}
 	secure := tls.Server(c, l.tls)
-	return &clientConn{Conn: secure, socket: socket, listener: l.config, timeout: l.timeout, tlsConn: secure, shuttingDown: l.shuttingDown, received: l.received}, nil
+	return &clientConn{
+		Conn:         secure,
+		socket:       socket,
+		listener:     l.config,
+		timeout:      l.timeout,
+		tlsConn:      secure,
+		shuttingDown: l.shuttingDown,
+		received:     l.received,
+	}, nil
 }
 
 // responseWriter adds custom reason phrases to the ResponseWriter of net/http. Each clientConn has one and reuses it

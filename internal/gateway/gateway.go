@@ -61,7 +61,14 @@ type Gateway struct {
 func New(cfg Config, handler http.Handler, log *slog.Logger) *Gateway {
 	budget := connlimit.NewBudget(cmp.Or(cfg.MaxDescriptors, math.MaxInt), log)
 	memory := connlimit.NewMemoryBudget(memoryCapacity, memoryAllowance, log)
-	return &Gateway{cfg: cfg.withDefaults(), handler: handler, log: log, budget: budget, memory: memory, received: make([]atomic.Uint64, len(cfg.Listen))}
+	return &Gateway{
+		cfg:      cfg.withDefaults(),
+		handler:  handler,
+		log:      log,
+		budget:   budget,
+		memory:   memory,
+		received: make([]atomic.Uint64, len(cfg.Listen)),
+	}
 }
 
 // Stats holds the connection and request counters of a Gateway.
@@ -112,7 +119,17 @@ func (g *Gateway) Run(ctx context.Context, ready func()) error {
 			proxyProtoTimeout = g.cfg.HeaderTimeout
 		}
 		serving.Go(func() {
-			if err := server.Serve(clientListener{Listener: l, config: &g.cfg.Listen[i], tls: configs[i], timeout: g.cfg.SocketTimeout, proxyProtoTimeout: proxyProtoTimeout, shuttingDown: &g.shuttingDown, received: &g.received[i], modifier1: g.cfg.Modifier1, modifier2: g.cfg.Modifier2}); !errors.Is(err, http.ErrServerClosed) {
+			if err := server.Serve(clientListener{
+				Listener:          l,
+				config:            &g.cfg.Listen[i],
+				tls:               configs[i],
+				timeout:           g.cfg.SocketTimeout,
+				proxyProtoTimeout: proxyProtoTimeout,
+				shuttingDown:      &g.shuttingDown,
+				received:          &g.received[i],
+				modifier1:         g.cfg.Modifier1,
+				modifier2:         g.cfg.Modifier2,
+			}); !errors.Is(err, http.ErrServerClosed) {
 				failed <- fmt.Errorf("gateway: serve %s: %w", l.Addr(), err)
 			}
 		})
@@ -168,8 +185,12 @@ func (g *Gateway) newServer(requests context.Context, secure bool) *http.Server 
 		writeTimeout = g.cfg.SocketTimeout
 	}
 	return &http.Server{
-		Protocols:                    protocols,
-		HTTP2:                        &http.HTTP2Config{MaxConcurrentStreams: maxConcurrentStreams, MaxReadFrameSize: http2MaxFrameSize, MaxReceiveBufferPerConnection: http2Window},
+		Protocols: protocols,
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams:          maxConcurrentStreams,
+			MaxReadFrameSize:              http2MaxFrameSize,
+			MaxReceiveBufferPerConnection: http2Window,
+		},
 		WriteTimeout:                 writeTimeout,
 		Handler:                      http.HandlerFunc(g.serve),
 		ReadHeaderTimeout:            g.cfg.HeaderTimeout,

@@ -59,9 +59,11 @@ func (h *Handlers) goHandler(name string) (func(*router.Request), error) {
 		}
 	}
 	if len(h.cfg.Handlers) == 0 {
-		return nil, fmt.Errorf("go:%s requires a Go application that embeds cohort and registers this handler, but this binary has no handlers; run that application instead", name)
+		return nil, fmt.Errorf("go:%s requires a Go application that embeds cohort and registers this handler, "+
+			"but this binary has no handlers; run that application instead", name)
 	}
-	return nil, fmt.Errorf("unknown handler go:%s; handlers are registered for %s", name, strings.Join(slices.Sorted(maps.Keys(h.cfg.Handlers)), ", "))
+	return nil, fmt.Errorf("unknown handler go:%s; handlers are registered for %s",
+		name, strings.Join(slices.Sorted(maps.Keys(h.cfg.Handlers)), ", "))
 }
 
 // handlerWriter adapts a router.Request to http.ResponseWriter with the defaults of net/http: the status is 200 unless

@@ -185,7 +185,10 @@ func (h *Handlers) serveDefault(r *router.Request) {
 		r.Modifier1 = m
 	}
 	if len(h.cfg.AllowedModifiers) > 0 && !slices.Contains(h.cfg.AllowedModifiers, r.Modifier1) {
-		r.Fail(&router.StatusError{Status: http.StatusNotImplemented, Err: fmt.Errorf("modifier1 %d is not listed in allowed-modifiers", r.Modifier1)})
+		r.Fail(&router.StatusError{
+			Status: http.StatusNotImplemented,
+			Err:    fmt.Errorf("modifier1 %d is not listed in allowed-modifiers", r.Modifier1),
+		})
 		return
 	}
 	switch r.Modifier1 {

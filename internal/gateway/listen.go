@@ -85,7 +85,8 @@ func (l ListenerConfig) open(ctx context.Context, c Config) (net.Listener, error
 		return nil, fmt.Errorf("%s: %w", l.Where, err)
 	}
 	if l.isActivated() {
-		return nil, fmt.Errorf("%s: socket activation did not provide %s: set FileDescriptorName= in the socket unit; adding a socket requires a restart", l.Where, l.Addr)
+		return nil, fmt.Errorf("%s: socket activation did not provide %s: set FileDescriptorName= in the socket unit; "+
+			"adding a socket requires a restart", l.Where, l.Addr)
 	}
 	var listener net.Listener
 	var err error

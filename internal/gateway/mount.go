@@ -67,7 +67,8 @@ func (h *Handlers) mountTarget(m Mount) (func(*router.Request), error) {
 		return h.goHandler(arg)
 	}
 	if !proxy.IsProtocol(kind) {
-		return nil, fmt.Errorf("invalid target %q: it must start with http:, https:, h2c:, uwsgi:, fcgi:, scgi:, cgi: or static:, or name a Python application as FILE.py or MODULE:CALLABLE",
+		return nil, fmt.Errorf("invalid target %q: it must start with http:, https:, h2c:, uwsgi:, fcgi:, scgi:, cgi: or static:, "+
+			"or name a Python application as FILE.py or MODULE:CALLABLE",
 			redact.URL(m.Target))
 	}
 	t, err := h.proxy.ParseGroup(m.Target)

@@ -105,7 +105,8 @@ func packetToHTTP(raw []byte) (request []byte, forwarded [][2]string, err error)
 		}
 		return ""
 	}
-	request = fmt.Appendf(nil, "%s %s HTTP/1.0\r\n", cmp.Or(value("REQUEST_METHOD"), "GET"), httpmsg.EscapeTarget(cmp.Or(value("REQUEST_URI"), rebuildURI(value))))
+	request = fmt.Appendf(nil, "%s %s HTTP/1.0\r\n",
+		cmp.Or(value("REQUEST_METHOD"), "GET"), httpmsg.EscapeTarget(cmp.Or(value("REQUEST_URI"), rebuildURI(value))))
 	for _, v := range vars {
 		name, value := v[0], v[1]
 		if err := checkVar(name, value); err != nil {
@@ -138,7 +139,8 @@ func checkVar(name, value string) error {
 	if strings.HasPrefix(name, "HTTPS_") || strings.HasPrefix(name, "SSL_") {
 		isWrong = func(c rune) bool { return c == 0 }
 	}
-	if name == "" || strings.ContainsAny(name, "=\x00") || strings.IndexFunc(name, httpmsg.IsControl) >= 0 || strings.IndexFunc(value, isWrong) >= 0 {
+	if name == "" || strings.ContainsAny(name, "=\x00") || strings.IndexFunc(name, httpmsg.IsControl) >= 0 ||
+		strings.IndexFunc(value, isWrong) >= 0 {
 		return fmt.Errorf("the variable %.100q contains control characters", name)
 	}
 	return nil

@@ -22,13 +22,19 @@ func (h *Handlers) Register(to *host.Host) {
 
 func collectUpstreams(m host.Metrics, upstreams []proxy.UpstreamStatus, retries proxy.RetryStats) {
 	for _, u := range upstreams {
-		m.Gauge("cohort_upstream_up", "Whether the upstream is up, meaning that no connection attempt has failed recently.", host.Bool(u.Up), "upstream", u.Address)
+		m.Gauge("cohort_upstream_up",
+			"Whether the upstream is up, meaning that no connection attempt has failed recently.", host.Bool(u.Up), "upstream", u.Address)
 		const help = "Requests proxied to the upstream, by whether it responded."
 		m.Counter("cohort_upstream_requests_total", help, u.Responses, "upstream", u.Address, "result", "success")
 		m.Counter("cohort_upstream_requests_total", help, u.Failed, "upstream", u.Address, "result", "failed")
 	}
-	for reason, count := range map[string]uint64{"connect_error": retries.ConnectFailures, "timeout": retries.Timeouts, "bad_response": retries.BadResponses} {
-		m.Counter("cohort_upstream_retries_total", "Requests retried on another upstream, by the failure that caused the retry.", count, "reason", reason)
+	for reason, count := range map[string]uint64{
+		"connect_error": retries.ConnectFailures,
+		"timeout":       retries.Timeouts,
+		"bad_response":  retries.BadResponses,
+	} {
+		m.Counter("cohort_upstream_retries_total",
+			"Requests retried on another upstream, by the failure that caused the retry.", count, "reason", reason)
 	}
 }
 

@@ -33,7 +33,8 @@ var ciphers = map[string]uint16{
 
 var (
 	cipherGroups    = strings.Fields("ALL DEFAULT HIGH SECURE ECDHE EECDH kEECDH kECDHE AESGCM ECDHE+AESGCM EECDH+AESGCM @STRENGTH")
-	disabledCiphers = strings.Fields("aNULL eNULL NULL EXP EXPORT LOW MEDIUM DES 3DES RC2 RC4 MD5 SHA SHA1 IDEA SEED CAMELLIA ARIA PSK SRP DSS aDSS ADH AECDH DH EDH DHE kDH kDHE kEDH RSA kRSA SSLv2 SSLv3")
+	disabledCiphers = strings.Fields("aNULL eNULL NULL EXP EXPORT LOW MEDIUM DES 3DES RC2 RC4 MD5 SHA SHA1 IDEA SEED CAMELLIA ARIA PSK " +
+		"SRP DSS aDSS ADH AECDH DH EDH DHE kDH kDHE kEDH RSA kRSA SSLv2 SSLv3")
 )
 
 // parseCiphers parses an OpenSSL cipher list. Group names such as HIGH select the defaults, and exclusions are accepted
@@ -47,7 +48,8 @@ func parseCiphers(list string) ([]uint16, error) {
 			ids = append(ids, id)
 		case slices.Contains(cipherGroups, word), less && slices.Contains(disabledCiphers, out):
 		default:
-			return nil, fmt.Errorf("ciphers: %q is unsupported or insecure: use HIGH, or any of %s", word, strings.Join(sortedNames(ciphers), " "))
+			return nil, fmt.Errorf("ciphers: %q is unsupported or insecure: use HIGH, or any of %s",
+				word, strings.Join(sortedNames(ciphers), " "))
 		}
 	}
 	return ids, nil // nil selects the defaults of crypto/tls

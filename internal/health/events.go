@@ -35,15 +35,30 @@ func ReportKills(publish func(host.Event)) daemons.KillFunc {
 	return func(d daemons.Status, grace time.Duration) {
 		grace = grace.Round(100 * time.Millisecond)
 		publish(host.Event{
-			Kind: DaemonKilled, Legion: d.Legion, Daemon: d.Name, Epoch: d.Epoch, Record: true, Detail: fmt.Sprintf("still running %v after its stop signal", grace),
-			Level: slog.LevelWarn, Message: "daemon did not stop in time and was killed", Attrs: []any{"after", grace},
+			Kind:    DaemonKilled,
+			Legion:  d.Legion,
+			Daemon:  d.Name,
+			Epoch:   d.Epoch,
+			Record:  true,
+			Detail:  fmt.Sprintf("still running %v after its stop signal", grace),
+			Level:   slog.LevelWarn,
+			Message: "daemon did not stop in time and was killed",
+			Attrs:   []any{"after", grace},
 		})
 	}
 }
 
 // event returns an event about the daemon, for the history and with the tags of an alarm.
 func (w *watchedDaemon) event(kind string) host.Event {
-	e := host.Event{Kind: kind, Legion: w.legion, Daemon: w.name, Epoch: w.record.Epoch, Record: true, Level: slog.LevelWarn, Tags: map[string]string{}}
+	e := host.Event{
+		Kind:   kind,
+		Legion: w.legion,
+		Daemon: w.name,
+		Epoch:  w.record.Epoch,
+		Record: true,
+		Level:  slog.LevelWarn,
+		Tags:   map[string]string{},
+	}
 	for i, line := range w.status.LastLines[max(len(w.status.LastLines)-outputTags, 0):] {
 		e.Tags[fmt.Sprintf("output_%d", i+1)] = line
 	}

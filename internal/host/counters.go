@@ -49,7 +49,8 @@ func (h *Host) CollectMetrics(m Metrics) {
 		collect(m)
 	}
 	for _, c := range h.CounterValues() {
-		m.PersistentCounter("cohort_events_total", "Internal event counters, under their names in cohort status --json.", c.Value, "event", c.Name)
+		m.PersistentCounter("cohort_events_total",
+			"Internal event counters, under their names in cohort status --json.", c.Value, "event", c.Name)
 	}
 }
 

@@ -71,7 +71,11 @@ func (h *Host) AddRoutes(routes []Route) {
 func (h *Host) Routes() []Route {
 	return append([]Route{
 		{Pattern: "GET /v1/status", Scope: ScopeRead, Handle: func(r *Request) (any, error) { return r.Redact(h.Status()), nil }},
-		{Pattern: "GET /v1/token", Scope: ScopeRead, Handle: func(r *Request) (any, error) { return api.TokenResponse{Scope: r.Scope.String()}, nil }},
+		{
+			Pattern: "GET /v1/token",
+			Scope:   ScopeRead,
+			Handle:  func(r *Request) (any, error) { return api.TokenResponse{Scope: r.Scope.String()}, nil },
+		},
 	}, h.routes...)
 }
 

@@ -192,7 +192,10 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "limit:" + lim.Name, Where: lim.Where})
 	}
 	private := router.Registry{Actions: registry.Actions, Vars: registry.Vars}.
-		With(router.Registry{Actions: map[string]router.ActionBuilder{"limit": build}, Handler: func(r *router.Request) { callOf(r).done = true }})
+		With(router.Registry{
+			Actions: map[string]router.ActionBuilder{"limit": build},
+			Handler: func(r *router.Request) { callOf(r).done = true },
+		})
 	l.forwarded, err = router.Compile(rules, private, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return nil, errors.New(strings.ReplaceAll(err.Error(), ": route-run: ", ": "))
@@ -217,7 +220,8 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 			return Decision{}, fmt.Errorf("%w: limit %s has settle=, but forward-auth does not see the response", ErrInvalid, lim.Name)
 		}
 		if !l.forwardedLogin && strings.Contains(lim.Key+lim.CostFrom+lim.PlanFrom, "jwt[") {
-			return Decision{}, fmt.Errorf("%w: limit %s uses a claim, but forward-auth runs no rules; set forward-auth-jwt", ErrInvalid, lim.Name)
+			return Decision{}, fmt.Errorf("%w: limit %s uses a claim, but forward-auth runs no rules; set forward-auth-jwt",
+				ErrInvalid, lim.Name)
 		}
 	}
 	call := &forwardedCall{limits: limits}

@@ -55,12 +55,29 @@ func (l *Limiter) List() []api.Limit {
 	for _, lim := range l.limits {
 		stats := l.cluster.Counts.Stats(lim.Name)
 		s := api.Limit{
-			Name: lim.Name, Definition: lim.String(), Key: lim.Key, Mode: lim.mode(), Unavailable: string(lim.Unavailable),
-			MaxKeys: int64(lim.MaxKeys), Keys: int64(stats.Keys), Evictions: stats.Evictions,
-			Allowed: lim.allowed.Load(), Refused: lim.refused.Load(), RefusedFromMemory: lim.refusedFromMemory.Load(),
-			ShadowRefused: lim.shadowRefused.Load(), Exempt: lim.exempt.Load(), Fallbacks: lim.fallbacks.Load(), Errors: lim.errors.Load(),
-			Fallback: l.lostQuorum(), Differs: lim.differingNodes(), Waiting: lim.waiting.Load(), Waited: lim.waited.Load(),
-			AllowedFromMemory: lim.allowedFromMemory.Load(), Allowance: lim.Allowance(), AllowanceRefused: l.allowances.Refused(lim.Name), HeldBack: l.heldBack(lim),
+			Name:              lim.Name,
+			Definition:        lim.String(),
+			Key:               lim.Key,
+			Mode:              lim.mode(),
+			Unavailable:       string(lim.Unavailable),
+			MaxKeys:           int64(lim.MaxKeys),
+			Keys:              int64(stats.Keys),
+			Evictions:         stats.Evictions,
+			Allowed:           lim.allowed.Load(),
+			Refused:           lim.refused.Load(),
+			RefusedFromMemory: lim.refusedFromMemory.Load(),
+			ShadowRefused:     lim.shadowRefused.Load(),
+			Exempt:            lim.exempt.Load(),
+			Fallbacks:         lim.fallbacks.Load(),
+			Errors:            lim.errors.Load(),
+			Fallback:          l.lostQuorum(),
+			Differs:           lim.differingNodes(),
+			Waiting:           lim.waiting.Load(),
+			Waited:            lim.waited.Load(),
+			AllowedFromMemory: lim.allowedFromMemory.Load(),
+			Allowance:         lim.Allowance(),
+			AllowanceRefused:  l.allowances.Refused(lim.Name),
+			HeldBack:          l.heldBack(lim),
 		}
 		if err := l.cluster.Counts.Err(); err != nil {
 			s.Error = err.Error()
@@ -106,7 +123,14 @@ func (l *Limiter) keyState(lim *limit, setting ratelimit.Setting, shown label, n
 			state.Concurrency = r.N
 			continue
 		}
-		state.Rates = append(state.Rates, api.LimitRateState{Rate: formatRate(r.Rate), Limit: r.N, Used: r.Used, Remaining: r.Remaining, HeldBack: r.HeldBack, Reset: r.Reset})
+		state.Rates = append(state.Rates, api.LimitRateState{
+			Rate:      formatRate(r.Rate),
+			Limit:     r.N,
+			Used:      r.Used,
+			Remaining: r.Remaining,
+			HeldBack:  r.HeldBack,
+			Reset:     r.Reset,
+		})
 	}
 	return state
 }
@@ -168,7 +192,9 @@ func (l *Limiter) findKey(name string, key api.LimitKey) (*limit, identity, erro
 }
 
 // updateKey is update for one key.
-func (l *Limiter) updateKey(ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Setting) error) error {
+func (l *Limiter) updateKey(
+	ctx context.Context, command, name string, key api.LimitKey, op func(context.Context, ratelimit.Setting) error,
+) error {
 	_, id, err := l.findKey(name, key)
 	if err != nil {
 		return err

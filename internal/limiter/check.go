@@ -152,5 +152,12 @@ func validateRequest(limits []*limit, req api.LimitCheckRequest) error {
 }
 
 func (d *Decision) result() api.LimitDecision {
-	return api.LimitDecision{Allowed: d.Allowed, Remaining: d.Remaining, RetryAfter: d.RetryAfter, Limit: d.Limit, Fallback: d.Fallback, Waited: d.waited}
+	return api.LimitDecision{
+		Allowed:    d.Allowed,
+		Remaining:  d.Remaining,
+		RetryAfter: d.RetryAfter,
+		Limit:      d.Limit,
+		Fallback:   d.Fallback,
+		Waited:     d.waited,
+	}
 }

@@ -225,7 +225,14 @@ func (c *charge) check(salt *ratelimit.Salt, now time.Time) ratelimit.Check {
 // check returns the check of a key with the limit's own rates and cost, without a wait.
 func (lim *limit) check(key ratelimit.Key, now time.Time) ratelimit.Check {
 	return ratelimit.Check{
-		Limit: lim.Name, Key: key, Rates: lim.Rates, Plans: lim.plans, Cost: lim.Cost, MaxKeys: lim.MaxKeys, Now: now.In(lim.Zone), Shadow: lim.Shadow,
+		Limit:   lim.Name,
+		Key:     key,
+		Rates:   lim.Rates,
+		Plans:   lim.plans,
+		Cost:    lim.Cost,
+		MaxKeys: lim.MaxKeys,
+		Now:     now.In(lim.Zone),
+		Shadow:  lim.Shadow,
 	}
 }
 
@@ -284,7 +291,9 @@ func (w *waiter) check() {
 }
 
 // fallBack decides without the cluster, by the unavailable= policy of each limit.
-func (l *Limiter) fallBack(ctx context.Context, charges []charge, checks []ratelimit.Check, terms ratelimit.Terms, cause error) (Decision, error) {
+func (l *Limiter) fallBack(
+	ctx context.Context, charges []charge, checks []ratelimit.Check, terms ratelimit.Terms, cause error,
+) (Decision, error) {
 	for _, c := range charges {
 		c.limit.fallbacks.Add(1)
 	}
@@ -405,7 +414,8 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 
 // needsFinish reports whether finish may have something to do.
 func (d *Decision) needsFinish() bool {
-	return d.receipt != nil && (d.receipt.HoldsSlots() || slices.ContainsFunc(d.charges, func(c charge) bool { return len(c.limit.RefundOn) > 0 || c.limit.Settle != "" }))
+	return d.receipt != nil && (d.receipt.HoldsSlots() ||
+		slices.ContainsFunc(d.charges, func(c charge) bool { return len(c.limit.RefundOn) > 0 || c.limit.Settle != "" }))
 }
 
 // finish frees the concurrency slots of an admitted request, and corrects its costs by refund-on= and settle=. If that
@@ -451,7 +461,8 @@ func (l *Limiter) realCost(c *charge, outcome *router.Outcome) int64 {
 		return int64(cost)
 	}
 	if (value != "" || status/100 == 2) && lim.settleLog.allow() {
-		l.log.Warn("response has no valid cost for settle=; the first cost stays charged", "limit", lim.Name, "field", lim.Settle, "value", value)
+		l.log.Warn("response has no valid cost for settle=; the first cost stays charged",
+			"limit", lim.Name, "field", lim.Settle, "value", value)
 	}
 	return c.cost
 }

@@ -244,7 +244,8 @@ func parseRate(text string) (ratelimit.Rate, error) {
 		return ratelimit.Rate{}, fmt.Errorf("unknown period %q; use s, m, h, day, month, or a duration such as 30s or 24h", period)
 	}
 	if d < ratelimit.MinPeriod || d > ratelimit.MaxPeriod || d%time.Millisecond != 0 {
-		return ratelimit.Rate{}, fmt.Errorf("period %q is not a whole number of milliseconds from %v to %dh", period, ratelimit.MinPeriod, ratelimit.MaxPeriod/time.Hour)
+		return ratelimit.Rate{}, fmt.Errorf("period %q is not a whole number of milliseconds from %v to %dh",
+			period, ratelimit.MinPeriod, ratelimit.MaxPeriod/time.Hour)
 	}
 	return ratelimit.Rate{Kind: ratelimit.Window, N: n, Period: d}, nil
 }
@@ -325,7 +326,8 @@ func splitRates(rates []ratelimit.Rate) (formatted []string, concurrency int64) 
 // refunded, so a limit with refund-on= or settle= has none. Neither does one whose rates depend on the request, or whose
 // constant cost would not fit.
 func (d *Definition) Allowance() int64 {
-	if size := ratelimit.AllowanceSize(d.Rates); d.allowance != "off" && len(d.RefundOn) == 0 && d.Settle == "" && d.PlanFrom == "" && size >= d.Cost {
+	if size := ratelimit.AllowanceSize(d.Rates); d.allowance != "off" && len(d.RefundOn) == 0 && d.Settle == "" && d.PlanFrom == "" &&
+		size >= d.Cost {
 		return size
 	}
 	return 0

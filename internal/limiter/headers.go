@@ -74,7 +74,14 @@ func (d *Decision) headers() headerValues {
 	}
 	ends[5] = len(b)
 	s := string(b)
-	return headerValues{retryAfter: s[:ends[0]], policy: s[ends[0]:ends[1]], rateLimit: s[ends[1]:ends[2]], limit: s[ends[2]:ends[3]], remaining: s[ends[3]:ends[4]], reset: s[ends[4]:ends[5]]}
+	return headerValues{
+		retryAfter: s[:ends[0]],
+		policy:     s[ends[0]:ends[1]],
+		rateLimit:  s[ends[1]:ends[2]],
+		limit:      s[ends[2]:ends[3]],
+		remaining:  s[ends[3]:ends[4]],
+		reset:      s[ends[4]:ends[5]],
+	}
 }
 
 // appendDraft appends the value of RateLimit-Policy or of RateLimit, with one list member per rate.
@@ -130,7 +137,8 @@ func (d *Decision) tightest(include func(*limit) bool, costsOnly bool) (best *ra
 			if costsOnly && r.Kind == ratelimit.Concurrency && len(d.statuses[i].Rates) > 1 {
 				continue
 			}
-			if best == nil || (bestShadow && !lim.Shadow) || r.Remaining < best.Remaining || (r.Remaining == best.Remaining && r.Reset > best.Reset) {
+			if best == nil || (bestShadow && !lim.Shadow) || r.Remaining < best.Remaining ||
+				(r.Remaining == best.Remaining && r.Reset > best.Reset) {
 				best = r
 				bestShadow = lim.Shadow
 			}

@@ -150,7 +150,13 @@ func (l *Limiter) Connect(c Cluster) {
 	}
 	for _, lim := range l.limits {
 		if lim.Allowance() > 0 {
-			cfg.Limits = append(cfg.Limits, ratelimit.Limit{Name: lim.Name, Rates: lim.Rates, Plans: lim.plans, MaxKeys: lim.MaxKeys, Zone: lim.Zone})
+			cfg.Limits = append(cfg.Limits, ratelimit.Limit{
+				Name:    lim.Name,
+				Rates:   lim.Rates,
+				Plans:   lim.plans,
+				MaxKeys: lim.MaxKeys,
+				Zone:    lim.Zone,
+			})
 		}
 	}
 	l.cluster = c
@@ -234,7 +240,8 @@ func (l *Limiter) newMonitor() func() {
 			s := l.cluster.Counts.Stats(lim.Name)
 			_, unknown := lim.planStatus(s.Plans)
 			if len(unknown) > unknownPlans[i] {
-				l.log.Warn("keys are assigned to a plan that is not defined; they get the limit's own rates", "limit", lim.Name, "keys_by_plan", unknown)
+				l.log.Warn("keys are assigned to a plan that is not defined; they get the limit's own rates",
+					"limit", lim.Name, "keys_by_plan", unknown)
 			}
 			unknownPlans[i] = len(unknown)
 			// The eviction count is cumulative, so it is only news while the table is still nearly full.

@@ -30,22 +30,26 @@ func checkTemplate(template string) error {
 // Notices returns warnings about a valid definition, with its plans, that is unlikely to do what its author meant.
 func (d *Definition) Notices() (notices []string) {
 	if name := bareNamePattern.FindString(literalText(d.Key)); name != "" {
-		notices = append(notices, fmt.Sprintf("key: %q is constant text, the same for all clients; write a variable as in ${HTTP_X_API_KEY}", name))
+		notices = append(notices, fmt.Sprintf("key: %q is constant text, the same for all clients; "+
+			"write a variable as in ${HTTP_X_API_KEY}", name))
 	}
 	if m := hyphenPattern.FindStringSubmatch(d.Key + d.CostFrom + d.PlanFrom); m != nil {
 		notices = append(notices, fmt.Sprintf("variable names have underscores, not hyphens; write %s", strings.ReplaceAll(m[1], "-", "_")))
 	}
 	if m := forgeablePattern.FindStringSubmatch(d.Key); m != nil {
-		notices = append(notices, fmt.Sprintf("key: a client can forge %s to get a new budget; set trusted-proxies and use the default key", m[1]))
+		notices = append(notices, fmt.Sprintf("key: a client can forge %s to get a new budget; "+
+			"set trusted-proxies and use the default key", m[1]))
 	}
 	if m := clientPattern.FindStringSubmatch(d.PlanFrom); m != nil {
-		notices = append(notices, fmt.Sprintf("plan: a client can forge %s to choose its plan, unless a proxy always replaces it; use ${jwt[CLAIM]} or `cohort limit assign`", m[1]))
+		notices = append(notices, fmt.Sprintf("plan: a client can forge %s to choose its plan, unless a proxy always replaces it; "+
+			"use ${jwt[CLAIM]} or `cohort limit assign`", m[1]))
 	}
 	if d.PlanFrom != "" && len(d.Plans) == 0 {
 		notices = append(notices, fmt.Sprintf("plan= has no effect without plans; add limit-plan = %s name=NAME,rate=N/PERIOD", d.Name))
 	}
 	if d.allowance == "on" && d.Allowance() == 0 {
-		notices = append(notices, "allowance=on has no effect, because of a small rate, cost=, concurrency=, plan=, settle= or refund-on=; see Allowances in docs/rate-limiting.md")
+		notices = append(notices, "allowance=on has no effect, because of a small rate, cost=, concurrency=, plan=, "+
+			"settle= or refund-on=; see Allowances in docs/rate-limiting.md")
 	}
 	for _, p := range d.Exempt {
 		if p.Bits() == 0 {
@@ -73,7 +77,8 @@ func (d *Definition) isPlaceholder() bool { return len(d.Rates) == 0 }
 func (l *Limiter) UnusedNotices() (notices []string) {
 	for _, lim := range l.limits {
 		if !lim.routed && !lim.isPlaceholder() {
-			notices = append(notices, fmt.Sprintf("%s: limit: no rule uses limit %s and api is not set, so it limits no HTTP requests; add route-run = limit:%[2]s", lim.Where, lim.Name))
+			notices = append(notices, fmt.Sprintf("%s: limit: no rule uses limit %s and api is not set, so it limits no HTTP requests; "+
+				"add route-run = limit:%[2]s", lim.Where, lim.Name))
 		}
 	}
 	return notices

@@ -45,7 +45,8 @@ func (d *Decision) prepareRefusal(h http.Header, req *http.Request, status int) 
 		h.Set("Grpc-Status-Details-Bin", grpcDetails(message, d.RetryAfter))
 	case router.PrefersJSON(strings.Join(req.Header["Accept"], ",")):
 		kind = "application/problem+json" // RFC 9457; the name of a limit needs no escaping
-		body = fmt.Sprintf(`{"title":%q,"status":%d,"detail":%q,"limit":%q,"retry_after_ns":%d}`+"\n", http.StatusText(status), status, message, d.Limit, d.RetryAfter)
+		body = fmt.Sprintf(`{"title":%q,"status":%d,"detail":%q,"limit":%q,"retry_after_ns":%d}`+"\n", http.StatusText(status), status,
+			message, d.Limit, d.RetryAfter)
 	default:
 		body = "Too Many Requests: " + message + "\n"
 	}

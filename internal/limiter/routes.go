@@ -37,15 +37,25 @@ func (l *Limiter) routes() []host.Route {
 				return l.Reserve(r.Context(), r.Name(), req)
 			}),
 		},
-		{Pattern: "POST /v1/reservations/{id}/settle", Scope: use, Timeout: timeout, Gated: true, Handle: host.WithBody(func(r *host.Request, req api.SettleRequest) (any, error) {
-			if req.Cost == nil {
-				return nil, api.Errorf(api.BadRequest, "cost is required; 0 cancels the reservation")
-			}
-			return l.Settle(r.Context(), r.PathValue("id"), *req.Cost)
-		})},
+		{
+			Pattern: "POST /v1/reservations/{id}/settle",
+			Scope:   use,
+			Timeout: timeout,
+			Gated:   true,
+			Handle: host.WithBody(func(r *host.Request, req api.SettleRequest) (any, error) {
+				if req.Cost == nil {
+					return nil, api.Errorf(api.BadRequest, "cost is required; 0 cancels the reservation")
+				}
+				return l.Settle(r.Context(), r.PathValue("id"), *req.Cost)
+			}),
+		},
 		{Pattern: "/v1/forward-auth/{name}", Scope: use, Timeout: waitTimeout, ForProxies: true, Handle: l.handleForwardAuth},
 		{Pattern: "GET /v1/limits/top", Scope: admin, Timeout: timeout, Handle: l.handleTop},
-		{Pattern: "GET /v1/limits/{name}/keys", Scope: admin, Handle: func(r *host.Request) (any, error) { return l.Keys(r.Context(), r.Name(), r.Query("after")) }},
+		{
+			Pattern: "GET /v1/limits/{name}/keys",
+			Scope:   admin,
+			Handle:  func(r *host.Request) (any, error) { return l.Keys(r.Context(), r.Name(), r.Query("after")) },
+		},
 		{
 			Pattern: "POST /v1/limits/{name}/show", Scope: admin, Timeout: timeout, MaxBody: host.TextBody,
 			Handle: host.WithBody(func(r *host.Request, key api.LimitKey) (any, error) {

@@ -161,10 +161,22 @@ func (s *summary) restore(refused []refusedSlot) {
 func (s *summary) appendKeys(keys []api.LimitTopKey, limit string) []api.LimitTopKey {
 	busy, refused := s.slots()
 	for _, slot := range busy {
-		keys = append(keys, api.LimitTopKey{Limit: limit, Key: slot.label.format(slot.key), ID: hex.EncodeToString(slot.key[:]), Allowed: slot.allowed, Refused: slot.refused})
+		keys = append(keys, api.LimitTopKey{
+			Limit:   limit,
+			Key:     slot.label.format(slot.key),
+			ID:      hex.EncodeToString(slot.key[:]),
+			Allowed: slot.allowed,
+			Refused: slot.refused,
+		})
 	}
 	for _, slot := range refused {
-		keys = append(keys, api.LimitTopKey{Limit: limit, Key: slot.Label, ID: hex.EncodeToString(slot.Key[:]), Allowed: slot.Allowed, Refused: slot.Refused})
+		keys = append(keys, api.LimitTopKey{
+			Limit:   limit,
+			Key:     slot.Label,
+			ID:      hex.EncodeToString(slot.Key[:]),
+			Allowed: slot.Allowed,
+			Refused: slot.Refused,
+		})
 	}
 	return keys
 }
@@ -183,7 +195,8 @@ func mergeTop(keys []api.LimitTopKey, n int) []api.LimitTopKey {
 		merged = append(merged, k)
 	}
 	slices.SortFunc(merged, func(a, b api.LimitTopKey) int {
-		return cmp.Or(cmp.Compare(b.Refused, a.Refused), cmp.Compare(b.Allowed, a.Allowed), cmp.Compare(a.Limit, b.Limit), cmp.Compare(a.Key, b.Key))
+		return cmp.Or(cmp.Compare(b.Refused, a.Refused), cmp.Compare(b.Allowed, a.Allowed), cmp.Compare(a.Limit, b.Limit),
+			cmp.Compare(a.Key, b.Key))
 	})
 	return merged[:min(max(n, 0), len(merged))]
 }

@@ -11,9 +11,14 @@ import (
 )
 
 var calendar = &collectionType{
-	element: davxml.Name{Space: calendarSpace, Local: "calendar"}, mediaType: "text/calendar", data: davxml.Name{Space: calendarSpace, Local: "calendar-data"},
-	locationCondition: "calendar-collection-location-ok", collation: "i;ascii-casemap", parse: vobject.ParseCalendar, filter: calendarFilter,
-	supported: `<C:calendar-data xmlns:C="` + calendarSpace + `" content-type="text/calendar" version="2.0"/>`,
+	element:           davxml.Name{Space: calendarSpace, Local: "calendar"},
+	mediaType:         "text/calendar",
+	data:              davxml.Name{Space: calendarSpace, Local: "calendar-data"},
+	locationCondition: "calendar-collection-location-ok",
+	collation:         "i;ascii-casemap",
+	parse:             vobject.ParseCalendar,
+	filter:            calendarFilter,
+	supported:         `<C:calendar-data xmlns:C="` + calendarSpace + `" content-type="text/calendar" version="2.0"/>`,
 }
 
 // CalDAV collection properties. nameComponents restricts a calendar to certain component types, such as VTODO, and can
@@ -69,7 +74,8 @@ func (c *davRequest) checkComponentType(dir string, entry *vobject.Component) er
 			return nil
 		}
 	}
-	return entryError(http.StatusForbidden, calendar, "supported-calendar-component", "this calendar does not accept "+entry.Kind()+" components")
+	return entryError(http.StatusForbidden, calendar, "supported-calendar-component",
+		"this calendar does not accept "+entry.Kind()+" components")
 }
 
 func componentSet(b []byte, e *propResource) ([]byte, bool) {

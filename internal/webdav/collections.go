@@ -34,8 +34,13 @@ type collectionType struct {
 
 var (
 	addressBook = &collectionType{
-		element: davxml.Name{Space: cardSpace, Local: "addressbook"}, mediaType: "text/vcard", data: davxml.Name{Space: cardSpace, Local: "address-data"},
-		locationCondition: "addressbook-collection-location-ok", collation: "i;unicode-casemap", parse: vobject.ParseCard, filter: cardFilter,
+		element:           davxml.Name{Space: cardSpace, Local: "addressbook"},
+		mediaType:         "text/vcard",
+		data:              davxml.Name{Space: cardSpace, Local: "address-data"},
+		locationCondition: "addressbook-collection-location-ok",
+		collation:         "i;unicode-casemap",
+		parse:             vobject.ParseCard,
+		filter:            cardFilter,
 		supported: `<C:address-data-type xmlns:C="` + cardSpace + `" content-type="text/vcard" version="3.0"/>` +
 			`<C:address-data-type xmlns:C="` + cardSpace + `" content-type="text/vcard" version="4.0"/>`,
 	}

@@ -117,7 +117,8 @@ func (c Config) Check() error {
 		{"webdav-lock-check", c.LockCheck, []string{"", checkLeader, checkLocal}},
 	} {
 		if !slices.Contains(choice.of, choice.value) {
-			errs = append(errs, fmt.Errorf("%s: invalid value %q (want one of %s)", choice.option, choice.value, strings.Join(choice.of[1:], ", ")))
+			errs = append(errs, fmt.Errorf("%s: invalid value %q (want one of %s)",
+				choice.option, choice.value, strings.Join(choice.of[1:], ", ")))
 		}
 	}
 	for _, pattern := range c.Deny {
@@ -145,7 +146,8 @@ func (c Config) checkPrincipalBase() error {
 		return nil
 	}
 	if cleaned := path.Clean(base); (base != cleaned && base != cleaned+"/") || base[0] != '/' {
-		return fmt.Errorf("webdav-principal-base: %q must be an absolute path such as /users/, without . or .. segments or repeated slashes", c.PrincipalBase)
+		return fmt.Errorf("webdav-principal-base: %q must be an absolute path such as /users/, without . or .. "+
+			"segments or repeated slashes", c.PrincipalBase)
 	}
 	if !slices.ContainsFunc(c.Mounts, func(m Mount) bool {
 		top := m.prefix() + "/"
@@ -243,7 +245,12 @@ func (c Config) withDefaults() Config {
 		value     *string
 		otherwise string
 	}{
-		{&c.Symlinks, linksInside}, {&c.Dotfiles, dotHide}, {&c.Sync, syncData}, {&c.Props, propsAuto}, {&c.DirectoryClass, "directory"}, {&c.Homes, homesPrivate},
+		{&c.Symlinks, linksInside},
+		{&c.Dotfiles, dotHide},
+		{&c.Sync, syncData},
+		{&c.Props, propsAuto},
+		{&c.DirectoryClass, "directory"},
+		{&c.Homes, homesPrivate},
 	} {
 		if *d.value == "" {
 			*d.value = d.otherwise
@@ -268,7 +275,8 @@ func (c Config) clusterKey(dir string) string {
 	rel := ""
 	for _, m := range c.Mounts {
 		rest, ok := strings.CutPrefix(dir, strings.TrimRight(absPath(m.Dir), "/"))
-		if ok && (rest == "" || rest[0] == '/') && (outer.Dir == "" || len(rest) > len(rel) || (len(rest) == len(rel) && m.prefix() < outer.prefix())) {
+		if ok && (rest == "" || rest[0] == '/') &&
+			(outer.Dir == "" || len(rest) > len(rel) || (len(rest) == len(rel) && m.prefix() < outer.prefix())) {
 			outer = m
 			rel = rest
 		}

@@ -68,7 +68,8 @@ func (t *copyMoveOp) run(act func() error, targets ...lock.Target) error {
 	if err != nil {
 		return err
 	}
-	targets = append(append(targets, lock.Target{Path: t.lockKey(t.to), Deep: true, Access: lock.AccessWrite}, t.parentTarget(t.to)), t.uidTargets(kind, t.to)...)
+	targets = append(append(targets, lock.Target{Path: t.lockKey(t.to), Deep: true, Access: lock.AccessWrite}, t.parentTarget(t.to)),
+		t.uidTargets(kind, t.to)...)
 	release, err := t.acquire(targets...)
 	if err != nil {
 		return err
@@ -131,7 +132,8 @@ func (t *copyMoveOp) parseDestination() error {
 func (t *copyMoveOp) errForeignDestination(destination string) error {
 	text := "the destination is not in this share"
 	if u, err := url.Parse(destination); err == nil && t.onOtherHost(u) {
-		text = fmt.Sprintf("the Destination header names the host %.260q, but the Host header is %.260q; a reverse proxy must forward the client's Host header", u.Host, t.r.Host)
+		text = fmt.Sprintf("the Destination header names the host %.260q, but the Host header is %.260q; "+
+			"a reverse proxy must forward the client's Host header", u.Host, t.r.Host)
 	}
 	return &statusError{status: http.StatusBadGateway, text: text, err: errors.New(text)}
 }
@@ -298,7 +300,9 @@ func (t *copyMoveOp) copy() error {
 		err = lock.ErrNoQuorum
 	}
 	if err == nil {
-		err = t.withQuota(func() error { return t.replaceDestination(temp) }, usageChange{name: t.to, added: t.reservation.reserved(), removed: existing})
+		err = t.withQuota(func() error {
+			return t.replaceDestination(temp)
+		}, usageChange{name: t.to, added: t.reservation.reserved(), removed: existing})
 	}
 	if err != nil {
 		t.purge(temp)

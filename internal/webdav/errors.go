@@ -66,7 +66,8 @@ func toStatusError(err error) *statusError {
 		status = http.StatusInsufficientStorage
 	case errors.Is(err, syscall.ENAMETOOLONG):
 		status = http.StatusRequestURITooLong
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, lock.ErrTooManyLocks), errors.Is(err, lock.ErrNoQuorum):
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, lock.ErrTooManyLocks),
+		errors.Is(err, lock.ErrNoQuorum):
 		status = http.StatusServiceUnavailable
 	case errors.As(err, &path) && !errors.As(err, &errno):
 		status = http.StatusForbidden // from os.Root: the path escapes the share
@@ -113,7 +114,8 @@ func (c *davRequest) writeError(err error) {
 func (c *davRequest) log(message string, status int, err error) {
 	level := slog.LevelDebug
 	now := time.Now().Unix()
-	if last := c.s.lastWarning.Load(); status >= http.StatusInternalServerError && c.r.Context().Err() == nil && last != now && c.s.lastWarning.CompareAndSwap(last, now) {
+	if last := c.s.lastWarning.Load(); status >= http.StatusInternalServerError && c.r.Context().Err() == nil && last != now &&
+		c.s.lastWarning.CompareAndSwap(last, now) {
 		level = slog.LevelWarn
 	}
 	c.s.deps.Log.Log(c.r.Context(), level, message, "method", c.r.Method, "path", c.r.URL.Path, "status", status, "err", err)

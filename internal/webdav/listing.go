@@ -57,7 +57,8 @@ func newListingStyle(cfg Config) *listingStyle {
 	if len(p.Javascript) > 0 {
 		sandbox = "sandbox allow-downloads allow-scripts"
 	}
-	p.policy = sandbox + "; default-src 'none'; img-src 'self'; base-uri 'none'; form-action 'none'" + cspDirective("style-src", p.CSS) + cspDirective("script-src", p.Javascript)
+	p.policy = sandbox + "; default-src 'none'; img-src 'self'; base-uri 'none'; form-action 'none'" + cspDirective("style-src", p.CSS) +
+		cspDirective("script-src", p.Javascript)
 	return p
 }
 

@@ -75,8 +75,10 @@ func (c *davRequest) parseLockRequest() (l lock.Lock, refresh bool, err error) {
 	}
 	scope := body.Child("lockscope")
 	kind := body.Child("locktype")
-	if !body.Is("lockinfo") || scope == nil || kind == nil || kind.Child("write") == nil || (scope.Child("shared") == nil) == (scope.Child("exclusive") == nil) {
-		return l, false, errStatusText(http.StatusBadRequest, "LOCK body must be a lockinfo element with lockscope exclusive or shared and locktype write")
+	if !body.Is("lockinfo") || scope == nil || kind == nil || kind.Child("write") == nil ||
+		(scope.Child("shared") == nil) == (scope.Child("exclusive") == nil) {
+		return l, false, errStatusText(http.StatusBadRequest,
+			"LOCK body must be a lockinfo element with lockscope exclusive or shared and locktype write")
 	}
 	l.Shared = scope.Child("shared") != nil
 	if owner := body.Child("owner"); owner != nil {

@@ -104,7 +104,14 @@ func (s lockSystem) Create(_ time.Time, d webdav.LockDetails) (token string, err
 	if err != nil {
 		return "", err
 	}
-	l := lock.Lock{Token: newToken(), Path: s.lockKey(name), Href: s.href(name), Deep: !d.ZeroDepth, Owner: d.OwnerXML, TTL: lockTTL(d.Duration)}
+	l := lock.Lock{
+		Token: newToken(),
+		Path:  s.lockKey(name),
+		Href:  s.href(name),
+		Deep:  !d.ZeroDepth,
+		Owner: d.OwnerXML,
+		TTL:   lockTTL(d.Duration),
+	}
 	release, _, err := s.acquire(lock.Claim{Targets: []lock.Target{{Path: l.Path, Deep: l.Deep, Access: lock.AccessLock}}})
 	if err != nil {
 		return "", err

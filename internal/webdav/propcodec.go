@@ -108,7 +108,8 @@ func unpack(b []byte) (properties, error) {
 	body := b[2:]
 	if b[1] == packedFlate {
 		var err error
-		if body, err = io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(body)), maxUnpackedBytes+1)); err != nil || len(body) > maxUnpackedBytes {
+		if body, err = io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(body)), maxUnpackedBytes+1)); err != nil ||
+			len(body) > maxUnpackedBytes {
 			return nil, errCorruptProps
 		}
 	}

@@ -86,7 +86,8 @@ func (c *davRequest) parsePropfind() (propRequest, error) {
 		}
 	}
 	if kinds != 1 || len(w.names) > maxPropNames {
-		return propRequest{}, errStatusText(http.StatusBadRequest, "propfind must contain exactly one of prop, allprop or propname, and at most 1000 property names")
+		return propRequest{}, errStatusText(http.StatusBadRequest,
+			"propfind must contain exactly one of prop, allprop or propname, and at most 1000 property names")
 	}
 	return w, nil
 }
@@ -193,7 +194,8 @@ func (t *multistatusWriter) writeMembers(dir string, deep bool) error {
 	if dir == t.name && errors.Is(err, errEntryLimit) {
 		t.buf = append(t.buf, "<D:response><D:href>"...)
 		t.buf = t.m.appendHref(t.buf, t.name, true)
-		t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
+		t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient "+
+			"Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
 		return nil
 	}
 	if dir != t.name && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)) {

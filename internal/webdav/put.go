@@ -259,7 +259,9 @@ func (c *davRequest) replace(f *os.File, temp string, old fs.FileInfo) (fs.FileI
 	if err != nil {
 		return nil, err
 	}
-	return info, c.withQuota(func() error { return c.t.rename(temp, c.name) }, usageChange{name: c.name, added: chargedSize(info), removed: prev})
+	return info, c.withQuota(func() error {
+		return c.t.rename(temp, c.name)
+	}, usageChange{name: c.name, added: chargedSize(info), removed: prev})
 }
 
 // dropStaleSidecar removes a sidecar whose file was deleted by another program, so that a new file with that name does

@@ -156,7 +156,8 @@ func (t *multistatusWriter) writeNotFound(href string) error {
 // writeTruncated adds the 507 response that marks a result as truncated.
 func (t *multistatusWriter) writeTruncated() {
 	t.buf = t.m.appendHref(append(t.buf, "<D:response><D:href>"...), t.name, true)
-	t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
+	t.buf = append(t.buf, "</D:href><D:status>HTTP/1.1 507 Insufficient "+
+		"Storage</D:status><D:error><D:number-of-matches-within-limits/></D:error></D:response>"...)
 }
 
 // serveMultiget handles addressbook-multiget and calendar-multiget, which return the objects listed in the body.

@@ -87,7 +87,12 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	if deps.Log == nil {
 		deps.Log = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{cfg: cfg.withDefaults(), deps: deps, inFlight: inFlightUsage{bytes: map[string]int64{}}, trashQueue: make(chan trashItem, 1000)}
+	s := &Server{
+		cfg:        cfg.withDefaults(),
+		deps:       deps,
+		inFlight:   inFlightUsage{bytes: map[string]int64{}},
+		trashQueue: make(chan trashItem, 1000),
+	}
 	for _, m := range s.cfg.Mounts {
 		m.Dir = absPath(m.Dir)
 		prefix := m.prefix()

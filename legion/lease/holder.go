@@ -219,7 +219,8 @@ func (h *Holder) handleOffer(now clock.Reading, s lord.State, w Intent, out []Ac
 	}
 	if s.Incarnation != h.incarnation {
 		// Release only for earlier incarnations. The upper 32 bits count the node's starts (R30, R31).
-		if h.swept && s.Incarnation>>32 < h.incarnation>>32 && s.Incarnation>>32 >= h.FirstLocalIncarnation && (h.staleEpoch != s.Epoch || now.MaxSince(h.staleReleaseAt) >= releaseRetry) {
+		if h.swept && s.Incarnation>>32 < h.incarnation>>32 && s.Incarnation>>32 >= h.FirstLocalIncarnation &&
+			(h.staleEpoch != s.Epoch || now.MaxSince(h.staleReleaseAt) >= releaseRetry) {
 			h.staleEpoch = s.Epoch
 			h.staleReleaseAt = now
 			out = append(out, Action{Kind: DoRelease, Epoch: s.Epoch, Incarnation: s.Incarnation, Reason: lord.Dead})
@@ -230,8 +231,17 @@ func (h *Holder) handleOffer(now clock.Reading, s lord.State, w Intent, out []Ac
 		return out
 	}
 	*h = Holder{
-		legion: h.legion, node: h.node, incarnation: h.incarnation, swept: h.swept, FirstLocalIncarnation: h.FirstLocalIncarnation, endedEpoch: h.endedEpoch,
-		AlignRenewals: h.AlignRenewals, phase: Accepting, epoch: s.Epoch, timing: s.Timing, renewing: true,
+		legion:                h.legion,
+		node:                  h.node,
+		incarnation:           h.incarnation,
+		swept:                 h.swept,
+		FirstLocalIncarnation: h.FirstLocalIncarnation,
+		endedEpoch:            h.endedEpoch,
+		AlignRenewals:         h.AlignRenewals,
+		phase:                 Accepting,
+		epoch:                 s.Epoch,
+		timing:                s.Timing,
+		renewing:              true,
 	}
 	if w.Decline {
 		return h.StopGracefully(lord.Declined, "offer declined", out)

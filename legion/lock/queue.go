@@ -126,7 +126,9 @@ func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining b
 			}
 		}
 	}
-	for _, key := range slices.SortedFunc(maps.Keys(q.waiters), func(a, b waiterKey) int { return cmp.Compare(q.waiters[a].arrival, q.waiters[b].arrival) }) {
+	for _, key := range slices.SortedFunc(maps.Keys(q.waiters), func(a, b waiterKey) int {
+		return cmp.Compare(q.waiters[a].arrival, q.waiters[b].arrival)
+	}) {
 		w := q.waiters[key]
 		have, queued := replicated[key]
 		abandoned := w.Reply == nil && now.MinSince(w.idleSince) > reconnectGrace
@@ -162,7 +164,9 @@ func (q *LocalQueue) reject(now clock.Reading, changes []lord.WaiterChange, res 
 	for i, code := range res.Bytes {
 		c := changes[i]
 		if w := q.waiters[waiterKey{c.Lock, c.Client}]; op.Code(code) == op.Full && w != nil && w.Reply != nil {
-			err := api.Errorf(api.Conflict, "cannot wait for lock %s: the cluster has reached its limit of %d locks or %d waiters; see `cohort locks`", c.Lock, lord.MaxLocks, lord.MaxWaiters)
+			err := api.Errorf(api.Conflict,
+				"cannot wait for lock %s: the cluster has reached its limit of %d locks or %d waiters; see `cohort locks`",
+				c.Lock, lord.MaxLocks, lord.MaxWaiters)
 			w.Finish(now, AcquireReply{err: err}, true)
 			count++
 		}

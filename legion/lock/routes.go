@@ -34,7 +34,11 @@ func (s *Service) Register(h *host.Host) {
 		{Pattern: "POST /v1/locks/acquire", Scope: host.ScopeApp, Handle: host.WithBody(s.acquire)},
 		{Pattern: "POST /v1/locks/renew", Scope: host.ScopeApp, Handle: host.WithBody(s.renew)},
 		{Pattern: "POST /v1/locks/release", Scope: host.ScopeApp, Handle: host.WithBody(s.release)},
-		{Pattern: "GET /v1/clock", Scope: host.ScopeApp, Handle: func(*host.Request) (any, error) { return api.ClockResponse{Boot: s.Clock.Now().Boot}, nil }},
+		{
+			Pattern: "GET /v1/clock",
+			Scope:   host.ScopeApp,
+			Handle:  func(*host.Request) (any, error) { return api.ClockResponse{Boot: s.Clock.Now().Boot}, nil },
+		},
 	})
 	host.Counters(h, "lock", func() Stats {
 		s.mu.Lock()

@@ -79,7 +79,10 @@ func Create(ctx context.Context, src Source, stale bool) (size int64, r io.ReadC
 		*g.part, err = dumpGroup(ctx, g.group, f, !stale)
 		if err != nil {
 			if errors.Is(err, cachefsm.ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) {
-				err = &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("%v; use --stale to back up this node's local state", host.QuorumError(err))}
+				err = &api.Error{
+					Kind:    api.NoQuorum,
+					Message: fmt.Sprintf("%v; use --stale to back up this node's local state", host.QuorumError(err)),
+				}
 			}
 			return 0, nil, err
 		}
@@ -142,7 +145,11 @@ func writeArchive(ctx context.Context, dir string, manifest Manifest, control, c
 		name string
 		size int64
 		from io.Reader
-	}{{"about.json", int64(len(manifestJSON)), bytes.NewReader(manifestJSON)}, {"control", manifest.Control.Bytes, control}, {"cache", manifest.Cache.Bytes, cache}} {
+	}{
+		{"about.json", int64(len(manifestJSON)), bytes.NewReader(manifestJSON)},
+		{"control", manifest.Control.Bytes, control},
+		{"cache", manifest.Cache.Bytes, cache},
+	} {
 		err = errors.Join(err, w.WriteHeader(&tar.Header{Name: file.name, Size: file.size, Mode: 0o600, ModTime: manifest.At}))
 		if err == nil {
 			_, err = io.Copy(w, file.from)
@@ -176,10 +183,12 @@ func Read(r io.Reader, use func(m Manifest, group string, p GroupInfo, body io.R
 		return manifest, fmt.Errorf("read about.json from backup: %w", err)
 	}
 	if manifest.Format < 1 {
-		return manifest, errors.New("backup has no format version: it is from a development build before the first release, and cannot be restored")
+		return manifest, errors.New("backup has no format version: it is from a development build before the first release, " +
+			"and cannot be restored")
 	}
 	if manifest.Format > Format {
-		return manifest, fmt.Errorf("backup has format %d, but this binary supports up to %d; use cohort %s", manifest.Format, Format, manifest.Version)
+		return manifest, fmt.Errorf("backup has format %d, but this binary supports up to %d; use cohort %s",
+			manifest.Format, Format, manifest.Version)
 	}
 	for name, p := range map[string]GroupInfo{"control": manifest.Control, "cache": manifest.Cache} {
 		if p.Bytes < 0 {

@@ -108,7 +108,8 @@ func (r *lockedDataDir) info() (s DataDirInfo, err error) {
 	case !inControl && !inCache:
 		s.Incomplete = "it is a member of neither raft group, so it lacks cached data and the record of epochs"
 	case !inControl:
-		s.Incomplete = "it is not a member of the control group, so it lacks the record of epochs, and only a correct clock keeps them increasing"
+		s.Incomplete = "it is not a member of the control group, so it lacks the record of epochs, " +
+			"and only a correct clock keeps them increasing"
 	case !inCache:
 		s.Incomplete = "it is not a member of the cache group, so it lacks cached data and counters"
 	}
@@ -149,12 +150,14 @@ func recoverDir(dir string, at time.Time, force bool) (result DataDirInfo, err e
 		return result, err
 	}
 	if before.RebuildRequired != "" && !force {
-		return result, fmt.Errorf("this node's data is not trustworthy: %s; recover from another node, or add --force to accept the loss", before.RebuildRequired)
+		return result, fmt.Errorf("this node's data is not trustworthy: %s; recover from another node, or add --force to accept the loss",
+			before.RebuildRequired)
 	}
 	command := "cohort recover --yes"
 	if before.Incomplete != "" {
 		if !force {
-			return result, fmt.Errorf("this node's data is incomplete: %s; recover from another node, restore a backup, or add --force to accept the loss", before.Incomplete)
+			return result, fmt.Errorf("this node's data is incomplete: %s; recover from another node, restore a backup, "+
+				"or add --force to accept the loss", before.Incomplete)
 		}
 		command += " --force"
 	}
@@ -246,7 +249,8 @@ func Restore(backup io.Reader, dir string, at time.Time) (result RestoreResult, 
 		return cachefsm.Restore(o, body, p.Index, "", nil)
 	})
 	if err == nil && at.Add(time.Hour).Before(result.Backup.At) { // epochs would decrease
-		err = fmt.Errorf("system time %s is before the backup's time %s; set the clock first", at.Format(time.DateTime), result.Backup.At.Format(time.DateTime))
+		err = fmt.Errorf("system time %s is before the backup's time %s; set the clock first",
+			at.Format(time.DateTime), result.Backup.At.Format(time.DateTime))
 	}
 	if err == nil {
 		err = id.SetClusterID(result.Cluster)

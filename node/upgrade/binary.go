@@ -109,7 +109,8 @@ func (b *Binary) run(ctx context.Context, dir string, env []string, args ...stri
 		if failed, ok := errors.AsType[*os.PathError](err); ok { // its path is that of the descriptor
 			return nil, fmt.Errorf("run %s: %w", b.name, failed.Err)
 		}
-		return nil, fmt.Errorf("%s %s: %w: %s", b.name, strings.Join(args[:min(2, len(args))], " "), cmp.Or(ctx.Err(), err), cmp.Or(output, "no output"))
+		return nil, fmt.Errorf("%s %s: %w: %s",
+			b.name, strings.Join(args[:min(2, len(args))], " "), cmp.Or(ctx.Err(), err), cmp.Or(output, "no output"))
 	}
 	return out.Bytes(), nil
 }
@@ -132,7 +133,8 @@ func (b *Binary) Version(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("%s is not a cohort binary: `version --json` printed %.200q", b.name, out)
 	}
 	if v.Handoff != Format {
-		return "", fmt.Errorf("cannot upgrade in place to cohort %s: it reads handoff format %d, but this binary writes %d; restart the node instead", v.Version, v.Handoff, Format)
+		return "", fmt.Errorf("cannot upgrade in place to cohort %s: it reads handoff format %d, but this binary writes %d; "+
+			"restart the node instead", v.Version, v.Handoff, Format)
 	}
 	return v.Version, nil
 }
@@ -177,7 +179,8 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}
-	return errors.Join(probeListeners(ctx, cfg, r), probeAppSocket(current.AppSocket, r.AppSocket), probeLegionAddresses(current.LegionAddresses, r.LegionAddresses))
+	return errors.Join(probeListeners(ctx, cfg, r), probeAppSocket(current.AppSocket, r.AppSocket),
+		probeLegionAddresses(current.LegionAddresses, r.LegionAddresses))
 }
 
 // ConfigProbe is the part of the output of `cohort check --json` that a node reads from a new binary: the settings that
@@ -269,7 +272,8 @@ func probeLegionAddresses(current, next map[string]netip.AddrPort) error {
 			continue
 		}
 		err := uwsgilegion.TryListen(addr)
-		heldByUs := errors.Is(err, unix.EADDRINUSE) && slices.ContainsFunc(held, func(h netip.AddrPort) bool { return uwsgilegion.Conflict(addr, h) })
+		heldByUs := errors.Is(err, unix.EADDRINUSE) &&
+			slices.ContainsFunc(held, func(h netip.AddrPort) bool { return uwsgilegion.Conflict(addr, h) })
 		if err != nil && !heldByUs {
 			errs = append(errs, fmt.Errorf("legion %q: %w", name, err))
 		}

@@ -94,7 +94,8 @@ func (d *Store) Fail(action string, err error) error {
 			d.o.Log.Error("raft storage is damaged; leaving the group", "op", action, "err", err)
 			return
 		}
-		d.o.Log.Error("raft storage failed; leaving the group: free disk space or repair the disk, then restart the node", "op", action, "err", err)
+		d.o.Log.Error("raft storage failed; leaving the group: free disk space or repair the disk, then restart the node",
+			"op", action, "err", err)
 	})
 	return err
 }

@@ -65,7 +65,13 @@ func (k *daemonRunner) setState(s protocol.State) {
 }
 
 func (k *daemonRunner) report() protocol.DaemonReport {
-	return protocol.DaemonReport{State: k.state, PID: k.pid, Restarts: max(k.starts-1, 0), LastExit: k.lastExit, Isolated: k.isolated && k.pid != 0}
+	return protocol.DaemonReport{
+		State:    k.state,
+		PID:      k.pid,
+		Restarts: max(k.starts-1, 0),
+		LastExit: k.lastExit,
+		Isolated: k.isolated && k.pid != 0,
+	}
 }
 
 // step advances the daemon's state machine during phaseRunning.

@@ -97,7 +97,8 @@ func execHelperMain(args []string) int {
 	}
 	if os.Getppid() == 0 { // the guardian is outside this PID namespace
 		if err := mountProc(); err != nil {
-			reportExecError("cannot mount /proc for the PID namespace; the daemon sees the host's /proc, where its PIDs differ: " + err.Error() + endOfWarning)
+			reportExecError("cannot mount /proc for the PID namespace; the daemon sees the host's /proc, where its PIDs differ: " +
+				err.Error() + endOfWarning)
 		}
 	}
 	if err := capability.ConfineThread(); err != nil { // changing between two users other than root keeps the ambient set

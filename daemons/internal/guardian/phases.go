@@ -180,7 +180,12 @@ func (g *guardianProcess) onAllReaped(now clock.Reading) {
 		g.enterDown()
 	default:
 		g.phase = phaseUnlordHooks
-		g.hooks = hookSequence{commands: hooks, label: "unlord hook", timeout: g.assignment.Spec.HookTimeout, results: make(protocol.HookResults, len(hooks))}
+		g.hooks = hookSequence{
+			commands: hooks,
+			label:    "unlord hook",
+			timeout:  g.assignment.Spec.HookTimeout,
+			results:  make(protocol.HookResults, len(hooks)),
+		}
 		copy(g.hooks.results, g.assignment.Unlord)
 		g.reportUnlord()
 		g.stepUnlordHooks(now)

@@ -199,7 +199,8 @@ func (t *Tree) reapOrphans() {
 		if err != nil || !p.IsZombie() || p.PPID != self {
 			continue
 		}
-		if start, ok := t.killed[pid]; (ok && start == p.StartTime) || slices.Contains(t.Sessions, p.Session) || PIDNamespaceDepth(pid) > depth {
+		if start, ok := t.killed[pid]; (ok && start == p.StartTime) || slices.Contains(t.Sessions, p.Session) ||
+			PIDNamespaceDepth(pid) > depth {
 			unix.Wait4(pid, nil, unix.WNOHANG, nil) //nolint:errcheck // may have been reaped already
 		}
 	}

@@ -207,7 +207,10 @@ func (a *Assignment) Transcode(c *Codec) {
 	c.Texts(&spec.LordHooks)
 	c.Texts(&spec.UnlordHooks)
 	c.duration(&spec.HookTimeout)
-	for _, t := range []*time.Duration{&spec.Timing.Lease, &spec.Timing.Soft, &spec.Timing.Kill, &spec.Timing.Grace, &spec.Timing.StopGrace, &spec.Timing.Cleanup, &spec.Timing.Wait} {
+	for _, t := range []*time.Duration{
+		&spec.Timing.Lease, &spec.Timing.Soft, &spec.Timing.Kill, &spec.Timing.Grace, &spec.Timing.StopGrace,
+		&spec.Timing.Cleanup, &spec.Timing.Wait,
+	} {
 		c.duration(t)
 	}
 	c.ClockReading(&spec.Since)

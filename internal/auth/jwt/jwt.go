@@ -60,7 +60,8 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 	scope.RequireCanonicalPaths()
 	opts, _ := scope.ParseArgs(args, "jwks", "iss", "aud") // the first case covers its errors
 	switch {
-	case opts["jwks"] == "" || opts["iss"] == "" || opts["aud"] == "" || len(router.SplitEscaped(args, ',')) != 3 || strings.Contains(args, "${"):
+	case opts["jwks"] == "" || opts["iss"] == "" || opts["aud"] == "" || len(router.SplitEscaped(args, ',')) != 3 ||
+		strings.Contains(args, "${"):
 		return nil, errors.New("expected jwks=FILE_OR_URL,iss=ISSUER,aud=AUDIENCE, each once and without variables")
 	case !scope.BeforeHandler():
 		return nil, errors.New("this chain runs too late to refuse a request; use a route rule")
@@ -74,7 +75,11 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 	return func(r *router.Request) router.Verdict {
 		keys, _ := set.current()
 		if keys == nil {
-			return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: retryInterval, Err: errors.New("jwt: no key set")})
+			return r.Fail(&router.StatusError{
+				Status:     http.StatusServiceUnavailable,
+				RetryAfter: retryInterval,
+				Err:        errors.New("jwt: no key set"),
+			})
 		}
 		claims, err := set.verify(header.Expand(r), keys, expected)
 		if err = errors.Join(err, header.Check(r)); err != nil { // the application must read the token that was verified
@@ -89,7 +94,9 @@ func (s *Service) Action(args string, scope *router.RuleScope) (router.Action, e
 }
 
 // verify returns the claims of the token in an Authorization header, if it is signed with one of keys and is valid now.
-func (k *keySet) verify(authorization string, keys []jose.JSONWebKey, expected josejwt.Expected) (claims map[string]json.RawMessage, err error) {
+func (k *keySet) verify(
+	authorization string, keys []jose.JSONWebKey, expected josejwt.Expected,
+) (claims map[string]json.RawMessage, err error) {
 	text, isBearer := strings.CutPrefix(authorization, "Bearer ")
 	token, err := josejwt.ParseSigned(text, algorithms)
 	if err != nil || !isBearer || !isCanonical(text) {
@@ -130,7 +137,8 @@ func isCanonical(token string) bool {
 // claimVar compiles ${jwt[name]}. Numbers and booleans expand as written in the token; null, arrays and objects are empty.
 func claimVar(name string, scope *router.RuleScope) router.VarFunc {
 	if name == "" || !scope.DeclaredEarlier(claimsVariable) {
-		scope.Noticef("${jwt[%s]} is always empty here; it needs the name of a claim, and an earlier jwt: rule or, for forward-auth, forward-auth-jwt", name)
+		scope.Noticef("${jwt[%s]} is always empty here; it needs the name of a claim, and an earlier jwt: rule or, for forward-auth, "+
+			"forward-auth-jwt", name)
 	}
 	return func(r *router.Request) (text string) {
 		all, _ := r.Value(claimsKey{}).(map[string]json.RawMessage)

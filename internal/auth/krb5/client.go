@@ -37,7 +37,12 @@ import (
 )
 
 // enctypes lists the supported encryption types, strongest first. All of them use the token formats of RFC 4121.
-var enctypes = []int32{etypeID.AES256_CTS_HMAC_SHA384_192, etypeID.AES128_CTS_HMAC_SHA256_128, etypeID.AES256_CTS_HMAC_SHA1_96, etypeID.AES128_CTS_HMAC_SHA1_96}
+var enctypes = []int32{
+	etypeID.AES256_CTS_HMAC_SHA384_192,
+	etypeID.AES128_CTS_HMAC_SHA256_128,
+	etypeID.AES256_CTS_HMAC_SHA1_96,
+	etypeID.AES128_CTS_HMAC_SHA1_96,
+}
 
 const (
 	maxReplyBytes = 1 << 20     // size limit for a KDC reply
@@ -77,7 +82,13 @@ func New(principal, path string) (*Client, error) {
 		return nil, fmt.Errorf("%s: %w", confPath, err)
 	}
 	name, realm, _ := strings.Cut(principal, "@")
-	c := &Client{name: name, realm: cmp.Or(realm, conf.LibDefaults.DefaultRealm), keys: readKeytab(path), conf: conf, tickets: map[string]ticket{}}
+	c := &Client{
+		name:    name,
+		realm:   cmp.Or(realm, conf.LibDefaults.DefaultRealm),
+		keys:    readKeytab(path),
+		conf:    conf,
+		tickets: map[string]ticket{},
+	}
 	if c.name == "" || c.realm == "" {
 		return nil, fmt.Errorf("principal %q is not of the form NAME@REALM, and %s has no default_realm", principal, confPath)
 	}
@@ -98,7 +109,8 @@ func readKeytab(path string) *router.WatchedFile[*keytab.Keytab] {
 		case err != nil:
 			return nil, err
 		case info.Mode().Perm()&0o006 != 0:
-			return nil, fmt.Errorf("keytab %s is world-readable or world-writable, so any local user can log in with it; run chmod o-rw %s", path, path)
+			return nil, fmt.Errorf("keytab %s is world-readable or world-writable, so any local user can log in with it; "+
+				"run chmod o-rw %s", path, path)
 		}
 		k = keytab.New()
 		if k.Unmarshal(text) != nil { // drop the library's error, which contains key material

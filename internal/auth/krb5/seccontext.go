@@ -111,7 +111,8 @@ func (l *SecContext) verifyAPRep(input []byte) error {
 	inner := cryptobyte.String(nil)
 	var oid []byte
 	var kind uint16
-	if !token.ReadASN1(&inner, gssTokenTag) || !inner.ReadBytes(&oid, len(krb5OID)) || string(oid) != string(krb5OID) || !inner.ReadUint16(&kind) || kind != tokenIDAPRep {
+	if !token.ReadASN1(&inner, gssTokenTag) || !inner.ReadBytes(&oid, len(krb5OID)) || string(oid) != string(krb5OID) ||
+		!inner.ReadUint16(&kind) || kind != tokenIDAPRep {
 		return errors.New("mutual authentication failed: server sent no AP-REP")
 	}
 	var rep messages.APRep

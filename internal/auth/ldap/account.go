@@ -60,7 +60,12 @@ const (
 // parseServiceAccount parses the binddn=, sasl=, keytab= and password options.
 func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router.RuleScope) (*serviceAccount, error) {
 	a := &serviceAccount{name: keys["binddn"]}
-	if err := parseEnumOption(keys, "sasl", &a.mechanism, map[string]string{"": "", saslExternal: saslExternal, saslDigestMD5: saslDigestMD5, saslGSSAPI: saslGSSAPI}); err != nil {
+	if err := parseEnumOption(keys, "sasl", &a.mechanism, map[string]string{
+		"":            "",
+		saslExternal:  saslExternal,
+		saslDigestMD5: saslDigestMD5,
+		saslGSSAPI:    saslGSSAPI,
+	}); err != nil {
 		return nil, err
 	}
 	password, err := passwordSource(keys)
@@ -68,13 +73,16 @@ func parseServiceAccount(keys map[string]string, endpoints []endpoint, s *router
 	case err != nil:
 		return nil, err
 	case (a.mechanism == saslGSSAPI) != (keys["keytab"] != "") || (a.mechanism == saslGSSAPI && (a.name == "" || password != nil)):
-		return nil, errors.New("sasl=gssapi requires binddn= (a principal such as web@EXAMPLE.ORG) and keytab=, and takes no password; keytab= requires sasl=gssapi")
+		return nil, errors.New("sasl=gssapi requires binddn= (a principal such as web@EXAMPLE.ORG) and keytab=, and takes no password; " +
+			"keytab= requires sasl=gssapi")
 	case a.mechanism == saslGSSAPI:
 		a.kerberos, err = krb5.New(a.name, keys["keytab"])
 		return a, err
 	case a.mechanism == saslExternal && password != nil:
 		return nil, errors.New("sasl=external takes no password; remove bindpw=")
-	case a.mechanism == saslExternal && slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.network == "tcp" && (e.tls == nil || e.tls.Certificates == nil) }):
+	case a.mechanism == saslExternal && slices.ContainsFunc(endpoints, func(e endpoint) bool {
+		return e.network == "tcp" && (e.tls == nil || e.tls.Certificates == nil)
+	}):
 		return nil, errors.New("sasl=external requires cert= and key= and TLS, or ldapi://, so that the server can identify the client")
 	case a.mechanism == saslDigestMD5 && (a.name == "" || password == nil):
 		return nil, errors.New("sasl=digest-md5 requires binddn= (a user name) and bindpw= or bindpw_file=")

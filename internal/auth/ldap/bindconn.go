@@ -64,7 +64,8 @@ func (b *bindConn) startTLS(ctx context.Context, cfg *tls.Config) error {
 // bind performs a simple bind as dn. It returns nil if the password is correct, and a *goldap.Error otherwise.
 func (b *bindConn) bind(dn, password string) error {
 	if dn == "" || password == "" {
-		return goldap.NewError(goldap.ErrorEmptyPassword, errors.New("refusing to bind with an empty DN or password, which would succeed unauthenticated"))
+		return goldap.NewError(goldap.ErrorEmptyPassword, errors.New("refusing to bind with an empty DN or password, "+
+			"which would succeed unauthenticated"))
 	}
 	request := ber.Encode(ber.ClassApplication, ber.TypeConstructed, goldap.ApplicationBindRequest, nil, "")
 	request.AppendChild(ber.NewInteger(ber.ClassUniversal, ber.TypePrimitive, ber.TagInteger, 3, ""))
@@ -87,7 +88,8 @@ func (b *bindConn) roundTrip(operation *ber.Packet, kind ber.Tag) error {
 	if err != nil {
 		return goldap.NewError(goldap.ErrorNetwork, err)
 	}
-	if len(response.Children) < 2 || response.Children[0].Value != b.lastID || response.Children[1].ClassType != ber.ClassApplication || response.Children[1].Tag != kind {
+	if len(response.Children) < 2 || response.Children[0].Value != b.lastID || response.Children[1].ClassType != ber.ClassApplication ||
+		response.Children[1].Tag != kind {
 		return goldap.NewError(goldap.ErrorUnexpectedResponse, errors.New("LDAP response does not match the request"))
 	}
 	return goldap.GetLDAPError(response)

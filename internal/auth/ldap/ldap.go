@@ -62,7 +62,8 @@ func (d *ldapBackend) Servers() (all []*auth.ServerHealth) {
 // Probe checks that a server is reachable by reading its root DSE as the service account.
 func (d *ldapBackend) Probe(ctx context.Context) error {
 	return d.pool.withConns(ctx, func(p *connPair) error {
-		root := goldap.NewSearchRequest("", goldap.ScopeBaseObject, goldap.NeverDerefAliases, 1, seconds(serverTimeout), false, "(objectClass=*)", []string{"1.1"}, nil)
+		root := goldap.NewSearchRequest("", goldap.ScopeBaseObject, goldap.NeverDerefAliases, 1, seconds(serverTimeout), false,
+			"(objectClass=*)", []string{"1.1"}, nil)
 		_, err := p.search.Search(root)
 		if err != nil && !isServerFailure(err) {
 			return nil // an LDAP error result still proves that the server is up
@@ -156,7 +157,8 @@ func (d *ldapBackend) findUser(c *searchConn, username string) (e *goldap.Entry,
 	if d.groups.base == "" && d.groups.attr != "" {
 		attributes = append(attributes, d.groups.attr)
 	}
-	found, err := c.Search(goldap.NewSearchRequest(d.base, d.scope, goldap.NeverDerefAliases, 2, seconds(serverTimeout), false, d.userFilter(username), attributes, nil))
+	found, err := c.Search(goldap.NewSearchRequest(d.base, d.scope, goldap.NeverDerefAliases, 2, seconds(serverTimeout), false,
+		d.userFilter(username), attributes, nil))
 	switch {
 	case goldap.IsErrorWithCode(err, goldap.LDAPResultSizeLimitExceeded):
 		return nil, "", rejectionError{reason: "multiple LDAP entries match the user name"}

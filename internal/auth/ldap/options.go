@@ -62,7 +62,8 @@ func New(args string, s *router.RuleScope) (auth.Authenticator, error) {
 		return nil, err
 	}
 	if d.groups.attr != "" && len(d.groups.required) == 0 {
-		s.Noticef("%s: every user is admitted, whatever their groups: groupdn= and groupattr= only set REMOTE_GROUPS; add group=NAME to require membership", s.Name)
+		s.Noticef("%s: every user is admitted, whatever their groups: groupdn= and groupattr= only set REMOTE_GROUPS; "+
+			"add group=NAME to require membership", s.Name)
 	}
 	return d, nil
 }
@@ -88,7 +89,11 @@ func (d *ldapBackend) parseSearchOptions(keys map[string]string) error {
 		errs = append(errs, fmt.Errorf("attr=%s: must be an attribute name, such as uid", d.attr))
 	}
 	return errors.Join(append(errs,
-		parseEnumOption(keys, "scope", &d.scope, map[string]int{"": goldap.ScopeWholeSubtree, "sub": goldap.ScopeWholeSubtree, "one": goldap.ScopeSingleLevel}),
+		parseEnumOption(keys, "scope", &d.scope, map[string]int{
+			"":    goldap.ScopeWholeSubtree,
+			"sub": goldap.ScopeWholeSubtree,
+			"one": goldap.ScopeSingleLevel,
+		}),
 		parseEnumOption(keys, "case", &d.ignoreCase, map[string]bool{"": false, "exact": false, "fold": true}),
 		parseEnumOption(keys, "user", &d.asDN, map[string]bool{"": false, "attr": false, "dn": true}),
 	)...)
@@ -146,7 +151,12 @@ func (d *ldapBackend) parsePoolOptions(keys map[string]string, s *router.RuleSco
 	d.pool = &connPool{slots: make(chan struct{}, size)}
 	for _, e := range endpoints {
 		failAfter := min(serverTimeout, d.Timeout) / time.Duration(2*len(endpoints))
-		d.pool.servers = append(d.pool.servers, &ldapServer{endpoint: e, account: a, health: &auth.ServerHealth{Address: e.url}, failAfter: failAfter})
+		d.pool.servers = append(d.pool.servers, &ldapServer{
+			endpoint:  e,
+			account:   a,
+			health:    &auth.ServerHealth{Address: e.url},
+			failAfter: failAfter,
+		})
 	}
 	return nil
 }
@@ -168,7 +178,8 @@ func parseEndpoints(keys map[string]string, s *router.RuleScope) ([]endpoint, er
 	}
 	secure.InsecureSkipVerify = skipVerify
 	if skipVerify {
-		s.Noticef("%s: insecure_skip_verify disables certificate verification; an attacker who impersonates the LDAP server receives passwords", s.Name)
+		s.Noticef("%s: insecure_skip_verify disables certificate verification; "+
+			"an attacker who impersonates the LDAP server receives passwords", s.Name)
 	}
 	var all []endpoint
 	for _, text := range strings.FieldsFunc(keys["url"], func(r rune) bool { return r == '|' || r == ' ' }) {
@@ -184,7 +195,8 @@ func parseEndpoints(keys map[string]string, s *router.RuleScope) ([]endpoint, er
 		plaintext := e.tls == nil && e.network == "tcp" && !isLoopback(e.host)
 		switch {
 		case plaintext && !insecure:
-			return nil, fmt.Errorf("url=%s: passwords would be sent unencrypted; use ldaps:// or starttls=on, or set insecure=on if the network is trusted", text)
+			return nil, fmt.Errorf("url=%s: passwords would be sent unencrypted; use ldaps:// or starttls=on, "+
+				"or set insecure=on if the network is trusted", text)
 		case plaintext:
 			s.Noticef("%s: insecure: passwords are sent unencrypted to %s", s.Name, e.host)
 		}
@@ -233,7 +245,11 @@ func isLoopback(host string) bool {
 // environment variable or other rule can disable certificate verification.
 func loadTLSConfig(keys map[string]string) (*tls.Config, error) {
 	c := &tls.Config{}
-	if err := parseEnumOption(keys, "tls_min", &c.MinVersion, map[string]uint16{"": tls.VersionTLS12, "1.2": tls.VersionTLS12, "1.3": tls.VersionTLS13}); err != nil {
+	if err := parseEnumOption(keys, "tls_min", &c.MinVersion, map[string]uint16{
+		"":    tls.VersionTLS12,
+		"1.2": tls.VersionTLS12,
+		"1.3": tls.VersionTLS13,
+	}); err != nil {
 		return nil, err
 	}
 	if path := keys["ca"]; path != "" {

@@ -68,7 +68,8 @@ func newBackend(args string) (b *Backend, notices []string, err error) {
 		return nil, nil, err
 	}
 	if short {
-		notices = append(notices, fmt.Sprintf("shared secret has only %d bytes; an eavesdropper can brute-force a secret shorter than %d", len(secret), minSecretBytes))
+		notices = append(notices, fmt.Sprintf("shared secret has only %d bytes; an eavesdropper can brute-force a secret shorter than %d",
+			len(secret), minSecretBytes))
 	}
 	b.servers, err = parseServers(opts, model)
 	return b, notices, err

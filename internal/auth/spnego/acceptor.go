@@ -78,7 +78,15 @@ func (a *acceptor) accept(keys serviceKeys, m apReq, from netip.Addr, now time.T
 	if err != nil {
 		return nil, err
 	}
-	p := &securityContext{realm: g.realm, name: g.name, expires: g.end, sessionKey: g.sessionKey, micKey: g.sessionKey, authenticator: authn, sequence: authn.sequence}
+	p := &securityContext{
+		realm:         g.realm,
+		name:          g.name,
+		expires:       g.end,
+		sessionKey:    g.sessionKey,
+		micKey:        g.sessionKey,
+		authenticator: authn,
+		sequence:      authn.sequence,
+	}
 	if a.pacGroups {
 		p.groups, err = g.groupSIDs(a.crypto, serviceKey)
 		if err != nil {

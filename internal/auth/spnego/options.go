@@ -67,8 +67,10 @@ func parseServiceName(text string) (serviceName, error) {
 	s := serviceName{cmp.Or(name, "HTTP"), host}
 	switch {
 	case strings.Contains(text, "${"):
-		return s, fmt.Errorf("service name %q contains a variable, which a client could control; omit @HOST to accept every host in the keytab", text)
-	case at && (name == "" || host == ""), strings.ContainsAny(text, "/ "), strings.Contains(host, "@"), strings.ContainsFunc(text, unicode.IsControl):
+		return s, fmt.Errorf("service name %q contains a variable, which a client could control; "+
+			"omit @HOST to accept every host in the keytab", text)
+	case at && (name == "" || host == ""), strings.ContainsAny(text, "/ "), strings.Contains(host, "@"),
+		strings.ContainsFunc(text, unicode.IsControl):
 		return s, fmt.Errorf("invalid service name %q: expected SERVICE@HOST, such as HTTP@www.example.org", text)
 	}
 	return s, nil

@@ -25,7 +25,8 @@ func Registry(s *auth.Stack, shared ReplayCache, plaintextAddrs []string) router
 		}
 		scope.AddSecretFiles(b.keytabFile)
 		if len(plaintextAddrs) > 0 {
-			scope.Noticef("%s: %s is HTTP without TLS, so an eavesdropper can steal and use a client's Kerberos token; use https-socket or a TLS-terminating proxy", scope.Name, strings.Join(plaintextAddrs, ", "))
+			scope.Noticef("%s: %s is HTTP without TLS, so an eavesdropper can steal and use a client's Kerberos token; "+
+				"use https-socket or a TLS-terminating proxy", scope.Name, strings.Join(plaintextAddrs, ", "))
 		}
 		if len(b.weak) > 0 {
 			scope.Noticef("%s: weak=%s: a client with such a ticket can brute-force the service key", scope.Name, strings.Join(b.weak, "|"))
@@ -112,12 +113,20 @@ func (b *Backend) authenticateToken(ctx context.Context, c auth.Credentials, o c
 	if res, ok := b.checkReplay(ctx, m, p); !ok {
 		return res
 	}
-	return auth.Result{Outcome: auth.Accept, User: b.remoteUser(p), Groups: p.groups, WWWAuthenticate: negotiateHeader(response), Until: p.expires}
+	return auth.Result{
+		Outcome:         auth.Accept,
+		User:            b.remoteUser(p),
+		Groups:          p.groups,
+		WWWAuthenticate: negotiateHeader(response),
+		Until:           p.expires,
+	}
 }
 
 // verifyToken performs the CPU-intensive validation of a token while holding one of cpuSlots, so that a burst of tokens
 // cannot starve other requests. The caller may send the response only after the replay check has passed.
-func (b *Backend) verifyToken(ctx context.Context, keys serviceKeys, m apReq, o clientToken, remote string) (p *securityContext, response []byte, err error) {
+func (b *Backend) verifyToken(
+	ctx context.Context, keys serviceKeys, m apReq, o clientToken, remote string,
+) (p *securityContext, response []byte, err error) {
 	select {
 	case b.cpuSlots <- struct{}{}:
 		defer func() { <-b.cpuSlots }()

@@ -41,7 +41,12 @@ type metricUpdate struct {
 
 // NewSharedMetrics returns a store for the shared metrics among specs, or nil if none is shared.
 func NewSharedMetrics(specs []router.MetricSpec, log *slog.Logger) *SharedMetrics {
-	s := &SharedMetrics{log: log.With("component", "metrics"), reads: map[string][]byte{}, wake: make(chan struct{}, 1), pending: map[string][]metricUpdate{}}
+	s := &SharedMetrics{
+		log:     log.With("component", "metrics"),
+		reads:   map[string][]byte{},
+		wake:    make(chan struct{}, 1),
+		pending: map[string][]metricUpdate{},
+	}
 	for _, spec := range specs {
 		if spec.Shared {
 			s.reads[spec.Name] = cache.Get(metricsCache.Name, spec.Name)

@@ -51,7 +51,14 @@ type usageCounters struct {
 
 // New returns a Service for the configured caches. c is the clock by which items of node-local caches expire.
 func New(specs []cache.Spec, c clock.Clock, log *slog.Logger) *Service {
-	k := &Service{quorumWait: 5 * time.Second, specs: specs, usage: map[string]*usageCounters{}, warned: map[cache.Spec]bool{}, local: cachefsm.NewLocalStore(cache.New(), c), log: log}
+	k := &Service{
+		quorumWait: 5 * time.Second,
+		specs:      specs,
+		usage:      map[string]*usageCounters{},
+		warned:     map[cache.Spec]bool{},
+		local:      cachefsm.NewLocalStore(cache.New(), c),
+		log:        log,
+	}
 	k.hits = map[string]*hitQueue{}
 	for _, s := range specs {
 		k.usage[s.Name] = new(usageCounters)
@@ -162,12 +169,14 @@ func (c *Service) warnOnSpecMismatch(ctx context.Context) {
 			continue
 		}
 		now := all[i].Spec
-		if same := now.Items == s.Items && now.BlockSize == s.BlockSize && now.KeySize == s.KeySize && now.Policy == s.Policy; same || c.warned[now] {
+		if same := now.Items == s.Items && now.BlockSize == s.BlockSize && now.KeySize == s.KeySize &&
+			now.Policy == s.Policy; same || c.warned[now] {
 			continue
 		}
 		c.warned[now] = true
 		c.log.Warn("cache settings differ from the cluster's; using the cluster's settings", "cache", s.Name,
-			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "local_items", s.Items, "local_blocksize", s.BlockSize, "local_keysize", s.KeySize,
+			"items", now.Items, "blocksize", now.BlockSize, "keysize", now.KeySize, "local_items", s.Items, "local_blocksize", s.BlockSize,
+			"local_keysize", s.KeySize,
 			"math_initial", now.MathInitial, "purge_lru", now.PurgeLRU, "local_math_initial", s.MathInitial, "local_purge_lru", s.PurgeLRU)
 	}
 }
@@ -225,7 +234,12 @@ func (c *Service) Math(ctx context.Context, name, key string, kind routercache.O
 	if !ok {
 		return 0, fmt.Errorf("unknown cache %q", name)
 	}
-	kinds := [...]cache.MathOp{routercache.Add: cache.Inc, routercache.Subtract: cache.Dec, routercache.Multiply: cache.Mul, routercache.Divide: cache.Div}
+	kinds := [...]cache.MathOp{
+		routercache.Add:      cache.Inc,
+		routercache.Subtract: cache.Dec,
+		routercache.Multiply: cache.Mul,
+		routercache.Divide:   cache.Div,
+	}
 	r, err := c.write(ctx, s, name, cache.Math(name, key, kinds[kind], amount, expires))
 	return r.Num, ruleError(r, err)
 }
@@ -269,7 +283,10 @@ func (c *Service) Do(ctx context.Context, req api.CacheRequest) (api.CacheRespon
 			}
 		}
 		if name == "" {
-			return api.CacheResponse{}, &api.Error{Kind: api.NotFound, Message: "no cache is configured on this node; add one with cache2 = name=NAME,items=1000"}
+			return api.CacheResponse{}, &api.Error{
+				Kind:    api.NotFound,
+				Message: "no cache is configured on this node; add one with cache2 = name=NAME,items=1000",
+			}
 		}
 		return api.CacheResponse{}, &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("cache %q is not configured on this node", name)}
 	}
@@ -319,7 +336,10 @@ func encodeRequest(name string, req api.CacheRequest) ([]byte, error) {
 	case "div":
 		return cache.Math(name, req.Key, cache.Div, amount(2), req.Expires), nil
 	}
-	return nil, &api.Error{Kind: api.BadRequest, Message: fmt.Sprintf("unknown cache operation %q; expected get, set, update, del, exists, clear, num, inc, dec, mul or div", req.Verb)}
+	return nil, &api.Error{
+		Kind:    api.BadRequest,
+		Message: fmt.Sprintf("unknown cache operation %q; expected get, set, update, del, exists, clear, num, inc, dec, mul or div", req.Verb),
+	}
 }
 
 func toResponse(req api.CacheRequest, r op.Result) (api.CacheResponse, error) {

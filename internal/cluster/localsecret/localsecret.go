@@ -146,7 +146,8 @@ func ensure(path string) error {
 // read returns the secret in the file at path. It refuses a file that another user may have read or written.
 func read(path string, uid int) (string, error) {
 	refuse := func(problem string) (string, error) {
-		return "", fmt.Errorf("%s %s; remove it and restart this user's nodes to generate a new secret, or set cluster-secret-file", path, problem)
+		return "", fmt.Errorf("%s %s; remove it and restart this user's nodes to generate a new secret, or set cluster-secret-file",
+			path, problem)
 	}
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0) // opening a FIFO would block
 	if err != nil {

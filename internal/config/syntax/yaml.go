@@ -54,7 +54,8 @@ func (d *Document) addYAMLSections(top *yaml.Node) {
 			}
 		default:
 			if body.Value != "" {
-				d.failIn(name, body.Line, fmt.Errorf("section %s must contain options, written as NAME: VALUE and indented below it", Label(name)))
+				d.failIn(name, body.Line, fmt.Errorf("section %s must contain options, written as NAME: VALUE and indented below it",
+					Label(name)))
 			}
 		}
 	}

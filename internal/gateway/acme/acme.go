@@ -159,7 +159,8 @@ func (m *Manager) refresh(ctx context.Context, name string) {
 		return
 	}
 	// A restored backup may have a certificate that is about to be replaced.
-	if c := parseCertificate(pem); c != nil && (current == nil || time.Now().Before(c.renewAt()) || c.Leaf.NotAfter.After(current.Leaf.NotAfter)) {
+	if c := parseCertificate(pem); c != nil &&
+		(current == nil || time.Now().Before(c.renewAt()) || c.Leaf.NotAfter.After(current.Leaf.NotAfter)) {
 		m.served[name].Store(c)
 		m.saveCopy(name, c)
 		m.log.Info("certificate loaded", "name", name, "not_after", c.Leaf.NotAfter)
@@ -224,7 +225,8 @@ func (m *Manager) Register(h *host.Host) {
 	h.AddStatus(func(s *api.Status) { s.Certificates = m.list() })
 	h.AddMetrics(func(metrics host.Metrics) {
 		for _, c := range m.list() {
-			metrics.Gauge("cohort_certificate_expiry_timestamp_seconds", "When the ACME certificate that this node serves expires; 0 if it has none.",
+			metrics.Gauge("cohort_certificate_expiry_timestamp_seconds",
+				"When the ACME certificate that this node serves expires; 0 if it has none.",
 				float64(max(c.NotAfter.Unix(), 0)), "name", c.Name)
 		}
 	})
@@ -256,14 +258,16 @@ func (m *Manager) Problems() (problems []clusterhealth.Problem) {
 	for _, c := range m.list() {
 		p := clusterhealth.Problem{
 			Kind: clusterhealth.CertificateMissing, Subject: c.Name, Cause: "there is no certificate for " + c.Name,
-			Remedy: "check that the nodes can reach the authority, that the name resolves to them, and that the authority can reach port 443 or 80; `cohort reload` retries at once",
+			Remedy: "check that the nodes can reach the authority, that the name resolves to them, " +
+				"and that the authority can reach port 443 or 80; `cohort reload` retries at once",
 		}
 		switch {
 		case c.State == api.CertificateValid, c.State == api.CertificateMissing && c.Error == "" && time.Since(m.started) < firstOrderGrace:
 			continue
 		case c.State != api.CertificateMissing:
 			p.Kind = clusterhealth.CertificateOverdue
-			p.Cause = fmt.Sprintf("the certificate for %s has not been renewed, and is valid until %s", c.Name, c.NotAfter.UTC().Format(time.RFC3339))
+			p.Cause = fmt.Sprintf("the certificate for %s has not been renewed, and is valid until %s",
+				c.Name, c.NotAfter.UTC().Format(time.RFC3339))
 		}
 		if c.Error != "" {
 			p.Cause += "; the last order failed: " + c.Error

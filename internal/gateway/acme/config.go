@@ -41,10 +41,12 @@ func (c *Config) AddName(text string) error {
 	private := !strings.Contains(name, ".") || slices.ContainsFunc(privateSuffixes, func(s string) bool { return strings.HasSuffix(name, s) })
 	switch {
 	case strings.Contains(text, "*"):
-		return fmt.Errorf("the wildcard %s needs a DNS challenge, which cohort does not support; list each name, or use sni with certificate files", text)
+		return fmt.Errorf("the wildcard %s needs a DNS challenge, which cohort does not support; list each name, "+
+			"or use sni with certificate files", text)
 	case notAddress == nil:
 		return fmt.Errorf("%s is an IP address; use a DNS name", text)
-	case err != nil || numeric || len(name) > 253 || slices.ContainsFunc(strings.Split(name, "."), func(l string) bool { return !labelPattern.MatchString(l) }):
+	case err != nil || numeric || len(name) > 253 ||
+		slices.ContainsFunc(strings.Split(name, "."), func(l string) bool { return !labelPattern.MatchString(l) }):
 		return fmt.Errorf("%q is not a DNS name", text)
 	case name == "localhost" || strings.HasSuffix(name, ".localhost"):
 		return fmt.Errorf("no authority can validate %s; use certificate files", name)

@@ -113,7 +113,8 @@ func (m *Manager) order(ctx context.Context, name string) error {
 	case c == nil:
 		err = errors.New("the certificate does not match its key")
 	case !time.Now().Before(c.renewAt()): // publishing it would start the next order at once
-		err = fmt.Errorf("the new certificate is already due for renewal, because it expires at %v; check this machine's clock", c.Leaf.NotAfter)
+		err = fmt.Errorf("the new certificate is already due for renewal, because it expires at %v; check this machine's clock",
+			c.Leaf.NotAfter)
 	default:
 		if err := s.Store(ctx, m.key("certificate", name), c.pem); err != nil {
 			return err
@@ -134,7 +135,10 @@ func authorityError(err error) error {
 func (m *Manager) newClient(port int) (*certmagic.Config, *certmagic.ACMEIssuer) {
 	var client *certmagic.Config
 	silent := zap.NewNop()
-	cache := certmagic.NewCache(certmagic.CacheOptions{Logger: silent, GetConfigForCert: func(certmagic.Certificate) (*certmagic.Config, error) { return client, nil }})
+	cache := certmagic.NewCache(certmagic.CacheOptions{
+		Logger:           silent,
+		GetConfigForCert: func(certmagic.Certificate) (*certmagic.Config, error) { return client, nil },
+	})
 	cache.Stop() // it holds no certificates, so it needs no maintenance
 	client = certmagic.New(cache, certmagic.Config{Storage: &m.storage, Logger: silent, DisableStorageCheck: true, DisableARI: true})
 	issuer := certmagic.NewACMEIssuer(client, certmagic.ACMEIssuer{

@@ -50,7 +50,12 @@ func ParseHeader(b [HeaderSize]byte) (Header, error) {
 	if b[0] != version {
 		return Header{}, ErrMalformed
 	}
-	return Header{Type: RecordType(b[1]), Request: binary.BigEndian.Uint16(b[2:]), Length: int(binary.BigEndian.Uint16(b[4:])), Padding: int(b[6])}, nil
+	return Header{
+		Type:    RecordType(b[1]),
+		Request: binary.BigEndian.Uint16(b[2:]),
+		Length:  int(binary.BigEndian.Uint16(b[4:])),
+		Padding: int(b[6]),
+	}, nil
 }
 
 // IsResponder reports whether the content of a BeginRequest record selects the responder role, as opposed to authorizer

@@ -42,7 +42,8 @@ func NewRouter(t testing.TB, extra router.Registry, rules router.Config, log *sl
 
 // Do sends one request to h and returns the recorded response. Each header is given as "Name: value".
 func Do(h http.Handler, method, target string, headers ...string) *httptest.ResponseRecorder {
-	req, err := http.ReadRequest(bufio.NewReader(strings.NewReader(method + " " + target + " HTTP/1.1\r\nHost: x\r\n" + strings.Join(append(headers, ""), "\r\n") + "\r\n")))
+	req, err := http.ReadRequest(bufio.NewReader(strings.NewReader(method + " " + target + " HTTP/1.1\r\nHost: x\r\n" +
+		strings.Join(append(headers, ""), "\r\n") + "\r\n")))
 	if err != nil {
 		panic(err)
 	}

@@ -43,7 +43,8 @@ func (c *uploadConn) Close() error {
 // which the upstream refused an upload. endsAtClose is true if the response has no framing, so that the reset is its
 // regular end. keepRefusal returns nil if the response can be completed, and otherwise err.
 func keepRefusal(r *router.Request, status int, endsAtClose bool, err error) error {
-	refused := status >= http.StatusBadRequest && status < http.StatusInternalServerError && r.HTTP.ContentLength != 0 && spool.UploadError(r) == nil
+	refused := status >= http.StatusBadRequest && status < http.StatusInternalServerError && r.HTTP.ContentLength != 0 &&
+		spool.UploadError(r) == nil
 	if !refused || (!errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, io.ErrUnexpectedEOF)) {
 		return err
 	}

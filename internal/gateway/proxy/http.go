@@ -62,7 +62,8 @@ func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 // rejectConnectAction rejects the httpconnect: action at configuration time, because it would turn the gateway into an
 // open proxy.
 func rejectConnectAction(string, *router.RuleScope) (router.Action, error) {
-	return nil, errors.New("CONNECT tunnels are not supported, because they would let clients reach any address that this host can reach; use http: with the address of the upstream")
+	return nil, errors.New("CONNECT tunnels are not supported, because they would let clients reach any address that this host can " +
+		"reach; use http: with the address of the upstream")
 }
 
 // forwardHTTP forwards a request to an HTTP upstream. host and target, if not empty, replace those of the request. It
@@ -132,9 +133,11 @@ func newUpstreamRequest(r *router.Request, mode httpMode, host, target string) *
 	}
 	if mode == modePassthrough {
 		if q.header["Connection"] != nil { // the upstream would strip any other header that Connection lists
-			q.header["Connection"] = []string{strings.Join(slices.DeleteFunc(strings.Split(q.header.Get("Connection"), ","), func(name string) bool {
-				return !slices.Contains([]string{"close", "keep-alive", "upgrade"}, strings.ToLower(strings.TrimSpace(name)))
-			}), ",")}
+			q.header["Connection"] = []string{
+				strings.Join(slices.DeleteFunc(strings.Split(q.header.Get("Connection"), ","), func(name string) bool {
+					return !slices.Contains([]string{"close", "keep-alive", "upgrade"}, strings.ToLower(strings.TrimSpace(name)))
+				}), ","),
+			}
 		}
 		q.version = r.HTTP.Proto
 		if r.HTTP.ProtoMajor > 1 {

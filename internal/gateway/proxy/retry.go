@@ -154,7 +154,8 @@ func (t *Group) adviseProtocol(addr string, err error) error {
 		t.responded.Store(true)
 	}
 	if u, _ := errors.AsType[noResponseError](err); u.delivered {
-		return fmt.Errorf("%w; the request was sent in the uwsgi protocol, but the upstream may speak HTTP: if so, use %s = http:%s", err, t.guessedBy, addr)
+		return fmt.Errorf("%w; the request was sent in the uwsgi protocol, but the upstream may speak HTTP: if so, use %s = http:%s",
+			err, t.guessedBy, addr)
 	}
 	return err
 }

@@ -92,7 +92,13 @@ func (p *Proxy) Upstreams() []UpstreamStatus {
 		u := p.counters[addr]
 		responses := u.responses.Load()
 		failed := u.failed.Load()
-		all = append(all, UpstreamStatus{Address: addr, Up: !p.IsDown(addr), LastFailed: failed > 0 && u.responsesAtFailure.Load() == responses, Responses: responses, Failed: failed})
+		all = append(all, UpstreamStatus{
+			Address:    addr,
+			Up:         !p.IsDown(addr),
+			LastFailed: failed > 0 && u.responsesAtFailure.Load() == responses,
+			Responses:  responses,
+			Failed:     failed,
+		})
 	}
 	return all
 }

@@ -63,7 +63,10 @@ func New(limit int64) *Spool {
 var ErrFull = errors.New("the buffer for chunked request bodies is full; set limit-post above 1 GiB to enlarge it")
 
 // errEvicted is returned for a slow upload that was aborted to free space for a faster one.
-var errEvicted = &router.StatusError{Status: http.StatusRequestTimeout, Err: errors.New("slow upload aborted to free buffer space for another request body")}
+var errEvicted = &router.StatusError{
+	Status: http.StatusRequestTimeout,
+	Err:    errors.New("slow upload aborted to free buffer space for another request body"),
+}
 
 // spoolFile is a request body stored in an unlinked temporary file.
 type spoolFile struct {

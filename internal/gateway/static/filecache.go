@@ -100,7 +100,8 @@ func (m *fileCache) lookup(p fileLocation, safe []*rootDir, cacheMiss bool) *fil
 	}
 	s := readFile(p, safe, m.protected, now)
 	s.untrusted = s.err == nil && m.untrusted.contain(p.path())
-	if h != nil && h.err == nil && s.err == nil && s.data != nil && h.untrusted == s.untrusted && sameFile(h.info, s.info) && bytes.Equal(h.data, s.data) {
+	if h != nil && h.err == nil && s.err == nil && s.data != nil && h.untrusted == s.untrusted && sameFile(h.info, s.info) &&
+		bytes.Equal(h.data, s.data) {
 		h.checked.Store(now.UnixNano())
 		return h.fileEntry
 	}

@@ -133,7 +133,8 @@ func readValues(r io.Reader, found []itemSlot, items, blockSize, maxBytes uint64
 		return nil, fmt.Errorf("uwsgi: read end of cache dump: %w", err)
 	}
 	if read += uint64(rest); read%blockSize != 0 || read/blockSize < items {
-		return nil, fmt.Errorf("uwsgi: cache dump has %d bytes of values, expected at least %d whole blocks of %d bytes: it is truncated, or keysize does not match the remote cache", read, items, blockSize)
+		return nil, fmt.Errorf("uwsgi: cache dump has %d bytes of values, expected at least %d whole blocks of %d bytes: "+
+			"it is truncated, or keysize does not match the remote cache", read, items, blockSize)
 	}
 	return out, nil
 }

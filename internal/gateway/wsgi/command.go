@@ -54,10 +54,12 @@ func (a *App) FindServer(path string) (Server, error) {
 	}
 	wanted, suggested := cmp.Or(a.Server, "gunicorn or a uwsgi with Python"), cmp.Or(a.Server, Gunicorn) // pip needs a compiler for uwsgi
 	if a.Virtualenv != "" {
-		return Server{}, fmt.Errorf("cannot find %s in %s, or on PATH with the Python version of the virtualenv; install it with: %s install %s", wanted, venv[0], filepath.Join(venv[0], "pip"), suggested)
+		return Server{}, fmt.Errorf("cannot find %s in %s, or on PATH with the Python version of the virtualenv; install it with: "+
+			"%s install %s", wanted, venv[0], filepath.Join(venv[0], "pip"), suggested)
 	}
 	packages := map[Kind]string{Gunicorn: "gunicorn", UWSGI: "uwsgi-core uwsgi-plugin-python3"}
-	return Server{}, fmt.Errorf("cannot find %s on PATH; install it with: pip install %s (or: apt install %s)", wanted, suggested, packages[suggested])
+	return Server{}, fmt.Errorf("cannot find %s on PATH; install it with: pip install %s (or: apt install %s)",
+		wanted, suggested, packages[suggested])
 }
 
 // loadsPython reports whether s has Python, in the version of the virtualenv if that exists.

@@ -168,8 +168,10 @@ func (a *assessment) checkNode(o observed) {
 	if o.silent > silentAfter && a.counts(o) {
 		a.add(a.self, Problem{
 			Kind: NodeNotReporting, Node: o.Name,
-			Cause:  fmt.Sprintf("%s has received no health report from %s for %s, although gossip considers it alive", a.self.Name, o.Name, seconds(o.silent)),
-			Remedy: fmt.Sprintf("allow TCP on the cluster port between %s and %s, and check the load and the log of %[2]s", a.self.Name, o.Name),
+			Cause: fmt.Sprintf("%s has received no health report from %s for %s, although gossip considers it alive",
+				a.self.Name, o.Name, seconds(o.silent)),
+			Remedy: fmt.Sprintf("allow TCP on the cluster port between %s and %s, and check the load and the log of %[2]s",
+				a.self.Name, o.Name),
 		})
 	}
 }
@@ -211,7 +213,8 @@ func (a *assessment) checkReplication(o observed, group string) {
 	case f.LastContact > stalledAfter:
 		cause = fmt.Sprintf("has not responded to %s, the leader of raft group %s, for %s", leader.Name, group, seconds(f.LastContact))
 	case f.Stalled > stalledAfter:
-		cause = fmt.Sprintf("has stored nothing from %s, the leader of raft group %s, for %s (lag %d)", leader.Name, group, seconds(f.Stalled), f.Lag)
+		cause = fmt.Sprintf("has stored nothing from %s, the leader of raft group %s, for %s (lag %d)",
+			leader.Name, group, seconds(f.Stalled), f.Lag)
 	case own.Leaderless && hasLeader:
 		reporter = o
 		cause = fmt.Sprintf("has no contact with %s, the leader of raft group %s", leader.Name, group)
@@ -220,7 +223,8 @@ func (a *assessment) checkReplication(o observed, group string) {
 	}
 	a.add(reporter, Problem{
 		Kind: VoterNotReplicating, Node: o.Name, Cause: "voter " + o.Name + " " + cause,
-		Remedy: fmt.Sprintf("check the log and the disk of %s, TCP to its cluster port, and the path MTU; do not stop another voter until this has cleared", o.Name),
+		Remedy: fmt.Sprintf("check the log and the disk of %s, TCP to its cluster port, and the path MTU; "+
+			"do not stop another voter until this has cleared", o.Name),
 	})
 }
 
@@ -278,7 +282,8 @@ func (a *assessment) checkQuorums() (tolerance int) {
 	if len(lost) == 0 {
 		return tolerance
 	}
-	remedy := "start or reconnect the missing voters" + shrinking + "; if they are running, `cohort status` on them shows whether they have a quorum" +
+	remedy := "start or reconnect the missing voters" + shrinking +
+		"; if they are running, `cohort status` on them shows whether they have a quorum" +
 		lastResort + "if a majority is lost for good, stop the remaining nodes and run `cohort recover` on one of them" + recoveryRisk
 	if running { // the other nodes may have a quorum, and a recovery would then split the cluster
 		remedy = cachefsm.ReconnectRemedy
@@ -317,7 +322,9 @@ func (a *assessment) spare(name string, working []observed, quorum int) int {
 // checkDaemons reports the failing daemons of o, except those that have already made their legion unhealthy.
 func (a *assessment) checkDaemons(o observed) {
 	for _, d := range o.reportWithin(silentAfter).Daemons {
-		if d.Fault == "" || slices.ContainsFunc(a.problems, func(p api.Problem) bool { return Kind(p.Kind) == LegionUnhealthy && p.Subject == d.Legion }) {
+		if d.Fault == "" || slices.ContainsFunc(a.problems, func(p api.Problem) bool {
+			return Kind(p.Kind) == LegionUnhealthy && p.Subject == d.Legion
+		}) {
 			continue
 		}
 		a.add(o, Problem{

@@ -40,6 +40,7 @@ func CheckDrain(h api.Health, id string) error {
 		return nil
 	}
 	return &api.Error{Kind: api.Conflict, Message: fmt.Sprintf(
-		"not drained: the cluster is degraded (%s on %s), and stopping %s would lose the quorum of %s; fix the problems that `cohort status` lists, or use --force",
+		"not drained: the cluster is degraded (%s on %s), and stopping %s would lose the quorum of %s; "+
+			"fix the problems that `cohort status` lists, or use --force",
 		h.Problems[i].Kind, h.Problems[i].Node, self.Name, strings.Join(self.RequiredFor, ", "))}
 }

@@ -29,7 +29,12 @@ func confirmed(p api.Problem, h api.Health) bool {
 
 // event returns the event for a problem that has just been detected or has cleared. h is the current health.
 func (t trackedProblem) event(h api.Health) host.Event {
-	e := host.Event{Node: t.Node, Problem: t.Kind, Attrs: []any{"kind", t.Kind, "affected_node", t.Node}, Tags: map[string]string{"problem": t.Kind}}
+	e := host.Event{
+		Node:    t.Node,
+		Problem: t.Kind,
+		Attrs:   []any{"kind", t.Kind, "affected_node", t.Node},
+		Tags:    map[string]string{"problem": t.Kind},
+	}
 	e.Local = slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return Kind(p.Kind) == NoQuorum })
 	kind := Kind(t.Kind)
 	if kind != NoLord { // its Node is the observer, which differs from node to node

@@ -69,14 +69,22 @@ func (a *assessment) authority(v legionView) int {
 
 func (a *assessment) checkLegion(name string) api.LegionHealth {
 	maintenance := a.maintenance(name)
-	out := api.LegionHealth{Name: name, Stopped: maintenance.Stopped, Paused: maintenance.Paused, Members: []string{}, Daemons: []api.DaemonHealth{}}
+	out := api.LegionHealth{
+		Name:    name,
+		Stopped: maintenance.Stopped,
+		Paused:  maintenance.Paused,
+		Members: []string{},
+		Daemons: []api.DaemonHealth{},
+	}
 	views := a.views(name, currentFor)
 	if len(views) == 0 {
 		views = a.views(name, silentAfter)
 	}
 	if len(views) == 0 {
 		// A node that sends no reports may be a member, and lord.
-		if !out.Stopped && !slices.ContainsFunc(a.nodes, func(o observed) bool { return o.Alive && o.reportWithin(silentAfter).Groups == nil }) {
+		if !out.Stopped && !slices.ContainsFunc(a.nodes, func(o observed) bool {
+			return o.Alive && o.reportWithin(silentAfter).Groups == nil
+		}) {
 			a.addNoLord(a.self, name, "all of its members are down", true)
 		}
 		return out
@@ -94,7 +102,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 	case v.Lord == "" && (v.Suspended || v.Blocked):
 		a.add(v.from, Problem{
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
-			Remedy: fmt.Sprintf("find the failure in the log of that node and fix it, then run `cohort legion clear %s` to elect a lord at once", name),
+			Remedy: fmt.Sprintf("find the failure in the log of that node and fix it, "+
+				"then run `cohort legion clear %s` to elect a lord at once", name),
 		})
 	case v.Lord == "":
 		// If enough members are up but none is eligible, the cause is a drain and not a node that is down.
@@ -108,8 +117,10 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 			if d.Legion == name && d.Epoch == v.Epoch {
 				out.Daemons = append(out.Daemons, api.DaemonHealth{Name: d.Name, State: d.State, Health: d.Health, Restarts: d.Restarts})
 				if d.NotIsolated != "" { // the daemons of a legion share one namespace, and so one reason
-					out.Notice = fmt.Sprintf("the daemons of legion %s on %s are not isolated in a PID namespace, because %s. If the node and its "+
-						"guardian are killed together, processes of these daemons can keep running beside those of the next lord; see docs/daemons-reference.md",
+					out.Notice = fmt.Sprintf("the daemons of legion %s on %s are not isolated in a PID namespace, because %s. "+
+						"If the node and its "+
+						"guardian are killed together, processes of these daemons can keep running beside those of the next lord; "+
+						"see docs/daemons-reference.md",
 						name, lord.Name, d.NotIsolated)
 				}
 			}
@@ -117,7 +128,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		if v.Unhealthy != "" {
 			a.add(v.from, Problem{
 				Kind: LegionUnhealthy, Node: lord.Name, Subject: name, Cause: fmt.Sprintf("legion %s is unhealthy: %s", name, v.Unhealthy),
-				Remedy: fmt.Sprintf("read `cohort logs` and fix the cause on %s; `cohort step-down %s` moves the legion to another member", lord.Name, name),
+				Remedy: fmt.Sprintf("read `cohort logs` and fix the cause on %s; `cohort step-down %s` moves the legion to another member",
+					lord.Name, name),
 			})
 		}
 	}
@@ -157,7 +169,8 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 func (a *assessment) addNoLord(reporter observed, legion, reason string, blameDown bool) {
 	a.add(reporter, Problem{
 		Kind: NoLord, Node: a.self.Name, Subject: legion, Cause: fmt.Sprintf("legion %s has no lord: %s", legion, reason),
-		Remedy: "unless a failover is in progress, start the missing members, or cancel a drain with `cohort drain --off`; `cohort legion` on a member shows the votes",
+		Remedy: "unless a failover is in progress, start the missing members, or cancel a drain with `cohort drain --off`; " +
+			"`cohort legion` on a member shows the votes",
 	})
 	if blameDown && slices.ContainsFunc(a.nodes, func(o observed) bool {
 		return !o.Alive && o.report != nil && slices.ContainsFunc(o.report.Legions, func(l Legion) bool { return l.Name == legion })
@@ -178,7 +191,8 @@ func (a *assessment) checkStandby(v legionView, o observed, m LegionMember) {
 		if !m.HeldDown {
 			p.Cause = fmt.Sprintf("%s failed as lord of legion %s, and the failure is still on record", o.Name, v.Name)
 		}
-		p.Remedy = fmt.Sprintf("find the failure with `cohort events` and `cohort logs`, fix it on %s if it persists, then run `cohort legion clear %s`", o.Name, v.Name)
+		p.Remedy = fmt.Sprintf("find the failure with `cohort events` and `cohort logs`, fix it on %s if it persists, "+
+			"then run `cohort legion clear %s`", o.Name, v.Name)
 	default:
 		return
 	}

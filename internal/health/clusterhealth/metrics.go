@@ -12,7 +12,8 @@ func (m *Monitor) RegisterMetrics(h *host.Host) {
 
 func collectMetrics(m host.Metrics, h api.Health) {
 	for _, state := range []string{"healthy", "degraded", "unavailable"} {
-		m.Gauge("cohort_health_state", "Whether the cluster is in this state, as seen by this node.", host.Bool(string(h.State) == state), "state", state)
+		m.Gauge("cohort_health_state",
+			"Whether the cluster is in this state, as seen by this node.", host.Bool(string(h.State) == state), "state", state)
 	}
 	m.Gauge("cohort_health_failure_tolerance", "Number of further nodes that can fail before a quorum is lost.", float64(h.FailureTolerance))
 	counts := map[[2]string]int{}
@@ -29,10 +30,12 @@ func collectMetrics(m host.Metrics, h api.Health) {
 				m.Gauge("cohort_raft_lag_entries", "Raft log entries that the node has not stored yet.", float64(*r.Lag), labels...)
 			}
 			if r.LastContact != nil {
-				m.Gauge("cohort_raft_last_contact_seconds", "Time since the node last responded to the Raft leader.", r.LastContact.Seconds(), labels...)
+				m.Gauge("cohort_raft_last_contact_seconds",
+					"Time since the node last responded to the Raft leader.", r.LastContact.Seconds(), labels...)
 			}
 			if r.SyncLatency != nil {
-				m.Gauge("cohort_raft_sync_latency_seconds", "Duration of the node's recent Raft log writes, or of one that is stalled.", r.SyncLatency.Seconds(), labels...)
+				m.Gauge("cohort_raft_sync_latency_seconds",
+					"Duration of the node's recent Raft log writes, or of one that is stalled.", r.SyncLatency.Seconds(), labels...)
 			}
 		}
 	}

@@ -74,7 +74,13 @@ type trackedProblem struct {
 
 // NewMonitor returns a Monitor that receives the reports of other nodes. previous is nil on a cold start.
 func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
-	m := &Monitor{deps: deps, started: time.Now(), peers: map[string]*peer{}, lastLeader: map[string]time.Time{}, tracked: map[problemKey]*trackedProblem{}}
+	m := &Monitor{
+		deps:       deps,
+		started:    time.Now(),
+		peers:      map[string]*peer{},
+		lastLeader: map[string]time.Time{},
+		tracked:    map[problemKey]*trackedProblem{},
+	}
 	m.resumed = previous != nil
 	if m.resumed && previous.Version == snapshotVersion {
 		m.latest = previous.Health

@@ -44,7 +44,8 @@ func (f PeerFault) problem(node, others string) Problem {
 	p := Problem{Kind: f.Kind, Node: node, Subject: f.Legion}
 	switch f.Kind {
 	case LegionSecretMismatch:
-		p.Cause = fmt.Sprintf("the secret of legion %s on %s differs from that on %s, so they ignore each other's votes", f.Legion, node, others)
+		p.Cause = fmt.Sprintf("the secret of legion %s on %s differs from that on %s, so they ignore each other's votes",
+			f.Legion, node, others)
 		p.Remedy = "use the same secret in the legion option on all members, or none on any, then run `cohort reload`"
 	case ClusterSecretMismatch:
 		p.Cause = fmt.Sprintf("the cluster secret or cluster name of %s differs from that of %s", node, others)

@@ -32,13 +32,26 @@ func GroupReport(name string, g *cachefsm.Group, running func(voters []string) i
 // LegionReport describes this node's view of a legion. lord is the ID of its lord, or empty. The caller sets Reason,
 // Notice and Maintenance.
 func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion {
-	out := Legion{Name: name, Lord: lord, Epoch: epoch, Quorum: v.Quorum, Suspended: v.NextAttempt() > 0, Blocked: v.Blocked, Unhealthy: v.Unhealthy()}
+	out := Legion{
+		Name:      name,
+		Lord:      lord,
+		Epoch:     epoch,
+		Quorum:    v.Quorum,
+		Suspended: v.NextAttempt() > 0,
+		Blocked:   v.Blocked,
+		Unhealthy: v.Unhealthy(),
+	}
 	if external, ok := v.ExternalLord(); ok && lord == "" {
 		out.ExternalLord = external.Name
 	}
 	for _, m := range v.Members {
 		if m.Alive && m.Fresh {
-			member := LegionMember{ID: m.ID, Ineligible: m.Arbiter() || m.Draining || m.Suspended, HeldDown: m.HeldDown, WasHeldDown: m.WasHeldDown}
+			member := LegionMember{
+				ID:          m.ID,
+				Ineligible:  m.Arbiter() || m.Draining || m.Suspended,
+				HeldDown:    m.HeldDown,
+				WasHeldDown: m.WasHeldDown,
+			}
 			if m.Health.CheckFailing {
 				member.CheckError = cmp.Or(m.Health.Reason, "a legion-check fails")
 			}
@@ -50,7 +63,15 @@ func LegionReport(name string, v *legion.View, lord string, epoch uint64) Legion
 
 // DaemonReport describes a daemon on this node.
 func DaemonReport(d daemons.Status, h health.DaemonReport) Daemon {
-	out := Daemon{Name: d.Name, Legion: d.Legion, Epoch: d.Epoch, State: d.State.String(), Health: string(h.State), Restarts: d.Restarts, NotIsolated: d.NotIsolated}
+	out := Daemon{
+		Name:        d.Name,
+		Legion:      d.Legion,
+		Epoch:       d.Epoch,
+		State:       d.State.String(),
+		Health:      string(h.State),
+		Restarts:    d.Restarts,
+		NotIsolated: d.NotIsolated,
+	}
 	if h.Fault != "" {
 		out.Fault = Kind(h.Fault)
 		out.Failure = h.Error
@@ -90,8 +111,9 @@ func UnlordSource(nodeName func(id string) string, legions []*legion.Legion) fun
 			for _, id := range slices.Sorted(maps.Keys(failures)) {
 				problems = append(problems, Problem{
 					Kind: UnlordFailed, Node: nodeName(id), Subject: l.Name(),
-					Cause:  fmt.Sprintf("%s did not stop cleanly as lord of legion %s: %s", nodeName(id), l.Name(), failures[id].Failure),
-					Remedy: fmt.Sprintf("read the hook's output in the log of %s, undo there what the lord hooks did, then run `cohort legion clear %s`", nodeName(id), l.Name()),
+					Cause: fmt.Sprintf("%s did not stop cleanly as lord of legion %s: %s", nodeName(id), l.Name(), failures[id].Failure),
+					Remedy: fmt.Sprintf("read the hook's output in the log of %s, undo there what the lord hooks did, "+
+						"then run `cohort legion clear %s`", nodeName(id), l.Name()),
 				})
 			}
 		}
@@ -104,7 +126,13 @@ func LegionSecretSource(self string, c *legion.SecretChecker) func() []Problem {
 	return func() (problems []Problem) {
 		for _, name := range slices.Sorted(maps.Keys(c.Keys)) {
 			different, same := c.Result(name)
-			problems = append(problems, PeerFault{Kind: LegionSecretMismatch, Legion: name, Self: self, Peers: different, Working: same}.Problems()...)
+			problems = append(problems, PeerFault{
+				Kind:    LegionSecretMismatch,
+				Legion:  name,
+				Self:    self,
+				Peers:   different,
+				Working: same,
+			}.Problems()...)
 		}
 		return problems
 	}

@@ -40,7 +40,8 @@ func (a *assessment) checkVoters() {
 		case joining:
 			a.add(a.self, Problem{
 				Kind: NodeJoining, Node: o.Name, Cause: fmt.Sprintf("%s is joining and is not yet a voter of %s", o.Name, groupNames(notIn)),
-				Remedy: fmt.Sprintf("wait until it has caught up, and do not stop a voter until then; if this lasts, check the log and the disk of %s and TCP to its cluster port", o.Name),
+				Remedy: fmt.Sprintf("wait until it has caught up, and do not stop a voter until then; if this lasts, "+
+					"check the log and the disk of %s and TCP to its cluster port", o.Name),
 			})
 		case len(in) > 0 && len(notIn) > 0 && !(o.Alive && o.Leaving):
 			remedy := fmt.Sprintf("if this lasts, run `cohort leave` on %s, and start it again with an empty data directory", o.Name)
@@ -65,7 +66,9 @@ func (a *assessment) hasVacancy(g Group) bool {
 		switch votes := slices.Contains(g.Voters, o.ID); {
 		case !votes && o.mayVote():
 			candidates++
-		case votes && !o.Alive && slices.ContainsFunc(a.nodes, func(successor observed) bool { return successor.Alive && successor.Name == o.Name }):
+		case votes && !o.Alive && slices.ContainsFunc(a.nodes, func(successor observed) bool {
+			return successor.Alive && successor.Name == o.Name
+		}):
 			staying--
 		}
 	}

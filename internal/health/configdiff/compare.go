@@ -61,7 +61,8 @@ func legionProblems(nodes map[string]summary) (problems []clusterhealth.Problem)
 			}
 			if len(without) > 0 {
 				blamed = cmp.Or(blamed, without[0])
-				details = append(details, fmt.Sprintf("%s is configured on %s but not on %s", item, strings.Join(with, ", "), strings.Join(without, ", ")))
+				details = append(details, fmt.Sprintf("%s is configured on %s but not on %s",
+					item, strings.Join(with, ", "), strings.Join(without, ", ")))
 			}
 		}
 		if len(details) > 0 {
@@ -100,7 +101,10 @@ func optionNotices(nodes map[string]summary) (notices []api.Notice) {
 		}
 	}
 	for _, division := range slices.Sorted(maps.Keys(differing)) {
-		notices = append(notices, api.Notice{Kind: "options-differ", Message: "options differ between " + division + ": " + strings.Join(differing[division], ", ")})
+		notices = append(notices, api.Notice{
+			Kind:    "options-differ",
+			Message: "options differ between " + division + ": " + strings.Join(differing[division], ", "),
+		})
 	}
 	return notices
 }

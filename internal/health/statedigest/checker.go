@@ -118,7 +118,8 @@ func (c *Checker) check(ctx context.Context) {
 	for group, r := range c.Replicas {
 		voting, _ := r.Members()
 		if index, ok := outvoted(c.host.ID(), voting, c.comparable(group, sent, replies)); ok && (rollback == nil || c.haveQuorums(replies)) {
-			r.RequireRebuild(fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", group, index) + afterRollback(sent.RolledBack))
+			r.RequireRebuild(fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", group, index) +
+				afterRollback(sent.RolledBack))
 		}
 	}
 	if rollback != nil {

@@ -18,7 +18,8 @@ func (c *Checker) Problems() (problems []clusterhealth.Problem) {
 	if group, r := c.unresolved(); group == controlGroup {
 		problems = append(problems, clusterhealth.Problem{
 			Kind: clusterhealth.RollbackUnresolved, Node: r.Name,
-			Cause: fmt.Sprintf("the disk of %s was rolled back, so no lease is granted until a majority of the voters has the same state; nodes that agree: %s",
+			Cause: fmt.Sprintf("the disk of %s was rolled back, so no lease is granted until a majority of the voters has the same "+
+				"state; nodes that agree: %s",
 				r.Name, cmp.Or(agreeing, "not known yet")),
 			Remedy: "start the other voters; if the problem remains, " + procedure,
 		})
@@ -31,7 +32,8 @@ func (c *Checker) Problems() (problems []clusterhealth.Problem) {
 			Remedy: "check the node's memory and disk, move its data directory away, and start it again",
 		}
 		if !d.Outvoted {
-			p.Cause = fmt.Sprintf("the state of raft group %s differs from that of %s at index %d, and no majority agrees with either", d.Group, c.host.Name(d.Other), d.Index)
+			p.Cause = fmt.Sprintf("the state of raft group %s differs from that of %s at index %d, and no majority agrees with either",
+				d.Group, c.host.Name(d.Other), d.Index)
 			p.Remedy = "start all voters with the same version; if the problem remains, choose one node to keep and rebuild the other"
 		}
 		if name := cmp.Or(local.RolledBack, peers[d.Node].RolledBack, peers[d.Other].RolledBack); name != "" {

@@ -89,5 +89,8 @@ func writeDenial(w http.ResponseWriter, rt host.Route, granted host.Scope, err e
 		return
 	}
 	w.Header().Set("WWW-Authenticate", proxyTokenHeader+` realm="cohort"`)
-	host.WriteJSON(w, http.StatusUnauthorized, &api.Error{Kind: api.Unauthorized, Message: "missing or invalid token: the proxy must send the header " + proxyTokenHeader + ": TOKEN"})
+	host.WriteJSON(w, http.StatusUnauthorized, &api.Error{
+		Kind:    api.Unauthorized,
+		Message: "missing or invalid token: the proxy must send the header " + proxyTokenHeader + ": TOKEN",
+	})
 }

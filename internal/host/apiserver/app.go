@@ -98,7 +98,8 @@ func bindApp(path string) (*net.UnixListener, error) {
 func SetGroup(path, name string) error {
 	g, err := user.LookupGroup(name)
 	if err != nil {
-		return fmt.Errorf("the group %s does not exist; create it with `groupadd --system %[1]s`, add the node's user to it, and restart the node", name)
+		return fmt.Errorf("the group %s does not exist; create it with `groupadd --system %[1]s`, add the node's user to it, "+
+			"and restart the node", name)
 	}
 	gid, _ := strconv.Atoi(g.Gid) // always numeric on Linux
 	if err := os.Lchown(path, -1, gid); err != nil {

@@ -63,10 +63,15 @@ func newHandler(routes []host.Route, authenticate func(*http.Request, host.Route
 	for _, rt := range routes {
 		register(rt)
 		if method, path, ok := strings.Cut(rt.Pattern, " "); ok {
-			register(host.Route{Pattern: path, Scope: host.ScopeRead, Handle: host.Serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				w.Header().Set("Allow", method)
-				host.WriteJSON(w, http.StatusMethodNotAllowed, api.Errorf(api.BadRequest, "%s requires method %s, not %s", r.URL.Path, method, r.Method))
-			}))})
+			register(host.Route{
+				Pattern: path,
+				Scope:   host.ScopeRead,
+				Handle: host.Serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					w.Header().Set("Allow", method)
+					host.WriteJSON(w, http.StatusMethodNotAllowed, api.Errorf(api.BadRequest, "%s requires method %s, not %s",
+						r.URL.Path, method, r.Method))
+				})),
+			})
 		}
 	}
 	register(host.Route{Pattern: "/", Scope: host.ScopeRead, Handle: func(r *host.Request) (any, error) {

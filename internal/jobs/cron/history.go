@@ -193,7 +193,14 @@ func (r *Runner) report(j *jobState, run lord.Run) {
 		log.Info("cron job skipped", "reason", run.Error)
 	default:
 		log.Warn("cron job failed", "reason", run.Error)
-		r.deps.Publish(host.Event{Kind: string(history.CronFailed), Record: true, Node: run.Node, Legion: j.Legion, Job: j.Name, Detail: describe(run)})
+		r.deps.Publish(host.Event{
+			Kind:   string(history.CronFailed),
+			Record: true,
+			Node:   run.Node,
+			Legion: j.Legion,
+			Job:    j.Name,
+			Detail: describe(run),
+		})
 	}
 }
 

@@ -90,7 +90,8 @@ func (r *Runner) Problems() (problems []clusterhealth.Problem) {
 			}
 			problems = append(problems, clusterhealth.Problem{
 				Kind: clusterhealth.CronFailed, Node: run.Node, Subject: j.Name,
-				Cause:  fmt.Sprintf("cron job %s has not succeeded since its run of %s (%s)", j.Name, cmp.Or(run.Scheduled, run.Started).Format(time.RFC3339), describe(run)),
+				Cause: fmt.Sprintf("cron job %s has not succeeded since its run of %s (%s)",
+					j.Name, cmp.Or(run.Scheduled, run.Started).Format(time.RFC3339), describe(run)),
 				Remedy: remedy,
 			})
 		}
@@ -131,7 +132,8 @@ func (r *Runner) start(ctx context.Context, h *host.Host, j *jobState) (any, err
 	if lease.Phase != lord.Held || lease.Holder == lord.External {
 		for _, l := range h.Status().Legions {
 			if l.Name == j.Legion && l.Lord != "" && l.Election != "" { // elected with uWSGI's protocol
-				return nil, api.Errorf(api.Conflict, "job %s was not started: the lord of legion %s is %s, which is not in this cluster", j.Name, j.Legion, l.Lord)
+				return nil, api.Errorf(api.Conflict, "job %s was not started: the lord of legion %s is %s, which is not in this cluster",
+					j.Name, j.Legion, l.Lord)
 			}
 		}
 		return nil, api.Errorf(api.Conflict, "job %s was not started: legion %s has no lord in this cluster", j.Name, j.Legion)
@@ -157,7 +159,14 @@ func (r *Runner) setDisabled(disabled bool) func(context.Context, *host.Host, *j
 		if j.Legion == "" { // the other nodes do this at their next poll
 			r.updateLocal(j, func() { j.local = r.state(j) })
 		}
-		h.Publish(host.Event{Kind: string(kind), Record: true, Legion: j.Legion, Job: j.Name, Message: "cron job switched by an operator", Attrs: []any{"job", j.Name}})
+		h.Publish(host.Event{
+			Kind:    string(kind),
+			Record:  true,
+			Legion:  j.Legion,
+			Job:     j.Name,
+			Message: "cron job switched by an operator",
+			Attrs:   []any{"job", j.Name},
+		})
 		return r.Status()[slices.Index(r.jobs, j)].toAPI(), nil
 	}
 }

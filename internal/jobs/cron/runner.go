@@ -231,7 +231,15 @@ func (r *Runner) startIfDue(j *jobState, state lord.Job, last time.Time, epoch u
 	if running > 0 && j.Unique {
 		j.overlapped = at
 	}
-	run := lord.Run{Scheduled: j.next, Until: at, Started: now, Epoch: epoch, Node: r.deps.Node, Outcome: lord.RunMissed, Error: reasonNotStarted}
+	run := lord.Run{
+		Scheduled: j.next,
+		Until:     at,
+		Started:   now,
+		Epoch:     epoch,
+		Node:      r.deps.Node,
+		Outcome:   lord.RunMissed,
+		Error:     reasonNotStarted,
+	}
 	switch {
 	case state.Disabled:
 		run.Outcome = lord.RunSkipped
@@ -489,7 +497,13 @@ func (r *Runner) Status() []Status {
 	now := time.Now()
 	out := make([]Status, 0, len(r.jobs))
 	for _, j := range r.jobs {
-		out = append(out, Status{Job: j.Job, Running: r.running(j), Next: j.Schedule.Next(now, j.Zone), State: r.state(j), RunCounts: j.RunCounts})
+		out = append(out, Status{
+			Job:       j.Job,
+			Running:   r.running(j),
+			Next:      j.Schedule.Next(now, j.Zone),
+			State:     r.state(j),
+			RunCounts: j.RunCounts,
+		})
 	}
 	return out
 }

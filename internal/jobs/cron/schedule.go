@@ -54,7 +54,8 @@ var macros = map[string]string{
 
 var (
 	errNoCommand = errors.New("the command is missing after the schedule")
-	errFields    = errors.New("a schedule must be five fields (minute hour day month weekday), such as 30 2 -1 -1 -1 or 30 2 * * *, or a macro such as @daily or @every 90s")
+	errFields    = errors.New("a schedule must be five fields (minute hour day month weekday), such as 30 2 -1 -1 -1 or 30 2 * * *, " +
+		"or a macro such as @daily or @every 90s")
 )
 
 // ParseLine splits a crontab line into its schedule and the command that follows.

@@ -17,9 +17,15 @@ func (s *Service) Register(h *host.Host) {
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/daemons", Scope: host.ScopeRead, Handle: s.handleList},
 		{Pattern: "GET /v1/daemons/{name}/logs", Scope: host.ScopeAdmin, Handle: s.handleLogs},
-		{Pattern: "POST /v1/daemons/{name}/restart", Scope: host.ScopeAdmin, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: func(r *host.Request) (any, error) {
-			return s.Restart(r.Context(), r.Name(), r.Query("node"))
-		}},
+		{
+			Pattern:  "POST /v1/daemons/{name}/restart",
+			Scope:    host.ScopeAdmin,
+			Timeout:  api.HandoverTimeout,
+			StopTime: stopTime,
+			Handle: func(r *host.Request) (any, error) {
+				return s.Restart(r.Context(), r.Name(), r.Query("node"))
+			},
+		},
 	})
 	h.AddStatus(func(status *api.Status) { status.Daemons = append([]api.Daemon{}, s.Node.Daemons()...) })
 }

@@ -131,13 +131,22 @@ func (s *Service) Restart(ctx context.Context, name, node string) (api.DaemonLis
 	case len(done) > 0:
 		return list, nil
 	case len(missing) > 0:
-		return list, &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("daemon %s is not running on any reachable node; unreachable: %s", name, strings.Join(missing, ", "))}
+		return list, &api.Error{
+			Kind:    api.NoQuorum,
+			Message: fmt.Sprintf("daemon %s is not running on any reachable node; unreachable: %s", name, strings.Join(missing, ", ")),
+		}
 	case !isConfigured(replies):
 		return list, notConfigured(name, node)
 	case node != "":
-		return list, &api.Error{Kind: api.Conflict, Message: fmt.Sprintf("daemon %s is not running on %s; a legion's daemons run on its lord", name, node)}
+		return list, &api.Error{
+			Kind:    api.Conflict,
+			Message: fmt.Sprintf("daemon %s is not running on %s; a legion's daemons run on its lord", name, node),
+		}
 	}
-	return list, &api.Error{Kind: api.NoQuorum, Message: fmt.Sprintf("daemon %s is not running on any node; run `cohort legion` to see whether its legion has a lord", name)}
+	return list, &api.Error{
+		Kind:    api.NoQuorum,
+		Message: fmt.Sprintf("daemon %s is not running on any node; run `cohort legion` to see whether its legion has a lord", name),
+	}
 }
 
 // restartOn restarts a daemon on one node, and waits until a new process runs or has failed.
@@ -180,7 +189,10 @@ func isConfigured(replies []host.Reply[reply]) bool {
 }
 
 func notConfigured(name, node string) error {
-	return &api.Error{Kind: api.NotFound, Message: fmt.Sprintf("daemon %q is not configured on %s; run `cohort daemons` to list the daemons", name, cmp.Or(node, "any node"))}
+	return &api.Error{
+		Kind:    api.NotFound,
+		Message: fmt.Sprintf("daemon %q is not configured on %s; run `cohort daemons` to list the daemons", name, cmp.Or(node, "any node")),
+	}
 }
 
 // cursor maps a node ID to the time of the last line that a client has received from that node.

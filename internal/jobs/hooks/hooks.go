@@ -246,7 +246,8 @@ func withFileTimeout(do func() error) error {
 	case err := <-done:
 		return err
 	case <-time.After(fileTimeout):
-		return fmt.Errorf("file operation timed out after %v: check that the file system responds and, for a FIFO, that it has a reader", fileTimeout)
+		return fmt.Errorf("file operation timed out after %v: check that the file system responds and, for a FIFO, that it has a reader",
+			fileTimeout)
 	}
 }
 

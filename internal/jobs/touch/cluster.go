@@ -38,8 +38,16 @@ type ClusterRunner struct {
 }
 
 // NewClusterRunner returns a ClusterRunner for cfg.Shared.
-func NewClusterRunner(cfg Config, run func(context.Context, daemons.Job) daemons.JobResult, counts Counter, statePath string, log *slog.Logger) *ClusterRunner {
-	return &ClusterRunner{commandRunner: commandRunner{run, cfg.Timeout, log}, files: cfg.Shared, counts: counts, statePath: statePath, done: map[string]int64{}}
+func NewClusterRunner(
+	cfg Config, run func(context.Context, daemons.Job) daemons.JobResult, counts Counter, statePath string, log *slog.Logger,
+) *ClusterRunner {
+	return &ClusterRunner{
+		commandRunner: commandRunner{run, cfg.Timeout, log},
+		files:         cfg.Shared,
+		counts:        counts,
+		statePath:     statePath,
+		done:          map[string]int64{},
+	}
 }
 
 // Run runs commands for cluster-wide touches until ctx is canceled, and then stops any running commands.

@@ -109,7 +109,9 @@ func New(cfg Config, run func(context.Context, daemons.Job) daemons.JobResult, k
 	return newWatcher(cfg, stampOf, run, known, log)
 }
 
-func newWatcher(cfg Config, stamp func(string) Stamp, run func(context.Context, daemons.Job) daemons.JobResult, known map[string]Stamp, log *slog.Logger) *Watcher {
+func newWatcher(
+	cfg Config, stamp func(string) Stamp, run func(context.Context, daemons.Job) daemons.JobResult, known map[string]Stamp, log *slog.Logger,
+) *Watcher {
 	cfg.On = cmp.Or(cfg.On, Created|Modified)
 	w := &Watcher{
 		cfg: cfg, commandRunner: commandRunner{run, cfg.Timeout, log}, stamp: stamp,

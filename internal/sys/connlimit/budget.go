@@ -87,7 +87,8 @@ func (b *Budget) Acquire(n int) bool {
 		conn.Close()
 	}
 	if warn {
-		b.log.Warn("connection limit reached; closing idle connections first", "max_descriptors", b.capacity, "closed_total", evicted, "refused_total", refused)
+		b.log.Warn("connection limit reached; closing idle connections first",
+			"max_descriptors", b.capacity, "closed_total", evicted, "refused_total", refused)
 	}
 	return ok
 }

@@ -60,8 +60,12 @@ func New(cfg Config, deps Deps) *Manager {
 	for _, spec := range cfg.Alarms {
 		secrets = append(secrets, spec.secrets...)
 		s.alarms = append(s.alarms, &alarm{
-			spec: spec, send: spec.newSender(senderDeps{spec.Name, deps.Log.With("alarm", spec.Name), deps.Dial}), prepare: s.prepare, log: deps.Log,
-			dedup: newDeduplicator(cfg.Freq), queue: make(chan queuedEvent, maxQueued),
+			spec:    spec,
+			send:    spec.newSender(senderDeps{spec.Name, deps.Log.With("alarm", spec.Name), deps.Dial}),
+			prepare: s.prepare,
+			log:     deps.Log,
+			dedup:   newDeduplicator(cfg.Freq),
+			queue:   make(chan queuedEvent, maxQueued),
 		})
 		s.problems.alarms[spec.Name+" "+spec.Action+" "+spec.Destination] = s.alarms[len(s.alarms)-1]
 	}
@@ -150,7 +154,11 @@ func (s *Manager) Test(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return a.send(ctx, s.prepare(report.Event{Kind: "test", Text: fmt.Sprintf("test of the alarm %s on node %s", name, s.deps.Node), Level: report.Info}))
+	return a.send(ctx, s.prepare(report.Event{
+		Kind:  "test",
+		Text:  fmt.Sprintf("test of the alarm %s on node %s", name, s.deps.Node),
+		Level: report.Info,
+	}))
 }
 
 func (s *Manager) lookup(name string) (*alarm, error) {
@@ -219,7 +227,11 @@ func (s *Manager) Status() []Status {
 	var all []Status
 	for _, a := range s.alarms {
 		all = append(all, Status{Name: a.spec.Name, Action: a.spec.Action, Destination: a.spec.Destination, Events: a.spec.Events, Stats: Stats{
-			Raised: a.raised.Load(), Delivered: a.delivered.Load(), Repeated: a.repeated.Load(), Dropped: a.dropped.Load(), Failed: a.failed.Load(),
+			Raised:    a.raised.Load(),
+			Delivered: a.delivered.Load(),
+			Repeated:  a.repeated.Load(),
+			Dropped:   a.dropped.Load(),
+			Failed:    a.failed.Load(),
 		}})
 	}
 	return all

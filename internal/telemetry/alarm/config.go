@@ -75,12 +75,16 @@ const (
 
 // ErrorKinds returns the event kinds that are errors. Error trackers subscribe to them by default.
 func ErrorKinds() []string {
-	return []string{Panic, ServerError, Deadline, health.DaemonExited, health.DaemonCrashLoop, string(clusterhealth.NoQuorum), string(clusterhealth.UnlordFailed), string(clusterhealth.CronFailed), clusterhealth.ProblemDetected}
+	return []string{
+		Panic, ServerError, Deadline, health.DaemonExited, health.DaemonCrashLoop, string(clusterhealth.NoQuorum),
+		string(clusterhealth.UnlordFailed), string(clusterhealth.CronFailed), clusterhealth.ProblemDetected,
+	}
 }
 
 // Kinds returns the event kinds that an alarm can subscribe to.
 func Kinds() []string {
-	return append(ErrorKinds(), clusterhealth.ProblemCleared, health.DaemonUnhealthy, Backlog, UpstreamDown, Lord, Unlord, string(clusterhealth.NodeDown), clusterhealth.NodeUp)
+	return append(ErrorKinds(), clusterhealth.ProblemCleared, health.DaemonUnhealthy, Backlog, UpstreamDown, Lord, Unlord,
+		string(clusterhealth.NodeDown), clusterhealth.NodeUp)
 }
 
 func levelOf(kind string) report.Level {

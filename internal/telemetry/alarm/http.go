@@ -106,7 +106,19 @@ func postJSON(t target, alarm string) requestBuilder {
 			Request  *report.Request   `json:"request,omitempty"`
 			Tags     map[string]string `json:"tags,omitempty"`
 			Stack    []report.Frame    `json:"stack,omitempty"`
-		}{Alarm: alarm, Event: e.Kind, Level: e.Level, Text: e.Message(), Repeated: e.Repeated, Node: e.Node, Time: e.Time, Where: e.Location, Request: e.Request, Tags: e.Tags, Stack: e.Stack})
+		}{
+			Alarm:    alarm,
+			Event:    e.Kind,
+			Level:    e.Level,
+			Text:     e.Message(),
+			Repeated: e.Repeated,
+			Node:     e.Node,
+			Time:     e.Time,
+			Where:    e.Location,
+			Request:  e.Request,
+			Tags:     e.Tags,
+			Stack:    e.Stack,
+		})
 		if err != nil {
 			return nil, err
 		}

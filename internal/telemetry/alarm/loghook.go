@@ -20,12 +20,15 @@ func (s *Manager) WrapLogHandler(next slog.Handler) slog.Handler {
 		return next
 	}
 	matcher := &logMatcher{s}
-	text := slog.NewTextHandler(matcher, &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
-		if len(groups) == 0 && a.Key == slog.TimeKey {
-			return slog.Attr{}
-		}
-		return a
-	}})
+	text := slog.NewTextHandler(matcher, &slog.HandlerOptions{
+		Level: slog.LevelDebug,
+		ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
+			if len(groups) == 0 && a.Key == slog.TimeKey {
+				return slog.Attr{}
+			}
+			return a
+		},
+	})
 	return logHook{next, text, matcher}
 }
 

@@ -243,7 +243,10 @@ func (l mailConfig) secureAndAuthenticate(c *smtp.Client) error {
 		return nil
 	}
 	if _, secured := c.TLSConnectionState(); !secured && !local {
-		return &deliveryError{err: errors.New("refusing to send the password in plaintext: the SMTP server does not support STARTTLS"), permanent: true}
+		return &deliveryError{
+			err:       errors.New("refusing to send the password in plaintext: the SMTP server does not support STARTTLS"),
+			permanent: true,
+		}
 	}
 	if err := c.Auth(smtp.PlainAuth("", user, password, l.url.Hostname())); err != nil {
 		return fmt.Errorf("SMTP authentication: %w", err)

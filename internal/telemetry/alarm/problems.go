@@ -98,7 +98,16 @@ func (o *problemOutbox) add(e host.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for channel, a := range o.alarms {
-		m := &message{topic: topic{channel, e.Problem}, Cleared: e.Clears != nil, Kind: e.Kind, Text: e.Text, Tags: e.Tags, Local: e.Local, State: waiting, Raised: time.Now()}
+		m := &message{
+			topic:   topic{channel, e.Problem},
+			Cleared: e.Clears != nil,
+			Kind:    e.Kind,
+			Text:    e.Text,
+			Tags:    e.Tags,
+			Local:   e.Local,
+			State:   waiting,
+			Raised:  time.Now(),
+		}
 		if a.subscribes(e.Alias) {
 			m.Kind = e.Alias
 		} else if !a.subscribes(e.Kind) && !slices.ContainsFunc(e.Clears, a.subscribes) {
@@ -120,7 +129,8 @@ func (o *problemOutbox) serveQuery(_ context.Context, from string, queries []que
 	defer o.mu.Unlock()
 	states := make([][]messageState, len(queries))
 	for _, m := range o.messages {
-		binding := m.State == delivered || (m.State == sending && time.Since(m.claimed) < claimTimeout) || (m.State == waiting && o.host.ID() < from)
+		binding := m.State == delivered || (m.State == sending && time.Since(m.claimed) < claimTimeout) ||
+			(m.State == waiting && o.host.ID() < from)
 		for i, q := range queries {
 			if binding && m.matches(q) {
 				states[i] = append(states[i], m.State)

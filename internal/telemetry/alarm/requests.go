@@ -42,7 +42,12 @@ func (s *Manager) alarmAction(args string, scope *router.RuleScope) (router.Acti
 
 // reportRequestError publishes an alarm event for a request that ended in a 5xx status, a panic or a timeout.
 func (s *Manager) reportRequestError(r *router.Request, t router.RequestError) {
-	e := report.Event{Kind: ServerError, Location: t.Where, Request: requestReport(r), Text: fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status()))}
+	e := report.Event{
+		Kind:     ServerError,
+		Location: t.Where,
+		Request:  requestReport(r),
+		Text:     fmt.Sprintf("%d %s", r.Status(), http.StatusText(r.Status())),
+	}
 	exception, uncaught := errors.AsType[*router.Exception](t.Err)
 	switch {
 	case t.Panic:

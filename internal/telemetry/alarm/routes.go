@@ -38,7 +38,8 @@ func (s *Manager) apiStatus() []api.Alarm {
 func collectMetrics(m host.Metrics, all []Status) {
 	for _, a := range all {
 		m.Counter("cohort_alarm_raised_total", "Events that raised the alarm.", a.Stats.Raised, "alarm", a.Name)
-		m.Counter("cohort_alarm_delivered_total", "Alarm messages delivered. One message can summarize many events.", a.Stats.Delivered, "alarm", a.Name)
+		m.Counter("cohort_alarm_delivered_total",
+			"Alarm messages delivered. One message can summarize many events.", a.Stats.Delivered, "alarm", a.Name)
 		m.Counter("cohort_alarm_repeated_total", "Duplicate events that were reported only as a count.", a.Stats.Repeated, "alarm", a.Name)
 		m.Counter("cohort_alarm_dropped_total", "Events dropped because of the alarm's rate or queue limit.", a.Stats.Dropped, "alarm", a.Name)
 		m.Counter("cohort_alarm_failed_total", "Alarm messages that could not be delivered.", a.Stats.Failed, "alarm", a.Name)

@@ -25,7 +25,9 @@ type ThresholdMonitor struct {
 
 // Check reads each metric with value, and calls raise and reset as its threshold requires. Unknown metrics raise
 // nothing.
-func (t *ThresholdMonitor) Check(now time.Time, value func(metric string) (int64, bool), raise func(alarm string, e report.Event), reset func(metric string, to int64)) {
+func (t *ThresholdMonitor) Check(
+	now time.Time, value func(metric string) (int64, bool), raise func(alarm string, e report.Event), reset func(metric string, to int64),
+) {
 	if t.raised == nil {
 		t.raised = make([]time.Time, len(t.Thresholds))
 	}
@@ -50,5 +52,10 @@ func (h Threshold) event(current int64) report.Event {
 	if text == "" {
 		text = fmt.Sprintf("%s is %d, and the threshold is %d", h.Metric, current, h.Value)
 	}
-	return report.Event{Kind: "metric", Text: text, Key: DedupKey("metric", h.Metric, fmt.Sprint(h.Value), h.Text), Tags: map[string]string{"metric": h.Metric}}
+	return report.Event{
+		Kind: "metric",
+		Text: text,
+		Key:  DedupKey("metric", h.Metric, fmt.Sprint(h.Value), h.Text),
+		Tags: map[string]string{"metric": h.Metric},
+	}
 }

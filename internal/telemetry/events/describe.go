@@ -9,8 +9,22 @@ import (
 
 func toAPI(e history.Event) api.Event {
 	out := api.Event{
-		Seq: e.Seq, Time: e.Time, Kind: string(e.Kind), Message: describe(e), Node: e.Node, Legion: e.Legion, Daemon: e.Daemon, Epoch: e.Epoch,
-		OldLord: e.OldLord, OldEpoch: e.OldEpoch, Cause: string(e.Cause), Gap: e.Gap, Count: e.Count, Detail: e.Detail, Lock: e.Lock, Job: e.Job,
+		Seq:      e.Seq,
+		Time:     e.Time,
+		Kind:     string(e.Kind),
+		Message:  describe(e),
+		Node:     e.Node,
+		Legion:   e.Legion,
+		Daemon:   e.Daemon,
+		Epoch:    e.Epoch,
+		OldLord:  e.OldLord,
+		OldEpoch: e.OldEpoch,
+		Cause:    string(e.Cause),
+		Gap:      e.Gap,
+		Count:    e.Count,
+		Detail:   e.Detail,
+		Lock:     e.Lock,
+		Job:      e.Job,
 	}
 	if e.Kind == history.LordChanged {
 		out.NewLord = e.Node

@@ -28,7 +28,13 @@ func (s *Service) dueMembers() (all []command) {
 func (s *Service) memberUpdates(recorded map[string]history.Member, members []host.Member) (out []history.Member) {
 	for _, m := range members {
 		old := recorded[m.ID]
-		next := history.Member{ID: m.ID, Name: history.ClipName(cmp.Or(s.knownName(m.ID), old.Name, m.ID)), Voter: m.Control == host.Voter, Down: old.Down, Incarnation: old.Incarnation}
+		next := history.Member{
+			ID:          m.ID,
+			Name:        history.ClipName(cmp.Or(s.knownName(m.ID), old.Name, m.ID)),
+			Voter:       m.Control == host.Voter,
+			Down:        old.Down,
+			Incarnation: old.Incarnation,
+		}
 		switch {
 		case m.Alive:
 			next.Down = false

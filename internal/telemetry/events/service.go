@@ -75,8 +75,15 @@ func (s *Service) HandleEvent(published host.Event) {
 		return
 	}
 	e := history.Event{
-		Time: time.Now(), Kind: history.Kind(published.Kind), Node: cmp.Or(published.Node, s.Self), Legion: published.Legion, Daemon: published.Daemon,
-		Lock: published.Lock, Job: published.Job, Epoch: published.Epoch, Detail: published.Detail,
+		Time:   time.Now(),
+		Kind:   history.Kind(published.Kind),
+		Node:   cmp.Or(published.Node, s.Self),
+		Legion: published.Legion,
+		Daemon: published.Daemon,
+		Lock:   published.Lock,
+		Job:    published.Job,
+		Epoch:  published.Epoch,
+		Detail: published.Detail,
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

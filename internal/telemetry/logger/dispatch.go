@@ -84,7 +84,8 @@ func ParseLogger(text string) (Logger, error) {
 			err = checkAddr(args)
 		}
 	default:
-		err = fmt.Errorf("unknown logger type %q; use file:FILE, syslog[:IDENT[,FACILITY]], rsyslog:HOST[:PORT][,IDENT], socket:HOST:PORT or stdio", kind)
+		err = fmt.Errorf("unknown logger type %q; use file:FILE, syslog[:IDENT[,FACILITY]], rsyslog:HOST[:PORT][,IDENT], "+
+			"socket:HOST:PORT or stdio", kind)
 	}
 	return l, err
 }

@@ -183,7 +183,9 @@ func (l *changeDetector) changes(now Snapshot) (all []stateChange) {
 	for _, addr := range slices.Sorted(maps.Keys(now.FullQueues)) {
 		if _, was := l.last.FullQueues[addr]; !was {
 			q := now.FullQueues[addr]
-			all = append(all, stateChange{event: newEvent(alarm.Backlog, "listen queue is full: %d connections waiting on %s (limit %d)", q.Waiting, addr, q.Max)})
+			all = append(all, stateChange{
+				event: newEvent(alarm.Backlog, "listen queue is full: %d connections waiting on %s (limit %d)", q.Waiting, addr, q.Max),
+			})
 		}
 	}
 	for _, addr := range slices.Sorted(maps.Keys(now.DownUpstreams)) {

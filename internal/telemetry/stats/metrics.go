@@ -21,7 +21,11 @@ type snapshotCollector struct{ snapshot func() Snapshot }
 func metricsHandler(snapshot func() Snapshot) http.Handler {
 	r := prometheus.NewRegistry()
 	r.MustRegister(snapshotCollector{snapshot}, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, EnableOpenMetrics: true, MaxRequestsInFlight: 8})
+	return promhttp.HandlerFor(r, promhttp.HandlerOpts{
+		ErrorHandling:       promhttp.ContinueOnError,
+		EnableOpenMetrics:   true,
+		MaxRequestsInFlight: 8,
+	})
 }
 
 // Describe implements prometheus.Collector. It sends no descriptors, because the set of series depends on the node.
@@ -34,14 +38,19 @@ func (e snapshotCollector) Collect(to chan<- prometheus.Metric) {
 }
 
 func (f metricEmitter) all(n Snapshot) {
-	f.Gauge("cohort_build_info", "Version of cohort and Go, as labels. The value is always 1.", 1, "version", n.Version, "goversion", runtime.Version())
-	f.Gauge("cohort_node_ready", "Whether the node should receive traffic: it has started, is neither drained nor stopping, and has no fault of its own.", host.Bool(n.Ready))
+	f.Gauge("cohort_build_info",
+		"Version of cohort and Go, as labels. The value is always 1.", 1, "version", n.Version, "goversion", runtime.Version())
+	f.Gauge("cohort_node_ready",
+		"Whether the node should receive traffic: it has started, is neither drained nor stopping, and has no fault of its own.",
+		host.Bool(n.Ready))
 	f.http(n)
 	for addr, latency := range n.UpstreamLatency {
-		f.histogram("cohort_upstream_latency_seconds", "Time from connecting to the upstream until its response headers arrive.", *latency.Histogram(), "upstream", addr)
+		f.histogram("cohort_upstream_latency_seconds",
+			"Time from connecting to the upstream until its response headers arrive.", *latency.Histogram(), "upstream", addr)
 	}
 	if n.CommitLatency != nil {
-		f.histogram("cohort_raft_commit_duration_seconds", "Commit latency of the writes submitted by this node.", *n.CommitLatency.Histogram(), "group", "cache")
+		f.histogram("cohort_raft_commit_duration_seconds",
+			"Commit latency of the writes submitted by this node.", *n.CommitLatency.Histogram(), "group", "cache")
 	}
 	f.legions(n.Legions)
 	f.caches(n.Caches)
@@ -49,7 +58,9 @@ func (f metricEmitter) all(n Snapshot) {
 	f.crons(n.Crons)
 	for _, m := range n.Metrics {
 		if m.Exported {
-			f.Gauge("cohort_metric", "Custom metrics updated by routing rules. Only one node exports a metric with cluster scope.", float64(m.Value), "name", m.Name, "scope", scopeLabel(m.Shared))
+			f.Gauge("cohort_metric",
+				"Custom metrics updated by routing rules. Only one node exports a metric with cluster scope.", float64(m.Value),
+				"name", m.Name, "scope", scopeLabel(m.Shared))
 		}
 	}
 	f.Counter("cohort_log_dropped_total", "Log lines that could not be written.", n.DroppedLogLines)
@@ -62,7 +73,8 @@ func (f metricEmitter) http(n Snapshot) {
 	const requestsHelp, routeRequestsHelp = "Completed HTTP requests.", "Completed HTTP requests, by the route name set with countas."
 	f.Gauge("cohort_http_in_flight", "HTTP requests currently being handled.", float64(n.Requests.InFlight))
 	const late = "Requests that exceeded their deadline, before or during the response."
-	f.Counter("cohort_http_deadline_exceeded_total", late, n.DeadlineExceeded-min(n.DeadlineExceeded, n.DeadlineExceededMidResponse), "phase", "before_response")
+	f.Counter("cohort_http_deadline_exceeded_total",
+		late, n.DeadlineExceeded-min(n.DeadlineExceeded, n.DeadlineExceededMidResponse), "phase", "before_response")
 	f.Counter("cohort_http_deadline_exceeded_total", late, n.DeadlineExceededMidResponse, "phase", "during_response")
 	for _, s := range n.Sockets {
 		f.Counter("cohort_http_received_bytes_total", "Request body bytes read.", s.ReceivedBytes, "listener", s.Name)
@@ -72,13 +84,15 @@ func (f metricEmitter) http(n Snapshot) {
 			f.Counter("cohort_http_requests_total", requestsHelp, c.Count, "listener", l.Listener, "method", c.Method, "code", c.Status)
 		}
 		f.Counter("cohort_http_sent_bytes_total", "Response body bytes sent.", l.SentBytes, "listener", l.Listener)
-		f.histogram("cohort_http_request_duration_seconds", "Time from receiving the request headers to the end of the response.", l.Histogram, "listener", l.Listener)
+		f.histogram("cohort_http_request_duration_seconds",
+			"Time from receiving the request headers to the end of the response.", l.Histogram, "listener", l.Listener)
 	}
 	for _, r := range n.Requests.Routes {
 		for _, c := range r.Codes {
 			f.Counter("cohort_route_requests_total", routeRequestsHelp, c.Count, "route", r.Name, "code", c.Status)
 		}
-		f.histogram("cohort_route_request_duration_seconds", "Time from receiving the request headers to the end of the response.", r.Histogram, "route", r.Name)
+		f.histogram("cohort_route_request_duration_seconds",
+			"Time from receiving the request headers to the end of the response.", r.Histogram, "route", r.Name)
 	}
 	f.carriedCounters("cohort_http_requests_total", requestsHelp)
 	f.carriedCounters("cohort_route_requests_total", routeRequestsHelp)
@@ -86,8 +100,10 @@ func (f metricEmitter) http(n Snapshot) {
 
 func (f metricEmitter) legions(all []Legion) {
 	for _, l := range all {
-		f.Gauge("cohort_legion_is_lord", "Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", host.Bool(l.IsLord), "legion", l.Name)
-		f.Gauge("cohort_legion_epoch", "Latest epoch (fencing token) of the legion that this node knows. It only increases.", float64(l.Epoch), "legion", l.Name)
+		f.Gauge("cohort_legion_is_lord",
+			"Whether this node is the lord (leader) of the legion. The sum over all nodes is at most 1.", host.Bool(l.IsLord), "legion", l.Name)
+		f.Gauge("cohort_legion_epoch",
+			"Latest epoch (fencing token) of the legion that this node knows. It only increases.", float64(l.Epoch), "legion", l.Name)
 		live := 1 // this node
 		for _, m := range l.Members {
 			live += boolToInt(m.Alive)
@@ -120,7 +136,8 @@ func (f metricEmitter) crons(all []CronJob) {
 		f.Counter("cohort_cron_runs_total", help, c.Failed, "cron", c.Name, "result", "failed")
 		f.Counter("cohort_cron_runs_total", help, c.Missed, "cron", c.Name, "result", "missed")
 		f.Gauge("cohort_cron_last_duration_seconds", "Duration of the cron job's last finished run.", c.LastDuration.Seconds(), "cron", c.Name)
-		f.Gauge("cohort_cron_failed", "Whether the cron job has failed since it last succeeded or was disabled.", host.Bool(c.Failing), "cron", c.Name)
+		f.Gauge("cohort_cron_failed",
+			"Whether the cron job has failed since it last succeeded or was disabled.", host.Bool(c.Failing), "cron", c.Name)
 		f.Gauge("cohort_cron_disabled", "Whether an operator has disabled the cron job.", host.Bool(c.Disabled), "cron", c.Name)
 		f.Gauge("cohort_cron_running", "Whether the cron job is running on this node.", host.Bool(c.Running), "cron", c.Name)
 	}
@@ -158,19 +175,27 @@ func (f metricEmitter) daemons(all []Daemon) {
 		s := sums[k]
 		labels := []string{"daemon", k.name, "legion", k.legion}
 		f.Gauge("cohort_daemon_up", "Whether the daemon is running on this node.", host.Bool(s.Running), labels...)
-		f.Gauge("cohort_daemon_ready", "Whether the daemon is running and, for an application, receiving requests.", host.Bool(s.Ready), labels...)
+		f.Gauge("cohort_daemon_ready",
+			"Whether the daemon is running and, for an application, receiving requests.", host.Bool(s.Ready), labels...)
 		if s.Monitored {
-			f.Gauge("cohort_daemon_healthy", "Whether the daemon is running, passes its health check and is not in a crash loop.", host.Bool(s.Healthy), labels...)
+			f.Gauge("cohort_daemon_healthy",
+				"Whether the daemon is running, passes its health check and is not in a crash loop.", host.Bool(s.Healthy), labels...)
 			f.Gauge("cohort_daemon_failed_runs", "Consecutive failed runs of the daemon.", float64(s.FailedRuns), labels...)
 		}
-		f.Gauge("cohort_daemon_backoff_seconds", "Time since the daemon exited while it awaits a restart, otherwise 0.", s.Backoff.Seconds(), labels...)
-		f.PersistentCounter("cohort_daemon_starts_total", "Starts of the daemon by its current supervisor process.", uint64(starts[k]), labels...)
-		f.PersistentCounter("cohort_daemon_restarts_total", "Restarts of the daemon, after it exited or on request.", uint64(s.Restarts), labels...)
+		f.Gauge("cohort_daemon_backoff_seconds",
+			"Time since the daemon exited while it awaits a restart, otherwise 0.", s.Backoff.Seconds(), labels...)
+		f.PersistentCounter("cohort_daemon_starts_total",
+			"Starts of the daemon by its current supervisor process.", uint64(starts[k]), labels...)
+		f.PersistentCounter("cohort_daemon_restarts_total",
+			"Restarts of the daemon, after it exited or on request.", uint64(s.Restarts), labels...)
 		for reason, count := range map[string]uint64{"success": s.Succeeded, "failed": s.Failed, "killed": s.Killed} {
-			f.Counter("cohort_daemon_exits_total", "Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count, append(labels[:4:4], "reason", reason)...)
+			f.Counter("cohort_daemon_exits_total",
+				"Exits of the daemon: with code 0 (success), another code (failed) or a signal (killed).", count,
+				append(labels[:4:4], "reason", reason)...)
 		}
 		f.Gauge("cohort_daemon_rss_bytes", "Resident memory of the daemon and its descendants.", float64(s.ResidentBytes), labels...)
-		f.secondsCounter("cohort_daemon_cpu_seconds_total", "CPU time used by the daemon and its descendants since it started.", s.CPU, labels...)
+		f.secondsCounter("cohort_daemon_cpu_seconds_total",
+			"CPU time used by the daemon and its descendants since it started.", s.CPU, labels...)
 	}
 }
 

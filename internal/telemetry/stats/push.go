@@ -55,10 +55,26 @@ func (c Config) HasPushTargets() bool { return len(c.StatsD)+len(c.Carbon.Server
 func (c Config) Push(ctx context.Context, snapshot func() Snapshot, log *slog.Logger) {
 	var all []pushTarget
 	for _, s := range c.StatsD {
-		all = append(all, pushTarget{name: "statsd", network: "udp", addr: s.Addr, interval: c.PushEvery, timeout: statsdTimeout, pushOnShutdown: true, encode: s.newEncoder()})
+		all = append(all, pushTarget{
+			name:           "statsd",
+			network:        "udp",
+			addr:           s.Addr,
+			interval:       c.PushEvery,
+			timeout:        statsdTimeout,
+			pushOnShutdown: true,
+			encode:         s.newEncoder(),
+		})
 	}
 	for _, addr := range c.Carbon.Servers {
-		all = append(all, pushTarget{name: "carbon", network: "tcp", addr: addr, interval: c.Carbon.Every, timeout: c.Carbon.Timeout, pushOnShutdown: false, encode: c.Carbon.newEncoder()})
+		all = append(all, pushTarget{
+			name:           "carbon",
+			network:        "tcp",
+			addr:           addr,
+			interval:       c.Carbon.Every,
+			timeout:        c.Carbon.Timeout,
+			pushOnShutdown: false,
+			encode:         c.Carbon.newEncoder(),
+		})
 	}
 	var wg sync.WaitGroup
 	for _, e := range all {
@@ -185,7 +201,8 @@ func (c CarbonConfig) newEncoder() func(Snapshot, time.Time) [][]byte {
 		}
 		var out bytes.Buffer
 		line := func(name string, value int64) {
-			fmt.Fprintf(&out, "%s.%s.%s.%s %d %d\n", c.Root, host, strings.ReplaceAll(id, " ", "_"), strings.ReplaceAll(name, " ", "_"), value, now.Unix())
+			fmt.Fprintf(&out, "%s.%s.%s.%s %d %d\n",
+				c.Root, host, strings.ReplaceAll(id, " ", "_"), strings.ReplaceAll(name, " ", "_"), value, now.Unix())
 		}
 		idle := n.Requests.Total.Requests == last.Total.Requests
 		average := n.Requests.Average.Microseconds()

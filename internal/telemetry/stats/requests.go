@@ -69,7 +69,8 @@ var bucketBounds = [...]float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 
 
 // methods lists the values of the method label. Other methods count as "other", so that clients cannot create series.
 var methods = [...]string{
-	http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete, http.MethodOptions, "PROPFIND", "other",
+	http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete,
+	http.MethodOptions, "PROPFIND", "other",
 }
 
 // codes lists the values of the code label. Nonstandard status codes from upstreams are grouped by class, such as

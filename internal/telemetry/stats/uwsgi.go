@@ -203,10 +203,22 @@ func (c Config) toUWSGI(n Snapshot) uwsgiStats {
 func (c Config) worker(n Snapshot) uwsgiWorker {
 	l := n.Requests
 	w := uwsgiWorker{
-		ID: 1, PID: os.Getpid(), Accepting: boolToInt(n.Ready), Requests: l.Total.Requests, Delta: l.Total.Requests, Exceptions: l.Total.Failed,
-		Harakiri: n.DeadlineExceeded, Status: "idle", RSS: n.ResidentBytes, VSZ: n.VirtualBytes, Running: l.TotalDuration.Microseconds(), LastSpawn: unixSeconds(n.Started),
-		Respawns: n.Generation, Sent: l.SentBytes, Average: l.Average.Microseconds(),
-		Apps: []uwsgiApp{{Mountpoint: "/", Requests: l.Total.Requests, Exceptions: l.Total.Failed}},
+		ID:         1,
+		PID:        os.Getpid(),
+		Accepting:  boolToInt(n.Ready),
+		Requests:   l.Total.Requests,
+		Delta:      l.Total.Requests,
+		Exceptions: l.Total.Failed,
+		Harakiri:   n.DeadlineExceeded,
+		Status:     "idle",
+		RSS:        n.ResidentBytes,
+		VSZ:        n.VirtualBytes,
+		Running:    l.TotalDuration.Microseconds(),
+		LastSpawn:  unixSeconds(n.Started),
+		Respawns:   n.Generation,
+		Sent:       l.SentBytes,
+		Average:    l.Average.Microseconds(),
+		Apps:       []uwsgiApp{{Mountpoint: "/", Requests: l.Total.Requests, Exceptions: l.Total.Failed}},
 	}
 	if l.InFlight > 0 {
 		w.Status = "busy"
@@ -229,8 +241,16 @@ func (c Config) worker(n Snapshot) uwsgiWorker {
 
 func (l Legion) toUWSGI() uwsgiLegion {
 	r := uwsgiLegion{
-		Name: l.Name, Address: l.Address, ID: l.ID, Valor: l.Valor, Checksum: l.ViewHash, Quorum: l.Quorum, LordValor: l.LordValor, LordID: l.Lord,
-		Nodes: []string{}, Members: []uwsgiMember{},
+		Name:      l.Name,
+		Address:   l.Address,
+		ID:        l.ID,
+		Valor:     l.Valor,
+		Checksum:  l.ViewHash,
+		Quorum:    l.Quorum,
+		LordValor: l.LordValor,
+		LordID:    l.Lord,
+		Nodes:     []string{},
+		Members:   []uwsgiMember{},
 	}
 	if l.IsLord {
 		r.Lord = max(unixSeconds(l.LordSince), 1)

@@ -296,7 +296,8 @@ func (h *Host) waitForRoute(ctx context.Context, ip netip.Addr) error {
 		changed := h.net.changed
 		down := h.down
 		name := h.net.nameOf(ip)
-		routable := !h.net.cut[direction{h.name, name}] && !h.net.cut[direction{name, h.name}] && !h.net.firewall[firewallRule{direction{h.name, name}, "tcp"}]
+		routable := !h.net.cut[direction{h.name, name}] && !h.net.cut[direction{name, h.name}] &&
+			!h.net.firewall[firewallRule{direction{h.name, name}, "tcp"}]
 		h.net.mu.Unlock()
 		switch {
 		case down:

@@ -65,7 +65,8 @@ func StartKDC(t testing.TB, enctype string) *KDC {
 	for _, program := range []string{"krb5kdc", "kdb5_util", "kadmin.local", "kinit", "kvno"} {
 		testenv.RequireProgram(t, program)
 	}
-	fill := strings.NewReplacer("DIR", k.dir, "PORT", strconv.Itoa(testenv.FreePort(t)), "ENCTYPES", enctype, "KEYTYPES", strings.ReplaceAll(enctype, " ", ":normal ")+":normal")
+	fill := strings.NewReplacer("DIR", k.dir, "PORT", strconv.Itoa(testenv.FreePort(t)), "ENCTYPES", enctype,
+		"KEYTYPES", strings.ReplaceAll(enctype, " ", ":normal ")+":normal")
 	for name, text := range map[string]string{"krb5.conf": clientConfiguration, "kdc.conf": serverConfiguration, "acl": ""} {
 		if err := os.WriteFile(k.Path(name), []byte(fill.Replace(text)), 0o600); err != nil {
 			t.Fatal(err)

@@ -81,7 +81,8 @@ server default {
 }
 `)
 	users := User + "\tCleartext-Password := \"" + Password + "\"\n"
-	err = errors.Join(os.WriteFile(filepath.Join(dir, "radiusd.conf"), []byte(conf), 0o600), os.WriteFile(filepath.Join(dir, "users"), []byte(users), 0o600))
+	err = errors.Join(os.WriteFile(filepath.Join(dir, "radiusd.conf"), []byte(conf), 0o600),
+		os.WriteFile(filepath.Join(dir, "users"), []byte(users), 0o600))
 	return exec.Command("/usr/sbin/freeradius", "-f", "-l", "stdout", "-d", dir), err
 }
 
@@ -151,11 +152,13 @@ index uid eq
 `, "DIR", dir)
 	ldif := "dn: " + Base + "\nobjectClass: dcObject\nobjectClass: organization\ndc: example\no: Example\n\n" +
 		"dn: uid=" + User + "," + Base + "\nobjectClass: inetOrgPerson\nuid: " + User + "\ncn: a\nsn: a\nuserPassword: " + Password + "\n"
-	err := errors.Join(os.WriteFile(filepath.Join(dir, "slapd.conf"), []byte(conf), 0o600), os.WriteFile(filepath.Join(dir, "users.ldif"), []byte(ldif), 0o600), os.Mkdir(filepath.Join(dir, "db"), 0o700))
+	err := errors.Join(os.WriteFile(filepath.Join(dir, "slapd.conf"), []byte(conf), 0o600),
+		os.WriteFile(filepath.Join(dir, "users.ldif"), []byte(ldif), 0o600), os.Mkdir(filepath.Join(dir, "db"), 0o700))
 	if err != nil {
 		return nil, err
 	}
-	if out, err := exec.Command("/usr/sbin/slapadd", "-q", "-f", filepath.Join(dir, "slapd.conf"), "-b", Base, "-l", filepath.Join(dir, "users.ldif")).CombinedOutput(); err != nil {
+	if out, err := exec.Command("/usr/sbin/slapadd",
+		"-q", "-f", filepath.Join(dir, "slapd.conf"), "-b", Base, "-l", filepath.Join(dir, "users.ldif")).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("slapadd: %w: %s", err, out)
 	}
 	return exec.Command("/usr/sbin/slapd", "-d", "0", "-f", filepath.Join(dir, "slapd.conf"), "-h", "ldap://"+addr+"/"), nil

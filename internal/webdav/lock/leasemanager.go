@@ -59,7 +59,16 @@ func (c *Cluster) currentManager() *leaseManager {
 		c.manager = nil
 	}
 	if leads && c.manager == nil && c.running {
-		o := &leaseManager{c: c, term: term, startedAt: now, ready: make(chan struct{}), reservations: newReservationTable(), leases: map[uint64]*leaseEntry{}, released: map[uint64]time.Duration{}, waiting: map[string]int{}}
+		o := &leaseManager{
+			c:            c,
+			term:         term,
+			startedAt:    now,
+			ready:        make(chan struct{}),
+			reservations: newReservationTable(),
+			leases:       map[uint64]*leaseEntry{},
+			released:     map[uint64]time.Duration{},
+			waiting:      map[string]int{},
+		}
 		o.ctx, o.cancel = context.WithCancel(c.runCtx)
 		c.manager = o
 		c.wg.Go(o.run)

@@ -23,7 +23,9 @@ func newReservationTable() *reservationTable {
 }
 
 // acquire implements Manager.Acquire on top of the table. findBlocking returns the locks that block the claim.
-func (h *reservationTable) acquire(ctx context.Context, targets []Target, findBlocking func() ([]Lock, error)) (release func(), blocked []Lock, err error) {
+func (h *reservationTable) acquire(
+	ctx context.Context, targets []Target, findBlocking func() ([]Lock, error),
+) (release func(), blocked []Lock, err error) {
 	if blocked, err := findBlocking(); err != nil || len(blocked) > 0 { // fail early instead of waiting first
 		return nil, blocked, err
 	}

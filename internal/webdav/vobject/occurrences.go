@@ -81,7 +81,8 @@ func (r *recurrenceRule) onDay(d time.Time) bool {
 	}
 	month := daysIn(d.Year(), d.Month())
 	year := time.Date(d.Year(), 12, 31, 0, 0, 0, 0, time.UTC).YearDay()
-	return matchesOrdinal(r.Bymonthday, d.Day(), month) && matchesOrdinal(r.Byyearday, d.YearDay(), year) && r.inWeek(d) && r.onWeekday(d, month, year)
+	return matchesOrdinal(r.Bymonthday, d.Day(), month) && matchesOrdinal(r.Byyearday, d.YearDay(), year) && r.inWeek(d) &&
+		r.onWeekday(d, month, year)
 }
 
 func daysIn(year int, month time.Month) int {

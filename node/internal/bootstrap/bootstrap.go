@@ -182,7 +182,8 @@ func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 	slices.SortFunc(alive, func(a, b cluster.Member) int { return strings.Compare(a.Name, b.Name) })
 	if i := slices.IndexFunc(alive, func(m cluster.Member) bool { return m.Meta.ClusterID != "" }); i >= 0 {
 		return fmt.Sprintf("%s belongs to a cluster that has not added this node yet; "+
-			"if half or more of its voters have lost their data, it never will: use `cohort recover` on a node that still has its data", alive[i].Name)
+			"if half or more of its voters have lost their data, it never will: use `cohort recover` on a node that still has its data",
+			alive[i].Name)
 	}
 	var present []string
 	for _, m := range alive {
@@ -192,13 +193,15 @@ func waitReason(cfg cluster.Config, alive []cluster.Member) string {
 		case m.Meta.Client:
 			continue
 		case cfg.Expect > 0 && m.Meta.Expect != cfg.Expect:
-			return fmt.Sprintf("cluster-expect is %d on this node but %d on %s; set the same value on all nodes", cfg.Expect, m.Meta.Expect, m.Name)
+			return fmt.Sprintf("cluster-expect is %d on this node but %d on %s; set the same value on all nodes",
+				cfg.Expect, m.Meta.Expect, m.Name)
 		}
 		present = append(present, m.Name)
 	}
 	switch {
 	case cfg.MaySplit():
-		return fmt.Sprintf("cluster-expect is %d but cluster-join has %d addresses; set cluster-expect to the number of nodes", cfg.Expect, len(cfg.Join))
+		return fmt.Sprintf("cluster-expect is %d but cluster-join has %d addresses; set cluster-expect to the number of nodes",
+			cfg.Expect, len(cfg.Join))
 	case cfg.Client || cfg.Expect == 0:
 		return "this node does not bootstrap; waiting to join an existing cluster"
 	case len(present) < cfg.Expect:
@@ -238,11 +241,13 @@ func (b *Bootstrapper) WatchExpect(ctx context.Context, ready func()) error {
 			return nil
 		}
 		for id, m := range b.Alive() {
-			check(id, !m.Meta.Client && m.Meta.Expect != local && m.Meta.Expect*local != 0, "cluster-expect differs between nodes; set the same value on all nodes", "peer", m.Name, "peer_expect", m.Meta.Expect)
+			check(id, !m.Meta.Client && m.Meta.Expect != local && m.Meta.Expect*local != 0,
+				"cluster-expect differs between nodes; set the same value on all nodes", "peer", m.Name, "peer_expect", m.Meta.Expect)
 		}
 		voters, others := b.Control.Members()
 		nodes := len(voters) + len(others)
-		check("", nodes > 0 && local > nodes, "cluster-expect exceeds the number of nodes; start the missing nodes or lower it on all nodes", "nodes", nodes)
+		check("", nodes > 0 && local > nodes,
+			"cluster-expect exceeds the number of nodes; start the missing nodes or lower it on all nodes", "nodes", nodes)
 	}
 }
 
@@ -262,7 +267,12 @@ func (b *Bootstrapper) candidates(fresh bool) (self cachefsm.BootstrapCandidate,
 	sees := cachefsm.MemberDigest(slices.Collect(maps.Keys(alive)))
 	for _, m := range alive {
 		c := cachefsm.BootstrapCandidate{
-			ID: m.ID, Expect: m.Meta.Expect, NoState: m.Meta.NoState, ClusterID: m.Meta.ClusterID, Client: m.Meta.Client, MemberDigest: m.Meta.MemberDigest,
+			ID:           m.ID,
+			Expect:       m.Meta.Expect,
+			NoState:      m.Meta.NoState,
+			ClusterID:    m.Meta.ClusterID,
+			Client:       m.Meta.Client,
+			MemberDigest: m.Meta.MemberDigest,
 		}
 		if m.ID == b.Identity.ID {
 			c.NoState = fresh

@@ -123,7 +123,8 @@ func checkVoters(self string, voters []string, members []host.Member) *api.Error
 	case !hasQuorum(voters, alive):
 		return errorf(api.NoQuorum, "the cluster has no quorum (down: %s): %s", strings.Join(down, ", "), cachefsm.QuorumRemedy(len(voters)))
 	case !hasQuorum(remaining, alive):
-		return errorf(api.Conflict, "the remaining voters would have no quorum (down: %s); first start each node that is down, or remove it with `cohort forget NODE`", strings.Join(down, ", "))
+		return errorf(api.Conflict, "the remaining voters would have no quorum (down: %s); first start each node that is down, "+
+			"or remove it with `cohort forget NODE`", strings.Join(down, ", "))
 	}
 	return nil
 }
@@ -138,7 +139,8 @@ func checkLegions(legions []Legion, voters int) *api.Error {
 		switch {
 		case !l.HasLord || l.Others == 0:
 		case l.Others < l.Quorum:
-			return errorf(api.Conflict, "legion %s needs %d votes and would have %d; first add a member, or set `legion-quorum = %s %d` on all nodes and run `cohort reload --all`",
+			return errorf(api.Conflict, "legion %s needs %d votes and would have %d; first add a member, "+
+				"or set `legion-quorum = %s %d` on all nodes and run `cohort reload --all`",
 				l.Name, l.Quorum, l.Others, l.Name, l.Others)
 		case l.Successors == 0:
 			return errorf(api.Conflict, "no other member of legion %s can become lord; run `cohort legion` to list the members", l.Name)

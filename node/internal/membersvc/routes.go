@@ -34,14 +34,30 @@ func (s *Service) Register(h *host.Host) {
 		}
 	}
 	h.AddRoutes([]host.Route{
-		{Pattern: "POST /v1/members/{name}/drain", Scope: admin, Timeout: handover, StopTime: stopTime, Handle: DrainHandler(func(r *host.Request, on, force bool) error {
-			return s.Drain(r.Context(), r.Name(), on, force)
-		})},
+		{
+			Pattern:  "POST /v1/members/{name}/drain",
+			Scope:    admin,
+			Timeout:  handover,
+			StopTime: stopTime,
+			Handle: DrainHandler(func(r *host.Request, on, force bool) error {
+				return s.Drain(r.Context(), r.Name(), on, force)
+			}),
+		},
 		{Pattern: "POST /v1/members/{name}/forget", Scope: admin, Handle: func(r *host.Request) (any, error) {
 			return api.ForgetResponse{Node: r.Name()}, s.Forget(r.Context(), r.Name())
 		}},
-		{Pattern: "POST /v1/leave", Scope: admin, Timeout: handover, StopTime: stopTime, Handle: func(r *host.Request) (any, error) { return s.Leave(r.Context()) }},
-		{Pattern: "GET /v1/members/{name}/status", Scope: local, Handle: func(r *host.Request) (any, error) { return s.Status(r.Context(), r.Name()) }},
+		{
+			Pattern:  "POST /v1/leave",
+			Scope:    admin,
+			Timeout:  handover,
+			StopTime: stopTime,
+			Handle:   func(r *host.Request) (any, error) { return s.Leave(r.Context()) },
+		},
+		{
+			Pattern: "GET /v1/members/{name}/status",
+			Scope:   local,
+			Handle:  func(r *host.Request) (any, error) { return s.Status(r.Context(), r.Name()) },
+		},
 		{Pattern: "POST /v1/members/{name}/reload", Scope: local, Timeout: handover, StopTime: stopTime, Handle: reload(false)},
 		{Pattern: "POST /v1/members/{name}/upgrade", Scope: local, Timeout: handover, StopTime: stopTime, Handle: reload(true)},
 	})

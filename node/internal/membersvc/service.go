@@ -86,7 +86,8 @@ func (s *Service) Forget(ctx context.Context, node string) error {
 	case removed:
 		return nil
 	case matchesAlive && len(voters) == 2:
-		return errorf(api.Conflict, "cannot forget node %s: %v. Do not stop it first: one of two voters is not a quorum", node, cachefsm.ErrAlive)
+		return errorf(api.Conflict, "cannot forget node %s: %v. Do not stop it first: one of two voters is not a quorum",
+			node, cachefsm.ErrAlive)
 	case matchesAlive:
 		return errorf(api.Conflict, "cannot forget node %s: %v", node, cachefsm.ErrAlive)
 	case matchesDead:

@@ -93,7 +93,8 @@ var errNoCache = errors.New("unknown cache")
 func (m *actionBuilders) unknownCacheError(name string) error {
 	switch {
 	case strings.Contains(name, "@"):
-		return fmt.Errorf("%w %q: caches on remote servers are not supported; use the cluster option to replicate caches to every node", errNoCache, name)
+		return fmt.Errorf("%w %q: caches on remote servers are not supported; use the cluster option to replicate caches to every node",
+			errNoCache, name)
 	case len(m.specs) == 0:
 		return fmt.Errorf("%w: define one with cache2 = name=NAME,items=1000", errNoCache)
 	}

@@ -33,7 +33,8 @@ func (m *actionBuilders) store(args string, s *router.RuleScope) (router.Action,
 		return nil, errors.New("gzip= and content_encoding= cannot be combined: gzip= requires an unencoded body")
 	}
 	if spec, _ := m.find(a.cache); !spec.Local {
-		s.Noticef("%s: cache %s is replicated, so stored pages survive a restart, unlike in uWSGI; add scope=node to its cache2 option to start with an empty cache", s.Name, a.cache)
+		s.Noticef("%s: cache %s is replicated, so stored pages survive a restart, unlike in uWSGI; "+
+			"add scope=node to its cache2 option to start with an empty cache", s.Name, a.cache)
 	}
 	zipped := s.ParseTemplate(keys["gzip"])
 	value := s.ParseTemplate(keys["value"])

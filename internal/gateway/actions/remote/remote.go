@@ -204,7 +204,12 @@ func fetch(p cacheProtocol, then router.Verdict) router.ActionBuilder {
 		if err != nil {
 			return nil, err
 		}
-		f := &fetchAction{cacheProtocol: p, then: then, contentType: cmp.Or(keys["content_type"], "text/html"), encoding: keys["content_encoding"]}
+		f := &fetchAction{
+			cacheProtocol: p,
+			then:          then,
+			contentType:   cmp.Or(keys["content_type"], "text/html"),
+			encoding:      keys["content_encoding"],
+		}
 		if err := f.serverClient.parseArgs(keys, s); err != nil {
 			return nil, err
 		}

@@ -48,7 +48,8 @@ func newCodings() map[string]*contentCoding {
 // newZstd returns a zstd encoder that writes a frame even for an empty body, because Content-Encoding may already have
 // been sent.
 func newZstd() any {
-	w, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(zstdWindow), zstd.WithLowerEncoderMem(true), zstd.WithZeroFrames(true))
+	w, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(zstdWindow), zstd.WithLowerEncoderMem(true),
+		zstd.WithZeroFrames(true))
 	if err != nil {
 		panic(err) // the options are constants, so this is a bug
 	}
@@ -97,7 +98,9 @@ func (c *compressFilter) begin() {
 	if !c.out.HeadersMutable() || !compressible(c.out.Status(), header) {
 		return
 	}
-	if !slices.ContainsFunc(header["Vary"], func(v string) bool { return v == "*" || strings.Contains(strings.ToLower(v), "accept-encoding") }) {
+	if !slices.ContainsFunc(header["Vary"], func(v string) bool {
+		return v == "*" || strings.Contains(strings.ToLower(v), "accept-encoding")
+	}) {
 		header["Vary"] = append(header["Vary"], "Accept-Encoding")
 	}
 	accepted, given := c.out.Request().Var("HTTP_ACCEPT_ENCODING")

@@ -57,7 +57,8 @@ const (
 	// whitespace or punctuation right after its opening quote. In later pieces, such a quote closes the string that
 	// surrounds the value.
 	secretPiece = `\\.|[^\s,;&"'\\]`
-	secretValue = `(\\"[^"]*"|(?:"(?:\\.|[^"\\])*"|'[^']*'|` + secretPiece + `)(?:\\''[^']*'|"'"'[^']*'|"[^\s,;:}\])"](?:\\.|[^"\\])*"|'[^\s,;:}\])'][^']*'|` + secretPiece + `)*)`
+	secretValue = `(\\"[^"]*"|(?:"(?:\\.|[^"\\])*"|'[^']*'|` + secretPiece +
+		`)(?:\\''[^']*'|"'"'[^']*'|"[^\s,;:}\])"](?:\\.|[^"\\])*"|'[^\s,;:}\])'][^']*'|` + secretPiece + `)*)`
 )
 
 var (
