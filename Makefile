@@ -29,6 +29,7 @@ run: ## three nodes on this machine, with commands to try
 
 lint:
 	@bad=$$($(TOOL) gofumpt -l .) && test -z "$$bad" || { echo "$$bad"; echo "gofumpt -w the files above"; exit 1; }
+	$(GO) run ./e2e/statements
 	$(GO) vet -tags integration,compose,simulation ./...
 	$(TOOL) staticcheck -tags integration,compose,simulation ./...
 
