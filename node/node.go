@@ -46,6 +46,7 @@ import (
 	"github.com/cohortd/cohort/internal/jobs/daemonsvc"
 	"github.com/cohortd/cohort/internal/jobs/hooks"
 	"github.com/cohortd/cohort/internal/limiter"
+	"github.com/cohortd/cohort/internal/rollout"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 	"github.com/cohortd/cohort/internal/telemetry/events"
@@ -401,7 +402,9 @@ func (n *Node) open() (err error) {
 	n.acme.Connect(n.cache, n.derivedKeys("acme"), n.persistentDir())
 	n.clusterHealth.AddSource(n.acme.Problems)
 	n.registerFeatures()
-	n.configs = configdiff.NewChecker(n.host, n.cfg.Compared())
+	rollouts := new(rollout.Exclusion)
+	n.configs = configdiff.NewChecker(n.host, n.cfg.Compared(), rollouts.LastAnnounced)
+	rollouts.Register(n.host, n.configs.Compare)
 	n.clusterHealth.AddSource(n.configs.Problems)
 	n.openAdminServer()
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged

@@ -2,16 +2,20 @@ package main
 
 // rolloutMutants returns the mutants of "cohort reload --all".
 func rolloutMutants() []mutant {
-	const rollout, settle = "cmd/cohort/rollout.go", "cmd/cohort/settle.go"
-	test := suite{pkg: "./cmd/cohort", run: "TestRolloutStopsBadChangeAtOneNode"}
+	const (
+		rollout = "internal/rollout/rollout.go"
+		order   = "internal/rollout/order.go"
+		gate    = "internal/rollout/gate.go"
+	)
+	test := suite{pkg: "./internal/rollout", run: "TestRolloutStopsBadChangeAtOneNode"}
 	return []mutant{
-		{"rollout: the lord of a changed legion is not first", one(rollout, "rank += notLord", "_ = notLord"), test},
+		{"rollout: the lord of a changed legion is not first", one(order, "rank += notLord", "_ = notLord"), test},
 		{"rollout: a failed rollout can be repeated", one(rollout, `legion != "" && r.gate.settle > 0`, "false"), test},
-		{"rollout: a restart does not reset the settle time", one(settle, "d.PID, d.Restarts)", "d.PID)"), test},
+		{"rollout: a restart does not reset the settle time", one(gate, "d.PID, d.Restarts)", "d.PID)"), test},
 		{
 			"rollout: a new binary need not stay up",
-			one(settle, "s.Version != n.before.Version", "false"),
-			suite{pkg: "./cmd/cohort", run: "TestReloadAllStopsAtFirstFailure"},
+			one(gate, "s.Version != n.before.Version", "false"),
+			suite{pkg: "./internal/rollout", run: "TestReloadAllStopsAtFirstFailure"},
 		},
 		{
 			"rollout: another member takes over from a reconfigured lord",

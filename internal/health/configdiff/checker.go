@@ -27,22 +27,18 @@ const (
 var summaryMethod = host.Method[request, summary]{Name: "config.summary", Timeout: 2 * time.Second}
 
 type request struct {
-	Key     string `json:"key"`
-	Rollout bool   `json:"rollout,omitempty"` // a rollout is in progress
-
-	api.RolloutRequest
+	Key string `json:"key"`
 }
 
 // Checker compares this node's configuration with those of the other nodes. It is safe for concurrent use.
 type Checker struct {
-	host *host.Host
+	host        *host.Host
+	lastRollout func() time.Time
 
 	mu          sync.Mutex
 	legions     map[string]map[string][]string // the latest summary.Legions of each live node, by ID
 	differences map[string]difference          // by legion
 	notices     []api.Notice
-	lastRollout time.Time
-	rolloutID   string // of the rollout that was announced at lastRollout; empty if it has ended
 }
 
 type difference struct {
@@ -52,20 +48,12 @@ type difference struct {
 }
 
 // NewChecker returns a Checker for a node with the configuration local, and adds what it offers to h.
-func NewChecker(h *host.Host, local Config) *Checker {
-	c := &Checker{host: h}
+// lastRollout returns when a rollout was last announced.
+func NewChecker(h *host.Host, local Config, lastRollout func() time.Time) *Checker {
+	c := &Checker{host: h, lastRollout: lastRollout}
 	summaryMethod.Register(h, func(_ context.Context, _ string, r request) (summary, error) {
-		s := local.summarize(r.Key)
-		s.Busy = r.Rollout && !c.recordRollout(r.RolloutRequest)
-		return s, nil
+		return local.summarize(r.Key), nil
 	})
-	h.AddRoutes([]host.Route{{Pattern: "POST /v1/rollout", Scope: host.ScopeLocal, Handle: func(r *host.Request) (any, error) {
-		done, err := r.Flag("done")
-		if err != nil {
-			return nil, err
-		}
-		return c.compare(r.Context(), request{Rollout: true, RolloutRequest: api.RolloutRequest{ID: r.URL.Query().Get("id"), Done: done}}), nil
-	}}})
 	h.AddStatus(func(s *api.Status) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -74,38 +62,22 @@ func NewChecker(h *host.Host, local Config) *Checker {
 	return c
 }
 
-// recordRollout records an announcement. It returns false if another rollout is in progress. Of two rollouts that start
-// together, every node refuses the second one that it receives.
-func (c *Checker) recordRollout(r api.RolloutRequest) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.rolloutID != "" && c.rolloutID != r.ID && time.Since(c.lastRollout) < grace {
-		return false
-	}
-	c.lastRollout = time.Now()
-	c.rolloutID = r.ID
-	if r.Done {
-		c.rolloutID = ""
-	}
-	return true
-}
-
 // Run compares the configurations periodically until ctx is done.
 func (c *Checker) Run(ctx context.Context, ready func()) error {
 	ready()
 	for {
 		select {
 		case <-time.After(compareInterval):
-			c.compare(ctx, request{})
+			c.Compare(ctx)
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-// compare requests the summaries of the live nodes, updates the differences, and returns the result of a rollout's announcement.
-func (c *Checker) compare(ctx context.Context, req request) (result api.Rollout) {
-	req.Key = rand.Text()
+// Compare requests the summaries of the live nodes, updates the differences, and returns the notices about options.
+func (c *Checker) Compare(ctx context.Context) []api.Notice {
+	req := request{Key: rand.Text()}
 	replies := summaryMethod.CallAll(ctx, c.host, c.host.LiveMembers(), req)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -115,7 +87,6 @@ func (c *Checker) compare(ctx context.Context, req request) (result api.Rollout)
 		if r.Err != nil { // a lost reply must not clear a problem
 			r.Value.Legions = c.legions[r.From.ID]
 		}
-		result.Busy = result.Busy || r.Value.Busy
 		nodes[r.From.Name] = r.Value
 		legions[r.From.ID] = r.Value.Legions
 	}
@@ -126,14 +97,13 @@ func (c *Checker) compare(ctx context.Context, req request) (result api.Rollout)
 			d.Problem = p
 			d.since = time.Now()
 		}
-		d.raised = d.raised || min(time.Since(d.since), time.Since(c.lastRollout)) >= grace
+		d.raised = d.raised || min(time.Since(d.since), time.Since(c.lastRollout())) >= grace
 		differences[p.Subject] = d
 	}
 	c.legions = legions
 	c.differences = differences
 	c.notices = optionNotices(nodes)
-	result.Notices = c.notices
-	return result
+	return c.notices
 }
 
 // Problems returns a problem for each legion whose candidates differ. It does not block.

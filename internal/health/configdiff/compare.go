@@ -22,8 +22,7 @@ type Config struct {
 // summary is a Config with an HMAC in place of the values of each option.
 type summary struct {
 	Legions map[string][]string `json:"legions"`
-	Options map[string][]byte   `json:"options"`        // nil if the node did not reply
-	Busy    bool                `json:"busy,omitempty"` // the node has refused the announcement of a rollout
+	Options map[string][]byte   `json:"options"` // nil if the node did not reply
 }
 
 func (c Config) summarize(key string) summary {

@@ -1,4 +1,4 @@
-package main
+package rollout
 
 import (
 	"context"
@@ -119,8 +119,8 @@ func (m *modelCluster) reload(_ context.Context, name string, checkOnly bool) (u
 // rollOut returns the nodes that were reloaded in order, with "!" after one that failed, and all messages.
 func (m *modelCluster) rollOut(files modelConfig, settle time.Duration) (order, messages string) {
 	m.files = files
-	r := rollout{client: m, start: m.reload, gate: settleGate{settle: settle}, report: func(n nodeReload, _ int) {
-		order += map[string]string{stateReloaded: n.Node + " ", stateFailed: n.Node + "! "}[n.State]
+	r := rollout{client: m, start: m.reload, gate: settleGate{settle: settle}, report: func(n NodeResult, _ int) {
+		order += map[string]string{StateReloaded: n.Node + " ", StateFailed: n.Node + "! "}[n.State]
 		messages += n.Error
 	}}
 	if _, err := r.run(context.Background()); err != nil {

@@ -1,4 +1,4 @@
-package main
+package rollout
 
 import (
 	"context"
@@ -87,7 +87,7 @@ func TestReloadAllStopsAtFirstFailure(t *testing.T) {
 			f := &fakeMembers{t: t, start: time.Now(), faults: map[string]string{tt.node: tt.fault}, reloaded: map[string]time.Time{}}
 			var states []string
 			r := rollout{client: f, start: f.ReloadMember, gate: settleGate{settle: 10 * time.Second}}
-			r.report = func(n nodeReload, _ int) { states = append(states, n.Node+" "+n.State) }
+			r.report = func(n NodeResult, _ int) { states = append(states, n.Node+" "+n.State) }
 			_, err := r.run(t.Context())
 			if got := strings.Join(states, ", "); got != tt.want || len(f.reloaded) != tt.reloads || (err != nil) != strings.Contains(tt.want, "failed") {
 				t.Errorf("%s %s: %s after %d reloads, error %v; want %s after %d", tt.node, tt.fault, got, len(f.reloaded), err, tt.want, tt.reloads)

@@ -1,4 +1,4 @@
-package main
+package rollout
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 func TestWaitUpgradedAllowsForSlowStopOfOldDaemons(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
-		after, err := waitUpgraded(t.Context(), func(context.Context) (api.Status, error) {
+		after, err := WaitUpgraded(t.Context(), func(context.Context) (api.Status, error) {
 			return api.Status{Upgrade: &api.UpgradeStatus{Count: 1, Ready: time.Since(start) >= 90*time.Second}}, nil
 		}, api.Status{LongestStop: 100 * time.Second})
 		if err != nil || !after.Upgrade.Ready {
@@ -58,7 +58,7 @@ func TestDiffUpgrade(t *testing.T) {
 		after.Version, after.Upgrade = "2", &api.UpgradeStatus{Count: 1, From: "1", Ready: true, Gap: time.Second}
 		after.Legions, after.Daemons = slices.Clone(before.Legions), slices.Clone(before.Daemons)
 		tt.change(&after)
-		u := diffUpgrade(api.UpgradeAccepted{Node: "n1", From: "1", To: "2"}, before, after)
+		u := DiffUpgrade(api.UpgradeAccepted{Node: "n1", From: "1", To: "2"}, before, after)
 		if u.From != "1" || u.To != after.Version || u.PID != 7 || !slices.Equal(u.Legions, tt.legions) || u.Daemons != tt.daemons {
 			t.Errorf("%s: %+v, want legions %q and %d daemons", name, u, tt.legions, tt.daemons)
 		}

@@ -1,0 +1,58 @@
+package rollout
+
+import (
+	"context"
+	"slices"
+
+	"github.com/cohortd/cohort/api"
+)
+
+// failedBefore detects the repetition of a failed rollout, which would break one more node each time. It returns a changed
+// legion that runs well on the node of s, and a member that already has its change and has failed as lord.
+func failedBefore(s api.Status, changes api.Changes, nodes []NodeResult) (legion, node string) {
+	for _, l := range s.Legions {
+		if !l.IsLord || l.Unhealthy != "" || !slices.Contains(changes.Legions, l.Name) {
+			continue
+		}
+		for _, n := range nodes {
+			if hasFailed(legionMember(l, n.Node)) && !slices.Contains(n.changes.Legions, l.Name) {
+				return l.Name, n.Node
+			}
+		}
+	}
+	return "", ""
+}
+
+func hasFailed(m api.LegionMember) bool { return m.HeldDown || m.WasHeldDown || m.SuspendedFor > 0 }
+
+// moveNextToFront selects the next of the remaining nodes. It is called before each one, because a reload can move a lord.
+func (r *rollout) moveNextToFront(ctx context.Context, remaining []NodeResult) {
+	ranks := map[string]int{}
+	for _, n := range remaining {
+		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
+		ranks[n.ID] = rolloutRank(s, n.changes)
+	}
+	slices.SortStableFunc(remaining, func(a, b NodeResult) int { return ranks[a.ID] - ranks[b.ID] })
+}
+
+// rolloutRank orders the nodes. A node that does not work is first: the change may repair it, and cannot harm it. The lord
+// of a changed legion is next, because only a lord tests the change, and the other members can then still take over.
+func rolloutRank(s api.Status, changes api.Changes) (rank int) {
+	const working, notLord = 2, 1
+	self, _ := s.Health.Node(s.ID)
+	broken := self.State == api.NodeFaulty || slices.ContainsFunc(s.Daemons, isUnhealthy)
+	lord := false
+	for _, l := range s.Legions {
+		if m := legionMember(l, s.Node); slices.Contains(changes.Legions, l.Name) {
+			broken = broken || m.CheckFailing || (hasFailed(m) && !l.IsLord)
+			lord = lord || l.IsLord
+		}
+	}
+	if !broken {
+		rank += working
+	}
+	if !lord {
+		rank += notLord
+	}
+	return rank
+}

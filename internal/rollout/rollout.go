@@ -1,0 +1,297 @@
+// Package rollout applies a new configuration or binary to one node at a time, and stops at the first node that it harms.
+//
+// Run executes in the command's process and uses only the admin API, so it outlives the reload of every node. It has all
+// nodes check the change, orders them, waits at a gate after each, and moves a failed legion back to an unchanged node.
+// Exclusion runs in each node, and admits one rollout at a time.
+package rollout
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+)
+
+const (
+	// reconnectTimeout is how long "cohort reload --all" retries a node that may still be reconnecting after a reload.
+	reconnectTimeout = 10 * time.Second
+	// renewalTimeout limits the wait for the lords to renew their leases between two reloads.
+	renewalTimeout = 30 * time.Second
+	// failoverTimeout is how long a failed rollout waits for a legion to fail over before it requests a step-down.
+	failoverTimeout    = 10 * time.Second
+	reloadPollInterval = 50 * time.Millisecond
+)
+
+// The states of a node in the output of "cohort reload --all" and "cohort upgrade --all".
+const (
+	StateSkipped  = "skipped"
+	StateReloaded = "reloaded"
+	StateUpgraded = "upgraded"
+	StateFailed   = "failed"
+)
+
+// NodeResult is one element of the output of "cohort reload --all" and "cohort upgrade --all".
+type NodeResult struct {
+	Node   string   `json:"node"`
+	ID     string   `json:"id"`
+	State  string   `json:"state"`
+	Error  string   `json:"error,omitempty"`
+	Reload *Outcome `json:"reload,omitempty"` // nil unless the node came back from a reload
+
+	// According to its check.
+	changes api.Changes
+	version string
+}
+
+// memberClient reaches all nodes of a cluster through one of them. It is implemented by *api.Client.
+type memberClient interface {
+	Status(ctx context.Context) (api.Status, error)
+	MemberStatus(ctx context.Context, node string) (api.Status, error)
+	StepDown(ctx context.Context, legion, to string) error
+}
+
+// Options configures a rollout.
+type Options struct {
+	Upgrade bool          // switch each node to its installed binary instead of reloading it
+	Settle  time.Duration // how long a change must stay healthy on a node; 0 does not wait
+	// Report is called once for each node, as soon as its result is final. nameWidth is the length of the longest node name.
+	Report func(n NodeResult, nameWidth int)
+}
+
+// Run reloads or upgrades all nodes through the node of client. It returns their results in the order of the rollout, or
+// nil if it could not start. After a success, the notices say how the nodes still differ. The error has the kind
+// api.Conflict if another rollout is in progress.
+func Run(ctx context.Context, client *api.Client, opts Options) ([]NodeResult, []api.Notice, error) {
+	r := rollout{
+		client:  client,
+		start:   client.ReloadMember,
+		report:  opts.Report,
+		gate:    settleGate{settle: opts.Settle},
+		upgrade: opts.Upgrade,
+	}
+	if opts.Upgrade {
+		r.start = client.UpgradeMember
+	}
+
+	id := rand.Text()
+	announce := func(ctx context.Context) (api.Rollout, error) {
+		return client.AnnounceRollout(ctx, api.RolloutRequest{ID: id})
+	}
+	defer client.AnnounceRollout(context.WithoutCancel(ctx), api.RolloutRequest{ID: id, Done: true}) //nolint:errcheck // it also expires
+
+	if first, _ := announce(ctx); first.Busy { // the rollout reports an unreachable node
+		return nil, nil, api.Errorf(api.Conflict,
+			"another reload --all or upgrade --all is in progress, or was killed less than %v ago; run only one, on one node",
+			announcementTTL)
+	}
+
+	stop := announceRollout(ctx, announce)
+	nodes, err := r.run(ctx)
+	stop()
+
+	notices := []api.Notice{}
+	if err == nil {
+		notices = append(notices, remainingDifferences(ctx, client, id, nodes)...)
+		notices = append(notices, versionDifferences(nodes)...)
+	}
+	return nodes, notices, err
+}
+
+// rollout applies a change to one node at a time, and stops at the first node that it harms.
+type rollout struct {
+	client memberClient
+	// start makes a node apply the change in place, or only check it. Nothing else depends on the kind of change.
+	start  func(ctx context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error)
+	report func(n NodeResult, nameWidth int) // called once for each node, as soon as its result is final
+	gate   settleGate
+	// upgrade is set if the change is a new binary. It affects only the wording.
+	upgrade bool
+}
+
+// done returns the state of a node that has applied the change.
+func (r *rollout) done() string {
+	if r.upgrade {
+		return StateUpgraded
+	}
+	return StateReloaded
+}
+
+// run checks the change on every node, and then applies it. The result is in the order of the rollout.
+func (r *rollout) run(ctx context.Context) ([]NodeResult, error) {
+	local, err := r.client.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var nodes []NodeResult
+	width := 0
+	for _, m := range local.Members {
+		at := len(nodes)
+		if m.Self { // if a change cuts a node off, it is then the one that the operator can still reach
+			at = 0
+		}
+		nodes = slices.Insert(nodes, at, NodeResult{Node: m.Name, ID: m.ID, State: StateSkipped})
+		width = max(width, len(m.Name))
+	}
+	failure := r.check(ctx, nodes)
+	for i := range nodes {
+		if n := &nodes[i]; failure == nil {
+			r.moveNextToFront(ctx, nodes[i:])
+			n.State = r.done()
+			if err = r.apply(ctx, n); err == nil {
+				err = r.gate.wait(ctx, r.client)
+			}
+			if err == nil && i < len(nodes)-1 {
+				err = waitForRenewals(ctx, r.client, nodes)
+			}
+			if err != nil {
+				n.State = StateFailed
+				n.Error = err.Error()
+				failure = fmt.Errorf("stopped at node %s, after %d of %d nodes were %s successfully\n%s",
+					n.Node, i, len(nodes), r.done(), r.retreat(ctx, err, nodes[i+1:]))
+			}
+		}
+		r.report(nodes[i], width)
+	}
+	return nodes, failure
+}
+
+// check has every node validate the change, and records what it would change there.
+func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
+	var rejected []string
+	for i := range nodes {
+		n := &nodes[i]
+		accepted, err := r.start(ctx, n.ID, true)
+		if err != nil {
+			n.State = StateFailed
+			n.Error = err.Error()
+			rejected = append(rejected, n.Node)
+		}
+		n.changes = accepted.Changes
+		n.version = accepted.To
+		r.gate.watch(n.changes)
+	}
+	if len(rejected) > 0 {
+		return fmt.Errorf("no node was %s, because the check failed on %s", r.done(), strings.Join(rejected, ", "))
+	}
+	for _, n := range nodes {
+		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
+		if legion, node := failedBefore(s, n.changes, nodes); legion != "" && r.gate.settle > 0 {
+			return fmt.Errorf("no node was %s, because %s has failed as lord of legion %s with its current files\n"+
+				"restore the previous files on every node; if you have fixed the cause, run `cohort legion clear %[3]s` first", r.done(),
+				node, legion)
+		}
+	}
+	return nil
+}
+
+// apply starts the change on one node, waits until that node is ready, and sets n.Reload if it came back.
+func (r *rollout) apply(ctx context.Context, n *NodeResult) error {
+	before, err := waitForStatus(ctx, r.client, n.ID, reconnectTimeout, func(api.Status) bool { return true })
+	if err != nil {
+		return err
+	}
+	accepted, err := r.start(ctx, n.ID, false)
+	if e, ok := errors.AsType[*api.Error](err); ok && (e.Kind == api.NoQuorum || e.Kind == api.Unreachable) {
+		// The node closes its connections to reload, so its reply may be lost.
+		if _, again := waitForStatus(ctx, r.client, n.ID, reconnectTimeout, func(s api.Status) bool {
+			return upgradeCount(s) > upgradeCount(before)
+		}); again == nil {
+			accepted = api.UpgradeAccepted{From: before.Version, To: n.version}
+			err = nil
+		}
+	}
+	if err != nil {
+		return err
+	}
+	after, err := WaitUpgraded(ctx, func(ctx context.Context) (api.Status, error) { return r.client.MemberStatus(ctx, n.ID) }, before)
+	if err != nil {
+		return err
+	}
+	n.Reload = new(DiffUpgrade(accepted, before, after))
+	n.version = after.Version
+	r.gate.nodes = append(r.gate.nodes, changedNode{n.ID, before, n.changes})
+	switch {
+	case len(n.Reload.Lost) > 0:
+		return errors.New("some workloads were interrupted")
+	case hasLeaders(before) && !hasLeaders(after):
+		return errors.New("the node has had no Raft leader since the change; see its log")
+	case hasLeaders(before) && !after.Upgrade.Ready:
+		return errors.New("the node did not become ready; see its log")
+	}
+	return nil
+}
+
+// waitForRenewals waits until every lord has renewed its lease. Each reload may delay renewals briefly, and the delays
+// of consecutive reloads must not add up. It fails if a node cannot be reached, since the next reload could then cost
+// the quorum.
+func waitForRenewals(ctx context.Context, client memberClient, nodes []NodeResult) error {
+	for _, n := range nodes {
+		validFor := map[string]time.Duration{} // at the previous poll, by legion; it rises only with a renewal
+		renewed := map[string]bool{}
+		_, err := waitForStatus(ctx, client, n.ID, renewalTimeout, func(s api.Status) bool {
+			all := true
+			for _, l := range s.Legions {
+				before, polled := validFor[l.Name]
+				validFor[l.Name] = l.ValidFor
+				renewed[l.Name] = renewed[l.Name] || (polled && l.ValidFor > before)
+				all = all && (renewed[l.Name] || !l.IsLord)
+			}
+			return all
+		})
+		if err != nil {
+			return fmt.Errorf("wait for node %s to respond and renew its leases: %w", n.Node, err)
+		}
+	}
+	return nil
+}
+
+// waitForStatus polls a node until its status satisfies ok.
+func waitForStatus(ctx context.Context, client memberClient, id string, timeout time.Duration, ok func(api.Status) bool) (api.Status, error) {
+	for start := time.Now(); ; {
+		s, err := client.MemberStatus(ctx, id)
+		switch {
+		case err == nil && ok(s):
+			return s, nil
+		case time.Since(start) <= timeout:
+		case err == nil:
+			return s, fmt.Errorf("timed out after %v", timeout)
+		default:
+			return s, err
+		}
+		select {
+		case <-time.After(reloadPollInterval):
+		case <-ctx.Done():
+			return s, ctx.Err()
+		}
+	}
+}
+
+// remainingDifferences returns the notices about the options that differ after a rollout.
+func remainingDifferences(ctx context.Context, client *api.Client, id string, nodes []NodeResult) []api.Notice {
+	for _, n := range nodes { // the comparison skips a node that has not reconnected yet
+		_, _ = waitForStatus(ctx, client, n.ID, reconnectTimeout, func(api.Status) bool { return true })
+	}
+	r, _ := client.AnnounceRollout(ctx, api.RolloutRequest{ID: id}) // the rollout has succeeded, and cohort status shows the notices too
+	return r.Notices
+}
+
+// versionDifferences returns a notice if the nodes run different versions after a rollout.
+func versionDifferences(nodes []NodeResult) []api.Notice {
+	var versions []string
+	for _, n := range nodes {
+		versions = append(versions, n.version+" on "+n.Node)
+	}
+	if !slices.ContainsFunc(nodes, func(n NodeResult) bool { return n.version != nodes[0].version }) {
+		return nil
+	}
+	return []api.Notice{{
+		Kind: "versions-differ",
+		Message: "the nodes run different versions: " + strings.Join(versions, ", ") +
+			"; install the same one on each, and run `cohort upgrade --all`",
+	}}
+}
