@@ -7,7 +7,7 @@ func apiClientMutants() []mutant {
 	return []mutant{
 		{
 			"the API client repeats a check that may have been counted",
-			one(file, " || sent && err.Kind != NotReady && !r.idempotent", " || sent && false"),
+			one(file, "sent && err.Kind != NotReady && !r.idempotent", "sent && false"),
 			test,
 		},
 		{

@@ -66,7 +66,7 @@ func gatewayMutants() []mutant {
 		},
 		{
 			"a non-idempotent request is retried on another upstream",
-			one("internal/gateway/proxy/retry.go", "return !u.delivered || l != nil && isIdempotent(r)", "return true"),
+			one("internal/gateway/proxy/retry.go", "return !u.delivered || (l != nil && isIdempotent(r))", "return true"),
 			gatewayTest("TestRetryOnlyWhenSafe"),
 		},
 		{

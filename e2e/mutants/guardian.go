@@ -29,7 +29,7 @@ func guardianMutants() []mutant {
 		},
 		{
 			"cohort lock reports success for a command that the loss of the lock cut short",
-			one("daemons/internal/guardian/program.go", "p.pending, r.Shutdown = false, g.reason", "p.pending = false"),
+			one("daemons/internal/guardian/program.go", "r.Shutdown = g.reason", ""),
 			suite{pkg: "./e2e", run: "TestLockKillsDescendantsBeforeNextHolder", flags: "-tags=integration"},
 		},
 		{

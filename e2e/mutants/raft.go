@@ -112,7 +112,7 @@ func raftMutants() []mutant {
 		},
 		{
 			"a retry is applied twice after a snapshot",
-			one(fsmFile, "m.cluster, m.at, m.sessions = id, at, sessions", "m.cluster, m.at = id, at\n		_ = sessions"),
+			one(fsmFile, "m.sessions = sessions", "_ = sessions"),
 			cacheTest("TestRetryIsDeduplicatedAfterSnapshotInstall"),
 		},
 		{
@@ -440,7 +440,7 @@ func requestMutants() []mutant {
 		},
 		{
 			"control characters in a path are accepted",
-			one("internal/gateway/gateway.go", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return true\n", "		if first == '0' || first == '1' || first == '7' && second == 'f' {\n			return false\n"),
+			one("internal/gateway/gateway.go", "		if first == '0' || first == '1' || (first == '7' && second == 'f') {\n			return true\n", "		if first == '0' || first == '1' || (first == '7' && second == 'f') {\n			return false\n"),
 			suite{pkg: "./internal/gateway", run: "TestGatewayRejectsInvalidRequests"},
 		},
 	}

@@ -27,7 +27,7 @@ func webdavMutants() []mutant {
 		},
 		{
 			"shares: MOVE does not check its source first",
-			one("internal/webdav/copy.go", "	if t.source, err = t.t.lstat(t.name); err != nil {\n		return err\n	}\n", "	t.source, _ = t.t.lstat(\".\")\n"),
+			one("internal/webdav/copy.go", "	t.source, err = t.t.lstat(t.name)\n	if err != nil {\n		return err\n	}\n", "	t.source, _ = t.t.lstat(\".\")\n"),
 			sharesTest("TestMethodsReturnExpectedStatusAndFiles|TestRandomRequestsMatchModel"),
 		},
 		{
@@ -62,7 +62,7 @@ func webdavMutants() []mutant {
 		},
 		{
 			"shares: reserved file names are served",
-			one("internal/webdav/names.go", "	return isReserved(segment) || s.cfg", "	return s.cfg"),
+			one("internal/webdav/names.go", "	return isReserved(segment) || (s.cfg", "	return (s.cfg"),
 			sharesTest("TestMaliciousPathsCannotEscapeShare|TestHTMLListingIsEscapedAndSorted"),
 		},
 		{
