@@ -45,7 +45,8 @@ func PrefersJSON(header string) bool {
 		}
 		return 0
 	}
-	return max(rank("application/problem+json", "application/*", "*/*"), rank("application/json", "application/*", "*/*")) > rank("text/plain", "text/*", "*/*")
+	jsonRank := max(rank("application/problem+json", "application/*", "*/*"), rank("application/json", "application/*", "*/*"))
+	return jsonRank > rank("text/plain", "text/*", "*/*")
 }
 
 // parseQValue parses the q parameter, as in ";q=0.5", in thousandths. A missing or invalid value counts as 1000.

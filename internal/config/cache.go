@@ -24,8 +24,9 @@ type cacheParser struct {
 func (p *cacheParser) options() []option {
 	return []option{
 		{
-			name:     "cache2",
-			help:     "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open][,math_initial=N][,purge_lru=1]: define a cache; the first one is the default",
+			name: "cache2",
+			help: "name=NAME,items=N[,blocksize=64K][,keysize=2048][,scope=cluster|node][,unavailable=closed|open][,math_initial=N]" +
+				"[,purge_lru=1]: define a cache; the first one is the default",
 			group:    groupCaches,
 			kind:     kindList,
 			priority: true,

@@ -24,8 +24,14 @@ func (p *daemonParser) extendedOptions() []option {
 		},
 		{
 			name: "attach-daemon2",
-			help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...][,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]][,health=CHECK[,health-interval=2s][,health-timeout=2s][,health-fall=3][,health-rise=2][,health-start=30s]]: like attach-daemon, with more settings. health is tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND; a daemon that fails it is restarted, or its lord hands over. touch restarts the daemon when a file is touched. control shuts the node down when the daemon exits. pidfile means that the program daemonizes itself and writes FILE; with daemonize, it stays in the foreground and the node writes FILE",
-			set:  p.setKeyedDaemon,
+			help: "cmd=COMMAND[,name=NAME][,legion=NAME][,uid=USER][,gid=GROUP][,chdir=DIRECTORY][,env=NAME=VALUE;...]" +
+				"[,stopsignal=TERM][,touch=FILE;...][,control=yes][,pidfile=FILE[,freq=N][,daemonize=yes]]" +
+				"[,health=CHECK[,health-interval=2s][,health-timeout=2s][,health-fall=3][,health-rise=2][,health-start=30s]]: like " +
+				"attach-daemon, with more settings. health is tcp:HOST:PORT, http://HOST:PORT/PATH or cmd:COMMAND; a daemon that " +
+				"fails it is restarted, or its lord hands over. touch restarts the daemon when a file is touched. control shuts the " +
+				"node down when the daemon exits. pidfile means that the program daemonizes itself and writes FILE; with daemonize, " +
+				"it stays in the foreground and the node writes FILE",
+			set: p.setKeyedDaemon,
 		},
 		{
 			name: "legion-attach-daemon2",

@@ -213,8 +213,10 @@ func (p *legionParser) options() []option {
 			set:         p.setLegionDuration(announceInterval, false),
 		},
 		{
-			name:  "legion-timing",
-			help:  "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s,cleanup=0s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional. cleanup is extra time for the legion-unlord hooks of a lord that has lost its lease, by which the next lord may be delayed",
+			name: "legion-timing",
+			help: "NAME lease=5s,renew=500ms,retry=100ms,soft=1.5s,kill=1s,stall=700ms,reap=200ms,grace=500ms,stop-grace=10s," +
+				"cleanup=0s,offer=500ms,rho=0.01: timing of the lord's lease; every key is optional. cleanup is extra time for the " +
+				"legion-unlord hooks of a lord that has lost its lease, by which the next lord may be delayed",
 			group: groupLegions,
 			kind:  kindList,
 			set:   p.setTiming,
