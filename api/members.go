@@ -28,6 +28,18 @@ func (c *Client) MemberStatus(ctx context.Context, node string) (Status, error) 
 	return s, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/members/"+url.PathEscape(node)+"/status", nil, &s)
 }
 
+// UpstreamCheck is the result of [Client.CheckUpstream].
+type UpstreamCheck struct {
+	Failure string `json:"failure,omitempty"` // why the connection failed; empty if it succeeded, or if the node has no such upstream
+}
+
+// CheckUpstream makes the node with the given ID open and close a connection to one of its configured upstreams.
+func (c *Client) CheckUpstream(ctx context.Context, id, address string) (UpstreamCheck, error) {
+	var result UpstreamCheck
+	query := url.Values{"node": {id}, "address": {address}}
+	return result, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/rollout/upstream?"+query.Encode(), nil, &result)
+}
+
 // DrainMember is like [Client.Drain] for any node of the cluster, given by name or ID. If force is true, the node does
 // not refuse. After an error of kind [NoQuorum] or [Unreachable], the change may still have been applied.
 func (c *Client) DrainMember(ctx context.Context, node string, on, force bool) error {

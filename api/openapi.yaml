@@ -745,6 +745,31 @@ paths:
               schema: {$ref: '#/components/schemas/UpgradeAccepted'}
         default: {$ref: '#/components/responses/Error'}
       security: []
+  /v1/rollout/upstream:
+    post:
+      operationId: checkUpstream
+      summary: Make any node open and close a connection to one of its configured upstreams
+      description: Available only on the unix socket.
+      x-scope: local
+      parameters:
+        - name: node
+          in: query
+          required: true
+          description: The ID of the node.
+          schema: {type: string}
+        - name: address
+          in: query
+          required: true
+          description: The address of the upstream, as in the node's status.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/UpstreamCheck'}
+        default: {$ref: '#/components/responses/Error'}
+      security: []
   /v1/rollout:
     post:
       operationId: announceRollout
@@ -2073,6 +2098,11 @@ components:
         to: {type: string}
         binary: {type: string}
         changes: {$ref: '#/components/schemas/Changes'}
+    UpstreamCheck:
+      type: object
+      description: The result of a node's attempt to connect to an upstream.
+      properties:
+        failure: {type: string, description: 'why the connection failed; absent if it succeeded, or if the node has no such upstream'}
     Changes:
       type: object
       description: What a node's configuration files add to its running configuration, or change in it.
@@ -2084,6 +2114,10 @@ components:
           type: array
           items: {type: string}
           description: those without a legion, including applications
+        upstreams:
+          type: array
+          items: {type: string}
+          description: new addresses, except those that depend on the request
     AuthTestRequest:
       type: object
       description: Credentials to test. The route is a path or URL, or selects one rule by its location, action or realm.

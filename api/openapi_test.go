@@ -43,6 +43,7 @@ func TestOpenAPISchemasMatchTypes(t *testing.T) {
 		UpgradeRequest{},
 		UpgradeAccepted{},
 		Rollout{},
+		UpstreamCheck{},
 		AuthTestRequest{},
 		AuthTestResponse{},
 		AlarmRequest{},

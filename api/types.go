@@ -372,6 +372,8 @@ type UpgradeAccepted struct {
 type Changes struct {
 	Legions []string `json:"legions,omitempty"` // in their daemons, hooks, addresses or checks
 	Daemons []string `json:"daemons,omitempty"` // those without a legion, including applications
+
+	Upstreams []string `json:"upstreams,omitempty"` // new addresses, except those that depend on the request
 }
 
 // AuthTestRequest is the body of POST /v1/auth/test: credentials to test against the authentication rules.

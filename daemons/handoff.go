@@ -277,14 +277,14 @@ func (g *Guardian) Epoch() uint64 { return g.spec.Epoch }
 
 // MatchesSpec reports whether the guardian runs the same daemons and hooks, and holds the same floating IPs, as c.
 func (g *Guardian) MatchesSpec(c Spec) bool {
-	if normalizeSpec(&c) != nil {
-		return false
-	}
-	return bytes.Equal(configFingerprint(&g.spec), configFingerprint(&c))
+	return normalizeSpec(&c) == nil && bytes.Equal(Fingerprint(g.spec), Fingerprint(c))
 }
 
-// configFingerprint encodes the fields of c that come from the configuration file, for comparison.
-func configFingerprint(c *Spec) []byte {
+// Fingerprint encodes the daemons, hooks and floating IPs of c, with their defaults. It defines "changed": a reload replaces
+// a guardian exactly if its fingerprint differs. The result contains commands, and so may contain secrets.
+func Fingerprint(c Spec) []byte {
+	applyDefaults(&c)
+
 	o := protocol.Assignment{
 		Spec: Spec{Daemons: c.Daemons, LordHooks: c.LordHooks, UnlordHooks: c.UnlordHooks, HookTimeout: c.HookTimeout, VIPs: c.VIPs},
 	}

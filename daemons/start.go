@@ -76,22 +76,8 @@ func start(c Spec, opt startOptions, log *slog.Logger) (*Guardian, error) {
 
 // normalizeSpec fills in the defaults of c and validates what the guardian relies on.
 func normalizeSpec(c *Spec) error {
-	c.Timing.Grace = cmp.Or(c.Timing.Grace, protocol.DefaultGrace)
-	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, protocol.DefaultStopGrace)
-	c.HookTimeout = cmp.Or(c.HookTimeout, protocol.DefaultHookTimeout)
-	if c.Env == nil {
-		c.Env = os.Environ()
-	}
-	if c.Program.Path == "" {
-		c.Env = inheritableEnv(c.Env)
-	}
-	c.Daemons = slices.Clone(c.Daemons)
-	for i := range c.Daemons {
-		d := &c.Daemons[i]
-		d.StopGrace = cmp.Or(d.StopGrace, protocol.DefaultStopGrace)
-		d.StopSignal = cmp.Or(d.StopSignal, syscall.SIGTERM)
-		d.Name = cmp.Or(d.Name, d.Command)
-	}
+	applyDefaults(c)
+
 	t := c.Timing
 	switch {
 	case len(c.Daemons) > protocol.MaxDaemons:
@@ -109,6 +95,26 @@ func normalizeSpec(c *Spec) error {
 		}
 	}
 	return nil
+}
+
+// applyDefaults fills in the unset fields of c. It does not modify the slices of c.
+func applyDefaults(c *Spec) {
+	c.Timing.Grace = cmp.Or(c.Timing.Grace, protocol.DefaultGrace)
+	c.Timing.StopGrace = cmp.Or(c.Timing.StopGrace, protocol.DefaultStopGrace)
+	c.HookTimeout = cmp.Or(c.HookTimeout, protocol.DefaultHookTimeout)
+	if c.Env == nil {
+		c.Env = os.Environ()
+	}
+	if c.Program.Path == "" {
+		c.Env = inheritableEnv(c.Env)
+	}
+	c.Daemons = slices.Clone(c.Daemons)
+	for i := range c.Daemons {
+		d := &c.Daemons[i]
+		d.StopGrace = cmp.Or(d.StopGrace, protocol.DefaultStopGrace)
+		d.StopSignal = cmp.Or(d.StopSignal, syscall.SIGTERM)
+		d.Name = cmp.Or(d.Name, d.Command)
+	}
 }
 
 func daemonCommands(c *Spec) []string {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -97,6 +98,35 @@ func TestRolloutOfMisspelledDaemonStopsAtLord(t *testing.T) {
 	waitUntil(t, "n3 is lord again", func() bool { return c.lord() == n3 })
 	c.waitUntilHealthy()
 	c.deploy(strings.Replace(good, "1000", "2000", 1), 0, "^n3  reloaded .*^n1  reloaded .*^n2  reloaded ")
+}
+
+func TestRolloutOfDeadUpstreamStopsAtOneNode(t *testing.T) {
+	t.Parallel()
+	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer upstream.Close()
+
+	const base = "[cohort]\nhttp-socket = 127.0.0.1:8080\n"
+	good := base + "http-to = " + upstream.URL + "\n"
+	bad := base + "http-to = http://127.0.0.1:1\n"
+	c := startRolloutCluster(t, good, nil)
+	reload := func(from int, ini string, code int, pattern string, flags ...string) {
+		t.Helper()
+		for _, p := range c.nodes {
+			writeFile(t, p.config, ini)
+		}
+
+		out, got := c.cohort(append([]string{"reload", "--all", "--settle", "2s", "--data", c.nodes[from].data}, flags...)...)
+		if got != code || !regexp.MustCompile("(?ms)"+pattern).MatchString(out) {
+			t.Fatalf("exit code %d, want %d and output that matches %q:\n%s", got, code, pattern, out)
+		}
+	}
+
+	for from := range 2 { // the repetition stops at the same node, although it runs on another
+		reload(from, bad, 1, "^n1  failed: new upstream 127.0.0.1:1 .*--force or --settle 0.*^n2  skipped\nn3  skipped")
+	}
+	reload(1, good+"route = ^/port/([0-9]+) http:127.0.0.1:$1\n", 0, "^n3  reloaded")
+	reload(0, bad, 0, "^n3  reloaded", "--force")
+	reload(0, bad, 0, "^n3  reloaded") // the address is no longer new
 }
 
 func TestRolloutOfBrokenPythonApplicationStopsAtOneNode(t *testing.T) {

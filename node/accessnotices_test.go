@@ -30,7 +30,7 @@ func TestCheckReportsAccessRulesThatAdmitTooMuch(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := Check(cfg)
+		got, _, err := Check(cfg)
 		if err != nil || want == "" && len(got) > 0 || want != "" && (len(got) != 1 || !strings.Contains(got[0], want)) {
 			t.Errorf("%s: Check = %q, %v; want %q", rules, got, err, want)
 		}

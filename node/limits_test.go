@@ -256,7 +256,8 @@ func TestCheckReportsMisspeltVariablesInLimits(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return Check(cfg)
+		notices, _, err := Check(cfg)
+		return notices, err
 	}
 	for _, rules := range [][]string{{"--route-run=limit:a"}, {"--api=127.0.0.1:9000", "--api-token=use:0123456789abcdef"}} { // without a rule, the limit serves forward-auth
 		if notices, err := check("${REMOTE_ADR}", rules...); err != nil || len(notices) != 1 || !strings.Contains(notices[0], "REMOTE_ADDR") {
@@ -343,7 +344,7 @@ func TestCheckReportsIneffectiveLimits(t *testing.T) {
 			args = append(args, "--"+strings.ReplaceAll(option, "\t", " "))
 		}
 		cfg, loadErr := config.Load("", args, func(string) (string, bool) { return "", false })
-		notices, err := Check(cfg)
+		notices, _, err := Check(cfg)
 		for _, notice := range slices.Concat(cfg.Notices, notices) {
 			got = append(got, "notice: "+notice)
 		}

@@ -26,7 +26,7 @@ func TestNewGeneratesSecretOnlyForClusterWithoutOne(t *testing.T) {
 	}
 	const bind = "127.0.0.1:7400"
 	reload := &upgrade.Handoff{GeneratedSecret: "in use"}
-	if _, err := Check(newConfig(bind, "")); err != nil {
+	if _, _, err := Check(newConfig(bind, "")); err != nil {
 		t.Fatal(err)
 	}
 	for want, got := range map[string]string{

@@ -348,6 +348,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 		expect(403, "POST /v1/members/n1/reload", "")
 		expect(403, "POST /v1/members/n1/upgrade", "")
 		expect(403, "POST /v1/rollout", "")
+		expect(403, "POST /v1/rollout/upstream?node=n1&address=a", "")
 		expect(403, "POST /v1/upgrade", `{"reload":true}`)
 
 		all[0].kill()

@@ -282,13 +282,20 @@ func build(cfg *config.Config, deps Deps) (*Node, error) {
 }
 
 // Check validates cfg as New does, without keeping the node. Each notice has the form "file:line: text" and describes a
-// part of a rule that has no effect.
-func Check(cfg *config.Config) (notices []string, err error) {
+// part of a rule that has no effect. upstreams has the upstream addresses that do not depend on the request.
+func Check(cfg *config.Config) (notices, upstreams []string, err error) {
 	n, err := build(cfg, Deps{Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return n.notices, nil
+	return n.notices, n.upstreamAddrs(), nil
+}
+
+func (n *Node) upstreamAddrs() (addrs []string) {
+	for _, u := range n.handlers.Upstreams() {
+		addrs = append(addrs, u.Address)
+	}
+	return addrs
 }
 
 // ListenAddrs returns the configured listen addresses of the gateway.
@@ -404,6 +411,7 @@ func (n *Node) open() (err error) {
 	n.registerFeatures()
 	rollouts := new(rollout.Exclusion)
 	n.configs = configdiff.NewChecker(n.host, n.cfg.Compared(), rollouts.LastAnnounced)
+	rollout.RegisterUpstreamCheck(n.host, n.handlers.CheckUpstream)
 	rollouts.Register(n.host, n.configs.Compare)
 	n.clusterHealth.AddSource(n.configs.Problems)
 	n.openAdminServer()

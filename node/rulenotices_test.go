@@ -44,7 +44,7 @@ func TestCheckReportsLimitsAndLoginsThatRequestsAvoid(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		notices, err := Check(cfg)
+		notices, _, err := Check(cfg)
 		if err != nil || len(notices) != min(len(want), 1) || !strings.Contains(strings.Join(notices, ""), want) {
 			t.Errorf("%snotices %q, error %v; want %q", text, notices, err, want)
 		}

@@ -155,7 +155,7 @@ func (u *upgrader) probe(ctx context.Context, r api.UpgradeRequest) (next *upgra
 		err = upgrade.CheckNotOlder(n.deps.Version, version)
 	}
 	if err == nil {
-		err = next.Check(ctx, n.cfg, n.deps.Process, n.deps.Args)
+		err = next.Check(ctx, n.cfg, n.upstreamAddrs(), n.deps.Process, n.deps.Args)
 	}
 	if err != nil {
 		next.Close()

@@ -101,14 +101,14 @@ func checkConfig(file string, cfg *config.Config, loadErr error) (checkReport, e
 			r.Notices = append(r.Notices, procsetup.UnreadableFiles(cfg, "/")...) // the node may start in another directory
 		}
 	}
-	notices, err := node.Check(cfg)
+	notices, upstreams, err := node.Check(cfg)
 	err = errors.Join(err, cluster.CheckFormat(cfg.Data)) // this also refuses an in-place upgrade
 	if isProbe {
 		r.ConfigFiles = cfg.FileContents
 		err = errors.Join(err, procsetup.CheckReload(cfg))
 	}
 	r.Notices = append(append(r.Notices, notices...), cfg.MissingPrograms(os.Environ())...)
-	r.Workloads = upgrade.DigestWorkloads(cfg) // after node.Check, which completes the command of a Python server
+	r.Workloads = upgrade.DigestWorkloads(cfg, upstreams) // after node.Check, which completes the command of a Python server
 	if loadErr == nil && err == nil {
 		r.OK = true
 		r.Summary = cfg.Summary()

@@ -51,8 +51,8 @@ With --all, every node first checks its own configuration. If one fails or is
 unreachable, no node is reloaded. The nodes are then reloaded one at a time:
 first those that are not ready, then the lord of a changed legion, then this
 one. After each, the changed daemons and applications must stay healthy for the
-time of --settle. Otherwise the command stops, says how to go back, and exits
-with code 1.`,
+time of --settle, and new upstreams must accept a connection. Otherwise the
+command stops, says how to go back, and exits with code 1.`,
 	}
 	c.runUpgrade(cmd, &api.UpgradeRequest{Reload: true})
 	return cmd
@@ -62,14 +62,17 @@ with code 1.`,
 func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 	all := cmd.Flags().Bool("all", false, cmd.Name()+" every node of the cluster, one at a time")
 	settle := cmd.Flags().Duration("settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
+	force := cmd.Flags().Bool("force", false, "with --all, do not check new upstreams")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case *settle < 0 || (!*all && cmd.Flags().Changed("settle")):
 			return usageError{errors.New("--settle requires --all, and must not be negative")}
+		case *force && !*all:
+			return usageError{errors.New("--force requires --all")}
 		case *all && cmd.Flags().Changed("binary"):
 			return usageError{errors.New("--binary cannot be used with --all; install the new binary on each node")}
 		case *all:
-			return c.rollOut(cmd, rollout.Options{Upgrade: !r.Reload, Settle: *settle})
+			return c.rollOut(cmd, rollout.Options{Upgrade: !r.Reload, Settle: *settle, Force: *force})
 		}
 		return c.upgrade(cmd, *r)
 	}

@@ -10,7 +10,10 @@ func rolloutMutants() []mutant {
 	test := suite{pkg: "./internal/rollout", run: "TestRolloutStopsBadChangeAtOneNode"}
 	return []mutant{
 		{"rollout: the lord of a changed legion is not first", one(order, "rank += notLord", "_ = notLord"), test},
-		{"rollout: a failed rollout can be repeated", one(rollout, `legion != "" && r.gate.settle > 0`, "false"), test},
+		{"rollout: a failed rollout can be repeated", one(rollout, "failedBefore(s, n.changes, nodes)", `"", ""`), test},
+		{"rollout: it can be repeated after a retreat", one(rollout, "retreatedBefore(s, n.changes, nodes)", `"", ""`), test},
+		{"rollout: the node that stopped the last one is not first", one(order, "r.failsGate(ctx, s)", "false"), test},
+		{"rollout: a new upstream need not accept a connection", one(gate, "settled && len(unconnected) == 0", "settled"), test},
 		{"rollout: a restart does not reset the settle time", one(gate, "d.PID, d.Restarts)", "d.PID)"), test},
 		{
 			"rollout: a new binary need not stay up",

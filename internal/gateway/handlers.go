@@ -115,6 +115,11 @@ func (h *Handlers) Stats() proxy.RetryStats { return h.proxy.Stats() }
 // Upstreams returns the status of the configured upstreams, sorted by address.
 func (h *Handlers) Upstreams() []proxy.UpstreamStatus { return h.proxy.Upstreams() }
 
+// CheckUpstream connects to a configured upstream. See [proxy.Proxy.CheckUpstream].
+func (h *Handlers) CheckUpstream(ctx context.Context, addr string) error {
+	return h.proxy.CheckUpstream(ctx, addr)
+}
+
 // ObserveLatency registers a latency callback for each configured upstream. See [proxy.Proxy.ObserveLatency].
 func (h *Handlers) ObserveLatency(observer func(addr string) func(time.Duration)) {
 	h.proxy.ObserveLatency(observer)

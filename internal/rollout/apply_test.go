@@ -47,6 +47,10 @@ func (f *fakeMembers) MemberStatus(_ context.Context, node string) (api.Status, 
 	return s, nil
 }
 
+func (f *fakeMembers) CheckUpstream(context.Context, string, string) (api.UpstreamCheck, error) {
+	return api.UpstreamCheck{}, nil
+}
+
 func (f *fakeMembers) StepDown(context.Context, string, string) error { return nil }
 
 func (f *fakeMembers) ReloadMember(_ context.Context, node string, checkOnly bool) (api.UpgradeAccepted, error) {

@@ -20,6 +20,8 @@ type settleGate struct {
 	watched api.Changes   // of all nodes together, so that a node that got the change in an earlier rollout counts too
 	nodes   []changedNode
 
+	skipUpstreams bool
+
 	runs  []string // the watched epochs and processes at the last poll; any difference restarts the settle time
 	since time.Time
 }
@@ -44,10 +46,19 @@ func (f *fault) Error() string { return f.text }
 func (g *settleGate) watch(c api.Changes) {
 	g.watched.Legions = append(g.watched.Legions, c.Legions...)
 	g.watched.Daemons = append(g.watched.Daemons, c.Daemons...)
+
+	if g.settle > 0 && !g.skipUpstreams {
+		g.watched.Upstreams = append(g.watched.Upstreams, c.Upstreams...)
+		slices.Sort(g.watched.Upstreams)
+		g.watched.Upstreams = slices.Compact(g.watched.Upstreams)
+	}
 }
 
 // wait returns nil when the gate opens. It returns at once if the last node has started nothing new.
 func (g *settleGate) wait(ctx context.Context, client memberClient) error {
+	newest := g.nodes[len(g.nodes)-1]
+	unconnected := g.watched.Upstreams // those that have not accepted a connection from newest yet
+
 	var last *fault // a failover removes the daemon that caused it from the status
 	for start := time.Now(); g.settle > 0; time.Sleep(2 * reloadPollInterval) {
 		var runs []string
@@ -73,9 +84,19 @@ func (g *settleGate) wait(ctx context.Context, client memberClient) error {
 			g.runs = runs
 			g.since = time.Now()
 		}
+
+		// Measured before connecting, because the daemons are not observed during a slow attempt.
+		settled := time.Since(g.since) >= g.settle
+		var connectErr error
+		if len(faults) == 0 { // a changed daemon may be the upstream
+			unconnected, connectErr = checkUpstreams(ctx, client, newest.before, unconnected)
+		}
+
 		switch timeout := startTimeout + g.settle; {
-		case time.Since(g.since) >= g.settle:
+		case settled && len(unconnected) == 0:
 			return nil
+		case settled && connectErr != nil && time.Since(start) >= g.settle:
+			return fmt.Errorf("%w\n--force or --settle 0 skips this check, for example for an upstream that runs only on the lord", connectErr)
 		case len(faults) > 0 && time.Since(start) > timeout:
 			return &fault{text: fmt.Sprintf("after %v, %v", timeout, faults[0]), legion: faults[0].legion}
 		case g.since.Sub(start) > 2*timeout: // the polls have missed every fault
@@ -106,7 +127,7 @@ func (n changedNode) inspect(s api.Status, watched api.Changes) (runs []string, 
 		outdated := slices.Contains(s.Upgrade.ChangedDaemons, d.Name) || slices.Contains(s.Upgrade.Changed, d.Legion)
 		if outdated && d.PID != 0 && d.PID == old.PID {
 			faults = append(faults, &fault{text: fmt.Sprintf("daemon %s on %s has not been replaced", d.Name, s.Node), legion: d.Legion})
-		} else if d.State != "running" || d.Health != "healthy" {
+		} else if !isServing(d) {
 			repairing := isUnhealthy(old) && (slices.Contains(n.changes.Daemons, d.Name) || slices.Contains(n.changes.Legions, d.Legion))
 			faults = append(faults, &fault{
 				text:   describeDaemon(s.Node, d),
@@ -145,6 +166,8 @@ func describeDaemon(node string, d api.Daemon) string {
 	}
 	return text
 }
+
+func isServing(d api.Daemon) bool { return d.State == "running" && d.Health == "healthy" }
 
 func isUnhealthy(d api.Daemon) bool { return d.Health == "unhealthy" }
 

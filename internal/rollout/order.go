@@ -23,6 +23,36 @@ func failedBefore(s api.Status, changes api.Changes, nodes []NodeResult) (legion
 	return "", ""
 }
 
+// retreatedBefore is like failedBefore for a daemon that never became healthy. That leaves no failure on record, only the
+// step-down of the retreat. It returns a changed legion that runs well on the node of s after a step-down, and a candidate
+// that already has its change.
+func retreatedBefore(s api.Status, changes api.Changes, nodes []NodeResult) (legion, node string) {
+	for _, l := range s.Legions {
+		chosen := l.IsLord && legionMember(l, s.Node).Preferred
+		failing := slices.ContainsFunc(s.Daemons, func(d api.Daemon) bool { return d.Legion == l.Name && !isServing(d) })
+		if !chosen || failing || !slices.Contains(changes.Legions, l.Name) {
+			continue
+		}
+
+		var with, without []string
+		for _, n := range nodes {
+			switch m := legionMember(l, n.Node); {
+			case m.Node == "" || m.Arbiter:
+			case slices.Contains(n.changes.Legions, l.Name):
+				without = append(without, n.Node)
+			default:
+				with = append(with, n.Node)
+			}
+		}
+
+		// If most candidates already run the files, this rollout undoes a change that stopped at the lord.
+		if len(with) > 0 && len(with) <= len(without) {
+			return l.Name, with[0]
+		}
+	}
+	return "", ""
+}
+
 func hasFailed(m api.LegionMember) bool { return m.HeldDown || m.WasHeldDown || m.SuspendedFor > 0 }
 
 // moveNextToFront selects the next of the remaining nodes. It is called before each one, because a reload can move a lord.
@@ -31,8 +61,26 @@ func (r *rollout) moveNextToFront(ctx context.Context, remaining []NodeResult) {
 	for _, n := range remaining {
 		s, _ := r.client.MemberStatus(ctx, n.ID) // apply reports a node that does not respond
 		ranks[n.ID] = rolloutRank(s, n.changes)
+		if r.failsGate(ctx, s) {
+			ranks[n.ID] = -1
+		}
 	}
 	slices.SortStableFunc(remaining, func(a, b NodeResult) int { return ranks[a.ID] - ranks[b.ID] })
+}
+
+// failsGate reports whether something that the rollout changes is already failing or still starting on the node of s. An
+// earlier rollout may have stopped there, so that node precedes all others, including those with an unrelated fault.
+func (r *rollout) failsGate(ctx context.Context, s api.Status) bool {
+	watched := r.gate.watched
+	for _, d := range s.Daemons {
+		isWatched := slices.Contains(watched.Daemons, d.Name) || slices.Contains(watched.Legions, d.Legion)
+		if isWatched && !isServing(d) {
+			return true
+		}
+	}
+
+	failed, _ := checkUpstreams(ctx, r.client, s, watched.Upstreams)
+	return len(failed) > 0
 }
 
 // rolloutRank orders the nodes. A node that does not work is first: the change may repair it, and cannot harm it. The lord
@@ -41,6 +89,7 @@ func rolloutRank(s api.Status, changes api.Changes) (rank int) {
 	const working, notLord = 2, 1
 	self, _ := s.Health.Node(s.ID)
 	broken := self.State == api.NodeFaulty || slices.ContainsFunc(s.Daemons, isUnhealthy)
+	broken = broken || slices.ContainsFunc(s.Daemons, func(d api.Daemon) bool { return d.Legion == "" && d.Health == "starting" })
 	lord := false
 	for _, l := range s.Legions {
 		if m := legionMember(l, s.Node); slices.Contains(changes.Legions, l.Name) {

@@ -52,6 +52,7 @@ type NodeResult struct {
 type memberClient interface {
 	Status(ctx context.Context) (api.Status, error)
 	MemberStatus(ctx context.Context, node string) (api.Status, error)
+	CheckUpstream(ctx context.Context, id, address string) (api.UpstreamCheck, error)
 	StepDown(ctx context.Context, legion, to string) error
 }
 
@@ -59,6 +60,7 @@ type memberClient interface {
 type Options struct {
 	Upgrade bool          // switch each node to its installed binary instead of reloading it
 	Settle  time.Duration // how long a change must stay healthy on a node; 0 does not wait
+	Force   bool          // skip the check of new upstreams
 	// Report is called once for each node, as soon as its result is final. nameWidth is the length of the longest node name.
 	Report func(n NodeResult, nameWidth int)
 }
@@ -71,7 +73,7 @@ func Run(ctx context.Context, client *api.Client, opts Options) ([]NodeResult, [
 		client:  client,
 		start:   client.ReloadMember,
 		report:  opts.Report,
-		gate:    settleGate{settle: opts.Settle},
+		gate:    settleGate{settle: opts.Settle, skipUpstreams: opts.Force},
 		upgrade: opts.Upgrade,
 	}
 	if opts.Upgrade {
@@ -184,6 +186,11 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 			return fmt.Errorf("no node was %s, because %s has failed as lord of legion %s with its current files\n"+
 				"restore the previous files on every node; if you have fixed the cause, run `cohort legion clear %[3]s` first", r.done(),
 				node, legion)
+		}
+		if legion, node := retreatedBefore(s, n.changes, nodes); legion != "" && r.gate.settle > 0 {
+			return fmt.Errorf("no node was %s, because a step-down keeps legion %s away from %s, which already has the change\n"+
+				"restore the previous files on every node; to try the change again, run `cohort step-down %[2]s --to %[3]s` first",
+				r.done(), legion, node)
 		}
 	}
 	return nil

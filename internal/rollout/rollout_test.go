@@ -21,9 +21,10 @@ type modelCluster struct {
 	epoch      uint64
 	epochStart time.Time
 	stopped    bool
+	preferred  string // by a step-down
 }
 
-type modelConfig struct{ job, wsgi string }
+type modelConfig struct{ job, wsgi, upstream string }
 
 type modelNode struct {
 	modelConfig
@@ -77,7 +78,7 @@ func (m *modelCluster) MemberStatus(_ context.Context, name string) (api.Status,
 		l = api.Legion{Name: "web", Stopped: true}
 	}
 	for _, name := range modelNames {
-		l.Members = append(l.Members, api.LegionMember{Node: name, HeldDown: m.nodes[name].heldDown})
+		l.Members = append(l.Members, api.LegionMember{Node: name, HeldDown: m.nodes[name].heldDown, Preferred: name == m.preferred})
 	}
 	s := api.Status{Node: name, ID: name, Upgrade: new(n.upgrade), Legions: []api.Legion{l}, Daemons: []api.Daemon{modelDaemon("wsgi", n.wsgi, n.started)}}
 	s.Health.Legions = []api.LegionHealth{{Name: "web", Lord: l.Lord, Candidates: modelNames}}
@@ -90,7 +91,18 @@ func (m *modelCluster) MemberStatus(_ context.Context, name string) (api.Status,
 
 func (m *modelCluster) StepDown(_ context.Context, _, to string) error {
 	m.elect(to)
+	m.preferred = to
 	return nil
+}
+
+// CheckUpstream fails for the upstream "dead", and for "late" until 5 s after a slow wsgi has become healthy.
+func (m *modelCluster) CheckUpstream(_ context.Context, name, addr string) (result api.UpstreamCheck, _ error) {
+	n := m.nodes[name]
+	refuses := addr == "dead" || (addr == "late" && time.Since(n.started) < 65*time.Second)
+	if addr == n.upstream && refuses {
+		result.Failure = "refused"
+	}
+	return result, nil
 }
 
 func (m *modelCluster) reload(_ context.Context, name string, checkOnly bool) (u api.UpgradeAccepted, _ error) {
@@ -100,6 +112,9 @@ func (m *modelCluster) reload(_ context.Context, name string, checkOnly bool) (u
 	}
 	if n.wsgi != m.files.wsgi {
 		u.Changes.Daemons = []string{"wsgi"}
+	}
+	if n.upstream != m.files.upstream && m.files.upstream != "" {
+		u.Changes.Upstreams = []string{m.files.upstream}
 	}
 	if checkOnly {
 		return u, nil
@@ -133,6 +148,16 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 	const s = time.Second
 	badJob, badApp := modelConfig{job: "fails"}, modelConfig{wsgi: "fails"}
 	after := func(files modelConfig) func(*modelCluster) { return func(m *modelCluster) { m.rollOut(files, 10*s) } }
+	hungJob := modelConfig{job: "hangs"}
+	hungApp := modelConfig{wsgi: "hangs"}
+	dead := modelConfig{upstream: "dead"}
+	on := func(files modelConfig, names ...string) func(*modelCluster) {
+		return func(m *modelCluster) {
+			for _, name := range names {
+				m.nodes[name].modelConfig = files
+			}
+		}
+	}
 	brokenApp := func(m *modelCluster) { m.nodes["n2"].wsgi = "fails" }
 	for name, tt := range map[string]struct {
 		prepare       func(*modelCluster)
@@ -156,6 +181,16 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 		"bad application":    {nil, badApp, "n1!", "daemon wsgi on n1 is not healthy: boom", "n3", 7 * s, 9 * s},
 		"application again":  {after(badApp), badApp, "n1!", "boom", "n3", 0, s},
 		"application repair": {brokenApp, modelConfig{}, "n2 n1 n3", "", "n3", 10 * s, 32 * s},
+		"hung daemon again":  {on(hungApp, "n2"), hungApp, "n2!", "still starting", "n3", 130 * s, 132 * s},
+		"hung daemon fixed":  {on(hungApp, "n2"), modelConfig{wsgi: "v2"}, "n2 n1 n3", "", "n3", 30 * s, 32 * s},
+		"hung lord again":    {on(hungJob, "n3"), hungJob, "n3!", "still starting", "n1", 130 * s, 142 * s},
+		"retreat repeated":   {after(hungJob), hungJob, "", "step-down web --to n3", "n1", 0, s},
+		"retreat undone":     {after(hungJob), modelConfig{}, "n1 n2 n3", "", "n1", 10 * s, 12 * s},
+		"good upstream":      {nil, modelConfig{upstream: "up"}, "n1 n2 n3", "", "n3", 0, 2 * s},
+		"late upstream":      {nil, modelConfig{wsgi: "slow", upstream: "late"}, "n1 n2 n3", "", "n3", 210 * s, 213 * s},
+		"dead upstream":      {nil, dead, "n1!", "upstream dead accepts no connection", "n3", 10 * s, 11 * s},
+		"upstream again":     {on(dead, "n2"), dead, "n2!", "--force or --settle 0", "n3", 10 * s, 11 * s},
+		"old dead upstream":  {on(dead, modelNames...), dead, "n1 n2 n3", "", "n3", 0, 2 * s},
 		"unrelated fault": {
 			func(m *modelCluster) {
 				for _, n := range m.nodes {
@@ -183,7 +218,7 @@ func TestRolloutStopsBadChangeAtOneNode(t *testing.T) {
 
 func TestRolloutWithoutSettleTimeDoesNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if order, messages := newModelCluster().rollOut(modelConfig{job: "hangs"}, 0); order != "n3 n1 n2" || messages != "" {
+		if order, messages := newModelCluster().rollOut(modelConfig{job: "hangs", upstream: "dead"}, 0); order != "n3 n1 n2" || messages != "" {
 			t.Errorf("order %q, messages %q; want all nodes", order, messages)
 		}
 	})

@@ -23,6 +23,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/host/apiserver"
+	"github.com/cohortd/cohort/internal/rollout"
 	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/legion/uwsgilegion"
 	"github.com/cohortd/cohort/node/procsetup"
@@ -152,9 +153,9 @@ func CheckNotOlder(from, to string) error {
 }
 
 // Check has the binary validate the configuration that it would load from args, in the directory and environment that
-// process.Restore would leave. cfg is the running configuration. Check fails if the new configuration is invalid,
+// process.Restore would leave. cfg and upstreams are those in use. Check fails if the new configuration is invalid,
 // changes an option that requires a restart, or adds an address that cannot be bound.
-func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetup.State, args []string) error {
+func (b *Binary) Check(ctx context.Context, cfg *config.Config, upstreams []string, process procsetup.State, args []string) error {
 	out, err := b.run(ctx, process.Dir(), append(process.Environ(), ProbeEnv+"=1"), append([]string{"check", "--json"}, args...)...)
 	if err != nil {
 		return err
@@ -164,7 +165,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, process procsetu
 		return fmt.Errorf("%s is not a cohort binary: `check --json` printed %.200q", b.name, out)
 	}
 	b.configFiles = r.ConfigFiles
-	b.changes = r.Workloads.changesSince(DigestWorkloads(cfg))
+	b.changes = r.Workloads.ChangesSince(DigestWorkloads(cfg, upstreams))
 	current := NewConfigProbe(cfg)
 	var errs []error
 	for _, m := range []struct{ option, next, current string }{
@@ -198,7 +199,7 @@ type ConfigProbe struct {
 
 	LegionAddresses map[string]netip.AddrPort `json:"legion_addresses,omitempty"` // UDP addresses of uWSGI's election, by legion
 
-	Workloads   Workloads         `json:"workloads,omitzero"`     // not set by NewConfigProbe
+	Workloads   rollout.Workloads `json:"workloads,omitzero"`     // not set by NewConfigProbe
 	ConfigFiles map[string][]byte `json:"config_files,omitempty"` // configuration files by path; only if ProbeEnv is set
 }
 

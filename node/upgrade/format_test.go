@@ -12,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
+	"github.com/cohortd/cohort/internal/rollout"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/legion"
@@ -66,7 +67,11 @@ func TestCheckProbeFormatMatchesGolden(t *testing.T) {
 		Addresses: []config.Address{{Addr: ":80", Where: "cohort.ini:2", HTTP: true}},
 		AppSocket: "/run/cohort/app.sock", Subscriptions: ":2626", SocketMode: 0o660, SocketOwner: &gateway.Owner{UID: 1, GID: 2},
 		LegionAddresses: map[string]netip.AddrPort{"web": netip.MustParseAddrPort("192.0.2.1:4242")},
-		Workloads:       Workloads{Legions: map[string]string{"web": "01"}, Daemons: map[string]string{"wsgi": "02"}},
-		ConfigFiles:     map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
+		Workloads: rollout.Workloads{
+			Legions:   map[string]string{"web": "01"},
+			Daemons:   map[string]string{"wsgi": "02"},
+			Upstreams: []string{"127.0.0.1:8000"},
+		},
+		ConfigFiles: map[string][]byte{"/etc/cohort.ini": []byte("[cohort]")},
 	})
 }

@@ -75,6 +75,28 @@ func (p *Proxy) dialConn(ctx context.Context, addr string, http2 bool) (net.Conn
 	return conn, nil
 }
 
+// CheckUpstream opens and closes a connection to addr, as a request would open it. It returns nil without connecting if
+// addr is not a configured upstream.
+func (p *Proxy) CheckUpstream(ctx context.Context, addr string) error {
+	if p.counters[addr] == nil {
+		return nil
+	}
+
+	conn, err := p.dialConn(ctx, addr, false)
+	if scheme, _ := splitScheme(addr); err != nil && scheme == schemeHTTPS { // a gRPC server may accept only HTTP/2
+		if h2, h2Err := p.dialConn(ctx, addr, true); h2Err == nil {
+			conn = h2
+			err = nil
+		}
+	}
+	if err != nil {
+		return err
+	}
+
+	_ = conn.Close() // the upstream may have closed it first
+	return nil
+}
+
 // handshake starts TLS on conn, and verifies the certificate against the system's roots and the host of address. The
 // client's Host header has no influence on that. A failure closes conn and is reported as a dial error, because no
 // request has been sent.
