@@ -60,16 +60,20 @@ func (k *account) reserve(r Rate) (sum reserve) {
 	if k.table == nil {
 		return sum
 	}
+
 	f := k.fence()
 	overdue := f != nil && k.applied-time.Duration(f.value) >= ackWait
 	for i := range k.table.holders {
 		h := &k.table.holders[i]
 		n := h.reserved(r, k.override, k.at, k.cal)
-		sum.all = sum.all + n
+		sum.all += n
 		sum.largest = max(sum.largest, n)
+
+		// A holder that has acknowledged the fence has reported its admissions of the key, and makes no more.
 		if f != nil && h.seen >= uint64(f.series.param()) {
 			continue
 		}
+
 		sum.held += n
 		if overdue || k.applied-h.reported >= silentAfter {
 			sum.lost += n
@@ -105,11 +109,13 @@ func (k *account) status(buf []RateStatus, cost int64) Status {
 			st.undecided = true
 		}
 	}
+
 	st.RetryAfter = st.delay
 	if st.full {
 		st.Over = true
 		st.RetryAfter = max(st.delay, slotRetryAfter)
 	}
+
 	if st.CostTooHigh {
 		st.RetryAfter = 0
 	}
@@ -126,6 +132,7 @@ func (k *account) earliestBooking(cost int64) (delay time.Duration, unacknowledg
 		if r.Kind == Concurrency || excess <= 0 {
 			continue
 		}
+
 		unacknowledged = unacknowledged || reserve.held > reserve.lost
 		if r.Kind == Window && excess <= used {
 			delay = max(delay, k.timeToFree(r, excess))
@@ -190,16 +197,24 @@ const periodMargin = 500 * time.Millisecond
 
 // permits reports whether h may have admitted requests with a total cost of pending that are not in the replica.
 func (k *account) permits(h *holder, pending int64) bool {
-	return pending <= h.allowance(k.override) && k.fence() == nil && !slices.ContainsFunc(k.rates, func(r Rate) bool {
+	covered := pending <= h.allowance(k.override) && k.fence() == nil
+
+	// Other holders may be admitting the same key, so every rate must have room for all allowances.
+	return covered && !slices.ContainsFunc(k.rates, func(r Rate) bool {
 		if used, _ := k.usage(r, k.at, k.cal); used+k.reserve(r).all > r.N {
 			return true
 		}
+
 		if r.Kind == Window {
 			return false
 		}
+
 		// If the holder is lost, its allowance must be reserved in the period that would have counted the request.
 		end := k.cal.end(r.Kind)
 		i := k.findQuota(r.Kind)
-		return k.cal.until(end) < periodMargin || end > h.leaseEnd.end(r.Kind) || (i >= 0 && k.entries[i].series.param() > end)
+		endsSoon := k.cal.until(end) < periodMargin
+		afterLease := end > h.leaseEnd.end(r.Kind)
+		clockBehind := i >= 0 && k.entries[i].series.param() > end
+		return endsSoon || afterLease || clockBehind
 	})
 }

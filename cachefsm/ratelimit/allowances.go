@@ -102,10 +102,12 @@ func (as *Allowances) Admit(checks []Check) (d Decision, ok bool) {
 			return d, false
 		}
 	}
+
 	limits := as.claim(checks, claims)
 	if limits == nil {
 		return d, false
 	}
+
 	now := as.readings.now(as.cfg.Clock) // after the replica, because the process can pause in between
 	for i := range claims {
 		if now.MaxSince(claims[i].renewed) >= admitFor {
@@ -113,6 +115,7 @@ func (as *Allowances) Admit(checks []Check) (d Decision, ok bool) {
 			return d, false
 		}
 	}
+
 	for i := range claims {
 		claims[i].admitted.Add(1)
 		if claims[i].early {
@@ -127,22 +130,29 @@ func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
 	var buf [2 * (windowBuckets + 2)]entry
 	as.mu.Lock()
 	defer as.mu.Unlock()
+
 	r := as.client.replica
 	r.mu.RLock()
 	defer r.mu.RUnlock()
+
 	for i := range checks {
 		c := &checks[i]
 		own := claims[i].current
 		if own == nil || len(own.unsent) >= maxReportKeys {
 			return nil
 		}
+
+		// Use the time of the last log entry. At the estimated time, a fence that debits still rely on may be over.
 		t := r.state.table(c.Limit)
-		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, r.state.at, c.calendar(t)) // not the estimated time, at which a fence may be over
+		k := r.state.account(buf[:], t, c.Key, c.Rates, c.Plans, r.state.at, c.calendar(t))
 		h := t.holder(own.id)
+
+		// A report in flight still uses the allowance, because the replica may lack its costs.
 		pending := own.unsent[c.Key] + own.sent[c.Key] + min(c.Cost, MaxCount)
 		if h == nil || !k.permits(h, pending) {
 			return nil
 		}
+
 		size := h.allowance(k.override)
 		claims[i] = claim{
 			allowance: claims[i].allowance,
@@ -155,6 +165,7 @@ func (as *Allowances) claim(checks []Check, claims []claim) (limits []Status) {
 		st := k.status(make([]RateStatus, 0, len(k.rates)), 0)
 		limits = append(limits, Status{Overridden: st.Overridden, Rates: st.Rates})
 	}
+
 	for i := range checks {
 		claims[i].holding.unsent[checks[i].Key] += checks[i].Cost
 	}

@@ -73,6 +73,7 @@ func (c *Client) Run(ctx context.Context, ready func()) error {
 		case <-ctx.Done():
 			return nil
 		}
+
 		if err := c.Err(); err != nil && !logged {
 			logged = true
 			c.log.Error("this node's rate limit state has diverged from the cluster's", "err", err)
@@ -93,6 +94,7 @@ func (c *Client) renew(ctx context.Context) error {
 		}
 	}
 	c.mu.Unlock()
+
 	ctx, cancel := context.WithTimeout(ctx, slotTTL)
 	defer cancel()
 	for batch := range slices.Chunk(receipts, maxRenewals/MaxChecks) {
@@ -122,15 +124,18 @@ func (c *Client) Salt(ctx context.Context) (Salt, error) {
 	if s, ok := c.KnownSalt(); ok {
 		return s, nil
 	}
+
 	var proposal Salt
 	rand.Read(proposal[:])
 	r, err := c.do(ctx, encodeInit(proposal))
 	if err != nil {
 		return Salt{}, err
 	}
+
 	if r.Code != op.OK || len(r.Bytes) != len(proposal) {
 		return Salt{}, errors.New("malformed result of a salt proposal")
 	}
+
 	c.salt.Store(new(Salt(r.Bytes)))
 	return Salt(r.Bytes), nil
 }
@@ -162,7 +167,9 @@ func (c *Client) Peek(checks []Check) Decision {
 			st.CostTooHigh = false
 			st.RetryAfter = 0
 		}
-		d.Allowed = d.Allowed && (!st.Over || checks[i].Shadow || st.mayFitWithin(checks[i].Wait))
+
+		mayPass := !st.Over || checks[i].Shadow || st.mayFitWithin(checks[i].Wait)
+		d.Allowed = d.Allowed && mayPass
 	}
 	return d
 }
@@ -183,6 +190,7 @@ func validateChecks(checks []Check) error {
 	if len(checks) == 0 || len(checks) > MaxChecks {
 		return fmt.Errorf("a decision needs 1 to %d limits, got %d", MaxChecks, len(checks))
 	}
+
 	for i := range checks {
 		c := &checks[i]
 		switch {
@@ -197,6 +205,7 @@ func validateChecks(checks []Check) error {
 		case c.Now.UnixMilli() < 0 || c.Now.UnixMilli() > maxWallMillis:
 			return fmt.Errorf("the wall clock is out of range: %v", c.Now)
 		}
+
 		if err := errors.Join(validateName(c.Limit), ValidateRates(c.Rates)); err != nil {
 			return err
 		}
@@ -220,15 +229,18 @@ func (c *Client) Finish(ctx context.Context, r *Receipt, costs []int64) error {
 	if r == nil || r.finished.Swap(true) {
 		return nil
 	}
+
 	c.stopRenewing(r)
 	o := encodeFinish(r, costs)
 	if o == nil {
 		return nil
 	}
+
 	result, err := c.do(ctx, o)
 	if err != nil {
 		return err
 	}
+
 	for i := range r.debits {
 		c.markRelaxed(r.debits[i].Key, result)
 	}
@@ -302,13 +314,16 @@ func (c *Client) change(ctx context.Context, limit string, field byte, settings 
 	for _, s := range settings {
 		o = op.AppendBytes(op.AppendBytes(o, s.Key[:]), s.encode())
 	}
+
 	r, err := c.doSalted(ctx, o)
 	if err != nil {
 		return err
 	}
+
 	if r.Code == op.Full {
 		return ErrTooManySettings
 	}
+
 	for _, s := range settings {
 		c.markRelaxed(s.Key, r)
 	}

@@ -28,13 +28,17 @@ func decide(items []debitItem, accounts []account, grace time.Duration) (v verdi
 		if c.shadow {
 			continue
 		}
-		refused = refused || (st.Over && !st.mayFitWithin(c.wait)) || (st.full && k.queuedBefore(k.ticket) >= MaxQueue)
+
+		tooLate := st.Over && !st.mayFitWithin(c.wait)
+		queueFull := st.full && k.queuedBefore(k.ticket) >= MaxQueue
+		refused = refused || tooLate || queueFull
 		full = full || st.full
 		blocked = blocked || st.Over
 		undecided = undecided || st.undecided
 		v.delay = max(v.delay, st.delay)
 		v.fence[i] = st.undecided
 	}
+
 	switch {
 	case refused:
 		v.outcome = outcomeRefused
@@ -64,9 +68,11 @@ func (v *verdict) book(items []debitItem, accounts []account, grace time.Duratio
 			fenced = fenced || v.fence[i]
 		}
 	}
+
 	for i := range items {
 		possible = possible && (items[i].shadow || !accounts[i].quotaEndsWithin(booked+grace))
 	}
+
 	switch {
 	case fenced:
 		v.outcome = outcomeFenced
@@ -84,6 +90,7 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 	if !d.done() || (terms.ttl > 0 && s.reservations.has(terms.id)) {
 		return op.Result{Code: op.Invalid}
 	}
+
 	items := s.items[:n]
 	for i := range items {
 		if terms.ttl > 0 && s.reservations.isFull(items[i].limit) {
@@ -97,6 +104,8 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 		accounts[i] = s.account(s.loaded[i], s.table(string(c.limit)), c.key, c.rates, c.plans, s.at, c.cal)
 		accounts[i].ticket = terms.ticket
 	}
+
+	// All limits are decided before any is changed, so the debit is atomic.
 	v := decide(items, accounts[:n], terms.grace)
 
 	var rateBuf [MaxRates]RateStatus
@@ -126,8 +135,11 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 			st = Status{Overridden: st.Overridden, Rates: st.Rates} // the result describes this request, not the next one
 		}
 		b = op.AppendBytes(appendStatus(b, st), token)
-		s.loaded[i], *c = k.entries, debitItem{rates: c.rates} // do not keep the log entry in memory
+
+		s.loaded[i] = k.entries
+		*c = debitItem{rates: c.rates} // do not keep the log entry in memory
 	}
+
 	if terms.ttl > 0 && v.outcome == outcomeAllowed {
 		s.reservations.add(terms.id, reservation{created: s.at, expires: s.at + v.delay + terms.ttl, receipts: receipts})
 	}
@@ -137,14 +149,17 @@ func (s *state) debit(d *decoder, serial uint64) op.Result {
 // debitLimit debits all rates of one limit for a request that is admitted after delay. It appends the token that a
 // finish op needs to token.
 func (s *state) debitLimit(token []byte, c *debitItem, k *account, terms *debitTerms, delay time.Duration, serial uint64) []byte {
+	// A booking counts from the latest time at which it may be used, so it cannot leave a window early.
 	latest := s.at
 	if delay > 0 {
 		latest += delay + terms.grace
 	}
+
 	token = s.startToken(token, c, k, latest, serial)
 	if terms.ticket != 0 {
 		k.entries = k.withoutSlot(terms.ticket)
 	}
+
 	for _, r := range k.rates {
 		var debited series
 		switch {
@@ -161,9 +176,11 @@ func (s *state) debitLimit(token []byte, c *debitItem, k *account, terms *debitT
 			token = appendInt(token, debited)
 		}
 	}
+
 	if terms.ticket != 0 {
 		s.served = k.appendServed(s.served)
 	}
+
 	k.fenceIfNearLimit(serial)
 	s.save(k, c, serial, 0)
 	return token
@@ -176,6 +193,7 @@ func (s *state) enqueue(token []byte, c *debitItem, k *account, ticket int64, se
 		if r.Kind != Concurrency {
 			continue
 		}
+
 		token = s.startToken(token, c, k, s.at, serial)
 		place := entry{newSeries(ticketKind, r.N), s.at + slotTTL, ticket}
 		if i := k.findSlot(ticket); i >= 0 {

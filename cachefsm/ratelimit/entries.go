@@ -104,7 +104,8 @@ func (es entries) appendServed(tickets []int64) []int64 {
 	ahead, _ := es.usage(Rate{Kind: Concurrency}, 0, calendar{})
 	for _, e := range es {
 		if e.isTicket() {
-			if ahead++; ahead <= e.series.param() {
+			ahead++
+			if ahead <= e.series.param() {
 				tickets = append(tickets, e.value)
 			}
 		}
@@ -122,6 +123,8 @@ func (es entries) addToWindow(s series, at time.Duration, cost int64) entries {
 		}
 		return append(es, added)
 	}
+
+	// The entry lasts one period after its latest request, so no request leaves the window early.
 	es[i].expires = max(es[i].expires, at+s.period())
 	es[i].add(cost)
 	return es
@@ -135,6 +138,7 @@ func (es entries) inherit(rates []Rate, at time.Duration) entries {
 		if r.Kind != Window || slices.ContainsFunc(es, func(e entry) bool { return e.series == s }) {
 			continue
 		}
+
 		i := slices.IndexFunc(es, func(e entry) bool {
 			return e.series.kind() == Window && e.latest()+r.Period > at &&
 				!slices.ContainsFunc(rates, func(r Rate) bool { return r.Period == e.series.period() })
@@ -142,6 +146,7 @@ func (es entries) inherit(rates []Rate, at time.Duration) entries {
 		if i < 0 {
 			continue
 		}
+
 		unused := es[i].series
 		kept := es[:0]
 		for _, e := range es { // kept grows by at most one entry for each entry read
@@ -163,7 +168,7 @@ func (es entries) usage(r Rate, at time.Duration, cal calendar) (used int64, res
 		s := windowSeries(r.Period)
 		for _, e := range slices.Backward(es) {
 			if e.series == s {
-				used = used + e.value
+				used += e.value
 				reset = e.expires - at
 			}
 		}
@@ -189,6 +194,7 @@ func (es entries) debit(r Rate, cost int64, at time.Duration, cal calendar) (ent
 		s := windowSeries(r.Period)
 		return es.addToWindow(s, at, cost), s
 	}
+
 	end := cal.end(r.Kind)
 	// Cluster time is never faster than real time, so the entry cannot expire before the period ends.
 	current := entry{newSeries(r.Kind, end), at + cal.until(end) + quotaGrace(r.Kind), cost}

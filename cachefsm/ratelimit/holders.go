@@ -64,16 +64,18 @@ func (h *holder) allowance(override []Rate) int64 {
 	if override == nil {
 		return h.size
 	}
+
 	factor := int64(MaxCount)
 	matched := 0
 	for _, r := range h.rates {
 		n := r.N
 		if i := slices.IndexFunc(override, r.samePeriod); i >= 0 {
 			n = override[i].N
-			matched = matched + 1
+			matched++
 		}
 		factor = min(factor, n/r.N)
 	}
+
 	if matched < len(override) {
 		return 0
 	}
@@ -142,6 +144,7 @@ func (s *state) report(d *decoder, serial uint64) op.Code {
 	if !d.done() {
 		return op.Invalid
 	}
+
 	s.changed = true
 	t := s.table(string(o.limit))
 	h := t.holder(o.id)
@@ -157,12 +160,16 @@ func (s *state) report(d *decoder, serial uint64) op.Code {
 	case o.seq <= h.seq:
 		return op.OK
 	}
+
 	h.seq = o.seq
+
+	// The acknowledgement is safe because this op also counts everything that the holder admitted before o.seen.
 	h.seen = max(h.seen, min(o.seen, serial))
 	h.renew(s.at, o.cal, o.leaseEnd)
 	if o.final {
 		t.holders = slices.DeleteFunc(t.holders, func(h holder) bool { return h.id == o.id })
 	}
+
 	for i, item := range o.admitted {
 		o.key = item.key
 		k := s.account(s.loaded[0], t, item.key, o.rates, o.plans, s.at, o.cal)

@@ -248,6 +248,7 @@ func (d *decoder) debit(items *[MaxChecks]debitItem) (t debitTerms, n int) {
 	if t.ttl > 0 {
 		t.id = ReservationID(d.key())
 	}
+
 	n = int(d.int(1, MaxChecks))
 	for i := range n {
 		d.check(&items[i])

@@ -113,6 +113,7 @@ func ValidateRates(rates []Rate) error {
 	if len(rates) == 0 || len(rates) > MaxRates {
 		return fmt.Errorf("a limit needs 1 to %d rates, got %d", MaxRates, len(rates))
 	}
+
 	for i, r := range rates {
 		switch {
 		case r.Kind < Window || r.Kind > Concurrency:
@@ -126,6 +127,7 @@ func ValidateRates(rates []Rate) error {
 		case r.Kind != Window && r.Period != 0:
 			return errors.New("only a sliding window has a period")
 		}
+
 		if slices.ContainsFunc(rates[:i], r.samePeriod) {
 			return errors.New("two rates have the same period")
 		}

@@ -53,6 +53,7 @@ func encodeFinish(r *Receipt, costs []int64) []byte {
 			count++
 		}
 	}
+
 	if count == 0 {
 		return nil
 	}

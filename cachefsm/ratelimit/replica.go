@@ -29,16 +29,19 @@ func NewReplica() *Replica {
 func (r *Replica) Apply(_ uint64, _ time.Duration, o []byte) op.Result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	result := r.state.apply(o)
 	if r.state.changed {
 		r.notify()
 	}
+
 	for _, ticket := range r.state.served {
 		select {
 		case r.tickets[ticket] <- struct{}{}:
 		default:
 		}
 	}
+
 	r.state.served = r.state.served[:0]
 	return result
 }

@@ -35,6 +35,7 @@ func (as *Allowances) Run(ctx context.Context, ready func()) error {
 			unfinished[i] = as.submitAll(ctx, reports)
 		})
 	}
+
 	start(0, func() [][]byte {
 		reports := as.submitAll(ctx, as.load())
 		if reports == nil {
@@ -50,6 +51,7 @@ func (as *Allowances) Run(ctx context.Context, ready func()) error {
 			return reports
 		})
 	}
+
 	ready()
 	<-ctx.Done()
 	wg.Wait()
@@ -104,6 +106,7 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 	if as.suspended.Load() {
 		return nil
 	}
+
 	for sampled, final := time.Now(), false; ctx.Err() == nil; {
 		sent := as.cfg.Clock.Now()
 		sentAt := time.Now()
@@ -116,6 +119,7 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 		if final {
 			return nil
 		}
+
 		if full := result.Code == op.Full; a.refused.Swap(full) != full && full {
 			as.client.log.Warn("no room for an allowance; each admission waits for a commit", "limit", a.Name)
 		}
@@ -126,21 +130,28 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 			sleep(ctx, time.Second)
 			return nil
 		}
+
 		// The result is not enough: until the local replica has the reported costs, its counts would omit them.
 		if !replica.await(ctx, func() bool { return replica.serial() >= uint64(result.Num) }) {
 			break
 		}
+
+		// The local replica now has the reported costs, so they no longer use the allowance. The lease runs from before
+		// the report was sent, so it ends here before it ends in the replicated state.
 		as.mu.Lock()
 		a.current = own
 		own.sent = nil
 		own.renewed = sent
 		as.mu.Unlock()
+
 		as.awaitReportDue(ctx, a, seen, sentAt)
-		if final = as.suspended.Load(); !final && time.Since(sampled) >= quietAfter {
+		final = as.suspended.Load()
+		if !final && time.Since(sampled) >= quietAfter {
 			sampled = time.Now()
 			final = a.admitted.Swap(0) < busyAdmissions
 		}
 	}
+
 	report, _ := as.nextReport(a, own, true)
 	return append(unfinished, report)
 }
@@ -151,8 +162,10 @@ func (as *Allowances) nextReport(a *allowance, own *holding, final bool) (report
 	if final {
 		a.current = nil
 	}
+
+	// as.mu excludes admissions, so each one is either in a report by now, or sees the fences that this one acknowledges.
 	admitted := own.unsent
-	own.seq = own.seq + 1
+	own.seq++
 	own.sent = admitted
 	own.unsent = make(map[Key]int64, len(admitted))
 	o := reportOp{id: own.id, seq: own.seq, seen: as.client.replica.serial(), final: final}
@@ -185,6 +198,7 @@ func (as *Allowances) awaitReportDue(ctx context.Context, a *allowance, seen uin
 		if lastFence > seen {
 			return
 		}
+
 		select {
 		case <-changed:
 		case <-timer.C:
@@ -247,14 +261,17 @@ func (as *Allowances) load() [][]byte {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	if err == nil {
 		err = json.Unmarshal(b, &saved)
 	}
+
 	// Any other op could change the state, or make the replicas discard it.
 	isOther := func(o []byte) bool { return len(o) < 2 || o[0] != kindReport || o[1] != opVersion }
 	if err == nil && (saved.Version != opVersion || slices.ContainsFunc(saved.Reports, isOther)) {
 		err = errors.New("unsupported format")
 	}
+
 	if err != nil {
 		as.client.log.Warn("cannot read the final reports of allowances; they stay reserved for one period", "file", as.cfg.File, "err", err)
 		return nil

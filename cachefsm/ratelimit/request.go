@@ -60,12 +60,14 @@ func (c *Client) Debit(ctx context.Context, checks []Check, terms Terms) (Decisi
 	if err := validateChecks(checks); err != nil {
 		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
+
 	r := request{Client: c, Terms: terms, checks: checks, start: time.Now()}
 	r.op = debitTerms{instant: terms.Instant, ttl: terms.TTL}
 	r.mayWait = slices.ContainsFunc(checks, func(c Check) bool { return c.Wait > 0 })
 	if r.mayWait {
 		r.op.grace = bookingGrace
 	}
+
 	d, err := r.run(ctx)
 	_ = r.leaveQueue(ctx) // otherwise the tickets expire
 	if r.endWait != nil {
@@ -85,6 +87,7 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 		if err != nil {
 			return Decision{}, err
 		}
+
 		switch result.outcome {
 		case outcomeRefused:
 			return result.Decision, nil
@@ -105,6 +108,8 @@ func (r *request) run(ctx context.Context) (Decision, error) {
 			result.Reservation = r.op.id
 			r.place = nil
 			r.op.ticket = 0
+
+			// A debit that is abandoned, or whose booking was missed, is returned before the request ends or is repeated.
 			abandoned := r.returnsUnused() && ctx.Err() != nil
 			if !abandoned && (result.delay == 0 || r.awaitBooking(ctx, sent, result.delay)) {
 				return result.Decision, nil
@@ -152,6 +157,7 @@ func (r *request) debit(ctx context.Context, checks []Check) (result debitResult
 	if r.TTL > 0 {
 		rand.Read(r.op.id[:])
 	}
+
 	var reply op.Result
 	c := r.Client
 	o := encodeDebit(checks, r.op)
@@ -162,13 +168,16 @@ func (r *request) debit(ctx context.Context, checks []Check) (result debitResult
 	if err != nil {
 		return result, 0, err
 	}
+
 	if reply.Code == op.Full {
 		return result, 0, fmt.Errorf("limit %s: %w", reply.Bytes, ErrTooManyReservations)
 	}
+
 	result, ok := decodeDebitResult(reply.Bytes, len(checks))
 	if !ok {
 		return result, 0, errors.New("malformed result of a rate limit debit")
 	}
+
 	c.replica.clock.observe(result.at) // on a follower, the result arrives before the log entry is applied
 	return result, reply.Num, nil
 }
@@ -219,6 +228,7 @@ func (r *request) sleep(ctx context.Context, d time.Duration, wake <-chan struct
 			r.endWait = r.BeginWait()
 		}
 	}
+
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	defer func() { r.waited = time.Since(r.start) }()
@@ -237,6 +247,9 @@ func (r *request) awaitBooking(ctx context.Context, sent clock.Reading, delay ti
 		r.op.grace = min(commit+bookingGrace, maxGrace)
 		return false
 	}
+
+	// The op was applied between sent and now. The sleep thus cannot end before the booked time, and the time since sent
+	// bounds how late it ends, even if the process pauses.
 	return r.sleep(ctx, delay, nil) && r.Clock.Now().MaxSince(sent) <= delay+r.op.grace
 }
 
@@ -249,6 +262,7 @@ func (r *request) awaitSlot(ctx context.Context, checks []Check, result *debitRe
 			wait = min(wait, r.checks[i].Wait)
 		}
 	}
+
 	served, stop := r.replica.watchTicket(r.op.ticket)
 	defer stop()
 	for ctx.Err() == nil {
@@ -272,7 +286,7 @@ func (r *request) awaitAcknowledgements(ctx context.Context, checks []Check, ser
 	mayWait := r.mayWait
 	replica.await(ctx, func() bool {
 		limits, applied := replica.peek(checks, 0)
-		return applied >= uint64(serial) &&
-			!slices.ContainsFunc(limits, func(st Status) bool { return (st.undecided && !st.Over) || (st.Over && mayWait) })
+		needsReports := func(st Status) bool { return (st.undecided && !st.Over) || (st.Over && mayWait) }
+		return applied >= uint64(serial) && !slices.ContainsFunc(limits, needsReports)
 	})
 }

@@ -109,6 +109,7 @@ func (s *state) settle(d *decoder, serial uint64) (result op.Result) {
 	case r.expires <= s.at:
 		return op.Result{Code: op.NotFound}
 	}
+
 	receipts, _ := r.decode()
 	for i := range receipts {
 		f := &receipts[i]
@@ -116,6 +117,8 @@ func (s *state) settle(d *decoder, serial uint64) (result op.Result) {
 		s.finishLimit(f, cost, serial)
 		result.Bytes = op.AppendBytes(result.Bytes, f.key[:])
 	}
+
+	// Dropping the receipts ensures that a repeated settlement cannot refund twice.
 	s.reservations.byID[id] = reservation{created: s.at, cost: cost}
 	s.reservations.countOpen(r, -1)
 	return result

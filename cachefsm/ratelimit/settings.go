@@ -107,11 +107,13 @@ func (ss *settings) put(s Setting) {
 	if old, ok := decodeSetting(s.Key, body); ok {
 		ss.count(old, -1)
 	}
+
 	var record []byte
 	if s.exists() {
 		ss.count(s, 1)
 		record = op.AppendBytes(s.Key[:], s.encode())
 	}
+
 	if bucket := slices.Concat(before, record, after); len(bucket) > 0 {
 		ss.buckets[bucketOf(s.Key)] = bucket
 	} else {
@@ -142,9 +144,11 @@ func (ss *settings) addBucket(bucket []byte) bool {
 		if !ok || bucketOf(key) != bucketOf(first) || bytes.Compare(key[:], previous) <= 0 {
 			return false
 		}
+
 		ss.count(s, 1)
 		previous, rest = rest[:len(key)], after
 	}
+
 	_, repeated := ss.buckets[bucketOf(first)]
 	ss.buckets[bucketOf(first)] = bucket
 	return len(bucket) > 0 && !repeated
@@ -197,19 +201,23 @@ func (ss *settings) rates(key Key, configured []Rate, plans Plans) (rates, overr
 	if body == nil {
 		return configured, nil
 	}
+
 	d := newDecoder(body)
 	plan := plans.find(string(d.Bytes()))
 	d.Bytes()
 	if d.Len() > 0 {
 		override = d.rates(nil)
 	}
+
 	if plan != nil {
 		configured = plan
 	}
+
 	if rates = configured; override != nil {
 		rates = WithOverride(configured, override)
 		rates = rates[:min(len(rates), MaxRates)]
 	}
+
 	if plan != nil {
 		override = rates
 	}
@@ -234,9 +242,11 @@ func (s *state) change(d *decoder) op.Code {
 		d.require(ok || len(body) == 0)
 		changes = append(changes, c)
 	}
+
 	if !d.done() {
 		return op.Invalid
 	}
+
 	t := s.openTable(limit)
 	added := 0
 	for _, c := range changes {
@@ -244,9 +254,11 @@ func (s *state) change(d *decoder) op.Code {
 			added++
 		}
 	}
+
 	if t.settings.len+added > MaxSettings {
 		return op.Full
 	}
+
 	for _, c := range changes {
 		next := t.settings.get(c.Key)
 		if field == changePlan {

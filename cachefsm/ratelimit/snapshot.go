@@ -38,6 +38,7 @@ func (s *state) snapshot() func(io.Writer) error {
 	for _, t := range s.tables {
 		tables = append(tables, t.freeze())
 	}
+
 	reserved := maps.Clone(s.reservations.byID)
 	return func(to io.Writer) error {
 		w := bufio.NewWriterSize(to, 64<<10) // write errors are sticky and reported by Flush
@@ -66,11 +67,13 @@ func (t *table) write(w *bufio.Writer) {
 		b = appendInt(appendInt(op.AppendUvarint(op.AppendUvarint(op.AppendUvarint(b, h.id), h.seq), h.seen), h.reported), h.expires)
 		b = appendRates(appendInt(appendInt(b, h.leaseEnd.dayEnd), h.leaseEnd.monthEnd), h.rates)
 	}
+
 	b = appendInt(b, len(t.settings.buckets))
 	for _, n := range slices.Sorted(maps.Keys(t.settings.buckets)) {
 		w.Write(b)
 		b = op.AppendBytes(b[:0], t.settings.buckets[n])
 	}
+
 	w.Write(appendInt(b, t.len))
 	for pos := range t.len {
 		r := t.record(pos)
@@ -126,6 +129,7 @@ func (s *state) read(in snapshotReader) {
 	if version := in.Byte(); version != snapshotVersion {
 		in.Fail(fmt.Errorf("unsupported version %d", version))
 	}
+
 	s.diverged = in.Count(1) == 1
 	s.at = time.Duration(in.int())
 	s.salted = in.Count(1) == 1
@@ -139,6 +143,7 @@ func (s *state) read(in snapshotReader) {
 		s.tables = append(s.tables, t)
 		previous = t.name
 	}
+
 	for n := in.int(); n > 0 && in.Err() == nil; n-- {
 		var id ReservationID
 		in.fill(id[:])
@@ -147,6 +152,7 @@ func (s *state) read(in snapshotReader) {
 		in.require(valid && !s.reservations.has(id))
 		s.reservations.add(id, r)
 	}
+
 	in.require(in.Byte() == snapshotEnd)
 }
 
@@ -178,9 +184,11 @@ func readTable(in snapshotReader) *table {
 		h.size = AllowanceSize(h.rates)
 		t.holders = append(t.holders, h)
 	}
+
 	for n := in.Count(1 << 16); n > 0 && in.Err() == nil; n-- {
 		in.require(t.settings.addBucket(in.Copy(maxBucketSize)))
 	}
+
 	var key Key
 	var es entries
 	for n := in.Count(MaxKeys + MaxSettings); n > 0; n-- {
@@ -189,20 +197,24 @@ func readTable(in snapshotReader) *table {
 		es = es[:0]
 		for k := in.int(); k > 0 && in.Err() == nil; k-- {
 			e := entry{series(in.int()), time.Duration(in.int()), in.int()}
-			in.require(e.series.kind() == fenceKind || e.series == slotSeries || e.isTicket() || (e.series.valid() && e.value <= MaxCount))
+			isMarker := e.series.kind() == fenceKind || e.series == slotSeries || e.isTicket()
+			isCount := e.series.valid() && e.value <= MaxCount
+			in.require(isMarker || isCount)
 			es = append(es, e)
 		}
 		in.require(len(es) > 0)
 		if in.Err() != nil {
 			return t
 		}
+
 		if t.settings.has(key) {
 			in.require(t.pinned == t.len)
-			t.pinned = t.pinned + 1
+			t.pinned++
 			t.plans = append(t.plans, unique.Make(t.settings.onlyPlan(key)))
 		}
 		t.push(key, generation, es)
 	}
+
 	in.require(t.reindex())
 	return t
 }

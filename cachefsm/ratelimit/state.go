@@ -102,6 +102,7 @@ func (s *state) apply(o []byte) op.Result {
 	case !s.salted:
 		return op.Result{Code: op.Invalid}
 	}
+
 	var r op.Result
 	serial := s.serial + 1
 	switch kind {
@@ -120,6 +121,7 @@ func (s *state) apply(o []byte) op.Result {
 	case kindSettle:
 		r = s.settle(&d, serial)
 	}
+
 	if r.Code != op.Invalid {
 		s.serial = serial
 		r.Num = int64(serial)
@@ -182,11 +184,13 @@ func (s *state) evict(t *table, c *debitItem, seed uint64) {
 			t.remove(pos)
 			return
 		}
+
 		if load < lowest {
 			victim = pos
 			lowest = load
 		}
 	}
+
 	t.remove(victim)
 	t.evictions++
 }
@@ -224,6 +228,8 @@ func (s *state) finish(d *decoder, serial uint64) op.Code {
 // returns to the entries that were debited. If it is higher, the difference is counted now, without a test.
 func (s *state) finishLimit(f *debited, cost int64, serial uint64) {
 	t := s.openTable(string(f.limit))
+
+	// A key that was reset or evicted has a new generation, so a refund cannot remove another request's cost.
 	if pos := t.find(f.key); pos >= 0 && t.record(pos).generation == f.generation {
 		es := t.load(s.scratch[:0], pos, s.at).withoutSlot(f.slot)
 		for _, debited := range f.series {
@@ -235,6 +241,7 @@ func (s *state) finishLimit(f *debited, cost int64, serial uint64) {
 		s.scratch = es
 		s.served = es.appendServed(s.served)
 	}
+
 	if cost > f.cost {
 		k := s.account(s.loaded[0], t, f.key, f.rates, f.plans, s.at, f.cal)
 		k.count(min(cost-f.cost, MaxCount))
@@ -251,13 +258,16 @@ func (s *state) renew(d *decoder) op.Code {
 		target
 		slot int64
 	}
+
 	var renewals []renewal
 	for n := d.int(1, maxRenewals); n > 0 && d.OK(); n-- {
 		renewals = append(renewals, renewal{d.target(), d.int(1, math.MaxInt64)})
 	}
+
 	if !d.done() {
 		return op.Invalid
 	}
+
 	for _, r := range renewals {
 		t := s.table(string(r.limit))
 		pos := t.find(r.key)

@@ -210,7 +210,7 @@ func (t *table) pin(pos int) {
 	if pos >= t.pinned {
 		t.swap(pos, t.pinned)
 		pos = t.pinned
-		t.pinned = t.pinned + 1
+		t.pinned++
 		t.plans = append(t.plans, unique.Handle[string]{})
 	}
 	if pos >= 0 {
@@ -235,6 +235,7 @@ func (t *table) swap(i, j int) {
 	if i == j {
 		return
 	}
+
 	pageI, pageJ := t.writablePage(i), t.writablePage(j) // first, so that the entries that move are not shared with a snapshot
 	a := t.record(i)
 	b := t.record(j)
@@ -296,8 +297,13 @@ func (t *table) freeze() *table {
 		t.pages[i].shared = true
 	}
 	return &table{
-		name: t.name, pages: slices.Clone(t.pages), len: t.len,
-		settings: t.settings.freeze(), cursor: t.cursor, evictions: t.evictions,
-		holders: slices.Clone(t.holders), lastFence: t.lastFence,
+		name:      t.name,
+		pages:     slices.Clone(t.pages),
+		len:       t.len,
+		settings:  t.settings.freeze(),
+		cursor:    t.cursor,
+		evictions: t.evictions,
+		holders:   slices.Clone(t.holders),
+		lastFence: t.lastFence,
 	}
 }

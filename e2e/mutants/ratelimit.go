@@ -14,7 +14,7 @@ func rateLimitMutants() []mutant {
 		},
 		{
 			"limits: a refund returns twice the cost",
-			one(dir+"entries.go", "es[i].value -= cost;", "es[i].value -= 2 * cost;"),
+			one(dir+"entries.go", "es[i].value -= cost\n", "es[i].value -= 2 * cost\n"),
 			underFaults,
 		},
 		{
@@ -34,7 +34,7 @@ func rateLimitMutants() []mutant {
 		},
 		{
 			"limits: a snapshot omits the position of the sweep",
-			one(dir+"table.go", "cursor: t.cursor, ", ""),
+			one(dir+"table.go", "cursor:    t.cursor,", ""),
 			unit("TestReplicasFromSnapshotsStayIdentical"),
 		},
 		{"waiting under faults: a booking counts from its op", one(dir+"debit.go", "latest += delay + terms.grace", "latest += 0"), withWaiters},
@@ -91,7 +91,7 @@ func allowanceMutants() []mutant {
 		{"allowances under faults: a holder ignores a fence", fenceIgnored, underFaults},
 		{"allowances under faults: a quota forgets a lost holder", quotaForgets, underFaults},
 		{"allowances: a debit ignores them", debitIgnores, isolated},
-		{"allowances: sending a report refills", one(allowances, "+own.sent[c.Key]", ""), isolated},
+		{"allowances: sending a report refills", one(allowances, " + own.sent[c.Key]", ""), isolated},
 		{"allowances: the result of a report refills", resultRefills, unit("TestStalledReplicaGetsNoRefill")},
 		{"allowances: a holder ignores a fence", fenceIgnored, fenced},
 		{
@@ -124,7 +124,7 @@ func allowanceMutants() []mutant {
 		{"allowances: the lease is not checked", one(allowances, ">= admitFor {", ">= 1000*admitFor {"), lease},
 		{
 			"allowances: the lease runs from the result of a report",
-			one(reports, "		as.mu.Lock()\n		a.current, own.sent,", "		sent = as.cfg.Clock.Now()\n		as.mu.Lock()\n		a.current, own.sent,"),
+			one(reports, "		as.mu.Lock()\n		a.current = own", "		sent = as.cfg.Clock.Now()\n		as.mu.Lock()\n		a.current = own"),
 			lease,
 		},
 		{"allowances: a quota forgets a lost holder", quotaForgets, unit("TestLostAllowanceOfQuotaIsHeldBackUntilItsPeriodEnds")},

@@ -44,13 +44,16 @@ func (t *templates) appendCharge(charges []charge, r *router.Request) []charge {
 		lim.exempt.Add(1)
 		return charges
 	}
+
 	c := charge{limit: lim, id: t.identity(r, lim.addressIdentity(addr, remote)), cost: lim.Cost, wait: lim.Wait}
 	if lim.CostFrom != "" {
 		c.cost, _ = strconv.ParseInt(t.cost.Expand(r), 10, 64) // any error yields a cost that decide rejects
 	}
+
 	if lim.PlanFrom != "" {
 		c.plan = lim.plan(t.plan.Expand(r))
 	}
+
 	c.ambiguity = cmp.Or(t.cost.Check(r), t.plan.Check(r))
 	for _, part := range t.key {
 		c.ambiguity = cmp.Or(c.ambiguity, part.Check(r))
@@ -64,12 +67,14 @@ func (t *templates) identity(r *router.Request, client identity) identity {
 	if t.key == nil {
 		return client
 	}
+
 	var key string
 	for i, part := range t.key {
 		text, complete := part.ExpandComplete(r)
 		if !complete {
 			return client
 		}
+
 		if i > 0 {
 			key += client.address()
 		}
@@ -84,21 +89,26 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 	if errors.Is(err, ErrUnknownLimit) && slices.ContainsFunc(l.limits, func(lim *limit) bool { return lim.Name == "" }) {
 		limits, err = nil, nil // the rule may refer to a Placeholder without a name, whose error stops the node
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	var all []templates
 	for _, lim := range limits {
 		lim.routed = true
 		all = append(all, compileTemplates(lim, s))
 	}
+
 	if !s.BeforeHandler() {
 		return nil, errors.New("this chain runs too late to refuse a request; use a route rule, with refund-on= to count only some statuses")
 	}
+
 	s.DeclareLimit()
 	if where := s.UnreachableAfter(); where != "" {
 		s.Noticef("limit:%s never runs, because no request gets past the rule at %s; move it before that rule", args, where)
 	}
+
 	mayWait := slices.ContainsFunc(limits, func(lim *limit) bool { return lim.Wait > 0 })
 	return func(r *router.Request) router.Verdict {
 		charges := make([]charge, 0, len(all))
@@ -116,6 +126,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 		case err != nil:
 			return r.Fail(&router.StatusError{Status: http.StatusServiceUnavailable, RetryAfter: time.Second, Err: err})
 		}
+
 		h := d.headers()
 		if h.policy != "" { // these are lists, so several actions can each add a line
 			r.AddHeader(headerPolicy, h.policy)
@@ -129,6 +140,7 @@ func (l *Limiter) Action(args string, s *router.RuleScope) (router.Action, error
 		if !d.Allowed {
 			return d.refuse(r, h.retryAfter)
 		}
+
 		if d.needsFinish() {
 			admitted := d // a copy, so that only these requests move a Decision to the heap
 			outcome := r.Outcome()
@@ -175,6 +187,7 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 		if err != nil {
 			return nil, err
 		}
+
 		t := compileTemplates(lim, s)
 		return func(r *router.Request) router.Verdict {
 			if call := callOf(r); slices.Contains(call.limits, lim) {
@@ -183,6 +196,7 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 			return router.Next
 		}, nil
 	}
+
 	rules := slices.DeleteFunc(login, func(r router.Rule) bool { return r.Action == "" })
 	l.forwardedLogin = len(rules) > 0
 	for _, lim := range l.limits {
@@ -191,6 +205,7 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 		}
 		rules = append(rules, router.Rule{Chain: "route", Kind: router.KindRun, Action: "limit:" + lim.Name, Where: lim.Where})
 	}
+
 	private := router.Registry{Actions: registry.Actions, Vars: registry.Vars}.
 		With(router.Registry{
 			Actions: map[string]router.ActionBuilder{"limit": build},
@@ -200,6 +215,7 @@ func (l *Limiter) CompileForwarded(registry router.Registry, login ...router.Rul
 	if err != nil {
 		return nil, errors.New(strings.ReplaceAll(err.Error(), ": route-run: ", ": "))
 	}
+
 	for _, notice := range l.forwarded.Notices() {
 		if slices.ContainsFunc(l.limits, func(lim *limit) bool { return !lim.routed && strings.HasPrefix(notice, lim.Where+": ") }) {
 			notices = append(notices, strings.Replace(notice, ": route-run: ", ": limit: ", 1))
@@ -215,20 +231,24 @@ func (l *Limiter) CheckForwarded(ctx context.Context, names string, req *http.Re
 	if err != nil {
 		return Decision{}, err
 	}
+
 	for _, lim := range limits {
 		if lim.Settle != "" {
 			return Decision{}, fmt.Errorf("%w: limit %s has settle=, but forward-auth does not see the response", ErrInvalid, lim.Name)
 		}
+
 		if !l.forwardedLogin && strings.Contains(lim.Key+lim.CostFrom+lim.PlanFrom, "jwt[") {
 			return Decision{}, fmt.Errorf("%w: limit %s uses a claim, but forward-auth runs no rules; set forward-auth-jwt",
 				ErrInvalid, lim.Name)
 		}
 	}
+
 	call := &forwardedCall{limits: limits}
 	req = req.WithContext(context.WithValue(ctx, forwardedCallKey{}, call))
 	if addr, err := netip.ParseAddr(req.RemoteAddr); err == nil {
 		req.RemoteAddr = netip.AddrPortFrom(addr, 0).String()
 	}
+
 	w := &statusRecorder{discardResponse: discardResponse{}}
 	l.forwarded.ServeHTTP(w, req)
 	switch {

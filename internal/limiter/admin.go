@@ -25,6 +25,7 @@ func (lim *limit) resolve(key api.LimitKey) (identity, netip.Addr, error) {
 	case key.Key == "":
 		return identity{}, netip.Addr{}, fmt.Errorf("%w: the key is empty", ErrInvalid)
 	}
+
 	if key.Address || lim.Key == "" {
 		p, ok := parsePrefix(key.Key)
 		switch id := lim.addressIdentity(p.Addr(), key.Key); {
@@ -117,12 +118,14 @@ func (l *Limiter) keyState(lim *limit, setting ratelimit.Setting, shown label, n
 		Plan: setting.Plan, UnknownPlan: setting.Plan != "" && lim.plan(setting.Plan) == nil, Override: setting.Override != nil,
 		Blocked: s.Over, RetryAfter: s.RetryAfter, Rates: []api.LimitRateState{},
 	}
+
 	for _, r := range s.Rates {
 		if r.Kind == ratelimit.Concurrency {
 			state.InFlight = r.Used
 			state.Concurrency = r.N
 			continue
 		}
+
 		state.Rates = append(state.Rates, api.LimitRateState{
 			Rate:      formatRate(r.Rate),
 			Limit:     r.N,
@@ -150,9 +153,11 @@ func (l *Limiter) Set(ctx context.Context, name string, req api.LimitSetRequest)
 	if err != nil {
 		return err
 	}
+
 	if len(req.Rates) == 0 {
 		return fmt.Errorf("%w: an override needs at least one rate", ErrInvalid)
 	}
+
 	var override []ratelimit.Rate
 	for _, text := range req.Rates {
 		r, err := parseRate(text)
@@ -161,13 +166,16 @@ func (l *Limiter) Set(ctx context.Context, name string, req api.LimitSetRequest)
 		}
 		override = append(override, r)
 	}
+
 	merged := ratelimit.WithOverride(lim.Rates, override)
 	if err := cmp.Or(ratelimit.ValidateRates(override), ratelimit.ValidateRates(merged)); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
+
 	if err := checkLabel(req.Label); err != nil {
 		return err
 	}
+
 	return l.updateKey(ctx, "set", name, req.LimitKey, func(ctx context.Context, s ratelimit.Setting) error {
 		s.Override = override
 		s.Label = req.Label
@@ -210,6 +218,7 @@ func (l *Limiter) update(ctx context.Context, command, name string, ids []identi
 		if err != nil {
 			return err
 		}
+
 		for i := range ids {
 			settings[i].Key = ids[i].hash(&salt)
 		}

@@ -38,9 +38,11 @@ func (l *Limiter) Reserve(ctx context.Context, names string, req api.LimitReserv
 	if err != nil {
 		return api.LimitDecision{}, err
 	}
+
 	if req.TTL < 0 || req.TTL > api.MaxReservationTTL {
 		return api.LimitDecision{}, fmt.Errorf("%w: ttl_ns must be positive and at most %v", ErrInvalid, api.MaxReservationTTL)
 	}
+
 	d, err := l.decideRequest(ctx, limits, req.LimitCheckRequest, ratelimit.Terms{TTL: cmp.Or(req.TTL, api.DefaultReservationTTL)})
 	result := d.result()
 	if result.Allowed {
@@ -66,6 +68,7 @@ func (l *Limiter) Settle(ctx context.Context, id string, cost int64) (api.Settle
 	case err != nil:
 		return api.Settlement{}, errUnknownReservation
 	}
+
 	var s ratelimit.Settlement
 	if local {
 		s, err = l.local.Settle(ctx, ratelimit.ReservationID(key), cost)
@@ -75,6 +78,7 @@ func (l *Limiter) Settle(ctx context.Context, id string, cost int64) (api.Settle
 			return err
 		})
 	}
+
 	switch {
 	case err != nil:
 		return api.Settlement{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
@@ -104,6 +108,7 @@ func (l *Limiter) decideRequest(ctx context.Context, limits []*limit, req api.Li
 	if err := validateRequest(limits, req); err != nil {
 		return Decision{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
+
 	charges := make([]charge, 0, len(limits))
 	for _, lim := range limits {
 		key := req.LimitKey
@@ -114,16 +119,19 @@ func (l *Limiter) decideRequest(ctx context.Context, limits []*limit, req api.Li
 		if err != nil {
 			return Decision{}, err
 		}
+
 		if lim.exempts(addr) {
 			lim.exempt.Add(1)
 			continue
 		}
+
 		c := charge{limit: lim, id: id, cost: *cmp.Or(req.Cost, &lim.Cost), wait: *cmp.Or(req.Wait, &lim.Wait)}
 		if lim.PlanFrom != "" {
 			c.plan = lim.plan(req.Plan)
 		}
 		charges = append(charges, c)
 	}
+
 	d, err := l.decide(ctx, charges, terms, &l.apiWaiters)
 	if errors.Is(err, errInterrupted) {
 		// The client repeats the request on another node, which would refuse it while it still counts the returned booking.
@@ -138,6 +146,7 @@ func validateRequest(limits []*limit, req api.LimitCheckRequest) error {
 			return fmt.Errorf("keys has %q, which is not one of the limits in the path", name)
 		}
 	}
+
 	switch {
 	case req.ID != "":
 		return fmt.Errorf("a request is counted by key, not by id %q", req.ID)

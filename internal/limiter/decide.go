@@ -74,9 +74,11 @@ func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.
 			i--
 		}
 	}
+
 	if len(charges) == 0 {
 		return Decision{Allowed: true, Remaining: -1}, nil
 	}
+
 	if slices.ContainsFunc(charges, func(c charge) bool { return c.wait > 0 }) {
 		defer pool.free.Add(1)
 		if pool.free.Add(-1) < 0 || l.stopping.Err() != nil {
@@ -92,15 +94,18 @@ func (l *Limiter) decide(ctx context.Context, charges []charge, terms ratelimit.
 		terms.Clock = l.cluster.Clock
 		terms.BeginWait = countWaiting(charges, terms.BeginWait)
 	}
+
 	d, err := l.evaluate(ctx, charges, terms)
 	if !errors.Is(err, ErrUnavailable) || errors.Is(ctx.Err(), context.Canceled) { // a disconnect is not a failure of the limiter
 		return d, err
 	}
+
 	enforced := false
 	for _, c := range charges {
 		c.limit.errors.Add(1)
 		enforced = enforced || !c.limit.Shadow
 	}
+
 	if !enforced {
 		return Decision{Allowed: true, Remaining: -1}, nil
 	}
@@ -131,7 +136,7 @@ func invalidCost(lim *limit) error {
 	return fmt.Errorf("%w: the cost for limit %s must be a number from 1 to its smallest rate", ErrInvalid, lim.Name)
 }
 
-// evaluate runs the steps that the package comment describes.
+// evaluate tries the four ways to a decision in order: admitFromMemory, refuseFromMemory, debitCluster and fallBack.
 func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimit.Terms) (Decision, error) {
 	counts := l.cluster.Counts
 	start := time.Now()
@@ -146,42 +151,33 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 			salt = l.localSalt
 		}
 	}
+
 	checks := make([]ratelimit.Check, len(charges))
 	for i := range charges {
 		checks[i] = charges[i].check(&salt, start)
 	}
-	if err == nil && terms.TTL == 0 && !l.lostQuorum() {
-		if result, ok := l.allowances.Admit(checks); ok {
-			for _, c := range charges {
-				c.limit.allowedFromMemory.Add(1)
-			}
+
+	// A reservation needs a replicated receipt, which only a debit creates.
+	mayUseAllowance := err == nil && terms.TTL == 0 && !l.lostQuorum()
+	if mayUseAllowance {
+		if result, ok := l.admitFromMemory(charges, checks); ok {
 			return l.conclude(charges, checks, result, nil)
 		}
 	}
-	seen := counts.Peek(checks)
-	// If only shadow limits apply and all are over, a debit would change nothing either.
-	if !seen.Allowed || (!slices.ContainsFunc(seen.Limits, func(s ratelimit.Status) bool { return !s.Over }) &&
-		!slices.ContainsFunc(charges, func(c charge) bool { return !c.limit.Shadow })) {
-		return l.conclude(charges, checks, seen, nil)
+
+	if result, ok := l.refuseFromMemory(charges, checks); ok {
+		return l.conclude(charges, checks, result, nil)
 	}
-	var result ratelimit.Decision
+
 	if err == nil {
-		clusterTerms := terms
-		mayWait := terms.Clock != nil
-		clusterTerms.Submit = func(ctx context.Context, submit func(context.Context) error) error {
-			if mayWait {
-				return l.await(ctx, time.Now(), submit)
-			}
-			return l.await(ctx, start, submit)
+		var result ratelimit.Decision
+		result, err = l.debitCluster(ctx, checks, terms, start)
+		if err == nil {
+			return l.conclude(charges, checks, result, counts)
 		}
-		result, err = counts.Debit(ctx, checks, clusterTerms)
 	}
-	if err == nil {
-		if result.Allowed && terms.TTL == 0 {
-			l.allowances.Debited(checks)
-		}
-		return l.conclude(charges, checks, result, counts)
-	}
+
+	// Only a lost quorum or a diverged replica permits unavailable=. A cluster that is merely slow must not raise the limit.
 	switch {
 	case errors.Is(err, ratelimit.ErrDiverged):
 		if l.unusableLog.allow() {
@@ -190,12 +186,57 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 	case !errors.Is(err, errNoQuorum):
 		return Decision{}, debitError(err)
 	}
+
 	for i := range checks {
 		checks[i] = charges[i].check(&salt, time.Now())
 		charges[i].wait = max(charges[i].wait-time.Since(start), 0)
 		checks[i].Wait = 0 // a key that is blocked in the replica cannot book there
 	}
 	return l.fallBack(ctx, charges, checks, terms, err)
+}
+
+// admitFromMemory admits a request that this node's allowances cover. That is safe because every debit leaves room for them.
+func (l *Limiter) admitFromMemory(charges []charge, checks []ratelimit.Check) (result ratelimit.Decision, ok bool) {
+	result, ok = l.allowances.Admit(checks)
+	if ok {
+		for _, c := range charges {
+			c.limit.allowedFromMemory.Add(1)
+		}
+	}
+	return result, ok
+}
+
+// refuseFromMemory decides a request that is over its limits in the local replica. A stale replica is safe here, because
+// the result never admits a request under an enforced limit.
+func (l *Limiter) refuseFromMemory(charges []charge, checks []ratelimit.Check) (result ratelimit.Decision, ok bool) {
+	result = l.cluster.Counts.Peek(checks)
+	if !result.Allowed {
+		return result, true
+	}
+
+	// If only shadow limits apply and all are over, a debit would change nothing either.
+	allOver := !slices.ContainsFunc(result.Limits, func(s ratelimit.Status) bool { return !s.Over })
+	allShadow := !slices.ContainsFunc(charges, func(c charge) bool { return !c.limit.Shadow })
+	return result, allOver && allShadow
+}
+
+// debitCluster decides a request through the raft log. The timeout runs from start, or from each op if the request may wait.
+func (l *Limiter) debitCluster(
+	ctx context.Context, checks []ratelimit.Check, terms ratelimit.Terms, start time.Time,
+) (ratelimit.Decision, error) {
+	mayWait := terms.Clock != nil
+	terms.Submit = func(ctx context.Context, submit func(context.Context) error) error {
+		if mayWait {
+			return l.await(ctx, time.Now(), submit)
+		}
+		return l.await(ctx, start, submit)
+	}
+
+	result, err := l.cluster.Counts.Debit(ctx, checks, terms)
+	if err == nil && result.Allowed && terms.TTL == 0 {
+		l.allowances.Debited(checks)
+	}
+	return result, err
 }
 
 // debitError gives an error of ratelimit.Client.Debit its kind.
@@ -243,6 +284,7 @@ func (l *Limiter) await(ctx context.Context, start time.Time, op func(context.Co
 	if without >= fallbackAfter {
 		return errNoQuorum
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	w := &waiter{quorum: l.cluster.Quorum, deadline: start.Add(maxWait), ctx: ctx, cancel: cancel}
@@ -297,12 +339,14 @@ func (l *Limiter) fallBack(
 	for _, c := range charges {
 		c.limit.fallbacks.Add(1)
 	}
+
 	// Look again, because the replica may have advanced while the request waited. This also yields the overrides and
 	// the remainders.
 	seen := l.cluster.Counts.Peek(checks)
 	if !seen.Allowed {
 		return l.conclude(charges, checks, seen, nil)
 	}
+
 	var localCharges []charge
 	var localChecks []ratelimit.Check
 	voters := l.cluster.Quorum.Voters()
@@ -310,9 +354,11 @@ func (l *Limiter) fallBack(
 		if c.limit.Unavailable == Closed && !c.limit.Shadow {
 			return Decision{}, fmt.Errorf("%w: limit %s has unavailable=closed: %w", ErrUnavailable, c.limit.Name, cause)
 		}
+
 		if c.limit.Unavailable != Local {
 			continue
 		}
+
 		check := checks[i]
 		check.Rates = nil
 		check.Plans = nil
@@ -334,21 +380,25 @@ func (l *Limiter) fallBack(
 		localCharges = append(localCharges, c)
 		localChecks = append(localChecks, check)
 	}
+
 	d := Decision{Allowed: true, Remaining: -1}
 	if len(localChecks) > 0 {
 		result, err := l.local.Debit(ctx, localChecks, terms)
 		if err != nil {
 			return Decision{}, debitError(fmt.Errorf("count locally: %w", err))
 		}
+
 		if d, err = l.conclude(localCharges, localChecks, result, l.local); err != nil {
 			return Decision{}, err
 		}
 	}
+
 	for _, c := range charges {
 		if d.Allowed && c.limit.Unavailable != Local {
 			c.limit.allowed.Add(1)
 		}
 	}
+
 	d.Fallback = true
 	return d, nil
 }
@@ -372,6 +422,7 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 			return Decision{}, invalidCost(lim)
 		}
 	}
+
 	d := Decision{Allowed: result.Allowed, charges: charges, statuses: result.Limits, counts: counts, receipt: result.Receipt}
 	d.reservation = result.Reservation
 	d.waited = result.Waited
@@ -405,6 +456,7 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 		}
 		lim.top.record(checks[i].Key, &c.id, s.Over)
 	}
+
 	d.Remaining = -1
 	if r := d.tightest(func(*limit) bool { return true }, true); r != nil {
 		d.Remaining = r.Remaining
@@ -414,8 +466,8 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 
 // needsFinish reports whether finish may have something to do.
 func (d *Decision) needsFinish() bool {
-	return d.receipt != nil && (d.receipt.HoldsSlots() ||
-		slices.ContainsFunc(d.charges, func(c charge) bool { return len(c.limit.RefundOn) > 0 || c.limit.Settle != "" }))
+	correctsCost := func(c charge) bool { return len(c.limit.RefundOn) > 0 || c.limit.Settle != "" }
+	return d.receipt != nil && (d.receipt.HoldsSlots() || slices.ContainsFunc(d.charges, correctsCost))
 }
 
 // finish frees the concurrency slots of an admitted request, and corrects its costs by refund-on= and settle=. If that
@@ -427,9 +479,11 @@ func (l *Limiter) finish(ctx context.Context, d *Decision, outcome *router.Outco
 		costs[i] = l.realCost(&d.charges[i], outcome)
 		changed = changed || costs[i] != d.charges[i].cost
 	}
+
 	if !changed && !d.receipt.HoldsSlots() {
 		return
 	}
+
 	ctx = context.WithoutCancel(ctx)
 	finish := func(ctx context.Context) error { return d.counts.Finish(ctx, d.receipt, costs) }
 	var err error
@@ -441,6 +495,7 @@ func (l *Limiter) finish(ctx context.Context, d *Decision, outcome *router.Outco
 		cancel()
 		_ = finish(canceled)
 	}
+
 	if err != nil {
 		l.log.Debug("failed to free concurrency slots or correct a cost", "err", err)
 	}
@@ -453,13 +508,16 @@ func (l *Limiter) realCost(c *charge, outcome *router.Outcome) int64 {
 	if lim.refunds(status) {
 		return 0
 	}
+
 	if lim.Settle == "" {
 		return c.cost
 	}
+
 	value := outcome.Field(lim.Settle)
 	if cost, err := strconv.ParseUint(value, 10, 63); err == nil || errors.Is(err, strconv.ErrRange) {
 		return int64(cost)
 	}
+
 	if (value != "" || status/100 == 2) && lim.settleLog.allow() {
 		l.log.Warn("response has no valid cost for settle=; the first cost stays charged",
 			"limit", lim.Name, "field", lim.Settle, "value", value)

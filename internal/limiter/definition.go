@@ -93,6 +93,7 @@ func (d *Definition) parse(text string, keys []string) error {
 		case seen[key] && key != "rate":
 			return fmt.Errorf("%s= is given twice", key)
 		}
+
 		seen[key] = true
 		if err := d.set(key, value); err != nil {
 			return fmt.Errorf("%s: %w", key, err)
@@ -187,6 +188,7 @@ func (d *Definition) validate() error {
 	invalid := func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
 	}
+
 	switch {
 	case d.Name == "":
 		return errors.New("name= is required: use name=NAME,rate=N/PERIOD")
@@ -197,6 +199,7 @@ func (d *Definition) validate() error {
 	case d.Settle != "" && !slices.ContainsFunc(d.Rates, func(r ratelimit.Rate) bool { return r.Kind != ratelimit.Concurrency }):
 		return errors.New("settle= needs a rate=, because concurrency= counts requests, not costs")
 	}
+
 	for _, r := range d.Rates {
 		if r.Kind != ratelimit.Concurrency && d.Cost > r.N {
 			return fmt.Errorf("cost=%d exceeds rate=%s, so no request could be admitted", d.Cost, formatRate(r))
@@ -226,10 +229,12 @@ func parseRate(text string) (ratelimit.Rate, error) {
 	if !found {
 		return ratelimit.Rate{}, fmt.Errorf("%q is not N/PERIOD, such as 10/s, 100/5m or 5000/day", text)
 	}
+
 	n, err := parseNumber(count, ratelimit.MaxCount)
 	if err != nil {
 		return ratelimit.Rate{}, err
 	}
+
 	duration := period
 	switch period {
 	case "day":
@@ -239,10 +244,12 @@ func parseRate(text string) (ratelimit.Rate, error) {
 	case "s", "m", "h":
 		duration = "1" + period
 	}
+
 	d, err := time.ParseDuration(duration)
 	if err != nil {
 		return ratelimit.Rate{}, fmt.Errorf("unknown period %q; use s, m, h, day, month, or a duration such as 30s or 24h", period)
 	}
+
 	if d < ratelimit.MinPeriod || d > ratelimit.MaxPeriod || d%time.Millisecond != 0 {
 		return ratelimit.Rate{}, fmt.Errorf("period %q is not a whole number of milliseconds from %v to %dh",
 			period, ratelimit.MinPeriod, ratelimit.MaxPeriod/time.Hour)
@@ -276,6 +283,7 @@ func appendPeriod(b []byte, r ratelimit.Rate) []byte {
 	case ratelimit.Concurrency:
 		return append(b, "concurrency"...)
 	}
+
 	unit := time.Millisecond
 	name := "ms"
 	switch {
@@ -289,6 +297,7 @@ func appendPeriod(b []byte, r ratelimit.Rate) []byte {
 		unit = time.Second
 		name = "s"
 	}
+
 	if r.Period != unit || unit == time.Millisecond {
 		b = strconv.AppendInt(b, int64(r.Period/unit), 10)
 	}
@@ -326,8 +335,10 @@ func splitRates(rates []ratelimit.Rate) (formatted []string, concurrency int64) 
 // refunded, so a limit with refund-on= or settle= has none. Neither does one whose rates depend on the request, or whose
 // constant cost would not fit.
 func (d *Definition) Allowance() int64 {
-	if size := ratelimit.AllowanceSize(d.Rates); d.allowance != "off" && len(d.RefundOn) == 0 && d.Settle == "" && d.PlanFrom == "" &&
-		size >= d.Cost {
+	size := ratelimit.AllowanceSize(d.Rates)
+	costIsFinal := len(d.RefundOn) == 0 && d.Settle == ""
+	eligible := d.allowance != "off" && costIsFinal && d.PlanFrom == ""
+	if eligible && size >= d.Cost {
 		return size
 	}
 	return 0
@@ -343,9 +354,11 @@ func (d Definition) String() string {
 			rates = append(rates, "rate="+formatRate(r))
 		}
 	}
+
 	for _, p := range d.Exempt {
 		exempt = append(exempt, p.String())
 	}
+
 	items := append([]string{"name=" + d.Name}, slices.Sorted(slices.Values(rates))...)
 	escape := strings.NewReplacer(`\`, `\\`, `,`, `\,`)
 	add := func(key string, value, defaultValue any) {
@@ -353,6 +366,7 @@ func (d Definition) String() string {
 			items = append(items, key+"="+escape.Replace(fmt.Sprint(value)))
 		}
 	}
+
 	add("key", d.Key, "")
 	add("cost", d.Cost, int64(1))
 	add("cost", d.CostFrom, "")
@@ -385,6 +399,7 @@ func (d Definition) Summary(nodes, voters int) string {
 	if key == "" {
 		key = "client address"
 	}
+
 	s := fmt.Sprintf("limit %s: %s per %s", d.Name, formatRates(d.Rates), key)
 	switch {
 	case d.Shadow:
@@ -392,6 +407,7 @@ func (d Definition) Summary(nodes, voters int) string {
 	case nodes == 1:
 		return s + "; a single node cannot be partitioned"
 	}
+
 	s += fmt.Sprintf("; worst case during a partition (unavailable=%s): ", d.Unavailable)
 	switch {
 	case d.Unavailable == Closed:
@@ -401,6 +417,7 @@ func (d Definition) Summary(nodes, voters int) string {
 	case nodes == 0:
 		return s + "that, plus that divided by the number of voters on each node and again after each restart"
 	}
+
 	// Every node may admit its share, and the cluster the full rate afterwards, because local counts are not added to its
 	// own. A reload keeps the local counts, but a restart loses them.
 	worst := slices.Clone(d.Rates)

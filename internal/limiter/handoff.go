@@ -37,9 +37,11 @@ func (l *Limiter) resume(r io.Reader) error {
 	if err == nil {
 		err = json.Unmarshal(line, &h)
 	}
+
 	if err != nil {
 		return fmt.Errorf("read limiter state: %w", err)
 	}
+
 	l.localSalt = h.LocalSalt
 	for _, lim := range l.limits {
 		lim.top.restore(h.Refused[lim.Name])

@@ -54,6 +54,7 @@ func (d *Decision) headers() headerValues {
 	if !d.Allowed {
 		b = strconv.AppendInt(b, retryAfter, 10)
 	}
+
 	ends[0] = len(b)
 	b = d.appendDraft(b, true)
 	ends[1] = len(b)
@@ -72,6 +73,7 @@ func (d *Decision) headers() headerValues {
 			b = strconv.AppendInt(b, retryAfter, 10)
 		}
 	}
+
 	ends[5] = len(b)
 	s := string(b)
 	return headerValues{
@@ -93,6 +95,7 @@ func (d *Decision) appendDraft(b []byte, policy bool) []byte {
 		if !lim.sendsDraft() {
 			continue
 		}
+
 		for _, r := range rates {
 			if len(b) > start {
 				b = append(b, ", "...)
@@ -129,22 +132,31 @@ func (d *Decision) tightest(include func(*limit) bool, costsOnly bool) (best *ra
 	bestShadow := false
 	for i := range d.statuses {
 		lim := d.charges[i].limit
-		if !include(lim) || (!d.Allowed && i != d.refuser) || (best != nil && lim.Shadow && !bestShadow) {
+		otherRefused := !d.Allowed && i != d.refuser
+		outranked := best != nil && lim.Shadow && !bestShadow
+		if !include(lim) || otherRefused || outranked {
 			continue
 		}
+
 		for j := range d.statuses[i].Rates {
 			r := &d.statuses[i].Rates[j]
 			if costsOnly && r.Kind == ratelimit.Concurrency && len(d.statuses[i].Rates) > 1 {
 				continue
 			}
-			if best == nil || (bestShadow && !lim.Shadow) || r.Remaining < best.Remaining ||
-				(r.Remaining == best.Remaining && r.Reset > best.Reset) {
+
+			outranks := bestShadow && !lim.Shadow
+			if best == nil || outranks || isTighter(r, best) {
 				best = r
 				bestShadow = lim.Shadow
 			}
 		}
 	}
 	return best
+}
+
+// isTighter reports whether a has a smaller remainder than b, or the same one for longer.
+func isTighter(a, b *ratelimit.RateStatus) bool {
+	return a.Remaining < b.Remaining || (a.Remaining == b.Remaining && a.Reset > b.Reset)
 }
 
 // seconds rounds d up to whole seconds.

@@ -86,6 +86,7 @@ func (l *Limiter) History(ctx context.Context) api.LimitHistory {
 			}
 		}
 	}
+
 	slices.Sort(out.Unreachable)
 	return out
 }

@@ -33,24 +33,30 @@ func (d *Definition) Notices() (notices []string) {
 		notices = append(notices, fmt.Sprintf("key: %q is constant text, the same for all clients; "+
 			"write a variable as in ${HTTP_X_API_KEY}", name))
 	}
+
 	if m := hyphenPattern.FindStringSubmatch(d.Key + d.CostFrom + d.PlanFrom); m != nil {
 		notices = append(notices, fmt.Sprintf("variable names have underscores, not hyphens; write %s", strings.ReplaceAll(m[1], "-", "_")))
 	}
+
 	if m := forgeablePattern.FindStringSubmatch(d.Key); m != nil {
 		notices = append(notices, fmt.Sprintf("key: a client can forge %s to get a new budget; "+
 			"set trusted-proxies and use the default key", m[1]))
 	}
+
 	if m := clientPattern.FindStringSubmatch(d.PlanFrom); m != nil {
 		notices = append(notices, fmt.Sprintf("plan: a client can forge %s to choose its plan, unless a proxy always replaces it; "+
 			"use ${jwt[CLAIM]} or `cohort limit assign`", m[1]))
 	}
+
 	if d.PlanFrom != "" && len(d.Plans) == 0 {
 		notices = append(notices, fmt.Sprintf("plan= has no effect without plans; add limit-plan = %s name=NAME,rate=N/PERIOD", d.Name))
 	}
+
 	if d.allowance == "on" && d.Allowance() == 0 {
 		notices = append(notices, "allowance=on has no effect, because of a small rate, cost=, concurrency=, plan=, "+
 			"settle= or refund-on=; see Allowances in docs/rate-limiting.md")
 	}
+
 	for _, p := range d.Exempt {
 		if p.Bits() == 0 {
 			notices = append(notices, fmt.Sprintf("exempt: %s exempts every client of its address family", p))

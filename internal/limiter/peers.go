@@ -70,6 +70,7 @@ func (l *Limiter) Top(ctx context.Context, name string, n int) (api.LimitTop, er
 			return api.LimitTop{}, err
 		}
 	}
+
 	var top api.LimitTop
 	for _, r := range topMethod.CallAll(ctx, l.host, l.host.Members(), name) {
 		if r.Err != nil {
@@ -77,6 +78,7 @@ func (l *Limiter) Top(ctx context.Context, name string, n int) (api.LimitTop, er
 		}
 		top.Keys = append(top.Keys, r.Value...)
 	}
+
 	slices.Sort(top.Unreachable)
 	top.Keys = mergeTop(top.Keys, n)
 	return top, nil
@@ -97,10 +99,12 @@ func (l *Limiter) compareDefinitions(ctx context.Context) {
 	if len(l.limits) == 0 {
 		return
 	}
+
 	replies := definitionsMethod.CallAll(ctx, l.host, l.host.Members(), host.None{})
 	if ctx.Err() != nil {
 		return
 	}
+
 	for _, lim := range l.limits {
 		ours := lim.withPlans()
 		before := lim.differingNodes()

@@ -29,6 +29,7 @@ func (d *Definition) AddPlan(text string) error {
 	if err := p.parse(text, []string{"name", "rate", "concurrency"}); err != nil || d.isPlaceholder() {
 		return err
 	}
+
 	periods := func(rates []ratelimit.Rate) (names []string) {
 		for _, r := range rates {
 			if r.Kind != ratelimit.Concurrency {
@@ -37,6 +38,7 @@ func (d *Definition) AddPlan(text string) error {
 		}
 		return slices.Sorted(slices.Values(names))
 	}
+
 	p.Cost = d.Cost
 	switch err := p.validate(); {
 	case err != nil:
@@ -49,6 +51,7 @@ func (d *Definition) AddPlan(text string) error {
 	case len(d.Plans) == ratelimit.MaxPlans:
 		return fmt.Errorf("a limit can have at most %d plans", ratelimit.MaxPlans)
 	}
+
 	d.Plans = append(d.Plans, Plan{p.Name, ratelimit.WithOverride(d.Rates, p.Rates)})
 	return ratelimit.ValidateRates(d.plan(p.Name))
 }
@@ -77,9 +80,11 @@ func (l *Limiter) Assign(ctx context.Context, name string, assignments []api.Lim
 	if err != nil {
 		return err
 	}
+
 	if len(assignments) == 0 || len(assignments) > api.MaxImportBatch {
 		return fmt.Errorf("%w: an import needs 1 to %d assignments", ErrInvalid, api.MaxImportBatch)
 	}
+
 	ids := make([]identity, len(assignments))
 	for i, a := range assignments {
 		ids[i], _, err = lim.resolve(a.LimitKey)
@@ -92,9 +97,11 @@ func (l *Limiter) Assign(ctx context.Context, name string, assignments []api.Lim
 			return err
 		}
 	}
+
 	if dryRun {
 		return nil
 	}
+
 	return l.update(ctx, "assign", name, ids, func(ctx context.Context, settings []ratelimit.Setting) error {
 		for i, a := range assignments {
 			settings[i].Plan = a.Plan
@@ -141,9 +148,11 @@ func (l *Limiter) Keys(ctx context.Context, name, after string) (api.LimitKeyPag
 	if err == nil && after != "" {
 		start, err = parseID(after)
 	}
+
 	if err != nil {
 		return api.LimitKeyPage{}, err
 	}
+
 	l.cluster.Counts.CatchUp(ctx)
 	page := api.LimitKeyPage{Keys: []api.LimitKeyState{}}
 	now := time.Now()

@@ -50,6 +50,7 @@ func (d *Decision) prepareRefusal(h http.Header, req *http.Request, status int) 
 	default:
 		body = "Too Many Requests: " + message + "\n"
 	}
+
 	h["Content-Type"] = []string{kind}
 	h["Content-Length"] = []string{strconv.Itoa(len(body))}
 	return body

@@ -58,6 +58,7 @@ func (s *summary) record(key ratelimit.Key, id *identity, refused bool) {
 	b := s.bucket(key)
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for i := range b.refused {
 		switch slot := &b.refused[i]; {
 		case slot.Refused == 0 || slot.Key != key:
@@ -70,15 +71,18 @@ func (s *summary) record(key ratelimit.Key, id *identity, refused bool) {
 			return
 		}
 	}
+
 	slot := b.busySlot(key, id)
 	if slot == nil {
 		slot = &busySlot{} // the key can still take a free slot among the refused keys
 	}
+
 	slot.weight++
 	if !refused {
 		slot.allowed++
 		return
 	}
+
 	slot.refused++
 	if least := b.leastRefused(); slot.refused > least.Refused {
 		*least = refusedSlot{Key: key, Label: id.label().format(key), Allowed: slot.allowed, Refused: slot.refused, Last: time.Now()}
@@ -95,10 +99,12 @@ func (b *summaryBucket) busySlot(key ratelimit.Key, id *identity) (free *busySlo
 			return slot
 		}
 	}
+
 	if free != nil {
 		*free = busySlot{key: key, label: id.label()}
 		return free
 	}
+
 	for i := range b.busy {
 		b.busy[i].weight--
 	}
@@ -169,6 +175,7 @@ func (s *summary) appendKeys(keys []api.LimitTopKey, limit string) []api.LimitTo
 			Refused: slot.refused,
 		})
 	}
+
 	for _, slot := range refused {
 		keys = append(keys, api.LimitTopKey{
 			Limit:   limit,
@@ -191,9 +198,11 @@ func mergeTop(keys []api.LimitTopKey, n int) []api.LimitTopKey {
 			merged[i].Refused += k.Refused
 			continue
 		}
+
 		index[[2]string{k.Limit, k.Key}] = len(merged)
 		merged = append(merged, k)
 	}
+
 	slices.SortFunc(merged, func(a, b api.LimitTopKey) int {
 		return cmp.Or(cmp.Compare(b.Refused, a.Refused), cmp.Compare(b.Allowed, a.Allowed), cmp.Compare(a.Limit, b.Limit),
 			cmp.Compare(a.Key, b.Key))
