@@ -140,8 +140,9 @@ func (es entries) inherit(rates []Rate, at time.Duration) entries {
 		}
 
 		i := slices.IndexFunc(es, func(e entry) bool {
-			return e.series.kind() == Window && e.latest()+r.Period > at &&
-				!slices.ContainsFunc(rates, func(r Rate) bool { return r.Period == e.series.period() })
+			stillCounts := e.series.kind() == Window && e.latest()+r.Period > at
+			usesSeries := func(other Rate) bool { return other.Period == e.series.period() }
+			return stillCounts && !slices.ContainsFunc(rates, usesSeries)
 		})
 		if i < 0 {
 			continue

@@ -89,11 +89,20 @@ func (h *holder) reserved(r Rate, override []Rate, at time.Duration, cal calenda
 		return 0
 	case end > at:
 		return h.allowance(override)
-	case r.Kind == Window && end+r.Period > at, r.Kind != Window && cal.left(newSeries(r.Kind, h.leaseEnd.end(r.Kind))) > 0:
+	case h.stillCounts(r, end, at, cal):
+		// The holder is lost, but it may have used its whole allowance up to the end of its lease.
 		// The bound has an effect only if N was lowered since. A lost holder could otherwise block every key.
 		return min(h.allowance(override), r.N/shortDivisor)
 	}
 	return 0
+}
+
+// stillCounts reports whether an admission at end, the end of the holder's lease, counts in the rate r at the time at.
+func (h *holder) stillCounts(r Rate, end, at time.Duration, cal calendar) bool {
+	if r.Kind == Window {
+		return end+r.Period > at
+	}
+	return cal.left(newSeries(r.Kind, h.leaseEnd.end(r.Kind))) > 0
 }
 
 // renew extends the holder's lease. cal and leaseEnd are its wall clock now and at the end of the lease.

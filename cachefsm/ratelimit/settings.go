@@ -213,7 +213,8 @@ func (ss *settings) rates(key Key, configured []Rate, plans Plans) (rates, overr
 		configured = plan
 	}
 
-	if rates = configured; override != nil {
+	rates = configured
+	if override != nil {
 		rates = WithOverride(configured, override)
 		rates = rates[:min(len(rates), MaxRates)]
 	}

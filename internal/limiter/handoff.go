@@ -37,7 +37,6 @@ func (l *Limiter) resume(r io.Reader) error {
 	if err == nil {
 		err = json.Unmarshal(line, &h)
 	}
-
 	if err != nil {
 		return fmt.Errorf("read limiter state: %w", err)
 	}
