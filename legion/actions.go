@@ -19,6 +19,7 @@ func (l *Legion) executeActions(actions []lease.Action) {
 	if now := h.Snapshot(); now == nil || l.lease.Load() == nil || *now != *l.lease.Load() {
 		l.lease.Store(now)
 	}
+
 	for _, a := range actions {
 		switch a.Kind {
 		case lease.DoRenew:
@@ -141,12 +142,14 @@ func (l *Legion) startWorkload(a lease.Action, n lord.LeaseTiming) {
 	r := &l.run
 	ticket, err := NewTicket(l.cfg.Name, l.deps.ID, l.deps.Incarnation, a.Epoch).Seal(l.deps.TicketKey)
 	if err != nil {
-		l.log.Error("failed to create release ticket; failover after a crash will wait for lease expiry", "err", err) // only slows down failover if this process dies
+		l.log.Error("failed to create release ticket; failover after a crash will wait for lease expiry", "err", err)
 	}
+
 	c := lease.WorkloadSpec{
 		Legion: l.cfg.Name, Node: l.deps.ID, Epoch: a.Epoch, Timing: n, Since: a.LeaseStart,
 		LordHooks: l.cfg.Lord, UnlordHooks: l.cfg.Unlord, HookTimeout: l.cfg.HookTimeout, Ticket: ticket,
 	}
+
 	r.wg.Go(func() {
 		w, err := l.newWorkload(c)
 		l.post(func(now clock.Reading) {
@@ -181,6 +184,7 @@ func (l *Legion) watchWorkload(epoch uint64, w lease.Workload) {
 	case <-r.abandoned:
 		return
 	}
+
 	select {
 	case <-w.Down():
 		l.post(func(now clock.Reading) {
@@ -199,6 +203,7 @@ func (l *Legion) recordProposal(p proposal, res op.Result, err error) {
 		l.log.Debug("lease command failed", "command", p.kind, "node", p.node, "code", res.Code, "err", err)
 		return
 	}
+
 	switch p.kind {
 	case "grant":
 		l.stats.grants.Add(1)
@@ -209,6 +214,7 @@ func (l *Legion) recordProposal(p proposal, res op.Result, err error) {
 	case "revoke":
 		l.stats.revokes.Add(1)
 	}
+
 	name := p.node
 	if m, ok := l.View().Member(p.node); ok && m.Name != "" {
 		name = m.Name

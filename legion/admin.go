@@ -103,17 +103,20 @@ func (a Admin) StepDown(ctx context.Context, name, to string) error {
 	if err != nil {
 		return err
 	}
+
 	id := ""
 	for _, m := range a.Host.LiveMembers() {
 		if to != "" && (m.Name == to || m.ID == to) {
 			id = m.ID
 		}
 	}
+
 	l := operator.Member
 	view := &View{}
 	if l != nil {
 		view = l.View()
 	}
+
 	switch external, externalIsLord := view.ExternalLord(); {
 	case externalIsLord:
 		return api.Errorf(api.Conflict, "the lord of %s is %s, which is not a node of this cluster; step down there, or stop it",
@@ -125,6 +128,7 @@ func (a Admin) StepDown(ctx context.Context, name, to string) error {
 	default:
 		err = operator.StepDown(ctx, id)
 	}
+
 	switch other, moved := errors.AsType[*OtherLordError](err); {
 	case moved:
 		return api.Errorf(api.Conflict, "the lord of %s stepped down, but %s did not take over; %s is lord now",
@@ -184,10 +188,12 @@ func (a Admin) Status(l *Legion) api.Legion {
 		Votes: v.Votes, Quorum: v.Quorum, Unhealthy: v.Unhealthy(), Members: []api.LegionMember{},
 		Stopped: maintenance.Stopped, Paused: maintenance.Paused,
 	}
+
 	out.Lord, out.Epoch, out.Reason = a.Lord(l, v)
 	if out.Lord != "" {
 		out.Lord = a.Host.Name(out.Lord)
 	}
+
 	for _, m := range v.Members {
 		vote := ""
 		if m.Vote != "" {
@@ -234,6 +240,7 @@ func (a Admin) addGateStatus(out *api.Legion, v *View) {
 			out.Members[i].Lord = false
 		}
 	}
+
 	for _, m := range v.Gate.Members {
 		out.Members = append(out.Members, api.LegionMember{
 			Node: m.Name, Valor: m.Valor, Lord: m.Lord, Arbiter: m.Valor == 0, Vote: m.Vote, Scroll: m.Scroll, External: true,
@@ -250,11 +257,13 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 	if v.Blocked {
 		return "", v.Epoch, fmt.Sprintf("on %s, %v", a.Host.Name(v.Lord), ErrBlocked)
 	}
+
 	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
 	// and still announces that it is lord.
 	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (l.deps.Control.Leader() != "" || (m.Alive && m.Lord)) {
 		return v.Lord, v.Epoch, ""
 	}
+
 	switch reason = a.Blocked(); {
 	case reason != "":
 	case l.Maintenance().Stopped:

@@ -90,6 +90,7 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	if len(b) < announceSize {
 		return announcement{}, false
 	}
+
 	a.valor = binary.BigEndian.Uint32(b)
 	a.flags = announcementFlags(b[4])
 	a.vote = nodeUUID(b[5:21])
@@ -114,6 +115,7 @@ func decodeAnnouncement(b []byte) (a announcement, ok bool) {
 	if a.scrollLen > maxScroll || reasonLen > maxHealthReason || reasonLen > len(rest) {
 		return announcement{}, false
 	}
+
 	a.health.Reason = strings.ToValidUTF8(string(rest[:reasonLen]), "")
 	return a, true
 }

@@ -58,6 +58,7 @@ func (l *Legion) readCommittedLease() {
 		r.changes.target = &lord.State{}
 		return
 	}
+
 	r.wg.Go(func() {
 		for {
 			if s, err := l.deps.CommittedState(r.workCtx); err == nil {
@@ -79,6 +80,7 @@ func (l *Legion) reportLord(s lord.State, v *View) {
 	if !changed && !first {
 		return
 	}
+
 	name := v.Lord
 	if m, ok := v.Member(v.Lord); ok && m.Name != "" {
 		name = m.Name

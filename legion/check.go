@@ -66,6 +66,7 @@ func (c Config) checkFields() error {
 			errs = append(errs, fmt.Errorf("legion %s: "+format, append([]any{c.Name}, args...)...))
 		}
 	}
+
 	must(c.Name != "" && len(c.Name) <= 255, "name must be 1 to 255 bytes long")
 	must(c.Valor >= 0 && c.Valor <= maxValor, "valor %d is not between 0 and %d", c.Valor, maxValor)
 	must(c.Quorum >= 0, "quorum %d is negative", c.Quorum)
@@ -85,6 +86,7 @@ func checkTiming(n lord.LeaseTiming, raft RaftTimeouts) error {
 			errs = append(errs, fmt.Errorf("lease: "+format, args...))
 		}
 	}
+
 	reelection := raft.ReelectionTime()
 	must(n.MaxDrift > 0 && n.MaxDrift <= 0.1, "clock rate error %g is not between 0 and 0.1", n.MaxDrift)
 	must(n.Stall+n.Reap <= n.Kill,

@@ -43,6 +43,7 @@ func elect(legion string, members []Member, self string, b exclusions) (best str
 	if first == nil {
 		return "", 0
 	}
+
 	for _, m := range members {
 		if m.live() && (m.ID == self || m.Vote == first.ID) {
 			votes++

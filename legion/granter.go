@@ -88,6 +88,7 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 	case now.MaxSince(g.observedAt) > maxObservationGap:
 		clear(g.eligibleSince)
 	}
+
 	g.observedAt = now
 	g.trackState(now, s)
 	b := g.computeExclusions(now, s)
@@ -95,6 +96,7 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 	g.members = members
 	g.best, g.votes = elect(g.legion, members, self, b)
 	g.trackQuorum(now)
+
 	// A node without a quorum still sees itself as eligible. That time must not count if it becomes the proposer.
 	quorate := g.hasQuorum()
 	g.losses.observe(now, members, self, b, quorate)
@@ -105,6 +107,7 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 			g.eligibleSince[m.ID] = now
 		}
 	}
+
 	for id := range g.eligibleSince {
 		if _, ok := findMember(members, id); !ok {
 			delete(g.eligibleSince, id)
@@ -115,20 +118,24 @@ func (g *granter) observe(now clock.Reading, s lord.State, members []Member, sel
 // trackState records when this node first saw each change of the replicated lease state.
 func (g *granter) trackState(now clock.Reading, s lord.State) {
 	g.timer.Observe(now, s)
-	if g.stateSeen && s.VacancyIndex != g.vacancy && (s.Reason == lord.Missed || s.Reason == lord.Declined) {
+	offerFailed := s.Reason == lord.Missed || s.Reason == lord.Declined
+	if g.stateSeen && s.VacancyIndex != g.vacancy && offerFailed {
 		g.missed[s.Holder] = now
 	}
+
 	g.vacancy = s.VacancyIndex
 	for id, at := range g.missed {
 		if now.MinSince(at) >= missedOfferBackoff {
 			delete(g.missed, id)
 		}
 	}
+
 	for id, count := range s.Suspended {
 		if f, ok := g.failures[id]; !ok || f.count != count {
 			g.failures[id] = hookFailure{count, now}
 		}
 	}
+
 	for id := range g.failures {
 		if _, ok := s.Suspended[id]; !ok {
 			delete(g.failures, id)
@@ -249,6 +256,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 		}
 		return proposal{cmd: lord.Handover(s.Legion, s.Epoch, to), kind: "handover", node: to, reason: string(cause)}, true
 	}
+
 	wait := g.jobWait
 	g.jobWait = jobWait{} // it continues only while a preemption is due
 	holder, ok := findMember(g.members, s.Holder)
@@ -267,6 +275,7 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 	case holder.SteppedDown:
 		return handover(g.candidate, history.StepDown)
 	}
+
 	best, _ := findMember(g.members, g.candidate)
 	since, ok := g.eligibleSince[g.candidate]
 	// A node that has just started may not have caught up with the log. It would miss the offer, and the current lord
@@ -291,12 +300,13 @@ func (g *granter) decideHandover(now clock.Reading, s lord.State) (proposal, boo
 			return handover(g.candidate, history.Preemption)
 		}
 		// The state machine checks again, because a job may start before the command commits.
-		return proposal{
+		p := proposal{
 			cmd:    lord.Preempt(s.Legion, s.Epoch, g.candidate),
 			kind:   "handover",
 			node:   g.candidate,
 			reason: string(history.Preemption),
-		}, !g.jobsRunning(s.Epoch)
+		}
+		return p, !g.jobsRunning(s.Epoch)
 	}
 	return proposal{}, false
 }

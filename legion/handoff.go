@@ -89,6 +89,7 @@ func (l *Legion) saveHandoff() {
 	if k := r.standing; k.timed.Active {
 		out.HoldDown = &TimedHoldDown{Count: k.timed.Count, Epoch: k.timed.Epoch, Since: k.since}
 	}
+
 	out.ExternalLord = r.externalLord
 	out.Unlord = r.standing.unlord
 	out.Lord = r.changes.known
@@ -96,10 +97,12 @@ func (l *Legion) saveHandoff() {
 	for id := range r.present {
 		out.Present = append(out.Present, id)
 	}
+
 	slices.Sort(out.Present)
 	for _, n := range l.memberSet.latest {
 		out.Announcements = append(out.Announcements, ReceivedAnnouncement{n.receivedAt, n.sealed})
 	}
+
 	slices.SortFunc(out.Announcements, func(a, b ReceivedAnnouncement) int { return slices.Compare(a.Sealed, b.Sealed) })
 	l.handoff.Store(out)
 }
@@ -123,9 +126,11 @@ func (l *Legion) resume(from *Handoff) {
 		r.standing.timed = lord.HoldDown{Count: h.Count, Epoch: h.Epoch, Active: true}
 		r.standing.since = h.Since
 	}
+
 	for _, id := range from.Present {
 		r.present[id] = "" // the next reconcile fills in the name
 	}
+
 	now := l.deps.Clock.Now()
 	r.changes.known = from.Lord
 	r.externalLord = from.ExternalLord
@@ -147,6 +152,7 @@ func (l *Legion) resume(from *Handoff) {
 		actions = r.holder.StopGracefully(lord.Planned, detailReconfigured, actions)
 		r.standing.reconfigured = from.Epoch
 	}
+
 	l.executeActions(actions)
 	if r.holder.Phase() == lease.Lord {
 		r.renewalGapStart = &from.LeaseStart

@@ -195,23 +195,28 @@ func New(cfg Config, deps Deps) (*Legion, error) {
 	if err := cfg.checkFields(); err != nil {
 		return nil, err
 	}
+
 	id, err := parseUUID(deps.ID)
 	if err != nil {
 		return nil, err
 	}
+
 	keys, err := acceptedKeys(cfg, deps.ClusterKeys)
 	if err != nil {
 		return nil, err
 	}
+
 	l := &Legion{
 		cfg: cfg, deps: deps, id: id, log: deps.Log.With("legion", cfg.Name), legionID: keys[0].id,
 		memberSet: newMemberSet(id, keys...), sealer: newSealer(keys[0], id, deps.Incarnation),
 		valor: cfg.Valor, changed: make(chan struct{}), wakeCh: make(chan struct{}, 1),
 	}
+
 	l.hooks = newHookQueue(cfg.HookTimeout, deps.Hook, l.hookFailed)
 	if deps.Resume != nil {
 		l.restoreMembers(deps.Resume)
 	}
+
 	l.view.Store(&View{Legion: cfg.Name, Self: deps.ID, Quorum: cfg.Quorum})
 	return l, nil
 }
@@ -328,6 +333,7 @@ func (l *Legion) StepDownTemporarily(ctx context.Context) error {
 	if v.successor == "" && !v.Gate.HasCandidate() {
 		return ErrNoSuccessor
 	}
+
 	now := l.deps.Clock.Now()
 	l.mu.Lock()
 	l.steppedDown = true

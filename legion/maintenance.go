@@ -53,10 +53,12 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 		return api.Errorf(api.Conflict, "cannot %s legion %s: it uses uWSGI's protocol, whose members would elect a lord regardless",
 			action, name)
 	}
+
 	seq, err := a.commitMaintenance(ctx, o, action)
 	if err != nil {
 		return host.QuorumError(err)
 	}
+
 	var timer lease.Timer
 	for {
 		applied := o.Control.Applied()

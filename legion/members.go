@@ -80,6 +80,7 @@ func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 	if len(msg) >= headerSize && nodeUUID(msg[9:25]) == r.self {
 		return r.self, false // this node's own announcement, echoed by gossip
 	}
+
 	o, status := r.opener.open(msg)
 	switch status {
 	case openForeign:
@@ -96,11 +97,13 @@ func (r *memberSet) merge(msg []byte, now clock.Reading) (sender nodeUUID, isNew
 	if status != openOK {
 		return o.node, false
 	}
+
 	a, ok := decodeAnnouncement(o.plaintext)
 	if !ok {
 		r.rejected.Malformed++
 		return o.node, false
 	}
+
 	r.latest[o.node] = &latestAnnouncement{
 		announcement: a,
 		incarnation:  o.incarnation,
@@ -144,6 +147,7 @@ func (r *memberSet) members(now clock.Reading, interval time.Duration, peers []h
 		}
 		out = append(out, m)
 	}
+
 	sortMembers(out)
 	return out
 }
@@ -191,6 +195,7 @@ func (r *memberSet) missingScrolls(now clock.Reading, interval time.Duration) ma
 			out[n.scrollDigest] = id.String()
 		}
 	}
+
 	for d := range r.scrolls {
 		if !used[d] {
 			delete(r.scrolls, d)

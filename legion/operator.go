@@ -50,6 +50,7 @@ func (o Operator) StepDown(ctx context.Context, to string) error {
 	if err := o.commit(ctx, lord.Prefer(o.Legion, from.Epoch, target)); err != nil {
 		return err
 	}
+
 	// The local replica may apply the command late, or apply it together with the lord's withdrawal of it.
 	lagging, cancel := context.WithTimeout(ctx, replicaLag)
 	defer cancel()

@@ -39,16 +39,19 @@ func (c *lossCounter) observe(now clock.Reading, members []Member, self string, 
 	if !quorate && !c.noQuorum {
 		c.quorumEnded = now
 	}
+
 	c.noQuorum = !quorate
 	c.cutOff = !quorate && now.MinSince(c.quorumEnded) >= cutOffAfter
 	isPresent := func(m Member) bool {
 		return m.live() && !b.isDead(m) && !m.Health.CheckFailing && (m.ID != self || !c.cutOff)
 	}
+
 	for _, m := range members {
 		if c.members[m.ID] == nil && isPresent(m) {
 			c.members[m.ID] = &lossRecord{present: true, since: now}
 		}
 	}
+
 	rediscovering := c.resumedAt != nil && now.MinSince(*c.resumedAt) < rediscoveryTime
 	for id, r := range c.members {
 		m, _ := findMember(members, id)

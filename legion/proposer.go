@@ -24,6 +24,7 @@ func (v *View) ShouldPropose(self string, isLeader bool, leader host.Member) boo
 	if !v.Quorate() {
 		return v.Lord == self
 	}
+
 	for _, m := range v.Members { // sorted by ID
 		if m.Alive && m.Fresh {
 			return m.ID == self

@@ -50,6 +50,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	if l.deps.SweptFailure != nil {
 		r.standing.unlord = l.deps.SweptFailure()
 	}
+
 	r.present = map[string]string{}
 	r.wg.Go(func() { l.hooks.serve(context.WithoutCancel(ctx)) })
 	l.readCommittedLease()
@@ -58,6 +59,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	} else {
 		l.queueHooks("setup", l.cfg.Setup)
 	}
+
 	ready()
 	err := l.loop(ctx)
 	if l.handoffRequested.Load() {
@@ -65,6 +67,7 @@ func (l *Legion) Run(ctx context.Context, ready func()) error {
 	} else {
 		l.queueHooks("death", l.cfg.Death)
 	}
+
 	l.hooks.close()
 	close(r.abandoned)
 	cancel() // cancels renewals and proposals; hooks have their own timeout
@@ -131,8 +134,8 @@ func (l *Legion) shutdownComplete(now clock.Reading) bool {
 	}
 	v := l.View()
 	successor, _ := v.Member(v.successor) // its gate cannot open before this node has left
-	return !l.deps.Control.Leading() || v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant ||
-		now.MaxSince(l.run.releasedAt) > lease.ReleaseWait
+	nothingToGrant := v.successor == "" || successor.GateClosed || v.Phase != lord.Vacant
+	return !l.deps.Control.Leading() || nothingToGrant || now.MaxSince(l.run.releasedAt) > lease.ReleaseWait
 }
 
 // shutdownTimeout returns the maximum duration of a shutdown. It covers a graceful stop, the expiry of the lease, a
@@ -152,6 +155,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	l.mu.Unlock()
 	s := l.deps.State(l.cfg.Name)
 	s.Maintenance = l.Maintenance()
+
 	// Read the clock after the state. The process may be paused between any two lines, and a renewal must not be timed
 	// from before it was applied (R6).
 	now = l.deps.Clock.Now()
@@ -159,6 +163,7 @@ func (l *Legion) reconcile() (now clock.Reading, wait time.Duration) {
 	for _, event := range events {
 		event(now)
 	}
+
 	members, w := l.membersAndIntent(now, s)
 	w.Block = l.cfg.blocks() && !r.shuttingDown
 	w.UnlordFailed = l.pollUnlord()
@@ -194,22 +199,26 @@ func (l *Legion) membersAndIntent(now clock.Reading, s lord.State) ([]Member, le
 	if h := l.run.holder; h.Phase() == lease.Lord {
 		epoch = h.Epoch()
 	}
+
 	health := l.health(epoch)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.steppedDown && l.stepDownEnded(now) {
 		l.steppedDown = false
 	}
+
 	draining := l.draining || l.run.shuttingDown
 	w := lease.Intent{
 		Decline: draining || l.run.handingOff,
 		Quit:    l.run.shuttingDown || (l.draining && now.MaxSince(l.drainingSince) >= drainTimeout),
 	}
+
 	self := Member{
 		ID: l.deps.ID, Name: l.deps.Name, Incarnation: l.deps.Incarnation, Valor: l.valor, Draining: draining, SteppedDown: l.steppedDown,
 		Suspended: l.run.granter.excluded.suspended[l.deps.ID], Lord: l.run.holder.Phase() == lease.Lord,
 		Vote: l.run.granter.best, Epoch: s.Epoch, Scroll: l.cfg.Scroll, Alive: true, Fresh: true, LastSeen: now,
 	}
+
 	self.Health = health
 	self.GateClosed = l.gateClosed()
 	l.run.standing.observe(now, s, &self)
@@ -227,6 +236,7 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 		valor: uint32(self.Valor), epoch: s.Epoch, viewHash: viewHash(members), scrollVersion: 1,
 		scrollLen: uint32(len(self.Scroll)), scrollDigest: hashScroll(self.Scroll), health: self.Health, gateClosed: self.GateClosed,
 	}
+
 	for f, on := range map[announcementFlags]bool{
 		flagDraining: self.Draining, flagSuspended: self.Suspended, flagSteppedDown: self.SteppedDown, flagLord: self.Lord,
 		flagHeldDown: self.HeldDown, flagWasHeldDown: self.WasHeldDown, flagPreferred: self.Preferred,
@@ -235,10 +245,12 @@ func (l *Legion) announceIfDue(now clock.Reading, s lord.State, members []Member
 			a.flags |= f
 		}
 	}
+
 	a.vote, _ = parseUUID(r.granter.best)
 	if len(self.Scroll) <= maxInlineScroll {
 		a.scroll = []byte(self.Scroll)
 	}
+
 	ago := now.MaxSince(r.announcedAt)
 	if !r.announced || ago >= l.cfg.AnnounceInterval || (l.announcementChanged(a) && ago >= minAnnounceGap) {
 		a.leaseLeft = l.lease.Load().ValidFor(now)
@@ -290,9 +302,12 @@ func (l *Legion) announceLeaving(now clock.Reading) {
 // proposal is in flight.
 func (l *Legion) propose(now clock.Reading, s lord.State) {
 	r := &l.run
-	if r.proposing || !l.deps.Control.Leading() || (r.proposalFailed && now.MaxSince(r.proposalFailedAt) < proposeRetry) {
+	backingOff := r.proposalFailed && now.MaxSince(r.proposalFailedAt) < proposeRetry
+	if r.proposing || !l.deps.Control.Leading() || backingOff {
 		return
 	}
+
+	// s may be stale. Each command names the epoch or vacancy that it was decided for, and is refused in any other.
 	p, ok := r.granter.decide(now, s)
 	if !ok {
 		return
@@ -300,6 +315,7 @@ func (l *Legion) propose(now clock.Reading, s lord.State) {
 	if p.kind == "handover" {
 		p.cmd = lord.WithCause(p.cmd, p.reason)
 	}
+
 	r.proposing = true
 	r.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(r.workCtx, proposeTimeout)

@@ -59,6 +59,7 @@ func (l *Legion) fetchScrolls(now clock.Reading) {
 	if l.deps.Fetch == nil || r.fetching || now.MaxSince(r.fetchedAt) < scrollFetchInterval {
 		return
 	}
+
 	l.mu.Lock()
 	missing := l.memberSet.missingScrolls(now, l.cfg.AnnounceInterval)
 	l.mu.Unlock()

@@ -176,11 +176,13 @@ func (o *announcementOpener) open(msg []byte) (openedMessage, openStatus) {
 	if len(msg) < headerSize+macSize || len(msg) > maxSealedSize || msg[0] != sealVersion {
 		return openedMessage{}, openMalformed
 	}
+
 	id := [8]byte(msg[1:9])
 	secret, ok := o.keysFor(id)
 	if !ok {
 		return openedMessage{}, openForeign
 	}
+
 	node := nodeUUID(msg[9:25])
 	incarnation := binary.BigEndian.Uint64(msg[25:])
 	seq := uint48(msg[33:])
@@ -191,6 +193,7 @@ func (o *announcementOpener) open(msg []byte) (openedMessage, openStatus) {
 	} else {
 		keys = secret.derive(msg[1:33])
 	}
+
 	end := len(msg) - macSize
 	if !hmac.Equal(keys.sum(msg[:end]), msg[end:]) {
 		return openedMessage{}, openBadMAC
@@ -205,6 +208,7 @@ func (o *announcementOpener) open(msg []byte) (openedMessage, openStatus) {
 			return openedMessage{}, openDuplicate
 		}
 	}
+
 	o.peers[node] = &senderState{incarnation: incarnation, seq: seq, legionID: id, keys: keys}
 	plaintext := append([]byte(nil), msg[headerSize:end]...)
 	keys.crypt(plaintext, msg[33:39])

@@ -89,6 +89,7 @@ func (c *SecretChecker) check(ctx context.Context, p *checkedPeer) {
 	if err != nil {
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name, ours := range c.Keys {

@@ -64,12 +64,14 @@ func (k *standingKeeper) observe(now clock.Reading, s lord.State, self *Member) 
 		k.healthy = healthy
 		k.healthySince = now
 	}
+
 	// A held-down lord hands over if its daemons fail, which legion-failover = no forbids.
 	exempt := !k.failover && self.Lord && !self.Health.CheckFailing
 	self.HeldDown = !exempt && h.Active && now.MinSince(k.since) < doubled(k.first, k.limit, h.Count)
 	self.WasHeldDown = h.Count > 0
 	behind := s.Epoch < k.reconfigured // the replica is replaying the log, and the election does not wait for it
-	self.Preferred = behind || s.Preferred() == self.ID || (s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured)
+	restarting := s.Preferred() == "" && s.Epoch > 0 && s.Epoch == k.reconfigured
+	self.Preferred = behind || s.Preferred() == self.ID || restarting
 	switch {
 	case s.Preferred() == "" || s.Holder != self.ID:
 		k.fallback = ""
@@ -98,6 +100,7 @@ func (k *standingKeeper) decide(now clock.Reading, s lord.State, self Member, g 
 	case s.Preferred() == lord.AnyMember:
 		return lord.Prefer(s.Legion, s.Epoch, cmp.Or(g.healthySuccessor(self.ID), k.fallback))
 	}
+
 	// Withdraw a choice that has lapsed or cannot be met. It would otherwise take effect at some later time.
 	if m, ok := findMember(g.members, s.Preferred()); !ok || !g.excluded.eligible(m) || m.ranksLast() {
 		return lord.Prefer(s.Legion, s.Epoch, k.fallback)
@@ -111,11 +114,13 @@ func (l *Legion) updateStanding(now clock.Reading, s lord.State, members []Membe
 	if r.updatingStanding || now.MaxSince(r.standingUpdatedAt) < proposeRetry {
 		return
 	}
+
 	self, _ := findMember(members, l.deps.ID)
 	cmd := r.standing.decide(now, s, self, r.granter)
 	if cmd == nil {
 		return
 	}
+
 	r.updatingStanding = true
 	r.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(r.workCtx, proposeTimeout)

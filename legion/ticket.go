@@ -100,12 +100,14 @@ func parseTicket(b []byte) (t ReleaseTicket, ok bool) {
 	if len(b) == 0 || b[0] != ticketVersion {
 		return t, false
 	}
+
 	b = b[1:]
 	t.Legion = text()
 	t.Node = text()
 	if len(b) != 8+8+len(t.Random) {
 		return t, false
 	}
+
 	t.Incarnation = binary.BigEndian.Uint64(b)
 	t.Epoch = binary.BigEndian.Uint64(b[8:])
 	copy(t.Random[:], b[16:])

@@ -74,6 +74,7 @@ func (t *TicketHandler) Handle(payload []byte) []byte {
 		// lease, so that a stolen ticket cannot depose a live lord.
 		return []byte{TicketRetry}
 	}
+
 	t.mu.Lock()
 	p, ok := t.pending[k]
 	if !ok && len(t.pending) >= maxPendingTickets {
@@ -92,6 +93,7 @@ func (t *TicketHandler) Handle(payload []byte) []byte {
 		<-p.done
 		return []byte{p.reply}
 	}
+
 	p.reply = t.propose(k)
 	t.mu.Lock()
 	delete(t.pending, k)
@@ -144,6 +146,7 @@ func (t *TicketHandler) campaignIfLeaderDead(ctx context.Context, k ReleaseTicke
 	if !leads() {
 		return
 	}
+
 	wait := time.NewTimer(time.Duration(t.Rank()) * campaignStagger)
 	defer wait.Stop()
 	select {

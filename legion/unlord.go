@@ -30,6 +30,7 @@ func (l *Legion) pollUnlord() bool {
 	if !ok {
 		return false
 	}
+
 	k := &l.run.standing
 	latest := lord.UnlordResult{Epoch: l.run.holder.Epoch(), Failure: w.UnlordFailure()}
 	switch {

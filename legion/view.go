@@ -81,6 +81,7 @@ func (l *Legion) publishView(now clock.Reading, s lord.State, members []Member) 
 	if m, ok := v.ExternalLord(); ok {
 		v.Scroll = m.Scroll
 	}
+
 	others := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.ID == l.deps.ID })
 	v.successor, _ = elect(g.legion, others, "", g.excluded)
 	hasSuccessor := g.healthySuccessor(l.deps.ID) != ""
@@ -113,18 +114,21 @@ func (l *Legion) runNodeHooks(v *View) {
 		r.joined = true
 		l.queueHooks("join", l.cfg.Join)
 	}
+
 	for _, m := range v.Members {
 		_, now := present[m.ID]
 		if _, before := r.present[m.ID]; now && !before {
 			l.queueHooks("node-joined", l.cfg.NodeJoined, "COHORT_MEMBER="+m.ID, "COHORT_MEMBER_NAME="+m.Name)
 		}
 	}
+
 	for _, m := range v.Gate.Members {
 		present[m.ID] = m.Name
 		if _, before := r.present[m.ID]; !before {
 			l.queueHooks("node-joined", l.cfg.NodeJoined, "COHORT_MEMBER="+m.ID, "COHORT_MEMBER_NAME="+m.Name)
 		}
 	}
+
 	for id, name := range r.present { // a member that announced its departure is no longer in v.Members
 		if _, now := present[id]; !now {
 			if name == "" { // the entry came from an upgrade handoff, which has no names

@@ -73,6 +73,19 @@ func TestAllowancesAreNotLostWithoutACrash(t *testing.T) {
 				w.t.Fatal(err)
 			}
 		},
+		"leave without a final report": func(w *simCluster, b *simMachine) {
+			cancel, err := memberHost{b.running()}.BeginLeave(w.t.Context())
+			if err != nil {
+				w.t.Fatal(err)
+			}
+
+			// The node may be removed from here on, so it cannot rely on another commit.
+			w.net.Isolate(b.name)
+			cancel()
+			b.stop()
+			b.unplug()
+			w.net.Heal()
+		},
 		"stop all at once": func(w *simCluster, _ *simMachine) {
 			w.stopAll()
 			startAll(w)

@@ -111,12 +111,14 @@ func (j *Job) Add(run Run) bool {
 			return false
 		}
 		oldest := slices.MinFunc(final, func(a, b Run) int { return cmp.Or(a.Until, a.Started).Compare(cmp.Or(b.Until, b.Started)) })
+		// The floor prevents a second claim of the evicted time (R12).
 		if oldest.Until.After(j.floor) {
 			j.floor = oldest.Until
 		}
 		i := slices.Index(j.Runs, oldest)
 		j.Runs = slices.Delete(j.Runs, i, i+1)
 	}
+
 	j.Runs = append(j.Runs, run)
 	return true
 }
@@ -129,7 +131,8 @@ func (j *Job) Finish(run Run) bool {
 		return false
 	}
 	j.Runs = slices.Clone(j.Runs)
-	if run.Outcome == RunMissed && !slices.ContainsFunc(j.Runs, func(r Run) bool { return !run.Until.IsZero() && r.Until.After(run.Until) }) {
+	hasLaterRecord := slices.ContainsFunc(j.Runs, func(r Run) bool { return !run.Until.IsZero() && r.Until.After(run.Until) })
+	if run.Outcome == RunMissed && !hasLaterRecord {
 		j.Runs = slices.Delete(j.Runs, i, i+1)
 		return true
 	}
@@ -142,7 +145,8 @@ func (j *Job) noteOutcome(run Run) {
 	if run.Outcome == RunSucceeded {
 		j.Failure = Run{}
 	} else if run.Outcome.IsFailure() && !j.Disabled && j.Failure.Outcome == "" {
-		j.Failure, j.Failure.Output = run, ""
+		j.Failure = run
+		j.Failure.Output = ""
 	}
 }
 
@@ -248,6 +252,7 @@ func (t *StateMachine) applyJob(kind byte, index uint64, r *decoder) op.Result {
 	if code != op.OK {
 		return op.Result{Code: code}
 	}
+
 	j.Index = index
 	t.putJob(key, j)
 	return op.Result{Num: int64(index)}

@@ -70,6 +70,7 @@ func (t *StateMachine) Apply(index uint64, _ time.Duration, cmd []byte) op.Resul
 	if r.Byte() != version {
 		return op.Result{Code: op.Invalid}
 	}
+
 	kind := r.Byte()
 	switch kind {
 	case kindGrant:
@@ -150,7 +151,9 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	if !r.done() || legion == "" || node == "" || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := t.get(legion)
+	// Only a vacant lease is granted. The index refuses a delayed grant that was decided for an earlier vacancy.
 	if s.Phase != Vacant || s.VacancyIndex != vacancyIndex {
 		return op.Result{Code: op.Refused}
 	}
@@ -160,6 +163,7 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {
 		return op.Result{Code: op.Full}
 	}
+
 	s.Phase = Offered
 	s.Holder = node
 	s.Incarnation = incarnation
@@ -169,6 +173,7 @@ func (t *StateMachine) grant(index uint64, r *decoder) op.Result {
 	if node == External {
 		s.Phase = Held
 	}
+
 	s.RenewIndex = index
 	s.RenewSeq = 0
 	s.UnlordTime = 0
@@ -196,6 +201,7 @@ func renew(t leaseTable, index uint64, r *decoder) op.Result {
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	out := op.Result{Code: op.Refused, Bytes: make([]byte, n)}
 	for i, one := range list {
 		code := renewOne(t, index, node, incarnation, one)
@@ -209,9 +215,11 @@ func renew(t leaseTable, index uint64, r *decoder) op.Result {
 
 func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one Renewal) op.Code {
 	s := t.get(one.Legion)
+	// A revoked lease is never extended, so it expires even if its holder keeps renewing.
 	if !s.HeldBy(node, incarnation, one.Epoch) || s.Phase == Revoked {
 		return op.Refused
 	}
+
 	// Ignore a delayed duplicate of an older renewal. It must not postpone expiry after its sender has died.
 	if one.Seq <= s.RenewSeq {
 		return op.OK
@@ -219,11 +227,13 @@ func renewOne(t leaseTable, index uint64, node string, incarnation uint64, one R
 	if s.Phase == Offered {
 		s.Phase = Held
 	}
+
 	s.RenewIndex = index
 	s.RenewSeq = one.Seq
 	if one.Seq >= clearSuspensionSeq {
 		s.Suspended = withoutMark(s.Suspended, node)
 	}
+
 	t.put(s, "")
 	return op.OK
 }
@@ -256,6 +266,7 @@ func revoke(t leaseTable, r *decoder) op.Result {
 	if s.Phase != Releasing || s.Epoch != epoch {
 		return op.Result{Code: op.Refused}
 	}
+	// The holder may still be running, so the lease becomes vacant only by a release or by expiry.
 	s.Phase = Revoked
 	t.put(s, "")
 	return op.Result{}
@@ -270,10 +281,13 @@ func release(t leaseTable, index uint64, r *decoder) op.Result {
 	if !r.done() || reason == NoReason || reason > Declined {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := t.get(legion)
+	// A release proves only that the workload of this epoch and incarnation has stopped.
 	if s.Phase == Vacant || s.Epoch != epoch || s.Incarnation != incarnation {
 		return op.Result{Code: op.Refused}
 	}
+
 	switch reason {
 	case Dead:
 		s.Dead = withMark(s.Dead, s.Holder, incarnation)
@@ -286,6 +300,7 @@ func release(t leaseTable, index uint64, r *decoder) op.Result {
 	if reason != Failed && s.Standing.Unlord[s.Holder].Epoch == epoch { // a retry succeeded, possibly after the node died
 		s.Standing.Unlord = withMark(s.Standing.Unlord, s.Holder, UnlordResult{Epoch: epoch})
 	}
+
 	s.Phase = Vacant
 	s.VacancyIndex = index
 	s.Reason = reason
@@ -301,14 +316,18 @@ func expire(t leaseTable, index uint64, r *decoder) op.Result {
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := t.get(legion)
+	// The granter has timed the renewal at renewIndex. Its wait proves nothing if a later one has committed.
 	if s.Phase == Vacant || s.Epoch != epoch || s.RenewIndex != renewIndex || s.Holder == External {
 		return op.Result{Code: op.Refused}
 	}
+
 	s.Reason = Expired
 	if s.Phase == Offered {
 		s.Reason = Missed
 	}
+
 	s.Phase = Vacant
 	s.VacancyIndex = index
 	s.Successor = ""
@@ -322,11 +341,14 @@ func (t *StateMachine) beginEra(index uint64, r *decoder) op.Result {
 	if !r.done() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.era = t.era + 1
+	t.era++
 	t.eraIndex = index
 	t.maxEpoch = epochBound(t.maxEpoch, seconds, backupAge)
+
+	// The lost entries may have renewed any lease, so each must expire from now on (R28). The map order has no effect.
 	for name, s := range t.legions {
 		if s.Phase == Vacant {
 			s.VacancyIndex = index
@@ -336,6 +358,7 @@ func (t *StateMachine) beginEra(index uint64, r *decoder) op.Result {
 		}
 		t.legions[name] = s
 	}
+
 	t.revokeLocks(index)
 	return op.Result{Num: int64(t.era)}
 }

@@ -193,11 +193,14 @@ func (t *StateMachine) grantLock(index uint64, r *decoder) op.Result {
 	if !r.done() || !timing.valid() {
 		return op.Result{Code: op.Invalid}
 	}
+
 	l := t.getLock(name)
 	i := l.Find(node, client)
+	// A delayed grant is harmless: the lock must be vacant, and the client must still be waiting.
 	if l.Phase != Vacant || i < 0 || l.Waiters[i].Paused {
 		return op.Result{Code: op.Refused}
 	}
+
 	timing.StopGrace = l.Waiters[i].StopGrace
 	l.Phase = Offered
 	l.Holder = node
@@ -248,10 +251,12 @@ func (t *StateMachine) setWaiter(node string, c WaiterChange) op.Code {
 	default:
 		l.Waiters = append(l.Waiters, w)
 	}
+
 	// As in R27, an offer may end at any time: the client cannot start before a renewal, which is now refused.
 	if c.Mode != WaiterReady && l.Phase == Offered && l.Holder == node && l.Incarnation == c.Client {
 		l.Phase = Vacant
 	}
+
 	t.putLock(l)
 	return op.OK
 }
@@ -264,6 +269,7 @@ func (t *StateMachine) dropWaiters(r *decoder) op.Result {
 	for _, name := range sortedKeys(t.locks) {
 		l := t.locks[name]
 		l.Waiters = slices.DeleteFunc(slices.Clone(l.Waiters), func(w Waiter) bool { return w.Node == node })
+		// Only an offer ends here. A client that has renewed may be running, even if its node is down.
 		if l.Phase == Offered && l.Holder == node {
 			l.Phase = Vacant
 		}
@@ -318,8 +324,9 @@ func (r *decoder) locks() (locks map[string]Lock, waiters int) {
 			})
 		}
 		locks[l.Legion] = l
-		waiters = waiters + len(l.Waiters)
+		waiters += len(l.Waiters)
 	}
+
 	r.invalid = r.invalid || len(locks) != n
 	return locks, waiters
 }

@@ -31,6 +31,7 @@ func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
 	if !r.done() || legion == "" {
 		return op.Result{Code: op.Invalid}
 	}
+
 	s := t.get(legion)
 	if m.Seq != s.Maintenance.Seq+1 {
 		return op.Result{Code: op.Refused}
@@ -38,6 +39,7 @@ func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
 	if _, ok := t.legions[legion]; !ok && len(t.legions) >= maxLegions {
 		return op.Result{Code: op.Full}
 	}
+
 	s.Maintenance = m
 	switch {
 	case m.Stopped && s.Phase == Offered: // no node is lord before its first renewal
@@ -47,6 +49,7 @@ func (t *StateMachine) setMaintenance(index uint64, r *decoder) op.Result {
 	case m.Stopped && s.Phase == Held:
 		s.Phase = Releasing
 	}
+
 	t.put(s, node)
 	return op.Result{}
 }

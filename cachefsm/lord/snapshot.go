@@ -52,10 +52,12 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("lord: read snapshot: %w", err)
 	}
+
 	r := newDecoder(b)
 	if r.Byte() != version {
 		return nil, errFormat
 	}
+
 	maxEpoch := r.Uvarint()
 	era := r.Uvarint()
 	eraIndex := r.Uvarint()
@@ -67,16 +69,19 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 		legions[s.Legion] = s
 		maxEpoch = max(maxEpoch, s.Epoch)
 	}
+
 	jobCount := r.count(maxJobs)
 	for range jobCount {
 		key := jobKey{r.text(), r.text()}
 		jobs[key] = r.job()
 	}
+
 	lockEra := r.Uvarint()
 	locks, waiters := r.locks()
 	if !r.done() || len(legions) != legionCount || len(jobs) != jobCount || era >= maxEra {
 		return nil, errFormat
 	}
+
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()

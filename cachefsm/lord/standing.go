@@ -139,6 +139,7 @@ func (t *StateMachine) clearStanding(r *decoder) op.Result {
 		t.mu.Unlock()
 		return t.putStanding(legion, Standing{Unlord: withoutFailures(t.get(legion).Standing.Unlord)})
 	}
+
 	standing := t.get(legion).Standing
 	standing.HoldDowns = withoutMark(standing.HoldDowns, node)
 	return t.putStanding(legion, standing)

@@ -67,7 +67,7 @@ func electionMutants() []mutant {
 		},
 		{
 			"a lord whose legion-check fails is not held down",
-			one(standingFile, "(self.Health.CheckFailing || k.failover", "(k.failover"),
+			one(standingFile, "(self.Health.CheckFailing || (k.failover", "((k.failover"),
 			legionTest("TestCheckThatFailsOnlyOnTheLordIsDamped"),
 		},
 		{

@@ -133,7 +133,7 @@ func leaseFSMMutants() []mutant {
 		},
 		{
 			"R28: a new era does not revoke the lease",
-			one(leaseFSMFile, "s.Phase, s.RenewIndex = Revoked, index", "s.RenewIndex = index"),
+			one(leaseFSMFile, "s.Phase = Revoked\n\t\t\ts.RenewIndex = index", "s.RenewIndex = index"),
 			lordTest("TestCommandPreconditions"),
 		},
 		{
@@ -204,7 +204,7 @@ func holderMutants() []mutant {
 	return []mutant{
 		{
 			"R4: the holder uses its default lease timing instead of the grant's",
-			one(holdFile, "timing: s.Timing, renewing: true", "timing: lord.Defaults(), renewing: true"),
+			one(holdFile, " s.Timing,", " lord.Defaults(),"),
 			legionTest("TestLeaseTimingComesFromGrant"),
 		},
 		{
@@ -231,7 +231,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R8: any reply confirms the newest renewal",
-			one(renewFile, "at, known = r.at, true", "at, known = h.pending[len(h.pending)-1].at, true"),
+			one(renewFile, "at = r.at", "at = h.pending[len(h.pending)-1].at"),
 			leaseTest("TestReplyConfirmsOnlyItsOwnRenewal"),
 		},
 		{
@@ -271,7 +271,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R15: renewals stop during a graceful handover",
-			one(holdFile, "h.phase, h.graceful, h.reason = Stopping, true, reason", "h.phase, h.graceful, h.renewing, h.reason = Stopping, true, false, reason"),
+			one(holdFile, "h.graceful = true", "h.graceful = true\n\th.renewing = false"),
 			legionTest("TestHandoverWaitsForDaemonExit"),
 		},
 		{
@@ -291,7 +291,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R16: the epoch is released although the unlord hook failed",
-			one(holdFile, "h.renewing, h.undone = false, o.Undone\n	if !o.Undone {", "h.renewing, h.undone = false, true\n	if false {"),
+			one(holdFile, "h.undone = o.Undone\n	if !o.Undone {", "h.undone = true\n	if false {"),
 			legionTest("TestFailedUnlordHookDelaysFailoverUntilExpiry"),
 		},
 		{
@@ -302,7 +302,7 @@ func holderMutants() []mutant {
 		},
 		{
 			"R31: the lease of a previous incarnation is not released",
-			one(holdFile, "if h.swept && s.Incarnation>>32 < h.incarnation>>32 &&", "if false && s.Incarnation>>32 < h.incarnation>>32 &&"),
+			one(holdFile, "if h.swept && ranHereEarlier &&", "if false && ranHereEarlier &&"),
 			legionTest("TestRebootReleasesTheOldEpoch"),
 		},
 	}
@@ -318,7 +318,7 @@ func granterMutants() []mutant {
 		},
 		{
 			"R6: observing a renewal does not restart the expiry wait",
-			one(timerFile, "t.renewal, t.renewedAt = key, now", "t.renewal = key"),
+			one(timerFile, "t.renewedAt = now", ""),
 			simulation("60"),
 		},
 		{

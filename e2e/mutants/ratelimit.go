@@ -127,6 +127,11 @@ func allowanceMutants() []mutant {
 			one(reports, "		as.mu.Lock()\n		a.current = own", "		sent = as.cfg.Clock.Now()\n		as.mu.Lock()\n		a.current = own"),
 			lease,
 		},
+		{
+			"allowances: a leave does not return them",
+			one("node/members.go", "n.limiter.Allowances().Suspend(ctx)", ""),
+			suite{pkg: "./node", run: "TestAllowancesAreNotLostWithoutACrash/leave", flags: "-tags=simulation"},
+		},
 		{"allowances: a quota forgets a lost holder", quotaForgets, unit("TestLostAllowanceOfQuotaIsHeldBackUntilItsPeriodEnds")},
 		{
 			"allowances: an override does not scale the reserve",

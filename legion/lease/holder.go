@@ -164,6 +164,7 @@ func (h *Holder) CheckDeadlines(now clock.Reading, out []Action) []Action {
 	if left <= h.timing.Soft && (h.phase == Lord || (h.phase == Stopping && h.graceful)) {
 		out = h.abort(lord.Lost, "the lease was not renewed in time", out)
 	}
+	// The guardian has the same deadline. This kill covers a guardian that hangs (R13).
 	if left <= h.timing.Kill && h.workload != noWorkload && !h.killed {
 		h.killed = true
 		out = append(out, Action{Kind: DoKill, Epoch: h.epoch})
@@ -176,6 +177,7 @@ func (h *Holder) followState(now clock.Reading, s lord.State, w Intent, out []Ac
 	if h.phase == Idle {
 		return h.handleOffer(now, s, w, out)
 	}
+
 	ended := s.Epoch > h.epoch || (s.Epoch == h.epoch && (s.Phase == lord.Vacant || s.Phase == lord.Revoked))
 	switch {
 	case ended:
@@ -218,9 +220,11 @@ func (h *Holder) handleOffer(now clock.Reading, s lord.State, w Intent, out []Ac
 		return out
 	}
 	if s.Incarnation != h.incarnation {
-		// Release only for earlier incarnations. The upper 32 bits count the node's starts (R30, R31).
-		if h.swept && s.Incarnation>>32 < h.incarnation>>32 && s.Incarnation>>32 >= h.FirstLocalIncarnation &&
-			(h.staleEpoch != s.Epoch || now.MaxSince(h.staleReleaseAt) >= releaseRetry) {
+		// The sweep proves only that earlier incarnations on this machine have stopped.
+		// The upper 32 bits count the node's starts (R30, R31).
+		due := h.staleEpoch != s.Epoch || now.MaxSince(h.staleReleaseAt) >= releaseRetry
+		ranHereEarlier := s.Incarnation>>32 < h.incarnation>>32 && s.Incarnation>>32 >= h.FirstLocalIncarnation
+		if h.swept && ranHereEarlier && due {
 			h.staleEpoch = s.Epoch
 			h.staleReleaseAt = now
 			out = append(out, Action{Kind: DoRelease, Epoch: s.Epoch, Incarnation: s.Incarnation, Reason: lord.Dead})
@@ -230,6 +234,8 @@ func (h *Holder) handleOffer(now clock.Reading, s lord.State, w Intent, out []Ac
 	if s.Phase != lord.Offered && s.Phase != lord.Held {
 		return out
 	}
+
+	// An offer may be arbitrarily old, so nothing starts before a renewal is confirmed (R7).
 	*h = Holder{
 		legion:                h.legion,
 		node:                  h.node,
@@ -276,6 +282,7 @@ func (h *Holder) abort(reason lord.Reason, detail string, out []Action) []Action
 	if h.phase == Stopping && !h.graceful {
 		return out
 	}
+
 	h.phase = Stopping
 	h.graceful = false
 	h.renewing = false
@@ -325,6 +332,8 @@ func (h *Holder) OnWorkloadStarted(now clock.Reading, epoch uint64, ok bool) []A
 		h.renewing = false
 		return out
 	}
+
+	// The lease may have been extended or lost during the start, when the workload could not receive actions.
 	h.workload = workloadUp
 	switch {
 	case h.phase == Stopping && h.graceful:
@@ -359,6 +368,7 @@ func (h *Holder) OnWorkloadDown(now clock.Reading, epoch uint64, o WorkloadOutco
 	if epoch != h.epoch || h.workload == noWorkload {
 		return out
 	}
+
 	h.workload = noWorkload
 	if h.phase == Lord {
 		out = h.abort(lord.Lost, DetailGuardianExit, out)
@@ -366,6 +376,7 @@ func (h *Holder) OnWorkloadDown(now clock.Reading, epoch uint64, o WorkloadOutco
 	if o.HookFailed {
 		h.reason = lord.Failed
 	}
+
 	h.renewing = false
 	h.undone = o.Undone
 	if !o.Undone {
@@ -388,7 +399,9 @@ func (h *Holder) AwaitingExpiry() bool {
 
 // release requests a Release once the workload is down, and repeats it until it is committed.
 func (h *Holder) release(now clock.Reading, out []Action) []Action {
-	if h.phase != Stopping || h.workload != noWorkload || (h.AwaitingExpiry() && now.MinSince(h.leaseStart) < h.timing.Lease+h.timing.Cleanup) {
+	// A successor may start at once. All processes must be reaped, and the hooks undone or their time over (R16).
+	inCleanupTime := h.AwaitingExpiry() && now.MinSince(h.leaseStart) < h.timing.Lease+h.timing.Cleanup
+	if h.phase != Stopping || h.workload != noWorkload || inCleanupTime {
 		return out
 	}
 	if h.releaseSent && now.MaxSince(h.lastReleaseAt) < releaseRetry {

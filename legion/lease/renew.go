@@ -49,6 +49,7 @@ func (h *Holder) renew(now clock.Reading, out []Action) []Action {
 	if !h.renewing {
 		return out
 	}
+
 	answered := h.roundSeq > 0 && h.confirmed >= h.roundSeq
 	switch {
 	case h.roundSeq == 0, answered && h.untilNextRound(now) <= 0:
@@ -60,11 +61,13 @@ func (h *Holder) renew(now clock.Reading, out []Action) []Action {
 	default:
 		return out
 	}
+
 	h.seq++
 	h.sentAt = now
 	for len(h.pending) > 0 && now.MaxSince(h.pending[0].at) >= h.timing.Lease {
 		h.pending = h.pending[1:] // too old for its confirmation to extend the lease
 	}
+
 	h.pending = append(h.pending, pendingRenewal{h.seq, now})
 	return append(out, Action{Kind: DoRenew, Epoch: h.epoch, Incarnation: h.incarnation, Seq: h.seq, Attempt: h.attempt})
 }
@@ -96,6 +99,7 @@ func (h *Holder) OnRenewalReply(now clock.Reading, epoch, seq uint64, code op.Co
 	if epoch != h.epoch || h.phase == Idle {
 		return out
 	}
+
 	var at clock.Reading
 	known := false
 	for i, r := range h.pending {
@@ -113,6 +117,8 @@ func (h *Holder) OnRenewalReply(now clock.Reading, epoch, seq uint64, code op.Co
 	if code != op.OK || !known || seq <= h.confirmed || !h.renewing {
 		return out
 	}
+
+	// The renewal was sent before any granter saw it, so the holder's lease ends before the granter's wait does.
 	h.confirmed = seq
 	h.leaseStart = at
 	h.killed = false

@@ -56,6 +56,7 @@ const (
 
 // Decide returns the command that is due for s, which must be the state last observed, and a reason for the log.
 func (t *Timer) Decide(now clock.Reading, s lord.State) (v Verdict, reason string) {
+	// The granter uses the slowest clock and the holder the fastest, so a difference only lengthens the wait.
 	waited := now.MinSince(t.renewedAt)
 	expired := s.Holder != lord.External && waited > s.Timing.ExpiryWait()
 	switch {

@@ -93,8 +93,9 @@ func (c *Contender) Step(now clock.Reading) []lease.Action {
 	h := c.holder
 	// The cluster revokes only a handover. A stop that the caller requested would otherwise renew forever if the
 	// guardian hangs.
-	if (c.outcome == Stopped || c.outcome == Drained) && h.HasWorkload() &&
-		now.MinSince(c.stoppedAt) > h.Timing().StopGrace+lease.RevokeMargin {
+	stopping := c.outcome == Stopped || c.outcome == Drained
+	overdue := now.MinSince(c.stoppedAt) > h.Timing().StopGrace+lease.RevokeMargin
+	if stopping && h.HasWorkload() && overdue {
 		c.state.Phase = lord.Revoked
 	}
 	if h.ReleasePendingFor(now) > lease.ReleaseWait { // the node is gone or has no quorum; the lease is left to expire

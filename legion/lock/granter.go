@@ -76,6 +76,7 @@ func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []clus
 	for _, m := range members {
 		alive[m.ID] = m.Alive
 	}
+
 	// The wait covers every name, because the lost entries may have granted any lock (R28).
 	eraWait := g.era.InEraWait(now, lord.State{EraIndex: table.EraIndex}, g.timing)
 	for name, l := range table.Locks {
@@ -96,6 +97,7 @@ func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []clus
 			}
 		}
 	}
+
 	for node := range down {
 		if since, ok := g.downSince[node]; ok && now.MinSince(since) >= dropWaitersAfter {
 			due = append(due, Proposal{key: proposalKey{node: node}, Cmd: lord.DropWaiters(node)})
@@ -103,6 +105,7 @@ func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []clus
 			down[node] = since
 		}
 	}
+
 	g.downSince = down
 	return due
 }

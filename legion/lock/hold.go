@@ -71,10 +71,12 @@ func Hold(ctx context.Context, client Client, o Options, starter lease.WorkloadS
 	if o.Nonblock && o.Timeout == 0 {
 		o.Timeout = nonblockTimeout
 	}
+
 	s := &session{
 		Options: o, client: client, starter: starter, contender: NewContender(o.Name, newClientID(), o.MinHold),
 		events: make(chan func(clock.Reading)),
 	}
+
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s.loop(work, ctx.Done())
 	cancel()
@@ -114,6 +116,7 @@ func (s *session) loop(ctx context.Context, stop <-chan struct{}) {
 	if s.Timeout > 0 {
 		timeout = time.After(s.Timeout)
 	}
+
 	c := s.contender
 	for {
 		now := s.Clock.Now()
@@ -175,6 +178,7 @@ func (s *session) acquire(ctx context.Context) {
 	r := api.AcquireLockRequest{
 		Name: s.Name, Client: s.contender.id, After: s.contender.Holder().Epoch(), StopGrace: s.StopGrace, Nonblock: s.Nonblock,
 	}
+
 	s.wg.Go(func() {
 		var a api.AcquireLockResponse
 		err := s.checkClock(ctx) // each time, because the node may have been replaced
@@ -228,6 +232,7 @@ func (s *session) onAcquireReply(a api.AcquireLockResponse, err error) {
 	if retryable(err) {
 		return
 	}
+
 	s.unavailable = nil
 	s.refused = s.Nonblock && (a.Status == api.LockBusy || a.Status == api.LockDraining)
 	switch {

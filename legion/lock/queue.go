@@ -87,6 +87,8 @@ func (q *LocalQueue) Respond(now clock.Reading, table lord.LockTable, draining b
 		l := table.Locks[key.lock]
 		w.queued = l.Find(q.node, key.client) >= 0
 		w.drainSent = w.drainSent && draining
+
+		offered := l.Phase == lord.Offered && l.Holder == q.node && l.Incarnation == key.client
 		var reply AcquireReply
 		switch {
 		case draining && w.request.Nonblock:
@@ -98,7 +100,7 @@ func (q *LocalQueue) Respond(now clock.Reading, table lord.LockTable, draining b
 			continue
 		case draining, !w.queued:
 			continue
-		case l.Phase == lord.Offered && l.Holder == q.node && l.Incarnation == key.client && l.Epoch > w.request.After:
+		case offered && l.Epoch > w.request.After:
 			reply.Status = api.LockOffered
 			reply.Epoch = l.Epoch
 			reply.Timing = encodeTiming(l.Timing)
@@ -126,6 +128,7 @@ func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining b
 			}
 		}
 	}
+
 	for _, key := range slices.SortedFunc(maps.Keys(q.waiters), func(a, b waiterKey) int {
 		return cmp.Compare(q.waiters[a].arrival, q.waiters[b].arrival)
 	}) {
@@ -150,7 +153,8 @@ func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining b
 			c.Mode = lord.WaiterReady
 		}
 		// A follower applies a change shortly after its commit is confirmed, so it must not repeat the change at once.
-		if c.Mode != 0 && (c.Mode != w.sent || now.MaxSince(w.sentAt) >= commitRetry) && len(changes) < lord.MaxWaiters {
+		due := c.Mode != w.sent || now.MaxSince(w.sentAt) >= commitRetry
+		if c.Mode != 0 && due && len(changes) < lord.MaxWaiters {
 			w.sent = c.Mode
 			w.sentAt = now
 			changes = append(changes, c)

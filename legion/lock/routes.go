@@ -29,6 +29,7 @@ func (s *Service) Register(h *host.Host) {
 	if s.holds == nil {
 		s.holds = map[string]*minHold{}
 	}
+
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/locks", Scope: host.ScopeRead, Handle: s.list},
 		{Pattern: "POST /v1/locks/acquire", Scope: host.ScopeApp, Handle: host.WithBody(s.acquire)},
@@ -76,6 +77,7 @@ func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, err
 	if req.StopGrace < 0 || req.StopGrace > lord.MaxStopGrace {
 		return nil, api.Errorf(api.BadRequest, "stop grace must be between 0 and %v", lord.MaxStopGrace)
 	}
+
 	now := s.Clock.Now()
 	s.mu.Lock()
 	w := s.queue.Attach(now, req)
@@ -94,6 +96,7 @@ func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, err
 	case <-r.Context().Done():
 		disconnected = errors.Is(r.Context().Err(), context.Canceled)
 	}
+
 	now = s.Clock.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,6 +106,7 @@ func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, err
 	if w.Reply == replies {
 		w.Finish(now, reply, disconnected)
 	}
+
 	select {
 	case reply = <-replies:
 	default: // a later request of the client has replaced this one
@@ -118,6 +122,8 @@ func (s *Service) renew(r *host.Request, req api.RenewLockRequest) (any, error) 
 	if req.Seq == 0 || req.Attempt < 0 { // sequence number 0 would be confirmed as a duplicate, and leave an offer unaccepted
 		return nil, api.Errorf(api.BadRequest, "seq must be at least 1, and attempt must not be negative")
 	}
+
+	// Only a commit confirms a renewal. The local replica may still show a lease that has expired.
 	confirmed, err := s.commitRenewal(r.Context(), req)
 	if err != nil {
 		return nil, api.Errorf(api.NoQuorum, "renew lock %s: %v", req.Name, host.QuorumError(err))
@@ -162,6 +168,7 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 		}
 		return api.ReleaseLockResponse{Released: res.Code == op.OK}, nil
 	}
+
 	hold := &minHold{Client: req.Client, Epoch: req.Epoch, Since: s.Clock.Now(), For: req.Hold}
 	holder := s.Leases.Lock(req.Name).HeldBy(s.host.ID(), req.Client, req.Epoch)
 	if !holder { // the replica may be behind; a renewal with the sequence number 0 changes nothing, but checks the holder
@@ -190,6 +197,7 @@ func (s *Service) list(r *host.Request) (any, error) {
 			return nil, err
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(locks)) {
 		l := locks[name]
 		entry := api.Lock{Name: name, Waiters: len(l.Waiters)}

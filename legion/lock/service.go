@@ -158,6 +158,7 @@ func (s *Service) reconcile(ctx context.Context) (active, holders bool) {
 	for name, h := range s.holds {
 		s.continueHold(ctx, now, table.Locks[name], name, h)
 	}
+
 	for name, l := range table.Locks {
 		if !s.hasClient(l) {
 			continue
@@ -260,6 +261,7 @@ func (s *Service) propose(ctx context.Context, key proposalKey, cmd []byte, appl
 	if s.proposing[key] {
 		return
 	}
+
 	s.proposing[key] = true
 	s.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, commitTimeout)
