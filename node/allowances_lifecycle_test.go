@@ -73,18 +73,19 @@ func TestAllowancesAreNotLostWithoutACrash(t *testing.T) {
 				w.t.Fatal(err)
 			}
 		},
-		"leave without a final report": func(w *simCluster, b *simMachine) {
+		"begin to leave": func(w *simCluster, b *simMachine) {
 			cancel, err := memberHost{b.running()}.BeginLeave(w.t.Context())
 			if err != nil {
 				w.t.Fatal(err)
 			}
+			defer cancel()
 
-			// The node may be removed from here on, so it cannot rely on another commit.
-			w.net.Isolate(b.name)
-			cancel()
-			b.stop()
-			b.unplug()
-			w.net.Heal()
+			// The node may be removed at any time now, and could then not report its admissions.
+			before := b.fromMemory()
+			burst([]*simMachine{b}, "/a/leaving", 200, 100, time.Millisecond)
+			if got := b.fromMemory() - before; got != 0 {
+				w.t.Errorf("the leaving node admitted %d requests from memory, want 0", got)
+			}
 		},
 		"stop all at once": func(w *simCluster, _ *simMachine) {
 			w.stopAll()

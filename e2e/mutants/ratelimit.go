@@ -130,7 +130,7 @@ func allowanceMutants() []mutant {
 		{
 			"allowances: a leave does not return them",
 			one("node/members.go", "n.limiter.Allowances().Suspend(ctx)", ""),
-			suite{pkg: "./node", run: "TestAllowancesAreNotLostWithoutACrash/leave", flags: "-tags=simulation"},
+			nodeTest("TestAllowancesAreNotLostWithoutACrash/begin_to_leave/follower"),
 		},
 		{"allowances: a quota forgets a lost holder", quotaForgets, unit("TestLostAllowanceOfQuotaIsHeldBackUntilItsPeriodEnds")},
 		{
