@@ -260,7 +260,10 @@ func (a Admin) Lord(l *Legion, v *View) (id string, epoch uint64, reason string)
 
 	// Without a raft leader, the expiry of a lease is never committed. In that case, show a lord only if it is alive
 	// and still announces that it is lord.
-	if m, _ := v.Member(v.Lord); v.Lord != "" && v.Phase != lord.Revoked && (l.deps.Control.Leader() != "" || (m.Alive && m.Lord)) {
+	m, _ := v.Member(v.Lord)
+	granted := v.Lord != "" && v.Phase != lord.Revoked
+	current := l.deps.Control.Leader() != "" || (m.Alive && m.Lord)
+	if granted && current {
 		return v.Lord, v.Epoch, ""
 	}
 

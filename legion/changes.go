@@ -36,7 +36,9 @@ func progress(p lord.Phase) int {
 
 // observe reports whether the lord has changed, or whether it is the first one that this node learns of.
 func (c *changeReporter) observe(s lord.State, current KnownLord) (changed, first bool) {
-	if t := c.target; !c.caughtUp && (t == nil || s.Epoch < t.Epoch || (s.Epoch == t.Epoch && progress(s.Phase) < progress(t.Phase))) {
+	t := c.target
+	behindTarget := t == nil || s.Epoch < t.Epoch || (s.Epoch == t.Epoch && progress(s.Phase) < progress(t.Phase))
+	if !c.caughtUp && behindTarget {
 		return false, false
 	}
 	if c.known == nil && c.target.Epoch == 0 { // the legion had never had a lord, so its first one is news

@@ -135,6 +135,8 @@ func (l *Legion) resume(from *Handoff) {
 	r.changes.known = from.Lord
 	r.externalLord = from.ExternalLord
 	r.granter.losses.resume(now, from.Losses)
+
+	// The lease still counts from the previous binary's last confirmed renewal, so an upgrade never extends it (R29).
 	actions := r.holder.Resume(now, lease.Handoff{
 		EndedEpoch: from.EndedEpoch, Epoch: from.Epoch, Timing: from.Timing, RenewSeq: from.RenewSeq, LeaseStart: from.LeaseStart,
 	})

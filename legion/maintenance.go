@@ -74,6 +74,7 @@ func (a Admin) Maintain(ctx context.Context, name string, action api.LegionActio
 		case s.Blocked():
 			return api.Errorf(api.Conflict, "legion %s has not stopped: on %s, %v", name, a.Host.Name(s.Holder), ErrBlocked)
 		case s.Phase == lord.Vacant && !timer.InEraWait(now, s, o.nextTiming()):
+			// A lease is vacant only after a release or an expiry, and the era wait covers a grant that a recovery has lost.
 			if r := s.Standing.Unlord[s.Holder]; r.Epoch == s.Epoch && r.Failure != "" {
 				return api.Errorf(api.Failed,
 					"legion %s is stopped, but on %s, %s; undo there what the lord hooks did, then run `cohort legion clear %[1]s`",

@@ -11,7 +11,7 @@ const AnyMember = "*"
 const MaxHoldDownCount = 1 << 16
 
 // Standing is the replicated input of a legion's elections: the hold-downs and the result of the last step-down. It
-// affects which node is elected, but no lease command reads or changes it.
+// affects which node is elected, but never when a lease expires.
 type Standing struct {
 	HoldDowns      map[string]HoldDown     // by node ID
 	Unlord         map[string]UnlordResult // by node ID; has no effect on elections
