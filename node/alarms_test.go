@@ -17,6 +17,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/health"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/telemetry/alarm"
 	"github.com/cohortd/cohort/router"
 )
@@ -117,7 +118,7 @@ func TestEachFactHasOneName(t *testing.T) {
 	for _, fact := range []struct {
 		name    string
 		event   history.Kind
-		problem clusterhealth.Kind
+		problem host.ProblemKind
 	}{
 		{health.DaemonExited, history.DaemonExited, ""},
 		{health.DaemonCrashLoop, history.DaemonCrashLoop, clusterhealth.DaemonCrashLoop},

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // detectionTime is the time within which every node must report a fault.
@@ -25,7 +26,7 @@ func (w *simCluster) awaitHealthy(tolerance int) {
 
 // awaitDegradedBy waits until the given nodes report a degraded cluster without failure tolerance, because of a problem
 // of the node faulty.
-func (w *simCluster) awaitDegradedBy(kind clusterhealth.Kind, faulty *simMachine, on ...*simMachine) {
+func (w *simCluster) awaitDegradedBy(kind host.ProblemKind, faulty *simMachine, on ...*simMachine) {
 	w.t.Helper()
 	w.awaitHealth(detectionTime, on, func(h api.Health) bool {
 		return h.State == api.Degraded && h.FailureTolerance == 0 &&

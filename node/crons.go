@@ -32,7 +32,6 @@ func (cs *cronService) resume(*upgrade.Handoff) error {
 		d.Dir = filepath.Join(n.cfg.Data, "cron")
 	}
 	cs.scheduler = cron.New(n.cfg.Crons, d)
-	n.clusterHealth.AddSource(cs.scheduler.Problems)
 	return nil
 }
 

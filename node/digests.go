@@ -23,7 +23,6 @@ func (n *Node) openDigestChecker() {
 		n.digests.LeaseWait = max(n.digests.LeaseWait, l.Timing.ExpiryWait())
 	}
 	n.digests.Register(n.host)
-	n.clusterHealth.AddSource(n.digests.Problems)
 }
 
 func (n *Node) recordRollback(r cachefsm.Rollback) {

@@ -407,13 +407,11 @@ func (n *Node) open() (err error) {
 	n.shareLoginFailures()
 	n.connectLimiter()
 	n.acme.Connect(n.cache, n.derivedKeys("acme"), n.persistentDir())
-	n.clusterHealth.AddSource(n.acme.Problems)
 	n.registerFeatures()
 	rollouts := new(rollout.Exclusion)
 	n.configs = configdiff.NewChecker(n.host, n.cfg.Compared(), rollouts.LastAnnounced)
 	rollout.RegisterUpstreamCheck(n.host, n.handlers.CheckUpstream)
 	rollouts.Register(n.host, n.configs.Compare)
-	n.clusterHealth.AddSource(n.configs.Problems)
 	n.openAdminServer()
 	if n.cfg.Cluster.Secret != "" { // without a secret the keys are public, and cookies could be forged
 		n.auth.SetCookieKey(n.keys.Derive("login cookies"))

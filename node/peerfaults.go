@@ -9,8 +9,7 @@ import (
 // openPeerChecks reports wrong secrets and blocked protocols as health problems. It needs the cluster and the legions.
 func (n *Node) openPeerChecks() {
 	n.legionSecrets = legion.NewSecretChecker(n.host, n.legions)
-	n.clusterHealth.AddSource(clusterhealth.LegionSecretSource(n.cfg.Node, n.legionSecrets))
-	n.clusterHealth.AddSource(clusterhealth.PeerSource(n.cluster))
+	clusterhealth.RegisterPeers(n.host, n.cfg.Node, n.cluster, n.legionSecrets)
 }
 
 // runningVoters returns how many of the voters appear to be running. A peer with a different secret does not reveal

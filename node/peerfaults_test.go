@@ -11,6 +11,7 @@ import (
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 const nextTestSecret = "another secret of the tests, long enough"
@@ -48,7 +49,7 @@ func (l *warningLog) Write(line []byte) (int, error) {
 }
 
 // names reports whether the node b has logged a problem of the given kind.
-func (l *warningLog) names(b *simMachine, kind clusterhealth.Kind) bool {
+func (l *warningLog) names(b *simMachine, kind host.ProblemKind) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.ContainsFunc(l.lines, func(line string) bool {
@@ -57,7 +58,7 @@ func (l *warningLog) names(b *simMachine, kind clusterhealth.Kind) bool {
 }
 
 // problemNodes returns the nodes that the problems of one kind name in the status of b.
-func problemNodes(b *simMachine, kind clusterhealth.Kind) (nodes []string) {
+func problemNodes(b *simMachine, kind host.ProblemKind) (nodes []string) {
 	for _, p := range b.running().clusterHealth.Current().Problems {
 		if p.Kind == string(kind) {
 			nodes = append(nodes, p.Node)
@@ -78,7 +79,7 @@ func TestPeerFaultIsNamedOnBothSidesAndClears(t *testing.T) {
 		b.start()
 	}
 	heal := func(w *simCluster) { w.net.Heal() }
-	for kind, tt := range map[clusterhealth.Kind]struct{ cause, fix func(*simCluster) }{
+	for kind, tt := range map[host.ProblemKind]struct{ cause, fix func(*simCluster) }{
 		clusterhealth.LegionSecretMismatch:  {reload(legionSecret("another secret")), reload(legionSecret("a secret of the legion"))},
 		clusterhealth.ClusterSecretMismatch: {reload(func(b *simMachine) { b.keys = wrongKeys }), restart},
 		clusterhealth.UDPBlocked:            {func(w *simCluster) { w.net.DropUDP("n1", "n3"); w.net.DropUDP("n2", "n3") }, heal},

@@ -112,7 +112,7 @@ func (n *Node) openGroups(h *upgrade.Handoff) (err error) {
 	if err := n.bootstrap.Load(); err != nil {
 		return err
 	}
-	n.clusterHealth.AddSource(clusterhealth.RebuildSource(n.host.Name, n.cache, n.control))
+	clusterhealth.RegisterGroups(n.host, n.cache, n.control)
 	n.openTickets()
 	n.openDigestChecker()
 	return nil
@@ -315,7 +315,7 @@ func (n *Node) openLegions(h *upgrade.Handoff) error {
 		}
 		n.legions = append(n.legions, l)
 	}
-	n.clusterHealth.AddSource(clusterhealth.UnlordSource(n.host.Name, n.legions))
+	clusterhealth.RegisterLegions(n.host, n.legions)
 	if n.cluster != nil {
 		legion.ServeScrolls(n.host, n.legions)
 		n.openPeerChecks()

@@ -1,4 +1,4 @@
-// Package host is what a feature registers with: its API routes, peer RPCs, counters, events and handoff state.
+// Package host is what a feature registers with: its API routes, peer RPCs, counters, events, health problems and handoff state.
 //
 // A node creates one [Host] and passes it to the Register method of each feature, before any component starts. The
 // feature defines what it offers next to the code that implements it, so the node only constructs and orders features.
@@ -18,6 +18,8 @@ type Host struct {
 	counters counters // and metrics; see counters.go
 
 	subscribers []func(Event) // see events.go
+
+	problems []func() []Problem // see problems.go
 
 	states states // handoff state; see state.go
 }

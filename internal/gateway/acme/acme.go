@@ -222,6 +222,7 @@ func (m *Manager) ServeChallenge(w http.ResponseWriter, r *http.Request) bool {
 
 // Register adds the certificates to the node's status and metrics.
 func (m *Manager) Register(h *host.Host) {
+	h.AddProblems(m.Problems)
 	h.AddStatus(func(s *api.Status) { s.Certificates = m.list() })
 	h.AddMetrics(func(metrics host.Metrics) {
 		for _, c := range m.list() {
@@ -254,9 +255,9 @@ func (m *Manager) list() (all []api.Certificate) {
 }
 
 // Problems returns a health problem for each certificate that this node lacks, or whose renewal is overdue.
-func (m *Manager) Problems() (problems []clusterhealth.Problem) {
+func (m *Manager) Problems() (problems []host.Problem) {
 	for _, c := range m.list() {
-		p := clusterhealth.Problem{
+		p := host.Problem{
 			Kind: clusterhealth.CertificateMissing, Subject: c.Name, Cause: "there is no certificate for " + c.Name,
 			Remedy: "check that the nodes can reach the authority, that the name resolves to them, " +
 				"and that the authority can reach port 443 or 80; `cohort reload` retries at once",

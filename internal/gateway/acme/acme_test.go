@@ -22,6 +22,7 @@ import (
 	"github.com/cohortd/cohort/cachefsm/certstore"
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 var oldKey, newKey = bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
@@ -164,7 +165,7 @@ func TestProblemsReportMissingAndOverdueCertificates(t *testing.T) {
 		what, err string
 		c         *certificate
 		uptime    time.Duration
-		want      clusterhealth.Kind
+		want      host.ProblemKind
 	}{
 		{"first order", "", nil, 0, ""},
 		{"slow first order", "", nil, firstOrderGrace, clusterhealth.CertificateMissing},
@@ -181,7 +182,7 @@ func TestProblemsReportMissingAndOverdueCertificates(t *testing.T) {
 		if err := m.storage.Store(t.Context(), m.key("failure", name), record); err != nil {
 			t.Fatal(err)
 		}
-		got := append(m.Problems(), clusterhealth.Problem{Cause: tt.err})[0]
+		got := append(m.Problems(), host.Problem{Cause: tt.err})[0]
 		if got.Kind != tt.want || !strings.Contains(got.Cause, tt.err) {
 			t.Errorf("%s: problem %q, %q; want %q with %q", tt.what, got.Kind, got.Cause, tt.want, tt.err)
 		}

@@ -72,7 +72,7 @@ func assess(nodes []observed, waiting string) api.Health {
 			i := strings.LastIndex(before, "; ")
 			waiting, remedy = waiting[:max(i, 0)], remedy+lastResort+strings.TrimSpace(waiting[i+1:])+recoveryRisk
 		}
-		a.add(a.self, Problem{Kind: NoCluster, Cause: "there is no cluster yet: " + waiting, Remedy: remedy})
+		a.add(a.self, host.Problem{Kind: NoCluster, Cause: "there is no cluster yet: " + waiting, Remedy: remedy})
 	} else {
 		h.FailureTolerance = a.checkQuorums()
 		a.checkVoters()
@@ -88,7 +88,9 @@ func assess(nodes []observed, waiting string) api.Health {
 	}
 
 	a.deferToQuorum()
-	slices.SortStableFunc(a.problems, func(x, y api.Problem) int { return cmp.Compare(Kind(y.Kind).Impact(), Kind(x.Kind).Impact()) })
+	slices.SortStableFunc(a.problems, func(x, y api.Problem) int {
+		return cmp.Compare(host.ProblemKind(y.Kind).Impact(), host.ProblemKind(x.Kind).Impact())
+	})
 	h.Problems = a.problems
 	if len(h.Problems) > 0 {
 		h.State = h.Problems[0].Severity
@@ -97,12 +99,15 @@ func assess(nodes []observed, waiting string) api.Health {
 }
 
 // add records a problem that reporter observes, and merges it with an equal one from another node.
-func (a *assessment) add(reporter observed, p Problem) {
+func (a *assessment) add(reporter observed, p host.Problem) {
 	out := api.Problem{
 		Kind: string(p.Kind), Severity: api.Degraded, Node: cmp.Or(p.Node, reporter.Name), Subject: p.Subject,
 		Cause: p.Cause, Remedy: p.Remedy, ReportedBy: []string{reporter.Name},
 	}
-	if p.Kind.Impact() == Interrupts {
+	if p.Kind.IsClusterWide() {
+		out.Node = a.self.Name
+	}
+	if p.Kind.Impact() == host.Interrupts {
 		out.Severity = api.Unavailable
 	}
 	i := slices.IndexFunc(a.problems, func(q api.Problem) bool { return keyOf(q) == keyOf(out) })
@@ -125,7 +130,7 @@ func (a *assessment) node(id string) observed {
 func (a *assessment) counts(o observed) bool {
 	return o.Alive && !slices.ContainsFunc(a.problems, func(p api.Problem) bool {
 		// NodeDown is about another node if o has taken over the name of a node that it replaces.
-		return p.Node == o.Name && Kind(p.Kind).Impact() == DisablesNode && Kind(p.Kind) != NodeDown
+		return p.Node == o.Name && host.ProblemKind(p.Kind).Impact() == host.DisablesNode && host.ProblemKind(p.Kind) != NodeDown
 	})
 }
 
@@ -152,7 +157,7 @@ func (a *assessment) checkNode(o observed) {
 	if !o.Alive {
 		// Clients may come and go, unless a legion depends on them.
 		if o.Control == host.Voter || (o.report != nil && len(o.report.Legions) > 0) {
-			a.add(a.self, Problem{
+			a.add(a.self, host.Problem{
 				Kind: NodeDown, Node: o.Name, Cause: fmt.Sprintf("%s %s is down or unreachable", o.Role(), o.Name),
 				Remedy: fmt.Sprintf("start %s or repair its network; if it is lost for good, run `cohort forget %[1]s`", o.Name),
 			})
@@ -166,7 +171,7 @@ func (a *assessment) checkNode(o observed) {
 		}
 	}
 	if o.silent > silentAfter && a.counts(o) {
-		a.add(a.self, Problem{
+		a.add(a.self, host.Problem{
 			Kind: NodeNotReporting, Node: o.Name,
 			Cause: fmt.Sprintf("%s has received no health report from %s for %s, although gossip considers it alive",
 				a.self.Name, o.Name, seconds(o.silent)),
@@ -184,12 +189,12 @@ func (a *assessment) checkDisk(o observed) {
 	}
 	switch {
 	case stalled > 0:
-		a.add(o, Problem{
+		a.add(o, host.Problem{
 			Kind: DiskStalled, Cause: fmt.Sprintf("a write to the raft log of %s has not returned for %s", o.Name, seconds(stalled)),
 			Remedy: fmt.Sprintf("check the volume of the data directory and the kernel log on %s", o.Name),
 		})
 	case latency > slowSync:
-		a.add(o, Problem{
+		a.add(o, host.Problem{
 			Kind: DiskSlow, Cause: fmt.Sprintf("writes to the raft log of %s take %s", o.Name, latency.Round(time.Millisecond)),
 			Remedy: fmt.Sprintf("move the data directory of %s to a faster volume, or move other I/O off its volume", o.Name),
 		})
@@ -221,7 +226,7 @@ func (a *assessment) checkReplication(o observed, group string) {
 	default:
 		return
 	}
-	a.add(reporter, Problem{
+	a.add(reporter, host.Problem{
 		Kind: VoterNotReplicating, Node: o.Name, Cause: "voter " + o.Name + " " + cause,
 		Remedy: fmt.Sprintf("check the log and the disk of %s, TCP to its cluster port, and the path MTU; "+
 			"do not stop another voter until this has cleared", o.Name),
@@ -289,17 +294,17 @@ func (a *assessment) checkQuorums() (tolerance int) {
 		remedy = cachefsm.ReconnectRemedy
 	}
 	cause := fmt.Sprintf("%s has no quorum (%s), so it cannot %s", a.self.Name, detail, strings.Join(lost, ", and cannot "))
-	a.add(a.self, Problem{Kind: NoQuorum, Cause: cause, Remedy: remedy})
+	a.add(a.self, host.Problem{Kind: NoQuorum, Cause: cause, Remedy: remedy})
 	return 0
 }
 
 // deferToQuorum replaces the remedies that cannot work without a quorum, and the causes that repeat it, if there is none.
 func (a *assessment) deferToQuorum() {
-	if !slices.ContainsFunc(a.problems, func(p api.Problem) bool { return Kind(p.Kind) == NoQuorum }) {
+	if !slices.ContainsFunc(a.problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == NoQuorum }) {
 		return
 	}
 	for i := range a.problems {
-		switch p := &a.problems[i]; Kind(p.Kind) {
+		switch p := &a.problems[i]; host.ProblemKind(p.Kind) {
 		case NodeDown:
 			p.Remedy = "start " + p.Node + " or repair its network"
 		case NoLord:
@@ -323,11 +328,11 @@ func (a *assessment) spare(name string, working []observed, quorum int) int {
 func (a *assessment) checkDaemons(o observed) {
 	for _, d := range o.reportWithin(silentAfter).Daemons {
 		if d.Fault == "" || slices.ContainsFunc(a.problems, func(p api.Problem) bool {
-			return Kind(p.Kind) == LegionUnhealthy && p.Subject == d.Legion
+			return host.ProblemKind(p.Kind) == LegionUnhealthy && p.Subject == d.Legion
 		}) {
 			continue
 		}
-		a.add(o, Problem{
+		a.add(o, host.Problem{
 			Kind: d.Fault, Subject: d.Name, Cause: fmt.Sprintf("daemon %s on %s is failing: %s", d.Name, o.Name, d.Failure),
 			Remedy: fmt.Sprintf("read its output with `cohort logs %s`, and fix the daemon or what it depends on", d.Name),
 		})

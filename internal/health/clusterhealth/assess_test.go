@@ -119,11 +119,11 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 			n[1].report.Daemons = []Daemon{{Name: "own", Fault: DaemonCrashLoop, Failure: "it exits"}}
 		}, "degraded 1, daemon-crashloop n2"},
 		{"a problem of a newer version, seen twice", 3, func(n []observed) {
-			n[1].report.Problems = []Problem{{Kind: "future", Cause: "c", Remedy: "r"}}
-			n[2].report.Problems = []Problem{{Kind: "future", Node: "n2", Cause: "c", Remedy: "r"}}
+			n[1].report.Problems = []host.Problem{{Kind: "future", Cause: "c", Remedy: "r"}}
+			n[2].report.Problems = []host.Problem{{Kind: "future", Node: "n2", Cause: "c", Remedy: "r"}}
 		}, "degraded 1, future n2"},
 		{"a node that is down no longer reports problems", 3, func(n []observed) {
-			n[1].Alive, n[1].report.Problems = false, []Problem{{Kind: "future", Node: "n1"}}
+			n[1].Alive, n[1].report.Problems = false, []host.Problem{{Kind: "future", Node: "n1"}}
 		}, "degraded 0, node-down n2"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -134,7 +134,7 @@ func TestAssessFindsProblemsAndTolerance(t *testing.T) {
 				t.Errorf("assess = %s, want %s", got, tt.want)
 			}
 			for _, p := range h.Problems {
-				if p.Cause == "" || p.Remedy == "" || strings.Contains(p.Cause+p.Remedy, "%!") || Kind(p.Kind) == NoQuorum && !strings.Contains(p.Remedy, "`cohort recover`") {
+				if p.Cause == "" || p.Remedy == "" || strings.Contains(p.Cause+p.Remedy, "%!") || host.ProblemKind(p.Kind) == NoQuorum && !strings.Contains(p.Remedy, "`cohort recover`") {
 					t.Errorf("problem lacks a usable cause or remedy: %+v", p)
 				}
 				if strings.Contains(tt.want, "no-quorum") && strings.Contains(p.Remedy, "cohort forget") {
@@ -223,6 +223,6 @@ func TestReportFormatMatchesGolden(t *testing.T) {
 			Maintenance: lord.Maintenance{Stopped: true, Paused: true, Seq: 10},
 		}},
 		Daemons:  []Daemon{{Name: "app", Legion: "web", Epoch: 7, State: "running", Health: "healthy", Restarts: 9, Fault: DaemonCrashLoop, Failure: "failure", NotIsolated: "reason"}},
-		Problems: []Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},
+		Problems: []host.Problem{{Kind: DiskSlow, Node: "n1", Subject: "subject", Cause: "cause", Remedy: "remedy"}},
 	})
 }

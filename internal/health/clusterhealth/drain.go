@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // CheckDrain applies the function [CheckDrain] to the current health. Before it refuses, it waits for the next report of
@@ -27,9 +28,8 @@ func (m *Monitor) CheckDrain(ctx context.Context, id string) error {
 // cluster of one or two voters loses it too, but that is how it was configured.
 func CheckDrain(h api.Health, id string) error {
 	self, _ := h.Node(id)
-	unrelated := []Kind{CronFailed, CertificateMissing, CertificateOverdue} // to any quorum
 	degraded := func(p api.Problem) bool {
-		return p.Severity == api.Degraded && !slices.Contains(unrelated, Kind(p.Kind))
+		return p.Severity == api.Degraded && host.ProblemKind(p.Kind).Impact() != host.Advisory
 	}
 	// Prefer a problem of another node, which is the reason why this one is required.
 	i := slices.IndexFunc(h.Problems, func(p api.Problem) bool { return degraded(p) && p.Node != self.Name })

@@ -22,7 +22,7 @@ const (
 // observer's own UDP traffic is blocked.
 func confirmed(p api.Problem, h api.Health) bool {
 	responds := func(r api.ReplicaHealth) bool { return r.LastContact != nil && *r.LastContact < settleTime }
-	return Kind(p.Kind) != NodeDown || slices.ContainsFunc(h.Nodes, func(n api.NodeHealth) bool {
+	return host.ProblemKind(p.Kind) != NodeDown || slices.ContainsFunc(h.Nodes, func(n api.NodeHealth) bool {
 		return n.Name == p.Node && n.State == api.NodeDown && !slices.ContainsFunc(n.Groups, responds)
 	})
 }
@@ -35,9 +35,9 @@ func (t trackedProblem) event(h api.Health) host.Event {
 		Attrs:   []any{"kind", t.Kind, "affected_node", t.Node},
 		Tags:    map[string]string{"problem": t.Kind},
 	}
-	e.Local = slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return Kind(p.Kind) == NoQuorum })
-	kind := Kind(t.Kind)
-	if kind != NoLord { // its Node is the observer, which differs from node to node
+	e.Local = slices.ContainsFunc(h.Problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == NoQuorum })
+	kind := host.ProblemKind(t.Kind)
+	if kind != NoLord && !kind.IsClusterWide() { // its Node is the observer, which differs from node to node
 		e.Problem = t.Kind + " on " + t.Node
 		e.Tags["problem_node"] = t.Node
 	}

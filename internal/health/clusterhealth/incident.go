@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // lastResort separates a remedy from the advice that can lose data.
@@ -24,25 +25,25 @@ const (
 	stageLord
 )
 
-var stages = map[Kind]int{
+var stages = map[host.ProblemKind]int{
 	ClusterSecretMismatch: stageFault, UDPBlocked: stageFault, TCPBlocked: stageFault, DiskStalled: stageFault, RebuildRequired: stageFault,
 	NodeDown: stageDown, NodeNotReporting: stageSymptom, VoterNotReplicating: stageSymptom,
 	NoQuorum: stageQuorum, NoCluster: stageQuorum, NoLord: stageLord,
 }
 
-func stage(p api.Problem) int { return stages[Kind(p.Kind)] }
+func stage(p api.Problem) int { return stages[host.ProblemKind(p.Kind)] }
 
 // Incidents groups problems by their cause. If the problems are sorted by severity, so is the result.
 func Incidents(problems []api.Problem) (incidents []api.Incident) {
 	outage := slices.ContainsFunc(problems, func(p api.Problem) bool { return stage(p) == stageQuorum })
 	group := func(p api.Problem) problemKey {
-		switch kind := Kind(p.Kind); {
+		switch kind := host.ProblemKind(p.Kind); {
 		case outage && stage(p) > 0:
 			return problemKey{kind: string(NoQuorum)}
 		case kind == CertificateMissing, kind == CertificateOverdue:
 			return problemKey{kind: p.Kind, subject: p.Cause}
 		case kind == NodeDown && !slices.ContainsFunc(problems, func(q api.Problem) bool { return stage(q) == stageFault && q.Node == p.Node }),
-			Kind(p.CausedBy) == NodeDown:
+			host.ProblemKind(p.CausedBy) == NodeDown:
 			return problemKey{kind: string(NodeDown)}
 		case stage(p) > 0 && stage(p) < stageQuorum:
 			return problemKey{node: p.Node}
@@ -71,11 +72,11 @@ func incident(related []api.Problem) api.Incident {
 	for _, p := range related {
 		follows := slices.ContainsFunc(related, func(q api.Problem) bool {
 			// A fault of the observer's network makes the other nodes appear to fail.
-			ownNetwork := quorum >= 0 && q.Node == related[quorum].Node && stage(q) == stageFault && Kind(q.Kind).Impact() == Degrades
+			ownNetwork := quorum >= 0 && q.Node == related[quorum].Node && stage(q) == stageFault && host.ProblemKind(q.Kind).Impact() == host.Degrades
 			return stage(q) < stage(p) && (stage(p) >= stageQuorum || q.Node == p.Node || ownNetwork)
 		})
 		same := slices.IndexFunc(causes, func(c []api.Problem) bool {
-			return c[0].Kind == p.Kind && (c[0].Cause == p.Cause || Kind(p.Kind) == NodeDown)
+			return c[0].Kind == p.Kind && (c[0].Cause == p.Cause || host.ProblemKind(p.Kind) == NodeDown)
 		})
 		switch {
 		case follows:
@@ -93,7 +94,7 @@ func incident(related []api.Problem) api.Incident {
 		if p.Subject != "" {
 			subject = " (" + p.Subject + ")"
 		}
-		if Kind(p.Kind) == NoQuorum || Kind(p.Kind) == NoLord { // no single node is at fault
+		if host.ProblemKind(p.Kind) == NoQuorum || host.ProblemKind(p.Kind) == NoLord { // no single node is at fault
 			where = " as seen from "
 		}
 		titles = append(titles, p.Kind+subject+where+p.Node)
@@ -123,7 +124,7 @@ func merge(same []api.Problem) api.Problem {
 		p.Node += ", " + q.Node
 	}
 	p.Node += " and " + same[last].Node
-	if Kind(p.Kind) == NodeDown {
+	if host.ProblemKind(p.Kind) == NodeDown {
 		p.Cause = p.Node + " are down or unreachable"
 		p.Remedy = fmt.Sprintf("start %s or repair their network; if one is lost for good, run `cohort forget NODE`", p.Node)
 	}

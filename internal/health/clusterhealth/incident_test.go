@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cohortd/cohort/internal/host"
 )
 
 func TestIncidentsPutCauseBeforeConsequences(t *testing.T) {
@@ -50,9 +52,9 @@ func TestIncidentsPutCauseBeforeConsequences(t *testing.T) {
 		{"no cluster after a loss of data", 1, lostData, func([]observed) {}, "no-cluster on n1 []", "there is no cluster yet: n2 has data of an existing cluster; start its nodes", true},
 		{"certificates", 3, "", func(n []observed) {
 			for _, o := range n {
-				o.report.Problems = []Problem{{Kind: CertificateMissing, Subject: "a.example", Cause: "none for a.example", Remedy: "r"}}
+				o.report.Problems = []host.Problem{{Kind: CertificateMissing, Subject: "a.example", Cause: "none for a.example", Remedy: "r"}}
 			}
-			n[1].report.Problems = append(n[1].report.Problems, Problem{Kind: CertificateMissing, Subject: "b.example", Cause: "none for b.example", Remedy: "r"})
+			n[1].report.Problems = append(n[1].report.Problems, host.Problem{Kind: CertificateMissing, Subject: "b.example", Cause: "none for b.example", Remedy: "r"})
 		}, "certificate-missing (a.example) on n1, n2 and n3 [] | certificate-missing (b.example) on n2 []", "none for a.example", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

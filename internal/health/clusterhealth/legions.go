@@ -8,6 +8,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // legionView is a legion as one member reports it.
@@ -100,7 +101,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 		out.Lord = v.ExternalLord
 	case out.Stopped && (v.Lord == "" || !lord.Alive):
 	case v.Lord == "" && (v.Suspended || v.Blocked):
-		a.add(v.from, Problem{
+		a.add(v.from, host.Problem{
 			Kind: NoLord, Node: a.self.Name, Subject: name, Cause: fmt.Sprintf("legion %s has no lord: %s", name, v.Reason),
 			Remedy: fmt.Sprintf("find the failure in the log of that node and fix it, "+
 				"then run `cohort legion clear %s` to elect a lord at once", name),
@@ -126,7 +127,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 			}
 		}
 		if v.Unhealthy != "" {
-			a.add(v.from, Problem{
+			a.add(v.from, host.Problem{
 				Kind: LegionUnhealthy, Node: lord.Name, Subject: name, Cause: fmt.Sprintf("legion %s is unhealthy: %s", name, v.Unhealthy),
 				Remedy: fmt.Sprintf("read `cohort logs` and fix the cause on %s; `cohort step-down %s` moves the legion to another member",
 					lord.Name, name),
@@ -167,7 +168,7 @@ func (a *assessment) checkLegion(name string) api.LegionHealth {
 
 // addNoLord reports a legion without a lord. blameDown states that a member that is down, if there is one, is the cause.
 func (a *assessment) addNoLord(reporter observed, legion, reason string, blameDown bool) {
-	a.add(reporter, Problem{
+	a.add(reporter, host.Problem{
 		Kind: NoLord, Node: a.self.Name, Subject: legion, Cause: fmt.Sprintf("legion %s has no lord: %s", legion, reason),
 		Remedy: "unless a failover is in progress, start the missing members, or cancel a drain with `cohort drain --off`; " +
 			"`cohort legion` on a member shows the votes",
@@ -181,7 +182,7 @@ func (a *assessment) addNoLord(reporter observed, legion, reason string, blameDo
 
 // checkStandby reports a member that is not lord and would probably fail as lord.
 func (a *assessment) checkStandby(v legionView, o observed, m LegionMember) {
-	p := Problem{Kind: StandbyUnhealthy, Node: o.Name, Subject: v.Name}
+	p := host.Problem{Kind: StandbyUnhealthy, Node: o.Name, Subject: v.Name}
 	switch {
 	case m.CheckError != "":
 		p.Cause = fmt.Sprintf("%s is not fit to become lord of legion %s: %s", o.Name, v.Name, m.CheckError)

@@ -4,7 +4,7 @@
 // problems and the failure tolerance from the latest reports and from the membership. Nothing here uses raft or the
 // disk, or waits for a peer, so the assessment is available during the faults that it describes.
 //
-// A component reports faults that only it can detect through [Monitor.AddSource].
+// A component reports faults that only it can detect through [host.Host.AddProblems].
 package clusterhealth
 
 import (
@@ -45,7 +45,6 @@ type Deps struct {
 type Monitor struct {
 	deps    Deps
 	started time.Time
-	sources []func() []Problem
 
 	mu         sync.Mutex
 	peers      map[string]*peer     // by ID
@@ -92,10 +91,6 @@ func NewMonitor(deps Deps, previous *Snapshot) *Monitor {
 	reportMethod.Register(deps.Host, m.receiveReport)
 	return m
 }
-
-// AddSource adds a function that returns the problems that a component observes now. It must be called before Run. The
-// function is called concurrently and must not block, even if the disk does.
-func (m *Monitor) AddSource(source func() []Problem) { m.sources = append(m.sources, source) }
 
 // Run sends reports and publishes problems until ctx is canceled.
 func (m *Monitor) Run(ctx context.Context, ready func()) error {
@@ -162,9 +157,7 @@ func (m *Monitor) peer(id string) *peer {
 
 func (m *Monitor) localReport() Report {
 	r := m.deps.Report()
-	for _, source := range m.sources {
-		r.Problems = append(r.Problems, source()...)
-	}
+	r.Problems = append(r.Problems, m.deps.Host.Problems()...)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i, g := range r.Groups {

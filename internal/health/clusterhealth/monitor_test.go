@@ -54,9 +54,9 @@ func TestMonitorAnnouncesLastingProblemOnce(t *testing.T) {
 		changes := make(chan bool, 10)
 		m, _ := runMonitor(t, false, func(m *Monitor) {
 			m.deps.Publish = func(e host.Event) { changes <- e.Kind == ProblemDetected }
-			m.AddSource(func() []Problem {
+			m.deps.Host.AddProblems(func() []host.Problem {
 				if present.Load() {
-					return []Problem{{Kind: DiskSlow}}
+					return []host.Problem{{Kind: DiskSlow}}
 				}
 				return nil
 			})

@@ -3,23 +3,25 @@ package clusterhealth
 import (
 	"fmt"
 	"strings"
+
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // Problems between two running nodes.
 var (
 	// LegionSecretMismatch means that two nodes have the same legion with different secrets.
-	LegionSecretMismatch = define("legion-secret-mismatch", Degrades)
+	LegionSecretMismatch = host.DefineProblem("legion-secret-mismatch", host.Degrades)
 	// ClusterSecretMismatch means that a member or join address has a different cluster secret or cluster name.
-	ClusterSecretMismatch = define("cluster-secret-mismatch", Degrades)
+	ClusterSecretMismatch = host.DefineProblem("cluster-secret-mismatch", host.Degrades)
 	// UDPBlocked means that a node responds over TCP but not over UDP.
-	UDPBlocked = define("udp-blocked", Degrades)
+	UDPBlocked = host.DefineProblem("udp-blocked", host.Degrades)
 	// TCPBlocked means that a node responds over UDP but not over TCP.
-	TCPBlocked = define("tcp-blocked", Degrades)
+	TCPBlocked = host.DefineProblem("tcp-blocked", host.Degrades)
 )
 
 // PeerFault is a fault that this node observes between itself and some of its peers.
 type PeerFault struct {
-	Kind    Kind
+	Kind    host.ProblemKind
 	Legion  string   // only for LegionSecretMismatch
 	Self    string   // this node's name
 	Peers   []string // the names of the affected peers, or their addresses if the names are unknown
@@ -29,19 +31,19 @@ type PeerFault struct {
 
 // Problems describes the fault. Both ends observe the same symptom, so it names this node if the fault is inbound, or
 // affects several peers and spares none. Otherwise it names each peer.
-func (f PeerFault) Problems() []Problem {
+func (f PeerFault) Problems() []host.Problem {
 	if (len(f.Peers) > 0 && f.Inbound) || (len(f.Peers) > 1 && f.Working == 0) {
-		return []Problem{f.problem(f.Self, strings.Join(f.Peers, ", "))}
+		return []host.Problem{f.problem(f.Self, strings.Join(f.Peers, ", "))}
 	}
-	var out []Problem
+	var out []host.Problem
 	for _, peer := range f.Peers {
 		out = append(out, f.problem(peer, f.Self))
 	}
 	return out
 }
 
-func (f PeerFault) problem(node, others string) Problem {
-	p := Problem{Kind: f.Kind, Node: node, Subject: f.Legion}
+func (f PeerFault) problem(node, others string) host.Problem {
+	p := host.Problem{Kind: f.Kind, Node: node, Subject: f.Legion}
 	switch f.Kind {
 	case LegionSecretMismatch:
 		p.Cause = fmt.Sprintf("the secret of legion %s on %s differs from that on %s, so they ignore each other's votes",

@@ -13,11 +13,11 @@ var reportMethod = host.Method[Report, host.None]{Name: "health.report"}
 // Report is one node's observations. It names other nodes by ID, except in Problems. It contains durations but no
 // timestamps, so the clocks of the nodes need not agree.
 type Report struct {
-	Version  string    `json:"version"` // of the binary
-	Groups   []Group   `json:"groups"`
-	Legions  []Legion  `json:"legions,omitempty"` // those that the node is a member of
-	Daemons  []Daemon  `json:"daemons,omitempty"`
-	Problems []Problem `json:"problems,omitempty"` // from the sources; see Monitor.AddSource
+	Version  string         `json:"version"` // of the binary
+	Groups   []Group        `json:"groups"`
+	Legions  []Legion       `json:"legions,omitempty"` // those that the node is a member of
+	Daemons  []Daemon       `json:"daemons,omitempty"`
+	Problems []host.Problem `json:"problems,omitempty"` // see host.Host.AddProblems
 }
 
 // Group is the state of a node's replica of a raft group.
@@ -72,14 +72,14 @@ type LegionMember struct {
 
 // Daemon is the state of a daemon on the reporting node.
 type Daemon struct {
-	Name     string `json:"name"`
-	Legion   string `json:"legion,omitempty"`
-	Epoch    uint64 `json:"epoch,omitempty"`
-	State    string `json:"state"`
-	Health   string `json:"health,omitempty"`
-	Restarts int    `json:"restarts,omitempty"`
-	Fault    Kind   `json:"fault,omitempty"`   // DaemonCrashLoop, DaemonUnhealthy or empty
-	Failure  string `json:"failure,omitempty"` // describes Fault
+	Name     string           `json:"name"`
+	Legion   string           `json:"legion,omitempty"`
+	Epoch    uint64           `json:"epoch,omitempty"`
+	State    string           `json:"state"`
+	Health   string           `json:"health,omitempty"`
+	Restarts int              `json:"restarts,omitempty"`
+	Fault    host.ProblemKind `json:"fault,omitempty"`   // DaemonCrashLoop, DaemonUnhealthy or empty
+	Failure  string           `json:"failure,omitempty"` // describes Fault
 
 	NotIsolated string `json:"not_isolated,omitempty"` // why a legion's daemon runs outside a PID namespace
 }

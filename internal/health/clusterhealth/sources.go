@@ -10,6 +10,7 @@ import (
 	"github.com/cohortd/cohort/daemons"
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/health"
+	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/legion"
 )
 
@@ -73,24 +74,40 @@ func DaemonReport(d daemons.Status, h health.DaemonReport) Daemon {
 		NotIsolated: d.NotIsolated,
 	}
 	if h.Fault != "" {
-		out.Fault = Kind(h.Fault)
+		out.Fault = host.ProblemKind(h.Fault)
 		out.Failure = h.Error
 	}
 	return out
 }
 
-// RebuildRequired means that a node has left the cluster because its data cannot be trusted.
-var RebuildRequired = define("rebuild-required", DisablesNode)
+// RegisterGroups registers the problems of the raft groups with h.
+func RegisterGroups(h *host.Host, groups ...*cachefsm.Group) {
+	h.AddProblems(rebuildSource(h.Name, groups...))
+}
 
-// RebuildSource returns the source of RebuildRequired. If groups give different causes for a node, the last one counts.
-func RebuildSource(nodeName func(id string) string, groups ...*cachefsm.Group) func() []Problem {
-	return func() (problems []Problem) {
+// RegisterLegions registers the problems of this node's legions with h.
+func RegisterLegions(h *host.Host, legions []*legion.Legion) {
+	h.AddProblems(unlordSource(h.Name, legions))
+}
+
+// RegisterPeers registers wrong secrets and blocked protocols with h. self is the name of this node.
+func RegisterPeers(h *host.Host, self string, c *cluster.Cluster, secrets *legion.SecretChecker) {
+	h.AddProblems(LegionSecretSource(self, secrets))
+	h.AddProblems(PeerSource(c))
+}
+
+// RebuildRequired means that a node has left the cluster because its data cannot be trusted.
+var RebuildRequired = host.DefineProblem("rebuild-required", host.DisablesNode)
+
+// rebuildSource returns the source of RebuildRequired. If groups give different causes for a node, the last one counts.
+func rebuildSource(nodeName func(id string) string, groups ...*cachefsm.Group) func() []host.Problem {
+	return func() (problems []host.Problem) {
 		causes := map[string]string{}
 		for _, g := range groups {
 			maps.Copy(causes, g.AwaitingRebuild())
 		}
 		for _, id := range slices.Sorted(maps.Keys(causes)) {
-			problems = append(problems, Problem{
+			problems = append(problems, host.Problem{
 				Kind: RebuildRequired, Node: nodeName(id), Cause: nodeName(id) + " must be rebuilt: " + causes[id],
 				Remedy: "move the node's data directory away and start it again; see docs/recovery.md",
 			})
@@ -100,16 +117,16 @@ func RebuildSource(nodeName func(id string) string, groups ...*cachefsm.Group) f
 }
 
 // UnlordFailed means that an unlord hook has failed, so the effects of the lord hooks may remain on a former lord.
-var UnlordFailed = define("unlord-failed", Degrades)
+var UnlordFailed = host.DefineProblem("unlord-failed", host.Degrades)
 
-// UnlordSource returns the source of UnlordFailed. Every member reports the failures of all members, so a failure stays
+// unlordSource returns the source of UnlordFailed. Every member reports the failures of all members, so a failure stays
 // visible when its node is down.
-func UnlordSource(nodeName func(id string) string, legions []*legion.Legion) func() []Problem {
-	return func() (problems []Problem) {
+func unlordSource(nodeName func(id string) string, legions []*legion.Legion) func() []host.Problem {
+	return func() (problems []host.Problem) {
 		for _, l := range legions {
 			failures := l.View().UnlordFailures
 			for _, id := range slices.Sorted(maps.Keys(failures)) {
-				problems = append(problems, Problem{
+				problems = append(problems, host.Problem{
 					Kind: UnlordFailed, Node: nodeName(id), Subject: l.Name(),
 					Cause: fmt.Sprintf("%s did not stop cleanly as lord of legion %s: %s", nodeName(id), l.Name(), failures[id].Failure),
 					Remedy: fmt.Sprintf("read the hook's output in the log of %s, undo there what the lord hooks did, "+
@@ -122,8 +139,8 @@ func UnlordSource(nodeName func(id string) string, legions []*legion.Legion) fun
 }
 
 // LegionSecretSource returns the source of LegionSecretMismatch. self is the name of this node.
-func LegionSecretSource(self string, c *legion.SecretChecker) func() []Problem {
-	return func() (problems []Problem) {
+func LegionSecretSource(self string, c *legion.SecretChecker) func() []host.Problem {
+	return func() (problems []host.Problem) {
 		for _, name := range slices.Sorted(maps.Keys(c.Keys)) {
 			different, same := c.Result(name)
 			problems = append(problems, PeerFault{
@@ -139,8 +156,8 @@ func LegionSecretSource(self string, c *legion.SecretChecker) func() []Problem {
 }
 
 // PeerSource returns the source of wrong cluster secrets and blocked protocols.
-func PeerSource(c *cluster.Cluster) func() []Problem {
-	return func() (problems []Problem) {
+func PeerSource(c *cluster.Cluster) func() []host.Problem {
+	return func() (problems []host.Problem) {
 		self := c.Self()
 		faults := c.PeerFaults()
 		working := 0
@@ -151,7 +168,7 @@ func PeerSource(c *cluster.Cluster) func() []Problem {
 		}
 		for _, k := range []struct {
 			fault   cluster.FaultKind
-			problem Kind
+			problem host.ProblemKind
 		}{
 			{cluster.SecretMismatch, ClusterSecretMismatch},
 			{cluster.UDPBlocked, UDPBlocked},

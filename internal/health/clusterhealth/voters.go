@@ -7,18 +7,19 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // The kinds of an unfinished membership change.
 var (
-	NodeJoining  = define("node-joining", Degrades)
-	VotersDiffer = define("voters-differ", Degrades)
+	NodeJoining  = host.DefineProblem("node-joining", host.Degrades)
+	VotersDiffer = host.DefineProblem("voters-differ", host.Degrades)
 )
 
 // checkVoters reports the nodes that should be voters but are not yet, and the other nodes that vote in only some of
 // the raft groups. Without a quorum the membership cannot change, so only the quorum is reported.
 func (a *assessment) checkVoters() {
-	if slices.ContainsFunc(a.problems, func(p api.Problem) bool { return Kind(p.Kind) == NoQuorum }) {
+	if slices.ContainsFunc(a.problems, func(p api.Problem) bool { return host.ProblemKind(p.Kind) == NoQuorum }) {
 		return
 	}
 	for _, o := range a.nodes {
@@ -38,7 +39,7 @@ func (a *assessment) checkVoters() {
 		}
 		switch {
 		case joining:
-			a.add(a.self, Problem{
+			a.add(a.self, host.Problem{
 				Kind: NodeJoining, Node: o.Name, Cause: fmt.Sprintf("%s is joining and is not yet a voter of %s", o.Name, groupNames(notIn)),
 				Remedy: fmt.Sprintf("wait until it has caught up, and do not stop a voter until then; if this lasts, "+
 					"check the log and the disk of %s and TCP to its cluster port", o.Name),
@@ -48,7 +49,7 @@ func (a *assessment) checkVoters() {
 			if !o.Alive {
 				remedy = fmt.Sprintf("if this lasts, run `cohort forget %s`", o.ID)
 			}
-			a.add(a.self, Problem{
+			a.add(a.self, host.Problem{
 				Kind: VotersDiffer, Node: o.Name, Remedy: remedy,
 				Cause: fmt.Sprintf("%s is a voter of %s, but not of %s", o.Name, groupNames(in), groupNames(notIn)),
 			})

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/api"
-	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 )
 
@@ -42,7 +41,7 @@ type Checker struct {
 }
 
 type difference struct {
-	clusterhealth.Problem
+	host.Problem
 	since  time.Time
 	raised bool // it then remains a problem until the candidates agree, even during a rollout
 }
@@ -51,6 +50,7 @@ type difference struct {
 // lastRollout returns when a rollout was last announced.
 func NewChecker(h *host.Host, local Config, lastRollout func() time.Time) *Checker {
 	c := &Checker{host: h, lastRollout: lastRollout}
+	h.AddProblems(c.Problems)
 	summaryMethod.Register(h, func(_ context.Context, _ string, r request) (summary, error) {
 		return local.summarize(r.Key), nil
 	})
@@ -107,7 +107,7 @@ func (c *Checker) Compare(ctx context.Context) []api.Notice {
 }
 
 // Problems returns a problem for each legion whose candidates differ. It does not block.
-func (c *Checker) Problems() (problems []clusterhealth.Problem) {
+func (c *Checker) Problems() (problems []host.Problem) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, legion := range slices.Sorted(maps.Keys(c.differences)) {

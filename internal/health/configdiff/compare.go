@@ -11,6 +11,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // Config is the part of a node's configuration that is compared.
@@ -36,7 +37,7 @@ func (c Config) summarize(key string) summary {
 }
 
 // legionProblems returns one problem for each legion whose candidates differ. nodes is indexed by node name.
-func legionProblems(nodes map[string]summary) (problems []clusterhealth.Problem) {
+func legionProblems(nodes map[string]summary) (problems []host.Problem) {
 	candidates, holders := map[string][]string{}, map[string]map[string][]string{} // by legion, and by legion and item
 	for _, node := range slices.Sorted(maps.Keys(nodes)) {
 		for legion, items := range nodes[node].Legions {
@@ -65,7 +66,7 @@ func legionProblems(nodes map[string]summary) (problems []clusterhealth.Problem)
 			}
 		}
 		if len(details) > 0 {
-			problems = append(problems, clusterhealth.Problem{
+			problems = append(problems, host.Problem{
 				Kind: clusterhealth.ConfigDiffers, Node: blamed, Subject: legion,
 				Cause:  "the candidates of legion " + legion + " differ: " + strings.Join(details, "; "),
 				Remedy: "copy the correct configuration to every node, then run `cohort reload --all`",

@@ -155,6 +155,7 @@ func (c *Checker) exchange(ctx context.Context, local report, to map[string]bool
 
 // Register adds what the checker offers to h.
 func (c *Checker) Register(h *host.Host) {
+	h.AddProblems(c.Problems)
 	c.host = h
 	c.wake = make(chan struct{}, 1)
 	exchangeMethod.Register(h, func(_ context.Context, from string, r report) (report, error) {

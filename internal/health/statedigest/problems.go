@@ -6,17 +6,18 @@ import (
 	"maps"
 
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
+	"github.com/cohortd/cohort/internal/host"
 )
 
 // Problems describes each difference, and an unresolved rollback of the control group, as a health problem.
-func (c *Checker) Problems() (problems []clusterhealth.Problem) {
+func (c *Checker) Problems() (problems []host.Problem) {
 	const procedure = `follow "Replicas that differ after a rollback" in docs/recovery.md`
 	c.mu.Lock()
 	peers := maps.Clone(c.peers)
 	agreeing := c.agreeing
 	c.mu.Unlock()
 	if group, r := c.unresolved(); group == controlGroup {
-		problems = append(problems, clusterhealth.Problem{
+		problems = append(problems, host.Problem{
 			Kind: clusterhealth.RollbackUnresolved, Node: r.Name,
 			Cause: fmt.Sprintf("the disk of %s was rolled back, so no lease is granted until a majority of the voters has the same "+
 				"state; nodes that agree: %s",
@@ -26,7 +27,7 @@ func (c *Checker) Problems() (problems []clusterhealth.Problem) {
 	}
 	local := c.localReport()
 	for _, d := range c.Differences() {
-		p := clusterhealth.Problem{
+		p := host.Problem{
 			Kind: clusterhealth.StateDiffers, Node: c.host.Name(d.Node), Subject: d.Group,
 			Cause:  fmt.Sprintf("the state of raft group %s differs from that of the majority at index %d", d.Group, d.Index),
 			Remedy: "check the node's memory and disk, move its data directory away, and start it again",

@@ -20,6 +20,7 @@ var runMethod = host.Method[string, lord.Run]{Name: "cron.run"}
 
 // Register adds what the runner offers to h.
 func (r *Runner) Register(h *host.Host) {
+	h.AddProblems(r.Problems)
 	route := func(pattern string, handle func(context.Context, *host.Host, *jobState) (any, error)) host.Route {
 		return host.Route{Pattern: pattern, Scope: host.ScopeAdmin, Handle: func(req *host.Request) (any, error) {
 			j, err := r.find(req.Name())
@@ -79,7 +80,7 @@ func (j Job) runToAPI(r lord.Run) api.CronRun {
 
 // Problems returns the health problem cron-failed for each job that has failed since it last succeeded. It names the
 // first failure, so that it remains the same problem when the legion moves.
-func (r *Runner) Problems() (problems []clusterhealth.Problem) {
+func (r *Runner) Problems() (problems []host.Problem) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, j := range r.jobs {
@@ -88,7 +89,7 @@ func (r *Runner) Problems() (problems []clusterhealth.Problem) {
 			if j.Legion == "" { // the other nodes have their own history
 				remedy = "on " + run.Node + ", " + remedy
 			}
-			problems = append(problems, clusterhealth.Problem{
+			problems = append(problems, host.Problem{
 				Kind: clusterhealth.CronFailed, Node: run.Node, Subject: j.Name,
 				Cause: fmt.Sprintf("cron job %s has not succeeded since its run of %s (%s)",
 					j.Name, cmp.Or(run.Scheduled, run.Started).Format(time.RFC3339), describe(run)),
