@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cohortd/cohort/cachefsm/internal/store"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // newRaftLogger forwards the log output of raft and its stores to slog. Errors about peers only reflect raft's retries
@@ -21,7 +22,7 @@ import (
 // rate-limited warnings.
 func newRaftLogger(log *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(&slogSink{log: log, lastWarned: map[string]time.Time{}})
+	l.RegisterSink(&slogSink{log: log, warnings: map[string]*clock.Throttle{}})
 	return l
 }
 
@@ -29,9 +30,9 @@ const warnInterval = 30 * time.Second
 
 // slogSink is an hclog.SinkAdapter that writes to slog and logs each warning at most once per warnInterval.
 type slogSink struct {
-	log        *slog.Logger
-	mu         sync.Mutex
-	lastWarned map[string]time.Time
+	log      *slog.Logger
+	mu       sync.Mutex
+	warnings map[string]*clock.Throttle
 }
 
 // Accept implements hclog.SinkAdapter. It is called for each log line.
@@ -77,13 +78,11 @@ func isRoutineError(msg string, args []any) bool {
 func (s *slogSink) shouldWarn(msg string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := time.Now()
-	if now.Sub(s.lastWarned[msg]) < warnInterval {
-		return false
+	if s.warnings[msg] == nil {
+		if len(s.warnings) > 256 {
+			clear(s.warnings)
+		}
+		s.warnings[msg] = new(clock.Throttle)
 	}
-	if len(s.lastWarned) > 256 {
-		clear(s.lastWarned)
-	}
-	s.lastWarned[msg] = now
-	return true
+	return s.warnings[msg].Allow(warnInterval)
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // component is a long-running part of a node. run calls ready once other components may use it, and returns only after
@@ -76,7 +78,7 @@ func (u *upgrader) withRetry(run func(ctx context.Context, ready func()) error) 
 				u.n.log.Error("component failed after upgrade; retrying", "err", err)
 			}
 			ready()
-			pause(ctx)
+			clock.Sleep(ctx, attemptInterval)
 		}
 		return nil
 	}
@@ -125,10 +127,5 @@ func startComponent(ctx context.Context, p component, exits chan<- componentExit
 	return s, readied
 }
 
-// pause waits briefly between two attempts, or until ctx is done.
-func pause(ctx context.Context) {
-	select {
-	case <-time.After(50 * time.Millisecond):
-	case <-ctx.Done():
-	}
-}
+// attemptInterval is the time between two attempts of an operation that is repeated until it succeeds.
+const attemptInterval = 50 * time.Millisecond

@@ -374,7 +374,7 @@ func (u *upgrader) releaseLease(ctx context.Context, name string, epoch uint64) 
 		if err == nil && (r.Code == op.OK || r.Code == op.Refused) {
 			return
 		}
-		pause(ctx)
+		clock.Sleep(ctx, attemptInterval)
 	}
 }
 

@@ -51,7 +51,7 @@ func runCluster(t *testing.T, rates []Rate, test func(c *testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &testCluster{t: t, start: time.Now(), rates: rates, maxKeys: 1000, leader: NewReplica()}
 		go func() {
-			for sleep(t.Context(), 250*time.Millisecond) {
+			for clock.Sleep(t.Context(), 250*time.Millisecond) {
 				c.commit(nil)
 			}
 		}()
@@ -104,10 +104,10 @@ func (n *testNode) Do(ctx context.Context, o []byte) (op.Result, error) {
 		isolated, delay := n.isolated, n.resultDelay
 		n.testCluster.mu.Unlock()
 		if isolated {
-			sleep(ctx, 10*time.Millisecond)
+			clock.Sleep(ctx, 10*time.Millisecond)
 			continue
 		}
-		if result := n.commit(o); delay == 0 || sleep(ctx, delay) {
+		if result := n.commit(o); delay == 0 || clock.Sleep(ctx, delay) {
 			return result, nil
 		}
 	}

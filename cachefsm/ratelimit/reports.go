@@ -13,6 +13,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/op"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (
@@ -70,7 +71,7 @@ func (as *Allowances) Suspend(ctx context.Context) {
 	for _, a := range as.limits {
 		a.signal()
 	}
-	for as.holding.Load() > 0 && sleep(ctx, reportInterval) {
+	for as.holding.Load() > 0 && clock.Sleep(ctx, reportInterval) {
 	}
 }
 
@@ -127,7 +128,7 @@ func (as *Allowances) hold(ctx context.Context, a *allowance) (unfinished [][]by
 			as.mu.Lock()
 			a.current = nil
 			as.mu.Unlock()
-			sleep(ctx, time.Second)
+			clock.Sleep(ctx, time.Second)
 			return nil
 		}
 
@@ -224,7 +225,7 @@ func (as *Allowances) submit(ctx context.Context, report []byte) (op.Result, err
 		attempt, cancel := context.WithTimeout(ctx, allowanceLease)
 		result, err := as.client.do(attempt, report)
 		cancel()
-		if err == nil || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDiverged) || !sleep(ctx, reportInterval) {
+		if err == nil || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDiverged) || !clock.Sleep(ctx, reportInterval) {
 			return result, err
 		}
 	}
@@ -238,15 +239,6 @@ func (as *Allowances) submitAll(ctx context.Context, reports [][]byte) (unfinish
 		}
 	}
 	return nil
-}
-
-// sleep waits for d, and reports whether ctx is not done.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }
 
 // savedReports is the content of AllowanceConfig.File. Submitting an outdated copy again has no effect.

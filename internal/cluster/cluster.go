@@ -30,6 +30,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // How often memberlist probes a peer, and how long it waits for an ack before it tries indirect and TCP probes.
@@ -318,7 +320,7 @@ func (c *Cluster) gossipMetaLoop() {
 	for {
 		select {
 		case <-c.metaChanged:
-			if c.list.UpdateNode(500*time.Millisecond) != nil && c.sleep(time.Second) {
+			if c.list.UpdateNode(500*time.Millisecond) != nil && clock.Sleep(c.ctx, time.Second) {
 				// The update may be delayed or lost, so repeat it. memberlist drops it if this node is suspected at
 				// that moment.
 				c.signalMetaChange()

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // A node probes each peer over UDP and TCP separately, because memberlist hides the loss of either one. A protocol
@@ -182,7 +184,7 @@ func (t *pathTable) targets(self Member, members []Member) []probeTarget {
 
 // diagnoseLoop probes all peers once per diagnoseInterval until shutdown.
 func (c *Cluster) diagnoseLoop() {
-	for wait := diagnoseInterval; c.sleep(wait); {
+	for wait := diagnoseInterval; clock.Sleep(c.ctx, wait); {
 		start := time.Now()
 		var wg sync.WaitGroup
 		for _, target := range c.paths.targets(c.Self(), c.Members()) {

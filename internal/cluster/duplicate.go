@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // DuplicateIdentityError reports that another live node has this node's ID, because the data directory was copied.
@@ -43,7 +45,7 @@ func (c *Cluster) checkIdentity(ctx context.Context) error {
 		return nil
 	}
 	found := c.findDuplicate(ctx)
-	if found != nil && found.Incarnation > c.id.Incarnation() && c.sleep(firstJoinTimeout) {
+	if found != nil && found.Incarnation > c.id.Incarnation() && clock.Sleep(c.ctx, firstJoinTimeout) {
 		found = c.findDuplicate(ctx) // the other node may have been starting too, and has then exited
 	}
 	if found != nil {

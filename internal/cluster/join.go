@@ -8,6 +8,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (
@@ -115,7 +117,7 @@ func (c *Cluster) waitForNextRound() bool {
 				return true
 			}
 		case <-c.rejoin:
-			return c.sleep(fastJoinInterval / 10) // coalesce a burst of messages into one round
+			return clock.Sleep(c.ctx, fastJoinInterval/10) // coalesce a burst of messages into one round
 		case <-c.ctx.Done():
 			return false
 		}

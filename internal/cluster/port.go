@@ -7,6 +7,8 @@ import (
 	"io"
 	"net"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // MaxPendingHandshakes is the default limit on concurrent incoming handshakes.
@@ -21,7 +23,7 @@ const (
 // acceptLoop accepts connections until the listener is closed. Each handshake runs in its own goroutine, so a slow
 // client cannot block the others.
 func (c *Cluster) acceptLoop() {
-	var warned time.Time
+	var warnings clock.Throttle
 	for {
 		raw, err := c.tcp.Accept()
 		if err != nil {
@@ -29,7 +31,7 @@ func (c *Cluster) acceptLoop() {
 				return
 			}
 			c.log.Warn("failed to accept a connection on the cluster port", "err", err)
-			if !c.sleep(100 * time.Millisecond) { // probably out of file descriptors; wait for some to be closed
+			if !clock.Sleep(c.ctx, 100*time.Millisecond) { // probably out of file descriptors; wait for some to be closed
 				return
 			}
 			continue
@@ -41,8 +43,7 @@ func (c *Cluster) acceptLoop() {
 		elem, evicted := c.handshakes.add(tracked) // before the next accept, so that a burst cannot exceed the limit
 		if evicted {
 			total := c.counters.evicted.Add(1)
-			if time.Since(warned) >= time.Minute {
-				warned = time.Now()
+			if warnings.Allow(time.Minute) {
 				c.log.Warn("connection limit reached; closing unauthenticated connections",
 					"max_descriptors", c.handshakes.limit, "closed_total", total)
 			}
@@ -168,7 +169,7 @@ func (c *Cluster) readPackets() {
 			if errors.Is(err, net.ErrClosed) || c.ctx.Err() != nil {
 				return
 			}
-			if !c.sleep(10 * time.Millisecond) { // for example, an ICMP error caused by an earlier send
+			if !clock.Sleep(c.ctx, 10*time.Millisecond) { // for example, an ICMP error caused by an earlier send
 				return
 			}
 			continue
@@ -186,17 +187,5 @@ func (c *Cluster) readPackets() {
 		if !c.transport.deliver(content, from) {
 			c.counters.packetsDropped.Add(1)
 		}
-	}
-}
-
-// sleep waits for d. It returns false if the node shuts down first.
-func (c *Cluster) sleep(d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-c.ctx.Done():
-		return false
 	}
 }

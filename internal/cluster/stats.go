@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // Stats holds the counters of the cluster port since Open.
@@ -56,11 +58,11 @@ func (c *Cluster) Stats() Stats {
 
 // rateLimitedLog aggregates an event that may occur thousands of times per second into an occasional warning.
 type rateLimitedLog struct {
-	mu         sync.Mutex
-	count      int
-	from       net.Addr
-	err        error
-	lastLogged time.Time
+	mu       sync.Mutex
+	count    int
+	from     net.Addr
+	err      error
+	throttle clock.Throttle
 }
 
 // rateLimitedLogInterval is the minimum time between two warnings of one rateLimitedLog.
@@ -78,10 +80,9 @@ func (o *rateLimitedLog) record(from net.Addr, err error) {
 func (o *rateLimitedLog) flush(log *slog.Logger, msg string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.count == 0 || (!o.lastLogged.IsZero() && time.Since(o.lastLogged) < rateLimitedLogInterval) {
+	if o.count == 0 || !o.throttle.Allow(rateLimitedLogInterval) {
 		return
 	}
 	log.Warn(msg, "count", o.count, "last_from", o.from.String(), "err", o.err)
 	o.count = 0
-	o.lastLogged = time.Now()
 }

@@ -180,7 +180,7 @@ func (l *Limiter) evaluate(ctx context.Context, charges []charge, terms ratelimi
 	// Only a lost quorum or a diverged replica permits unavailable=. A cluster that is merely slow must not raise the limit.
 	switch {
 	case errors.Is(err, ratelimit.ErrDiverged):
-		if l.unusableLog.allow() {
+		if l.unusableLog.Allow(logInterval) {
 			l.log.Warn("cannot count cluster-wide; limits are applying their unavailable= policy", "err", err)
 		}
 	case !errors.Is(err, errNoQuorum):
@@ -435,7 +435,7 @@ func (l *Limiter) conclude(charges []charge, checks []ratelimit.Check, result ra
 			if d.Allowed && d.Limit == "" {
 				d.Limit = lim.Name
 			}
-			if lim.shadowLog.allow() {
+			if lim.shadowLog.Allow(logInterval) {
 				l.log.Info("limit in shadow mode would have refused a request",
 					"limit", lim.Name, "key", c.id.label().format(checks[i].Key), "total", lim.shadowRefused.Load())
 			}
@@ -518,7 +518,7 @@ func (l *Limiter) realCost(c *charge, outcome *router.Outcome) int64 {
 		return int64(cost)
 	}
 
-	if (value != "" || status/100 == 2) && lim.settleLog.allow() {
+	if (value != "" || status/100 == 2) && lim.settleLog.Allow(logInterval) {
 		l.log.Warn("response has no valid cost for settle=; the first cost stays charged",
 			"limit", lim.Name, "field", lim.Settle, "value", value)
 	}

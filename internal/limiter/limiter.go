@@ -94,7 +94,7 @@ type Limiter struct {
 	ruleWaiters, apiWaiters waitPool
 	stopping                context.Context // done when no request may wait any longer
 	stop                    context.CancelFunc
-	unusableLog             logThrottle
+	unusableLog             clock.Throttle
 }
 
 // limit is a definition and this node's statistics for it.
@@ -109,7 +109,7 @@ type limit struct {
 	top                  summary
 	history              history
 	differs              atomic.Pointer[[]string]
-	shadowLog, settleLog logThrottle
+	shadowLog, settleLog clock.Throttle
 }
 
 // New returns a Limiter for definitions, whose names must be distinct. Rules can be compiled at once, but no decision
@@ -287,15 +287,4 @@ func (l *Limiter) findAll(names string) (limits []*limit, err error) {
 		limits = append(limits, lim)
 	}
 	return limits, nil
-}
-
-// logThrottle allows one log line per logInterval.
-type logThrottle struct{ next atomic.Pointer[time.Time] }
-
-func (t *logThrottle) allow() bool {
-	next := t.next.Load()
-	if next != nil && time.Now().Before(*next) {
-		return false
-	}
-	return t.next.CompareAndSwap(next, new(time.Now().Add(logInterval)))
 }

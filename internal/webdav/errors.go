@@ -113,9 +113,7 @@ func (c *davRequest) writeError(err error) {
 // fill the disk. Everything else is logged at debug level.
 func (c *davRequest) log(message string, status int, err error) {
 	level := slog.LevelDebug
-	now := time.Now().Unix()
-	if last := c.s.lastWarning.Load(); status >= http.StatusInternalServerError && c.r.Context().Err() == nil && last != now &&
-		c.s.lastWarning.CompareAndSwap(last, now) {
+	if status >= http.StatusInternalServerError && c.r.Context().Err() == nil && c.s.warnings.Allow(time.Second) {
 		level = slog.LevelWarn
 	}
 	c.s.deps.Log.Log(c.r.Context(), level, message, "method", c.r.Method, "path", c.r.URL.Path, "status", status, "err", err)

@@ -24,6 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/webdav/davxml"
 	"github.com/cohortd/cohort/internal/webdav/lock"
 )
@@ -43,7 +44,7 @@ type Server struct {
 	inFlight    inFlightUsage
 	trashQueue  chan trashItem
 	uids        uidCache
-	lastWarning atomic.Int64 // time of the last warning, in Unix seconds
+	warnings    clock.Throttle
 	rejections  logLimiter
 }
 
@@ -159,12 +160,6 @@ func (s *Server) mountOf(path string) (m *mount, rest string) {
 		}
 	}
 	return nil, ""
-}
-
-// Serves reports whether a URL path belongs to a share.
-func (s *Server) Serves(path string) bool {
-	m, _ := s.mountOf(path)
-	return m != nil
 }
 
 // Sweep removes temporary files that interrupted uploads and deletions left in the shares. It walks every directory,

@@ -20,6 +20,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
@@ -76,7 +77,7 @@ type Forwarder struct {
 	budget *connlimit.Budget
 
 	forwarded, failed, refused atomic.Uint64
-	lastWarn                   atomic.Int64 // time of the last warning, in Unix nanoseconds
+	warnings                   clock.Throttle
 }
 
 // New returns a Forwarder to the lord of legion.
@@ -264,9 +265,7 @@ func reset(c net.Conn) {
 
 // warn logs at most one warning per warnInterval, because clients can trigger them at any rate.
 func (f *Forwarder) warn(msg string, args ...any) {
-	now := time.Now().UnixNano()
-	last := f.lastWarn.Load()
-	if now-last >= int64(warnInterval) && f.lastWarn.CompareAndSwap(last, now) {
+	if f.warnings.Allow(warnInterval) {
 		f.log.Warn(msg, args...)
 	}
 }

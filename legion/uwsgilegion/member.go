@@ -45,7 +45,7 @@ type Member struct {
 	election *election
 	rejected uint64
 	keep     bool
-	warnedAt map[string]time.Duration
+	warnings map[string]*clock.Throttle
 }
 
 // Open binds the member's socket. resume is the state exported by the previous process image, or nil on a cold start.
@@ -58,7 +58,7 @@ func Open(cfg Config, deps Deps, resume *State) (*Member, error) {
 	}
 	m := &Member{
 		cfg: cfg.withDefaults(), clock: deps.Clock, log: deps.Log,
-		wake: make(chan struct{}, 1), changed: make(chan struct{}, 1), warnedAt: map[string]time.Duration{},
+		wake: make(chan struct{}, 1), changed: make(chan struct{}, 1), warnings: map[string]*clock.Throttle{},
 	}
 	if m.clock == nil {
 		m.clock = clock.System{}
@@ -187,12 +187,10 @@ func (m *Member) send(packets ...Packet) {
 func (m *Member) mayWarn(kind string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	now := m.now().boot
-	if at, ok := m.warnedAt[kind]; ok && now-at < warningInterval {
-		return false
+	if m.warnings[kind] == nil {
+		m.warnings[kind] = new(clock.Throttle)
 	}
-	m.warnedAt[kind] = now
-	return true
+	return m.warnings[kind].Allow(warningInterval)
 }
 
 func (m *Member) logMembership(before, after []Peer) {

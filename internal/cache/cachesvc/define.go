@@ -6,13 +6,14 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/cache"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // defineReplicated commits the definitions of the replicated caches. It retries until ctx is done.
 func (c *Service) defineReplicated(ctx context.Context) {
 	for _, s := range c.specs {
 		for !s.NodeLocal && ctx.Err() == nil && c.define(ctx, s) != nil {
-			pause(ctx)
+			clock.Sleep(ctx, attemptInterval)
 		}
 	}
 }

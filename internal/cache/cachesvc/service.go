@@ -459,13 +459,8 @@ func applyWithDefine(ctx context.Context, group Store, spec cache.Spec, o []byte
 	return group.Do(ctx, o)
 }
 
-// pause waits briefly between two attempts, or until ctx is done.
-func pause(ctx context.Context) {
-	select {
-	case <-time.After(50 * time.Millisecond):
-	case <-ctx.Done():
-	}
-}
+// attemptInterval is the time between two attempts of an operation that is repeated until it succeeds.
+const attemptInterval = 50 * time.Millisecond
 
 // SetGroup sets the store of the replicated caches. Call it before Run and before any cache operation.
 func (c *Service) SetGroup(group Store) { c.group = group }

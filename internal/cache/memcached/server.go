@@ -23,6 +23,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
@@ -71,7 +72,7 @@ type Server struct {
 
 	budget      *connlimit.Budget
 	memory      *connlimit.MemoryBudget
-	lastWarn    atomic.Int64                   // time of the last warning, in Unix nanoseconds
+	warnings    clock.Throttle
 	unsupported atomic.Pointer[unsupportedUse] // the most recent one
 
 	Keep  atomic.Bool // makes Serve store its connections in Conns when it stops, instead of closing them
@@ -182,9 +183,7 @@ func (s *Server) allows(peer net.Addr) bool {
 
 // warn logs at most one warning per warnInterval, because clients can trigger them at any rate.
 func (s *Server) warn(msg string, args ...any) {
-	now := time.Now().UnixNano()
-	last := s.lastWarn.Load()
-	if now-last >= int64(warnInterval) && s.lastWarn.CompareAndSwap(last, now) {
+	if s.warnings.Allow(warnInterval) {
 		s.log.Warn(msg, args...)
 	}
 }

@@ -33,6 +33,7 @@ import (
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/atomicfile"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (
@@ -130,15 +131,15 @@ func (m *Manager) Run(ctx context.Context, ready func()) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		for m.storage.reseal(ctx) != nil && sleep(ctx, pollInterval) { // this also waits for a quorum
+		for m.storage.reseal(ctx) != nil && clock.Sleep(ctx, pollInterval) { // this also waits for a quorum
 		}
-		for ok := ctx.Err() == nil; ok; ok = sleep(ctx, pollInterval) {
+		for ok := ctx.Err() == nil; ok; ok = clock.Sleep(ctx, pollInterval) {
 			for _, name := range m.cfg.Names {
 				m.maintain(ctx, name)
 			}
 		}
 	})
-	for ok := true; ok; ok = sleep(ctx, pollInterval) {
+	for ok := true; ok; ok = clock.Sleep(ctx, pollInterval) {
 		for _, name := range m.cfg.Names {
 			m.refresh(ctx, name)
 		}

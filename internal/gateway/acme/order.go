@@ -14,6 +14,7 @@ import (
 	protocol "github.com/mholt/acmez/v3/acme"
 	"go.uber.org/zap"
 
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/sys/redact"
 )
 
@@ -82,7 +83,7 @@ func (m *Manager) maintain(ctx context.Context, name string) {
 		m.log.Warn("failed to obtain a certificate", "name", name, "err", next.Error, "retry_at", next.RetryAt)
 		record, _ = json.Marshal(next)
 		if s.Store(ctx, failureKey, record) != nil {
-			sleep(ctx, firstRetry)
+			clock.Sleep(ctx, firstRetry)
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/certstore"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 const (
@@ -188,7 +189,7 @@ func (s *storage) TryLock(ctx context.Context, name string) (bool, error) {
 	renewing, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for sleep(renewing, lockTTL/3) {
+		for clock.Sleep(renewing, lockTTL/3) {
 			_, _ = s.do(renewing, take)
 		}
 	})
@@ -208,7 +209,7 @@ func (s *storage) Lock(ctx context.Context, name string) error {
 		if ok, err := s.TryLock(ctx, name); ok || err != nil {
 			return err
 		}
-		if !sleep(ctx, lockPoll) {
+		if !clock.Sleep(ctx, lockPoll) {
 			return ctx.Err()
 		}
 	}
@@ -228,14 +229,4 @@ func (s challengeStorage) Load(ctx context.Context, key string) ([]byte, error) 
 	ctx, cancel := context.WithTimeout(ctx, challengeTimeout)
 	defer cancel()
 	return s.storage.Load(ctx, key)
-}
-
-// sleep waits for d, and returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return ctx.Err() == nil
-	case <-ctx.Done():
-		return false
-	}
 }

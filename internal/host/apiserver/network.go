@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
 )
 
@@ -78,11 +79,11 @@ type connSet struct {
 	log   *slog.Logger
 	open  sync.WaitGroup // connections whose goroutine is running
 
-	mu      sync.Mutex
-	conns   map[net.Conn]*list.Element // the element is nil while an authorized request runs
-	waiting list.List                  // of net.Conn, longest wait first
-	evicted uint64
-	warned  time.Time // time of the last warning about the limit
+	mu       sync.Mutex
+	conns    map[net.Conn]*list.Element // the element is nil while an authorized request runs
+	waiting  list.List                  // of net.Conn, longest wait first
+	evicted  uint64
+	warnings clock.Throttle
 }
 
 // connKey is the context key for the trackedConn of a request.
@@ -105,8 +106,7 @@ func (s *connSet) add(ctx context.Context, c net.Conn) context.Context {
 		delete(s.conns, victim)
 		victim.(*connlimit.HTTP1Conn).Abort()
 		s.evicted++
-		if time.Since(s.warned) >= time.Minute {
-			s.warned = time.Now()
+		if s.warnings.Allow(time.Minute) {
 			s.log.Warn("connection limit reached; closing idle connections first", "max_descriptors", s.limit, "closed_total", s.evicted)
 		}
 	}

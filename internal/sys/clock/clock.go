@@ -1,4 +1,4 @@
-// Package clock reads the monotonic kernel clocks that measure leases.
+// Package clock reads the monotonic kernel clocks that measure leases. It also has [Sleep] and [Throttle].
 //
 // It never reads the wall clock, so setting the system time has no effect. Leases need three clocks, because two are
 // subject to NTP slewing and only one counts during suspend. The lease holder uses the faster of its clocks and the

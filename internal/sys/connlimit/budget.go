@@ -10,6 +10,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // warnInterval is the minimum time between two warnings of a Budget, because clients can trigger them at any rate.
@@ -24,7 +26,7 @@ type Budget struct {
 	used             int
 	idle             Slot // sentinel of a circular list; idle.next has been idle for the longest time
 	evicted, refused uint64
-	warned           time.Time
+	warnings         clock.Throttle
 }
 
 // NewBudget returns a Budget of capacity descriptors.
@@ -77,10 +79,7 @@ func (b *Budget) Acquire(n int) bool {
 		b.refused++
 	}
 	evicted, refused := b.evicted, b.refused
-	warn := time.Since(b.warned) >= warnInterval
-	if warn {
-		b.warned = time.Now()
-	}
+	warn := b.warnings.Allow(warnInterval)
 	b.mu.Unlock()
 
 	for _, conn := range victims {

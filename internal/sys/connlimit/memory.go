@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // MemoryBudget limits the memory that the connections of one server hold together. A connection that holds no more than
@@ -20,7 +22,7 @@ type MemoryBudget struct {
 	closing    int64                 // by evicted connections whose requests have not ended yet
 	candidates map[*Account]struct{} // open connections that exceed the allowance; at most capacity/allowance
 	evicted    uint64
-	warned     time.Time
+	warnings   clock.Throttle
 }
 
 // NewMemoryBudget returns a MemoryBudget of capacity bytes, with an allowance in bytes for each connection.
@@ -74,10 +76,7 @@ func (a *Account) Add(n int64) {
 		victims = append(victims, b.evict())
 	}
 	evicted := b.evicted
-	warn := len(victims) > 0 && time.Since(b.warned) >= warnInterval
-	if warn {
-		b.warned = time.Now()
-	}
+	warn := len(victims) > 0 && b.warnings.Allow(warnInterval)
 	b.mu.Unlock()
 
 	for _, conn := range victims {

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
 )
 
@@ -133,19 +134,10 @@ func (a *alarm) deliver(ctx, flushCtx context.Context, e report.Event) messageSt
 			a.log.Warn("alarm not delivered", "alarm", a.spec.Name, "err", err, "attempts", attempt, "text", e.Text)
 			return unsent
 		case hasHint && failure.retryAfter > 0:
-			sleepContext(ctx, failure.retryAfter)
+			clock.Sleep(ctx, failure.retryAfter)
 		default:
-			sleepContext(ctx, wait)
+			clock.Sleep(ctx, wait)
 		}
 		wait = min(2*wait, maxBackoff)
-	}
-}
-
-func sleepContext(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
 	}
 }

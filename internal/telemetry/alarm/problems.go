@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
 )
 
@@ -158,7 +159,7 @@ func (o *problemOutbox) due() (due []*message, queries []query) {
 
 // run sends the messages that no peer sends, until ctx is done.
 func (o *problemOutbox) run(ctx context.Context) {
-	for ; ctx.Err() == nil; sleepContext(ctx, queryDelay) {
+	for ; ctx.Err() == nil; clock.Sleep(ctx, queryDelay) {
 		due, queries := o.due()
 		if len(due) == 0 {
 			continue

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // fakeTracker is an error tracker that supports all three protocols. It validates notices like the real services and
@@ -59,7 +61,7 @@ func (s *fakeTracker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		<-r.Context().Done()
 		return
 	}
-	sleepContext(r.Context(), a.after)
+	clock.Sleep(r.Context(), a.after)
 	if name, value, ok := strings.Cut(a.header, ": "); ok {
 		w.Header().Set(name, value)
 	}

@@ -188,7 +188,7 @@ func (c *Cluster) acquireLease(ctx context.Context, claim Claim) (*writeLease, [
 			lastContact = c.now()
 		}
 		if ctx.Err() == nil && c.now()-lastContact < leaderTimeout {
-			sleep(ctx, backoff)
+			clock.Sleep(ctx, backoff)
 			backoff = min(2*backoff, tickInterval)
 			continue
 		}
@@ -231,13 +231,6 @@ func (c Claim) writes() bool {
 		}
 	}
 	return false
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
 }
 
 // callLeader sends an RPC to the current leader and decodes the reply.
@@ -305,7 +298,7 @@ func (c *Cluster) sendRelease(id uint64) {
 		if (err == nil && a.status == statusOK) || ctx.Err() != nil || c.runCtx.Err() != nil {
 			return
 		}
-		sleep(ctx, initialBackoff)
+		clock.Sleep(ctx, initialBackoff)
 	}
 }
 
@@ -445,7 +438,7 @@ func (c *Cluster) rollBack(l Lock) {
 		if _, err := c.Group.Do(ctx, davlock.Unlock(l.Token, l.Path, l.Principal)); err == nil {
 			return
 		}
-		sleep(ctx, tickInterval)
+		clock.Sleep(ctx, tickInterval)
 	}
 }
 
@@ -478,7 +471,7 @@ func (c *Cluster) applyFenced(ctx context.Context, path string, deep bool, comma
 		case r.Code != op.Refused:
 			return r, c.waitApplied(ctx, uint64(r.Num))
 		}
-		sleep(ctx, initialBackoff)
+		clock.Sleep(ctx, initialBackoff)
 		c.renew(ctx, []uint64{lease.id}) // get the new token: the leader changed or another lease expired
 	}
 }

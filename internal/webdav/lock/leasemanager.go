@@ -9,6 +9,7 @@ import (
 
 	"github.com/cohortd/cohort/cachefsm/davlock"
 	"github.com/cohortd/cohort/cachefsm/op"
+	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
 // leaseManager tracks the write leases of the whole cluster. It exists on the raft leader, for one term.
@@ -288,7 +289,7 @@ func (o *leaseManager) advanceFence() bool {
 		if r, err := o.c.Group.Do(o.ctx, davlock.Fence()); err == nil && r.Code == op.OK {
 			return true
 		}
-		sleep(o.ctx, tickInterval)
+		clock.Sleep(o.ctx, tickInterval)
 	}
 	return false
 }
@@ -323,7 +324,7 @@ func (o *leaseManager) queryNode(from string) {
 		case o.c.now()-o.startedAt >= revokeAfter:
 			return
 		}
-		sleep(o.ctx, tickInterval)
+		clock.Sleep(o.ctx, tickInterval)
 	}
 }
 
