@@ -175,9 +175,26 @@ func (c *Client) Drain(ctx context.Context, on bool) error {
 	return c.postAndWait(ctx, path, nil, nil)
 }
 
-// ForceDrain is like Drain with on set to true, but is never refused.
-func (c *Client) ForceDrain(ctx context.Context) error {
-	return c.postAndWait(ctx, "/v1/drain?force=1", nil, nil)
+// DrainOptions modifies a drain.
+type DrainOptions struct {
+	Force bool          // drain even if stopping the node would lose a quorum
+	Wait  time.Duration // how long the node's lock holders may finish before they are stopped; at most MaxDrainWait
+}
+
+// MaxDrainWait is the maximum of DrainOptions.Wait.
+const MaxDrainWait = 7 * 24 * time.Hour
+
+// DrainWith is like Drain with on set to true, but takes options, and returns what the drain did to the node's locks.
+func (c *Client) DrainWith(ctx context.Context, o DrainOptions) (DrainResponse, error) {
+	query := url.Values{}
+	if o.Force {
+		query.Set("force", "1")
+	}
+	if o.Wait != 0 {
+		query.Set("wait", o.Wait.String())
+	}
+	var r DrainResponse
+	return r, c.postAndWait(ctx, "/v1/drain?"+query.Encode(), nil, &r)
 }
 
 // StepDown hands a legion over to the node to, given by name or ID, or to the next best member if to is "". It waits

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"time"
 	"unicode"
@@ -83,7 +84,8 @@ type RenewLockRequest struct {
 
 // RenewLockResponse is the response of POST /v1/locks/renew.
 type RenewLockResponse struct {
-	Status LockStatus `json:"status"`
+	Status  LockStatus `json:"status"`
+	Stopped bool       `json:"stopped,omitempty"` // if releasing: an operator stopped this holder
 }
 
 // ReleaseLockRequest is the body of POST /v1/locks/release. It asserts that all processes of the epoch have exited.
@@ -92,6 +94,9 @@ type ReleaseLockRequest struct {
 	Client uint64        `json:"client"`
 	Epoch  uint64        `json:"epoch"`
 	Hold   time.Duration `json:"hold_ns,omitempty"` // the node keeps the lock for this long before it releases it
+
+	Reason LockExitReason `json:"reason,omitempty"` // the default is LockExitReleased
+	Code   uint8          `json:"code,omitempty"`   // exit code
 }
 
 // ReleaseLockResponse is the response of POST /v1/locks/release.
@@ -105,12 +110,66 @@ type LockList struct {
 	Stale bool   `json:"stale"` // this is the node's local copy, because it has no quorum
 }
 
-// Lock is a lock that has a holder or waiters.
+// Lock is a lock that is in use, is required, or had a holder in the last day.
 type Lock struct {
 	Name    string `json:"name"`
 	Holder  string `json:"holder"` // name of the holder's node; empty between two holders
 	Epoch   uint64 `json:"epoch"`  // 0 between two holders
 	Waiters int    `json:"waiters"`
+
+	State     LockState `json:"state"`
+	Since     time.Time `json:"since,omitzero"`      // when the holder acquired it, on the clock of its node
+	UID       *uint32   `json:"uid,omitempty"`       // of the holder, from the socket's peer credentials; nil if the lock is free
+	PID       int       `json:"pid,omitempty"`       // likewise; 0 if the holder is outside the PID namespace of its node
+	HoldUntil time.Time `json:"hold_until,omitzero"` // in the state LockInHold
+	LastExit  LockExit  `json:"last_exit,omitzero"`
+}
+
+// LockState is what the holder of a lock is doing.
+type LockState string
+
+// The states of a lock.
+const (
+	LockFree     LockState = "free"
+	LockRunning  LockState = "running"
+	LockStopping LockState = "stopping"
+	LockInHold   LockState = "min-hold" // the processes have exited, and the node keeps the lock
+)
+
+// LockExit is how the last holder of a lock ended.
+type LockExit struct {
+	Reason LockExitReason `json:"reason"`
+	Code   uint8          `json:"code"` // exit code of `cohort lock`; 0 if it reported none
+	Node   string         `json:"node"`
+	Epoch  uint64         `json:"epoch"`
+	At     time.Time      `json:"at"` // of the release, or of the last renewal if the lease expired
+}
+
+// String returns a short description, such as "exit code 1 on n2".
+func (e LockExit) String() string {
+	if e.Reason == LockExitFinished {
+		return fmt.Sprintf("exit code %d on %s", e.Code, e.Node)
+	}
+	return fmt.Sprintf("%s on %s", e.Reason, e.Node)
+}
+
+// LockExitReason is the way in which a holder ended.
+type LockExitReason string
+
+// The reasons of a LockExit. The failures are LockExitLost, and LockExitFinished with a code other than 0.
+const (
+	LockExitReleased   LockExitReason = "released" // the client reported no reason
+	LockExitFinished   LockExitReason = "exited"
+	LockExitTerminated LockExitReason = "terminated" // by SIGTERM or SIGINT to `cohort lock`
+	LockExitDrained    LockExitReason = "drained"    // by a drain or shutdown of its node
+	LockExitStopped    LockExitReason = "stopped"    // by [Client.StopLock]
+	LockExitLost       LockExitReason = "lost"       // the lease ran out
+)
+
+// StopLockRequest is the body of POST /v1/locks/stop.
+type StopLockRequest struct {
+	Name  string `json:"name"`
+	Epoch uint64 `json:"epoch,omitempty"` // stop only this epoch; 0 for the current one
 }
 
 // ClockResponse is the response of GET /v1/clock.
@@ -145,6 +204,16 @@ func (c *Client) ReleaseLock(ctx context.Context, r ReleaseLockRequest) (Release
 func (c *Client) Locks(ctx context.Context) (LockList, error) {
 	var list LockList
 	return list, c.do(ctx, DefaultTimeout, http.MethodGet, "/v1/locks", nil, &list)
+}
+
+// StopLock begins a planned stop of a lock's holder, and ends its hold. It does not wait, and returns the lock as it was
+// before. The error has the kind [NotFound] if there is no holder, and [Conflict] if the epoch has ended.
+func (c *Client) StopLock(ctx context.Context, r StopLockRequest) (Lock, error) {
+	var l Lock
+	if err := CheckLockName(r.Name); err != nil {
+		return l, err
+	}
+	return l, c.do(ctx, DefaultTimeout, http.MethodPost, "/v1/locks/stop", r, &l)
 }
 
 // Clock reads the node's boot clock. If the result does not lie between the caller's own readings before and after the

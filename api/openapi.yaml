@@ -474,6 +474,10 @@ paths:
           schema:
             type: integer
             enum: [0, 1]
+        - name: wait
+          in: query
+          description: How long the node's lock holders may finish before they are stopped, such as 10m; at most 168h.
+          schema: {type: string}
       responses:
         '200':
           description: Success.
@@ -640,6 +644,10 @@ paths:
           schema:
             type: integer
             enum: [0, 1]
+        - name: wait
+          in: query
+          description: How long the node's lock holders may finish before they are stopped, such as 10m; at most 168h.
+          schema: {type: string}
       responses:
         '200':
           description: Success.
@@ -913,7 +921,7 @@ paths:
   /v1/locks:
     get:
       operationId: listLocks
-      summary: List the locks that have a holder or waiters
+      summary: List the locks that are in use, are required, or had a holder in the last day
       description: Without a quorum, the node returns its local copy and sets stale.
       x-scope: read
       responses:
@@ -922,6 +930,24 @@ paths:
           content:
             application/json:
               schema: {$ref: '#/components/schemas/LockList'}
+        default: {$ref: '#/components/responses/Error'}
+  /v1/locks/stop:
+    post:
+      operationId: stopLock
+      summary: Begin a planned stop of a lock's holder, and end its hold
+      description: Responds with 404 if the lock has no holder, and with 409 if the epoch has ended.
+      x-scope: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/StopLockRequest'}
+      responses:
+        '200':
+          description: The lock as it was before.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Lock'}
         default: {$ref: '#/components/responses/Error'}
   /v1/locks/acquire:
     post:
@@ -1646,13 +1672,36 @@ components:
         stale: {type: boolean, description: 'the node has no quorum, so the list may be out of date'}
     Lock:
       type: object
-      description: A lock that has a holder or waiters.
-      required: [name, holder, epoch, waiters]
+      description: A lock, its holder and the outcome of its last holder.
+      required: [name, holder, epoch, waiters, state]
       properties:
         name: {type: string}
         holder: {type: string, description: name of the holder's node; empty between two holders}
         epoch: {type: integer, format: int64, description: '0 between two holders'}
         waiters: {type: integer, format: int64}
+        state: {type: string, enum: [free, running, stopping, min-hold]}
+        since: {type: string, format: date-time, description: when the holder acquired the lock}
+        uid: {type: integer, format: int64, description: from the peer credentials of the holder's socket}
+        pid: {type: integer, format: int64, description: likewise; absent if the holder is outside the PID namespace of its node}
+        hold_until: {type: string, format: date-time, description: in the state min-hold}
+        last_exit: {$ref: '#/components/schemas/LockExit'}
+    LockExit:
+      type: object
+      description: How the last holder of a lock ended.
+      required: [reason, code, node, epoch, at]
+      properties:
+        reason: {type: string, enum: [released, exited, terminated, drained, stopped, lost]}
+        code: {type: integer, minimum: 0, maximum: 255, description: exit code of cohort lock}
+        node: {type: string}
+        epoch: {type: integer, format: int64}
+        at: {type: string, format: date-time}
+    StopLockRequest:
+      type: object
+      description: The holder to stop.
+      required: [name]
+      properties:
+        name: {type: string}
+        epoch: {type: integer, format: int64, description: stop only this epoch; by default the current one}
     AcquireLockRequest:
       type: object
       description: A request to enter the queue of a lock, or to stay in it.
@@ -1700,6 +1749,7 @@ components:
       required: [status]
       properties:
         status: {type: string, enum: [held, releasing, lost]}
+        stopped: {type: boolean, description: an operator stopped this holder}
     ReleaseLockRequest:
       type: object
       description: The assertion that all processes of an epoch have exited.
@@ -1709,6 +1759,8 @@ components:
         client: {type: integer, minimum: 1, description: 'a random, secret 64-bit number; the same in all requests of one client'}
         epoch: {type: integer, format: int64}
         hold_ns: {type: integer, format: int64, description: 'the node keeps the lock for this long, at most 24 hours, before it releases it'}
+        reason: {type: string, enum: [released, exited, terminated, drained, stopped, lost]}
+        code: {type: integer, minimum: 0, maximum: 255, description: exit code of cohort lock}
     ReleaseLockResponse:
       type: object
       description: The result of a release.
@@ -2032,6 +2084,14 @@ components:
       required: [draining]
       properties:
         draining: {type: boolean}
+        stopped:
+          type: array
+          description: the locks whose holders the drain stopped, as they were before
+          items: {$ref: '#/components/schemas/Lock'}
+        holds:
+          type: array
+          description: the locks that the node keeps for --min-hold
+          items: {$ref: '#/components/schemas/Lock'}
     StepDownResponse:
       type: object
       description: Names the legion that was handed over.

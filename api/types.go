@@ -310,7 +310,9 @@ type TokenResponse struct {
 
 // DrainResponse is the response of POST /v1/drain. Draining is true after a drain and false after it is canceled.
 type DrainResponse struct {
-	Draining bool `json:"draining"`
+	Draining bool   `json:"draining"`
+	Stopped  []Lock `json:"stopped,omitempty"` // the locks whose holders the drain stopped, as they were before
+	Holds    []Lock `json:"holds,omitempty"`   // the locks that the node keeps for --min-hold
 }
 
 // StepDownResponse names the legion that was handed over.

@@ -416,10 +416,8 @@ func TestDashboardOnCallInBrowser(t *testing.T) {
 	saveScreenshots(b, "sections")
 	confirmAction(b, "[data-found-key] [data-action=reset]")
 	b.await("[data-found-key]", "500 left of 500/h")
-	if err := holder.Process.Signal(os.Interrupt); err != nil {
-		t.Fatal(err)
-	}
-	waitUntil(t, "the locks disappear", func() bool { return b.count("#locks[hidden]") == 1 })
+	confirmAction(b, "#locks [data-action=stop-lock]")
+	b.await(row("locks", lock), "Stopped")
 	writeFile(t, filepath.Join(c.dir, "report.sql"), "")
 	cohort(0, "cron", "run", "report")
 	b.await("[data-health=healthy]", "")

@@ -14,8 +14,8 @@ groups:
           summary: "{{ $labels.instance }} is not ready; GET /readyz on that node returns the reason"
       - alert: CohortHealthProblem
         # Every problem that cohort status reports. Each node reports the whole cluster, so merge the instances.
-        # CohortCronFailed reports failed cron jobs, with their names.
-        expr: max by (job, kind, node) (cohort_health_problems{kind!="cron-failed"}) > 0
+        # Failed cron jobs and required locks have their own alerts, which name them.
+        expr: max by (job, kind, node) (cohort_health_problems{kind!~"cron-failed|lock-not-held|lock-failing"}) > 0
         for: 1m
         annotations:
           summary: "{{ $labels.kind }} on {{ $labels.node }}; cohort status shows the cause and the remedy"
@@ -98,6 +98,14 @@ groups:
         expr: sum by (job, cron) (increase(cohort_cron_runs_total{result="missed"}[1h])) > 0
         annotations:
           summary: "cron job {{ $labels.cron }} missed a run; see cohort cron history {{ $labels.cron }}"
+      - alert: CohortLockNotHeld
+        expr: max by (job, lock) (cohort_lock_not_held) == 1
+        annotations:
+          summary: "the service under lock {{ $labels.lock }} runs nowhere; see cohort locks"
+      - alert: CohortLockFailing
+        expr: max by (job, lock) (cohort_lock_failing) == 1
+        annotations:
+          summary: "the service under lock {{ $labels.lock }} keeps failing; see cohort locks"
       - alert: CohortCronFailed
         expr: max by (job, cron) (cohort_cron_failed) == 1
         annotations:

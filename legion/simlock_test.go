@@ -170,7 +170,7 @@ func (r *simRelay) renew(req api.RenewLockRequest, respond func(api.LockStatus))
 	if r.s.broken.confirmLocally && r.n.fsm.Lock(simLockName).HeldBy(r.n.id, req.Client, req.Epoch) {
 		respond(api.LockHeld)
 	}
-	r.commitRenewal(req, func(confirmed bool) {
+	r.commitRenewal(req, false, func(confirmed bool) {
 		switch l := r.n.fsm.Lock(simLockName); {
 		case !confirmed:
 			respond(api.LockLost)
@@ -182,9 +182,16 @@ func (r *simRelay) renew(req api.RenewLockRequest, respond func(api.LockStatus))
 	})
 }
 
-func (r *simRelay) commitRenewal(req api.RenewLockRequest, done func(confirmed bool)) {
+// simExit is the report of every holder. Its time decides nothing.
+var simExit = lord.ExitReport{Reason: lord.ExitReleased, At: time.Unix(1, 0)}
+
+func (r *simRelay) commitRenewal(req api.RenewLockRequest, forHold bool, done func(confirmed bool)) {
 	n, s := r.n, r.s
-	cmd := lord.ForLock(lord.Renew(n.id, req.Client, lord.Renewal{Legion: req.Name, Epoch: req.Epoch, Seq: req.Seq}))
+	one := lord.Renewal{Legion: req.Name, Epoch: req.Epoch, Seq: req.Seq}
+	cmd := lord.RenewLock(n.id, req.Client, one, lord.LockProcess{}, simExit.At)
+	if forHold {
+		cmd = lord.FinishLock(n.id, req.Client, one, simExit, simExit.At.Add(time.Hour))
+	}
 	onReply := func(res op.Result) { done(res.Code == op.OK) }
 	if req.Attempt%2 == 1 {
 		n.proposeVia(s.all[(n.n+1+req.Attempt/2%(s.nodes-1))%s.nodes], cmd, onReply)
@@ -197,11 +204,12 @@ func (r *simRelay) commitRenewal(req api.RenewLockRequest, done func(confirmed b
 func (r *simRelay) release(req api.ReleaseLockRequest, respond func()) {
 	n := r.n
 	if req.Hold == 0 {
-		n.propose(lord.ForLock(lord.Release(req.Name, req.Epoch, req.Client, lord.Planned)), lease.ReleaseWait, func(op.Result) { respond() })
+		cmd := lord.FinishLock(n.id, req.Client, lord.Renewal{Legion: req.Name, Epoch: req.Epoch}, simExit, time.Time{})
+		n.propose(cmd, lease.ReleaseWait, func(op.Result) { respond() })
 		return
 	}
 	hold := simHold{client: req.Client, epoch: req.Epoch, until: r.s.now + req.Hold}
-	r.commitRenewal(api.RenewLockRequest{Name: req.Name, Client: req.Client, Epoch: req.Epoch}, func(holder bool) {
+	r.commitRenewal(api.RenewLockRequest{Name: req.Name, Client: req.Client, Epoch: req.Epoch}, true, func(holder bool) {
 		if holder && n.hold.epoch <= req.Epoch {
 			n.hold = hold
 		}
@@ -213,7 +221,7 @@ func (r *simRelay) release(req api.ReleaseLockRequest, respond func()) {
 func (r *simRelay) continueHold(l lord.Lock) {
 	switch h := &r.n.hold; {
 	case !l.HeldBy(r.n.id, h.client, h.epoch):
-	case r.s.now >= h.until, l.Phase == lord.Releasing, l.Phase == lord.Revoked:
+	case r.s.now >= h.until:
 		r.proposeRelease(l)
 	default:
 		h.seq = r.renewForClient(l, h.seq)
@@ -225,7 +233,7 @@ func (r *simRelay) continueHold(l lord.Lock) {
 func (r *simRelay) renewForClient(l lord.Lock, seq uint64) uint64 {
 	if r.s.now >= r.sentUntil["renewal"] {
 		r.sentUntil["renewal"], seq = r.s.now+l.Timing.Renew, max(seq, l.RenewSeq)+1
-		r.commitRenewal(api.RenewLockRequest{Name: simLockName, Client: l.Incarnation, Epoch: l.Epoch, Seq: seq}, func(bool) {})
+		r.commitRenewal(api.RenewLockRequest{Name: simLockName, Client: l.Incarnation, Epoch: l.Epoch, Seq: seq}, r.n.hold.epoch == l.Epoch, func(bool) {})
 	}
 	return seq
 }

@@ -59,7 +59,8 @@ func (n *Node) registerFeatures() {
 	n.backupSource().Register(h)
 	n.legionAdmin().Register(h)
 	n.lockService = &lock.Service{
-		Group: n.control, Leases: n.leases, Clock: n.deps.Clock, RaftTimeout: n.cfg.Raft.ControlTimeout,
+		Required: n.cfg.API.RequiredLocks,
+		Group:    n.control, Leases: n.leases, Clock: n.deps.Clock, RaftTimeout: n.cfg.Raft.ControlTimeout,
 		Draining: n.draining.Load, Upgrading: n.upgrader.pending, GrantsSuspended: n.grantsSuspended, Log: n.log.With("component", "lock"),
 	}
 	n.lockService.Register(h)
@@ -72,7 +73,9 @@ func (n *Node) registerFeatures() {
 	n.stats.register(h)
 
 	monitoring := host.Serve(n.stats.httpHandler())
-	drain := func(r *host.Request, on, force bool) error { return n.checkAndDrain(r.Context(), on, force) }
+	drain := func(r *host.Request, on bool, o api.DrainOptions) (api.DrainResponse, error) {
+		return n.checkAndDrain(r.Context(), on, o)
+	}
 	upgrade := func(r *host.Request, req api.UpgradeRequest) (any, error) { return n.upgrade(r.Context(), req, nil) }
 	stopTime := func(*host.Request) time.Duration { return n.LongestStop() }
 	h.AddRoutes([]host.Route{
@@ -83,7 +86,7 @@ func (n *Node) registerFeatures() {
 			Pattern:  "POST /v1/drain",
 			Scope:    host.ScopeAdmin,
 			Timeout:  api.HandoverTimeout,
-			StopTime: stopTime,
+			StopTime: membersvc.DrainTime(stopTime),
 			Handle:   membersvc.DrainHandler(drain),
 		},
 		{Pattern: "POST /v1/upgrade", Scope: host.ScopeLocal, Timeout: api.HandoverTimeout, StopTime: stopTime, Handle: host.WithBody(upgrade)}, // executes any file

@@ -72,7 +72,7 @@ func TestDrainRightAfterFirstElectionIsAccepted(t *testing.T) {
 					})
 				})
 				time.Sleep(time.Duration(i) * 50 * time.Millisecond)
-				if err := all[i%3].running().checkAndDrain(w.t.Context(), true, false); err != nil {
+				if _, err := all[i%3].running().checkAndDrain(w.t.Context(), true, api.DrainOptions{}); err != nil {
 					w.t.Error(err)
 				}
 			})

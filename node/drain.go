@@ -42,9 +42,13 @@ func (n *Node) restoreDrain() error {
 
 // applyDrain turns draining on or off. The change takes effect even if it cannot be saved, because a node with a
 // failing disk is one that an operator needs to drain.
-func (n *Node) applyDrain(on bool) error {
+// Lock holders may finish for the duration wait.
+func (n *Node) applyDrain(on bool, wait time.Duration) error {
 	n.drainMu.Lock()
 	defer n.drainMu.Unlock()
+	if on {
+		n.lockService.PrepareDrain(wait)
+	}
 	switch was := n.draining.Load(); {
 	case on && !was:
 		n.host.Publish(host.Event{Kind: string(history.Drain), Record: true})
@@ -65,21 +69,29 @@ func (n *Node) applyDrain(on bool) error {
 	return nil
 }
 
-// checkAndDrain is like Drain. Unless force is true, it refuses if the cluster is degraded and stopping this node would
+// checkAndDrain is like Drain. Unless o.Force is set, it refuses if the cluster is degraded and stopping this node would
 // lose a quorum.
-func (n *Node) checkAndDrain(ctx context.Context, on, force bool) error {
-	if on && !force {
+func (n *Node) checkAndDrain(ctx context.Context, on bool, o api.DrainOptions) (api.DrainResponse, error) {
+	result := api.DrainResponse{Draining: on}
+	if on && !o.Force {
 		if err := n.clusterHealth.CheckDrain(ctx, n.id.ID); err != nil {
-			return err
+			return result, err
 		}
 	}
-	return n.Drain(ctx, on)
+
+	err := n.drain(ctx, on, o.Wait)
+	if on {
+		result.Stopped, result.Holds = n.lockService.DrainResult()
+	}
+	return result, err
 }
 
 // Drain turns draining on or off. Turning it on hands over every lordship and lock, and then the leadership of both
 // raft groups. Drain returns when the handover is complete or ctx is done.
-func (n *Node) Drain(ctx context.Context, on bool) error {
-	saveErr := n.applyDrain(on)
+func (n *Node) Drain(ctx context.Context, on bool) error { return n.drain(ctx, on, 0) }
+
+func (n *Node) drain(ctx context.Context, on bool, wait time.Duration) error {
+	saveErr := n.applyDrain(on, wait)
 	if !on {
 		return saveErr
 	}
@@ -89,6 +101,9 @@ func (n *Node) Drain(ctx context.Context, on bool) error {
 		}
 	}
 	if err := n.lockService.WaitUntilReleased(ctx); err != nil {
+		if !n.draining.Load() {
+			return err
+		}
 		return fmt.Errorf("%w; the drain continues", err)
 	}
 	n.transferLeadership(ctx)

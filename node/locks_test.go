@@ -33,7 +33,15 @@ func startLocks(w *simCluster, options ...machineOption) (users *lockUsers, lead
 
 func (b *simMachine) wantLocks(within time.Duration, want ...api.Lock) {
 	b.w.t.Helper()
-	b.w.eventually(within, fmt.Sprintf("%s lists the locks %+v", b.name, want), func() bool { return slices.Equal(b.lockList().Locks, want) })
+	b.w.eventually(within, fmt.Sprintf("%s lists the locks %+v", b.name, want), func() bool {
+		var inUse []api.Lock
+		for _, l := range b.lockList().Locks {
+			if l.State != api.LockFree || l.Waiters > 0 {
+				inUse = append(inUse, api.Lock{Name: l.Name, Holder: l.Holder, Epoch: l.Epoch, Waiters: l.Waiters})
+			}
+		}
+		return slices.Equal(inUse, want)
+	})
 }
 
 func TestLockServesWaitersInOrderOfArrival(t *testing.T) {

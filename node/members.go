@@ -53,11 +53,11 @@ func (h memberHost) Reload(ctx context.Context, req membersvc.ReloadRequest) (ap
 	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: version, Binary: binary.Name(), Changes: binary.Changes()}, nil
 }
 
-func (h memberHost) Drain(ctx context.Context, on, force bool) error {
+func (h memberHost) Drain(ctx context.Context, on bool, o api.DrainOptions) (api.DrainResponse, error) {
 	if !h.n.up.Load() {
-		return &api.Error{Kind: api.NotReady, Message: fmt.Sprintf("node %s is starting or reloading; retry shortly", h.n.cfg.Node)}
+		return api.DrainResponse{}, api.Errorf(api.NotReady, "node %s is starting or reloading; retry shortly", h.n.cfg.Node)
 	}
-	return h.n.checkAndDrain(ctx, on, force)
+	return h.n.checkAndDrain(ctx, on, o)
 }
 
 func (h memberHost) Legions() (out []membersvc.Legion) {
@@ -94,7 +94,7 @@ func (h memberHost) BeginLeave(ctx context.Context) (cancel func(), err error) {
 	wasDrained := n.draining.Load()
 	set := func(leaving bool) {
 		n.cluster.SetMeta(func(m *cluster.Meta) { m.Leaving = leaving })
-		if err := n.applyDrain(leaving || wasDrained); err != nil {
+		if err := n.applyDrain(leaving || wasDrained, 0); err != nil {
 			n.log.Warn("failed to save the drain state", "err", err)
 		}
 	}

@@ -23,7 +23,7 @@ func fullScrape(w *simCluster) string {
 		w.t.Fatal(err)
 	}
 	w.rules = withLimits("name=api,rate=10/1m")
-	machines := w.startReady(3, func(b *simMachine) {
+	machines := w.startReady(3, requireJobLock, func(b *simMachine) {
 		if err := b.cfg.Limits[0].AddPlan("name=pro,rate=100/1m"); err != nil && len(b.cfg.Limits[0].Plans) == 0 {
 			w.t.Fatal(err)
 		}

@@ -497,14 +497,15 @@ func (n *Node) components() (components []component) {
 	add(n.cluster != nil, "readiness", n.readiness.Run)
 	add(len(n.alarms.files) > 0, "alarm-fd", n.alarms.watchFDs)
 	add(len(phases.PreApp)+len(phases.Exit) > 0, "start and exit hooks", n.jobs.runStartAndExitHooks)
-	add(true, "events", n.events.Run) // stops after the legions, to publish the lord change of a shutdown
+	add(true, "events", n.events.Run)            // stops after the legions, to publish the lord change of a shutdown
+	add(true, "lock service", n.lockService.Run) // stops after the legions, so that a slow holder delays no handover
 	for _, l := range n.legions {
 		if g := n.gates[l.Name()]; g != nil { // stops after the legion, so that no member takes over while daemons run here
 			add(true, "uwsgi legion "+l.Name(), g.Run)
 		}
 		add(true, "legion "+l.Name(), l.Run)
 	}
-	add(true, "lock service", n.lockService.Run)
+	add(true, "lock holders", n.lockService.RunShutdownTrigger)
 	add(n.cluster != nil && len(n.legions) > 0, "legion secret check", n.legionSecrets.Run)
 	add(n.cluster != nil, "configuration check", n.configs.Run)
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)

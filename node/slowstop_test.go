@@ -65,7 +65,7 @@ func TestOperationsWaitForSlowStop(t *testing.T) {
 			return err
 		},
 		"reload during a drain": func(w *simCluster, lord *simMachine) error {
-			if err := lord.running().applyDrain(true); err != nil {
+			if err := lord.running().applyDrain(true, 0); err != nil {
 				return err
 			}
 			time.Sleep(3 * time.Second)

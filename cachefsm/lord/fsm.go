@@ -10,21 +10,22 @@ import (
 
 // StateMachine is the replicated state machine that holds the leases of all legions. Create it with New.
 type StateMachine struct {
-	mu       sync.RWMutex     // Apply locks it only to write, since it is the only writer
-	legions  map[string]State // by name
-	jobs     map[jobKey]Job
-	locks    map[string]Lock // by name
-	waiters  int             // in all locks
-	lockEra  uint64          // era of the latest grant of a lock
-	maxEpoch uint64          // no epoch granted so far is higher; a new era raises it
-	era      uint64
-	eraIndex uint64
-	observer func(before, after State, cause string)
+	mu        sync.RWMutex     // Apply locks it only to write, since it is the only writer
+	legions   map[string]State // by name
+	jobs      map[jobKey]Job
+	locks     map[string]Lock     // by name
+	lockExits map[string]LockExit // by name
+	waiters   int                 // in all locks
+	lockEra   uint64              // era of the latest grant of a lock
+	maxEpoch  uint64              // no epoch granted so far is higher; a new era raises it
+	era       uint64
+	eraIndex  uint64
+	observer  func(before, after State, cause string)
 }
 
 // New returns an empty state machine.
 func New() *StateMachine {
-	return &StateMachine{legions: map[string]State{}, jobs: map[jobKey]Job{}, locks: map[string]Lock{}}
+	return &StateMachine{legions: map[string]State{}, jobs: map[jobKey]Job{}, locks: map[string]Lock{}, lockExits: map[string]LockExit{}}
 }
 
 // Timed returns false: this state machine needs no log entries to advance time, because the granter measures lease
@@ -130,7 +131,10 @@ func applyLease(t leaseTable, kind byte, index uint64, r *decoder) op.Result {
 // Read executes a Query or QueryLocks. Any other command returns op.Invalid.
 func (t *StateMachine) Read(cmd []byte) op.Result {
 	if bytes.Equal(cmd, QueryLocks()) {
-		return op.Result{Bytes: appendLocks([]byte{version}, t.Locks().Locks)}
+		t.mu.RLock()
+		defer t.mu.RUnlock()
+		b := appendLocks([]byte{version}, t.locks)
+		return op.Result{Bytes: appendLockExits(b, t.lockExits)}
 	}
 	r := newDecoder(cmd)
 	v := r.Byte()

@@ -21,8 +21,8 @@ func FuzzReplies(f *testing.F) {
 		if n := len(RenewCodes(op.Result{Bytes: b})); n != len(b) {
 			t.Errorf("%d codes to %d renewals", n, len(b))
 		}
-		if locks, err := DecodeLocks(b); err == nil {
-			if again, err := DecodeLocks(appendLocks([]byte{version}, locks)); err != nil || !cmp.Equal(locks, again) {
+		if locks, exits, err := DecodeLocks(b); err == nil {
+			if again, _, err := DecodeLocks(appendLockExits(appendLocks([]byte{version}, locks), exits)); err != nil || !cmp.Equal(locks, again) {
 				t.Errorf("locks %x changed by re-encoding (%v):\n%s", b, err, cmp.Diff(locks, again))
 			}
 		}

@@ -21,12 +21,16 @@ const MaxStopGrace = maxDuration
 const (
 	kindSetWaiters  = 49
 	kindDropWaiters = 50
+	kindRenewLock   = 51
+	kindFinishLock  = 52
+	kindStopLock    = 53
 )
 
 // Lock is a lease with a queue of waiters. Its State.Legion is the name of the lock, Holder is the node that relays the
 // renewals, and Incarnation is the secret ID of the client. A lock exists only while it has a holder or a waiter.
 type Lock struct {
 	State
+	Run     LockRun
 	Waiters []Waiter // in order of arrival; includes a client that was offered the lock and has not renewed it yet
 }
 
@@ -98,15 +102,16 @@ func DropWaiters(node string) []byte {
 // QueryLocks encodes a read-only request for all locks. DecodeLocks decodes the result.
 func QueryLocks() []byte { return newCommand(kindQueryLocks) }
 
-// DecodeLocks decodes the result of QueryLocks.
-func DecodeLocks(b []byte) (map[string]Lock, error) {
+// DecodeLocks decodes the result of QueryLocks: the locks in use and the last exits, both by name.
+func DecodeLocks(b []byte) (map[string]Lock, map[string]LockExit, error) {
 	r := newDecoder(b)
 	v := r.Byte()
 	locks, _ := r.locks()
+	exits := r.lockExits()
 	if v != version || !r.done() {
-		return nil, errFormat
+		return nil, nil, errFormat
 	}
-	return locks, nil
+	return locks, exits, nil
 }
 
 // Locks returns the locks of this replica. It is safe for concurrent use.
@@ -143,6 +148,13 @@ func (t lockLeases) get(name string) State { return t.getLock(name).State }
 // put stores the result of a lease command. The end of an offer also changes the queue.
 func (t lockLeases) put(s State, _ string) {
 	l := t.getLock(s.Legion)
+	if l.InHold() && s.Phase == Releasing { // a delayed handover, which would end in the revocation of the hold
+		return
+	}
+	if s.Phase == Vacant && s.Reason == Expired {
+		t.recordExit(l, ExitReport{Reason: ExitLost, At: l.Run.Renewed})
+	}
+
 	if l.Phase == Offered && s.Phase != Offered {
 		l.Waiters = slices.Clone(l.Waiters)
 		if s.Reason == Missed {
@@ -158,10 +170,11 @@ func (t lockLeases) put(s State, _ string) {
 	t.putLock(l)
 }
 
-// putLock stores l, or deletes it if it is unused. Nothing of an ended epoch is kept.
+// putLock stores l, or deletes it if it is unused. It keeps nothing of an ended epoch; see recordExit.
 func (t *StateMachine) putLock(l Lock) {
 	if l.Phase == Vacant {
 		l.State = State{Legion: l.Legion}
+		l.Run = LockRun{}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -180,6 +193,12 @@ func (t *StateMachine) applyLock(index uint64, r *decoder) op.Result {
 		return t.setWaiters(r)
 	case kindDropWaiters:
 		return t.dropWaiters(r)
+	case kindRenewLock:
+		return t.renewLock(index, r)
+	case kindFinishLock:
+		return t.finishLock(index, r)
+	case kindStopLock:
+		return t.stopLock(r)
 	default:
 		return applyLease(lockLeases{t}, kind, index, r)
 	}
@@ -297,7 +316,9 @@ func appendLocks(b []byte, locks map[string]Lock) []byte {
 	b = op.AppendUvarint(b, uint64(len(locks)))
 	for _, name := range sortedKeys(locks) {
 		l := locks[name]
-		b = op.AppendUvarint(appendState(b, l.State), uint64(len(l.Waiters)))
+		b = appendState(b, l.State)
+		b = appendLockRun(b, l.Run)
+		b = op.AppendUvarint(b, uint64(len(l.Waiters)))
 		for _, w := range l.Waiters {
 			mode := WaiterReady
 			if w.Paused {
@@ -314,7 +335,7 @@ func (r *decoder) locks() (locks map[string]Lock, waiters int) {
 	locks = map[string]Lock{}
 	n := r.count(MaxLocks)
 	for range n {
-		l := Lock{State: r.state()}
+		l := Lock{State: r.state(), Run: r.lockRun()}
 		for range r.count(MaxWaiters - waiters) {
 			l.Waiters = append(l.Waiters, Waiter{
 				Node:      r.text(),

@@ -186,7 +186,7 @@ func TestLockEncodings(t *testing.T) {
 	l.want(op.OK, NewEra(1))
 	l.acquire("a", 1)
 	l.want(op.OK, setWaiter("b", 2, WaiterPaused))
-	if locks, err := DecodeLocks(l.Read(QueryLocks()).Bytes); err != nil || !reflect.DeepEqual(locks, l.locks) {
+	if locks, _, err := DecodeLocks(l.Read(QueryLocks()).Bytes); err != nil || !reflect.DeepEqual(locks, l.locks) {
 		t.Errorf("query = %+v, %v; want %+v", locks, err, l.locks)
 	}
 	restored := newLockLog(t)
@@ -206,7 +206,7 @@ func TestLockEncodings(t *testing.T) {
 		{DropWaiters("a"), "0130320161"},
 		{grantTo("a", 1), "013001036a6f6201610180e497d01280cab5ee0180c2d72f80dea0cb058094ebdc0380cee4cd028084af5f80cab5ee0180c8afa02580cab5ee0100904e"},
 		{renewLock("a", 1, 2), "01300201610101036a6f620201"},
-		{l.snapshot(), "01838080808020010100000101036a6f620000000000000000000000000000000000000000000000000000000000000000000101620280b09dc2df0102"},
+		{l.snapshot(), "01838080808020010100000101036a6f62000000000000000000000000000000000000000000000000000000000000000000000000000000000101620280b09dc2df010200"},
 	} {
 		if got := hex.EncodeToString(c.b); got != c.want {
 			t.Errorf("encoded as %s, want %s", got, c.want)

@@ -11,9 +11,9 @@ import (
 
 // The encoding of a snapshot, in which legions, jobs and locks are sorted by name:
 //
-//	snapshot = version maxEpoch era eraIndex count { state } count { job } lockEra count { lock }
+//	snapshot = version maxEpoch era eraIndex count { state } count { job } lockEra count { lock } count { name exit }
 //	job      = legion name floor since switched disabled failure index schedule count { run }
-//	lock     = state count { node client stopGrace mode }
+//	lock     = state lockRun count { node client stopGrace mode }
 
 // maxSnapshot limits the bytes that Restore reads. It is far above the size of maxLegions legions with full lists of
 // nodes.
@@ -25,6 +25,7 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 	t.mu.RLock()
 	snap := &StateMachine{legions: maps.Clone(t.legions), jobs: maps.Clone(t.jobs), maxEpoch: t.maxEpoch, era: t.era, eraIndex: t.eraIndex}
 	snap.locks = maps.Clone(t.locks)
+	snap.lockExits = maps.Clone(t.lockExits)
 	snap.lockEra = t.lockEra
 	t.mu.RUnlock()
 	return func(w io.Writer) error {
@@ -41,7 +42,8 @@ func (t *StateMachine) Snapshot() func(io.Writer) error {
 				b = appendRun(b, run)
 			}
 		}
-		_, err := w.Write(appendLocks(appendNumbers(b, snap.lockEra), snap.locks))
+		b = appendLocks(appendNumbers(b, snap.lockEra), snap.locks)
+		_, err := w.Write(appendLockExits(b, snap.lockExits))
 		return err
 	}
 }
@@ -78,6 +80,7 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 
 	lockEra := r.Uvarint()
 	locks, waiters := r.locks()
+	exits := r.lockExits()
 	if !r.done() || len(legions) != legionCount || len(jobs) != jobCount || era >= maxEra {
 		return nil, errFormat
 	}
@@ -91,6 +94,7 @@ func (t *StateMachine) Restore(from io.Reader) (install func(), err error) {
 		t.era = era
 		t.eraIndex = eraIndex
 		t.locks = locks
+		t.lockExits = exits
 		t.waiters = waiters
 		t.lockEra = lockEra
 	}, nil

@@ -184,13 +184,17 @@ func noQuorumError(problems []string) error {
 }
 
 func (c *cli) drainCommand() *cobra.Command {
-	var off, force bool
+	var off bool
+	var options api.DrainOptions
 	cmd := &cobra.Command{
 		Use: "drain", Short: "Hand over all leadership and stay ineligible until --off", Args: exactArgs(0),
 		Long: `Hands over every legion that this node is lord of, and the leadership of both
 Raft groups. The node stays ineligible until "cohort drain --off", even if it
 restarts. The command returns when other nodes have taken over, so the node can
 then be stopped safely.
+
+Programs under "cohort lock" on this node are stopped and named. With --wait,
+they may first finish for that long, while the node gets no new lock.
 
 The drain is refused if the cluster is degraded and stopping this node would
 lose the quorum of a Raft group or a legion.
@@ -202,10 +206,16 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 			if err != nil {
 				return err
 			}
-			if force && !off {
-				err = node.ForceDrain(cmd.Context())
+			if off && options.Wait != 0 {
+				return usageError{errors.New("--wait cannot be combined with --off")}
+			}
+
+			var result api.DrainResponse
+			if off {
+				err = node.Drain(cmd.Context(), false)
 			} else {
-				err = node.Drain(cmd.Context(), !off)
+				announceHolders(cmd, node)
+				result, err = node.DrainWith(cmd.Context(), options)
 			}
 			// A conflict means that the drain was refused. After other errors, it may have taken effect.
 			if refusal := (*api.Error)(nil); !off && (!errors.As(err, &refusal) || refusal.Kind != api.Conflict) {
@@ -217,7 +227,8 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 			if err != nil {
 				return err
 			}
-			return c.show(cmd, api.DrainResponse{Draining: !off}, func(w io.Writer) {
+			return c.show(cmd, result, func(w io.Writer) {
+				printDrainedLocks(w, result)
 				if off {
 					fmt.Fprintln(w, "drain canceled: the node is eligible for leadership again")
 				} else {
@@ -227,7 +238,8 @@ whole cluster. The command then prints a warning, and still drains the node.`,
 		},
 	}
 	cmd.Flags().BoolVar(&off, "off", false, "cancel the drain")
-	cmd.Flags().BoolVar(&force, "force", false, "drain even if stopping the node would lose a quorum")
+	cmd.Flags().DurationVar(&options.Wait, "wait", 0, "let lock holders finish for up to this long before stopping them")
+	cmd.Flags().BoolVar(&options.Force, "force", false, "drain even if stopping the node would lose a quorum")
 	return cmd
 }
 

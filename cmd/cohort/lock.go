@@ -132,6 +132,11 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, args []s
 	defer cancel()
 	run := &lockedProgram{program: program, log: errorLog}
 	stopForwarding := run.forwardSignals(cancel)
+	o.Exit = func(held lock.Result) (uint8, bool) {
+		run.mu.Lock()
+		defer run.mu.Unlock()
+		return uint8(run.exit(o.Name, held).code), run.stopSignal != 0
+	}
 	held, err := lock.Hold(ctx, client, o, run)
 	stopForwarding()
 	if err != nil {
@@ -249,7 +254,7 @@ func (p *lockedProgram) exit(name string, held lock.Result) exitError {
 	case held.Outcome == lock.NotAcquired:
 		return exitError{exitNotAcquired, "lock " + name + " was not acquired: " + held.Reason}
 	case held.Outcome == lock.Drained:
-		held.Reason = "the node is drained or shutting down"
+		held.Reason = cmp.Or(held.Reason, "the node is drained or shutting down")
 	case !reported:
 		held.Reason = cmp.Or(held.Reason, "the guardian was killed")
 	}

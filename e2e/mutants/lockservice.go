@@ -10,7 +10,7 @@ func lockServiceMutants() []mutant {
 	return []mutant{
 		{
 			"R39: the node releases a lock when the connection of a renewal closes",
-			one(lockRoutesFile, "	confirmed, err := s.commitRenewal(r.Context(), req)\n", "	confirmed, err := s.commitRenewal(r.Context(), req)\n"+
+			one(lockRoutesFile, "	res, err := s.commitRenewal(r.Context(), cmd, req.Attempt)\n", "	res, err := s.commitRenewal(r.Context(), cmd, req.Attempt)\n"+
 				"	if r.Context().Err() != nil {\n		_, _ = s.Group.Do(context.Background(), lord.ForLock(lord.Release(req.Name, req.Epoch, req.Client, lord.Dead)))\n	}\n"),
 			nodeTest("TestClosedConnectionDoesNotReleaseLock"),
 		},

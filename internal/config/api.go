@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/host/apiserver"
 )
@@ -19,6 +20,8 @@ type API struct {
 	Tokens []apiserver.Token
 
 	AppSocket string // absolute path; empty if there is none
+
+	RequiredLocks []string // without duplicates
 }
 
 const (
@@ -67,6 +70,14 @@ func (p *apiParser) options() []option {
 			group: groupNode,
 			set:   p.setAppSocket,
 		},
+		{
+			name: "lock-required",
+			help: "NAME: a lock of `cohort lock` that must always have a running holder; otherwise the health is degraded. " +
+				"For services, not crontab jobs",
+			group: groupNode,
+			kind:  kindList,
+			set:   p.addRequiredLock,
+		},
 	}
 }
 
@@ -91,6 +102,16 @@ func (p *apiParser) setListen(e entry) error {
 		return err
 	}
 	p.config.API.Listen = l
+	return nil
+}
+
+func (p *apiParser) addRequiredLock(e entry) error {
+	if err := api.CheckLockName(e.value); err != nil {
+		return err
+	}
+	if !slices.Contains(p.config.API.RequiredLocks, e.value) {
+		p.config.API.RequiredLocks = append(p.config.API.RequiredLocks, e.value)
+	}
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"syscall"
 	"time"
 	"unicode/utf8"
 
@@ -93,7 +94,8 @@ func (h *Host) Status() (s api.Status) {
 // Request is an authorized request to a route.
 type Request struct {
 	*http.Request
-	Scope Scope // of the client
+	Scope Scope         // of the client
+	Peer  syscall.Ucred // of the client; set only for routes of ScopeApp, which are served only on Unix sockets
 }
 
 // Name returns the value of the wildcard {name} in the route's path.

@@ -18,13 +18,20 @@ const (
 	NotAcquired Outcome = iota
 	Finished            // the workload ended on its own, or its guardian did
 	Stopped             // the workload was stopped gracefully at the caller's request
-	Drained             // the workload was stopped gracefully because the node gave up the lock
+	Drained             // the workload was stopped gracefully by a drain or shutdown of the node, or by an operator
 	Lost                // the workload was aborted because the lease ended or could not be renewed
 )
 
 // String returns the outcome in lower case.
 func (o Outcome) String() string {
 	return [...]string{"not acquired", "finished", "stopped", "drained", "lost"}[o]
+}
+
+var exitReasons = map[Outcome]api.LockExitReason{
+	Finished: api.LockExitFinished,
+	Stopped:  api.LockExitTerminated,
+	Drained:  api.LockExitDrained,
+	Lost:     api.LockExitLost,
 }
 
 // pollInterval limits the sleep of a client that has a lease, because Go's timers do not count a suspend (R5).
@@ -138,8 +145,8 @@ func (c *Contender) OnRenewalReply(now clock.Reading, r api.RenewLockRequest, st
 // Release returns the request for an action of kind [lease.DoRelease]. It asks the node to keep the lock for the rest
 // of the minimum hold.
 func (c *Contender) Release(now clock.Reading, a lease.Action) api.ReleaseLockRequest {
-	r := api.ReleaseLockRequest{Name: c.name, Client: c.id, Epoch: a.Epoch}
-	if c.outcome != NotAcquired && c.outcome != Drained {
+	r := api.ReleaseLockRequest{Name: c.name, Client: c.id, Epoch: a.Epoch, Reason: exitReasons[c.outcome]}
+	if c.outcome != NotAcquired {
 		r.Hold = max(c.minHold-now.MinSince(c.startedAt), 0)
 	}
 	return r

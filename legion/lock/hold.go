@@ -37,6 +37,10 @@ type Options struct {
 	MinHold   time.Duration // the node keeps the lock until this long after it was acquired
 	Clock     clock.Clock   // nil means clock.System
 	Log       *slog.Logger  // receives a warning while the node is unavailable; may be nil
+
+	// Exit returns the exit code to report with the release, and whether a signal requested the stop. It is called when the
+	// workload is down, and may be nil.
+	Exit func(Result) (code uint8, signaled bool)
 }
 
 // Result reports how [Hold] ended.
@@ -102,12 +106,13 @@ type session struct {
 	events    chan func(now clock.Reading)
 	wg        sync.WaitGroup
 
-	acquiring   bool
-	unavailable error  // of the last request to acquire the lock, if it may be repeated
-	refused     bool   // see Result.Refused
-	refusal     string // why the client gave up
-	workload    lease.Workload
-	err         error
+	acquiring    bool
+	unavailable  error  // of the last request to acquire the lock, if it may be repeated
+	refused      bool   // see Result.Refused
+	refusal      string // why the client gave up
+	operatorStop bool   // `cohort locks stop` applies to this holder
+	workload     lease.Workload
+	err          error
 }
 
 // loop runs until the contender is done. ctx is for requests, and outlives the caller's request to stop.
@@ -160,6 +165,9 @@ func (s *session) result() Result {
 	outcome, reason := s.contender.Outcome()
 	if outcome == NotAcquired {
 		return Result{Reason: s.refusal, Refused: s.refused}
+	}
+	if outcome == Drained && s.operatorStop {
+		reason = "an operator ran `cohort locks stop`"
 	}
 	return Result{Outcome: outcome, Epoch: s.contender.Holder().Epoch(), Reason: reason}
 }
@@ -287,12 +295,28 @@ func (s *session) renew(ctx context.Context, r api.RenewLockRequest) {
 		limited, cancel := context.WithTimeout(ctx, n.Lease-n.Soft)
 		defer cancel()
 		if a, err := s.client.RenewLock(limited, r); err == nil {
-			s.post(ctx, func(now clock.Reading) { s.execute(ctx, s.contender.OnRenewalReply(now, r, a.Status)) })
+			s.post(ctx, func(now clock.Reading) {
+				if a.Stopped && s.contender.started {
+					s.operatorStop = true
+				}
+				s.execute(ctx, s.contender.OnRenewalReply(now, r, a.Status))
+			})
 		}
 	})
 }
 
 func (s *session) release(ctx context.Context, r api.ReleaseLockRequest) {
+	if result := s.result(); s.Exit != nil && result.Outcome != NotAcquired {
+		var signaled bool
+		r.Code, signaled = s.Exit(result)
+		switch {
+		case result.Outcome == Finished && signaled: // a supervisor signaled the program too, and it exited first
+			r.Reason = api.LockExitTerminated
+		case result.Outcome == Stopped && !signaled: // a time limit, which is a failure
+			r.Reason = api.LockExitFinished
+		}
+	}
+
 	s.wg.Go(func() {
 		limited, cancel := context.WithTimeout(ctx, lease.ReleaseWait)
 		defer cancel()

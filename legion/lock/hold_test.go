@@ -197,7 +197,7 @@ func TestHoldReleasesOnlyWhenWorkloadIsDown(t *testing.T) {
 		})
 		p.wantOutcome(Finished, 10400*time.Millisecond)
 		p.wantCall("extend", 10*time.Second)
-		want := api.ReleaseLockRequest{Name: "jobs", Client: p.acquires[0].Client, Epoch: 7}
+		want := api.ReleaseLockRequest{Name: "jobs", Client: p.acquires[0].Client, Epoch: 7, Reason: api.LockExitFinished}
 		if len(p.releases) != 1 || p.releases[0] != want || p.result.Epoch != 7 || p.spec.Epoch != 7 {
 			t.Errorf("releases %+v, result %+v, spec %+v, want epoch 7 and one release", p.releases, p.result, p.spec)
 		}
@@ -280,8 +280,8 @@ func TestHoldRenewsDuringGracefulStop(t *testing.T) { // R15
 			p.wantOutcome(want, 20100*time.Millisecond)
 			p.wantCall("stop 20s", time.Second)
 			p.wantCall("extend", 20*time.Second)
-			if held := p.releases[0].Hold > 0; held != (want == Stopped) {
-				t.Errorf("%v: release %+v; only a drain ends the minimum hold", want, p.releases[0])
+			if p.releases[0].Hold == 0 {
+				t.Errorf("%v: release %+v; want the rest of the minimum hold", want, p.releases[0])
 			}
 		})
 	}

@@ -1,6 +1,7 @@
 package lock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -14,9 +15,6 @@ import (
 	"github.com/cohortd/cohort/internal/host"
 )
 
-// listTimeout is how long a listing waits for a quorum. It then serves the local copy.
-const listTimeout = time.Second
-
 // Register adds the routes, metrics and handoff state of the service to h.
 func (s *Service) Register(h *host.Host) {
 	s.host = h
@@ -29,9 +27,25 @@ func (s *Service) Register(h *host.Host) {
 	if s.holds == nil {
 		s.holds = map[string]*minHold{}
 	}
+	s.drained = map[string]lord.Lock{}
+	s.drainWait, _ = host.State(h, "lock-drain-wait", func() drainWait {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.drainWait
+	})
+	s.activity, _ = host.State(h, "lock-activity", func() map[string]activity {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return maps.Clone(s.activity)
+	})
+	if s.activity == nil {
+		s.activity = map[string]activity{}
+	}
+	maps.DeleteFunc(s.activity, func(name string, _ activity) bool { return !slices.Contains(s.Required, name) })
 
 	h.AddRoutes([]host.Route{
 		{Pattern: "GET /v1/locks", Scope: host.ScopeRead, Handle: s.list},
+		{Pattern: "POST /v1/locks/stop", Scope: host.ScopeAdmin, Handle: host.WithBody(s.stop)},
 		{Pattern: "POST /v1/locks/acquire", Scope: host.ScopeApp, Handle: host.WithBody(s.acquire)},
 		{Pattern: "POST /v1/locks/renew", Scope: host.ScopeApp, Handle: host.WithBody(s.renew)},
 		{Pattern: "POST /v1/locks/release", Scope: host.ScopeApp, Handle: host.WithBody(s.release)},
@@ -47,6 +61,8 @@ func (s *Service) Register(h *host.Host) {
 		return s.stats
 	})
 	h.AddMetrics(s.collectMetrics)
+	h.AddMetrics(s.collectRequiredMetrics)
+	h.AddProblems(s.problems)
 }
 
 // collectMetrics reports totals only, because clients choose the names of locks.
@@ -123,18 +139,32 @@ func (s *Service) renew(r *host.Request, req api.RenewLockRequest) (any, error) 
 		return nil, api.Errorf(api.BadRequest, "seq must be at least 1, and attempt must not be negative")
 	}
 
+	process := lord.LockProcess{UID: uint64(r.Peer.Uid), PID: uint64(r.Peer.Pid), Required: slices.Contains(s.Required, req.Name)}
+	cmd := lord.RenewLock(s.host.ID(), req.Client, lord.Renewal{Legion: req.Name, Epoch: req.Epoch, Seq: req.Seq}, process, time.Now())
+
 	// Only a commit confirms a renewal. The local replica may still show a lease that has expired.
-	confirmed, err := s.commitRenewal(r.Context(), req)
+	res, err := s.commitRenewal(r.Context(), cmd, req.Attempt)
 	if err != nil {
 		return nil, api.Errorf(api.NoQuorum, "renew lock %s: %v", req.Name, host.QuorumError(err))
 	}
-	if !confirmed {
+	if res.Code != op.OK {
 		return api.RenewLockResponse{Status: api.LockLost}, nil
 	}
-	if s.firstRenewal(req) {
+
+	first := s.firstRenewal(req)
+	if first {
 		s.host.Publish(host.Event{Kind: string(history.LockAcquired), Record: true, Lock: req.Name, Epoch: req.Epoch})
 	}
-	if l := s.Leases.Lock(req.Name); s.draining() || (l.Epoch == req.Epoch && l.Phase == lord.Releasing) {
+	if res.Num != 0 {
+		return api.RenewLockResponse{Status: api.LockReleasing, Stopped: true}, nil
+	}
+
+	l := s.Leases.Lock(req.Name)
+	now := s.Clock.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	handedOver := l.Epoch == req.Epoch && l.Phase == lord.Releasing
+	if s.stopsHolder(now, l) || handedOver || (first && s.draining()) {
 		return api.RenewLockResponse{Status: api.LockReleasing}, nil
 	}
 	return api.RenewLockResponse{Status: api.LockHeld}, nil
@@ -161,21 +191,28 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 	if req.Hold < 0 || req.Hold > api.MaxLockHold {
 		return nil, api.Errorf(api.BadRequest, "hold must be between 0 and %v", api.MaxLockHold)
 	}
+	exit := lord.ExitReport{Reason: cmp.Or(lord.ExitReason(req.Reason), lord.ExitReleased), Code: req.Code, At: time.Now()}
+	if !exit.Reason.Valid() {
+		return nil, api.Errorf(api.BadRequest, "unknown reason %q", req.Reason)
+	}
+
 	if req.Hold == 0 {
-		res, err := s.Group.Do(r.Context(), lord.ForLock(lord.Release(req.Name, req.Epoch, req.Client, lord.Planned)))
+		cmd := lord.FinishLock(s.host.ID(), req.Client, lord.Renewal{Legion: req.Name, Epoch: req.Epoch}, exit, time.Time{})
+		res, err := s.Group.Do(r.Context(), cmd)
 		if err != nil {
 			return nil, api.Errorf(api.NoQuorum, "release lock %s: %v", req.Name, host.QuorumError(err))
 		}
 		return api.ReleaseLockResponse{Released: res.Code == op.OK}, nil
 	}
 
-	hold := &minHold{Client: req.Client, Epoch: req.Epoch, Since: s.Clock.Now(), For: req.Hold}
+	hold := &minHold{Client: req.Client, Epoch: req.Epoch, Since: s.Clock.Now(), For: req.Hold, Exit: exit}
 	holder := s.Leases.Lock(req.Name).HeldBy(s.host.ID(), req.Client, req.Epoch)
-	if !holder { // the replica may be behind; a renewal with the sequence number 0 changes nothing, but checks the holder
-		var err error
-		if holder, err = s.commitRenewal(r.Context(), api.RenewLockRequest{Name: req.Name, Client: req.Client, Epoch: req.Epoch}); err != nil {
+	if !holder { // the replica may be behind, so let the committed state check the holder
+		res, err := s.commitRenewal(r.Context(), hold.command(s.host.ID(), req.Name), 0)
+		if err != nil {
 			return nil, api.Errorf(api.NoQuorum, "keep lock %s: %v", req.Name, host.QuorumError(err))
 		}
+		holder = res.Code == op.OK
 	}
 	defer s.wakeUp()
 	s.mu.Lock()
@@ -184,28 +221,4 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 		s.holds[req.Name] = hold
 	}
 	return api.ReleaseLockResponse{Released: holder}, nil
-}
-
-func (s *Service) list(r *host.Request) (any, error) {
-	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
-	defer cancel()
-	res, err := s.Group.Read(ctx, lord.QueryLocks(), true)
-	list := api.LockList{Locks: []api.Lock{}, Stale: err != nil}
-	locks := s.Leases.Locks().Locks
-	if !list.Stale {
-		if locks, err = lord.DecodeLocks(res.Bytes); err != nil {
-			return nil, err
-		}
-	}
-
-	for _, name := range slices.Sorted(maps.Keys(locks)) {
-		l := locks[name]
-		entry := api.Lock{Name: name, Waiters: len(l.Waiters)}
-		if l.Phase != lord.Vacant && l.Phase != lord.Offered {
-			entry.Holder = s.host.Name(l.Holder)
-			entry.Epoch = l.Epoch
-		}
-		list.Locks = append(list.Locks, entry)
-	}
-	return list, nil
 }

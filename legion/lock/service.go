@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm/history"
 	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/cachefsm/op"
@@ -47,6 +46,7 @@ type Service struct {
 	Log         *slog.Logger
 	Draining    func() bool
 	Upgrading   func() bool // the node is stopping for an upgrade or reload, which keeps locks and waiters
+	Required    []string    // the locks that must always have a running holder
 
 	GrantsSuspended func() bool // this node must not offer a lock
 
@@ -62,6 +62,9 @@ type Service struct {
 	queue     *LocalQueue
 	holds     map[string]*minHold // by lock
 	proposing map[proposalKey]bool
+	drainWait drainWait
+	drained   map[string]lord.Lock // the holders that the current drain has stopped
+	activity  map[string]activity  // by required lock
 }
 
 // Stats counts what the service has done.
@@ -77,10 +80,11 @@ type Stats struct {
 // minHold is a lock that this node renews because its client has exited before the end of --min-hold (R40). The JSON
 // form is part of the upgrade handoff.
 type minHold struct {
-	Client uint64        `json:"client"`
-	Epoch  uint64        `json:"epoch"`
-	Since  clock.Reading `json:"since"`
-	For    time.Duration `json:"for"`
+	Client uint64          `json:"client"`
+	Epoch  uint64          `json:"epoch"`
+	Since  clock.Reading   `json:"since"`
+	For    time.Duration   `json:"for"`
+	Exit   lord.ExitReport `json:"exit"`
 
 	seq     uint64 // of the last renewal sent
 	sentAt  clock.Reading
@@ -118,8 +122,6 @@ func (s *Service) Run(ctx context.Context, ready func()) error {
 		}
 	}
 }
-
-func (s *Service) draining() bool { return s.stopping.Load() || s.Draining() }
 
 func (s *Service) wakeUp() {
 	select {
@@ -164,41 +166,16 @@ func (s *Service) reconcile(ctx context.Context) (active, holders bool) {
 			continue
 		}
 		holders = holders || !s.granter.expired(now, l)
-		if draining && l.Phase == lord.Held {
+		if s.stopsHolder(now, l) && l.Phase == lord.Held {
 			s.propose(ctx, proposalKey{lock: name}, lord.ForLock(lord.Handover(name, l.Epoch, "")), nil)
 		}
 	}
 	return len(table.Locks)+len(s.queue.waiters)+len(s.holds) > 0, holders
 }
 
-// hasClient reports whether l is granted to a client of this node that may be running its command. s.mu must be held.
+// hasClient reports whether l is granted to a client of this node that may be running its command.
 func (s *Service) hasClient(l lord.Lock) bool {
-	h := s.holds[l.Legion]
-	return l.Phase != lord.Vacant && l.Holder == s.host.ID() && (h == nil || h.Epoch != l.Epoch)
-}
-
-// WaitUntilReleased waits until no client of this node holds a lock. It is meant for a drain, which stops them.
-func (s *Service) WaitUntilReleased(ctx context.Context) error {
-	for {
-		applied := s.Group.Applied()
-		held := ""
-		s.mu.Lock()
-		for name, l := range s.Leases.Locks().Locks {
-			if s.hasClient(l) {
-				held = name
-			}
-		}
-		s.mu.Unlock()
-		if held == "" {
-			return nil
-		}
-		select {
-		case <-applied:
-		case <-time.After(checkInterval):
-		case <-ctx.Done():
-			return api.Errorf(api.Failed, "lock %s was not released in time", held)
-		}
-	}
+	return l.Phase != lord.Vacant && l.Holder == s.host.ID() && !l.InHold()
 }
 
 // LongestStop returns how long it may take until the clients of this node have released their locks or lost them.
@@ -219,8 +196,9 @@ func (s *Service) continueHold(ctx context.Context, now clock.Reading, l lord.Lo
 		if over || h.seq > 0 { // before the first renewal, this replica may only be behind, as it is after a reload
 			delete(s.holds, name)
 		}
-	case over, l.Phase == lord.Releasing, l.Phase == lord.Revoked:
-		s.propose(ctx, proposalKey{lock: name}, lord.ForLock(lord.Release(name, h.Epoch, h.Client, lord.Planned)), nil)
+	case over:
+		release := lord.FinishLock(s.host.ID(), h.Client, lord.Renewal{Legion: name, Epoch: h.Epoch}, h.Exit, time.Time{})
+		s.propose(ctx, proposalKey{lock: name}, release, nil)
 	case now.Mono.Truncate(l.Timing.Renew) != h.sentAt.Mono.Truncate(l.Timing.Renew): // all at once, to share log entries
 		h.attempt++
 		if l.RenewSeq >= h.seq {
@@ -228,20 +206,24 @@ func (s *Service) continueHold(ctx context.Context, now clock.Reading, l lord.Lo
 		}
 		h.seq = firstHoldSeq + uint64(now.MinSince(h.Since).Milliseconds())
 		h.sentAt = now
-		req := api.RenewLockRequest{Name: name, Client: h.Client, Epoch: h.Epoch, Seq: h.seq, Attempt: h.attempt}
+		cmd := h.command(s.host.ID(), name)
+		attempt := h.attempt
 		s.wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 			defer cancel()
-			_, _ = s.commitRenewal(ctx, req) // the replicated state shows the result
+			_, _ = s.commitRenewal(ctx, cmd, attempt) // the replicated state shows the result
 		})
 	}
 }
 
-// commitRenewal reports whether a renewal was confirmed. Attempts alternate between the leader and other voters (R9).
-func (s *Service) commitRenewal(ctx context.Context, r api.RenewLockRequest) (confirmed bool, err error) {
-	cmd := lord.ForLock(lord.Renew(s.host.ID(), r.Client, lord.Renewal{Legion: r.Name, Epoch: r.Epoch, Seq: r.Seq}))
-	var res op.Result
-	if via := lease.RenewalRoute(r.Attempt, s.host.ID(), s.host.LiveMembers); via != "" {
+// command returns the command that begins or renews the hold. It releases a lock that was stopped or revoked.
+func (h *minHold) command(node, name string) []byte {
+	return lord.FinishLock(node, h.Client, lord.Renewal{Legion: name, Epoch: h.Epoch, Seq: h.seq}, h.Exit, h.Exit.At.Add(h.For))
+}
+
+// commitRenewal commits a command that renews a lock. Attempts alternate between the leader and other voters (R9).
+func (s *Service) commitRenewal(ctx context.Context, cmd []byte, attempt int) (res op.Result, err error) {
+	if via := lease.RenewalRoute(attempt, s.host.ID(), s.host.LiveMembers); via != "" {
 		res, err = s.Group.DoVia(ctx, via, cmd)
 	} else {
 		res, err = s.Group.Do(ctx, cmd)
@@ -252,7 +234,7 @@ func (s *Service) commitRenewal(ctx context.Context, r api.RenewLockRequest) (co
 	if err != nil {
 		s.stats.RenewalsUnanswered++
 	}
-	return err == nil && res.Code == op.OK, err
+	return res, err
 }
 
 // propose commits cmd in the background, unless a command with the same key is in flight. If cmd succeeds, it calls

@@ -4,13 +4,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cohortd/cohort/cachefsm/lord"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/testenv"
 	"github.com/cohortd/cohort/legion"
 )
 
 func TestHoldHandoffFormatMatchesGolden(t *testing.T) {
-	testenv.GoldenJSON(t, "state-lock-holds", map[string]*minHold{"job": {Client: 1, Epoch: 2, Since: clock.Reading{Boot: 3, Mono: 4, Raw: 5}, For: 6}})
+	at := clock.Reading{Boot: 3, Mono: 4, Raw: 5}
+	exit := lord.ExitReport{Reason: lord.ExitFinished, Code: 7, At: time.Unix(8, 0).UTC()}
+	testenv.GoldenJSON(t, "state-lock-holds", map[string]*minHold{"job": {Client: 1, Epoch: 2, Since: at, For: 6, Exit: exit}})
+	testenv.GoldenJSON(t, "state-lock-drain-wait", drainWait{Since: at, For: 6})
+	testenv.GoldenJSON(t, "state-lock-activity", map[string]activity{"job": {Epoch: 1, Seq: 2, At: at}})
 }
 
 func TestGrantTimingSuitsRaftTimeout(t *testing.T) {

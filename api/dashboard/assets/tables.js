@@ -68,11 +68,52 @@ export function renderLocks(element, cluster) {
   patch(element, locks.length > 0 && [
     outdated(cluster, "locks"),
     stale && notice("This node has no quorum, so the list may be out of date."),
-    table(["Lock", "Held on", "Waiting clients"], locks.toSorted((a, b) => b.waiters - a.waiters).slice(0, maxLocks).map((lock) => (
-      { name: lock.name, cells: [lock.holder || muted("changing holder"), number(lock.waiters)] }
-    ))),
+    table(["Lock", "State", "Held on", "Waiting clients", "Last holder"], locks.toSorted(byUse).slice(0, maxLocks).map((lock) => ({
+      name: lock.name,
+      cells: [lockState(cluster, lock), lockHolder(lock), number(lock.waiters), lastExit(cluster, lock.last_exit)],
+      action: actionButton(cluster, stopLock(lock)),
+    }))),
     locks.length > maxLocks && hint(prose(`${number(locks.length - maxLocks)} more with no more waiting clients; \`cohort locks\` lists all.`)),
   ]);
+}
+
+const byUse = (a, b) => b.waiters - a.waiters || Boolean(b.holder) - Boolean(a.holder);
+
+function lockState(cluster, { state, since, hold_until: until }) {
+  if (state === "free") return badge("idle", "Free");
+  if (until) return [badge("idle", "Minimum hold"), hint(`ends in ${age(Date.parse(until) - cluster.now)}`)];
+  return [badge(state === "running" ? "good" : "warn", capitalize(state)), hint(`acquired ${age(cluster.now - Date.parse(since))} ago`)];
+}
+
+function lockHolder({ holder, state, uid, pid }) {
+  if (!holder) return muted("none");
+  return [holder, hint(pid && state !== "min-hold" ? `uid ${uid} · pid ${pid}` : `uid ${uid}`)];
+}
+
+function lastExit(cluster, exit) {
+  if (!exit) return muted("none");
+  const exited = exit.reason === "exited";
+  const failed = exit.reason === "lost" || (exited && exit.code !== 0);
+  return [
+    badge(failed ? "bad" : "idle", exited ? `Exit code ${exit.code}` : capitalize(exit.reason)),
+    hint(`on ${exit.node} · ${age(cluster.now - Date.parse(exit.at))} ago`),
+  ];
+}
+
+function stopLock({ name, holder, epoch, state }) {
+  return {
+    name: "stop-lock",
+    label: "Stop",
+    subject: name,
+    title: `Stop the holder of ${name}?`,
+    text: state === "min-hold"
+      ? "The program has already exited. Its minimum hold ends, so the job can run again at once."
+      : `The program on ${holder} receives SIGTERM, and SIGKILL after its stop grace. The next waiting client then gets the lock.`,
+    done: `The stop of ${name} has begun.`,
+    url: "v1/locks/stop",
+    body: { name, epoch },
+    unavailable: holder ? null : "The lock has no holder.",
+  };
 }
 
 export function renderCertificates(element, cluster) {

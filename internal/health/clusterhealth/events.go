@@ -7,15 +7,18 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/legion/lock"
 )
 
-// The kinds of events that a Monitor publishes. An alarm can also subscribe to NodeDown, NoQuorum, UnlordFailed and
-// CronFailed under those names.
+// The kinds of events that a Monitor publishes.
 const (
 	ProblemDetected = "health-problem"
 	ProblemCleared  = "health-cleared"
 	NodeUp          = "node-up" // a node that was published as down is reachable again
 )
+
+// aliases are the problems to which an alarm can also subscribe by name.
+var aliases = []host.ProblemKind{NodeDown, NoQuorum, UnlordFailed, CronFailed, lock.NotHeld, lock.Failing}
 
 // confirmed reports whether there is enough evidence in h to publish p. A node is down only if it has also not responded
 // to a raft leader for settleTime. Gossip alone is no evidence: it loses running nodes during a reload, and when the
@@ -47,7 +50,7 @@ func (t trackedProblem) event(h api.Health) host.Event {
 		e.Tags["subject"] = t.Subject
 	}
 	var alias string
-	if kind == NodeDown || kind == NoQuorum || kind == UnlordFailed || kind == CronFailed {
+	if slices.Contains(aliases, kind) {
 		alias = t.Kind
 	}
 	if t.logged {

@@ -94,7 +94,7 @@ func incident(related []api.Problem) api.Incident {
 		if p.Subject != "" {
 			subject = " (" + p.Subject + ")"
 		}
-		if host.ProblemKind(p.Kind) == NoQuorum || host.ProblemKind(p.Kind) == NoLord { // no single node is at fault
+		if kind := host.ProblemKind(p.Kind); kind == NoQuorum || kind == NoLord || kind.IsClusterWide() { // no single node is at fault
 			where = " as seen from "
 		}
 		titles = append(titles, p.Kind+subject+where+p.Node)

@@ -8,11 +8,13 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/internal/sys/clock"
 	"github.com/cohortd/cohort/internal/sys/connlimit"
+	"github.com/cohortd/cohort/internal/sys/peercred"
 )
 
 const (
@@ -128,6 +130,20 @@ func (s *connSet) observe(c net.Conn, state http.ConnState) {
 		delete(s.conns, c)
 		s.open.Done()
 	}
+}
+
+// peerOf returns the credentials of the client of a request on a Unix socket, and zero for any other request.
+func peerOf(r *http.Request) syscall.Ucred {
+	tracked, ok := r.Context().Value(connKey{}).(trackedConn)
+	if !ok {
+		return syscall.Ucred{}
+	}
+	socket, ok := tracked.conn.(*connlimit.HTTP1Conn).Conn.(*net.UnixConn)
+	if !ok {
+		return syscall.Ucred{}
+	}
+	peer, _ := peercred.Get(socket) // fails only if the connection is closed
+	return syscall.Ucred(peer)
 }
 
 // protectConn returns a handler that keeps its connection from being evicted while next runs. It must be called only for

@@ -90,6 +90,9 @@ func serveRoute(w http.ResponseWriter, r *http.Request, rt host.Route, granted h
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	req := &host.Request{Request: r.WithContext(ctx), Scope: granted}
+	if rt.Scope == host.ScopeApp {
+		req.Peer = peerOf(r)
+	}
 	req.Body = http.MaxBytesReader(w, r.Body, cmp.Or(rt.MaxBody, host.SmallBody))
 	req.Header.Del(proxyTokenHeader) // not part of the request that a proxy describes, so a limit must not use it as a key
 	result, err := rt.Handle(req)

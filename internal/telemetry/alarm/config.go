@@ -13,6 +13,7 @@ import (
 	"github.com/cohortd/cohort/internal/health/clusterhealth"
 	"github.com/cohortd/cohort/internal/suggest"
 	"github.com/cohortd/cohort/internal/telemetry/alarm/report"
+	"github.com/cohortd/cohort/legion/lock"
 )
 
 // Config holds the alarm options.
@@ -77,7 +78,8 @@ const (
 func ErrorKinds() []string {
 	return []string{
 		Panic, ServerError, Deadline, health.DaemonExited, health.DaemonCrashLoop, string(clusterhealth.NoQuorum),
-		string(clusterhealth.UnlordFailed), string(clusterhealth.CronFailed), clusterhealth.ProblemDetected,
+		string(clusterhealth.UnlordFailed), string(clusterhealth.CronFailed), string(lock.NotHeld), string(lock.Failing),
+		clusterhealth.ProblemDetected,
 	}
 }
 

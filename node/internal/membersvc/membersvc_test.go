@@ -72,8 +72,8 @@ func (relayNode) Reload(_ context.Context, req ReloadRequest) (api.UpgradeAccept
 	return api.UpgradeAccepted{Node: "b"}, nil
 }
 
-func (relayNode) Drain(_ context.Context, on, force bool) error {
-	return fmt.Errorf("on=%v force=%v", on, force)
+func (relayNode) Drain(_ context.Context, on bool, o api.DrainOptions) (api.DrainResponse, error) {
+	return api.DrainResponse{}, fmt.Errorf("on=%v force=%v", on, o.Force)
 }
 
 // newRelay returns the service of node a, and its peer n2. Two dead nodes have the same name, and n3 has no methods.
@@ -105,9 +105,9 @@ func TestRelayWireFormat(t *testing.T) {
 
 func TestDrainWireFormat(t *testing.T) {
 	s, peer := newRelay()
-	for _, tt := range []drainRequest{{true, false}, {true, true}, {}} {
-		err := s.Drain(t.Context(), "n2", tt.On, tt.Force)
-		want := fmt.Sprintf(`{"version":1,"method":"members.drain","body":{"on":%v,"force":%v}}{"error":{"kind":"failed","error":"on=%[1]v force=%[2]v"}}`, tt.On, tt.Force)
+	for _, tt := range []drainRequest{{On: true}, {On: true, Force: true}, {}} {
+		_, err := s.Drain(t.Context(), "n2", tt.On, api.DrainOptions{Force: tt.Force, Wait: 5})
+		want := fmt.Sprintf(`{"version":1,"method":"members.drain","body":{"on":%v,"force":%v,"wait_ns":5}}{"error":{"kind":"failed","error":"on=%[1]v force=%[2]v"}}`, tt.On, tt.Force)
 		if got := peer.Request + peer.Response; got != want || err == nil {
 			t.Errorf("exchanged %s and returned %v, want %s and an error", got, err, want)
 		}

@@ -3,6 +3,7 @@ package membersvc
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
@@ -12,7 +13,7 @@ import (
 var (
 	statusMethod = host.Method[host.None, api.Status]{Name: "members.status"}
 	reloadMethod = host.Method[ReloadRequest, api.UpgradeAccepted]{Name: "members.reload"}
-	drainMethod  = host.Method[drainRequest, host.None]{Name: "members.drain"}
+	drainMethod  = host.Method[drainRequest, api.DrainResponse]{Name: "members.drain"}
 )
 
 // ReloadRequest selects what a node does when it replaces its process.
@@ -22,8 +23,9 @@ type ReloadRequest struct {
 }
 
 type drainRequest struct {
-	On    bool `json:"on"`
-	Force bool `json:"force"`
+	On    bool          `json:"on"`
+	Force bool          `json:"force"`
+	Wait  time.Duration `json:"wait_ns"`
 }
 
 func (s *Service) registerPeerMethods(h *host.Host) {
@@ -36,8 +38,8 @@ func (s *Service) registerPeerMethods(h *host.Host) {
 		}
 		return accepted, err
 	})
-	drainMethod.Register(h, func(ctx context.Context, _ string, req drainRequest) (host.None, error) {
-		return host.None{}, s.Node.Drain(ctx, req.On, req.On && req.Force)
+	drainMethod.Register(h, func(ctx context.Context, _ string, req drainRequest) (api.DrainResponse, error) {
+		return s.Node.Drain(ctx, req.On, api.DrainOptions{Force: req.On && req.Force, Wait: req.Wait})
 	})
 }
 
@@ -51,10 +53,9 @@ func (s *Service) Reload(ctx context.Context, node string, req ReloadRequest) (a
 	return relay(ctx, s.host, reloadMethod, node, req)
 }
 
-// Drain turns draining of a node on or off. Unless force is true, that node refuses a drain that is not safe.
-func (s *Service) Drain(ctx context.Context, node string, on, force bool) error {
-	_, err := relay(ctx, s.host, drainMethod, node, drainRequest{on, force})
-	return err
+// Drain turns draining of a node on or off. Unless o.Force is set, that node refuses a drain that is not safe.
+func (s *Service) Drain(ctx context.Context, node string, on bool, o api.DrainOptions) (api.DrainResponse, error) {
+	return relay(ctx, s.host, drainMethod, node, drainRequest{On: on, Force: o.Force, Wait: o.Wait})
 }
 
 // relay calls a method on the node with the given name or ID. If several nodes have the name, it prefers a live one.

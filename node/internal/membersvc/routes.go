@@ -38,9 +38,9 @@ func (s *Service) Register(h *host.Host) {
 			Pattern:  "POST /v1/members/{name}/drain",
 			Scope:    admin,
 			Timeout:  handover,
-			StopTime: stopTime,
-			Handle: DrainHandler(func(r *host.Request, on, force bool) error {
-				return s.Drain(r.Context(), r.Name(), on, force)
+			StopTime: DrainTime(stopTime),
+			Handle: DrainHandler(func(r *host.Request, on bool, o api.DrainOptions) (api.DrainResponse, error) {
+				return s.Drain(r.Context(), r.Name(), on, o)
 			}),
 		},
 		{Pattern: "POST /v1/members/{name}/forget", Scope: admin, Handle: func(r *host.Request) (any, error) {
@@ -71,14 +71,31 @@ func (s *Service) Register(h *host.Host) {
 	})
 }
 
-// DrainHandler returns the handler of a drain request, with its parameters off and force.
-func DrainHandler(drain func(r *host.Request, on, force bool) error) host.Handler {
+// DrainHandler returns the handler of a drain request, with its parameters off, force and wait.
+func DrainHandler(drain func(r *host.Request, on bool, o api.DrainOptions) (api.DrainResponse, error)) host.Handler {
 	return func(r *host.Request) (any, error) {
 		off, offErr := r.Flag("off")
 		force, forceErr := r.Flag("force")
-		if err := cmp.Or(offErr, forceErr); err != nil {
+		wait, waitErr := parseDrainWait(r)
+		if err := cmp.Or(offErr, forceErr, waitErr); err != nil {
 			return nil, err
 		}
-		return api.DrainResponse{Draining: !off}, drain(r, !off, force)
+		return drain(r, !off, api.DrainOptions{Force: force, Wait: wait})
 	}
+}
+
+// DrainTime returns the host.Route.StopTime of a drain request, which adds its parameter wait to stopTime.
+func DrainTime(stopTime func(*host.Request) time.Duration) func(*host.Request) time.Duration {
+	return func(r *host.Request) time.Duration {
+		wait, _ := parseDrainWait(r) // the handler reports the error
+		return wait + stopTime(r)
+	}
+}
+
+func parseDrainWait(r *host.Request) (time.Duration, error) {
+	wait, err := time.ParseDuration(cmp.Or(r.Query("wait"), "0"))
+	if err != nil || wait < 0 || wait > api.MaxDrainWait {
+		return 0, api.Errorf(api.BadRequest, "wait must be a duration from 0 to %dh, such as 10m", api.MaxDrainWait/time.Hour)
+	}
+	return wait, nil
 }

@@ -30,8 +30,8 @@ type Node interface {
 	Groups() []Group
 	// Reload starts or checks a reload or an upgrade of this node.
 	Reload(ctx context.Context, req ReloadRequest) (api.UpgradeAccepted, error)
-	// Drain turns draining of this node on or off. Unless force is true, it refuses a drain that is not safe.
-	Drain(ctx context.Context, on, force bool) error
+	// Drain turns draining of this node on or off. Unless o.Force is set, it refuses a drain that is not safe.
+	Drain(ctx context.Context, on bool, o api.DrainOptions) (api.DrainResponse, error)
 
 	// Legions describes the legions that this node is a member of.
 	Legions() []Legion

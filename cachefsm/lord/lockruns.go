@@ -1,0 +1,309 @@
+package lord
+
+import (
+	"math"
+	"time"
+
+	"github.com/cohortd/cohort/cachefsm/op"
+)
+
+// This file records who holds a lock and how its last holder ended. The times are readings of the wall clock of the
+// holder's node. They serve listings and health, and never decide a lease.
+
+// These constants determine the replicated state.
+const (
+	// StableRun is how long a holder must run to reset LockExit.Failures.
+	StableRun = time.Minute
+	// FailingAfter is the value of LockExit.Failures from which a lock is failing.
+	FailingAfter = 3
+
+	maxLockExits = 1024
+)
+
+// LockProcess describes the client that holds a lock.
+type LockProcess struct {
+	UID, PID uint64 // PID is 0 if the process is outside the node's PID namespace
+	Required bool   // its node has the lock in lock-required
+}
+
+// LockRun describes the current epoch of a lock. It is zero until the first renewal.
+type LockRun struct {
+	LockProcess
+	Since, Renewed time.Time // of the client's first and latest renewal
+	StopRequested  bool      // by StopLock
+	HoldUntil      time.Time // not zero once the processes have exited and the node keeps the lock (R40)
+}
+
+// InHold reports whether the holder's processes have exited, and its node keeps the lock.
+func (l Lock) InHold() bool { return !l.Run.HoldUntil.IsZero() }
+
+// ExitReason is the way in which a holder ended.
+type ExitReason string
+
+// The values are stored in the raft log, and are those of the API.
+const (
+	ExitReleased   ExitReason = "released"   // the client reported no reason
+	ExitFinished   ExitReason = "exited"     // the exit code distinguishes success from failure
+	ExitTerminated ExitReason = "terminated" // by a signal to the client
+	ExitDrained    ExitReason = "drained"
+	ExitStopped    ExitReason = "stopped" // by StopLock
+	ExitLost       ExitReason = "lost"    // the lease ran out
+)
+
+// Valid reports whether r is one of the defined reasons.
+func (r ExitReason) Valid() bool {
+	switch r {
+	case ExitReleased, ExitFinished, ExitTerminated, ExitDrained, ExitStopped, ExitLost:
+		return true
+	}
+	return false
+}
+
+// ExitReport is how a holder ended. The JSON form is part of the upgrade handoff.
+type ExitReport struct {
+	Reason ExitReason `json:"reason"`
+	Code   uint8      `json:"code"` // exit code of `cohort lock`
+	At     time.Time  `json:"at"`
+}
+
+// LockExit is the outcome of the last holder of a lock.
+type LockExit struct {
+	ExitReport
+	Node     string
+	Epoch    uint64
+	Failures uint64 // consecutive holders that failed before StableRun
+	Required bool   // see LockProcess; such a record is evicted last
+}
+
+// RenewLock encodes a client's renewal, which acts as Renew does and also records the client. The result's Num is 1 if
+// StopLock applies to the epoch.
+func RenewLock(node string, client uint64, one Renewal, p LockProcess, at time.Time) []byte {
+	b := appendLockRenewal(newCommand(kindRenewLock), node, client, one)
+	b = appendProcess(b, p)
+	return ForLock(appendTimes(b, at))
+}
+
+// FinishLock encodes a command which asserts that all processes of an epoch have exited, and records how. It releases the
+// lock if holdUntil is zero, or if the epoch was stopped or revoked. Otherwise it ends a handover and renews the lease
+// (R40). It may be repeated; the first report counts.
+func FinishLock(node string, client uint64, one Renewal, exit ExitReport, holdUntil time.Time) []byte {
+	b := appendLockRenewal(newCommand(kindFinishLock), node, client, one)
+	b = appendExitReport(b, exit)
+	return ForLock(appendTimes(b, holdUntil))
+}
+
+// StopLock encodes a command that requests the planned stop of one epoch's holder, and ends or forbids its hold (R43).
+func StopLock(name string, epoch uint64) []byte {
+	b := op.AppendBytes(newCommand(kindStopLock), name)
+	return ForLock(op.AppendUvarint(b, epoch))
+}
+
+// LastExit returns the outcome of a lock's last holder. Its Epoch is 0 if none is recorded. It is safe for concurrent use.
+func (t *StateMachine) LastExit(name string) LockExit {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.lockExits[name]
+}
+
+func (t *StateMachine) renewLock(index uint64, r *decoder) op.Result {
+	node, client, one := r.lockRenewal()
+	process := r.process()
+	at := r.time()
+	if !r.done() || one.Seq == 0 {
+		return op.Result{Code: op.Invalid}
+	}
+
+	// A client that has asserted its exit must not run again, because StopLock ends a hold without waiting.
+	if t.getLock(one.Legion).InHold() {
+		return op.Result{Code: op.Refused}
+	}
+	if code := renewOne(lockLeases{t}, index, node, client, one); code != op.OK {
+		return op.Result{Code: code}
+	}
+
+	l := t.getLock(one.Legion)
+	if l.Run.Since.IsZero() {
+		l.Run.Since = at
+	}
+	l.Run.LockProcess = process
+	l.Run.Renewed = at
+	t.putLock(l)
+
+	if last := t.lockExits[l.Legion]; last.Failures > 0 && at.Sub(l.Run.Since) >= StableRun {
+		last.Failures = 0
+		t.putExit(l.Legion, last)
+	}
+	return op.Result{Num: int64(bit(l.Run.StopRequested))}
+}
+
+func (t *StateMachine) finishLock(index uint64, r *decoder) op.Result {
+	node, client, one := r.lockRenewal()
+	exit := r.exitReport()
+	holdUntil := r.time()
+	if !r.done() {
+		return op.Result{Code: op.Invalid}
+	}
+
+	// Only the client of this epoch knows that its processes have exited (R39).
+	l := t.getLock(one.Legion)
+	if !l.HeldBy(node, client, one.Epoch) {
+		return op.Result{Code: op.Refused}
+	}
+	t.recordExit(l, exit)
+
+	mayHold := (l.Phase == Held || l.Phase == Releasing) && !l.Run.StopRequested
+	if holdUntil.IsZero() || !mayHold {
+		t.vacate(l)
+		return op.Result{}
+	}
+
+	l.Phase = Held // the processes are gone, so a handover has nothing left to stop
+	l.Run.HoldUntil = holdUntil
+	t.putLock(l)
+	return op.Result{Code: renewOne(lockLeases{t}, index, node, client, one)}
+}
+
+func (t *StateMachine) stopLock(r *decoder) op.Result {
+	name := r.text()
+	epoch := r.Uvarint()
+	if !r.done() {
+		return op.Result{Code: op.Invalid}
+	}
+
+	l := t.getLock(name)
+	if l.Phase == Vacant || l.Phase == Offered || l.Epoch != epoch {
+		return op.Result{Code: op.Refused}
+	}
+	if l.InHold() { // the client has already confirmed that its processes are gone
+		t.vacate(l)
+		return op.Result{}
+	}
+
+	// The holder may be running, so the lock becomes vacant only by its release or by expiry.
+	l.Run.StopRequested = true
+	if l.Phase == Held {
+		l.Phase = Releasing
+	}
+	t.putLock(l)
+	return op.Result{}
+}
+
+// vacate ends the epoch of l, whose processes must have exited.
+func (t *StateMachine) vacate(l Lock) {
+	l.Phase = Vacant
+	l.Reason = Planned
+	lockLeases{t}.put(l.State, "")
+}
+
+// recordExit records how the holder of l ended, unless it never started or its exit is recorded already.
+func (t *StateMachine) recordExit(l Lock, exit ExitReport) {
+	if l.Run.Since.IsZero() || l.InHold() {
+		return
+	}
+	if l.Run.StopRequested && exit.Reason != ExitFinished {
+		exit.Reason = ExitStopped
+	}
+
+	failures := t.lockExits[l.Legion].Failures
+	switch {
+	case exit.Reason == ExitFinished && exit.Code == 0, exit.At.Sub(l.Run.Since) >= StableRun:
+		failures = 0
+	case exit.Reason == ExitFinished, exit.Reason == ExitLost:
+		failures++
+	case failures < FailingAfter:
+		failures = 0 // a planned stop interrupts a series, but does not show that a failing program works again
+	}
+	t.putExit(l.Legion, LockExit{ExitReport: exit, Node: l.Holder, Epoch: l.Epoch, Failures: failures, Required: l.Run.Required})
+}
+
+// putExit stores e. If the table is full, it evicts the oldest record, but those of required locks last, so that an
+// application cannot hide a failing service by using many names.
+func (t *StateMachine) putExit(name string, e LockExit) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lockExits[name] = e
+	if len(t.lockExits) <= maxLockExits {
+		return
+	}
+
+	// Epochs are unique, so the result does not depend on the order of the map.
+	victimName := ""
+	victim := LockExit{Required: true, Epoch: math.MaxUint64}
+	for otherName, other := range t.lockExits {
+		evictsFirst := (victim.Required && !other.Required) || (victim.Required == other.Required && other.Epoch < victim.Epoch)
+		if evictsFirst && otherName != name {
+			victimName = otherName
+			victim = other
+		}
+	}
+	delete(t.lockExits, victimName)
+}
+
+func appendLockRenewal(b []byte, node string, client uint64, one Renewal) []byte {
+	b = op.AppendBytes(b, node)
+	b = op.AppendBytes(b, one.Legion)
+	return appendNumbers(b, client, one.Epoch, one.Seq)
+}
+
+func (r *decoder) lockRenewal() (node string, client uint64, one Renewal) {
+	node = r.text()
+	one.Legion = r.text()
+	client = r.Uvarint()
+	one.Epoch = r.Uvarint()
+	one.Seq = r.Uvarint()
+	return node, client, one
+}
+
+func appendProcess(b []byte, p LockProcess) []byte {
+	return append(appendNumbers(b, p.UID, p.PID), bit(p.Required))
+}
+
+func (r *decoder) process() LockProcess {
+	return LockProcess{UID: r.Uvarint(), PID: r.Uvarint(), Required: r.bool()}
+}
+
+func appendLockRun(b []byte, run LockRun) []byte {
+	b = appendProcess(b, run.LockProcess)
+	b = appendTimes(b, run.Since, run.Renewed, run.HoldUntil)
+	return append(b, bit(run.StopRequested))
+}
+
+func (r *decoder) lockRun() LockRun {
+	return LockRun{LockProcess: r.process(), Since: r.time(), Renewed: r.time(), HoldUntil: r.time(), StopRequested: r.bool()}
+}
+
+func appendExitReport(b []byte, e ExitReport) []byte {
+	b = op.AppendBytes(b, string(e.Reason))
+	b = append(b, e.Code)
+	return appendTimes(b, e.At)
+}
+
+func (r *decoder) exitReport() ExitReport {
+	e := ExitReport{Reason: ExitReason(r.text()), Code: r.Byte(), At: r.time()}
+	r.invalid = r.invalid || !e.Reason.Valid()
+	return e
+}
+
+func appendLockExits(b []byte, exits map[string]LockExit) []byte {
+	b = op.AppendUvarint(b, uint64(len(exits)))
+	for _, name := range sortedKeys(exits) {
+		e := exits[name]
+		b = op.AppendBytes(b, name)
+		b = appendExitReport(b, e.ExitReport)
+		b = op.AppendBytes(b, e.Node)
+		b = appendNumbers(b, e.Epoch, e.Failures)
+		b = append(b, bit(e.Required))
+	}
+	return b
+}
+
+func (r *decoder) lockExits() map[string]LockExit {
+	exits := map[string]LockExit{}
+	n := r.count(maxLockExits)
+	for range n {
+		name := r.text()
+		exits[name] = LockExit{ExitReport: r.exitReport(), Node: r.text(), Epoch: r.Uvarint(), Failures: r.Uvarint(), Required: r.bool()}
+	}
+	r.invalid = r.invalid || len(exits) != n
+	return exits
+}

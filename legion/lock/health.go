@@ -1,0 +1,122 @@
+package lock
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cohortd/cohort/api"
+	"github.com/cohortd/cohort/cachefsm/lord"
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
+)
+
+// notHeldAfter is how long a required lock may be without a running holder.
+const notHeldAfter = 30 * time.Second
+
+// The problems of the locks in lock-required. Other locks have none, because any application can create a lock.
+var (
+	NotHeld = host.DefineClusterProblem("lock-not-held", host.Advisory)
+	Failing = host.DefineClusterProblem("lock-failing", host.Advisory)
+)
+
+// NodeStopping means that a node has closed its listeners, and that its shutdown waits for lock holders.
+var NodeStopping = host.DefineProblem("node-stopping", host.DisablesNode)
+
+// activity is the latest evidence of a running holder. The JSON form is part of the upgrade handoff.
+type activity struct {
+	Epoch uint64        `json:"epoch"`
+	Seq   uint64        `json:"seq"`
+	At    clock.Reading `json:"at"` // when this node saw it
+}
+
+// observe records a renewal, unless it is an earlier one from a replay of the log.
+func (a *activity) observe(now clock.Reading, epoch, seq uint64) {
+	if epoch > a.Epoch || (epoch == a.Epoch && seq > a.Seq) {
+		*a = activity{Epoch: epoch, Seq: seq, At: now}
+	}
+}
+
+// idleFor returns how long a required lock has had no running holder. It follows renewals instead of the lock's state,
+// because a dead holder keeps a long lease for minutes. The health monitor calls it every second.
+func (s *Service) idleFor(name string) time.Duration {
+	l := s.Leases.Lock(name)
+	last := s.Leases.LastExit(name)
+	leaderless := s.Group.Leader() == ""
+	now := s.Clock.Now()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a, known := s.activity[name]
+	if !known {
+		a.At = now
+	}
+	a.observe(now, last.Epoch, 0) // a holder that ran between two calls
+	if stateOf(l) == api.LockRunning {
+		a.observe(now, l.Epoch, l.RenewSeq)
+		if leaderless { // this replica receives no renewals, which is another problem
+			a.At = now
+		}
+	}
+	s.activity[name] = a
+	return now.MinSince(a.At)
+}
+
+func (s *Service) problems() (problems []host.Problem) {
+	for _, name := range s.Required {
+		if idle := s.idleFor(name); idle >= notHeldAfter {
+			problems = append(problems, host.Problem{
+				Kind:    NotHeld,
+				Subject: name,
+				Cause:   fmt.Sprintf("required lock %s has had no running holder for %v", name, idle.Round(time.Second)),
+				Remedy:  "see `cohort locks`, and start the service that runs `cohort lock " + name + "` on a node that is not drained",
+			})
+		}
+		if last := s.Leases.LastExit(name); last.Failures >= lord.FailingAfter {
+			problems = append(problems, host.Problem{
+				Kind:    Failing,
+				Subject: name,
+				Cause: fmt.Sprintf("%d consecutive holders of required lock %s each failed within a minute; last holder: %v",
+					last.Failures, name, s.describeExit(last)),
+				Remedy: "read the program's log on " + s.host.Name(last.Node) + ", and fix the program or what it depends on",
+			})
+		}
+	}
+	if s.stopping.Load() {
+		problems = append(problems, s.shutdownProblems()...)
+	}
+	return problems
+}
+
+// shutdownProblems returns NodeStopping if a client of this node still holds a lock.
+func (s *Service) shutdownProblems() []host.Problem {
+	const maxNamed = 5
+	var holders []string
+	for _, l := range s.localLocks() {
+		if s.hasClient(l) {
+			holders = append(holders, fmt.Sprintf("%s (pid %d, --stop-grace %v)", l.Legion, l.Run.PID, l.Timing.StopGrace))
+		}
+	}
+	if len(holders) == 0 {
+		return nil
+	}
+	if len(holders) > maxNamed {
+		holders = append(holders[:maxNamed], fmt.Sprintf("and %d more", len(holders)-maxNamed))
+	}
+
+	self := s.host.Name(s.host.ID())
+	return []host.Problem{{
+		Kind:   NodeStopping,
+		Cause:  self + " is stopping and serves no requests; it waits for the holder of lock " + strings.Join(holders, ", "),
+		Remedy: "wait until the program exits, or kill it on " + self,
+	}}
+}
+
+func (s *Service) collectRequiredMetrics(m host.Metrics) {
+	for _, name := range s.Required {
+		m.Gauge("cohort_lock_not_held", "Whether the required lock has had no running holder for 30 s.",
+			host.Bool(s.idleFor(name) >= notHeldAfter), "lock", name)
+		m.Gauge("cohort_lock_failing", "Whether three consecutive holders of the required lock each failed within a minute.",
+			host.Bool(s.Leases.LastExit(name).Failures >= lord.FailingAfter), "lock", name)
+	}
+}
