@@ -68,7 +68,7 @@ type Consequence struct {
 
 // Notice describes a state of the cluster that may be intended, and therefore does not affect its health.
 type Notice struct {
-	Kind    string `json:"kind"` // "options-differ", "too-few-voters", "jwks-failing", "memcached-unsupported" or, after a rollout, "versions-differ"
+	Kind    string `json:"kind"` // such as "options-differ"; docs/troubleshooting.md lists them
 	Message string `json:"message"`
 }
 

@@ -1366,7 +1366,7 @@ components:
       description: A state of the cluster that may be intended, and therefore does not affect its health.
       required: [kind, message]
       properties:
-        kind: {type: string, description: "options-differ, too-few-voters, jwks-failing or memcached-unsupported"}
+        kind: {type: string, description: "options-differ, too-few-voters, limit-undefined, jwks-failing or memcached-unsupported"}
         message: {type: string}
     Rollout:
       type: object
@@ -2158,6 +2158,10 @@ components:
         to: {type: string}
         binary: {type: string}
         changes: {$ref: '#/components/schemas/Changes'}
+        removed_in_use:
+          type: array
+          description: what the change removes although clients depend on it; only in a check
+          items: {type: string}
     UpstreamCheck:
       type: object
       description: The result of a node's attempt to connect to an upstream.

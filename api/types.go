@@ -368,6 +368,8 @@ type UpgradeAccepted struct {
 	Binary string `json:"binary"`
 
 	Changes Changes `json:"changes,omitzero"`
+	// RemovedInUse describes what the change removes although clients depend on it. Only a check sets it.
+	RemovedInUse []string `json:"removed_in_use,omitempty"`
 }
 
 // Changes names what a node's configuration files add to its running configuration, or change in it.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/cachefsm"
@@ -11,6 +12,7 @@ import (
 	"github.com/cohortd/cohort/internal/cluster"
 	"github.com/cohortd/cohort/internal/host"
 	"github.com/cohortd/cohort/node/internal/membersvc"
+	"github.com/cohortd/cohort/node/upgrade"
 )
 
 // ErrLeft is wrapped by the error of Run if the node has left its cluster, in this run or an earlier one.
@@ -50,7 +52,24 @@ func (h memberHost) Reload(ctx context.Context, req membersvc.ReloadRequest) (ap
 		return api.UpgradeAccepted{}, err
 	}
 	defer binary.Close()
-	return api.UpgradeAccepted{Node: n.cfg.Node, From: n.deps.Version, To: version, Binary: binary.Name(), Changes: binary.Changes()}, nil
+	return api.UpgradeAccepted{
+		Node:         n.cfg.Node,
+		From:         n.deps.Version,
+		To:           version,
+		Binary:       binary.Name(),
+		Changes:      binary.Changes(),
+		RemovedInUse: n.removedInUse(ctx, binary.Config()),
+	}, nil
+}
+
+// removedInUse describes what the configuration next removes although clients depend on it.
+func (n *Node) removedInUse(ctx context.Context, next upgrade.ConfigProbe) []string {
+	removed := n.limiter.RemovedInUse(ctx, next.LimitPlans)
+	socket := n.cfg.API.AppSocket
+	if locks := n.lockService.AppSocketLocks(); socket != "" && next.AppSocket != socket && len(locks) > 0 {
+		removed = append(removed, fmt.Sprintf("app-socket %s, through which clients hold or wait for lock %s", socket, strings.Join(locks, ", ")))
+	}
+	return removed
 }
 
 func (h memberHost) Drain(ctx context.Context, on bool, o api.DrainOptions) (api.DrainResponse, error) {

@@ -510,6 +510,7 @@ func (n *Node) components() (components []component) {
 	add(n.cluster != nil, "configuration check", n.configs.Run)
 	add(len(n.upgrader.removedLegions()) > 0, "removed legions", n.upgrader.stopRemovedLegions)
 	add(true, "balance", n.balanceLeadership)
+	add(len(n.handlers.Upstreams()) > 0, "upstream probes", n.handlers.ProbeOutages)
 	add(len(n.cfg.Apps) > 0, "applications", n.handlers.RunReadinessChecks)
 	add(n.cfg.Gateway.Subscriptions.Addr != "", "subscriptions", n.upgrader.withRetry(n.handlers.ListenForSubscriptions))
 	add(n.supervisor != nil, "daemons", n.supervisor.Run)

@@ -22,8 +22,9 @@ const (
 
 // LockProcess describes the client that holds a lock.
 type LockProcess struct {
-	UID, PID uint64 // PID is 0 if the process is outside the node's PID namespace
-	Required bool   // its node has the lock in lock-required
+	UID, PID  uint64 // PID is 0 if the process is outside the node's PID namespace
+	Required  bool   // its node has the lock in lock-required
+	AppSocket bool   // it uses the app socket instead of the admin socket
 }
 
 // LockRun describes the current epoch of a lock. It is zero until the first renewal.
@@ -255,11 +256,11 @@ func (r *decoder) lockRenewal() (node string, client uint64, one Renewal) {
 }
 
 func appendProcess(b []byte, p LockProcess) []byte {
-	return append(appendNumbers(b, p.UID, p.PID), bit(p.Required))
+	return append(appendNumbers(b, p.UID, p.PID), bit(p.Required), bit(p.AppSocket))
 }
 
 func (r *decoder) process() LockProcess {
-	return LockProcess{UID: r.Uvarint(), PID: r.Uvarint(), Required: r.bool()}
+	return LockProcess{UID: r.Uvarint(), PID: r.Uvarint(), Required: r.bool(), AppSocket: r.bool()}
 }
 
 func appendLockRun(b []byte, run LockRun) []byte {

@@ -81,11 +81,11 @@ func TestLockRunEncodings(t *testing.T) {
 	process := LockProcess{UID: 4, PID: 5, Required: true}
 	exit := ExitReport{Reason: ExitLost, Code: 7, At: time.Unix(0, 8)}
 	for want, b := range map[string][]byte{
-		"0130330161016a01020304050106":         RenewLock("a", 1, one, process, time.Unix(0, 6)),
+		"0130330161016a0102030405010006":       RenewLock("a", 1, one, process, time.Unix(0, 6)),
 		"0130340161016a010203046c6f7374070809": FinishLock("a", 1, one, exit, time.Unix(0, 9)),
 		"013035016a02":                         StopLock("j", 2),
 		"01016a046c6f737407080161020301":       appendLockExits(nil, map[string]LockExit{"j": {exit, "a", 2, 3, true}}),
-		"04050106070801":                       appendLockRun(nil, LockRun{process, time.Unix(0, 6), time.Unix(0, 7), true, time.Unix(0, 8)}),
+		"0405010006070801":                     appendLockRun(nil, LockRun{process, time.Unix(0, 6), time.Unix(0, 7), true, time.Unix(0, 8)}),
 	} {
 		if got := hex.EncodeToString(b); got != want {
 			t.Errorf("encoded as %s, want %s", got, want)

@@ -372,6 +372,19 @@ func (c *Client) Stats(limit string) (s Stats) {
 	return s
 }
 
+// SettingCounts returns the number of keys with a setting in the local replica, for each limit that has any.
+func (c *Client) SettingCounts() map[string]int {
+	c.replica.mu.RLock()
+	defer c.replica.mu.RUnlock()
+	counts := map[string]int{}
+	for _, t := range c.replica.state.tables {
+		if t.settings.len > 0 {
+			counts[t.name] = t.settings.len
+		}
+	}
+	return counts
+}
+
 // Err returns ErrDiverged if the local replica has discarded its state, and nil otherwise.
 func (c *Client) Err() error {
 	if c.replica.diverged() {

@@ -62,7 +62,7 @@ command stops, says how to go back, and exits with code 1.`,
 func (c *cli) runUpgrade(cmd *cobra.Command, r *api.UpgradeRequest) {
 	all := cmd.Flags().Bool("all", false, cmd.Name()+" every node of the cluster, one at a time")
 	settle := cmd.Flags().Duration("settle", 10*time.Second, "`time` to stay healthy; 0 does not wait")
-	force := cmd.Flags().Bool("force", false, "with --all, do not check new upstreams")
+	force := cmd.Flags().Bool("force", false, "with --all, do not check new upstreams, or removed sockets, plans and limits")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case *settle < 0 || (!*all && cmd.Flags().Changed("settle")):

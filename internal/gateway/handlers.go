@@ -131,6 +131,13 @@ func (h *Handlers) RunReadinessChecks(ctx context.Context, ready func()) error {
 	return h.proxy.RunReadinessChecks(ctx, ready)
 }
 
+// ProbeOutages runs [proxy.Proxy.ProbeOutages] until ctx is canceled.
+func (h *Handlers) ProbeOutages(ctx context.Context, ready func()) error {
+	ready()
+	h.proxy.ProbeOutages(ctx)
+	return nil
+}
+
 // Ready reports whether the worker that listens at addr is receiving requests.
 func (h *Handlers) Ready(addr string) bool { return h.proxy.Ready(addr) }
 

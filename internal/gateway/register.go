@@ -9,6 +9,7 @@ import (
 // Register adds what the handlers offer to the host, and restores the subscriptions of the previous binary.
 func (h *Handlers) Register(to *host.Host) {
 	host.Counters(to, "backends", h.Stats)
+	to.AddProblems(h.proxy.Problems)
 	to.AddMetrics(func(m host.Metrics) { collectUpstreams(m, h.Upstreams(), h.Stats()) })
 	to.AddStatus(func(s *api.Status) {
 		for _, u := range h.Upstreams() {

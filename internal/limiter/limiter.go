@@ -212,13 +212,12 @@ func every(ctx context.Context, interval time.Duration, f func()) {
 	}
 }
 
-// newMonitor returns a function that logs when the fallback starts or ends, changes of what is held back, the
-// first eviction from each limit, and assignments to plans that this node does not define.
+// newMonitor returns a function that logs when the fallback starts or ends, changes of what is held back, and the
+// first eviction from each limit.
 func (l *Limiter) newMonitor() func() {
 	inFallback := false
 	warned := make([]bool, len(l.limits))
 	heldBack := make([]int64, len(l.limits))
-	unknownPlans := make([]int, len(l.limits))
 	return func() {
 		switch now := l.lostQuorum(); {
 		case now && !inFallback:
@@ -238,12 +237,6 @@ func (l *Limiter) newMonitor() func() {
 				heldBack[i] = now
 			}
 			s := l.cluster.Counts.Stats(lim.Name)
-			_, unknown := lim.planStatus(s.Plans)
-			if len(unknown) > unknownPlans[i] {
-				l.log.Warn("keys are assigned to a plan that is not defined; they get the limit's own rates",
-					"limit", lim.Name, "keys_by_plan", unknown)
-			}
-			unknownPlans[i] = len(unknown)
 			// The eviction count is cumulative, so it is only news while the table is still nearly full.
 			if !warned[i] && s.Evictions > 0 && s.Keys >= lim.MaxKeys/2 {
 				warned[i] = true

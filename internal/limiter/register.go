@@ -10,6 +10,8 @@ func (l *Limiter) Register(h *host.Host) {
 	h.AddRoutes(l.routes())
 	limits := host.Totals(h, "limit", l.List, func(s api.Limit) string { return s.Name })
 	h.AddStatus(func(s *api.Status) { s.Limits = limits() })
+	h.AddStatus(l.noticeUndefinedLimits)
+	h.AddProblems(l.undefinedPlans)
 	h.AddMetrics(l.collectMetrics)
 
 	l.registerPeerMethods(h)

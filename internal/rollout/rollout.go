@@ -60,7 +60,7 @@ type memberClient interface {
 type Options struct {
 	Upgrade bool          // switch each node to its installed binary instead of reloading it
 	Settle  time.Duration // how long a change must stay healthy on a node; 0 does not wait
-	Force   bool          // skip the check of new upstreams
+	Force   bool          // skip the check of new upstreams, and remove sockets, plans and limits that are in use
 	// Report is called once for each node, as soon as its result is final. nameWidth is the length of the longest node name.
 	Report func(n NodeResult, nameWidth int)
 }
@@ -75,6 +75,7 @@ func Run(ctx context.Context, client *api.Client, opts Options) ([]NodeResult, [
 		report:  opts.Report,
 		gate:    settleGate{settle: opts.Settle, skipUpstreams: opts.Force},
 		upgrade: opts.Upgrade,
+		force:   opts.Force,
 	}
 	if opts.Upgrade {
 		r.start = client.UpgradeMember
@@ -113,6 +114,7 @@ type rollout struct {
 	gate   settleGate
 	// upgrade is set if the change is a new binary. It affects only the wording.
 	upgrade bool
+	force   bool // see Options.Force
 }
 
 // done returns the state of a node that has applied the change.
@@ -168,6 +170,9 @@ func (r *rollout) check(ctx context.Context, nodes []NodeResult) error {
 	for i := range nodes {
 		n := &nodes[i]
 		accepted, err := r.start(ctx, n.ID, true)
+		if err == nil && len(accepted.RemovedInUse) > 0 && !r.force {
+			err = fmt.Errorf("the change removes %s; use --force to apply it anyway", strings.Join(accepted.RemovedInUse, ", and "))
+		}
 		if err != nil {
 			n.State = StateFailed
 			n.Error = err.Error()

@@ -105,3 +105,23 @@ func (s *Service) stop(r *host.Request, req api.StopLockRequest) (any, error) {
 	s.Log.Info("operator requested the stop of a lock holder", "lock", l.Name, "holder", l.Holder, "epoch", req.Epoch)
 	return l, nil
 }
+
+// AppSocketLocks returns the sorted names of the locks that clients hold or wait for through this node's app socket.
+func (s *Service) AppSocketLocks() (names []string) {
+	for _, l := range s.localLocks() {
+		if s.hasClient(l) && l.Run.AppSocket {
+			names = append(names, l.Legion)
+		}
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for key, w := range s.queue.waiters {
+		waiting := w.Reply != nil || s.Leases.Lock(key.lock).Find(s.host.ID(), key.client) >= 0
+		if w.appSocket && waiting {
+			names = append(names, key.lock)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}

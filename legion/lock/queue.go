@@ -39,6 +39,7 @@ type LocalWaiter struct {
 	request   api.AcquireLockRequest
 	Reply     chan AcquireReply // of the request in progress, or nil; it has room for the one reply
 	idleSince clock.Reading     // when the last request ended
+	appSocket bool              // the client uses the app socket
 	gone      bool              // the client has disconnected, or was refused
 	queued    bool              // this replica has the waiter
 	drainSent bool              // the client has been notified of the current drain

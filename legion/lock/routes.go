@@ -97,6 +97,7 @@ func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, err
 	now := s.Clock.Now()
 	s.mu.Lock()
 	w := s.queue.Attach(now, req)
+	w.appSocket = r.Scope == host.ScopeApp
 	replies := w.Reply
 	s.mu.Unlock()
 	s.wakeUp()
@@ -139,7 +140,12 @@ func (s *Service) renew(r *host.Request, req api.RenewLockRequest) (any, error) 
 		return nil, api.Errorf(api.BadRequest, "seq must be at least 1, and attempt must not be negative")
 	}
 
-	process := lord.LockProcess{UID: uint64(r.Peer.Uid), PID: uint64(r.Peer.Pid), Required: slices.Contains(s.Required, req.Name)}
+	process := lord.LockProcess{
+		UID:       uint64(r.Peer.Uid),
+		PID:       uint64(r.Peer.Pid),
+		Required:  slices.Contains(s.Required, req.Name),
+		AppSocket: r.Scope == host.ScopeApp,
+	}
 	cmd := lord.RenewLock(s.host.ID(), req.Client, lord.Renewal{Legion: req.Name, Epoch: req.Epoch, Seq: req.Seq}, process, time.Now())
 
 	// Only a commit confirms a renewal. The local replica may still show a lease that has expired.

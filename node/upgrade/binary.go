@@ -23,6 +23,7 @@ import (
 	"github.com/cohortd/cohort/internal/config"
 	"github.com/cohortd/cohort/internal/gateway"
 	"github.com/cohortd/cohort/internal/host/apiserver"
+	"github.com/cohortd/cohort/internal/limiter"
 	"github.com/cohortd/cohort/internal/rollout"
 	"github.com/cohortd/cohort/internal/sys/capability"
 	"github.com/cohortd/cohort/legion/uwsgilegion"
@@ -43,6 +44,7 @@ type Binary struct {
 	fd          int
 	configFiles map[string][]byte // contents of the configuration files that Check validated, by path
 	changes     api.Changes       // found by Check
+	probe       ConfigProbe       // likewise
 }
 
 // installedPath is the path from which the node was first started. Inherit restores it after an upgrade.
@@ -81,6 +83,9 @@ func (b *Binary) Name() string { return b.name }
 
 // Changes returns what the configuration that Check validated adds or changes.
 func (b *Binary) Changes() api.Changes { return b.changes }
+
+// Config returns the settings of the configuration that Check validated.
+func (b *Binary) Config() ConfigProbe { return b.probe }
 
 // path returns a path that executes the open file.
 func (b *Binary) path() string { return fmt.Sprintf("/proc/self/fd/%d", b.fd) }
@@ -164,6 +169,7 @@ func (b *Binary) Check(ctx context.Context, cfg *config.Config, upstreams []stri
 	if err := json.Unmarshal(out, &r); err != nil {
 		return fmt.Errorf("%s is not a cohort binary: `check --json` printed %.200q", b.name, out)
 	}
+	b.probe = r
 	b.configFiles = r.ConfigFiles
 	b.changes = r.Workloads.ChangesSince(DigestWorkloads(cfg, upstreams))
 	current := NewConfigProbe(cfg)
@@ -198,6 +204,7 @@ type ConfigProbe struct {
 	SocketOwner   *gateway.Owner   `json:"socket_owner"`
 
 	LegionAddresses map[string]netip.AddrPort `json:"legion_addresses,omitempty"` // UDP addresses of uWSGI's election, by legion
+	LimitPlans      map[string][]string       `json:"limit_plans,omitempty"`      // see limiter.PlanNames
 
 	Workloads   rollout.Workloads `json:"workloads,omitzero"`     // not set by NewConfigProbe
 	ConfigFiles map[string][]byte `json:"config_files,omitempty"` // configuration files by path; only if ProbeEnv is set
@@ -212,7 +219,7 @@ func NewConfigProbe(cfg *config.Config) ConfigProbe {
 	return ConfigProbe{
 		Data: cfg.Data, Cluster: cfg.Cluster.Bind, Advertise: cfg.Cluster.Advertise, Addresses: cfg.Addresses(),
 		Subscriptions: cfg.Gateway.Subscriptions.Addr, SocketMode: cfg.Gateway.SocketMode, SocketOwner: cfg.Gateway.SocketOwner,
-		LegionAddresses: legions, AppSocket: cfg.API.AppSocket,
+		LegionAddresses: legions, AppSocket: cfg.API.AppSocket, LimitPlans: limiter.PlanNames(cfg.Limits),
 	}
 }
 

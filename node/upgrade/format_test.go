@@ -67,6 +67,7 @@ func TestCheckProbeFormatMatchesGolden(t *testing.T) {
 		Addresses: []config.Address{{Addr: ":80", Where: "cohort.ini:2", HTTP: true}},
 		AppSocket: "/run/cohort/app.sock", Subscriptions: ":2626", SocketMode: 0o660, SocketOwner: &gateway.Owner{UID: 1, GID: 2},
 		LegionAddresses: map[string]netip.AddrPort{"web": netip.MustParseAddrPort("192.0.2.1:4242")},
+		LimitPlans:      map[string][]string{"api": {"pro"}},
 		Workloads: rollout.Workloads{
 			Legions:   map[string]string{"web": "01"},
 			Daemons:   map[string]string{"wsgi": "02"},

@@ -52,7 +52,7 @@ func (p *Proxy) httpAction(mode httpMode) router.ActionBuilder {
 				return r.Fail(err)
 			}
 			if err := p.recordResult(r, to, p.forwardHTTP(r, to, mode, host.Expand(r), target)); err != nil {
-				r.Abort(err)
+				p.abort(r, err, to)
 			}
 			return router.Break
 		}, nil

@@ -60,8 +60,9 @@ type Proxy struct {
 
 	wsgiForwardedHTTPS bool
 
-	mu   sync.Mutex
-	down map[string]time.Time // time of the last failure, by upstream address
+	mu      sync.Mutex
+	down    map[string]time.Time // time of the last failure, by upstream address
+	outages map[string]outage    // by their joined addresses
 }
 
 // New returns a Proxy that buffers request bodies in s and logs retries through warn.
@@ -69,6 +70,7 @@ func New(cfg Config, s *spool.Spool, warn func(message string, attrs ...any)) *P
 	p := &Proxy{
 		connectTimeout: cfg.ConnectTimeout, timeout: cfg.Timeout, harakiri: cfg.Harakiri, wsgiForwardedHTTPS: cfg.WSGIForwardedHTTPS,
 		spool: s, warn: warn, counters: map[string]*upstreamCounters{}, down: map[string]time.Time{}, forwardedVars: cfg.ForwardedVars,
+		outages: map[string]outage{},
 	}
 	p.pooled = p.newHTTP1Transport(func(conn *timeoutConn) net.Conn { return newPooledConn(conn) })
 	p.pooled.MaxIdleConns = cfg.MaxIdleConns
@@ -281,7 +283,7 @@ func (p *Proxy) scriptProtocolAction(kind protocol) router.ActionBuilder {
 				return r.Fail(err)
 			}
 			if err := p.recordResult(r, to, forward(r, to)); err != nil {
-				r.Abort(err)
+				p.abort(r, err, to)
 			}
 			return router.Break
 		}, nil

@@ -97,7 +97,12 @@ func (p *Proxy) Serve(r *router.Request, candidates []Candidate) {
 		p.warn("upstream did not respond; retrying on the next one", "err", err, "attempt", i+1, "next", candidates[i+1].addr,
 			"uri", redact.URL(r.HTTP.RequestURI))
 	}
-	r.Abort(err)
+
+	addrs := make([]string, len(candidates))
+	for i, c := range candidates {
+		addrs[i] = c.addr
+	}
+	p.abort(r, err, addrs...)
 }
 
 // retryCounters counts retries by the cause of the failed attempt.

@@ -63,7 +63,7 @@ func (p *Proxy) uwsgiAction(args string, s *router.RuleScope) (router.Action, er
 			return r.Fail(err)
 		}
 		if err := p.recordResult(r, to, p.forwardUWSGI(r, to, m1, m2, appText.Expand(r))); err != nil {
-			r.Abort(err)
+			p.abort(r, err, to)
 		}
 		return router.Break
 	}, nil

@@ -1,0 +1,122 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/internal/sys/clock"
+	"github.com/cohortd/cohort/router"
+)
+
+// UpstreamDown means that a node cannot connect to any upstream of a rule.
+var UpstreamDown = host.DefineProblem("upstream-down", host.Advisory)
+
+const (
+	outageReportedAfter = 10 * time.Second
+	outageProbeInterval = time.Second
+)
+
+// outage begins when a request cannot connect to the upstreams of its rule. It lasts until one of them accepts a
+// connection or responds.
+type outage struct {
+	addrs     []string
+	since     time.Time
+	responses uint64 // of all addrs, at that time
+	cause     error
+}
+
+// abort fails a request with err, the result of its last attempt. addrs are all upstreams that it could use.
+func (p *Proxy) abort(r *router.Request, err error, addrs ...string) {
+	p.recordOutage(err, addrs)
+	r.Abort(err)
+}
+
+// recordOutage begins an outage if err is a failure to connect. It ignores addresses that come from requests or
+// subscriptions, so that a client cannot degrade the health. It sorts addrs.
+func (p *Proxy) recordOutage(err error, addrs []string) {
+	failure, ok := errors.AsType[noResponseError](err)
+	if !ok || failure.delivered || slices.ContainsFunc(addrs, func(addr string) bool { return p.counters[addr] == nil }) {
+		return
+	}
+
+	slices.Sort(addrs)
+	name := strings.Join(addrs, ", ")
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, known := p.outages[name]; !known {
+		p.outages[name] = outage{addrs: addrs, since: time.Now(), responses: p.responsesOf(addrs), cause: err}
+	}
+}
+
+func (p *Proxy) responsesOf(addrs []string) (total uint64) {
+	for _, addr := range addrs {
+		total += p.counters[addr].responses.Load()
+	}
+	return total
+}
+
+func (p *Proxy) currentOutages() map[string]outage {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return maps.Clone(p.outages)
+}
+
+// ProbeOutages connects to the upstreams of each outage until ctx is done, so that an outage ends without traffic.
+func (p *Proxy) ProbeOutages(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	probing := map[string]*atomic.Bool{} // by address; one that drops packets must not delay the others
+	for addr := range p.counters {
+		probing[addr] = new(atomic.Bool)
+	}
+
+	for clock.Sleep(ctx, outageProbeInterval) {
+		for name, o := range p.currentOutages() {
+			if p.responsesOf(o.addrs) > o.responses {
+				p.endOutages(func(other string, _ outage) bool { return other == name })
+				continue
+			}
+			for _, addr := range o.addrs {
+				if probing[addr].Swap(true) {
+					continue
+				}
+				wg.Go(func() {
+					defer probing[addr].Store(false)
+					if p.CheckUpstream(ctx, addr) == nil {
+						p.endOutages(func(_ string, o outage) bool { return slices.Contains(o.addrs, addr) })
+					}
+				})
+			}
+		}
+	}
+}
+
+func (p *Proxy) endOutages(match func(name string, o outage) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.outages, match)
+}
+
+// Problems returns UpstreamDown for each outage that has lasted 10 s. It is safe for concurrent use.
+func (p *Proxy) Problems() (problems []host.Problem) {
+	outages := p.currentOutages()
+	for _, name := range slices.Sorted(maps.Keys(outages)) {
+		if o := outages[name]; time.Since(o.since) >= outageReportedAfter {
+			problems = append(problems, host.Problem{
+				Kind:    UpstreamDown,
+				Subject: name,
+				Cause:   fmt.Sprintf("requests fail because no upstream of their rule accepts a connection: %v", o.cause),
+				Remedy:  "start the server at " + name + ", or correct the address and run `cohort reload --all`",
+			})
+		}
+	}
+	return problems
+}
