@@ -51,6 +51,7 @@ type AcquireLockRequest struct {
 	Client    uint64        `json:"client"`             // random, secret and not 0; the same in all requests of one client
 	After     uint64        `json:"after,omitempty"`    // the last epoch that the client is done with, so that it is not offered again
 	StopGrace time.Duration `json:"stop_grace_ns"`      // time that the client needs for a planned stop; at most an hour
+	Lease     time.Duration `json:"lease_ns,omitempty"` // from the default lease up to lock-max-lease; 0 for the default
 	Nonblock  bool          `json:"nonblock,omitempty"` // do not wait for another holder
 }
 

@@ -1711,6 +1711,7 @@ components:
         client: {type: integer, minimum: 1, description: 'a random, secret 64-bit number; the same in all requests of one client'}
         after: {type: integer, format: int64, description: 'the last epoch that the client is done with'}
         stop_grace_ns: {type: integer, format: int64, description: 'time that the client needs for a planned stop; at most an hour'}
+        lease_ns: {type: integer, format: int64, description: 'from the default lease up to lock-max-lease; 0 for the default'}
         nonblock: {type: boolean, description: do not wait for another holder}
     AcquireLockResponse:
       type: object

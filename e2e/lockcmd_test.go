@@ -21,12 +21,13 @@ import (
 	"github.com/cohortd/cohort/internal/testenv"
 )
 
-func startLockNodes(t *testing.T, n int) *testCluster {
+func startLockNodes(t *testing.T, n int, options ...string) *testCluster {
 	t.Helper()
 	t.Parallel()
 	c := newTestCluster(t, n, "[uwsgi]\n", nil)
 	for _, p := range c.nodes {
 		p.http, p.args = "", []string{"--app-socket", filepath.Join(c.dir, p.name+".sock")}
+		p.args = append(p.args, options...)
 	}
 	c.startAll()
 	c.awaitReady()
@@ -179,6 +180,9 @@ func TestLockExitCodes(t *testing.T) {
 		{"busy --timeout 0 -- touch ran", 75, ""},
 		{"busy --timeout 300ms -- touch ran", 75, "timed out after 300ms"},
 		{"x --socket absent.sock --nonblock --timeout 300ms -- touch ran", 75, "no node is listening on absent.sock"},
+		{"x --lease 5s -- true", 0, ""},
+		{"x --lease 6s -- touch ran", 2, "lock-max-lease = 5s"},
+		{"x --lease 4s -- touch ran", 2, "minimum of 5s"},
 		{"x true", 2, "usage"},
 		{"x --", 2, "usage"},
 		{"'a b' -- true", 2, "invalid lock name"},

@@ -30,7 +30,10 @@ const (
 type simSetup struct {
 	nodes      int // number of voters
 	legions    int
-	lock       bool // clients contend for a lock, and the faults target them and their nodes
+	lock       bool          // clients contend for a lock, and the faults target them and their nodes
+	maxLease   time.Duration // lock-max-lease; if set, clients request leases of different lengths
+	restore    bool          // the log is restored from a backup that is older than maxLease
+	lockStops  bool          // an operator runs `cohort locks stop` at random
 	timing     lord.LeaseTiming
 	raft       RaftTimeouts
 	reap       time.Duration // maximum time from SIGKILL until a process is reaped
@@ -125,6 +128,13 @@ func newSim(t testing.TB, seed uint64, setup simSetup) *simulator {
 		inject, s.lockState, s.clients = s.injectLockFault, &simLegion{name: "lock"}, make([]*simClient, setup.nodes+1)
 		for slot := range s.clients {
 			s.startClient(slot)
+		}
+		s.end += 2 * setup.maxLease
+		if setup.restore {
+			s.scheduleRestore()
+		}
+		if setup.lockStops {
+			s.after(time.Second, s.stopLock)
 		}
 	}
 	if !setup.noFaults {
@@ -315,7 +325,9 @@ func (s *simulator) recoveryTime() (d time.Duration) {
 func (s *simulator) checkLiveness() {
 	limit := s.timing.ExpiryWait() + simMaxElection + time.Second + s.slowUnlord
 	if s.lock {
-		s.checkLockLiveness(limit)
+		longest := s.timing
+		longest.Lease = max(longest.Lease, s.maxLease)
+		s.checkLockLiveness(limit - s.timing.ExpiryWait() + longest.ExpiryWait())
 	}
 	for i, c := range s.legionStates {
 		switch from := max(simFaultPeriod, c.lateRenewalAt); {
@@ -401,6 +413,9 @@ const (
 	kindRelease  = 5
 	kindExpire   = 6
 	kindLock     = 48 // followed by the kind of a command for a lock
+
+	kindRenewLock  = 51
+	kindFinishLock = 52
 )
 
 // commandLegion returns the legion name in any command except Renew.

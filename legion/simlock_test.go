@@ -60,7 +60,7 @@ func newSimRelay(n *simNode) *simRelay {
 
 // reset initializes the relay as Service.Register does.
 func (r *simRelay) reset() {
-	r.granter, r.queue = lock.NewGranter(r.s.timing), lock.NewLocalQueue(r.n.id)
+	r.granter, r.queue = lock.NewGranter(r.s.timing, r.s.maxLease), lock.NewLocalQueue(r.n.id)
 	r.polls, r.sentUntil = nil, map[string]time.Duration{}
 }
 
@@ -309,6 +309,38 @@ func (s *simulator) injectLockFault() {
 	}
 }
 
+// scheduleRestore takes a backup, and restores it more than the longest lease later. The holder's node then stays
+// unavailable, as a node of the old cluster does, so the holder runs until its lease ends.
+func (s *simulator) scheduleRestore() {
+	s.recovered = true
+	s.after(s.between(0, 10*time.Second), func() {
+		backup := len(s.log.entries)
+		s.after(s.maxLease+s.between(time.Second, 10*time.Second), func() {
+			for _, c := range s.clients {
+				if c.guardian != nil {
+					c.n.pause(s.maxLease)
+				}
+			}
+			s.log.restore(backup)
+		})
+	})
+}
+
+// stopLock runs `cohort locks stop` on a random node, and schedules the next one. The command may commit late or twice.
+func (s *simulator) stopLock() {
+	if s.healed {
+		return
+	}
+	s.after(s.between(time.Second, 8*time.Second), s.stopLock)
+
+	n := s.all[s.r.IntN(s.nodes)]
+	n.onMain(func() {
+		epoch := n.fsm.Lock(simLockName).Epoch
+		s.tracef("%s stops epoch %d of the lock", n.id, epoch)
+		n.propose(lord.StopLock(simLockName, epoch), proposeTimeout, func(op.Result) {})
+	})
+}
+
 // checkSingleHolder checks invariant I1 for the lock, and records when a command has run again after the faults.
 func (s *simulator) checkSingleHolder() {
 	var holder *simClient
@@ -336,8 +368,12 @@ func (s *simulator) checkLockCommand(cmd []byte, r op.Result) {
 			s.violate("I3", "lock: epoch %d is granted after %d", r.Num, l.epoch)
 		}
 		l.epoch = uint64(r.Num)
-	case cmd[1] == kindRenew && s.healed && l.recoveredAt == 0:
-		_, _, epoch := parseRenew(cmd)
+	case (cmd[1] == kindRenewLock || cmd[1] == kindFinishLock) && s.healed && l.recoveredAt == 0:
+		fields := op.NewReader(cmd[2:])
+		fields.Bytes()   // node
+		fields.Bytes()   // name
+		fields.Uvarint() // client
+		epoch := fields.Uvarint()
 		if !slices.ContainsFunc(s.clients, func(c *simClient) bool {
 			return c.alive && c.contender.Holder().Epoch() == epoch && c.contender.Holder().Renewing()
 		}) {

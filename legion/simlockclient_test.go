@@ -17,6 +17,7 @@ type simClient struct {
 	n         *simNode
 	slot      int
 	id        uint64
+	lease     time.Duration // --lease
 	contender *lock.Contender
 	guardian  *simLockGuardian // nil unless the workload is starting or running
 	wake      *simTimer
@@ -38,6 +39,9 @@ func (s *simulator) startClient(slot int) {
 	var minHold time.Duration
 	if !s.healed && s.oneIn(4) {
 		minHold = s.between(0, 4*time.Second)
+	}
+	if s.maxLease > 0 && !s.healed && !s.oneIn(3) {
+		c.lease = min(s.between(s.timing.Lease, s.maxLease*3/2), s.maxLease)
 	}
 	c.contender = lock.NewContender(simLockName, c.id, minHold)
 	c.wake = newSimTimer(s, func() { c.handle(func() {}) })
@@ -129,6 +133,7 @@ func (c *simClient) closeConnections() {
 func (c *simClient) acquire() {
 	c.acquiring = true
 	req := api.AcquireLockRequest{Name: simLockName, Client: c.id, After: c.contender.Holder().Epoch(), StopGrace: c.s.timing.StopGrace}
+	req.Lease = c.lease
 	connected := c.call(func(respond func(func())) {
 		c.n.relay.acquire(c, req, func(a api.AcquireLockResponse) {
 			respond(func() {
@@ -283,7 +288,7 @@ func (w *simLockGuardian) startCommand() {
 		s.activityStarted(s.lockState, w.processes[i])
 	}
 	w.c.servedAt = s.now
-	longest := 10 * time.Second
+	longest := max(10*time.Second, w.c.lease)
 	if s.healed {
 		longest = 2 * time.Second // so that all clients are served before the run ends
 	}

@@ -270,8 +270,12 @@ func (l *simLog) balance() {
 // recover restores the group from an older copy of its log and starts a new era (R28). Each node switches to that log
 // when the new leader contacts it. Until then, a lord elected in the lost entries stays lord.
 func (l *simLog) recover() {
+	l.restore(len(l.entries) - l.s.r.IntN(min(len(l.entries), 80)+1))
+}
+
+// restore is like recover, for a copy that has the first keep entries.
+func (l *simLog) restore(keep int) {
 	s := l.s
-	keep := len(l.entries) - s.r.IntN(min(len(l.entries), 80)+1)
 	s.tracef("the log is recovered with %d of %d entries", keep, len(l.entries))
 	l.stepDown()
 	l.entries = slices.Clone(l.entries[:keep])

@@ -72,6 +72,17 @@ func TestSimulation(t *testing.T) {
 		})
 	})
 	t.Run("locks", func(t *testing.T) { checkSeeds(t, *simSeeds/2, "holder and command", lockSetup) })
+	for _, name := range []string{"long-leases", "old-backup", "stopped-holders"} {
+		t.Run(name, func(t *testing.T) {
+			checkSeeds(t, *simSeeds/6, "holder and command", func(seed uint64, nodes int) simSetup {
+				setup := lockSetup(seed, nodes)
+				setup.maxLease = 20 * time.Second
+				setup.restore = name == "old-backup"
+				setup.lockStops = name == "stopped-holders"
+				return setup
+			})
+		})
+	}
 }
 
 // checkSeeds runs two thirds of the seeds with three voters and the rest with five, and logs the recovery times.

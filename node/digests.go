@@ -3,6 +3,7 @@ package node
 import (
 	"encoding/hex"
 	"fmt"
+	"time"
 
 	"github.com/cohortd/cohort/cachefsm"
 	"github.com/cohortd/cohort/cachefsm/lord"
@@ -33,6 +34,11 @@ func (n *Node) recordRollback(r cachefsm.Rollback) {
 
 // grantsSuspended reports whether this node's lease table is in doubt after a rollback.
 func (n *Node) grantsSuspended() bool { return n.control.UnresolvedRollback() != nil }
+
+// locksSuspended is like grantsSuspended, but also waits for the longer leases that the other history may have granted.
+func (n *Node) locksSuspended(leaseWait time.Duration) bool {
+	return n.grantsSuspended() || (n.digests != nil && n.digests.LeasesDifferedWithin(leaseWait))
+}
 
 // digestReplica adapts a raft group to the interface of the digest checker.
 type digestReplica struct{ *cachefsm.Group }

@@ -91,6 +91,9 @@ func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {
 
 		// n3 is gone, so only the data directories still know of the rollback.
 		inParallel(all[:2], (*simMachine).stop)
+		for _, b := range all {
+			withLongLeases(b)
+		}
 		n1.start()
 		n2.start()
 		users := &lockUsers{w: w, name: "job"}
@@ -117,6 +120,7 @@ func TestNoLeaseIsGrantedUntilMajorityAgreesAfterRollback(t *testing.T) {
 		w.wantLord(10*time.Second, n3)
 		w.eventually(10*time.Second, "the problem clears", func() bool { return n1.problemOfKind("rollback-unresolved").Kind == "" })
 		w.eventually(20*time.Second, "n1 names the cause", func() bool { return strings.Contains(n1.problemOfKind("state-differs").Cause, "rolled back") })
+		users.wantOrder(0, "") // locks also wait for a long lease that only n2 knew of
 		if n1.hasExited() {
 			w.t.Errorf("n1 exited too: %v", n1.err)
 		}

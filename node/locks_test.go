@@ -111,7 +111,7 @@ func TestClosedConnectionDoesNotReleaseLock(t *testing.T) {
 		if took := time.Since(start); took < 5*time.Second {
 			w.t.Errorf("the next holder started after %v, before the lease had expired", took)
 		}
-		b.wantEvents("lock-expired", "lock-expired "+a.name)
+		b.wantEvents("lock-lost", "lock-lost "+a.name)
 	})
 }
 

@@ -29,7 +29,7 @@ const (
 	DaemonKilled    Kind = "daemon-killed"
 
 	LockAcquired Kind = "lock-acquired"
-	LockExpired  Kind = "lock-expired" // its holder stopped renewing it without a release
+	LockLost     Kind = "lock-lost" // the lease of its holder ran out
 
 	LegionStopped Kind = "legion-stopped"
 	LegionStarted Kind = "legion-started"
@@ -62,7 +62,7 @@ func (k Kind) class() class {
 		return class{"reachability", 150}
 	case DaemonExited, DaemonCrashLoop, DaemonUnhealthy, DaemonKilled, CronFailed:
 		return class{"daemons", 150}
-	case LockAcquired, LockExpired:
+	case LockAcquired, LockLost:
 		return class{"locks", 150}
 	}
 	return class{"operations", 150}

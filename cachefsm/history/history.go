@@ -10,6 +10,7 @@
 package history
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -95,7 +96,7 @@ type StateMachine struct {
 	state
 }
 
-// New returns an empty history that records the lord changes of leases. Both must be in the same raft group.
+// New returns an empty history that records the lord changes and lost locks of leases. Both must be in the same raft group.
 func New(leases *lord.StateMachine) *StateMachine {
 	h := &StateMachine{state: newState()}
 	leases.Observe(func(before, after lord.State, cause string) {
@@ -103,7 +104,16 @@ func New(leases *lord.StateMachine) *StateMachine {
 		defer h.mu.Unlock()
 		h.observeLease(before, after, Cause(clip(cause, maxName)), h.at)
 	})
+	leases.ObserveLostLocks(h.recordLostLock)
 	return h
+}
+
+func (h *StateMachine) recordLostLock(l lord.Lock) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	at := cmp.Or(h.wall(h.at), l.Run.Renewed.UnixMilli())
+	node := cmp.Or(h.members[l.Holder].Name, l.Holder)
+	h.add(Event{Kind: LockLost, Time: time.UnixMilli(at), Node: node, Lock: l.Legion, Epoch: l.Epoch, Count: 1})
 }
 
 // Timed returns false: nothing in the history expires by the log's clock.

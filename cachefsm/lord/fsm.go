@@ -16,11 +16,12 @@ type StateMachine struct {
 	locks     map[string]Lock     // by name
 	lockExits map[string]LockExit // by name
 	waiters   int                 // in all locks
-	lockEra   uint64              // era of the latest grant of a lock
+	lockEra   uint64              // latest era whose wait for earlier locks has ended
 	maxEpoch  uint64              // no epoch granted so far is higher; a new era raises it
 	era       uint64
 	eraIndex  uint64
 	observer  func(before, after State, cause string)
+	lockLost  func(Lock)
 }
 
 // New returns an empty state machine.

@@ -99,6 +99,10 @@ func StopLock(name string, epoch uint64) []byte {
 	return ForLock(op.AppendUvarint(b, epoch))
 }
 
+// ObserveLostLocks makes Apply call f once for each holder whose lease ran out, whether the client reports that or the
+// lease expires. It must be called before Apply.
+func (t *StateMachine) ObserveLostLocks(f func(Lock)) { t.lockLost = f }
+
 // LastExit returns the outcome of a lock's last holder. Its Epoch is 0 if none is recorded. It is safe for concurrent use.
 func (t *StateMachine) LastExit(name string) LockExit {
 	t.mu.RLock()
@@ -200,6 +204,9 @@ func (t *StateMachine) vacate(l Lock) {
 func (t *StateMachine) recordExit(l Lock, exit ExitReport) {
 	if l.Run.Since.IsZero() || l.InHold() {
 		return
+	}
+	if exit.Reason == ExitLost && t.lockLost != nil {
+		t.lockLost(l)
 	}
 	if l.Run.StopRequested && exit.Reason != ExitFinished {
 		exit.Reason = ExitStopped

@@ -17,6 +17,9 @@ const (
 // MaxStopGrace is the longest stop-grace that a waiter may request.
 const MaxStopGrace = maxDuration
 
+// MaxLockLease is the longest lease that a waiter may request.
+const MaxLockLease = 10 * time.Minute
+
 // Kinds of the commands that only locks have. They follow kindLock, as do the kinds that locks share with legions.
 const (
 	kindSetWaiters  = 49
@@ -24,6 +27,7 @@ const (
 	kindRenewLock   = 51
 	kindFinishLock  = 52
 	kindStopLock    = 53
+	kindEndEraWait  = 54
 )
 
 // Lock is a lease with a queue of waiters. Its State.Legion is the name of the lock, Holder is the node that relays the
@@ -39,6 +43,7 @@ type Waiter struct {
 	Node      string
 	Client    uint64
 	StopGrace time.Duration // becomes part of the timing of its grant
+	Lease     time.Duration // likewise, if it is longer than the default
 	Paused    bool          // it keeps its place, but is not offered the lock
 }
 
@@ -50,7 +55,7 @@ func (l Lock) Find(node string, client uint64) int {
 // LockTable is a copy of all locks. Callers must not modify the queues.
 type LockTable struct {
 	Locks map[string]Lock
-	// EraIndex is the log index at which the era began, or 0 if this is the first era or a lock was granted in it. While
+	// EraIndex is the log index at which the era began, or 0 if this is the first era or its wait has ended. While
 	// it is not 0, a lock that the table lacks may still have a holder (R28).
 	EraIndex uint64
 }
@@ -60,6 +65,7 @@ type WaiterChange struct {
 	Lock      string
 	Client    uint64
 	StopGrace time.Duration
+	Lease     time.Duration
 	Mode      WaiterMode
 }
 
@@ -78,7 +84,7 @@ const (
 func ForLock(cmd []byte) []byte { return append(newCommand(kindLock), cmd[1:]...) }
 
 // GrantLock encodes a command that offers a vacant lock to a waiter that is not paused. The waiter's stop-grace replaces
-// the one in n. On success the result's Num is the new epoch.
+// the one in n, and so does its lease if that is longer. On success the result's Num is the new epoch.
 func GrantLock(name string, w Waiter, n LeaseTiming) []byte {
 	return ForLock(appendTiming(op.AppendUvarint(op.AppendBytes(op.AppendBytes(newCommand(kindGrant), name), w.Node), w.Client), n))
 }
@@ -89,7 +95,7 @@ func GrantLock(name string, w Waiter, n LeaseTiming) []byte {
 func SetWaiters(node string, changes []WaiterChange) []byte {
 	b := op.AppendUvarint(op.AppendBytes(newCommand(kindSetWaiters), node), uint64(len(changes)))
 	for _, c := range changes {
-		b = append(appendNumbers(op.AppendBytes(b, c.Lock), c.Client, uint64(c.StopGrace)), byte(c.Mode))
+		b = append(appendNumbers(op.AppendBytes(b, c.Lock), c.Client, uint64(c.StopGrace), uint64(c.Lease)), byte(c.Mode))
 	}
 	return ForLock(b)
 }
@@ -97,6 +103,12 @@ func SetWaiters(node string, changes []WaiterChange) []byte {
 // DropWaiters encodes a command that removes all waiters of a node.
 func DropWaiters(node string) []byte {
 	return ForLock(op.AppendBytes(newCommand(kindDropWaiters), node))
+}
+
+// EndEraWait encodes a command which records that the locks of all eras before the one that began at eraIndex have
+// expired, so that a restarted node does not wait again.
+func EndEraWait(eraIndex uint64) []byte {
+	return ForLock(op.AppendUvarint(newCommand(kindEndEraWait), eraIndex))
 }
 
 // QueryLocks encodes a read-only request for all locks. DecodeLocks decodes the result.
@@ -191,6 +203,8 @@ func (t *StateMachine) applyLock(index uint64, r *decoder) op.Result {
 		return t.grantLock(index, r)
 	case kindSetWaiters:
 		return t.setWaiters(r)
+	case kindEndEraWait:
+		return t.endEraWait(r)
 	case kindDropWaiters:
 		return t.dropWaiters(r)
 	case kindRenewLock:
@@ -221,6 +235,7 @@ func (t *StateMachine) grantLock(index uint64, r *decoder) op.Result {
 	}
 
 	timing.StopGrace = l.Waiters[i].StopGrace
+	timing.Lease = max(timing.Lease, l.Waiters[i].Lease)
 	l.Phase = Offered
 	l.Holder = node
 	l.Incarnation = client
@@ -239,8 +254,9 @@ func (t *StateMachine) setWaiters(r *decoder) op.Result {
 	node := r.text()
 	changes := make([]WaiterChange, r.count(MaxWaiters))
 	for i := range changes {
-		c := WaiterChange{Lock: r.text(), Client: r.Uvarint(), StopGrace: r.duration(), Mode: WaiterMode(r.Byte())}
-		r.invalid = r.invalid || c.Lock == "" || c.StopGrace > MaxStopGrace || c.Mode < WaiterReady || c.Mode > WaiterGone
+		c := WaiterChange{Lock: r.text(), Client: r.Uvarint(), StopGrace: r.duration(), Lease: r.duration(), Mode: WaiterMode(r.Byte())}
+		tooLong := c.StopGrace > MaxStopGrace || c.Lease > MaxLockLease
+		r.invalid = r.invalid || c.Lock == "" || tooLong || c.Mode < WaiterReady || c.Mode > WaiterGone
 		changes[i] = c
 	}
 	if !r.done() || node == "" || node == External {
@@ -256,7 +272,7 @@ func (t *StateMachine) setWaiters(r *decoder) op.Result {
 func (t *StateMachine) setWaiter(node string, c WaiterChange) op.Code {
 	l := t.getLock(c.Lock)
 	_, exists := t.locks[c.Lock]
-	w := Waiter{Node: node, Client: c.Client, StopGrace: c.StopGrace, Paused: c.Mode == WaiterPaused}
+	w := Waiter{Node: node, Client: c.Client, StopGrace: c.StopGrace, Lease: c.Lease, Paused: c.Mode == WaiterPaused}
 	l.Waiters = slices.Clone(l.Waiters)
 	switch i := l.Find(node, c.Client); {
 	case i >= 0 && c.Mode == WaiterGone:
@@ -297,6 +313,21 @@ func (t *StateMachine) dropWaiters(r *decoder) op.Result {
 	return op.Result{}
 }
 
+func (t *StateMachine) endEraWait(r *decoder) op.Result {
+	eraIndex := r.Uvarint()
+	if !r.done() {
+		return op.Result{Code: op.Invalid}
+	}
+	if eraIndex != t.eraIndex {
+		return op.Result{Code: op.Refused}
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lockEra = t.era
+	return op.Result{}
+}
+
 // revokeLocks starts a new era for the locks, and empties their queues. t.mu must be held.
 func (t *StateMachine) revokeLocks(index uint64) {
 	t.waiters = 0
@@ -324,7 +355,7 @@ func appendLocks(b []byte, locks map[string]Lock) []byte {
 			if w.Paused {
 				mode = WaiterPaused
 			}
-			b = append(appendNumbers(op.AppendBytes(b, w.Node), w.Client, uint64(w.StopGrace)), byte(mode))
+			b = append(appendNumbers(op.AppendBytes(b, w.Node), w.Client, uint64(w.StopGrace), uint64(w.Lease)), byte(mode))
 		}
 	}
 	return b
@@ -341,6 +372,7 @@ func (r *decoder) locks() (locks map[string]Lock, waiters int) {
 				Node:      r.text(),
 				Client:    r.Uvarint(),
 				StopGrace: r.duration(),
+				Lease:     r.duration(),
 				Paused:    WaiterMode(r.Byte()) == WaiterPaused,
 			})
 		}

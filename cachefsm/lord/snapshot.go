@@ -13,7 +13,7 @@ import (
 //
 //	snapshot = version maxEpoch era eraIndex count { state } count { job } lockEra count { lock } count { name exit }
 //	job      = legion name floor since switched disabled failure index schedule count { run }
-//	lock     = state lockRun count { node client stopGrace mode }
+//	lock     = state lockRun count { node client stopGrace lease mode }
 
 // maxSnapshot limits the bytes that Restore reads. It is far above the size of maxLegions legions with full lists of
 // nodes.

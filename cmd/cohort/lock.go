@@ -86,6 +86,7 @@ found, and 128+N if signal N killed it.`,
 	f := cmd.Flags()
 	f.BoolVar(&o.Nonblock, "nonblock", false, "exit with code 75 if another client holds the lock")
 	f.DurationVar(&o.Timeout, "timeout", 0, "exit with code 75 if the lock is not acquired in this time")
+	f.DurationVar(&o.Lease, "lease", 0, "a longer lease, up to lock-max-lease, so that CMD survives longer outages")
 	f.DurationVar(&o.StopGrace, "stop-grace", 10*time.Second, "time from SIGTERM to SIGKILL in a planned stop")
 	f.DurationVar(&o.MinHold, "min-hold", 0, "keep the lock for this long after it was acquired, without delaying the exit")
 	f.StringVar(&socket, "socket", "", "`path` of the node's app socket (default: $COHORT_APP_SOCKET, or else the admin socket)")
@@ -196,7 +197,8 @@ func (p *lockedProgram) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 type programWorkload struct{ *daemons.Guardian }
 
 func (w programWorkload) Outcome() lease.WorkloadOutcome {
-	return lease.WorkloadOutcome{Undone: w.Guardian.Outcome().Undone}
+	r, _ := w.ProgramResult()
+	return lease.WorkloadOutcome{Undone: w.Guardian.Outcome().Undone, Expired: r.Shutdown == deadline.Expired}
 }
 
 // forwardSignals passes signals to the program until the returned function is called. It calls stop for a signal that

@@ -98,7 +98,8 @@ nodes with empty data directories, so that they join it.
 
 Nodes of the old and the new cluster reject each other. New epochs are higher
 than all earlier ones, and no lord is elected until all earlier leases have
-expired.`,
+expired. No lock is granted until lock-max-lease has passed, so do not lower that
+option before a restore. A cron run since the backup can be repeated.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if c.data == "" {
 				return usageError{errors.New("missing --data; usage: cohort restore FILE --data DIR")}
@@ -116,6 +117,7 @@ expired.`,
 			if err != nil {
 				return fmt.Errorf("restore %s: %w", args[0], wrapDirError(c.data, dir, err))
 			}
+			fmt.Fprintln(cmd.ErrOrStderr(), "cohort: warning: a cron run since the backup can be repeated, because the backup has no record of it")
 			return c.show(cmd, r, func(w io.Writer) {
 				fmt.Fprintf(w, "%s now contains cluster %s, restored from the backup of node %s taken at %s\n",
 					c.data, r.Cluster, r.Backup.Node, r.Backup.At.Format("2006-01-02 15:04:05 MST"))
@@ -146,6 +148,7 @@ their data directories before starting them, so that they join as new nodes.
 
 Writes that only the lost nodes had are lost. New epochs are higher than all
 earlier ones, and no lord is elected until all earlier leases have expired.
+No lock is granted until lock-max-lease has passed.
 
 A node that must be rebuilt has lost or altered acknowledged writes, and a node
 that had not finished joining lacks some. Recover from such a node only if there

@@ -7,7 +7,30 @@ const (
 
 // lockServiceMutants returns the mutants of the node's side of `cohort lock`.
 func lockServiceMutants() []mutant {
+	simulated := func(name string) suite {
+		return suite{pkg: "./legion", run: "TestSimulation/" + name, flags: "-sim.seeds=600"}
+	}
 	return []mutant{
+		{
+			"R44: the granter expires a long lease after the default wait",
+			one("legion/lock/granter.go", "key := proposalKey{lock: name}\n", "key := proposalKey{lock: name}\nl.Timing.Lease = g.timing.Lease\n"),
+			simulated("long-leases"),
+		},
+		{
+			"R44: a restore waits only for the default lease",
+			one("legion/lock/granter.go", "table.EraIndex}, g.longest)", "table.EraIndex}, g.timing)"),
+			simulated("old-backup"),
+		},
+		{
+			"R43: a stop shortens a long lease",
+			one("cachefsm/lord/lockruns.go", "l.Run.StopRequested = true\n", "l.Run.StopRequested = true\nl.Timing.Lease = Defaults().Lease\n"),
+			simulated("stopped-holders"),
+		},
+		{
+			"R43: a stop frees the lock before the holder has confirmed it",
+			one("cachefsm/lord/lockruns.go", "if l.InHold() { // the client has", "if true { // the client has"),
+			simulated("stopped-holders"),
+		},
 		{
 			"R39: the node releases a lock when the connection of a renewal closes",
 			one(lockRoutesFile, "	res, err := s.commitRenewal(r.Context(), cmd, req.Attempt)\n", "	res, err := s.commitRenewal(r.Context(), cmd, req.Attempt)\n"+

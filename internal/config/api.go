@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/gateway"
@@ -21,7 +22,8 @@ type API struct {
 
 	AppSocket string // absolute path; empty if there is none
 
-	RequiredLocks []string // without duplicates
+	RequiredLocks []string      // without duplicates
+	MaxLockLease  time.Duration // 0 for the default lease
 }
 
 const (
@@ -77,6 +79,14 @@ func (p *apiParser) options() []option {
 			group: groupNode,
 			kind:  kindList,
 			set:   p.addRequiredLock,
+		},
+		{
+			name: "lock-max-lease",
+			help: "TIME: the longest `cohort lock --lease`, at most 10m; use the same value on all nodes. " +
+				"After a recovery or restore, no lock is granted for this long",
+			group:       groupNode,
+			defaultText: "the default lease, normally 5s",
+			set:         setPositiveDuration(&p.config.API.MaxLockLease),
 		},
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cohortd/cohort/daemons/vip"
 	"github.com/cohortd/cohort/legion"
+	"github.com/cohortd/cohort/legion/lock"
 )
 
 // validate runs each component's own check on its part of the Config. Components do not know source positions, so
@@ -19,6 +20,7 @@ func (ld *loader) validate() {
 	timeout := c.Raft.ControlTimeout
 	ld.reportAll(c.Cluster.Check(), ld.seen["cluster"], failedAt)
 	ld.reportAll(c.Raft.Check(), ld.seen["cluster"], failedAt)
+	ld.reportAll(lock.CheckMaxLease(c.API.MaxLockLease, timeout), ld.seen["lock-max-lease"], failedAt)
 	for _, l := range c.Legions {
 		at := ld.parsers.legions.definedAt[l.Name]
 		if timing, given := ld.seen["legion-timing "+l.Name]; given {

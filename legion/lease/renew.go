@@ -8,6 +8,9 @@ import (
 	"github.com/cohortd/cohort/internal/sys/clock"
 )
 
+// fastRetryPeriod is how long renewals are retried at the full rate, when an outage begins and before the lease ends.
+const fastRetryPeriod = 10 * time.Second
+
 // pendingRenewal is a lease renewal that was sent and has no reply yet.
 type pendingRenewal struct {
 	seq uint64
@@ -84,9 +87,12 @@ func (h *Holder) untilNextRound(now clock.Reading) time.Duration {
 }
 
 // retryInterval returns how soon an unconfirmed renewal is retried. After a whole lease duration without a
-// confirmation, retries slow down to the renewal interval.
+// confirmation, retries slow down to the renewal interval. So they do in the middle of a long lease, because each
+// retry occupies a connection of the node.
 func (h *Holder) retryInterval(now clock.Reading) time.Duration {
-	if now.MaxSince(h.roundAt) >= h.timing.Lease {
+	unconfirmed := now.MaxSince(h.roundAt)
+	inLongOutage := unconfirmed > fastRetryPeriod && h.timing.Lease-unconfirmed > fastRetryPeriod
+	if unconfirmed >= h.timing.Lease || inLongOutage {
 		return h.timing.Renew
 	}
 	return h.timing.Retry

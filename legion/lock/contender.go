@@ -174,6 +174,9 @@ func (c *Contender) OnWorkloadStopping(now clock.Reading) []lease.Action {
 // OnWorkloadDown handles the report that all processes of the workload have been reaped.
 func (c *Contender) OnWorkloadDown(now clock.Reading, o lease.WorkloadOutcome) []lease.Action {
 	out := c.noteOwnEnd(now)
+	if o.Expired { // a renewal was confirmed in time, but reached the guardian too late
+		c.outcome = Lost
+	}
 	return append(out, c.record(now, c.holder.OnWorkloadDown(now, c.holder.Epoch(), o))...)
 }
 

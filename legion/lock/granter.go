@@ -28,18 +28,25 @@ func grantTiming(raftTimeout time.Duration) lord.LeaseTiming {
 type Granter struct {
 	suspended bool // offer no lock
 	timing    lord.LeaseTiming
+	longest   lord.LeaseTiming        // with the lease of lock-max-lease
 	timers    map[string]*lease.Timer // by lock
 	era       lease.Timer
 	downSince map[string]clock.Reading // by node, for those that have waiters
 }
 
-// NewGranter returns a Granter that grants leases with the given timing.
-func NewGranter(timing lord.LeaseTiming) *Granter {
-	return &Granter{timing: timing, timers: map[string]*lease.Timer{}}
+// NewGranter returns a Granter that grants leases with the given timing. maxLease is the longest lease that a waiter may
+// request instead, or 0.
+func NewGranter(timing lord.LeaseTiming, maxLease time.Duration) *Granter {
+	longest := timing
+	longest.Lease = max(timing.Lease, maxLease)
+	return &Granter{timing: timing, longest: longest, timers: map[string]*lease.Timer{}}
 }
 
-// proposalKey is the subject of a command: a lock, the waiters of a lost node, or, if it is zero, the local waiters.
-type proposalKey struct{ lock, node string }
+// proposalKey is the subject of a command: a lock, the waiters of a lost node, an era, or, if it is zero, the local waiters.
+type proposalKey struct {
+	lock, node string
+	eraIndex   uint64
+}
 
 // Proposal is a command that is due.
 type Proposal struct {
@@ -63,8 +70,10 @@ func (g *Granter) Observe(now clock.Reading, table lord.LockTable) {
 	}
 }
 
-// expired reports whether the lease of l, which must be granted and have been observed, is due to expire.
-func (g *Granter) expired(now clock.Reading, l lord.Lock) bool {
+// unresponsive reports whether l, which must be granted and have been observed, has had no renewal for as long as a
+// default lease takes to expire. A longer lease may still be valid.
+func (g *Granter) unresponsive(now clock.Reading, l lord.Lock) bool {
+	l.Timing.Lease = g.timing.Lease
 	verdict, _ := g.timers[l.Legion].Decide(now, l.State)
 	return verdict == lease.Expire
 }
@@ -77,8 +86,12 @@ func (g *Granter) Decide(now clock.Reading, table lord.LockTable, members []clus
 		alive[m.ID] = m.Alive
 	}
 
-	// The wait covers every name, because the lost entries may have granted any lock (R28).
-	eraWait := g.era.InEraWait(now, lord.State{EraIndex: table.EraIndex}, g.timing)
+	// The wait covers every name, because the lost entries may have granted any lock with any lease (R28).
+	eraWait := g.era.InEraWait(now, lord.State{EraIndex: table.EraIndex}, g.longest)
+	if table.EraIndex != 0 && !eraWait {
+		due = append(due, Proposal{key: proposalKey{eraIndex: table.EraIndex}, Cmd: lord.EndEraWait(table.EraIndex)})
+	}
+
 	for name, l := range table.Locks {
 		key := proposalKey{lock: name}
 		if l.Phase != lord.Vacant {

@@ -33,6 +33,7 @@ type Options struct {
 	Name      string
 	Nonblock  bool          // do not wait for another holder, and wait only 5 s for the node unless Timeout is set
 	Timeout   time.Duration // maximum wait for the lock; 0 means no limit
+	Lease     time.Duration // 0 means the default lease
 	StopGrace time.Duration // time from SIGTERM to SIGKILL in a graceful stop
 	MinHold   time.Duration // the node keeps the lock until this long after it was acquired
 	Clock     clock.Clock   // nil means clock.System
@@ -185,6 +186,7 @@ func (s *session) acquire(ctx context.Context) {
 	s.acquiring = true
 	r := api.AcquireLockRequest{
 		Name: s.Name, Client: s.contender.id, After: s.contender.Holder().Epoch(), StopGrace: s.StopGrace, Nonblock: s.Nonblock,
+		Lease: s.Lease,
 	}
 
 	s.wg.Go(func() {

@@ -35,17 +35,18 @@ type waiterKey struct {
 
 // LocalWaiter is a client of this node that waits for a lock.
 type LocalWaiter struct {
-	arrival   uint64
-	request   api.AcquireLockRequest
-	Reply     chan AcquireReply // of the request in progress, or nil; it has room for the one reply
-	idleSince clock.Reading     // when the last request ended
-	appSocket bool              // the client uses the app socket
-	gone      bool              // the client has disconnected, or was refused
-	queued    bool              // this replica has the waiter
-	drainSent bool              // the client has been notified of the current drain
-	offered   uint64            // epoch whose first renewal is awaited
-	sent      lord.WaiterMode   // in the last change
-	sentAt    clock.Reading
+	arrival     uint64
+	request     api.AcquireLockRequest
+	Reply       chan AcquireReply // of the request in progress, or nil; it has room for the one reply
+	idleSince   clock.Reading     // when the last request ended
+	appSocket   bool              // the client uses the app socket
+	gone        bool              // the client has disconnected, or was refused
+	queued      bool              // this replica has the waiter
+	drainSent   bool              // the client has been notified of the current drain
+	eraWaitSent bool              // likewise for the wait after a recovery
+	offered     uint64            // epoch whose first renewal is awaited
+	sent        lord.WaiterMode   // in the last change
+	sentAt      clock.Reading
 }
 
 // AcquireReply is the result of one request to acquire a lock.
@@ -111,6 +112,11 @@ func (q *LocalQueue) Respond(now clock.Reading, table lord.LockTable, draining b
 			// An offer to another waiter decides nothing yet, because that waiter may be dead.
 			reply.Status = api.LockBusy
 			reply.Holder = nodeName(l.Holder)
+		case table.EraIndex != 0 && !w.eraWaitSent:
+			reply.err = api.Errorf(api.NotReady, "after a recovery or restore, no lock is granted until lock-max-lease has passed")
+			w.eraWaitSent = true
+			w.Finish(now, reply, false)
+			continue
 		default:
 			continue
 		}
@@ -136,7 +142,7 @@ func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining b
 		w := q.waiters[key]
 		have, queued := replicated[key]
 		abandoned := w.Reply == nil && now.MinSince(w.idleSince) > reconnectGrace
-		c := lord.WaiterChange{Lock: key.lock, Client: key.client, StopGrace: w.request.StopGrace}
+		c := lord.WaiterChange{Lock: key.lock, Client: key.client, StopGrace: w.request.StopGrace, Lease: w.request.Lease}
 		switch {
 		case abandoned && !queued:
 			delete(q.waiters, key)
@@ -146,6 +152,7 @@ func (q *LocalQueue) Changes(now clock.Reading, table lord.LockTable, draining b
 			if queued && draining && !have.Paused {
 				c.Mode = lord.WaiterPaused
 				c.StopGrace = have.StopGrace
+				c.Lease = have.Lease
 			}
 		case queued && have.Paused == draining:
 		case draining:

@@ -21,9 +21,13 @@ func (s *Service) Register(h *host.Host) {
 	s.wake = make(chan struct{}, 1)
 	s.stopped = make(chan struct{})
 	s.proposing = map[proposalKey]bool{}
-	s.granter = NewGranter(grantTiming(s.RaftTimeout))
+	s.granter = NewGranter(grantTiming(s.RaftTimeout), s.MaxLease)
 	s.queue = NewLocalQueue(h.ID())
-	s.holds, _ = host.State(h, "lock-holds", func() map[string]*minHold { return s.holds })
+	s.holds, _ = host.State(h, "lock-holds", func() map[string]*minHold {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return maps.Clone(s.holds)
+	})
 	if s.holds == nil {
 		s.holds = map[string]*minHold{}
 	}
@@ -92,6 +96,9 @@ func (s *Service) acquire(r *host.Request, req api.AcquireLockRequest) (any, err
 	}
 	if req.StopGrace < 0 || req.StopGrace > lord.MaxStopGrace {
 		return nil, api.Errorf(api.BadRequest, "stop grace must be between 0 and %v", lord.MaxStopGrace)
+	}
+	if err := s.granter.checkLease(req.Lease); err != nil {
+		return nil, err
 	}
 
 	now := s.Clock.Now()
@@ -202,17 +209,20 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 		return nil, api.Errorf(api.BadRequest, "unknown reason %q", req.Reason)
 	}
 
+	hold := &minHold{Client: req.Client, Epoch: req.Epoch, Since: s.Clock.Now(), For: req.Hold, Exit: exit}
+	holder := s.Leases.Lock(req.Name).HeldBy(s.host.ID(), req.Client, req.Epoch)
 	if req.Hold == 0 {
 		cmd := lord.FinishLock(s.host.ID(), req.Client, lord.Renewal{Legion: req.Name, Epoch: req.Epoch}, exit, time.Time{})
 		res, err := s.Group.Do(r.Context(), cmd)
 		if err != nil {
+			if holder { // the client gives up soon, and a long lease would then block the next holder
+				s.addHold(req.Name, hold)
+			}
 			return nil, api.Errorf(api.NoQuorum, "release lock %s: %v", req.Name, host.QuorumError(err))
 		}
 		return api.ReleaseLockResponse{Released: res.Code == op.OK}, nil
 	}
 
-	hold := &minHold{Client: req.Client, Epoch: req.Epoch, Since: s.Clock.Now(), For: req.Hold, Exit: exit}
-	holder := s.Leases.Lock(req.Name).HeldBy(s.host.ID(), req.Client, req.Epoch)
 	if !holder { // the replica may be behind, so let the committed state check the holder
 		res, err := s.commitRenewal(r.Context(), hold.command(s.host.ID(), req.Name), 0)
 		if err != nil {
@@ -220,11 +230,18 @@ func (s *Service) release(r *host.Request, req api.ReleaseLockRequest) (any, err
 		}
 		holder = res.Code == op.OK
 	}
+	if holder {
+		s.addHold(req.Name, hold)
+	}
+	return api.ReleaseLockResponse{Released: holder}, nil
+}
+
+// addHold makes the node keep a lock as h describes and then release it, unless it keeps a later epoch.
+func (s *Service) addHold(name string, h *minHold) {
 	defer s.wakeUp()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if old := s.holds[req.Name]; holder && (old == nil || old.Epoch <= req.Epoch) {
-		s.holds[req.Name] = hold
+	if old := s.holds[name]; old == nil || old.Epoch <= h.Epoch {
+		s.holds[name] = h
 	}
-	return api.ReleaseLockResponse{Released: holder}, nil
 }

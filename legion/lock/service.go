@@ -43,12 +43,14 @@ type Service struct {
 	Leases      *lord.StateMachine
 	Clock       clock.Clock
 	RaftTimeout time.Duration // of the control group; 0 for the default
+	MaxLease    time.Duration // lock-max-lease; 0 for the default lease
 	Log         *slog.Logger
 	Draining    func() bool
 	Upgrading   func() bool // the node is stopping for an upgrade or reload, which keeps locks and waiters
 	Required    []string    // the locks that must always have a running holder
 
-	GrantsSuspended func() bool // this node must not offer a lock
+	// GrantsSuspended reports whether this node must not offer a lock, given how long one may stay valid after a renewal.
+	GrantsSuspended func(leaseWait time.Duration) bool
 
 	host     *host.Host
 	wake     chan struct{}
@@ -78,7 +80,7 @@ type Stats struct {
 }
 
 // minHold is a lock that this node renews because its client has exited before the end of --min-hold (R40). The JSON
-// form is part of the upgrade handoff.
+// form is part of the upgrade handoff. With For = 0, it is a release that has yet to commit.
 type minHold struct {
 	Client uint64          `json:"client"`
 	Epoch  uint64          `json:"epoch"`
@@ -92,7 +94,7 @@ type minHold struct {
 }
 
 // Run serves until ctx is done. Unless the node is upgrading, it then stops the local holders as a drain does, and waits
-// until they have released their locks or must have stopped.
+// until they have released their locks or no longer renew them.
 func (s *Service) Run(ctx context.Context, ready func()) error {
 	defer close(s.stopped)
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -140,9 +142,10 @@ func (s *Service) reconcile(ctx context.Context) (active, holders bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.granter.suspended = s.GrantsSuspended()
+	s.granter.suspended = s.GrantsSuspended(s.granter.longest.ExpiryWait())
 	s.granter.Observe(now, table)
-	if leading && len(table.Locks) > 0 {
+	timed := len(table.Locks) > 0 || table.EraIndex != 0
+	if leading && timed {
 		for _, p := range s.granter.Decide(now, table, s.host.Gossiped()) {
 			s.propose(ctx, p.key, p.Cmd, func(op.Result) { s.reportExpiry(p.expired) })
 		}
@@ -165,12 +168,12 @@ func (s *Service) reconcile(ctx context.Context) (active, holders bool) {
 		if !s.hasClient(l) {
 			continue
 		}
-		holders = holders || !s.granter.expired(now, l)
+		holders = holders || !s.granter.unresponsive(now, l)
 		if s.stopsHolder(now, l) && l.Phase == lord.Held {
 			s.propose(ctx, proposalKey{lock: name}, lord.ForLock(lord.Handover(name, l.Epoch, "")), nil)
 		}
 	}
-	return len(table.Locks)+len(s.queue.waiters)+len(s.holds) > 0, holders
+	return timed || len(s.queue.waiters)+len(s.holds) > 0, holders
 }
 
 // hasClient reports whether l is granted to a client of this node that may be running its command.
@@ -267,7 +270,7 @@ func (s *Service) propose(ctx context.Context, key proposalKey, cmd []byte, appl
 	})
 }
 
-// reportExpiry counts and publishes the expiry of l, unless l is vacant. s.mu must be held.
+// reportExpiry counts and logs the expiry of l, unless l is vacant. s.mu must be held.
 func (s *Service) reportExpiry(l lord.State) {
 	switch l.Phase {
 	case lord.Vacant:
@@ -278,7 +281,7 @@ func (s *Service) reportExpiry(l lord.State) {
 		node := s.host.Name(l.Holder)
 		s.wg.Go(func() { // without s.mu, because the log may block
 			s.host.Publish(host.Event{
-				Kind: string(history.LockExpired), Record: true, Node: node, Lock: l.Legion, Epoch: l.Epoch,
+				Kind: string(history.LockLost), Node: node, Lock: l.Legion, Epoch: l.Epoch,
 				Message: "lock expired without a release", Level: slog.LevelWarn, Attrs: []any{"holder", node, "epoch", l.Epoch},
 			})
 		})

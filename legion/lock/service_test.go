@@ -27,3 +27,11 @@ func TestGrantTimingSuitsRaftTimeout(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckMaxLeaseAcceptsDefaultLeaseToTenMinutes(t *testing.T) {
+	for seconds, valid := range map[time.Duration]bool{0: true, 9: false, 10: true, 600: true, 601: false} {
+		if err := CheckMaxLease(seconds*time.Second, time.Second); (err == nil) != valid {
+			t.Errorf("%d s: error %v, want valid = %v", seconds, err, valid)
+		}
+	}
+}

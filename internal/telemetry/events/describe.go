@@ -53,7 +53,7 @@ func describe(e history.Event) string {
 		text = e.Legion + ": " + e.Node
 	case history.LegionStopped, history.LegionStarted, history.LegionPaused, history.LegionResumed:
 		text = e.Legion + ", requested on " + e.Node
-	case history.LockAcquired, history.LockExpired:
+	case history.LockAcquired, history.LockLost:
 		text = fmt.Sprintf("%s on %s, epoch %d", e.Lock, e.Node, e.Epoch)
 	}
 	if name := e.Daemon + e.Job; name != "" {
