@@ -1,6 +1,7 @@
 package daemons
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cohortd/cohort/daemons/internal/protocol"
 )
@@ -38,6 +40,7 @@ type JobRunner struct {
 	binary       string
 	lordGuardian func(legion string) *Guardian
 	log          *slog.Logger
+	linger       time.Duration
 
 	adopted      []*Guardian // job guardians from the previous binary, owned by Serve
 	detachOnExit atomic.Bool
@@ -57,6 +60,14 @@ func NewJobRunner(c Spec, binary string, lordGuardian func(legion string) *Guard
 	return &JobRunner{spec: own, binary: binary, lordGuardian: lordGuardian, log: log}
 }
 
+// WithLinger lets the remaining processes of each job finish after its main process has exited: for up to the runner's stop
+// grace after exit code 0, and at most 2 s after another code. By default they are killed at once. It returns r, and must
+// be called before Run.
+func (r *JobRunner) WithLinger() *JobRunner {
+	r.linger = cmp.Or(r.spec.Timing.StopGrace, protocol.DefaultStopGrace)
+	return r
+}
+
 // Run runs j and returns once all of its processes have exited. If ctx is canceled, the job gets SIGTERM, and SIGKILL
 // after the stop grace.
 func (r *JobRunner) Run(ctx context.Context, j Job) JobResult {
@@ -69,6 +80,8 @@ func (r *JobRunner) Run(ctx context.Context, j Job) JobResult {
 	if err := errors.Join(ctx.Err(), validateJob(&j)); err != nil {
 		return notStarted(err)
 	}
+
+	j.Linger = r.linger
 	if j.Legion != "" {
 		return r.runAsLord(ctx, j)
 	}

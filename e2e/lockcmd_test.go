@@ -266,7 +266,7 @@ func TestLockKillsDescendantsBeforeNextHolder(t *testing.T) {
 		code    int
 		message string
 	}{
-		"exit": {func(c *testCluster, _ int) { writeFile(c.t, filepath.Join(c.dir, "exit"), "") }, 0, ""},
+		"exit": {func(c *testCluster, _ int) { writeFile(c.t, filepath.Join(c.dir, "exit"), "") }, 77, "foreground"},
 		"guardian killed": {func(c *testCluster, pid int) {
 			signalPID(c.t, childNamed(pid, "cohort-guardian"), syscall.SIGKILL)
 		}, 76, "the guardian was killed"},

@@ -60,7 +60,8 @@ func (cs *cronService) inheritedResult(env []string) (cron.RunResult, bool) {
 }
 
 func (cs *cronService) runJob(ctx context.Context, o cron.RunRequest) cron.RunResult {
-	return cronResult(cs.n.jobs.runner.Run(ctx, daemons.Job(o)))
+	job := daemons.Job{Name: o.Name, Command: o.Command, Legion: o.Legion, Env: o.Env, Timeout: o.Timeout}
+	return cronResult(cs.n.jobs.runner.Run(ctx, job))
 }
 
 func cronResult(out daemons.JobResult) cron.RunResult {

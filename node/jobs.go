@@ -27,7 +27,7 @@ func (js *jobService) resume(*upgrade.Handoff) error {
 	common := daemons.Spec{
 		Node: n.cfg.Node, Incarnation: n.id.Incarnation(), StateDir: n.guardianDir(), Timing: daemons.Timing{StopGrace: n.cfg.StopGrace},
 	}
-	js.runner = daemons.NewJobRunner(common, n.deps.Binary, js.awaitLordGuardian, n.log)
+	js.runner = daemons.NewJobRunner(common, n.deps.Binary, js.awaitLordGuardian, n.log).WithLinger()
 	for _, g := range n.upgrader.adoptedJobs {
 		js.runner.Adopt(g)
 	}

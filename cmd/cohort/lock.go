@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -29,6 +30,8 @@ import (
 const (
 	exitNotAcquired   = 75
 	exitLockLost      = 76
+	exitLeftProcesses = 77
+	exitMaxHold       = 124 // as timeout(1)
 	exitCannotExecute = 126
 	exitNotFound      = 127
 	exitSignalBase    = 128
@@ -45,6 +48,7 @@ func (e exitError) Error() string { return e.message }
 func (c *cli) lockCommand() *cobra.Command {
 	var o lock.Options
 	var socket string
+	var maxHold time.Duration
 	cmd := &cobra.Command{
 		Use: "lock NAME [flags] -- CMD [ARG...]", Short: "Run a command while holding a cluster-wide lock",
 		Long: `Waits until it holds the cluster-wide lock NAME, runs CMD with the fencing token
@@ -55,9 +59,13 @@ the lock, even if the node is killed, paused or partitioned.
 Signals are forwarded to CMD. SIGTERM and SIGINT also begin a planned stop,
 which ends with SIGKILL after --stop-grace.
 
-Exits with code 75 if the lock was not acquired, 76 if it was lost or the node
-was drained while CMD ran, 126 if CMD cannot be executed, 127 if it was not
-found, and 128+N if signal N killed it.`,
+CMD must stay in the foreground. After it has exited with 0, its remaining
+processes may finish under the lock for up to --stop-grace.
+
+Exits with code 75 if the lock was not acquired, 76 if it was lost or CMD was
+stopped by a drain or "cohort locks stop", 77 if CMD succeeded but processes of
+it had to be stopped, 124 after --max-hold, 126 if CMD cannot be executed, 127
+if it was not found, and 128+N if signal N killed it.`,
 		Example: `  cohort lock scheduler -- ./scheduler --verbose
   cohort lock report --nonblock --min-hold 30s -- ./report.sh`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -67,8 +75,8 @@ found, and 128+N if signal N killed it.`,
 			return api.CheckLockName(args[0])
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if min(o.Timeout, o.StopGrace, o.MinHold) < 0 {
-				return usageError{errors.New("--timeout, --stop-grace and --min-hold must not be negative")}
+			if min(o.Timeout, o.StopGrace, o.MinHold, maxHold) < 0 {
+				return usageError{errors.New("--timeout, --stop-grace, --min-hold and --max-hold must not be negative")}
 			}
 			if o.MinHold > api.MaxLockHold {
 				return usageError{errors.New("--min-hold must be at most 24h")}
@@ -80,7 +88,7 @@ found, and 128+N if signal N killed it.`,
 			if err != nil {
 				return err
 			}
-			return runLocked(cmd.Context(), client, o, args[1:])
+			return runLocked(cmd.Context(), client, o, maxHold, args[1:])
 		},
 	}
 	f := cmd.Flags()
@@ -89,6 +97,7 @@ found, and 128+N if signal N killed it.`,
 	f.DurationVar(&o.Lease, "lease", 0, "a longer lease, up to lock-max-lease, so that CMD survives longer outages")
 	f.DurationVar(&o.StopGrace, "stop-grace", 10*time.Second, "time from SIGTERM to SIGKILL in a planned stop")
 	f.DurationVar(&o.MinHold, "min-hold", 0, "keep the lock for this long after it was acquired, without delaying the exit")
+	f.DurationVar(&maxHold, "max-hold", 0, "stop CMD after it has run for this long, and exit with code 124")
 	f.StringVar(&socket, "socket", "", "`path` of the node's app socket (default: $COHORT_APP_SOCKET, or else the admin socket)")
 	_ = cmd.MarkFlagFilename("socket") // fails only for an unknown flag
 	return cmd
@@ -110,7 +119,7 @@ func (c *cli) dialForLock(socket string) (*api.Client, error) {
 }
 
 // runLocked runs the program args under the lock. The result determines the exit code.
-func runLocked(ctx context.Context, client lock.Client, o lock.Options, args []string) error {
+func runLocked(ctx context.Context, client lock.Client, o lock.Options, maxHold time.Duration, args []string) error {
 	program, err := daemons.FindProgram(args)
 	if err != nil {
 		return cannotRun(args[0], err.Error(), errors.Is(err, fs.ErrNotExist))
@@ -131,7 +140,7 @@ func runLocked(ctx context.Context, client lock.Client, o lock.Options, args []s
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	run := &lockedProgram{program: program, log: errorLog}
+	run := &lockedProgram{program: program, log: errorLog, maxHold: maxHold, stop: cancel}
 	stopForwarding := run.forwardSignals(cancel)
 	o.Exit = func(held lock.Result) (uint8, bool) {
 		run.mu.Lock()
@@ -169,8 +178,11 @@ func cannotRun(name, cause string, notFound bool) exitError {
 
 // lockedProgram runs the command of "cohort lock" under a guardian. It implements lease.WorkloadStarter.
 type lockedProgram struct {
-	program daemons.Program
-	log     *slog.Logger
+	program  daemons.Program
+	log      *slog.Logger
+	maxHold  time.Duration // 0 means no limit
+	stop     func()        // begins a planned stop
+	timedOut atomic.Bool   // maxHold began the stop
 
 	mu         sync.Mutex
 	guardian   *daemons.Guardian // nil until the lock is acquired
@@ -190,7 +202,17 @@ func (p *lockedProgram) Start(c lease.WorkloadSpec) (lease.Workload, error) {
 		return nil, err
 	}
 	p.guardian = g
+	if p.maxHold > 0 {
+		time.AfterFunc(p.maxHold, p.stopAfterMaxHold)
+	}
 	return programWorkload{g}, nil
+}
+
+func (p *lockedProgram) stopAfterMaxHold() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.timedOut.Store(p.stopSignal == 0)
+	p.stop()
 }
 
 // programWorkload adapts a daemons.Guardian to lease.Workload.
@@ -243,10 +265,18 @@ func (p *lockedProgram) exit(name string, held lock.Result) exitError {
 		r, reported = p.guardian.ProgramResult()
 	}
 	requested := held.Outcome == lock.Stopped && r.Shutdown == deadline.Stop
-	completed := r.Started && (r.Shutdown == 0 || requested)
+	completed := r.Started && (r.Shutdown == 0 || (requested && r.Remaining == ""))
 	switch {
 	case r.Error != "":
 		return cannotRun(p.program.Args[0], r.Error, r.Error == syscall.ENOENT.Error())
+	case requested && p.timedOut.Load():
+		return exitError{exitMaxHold, fmt.Sprintf("lock %s: the command was stopped because it ran longer than --max-hold %v", name, p.maxHold)}
+	case completed && r.Remaining != "":
+		return exitError{
+			cmp.Or(r.Status.ExitStatus(), exitLeftProcesses),
+			"lock " + name + ": stopped processes that outlived the command: " + r.Remaining +
+				"; the command must stay in the foreground until its work is done",
+		}
 	case completed && r.Status.Signaled():
 		return exitError{code: exitSignalBase + int(r.Status.Signal())}
 	case completed:

@@ -139,7 +139,8 @@ func (s *State) changeEnv(changes []string) (err error) {
 // newHookRunner returns a runner for the hooks that run before the node exists.
 func newHookRunner(cfg *config.Config, log *slog.Logger) hooks.Runner {
 	common := daemons.Spec{Node: cfg.Node, Timing: daemons.Timing{StopGrace: cfg.StopGrace}}
-	return hooks.Runner{RunJob: daemons.NewJobRunner(common, "", nil, log).Run, Log: log, WaitTimeout: cfg.Hooks.WaitTimeout}
+	jobs := daemons.NewJobRunner(common, "", nil, log).WithLinger()
+	return hooks.Runner{RunJob: jobs.Run, Log: log, WaitTimeout: cfg.Hooks.WaitTimeout}
 }
 
 // Chdir changes to the directory of the chdir option, if it is set. It first makes the affected paths in cfg absolute.

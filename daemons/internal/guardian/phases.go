@@ -258,6 +258,9 @@ func (g *guardianProcess) nextWakeup(now clock.Reading) time.Duration {
 	case phaseLordHooks, phaseUnlordHooks:
 		next = g.hooks.nextWakeup(now)
 	case phaseRunning:
+		if g.program.lingers(g) {
+			next = g.program.lingerUntil - now.Boot
+		}
 		for _, k := range g.daemons {
 			next = min(next, k.nextWakeup(g, now))
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -24,15 +25,23 @@ type foregroundProgram struct {
 	exited   bool
 	status   unix.WaitStatus
 	stopSent bool // the program has received a signal that stands in for SIGTERM
+
+	lingerUntil time.Duration // on CLOCK_BOOTTIME; 0 unless the remaining processes may finish
 }
 
 func (p *foregroundProgram) isRunning() bool { return p.child != nil && !p.exited }
+
+// lingers reports whether the program has exited, and the guardian waits for its remaining processes.
+func (p *foregroundProgram) lingers(g *guardianProcess) bool {
+	return p.lingerUntil != 0 && g.phase == phaseRunning && !g.childless
+}
 
 // step starts the program, or reports how it ended. It runs after checkShutdown, so an exit that the guardian sees only
 // after the soft deadline does not count as a run that completed under the lease.
 func (p *foregroundProgram) step(g *guardianProcess, now clock.Reading) {
 	switch {
 	case !p.pending:
+	case p.lingers(g) && now.Boot < p.lingerUntil: // the lease is still renewed and enforced
 	case p.exited:
 		p.finish(g, protocol.ProgramResult{Started: p.child.execError == "", Status: syscall.WaitStatus(p.status), Error: p.child.execError})
 	case p.child != nil:
@@ -64,10 +73,13 @@ func (p *foregroundProgram) start(g *guardianProcess) (err error) {
 }
 
 // finish reports the result and stops the processes that the program left behind. If the program ended on its own, they
-// get only the crash grace, because the next holder is waiting.
+// get only the crash grace, because they have had their time and the next holder is waiting.
 func (p *foregroundProgram) finish(g *guardianProcess, r protocol.ProgramResult) {
 	p.pending = false
 	r.Shutdown = g.reason
+	if p.lingerUntil != 0 && !g.childless {
+		r.Remaining = g.describeDescendants()
+	}
 	g.out.push(&protocol.Message{Kind: protocol.KindProgramExited, ProgramResult: r})
 	if g.phase < phaseStopping {
 		g.beginShutdown(deadline.Stop, g.assignment.Spec.Timing.Grace)
@@ -107,4 +119,9 @@ func (p *foregroundProgram) onChildExit(g *guardianProcess, pid int, ws unix.Wai
 	}
 	p.exited = true
 	p.status = ws
+
+	stopping := g.phase >= phaseStopping || p.stopSent || g.gotSIGTERM.Load()
+	if wait := lingerTime(ws, g.assignment.Spec.Timing.StopGrace); wait > 0 && !stopping {
+		p.lingerUntil = g.clock.Now().Boot + wait
+	}
 }

@@ -30,6 +30,7 @@ type runningJob struct {
 	startedAt    time.Duration // on CLOCK_BOOTTIME
 	duration     time.Duration
 	killAt       time.Duration // when to send the next SIGKILL during a stop, on CLOCK_BOOTTIME
+	lingerUntil  time.Duration // on CLOCK_BOOTTIME; 0 unless the remaining processes may finish
 	status       unix.WaitStatus
 	exited       bool // the job's main process has exited
 	stopping     bool
@@ -134,12 +135,30 @@ func (e *runningJob) onChildExit(g *guardianProcess, pid int, ws unix.WaitStatus
 	e.exited = true
 	e.status = ws
 	e.duration = g.clock.Now().Boot - e.startedAt
+
+	wait := lingerTime(ws, e.job.Linger)
+	if e.job.Timeout > 0 {
+		wait = min(wait, e.job.Timeout-e.duration)
+	}
+	if wait > 0 && !e.stopping {
+		e.lingerUntil = e.startedAt + e.duration + wait
+	}
 }
 
-// finish kills the processes that the job left behind, drains its output and reports the result to the node. It
-// requires two empty scans, because a process has no readable environment, and thus no tag, for a moment during exec.
+// finish lingers, kills the processes that the job left behind, drains its output and reports the result to the node.
+// It requires two empty scans, because a process has no readable environment, and thus no tag, for a moment during exec.
 func (e *runningJob) finish(g *guardianProcess, now clock.Reading) {
-	if left := g.killTagged(e.tag()); left > 0 || (!e.scannedEmpty && !g.childless) {
+	var left int
+	if now.Boot < e.lingerUntil && !e.stopping {
+		left = g.signalTagged(e.tag(), 0)
+	} else {
+		left = g.killTagged(e.tag())
+		if left > 0 && e.lingerUntil != 0 {
+			g.sendLog(e.job.Name, "killed processes that outlived the command; it must stay in the foreground", true)
+		}
+		e.lingerUntil = 0
+	}
+	if left > 0 || (!e.scannedEmpty && !g.childless) {
 		e.scannedEmpty = left == 0
 		return
 	}
@@ -173,6 +192,8 @@ func (e *runningJob) reportResult(g *guardianProcess, o protocol.JobResult, errT
 // nextWakeup returns the time until step has work to do.
 func (e *runningJob) nextWakeup(g *guardianProcess, now clock.Reading) time.Duration {
 	switch {
+	case e.lingerUntil != 0 && !e.scannedEmpty:
+		return lingerPollInterval
 	case e.exited:
 		return killRetryInterval
 	case e.child == nil && g.mayStartJobs(now):

@@ -151,6 +151,7 @@ func (m *Message) Transcode(c *Codec) {
 		c.Text(&m.Job.Command)
 		c.Texts(&m.Job.Env)
 		c.duration(&m.Job.Timeout)
+		c.duration(&m.Job.Linger)
 	case KindJobStop:
 		c.Uint64(&m.JobID)
 	case KindUnlord:

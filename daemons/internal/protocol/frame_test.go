@@ -48,12 +48,12 @@ func sampleMessages() []Message {
 		{Kind: KindLog, Source: "a", Text: "b", Warn: true},
 		{Kind: KindShuttingDown, Reason: deadline.NodeDied},
 		{Kind: KindDown, Result: GuardianResult{HookFailed: true}},
-		{Kind: KindJob, JobID: 1 << 63, Job: Job{Name: "a", Command: "b c", Env: []string{"D=e"}, Timeout: time.Minute}},
+		{Kind: KindJob, JobID: 1 << 63, Job: Job{Name: "a", Command: "b c", Env: []string{"D=e"}, Timeout: time.Minute, Linger: 1}},
 		{Kind: KindJobStop, JobID: 3},
 		{Kind: KindJobExited, JobID: 3, Source: "a", Text: JobInterrupted, JobResult: JobResult{Code: -1, Signal: syscall.SIGTERM, TimedOut: true, Duration: time.Second, Tail: []string{"x", ""}}},
 		{Kind: KindRestart, DaemonIndex: 2},
 		{Kind: KindSignal, Signal: syscall.SIGINT, Stops: true},
-		{Kind: KindProgramExited, ProgramResult: ProgramResult{Started: true, Status: 7 << 8, Error: "a", Shutdown: deadline.Expired}},
+		{Kind: KindProgramExited, ProgramResult: ProgramResult{Started: true, Status: 7 << 8, Error: "a", Shutdown: deadline.Expired, Remaining: "b"}},
 	}
 }
 

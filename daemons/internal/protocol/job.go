@@ -14,6 +14,7 @@ type Job struct {
 	Legion  string        // if set, the job runs only while this node is that legion's lord
 	Env     []string      // additional NAME=value entries
 	Timeout time.Duration // the job is stopped after this long; 0 means no timeout
+	Linger  time.Duration // how long its other processes may run after exit code 0; set by the JobRunner
 }
 
 // JobResult reports how a Job exited.

@@ -22,10 +22,11 @@ const (
 
 // ProgramResult reports how a foreground program ended.
 type ProgramResult struct {
-	Started  bool               // Status is valid
-	Status   syscall.WaitStatus // of the program's main process
-	Error    string             // why the program could not be executed
-	Shutdown deadline.Reason    // the shutdown that was in progress when it ended, or 0 if it ended on its own
+	Started   bool               // Status is valid
+	Status    syscall.WaitStatus // of the program's main process
+	Error     string             // why the program could not be executed
+	Shutdown  deadline.Reason    // the shutdown that was in progress when it ended, or 0 if it ended on its own
+	Remaining string             // the processes that were still running when the wait for them ended, or ""
 }
 
 func (p *Program) transcode(c *Codec) {
@@ -41,6 +42,7 @@ func (r *ProgramResult) transcode(c *Codec) {
 	c.Uint64(&status)
 	c.Text(&r.Error)
 	c.Uint64(&reason)
+	c.Text(&r.Remaining)
 	r.Status = syscall.WaitStatus(status)
 	r.Shutdown = deadline.Reason(reason)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cohortd/cohort/api"
 	"github.com/cohortd/cohort/internal/host"
+	"github.com/cohortd/cohort/legion/lock"
 )
 
 const (
@@ -155,9 +156,17 @@ func (m *Monitor) peer(id string) *peer {
 	return m.peers[id]
 }
 
+// waitsForLocks reports whether the node's shutdown waits for lock holders, which can take an hour.
+func (r Report) waitsForLocks() bool {
+	return slices.ContainsFunc(r.Problems, func(p host.Problem) bool { return p.Kind == lock.NodeStopping })
+}
+
 func (m *Monitor) localReport() Report {
 	r := m.deps.Report()
 	r.Problems = append(r.Problems, m.deps.Host.Problems()...)
+	if r.waitsForLocks() { // its legions have stopped, so their views are out of date
+		r.Legions = nil
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i, g := range r.Groups {
@@ -174,7 +183,7 @@ func (m *Monitor) Current() api.Health {
 	members := m.members()
 	own := m.localReport()
 	waiting := m.deps.Waiting()
-	stopping := m.deps.Stopping()
+	stopping := m.deps.Stopping() && !own.waitsForLocks()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if stopping && m.latest.State != "" { // the components that have stopped no longer update their state
